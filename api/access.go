@@ -216,8 +216,9 @@ func (s *server) withOptionalLogin(h handler) handler {
 	}
 }
 
-// requireAdminUnlessOpen protects responses that cover all repositories, including ones that an
-// ordinary account may not see. It is requireAdminOrAuditor, but a mesh without accounts allows every client.
+// requireAdminUnlessOpen allows only administrators and auditors, or every client if the mesh has no
+// accounts. It protects responses that cover all repositories, including those that an ordinary account may
+// not see.
 func (s *server) requireAdminUnlessOpen(h handler) handler {
 	asAdmin, login := s.requireAdminOrAuditor(h), s.requireLoginWithoutSync(h)
 	return func(w http.ResponseWriter, r *http.Request) error {
@@ -240,18 +241,20 @@ func (s *server) requireAdmin(h handler) handler {
 // requireAdminOrAuditor is like requireAdmin, but also allows auditors to GET. The response to a GET
 // must contain neither secrets nor the content of images.
 func (s *server) requireAdminOrAuditor(h handler) handler {
-	return s.requireOperatorOr(func(r *http.Request) error { return s.Auth.Allow(requestStateFrom(r).principal, "", meshActionFor(r)) }, h)
+	return s.requireOperatorOr(func(r *http.Request) error {
+		return s.Auth.Allow(requestStateFrom(r).principal, "", auditOrAdminAction(r))
+	}, h)
 }
 
 // requireManager is like requireAdminOrAuditor, but also allows the administrators of any team. The
 // handler must act only through managerFor, which confines them to their teams.
 func (s *server) requireManager(h handler) handler {
-	return s.requireOperatorOr(func(r *http.Request) error { return s.managerFor(r).AllowAny(meshActionFor(r)) }, h)
+	return s.requireOperatorOr(func(r *http.Request) error { return s.managerFor(r).AllowAny(auditOrAdminAction(r)) }, h)
 }
 
-// requireOwnAccount allows every account and operator tokens. Unlike requireAccount, it syncs the
-// settings, and refuses anonymous clients also in a mesh without accounts.
-func (s *server) requireOwnAccount(h handler) handler {
+// requireAccountAfterSync allows every account and operator tokens. Unlike requireAccount, it first syncs the
+// settings, and it refuses anonymous clients even in a mesh without accounts.
+func (s *server) requireAccountAfterSync(h handler) handler {
 	return s.requireOperatorOr(func(r *http.Request) error {
 		principal := requestStateFrom(r).principal
 		if principal.Anonymous() {
@@ -263,8 +266,9 @@ func (s *server) requireOwnAccount(h handler) handler {
 
 var errAccountNeeded = oci.ErrUnauthorized.Because("this request needs an account")
 
-// meshActionFor returns the right that r needs on a route that is open to auditors.
-func meshActionFor(r *http.Request) auth.Action {
+// auditOrAdminAction returns the permission that r needs on a route that is open to auditors: Audit for GET
+// and HEAD, and Admin for other methods.
+func auditOrAdminAction(r *http.Request) auth.Action {
 	if r.Method == http.MethodGet || r.Method == http.MethodHead {
 		return auth.Audit
 	}
@@ -279,8 +283,8 @@ func (s *server) managerFor(r *http.Request) auth.Manager {
 	return s.Auth.OperatorManager()
 }
 
-// requireOperatorOr allows operator tokens, and the senders for which allow returns nil once they are
-// authenticated.
+// requireOperatorOr allows requests with a valid operator token. It authenticates requests without an
+// operator token, and passes them to h if allow returns nil.
 func (s *server) requireOperatorOr(allow func(*http.Request) error, h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		state := requestStateFrom(r)
@@ -334,7 +338,7 @@ func (s *server) syncAndTreatAsAnonymous(state *requestState, w http.ResponseWri
 	return s.applyRateLimit(state, w, r)
 }
 
-// authenticate identifies the sender, records it in v, and applies the sender's rate limit.
+// authenticate identifies the sender, records the identity in state, and applies the sender's rate limit.
 func (s *server) authenticate(state *requestState, w http.ResponseWriter, r *http.Request, action string) error {
 	state.action = action
 	identify := s.Auth.Identify

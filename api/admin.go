@@ -158,8 +158,8 @@ func (s *server) setUntaggedRetention(w http.ResponseWriter, r *http.Request) er
 	return writeAccepted(w, s.Admin.KeepUntagged(r.Context(), d))
 }
 
-// setCopies handles PUT /flotilla/v1/settings/copies?value=3.
-func (s *server) setCopies(w http.ResponseWriter, r *http.Request) error {
+// setCopyCount handles PUT /flotilla/v1/settings/copies?value=3.
+func (s *server) setCopyCount(w http.ResponseWriter, r *http.Request) error {
 	if s.Admin.Tuner == nil {
 		return oci.ErrUnsupported
 	}

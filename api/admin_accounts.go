@@ -67,8 +67,8 @@ func (s *server) rotateAccountSecret(w http.ResponseWriter, r *http.Request) err
 	return writeJSON(w, http.StatusOK, made)
 }
 
-// endOldSecrets handles DELETE /flotilla/v1/accounts/NAME/secrets/old.
-func (s *server) endOldSecrets(w http.ResponseWriter, r *http.Request) error {
+// revokeOldSecrets handles DELETE /flotilla/v1/accounts/NAME/secrets/old.
+func (s *server) revokeOldSecrets(w http.ResponseWriter, r *http.Request) error {
 	state := requestStateFrom(r)
 	state.auditAttrs = append(state.auditAttrs, slog.String("changes", "end old secrets"))
 	done, err := s.managerFor(r).EndOldSecrets(r.Context(), mux.Vars(r)["account"])

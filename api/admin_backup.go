@@ -106,9 +106,9 @@ func (s *server) restoreBlob(w http.ResponseWriter, r *http.Request) error {
 	return s.uploadMonolithicBlob(w, r, mux.Vars(r)["name"])
 }
 
-// relinkBlob handles POST /flotilla/v1/restore/blob?repo=&digest=. It is like restoreBlob with the
-// bytes that the mesh still has. A mount would not do: it trusts a link whose copies may be gone,
-// and fails for bytes whose last link has expired.
+// relinkBlob handles POST /flotilla/v1/restore/blob?repo=&digest=. It stores the blob again from the bytes
+// that the mesh still has, and links it to the repository. A mount is not enough: a mount trusts a link even
+// if the copies are gone, and fails once the blob's last link has expired.
 func (s *server) relinkBlob(w http.ResponseWriter, r *http.Request) error {
 	d, err := oci.ParseDigest(r.URL.Query().Get("digest"))
 	if err != nil {
@@ -148,7 +148,7 @@ func (s *server) restoreManifest(w http.ResponseWriter, r *http.Request) error {
 	return err
 }
 
-// tagsThatMustNotMove returns those of tags that r may create, but not move.
+// tagsThatMustNotMove returns the subset of tags that r may create but must not point at another manifest.
 func (s *server) tagsThatMustNotMove(r *http.Request, repo string, tags []string) []string {
 	if requestStateFrom(r).keepsExistingTags {
 		return tags

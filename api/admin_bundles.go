@@ -29,8 +29,9 @@ type Bundles interface {
 // maxBundleRequestSize has room for the digests of the largest inventory.
 const maxBundleRequestSize = 32 << 20
 
-// requireBundles allows administrators, if this node supports bundles.
-func (s *server) requireBundles(h handler) handler {
+// requireAdminAndBundleSupport allows administrators, and auditors for reads. It returns ErrUnsupported if
+// this node does not support bundles.
+func (s *server) requireAdminAndBundleSupport(h handler) handler {
 	return s.requireAdminOrAuditor(func(w http.ResponseWriter, r *http.Request) error {
 		if s.Admin.Bundles == nil {
 			return oci.ErrUnsupported
@@ -79,7 +80,8 @@ func (s *server) importBundle(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, result)
 }
 
-// getInventory handles GET /flotilla/v1/bundles/inventory?repo=PATTERN.
+// getInventory handles GET /flotilla/v1/bundles/inventory?repo=PATTERN. It lists the blobs that this mesh has
+// and will keep in the matching repositories, so that a bundle for this mesh can omit them.
 func (s *server) getInventory(w http.ResponseWriter, r *http.Request) error {
 	matches, err := parseRepositoryPattern(r)
 	if err != nil {

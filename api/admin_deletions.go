@@ -33,8 +33,9 @@ func (s *server) authenticateAndDeleteMany(w http.ResponseWriter, r *http.Reques
 	return s.deleteMany(w, r)
 }
 
-// deleteMany handles POST /flotilla/v1/deletions. During an upgrade it responds like a node of an
-// earlier release, so that a client behind a load balancer gets the same answer from all.
+// deleteMany handles POST /flotilla/v1/deletions. Until all members support the route, it responds with 404
+// like a node of an earlier release, so that a client behind a load balancer gets the same answer from every
+// node.
 func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 	if s.Admin.Deleter == nil || s.meshLevel() < levelDeletions {
 		return oci.ErrNotFound.Because("deleting in one transaction needs all members to run this release, at feature level %d", levelDeletions)
@@ -48,7 +49,7 @@ func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 		return oci.ErrUnsupported.Because("the request body must be JSON with at least one target").Wrap(err)
 	}
 	sender := requestStateFrom(r)
-	sender.auditAttrs = append(sender.auditAttrs, describeTargets(request.Targets))
+	sender.auditAttrs = append(sender.auditAttrs, targetsAuditAttr(request.Targets))
 	for i := range request.Targets {
 		if err := s.authorizeDeletion(w, r, &request.Targets[i]); err != nil {
 			return err
@@ -65,12 +66,12 @@ func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 	if request.Plan != "" && !deletion.Everywhere {
 		addWarningHeader(w, notEverywhereWarning)
 	}
-	sender.auditAttrs = append(sender.auditAttrs, describeDeletion(deletion, request.Plan == "")...)
+	sender.auditAttrs = append(sender.auditAttrs, deletionAuditAttrs(deletion, request.Plan == "")...)
 	return writeJSON(w, http.StatusOK, deletion)
 }
 
-// authorizeDeletion resolves the repository of t, and checks that the client may delete there. It must
-// also be allowed to list, because the response names tags.
+// authorizeDeletion resolves the repository of t, and checks that the client may delete from it. The client
+// also needs the list permission, because the response names tags.
 func (s *server) authorizeDeletion(w http.ResponseWriter, r *http.Request, t *admin.DeletionTarget) (err error) {
 	if t.Repository, err = s.resolveRepository(w, r, t.Repository); err != nil || requestStateFrom(r).isOperator {
 		return err
@@ -83,8 +84,9 @@ func (s *server) authorizeDeletion(w http.ResponseWriter, r *http.Request, t *ad
 	return nil
 }
 
-// describeTargets returns the field for the audit log that also a refused or half-done deletion has.
-func describeTargets(targets []admin.DeletionTarget) slog.Attr {
+// targetsAuditAttr returns the audit log field that lists the repositories of targets. The field is logged
+// even if the deletion is refused or stops partway.
+func targetsAuditAttr(targets []admin.DeletionTarget) slog.Attr {
 	var repos []string
 	for _, t := range targets {
 		if repo := truncateForLog(t.Repository); len(repos) < maxAuditedNames && !slices.Contains(repos, repo) {
@@ -94,8 +96,9 @@ func describeTargets(targets []admin.DeletionTarget) slog.Attr {
 	return slog.Any("repositories", repos)
 }
 
-// describeDeletion returns the fields for the audit log. The history has all names.
-func describeDeletion(d admin.Deletion, isPreview bool) []slog.Attr {
+// deletionAuditAttrs returns the audit log fields for d. They list at most maxAuditedNames deleted tags and
+// manifests; the history has the full list.
+func deletionAuditAttrs(d admin.Deletion, isPreview bool) []slog.Attr {
 	if isPreview {
 		return []slog.Attr{slog.Bool("preview", true)}
 	}

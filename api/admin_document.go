@@ -65,9 +65,9 @@ func (s *server) getPolicy(w http.ResponseWriter, r *http.Request) error {
 	return err
 }
 
-// putPolicy handles PUT /flotilla/v1/policy with a configuration document in YAML or JSON, and
-// responds with the changes. ?dry-run= changes nothing. If-Match keeps the request from undoing a
-// change that its sender has not seen. ?confirm-deletions= allows new retention rules to remove that many tags.
+// putPolicy handles PUT /flotilla/v1/policy with a configuration document in YAML or JSON, and responds with
+// the changes. ?dry-run= changes nothing. If-Match keeps the request from undoing a change that the sender
+// has not seen. ?confirm-deletions=N allows new retention rules to remove N tags.
 func (s *server) putPolicy(w http.ResponseWriter, r *http.Request) error {
 	text, err := readAdminBody(r)
 	if err != nil {

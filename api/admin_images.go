@@ -86,7 +86,7 @@ func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
 	warnIfStale(w, tags.Freshness)
 	list := admin.TagList{Repository: repo, Tags: []admin.TagInfo{}, More: tags.More}
 	known := map[digest.Digest]admin.TagInfo{} // cache, because many tags may point to one image
-	manifestsRead, reasons := 0, s.explainTags(repo, tags.Items...)
+	manifestsRead, reasons := 0, s.explainTagRetention(repo, tags.Items...)
 	for _, tag := range tags.Items {
 		if manifestsRead >= maxManifestsPerResponse {
 			list.More = true
@@ -105,8 +105,8 @@ func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, list)
 }
 
-// getImageOutline handles GET /flotilla/v1/tags?repo=&ref=. ref is a tag, a digest or a digest
-// prefix.
+// getImageOutline handles GET /flotilla/v1/tags?repo=&ref=. It responds with the manifest's size, tags and
+// children, and the indexes that list it. ref is a tag, a digest or a digest prefix.
 func (s *server) getImageOutline(w http.ResponseWriter, r *http.Request, repo, ref string) error {
 	if !strings.Contains(ref, ":") {
 		if err := oci.CheckTag(ref); err != nil {

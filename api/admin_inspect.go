@@ -33,7 +33,8 @@ func (s *server) getImageDetails(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, details)
 }
 
-// describeImage describes the manifest d of the request's repository, for its platform parameter.
+// describeImage returns the details of manifest d in the request's repository. The query parameter platform
+// selects the platform.
 func (s *server) describeImage(r *http.Request, tag string, d digest.Digest) (admin.ImageDetails, error) {
 	repo := mux.Vars(r)["name"]
 	scheme, host := s.clientSchemeAndHost(r)
@@ -44,10 +45,10 @@ func (s *server) describeImage(r *http.Request, tag string, d digest.Digest) (ad
 	return details, err
 }
 
-// getImageFile handles GET /flotilla/v1/inspect/file and GET /download, with ?repo=&ref=&digest=&view=.
-// It sends a layer of the manifest ref, or that manifest itself. Any account that may push controls
-// the content, so a browser must never render it on this origin: it is a download, or with view
-// plain text.
+// getImageFile handles GET /flotilla/v1/inspect/file and GET /download, with ?repo=&ref=&digest=&view=. It
+// sends a layer of the manifest ref, or that manifest itself. Any account that may push controls the content,
+// so a browser must never render it on this origin. The response is therefore a download, or plain text if
+// ?view= is set.
 func (s *server) getImageFile(w http.ResponseWriter, r *http.Request) error {
 	vars := mux.Vars(r)
 	parent, err := oci.ParseDigest(vars["reference"])
@@ -124,7 +125,7 @@ func (i imageStore) BlobSize(ctx context.Context, repo string, d digest.Digest, 
 	if link, err := i.s.Catalog.BlobHere(repo, d); err == nil {
 		declared = link.Size
 	}
-	return declared, i.s.repoHasBlobLocally(ctx, repo, d)
+	return declared, i.s.localMetadataHasBlob(ctx, repo, d)
 }
 
 // Open uses Blobs even for a mirrored blob, because only Mirror.Open starts a download from an upstream.

@@ -53,7 +53,7 @@ func (s *server) promoteImage(w http.ResponseWriter, r *http.Request) error {
 	if err := s.Admin.Quotas.CheckManifests(ctx, req.Repository, plan.manifests, true); err != nil {
 		return err
 	}
-	if err := s.securePromotedBlobs(r, plan); err != nil {
+	if err := s.makePromotedBlobsDurable(r, plan); err != nil {
 		return err
 	}
 	if err := recheckAuthorization(r); err != nil {
@@ -66,7 +66,7 @@ func (s *server) promoteImage(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, plan.result)
 }
 
-// parsePromotion reads the request, and resolves its names to local repositories.
+// parsePromotion decodes the request body, and resolves the source and target names to local repositories.
 func (s *server) parsePromotion(w http.ResponseWriter, r *http.Request) (req admin.Promotion, ref oci.Reference, err error) {
 	if err := decodeJSONBody(r, &req); err != nil {
 		return req, ref, err
@@ -96,8 +96,8 @@ func (s *server) authorizePromotion(w http.ResponseWriter, r *http.Request, req 
 	return s.addAuthChallenge(w, r, err, requiredTokenScope(req.Repository, auth.Push), requiredTokenScope(req.From, auth.Pull))
 }
 
-// securePromotedBlobs returns once every blob of the plan is as durable as a pushed one.
-func (s *server) securePromotedBlobs(r *http.Request, plan *promotionPlan) error {
+// makePromotedBlobsDurable returns once every blob of the plan is as durable as a pushed one.
+func (s *server) makePromotedBlobsDurable(r *http.Request, plan *promotionPlan) error {
 	ctx := r.Context()
 	for _, d := range plan.blobs {
 		_, err := s.Catalog.BlobHere(plan.from, d)
@@ -148,8 +148,9 @@ func (s *server) storeMirroredBlob(r *http.Request, plan *promotionPlan, d diges
 	})
 }
 
-// toPromotion lists the image last, so that a reader of the history finds its signatures in place. Call
-// it just before the commit: copying blobs may take minutes, and a tag may become immutable meanwhile.
+// toPromotion converts the plan to a metadata operation. The image comes last, so that the history shows its
+// signatures before it. Call toPromotion just before the commit: copying blobs may take minutes, and a tag
+// may become immutable meanwhile.
 func (p *promotionPlan) toPromotion() metadata.Promotion {
 	op := metadata.Promotion{From: p.from, To: p.to, Blobs: p.blobs}
 	for _, m := range slices.Backward(p.manifests) {

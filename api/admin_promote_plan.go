@@ -38,8 +38,8 @@ type promotionPlan struct {
 	result admin.Promoted
 }
 
-// planPromotion finds the image ref, its children, and all that is attached to any of these or to
-// another attachment.
+// planPromotion collects what a promotion copies: the image ref, its children, and their attachments,
+// including attachments of attachments.
 func (s *server) planPromotion(r *http.Request, req admin.Promotion, ref oci.Reference) (*promotionPlan, error) {
 	ctx := r.Context()
 	if err := s.Catalog.Sync(ctx); err != nil { // this replica may lack a signature that was just pushed
@@ -50,7 +50,7 @@ func (s *server) planPromotion(r *http.Request, req admin.Promotion, ref oci.Ref
 		tags: map[digest.Digest][]metadata.PromotedTag{}, hasManifest: map[digest.Digest]bool{}, hasBlob: map[digest.Digest]bool{},
 		result: admin.Promoted{Repository: req.Repository, Tag: req.Tag},
 	}
-	root, err := p.resolve(ctx, ref)
+	root, err := p.resolveInSource(ctx, ref)
 	if err == nil {
 		err = p.addImage(ctx, root)
 	}
@@ -84,8 +84,9 @@ func (p *promotionPlan) warn(text string) {
 	}
 }
 
-// resolve returns the digest of ref in the source. The manifest of a mirrored source is then stored.
-func (p *promotionPlan) resolve(ctx context.Context, ref oci.Reference) (digest.Digest, error) {
+// resolveInSource returns the digest of ref in the source repository. If the source is mirrored, it also
+// makes sure that the mesh stores the manifest.
+func (p *promotionPlan) resolveInSource(ctx context.Context, ref oci.Reference) (digest.Digest, error) {
 	switch {
 	case p.isMirrored:
 		d, warning, err := p.server.Mirror.Manifest(ctx, p.from, ref)
@@ -122,7 +123,7 @@ func (p *promotionPlan) addImage(ctx context.Context, root digest.Digest) error 
 		return nil
 	}
 	load := func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
-		if _, err := p.resolve(ctx, oci.Reference{Digest: d}); err != nil {
+		if _, err := p.resolveInSource(ctx, oci.Reference{Digest: d}); err != nil {
 			return oci.Manifest{}, nil, err
 		}
 		m, body, isLarge, err := p.loadManifest(ctx, p.from, d)
@@ -217,10 +218,11 @@ func (p *promotionPlan) listReferrers(ctx context.Context, subject digest.Digest
 	}
 }
 
-// addAttachmentTag adds the manifest under a tag such as sha256-HEX.sig. Such a tag holds all of an
-// image's signatures, so the target's own is replaced only by one that has all its entries.
+// addAttachmentTag adds the manifest under a tag such as sha256-HEX.sig. That manifest holds all of an
+// image's signatures, so it replaces the manifest under the target's tag only if it contains every entry that
+// the target already has.
 func (p *promotionPlan) addAttachmentTag(ctx context.Context, subject digest.Digest, tag string) error {
-	d, err := p.resolve(ctx, oci.Reference{Tag: tag})
+	d, err := p.resolveInSource(ctx, oci.Reference{Tag: tag})
 	if err != nil || tag == p.result.Tag || d == subject { // a tag on the image itself attaches nothing
 		return err
 	}
@@ -248,8 +250,8 @@ func (p *promotionPlan) addAttachmentTag(ctx context.Context, subject digest.Dig
 	return nil
 }
 
-// listEntries returns the layers or children of a manifest as JSON. Digests would not tell them apart,
-// because cosign keeps a signature in the annotations of its layer.
+// listEntries returns the set of a manifest's layer and child descriptors, each as raw JSON. Digests alone
+// would not distinguish the entries, because cosign stores a signature in the annotations of a layer.
 func (p *promotionPlan) listEntries(ctx context.Context, repo string, d digest.Digest) (map[string]bool, error) {
 	_, body, _, err := p.loadManifest(ctx, repo, d)
 	if err != nil {

@@ -13,8 +13,8 @@ type registryLister interface {
 	Registries() ([]admin.Registry, error)
 }
 
-// listRegistries handles GET /flotilla/v1/registries. Anonymous clients learn only of the upstreams
-// that they may use.
+// listRegistries handles GET /flotilla/v1/registries. An anonymous client sees only the upstreams that need
+// no login.
 func (s *server) listRegistries(w http.ResponseWriter, r *http.Request) (err error) {
 	var all []admin.Registry
 	if lister, ok := s.Mirror.(registryLister); ok {

@@ -54,8 +54,9 @@ func (s *server) confirmRetention(w http.ResponseWriter, r *http.Request) error 
 	return writeJSON(w, http.StatusOK, confirmed)
 }
 
-// explainTags returns, by name, why tags stay or go. After an error, a list is served without the reasons.
-func (s *server) explainTags(repo string, tags ...metadata.TagDetails) map[string]*admin.TagRetention {
+// explainTagRetention returns, by tag name, why the retention rules keep or remove each tag. It only logs an
+// error, so that the tag list can still be served without the reasons.
+func (s *server) explainTagRetention(repo string, tags ...metadata.TagDetails) map[string]*admin.TagRetention {
 	if s.Admin.Retention == nil {
 		return nil
 	}

@@ -54,8 +54,8 @@ func (s *server) requireFleetAdmin(status int, h func(*http.Request) (any, error
 	}))
 }
 
-// parseSiteSelector reads the parameters site and label. Without site it selects all names, unless the
-// request changes sites.
+// parseSiteSelector reads the query parameters site and label. For GET and HEAD, site defaults to "*". For
+// requests that change sites it has no default.
 func parseSiteSelector(r *http.Request) admin.SiteSelector {
 	query := r.URL.Query()
 	selector := admin.SiteSelector{Site: query.Get("site"), Labels: query["label"]}
@@ -65,8 +65,8 @@ func parseSiteSelector(r *http.Request) admin.SiteSelector {
 	return selector
 }
 
-// auditSiteChange names the target and the content of a change in the audit log, and returns the actor.
-// change holds no secret, and may be nil.
+// auditSiteChange adds subject and change to the request's audit log entry, and returns the sender's name.
+// change must not contain a secret, and may be nil.
 func auditSiteChange(r *http.Request, subject string, change any) (actor string) {
 	state := requestStateFrom(r)
 	state.subject = truncateForLog(subject)

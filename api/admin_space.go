@@ -16,8 +16,8 @@ import (
 // maxUntaggedPerResponse is large, because each page scans the whole repository.
 const maxUntaggedPerResponse = 10_000
 
-// listSpace handles GET /flotilla/v1/space?repo=PATTERN&n=&last=.
-func (s *server) listSpace(w http.ResponseWriter, r *http.Request) error {
+// listStorageUsage handles GET /flotilla/v1/space?repo=PATTERN&n=&last=.
+func (s *server) listStorageUsage(w http.ResponseWriter, r *http.Request) error {
 	p, err := parsePageParams(r, oci.CheckName)
 	if err != nil {
 		return err
@@ -48,8 +48,8 @@ func (s *server) listSpace(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, list)
 }
 
-// listVisibleQuotas returns the quotas of those of repos to which the sender may push. A quota may
-// name other repositories, so only a client that it could refuse sees it.
+// listVisibleQuotas returns the quotas that cover the repositories in repos to which the sender may push. A
+// quota may name other repositories, so it is shown only to clients whose pushes it limits.
 func (s *server) listVisibleQuotas(r *http.Request, repos []string) ([]admin.QuotaUsage, error) {
 	state := requestStateFrom(r)
 	return s.Admin.Quotas.QuotasOf(r.Context(), slices.DeleteFunc(slices.Clone(repos), func(repo string) bool {
@@ -78,8 +78,8 @@ func checkDigest(text string) error {
 	return err
 }
 
-// readUntaggedPage returns up to n untagged images of repo that follow the image last, or the newest if
-// last is "".
+// readUntaggedPage returns up to n untagged images of repo. The page starts after the image whose digest is
+// last, or at the newest image if last is empty.
 func (s *server) readUntaggedPage(ctx context.Context, w http.ResponseWriter, repo, last string, n int) (admin.UntaggedList, error) {
 	space, all, err := s.Catalog.UntaggedImages(ctx, repo)
 	if err != nil {

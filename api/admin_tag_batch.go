@@ -88,7 +88,8 @@ func (s *server) authorizeBatchTag(w http.ResponseWriter, r *http.Request, t adm
 	return s.addAuthChallenge(w, r, s.Auth.Allow(state.principal, t.Repository, auth.Push), requiredTokenScope(t.Repository, auth.Push))
 }
 
-// resolveBatchTag finds the image of t. Like a push, it requires the repository to have its blobs.
+// resolveBatchTag resolves t.Image to the manifest that the tag will point to. As for a push, the repository
+// must have the manifest's blobs, unless the mesh allows sparse images.
 func (s *server) resolveBatchTag(r *http.Request, t admin.BatchTag) (target metadata.TagTarget, err error) {
 	ref, err := oci.ParseReference(t.Image)
 	if err != nil {

@@ -22,27 +22,27 @@ type UpstreamSwitch interface {
 
 // setUpstreamOffline handles PUT and DELETE /flotilla/v1/upstreams/offline?host=.
 func (s *server) setUpstreamOffline(w http.ResponseWriter, r *http.Request) error {
-	return s.switchUpstream(w, r, func(actor, host string) (admin.UpstreamChange, error) {
+	return s.serveUpstreamChange(w, r, func(actor, host string) (admin.UpstreamChange, error) {
 		return s.Admin.Switch.SetUpstreamOffline(r.Context(), actor, host, r.Method == http.MethodPut)
 	})
 }
 
 // takeOverUpstream handles PUT /flotilla/v1/upstreams/takeover?host=&force=.
 func (s *server) takeOverUpstream(w http.ResponseWriter, r *http.Request) error {
-	return s.switchUpstream(w, r, func(actor, host string) (admin.UpstreamChange, error) {
+	return s.serveUpstreamChange(w, r, func(actor, host string) (admin.UpstreamChange, error) {
 		return s.Admin.Switch.TakeOver(r.Context(), actor, host, isSwitchOn(r, "force"))
 	})
 }
 
 // undoTakeOver handles DELETE /flotilla/v1/upstreams/takeover?host=.
 func (s *server) undoTakeOver(w http.ResponseWriter, r *http.Request) error {
-	return s.switchUpstream(w, r, func(actor, host string) (admin.UpstreamChange, error) {
+	return s.serveUpstreamChange(w, r, func(actor, host string) (admin.UpstreamChange, error) {
 		return s.Admin.Switch.UndoTakeOver(r.Context(), actor, host)
 	})
 }
 
-// switchUpstream calls change for the upstream in the host parameter, and sends its result.
-func (s *server) switchUpstream(w http.ResponseWriter, r *http.Request, change func(actor, host string) (admin.UpstreamChange, error)) error {
+// serveUpstreamChange calls change for the upstream in the host parameter, and sends its result.
+func (s *server) serveUpstreamChange(w http.ResponseWriter, r *http.Request, change func(actor, host string) (admin.UpstreamChange, error)) error {
 	host, state := r.URL.Query().Get("host"), requestStateFrom(r)
 	switch {
 	case s.Admin.Switch == nil:

@@ -60,16 +60,16 @@ func writeTeamChanges(w http.ResponseWriter, r *http.Request, team string, appli
 
 // getAccessCheck handles GET /flotilla/v1/access?repo=&account=.
 func (s *server) getAccessCheck(w http.ResponseWriter, r *http.Request) error {
-	check, err := s.checkAccess(r, r.URL.Query().Get("account"), mux.Vars(r)["name"])
+	check, err := s.explainAccess(r, r.URL.Query().Get("account"), mux.Vars(r)["name"])
 	if err != nil {
 		return s.addAuthChallenge(w, r, err)
 	}
 	return writeJSON(w, http.StatusOK, check)
 }
 
-// checkAccess is auth.Manager.CheckAccess for the sender of r. It also knows that a mirrored repository
-// refuses pushes, whatever the rules say.
-func (s *server) checkAccess(r *http.Request, account, repo string) (admin.AccessCheck, error) {
+// explainAccess reports, on behalf of r's sender, which actions account may perform on repo, and why. If repo
+// is a mirror that refuses pushes, it reports push as denied regardless of the rules.
+func (s *server) explainAccess(r *http.Request, account, repo string) (admin.AccessCheck, error) {
 	check, err := s.managerFor(r).CheckAccess(account, repo)
 	if err != nil {
 		return check, err

@@ -18,9 +18,9 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// getBlob handles GET and HEAD of a blob (end-2). It looks up the repository's link first, so a blob
-// that exists only in another repository is unknown. HEAD does not open the blob, but denies it if
-// all its holders are down, so that a pushing client uploads it again.
+// getBlob handles GET and HEAD of a blob (end-2). It looks up the repository's link first, so a blob that
+// exists only in another repository is unknown. HEAD normally does not open the blob, but reports it as
+// unknown if all nodes that hold it are down, so that a pushing client uploads it again.
 func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	d, err := oci.ParseDigest(mux.Vars(r)["digest"])
 	if err != nil {
@@ -97,11 +97,11 @@ func (s *server) openWithSizeCheck(ctx context.Context, d digest.Digest, wantSiz
 	return open(ctx, d)
 }
 
-// mayUseAsDeltaBase reports whether the sender of r, who may pull from repo, could also pull the blob
-// base with the same credentials. Only then does a delta from it reveal nothing new. Any other blob
-// is treated as unknown.
+// mayUseAsDeltaBase reports whether the sender of r, who may pull from repo, could also pull the blob base
+// with the same credentials. Only then does a delta against base reveal nothing new. A base that fails this
+// check is treated as unknown.
 func (s *server) mayUseAsDeltaBase(r *http.Request, repo string, base digest.Digest) bool {
-	if s.repoHasBlobLocally(r.Context(), repo, base) {
+	if s.localMetadataHasBlob(r.Context(), repo, base) {
 		return true
 	}
 	const maxRepositories = 32 // if none of these is readable, the delta does without the base
@@ -112,8 +112,8 @@ func (s *server) mayUseAsDeltaBase(r *http.Request, repo string, base digest.Dig
 	})
 }
 
-// repoHasBlobLocally reports whether this node's metadata shows the blob in repo.
-func (s *server) repoHasBlobLocally(ctx context.Context, repo string, d digest.Digest) bool {
+// localMetadataHasBlob reports whether this node's metadata shows the blob in repo.
+func (s *server) localMetadataHasBlob(ctx context.Context, repo string, d digest.Digest) bool {
 	if s.isMirrored(repo) {
 		return s.Mirror.HasHere(ctx, repo, d)
 	}
@@ -165,8 +165,9 @@ func isPlainRequest(r *http.Request) bool {
 	return r.Header["Range"] == nil && r.Header["If-Match"] == nil && r.Header["If-None-Match"] == nil
 }
 
-// writePlainHeader sends the header that serveContent would send for a plain request.
-func writePlainHeader(w http.ResponseWriter, d digest.Digest, size int64) {
+// writeFullContentHeader sends the 200 header that serveContent would send for a request without a range or a
+// precondition.
+func writeFullContentHeader(w http.ResponseWriter, d digest.Digest, size int64) {
 	h := w.Header()
 	setDigestHeaders(h, d)
 	h.Set("Accept-Ranges", "bytes")
@@ -179,7 +180,7 @@ func serveBytes(w http.ResponseWriter, r *http.Request, d digest.Digest, content
 	if !isPlainRequest(r) {
 		return serveContent(w, r, d, bytes.NewReader(content))
 	}
-	writePlainHeader(w, d, int64(len(content)))
+	writeFullContentHeader(w, d, int64(len(content)))
 	if r.Method == http.MethodHead {
 		return nil
 	}
@@ -192,7 +193,7 @@ func serveHeadFromSize(w http.ResponseWriter, r *http.Request, d digest.Digest, 
 	if !isPlainRequest(r) {
 		return serveContent(w, r, d, io.NewSectionReader(nil, 0, size)) // http.ServeContent only seeks for HEAD, and never reads
 	}
-	writePlainHeader(w, d, size)
+	writeFullContentHeader(w, d, size)
 	return nil
 }
 

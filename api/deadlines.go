@@ -124,8 +124,8 @@ func (w *deadlineWriter) defaultToStatusOK() {
 	}
 }
 
-// setWriteDeadline and clearWriteDeadline surround each write. They do nothing if the writer does
-// not support deadlines, as in tests without a connection.
+// setWriteDeadline starts the idle timeout for one write. Call clearWriteDeadline after the write. Both do
+// nothing if the writer does not support deadlines, as in tests without a connection.
 func (w *deadlineWriter) setWriteDeadline() {
 	w.control.SetWriteDeadline(time.Now().Add(w.idleTimeout))
 	if w.isAborted.Load() { // checked last, so that a concurrent abort is not overwritten

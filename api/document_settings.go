@@ -92,7 +92,8 @@ func overlayMeshSettings(c metadata.Cluster, given admin.MeshSettings, src *sett
 	return c, src.Reject(problems...)
 }
 
-// checkMeshSettings returns the first mistake for which every mesh would refuse the settings.
+// checkMeshSettings validates the given settings as far as that is possible without knowing the mesh's state,
+// and returns the first mistake.
 func checkMeshSettings(given admin.MeshSettings, src *settings.Source, checks EntryChecks) error {
 	const validCopies = 2 // stands for a number that the document omits
 	c, err := overlayMeshSettings(metadata.Cluster{Replicas: validCopies}, given, src)
@@ -105,21 +106,21 @@ func checkMeshSettings(given admin.MeshSettings, src *settings.Source, checks En
 	return cmp.Or(
 		src.Locate("settings.copies", metadata.CheckReplicaCount(c.Replicas)),
 		src.Locate("settings.keepUntagged", metadata.CheckRetention(c.UntaggedAfter, checks.LinkAge)),
-		checkCopiesForGoal(c, src),
+		checkCopiesForZoneSurvival(c, src),
 	)
 }
 
-func checkCopiesForGoal(c metadata.Cluster, src *settings.Source) error {
+func checkCopiesForZoneSurvival(c metadata.Cluster, src *settings.Source) error {
 	if c.SurviveZone && c.Replicas == 1 {
 		return src.Locate("settings", oci.ErrDenied.Because("survive: zone needs at least 2 copies of each blob"))
 	}
 	return nil
 }
 
-// stageCluster stages the fields in which wanted differs. It checks the change after each field that
-// it adds, so that an error names the line of that field.
+// stageCluster stages a change of the cluster settings in which wanted differs from current. It adds and
+// validates one field at a time, so that an error points to that field's line in the document.
 func (s meshSection) stageCluster(p *settings.Plan, src *settings.Source, current, wanted metadata.Cluster) error {
-	if err := checkCopiesForGoal(wanted, src); err != nil {
+	if err := checkCopiesForZoneSurvival(wanted, src); err != nil {
 		return err
 	}
 	var cc metadata.ClusterChange

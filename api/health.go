@@ -60,10 +60,10 @@ func (s *server) serveMetrics(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// maySeeAllMetrics reports whether the client gets the metrics with the repository patterns of
-// syncs. That requires an administrator, unless the mesh has no accounts. Invalid credentials count
-// as none, because a proxy in front of /metrics may forward its own. A scrape without credentials
-// never waits for the mesh, and is not rate-limited.
+// maySeeAllMetrics reports whether the client may see the unredacted metrics, which include the repository
+// patterns of syncs. That requires an administrator, unless the mesh has no accounts. Invalid credentials are
+// treated as absent, because a proxy in front of /metrics may forward its own credentials. A scrape without
+// credentials never waits for the mesh, and is not rate-limited.
 func (s *server) maySeeAllMetrics(w http.ResponseWriter, r *http.Request) bool {
 	if s.Auth.Open() {
 		return true

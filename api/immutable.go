@@ -27,8 +27,9 @@ func (s *server) checkTagsMutable(repo string, tags ...string) error {
 	return nil
 }
 
-// deleteUnlessImmutable deletes a manifest unless an immutable tag needs it. The delete is
-// conditional on the manifest's own tags, so it also respects one that is pushed concurrently.
+// deleteUnlessImmutable deletes a manifest unless an immutable tag needs it. The delete succeeds only if the
+// manifest's own tags are unchanged since the check, so an immutable tag that is pushed concurrently is
+// protected too.
 func (s *server) deleteUnlessImmutable(ctx context.Context, repo string, d digest.Digest) (everywhere bool, err error) {
 	const maxAttempts = 10
 	for range maxAttempts {

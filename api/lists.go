@@ -77,8 +77,9 @@ type patternClassifier interface {
 	ClassifyPattern(pattern string) (isMirrored, isSynced bool)
 }
 
-// setCachedOnlyHeader tells a mesh behind this one whether the catalog may lack repositories that match
-// pattern. A sync counts only if the sender may list the whole pattern, because its name is private.
+// setCachedOnlyHeader tells a downstream mesh whether the catalog may lack repositories that match pattern,
+// because they are mirrored and not synced. A sync's name is private, so it is taken into account only if the
+// sender may list the whole pattern.
 func (s *server) setCachedOnlyHeader(w http.ResponseWriter, pattern string, isVisible func(repo string) bool) {
 	if classifier, ok := s.Mirror.(patternClassifier); ok {
 		isMirrored, isSynced := classifier.ClassifyPattern(pattern)

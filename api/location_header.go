@@ -9,7 +9,7 @@ import (
 // and host are certain, because some clients require one. Otherwise it uses the bare path, which
 // clients should resolve themselves (RFC 9110, section 10.2.2).
 func (s *server) setLocation(w http.ResponseWriter, r *http.Request, path string) {
-	path = s.keepNamespace(r, path)
+	path = s.appendNamespaceIfNeeded(r, path)
 	if origin, certain := s.Auth.Origin(r); certain {
 		path = origin + path
 	}
@@ -22,6 +22,6 @@ func (s *server) setLocation(w http.ResponseWriter, r *http.Request, path string
 func (s *server) setUploadLocation(w http.ResponseWriter, r *http.Request, path string) {
 	s.setLocation(w, r, path)
 	if origin, certain := s.Auth.Origin(r); !certain && origin != "" {
-		w.Header().Set("Docker-Upload-Location", strings.TrimPrefix(origin, "http:")+s.keepNamespace(r, path))
+		w.Header().Set("Docker-Upload-Location", strings.TrimPrefix(origin, "http:")+s.appendNamespaceIfNeeded(r, path))
 	}
 }

@@ -126,7 +126,7 @@ func (s *server) putManifest(w http.ResponseWriter, r *http.Request) error {
 	if err := s.linkSkippedUploads(r, repo, m); err != nil {
 		return err
 	}
-	isComplete, err := s.confirmImage(r.Context(), repo, m, body)
+	isComplete, err := s.confirmImageInTwoZones(r.Context(), repo, m, body)
 	if err != nil {
 		return err
 	}
@@ -138,7 +138,7 @@ func (s *server) putManifest(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	if !isComplete { // the missing blob may have been linked between the check and the commit
-		if _, err := s.confirmImage(r.Context(), repo, m, body); err != nil {
+		if _, err := s.confirmImageInTwoZones(r.Context(), repo, m, body); err != nil {
 			return err
 		}
 	}

@@ -82,9 +82,9 @@ func (s *server) acceptsTagOn(ctx context.Context, repo string, d digest.Digest)
 	return !s.isMirrored(repo) || s.Mirror.Pushes(repo) == nil && len(s.Mirror.Missing(ctx, repo, d)) == 0
 }
 
-// linkSkippedUploads links the parts of a pushed manifest that repo has only as cached upstream
-// content. The client did not upload them because HEAD found them. They can be blobs, or whole child
-// images of an index.
+// linkSkippedUploads links the parts of a pushed manifest that repo has only as cached upstream content. The
+// client skipped uploading these parts, because its HEAD requests found them. A part can be a blob, or a
+// whole child image of an index.
 func (s *server) linkSkippedUploads(r *http.Request, repo string, m oci.Manifest) error {
 	if !s.isMirrored(repo) {
 		return nil
@@ -145,7 +145,8 @@ func paginate[T any](all []T, p metadata.Page, key func(T) string) (l metadata.L
 	return l
 }
 
-// listMirroredTags is the equivalent of Catalog.Tags for a mirrored repository.
+// listMirroredTags returns one page of the tags of a mirrored repository, and passes any warning from the
+// mirror on in a response header.
 func (s *server) listMirroredTags(w http.ResponseWriter, r *http.Request, repo string, p metadata.Page) (l metadata.List[string], err error) {
 	all, warning, err := s.Mirror.Tags(r.Context(), repo)
 	if err != nil {
@@ -157,7 +158,9 @@ func (s *server) listMirroredTags(w http.ResponseWriter, r *http.Request, repo s
 	return paginate(all, p, func(tag string) string { return tag }), nil
 }
 
-// listMirroredReferrers is the equivalent of Catalog.Referrers for a mirrored repository.
+// listMirroredReferrers returns one page of subject's referrers in a mirrored repository, sorted by digest
+// and filtered by artifactType unless that is empty. It passes any warning from the mirror on in a response
+// header.
 func (s *server) listMirroredReferrers(w http.ResponseWriter, r *http.Request, repo string, subject digest.Digest, artifactType string, p metadata.Page) (l metadata.List[v1.Descriptor], err error) {
 	list, warning, err := s.Mirror.Referrers(r.Context(), repo, subject)
 	if err != nil {

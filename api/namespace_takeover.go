@@ -24,9 +24,9 @@ func (s *server) takenOverName(host, name string) (repo string, ok bool) {
 	return "", false
 }
 
-// takenOverHost returns the registry that r is addressed to, if that was taken over, and otherwise "".
-// The ns parameter wins over the Host header, which counts only in the registry API: the admin API
-// and the web pages show and take local names.
+// takenOverHost returns the host that r is addressed to if the mesh has taken that registry over, and
+// otherwise "". The ns parameter takes precedence over the Host header. The header counts only in the
+// registry API, because the admin API and the web pages use local names.
 func (s *server) takenOverHost(r *http.Request) string {
 	host := namespaceParam(r)
 	if s.isRegistryName(host) {
@@ -41,8 +41,8 @@ func (s *server) takenOverHost(r *http.Request) string {
 	return host
 }
 
-// resolveTakenOver returns the local name of a repository that r names, in its path or as the source
-// of a mount, if it belongs to a registry that was taken over.
+// resolveTakenOver returns the local name of a repository that belongs to a registry which the mesh has taken
+// over, and false for any other repository. name comes from r's path, or is the source of a mount.
 func (s *server) resolveTakenOver(r *http.Request, name string) (repo string, ok bool) {
 	host := s.takenOverHost(r)
 	if host == "" && namespaceParam(r) != "" {
@@ -65,9 +65,10 @@ func (s *server) takenOverPrefix(r *http.Request) string {
 	return prefix
 }
 
-// keepNamespace adds r's ns parameter to a path with a local name, if the Host header alone would
-// lead to another repository.
-func (s *server) keepNamespace(r *http.Request, path string) string {
+// appendNamespaceIfNeeded appends r's ns parameter to path, which contains a local repository name, if r's
+// Host header names a registry that was taken over. Without the parameter, the path would resolve to another
+// repository.
+func (s *server) appendNamespaceIfNeeded(r *http.Request, path string) string {
 	if registry := namespaceParam(r); registry != "" {
 		if _, ok := s.takenOverName(r.Host, ""); ok {
 			return path + "?ns=" + url.QueryEscape(registry)

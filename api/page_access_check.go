@@ -13,8 +13,8 @@ func readCheckQuery(r *http.Request) (who, what string) {
 	return truncateForLog(strings.TrimSpace(query.Get("who"))), truncateForLog(strings.TrimSpace(query.Get("what")))
 }
 
-// answerAccessCheck returns what an account may do to a repository, or why the sender cannot be told.
-// An empty account is a client without one. It returns nil if the form names no repository.
+// answerAccessCheck returns the actions that account may perform on repo, or the reason why the check was
+// refused. An empty account means an anonymous client. The result is nil if repo is empty.
 func (s *server) answerAccessCheck(r *http.Request, account, repo string) *web.Answer {
 	if repo == "" {
 		return nil
@@ -22,7 +22,7 @@ func (s *server) answerAccessCheck(r *http.Request, account, repo string) *web.A
 	if account == "" {
 		account = "anonymous"
 	}
-	check, err := s.checkAccess(r, account, repo)
+	check, err := s.explainAccess(r, account, repo)
 	if err != nil {
 		return &web.Answer{Why: toClientError(err).Message}
 	}

@@ -42,6 +42,6 @@ func (s *server) handlePasswordForm(w http.ResponseWriter, r *http.Request) erro
 	state.principal = auth.Principal{} // the page's header must not show the session that has just ended
 	return s.writeOutcome(w, r, web.Outcome{
 		Heading: "Your password was changed", Message: "Log in again with the new password, here and in your clients.",
-		Warnings: warnUnlessEverywhere(everywhere),
+		Warnings: warningsIfNotAllApplied(everywhere),
 	})
 }

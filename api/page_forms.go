@@ -24,9 +24,9 @@ type viewBuilder func(*http.Request) (web.View, error)
 // writeOutcome.
 type formHandlers map[string]handler
 
-// pageWithForms returns the handlers of a page whose forms are posted to the page's own URL. Forms
-// need no state on a node, so any node accepts them. dispatch has already refused those from other
-// sites. If a form is refused, the page is shown again with the reason.
+// pageWithForms returns the handlers of a page whose forms are posted to the page's own URL. Forms need no
+// server-side state, so any node accepts them. Cross-site submissions have already been refused by dispatch.
+// If a form is refused, the page is shown again with the reason.
 func (s *server) pageWithForms(buildView viewBuilder, forms formHandlers) methodHandlers {
 	servePage := func(w http.ResponseWriter, r *http.Request) error {
 		view, err := buildView(r)
@@ -118,8 +118,8 @@ func rebuildPageOfRefusedForm(r *http.Request, reason string) web.View {
 	return view
 }
 
-// warnUnlessEverywhere returns a warning if a live node has not applied a stored change.
-func warnUnlessEverywhere(everywhere bool) []string {
+// warningsIfNotAllApplied returns a warning if a live node has not applied a stored change.
+func warningsIfNotAllApplied(everywhere bool) []string {
 	if everywhere {
 		return nil
 	}

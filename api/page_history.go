@@ -92,13 +92,13 @@ func (s *server) listRecentTags(r *http.Request) (shown []web.Latest) {
 			images = append(images, ImageID{c.Repository, c.Digest})
 		}
 	}
-	s.addZoneCoverage(r, shown, images)
+	s.fillBytesHeldPerZone(r, shown, images)
 	return shown
 }
 
-// addZoneCoverage adds how much of each image every zone holds. It skips images that the client may
-// not pull.
-func (s *server) addZoneCoverage(r *http.Request, shown []web.Latest, images []ImageID) {
+// fillBytesHeldPerZone records in shown[i] how much of images[i] each zone holds. It skips images that the
+// client may not pull.
+func (s *server) fillBytesHeldPerZone(r *http.Request, shown []web.Latest, images []ImageID) {
 	if s.Latest == nil {
 		return
 	}

@@ -47,8 +47,8 @@ func matchImagePath(withReference bool) mux.MatcherFunc {
 	}
 }
 
-// serveImagePage handles GET /images/NAME:TAG and /images/NAME@DIGEST, with ?platform=. A short digest
-// redirects to the whole one.
+// serveImagePage handles GET /images/NAME:TAG and /images/NAME@DIGEST, with ?platform=. A request with an
+// abbreviated digest is redirected to the full digest.
 func (s *server) serveImagePage(w http.ResponseWriter, r *http.Request) error {
 	repo := mux.Vars(r)["name"]
 	text := mux.Vars(r)["reference"]

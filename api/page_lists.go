@@ -24,8 +24,9 @@ const (
 	maxSortedManifests = 30_000
 )
 
-// parseListOrder reads the parameters sort and skip. The first of orders is the default, which has its
-// own parameters for further pages. Links to other orders keep the parameters in kept.
+// parseListOrder reads the query parameters sort and skip. orders lists the valid sort orders. The first is
+// the default, and is paginated with parameters other than skip. kept holds the query parameters that links
+// to other orders must preserve.
 func parseListOrder(r *http.Request, kept url.Values, orders ...string) (order web.Order, skip int, err error) {
 	q := r.URL.Query()
 	order = web.Order{By: orders[0], Path: r.URL.Path, Query: kept}
@@ -62,8 +63,8 @@ func (s *server) newSummaryCache() *summaryCache {
 	return &summaryCache{inspector: s.inspector, known: map[ImageID]admin.TagInfo{}}
 }
 
-// fill adds the size, platforms, kind and signature mark to a tag.
-func (c *summaryCache) fill(r *http.Request, repo string, tag *admin.TagInfo) {
+// fillTagSummary adds the size, platforms, kind and signature mark to a tag.
+func (c *summaryCache) fillTagSummary(r *http.Request, repo string, tag *admin.TagInfo) {
 	id := ImageID{repo, tag.Digest}
 	info, ok := c.known[id]
 	if !ok {
@@ -97,7 +98,7 @@ func (s *server) serveImagesPage(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	if q.digest != "" {
-		if view.Matches, err = s.findDigest(r, q.digest, isVisible); err != nil {
+		if view.Matches, err = s.findReposWithDigestPrefix(r, q.digest, isVisible); err != nil {
 			return err
 		}
 	}
@@ -105,7 +106,7 @@ func (s *server) serveImagesPage(w http.ResponseWriter, r *http.Request) error {
 		return redirectSeeOther(w, "/images/"+view.Matches[0].Repository+"@"+view.Matches[0].Digest)
 	}
 	view.Searched, view.IsPattern, view.IsDigest = q.name, strings.Contains(q.name, "*"), q.digest == q.name && q.name != ""
-	matches := q.matchesName()
+	matches := q.repositoryFilter()
 	if err := s.addRepositoryRows(&view, r, func(repo string) bool { return matches(repo) && isVisible(repo) }); err != nil {
 		return err
 	}
@@ -122,7 +123,7 @@ func (s *server) addRepositoryRows(view *web.Images, r *http.Request, match func
 		return err
 	}
 	skip := 0
-	if view.Order, skip, err = parseListOrder(r, nonEmptyValues("q", view.Query), inspect.ByName, inspect.ByPushed, inspect.BySize, inspect.ByTags); err != nil {
+	if view.Order, skip, err = parseListOrder(r, queryFromNonEmptyPairs("q", view.Query), inspect.ByName, inspect.ByPushed, inspect.BySize, inspect.ByTags); err != nil {
 		return err
 	}
 	isSorted := view.Order.By != inspect.ByName
@@ -142,7 +143,7 @@ func (s *server) addRepositoryRows(view *web.Images, r *http.Request, match func
 		}
 		newest := toTagInfo(r, one.Newest)
 		if one.Tags > 0 && view.Order.By == inspect.BySize {
-			summaries.fill(r, one.Name, &newest)
+			summaries.fillTagSummary(r, one.Name, &newest)
 		}
 		rows = append(rows, admin.ImageSummary{Repository: one.Name, Tags: one.Tags, AttachmentTags: one.AttachmentTags, Newest: &newest})
 	}
@@ -156,7 +157,7 @@ func (s *server) addRepositoryRows(view *web.Images, r *http.Request, match func
 	for _, one := range rows {
 		row := web.Listed{Name: one.Repository, Tags: one.Tags - one.AttachmentTags}
 		if row.Tags > 0 {
-			summaries.fill(r, one.Repository, one.Newest)
+			summaries.fillTagSummary(r, one.Repository, one.Newest)
 			row.Newest = toTagView(*one.Newest)
 		}
 		view.Repositories = append(view.Repositories, row)
@@ -164,8 +165,9 @@ func (s *server) addRepositoryRows(view *web.Images, r *http.Request, match func
 	return nil
 }
 
-// nonEmptyValues returns the query parameters for pairs of names and values, without the empty ones.
-func nonEmptyValues(pairs ...string) url.Values {
+// queryFromNonEmptyPairs builds query parameters from alternating names and values, and omits the pairs whose
+// value is empty.
+func queryFromNonEmptyPairs(pairs ...string) url.Values {
 	values := url.Values{}
 	for pair := range slices.Chunk(pairs, 2) {
 		if pair[1] != "" {
@@ -175,9 +177,9 @@ func nonEmptyValues(pairs ...string) url.Values {
 	return values
 }
 
-// serveRepositoryPage handles GET /images/NAME?tag=&all=&set=&last=&sort=&skip=. It lists the tags that
-// contain tag, newest first unless sort is set. last and set are the name and time of the last tag on the
-// previous page. The tags of attachments are listed only with all.
+// serveRepositoryPage handles GET /images/NAME?tag=&all=&set=&last=&sort=&skip=. It lists the tags whose
+// names contain the "tag" parameter, newest first unless "sort" is given. "last" and "set" are the name and
+// time of the last tag on the previous page. The tags of attachments are listed only if "all" is given.
 func (s *server) serveRepositoryPage(w http.ResponseWriter, r *http.Request) error {
 	repo, q := mux.Vars(r)["name"], r.URL.Query()
 	view := web.Repository{Frame: s.newPageFrame(r, repo), Name: repo, Filter: truncateForLog(strings.TrimSpace(q.Get("tag"))), ShowsAll: q.Get("all") != ""}
@@ -185,7 +187,7 @@ func (s *server) serveRepositoryPage(w http.ResponseWriter, r *http.Request) err
 	if err := s.addTagRows(&view, r); err != nil {
 		return err
 	}
-	view.Reasons = s.explainTagRows(view)
+	view.Reasons = s.explainRetentionOfTagRows(view)
 	s.addRepositorySpace(&view, r)
 	if view.Order.By == inspect.ByPushed { // the other orders read too much to repeat
 		view.Every = localRefreshSeconds
@@ -201,7 +203,7 @@ func (s *server) serveRepositoryPage(w http.ResponseWriter, r *http.Request) err
 // addTagRows adds one page of the tags that match the view's filter, in the requested order.
 func (s *server) addTagRows(view *web.Repository, r *http.Request) (err error) {
 	q, skip := r.URL.Query(), 0
-	if view.Order, skip, err = parseListOrder(r, nonEmptyValues("tag", view.Filter, "all", truncateForLog(q.Get("all"))), inspect.ByPushed, inspect.ByName, inspect.BySize); err != nil {
+	if view.Order, skip, err = parseListOrder(r, queryFromNonEmptyPairs("tag", view.Filter, "all", truncateForLog(q.Get("all"))), inspect.ByPushed, inspect.ByName, inspect.BySize); err != nil {
 		return err
 	}
 	after, n, isSorted := metadata.TagDetails{Name: q.Get("last")}, rowsPerPage, view.Order.By != inspect.ByPushed
@@ -235,7 +237,7 @@ func (s *server) addTagRows(view *web.Repository, r *http.Request) (err error) {
 			if summaries.manifestsRead > maxSortedManifests {
 				break
 			}
-			summaries.fill(r, view.Name, &row)
+			summaries.fillTagSummary(r, view.Name, &row)
 		}
 		rows = append(rows, row)
 	}
@@ -247,10 +249,10 @@ func (s *server) addTagRows(view *web.Repository, r *http.Request) (err error) {
 		rows, view.More = cutSortedPage(rows, view.Order, skip)
 	} else if tags.More {
 		end := rows[len(rows)-1]
-		view.More = "/images/" + view.Name + "?" + nonEmptyValues("last", end.Tag, "set", strconv.FormatInt(end.Set.UnixNano(), 10), "tag", view.Filter, "all", view.Order.Query.Get("all")).Encode()
+		view.More = "/images/" + view.Name + "?" + queryFromNonEmptyPairs("last", end.Tag, "set", strconv.FormatInt(end.Set.UnixNano(), 10), "tag", view.Filter, "all", view.Order.Query.Get("all")).Encode()
 	}
 	for _, row := range rows {
-		summaries.fill(r, view.Name, &row)
+		summaries.fillTagSummary(r, view.Name, &row)
 		view.Tags = append(view.Tags, toTagView(row))
 	}
 	return nil

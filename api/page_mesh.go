@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/web"
 )
 
-// serveAccessPage handles GET /access?who=&what=. It shows the accounts and the access policy, and
-// checks what the account who may do to the repository what.
+// serveAccessPage handles GET /access?who=&what=. It shows the accounts and the access policy, and the rights
+// of the account named by "who" on the repository named by "what".
 func (s *server) serveAccessPage(w http.ResponseWriter, r *http.Request) error {
 	view := web.Access{Frame: s.newPageFrame(r, "Access")}
 	view.Who, view.What = readCheckQuery(r)

@@ -19,13 +19,13 @@ func (s *server) serveRetentionPage(w http.ResponseWriter, r *http.Request) erro
 	return s.pages.Write(w, http.StatusOK, view)
 }
 
-// explainTagRows returns why the tags on the page of a repository stay or go.
-func (s *server) explainTagRows(view web.Repository) web.TagReasons {
+// explainRetentionOfTagRows returns why retention keeps or removes each tag that the repository page lists.
+func (s *server) explainRetentionOfTagRows(view web.Repository) web.TagReasons {
 	var tags []metadata.TagDetails
 	for _, row := range view.Tags {
 		if tag, err := s.Catalog.TagHere(view.Name, row.Name); err == nil && tag.Name != "" {
 			tags = append(tags, tag)
 		}
 	}
-	return s.explainTags(view.Name, tags...)
+	return s.explainTagRetention(view.Name, tags...)
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/web"
 )
 
-// newRobotList returns the list of a team's robots, or for "" of those without a team, still without
-// its rows. It keeps the input of a refused form.
+// newRobotList returns the view of a team's robot list, whose rows the caller fills in. An empty team means
+// the robots that belong to no team. If a submitted form was refused, its input is shown again.
 func (s *server) newRobotList(r *http.Request, team string) web.RobotList {
 	list := web.RobotList{
 		Path: pathOfTeamPage(team), MayChange: s.managerFor(r).AllowTeam(auth.Admin, team) == nil,
@@ -33,7 +33,7 @@ func (s *server) newRobotList(r *http.Request, team string) web.RobotList {
 func (s *server) buildRobotView(r *http.Request) (web.View, error) {
 	// The version is read first, so that a form never has a newer one than the page that it is on.
 	version := s.Auth.AccountVersion(mux.Vars(r)["account"])
-	robot, err := s.findRobotOfPage(r, auth.Audit)
+	robot, err := s.authorizeAndFindRobot(r, auth.Audit)
 	if err != nil {
 		return nil, err
 	}
@@ -45,9 +45,9 @@ func (s *server) buildRobotView(r *http.Request) (web.View, error) {
 	return view, nil
 }
 
-// findRobotOfPage returns the robot in the path, if the sender has act for its team. A refusal does
-// not reveal whether the robot exists.
-func (s *server) findRobotOfPage(r *http.Request, act auth.Action) (admin.Account, error) {
+// authorizeAndFindRobot returns the robot named in the URL path, if the client may perform act on the robot's
+// team. A refusal does not reveal whether the robot exists.
+func (s *server) authorizeAndFindRobot(r *http.Request, act auth.Action) (admin.Account, error) {
 	manager, name := s.managerFor(r), mux.Vars(r)["account"]
 	if err := manager.AllowTeam(act, auth.TeamOfRobot(name)); err != nil {
 		return admin.Account{}, err
@@ -76,7 +76,8 @@ func readDurationField(r *http.Request, field string) (time.Duration, error) {
 	return d, nil
 }
 
-// readExpiryField returns the end of the form's lifetime. It is zero for "forever", and for an empty field.
+// readExpiryField converts the form's lifetime field to an expiry time, counted from now. expires is zero if
+// the field is empty or "forever".
 func readExpiryField(r *http.Request) (expires time.Time, isForever bool, err error) {
 	if r.PostForm.Get("lifetime") == "forever" {
 		return time.Time{}, true, nil
@@ -88,8 +89,8 @@ func readExpiryField(r *http.Request) (expires time.Time, isForever bool, err er
 	return expires, false, err
 }
 
-// handleAddRobotForm adds a robot to the team in the path, if there is one. A reload makes no second
-// secret, because the name is then taken.
+// handleAddRobotForm creates a robot, which belongs to a team if the URL path names one. Reloading the page
+// does not create a second secret, because the robot's name is taken by then.
 func (s *server) handleAddRobotForm(w http.ResponseWriter, r *http.Request) error {
 	team, name := mux.Vars(r)["team"], strings.TrimSpace(r.PostForm.Get("name"))
 	if team != "" {
@@ -107,7 +108,7 @@ func (s *server) handleAddRobotForm(w http.ResponseWriter, r *http.Request) erro
 	if err != nil {
 		return err
 	}
-	outcome := s.newSecretOutcome(r, "The robot "+name+" was added", made)
+	outcome := s.buildNewSecretPage(r, "The robot "+name+" was added", made)
 	if made.Account.Admin {
 		outcome.Warnings = append(outcome.Warnings, "It is the first account of the mesh, so it is an administrator.")
 	} else {
@@ -132,7 +133,7 @@ func (s *server) handleRotateRobotForm(w http.ResponseWriter, r *http.Request) (
 	if err != nil {
 		return err
 	}
-	outcome := s.newSecretOutcome(r, name+" has a new secret", made)
+	outcome := s.buildNewSecretPage(r, name+" has a new secret", made)
 	if until := made.Account.OldSecretExpires; until.IsZero() {
 		outcome.Message += " The old secret has stopped working."
 	} else {
@@ -143,11 +144,11 @@ func (s *server) handleRotateRobotForm(w http.ResponseWriter, r *http.Request) (
 	return s.writeOutcome(w, r, outcome)
 }
 
-// newSecretOutcome returns the page that shows a robot's secret and its expiry.
-func (s *server) newSecretOutcome(r *http.Request, heading string, made admin.MadeAccount) web.Outcome {
+// buildNewSecretPage returns the page that shows a robot's secret and its expiry.
+func (s *server) buildNewSecretPage(r *http.Request, heading string, made admin.MadeAccount) web.Outcome {
 	_, host := s.clientSchemeAndHost(r)
 	outcome := web.Outcome{
-		Heading: heading, Message: "It does not expire.", Secret: made.Secret, Warnings: warnUnlessEverywhere(made.Everywhere),
+		Heading: heading, Message: "It does not expire.", Secret: made.Secret, Warnings: warningsIfNotAllApplied(made.Everywhere),
 		Commands: []string{"docker login -u " + made.Account.Name + " " + host},
 	}
 	if !made.Account.Expires.IsZero() {
@@ -156,19 +157,20 @@ func (s *server) newSecretOutcome(r *http.Request, heading string, made admin.Ma
 	return outcome
 }
 
-// handleRevokeOldSecretsForm ends the secrets that rotations of the robot in the path have kept.
+// handleRevokeOldSecretsForm revokes the old secrets that earlier rotations left valid for the robot named in
+// the URL path.
 func (s *server) handleRevokeOldSecretsForm(w http.ResponseWriter, r *http.Request) error {
 	name := mux.Vars(r)["account"]
 	done, err := s.managerFor(r).EndOldSecrets(contextOfSingleUseForm(r, name), name)
 	if err != nil {
 		return err
 	}
-	return s.writeOutcome(w, r, web.Outcome{Heading: "The old secret was revoked", Message: "Only the newest secret of " + name + " works now.", Warnings: warnUnlessEverywhere(done.Everywhere)})
+	return s.writeOutcome(w, r, web.Outcome{Heading: "The old secret was revoked", Message: "Only the newest secret of " + name + " works now.", Warnings: warningsIfNotAllApplied(done.Everywhere)})
 }
 
 // handleRemoveRobotForm removes the robot in the path.
 func (s *server) handleRemoveRobotForm(w http.ResponseWriter, r *http.Request) error {
-	robot, err := s.findRobotOfPage(r, auth.Admin) // Remove would also accept a user
+	robot, err := s.authorizeAndFindRobot(r, auth.Admin) // Remove would also accept a user
 	if err != nil {
 		return err
 	}
@@ -179,7 +181,7 @@ func (s *server) handleRemoveRobotForm(w http.ResponseWriter, r *http.Request) e
 	if err != nil {
 		return err
 	}
-	outcome := web.Outcome{Heading: "The robot " + robot.Name + " was removed", Warnings: warnUnlessEverywhere(done.Everywhere), Back: pathOfTeamPage(robot.Team)}
+	outcome := web.Outcome{Heading: "The robot " + robot.Name + " was removed", Warnings: warningsIfNotAllApplied(done.Everywhere), Back: pathOfTeamPage(robot.Team)}
 	for _, rule := range done.Rules {
 		outcome.Warnings = append(outcome.Warnings, "A rule still names it, and will apply to a new robot of that name: "+rule)
 	}

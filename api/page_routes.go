@@ -40,7 +40,7 @@ func (s *server) addPageRoutes(m *mux.Router) {
 	}
 	m.Path("/web/{file:[a-z.]+}").Handler(s.wrapEndpoint(webFileRoute, methodHandlers{"GET": s.serveStaticFile}))
 	m.MatcherFunc(matchImagePath(true)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.Pull, s.serveImagePage)}))
-	m.MatcherFunc(matchImagePath(false)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.withPrefixRedirect(s.requireAction(auth.List, s.serveRepositoryPage))}))
+	m.MatcherFunc(matchImagePath(false)).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.withRedirectToNestedRepos(s.requireAction(auth.List, s.serveRepositoryPage))}))
 	// A browser that saves a link does not ask for HTML.
 	m.Path("/download").MatcherFunc(setVarsFromQuery).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.Pull, s.getImageFile)}))
 	m.Path("/sites/{site}").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAdminUnlessOpen(s.requireFleet(s.serveSitePage))}))
@@ -69,7 +69,7 @@ func (s *server) addPageRoutes(m *mux.Router) {
 	for path, on := range map[string]methodHandlers{
 		teamsPagePath: s.pageWithForms(s.buildTeamsView, formHandlers{"add-robot": s.handleAddRobotForm}),
 		teamsPagePath + "/{team}": s.pageWithForms(s.buildTeamView, formHandlers{
-			"add-robot": s.handleAddRobotForm, "save-rule": s.handleRuleForm(saveRule),
+			"add-robot": s.handleAddRobotForm, "save-rule": s.handleRuleForm(replaceOrAppendRule),
 			"remove-rule": s.handleRuleForm(removeRule), "move-rule-up": s.handleRuleForm(moveRuleUp),
 		}),
 		"/robots/{account}": s.pageWithForms(s.buildRobotView, formHandlers{

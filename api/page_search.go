@@ -29,8 +29,9 @@ type searchQuery struct {
 	digest string // a digest or its prefix, if the text may be one without a repository
 }
 
-// parseSearchQuery accepts a part of a name, a pattern, a reference, a digest, or a command or a line of
-// output that contains one. Any other text is a part of a name.
+// parseSearchQuery interprets text as a repository pattern, an image reference or a digest, which may be
+// embedded in a pasted command or line of output. Any other text is treated as a substring of a repository
+// name.
 func (s *server) parseSearchQuery(r *http.Request, text string) (q searchQuery) {
 	text = extractImageReference(text)
 	lower := strings.ToLower(strings.TrimPrefix(text, "@"))
@@ -77,7 +78,7 @@ func extractImageReference(text string) (reference string) {
 		if _, rest, ok := strings.Cut(word, "://"); ok {
 			word = rest
 		}
-		if rank := rankReference(word); rank > best || rank == 0 && best == 0 { // a command ends with its image
+		if rank := scoreAsImageReference(word); rank > best || rank == 0 && best == 0 { // a command ends with its image
 			reference, best = word, rank
 		}
 	}
@@ -87,9 +88,9 @@ func extractImageReference(text string) (reference string) {
 	return reference
 }
 
-// rankReference returns a higher number the more word looks like a reference. A time of day, as in the
-// rows of the commands' tables, does not look like one.
-func rankReference(word string) int {
+// scoreAsImageReference rates how much word looks like an image reference; a higher score is a better match.
+// A time of day, which appears in the commands' table output, gets the lowest score.
+func scoreAsImageReference(word string) int {
 	switch {
 	case strings.Trim(word, "0123456789:") == "" && strings.Contains(word, ":"), word == "":
 		return -1
@@ -101,8 +102,9 @@ func rankReference(word string) int {
 	return 0
 }
 
-// trimRegistryHost removes a host from the start of name. A mesh has host names that it does not know,
-// and repositories may be named like hosts, so the repositories that exist decide.
+// trimRegistryHost removes a leading registry host from name. The mesh does not know all of its own host
+// names, and a repository name may start with something that looks like a host, so ambiguous cases are
+// decided by which repository exists.
 func (s *server) trimRegistryHost(r *http.Request, name string) string {
 	host, rest, found := strings.Cut(name, "/")
 	if !found || host != "localhost" && !strings.ContainsAny(host, ".:") {
@@ -134,17 +136,18 @@ func (s *server) isKnownRepository(r *http.Request, name string) bool {
 	return err == nil
 }
 
-// matchesName returns a filter for the repositories that contain the name, or that match it as a pattern.
-func (q searchQuery) matchesName() func(repo string) bool {
+// repositoryFilter returns a filter that accepts the repositories whose names contain q.name, or match q.name
+// if it is a pattern.
+func (q searchQuery) repositoryFilter() func(repo string) bool {
 	if pattern, err := oci.ParsePattern(q.name); err == nil && strings.Contains(q.name, "*") {
 		return func(repo string) bool { return pattern.Match(oci.Components(repo)) }
 	}
 	return func(repo string) bool { return strings.Contains(repo, q.name) }
 }
 
-// findDigest returns the visible repositories that have a manifest or a blob with the digest prefix. A
+// findReposWithDigestPrefix returns the visible repositories that have a manifest or a blob with the digest prefix. A
 // malformed prefix matches nothing.
-func (s *server) findDigest(r *http.Request, prefix string, isVisible func(repo string) bool) (found []web.DigestMatch, err error) {
+func (s *server) findReposWithDigestPrefix(r *http.Request, prefix string, isVisible func(repo string) bool) (found []web.DigestMatch, err error) {
 	repos, err := s.Catalog.Repositories(r.Context(), metadata.Page{N: maxSearchedRepositories}, isVisible)
 	if err != nil {
 		return nil, err
@@ -162,8 +165,8 @@ func (s *server) findDigest(r *http.Request, prefix string, isVisible func(repo 
 	return found, nil
 }
 
-// expandShortDigest returns the manifest of the request's repository that prefix stands for. That
-// reveals digests, so it needs the permission to list.
+// expandShortDigest returns the full digest of the manifest in the request's repository whose digest starts
+// with prefix. The client needs the permission to list, because the result reveals digests.
 func (s *server) expandShortDigest(w http.ResponseWriter, r *http.Request, prefix string) (digest.Digest, error) {
 	repo := mux.Vars(r)["name"]
 	if err := s.Auth.Allow(requestStateFrom(r).principal, repo, auth.List); err != nil {
@@ -172,10 +175,10 @@ func (s *server) expandShortDigest(w http.ResponseWriter, r *http.Request, prefi
 	return s.Catalog.ExpandDigestHere(repo, prefix)
 }
 
-// withPrefixRedirect sends a request for a repository that does not exist to the repositories below its
-// name, if the sender may see any. A refusal is treated alike, because a rule for team/* does not cover
-// team.
-func (s *server) withPrefixRedirect(h handler) handler {
+// withRedirectToNestedRepos redirects a request for an unknown repository NAME to a search for NAME/**, if
+// the client may see any repository there. A denied request is redirected in the same way, because an access
+// rule for team/* does not cover team itself.
+func (s *server) withRedirectToNestedRepos(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		err := h(w, r)
 		if !errors.Is(err, oci.ErrNameUnknown) && !errors.Is(err, oci.ErrDenied) {

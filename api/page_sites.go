@@ -31,7 +31,8 @@ func (s *server) serveSitesPage(w http.ResponseWriter, r *http.Request) error {
 	return s.pages.Write(w, http.StatusOK, view)
 }
 
-// newSiteQuery translates the form of the list. A name without "*" is a part of a name.
+// newSiteQuery converts the filter form of the sites page to a query. A name without "*" matches as a
+// substring.
 func newSiteQuery(filter web.SiteFilter) admin.SiteQuery {
 	query := admin.SiteQuery{States: strings.Fields(filter.State), After: filter.After}
 	query.Labels = strings.Fields(strings.ReplaceAll(filter.Labels, ",", " "))

@@ -67,8 +67,8 @@ func (s *server) serveUntaggedPage(w http.ResponseWriter, r *http.Request) error
 // spaceSummaryTimeout keeps the scan of a very large repository from delaying its list of tags.
 const spaceSummaryTimeout = 500 * time.Millisecond
 
-// addRepositorySpace adds the summary of the space to the page of a repository. After an error, the
-// page has only the link to the details.
+// addRepositorySpace adds the repository's storage usage to its page. If the usage cannot be read, the page
+// shows only the link to the details.
 func (s *server) addRepositorySpace(view *web.Repository, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), spaceSummaryTimeout)
 	defer cancel()

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/web"
 )
 
-// ssoLink returns the URL at which a login through the identity provider starts. The browser must get the
-// attempt's cookie from the host to which the provider sends it back.
+// ssoLink returns the URL that starts a login through the identity provider. The browser must receive the
+// login attempt's cookie from the same host that the provider later redirects to.
 func (s *server) ssoLink(r *http.Request, returnPath string) string {
 	link := auth.SSOPath + "?" + url.Values{"to": {returnPath}}.Encode()
 	if origin, _ := s.Auth.Origin(r); origin == s.Auth.PublicURL() {
@@ -19,8 +19,8 @@ func (s *server) ssoLink(r *http.Request, returnPath string) string {
 	return link
 }
 
-// beginSSO handles GET /login/sso?to=. It is a link and not a form, because the pages' content security
-// policy keeps forms from leading to other sites.
+// beginSSO handles GET /login/sso?to=, and redirects to the identity provider. The login starts from a link,
+// because the pages' content security policy forbids forms that lead to other sites.
 func (s *server) beginSSO(w http.ResponseWriter, r *http.Request) error {
 	if err := s.syncAndTreatAsAnonymous(requestStateFrom(r), w, r, "login", false); err != nil {
 		return err
@@ -61,7 +61,7 @@ func (s *server) handleIssuePasswordForm(w http.ResponseWriter, r *http.Request)
 	}
 	_, host := s.clientSchemeAndHost(r)
 	return s.writeOutcome(w, r, web.Outcome{
-		Heading: "Your new password", Secret: password, Warnings: warnUnlessEverywhere(everywhere),
+		Heading: "Your new password", Secret: password, Warnings: warningsIfNotAllApplied(everywhere),
 		Message:  "It works as long as your account does. Log in here at least every 30 days to keep it valid.",
 		Commands: []string{"docker login -u " + state.accountName + " " + host},
 	})
@@ -74,7 +74,7 @@ func (s *server) handleRevokePasswordForm(w http.ResponseWriter, r *http.Request
 	case err != nil:
 		return err
 	case !everywhere:
-		return s.writeOutcome(w, r, web.Outcome{Heading: "The password was revoked", Warnings: warnUnlessEverywhere(everywhere)})
+		return s.writeOutcome(w, r, web.Outcome{Heading: "The password was revoked", Warnings: warningsIfNotAllApplied(everywhere)})
 	}
 	return redirectSeeOther(w, accountPath)
 }
@@ -86,7 +86,8 @@ func auditPasswordLabel(r *http.Request) string {
 	return label
 }
 
-// describeSSOAccount returns nil unless the account that is logged in is one of the identity provider.
+// describeSSOAccount returns the single sign-on details of the logged-in account, or nil if the account does
+// not come from the identity provider.
 func (s *server) describeSSOAccount(r *http.Request) *web.SSOAccount {
 	details := s.Auth.DescribeSSOAccount(requestStateFrom(r).principal)
 	if details == nil {

@@ -41,8 +41,8 @@ func (s *server) buildTeamsView(r *http.Request) (web.View, error) {
 	return view, nil
 }
 
-// findTeamOfPage returns the team in the path, if the sender has act for it.
-func (s *server) findTeamOfPage(r *http.Request, act auth.Action) (admin.Team, error) {
+// authorizeAndFindTeam returns the team named in the URL path, if the client may perform act on that team.
+func (s *server) authorizeAndFindTeam(r *http.Request, act auth.Action) (admin.Team, error) {
 	manager, name := s.managerFor(r), mux.Vars(r)["team"]
 	if err := manager.AllowTeam(act, name); err != nil {
 		return admin.Team{}, err
@@ -61,7 +61,7 @@ func (s *server) findTeamOfPage(r *http.Request, act auth.Action) (admin.Team, e
 // buildTeamView collects the data of GET /teams/NAME?who=&what=&rule=. rule is the number of a rule
 // to edit.
 func (s *server) buildTeamView(r *http.Request) (web.View, error) {
-	team, err := s.findTeamOfPage(r, auth.Audit)
+	team, err := s.authorizeAndFindTeam(r, auth.Audit)
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +96,8 @@ func parseRuleIndex(number string, rules []admin.TeamRule) (int, error) {
 	return n - 1, nil
 }
 
-// joinListField is the inverse of splitListField.
+// joinListField joins entries with commas for a form field. An entry that contains a comma or a quote is
+// quoted as in CSV, so that splitListField can parse the result.
 func joinListField(entries []string) string {
 	entries = slices.Clone(entries)
 	for i, entry := range entries {
@@ -107,7 +108,7 @@ func joinListField(entries []string) string {
 	return strings.Join(entries, ", ")
 }
 
-// splitListField splits text at commas. It is read as CSV, because the name of a group can contain one.
+// splitListField splits text at commas. It parses text as CSV, because a group name can contain a comma.
 func splitListField(text string) (entries []string, err error) {
 	reader := csv.NewReader(strings.NewReader(strings.TrimSpace(text)))
 	reader.TrimLeadingSpace, reader.FieldsPerRecord = true, -1
@@ -126,8 +127,9 @@ func splitListField(text string) (entries []string, err error) {
 // ruleEdit returns a team's rules as the submitted form changes them. It may modify its argument.
 type ruleEdit func(r *http.Request, rules []admin.TeamRule) ([]admin.TeamRule, error)
 
-// saveRule replaces the rule that the form names, or else appends one.
-func saveRule(r *http.Request, rules []admin.TeamRule) (_ []admin.TeamRule, err error) {
+// replaceOrAppendRule returns rules with the rule from the submitted form. The new rule replaces the rule
+// whose number the form gives, or is appended if the form gives no number.
+func replaceOrAppendRule(r *http.Request, rules []admin.TeamRule) (_ []admin.TeamRule, err error) {
 	rule := admin.TeamRule{Allow: emptyIfNil(r.PostForm["allow"])}
 	if rule.Who, err = splitListField(r.PostForm.Get("who")); err != nil {
 		return nil, err
@@ -167,7 +169,7 @@ func (s *server) handleRuleForm(edit ruleEdit) handler {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		state := requestStateFrom(r)
 		state.auditAttrs = append(state.auditAttrs, slog.String("team", truncateForLog(mux.Vars(r)["team"])))
-		team, err := s.findTeamOfPage(r, auth.Admin)
+		team, err := s.authorizeAndFindTeam(r, auth.Admin)
 		if err != nil {
 			return err
 		}
@@ -180,14 +182,14 @@ func (s *server) handleRuleForm(edit ruleEdit) handler {
 		}
 		applied, err := s.managerFor(r).SetTeamRules(r.Context(), team.Name, admin.TeamRules{Rules: rules, Revision: team.Revision}, false)
 		if errors.Is(err, oci.ErrUnsupported) {
-			return oci.ErrUnsupported.Because("%s", rewordForRuleForm(toClientError(err).Message))
+			return oci.ErrUnsupported.Because("%s", replaceRulePathsWithNumbers(toClientError(err).Message))
 		} else if err != nil {
 			return err
 		}
 		state.auditAttrs = append(state.auditAttrs, slog.String("changes", truncateForLog(applied.Changes)))
-		warnings := warnUnlessEverywhere(applied.Everywhere)
+		warnings := warningsIfNotAllApplied(applied.Everywhere)
 		for _, warning := range applied.Warnings {
-			warnings = append(warnings, rewordForRuleForm(warning))
+			warnings = append(warnings, replaceRulePathsWithNumbers(warning))
 		}
 		if len(warnings) > 0 {
 			return s.writeOutcome(w, r, web.Outcome{Heading: "The rules were saved", Warnings: warnings})
@@ -198,9 +200,9 @@ func (s *server) handleRuleForm(edit ruleEdit) handler {
 
 var rulePathGrammar = regexp.MustCompile(`rules\[([0-9]+)\](\.[a-z]+(\[[0-9]+\])?)?`)
 
-// rewordForRuleForm replaces paths into a document, such as rules[0].who[1], with the numbers that the
-// page shows.
-func rewordForRuleForm(message string) string {
+// replaceRulePathsWithNumbers replaces document paths in message, such as rules[0].who[1], with the rule
+// numbers that the page shows, such as "rule 1".
+func replaceRulePathsWithNumbers(message string) string {
 	return rulePathGrammar.ReplaceAllStringFunc(strings.TrimPrefix(message, "invalid document: "), func(path string) string {
 		index, _ := strconv.Atoi(rulePathGrammar.FindStringSubmatch(path)[1])
 		return "rule " + strconv.Itoa(index+1)

@@ -25,9 +25,10 @@ func (s *server) hasLiveCopy(ctx context.Context, d digest.Digest) bool {
 	return !ok || checker.HasLiveCopy(ctx, d)
 }
 
-// requireLiveCopy returns the error for a HEAD of a linked blob whose holders are all down. Clients
-// upload a blob only after a 404. That would be of no use on a node that cannot accept pushes, which
-// is more likely to be cut off itself, so there the blob is only unavailable.
+// requireLiveCopy checks, for a HEAD request, that a live node holds the linked blob d. If all holders are
+// down it returns ErrBlobUnknown, because clients upload a blob again only after a 404. If this node cannot
+// accept pushes, it returns ErrUnavailable instead: an upload would be useless, and the node is more likely
+// to be cut off itself.
 func (s *server) requireLiveCopy(ctx context.Context, d digest.Digest) error {
 	if s.hasLiveCopy(ctx, d) {
 		return nil
@@ -44,10 +45,10 @@ func (s *server) isMountUseless(ctx context.Context, d digest.Digest) (bool, err
 	return len(repos) > 0 && !s.hasLiveCopy(ctx, d), err
 }
 
-// confirmImage returns once all that a pull of m needs from repo is durable in two zones, if the mesh
-// requires that. isComplete is false if repo lacks a blob that m requires. The other blobs are
+// confirmImageInTwoZones waits until everything that a pull of m needs from repo is durable in two zones, if
+// the mesh requires that. isComplete is false if repo lacks a blob that m requires. The other blobs are
 // confirmed even then, because a mesh that allows sparse images accepts the manifest.
-func (s *server) confirmImage(ctx context.Context, repo string, m oci.Manifest, body []byte) (isComplete bool, err error) {
+func (s *server) confirmImageInTwoZones(ctx context.Context, repo string, m oci.Manifest, body []byte) (isComplete bool, err error) {
 	checker, ok := s.Blobs.(copyChecker)
 	if !ok {
 		return true, nil
@@ -66,8 +67,8 @@ func (s *server) confirmImage(ctx context.Context, repo string, m oci.Manifest, 
 	return isComplete, err
 }
 
-// listStoredParts walks the image m in the local replica of repo. stored has its linked blobs and
-// the child manifests that are stored as blobs. absent has the parts that repo lacks.
+// listStoredParts walks the image m in the local replica of repo. stored lists the image's linked blobs and
+// the child manifests that are stored as blobs. absent holds the parts that repo lacks.
 func (s *server) listStoredParts(ctx context.Context, repo string, m oci.Manifest, body []byte) (stored []digest.Digest, absent map[digest.Digest]bool, err error) {
 	absent = map[digest.Digest]bool{}
 	load := func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {

@@ -26,8 +26,8 @@ type handler func(http.ResponseWriter, *http.Request) error
 // HEAD.
 type methodHandlers map[string]handler
 
-// newRouter builds the route table. mux matches only paths. dispatch selects the method, because mux
-// would not set the Allow header in a 405 response.
+// newRouter builds the route table. The mux router matches only paths. The HTTP method is selected later, by
+// dispatch, because mux would not set the Allow header in a 405 response.
 func (s *server) newRouter() http.Handler {
 	// Refuse unclean paths. Cleaning would redirect the client to a path that it did not request.
 	m := mux.NewRouter().SkipClean(true)
@@ -42,7 +42,7 @@ func (s *server) newRouter() http.Handler {
 			"DELETE": s.requireAction(auth.Delete, s.deleteManifest),
 		}},
 		{"uploads", "/v2/{name}/blobs/uploads", methodHandlers{"POST": s.requireAction(auth.Push, s.limitConcurrentUploads(s.startUpload))}}, // must precede "blob", which would match "uploads" as a digest
-		{"blob", "/v2/{name}/blobs/{digest}", methodHandlers{"GET": s.requireAction(auth.Pull, s.superviseSiteDownload(s.getBlob)), "DELETE": s.requireAction(auth.Delete, s.deleteBlob)}},
+		{"blob", "/v2/{name}/blobs/{digest}", methodHandlers{"GET": s.requireAction(auth.Pull, s.limitAndRecheckSiteDownload(s.getBlob)), "DELETE": s.requireAction(auth.Delete, s.deleteBlob)}},
 		{"upload", "/v2/{name}/blobs/uploads/{id}", methodHandlers{
 			"GET": s.requireAction(auth.Push, s.getUpload), "PATCH": s.requireAction(auth.Push, s.limitConcurrentUploads(s.appendUpload)),
 			"PUT": s.requireAction(auth.Push, s.limitConcurrentUploads(s.finishUpload)), "DELETE": s.requireAction(auth.Push, s.cancelUpload),
@@ -80,7 +80,7 @@ func (s *server) newRouter() http.Handler {
 		}},
 		{"tags", "/flotilla/v1/tags/batch", methodHandlers{"POST": s.branchOnOperatorToken(s.setTagBatch, s.authenticateAndSetTagBatch)}},
 		{"tags", "/flotilla/v1/tags/promote", methodHandlers{"POST": s.branchOnOperatorToken(s.promoteImage, s.authenticateAndPromoteImage)}},
-		{"images", "/flotilla/v1/space", methodHandlers{"GET": s.branchOnOperatorToken(s.listSpace, s.withOptionalLogin(s.listSpace))}},
+		{"images", "/flotilla/v1/space", methodHandlers{"GET": s.branchOnOperatorToken(s.listStorageUsage, s.withOptionalLogin(s.listStorageUsage))}},
 		{"images", "/flotilla/v1/space/untagged?repo={name}&ref={reference}", methodHandlers{"GET": s.requireActionOrOperator(auth.List, s.listUntaggedImages)}},
 		{"admin", "/flotilla/v1/quotas", methodHandlers{"GET": s.requireAdminUnlessOpen(s.listQuotas), "PUT": s.requireAdmin(s.setQuota), "DELETE": s.requireAdmin(s.removeQuota)}},
 		{"tags", "/flotilla/v1/deletions", methodHandlers{"POST": s.branchOnOperatorToken(s.deleteMany, s.authenticateAndDeleteMany)}},
@@ -92,7 +92,7 @@ func (s *server) newRouter() http.Handler {
 		{"admin", "/flotilla/v1/broken/rollback", methodHandlers{"POST": s.requireAdmin(s.rollBackTag)}},
 		{"admin", "/flotilla/v1/gc", methodHandlers{"GET": s.requireAdminOrAuditor(s.listGarbage), "POST": s.requireAdmin(s.startGarbageCollection)}},
 		{"admin", "/flotilla/v1/gc/untagged", methodHandlers{"PUT": s.requireAdmin(s.setUntaggedRetention)}},
-		{"admin", "/flotilla/v1/settings/copies", methodHandlers{"PUT": s.requireAdmin(s.setCopies)}},
+		{"admin", "/flotilla/v1/settings/copies", methodHandlers{"PUT": s.requireAdmin(s.setCopyCount)}},
 		{"admin", "/flotilla/v1/settings/survive", methodHandlers{"PUT": s.requireAdmin(s.setSurvivalGoal)}},
 		{"admin", "/flotilla/v1/settings/main-zone", methodHandlers{"PUT": s.requireAdmin(s.setMainZone), "DELETE": s.requireAdmin(s.setMainZone)}},
 		{"admin", "/flotilla/v1/scrub", methodHandlers{"POST": s.requireAdmin(s.startScrub)}},
@@ -104,21 +104,21 @@ func (s *server) newRouter() http.Handler {
 			"PUT": s.requireRestorableRepository(s.restoreBlob), "POST": s.requireRestorableRepository(s.relinkBlob),
 		}},
 		{"admin", "/flotilla/v1/restore/manifest?repo={name}&ref={reference}", methodHandlers{"PUT": s.requireRestorableRepository(s.restoreManifest)}},
-		{"admin", "/flotilla/v1/bundles/export", methodHandlers{"POST": s.requireBundles(s.exportBundle)}},
-		{"admin", "/flotilla/v1/bundles/import", methodHandlers{"POST": s.requireBundles(s.importBundle)}},
-		{"admin", "/flotilla/v1/bundles/inventory", methodHandlers{"GET": s.requireBundles(s.getInventory)}},
-		{"admin", "/flotilla/v1/bundles/key", methodHandlers{"POST": s.requireBundles(s.ensureSigningKey)}},
+		{"admin", "/flotilla/v1/bundles/export", methodHandlers{"POST": s.requireAdminAndBundleSupport(s.exportBundle)}},
+		{"admin", "/flotilla/v1/bundles/import", methodHandlers{"POST": s.requireAdminAndBundleSupport(s.importBundle)}},
+		{"admin", "/flotilla/v1/bundles/inventory", methodHandlers{"GET": s.requireAdminAndBundleSupport(s.getInventory)}},
+		{"admin", "/flotilla/v1/bundles/key", methodHandlers{"POST": s.requireAdminAndBundleSupport(s.ensureSigningKey)}},
 		{"admin", "/flotilla/v1/bundles/trust", methodHandlers{
-			"GET": s.requireBundles(s.listTrustedKeys), "PUT": s.requireBundles(s.trustKey), "DELETE": s.requireBundles(s.distrustKey),
+			"GET": s.requireAdminAndBundleSupport(s.listTrustedKeys), "PUT": s.requireAdminAndBundleSupport(s.trustKey), "DELETE": s.requireAdminAndBundleSupport(s.distrustKey),
 		}},
 		{"admin", "/flotilla/v1/accounts", methodHandlers{"GET": s.requireManager(s.listAccounts), "POST": s.requireManager(s.addAccount)}},
 		{"admin", "/flotilla/v1/accounts/{account:[^/]+}", methodHandlers{"DELETE": s.requireManager(s.removeAccount)}},
 		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/secret", methodHandlers{"POST": s.requireManager(s.rotateAccountSecret)}},
 		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/secrets", methodHandlers{"POST": s.requireManager(s.rotateAccountSecret)}},
-		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/secrets/old", methodHandlers{"DELETE": s.requireManager(s.endOldSecrets)}},
+		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/secrets/old", methodHandlers{"DELETE": s.requireManager(s.revokeOldSecrets)}},
 		{"admin", "/flotilla/v1/accounts/{account:[^/]+}/groups", methodHandlers{"PUT": s.requireAdmin(s.setAccountGroups)}},
-		{"admin", "/flotilla/v1/password", methodHandlers{"POST": s.requireOwnAccount(s.changeOwnPassword)}},
-		{"admin", "/flotilla/v1/access?repo={name}&ref={reference}", methodHandlers{"GET": s.requireOwnAccount(s.getAccessCheck)}},
+		{"admin", "/flotilla/v1/password", methodHandlers{"POST": s.requireAccountAfterSync(s.changeOwnPassword)}},
+		{"admin", "/flotilla/v1/access?repo={name}&ref={reference}", methodHandlers{"GET": s.requireAccountAfterSync(s.getAccessCheck)}},
 		{"admin", "/flotilla/v1/teams", methodHandlers{"GET": s.requireManager(s.listTeams), "POST": s.requireAdmin(s.putTeam)}},
 		{"admin", "/flotilla/v1/teams/{team:[^/]+}", methodHandlers{"DELETE": s.requireAdmin(s.removeTeam)}},
 		{"admin", "/flotilla/v1/teams/{team:[^/]+}/rules", methodHandlers{"PUT": s.requireManager(s.setTeamRules)}},
@@ -321,10 +321,11 @@ func isKnownMethod(method string) bool {
 	return false
 }
 
-// hasOnlyAllowedEscapes reports whether u's path has no percent-escapes other than %3A and,
-// optionally, %2F. Names, tags and IDs need no escapes, and an escaped dot could make a proxy and
-// this server read a path differently. However, some clients escape the colon of a digest or the
-// slashes of a repository name, and the "@" and "+" of an account's name. Routing and access control use the unescaped path.
+// hasOnlyAllowedEscapes reports whether the only percent-escapes in u's path are %3A, %2F if
+// allowEscapedSlashes is set, and %40 and %2B if isAccountPath is set. Names, tags and IDs need no escapes,
+// and an escaped dot could make a proxy and this server read a path differently. The exceptions exist because
+// some clients escape the colon of a digest, the slashes of a repository name, and the "@" and "+" of an
+// account name. Routing and access control use the unescaped path.
 func hasOnlyAllowedEscapes(u *url.URL, allowEscapedSlashes, isAccountPath bool) bool {
 	for path := u.EscapedPath(); ; {
 		_, after, found := strings.Cut(path, "%")

@@ -68,8 +68,9 @@ func newSiteLimiter(total, perSite int) *siteLimiter {
 	return &siteLimiter{slots: make(chan struct{}, max(total, 1)), bySite: newConcurrencyLimiter(), perSite: perSite}
 }
 
-// acquire returns ErrTooManyRequests at a limit. Its delay is random, so that refused sites do not
-// return together. what names the requests in the message.
+// acquire reserves a request slot for site, and returns ErrTooManyRequests if the site's limit or the node's
+// limit is reached. At the node's limit the retry delay is random, so that refused sites do not all retry at
+// once. what names the kind of request in the error message.
 func (l *siteLimiter) acquire(site, what string) error {
 	if !l.bySite.tryAcquire(site, l.perSite) {
 		return oci.ErrTooManyRequests.Because("site %s has %d %s at this node already", site, l.perSite, what)
@@ -88,8 +89,8 @@ func (l *siteLimiter) release(site string) {
 	l.bySite.release(site)
 }
 
-// isOpenToSites reports whether a site's credential counts on a route. Every other route refuses it,
-// so a new route is closed to sites until it is listed here.
+// isOpenToSites reports whether a route accepts a site's credential. A new route is closed to sites until it
+// is listed here.
 func isOpenToSites(route, path string) bool {
 	switch route {
 	case "manifest", "blob", "tags", "referrers", "base", "catalog", "extensions":
@@ -110,8 +111,8 @@ func (s *server) requireFleet(h handler) handler {
 	}
 }
 
-// requireSite allows only enrolled sites. h gets the name from the credential, and a request has no
-// way to name another site.
+// requireSite allows only enrolled sites. It passes h the site name from the credential, so a request cannot
+// act for another site.
 func (s *server) requireSite(h func(w http.ResponseWriter, r *http.Request, site string) error) handler {
 	return s.requireFleet(func(w http.ResponseWriter, r *http.Request) error {
 		state := requestStateFrom(r)
@@ -207,7 +208,8 @@ func writeBareNoContent(w http.ResponseWriter) {
 	w.WriteHeader(http.StatusNoContent)
 }
 
-// writeCompressedJSON sends JSON that is in gzip, and decompresses it for a client that needs that.
+// writeCompressedJSON sends JSON that is already gzip-compressed. It decompresses the JSON if the client does
+// not accept gzip.
 func writeCompressedJSON(w http.ResponseWriter, r *http.Request, compressed []byte) error {
 	w.Header().Set("Content-Type", "application/json")
 	if strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
@@ -243,9 +245,9 @@ func (s *server) putSiteReport(w http.ResponseWriter, r *http.Request, site stri
 	return nil
 }
 
-// superviseSiteDownload limits the concurrent downloads of sites, and cuts one off when its site loses
-// the right to it. It must run inside requireAction.
-func (s *server) superviseSiteDownload(h handler) handler {
+// limitAndRecheckSiteDownload limits the number of concurrent downloads by sites, and aborts a running
+// download if its site loses the permission to pull. It must run inside requireAction.
+func (s *server) limitAndRecheckSiteDownload(h handler) handler {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		principal, repo := requestStateFrom(r).principal, mux.Vars(r)["name"]
 		site, isSite := principal.SiteName()

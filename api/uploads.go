@@ -113,7 +113,7 @@ func (s *server) appendUpload(w http.ResponseWriter, r *http.Request) error {
 	off, body, err := parseChunk(r)
 	if err == nil {
 		var size int64
-		u = s.adoptUpload(r, u, off)
+		u = s.moveUploadHereIfLarge(r, u, off)
 		if size, err = s.Uploads.Append(r.Context(), u, off, body); err == nil {
 			s.setUploadHeaders(w, r, u.ID, size)
 			w.WriteHeader(http.StatusAccepted)
@@ -138,7 +138,7 @@ func (s *server) finishUpload(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return s.addRangeIfOutOfOrder(w, r, u, err)
 	}
-	u = s.adoptUpload(r, u, off)
+	u = s.moveUploadHereIfLarge(r, u, off)
 	repo, size := mux.Vars(r)["name"], int64(0)
 	err = s.storeAndCommit(r, pushSteps{
 		store: func() error {
@@ -169,9 +169,10 @@ type uploadAdopter interface {
 	AdoptUpload(ctx context.Context, u oci.Upload) oci.Upload
 }
 
-// adoptUpload returns the upload to which the body of r should be written at off. That is one on this node
-// if the body may be the large beginning of a blob, and otherwise u.
-func (s *server) adoptUpload(r *http.Request, u oci.Upload, off int64) oci.Upload {
+// moveUploadHereIfLarge returns the upload session that should receive r's body at offset off. If the body
+// may be the start of the blob, and is large or of unknown size, this node tries to take the session over.
+// Otherwise the result is u.
+func (s *server) moveUploadHereIfLarge(r *http.Request, u oci.Upload, off int64) oci.Upload {
 	adopter, ok := s.Uploads.(uploadAdopter)
 	if !ok || off > 0 || r.ContentLength >= 0 && r.ContentLength < minAdoptedBodySize {
 		return u

@@ -282,7 +282,7 @@ func (b *Blobs) Close() {
 //
 //  1. A complete copy on the local disk (Local.Open).
 //  2. A download of d that is already running here (Local.Fill joins it), unless no live node can
-//     complete it (refuseIfStranded).
+//     complete it (refuseIfNoLiveHolder).
 //  3. A new download, which the store writes and the reader follows. The store calls download.Next
 //     for a source, and again with the offset reached whenever one fails. The order is:
 //     a. the neighbour that the zone head assigns (openFromNeighbour);
@@ -300,7 +300,7 @@ func (b *Blobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, i
 	if err == nil || !errors.Is(err, oci.ErrBlobUnknown) {
 		return f, size, err
 	}
-	if err := b.refuseIfStranded(ctx, d); err != nil {
+	if err := b.refuseIfNoLiveHolder(ctx, d); err != nil {
 		return nil, 0, fmt.Errorf("fetch blob: %w", err)
 	}
 	f, size, err = b.local.FillFrom(ctx, d, b.newDownload(d, true))

@@ -52,9 +52,9 @@ type deltaBase struct {
 	node   string
 }
 
-// findBasesInZone returns up to maxBases layers that this zone holds and that may resemble d, most
-// promising first. Without an earlier version of the image, it turns to other repositories and to
-// what the zone fetched lately. A wrong guess only costs time, because the sender compares contents.
+// findBasesInZone returns up to maxBases layers that this zone holds and that may resemble d, most promising
+// first. If the zone holds no earlier version of the image, it also considers layers of other repositories
+// and recently fetched layers. A wrong guess only costs time, because the sender compares contents.
 func (b *Blobs) findBasesInZone(ctx context.Context, d digest.Digest, repo string) []deltaBase {
 	var c baseCandidates
 	var err error
@@ -109,8 +109,8 @@ func (b *Blobs) forEachZonePeer(ctx context.Context, fn func(ctx context.Context
 	b.forEachLiveNode(zone, func(_ int, node string) { fn(ctx, node) })
 }
 
-// locateInZone returns those of ds that this node or a live node of its zone holds durably, in the
-// same order. If all are stored here, it asks no other node.
+// locateInZone returns the blobs in ds that this node or a live node of its zone holds durably, each with a
+// holder, in the order of ds. If all are stored locally, it asks no other node.
 func (b *Blobs) locateInZone(ctx context.Context, ds []digest.Digest) []deltaBase {
 	holder := make([]string, len(ds))
 	for i, d := range ds {

@@ -65,9 +65,10 @@ func newDeltaCache() deltaCache {
 	}
 }
 
-// acquire looks for a cached delta of q.digest from some of q.bases. It returns a delta, which the
-// caller must release, or the reason for a cached failure, or neither on a cache miss.
-func (c *deltaCache) acquire(q blobRequest) (*cachedDelta, string) {
+// acquireIfCached looks for a cached delta of q.digest whose bases are all in q.bases. On a hit it returns
+// the delta, which the caller must release, and deltaReused. For a cached failure it returns nil and the
+// reason, and on a miss nil and "".
+func (c *deltaCache) acquireIfCached(q blobRequest) (*cachedDelta, string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.removeExpired(time.Now())
@@ -87,10 +88,10 @@ func (c *deltaCache) acquire(q blobRequest) (*cachedDelta, string) {
 	return nil, refused
 }
 
-// acquireTwin records that m is made from base. It returns a complete delta that was made from the
-// same base, which the caller must release, or nil. Sites offer different candidates, depending on
-// what else they hold, but mostly lead to the same selection.
-func (c *deltaCache) acquireTwin(m *cachedDelta, base joinedBase) *cachedDelta {
+// acquireEquivalentDelta records that m is encoded from base. It returns a complete delta with the same blob,
+// format and base, which the caller must release, or nil. Sites offer different candidate bases, depending on
+// what else they hold, but the sender usually selects the same base from them.
+func (c *deltaCache) acquireEquivalentDelta(m *cachedDelta, base joinedBase) *cachedDelta {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m.selection = sha256.Sum256(base.marshal())
@@ -172,7 +173,8 @@ func (c *deltaCache) isPending(blob digest.Digest) bool {
 	return false
 }
 
-// isQueueFullFor reports whether no delta of blob can be begun or shared now.
+// isQueueFullFor reports whether the encoding queue is full and the cache has no delta of blob that a request
+// could share.
 func (c *deltaCache) isQueueFullFor(blob digest.Digest) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

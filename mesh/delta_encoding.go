@@ -9,29 +9,29 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
-// recognise finds the recipe of a blob among those that the format has. deltaFormat2 adds zstd and
-// blobs without compression, and opens the archives within a layer.
-func (f deltaFormat) recognise(blob io.ReaderAt, size int64) (recode.Recipe, error) {
+// detectRecipe returns the recipe that reproduces the blob's compression, among the recipes that f supports.
+// deltaFormat2 also supports zstd and uncompressed blobs, and expands the archives within a layer.
+func (f deltaFormat) detectRecipe(blob io.ReaderAt, size int64) (recode.Recipe, error) {
 	if f == deltaFormat1 {
 		return recode.Recognise(blob, size)
 	}
 	return recode.RecogniseExpanded(blob, size)
 }
 
-// recogniseInTurn calls format.recognise for one blob at a time. The trial of a zstd encoder takes
-// tens of MiB, and every delta in the queue begins with one.
-func (c *deltaCache) recogniseInTurn(ctx context.Context, format deltaFormat, blob io.ReaderAt, size int64) (recode.Recipe, error) {
+// detectRecipeSerially detects the recipe of a blob, for only one blob at a time. Trying a zstd encoder takes
+// tens of MiB, and every queued delta begins with such a trial.
+func (c *deltaCache) detectRecipeSerially(ctx context.Context, format deltaFormat, blob io.ReaderAt, size int64) (recode.Recipe, error) {
 	select {
 	case c.recipeSlot <- struct{}{}:
 		defer func() { <-c.recipeSlot }()
-		return format.recognise(blob, size)
+		return format.detectRecipe(blob, size)
 	case <-ctx.Done():
 		return recode.Recipe{}, context.Cause(ctx)
 	}
 }
 
-// uncompress returns the stream of a layer that deltas of this format compare. The older part of a
-// large zstd window goes to scratch files, which Close deletes.
+// uncompress returns the uncompressed stream of a layer, in the form that deltas of format f are computed
+// from. The older part of a large zstd window is spilled to scratch files, which Close deletes.
 func (f deltaFormat) uncompress(ctx context.Context, layer io.Reader, scratch NewScratch) (io.ReadCloser, error) {
 	if f == deltaFormat1 {
 		return recode.Text(layer)
@@ -41,7 +41,8 @@ func (f deltaFormat) uncompress(ctx context.Context, layer io.Reader, scratch Ne
 	}), nil
 }
 
-// codecFor returns the codec of a delta's frames. Exactly the recipes of deltaFormat2 have Expand.
+// codecFor returns the codec for the frames of a delta with the given recipe. recipe.Expand is set if and
+// only if the delta has deltaFormat2.
 func codecFor(recipe recode.Recipe) delta.Codec {
 	if recipe.Expand {
 		return delta.Patches

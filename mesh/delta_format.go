@@ -31,7 +31,8 @@ func offerDeltaFormats(h http.Header) {
 	h.Set(newerFormatsHeader, deltaFormat2.String())
 }
 
-// negotiateDeltaFormat returns the newest known format that a request with A-IM offers.
+// negotiateDeltaFormat returns the newest delta format that both this node and the requester support. h is
+// the header of a delta request, whose A-IM field always offers deltaFormat1.
 func negotiateDeltaFormat(h http.Header) deltaFormat {
 	for _, value := range h.Values(newerFormatsHeader) {
 		for name := range strings.SplitSeq(value, ",") {
@@ -96,7 +97,7 @@ func (l baseList) isSubsetOf(offered []digest.Digest) bool {
 	return true
 }
 
-// selectFrom returns those of located that l names, in the order of l.
+// selectFrom returns the bases in located whose digests are in l, in the order of l.
 func (l baseList) selectFrom(located []deltaBase) (bases []deltaBase) {
 	for _, d := range l.digests() {
 		for _, from := range located {

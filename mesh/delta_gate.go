@@ -59,9 +59,10 @@ func (g *costGate) Write(record []byte) (int, error) {
 	return spoolWriter{g.ctx, g.held}.Write(record)
 }
 
-// announce says that the next records, of at most n bytes, let the receiver rebuild so many bytes of
-// the blob. If that pays for everything held back, the gate opens for them.
-func (g *costGate) announce(n, rebuildable int64) error {
+// flushIfAffordable is told that the next records, of at most n bytes, let the receiver rebuild the first
+// rebuildable bytes of the blob. If that justifies sending them and all records held back so far, it records
+// the new total and flushes the held records.
+func (g *costGate) flushIfAffordable(n, rebuildable int64) error {
 	if !g.canAfford(n, rebuildable) {
 		return nil
 	}
@@ -69,8 +70,8 @@ func (g *costGate) announce(n, rebuildable int64) error {
 	return g.flush()
 }
 
-// flush passes on the records that are held back. After the last record that is always right,
-// because Write has checked that they are shorter than the rest of the blob.
+// flush writes the records that were held back to g.to. Flushing after the last record is always worthwhile,
+// because Write has checked that the held records are shorter than the rest of the blob.
 func (g *costGate) flush() error {
 	if g.held == nil {
 		return nil
@@ -88,10 +89,11 @@ func (g *costGate) discard() {
 	}
 }
 
-// awaitShorterDelta is for a receiver that has much of the blob already, and lacks only remaining
-// bytes. A delta covers the whole blob, so only its final length shows whether it is the cheaper one.
-// If it is not, awaitShorterDelta aborts the response's delta and returns io.EOF.
-func (b *Blobs) awaitShorterDelta(ctx context.Context, keepAlives *keepAliveWriter, m *cachedDelta, remaining int64) error {
+// abortUnlessDeltaIsShorter waits until m is complete or longer than remaining, the number of bytes of the
+// blob that the receiver still lacks. A delta covers the whole blob, so only its final length shows whether
+// it is cheaper than those bytes. If m is longer or has failed, the delta in the response is aborted and the
+// result is io.EOF.
+func (b *Blobs) abortUnlessDeltaIsShorter(ctx context.Context, keepAlives *keepAliveWriter, m *cachedDelta, remaining int64) error {
 	var err error
 	for err != io.EOF && m.spool.length() <= remaining {
 		_, err = m.spool.readAt(ctx, make([]byte, 1), m.spool.length(), deltaKeepAliveInterval)

@@ -127,7 +127,7 @@ func TestCostGate(t *testing.T) {
 		}
 		var err error
 		for i := 0; i < frames && err == nil; i++ {
-			if err = gate.announce(int64(costs[i]), int64(i*perFrame)); err == nil {
+			if err = gate.flushIfAffordable(int64(costs[i]), int64(i*perFrame)); err == nil {
 				err = (&recordWriter{w: gate}).writeRecord(recDelta, make([]byte, costs[i]-4))
 			}
 		}

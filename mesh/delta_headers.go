@@ -52,7 +52,7 @@ type deltaOffset struct {
 
 func (o deltaOffset) String() string { return fmt.Sprint(o.id, " ", o.offset) }
 
-// parseDeltaOffset parses the result of String. It returns the zero value for empty or invalid
+// parseDeltaOffset parses the output of deltaOffset.String. It returns the zero value for empty or invalid
 // input.
 func parseDeltaOffset(s string) (m deltaOffset) {
 	id, at, _ := strings.Cut(s, " ")
@@ -76,8 +76,9 @@ func (q blobRequest) setDeltaHeaders(h http.Header) {
 	}
 }
 
-// parseDeltaRequest parses the headers of setDeltaHeaders. A request for an unknown delta encoding,
-// as from a newer node, counts as having no bases.
+// parseDeltaRequest returns the bases that r offers for a delta, and the smallest size for which the
+// requester wants one. A request for an unknown delta encoding, such as from a newer node, counts as having
+// no bases.
 func parseDeltaRequest(r *http.Request) (bases []digest.Digest, minSize int64, err error) {
 	if r.Method != http.MethodGet || r.Header.Get("A-IM") != deltaFormat1.String() {
 		return nil, 0, nil

@@ -29,8 +29,8 @@ type recordFraming struct {
 
 func (f *recordFraming) isAtBoundary() bool { return f.headerLen == 0 && f.remaining == 0 }
 
-// advance consumes b up to the end of the current record, and returns the number of bytes consumed.
-func (f *recordFraming) advance(b []byte) (n int) {
+// consumeToRecordEnd consumes b up to the end of the current record, and returns the number of bytes consumed.
+func (f *recordFraming) consumeToRecordEnd(b []byte) (n int) {
 	if f.remaining == 0 {
 		n = copy(f.header[f.headerLen:], b)
 		if f.headerLen += n; f.headerLen < recordHeaderSize {
@@ -46,7 +46,7 @@ func (f *recordFraming) advance(b []byte) (n int) {
 // Write implements io.Writer. It never fails.
 func (f *recordFraming) Write(b []byte) (int, error) {
 	for rest := b; len(rest) > 0; {
-		rest = rest[f.advance(rest):]
+		rest = rest[f.consumeToRecordEnd(rest):]
 	}
 	return len(b), nil
 }
@@ -86,7 +86,7 @@ func newDeltaInbox(body io.ReadCloser, partial *partialDelta, readsAhead bool) *
 	return in
 }
 
-// update changes the inbox under its lock, and wakes the other side.
+// update calls change with in.mu held, and then wakes all goroutines that wait for the inbox to change.
 func (in *deltaInbox) update(change func()) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -94,7 +94,8 @@ func (in *deltaInbox) update(change func()) {
 	in.changed.Broadcast()
 }
 
-// close ends read, and also receive once the caller has closed the body.
+// close makes current and future calls of read fail. The receive method also returns, once the caller has
+// closed the response body.
 func (in *deltaInbox) close() {
 	in.update(func() {
 		if !in.isClosed {
@@ -177,17 +178,17 @@ func (in *deltaInbox) receiveRecords(ctx context.Context, body *bufio.Reader, li
 	}
 	// The saved bytes are replaced only once the first byte of their replacement is here.
 	if offset == 0 {
-		if err := in.skipKeepAlives(body); err != nil {
+		if err := in.consumeKeepAlives(body); err != nil {
 			return err
 		}
 	}
-	if err := p.continueAt(label, offset, resp.hasPreamble); err != nil {
+	if err := p.resumeOrRestartAt(label, offset, resp.hasPreamble); err != nil {
 		return err
 	}
 	in.update(func() { in.journal, in.next, in.end = p.journal, p.start, p.start+p.saved })
 	for framing := p.framing; ; {
 		if framing.isAtBoundary() {
-			err = in.skipKeepAlives(body)
+			err = in.consumeKeepAlives(body)
 		} else {
 			_, err = body.Peek(1)
 		}
@@ -195,7 +196,7 @@ func (in *deltaInbox) receiveRecords(ctx context.Context, body *bufio.Reader, li
 			return err
 		}
 		buffered, _ := body.Peek(body.Buffered())
-		chunk := buffered[:framing.advance(buffered)]
+		chunk := buffered[:framing.consumeToRecordEnd(buffered)]
 		if link.isUnsaved = link.isUnsaved || p.save(ctx, chunk) != nil; link.isUnsaved {
 			in.update(func() { in.unsaved, in.isWanted = append(in.unsaved, chunk...), false })
 		} else {
@@ -208,9 +209,9 @@ func (in *deltaInbox) receiveRecords(ctx context.Context, body *bufio.Reader, li
 	}
 }
 
-// skipKeepAlives passes the keep-alives at a record boundary on to the decoder. It returns nil once
-// the header of another record is buffered.
-func (in *deltaInbox) skipKeepAlives(body *bufio.Reader) error {
+// consumeKeepAlives reads the keep-alives at the start of body, which must be at a record boundary, and
+// reports them to the decoder. It returns nil once the header of another kind of record is buffered.
+func (in *deltaInbox) consumeKeepAlives(body *bufio.Reader) error {
 	for {
 		header, err := body.Peek(recordHeaderSize)
 		if err != nil || header[0] != recKeepAlive {
@@ -231,7 +232,7 @@ func (in *deltaInbox) skipKeepAlives(body *bufio.Reader) error {
 
 // readPreamble returns the offset in the delta at which the body continues.
 func (in *deltaInbox) readPreamble(body *bufio.Reader) (int64, error) {
-	if err := in.skipKeepAlives(body); err != nil {
+	if err := in.consumeKeepAlives(body); err != nil {
 		return 0, err
 	}
 	switch kind, payload, err := readShortRecord(body); {

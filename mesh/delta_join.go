@@ -52,7 +52,8 @@ func (j joinedBase) marshal() []byte {
 	return b
 }
 
-// parseJoinedBase parses the result of marshal. Each layer must be one of allowed, and may occur once.
+// parseJoinedBase parses the payload of a recBases record. Each layer must be in allowed, and may occur only
+// once.
 func parseJoinedBase(b []byte, allowed []deltaBase) (j joinedBase, err error) {
 	isValid := true
 	next := func(least, most uint64) int64 {
@@ -164,7 +165,7 @@ func (r *basePartReader) open() error {
 	return nil
 }
 
-// readRange reads from the first of r.ranges, and removes that when it is complete.
+// readRange reads from the first range in r.ranges, and removes the range once it is fully read.
 func (r *basePartReader) readRange(p []byte) (int, error) {
 	if len(r.ranges) == 0 {
 		return 0, io.EOF
@@ -221,8 +222,8 @@ func (r *basePartReader) close() {
 	}
 }
 
-// reportDamagedBase has the disk verify a damaged local base. For a base on another node, it marks
-// that node as a suspect.
+// reportDamagedBase starts a disk check of a damaged local base. If the base came from another node, it marks
+// that node as a suspect instead.
 func (b *Blobs) reportDamagedBase(ctx context.Context, from deltaBase) {
 	if from.node != b.id {
 		b.markSuspect(from.node, from.digest, "it sent wrong bytes")

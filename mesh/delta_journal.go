@@ -62,8 +62,8 @@ type partialDelta struct {
 	receiverDone chan struct{} // closed when the last deltaInbox has stopped; nil if there was none
 }
 
-// loadPartialDelta makes dl.delta.partial current. The first call reads the journal that an earlier
-// download of the blob may have left.
+// loadPartialDelta waits for the background receiver, so that dl.delta.partial is up to date. The first call
+// also reads the journal that an earlier download of the blob may have left.
 func (dl *download) loadPartialDelta() {
 	p := &dl.delta.partial
 	p.awaitReceiver()
@@ -122,7 +122,8 @@ func (p *partialDelta) length() int64 {
 	return p.saved
 }
 
-// resumeMarks returns the end of the saved bytes, in both forms that a sender may understand.
+// resumeMarks returns the position at which to resume the saved delta, both as an offset and as a hashed
+// prefix, because a sender may understand either form.
 func (p *partialDelta) resumeMarks() (deltaOffset, deltaPrefix) {
 	if p.length() == 0 {
 		return deltaOffset{}, deltaPrefix{}
@@ -130,10 +131,10 @@ func (p *partialDelta) resumeMarks() (deltaOffset, deltaPrefix) {
 	return deltaOffset{p.label.ID, p.saved}, deltaPrefix{p.saved, [sha256.Size]byte(p.sum.Sum(nil)), len(p.label.Base.digests())}
 }
 
-// continueAt prepares for the bytes of the delta with the given label from offset on. The offset must
-// be 0, which replaces the saved bytes, or their end. isVerified means that the sender has compared
-// their hash.
-func (p *partialDelta) continueAt(label deltaLabel, offset int64, isVerified bool) error {
+// resumeOrRestartAt prepares p to receive the delta with the given label from offset on. The offset must be
+// 0, which discards the saved bytes, or the number of saved bytes. isVerified means that the sender has
+// checked the hash of the saved bytes.
+func (p *partialDelta) resumeOrRestartAt(label deltaLabel, offset int64, isVerified bool) error {
 	if offset == 0 {
 		if p.saved > 0 {
 			p.restarts++
@@ -199,8 +200,8 @@ func (dl *download) startReceiving(ctx context.Context, inbox *deltaInbox, node 
 	}
 }
 
-// previousDeltaSender returns the member that sent the saved part of a delta, or "" if there is none
-// or it is not worth asking. crossesLink says whether the download is about to ask another zone.
+// previousDeltaSender returns the member that sent the saved part of a delta, or "" if there is no such
+// member or it is not worth asking. crossesLink says whether the download is about to ask another zone.
 func (dl *download) previousDeltaSender(crossesLink bool) string {
 	if !crossesLink {
 		return ""
@@ -214,9 +215,9 @@ func (dl *download) previousDeltaSender(crossesLink bool) string {
 	return node
 }
 
-// moveResumedBasesFirst puts the bases of the saved delta at the front of the download's candidates,
-// where a sender looks for them. They need not be candidates any more, as after a push. If the zone
-// has lost one, the sender finds that the prefix differs, and starts again.
+// moveResumedBasesFirst moves the bases of the saved delta to the front of the download's candidates, where a
+// sender looks for them. It adds them if they are no longer candidates, such as after a push. If the zone has
+// lost one of these bases, the sender finds that the saved prefix differs, and restarts the delta.
 func (dl *download) moveResumedBasesFirst(ctx context.Context) {
 	s := &dl.delta
 	if s.partial.length() == 0 {

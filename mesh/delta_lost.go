@@ -32,8 +32,9 @@ type lostEncodings struct {
 	lastAt time.Time
 }
 
-// add records that the encoding id of a delta for blob broke off without a new byte. The same encoding
-// counts once, since then only the link has failed.
+// add records that the transfer of a delta for blob broke off without delivering a new byte. id identifies
+// the sender's encoding of the delta. Each id counts only once, because a repeated id means that only the
+// link has failed.
 func (l *lostDeltas) add(blob digest.Digest, id string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -53,7 +54,8 @@ func (l *lostDeltas) forget(blob digest.Digest) {
 	delete(l.byBlob, blob)
 }
 
-// isAtLimit reports whether blob should be requested without a delta.
+// isAtLimit reports whether so many encodings of a delta for blob were lost recently that the blob should be
+// requested whole.
 func (l *lostDeltas) isAtLimit(blob digest.Digest) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -15,9 +15,9 @@ import (
 // reference the blob yet.
 const deltaOfferHeader = "Flotilla-Delta-Offer"
 
-// acceptsDeltaOffer reports whether to pull the blob that the empty PUT r offers from its sender,
-// because this zone has a base for a delta. If the link has been idle for long, its speed is
-// unknown, and the download measures it first.
+// acceptsDeltaOffer reports whether this node should pull a blob from the sender of r, an empty PUT that
+// offers the blob as a delta. It should if this zone has a base for the delta. After a long idle period the
+// link's speed is unknown, and the download measures it first.
 func (dl *download) acceptsDeltaOffer(r *http.Request) bool {
 	zone, cause, other := dl.b.remoteZoneAndCause(r)
 	repo, err := strconv.Unquote(r.Header.Get(deltaOfferHeader))

@@ -227,7 +227,7 @@ func (r *rebuildReader) Read(p []byte) (int, error) {
 	}
 	for len(r.ready) == 0 && r.err == nil {
 		if r.err = r.rebuildNextChunk(); r.err != nil {
-			r.recordOutcome()
+			r.finishAndRecordOutcome()
 		}
 	}
 	if len(r.ready) == 0 {
@@ -354,9 +354,10 @@ func (r timedInboxReader) Read(p []byte) (int, error) {
 	}
 }
 
-// onKeepAlive counts the wait for a sender that is still encoding as computing time. Time in which
-// this node was computing too is not counted twice. A queue that moves costs nothing, until the link
-// could have carried the rest of the blob in that time.
+// onKeepAlive adds the time spent waiting for a sender that is still encoding to the computing time, and
+// checks the time budget. Time in which this node was computing too is not counted twice. Waiting in a
+// sender's queue that makes progress is not counted, until the link could have carried the rest of the blob
+// in the time waited.
 func (r *rebuildReader) onKeepAlive(status senderStatus) error {
 	waited := min(deltaKeepAliveInterval, r.waitTime)
 	r.waitTime = 0
@@ -406,9 +407,9 @@ func (r *rebuildReader) recordSavingsAndCheckBudget() error {
 	return nil
 }
 
-// recordOutcome releases the resources after r.err is set, and counts the result. After a broken
+// finishAndRecordOutcome releases the resources after r.err is set, and counts the result. After a broken
 // link the delta can resume; any other failure disables deltas for this download.
-func (r *rebuildReader) recordOutcome() {
+func (r *rebuildReader) finishAndRecordOutcome() {
 	r.releaseResources()
 	dl, result := r.dl, r.result
 	var declined noDeltaError
@@ -431,7 +432,7 @@ func (r *rebuildReader) recordOutcome() {
 	case errors.Is(r.err, oci.ErrDiskFull):
 		result = deltaDiskFull
 	case isInterrupted:
-		if r.countInterruption() {
+		if r.shouldRetryAfterInterruption() {
 			return
 		}
 		result = deltaBroken
@@ -451,8 +452,9 @@ func (r *rebuildReader) recordOutcome() {
 	dl.recordDeltaResult(r.node, result)
 }
 
-// countInterruption reports whether the download should request the interrupted delta again.
-func (r *rebuildReader) countInterruption() bool {
+// shouldRetryAfterInterruption counts an interrupted attempt, and reports whether the download should request
+// the delta again.
+func (r *rebuildReader) shouldRetryAfterInterruption() bool {
 	dl, limit := r.dl, maxEmptyAttempts
 	if r.inbox.hasSavedBytes() || r.waits && r.senderAdvanced {
 		dl.delta.emptyAttempts, dl.maxOffset = 0, -1 // progress, even if the blob has not grown
@@ -482,8 +484,8 @@ func (r *rebuildReader) Close() error {
 	return err
 }
 
-// releaseUnlessReading releases the resources, unless a Read is running, which releases them when it
-// returns.
+// releaseUnlessReading releases r's resources unless a Read is running. In that case, Read releases them when
+// it returns.
 func (r *rebuildReader) releaseUnlessReading() {
 	if r.reading.TryLock() {
 		r.releaseResources()

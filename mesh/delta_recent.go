@@ -53,7 +53,8 @@ func (r *recentLayers) add(l recentLayer) {
 
 func newestFirst(a, b recentLayer) int { return b.Used.Compare(a.Used) }
 
-// list returns the layers. The first call adds those that local had before the node started.
+// list returns a copy of the recent layers, newest first. The first call scans local to add the layers that
+// were stored before the node started.
 func (r *recentLayers) list(ctx context.Context, local Local) []recentLayer {
 	r.scanOnce.Do(func() {
 		left := maxRecentLayerScan
@@ -75,8 +76,8 @@ func (b *Blobs) serveRecentLayers(w http.ResponseWriter, r *http.Request) error 
 	return nil
 }
 
-// recentLayersInZone returns up to maxRecentLayers layers that this zone fetched lately. Those of
-// about the given size come first, unless that is 0, and otherwise the newest.
+// recentLayersInZone returns up to maxRecentLayers layers that this zone fetched recently, newest first. If
+// size is not 0, layers of about that size come before all others.
 func (b *Blobs) recentLayersInZone(ctx context.Context, size int64) (ds []digest.Digest) {
 	all := b.recentLayers.list(ctx, b.local)
 	var mu sync.Mutex

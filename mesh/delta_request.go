@@ -99,9 +99,9 @@ func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blo
 	return reason
 }
 
-// decodeRemoteBody returns a reader of the blob's bytes for a response from another zone or an
-// upstream. It rebuilds the blob from a delta, or wraps a plain body to measure the link or count
-// the outcome.
+// decodeRemoteBody returns a reader of the blob's bytes for a response from another zone or an upstream. It
+// rebuilds the blob from a delta, or wraps a plain body to measure the link's speed or to count why no delta
+// was used.
 func (dl *download) decodeRemoteBody(ctx context.Context, body sourceBody, resp deltaResponse, q blobRequest) sourceBody {
 	switch c := body.(type) {
 	case *crossZoneBody:
@@ -156,8 +156,8 @@ func (w *wholeLayerBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// sanitizeDeltaResult returns a peer's delta result if a sender can report it, and deltaBroken
-// otherwise. This keeps arbitrary text out of metric labels.
+// sanitizeDeltaResult returns result if it is one of the delta results that a sender may report, and
+// deltaBroken otherwise. This keeps arbitrary text from peers out of metric labels.
 func sanitizeDeltaResult(result string) string {
 	words := []string{deltaMade, deltaReused, deltaTooSmall, deltaNoBase, deltaUnknownEncoder, deltaUnreadableBase, deltaBusy, deltaDiskFull, deltaNotWorthIt, deltaUnsupported}
 	if slices.Contains(words, result) {

@@ -43,7 +43,7 @@ type deltaPrefix struct {
 
 func (p deltaPrefix) String() string { return fmt.Sprintf("%d %x %d", p.length, p.sum, p.bases) }
 
-// parseDeltaPrefix parses the result of String. It returns the zero value for invalid input.
+// parseDeltaPrefix parses the output of deltaPrefix.String. It returns the zero value for invalid input.
 func parseDeltaPrefix(s string) deltaPrefix {
 	fields := strings.SplitN(s, " ", 3)
 	if len(fields) != 3 {
@@ -72,7 +72,8 @@ func (q blobRequest) setResumeHeaders(h http.Header) {
 	}
 }
 
-// parseResumeHeaders parses the headers of setResumeHeaders.
+// parseResumeHeaders reads from h how much of the delta the requester already has, and whether the requester
+// waits for a delta, and stores both in q.
 func (q *blobRequest) parseResumeHeaders(h http.Header) {
 	q.resumeAt = parseDeltaOffset(h.Get(deltaOffsetHeader))
 	if negotiateDeltaFormat(h) != deltaFormat1 {

@@ -103,9 +103,9 @@ func (b *Blobs) selectBases(ctx context.Context, blob io.Reader, size int64, for
 	return base, nil
 }
 
-// probeBase writes the uncompressed stream of a candidate to probe, as far as it can. It returns an error
-// if the candidate may be useful although probe has not found that. A missing layer is no error, nor
-// is a damaged one, which is reported if it is used.
+// probeBase writes as much as it can of a candidate base's uncompressed stream to probe. It returns an error
+// if a failure may have kept probe from finding a useful candidate. A missing layer is not an error. Neither
+// is a damaged layer, which is reported later if it is selected.
 func (b *Blobs) probeBase(ctx context.Context, probe io.Writer, from deltaBase, format deltaFormat, buf []byte) error {
 	f, err := b.openBase(ctx, from)
 	if errors.Is(err, oci.ErrBlobUnknown) {
@@ -194,6 +194,6 @@ func (b *Blobs) similaritySketch(ctx context.Context, layer deltaBase) delta.Ske
 		return nil
 	}
 	defer uncompressed.Close()
-	s, _ := delta.NewSketch(uncompressed) // decompressAndVerifyBase reports a damaged base later
+	s, _ := delta.NewSketch(uncompressed) // decompressBases reports a damaged base later
 	return s
 }

@@ -39,7 +39,7 @@ func (b *Blobs) openDelta(ctx context.Context, q blobRequest, size int64) (m *ca
 	}
 	if from := b.locateResumedBases(ctx, q); from != nil {
 		m, result = b.startDelta(ctx, q, size, from)
-	} else if m, result = b.deltas.acquire(q); m == nil && result == "" {
+	} else if m, result = b.deltas.acquireIfCached(q); m == nil && result == "" {
 		m, result = b.selectBaseAndStartDelta(ctx, q, size)
 	}
 	if m == nil {
@@ -78,7 +78,7 @@ func (b *Blobs) selectBaseAndStartDelta(ctx context.Context, q blobRequest, size
 	case <-selectCtx.Done():
 		bases = bases[:1]
 	}
-	if m, result := b.deltas.acquire(q); result != "" {
+	if m, result := b.deltas.acquireIfCached(q); result != "" {
 		return m, result
 	}
 	return b.startDelta(ctx, q, size, []deltaBase{b.mostSimilarBase(selectCtx, q.digest, bases)})
@@ -173,7 +173,7 @@ func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int6
 		io.Reader
 		io.Seeker
 	}{meterProgress(ctx, file), file}
-	recipe, err := b.deltas.recogniseInTurn(ctx, m.format, seekingReaderAt{blob}, size)
+	recipe, err := b.deltas.detectRecipeSerially(ctx, m.format, seekingReaderAt{blob}, size)
 	if err != nil {
 		return err
 	}
@@ -198,7 +198,7 @@ func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int6
 	if err != nil {
 		return err
 	}
-	if twin := b.deltas.acquireTwin(m, base); twin != nil {
+	if twin := b.deltas.acquireEquivalentDelta(m, base); twin != nil {
 		defer b.deltas.release(twin)
 		return copyRecords(out, &spoolReader{twin.spool, m.spool.length()}) // both begin with the same recipe
 	}
@@ -308,7 +308,7 @@ func (b *Blobs) sendDelta(w http.ResponseWriter, r *http.Request, out io.Writer,
 		start, err = b.sendResumePreamble(r.Context(), keepAlives, m, q.resumePrefix, buf[:])
 	}
 	if err == nil && start == 0 && q.format != deltaFormat1 && q.off > size/maxExcessDivisor {
-		err = b.awaitShorterDelta(r.Context(), keepAlives, m, size-q.off)
+		err = b.abortUnlessDeltaIsShorter(r.Context(), keepAlives, m, size-q.off)
 	}
 	for err == nil {
 		var n int

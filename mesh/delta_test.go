@@ -424,7 +424,7 @@ func TestSlowDelta(t *testing.T) {
 	}
 }
 
-// serveChainStep has next answer a report to the zone head. It reports whether the answer moves a
+// serveProgressReport has next answer a report to the zone head. It reports whether the answer moves a
 // node that has not asked for another source.
 func serveChainStep(w http.ResponseWriter, r *http.Request, next http.Handler) (isMove bool) {
 	var request bytes.Buffer

@@ -44,16 +44,18 @@ type slowLinkAssumer interface {
 	AssumesSlowLink(d digest.Digest) bool
 }
 
-// updateMetering asks the Outside whether every byte of this download counts, and what to assume of its link.
-func (dl *download) updateMetering() {
+// refreshLinkAssumptions asks the upstreams whether this download is metered, so that every byte counts, and
+// whether it should assume that an unmeasured link is slow.
+func (dl *download) refreshLinkAssumptions() {
 	preferrer, ok := dl.b.upstreams.(deltaPreferrer)
 	dl.isMetered = ok && preferrer.PrefersDeltas(dl.digest)
 	assumer, ok := dl.b.upstreams.(slowLinkAssumer)
 	dl.assumesSlowLink = ok && assumer.AssumesSlowLink(dl.digest)
 }
 
-// classifyLink is like Blobs.classifyLink, but to a metered download every link is slow, and to one that
-// assumes a slow link, every unmeasured one.
+// classifyLink returns the class and speed of the link to zone, as this download sees them. A metered
+// download treats every link as slow. A download that assumes a slow link treats every unmeasured link as
+// slow.
 func (dl *download) classifyLink(zone string) (linkClass, int64) {
 	if dl.isMetered {
 		return slowLink, 0
@@ -71,7 +73,7 @@ type progressMeter struct {
 	running atomic.Int32 // calls of during that have not returned
 }
 
-// read returns a number that differs from the previous one if there was progress in between.
+// read returns a counter that has changed since the previous call if there was progress in between.
 func (m *progressMeter) read() int64 {
 	if m.running.Load() > 0 {
 		return m.steps.Add(1)
@@ -164,9 +166,10 @@ func (w *keepAliveWriter) sendIfDue(isQueued, hasAdvanced bool) error {
 	return w.send(isQueued)
 }
 
-// deferDelta answers a requester that waits for a delta which this node is too busy to begin: its
-// queue is full, or it is still fetching the blob. The body is only a preamble. It lasts until open
-// has begun the delta or ruled it out, so that the repeated request gets a final answer.
+// deferDelta answers a requester that is willing to wait for a delta which this node cannot start yet,
+// because its queue is full or it is still fetching the blob. The response body is only a preamble. The
+// response stays open until open has started the delta or ruled it out, so that the requester's next request
+// gets a final answer.
 func (b *Blobs) deferDelta(w http.ResponseWriter, r *http.Request, out io.Writer, q blobRequest, size int64, open func(context.Context, blobRequest, int64) (*cachedDelta, string)) {
 	// The receiver accepts a delta only with a base that it offered.
 	base := newBaseList([]deltaBase{{digest: q.bases[0]}})

@@ -105,7 +105,7 @@ func (f *frameWriter) Write(p []byte) (int, error) {
 	rebuildable := max(0, f.hashedThen-f.readAhead) / piece * piece
 	f.hashedThen = f.blob.hashed
 	payload := len(f.checksums) + len(f.layout) + len(p)
-	if err := f.gate.announce(int64(payload+4*(payload/maxRecordSize+3)), rebuildable); err != nil {
+	if err := f.gate.flushIfAffordable(int64(payload+4*(payload/maxRecordSize+3)), rebuildable); err != nil {
 		return 0, err
 	}
 	if err := errors.Join(f.flushPending(), f.writeRecord(recDelta, p)); err != nil {
@@ -284,7 +284,8 @@ func (r *recordReader) readRecipe() (string, error) {
 	return r.queues[recRecipe].String(), nil
 }
 
-// readBases returns the base of a delta in the given format, whose header named the layers from.
+// readBases returns the base of a delta in the given format. from lists the layers that the response header
+// named.
 func (r *recordReader) readBases(format deltaFormat, from []deltaBase) (joinedBase, error) {
 	if format == deltaFormat1 {
 		return joinedBase{parts: []basePart{{deltaBase: from[0]}}}, nil

@@ -34,7 +34,7 @@ type download struct {
 	isLowPriority bool  // the push does not wait for this copy, so client traffic goes first
 
 	clientWaiting atomic.Bool // a client has started to wait for the blob
-	isProbing     atomic.Bool // watchForSilentZone is checking the current source
+	isProbing     atomic.Bool // abandonIfZoneIsSilent is checking the current source
 	isStranded    atomic.Bool // no node that is up has the rest of the blob, see recordFailedRound
 	strandedAt    time.Time   // when isStranded was set
 
@@ -106,10 +106,10 @@ func (dl *download) currentCause() Cause {
 	return CausePull
 }
 
-// openSourceWithRetry opens a source for the bytes from off. Before any source has answered, a
-// single round decides whether the blob is unknown or unavailable. After that, rounds are repeated
-// with back-off until a source answers, Patience.Persist passes without progress, the download
-// has been stranded for too long, or the only answers contradict the blob's size.
+// openSourceWithRetry opens a source for the bytes from off. Before any source has answered, a single round
+// decides whether the blob is unknown or unavailable. After that, rounds are repeated with back-off until a
+// source answers, Patience.Persist passes without progress, no live member has had the missing bytes for too
+// long, or the only answers contradict the blob's size.
 func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
 	if dl.size < 0 {
 		body, err := dl.openSourceOnce(ctx, off)
@@ -271,10 +271,10 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 		q.deltaResponse = &resp
 	}
 	sent := q // q.end stays as it is, because it marks a speed sample
-	if at, ok := dl.ranges.nextSkip(q.off); ok && at > q.off && isRemote && q.end == 0 && len(q.bases) == 0 {
+	if at, ok := dl.ranges.nextSkippableRange(q.off); ok && at > q.off && isRemote && q.end == 0 && len(q.bases) == 0 {
 		sent.end = at
 	}
-	body, size, err := dl.requestUnlessZoneVanishes(ctx, sent)
+	body, size, err := dl.requestUnlessZoneIsSilent(ctx, sent)
 	if err == nil && dl.size >= 0 && size != dl.size {
 		_ = body.Close()
 		err = fmt.Errorf("it has %d bytes there and %d elsewhere", size, dl.size)

@@ -102,7 +102,7 @@ func (b *Blobs) zoneHead(zone string, d digest.Digest) string {
 	return ""
 }
 
-// localProgress returns how much of d this node has, as a step for the ledger.
+// localProgress returns a progress report for the zone head's ledger that says how much of d this node has.
 func (b *Blobs) localProgress(d digest.Digest) line.Step {
 	s := line.Step{Node: b.id}
 	if b.local.Has(d) {
@@ -219,7 +219,7 @@ func (dl *download) requestNeighbour(ctx context.Context, head string, off int64
 	for node := range dl.b.suspects.forBlob(dl.digest) {
 		s.Doubts = append(s.Doubts, node)
 	}
-	t, err := dl.b.sendChainStep(ctx, head, dl.digest, s)
+	t, err := dl.b.sendProgressReport(ctx, head, dl.digest, s)
 	if err != nil {
 		dl.b.log.Debug("the zone head does not answer", "node", head, "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
 		return line.Turn{}, err
@@ -264,8 +264,9 @@ func (p *chainPosition) isBefore(ctx context.Context, place int64) bool {
 	return p.place != 0 && p.place < place
 }
 
-// sendChainStep reports s to the zone head, which may be this node, and returns its instructions.
-func (b *Blobs) sendChainStep(ctx context.Context, head string, d digest.Digest, s line.Step) (line.Turn, error) {
+// sendProgressReport sends the progress report s to the zone head, which may be this node, and returns the
+// head's instructions.
+func (b *Blobs) sendProgressReport(ctx context.Context, head string, d digest.Digest, s line.Step) (line.Turn, error) {
 	if head == b.id {
 		return b.chains.ledger.Step(d, s, b.localProgress(d), time.Now()), nil
 	}
@@ -276,9 +277,9 @@ func (b *Blobs) sendChainStep(ctx context.Context, head string, d digest.Digest,
 	return t, nil
 }
 
-// serveChainStep answers a progress report from a node that considers this one the zone head. The
+// serveProgressReport answers a progress report from a node that considers this one the zone head. The
 // report applies to the authenticated caller, whichever node it names.
-func (b *Blobs) serveChainStep(w http.ResponseWriter, r *http.Request) error {
+func (b *Blobs) serveProgressReport(w http.ResponseWriter, r *http.Request) error {
 	d, err := oci.ParseDigest(r.PathValue("digest"))
 	if err != nil {
 		return err
@@ -346,7 +347,7 @@ func (dl *download) reportProgressAsync(done bool) {
 	}
 	p.isReporting, p.lastReport = true, now
 	step := line.Step{Node: dl.b.id, Place: p.place, At: p.offset.Load(), From: p.neighbour, Done: done, Idle: p.stream.isIdleButAlive()}
-	source, referralDue := p.source, p.referral.advanceIfDue(now)
+	source, referralDue := p.source, p.referral.tryStartRequest(now)
 	dl.b.tasks.start(oci.WithRequestID(context.Background(), p.requestID), func(ctx context.Context) {
 		t := dl.reportToZoneHead(ctx, step)
 		neighbour, referred := t.From, ""
@@ -377,11 +378,11 @@ func (dl *download) reportProgressAsync(done bool) {
 // measurement of another node, it also reports the result of that.
 func (dl *download) reportToZoneHead(ctx context.Context, step line.Step) line.Turn {
 	head := dl.b.localZoneHead(dl.digest)
-	t, err := dl.b.sendChainStep(ctx, head, dl.digest, step)
+	t, err := dl.b.sendProgressReport(ctx, head, dl.digest, step)
 	if err == nil && t.Try != "" {
 		step.Tried, step.Speed = t.Try, dl.measureSourceSpeed(ctx, t.Try, step.At)
 		step.At, step.From = dl.position.progress()
-		t, err = dl.b.sendChainStep(ctx, head, dl.digest, step)
+		t, err = dl.b.sendProgressReport(ctx, head, dl.digest, step)
 	}
 	if err != nil {
 		dl.b.log.Debug("the zone head does not answer", "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))

@@ -31,13 +31,13 @@ func (b *Blobs) isInSilentZone(node string) bool {
 	return isRemote && b.silentZones.has(zone)
 }
 
-// watchForSilentZone calls abandon if a client waits for node, which is in another zone, and that
+// abandonIfZoneIsSilent calls abandon if a client waits for node, which is in another zone, and that
 // zone has vanished. isWaiting is called once, just before, and can still prevent that. The
 // check runs in the background, and at most one runs for a download at a time.
 //
 // A source that computes a delta sends nothing either. So a source is abandoned only if it does not
 // answer a ping, and a node outside its zone holds the blob.
-func (dl *download) watchForSilentZone(node string, isWaiting func() bool, abandon func()) {
+func (dl *download) abandonIfZoneIsSilent(node string, isWaiting func() bool, abandon func()) {
 	b := dl.b
 	zone, isRemote := b.remoteZoneOf(node)
 	if !isRemote || node == upstreamID || dl.currentCause() != CausePull || !dl.isProbing.CompareAndSwap(false, true) {
@@ -58,9 +58,9 @@ func (dl *download) watchForSilentZone(node string, isWaiting func() bool, aband
 	})
 }
 
-// requestUnlessZoneVanishes is like requestBlob with GET, but gives up on a node in another zone as
-// soon as watchForSilentZone says so.
-func (dl *download) requestUnlessZoneVanishes(ctx context.Context, q blobRequest) (io.ReadCloser, int64, error) {
+// requestUnlessZoneIsSilent sends the GET request q for a blob. If q.node is in another zone and is slow to
+// respond, it probes that zone, and cancels the request if the zone has stopped answering.
+func (dl *download) requestUnlessZoneIsSilent(ctx context.Context, q blobRequest) (io.ReadCloser, int64, error) {
 	zone, isRemote := dl.b.remoteZoneOf(q.node)
 	if !isRemote {
 		return dl.b.requestBlob(ctx, http.MethodGet, q)
@@ -68,7 +68,7 @@ func (dl *download) requestUnlessZoneVanishes(ctx context.Context, q blobRequest
 	ctx, cancel := context.WithCancelCause(ctx) // released with its parent, which ends with the body
 	var isDecided atomic.Bool                   // set by whichever comes first: the response, or the verdict
 	timer := time.AfterFunc(silenceProbeDelay, func() {
-		dl.watchForSilentZone(q.node, func() bool { return !isDecided.Swap(true) }, func() { cancel(errZoneSilent) })
+		dl.abandonIfZoneIsSilent(q.node, func() bool { return !isDecided.Swap(true) }, func() { cancel(errZoneSilent) })
 	})
 	defer timer.Stop()
 	body, size, err := dl.b.requestBlob(ctx, http.MethodGet, q)
@@ -120,8 +120,8 @@ func (dl *download) recordFailedRound() error {
 	return nil
 }
 
-// isPushed reports whether d is referenced by more than mirrored repositories, so that no upstream
-// can supply it.
+// isPushed reports whether no upstream can supply d: either there are no upstreams, or something other than a
+// mirrored repository references d.
 func (b *Blobs) isPushed(d digest.Digest) bool {
 	if b.upstreams == nil {
 		return true
@@ -144,10 +144,10 @@ func (b *Blobs) isStranded(d digest.Digest) bool {
 	return dl != nil && dl.isStranded.Load()
 }
 
-// refuseIfStranded returns an error if a reader that joined the running download of d would get a
-// part of the blob and then hang. It asks the members again, because the download may not have
-// noticed yet that a holder is back.
-func (b *Blobs) refuseIfStranded(ctx context.Context, d digest.Digest) error {
+// refuseIfNoLiveHolder returns errNoLiveHolder if the running download of d has no live source for its
+// remaining bytes, so that a reader that joined it would get a part of the blob and then hang. It asks the
+// members again, because the download may not have noticed yet that a holder is back.
+func (b *Blobs) refuseIfNoLiveHolder(ctx context.Context, d digest.Digest) error {
 	if b.isStranded(d) && !b.isHeldByAny(ctx, b.members.Ring().Nodes(), d) {
 		return errNoLiveHolder
 	}

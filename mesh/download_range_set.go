@@ -96,9 +96,9 @@ func (s *fetchedRanges) setSource(node string, isRemote bool, resp deltaResponse
 	}
 }
 
-// claim reserves the next fetch for a read, or returns nil if the read must wait. isFirst is set for the
-// download's first range. A range whose fetch has failed is retried after retryDelay.
-func (s *fetchedRanges) claim(req rangeRequest, retryDelay time.Duration) (fetch *rangeFetch, isFirst bool) {
+// reserveFetch reserves a range to fetch for the read req, or returns nil if the read must wait. isFirst is
+// set for the download's first range. A range whose fetch has failed is retried only after retryDelay.
+func (s *fetchedRanges) reserveFetch(req rangeRequest, retryDelay time.Duration) (fetch *rangeFetch, isFirst bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	i, limit := 0, req.blobSize // the index of the first range after the read, and its start
@@ -132,7 +132,7 @@ func (s *fetchedRanges) claim(req rangeRequest, retryDelay time.Duration) (fetch
 		length = minRangeFetch
 	}
 	fetch = &rangeFetch{part: part, off: req.off, end: min(req.off+length, limit), blobSize: req.blobSize, source: s.source}
-	fetch.mayCrossLink = s.skipsRanges && !isNew || fetch.end-fetch.off <= s.remainingBudget(req.blobSize)
+	fetch.mayCrossLink = s.skipsRanges && !isNew || fetch.end-fetch.off <= s.remainingDuplicateBudget(req.blobSize)
 	if !fetch.mayCrossLink && s.isRemote {
 		return nil, false
 	}
@@ -144,8 +144,9 @@ func (s *fetchedRanges) claim(req rangeRequest, retryDelay time.Duration) (fetch
 	return fetch, isNew && len(s.parts) == 1
 }
 
-// remainingBudget returns how many more bytes may cross a link twice. The caller holds s.mu.
-func (s *fetchedRanges) remainingBudget(blobSize int64) int64 {
+// remainingDuplicateBudget returns how many more bytes may cross a link twice: once in a fetched range, and
+// again in the sequential download. The caller holds s.mu.
+func (s *fetchedRanges) remainingDuplicateBudget(blobSize int64) int64 {
 	budget := max(minRangeGap, blobSize/deltaRangeBudgetDivisor)
 	if s.skipsRanges {
 		budget = max(minRangeGap, blobSize/rangeBudgetDivisor)
@@ -158,9 +159,9 @@ func (s *fetchedRanges) remainingBudget(blobSize int64) int64 {
 	return budget
 }
 
-// attach gives part the cancel function of its fetch, and a file if it has none. It reports whether the
-// fetch can go ahead.
-func (s *fetchedRanges) attach(part *fetchedRange, cancel context.CancelFunc, newFile func() (sideFile, error)) bool {
+// prepareFetch stores cancel in part, and creates a file for part if it has none. It reports whether the
+// fetch can proceed.
+func (s *fetchedRanges) prepareFetch(part *fetchedRange, cancel context.CancelFunc, newFile func() (sideFile, error)) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if part.isFreed {
@@ -217,7 +218,8 @@ func (p *fetchedRange) wakeReaders() {
 	p.grown = make(chan struct{})
 }
 
-// free deletes the file of p, or has finishFetch do that.
+// free marks p as freed and deletes its file. If a fetch is running, free cancels the fetch instead, and
+// finishFetch deletes the file.
 func (p *fetchedRange) free() {
 	if p.isFreed {
 		return
@@ -274,9 +276,9 @@ func (s *fetchedRanges) sendersAt(off int64) []string {
 	return nil
 }
 
-// nextSkip returns where a download at off should leave its source for a fetched range. The result may
-// be before off.
-func (s *fetchedRanges) nextSkip(off int64) (at int64, ok bool) {
+// nextSkippableRange returns the start of the next fetched range that a download at off should use instead of
+// reading those bytes from its source. The start may be before off.
+func (s *fetchedRanges) nextSkippableRange(off int64) (at int64, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range s.parts {
@@ -295,7 +297,8 @@ func (s *fetchedRanges) sourceIfSkipping(off int64) (source, deltaResult string,
 	return s.source, s.deltaResult, s.skipsRanges && s.partAt(off) != nil
 }
 
-// freeBefore frees the ranges that a download at off has passed, or whose fetch it has overtaken.
+// freeBefore frees the ranges that a download at off has passed. It also frees a range if the download has
+// overtaken the range's fetch and too little of the range remains to be worth skipping.
 func (s *fetchedRanges) freeBefore(off int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -72,7 +72,7 @@ func (b *Blobs) withRangeFetching(ctx context.Context, d digest.Digest, f io.Rea
 
 // Read implements io.Reader.
 func (r *rangeReader) Read(p []byte) (n int, err error) {
-	if n = r.readAhead(p); n > 0 {
+	if n = r.readFromFetchedRange(p); n > 0 {
 		_, err = r.growingCopy.Seek(int64(n), io.SeekCurrent)
 	} else {
 		n, err = r.growingCopy.Read(p)
@@ -81,9 +81,9 @@ func (r *rangeReader) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// readAhead reads from a range that is fetched ahead of the download. It returns 0 once the caller
+// readFromFetchedRange reads from a range that is fetched ahead of the download. It returns 0 once the caller
 // should read the growing copy instead.
-func (r *rangeReader) readAhead(p []byte) int {
+func (r *rangeReader) readFromFetchedRange(p []byte) int {
 	for len(p) > 0 && r.off < r.size && !r.isClosed.Load() && r.ctx.Err() == nil {
 		gap := r.Lacks()
 		if r.dl == nil && gap > minParallelRangeGap {
@@ -133,7 +133,7 @@ func (dl *download) startRangeFetch(ctx context.Context, req rangeRequest) bool 
 	if !ok {
 		return false
 	}
-	fetch, isFirst := dl.ranges.claim(req, b.timeouts.Stall/2)
+	fetch, isFirst := dl.ranges.reserveFetch(req, b.timeouts.Stall/2)
 	if fetch == nil {
 		return false
 	}
@@ -144,7 +144,7 @@ func (dl *download) startRangeFetch(ctx context.Context, req rangeRequest) bool 
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		defer dl.ranges.finishFetch(fetch.part)
-		if !dl.ranges.attach(fetch.part, cancel, func() (sideFile, error) { return store.TempSideFile(dl.digest) }) {
+		if !dl.ranges.prepareFetch(fetch.part, cancel, func() (sideFile, error) { return store.TempSideFile(dl.digest) }) {
 			return
 		}
 		for _, node := range dl.rangeSources(fetch) {
@@ -210,7 +210,8 @@ func (dl *download) fetchRangeFrom(ctx context.Context, node string, fetch *rang
 	return nil
 }
 
-// openRange requests the rest of a fetch from node. The body fails after Patience.Link without bytes.
+// openRange requests the remaining bytes of fetch from node. Reading the body fails if no bytes arrive for
+// Patience.Link.
 func (dl *download) openRange(ctx context.Context, node string, fetch *rangeFetch) (io.ReadCloser, error) {
 	b, length := dl.b, fetch.end-fetch.off
 	ctx, cancel := context.WithCancel(ctx)
@@ -240,7 +241,8 @@ func (dl *download) openRange(ctx context.Context, node string, fetch *rangeFetc
 	return b.limitResponseBody(ctx, idleTimeoutReader{body, b.timeouts.Link, cancel}, node, length, func() Cause { return CausePull }, func() {}), nil
 }
 
-// openAheadForPeer opens the growing copy for a node of this zone that requests a range ahead of it.
+// openAheadForPeer opens the growing copy of a blob for a node of this zone that requests a range which the
+// copy may not have reached yet.
 func (b *Blobs) openAheadForPeer(ctx context.Context, q blobRequest) (io.ReadSeekCloser, int64, bool) {
 	if _, isRemote := b.remoteZoneOf(peer.Caller(ctx)); !q.mayBeAhead || q.end == 0 || isRemote {
 		return nil, 0, false
@@ -265,8 +267,8 @@ type sequentialBody struct {
 	end  int64 // end of the requested bytes, or 0
 }
 
-// coordinateWithRanges wraps the body of the response to q, and tells the download's ranges about its
-// source.
+// coordinateWithRanges records q.node as the source for the download's range fetches, and wraps body, the
+// response to q, in a sequentialBody. It returns body unchanged if the blob is small or is not being stored.
 func (dl *download) coordinateWithRanges(body sourceBody, q blobRequest, resp deltaResponse) sourceBody {
 	if !dl.storesCopy || dl.size <= minRangeGap {
 		return body
@@ -278,7 +280,7 @@ func (dl *download) coordinateWithRanges(body sourceBody, q blobRequest, resp de
 
 // Read implements io.Reader.
 func (s *sequentialBody) Read(p []byte) (int, error) {
-	stop, hasStop := s.dl.ranges.nextSkip(s.off)
+	stop, hasStop := s.dl.ranges.nextSkippableRange(s.off)
 	if hasStop && stop <= s.off {
 		delete(s.dl.tried, s.node) // the same node should serve what follows the range
 		return 0, errRangeReached
@@ -356,8 +358,9 @@ func (f *fetchedRangeBody) Close() error {
 	return nil
 }
 
-// verifyRanges waits for the verified blob, compares the fetched ranges with it, and marks nodes
-// that sent wrong bytes as suspects. Wrong bytes that the download took fail the blob's digest instead.
+// verifyRanges waits until the whole blob is stored and verified, compares the fetched ranges with it, and
+// marks the nodes that sent wrong bytes as suspects. If the download itself used wrong bytes from a range,
+// the blob fails its digest check instead.
 func (dl *download) verifyRanges(ctx context.Context) {
 	b := dl.b
 	err := b.local.ObtainFrom(ctx, dl.digest, b.newDownload(dl.digest, true))

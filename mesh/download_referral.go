@@ -33,10 +33,10 @@ func (dl *download) setReferralsEnabled(enabled bool) {
 	}
 }
 
-// advanceIfDue reports whether it is time to ask for a referral, and if so schedules the next
+// tryStartRequest reports whether it is time to ask for a referral, and if so schedules the next
 // request. Requests are frequent at first, because many nodes tend to start together, and then back
 // off, because the link may be slow.
-func (r *referral) advanceIfDue(now time.Time) bool {
+func (r *referral) tryStartRequest(now time.Time) bool {
 	if r.since.IsZero() || now.Before(r.nextRequest) {
 		return false
 	}
@@ -52,7 +52,7 @@ func (dl *download) requestReferral(ctx context.Context, source string, off int6
 	if !other || head == "" {
 		return ""
 	}
-	t, err := dl.b.sendChainStep(ctx, head, dl.digest, line.Step{Node: dl.b.id, At: off, From: source})
+	t, err := dl.b.sendProgressReport(ctx, head, dl.digest, line.Step{Node: dl.b.id, At: off, From: source})
 	if err != nil || !dl.b.isUsableSource(t.From, zone) {
 		return ""
 	}

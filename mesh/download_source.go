@@ -56,8 +56,8 @@ func (dl *download) trackSource(body sourceBody, node string) *sourceStream {
 	return src
 }
 
-// heartbeat runs periodically until the stream is closed. While no bytes arrive, it reports to the
-// zone head: either that a remote source is still alive, or to learn whether to keep waiting for a
+// heartbeat runs periodically until the stream is closed. While no bytes arrive, it sends progress reports to
+// the zone head, either to say that a remote source is still alive or to learn whether to keep waiting for a
 // neighbour. It also checks that the zone of a stalled source still answers.
 func (src *sourceStream) heartbeat() {
 	p := &src.dl.position
@@ -72,7 +72,7 @@ func (src *sourceStream) heartbeat() {
 	}
 	if current && src.isStalled() {
 		// The store then calls Next, which opens another source.
-		src.dl.watchForSilentZone(src.node, src.isStalled, func() { _ = src.sourceBody.Close() })
+		src.dl.abandonIfZoneIsSilent(src.node, src.isStalled, func() { _ = src.sourceBody.Close() })
 	}
 }
 

@@ -107,8 +107,9 @@ func (b *Blobs) isHeldByOtherMember(ctx context.Context, d digest.Digest) bool {
 	return len(found) > 0
 }
 
-// openSourceOnce makes one round over all sources, with the upstream last. An import skips the
-// members, except for partial copies that an earlier import left.
+// openSourceOnce makes one round over all sources, with the upstream last, and opens the first that serves
+// the bytes from off. An import skips the members, except to resume from a partial copy that an earlier
+// import left.
 func (dl *download) openSourceOnce(ctx context.Context, off int64) (io.ReadCloser, error) {
 	find := dl.openFromMembers
 	if dl.isImport {
@@ -156,7 +157,7 @@ func (dl *download) resumeFromPeer(ctx context.Context, off int64) (io.ReadClose
 func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser, error) {
 	q, reqHeader := blobRequest{node: upstreamID, off: off}, http.Header{}
 	var resp deltaResponse
-	dl.updateMetering()
+	dl.refreshLinkAssumptions()
 	result := dl.prepareDeltaRequest(ctx, upstreamID, &q)
 	q.end = 0 // a registry may not support ranges, so the link is measured on the full body, not a sample
 	if len(q.bases) > 0 && !dl.b.upstreams.GivesDeltas(ctx, dl.digest) {

@@ -61,9 +61,9 @@ func (b *priorityBucket) setRate(perSecond int64) {
 	}
 }
 
-// take waits for up to n bytes, where n is positive, and returns the number granted, at most one
-// grant. since is when the caller first began to wait, which sets its position within its priority.
-// If ctx ends first, take returns its error and takes nothing.
+// take waits until up to n bytes are granted, and returns how many, at most the bucket's burst size. n must
+// be positive. since is when the caller first began to wait, which orders requests of the same priority. If
+// ctx ends first, take returns the context's error and takes nothing.
 func (b *priorityBucket) take(ctx context.Context, priority int, since time.Time, n int64) (int64, error) {
 	c := &bucketRequest{priority: priority, since: since, bytes: n, granted: make(chan struct{})}
 	b.mu.Lock()

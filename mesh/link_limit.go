@@ -98,7 +98,7 @@ type allowanceResponse struct {
 	Busy  bool  `json:"busy,omitempty"` // clients in the zone are waiting for bytes from this link
 }
 
-// rateLimiterNode returns the node of this zone that is the limiter for the link from another zone,
+// rateLimiterNode returns the node of this zone that enforces the rate limit for the link from the zone from,
 // and the number of live nodes in this zone.
 func (b *Blobs) rateLimiterNode(from string) (id string, live int64) {
 	pair := digest.FromString(from + " " + b.zone)
@@ -130,8 +130,9 @@ func (b *Blobs) waitForAllowance(ctx context.Context, from string, cause func() 
 	}
 }
 
-// tryGetAllowance makes one attempt to get an allowance: from the limiter or, if that does not
-// answer, from this node's share. It returns 0 if nothing was granted in time.
+// tryGetAllowance makes one attempt to get permission to receive bytes. It asks the zone's limiter node or,
+// if that node does not answer, takes from this node's share of the rate. It returns the number of bytes
+// granted, or 0 if none were granted in time.
 func (b *Blobs) tryGetAllowance(ctx context.Context, req allowanceRequest) (int64, error) {
 	link := b.linkLimits.forZone(req.From)
 	limiter, live := b.rateLimiterNode(req.From)
@@ -160,8 +161,8 @@ func (b *Blobs) shouldSkipLimiter(link *inboundLink, limiter string) bool {
 	return time.Now().Before(link.skipLimiterUntil) || b.isUnresponsive(limiter)
 }
 
-// askLimiterAndRecord sends req to the limiter, and records the rate and client status from its
-// response. A limiter that does not answer is skipped for unresponsiveTTL.
+// askLimiterAndRecord sends req to the limiter node, and records from its response the rate limit and whether
+// the zone has client traffic. A limiter that does not answer is skipped for unresponsiveTTL.
 func (b *Blobs) askLimiterAndRecord(ctx context.Context, link *inboundLink, limiter string, req allowanceRequest) (allowanceResponse, error) {
 	answer, err := b.sendAllowanceRequest(ctx, limiter, req)
 	if ctx.Err() != nil {
@@ -223,8 +224,8 @@ func (b *Blobs) sendAllowanceRequest(ctx context.Context, limiter string, req al
 	return a, nil
 }
 
-// serveAllowance handles an allowanceRequest from a node of this zone that considers this one the
-// limiter. The request waits only briefly, and stops waiting if the requester disconnects.
+// serveAllowance handles an allowanceRequest from a node of this zone that considers this node the limiter.
+// It waits only briefly for an allowance, and stops waiting if the requester disconnects.
 func (b *Blobs) serveAllowance(w http.ResponseWriter, r *http.Request) error {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxMessageSize))
 	if err != nil {

@@ -132,9 +132,9 @@ func (b *Blobs) reportClientBytes(ctx context.Context, from string, n int) {
 	}
 }
 
-// grantLowPriority runs on the limiter. It returns how many of n low-priority bytes another node may
-// receive, given the client traffic of the whole zone. Like grantFromBucket, it returns 0 after a
-// short wait.
+// grantLowPriority returns how many of n low-priority bytes another node may receive, given the client
+// traffic of the whole zone. It runs on the limiter node, and returns 0 if no credit becomes available within
+// a short wait.
 func (b *Blobs) grantLowPriority(ctx context.Context, link *inboundLink, n int64) int64 {
 	ctx, cancel := context.WithTimeout(ctx, b.timeouts.Answer/4)
 	defer cancel()

@@ -91,7 +91,8 @@ func (l *linkQueues) acquire(ctx context.Context, zone string, waiter *queuedCop
 	}
 }
 
-// warnQueueFull logs that copies are being left to repairs, once until the queue has emptied.
+// warnQueueFull logs that the queue is full, so that copies are left to later repairs. It does not log again
+// until the queue has emptied.
 func (l *linkQueues) warnQueueFull(queue *linkQueue, zone string) {
 	queue.mu.Lock()
 	warned := queue.warnedFull
@@ -115,8 +116,7 @@ func (q *linkQueue) enqueue(t *queuedCopy) bool {
 	return true
 }
 
-// cancelWait removes t from the queue, or releases its slot if that was granted just now. It returns
-// cause.
+// cancelWait removes t from the queue or, if t was just granted a slot, releases that slot. It returns cause.
 func (q *linkQueue) cancelWait(t *queuedCopy, cause error) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -91,7 +91,8 @@ func (s *silentZones) tryStartWarmUp() bool {
 	return true
 }
 
-// tryStartCheck reports whether a CheckZoneOf is due, and if so records its start.
+// tryStartCheck reports whether silenceTimeout has passed since the last check by CheckZoneOf, and if so
+// records the start of a new check.
 func (s *silentZones) tryStartCheck() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -125,10 +126,11 @@ func (b *Blobs) probeZoneAsync(ctx context.Context, n ring.Node) {
 	})
 }
 
-// isZoneSilent reports whether none of suspects, which are nodes of one other zone, answers a ping in
-// time. A slow link is silent too, so the time depends on askReference, which must get an answer from
-// outside that zone: the suspects get three times as long as that took, and at least
-// silenceProbeDelay. A later answer still clears the zone's mark.
+// isZoneSilent reports whether none of suspects, which are nodes of the given remote zone, answers a ping in
+// time. A slow link would look silent too, so the timeout is relative to askReference, which must get an
+// answer from outside that zone. The timeout is three times as long as askReference took, and at least
+// silenceProbeDelay. If askReference fails, the result is false. A late answer to a ping still clears the
+// zone's silent mark.
 func (b *Blobs) isZoneSilent(ctx context.Context, zone string, suspects []string, askReference func() bool) bool {
 	began, answered := time.Now(), make(chan struct{})
 	b.tasks.start(ctx, func(ctx context.Context) {
@@ -200,8 +202,8 @@ func (b *Blobs) pingAny(ctx context.Context, ids []string) bool {
 	return false
 }
 
-// warmUpLinks opens connections to a few owners in other zones in the background, if pushes wait for
-// them. The handshakes then overlap with the client's upload.
+// warmUpLinks opens connections to a few owners in other zones in the background, if the write quorum spans
+// several zones. The handshakes then overlap with the client's upload.
 func (b *Blobs) warmUpLinks(ctx context.Context, r *ring.Ring) {
 	if r.WriteQuorum().Zones < 2 || !b.silentZones.tryStartWarmUp() {
 		return
@@ -215,9 +217,9 @@ func (b *Blobs) warmUpLinks(ctx context.Context, r *ring.Ring) {
 	}
 }
 
-// announceSilentZone records that a zone is silent, and tells the other nodes of this zone in the
-// background. Each layer of an image may have another zone head, which would otherwise wait again.
-// An older node answers 404.
+// announceSilentZone records that a zone is silent, and tells the other nodes of this zone in the background.
+// Each layer of an image may have a different zone head, and without the notice each head would wait for the
+// silent zone again. An older node answers the notice with 404.
 func (b *Blobs) announceSilentZone(ctx context.Context, zone string) {
 	wasKnown := b.silentZones.has(zone)
 	if b.silentZones.add(zone); wasKnown {
@@ -234,8 +236,9 @@ func (b *Blobs) announceSilentZone(ctx context.Context, zone string) {
 	})
 }
 
-// serveSilentZone handles the request of announceSilentZone.
-func (b *Blobs) serveSilentZone(w http.ResponseWriter, r *http.Request) error {
+// serveSilentZoneNotice handles a notice from a node of this zone that another zone has stopped answering,
+// and marks that zone as silent.
+func (b *Blobs) serveSilentZoneNotice(w http.ResponseWriter, r *http.Request) error {
 	zone := r.URL.Query().Get("zone")
 	if caller, known := b.members.Ring().Node(peer.Caller(r.Context())); !known || caller.Zone != b.zone || zone == b.zone || !b.isKnownZone(zone) {
 		return oci.ErrUnsupported.Because("only a node of this zone can report another zone as silent, not %.40q", zone)

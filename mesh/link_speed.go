@@ -74,8 +74,8 @@ func (s *linkSpeed) finishSecond(now time.Time, saturated bool) {
 	}
 }
 
-// peakRate returns the most bytes received in one second, and whether the link was saturated, which
-// makes the peak its capacity.
+// peakRate returns the most bytes received in one second. isCapacity is true if the link was recently
+// saturated, so that the peak is the link's capacity.
 func (s *linkSpeed) peakRate(now time.Time) (peak int64, isCapacity bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

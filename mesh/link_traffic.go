@@ -171,8 +171,8 @@ func (b *Blobs) isKnownZone(zone string) bool {
 	return false
 }
 
-// blobResponseWriter returns the writer for a blob in the response to r. For a requester in another
-// zone it counts the bytes, and uses a longer timeout, because that zone's rate limit may pause the
+// blobResponseWriter returns the writer for sending a blob in the response to r. For a requester in another
+// zone, the writer counts the bytes and uses a longer timeout, because that zone's rate limit may pause the
 // transfer.
 func (b *Blobs) blobResponseWriter(w http.ResponseWriter, r *http.Request) io.Writer {
 	out := deadlineWriter{w, http.NewResponseController(w), b.timeouts.Stall}

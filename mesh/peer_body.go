@@ -88,8 +88,8 @@ type sendTimeouts struct {
 	onSlow     func()        // called after each stall interval without a response; may be nil
 }
 
-// newOutgoingBody starts the stall timer at once, because the request first waits for the peer's
-// "100 Continue".
+// newOutgoingBody wraps r as a request body with timeouts. It starts the stall timer at once, because the
+// request first waits for the peer's "100 Continue".
 func newOutgoingBody(r io.Reader, l sendTimeouts, cancel context.CancelCauseFunc) *outgoingBody {
 	o := &outgoingBody{r: r, timeouts: l, cancel: cancel}
 	o.mu.Lock()
@@ -200,8 +200,9 @@ func (o *outgoingBody) reuseIfUnread() (io.ReadCloser, error) {
 	return o, nil
 }
 
-// finish stops the timeouts, and returns the number of bytes read from r and r's error. No new Read
-// of r starts afterwards, but one may still be blocked in it.
+// finish stops the timeouts, and returns the number of bytes read from the underlying reader, and that
+// reader's error. No new Read of the underlying reader starts afterwards, but an earlier Read may still be
+// blocked.
 func (o *outgoingBody) finish() (int64, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -31,8 +31,8 @@ func (b *Blobs) callPeer(ctx context.Context, timeout time.Duration, req peer.Re
 	return body, unavailableIfUnreadable(err)
 }
 
-// callPeerJSON is callPeer for JSON. It POSTs in, or sends a GET if in is nil, and decodes the
-// response into out.
+// callPeerJSON sends a small JSON request to a member, and decodes the response into out. The request is a
+// POST with in as its body, or a GET if in is nil.
 func (b *Blobs) callPeerJSON(ctx context.Context, timeout time.Duration, node, path string, in, out any) error {
 	req := peer.Request{Node: node, Path: path, JSON: in}
 	if in == nil {

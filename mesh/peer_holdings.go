@@ -27,9 +27,9 @@ const maxHoldingsRequestSize = maxHoldingsDigests * 65
 // confirmations. Its value is the fingerprint of the requester's membership.
 const membershipParam = "under"
 
-// requestHoldings asks a member which of ds it holds durably. With a membership fingerprint it asks
-// for confirmations instead: a confirmed copy stays while the requester deletes its own, see
-// newCopyConfirmer.
+// requestHoldings asks a member which of ds it holds durably. If membership, a ring fingerprint, is not
+// empty, it asks the member to confirm its copies instead. The member keeps a confirmed copy while the
+// requester deletes its own; see newLocalCopyConfirmer.
 func (b *Blobs) requestHoldings(ctx context.Context, node string, ds []digest.Digest, membership string) ([]bool, error) {
 	body, err := packDigests(ds)
 	if err != nil {
@@ -67,7 +67,7 @@ func (b *Blobs) serveHoldings(w http.ResponseWriter, r *http.Request) error {
 	}
 	holds := b.local.Has
 	if membership := r.URL.Query().Get(membershipParam); membership != "" {
-		if holds, err = b.newCopyConfirmer(membership, ds); err != nil {
+		if holds, err = b.newLocalCopyConfirmer(membership, ds); err != nil {
 			return err
 		}
 	}
@@ -85,11 +85,12 @@ func (b *Blobs) serveHoldings(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// newCopyConfirmer returns a function that confirms this node's copies of ds to a member that wants
-// to delete its own. Only an owner, or the keeper of a pinned blob, confirms, and only under the
-// requester's membership. Otherwise two non-owners could each rely on the other's copy. A confirmed
-// copy is marked as used, which cancels any pending decision to delete it here.
-func (b *Blobs) newCopyConfirmer(membership string, ds []digest.Digest) (func(digest.Digest) bool, error) {
+// newLocalCopyConfirmer returns a function that confirms this node's copies of ds to a member that wants to
+// delete its own copies. This node confirms a copy only if it is an owner of the blob or a keeper of the
+// pinned blob, and only if its ring has the requester's membership fingerprint. Otherwise two non-owners
+// could each rely on the other's copy. A confirmed copy is marked as used, which cancels any pending decision
+// to delete it here.
+func (b *Blobs) newLocalCopyConfirmer(membership string, ds []digest.Digest) (func(digest.Digest) bool, error) {
 	r := b.members.Ring()
 	if r.Fingerprint() != membership {
 		return func(digest.Digest) bool { return false }, nil

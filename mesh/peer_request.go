@@ -189,7 +189,7 @@ func (b *Blobs) sendBlobRequest(ctx context.Context, method string, q blobReques
 	return resp, nil
 }
 
-// parseBlobRequest decodes a request from sendBlobRequest.
+// parseBlobRequest decodes a peer's HTTP request for a blob, as encoded by sendBlobRequest.
 func parseBlobRequest(r *http.Request) (q blobRequest, err error) {
 	if q.digest, err = oci.ParseDigest(r.PathValue("digest")); err != nil {
 		return q, err

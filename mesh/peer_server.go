@@ -22,15 +22,15 @@ func (b *Blobs) PeerHandler() http.Handler {
 	mux := http.NewServeMux()
 	for pattern, serve := range map[string]func(http.ResponseWriter, *http.Request) error{
 		"GET /blobs/{digest}":        b.serveBlob, // also matches HEAD
-		"PUT /blobs/{digest}":        b.serveCopy,
+		"PUT /blobs/{digest}":        b.servePutCopy,
 		"POST /blobs/holdings":       b.serveHoldings,
 		"GET /blobs/recent":          b.serveRecentLayers,
-		"POST /blobs/{digest}/line":  b.serveChainStep,
+		"POST /blobs/{digest}/line":  b.serveProgressReport,
 		"POST /blobs/{digest}/check": b.serveSizeCheck,
 		"PATCH /blobs/staged/{id}":   b.serveStageStream,
 		"POST /blobs/staged/stop":    b.serveStageStop,
 		"POST /blobs/wake":           b.serveWake,
-		"POST /blobs/silence":        b.serveSilentZone,
+		"POST /blobs/silence":        b.serveSilentZoneNotice,
 		"POST /blobs/allowance":      b.serveAllowance,
 		"GET /blobs/health":          b.serveHealth,
 		"GET /blobs/transfers":       b.serveTransfers,
@@ -57,9 +57,9 @@ func WithCaller(ctx context.Context, id string) context.Context {
 	return peer.WithCaller(ctx, id)
 }
 
-// serveBlob sends a blob, a range of it or a delta to a peer. It serves a complete copy, or a
-// growing one that already has more bytes than the requested offset. It starts a download only for a
-// node of this zone that considers this one the gateway.
+// serveBlob sends a blob, a range of the blob or a delta to a peer. It serves a complete copy, or a growing
+// copy that already extends past the requested offset. It starts a download only for a node of this zone that
+// considers this node the gateway.
 func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	q, err := parseBlobRequest(r)
 	if err != nil {
@@ -121,9 +121,9 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	return nil // the header is already sent, so the short body signals the error
 }
 
-// startKeepAlive sends "102 Processing" periodically until stop is called, if the request may block.
-// This lets the requester tell a busy node from a frozen process. An older requester tolerates at
-// most five such responses, but times out after four.
+// startKeepAlive sends "102 Processing" periodically until stop is called, if the request may block. This
+// lets the requester tell a busy node from a frozen process. An older requester accepts at most five such
+// responses, but times out after four, before reaching that limit.
 func (b *Blobs) startKeepAlive(w http.ResponseWriter, q blobRequest) (stop func()) {
 	if !q.mayBlock() {
 		return func() {}

@@ -35,7 +35,7 @@ type PinCopies interface {
 	PinnedCopies(ds []digest.Digest) ([]int, error)
 }
 
-// lookupPinnedCopies returns for each of ds how many keepers it has in this zone.
+// lookupPinnedCopies returns, for each blob in ds, how many copies this zone must keep because of pins.
 func (b *Blobs) lookupPinnedCopies(ds []digest.Digest) (copies []int, err error) {
 	copies = make([]int, len(ds))
 	switch pins := b.pins.(type) {
@@ -58,8 +58,8 @@ func (b *Blobs) lookupPinnedCopies(ds []digest.Digest) (copies []int, err error)
 	return copies, nil
 }
 
-// keptOnlyForPins returns those of ds for which this node is a keeper of the zone, but not an owner in
-// the ring.
+// keptOnlyForPins returns the blobs in ds that this node must keep only because its zone pins them, and not
+// because it is an owner in the ring.
 func (b *Blobs) keptOnlyForPins(r *ring.Ring, ds []digest.Digest) (map[digest.Digest]bool, error) {
 	copies, err := b.lookupPinnedCopies(ds)
 	if err != nil {

@@ -18,9 +18,9 @@ type rateMeter struct {
 	bytes  [meterSeconds]int64
 }
 
-// advance slides the window to now, and reports whether it still has any bytes. The caller holds
-// m.mu.
-func (m *rateMeter) advance(now time.Time) bool {
+// slideWindow moves the window forward to now, and reports whether the window still contains any bytes. The
+// caller holds m.mu.
+func (m *rateMeter) slideWindow(now time.Time) bool {
 	if now.Sub(m.began) >= time.Duration(m.second+meterSeconds)*time.Second {
 		clear(m.bytes[:])
 		return false
@@ -35,7 +35,7 @@ func (m *rateMeter) advance(now time.Time) bool {
 func (m *rateMeter) add(n int, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.advance(now) {
+	if !m.slideWindow(now) {
 		m.began, m.second = now, 0
 	}
 	m.bytes[m.second%meterSeconds] += int64(n)
@@ -46,7 +46,7 @@ func (m *rateMeter) add(n int, now time.Time) {
 func (m *rateMeter) rate(now time.Time) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.advance(now) || m.second == 0 {
+	if !m.slideWindow(now) || m.second == 0 {
 		return 0
 	}
 	sum := int64(0)

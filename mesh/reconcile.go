@@ -97,7 +97,9 @@ func (b *Blobs) Reconcile(ctx context.Context) error {
 	return p.run(ctx)
 }
 
-// run carries out the steps of Reconcile.
+// run carries out one reconciliation pass: it scans the blobs, retries incomplete searches, nudges owners
+// that lack copies, evicts surplus copies, and runs the repairs. If the membership changes, it ends early and
+// requests a new pass.
 func (p *reconcilePass) run(ctx context.Context) error {
 	b := p.b
 	defer p.workers.open(ctx)()
@@ -156,7 +158,7 @@ func (b *Blobs) newUnsyncedPass() (*reconcilePass, error) {
 	}
 	self, _ := r.Node(b.id)
 	p := &reconcilePass{
-		b: b, ring: r, membership: r.Fingerprint(), ownsBlobs: self.Weight > 0, startedAt: b.useTime(),
+		b: b, ring: r, membership: r.Fingerprint(), ownsBlobs: self.Weight > 0, startedAt: b.currentUseTime(),
 		cutoff: time.Now().Add(-b.grace), lackingOwners: map[string]bool{}, failedRequests: map[string]int{},
 		repairs: repairQueue{limit: maxQueuedRepairs},
 		surplus: shortlist[blobState]{limit: maxShortlistLen, compare: compareForEviction},
@@ -184,7 +186,7 @@ func (p *reconcilePass) scanBlobs(ctx context.Context) error {
 		for i := range batch {
 			p.resetFutureUseTime(&batch[i])
 			p.addToHealth(&batch[i])
-			p.applyDecision(&batch[i])
+			p.dropGarbageOrQueueRepairs(&batch[i])
 			p.hasIncompleteSearch = p.hasIncompleteSearch || p.isSearchIncomplete(&batch[i])
 		}
 		if err := p.queueSurplus(batch); err != nil {
@@ -206,7 +208,8 @@ func (p *reconcilePass) scanBlobs(ctx context.Context) error {
 	return nil
 }
 
-// surveyBatch finds out everything that the decisions about the blobs in batch depend on.
+// surveyBatch collects what the decisions about the blobs in batch depend on: their reference states, owners,
+// sizes and holders. It returns errMembershipChanged if the membership has changed during the pass.
 func (p *reconcilePass) surveyBatch(ctx context.Context, batch []blobState) error {
 	if err := p.resolveRefStates(batch); err != nil {
 		return err
@@ -217,7 +220,7 @@ func (p *reconcilePass) surveyBatch(ctx context.Context, batch []blobState) erro
 	if err := p.findOwners(batch); err != nil {
 		return err
 	}
-	if err := p.b.findMissingSizes(batch); err != nil {
+	if err := p.b.fillSizesOfMissingBlobs(batch); err != nil {
 		return err
 	}
 	p.findHolders(ctx, batch, p.shouldAskOwners, liveOwners, p.membershipIfDraining())
@@ -254,8 +257,8 @@ func (p *reconcilePass) resolveRefStates(batch []blobState) error {
 	return nil
 }
 
-// classifyReferences returns the refState of each of ds, none of which is refWanted. named tells for
-// each whether the metadata references it at all.
+// classifyReferences returns the refState of each blob in ds. No blob in ds may be in state refWanted.
+// named[i] says whether the metadata references ds[i] at all.
 func (b *Blobs) classifyReferences(ds []digest.Digest, named []bool) ([]refState, error) {
 	all := make([]refState, len(ds))
 	var lookup []digest.Digest
@@ -287,8 +290,8 @@ func (b *Blobs) classifyReferences(ds []digest.Digest, named []bool) ([]refState
 	return all, nil
 }
 
-// findOwners sets the owners of each blob in batch, including this zone's keepers if the blob is
-// pinned. It examines the files that this node need not keep, because their sizes and ages matter.
+// findOwners sets the owners of each blob in batch, including this zone's keepers if the blob is pinned. For
+// a blob that this node does not own, it also stats the local copy, because the copy's size and age matter.
 func (p *reconcilePass) findOwners(batch []blobState) error {
 	ds := make([]digest.Digest, len(batch))
 	for i, v := range batch {
@@ -317,9 +320,9 @@ func (p *reconcilePass) findOwners(batch []blobState) error {
 	return nil
 }
 
-// isReporterFor reports whether this node counts v in the mesh's health and checks whether it is
-// lost. That is the task of the first live owner or, if there is none, the next live node by rank.
-// v.owners must not yet include the keepers.
+// isReporterFor reports whether this node is responsible for counting v in the mesh's health and for checking
+// whether v is lost. The responsible node is the first live owner or, if there is none, the next live node by
+// rank. v.owners must not yet include the keepers.
 func (p *reconcilePass) isReporterFor(v *blobState) bool {
 	for i := range v.owners {
 		if !v.owners[i].Down {
@@ -334,8 +337,8 @@ func (p *reconcilePass) isReporterFor(v *blobState) bool {
 	return false
 }
 
-// applyDecision deletes v if it is garbage, and otherwise queues any repair that it needs.
-func (p *reconcilePass) applyDecision(v *blobState) {
+// dropGarbageOrQueueRepairs deletes v if it is garbage, and otherwise queues any repair that it needs.
+func (p *reconcilePass) dropGarbageOrQueueRepairs(v *blobState) {
 	action := decideAction(p.gatherFacts(v))
 	if action == actionDrop && p.removeCopy(v, p.cutoff) {
 		p.health.Dropped++
@@ -355,7 +358,7 @@ func (p *reconcilePass) queueRepair(r repairTask) {
 	}
 }
 
-// gatherFacts returns the input of decideAction for v during the scan.
+// gatherFacts returns the facts about v from which decideAction chooses what the scan does with the blob.
 func (p *reconcilePass) gatherFacts(v *blobState) blobFacts {
 	f := blobFacts{
 		held: v.held, isOwner: v.isOwner, refState: v.refState, lost: v.lost,
@@ -394,9 +397,9 @@ func (p *reconcilePass) removeCopy(v *blobState, cutoff time.Time) bool {
 	return removed
 }
 
-// membershipIfDraining returns the membership fingerprint if this node is draining, and ""
-// otherwise. A draining node takes its copies with it, so it needs the owners to confirm theirs: a
-// copy that they merely hold might be about to be deleted.
+// membershipIfDraining returns the membership fingerprint if this node is draining, and "" otherwise. The
+// mesh loses a draining node's copies, so that node needs the owners to confirm their copies: an unconfirmed
+// copy might be about to be deleted.
 func (p *reconcilePass) membershipIfDraining() string {
 	if p.health.Leaves {
 		return p.membership
@@ -445,9 +448,9 @@ func (p *reconcilePass) unaskedNodes(v *blobState) []ring.Node {
 // a member. Each one delays the pass by seconds.
 const maxFailedRequests = 3
 
-// findHolders asks which nodes hold the blobs in batch that include selects. nodesToAsk names the
-// nodes for each blob, and each node gets a single request. A node that does not answer counts as
-// neither holder nor non-holder.
+// findHolders finds out which nodes hold the blobs in batch for which include returns true. nodesToAsk
+// returns the nodes to ask about a blob, and each node gets a single request for all its blobs. A node that
+// does not answer counts as neither holder nor non-holder.
 func (p *reconcilePass) findHolders(ctx context.Context, batch []blobState, include func(*blobState) bool, nodesToAsk func(*blobState) []ring.Node, membership string) {
 	byNode := map[string][]*blobState{}
 	for i := range batch {
@@ -462,8 +465,8 @@ func (p *reconcilePass) findHolders(ctx context.Context, batch []blobState, incl
 	p.queryHoldings(ctx, byNode, membership)
 }
 
-// queryHoldings asks each node about its list of blobs, and records the answers in their holders and
-// nonHolders.
+// queryHoldings asks each node in byNode about the blobs listed for it, and adds the node to each blob's
+// holders or nonHolders.
 func (p *reconcilePass) queryHoldings(ctx context.Context, byNode map[string][]*blobState, membership string) {
 	var mu sync.Mutex
 	var asking errgroup.Group

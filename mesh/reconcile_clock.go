@@ -16,9 +16,9 @@ type useClock interface {
 	Backdate(d digest.Digest, margin time.Duration) (used time.Time, ok bool)
 }
 
-// useTime returns the time that a use of a local blob would record. It has a monotonic reading only
-// if it is the system time.
-func (b *Blobs) useTime() time.Time {
+// currentUseTime returns the time that would be recorded if a local blob were used now. The result has a
+// monotonic clock reading only if it is the system time.
+func (b *Blobs) currentUseTime() time.Time {
 	if clock, ok := b.local.(useClock); ok {
 		return clock.Now()
 	}

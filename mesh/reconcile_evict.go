@@ -40,8 +40,9 @@ func compareForEviction(a, b blobState) int {
 	return -1
 }
 
-// queueSurplus adds the surplus copies in batch to p.surplus. A mirrored blob without a tag ages
-// twice as fast as others, so that superseded images go early, but not one that is being pulled.
+// queueSurplus adds the surplus copies in batch to p.surplus. A mirrored blob without a tag ages twice as
+// fast as others, so that superseded images are evicted early. Such a blob is still young while clients are
+// pulling it.
 func (p *reconcilePass) queueSurplus(batch []blobState) error {
 	ranks, err := p.b.rankMirroredBlobs(batch)
 	if err != nil {
@@ -64,8 +65,8 @@ func (p *reconcilePass) queueSurplus(batch []blobState) error {
 	return nil
 }
 
-// rankMirroredBlobs returns the eviction ranks of the surplus copies in batch that an upstream is
-// expected to have. Other surplus copies need no rank: they go only if another node has the blob.
+// rankMirroredBlobs returns the eviction ranks of the surplus copies in batch that an upstream is expected to
+// have. Other surplus copies need no rank, because they are evicted only if another node has the blob.
 func (b *Blobs) rankMirroredBlobs(batch []blobState) (map[digest.Digest]EvictionRank, error) {
 	var ds []digest.Digest
 	for _, v := range batch {
@@ -88,8 +89,9 @@ func (b *Blobs) rankMirroredBlobs(batch []blobState) (map[digest.Digest]Eviction
 	return ranks, nil
 }
 
-// excessCacheBytes returns how many bytes of surplus copies to evict: all above the cache's limit,
-// and at least a tenth of the cache if the disk is full and does not ask for evictions itself.
+// excessCacheBytes returns how many bytes of surplus copies to evict to bring the cache within its limit. If
+// the disk is full and the store does not request evictions itself, the result is at least a tenth of the
+// cache.
 func (p *reconcilePass) excessCacheBytes() int64 {
 	var excess int64
 	if p.b.cacheSize > 0 {

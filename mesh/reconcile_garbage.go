@@ -63,8 +63,8 @@ func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
 	return list, nil
 }
 
-// acquireGarbageListSlot waits for earlier calls of Garbage. Their progress counts as that of ctx, so
-// its client gives up only if they hang.
+// acquireGarbageListSlot waits until earlier calls of Garbage have finished, and takes the slot. While it
+// waits, it reports their progress on ctx, so that the waiting client gives up only if those calls hang.
 func (b *Blobs) acquireGarbageListSlot(ctx context.Context) error {
 	for seen := b.garbageBatches.Load(); ; {
 		select {
@@ -88,7 +88,7 @@ const purgeMargin = time.Second
 // bytes freed. fence replaces the grace period: once it returns, each blob placed before it is
 // either referenced in this replica, or must be placed again, which marks it as used.
 func (b *Blobs) Purge(ctx context.Context, fence func(context.Context) error) (freed int64, err error) {
-	began := b.useTime().Add(-purgeMargin)
+	began := b.currentUseTime().Add(-purgeMargin)
 	if err := fence(ctx); err != nil {
 		return 0, err
 	}

@@ -12,9 +12,9 @@ const maxQueuedRepairs = 10_000
 // rankNoCopy is the last rank of repairs. The others are the number of copies, less one.
 const rankNoCopy = 15
 
-// rank orders repairs by risk of loss: fewest copies first. Blobs without any copy come last, because
-// there is nothing to save and each costs a search.
-func (r repairTask) rank() int {
+// urgencyRank returns the repair's priority, where 0 is the most urgent. Blobs with the fewest copies come
+// first. Blobs without any copy come last, because there is nothing to save and each costs a search.
+func (r repairTask) urgencyRank() int {
 	if r.copies == 0 {
 		return rankNoCopy
 	}
@@ -39,7 +39,7 @@ type repairQueue struct {
 func (q *repairQueue) push(r repairTask) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	own := &q.ranks[r.rank()]
+	own := &q.ranks[r.urgencyRank()]
 	for rank := rankNoCopy; !own.isTruncated && q.length == q.limit; rank-- {
 		if other := &q.ranks[rank]; other == own {
 			own.isTruncated = true

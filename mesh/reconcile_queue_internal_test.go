@@ -40,14 +40,14 @@ func TestRepairQueueLosesNothing(t *testing.T) {
 		}
 		var ranks []int
 		for r, ok := q.pop(rankNoCopy); ok; r, ok = q.pop(rankNoCopy) {
-			popped[r.digest], ranks = true, append(ranks, r.rank())
+			popped[r.digest], ranks = true, append(ranks, r.urgencyRank())
 		}
 		for _, r := range pushed {
-			after, isTruncated := q.resumePoint(r.rank())
+			after, isTruncated := q.resumePoint(r.urgencyRank())
 			if isResumed := isTruncated && r.digest > after; isResumed == popped[r.digest] {
 				t.Fatalf("seed %d: repair %s is popped and resumed: %t", seed, r.digest, isResumed)
 			}
-			if seed%2 == 1 && !popped[r.digest] && r.rank() < slices.Max(ranks) {
+			if seed%2 == 1 && !popped[r.digest] && r.urgencyRank() < slices.Max(ranks) {
 				t.Fatalf("seed %d: repair %s was dropped for a less urgent one", seed, r.digest)
 			}
 		}

@@ -204,8 +204,9 @@ func (b *Blobs) unthrottle(d digest.Digest) {
 	}
 }
 
-// unthrottleSource tells the download's source that a client waits, because the source may itself be
-// running a throttled repair. Any request without repairHeader has that effect.
+// unthrottleSource tells the download's source that a client is waiting for the blob, because the source may
+// itself be running a throttled repair. It sends a HEAD in the background: any request without repairHeader
+// lifts the throttle.
 func (dl *download) unthrottleSource() {
 	dl.position.mu.Lock()
 	source, request := dl.position.source, dl.position.requestID

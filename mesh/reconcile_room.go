@@ -55,10 +55,11 @@ type unappliedLog interface {
 
 var errReplaying = errors.New("the metadata may not be replayed yet")
 
-// evictForRoom evicts surplus copies until goal is met, and returns the bytes freed. If an
-// all-or-nothing goal is out of reach, it evicts nothing and returns the size of the copies.
+// evictForRoom evicts surplus copies until goal is met, and returns the bytes freed. If an all-or-nothing
+// goal is out of reach, it evicts nothing and returns, as evictable, the total size of the copies that could
+// be evicted.
 func (b *Blobs) evictForRoom(ctx context.Context, goal evictionGoal) (freed, evictable int64, err error) {
-	p, err := b.newRoomPass(ctx)
+	p, err := b.newEvictionPass(ctx)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -95,9 +96,9 @@ func (p *reconcilePass) mayAwaitReader(v blobState) bool {
 	return v.size <= 1<<20 && p.startedAt.Sub(v.lastUsed).Abs() < 10*time.Second
 }
 
-// countVictims returns how many copies from the start of list to evict in one batch: enough for the
-// missing bytes and files, and then for the headroom. The headroom is not worth a copy that is
-// irreplaceable or larger than maxOptionalSize.
+// countVictims returns how many copies from the start of list to evict in one batch: enough to free the given
+// bytes and files, and then the headroom. A copy that is irreplaceable or larger than maxOptionalSize is not
+// evicted merely for headroom.
 func countVictims(list []blobState, bytes, files, headroom, maxOptionalSize int64) (n int) {
 	for ; n < min(len(list), maxHoldingsDigests); n++ {
 		v := &list[n]
@@ -110,9 +111,10 @@ func countVictims(list []blobState, bytes, files, headroom, maxOptionalSize int6
 	return n
 }
 
-// newRoomPass returns a pass that may evict, with metadata that is as current as it can be made
-// quickly.
-func (b *Blobs) newRoomPass(ctx context.Context) (*reconcilePass, error) {
+// newEvictionPass returns a reconcile pass for freeing disk space. It waits up to roomSyncTimeout for current
+// metadata. If the sync fails, the pass uses the local metadata, unless the node has only just started and
+// may still be replaying its log.
+func (b *Blobs) newEvictionPass(ctx context.Context) (*reconcilePass, error) {
 	syncing, cancel := context.WithTimeout(ctx, roomSyncTimeout)
 	defer cancel()
 	logTime, syncErr := b.names.Sync(syncing)

@@ -97,8 +97,8 @@ func (b *Blobs) statCopy(v *blobState) {
 	}
 }
 
-// findMissingSizes sets the sizes of the blobs in batch that this node should hold but lacks.
-func (b *Blobs) findMissingSizes(batch []blobState) error {
+// fillSizesOfMissingBlobs sets the sizes of the blobs in batch that this node should hold but lacks.
+func (b *Blobs) fillSizesOfMissingBlobs(batch []blobState) error {
 	names, ok := b.names.(sizeReader)
 	if !ok {
 		return nil
@@ -123,9 +123,10 @@ func (b *Blobs) findMissingSizes(batch []blobState) error {
 	return nil
 }
 
-// blobBatches yields all blobs behind after that are stored here or required by the metadata, in digest
-// order, in batches of up to maxHoldingsDigests. Only required copies may be unexamined. Only one batch
-// is in memory, and its slice is reused. An error ends the sequence.
+// blobBatches yields the blobs that are stored here or required by the metadata and whose digests sort after
+// the given one. They come in digest order, in batches of up to maxHoldingsDigests. Only a required blob can
+// still have isUnexamined set. The batch's slice is reused, so only one batch is in memory. An error ends the
+// sequence.
 func (b *Blobs) blobBatches(ctx context.Context, after digest.Digest) iter.Seq2[[]blobState, error] {
 	return func(yield func([]blobState, error) bool) {
 		batch := make([]blobState, 0, maxHoldingsDigests)

@@ -61,9 +61,9 @@ func (w *repairWorkers) open(ctx context.Context) (closeWorkers func()) {
 	}
 }
 
-// startEarlyRepairs lets the free workers empty the queue while the scan goes on. A search for a blob
-// without a known copy waits until all others are safe. On a full disk the queue stays as it is: a pass
-// tries each repair only once, and the rest of the scan may delete garbage.
+// startEarlyRepairs starts queued repairs on idle workers while the scan is still running. It leaves blobs
+// without a known copy for later, when all others are safe. Nothing is repaired while the disk is full,
+// because a pass tries each repair only once and the rest of the scan may free space by deleting garbage.
 func (p *reconcilePass) startEarlyRepairs() {
 	for range maxConcurrentRepairs {
 		if !p.repairs.hasAny() {
@@ -86,11 +86,11 @@ func (p *reconcilePass) startEarlyRepairs() {
 // the current state of the mesh, and free disk space if needed. Running downloads continue between
 // passes.
 func (p *reconcilePass) runRepairs(ctx context.Context) (err error) {
-	isComplete := p.beginRepairFigures()
+	isComplete := p.initRepairProgress()
 	defer p.b.health.setRepairingPass(nil)
 	defer time.AfterFunc(p.b.timeouts.Repair, p.workers.cancel).Stop()
 	for rank := 0; rank <= rankNoCopy && err == nil; rank++ {
-		err = p.repairRank(ctx, rank)
+		err = p.startRepairsOfRank(ctx, rank)
 	}
 	_ = p.workers.Wait()                               // the goroutines return no errors
 	p.updateHealth(func(*Health) { p.incoming = nil }) // a download that goes on belongs to the next pass
@@ -104,9 +104,10 @@ func (p *reconcilePass) runRepairs(ctx context.Context) (err error) {
 	return err
 }
 
-// beginRepairFigures merges the results of the early repairs into the pass's figures, and starts the
-// time estimates. It reports whether the queue has had room for all repairs.
-func (p *reconcilePass) beginRepairFigures() (isComplete bool) {
+// initRepairProgress marks the scan as over, adds the results of the repairs made during it to the pass's
+// health figures, and sets the baseline for the time estimates. It reports whether all repairs fitted in the
+// queue.
+func (p *reconcilePass) initRepairProgress() (isComplete bool) {
 	queued, isComplete := p.repairs.all()
 	p.updateHealth(func(h *Health) {
 		p.workers.isScanOver.Store(true)
@@ -136,7 +137,8 @@ func (p *reconcilePass) addIncoming(r repairTask) {
 	}
 }
 
-// updateRepairFigures applies change to the figures in which repairs count at the moment.
+// updateRepairFigures calls change under b.health.mu with the health figures that currently count repairs:
+// workers.earlyFigures during the scan, and the pass's own figures afterwards.
 func (p *reconcilePass) updateRepairFigures(change func(h *Health)) {
 	r := &p.b.health
 	r.mu.Lock()
@@ -148,8 +150,9 @@ func (p *reconcilePass) updateRepairFigures(change func(h *Health)) {
 	}
 }
 
-// repairRank starts all repairs of one rank.
-func (p *reconcilePass) repairRank(ctx context.Context, rank int) error {
+// startRepairsOfRank starts the queued repairs of one urgency rank, and then rescans for any that did not fit
+// in the queue.
+func (p *reconcilePass) startRepairsOfRank(ctx context.Context, rank int) error {
 	for r, ok := p.repairs.pop(rank); ok; r, ok = p.repairs.pop(rank) {
 		if err := p.startRepair(ctx, r); err != nil {
 			return err
@@ -162,7 +165,7 @@ func (p *reconcilePass) repairRank(ctx context.Context, rank int) error {
 	if p.areAllRepairsFailing() {
 		after = max(after, p.b.repairCursors[rank])
 	}
-	return p.repairRemaining(ctx, rank, after)
+	return p.rescanAndStartRepairs(ctx, rank, after)
 }
 
 // areAllRepairsFailing reports whether repairs of this pass have failed, and none has succeeded.
@@ -171,9 +174,10 @@ func (p *reconcilePass) areAllRepairsFailing() (isFailing bool) {
 	return isFailing
 }
 
-// repairRemaining scans the blobs behind after again, and starts their repairs of one rank. It also
-// starts those of a blob that has gained copies meanwhile, unless its new rank has a turn of its own.
-func (p *reconcilePass) repairRemaining(ctx context.Context, rank int, after digest.Digest) error {
+// rescanAndStartRepairs rescans the blobs whose digests sort after the given one, and starts their repairs of
+// the given rank. A blob that has gained copies meanwhile has a less urgent rank. It is repaired too, unless
+// repairs of that rank are still pending.
+func (p *reconcilePass) rescanAndStartRepairs(ctx context.Context, rank int, after digest.Digest) error {
 	started := 0
 	for batch, err := range p.b.blobBatches(ctx, after) {
 		if err == nil {
@@ -184,7 +188,7 @@ func (p *reconcilePass) repairRemaining(ctx context.Context, rank int, after dig
 		}
 		for i := range batch {
 			for _, r := range p.planRepairs(&batch[i], decideAction(p.gatherFacts(&batch[i]))) {
-				if r.rank() < rank || r.rank() > rank && p.repairs.hasPending(r.rank()) || p.isAlreadyFetched(r) {
+				if r.urgencyRank() < rank || r.urgencyRank() > rank && p.repairs.hasPending(r.urgencyRank()) || p.isAlreadyFetched(r) {
 					continue
 				}
 				if err := p.startRepair(ctx, r); err != nil {
@@ -202,8 +206,8 @@ func (p *reconcilePass) repairRemaining(ctx context.Context, rank int, after dig
 	return nil
 }
 
-// isAlreadyFetched reports whether r downloads a blob that an earlier repair covers. A blob that has
-// changed its rank comes up twice.
+// isAlreadyFetched reports whether r would download a blob that is already stored here or covered by an
+// earlier repair. This can happen because a blob whose rank changes during a pass is visited twice.
 func (p *reconcilePass) isAlreadyFetched(r repairTask) (isIncoming bool) {
 	if len(r.targets) > 0 || r.lost {
 		return false

@@ -93,8 +93,8 @@ const (
 	maxSearchRetries      = 4
 )
 
-// isSearchIncomplete reports whether this node needs a copy of v, knows no holder, and has no answer
-// from a member that is up. Members that are down do not count, because their return triggers a pass.
+// isSearchIncomplete reports whether this node needs a copy of v and knows no holder, while at least one live
+// member has not answered. Members that are down do not count, because their return triggers a pass.
 func (p *reconcilePass) isSearchIncomplete(v *blobState) bool {
 	if v.refState != refWanted || !v.isOwner || v.held || len(v.holders) > 0 {
 		return false

@@ -70,9 +70,9 @@ func (o *copyRequestBody) Close() error {
 	return nil
 }
 
-// finish closes the body and, if it was interrupted, keeps the connection from being reused. Close may
-// have come just after the last byte, when net/http was already watching for a disconnect. The expired
-// deadline then cancels the context of every later request on the connection.
+// finish closes the body and, if the body was interrupted, prevents reuse of the connection. Reuse is unsafe
+// because Close expires the read deadline. If that happens just after the last byte, when net/http is already
+// watching for a disconnect, the context of every later request on the connection is cancelled.
 func (o *copyRequestBody) finish(w http.ResponseWriter) {
 	_ = o.Close()
 	o.mu.Lock()

@@ -23,7 +23,9 @@ func (b *Blobs) replicate(ctx context.Context, d digest.Digest, repo string) err
 	return b.replicateStaged(ctx, d, repo, stageChain{})
 }
 
-// replicateStaged is replicate for a blob of which the nodes of staged may have a part already.
+// replicateStaged copies the pushed blob d to other nodes, and waits for a write quorum. The nodes in staged
+// may already have received the start of the blob during the upload. If the quorum spans zones, a failed
+// attempt is retried until Patience.Stall has passed.
 func (b *Blobs) replicateStaged(ctx context.Context, d digest.Digest, repo string, staged stageChain) error {
 	defer b.recentPushes.add(d) // the push will reference the blob next
 	deadline := time.Now().Add(b.timeouts.Stall)
@@ -94,12 +96,12 @@ func (c *confirmation) startAndWait(ctx context.Context) error {
 	defer c.pushWaiting.Store(false)
 	c.activeLanes.Add(1) // keeps the placement open for lanes that start later
 	defer c.finishLane(ctx, false)
-	extras, _, _ := c.plan() // before any lane starts, because it sets the priority of remote copies
+	extras, _, _ := c.claimNodesAndCheckQuorum() // before any lane starts, because it sets the priority of remote copies
 	c.start(ctx)
 	tick := time.NewTicker(replanInterval)
 	defer tick.Stop()
 	for began := time.Now(); ; {
-		more, isDone, err := c.plan()
+		more, isDone, err := c.claimNodesAndCheckQuorum()
 		for _, n := range append(extras, more...) {
 			c.activeLanes.Add(1)
 			c.startLane(ctx, []ring.Node{n}, false)
@@ -119,13 +121,13 @@ func (c *confirmation) startAndWait(ctx context.Context) error {
 	}
 }
 
-// plan claims the further nodes that the push needs, and returns them. isDone means that the push is
+// claimNodesAndCheckQuorum claims the further nodes that the push needs, and returns them. isDone means that the push is
 // confirmed or, with an error, that it has failed.
 //
 // This zone provides as many copies as it can, on nodes that do not own the blob if necessary, so a
 // push waits for a link only if the quorum requires it. A second failure domain is awaited only while
 // a node there is responding: it is not worth refusing a push.
-func (c *confirmation) plan() (claimed []ring.Node, isDone bool, err error) {
+func (c *confirmation) claimNodesAndCheckQuorum() (claimed []ring.Node, isDone bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	isLocal := func(n ring.Node) bool { return n.Zone == c.b.zone }
@@ -161,8 +163,8 @@ func (c *confirmation) plan() (claimed []ring.Node, isDone bool, err error) {
 	return claimed, true, c.shortfallError(holders)
 }
 
-// expectedHolders returns the nodes that have a durable copy, and those in scope that are receiving
-// one without delay. The caller holds c.mu.
+// expectedHolders returns the nodes that have a durable copy, plus the nodes that match scope and are
+// receiving a copy that is not marked as slow. The caller holds c.mu.
 func (c *confirmation) expectedHolders(scope func(ring.Node) bool) []ring.Node {
 	nodes := []ring.Node{c.self}
 	for _, t := range c.transfers {
@@ -198,7 +200,8 @@ func (c *confirmation) probeAwaitedZones(ctx context.Context) {
 	}
 }
 
-// shortfallError tells the client why the holders do not confirm its push. The caller holds c.mu.
+// shortfallError returns the error for a push whose holders do not form a write quorum. The caller holds
+// c.mu.
 func (c *confirmation) shortfallError(holders []ring.Node) error {
 	written := c.quorum.Copies - ring.WriteQuorum{Copies: c.quorum.Copies}.Missing(holders)
 	switch {

@@ -32,7 +32,7 @@ func (b *Blobs) ConfirmInTwoZones(ctx context.Context, list func() ([]digest.Dig
 	for batch := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(ds))), maxHoldingsDigests) {
 		copying, copyCtx := errgroup.WithContext(ctx)
 		copying.SetLimit(maxConcurrentRepairs)
-		for _, d := range b.findUnconfirmed(ctx, batch) {
+		for _, d := range b.blobsWithoutQuorum(ctx, batch) {
 			copying.Go(func() error { return b.fetchAndReplicate(copyCtx, d) })
 		}
 		if err := copying.Wait(); err != nil {
@@ -42,9 +42,9 @@ func (b *Blobs) ConfirmInTwoZones(ctx context.Context, list func() ([]digest.Dig
 	return nil
 }
 
-// findUnconfirmed returns those of ds whose copies on this node and on their owners are not known to
-// form a write quorum.
-func (b *Blobs) findUnconfirmed(ctx context.Context, ds []digest.Digest) []digest.Digest {
+// blobsWithoutQuorum asks the owners about the blobs ds, and returns the blobs whose known copies, on this
+// node and on the owners, do not form a write quorum.
+func (b *Blobs) blobsWithoutQuorum(ctx context.Context, ds []digest.Digest) []digest.Digest {
 	r := b.members.Ring()
 	self, _ := r.Node(b.id)
 	holders, byNode := map[digest.Digest][]ring.Node{}, map[ring.Node][]digest.Digest{}
@@ -71,7 +71,7 @@ func (b *Blobs) findUnconfirmed(ctx context.Context, ds []digest.Digest) []diges
 
 // fetchAndReplicate stores d on this node, and replicates it as if a client had uploaded it.
 func (b *Blobs) fetchAndReplicate(ctx context.Context, d digest.Digest) error {
-	if err := b.refuseIfStranded(ctx, d); err != nil {
+	if err := b.refuseIfNoLiveHolder(ctx, d); err != nil {
 		return err
 	}
 	b.unthrottle(d)
@@ -107,7 +107,7 @@ func (b *Blobs) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
 	var asked []ring.Node
 	for _, group := range [][]ring.Node{localOwners, r.Owners(d), r.Nodes()} {
 		group = slices.DeleteFunc(group, func(n ring.Node) bool { return containsNode(asked, n.ID) })
-		if isHeld, unanswered := b.askForBlob(ctx, group, d); isHeld || unanswered > 0 {
+		if isHeld, unanswered := b.isHeldByAnyPeer(ctx, group, d); isHeld || unanswered > 0 {
 			return true
 		}
 		asked = append(asked, group...)
@@ -118,12 +118,13 @@ func (b *Blobs) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
 // isHeldByAny reports whether another live node among nodes says within silenceTimeout that it holds
 // d.
 func (b *Blobs) isHeldByAny(ctx context.Context, nodes []ring.Node, d digest.Digest) bool {
-	isHeld, _ := b.askForBlob(ctx, nodes, d)
+	isHeld, _ := b.isHeldByAnyPeer(ctx, nodes, d)
 	return isHeld
 }
 
-// askForBlob asks the other live nodes among nodes for d, until one holds it.
-func (b *Blobs) askForBlob(ctx context.Context, nodes []ring.Node, d digest.Digest) (isHeld bool, unanswered int) {
+// isHeldByAnyPeer asks the given nodes whether they hold d, and returns as soon as one does. It skips this
+// node and nodes that are down. unanswered counts the asked nodes that had not replied by then.
+func (b *Blobs) isHeldByAnyPeer(ctx context.Context, nodes []ring.Node, d digest.Digest) (isHeld bool, unanswered int) {
 	byNode := map[ring.Node][]digest.Digest{}
 	for _, n := range nodes {
 		if n.ID != b.id && !n.Down {

@@ -35,11 +35,11 @@ const (
 // offers it.
 var errDownloadRunning = errors.New("the blob comes from elsewhere")
 
-// serveCopy handles a PUT that offers a copy of a blob. The body is not requested if the blob is
+// servePutCopy handles a PUT that offers a copy of a blob. The body is not requested if the blob is
 // already here or being downloaded. An existing copy is marked as used, which keeps it from being
 // deleted during the push. A draining node neither accepts nor confirms copies, because it may be
 // gone afterwards.
-func (b *Blobs) serveCopy(w http.ResponseWriter, r *http.Request) error {
+func (b *Blobs) servePutCopy(w http.ResponseWriter, r *http.Request) error {
 	d, err := oci.ParseDigest(r.PathValue("digest"))
 	if err != nil {
 		return err
@@ -121,9 +121,9 @@ func (b *Blobs) relayCopy(r *http.Request, answer http.Header, d digest.Digest) 
 	p.start(r.Context())
 }
 
-// answerEmptyOffer handles a PUT without a body for a blob that is not stored here. It returns
-// ErrBlobUnknown to request the bytes. If a download is running, or it starts one to pull a delta,
-// it waits briefly for that instead.
+// answerEmptyOffer handles a PUT without a body for a blob that is not stored here. Normally it returns
+// ErrBlobUnknown, which asks the sender for the bytes. If the blob is already being downloaded, or can be
+// pulled from the sender as a delta, it waits briefly for that download instead.
 func (b *Blobs) answerEmptyOffer(r *http.Request, d digest.Digest) error {
 	if err := b.local.Full(); err != nil {
 		return err
@@ -214,9 +214,9 @@ func (p *pushedDownload) Next(ctx context.Context, off int64) (io.ReadCloser, in
 	return p.download.Next(ctx, off)
 }
 
-// useBodyAsSource makes the body of a PUT from the given node the download's first source. If this
-// node is the zone head, the download gets a place in the chain, where other nodes find it.
-// Otherwise they can follow it only for the bytes that it already has.
+// useBodyAsSource makes the body of a PUT from the given node the download's first source. If this node is
+// the zone head, the download gets a place in the chain, where other nodes find it. Otherwise other nodes can
+// read only the bytes that have already arrived.
 func (dl *download) useBodyAsSource(ctx context.Context, from ring.Node, body sourceBody) io.ReadCloser {
 	dl.register(ctx, 0)
 	var t line.Turn

@@ -117,8 +117,8 @@ func (p *placement) isUntried(n ring.Node) bool {
 	return (t == nil || t.state <= copyRelayed) && !slices.Contains(p.busyZones, n.Zone)
 }
 
-// markSending claims n for one lane, and returns the transfer's state. A push does not count on a
-// node that has just failed to answer. The caller holds p.mu.
+// markSending claims n for one lane, and returns the transfer's new state. The state is copySlow if n has
+// recently failed to answer, so that a push does not rely on it. The caller holds p.mu.
 func (p *placement) markSending(n ring.Node) copyState {
 	t := p.transferTo(n)
 	if t.state = copySending; p.b.isUnresponsive(n.ID) {

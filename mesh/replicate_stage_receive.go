@@ -77,7 +77,8 @@ func (c *stagedCopy) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// stop ends the stream, after a short wait if it is about to catch up, and returns the bytes kept.
+// stop ends the incoming stream, and returns the number of bytes staged. While bytes are still arriving, it
+// first waits briefly for the stream to end by itself.
 func (c *stagedCopy) stop(ctx context.Context) (int64, error) {
 	limit := time.After(min(max(time.Since(c.began)/4, minCatchUpTimeout), maxCatchUpTimeout))
 	for before, isLate := int64(-1), false; !isLate && c.received.Load() > before; {
@@ -140,7 +141,8 @@ func (t *stagedCopies) take(id string) stagedBlob {
 	return c.blob
 }
 
-// create returns a new blob of store, unless there are too many. The caller must pass it to discard.
+// create creates an empty staged blob in store, unless maxStagedUploads already exist. The caller must pass
+// the blob to discard.
 func (t *stagedCopies) create(ctx context.Context, store stagingStore, alg digest.Algorithm) (blob stagedBlob, err error) {
 	if t.files.Add(1) > maxStagedUploads {
 		err = oci.ErrUnavailable.Because("too many staged copies")
@@ -180,7 +182,8 @@ func (b *Blobs) endStagedCopy(ctx context.Context, id string, c *stagedCopy) {
 	}
 }
 
-// serveStageStream stores the body of sendStageStream as a staged copy, and passes it on to the next node.
+// serveStageStream receives an upload that a peer streams while the client is still sending it. It stores the
+// bytes as a staged copy, and forwards them to the next node in the chain.
 func (b *Blobs) serveStageStream(w http.ResponseWriter, r *http.Request) error {
 	chain, err := b.parseStageChain(r)
 	if err != nil {
@@ -216,8 +219,9 @@ func (b *Blobs) serveStageStream(w http.ResponseWriter, r *http.Request) error {
 	return err
 }
 
-// receiveStagedCopy writes the stream of c to blob, and passes it on to chain. It gives blob to c if the
-// stream ends or is cut by a stop request. A stream that breaks belongs to an upload that has failed.
+// receiveStagedCopy writes the stream of c to blob, and forwards it to the nodes of chain. If the stream ends
+// normally or is cut by a stop request, c takes ownership of blob. Any other error means that the upload has
+// failed, so blob is discarded.
 func (b *Blobs) receiveStagedCopy(ctx context.Context, chain stageChain, c *stagedCopy, blob stagedBlob) error {
 	var next *stageStream
 	err := blob.Append(ctx, observedBody{c, func(from, to int64, open func() (growingFile, error)) {
@@ -259,8 +263,8 @@ func (b *Blobs) parseStageChain(r *http.Request) (chain stageChain, err error) {
 	return chain, err
 }
 
-// serveStageStop handles a stageStopRequest. If the stream has not arrived yet, an empty entry makes this
-// node refuse it.
+// serveStageStop ends the stream of a staged copy, and responds with the number of bytes staged. If the
+// stream has not arrived yet, it adds an empty entry, so that this node refuses the stream later.
 func (b *Blobs) serveStageStop(w http.ResponseWriter, r *http.Request) error {
 	var req stageStopRequest
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxMessageSize)).Decode(&req); err != nil {

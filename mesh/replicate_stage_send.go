@@ -211,9 +211,9 @@ func (u *stagedUploads) finish(key string, d digest.Digest) stageChain {
 	return s.chain
 }
 
-// withStaging wraps r, a body of the upload key, so that the upload's bytes are streamed to the blob's
-// owners as they are written. d is "" while the client has not named the digest. A stream starts only
-// when the upload passes minStagedSize, so no upload is streamed twice.
+// withStaging wraps r, a request body of the upload identified by key, so that the bytes are streamed to the
+// blob's owners as they are written. d is "" until the client names the digest. The stream starts at the
+// write that crosses minStagedSize, so no upload is streamed twice.
 func (b *Blobs) withStaging(ctx context.Context, key string, d digest.Digest, r io.Reader) io.Reader {
 	if r == nil {
 		return nil
@@ -273,9 +273,9 @@ func (b *Blobs) planStageChain(d digest.Digest) stageChain {
 // errNothingStaged means that a copy must be offered in the ordinary way.
 var errNothingStaged = errors.New("the node has no usable staged copy")
 
-// completeStagedCopy has node stop the stream of its staged copy, and sends the rest of the blob d from
-// f together with the digest. So every receiver gets the rest directly from this node, however slow the
-// nodes before it in the chain are.
+// completeStagedCopy tells node to stop receiving its staged copy, and then sends it the rest of the blob d
+// from f, together with the digest. Every receiver thus gets the rest directly from this node, and is not
+// delayed by slow nodes earlier in the chain.
 func (b *Blobs) completeStagedCopy(ctx context.Context, node string, d digest.Digest, offer copyOffer, f io.ReadSeeker, size int64) (*http.Response, error) {
 	var staged uploadSizeResponse
 	slow := time.AfterFunc(slowReceiverDelay, offer.onSlow)

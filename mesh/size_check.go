@@ -91,9 +91,9 @@ func (b *Blobs) verifyLocalSize(ctx context.Context, d digest.Digest, want int64
 	return size, held
 }
 
-// requestSizeChecks makes all other live members run verifyLocalSize. As long as a member has a
-// truncated copy, it serves that, and no node fetches the blob from the upstream. Older versions
-// lack the endpoint, and find the damage in their next scrub.
+// requestSizeChecks asks all other live members to verify their copy of d if its size differs from want.
+// Otherwise a member would keep serving a truncated copy, and no node would fetch the blob from the upstream.
+// Older versions lack the endpoint, and find the damage in their next scrub.
 func (b *Blobs) requestSizeChecks(ctx context.Context, d digest.Digest, want int64) {
 	path := "/blobs/" + d.String() + "/check?size=" + strconv.FormatInt(want, 10)
 	b.forEachLiveNode(b.members.Ring().Nodes(), func(_ int, node string) {
@@ -106,7 +106,8 @@ func (b *Blobs) requestSizeChecks(ctx context.Context, d digest.Digest, want int
 	})
 }
 
-// serveSizeCheck handles the request of requestSizeChecks.
+// serveSizeCheck handles a peer's request to verify the local copy of a blob if its size differs from the
+// expected size in the query.
 func (b *Blobs) serveSizeCheck(w http.ResponseWriter, r *http.Request) error {
 	d, err := oci.ParseDigest(r.PathValue("digest"))
 	if err != nil {

@@ -132,10 +132,9 @@ func (p *reconcilePass) mayBeLinkedSoon(v *blobState) bool {
 	return v.held && v.refState == refNone && time.Since(v.lastUsed) < pushLinkWindow
 }
 
-// needsHandover reports whether copies of v would be missing if this node, which owns no blobs,
-// left. That is so if an owner has not reported a copy, or if this node is the blob's keeper. For a
-// mirrored blob, and for one that a push is about to reference, one other copy is enough, because no
-// repair adds more.
+// needsHandover reports whether this node, if it owns no blobs, must pass v on before it leaves. That is the
+// case if an owner has not reported a copy, or if this node keeps the blob for a pin. One other copy is
+// enough for a mirrored blob and for a blob that a push is about to reference, because no repair adds more.
 func (p *reconcilePass) needsHandover(v *blobState) bool {
 	if p.ownsBlobs || !v.held {
 		return false
@@ -319,17 +318,17 @@ func (b *Blobs) MeshHealth(ctx context.Context) (sum Health, silent []string) {
 			sum.UnkeptAt = append(sum.UnkeptAt, nodes[i].ID)
 		}
 	}
-	b.recheckShortBlobs(ctx, &sum)
+	b.recheckUnderReplicated(ctx, &sum)
 	return sum, silent
 }
 
 // maxRecheckedShort limits the under-replicated blobs that each call of MeshHealth checks again.
 const maxRecheckedShort = 32
 
-// recheckShortBlobs removes blobs from h.Short that are now fully replicated or unreferenced,
-// because the passes that counted them may be minutes old. If there are too many to check, it keeps
-// the count and clears h.ShortOnes.
-func (b *Blobs) recheckShortBlobs(ctx context.Context, h *Health) {
+// recheckUnderReplicated removes blobs that are now fully replicated or unreferenced from h.Short and
+// h.ShortOnes, because the passes that counted them as under-replicated may be minutes old. If there are too
+// many to check, it keeps the count and clears h.ShortOnes.
+func (b *Blobs) recheckUnderReplicated(ctx context.Context, h *Health) {
 	if h.Short != int64(len(h.ShortOnes)) || h.Short > maxRecheckedShort {
 		h.ShortOnes = nil
 		return

@@ -64,7 +64,7 @@ func (b *Blobs) Where(ctx context.Context, ds []digest.Digest) (Whereabouts, err
 func (b *Blobs) HeldBy(ctx context.Context, node string, ds []digest.Digest) ([]digest.Digest, error) {
 	var held []digest.Digest
 	for part := range slices.Chunk(ds, maxHoldingsDigests) {
-		yes, err := b.holdingsOfAnyMember(ctx, node, part)
+		yes, err := b.holdingsOfNode(ctx, node, part)
 		if err != nil {
 			return held, err
 		}
@@ -77,8 +77,8 @@ func (b *Blobs) HeldBy(ctx context.Context, node string, ds []digest.Digest) ([]
 	return held, nil
 }
 
-// holdingsOfAnyMember is like requestHoldings, but node may also be this node.
-func (b *Blobs) holdingsOfAnyMember(ctx context.Context, node string, ds []digest.Digest) ([]bool, error) {
+// holdingsOfNode reports, for each of ds, whether node holds the blob. node may be this node or a peer.
+func (b *Blobs) holdingsOfNode(ctx context.Context, node string, ds []digest.Digest) ([]bool, error) {
 	if node != b.id {
 		return b.requestHoldings(ctx, node, ds, "")
 	}

@@ -121,7 +121,8 @@ func (b *Blobs) Cancel(ctx context.Context, u oci.Upload) error {
 	return err
 }
 
-// appendAtHome is Append for an upload with a local ID of this node.
+// appendAtHome appends r to an upload that was started on this node, and follows the upload if it has moved.
+// u.ID has no node suffix.
 func (b *Blobs) appendAtHome(ctx context.Context, u oci.Upload, off int64, r io.Reader) (int64, error) {
 	size, err := b.local.Append(ctx, u, off, b.withStaging(ctx, u.ID, "", r))
 	if moved, ok := followMove(u, err); ok {
@@ -131,7 +132,8 @@ func (b *Blobs) appendAtHome(ctx context.Context, u oci.Upload, off int64, r io.
 	return size, err
 }
 
-// sizeAtHome is Size for an upload with a local ID of this node.
+// sizeAtHome returns the size of an upload that was started on this node, and follows the upload if it has
+// moved. u.ID has no node suffix.
 func (b *Blobs) sizeAtHome(ctx context.Context, u oci.Upload) (int64, error) {
 	size, err := b.local.Size(ctx, u)
 	if moved, ok := followMove(u, err); ok {
@@ -140,7 +142,8 @@ func (b *Blobs) sizeAtHome(ctx context.Context, u oci.Upload) (int64, error) {
 	return size, err
 }
 
-// finishAtHome is Finish for an upload with a local ID of this node.
+// finishAtHome completes an upload that was started on this node, and replicates it as the blob d. It follows
+// the upload if it has moved. u.ID has no node suffix.
 func (b *Blobs) finishAtHome(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error) {
 	b.recentPushes.add(d)
 	size, err := b.local.Finish(ctx, u, off, b.withStaging(ctx, u.ID, d, r), d)
@@ -154,7 +157,8 @@ func (b *Blobs) finishAtHome(ctx context.Context, u oci.Upload, off int64, r io.
 	return size, b.replicateStaged(ctx, d, u.Repo, b.stagedUploads.finish(u.ID, d))
 }
 
-// cancelAtHome is Cancel for an upload with a local ID of this node.
+// cancelAtHome cancels an upload that was started on this node, and follows the upload if it has moved. u.ID
+// has no node suffix.
 func (b *Blobs) cancelAtHome(ctx context.Context, u oci.Upload) error {
 	err := b.local.Cancel(ctx, u)
 	if moved, ok := followMove(u, err); ok {
@@ -173,8 +177,8 @@ type uploadHome struct {
 	isLocal bool
 }
 
-// findUploadHome parses the home node from the upload's ID. If the home is down, the upload is
-// reported as unknown, so that the client restarts it at once on another node.
+// findUploadHome parses the upload's home, the node that stores it, from the upload's ID. If that node is
+// down, the upload is reported as unknown, so that the client restarts it at once on another node.
 func (b *Blobs) findUploadHome(u oci.Upload) (uploadHome, error) {
 	i := strings.LastIndexByte(u.ID, '.')
 	if i < 1 || strings.Trim(u.ID[:i], "0123456789abcdef-") != "" {

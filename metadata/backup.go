@@ -38,7 +38,7 @@ type Backup struct {
 // Wanted is like Catalog.Wanted, but reads from the backup.
 func (b *Backup) Wanted(after digest.Digest, n int) ([]Want, error) {
 	all, err := b.checkpoint.Wanted(after, n)
-	return all, wrapRead("wanted blobs", err)
+	return all, wrapReadError("wanted blobs", err)
 }
 
 // Backup returns a backup that contains everything committed before the call. The mesh keeps serving
@@ -69,7 +69,7 @@ func (c *Catalog) StateHash(ctx context.Context) (index uint64, hash string, err
 	}
 	defer leave()
 	index, hash, err = c.hashState(ctx)
-	return index, hash, wrapRead("whole state", err)
+	return index, hash, wrapReadError("whole state", err)
 }
 
 func (c *Catalog) hashState(ctx context.Context) (index uint64, hash string, err error) {
@@ -302,11 +302,11 @@ func (c *Catalog) replaceState(b *backupFile) (uint64, error) {
 	}
 	// Use an index beyond that of every replica, so that none ignores the snapshot as old.
 	at := state.Position{Term: term, Index: c.raft.LastIndex() + 1}
-	size, err := c.withRewrittenBackup(b, at, func(r io.Reader) (int64, error) { return io.Copy(io.Discard, r) })
+	size, err := c.withBackupAsSnapshot(b, at, func(r io.Reader) (int64, error) { return io.Copy(io.Discard, r) })
 	if err != nil {
 		return 0, oci.ErrUnavailable.Wrap(err)
 	}
-	_, err = c.withRewrittenBackup(b, at, func(r io.Reader) (int64, error) {
+	_, err = c.withBackupAsSnapshot(b, at, func(r io.Reader) (int64, error) {
 		meta := &raft.SnapshotMeta{Version: raft.SnapshotVersionMax, Index: at.Index, Size: size}
 		// Pass no timeout: Raft would count the restore itself against it, and might then skip the
 		// entry from which the leader learns its commit index. The call still returns if the node
@@ -336,8 +336,8 @@ func (a *leaderOnlyReader) Read(p []byte) (int, error) {
 	return a.Reader.Read(p)
 }
 
-// withRewrittenBackup calls use with b converted to a snapshot stream for this mesh.
-func (c *Catalog) withRewrittenBackup(b *backupFile, at state.Position, use func(io.Reader) (int64, error)) (int64, error) {
+// withBackupAsSnapshot calls use with b converted to a snapshot stream for this mesh.
+func (c *Catalog) withBackupAsSnapshot(b *backupFile, at state.Position, use func(io.Reader) (int64, error)) (int64, error) {
 	f, err := os.Open(b.path)
 	if err != nil {
 		return 0, err

@@ -50,7 +50,7 @@ type Catalog struct {
 	elections        atomic.Uint64 // total elections won
 	barrierDue       chan struct{} // capacity 1; wakes announceCommitsLoop
 	membersChanged   chan struct{} // capacity 1; wakes publishMembersLoop
-	standingCheckDue chan struct{} // capacity 1; wakes announceStandingLoop
+	standingCheckDue chan struct{} // capacity 1; wakes syncMemberConfigLoop
 	reconcileDue     chan struct{} // capacity 1; wakes reconcileLoop
 
 	startedRaft atomic.Pointer[raft.Raft]    // same as raft, for callbacks that may run before that field is set
@@ -297,7 +297,7 @@ func (c *Catalog) Status() Status {
 		Proposals:  c.proposals.Load(),
 		Elections:  c.elections.Load(),
 	}
-	s.Voters, s.Replicas = c.servers()
+	s.Voters, s.Replicas = c.votersAndNonVoters()
 	if c.IsReadOnly() {
 		s.State, s.Commit, s.Applied = "shutdown", c.state.Applied(), c.state.Applied()
 	}
@@ -317,7 +317,7 @@ func (c *Catalog) IsOneOfSeveralVoters() bool {
 	if c.startedRaft.Load() == nil || c.IsReadOnly() {
 		return false
 	}
-	voters, _ := c.servers()
+	voters, _ := c.votersAndNonVoters()
 	return len(voters) > 1 && slices.Contains(voters, c.cfg.ID)
 }
 
@@ -331,10 +331,10 @@ func (c *Catalog) StepDown(ctx context.Context) error {
 	}
 	defer leave()
 	alive := c.cfg.Alive()
-	voters, _ := c.servers()
+	voters, _ := c.votersAndNonVoters()
 	members := c.state.Members()
 	ranked := newVoterPlan(c.state.Cluster(), members, voters).rankLiveVoters(members, voters, func(id string) bool { return slices.Contains(alive, id) })
-	return c.transferLeadership(ctx, sortByReach(ranked, c.currentReach(voters)))
+	return c.transferLeadership(ctx, sortByReach(ranked, c.currentReachCounts(voters)))
 }
 
 // transferLeadership hands leadership to the first of voters that accepts it. It does nothing unless

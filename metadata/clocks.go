@@ -54,9 +54,10 @@ func (t Timing) maxLogTimeLag() time.Duration { return t.LinkAge / 24 }
 // leader's clock. Meanwhile no garbage is collected, and no blob is recorded as lost.
 func (t Timing) clockRecheckDelay() time.Duration { return min(time.Minute, t.maxLogTimeLag()) }
 
-// commandTimestamp returns the timestamp for a new command. Log time follows it and never goes back,
-// so a clock far ahead of log time is used only if most voters agree with it. Otherwise log time
-// stands still until this node's clock is corrected or another node leads.
+// commandTimestamp returns the timestamp for a new command. Log time advances to these timestamps and never
+// goes back, so a clock far ahead of log time is used only if most voters agree with that clock. Otherwise
+// the current log time is returned, and log time stands still until this node's clock is corrected or another
+// node leads.
 func (c *Catalog) commandTimestamp(ctx context.Context) time.Time {
 	ahead := func(now time.Time) bool { return now.Sub(c.LogTime()) >= c.cfg.Timing.maxLogTimeLag() }
 	if now := c.cfg.Now(); !ahead(now) {
@@ -82,8 +83,8 @@ func (c *Catalog) commandTimestamp(ctx context.Context) time.Time {
 	return logged
 }
 
-// verifyClock returns nil if most voters agree with this node's clock. It then lets log time advance
-// again immediately.
+// verifyClock returns nil if most voters agree with this node's clock. In that case it also ends any period
+// of distrust in the clock, so that log time can advance again immediately.
 func (c *Catalog) verifyClock(ctx context.Context) error {
 	err := c.checkClockQuorum(ctx, c.cfg.Now())
 	if err == nil {
@@ -117,12 +118,13 @@ func (c *Catalog) expiryBaseTime(ctx context.Context) (time.Time, error) {
 }
 
 // checkClockQuorum returns nil if a majority of the voters, counting this node, have clocks within
-// maxClockSkew of now, and now is no sudden leap.
+// maxClockSkew of now. It fails without asking them if checkClockLeap finds that the clock has just jumped
+// far ahead.
 func (c *Catalog) checkClockQuorum(ctx context.Context, now time.Time) error {
 	if err := c.checkClockLeap(now); err != nil {
 		return err
 	}
-	voters, _ := c.servers()
+	voters, _ := c.votersAndNonVoters()
 	ctx, cancel := context.WithTimeout(ctx, c.responseTimeout(voters...))
 	defer cancel()
 	answers := make(chan error, len(voters))
@@ -150,8 +152,8 @@ func (c *Catalog) checkClockQuorum(ctx context.Context, now time.Time) error {
 	return oci.ErrUnavailable.Because("the clocks of most voters differ from this node's").Wrap(errors.Join(errs...))
 }
 
-// checkClockLeap returns an error during the first leapDelay in which now is more than maxClockLeap
-// ahead of log time.
+// checkClockLeap returns an error if now is more than maxClockLeap ahead of log time. Once such a jump has
+// lasted for leapDelay, it is accepted.
 func (c *Catalog) checkClockLeap(now time.Time) error {
 	logged := c.LogTime()
 	if logged.Year() < firstPlausibleYear || now.Sub(logged) <= maxClockLeap {
@@ -170,8 +172,8 @@ func (c *Catalog) checkClockLeap(now time.Time) error {
 }
 
 // checkMemberClock returns an error if the clock of member id differs from this node's by more than
-// maxClockSkew. To allow for latency, the lower bound is relative to the parameter now, which expiry
-// uses, and the upper bound to the arrival of the response.
+// maxClockSkew. To allow for latency, the member counts as behind only relative to now, the time before the
+// request that expiry will use, and as ahead only relative to the arrival of its response.
 func (c *Catalog) checkMemberClock(ctx context.Context, id string, now time.Time) error {
 	theirs, err := c.fetchMemberTime(ctx, id)
 	answered := c.cfg.Now()
@@ -198,7 +200,7 @@ func (c *Catalog) Clocks(ctx context.Context, ids []string) map[string]time.Dura
 	defer leave()
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timing.Proof)
 	defer cancel()
-	voters, _ := c.servers()
+	voters, _ := c.votersAndNonVoters()
 	var mu sync.Mutex
 	ahead := map[string]time.Duration{} // offsets from this node's clock
 	var wg sync.WaitGroup

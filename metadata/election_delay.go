@@ -36,7 +36,7 @@ func (d *electionDelay) shouldWait(term uint64) bool {
 // hasVoterInPreferredZone reports whether a live voter has a better leadRank than this node.
 func (c *Catalog) hasVoterInPreferredZone() bool {
 	members, alive := c.state.Members(), c.cfg.Alive()
-	voters, _ := c.servers()
+	voters, _ := c.votersAndNonVoters()
 	e := newVoterPlan(c.state.Cluster(), members, voters)
 	var self Member // outside every zone, until this node has learned of its own membership
 	if at := slices.IndexFunc(members, func(m Member) bool { return m.ID == c.cfg.ID }); at >= 0 {

@@ -26,7 +26,8 @@ type voteDurations struct {
 	reply time.Duration // slowest response to a vote request since a leader was last known
 }
 
-// electionTimeout returns the time for one round, with a margin of a quarter.
+// electionTimeout returns the estimated duration of one election round plus 25 %, limited to between least
+// and maxElectionStretch times least.
 func (v *voteDurations) electionTimeout(least time.Duration) time.Duration {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -63,8 +64,9 @@ func (c *Catalog) observeStableWrite(took time.Duration) {
 	c.updateVoteDurations(func(v *voteDurations) { v.write = took })
 }
 
-// observeAppend lowers the estimate after the disk has become faster. An append never raises it,
-// because a large one says little about a small write.
+// observeAppend lowers the estimated duration of a vote's disk write if a log append shows that the disk has
+// become faster. An append never raises the estimate, because a large append says little about a small write.
+// It also reports the duration to Config.OnLogged.
 func (c *Catalog) observeAppend(took time.Duration) {
 	c.updateVoteDurations(func(v *voteDurations) { v.write = min(v.write, syncsPerWrite*took) })
 	if c.cfg.OnLogged != nil {

@@ -125,19 +125,19 @@ func (c *Catalog) DropUnneeded(ctx context.Context) (links int, err error) {
 		return 0, err
 	}
 	if complete, err := c.state.IsComplete(); err != nil || !complete {
-		return 0, cmp.Or(wrapRead("links that no manifest needs", err),
+		return 0, cmp.Or(wrapReadError("links that no manifest needs", err),
 			error(oci.ErrUnavailable.Because("what manifests need is not known completely yet; nodes of an earlier version may be the reason")))
 	}
 	a, expired := state.Ages{Links: at.UnixNano() + 1}, Expired{}
 	var writeErr error
-	err = c.forEachIdlePage(ctx, a, func(page []Candidate) error {
+	err = c.forEachExpiredBatch(ctx, a, func(page []Candidate) error {
 		writeErr = c.proposeExpiry(ctx, page, expiryPass{ages: a}, &expired)
 		return writeErr
 	})
 	if writeErr != nil {
 		return expired.Links, wrapWrite("drop links that no manifest needs", writeErr)
 	}
-	return expired.Links, wrapRead("links that no manifest needs", err)
+	return expired.Links, wrapReadError("links that no manifest needs", err)
 }
 
 // Fence invalidates all uploads that were stored before the call and are not linked yet; they must
@@ -182,16 +182,16 @@ func (c *Catalog) PreviewExpiry(ctx context.Context, now time.Time, n int) (due 
 	defer leave()
 	p, err := c.newExpiryPass(ctx, now, nil)
 	if err != nil {
-		return nil, later, wrapRead("names that would expire", err)
+		return nil, later, wrapReadError("names that would expire", err)
 	}
 	a := p.ages
 	if a.Links != 0 {
 		a.Links = now.UnixNano()
 	}
 	var counted digest.Digest // the links of one blob are found in a row
-	err = c.forEachIdlePage(ctx, a, func(page []Candidate) error {
+	err = c.forEachExpiredBatch(ctx, a, func(page []Candidate) error {
 		for _, found := range page {
-			if found.Kind == CandidateManifest && c.manifestCutoff(p, found) == 0 {
+			if found.Kind == CandidateManifest && c.cutoffIfExpired(p, found) == 0 {
 				continue
 			}
 			expiresAt := found.Since.Add(c.cfg.Timing.LinkAge)
@@ -211,15 +211,15 @@ func (c *Catalog) PreviewExpiry(ctx context.Context, now time.Time, n int) (due 
 		return nil
 	})
 	if err != nil {
-		return nil, Leftover{}, wrapRead("names that would expire", err)
+		return nil, Leftover{}, wrapReadError("names that would expire", err)
 	}
 	slices.SortStableFunc(due, func(a, b Candidate) int { return cmp.Or(cmp.Compare(a.Repo, b.Repo), cmp.Compare(a.Kind, b.Kind)) })
 	return due, later, nil
 }
 
-// forEachIdlePage calls fn with all links and manifests that have expired by the cutoffs in a, at
+// forEachExpiredBatch calls fn with all links and manifests that have expired by the cutoffs in a, at
 // most expireBatchSize at a time.
-func (c *Catalog) forEachIdlePage(ctx context.Context, a state.Ages, fn func([]Candidate) error) error {
+func (c *Catalog) forEachExpiredBatch(ctx context.Context, a state.Ages, fn func([]Candidate) error) error {
 	progress.Begin(ctx, "searching the metadata for unused names")
 	for from := []byte(nil); ; {
 		f, err := c.state.FindIdle(from, a, expireBatchSize, expireScanLimit)

@@ -40,8 +40,8 @@ func (c *Catalog) hasUntaggedRules() bool {
 	return c.cfg.Untagged != nil && c.state.Level() >= state.LevelZones
 }
 
-// keepUntagged returns how long repo keeps untagged manifests; 0 means forever.
-func (c *Catalog) keepUntagged(repo string) time.Duration {
+// untaggedRetention returns how long repo keeps untagged manifests; 0 means forever.
+func (c *Catalog) untaggedRetention(repo string) time.Duration {
 	if c.hasUntaggedRules() {
 		return c.cfg.Untagged.KeepUntagged(repo)
 	}
@@ -75,8 +75,9 @@ func (c *Catalog) newExpiryPass(ctx context.Context, now time.Time, mark *wire.S
 	return p, err
 }
 
-// untaggedCutoff returns the log time before which a manifest must have lost its tags to expire, or 0
-// if keep is. It includes the grace period described at Manifest.Stale.
+// untaggedCutoff returns the log time before which a manifest must have lost its tags in order to expire. It
+// returns 0 if keep is 0, which means forever. The cutoff includes a grace period of half of LinkAge (see
+// Manifest.Stale).
 func (c *Catalog) untaggedCutoff(now time.Time, keep time.Duration) int64 {
 	if keep <= 0 {
 		return 0
@@ -84,24 +85,26 @@ func (c *Catalog) untaggedCutoff(now time.Time, keep time.Duration) int64 {
 	return now.Add(-keep - c.cfg.Timing.LinkAge/2).UnixNano()
 }
 
-// manifestCutoff returns the cutoff by which a manifest has expired, or 0 if it stays.
-func (c *Catalog) manifestCutoff(p expiryPass, m Candidate) int64 {
-	cutoff := c.untaggedCutoff(p.now, c.keepUntagged(m.Repo))
+// cutoffIfExpired returns the untagged cutoff of m's repository if the manifest m has expired. It returns 0
+// if m is too recent or a rule holds it.
+func (c *Catalog) cutoffIfExpired(p expiryPass, m Candidate) int64 {
+	cutoff := c.untaggedCutoff(p.now, c.untaggedRetention(m.Repo))
 	if m.Since.UnixNano() >= cutoff || p.rules.IsHeld != nil && p.rules.IsHeld(m) {
 		return 0
 	}
 	return cutoff
 }
 
-// proposeManifestExpiry proposes deleting the expired manifests among found, with one entry for each
-// cutoff, and returns the number of deletions. After a change of the settings it deletes nothing.
+// proposeManifestExpiry proposes deleting the expired manifests among found, with one log entry for each
+// cutoff, and returns the number of deletions. An entry deletes nothing if the settings have changed since
+// the pass began.
 func (c *Catalog) proposeManifestExpiry(ctx context.Context, p expiryPass, found []Candidate) (deleted int, err error) {
 	byCutoff := map[int64][]*wire.Name{}
 	for _, m := range found {
 		if m.Kind != CandidateManifest {
 			continue
 		}
-		if cutoff := c.manifestCutoff(p, m); cutoff != 0 {
+		if cutoff := c.cutoffIfExpired(p, m); cutoff != 0 {
 			tags, err := c.listExpiringTags(p, m)
 			if err != nil {
 				return 0, err
@@ -120,7 +123,8 @@ func (c *Catalog) proposeManifestExpiry(ctx context.Context, p expiryPass, found
 	return deleted, nil
 }
 
-// listExpiringTags returns the attachment tags that go with an expired manifest.
+// listExpiringTags returns the attachment tags, such as signature tags, to delete together with the expired
+// manifest m. Protected tags are left out.
 func (c *Catalog) listExpiringTags(p expiryPass, m Candidate) (tags []string, err error) {
 	if p.mark == nil {
 		return nil, nil

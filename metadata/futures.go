@@ -21,10 +21,10 @@ func (c *Catalog) awaitFuture(ctx context.Context, call func() raft.Future) erro
 	}
 }
 
-// failOnShutdown makes f fail with raft.ErrRaftShutdown once c.raftShutdown is closed. Raft never completes
-// the futures that are queued when it shuts down, or that it queues afterwards. Its future types have
-// the exported field ShutdownCh for this, but are unexported themselves, and Raft leaves the field nil
-// in the futures that it returns. Only Error reads the field, so the caller must be the only one to wait.
+// failOnShutdown makes f fail with raft.ErrRaftShutdown once c.raftShutdown is closed. Otherwise a future
+// that is queued during or after Raft's shutdown would never complete. Raft's futures have a ShutdownCh field
+// for this purpose, but Raft leaves it nil and their types are unexported, so it is set by reflection. Only
+// f.Error reads the field, so the caller must be the only goroutine that waits on f.
 func (c *Catalog) failOnShutdown(f raft.Future) raft.Future {
 	future := reflect.Indirect(reflect.ValueOf(f))
 	if future.Kind() != reflect.Struct {

@@ -36,7 +36,7 @@ func (c *Catalog) TagDetails(ctx context.Context, repo string, p Page) (List[Tag
 // TagHere returns the details of a tag from the local replica, or the zero value if it is not there.
 func (c *Catalog) TagHere(repo, tag string) (TagDetails, error) {
 	t, err := c.state.TagNamed(repo, tag)
-	return t, wrapRead("tag", err)
+	return t, wrapReadError("tag", err)
 }
 
 // NewestTags lists the tags of repo that match accepts, most recently set first. It returns at most
@@ -78,5 +78,5 @@ func (c *Catalog) History(ctx context.Context, before uint64, n int, match func(
 // node.
 func (c *Catalog) HistoryHere(ctx context.Context, n int, match func(repo string, tags []string) bool) ([]NameChange, error) {
 	changes, _, err := c.state.History(ctx, 0, n, match)
-	return changes, wrapRead("list", err)
+	return changes, wrapReadError("list", err)
 }

@@ -11,20 +11,20 @@ import (
 // the changes in between have left the history.
 func (c *Catalog) HistoryAfter(after uint64, n int) (changes []NameChange, newest uint64, err error) {
 	changes, newest, err = c.state.HistoryAfter(after, n)
-	return changes, newest, wrapRead("history", err)
+	return changes, newest, wrapReadError("history", err)
 }
 
 // Cursor returns from the local replica what a reader of the history has stored under key. The
 // Revision is 0 if there is nothing. This package does not interpret the value.
 func (c *Catalog) Cursor(key string) (Setting, error) {
 	cursor, err := c.state.Cursor(key)
-	return cursor, wrapRead("cursor", err)
+	return cursor, wrapReadError("cursor", err)
 }
 
 // Cursors returns all cursors from the local replica, in key order.
 func (c *Catalog) Cursors() ([]Setting, error) {
 	cursors, err := c.state.Cursors()
-	return cursors, wrapRead("cursors", err)
+	return cursors, wrapReadError("cursors", err)
 }
 
 // SetCursor stores a value of up to 4 KiB, or deletes the cursor if value is nil. It returns

@@ -26,19 +26,19 @@ func (c *Catalog) RecordsLinkKinds() bool { return c.state.Level() >= state.Leve
 // LinkKind returns the kind of a link in the local replica, or LinkUnclassified if there is no link.
 func (c *Catalog) LinkKind(repo string, d digest.Digest) (LinkKind, error) {
 	kind, err := c.state.LinkKind(repo, d)
-	return kind, wrapRead("link", err)
+	return kind, wrapReadError("link", err)
 }
 
 // HasLinkOfKind reports whether repo has a link of this kind in the local replica.
 func (c *Catalog) HasLinkOfKind(repo string, kind LinkKind) (bool, error) {
 	found, err := c.state.HasLinkOfKind(repo, kind)
-	return found, wrapRead("links", err)
+	return found, wrapReadError("links", err)
 }
 
 // ManifestsOf returns the manifests of repo in the local replica, each with its tags.
 func (c *Catalog) ManifestsOf(ctx context.Context, repo string) (map[digest.Digest][]string, error) {
 	manifests, err := c.state.ManifestsOf(ctx, repo)
-	return manifests, wrapRead("manifests", err)
+	return manifests, wrapReadError("manifests", err)
 }
 
 // LinkProvisionally is like LinkBlob, but a new link is provisional, and an existing one keeps its kind.

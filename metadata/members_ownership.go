@@ -69,9 +69,9 @@ func nextOwnershipChange(members []Member, isUp, isDown func(id string) bool, re
 	return "", false, false
 }
 
-// nextOwnerOfLostZone returns an owner to mark as out because all owners outside one zone are down.
-// Once none of them is left, pushes no longer wait for a second zone (Cluster.SurviveZone), and the
-// remaining zone replaces the copies. That zone must have two owners, because a push needs two copies.
+// nextOwnerOfLostZone returns the next owner to mark as out when all owners outside one zone are down. Once
+// all those owners are out, pushes no longer wait for a second zone (Cluster.SurviveZone), and the remaining
+// zone replaces their copies. The remaining zone must have two live owners, because a push needs two copies.
 func nextOwnerOfLostZone(members []Member, isUp, isDown func(id string) bool) (id string, ok bool) {
 	remaining := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return !m.Owns() || isDown(m.ID) })
 	if countZones(remaining, nil) != 1 || countMembers(remaining, func(m Member) bool { return isUp(m.ID) }) < 2 {
@@ -85,8 +85,9 @@ func nextOwnerOfLostZone(members []Member, isUp, isDown func(id string) bool) (i
 	return "", false
 }
 
-// reconcileOwnership proposes at most one change from nextOwnershipChange or nextOwnerOfLostZone.
-// Outages are counted only from this node's election.
+// reconcileOwnership proposes at most one ownership change: it marks a member that has been down for
+// Config.OutAfter as out, or lets a member that is back own blobs again. Outages are measured only from this
+// node's election as leader.
 func (c *Catalog) reconcileOwnership(ctx context.Context, t *reconcileState, members []Member, now time.Time) (changed bool, err error) {
 	isUp := func(id string) bool { return t.hasBeenInStateFor(id, true, now, c.cfg.Timing.Stable) }
 	isDown := func(id string) bool { return t.hasBeenInStateFor(id, false, now, c.cfg.OutAfter) }
@@ -118,17 +119,17 @@ func (c *Catalog) reconcileOwnership(ctx context.Context, t *reconcileState, mem
 	return true, wrapWrite(what, err)
 }
 
-// announceStandingLoop keeps this node's member record in line with Config.NoVote and Config.Domain,
+// syncMemberConfigLoop keeps this node's member record in line with Config.NoVote and Config.Domain,
 // and retries failed writes. It checks at startup and whenever the members change, which includes a
 // rise of the feature level.
-func (c *Catalog) announceStandingLoop(ctx context.Context) {
+func (c *Catalog) syncMemberConfigLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-c.standingCheckDue:
 		}
-		for op := c.unannouncedStanding(); op != nil && ctx.Err() == nil; op = c.unannouncedStanding() {
+		for op := c.pendingMemberConfigUpdate(); op != nil && ctx.Err() == nil; op = c.pendingMemberConfigUpdate() {
 			if _, err := c.write(ctx, newStandingCommand(op)); err != nil {
 				backoff.Sleep(ctx, c.cfg.Timing.Stable)
 			}
@@ -136,10 +137,10 @@ func (c *Catalog) announceStandingLoop(ctx context.Context) {
 	}
 }
 
-// unannouncedStanding returns the fields in which this node's member record differs from its
-// configuration, as far as the feature level can store them. It returns nil if there are none, or if
-// this node is not a member.
-func (c *Catalog) unannouncedStanding() *wire.Standing {
+// pendingMemberConfigUpdate returns the update that brings this node's member record in line with
+// Config.NoVote and Config.Domain. It omits fields that the mesh's feature level cannot store. It returns nil
+// if nothing differs, or if this node is not a member.
+func (c *Catalog) pendingMemberConfigUpdate() *wire.Standing {
 	members, level := c.state.Members(), c.state.Level()
 	at := slices.IndexFunc(members, func(m Member) bool { return m.ID == c.cfg.ID })
 	if at < 0 {

@@ -39,7 +39,7 @@ func (c *Catalog) Remove(ctx context.Context, id string) error {
 // replica.
 func (c *Catalog) WasRemoved(id string) (bool, error) {
 	removed, err := c.state.WasRemoved(id)
-	return removed, wrapRead("member", err)
+	return removed, wrapReadError("member", err)
 }
 
 func isMember(members []Member, id string) bool {
@@ -93,7 +93,7 @@ func (c *Catalog) prepareRemoval(id string) error {
 	if members := c.state.Members(); len(members) == 1 && isMember(members, id) {
 		return oci.ErrDenied.Because("this is the only member")
 	}
-	if voters, _ := c.servers(); !slices.Contains(voters, id) {
+	if voters, _ := c.votersAndNonVoters(); !slices.Contains(voters, id) {
 		return nil
 	}
 	c.demotions.add(id, time.Now().Add(demotionTTL))
@@ -129,9 +129,9 @@ func (c *Catalog) removeRaftServer(ctx context.Context, id string) error {
 	return err
 }
 
-// disconnectRemovedMembers closes the Raft connections of members that were removed since the last
-// call. The leader keeps its outbound connections until removeRaftServer, so that they learn of
-// their removal. It is not safe for concurrent use.
+// disconnectRemovedMembers closes the Raft connections of members that were removed since the last call. The
+// leader keeps its outbound connections until removeRaftServer, so that those members learn of their removal.
+// It is not safe for concurrent use.
 func (c *Catalog) disconnectRemovedMembers(members []Member) {
 	var ids []string
 	for _, m := range members {

@@ -75,8 +75,9 @@ func open(cfg Config, b limits) (*Catalog, error) {
 	return c, nil
 }
 
-// startOrGiveUp calls start, and closes c if that fails. A store that fails during the start may block
-// forever. Its goroutine is then abandoned, so that the process can end.
+// startOrGiveUp calls start, and closes c if that fails. If a store fails during startup, start may block
+// forever. startOrGiveUp then abandons it after stuckTimeout and returns the store's error, so that the
+// process can exit.
 func (c *Catalog) startOrGiveUp() error {
 	result, abandoned := make(chan error), make(chan struct{})
 	go func() {
@@ -120,7 +121,7 @@ func (c *Catalog) start() error {
 		return err
 	}
 	if c.IsReadOnly() {
-		c.leaveRaft()
+		c.stopRaftForReadOnly()
 	}
 	c.startTasks()
 	if c.isSoleVoter() && !c.IsReadOnly() {
@@ -130,7 +131,7 @@ func (c *Catalog) start() error {
 	}
 	c.publishMembers()
 	c.tasks.start(c.publishMembersLoop)
-	c.tasks.start(c.announceStandingLoop)
+	c.tasks.start(c.syncMemberConfigLoop)
 	return nil
 }
 
@@ -236,7 +237,7 @@ func (c *Catalog) startTasks() {
 	c.tasks.start(c.announceCommitsLoop)
 	c.tasks.start(c.barrierOnElectionLoop)
 	c.tasks.start(c.reconcileLoop)
-	c.tasks.start(c.followLeaderWithStreamLoop)
+	c.tasks.start(c.keepLeaderStreamOpenLoop)
 	c.tasks.start(c.catchUpAfterStart)
 	if c.resync.Load() != nil {
 		c.tasks.start(c.finishResync)
@@ -245,8 +246,8 @@ func (c *Catalog) startTasks() {
 
 var errMemberDown = errors.New("the member has long been down, and is dialled again later")
 
-// dial opens a Raft connection. Raft retries every second forever, so a member that gossip reports as
-// down is dialled less and less often. Once gossip sees it, there is no delay.
+// dial opens a Raft connection to member id. Raft retries every second forever, so dial backs off for a
+// member that gossip reports as down. The back-off ends as soon as gossip sees the member again.
 func (c *Catalog) dial(id string, timeout time.Duration) (net.Conn, error) {
 	if slices.Contains(c.cfg.Alive(), id) {
 		c.dials.Forget(id)
@@ -333,7 +334,7 @@ func (c *Catalog) resetTermIfLogEmpty() error {
 	if err != nil || last > 0 {
 		return err
 	}
-	if metas, err := c.snaps.listMetas(); err != nil || len(metas) > 0 {
+	if metas, err := c.snaps.listSnapshots(); err != nil || len(metas) > 0 {
 		return err
 	}
 	return c.logs.SetUint64([]byte(termKey), 0)
@@ -372,7 +373,7 @@ func (c *Catalog) Close() error {
 
 func (c *Catalog) close() error {
 	if c.IsReadOnly() {
-		defer c.reportIfStuck()()
+		defer c.startCloseWatchdog()()
 	}
 	c.tasks.close()
 	if c.raft != nil {

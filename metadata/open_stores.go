@@ -135,7 +135,8 @@ func (c *Catalog) stateConfig(fatal func(error)) state.Config {
 	}
 }
 
-// checkEpoch returns an error if the state is not of the epoch that the node presents to its peers.
+// checkEpoch returns an error if the epoch in the stored metadata differs from Config.Epoch, which the node
+// presents to its peers.
 func (c *Catalog) checkEpoch() error {
 	if mesh := c.state.Cluster(); mesh.ID != "" && c.cfg.Epoch != 0 && mesh.Epoch != c.cfg.Epoch {
 		return fmt.Errorf("the metadata is of epoch %s of the mesh, and this node of epoch %s: one of them is from before a recovery", mesh.Epoch, c.cfg.Epoch)
@@ -145,7 +146,7 @@ func (c *Catalog) checkEpoch() error {
 
 // readVotersFromDisk returns the voters according to the local snapshots and log.
 func (c *Catalog) readVotersFromDisk() ([]string, error) {
-	metas, err := (&snapshotStore{dir: c.snapshotDir(), log: c.log}).listMetas()
+	metas, err := (&snapshotStore{dir: c.snapshotDir(), log: c.log}).listSnapshots()
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
@@ -171,7 +172,7 @@ func checkAndRepairStores(s *state.State, logs *logStore, snaps *snapshotStore) 
 	if err := snaps.restoreIfNewer(); err != nil {
 		return fmt.Errorf("restore the newest snapshot: %w", err)
 	}
-	metas, err := snaps.listMetas()
+	metas, err := snaps.listSnapshots()
 	if err != nil {
 		return fmt.Errorf("list snapshots: %w", err)
 	}
@@ -204,7 +205,7 @@ func checkAndRepairStores(s *state.State, logs *logStore, snaps *snapshotStore) 
 	case end > 0 && first > newest.Index+1:
 		return fmt.Errorf("the raft log begins at entry %d, but the newest snapshot that can be read ends at entry %d: a snapshot was lost; %s", first, newest.Index, adviceRejoinAsNew)
 	case end > 0 && end < newest.Index:
-		return emptyLog(logs, end)
+		return deleteAllLogEntries(logs, end)
 	}
 	return repairLog(s, logs, snaps, newest, first, end)
 }
@@ -213,10 +214,10 @@ func checkAndRepairStores(s *state.State, logs *logStore, snaps *snapshotStore) 
 // entries.
 const adviceRejoinAsNew = "restore the whole data folder, or run flotilla remove for this node on another one and start it with an empty data folder"
 
-// emptyLog deletes all entries, the last of which is end, while Raft is not running. A log that ends
-// before the newest snapshot needs this: the process exited between receiving the snapshot and
-// emptying the log, which would now reject the entries after the snapshot.
-func emptyLog(logs *logStore, end uint64) error {
+// deleteAllLogEntries deletes all entries up to end, the log's last index. Raft must not be running. This is
+// needed if the process exited after receiving a snapshot but before emptying the log: the log then ends
+// before the snapshot, and would reject the entries that follow the snapshot.
+func deleteAllLogEntries(logs *logStore, end uint64) error {
 	first, err := logs.FirstIndex()
 	if err == nil {
 		err = logs.DeleteRange(first, end)

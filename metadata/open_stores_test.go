@@ -195,7 +195,7 @@ func TestDamagedSnapshotReceived(t *testing.T) {
 func newestFolder(t testing.TB, dir string) string {
 	t.Helper()
 	store := &snapshotStore{dir: filepath.Join(dir, "snapshots"), log: testLog()}
-	metas, err := store.listMetas()
+	metas, err := store.listSnapshots()
 	must(t, err)
 	return metas[0].ID
 }

@@ -53,7 +53,7 @@ func (c *Catalog) PeerHandler() http.Handler {
 		return clockMessage{c.cfg.Now().UnixNano()}, nil
 	}))
 	mux.HandleFunc("POST /metadata/applied", c.jsonHandler(c.serveApplied))
-	mux.HandleFunc("POST "+secondZonePath, c.jsonHandler(c.serveSecondZone))
+	mux.HandleFunc("POST "+secondZonePath, c.jsonHandler(c.serveSecondZoneAck))
 	mux.HandleFunc("POST "+resignPath, c.jsonHandler(c.serveResign))
 	mux.HandleFunc("POST /metadata/restore", c.serveRestore)
 	return mux

@@ -76,7 +76,7 @@ func (c *Catalog) write(ctx context.Context, cmd *wire.Command) (proposalResult,
 	if err := out.err(); err != nil || !survivesZone {
 		return out, err
 	}
-	return out, c.awaitSecondZone(ctx, out.Index)
+	return out, c.awaitStoredInSecondZone(ctx, out.Index)
 }
 
 // proposeWithRetry sends cmd to the current leader, and retries with back-off until one returns a
@@ -242,8 +242,8 @@ func (c *Catalog) leader() string {
 	return string(id)
 }
 
-// servers returns the UUIDs of the voters and non-voters in Raft's latest configuration.
-func (c *Catalog) servers() (voters, others []string) {
+// votersAndNonVoters returns the UUIDs of the voters and non-voters in Raft's latest configuration.
+func (c *Catalog) votersAndNonVoters() (voters, others []string) {
 	for _, s := range c.raft.GetConfiguration().Configuration().Servers {
 		if s.Suffrage == raft.Voter {
 			voters = append(voters, string(s.ID))
@@ -255,14 +255,14 @@ func (c *Catalog) servers() (voters, others []string) {
 }
 
 func (c *Catalog) isSoleVoter() bool {
-	voters, _ := c.servers()
+	voters, _ := c.votersAndNonVoters()
 	return len(voters) == 1 && voters[0] == c.cfg.ID
 }
 
-// announceCommitsLoop tells followers about commits promptly. They learn the commit index only from
-// Raft's next message, which on an idle mesh comes after CommitTimeout. So the leader appends a
-// barrier when no pending proposal would carry the index. Nothing waits for the barrier, and one at
-// a time is enough, because a later commit requests another.
+// announceCommitsLoop tells followers about commits promptly. Followers learn the commit index only from
+// Raft's next message, which on an idle mesh comes after CommitTimeout. So the leader appends a barrier
+// unless a pending proposal will carry the index. No write waits for the barrier. One barrier at a time is
+// enough, because each later commit requests another.
 func (c *Catalog) announceCommitsLoop(ctx context.Context) {
 	for {
 		select {
@@ -270,7 +270,7 @@ func (c *Catalog) announceCommitsLoop(ctx context.Context) {
 			return
 		case <-c.barrierDue:
 		}
-		voters, others := c.servers()
+		voters, others := c.votersAndNonVoters()
 		if c.raft.State() != raft.Leader || len(voters)+len(others) < 2 || c.pendingProposals.Load() > 0 {
 			continue
 		}

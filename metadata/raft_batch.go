@@ -56,8 +56,9 @@ func (b *batchBudgets) get(id raft.ServerID) int {
 	return b.bytes[id]
 }
 
-// recordSuccess updates the estimate from a request of size bytes. took includes the round trip, so
-// the estimate is too low, above all for small requests. Therefore only a slow request lowers it.
+// recordSuccess updates the batch size budget of member id from a successful request of size bytes. Because
+// took includes the round trip, it understates the link's speed, especially for small requests. So only a
+// request slower than targetBatchDuration can lower the budget.
 func (b *batchBudgets) recordSuccess(id raft.ServerID, size int, took time.Duration) {
 	estimate := int(min(maxBatchBytes, int64(size)*int64(targetBatchDuration)/int64(max(took, 1))))
 	b.mu.Lock()

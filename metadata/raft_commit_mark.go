@@ -67,7 +67,8 @@ func replayToCommitMark(dir string, s *state.State, logs *logStore) error {
 	return replayLog(s, logs, index)
 }
 
-// replayLog applies the entries up to index that s lacks, which must be committed.
+// replayLog applies to s the log entries up to index that it has not applied yet. Those entries must be
+// committed.
 func replayLog(s *state.State, logs *logStore, index uint64) error {
 	first, err := logs.FirstIndex()
 	if err != nil {
@@ -94,12 +95,13 @@ func replayLog(s *state.State, logs *logStore, index uint64) error {
 // its state lacks. After a power cut, such an entry may be an acknowledged push. Call it before reading
 // the state, so that an entry which is applied in between is seen in one of them.
 func (c *Catalog) UnappliedBlobs() (map[digest.Digest]bool, error) {
-	blobs, err := c.logs.listBlobsAfter(c.state.Applied())
-	return blobs, wrapRead("the log", err)
+	blobs, err := c.logs.blobsReferencedAfter(c.state.Applied())
+	return blobs, wrapReadError("the log", err)
 }
 
-// listBlobsAfter returns the blobs that the commands after index link or name.
-func (s *logStore) listBlobsAfter(index uint64) (map[digest.Digest]bool, error) {
+// blobsReferencedAfter returns the digests of the blobs and manifests that the log's commands after index
+// refer to.
+func (s *logStore) blobsReferencedAfter(index uint64) (map[digest.Digest]bool, error) {
 	first, err := s.FirstIndex()
 	if err != nil {
 		return nil, err

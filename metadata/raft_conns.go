@@ -183,8 +183,8 @@ func (st *raftConn) Write(p []byte) (n int, err error) {
 	return n, err
 }
 
-// extendDeadline accounts for sent more bytes, and allows the RPC enough time to deliver all its
-// bytes at minLinkRate.
+// extendDeadline adds sent to the bytes of the current RPC, and extends the deadline so that all of them can
+// be delivered at minLinkRate.
 func (st *raftConn) extendDeadline(sent int) error {
 	if st.deadline.IsZero() {
 		return nil

@@ -141,7 +141,8 @@ func (s *logStore) attachPrevEntryTime(a *raft.AppendEntriesRequest) {
 	}
 }
 
-// prevEntryTime returns the time that attachPrevEntryTime added to a, if any.
+// prevEntryTime returns the append time, in Unix nanoseconds, of the entry that precedes the request's
+// entries. The leader sends it in the Leader field (see attachPrevEntryTime). ok is false if it is absent.
 func prevEntryTime(a *raft.AppendEntriesRequest) (made int64, ok bool) {
 	if len(a.Leader) != 8 || a.PrevLogEntry == 0 {
 		return 0, false

@@ -136,9 +136,9 @@ func (s *logStore) Set(key, val []byte) error {
 
 const stableWriteName = "write raft's vote or term"
 
-// writeStable calls write, unless this process has already stored val under key. Raft often repeats
-// a term or a candidate, and each write costs two syncs. A value that an earlier process left may
-// not be durable, so it does not count.
+// writeStable calls write, unless this process has already stored val under key. Raft often stores the same
+// term or candidate again, and each write costs two syncs. A value left by an earlier process is always
+// rewritten, because it may not be durable.
 func (s *logStore) writeStable(key []byte, val string, write func() error) error {
 	s.stableWrites.Add(1)
 	defer s.stableWrites.Add(-1)
@@ -272,8 +272,9 @@ func isDiskFailure(err error) bool {
 	}
 }
 
-// runWatchdog reports a fatal error when a write lasts hungTicks or stalledTicks. It counts ticks
-// rather than elapsed time, so that a process suspended for a minute sees only one tick.
+// runWatchdog reports a fatal error when a write has lasted hungTicks, or stalledTicks if toleratesStall
+// returns true. It counts ticks rather than elapsed time, so that a process that was suspended for a minute
+// sees only one tick.
 func (s *logStore) runWatchdog(ctx context.Context, ticks <-chan time.Time) {
 	for {
 		select {
@@ -281,7 +282,7 @@ func (s *logStore) runWatchdog(ctx context.Context, ticks <-chan time.Time) {
 			return
 		case <-ticks:
 		}
-		what, age := s.oldestWrite(1)
+		what, age := s.agePendingWrites(1)
 		if age >= stalledTicks || age >= hungTicks && (s.toleratesStall == nil || !s.toleratesStall()) {
 			s.fatal(fmt.Errorf("%s: %w for %d s", what, errHung, age))
 			return
@@ -289,8 +290,9 @@ func (s *logStore) runWatchdog(ctx context.Context, ticks <-chan time.Time) {
 	}
 }
 
-// oldestWrite adds elapsed ticks to each write in progress, and returns the oldest with its ticks.
-func (s *logStore) oldestWrite(elapsed int) (what string, age int) {
+// agePendingWrites adds elapsed ticks to the age of each write in progress, and returns the description and
+// age of the oldest.
+func (s *logStore) agePendingWrites(elapsed int) (what string, age int) {
 	s.watchdogMu.Lock()
 	defer s.watchdogMu.Unlock()
 	for w := range s.pendingWrites {
@@ -402,7 +404,8 @@ func (s *logStore) lastCommandUpTo(index uint64) (uint64, bool) {
 	return base, known
 }
 
-// scanBackForCommand is like lastCommandUpTo, but reads the log from disk.
+// scanBackForCommand reads the log on disk backwards from index, and returns the index of the first command
+// that it finds. It returns false if there is none or a read fails.
 func (s *logStore) scanBackForCommand(index uint64) (uint64, bool) {
 	first, err := s.FirstIndex()
 	for ; err == nil && first > 0 && index >= first; index-- {

@@ -73,9 +73,9 @@ func (s *logStore) GetLog(index uint64, l *raft.Log) error {
 	return err
 }
 
-// repairLog verifies the whole log before Raft starts. Corrupt entries that the state has applied
-// are replaced by a snapshot. For later ones it returns state.Unfit, because only other voters can
-// supply them.
+// repairLog verifies the whole log before Raft starts. Corrupt entries that the state has already applied are
+// replaced by a snapshot. If an unapplied entry is corrupt, it returns state.Unfit, because only other voters
+// can supply that entry.
 func repairLog(s *state.State, logs *logStore, snaps *snapshotStore, newest snapshotMeta, first, end uint64) error {
 	have, conf, confIndex := s.Last(), newest.Configuration, newest.ConfigurationIndex
 	var damaged uint64
@@ -134,9 +134,9 @@ func takeSnapshot(s *state.State, snaps *snapshotStore, at state.Position, conf 
 // stateSyncInterval limits how long applied entries are durable only in the log.
 const stateSyncInterval = 5 * time.Second
 
-// syncStateLoop syncs the state periodically until ctx ends. raft-wal mistakes a hole in its last
-// segment for the end of the log, and checkAndRepairStores can detect that loss only if the durable
-// state is further ahead.
+// syncStateLoop syncs the state to disk periodically until ctx ends. This makes lost log entries detectable:
+// raft-wal mistakes a hole in its last segment for the end of the log, and checkAndRepairStores notices that
+// only if the synced state is ahead of the hole.
 func (c *Catalog) syncStateLoop(ctx context.Context) {
 	for synced := uint64(0); ; {
 		select {

@@ -357,7 +357,7 @@ func TestStalledWriteWithoutVote(t *testing.T) {
 		stored := make(chan error)
 		go func() { stored <- s.StoreLog(logEntry(1, raft.LogCommand, 1)) }()
 		eventually(t, "the append to begin", func() error {
-			if _, age := s.oldestWrite(1); age == 0 {
+			if _, age := s.agePendingWrites(1); age == 0 {
 				return errors.New("no write")
 			}
 			return nil
@@ -371,7 +371,7 @@ func TestStalledWriteWithoutVote(t *testing.T) {
 		if len(voters) > 1 && contains(voters, n.id) {
 			want = hungTicks
 		}
-		if _, age := s.oldestWrite(0); age != want || !errors.Is(<-died, errHung) {
+		if _, age := s.agePendingWrites(0); age != want || !errors.Is(<-died, errHung) {
 			t.Errorf("%s, with the voters %v, ended after %d ticks, want %d", n.id, voters, age, want)
 		}
 		if err := (&Catalog{cfg: n.cfg, logs: s}).CheckDisk(); !errors.Is(err, oci.ErrUnavailable) {

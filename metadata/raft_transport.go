@@ -88,9 +88,9 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	return err
 }
 
-// waitForHeartbeat blocks until beat is closed by a successful heartbeat, and returns true. It
-// returns false if none can come: id was removed, this node is no longer the leader of term, or it
-// is shutting down.
+// waitForHeartbeat blocks until a successful heartbeat to id closes beat, and returns true. It returns false
+// if no heartbeat can follow: id was removed, this node is no longer the leader in term, or the transport is
+// shutting down.
 func (t *transport) waitForHeartbeat(id raft.ServerID, term uint64, beat <-chan struct{}) bool {
 	lost := make(chan struct{}, 1)
 	defer t.leaderWatchers.add(func(leader string) {
@@ -149,8 +149,9 @@ func (t *transport) releaseWaitersLocked(id raft.ServerID) {
 	}
 }
 
-// onPeerChange is called when Raft starts or stops replicating to a server. On removal Raft waits
-// for its running RPCs and sends a final one, so these must not wait for a heartbeat.
+// onPeerChange is called when Raft starts or stops replicating to a server. On removal it releases the RPCs
+// that wait for a heartbeat to that server, and keeps new ones from waiting, because Raft waits for its
+// running RPCs and then sends a final one.
 func (t *transport) onPeerChange(id raft.ServerID, removed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -63,14 +63,14 @@ func (c *Catalog) catchUpOrFailFast(ctx context.Context, timeout time.Duration) 
 	return unconfirmedReadError(err)
 }
 
-// readIndexTimeout returns the time limit for one round. A round between zones may need a new
-// connection: three round trips, each over half a second on a satellite link. If no leader is known,
-// the short limit applies.
+// readIndexTimeout returns the timeout for obtaining one read index. It is longer if a voter is in another
+// zone, because a new connection takes three round trips, each over half a second on a satellite link. If no
+// leader is known, the short Timing.Proof applies.
 func (c *Catalog) readIndexTimeout() time.Duration {
 	if c.leader() == "" {
 		return c.cfg.Timing.Proof
 	}
-	voters, _ := c.servers() // the voters include the leader
+	voters, _ := c.votersAndNonVoters() // the voters include the leader
 	return c.responseTimeout(voters...)
 }
 
@@ -102,9 +102,10 @@ func (c *Catalog) responseTimeout(ids ...string) time.Duration {
 	return c.cfg.Timing.Proof
 }
 
-// catchUpAcrossElection is like catchUpOrFailFast, but waits for an election to finish, as writes
-// do. It is for reads that have no stale result to fall back on, such as a local miss. Once the
-// leader has been unreachable for longer than an election takes, it fails as fast as other reads.
+// catchUpAcrossElection waits until this replica has everything that was committed before the call. Like a
+// write, it waits for a running election to finish. It is for reads that have no stale result to fall back
+// on, such as a local miss. Once the leader has been unreachable for longer than an election takes, it fails
+// as fast as other reads.
 func (c *Catalog) catchUpAcrossElection(ctx context.Context) error {
 	if c.isCurrentAsSoleVoter() {
 		return nil
@@ -146,8 +147,8 @@ func (c *Catalog) isLeaderSilentFor(limit time.Duration) bool {
 	return c.raft.State() != raft.Leader && time.Since(heard) > limit
 }
 
-// unconfirmedReadError explains a failed attempt to catch up. If the replica is read-only, that is
-// the whole explanation.
+// unconfirmedReadError returns the error for a read that could not catch up with the leader. If cause says
+// that the replica is read-only, it is returned unchanged.
 func unconfirmedReadError(cause error) error {
 	if errors.Is(cause, oci.ErrDiskFull) {
 		return cause
@@ -258,7 +259,7 @@ func (c *Catalog) requestReadIndex(ctx context.Context) (readIndex, error) {
 	if c.resync.Load() == nil && !c.IsReadOnly() { // otherwise this node is no part of a quorum
 		term = c.raft.CurrentTerm() // read after every read of the batch began, as readIndexConfirmedBy requires
 	}
-	index, err := c.askMember(ctx, leader, queryReadIndex, term)
+	index, err := c.queryReadIndexOrTerm(ctx, leader, queryReadIndex, term)
 	return readIndex{index, began}, err
 }
 
@@ -287,33 +288,33 @@ func (c *Catalog) readIndexConfirmedBy(asker string, askerTerm uint64) (index ui
 	if err != nil || askerTerm != term || asker == c.cfg.ID {
 		return 0, false
 	}
-	voters, _ := c.servers()
+	voters, _ := c.votersAndNonVoters()
 	isMajority := len(voters) <= 3 && slices.Contains(voters, asker) && slices.Contains(voters, c.cfg.ID)
 	return index, isMajority && c.isLeaderInTerm(term) && !c.IsReadOnly()
 }
 
-// leaderReadIndex runs one round on the leader. It returns the last command committed when the round
-// began, after a quorum has confirmed that this node was still the leader.
+// leaderReadIndex obtains a read index on the leader. It returns the index of the last command that was
+// committed when the call began, after a quorum has confirmed that this node was still the leader.
 func (c *Catalog) leaderReadIndex(ctx context.Context) (uint64, error) {
 	term, index, err := c.awaitLastCommitted(ctx)
 	if err != nil {
 		return 0, err
 	}
-	voters, _ := c.servers()
+	voters, _ := c.votersAndNonVoters()
 	if err := c.confirmTermWithQuorum(ctx, term, voters); err != nil {
 		return 0, err
 	}
 	// The majority counted above must belong to the current configuration. Configurations change by
 	// one server at a time, so equal lists mean either no change, or changes that this node
 	// committed meanwhile, which also proves that it was the leader.
-	if now, _ := c.servers(); !slices.Equal(now, voters) || !c.isLeaderInTerm(term) {
+	if now, _ := c.votersAndNonVoters(); !slices.Equal(now, voters) || !c.isLeaderInTerm(term) {
 		return 0, oci.ErrUnavailable.Because("the voters changed meanwhile")
 	}
 	return index, nil
 }
 
-// awaitLastCommitted is like lastCommittedCommand, but waits until a newly elected leader knows its
-// commit index.
+// awaitLastCommitted returns the leader's term and the index of its last committed command. On a newly
+// elected leader, it first waits until the commit index is known.
 func (c *Catalog) awaitLastCommitted(ctx context.Context) (term, index uint64, err error) {
 	for {
 		if term, index, err = c.lastCommittedCommand(); err == nil || c.raft.State() != raft.Leader {
@@ -382,7 +383,7 @@ func (c *Catalog) confirmTermWithQuorum(ctx context.Context, term uint64, voters
 			continue
 		}
 		if !c.tasks.start(func(context.Context) {
-			term, err := c.termQueryFor(id).awaitNext(ctx)
+			term, err := c.termBatcherFor(id).awaitNext(ctx)
 			answers <- answer{term, err}
 		}) {
 			return errClosed
@@ -406,10 +407,10 @@ func (c *Catalog) confirmTermWithQuorum(ctx context.Context, term uint64, voters
 	return oci.ErrUnavailable.Because("a majority of the voters is unreachable").Wrap(errors.Join(errs...))
 }
 
-// termQueryFor returns the batcher that asks voter id for its term. A request outlives the quorum
-// check that started it, so that the slowest voter's connection is not cancelled every time. A hung
-// voter has a bounded number of requests outstanding, rather than one per check.
-func (c *Catalog) termQueryFor(id string) *callBatcher[uint64] {
+// termBatcherFor returns the batcher that asks voter id for its term. A request outlives the quorum check
+// that started it, so that the slowest voter's connection is not cancelled every time. Batching also bounds
+// the requests outstanding to a hung voter, which would otherwise get one per check.
+func (c *Catalog) termBatcherFor(id string) *callBatcher[uint64] {
 	c.termQueries.Lock()
 	defer c.termQueries.Unlock()
 	r := c.termQueries.of[id]
@@ -417,7 +418,7 @@ func (c *Catalog) termQueryFor(id string) *callBatcher[uint64] {
 		r = &callBatcher[uint64]{
 			tasks:      c.tasks,
 			timeout:    func() time.Duration { return c.responseTimeout(id) },
-			run:        func(ctx context.Context) (uint64, error) { return c.askMember(ctx, id, queryTerm, 0) },
+			run:        func(ctx context.Context) (uint64, error) { return c.queryReadIndexOrTerm(ctx, id, queryTerm, 0) },
 			mayOverlap: func() bool { return c.queryStreams.get(id) != nil },
 		}
 		c.termQueries.of[id] = r

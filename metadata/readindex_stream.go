@@ -60,8 +60,9 @@ func (q *queryStreams) get(id string) *queryStream {
 	return q.open[id]
 }
 
-// tryStartOpening reports whether the caller should open a stream to id.
-func (q *queryStreams) tryStartOpening(id string) bool {
+// claimOpenAttempt reports whether the caller should open a stream to id: none is open, and no attempt is
+// recent. If so, it blocks further attempts for queryStreamRetryDelay.
+func (q *queryStreams) claimOpenAttempt(id string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.open[id] != nil || time.Now().Before(q.nextTryAt[id]) {
@@ -71,7 +72,7 @@ func (q *queryStreams) tryStartOpening(id string) bool {
 	return true
 }
 
-// set records the stream to id, or with nil that there is none, and ends the delay for opening one.
+// set stores s as the stream to id, or removes the entry if s is nil. It also clears the retry delay for id.
 func (q *queryStreams) set(id string, s *queryStream) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -81,7 +82,7 @@ func (q *queryStreams) set(id string, s *queryStream) {
 	}
 }
 
-// closeExcept closes all streams but the one to member id, and forgets the refusals that have expired.
+// closeExcept closes all streams except the one to member id, and deletes expired retry delays.
 func (q *queryStreams) closeExcept(id string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -172,9 +173,10 @@ func (s *queryStream) deliverAnswers() {
 	}
 }
 
-// askMember asks member id for a read index or for its term. ownTerm is sent only over a stream; see
-// readIndexConfirmedBy.
-func (c *Catalog) askMember(ctx context.Context, id string, kind queryKind, ownTerm uint64) (uint64, error) {
+// queryReadIndexOrTerm asks member id for a read index or for its term, depending on kind. It uses the query
+// stream if one is open, and otherwise an HTTP request. ownTerm is sent only over a stream, where it can
+// spare the leader a quorum check (see readIndexConfirmedBy).
+func (c *Catalog) queryReadIndexOrTerm(ctx context.Context, id string, kind queryKind, ownTerm uint64) (uint64, error) {
 	if s := c.queryStreams.get(id); s != nil {
 		if value, err := s.ask(ctx, kind, ownTerm); err != errStreamClosed {
 			return value, err
@@ -197,7 +199,7 @@ func (c *Catalog) askMember(ctx context.Context, id string, kind queryKind, ownT
 
 // openQueryStreamAsync opens a stream to member id in the background, unless there is one.
 func (c *Catalog) openQueryStreamAsync(id string) {
-	if c.queryStreams.tryStartOpening(id) {
+	if c.queryStreams.claimOpenAttempt(id) {
 		c.tasks.start(func(ctx context.Context) { c.runQueryStream(ctx, id) })
 	}
 }
@@ -245,9 +247,9 @@ func (c *Catalog) upgradeToQueryStream(ctx context.Context, id string) (conn io.
 	return nil, resp.StatusCode != http.StatusForbidden && resp.StatusCode != http.StatusServiceUnavailable
 }
 
-// followLeaderWithStreamLoop opens a stream to each new leader, so that the first read does not wait
-// for a handshake, and closes the streams that the change has made useless.
-func (c *Catalog) followLeaderWithStreamLoop(ctx context.Context) {
+// keepLeaderStreamOpenLoop opens a query stream to each new leader, so that the first read does not wait for
+// a handshake, and closes the streams to other members.
+func (c *Catalog) keepLeaderStreamOpenLoop(ctx context.Context) {
 	changed := make(chan struct{}, 1)
 	defer c.leaderWatchers.add(func(string) { wake(changed) })()
 	for {

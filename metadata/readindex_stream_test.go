@@ -97,7 +97,7 @@ func TestAskerCountsAsVoter(t *testing.T) {
 	m.settle(3)
 	leader := m.leader()
 	must(t, leader.push("r", "x", 1))
-	voterIDs, otherIDs := leader.servers()
+	voterIDs, otherIDs := leader.votersAndNonVoters()
 	voterIDs = slices.DeleteFunc(voterIDs, func(id string) bool { return id == leader.id })
 	voter, third, nonVoter := m.node(voterIDs[0]), m.node(voterIDs[1]), m.node(otherIDs[0])
 	term := leader.raft.CurrentTerm()
@@ -200,7 +200,7 @@ func TestQueryStreamFallsBack(t *testing.T) {
 		t.Errorf("an unknown query: %v", err)
 	}
 	must(t, s.conn.Close())
-	if _, err := witness.askMember(t.Context(), leader.id, queryReadIndex, 0); err != nil {
+	if _, err := witness.queryReadIndexOrTerm(t.Context(), leader.id, queryReadIndex, 0); err != nil {
 		t.Errorf("a query that met a closed stream: %v", err)
 	}
 	witness.awaitQueryStream(leader)
@@ -215,7 +215,7 @@ func TestQueryStreamFallsBack(t *testing.T) {
 		must(t, leader.push("r", "x", 2+i))
 		must(t, n.pull("r", "x", 2+i))
 	}
-	if witness.queryStreams.get(leader.id) != nil || witness.queryStreams.tryStartOpening(leader.id) {
+	if witness.queryStreams.get(leader.id) != nil || witness.queryStreams.claimOpenAttempt(leader.id) {
 		t.Error("a member that refused a stream is asked again at once")
 	}
 }

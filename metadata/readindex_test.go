@@ -98,7 +98,7 @@ func TestAskVoters(t *testing.T) {
 	m := grow(t, 3, 3)
 	leader := m.leader()
 	ctx := context.Background()
-	voters, _ := leader.servers()
+	voters, _ := leader.votersAndNonVoters()
 	term := leader.raft.CurrentTerm()
 	for _, tc := range []struct {
 		name   string

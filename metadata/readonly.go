@@ -42,7 +42,8 @@ type readOnlyState struct {
 	begun  chan struct{}             // closed when reason is set
 }
 
-// begin records the failed write cause as the reason, and reports whether it is the first.
+// begin marks the replica as read-only because a write failed with cause. It returns false if the replica was
+// already read-only.
 func (r *readOnlyState) begin(cause error) bool {
 	reason := oci.ErrUnavailable.Because("this node's disk is full, with no room for its metadata: it serves what it holds, and refuses pushes until space is freed")
 	if errors.Is(cause, syscall.EROFS) {
@@ -73,7 +74,7 @@ func (c *Catalog) CheckDisk() error {
 	if err := c.checkNotReadOnly(); err != nil {
 		return err
 	}
-	if _, age := c.logs.oldestWrite(0); age >= hungTicks {
+	if _, age := c.logs.agePendingWrites(0); age >= hungTicks {
 		return oci.ErrUnavailable.Because("this node's disk does not complete writes: check the disk")
 	}
 	return nil
@@ -84,9 +85,9 @@ func HasRoom(dir string) bool {
 	return durable.CheckRoom(dir, minFreeBytes+defaultLimits().segmentSize) == nil
 }
 
-// findUnwritableCause returns the error with which the disk refuses writes, or nil if it takes them
-// or fails in another way. failure is a store's error, or nil. It may not tell the cause: pebble
-// flattens errors to text, and ext4 fails with EIO just before it turns read-only.
+// findUnwritableCause returns the error with which the disk refuses writes, or nil if the disk is writable or
+// fails in another way. failure is a store's error, or nil. The disk is probed because failure may hide the
+// cause: pebble flattens errors to text, and ext4 fails with EIO just before it turns read-only.
 func (c *Catalog) findUnwritableCause(failure error) error {
 	size := minFreeBytes
 	switch {
@@ -120,7 +121,7 @@ func (c *Catalog) onStoreFailure(err error) {
 	}
 	c.failOnce.Do(func() {
 		if u := (*state.Unfit)(nil); errors.As(err, &u) && isRunning {
-			voters, _ := c.servers()
+			voters, _ := c.votersAndNonVoters()
 			err = c.scheduleResync(u, voters)
 		}
 		c.log.Error("the metadata has failed: this node ends", "error", err)
@@ -133,20 +134,21 @@ func (c *Catalog) onStoreFailure(err error) {
 // failed write.
 func (c *Catalog) becomeReadOnly(cause error) {
 	if c.readOnly.begin(cause) {
-		c.leaveRaft()
+		c.stopRaftForReadOnly()
 	}
 }
 
-// leaveRaft stops Raft and the application of entries. The transport stays open to refuse RPCs, which
+// stopRaftForReadOnly stops Raft and the application of entries. The transport stays open to refuse RPCs, which
 // costs less traffic than the leader's attempts to reconnect would.
-func (c *Catalog) leaveRaft() {
+func (c *Catalog) stopRaftForReadOnly() {
 	reason := c.checkNotReadOnly()
 	c.log.Error("the metadata is read-only", "reason", reason)
 	c.state.StopApplying(reason)
 	c.shutDownRaft()
 }
 
-// watchForReadOnlyDisk makes an idle replica read-only before a write fails.
+// watchForReadOnlyDisk polls the disk, so that an idle replica becomes read-only without waiting for a write
+// to fail.
 func (c *Catalog) watchForReadOnlyDisk(ctx context.Context) {
 	for ctx.Err() == nil && !c.IsReadOnly() {
 		c.pollDisk()
@@ -160,9 +162,9 @@ func (c *Catalog) pollDisk() {
 	}
 }
 
-// reportIfStuck calls Config.Fatal unless cancel is called within stuckTimeout. Close uses it on a
-// read-only replica, whose failure has not been reported.
-func (c *Catalog) reportIfStuck() (cancel func() bool) {
+// startCloseWatchdog calls Config.Fatal unless cancel is called within stuckTimeout. Close uses it on a
+// read-only replica, whose failed write has not been reported as fatal.
+func (c *Catalog) startCloseWatchdog() (cancel func() bool) {
 	return time.AfterFunc(stuckTimeout, func() {
 		c.failOnce.Do(func() {
 			c.cfg.Fatal(fmt.Errorf("the metadata cannot be closed after a failed write: %w", c.checkNotReadOnly()))
@@ -170,8 +172,8 @@ func (c *Catalog) reportIfStuck() (cancel func() bool) {
 	}).Stop
 }
 
-// openReadOnlyStores opens the state and the log without writing, after the disk has refused a write
-// with cause. It returns stores in memory for Raft, which then only reports the voters and the term.
+// openReadOnlyStores opens the state and the log without writing, after the disk has refused a write with
+// cause. It returns in-memory stores for Raft, which then serves only to report the voters and the term.
 func (c *Catalog) openReadOnlyStores(cause error) (stores raftStores, err error) {
 	if marker, err := readResyncMarker(c.cfg.Dir); marker != nil || err != nil || !Exists(c.cfg.Dir) {
 		return stores, fmt.Errorf("the disk takes no writes, and holds no complete metadata: %w", errors.Join(cause, err))
@@ -197,8 +199,9 @@ func (c *Catalog) openReadOnlyStores(cause error) (stores raftStores, err error)
 	return c.newMemoryStores(voters)
 }
 
-// replayInMemory applies the committed entries that a crash kept from the state, provided that the
-// log continues the state. The only voter has committed its whole log.
+// replayInMemory applies the committed log entries that the state lacks after a crash. It fails if the log
+// does not continue from the state's last entry. If this node is the only voter, its whole log counts as
+// committed.
 func (c *Catalog) replayInMemory(voters []string) error {
 	isBehindSnapshot, err := c.snaps.isNewerThanState()
 	if err != nil {
@@ -218,8 +221,8 @@ func (c *Catalog) replayInMemory(voters []string) error {
 	return replayLog(c.state, c.logs, last)
 }
 
-// newMemoryStores returns stores with the stored term, and with a configuration of voters and the
-// other members.
+// newMemoryStores returns in-memory Raft stores that hold the term from disk and one configuration entry.
+// That entry lists every member, as a voter if it is in voters.
 func (c *Catalog) newMemoryStores(voters []string) (raftStores, error) {
 	var conf raft.Configuration
 	for _, m := range c.state.Members() {
@@ -258,8 +261,9 @@ func (t *transport) noteReadOnlyMember(id raft.ServerID, err error) {
 	}
 }
 
-// writableMembers returns the live members, except those that refused this node's last heartbeat as
-// read-only. The leader moves the votes and blobs of these to others, as if they were down.
+// writableMembers returns the live members, except those that refused this node's last heartbeat because they
+// are read-only. The leader treats read-only members as down, and moves their votes and blobs to other
+// members.
 func (c *Catalog) writableMembers() []string {
 	return slices.DeleteFunc(slices.Clone(c.cfg.Alive()), func(id string) bool {
 		_, isReadOnly := c.trans.readOnlyMembers.Load(id)

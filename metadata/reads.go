@@ -26,18 +26,18 @@ func (c *Catalog) Manifest(ctx context.Context, repo string, ref oci.Reference) 
 	if ref.Tag == "" {
 		m, proven, err := readConfirmingMiss(ctx, c, read)
 		if m.Stale && !proven {
-			m, err = c.confirmStale(ctx, m, read)
+			m, err = c.rereadStaleManifest(ctx, m, read)
 		}
-		return m, wrapRead("manifest", err)
+		return m, wrapReadError("manifest", err)
 	}
 	fresh, err := c.catchUpForTagRead(ctx)
 	if err != nil {
-		return Manifest{}, wrapRead("tag", err)
+		return Manifest{}, wrapReadError("tag", err)
 	}
 	read = func() (Manifest, error) { return c.localManifestByTag(repo, ref.Tag) }
 	m, err := readWithFreshness(ctx, c, &fresh, read)
 	m.Freshness = fresh
-	return m, wrapRead("tag", err)
+	return m, wrapReadError("tag", err)
 }
 
 func (c *Catalog) localManifestByDigest(repo string, d digest.Digest) (Manifest, error) {
@@ -46,7 +46,7 @@ func (c *Catalog) localManifestByDigest(repo string, d digest.Digest) (Manifest,
 		err = c.manifestNotFoundError(repo)
 	}
 	if err == nil {
-		m.Stale, err = c.state.IsStaleAfter(repo, d, c.keepUntagged(repo))
+		m.Stale, err = c.state.IsStaleAfter(repo, d, c.untaggedRetention(repo))
 	}
 	return m, err
 }
@@ -78,7 +78,7 @@ func (c *Catalog) Blob(ctx context.Context, repo string, d digest.Digest) (Blob,
 	}
 	defer c.tasks.release()
 	b, _, err := readConfirmingMiss(ctx, c, func() (Blob, error) { return c.localBlob(repo, d) })
-	return b, wrapRead("blob", err)
+	return b, wrapReadError("blob", err)
 }
 
 func (c *Catalog) localBlob(repo string, d digest.Digest) (Blob, error) {
@@ -97,7 +97,7 @@ func (c *Catalog) ManifestHere(repo string, d digest.Digest) (Manifest, error) {
 	}
 	defer c.tasks.release()
 	m, err := c.localManifestByDigest(repo, d)
-	return m, wrapRead("manifest", err)
+	return m, wrapReadError("manifest", err)
 }
 
 // BlobHere is like Blob, but reads only the local replica. See ManifestHere.
@@ -107,7 +107,7 @@ func (c *Catalog) BlobHere(repo string, d digest.Digest) (Blob, error) {
 	}
 	defer c.tasks.release()
 	b, err := c.localBlob(repo, d)
-	return b, wrapRead("blob", err)
+	return b, wrapReadError("blob", err)
 }
 
 // Linking lists the repositories that link d, from the local replica. It returns at most n names
@@ -115,7 +115,7 @@ func (c *Catalog) BlobHere(repo string, d digest.Digest) (Blob, error) {
 // result marks the end.
 func (c *Catalog) Linking(d digest.Digest, after string, n int) ([]string, error) {
 	repos, err := c.state.Linking(d, Page{Last: after, N: n})
-	return repos, wrapRead("repositories of a blob", err)
+	return repos, wrapReadError("repositories of a blob", err)
 }
 
 // Tags lists the tags of repo.
@@ -139,7 +139,7 @@ func (c *Catalog) TagsOn(ctx context.Context, repo string, d digest.Digest) ([]s
 		return nil, err
 	}
 	tags, err := c.state.TagsOn(repo, d)
-	return tags, wrapRead("tags of a manifest", err)
+	return tags, wrapReadError("tags of a manifest", err)
 }
 
 // Repositories lists the repositories that visible accepts, or all if it is nil. visible must give
@@ -164,19 +164,19 @@ func readList[T any](ctx context.Context, c *Catalog, read func() ([]T, bool, er
 	defer c.tasks.release()
 	fresh, err := c.catchUpForTagRead(ctx)
 	if err != nil {
-		return List[T]{}, wrapRead("list", err)
+		return List[T]{}, wrapReadError("list", err)
 	}
 	l, err := readWithFreshness(ctx, c, &fresh, func() (l List[T], err error) {
 		l.Items, l.More, err = read()
 		return l, err
 	})
 	l.Freshness = fresh
-	return l, wrapRead("list", err)
+	return l, wrapReadError("list", err)
 }
 
-// readWithFreshness calls read after catchUpForTagRead. If that did not confirm the replica, in a
-// degraded read or in Local mode, a miss is confirmed before it is reported, and fresh is then
-// reset.
+// readWithFreshness calls read, and must follow catchUpForTagRead. In a degraded read or in Local mode the
+// replica may be stale, so after a miss it catches up with the leader and reads again. If it did catch up, it
+// resets *fresh.
 func readWithFreshness[T any](ctx context.Context, c *Catalog, fresh *Freshness, read func() (T, error)) (T, error) {
 	if c.cfg.TagReads != Local && !fresh.Degraded {
 		return read()
@@ -202,9 +202,9 @@ func readConfirmingMiss[T any](ctx context.Context, c *Catalog, read func() (T, 
 	return v, true, err
 }
 
-// confirmStale catches up and reads m again, because a manifest that is stale locally may have been
+// rereadStaleManifest catches up and reads m again, because a manifest that is stale locally may have been
 // tagged since. If it cannot catch up, it returns m as not stale.
-func (c *Catalog) confirmStale(ctx context.Context, m Manifest, read func() (Manifest, error)) (Manifest, error) {
+func (c *Catalog) rereadStaleManifest(ctx context.Context, m Manifest, read func() (Manifest, error)) (Manifest, error) {
 	if c.catchUpAcrossElection(ctx) != nil {
 		m.Stale = false
 		return m, nil
@@ -244,9 +244,9 @@ func (c *Catalog) catchUpForTagRead(ctx context.Context) (Freshness, error) {
 	return fresh, nil
 }
 
-// wrapRead annotates err with what was being read. An error that is not an oci.Error is a fault of
+// wrapReadError annotates err with what was being read. An error that is not an oci.Error is a fault of
 // this replica, and becomes ErrUnavailable because another node may succeed.
-func wrapRead(what string, err error) error {
+func wrapReadError(what string, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -262,7 +262,7 @@ func wrapRead(what string, err error) error {
 // returns Further, it continues with the tags of these images, possibly with duplicates. If that
 // takes more than 1000 manifests, the last tag is AnyTag. visit must not call the Catalog.
 func (c *Catalog) Homes(ds []digest.Digest, visit func(i int, repo, tag string) Look) error {
-	return wrapRead("images of a blob", c.state.Homes(ds, visit))
+	return wrapReadError("images of a blob", c.state.Homes(ds, visit))
 }
 
 // Parts calls fn with the blobs that some member must hold for the image d in repo, from the local
@@ -277,20 +277,20 @@ func (c *Catalog) Parts(repo string, d digest.Digest, fn func(blobs []digest.Dig
 	if fnErr != nil {
 		return false, fnErr
 	}
-	return whole, wrapRead("parts of an image", err)
+	return whole, wrapReadError("parts of an image", err)
 }
 
 // Attachments returns the referrers of the manifest d, and the manifests under its attachment tags,
 // from the local replica. The list may have duplicates, and ends beyond 10,000 manifests.
 func (c *Catalog) Attachments(repo string, d digest.Digest) ([]digest.Digest, error) {
 	attached, err := c.state.Attachments(repo, d)
-	return attached, wrapRead("attachments of a manifest", err)
+	return attached, wrapReadError("attachments of a manifest", err)
 }
 
 // Images calls fn with every manifest, and its tags, in the repositories that visible accepts, until
 // fn returns false. It reads the local replica, in order of repository and digest.
 func (c *Catalog) Images(ctx context.Context, visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error {
-	return wrapRead("images", c.state.Images(ctx, visible, fn))
+	return wrapReadError("images", c.state.Images(ctx, visible, fn))
 }
 
 // Wanted lists the blobs that some member must hold, from the local replica: linked blobs, and
@@ -299,14 +299,14 @@ func (c *Catalog) Images(ctx context.Context, visible func(repo string) bool, fn
 // beginning if that is "". An empty result marks the end.
 func (c *Catalog) Wanted(after digest.Digest, n int) ([]Want, error) {
 	all, err := c.state.Wanted(after, n)
-	return all, wrapRead("wanted blobs", err)
+	return all, wrapReadError("wanted blobs", err)
 }
 
 // Referenced reports for each digest whether a link or manifest in any repository references it,
 // according to the local replica.
 func (c *Catalog) Referenced(ds []digest.Digest) ([]bool, error) {
 	all, err := c.state.Referenced(ds)
-	return all, wrapRead("references", err)
+	return all, wrapReadError("references", err)
 }
 
 // Sync waits until this replica has everything that was committed before the call. It returns
@@ -317,5 +317,5 @@ func (c *Catalog) Sync(ctx context.Context) error {
 		return err
 	}
 	defer leave()
-	return wrapRead("what is committed", c.catchUpAcrossElection(ctx))
+	return wrapReadError("what is committed", c.catchUpAcrossElection(ctx))
 }

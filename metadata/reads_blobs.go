@@ -14,22 +14,22 @@ type BlobUse = state.BlobUse
 // BlobUses returns the use of each of ds, from the local replica.
 func (c *Catalog) BlobUses(ds []digest.Digest) ([]BlobUse, error) {
 	uses, err := c.state.BlobUses(ds)
-	return uses, wrapRead("uses of blobs", err)
+	return uses, wrapReadError("uses of blobs", err)
 }
 
 // WantedUnsized is like Wanted, but every Size is -1, which saves a random read for each blob.
 func (c *Catalog) WantedUnsized(after digest.Digest, n int) ([]Want, error) {
 	all, err := c.state.WantedUnsized(after, n)
-	return all, wrapRead("wanted blobs", err)
+	return all, wrapReadError("wanted blobs", err)
 }
 
 // WaitApplied blocks until Applied reaches index, or ctx ends.
 func (c *Catalog) WaitApplied(ctx context.Context, index uint64) error {
-	return wrapRead("the log", c.state.WaitApplied(ctx, index))
+	return wrapReadError("the log", c.state.WaitApplied(ctx, index))
 }
 
 // ImagesAfter is like Images, but starts behind the manifest after of repo. An empty repo starts at
 // the beginning.
 func (c *Catalog) ImagesAfter(ctx context.Context, repo string, after digest.Digest, visible func(repo string) bool, fn func(repo string, d digest.Digest, tags []string) bool) error {
-	return wrapRead("images", c.state.ImagesAfter(ctx, repo, after, visible, fn))
+	return wrapReadError("images", c.state.ImagesAfter(ctx, repo, after, visible, fn))
 }

@@ -19,19 +19,19 @@ func (c *Catalog) Outline(ctx context.Context, repo, prefix string) (Outline, er
 		return Outline{}, err
 	}
 	o, err := c.state.Outline(repo, prefix)
-	return o, wrapRead("manifest", err)
+	return o, wrapReadError("manifest", err)
 }
 
 // ExpandDigestHere returns the digest of the manifest of repo that starts with prefix, from the local
 // replica. The prefix must be unambiguous.
 func (c *Catalog) ExpandDigestHere(repo, prefix string) (digest.Digest, error) {
 	d, err := c.state.ExpandDigest(repo, prefix)
-	return d, wrapRead("manifest", err)
+	return d, wrapReadError("manifest", err)
 }
 
 // LinksPrefixHere reports whether repo links a blob whose digest starts with prefix, from the local
 // replica.
 func (c *Catalog) LinksPrefixHere(repo, prefix string) (bool, error) {
 	isLinked, err := c.state.LinksPrefix(repo, prefix)
-	return isLinked, wrapRead("blob", err)
+	return isLinked, wrapReadError("blob", err)
 }

@@ -6,5 +6,5 @@ import "github.com/opencontainers/go-digest"
 // manifest, it is included.
 func (c *Catalog) NamedBy(repo string, d digest.Digest) ([]digest.Digest, error) {
 	all, err := c.state.NamedBy(repo, d)
-	return all, wrapRead("manifests that name a digest", err)
+	return all, wrapReadError("manifests that name a digest", err)
 }

@@ -79,7 +79,7 @@ func (c *Catalog) Ready() error {
 	c.readState.Lock()
 	lastErr := c.readState.lastErr
 	c.readState.Unlock()
-	voters, _ := c.servers()
+	voters, _ := c.votersAndNonVoters()
 	switch {
 	case len(voters) == 0:
 		return oci.ErrUnavailable.Because("this node is not a member yet: no leader has sent it the metadata")

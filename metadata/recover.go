@@ -100,13 +100,13 @@ func (c *Catalog) LastLogEntry(ctx context.Context) (term, index uint64, err err
 	}
 	defer leave()
 	end, err := c.lastLogPosition()
-	return end.Term, end.Index, wrapRead("the end of the log", err)
+	return end.Term, end.Index, wrapReadError("the end of the log", err)
 }
 
 // SetAside renames the metadata directory of a stopped node, so that it can rejoin a recovered mesh
 // as a member without metadata. It returns the new path, or "" if there was no directory.
 func SetAside(dir string) (string, error) {
-	n, err := lastAsideNumber(dir)
+	n, err := lastSetAsideDirNumber(dir)
 	to := asideName(dir, n+1)
 	if err == nil {
 		err = os.Rename(dir, to)
@@ -125,15 +125,15 @@ func SetAside(dir string) (string, error) {
 
 // Aside returns the path to which SetAside last moved dir, or "".
 func Aside(dir string) string {
-	if n, err := lastAsideNumber(dir); err == nil && n > 0 {
+	if n, err := lastSetAsideDirNumber(dir); err == nil && n > 0 {
 		return asideName(dir, n)
 	}
 	return ""
 }
 
-// lastAsideNumber returns the highest number among the copies of dir that were set aside, or 0.
+// lastSetAsideDirNumber returns the highest number among the copies of dir that were set aside, or 0.
 // Lower numbers may be missing, because operators delete copies and move them back.
-func lastAsideNumber(dir string) (last int, _ error) {
+func lastSetAsideDirNumber(dir string) (last int, _ error) {
 	dir = filepath.Clean(dir)
 	entries, err := os.ReadDir(filepath.Dir(dir))
 	for _, e := range entries {
@@ -286,7 +286,7 @@ func (r *recovery) snapshotAsSoleVoter() error {
 		return err
 	}
 	r.reachStep("snapshot")
-	if err := emptyLog(r.logs, r.index); err != nil {
+	if err := deleteAllLogEntries(r.logs, r.index); err != nil {
 		return err
 	}
 	r.reachStep("emptied")

@@ -16,7 +16,7 @@ import (
 // preview returns the mesh as it would be with the whole log applied, and which members would be
 // kept.
 func (r *recovery) preview() (out Recovered, err error) {
-	metas, err := r.snaps.listMetas()
+	metas, err := r.snaps.listSnapshots()
 	if err != nil {
 		return out, err
 	}
@@ -138,7 +138,8 @@ func (r *recovery) readVoters(metas []snapshotMeta) ([]string, error) {
 	return ids, err
 }
 
-// partitionMembers sorts the members into out.Kept and out.Buried, the ones to remove.
+// partitionMembers splits the members into out.Kept, which are this node and those in the Keep option, and
+// out.Buried, which the recovery removes.
 func (r *recovery) partitionMembers(found *state.Roster, out *Recovered) error {
 	if found.Cluster.ID == "" || !isMember(found.Members, r.cfg.ID) {
 		return errors.New("by its data folder, this node is not a member of any mesh")

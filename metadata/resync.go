@@ -85,7 +85,7 @@ func (c *Catalog) lastLogPosition() (state.Position, error) {
 		return state.Position{}, err
 	}
 	end := state.Position{Term: c.logs.termAt(last), Index: last}
-	metas, err := (&snapshotStore{dir: c.snapshotDir(), log: c.log}).listMetas()
+	metas, err := (&snapshotStore{dir: c.snapshotDir(), log: c.log}).listSnapshots()
 	if err == nil && len(metas) > 0 && end.Before(state.Position{Term: metas[0].Term, Index: metas[0].Index}) {
 		end = state.Position{Term: metas[0].Term, Index: metas[0].Index}
 	}
@@ -156,7 +156,7 @@ func (c *Catalog) discardMetadata(fatal func(error)) error {
 	}
 	end, err := logs.LastIndex()
 	if err == nil && end > 0 {
-		err = emptyLog(logs, end)
+		err = deleteAllLogEntries(logs, end)
 	}
 	if err == nil {
 		err = logs.SetUint64([]byte(emptiedKey), 0)

@@ -164,7 +164,7 @@ func TestRenewedVotes(t *testing.T) {
 	must(t, n.pull("r", "x", 1))
 	end, err := n.lastLogPosition()
 	must(t, err)
-	voters, _ := n.servers()
+	voters, _ := n.votersAndNonVoters()
 	if err := n.scheduleResync(&state.Unfit{Err: errors.New("a test")}, voters); err == nil || n.Renewing() != "" {
 		t.Fatalf("%v, renewing %q", err, n.Renewing())
 	}
@@ -216,7 +216,7 @@ func TestNoRenewalAlone(t *testing.T) {
 	m := newMesh(t)
 	n := m.add("z")
 	must(t, n.push("r", "x", 1))
-	voters, _ := n.servers()
+	voters, _ := n.votersAndNonVoters()
 	if err := n.scheduleResync(&state.Unfit{Err: errors.New("a test")}, voters); err == nil {
 		t.Error("nothing to say")
 	}

@@ -49,7 +49,7 @@ func toWireSettings(changes []Change) []*wire.Setting {
 // replica.
 func (c *Catalog) Settings(prefix string) ([]Setting, error) {
 	all, err := c.state.Settings(prefix)
-	return all, wrapRead("settings", err)
+	return all, wrapReadError("settings", err)
 }
 
 // SettingsVersion returns a number that increases when this node applies a change of settings. It

@@ -37,11 +37,11 @@ func (c *Catalog) ChangeSites(ctx context.Context, actor string, changes ...Site
 // or all if keys is nil.
 func (c *Catalog) SiteRecords(keys []string) ([]Setting, error) {
 	records, err := c.state.SiteRecords(keys)
-	return records, wrapRead("sites", err)
+	return records, wrapReadError("sites", err)
 }
 
 // ViewTags calls fn with a view of the local replica that is valid until fn returns. fn must not call
 // the Catalog.
 func (c *Catalog) ViewTags(fn func(*TagView) error) error {
-	return wrapRead("tags", c.state.ViewTags(fn))
+	return wrapReadError("tags", c.state.ViewTags(fn))
 }

@@ -77,7 +77,7 @@ func (t *snapshotStore) prepareDir() error {
 			t.removeDir(e.Name())
 		}
 	}
-	metas, err := t.listMetas()
+	metas, err := t.listSnapshots()
 	for _, m := range metas {
 		t.lastNumber = max(t.lastNumber, m.Number)
 	}
@@ -96,7 +96,7 @@ func (t *snapshotStore) restoreIfNewer() error {
 		if err != nil || !due {
 			return err
 		}
-		metas, err := t.listMetas()
+		metas, err := t.listSnapshots()
 		if err != nil {
 			return err
 		}
@@ -124,7 +124,7 @@ func (t *snapshotStore) restore(id string) error {
 
 // isNewerThanState reports whether the newest snapshot contains commands that the state lacks.
 func (t *snapshotStore) isNewerThanState() (bool, error) {
-	metas, err := t.listMetas()
+	metas, err := t.listSnapshots()
 	if err != nil || len(metas) == 0 {
 		return false, err
 	}
@@ -133,7 +133,7 @@ func (t *snapshotStore) isNewerThanState() (bool, error) {
 
 // List implements raft.SnapshotStore. It leaves the size of checkpoints unset; Open computes it.
 func (t *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
-	metas, err := t.listMetas()
+	metas, err := t.listSnapshots()
 	if err != nil {
 		return nil, fmt.Errorf("list snapshots: %w", err)
 	}
@@ -144,8 +144,8 @@ func (t *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	return list, nil
 }
 
-// listMetas returns the metadata of all usable snapshots, newest first.
-func (t *snapshotStore) listMetas() ([]snapshotMeta, error) {
+// listSnapshots returns the metadata of all usable snapshots, newest first.
+func (t *snapshotStore) listSnapshots() ([]snapshotMeta, error) {
 	entries, err := os.ReadDir(t.dir)
 	if err != nil {
 		return nil, err
@@ -319,7 +319,7 @@ func (t *snapshotStore) releaseCheckpointLocked(id string) error {
 // deleteOldLocked deletes all snapshots except the newest keepSnapshots and those being streamed.
 // t.mu must be held.
 func (t *snapshotStore) deleteOldLocked() {
-	metas, err := t.listMetas()
+	metas, err := t.listSnapshots()
 	if err != nil {
 		t.log.Warn("cannot list old snapshots", "error", err)
 	}

@@ -20,13 +20,13 @@ type (
 // SpaceOf returns the space of repo in the local replica.
 func (c *Catalog) SpaceOf(ctx context.Context, repo string) (Space, error) {
 	space, err := c.state.SpaceOf(ctx, repo)
-	return space, wrapRead("space", err)
+	return space, wrapReadError("space", err)
 }
 
 // EachSpace calls fn with the space of each repository in the local replica that match accepts, or of
 // all if it is nil. match must not call the Catalog.
 func (c *Catalog) EachSpace(ctx context.Context, match func(repo string) bool, fn func(repo string, space Space)) error {
-	return wrapRead("space", c.state.EachSpace(ctx, match, fn))
+	return wrapReadError("space", c.state.EachSpace(ctx, match, fn))
 }
 
 // UntaggedImages returns all untagged images of repo, newest first, and its space at the same moment.

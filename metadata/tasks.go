@@ -141,7 +141,8 @@ func (r *callBatcher[T]) awaitNext(ctx context.Context) (T, error) {
 	}
 }
 
-// startLoopLocked starts a goroutine in loop, or returns false after the shutdown. r.mu must be held.
+// startLoopLocked runs r.loop in a new goroutine. It returns false if the task group is closed. r.mu must be
+// held.
 func (r *callBatcher[T]) startLoopLocked() bool {
 	if !r.tasks.start(r.loop) {
 		return false
@@ -156,7 +157,8 @@ func (r *callBatcher[T]) overlapDelayLocked() time.Duration {
 	return max(minOverlapDelay, r.lastDuration/overlapsPerCall) - time.Since(r.lastStart)
 }
 
-// scheduleOverlapLocked sets the timer for the next call. r.mu must be held.
+// scheduleOverlapLocked sets the timer that starts the next call while earlier calls are still running. r.mu
+// must be held.
 func (r *callBatcher[T]) scheduleOverlapLocked() {
 	if r.overlapTimer == nil {
 		r.overlapTimer = time.AfterFunc(r.overlapDelayLocked(), r.startOverlappingCall)

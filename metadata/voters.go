@@ -113,8 +113,8 @@ func (t *reconcileState) hasBeenInStateFor(id string, alive bool, now time.Time,
 	return known && s.gossipAlive == alive && now.Sub(s.since) >= d
 }
 
-// demotionForEvenCount returns a demotion if the number of voters has been even for timeout. It
-// prefers to undo the last promotion, whose second half did not follow.
+// demotionForEvenCount returns a demotion if the number of voters has been even for timeout. Voters are added
+// in pairs, so it prefers to demote the last promoted member, whose partner was never promoted.
 func (t *reconcileState) demotionForEvenCount(voters []string, now time.Time, timeout time.Duration) (voterChange, bool) {
 	if len(voters)%2 == 1 {
 		t.evenSince = time.Time{}
@@ -176,7 +176,7 @@ func (c *Catalog) reconcileMembership(ctx context.Context, t *reconcileState) (c
 		return false, nil
 	}
 	members, alive := c.state.Members(), c.writableMembers()
-	voters, nonVoters := c.servers()
+	voters, nonVoters := c.votersAndNonVoters()
 	for _, m := range members {
 		if slices.Contains(alive, m.ID) && !slices.Contains(voters, m.ID) && !slices.Contains(nonVoters, m.ID) {
 			return true, c.changeRaftConfig(ctx, "add non-voter", m.ID, func() raft.Future {
@@ -224,7 +224,7 @@ func (c *Catalog) reconcileVoters(ctx context.Context, t *reconcileState, member
 		return slices.Contains(picked, id) && t.hasBeenInStateFor(id, true, now, c.cfg.Timing.Stable)
 	}
 	mustLeave := !slices.Contains(picked, c.cfg.ID)
-	t.ranking.observe(c.currentReach(voters), now)
+	t.ranking.observe(c.currentReachCounts(voters), now)
 	better := t.ranking.chooseSuccessors(staying, newVoterPlan(cluster, staying, voters).rankLiveVoters(staying, voters, isFit), leaderCandidates(cluster, staying, picked, voters, isFit), mustLeave, now)
 	if len(better) > 0 && (mustLeave || now.After(t.keepLeadUntil)) {
 		t.keepLeadUntil = now.Add(minLeadPeriods * c.cfg.Timing.Stable)
@@ -263,9 +263,9 @@ func (e voterPlan) rankLiveVoters(members []Member, voters []string, isAlive fun
 	return ids
 }
 
-// leaderCandidates returns the live, picked voters that should take over from the leader, voters[0],
-// the best first. If the leader is not picked, that is all of them. Otherwise it is those with a
-// better leadRank.
+// leaderCandidates returns the live, picked voters that should take over from the current leader, voters[0],
+// best first. If the leader is not picked, all of them qualify. Otherwise only voters with a better leadRank
+// than the leader do.
 func leaderCandidates(cluster Cluster, members []Member, picked, voters []string, isAlive func(id string) bool) []string {
 	e := newVoterPlan(cluster, members, voters)
 	candidates := slices.DeleteFunc(e.rankLiveVoters(members, voters, isAlive), func(id string) bool {

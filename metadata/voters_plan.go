@@ -107,9 +107,9 @@ func (e voterPlan) allocateVotes(zones []string, size map[string]int, weighted i
 	return e
 }
 
-// spreadOverZones returns e with voter counts that leave no zone a quorum: five voters if that takes
-// at most two failure domains of each zone, and otherwise three. At least three zones must be
-// eligible. Where only two of them have weights, one member of another zone votes as the witness.
+// spreadOverZones returns e with voter counts under which no single zone holds a quorum. It plans five voters
+// if they fit with at most two failure domains per zone, and otherwise three. At least three zones must be
+// eligible. If only two of them have members with weight, one member of another zone votes as the witness.
 func (e voterPlan) spreadOverZones(size map[string]int) voterPlan {
 	seats, largest := btoi(len(size) < 3), 0
 	for _, domains := range size {
@@ -142,8 +142,8 @@ func countZones(members []Member, match func(Member) bool) int {
 // isLastResort reports whether m votes only when there are too few members with a weight.
 func (e voterPlan) isLastResort(m Member) bool { return e.hasWeights && m.Weight == 0 }
 
-// leadRank orders the voters as leaders; the lowest rank should lead. A witness ranks last, because
-// it is usually a small machine far from the clients.
+// leadRank returns how suitable m is as the leader; the voter with the lowest rank should lead. A witness
+// ranks last, because it is usually a small machine far from the clients.
 func (e voterPlan) leadRank(m Member) int {
 	switch {
 	case e.survivesZone && e.isLastResort(m):
@@ -221,7 +221,7 @@ func (e voterPlan) isBetterVoter(a, b Member, picked []Member, voters []string) 
 	return cmp.Or(slices.Compare(x[:], y[:]), cmp.Compare(a.ID, b.ID)) < 0
 }
 
-// voterCosts returns the reasons against making m the next voter, the weightiest first.
+// voterCosts returns the penalties for making m the next voter, the most important first.
 func (e voterPlan) voterCosts(m Member, picked []Member, voters []string) [9]int {
 	votesIn := func(zone string) int { return countMembers(picked, func(p Member) bool { return p.Zone == zone }) }
 	isZoneFull := votesIn(m.Zone) >= e.maxPerZone
@@ -249,7 +249,7 @@ func (e voterPlan) voterCosts(m Member, picked []Member, voters []string) [9]int
 // far as the members that are up allow. It is false while no leader is known.
 func (c *Catalog) VotesInPlace() bool {
 	leader := c.leader()
-	voters, _ := c.servers()
+	voters, _ := c.votersAndNonVoters()
 	if !slices.Contains(voters, leader) {
 		return false
 	}

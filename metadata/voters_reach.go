@@ -27,7 +27,7 @@ const (
 type reachRanking struct {
 	stablePeriod time.Duration
 	self         string
-	reach        map[string]int // result of the last countReach
+	reach        map[string]int // result of the last countReachableMembers
 	history      map[string]reachHistory
 }
 
@@ -39,9 +39,9 @@ type reachHistory struct {
 	outages     int       // number of times isWorse turned true
 }
 
-// countReach returns for each voter how many live members have both directions of their link to it,
-// or 0 if these include no quorum.
-func countReach(alive, voters []string, isBroken func(from, to string) bool) map[string]int {
+// countReachableMembers returns, for each voter, the number of live members with a working link to it in both
+// directions. The count is 0 if those members include no quorum of voters.
+func countReachableMembers(alive, voters []string, isBroken func(from, to string) bool) map[string]int {
 	reach := make(map[string]int, len(voters))
 	for _, v := range voters {
 		members, votes := 0, 0
@@ -59,12 +59,13 @@ func countReach(alive, voters []string, isBroken func(from, to string) bool) map
 	return reach
 }
 
-// currentReach is countReach for the links that Config.IsLinkBroken reports now.
-func (c *Catalog) currentReach(voters []string) map[string]int {
+// currentReachCounts returns, for each voter, the number of live members that can now reach it in both
+// directions, or 0 if they include no quorum. It returns nil if Config.IsLinkBroken is not set.
+func (c *Catalog) currentReachCounts(voters []string) map[string]int {
 	if c.cfg.IsLinkBroken == nil {
 		return nil
 	}
-	return countReach(c.cfg.Alive(), voters, c.cfg.IsLinkBroken)
+	return countReachableMembers(c.cfg.Alive(), voters, c.cfg.IsLinkBroken)
 }
 
 // sortByReach returns the voters with the most reach first, and otherwise in their given order.
@@ -72,7 +73,8 @@ func sortByReach(voters []string, reach map[string]int) []string {
 	return slices.SortedStableFunc(slices.Values(voters), func(a, b string) int { return cmp.Compare(reach[b], reach[a]) })
 }
 
-// beginTerm forgets which voters were better, because nothing was observed while another node led.
+// beginTerm forgets since when each voter has reached more members than this node, because nothing was
+// observed while another node was the leader.
 func (r *reachRanking) beginTerm() {
 	for id, h := range r.history {
 		h.betterSince = time.Time{}
@@ -80,7 +82,8 @@ func (r *reachRanking) beginTerm() {
 	}
 }
 
-// observe records the current reach of the voters.
+// observe records how many members each voter reaches now, and tracks when that is more or fewer than this
+// node reaches.
 func (r *reachRanking) observe(reach map[string]int, now time.Time) {
 	history := make(map[string]reachHistory, len(reach))
 	for id, count := range reach {
@@ -110,9 +113,9 @@ func (r *reachRanking) returnDelay(outages int) time.Duration {
 	return reachReturnPeriods * r.stablePeriod << min(max(outages-1, 0), maxFlapPenalty)
 }
 
-// chooseSuccessors returns the voters that should take over from this node, best first. eligible are
-// the live, picked voters in order of preference, and planned those of them to which the voter plan
-// would transfer. If mustLeave is set, this node is not picked.
+// chooseSuccessors returns the voters that should take over leadership from this node, best first. eligible
+// lists the live, picked voters in order of preference. planned is the subset to which the voter plan would
+// transfer leadership. mustLeave means that this node is not picked as a voter.
 func (r *reachRanking) chooseSuccessors(members []Member, eligible, planned []string, mustLeave bool, now time.Time) []string {
 	if mustLeave {
 		return sortByReach(planned, r.reach)

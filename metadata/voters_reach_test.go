@@ -32,7 +32,7 @@ func TestCountReach(t *testing.T) {
 		{"sites reach only the centre", "h1 h2 h3 s1 s2 t1 t2", "h1 s1 t1", "s>t t>s", "map[h1:7 s1:5 t1:5]"},
 		{"many members but no quorum", "a1 b1 c1 c2 c3 c4", "a1 b1 c1", "c>a c>b", "map[a1:2 b1:2 c1:0]"},
 	} {
-		if got := fmt.Sprint(countReach(strings.Fields(c.alive), strings.Fields(c.voters), brokenZones(c.links))); got != c.want {
+		if got := fmt.Sprint(countReachableMembers(strings.Fields(c.alive), strings.Fields(c.voters), brokenZones(c.links))); got != c.want {
 			t.Errorf("%s: got %s, want %s", c.name, got, c.want)
 		}
 	}
@@ -50,7 +50,7 @@ func simulateLeadership(seconds int, level uint32, linksAt func(second int) stri
 	}
 	for second := range seconds {
 		now, r := start.Add(time.Duration(second)*time.Second), rankings[leader]
-		r.observe(countReach(voters, voters, brokenZones(linksAt(second))), now)
+		r.observe(countReachableMembers(voters, voters, brokenZones(linksAt(second))), now)
 		if next := r.chooseSuccessors(members, voters, without(voters[:1], []string{leader}), false, now); len(next) > 0 {
 			moves, leader = append(moves, second), next[0]
 			rankings[leader].beginTerm()

@@ -56,7 +56,7 @@ func (c *Catalog) serveResign(_ context.Context, body []byte) (any, error) {
 	for _, id := range c.writableMembers() {
 		alive[id] = true
 	}
-	voters, _ := c.servers()
+	voters, _ := c.votersAndNonVoters()
 	voters = append([]string{c.cfg.ID}, without(voters, []string{c.cfg.ID})...)
 	staying := slices.DeleteFunc(c.demotions.excludeFrom(members, now), func(m Member) bool { return m.ID == in.ID })
 	cluster := c.state.Cluster()
@@ -68,8 +68,8 @@ func (c *Catalog) serveResign(_ context.Context, body []byte) (any, error) {
 	return in, nil
 }
 
-// areVotersEquivalent reports whether the voters next are all alive, may vote, and are as many in each
-// zone as the voters current.
+// areVotersEquivalent reports whether next has as many voters in each zone as current. Only members of next
+// that are alive and may vote are counted.
 func areVotersEquivalent(members []Member, current, next []string, alive map[string]bool) bool {
 	var before, after []string
 	for _, m := range members {

@@ -19,8 +19,8 @@ type ClusterChange struct {
 	UntaggedAfter *time.Duration
 }
 
-// toPolicies returns one operation for each field. The survival goal needs two copies, so it is
-// dropped before the number of copies changes, and raised afterwards.
+// toPolicies returns one operation for each field that is set. SurviveZone needs two copies, so it is
+// disabled before the number of copies changes, and enabled afterwards.
 func (cc ClusterChange) toPolicies() (ops []*wire.Policy) {
 	if cc.SurviveZone != nil && !*cc.SurviveZone {
 		ops = append(ops, &wire.Policy{SurviveZone: cc.SurviveZone})

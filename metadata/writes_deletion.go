@@ -48,7 +48,7 @@ func (c *Catalog) MarkSettings(ctx context.Context) (mark SettingsMark, err erro
 	}); err != nil {
 		return mark, err
 	}
-	return mark, wrapRead("settings", c.state.WaitApplied(ctx, index)) // SettingsVersion follows the database
+	return mark, wrapReadError("settings", c.state.WaitApplied(ctx, index)) // SettingsVersion follows the database
 }
 
 // DeleteAll deletes tags and manifests, of distinct repositories, in one transaction. It changes nothing
@@ -95,7 +95,7 @@ func toLogTime(t time.Time) int64 {
 // DropUnneeded is refused: in a sparse mesh, and until an upgrade from below level 5 is complete.
 func (c *Catalog) DropUnneededIn(ctx context.Context, repo string) (isDone bool, err error) {
 	if complete, err := c.state.IsComplete(); err != nil || !complete || c.Cluster().AllowSparse {
-		return false, wrapRead("links that no manifest needs", err)
+		return false, wrapReadError("links that no manifest needs", err)
 	}
 	before := c.LogTime().UnixNano() + 1
 	var blobs []digest.Digest

@@ -34,8 +34,8 @@ func (c *Catalog) SetMainZone(ctx context.Context, actor, zone string) error {
 	return wrapWrite("set the main zone", c.writePolicy(ctx, actor, &wire.Policy{MainZone: &zone}))
 }
 
-// writePolicy commits op. It checks the feature level before it forwards op, because a leader of an
-// older version would take a field that it does not know for a change of the retention.
+// writePolicy commits op. It checks the feature level before forwarding op, because a leader of an older
+// version would misread an op with an unknown field as a change of the retention period.
 func (c *Catalog) writePolicy(ctx context.Context, actor string, op *wire.Policy) error {
 	cmd := &wire.Command{Actor: actor, Op: &wire.Command_Policy{Policy: op}}
 	if c.checkFeatureLevel(cmd) != nil {

@@ -44,9 +44,9 @@ func WithSingleZone(ctx context.Context) context.Context {
 	return context.WithValue(ctx, singleZoneKey{}, true)
 }
 
-// mustSurviveZone reports whether Cluster.SurviveZone applies to cmd. Links need no wait of their
-// own, because they precede their manifest in the log. Settings never wait, so that the operator can
-// lower the goal while a zone is down.
+// mustSurviveZone reports whether cmd must be stored in two zones when Cluster.SurviveZone is set. Links need
+// not wait, because they precede their manifest in the log. Settings never wait, so that the operator can
+// disable SurviveZone while a zone is down.
 func mustSurviveZone(ctx context.Context, cmd *wire.Command) bool {
 	switch cmd.Op.(type) {
 	case *wire.Command_Manifest, *wire.Command_Promote, *wire.Command_Tags, *wire.Command_Untag, *wire.Command_Unmanifest, *wire.Command_Deletion:
@@ -55,10 +55,10 @@ func mustSurviveZone(ctx context.Context, cmd *wire.Command) bool {
 	return false
 }
 
-// secondZoneMembers returns the members whose log counts as a second zone beside that of leader: those
-// of other zones that have a weight or may vote. isRequired is false without the goal, and while the
-// log records owners of blobs in only one zone. Gossip has no part in that, so a cut link does not
-// lower the goal.
+// secondZoneMembers returns the members whose logs count as a copy in a second zone: those outside the
+// leader's zone that have a weight or may vote. isRequired is false if SurviveZone is off, or if the log
+// records blob owners in fewer than two zones. Gossip is not consulted, so a cut link does not lift the
+// requirement.
 func (c *Catalog) secondZoneMembers(leader string) (ids []string, isRequired bool) {
 	roster := c.state.Agreed()
 	if !roster.Cluster.SurviveZone || countZones(roster.Members, Member.Owns) < 2 {
@@ -84,8 +84,8 @@ func (c *Catalog) CheckSecondZone() error {
 	return errSecondZoneDown
 }
 
-// awaitSecondZoneUp waits briefly until CheckSecondZone passes. It precedes a proposal, so that a
-// change that cannot be confirmed does not take effect.
+// awaitSecondZoneUp waits briefly for a second zone to be available, as reported by CheckSecondZone. Call it
+// before proposing a change, so that a change that cannot be confirmed does not take effect.
 func (c *Catalog) awaitSecondZoneUp(ctx context.Context) error {
 	deadline := time.Now().Add(secondZoneDownPeriods * c.cfg.Timing.Stable)
 	for {
@@ -96,9 +96,10 @@ func (c *Catalog) awaitSecondZoneUp(ctx context.Context) error {
 	}
 }
 
-// awaitSecondZone waits until the entry at index, which this node has applied, is stored in two zones
-// or no longer has to be. Every leader has stored all committed entries, so any leader can tell.
-func (c *Catalog) awaitSecondZone(ctx context.Context, index uint64) error {
+// awaitStoredInSecondZone waits until the entry at index is stored in two zones, or until that is no longer
+// required. This node must have applied the entry. Any leader can confirm it, because every leader stores all
+// committed entries.
+func (c *Catalog) awaitStoredInSecondZone(ctx context.Context, index uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, secondZoneTimeout)
 	defer cancel()
 	for ctx.Err() == nil {
@@ -119,7 +120,8 @@ type storedMessage struct {
 	Stored bool `json:"stored"`
 }
 
-// leaderConfirmsSecondZone calls awaitSecondZoneAck on leader, which may be this node.
+// leaderConfirmsSecondZone asks leader, which may be this node, to wait until a member of another zone
+// acknowledges the entry at index. It reports whether the leader confirmed that.
 func (c *Catalog) leaderConfirmsSecondZone(ctx context.Context, leader string, index uint64) bool {
 	switch leader {
 	case "":
@@ -137,7 +139,7 @@ func (c *Catalog) leaderConfirmsSecondZone(ctx context.Context, leader string, i
 	return c.post(ctx, leader, secondZonePath, bytes.NewReader(body), &out) == nil && out.Stored
 }
 
-func (c *Catalog) serveSecondZone(ctx context.Context, body []byte) (any, error) {
+func (c *Catalog) serveSecondZoneAck(ctx context.Context, body []byte) (any, error) {
 	var in indexMessage
 	if err := json.Unmarshal(body, &in); err != nil {
 		return nil, oci.ErrUnsupported.Because("unreadable request").Wrap(err)
@@ -145,8 +147,8 @@ func (c *Catalog) serveSecondZone(ctx context.Context, body []byte) (any, error)
 	return storedMessage{c.awaitSecondZoneAck(ctx, in.Index)}, nil
 }
 
-// awaitSecondZoneAck reports whether a member of another zone acknowledges the committed entry at
-// index to this node, its leader, within Timing.Stable.
+// awaitSecondZoneAck runs on the leader, and reports whether a member of another zone acknowledges the
+// committed entry at index within Timing.Stable.
 func (c *Catalog) awaitSecondZoneAck(ctx context.Context, index uint64) bool {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timing.Stable)
 	defer cancel()
@@ -168,7 +170,7 @@ type logAcks struct {
 	changed chan struct{}     // closed at the next acknowledgement; nil while nothing waits
 }
 
-// record notes that member id has accepted the request, which it does only after syncing its log.
+// record notes that member id has accepted req. A member accepts entries only after syncing them to its log.
 func (a *logAcks) record(id raft.ServerID, req *raft.AppendEntriesRequest) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -82,7 +82,7 @@ func (c Config) localHostFromRoutes(ctx context.Context, memberAddrs []string) s
 	return ""
 }
 
-// interfaceAddrs is the default hostNetwork.localAddrs.
+// interfaceAddrs returns the IP addresses of this machine's network interfaces.
 func interfaceAddrs() (ips []net.IP) {
 	addrs, _ := net.InterfaceAddrs()
 	for _, a := range addrs {
@@ -93,7 +93,8 @@ func interfaceAddrs() (ips []net.IP) {
 	return ips
 }
 
-// localAddrForTarget is the default hostNetwork.localAddrFor.
+// localAddrForTarget returns the source address that this machine would use to reach target, or nil if there
+// is no route or the address is a loopback address. It sends no packet to target.
 func localAddrForTarget(ctx context.Context, target string) net.IP {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()

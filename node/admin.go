@@ -146,9 +146,9 @@ func (n *Node) StateHash(ctx context.Context) (index uint64, hash string, err er
 	return n.catalog.StateHash(ctx)
 }
 
-// memberHandler serves the peer routes under /node/, which are those not handled by the packages
+// nodePeerHandler serves the peer routes under /node/, which are those not handled by the packages
 // metadata and mesh.
-func (n *Node) memberHandler() http.Handler {
+func (n *Node) nodePeerHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+selfReportPath, n.serveSelfReport)
 	mux.HandleFunc("GET "+rejoin.RosterPath, n.rejoin.RosterHandler(writePeerError))

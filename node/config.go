@@ -195,8 +195,8 @@ func (c Config) listenFlags() []listenFlag {
 	return []listenFlag{{"listen", c.Listen}, {"peer-listen", c.PeerListen}, {"gossip-listen", c.GossipListen}, {"metrics-listen", cmp.Or(c.MetricsListen, ":0")}}
 }
 
-// checkPortConflicts rejects two listeners on the same port. Only Check needs it: at startup, the
-// operating system reports the conflict.
+// checkPortConflicts rejects two listeners on the same port. Only Config.Check calls it, because at startup
+// the operating system reports the conflict.
 func (c Config) checkPortConflicts() error {
 	var errs []error
 	everywhere := func(host string) bool { return host == "" || net.ParseIP(host).IsUnspecified() }

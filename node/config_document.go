@@ -20,7 +20,8 @@ import (
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
-// checkApplyFile returns the mistakes in the file of --apply, for a node in this state.
+// checkApplyFile validates the configuration document named by --apply. If a node in this state may create a
+// mesh, it also checks that a new mesh would accept the document.
 func (c Config) checkApplyFile(state nodeState) error {
 	mayCreateMesh := c.createsMesh(state) || state.Founding || state.meshID() == "" && slices.Contains(c.Expect, c.Name)
 	_, err := autoapply.Load(c.Apply, func(document []byte) error {
@@ -32,7 +33,7 @@ func (c Config) checkApplyFile(state nodeState) error {
 	return err
 }
 
-// checkDocument returns the mistakes for which every mesh would refuse a configuration document.
+// checkDocument returns the errors in a configuration document that do not depend on the state of a mesh.
 func (c Config) checkDocument(document []byte) error {
 	return api.CheckDocumentWith(document, api.EntryChecks{
 		Upstream:    func(u admin.Upstream) error { _, err := mirror.Check(u); return err },
@@ -51,8 +52,8 @@ func (c Config) checkRetentionRules(rules []admin.RetentionRule, src *settings.S
 	return retention.CheckRules(rules, src, c.Unused)
 }
 
-// checkDocumentForNewMesh makes a dry run through the code that a node's sections use, so that it
-// refuses what they refuse.
+// checkDocumentForNewMesh checks that a new, empty mesh would accept document. It is a dry run through the
+// code that applies each section on a real node, so both reject the same documents.
 func (c Config) checkDocumentForNewMesh(document []byte) error {
 	const cheapestHashCost = 4 // no hash is stored
 	log := slog.New(slog.DiscardHandler)

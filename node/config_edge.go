@@ -69,7 +69,8 @@ func (c Config) readEdgeCA() ([]byte, error) {
 	return ca, nil
 }
 
-// checkEdgeFiles reads the files of a site. The token may be absent: it is needed only for the enrolment.
+// checkEdgeFiles checks that the files of --edge-ca and --edge-token-file are readable and valid. The token
+// file may be absent, because only the enrolment needs it.
 func (c Config) checkEdgeFiles() error {
 	_, caErr := c.readEdgeCA()
 	if _, err := c.readEdgeToken(); !errors.Is(err, fs.ErrNotExist) {

@@ -129,8 +129,8 @@ func wrapWriteError(path string, err error) error {
 	return &fs.PathError{Op: "write", Path: path, Err: err}
 }
 
-// inspectDataDir returns the state and the error that a start would find, without locking or
-// creating anything.
+// inspectDataDir returns the node state in dir, and the error that starting a node there would cause. It
+// locks and creates nothing.
 func inspectDataDir(dir string, isManaged bool) (nodeState, error) {
 	existing := dir
 	info, err := os.Stat(existing)
@@ -156,8 +156,8 @@ func inspectDataDir(dir string, isManaged bool) (nodeState, error) {
 	return f.state, f.checkStillMember()
 }
 
-// checkListenHost returns an error if addr is not an address of this machine. It leaves the port
-// alone, which the running node may hold.
+// checkListenHost returns an error if this machine cannot listen on the host of addr. It does not test the
+// port, which the running node may be using.
 func checkListenHost(addr string) error {
 	host, _, _ := net.SplitHostPort(addr)
 	if host == "" {

@@ -77,8 +77,7 @@ func zoneSpellingWarnings(members []metadata.Member) (lines []string) {
 	return lines
 }
 
-// checkZoneSpelling returns an error if zone would be a new one that differs from a known one only in
-// case.
+// checkZoneSpelling returns an error if zone is not in known, but differs from a known zone only in case.
 func checkZoneSpelling(zone string, known []string) error {
 	if i := slices.IndexFunc(known, func(other string) bool { return strings.EqualFold(other, zone) }); i >= 0 && !slices.Contains(known, zone) {
 		return fmt.Errorf("%s differs only in case from the zone %s of other members, but would count as another site", zone, known[i])

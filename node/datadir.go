@@ -42,7 +42,7 @@ type dataDir struct {
 	lock *os.File
 	key  ed25519.PrivateKey
 
-	wasReadOnly atomic.Bool // see isReadOnly
+	wasReadOnly atomic.Bool // see hasBeenReadOnly
 
 	mu    sync.Mutex // guards state
 	state nodeState
@@ -182,9 +182,9 @@ func (f *dataDir) saveMembership(c metadata.Cluster, founding bool) error {
 	return f.saveIfChanged(nodeState{ID: f.state.ID, Cluster: c.ID, Epoch: c.Epoch, Founding: founding})
 }
 
-// saveDisplaced records the mesh whose member this node has displaced. An empty ID clears the
-// record, when the operator keeps the new mesh.
-func (f *dataDir) saveDisplaced(mesh string) error {
+// saveDisplacedMeshID records the ID of the mesh in which this node was a member before it created a new
+// mesh. An empty ID clears the record, for when the operator keeps the new mesh.
+func (f *dataDir) saveDisplacedMeshID(mesh string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	next := f.state
@@ -192,8 +192,8 @@ func (f *dataDir) saveDisplaced(mesh string) error {
 	return f.saveIfChanged(next)
 }
 
-// age returns the time since the node's identity was generated.
-func (f *dataDir) age() (time.Duration, error) {
+// identityAge returns the time since the node's identity was generated.
+func (f *dataDir) identityAge() (time.Duration, error) {
 	info, err := os.Stat(f.path("node.key"))
 	if err != nil {
 		return 0, err
@@ -212,8 +212,8 @@ func (f *dataDir) isShadowed() bool {
 	return errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(ours, there)
 }
 
-// savePendingRejoin records that this node must rejoin its mesh without the metadata that was found,
-// in another epoch.
+// savePendingRejoin records that this node must rejoin its mesh in another epoch, without using the metadata
+// described by found.
 func (f *dataDir) savePendingRejoin(found metadata.Recovered, isLossAccepted bool) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -225,9 +225,9 @@ func (f *dataDir) savePendingRejoin(found metadata.Recovered, isLossAccepted boo
 	})
 }
 
-// promiseFounder durably allows the node id to create a mesh. It returns false if another node
-// already has the promise, or if this node belongs to a mesh.
-func (f *dataDir) promiseFounder(id string) (bool, error) {
+// voteForFounder durably records that this node allows the node id to create the mesh. It returns false if it
+// has already allowed another node to, or if this node belongs to a mesh.
+func (f *dataDir) voteForFounder(id string) (bool, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.state.meshID() != "" || f.state.Promised != "" && f.state.Promised != id {

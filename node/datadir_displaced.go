@@ -46,9 +46,9 @@ type displacementNotice struct {
 	Machine string `json:"machine,omitempty"` // machineFingerprint that the missing member announced in gossip
 }
 
-// machineFingerprint derives a value from the machine ID and the node name that no other machine can
-// compute. A notice that contains it comes from a mesh of which this node was a member. It returns
-// "" on machines without an ID, such as most containers.
+// machineFingerprint derives from the machine ID and the node name a value that no other machine can compute.
+// A displacement notice with this value therefore comes from a mesh of which this node was a member. It
+// returns "" on machines without an ID, such as most containers.
 func machineFingerprint(name string) string {
 	for _, file := range []string{"/etc/machine-id", "/var/lib/dbus/machine-id", "/etc/hostid"} {
 		id, err := os.ReadFile(file)
@@ -81,9 +81,10 @@ func (n *Node) probeMissingMembers(ctx context.Context) {
 // markForProbe includes a member in the next round of probes, even if gossip reports it as up.
 func (n *Node) markForProbe(id string) { n.probeDue.Store(id, true) }
 
-// membersToProbe returns all missing members of this zone, and those whose address was taken over.
-// Probes of other zones cross a link, so it adds at most one of their members, in rotation, as
-// remoteProbes allows. It clears the marks of markForProbe.
+// membersToProbe returns the missing members of this zone, and the members whose address a node of another
+// mesh has taken over. Probing another zone crosses a link, so it adds at most one missing member of the
+// other zones, in rotation, as remoteProbes allows. Members marked by markForProbe count as missing, and
+// their marks are cleared.
 func (n *Node) membersToProbe(round int, remoteProbes *backoff.Schedule) (targets []metadata.Member) {
 	alive, members := n.members.Alive(), n.catalog.Members()
 	var remote []string
@@ -232,7 +233,7 @@ func (n *Node) refuseClientsIfDisplaced(ctx context.Context, notice displacement
 	if n.dataDir.currentState().Founding || len(n.catalog.Members()) != 1 {
 		return
 	}
-	age, err := n.dataDir.age()
+	age, err := n.dataDir.identityAge()
 	isProven := notice.Machine != "" && notice.Machine == machineFingerprint(n.cfg.Name) && err == nil && age < maxDisplacedAge
 	if !isProven && !n.hasNoRepositories(ctx) {
 		return // checked first, so that a forged notice never causes a client to be refused
@@ -242,7 +243,7 @@ func (n *Node) refuseClientsIfDisplaced(ctx context.Context, notice displacement
 		n.displacedErr.Store(nil)
 		return
 	}
-	if err := n.dataDir.saveDisplaced(notice.Mesh); err != nil {
+	if err := n.dataDir.saveDisplacedMeshID(notice.Mesh); err != nil {
 		n.log.Warn("after a restart, this node will serve clients for a moment", "error", err)
 	}
 	n.log.Error("this node serves no clients: it created a new mesh, but was a member of another", "mesh", notice.Mesh, "data", n.cfg.Data, "reason", *n.displacedErr.Load())
@@ -267,7 +268,7 @@ func (n *Node) restoreDisplacedState() error {
 	case state.Displaced == "":
 		return nil
 	case n.cfg.Found:
-		return n.dataDir.saveDisplaced("")
+		return n.dataDir.saveDisplacedMeshID("")
 	}
 	n.markDisplaced()
 	n.log.Error("this node serves no clients", "reason", *n.displacedErr.Load())

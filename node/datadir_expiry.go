@@ -15,7 +15,7 @@ import (
 // clock in the past. It is written only when an account expires.
 const expiryMarkFile = "expired.json"
 
-func (n *Node) loadExpiryMark() (mark auth.ExpiryMark) {
+func (n *Node) loadAccountExpiryMark() (mark auth.ExpiryMark) {
 	b, err := os.ReadFile(n.dataDir.path(expiryMarkFile))
 	if err == nil {
 		err = json.Unmarshal(b, &mark)
@@ -26,7 +26,7 @@ func (n *Node) loadExpiryMark() (mark auth.ExpiryMark) {
 	return mark
 }
 
-func (n *Node) saveExpiryMark(context.Context) {
+func (n *Node) saveAccountExpiryMark(context.Context) {
 	mark, hasChanged := n.auth.MarkExpiredAccounts()
 	if !hasChanged {
 		return

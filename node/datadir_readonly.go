@@ -21,17 +21,18 @@ const resumeFreeBytes = 64 << 20
 // errWritableAgain makes Run restart the node.
 var errWritableAgain = errors.New("the disk takes writes again: restart this node")
 
-// isReadOnly reports whether the directory is read-only, or has been since it was opened. After such
-// an interruption, only a restart can tell what the disk has stored.
-func (f *dataDir) isReadOnly() bool {
+// hasBeenReadOnly reports whether the directory is read-only now, or was found read-only at any time since it
+// was opened. After such an interruption, only a restart can tell what the disk has stored.
+func (f *dataDir) hasBeenReadOnly() bool {
 	if !f.wasReadOnly.Load() && f.refusesWrites() {
 		f.wasReadOnly.Store(true)
 	}
 	return f.wasReadOnly.Load()
 }
 
-// refusesWrites opens the lock file for writing, which writes nothing. The mount flags would not show
-// that ext4 has stopped writing after an error.
+// refusesWrites reports whether the file system is read-only now. It tests that by opening the lock file for
+// writing, which writes nothing, because the mount flags do not show that ext4 has stopped writing after an
+// error.
 func (f *dataDir) refusesWrites() bool {
 	file, err := os.OpenFile(f.path("lock"), os.O_WRONLY, 0)
 	if err == nil {
@@ -48,8 +49,8 @@ func (n *Node) checkDisk() error {
 	return n.catalog.CheckDisk()
 }
 
-// metadataDiskProblem is a health check. It is silent while the check of the blob store reports the
-// same disk.
+// metadataDiskProblem returns the health warning for the metadata's disk, or "" if there is none. It also
+// returns "" while the blob store's health check reports the same disk.
 func (n *Node) metadataDiskProblem() string {
 	if err := n.catalog.CheckDisk(); err != nil && n.disk.Full() == nil {
 		return err.Error()
@@ -60,7 +61,7 @@ func (n *Node) metadataDiskProblem() string {
 // failUnlessReadOnly handles a failure of the blob store. The error that makes a file system turn
 // read-only also fails the sync that met it, but leaves the stored blobs readable.
 func (n *Node) failUnlessReadOnly(err error) {
-	if !n.dataDir.isReadOnly() {
+	if !n.dataDir.hasBeenReadOnly() {
 		n.fail(err)
 	}
 }
@@ -72,7 +73,8 @@ func (n *Node) toleratesDiskStalls() bool {
 	return catalog == nil || !catalog.IsOneOfSeveralVoters()
 }
 
-// restartIfWritableAgain ends this run of a read-only node whose disk has been repaired or emptied.
+// restartIfWritableAgain stops a read-only node with errWritableAgain, so that it restarts, once its disk has
+// been repaired or has enough free space.
 func (n *Node) restartIfWritableAgain(ctx context.Context) {
 	if !n.catalog.IsReadOnly() || n.dataDir.refusesWrites() {
 		return
@@ -80,7 +82,7 @@ func (n *Node) restartIfWritableAgain(ctx context.Context) {
 	free, total, err := n.disk.Free()
 	// Eviction frees a quarter of a small disk, so that must be enough if a log segment fits into it.
 	needed := min(resumeFreeBytes, total/2, max(total/4, resumeFreeBytes*5/8))
-	if err != nil || !n.dataDir.isReadOnly() && free < needed {
+	if err != nil || !n.dataDir.hasBeenReadOnly() && free < needed {
 		return
 	}
 	defer n.disk.PauseEvictions(ctx)() // HasRoom writes a file as large as a segment of the log

@@ -31,8 +31,8 @@ func (c Config) announcedLevel() uint32 {
 	return metadata.FeatureLevel
 }
 
-// checkLevelHold returns an error if the mesh of these members is above the held level. The level of
-// a mesh never falls, so an outdated list of members causes no false refusal.
+// checkLevelHold returns an error if all members are above the level that --feature-level holds this node at.
+// The level of a mesh never falls, so an outdated list of members causes no false refusal.
 func (c Config) checkLevelHold(members []metadata.Member) error {
 	if !c.holdsLevel() || len(members) == 0 || slices.ContainsFunc(members, func(m metadata.Member) bool { return m.Level <= c.announcedLevel() }) {
 		return nil
@@ -40,8 +40,9 @@ func (c Config) checkLevelHold(members []metadata.Member) error {
 	return c.levelHoldError()
 }
 
-// explainLevelRefusal replaces the mesh's refusal of this node's level, which advises an upgrade, if
-// the hold is the cause. The refusal has no code of its own, so its released text identifies it.
+// explainLevelRefusal replaces the error by which the mesh rejects this node's feature level, if
+// --feature-level is the cause; the original would wrongly advise an upgrade. That error has no code of its
+// own, so it is recognized by its released text.
 func (c Config) explainLevelRefusal(err error) error {
 	if c.holdsLevel() && errors.Is(err, oci.ErrDenied) && strings.Contains(err.Error(), "every member runs a later version") {
 		return c.levelHoldError()
@@ -53,7 +54,8 @@ func (c Config) levelHoldError() error {
 	return fmt.Errorf("%w: --feature-level %d: the mesh already uses a higher level, and may have stored what that release cannot read; remove the setting", ErrConfig, c.FeatureLevel)
 }
 
-// levelHoldWarnings names the members that hold the feature level, and says how to release it.
+// levelHoldWarnings returns a warning that names the members whose --feature-level keeps the mesh at a lower
+// level, and says how to lift that limit.
 func levelHoldWarnings(s Status) []string {
 	var names []string
 	level := uint32(0)

@@ -279,8 +279,9 @@ func (n *Node) joinMesh(ctx context.Context) error {
 	})
 }
 
-// requestAdmissionFromAny asks first, and then each other member that gossip has found, until one admits
-// this node or refuses it permanently. A single member may be cut off, or too old to replace a dead one.
+// requestAdmissionFromAny asks the members that gossip has found, starting with the peer first, until one
+// admits this node or refuses it permanently. It tries several because any one member may be cut off, or too
+// old to replace a dead member.
 func (n *Node) requestAdmissionFromAny(ctx context.Context, first mesh.Peer) error {
 	err := n.requestAdmission(ctx, first)
 	for _, p := range n.members.Peers() {
@@ -395,9 +396,10 @@ func (n *Node) explainRefusal(ctx context.Context, p mesh.Peer, denial error) er
 	return n.cfg.explainLevelRefusal(err)
 }
 
-// checkPeerIsRecovered keeps a recovered node from joining p if p missed the recovery. Such a peer
-// has the same mesh ID and still lists this node; only its epoch differs. An equal number of
-// recoveries is accepted, because a node may abandon its own recovery for another one.
+// checkPeerIsRecovered returns an error if this node is rejoining after a recovery that the peer p missed.
+// Such a peer has the same mesh ID and still lists this node; only its epoch differs. Another epoch with the
+// same number of recoveries is accepted, because a node may abandon its own recovery for another node's. It
+// also checks that the recovery kept this node's changes.
 func (n *Node) checkPeerIsRecovered(ctx context.Context, p mesh.Peer) error {
 	state := n.dataDir.currentState()
 	if state.Returning == "" {

@@ -37,7 +37,7 @@ func (n *Node) joinHandler() http.Handler {
 		})
 	})
 	mux.HandleFunc("POST "+promisePath, func(w http.ResponseWriter, r *http.Request) {
-		isPromised, err := n.dataDir.promiseFounder(callerFromContext(r.Context()).ID)
+		isPromised, err := n.dataDir.voteForFounder(callerFromContext(r.Context()).ID)
 		switch {
 		case err != nil:
 			writePeerError(w, err)
@@ -103,7 +103,7 @@ func (n *Node) admitMember(r *http.Request) (joinResponse, error) {
 			return joinResponse{}, err
 		}
 	}
-	replaced, err := n.findReplacedMember(r.Context(), m, req.IsManaged)
+	replaced, err := n.findMemberToReplace(r.Context(), m, req.IsManaged)
 	if err != nil {
 		return joinResponse{}, err
 	}
@@ -143,10 +143,10 @@ func (n *Node) rejectVoterWithoutLog(ctx context.Context, id string) error {
 	return nil
 }
 
-// findReplacedMember returns the UUID of the member that must be removed to free m's name, or "" if
+// findMemberToReplace returns the UUID of the member that must be removed to free m's name, or "" if
 // the name is free. Only a managed node replaces a member, and only a dead one of its own zone, because
 // an orchestrator vouches for no names but its own. Otherwise the error tells the operator what to do.
-func (n *Node) findReplacedMember(ctx context.Context, m metadata.Member, isManaged bool) (string, error) {
+func (n *Node) findMemberToReplace(ctx context.Context, m metadata.Member, isManaged bool) (string, error) {
 	members := n.catalog.Members()
 	i := slices.IndexFunc(members, func(o metadata.Member) bool { return o.Name == m.Name && o.ID != m.ID })
 	if i < 0 {

@@ -40,7 +40,7 @@ func (n *Node) leaveWhenDrained(ctx context.Context, began time.Time) {
 		n.drainRecheck.Reset(wait)
 		return
 	}
-	n.shutdownDelay.beforeLeaving(ctx, n.cfg)
+	n.shutdownDelay.failReadinessAndWait(ctx, n.cfg)
 	if n.disk.Receiving(n.uploadIdleTimeout()) { // wait for open uploads; new ones start on other nodes
 		n.drainRecheck.Reset(min(wait, time.Second))
 		return
@@ -84,8 +84,9 @@ func (n *Node) failIfRemoved(ctx context.Context) {
 	}
 }
 
-// isRemoved reports whether this node's own metadata or a peer says that it was removed. Three answers
-// are enough, and one confirmation decides, because a peer confirms only when it is certain.
+// isRemoved reports whether this node was removed from the mesh, according to its own metadata or to a peer.
+// It stops asking after three peers have answered. A single confirmation is enough, because a peer confirms a
+// removal only when it is certain.
 func (n *Node) isRemoved(ctx context.Context) bool {
 	if isRemoved, err := n.catalog.WasRemoved(n.id()); isRemoved && err == nil {
 		return true

@@ -40,8 +40,8 @@ func (l memberNameHandler) Handle(ctx context.Context, r slog.Record) error {
 	return l.Handler.Handle(ctx, named)
 }
 
-// hasMemberID reports whether r has an attribute to rewrite. Most records have none, among them
-// those of requests, and are passed on without a copy.
+// hasMemberID reports whether an attribute of r holds a UUID that replaceIDsWithNames would rewrite. Most
+// records, including request logs, have none and can be passed on without being copied.
 func hasMemberID(r slog.Record, names map[string]string) (found bool) {
 	r.Attrs(func(a slog.Attr) bool {
 		_, found = replaceIDsWithNames(a, names)

@@ -32,7 +32,8 @@ func (n *Node) isRepairedAtStart(err error) bool {
 		errors.Is(err, ErrRemoved) && n.dataDir.currentState().IsRetired)
 }
 
-// prepareToStart carries out what is due before the node starts, and returns the records of --recover.
+// prepareToStart returns the failover records of --recover, and fails if the node is removed or fenced. On a
+// managed node it first carries out any pending recovery and replaces a retired identity.
 func (f *dataDir) prepareToStart(cfg Config, log *slog.Logger) (*failover.Records, error) {
 	records, err := failover.OpenRecords(f.path(failoverFile))
 	if err != nil {
@@ -44,7 +45,7 @@ func (f *dataDir) prepareToStart(cfg Config, log *slog.Logger) (*failover.Record
 	if err := f.recoverAsPlanned(records, cfg.isRecoveryDue, log); err != nil {
 		return nil, err
 	}
-	if err := f.followRecovery(log); err != nil {
+	if err := f.prepareRejoinIfFenced(log); err != nil {
 		return nil, err
 	}
 	// A member that has lost its log may have voted, and must not do so again under the same ID.
@@ -67,9 +68,10 @@ func (f *dataDir) checkStillMember() error {
 	return f.checkNotFenced()
 }
 
-// recoverAsPlanned starts a new epoch with this node's metadata, if the nodes have agreed on that. Only
-// the process that made the plan (isFresh) begins it, because the mesh may have moved on since. The plan
-// stays until node.json has the new epoch, so a recovery that has changed the metadata is completed.
+// recoverAsPlanned starts a new epoch from this node's metadata, if records holds a recovery plan that the
+// nodes agreed on. Only the process that made the plan (isFresh) may begin the recovery, because the mesh may
+// have changed since. The plan is kept until node.json has the new epoch, so that a restart completes a
+// recovery that has already changed the metadata.
 func (f *dataDir) recoverAsPlanned(records *failover.Records, isFresh bool, log *slog.Logger) error {
 	plan, state := records.Plan(), f.currentState()
 	if plan == nil {
@@ -107,10 +109,11 @@ func (f *dataDir) recoverAsPlanned(records *failover.Records, isFresh bool, log 
 	return records.Finish(plan.ID)
 }
 
-// followRecovery prepares a fenced node to join the recovered mesh, as Recover does on a node that is
-// not first. The fence goes last, when the node can no longer run in the old epoch. If the recovery has
-// removed this node, it learns that when it joins, and gets a new identity then.
-func (f *dataDir) followRecovery(log *slog.Logger) error {
+// prepareRejoinIfFenced sets a fenced node's metadata aside so that the node can join the recovered mesh, as
+// Recover does on every node but the first. The fence is removed last, once the node can no longer run in the
+// old epoch. If the recovery removed this node, the node finds out when it joins, and gets a new identity
+// then.
+func (f *dataDir) prepareRejoinIfFenced(log *slog.Logger) error {
 	if !errors.Is(f.checkNotFenced(), errFenced) {
 		return nil
 	}

@@ -92,7 +92,8 @@ func (m *metrics) observe(s api.Served) {
 	}
 }
 
-// findSeries caches the series, because looking each up by its labels takes 3 % of a small request's CPU.
+// findSeries returns the metric series for the labels l. It caches them, because looking each one up by its
+// labels takes 3 % of a small request's CPU time.
 func (m *metrics) findSeries(l requestLabels) requestSeries {
 	m.seriesMu.RLock()
 	series, ok := m.series[l]

@@ -45,7 +45,7 @@ func (p *componentCollector) collectCensus(ch chan<- prometheus.Metric, gauge em
 // currentVotes returns Status.Votes without asking other nodes.
 func (p *componentCollector) currentVotes() VotesStatus {
 	s := Status{Members: p.n.buildMemberStatuses(p.n.catalog.Status(), meshSnapshot{})}
-	p.n.assessLinksAndLosses(&s)
+	p.n.addLinksAndFaultTolerance(&s)
 	return s.Votes
 }
 

@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
-// collectSiteMetrics exports the status of a site. Only its poller does.
+// collectSiteMetrics exports the status of a site. Only the node that polls the centre exports it.
 func collectSiteMetrics(ch chan<- prometheus.Metric, s admin.EdgeStatus) {
 	emit := func(name, help string, v float64) {
 		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_edge_"+name, help, nil, nil), prometheus.GaugeValue, v)

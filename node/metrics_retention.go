@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/retention"
 )
 
-// collectRetentionMetrics exports nothing in a mesh without retention rules.
+// collectRetentionMetrics exports the statistics of the retention service, if the mesh has retention rules.
 func collectRetentionMetrics(ch chan<- prometheus.Metric, service *retention.Service) {
 	stats, hasRules := service.Stats()
 	if !hasRules {

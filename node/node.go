@@ -231,7 +231,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 		return err
 	}
 	n.mirror.Use(n.blobs)
-	n.siteLists = n.openSiteLists()
+	n.siteLists = n.openSiteListApplier()
 	n.bundles = n.openBundles()
 	if n.site, err = n.openSite(); err != nil {
 		return err
@@ -270,7 +270,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 		n.warnOfInsecureAccess(lifetime)
 		if lifetime.Err() == nil {
 			n.warnOfIgnoredFlags()
-			n.resealPasswords(lifetime)
+			n.resealStoredSecrets(lifetime)
 		}
 	})
 	if !n.cfg.Quick { // a Quick node stores few blobs, and its data directory is often short-lived
@@ -336,8 +336,8 @@ func (n *Node) stopUnlessStuck() error {
 	}
 }
 
-// stopAfterFailure stops the node after the fatal error err and returns the result for Wait, which
-// is nil if the error is the removal that completes a drain.
+// stopAfterFailure stops the node after the fatal error err, and returns the error for Wait to return. That
+// is nil if err only reports the removal at the end of a drain.
 func (n *Node) stopAfterFailure(err error) error {
 	if errors.Is(err, ErrRemoved) && n.cfg.Managed {
 		if err := n.dataDir.retireIdentity(); err != nil {
@@ -458,7 +458,7 @@ func (n *Node) stopComponents() {
 		n.blobs.Close()
 	}
 	if n.auth != nil {
-		n.saveExpiryMark(ctx)
+		n.saveAccountExpiryMark(ctx)
 	}
 	if n.catalog != nil {
 		if err := n.catalog.Close(); err != nil {

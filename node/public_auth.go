@@ -23,7 +23,7 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 		LookupSite:   n.fleet.LookupSite,
 		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 		LogTime:      n.catalog.LogTime,
-		ExpiryMark:   n.loadExpiryMark(),
+		ExpiryMark:   n.loadAccountExpiryMark(),
 		Log:          n.log,
 
 		RequestKeys: n.requestIssuerKeys,
@@ -41,8 +41,8 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 	return a, nil
 }
 
-// saveLastUse stores on which day accounts were used at this node.
-func (n *Node) saveLastUse(ctx context.Context) {
+// saveAccountLastUse stores the day on which each account was last used at this node.
+func (n *Node) saveAccountLastUse(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	if err := n.auth.SaveLastUse(ctx); err != nil {

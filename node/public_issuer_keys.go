@@ -22,7 +22,8 @@ func (n *Node) refreshIssuerKeys(ctx context.Context) {
 	}
 }
 
-// requestIssuerKeys implements auth.Config.RequestKeys.
+// requestIssuerKeys asks the leader, which may be this node, to refresh the keys of a trusted token issuer.
+// It implements auth.Config.RequestKeys.
 func (n *Node) requestIssuerKeys(ctx context.Context, issuer string) error {
 	switch leader := n.catalog.Status().Leader; leader {
 	case "":

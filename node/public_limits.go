@@ -91,8 +91,9 @@ func closeWithoutTLSAlert(conn net.Conn) {
 	_ = conn.Close()
 }
 
-// limitRequests wraps h so that requests wait while those in progress may use all descriptors. Limiting
-// connections is not enough, because one HTTP/2 connection can carry hundreds of requests.
+// limitRequests wraps h so that a new request waits while the requests in progress could use up all file
+// descriptors. Limiting connections is not enough, because one HTTP/2 connection can carry hundreds of
+// requests.
 func (c *connLimiter) limitRequests(h http.Handler) http.Handler {
 	files := semaphore.NewWeighted(c.files)
 	filesPerPoll := max(1, c.files/maxClients) // above one where memory is the tighter limit

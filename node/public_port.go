@@ -36,9 +36,10 @@ const http2ReceiveWindow = 4<<20 - 1
 // default of 4 KiB fills with dates and request IDs, which never repeat, and then takes three times that in memory.
 const http2HeaderTableSize = 512
 
-// receiveWindowFor returns the HTTP/2 window for Go's memory limit. The server buffers a full window
-// for each connection whose upload outruns the disk, and the garbage collector cannot free that. With
-// little memory, 128 such connections get a quarter of it.
+// receiveWindowFor returns the HTTP/2 receive window that suits Go's memory limit. The server buffers a full
+// window for each connection that uploads faster than the disk writes, and the garbage collector cannot free
+// those buffers. Under a low limit, the window is sized so that 128 such connections use a quarter of the
+// memory.
 func receiveWindowFor(memoryLimit int64) int {
 	const ampleMemory, minWindow = 640 << 20, 64 << 10
 	if memoryLimit >= ampleMemory {

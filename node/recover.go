@@ -101,8 +101,9 @@ func Recover(r Recovery) (Recovered, error) {
 	return out, f.unfence()
 }
 
-// startNewEpoch recovers the metadata that was found, which the node had in epoch, and returns the new
-// epoch. It refuses a fenced node, whose recovery would create a second mesh.
+// startNewEpoch recovers the metadata that found describes, and returns the new epoch. epoch is the node's
+// epoch before the recovery. It fails on a fenced node, because recovering that node would create a second
+// mesh.
 func (f *dataDir) startNewEpoch(cfg metadata.RecoverConfig, found metadata.Recovered, epoch metadata.Epoch) (metadata.Epoch, error) {
 	if err := f.checkNotFenced(); err != nil {
 		return epoch, fmt.Errorf("this node cannot be first in --voters: %w", err)
@@ -139,8 +140,9 @@ func inspectMetadata(cfg metadata.RecoverConfig, state nodeState) (found metadat
 	return found, aside, err
 }
 
-// explainOutdatedMetadata returns the error for metadata of the epoch found on a node that has reached
-// the later epoch current. The other nodes would never follow it. cfg must be a dry run.
+// explainOutdatedMetadata returns the error for a node whose metadata is from an older epoch (found) than the
+// node has reached (current). The other nodes would never follow a recovery from that metadata. cfg must be a
+// dry run.
 func explainOutdatedMetadata(cfg metadata.RecoverConfig, found, current metadata.Epoch) error {
 	dir := cfg.Dir
 	problem := fmt.Sprintf("%s holds metadata of epoch %s, but this node has reached epoch %s", dir, found, current)

@@ -52,7 +52,8 @@ func (f *dataDir) loadRecoveries() (ends []logPosition, err error) {
 	return ends, nil
 }
 
-// saveRecovery records that a recovery continues with this node's log, which ends at end.
+// saveRecovery records that the mesh is being recovered from this node's Raft log. end is the last position
+// of that log.
 func (f *dataDir) saveRecovery(end logPosition) error {
 	ends, _ := f.loadRecoveries() // a damaged file must not prevent a recovery
 	ends = append(slices.DeleteFunc(ends, func(p logPosition) bool { return p.Epoch == end.Epoch }), end)
@@ -66,15 +67,16 @@ func (f *dataDir) saveRecovery(end logPosition) error {
 	return nil
 }
 
-// checkRecoveryKeptChanges compares this node's old log with the one that the recovered mesh continued
-// with, as reported in a member's hello. Changes that the mesh lacks are logged. If state.MustKeepChanges
-// is set they are a permanent error, and only a member that knows the recovered log will do.
+// checkRecoveryKeptChanges compares this node's old Raft log with the log that the mesh was recovered from,
+// as reported in a member's hello. If the mesh lacks changes that this node had, it logs the loss. With
+// state.MustKeepChanges, a loss is a permanent error instead, and a hello from a member that does not know
+// the recovered log is an error too.
 func (n *Node) checkRecoveryKeptChanges(state nodeState, hello helloResponse) error {
 	own := state.LastChange
 	if own.Index == 0 || hello.Epoch.Recoveries() == own.Epoch.Recoveries() { // this node gave up one recovery for another
 		return nil
 	}
-	kept, isKnown := hello.recoveredLog(own.Epoch)
+	kept, isKnown := hello.recoveredLogEnd(own.Epoch)
 	if !isKnown {
 		if state.MustKeepChanges {
 			return fmt.Errorf("%s cannot tell whether the recovery kept all changes that this node has: start the node that was first in --voters, or run flotilla recover here again with --accept-loss", hello.Name)
@@ -95,8 +97,9 @@ func (n *Node) checkRecoveryKeptChanges(state nodeState, hello helloResponse) er
 	return nil
 }
 
-// recoveredLog returns where the sender's log ended, if the mesh was recovered from it in epoch.
-func (h helloResponse) recoveredLog(epoch metadata.Epoch) (end logPosition, isKnown bool) {
+// recoveredLogEnd returns the last position of the sender's Raft log in epoch, if the mesh was recovered from
+// that log.
+func (h helloResponse) recoveredLogEnd(epoch metadata.Epoch) (end logPosition, isKnown bool) {
 	i := slices.IndexFunc(h.Recoveries, func(p logPosition) bool { return p.Epoch == epoch })
 	if i < 0 {
 		return end, false
@@ -109,22 +112,22 @@ func describeLoss(first string, kept, own logPosition) string {
 		first, kept.Index, kept.Term, own.Index, own.Term)
 }
 
-// checkManagedRejoin is checkRecoveryKeptChanges for a managed node. No operator has agreed to its rejoin,
-// so a log that cannot be compared counts as a loss. With state.MustKeepChanges the node then keeps
-// waiting, and otherwise it records a warning.
+// checkManagedRejoin checks whether a recovery kept all changes that this managed node had. No operator has
+// approved the rejoin, so logs that cannot be compared count as a loss. On a loss it returns a retryable
+// error if state.MustKeepChanges is set, and otherwise records a warning.
 func (n *Node) checkManagedRejoin(ctx context.Context, state nodeState, hello helloResponse) error {
 	own := state.LastChange
 	if own.Index == 0 {
 		return nil
 	}
-	kept, isKnown := hello.recoveredLog(own.Epoch)
+	kept, isKnown := hello.recoveredLogEnd(own.Epoch)
 	for _, p := range n.members.Peers() {
 		if isKnown || p.ID == n.id() || p.Cluster != state.Returning {
 			continue
 		}
 		if other, err := n.fetchHello(ctx, p.ID); err == nil && other.Epoch == hello.Epoch {
 			hello = other
-			kept, isKnown = hello.recoveredLog(own.Epoch)
+			kept, isKnown = hello.recoveredLogEnd(own.Epoch)
 		}
 	}
 	loss := "no running member can tell whether the recovery kept all changes that this node has"

@@ -40,10 +40,10 @@ func (n *shutdownDelay) isNeeded(cfg Config) bool {
 	return cfg.StopDelay > 0 && (cfg.AlwaysDelayStop || time.Since(time.Unix(0, n.lastRequest.Load())) <= recentClientWindow)
 }
 
-// beforeLeaving makes /readyz answer 503, and waits for Config.StopDelay unless it has done so before.
-// A drained node must wait while it is still a member, because afterwards it can serve nothing. The
+// failReadinessAndWait makes /readyz answer 503 and, on the first call only, waits for Config.StopDelay. A
+// drained node must wait while it is still a member, because it can serve nothing once it has left. The
 // caller clears isLeaving if the drain is cancelled.
-func (n *shutdownDelay) beforeLeaving(ctx context.Context, cfg Config) {
+func (n *shutdownDelay) failReadinessAndWait(ctx context.Context, cfg Config) {
 	if !n.isNeeded(cfg) || n.isLeaving.Swap(true) {
 		return
 	}

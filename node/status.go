@@ -43,7 +43,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		Applied: raft.Applied,
 		Members: n.buildMemberStatuses(raft, snapshot),
 	}
-	linkWarnings, refusal := n.assessLinksAndLosses(&s)
+	linkWarnings, refusal := n.addLinksAndFaultTolerance(&s)
 	s.VotesMoving = raft.Leader != "" && !n.catalog.VotesInPlace()
 	s.Disk.Free, s.Disk.Total, _ = n.disk.Free()
 	if err := n.Ready(); err != nil {
@@ -71,8 +71,8 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	return statusReport{Status: s, warnings: notes}
 }
 
-// statusForClient returns the status. Unless digests is set, it removes digests and the messages
-// that may contain them.
+// statusForClient returns the status to show to a client. If digests is false, it removes blob digests and
+// any message that may contain one.
 func (n *Node) statusForClient(ctx context.Context, digests bool) Status {
 	s := n.Status(ctx)
 	if digests {

@@ -8,9 +8,9 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/tolerance"
 )
 
-// limitToSurvivedLosses returns votes, which counts only voters, limited to the losses that pushes
-// survive once owners, links and failure domains count too.
-func limitToSurvivedLosses(votes VotesStatus, members []MemberStatus, t tolerance.Result) VotesStatus {
+// refineFaultTolerance lowers the fault tolerance in votes, which considers only the Raft quorum, to the
+// failures that pushes survive according to t. t also considers blob owners, links and failure domains.
+func refineFaultTolerance(votes VotesStatus, members []MemberStatus, t tolerance.Result) VotesStatus {
 	votes.Survives = t.Survives
 	if votes.Voters == 0 || votes.Spare < 0 {
 		return votes
@@ -54,8 +54,8 @@ func listAlternatives(names []string) string {
 	return joinWithConjunction(names, "or")
 }
 
-// describeMeshOfTwo tells what the loss of either member of a mesh of two costs. voter is the name of
-// its only voter.
+// describeMeshOfTwo returns the warning that explains what stops working when a member of a two-node mesh is
+// down. voter is the name of the mesh's only voter.
 func describeMeshOfTwo(s Status, voter string) string {
 	ownsNothing := func(m MemberStatus) bool { return m.Weight == 0 || m.Standing != "in" }
 	if s.Cluster.Replicas > 1 && !slices.ContainsFunc(s.Members, ownsNothing) {
@@ -65,8 +65,8 @@ func describeMeshOfTwo(s Status, voter string) string {
 	return "a mesh of two has one voter, " + voter + ": while it is down, pulls are served and pushes are refused; add a third node to avoid that"
 }
 
-// explainRefusedPushes returns why the members that are down stop pushes, or "" if they do not. A node
-// may still name a leader then, so Raft's state does not show it.
+// explainRefusedPushes returns the reason why pushes are refused while members are down, or "" if pushes
+// still work. Raft's state is not enough to tell, because a node may still report a leader in that situation.
 func explainRefusedPushes(members []MemberStatus, votes VotesStatus, t tolerance.Result) string {
 	isDown := func(m MemberStatus) bool { return m.State != "up" }
 	switch {
@@ -80,15 +80,15 @@ func explainRefusedPushes(members []MemberStatus, votes VotesStatus, t tolerance
 	return ""
 }
 
-// assessLinksAndLosses sets the broken links and the votes of s. It returns the warnings about links,
-// and why the mesh refuses pushes, or "".
-func (n *Node) assessLinksAndLosses(s *Status) (notes []warning, refusal string) {
+// addLinksAndFaultTolerance fills in the broken links and the Votes field of s. It returns the warnings about
+// links, and the reason why the mesh refuses pushes, or "" if it accepts them.
+func (n *Node) addLinksAndFaultTolerance(s *Status) (notes []warning, refusal string) {
 	links := n.links.View()
 	for _, w := range links.AddToStatus(s) {
 		notes = append(notes, warning{line: w.Line, problem: w.Problem, more: seeStatus})
 	}
 	losses := tolerance.Assess(s.Members, n.members.Ring(), links.IsBroken)
-	s.Votes = limitToSurvivedLosses(summarizeVoters(s.Members), s.Members, losses)
+	s.Votes = refineFaultTolerance(summarizeVoters(s.Members), s.Members, losses)
 	if refusal = explainRefusedPushes(s.Members, s.Votes, losses); refusal == "" && n.catalog.CheckSecondZone() != nil {
 		refusal = "no second zone is up"
 	}

@@ -36,7 +36,7 @@ func TestSummaryCountsOwnersLinksAndDomains(t *testing.T) {
 			nodes = append(nodes, ring.Node{ID: m.ID, Zone: m.Zone, Weight: m.Weight})
 		}
 		losses := tolerance.Assess(members, ring.New(nodes, 3), func(from, to string) bool { return c.broken == from+">"+to })
-		v := limitToSurvivedLosses(summarizeVoters(members), members, losses)
+		v := refineFaultTolerance(summarizeVoters(members), members, losses)
 		if v.Summary != c.want {
 			t.Errorf("%s:\n got %q\nwant %q", c.members, v.Summary, c.want)
 		}

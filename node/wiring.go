@@ -191,11 +191,11 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 			}
 			return n.dialer.Dial(ctx, id, proto, true)
 		},
-		IsDiskReadOnly: n.dataDir.isReadOnly,
+		IsDiskReadOnly: n.dataDir.hasBeenReadOnly,
 		IsLinkBroken:   func(from, to string) bool { return n.links.View().IsBroken(from, to) },
 
 		Client:        n.dialer.Client(true),
-		Body:          n.readManifest,
+		Body:          n.readManifestBlob,
 		Alive:         n.members.Alive,
 		OnMembers:     n.onMembersChanged,
 		OnSlowTagRead: func(leader string) { n.blobs.CheckZoneOf(leader) }, // nothing reads tags before n.blobs is set
@@ -273,7 +273,7 @@ func (n *Node) peerRoutes() *http.ServeMux {
 	mux.Handle("/blobs/", blobs)
 	mux.Handle("GET /blobs/", trust.BatchLargeWrites(blobs))
 	mux.Handle("/uploads/", blobs)
-	mux.Handle("/node/", n.memberHandler())
+	mux.Handle("/node/", n.nodePeerHandler())
 	mux.HandleFunc(reach.RelayPattern, n.links.ServeRelay)
 	mux.Handle("POST "+census.Path, n.census.Handler(writePeerError))
 	return mux
@@ -317,7 +317,7 @@ func (n *Node) servePublic() error {
 			Check:   func(token string) error { return n.trust.CheckToken(token, time.Now()) },
 			Members: n, Collector: n, Archive: n.archiver, Checker: n, Pinner: n.prefetch, UpstreamKeeper: n, Syncer: n, Dropper: n, Tuner: n,
 			ZoneTuner: n.catalog,
-			Broken:    n.newBrokenImages(),
+			Broken:    n.newBrokenImageService(),
 			Bundles:   n.bundles,
 			Switch:    n.mirror,
 			Tags:      n.catalog,

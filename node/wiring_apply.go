@@ -42,8 +42,8 @@ func (n *Node) openApplier() (*autoapply.Applier, error) {
 	return applier, nil
 }
 
-// classifyApplyError marks a document that a new mesh has refused as an error in the configuration,
-// after which supervisors do not restart the node.
+// classifyApplyError wraps an error from applying the --apply document to a new mesh. Unless the error is
+// temporary, it becomes an ErrConfig, so that supervisors do not restart the node.
 func classifyApplyError(err error) error {
 	if autoapply.IsTemporary(err) {
 		return fmt.Errorf("--apply: %w", err)
@@ -63,7 +63,8 @@ func rejectUntilApplied(applier *autoapply.Applier, h http.Handler) http.Handler
 	})
 }
 
-// recordAppliedFile writes an entry like that for a document that arrives over the API. w may be nil.
+// recordAppliedFile writes an audit entry for the applied --apply file, in the same form as for a document
+// applied through the API. w may be nil.
 func (w *auditWriter) recordAppliedFile(path, changes string) {
 	const maxChangesLen = 512
 	if w != nil {

@@ -16,7 +16,7 @@ func (n *Node) openBundles() *bundle.Service {
 		Lists:        n.fleet,
 		Applier:      n.siteLists,
 		Sealer:       n.trust,
-		ReadManifest: n.readManifest,
+		ReadManifest: n.readManifestBlob,
 		IsImmutable:  func(repo, tag string) bool { return n.auth.Immutable(repo, tag) },
 		Storage: func() (share float64, hasCache bool) {
 			members := max(1, len(n.catalog.Members()))

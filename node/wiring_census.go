@@ -19,12 +19,12 @@ func (n *Node) censusConfig() census.Config {
 	}
 }
 
-// newBrokenImages connects package broken. n.auth must be open.
-func (n *Node) newBrokenImages() *broken.Service {
+// newBrokenImageService connects package broken to the other components. n.auth must be open.
+func (n *Node) newBrokenImageService() *broken.Service {
 	return &broken.Service{
 		Catalog:      n.catalog,
 		CheckBlobs:   n.census.Check,
-		ReadManifest: n.readManifest,
+		ReadManifest: n.readManifestBlob,
 		IsMirrored: func(repo string) bool {
 			_, isMirrored := n.mirror.Resolve("", repo)
 			return isMirrored

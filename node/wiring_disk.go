@@ -18,8 +18,8 @@ const metadataReserve = 1 << 30
 // room for it.
 const partialDownloadTTL = 30 * 24 * time.Hour
 
-// openDisk opens the blob store, also on a full disk: the store then has cached blobs evicted as soon
-// as the metadata says which they are.
+// openDisk opens the blob store, even if the disk is full. In that case cached blobs are evicted as soon as
+// the metadata shows which blobs are only cached.
 func (n *Node) openDisk() (*disk.Store, error) {
 	size, err := disk.Size(n.cfg.Data)
 	if err != nil {
@@ -58,9 +58,10 @@ func (n *Node) openDisk() (*disk.Store, error) {
 	return store, nil
 }
 
-// chooseCapacity returns capacity, or else volumeSize if the directory has been limited from its first
-// start. Another directory may hold more than volumeSize, because its volume was enlarged or does not
-// enforce its size, and the Helm chart sets volumeSize without being asked.
+// chooseCapacity returns the size limit of the blob store. An explicit capacity always applies. volumeSize
+// applies only to a directory that has had a limit since its first start, which a marker file records. The
+// Helm chart sets volumeSize by default, and any other directory may already hold more than that, because its
+// volume was enlarged or does not enforce its size.
 func (f *dataDir) chooseCapacity(capacity, volumeSize int64) (int64, error) {
 	marker := f.path("limited")
 	if _, err := os.Stat(marker); err == nil {
@@ -75,8 +76,8 @@ func (f *dataDir) chooseCapacity(capacity, volumeSize int64) (int64, error) {
 // weightOf returns the default weight of a node that may use so many bytes.
 func weightOf(bytes uint64) int64 { return int64(max(1, bytes>>30)) }
 
-// announcedWeight returns the weight for this node's member record. A member whose weight is the size
-// of its whole disk keeps it when it gets a capacity: a new weight would move blobs.
+// announcedWeight returns the weight for this node's member record. If the recorded weight is the size of the
+// whole disk, that weight is kept even after a capacity is configured, because a new weight would move blobs.
 func (n *Node) announcedWeight() uint32 {
 	if whole := uint32(n.cfg.sizes.wholeDiskWeight); whole > 0 {
 		for _, m := range n.catalog.Members() {

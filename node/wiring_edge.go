@@ -15,13 +15,14 @@ import (
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
-// openSiteLists returns the applier of site lists, which every mesh has for bundles.
-func (n *Node) openSiteLists() *edge.Applier {
+// openSiteListApplier returns the component that applies site lists. Every mesh has one, even if it is not a
+// site, because bundles use it too.
+func (n *Node) openSiteListApplier() *edge.Applier {
 	return edge.NewApplier(edge.ApplierConfig{
 		Catalog:      n.catalog,
 		Ledger:       n.siteLedger,
 		Mesh:         n.mirror.MeshCopier(),
-		ReadManifest: n.readManifest,
+		ReadManifest: n.readManifestBlob,
 		Immutable:    func(repo, tag string) bool { return n.auth.Immutable(repo, tag) },
 		Purge: func(ctx context.Context) int64 {
 			freed, _ := n.purgeBlobsOnAllMembers(ctx) // the log names the members that failed
@@ -33,7 +34,8 @@ func (n *Node) openSiteLists() *edge.Applier {
 	})
 }
 
-// openSite returns the mesh's role as a site. Without --edge-of, it only relays the status of other nodes.
+// openSite returns the component that follows a centre when this mesh is a site. Without --edge-of, it only
+// relays the status of other nodes.
 func (n *Node) openSite() (*edge.Site, error) {
 	ca, err := n.cfg.readEdgeCA()
 	if err != nil {

@@ -116,9 +116,9 @@ func (n *Node) warnOfUpstreamAccess(p *settings.Plan, u Upstream, folder string)
 	return nil
 }
 
-// resealPasswords encrypts the stored secrets of upstreams, bundles, webhooks and single sign-on again with
+// resealStoredSecrets encrypts the stored secrets of upstreams, bundles, webhooks and single sign-on again with
 // this node's first secret. It retries until the mesh has a quorum or ctx ends.
-func (n *Node) resealPasswords(ctx context.Context) {
+func (n *Node) resealStoredSecrets(ctx context.Context) {
 	for n.mirror.ResealPasswords(ctx) != nil || n.bundles.ResealKey(ctx) != nil || n.webhooks.ResealSecrets(ctx) != nil || n.auth.ResealClientSecret(ctx) != nil {
 		select {
 		case <-ctx.Done():

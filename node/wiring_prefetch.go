@@ -27,7 +27,7 @@ func (n *Node) prefetchConfig() prefetch.Config {
 		IsLeader:     func() bool { return n.catalog.Status().State == "leader" },
 		IsValidZone:  namePattern.MatchString,
 		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
-		ReadManifest: n.readManifest,
+		ReadManifest: n.readManifestBlob,
 		CopyFailures: func(ctx context.Context, ids []string) map[string][]mesh.Failure {
 			failures := map[string][]mesh.Failure{}
 			for id, report := range n.fetchSelfReports(ctx, ids) {
@@ -43,8 +43,8 @@ func (n *Node) prefetchConfig() prefetch.Config {
 	return cfg
 }
 
-// readManifest reads a manifest that is too large for the Raft log, and is stored as a blob.
-func (n *Node) readManifest(ctx context.Context, d digest.Digest) ([]byte, error) {
+// readManifestBlob reads a manifest that is too large for the Raft log, and is stored as a blob.
+func (n *Node) readManifestBlob(ctx context.Context, d digest.Digest) ([]byte, error) {
 	f, size, err := n.blobs.Open(ctx, d)
 	if err != nil {
 		return nil, err

@@ -14,7 +14,8 @@ func (n *Node) newDeleter() *deletion.Deleter {
 	return deletion.New(n.catalog, func() (deletion.TagFilter, error) { return auth.ImmutableTags(api.Settings(n.catalog)) })
 }
 
-// retentionConfig connects package retention to the other components. It uses only the catalog at once.
+// retentionConfig connects package retention to the other components. Only the catalog must be open already;
+// the others are used later.
 func (n *Node) retentionConfig() retention.Config {
 	return retention.Config{
 		Catalog:      n.catalog,

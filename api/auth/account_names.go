@@ -56,8 +56,8 @@ func isEmailName(name string) bool {
 		!strings.ContainsFunc(local, func(r rune) bool { return !isNameRune(r) && r != '+' })
 }
 
-// toLowerASCII converts only ASCII to lower case. Unicode would map the Kelvin sign to k, and so one
-// person's address to another's.
+// toLowerASCII converts only ASCII letters to lower case. Unicode case mapping would turn the Kelvin sign
+// into k, and could thus turn one person's e-mail address into another's.
 func toLowerASCII(name string) string {
 	return strings.Map(func(r rune) rune {
 		if r >= 'A' && r <= 'Z' {
@@ -67,7 +67,7 @@ func toLowerASCII(name string) string {
 	}, name)
 }
 
-// resolveLoginName returns the name of the account that a person means, who may type an e-mail address
+// resolveLoginName returns the account name for a name typed at login, so that an e-mail address may be typed
 // with capital letters. Names in the htpasswd file stay case-sensitive, and take precedence.
 func (a *Authority) resolveLoginName(s *snapshot, name string) string {
 	if !strings.Contains(name, "@") {

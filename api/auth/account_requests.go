@@ -76,7 +76,7 @@ func (a *Authority) ChangePassword(r *http.Request, p Principal, in admin.Passwo
 		return false, err
 	}
 	_, err = a.identifyByPassword(r, p.name, in.Old)
-	a.refusals.recordLoginResult(err)
+	a.refusals.countIfRefused(err)
 	if errors.Is(err, oci.ErrUnauthorized) {
 		return false, oci.ErrDenied.Because("the old password is wrong")
 	} else if err != nil {
@@ -91,7 +91,7 @@ func (a *Authority) ChangePassword(r *http.Request, p Principal, in admin.Passwo
 		if acc == nil || !bytes.Equal(acc.hash, checked.hash) { // the old password must not undo an administrator's reset
 			return nil, oci.ErrConflict.Because("the password of %s has just been changed", p.name)
 		}
-		rec := acc.recordEndingTokens()
+		rec := acc.recordWithTokensRevoked()
 		rec.Hash, rec.Made = hash, a.now().UTC().Truncate(time.Second)
 		return accountAndRosterChanges(s.rosterRevision, p.name, acc.revision, &rec)
 	})

@@ -51,8 +51,8 @@ func (s secretRecord) isValidAt(now time.Time) bool {
 	return s.Expires.IsZero() || now.Before(s.Expires)
 }
 
-// parseSecretCosts validates stored secrets, and returns the highest bcrypt cost among them.
-func parseSecretCosts(secrets []secretRecord) (highest int, err error) {
+// highestSecretCost validates stored secrets, and returns the highest bcrypt cost among them.
+func highestSecretCost(secrets []secretRecord) (highest int, err error) {
 	for _, secret := range secrets {
 		if secret.Generation == "" {
 			return 0, errors.New("a secret has no generation")
@@ -76,9 +76,9 @@ func (acc *account) recordKeepingTokens() accountRecord {
 	return rec
 }
 
-// recordEndingTokens returns a copy of the stored record. Storing it ends all tokens and sessions, and
-// keeps all secrets valid.
-func (acc *account) recordEndingTokens() accountRecord {
+// recordWithTokensRevoked returns a copy of the stored record with new generations. Storing the copy revokes
+// all of the account's tokens and sessions, but keeps its secrets valid.
+func (acc *account) recordWithTokensRevoked() accountRecord {
 	rec := acc.recordKeepingTokens()
 	rec.Generation = ""
 	for i := range rec.Secrets {
@@ -87,10 +87,11 @@ func (acc *account) recordEndingTokens() accountRecord {
 	return rec
 }
 
-// secretTimeFor returns the time with which the expiry of acc's further secrets is compared. A clock
-// that is earlier than the rotation is wrong, and must not revive an old secret.
-func (a *Authority) secretTimeFor(acc *account) time.Time {
-	now := a.expiryTimeFor(acc)
+// nowForSecretExpiry returns the current time for checking whether acc's additional secrets have expired. A
+// clock that is earlier than the last rotation is wrong and must not revive an old secret, so the time of the
+// Raft log is then used if it is later.
+func (a *Authority) nowForSecretExpiry(acc *account) time.Time {
+	now := a.nowForAccountExpiry(acc)
 	if a.logTime != nil && acc.isCreatedAfter(now) {
 		if logged := a.logTime(); logged.After(now) {
 			return logged
@@ -105,10 +106,11 @@ func (a *Authority) isValidGeneration(acc *account, generation string) bool {
 		return true
 	}
 	i := slices.IndexFunc(acc.record.Secrets, func(s secretRecord) bool { return s.Generation == generation })
-	return i >= 0 && acc.record.Secrets[i].isValidAt(a.secretTimeFor(acc))
+	return i >= 0 && acc.record.Secrets[i].isValidAt(a.nowForSecretExpiry(acc))
 }
 
-// matchRandomSecret returns the generation of the secret from hashRandomSecret that equals password.
+// matchRandomSecret looks for password among the account's secrets that were hashed with hashRandomSecret,
+// and returns the generation of the match. acc may be nil.
 func (acc *account) matchRandomSecret(password string) (generation string, ok bool) {
 	if acc == nil || len(acc.record.Secrets) == 0 {
 		return "", false
@@ -142,8 +144,9 @@ func (rec accountRecord) oldSecretExpiry(now time.Time) (last time.Time) {
 	return last
 }
 
-// secretsAfterRotation returns the further secrets of a robot whose current secret stays valid for
-// keepOld. A rotation never extends the life of a secret.
+// secretsAfterRotation returns the old secrets that a robot keeps after a rotation: the unexpired earlier
+// secrets, plus the current secret, which stays valid for keepOld. If keepOld is 0, the robot keeps none. A
+// rotation never extends the life of a secret.
 func secretsAfterRotation(name string, acc *account, keepOld time.Duration, now time.Time) ([]secretRecord, error) {
 	if keepOld < 0 || keepOld > maxKeepOld {
 		return nil, oci.ErrUnsupported.Because("an old secret can be kept for at most %s", settings.FormatDuration(maxKeepOld))

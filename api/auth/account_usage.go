@@ -87,9 +87,9 @@ func (a *Authority) isUseOf(acc *account, use unsavedUse) bool {
 	return acc != nil && a.isValidGeneration(acc, use.generation)
 }
 
-// resetLastUse returns the changes that keep a new account from inheriting the stored use of a removed
-// one. Commit them with the account.
-func resetLastUse(from settings.Reader, name string) ([]settings.Change, error) {
+// changesToResetLastUse returns the changes that delete the stored day of last use for name, so that a new
+// account does not inherit it from a removed account. Commit them together with the new account.
+func changesToResetLastUse(from settings.Reader, name string) ([]settings.Change, error) {
 	rows, err := usageTable().Rows(from)
 	for _, row := range rows {
 		if _, isStored := row.Value[name]; isStored {
@@ -140,8 +140,9 @@ func (a *Authority) SaveLastUse(ctx context.Context) error {
 	return err
 }
 
-// mergeLastUse returns the new content of each shard that has to change. A stored day that lies in the
-// future came from a wrong clock, and is replaced.
+// mergeLastUse merges the unsaved days of last use into the stored shards, drops removed accounts, and
+// returns the new content of each changed shard. A stored day later than tomorrow came from a wrong clock,
+// and is replaced.
 func (a *Authority) mergeLastUse(from settings.Reader, unsaved map[string]unsavedUse) (changed map[string]map[string]usageDay, err error) {
 	rows, err := usageTable().Rows(from)
 	if err != nil {

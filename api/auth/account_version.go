@@ -35,7 +35,8 @@ func WithAccountVersion(ctx context.Context, name, version string) context.Conte
 	return context.WithValue(ctx, accountPreconditionKey{}, accountPrecondition{name, version})
 }
 
-// checkAccountPrecondition enforces WithAccountVersion.
+// checkAccountPrecondition returns ErrConflict if ctx carries an account version, set by WithAccountVersion,
+// that is no longer the account's current version.
 func (s *snapshot) checkAccountPrecondition(ctx context.Context) error {
 	want, ok := ctx.Value(accountPreconditionKey{}).(accountPrecondition)
 	if ok && s.accountVersion(want.name) != want.version {

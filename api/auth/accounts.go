@@ -71,7 +71,7 @@ func parseAccount(name string, record settings.Record) (*account, error) {
 		cost, err = parseBcryptCost(rec.Hash)
 	}
 	if err == nil {
-		secretsCost, err = parseSecretCosts(rec.Secrets)
+		secretsCost, err = highestSecretCost(rec.Secrets)
 	}
 	if err != nil {
 		return &account{revision: record.Revision, isBroken: true}, err
@@ -173,7 +173,7 @@ func (a *Authority) addAccount(ctx context.Context, actor, name, password string
 		} else if err := a.checkNewTeamRobot(s, name, &rec); err != nil {
 			return nil, err
 		}
-		reset, err := resetLastUse(a.settings, name)
+		reset, err := changesToResetLastUse(a.settings, name)
 		if err != nil {
 			return nil, err
 		}
@@ -256,9 +256,9 @@ func (a *Authority) replacePassword(ctx context.Context, actor, name string, kin
 	return rec.toPublicAccount(name), everywhere, err
 }
 
-// expiryAfterRotation returns the expiry of an account whose secret is replaced now. Unless in sets
-// one, the new secret gets the lifetime of the old one. That lifetime is expiresAt minus createdAt,
-// so callers must update both together.
+// expiryAfterRotation returns the expiry of an account whose secret is replaced now. Unless the request
+// specifies an expiry, the new secret gets the same lifetime as the old secret. That lifetime is expiresAt
+// minus createdAt, so callers must update both together.
 func expiryAfterRotation(in admin.NewSecret, acc *account, now time.Time) (time.Time, error) {
 	switch {
 	case in.Forever && !in.Expires.IsZero():
@@ -287,7 +287,7 @@ func (a *Authority) SetAdmin(ctx context.Context, actor, name string, isAdmin bo
 		if isAdmin && acc.team != "" {
 			return nil, errTeamRobotAsAdmin
 		}
-		rec = acc.recordEndingTokens()
+		rec = acc.recordWithTokensRevoked()
 		rec.Admin = isAdmin
 		if acc.isAdmin == isAdmin {
 			return nil, nil

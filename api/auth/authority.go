@@ -277,8 +277,8 @@ func (a *Authority) parseSettings(records []settings.Record) *snapshot {
 			a.log.Error("this version cannot read a setting; whatever the setting might allow is denied", "key", record.Key, "error", err)
 		}
 	}
-	s.linkSSOAccounts()
-	s.policy.link(func(name string) (*account, bool) { return a.lookupAccount(s, name) }, s.teams)
+	s.applyLoginRulesToSSOAccounts()
+	s.policy.attachAccountsAndTeams(func(name string) (*account, bool) { return a.lookupAccount(s, name) }, s.teams)
 	return s
 }
 

@@ -216,11 +216,11 @@ const RevisionComment = "# revision "
 func (d Document) YAML() ([]byte, error) { return settings.EncodeYAML(d) }
 
 // Diff returns the changes from old to new, in the format of settings.Diff.
-func Diff(old, new Document) string { return settings.Diff(old.diffLines(), new.diffLines()) }
+func Diff(old, new Document) string { return settings.Diff(old.linesForDiff(), new.linesForDiff()) }
 
-// diffLines formats the document with one entry per line, for Diff. A valid document has at most
+// linesForDiff formats the document with one entry per line, for Diff. A valid document has at most
 // about 3,000 lines.
-func (d Document) diffLines() []string {
+func (d Document) linesForDiff() []string {
 	list := func(texts []string) string { return "[" + strings.Join(texts, ", ") + "]" }
 	var out []string
 	for _, r := range d.Rules {

@@ -217,7 +217,7 @@ func (l accountList[T]) Put(ctx context.Context, p *settings.Plan, entry T) erro
 		return err
 	}
 	if spec.password == "" {
-		kept := old.recordEndingTokens()
+		kept := old.recordWithTokensRevoked()
 		if old.isAdmin == rec.Admin && old.expiresAt.Equal(rec.Expires) && !slices.Equal(old.groups, rec.Groups) { // as in SetGroups
 			kept = old.recordKeepingTokens()
 		}
@@ -262,7 +262,8 @@ func (l accountList[T]) Delete(_ context.Context, p *settings.Plan, entry T) err
 	return stageAccount(p, name, old, rosterRevision, nil)
 }
 
-// findAccount returns an account as the plan has it, or nil, and the revision of the roster.
+// findAccount returns the named account with the plan's staged changes applied, or nil if there is none. It
+// also returns the revision of the account roster.
 func findAccount(p *settings.Plan, name string) (acc *account, rosterRevision uint64, err error) {
 	records, err := p.List(settingsPrefix)
 	key := accountPrefix + name
@@ -283,7 +284,7 @@ func stageAccount(p *settings.Plan, name string, old *account, rosterRevision ui
 	if old != nil {
 		revision = old.revision
 	} else {
-		reset, err := resetLastUse(p, name)
+		reset, err := changesToResetLastUse(p, name)
 		if err != nil {
 			return err
 		}

@@ -10,8 +10,8 @@ import (
 
 const noAdministratorWarning = "no account is an administrator, so only holders of the mesh's secret can manage the mesh; to change that, set admin: true for an account"
 
-// loadSnapshots returns this package's settings before and after a plan.
-func (a *Authority) loadSnapshots(p *settings.Plan) (before, after *snapshot, err error) {
+// snapshotsBeforeAndAfter returns this package's settings before and after a plan.
+func (a *Authority) snapshotsBeforeAndAfter(p *settings.Plan) (before, after *snapshot, err error) {
 	stored, err := p.ListStored(settingsPrefix)
 	if err != nil {
 		return nil, nil, err
@@ -20,11 +20,11 @@ func (a *Authority) loadSnapshots(p *settings.Plan) (before, after *snapshot, er
 	return a.parseSettings(stored), a.parseSettings(planned), err
 }
 
-// verifyAccountChanges refuses a plan that would open the mesh to everyone, or lock out its
-// administrators. Every change of an account writes the roster, so two plans cannot each remove one
-// of the last two.
+// verifyAccountChanges refuses a plan that would open the mesh to everyone, or lock out its administrators.
+// Every account change also writes the roster key, so two concurrent plans conflict and cannot each remove
+// one of the last two accounts or administrators.
 func (a *Authority) verifyAccountChanges(p *settings.Plan) error {
-	before, after, err := a.loadSnapshots(p)
+	before, after, err := a.snapshotsBeforeAndAfter(p)
 	switch {
 	case err != nil:
 		return err
@@ -46,7 +46,7 @@ func (a *Authority) verifyAccountChanges(p *settings.Plan) error {
 		if slices.ContainsFunc(after.document.Rules, func(r Rule) bool { return slices.Contains(r.Who, name) }) {
 			p.Warnf("a rule still names the removed account %s, and will apply to a new account of that name", name)
 		}
-		for _, line := range slices.Concat(after.describeTeamsNaming(name), after.describeTrustNaming(name)) {
+		for _, line := range slices.Concat(after.describeTeamReferences(name), after.describeTrustReferences(name)) {
 			p.Warnf("%s, and will apply to a new account of that name", line)
 		}
 	}
@@ -71,6 +71,6 @@ func (a *Authority) hasAdministrator(s *snapshot) bool {
 		if !exists {
 			return a.acceptsClientCerts && s.policy.adminActionFromRules(name) != 0
 		}
-		return acc.checkUsable(a.expiryTimeFor(acc)) == nil && (acc.isAdmin || s.policy.adminActionFromRules(name) != 0)
+		return acc.checkUsable(a.nowForAccountExpiry(acc)) == nil && (acc.isAdmin || s.policy.adminActionFromRules(name) != 0)
 	})
 }

@@ -24,7 +24,7 @@ type policySection struct{ authority *Authority }
 // Export implements settings.Section.
 func (policySection) Export(p *settings.Plan) (settings.Content, error) {
 	d, revision, err := loadPolicy(p)
-	content := settings.Content{Value: d, Lines: d.diffLines(), Revision: strconv.FormatUint(revision, 10)}
+	content := settings.Content{Value: d, Lines: d.linesForDiff(), Revision: strconv.FormatUint(revision, 10)}
 	if len(d.Rules) == 0 {
 		content.Marker = "rules: []\n"
 	}
@@ -42,17 +42,18 @@ func (s policySection) NewDraft() settings.Draft {
 			if err := d.Normalize(src); err != nil {
 				return nil, err
 			}
-			return d.diffLines(), src.Locate("rules", s.stagePolicy(p, d))
+			return d.linesForDiff(), src.Locate("rules", s.stagePolicy(p, d))
 		},
 		Verify: func(p *settings.Plan, _ *settings.Source) error { return s.warnOfRules(p, d) },
 	}
 }
 
-// warnOfRules judges the rules by the accounts that the whole document leaves. Taking admin from the
-// last rule is only a warning here, because a mesh with htpasswd accounts may be managed with its
-// secret alone. A document that also has accounts is refused by verifyAccountChanges.
+// warnOfRules adds warnings about the rules of d, checked against the accounts that will exist once the whole
+// document is applied. Removing the last administrator's rule is only a warning here, because a mesh with
+// htpasswd accounts may be managed with the mesh's secret alone. If the document also has accounts,
+// verifyAccountChanges refuses it.
 func (s policySection) warnOfRules(p *settings.Plan, d Document) error {
-	before, after, err := s.authority.loadSnapshots(p)
+	before, after, err := s.authority.snapshotsBeforeAndAfter(p)
 	if err != nil {
 		return err
 	}
@@ -73,7 +74,7 @@ func (s policySection) stagePolicy(p *settings.Plan, d Document) error {
 		return oci.ErrUnsupported.Because("access policy: rules can name %.80q only once all members run this release", names[0])
 	}
 	stored, revision, err := loadPolicy(p)
-	if err != nil || slices.Equal(stored.diffLines(), d.diffLines()) {
+	if err != nil || slices.Equal(stored.linesForDiff(), d.linesForDiff()) {
 		return err
 	}
 	change, err := d.toSettingsChange(revision)
@@ -85,7 +86,7 @@ func (s policySection) stagePolicy(p *settings.Plan, d Document) error {
 
 // IsPublicAfter reports whether anonymous clients may pull from repo once the plan is committed.
 func (a *Authority) IsPublicAfter(p *settings.Plan, repo string) (bool, error) {
-	_, after, err := a.loadSnapshots(p)
+	_, after, err := a.snapshotsBeforeAndAfter(p)
 	if err != nil {
 		return false, err
 	}
@@ -103,8 +104,8 @@ func ImmutableTags(from settings.Reader) (func(repo, tag string) bool, error) {
 	return policy.isTagImmutable, err
 }
 
-// loadPolicy returns the policy and its revision from the plan's snapshot, so that the revision
-// that the commit requires is the one that If-Match was compared with.
+// loadPolicy returns the access policy and its revision. It reads the plan's snapshot, so that the commit and
+// the If-Match check use the same revision.
 func loadPolicy(p *settings.Plan) (d Document, revision uint64, err error) {
 	records, err := p.List(policyKey)
 	if err != nil || len(records) == 0 || records[0].Key != policyKey {

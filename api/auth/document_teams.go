@@ -70,11 +70,11 @@ func (a *Authority) RemoveTeam(ctx context.Context, actor, name string) (admin.A
 		if len(robots) > 0 && len(robots) == len(s.accounts) && !s.hasExternalLogin() {
 			return oci.ErrConflict.Because("the robots of %s are the last accounts, and without accounts anyone may do everything; add another account first", name)
 		}
-		removed = append([]string{"team: " + name}, Document{Rules: t.record.Rules}.diffLines()...)
+		removed = append([]string{"team: " + name}, Document{Rules: t.record.Rules}.linesForDiff()...)
 		for _, robot := range robots {
 			p.Stage(settings.Change{Key: accountPrefix + robot, If: &s.accounts[robot].revision})
 			removed = append(removed, "robot: "+robot)
-			for _, line := range s.describeTrustNaming(robot) {
+			for _, line := range s.describeTrustReferences(robot) {
 				p.Warnf("%s, and will apply to a new robot of that name", line)
 			}
 		}
@@ -99,8 +99,8 @@ func (a *Authority) loadPlannedTeams(p *settings.Plan) (*snapshot, error) {
 	return a.parseSettings(slices.DeleteFunc(records, isOther)), err
 }
 
-// stageTeam stages rec, or the removal of the team if rec is nil. Writing the roster makes the change
-// conflict with a concurrent one that adds a robot or an overlapping folder.
+// stageTeam stages rec, or the removal of the team if rec is nil. It also writes the roster key, so that the
+// commit conflicts with a concurrent change that adds a robot or an overlapping folder.
 func stageTeam(p *settings.Plan, s *snapshot, name string, rec *teamRecord) (err error) {
 	change := settings.Change{Key: teamKeyPrefix + name, If: new(uint64)}
 	if t := s.teams[name]; t != nil {
@@ -109,13 +109,13 @@ func stageTeam(p *settings.Plan, s *snapshot, name string, rec *teamRecord) (err
 	if rec != nil {
 		change.Value, err = json.Marshal(rec)
 	} else {
-		warnOfRulesForTeam(p, s, name)
+		warnIfRulesNameRemovedTeam(p, s, name)
 	}
 	p.Stage(change, settings.Change{Key: rosterKey, Value: []byte(strconv.Quote(name)), If: &s.rosterRevision})
 	return err
 }
 
-func warnOfRulesForTeam(p *settings.Plan, s *snapshot, name string) {
+func warnIfRulesNameRemovedTeam(p *settings.Plan, s *snapshot, name string) {
 	namesTeam := func(r Rule) bool { return slices.Contains(r.Who, teamPrefix+name) }
 	isNamed := slices.ContainsFunc(s.document.Rules, namesTeam)
 	for _, other := range s.teams {

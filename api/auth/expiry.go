@@ -24,8 +24,9 @@ func (acc *account) isCreatedAfter(now time.Time) bool {
 	return now.Add(clockLeeway).Before(acc.createdAt)
 }
 
-// expiryTimeFor returns the time with which the expiry of acc is compared.
-func (a *Authority) expiryTimeFor(acc *account) time.Time {
+// nowForAccountExpiry returns the current time for checking whether acc has expired. The result may be later
+// than the local clock, so that setting the clock back does not revive an expired account.
+func (a *Authority) nowForAccountExpiry(acc *account) time.Time {
 	now := a.now()
 	if acc.expiresAt.IsZero() {
 		return now

@@ -74,8 +74,8 @@ func (h *htpasswdFile) reloadIfDue(now time.Time) *htpasswdAccounts {
 	return h.latest.Load()
 }
 
-// reload reads the file and parses it if it has changed. It returns a repeated read error only the
-// first time.
+// reload reads the file and parses it if it has changed. If the same read error occurs several times in a
+// row, only the first call returns it.
 func (h *htpasswdFile) reload() error {
 	b, err := readFileWithSizeLimit(h.path)
 	if err != nil {

@@ -18,8 +18,8 @@ func (a *Authority) hasLevel(level uint32) bool {
 	return a.featureLevel == nil || a.featureLevel() >= level
 }
 
-// checkIdentityLevel returns ErrUnsupported unless all members have levelIdentity. feature is the
-// subject of the message.
+// checkIdentityLevel returns ErrUnsupported unless all members support the feature level levelIdentity.
+// feature names the refused feature in the error message.
 func (a *Authority) checkIdentityLevel(feature string) error {
 	if !a.hasLevel(levelIdentity) {
 		return oci.ErrUnsupported.Because("%s can be used only once all members run this release", feature)

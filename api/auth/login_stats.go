@@ -19,8 +19,8 @@ type Refusals struct {
 // refusalCounters holds the live counters behind Refusals.
 type refusalCounters struct{ password, account, limit, token atomic.Uint64 }
 
-// recordLoginResult increments the counter for err, if err is a refusal.
-func (c *refusalCounters) recordLoginResult(err error) {
+// countIfRefused increments the counter for err, if err is a refusal.
+func (c *refusalCounters) countIfRefused(err error) {
 	switch {
 	case errors.Is(err, oci.ErrTooManyRequests):
 		c.limit.Add(1)

@@ -36,9 +36,9 @@ func (m Manager) actorName() string {
 	return m.principal.Name()
 }
 
-// allow returns nil if the sender has act, which is Admin or Audit, or administers a team for which
-// isWanted is true. A token covers neither.
-func (m Manager) allow(act Action, isWanted func(*team) bool) error {
+// allowActionOrTeamAdmin returns nil if the sender may perform act, which is Admin or Audit, or administers a
+// team for which isWanted returns true. A registry access token grants neither right.
+func (m Manager) allowActionOrTeamAdmin(act Action, isWanted func(*team) bool) error {
 	if m.isOperator {
 		return nil
 	}
@@ -74,12 +74,14 @@ func (m Manager) allow(act Action, isWanted func(*team) bool) error {
 }
 
 // AllowAny returns nil if the sender has act, which is Admin or Audit, or administers any team.
-func (m Manager) AllowAny(act Action) error { return m.allow(act, func(*team) bool { return true }) }
+func (m Manager) AllowAny(act Action) error {
+	return m.allowActionOrTeamAdmin(act, func(*team) bool { return true })
+}
 
 // AllowTeam returns nil if the sender has act, which is Admin or Audit, or administers this team. With
 // an empty name, only act counts.
 func (m Manager) AllowTeam(act Action, name string) error {
-	return m.allow(act, func(t *team) bool { return t.name == name })
+	return m.allowActionOrTeamAdmin(act, func(t *team) bool { return t.name == name })
 }
 
 // listVisibleTeams returns the teams that the sender may read, sorted by name.

@@ -105,8 +105,8 @@ func splitHost(host string) (name, port string) {
 	return u.Hostname(), u.Port()
 }
 
-// localAddress returns the local address on which r arrived. By default, a proxy sends this address
-// as the Host.
+// localAddress returns the local address on which r arrived. By default, a proxy sends this address as the
+// Host header.
 func localAddress(r *http.Request) string {
 	if addr, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok {
 		return addr.String()

@@ -244,7 +244,7 @@ func (a *Authority) loginAndCountRefusal(r *http.Request, name, password string)
 		return a.loginWorkload(r, name, password)
 	}
 	who, err := a.identifyByPassword(r, name, password)
-	a.refusals.recordLoginResult(err)
+	a.refusals.countIfRefused(err)
 	return who, err
 }
 
@@ -265,7 +265,7 @@ func (a *Authority) identifyByPassword(r *http.Request, name, password string) (
 	if !ok {
 		key := a.passwords.loginCacheKey(acc, name, password)
 		if generation, ok = a.passwords.validLogins.Get(key); !ok || acc == nil {
-			if generation, err = a.checkPasswordRateLimited(r, s, acc, password, key); err != nil {
+			if generation, err = a.verifyPasswordWithRateLimit(r, s, acc, password, key); err != nil {
 				return Principal{}, err
 			}
 		}
@@ -273,16 +273,16 @@ func (a *Authority) identifyByPassword(r *http.Request, name, password string) (
 	if !a.isValidGeneration(acc, generation) {
 		return Principal{}, errWrongPassword
 	}
-	if err := acc.checkUsable(a.expiryTimeFor(acc)); err != nil {
+	if err := acc.checkUsable(a.nowForAccountExpiry(acc)); err != nil {
 		return Principal{}, err
 	}
 	return Principal{name: name, generation: generation}, nil
 }
 
-// checkPasswordRateLimited verifies a password, unless the client's address has used up its
-// allowance of wrong ones. A failure is charged only when the check ends, so parallel guesses may
-// all start. The allowance can become negative, so each of them is still charged.
-func (a *Authority) checkPasswordRateLimited(r *http.Request, s *snapshot, acc *account, password string, key [sha256.Size]byte) (generation string, err error) {
+// verifyPasswordWithRateLimit verifies a password, unless the client's address has used up its allowance of
+// wrong passwords. A failure is charged only when the check ends, so parallel guesses may all start. The
+// allowance can become negative, so every guess is still charged.
+func (a *Authority) verifyPasswordWithRateLimit(r *http.Request, s *snapshot, acc *account, password string, key [sha256.Size]byte) (generation string, err error) {
 	bucket := a.wrongPasswordLimiter(r, s)
 	if bucket.TokensAt(a.now()) < 1 {
 		return "", oci.ErrTooManyRequests.Because("too many wrong passwords from this address")
@@ -304,13 +304,13 @@ func (a *Authority) checkPasswordRateLimited(r *http.Request, s *snapshot, acc *
 	return generation, err
 }
 
-// listBcryptSecrets returns the password and the valid old secrets of acc, which is nil for an unknown
-// account.
+// listBcryptSecrets returns the hashes of acc's password and of its unexpired old secrets. acc is nil for an
+// unknown account.
 func (a *Authority) listBcryptSecrets(acc *account) []secretRecord {
 	if acc == nil || len(acc.hash) == 0 {
 		return nil
 	}
-	return append([]secretRecord{{Hash: string(acc.hash), Generation: acc.generation}}, acc.record.listOldSecrets(a.secretTimeFor(acc))...)
+	return append([]secretRecord{{Hash: string(acc.hash), Generation: acc.generation}}, acc.record.listOldSecrets(a.nowForSecretExpiry(acc))...)
 }
 
 // highestBcryptCost returns the highest cost that any account's hash can have.

@@ -84,9 +84,9 @@ func compileRules(team string, rules []Rule) (compiled []compiledRule) {
 	return compiled
 }
 
-// link adds the accounts and teams of the same snapshot. With a broken policy teams grant nothing,
-// because it may have rules that override them.
-func (p *compiledPolicy) link(lookupAccount func(name string) (*account, bool), teams map[string]*team) {
+// attachAccountsAndTeams gives the policy access to the accounts and teams of the same snapshot. If the
+// policy is unreadable, teams grant nothing, because the policy may have rules that override theirs.
+func (p *compiledPolicy) attachAccountsAndTeams(lookupAccount func(name string) (*account, bool), teams map[string]*team) {
 	p.lookupAccount, p.teamsByFolder = lookupAccount, map[string]*team{}
 	for _, t := range teams {
 		if !t.isBroken && !p.isBroken {
@@ -95,7 +95,7 @@ func (p *compiledPolicy) link(lookupAccount func(name string) (*account, bool), 
 	}
 }
 
-// subjectOf returns what rules can know of the account with this name.
+// subjectOf returns the attributes by which rules match the named account: its name, groups and team.
 func (p *compiledPolicy) subjectOf(name string) ruleSubject {
 	if acc, ok := p.lookupAccount(name); ok {
 		return ruleSubject{name: name, groups: acc.groups, team: acc.team}
@@ -118,9 +118,9 @@ func matchAny(patterns []oci.Pattern, name []string) bool {
 	return slices.ContainsFunc(patterns, func(p oci.Pattern) bool { return p.Match(name) })
 }
 
-// matchesAccount reports whether the rule is about an account. A team's administrators choose the names
-// of its robots, so a name or "*" must not earn such a robot any rights from others. Only an entry with
-// teamPrefix does. A rule that allows nothing matches in every way.
+// matchesAccount reports whether the rule applies to an account. A team's administrators choose the names of
+// its robots, so rules from outside the team grant such a robot rights only through a teamPrefix entry, never
+// by name or "*". A rule that allows nothing matches by any kind of entry.
 func (r *compiledRule) matchesAccount(who ruleSubject) bool {
 	if who.team != "" && who.team != r.team && r.allow != 0 {
 		return r.who.matchesTeam(who)
@@ -161,7 +161,8 @@ type evaluation struct {
 	fromAnonymous Action
 }
 
-// fromAuditRule returns the right of an auditor to list every repository.
+// fromAuditRule returns List if the account is an auditor, because auditors may list every repository.
+// Otherwise it returns 0.
 func (e evaluation) fromAuditRule() Action {
 	if e.meshWide.includes(Audit) {
 		return List
@@ -177,7 +178,8 @@ func (e evaluation) actions() Action {
 	return act
 }
 
-// evaluate applies the rules to an account that is not an administrator by its own flag.
+// evaluate finds the rules that apply to the named account on repo, and the actions that each of them grants.
+// It ignores the account's admin flag, which the caller must check. An empty name means an anonymous client.
 func (p *compiledPolicy) evaluate(name, repo string) evaluation {
 	e, parts := evaluation{meshRule: -1, meshWideRule: -1, teamRule: -1}, oci.Components(repo)
 	if matchAny(p.anonymous, parts) {
@@ -215,8 +217,9 @@ func findFirstRule(rules []compiledRule, who ruleSubject, repo []string) int {
 	return -1
 }
 
-// findMeshWideRule returns the index of the account's first rule for "**", or -1, and which of Admin
-// and Audit it allows. A team's robot has neither.
+// findMeshWideRule returns the index of the first rule for the repository pattern "**" that matches the
+// account, or -1. It also returns which of Admin and Audit that rule allows. A team's robot never gets
+// either.
 func (p *compiledPolicy) findMeshWideRule(who ruleSubject) (int, Action) {
 	for i := range p.rules {
 		if r := &p.rules[i]; r.coversAllRepos && who.team == "" && r.matchesAccount(who) {

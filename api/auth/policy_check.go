@@ -22,7 +22,7 @@ func (m Manager) CheckAccess(name, repo string) (admin.AccessCheck, error) {
 	if name = cmp.Or(name, m.principal.Name()); name != anonymousName && !isValidLoginName(name) {
 		return admin.AccessCheck{}, oci.ErrUnsupported.Because("invalid account name %.80q: %s", name, loginNameHint)
 	}
-	seesTeam := m.allow(Audit, func(t *team) bool { return isInFolder(t.record.Folder, repo) })
+	seesTeam := m.allowActionOrTeamAdmin(Audit, func(t *team) bool { return isInFolder(t.record.Folder, repo) })
 	if isSelf := name == m.principal.name && m.principal.grant == nil; seesTeam != nil && !isSelf {
 		return admin.AccessCheck{}, seesTeam
 	}
@@ -46,7 +46,8 @@ func (m Manager) CheckAccess(name, repo string) (admin.AccessCheck, error) {
 	return check, nil
 }
 
-// explainAction decides one action by the state of the account, or else by the rules.
+// explainAction reports whether the named account may perform act on repo, and why. The account's state, such
+// as expired or administrator, takes precedence over the rules.
 func (a *Authority) explainAction(s *snapshot, name, repo string, act Action) admin.ActionDecision {
 	acc, exists := a.lookupAccount(s, name)
 	switch {
@@ -61,7 +62,7 @@ func (a *Authority) explainAction(s *snapshot, name, repo string, act Action) ad
 		return admin.ActionDecision{Reason: "this node cannot read the account"}
 	case acc.refusal != nil:
 		return admin.ActionDecision{Reason: "the section login does not admit the account any more"}
-	case acc.checkUsable(a.expiryTimeFor(acc)) != nil:
+	case acc.checkUsable(a.nowForAccountExpiry(acc)) != nil:
 		return admin.ActionDecision{Reason: "the account has expired"}
 	case acc.isAdmin:
 		return admin.ActionDecision{Allowed: true, Reason: name + " is an administrator"}
@@ -74,7 +75,8 @@ func (a *Authority) explainAction(s *snapshot, name, repo string, act Action) ad
 	return d
 }
 
-// explain names the source that allows act, or else the rule that comes closest.
+// explain returns the decision for act. The reason names the rule or role that allows act or, for a denial,
+// the matching rule that does not allow it.
 func (e evaluation) explain(act Action) admin.ActionDecision {
 	byPolicy := func(verdict string) admin.ActionDecision {
 		return admin.ActionDecision{Rule: e.meshRule + 1, Reason: fmt.Sprintf("rule %d of the access policy %s", e.meshRule+1, verdict)}

@@ -25,21 +25,21 @@ func (a *Authority) RulesAbout(name string) (rules []string) {
 			rules = append(rules, r.String())
 		}
 	}
-	return slices.Concat(rules, s.describeTeamsNaming(name), s.describeTrustNaming(name))
+	return slices.Concat(rules, s.describeTeamReferences(name), s.describeTrustReferences(name))
 }
 
-// describeTrustNaming returns a line if a trust entry names the robot. The line omits the issuer and the
+// describeTrustReferences returns a line if a trust entry names the robot. The line omits the issuer and the
 // claims, because the administrators of a team may not read them.
-func (s *snapshot) describeTrustNaming(robot string) []string {
+func (s *snapshot) describeTrustReferences(robot string) []string {
 	if !slices.Contains(s.trust.robotNames(), robot) {
 		return nil
 	}
 	return []string{"a trust entry lets workloads log in as " + robot}
 }
 
-// describeTeamsNaming returns a line for each team whose administrators or rules name an account that
-// is not a team's robot.
-func (s *snapshot) describeTeamsNaming(name string) (lines []string) {
+// describeTeamReferences returns a line for each team that names the account as an administrator or in a
+// rule. It returns nothing for a team's robot.
+func (s *snapshot) describeTeamReferences(name string) (lines []string) {
 	for _, t := range s.teams {
 		switch {
 		case TeamOfRobot(name) != "":
@@ -63,7 +63,8 @@ func (a *Authority) Advise(d Document) (warnings []string) {
 	return a.adviseOnRules(s, d)
 }
 
-// adviseOnRules is Advise with the accounts of s.
+// adviseOnRules returns warnings about likely mistakes in the rules of d, such as names that match no account
+// in s.
 func (a *Authority) adviseOnRules(s *snapshot, d Document) (warnings []string) {
 	reported := map[string]bool{anyAccount: true}
 	for i, r := range d.Rules {
@@ -87,7 +88,8 @@ func (a *Authority) adviseOnRules(s *snapshot, d Document) (warnings []string) {
 	return warnings
 }
 
-// adviseOnTeamRules is adviseOnRules for a team. It reveals nothing of accounts outside the team.
+// adviseOnTeamRules returns warnings about likely mistakes in a team's rules. The warnings reveal nothing
+// about accounts outside the team.
 func adviseOnTeamRules(s *snapshot, team string, rules []Rule) (warnings []string) {
 	for i, r := range rules {
 		for _, name := range r.Who {
@@ -145,7 +147,7 @@ func (a *Authority) Decide(name, repo string) (d Decision, err error) {
 	}
 	if acc, ok := a.lookupAccount(s, name); ok {
 		d.Admin = acc.isAdmin
-		if err := acc.checkUsable(a.expiryTimeFor(acc)); err != nil {
+		if err := acc.checkUsable(a.nowForAccountExpiry(acc)); err != nil {
 			return Decision{Rule: -1}, err
 		}
 	}

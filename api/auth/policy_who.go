@@ -109,8 +109,9 @@ func describeCapitalizedAddress(entry string) string {
 	return fmt.Sprintf("%s has capital letters, so it matches only accounts of htpasswd files; for the mesh's accounts, write %s", entry, toLowerASCII(entry))
 }
 
-// formatList formats a list for one line of a diff. It quotes entries that could be read as several,
-// because a document leaves a setting alone if its line is unchanged.
+// formatList formats a list for one line of a diff. It quotes entries that contain commas, brackets or
+// quotes. Different lists must give different lines, because applying a document skips a setting whose line
+// is unchanged.
 func formatList(entries []string) string {
 	entries = slices.Clone(entries)
 	for i, entry := range entries {

@@ -154,9 +154,9 @@ func (a *Authority) identifyToken(ctx context.Context, token string) (Principal,
 	return p, nil
 }
 
-// lookupAccount finds an account in the mesh or in the htpasswd file. An account of the mesh takes
-// precedence, even if its record is broken, unless it is one of the identity provider: a login at a node
-// without that file must not displace a local account.
+// lookupAccount finds an account in the mesh or in the htpasswd file. The mesh's account takes precedence,
+// even if its record is broken. Single sign-on accounts are the exception: a login at a node without the
+// htpasswd file must not displace an account in that file.
 func (a *Authority) lookupAccount(s *snapshot, name string) (*account, bool) {
 	acc, ok := s.accounts[name]
 	if a.htpasswd != nil && (!ok || acc.kind == admin.SSOAccount) {
@@ -188,7 +188,7 @@ func (a *Authority) revalidatePrincipal(s *snapshot, p Principal) (isAdmin bool,
 	case !ok, !p.byCertificate && !a.isValidGeneration(acc, p.generation):
 		return false, oci.ErrUnauthorized.Because("the account has changed since the login: log in again")
 	}
-	now := a.expiryTimeFor(acc)
+	now := a.nowForAccountExpiry(acc)
 	if err := acc.checkUsable(now); err != nil {
 		return false, err
 	}
@@ -196,7 +196,8 @@ func (a *Authority) revalidatePrincipal(s *snapshot, p Principal) (isAdmin bool,
 	return acc.isAdmin, nil
 }
 
-// checkUsable returns ErrUnauthorized if the account has expired, is broken or is shut out.
+// checkUsable returns ErrUnauthorized if the account has expired, is unreadable, or is no longer admitted by
+// the single sign-on settings.
 func (acc *account) checkUsable(now time.Time) error {
 	switch {
 	case acc.isBroken:
@@ -276,7 +277,7 @@ func (a *Authority) Catalog(p Principal) (sees func(repo string) bool, err error
 		return nil, err
 	}
 	if p.external != nil {
-		return p.external.catalog(s)
+		return p.external.catalogFilter(s)
 	}
 	if a.hasNoAccounts(s) {
 		return func(string) bool { return true }, nil

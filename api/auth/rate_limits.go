@@ -80,9 +80,9 @@ func (a *Authority) wrongPasswordLimiter(r *http.Request, s *snapshot) *rate.Lim
 	return a.wrongPasswordRates.limiterFor(rateLimitKeyForAddress(r), perSecond, int(math.Ceil(5*perSecond)), a.now())
 }
 
-// rateLimitKeyForAddress returns the IP address in r.RemoteAddr, or for IPv6 its /64 network, which
-// one client usually controls entirely. It reads no headers; package api has already applied those
-// of trusted proxies.
+// rateLimitKeyForAddress returns the IP address in r.RemoteAddr, or for IPv6 its /64 network, which one
+// client usually controls entirely. It reads no headers, because package api has already set RemoteAddr from
+// the headers of trusted proxies.
 func rateLimitKeyForAddress(r *http.Request) string {
 	ap, err := netip.ParseAddrPort(r.RemoteAddr)
 	addr := ap.Addr()

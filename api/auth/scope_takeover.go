@@ -29,10 +29,10 @@ func (a *Authority) isTakenOver(host string) bool {
 	return ok
 }
 
-// addTakenOverNames adds to g the mesh's names for its repositories, if the service or r's Host is a
-// registry that was taken over. The access policy is applied afterwards. The requested names stay
-// if the token has room, because a request with an ns parameter is challenged with another
-// registry's.
+// addTakenOverNames adds to g the mesh's own name for each requested repository, if service or r's Host is a
+// registry that the mesh has taken over. The access policy is applied afterwards. The requested names are
+// kept too if the token has room, because a request with an ns parameter is challenged with the repository
+// name of another registry.
 func (a *Authority) addTakenOverNames(g grant, r *http.Request, service string) grant {
 	host := service
 	if !a.isTakenOver(host) {

@@ -36,7 +36,7 @@ func (a *Authority) BeginSession(w http.ResponseWriter, r *http.Request, secure 
 	return p, cookie, err
 }
 
-// newSession returns the cookie of a session for p.
+// newSession signs a session token for p, and returns the cookie that carries it.
 func (a *Authority) newSession(ctx context.Context, p Principal, secure bool) (*http.Cookie, error) {
 	now := a.now().Truncate(time.Second)
 	text, err := a.signToken(ctx, sessionTokenType, p, grant{}, now, now.Add(sessionTTL))

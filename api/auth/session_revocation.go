@@ -57,7 +57,7 @@ type revocationList struct {
 	isBroken bool   // the setting cannot be parsed, so every session is refused
 }
 
-// loadRevocations reads the list from this node's copy of the settings.
+// loadRevocations reads the list of logged-out sessions from this node's copy of the settings.
 func (a *Authority) loadRevocations() (list revocationList, err error) {
 	all, err := a.settings.List(revocationsKey)
 	for _, setting := range all {
@@ -88,9 +88,9 @@ func (l revocationList) withEntry(session revocation, now time.Time) []revocatio
 	return mergeOldestRevocations(entries, "", maxRevocations)
 }
 
-// mergeOldestRevocations keeps at most limit entries for an account, or in total if account is
-// empty. It replaces the oldest entries with one that ends all sessions up to their time. The
-// users of those other sessions have to log in again.
+// mergeOldestRevocations keeps at most limit entries for an account, or in total if account is empty. It
+// replaces the oldest entries with a single entry that revokes every session issued up to a cutoff time. This
+// may also end sessions that were not logged out, whose users must then log in again.
 func mergeOldestRevocations(entries []revocation, account string, limit int) []revocation {
 	var issued []int64
 	for _, r := range entries {

@@ -32,7 +32,8 @@ func (p Principal) SiteName() (name string, ok bool) {
 	return name, true
 }
 
-// loginSiteOrAccount authenticates a name and password. Web sessions do not use it, so a site gets none.
+// loginSiteOrAccount authenticates a site or an account by name and password. The web login does not call it,
+// so a site cannot get a web session.
 func (a *Authority) loginSiteOrAccount(r *http.Request, username, password string) (Principal, error) {
 	name, secret, isSite := sitelist.ParseCredentials(username, password)
 	if !isSite {

@@ -41,9 +41,10 @@ var (
 	errNotAdmitted       = oci.ErrUnauthorized.Because("the account may not use this registry any more")
 )
 
-// linkSSOAccounts applies the section "login" to the provider's accounts, so that a change of the section
-// needs no new logins. It is part of building a snapshot.
-func (s *snapshot) linkSSOAccounts() {
+// applyLoginRulesToSSOAccounts marks each single sign-on account as refused or as an administrator, according
+// to the section "login". It runs whenever a snapshot is built, so a change of the section takes effect
+// without new logins.
+func (s *snapshot) applyLoginRulesToSSOAccounts() {
 	for name, acc := range s.accounts {
 		switch {
 		case acc.kind != admin.SSOAccount:
@@ -79,7 +80,8 @@ func toAccountName(claim string) (string, error) {
 	return name, nil
 }
 
-// storeSSOAccount creates or renews the account of a person, and uses up the attempt in the same commit.
+// storeSSOAccount creates or renews a person's single sign-on account. The same commit marks the login
+// attempt as used, so that it cannot be replayed.
 func (a *Authority) storeSSOAccount(ctx context.Context, issuer string, person idp.Person, attempt loginAttempt) (Principal, error) {
 	name, err := toAccountName(person.Name)
 	if err != nil {
@@ -105,7 +107,7 @@ func (a *Authority) storeSSOAccount(ctx context.Context, issuer string, person i
 			return oci.ErrDenied.Because("the identity provider has changed meanwhile: log in again")
 		}
 		if isAdmitted = s.login.allowsLogin(name, groups); !isAdmitted { // an earlier account must not keep the groups that admitted it
-			stageRemovals(p, s, func(_ string, acc *account) bool { return acc.record.SSO == rec.SSO })
+			stageSSOAccountRemovals(p, s, func(_ string, acc *account) bool { return acc.record.SSO == rec.SSO })
 			return nil
 		}
 		if err := a.stageUsedState(p, name, attempt); err != nil {
@@ -123,9 +125,9 @@ func (a *Authority) storeSSOAccount(ctx context.Context, issuer string, person i
 	return Principal{name: name, generation: generation}, nil
 }
 
-// stageSSOAccount stages rec, with the passwords and sessions that its account already has. It also
-// removes the person's account under a former name, and accounts that expired long ago. A login is the
-// time for that, because the provider's token has just confirmed this node's clock.
+// stageSSOAccount stages rec, keeping the account's existing passwords and sessions. It also removes the
+// person's account under a former name, and accounts that expired long ago. This cleanup runs at login,
+// because the provider's token has just confirmed this node's clock.
 func (a *Authority) stageSSOAccount(p *settings.Plan, s *snapshot, name string, rec accountRecord) (generation string, err error) {
 	now := a.now().UTC().Truncate(time.Second)
 	isAbandoned := func(acc *account) bool {
@@ -146,7 +148,7 @@ func (a *Authority) stageSSOAccount(p *settings.Plan, s *snapshot, name string, 
 		return "", err
 	}
 	used = ssoUsage{used.count + 1, used.bytes + len(change.Value)}
-	stageRemovals(p, s, func(other string, acc *account) bool {
+	stageSSOAccountRemovals(p, s, func(other string, acc *account) bool {
 		isObsolete := other != name && (acc.record.SSO == rec.SSO || isAbandoned(acc) || used.isOverLimit() && !now.Before(acc.expiresAt))
 		if isObsolete {
 			used = ssoUsage{used.count - 1, used.bytes - acc.size}
@@ -163,8 +165,9 @@ func (a *Authority) stageSSOAccount(p *settings.Plan, s *snapshot, name string, 
 
 var errSSOAccountsFull = oci.ErrDenied.Because("this registry has no more room for accounts of the identity provider; an administrator can remove some")
 
-// stageRemovals removes the accounts of the provider for which isObsolete returns true.
-func stageRemovals(p *settings.Plan, s *snapshot, isObsolete func(name string, acc *account) bool) {
+// stageSSOAccountRemovals stages the removal of each single sign-on account for which isObsolete returns
+// true.
+func stageSSOAccountRemovals(p *settings.Plan, s *snapshot, isObsolete func(name string, acc *account) bool) {
 	for name, acc := range s.accounts {
 		if acc.kind == admin.SSOAccount && isObsolete(name, acc) {
 			p.Stage(settings.Change{Key: accountPrefix + name, If: &acc.revision})

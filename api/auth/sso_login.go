@@ -179,8 +179,8 @@ func (a *Authority) BeginSSO(w http.ResponseWriter, r *http.Request, returnPath 
 	return providerURL, nil
 }
 
-// newAttemptCookie returns a cookie that browsers send when the provider redirects to the callback. Without
-// content, it deletes that cookie.
+// newAttemptCookie returns the cookie for a login attempt, which the browser sends when the provider
+// redirects to the callback. If content is nil, the result tells the browser to delete the cookie.
 func newAttemptCookie(name string, content []byte, isSecure bool) *http.Cookie {
 	c := &http.Cookie{Name: name, Path: SSOPath, MaxAge: -1, HttpOnly: true, Secure: isSecure, SameSite: http.SameSiteLaxMode}
 	if content != nil {
@@ -219,7 +219,7 @@ func (a *Authority) FinishSSO(w http.ResponseWriter, r *http.Request) (login SSO
 	return login, err
 }
 
-// readAttempt returns the attempt that this browser has begun with the state in r's query.
+// readAttempt unseals and validates the login attempt in the cookie that matches r's state parameter.
 func (a *Authority) readAttempt(r *http.Request, l *loginSettings) (attempt loginAttempt, err error) {
 	state := r.URL.Query().Get("state")
 	cookie, err := r.Cookie(attemptCookiePrefix + state)
@@ -240,9 +240,10 @@ func (a *Authority) readAttempt(r *http.Request, l *loginSettings) (attempt logi
 	return attempt, nil
 }
 
-// redeemCode asks the provider who has logged in. A refusal counts like a wrong password, because anybody
-// can begin an attempt and make up codes. The sync spares the provider a replayed code, and one that a
-// node without a quorum could not use.
+// redeemCode exchanges the authorization code in r for the user's identity at the provider. A refusal is
+// rate-limited like a wrong password, because anybody can begin an attempt and make up codes. The settings
+// are synced first, so that the provider is not contacted for a replayed code, or by a node that has no
+// quorum to finish the login.
 func (a *Authority) redeemCode(r *http.Request, flow *idp.CodeFlow, l *loginSettings, attempt loginAttempt) (person idp.Person, err error) {
 	s, err := a.currentSnapshot()
 	if err != nil {
@@ -260,7 +261,7 @@ func (a *Authority) redeemCode(r *http.Request, flow *idp.CodeFlow, l *loginSett
 	if err := a.settings.Sync(r.Context()); err != nil {
 		return person, oci.ErrUnavailable.Because("single sign-on needs a quorum, which this node cannot reach now; passwords still work").Wrap(err)
 	}
-	if _, err := listUsedStates(a.settings, attempt); err != nil {
+	if _, err := listUsedStatesUnlessReplayed(a.settings, attempt); err != nil {
 		return person, err
 	}
 	if person, err = flow.Finish(r.Context(), attempt.Attempt, r.URL.Query()); err != nil {
@@ -270,8 +271,9 @@ func (a *Authority) redeemCode(r *http.Request, flow *idp.CodeFlow, l *loginSett
 	return person, nil
 }
 
-// listUsedStates returns errReplayedState if the attempt is among them.
-func listUsedStates(from settings.Reader, attempt loginAttempt) ([]settings.Row[usedState], error) {
+// listUsedStatesUnlessReplayed returns the stored OAuth states of finished logins, or errReplayedState if the
+// attempt's state is among them.
+func listUsedStatesUnlessReplayed(from settings.Reader, attempt loginAttempt) ([]settings.Row[usedState], error) {
 	rows, err := usedStatesTable().Rows(from)
 	if slices.ContainsFunc(rows, func(row settings.Row[usedState]) bool { return row.ID == attempt.State }) {
 		return nil, errReplayedState
@@ -279,10 +281,10 @@ func listUsedStates(from settings.Reader, attempt loginAttempt) ([]settings.Row[
 	return rows, err
 }
 
-// stageUsedState records the attempt, and forgets old ones. The write requires the state to be absent, so
-// of two nodes that get the same response only one succeeds.
+// stageUsedState marks the attempt's OAuth state as used, and removes expired states. The write requires the
+// state to be absent, so if two nodes get the same callback, only one succeeds.
 func (a *Authority) stageUsedState(p *settings.Plan, name string, attempt loginAttempt) error {
-	rows, err := listUsedStates(p, attempt)
+	rows, err := listUsedStatesUnlessReplayed(p, attempt)
 	if err != nil {
 		return err
 	}

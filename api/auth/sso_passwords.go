@@ -60,7 +60,8 @@ func (a *Authority) DescribeSSOAccount(p Principal) *SSOAccountDetails {
 	return details
 }
 
-// findOwnSSOAccount returns the account of p, which must have logged in with the provider or a password.
+// findOwnSSOAccount returns the single sign-on account of p. p must have logged in through the provider or
+// with a password, not with a client certificate or an access token.
 func (a *Authority) findOwnSSOAccount(s *snapshot, p Principal) (*account, error) {
 	if _, err := a.revalidatePrincipal(s, p); err != nil {
 		return nil, err

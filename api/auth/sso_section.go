@@ -162,7 +162,8 @@ func (loginSection) Export(p *settings.Plan) (settings.Content, error) {
 	return settings.Content{Value: map[string]admin.Login{"login": l.Login}, Lines: lines, Revision: settings.RevisionOf(lines)}, nil
 }
 
-// describeLogin returns the lines of a diff, which show every field but the secret's text.
+// describeLogin formats the single sign-on settings as lines for a diff. The lines cover every field, but
+// never show the client secret.
 func describeLogin(l admin.Login) []string {
 	lines := []string{fmt.Sprintf("login: issuer %s, client %q", l.Issuer, l.Client)}
 	add := func(isSet bool, format string, value any) {
@@ -253,8 +254,9 @@ func (a *Authority) unsealClientSecret(rec loginRecord) (string, error) {
 	return "", errUnreadableClientSecret
 }
 
-// warnIfProviderFails shows a mistake in the issuer to the operator, rather than to the first user. It is
-// no error, because a document must apply while the provider is down.
+// warnIfProviderFails contacts the identity provider and adds a warning to result if that fails, so that the
+// operator sees a wrong issuer before the first user does. It never returns an error, because a document must
+// apply even while the provider is down.
 func (a *Authority) warnIfProviderFails(ctx context.Context, result *settings.Result) error {
 	ctx, cancel := context.WithTimeout(ctx, providerCheckTimeout)
 	defer cancel()
@@ -270,7 +272,7 @@ func (a *Authority) warnIfProviderFails(ctx context.Context, result *settings.Re
 
 // verifyLoginChanges refuses a plan that would open the mesh, and warns if it locks accounts out.
 func (a *Authority) verifyLoginChanges(p *settings.Plan) error {
-	before, after, err := a.loadSnapshots(p)
+	before, after, err := a.snapshotsBeforeAndAfter(p)
 	if err != nil {
 		return err
 	}

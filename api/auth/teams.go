@@ -80,7 +80,7 @@ func (p *compiledPolicy) findTeamOf(repo string) *team {
 	return nil
 }
 
-// checkTeamEntry validates an entry that has its folder.
+// checkTeamEntry validates a team's name, folder and administrators. The caller must have filled in e.Folder.
 func checkTeamEntry(e admin.TeamEntry) error {
 	switch {
 	case !isPlainName(e.Name) || len(e.Name) > maxTeamNameLength:
@@ -138,7 +138,8 @@ func (s *snapshot) findTeam(name string) (*team, error) {
 	return t, nil
 }
 
-// listRobotsOf returns the names of a team's robots, sorted. It includes those that cannot be read.
+// listRobotsOf returns the sorted names of a team's robots, including robots whose records this node cannot
+// parse.
 func (s *snapshot) listRobotsOf(team string) (names []string) {
 	for name := range s.accounts {
 		if strings.HasPrefix(name, team) && TeamOfRobot(name) == team {
@@ -149,7 +150,8 @@ func (s *snapshot) listRobotsOf(team string) (names []string) {
 	return names
 }
 
-// checkNewTeamRobot returns an error unless the team in name can get this robot.
+// checkNewTeamRobot returns an error unless a robot with this name and record may be added to its team. The
+// team is derived from name.
 func (a *Authority) checkNewTeamRobot(s *snapshot, name string, rec *accountRecord) error {
 	t, err := s.findTeam(TeamOfRobot(name))
 	if err != nil {

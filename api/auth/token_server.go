@@ -104,8 +104,8 @@ func (a *Authority) TokenServerVerifications() map[string]uint64 {
 	return counts
 }
 
-// usesTokenServer reports whether an external token server decides for r. The extension _flotilla is a
-// part of the admin API.
+// usesTokenServer reports whether an external token server authorizes r. It covers the registry API under
+// /v2, except for the extension _flotilla, which belongs to the admin API.
 func (s *snapshot) usesTokenServer(r *http.Request) bool {
 	if s.tokenServer == nil {
 		return false
@@ -151,8 +151,8 @@ func (e externalTokens) verify(server *tokenServer, token string, now time.Time)
 	return t, nil
 }
 
-// grantFor returns what the claim "access" grants. A token server lists a scope that it denies without
-// actions. As in distribution, a push also needs "pull".
+// grantFor converts a token's "access" claim to a grant. A token server denies a scope by listing it with no
+// actions. As in distribution, "push" counts only together with "pull".
 func (ts *tokenServer) grantFor(access []idp.RegistryAccess) grant {
 	g := grant{repositories: make(map[string]Action, len(access))}
 	for _, one := range access {
@@ -205,7 +205,8 @@ func (t *externalToken) checkStillTrusted(s *snapshot) error {
 	return oci.ErrUnauthorized.Because("the key of the token is no longer trusted")
 }
 
-// allow is Authority.Allow for an external token.
+// allow returns nil if the token is still trusted, and either the token or the policy's anonymous section
+// grants act on repo. Otherwise it returns ErrUnauthorized.
 func (t *externalToken) allow(s *snapshot, repo string, act Action) error {
 	if err := t.checkStillTrusted(s); err != nil {
 		return err
@@ -219,8 +220,10 @@ func (t *externalToken) allow(s *snapshot, repo string, act Action) error {
 	return oci.ErrUnauthorized.Because("the token server has not granted %s on %s to %s", act, repo, t.name).Wrap(errInsufficientScope)
 }
 
-// catalog is Authority.Catalog for an external token. As in distribution, the scope shows every repository.
-func (t *externalToken) catalog(s *snapshot) (sees func(repo string) bool, err error) {
+// catalogFilter returns a filter for the repositories that the token may list, or ErrUnauthorized if the
+// token lacks the catalog scope. As in distribution, that scope shows every repository that the token server
+// covers.
+func (t *externalToken) catalogFilter(s *snapshot) (sees func(repo string) bool, err error) {
 	if err := t.checkStillTrusted(s); err != nil {
 		return nil, err
 	}
@@ -230,8 +233,8 @@ func (t *externalToken) catalog(s *snapshot) (sees func(repo string) bool, err e
 	return func(repo string) bool { return strings.HasPrefix(repo, s.tokenServer.prefix) }, nil
 }
 
-// tokenServerChallenge returns the challenge that sends r's client to the external token server. ok is
-// false if none decides for r.
+// tokenServerChallenge returns the challenge that sends r's client to the external token server. ok is false
+// if no token server is responsible for r.
 func (a *Authority) tokenServerChallenge(r *http.Request, why error, scopes []Scope) (challenge string, ok bool) {
 	s, err := a.currentSnapshot()
 	if err != nil || !s.usesTokenServer(r) {
@@ -251,8 +254,9 @@ func (a *Authority) tokenServerChallenge(r *http.Request, why error, scopes []Sc
 	return formatBearerChallenge(realm, ts.config.Service, named) + bearerErrorParam(r, why), true
 }
 
-// realmFor returns "" if the realm is unknown. With autoRedirect the scheme is https unless a proxy
-// reports http, as in distribution: a proxy that silently terminates TLS looks like a plain client.
+// realmFor returns the token server's URL for a challenge to r, or "" if it is unknown. With autoRedirect the
+// scheme is https unless a proxy reports http, as in distribution, because a proxy that silently terminates
+// TLS looks like a plain HTTP client.
 func (ts *tokenServer) realmFor(r *http.Request) string {
 	switch {
 	case !ts.config.AutoRedirect || !isValidHost(r.Host):
@@ -272,14 +276,14 @@ func (a *Authority) TokenServerWarnings() []string {
 	case s.tokenServer.verifier == nil:
 		return []string{"this node cannot read the section tokenServer, and refuses the tokens of that server; upgrade the node, or apply the section again"}
 	}
-	if warning := s.tokenServer.describeExpiry(a.now()); warning != "" {
+	if warning := s.tokenServer.certExpiryWarning(a.now()); warning != "" {
 		return []string{warning}
 	}
 	return nil
 }
 
-// describeExpiry returns a warning if all root certificates expire soon, and otherwise "".
-func (ts *tokenServer) describeExpiry(now time.Time) string {
+// certExpiryWarning returns a warning if all root certificates expire soon, and otherwise "".
+func (ts *tokenServer) certExpiryWarning(now time.Time) string {
 	const notice = 14 * 24 * time.Hour
 	var last time.Time
 	for _, cert := range ts.roots.Certificates() {

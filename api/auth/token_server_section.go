@@ -34,8 +34,8 @@ const (
 // with one is accepted, because anyone could make it from a public key.
 var hmacAlgorithms = []string{"HS256", "HS384", "HS512"}
 
-// parseTokenServer parses the stored section. If that fails, the result accepts no token, and still
-// keeps the mesh from being open.
+// parseTokenServer parses the stored section. On error it still returns a token server, which accepts no
+// token, so that the mesh does not become open to everyone.
 func parseTokenServer(value []byte) (*tokenServer, error) {
 	var config admin.TokenServer
 	if err := decodeStrictJSON(value, &config); err != nil {
@@ -60,7 +60,8 @@ func CheckTokenServer(src *settings.Source, config admin.TokenServer) error {
 
 func isEmptyTokenServer(config admin.TokenServer) bool { return reflect.ValueOf(config).IsZero() }
 
-// compileTokenServer validates the section. The result has it in the form that is stored and exported.
+// compileTokenServer validates config and builds the token server with its verifier. ts.config holds the
+// normalized form that is stored and exported.
 func compileTokenServer(config admin.TokenServer) (ts *tokenServer, problems []settings.Problem) {
 	check := func(field string, err error) {
 		if err != nil {
@@ -114,7 +115,8 @@ func checkRealm(text string) error {
 	return nil
 }
 
-// checkIsNotPath catches a line that was copied from distribution's configuration.
+// checkIsNotPath returns an error if text looks like a file path rather than a file's content. That happens
+// when the line was copied from distribution's configuration.
 func checkIsNotPath(field, text string) error {
 	if !strings.ContainsAny(text, "\n{ ") {
 		return fmt.Errorf("takes the content of a file; to name a file, write %sFrom: {file: PATH}", field)
@@ -179,7 +181,8 @@ func (ts *tokenServer) setAutoRedirectPath(path string) error {
 	return nil
 }
 
-// diffLines shows every field, with a line for each certificate and key. ts may be nil.
+// diffLines formats the settings for a diff, with one line for each field, certificate and key. ts may be
+// nil.
 func (ts *tokenServer) diffLines() (lines []string) {
 	if ts == nil {
 		return nil
@@ -277,7 +280,7 @@ func (s tokenServerSection) stageTokenServer(p *settings.Plan, wanted *tokenServ
 // verify refuses a plan that would open the mesh, and warns of settings that are likely mistakes.
 func (s tokenServerSection) verify(p *settings.Plan) error {
 	a := s.authority
-	before, after, err := a.loadSnapshots(p)
+	before, after, err := a.snapshotsBeforeAndAfter(p)
 	switch {
 	case err != nil:
 		return err
@@ -299,15 +302,16 @@ func (s tokenServerSection) verify(p *settings.Plan) error {
 	if strings.HasPrefix(ts.config.Realm, "http://") && !ts.config.AutoRedirect {
 		p.Warnf("tokenServer.realm has no TLS, so passwords cross the network in plain text")
 	}
-	if warning := ts.describeExpiry(a.now()); warning != "" {
+	if warning := ts.certExpiryWarning(a.now()); warning != "" {
 		p.Warnf("%s", warning)
 	}
-	warnOfPublicAuthority(p, ts.roots, a.now())
+	warnIfRootsIncludePublicCA(p, ts.roots, a.now())
 	return nil
 }
 
-// warnOfPublicAuthority catches the full chain of a TLS certificate in rootCertBundle.
-func warnOfPublicAuthority(p *settings.Plan, roots idp.RootCerts, now time.Time) {
+// warnIfRootsIncludePublicCA warns if roots has a CA that this node also trusts for TLS. That happens when
+// rootCertBundle is given the full chain of a TLS certificate.
+func warnIfRootsIncludePublicCA(p *settings.Plan, roots idp.RootCerts, now time.Time) {
 	if !slices.ContainsFunc(roots.Certificates(), func(c *x509.Certificate) bool { return c.IsCA }) {
 		return
 	}

@@ -140,8 +140,8 @@ func (t *trustSet) keysOf(issuer *trustedIssuer, e *trustEntry) idp.KeySet {
 	return t.fetched[issuer.settingKey].keys
 }
 
-// fetchedIssuers returns the issuers whose keys the leader fetches, sorted by name.
-func (t *trustSet) fetchedIssuers() (issuers []*trustedIssuer) {
+// issuersWithFetchedKeys returns the issuers whose keys the leader fetches, sorted by name.
+func (t *trustSet) issuersWithFetchedKeys() (issuers []*trustedIssuer) {
 	for _, name := range slices.Sorted(maps.Keys(t.issuers)) {
 		if t.issuers[name].isFetched {
 			issuers = append(issuers, t.issuers[name])
@@ -163,7 +163,8 @@ func (t *trustSet) robotNames() (names []string) {
 	return slices.Compact(names)
 }
 
-// stillAllows reports whether one entry has both the binding and the key with which w logged in.
+// stillAllows reports whether the workload login w is still trusted: a single trust entry must have both the
+// robot binding and the signing key that w used.
 func (t *trustSet) stillAllows(w *workloadLogin) bool {
 	issuer := t.issuers[w.Issuer]
 	if issuer == nil {

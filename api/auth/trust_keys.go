@@ -35,8 +35,8 @@ type pacer struct {
 	hasFailed bool
 }
 
-// runIfDue waits for a running attempt, and then makes one unless the last has ended within interval.
-// After a failure, the pause is at most keyRetryInterval.
+// runIfDue calls attempt, unless the previous attempt ended less than interval ago. It first waits for any
+// attempt in progress. After a failure, the interval is at most keyRetryInterval.
 func (p *pacer) runIfDue(ctx context.Context, now func() time.Time, interval time.Duration, attempt func() error) error {
 	select {
 	case p.lock <- struct{}{}:
@@ -74,7 +74,7 @@ func (a *Authority) RefreshDueKeys(ctx context.Context) {
 		return // the health check reports this error
 	}
 	var running sync.WaitGroup
-	for _, issuer := range s.trust.fetchedIssuers() {
+	for _, issuer := range s.trust.issuersWithFetchedKeys() {
 		interval := keyRefreshInterval
 		if _, isStored := s.trust.fetched[issuer.settingKey]; !isStored {
 			interval = minFetchInterval
@@ -129,7 +129,8 @@ func (a *Authority) fetchIssuerKeys(ctx context.Context, issuer *trustedIssuer) 
 	return idp.FetchKeys(ctx, client, provider.KeysURL)
 }
 
-// storeIssuerKeys replicates the outcome of a fetch, if it is news. A failure keeps the stored keys.
+// storeIssuerKeys commits the result of a key fetch to the mesh's settings, if it differs from the stored
+// result. A failed fetch records the error and keeps the stored keys.
 func (a *Authority) storeIssuerKeys(ctx context.Context, name string, keys idp.KeySet, fetchErr error) error {
 	ctx, cancel := context.WithTimeout(ctx, keyStoreTimeout)
 	defer cancel()
@@ -160,8 +161,8 @@ func withoutDigits(text string) string {
 	return strings.Join(strings.FieldsFunc(text, unicode.IsDigit), "")
 }
 
-// requestIssuerKeys has the leader refresh the keys of an issuer, and waits until this node has the
-// result. It reports no error: without a leader, the stored keys decide.
+// requestIssuerKeys asks the leader to refresh an issuer's keys, and waits until this node has the result. It
+// ignores errors, because without a leader the stored keys stay in use.
 func (a *Authority) requestIssuerKeys(ctx context.Context, issuer *trustedIssuer) {
 	_ = a.keyRequests.pacerFor(issuer).runIfDue(ctx, a.now, minRequestInterval, func() error {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), keyFetchTimeout+keyStoreTimeout) // other logins wait for this request
@@ -173,9 +174,9 @@ func (a *Authority) requestIssuerKeys(ctx context.Context, issuer *trustedIssuer
 	})
 }
 
-// fetchFirstKeys requests the keys of issuers that a document has added, and returns warnings for its
-// sender.
-func (a *Authority) fetchFirstKeys(ctx context.Context, names []string) (warnings []string) {
+// requestKeysOfNewIssuers requests the keys of the issuers that a document has added, and returns warnings
+// for the client that applied the document.
+func (a *Authority) requestKeysOfNewIssuers(ctx context.Context, names []string) (warnings []string) {
 	s, err := a.currentSnapshot()
 	if err != nil {
 		return nil
@@ -197,7 +198,7 @@ func (a *Authority) IssuerWarnings() (lines []string) {
 	if err != nil {
 		return nil // the health check reports this error
 	}
-	for _, issuer := range s.trust.fetchedIssuers() {
+	for _, issuer := range s.trust.issuersWithFetchedKeys() {
 		switch record := s.trust.fetched[issuer.settingKey].record; {
 		case record.Keys == "" && record.Failure == "":
 			lines = append(lines, fmt.Sprintf("the leader has not fetched the keys of %s yet, so its tokens are refused", issuer.name))

@@ -65,7 +65,8 @@ type cachedWorkload struct {
 	login  *workloadLogin
 }
 
-// findCachedWorkload returns the robot that has logged in with this header before, if it still may.
+// findCachedWorkload returns the robot that previously logged in with this Authorization header, provided
+// that the login is still valid.
 func (a *Authority) findCachedWorkload(s *snapshot, header string) (Principal, bool) {
 	if !s.trust.isConfigured || !strings.HasPrefix(header, "Basic ") {
 		return Principal{}, false
@@ -87,7 +88,7 @@ func (a *Authority) principalOfWorkload(s *snapshot, robot string, login *worklo
 	if acc == nil || acc.kind != admin.RobotAccount {
 		return Principal{}, oci.ErrUnauthorized.Because("the token is trusted, but there is no robot %s", robot)
 	}
-	if err := acc.checkUsable(a.expiryTimeFor(acc)); err != nil {
+	if err := acc.checkUsable(a.nowForAccountExpiry(acc)); err != nil {
 		return Principal{}, err
 	}
 	return Principal{name: robot, generation: acc.generation, workload: login}, nil
@@ -100,7 +101,7 @@ func (a *Authority) loginWorkload(r *http.Request, robot, token string) (Princip
 	if errors.Is(err, oci.ErrUnauthorized) {
 		a.refusals.token.Add(1)
 	} else {
-		a.refusals.recordLoginResult(err)
+		a.refusals.countIfRefused(err)
 	}
 	return p, err
 }
@@ -132,9 +133,10 @@ func (a *Authority) identifyWorkload(r *http.Request, robot, token string) (Prin
 	return p, err
 }
 
-// verifyWorkloadRateLimited checks a token, and asks for new keys if none verifies it. Only a token that
-// no trusted key has signed counts as a wrong password. Machines repeat an expired token for long, and
-// would lock out all clients at their address; its key may be gone too, so the expiry is checked first.
+// verifyWorkloadRateLimited verifies a workload's token, and requests fresh issuer keys if no stored key
+// verifies it. Only a token that no trusted key has signed counts as a wrong password. Expiry is checked
+// first, because machines keep sending expired tokens whose keys may be gone, and would otherwise lock out
+// all clients at their address.
 func (a *Authority) verifyWorkloadRateLimited(r *http.Request, s *snapshot, robot, token string) (*workloadLogin, error) {
 	issuerName, err := idp.Screen(token, a.now())
 	if err != nil {
@@ -162,8 +164,9 @@ func (a *Authority) verifyWorkloadRateLimited(r *http.Request, s *snapshot, robo
 
 var errNoTrustedKey = errors.New("no trusted key has signed the token")
 
-// matchTrustEntries finds an entry that lets the token log in as robot. Anybody can get a genuine token
-// from a public CI service, so a refusal quotes only the token, and is the same for unknown robots.
+// matchTrustEntries finds a trust entry that lets the token log in as robot. Anybody can get a genuine token
+// from a public CI service, so a refusal reveals nothing of the entries: it quotes only the token, and is the
+// same whether or not the robot exists.
 func (a *Authority) matchTrustEntries(ctx context.Context, s *snapshot, issuerName, robot, text string) (*workloadLogin, error) {
 	issuer := s.trust.issuers[issuerName]
 	if issuer == nil {

@@ -44,16 +44,16 @@ func (s trustSection) NewDraft() settings.Draft {
 	return draft
 }
 
-// stageKeyChanges drops the fetched keys that no entry needs any more, and has those of new issuers
-// fetched after the commit.
+// stageKeyChanges stages the removal of fetched keys that no entry needs any more, and schedules a key fetch
+// for new or changed issuers after the commit.
 func (a *Authority) stageKeyChanges(p *settings.Plan) error {
-	before, after, err := a.loadSnapshots(p)
+	before, after, err := a.snapshotsBeforeAndAfter(p)
 	if err != nil {
 		return err
 	}
 	unused := maps.Clone(after.trust.fetched)
 	var changed []string
-	for _, issuer := range after.trust.fetchedIssuers() {
+	for _, issuer := range after.trust.issuersWithFetchedKeys() {
 		delete(unused, issuer.settingKey)
 		if old := before.trust.issuers[issuer.name]; old == nil || !old.isFetched || old.ca != issuer.ca {
 			changed = append(changed, issuer.name)
@@ -64,7 +64,7 @@ func (a *Authority) stageKeyChanges(p *settings.Plan) error {
 	}
 	if len(changed) > 0 {
 		p.AfterCommit(func(ctx context.Context, result *settings.Result) error {
-			result.Warnings = append(result.Warnings, a.fetchFirstKeys(ctx, changed)...)
+			result.Warnings = append(result.Warnings, a.requestKeysOfNewIssuers(ctx, changed)...)
 			return nil
 		})
 	}
@@ -74,7 +74,7 @@ func (a *Authority) stageKeyChanges(p *settings.Plan) error {
 // verifyTrustChanges refuses a plan whose trust entries would open the mesh, or close it to everybody.
 // A missing robot is only a warning, so that an export stays valid after a robot's removal.
 func (a *Authority) verifyTrustChanges(p *settings.Plan) error {
-	before, after, err := a.loadSnapshots(p)
+	before, after, err := a.snapshotsBeforeAndAfter(p)
 	switch {
 	case err != nil:
 		return err
@@ -154,7 +154,8 @@ func describeTrustEntry(e admin.TrustEntry) string {
 	return line.String()
 }
 
-// describeClaims returns different text for different claims.
+// describeClaims formats claims in sorted order. Different claims never give the same text, so the text can
+// identify them.
 func describeClaims(claims map[string]string) string {
 	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(claims)) {

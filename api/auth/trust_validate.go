@@ -59,7 +59,8 @@ func CheckTrustEntries(src *settings.Source, entries []admin.TrustEntry) error {
 	return nil
 }
 
-// normalizeTrustEntry validates all of an entry but its single robots, and returns it as it is stored.
+// normalizeTrustEntry validates e and returns it in its stored form. It does not validate the individual
+// items of e.Robots; checkTrustedRobot does that.
 func normalizeTrustEntry(e admin.TrustEntry) (admin.TrustEntry, error) {
 	switch {
 	case !isValidTrustText(e.Issuer):
@@ -111,8 +112,8 @@ func isInClusterIssuer(issuer string) bool {
 	return host == "kubernetes" || host == "kubernetes.default" || strings.HasPrefix(host+".", "kubernetes.default.svc.")
 }
 
-// checkTrustedRobot returns ErrUnsupported unless the claims of r are valid, and single out some of the
-// issuer's tokens.
+// checkTrustedRobot returns ErrUnsupported unless the claims of r are valid, and specific enough that not
+// every token of the issuer matches them.
 func checkTrustedRobot(issuer string, r admin.TrustedRobot) error {
 	if err := CheckRobotName(r.Robot); err != nil {
 		return err

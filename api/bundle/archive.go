@@ -130,8 +130,9 @@ type tarArchive struct {
 	root    string // the folder to which all names are relative
 }
 
-// findLayoutFolder returns the only top folder that holds an OCI layout, as after "tar cf b1.tar b1".
-// It returns "." if there is none or several, or if the archive has images at its top.
+// findLayoutFolder returns the only top-level folder that holds an OCI layout, as after "tar cf b1.tar b1".
+// It returns "." if there is no such folder or more than one, or if the archive has index.json or
+// manifest.json at its root.
 func findLayoutFolder(entries map[string]*tarEntry) string {
 	var folders []string
 	for name := range entries {
@@ -145,8 +146,9 @@ func findLayoutFolder(entries map[string]*tarEntry) string {
 	return folders[0]
 }
 
-// resolve follows links among the entries. docker save links a layer that occurs twice.
-func (a *tarArchive) resolve(name string) (*tarEntry, error) {
+// followLinks returns the regular file that name refers to, following symbolic and hard links within the
+// archive. docker save writes a link for a layer that occurs twice.
+func (a *tarArchive) followLinks(name string) (*tarEntry, error) {
 	name = path.Join(a.root, name)
 	for range maxLinkDepth {
 		switch entry := a.entries[path.Clean(name)]; {
@@ -167,7 +169,7 @@ func (a *tarArchive) resolve(name string) (*tarEntry, error) {
 
 // Stat implements Archive.
 func (a *tarArchive) Stat(name string) (Entry, error) {
-	entry, err := a.resolve(name)
+	entry, err := a.followLinks(name)
 	if err != nil {
 		return Entry{}, err
 	}
@@ -176,7 +178,7 @@ func (a *tarArchive) Stat(name string) (Entry, error) {
 
 // Open implements Archive.
 func (a *tarArchive) Open(name string) (io.ReadCloser, error) {
-	entry, err := a.resolve(name)
+	entry, err := a.followLinks(name)
 	if err != nil {
 		return nil, err
 	}

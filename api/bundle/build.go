@@ -142,7 +142,8 @@ func (b *builder) ListReferrers(ctx context.Context, repo string, subject digest
 	return referrers, nil
 }
 
-// newIndex returns the content of index.json: each tag with its names, and the referrers without one.
+// newIndex returns the content of index.json: one entry for each tag, annotated with the image's name, and
+// one unnamed entry for each referrer.
 func (b *Bundle) newIndex(host string) v1.Index {
 	index := v1.Index{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: oci.TypeIndex, Manifests: []oci.Descriptor{}}
 	add := func(d digest.Digest, annotations map[string]string) {

@@ -182,7 +182,8 @@ func OpenVerified(a Archive, name string, want File) (io.ReadCloser, error) {
 	return newVerifyingReader(content, name, want), nil
 }
 
-// readVerified returns a file whose size the caller has bounded.
+// readVerified reads the named file into memory, and verifies it against want. The caller must have checked
+// that want.Size is small enough.
 func readVerified(a Archive, name string, want File) ([]byte, error) {
 	content, err := OpenVerified(a, name, want)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -43,7 +43,7 @@ type tarScanner struct {
 func (s *tarScanner) scan() (*tarEntry, error) {
 	r := &headerReader{r: io.NewSectionReader(s.source, s.end, math.MaxInt64-s.end)}
 	if _, err := io.CopyN(io.Discard, r, -s.end&(tarBlockSize-1)); err != nil {
-		return nil, s.describeError(err)
+		return nil, s.translateError(err)
 	}
 	if r.hasData {
 		return nil, damagedError("the padding after byte %d is not empty", s.end)
@@ -53,7 +53,7 @@ func (s *tarScanner) scan() (*tarEntry, error) {
 	if err == io.EOF && !r.hasData && r.count-start == 2*tarBlockSize {
 		return nil, s.checkTrailer(r)
 	} else if err != nil {
-		return nil, s.describeError(err)
+		return nil, s.translateError(err)
 	}
 	entry := &tarEntry{Entry: Entry{Size: h.Size, Position: s.end + r.count}, name: path.Clean(h.Name), target: h.Linkname, typeflag: h.Typeflag}
 	switch h.Typeflag {
@@ -93,7 +93,7 @@ func (s *tarScanner) checkTrailer(r *headerReader) error {
 	return err
 }
 
-func (s *tarScanner) describeError(err error) error {
+func (s *tarScanner) translateError(err error) error {
 	isCut := err == io.EOF || err == io.ErrUnexpectedEOF
 	switch isInvalid := errors.Is(err, tar.ErrHeader) || errors.Is(err, tar.ErrFieldTooLong); {
 	case s.entries == 0 && (isCut || isInvalid):
@@ -171,10 +171,10 @@ func (s *sequentialSource) ReadAt(p []byte, offset int64) (n int, err error) {
 		n += m
 	}
 	s.position += int64(n)
-	return n, describeStreamError(err)
+	return n, translateStreamError(err)
 }
 
-func describeStreamError(err error) error {
+func translateStreamError(err error) error {
 	switch {
 	case err == io.ErrUnexpectedEOF:
 		return ErrTruncated
@@ -207,7 +207,7 @@ func decompress(r io.Reader) (_ io.Reader, isCompressed bool, _ error) {
 	buffered := bufio.NewReaderSize(r, 64<<10)
 	magic, err := buffered.Peek(magicLength)
 	if err != nil && err != io.EOF {
-		return nil, false, describeStreamError(err)
+		return nil, false, translateStreamError(err)
 	}
 	switch {
 	case bytes.HasPrefix(magic, []byte(zipMagic)):
@@ -220,7 +220,7 @@ func decompress(r io.Reader) (_ io.Reader, isCompressed bool, _ error) {
 		return buffered, false, nil
 	case "gzip":
 		uncompressed, err := gzip.NewReader(buffered)
-		return uncompressed, true, describeStreamError(err)
+		return uncompressed, true, translateStreamError(err)
 	default:
 		return nil, false, fmt.Errorf("%w: it is compressed with %s; decompress it first, or pipe it through %s -dc", errors.ErrUnsupported, program, program)
 	}

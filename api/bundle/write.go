@@ -62,8 +62,9 @@ type gzipWriter struct {
 	compressor *gzip.Writer
 }
 
-// writeBlob flushes before and after the content of a blob. In a deflate block that is mostly
-// incompressible, the tar header and the padding would keep their size of about 1 KiB.
+// writeBlob writes a blob as a tar entry, and flushes the compressor before and after the content. Otherwise
+// the tar header and padding, about 1 KiB, would share a deflate block with incompressible data and stay
+// uncompressed.
 func (w gzipWriter) writeBlob(blob File, content io.Reader) error {
 	if err := w.writeHeader(blobPath(blob.Digest), blob.Size); err != nil {
 		return err

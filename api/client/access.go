@@ -75,7 +75,7 @@ func (c *Client) SetAdmin(ctx context.Context, name string, isAdmin bool) (admin
 // RemoveAccount removes a user or a robot. A mesh without accounts is open to everyone, so
 // removing the last account fails with status 409 unless allowLast is set.
 func (c *Client) RemoveAccount(ctx context.Context, name string, allowLast bool) (admin.Done, error) {
-	return callJSON[admin.Done](ctx, c, request{method: http.MethodDelete, path: accountPath(name), query: switchQuery("last", allowLast)})
+	return callJSON[admin.Done](ctx, c, request{method: http.MethodDelete, path: accountPath(name), query: boolFlagQuery("last", allowLast)})
 }
 
 // RevokePasswords ends all passwords, tokens and sessions of an account of the identity provider.
@@ -91,7 +91,7 @@ func (c *Client) RevokeTokens(ctx context.Context) (admin.Done, error) {
 // Policy returns the configuration document as YAML: the access policy and the upstreams, and
 // with allSections also the other sections. Its first line is a comment with the revision.
 func (c *Client) Policy(ctx context.Context, allSections bool) ([]byte, error) {
-	return c.callBytes(ctx, request{method: http.MethodGet, path: policyPath, query: switchQuery("all", allSections)})
+	return c.callBytes(ctx, request{method: http.MethodGet, path: policyPath, query: boolFlagQuery("all", allSections)})
 }
 
 // ApplyPolicy applies a configuration document in YAML or JSON, and returns the changes. With dryRun
@@ -113,7 +113,7 @@ type ApplyOptions struct {
 // ApplyDocument is ApplyPolicy with more options.
 func (c *Client) ApplyDocument(ctx context.Context, document []byte, opts ApplyOptions) (admin.Applied, error) {
 	query := url.Values{}
-	maps.Copy(query, switchQuery("dry-run", opts.DryRun))
+	maps.Copy(query, boolFlagQuery("dry-run", opts.DryRun))
 	if opts.ConfirmedDeletions > 0 {
 		query.Set("confirm-deletions", strconv.Itoa(opts.ConfirmedDeletions))
 	}

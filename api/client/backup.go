@@ -22,7 +22,7 @@ const (
 // closes it. The metadata is the last entry, so an archive without it is incomplete. The
 // transfer may take as long as it advances.
 func (c *Client) Backup(ctx context.Context, withBlobs bool) (io.ReadCloser, error) {
-	return c.callStream(ctx, request{method: http.MethodPost, path: backupPath, query: switchQuery("blobs", withBlobs)})
+	return c.callStream(ctx, request{method: http.MethodPost, path: backupPath, query: boolFlagQuery("blobs", withBlobs)})
 }
 
 // BackupBestEffort is like Backup, but needs no leader and continues after a blob that cannot
@@ -50,7 +50,7 @@ func (c *Client) RestoreBestEffort(ctx context.Context, archive io.Reader) (admi
 }
 
 func (c *Client) restore(ctx context.Context, archive io.Reader, isBestEffort bool) (restored admin.Restored, _ error) {
-	body, err := c.callStream(ctx, request{method: http.MethodPost, path: restorePath, query: switchQuery("best-effort", isBestEffort), body: io.NopCloser(archive), waitsForCopies: true})
+	body, err := c.callStream(ctx, request{method: http.MethodPost, path: restorePath, query: boolFlagQuery("best-effort", isBestEffort), body: io.NopCloser(archive), waitsForCopies: true})
 	if err != nil {
 		return restored, err
 	}

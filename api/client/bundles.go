@@ -34,7 +34,7 @@ func (c *Client) ImportBundle(ctx context.Context, archive io.Reader, opts admin
 	}
 	body := &failureRecorder{r: archive}
 	result, err := callSlowJSON[admin.BundleImport](ctx, c, request{method: http.MethodPost, path: importPath, query: query, body: body, waitsForCopies: true})
-	return result, body.explain(err)
+	return result, body.preferBodyError(err)
 }
 
 // Inventory lists the blobs that a bundle for this mesh may omit, in the repositories that match
@@ -46,7 +46,7 @@ func (c *Client) Inventory(ctx context.Context, pattern string) (admin.Inventory
 // SigningKey returns the public key of the mesh's bundles, which is created on first use. With replace
 // the mesh discards its key, and makes a new one.
 func (c *Client) SigningKey(ctx context.Context, replace bool) (admin.BundleKey, error) {
-	return callJSON[admin.BundleKey](ctx, c, request{method: http.MethodPost, path: bundlesPath + "/key", query: switchQuery("replace", replace)})
+	return callJSON[admin.BundleKey](ctx, c, request{method: http.MethodPost, path: bundlesPath + "/key", query: boolFlagQuery("replace", replace)})
 }
 
 // TrustedKeys lists the keys whose bundles the mesh imports.
@@ -94,8 +94,9 @@ func (f *failureRecorder) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// explain returns the body's own error in place of the error of a request that has failed.
-func (f *failureRecorder) explain(err error) error {
+// preferBodyError returns the recorded error from reading the request body in place of err, if both are set.
+// Otherwise it returns err.
+func (f *failureRecorder) preferBodyError(err error) error {
 	if cause := f.err.Load(); err != nil && cause != nil {
 		return *cause
 	}

@@ -142,8 +142,9 @@ func (c *Client) callBytes(ctx context.Context, r request) ([]byte, error) {
 	return b, err
 }
 
-// callStream is for transfers, which a node of an earlier release may work on silently for minutes.
-// It returns the body of a 2xx response, which the caller closes.
+// callStream sends a transfer request and returns the body of a 2xx response, which the caller must close. It
+// uses a longer timeout, because a node of an earlier release may work for minutes without reporting
+// progress.
 func (c *Client) callStream(ctx context.Context, r request) (io.ReadCloser, error) {
 	factor := time.Duration(backupTimeoutFactor)
 	if r.waitsForCopies {
@@ -264,8 +265,8 @@ func nonEmptyQuery(parameters map[string]string) url.Values {
 	return query
 }
 
-// switchQuery returns a query with one parameter that has no value, or no query if on is false.
-func switchQuery(name string, on bool) url.Values {
+// boolFlagQuery returns a query with one parameter that has no value, or no query if on is false.
+func boolFlagQuery(name string, on bool) url.Values {
 	if !on {
 		return nil
 	}

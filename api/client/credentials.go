@@ -9,8 +9,9 @@ import (
 	"strings"
 )
 
-// addCredentials adds the operator token to req, or else the account. If the token is
-// optional and unavailable, skippedToken holds the reason, which explains a later 401.
+// addCredentials authenticates req with the operator token if one is configured, and otherwise with the
+// account. If tokenOptional is set and the token is unavailable, it falls back to the account and returns the
+// reason in skippedToken, to explain a later 401.
 func (c *Client) addCredentials(req *http.Request, tokenOptional bool) (skippedToken, err error) {
 	if c.config.Token != nil {
 		if skippedToken = c.addToken(req); skippedToken == nil || !tokenOptional {
@@ -87,8 +88,8 @@ func CheckPasswordEncoding(server string) error {
 	return nil
 }
 
-// invalidServerError describes why a URL cannot be parsed, without showing a password. The
-// parser's error repeats the URL, and its cause quotes the part that is wrong.
+// invalidServerError describes why a server URL cannot be parsed, without showing a password. parseErr cannot
+// be shown as it is, because it repeats the URL and its cause quotes the invalid part.
 func invalidServerError(server string, parseErr error) error {
 	if err := CheckPasswordEncoding(server); err != nil {
 		return err

@@ -67,10 +67,10 @@ func (p *Pusher) ReuseBlob(ctx context.Context, repo string, d digest.Digest, fr
 func (p *Pusher) PushBlob(ctx context.Context, repo string, d digest.Digest, content io.Reader) error {
 	body := &failureRecorder{r: content}
 	if p.isOperator {
-		return body.explain(p.client.RestoreBlob(ctx, repo, d, body))
+		return body.preferBodyError(p.client.RestoreBlob(ctx, repo, d, body))
 	}
 	query := url.Values{"digest": {d.String()}}
-	return body.explain(p.client.callTransfer(ctx, request{method: http.MethodPost, path: "/v2/" + repo + "/blobs/uploads/", query: query, body: body}))
+	return body.preferBodyError(p.client.callTransfer(ctx, request{method: http.MethodPost, path: "/v2/" + repo + "/blobs/uploads/", query: query, body: body}))
 }
 
 // PushManifest stores a manifest in repo, and points tag at it unless that is empty.

@@ -33,7 +33,7 @@ func (c *Client) CollectGarbage(ctx context.Context) error {
 // PurgeDeleted frees the space of deleted images now, without the usual grace period.
 // Pushes that are running may fail.
 func (c *Client) PurgeDeleted(ctx context.Context) (admin.Dropped, error) {
-	return callJSON[admin.Dropped](ctx, c, request{method: http.MethodPost, path: gcPath, query: switchQuery("deleted", true)})
+	return callJSON[admin.Dropped](ctx, c, request{method: http.MethodPost, path: gcPath, query: boolFlagQuery("deleted", true)})
 }
 
 // SetUntaggedRetention sets how long the mesh keeps manifests without a tag; 0 means forever.

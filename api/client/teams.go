@@ -31,5 +31,5 @@ func (c *Client) RemoveTeam(ctx context.Context, name string) (admin.Applied, er
 // SetTeamRules replaces a team's rules, and returns the changes. rules.Rules must not be nil. With
 // dryRun nothing is changed.
 func (c *Client) SetTeamRules(ctx context.Context, name string, rules admin.TeamRules, dryRun bool) (admin.Applied, error) {
-	return callJSON[admin.Applied](ctx, c, request{method: http.MethodPut, path: teamPath(name) + "/rules", query: switchQuery("dry-run", dryRun), json: rules})
+	return callJSON[admin.Applied](ctx, c, request{method: http.MethodPut, path: teamPath(name) + "/rules", query: boolFlagQuery("dry-run", dryRun), json: rules})
 }

@@ -90,7 +90,7 @@ func (f *CodeFlow) Begin(ctx context.Context, redirectURL string) (Attempt, stri
 
 // Finish returns who has logged in. response is the query with which the provider has sent the browser back.
 func (f *CodeFlow) Finish(ctx context.Context, a Attempt, response url.Values) (Person, error) {
-	if err := f.checkResponse(a, response); err != nil {
+	if err := f.checkCallbackParams(a, response); err != nil {
 		return Person{}, err
 	}
 	ctx, cancel := context.WithTimeout(oidc.ClientContext(ctx, f.cfg.Client), 2*requestTimeout)
@@ -116,7 +116,7 @@ func (f *CodeFlow) Finish(ctx context.Context, a Attempt, response url.Values) (
 	return f.readPerson(ctx, provider, idToken, tokens)
 }
 
-func (f *CodeFlow) checkResponse(a Attempt, response url.Values) error {
+func (f *CodeFlow) checkCallbackParams(a Attempt, response url.Values) error {
 	switch {
 	case a.State == "" || response.Get("state") != a.State:
 		return errors.New("the response belongs to another login")
@@ -134,8 +134,9 @@ func wrapProviderFailure(err error) error {
 	return fmt.Errorf("%w: %w", ErrProviderFailed, shortError{err})
 }
 
-// explainExchangeError quotes no text of the token endpoint but its error code, because the rest may
-// repeat the request with the client's secret.
+// explainExchangeError converts a failed code exchange to an error that is safe to show. It quotes only the
+// error code from the token endpoint's response, because the rest may repeat the request, including the
+// client secret.
 func explainExchangeError(err error) error {
 	refusal, ok := errors.AsType[*oauth2.RetrieveError](err)
 	switch {
@@ -193,8 +194,8 @@ func (f *CodeFlow) oauthConfig(provider *Provider, a Attempt) *oauth2.Config {
 	return &oauth2.Config{ClientID: f.cfg.ClientID, ClientSecret: f.cfg.ClientSecret, Endpoint: endpoint, RedirectURL: a.RedirectURL, Scopes: scopes}
 }
 
-// verifyIDToken fetches the keys for each login. Logins are rare and need the provider anyway, and so a
-// new or withdrawn key takes effect at once.
+// verifyIDToken verifies the ID token in tokens, including its nonce. It fetches the provider's keys on every
+// login, so that a new or withdrawn key takes effect at once. Logins are rare and need the provider anyway.
 func (f *CodeFlow) verifyIDToken(ctx context.Context, provider *Provider, tokens *oauth2.Token, nonce string) (*Token, error) {
 	text, _ := tokens.Extra("id_token").(string)
 	if text == "" {
@@ -251,7 +252,8 @@ func (f *CodeFlow) readPerson(ctx context.Context, provider *Provider, idToken *
 
 func (t *Token) hasClaim(name string) bool { return findClaim(t.claims, name) != nil }
 
-// fetchUserInfo returns a Token that has only claims. ctx must carry the HTTP client.
+// fetchUserInfo reads the provider's userinfo endpoint, and returns a Token in which only the claims are set.
+// ctx must carry the HTTP client.
 func fetchUserInfo(ctx context.Context, provider *Provider, tokens *oauth2.Token, subject string) (*Token, error) {
 	endpoints := oidc.ProviderConfig{IssuerURL: provider.Issuer, UserInfoURL: provider.UserInfoURL, JWKSURL: provider.KeysURL}
 	info, err := endpoints.NewProvider(ctx).UserInfo(ctx, oauth2.StaticTokenSource(tokens))
@@ -271,8 +273,9 @@ func fetchUserInfo(ctx context.Context, provider *Provider, tokens *oauth2.Token
 	return t, err
 }
 
-// readName refuses an e-mail address that is not verified, since its user may have typed anybody's.
-// Another claim that holds an address is refused only if the provider says so, because some never do.
+// readName returns the user's name from the given claim. The claim "email" must be verified, because the user
+// may have typed anybody's address. An address in another claim is refused only if email_verified is present
+// and not true, because some providers never send it.
 func readName(source *Token, claim string) (string, error) {
 	values, verified := source.Claim(claim), source.Claim("email_verified")
 	if len(values) != 1 || values[0] == "" {

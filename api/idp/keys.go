@@ -58,7 +58,7 @@ func ParseKeys(text []byte) (KeySet, error) {
 	}
 	var keys []Key
 	for _, jwk := range found {
-		if !isUsable(jwk) {
+		if !isUsableSigningKey(jwk) {
 			continue
 		}
 		if sum, err := jwk.Thumbprint(crypto.SHA256); err == nil {
@@ -137,7 +137,7 @@ func parsePEMKeys(text []byte) (keys []jose.JSONWebKey, err error) {
 	return keys, nil
 }
 
-func isUsable(jwk jose.JSONWebKey) bool {
+func isUsableSigningKey(jwk jose.JSONWebKey) bool {
 	if jwk.Use != "" && jwk.Use != "sig" || len(jwk.KeyID) > maxKeyIDLength {
 		return false
 	}

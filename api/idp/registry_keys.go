@@ -59,8 +59,9 @@ func (r RootCerts) FindAuthorityUnder(pool *x509.CertPool, now time.Time) *x509.
 	return nil
 }
 
-// verifyChain returns the key of the first certificate, if the others lead from it to one of r.
-// anchor is the thumbprint of that root's key.
+// verifyChain checks that chain leads from its first certificate to one of the roots in r. It returns the
+// first certificate's key, the thumbprint of the root's key as anchor, and the earliest expiry along the
+// path.
 func (r RootCerts) verifyChain(chain [][]byte, now time.Time) (signer Key, anchor string, expiry time.Time, err error) {
 	var certs []*x509.Certificate
 	for _, der := range chain {
@@ -95,10 +96,11 @@ func newPool(certs []*x509.Certificate) *x509.CertPool {
 	return pool
 }
 
-// newUsableKey returns the Key of public, unless ParseKeys would skip it.
+// newUsableKey wraps public in a Key with its thumbprint. ok is false if the key's type or size is not
+// accepted for signatures.
 func newUsableKey(public crypto.PublicKey) (k Key, ok bool) {
 	jwk := jose.JSONWebKey{Key: public}
-	if !isUsable(jwk) {
+	if !isUsableSigningKey(jwk) {
 		return Key{}, false
 	}
 	sum, err := jwk.Thumbprint(crypto.SHA256)

@@ -100,9 +100,9 @@ func (v *RegistryVerifier) Verify(text string, now time.Time) (*RegistryToken, e
 	return t, nil
 }
 
-// verifySignature returns the payload, and records in t what vouches for it. As in distribution, a
-// chain takes precedence over "jwk", and that over "kid". A key that the token carries without a chain
-// only selects among the trusted ones.
+// verifySignature verifies the token's signature, returns its payload, and records the trust anchor in t. As
+// in distribution, a certificate chain takes precedence over "jwk", and "jwk" over "kid". A key embedded
+// without a chain is never trusted itself, and only selects among the trusted keys.
 func (v *RegistryVerifier) verifySignature(t *RegistryToken, text string, signed *jose.JSONWebSignature, now time.Time) (payload []byte, err error) {
 	chain, err := extractChain(text)
 	if err != nil {
@@ -131,8 +131,9 @@ func (v *RegistryVerifier) verifySignature(t *RegistryToken, text string, signed
 	return nil, ErrBadSignature
 }
 
-// selectKeyID returns the ID of the key that a header names. Distribution 3 goes by the ID inside a
-// "jwk", and distribution 2 by its key.
+// selectKeyID returns the ID of the key that a token's header refers to. For an embedded "jwk" it tries the
+// ID inside the JWK, as distribution 3 does, and then identifies the key by its value, as distribution 2
+// does.
 func (v *RegistryVerifier) selectKeyID(header jose.Header) string {
 	switch jwk := header.JSONWebKey; {
 	case jwk == nil:
@@ -145,8 +146,9 @@ func (v *RegistryVerifier) selectKeyID(header jose.Header) string {
 	}
 }
 
-// extractChain returns the certificates in a token's "x5c", or else in that of its "jwk". go-jose would
-// hand out the former only after verifying them, however large their keys are.
+// extractChain returns the certificates in the token header's "x5c", or else in the "x5c" of its "jwk". It
+// parses the header itself, because go-jose returns the header's chain only after verifying it, with no limit
+// on key size.
 func extractChain(text string) (chain [][]byte, err error) {
 	encoded, _, _ := strings.Cut(text, ".")
 	decoded, err := base64.RawURLEncoding.DecodeString(encoded)

@@ -54,8 +54,8 @@ func (r *reader) findAttachments(ctx context.Context, subject digest.Digest) (fo
 	return found
 }
 
-// isSigned reports whether a signature is attached to d itself. The signature of a platform does not
-// cover its index.
+// isSigned reports whether a signature is attached to d itself. A signature on a platform's image does not
+// cover the index that lists it.
 func (r *reader) isSigned(ctx context.Context, d digest.Digest) bool {
 	found := r.findAttachments(ctx, d)
 	return slices.ContainsFunc(found[:min(len(found), maxSignatureSearch)], func(a admin.Attachment) bool {
@@ -67,7 +67,8 @@ func (r *reader) isSigned(ctx context.Context, d digest.Digest) bool {
 	})
 }
 
-// describeAttachments returns what is attached to root, to its entries, and to these attachments.
+// describeAttachments returns the attachments of root and of its index entries, including attachments of
+// attachments.
 func (r *reader) describeAttachments(ctx context.Context, root digest.Digest, entries []indexEntry) []admin.Attachment {
 	queue := r.findAttachments(ctx, root)
 	for _, e := range entries {
@@ -117,7 +118,8 @@ func rankAttachment(a admin.Attachment, root digest.Digest) int {
 	return 0
 }
 
-// fillAttachment adds the kind, size and files of a. It returns false if the repository lacks it.
+// fillAttachment sets the kind, size and files of a. It returns false if the repository lacks the
+// attachment's manifest.
 func (r *reader) fillAttachment(ctx context.Context, a *admin.Attachment) bool {
 	_, size, _, err := r.store.Manifest(r.repo, a.Digest)
 	if err != nil {

@@ -26,10 +26,10 @@ var (
 	errInvalid        = errors.New("it is not valid")
 )
 
-// readBlob passes the verified content of a blob to decode. At most size bytes are read, and ctx has the
-// deadline of the whole description. The error is safe to show to clients.
+// readBlob reads at most size bytes of a blob, verifies them against d, and passes them to decode. The
+// deadline of ctx covers all reads for one image. The error is safe to show to clients.
 func (r *reader) readBlob(ctx context.Context, d digest.Digest, size int64, decode func([]byte) error) (err error) {
-	defer func() { r.options.ObserveRead(readResult(err)) }()
+	defer func() { r.options.ObserveRead(readOutcomeLabel(err)) }()
 	if size > maxLocalSize {
 		return errTooLarge
 	}
@@ -74,8 +74,9 @@ func (r *reader) readAll(ctx context.Context, d digest.Digest, size int64, local
 	return content, err
 }
 
-// readResult returns the value for Options.ObserveRead.
-func readResult(err error) string {
+// readOutcomeLabel maps the error of a blob read to a label for Options.ObserveRead, such as "ok" or
+// "timeout".
+func readOutcomeLabel(err error) string {
 	switch {
 	case err == nil:
 		return "ok"

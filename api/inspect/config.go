@@ -34,13 +34,13 @@ type buildStep struct {
 	EmptyLayer bool   `json:"empty_layer"`
 }
 
-// readConfig returns the config of an image. It asks the store before the cache, because the cache
-// is shared by all repositories.
+// readConfig returns the config of an image. It checks that the repository has the blob before it uses the
+// cache, because all repositories share the cache.
 func (r *reader) readConfig(ctx context.Context, blob descriptor) (config *imageConfig, err error) {
 	d := blob.Digest
 	size, ok := r.store.BlobSize(ctx, r.repo, d, blob.size())
 	if !ok {
-		r.options.ObserveRead(readResult(errAbsent))
+		r.options.ObserveRead(readOutcomeLabel(errAbsent))
 		return nil, errAbsent
 	}
 	if config, ok = r.configs.Get(d); ok {
@@ -103,10 +103,10 @@ func parseTime(text string) time.Time {
 	return t
 }
 
-// matchLayers pairs the steps of a history with the layers that they made. If the numbers differ, as
+// pairHistoryWithLayers pairs the steps of a history with the layers that they made. If the numbers differ, as
 // after a squash or with a builder that appends layers without a history, no pair is certain: the
 // steps are then listed first, and the layers after them.
-func matchLayers(history []buildStep, layers []descriptor) (steps []admin.ImageLayer) {
+func pairHistoryWithLayers(history []buildStep, layers []descriptor) (steps []admin.ImageLayer) {
 	made := 0
 	for _, step := range history {
 		if !step.EmptyLayer {

@@ -40,7 +40,7 @@ func (in *Inspector) Describe(ctx context.Context, q Query) (admin.ImageDetails,
 	var entries []indexEntry
 	if root := r.readManifest(ctx, q.Digest); root != nil {
 		entries = r.readEntries(ctx, root)
-		if err := r.describeContent(ctx, &details, q, root, entries); err != nil {
+		if err := r.fillContentDetails(ctx, &details, q, root, entries); err != nil {
 			return admin.ImageDetails{}, err
 		}
 	}
@@ -53,9 +53,10 @@ func (in *Inspector) Describe(ctx context.Context, q Query) (admin.ImageDetails,
 	return details, nil
 }
 
-// describeContent adds everything but the attachments.
-func (r *reader) describeContent(ctx context.Context, details *admin.ImageDetails, q Query, root *manifest, entries []indexEntry) error {
-	typical := representative(root, entries)
+// fillContentDetails fills in details from the manifest root and its index entries, except for the
+// attachments.
+func (r *reader) fillContentDetails(ctx context.Context, details *admin.ImageDetails, q Query, root *manifest, entries []indexEntry) error {
+	typical := representativeManifest(root, entries)
 	details.Kind, details.Size = classifyArtifact(root, entries), totalSize(root, entries)
 	details.ArtifactType, details.PullCommand = admin.Truncate(typical.declaredType(), maxNameSize), pullCommand(q, details.Kind, typical)
 	details.AttachedTo = cmp.Or(root.Subject.Digest, details.AttachedTo)
@@ -83,7 +84,7 @@ func (r *reader) describeContent(ctx context.Context, details *admin.ImageDetail
 		}
 		return nil
 	}
-	r.describeImage(ctx, details, selected)
+	r.fillConfigAndLayers(ctx, details, selected)
 	if c := details.Config; !root.isIndex() && c != nil && q.Platform != "" && q.Platform != root.digest.String() {
 		if has, _ := oci.ParsePlatform(c.Platform); !platformMatches(q.Platform, &has, c.OSVersion) {
 			return oci.ErrManifestUnknown.Because("the image is for %s, not for %.80q", cmp.Or(c.Platform, "no platform"), q.Platform)
@@ -92,8 +93,8 @@ func (r *reader) describeContent(ctx context.Context, details *admin.ImageDetail
 	return nil
 }
 
-// describeImage adds the config and the layers of a single-platform image.
-func (r *reader) describeImage(ctx context.Context, details *admin.ImageDetails, m *manifest) {
+// fillConfigAndLayers adds the config and the layers of a single-platform image.
+func (r *reader) fillConfigAndLayers(ctx context.Context, details *admin.ImageDetails, m *manifest) {
 	config, err := r.readConfig(ctx, m.Config)
 	if err != nil {
 		r.warn("the config is not shown, because %v", err)
@@ -107,7 +108,7 @@ func (r *reader) describeImage(ctx context.Context, details *admin.ImageDetails,
 	if !config.created.IsZero() {
 		details.Created = config.created
 	}
-	details.Layers = matchLayers(config.history, m.Layers)
+	details.Layers = pairHistoryWithLayers(config.history, m.Layers)
 }
 
 func (e indexEntry) toPlatformImage() admin.PlatformImage {
@@ -121,8 +122,9 @@ func (e indexEntry) toPlatformImage() admin.PlatformImage {
 	return p
 }
 
-// selectPlatform returns the image that Query.Platform names. Without a name, it returns nil if the
-// mesh has none of the images.
+// selectPlatform returns the image that matches name, which is a platform or a digest. If name is empty, it
+// prefers linux/amd64, falls back to the first stored image, and returns nil if the mesh has none of the
+// images.
 func selectPlatform(images []indexEntry, name string) (*manifest, error) {
 	var first *manifest
 	var others []string

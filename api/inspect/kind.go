@@ -95,7 +95,8 @@ func matchAttachmentKind(text string) string {
 	return ""
 }
 
-// declaredType returns the artifact type of m, for which older clients use the config's media type.
+// declaredType returns the artifact type of m. It falls back to the config's media type, where older clients
+// put the artifact type.
 func (m *manifest) declaredType() string {
 	if m.ArtifactType != "" || m.hasImageConfig() || m.Config.MediaType == v1.MediaTypeEmptyJSON {
 		return m.ArtifactType
@@ -126,9 +127,9 @@ func (m *manifest) isImage() bool {
 	}))
 }
 
-// representative returns the manifest that decides the kind of root: root itself, or the first image
+// representativeManifest returns the manifest that decides the kind of root: root itself, or the first image
 // of an index that declares no kind.
-func representative(root *manifest, entries []indexEntry) *manifest {
+func representativeManifest(root *manifest, entries []indexEntry) *manifest {
 	if root.ArtifactType == "" && root.findFormat().kind == "" {
 		for _, e := range entries {
 			if e.isPlatformImage() && e.manifest != nil {
@@ -139,9 +140,10 @@ func representative(root *manifest, entries []indexEntry) *manifest {
 	return root
 }
 
-// classifyArtifact returns the value of admin.ImageDetails.Kind.
+// classifyArtifact returns the kind of artifact that root is, such as an image, a chart or a signature, for
+// admin.ImageDetails.Kind.
 func classifyArtifact(root *manifest, entries []indexEntry) string {
-	m := representative(root, entries)
+	m := representativeManifest(root, entries)
 	if kind := m.findFormat().kind; kind != "" {
 		return kind
 	}
@@ -168,8 +170,8 @@ func (m *manifest) layerKind(layer descriptor) string {
 	return ClassifyAttachment(m.predicateType(layer), m.declaredType(), layer.MediaType)
 }
 
-// attachmentKind returns the kind that all layers of m share. Statements of several kinds, such as
-// BuildKit's SBOM and provenance, are an attestation together.
+// attachmentKind returns the kind that all layers of m share. A mix of in-toto statements, such as BuildKit's
+// SBOM and provenance, counts as an attestation. Any other mix is KindOther.
 func (m *manifest) attachmentKind() string {
 	if len(m.Layers) == 0 {
 		return m.layerKind(descriptor{})

@@ -13,8 +13,8 @@ import (
 // chartVersion matches the tags that helm accepts as a version. It writes the + of a version as _.
 var chartVersion = regexp.MustCompile(`^v?\d+\.\d+\.\d+([-_].+)?$`)
 
-// pullCommand returns the command that fetches the artifact of q, whose kind is decided by m. It is
-// safe to paste into a shell, because it contains no text from the manifest.
+// pullCommand returns the shell command that fetches the artifact q. kind and the manifest m determine which
+// client it uses. The command is safe to paste into a shell, because it contains no text from the manifest.
 func pullCommand(q Query, kind string, m *manifest) string {
 	name := q.Host + "/" + q.Repository
 	byDigest := name + "@" + q.Digest.String()

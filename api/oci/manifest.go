@@ -136,7 +136,7 @@ func ParseManifest(mediaType string, d digest.Digest, body []byte) (Manifest, er
 	}
 	if err == nil && doc.Subject != nil {
 		var s Descriptor
-		s, err = checkDescriptor("subject", *doc.Subject)
+		s, err = checkAndTrimDescriptor("subject", *doc.Subject)
 		m.Subject = &s
 	}
 	if err != nil {
@@ -190,7 +190,7 @@ func (m *Manifest) parseImageFields(doc *manifestJSON) error {
 	}
 	seen := make(map[digest.Digest]bool, len(doc.Layers)+1)
 	add := func(to *[]Descriptor, field string, d Descriptor) error {
-		d, err := checkDescriptor(field, d)
+		d, err := checkAndTrimDescriptor(field, d)
 		if err == nil && !seen[d.Digest] {
 			seen[d.Digest] = true
 			*to = append(*to, d)
@@ -223,7 +223,7 @@ func (m *Manifest) parseIndexFields(doc *manifestJSON) error {
 	}
 	seen := make(map[digest.Digest]bool, len(doc.Manifests))
 	for _, c := range doc.Manifests {
-		c, err := checkDescriptor("manifest", c)
+		c, err := checkAndTrimDescriptor("manifest", c)
 		if err != nil {
 			return err
 		}
@@ -235,8 +235,8 @@ func (m *Manifest) parseIndexFields(doc *manifestJSON) error {
 	return nil
 }
 
-// checkDescriptor validates d, and returns a copy with only media type, digest and size.
-func checkDescriptor(field string, d Descriptor) (Descriptor, error) {
+// checkAndTrimDescriptor validates d, and returns a copy with only media type, digest and size.
+func checkAndTrimDescriptor(field string, d Descriptor) (Descriptor, error) {
 	if _, err := ParseDigest(d.Digest.String()); err != nil {
 		return Descriptor{}, ErrManifestInvalid.Because("invalid manifest: %s: %v", field, err)
 	}

@@ -29,9 +29,10 @@ func CheckTag(tag string) error {
 	return nil
 }
 
-// matchesNameGrammar implements the grammar of distribution-spec, "Pulling manifests": lower-case
-// letters and digits, joined by "/", ".", "_", "__" or any number of dashes. Every request is
-// checked, and the specification's regular expression would cost a twentieth of a small one.
+// matchesNameGrammar implements the grammar of distribution-spec, "Pulling manifests": lower-case letters and
+// digits, joined by "/", ".", "_", "__" or any number of dashes. It avoids the specification's regular
+// expression, because every request is checked and the expression would take a twentieth of a small request's
+// time.
 func matchesNameGrammar(name string) bool {
 	start := 0 // of the separator that ends at i
 	for i := range len(name) {

@@ -84,7 +84,7 @@ func Walk(ctx context.Context, root digest.Digest, load ManifestLoader, filter W
 				yield(v, ErrUnavailable.Wrap(context.Cause(ctx)))
 				return
 			}
-			children, err := v.expand(ctx, load, filter)
+			children, err := v.loadAndListChildren(ctx, load, filter)
 			if v.Digest != root && (errors.Is(err, ErrManifestUnknown) || errors.Is(err, ErrNameUnknown)) {
 				err = nil
 			}
@@ -110,8 +110,8 @@ func Walk(ctx context.Context, root digest.Digest, load ManifestLoader, filter W
 	}
 }
 
-// expand loads the manifest of v, fills in v, and returns the child manifests to visit next.
-func (v *Visit) expand(ctx context.Context, load ManifestLoader, filter WalkFilter) (children []Visit, err error) {
+// loadAndListChildren loads the manifest of v, fills in v, and returns the child manifests to visit next.
+func (v *Visit) loadAndListChildren(ctx context.Context, load ManifestLoader, filter WalkFilter) (children []Visit, err error) {
 	if v.State == VisitOtherPlatform {
 		return nil, nil
 	}

@@ -22,8 +22,9 @@ const (
 	forEnrolmentTokens  access = "The token in the body is the only credential."
 )
 
-// describeSecurity returns the alternative credentials. The empty one stands for a mesh without
-// accounts, and for what the policy allows anonymous clients.
+// describeSecurity returns the OpenAPI security requirements for a, of which a client must meet one. An empty
+// requirement means that no credentials are needed if the mesh has no accounts, or if the policy allows
+// anonymous clients.
 func (a access) describeSecurity() []object {
 	scheme := func(name string) object { return object{name: []string{}} }
 	password, certificate, token, operator := scheme("password"), scheme("clientCertificate"), scheme("registryToken"), scheme("operatorToken")

@@ -25,7 +25,7 @@ func newSchemaSet() *schemaSet {
 	return &schemaSet{schemas: object{}, types: map[string]reflect.Type{}}
 }
 
-// describeType returns the schema of what encoding/json makes of a t that is not nil.
+// describeType returns the schema of the JSON that encoding/json produces for a non-nil value of type t.
 func (s *schemaSet) describeType(t reflect.Type) object {
 	switch t {
 	case reflect.TypeFor[time.Time]():
@@ -58,14 +58,15 @@ func (s *schemaSet) describeType(t reflect.Type) object {
 	case reflect.Map:
 		return object{"type": "object", "additionalProperties": s.describeType(t.Elem())}
 	case reflect.Struct:
-		return s.referToStruct(t)
+		return s.registerStruct(t)
 	}
 	s.errs = append(s.errs, fmt.Errorf("%s has no schema", t))
 	return object{}
 }
 
-// referToStruct adds the schema of t to the set, and returns a reference to it.
-func (s *schemaSet) referToStruct(t reflect.Type) object {
+// registerStruct adds the schema of the struct type t to the set, and returns a $ref to that schema. For an
+// unnamed type it returns the schema inline instead.
+func (s *schemaSet) registerStruct(t reflect.Type) object {
 	if t.Name() == "" {
 		return s.describeStruct(t)
 	}
@@ -84,7 +85,8 @@ func (s *schemaSet) referToStruct(t reflect.Type) object {
 	return object{"$ref": "#/components/schemas/" + name}
 }
 
-// describeStruct allows unknown fields, because later releases add some.
+// describeStruct returns the object schema of the struct type t. The schema allows unknown fields, because
+// later releases add fields.
 func (s *schemaSet) describeStruct(t reflect.Type) object {
 	properties := object{}
 	schema := object{"type": "object", "properties": properties}
@@ -94,8 +96,8 @@ func (s *schemaSet) describeStruct(t reflect.Type) object {
 	return schema
 }
 
-// addFields adds the fields of t and of its embedded structs to properties. It returns the names of
-// those that are never omitted. A field hides an embedded one of the same name.
+// addFields adds the fields of t and of its embedded structs to properties, and returns the names of the
+// fields that are never omitted. An outer field hides an embedded field of the same name.
 func (s *schemaSet) addFields(properties object, t reflect.Type) (required []string) {
 	var embedded []reflect.Type
 	for field := range t.Fields() {

@@ -54,11 +54,11 @@ func Do(send func(*http.Request) (*http.Response, error), req *http.Request, o O
 	if req.Body != nil && req.Body != http.NoBody {
 		req.Body = &requestBody{req.Body, dog}
 	}
-	dog.adjust(1)
+	dog.addPendingWaits(1)
 	resp, err := send(req)
-	dog.adjust(-1)
+	dog.addPendingWaits(-1)
 	if err != nil {
-		err = dog.explain(err)
+		err = dog.replaceWithStallError(err)
 		cancel(nil)
 		return nil, err
 	}
@@ -92,8 +92,9 @@ type watchdog struct {
 	timer   *time.Timer
 }
 
-// adjust changes the number of waits, and restarts the timer if any is left.
-func (d *watchdog) adjust(waits int) {
+// addPendingWaits adds waits, which may be negative, to the number of pending waits. It stops the stall
+// timer, and restarts it if any wait is still pending.
+func (d *watchdog) addPendingWaits(waits int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.timer != nil {
@@ -111,8 +112,9 @@ func (d *watchdog) setTimeout(timeout time.Duration) {
 	d.timeout = timeout
 }
 
-// explain returns the StallError if that has caused err, and otherwise err.
-func (d *watchdog) explain(err error) error {
+// replaceWithStallError returns the StallError in place of err if the watchdog has cancelled the request.
+// Otherwise, and for nil and io.EOF, it returns err.
+func (d *watchdog) replaceWithStallError(err error) error {
 	if cause := d.cause(); err != nil && err != io.EOF && errors.As(cause, new(StallError)) {
 		return cause
 	}
@@ -126,8 +128,8 @@ type requestBody struct {
 }
 
 func (b *requestBody) Read(p []byte) (int, error) {
-	b.dog.adjust(-1)
-	defer b.dog.adjust(1)
+	b.dog.addPendingWaits(-1)
+	defer b.dog.addPendingWaits(1)
 	return b.ReadCloser.Read(p)
 }
 
@@ -138,10 +140,10 @@ type responseBody struct {
 }
 
 func (b *responseBody) Read(p []byte) (int, error) {
-	b.dog.adjust(1)
-	defer b.dog.adjust(-1)
+	b.dog.addPendingWaits(1)
+	defer b.dog.addPendingWaits(-1)
 	n, err := b.ReadCloser.Read(p)
-	return n, b.dog.explain(err)
+	return n, b.dog.replaceWithStallError(err)
 }
 
 func (b *responseBody) Close() error {
@@ -158,7 +160,8 @@ type frameReader struct {
 	err       error        // io.EOF after the last frame
 }
 
-// nextFrame returns the next frame that is not a report.
+// nextFrame returns the next frame that is not a progress report. It passes the reports before that frame to
+// onReport.
 func (r *frameReader) nextFrame() (frame, error) {
 	for isFirst := true; ; isFirst = false {
 		line, err := r.from.ReadSlice('\n')

@@ -53,7 +53,7 @@ func ServeWithBody(w http.ResponseWriter, r *http.Request, isBodyRead func() boo
 				return
 			case <-tick.C:
 			}
-			if report, hasAdvanced := t.take(); hasAdvanced && isBodyRead() {
+			if report, hasAdvanced := t.pollProgress(); hasAdvanced && isBodyRead() {
 				fw.writeReport(report)
 			}
 		}
@@ -136,7 +136,8 @@ func (w *frameWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// writeReport sends a report, or just the buffered data if there was any: that shows progress too.
+// writeReport sends a progress report. If data was written since the last report, it only flushes that data,
+// which also shows the client that the work is advancing.
 func (w *frameWriter) writeReport(report Report) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -41,8 +41,8 @@ func update(ctx context.Context, change func(*tracker)) {
 	t.hasAdvanced = true
 }
 
-// take returns the current report, and whether the work has advanced since the last call.
-func (t *tracker) take() (_ Report, hasAdvanced bool) {
+// pollProgress returns the current report, and whether the work has advanced since the last call.
+func (t *tracker) pollProgress() (_ Report, hasAdvanced bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	hasAdvanced, t.hasAdvanced = t.hasAdvanced || time.Now().Before(t.waitsUntil), false

@@ -137,7 +137,7 @@ func (d Document) Apply(ctx context.Context, text []byte, opts ApplyOptions) (ch
 	}
 	p := NewPlan(d.Store)
 	p.actor = opts.Actor
-	err = p.fill(stage)
+	err = p.stageAndReview(stage)
 	return changes, Result{Everywhere: true, Warnings: p.warnings}, err
 }
 
@@ -189,7 +189,8 @@ func (d Document) stageDrafts(ctx context.Context, p *Plan, src *Source, drafts 
 	return changes, nil
 }
 
-// matchesRevision reports whether an entity tag has revision at the position of a section.
+// matchesRevision reports whether etag, a dash-separated list with one revision per section, has revision at
+// index position. An empty etag or "*" matches any revision.
 func matchesRevision(etag string, position int, revision string) bool {
 	if etag == "" || etag == "*" {
 		return true

@@ -102,8 +102,8 @@ func (s listSection[T]) loadItems(p *Plan) (map[string]listItem[T], error) {
 	return items, err
 }
 
-// replaceItems stages the changes that turn the stored settings into values. Deletions come first,
-// so that a full table can take replacements.
+// replaceItems stages the changes that replace the stored items with values, and returns one description line
+// per resulting item. Deletions are staged first, so that a full table has room for the new items.
 func (s listSection[T]) replaceItems(ctx context.Context, p *Plan, src *Source, values []T) ([]string, error) {
 	if len(values) > maxListItems {
 		return nil, src.Reject(Problem{s.field, fmt.Sprintf("%d entries, but at most %d are allowed", len(values), maxListItems)})

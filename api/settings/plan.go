@@ -55,7 +55,7 @@ func Update(ctx context.Context, store Store, actor string, stage func(*Plan) er
 		}
 		p := NewPlan(store)
 		p.actor = actor
-		if err := p.fill(stage); err != nil {
+		if err := p.stageAndReview(stage); err != nil {
 			return Result{}, err
 		}
 		result := Result{Everywhere: true, Warnings: p.warnings}
@@ -78,8 +78,9 @@ func Update(ctx context.Context, store Store, actor string, stage func(*Plan) er
 	return Result{}, oci.ErrConflict.Because("other requests keep changing the same settings; try again")
 }
 
-// fill calls stage, and then the functions of AfterStaging.
-func (p *Plan) fill(stage func(*Plan) error) error {
+// stageAndReview calls stage to add changes to the plan, and then runs the checks that were registered with
+// AfterStaging. It stops at the first error.
+func (p *Plan) stageAndReview(stage func(*Plan) error) error {
 	if err := stage(p); err != nil {
 		return err
 	}

@@ -64,7 +64,7 @@ func Load(r io.Reader, dir string) (document []byte, err error) {
 	if resolved == 0 {
 		return text, nil
 	}
-	return src.encodeOnSameLines(text), nil
+	return src.marshalKeepingLineNumbers(text), nil
 }
 
 // AddSchemaField returns a document from Load with the field "$schema" as its last. This release ignores
@@ -77,11 +77,12 @@ func AddSchemaField(document []byte) ([]byte, error) {
 	for _, text := range []string{schemaField, "mesh.schema.json"} {
 		src.root.Content = append(src.root.Content, &yaml.Node{Kind: yaml.ScalarNode, Style: yaml.DoubleQuotedStyle, Value: text})
 	}
-	return src.encodeOnSameLines(document), nil
+	return src.marshalKeepingLineNumbers(document), nil
 }
 
-// encodeOnSameLines returns the document's tree below the leading comments of text, its original.
-func (s *Source) encodeOnSameLines(text []byte) []byte {
+// marshalKeepingLineNumbers encodes the parsed document as flow-style YAML, and keeps each node on its
+// original line. text is the original document, whose leading comments are copied to the result.
+func (s *Source) marshalKeepingLineNumbers(text []byte) []byte {
 	var w flowWriter
 	for line := range strings.Lines(string(text)) { // the leading comments may hold the revision
 		if w.newlines+1 >= s.root.Line {
@@ -94,11 +95,12 @@ func (s *Source) encodeOnSameLines(text []byte) []byte {
 	return []byte(w.String() + "\n")
 }
 
-// resolveReferences replaces the references below n, and returns their number. It records problems,
-// also for the syntax that flowWriter cannot write. Its paths name no field below the top level but
-// references, because a quoting mistake can turn a part of a password into a field.
+// resolveReferences replaces each reference below n, such as passwordFrom, with its value, and returns the
+// number of references. It records invalid references, and syntax that flowWriter cannot write, as problems.
+// The path of a problem names only top-level fields and references, because a quoting mistake can turn part
+// of a password into a field name.
 func (s *Source) resolveReferences(path string, n *yaml.Node, dir string) (resolved int) {
-	if !s.expectPlainSyntax(path, n) {
+	if !s.expectNoAnchorOrTag(path, n) {
 		return 0
 	}
 	for i, child := range n.Content {
@@ -109,7 +111,7 @@ func (s *Source) resolveReferences(path string, n *yaml.Node, dir string) (resol
 			s.expectKind(path, child, yaml.ScalarNode, "a mapping with names as its keys")
 		case n == s.root:
 			resolved += s.resolveReferences(strings.Trim(fmt.Sprintf("%.40q", n.Content[i-1].Value), `"`), child, dir)
-		case referredField(n.Content[i-1].Value) != "":
+		case fieldOfReferenceKey(n.Content[i-1].Value) != "":
 			s.resolveReference(path, n, n.Content[i-1], child, dir)
 			resolved++
 		default:
@@ -119,8 +121,8 @@ func (s *Source) resolveReferences(path string, n *yaml.Node, dir string) (resol
 	return resolved
 }
 
-// referredField returns "password" for the key passwordFrom, and "" if key is not a reference.
-func referredField(key string) string {
+// fieldOfReferenceKey returns "password" for the key passwordFrom, and "" if key is not a reference.
+func fieldOfReferenceKey(key string) string {
 	for _, field := range referableFields {
 		if isSameName(field+referenceSuffix, key) {
 			return field
@@ -129,9 +131,10 @@ func referredField(key string) string {
 	return ""
 }
 
-// resolveReference rewrites one key and value of the mapping entry.
+// resolveReference replaces one reference in the mapping entry, such as passwordFrom, with the plain field
+// and the value read from the file or environment variable. It records a failure as a problem.
 func (s *Source) resolveReference(path string, entry, key, value *yaml.Node, dir string) {
-	field := referredField(key.Value)
+	field := fieldOfReferenceKey(key.Value)
 	path += "." + field + referenceSuffix
 	s.lines[path] = key.Line
 	for pair := range slices.Chunk(entry.Content, 2) {
@@ -233,8 +236,8 @@ type flowWriter struct {
 	newlines int
 }
 
-// writeNode writes n. wasInFlow tells whether its parent was in flow style already, in which case a
-// plain scalar is valid as it is.
+// writeNode writes n in flow style. wasInFlow is true if n's parent was already in flow style in the
+// original, so that a plain scalar can be copied without quotes.
 func (w *flowWriter) writeNode(n *yaml.Node, wasInFlow bool) {
 	for ; w.newlines+1 < n.Line; w.newlines++ {
 		w.WriteString("\n ")
@@ -253,7 +256,8 @@ func (w *flowWriter) writeNode(n *yaml.Node, wasInFlow bool) {
 	}
 }
 
-// writeChildren writes the children of n, with pairSeparator after the first of every two.
+// writeChildren writes the children of n between opening and closing. It takes them in pairs, such as a key
+// and its value, and writes pairSeparator within each pair and a comma between pairs.
 func (w *flowWriter) writeChildren(n *yaml.Node, opening, pairSeparator, closing string) {
 	w.WriteString(opening)
 	for i, child := range n.Content {

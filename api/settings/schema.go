@@ -89,7 +89,8 @@ func (b *schemaBuilder) describeObject(path string, fields map[string]any) schem
 	return node
 }
 
-// describeType follows the cases of Source.decodeValue.
+// describeType returns the JSON Schema of a field of type t. values lists the allowed strings, if they are
+// restricted. The cases must match those of Source.decodeValue.
 func (b *schemaBuilder) describeType(path string, t reflect.Type, values []string) schemaNode {
 	switch kind := t.Kind(); {
 	case t == reflect.TypeFor[time.Duration]():

@@ -56,7 +56,7 @@ func Compile[T, C any](t Table[T], from Reader, compile func(Row[T]) (C, error))
 
 // Put stages a new or changed row. It returns ErrDenied if a new row would exceed Max.
 func (t Table[T]) Put(p *Plan, id string, value T) error {
-	existing, count, err := t.find(p, id)
+	existing, count, err := t.findRecordAndCount(p, id)
 	if err != nil {
 		return err
 	}
@@ -73,15 +73,16 @@ func (t Table[T]) Put(p *Plan, id string, value T) error {
 
 // Delete stages the removal of a row, if it exists.
 func (t Table[T]) Delete(p *Plan, id string) error {
-	existing, _, err := t.find(p, id)
+	existing, _, err := t.findRecordAndCount(p, id)
 	if err == nil && existing.Key != "" {
 		p.Stage(Change{Key: existing.Key, If: &existing.Revision})
 	}
 	return err
 }
 
-// find returns the record of a row, or the zero Record, and the number of rows in the table.
-func (t Table[T]) find(p *Plan, id string) (record Record, count int, err error) {
+// findRecordAndCount returns the record of the row id, or the zero Record if there is no such row. It also
+// returns the number of rows in the table.
+func (t Table[T]) findRecordAndCount(p *Plan, id string) (record Record, count int, err error) {
 	records, err := p.List(t.Prefix)
 	if i := slices.IndexFunc(records, func(r Record) bool { return r.Key == t.Prefix+id }); i >= 0 {
 		record = records[i]

@@ -181,10 +181,10 @@ func (s *Source) addProblem(path, format string, args ...any) {
 	s.problems = append(s.problems, Problem{path, fmt.Sprintf(format, args...)})
 }
 
-// expectPlainSyntax reports whether a node has no anchor or tag. If it has, the line of the node
-// becomes that of path. Messages quote no part of the node, which may be a password that begins
-// with * or !.
-func (s *Source) expectPlainSyntax(path string, n *yaml.Node) bool {
+// expectNoAnchorOrTag reports whether n is free of anchors, aliases and YAML tags. If not, it records a
+// problem for path at n's line. The message quotes no part of n, which may be a password that begins with *
+// or !.
+func (s *Source) expectNoAnchorOrTag(path string, n *yaml.Node) bool {
 	switch {
 	case n.Kind == yaml.AliasNode || n.Anchor != "":
 		s.addProblem(path, "anchors and aliases are not supported; put text that begins with & or * in quotes")
@@ -201,7 +201,7 @@ func (s *Source) expectPlainSyntax(path string, n *yaml.Node) bool {
 // anchor or tag.
 func (s *Source) expectKind(path string, n *yaml.Node, kind yaml.Kind, want string) bool {
 	s.lines[path] = n.Line
-	if !s.expectPlainSyntax(path, n) {
+	if !s.expectNoAnchorOrTag(path, n) {
 		return false
 	}
 	if n.Kind != kind || kind == yaml.ScalarNode && n.ShortTag() == "!!null" {
@@ -221,12 +221,12 @@ func (s *Source) decodeMapping(path string, n *yaml.Node, fields map[string]any)
 	for pair := range slices.Chunk(n.Content, 2) {
 		key, value := pair[0], pair[1]
 		name, isKnown := matchField(key.Value, fields)
-		isReference := fields[referredField(key.Value)] != nil
+		isReference := fields[fieldOfReferenceKey(key.Value)] != nil
 		hint := ""
 		switch {
 		case isKnown:
 		case isReference:
-			name = referredField(key.Value) + referenceSuffix
+			name = fieldOfReferenceKey(key.Value) + referenceSuffix
 		case hasSecret && (isBlank(value) || followsUnquotedSecret || strings.Contains(key.Value, ":")):
 			// In {password: abc,def} and {password:abc}, the key is a part of the password.
 			name, hint = "(hidden)", ", and a password with punctuation needs quotes"
@@ -334,7 +334,8 @@ func (s *Source) decodeList(path string, n *yaml.Node, list reflect.Value) {
 	}
 }
 
-// decodeStringMap decodes a mapping whose keys the operator chooses. They are taken as they are spelled.
+// decodeStringMap decodes a mapping whose keys the operator chooses. Unlike field names, these keys keep
+// their spelling.
 func (s *Source) decodeStringMap(path string, n *yaml.Node) map[string]string {
 	if !s.expectKind(path, n, yaml.MappingNode, "a mapping") {
 		return nil

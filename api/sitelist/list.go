@@ -163,7 +163,7 @@ func Decode(r io.Reader) (List, error) {
 	if err := json.Unmarshal(body, &outline); err != nil {
 		return List{}, fmt.Errorf("the site list is not valid JSON: %w", err)
 	}
-	if err := checkOutline(outline.Format, len(outline.Images), len(outline.Removed), len(outline.Manifests)); err != nil {
+	if err := checkFormatAndLimits(outline.Format, len(outline.Images), len(outline.Removed), len(outline.Manifests)); err != nil {
 		return List{}, err
 	}
 	var l List
@@ -176,7 +176,7 @@ func Decode(r io.Reader) (List, error) {
 	return l, nil
 }
 
-func checkOutline(format, images, removed, manifests int) error {
+func checkFormatAndLimits(format, images, removed, manifests int) error {
 	if format != Format {
 		return fmt.Errorf("the site list has format %d, and this version of flotilla reads format %d", format, Format)
 	}
@@ -191,7 +191,7 @@ func checkOutline(format, images, removed, manifests int) error {
 
 // Check validates a list or a difference. For a whole list it also verifies the hash.
 func (l List) Check() error {
-	if err := checkOutline(l.Format, len(l.Images), len(l.Removed), len(l.Manifests)); err != nil {
+	if err := checkFormatAndLimits(l.Format, len(l.Images), len(l.Removed), len(l.Manifests)); err != nil {
 		return err
 	}
 	switch {

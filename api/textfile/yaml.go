@@ -63,8 +63,8 @@ func ExplainYAML(text string, err error) error {
 	return errors.New(reason)
 }
 
-// findMisalignedLine returns the number of the first line that is indented less than the line before
-// it, but not like any enclosing key or dash. It returns 0 if there is none.
+// findMisalignedLine returns the number of the first line that is indented less than the previous line, but
+// does not line up with any enclosing key or dash. It returns 0 if there is no such line.
 func findMisalignedLine(text string) int {
 	var open []int // columns of the enclosing keys and dashes, ascending
 	n := 0

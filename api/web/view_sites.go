@@ -69,8 +69,9 @@ type Site struct {
 // ShownTags returns how many of the listed tags the page shows.
 func (s Site) ShownTags() int { return min(len(s.Listed), maxSiteTags) }
 
-// classOfSiteState returns the style of a state: a warning if it needs an operator, and none if all is well.
-func classOfSiteState(state string) string {
+// cssClassOfSiteState returns the CSS class for a site's state: "warn" if the state needs an operator's
+// attention, and "" if the site is complete.
+func cssClassOfSiteState(state string) string {
 	switch state {
 	case admin.SiteComplete:
 		return ""

@@ -73,8 +73,8 @@ func describeExpiryProblem(account admin.Account) string {
 	return ""
 }
 
-// countEnding returns how many of the accounts have just expired, or soon will.
-func countEnding(accounts []admin.Account) (n int) {
+// countAccountsNearExpiry returns how many of the accounts have just expired, or soon will.
+func countAccountsNearExpiry(accounts []admin.Account) (n int) {
 	for _, account := range accounts {
 		if account.Ending(time.Now()) {
 			n++

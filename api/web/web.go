@@ -65,9 +65,9 @@ func New() (*Pages, error) {
 		"time":       FormatTime,
 		"ordinal":    func(index int) int { return index + 1 },
 		"expiry":     describeExpiryProblem,
-		"ending":     countEnding,
+		"ending":     countAccountsNearExpiry,
 		"components": func(name string) []string { return strings.SplitAfter(name, "/") },
-		"siteClass":  classOfSiteState,
+		"siteClass":  cssClassOfSiteState,
 	}).ParseFS(embeddedFiles, "*.html")
 	if err != nil {
 		return nil, fmt.Errorf("read web pages: %w", err)

@@ -126,7 +126,7 @@ func accountListCommand(kind admin.AccountKind) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			list.Accounts = slices.DeleteFunc(list.Accounts, func(a admin.Account) bool { return commandKind(a) != kind })
+			list.Accounts = slices.DeleteFunc(list.Accounts, func(a admin.Account) bool { return userOrRobotKind(a) != kind })
 			maps.DeleteFunc(list.Groups, func(name string, _ []string) bool {
 				return !slices.ContainsFunc(list.Accounts, func(a admin.Account) bool { return a.Name == name })
 			})
@@ -150,21 +150,22 @@ func accountListCommand(kind admin.AccountKind) *cobra.Command {
 	return c
 }
 
-// commandKind returns which of the commands user and robot manages an account. Accounts from an htpasswd
-// file, and accounts of an unknown kind, count as users.
-func commandKind(a admin.Account) admin.AccountKind {
+// userOrRobotKind returns the kind under which the commands manage an account: "flotilla user" or "flotilla
+// robot". Accounts from an htpasswd file, and accounts of an unknown kind, count as users.
+func userOrRobotKind(a admin.Account) admin.AccountKind {
 	if a.Kind == admin.RobotAccount {
 		return admin.RobotAccount
 	}
 	return admin.UserAccount
 }
 
-// fetchAccountKind returns the commandKind of a stored account, or "" if the node lists none of that name.
+// fetchAccountKind returns whether the stored account name is a user or a robot, or "" if the node lists no
+// stored account of that name.
 func (r *remote) fetchAccountKind(ctx context.Context, name string) (admin.AccountKind, error) {
 	list, err := r.client().Accounts(ctx)
 	for _, a := range list.Accounts {
 		if a.Name == name && a.Kind != admin.FileAccount {
-			return commandKind(a), nil
+			return userOrRobotKind(a), nil
 		}
 	}
 	return "", err
@@ -242,7 +243,7 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 			if err != nil {
 				return explainRefusedSecret(stdin && kind == admin.RobotAccount, err)
 			}
-			return reportAccount(c, asJSON, made, func(made admin.MadeAccount) {
+			return reportAccountChange(c, asJSON, made, func(made admin.MadeAccount) {
 				if made.Secret != "" {
 					fmt.Fprintln(c.OutOrStdout(), made.Secret)
 				} else {
@@ -335,7 +336,7 @@ func (r *remote) setAdmin(c *cobra.Command, name string, isAdmin, asJSON bool) e
 	if err != nil {
 		return err
 	}
-	return reportAccount(c, asJSON, updated, func(updated admin.MadeAccount) {
+	return reportAccountChange(c, asJSON, updated, func(updated admin.MadeAccount) {
 		role := "an ordinary account"
 		if updated.Account.Admin {
 			role = "an administrator"
@@ -369,8 +370,9 @@ func accountRemoveCommand(kind admin.AccountKind) *cobra.Command {
 	return c
 }
 
-// removeAccount removes an account of either kind, as released scripts may expect. If it is not of the
-// expected kind, the command warns, and on a terminal asks first.
+// removeAccount removes the account whether it is a user or a robot, because scripts written for earlier
+// releases may rely on that. If the account is not of the expected kind, it prints a warning, and on a
+// terminal asks for confirmation first.
 func (r *remote) removeAccount(c *cobra.Command, expected admin.AccountKind, name string, confirm confirmation, asJSON bool) error {
 	if r.login != nil && r.login.Account == name && !confirm.yes && !confirm.dryRun {
 		return usageError{fmt.Errorf("you are logged in as %s, and would lock yourself out; add --yes to remove it anyway", name)}
@@ -398,12 +400,12 @@ func (r *remote) removeAccount(c *cobra.Command, expected admin.AccountKind, nam
 		return fmt.Errorf("%w; add --yes to remove it anyway", err)
 	}
 	if err == nil {
-		err = confirmChange(c, asJSON, done, fmt.Sprintf("the %s %s was removed", cmp.Or(kind, expected), name))
+		err = printChangeResult(c, asJSON, done, fmt.Sprintf("the %s %s was removed", cmp.Or(kind, expected), name))
 	}
 	if err != nil {
 		return err
 	}
-	return finishChange(c, prefixAll("this rule still names the account, and will apply to a new account of that name: ", done.Rules), done.Everywhere)
+	return warnAndCheckPropagation(c, prefixAll("this rule still names the account, and will apply to a new account of that name: ", done.Rules), done.Everywhere)
 }
 
 func (r *remote) addAccount(c *cobra.Command, in admin.NewAccount, asJSON bool, printText func(admin.MadeAccount)) error {
@@ -411,7 +413,7 @@ func (r *remote) addAccount(c *cobra.Command, in admin.NewAccount, asJSON bool, 
 	if err != nil {
 		return err
 	}
-	err = reportAccount(c, asJSON, made, printText)
+	err = reportAccountChange(c, asJSON, made, printText)
 	if made.Account.Admin && !in.Admin {
 		warnImplicitAdmin(c.ErrOrStderr(), in.Kind, in.Name)
 	}
@@ -436,14 +438,14 @@ If %[2]s is meant to be an administrator, --admin suppresses this warning.
 `, kind, name, credentialNoun(kind))
 }
 
-// reportAccount prints an account that was added or given a new secret. printText prints the form
-// without --json.
-func reportAccount(c *cobra.Command, asJSON bool, made admin.MadeAccount, printText func(admin.MadeAccount)) error {
+// reportAccountChange prints an account that was added or changed. It prints JSON if asJSON is set, and
+// otherwise calls printText.
+func reportAccountChange(c *cobra.Command, asJSON bool, made admin.MadeAccount, printText func(admin.MadeAccount)) error {
 	err := printResult(c, asJSON, made, func(_ io.Writer, made admin.MadeAccount) error { printText(made); return nil })
 	if err != nil {
 		return err
 	}
-	return finishChange(c, prefixAll("this existing rule applies to the account: ", made.Rules), made.Everywhere)
+	return warnAndCheckPropagation(c, prefixAll("this existing rule applies to the account: ", made.Rules), made.Everywhere)
 }
 
 func prefixAll(prefix string, texts []string) (prefixed []string) {
@@ -473,8 +475,9 @@ func readRobotSecret(c *cobra.Command, stdin bool) (string, error) {
 	return line, err
 }
 
-// explainRefusedSecret recognises how earlier releases answer a supplied secret: they refuse it for
-// a new robot, and take it for a user's password in a rotation.
+// explainRefusedSecret replaces err with advice if err shows that the node is too old to accept a robot
+// secret that the user supplied. Earlier releases refuse such a secret for a new robot, and mistake it for a
+// user's password in a rotation.
 func explainRefusedSecret(isSupplied bool, err error) error {
 	if isSupplied && err != nil && (strings.Contains(err.Error(), "send no password") || strings.Contains(err.Error(), "there is no user") || strings.Contains(err.Error(), "only robot accounts")) {
 		return errors.New("the node runs an earlier release, which cannot take a robot's secret; omit --secret-stdin, or name an upgraded node with --server")

@@ -16,12 +16,12 @@ new passwords. To shut someone out, disable them at the provider as well.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			done, err := r.client().RevokePasswords(c.Context(), args[0])
 			if err == nil {
-				err = confirmChange(c, asJSON, done, "the passwords and sessions of "+args[0]+" were revoked")
+				err = printChangeResult(c, asJSON, done, "the passwords and sessions of "+args[0]+" were revoked")
 			}
 			if err != nil {
 				return err
 			}
-			return finishChange(c, nil, done.Everywhere)
+			return warnAndCheckPropagation(c, nil, done.Everywhere)
 		},
 	}
 	r.addFlags(c)

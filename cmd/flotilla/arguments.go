@@ -18,8 +18,8 @@ func noArguments(c *cobra.Command, args []string) error {
 	return nil
 }
 
-// refuseUndeclaredArguments gives noArguments to c and its subcommands unless they have a check. Cobra
-// would ignore the arguments.
+// refuseUndeclaredArguments makes c and its subcommands reject positional arguments, unless they set their
+// own Args check. By default, Cobra would ignore the arguments.
 func refuseUndeclaredArguments(c *cobra.Command) {
 	if c.Args == nil {
 		c.Args = noArguments

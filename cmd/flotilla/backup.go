@@ -72,8 +72,8 @@ rest; a file is then called FILE.incomplete.`,
 	return c
 }
 
-// receiveArchive requests a backup without the known blobs, and passes it to save with a progress
-// bar.
+// receiveArchive requests a backup that omits the blobs listed in known, and passes the stream to save. It
+// shows a progress bar while save reads.
 func (o *backupOptions) receiveArchive(ctx context.Context, known io.Reader, save func(*progressReader) error) error {
 	body, err := o.client().BackupBestEffort(ctx, o.withBlobs, known)
 	if err != nil {
@@ -93,8 +93,8 @@ func (o *backupOptions) receiveArchive(ctx context.Context, known io.Reader, sav
 	return nil
 }
 
-// copyArchive writes a backup to w, and checks it on the way.
-func (o *backupOptions) copyArchive(ctx context.Context, w io.Writer) (summary archive.Summary, err error) {
+// downloadAndCheckArchive downloads a backup to w, and verifies the archive while writing it.
+func (o *backupOptions) downloadAndCheckArchive(ctx context.Context, w io.Writer) (summary archive.Summary, err error) {
 	err = o.receiveArchive(ctx, nil, func(stream *progressReader) (err error) {
 		if summary, err = archive.Check(io.TeeReader(stream, w), func() { stream.blobs++ }); err == nil {
 			_, err = io.Copy(w, stream) // padding after the last tar entry
@@ -108,7 +108,7 @@ func (o *backupOptions) backUpToStdout(c *cobra.Command) error {
 	if term.IsTerminal(int(os.Stdout.Fd())) {
 		return usageError{errors.New("standard output is a terminal: redirect it to a file or a pipe")}
 	}
-	summary, err := o.copyArchive(c.Context(), c.OutOrStdout())
+	summary, err := o.downloadAndCheckArchive(c.Context(), c.OutOrStdout())
 	if err != nil {
 		return err
 	}
@@ -126,7 +126,7 @@ func (o *backupOptions) backUpToFile(c *cobra.Command, name string) error {
 	if err != nil {
 		return err
 	}
-	summary, err := o.copyArchive(c.Context(), f)
+	summary, err := o.downloadAndCheckArchive(c.Context(), f)
 	if !summary.IsComplete() {
 		name = unusedFileName(name + ".incomplete")
 	}
@@ -159,7 +159,7 @@ func (o *backupOptions) printBackup(c *cobra.Command, name string, summary archi
 		_, err := fmt.Fprintf(out, "%s holds %s\n", name, describeContents(summary))
 		return err
 	})
-	return errors.Join(err, o.reportGaps(c, summary))
+	return errors.Join(err, o.warnAndCheckComplete(c, summary))
 }
 
 // incrementalResult is the output of backup --incremental.
@@ -190,7 +190,7 @@ func (o *backupOptions) backUpToDirectory(c *cobra.Command, path string) error {
 		result.Pruned, pruneErr = dir.Prune(o.keep)
 	}
 	err = printResult(c, o.asJSON, result, printIncrementalResult)
-	return errors.Join(err, o.reportGaps(c, result.Summary), pruneErr)
+	return errors.Join(err, o.warnAndCheckComplete(c, result.Summary), pruneErr)
 }
 
 func (o *backupOptions) addSnapshot(ctx context.Context, dir *archive.Directory) (added archive.Added, err error) {
@@ -235,14 +235,15 @@ func printIncrementalResult(out io.Writer, r incrementalResult) error {
 	return err
 }
 
-// reportGaps tells what a new backup lacks, and returns an error if it is incomplete.
-func (o *backupOptions) reportGaps(c *cobra.Command, summary archive.Summary) error {
+// warnAndCheckComplete prints warnings about what a new backup lacks, and returns an error if the backup is
+// incomplete.
+func (o *backupOptions) warnAndCheckComplete(c *cobra.Command, summary archive.Summary) error {
 	if o.withBlobs {
 		if upstreams, err := o.client().Upstreams(c.Context()); err == nil && len(upstreams.Upstreams) > 0 {
 			fmt.Fprintln(c.ErrOrStderr(), "note: layers that are only cached from an upstream are not in the backup; pin or sync an image to include it")
 		}
 	}
-	printGaps(c.ErrOrStderr(), summary)
+	warnIfStaleOrIncomplete(c.ErrOrStderr(), summary)
 	if !summary.IsComplete() {
 		return fmt.Errorf("the backup is incomplete: it lacks %s; check flotilla status, and repeat it", pluralize(summary.MissingTotal, "blob"))
 	}

@@ -23,8 +23,8 @@ func describeContents(s archive.Summary) string {
 	return fmt.Sprintf("%s of metadata and %s (%s)", formatSize(s.Metadata), pluralize(s.Blobs, "blob"), formatSize(s.Bytes))
 }
 
-// printGaps warns of what a backup lacks. It prints nothing for a current and complete one.
-func printGaps(out io.Writer, s archive.Summary) {
+// warnIfStaleOrIncomplete prints warnings if the backup may lack recent changes, or lacks blobs.
+func warnIfStaleOrIncomplete(out io.Writer, s archive.Summary) {
 	if s.Stale {
 		fmt.Fprintf(out, "warning: the node reached no leader, so the backup may be behind: it has all changes until %s UTC (%s ago), and may lack later ones\n",
 			s.CurrentAsOf.UTC().Format(time.DateTime), max(0, time.Since(s.CurrentAsOf)).Round(time.Second))
@@ -35,7 +35,8 @@ func printGaps(out io.Writer, s archive.Summary) {
 	printMissing(out, s.Missing, s.MissingTotal)
 }
 
-// printMissing prints a line for each of the first blobs, and counts the rest of total.
+// printMissing lists up to maxListedBlobs missing blobs, one per line, and then prints how many of total were
+// not listed.
 func printMissing(out io.Writer, blobs []admin.MissingBlob, total int) {
 	blobs = blobs[:min(len(blobs), maxListedBlobs)]
 	for _, m := range blobs {
@@ -43,15 +44,15 @@ func printMissing(out io.Writer, blobs []admin.MissingBlob, total int) {
 		if m.Repository != "" {
 			name = m.Repository + "@" + name
 		}
-		fmt.Fprintln(out, "missing:", printable(name+": "+m.Reason))
+		fmt.Fprintln(out, "missing:", quoteIfUnprintable(name+": "+m.Reason))
 	}
 	if total > len(blobs) {
 		fmt.Fprintf(out, "missing: %d more; see --json\n", total-len(blobs))
 	}
 }
 
-// printable quotes text from a backup if it has characters that a terminal would interpret.
-func printable(text string) string {
+// quoteIfUnprintable quotes text from a backup if it has characters that a terminal would interpret.
+func quoteIfUnprintable(text string) string {
 	if strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return strconv.Quote(text)
 	}

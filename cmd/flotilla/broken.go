@@ -144,8 +144,9 @@ type rollbackResult struct {
 	Moved            []admin.Rollback `json:"moved"`
 }
 
-// rollBackTags shows the list and, once confirmed, moves back the tags that can be. A tag that has
-// changed since the list was made is reported, and does not stop the others.
+// rollBackTags prints list and, after confirmation, moves each eligible tag back to its last complete image.
+// A tag that has changed since the list was fetched is reported as an error, and the remaining tags are still
+// moved.
 func (r *remote) rollBackTags(c *cobra.Command, list admin.BrokenList, confirm confirmation, asJSON bool) error {
 	out, moves := messageWriter(c, asJSON), planRollbacks(list)
 	if err := printBroken(out, list); err != nil {

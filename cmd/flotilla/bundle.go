@@ -76,7 +76,7 @@ is encrypted with the mesh's secret, and is in backups.`,
 			if replace && !confirm.yes {
 				return confirm.stopWithPreview(c, asJSON, "The signing key would be discarded. Each site must trust the new key before it can import another bundle.")
 			}
-			key, err := findPublicKey(c.Context(), &r, keyFile, replace)
+			key, err := getOrReplacePublicKey(c.Context(), &r, keyFile, replace)
 			if err != nil {
 				return err
 			}
@@ -94,7 +94,7 @@ is encrypted with the mesh's secret, and is in backups.`,
 	return c
 }
 
-func findPublicKey(ctx context.Context, r *remote, keyFile string, replace bool) (admin.BundleKey, error) {
+func getOrReplacePublicKey(ctx context.Context, r *remote, keyFile string, replace bool) (admin.BundleKey, error) {
 	if keyFile == "" {
 		return r.client().SigningKey(ctx, replace)
 	}
@@ -179,7 +179,7 @@ func printTrustedKeys(out io.Writer, list admin.TrustedKeys) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "ID\tKEY\tREPOSITORIES")
 	for _, key := range list.Keys {
-		fmt.Fprintf(w, "%s\t%s\t%s\n", printable(key.ID), printable(key.Key), printable(strings.Join(key.Allow, ", ")))
+		fmt.Fprintf(w, "%s\t%s\t%s\n", quoteIfUnprintable(key.ID), quoteIfUnprintable(key.Key), quoteIfUnprintable(strings.Join(key.Allow, ", ")))
 	}
 	return w.Flush()
 }

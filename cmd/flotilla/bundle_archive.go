@@ -21,8 +21,9 @@ type archiveInput struct {
 	close    func()
 }
 
-// openArchiveInput opens path. With needsAnyOrder, a pipe is first copied to a temporary file. Reads fail
-// once the command is interrupted.
+// openArchiveInput opens the archive at path, which is a directory, a file, or "-" for standard input. If
+// needsAnyOrder is set, a pipe is first copied to a temporary file to allow random access. Reads fail once
+// the command is interrupted.
 func openArchiveInput(c *cobra.Command, path string, needsAnyOrder bool) (*archiveInput, error) {
 	in := &archiveInput{name: path, close: func() {}}
 	var err error
@@ -35,7 +36,7 @@ func openArchiveInput(c *cobra.Command, path string, needsAnyOrder bool) (*archi
 	}
 	if err != nil {
 		in.close()
-		return nil, in.explain(err)
+		return nil, in.annotateError(err)
 	}
 	return in, nil
 }
@@ -89,7 +90,8 @@ func (f closerFunc) Close() error {
 	return nil
 }
 
-// closeOnInterrupt closes file when ctx ends, or with the input.
+// closeOnInterrupt arranges for file to be closed when ctx ends or when in.close is called, whichever comes
+// first.
 func (in *archiveInput) closeOnInterrupt(ctx context.Context, file io.Closer) {
 	stop, closeEarlier := context.AfterFunc(ctx, func() { _ = file.Close() }), in.close
 	in.close = func() {
@@ -100,8 +102,9 @@ func (in *archiveInput) closeOnInterrupt(ctx context.Context, file io.Closer) {
 	}
 }
 
-// explain names the input in an error about its content, and says what to do.
-func (in *archiveInput) explain(err error) error {
+// annotateError adds the input's name to an error about the archive's content, and advice if the archive is
+// unsigned. It reports a read from the closed input as an interrupt.
+func (in *archiveInput) annotateError(err error) error {
 	const hint = "for a docker save file or a plain OCI layout, add --unsigned"
 	switch {
 	case errors.Is(err, bundle.ErrUnsigned) && in.isStream:

@@ -115,7 +115,7 @@ func (o *exportOptions) export(c *cobra.Command, target string) (err error) {
 	req := admin.BundleRequest{
 		Site: o.scope.Site, Repos: o.scope.Repos, Tags: o.scope.Tags, Platforms: o.scope.Platforms, OmitBlobs: o.dryRun, ClientSigns: o.key != nil,
 	}
-	if req.Have, err = readHave(c, o.have); err != nil {
+	if req.Have, err = readBlobsKnownAtSite(c, o.have); err != nil {
 		return err
 	}
 	body, err := o.client().ExportBundle(c.Context(), req)
@@ -168,7 +168,8 @@ func explainFailedExport(err error) error {
 	return err
 }
 
-// writeTarget writes the bundle, whose blobs follow in archive. It leaves nothing behind if it fails.
+// writeTarget writes the bundle b to target, and reads the bundle's blobs from the rest of archive. If it
+// fails, it removes the partial file or folder.
 func (o *exportOptions) writeTarget(c *cobra.Command, target string, b *bundle.Bundle, archive bundle.Archive) error {
 	progress := newBlobProgress("exported", bundle.SumSizes(b.Blobs))
 	defer progress.bar.End()
@@ -195,7 +196,8 @@ func (o *exportOptions) writeTarget(c *cobra.Command, target string, b *bundle.B
 	return nil
 }
 
-// copyBundle writes b with the blobs that follow in archive, and verifies them on the way. skips may be nil.
+// copyBundle writes the head of b to w, and then copies and verifies the blobs from the rest of archive. It
+// omits the blobs for which skips returns true. skips may be nil.
 func copyBundle(w bundle.Writer, b *bundle.Bundle, archive bundle.Archive, skips func(digest.Digest) bool, progress blobProgress) error {
 	if err := b.WriteHead(w); err != nil {
 		return err
@@ -222,8 +224,9 @@ func createFileAtomically(name string, write func(io.Writer) error) error {
 	return durable.SyncFolder(filepath.Dir(name))
 }
 
-// readHave returns the blobs of the inventories and bundles that --have names.
-func readHave(c *cobra.Command, paths []string) ([]digest.Digest, error) {
+// readBlobsKnownAtSite returns the sorted digests of the blobs that the site already has, according to the
+// inventories and bundles given with --have.
+func readBlobsKnownAtSite(c *cobra.Command, paths []string) ([]digest.Digest, error) {
 	have := map[digest.Digest]bool{}
 	for _, path := range paths {
 		blobs, err := readInventoryOrBundle(c, path)
@@ -240,8 +243,8 @@ func readHave(c *cobra.Command, paths []string) ([]digest.Digest, error) {
 	return slices.Sorted(maps.Keys(have)), nil
 }
 
-// readInventoryOrBundle returns the blobs of an inventory, or those that a site has after it has imported
-// a bundle.
+// readInventoryOrBundle returns the digests of the blobs that the inventory at path lists. If path is a
+// bundle, it returns the blobs that a site has after importing that bundle.
 func readInventoryOrBundle(c *cobra.Command, path string) (blobs []digest.Digest, _ error) {
 	if start, err := readAtMost(path, 64); err == nil && (len(start) == 0 || strings.HasPrefix(strings.TrimSpace(string(textfile.Decode(start))), "{")) {
 		var inventory admin.Inventory

@@ -50,9 +50,9 @@ compressed with gzip. That needs only the right to push, and removes nothing.`,
 			}
 			defer in.close()
 			if o.isUnsigned {
-				return in.explain(o.importUnsigned(c, in))
+				return in.annotateError(o.importUnsigned(c, in))
 			}
-			return in.explain(o.importBundle(c, in))
+			return in.annotateError(o.importBundle(c, in))
 		},
 	}
 	o.addFlags(c)
@@ -67,8 +67,8 @@ compressed with gzip. That needs only the right to push, and removes nothing.`,
 	return c
 }
 
-// importBundle first sends the bundle without blobs, as a dry run. The node then refuses it before any
-// bytes move, or names the blobs that it needs.
+// importBundle imports a signed bundle. It first sends the bundle without blobs as a dry run, so that the
+// node can refuse the bundle before any blob is transferred, or list the blobs that it needs.
 func (o *importOptions) importBundle(c *cobra.Command, archive *archiveInput) error {
 	b, err := bundle.Read(archive, nil) // the node decides whether it trusts the key
 	if err != nil {
@@ -84,7 +84,7 @@ func (o *importOptions) importBundle(c *cobra.Command, archive *archiveInput) er
 		return err
 	}
 	err = printResult(c, o.asJSON, result, func(out io.Writer, r admin.BundleImport) error { return printImport(out, r, o.DryRun) })
-	return cmp.Or(err, checkImport(result))
+	return cmp.Or(err, checkImportComplete(result))
 }
 
 func (o *importOptions) sendNeededBlobs(ctx context.Context, b *bundle.Bundle, archive *archiveInput, plan admin.BundleImport) (admin.BundleImport, error) {
@@ -112,7 +112,7 @@ func (o *importOptions) sendNeededBlobs(ctx context.Context, b *bundle.Bundle, a
 	return result, nil
 }
 
-// sendBundle sends what write writes as the body of an import.
+// sendBundle sends an import request whose body is the tar stream that the write callback produces.
 func (o *importOptions) sendBundle(ctx context.Context, b *bundle.Bundle, opts admin.ImportOptions, write func(bundle.Writer) error) (admin.BundleImport, error) {
 	body, pipe := io.Pipe()
 	done := make(chan struct{})
@@ -135,16 +135,16 @@ func printImport(out io.Writer, r admin.BundleImport, isDryRun bool) error {
 		would, verb = "would be ", "would import"
 	}
 	for _, name := range r.Switched {
-		fmt.Fprintf(out, "%sset: %s\n", would, printable(name))
+		fmt.Fprintf(out, "%sset: %s\n", would, quoteIfUnprintable(name))
 	}
 	for _, name := range r.Removed {
-		fmt.Fprintf(out, "%sremoved: %s\n", would, printable(name))
+		fmt.Fprintf(out, "%sremoved: %s\n", would, quoteIfUnprintable(name))
 	}
 	for _, tag := range r.Incomplete {
-		fmt.Fprintf(out, "not set: %s\n", printable(tag.Name+": "+tag.Reason))
+		fmt.Fprintf(out, "not set: %s\n", quoteIfUnprintable(tag.Name+": "+tag.Reason))
 	}
 	for _, d := range r.Missing[:min(len(r.Missing), maxListedBlobs)] {
-		fmt.Fprintln(out, "missing:", printable(d.String()))
+		fmt.Fprintln(out, "missing:", quoteIfUnprintable(d.String()))
 	}
 	if more := len(r.Missing) - maxListedBlobs; more > 0 {
 		fmt.Fprintf(out, "missing: %d more; see --json\n", more)
@@ -159,13 +159,14 @@ func printImport(out io.Writer, r admin.BundleImport, isDryRun bool) error {
 	return err
 }
 
-// checkImport returns an error unless the site holds what the list names.
-func checkImport(r admin.BundleImport) error {
+// checkImportComplete returns an error if the import did not apply the bundle's whole tag list, because the
+// bundle is outdated or on hold, or because some images are incomplete.
+func checkImportComplete(r admin.BundleImport) error {
 	switch {
 	case r.Older && len(r.Blobs)+len(r.Switched) == 0:
 		return errors.New("the bundle is outdated: the site has a newer list; to move its tags back, add --allow-older")
 	case r.Held != "":
-		return fmt.Errorf("the bundle is held: %s; if that is intended, add --allow-older", printable(r.Held))
+		return fmt.Errorf("the bundle is held: %s; if that is intended, add --allow-older", quoteIfUnprintable(r.Held))
 	case len(r.Missing) > 0:
 		return fmt.Errorf("the site lacks %s that the bundle assumes, so %s did not switch: import the earlier bundle, or export one with --have and a new inventory",
 			pluralize(len(r.Missing), "blob"), pluralize(len(r.Incomplete), "tag"))

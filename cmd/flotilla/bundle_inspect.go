@@ -84,7 +84,7 @@ Without --key it proves that the bundle is intact, but not who made it.`,
 			if errors.Is(err, bundle.ErrUnsigned) {
 				return fmt.Errorf("%s: %w; to check a docker save file or a plain OCI layout, use bundle import --unsigned --dry-run", in.name, err)
 			} else if err != nil {
-				return in.explain(err)
+				return in.annotateError(err)
 			}
 			return printResult(c, asJSON, summary, func(out io.Writer, s bundleSummary) error { return printInspection(out, s, checkKey != nil) })
 		},
@@ -94,7 +94,8 @@ Without --key it proves that the bundle is intact, but not who made it.`,
 	return c
 }
 
-// newKeyCheck returns nil without the flag --key. An empty value, as from an unset variable, is an error.
+// newKeyCheck returns a function that checks that a bundle's signing key is the key given with --key, or nil
+// if the flag was not given. An empty value, such as from an unset shell variable, is an error.
 func newKeyCheck(text string, isGiven bool) (func(bundle.PublicKey) error, error) {
 	if !isGiven {
 		return nil, nil
@@ -122,7 +123,8 @@ func verifyBundle(ctx context.Context, archive bundle.Archive, checkKey func(bun
 	return summarizeBundle(ctx, b)
 }
 
-// verifyBlobs reads the blobs that follow in archive, with a progress bar. skips may be nil.
+// verifyBlobs reads and verifies b's blobs from the rest of archive, and shows a progress bar. It omits the
+// blobs for which skips returns true. skips may be nil.
 func verifyBlobs(b *bundle.Bundle, archive bundle.Archive, skips func(digest.Digest) bool, totalBytes int64) error {
 	progress := newBlobProgress("verified", totalBytes)
 	defer progress.bar.End()

@@ -122,7 +122,7 @@ func (o *checkPushOptions) verifyPull(ctx context.Context, path string, want dig
 		return errLoginRequired
 	case resp.StatusCode != http.StatusOK:
 		reason, _ := io.ReadAll(io.LimitReader(resp.Body, 500))
-		return fmt.Errorf("%s: %s", resp.Status, printable(strings.TrimSpace(string(reason))))
+		return fmt.Errorf("%s: %s", resp.Status, quoteIfUnprintable(strings.TrimSpace(string(reason))))
 	}
 	got, err := digest.FromReader(resp.Body)
 	if err == nil && got != want {

@@ -38,7 +38,7 @@ the right to create secrets.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			for _, arg := range args {
 				name, key, _ := strings.Cut(arg, "/")
-				isNew, err := createSecret(c.Context(), accountDir, name, key)
+				isNew, err := createRandomSecretIfAbsent(c.Context(), accountDir, name, key)
 				switch {
 				case err != nil:
 					return fmt.Errorf("create the secret %s: %w", name, err)
@@ -55,9 +55,10 @@ the right to create secrets.`,
 	return c
 }
 
-// createSecret does not look first, because the API server refuses a second secret of one name
-// atomically. So jobs may run twice or at the same time.
-func createSecret(ctx context.Context, accountDir, name, key string) (isNew bool, _ error) {
+// createRandomSecretIfAbsent creates a Kubernetes Secret with a random value under key, unless the Secret
+// exists. It needs no prior lookup, because the API server atomically refuses a duplicate name. Jobs may
+// therefore run twice or concurrently.
+func createRandomSecretIfAbsent(ctx context.Context, accountDir, name, key string) (isNew bool, _ error) {
 	cluster, err := kubeapi.InCluster(accountDir)
 	if err != nil {
 		return false, err
@@ -74,8 +75,8 @@ func createSecret(ctx context.Context, accountDir, name, key string) (isNew bool
 	return false, answer.Refusal()
 }
 
-// newRandomSecret returns a Kubernetes Secret. It has no label app.kubernetes.io/instance, by which
-// Argo CD would claim and prune it.
+// newRandomSecret returns a Kubernetes Secret with a random value under key. It omits the label
+// app.kubernetes.io/instance, because Argo CD would claim and prune a Secret with that label.
 func newRandomSecret(name, key string) map[string]any {
 	value := make([]byte, generatedSecretBytes)
 	rand.Read(value)

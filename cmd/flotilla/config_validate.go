@@ -59,7 +59,7 @@ user and against its sandbox. It starts no node and changes no file.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			var unit systemd.Unit
 			if len(args) == 1 && normalizeKeyword(filepath.Ext(args[0])) == ".env" {
-				unit = adoptServiceUnit(args[0])
+				unit = loadUnitAndSetItsEnv(args[0])
 				if err := loadEnvFile(args[0]); err != nil {
 					return usageError{err}
 				}

@@ -13,9 +13,10 @@ import (
 	"github.com/flotilla-registry/flotilla/node"
 )
 
-// adoptServiceUnit returns the installed systemd unit if it reads envFile, otherwise nil. It gives
-// this process the unit's variables, where it has none of its own.
-func adoptServiceUnit(envFile string) systemd.Unit {
+// loadUnitAndSetItsEnv returns the installed systemd unit if that unit reads envFile, and otherwise nil. It
+// also copies the unit's environment variables into this process, except for variables that already have a
+// value.
+func loadUnitAndSetItsEnv(envFile string) systemd.Unit {
 	unit := systemd.LoadUnit("flotilla.service")
 	if !unit.ReadsEnvironmentFile(envFile) {
 		return nil
@@ -29,8 +30,8 @@ func adoptServiceUnit(envFile string) systemd.Unit {
 	return unit
 }
 
-// checkFilesAsService is Config.CheckFiles from the view of the service: in its directory, in its
-// sandbox and, if root runs the command, as its user.
+// checkFilesAsService checks the files that cfg names as the systemd service would see them: from the unit's
+// working directory, against the unit's sandbox and, if root runs the command, as the unit's user.
 func checkFilesAsService(cfg node.Config, unit systemd.Unit) error {
 	_ = os.Chdir(unit.Value("WorkingDirectory")) // it may not exist before the first start
 	errs := []error{checkSandbox(cfg, unit)}

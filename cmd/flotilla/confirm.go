@@ -20,8 +20,8 @@ const dryRunNote = "no changes made: this was a dry run"
 // confirmation holds the flags --yes and --dry-run of a command that destroys something.
 type confirmation struct{ yes, dryRun bool }
 
-// addFlags adds both flags, and wraps c.RunE, which must be set. With --dry-run, RunE sees no --yes,
-// and its errNotConfirmed counts as success.
+// addFlags adds --yes and --dry-run to c, and wraps c.RunE, which must already be set. With --dry-run, the
+// wrapper turns --yes off, and treats errNotConfirmed from RunE as success.
 func (f *confirmation) addFlags(c *cobra.Command, yesUsage string) {
 	c.Flags().BoolVar(&f.yes, "yes", false, yesUsage)
 	c.Flags().BoolVar(&f.dryRun, "dry-run", false, "show what would change, and change nothing")
@@ -64,7 +64,7 @@ func confirmOnTerminal(c *cobra.Command) error {
 		return errNotConfirmed
 	}
 	fmt.Fprint(c.ErrOrStderr(), "Proceed? [y/N] ")
-	stdin := readUntilCancelled(c.Context(), io.LimitReader(c.InOrStdin(), 100))
+	stdin := newCancelableReader(c.Context(), io.LimitReader(c.InOrStdin(), 100))
 	defer stdin.Close()
 	line, _ := bufio.NewReader(stdin).ReadString('\n')
 	if answer := strings.ToLower(strings.TrimSpace(line)); answer != "y" && answer != "yes" {

@@ -112,12 +112,13 @@ func loadDocument(c *cobra.Command, file string) ([]byte, error) {
 	return settings.LoadFile(file)
 }
 
-// reportApplied prints the changes of a document, and ends as finishChange does.
+// reportApplied prints the changes and warnings that result from applying a configuration document, and
+// returns an error unless every live node has applied the changes.
 func reportApplied(c *cobra.Command, asJSON bool, done admin.Applied, isDryRun bool) error {
 	if err := printResult(c, asJSON, done, printApplied); err != nil {
 		return err
 	}
-	err := finishChange(c, done.Warnings, done.Everywhere)
+	err := warnAndCheckPropagation(c, done.Warnings, done.Everywhere)
 	if isDryRun {
 		fmt.Fprintln(c.ErrOrStderr(), dryRunNote)
 	}
@@ -129,9 +130,10 @@ func printApplied(out io.Writer, done admin.Applied) error {
 	return err
 }
 
-// guardAgainstOldNodes refuses a document that a node of an earlier release would misread. Such a node
-// knows only the access policy and the upstreams, and clears the policy if a document omits it. A load
-// balancer may send the next request to another node, so such a node must also refuse the result.
+// guardAgainstOldNodes returns the document to send, or an error if the node runs an earlier release that
+// would misread it. An old node knows only the access policy and the upstreams, and clears the policy if a
+// document omits it. A load balancer may send the next request to another node, so such a document also gets
+// a schema field, which makes old nodes refuse it.
 func guardAgainstOldNodes(ctx context.Context, to *client.Client, document []byte) ([]byte, error) {
 	src, err := settings.Parse(document)
 	if err != nil {

@@ -40,7 +40,8 @@ type siteProfileFlags struct {
 	every                          dayDuration
 }
 
-// addFlags adds the flags. labelFlag names the one that sets labels.
+// addFlags adds the flags for a site's labels, rights and limits to c. labelFlag is the name of the flag that
+// sets labels.
 func (f *siteProfileFlags) addFlags(c *cobra.Command, labelFlag string) {
 	c.Flags().StringSliceVar(&f.labels, labelFlag, nil, "label to set, such as ring=1; may be repeated")
 	c.Flags().StringSliceVar(&f.allow, "allow", nil, "pattern of the repositories that a site may pull, such as 'pos/**'; may be repeated")
@@ -52,8 +53,8 @@ func (f *siteProfileFlags) addFlags(c *cobra.Command, labelFlag string) {
 	c.Flags().Var(&f.every, "every", "poll at this interval, such as 1h, instead of waiting for changes; 0 waits")
 }
 
-// edit returns the changes that the given flags ask for.
-func (f *siteProfileFlags) edit(c *cobra.Command) (edit admin.SiteEdit, err error) {
+// toSiteEdit converts the flags that were set on c to the changes for a site.
+func (f *siteProfileFlags) toSiteEdit(c *cobra.Command) (edit admin.SiteEdit, err error) {
 	edit = admin.SiteEdit{SetLabels: f.labels, Allow: f.allow}
 	if c.Flags().Changed("allow") && len(f.allow) == 0 {
 		return edit, usageError{errors.New("--allow needs a pattern; flotilla edge remove takes all rights from a site")}
@@ -75,7 +76,8 @@ func (f *siteProfileFlags) edit(c *cobra.Command) (edit admin.SiteEdit, err erro
 	return edit, err
 }
 
-// parseSizeFlag returns nil if the flag was not given.
+// parseSizeFlag parses text, the value of the named flag, as a size in bytes. It returns nil if the flag was
+// not given.
 func parseSizeFlag(c *cobra.Command, flag, text string) (*int64, error) {
 	if !c.Flags().Changed(flag) {
 		return nil, nil
@@ -98,7 +100,7 @@ func printToken(c *cobra.Command, asJSON bool, token admin.EnrolmentToken) error
 	if err != nil {
 		return err
 	}
-	return finishChange(c, token.Warnings, token.Everywhere)
+	return warnAndCheckPropagation(c, token.Warnings, token.Everywhere)
 }
 
 // enrolmentRequest holds what the commands that print an enrolment token have in common.
@@ -108,7 +110,8 @@ type enrolmentRequest struct {
 	validFor time.Duration
 }
 
-// enrolmentCommand completes c, whose one argument is a name, as a command that prints an enrolment token.
+// enrolmentCommand adds flags and a RunE to c, and returns c. The command takes a name as its only argument,
+// requests an enrolment token with send, and prints the token.
 func enrolmentCommand(c *cobra.Command, send func(context.Context, *client.Client, enrolmentRequest) (admin.EnrolmentToken, error)) *cobra.Command {
 	var r remote
 	var asJSON bool
@@ -118,7 +121,7 @@ func enrolmentCommand(c *cobra.Command, send func(context.Context, *client.Clien
 		if validFor <= 0 {
 			return usageError{errors.New("--expires must be above 0: every token expires, after 3650d at most")}
 		}
-		edit, err := profile.edit(c)
+		edit, err := profile.toSiteEdit(c)
 		if err != nil {
 			return err
 		}
@@ -170,7 +173,7 @@ func edgeTokenCommand() *cobra.Command {
 			done, err := mesh.RemoveSiteToken(ctx, name)
 			return change{Everywhere: done.Everywhere, Warnings: done.Warnings}, err
 		},
-	}.complete(&cobra.Command{Use: "remove NAME", Short: "Remove a token; the sites that it has enrolled stay", Args: oneName("name of the token")})
+	}.buildCommand(&cobra.Command{Use: "remove NAME", Short: "Remove a token; the sites that it has enrolled stay", Args: oneNameArgument("name of the token")})
 	c.AddCommand(edgeTokenAddCommand(), listCommand("List the tokens", (*client.Client).SiteTokens, printSiteTokens), remove)
 	return c
 }
@@ -196,8 +199,9 @@ func edgeTokenAddCommand() *cobra.Command {
 	})
 }
 
-// oneName accepts one name of a site or a token. Other edge commands take patterns, so a pattern gets its own message.
-func oneName(what string) cobra.PositionalArgs {
+// oneNameArgument requires exactly one positional argument, which must be a valid name of a site or token.
+// The error message says that patterns are not allowed, because other edge commands accept them.
+func oneNameArgument(what string) cobra.PositionalArgs {
 	return cobra.MatchAll(oneArgument(what), func(_ *cobra.Command, args []string) error {
 		if sitelist.CheckName(args[0]) != nil {
 			return usageError{fmt.Errorf("%q is not a valid %s; this command takes no pattern", args[0], what)}
@@ -215,7 +219,8 @@ func printSiteTokens(out io.Writer, list admin.SiteTokenList) error {
 	return w.Flush()
 }
 
-// siteChangeCommand builds a command whose argument is a pattern of sites. It prints verb and their number.
+// siteChangeCommand builds a command that calls send with its argument, a pattern of site names. The command
+// then prints verb and the number of affected sites, such as "resumed 3 sites".
 func siteChangeCommand(use, short, verb string, send func(*cobra.Command, *client.Client, string) (admin.SitesChanged, error)) *cobra.Command {
 	var r remote
 	var asJSON bool
@@ -234,7 +239,7 @@ func siteChangeCommand(use, short, verb string, send func(*cobra.Command, *clien
 			}); err != nil {
 				return err
 			}
-			return finishChange(c, done.Warnings, done.Everywhere)
+			return warnAndCheckPropagation(c, done.Warnings, done.Everywhere)
 		},
 	}
 	r.addFlags(c)
@@ -247,7 +252,7 @@ func edgeSetCommand() *cobra.Command {
 	var withLabels, removeLabels []string
 	c := siteChangeCommand("set PATTERN", "Change the labels, rights or limits of sites", "changed",
 		func(c *cobra.Command, mesh *client.Client, pattern string) (admin.SitesChanged, error) {
-			edit, err := profile.edit(c)
+			edit, err := profile.toSiteEdit(c)
 			if err != nil {
 				return admin.SitesChanged{}, err
 			}
@@ -283,12 +288,12 @@ func edgeRemoveCommand() *cobra.Command {
 			done, err := mesh.RemoveSite(ctx, name)
 			return change{Everywhere: done.Everywhere, Warnings: done.Warnings}, err
 		},
-	}.complete(&cobra.Command{
+	}.buildCommand(&cobra.Command{
 		Use:   "remove NAME",
 		Short: "Remove a site, and revoke its credential",
 		Long: `Remove a site, and revoke its credential. Its waiting request and its downloads end at
 once. The site keeps serving the images that it has.`,
-		Args: oneName("name of the site"),
+		Args: oneNameArgument("name of the site"),
 	})
 }
 

@@ -93,7 +93,8 @@ func printSilentMembers(out io.Writer, names []string) {
 	}
 }
 
-// formatSiteMissing says what a site lacks. That is unknown until it has reported on its current list.
+// formatSiteMissing formats how many tags and bytes a site still lacks. The result is "unknown" until the
+// site has reported on its current list.
 func formatSiteMissing(s admin.Site) string {
 	switch {
 	case s.Complete || s.State == admin.SiteEmpty:
@@ -124,7 +125,7 @@ func edgeShowCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "show NAME",
 		Short: "Show a site's state, settings, pins and list",
-		Args:  oneName("name of the site"),
+		Args:  oneNameArgument("name of the site"),
 		RunE: func(c *cobra.Command, args []string) error {
 			site, err := r.client().Site(c.Context(), args[0])
 			if err != nil {

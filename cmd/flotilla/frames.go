@@ -13,8 +13,8 @@ import (
 // fetcher is a method of the client that takes no arguments.
 type fetcher[T any] func(*client.Client, context.Context) (T, error)
 
-// reportCommand completes c as a command that prints the result of fetch. It then fails if check, which
-// may be nil, finds something that needs an operator.
+// reportCommand turns c into a command that prints the result of fetch. After printing, the command fails if
+// the optional check finds a problem that needs an operator.
 func reportCommand[T any](c *cobra.Command, fetch fetcher[T], printText func(io.Writer, T) error, check func(T) error) *cobra.Command {
 	var r remote
 	var asJSON bool
@@ -52,8 +52,9 @@ type remover[T changeResponse] struct {
 	report func(c *cobra.Command, asJSON bool, done T, name string) error
 }
 
-// complete makes c the remove command. It never asks for confirmation, because released scripts give none.
-func (m remover[T]) complete(c *cobra.Command) *cobra.Command {
+// buildCommand adds the flags and the behaviour of a remove command to c. The command never asks for
+// confirmation, because scripts written for earlier releases give none.
+func (m remover[T]) buildCommand(c *cobra.Command) *cobra.Command {
 	var r remote
 	var confirm confirmation
 	var asJSON bool

@@ -67,7 +67,8 @@ Without --yes, --deleted and --keep-untagged only show what would change.`,
 	return c
 }
 
-// collectGarbage starts a round of garbage collection, and prints what it deletes now and later.
+// collectGarbage starts a round of garbage collection, and prints what is deleted now and what will be
+// deleted later.
 func (r *remote) collectGarbage(c *cobra.Command, asJSON bool) error {
 	g, listErr := r.client().Garbage(c.Context(), client.NoLimit) // list first: afterwards the entries are gone
 	if err := r.client().CollectGarbage(c.Context()); err != nil {

@@ -64,9 +64,10 @@ func (r *remote) trimRegistryName(ctx context.Context, name string) string {
 	return name
 }
 
-// resolveUpstreamPort returns the mesh's spelling of a name that begins with the host and port of an
-// upstream, which would otherwise be taken for the mesh's own. It returns other names unchanged.
-func (r *remote) resolveUpstreamPort(ctx context.Context, name string) string {
+// escapeUpstreamPort rewrites HOST:PORT/REPO as HOST_PORT/REPO, the mesh's name for the repository, if
+// HOST:PORT is an upstream. The prefix would otherwise be mistaken for the mesh's own address. Other names
+// are returned unchanged.
+func (r *remote) escapeUpstreamPort(ctx context.Context, name string) string {
 	host, rest, found := strings.Cut(name, "/")
 	if !found || !strings.Contains(host, ":") {
 		return name
@@ -80,8 +81,8 @@ func (r *remote) resolveUpstreamPort(ctx context.Context, name string) string {
 	return name
 }
 
-// isUpstreamName reports whether repo is below the host of an upstream, or the mesh has the wildcard
-// upstream. It serves hints only, so it ignores errors.
+// isUpstreamName reports whether repo starts with the host of an upstream, or the mesh has the wildcard
+// upstream. It ignores errors, because the result is used only for hints.
 func (r *remote) isUpstreamName(ctx context.Context, repo string) bool {
 	list, _ := r.client().Registries(ctx)
 	return slices.ContainsFunc(list.Upstreams, func(u admin.Registry) bool {

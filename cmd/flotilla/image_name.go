@@ -68,7 +68,8 @@ func (i imageName) matchesTag(t admin.TagInfo) bool {
 	return t.Tag == i.ref.Tag || i.matchesDigest(t.Digest)
 }
 
-// parseImageArg works like parseImageName, but also accepts the short digests that tables print.
+// parseImageArg parses an image reference, with or without this registry's host. Unlike parseImageName, it
+// accepts the short digests that tables print.
 func (r *remote) parseImageArg(text string) (imageName, error) {
 	named, sum, pinned := strings.Cut(text, "@")
 	i, err := r.parseImageName(named)
@@ -78,8 +79,8 @@ func (r *remote) parseImageArg(text string) (imageName, error) {
 	return i.withDigest(sum)
 }
 
-// parseImageToChange works like parseImageArg, and also verifies the host, so that a command never
-// changes an image in the wrong registry.
+// parseImageToChange parses an image argument and verifies that its host belongs to the server's mesh, so
+// that a command never changes an image in the wrong registry.
 func (r *remote) parseImageToChange(ctx context.Context, text string) (imageName, error) {
 	text = r.trimRegistryName(ctx, text)
 	i, err := r.parseImageArg(text)
@@ -148,10 +149,9 @@ func cutTag(name string) (repo, tag string, found bool) {
 	return name[:colon], name[colon+1:], true
 }
 
-// trimRegistryHost removes the registry host, which docker needs, from an image name. A first
-// component with a port is always a host. Any other one is a host only if it is localhost or the
-// host of --server, because repositories may be named like hosts. Commands that change something
-// also call checkImageHost.
+// trimRegistryHost removes the registry host, which docker needs, from an image name. A first component with
+// a port is always a host. Without a port, only localhost and the host of --server count as hosts, because
+// repositories may be named like hosts. Commands that change something also call checkImageHost.
 func (r *remote) trimRegistryHost(name string) string {
 	host, rest, found := strings.Cut(name, "/")
 	if !found {

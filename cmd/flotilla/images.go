@@ -94,7 +94,8 @@ func formatLocalTime(t time.Time) string {
 	return t.Local().Format("2006-01-02 15:04")
 }
 
-// formatImageSize returns "-" if the size is unknown because the manifest is too large.
+// formatImageSize formats the size of a tag's image. It returns "-" if the size is unknown because the
+// manifest is too large.
 func formatImageSize(t admin.TagInfo) string {
 	if t.Size == 0 {
 		return "-"
@@ -123,8 +124,8 @@ func printImages(out io.Writer, list admin.ImageList) error {
 
 func formatPlatforms(t admin.TagInfo) string { return cmp.Or(strings.Join(t.Platforms, ","), "-") }
 
-// formatKindAndSignature returns the cells for KIND and SIGNATURE. A signature is only called attached,
-// because nobody has verified it.
+// formatKindAndSignature returns the table cells for KIND and SIGNATURE. The second cell says only
+// "attached", because the signature has not been verified.
 func formatKindAndSignature(t admin.TagInfo) string {
 	if t.Signed {
 		return cmp.Or(t.Kind, "-") + "\tattached"
@@ -424,7 +425,8 @@ func (r *remote) tagSeveralImages(c *cobra.Command, images []string, tag string,
 	})
 }
 
-// parseNewTag parses the second argument of `flotilla tag`: NAME:TAG, or a TAG in the repository source.
+// parseNewTag parses the second argument of `flotilla tag`, which is NAME:TAG or a bare TAG. For a bare TAG,
+// it returns source as the repository.
 func (r *remote) parseNewTag(ctx context.Context, source, text string) (repo, tag string, err error) {
 	if !strings.ContainsAny(text, ":/") {
 		return source, text, nil

@@ -73,8 +73,9 @@ from another node within two seconds, a warning says so and the rest is shown.`,
 	return c
 }
 
-// findFile returns the file of details whose digest starts with prefix, and the manifest that has it.
-func findFile(details admin.ImageDetails, prefix string) (manifest, file digest.Digest, err error) {
+// findFileByDigestPrefix returns the file or attachment in details whose digest starts with prefix, and the
+// manifest that it belongs to.
+func findFileByDigestPrefix(details admin.ImageDetails, prefix string) (manifest, file digest.Digest, err error) {
 	wanted, found := imageName{}, map[digest.Digest]bool{}
 	wanted.ref.Digest = digest.Digest(prefix)
 	consider := func(parent, d digest.Digest) {
@@ -100,10 +101,10 @@ func findFile(details admin.ImageDetails, prefix string) (manifest, file digest.
 	return "", "", usageError{fmt.Errorf("several digests begin with %s; give more digits", prefix)}
 }
 
-// downloadFile writes a file of the image to out, and verifies its digest. A terminal gets control
-// characters as escape sequences.
+// downloadFile writes a file of the image to out, and verifies the file's digest. If out is a terminal,
+// control characters are escaped.
 func (r *remote) downloadFile(ctx context.Context, out io.Writer, details admin.ImageDetails, prefix string) error {
-	manifest, file, err := findFile(details, prefix)
+	manifest, file, err := findFileByDigestPrefix(details, prefix)
 	if err != nil {
 		return err
 	}

@@ -23,7 +23,7 @@ func (t escapedTable) addRow(cells ...string) {
 	fmt.Fprintln(t, strings.Join(cells, "\t"))
 }
 
-// addField writes a row for each value that is not empty, and the name in the first.
+// addField writes one row for each non-empty value. Only the first row shows the field's name.
 func (t escapedTable) addField(name string, values ...string) {
 	for _, value := range values {
 		if value != "" {

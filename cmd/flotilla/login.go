@@ -84,9 +84,10 @@ func serverOrigin(server string) string {
 	return u.Scheme + "://" + strings.ToLower(u.Host)
 }
 
-// applySavedLogin selects the saved server, unless a flag or variable names another, and the saved
-// account for it. It does nothing on a machine that has the mesh's secret: a script there must not
-// reach another mesh, or lose permissions, because its user has logged in somewhere.
+// applySavedLogin switches to the saved server, unless a flag or environment variable names a server, and
+// uses the account saved for the chosen server. Saved logins are ignored on a machine that has the mesh's
+// secret: a script there must not reach another mesh, or lose permissions, just because its user has logged
+// in somewhere.
 func (r *remote) applySavedLogin(isFlagSet func(flag string) bool) error {
 	all, err := readLogins()
 	if r.hasSecret = isFlagSet("secret-file") || isReadable(r.secretFile); r.hasSecret {
@@ -120,8 +121,8 @@ func isReadable(file string) bool {
 	return true
 }
 
-// serverWithDefaultTLS adds https:// to a server that has no scheme, as docker login does, unless a
-// password may be sent to it over plain HTTP.
+// serverWithDefaultTLS returns r.server with https:// added if it has no scheme, as docker login does. The
+// address stays unchanged if sending a password there over plain HTTP is allowed.
 func (r *remote) serverWithDefaultTLS() string {
 	u, err := url.Parse(withScheme(r.server))
 	if err != nil || strings.Contains(r.server, "://") || r.checkPasswordTransport(u) == nil {

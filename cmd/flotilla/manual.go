@@ -125,8 +125,8 @@ func formatRoffText(text string) string {
 	return out.String()
 }
 
-// escapeRoff escapes backslashes, a leading control character, and hyphens, which could otherwise
-// not be pasted into a shell.
+// escapeRoff escapes backslashes, hyphens and a leading control character for roff. Unescaped hyphens would
+// be rendered in a form that cannot be pasted into a shell.
 func escapeRoff(text string) string {
 	text = strings.NewReplacer(`\`, `\e`, "-", `\-`, "\n", " ").Replace(text)
 	if strings.HasPrefix(text, ".") || strings.HasPrefix(text, "'") {

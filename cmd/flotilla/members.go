@@ -56,7 +56,7 @@ it, the drain continues; run the command again to see the progress.`,
 					return printResult(c, asJSON, memberResult{member.Name, "left"}, printNothing)
 				}
 			}
-			return confirmChange(c, asJSON, memberResult{member.Name, state}, member.Name+text)
+			return printChangeResult(c, asJSON, memberResult{member.Name, state}, member.Name+text)
 		},
 	}
 	r.addFlags(c)

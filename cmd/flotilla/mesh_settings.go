@@ -97,7 +97,7 @@ keep-untagged DURATION|forever
 			} else if s, err = r.client().Status(c.Context()); err != nil {
 				return fmt.Errorf("%s was set, but the status could not be read: %w", name, err)
 			}
-			warnOfChangedSetting(c.ErrOrStderr(), name, s)
+			warnIfSettingIsLimited(c.ErrOrStderr(), name, s)
 			return printResult(c, asJSON, s.Cluster, func(out io.Writer, s admin.ClusterStatus) error {
 				_, err := fmt.Fprintln(out, describeChangedSetting(name, s))
 				return err
@@ -128,8 +128,9 @@ func (r *remote) setMeshSetting(c *cobra.Command, name, value string, confirm co
 	return r.client().SetMainZone(c.Context(), value)
 }
 
-// warnOfChangedSetting says where the members of the mesh limit the effect of the setting.
-func warnOfChangedSetting(out io.Writer, name string, s admin.Status) {
+// warnIfSettingIsLimited prints a warning if the mesh's current members keep the named setting from taking
+// full effect.
+func warnIfSettingIsLimited(out io.Writer, name string, s admin.Status) {
 	main := s.Cluster.MainZone
 	needed := slices.DeleteFunc(slices.Clone(s.Votes.NeededZones), func(zone string) bool { return zone == main })
 	switch n := countOwningMembers(s); {

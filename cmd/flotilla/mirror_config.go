@@ -159,8 +159,8 @@ func printChangedFiles(out io.Writer, files []runtimeconfig.Change) error {
 	return nil
 }
 
-// buildSetup collects the registries, nodes and CA from the flags, and asks the mesh for what they
-// omit.
+// buildSetup collects the registries, nodes and CA from the flags, and asks the mesh for whatever the flags
+// leave out.
 func (m *mirrorConfig) buildSetup(c *cobra.Command, runtime runtimeconfig.Runtime) (s runtimeconfig.Setup, err error) {
 	s.Only, s.Referrers = m.only, m.referrers
 	if err := m.addLogin(c, &s); err != nil {
@@ -180,7 +180,7 @@ func (m *mirrorConfig) buildSetup(c *cobra.Command, runtime runtimeconfig.Runtim
 		if s.CAFile, err = filepath.Abs(m.ca); err != nil {
 			return s, err
 		}
-		if s.CAPEM, err = readPlainCAFile(m.ca); err != nil {
+		if s.CAPEM, err = readRuntimeCompatibleCAFile(m.ca); err != nil {
 			return s, usageError{fmt.Errorf("--ca: %w", err)}
 		}
 	}
@@ -210,8 +210,8 @@ func (m *mirrorConfig) addLogin(c *cobra.Command, s *runtimeconfig.Setup) (err e
 	return err
 }
 
-// addRegistries sets the registries to mirror, and those of them that the mesh has taken over. With
-// --registry and --node it asks the mesh only if --server names one.
+// addRegistries sets the registries to mirror, and marks the registries that the mesh has taken over. If both
+// --registry and --node are given, it contacts the mesh only if --server is given too.
 func (m *mirrorConfig) addRegistries(c *cobra.Command, s *runtimeconfig.Setup) error {
 	s.Registries, s.TakenOver = slices.Concat(m.registries, m.takenOver), slices.Clone(m.takenOver)
 	if slices.Contains(m.takenOver, "*") {
@@ -254,7 +254,8 @@ func (m *mirrorConfig) addRegistries(c *cobra.Command, s *runtimeconfig.Setup) e
 	return nil
 }
 
-// addRegistryName adds the mesh's own name, if it has one and --registry does not leave it out.
+// addRegistryName adds the mesh's own registry name, if any, to the setup, unless --registry excludes that
+// name.
 func (m *mirrorConfig) addRegistryName(ctx context.Context, s *runtimeconfig.Setup) {
 	ours, _ := m.identify(ctx) // the request for the upstreams has reported a server that fails
 	if name := ours.RegistryName; name != "" && (len(m.registries) == 0 || slices.Contains(m.registries, name) || slices.Contains(m.registries, "*")) {
@@ -262,9 +263,9 @@ func (m *mirrorConfig) addRegistryName(ctx context.Context, s *runtimeconfig.Set
 	}
 }
 
-// readPlainCAFile returns the certificates of a PEM file, and fails if runtimes could not parse the
-// file as it is. Most runtimes get the file's path and not a copy.
-func readPlainCAFile(file string) (string, error) {
+// readRuntimeCompatibleCAFile returns the certificates in a PEM file. It fails if container runtimes could
+// not parse the unmodified file, because most of them are given the file's path instead of a copy.
+func readRuntimeCompatibleCAFile(file string) (string, error) {
 	raw, err := os.ReadFile(file)
 	if err != nil {
 		return "", err

@@ -119,7 +119,7 @@ func TestNodesMatchTheirCertificates(t *testing.T) {
 		{[]string{other}, "127.0.0.1", covered, ""},
 	} {
 		s := admin.Status{Members: []admin.MemberStatus{{ID: "2", Name: row.member, Address: "localhost:5001"}}}
-		got, warnings := matchCertificates(t.Context(), nodeURLs(t, row.nodes...), s)
+		got, warnings := useCertificateHostNames(t.Context(), nodeURLs(t, row.nodes...), s)
 		if fmt.Sprint(got) != "["+row.want+"]" || !strings.Contains(fmt.Sprint(warnings), row.warning) || (len(warnings) == 0) != (row.warning == "") {
 			t.Errorf("%+v: %v, %q", row, got, warnings)
 		}

@@ -57,7 +57,7 @@ func (m *mirrorConfig) findNodes(c *cobra.Command, forOtherMachine bool) (nodes 
 	nodes = selectMirrorNodes(server, status, forOtherMachine)
 	if server.Scheme == "https" {
 		var warnings []string
-		nodes, warnings = matchCertificates(c.Context(), nodes, status)
+		nodes, warnings = useCertificateHostNames(c.Context(), nodes, status)
 		printWarnings(c, warnings)
 	}
 	if len(nodes) > 1 {
@@ -66,8 +66,8 @@ func (m *mirrorConfig) findNodes(c *cobra.Command, forOtherMachine bool) (nodes 
 	return nodes, nil
 }
 
-// isAddressOfMember reports whether host leads directly to a member's machine. Otherwise it is a
-// proxy, a Kubernetes Service or a forwarded port, and says nothing of how clients reach the members.
+// isAddressOfMember reports whether host leads directly to a member's machine. Any other host is a proxy, a
+// Kubernetes Service or a forwarded port, which reveals nothing about how clients reach the members.
 func isAddressOfMember(ctx context.Context, host string, members []admin.MemberStatus) bool {
 	ctx, cancel := context.WithTimeout(ctx, addressLookupTimeout)
 	defer cancel()
@@ -95,9 +95,9 @@ func portOrDefault(u *url.URL) string {
 	return cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme])
 }
 
-// nodeURL returns the URL of a node's public port. It adds no default port, because clients find a
-// login by the exact host. The exception is a name without a dot, which podman would take for a
-// repository at Docker Hub.
+// nodeURL returns the URL of a node's public port. It normally adds no default port, because clients look up
+// a login by the exact host. A host name without a dot does get the default port, because podman would
+// otherwise mistake it for a Docker Hub repository.
 func nodeURL(scheme, host, port string) *url.URL {
 	u := &url.URL{Scheme: scheme}
 	if port == "" && !strings.ContainsAny(host, ".:") && host != "localhost" {
@@ -123,9 +123,9 @@ func parseNodeURL(text string) (*url.URL, error) {
 	return nodeURL(u.Scheme, u.Hostname(), u.Port()), nil
 }
 
-// selectMirrorNodes returns server and up to two other nodes, preferring its zone. It takes the
-// nodes whose names follow the server's, so that clients of different nodes choose different ones.
-// If forOtherMachine is set, a loopback address of the server is replaced by its member address.
+// selectMirrorNodes returns server and up to two other nodes, preferring the server's zone. It picks the
+// nodes whose names sort after the server's, so that clients of different servers pick different nodes. If
+// forOtherMachine is set, a loopback address of the server is replaced by the server's member address.
 func selectMirrorNodes(server *url.URL, s admin.Status, forOtherMachine bool) []*url.URL {
 	near := []*url.URL{server}
 	memberURL := func(m admin.MemberStatus) (*url.URL, bool) {
@@ -163,10 +163,11 @@ func selectMirrorNodes(server *url.URL, s admin.Status, forOtherMachine bool) []
 	return near
 }
 
-// matchCertificates returns the nodes under names that their certificates cover. Members are known by
-// their peer address, whereas certificates are often for host names. A node without such a name is
-// left out, unless it is the first, and one that cannot be reached from here stays as it is.
-func matchCertificates(ctx context.Context, nodes []*url.URL, s admin.Status) (usable []*url.URL, warnings []string) {
+// useCertificateHostNames rewrites the nodes' URLs to use host names that their certificates cover. Members
+// are known by their peer addresses, whereas certificates are often issued for host names. A node for which
+// no covered name is found is dropped, unless it is the first node. A node that is unreachable from here
+// keeps its URL.
+func useCertificateHostNames(ctx context.Context, nodes []*url.URL, s admin.Status) (usable []*url.URL, warnings []string) {
 	_, domain, _ := strings.Cut(nodes[0].Hostname(), ".")
 	for i, node := range nodes {
 		certificate := fetchCertificate(ctx, node)

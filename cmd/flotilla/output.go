@@ -27,8 +27,8 @@ func printResult[T any](c *cobra.Command, asJSON bool, result T, printText func(
 	return printText(c.OutOrStdout(), result)
 }
 
-// printMatches is printResult for a list that an argument has filtered. If noMatch is not nil, the command
-// fails with it. A script then still gets the empty list as JSON.
+// printMatches prints a filtered list as JSON or with printText. If noMatch is not nil, it prints no text and
+// returns noMatch. With asJSON, the empty list is still printed for scripts.
 func printMatches[T any](c *cobra.Command, asJSON bool, list T, printText func(io.Writer, T) error, noMatch error) error {
 	if noMatch != nil {
 		printText = printNothing
@@ -36,9 +36,9 @@ func printMatches[T any](c *cobra.Command, asJSON bool, list T, printText func(i
 	return cmp.Or(printResult(c, asJSON, list, printText), noMatch)
 }
 
-// confirmChange prints result as JSON, or else the text. That goes to standard error, because scripts may
-// rely on these commands leaving standard output empty.
-func confirmChange[T any](c *cobra.Command, asJSON bool, result T, text string) error {
+// printChangeResult prints result as JSON if asJSON is set, and otherwise prints text. The text goes to
+// standard error, because scripts may rely on these commands leaving standard output empty.
+func printChangeResult[T any](c *cobra.Command, asJSON bool, result T, text string) error {
 	if !asJSON {
 		fmt.Fprintln(c.ErrOrStderr(), text)
 	}
@@ -53,17 +53,18 @@ type change = struct {
 
 type changeResponse interface{ ~change }
 
-// reportChange confirms the change of a setting with text, and ends as finishChange does.
+// reportChange prints the outcome and the warnings of a changed setting. It returns an error unless every
+// live node has applied the change.
 func reportChange[T changeResponse](c *cobra.Command, asJSON bool, done T, text string) error {
-	if err := confirmChange(c, asJSON, done, text); err != nil {
+	if err := printChangeResult(c, asJSON, done, text); err != nil {
 		return err
 	}
-	return finishChange(c, change(done).Warnings, change(done).Everywhere)
+	return warnAndCheckPropagation(c, change(done).Warnings, change(done).Everywhere)
 }
 
-// finishChange prints the warnings of a committed change. It returns an error unless every live node
+// warnAndCheckPropagation prints the warnings of a committed change. It returns an error unless every live node
 // has applied the change.
-func finishChange(c *cobra.Command, warnings []string, everywhere bool) error {
+func warnAndCheckPropagation(c *cobra.Command, warnings []string, everywhere bool) error {
 	if printWarnings(c, warnings); !everywhere {
 		return errors.New("done, but not yet applied on every node")
 	}

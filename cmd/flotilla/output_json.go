@@ -14,12 +14,12 @@ import (
 	"unicode/utf16"
 )
 
-// printJSON prints v on one line, with the standard fields added. Unlike encoding/json, it also escapes
-// the control characters above ASCII, which terminals interpret too.
+// printJSON prints v on one line, with standard aliases added for its fields. Unlike encoding/json, it also
+// escapes non-ASCII control characters, which terminals interpret too.
 func printJSON(out io.Writer, v any) error {
 	encoded, err := json.Marshal(v)
 	if err == nil {
-		encoded, err = jsonFieldTypes{}.addStandardFields(encoded, reflect.TypeOf(v))
+		encoded, err = jsonFieldTypes{}.appendStandardAliases(encoded, reflect.TypeOf(v))
 	}
 	if err != nil {
 		return err
@@ -38,9 +38,10 @@ func printJSON(out io.Writer, v any) error {
 	return err
 }
 
-// standardField returns the field that accompanies one of the admin API whose name or unit differs from
-// what the commands use elsewhere. The name is "" if there is none.
-func standardField(name string, t reflect.Type, value []byte) (string, []byte) {
+// standardAlias returns the name and value of the alias to print next to an admin API field whose name or
+// unit differs from the commands' convention, such as "repository" for "repo". The name is "" if the field
+// needs no alias.
+func standardAlias(name string, t reflect.Type, value []byte) (string, []byte) {
 	if t == reflect.TypeFor[time.Duration]() || t == reflect.TypeFor[*time.Duration]() {
 		if nanoseconds, err := strconv.ParseInt(string(value), 10, 64); err == nil {
 			return name + "Seconds", strconv.AppendFloat(nil, float64(nanoseconds)/1e9, 'f', -1, 64)
@@ -75,15 +76,16 @@ func (cache jsonFieldTypes) fieldsOf(t reflect.Type) map[string]reflect.Type {
 	return cache[t]
 }
 
-// addStandardFields returns the JSON of a t with the standard fields at the end of each object. It works
-// on the encoded form, so that the other fields keep their order, and also serves the responses of
-// earlier releases. The keys of maps, such as an image's labels, are data and get no standard field.
-func (cache jsonFieldTypes) addStandardFields(encoded []byte, t reflect.Type) ([]byte, error) {
+// appendStandardAliases takes the JSON encoding of a value of type t, and appends to each object the aliases
+// of its fields, such as "repository" for "repo". It edits the encoded form, so the original fields keep
+// their order. It also works for the responses of earlier releases. Map keys, such as an image's labels, are
+// data and get no alias.
+func (cache jsonFieldTypes) appendStandardAliases(encoded []byte, t reflect.Type) ([]byte, error) {
 	if t == nil || t.Kind() == reflect.Interface || encoded[0] != '{' && encoded[0] != '[' {
 		return encoded, nil
 	}
 	if t.Kind() == reflect.Pointer {
-		return cache.addStandardFields(encoded, t.Elem())
+		return cache.appendStandardAliases(encoded, t.Elem())
 	}
 	dec := json.NewDecoder(bytes.NewReader(encoded))
 	if _, err := dec.Token(); err != nil {
@@ -99,13 +101,13 @@ func (cache jsonFieldTypes) addStandardFields(encoded []byte, t reflect.Type) ([
 		if t.Kind() == reflect.Struct {
 			fields := cache.fieldsOf(t)
 			valueType = fields[name]
-			if standard, converted := standardField(name, valueType, value); standard != "" && fields[standard] == nil {
+			if standard, converted := standardAlias(name, valueType, value); standard != "" && fields[standard] == nil {
 				added = append(added, encodeMember(standard, converted))
 			}
 		} else {
 			valueType = t.Elem()
 		}
-		if value, err = cache.addStandardFields(value, valueType); err != nil {
+		if value, err = cache.appendStandardAliases(value, valueType); err != nil {
 			return nil, err
 		}
 		if encoded[0] == '{' {

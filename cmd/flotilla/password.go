@@ -70,7 +70,7 @@ func (r *remote) findOwnCredentials() (account, password string) {
 	return "", ""
 }
 
-// updateSavedPassword replaces the password of a server's saved login, if that is for this account.
+// updateSavedPassword replaces the password in the saved login for server, if the login belongs to account.
 func updateSavedPassword(server, account, password string) error {
 	all, err := readLogins()
 	login := all.Logins[server]

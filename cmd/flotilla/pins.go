@@ -57,8 +57,9 @@ func (f *pinFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&f.pin.Tag, "tag", "", "pattern of tags; * matches any characters; pins the images that currently have a matching tag (default: all images, with or without a tag)")
 }
 
-// resolve checks the flags, gives the repository its name in the mesh, and returns the pin's name.
-func (f *pinFlags) resolve(c *cobra.Command, r *remote, _ []string) (string, error) {
+// resolvePinName validates the flags, rewrites the pin's repository to the name that the mesh uses, and
+// returns the pin's name.
+func (f *pinFlags) resolvePinName(c *cobra.Command, r *remote, _ []string) (string, error) {
 	p := &f.pin
 	if err := checkPinTarget(c, *p, f.sites); err != nil {
 		return "", err
@@ -66,7 +67,7 @@ func (f *pinFlags) resolve(c *cobra.Command, r *remote, _ []string) (string, err
 	if strings.ContainsAny(p.Zone, "*?,") {
 		return "", usageError{fmt.Errorf("--zone %s: a pin is for one zone; add one for each", p.Zone)}
 	}
-	p.Repo = r.resolveUpstreamPort(c.Context(), r.trimRegistryName(c.Context(), p.Repo))
+	p.Repo = r.escapeUpstreamPort(c.Context(), r.trimRegistryName(c.Context(), p.Repo))
 	if err := r.checkImageHost(c.Context(), p.Repo); err != nil {
 		return "", err
 	}
@@ -94,7 +95,7 @@ func pinAddCommand() *cobra.Command {
 	var platforms []string
 	c := &cobra.Command{Use: "add" + pinUsage, Short: "Keep images in a zone or at edge sites", Args: noArguments}
 	c.RunE = func(c *cobra.Command, args []string) error {
-		name, err := f.resolve(c, &r, args)
+		name, err := f.resolvePinName(c, &r, args)
 		if err != nil {
 			return err
 		}
@@ -141,8 +142,8 @@ func addZonePin(ctx context.Context, mesh *client.Client, p admin.Pin, copies in
 	return done, checkPinOptionsStored(ctx, mesh, p)
 }
 
-// checkPinOptionsStored returns an error if the node has dropped the copies and platforms of a pin, as
-// one of an earlier release does.
+// checkPinOptionsStored returns an error if the node stored a pin without its copies and platforms, as nodes
+// of earlier releases do.
 func checkPinOptionsStored(ctx context.Context, mesh *client.Client, added admin.Pin) error {
 	list, err := mesh.Pins(ctx)
 	hasOptions := func(p admin.Pin) bool { return p.Zone == added.Zone && (p.Copies > 0 || p.Platform != "") }
@@ -158,7 +159,7 @@ func pinRemoveCommand() *cobra.Command {
 	f.addFlags(c)
 	return remover[admin.PinChange]{
 		noun: "pin",
-		name: f.resolve,
+		name: f.resolvePinName,
 		exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
 			all, err := fetchAllPins(mesh, ctx)
 			if f.isForSites() {
@@ -172,7 +173,7 @@ func pinRemoveCommand() *cobra.Command {
 			}
 			return mesh.RemovePin(ctx, f.pin)
 		},
-	}.complete(c)
+	}.buildCommand(c)
 }
 
 func printPins(out io.Writer, list admin.PinList) error {

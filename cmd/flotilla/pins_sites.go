@@ -43,8 +43,8 @@ type allPins struct {
 	SitePins []admin.SitePin `json:"sitePins,omitempty"`
 }
 
-// fetchAllPins returns the pins of zones and sites. It omits the latter if the node is of an earlier
-// release, or if a mesh without accounts shows only the former.
+// fetchAllPins returns the zone pins and the site pins. It omits the site pins if the node runs an earlier
+// release, or if a mesh without accounts refuses to show them.
 func fetchAllPins(mesh *client.Client, ctx context.Context) (all allPins, err error) {
 	if all.PinList, err = mesh.Pins(ctx); err != nil {
 		return all, err

@@ -78,7 +78,7 @@ func quotaRemoveCommand() *cobra.Command {
 		send: func(mesh *client.Client, ctx context.Context, name string) (admin.QuotaChange, error) {
 			return mesh.RemoveQuota(ctx, strings.Split(name, ","))
 		},
-	}.complete(&cobra.Command{Use: "remove PATTERN...", Short: "Remove the quota that has these patterns", Args: cobra.ArbitraryArgs})
+	}.buildCommand(&cobra.Command{Use: "remove PATTERN...", Short: "Remove the quota that has these patterns", Args: cobra.ArbitraryArgs})
 }
 
 // splitQuotaPatterns also accepts patterns that are joined by commas, as quota list prints them.

@@ -72,8 +72,8 @@ const (
 // container.
 func serviceDataDir() string { return cmp.Or(os.Getenv("FLOTILLA_DATA"), "/var/lib/flotilla") }
 
-// localOrServicePath returns local, unless only service exists. A path that is not accessible counts
-// as existing, so that the later error names it.
+// localOrServicePath returns the path service if it exists and the path local does not, and otherwise returns
+// local. An inaccessible path counts as existing, so that the later error names that path.
 func localOrServicePath(local, service string) string {
 	if _, err := os.Stat(local); !errors.Is(err, fs.ErrNotExist) {
 		return local
@@ -149,8 +149,8 @@ func (r *remote) httpClient() (*http.Client, error) {
 	}}, nil
 }
 
-// checkPasswordEncoding refuses a server URL that may contain a password with unescaped
-// characters, before any other error can show a part of it.
+// checkPasswordEncoding refuses a server URL that may contain a password with unescaped characters. It must
+// run before any other error can reveal a part of that password.
 func (r *remote) checkPasswordEncoding() error {
 	if err := client.CheckPasswordEncoding(withScheme(r.server)); err != nil {
 		return usageError{err}

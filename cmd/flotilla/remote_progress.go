@@ -7,8 +7,8 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
 )
 
-// newProgressPrinter returns a function that shows a node's progress reports on out, if that is a
-// terminal. The line is gone before the command prints its result.
+// newProgressPrinter returns a function that shows a node's progress reports on out, if out is a terminal.
+// The progress line is cleared before the command prints its result.
 func newProgressPrinter(out *os.File) func(client.Progress) {
 	bar := progress.On(out)
 	return func(p client.Progress) {

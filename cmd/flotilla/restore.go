@@ -85,14 +85,14 @@ func (o *restoreOptions) run(c *cobra.Command, name string) (err error) {
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	if err := o.confirmWhole(c, name, summary); err != nil {
+	if err := o.confirmFullRestore(c, name, summary); err != nil {
 		return err
 	}
 	return o.restoreWhole(c, f, info.Size())
 }
 
-// restoreStdin restores an archive that can be read only once. With --yes it is not checked in
-// advance: the node changes no metadata before it has verified all of it.
+// restoreStdin restores an archive from standard input, which can be read only once. With --yes the archive
+// is not checked in advance, because the node changes no metadata until it has verified all of it.
 func (o *restoreOptions) restoreStdin(c *cobra.Command) error {
 	const name = "standard input"
 	if term.IsTerminal(int(os.Stdin.Fd())) {
@@ -101,7 +101,7 @@ func (o *restoreOptions) restoreStdin(c *cobra.Command) error {
 	if !o.asJSON {
 		c.SetOut(c.ErrOrStderr())
 	}
-	stdin := readUntilCancelled(c.Context(), os.Stdin)
+	stdin := newCancelableReader(c.Context(), os.Stdin)
 	defer stdin.Close()
 	switch {
 	case o.repo != "":
@@ -113,12 +113,12 @@ func (o *restoreOptions) restoreStdin(c *cobra.Command) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	return o.confirmWhole(c, name, summary)
+	return o.confirmFullRestore(c, name, summary)
 }
 
-// readUntilCancelled returns a reader of r that fails when ctx ends, even if r is a silent pipe. A
-// read of r that is blocked then ends with the process.
-func readUntilCancelled(ctx context.Context, r io.Reader) io.ReadCloser {
+// newCancelableReader wraps r in a reader that fails when ctx ends, even if r is a pipe that delivers no
+// data. The underlying read of r may then stay blocked until the process exits.
+func newCancelableReader(ctx context.Context, r io.Reader) io.ReadCloser {
 	out, in := io.Pipe()
 	stop := context.AfterFunc(ctx, func() { in.CloseWithError(context.Cause(ctx)) })
 	go func() {
@@ -144,7 +144,7 @@ func (o *restoreOptions) restoreSnapshot(c *cobra.Command, path string) error {
 	if !o.confirm.yes && snapshot.Summary.Blobs > 0 {
 		fmt.Fprintln(messageWriter(c, o.asJSON), "This preview checks only that the blobs exist. --yes verifies their digests, and refuses a damaged one without --allow-incomplete.")
 	}
-	if err := o.confirmWhole(c, name, snapshot.Summary); err != nil {
+	if err := o.confirmFullRestore(c, name, snapshot.Summary); err != nil {
 		return err
 	}
 	stream, w := io.Pipe()
@@ -167,15 +167,16 @@ func checkArchive(r io.Reader, size int64) (archive.Summary, error) {
 	return archive.Check(stream, func() {})
 }
 
-// confirmWhole returns nil if the backup may be restored. Without --yes it prints a preview.
-func (o *restoreOptions) confirmWhole(c *cobra.Command, name string, summary archive.Summary) (err error) {
+// confirmFullRestore returns nil if the whole backup may be restored. Without --yes it prints a preview and
+// returns an error. An incomplete backup also needs --allow-incomplete.
+func (o *restoreOptions) confirmFullRestore(c *cobra.Command, name string, summary archive.Summary) (err error) {
 	if !o.confirm.yes {
 		err = cmp.Or(printResult(c, o.asJSON, summary, func(out io.Writer, summary archive.Summary) error {
 			_, err := fmt.Fprintf(out, "%s holds %s. All of it would be restored into the mesh at %s, which must have no repositories.\n", name, describeContents(summary), o.displayServer())
 			return err
 		}), errNotConfirmed)
 	}
-	printGaps(c.ErrOrStderr(), summary)
+	warnIfStaleOrIncomplete(c.ErrOrStderr(), summary)
 	if !summary.IsComplete() && !o.allowIncomplete {
 		return fmt.Errorf("%s is incomplete: it lacks %s; restore the rest with --allow-incomplete", name, pluralize(summary.MissingTotal, "blob"))
 	}

@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
 )
 
-// checkRepositoryFlags refuses an empty --repo too: an unset shell variable must not turn the
-// command into a restore of everything.
+// checkRepositoryFlags validates --repo and --overwrite-tags. An empty --repo is refused, so that an unset
+// shell variable cannot turn the command into a full restore.
 func (o *restoreOptions) checkRepositoryFlags(c *cobra.Command) error {
 	switch hasRepo := c.Flags().Changed("repo"); {
 	case hasRepo && oci.CheckName(o.repo) != nil:
@@ -28,8 +28,8 @@ func (o *restoreOptions) checkRepositoryFlags(c *cobra.Command) error {
 	return nil
 }
 
-// restoreRepositoryFromStream copies the archive to a temporary file first, because only its last
-// entry tells which blobs belong to the repository.
+// restoreRepositoryFromStream restores one repository from an archive stream. It first copies the stream to a
+// temporary file, because only the archive's last entry tells which blobs belong to the repository.
 func (o *restoreOptions) restoreRepositoryFromStream(c *cobra.Command, name string, r io.Reader) error {
 	f, discard, err := copyToTemporaryFile(name, r)
 	if err != nil {
@@ -53,7 +53,7 @@ func (o *restoreOptions) restoreRepository(c *cobra.Command, name string, source
 		return err
 	}
 	// The plan counts the missing blobs of this repository, so only staleness is left to report.
-	printGaps(c.ErrOrStderr(), archive.Summary{BackupReport: admin.BackupReport{Stale: summary.Stale, CurrentAsOf: summary.CurrentAsOf}})
+	warnIfStaleOrIncomplete(c.ErrOrStderr(), archive.Summary{BackupReport: admin.BackupReport{Stale: summary.Stale, CurrentAsOf: summary.CurrentAsOf}})
 	if !o.confirm.yes {
 		return cmp.Or(printResult(c, o.asJSON, plan, func(out io.Writer, plan *archive.RepositoryRestore) error {
 			fmt.Fprintf(out, "%s holds %s. It would be restored into the mesh at %s.\n", name, describeRepository(plan), o.displayServer())
@@ -113,7 +113,7 @@ func printTagActions(out io.Writer, tags []archive.TagRestore, isDone bool) erro
 		if listed++; listed == 1 {
 			fmt.Fprintln(w, "TAG\tIN THE BACKUP\tIN THE MESH\tRESULT")
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", printable(tag.Tag), shortDigest(tag.Digest), shortDigest(tag.Current), outcomes[tag.Action])
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", quoteIfUnprintable(tag.Tag), shortDigest(tag.Digest), shortDigest(tag.Current), outcomes[tag.Action])
 	}
 	if listed < len(tags) {
 		fmt.Fprintf(w, "unchanged: %s\n", pluralize(len(tags)-listed, "tag"))

@@ -115,8 +115,8 @@ func printRetentionStatus(out io.Writer, s admin.RetentionStatus) error {
 	return w.Flush()
 }
 
-// retentionHeading returns the heading of the last column of a table of tags, with its tab. It is empty
-// unless a retention rule matches the repository.
+// retentionHeading returns the heading of the RETENTION column in a table of tags, with a leading tab. It
+// returns "" if no retention rule matches the repository.
 func retentionHeading(list admin.TagList) string {
 	if slices.ContainsFunc(list.Tags, func(t admin.TagInfo) bool { return t.Retention != nil }) {
 		return "\tRETENTION"
@@ -124,7 +124,8 @@ func retentionHeading(list admin.TagList) string {
 	return ""
 }
 
-// retentionCell returns the cell below retentionHeading.
+// retentionCell returns a tag's cell in the RETENTION column, with a leading tab, or "" if the tag has no
+// retention information.
 func retentionCell(t admin.TagInfo) string {
 	if t.Retention == nil {
 		return ""

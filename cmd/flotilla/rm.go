@@ -124,7 +124,7 @@ func (r *remote) remove(c *cobra.Command, args []string, opts rmOptions) error {
 		printPreview(c, all, false)
 		return errors.New("this is too much for one transaction, and no changes were made; add --in-batches, or select less")
 	}
-	if proceed, err := previewRemovals(c, all, opts); !proceed {
+	if proceed, err := previewAndConfirmRemovals(c, all, opts); !proceed {
 		return err
 	}
 	request.Plan = preview.Plan
@@ -138,8 +138,9 @@ func (r *remote) remove(c *cobra.Command, args []string, opts rmOptions) error {
 	return printResult(c, opts.asJSON, all, printRemoved)
 }
 
-// previewRemovals prints the plan, and reports whether to carry it out.
-func previewRemovals(c *cobra.Command, all []removal, opts rmOptions) (proceed bool, err error) {
+// previewAndConfirmRemovals prints the planned removals, asks for confirmation if needed, and reports whether
+// to carry them out.
+func previewAndConfirmRemovals(c *cobra.Command, all []removal, opts rmOptions) (proceed bool, err error) {
 	printPreview(c, all, opts.yes)
 	if opts.dryRun {
 		return false, cmp.Or(printResult(c, opts.asJSON, all, printNothing), errNotConfirmed)
@@ -156,9 +157,9 @@ func (r *remote) resolveRemovals(ctx context.Context, args []string, opts rmOpti
 	for _, arg := range args {
 		var one removal
 		if name, tag, _ := cutTag(arg); opts.all || opts.untagged {
-			one, err = r.resolveSelection(ctx, arg, arg, "", opts)
+			one, err = r.resolveBulkRemoval(ctx, arg, arg, "", opts)
 		} else if strings.Contains(tag, "*") && !strings.Contains(arg, "@") {
-			one, err = r.resolveSelection(ctx, arg, name, tag, opts)
+			one, err = r.resolveBulkRemoval(ctx, arg, name, tag, opts)
 		} else {
 			one, err = r.resolveRemoval(ctx, arg)
 		}
@@ -174,8 +175,9 @@ func (r *remote) resolveRemovals(ctx context.Context, args []string, opts rmOpti
 	}), nil
 }
 
-// resolveSelection resolves an argument that selects from a repository: by tagPattern, or else by opts.
-func (r *remote) resolveSelection(ctx context.Context, arg, repo, tagPattern string, opts rmOptions) (removal, error) {
+// resolveBulkRemoval resolves an argument that selects several tags or images of one repository, by
+// tagPattern or by the --all or --untagged option.
+func (r *remote) resolveBulkRemoval(ctx context.Context, arg, repo, tagPattern string, opts rmOptions) (removal, error) {
 	if strings.Contains(repo, "*") {
 		return removal{}, usageError{fmt.Errorf("%s: name each repository, because only a tag may be a pattern; flotilla images lists them", arg)}
 	}

@@ -14,7 +14,8 @@ import (
 // maxPreviewedNames limits the tags or digests in one line of a preview.
 const maxPreviewedNames = 20
 
-// printPreview says what the removals would do, or will do if they are confirmed.
+// printPreview describes the removals on standard error. The text says "will" if isConfirmed is set, and
+// "would" otherwise.
 func printPreview(c *cobra.Command, all []removal, isConfirmed bool) {
 	would := "would"
 	if isConfirmed {
@@ -27,7 +28,7 @@ func printPreview(c *cobra.Command, all []removal, isConfirmed bool) {
 		case one.target.Tag != "":
 			fmt.Fprintln(c.ErrOrStderr(), one.describePattern(would))
 		default:
-			fmt.Fprintln(c.ErrOrStderr(), one.describeImages(would)+one.describeParts(would))
+			fmt.Fprintln(c.ErrOrStderr(), one.describeImages(would)+one.describeSideEffects(would))
 		}
 	}
 }
@@ -42,7 +43,8 @@ func formatSizeSuffix(bytes int64) string {
 	return " (" + formatSize(bytes) + ")"
 }
 
-// listFirstNames joins the first of total names.
+// listFirstNames joins at most maxPreviewedNames names, and appends "and N more" if total is larger than the
+// number shown.
 func listFirstNames(names []string, total int) string {
 	names = names[:min(len(names), maxPreviewedNames)]
 	if more := total - len(names); more > 0 {
@@ -95,8 +97,9 @@ func (one removal) describeImages(would string) string {
 	return fmt.Sprintf("%s%s %s be deleted%s", one.image, formatSizeSuffix(one.outline.Size), would, tags)
 }
 
-// describeImageTags returns a phrase such as ", with 1 tag: v1". It omits the tags of attachments, which
-// describeParts counts, unless there are no others or the node has not listed all.
+// describeImageTags returns a phrase such as ", with 1 tag: v1". It omits the tags of attachments, because
+// describeSideEffects counts attachments separately. Those tags are included if they are the only tags, or if
+// the node's list of tags is truncated.
 func (one removal) describeImageTags() string {
 	tags, total := slices.DeleteFunc(slices.Clone(one.Tags), func(tag string) bool { return oci.AttachedTo(tag) != "" }), one.result.TagCount
 	if len(tags) > 0 && len(one.Tags) == total {
@@ -107,8 +110,9 @@ func (one removal) describeImageTags() string {
 	return fmt.Sprintf(", with %s: %s", pluralize(total, "tag"), listFirstNames(tags, total))
 }
 
-// describeParts returns the lines about what goes with the images, and what stays.
-func (one removal) describeParts(would string) (text string) {
+// describeSideEffects returns lines that say which manifests and attachments are deleted along with the
+// images, and what is kept.
+func (one removal) describeSideEffects(would string) (text string) {
 	result, owner, stays := one.result, "only these images need", " %s stay, because of --older-than."
 	if one.image.hasRef {
 		owner = "only this index needs"

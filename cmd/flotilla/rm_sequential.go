@@ -15,8 +15,9 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 )
 
-// removeSequentially is rm for a mesh that cannot delete in one transaction, because a member runs an
-// earlier release. It takes only tags and digests, sends a request for each, and leaves attachments.
+// removeSequentially implements rm for a mesh that cannot delete in one transaction, because a member runs an
+// earlier release. It accepts only tags and digests, sends one request for each, and does not delete
+// attachments.
 func (r *remote) removeSequentially(c *cobra.Command, all []removal, opts rmOptions) error {
 	if i := slices.IndexFunc(all, func(one removal) bool { return !one.image.hasRef }); i >= 0 {
 		return fmt.Errorf("%s: patterns, --untagged and --all need all members of the mesh to run this release; no changes made", all[i].Image)
@@ -28,7 +29,7 @@ func (r *remote) removeSequentially(c *cobra.Command, all []removal, opts rmOpti
 	if slices.ContainsFunc(all, func(one removal) bool { return one.image.ref.Tag == "" }) {
 		fmt.Fprintln(c.ErrOrStderr(), "Signatures and other attachments stay, because not all members of the mesh run this release.")
 	}
-	if proceed, err := previewRemovals(c, all, opts); !proceed {
+	if proceed, err := previewAndConfirmRemovals(c, all, opts); !proceed {
 		return err
 	}
 	done, err := r.removeImages(c.Context(), all)
@@ -38,7 +39,8 @@ func (r *remote) removeSequentially(c *cobra.Command, all []removal, opts rmOpti
 // removalSet is the set of tags and manifests that the command removes.
 type removalSet map[imageName]bool
 
-// checkNoParentIndex returns an error if an index that is not in the set lists the manifest.
+// checkNoParentIndex returns an error if the manifest o is a child of an index that is not in the removal
+// set.
 func (g removalSet) checkNoParentIndex(repo string, o admin.ImageOutline) error {
 	var names []string
 	for _, index := range o.Indexes {
@@ -57,8 +59,8 @@ func (g removalSet) checkNoParentIndex(repo string, o admin.ImageOutline) error 
 	return fmt.Errorf("%s@%s is part of the index %s, which would break; delete the index instead", repo, shortDigest(o.Digest), strings.Join(names, " and of "))
 }
 
-// planRemovals orders an index before its manifests, so a command that fails halfway leaves no broken
-// image.
+// planRemovals orders the removals and finds the child manifests that each one orphans. An index is removed
+// before its children, so a command that fails halfway leaves no broken image.
 func (r *remote) planRemovals(ctx context.Context, waiting []removal) (all []removal, err error) {
 	named, planned := removalSet{}, removalSet{}
 	for _, one := range waiting {

@@ -97,27 +97,27 @@ type scaleDown struct {
 // errGrownAgain ends the command at once, because it may have outlived the scale-down that started it.
 var errGrownAgain = errors.New("has started since this command began, so the StatefulSet may have grown again; if not, repeat the command")
 
-// run takes steps until no surplus member remains, or none has succeeded for s.timeout. Once it has seen a
-// surplus member, it succeeds only when that member has left.
+// run takes surplus members out of the mesh until none remains, and fails after s.timeout without progress.
+// Once it has seen a surplus member, it succeeds only after that member has left.
 func (s *scaleDown) run(ctx context.Context) error {
 	for lastProgress := time.Now(); ; {
-		status, err := s.fetchStatus(ctx)
+		status, err := s.selectServerAndFetchStatus(ctx)
 		if err == nil {
 			if s.updateSurplus(status); len(s.surplus) == 0 {
 				fmt.Fprintf(s.out, "no member is beyond the first %d\n", s.nodes)
 				return nil
 			}
-			err = s.removeNextMember(ctx, status)
+			err = s.drainOrRemoveNextMember(ctx, status)
 		}
 		switch code := client.StatusCode(err); {
 		case ctx.Err() != nil:
 			return errors.New("interrupted; a drain that has begun continues")
 		case err == nil:
 			lastProgress = time.Now()
-		case s.surplus == nil && s.isHeadless && s.pods.isAbsent(ctx):
+		case s.surplus == nil && s.isHeadless && s.pods.isStatefulSetAbsent(ctx):
 			fmt.Fprintln(s.out, "the StatefulSet is not installed yet")
 			return nil
-		case s.surplus == nil && s.allowsOutage && s.pods.hasOnlyFirst(ctx, s.nodes):
+		case s.surplus == nil && s.allowsOutage && s.pods.hasOnlyFirstNPods(ctx, s.nodes):
 			// The upgrade may be what repairs the mesh.
 			fmt.Fprintf(s.out, "no running node needs a drain, and the members were left as they are: %v\n", err)
 			return nil
@@ -132,9 +132,10 @@ func (s *scaleDown) run(ctx context.Context) error {
 	}
 }
 
-// removeNextMember takes the next surplus member out of the mesh, or waits for its drain. It returns the reason if
-// there is no progress. Members that are down come first, because a drain may wait for them.
-func (s *scaleDown) removeNextMember(ctx context.Context, status admin.Status) error {
+// drainOrRemoveNextMember starts draining the next surplus member, unless a drain is already running. Surplus
+// members that are down are removed first, because a drain may wait for them. If there is no progress, the
+// error says why.
+func (s *scaleDown) drainOrRemoveNextMember(ctx context.Context, status admin.Status) error {
 	ctx, cancel := context.WithTimeout(ctx, scaleRequestTimeout)
 	defer cancel()
 	if i := slices.IndexFunc(s.surplus, func(m admin.MemberStatus) bool { return m.State != "down" && s.mustStay[m.ID] }); i >= 0 {
@@ -157,8 +158,8 @@ func (s *scaleDown) removeNextMember(ctx context.Context, status admin.Status) e
 	return nil
 }
 
-// removeDownMember removes m if that loses no blob. It first gives m a quarter of the timeout, in which
-// a node that is only restarting returns.
+// removeDownMember removes m from the mesh if no blob would be lost. m must have been down for a quarter of
+// the timeout, so that a node that is only restarting has time to return.
 func (s *scaleDown) removeDownMember(ctx context.Context, m admin.MemberStatus) error {
 	switch {
 	case m.SoleCopies == nil:
@@ -216,9 +217,10 @@ func (s *scaleDown) ordinalOf(m admin.MemberStatus) int {
 	return n
 }
 
-// fetchStatus asks all servers, returns the status of one, and makes that one s.server. It prefers one that
-// has a leader, and then one that knows more members, because a node that is cut off may not know all.
-func (s *scaleDown) fetchStatus(ctx context.Context) (best admin.Status, err error) {
+// selectServerAndFetchStatus asks all servers for their status, stores the best server in s.server, and
+// returns that server's status. It prefers a server that has a leader, and then one that knows more members,
+// because a partitioned node may not know them all.
+func (s *scaleDown) selectServerAndFetchStatus(ctx context.Context) (best admin.Status, err error) {
 	servers, err := s.listServers(ctx)
 	statuses, errs := make([]admin.Status, len(servers)), make([]error, len(servers))
 	var requests sync.WaitGroup
@@ -247,8 +249,9 @@ func (s *scaleDown) fetchStatus(ctx context.Context) (best admin.Status, err err
 	return best, nil
 }
 
-// fetchMemberStatus returns the status of r's server, which must be a member. It switches r to HTTPS if
-// the port requires that, because the upgrade that runs this command may be the one that changes it.
+// fetchMemberStatus returns the status of r's server, which must be a member of a mesh. It switches r to
+// HTTPS if the port requires TLS, because this command may run as part of the upgrade that changes the TLS
+// setting.
 func fetchMemberStatus(ctx context.Context, r *remote) (admin.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, scaleRequestTimeout)
 	defer cancel()

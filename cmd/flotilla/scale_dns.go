@@ -23,9 +23,9 @@ type headlessService struct {
 	host        string // the Service's name, once resolve has completed it
 }
 
-// resolve returns the addresses of the Service host. It completes NAME.NAMESPACE.svc with the cluster's
-// domain first. If the Service is missing, the resolver would otherwise go on to the machine's search
-// domains, where a wildcard could receive the operator's token.
+// resolve returns the addresses of the Service with the name host. It first appends the cluster's domain to a
+// name of the form NAME.NAMESPACE.svc. Otherwise the lookup of a missing Service would fall through to the
+// machine's search domains, where a wildcard record could send the operator's token to another host.
 func (h *headlessService) resolve(ctx context.Context, host string) ([]string, error) {
 	if h.host == "" {
 		if strings.HasSuffix(host, ".svc") {
@@ -45,9 +45,10 @@ func (h *headlessService) resolve(ctx context.Context, host string) ([]string, e
 	return h.dns.LookupHost(ctx, h.host)
 }
 
-// isAbsent reports whether the StatefulSet is not installed. The headless Service also has no name while
-// all pods are pending, so the ordinary Service, which is named as the StatefulSet, must be missing too.
-func (h *headlessService) isAbsent(ctx context.Context) bool {
+// isStatefulSetAbsent reports whether DNS shows that the StatefulSet is not installed. The headless Service
+// also has no DNS record while all pods are pending, so the ordinary Service, which has the StatefulSet's
+// name, must be missing too.
+func (h *headlessService) isStatefulSetAbsent(ctx context.Context) bool {
 	_, domain, ok := strings.Cut(h.host, ".")
 	if !ok {
 		return false
@@ -60,8 +61,8 @@ func (h *headlessService) isAbsent(ctx context.Context) bool {
 	return true
 }
 
-// hasOnlyFirst reports whether every address of the Service belongs to one of the first n pods.
-func (h *headlessService) hasOnlyFirst(ctx context.Context, n int) bool {
+// hasOnlyFirstNPods reports whether every address of the Service belongs to one of the first n pods.
+func (h *headlessService) hasOnlyFirstNPods(ctx context.Context, n int) bool {
 	if h.host == "" {
 		return false
 	}

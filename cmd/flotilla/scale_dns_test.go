@@ -38,7 +38,7 @@ func TestScaleFindsPods(t *testing.T) {
 	} {
 		h := headlessService{statefulSet: "set", dns: row.dns}
 		_, _ = h.resolve(t.Context(), "peers.ns.svc")
-		if isAbsent, hasOnlyFirst := h.isAbsent(t.Context()), h.hasOnlyFirst(t.Context(), 2); isAbsent != row.isAbsent || hasOnlyFirst != row.hasOnlyFirst {
+		if isAbsent, hasOnlyFirst := h.isStatefulSetAbsent(t.Context()), h.hasOnlyFirstNPods(t.Context(), 2); isAbsent != row.isAbsent || hasOnlyFirst != row.hasOnlyFirst {
 			t.Errorf("%s: absent %t, only the first pods %t", row.name, isAbsent, hasOnlyFirst)
 		}
 	}

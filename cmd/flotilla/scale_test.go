@@ -98,7 +98,7 @@ func TestScaleEndsAfterGrowth(t *testing.T) {
 		running.ID, running.State = id, "up"
 		s.updateSurplus(admin.Status{Members: []admin.MemberStatus{stopped}})
 		s.updateSurplus(admin.Status{Members: []admin.MemberStatus{running}})
-		if err := s.removeNextMember(t.Context(), admin.Status{}); !errors.Is(err, errGrownAgain) {
+		if err := s.drainOrRemoveNextMember(t.Context(), admin.Status{}); !errors.Is(err, errGrownAgain) {
 			t.Errorf("the %s member runs: %v", id, err)
 		}
 	}

@@ -65,9 +65,9 @@ On SIGHUP the node reopens its audit log, for log rotation.`,
 	return c
 }
 
-// completeConfig sets the fields of cfg that have no flag, and checks what node.Config cannot. Both
-// serve and config validate call it. mistakes are values that released versions accept, but that
-// hardly do what was meant: serve warns about them, and config validate refuses them.
+// completeConfig sets the fields of cfg that have no flag, and runs the checks that node.Config cannot make
+// itself. Both serve and config validate call it. The returned mistakes are values that released versions
+// accept but that are probably unintended: serve warns about them, and config validate refuses them.
 func completeConfig(f *pflag.FlagSet, cfg *node.Config, logs *logOptions, logTo io.Writer) (mistakes []error, err error) {
 	if cfg.Replicas == 0 { // node.Config would take 0 as the default
 		return nil, usageError{errors.New("--replicas 0: must be from 1 to 15")}

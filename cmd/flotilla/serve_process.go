@@ -40,10 +40,11 @@ func runNode(ctx context.Context, cfg node.Config) (err error) {
 // a usage error, after which supervisors are configured not to restart.
 func abortOnPanic() { debug.SetTraceback("crash") }
 
-// chooseGCPercent returns how far the heap may grow beyond its live size. That size is usually a few MiB,
-// so Go's default of 100 collects about 30 times per second under manifest requests; halving that saves
-// an eighth of their CPU time. With many images or thousands of sites, collections are rare and memory
-// matters more. Large stacks mean many connections, whose state is slow to scan, so they get one step more.
+// chooseGCPercent returns the GOGC value for the given live heap and stack sizes. The live heap is usually a
+// few MiB, so Go's default of 100 collects about 30 times per second under manifest requests; halving that
+// rate saves an eighth of those requests' CPU time. With many images or thousands of sites, collections are
+// rare and memory matters more, so the value falls. Large stacks mean many connections, whose state is slow
+// to scan, so they raise the minimum by one step.
 func chooseGCPercent(heapBytes, stackBytes uint64) int {
 	const headroom, maxPercent, step, largeStacks = 32 << 20, 200, 20, 4 << 20
 	minPercent := uint64(60)
@@ -61,7 +62,8 @@ func readLiveBytes() (heap, stacks uint64) {
 	return samples[0].Value.Uint64(), samples[1].Value.Uint64()
 }
 
-// tuneGC applies chooseGCPercent until stop is called. GOGC in the environment takes precedence.
+// tuneGC adapts the GC percentage to the live heap size once per second, until stop is called. It does
+// nothing if GOGC is set in the environment.
 func tuneGC() (stop func()) {
 	if os.Getenv("GOGC") != "" {
 		return func() {}

@@ -18,9 +18,9 @@ import (
 // maxConfigFileSize bounds a configuration file. A file with every setting has about 4 KiB.
 const maxConfigFileSize = 1 << 20
 
-// loadSettings completes a node's flags. The command line takes precedence over the environment, and
-// the environment over the configuration file. It returns the names that match no setting. These do
-// not stop a node, because the file may be written for a later version.
+// loadSettings fills in a node's flags from the environment and the configuration file. The command line
+// takes precedence over the environment, and the environment over the file. It returns the names that match
+// no setting. Unknown names do not stop a node, because the file may be written for a later version.
 func loadSettings(f *pflag.FlagSet) ([]unknownSetting, error) {
 	if err := setFlagsFromEnv(f, nil); err != nil {
 		return nil, err

@@ -51,7 +51,7 @@ func reportToSystemd(ctx context.Context, cfg *node.Config) (finish func(error))
 	cfg.Supervisor = r
 	finished := make(chan struct{})
 	var reporting sync.WaitGroup
-	reporting.Go(func() { r.reportChanges(ctx, finished, startupWait) })
+	reporting.Go(func() { r.reportStatusUntilStopped(ctx, finished, startupWait) })
 	return func(err error) {
 		close(finished)
 		reporting.Wait()
@@ -61,9 +61,10 @@ func reportToSystemd(ctx context.Context, cfg *node.Config) (finish func(error))
 	}
 }
 
-// reportChanges sends the readiness of the node until finished is closed, or until the end of ctx
-// begins a stop. It completes the start of the service after maxWait at the latest.
-func (r *serviceReporter) reportChanges(ctx context.Context, finished <-chan struct{}, maxWait time.Duration) {
+// reportStatusUntilStopped keeps systemd informed of the node's readiness until finished is closed or ctx
+// ends. When ctx ends, it reports that the node is stopping. It sends READY=1 after maxWait at the latest,
+// even if the node is not ready.
+func (r *serviceReporter) reportStatusUntilStopped(ctx context.Context, finished <-chan struct{}, maxWait time.Duration) {
 	for deadline := time.Now().Add(maxWait); ctx.Err() == nil; {
 		interval := startupPollInterval
 		if r.reportReadiness(!time.Now().Before(deadline)) {
@@ -84,7 +85,8 @@ func (r *serviceReporter) reportChanges(ctx context.Context, finished <-chan str
 	r.send(r.state, "STATUS=stopping", fmt.Sprint("EXTEND_TIMEOUT_USEC=", r.stopTime.Microseconds()))
 }
 
-// reportReadiness sends the status if it has changed, and reports whether the start is complete.
+// reportReadiness sends the node's status to systemd if it has changed, and sends READY=1 once the node is
+// ready or isOverdue is set. It reports whether READY=1 has been sent.
 func (r *serviceReporter) reportReadiness(isOverdue bool) (hasStarted bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -144,8 +146,9 @@ func explainReadOnlyError(err error) error {
 	return fmt.Errorf("%w; if the disk is writable, %s", err, readWritePathsAdvice)
 }
 
-// warnOfReadOnlyPaths names the remedy for a data directory or an audit log that the unit's sandbox
-// makes read-only. The node itself takes that for a failed disk, and may start nevertheless.
+// warnOfReadOnlyPaths logs a warning, with the remedy, if the systemd unit's sandbox makes the data directory
+// or the audit log read-only. The node itself mistakes a read-only path for a failed disk, and may still
+// start.
 func warnOfReadOnlyPaths(cfg node.Config) {
 	if !isSystemdService() {
 		return

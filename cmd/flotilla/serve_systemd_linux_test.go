@@ -68,7 +68,7 @@ func TestStartCompletesWithoutMesh(t *testing.T) {
 	r.OnStart(func() error { return errors.New("waiting for b\nMAINPID=1") })
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
-	go func() { defer close(done); r.reportChanges(ctx, nil, time.Millisecond) }()
+	go func() { defer close(done); r.reportStatusUntilStopped(ctx, nil, time.Millisecond) }()
 	next("READY=1\nSTATUS=not ready: waiting for b; MAINPID=1\n")
 	cancel()
 	<-done

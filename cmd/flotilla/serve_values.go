@@ -35,7 +35,7 @@ func (s *lenientValue) Set(text string) error {
 	if s.text = strings.TrimSpace(text); s.text == "" {
 		s.text = s.defaultText
 	}
-	err := s.Value.Set(normalizeValue(s.Type(), s.text))
+	err := s.Value.Set(toFlagSyntax(s.Type(), s.text))
 	var number *strconv.NumError
 	switch kind := s.Type(); {
 	case err == nil:
@@ -53,9 +53,9 @@ func (s *lenientValue) Set(text string) error {
 // exponentForm matches a number such as 2e+06, which is how Helm prints a large integer.
 var exponentForm = regexp.MustCompile(`^[0-9]+(\.[0-9]+)?[eE]\+?[0-9]{1,2}$`)
 
-// normalizeValue rewrites text in the form that a flag of the given type parses. It returns other
-// text unchanged.
-func normalizeValue(flagType, text string) string {
+// toFlagSyntax rewrites a lenient spelling, such as "yes" or "30d", in the syntax that a flag of the given
+// type parses. Any other text is returned unchanged.
+func toFlagSyntax(flagType, text string) string {
 	switch flagType {
 	case "bool":
 		switch strings.ToLower(text) {
@@ -78,8 +78,8 @@ func normalizeValue(flagType, text string) string {
 	return text
 }
 
-// findOctalNumbers returns an error for each flag whose leading zero changes its value. Released
-// versions read such a number as octal, so a running node keeps doing that.
+// findOctalNumbers returns an error for each integer flag whose value is changed by a leading zero. Released
+// versions read such a number as octal, so the node still does, for compatibility.
 func findOctalNumbers(f *pflag.FlagSet) (mistakes []error) {
 	f.VisitAll(func(flag *pflag.Flag) {
 		value, ok := flag.Value.(*lenientValue)

@@ -106,8 +106,8 @@ type untaggedTotal struct {
 	UntaggedBytes  int64 `json:"untaggedBytes,omitempty"`
 }
 
-// fetchUntaggedTotal returns the zero value after an error, because gc must work without this figure,
-// as it does with a node of an earlier version.
+// fetchUntaggedTotal returns the number and size of all untagged images. It returns the zero value on error,
+// because gc must work without these figures, for example with a node of an earlier version.
 func (r *remote) fetchUntaggedTotal(ctx context.Context) untaggedTotal {
 	list, err := r.client().Space(ctx, "")
 	if err != nil {
@@ -123,7 +123,8 @@ func (t untaggedTotal) print(out io.Writer) {
 	}
 }
 
-// printGarbageWithUntagged is printResult for the lists of gc, followed by what untagged images hold.
+// printGarbageWithUntagged prints the garbage list g, as JSON or with printText, followed by the number and
+// size of the untagged images.
 func (r *remote) printGarbageWithUntagged(c *cobra.Command, asJSON bool, g admin.Garbage, printText func(io.Writer, admin.Garbage) error) error {
 	type result struct {
 		admin.Garbage

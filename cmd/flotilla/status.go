@@ -128,7 +128,8 @@ func formatCopies(s admin.Status) string {
 	return text
 }
 
-// formatDiskSpace returns the node's free space, and that of the fullest member if it differs.
+// formatDiskSpace describes the node's free space. It adds the member with the least free space, if that
+// member's figure is different.
 func formatDiskSpace(s admin.Status) string {
 	text := fmt.Sprintf("%s free of %s", formatSize(int64(s.Disk.Free)), formatSize(int64(s.Disk.Total)))
 	least, known := admin.MemberStatus{}, 0

@@ -15,9 +15,9 @@ import (
 // switchoverPollInterval is the time between two status requests while votes move.
 const switchoverPollInterval = 500 * time.Millisecond
 
-// awaitSwitchover polls until the leader is in zone and the votes have stopped moving, and returns
-// that status. It writes a line to out for each change of the votes. Failed polls are ignored until
-// timeout, because the setting is stored and the mesh goes on without this command.
+// awaitSwitchover polls until the leader is in zone and the set of voters has stopped changing, and returns
+// the final status. It writes a line to out whenever the votes change. Failed polls are ignored until the
+// timeout, because the setting is already stored and the switchover continues without this command.
 func (r *remote) awaitSwitchover(ctx context.Context, zone string, timeout time.Duration, out io.Writer) (admin.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -25,7 +25,7 @@ func (r *remote) awaitSwitchover(ctx context.Context, zone string, timeout time.
 	for {
 		s, err := r.client().Status(ctx)
 		if err == nil {
-			if now := describeVotes(s); now != progress {
+			if now := describeLeaderAndVotesByZone(s); now != progress {
 				progress = now
 				fmt.Fprintln(out, progress)
 			}
@@ -69,8 +69,8 @@ func leaderZone(s admin.Status) string {
 	return ""
 }
 
-// describeVotes returns a line such as "leader in zone a; votes: 2 in a, 1 in b".
-func describeVotes(s admin.Status) string {
+// describeLeaderAndVotesByZone returns a line such as "leader in zone a; votes: 2 in a, 1 in b".
+func describeLeaderAndVotesByZone(s admin.Status) string {
 	votes := make(map[string]int)
 	for _, m := range s.Members {
 		if m.Role == "leader" || m.Role == "voter" {

@@ -101,8 +101,8 @@ out pre-releases such as 1.2.0-rc1, and tags that are no versions, except those 
 	return c
 }
 
-// checkSyncSupported refuses a sync with settings that the server may ignore. An older release does
-// not know them, and would copy every tag.
+// checkSyncSupported returns an error if the sync has settings that some member is too old to support. An
+// older release would ignore those settings and copy every tag.
 func (r *remote) checkSyncSupported(ctx context.Context, s admin.Sync) error {
 	if !s.NeedsLevel7() {
 		return nil
@@ -125,7 +125,7 @@ func syncRemoveCommand() *cobra.Command {
 			return slices.ContainsFunc(list.Syncs, func(s admin.Sync) bool { return s.Repo == name }), err
 		},
 		send: (*client.Client).RemoveSync,
-	}.complete(&cobra.Command{Use: "remove NAME", Short: "Remove a sync; the images that it copied are kept", Args: oneArgument("name")})
+	}.buildCommand(&cobra.Command{Use: "remove NAME", Short: "Remove a sync; the images that it copied are kept", Args: oneArgument("name")})
 }
 
 func syncRunCommand() *cobra.Command {
@@ -139,7 +139,7 @@ func syncRunCommand() *cobra.Command {
 			if err := r.client().RunSync(c.Context(), args[0]); err != nil {
 				return err
 			}
-			return confirmChange(c, asJSON, struct{}{}, "the sync "+args[0]+" was started; flotilla sync status shows its progress")
+			return printChangeResult(c, asJSON, struct{}{}, "the sync "+args[0]+" was started; flotilla sync status shows its progress")
 		},
 	}
 	r.addFlags(c)

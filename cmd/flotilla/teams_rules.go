@@ -84,7 +84,8 @@ since, so that no change is lost.`,
 	return c
 }
 
-// parseTeamRules refuses unknown fields, because a misspelt one would silently change a rule.
+// parseTeamRules parses a document with a team's rules. It refuses unknown fields, because a misspelt field
+// would silently change a rule.
 func parseTeamRules(document []byte) (rules admin.TeamRules, err error) {
 	src, err := settings.Parse(document)
 	if err != nil {

@@ -79,7 +79,7 @@ exclude.`,
 			if err := readClientCertificate(&u, certFile, keyFile); err != nil {
 				return usageError{err}
 			}
-			if err := r.checkNodeKnowsFields(c.Context(), u); err != nil {
+			if err := r.checkUpstreamSupported(c.Context(), u); err != nil {
 				return err
 			}
 			if stdin {
@@ -141,9 +141,10 @@ func readClientCertificate(u *admin.Upstream, certFile, keyFile string) error {
 // --expect-login and --cache-copies.
 const levelUpstreamFields = 7
 
-// checkNodeKnowsFields refuses settings that the node is too old for, because it would store the
-// upstream without them and report success. A node of this version checks the other members itself.
-func (r *remote) checkNodeKnowsFields(ctx context.Context, u admin.Upstream) error {
+// checkUpstreamSupported returns an error if u has settings that the server node is too old to support. Such
+// a node would store the upstream without them and report success. A node of this version checks the other
+// members itself.
+func (r *remote) checkUpstreamSupported(ctx context.Context, u admin.Upstream) error {
 	if u.Prefix == "" && u.ClientCert == "" && !u.ExpectLogin && u.CacheCopies <= 1 {
 		return nil
 	}
@@ -172,13 +173,15 @@ func readUpstreamPassword(in io.Reader) (string, error) {
 	return text, nil
 }
 
-// reportUpstreamChange is reportChange with the text on standard output, where released versions print it.
+// reportUpstreamChange prints the outcome and the warnings of a change to an upstream, and returns an error
+// unless every live node has applied it. Unlike reportChange, it prints text on standard output, as released
+// versions do.
 func reportUpstreamChange(c *cobra.Command, asJSON bool, done admin.UpstreamChange, text string) error {
 	err := printResult(c, asJSON, done, func(out io.Writer, _ admin.UpstreamChange) error {
 		_, err := fmt.Fprintln(out, text)
 		return err
 	})
-	return cmp.Or(err, finishChange(c, done.Warnings, done.Everywhere))
+	return cmp.Or(err, warnAndCheckPropagation(c, done.Warnings, done.Everywhere))
 }
 
 func upstreamRemoveCommand() *cobra.Command {
@@ -192,7 +195,7 @@ func upstreamRemoveCommand() *cobra.Command {
 		report: func(c *cobra.Command, asJSON bool, done admin.UpstreamChange, host string) error {
 			return reportUpstreamChange(c, asJSON, done, "stopped mirroring "+host)
 		},
-	}.complete(&cobra.Command{Use: "remove HOST", Short: "Stop mirroring a registry; cached images are still served", Args: oneArgument("host")})
+	}.buildCommand(&cobra.Command{Use: "remove HOST", Short: "Stop mirroring a registry; cached images are still served", Args: oneArgument("host")})
 }
 
 func upstreamListCommand() *cobra.Command {

@@ -51,7 +51,7 @@ only if they were pulled through the mesh.`,
 }
 
 func upstreamOfflineCommand() *cobra.Command {
-	return newUpstreamSwitchCommand(true, " is offline, and its repositories accept pushes; flotilla upstream online ends that", &cobra.Command{
+	return newSetUpstreamOfflineCommand(true, " is offline, and its repositories accept pushes; flotilla upstream online ends that", &cobra.Command{
 		Use:   "offline HOST",
 		Short: "Stop contacting a registry, and accept pushes to its repositories",
 		Long: `Stop contacting a registry, and accept pushes to its repositories, for example to
@@ -61,7 +61,7 @@ load an image into a site that is cut off. All other settings are kept.`,
 }
 
 func upstreamOnlineCommand() *cobra.Command {
-	return newUpstreamSwitchCommand(false, " is online", &cobra.Command{
+	return newSetUpstreamOfflineCommand(false, " is online", &cobra.Command{
 		Use:   "online HOST",
 		Short: "Contact an offline registry again",
 		Long: `Contact an offline registry again. Its tags replace those that were pushed to the
@@ -69,9 +69,9 @@ mesh meanwhile. Tags that it lacks stay, unless a sync with --prune removes them
 	})
 }
 
-// newUpstreamSwitchCommand completes c as a command that sets an upstream offline or online, and
-// prints the host followed by result.
-func newUpstreamSwitchCommand(isOffline bool, result string, c *cobra.Command) *cobra.Command {
+// newSetUpstreamOfflineCommand turns c into a command that sets an upstream offline or online. The command
+// prints the host, followed by the text in result.
+func newSetUpstreamOfflineCommand(isOffline bool, result string, c *cobra.Command) *cobra.Command {
 	var r remote
 	var asJSON bool
 	c.Args = oneArgument("host")

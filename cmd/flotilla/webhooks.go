@@ -89,7 +89,8 @@ The secret and the URL are stored encrypted. Only the URL's host is shown again.
 	return c
 }
 
-// readWebhookSecret trims the secret as secretFrom does, so that both yield the same signature.
+// readWebhookSecret reads a webhook's secret and trims white space. It trims exactly as secretFrom does, so
+// that a secret yields the same signature whichever way it is given.
 func readWebhookSecret(in io.Reader) (string, error) {
 	const maxInputSize = 16 << 10 // the node has a lower limit
 	b, err := io.ReadAll(io.LimitReader(in, maxInputSize))
@@ -111,7 +112,7 @@ func webhookRemoveCommand() *cobra.Command {
 			return slices.ContainsFunc(list.Webhooks, func(w admin.Webhook) bool { return w.Name == name }), err
 		},
 		send: (*client.Client).RemoveWebhook,
-	}.complete(&cobra.Command{Use: "remove NAME", Short: "Remove a webhook; its pending events are not sent", Args: oneArgument("name")})
+	}.buildCommand(&cobra.Command{Use: "remove NAME", Short: "Remove a webhook; its pending events are not sent", Args: oneArgument("name")})
 }
 
 func webhookTestCommand() *cobra.Command {

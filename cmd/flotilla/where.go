@@ -183,8 +183,8 @@ func formatShortList(list []string) string {
 	return strings.Join(list, " ")
 }
 
-// formatZoneSummary says how much of the image a zone holds. hasMissingBlob tells that no zone
-// can be complete; nodes of earlier releases leave such blobs out of z.
+// formatZoneSummary describes how much of the image a zone holds. If hasMissingBlob is set, no zone is called
+// complete. The flag is needed because nodes of earlier releases leave missing blobs out of the counts in z.
 func formatZoneSummary(z admin.ZoneParts, hasMissingBlob bool) string {
 	switch {
 	case z.Blobs == z.Of && hasMissingBlob:

@@ -26,7 +26,8 @@ func (a *siteWait) addFlags(c *cobra.Command) {
 	c.Flags().Float64Var(&a.percent, "percent", 100, "with --site: the share of the sites that must serve the image")
 }
 
-// validate checks the flags together with those for zones, of which only --wait applies to sites.
+// validate checks the site flags and the zone flags together. Of the zone flags, only --wait may be combined
+// with --site.
 func (a *siteWait) validate(c *cobra.Command, zone zoneWait) error {
 	switch {
 	case a.sites.Site == "" && (len(a.sites.Labels) > 0 || c.Flags().Changed("percent")):

@@ -60,8 +60,8 @@ func (a *zoneWait) validate() error {
 	return nil
 }
 
-// waitForImage polls until the zone holds the image. Otherwise its error says what is missing. found
-// is the last response.
+// waitForImage polls until the zone holds the image. If the wait ends first, the error says what is missing.
+// found is the last response.
 func (a *zoneWait) waitForImage(ctx context.Context, r *remote, i imageName, bar *zoneProgressBar) (found admin.Whereabouts, err error) {
 	query := a.query(i)
 	deadline := time.Now().Add(a.wait)

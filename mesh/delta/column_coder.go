@@ -35,8 +35,9 @@ func (n *columnCoder) reset() {
 	}
 }
 
-// codeFrame encodes the columns of f, or decodes them into an empty f, depending on c. entries and
-// runs are the numbers of rows in the two groups of columns.
+// codeFrame encodes the columns of f if c is an encoder, and decodes them into an empty f if c is a decoder.
+// entries is the number of rows in the entry columns (colSkip to colLiteralLen), and runs the number in the
+// run columns (colEqualLen and colDiffLen).
 func (n *columnCoder) codeFrame(c *arith.Coder, f *frame, entries, runs int) error {
 	n.coder, n.frame, n.remaining = c, f, *f
 	for range entries {

@@ -41,8 +41,8 @@ type alignment struct {
 	valid  bool
 }
 
-// alignedBase returns the base from the position that s aligns with target[i], or nil if there is
-// none.
+// alignedBase returns the suffix of the base that lines up with target[i] under the alignment s. It returns
+// nil if s is invalid or points outside the base.
 func (m *matcher) alignedBase(i int, s alignment) []byte {
 	if at := i + s.offset; s.valid && at >= 0 && at < len(m.base) {
 		return m.base[at:]
@@ -104,9 +104,9 @@ func (m *matcher) findBetterMatch(i int, current alignment) (at int, ok bool) {
 	return at, countEqualBytes(ahead, m.base[at:]) >= countEqualBytes(ahead, m.alignedBase(i, current))+nearMinGain
 }
 
-// emitEntry adds the entry for the current alignment, because next fits better at position i. It
-// extends the current match forward and the next one backward; the bytes between them become
-// literals.
+// emitEntry ends the current match and appends its entry to the frame, once the alignment next fits better at
+// position i. It extends the current match forward and the next match backward. The bytes between the two
+// become literals.
 func (m *matcher) emitEntry(i int, current, next alignment) {
 	stop := m.emitted + extendForward(m.target[m.emitted:i], m.alignedBase(m.emitted, current))
 	start := i - m.extendBackward(i, next)

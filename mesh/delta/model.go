@@ -38,7 +38,8 @@ func contextBucket(context uint64) uint32 {
 	return uint32(context*0x9E3779B97F4A7C15>>(64-counterBits)) &^ 15
 }
 
-// codeByte encodes b or decodes the next byte, depending on c, and returns the byte.
+// codeByte encodes b if c is an encoder, and otherwise decodes the next byte. It returns the encoded or
+// decoded byte.
 func (m *model) codeByte(c *arith.Coder, b byte, contexts *[numContexts]uint64, weightSet int) byte {
 	var buckets [numContexts]uint32
 	for i, context := range contexts {

@@ -33,8 +33,9 @@ type codecState struct {
 	spare   *patchCoder // keeps the memory of patches for later deltas
 }
 
-// selectCodec prepares for a new delta.
-func (s *codecState) selectCodec(codec Codec) {
+// resetForCodec prepares s for a new delta that uses codec. It resets the patch coder for Patches, and
+// disables it for any other codec.
+func (s *codecState) resetForCodec(codec Codec) {
 	if codec != Patches {
 		s.patches = nil
 		return
@@ -76,7 +77,8 @@ func (f *frame) forEachEntry(baseSize int64, visit func(entry) error) error {
 	return nil
 }
 
-// codeFrame encodes or decodes the patches for the entries of f. oldBytes returns an entry's copy.
+// codeFrame encodes or decodes the patches for the entries of f. oldBytes returns the bytes that an entry
+// copies from the base.
 func (p *patchCoder) codeFrame(c *arith.Coder, amounts *model, f *frame, baseSize int64, target []byte, oldBytes func(entry) []byte) error {
 	m := &p.model
 	m.coder, m.bytes = c, amounts
@@ -101,7 +103,8 @@ type baseError struct{ error }
 
 func (e baseError) Unwrap() error { return e.error }
 
-// readPatches fills the copies of the frame's target from the base, and patches them.
+// readPatches copies the base bytes that the frame's entries refer to into the frame's target, and then
+// decodes and applies their patches.
 func (d *Reader) readPatches(c *arith.Coder) error {
 	target := d.decoded[colLiteral][:0]
 	err := d.decoded.forEachEntry(d.base.size, func(e entry) error {

@@ -79,7 +79,7 @@ type copySpan struct {
 	shift       int32 // position in the target minus position in the base
 }
 
-// codeCopy encodes or decodes the patches of one copy.
+// codeCopy encodes or decodes the patches for one span that is copied from the base.
 func (m *patchModel) codeCopy(s *copySpan) {
 	for i := 0; i < len(s.old); {
 		end := min(len(s.old), i+patchBlockSize)
@@ -117,7 +117,7 @@ type wordGuesses struct {
 
 func isPointer(word int32) bool { return -maxPointer < word && word < maxPointer && word != 0 }
 
-func (m *patchModel) guessWord(s *copySpan, i int, g *wordGuesses) {
+func (m *patchModel) predictWordChange(s *copySpan, i int, g *wordGuesses) {
 	*g = wordGuesses{}
 	if i+4 > len(s.old) {
 		return
@@ -139,11 +139,11 @@ func (m *patchModel) guessWord(s *copySpan, i int, g *wordGuesses) {
 		bitOf(a[guessRelative] == a[guessLast]))
 }
 
-// codePosition encodes or decodes whether a patch starts at i, and the patch. It returns the number
-// of bytes that are done.
+// codePosition encodes or decodes whether a patch starts at i and, if so, the patch itself. It returns the
+// number of bytes to advance.
 func (m *patchModel) codePosition(s *copySpan, i int) int {
 	var g wordGuesses
-	hasPatch := !m.coder.Reads() && m.startsPatch(s, i, &g)
+	hasPatch := !m.coder.Reads() && m.shouldStartPatch(s, i, &g)
 	top := uint64(s.old[min(i+3, len(s.old)-1)])
 	quiet := &m.quiet[(m.before&0xffff<<8|top)*0x9E3779B97F4A7C15>>(64-quietBits)]
 	isQuiet := *quiet >= quietAfter && (m.gap > 0 || m.recentKinds&15 != patchByte)
@@ -151,7 +151,7 @@ func (m *patchModel) codePosition(s *copySpan, i int) int {
 		hasPatch = m.quietFlags[*quiet>>6][min(m.gap>>2, 15)].code(m.coder, hasPatch)
 	}
 	if !isQuiet || hasPatch {
-		m.guessWord(s, i, &g)
+		m.predictWordChange(s, i, &g)
 	}
 	if !isQuiet {
 		gap, old, aligned := min(m.gap, 255), uint64(uint32(g.old)), uint64(s.position+int32(i))&3
@@ -180,16 +180,17 @@ func (m *patchModel) codePosition(s *copySpan, i int) int {
 	return 4
 }
 
-// startsPatch is the encoder's choice whether a patch starts at i. A pointer may change without its
-// first byte.
-func (m *patchModel) startsPatch(s *copySpan, i int, g *wordGuesses) bool {
+// shouldStartPatch reports whether the encoder should start a patch at i. That is so if the byte at i has
+// changed, or if a changed pointer seems to start there: the first byte of a changed pointer may stay the
+// same.
+func (m *patchModel) shouldStartPatch(s *copySpan, i int, g *wordGuesses) bool {
 	if s.old[i] != s.target[i] {
 		return true
 	}
 	if i+4 > len(s.old) || s.old[i+1] == s.target[i+1] {
 		return false
 	}
-	m.guessWord(s, i, g)
+	m.predictWordChange(s, i, g)
 	const x86Call = 0xe8
 	amount := int32(binary.LittleEndian.Uint32(s.target[i:])) - g.old
 	return g.isPointer && (byte(m.before) == x86Call || amount == g.amounts[guessRelative] || amount == g.amounts[guessMoved] ||
@@ -208,7 +209,7 @@ func (m *patchModel) codePatch(s *copySpan, i int, g *wordGuesses) (kind int) {
 		m.codeBytePatch(s, i)
 		return kind
 	case patchWord:
-		amount = m.codeAmount(g, amount, *lastGuess)
+		amount = m.codeUnpredictedAmount(g, amount, *lastGuess)
 	default:
 		amount, *lastGuess = g.amounts[kind], uint8(kind)
 	}
@@ -229,7 +230,8 @@ func (m *patchModel) codePatch(s *copySpan, i int, g *wordGuesses) (kind int) {
 	return kind
 }
 
-// codeKind encodes or decodes the first guess that is right, or else patchWord or patchByte.
+// codeKind encodes or decodes the kind of a patch, and returns it. The kind is the index of the first guess
+// that equals amount, or patchWord or patchByte if no guess does.
 func (m *patchModel) codeKind(g *wordGuesses, amount int32, lastGuess uint64) int {
 	codeFlag := func(flag bool, kind int, agreeing uint64, guess int32) bool {
 		return m.flags.code(m.coder, flag, uint64(kind), &[numFlagContexts]uint64{
@@ -257,9 +259,10 @@ func (m *patchModel) codeKind(g *wordGuesses, amount int32, lastGuess uint64) in
 	return patchByte
 }
 
-// codeAmount encodes or decodes an amount that no guess has, as a varint. It is relative to the guess
-// that was last right after the same bytes, because neighbours move by similar distances.
-func (m *patchModel) codeAmount(g *wordGuesses, amount int32, lastGuess uint8) int32 {
+// codeUnpredictedAmount encodes or decodes, as a varint, the amount by which a word changed when no guess
+// predicted it. The varint is the difference from the guess that was last correct after the same preceding
+// bytes, because neighbouring addresses move by similar distances.
+func (m *patchModel) codeUnpredictedAmount(g *wordGuesses, amount int32, lastGuess uint8) int32 {
 	reference := g.amounts[lastGuess]
 	if -256 < g.old && g.old < 4096 { // more likely a size or a field's offset than an address
 		reference = 0

@@ -57,7 +57,7 @@ func (d *Reader) Reset(base io.ReaderAt, size int64, delta io.Reader) {
 
 // ResetWith is like Reset, which uses Runs, for any codec.
 func (d *Reader) ResetWith(base io.ReaderAt, size int64, delta io.Reader, codec Codec) {
-	d.selectCodec(codec)
+	d.resetForCodec(codec)
 	d.base = baseCache{r: base, size: size, buf: d.base.buf[:0]}
 	d.delta, d.section, d.readerState = delta, sectionReader{}, readerState{}
 	if d.columns != nil {

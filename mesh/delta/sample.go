@@ -48,7 +48,8 @@ type rollingHash struct {
 	zeros int64  // bytes written in pages of zeros
 }
 
-// scan calls visit with the hash and the stream offset of one position in 1<<bits.
+// scan feeds p to the rolling hash, and samples about one position in 1<<bits. It calls visit with the hash
+// and the stream offset of each sampled position.
 func (r *rollingHash) scan(p []byte, bits int, visit func(hash uint64, at int64)) {
 	gear, hash, limit := r.gear, r.hash, uint64(1)<<(64-bits)
 	for page := range slices.Chunk(p, pageSize) {

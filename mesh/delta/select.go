@@ -83,7 +83,8 @@ func (s *Sample) Select(maxSize int64) (sel Selection) {
 	return sel
 }
 
-// bestProbe returns the untried probe with the most samples that are not covered, and their number.
+// bestProbe returns the index of the untried probe that matches the most uncovered samples, and the number of
+// those samples.
 func (s *Sample) bestProbe(isCovered, isTried []bool) (best, bestGain int) {
 	for i, p := range s.probes {
 		if isTried[i] {
@@ -113,8 +114,8 @@ func (p *Probe) gainsByBlock(isCovered []bool) map[int64]int {
 	return gains
 }
 
-// trimExcerpts reduces whole bases to at most maxSize bytes: their most useful blocks, each with its
-// neighbours, into which a matching file may extend.
+// trimExcerpts reduces excerpts that cover whole bases to at most maxSize bytes in total. It keeps the blocks
+// with the most samples, and the neighbours of each such block, because a matching file may extend into them.
 func (s *Sample) trimExcerpts(whole []Excerpt, blocks []blockGain, maxSize int64) (trimmed []Excerpt) {
 	slices.SortStableFunc(blocks, func(a, b blockGain) int { return cmp.Compare(b.samples, a.samples) })
 	size := s.blockSize()

@@ -50,8 +50,8 @@ func (m *moveMap) at(position int32) *int32 {
 	return &m[uint32(position)>>moveGranuleBits%(1<<moveSlotBits)]
 }
 
-// record notes a copy of n bytes from the given position. A granule belongs to the copy that has its
-// last byte, because pointers lead to the starts of things.
+// record stores shift for a copy of n bytes from the given base position. A granule takes the shift of the
+// copy that contains the granule's last byte, because pointers refer to the starts of objects.
 func (m *moveMap) record(position int32, n int, shift int32) {
 	const granule = 1 << moveGranuleBits
 	for last := granule - 1 - int(position&(granule-1)); last < n; last += granule {

@@ -18,7 +18,7 @@ func (x *Index) NewWriter(w io.Writer) io.WriteCloser { return x.NewWriterWith(w
 // NewWriterWith is like NewWriter, which uses Runs, for any codec.
 func (x *Index) NewWriterWith(w io.Writer, codec Codec) io.WriteCloser {
 	d := &x.writer
-	d.selectCodec(codec)
+	d.resetForCodec(codec)
 	d.matcher.omitsRuns = codec == Patches
 	d.w, d.matcher.Index, d.lastAlignment, d.buf, d.err = w, x, alignment{valid: true}, d.buf[:0], nil
 	if d.columns != nil {

@@ -154,9 +154,9 @@ func (m *Members) rejoinLoop(ctx context.Context) {
 	}
 }
 
-// dueRejoinAddrs returns the addresses to try at now. Those that have long been lost are tried less
-// often, except by a node that is cut off: its attempts cost nothing while its link is down, and heal
-// the mesh as soon as the link returns.
+// dueRejoinAddrs returns the addresses to try to rejoin at time now. Addresses that have been lost for a long
+// time are tried less often. A node that is cut off tries all of them every time: its attempts cost nothing
+// while its link is down, and heal the mesh as soon as the link returns.
 func (m *Members) dueRejoinAddrs(calls *backoff.Schedule, now time.Time) []string {
 	addrs := m.rejoinAddrs()
 	if m.isCutOff() {
@@ -166,8 +166,8 @@ func (m *Members) dueRejoinAddrs(calls *backoff.Schedule, now time.Time) []strin
 	return calls.Due(addrs, len(addrs), now)
 }
 
-// isCutOff reports whether this node sees at most half of the roster's weight. That holds for at least
-// one side of every partition, and sites of weight 0 that are switched off do not affect it.
+// isCutOff reports whether this node sees at most half of the roster's weight. In every partition, at least
+// one side is cut off in this sense. Switching off sites of weight 0 does not affect the result.
 func (m *Members) isCutOff() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -215,9 +215,9 @@ func (m *Members) triggerRejoin() {
 	}
 }
 
-// maintainState saves the state file after each change until ctx ends. It also ends the startup
+// saveStateLoop saves the state file after each change until ctx ends. It also ends the startup
 // grace period after Timing.Settle.
-func (m *Members) maintainState(ctx context.Context) {
+func (m *Members) saveStateLoop(ctx context.Context) {
 	settle := time.NewTimer(m.timing.Settle)
 	defer settle.Stop()
 	for {

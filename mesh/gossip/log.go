@@ -62,8 +62,9 @@ func (l *memberlistLogger) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// parseBlockedUDP extracts the node ID from memberlist's warning that a probe succeeded only over
-// TCP, which an operator can fix. A test with a blocked port checks the library's wording.
+// parseBlockedUDP extracts the node ID from memberlist's warning that a probe succeeded only over TCP. The
+// warning suggests blocked UDP, which an operator can fix. A test with a blocked port checks the library's
+// wording.
 func parseBlockedUDP(text string) (id string, ok bool) {
 	rest, ok := strings.CutPrefix(text, "Was able to connect to ")
 	if !ok {
@@ -82,7 +83,7 @@ func (l *memberlistLogger) AckPayload() []byte { return nil }
 
 // NotifyPingComplete implements memberlist.PingDelegate. It is called when a UDP probe is acked.
 func (l *memberlistLogger) NotifyPingComplete(n *memberlist.Node, _ time.Duration, _ []byte) {
-	l.m.handleProbeAck(n.Name)
+	l.m.revertProvisionalAddr(n.Name)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.udpFailures, n.Name)
@@ -91,7 +92,7 @@ func (l *memberlistLogger) NotifyPingComplete(n *memberlist.Node, _ time.Duratio
 // handleTCPOnlyAck records that a node answered a probe only over TCP, and warns if that keeps
 // happening.
 func (l *memberlistLogger) handleTCPOnlyAck(id string) {
-	l.m.handleProbeAck(id)
+	l.m.revertProvisionalAddr(id)
 	l.mu.Lock()
 	l.udpFailures[id]++
 	blocked := l.udpFailures[id] >= blockedUDPThreshold

@@ -49,8 +49,8 @@ func (m *Members) startGossip(ctx, lifetime context.Context, cfg Config) error {
 	return err
 }
 
-// listenTCPAndUDP opens both sockets on one port. For port 0 the kernel chooses a port that is free for
-// TCP only, so another one is tried if it is taken for UDP.
+// listenTCPAndUDP opens a TCP and a UDP socket on the same port. For port 0, the kernel chooses a port that
+// is only known to be free for TCP, so the function retries if that port is in use for UDP.
 func listenTCPAndUDP(cfg *memberlist.NetTransportConfig) (*memberlist.NetTransport, error) {
 	const maxAttempts = 10
 	for attempt := 1; ; attempt++ {
@@ -352,9 +352,9 @@ func (m *Members) handleNodeDown(id string) {
 	m.publishChange()
 }
 
-// handleAddressConflict provisionally adopts the new address of a node that restarted elsewhere
-// before it was declared dead. memberlist rejects that address while the old one is alive and then
-// forgets it, so handleNodeDown triggers a rejoin.
+// handleAddressConflict provisionally adopts the new address of a node that restarted elsewhere before it was
+// declared dead. memberlist rejects and forgets the new address while it considers the old one alive, so
+// handleNodeDown later triggers a rejoin.
 func (m *Members) handleAddressConflict(n *memberlist.Node) {
 	p, err := peerFromNode(n)
 	if err != nil {
@@ -376,10 +376,10 @@ func (m *Members) handleAddressConflict(n *memberlist.Node) {
 	m.publishChange()
 }
 
-// handleProbeAck reverts a provisional address when the node answers a probe at the address that
-// memberlist holds. The node has not moved: the conflicting announcement was stale, or came from a
-// clone.
-func (m *Members) handleProbeAck(id string) {
+// revertProvisionalAddr restores a node's accepted address after the node has answered a probe at the address
+// that memberlist holds. The answer shows that the node has not moved: the conflicting announcement was
+// stale, or came from a clone.
+func (m *Members) revertProvisionalAddr(id string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if e, ok := m.entries[id]; ok && e.hasPendingAddr && e.alive {

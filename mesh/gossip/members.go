@@ -146,7 +146,7 @@ type peerState struct {
 	report string // what it last passed to PublishReport
 
 	accepted    Peer   // the announcement that memberlist currently holds
-	refutedAddr string // a conflicting gossip address that is ignored; see handleProbeAck
+	refutedAddr string // a conflicting gossip address that is ignored; see revertProvisionalAddr
 	conflict    addressConflict
 }
 
@@ -176,7 +176,7 @@ func Start(ctx context.Context, cfg Config) (*Members, error) {
 		cancel()
 		return nil, err
 	}
-	m.tasks.Go(func() { m.maintainState(background) })
+	m.tasks.Go(func() { m.saveStateLoop(background) })
 	m.tasks.Go(func() { m.rejoinLoop(background) })
 	return m, nil
 }

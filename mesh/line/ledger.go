@@ -98,7 +98,7 @@ type follower struct {
 	slowReports       int                  // consecutive reports in which its parent looked slow
 	slowLinkMoves     int                  // how often it has been moved because of a slow link
 	lastTrial         time.Time            // when it was last told to run a speed trial
-	bypassed          string               // the parent that it bypassed; confirmBypass decides whether that one is slow
+	bypassed          string               // the parent that it bypassed; confirmOrRevertBypass decides whether that one is slow
 	isWaiting         bool                 // it waits for another node to fetch more from outside the zone
 	isSourceIdle      bool                 // see Step.Idle
 	fetchStarted      time.Time            // when it last began to fetch from outside the zone
@@ -125,9 +125,9 @@ func (l *Ledger) Step(d digest.Digest, s, head Step, now time.Time) Turn {
 		return Turn{Place: f.place} // a delayed report that arrived after the final one
 	}
 	if s.Node != l.self {
-		n.recordStep(head, cmp.Or(head.Place, l.headPlace), now)
+		n.recordProgressReport(head, cmp.Or(head.Place, l.headPlace), now)
 	}
-	f := n.recordStep(s, l.chainPositionFor(s, now), now)
+	f := n.recordProgressReport(s, l.chainPositionFor(s, now), now)
 	t := Turn{Place: f.place}
 	f.isWaiting = false
 	switch {
@@ -203,8 +203,8 @@ func (l *Ledger) usualParent(node string, except digest.Digest, now time.Time) s
 	return usual
 }
 
-// recordStep updates the sender's state from s, and returns that state.
-func (n *chain) recordStep(s Step, place int64, now time.Time) *follower {
+// recordProgressReport updates the state of the node that sent the progress report s, and returns that state.
+func (n *chain) recordProgressReport(s Step, place int64, now time.Time) *follower {
 	f := n.nodes[s.Node]
 	if f == nil {
 		if len(n.nodes) >= maxChainNodes {
@@ -250,7 +250,7 @@ func (f *follower) avoid(node string, until time.Time) {
 // isAvoiding reports whether node is currently excluded as a parent of f.
 func (f *follower) isAvoiding(node string, now time.Time) bool { return now.Before(f.avoidUntil[node]) }
 
-// assignAsParent counts an assignment of f as a parent and returns its node ID, or "" if f is nil.
+// assignAsParent counts that f was assigned as a parent, and returns f's node ID. It returns "" if f is nil.
 func assignAsParent(f *follower) string {
 	if f == nil {
 		return ""

@@ -62,8 +62,8 @@ func (n *chain) chooseParent(f *follower, children map[string]int, head, usual s
 	return best
 }
 
-// chooseIdleParent returns the result of chooseParent, unless that node is slow, has children, or is
-// f's parent already.
+// chooseIdleParent returns the best parent for f among the nodes ahead of it. It returns nil if there is
+// none, or if the best node is slow, has children, or is already f's parent.
 func (n *chain) chooseIdleParent(f *follower, children map[string]int, head string, now time.Time) *follower {
 	to := n.chooseParent(f, children, head, "", now)
 	if to == nil || to.node == f.parent || now.Before(n.slowUntil[to.node]) || children[to.node] > 0 {
@@ -119,7 +119,7 @@ func (n *chain) chooseNewParent(f *follower, s Step, head string, now time.Time)
 	if to := n.evaluateTrial(f, s, now); to != nil {
 		return to
 	}
-	if to := n.confirmBypass(f, now); to != nil {
+	if to := n.confirmOrRevertBypass(f, now); to != nil {
 		return to
 	}
 	return n.findBetterParent(f, head, now)
@@ -129,7 +129,7 @@ func (n *chain) chooseNewParent(f *follower, s Step, head string, now time.Time)
 //   - If f fetches from outside the zone: any node that is ahead of it.
 //   - If f's parent has other children: a node without children, or one whose children all lag
 //     behind f and could download from f. Over time, slow nodes end up last in the chain.
-//   - If f's parent is slow: see bypassSlowParent and bypassSlowLink.
+//   - If f's parent is slow: see grandparentIfParentIsSlow and idleParentIfLinkIsSlow.
 func (n *chain) findBetterParent(f *follower, head string, now time.Time) *follower {
 	if f.parent == "" {
 		return n.chooseParent(f, n.countChildren(f, 0, now), head, "", now)
@@ -146,10 +146,10 @@ func (n *chain) findBetterParent(f *follower, head string, now time.Time) *follo
 	if now.Sub(parent.lastMoved) < 2*StepEvery { // the measured rates still reflect the previous source
 		return nil
 	}
-	to := n.bypassSlowParent(f, parent, now)
+	to := n.grandparentIfParentIsSlow(f, parent, now)
 	slowLink := to == nil
 	if slowLink {
-		to = n.bypassSlowLink(f, parent, head, now)
+		to = n.idleParentIfLinkIsSlow(f, parent, head, now)
 	}
 	if to == nil {
 		f.slowReports = 0
@@ -168,9 +168,9 @@ func (n *chain) findBetterParent(f *follower, head string, now time.Time) *follo
 	return to
 }
 
-// bypassSlowParent returns f's grandparent if the parent downloads much slower than the grandparent,
+// grandparentIfParentIsSlow returns f's grandparent if the parent downloads much slower than the grandparent,
 // and f has nearly caught up with the parent. Otherwise it returns nil.
-func (n *chain) bypassSlowParent(f, parent *follower, now time.Time) *follower {
+func (n *chain) grandparentIfParentIsSlow(f, parent *follower, now time.Time) *follower {
 	grandparent := n.nodes[parent.parent]
 	if parent.done || grandparent == nil || grandparent.done {
 		return nil
@@ -185,9 +185,9 @@ func (n *chain) bypassSlowParent(f, parent *follower, now time.Time) *follower {
 	return grandparent
 }
 
-// bypassSlowLink returns an idle parent for f if the current one has data ready, but f receives it
+// idleParentIfLinkIsSlow returns an idle parent for f if the current one has data ready, but f receives it
 // much slower than another node downloads. Otherwise it returns nil.
-func (n *chain) bypassSlowLink(f, parent *follower, head string, now time.Time) *follower {
+func (n *chain) idleParentIfLinkIsSlow(f, parent *follower, head string, now time.Time) *follower {
 	if !parent.done && parent.estimatedOffset(now)-f.estimatedOffset(now) < slowGap || f.slowLinkMoves >= maxSlowLinkMoves {
 		return nil
 	}
@@ -220,8 +220,8 @@ func (c *follower) isAheadOf(f *follower, now time.Time) bool {
 	return c.done || c.estimatedOffset(now) > f.offset || f.offset == 0 && c.place < f.place || c.node == f.formerGrandparent
 }
 
-// descendants maps f, and every node that downloads from f directly or indirectly, to true. None of
-// them can stay ahead of f.
+// descendants returns a map that is true for f and for every node that downloads from f, directly or
+// indirectly. None of these nodes can stay ahead of f.
 func (n *chain) descendants(f *follower) map[string]bool {
 	isDescendant := map[string]bool{f.node: true}
 	for _, o := range n.nodes {

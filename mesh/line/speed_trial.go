@@ -72,10 +72,10 @@ func (n *chain) evaluateTrial(f *follower, s Step, now time.Time) *follower {
 	return n.nodes[s.Tried]
 }
 
-// confirmBypass checks a bypass once f has a new rate. If f became much faster, it marks the
-// bypassed node as slow. Otherwise it returns that node as f's parent again, if it can still serve
-// f.
-func (n *chain) confirmBypass(f *follower, now time.Time) *follower {
+// confirmOrRevertBypass checks whether bypassing a node has helped f, once f's rate has been measured again.
+// If f is now much faster than the bypassed node, it marks that node as slow and returns nil. Otherwise it
+// returns the bypassed node as f's new parent, provided that the node can still serve f.
+func (n *chain) confirmOrRevertBypass(f *follower, now time.Time) *follower {
 	bypassed := n.nodes[f.bypassed]
 	if bypassed == nil || now.Sub(f.lastMoved) < 2*StepEvery {
 		return nil

@@ -97,7 +97,8 @@ func (b *blockWriter) Write(data []byte) (int, error) {
 	return len(data), b.tokenizer.write(data)
 }
 
-// beginData announces the next piece of data. If literal is set, it is a whole block without matches.
+// beginData records whether the next piece of data is literal, which means that it is a whole block without
+// matches. It fails if literal data would share a block with other data.
 func (b *blockWriter) beginData(literal bool) error {
 	if b.isLiteral || literal && b.inputSize > b.blockStart {
 		return fmt.Errorf("%w: more than a whole block", errCorruptLayout)

@@ -25,8 +25,9 @@ type collapser struct {
 // newCollapser returns a writer that reverses expand. Its Close closes out.
 func newCollapser(out io.WriteCloser) *collapser { return &collapser{out: out} }
 
-// innermost returns the writer that takes data: the innermost open stream, or the output.
-func (c *collapser) innermost() io.Writer {
+// currentWriter returns the writer for the next data: the innermost open stream, or the output if no stream
+// is open.
+func (c *collapser) currentWriter() io.Writer {
 	if c.depth == 0 {
 		return c.out
 	}
@@ -64,7 +65,7 @@ func (c *collapser) consume(buf []byte) (int, error) {
 	if n < 0 {
 		n = max(0, len(buf)-len(escapeMarker)+1) // the last bytes may start a marker
 	}
-	_, err := c.innermost().Write(buf[:n])
+	_, err := c.currentWriter().Write(buf[:n])
 	return n, err
 }
 
@@ -75,10 +76,10 @@ func (c *collapser) applyControl(buf []byte) (size int, err error) {
 	case len(buf) == 0, buf[0] == ctlOpen && len(buf) < 2, buf[0] == ctlLayout && len(buf) < 4:
 		return 0, nil
 	case buf[0] == ctlEscaped:
-		_, err = io.WriteString(c.innermost(), escapeMarker)
+		_, err = io.WriteString(c.currentWriter(), escapeMarker)
 		return 1, err
 	case buf[0] == ctlOpen && c.depth < maxDepth && int(buf[1]) < len(embeddedRecipes):
-		c.streams[c.depth].start(&c.encoders, embeddedRecipes[buf[1]], c.innermost())
+		c.streams[c.depth].start(&c.encoders, embeddedRecipes[buf[1]], c.currentWriter())
 		c.depth++
 		return 2, nil
 	case buf[0] == ctlLayout && int(buf[1]) < c.depth && c.streams[buf[1]].layout.Len() < maxQueuedLayout:

@@ -53,7 +53,7 @@ func (e *expandedWriter) write(p []byte) {
 	}
 }
 
-// writeData writes p, and escapes the markers in it.
+// writeData writes p, and escapes each occurrence of escapeMarker, including one that spans two calls.
 func (e *expandedWriter) writeData(p []byte) {
 	written := 0
 	for i := 0; i < len(p); i++ {

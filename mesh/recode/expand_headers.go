@@ -49,10 +49,11 @@ func findSignature(buf []byte) int {
 	return len(buf)
 }
 
-// parseStreamHeader examines the start of in. It relies on local headers only, and ignores their
-// sizes and checksums: a DEFLATE stream marks its own end, and is opened only as far as it is
-// reproduced. So data descriptors, zip64, a launcher script in front, and a missing or false central
-// directory need no handling.
+// parseStreamHeader returns the zip, gzip or zlib header at the start of in, without consuming it. If there
+// is none, the result only has a size of 1. Of a zip archive's metadata it relies only on the local headers,
+// and ignores their data sizes and checksums: a DEFLATE stream marks its own end, and is expanded only as far
+// as it can be reproduced. Data descriptors, zip64, a leading launcher script, and a missing or false central
+// directory therefore need no special handling.
 func parseStreamHeader(in *lookahead) streamHeader {
 	const zipHeaderSize, zipDeflate, zipEncrypted = 30, 8, 1
 	const maxGzipHeaderSize = 4 << 10
@@ -78,7 +79,8 @@ func parseStreamHeader(in *lookahead) streamHeader {
 	return streamHeader{size: 1}
 }
 
-// gzipStreamHeader takes the level from the XFL field. Java leaves that field 0 at every level.
+// gzipStreamHeader returns the streamHeader for the raw gzip header, with the range of compression levels
+// that its XFL field suggests. Java leaves that field 0 at every level.
 func gzipStreamHeader(raw []byte) streamHeader {
 	switch raw[8] {
 	case 2:
@@ -89,8 +91,8 @@ func gzipStreamHeader(raw []byte) streamHeader {
 	return streamHeader{gzipHeader, len(raw), 5, 9}
 }
 
-// appendRecipes appends the indexes into embeddedRecipes that h allows, most likely first. Several
-// recipes may reproduce the start of a long stream, and then this order decides.
+// appendRecipes appends to order the indexes of the embeddedRecipes whose level h allows, most likely first.
+// The order matters, because several recipes may reproduce the start of a long stream.
 func (h streamHeader) appendRecipes(order []int, preferred int) []int {
 	for i, r := range embeddedRecipes {
 		if h.minLevel <= r.Level && r.Level <= h.maxLevel {

@@ -66,7 +66,7 @@ func newExpander() *expander {
 func expand(w io.Writer, r io.Reader) error {
 	x := idleExpanders.Get().(*expander)
 	x.reset(w)
-	err := x.scan(0, r)
+	err := x.expandInput(0, r)
 	if err == nil {
 		err = x.out.w.Flush()
 	}
@@ -83,8 +83,9 @@ func (x *expander) reset(w io.Writer) {
 	x.out.matched, x.out.err, x.inflated, x.wasted = 0, nil, 0, 0
 }
 
-// scan expands r, which lies within depth open streams.
-func (x *expander) scan(depth int, r io.Reader) error {
+// expandInput copies r to the output, and expands the embedded DEFLATE streams that it can reproduce. depth
+// is the number of open streams that enclose r.
+func (x *expander) expandInput(depth int, r io.Reader) error {
 	level := &x.levels[depth]
 	in := &level.in
 	in.reset(r)
@@ -104,7 +105,7 @@ func (x *expander) scan(depth int, r io.Reader) error {
 		header := parseStreamHeader(in)
 		x.copyInput(in, header.size)
 		if recipe, ok := x.findRecipe(depth, header); ok {
-			if err := x.writeStream(depth, recipe); err != nil {
+			if err := x.writeExpandedStream(depth, recipe); err != nil {
 				return err
 			}
 		}
@@ -169,18 +170,19 @@ func (x *expander) tryRecipes(depth int, header streamHeader, preferred int) (in
 	return 0, probeDiffers
 }
 
-// tryRecipe probes the stream with one recipe, and counts a failure as waste.
+// tryRecipe tests whether one recipe reproduces the start of the stream, and adds the cost of a failed
+// attempt to x.wasted.
 func (x *expander) tryRecipe(stream *streamReader, recipe int) probeResult {
-	result := stream.probe(embeddedRecipes[recipe])
+	result := stream.probeRecipe(embeddedRecipes[recipe])
 	if result != probeMatched {
 		x.wasted += attemptCost + stream.processed
 	}
 	return result
 }
 
-// preferLikelierRecipe replaces a recipe that has matched by one of untried, if the match has proved
-// nothing and the other one fits the stream's blocks. A wrong recipe would abandon the stream where its
-// data becomes compressible.
+// preferLikelierRecipe reconsiders a recipe whose match was inconclusive. If a recipe in untried belongs to
+// the family that the stream's blocks suggest, and matches too, it returns that recipe instead. With a wrong
+// recipe, the stream would be abandoned where its data becomes compressible.
 func (x *expander) preferLikelierRecipe(stream *streamReader, recipe int, untried []int) (int, probeResult) {
 	family := stream.likelyFamily()
 	i := slices.IndexFunc(untried, func(other int) bool { return embeddedRecipes[other].Family == family })
@@ -195,13 +197,14 @@ func (x *expander) preferLikelierRecipe(stream *streamReader, recipe int, untrie
 	return recipe, x.tryRecipe(stream, recipe)
 }
 
-// writeStream writes the stream that findRecipe has started, and expands its data in turn.
-func (x *expander) writeStream(depth, recipe int) (err error) {
+// writeExpandedStream writes the inflated data of the stream that findRecipe has started, between control
+// records. It also expands streams nested in that data, up to maxDepth.
+func (x *expander) writeExpandedStream(depth, recipe int) (err error) {
 	stream := &x.levels[depth].stream
 	defer stream.encoder.release()
 	x.out.writeControl(ctlOpen, byte(recipe))
 	if depth+1 < maxDepth {
-		err = x.scan(depth+1, stream)
+		err = x.expandInput(depth+1, stream)
 	} else {
 		for data := stream.nextData(); len(data) > 0 && x.out.err == nil; data = stream.nextData() {
 			x.out.writeData(data)

@@ -82,9 +82,10 @@ func (s *streamReader) startSplitter(data, layout io.Writer, recordBlocks bool) 
 	s.split.startStream()
 }
 
-// isPlausibleZlibStream reports whether the level's input starts with a DEFLATE stream that is long, or
-// is followed by the Adler-32 checksum of its data. It consumes no input and needs no encoder. A zlib
-// header has only two bytes, so compressed data has a false one every 16 KiB.
+// isPlausibleZlibStream reports whether the input starts with a DEFLATE stream that is either long or
+// followed by the Adler-32 checksum of its data. It consumes no input and needs no encoder. The check is
+// needed because a zlib header has only two bytes, so compressed data contains a false header about every 16
+// KiB.
 func (s *streamReader) isPlausibleZlibStream() bool {
 	s.checksum.Reset()
 	s.startSplitter(s.checksum, io.Discard, false)
@@ -106,9 +107,9 @@ func (s *streamReader) isPlausibleZlibStream() bool {
 	return true
 }
 
-// probe starts the stream at the beginning of a level's input, and tests whether recipe reproduces
-// it. It consumes no input and writes no output.
-func (s *streamReader) probe(recipe Recipe) probeResult {
+// probeRecipe starts a stream at the current position of the input, and tests whether recipe reproduces the
+// beginning of that stream. It consumes no input and writes no output.
+func (s *streamReader) probeRecipe(recipe Recipe) probeResult {
 	s.streamProgress = streamProgress{layoutLeft: maxLayoutBurst}
 	s.layout, s.data, s.unread = s.layout[:0], s.data[:0], nil
 	s.newLayout.Reset()
@@ -116,7 +117,7 @@ func (s *streamReader) probe(recipe Recipe) probeResult {
 	s.startSplitter(s.verifier, &s.newLayout, recipe.Family != Go126)
 	s.encoder.start(&s.x.encoders, recipe, s.comparer)
 	for s.err == nil && s.verified < probeCompressedSize && len(s.data) < probeDataSize {
-		s.err = s.advance()
+		s.err = s.handleNextParserEvent()
 	}
 	if s.err == nil || s.err == io.EOF && len(s.data) >= minStreamDataSize {
 		return probeMatched
@@ -128,10 +129,11 @@ func (s *streamReader) probe(recipe Recipe) probeResult {
 	return probeUseless
 }
 
-// likelyFamily returns the family that has most likely made the stream, after a probe has matched.
-// That is the probe's own, unless it has seen only blocks without matches, which every recipe with a
-// layout of blocks reproduces. Then their size points to Klauspost, or else Go126 is worth a probe: it
-// matches only where its encoder ends the blocks alike.
+// likelyFamily returns the encoder family that most likely produced the stream, after a probe has matched.
+// That is normally the family of the probed recipe. But every recipe that records its blocks in the layout
+// reproduces blocks without matches, so a probe that saw only such blocks proves nothing. In that case, a
+// block of at least maxStoredSize suggests Klauspost. Otherwise the result is Go126, which is worth a probe
+// because it matches only if its encoder ends the blocks at the same positions.
 func (s *streamReader) likelyFamily() Family {
 	switch blocks, ok := s.encoder.encoder.(*blockWriter); {
 	case s.err == io.EOF || !ok || blocks.hasWrittenTokens:
@@ -142,8 +144,9 @@ func (s *streamReader) likelyFamily() Family {
 	return Go126
 }
 
-// advance handles the parser's next event.
-func (s *streamReader) advance() error {
+// handleNextParserEvent runs the DEFLATE parser to its next event, and handles it: tokens, the end of a block
+// or of the stream, or a request for more input.
+func (s *streamReader) handleNextParserEvent() error {
 	parser := &s.split.parser
 	event, err := parser.next()
 	switch {
@@ -156,7 +159,7 @@ func (s *streamReader) advance() error {
 	case event == gotBlock:
 		return s.split.endBlock()
 	case event == gotEnd:
-		return s.finish()
+		return s.verifyStreamEnd()
 	case s.isLastInput:
 		return io.ErrUnexpectedEOF
 	}
@@ -186,8 +189,8 @@ func (s *streamReader) verifyPiece(piece []byte) (int, error) {
 	return len(piece), nil
 }
 
-// finish verifies the end of the stream, and returns io.EOF if it is reproduced.
-func (s *streamReader) finish() error {
+// verifyStreamEnd flushes the encoder, and returns io.EOF if its output reproduces the rest of the stream.
+func (s *streamReader) verifyStreamEnd() error {
 	if err := s.split.flushData(opData); err != nil {
 		return err
 	}
@@ -206,7 +209,8 @@ func (s *streamReader) markVerified() {
 	s.newLayout.Reset()
 }
 
-// compareOutput receives the encoder's output.
+// compareOutput compares p, the encoder's next output, with the original compressed input. It returns
+// errOutputDiffers if they differ.
 func (s *streamReader) compareOutput(p []byte) (int, error) {
 	// These bytes are buffered already, so peek leaves the parser's input in place.
 	if s.differs || !bytes.HasPrefix(s.in.peek(s.fed)[s.compared:], p) {
@@ -221,7 +225,7 @@ func (s *streamReader) compareOutput(p []byte) (int, error) {
 // reproduces, and returns the data. The result is empty at the end, and valid until the next call.
 func (s *streamReader) nextData() []byte {
 	for s.err == nil && len(s.data) == 0 {
-		s.err = s.advance()
+		s.err = s.handleNextParserEvent()
 	}
 	s.x.out.writeLayout(s.depth, s.layout)
 	s.in.discard(s.verified)

@@ -145,9 +145,9 @@ func (z *zlibTokenizer) flush() error {
 	return z.emitTokens()
 }
 
-// appendGNUPadding appends the stale bytes that GNU gzip has in its buffer after the input, and
-// compares as if they were input. They are two zeros and then the data from 32 KiB earlier, because
-// gzip reads into two alternating halves. They can decide between matches that reach the end.
+// appendGNUPadding appends the stale bytes that follow the input in GNU gzip's buffer, which gzip compares as
+// if they were input. These bytes are two zeros and then the data from 32 KiB earlier, because gzip reads
+// into two alternating halves of its buffer. They can decide between matches that reach the end of the input.
 func (z *zlibTokenizer) appendGNUPadding() {
 	if cap(z.data)-len(z.data) < maxMatch {
 		z.slideWindow()
@@ -255,9 +255,8 @@ func (z *zlibTokenizer) insertHash(at int) int {
 	return int(prev)
 }
 
-// longestMatch searches the hash chain from candidate for the longest match at the current position,
-// preferring the nearer of two equal ones. If none is longer than prevLength, it returns that
-// length.
+// longestMatch searches the hash chain from candidate for the longest match at the current position. Of two
+// equally long matches it prefers the nearer. If no match is longer than prevLength, it returns prevLength.
 func (z *zlibTokenizer) longestMatch(candidate, prevLength int) (length, distance int) {
 	here := z.data[z.pos:]
 	if len(here) > maxMatch {

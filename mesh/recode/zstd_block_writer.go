@@ -53,8 +53,9 @@ func (w *zstdBlockWriter) startFrame() {
 	w.isFirst = true
 }
 
-// rebuildBlock returns a block, valid until the next call. If the block's encoder found other
-// sequences, the result is wrong or nil, but later blocks can still be rebuilt.
+// rebuildBlock returns the zstd block rebuilt from its skeleton and its uncompressed data. The result is
+// valid until the next call. If the original encoder found different sequences than w does, the result is
+// wrong or nil, but later blocks can still be rebuilt.
 func (w *zstdBlockWriter) rebuildBlock(skeleton, data []byte) ([]byte, error) {
 	if len(skeleton) < zstdBlockHeaderSize {
 		return nil, fmt.Errorf("%w: a zstd block without a header", errCorruptLayout)
@@ -92,8 +93,8 @@ func (w *zstdBlockWriter) rebuildBlock(skeleton, data []byte) ([]byte, error) {
 	return w.out.buf, nil
 }
 
-// findSequences compresses data as the frame's next block, and sets sequences. There are none unless
-// the encoder has made one compressed block of the data.
+// findSequences compresses data as the frame's next block, and stores the block's sequences in w.sequences.
+// It leaves w.sequences empty unless the encoder produced exactly one block, and that block is compressed.
 func (w *zstdBlockWriter) findSequences(data []byte, isLast bool) error {
 	w.encoded.Reset()
 	w.sequences = nil
@@ -163,7 +164,7 @@ func (w *zstdBlockWriter) writeSequences() bool {
 		if int(states[field]) >= len(tables[field].states) {
 			return false
 		}
-		w.inverted[field].invert(&tables[field])
+		w.inverted[field].buildFromDecodingTable(&tables[field])
 	}
 	for i, seq := range slices.Backward(w.sequences) {
 		var codes [numSeqFields]int

@@ -33,7 +33,8 @@ type reverseBitReader struct {
 	left int // unread bits; negative after a read past the start
 }
 
-// newReverseBitReader skips the padding and the marker bit in the last byte.
+// newReverseBitReader returns a reader of the bits of b from last to first. It skips the padding and the
+// marker bit in the last byte.
 func newReverseBitReader(b []byte) (reverseBitReader, error) {
 	if len(b) == 0 || b[len(b)-1] == 0 {
 		return reverseBitReader{}, corruptZstd("end of a bit stream")
@@ -136,7 +137,7 @@ func (t *fseTable) build(log uint8, counts []int16) {
 // 0 for a symbol without a code.
 type fseEncodingTable [maxFSESymbols][1 << maxFSELog]uint16
 
-func (e *fseEncodingTable) invert(t *fseTable) {
+func (e *fseEncodingTable) buildFromDecodingTable(t *fseTable) {
 	clear(e[:])
 	for i, s := range t.states {
 		for next := range 1 << s.numBits {
@@ -242,7 +243,8 @@ func (c *literalCode) decodeStream(literals, stream []byte) error {
 	return nil
 }
 
-// encodeStream is the inverse of decodeStream. A literal without a code gives wrong output.
+// encodeStream writes literals to out as one Huffman-coded stream. A literal that has no code is skipped,
+// which makes the output wrong.
 func (c *literalCode) encodeStream(out *bitWriter, literals []byte) {
 	for i := len(literals) - 1; i >= 0; i-- {
 		if n := c.lengths[literals[i]]; n > 0 {

@@ -85,7 +85,7 @@ type zstdReader struct {
 
 // readFrames reads the whole blob.
 func (z *zstdReader) readFrames() error {
-	defer func() { z.window.closeSpilled(len(z.window.spilled)) }()
+	defer func() { z.window.deleteOldestSpillFiles(len(z.window.spilled)) }()
 	z.raw = make([]byte, zstdBlockHeaderSize+maxZstdBlockSize)
 	for {
 		b, err := z.in.Peek(maxZstdHeaderSize)
@@ -99,7 +99,7 @@ func (z *zstdReader) readFrames() error {
 		case bitsAt(b, 0, 32) == zstdMagic:
 			err = z.readFrame(b)
 		default:
-			err = z.readOtherBytes(8 + int64(bitsAt(b, 32, 32)))
+			err = z.passBytesToVisitor(8 + int64(bitsAt(b, 32, 32)))
 		}
 		if err != nil {
 			return err
@@ -107,7 +107,7 @@ func (z *zstdReader) readFrames() error {
 	}
 }
 
-func (z *zstdReader) readOtherBytes(n int64) error {
+func (z *zstdReader) passBytesToVisitor(n int64) error {
 	for n > 0 {
 		raw := z.raw[:min(n, maxZstdBlockSize)]
 		if _, err := io.ReadFull(z.in, raw); err != nil {
@@ -145,7 +145,7 @@ func (z *zstdReader) readFrame(start []byte) error {
 		}
 	}
 	if header.hasChecksum {
-		return z.readOtherBytes(4)
+		return z.passBytesToVisitor(4)
 	}
 	return nil
 }

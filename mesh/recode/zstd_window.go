@@ -36,7 +36,7 @@ type zstdWindow struct {
 
 // startFrame empties the window, and gives it a new size.
 func (w *zstdWindow) startFrame(size int64) {
-	w.closeSpilled(len(w.spilled))
+	w.deleteOldestSpillFiles(len(w.spilled))
 	w.size, w.recent = size, w.recent[:0]
 	if w.spill != nil {
 		size = min(size, maxWindowInMemory)
@@ -49,8 +49,8 @@ func (w *zstdWindow) startFrame(size int64) {
 	}
 }
 
-// closeSpilled deletes the n oldest files.
-func (w *zstdWindow) closeSpilled(n int) {
+// deleteOldestSpillFiles closes the n oldest spill files, which deletes them.
+func (w *zstdWindow) deleteOldestSpillFiles(n int) {
 	for _, f := range w.spilled[:n] {
 		_ = f.Close() // the file was only read
 	}
@@ -68,7 +68,7 @@ func (w *zstdWindow) makeRoom() error {
 			return fmt.Errorf("write a zstd window to disk: %w", err)
 		}
 		w.spilled = append(w.spilled, f)
-		w.closeSpilled(max(0, len(w.spilled)-int((onDisk+spillSize-1)/spillSize)))
+		w.deleteOldestSpillFiles(max(0, len(w.spilled)-int((onDisk+spillSize-1)/spillSize)))
 	}
 	w.recent = w.recent[:copy(w.recent, w.recent[spillSize:])]
 	return nil

@@ -45,11 +45,11 @@ func isHTML(resp *http.Response) bool {
 	return strings.Contains(strings.ToLower(resp.Header.Get("Content-Type")), "html")
 }
 
-// do sends q with the account. If that fails, it repeats q with Config.Anonymous, so that public
-// images outlast a password.
-func (r *Registry) do(ctx context.Context, q request) (*http.Response, error) {
+// doWithAnonymousFallback sends q with the configured account. If the account fails, it repeats q with
+// Config.Anonymous, so that public images stay available when a password stops working.
+func (r *Registry) doWithAnonymousFallback(ctx context.Context, q request) (*http.Response, error) {
 	resp, err := r.doWithRateLimitRetries(ctx, q)
-	r.recordLogin(err)
+	r.recordLoginResult(err)
 	anonymous := r.cfg.Anonymous
 	if anonymous == nil || !IsAccountFailure(err) || q.repository == catalogRepository { // an anonymous catalog omits repositories
 		return resp, err
@@ -66,8 +66,9 @@ func (r *Registry) do(ctx context.Context, q request) (*http.Response, error) {
 	return resp, anonymousErr
 }
 
-// recordLogin notes what the result of a request with the account says about the password.
-func (r *Registry) recordLogin(err error) {
+// recordLoginResult updates loginRefusedAt from the result of an authenticated request. A refused login sets
+// the time, and a success or a 404 clears it.
+func (r *Registry) recordLoginResult(err error) {
 	switch {
 	case err == nil, statusCode(err) == http.StatusNotFound:
 		r.loginRefusedAt.Store(nil)

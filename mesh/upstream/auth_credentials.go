@@ -75,8 +75,9 @@ func newCredentialSource(cfg Config, isDockerHub bool) *credentialSource {
 	return a
 }
 
-// get returns the credentials, which are anonymous if none are configured. If isRefused matches the
-// cached ones, it runs the helper again. It returns errPasswordRefused if there are no others.
+// get returns the credentials, which are anonymous if none are configured. If isRefused matches the cached
+// credentials, it runs the credential helper again. It returns errPasswordRefused if only refused credentials
+// are available.
 func (a *credentialSource) get(ctx context.Context, isRefused func(credentials) bool) (credentials, error) {
 	select {
 	case <-a.lock:

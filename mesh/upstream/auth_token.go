@@ -95,8 +95,8 @@ func WithForeignBases(ctx context.Context) context.Context {
 	return context.WithValue(ctx, foreignBasesKey{}, true)
 }
 
-// firstToken returns the token for the first attempt of q.
-func (r *Registry) firstToken(ctx context.Context, q request) Token {
+// tokenForFirstAttempt returns the token for the first attempt of q.
+func (r *Registry) tokenForFirstAttempt(ctx context.Context, q request) Token {
 	// Only a request to a mesh has a deltaHeader, and a mesh takes Basic authentication for its own accounts.
 	if len(q.deltaHeader) > 0 && r.cfg.Password != "" && ctx.Value(foreignBasesKey{}) != nil && r.LoginRefusedAt().IsZero() && !r.isPasswordForTokenServer() {
 		return Token{Value: credentials{user: r.cfg.Username, password: r.cfg.Password}.basicAuth()}
@@ -107,9 +107,9 @@ func (r *Registry) firstToken(ctx context.Context, q request) Token {
 // passwordRetryInterval is how long requests go without the password after recordTokenFallback.
 const passwordRetryInterval = time.Hour
 
-// recordTokenFallback notes a request that was refused with the password and accepted with a token. The
-// account is then one of the mesh's external token server, and each further try would count there as a
-// wrong password.
+// recordTokenFallback records the time if a request was refused with Basic authentication and then accepted
+// with a Bearer token. This means that the account belongs to the upstream mesh's external token server, so
+// every further Basic attempt would count at the mesh as a wrong password.
 func (r *Registry) recordTokenFallback(first, accepted Token) {
 	if strings.HasPrefix(first.Value, "Basic ") && strings.HasPrefix(accepted.Value, "Bearer ") {
 		now := time.Now()
@@ -151,7 +151,7 @@ func (r *Registry) Token(ctx context.Context, repository, refused string) (Token
 		token, err = r.renewToken(ctx, repository, refused)
 	}
 	if err != nil {
-		r.recordLogin(err)
+		r.recordLoginResult(err)
 	}
 	return token, err
 }
@@ -257,8 +257,8 @@ func (r *Registry) probeChallenge(ctx context.Context, repository string) (isPub
 	return false, r.storeChallenge(ctx, repository, resp)
 }
 
-// storeChallenge caches the challenge of a 401 response. If the response has none, it takes that of
-// /v2/.
+// storeChallenge caches the challenge of a 401 response. If the response has no challenge, it gets one with a
+// request to /v2/.
 func (r *Registry) storeChallenge(ctx context.Context, repository string, resp *http.Response) error {
 	c, ok := selectChallenge(resp.Header)
 	if !ok {

@@ -26,8 +26,8 @@ func (r *Registry) HeadBlob(ctx context.Context, repository string, d digest.Dig
 	}
 	head := q
 	head.method = http.MethodHead
-	resp, err := r.do(ctx, head)
-	if mayRefuseOnlyHead(err) {
+	resp, err := r.doWithAnonymousFallback(ctx, head)
+	if shouldRetryHeadAsGet(err) {
 		size, err := r.blobSizeByGet(ctx, q)
 		r.refusesBlobHead.Store(err == nil)
 		return size, err
@@ -51,9 +51,9 @@ func (r *Registry) HeadBlob(ctx context.Context, repository string, d digest.Dig
 	return -1, nil // the HEAD has already shown that the blob exists
 }
 
-// mayRefuseOnlyHead reports whether a GET may succeed where a HEAD failed with err. Amazon ECR Public
+// shouldRetryHeadAsGet reports whether a GET may succeed where a HEAD failed with err. Amazon ECR Public
 // answers 401 to every HEAD for a blob, and some storage signs its URLs only for GET.
-func mayRefuseOnlyHead(err error) bool {
+func shouldRetryHeadAsGet(err error) bool {
 	switch statusCode(err) {
 	case http.StatusUnauthorized, http.StatusForbidden, http.StatusMethodNotAllowed, http.StatusNotImplemented:
 		return !IsRefusedLogin(err) && !isFromTokenServer(err)
@@ -65,10 +65,10 @@ func mayRefuseOnlyHead(err error) bool {
 // returns -1 if the response does not report the size.
 func (r *Registry) blobSizeByGet(ctx context.Context, q request) (int64, error) {
 	q.byteRange = "bytes=0-0"
-	resp, err := r.do(ctx, q)
+	resp, err := r.doWithAnonymousFallback(ctx, q)
 	if statusCode(err) == http.StatusRequestedRangeNotSatisfiable { // the blob may be empty
 		q.byteRange = ""
-		resp, err = r.do(ctx, q)
+		resp, err = r.doWithAnonymousFallback(ctx, q)
 	}
 	if err != nil {
 		return 0, err
@@ -119,14 +119,14 @@ func (r *Registry) Delta(ctx context.Context, repository string, blob oci.Descri
 		q.byteRange += strconv.FormatInt(blob.Size-1, 10)
 	}
 	q.downloadSlots = r.downloadSlotsFor(blob.Size)
-	resp, err := r.offerDelta(ctx, q)
+	resp, err := r.doDeltaRequest(ctx, q)
 	if s := statusCode(err); len(q.deltaHeader) > 0 && s >= 300 && s < 500 && errors.Is(err, oci.ErrUnavailable) {
 		q.deltaHeader = nil // a proxy may have rejected the delta headers
-		resp, err = r.do(ctx, q)
+		resp, err = r.doWithAnonymousFallback(ctx, q)
 	}
 	if off > 0 && statusCode(err) == http.StatusRequestedRangeNotSatisfiable {
 		q.byteRange = ""
-		resp, err = r.do(ctx, q)
+		resp, err = r.doWithAnonymousFallback(ctx, q)
 	}
 	if err != nil {
 		return nil, 0, nil, err
@@ -147,20 +147,21 @@ func (r *Registry) Delta(ctx context.Context, repository string, blob oci.Descri
 	return content, size, resp.Header, nil
 }
 
-// offerDelta sends q, whose deltaHeader may repeat a header. nginx answers 400 to a repeated
-// If-None-Match, so after that status the values go in one line; see Config.IsCurrentMesh.
-func (r *Registry) offerDelta(ctx context.Context, q request) (*http.Response, error) {
+// doDeltaRequest sends q, whose deltaHeader may have several values for one header. nginx answers 400 to a
+// repeated If-None-Match, so after a 400 the values are joined into one line, as they always are if
+// Config.IsCurrentMesh is set.
+func (r *Registry) doDeltaRequest(ctx context.Context, q request) (*http.Response, error) {
 	folded, isRepeated := http.Header{}, false
 	for name, values := range q.deltaHeader {
 		folded[name], isRepeated = []string{strings.Join(values, ", ")}, isRepeated || len(values) > 1
 	}
 	if !r.cfg.IsCurrentMesh && !r.refusesRepeatedHeaders.Load() {
-		if resp, err := r.do(ctx, q); !isRepeated || statusCode(err) != http.StatusBadRequest {
+		if resp, err := r.doWithAnonymousFallback(ctx, q); !isRepeated || statusCode(err) != http.StatusBadRequest {
 			return resp, err
 		}
 	}
 	q.deltaHeader = folded
-	resp, err := r.do(ctx, q)
+	resp, err := r.doWithAnonymousFallback(ctx, q)
 	if err == nil {
 		r.refusesRepeatedHeaders.Store(true)
 	}
@@ -175,7 +176,7 @@ func (r *Registry) Range(ctx context.Context, repository string, d digest.Digest
 		return nil, err
 	}
 	q.byteRange, q.downloadSlots = fmt.Sprintf("bytes=%d-%d", off, end-1), r.rangeSlots
-	resp, err := r.do(ctx, q)
+	resp, err := r.doWithAnonymousFallback(ctx, q)
 	if err != nil {
 		return nil, err
 	}

@@ -58,7 +58,7 @@ func (r *Registry) ListsOnlyCached(ctx context.Context, pattern string) (isCache
 	u := *r.base
 	u.Path += "/v2/_catalog"
 	u.RawQuery = url.Values{"n": {"1"}, "pattern": {r.remoteName(pattern)}}.Encode()
-	resp, err := r.do(ctx, request{method: http.MethodGet, url: &u, repository: catalogRepository, notFound: oci.ErrNotFound})
+	resp, err := r.doWithAnonymousFallback(ctx, request{method: http.MethodGet, url: &u, repository: catalogRepository, notFound: oci.ErrNotFound})
 	if err != nil {
 		return false, false, err
 	}

@@ -124,11 +124,11 @@ func (r *Registry) forEachPage(ctx context.Context, q request, maxBytes int64, h
 	hasBrokenLinks := false // Artifactory's links omit a part of the repository's path
 	hasLinks, isGuess := false, false
 	for remaining := maxBytes; ; {
-		resp, err := r.do(ctx, q)
+		resp, err := r.doWithAnonymousFallback(ctx, q)
 		if q.url.Path != first.Path && (errors.Is(err, q.notFound) || errors.Is(err, oci.ErrDenied)) {
 			hasBrokenLinks = true
 			q.url.Path, q.url.RawPath = first.Path, first.RawPath
-			resp, err = r.do(ctx, q)
+			resp, err = r.doWithAnonymousFallback(ctx, q)
 		}
 		if s := statusCode(err); isGuess && (s == http.StatusBadRequest || s == http.StatusNotFound || s == http.StatusMethodNotAllowed) {
 			return nil // the registry takes only its own page tokens, so the list has ended

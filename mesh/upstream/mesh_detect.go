@@ -13,8 +13,9 @@ type meshDetector struct{ isKnown, isMesh atomic.Bool }
 // maxMeshProbes is how often IsMesh asks while a load balancer answers for a node that is down.
 const maxMeshProbes = 3
 
-// update ignores the errors of a proxy, which say nothing about the registry behind it. Otherwise the
-// restart of one node there would make the next layer cross whole instead of as a delta.
+// update records whether resp shows the upstream to be a mesh. It ignores a proxy's errors, which say nothing
+// about the registry behind the proxy. Otherwise the restart of one upstream node would cause the next layer
+// to be transferred whole instead of as a delta.
 func (s *meshDetector) update(resp *http.Response) {
 	status := resp.StatusCode
 	isGatewayError := status >= http.StatusBadGateway && status <= http.StatusGatewayTimeout

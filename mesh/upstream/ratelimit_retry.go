@@ -25,12 +25,13 @@ func WithRateLimitRetries(ctx context.Context, window time.Duration) context.Con
 	return context.WithValue(ctx, retryWindowKey{}, window)
 }
 
-// doWithRateLimitRetries is doWithAuth, with the back-off and the retries after a 429.
+// doWithRateLimitRetries sends q. After a 429 it backs off and retries, as long as the next attempt falls
+// within the retry window in ctx. Without a window it makes one attempt.
 func (r *Registry) doWithRateLimitRetries(ctx context.Context, q request) (*http.Response, error) {
 	window, _ := ctx.Value(retryWindowKey{}).(time.Duration)
 	deadline, class := time.Now().Add(window), q.method+" "+q.kind
 	for {
-		resp, retryAt, err := r.doPaced(ctx, q, class)
+		resp, retryAt, err := r.doUnlessPaused(ctx, q, class)
 		if retryAt.IsZero() || window == 0 || retryAt.After(deadline) {
 			return resp, err
 		}
@@ -42,9 +43,9 @@ func (r *Registry) doWithRateLimitRetries(ctx context.Context, q request) (*http
 	}
 }
 
-// doPaced sends q unless its class is paused. After a rate limit that passes by itself, it also
-// returns the time of the next attempt.
-func (r *Registry) doPaced(ctx context.Context, q request, class string) (_ *http.Response, retryAt time.Time, _ error) {
+// doUnlessPaused sends q unless its class of requests is paused after a 429. If the class is paused, or q
+// hits a temporary rate limit, retryAt is the time for the next attempt. Otherwise retryAt is zero.
+func (r *Registry) doUnlessPaused(ctx context.Context, q request, class string) (_ *http.Response, retryAt time.Time, _ error) {
 	sentAt := time.Now()
 	if until := r.pacer.admit(class, sentAt); !until.IsZero() {
 		return nil, until, r.pausedError(until)
@@ -83,8 +84,9 @@ type pause struct {
 	doubledAt time.Time
 }
 
-// admit returns the end of the class's pause, or the zero time if a request may be sent. That
-// request starts the pause again, so that the others wait for its result.
+// admit returns the zero time if a request of the class may be sent, and otherwise the end of the class's
+// pause. The first request admitted after a pause restarts the pause, so that other requests wait for its
+// result.
 func (p *pacer) admit(class string, now time.Time) (until time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -99,8 +101,9 @@ func (p *pacer) admit(class string, now time.Time) (until time.Time) {
 	return time.Time{}
 }
 
-// pause records a 429, and returns the end of the pause. Requests that were in flight together
-// double it only once.
+// pause pauses a class of requests after a 429, and returns the end of the pause. Each 429 doubles the pause,
+// up to maxPause, unless its request was sent before the last doubling. Concurrent requests thus double it
+// only once.
 func (p *pacer) pause(class string, sentAt, now time.Time) time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()

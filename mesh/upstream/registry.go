@@ -87,7 +87,7 @@ type Registry struct {
 	requestSlots, smallBlobSlots, mediumBlobSlots, largeBlobSlots, rangeSlots chan struct{}
 
 	refusesBlobHead        atomic.Bool // the registry has refused a HEAD for a blob that it sends on GET
-	refusesRepeatedHeaders atomic.Bool // see offerDelta
+	refusesRepeatedHeaders atomic.Bool // see doDeltaRequest
 
 	loginRefusedAt  atomic.Pointer[time.Time] // see LoginRefusedAt
 	tokenFallbackAt atomic.Pointer[time.Time] // see recordTokenFallback
@@ -199,7 +199,7 @@ func (r *Registry) Head(ctx context.Context, repository, reference string) (oci.
 		return oci.Descriptor{}, err
 	}
 	return r.heads.do(ctx, r.flightKey(ctx, q), func() (oci.Descriptor, error) {
-		resp, err := r.do(ctx, q)
+		resp, err := r.doWithAnonymousFallback(ctx, q)
 		// A mesh's reason for a 503 is in the body, which a HEAD does not get.
 		if s := statusCode(err); s == http.StatusMethodNotAllowed || s == http.StatusNotImplemented || isMeshVerdictError(err) {
 			return r.headByGet(ctx, repository, reference)
@@ -239,7 +239,7 @@ func (r *Registry) Manifest(ctx context.Context, repository, reference string) (
 		return oci.Manifest{}, nil, err
 	}
 	d, err := r.manifests.do(ctx, r.flightKey(ctx, q), func() (fetchedManifest, error) {
-		resp, err := r.do(ctx, q)
+		resp, err := r.doWithAnonymousFallback(ctx, q)
 		if err != nil {
 			return fetchedManifest{}, err
 		}

@@ -85,7 +85,7 @@ func (r *Registry) newManifestRequest(method, repository, reference string) (req
 // doWithAuth sends q with the repository's cached token, and retries with a new token if that is
 // refused. It returns only successful responses, whose body the caller must close.
 func (r *Registry) doWithAuth(ctx context.Context, q request) (*http.Response, error) {
-	first := r.firstToken(ctx, q)
+	first := r.tokenForFirstAttempt(ctx, q)
 	token, renewals := first, 1
 	if r.cfg.Tokens != nil {
 		renewals = 2 // the first token from Config.Tokens may be a cached one that is no longer valid
@@ -160,9 +160,9 @@ func (r *Registry) isPasswordExpired(ctx context.Context, failure error, token T
 	return isRefusalResponse(resp)
 }
 
-// sendWithRedirects sends one request and follows its redirects. The credentials follow only
-// within the registry's API: a signed URL needs none, and other hosts must not see them. It holds a
-// slot until the response body is closed.
+// sendWithRedirects sends one request and follows its redirects. It sends authorization on only to URLs
+// within the registry's API, because a signed URL needs no credentials and other hosts must not see them. It
+// holds a request or download slot until the response body is closed.
 func (r *Registry) sendWithRedirects(ctx context.Context, q request, authorization string) (*http.Response, error) {
 	release, err := acquireSlot(ctx, cmp.Or(q.downloadSlots, r.requestSlots))
 	if err != nil {

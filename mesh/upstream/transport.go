@@ -148,16 +148,17 @@ var errHeaderTimeout = errors.New("timeout awaiting response headers")
 // After a timeout it closes the idle connections too, because whatever broke one has probably
 // broken all of them.
 func (n *guardedTransport) send(req *http.Request, timeout time.Duration) (*http.Response, error) {
-	return n.sendAs(req, timeout, n.isRegistryURL(req.URL))
+	return n.sendWithOptionalCert(req, timeout, n.isRegistryURL(req.URL))
 }
 
 // sendToTokenServer is send for a host that gets the client certificate, as it gets the password.
 func (n *guardedTransport) sendToTokenServer(req *http.Request) (*http.Response, error) {
-	return n.sendAs(req, responseHeaderTimeout, true)
+	return n.sendWithOptionalCert(req, responseHeaderTimeout, true)
 }
 
-// sendAs is send, and presents the client certificate on a new connection if isAuthenticated is set.
-func (n *guardedTransport) sendAs(req *http.Request, timeout time.Duration, isAuthenticated bool) (*http.Response, error) {
+// sendWithOptionalCert sends req, and fails if the response headers do not arrive within timeout. If
+// isAuthenticated is set, a new connection presents the client certificate.
+func (n *guardedTransport) sendWithOptionalCert(req *http.Request, timeout time.Duration, isAuthenticated bool) (*http.Response, error) {
 	offer := &certificateOffer{}
 	if isAuthenticated {
 		offer.certificate = n.clientCertificate

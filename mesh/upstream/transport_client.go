@@ -33,7 +33,8 @@ type certificateOffer struct {
 
 type certificateOfferKey struct{}
 
-// selectClientCertificate is tls.Config.GetClientCertificate.
+// selectClientCertificate implements tls.Config.GetClientCertificate. It returns the certificate from the
+// request's certificateOffer, or an empty one, and records that the server asked for it.
 func selectClientCertificate(info *tls.CertificateRequestInfo) (*tls.Certificate, error) {
 	offer, ok := info.Context().Value(certificateOfferKey{}).(*certificateOffer)
 	if !ok {

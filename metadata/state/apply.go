@@ -247,8 +247,8 @@ func (t *tx) applyOnce(e Entry, cmd *wire.Command) (decision, error) {
 	return outcome, t.batch.Set(receiptKey(id), r.encode(), nil)
 }
 
-// pruneReceipts deletes a few expired receipts, and then as many of the oldest as needed to make
-// room for that many new ones. The caller has already looked up the current request.
+// pruneReceipts deletes up to maxReceiptsDropped expired receipts, and then the oldest receipts until room
+// new ones fit within maxReceipts. The caller has already looked up the receipt of the current request.
 func (t *tx) pruneReceipts(room int) error {
 	q := t.receipts
 	for n := 0; q.len() > 0; n++ {
@@ -297,13 +297,13 @@ func (t *tx) dispatch(cmd *wire.Command) (decision, error) {
 	case *wire.Command_Untag:
 		return t.applyUntag(op.Untag)
 	case *wire.Command_Unmanifest:
-		return t.applyUnmanifest(op.Unmanifest)
+		return t.applyDeleteManifest(op.Unmanifest)
 	case *wire.Command_Deletion:
 		return t.applyDeletion(op.Deletion)
 	case *wire.Command_Member:
 		return t.applyMember(op.Member)
 	case *wire.Command_Standing:
-		return t.applyStanding(op.Standing)
+		return t.applyMemberConfig(op.Standing)
 	case *wire.Command_Recover:
 		return t.applyRecover(op.Recover)
 	case *wire.Command_Expire:
@@ -321,7 +321,7 @@ func (t *tx) dispatch(cmd *wire.Command) (decision, error) {
 	case *wire.Command_Cursor:
 		return t.applyCursor(op.Cursor)
 	case *wire.Command_Amend:
-		return t.applyAmend(op.Amend)
+		return t.applyAddReferences(op.Amend)
 	}
 	return decision{}, errUnknownOp
 }

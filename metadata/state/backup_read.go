@@ -67,8 +67,9 @@ func ReadBackupRepository(stream io.Reader, repo string) (BackupRepository, erro
 	return r, nil
 }
 
-// addRecord decodes a record whose key lacks the repository's prefix. Indexes are skipped, because
-// storing the manifests again rebuilds them; only the times of tags are taken from one.
+// addRecord decodes one record and adds it to r. key has the repository's prefix removed. Index records are
+// skipped, because storing the manifests again rebuilds them. The exception is kindManifestTag, which
+// supplies the times of tags.
 func (r BackupRepository) addRecord(key, value []byte) error {
 	if len(key) == 0 {
 		return ErrRecord
@@ -116,8 +117,8 @@ func decodeBackupManifest(value []byte) (BackupManifest, error) {
 	return m, err
 }
 
-// scanStream is like scanPrefix for a snapshot stream. The records are unverified until it returns
-// nil.
+// scanStream calls fn for each record of a snapshot stream whose key starts with prefix. fn gets the key
+// without the prefix. The records are unverified until scanStream returns nil.
 func scanStream(stream io.Reader, prefix []byte, fn func(rest, value []byte) error) error {
 	d, err := newStreamDecoder(stream)
 	for err == nil {

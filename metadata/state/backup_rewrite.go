@@ -56,9 +56,9 @@ func newBackupRewriter(backup io.Reader, mesh pebble.Reader, at progress) (*back
 	return r, r.writePreamble(mesh, at)
 }
 
-// writePreamble writes the header and the progress record, and loads meshRecords. It takes the later
-// of the backup's and the mesh's log time, because ages are measured in log time and it must not go
-// back for either.
+// writePreamble writes the header and the progress record, and loads meshRecords. It takes the later of the
+// backup's and the mesh's log time, because the ages of records from both are measured in log time, which
+// must never go back.
 func (r *backupRewriter) writePreamble(own pebble.Reader, at progress) error {
 	h, err := streamHeaderOf(own)
 	if err != nil {

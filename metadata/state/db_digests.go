@@ -53,8 +53,8 @@ func (c *digestCursor) nextDigest() bool {
 // digest returns the current rawDigest. It is valid until nextDigest.
 func (c *digestCursor) digest() []byte { return c.prefix[1:] }
 
-// seekKind moves to the first key of the current digest that has this kind and whose rest begins with
-// rest, and reports whether there is one. It never moves back.
+// seekKind moves forward to the first key of the current digest that has the given kind and whose remainder
+// begins with rest. It reports whether such a key exists. It never moves back.
 func (c *digestCursor) seekKind(kind byte, rest string) bool {
 	c.scratch = append(append(append(c.scratch[:0], c.prefix...), kind), rest...)
 	for steps := 0; c.isValid && bytes.Compare(c.it.Key(), c.scratch) < 0; steps++ {

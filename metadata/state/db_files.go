@@ -25,8 +25,8 @@ const (
 	dbPrefix    = "db-"
 )
 
-// readCurrent returns the database name in the CURRENT file, or "" if the file does not exist.
-func (s *State) readCurrent() (string, error) {
+// readCurrentDBName returns the database name in the CURRENT file, or "" if the file does not exist.
+func (s *State) readCurrentDBName() (string, error) {
 	b, err := os.ReadFile(filepath.Join(s.dir, currentFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil

@@ -77,9 +77,9 @@ func hasKeyWithPrefix(r pebble.Reader, prefix []byte) (bool, error) {
 	return found, err
 }
 
-// hasKeyAfter reports whether a key starts with prefix and continues with something greater than rest.
-// A search from the start of a prefix steps over every deleted key until a compaction drops it. So code
-// that deletes many keys of one prefix asks this first, or else takes quadratic time.
+// hasKeyAfter reports whether any key starts with prefix and has a remainder greater than rest. Code that
+// deletes many keys of one prefix should call it before searching from the start of the prefix. Such a search
+// steps over every deleted key until a compaction drops it, so repeating it takes quadratic time.
 func hasKeyAfter(r pebble.Reader, prefix []byte, rest string) (bool, error) {
 	from := append(append(slices.Clip(prefix), rest...), 0)
 	it, err := r.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: prefixEnd(prefix)})

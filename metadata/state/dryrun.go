@@ -22,7 +22,7 @@ func OpenReadOnly(cfg Config) (*State, error) {
 // openWithoutWriting opens an existing state. configure must keep pebble from writing to dir.
 func openWithoutWriting(cfg Config, configure func(dir string, o *pebble.Options) error) (*State, error) {
 	s := newState(cfg)
-	name, err := s.readCurrent()
+	name, err := s.readCurrentDBName()
 	dir, o := filepath.Join(s.dir, name), s.pebbleOptions()
 	if err == nil {
 		err = configure(dir, o)

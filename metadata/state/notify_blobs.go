@@ -50,8 +50,8 @@ type linkEvent struct {
 	isReleased bool
 }
 
-// appendLinkEvent appends an event if the accepted command cmd is a release, or may have left a
-// provisional link without a use. Config.OnNamed reports the tags that move.
+// appendLinkEvent appends an event if the accepted command cmd releases a provisional link, or may have left
+// a provisional link unused. Moved tags produce no event here, because Config.OnNamed reports them.
 func appendLinkEvent(events []linkEvent, cmd *wire.Command) []linkEvent {
 	switch op := cmd.Op.(type) {
 	case *wire.Command_Link:

@@ -118,7 +118,7 @@ func (k *baseSearch) run(id rawDigest, repo string) error {
 	for i, p := range own {
 		k.readBudget = total / min(len(own)-i, 3) // the first repositories get the largest shares
 		total -= k.readBudget
-		if err := k.searchAround(p); err != nil {
+		if err := k.searchRelatedImages(p); err != nil {
 			return err
 		}
 		total += k.readBudget
@@ -157,15 +157,15 @@ func (k *baseSearch) findTargetImages(id rawDigest, repo string) (own []manifest
 	return own, errors.Join(err, it.Close())
 }
 
-// searchAround collects candidates from the images related to p, most promising first, until the
+// searchRelatedImages collects candidates from the images related to p, most promising first, until the
 // read budget is spent.
-func (k *baseSearch) searchAround(p manifestLocation) error {
+func (k *baseSearch) searchRelatedImages(p manifestLocation) error {
 	im, err := k.loadTargetImage(p)
 	if err != nil {
 		return err
 	}
 	k.targets = append(k.targets, im)
-	if err := k.collectFromLists(im, im, k.imagesReplacedByTag, k.earlierVersionImages, k.recentlyTaggedImages, k.adjacentTagImages); err != nil {
+	if err := k.collectFromLists(im, im, k.previousImagesOfTags, k.earlierVersionImages, k.recentlyTaggedImages, k.adjacentTagImages); err != nil {
 		return err
 	}
 	// The layer may come from the base image, so also search earlier versions of that image.
@@ -177,8 +177,8 @@ func (k *baseSearch) searchAround(p manifestLocation) error {
 	return nil
 }
 
-// collectFromLists collects candidates for im from the images that each list function returns for
-// other.
+// collectFromLists calls each of lists with other to find related images, and adds the layers of those images
+// as candidates for im.
 func (k *baseSearch) collectFromLists(im, other targetImage, lists ...func(targetImage) ([]manifestLocation, error)) error {
 	for _, list := range lists {
 		places, err := list(other)
@@ -275,9 +275,9 @@ func mostSpecificTags(r pebble.Reader, p manifestLocation) (tags []string, err e
 	return tags, err
 }
 
-// collectFromManifest adds the layers of the manifest at p as candidates. For an index it uses the
-// images of im's platform, or all images if that is unknown, as it is until im's own index is
-// pushed.
+// collectFromManifest adds the layers of the manifest at p as candidates. If p is an index, it uses the
+// images that match im's platform. Until the index of im itself is pushed, that platform is unknown, so all
+// images are used.
 func (k *baseSearch) collectFromManifest(im targetImage, p manifestLocation) error {
 	if k.seen[p] {
 		return nil
@@ -372,9 +372,9 @@ func (im targetImage) isLargeEnough(l v1.Descriptor) bool {
 	return l.Size >= min(smallLayerSize, im.layers[im.layerIndex].Size/8)
 }
 
-// bestCandidates returns up to n distinct candidates: the layers of the closest images, and the best
-// ranked of the others. They are ordered by image, most similar first, because a zone holds whole
-// images, and a delta may need several layers of one.
+// bestCandidates returns up to n distinct candidate layers, preferring the layers of the closest images and
+// then the best-ranked others. The result is grouped by image, most similar image first, because a zone holds
+// whole images and a delta may need several layers of the same image.
 func (k *baseSearch) bestCandidates(n int) []digest.Digest {
 	byImage := func(a, b baseCandidate) int {
 		return cmp.Or(cmp.Compare(a.imageRank, b.imageRank), cmp.Compare(b.sharedLayers, a.sharedLayers),
@@ -402,8 +402,8 @@ func (k *baseSearch) bestCandidates(n int) []digest.Digest {
 	return all
 }
 
-// imagesReplacedByTag returns the images that the tags of im pointed to earlier, most recent first.
-func (k *baseSearch) imagesReplacedByTag(im targetImage) ([]manifestLocation, error) {
+// previousImagesOfTags returns the images that the tags of im pointed to earlier, most recent first.
+func (k *baseSearch) previousImagesOfTags(im targetImage) ([]manifestLocation, error) {
 	return k.imagesFromHistory(im.repo, func(c changeRecord) []rawDigest {
 		if slices.ContainsFunc(c.tags, func(tag string) bool { return slices.Contains(im.tags, tag) }) {
 			return []rawDigest{c.previous}

@@ -40,7 +40,8 @@ func (s *State) DeltaBases(d digest.Digest, repo string, n int) (found DeltaBase
 	return found, err
 }
 
-// collectAllKinds completes a search that has run.
+// collectAllKinds returns the earlier, nearby and foreign delta bases of the layer. Call it after the search
+// for earlier versions has run.
 func (k *baseSearch) collectAllKinds(n int) (found DeltaBases, err error) {
 	found.Earlier = k.bestCandidates(n)
 	if len(k.targets) == 0 {
@@ -85,8 +86,9 @@ func (k *baseSearch) collectAllKinds(n int) (found DeltaBases, err error) {
 	return found, nil
 }
 
-// otherLayers returns the image's other layers that are large enough to be a base: the lower ones
-// first, whose files the layer may replace, and among these the largest.
+// otherLayers returns the image's other layers that are large enough to be a base. Lower layers come first,
+// because the target layer may replace their files. Within the lower and the upper layers, the largest come
+// first.
 func (im targetImage) otherLayers() (ds []digest.Digest) {
 	if im.layerIndex < 0 {
 		return nil

@@ -65,7 +65,8 @@ type idleSearch struct {
 	maxFound, maxKeys int
 }
 
-// findIdle implements FindIdle on a reader that does not change.
+// findIdle returns one page of expired untagged manifests and links, starting at the key from. It finds at
+// most n and examines at most the given number of keys. r must not change meanwhile.
 func findIdle(r pebble.Reader, from []byte, a Ages, n, keys int) (_ Idle, err error) {
 	s := &idleSearch{r: r, ages: a, maxFound: n, maxKeys: keys}
 	if a.Untagged > 0 && bytes.Compare(from, []byte{keyDigest}) < 0 {
@@ -118,13 +119,14 @@ func (s *idleSearch) searchLinks(from []byte) error {
 		if len(repos) == 0 {
 			s.Keys++
 		}
-		err = s.examineLinks(c, repos)
+		err = s.addExpiredLinks(c, repos)
 	}
 	return errors.Join(err, c.close())
 }
 
-// examineLinks adds the expired ones among the links of repos to the cursor's digest. repos is sorted.
-func (s *idleSearch) examineLinks(c *digestCursor, repos []string) error {
+// addExpiredLinks checks the link to the cursor's digest in each of repos, and adds the expired links to the
+// result. repos must be sorted.
+func (s *idleSearch) addExpiredLinks(c *digestCursor, repos []string) error {
 	for _, repo := range repos {
 		if s.isFull() {
 			s.Next = linkIndexKey(rawDigest(c.digest()), repo)

@@ -45,17 +45,17 @@ func (s *State) Homes(ds []digest.Digest, visit func(i int, repo, tag string) Lo
 		if !ok {
 			return oci.ErrDigestInvalid
 		}
-		if err := s.visitHomes(d, func(repo, tag string) Look { return visit(i, repo, tag) }); err != nil {
+		if err := s.visitReposUsing(d, func(repo, tag string) Look { return visit(i, repo, tag) }); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// visitHomes runs Homes for one digest. A widely referenced digest takes long, so the database is
-// acquired per digest: Close and Restore, and the reads queued behind them, then wait for one digest
-// at most.
-func (s *State) visitHomes(d rawDigest, visit func(repo, tag string) Look) error {
+// visitReposUsing calls visit for the repositories that reference d, and on request for their tags. A widely
+// referenced digest takes long, so the database is acquired per digest: Close and Restore, and the reads
+// queued behind them, then wait for one digest at most.
+func (s *State) visitReposUsing(d rawDigest, visit func(repo, tag string) Look) error {
 	db, err := s.acquireDB()
 	if err != nil {
 		return err
@@ -67,12 +67,13 @@ func (s *State) visitHomes(d rawDigest, visit func(repo, tag string) Look) error
 	if err != nil {
 		return err
 	}
-	return errors.Join(visitHomeRepos(snap, it, d, visit), it.Close())
+	return errors.Join(scanReposUsing(snap, it, d, visit), it.Close())
 }
 
-// visitHomeRepos calls visit for each repository with a manifest that references d, and on request
-// for the tags there. The iterator must cover the keyDigest range.
-func visitHomeRepos(r pebble.Reader, it *pebble.Iterator, d rawDigest, visit func(repo, tag string) Look) error {
+// scanReposUsing calls visit for each repository with a manifest that references d. If visit returns Further,
+// it is also called for the tags that lead to d in that repository. The iterator must cover the keyDigest
+// range.
+func scanReposUsing(r pebble.Reader, it *pebble.Iterator, d rawDigest, visit func(repo, tag string) Look) error {
 	all := digestKey(d, kindManifest, "")
 	for ok := it.SeekGE(all); ok && bytes.HasPrefix(it.Key(), all); {
 		name, _, found := bytes.Cut(it.Key()[len(all):], []byte{0})
@@ -95,8 +96,8 @@ func visitHomeRepos(r pebble.Reader, it *pebble.Iterator, d rawDigest, visit fun
 	return it.Error()
 }
 
-// visitImageTags calls visit with the tags of the manifests in repo that reference d and,
-// transitively, of their parent indexes and of the images that they are attached to.
+// visitImageTags calls visit with the tags in repo that lead to d. It starts at the manifests that reference
+// d, and transitively follows parent indexes and the images that a manifest is attached to.
 func visitImageTags(r pebble.Reader, repo string, d rawDigest, visit func(repo, tag string) Look) (Look, error) {
 	seen := map[rawDigest]bool{}
 	var queue []rawDigest
@@ -308,8 +309,8 @@ func (s *State) ManifestsOf(ctx context.Context, repo string) (map[digest.Digest
 	return manifests, err
 }
 
-// visitRepoImages runs Images for the manifests of one repository that sort behind after. keepGoing
-// is false if fn stopped the iteration.
+// visitRepoImages calls fn with the digest and tags of each manifest in repo whose digest sorts later than
+// after. keepGoing is false if fn stopped the iteration.
 func (s *State) visitRepoImages(repo string, after rawDigest, fn func(repo string, d digest.Digest, tags []string) bool) (keepGoing bool, err error) {
 	for last, more := string(after), true; more; {
 		var page []rawDigest

@@ -132,14 +132,14 @@ func measureRepo(ctx context.Context, r pebble.Reader, repo string) (space Space
 	}
 	for i := range g.manifests {
 		if m := &g.manifests[i]; m.hasTag {
-			space.Bytes += g.countImage(m)
+			space.Bytes += g.countNewImageBytes(m)
 		}
 	}
 	for _, m := range g.untaggedCandidates() {
 		if m.isCounted {
 			continue
 		}
-		image := UntaggedImage{Digest: formatDigest([]byte(m.digest)), Since: fromLogTime(m.untaggedSince), Bytes: g.countImage(m)}
+		image := UntaggedImage{Digest: formatDigest([]byte(m.digest)), Since: fromLogTime(m.untaggedSince), Bytes: g.countNewImageBytes(m)}
 		untagged = append(untagged, image)
 		space.Add(Space{Bytes: image.Bytes, UntaggedImages: 1, UntaggedBytes: image.Bytes})
 	}
@@ -151,7 +151,8 @@ func measureRepo(ctx context.Context, r pebble.Reader, repo string) (space Space
 	return space, untagged, nil
 }
 
-// loadRepoGraph scans the manifests before the kinds of keys that point to them.
+// loadRepoGraph reads the links, manifests, referrers, tags and untagged times of repo into a graph.
+// Manifests are scanned before the keys that point to them.
 func loadRepoGraph(ctx context.Context, r pebble.Reader, repo string) (*repoGraph, error) {
 	g := new(repoGraph)
 	for _, step := range []struct {
@@ -195,8 +196,9 @@ func (g *repoGraph) addReferrer(key, _ []byte) error {
 	return nil
 }
 
-// addTag counts a tag such as sha256-HEX.sig as an ordinary one if the repository lacks that image,
-// because cosign can keep signatures in a repository of their own.
+// addTag marks a manifest as tagged, or attaches it to its image if the tag has a form such as
+// sha256-HEX.sig. Such a tag counts as an ordinary tag if the repository lacks that image, because cosign can
+// keep signatures in a separate repository.
 func (g *repoGraph) addTag(key, _ []byte) error {
 	n := rawDigestLen(key)
 	m := g.findManifest(rawDigest(key[:n]))
@@ -214,7 +216,8 @@ func (g *repoGraph) addUntaggedSince(key, value []byte) (err error) {
 	return err
 }
 
-// attach makes m an attachment of subject, and reports false unless they are two stored manifests.
+// attach makes m an attachment of subject. It does nothing and returns false if either is nil or both are the
+// same manifest.
 func (g *repoGraph) attach(subject, m *graphManifest) bool {
 	if subject == nil || m == nil || subject == m {
 		return false
@@ -243,9 +246,9 @@ func (m *graphManifest) references() []rawDigest {
 	return n.refs
 }
 
-// countImage returns the bytes of root, its children and its attachments that no earlier call has
-// counted.
-func (g *repoGraph) countImage(root *graphManifest) (bytes int64) {
+// countNewImageBytes marks root, its children, its attachments and their blobs as counted, and returns the
+// bytes that no earlier call has counted.
+func (g *repoGraph) countNewImageBytes(root *graphManifest) (bytes int64) {
 	for stack := []*graphManifest{root}; len(stack) > 0; {
 		m := stack[len(stack)-1]
 		if stack = stack[:len(stack)-1]; m.isCounted {

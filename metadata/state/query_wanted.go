@@ -37,7 +37,8 @@ func (s *State) readWanted(last digest.Digest, n int, withSizes bool) ([]Want, e
 	return listWanted(snap, last, min(n, maxPageSize), withSizes)
 }
 
-// listWanted implements Wanted on a reader that does not change, such as a snapshot.
+// listWanted returns up to n blobs that the mesh must store, in digest order after last. The reader must not
+// change meanwhile.
 func listWanted(at pebble.Reader, last digest.Digest, n int, withSizes bool) (all []Want, err error) {
 	from := []byte{keyDigest}
 	if last != "" {
@@ -115,7 +116,8 @@ func (s *State) BlobUses(ds []digest.Digest) ([]BlobUse, error) {
 	return uses, errors.Join(err, it.Close())
 }
 
-// readBlobUse implements BlobUses for one digest. The iterator must cover the keyDigest range of r.
+// readBlobUse returns whether the mesh must store blob d and, if so, its size, the last use of one link, and
+// whether it is lost. The iterator must cover the keyDigest range of r.
 func readBlobUse(r pebble.Reader, it *pebble.Iterator, d rawDigest) (use BlobUse, err error) {
 	seek := func(prefix []byte) bool { return it.SeekGE(prefix) && bytes.HasPrefix(it.Key(), prefix) }
 	decode := func(v []byte) error {

@@ -50,8 +50,8 @@ func (h *readCache) get(repo, reference string) (r cachedRead, ok bool, generati
 	return r, ok, h.generation
 }
 
-// put caches r, unless a write has overlapped the time since get returned generation. A full cache
-// is emptied; popular images return quickly.
+// put caches r, unless a write was in progress at any time since get returned generation. A full cache is
+// emptied first, which is cheap because popular images are soon cached again.
 func (h *readCache) put(repo, reference string, r cachedRead, generation uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

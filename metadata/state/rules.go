@@ -45,7 +45,7 @@ func (t *tx) applyLink(op *wire.Link) (decision, error) {
 	if !known {
 		size = op.Size
 	}
-	kind, err := t.linkKindAfter(op, d)
+	kind, err := t.resultingLinkKind(op, d)
 	if err != nil {
 		return decision{}, err
 	}
@@ -97,8 +97,8 @@ func (t *tx) setLink(repo string, d rawDigest, l linkRecord) error {
 	return t.batch.Set(repoKey(repo, kindLink, string(d)), l.encode(), nil)
 }
 
-// applyUnlink removes a blob from one repository. It does so even if manifests there reference the
-// blob, because the client asked for it. A release leaves a permanent link alone.
+// applyUnlink removes a blob from one repository, even if manifests there reference the blob, because the
+// client asked for it. With op.UnlessPermanent, a permanent link is kept.
 func (t *tx) applyUnlink(op *wire.Unlink) (decision, error) {
 	d, ok := parseDigest(op.Digest)
 	if !ok {

@@ -7,9 +7,9 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// applyAmend adds references to stored manifests. They protect blobs from expiry like any other
-// reference.
-func (t *tx) applyAmend(op *wire.Amend) (decision, error) {
+// applyAddReferences adds blob references to stored manifests. The added references protect blobs from expiry
+// like any other.
+func (t *tx) applyAddReferences(op *wire.Amend) (decision, error) {
 	all := make([]amendment, len(op.Manifests))
 	for i, m := range op.Manifests {
 		if !isValidName(m.Repo, maxRepoLen) {

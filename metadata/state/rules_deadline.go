@@ -22,21 +22,21 @@ func (s *State) Overdue(deadline int64) (bool, error) {
 	return isOverdue(db, now, deadline)
 }
 
-// isOverdue reports whether deadline has passed or is covered by the fence. A deadline of 0 never
-// passes.
+// isOverdue reports whether deadline has passed, or has been invalidated early by invalidateDeadlinesUpTo. A
+// deadline of 0 never passes.
 func isOverdue(r pebble.Reader, now, deadline int64) (bool, error) {
 	if deadline == 0 {
 		return false, nil
 	}
-	fence, err := readFence(r)
+	fence, err := readDeadlineFence(r)
 	return now > deadline || deadline <= fence, err
 }
 
-// raiseFence makes all deadlines up to the given log time count as missed. It also advances log
+// invalidateDeadlinesUpTo makes all deadlines up to the given log time count as missed. It also advances log
 // time, even if the leader's clock stands still, so that bytes uploaded again get a deadline beyond
 // the fence.
-func (t *tx) raiseFence(to int64) error {
-	fence, err := readFence(t.batch)
+func (t *tx) invalidateDeadlinesUpTo(to int64) error {
+	fence, err := readDeadlineFence(t.batch)
 	if err != nil || to <= fence {
 		return err
 	}
@@ -44,8 +44,8 @@ func (t *tx) raiseFence(to int64) error {
 	return t.batch.Set([]byte{keyFence}, encodeTime(to), nil)
 }
 
-// readFence returns the latest deadline that raiseFence has invalidated, or 0.
-func readFence(r pebble.Reader) (fence int64, err error) {
+// readDeadlineFence returns the latest deadline that invalidateDeadlinesUpTo has invalidated, or 0.
+func readDeadlineFence(r pebble.Reader) (fence int64, err error) {
 	_, err = get(r, []byte{keyFence}, func(v []byte) (err error) {
 		fence, err = decodeTime(v)
 		return err

@@ -28,7 +28,7 @@ func (t *tx) applyDeletion(op *wire.Deletion) (decision, error) {
 	if v != accepted {
 		return decision{verdict: v}, nil
 	}
-	if same, err := hasSettingsMark(t.batch, op.Settings); !same || err != nil {
+	if same, err := areSettingsUnchanged(t.batch, op.Settings); !same || err != nil {
 		return decision{verdict: revisionMismatch}, err
 	}
 	historyStart, err := readHistoryStart(t.batch)
@@ -36,12 +36,12 @@ func (t *tx) applyDeletion(op *wire.Deletion) (decision, error) {
 		return decision{}, err
 	}
 	for _, r := range repos {
-		if holds, err := r.checkConditions(t.batch, historyStart); !holds || err != nil {
+		if holds, err := r.preconditionsHold(t.batch, historyStart); !holds || err != nil {
 			return decision{verdict: tagsMismatch}, err
 		}
 	}
 	for _, r := range repos {
-		if err := t.deleteFromRepo(r); err != nil {
+		if err := t.deleteTagsAndManifests(r); err != nil {
 			return decision{}, err
 		}
 	}
@@ -100,8 +100,9 @@ func parseRepoDeletion(op *wire.RepoDeletion) (r repoDeletion, v verdict) {
 	return r, accepted
 }
 
-// checkConditions reports whether all that the deletion rests on still holds.
-func (r repoDeletion) checkConditions(db pebble.Reader, historyStart int64) (holds bool, err error) {
+// preconditionsHold reports whether the tags are unchanged since the deletion was proposed, and the manifests
+// to delete are otherwise unused.
+func (r repoDeletion) preconditionsHold(db pebble.Reader, historyStart int64) (holds bool, err error) {
 	it, err := db.NewIter(nil)
 	if err != nil {
 		return false, err
@@ -164,7 +165,8 @@ func latestTagTime(it *pebble.Iterator, repo string, d rawDigest, historyStart i
 	return latest, err
 }
 
-// areManifestsUnused reports whether the manifests exist, and all their tags and parents go with them.
+// areManifestsUnused reports whether every manifest to delete exists, and the deletion also covers all its
+// tags and parent indexes.
 func (r repoDeletion) areManifestsUnused(db pebble.Reader, it *pebble.Iterator) (bool, error) {
 	for _, d := range r.manifests {
 		isUnused, err := get(db, repoKey(r.Repo, kindManifest, string(d)), nil)
@@ -187,9 +189,9 @@ func (r repoDeletion) areManifestsUnused(db pebble.Reader, it *pebble.Iterator) 
 	return true, nil
 }
 
-// deleteFromRepo writes a checked deletion. A tag of a deleted manifest appears in the history only
-// with that manifest, because it cannot be put back.
-func (t *tx) deleteFromRepo(r repoDeletion) error {
+// deleteTagsAndManifests carries out a deletion whose preconditions have been checked. A tag of a deleted
+// manifest gets no history record of its own, because it cannot be restored; the manifest's record lists it.
+func (t *tx) deleteTagsAndManifests(r repoDeletion) error {
 	var images []rawDigest // that lose a tag, and stay
 	for _, tag := range r.Tags {
 		d, _ := parseDigest(tag.Digest)
@@ -223,7 +225,8 @@ func (t *tx) deleteFromRepo(r repoDeletion) error {
 	return nil
 }
 
-// indexAllUntagged is indexIfUntagged for many manifests, with one iterator.
+// indexAllUntagged adds each of manifests that has no tag to the untagged index, at the current log time. It
+// uses one iterator for all of them.
 func (t *tx) indexAllUntagged(repo string, manifests []rawDigest) error {
 	it, err := t.batch.NewIter(nil)
 	if err != nil {
@@ -252,7 +255,7 @@ type SettingsMark struct {
 	Revision uint64 // the highest
 }
 
-func readSettingsMark(r pebble.Reader) (mark SettingsMark, err error) {
+func computeSettingsFingerprint(r pebble.Reader) (mark SettingsMark, err error) {
 	err = scanPrefix(r, []byte{keySetting}, func(_, v []byte) (bool, error) {
 		s, err := decodeSetting(v)
 		mark.Count, mark.Revision = mark.Count+1, max(mark.Revision, s.revision)
@@ -261,11 +264,12 @@ func readSettingsMark(r pebble.Reader) (mark SettingsMark, err error) {
 	return mark, err
 }
 
-// hasSettingsMark reports whether the settings still have the mark. A nil mark always matches.
-func hasSettingsMark(r pebble.Reader, want *wire.SettingsMark) (bool, error) {
+// areSettingsUnchanged reports whether the number of settings and their highest revision still equal want. A
+// nil want always matches.
+func areSettingsUnchanged(r pebble.Reader, want *wire.SettingsMark) (bool, error) {
 	if want == nil {
 		return true, nil
 	}
-	mark, err := readSettingsMark(r)
+	mark, err := computeSettingsFingerprint(r)
 	return mark == SettingsMark{want.Count, want.Revision}, err
 }

@@ -17,7 +17,7 @@ func (t *tx) applyExpire(op *wire.Expire) (decision, error) {
 	if v != accepted {
 		return decision{verdict: v}, nil
 	}
-	if same, err := hasSettingsMark(t.batch, op.Settings); !same || err != nil {
+	if same, err := areSettingsUnchanged(t.batch, op.Settings); !same || err != nil {
 		return decision{verdict: revisionMismatch}, err
 	}
 	var expired int64
@@ -43,7 +43,7 @@ func (t *tx) applyExpire(op *wire.Expire) (decision, error) {
 			expired++
 		}
 	}
-	return decision{size: expired}, t.raiseFence(op.Fence)
+	return decision{size: expired}, t.invalidateDeadlinesUpTo(op.Fence)
 }
 
 // repoDigest identifies a link or manifest by repository and digest.
@@ -90,8 +90,8 @@ func isLinkExpired(r pebble.Reader, repo string, d rawDigest, l linkRecord, befo
 	return !named, err
 }
 
-// expireManifest deletes an untagged manifest if it has expired, and reports whether it did. It then
-// also removes those of attachmentTags that exist.
+// expireManifest deletes an untagged manifest if it has expired, together with any of attachmentTags that
+// exist. It reports whether it deleted the manifest.
 func (t *tx) expireManifest(repo string, d rawDigest, before int64, attachmentTags []string) (bool, error) {
 	since, ok, err := untaggedSince(t.batch, repo, d)
 	if !ok || err != nil {
@@ -109,14 +109,15 @@ func (t *tx) expireManifest(repo string, d rawDigest, before int64, attachmentTa
 	return true, t.deleteManifest(repo, d, m, since)
 }
 
-// expireAttachmentTag removes a tag of an expired image, if it exists. The tag's manifest then counts as
-// untagged since the same time as that image, so that it does not wait for a second retention.
+// expireAttachmentTag removes an attachment tag of an expired image, if the tag exists. If the attachment has
+// no other tag, it counts as untagged since the same time as the image, so that it does not wait for a second
+// retention period.
 func (t *tx) expireAttachmentTag(repo, tag string, since int64) error {
 	d, ok, err := t.getTag(repo, tag)
 	if !ok || err != nil {
 		return err
 	}
-	if err := t.removeTag(repo, tag, d); err != nil {
+	if err := t.deleteTagWithHistory(repo, tag, d); err != nil {
 		return err
 	}
 	t.linkEvents = append(t.linkEvents, linkEvent{repo: repo})
@@ -126,9 +127,9 @@ func (t *tx) expireAttachmentTag(repo, tag string, since int64) error {
 	return t.batch.Set(untaggedKey(repo, d), encodeTime(since), nil)
 }
 
-// isManifestExpired reports whether a manifest, untagged since the given log time, may be deleted.
-// It is kept if the cutoff before is not positive or not later than since, if it has a tag or a
-// parent index, or if its subject exists, as for a signature.
+// isManifestExpired reports whether a manifest, untagged since the given log time, may be deleted. That
+// requires a positive cutoff with since < before. A manifest is kept if it has a tag or a parent index, or if
+// its subject exists, as for a signature.
 func isManifestExpired(r pebble.Reader, repo string, d rawDigest, since, before int64) (m manifestInfo, idle bool, err error) {
 	if before <= 0 || since >= before {
 		return m, false, nil
@@ -199,8 +200,8 @@ func (f *retentionCheck) isStale(d rawDigest) (bool, error) {
 	return !kept, err
 }
 
-// isRetained reports whether manifest d exists and is not stale. It assumes so once the budget is
-// spent.
+// isRetained reports whether manifest d exists and is not stale. Once the read budget is spent, it returns
+// true without checking.
 func (f *retentionCheck) isRetained(d rawDigest) (bool, error) {
 	if f.budget == 0 {
 		return true, nil

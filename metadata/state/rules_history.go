@@ -67,8 +67,8 @@ func (t *tx) recordChange(c changeRecord) error {
 	return t.trimHistory()
 }
 
-// recordManifestDeleted appends the deletion of a manifest to the history. Call it before deleting,
-// while the tags still exist.
+// recordManifestDeleted appends the deletion of a manifest to the history. Call it before deleting the
+// manifest, while its tags still exist.
 func (t *tx) recordManifestDeleted(repo string, d rawDigest) error {
 	if t.level < LevelHistory {
 		return nil

@@ -40,8 +40,8 @@ func (t *tx) updateFeatureLevel() error {
 	})
 }
 
-// indexManifest updates the level 2 indexes for a pushed manifest. Pushing it again without a tag
-// resets its age, because a running push is about to reference it.
+// indexManifest updates the body-blob and untagged indexes for a pushed manifest. Pushing an untagged
+// manifest again resets its age, because a running push is about to reference it.
 func (t *tx) indexManifest(op *wire.Manifest, d rawDigest, m manifestRecord, known bool) error {
 	if t.level < LevelHealing {
 		return nil

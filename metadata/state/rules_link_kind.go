@@ -21,8 +21,9 @@ const (
 	LinkPermanent
 )
 
-// linkKindAfter returns the kind that op gives its link. A provisional link replaces no other.
-func (t *tx) linkKindAfter(op *wire.Link, d rawDigest) (LinkKind, error) {
+// resultingLinkKind returns the kind that the link has once op is applied. A provisional op keeps the kind of
+// an existing link.
+func (t *tx) resultingLinkKind(op *wire.Link, d rawDigest) (LinkKind, error) {
 	if !op.Provisional {
 		return LinkPermanent, nil
 	}
@@ -33,9 +34,9 @@ func (t *tx) linkKindAfter(op *wire.Link, d rawDigest) (LinkKind, error) {
 	return LinkProvisional, err
 }
 
-// checkManifestLinks returns up to maxMissingBlobs blobs that op requires, and that are lost or not
-// linked in its repository. It also returns the required blobs whose links are provisional. The
-// children of an index are not required.
+// checkManifestLinks returns in missing up to maxMissingBlobs required blobs of op that are lost or not
+// linked in its repository. provisional lists the required blobs whose links are provisional. The children of
+// an index are not required.
 func (t *tx) checkManifestLinks(op *wire.Manifest) (missing, provisional []rawDigest, err error) {
 	blobs := op.Blobs
 	if t.level >= LevelZones && len(op.Keep) > 0 {
@@ -70,7 +71,7 @@ func (t *tx) checkManifestLinks(op *wire.Manifest) (missing, provisional []rawDi
 	return missing, provisional, nil
 }
 
-// makeLinksPermanent changes the kind of existing links.
+// makeLinksPermanent marks the existing links of blobs in repo as permanent.
 func (t *tx) makeLinksPermanent(repo string, blobs []rawDigest) error {
 	for _, d := range blobs {
 		l, _, err := t.getLink(repo, d)

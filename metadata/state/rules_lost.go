@@ -65,8 +65,8 @@ func (t *tx) clearLost(d rawDigest) error {
 	return t.deleteKeys(lostKey(d))
 }
 
-// clearLostIfUnwanted removes the lost mark if no link or manifest body needs d any more. Call it
-// after deleting one, so that the mark does not outlive them.
+// clearLostIfUnwanted removes the lost mark if no link or manifest body needs d any more. Call it after
+// deleting a link or a manifest body, so that the mark does not outlive the blob's last use.
 func (t *tx) clearLostIfUnwanted(d rawDigest) error {
 	lost, err := isLost(t.batch, d)
 	if !lost || err != nil {

@@ -174,10 +174,10 @@ func (t *tx) indexReferences(op *wire.Manifest, d rawDigest, n manifestRefs) err
 	return nil
 }
 
-// unindexReferences removes the index entries for references that are in old but not in n; n is
-// empty when manifest d is deleted. The released objects start to age. A blob link that no other
-// manifest of the repository uses ages from the current entry, and an untagged child from
-// retainedUntil, the log time until which d retained it.
+// unindexReferences removes the index entries for references that are in old but not in n; n is empty when
+// manifest d is deleted. It also restarts the expiry clock of what d no longer references. A blob link that
+// no other manifest of the repository uses counts as last used now. An untagged child counts as untagged no
+// earlier than retainedUntil, the log time until which d retained it.
 func (t *tx) unindexReferences(repo string, d rawDigest, old, n manifestRefs, retainedUntil int64) error {
 	if old.subject != "" && old.subject != n.subject {
 		if err := t.deleteKeys(repoKey(repo, kindReferrer, string(old.subject), string(d))); err != nil {
@@ -265,11 +265,11 @@ func (t *tx) applyUntag(op *wire.Untag) (decision, error) {
 	if !ok {
 		return decision{verdict: manifestUnknown}, nil
 	}
-	return decision{}, t.removeTag(op.Repo, op.Tag, d)
+	return decision{}, t.deleteTagWithHistory(op.Repo, op.Tag, d)
 }
 
-// removeTag is deleteTag with a record in the history.
-func (t *tx) removeTag(repo, tag string, d rawDigest) error {
+// deleteTagWithHistory removes tag from manifest d, and records the removal in the history.
+func (t *tx) deleteTagWithHistory(repo, tag string, d rawDigest) error {
 	if err := t.deleteTag(repo, tag, d); err != nil {
 		return err
 	}
@@ -284,8 +284,8 @@ func (t *tx) deleteTag(repo, tag string, d rawDigest) error {
 	return t.indexIfUntagged(repo, d)
 }
 
-// applyUnmanifest deletes a manifest and all its tags from a repository.
-func (t *tx) applyUnmanifest(op *wire.Unmanifest) (decision, error) {
+// applyDeleteManifest deletes a manifest and all its tags from a repository.
+func (t *tx) applyDeleteManifest(op *wire.Unmanifest) (decision, error) {
 	if !isValidName(op.Repo, maxRepoLen) {
 		return decision{verdict: badName}, nil
 	}
@@ -349,8 +349,8 @@ func getManifestInfo(r pebble.Reader, repo string, d rawDigest) (s manifestInfo,
 	return s, ok, err
 }
 
-// deleteManifest deletes a manifest with its tags and index entries. For retainedUntil, see
-// unindexReferences.
+// deleteManifest deletes a manifest with its tags and index entries. Its untagged children start to age no
+// earlier than the log time retainedUntil.
 func (t *tx) deleteManifest(repo string, d rawDigest, old manifestInfo, retainedUntil int64) error {
 	tags, err := listManifestTags(t.batch, repo, d)
 	if err != nil {

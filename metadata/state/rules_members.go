@@ -6,9 +6,9 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
-// applyStanding updates a member's Out, Draining, NoVote and Domain. It rejects a change that would
+// applyMemberConfig updates a member's Out, Draining, NoVote and Domain. It rejects a change that would
 // leave no member owning blobs.
-func (t *tx) applyStanding(op *wire.Standing) (decision, error) {
+func (t *tx) applyMemberConfig(op *wire.Standing) (decision, error) {
 	if !isValidName(op.Id, maxIDLen) || op.GetDomain() != "" && !isValidName(op.GetDomain(), maxIDLen) {
 		return decision{verdict: badRequest}, nil
 	}
@@ -48,11 +48,10 @@ func (t *tx) applyStanding(op *wire.Standing) (decision, error) {
 	return decision{}, t.batch.Set(memberKey(op.Id), memberRecord{Member: *m}.encode(), nil)
 }
 
-// checkRemovable rejects removing the last owner while the only other possible owners are draining.
-// They would have no node to hand their blobs to, and would leave with all the data; cancelling one
-// drain allows the removal. If no member is draining, the removal is allowed, because the last owner
-// may be dead: members that are out own blobs again when they return, and members without weight
-// never did.
+// checkRemovable rejects removing the last owner of blobs if another member with weight is draining. The
+// draining members would have no node to hand their blobs to, and would leave with all the data; cancelling
+// one drain allows the removal. Otherwise even the last owner may be removed, because it may be dead: members
+// that are out own blobs again when they return, and members without weight never owned any.
 func (t *tx) checkRemovable(id string) (verdict, error) {
 	owned, hasOtherOwner, hasDraining := false, false, false
 	err := t.eachMember(func(m Member) error {

@@ -16,7 +16,7 @@ func (t *tx) applyPolicy(op *wire.Policy) (decision, error) {
 	if err != nil {
 		return decision{}, err
 	}
-	c, v := changeCluster(t.cluster, r.Members, op)
+	c, v := clusterWithPolicies(t.cluster, r.Members, op)
 	if v != accepted {
 		return decision{verdict: v}, nil
 	}
@@ -31,15 +31,16 @@ func (t *tx) setCluster(c Cluster) error {
 // CheckPolicies returns the error with which the current state would reject ops, or nil.
 func (s *State) CheckPolicies(ops []*wire.Policy) error {
 	r := s.roster.Load()
-	if _, v := changeCluster(r.Cluster, r.Members, ops...); v != accepted {
+	if _, v := clusterWithPolicies(r.Cluster, r.Members, ops...); v != accepted {
 		return decision{verdict: v}.toResult().Err
 	}
 	return nil
 }
 
-// changeCluster returns c after ops. Each changes the number of copies of each blob, the survival
-// goal, the main zone, or else the retention of untagged manifests.
-func changeCluster(c Cluster, members []Member, ops ...*wire.Policy) (Cluster, verdict) {
+// clusterWithPolicies returns c with ops applied, or the verdict that rejects one of them. Each op changes
+// one setting: the number of copies of each blob, whether to survive the loss of a zone, the main zone, or
+// else the retention of untagged manifests.
+func clusterWithPolicies(c Cluster, members []Member, ops ...*wire.Policy) (Cluster, verdict) {
 	for _, op := range ops {
 		v := accepted
 		switch {
@@ -75,7 +76,8 @@ func checkReplicas(n int64, c Cluster) verdict {
 	return accepted
 }
 
-// checkSurviveZone rejects the goal unless each blob can have a copy in two zones.
+// checkSurviveZone checks that the mesh can be set to survive the loss of a zone. That requires at least 2
+// copies of each blob, and owners in at least 2 zones.
 func checkSurviveZone(c Cluster, members []Member) verdict {
 	if c.Replicas < 2 {
 		return tooFewCopies

@@ -13,9 +13,9 @@ const (
 	MaxPromotedBytes     = 8 << 20 // total size of the manifests
 )
 
-// applyPromote copies manifests to another repository, links their blobs there, and sets tags on
-// them: all of that, or nothing. It writes by the rules for mounts and pushes, which cannot reject
-// what the checks before have accepted.
+// applyPromote atomically copies manifests to another repository, links their blobs there, and sets their
+// tags. It checks everything first, and then executes ordinary mount and push commands, which cannot be
+// rejected after those checks.
 func (t *tx) applyPromote(op *wire.Promote) (decision, error) {
 	if !isValidName(op.From, maxRepoLen) || !isValidName(op.To, maxRepoLen) {
 		return decision{verdict: badName}, nil
@@ -23,7 +23,7 @@ func (t *tx) applyPromote(op *wire.Promote) (decision, error) {
 	if len(op.Manifests) == 0 || len(op.Manifests) > MaxPromotedManifests {
 		return decision{verdict: badRequest}, nil
 	}
-	copies, outcome, err := t.readPromotedManifests(op)
+	copies, outcome, err := t.buildPromotionPushes(op)
 	if err == nil && outcome.verdict == accepted {
 		outcome, err = t.checkPromotedBlobs(op)
 	}
@@ -41,8 +41,9 @@ func (t *tx) applyPromote(op *wire.Promote) (decision, error) {
 	return decision{}, nil
 }
 
-// readPromotedManifests returns the pushes that store the manifests of op in its target.
-func (t *tx) readPromotedManifests(op *wire.Promote) (copies []*wire.Manifest, _ decision, _ error) {
+// buildPromotionPushes checks the manifests and tags of op, and returns the push commands that store them in
+// the target repository.
+func (t *tx) buildPromotionPushes(op *wire.Promote) (copies []*wire.Manifest, _ decision, _ error) {
 	var size int64
 	seenTags := map[string]bool{}
 	for _, promoted := range op.Manifests {
@@ -75,8 +76,8 @@ func (t *tx) readPromotedManifests(op *wire.Promote) (copies []*wire.Manifest, _
 	return copies, decision{}, nil
 }
 
-// readManifestAsPush returns the manifest d of repo, or nil if there is none. All its references are
-// in Children, because the record does not say which are required.
+// readManifestAsPush returns a push command that recreates manifest d of repo, or nil if there is no such
+// manifest. All references go into Children, because the stored record does not say which are required.
 func (t *tx) readManifestAsPush(repo string, d rawDigest) (op *wire.Manifest, err error) {
 	var n manifestRefs
 	_, err = get(t.batch, repoKey(repo, kindManifest, string(d)), func(v []byte) error {
@@ -148,8 +149,8 @@ func (t *tx) checkPromotedBlobs(op *wire.Promote) (decision, error) {
 	return decision{}, nil
 }
 
-// findMountSource returns the repository of op that links the blob d, or "" if there is none or the
-// blob is lost.
+// findMountSource returns op.From or op.To, whichever first links blob d. It returns "" if neither does or
+// the blob is lost.
 func (t *tx) findMountSource(op *wire.Promote, d rawDigest) (string, error) {
 	if lost, err := isLost(t.batch, d); lost || err != nil {
 		return "", err
@@ -162,7 +163,7 @@ func (t *tx) findMountSource(op *wire.Promote, d rawDigest) (string, error) {
 	return "", nil
 }
 
-// mountReferences links into the target of op the blobs of m that either repository has.
+// mountReferences mounts into op.To each blob of m that is linked in op.From or op.To and is not lost.
 func (t *tx) mountReferences(op *wire.Promote, m *wire.Manifest) error {
 	for _, ref := range m.Children {
 		d, _ := parseDigest(ref)

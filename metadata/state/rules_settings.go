@@ -25,7 +25,7 @@ func (t *tx) applySettings(op *wire.Settings) (decision, error) {
 	if err != nil {
 		return decision{}, err
 	}
-	c, v := changeCluster(t.cluster, r.Members, op.Policies...)
+	c, v := clusterWithPolicies(t.cluster, r.Members, op.Policies...)
 	if v != accepted {
 		return decision{verdict: v}, nil
 	}

@@ -52,7 +52,7 @@ func (s *State) restore(stream io.Reader) error {
 	s.reachStep("built")
 	if err := s.writeCurrent(name); err != nil {
 		err = errors.Join(err, db.Close())
-		if onDisk, readErr := s.readCurrent(); readErr != nil || onDisk != s.dbName {
+		if onDisk, readErr := s.readCurrentDBName(); readErr != nil || onDisk != s.dbName {
 			// It is unknown which database the next start will open.
 			s.Fatal(fmt.Errorf("replace the state: %w", err))
 			return err
@@ -64,9 +64,9 @@ func (s *State) restore(stream io.Reader) error {
 	return s.swapDB(name, db, l)
 }
 
-// checkSameMesh rejects a snapshot of another mesh or another epoch. An earlier epoch is obsolete,
-// and the epoch of another recovery is only for nodes that have discarded their own state
-// (SetAside).
+// checkSameMesh rejects a snapshot of another mesh or another epoch. A snapshot of an earlier epoch is
+// obsolete. A node may accept a snapshot from another recovery only after it has discarded its own state with
+// SetAside.
 func (s *State) checkSameMesh(h streamHeader) error {
 	switch c := s.Cluster(); {
 	case c.ID == "":

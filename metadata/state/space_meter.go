@@ -49,13 +49,14 @@ func (m *Meter) Bytes(ctx context.Context) (int64, error) {
 	}
 	defer endScan()
 	if !m.isCounted.Load() {
-		err = m.count(ctx)
+		err = m.scanAndSubscribe(ctx)
 	}
 	return m.bytes.Load(), err
 }
 
-// count scans the repositories. Commits during the scan already add to m.bytes.
-func (m *Meter) count(ctx context.Context) error {
+// scanAndSubscribe measures the matching repositories in a snapshot, and registers m for updates. Commits
+// during the scan already add to m.bytes.
+func (m *Meter) scanAndSubscribe(ctx context.Context) error {
 	t := &m.state.space
 	return m.state.viewBetweenCommits(func() {
 		if m.bytes.Store(0); !m.isClosed {
@@ -134,8 +135,8 @@ func (c *meteredChanges) addRepo(meters []*Meter, repo string) *repoChanges {
 	return changes
 }
 
-// parseCountedKey splits the key of a link, a manifest or a reference. d is nil for any other key
-// below keyRepo or keyDigest. manifest is the one that references d, and nil unless key is a reference.
+// parseCountedKey splits the key of a link, a manifest or a reference. For any other key below keyRepo or
+// keyDigest, d is nil. For a reference, manifest is the manifest that references d; otherwise it is nil.
 func parseCountedKey(key []byte) (repo, d, manifest []byte) {
 	if key[0] == keyRepo {
 		repo, rest, _ := bytes.Cut(key[1:], []byte{0})
@@ -159,9 +160,9 @@ type sharedBlobs map[repoDigest]bool
 // maxSharedBlobs limits sharedBlobs, which is emptied when it is full.
 const maxSharedBlobs = 4096
 
-// observe updates the set for the state after a change. It reports whether the change only adds a
-// reference to a blob that was in the set.
-func (s sharedBlobs) observe(blob repoDigest, c digestChange) bool {
+// recordAndCheckShared updates the set of blobs that are known to be referenced. It reports whether c only
+// adds a reference to a blob that was already in the set, which leaves the repository's size unchanged.
+func (s sharedBlobs) recordAndCheckShared(blob repoDigest, c digestChange) bool {
 	if c != (digestChange{addsReference: true}) {
 		delete(s, blob)
 		return false
@@ -181,7 +182,7 @@ func (c meteredChanges) addToMeters(before, after pebble.Reader, shared sharedBl
 	for repo, changes := range c {
 		var growth int64
 		for d, change := range changes.digests {
-			if shared.observe(repoDigest{repo, d}, change) {
+			if shared.recordAndCheckShared(repoDigest{repo, d}, change) {
 				continue
 			}
 			n, err := change.growth(before, after, repo, d)
@@ -225,8 +226,8 @@ func (c digestChange) growth(before, after pebble.Reader, repo string, d rawDige
 	return newSize - oldSize, err
 }
 
-// hasReference reports whether a manifest of repo references d. It looks behind the removed references
-// first; see hasKeyAfter.
+// hasReference reports whether a manifest of repo references d. It first searches the keys after the last
+// removed reference, to avoid stepping over deleted keys.
 func (c digestChange) hasReference(r pebble.Reader, repo string, d rawDigest) (bool, error) {
 	references := referenceKey(d, repo, "")
 	if c.lastRemoved != "" && c.lastRemoved != string(d) { // a deleted manifest seldom has further references

@@ -29,7 +29,8 @@ type spaceTracker struct {
 	shared sharedBlobs
 }
 
-// beginScan waits for other scans. The caller must not hold State.mu.
+// beginScan waits until no other scan is running, and returns the function that ends this scan. The caller
+// must not hold State.mu.
 func (t *spaceTracker) beginScan(ctx context.Context) (end func(), err error) {
 	select {
 	case t.scanning <- struct{}{}:
@@ -95,15 +96,15 @@ func (t *spaceTracker) resetLocked() {
 func (t *spaceTracker) commit(db *pebble.DB, b *pebble.Batch, o *pebble.WriteOptions) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.slots)+len(t.meters) > 0 && !t.follow(db, b) {
+	if len(t.slots)+len(t.meters) > 0 && !t.accountForBatch(db, b) {
 		t.resetLocked()
 	}
 	return commitBatch(b, o)
 }
 
-// follow drops the cached spaces of the repositories that b changes, and adds their growth to the
+// accountForBatch drops the cached spaces of the repositories that b changes, and adds their growth to the
 // meters. It reports false if it cannot tell what b changes.
-func (t *spaceTracker) follow(db *pebble.DB, b *pebble.Batch) bool {
+func (t *spaceTracker) accountForBatch(db *pebble.DB, b *pebble.Batch) bool {
 	var changes meteredChanges
 	for writes := b.Reader(); ; {
 		kind, key, _, ok, err := writes.Next()

@@ -163,7 +163,7 @@ func (s *State) open() error {
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return err
 	}
-	name, err := s.readCurrent()
+	name, err := s.readCurrentDBName()
 	if err != nil {
 		return err
 	}

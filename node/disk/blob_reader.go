@@ -32,7 +32,7 @@ func (s *Store) newBlobReader(d digest.Digest, f *os.File) *blobReader {
 func (b *blobReader) Read(p []byte) (int, error) {
 	n, err := b.store.sys.wrapReader(b.file).Read(p)
 	if err != nil && err != io.EOF && !errors.Is(err, fs.ErrClosed) {
-		b.store.reportSuspect(b.digest)
+		b.store.queueForVerification(b.digest)
 	}
 	return n, err
 }
@@ -74,9 +74,9 @@ func (b *blobReader) isAtEnd() bool {
 	return err == nil && off >= info.Size()
 }
 
-// reportSuspect queues d for verification. If the queue is full the report is dropped; the next
+// queueForVerification queues d for verification. If the queue is full the report is dropped; the next
 // failing read of d repeats it.
-func (s *Store) reportSuspect(d digest.Digest) {
+func (s *Store) queueForVerification(d digest.Digest) {
 	select {
 	case s.suspects <- d:
 	default:
@@ -97,8 +97,8 @@ func (s *Store) verifySuspects(ctx context.Context) {
 	}
 }
 
-// verifySuspect verifies d by the rules of Scrub. An unreadable d is quarantined only after another
-// blob has been read successfully, so that a disk that fails as a whole is not emptied.
+// verifySuspect checks the content of d as a scrub does. If d is unreadable, it is quarantined only after
+// another blob has been read successfully, so that a disk that fails as a whole is not emptied.
 func (s *Store) verifySuspect(ctx context.Context, d digest.Digest) error {
 	c := s.newScrubber(rate.Inf)
 	if err := c.scrubBlob(ctx, d); err != nil {

@@ -29,8 +29,9 @@ func allocatedSize(path string) int64 {
 	return (info.Size() + blockSize - 1) / blockSize * blockSize
 }
 
-// countFiles measures the usage of a Store that is being opened.
-func (s *Store) countFiles() error {
+// measureInitialUsage sums the sizes of the blobs and temporary files while the Store is being opened. It
+// does nothing without a capacity limit.
+func (s *Store) measureInitialUsage() error {
 	if s.cfg.Capacity <= 0 {
 		return nil
 	}
@@ -45,8 +46,8 @@ func (s *Store) countFiles() error {
 	return nil
 }
 
-// recountTempFiles measures fileUsage.temp again. It skips the state files of uploads, which are
-// many and small.
+// recountTempFiles recomputes the bytes used by downloads, uploads and quarantined files. It skips the state
+// files of uploads, which are many and small.
 func (s *Store) recountTempFiles() {
 	if s.cfg.Capacity <= 0 {
 		return
@@ -68,9 +69,9 @@ func (s *Store) recountTempFiles() {
 	s.budget.usage.temp = sum
 }
 
-// trackBlobFile returns a function that adds to the usage whatever has happened to the blob at path
-// since this call. The caller holds the blob's lock until it has called that function.
-func (s *Store) trackBlobFile(path string) (done func()) {
+// trackBlobSizeChange notes the size of the blob file at path, and returns a function that adds the change in
+// size since then to the disk usage. The caller holds the blob's lock until it has called that function.
+func (s *Store) trackBlobSizeChange(path string) (done func()) {
 	if s.cfg.Capacity <= 0 {
 		return func() { s.sizes.forget(path) }
 	}

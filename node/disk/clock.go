@@ -20,7 +20,7 @@ type useClock struct {
 	baseAt time.Time // when base was set; only its monotonic reading is used
 }
 
-// observe tells the clock of a file's time of use.
+// observe records a file's last-use time, if it is the newest seen so far.
 func (c *useClock) observe(used time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

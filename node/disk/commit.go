@@ -65,7 +65,7 @@ func (s *Store) commit(f *os.File, d digest.Digest) error {
 
 // renameToBlob moves the file from to path, where a blob is stored. The caller holds the blob's lock.
 func (s *Store) renameToBlob(from, path string) error {
-	defer s.trackBlobFile(path)()
+	defer s.trackBlobSizeChange(path)()
 	err := s.sys.rename(s.cfg.Dir, from, path)
 	if errors.Is(err, fs.ErrNotExist) { // the shard directory was removed by hand
 		shard := filepath.Dir(path)
@@ -138,7 +138,7 @@ func (l *digestLocks) lock(d digest.Digest) (unlock func()) {
 	}
 }
 
-// wait returns once any holder of d's lock at the time of the call has released it.
+// wait blocks until the current holder of d's lock, if any, has released it.
 func (l *digestLocks) wait(d digest.Digest) {
 	l.mu.Lock()
 	isInUse := l.inUse[d] != nil

@@ -182,26 +182,26 @@ func (l *evictionLoop) run(ctx context.Context) {
 			case <-ctx.Done():
 			}
 		case <-ticker.C:
-			l.keepRoom(ctx)
+			l.maintainFreeSpace(ctx)
 		}
 	}
 }
 
-// makeRoom evicts until the write of req fits, and then as far as possible until it stays above the
-// floor. A write that cannot fit evicts nothing.
+// makeRoom evicts cached blobs until the write described by req fits. It then evicts what it can so that the
+// write also leaves the free space above the floor. Nothing is evicted for a write that cannot fit.
 func (l *evictionLoop) makeRoom(ctx context.Context, req roomRequest) {
 	if req.wasRefused {
 		l.callEvictor(ctx, forWrite, EvictionGoal{Bytes: req.bytes, Headroom: maxHeadroom})
 		return
 	}
 	if req.total > req.bytes {
-		if !l.canFit(ctx, req.total) {
+		if !l.wouldFitAfterEviction(ctx, req.total) {
 			return
 		}
 		req.canFit.Store(true)
 	}
 	fit := func(r room) (EvictionGoal, bool) {
-		return EvictionGoal{Bytes: req.bytes - r.writable(), Files: r.missingInodes(), IsAllOrNothing: true}, r.check(req.bytes) != nil
+		return EvictionGoal{Bytes: req.bytes - r.writable(), Files: r.missingInodes(), IsAllOrNothing: true}, r.checkFits(req.bytes) != nil
 	}
 	for range maxEvictionRounds {
 		if !l.evict(ctx, forWrite, fit) && !l.removePartialsFor(req.bytes) {
@@ -209,13 +209,14 @@ func (l *evictionLoop) makeRoom(ctx context.Context, req roomRequest) {
 		}
 	}
 	l.evict(ctx, forLimits, func(r room) (EvictionGoal, bool) {
-		return EvictionGoal{Bytes: req.bytes - r.aboveFloor}, r.check(req.bytes) == nil && r.aboveFloor < req.bytes
+		return EvictionGoal{Bytes: req.bytes - r.aboveFloor}, r.checkFits(req.bytes) == nil && r.aboveFloor < req.bytes
 	})
 }
 
-// canFit reports whether n bytes would fit without the cache and the idle partial downloads. It
-// evicts nothing: the Evictor answers a goal that is out of reach with the size of the cache.
-func (l *evictionLoop) canFit(ctx context.Context, n int64) bool {
+// wouldFitAfterEviction reports whether n bytes would fit if the cache and the idle partial downloads were
+// removed. It evicts nothing: it learns the cache's size by giving the Evictor an unreachable all-or-nothing
+// goal.
+func (l *evictionLoop) wouldFitAfterEviction(ctx context.Context, n int64) bool {
 	r, err := l.store.measureRoom()
 	if err != nil {
 		return false
@@ -232,8 +233,8 @@ func (l *evictionLoop) canFit(ctx context.Context, n int64) bool {
 	return !cache.at.IsZero() && missing <= cache.evictable+l.store.stats.snapshot().BytesWritten-cache.written
 }
 
-// removePartialsFor removes idle partial downloads if n bytes do not fit, but would without them and
-// the cache. It reports whether it removed any.
+// removePartialsFor removes idle partial downloads if evicting the whole cache is not enough to fit n bytes,
+// but removing them as well is. It reports whether it removed any.
 func (l *evictionLoop) removePartialsFor(n int64) bool {
 	r, err := l.store.measureRoom()
 	missing := n - r.writable() - l.futile[forWrite].evictable
@@ -244,10 +245,10 @@ func (l *evictionLoop) removePartialsFor(n int64) bool {
 	return true
 }
 
-// keepRoom gives way to other programs, and keeps the headroom free. If the whole cache is too small
-// to free the reserve, only minMetadataRoom is freed, and if it is too small for that, nothing: writes
-// would be refused in any case, and the cache can still serve pulls.
-func (l *evictionLoop) keepRoom(ctx context.Context) {
+// maintainFreeSpace evicts cached blobs when other programs fill the disk, and keeps the headroom free. If
+// the whole cache is too small to free the reserve, it frees only minMetadataRoom. If the cache is too small
+// even for that, it frees nothing: writes would be refused anyway, and the cache can still serve pulls.
+func (l *evictionLoop) maintainFreeSpace(ctx context.Context) {
 	s := l.store
 	isTight := func(r room) bool { return r.bytesBeforeLimit() < r.headroom()/2 || r.inodes < 1 }
 	if r, err := s.measureRoom(); err != nil || !isTight(r) || s.checkAcceptsWrites() != nil {
@@ -284,7 +285,7 @@ func (r room) bytesBeforeLimit() int64 { return min(r.writable(), r.aboveFloor) 
 // headroom returns how many bytes eviction keeps free ahead of writes.
 func (r room) headroom() int64 { return min(r.size/20, maxHeadroom) }
 
-// missingInodes returns how many blobs to evict for their inodes.
+// missingInodes returns how many blobs to evict in order to free enough inodes.
 func (r room) missingInodes() int64 {
 	if r.inodes >= 1 {
 		return 0
@@ -292,8 +293,8 @@ func (r room) missingInodes() int64 {
 	return 1 - r.inodes + extraInodes
 }
 
-// evict calls the Evictor if plan, given the current room, says that this is needed, and reports
-// whether anything was freed.
+// evict measures the free space, asks plan for an eviction goal, and calls the Evictor if plan says that
+// eviction is needed. It reports whether anything was freed.
 func (l *evictionLoop) evict(ctx context.Context, reason evictionReason, plan func(room) (goal EvictionGoal, isNeeded bool)) bool {
 	before, err := l.store.measureRoom()
 	if err == nil && before.inodes < 1 {
@@ -312,7 +313,7 @@ func (l *evictionLoop) evict(ctx context.Context, reason evictionReason, plan fu
 	if freed > 0 {
 		l.reclaimedAt = time.Time{}
 	}
-	if !l.awaitRelease(ctx, before, freed, plan) {
+	if !l.awaitSpaceReleased(ctx, before, freed, plan) {
 		l.pausedUntil = time.Now().Add(releaseDelay)
 	}
 	return freed > 0
@@ -327,11 +328,11 @@ func (l *evictionLoop) reclaimInodes() {
 	}
 }
 
-// callEvictor returns the bytes that the Evictor freed for goal. It skips the call if a recent one was
-// futile.
+// callEvictor asks the Evictor to meet goal, and returns the bytes freed. It skips the call if a recent
+// eviction for the same reason freed nothing.
 func (l *evictionLoop) callEvictor(ctx context.Context, reason evictionReason, goal EvictionGoal) int64 {
 	written, began := l.store.stats.snapshot().BytesWritten, time.Now()
-	if l.futile[reason].rulesOut(reason, goal, written) {
+	if l.futile[reason].shouldSkipEviction(reason, goal, written) {
 		return 0
 	}
 	freed, evictable, err := l.evictor(ctx, goal)
@@ -344,9 +345,10 @@ func (l *evictionLoop) callEvictor(ctx context.Context, reason evictionReason, g
 	return freed
 }
 
-// rulesOut reports whether f is so recent that an eviction for goal is pointless. written is the
-// current Stats.BytesWritten. Futile evictions then take about a tenth of the time at most.
-func (f futileEviction) rulesOut(reason evictionReason, goal EvictionGoal, written int64) bool {
+// shouldSkipEviction reports whether f, an eviction that freed nothing, is so recent that another attempt for
+// goal is pointless. This limits futile evictions to about a tenth of the time. written is the current
+// Stats.BytesWritten.
+func (f futileEviction) shouldSkipEviction(reason evictionReason, goal EvictionGoal, written int64) bool {
 	age, pause := time.Since(f.at), 10*f.took
 	needed := int64(1)
 	if goal.IsAllOrNothing {
@@ -359,10 +361,10 @@ func (f futileEviction) rulesOut(reason evictionReason, goal EvictionGoal, writt
 	return age < pause || isTooSmall && age < futileRetryInterval
 }
 
-// awaitRelease waits briefly for the space of evicted blobs to become free, and returns false if it
-// does not. Btrfs and ZFS release space seconds later, a snapshot never does, and an open reader
-// holds it. Evicting again at once would then empty the cache.
-func (l *evictionLoop) awaitRelease(ctx context.Context, before room, freed int64, plan func(room) (EvictionGoal, bool)) bool {
+// awaitSpaceReleased waits briefly for the space of evicted blobs to become free, and returns false if it
+// does not. Btrfs and ZFS release space seconds later, and a snapshot or an open reader keeps the space in
+// use. Evicting again at once would then empty the cache.
+func (l *evictionLoop) awaitSpaceReleased(ctx context.Context, before room, freed int64, plan func(room) (EvictionGoal, bool)) bool {
 	const tolerance = 256 << 10 // bytes by which other writes may move the free space
 	deadline := time.Now().Add(roomCheckInterval)
 	for freed > 2*tolerance {

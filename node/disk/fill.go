@@ -78,14 +78,14 @@ func (s *Store) Fill(ctx context.Context, d digest.Digest, src Source) (io.ReadS
 // owns the download, which continues when its readers close. ctx bounds only the wait for src's
 // first response; src sees the values of ctx, but not its cancellation.
 func (s *Store) FillFrom(ctx context.Context, d digest.Digest, src Sender) (io.ReadSeekCloser, int64, error) {
-	r, size, err := s.openOrFill(ctx, d, src)
+	r, size, err := s.openOrDownload(ctx, d, src)
 	if err != nil {
 		return nil, 0, fmt.Errorf("fill blob: %w", err)
 	}
 	return r, size, nil
 }
 
-func (s *Store) openOrFill(ctx context.Context, d digest.Digest, src Sender) (io.ReadSeekCloser, int64, error) {
+func (s *Store) openOrDownload(ctx context.Context, d digest.Digest, src Sender) (io.ReadSeekCloser, int64, error) {
 	if _, held := s.Touch(d); held {
 		if f, size, err := s.openBlob(d); err == nil {
 			return s.newBlobReader(d, f), size, nil
@@ -162,7 +162,8 @@ func (s *Store) confirmDurable(d digest.Digest) error {
 	return fmt.Errorf("obtain blob: %w", oci.ErrUnavailable.Because("the copy here is not durable"))
 }
 
-// joinOrStartFill is like tryJoinOrStartFill, but has cached blobs evicted if the disk is full.
+// joinOrStartFill returns the running or a new download of d, which the caller must unref, or the blob's file
+// if the download has just completed. If the disk is full, it has cached blobs evicted and tries once more.
 func (s *Store) joinOrStartFill(ctx context.Context, d digest.Digest, src Sender) (*fill, *os.File, error) {
 	f, complete, err := s.tryJoinOrStartFill(ctx, d, src)
 	if errors.Is(err, oci.ErrDiskFull) && s.ensureWritable(ctx, -1) == nil {
@@ -263,7 +264,7 @@ func (s *Store) download(ctx context.Context, f *fill, src Sender) error {
 			}
 		}()
 	}
-	defer func() { _ = w.waitForCheckpoint() }() // one still runs only if the download has failed
+	defer func() { _ = w.waitForBackgroundSync() }() // one still runs only if the download has failed
 	for emptyAttempts := 0; !f.hasFile() || w.size < f.size; {
 		off := w.size
 		err := s.copyFromNextSource(ctx, f, w, src)
@@ -302,7 +303,7 @@ func (s *Store) download(ctx context.Context, f *fill, src Sender) error {
 		return digestMismatchError(f.digest)
 	}
 	f.publishAll() // readers need verified bytes, but need not wait for the commit
-	if err := w.waitForCheckpoint(); err != nil {
+	if err := w.waitForBackgroundSync(); err != nil {
 		return err
 	}
 	return s.commit(w.file, f.digest)

@@ -185,9 +185,9 @@ func (s *Store) removePartial(p idlePartial) {
 	}
 }
 
-// sweepPartials removes the idle partial files that are too old, too many, or of blobs that are
-// stored. None is too old until the Store has been open for UploadTTL: a download cannot resume while
-// the machine is off, and the clock may be wrong after a boot.
+// sweepPartials removes idle partial files that have expired, exceed maxIdlePartials, or belong to a blob
+// that is already stored. No file expires until the Store has been open for UploadTTL, because a download
+// cannot resume while the machine is off, and the clock may be wrong after a boot.
 func (s *Store) sweepPartials(now time.Time) {
 	list := s.listIdlePartials()
 	for i, p := range list {
@@ -198,8 +198,8 @@ func (s *Store) sweepPartials(now time.Time) {
 	}
 }
 
-// removeIdlePartials frees at least n bytes by removing the oldest idle partial files, and reports
-// whether it did. If they have fewer bytes, all stay.
+// removeIdlePartials frees at least n bytes by removing the oldest idle partial files, and reports whether it
+// did. If they total less than n bytes, it removes none.
 func (s *Store) removeIdlePartials(n int64) bool {
 	list := s.listRemovablePartials()
 	for i, p := range list {

@@ -104,8 +104,8 @@ func (s *Store) journalPath(d digest.Digest) string {
 	return s.fillsDir + partialPrefixOf(d) + journalSuffix
 }
 
-// closeSideFiles closes the side files of a download that ended with err. The journal stays if a later
-// download can use it.
+// closeSideFiles closes the side files of a download that ended with err. It keeps the journal on disk if a
+// later download can use it, and deletes the other files.
 func (s *Store) closeSideFiles(f *fill, err error) {
 	f.mu.Lock()
 	files := f.sideFiles
@@ -204,7 +204,7 @@ func (f *sideFile) appendBlocks(ctx context.Context, p []byte) error {
 	newSize := size + int64(len(p))
 	step, isStepDue := max(minSideStep, newSize/sideStepDivisor), newSize >= f.nextStep
 	if isStepDue {
-		if err := s.ensureWritable(ctx, int64(len(p))+step+f.roomForBlob()); err != nil {
+		if err := s.ensureWritable(ctx, int64(len(p))+step+f.bytesNeededForBlob()); err != nil {
 			return err
 		}
 	}
@@ -238,9 +238,9 @@ func (f *sideFile) appendBlocks(ctx context.Context, p []byte) error {
 	return nil
 }
 
-// roomForBlob returns the free space that the download still needs. Other temporary side files reduce
-// it, because each is cleared once the blob has its bytes.
-func (f *sideFile) roomForBlob() int64 {
+// bytesNeededForBlob returns the free space that the download still needs. The sizes of its other temporary
+// side files are subtracted, because each is cleared once its bytes are in the blob.
+func (f *sideFile) bytesNeededForBlob() int64 {
 	f.owner.mu.Lock()
 	defer f.owner.mu.Unlock()
 	n := f.owner.size - f.owner.received
@@ -252,7 +252,7 @@ func (f *sideFile) roomForBlob() int64 {
 	return min(max(n, 0), unlimited)
 }
 
-// createIfMissing creates the file. The caller holds f.mu.
+// createIfMissing creates the file of f unless it is already open. The caller holds f.mu.
 func (f *sideFile) createIfMissing() error {
 	s := f.store
 	if f.file.Load() != nil {

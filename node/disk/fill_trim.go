@@ -19,8 +19,9 @@ const (
 	maxLostTail = 32 << 20
 )
 
-// trimPartials drops the zeros at the end of the previous process's partial downloads. Journals record
-// their own durable length. A file that cannot be trimmed stays, because its digest is still verified.
+// trimPartials truncates trailing zeros from the previous process's partial downloads. It skips journals,
+// which record their own durable length. A file that cannot be trimmed is kept, which is safe because the
+// blob's digest is still verified.
 func (s *Store) trimPartials() {
 	for _, p := range s.listIdlePartials() {
 		if !strings.HasSuffix(p.Name(), journalSuffix) {

@@ -58,7 +58,7 @@ func (s *Store) moveToQuarantine(d digest.Digest, f *os.File) (moved bool, err e
 	if same, err := isSameFile(f, path); err != nil || !same {
 		return false, err
 	}
-	defer s.trackBlobFile(path)()
+	defer s.trackBlobSizeChange(path)()
 	target := s.quarantineDir + strings.Replace(string(d), ":", "-", 1)
 	if err := s.sys.rename(s.cfg.Dir, path, target); err != nil {
 		s.log.Warn("cannot keep a damaged file", "digest", d, "error", err)

@@ -44,8 +44,8 @@ func (s *Store) noteWriteResult(err error) error {
 	return err
 }
 
-// ignoreReadOnly returns err, or nil if it only says that the file system is read-only. There,
-// nothing is left to sync, and nothing can be cleaned up.
+// ignoreReadOnly returns err, or nil if err only says that the file system is read-only. On such a file
+// system nothing is left to sync, and nothing can be cleaned up.
 func ignoreReadOnly(err error) error {
 	if isReadOnly(err) {
 		return nil
@@ -53,9 +53,9 @@ func ignoreReadOnly(err error) error {
 	return err
 }
 
-// isHidden reports whether the blob at path is damaged, and could not be removed because the file
+// isDamagedButUnremovable reports whether the blob at path is damaged, and could not be removed because the file
 // system is read-only. It then counts as absent.
-func (s *Store) isHidden(path string) bool {
+func (s *Store) isDamagedButUnremovable(path string) bool {
 	if !s.hasUnusableNames.Load() { // saves the lookup for every HEAD
 		return false
 	}

@@ -103,7 +103,7 @@ func (s *Store) removeIfUnused(d digest.Digest, cutoff time.Time) (bool, error) 
 	if err != nil || !lastUse(info).Before(cutoff) {
 		return false, err
 	}
-	defer s.trackBlobFile(path)()
+	defer s.trackBlobSizeChange(path)()
 	if err := s.noteWriteResult(os.Remove(path)); err != nil {
 		return false, oci.ErrUnavailable.Wrap(err)
 	}

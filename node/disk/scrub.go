@@ -54,12 +54,12 @@ func (s *Store) Check(ctx context.Context, d digest.Digest) error {
 // place.
 func (s *Store) Scrub(ctx context.Context) error {
 	c := s.newScrubber(rate.Limit(s.cfg.ScrubRate))
-	c.cursor, c.cursorSavedAt = s.readCursor(), time.Now()
+	c.cursor, c.cursorSavedAt = s.loadScrubCursor(), time.Now()
 	err := c.scrubAll(ctx)
 	if err == nil {
 		c.cursor = ""
 	}
-	s.writeCursor(c.cursor)
+	s.saveScrubCursor(c.cursor)
 	if err != nil {
 		return fmt.Errorf("scrub: %w", err)
 	}
@@ -92,7 +92,7 @@ func (c *scrubber) scrubAll(ctx context.Context) error {
 			return err
 		}
 		if time.Since(c.cursorSavedAt) >= cursorSaveInterval {
-			c.store.writeCursor(c.cursor)
+			c.store.saveScrubCursor(c.cursor)
 			c.cursorSavedAt = time.Now()
 		}
 	}
@@ -148,10 +148,10 @@ func (c *scrubber) abortError(err error) error {
 	return c.store.checkHealthy()
 }
 
-// verifyBlob compares the file of d with its digest. On failure it reads the file again, because
-// memory and cables flip bits too. A corrupt file is quarantined; an unreadable one only if
-// quarantineUnreadable is set. A file that cannot be opened stays, because it cannot be served
-// either, and the process may just be out of descriptors.
+// verifyBlob compares the file of d with its digest. On failure it reads the file again, because memory and
+// cables flip bits too. It quarantines a corrupt file, and also an unreadable file if quarantineUnreadable is
+// set. A file that cannot be opened is left in place, because it cannot be served either, and the process may
+// just be out of descriptors.
 func (c *scrubber) verifyBlob(ctx context.Context, d digest.Digest, quarantineUnreadable bool) error {
 	f, _, err := c.store.openBlob(d)
 	if err != nil {
@@ -219,9 +219,9 @@ func (c *scrubber) verifyDigest(ctx context.Context, f *os.File, d digest.Digest
 
 func (s *Store) cursorPath() string { return s.cfg.Dir + string(os.PathSeparator) + "scrub.cursor" }
 
-// readCursor returns the position of an interrupted scrub, or "" to start from the beginning. The
+// loadScrubCursor returns the position of an interrupted scrub, or "" to start from the beginning. The
 // cursor file is not synced; losing it only repeats work.
-func (s *Store) readCursor() digest.Digest {
+func (s *Store) loadScrubCursor() digest.Digest {
 	b, err := os.ReadFile(s.cursorPath())
 	if err != nil {
 		return ""
@@ -233,7 +233,7 @@ func (s *Store) readCursor() digest.Digest {
 	return d
 }
 
-func (s *Store) writeCursor(d digest.Digest) {
+func (s *Store) saveScrubCursor(d digest.Digest) {
 	if d == "" {
 		_ = os.Remove(s.cursorPath())
 		return

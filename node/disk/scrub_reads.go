@@ -33,7 +33,8 @@ type readCounter struct {
 
 type readCount struct{ reads, checkedAt int }
 
-// add counts one read of d. If a check is due and the queue is full, the next read queues it.
+// add counts one read of d, and queues d for verification if a check is due. If the queue is full, the next
+// read tries again.
 func (c *readCounter) add(d digest.Digest) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -51,8 +52,9 @@ func (c *readCounter) add(d digest.Digest) {
 	c.byDigest[d] = count
 }
 
-// verifyRereads verifies the blobs that readCounter queues, one at a time, until ctx ends.
-func (s *Store) verifyRereads(ctx context.Context) {
+// verifyOftenReadBlobs verifies the blobs that are queued because they were read repeatedly, one at a time,
+// until ctx ends.
+func (s *Store) verifyOftenReadBlobs(ctx context.Context) {
 	var c *scrubber
 	for {
 		select {

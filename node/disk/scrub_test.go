@@ -259,13 +259,13 @@ func TestScrubNotesItsWay(t *testing.T) {
 		s, all := scrubbed(t, m, 3, nil)
 		m.fault = func(d digest.Digest) error {
 			<-time.After(cursorSaveInterval)
-			if i := slices.Index(all, d); i > 0 && s.readCursor() != all[i-1] {
-				t.Errorf("at file %d the cursor says %q", i, s.readCursor())
+			if i := slices.Index(all, d); i > 0 && s.loadScrubCursor() != all[i-1] {
+				t.Errorf("at file %d the cursor says %q", i, s.loadScrubCursor())
 			}
 			return nil
 		}
 		must(t, s.Scrub(t.Context()))
-		if s.readCursor() != "" {
+		if s.loadScrubCursor() != "" {
 			t.Error("a cursor is left of a whole round")
 		}
 	})

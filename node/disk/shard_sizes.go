@@ -33,8 +33,8 @@ func (c *shardSizes) forget(path string) {
 	delete(c.byDir, filepath.Dir(path))
 }
 
-// get returns the cached sum of dir, or else the result of measure. The entry is added first, so that
-// a call of forget during the measurement drops it.
+// get returns the cached size of dir, or calls measure if none is cached for this modification time. The
+// cache entry is added before measuring, so that a concurrent call of forget discards the outdated result.
 func (c *shardSizes) get(dir string, modified time.Time, measure func() (int64, error)) (int64, error) {
 	c.mu.Lock()
 	if known := c.byDir[dir]; known != nil && known.modified.Equal(modified) {

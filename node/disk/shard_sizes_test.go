@@ -44,7 +44,7 @@ func TestListingsAgreeWithWalk(t *testing.T) {
 			}
 		}},
 		{"a hidden file", func() {
-			defer s.trackBlobFile(paths[4])()
+			defer s.trackBlobSizeChange(paths[4])()
 			s.hasUnusableNames.Store(true)
 			s.hidden.Store(paths[4], true)
 		}},

@@ -45,8 +45,9 @@ type room struct {
 // writable returns the bytes that can be written without eviction.
 func (r room) writable() int64 { return min(r.aboveReserve, r.belowCapacity) }
 
-// check returns ErrDiskFull, with the limit as its message, unless a new file of n bytes fits.
-func (r room) check(n int64) error {
+// checkFits returns ErrDiskFull unless a new file of n bytes fits. The message names the limit that was
+// reached.
+func (r room) checkFits(n int64) error {
 	switch {
 	case r.aboveReserve < n:
 		return oci.ErrDiskFull
@@ -65,8 +66,8 @@ func (s *Store) measureRoom() (room, error) {
 	return s.measureRoomLocked()
 }
 
-// measureRoomLocked is measureRoom for a caller that holds s.budget.mu, so that no claim starts or
-// ends meanwhile. A write in flight may be counted twice, but is never missed.
+// measureRoomLocked returns the space and inodes that remain under each limit. The caller holds s.budget.mu,
+// so that no claim starts or ends meanwhile. A write in flight may be counted twice, but is never missed.
 func (s *Store) measureRoomLocked() (room, error) {
 	free, total, err := s.sys.diskSpace(s.cfg.Dir)
 	if err != nil {
@@ -128,7 +129,7 @@ func (s *Store) tryClaimSpace(n int64, keepFloor bool) error {
 			return err
 		}
 		r.inodes = unlimited // the file exists already
-		if err := r.check(n); err != nil {
+		if err := r.checkFits(n); err != nil {
 			return err
 		}
 		grant := min(r.writable(), maxSpaceGrant)
@@ -144,8 +145,8 @@ func (s *Store) tryClaimSpace(n int64, keepFloor bool) error {
 	return nil
 }
 
-// finishWrite ends w's claim of claimed bytes, of which written now show in the file system's free
-// space.
+// finishWrite releases the bytes claimed for a write by w, and adds the bytes actually written to the usage.
+// The file system's free space now reflects them.
 func (b *spaceBudget) finishWrite(w *hashingWriter, claimed, written int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -157,7 +158,8 @@ func (b *spaceBudget) finishWrite(w *hashingWriter, claimed, written int64) {
 	}
 }
 
-// sizeOrMinimum returns n, or for an unknown size, which is negative, that of one small buffer.
+// sizeOrMinimum returns the bytes to plan for a file of size n. A negative n means an unknown size, and
+// counts as one small buffer.
 func sizeOrMinimum(n int64) int64 {
 	if n < 0 {
 		return smallBufferSize
@@ -189,12 +191,13 @@ func (s *Store) checkWritable(n int64) error {
 	if err != nil {
 		return err
 	}
-	return r.check(sizeOrMinimum(n))
+	return r.checkFits(sizeOrMinimum(n))
 }
 
-// ensureWritable is like checkWritable, but first has cached blobs evicted if the file does not fit,
-// or if its size is known and would reach the floor. A file that can fit gets at most maxAdvanceRoom
-// now, and the rest from claimSpace. The caller must hold none of the Store's mutexes.
+// ensureWritable returns an error unless a new file of n bytes can be written. It first has cached blobs
+// evicted if the file does not fit, or if its size is known and the free space would fall below the floor. It
+// makes room for at most maxAdvanceRoom bytes now; claimSpace does the rest during the write. The caller must
+// hold none of the Store's mutexes.
 func (s *Store) ensureWritable(ctx context.Context, n int64) error {
 	if err := s.checkAcceptsWrites(); err != nil {
 		return err
@@ -203,7 +206,7 @@ func (s *Store) ensureWritable(ctx context.Context, n int64) error {
 	if err != nil {
 		return err
 	}
-	if r.check(sizeOrMinimum(n)) == nil && (n < 0 || r.aboveFloor >= n) {
+	if r.checkFits(sizeOrMinimum(n)) == nil && (n < 0 || r.aboveFloor >= n) {
 		return nil
 	}
 	s.recountTempFiles()

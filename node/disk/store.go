@@ -127,7 +127,7 @@ type Store struct {
 	reads     readCounter
 
 	sawReadOnly atomic.Bool // the last change was refused because the file system is read-only
-	hidden      sync.Map    // set of paths, see isHidden
+	hidden      sync.Map    // set of paths, see isDamagedButUnremovable
 
 	// hasUnusableNames is set once a file was hidden, or could not be opened or examined. A name in a
 	// directory then no longer proves that the blob is stored.
@@ -137,7 +137,7 @@ type Store struct {
 	suspects chan digest.Digest // blobs that had a read error, queued for verification
 
 	stop    context.CancelFunc // stops the watchdog and the goroutines in running
-	running sync.WaitGroup     // waits for verifySuspects and verifyRereads
+	running sync.WaitGroup     // waits for verifySuspects and verifyOftenReadBlobs
 
 	failure  atomic.Pointer[error] // the first disk failure; once it is set, all writes are refused
 	closed   atomic.Bool
@@ -193,7 +193,7 @@ func Open(cfg Config) (*Store, error) {
 	}
 	s.trimQuarantine()
 	s.hasInodeLimit = s.detectInodeLimit()
-	if err := s.countFiles(); err != nil {
+	if err := s.measureInitialUsage(); err != nil {
 		return nil, fmt.Errorf("open store: measure the blobs: %w", err)
 	}
 	var ctx context.Context
@@ -202,7 +202,7 @@ func Open(cfg Config) (*Store, error) {
 	s.running.Go(func() { s.verifySuspects(ctx) })
 	if cfg.VerifyRereads {
 		s.reads.due = make(chan digest.Digest, maxQueuedChecks)
-		s.running.Go(func() { s.verifyRereads(ctx) })
+		s.running.Go(func() { s.verifyOftenReadBlobs(ctx) })
 	}
 	return s, nil
 }
@@ -339,7 +339,7 @@ func (s *Store) openBlob(d digest.Digest) (*os.File, int64, error) {
 }
 
 func (s *Store) openBlobFile(path string) (*os.File, fs.FileInfo, error) {
-	if s.isHidden(path) {
+	if s.isDamagedButUnremovable(path) {
 		return nil, nil, oci.ErrBlobUnknown
 	}
 	f, err := openFile(path, os.O_RDONLY)

@@ -216,7 +216,7 @@ func FuzzNames(f *testing.F) {
 				t.Fatalf("%q is stored at %q", name, path)
 			}
 		}
-		if isValidID(name) && (strings.Trim(name, "0123456789abcdef-") != "" || filepath.Base(name) != name) {
+		if isValidUploadID(name) && (strings.Trim(name, "0123456789abcdef-") != "" || filepath.Base(name) != name) {
 			t.Fatalf("id %q accepted", name)
 		}
 	})

@@ -57,9 +57,9 @@ func randomID() string {
 	return strings.Join([]string{h[:8], h[8:12], h[12:16], h[16:20], h[20:]}, "-")
 }
 
-// isValidID reports whether id has the format of randomID. An ID from a client must pass this check
+// isValidUploadID reports whether id has the format of randomID. An ID from a client must pass this check
 // before it becomes part of a path.
-func isValidID(id string) bool {
+func isValidUploadID(id string) bool {
 	if len(id) != 36 || id[8] != '-' || id[13] != '-' || id[18] != '-' || id[23] != '-' {
 		return false
 	}
@@ -132,7 +132,7 @@ func (u *uploadTable) addOpenCount(up *upload, n int) {
 // on one upload are either a client's bug, or a retry that arrives before this node notices that the
 // first connection broke.
 func (s *Store) acquireUpload(ctx context.Context, u oci.Upload) (*upload, error) {
-	if !isValidID(u.ID) {
+	if !isValidUploadID(u.ID) {
 		return nil, oci.ErrUploadUnknown
 	}
 	timeout := time.NewTimer(s.cfg.SessionWait)
@@ -342,7 +342,7 @@ func (s *Store) finishUpload(ctx context.Context, u oci.Upload, off int64, r io.
 	}
 	defer s.releaseUpload(up)
 	if up.finishedAs == d {
-		return s.repeatFinish(d)
+		return s.answerRetriedFinish(d)
 	}
 	w, err := s.openUploadWriter(ctx, up, off)
 	if err != nil {
@@ -369,9 +369,9 @@ func (s *Store) finishUpload(ctx context.Context, u oci.Upload, off int64, r io.
 	return w.size, nil
 }
 
-// repeatFinish answers a retried Finish. The retry counts as a use of the blob, and fails if the
-// blob has been removed.
-func (s *Store) repeatFinish(d digest.Digest) (int64, error) {
+// answerRetriedFinish returns the size of d for a Finish call that repeats a successful one. The retry counts
+// as a use of the blob, and fails if the blob has been removed.
+func (s *Store) answerRetriedFinish(d digest.Digest) (int64, error) {
 	if err := s.checkHealthy(); err != nil {
 		return 0, err
 	}

@@ -41,8 +41,8 @@ func (s *Store) loadDeferredUploads() {
 	}
 }
 
-// trimFinishedUploads deletes the oldest finished sessions beyond Config.MaxUploads. Those that
-// finished since Open have taken the places of the deferred ones.
+// trimFinishedUploads deletes the oldest finished sessions beyond Config.MaxUploads. Loading the deferred
+// sessions can exceed that limit, because other sessions may have finished since Open.
 func (s *Store) trimFinishedUploads() {
 	u := &s.uploads
 	u.sortFinished()

@@ -87,7 +87,7 @@ func (s *Store) loadUploads() error {
 	withoutData := 0
 	for i, e := range entries {
 		id, isState := strings.CutSuffix(e.Name(), stateFileSuffix)
-		if !isState || !isValidID(id) {
+		if !isState || !isValidUploadID(id) {
 			continue
 		}
 		if hasData := i > 0 && entries[i-1].Name() == id; !hasData { // entries is sorted
@@ -100,7 +100,7 @@ func (s *Store) loadUploads() error {
 	}
 	s.uploads.sortFinished()
 	for _, e := range entries {
-		if isValidID(e.Name()) && s.uploads.byID[e.Name()] == nil {
+		if isValidUploadID(e.Name()) && s.uploads.byID[e.Name()] == nil {
 			_ = os.Remove(s.uploadsDir + e.Name())
 		}
 	}
@@ -254,8 +254,8 @@ func (s *Store) Receiving(d time.Duration) bool {
 	return false
 }
 
-// acquireExpired locks and returns the idle sessions last used before deadline. For empty sessions,
-// which cost a client nothing to open, emptyDeadline applies too.
+// acquireExpired locks and returns the idle sessions last used before deadline. Empty sessions, which cost a
+// client nothing to open, also expire if last used before emptyDeadline.
 func (u *uploadTable) acquireExpired(deadline, emptyDeadline time.Time) (expired []*upload) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -65,7 +65,8 @@ func (s *Store) WalkDigests(ctx context.Context, after digest.Digest, fn func(d 
 	return nil
 }
 
-// syncShardOnce makes the names durable that an earlier process left in the directory of d.
+// syncShardOnce syncs the shard directory of d unless that has been done since Open. This makes the directory
+// entries left by an earlier process durable.
 func (s *Store) syncShardOnce(d digest.Digest) error {
 	s.shardsInUse.RLock() // the sync of a directory that was just removed would count as a disk failure
 	defer s.shardsInUse.RUnlock()
@@ -171,7 +172,8 @@ func (s *Store) Has(d digest.Digest) bool {
 	return err == nil
 }
 
-// statDurable takes the lock of d and calls statDurableLocked.
+// statDurable returns the file info of blob d, or an error unless the blob would survive a power cut. It
+// takes the lock of d.
 func (s *Store) statDurable(d digest.Digest) (fs.FileInfo, error) {
 	path, err := s.blobPath(d)
 	if err != nil {
@@ -189,7 +191,7 @@ func (s *Store) statDurable(d digest.Digest) (fs.FileInfo, error) {
 func (s *Store) statDurableLocked(path string) (fs.FileInfo, error) {
 	info, err := os.Lstat(path)
 	switch {
-	case errors.Is(err, fs.ErrNotExist), err == nil && (!info.Mode().IsRegular() || s.isHidden(path)):
+	case errors.Is(err, fs.ErrNotExist), err == nil && (!info.Mode().IsRegular() || s.isDamagedButUnremovable(path)):
 		return nil, oci.ErrBlobUnknown
 	case err != nil:
 		s.hasUnusableNames.Store(true)

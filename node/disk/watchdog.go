@@ -141,7 +141,8 @@ func (s *Store) startWatchdog(ctx context.Context) {
 	})
 }
 
-// probeDisk writes and syncs one byte. An error also shows that the disk responds.
+// probeDisk writes and syncs one byte, to test whether the disk responds. Even a failed call counts as a
+// response. A sync error other than a full disk marks the Store as failed.
 func (s *Store) probeDisk() {
 	f, err := s.createTemp("probe-")
 	if err != nil {

@@ -180,7 +180,7 @@ func (s *Store) writeChunk(ctx context.Context, w *hashingWriter, p []byte) erro
 		w.observer.ObserveWrite(w.size-int64(n), w.size, w.openForReading)
 	}
 	if w.checkpoints.isDue(time.Now(), w.size) {
-		return s.startCheckpoint(w)
+		return s.startBackgroundSync(w)
 	}
 	return nil
 }

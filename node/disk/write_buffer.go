@@ -35,8 +35,9 @@ func (s *Store) newWriteBuffer(ctx context.Context, w *hashingWriter) *writeBuff
 	return &writeBuffer{write: func(p []byte) error { return s.writeChunk(ctx, w, p) }}
 }
 
-// fillAndWrite reads from r until buf is full or a read fails, and writes all that it has read. onRead
-// is hashingWriter.onRead, and offset is the size of the file. No write runs after the return.
+// fillAndWrite reads from r until buf is full or a read fails, and writes all that it has read. offset is the
+// current size of the file. onRead, if not nil, gets the total received after each read, and reports whether
+// the download has a reader. No write is still running when it returns.
 func (b *writeBuffer) fillAndWrite(r io.Reader, buf []byte, offset int64, onRead func(size int64) bool) (n int, readErr, writeErr error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -56,11 +57,11 @@ func (b *writeBuffer) fillAndWrite(r io.Reader, buf []byte, offset int64, onRead
 		switch {
 		case onRead == nil:
 		case !hasReader:
-			b.armTimerLocked(downloadFlushDelay)
+			b.scheduleFlushLocked(downloadFlushDelay)
 		case offset+int64(n) <= undelayedSize:
 			b.flushLocked()
 		default:
-			b.armTimerLocked(readerFlushDelay)
+			b.scheduleFlushLocked(readerFlushDelay)
 		}
 	}
 	return n, readErr, nil
@@ -74,8 +75,9 @@ func (b *writeBuffer) runUnlocked(fn func()) {
 	fn()
 }
 
-// armTimerLocked schedules a write, unless one is scheduled with at most that delay.
-func (b *writeBuffer) armTimerLocked(delay time.Duration) {
+// scheduleFlushLocked schedules a flush after delay, unless a flush is already scheduled with the same or a
+// shorter delay.
+func (b *writeBuffer) scheduleFlushLocked(delay time.Duration) {
 	if b.armedFor != 0 && b.armedFor <= delay {
 		return
 	}
@@ -91,7 +93,7 @@ func (b *writeBuffer) armTimerLocked(delay time.Duration) {
 	})
 }
 
-// flushLocked writes the pending bytes. A Read may meanwhile fill the buffer behind them.
+// flushLocked writes the pending bytes. A concurrent Read may be filling the rest of the buffer.
 func (b *writeBuffer) flushLocked() {
 	if b.armedFor != 0 {
 		b.armedFor = 0

@@ -43,13 +43,13 @@ func (c *checkpointSchedule) isDue(now time.Time, size int64) bool {
 	return float64(grown) < fastDownloadRate*elapsed.Seconds()
 }
 
-// startCheckpoint syncs w's file in the background, unless the previous sync is still running. Bytes that
-// waited in memory for a sync would be lost in a crash too.
-func (s *Store) startCheckpoint(w *hashingWriter) error {
+// startBackgroundSync syncs w's file in the background, unless the previous sync is still running. It does
+// not block the download, because bytes held in memory during a sync would be lost in a crash too.
+func (s *Store) startBackgroundSync(w *hashingWriter) error {
 	if w.checkpointDone != nil && len(w.checkpointDone) == 0 {
 		return nil
 	}
-	if err := w.waitForCheckpoint(); err != nil {
+	if err := w.waitForBackgroundSync(); err != nil {
 		return err
 	}
 	done, file := make(chan error, 1), w.file
@@ -58,9 +58,9 @@ func (s *Store) startCheckpoint(w *hashingWriter) error {
 	return nil
 }
 
-// waitForCheckpoint returns the result of the background sync, if there is one. After a failure it removes
-// the file, because no later sync would report the lost bytes again.
-func (w *hashingWriter) waitForCheckpoint() error {
+// waitForBackgroundSync waits for the background sync, if any, and returns its error. After a failure it
+// removes the file, because no later sync would report the lost bytes again.
+func (w *hashingWriter) waitForBackgroundSync() error {
 	if w.checkpointDone == nil {
 		return nil
 	}

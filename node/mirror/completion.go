@@ -40,8 +40,9 @@ const (
 	servedManifestTTL = time.Hour // longer than a pull takes
 )
 
-// reportPull tells the coordinator in the background that a client has asked for a blob of an image.
-// download is nil if this node had the blob. The report waits for it, so that the client gets the link first.
+// reportPull tells the coordinator, in the background, that a client has requested a blob of an image.
+// download is nil if this node already had the blob. Otherwise the report is sent after the download ends, so
+// that the client's blob gets the bandwidth first.
 func (m *Mirror) reportPull(ctx context.Context, u *upstreamConfig, req fetchRequest, download *fetchJob) {
 	image := m.guessPulledImage(req.Repo, req.Digest)
 	reportKey := func(event pullEvent) reference { return reference{req.Repo, image.String() + " " + string(event)} }
@@ -52,7 +53,7 @@ func (m *Mirror) reportPull(ctx context.Context, u *upstreamConfig, req fetchReq
 	if image == "" || download == nil && isReported(pulledLayer) {
 		return
 	}
-	m.pullReports.start(ctx, m, reference{req.Repo, image.String() + " " + req.Digest.String()}, func(ctx context.Context) {
+	m.pullReports.tryStart(ctx, m, reference{req.Repo, image.String() + " " + req.Digest.String()}, func(ctx context.Context) {
 		parsed, _, err := m.readManifest(ctx, req.Repo, image)
 		if err != nil || len(parsed.Blobs) == 0 {
 			return
@@ -79,8 +80,9 @@ func (m *Mirror) reportPull(ctx context.Context, u *upstreamConfig, req fetchReq
 	})
 }
 
-// guessPulledImage returns the image for which a client pulls the blob d, or "". Of several that share
-// d, it is the one whose manifest this node served last. If it served none, another blob will tell.
+// guessPulledImage returns the image that a client is probably pulling when it requests the blob d. If
+// several images share d, it picks the image whose manifest this node served last. If this node served none
+// of them, it returns "", and the request for another blob will identify the image.
 func (m *Mirror) guessPulledImage(repo string, d digest.Digest) (image digest.Digest) {
 	candidates, _ := m.Catalog.NamedBy(repo, d) // an error leaves no candidate
 	if len(candidates) == 1 {
@@ -95,8 +97,10 @@ func (m *Mirror) guessPulledImage(repo string, d digest.Digest) (image digest.Di
 	return image
 }
 
-// handlePull acts on the report of a pull, at the coordinator. It returns at once.
-func (o *upstreamClient) handlePull(ctx context.Context, q lookupRequest, image digest.Digest) {
+// completePulledImageAsync handles a pull report at the coordinator, and returns at once. In the background
+// it fetches the rest of the image and then updates the tags that lag behind it. A report of a failed pull
+// only marks the image as failing.
+func (o *upstreamClient) completePulledImageAsync(ctx context.Context, q lookupRequest, image digest.Digest) {
 	if q.Pulled == pullFailed {
 		o.setImageFailing(q.Repo, image, true)
 		return
@@ -105,7 +109,7 @@ func (o *upstreamClient) handlePull(ctx context.Context, q lookupRequest, image 
 	if _, isDone := o.completedImages.get(key); isDone {
 		return
 	}
-	o.completions.start(ctx, o.m, key, func(ctx context.Context) {
+	o.completions.tryStart(ctx, o.m, key, func(ctx context.Context) {
 		err := o.retryCompletion(ctx, func() error {
 			err := o.completeImage(ctx, q, image)
 			if err != nil || q.Pulled == pulledLayer {
@@ -118,7 +122,7 @@ func (o *upstreamClient) handlePull(ctx context.Context, q lookupRequest, image 
 			return
 		}
 		o.completedImages.put(key, struct{}{}, pullReportPauses*o.m.Pause)
-		for _, root := range o.m.listRoots(q.Repo, image) {
+		for _, root := range o.m.listManifestAndAncestors(q.Repo, image) {
 			tags, _ := o.laggingTags.get(reference{q.Repo, root.String()})
 			for _, tag := range tags {
 				o.catchUpTag(ctx, pendingMove{reference{q.Repo, tag}, root}, q.Name)
@@ -127,7 +131,8 @@ func (o *upstreamClient) handlePull(ctx context.Context, q lookupRequest, image 
 	})
 }
 
-// retryCompletion repeats op while the failure may pass and the upstream's settings stay the same.
+// retryCompletion retries op while the upstream is unavailable or rate-limited. It stops if the upstream's
+// settings change.
 func (o *upstreamClient) retryCompletion(ctx context.Context, op func() error) error {
 	mayPass := func(err error) bool { return isUnavailable(err) || isRateLimited(err) }
 	return retryPolicy{attempts: completionAttempts, firstDelay: o.m.Pause, isRetryable: mayPass}.do(ctx, func() error {
@@ -159,8 +164,9 @@ func (o *upstreamClient) completeImage(ctx context.Context, q lookupRequest, d d
 	return o.fetchMissingBlobs(ctx, q.Repo, q.Name, image)
 }
 
-// fetchMissingBlobs caches the missing blobs of an image, one after another. It also obtains the proofs
-// for blobs that the mesh has from other repositories, which an outage would prevent.
+// fetchMissingBlobs caches the missing blobs of an image, one after another, unless they exceed
+// maxCompletionBytes in total. For blobs that the mesh has from other repositories, it obtains the proof of
+// access now, because that would be impossible during an upstream outage.
 func (o *upstreamClient) fetchMissingBlobs(ctx context.Context, repo, name string, image cachedImage) error {
 	left := int64(maxCompletionBytes)
 	for _, b := range image.missing {
@@ -187,14 +193,15 @@ func (o *upstreamClient) fetchMissingBlobs(ctx context.Context, repo, name strin
 		if err := o.m.authorizeBlob(ctx, o.u, req, true); err != nil {
 			return err
 		}
-		o.m.recordIfAuthorized(ctx, repo, b.Digest, false)
+		o.m.recordIfNoProofNeeded(ctx, repo, b.Digest, false)
 	}
 	o.addCacheCopies(ctx, repo, image.Blobs)
 	return nil
 }
 
-// listRoots returns the manifest d and the indexes that lead to it, directly or through one other.
-func (m *Mirror) listRoots(repo string, d digest.Digest) []digest.Digest {
+// listManifestAndAncestors returns the manifest d, the indexes that list d, and the indexes that list those
+// indexes.
+func (m *Mirror) listManifestAndAncestors(repo string, d digest.Digest) []digest.Digest {
 	parents, _ := m.Catalog.NamedBy(repo, d) // includes d; after an error, the tag's next check catches up
 	roots := slices.Clone(parents)
 	for _, parent := range parents {
@@ -228,8 +235,8 @@ func (m *Mirror) locateBlobs(ctx context.Context, ds []digest.Digest) (holders m
 	return m.Locate(ctx, ds)
 }
 
-// inspectCache returns what the mesh has of the images of root that filter selects. It asks the members
-// only about blobs that this node lacks.
+// inspectCache reports which manifests and blobs the mesh lacks for the images under root that filter
+// selects. It asks other members only about blobs that this node does not have.
 func (m *Mirror) inspectCache(ctx context.Context, repo string, root digest.Digest, filter oci.WalkFilter) (view cacheView, err error) {
 	var elsewhere []digest.Digest
 	for v, err := range oci.Walk(ctx, root, m.localLoader(repo), filter) {

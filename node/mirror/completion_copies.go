@@ -14,9 +14,9 @@ type blobCacher interface {
 	Fetch(ctx context.Context, d digest.Digest) error
 }
 
-// addCacheCopies has further nodes cache the blobs of a complete image, until each has the upstream's
-// CacheCopies on nodes that are up. Ring order spreads them like the copies of a pushed blob. Nothing
-// repairs them but the next pull of the image, so a failure is only logged.
+// addCacheCopies asks more nodes to cache the blobs of a complete image, until each blob is on as many live
+// nodes as the upstream's CacheCopies setting requires. Nodes are chosen in ring order, as for a pushed blob.
+// A failure is only logged: these copies are repaired only by the next pull of the image.
 func (o *upstreamClient) addCacheCopies(ctx context.Context, repo string, blobs []oci.Descriptor) {
 	if o.u.CacheCopies < 2 || o.m.Locate == nil {
 		return
@@ -43,7 +43,8 @@ func (o *upstreamClient) addCacheCopies(ctx context.Context, repo string, blobs 
 	}
 }
 
-// copyFromMesh runs a FromMesh request on this node.
+// copyFromMesh caches j's blob on this node by fetching it from other members, not from the upstream. It
+// serves requests that have FromMesh set.
 func (m *Mirror) copyFromMesh(ctx context.Context, j *fetchJob) error {
 	cacher, ok := m.blobs.(blobCacher)
 	if !ok {

@@ -158,8 +158,9 @@ type confirmation struct {
 	ttl    time.Duration // how long after that time the tag needs no new check
 }
 
-// lookup handles q as the coordinator, and dispatches on its kind.
-func (o *upstreamClient) lookup(ctx context.Context, q lookupRequest) (lookupResult, error) {
+// dispatchLookup answers the request q as the coordinator, by calling the handler for its kind: a token,
+// list, pull report, access check, blob, manifest or tag.
+func (o *upstreamClient) dispatchLookup(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	if q.Have == "" && !q.Listed {
 		ctx = upstream.WithRateLimitRetries(ctx, rateLimitWindow)
 	}
@@ -176,7 +177,7 @@ func (o *upstreamClient) lookup(ctx context.Context, q lookupRequest) (lookupRes
 	case err != nil:
 		return lookupResult{}, err
 	case ref.Digest != "" && q.Pulled != "":
-		o.handlePull(ctx, q, ref.Digest)
+		o.completePulledImageAsync(ctx, q, ref.Digest)
 		return lookupResult{Digest: ref.Digest}, nil
 	case ref.Digest != "" && q.Have != "":
 		return o.lookupAccess(ctx, q)
@@ -185,7 +186,7 @@ func (o *upstreamClient) lookup(ctx context.Context, q lookupRequest) (lookupRes
 	}
 	var f lookupResult
 	if ref.Digest != "" {
-		f, err = o.lookupManifest(ctx, q, ref.Digest)
+		f, err = o.ensureManifestCached(ctx, q, ref.Digest)
 	} else {
 		f, err = o.lookupTag(ctx, q)
 	}
@@ -199,7 +200,7 @@ func (o *upstreamClient) lookup(ctx context.Context, q lookupRequest) (lookupRes
 		}
 		o.learnVisibility(ctx, q.Repo, q.Name, f.Digest, wait)
 	}
-	return o.attachManifest(ctx, q, f)
+	return o.addManifestToResult(ctx, q, f)
 }
 
 // lookupTag resolves a tag at the upstream. If the mesh has a copy, it waits at most staleTimeout.
@@ -214,9 +215,9 @@ func (o *upstreamClient) lookupTag(ctx context.Context, q lookupRequest) (lookup
 		return o.lookups.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (lookupResult, error) { return o.refreshTag(ctx, q) })
 	}
 	if q.IsAttachment && q.Have == "" {
-		return o.lookupAttachment(ctx, key, refresh)
+		return o.resolveUncachedAttachmentTag(ctx, key, refresh)
 	}
-	f, err := o.withStaleTimeout(ctx, q, refresh)
+	f, err := o.withStaleTimeoutIfCached(ctx, q, refresh)
 	if err == nil {
 		return f, nil
 	}
@@ -233,17 +234,17 @@ func (o *upstreamClient) lookupTag(ctx context.Context, q lookupRequest) (lookup
 	return lookupResult{Digest: last.digest, Warning: staleWarning(o.u, err, last.at), Confirmed: last.at, Good: o.staleResultTTL()}, nil
 }
 
-// withStaleTimeout calls lookup. If the mesh has a copy to fall back on, it waits at most
+// withStaleTimeoutIfCached calls lookup. If the mesh has a copy to fall back on, it waits at most
 // staleTimeout, and does not call lookup at all during a back-off.
-func (o *upstreamClient) withStaleTimeout(ctx context.Context, q lookupRequest, lookup func(context.Context) (lookupResult, error)) (lookupResult, error) {
+func (o *upstreamClient) withStaleTimeoutIfCached(ctx context.Context, q lookupRequest, lookup func(context.Context) (lookupResult, error)) (lookupResult, error) {
 	if q.Have == "" {
 		return lookup(ctx)
 	}
-	return o.lookupBriefly(ctx, lookup)
+	return o.lookupWithStaleTimeout(ctx, lookup)
 }
 
-// lookupBriefly calls lookup and waits at most staleTimeout. During a back-off it fails at once.
-func (o *upstreamClient) lookupBriefly(ctx context.Context, lookup func(context.Context) (lookupResult, error)) (lookupResult, error) {
+// lookupWithStaleTimeout calls lookup and waits at most staleTimeout. During a back-off it fails at once.
+func (o *upstreamClient) lookupWithStaleTimeout(ctx context.Context, lookup func(context.Context) (lookupResult, error)) (lookupResult, error) {
 	if err := o.slowOrBackoffError(); err != nil {
 		return lookupResult{}, err
 	}
@@ -263,7 +264,7 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 	if err := o.cachedFailure(ctx, key); err != nil {
 		return f, err
 	}
-	stored, hasQuorum := o.readTagToMove(ctx, q)
+	stored, hasQuorum := o.readTagAndCheckQuorum(ctx, q)
 	now := time.Now()
 	head, err := o.registry.Head(ctx, q.Name, q.Reference)
 	o.recordResult(err)
@@ -277,7 +278,7 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 	}
 	lag := lagNone
 	if stored != head.Digest {
-		if f.Fetched, lag, err = o.followTag(ctx, q, stored, head.Digest, hasQuorum); err != nil {
+		if f.Fetched, lag, err = o.moveTagOrPassThrough(ctx, q, stored, head.Digest, hasQuorum); err != nil {
 			return f, err
 		}
 	}
@@ -308,8 +309,9 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 	return f, err
 }
 
-// followTag is moveOrDeferTag, but passes the manifest through if the mesh cannot write.
-func (o *upstreamClient) followTag(ctx context.Context, q lookupRequest, from, to digest.Digest, hasQuorum bool) (fetched bool, lag tagLag, err error) {
+// moveTagOrPassThrough moves q's tag to the manifest to, or defers the move. If the mesh cannot write
+// metadata, the manifest is served from memory instead, and lag is lagUntilQuorum.
+func (o *upstreamClient) moveTagOrPassThrough(ctx context.Context, q lookupRequest, from, to digest.Digest, hasQuorum bool) (fetched bool, lag tagLag, err error) {
 	if !hasQuorum {
 		fetched, err = o.loadIntoMemory(ctx, q, to)
 		return fetched, lagUntilQuorum, err
@@ -364,7 +366,7 @@ func (o *upstreamClient) fetchAndStoreManifest(ctx context.Context, q lookupRequ
 	if err != nil {
 		return fetched, err
 	}
-	return fetched, o.storeOrKeep(ctx, q.Repo, parsed, body)
+	return fetched, o.storeOrKeepInMemory(ctx, q.Repo, parsed, body)
 }
 
 // loadManifest returns a manifest from the mesh, or else downloads it from the upstream.
@@ -380,15 +382,15 @@ func (o *upstreamClient) loadManifest(ctx context.Context, q lookupRequest, d di
 	return parsed, body, fetched, err
 }
 
-// lookupManifest makes sure that the mesh has the manifest d, which a client has requested by
+// ensureManifestCached makes sure that the mesh has the manifest d, which a client has requested by
 // digest.
-func (o *upstreamClient) lookupManifest(ctx context.Context, q lookupRequest, d digest.Digest) (lookupResult, error) {
+func (o *upstreamClient) ensureManifestCached(ctx context.Context, q lookupRequest, d digest.Digest) (lookupResult, error) {
 	known, err := o.m.Catalog.Manifest(ctx, q.Repo, oci.Reference{Digest: d})
 	if err == nil && !known.Stale {
 		return lookupResult{Digest: d}, nil
 	}
 	hasQuorum := !isUnavailable(err)
-	isUntagged, err := o.admitManifest(ctx, q.Repo, d)
+	isUntagged, err := o.checkUntaggedLimit(ctx, q.Repo, d)
 	if err != nil {
 		return lookupResult{}, err
 	}
@@ -402,8 +404,8 @@ func (o *upstreamClient) lookupManifest(ctx context.Context, q lookupRequest, d 
 	return f, nil
 }
 
-// fetchManifestOnce is fetchAndStoreManifest, shared by concurrent callers. It passes the manifest
-// through if the mesh cannot write.
+// fetchManifestOnce fetches the manifest d and stores it in the mesh. Concurrent callers share one attempt.
+// If the mesh cannot write metadata, the manifest is served from memory and stored later.
 func (o *upstreamClient) fetchManifestOnce(ctx context.Context, q lookupRequest, d digest.Digest, hasQuorum, isUntagged bool) (lookupResult, error) {
 	key := reference{q.Repo, q.Reference}
 	return o.lookups.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f lookupResult, err error) {
@@ -491,7 +493,8 @@ func (o *upstreamClient) updateBackoff(err error, isDown, isOnlySlow bool) {
 	}
 }
 
-// backoffError returns the upstream's last error while it must not be asked, and nil otherwise.
+// backoffError returns the upstream's last error during a back-off, and nil otherwise. A back-off caused only
+// by slow responses does not count.
 func (o *upstreamClient) backoffError() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -57,7 +57,7 @@ func (o *upstreamClient) lookupList(ctx context.Context, q lookupRequest) (looku
 		ctx, stop = o.cancelWhenIdle(ctx)
 		defer stop()
 	}
-	f, err := o.lookups.doWithin(ctx, o.m, o.scopedKey(ctx, key), listTimeout, func(ctx context.Context) (f lookupResult, err error) {
+	f, err := o.lookups.doWithTimeout(ctx, o.m, o.scopedKey(ctx, key), listTimeout, func(ctx context.Context) (f lookupResult, err error) {
 		if err := o.cachedFailure(ctx, key); err != nil {
 			return f, err
 		}

@@ -26,10 +26,11 @@ type ListedDiff struct {
 	HasImage  bool             // false if all images of an index are absent
 }
 
-// diffListed runs c.diff for a site list, and notes which manifests the source lacks.
+// diffListed reports the unlinked blobs of an image on a site list, and the manifests that the source lacks.
+// It first restricts c to platforms and to permanent links.
 func (c *copier) diffListed(ctx context.Context, root digest.Digest, platforms []v1.Platform) (ListedDiff, error) {
 	c.filter.Platforms, c.isPermanent = platforms, true
-	diff, err := c.diff(ctx, root)
+	diff, err := c.walkAndDiff(ctx, root)
 	if errors.Is(err, errOtherPlatforms) {
 		err = oci.ErrManifestUnknown.Because("%v", err)
 	}
@@ -117,7 +118,7 @@ func (m *Mirror) NewListCopier(limits ListLimits) (*ListCopier, error) {
 	c := &ListCopier{session: newCopySession(client, u), limits: limits, limiter: newListLimiter(limits.Rate)}
 	c.lifetime, c.cancel = context.WithCancelCause(m.lifetime)
 	c.session.limits = &copyLimits{
-		requests: make(chan struct{}, maxListDownloads), pulls: make(chan struct{}, 1), blobs: make(chan struct{}, downloadsFor(limits.Rate)),
+		requests: make(chan struct{}, maxListDownloads), pulls: make(chan struct{}, 1), blobs: make(chan struct{}, downloadConcurrencyFor(limits.Rate)),
 	}
 	c.session.checkCurrent = c.checkAllowed
 	c.session.abort = func(err error) {

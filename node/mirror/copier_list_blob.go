@@ -27,21 +27,22 @@ const (
 	linkSilenceTimeout = 20 * time.Second
 )
 
-// downloadsFor returns the number of concurrent downloads for a rate.
-func downloadsFor(bytesPerSecond int64) int64 {
+// downloadConcurrencyFor returns the number of concurrent downloads for a rate.
+func downloadConcurrencyFor(bytesPerSecond int64) int64 {
 	if bytesPerSecond == 0 {
 		return maxListDownloads
 	}
 	return min(max(1, bytesPerSecond/ratePerDownload), maxListDownloads)
 }
 
-// receiveWindowFor returns the HTTP/2 window of one download: a second's worth, which fills a
-// satellite link. Unread bytes cross the link at full speed, and are lost when the download is stopped.
+// receiveWindowFor returns the HTTP/2 receive window for one download: one second of data at its share of the
+// rate, which is enough to fill a satellite link. The window is kept small because bytes within it cross the
+// link unthrottled, and are wasted if the download is stopped.
 func receiveWindowFor(bytesPerSecond int64) int {
 	if bytesPerSecond == 0 {
 		return 0
 	}
-	return int(min(max(16<<10, bytesPerSecond/downloadsFor(bytesPerSecond)), 2<<20))
+	return int(min(max(16<<10, bytesPerSecond/downloadConcurrencyFor(bytesPerSecond)), 2<<20))
 }
 
 // newListLimiter returns a limiter whose longest wait is an eighth of a second, or nil for no limit.
@@ -116,7 +117,8 @@ func (j *fetchJob) checkListAllows() error {
 	return j.list.checkAllowed()
 }
 
-// clientForJob returns the client with which j downloads, or an error if it may not now.
+// clientForJob returns the upstream client that j downloads with, or an error if j is not allowed to download
+// now.
 func (m *Mirror) clientForJob(j *fetchJob) (*upstreamClient, error) {
 	if !j.isOnlyForList() {
 		return m.availableClient(j.Repo)

@@ -95,8 +95,8 @@ func (s *copySession) checkStillOnline() error {
 func isUnavailable(err error) bool { return errors.Is(err, oci.ErrUnavailable) }
 func isRateLimited(err error) bool { return errors.Is(err, oci.ErrTooManyRequests) }
 
-// retry calls op with back-off while it fails with an error that isRetryable selects. The waits
-// show in the status of a sync.
+// retry calls op, and retries it with back-off as policy allows. The reason for each wait appears in the
+// status of the sync.
 func (s *copySession) retry(ctx context.Context, policy retryPolicy, op func() error) error {
 	policy.firstDelay = s.m.Pause
 	policy.wait = func(ctx context.Context, delay time.Duration, err error) error {
@@ -133,7 +133,7 @@ func (s *copySession) callUpstream(ctx context.Context, request func() error) er
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	s.countUnanswered(err)
+	s.abortIfTooManyUnanswered(err)
 	return err
 }
 
@@ -158,9 +158,9 @@ func (s *copySession) waitForBackoff(ctx context.Context) error {
 	}
 }
 
-// countUnanswered records the result of a request, and aborts the session after
-// maxUnansweredRequests in a row.
-func (s *copySession) countUnanswered(err error) {
+// abortIfTooManyUnanswered records the result of a request, and aborts the session once maxUnansweredRequests
+// consecutive requests have had no answer.
+func (s *copySession) abortIfTooManyUnanswered(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !isUnavailable(err) {
@@ -199,8 +199,8 @@ func (o *upstreamClient) isPullBudgetReserved() bool {
 	return !b.Told.IsZero() && b.Remaining*10 < b.Limit && time.Since(b.Told) < cmp.Or(b.Window, defaultPullWindow)
 }
 
-// waitForPullBudget waits while isPullBudgetReserved holds. It refreshes the count with HEAD requests,
-// which are free.
+// waitForPullBudget waits while the rest of the upstream's pull limit is reserved for clients. It refreshes
+// the remaining count with HEAD requests, which do not count as pulls.
 func (s *copySession) waitForPullBudget(ctx context.Context, upstreamRepo, reference string) error {
 	for {
 		if !s.client.isPullBudgetReserved() {

@@ -143,7 +143,7 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 		if err != nil {
 			return false, err
 		}
-		keep, err := c.listLinksToKeep(ctx, to)
+		keep, err := c.listLinksToMakePermanent(ctx, to)
 		if err != nil {
 			return false, err
 		}
@@ -165,9 +165,9 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 // links permanent.
 const maxKeptLinks = 10_000
 
-// listLinksToKeep returns the provisional links that must become permanent when a tag moves to the
-// image d: those of the syncs' platforms, with their referrers.
-func (c *tagCopier) listLinksToKeep(ctx context.Context, d digest.Digest) (keep []digest.Digest, err error) {
+// listLinksToMakePermanent returns the blobs whose provisional links must become permanent when a tag moves
+// to the image d: the blobs of d and of its referrers, for the platforms that syncs select.
+func (c *tagCopier) listLinksToMakePermanent(ctx context.Context, d digest.Digest) (keep []digest.Digest, err error) {
 	if !c.rule.isSync || c.rule.isRun {
 		return nil, nil
 	}
@@ -178,7 +178,7 @@ func (c *tagCopier) listLinksToKeep(ctx context.Context, d digest.Digest) (keep 
 		roots = append(roots, referrer.(digest.Digest))
 	}
 	for _, root := range roots {
-		diff, err := synced.diff(ctx, root)
+		diff, err := synced.walkAndDiff(ctx, root)
 		if err != nil && !errors.Is(err, errOtherPlatforms) {
 			return nil, err
 		}
@@ -247,8 +247,8 @@ func (c *tagCopier) copyOptionalLayers(ctx context.Context, manifests []digest.D
 	return nil
 }
 
-// copyAttachments copies the referrers and attachment tags of the subjects, and theirs in turn.
-// Subjects that the mesh already had are checked too, because they may have been signed since.
+// copyAttachments recursively copies the referrers and attachment tags of subjects. Subjects that the mesh
+// already had are checked too, because they may have been signed since they were copied.
 func (c *tagCopier) copyAttachments(ctx context.Context, subjects []digest.Digest) error {
 	return WalkAttachments(subjects, func(subject digest.Digest) ([]digest.Digest, error) {
 		referrers, err := c.copyReferrers(ctx, subject)
@@ -344,7 +344,8 @@ func (c *tagCopier) storeIfAbsent(ctx context.Context, v oci.Visit) error {
 	})
 }
 
-// copyBlobViaFetcher has the blob's fetcher node download and place it, and then links it.
+// copyBlobViaFetcher asks the fetcher node for b to download and replicate the blob, and then links the blob
+// to the repository.
 func (c *tagCopier) copyBlobViaFetcher(ctx context.Context, b oci.Descriptor) error {
 	release, err := acquireSlot(ctx, c.limits.blobs)
 	if err != nil {

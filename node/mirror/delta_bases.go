@@ -59,7 +59,7 @@ const maxBlobToBasesRatio = 32
 func (m *Mirror) areBasesTooSmall(ctx context.Context, j *fetchJob, offer http.Header) bool {
 	var total int64
 	for _, quoted := range offer.Values(offeredBasesHeader) {
-		size, err := m.localBlobSize(ctx, j.Repo, digest.Digest(strings.Trim(quoted, `"`)))
+		size, err := m.blobSizeFromMetadata(ctx, j.Repo, digest.Digest(strings.Trim(quoted, `"`)))
 		if err != nil || size < 0 { // the base is of another repository
 			return false
 		}
@@ -68,8 +68,9 @@ func (m *Mirror) areBasesTooSmall(ctx context.Context, j *fetchJob, offer http.H
 	return total < j.Size/maxBlobToBasesRatio
 }
 
-// adjustDeltaResponse corrects an upstream's response headers for the mesh, which made request
-// and does not know that only offer was sent.
+// adjustDeltaResponse corrects the upstream's response headers for a delta request whose bases were filtered.
+// request holds the headers that the mesh asked with, and offer the headers that were actually sent. The mesh
+// does not know about the filtering.
 func adjustDeltaResponse(response, request, offer http.Header) {
 	for chosen := range strings.SplitSeq(response.Get(chosenBaseHeader), ",") {
 		if !slices.Contains(offer.Values(offeredBasesHeader), chosen) {

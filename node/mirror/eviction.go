@@ -53,8 +53,9 @@ func (m *Mirror) EvictionRanks(ds []digest.Digest) ([]mesh.EvictionRank, error) 
 	return ranks, err
 }
 
-// trackDeletion records whether the upstream still supplies a tag that the mesh has. err is the result
-// of asking for it. A refusal counts as a deletion, since Docker Hub answers so for a deleted repository.
+// trackDeletion records whether the upstream has deleted a tag that the mesh caches. err is the result of
+// requesting the tag. Denied access counts as a deletion, because that is Docker Hub's answer for a deleted
+// repository.
 func (m *Mirror) trackDeletion(ctx context.Context, tag reference, err error) {
 	isDeleted := isManifestUnknown(err) || upstream.IsRepositoryDenied(err)
 	if err == nil || isDeleted {

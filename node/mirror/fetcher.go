@@ -164,7 +164,8 @@ func (w *jobGroup) startOrJoin(ctx context.Context, m *Mirror, req fetchRequest,
 	return j
 }
 
-// add registers a job that its caller runs and shares with nobody, until remove is called.
+// add registers the job j until the returned function is called. The caller runs j itself and does not share
+// it.
 func (w *jobGroup) add(j *fetchJob) (remove func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -226,8 +227,9 @@ func (m *Mirror) requestFetch(ctx context.Context, u *upstreamConfig, req fetchR
 	return j, j.waitReadable(ctx)
 }
 
-// fetchOnAnyNode sends req to one fetcher after another until one completes it. allGaveUp reports
-// that every fetcher that was tried returned a failure; an unreachable one may still be working.
+// fetchOnAnyNode sends req to one fetcher after another until the blob is fetched. allGaveUp reports that
+// every fetcher tried has itself reported a failure. It is false if a fetcher was unreachable, because that
+// fetcher may still be downloading.
 func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetchRequest, state *progress) (allGaveUp bool, err error) {
 	failures, verdicts := 0, 0
 	isUnknown, hasOldFetcher := false, false
@@ -428,7 +430,7 @@ func (m *Mirror) checkBlobSize(ctx context.Context, u *upstreamConfig, j *fetchJ
 	size := j.Size
 	if size == 0 { // the blob is empty, or an earlier version sent the request
 		var err error
-		if size, err = m.localBlobSize(ctx, j.Repo, j.Digest); err != nil {
+		if size, err = m.blobSizeFromMetadata(ctx, j.Repo, j.Digest); err != nil {
 			return 0, err
 		}
 	}

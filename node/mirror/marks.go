@@ -64,7 +64,7 @@ func (s *markSet) set(ctx context.Context, m *Mirror, key reference, isMarked bo
 		}
 		s.added.put(key, struct{}{}, 24*time.Hour)
 	}
-	m.markWrites.start(ctx, m, reference{s.table.Prefix + key.repo, key.name}, func(ctx context.Context) {
+	m.markWrites.tryStart(ctx, m, reference{s.table.Prefix + key.repo, key.name}, func(ctx context.Context) {
 		m.retryAndLog(ctx, "a fact about an upstream cannot be stored", func() error {
 			_, err := settings.Update(ctx, m.settings, "", func(p *settings.Plan) error { return s.stage(p, key, isMarked) })
 			return err

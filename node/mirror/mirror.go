@@ -319,10 +319,10 @@ func (m *Mirror) Blob(ctx context.Context, repo string, d digest.Digest) (int64,
 
 // claimedBlobSize returns the size of d according to repo's manifests, or else its upstream.
 func (m *Mirror) claimedBlobSize(ctx context.Context, u *upstreamConfig, repo, name string, d digest.Digest) (int64, error) {
-	size, err := m.localBlobSize(ctx, repo, d)
+	size, err := m.blobSizeFromMetadata(ctx, repo, d)
 	if size < 0 && err == nil {
 		if err = m.Catalog.Sync(ctx); err == nil { // this replica may not have the manifest yet
-			size, err = m.localBlobSize(ctx, repo, d)
+			size, err = m.blobSizeFromMetadata(ctx, repo, d)
 		}
 	}
 	if size < 0 || err != nil {
@@ -349,23 +349,23 @@ func (m *Mirror) claimedBlobSize(ctx context.Context, u *upstreamConfig, repo, n
 
 // HasHere implements api.Mirror.
 func (m *Mirror) HasHere(ctx context.Context, repo string, d digest.Digest) bool {
-	if size, err := m.localBlobSize(ctx, repo, d); err != nil || size < 0 {
+	if size, err := m.blobSizeFromMetadata(ctx, repo, d); err != nil || size < 0 {
 		return false
 	}
 	u, _, err := m.upstreamFor(repo)
 	if err != nil {
 		return false
 	}
-	need, err := m.missingProof(u, repo, d)
+	need, err := m.requiredProof(u, repo, d)
 	if err == nil && need != proofNone {
-		need, err = m.missingProofInMesh(ctx, u, repo, d, need)
+		need, err = m.requiredProofAfterPoll(ctx, u, repo, d, need)
 	}
 	return err == nil && need == proofNone
 }
 
-// localBlobSize returns the size of d if, according to this replica, repo links it or a manifest of
-// repo names it. Otherwise it returns -1.
-func (m *Mirror) localBlobSize(ctx context.Context, repo string, d digest.Digest) (int64, error) {
+// blobSizeFromMetadata returns the size of the blob d according to this node's metadata, or -1 if repo
+// neither links d nor has a manifest that names it.
+func (m *Mirror) blobSizeFromMetadata(ctx context.Context, repo string, d digest.Digest) (int64, error) {
 	if link, err := m.Catalog.BlobHere(repo, d); err == nil {
 		return link.Size, nil
 	}
@@ -456,7 +456,7 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 			return nil, 0, err
 		}
 		if m.Held(d) {
-			m.recordIfAuthorized(ctx, repo, d, fetched)
+			m.recordIfNoProofNeeded(ctx, repo, d, fetched)
 		}
 		m.statsFor(u.Host).countServed(fetched, false)
 		return f, size, nil
@@ -473,7 +473,7 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 // expectedBlobSize returns the size that Blob found for d, or 0 if that is no longer cached. It also
 // reports whether d is untagged, meaning that no stored manifest names it.
 func (m *Mirror) expectedBlobSize(ctx context.Context, repo string, d digest.Digest) (size int64, isUntagged bool) {
-	if size, err := m.localBlobSize(ctx, repo, d); err != nil || size >= 0 {
+	if size, err := m.blobSizeFromMetadata(ctx, repo, d); err != nil || size >= 0 {
 		return max(0, size), false
 	}
 	size, _ = m.blobSizes.get(reference{repo, d.String()})

@@ -55,9 +55,9 @@ func (m *Mirror) keepInMemory(repo string, parsed oci.Manifest, body []byte) {
 	}
 }
 
-// storeOrKeep stores a manifest without a tag. If the mesh cannot write, it also keeps the manifest in
+// storeOrKeepInMemory stores a manifest without a tag. If the mesh cannot write, it also keeps the manifest in
 // memory, so that the caller can pass it through.
-func (o *upstreamClient) storeOrKeep(ctx context.Context, repo string, parsed oci.Manifest, body []byte) error {
+func (o *upstreamClient) storeOrKeepInMemory(ctx context.Context, repo string, parsed oci.Manifest, body []byte) error {
 	err := o.m.storeManifest(ctx, metadata.Put{Repo: repo, Manifest: parsed, Body: body})
 	if cannotWrite(err) {
 		o.m.keepInMemory(repo, parsed, body)
@@ -75,8 +75,9 @@ func (m *Mirror) readManifestOrMemory(ctx context.Context, repo string, d digest
 	return parsed, raw.Body, err
 }
 
-// askForManifest is askCoordinator for a client's request of a manifest. If this replica cannot get
-// the manifest from the leader, it is in memory afterwards.
+// askForManifest sends a client's manifest lookup to the coordinator. If this node can get the manifest
+// neither from its own replica nor from the leader, it takes the manifest from the coordinator's answer and
+// keeps it in memory.
 func (m *Mirror) askForManifest(ctx context.Context, u *upstreamConfig, q lookupRequest) (lookupResult, error) {
 	q.AcceptsManifest = true
 	f, err := m.askCoordinator(ctx, u, q)
@@ -103,9 +104,10 @@ func (m *Mirror) askForManifest(ctx context.Context, u *upstreamConfig, q lookup
 // errMeshFails is wrapped if the upstream answers, but the mesh cannot pass its image on.
 var errMeshFails = errors.New("the failure is in the mesh")
 
-// attachManifest adds the manifest f.Digest to a result, if the sender of q cannot read it from its
-// replica. A pin, or a node of an earlier version, needs it stored, and gets an error instead.
-func (o *upstreamClient) attachManifest(ctx context.Context, q lookupRequest, f lookupResult) (lookupResult, error) {
+// addManifestToResult adds the body of the manifest f.Digest to f, if the node that sent q cannot read it
+// from its own replica. Pins and nodes of earlier versions need the manifest to be stored in the mesh, so
+// they get an error if it is only in memory.
+func (o *upstreamClient) addManifestToResult(ctx context.Context, q lookupRequest, f lookupResult) (lookupResult, error) {
 	_, _, isUnstored := o.m.UnstoredManifest(q.Repo, f.Digest)
 	switch {
 	case isUnstored && !q.AcceptsManifest:
@@ -120,9 +122,9 @@ func (o *upstreamClient) attachManifest(ctx context.Context, q lookupRequest, f 
 	return f, nil
 }
 
-// readTagToMove returns the digest that a tag names in the mesh, or "". hasQuorum is false if the leader
-// did not confirm it, so that a write would only delay the client.
-func (o *upstreamClient) readTagToMove(ctx context.Context, q lookupRequest) (d digest.Digest, hasQuorum bool) {
+// readTagAndCheckQuorum returns the digest that q's tag names in the mesh, or "". hasQuorum is false if the
+// leader did not confirm the read; attempting a write would then only delay the client.
+func (o *upstreamClient) readTagAndCheckQuorum(ctx context.Context, q lookupRequest) (d digest.Digest, hasQuorum bool) {
 	if q.IsCutOff { // the sender has waited for the leader already
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, staleTimeout/4)
@@ -145,16 +147,18 @@ func (o *upstreamClient) loadIntoMemory(ctx context.Context, q lookupRequest, d 
 	return fetched, err
 }
 
-// storeLater stores what was passed through for q, in the background, once the mesh can write again.
+// storeLater stores the tag or manifest that was served from memory for q. It retries in the background until
+// the mesh can write metadata again.
 func (o *upstreamClient) storeLater(ctx context.Context, q lookupRequest) {
-	o.deferredStores.start(ctx, o.m, reference{q.Repo, q.Reference}, func(ctx context.Context) {
+	o.deferredStores.tryStart(ctx, o.m, reference{q.Repo, q.Reference}, func(ctx context.Context) {
 		// A failure is not logged: the status reports its cause, and the next pull tries again.
-		_ = retryPolicy{attempts: longRetryAttempts, firstDelay: o.m.Pause, isRetryable: cannotWrite}.do(ctx, func() error { return o.storePassed(ctx, q) })
+		_ = retryPolicy{attempts: longRetryAttempts, firstDelay: o.m.Pause, isRetryable: cannotWrite}.do(ctx, func() error { return o.storePassedThrough(ctx, q) })
 	})
 }
 
-// storePassed stores the tag or manifest that was passed through for q. It needs no upstream.
-func (o *upstreamClient) storePassed(ctx context.Context, q lookupRequest) error {
+// storePassedThrough stores the tag or manifest that was served from memory for q while the mesh could not
+// write metadata. It does not need the upstream.
+func (o *upstreamClient) storePassedThrough(ctx context.Context, q lookupRequest) error {
 	if err := o.m.Catalog.Sync(ctx); err != nil {
 		return err
 	}
@@ -180,8 +184,9 @@ func (o *upstreamClient) storePassed(ctx context.Context, q lookupRequest) error
 	return err
 }
 
-// streamBlob opens a blob that no fetcher could keep on its disk. While the result is open, Fetch gives
-// the upstream's bytes to the mesh, which verifies them as usual. fetched reports that it has.
+// streamBlob opens a blob that no fetcher could keep on its disk, by streaming it from the upstream. While f
+// is open, Mirror.Fetch supplies the upstream's bytes to the mesh, which verifies them as usual. fetched
+// reports that the upstream has begun to send the blob.
 func (m *Mirror) streamBlob(ctx context.Context, req fetchRequest) (f io.ReadSeekCloser, size int64, fetched bool, err error) {
 	j := &fetchJob{fetchRequest: req, progress: newProgress()}
 	j.hasClient.Store(true)

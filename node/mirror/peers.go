@@ -96,8 +96,8 @@ func (m *Mirror) rankFetchers(u *upstreamConfig, d digest.Digest) []string {
 	return m.eligibleNodes(u, append(nodes, others...))
 }
 
-// rankCoordinatorsByHealth is rankCoordinators, with those nodes last that recently did not respond
-// or could not reach the upstream.
+// rankCoordinatorsByHealth returns the coordinator candidates for u in order of preference. Nodes that
+// recently did not respond, or could not reach the upstream, come last.
 func (m *Mirror) rankCoordinatorsByHealth(u *upstreamConfig) []string {
 	ids := m.rankCoordinators(u)
 	var last []string
@@ -111,10 +111,10 @@ func (m *Mirror) rankCoordinatorsByHealth(u *upstreamConfig) []string {
 	return append(ids, last...)
 }
 
-// askCoordinator sends q to the first coordinator candidate that responds and reaches the upstream.
-// If a node cannot reach the upstream, the next one is tried, with two exceptions: the mesh has a
-// copy to serve, or a client has already waited for Config.Failover. Then only later requests go to
-// the next node. With an error, the result's Silent is set if no node reached the upstream.
+// askCoordinator sends q to the first coordinator candidate that responds and reaches the upstream. If a node
+// cannot reach the upstream, the next node is tried, unless the mesh has a copy to serve or a client has
+// already waited for Config.Failover. In those two cases only later requests go to the next node. On an
+// error, the result's Silent field is set if no node reached the upstream.
 func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q lookupRequest) (lookupResult, error) {
 	if err := oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err != nil {
 		return lookupResult{}, err
@@ -217,9 +217,9 @@ func (m *Mirror) lookupLocally(ctx context.Context, q lookupRequest) (lookupResu
 	if err := o.checkPullBudget(ctx, q); err != nil {
 		return lookupResult{}, err
 	}
-	f, err := o.lookup(ctx, q)
+	f, err := o.dispatchLookup(ctx, q)
 	f.IsDenied = errors.Is(err, oci.ErrDenied)
-	err = m.passOnDenial(ctx, q, err)
+	err = m.exposeDenialIfRepoUnknown(ctx, q, err)
 	if f.Warning != "" && o.slowOrBackoffError() != nil || errors.Is(err, oci.ErrUnavailable) && o.backoffError() != nil {
 		f.Silent = o.staleResultTTL()
 	}
@@ -349,7 +349,8 @@ func (m *Mirror) Handler(refuse func(http.ResponseWriter, error)) http.Handler {
 	return all
 }
 
-// serveFetch handles fetchPath and verifyPath.
+// serveFetch returns the handler for a peer's request to fetch or verify a blob. The handler starts or joins
+// the job on this node, and streams its progress to the peer.
 func (m *Mirror) serveFetch(refuse func(http.ResponseWriter, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		req := fetchRequest{verifyOnly: r.URL.Path == verifyPath}

@@ -75,7 +75,7 @@ func (m *Mirror) Want(ctx context.Context, repo string, ref oci.Reference, platf
 		}
 		return m.readManifest(ctx, repo, d)
 	}
-	if _, err := c.diff(ctx, root); !errors.Is(err, errOtherPlatforms) {
+	if _, err := c.walkAndDiff(ctx, root); !errors.Is(err, errOtherPlatforms) {
 		return err
 	}
 	return nil
@@ -84,7 +84,7 @@ func (m *Mirror) Want(ctx context.Context, repo string, ref oci.Reference, platf
 // Diff returns what the mesh lacks of a mirrored image, as this replica knows it. Of an index it
 // covers the images whose manifests the mesh has. Keep acts on the same comparison.
 func (m *Mirror) Diff(ctx context.Context, repo string, d digest.Digest) (ImageDiff, error) {
-	return m.newLocalCopier(repo).diff(ctx, d)
+	return m.newLocalCopier(repo).walkAndDiff(ctx, d)
 }
 
 // Missing returns the blobs of a mirrored image that its repository does not link. Use Diff to
@@ -112,7 +112,7 @@ func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
 			return nil
 		}
 		request := fetchRequest{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: CauseKeep}
-		if err := m.linkBlob(ctx, repo, b, false, func() error { return m.placeAsKeeper(ctx, u, request) }); err != nil {
+		if err := m.linkBlob(ctx, repo, b, false, func() error { return m.replicatePinnedBlob(ctx, u, request) }); err != nil {
 			return fmt.Errorf("%s: %w", b.Digest, err)
 		}
 		return nil
@@ -123,8 +123,9 @@ func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
 	return nil
 }
 
-// isFirstLiveKeeper reports whether this node links the pinned blob d for its zone. While the keeper is
-// down, the next node stands in, so that new images reach a site with a dead machine.
+// isFirstLiveKeeper reports whether this node is responsible for linking the pinned blob d in its zone. While
+// the preferred node is down, the next candidate takes over, so that a site with a dead machine still gets
+// new images.
 func (m *Mirror) isFirstLiveKeeper(d digest.Digest) bool {
 	const candidates = 3
 	for _, n := range m.Ring().Keepers(d, m.Zone, candidates) {
@@ -135,9 +136,9 @@ func (m *Mirror) isFirstLiveKeeper(d digest.Digest) bool {
 	return false
 }
 
-// placeAsKeeper gets a blob onto this node and gives its owners their copies. If the upstream is
-// offline, only a copy in the mesh can be used.
-func (m *Mirror) placeAsKeeper(ctx context.Context, u *upstreamConfig, request fetchRequest) error {
+// replicatePinnedBlob fetches a blob to this node and copies it to the blob's owners. If the upstream is
+// offline, the blob must already be in the mesh.
+func (m *Mirror) replicatePinnedBlob(ctx context.Context, u *upstreamConfig, request fetchRequest) error {
 	if u.IsOnline() && !m.Held(request.Digest) {
 		j, err := m.requestFetch(ctx, u, request)
 		if err != nil {

@@ -30,7 +30,7 @@ type PinnedTag struct {
 	Platforms         []v1.Platform // required in addition to those that the mesh has
 }
 
-// pinnedTag calls Config.PinnedTag, or Config.Pinned if that is nil.
+// pinnedTag reports whether and how tag is pinned. It uses Config.PinnedTag, or Config.Pinned if that is nil.
 func (m *Mirror) pinnedTag(tag reference) (pinned PinnedTag, err error) {
 	if m.PinnedTag != nil {
 		return m.PinnedTag(tag.repo, tag.name)
@@ -130,7 +130,8 @@ func (m *Mirror) lookupForPin(ctx context.Context, q lookupRequest) (lookupResul
 	return f, err
 }
 
-// lookupRepositories handles a listRepositories request as the coordinator. The names are in Tags.
+// lookupRepositories lists, as the coordinator, the upstream's repositories that match the pattern q.Repo.
+// Their local names are returned in the result's Tags field.
 func (m *Mirror) lookupRepositories(ctx context.Context, q lookupRequest) (f lookupResult, err error) {
 	if !m.Outside {
 		return f, errNoEgress
@@ -218,7 +219,8 @@ func (p *syncPlan) coversTagPattern(pattern string) bool {
 	return len(p.Tags) == 0 || slices.ContainsFunc(p.Tags, func(tags string) bool { return oci.MatchTag(tags, cmp.Or(pattern, "*")) })
 }
 
-// coversPlatforms reports whether the sync copies each of platforms, or all if there are none.
+// coversPlatforms reports whether the sync copies every platform in platforms. An empty list means all
+// platforms.
 func (p *syncPlan) coversPlatforms(platforms []v1.Platform) bool {
 	isLeftOut := func(needed v1.Platform) bool {
 		return !slices.ContainsFunc(p.platforms, func(copied v1.Platform) bool { return oci.PlatformFits(copied, &needed) })

@@ -51,14 +51,14 @@ const confirmedBlobTTL = time.Hour
 // proof for that if necessary. isStored says that the mesh is known to have a copy that this request
 // did not download.
 func (m *Mirror) authorizeBlob(ctx context.Context, u *upstreamConfig, req fetchRequest, isStored bool) error {
-	need, err := m.missingProof(u, req.Repo, req.Digest)
+	need, err := m.requiredProof(u, req.Repo, req.Digest)
 	if err != nil || need == proofNone || !isStored && (need == proofDownload || need == proofUnclaimed) {
 		return err
 	}
 	if need == proofHead && m.isHeadWaived(req) {
 		return nil
 	}
-	if need, err = m.missingProofInMesh(ctx, u, req.Repo, req.Digest, need); err != nil || need == proofNone {
+	if need, err = m.requiredProofAfterPoll(ctx, u, req.Repo, req.Digest, need); err != nil || need == proofNone {
 		return err
 	}
 	failure := m.obtainProof(ctx, u, req, need)
@@ -67,16 +67,16 @@ func (m *Mirror) authorizeBlob(ctx context.Context, u *upstreamConfig, req fetch
 	}
 	// The node that fetched the blob earlier may have another rank by now.
 	m.copyProvenance(ctx, req.Digest, m.liveNodes())
-	if need, err = m.missingProof(u, req.Repo, req.Digest); err != nil || need == proofNone {
+	if need, err = m.requiredProof(u, req.Repo, req.Digest); err != nil || need == proofNone {
 		return err
 	}
 	return clientError(u, failure)
 }
 
-// missingProofInMesh adds the fetchers' records of d to this node's, and then repeats missingProof,
-// which has returned need. It never returns proofUnclaimed: cached images must stay available
-// while fetchers are unreachable.
-func (m *Mirror) missingProofInMesh(ctx context.Context, u *upstreamConfig, repo string, d digest.Digest, need proof) (proof, error) {
+// requiredProofAfterPoll copies the provenance records of d from its likely fetchers, and then decides again
+// which proof repo needs. need is the earlier result from local records alone. The result is never
+// proofUnclaimed, because cached images must stay available while fetchers are unreachable.
+func (m *Mirror) requiredProofAfterPoll(ctx context.Context, u *upstreamConfig, repo string, d digest.Digest, need proof) (proof, error) {
 	if need == proofUnclaimed {
 		m.pollRecorders(ctx, u, d)
 		if ctx.Err() != nil { // a cancelled poll must not count as one that found nothing
@@ -85,7 +85,7 @@ func (m *Mirror) missingProofInMesh(ctx context.Context, u *upstreamConfig, repo
 	} else {
 		m.copyProvenance(ctx, d, m.likelyRecorders(u, d))
 	}
-	need, err := m.missingProof(u, repo, d)
+	need, err := m.requiredProof(u, repo, d)
 	if need == proofUnclaimed {
 		need = proofNone
 	}
@@ -105,7 +105,7 @@ func (m *Mirror) obtainProof(ctx context.Context, u *upstreamConfig, req fetchRe
 		}
 		// Some registries refuse HEAD and still send the blob.
 	}
-	return m.verifyAnywhere(ctx, u, req)
+	return m.verifyOnAnyNode(ctx, u, req)
 }
 
 // obtainHeadProof asks the upstream whether req.Repo has the blob. If the upstream is unreachable,
@@ -140,8 +140,9 @@ func (m *Mirror) confirmBlob(repo string, d digest.Digest) {
 	m.confirmedBlobs.put(reference{repo, d.String()}, struct{}{}, confirmedBlobTTL)
 }
 
-// missingProof decides, from this node's metadata and records alone, what repo needs to use d.
-func (m *Mirror) missingProof(u *upstreamConfig, repo string, d digest.Digest) (proof, error) {
+// requiredProof returns the kind of proof that repo still needs before it may use the blob d. It consults
+// only this node's metadata and provenance records.
+func (m *Mirror) requiredProof(u *upstreamConfig, repo string, d digest.Digest) (proof, error) {
 	recorded := m.provenance.repos(d)
 	if slices.Contains(recorded, repo) {
 		return proofNone, nil
@@ -149,7 +150,7 @@ func (m *Mirror) missingProof(u *upstreamConfig, repo string, d digest.Digest) (
 	if _, err := m.Catalog.BlobHere(repo, d); err == nil {
 		return proofNone, nil
 	}
-	naming, linking, err := m.blobUsers(d)
+	naming, linking, err := m.reposUsingBlob(d)
 	if err != nil {
 		return proofBytes, err
 	}
@@ -181,8 +182,8 @@ func (m *Mirror) missingProof(u *upstreamConfig, repo string, d digest.Digest) (
 	return proofHead, nil
 }
 
-// blobUsers returns the repositories in which a manifest names d, and those that link d.
-func (m *Mirror) blobUsers(d digest.Digest) (naming, linking []string, err error) {
+// reposUsingBlob returns the repositories in which a manifest names d, and those that link d.
+func (m *Mirror) reposUsingBlob(d digest.Digest) (naming, linking []string, err error) {
 	err = m.Catalog.Homes([]digest.Digest{d}, func(_ int, repo, _ string) metadata.Look {
 		naming = append(naming, repo)
 		return metadata.Elsewhere
@@ -196,10 +197,11 @@ func (m *Mirror) blobUsers(d digest.Digest) (naming, linking []string, err error
 
 func (m *Mirror) isPublic(repo string) bool { return m.Public != nil && m.Public(repo) }
 
-// recordIfAuthorized records d for repo if repo may use it now. The caller has seen a complete
-// copy of d in the mesh: a record without one would open bytes that arrive later.
-// isDownloaded says that the copy has just come from an upstream, so that no older record can exist.
-func (m *Mirror) recordIfAuthorized(ctx context.Context, repo string, d digest.Digest, isDownloaded bool) {
+// recordIfNoProofNeeded adds repo to the provenance record of d, if repo may use d without further proof. The
+// caller must have seen a complete copy of d in the mesh; otherwise the record would grant access to bytes
+// that arrive later. isDownloaded means that the copy has just come from an upstream, so no older record can
+// exist.
+func (m *Mirror) recordIfNoProofNeeded(ctx context.Context, repo string, d digest.Digest, isDownloaded bool) {
 	if slices.Contains(m.provenance.repos(d), repo) {
 		if m.provenance.isUnsaved(d) {
 			m.recordProvenance(ctx, d)
@@ -210,25 +212,26 @@ func (m *Mirror) recordIfAuthorized(ctx context.Context, repo string, d digest.D
 	if err != nil {
 		return
 	}
-	need, err := m.missingProof(u, repo, d)
+	need, err := m.requiredProof(u, repo, d)
 	if need == proofUnclaimed && !isDownloaded {
 		// A record is permanent and spreads, so it needs the answer of every node that may object.
 		if !m.pollRecorders(ctx, u, d) || m.isAnyNodeDown() {
 			return
 		}
-		need, err = m.missingProof(u, repo, d)
+		need, err = m.requiredProof(u, repo, d)
 	}
 	if err == nil && (need == proofNone || need == proofUnclaimed) {
 		m.recordProvenance(ctx, d, repo)
 	}
 }
 
-// recordDownload is recordIfAuthorized for a fetch job that has succeeded.
+// recordDownload records the provenance of the blob that the job j has fetched successfully, unless j's
+// repository still needs a proof to use it.
 func (m *Mirror) recordDownload(ctx context.Context, j *fetchJob) {
 	if j.Loose && j.hasStarted.Load() {
 		m.confirmBlob(j.Repo, j.Digest)
 	}
-	m.recordIfAuthorized(ctx, j.Repo, j.Digest, j.hasStarted.Load())
+	m.recordIfNoProofNeeded(ctx, j.Repo, j.Digest, j.hasStarted.Load())
 }
 
 // guardedCatalog is the Catalog that the Mirror uses. A link lets clients read and mount a blob,
@@ -255,6 +258,6 @@ func (m *Mirror) authorizeLink(ctx context.Context, repo string, d digest.Digest
 	if err := m.authorizeBlob(ctx, u, fetchRequest{Repo: repo, Name: name, Digest: d, Size: size, Cause: CauseKeep}, true); err != nil {
 		return err
 	}
-	m.recordIfAuthorized(ctx, repo, d, false) // the record outlasts the link
+	m.recordIfNoProofNeeded(ctx, repo, d, false) // the record outlasts the link
 	return nil
 }

@@ -172,7 +172,7 @@ func TestCredentialsNeedHeadProof(t *testing.T) {
 	} {
 		u := &upstreamConfig{Folder: "registry.example"}
 		u.Upstream = row.spec
-		if got, err := m.missingProof(u, "registry.example/app", digest.FromString("layer")); got != row.want || err != nil {
+		if got, err := m.requiredProof(u, "registry.example/app", digest.FromString("layer")); got != row.want || err != nil {
 			t.Errorf("%s: proof %d, %v; want %d", name, got, err, row.want)
 		}
 	}

@@ -42,9 +42,9 @@ func (m *Mirror) likelyRecorders(u *upstreamConfig, d digest.Digest) (ids []stri
 	return slices.Compact(ids)
 }
 
-// pollRecorders copies the likely recorders' records of d, and reports whether all of them have
-// answered. Ordinary pulls call it, so it waits at most pollTimeout, and not at all for a node that
-// was recently slower. A late answer still applies to later pulls.
+// pollRecorders copies the provenance records of d from the nodes that most likely fetched it, and reports
+// whether all of them answered. Because ordinary pulls call it, it waits at most pollTimeout, and does not
+// wait at all for a node that recently exceeded that timeout. A late answer still applies to later pulls.
 func (m *Mirror) pollRecorders(ctx context.Context, u *upstreamConfig, d digest.Digest) (isComplete bool) {
 	var requests sync.WaitGroup
 	var hasFailed atomic.Bool
@@ -62,7 +62,8 @@ func (m *Mirror) pollRecorders(ctx context.Context, u *upstreamConfig, d digest.
 	return !hasFailed.Load()
 }
 
-// pollRecorder is pollRecorders for the node id.
+// pollRecorder copies the provenance record of d from the node id. It waits at most pollTimeout, or not at
+// all if that node was recently slow; the request continues in the background.
 func (m *Mirror) pollRecorder(ctx context.Context, id string, d digest.Digest) error {
 	key, timeout := reference{id, d.String()}, pollTimeout
 	if _, isSlow := m.polls.slowNodes.get(id); isSlow {
@@ -75,7 +76,7 @@ func (m *Mirror) pollRecorder(ctx context.Context, id string, d digest.Digest) e
 		defer cancel()
 		markSlow := time.AfterFunc(pollTimeout, func() { m.polls.slowNodes.put(id, struct{}{}, slowRecorderTTL) })
 		wasHeld := m.Held(d)
-		err := m.copyRecord(ctx, id, d)
+		err := m.copyProvenanceFromNode(ctx, id, d)
 		if markSlow.Stop() {
 			m.polls.slowNodes.remove(id)
 		}
@@ -87,8 +88,9 @@ func (m *Mirror) pollRecorder(ctx context.Context, id string, d digest.Digest) e
 	return err
 }
 
-// copyRecord adds the node id's record of d to this node's.
-func (m *Mirror) copyRecord(ctx context.Context, id string, d digest.Digest) error {
+// copyProvenanceFromNode fetches the provenance record of d from the node id, and merges it into this node's
+// record.
+func (m *Mirror) copyProvenanceFromNode(ctx context.Context, id string, d digest.Digest) error {
 	var repos []string
 	err := peer.Call(ctx, m.Client, peer.Request{Node: id, Path: provenancePath, JSON: d, Idempotent: true}, &repos)
 	if peer.StatusCode(err) == http.StatusNotFound {
@@ -117,7 +119,7 @@ func (m *Mirror) copyProvenance(ctx context.Context, d digest.Digest, nodes []st
 			continue
 		}
 		requests.Go(func() error {
-			_ = m.copyRecord(ctx, id, d) // a missing record only makes a proof necessary
+			_ = m.copyProvenanceFromNode(ctx, id, d) // a missing record only makes a proof necessary
 			return nil
 		})
 	}
@@ -134,7 +136,7 @@ func (m *Mirror) liveNodes() (ids []string) {
 	return ids
 }
 
-// serveProvenance handles provenancePath.
+// serveProvenance returns the handler that tells a peer which repositories this node has recorded for a blob.
 func (m *Mirror) serveProvenance(refuse func(http.ResponseWriter, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var d digest.Digest

@@ -175,7 +175,7 @@ func (m *Mirror) recordProvenance(ctx context.Context, d digest.Digest, repos ..
 	}
 	m.goBackground(ctx, func(ctx context.Context) {
 		err := m.provenance.prune(ctx, untaggedBlobTTL, func(d digest.Digest) bool {
-			naming, linking, err := m.blobUsers(d)
+			naming, linking, err := m.reposUsingBlob(d)
 			return err != nil || len(naming)+len(linking) > 0
 		})
 		if err != nil {

@@ -11,10 +11,10 @@ import (
 // verifyIdleTimeout is how long the upstream may send nothing before a verification reconnects.
 const verifyIdleTimeout = 30 * time.Second
 
-// verifyAnywhere has any available fetcher download the blob from the upstream of req.Repo and check
+// verifyOnAnyNode has any available fetcher download the blob from the upstream of req.Repo and check
 // its digest, and then records the blob for that repository. Concurrent callers share one
 // verification, which continues if they give up.
-func (m *Mirror) verifyAnywhere(ctx context.Context, u *upstreamConfig, req fetchRequest) error {
+func (m *Mirror) verifyOnAnyNode(ctx context.Context, u *upstreamConfig, req fetchRequest) error {
 	if err := oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err != nil {
 		return err
 	}

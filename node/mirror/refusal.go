@@ -18,12 +18,11 @@ func refusedLoginError(u *upstreamConfig, err error) error {
 	return oci.ErrDenied.Because("%s refuses the mesh's account: if its password has expired, set a new one with flotilla upstream add", u.Host)
 }
 
-// passOnDenial returns the error for a client's lookup that failed with err. GHCR, Docker Hub and
-// others deny a repository that does not exist. If the mesh has never had the repository, that is the
-// client's mistake and no failure of the mesh, so the client gets the denial instead of a 503, which
-// it would retry and alerts would count. A 404 would claim more than is known: a mesh behind this
-// one would take the repository as deleted.
-func (m *Mirror) passOnDenial(ctx context.Context, q lookupRequest, err error) error {
+// exposeDenialIfRepoUnknown returns the error for a client's lookup that failed with err. GHCR, Docker Hub
+// and others answer "denied" for a repository that does not exist. If the mesh has never had the repository,
+// the client is at fault, so it gets the denial and not a 503, which clients retry and alerts count. A 404
+// would claim more than is known: a downstream mesh would treat the repository as deleted.
+func (m *Mirror) exposeDenialIfRepoUnknown(ctx context.Context, q lookupRequest, err error) error {
 	if q.Cause != "" || q.Token || q.Blob || q.Have != "" || !upstream.IsRepositoryDenied(err) {
 		return err
 	}

@@ -46,8 +46,8 @@ func (m *Mirror) ReleasableRepos(ctx context.Context) (repos []string, err error
 	return repos, nil
 }
 
-// listOnlineRepos returns the mirrored repositories whose upstream is online. The images of others
-// could not be fetched again, so they keep their links.
+// listOnlineRepos returns the mirrored repositories whose upstream is online. Only their links may be
+// released, because the images of an offline upstream could not be fetched again.
 func (m *Mirror) listOnlineRepos(ctx context.Context) (repos []string, err error) {
 	upstreams, err := m.upstreams.Load()
 	if err != nil {
@@ -74,7 +74,7 @@ func (m *Mirror) releaseProvisional(ctx context.Context, repo string, isPinned p
 	if !m.links.RecordsLinkKinds() { // a restored backup may have kinds, but syncs cannot change them
 		return nil
 	}
-	r, g, err := m.startRelease(ctx, repo, metadata.LinkProvisional, isPinned)
+	r, g, err := m.prepareRelease(ctx, repo, metadata.LinkProvisional, isPinned)
 	if g == nil {
 		return err
 	}
@@ -95,12 +95,12 @@ func (m *Mirror) Release(ctx context.Context, was oci.Pattern, held func(repo st
 // those links as the pin's, so a restart leaves them in place.
 func (m *Mirror) ReleaseUnclassified(ctx context.Context, repos oci.Pattern, wasCovered func(tags []string) bool, isPinned func(repo string, tags []string) (bool, error)) {
 	m.releaseInBackground(ctx, repos, func(ctx context.Context, repo string) error {
-		r, g, err := m.startRelease(ctx, repo, metadata.LinkUnclassified, isPinned)
+		r, g, err := m.prepareRelease(ctx, repo, metadata.LinkUnclassified, isPinned)
 		if g == nil {
 			return err
 		}
 		images, _ := g.manifestsCoveredBy(func(_ string, tags []string) (bool, error) { return wasCovered(tags), nil })
-		return r.unlinkUnrequired(ctx, g, g.unclassifiedOnlyIn(images))
+		return r.unlinkUnrequired(ctx, g, g.unclassifiedBlobsOnlyIn(images))
 	})
 }
 
@@ -133,9 +133,9 @@ type release struct {
 	isPinned           pinCheck
 }
 
-// startRelease loads the graph of repo. The graph is nil if repo has no link of this kind, or if its
+// prepareRelease loads the graph of repo. The graph is nil if repo has no link of this kind, or if its
 // blobs could not be fetched again.
-func (m *Mirror) startRelease(ctx context.Context, repo string, kind metadata.LinkKind, isPinned pinCheck) (r release, g *repoGraph, err error) {
+func (m *Mirror) prepareRelease(ctx context.Context, repo string, kind metadata.LinkKind, isPinned pinCheck) (r release, g *repoGraph, err error) {
 	u, name, err := m.upstreamFor(repo)
 	if err != nil || !u.IsOnline() {
 		return r, nil, nil
@@ -149,9 +149,9 @@ func (m *Mirror) startRelease(ctx context.Context, repo string, kind metadata.Li
 	return release{m: m, u: u, repo: repo, upstreamRepo: name, isPinned: isPinned}, g, nil
 }
 
-// unlinkUnrequired removes the links of those candidates that nothing requires and that the
-// upstream can supply again. It looks again at what is required after its requests to the upstream,
-// which may take long, and whenever the settings change.
+// unlinkUnrequired unlinks the candidate blobs that nothing requires and that the upstream can supply again.
+// It rechecks which blobs are required after querying the upstream, which may take long, and again whenever
+// the settings change.
 func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates digestSet) error {
 	unrequired, err := g.unrequiredBlobs(ctx, candidates, r.isPinned)
 	if err != nil || len(unrequired) == 0 {
@@ -163,7 +163,7 @@ func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates 
 	}
 	idle := setDifference(unrequired, g.blobsOf(g.withDependents(moving)))
 	isDeferred := len(idle) < len(unrequired)
-	irreplaceable, err := r.findIrreplaceable(ctx, g, idle)
+	irreplaceable, err := r.blobsOfIrreplaceableImages(ctx, g, idle)
 	if err != nil {
 		return err
 	}
@@ -195,9 +195,9 @@ func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates 
 	return nil
 }
 
-// recheckCandidates returns the candidates that may be unlinked as of the latest commit, except for those of
-// moving tags, which it returns too. It asks for the moves first, so that one which ends meanwhile
-// shows in the tags.
+// recheckCandidates returns the candidates that no pin or sync requires as of the latest commit. It also
+// returns the blobs of the images that tags are moving to, which the caller must keep. It lists the moves
+// before it reads the metadata, so that a move that ends in between shows in the tags.
 func (r release) recheckCandidates(ctx context.Context, candidates digestSet) (unrequired, moving digestSet, err error) {
 	images, err := r.listMovingImages(ctx)
 	if err == nil {
@@ -227,9 +227,10 @@ func (r release) listMovingImages(ctx context.Context) ([]digest.Digest, error) 
 	return f.Moving, err
 }
 
-// findIrreplaceable asks the upstream for each of the blobs. It returns all blobs of the images that
-// name one which the upstream lacks.
-func (r release) findIrreplaceable(ctx context.Context, g *repoGraph, blobs digestSet) (digestSet, error) {
+// blobsOfIrreplaceableImages asks the upstream whether it still has each of blobs. An image that uses a
+// missing blob could not be fetched again, so the result holds all blobs of such images and of their
+// dependents.
+func (r release) blobsOfIrreplaceableImages(ctx context.Context, g *repoGraph, blobs digestSet) (digestSet, error) {
 	missing := digestSet{}
 	for blob := range blobs {
 		_, err := r.m.askCoordinator(ctx, r.u, lookupRequest{Repo: r.repo, Name: r.upstreamRepo, Reference: blob.String(), Blob: true, Cause: CauseKeep})

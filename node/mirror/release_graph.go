@@ -96,8 +96,9 @@ func (g *repoGraph) loadLinks() (err error) {
 	return nil
 }
 
-// withDependents returns the roots and all manifests that depend on them, as far as the repository
-// has them. It passes through those that it lacks: a pin also covers the signature of an absent platform.
+// withDependents returns roots and all their direct and indirect dependents, limited to the manifests that
+// the repository has. The search continues through absent manifests, because a pin also covers the signature
+// of an absent platform.
 func (g *repoGraph) withDependents(roots []digest.Digest) digestSet {
 	set := digestSet{}
 	for todo := slices.Clone(roots); len(todo) > 0; todo = todo[1:] {
@@ -125,9 +126,10 @@ func (g *repoGraph) manifestsCoveredBy(isPinned pinCheck) (digestSet, error) {
 	return g.withDependents(roots), nil
 }
 
-// unrequiredBlobs returns those candidates that no pinned image has, and that no sync selects. A
-// sync may not have made the links of the latter permanent yet. In a repository with a sync, every
-// unclassified link may belong to an older image of that sync.
+// unrequiredBlobs returns the candidates that belong to no pinned image and that no sync selects. Selected
+// blobs are checked explicitly because the sync may not have made their links permanent yet. In a repository
+// with a sync, unclassified links count as required too, because they may belong to an older image of that
+// sync.
 func (g *repoGraph) unrequiredBlobs(ctx context.Context, candidates digestSet, isPinned pinCheck) (digestSet, error) {
 	pinned, err := g.manifestsCoveredBy(isPinned)
 	if err != nil {
@@ -144,7 +146,7 @@ func (g *repoGraph) unrequiredBlobs(ctx context.Context, candidates digestSet, i
 			}
 			c := g.m.newLocalCopier(g.repo)
 			c.filter.Platforms, c.isPermanent = s.platforms, true
-			diff, err := c.diff(ctx, d)
+			diff, err := c.walkAndDiff(ctx, d)
 			if err != nil && !errors.Is(err, errOtherPlatforms) {
 				return nil, err
 			}
@@ -156,9 +158,10 @@ func (g *repoGraph) unrequiredBlobs(ctx context.Context, candidates digestSet, i
 	return unrequired, nil
 }
 
-// unclassifiedOnlyIn returns the blobs with unclassified links that only the manifests explain.
-// Another manifest explains its links if it has all of them, because one that was only cached does not.
-func (g *repoGraph) unclassifiedOnlyIn(manifests digestSet) digestSet {
+// unclassifiedBlobsOnlyIn returns the blobs of manifests that have an unclassified link and that no other
+// fully linked image uses. An image with any unlinked blob does not count as a user, because it was only
+// cached.
+func (g *repoGraph) unclassifiedBlobsOnlyIn(manifests digestSet) digestSet {
 	isUnlinked := func(b oci.Descriptor) bool { _, ok := g.links[b.Digest]; return !ok }
 	var others []digest.Digest
 	for d, node := range g.manifests {

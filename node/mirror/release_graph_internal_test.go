@@ -37,7 +37,7 @@ func TestUnclassifiedLinksOfPin(t *testing.T) {
 			},
 		}
 		pinned, _ := g.manifestsCoveredBy(func(_ string, tags []string) (bool, error) { return tc.isPinned || slices.Contains(tags, "v"), nil })
-		if got := slices.Sorted(maps.Keys(g.unclassifiedOnlyIn(pinned))); !slices.Equal(got, tc.want) {
+		if got := slices.Sorted(maps.Keys(g.unclassifiedBlobsOnlyIn(pinned))); !slices.Equal(got, tc.want) {
 			t.Errorf("%s: %v, want %v", name, got, tc.want)
 		}
 	}

@@ -33,8 +33,8 @@ type refusal struct {
 	last     time.Time     // of the last counted refusal; zero if another failure came after it
 }
 
-// withResult returns the record that follows from the result err of a request at the time now.
-// Refusals within gap of each other count as one, since one pull makes several requests.
+// withResult returns r updated with err, the result of a request at the time now. Refusals less than gap
+// apart count as a single refusal, because one pull makes several requests.
 func (r refusal) withResult(err error, now time.Time, gap time.Duration) refusal {
 	switch {
 	case err == nil, isManifestUnknown(err), errors.Is(err, oci.ErrBlobUnknown):
@@ -128,7 +128,7 @@ func (m *Mirror) restoreAccess(repo string) {
 func (o *upstreamClient) lookupAccess(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	if _, isChecked := o.accessChecks.get(q.Repo); !isChecked {
 		o.inheritRefusal(q)
-		_, _ = o.withStaleTimeout(ctx, q, func(ctx context.Context) (lookupResult, error) { // trackRefusal gets the result
+		_, _ = o.withStaleTimeoutIfCached(ctx, q, func(ctx context.Context) (lookupResult, error) { // trackRefusal gets the result
 			return o.lookups.do(ctx, o.m, reference{q.Repo, "check access"}, func(ctx context.Context) (f lookupResult, err error) {
 				if q.Blob {
 					_, err = o.registry.HeadBlob(ctx, q.Name, q.Have)
@@ -165,7 +165,8 @@ func (o *upstreamClient) inheritRefusal(q lookupRequest) {
 	}
 }
 
-// trackRefusal records err, the result of a request for repo that was really sent.
+// trackRefusal updates the record of the upstream's refusals of a private repo. err must be the result of a
+// request that was actually sent to the upstream.
 func (o *upstreamClient) trackRefusal(repo string, err error) {
 	if !isRevocable(o.u) || errors.Is(err, context.Canceled) {
 		return

@@ -23,11 +23,12 @@ type flight[T any] struct {
 }
 
 func (fs *flightGroup[T]) do(ctx context.Context, m *Mirror, key reference, f func(context.Context) (T, error)) (value T, err error) {
-	return fs.doWithin(ctx, m, key, lookupTimeout, f)
+	return fs.doWithTimeout(ctx, m, key, lookupTimeout, f)
 }
 
-// doWithin is do with another limit on the attempt than lookupTimeout.
-func (fs *flightGroup[T]) doWithin(ctx context.Context, m *Mirror, key reference, timeout time.Duration, f func(context.Context) (T, error)) (value T, err error) {
+// doWithTimeout runs f in the background for at most timeout, and waits for its result. Concurrent callers
+// with the same key share one call, which continues if their contexts end.
+func (fs *flightGroup[T]) doWithTimeout(ctx context.Context, m *Mirror, key reference, timeout time.Duration, f func(context.Context) (T, error)) (value T, err error) {
 	if len(oci.Passed(ctx)) > 0 {
 		key.name += " passed" // another mesh's request must not wait for ours, or two meshes could deadlock
 	}
@@ -73,9 +74,9 @@ type taskSet struct {
 	running map[reference]bool
 }
 
-// start calls f in the background, unless a task with that key is running or the set is full. The work
-// must therefore be of a kind that a later request starts again.
-func (s *taskSet) start(ctx context.Context, m *Mirror, key reference, f func(context.Context)) {
+// tryStart calls f in the background, unless a task with the same key is running or the set is full. Because
+// f may be dropped, it must be work that a later request would start again.
+func (s *taskSet) tryStart(ctx context.Context, m *Mirror, key reference, f func(context.Context)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.running[key] || len(s.running) >= maxTasks {

@@ -48,8 +48,8 @@ func compileTagFilter(s admin.Sync) (f tagFilter, err error) {
 	return f, nil
 }
 
-// matches reports whether the filter may select tag. Only selectTags applies the rules that depend
-// on the repository's other tags.
+// matches reports whether tag passes the filter's patterns and version range. It ignores the rules that
+// depend on the repository's other tags, which selectTags applies.
 func (f tagFilter) matches(tag string) bool {
 	fits := func(pattern string) bool { return oci.MatchTag(pattern, tag) }
 	if slices.ContainsFunc(f.exclude, fits) || len(f.include) > 0 && !slices.ContainsFunc(f.include, fits) {

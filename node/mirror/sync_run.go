@@ -97,9 +97,9 @@ func (r *syncRun) stopIfChanged() error {
 	return nil
 }
 
-// syncAndStopIfChanged is stopIfChanged after this replica has caught up with the leader. It
-// precedes writes that a removed sync must not make.
-func (r *syncRun) syncAndStopIfChanged(ctx context.Context) error {
+// catchUpAndStopIfChanged waits until this replica has caught up with the leader, and then stops the run if
+// the sync was changed or removed. Call it before a write that a removed sync must not make.
+func (r *syncRun) catchUpAndStopIfChanged(ctx context.Context) error {
 	if err := r.m.Catalog.Sync(ctx); err != nil {
 		return err
 	}
@@ -192,7 +192,7 @@ func (r *syncRun) execute(ctx context.Context) error {
 			break
 		}
 		c := r.newRepoCopier(name)
-		err := r.startRepository(ctx, c, &workers)
+		err := r.startRepositoryCopy(ctx, c, &workers)
 		if err != nil && ctx.Err() == nil {
 			r.recordFailure(c.repo, "", err)
 		}
@@ -229,9 +229,9 @@ func (r *syncRun) newRepoCopier(name string) *repoCopier {
 	return c
 }
 
-// checkAllPlatforms returns an error if the index that was copied for tag names an image that the
-// upstream lacks, for a platform that the sync names. The tag serves the others, but the sync is not
-// current. A sync without platforms asks only for what the upstream has, so there the tag is counted.
+// checkAllPlatforms returns an error if the upstream lacks the image for a platform that both the sync and
+// tag's index name. The tag still serves the other platforms, but the sync is not current. A sync that names
+// no platforms asks only for what the upstream has, so it counts such a tag as partial instead.
 func (r *syncRun) checkAllPlatforms(ctx context.Context, c *repoCopier, tag string) error {
 	if !c.hasMissingPart.Load() || isAttachmentTag(tag) {
 		return nil
@@ -315,9 +315,10 @@ func (r *syncRun) listLocalRepositories(ctx context.Context, isSelected func(nam
 	return names, nil
 }
 
-// startRepository starts the copies of a repository's tags in workers, followed by its pruning.
-// It keeps the registry's order of tags, which tends to put the newest ones together.
-func (r *syncRun) startRepository(ctx context.Context, c *repoCopier, workers *sync.WaitGroup) error {
+// startRepositoryCopy starts copying the selected tags of a repository in the background, and prunes removed
+// tags afterwards. workers tracks that work. Tags are copied in the registry's order, which tends to put the
+// newest ones together.
+func (r *syncRun) startRepositoryCopy(ctx context.Context, c *repoCopier, workers *sync.WaitGroup) error {
 	tags, err := c.listTags(ctx)
 	if errors.Is(err, oci.ErrNameUnknown) && !r.plan.isSingleRepo() {
 		err = nil // some registries list repositories whose last tag was deleted
@@ -397,7 +398,7 @@ func (r *syncRun) pruneRemovedTags(ctx context.Context, c *repoCopier) error {
 			if err := r.headManifest(ctx, c.upstreamRepo, tag); !errors.Is(err, oci.ErrManifestUnknown) {
 				continue
 			}
-			if err := r.syncAndStopIfChanged(ctx); err != nil {
+			if err := r.catchUpAndStopIfChanged(ctx); err != nil {
 				return err
 			}
 			if _, err := r.m.Catalog.DeleteTag(ctx, c.repo, tag); err != nil {

@@ -270,7 +270,8 @@ func (m *Mirror) RunSync(ctx context.Context, repo string) error {
 	return errNoNodeReachable
 }
 
-// queryPeerSyncs sends a request to another node, and returns the status of the syncs running there.
+// queryPeerSyncs returns the status of the syncs that are running on the node id. If request.Run is set, that
+// node first starts the sync with that key.
 func (m *Mirror) queryPeerSyncs(ctx context.Context, id string, request syncsRequest) (running map[string]api.SyncStatus, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*staleTimeout)
 	defer cancel()
@@ -285,7 +286,8 @@ func (m *Mirror) queryPeerSyncs(ctx context.Context, id string, request syncsReq
 	return running, nil
 }
 
-// syncsHandler serves syncsPath. A node that may not contact upstreams responds with 421.
+// syncsHandler returns the handler that tells a peer which syncs are running on this node, after starting the
+// sync that the request names, if any. A node that may not contact upstreams responds with 421.
 func (m *Mirror) syncsHandler(writeError func(http.ResponseWriter, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var request syncsRequest

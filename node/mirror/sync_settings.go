@@ -29,8 +29,8 @@ func (m *Mirror) AddSync(ctx context.Context, actor string, s admin.Sync) (admin
 	return admin.SyncChange(result), err
 }
 
-// warnOfReplacement names the settings that a sync loses, because adding REPO:v2 after REPO:v1 looks
-// like adding a second sync.
+// warnOfReplacement adds a warning to p that describes the sync old, which next replaces. An operator who
+// adds REPO:v2 after REPO:v1 may expect a second sync, not a replacement.
 func warnOfReplacement(p *settings.Plan, old, next admin.Sync) {
 	_, before := syncKind{}.Describe(old)
 	if _, after := (syncKind{}).Describe(next); before == after {

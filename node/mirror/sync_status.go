@@ -20,7 +20,7 @@ func (p *syncPlan) isOverdue(now time.Time) bool {
 	return now.After(p.hours.nextOpenTime(due).Add(overdueDelay))
 }
 
-// storedStatus returns what the settings alone tell of the sync, with the counters of its last run.
+// storedStatus returns the sync's status from the stored settings alone, with the counters of its last run.
 func (p *syncPlan) storedStatus(now time.Time) admin.SyncStatus {
 	s := p.last.SyncStatus
 	s.Sync, s.Added, s.Overdue = p.Sync, p.added, p.isOverdue(now)

@@ -60,11 +60,11 @@ func (o *upstreamClient) trackAttachment(key reference, d digest.Digest, err err
 	}
 }
 
-// lookupAttachment resolves an attachment tag of which the mesh has no copy. It waits at most
-// staleTimeout, unless the upstream is known to have the tag. The result then has the tag's digest,
-// even with an error.
-func (o *upstreamClient) lookupAttachment(ctx context.Context, key reference, refresh func(context.Context) (lookupResult, error)) (lookupResult, error) {
-	f, err := o.lookupBriefly(ctx, refresh)
+// resolveUncachedAttachmentTag resolves an attachment tag that the mesh has no copy of. It normally waits at
+// most staleTimeout. If the upstream is known to have the tag, it waits longer, and returns the tag's last
+// known digest even with an error.
+func (o *upstreamClient) resolveUncachedAttachmentTag(ctx context.Context, key reference, refresh func(context.Context) (lookupResult, error)) (lookupResult, error) {
+	f, err := o.lookupWithStaleTimeout(ctx, refresh)
 	seen, isSeen := o.seenAttachments.get(key)
 	if err != nil && isSeen {
 		f, err = refresh(ctx)

@@ -36,8 +36,9 @@ func (p movePlan) isReady() bool { return !p.isAwaitingPull && p.lacking == nil 
 
 func isComplete(image cachedImage) bool { return len(image.missing) == 0 }
 
-// planMove compares what the mesh has of a tag's old and new image. An old image counts as complete
-// while a member that may have its blobs does not answer.
+// planMove decides whether a cached tag can move to its new image now, by comparing what the mesh has of the
+// old and the new image. The old image counts as complete while a member that may have its blobs does not
+// answer.
 func (m *Mirror) planMove(ctx context.Context, repo string, from, to digest.Digest) (movePlan, error) {
 	filter := oci.WalkFilter{SkipAttestations: true}
 	old, err := m.inspectCache(ctx, repo, from, filter)
@@ -79,7 +80,8 @@ func (m *Mirror) listPlatforms(ctx context.Context, images []cachedImage) (platf
 	return platforms
 }
 
-// planMoveForClient is planMove while a client waits. Without a result in time, the tag keeps its image.
+// planMoveForClient runs planMove with a short timeout, because a client is waiting. On a timeout or an
+// error, the returned plan leaves the tag on its old image.
 func (m *Mirror) planMoveForClient(ctx context.Context, repo string, from, to digest.Digest) movePlan {
 	ctx, cancel := context.WithTimeout(ctx, staleTimeout/4)
 	defer cancel()
@@ -105,14 +107,15 @@ func (o *upstreamClient) deferCachedMove(ctx context.Context, pending pendingMov
 	return isRecent || !o.m.planMoveForClient(ctx, pending.tag.repo, from, pending.to).isReady()
 }
 
-// startCatchUp calls catchUpTag in the background, at most once in Config.Pause. The new image may have
-// been pulled under another tag, or before this node became the coordinator.
+// startCatchUp tries in the background to move a lagging tag to its new image, at most once per Config.Pause.
+// The image may already be cached, because it was pulled under another tag or before this node became the
+// coordinator.
 func (o *upstreamClient) startCatchUp(ctx context.Context, pending pendingMove, name string) {
 	if _, isRecent := o.plannedMoves.get(pending); isRecent {
 		return
 	}
 	o.plannedMoves.put(pending, struct{}{}, o.m.Pause)
-	o.completions.start(ctx, o.m, reference{pending.tag.repo, pending.tag.name + " " + pending.to.String()}, func(ctx context.Context) {
+	o.completions.tryStart(ctx, o.m, reference{pending.tag.repo, pending.tag.name + " " + pending.to.String()}, func(ctx context.Context) {
 		o.catchUpTag(ctx, pending, name)
 	})
 }
@@ -156,7 +159,7 @@ func (o *upstreamClient) tryCatchUpTag(ctx context.Context, pending pendingMove,
 		if plan.isReady() {
 			break
 		}
-		if isFetched, err = o.fetchLacking(ctx, lookupRequest{Repo: repo, Name: name}, *plan.lacking, tried); err != nil {
+		if isFetched, err = o.fetchMissingManifestsOrBlobs(ctx, lookupRequest{Repo: repo, Name: name}, *plan.lacking, tried); err != nil {
 			return err
 		}
 	}
@@ -167,9 +170,9 @@ func (o *upstreamClient) tryCatchUpTag(ctx context.Context, pending pendingMove,
 	return o.moveTag(ctx, pending.tag, from, parsed, body, nil)
 }
 
-// fetchLacking fetches the missing manifests of view or, if there are none, its missing blobs. isDone
-// reports the latter. tried holds the manifests that need not be requested again.
-func (o *upstreamClient) fetchLacking(ctx context.Context, q lookupRequest, view cacheView, tried map[digest.Digest]bool) (isDone bool, err error) {
+// fetchMissingManifestsOrBlobs fetches the missing manifests of view that are not in tried, and adds them to
+// tried. If there are no such manifests, it fetches the missing blobs instead and sets isDone.
+func (o *upstreamClient) fetchMissingManifestsOrBlobs(ctx context.Context, q lookupRequest, view cacheView, tried map[digest.Digest]bool) (isDone bool, err error) {
 	isDone = true
 	for _, d := range view.missingManifests {
 		if tried[d] {
@@ -189,10 +192,10 @@ func (o *upstreamClient) fetchLacking(ctx context.Context, q lookupRequest, view
 	return isDone, err
 }
 
-// setImageFailing records whether the mesh fails to download a part of the manifest d. Lagging tags
-// that lead to d give clients their old image for as long.
+// setImageFailing records whether downloads of a part of the manifest d are failing. While they fail, lagging
+// tags whose new image includes d keep serving their old image.
 func (o *upstreamClient) setImageFailing(repo string, d digest.Digest, isFailing bool) {
-	for _, root := range o.m.listRoots(repo, d) {
+	for _, root := range o.m.listManifestAndAncestors(repo, d) {
 		if key := (reference{repo, root.String()}); isFailing {
 			o.failingImages.put(key, struct{}{}, pullReportPauses*o.m.Pause)
 		} else {

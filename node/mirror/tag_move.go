@@ -43,9 +43,9 @@ func (m *Mirror) storedTagDigest(ctx context.Context, tag reference) (digest.Dig
 	return stored.Digest, err
 }
 
-// moveTag points a tag at the manifest to, if the tag still names from, as it did before the
-// upstream was asked. Otherwise it may name a newer image, and the result is errOvertaken. The
-// same write makes the links of keep permanent.
+// moveTag points tag at the manifest to, provided that tag still names from, the digest that was read before
+// the upstream was asked. Otherwise tag may already name a newer image, and moveTag returns errOvertaken. The
+// same write makes the links of the blobs in keep permanent.
 func (o *upstreamClient) moveTag(ctx context.Context, tag reference, from digest.Digest, to oci.Manifest, body []byte, keep []digest.Digest) error {
 	mu := &o.moves.tagLocks[crc32.ChecksumIEEE([]byte(tag.repo+tag.name))%uint32(len(o.moves.tagLocks))]
 	mu.Lock()
@@ -73,8 +73,8 @@ func (o *upstreamClient) cacheTagAnswer(tag reference, answer confirmation) dige
 	return answer.digest
 }
 
-// moveOrDeferTag stores the manifest to, which a pulled tag now names at the upstream, and points
-// the mesh's tag at it. If the image must be complete first, it leaves the tag alone, and lag says why.
+// moveOrDeferTag stores the new manifest (to) of a tag that has moved at the upstream, and points the mesh's
+// tag at it. If the new image must be complete first, the tag is left unchanged and lag gives the reason.
 // fetched reports whether the manifest was downloaded.
 func (o *upstreamClient) moveOrDeferTag(ctx context.Context, q lookupRequest, from, to digest.Digest) (fetched bool, lag tagLag, err error) {
 	tag := reference{q.Repo, q.Reference}
@@ -90,7 +90,7 @@ func (o *upstreamClient) moveOrDeferTag(ctx context.Context, q lookupRequest, fr
 		if o.m.hasManifest(q.Repo, to) {
 			return nil
 		}
-		return o.storeOrKeep(ctx, q.Repo, parsed, body)
+		return o.storeOrKeepInMemory(ctx, q.Repo, parsed, body)
 	}
 	if rule == nil && from != "" && o.m.isOnlyCached(tag) {
 		if err := storeUntagged(); err != nil {
@@ -121,9 +121,10 @@ const (
 	lagUntilQuorum        // the mesh cannot write; see passthrough.go
 )
 
-// copyRuleForMove returns what must be copied before a tag leaves the image from: the platforms
-// of its syncs and pins, and for a pin those that are complete now. It returns nil if the tag may move at
-// once, because it is only cached or has no complete image to lose.
+// copyRuleForMove returns which platforms must be copied before tag may move away from its old image (from).
+// These are the platforms that the tag's syncs and pins name and, for a pinned tag, the platforms that are
+// complete in the old image. It returns nil if the tag may move at once, because it is only cached or has no
+// complete image to lose.
 func (m *Mirror) copyRuleForMove(ctx context.Context, tag reference, from digest.Digest) (*copyRule, error) {
 	if from == "" {
 		return nil, nil

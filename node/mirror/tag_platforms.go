@@ -51,9 +51,9 @@ func (m *Mirror) readConfigPlatform(ctx context.Context, config v1.Descriptor) *
 	return &p
 }
 
-// checkPlatformsKept returns an error if a tag must not move to the index that was just copied.
-// The upstream may lack some of its images, but not all, and none for a platform that the tag
-// serves now.
+// checkPlatformsKept returns an error if a tag must not move to the index that was just copied (to). The
+// upstream may lack some images of that index, but at least one must be complete, and the tag must not lose a
+// platform that it serves now.
 func (c *tagCopier) checkPlatformsKept(ctx context.Context, from, to digest.Digest) error {
 	if parsed, _, err := c.m.readManifest(ctx, c.repo, to); err != nil || len(parsed.Children) == 0 {
 		return err

@@ -49,7 +49,7 @@ func (m *Mirror) TakeOver(ctx context.Context, actor, host string, isForced bool
 		if err != nil {
 			return err
 		}
-		if err := checkCopied(u, plans, running); err != nil && !isForced {
+		if err := checkUpstreamFullyCopied(u, plans, running); err != nil && !isForced {
 			return err
 		}
 		for _, plan := range plans {
@@ -63,14 +63,14 @@ func (m *Mirror) TakeOver(ctx context.Context, actor, host string, isForced bool
 		return m.upstreams.TakeOver(ctx, p, host)
 	})
 	if err == nil {
-		result.Warnings = append(result.Warnings, m.awaitAdoption(ctx, host)...)
+		result.Warnings = append(result.Warnings, m.startAdoptionAndWait(ctx, host)...)
 	}
 	return admin.UpstreamChange(result), err
 }
 
-// checkCopied returns ErrConflict unless the syncs of u show that the mesh has its images. An
+// checkUpstreamFullyCopied returns ErrConflict unless the syncs of u show that the mesh has its images. An
 // upstream that is not online needs no sync, because the mesh already works without it.
-func checkCopied(u *upstreamConfig, plans []*syncPlan, running map[string]admin.SyncStatus) error {
+func checkUpstreamFullyCopied(u *upstreamConfig, plans []*syncPlan, running map[string]admin.SyncStatus) error {
 	if len(plans) == 0 && u.IsOnline() {
 		return oci.ErrConflict.Because("no sync has copied the images of %s: run flotilla sync add --all, or use --force to keep only what the mesh has", u.Host)
 	}
@@ -86,11 +86,12 @@ func checkCopied(u *upstreamConfig, plans []*syncPlan, running map[string]admin.
 			return oci.ErrConflict.Because("the sync %s left out repositories whose names the mesh already uses, for its own or for another upstream: copy them by hand, then use --force", p.Repo)
 		}
 	}
-	return checkCoverage(u, plans)
+	return checkSyncCoversUpstream(u, plans)
 }
 
-// checkCoverage returns ErrConflict if u has syncs, and none of them has copied all of it.
-func checkCoverage(u *upstreamConfig, plans []*syncPlan) error {
+// checkSyncCoversUpstream returns ErrConflict if u has syncs, but no single sync has copied all of u's
+// repositories, tags and platforms.
+func checkSyncCoversUpstream(u *upstreamConfig, plans []*syncPlan) error {
 	const maxListed = 10
 	var copied []string
 	for _, p := range plans {
@@ -133,9 +134,9 @@ func (m *Mirror) deleteSyncsOf(p *settings.Plan, u *upstreamConfig) (deleted []*
 	return deleted, nil
 }
 
-// awaitAdoption starts the adoption of the repositories of host, waits for a while, and returns notes
-// for the operator.
-func (m *Mirror) awaitAdoption(ctx context.Context, host string) (notes []string) {
+// startAdoptionAndWait starts adopting the repositories of host in the background, waits at most adoptionWait
+// for that to finish, and returns notes for the operator.
+func (m *Mirror) startAdoptionAndWait(ctx context.Context, host string) (notes []string) {
 	ctx, cancel := context.WithTimeout(ctx, adoptionWait)
 	defer cancel()
 	u, err := m.upstreams.Find(m.settings, host)
@@ -181,9 +182,9 @@ func (m *Mirror) adoptAndReport(ctx context.Context, u *upstreamConfig) (notes [
 	return nil
 }
 
-// adoptRepositories makes the repositories of u the mesh's own. Such a repository serves only the
-// blobs that it links, so the cached ones are linked first. Nodes may do this at the same time. It
-// returns the number of tagged images of which parts are missing.
+// adoptRepositories turns the mirrored repositories of u into ordinary repositories of the mesh. An ordinary
+// repository serves only the blobs that it links, so the cached blobs are linked first. Several nodes may run
+// this concurrently. It returns the number of tagged images that are incomplete.
 func (m *Mirror) adoptRepositories(ctx context.Context, u *upstreamConfig) (incomplete int, err error) {
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return 0, err
@@ -242,7 +243,7 @@ func (m *Mirror) adoptRepository(ctx context.Context, u *upstreamConfig, repo st
 				if isAbsent[b.Digest] {
 					continue
 				}
-				if err := m.adoptBlob(ctx, u, repo, b); errors.Is(err, oci.ErrBlobUnknown) {
+				if err := m.promoteCachedBlob(ctx, u, repo, b); errors.Is(err, oci.ErrBlobUnknown) {
 					isAbsent[b.Digest] = true
 				} else if err != nil {
 					return incomplete, err
@@ -258,9 +259,10 @@ func (m *Mirror) adoptRepository(ctx context.Context, u *upstreamConfig, repo st
 	return incomplete, nil
 }
 
-// adoptBlob gives a cached blob the copies and the link of a pushed one. It returns ErrBlobUnknown if
-// no member has it, or if it belongs to a restricted repository and the upstream never sent it.
-func (m *Mirror) adoptBlob(ctx context.Context, u *upstreamConfig, repo string, b oci.Descriptor) error {
+// promoteCachedBlob replicates a cached blob and links it permanently to repo, as if it had been pushed. It
+// returns ErrBlobUnknown if no member has the blob, or if the blob belongs to a restricted repository and the
+// upstream never sent it.
+func (m *Mirror) promoteCachedBlob(ctx context.Context, u *upstreamConfig, repo string, b oci.Descriptor) error {
 	if m.isLinked(repo, b, true) {
 		return nil
 	}

@@ -26,7 +26,8 @@ type throttledBody struct {
 	limiter        *rate.Limiter // limits background downloads; nil for no limit
 }
 
-// throttle wraps the body of j's download in a throttledBody.
+// throttle wraps the body of j's download so that it obeys the limits for background downloads and, if j is
+// for a site list, that list's limits.
 func (m *Mirror) throttle(ctx context.Context, j *fetchJob, body io.ReadCloser) io.ReadCloser {
 	if j.list != nil {
 		body = &listBody{body, j}

@@ -39,9 +39,9 @@ func (l *untaggedCount) add(n int) {
 	l.n += n
 }
 
-// admitManifest reports whether the manifest d would be untagged once stored. It returns an error if
-// so and the limit is reached.
-func (o *upstreamClient) admitManifest(ctx context.Context, repo string, d digest.Digest) (isUntagged bool, err error) {
+// checkUntaggedLimit reports whether the manifest d would be untagged once stored. It returns an error if d
+// would be untagged and the mesh already has the maximum number of untagged manifests from this upstream.
+func (o *upstreamClient) checkUntaggedLimit(ctx context.Context, repo string, d digest.Digest) (isUntagged bool, err error) {
 	if by, err := o.m.Catalog.NamedBy(repo, d); err != nil || len(by) > 0 {
 		return false, err
 	}

@@ -78,8 +78,9 @@ func (m *Mirror) upstreamFor(repo string) (*upstreamConfig, string, error) {
 	return m.upstreams.Current().Locate(repo)
 }
 
-// upstreamForPeer is upstreamFor for a request from another node. That node may know an upstream
-// which this replica lacks, because this node has just joined.
+// upstreamForPeer returns the upstream of repo and the repository's name there, for a request from another
+// node. If repo is unknown, it catches up with the leader and tries again, because a node that has just
+// joined may lack an upstream that the sender knows.
 func (m *Mirror) upstreamForPeer(ctx context.Context, repo string) (*upstreamConfig, string, error) {
 	u, name, err := m.upstreamFor(repo)
 	if !errors.Is(err, oci.ErrNameUnknown) {

@@ -32,8 +32,8 @@ func (b *recordBatch) swap(records []byte) []byte {
 	return previous
 }
 
-// add gathers p if a large write is running. If the batch is then full, add empties it and returns its
-// records, which stay valid until the next call.
+// add appends the TLS record p to the batch, if a large write is in progress. If that fills the batch, add
+// empties it and returns the records to send, which stay valid until the next call.
 func (b *recordBatch) add(p []byte) (full []byte, isAdded bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -130,7 +130,8 @@ func (c *batchingConn) Close() error {
 
 func newBatchPool() *sync.Pool { return &sync.Pool{New: func() any { return new([batchSize]byte) }} }
 
-// writeBatched writes p to w, which must lead through TLS to c, and gathers the records of a large p.
+// writeBatched writes p to w, which must write through TLS to c. If p is large, its TLS records are collected
+// and sent in fewer, larger writes.
 func (c *peerConn) writeBatched(w io.Writer, p []byte, buffers *sync.Pool) (int, error) {
 	if len(p) < 2*maxRecordSize {
 		return w.Write(p)

@@ -110,10 +110,10 @@ func (p *Port) adjustHandshakeCount(host string, n int) bool {
 	return true
 }
 
-// logRejected logs a failed handshake, at most once per second as a warning. Two cases are logged
-// only at debug level. A peer that hung up has probably timed out its request. A peer that rejected
-// our certificate has the reason in its own log, and that is normal until both sides have learned of
-// a join.
+// logRejected logs a failed handshake, as a warning at most once per second. Two cases are logged only at
+// debug level: a peer that hung up, probably because its request timed out, and a peer that rejected this
+// node's certificate. The latter logs the reason itself, and such rejections are normal until both sides have
+// learned of a join.
 func (p *Port) logRejected(from net.Addr, reason error) {
 	level := slog.LevelDebug
 	var alert *net.OpError // crypto/tls does not export the type of received alerts

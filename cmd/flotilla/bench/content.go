@@ -88,7 +88,8 @@ const (
 	numberKey    = "org.flotilla.bench.number"
 )
 
-// newManifestTemplate describes an image. The first blob is its config, and the others are layers.
+// newManifestTemplate returns a template for the manifest of an image. The first blob is the image's config,
+// and the others are its layers.
 func newManifestTemplate(blobs []blob) (manifestTemplate, error) {
 	descriptor := func(mediaType string, b blob) v1.Descriptor {
 		return v1.Descriptor{MediaType: mediaType, Digest: b.digest, Size: b.size}

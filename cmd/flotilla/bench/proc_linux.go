@@ -41,8 +41,9 @@ func cpuTime(pids []int) (time.Duration, error) {
 	return sum, nil
 }
 
-// resetPeakMemory resets the peak resident memory of the processes, and reports whether that
-// succeeded. It needs write access to them; without it, the peak covers their whole lifetime.
+// resetPeakMemory resets the peak resident memory of the processes, and reports whether all resets succeeded.
+// A reset needs write access to the process's files in /proc. Without a reset, the peak covers the process's
+// whole lifetime.
 func resetPeakMemory(pids []int) bool {
 	done := true
 	for _, pid := range pids {

@@ -189,8 +189,8 @@ func (r repository) putTags(ctx context.Context, s *session, tags []string, body
 	return len(a.header.Values("OCI-Tag")), err
 }
 
-// listTags reads all pages of the tag list, and returns the number of tags.
-func (r repository) listTags(ctx context.Context, s *session, page int) (int, error) {
+// countTags reads all pages of the tag list, and returns the number of tags.
+func (r repository) countTags(ctx context.Context, s *session, page int) (int, error) {
 	total, last := 0, ""
 	at := r.url(s, "tags", "list")
 	at.RawQuery = "n=" + strconv.Itoa(page)

@@ -233,8 +233,8 @@ func (c *cell) takeSample(ctx context.Context, timed timedFunc, span time.Durati
 	}, err
 }
 
-// waitUntilIdle returns the CPU time of the processes once they use at most a tenth of a core. used is
-// their CPU time at the call.
+// waitUntilIdle waits until the processes use at most a tenth of a core, and returns their total CPU time at
+// that point. used is their total CPU time when the wait begins.
 func waitUntilIdle(ctx context.Context, pids []int, used time.Duration) (time.Duration, error) {
 	const window = 200 * time.Millisecond
 	for backoff.Sleep(ctx, window) {
@@ -279,7 +279,7 @@ func (r *run) buildReport(started time.Time) *Report {
 		}
 		if !st.remains.isEmpty() {
 			t.Remains = &st.remains
-			report.Notes = append(report.Notes, st.describeRemains())
+			report.Notes = append(report.Notes, st.describeUndeletedObjects())
 		}
 		if len(st.target.pids) > 0 && !canInspectProcesses {
 			report.Notes = append(report.Notes, st.target.name+": CPU time and memory of a server can be read on Linux only.")
@@ -289,8 +289,9 @@ func (r *run) buildReport(started time.Time) *Report {
 	return report
 }
 
-// describeRemains returns one line that says what is left on the target.
-func (st *targetState) describeRemains() string {
+// describeUndeletedObjects returns one line that lists what the cleanup could not delete from the target, and
+// why.
+func (st *targetState) describeUndeletedObjects() string {
 	var parts []string
 	for _, k := range []struct {
 		n    int

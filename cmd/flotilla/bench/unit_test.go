@@ -336,7 +336,7 @@ func TestEndlessTagList(t *testing.T) {
 			t.Fatal(err)
 		}
 		s := newSession(base, nil)
-		if _, err := (repository{"x", newLedger()}).listTags(t.Context(), s, 2); err == nil {
+		if _, err := (repository{"x", newLedger()}).countTags(t.Context(), s, 2); err == nil {
 			t.Errorf("%s: no error", name)
 		}
 		s.close()

@@ -9,27 +9,27 @@ import (
 
 func setupMonolithicPush(_ context.Context, st *targetState) (prepareFunc, error) {
 	r := st.repository("push")
-	return pushNewBlobsRound(st, 1, st.opts.Size, func(ctx context.Context, s *session, b blob) error {
+	return newBlobPushRound(st, 1, st.opts.Size, func(ctx context.Context, s *session, b blob) error {
 		return r.push(ctx, s, b)
 	}), nil
 }
 
 func setupChunkedPush(_ context.Context, st *targetState) (prepareFunc, error) {
 	r := st.repository("chunked")
-	return pushNewBlobsRound(st, 1, st.opts.Size, func(ctx context.Context, s *session, b blob) error {
+	return newBlobPushRound(st, 1, st.opts.Size, func(ctx context.Context, s *session, b blob) error {
 		return r.pushChunked(ctx, s, b, int64(st.opts.Chunk))
 	}), nil
 }
 
 func setupParallelPush(_ context.Context, st *targetState) (prepareFunc, error) {
 	r := st.repository("parallel")
-	return pushNewBlobsRound(st, st.opts.Parts, st.opts.PartSize, func(ctx context.Context, s *session, b blob) error {
+	return newBlobPushRound(st, st.opts.Parts, st.opts.PartSize, func(ctx context.Context, s *session, b blob) error {
 		return r.push(ctx, s, b)
 	}), nil
 }
 
-// pushNewBlobsRound returns a round that pushes n newly generated blobs with the function push.
-func pushNewBlobsRound(st *targetState, n int, size Size, push func(context.Context, *session, blob) error) prepareFunc {
+// newBlobPushRound returns a round that pushes n newly generated blobs with the function push.
+func newBlobPushRound(st *targetState, n int, size Size, push func(context.Context, *session, blob) error) prepareFunc {
 	return func(context.Context, int) (timedFunc, error) {
 		blobs := st.generator.generate(repeatSize(size, n)...)
 		return func(ctx context.Context, _ time.Duration) (workDone, error) {

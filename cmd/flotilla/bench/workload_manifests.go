@@ -26,7 +26,8 @@ func (st *targetState) pushTinyImageBlobs(ctx context.Context, r repository) (ma
 	return newManifestTemplate(blobs)
 }
 
-// setupManifestPut uses a new, empty repository for each round.
+// setupManifestPut sets up the workload that pushes new manifests under new tags. Each round uses a new,
+// empty repository.
 func setupManifestPut(_ context.Context, st *targetState) (prepareFunc, error) {
 	return func(ctx context.Context, round int) (timedFunc, error) {
 		r := st.repository(fmt.Sprintf("manifest-put-%d", round))
@@ -130,7 +131,7 @@ func setupTagList(ctx context.Context, st *targetState) (prepareFunc, error) {
 	}
 	return sameEveryRound(func(ctx context.Context, span time.Duration) (workDone, error) {
 		return st.repeatFor(ctx, span, 1, func(ctx context.Context, s *session, _ int) error {
-			n, err := m.listTags(ctx, s, st.opts.Page)
+			n, err := m.countTags(ctx, s, st.opts.Page)
 			if err == nil && n != st.opts.Tags {
 				err = fmt.Errorf("%d tags in the list instead of %d", n, st.opts.Tags)
 			}

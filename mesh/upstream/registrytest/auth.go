@@ -63,8 +63,8 @@ func (s *Server) Helper(folder string) (name string, err error) {
 	return "registrytest", nil
 }
 
-// checkPassword reports whether the credentials are valid. A password that this registry never
-// issued is recorded as a stray.
+// checkPassword reports whether the credentials are valid. A password that this registry never issued is
+// recorded with recordStray, because the client should not have sent it here.
 func (s *Server) checkPassword(user, password string) bool {
 	right, current := s.Account()
 	if user == right && password == current {

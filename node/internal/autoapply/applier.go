@@ -68,7 +68,7 @@ type Applier struct {
 	seen        seenVersion
 	hasResealed bool
 	lastError   string    // what report has logged last
-	compared    string    // describeMesh at the last successful attempt with document
+	compared    string    // meshConfigFingerprint at the last successful attempt with document
 	nextAttempt time.Time // when document is compared or tried again
 }
 
@@ -108,7 +108,8 @@ func Load(path string, check func(document []byte) error) ([]byte, error) {
 	return document, nil
 }
 
-// readDocument reopens the path each time, and so follows the symbolic links that Kubernetes swaps.
+// readDocument reads the configuration file. It reopens path on every call, and so follows the symbolic links
+// that Kubernetes swaps.
 func readDocument(path string) ([]byte, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // reading a pipe would block
 		return nil, fmt.Errorf("%s is not a regular file", path)
@@ -158,8 +159,8 @@ func (a *Applier) ApplyToNewMesh(ctx context.Context) error {
 	return nil
 }
 
-// awaitStableDocument reads the file again, which may have been corrected while the node waited for the
-// other initial nodes.
+// awaitStableDocument rereads the file until two consecutive reads match, and returns its validation error.
+// The file may have been corrected while the node waited for the other initial nodes.
 func (a *Applier) awaitStableDocument(ctx context.Context) (err error) {
 	for {
 		a.document, err = Load(a.cfg.Path, a.cfg.Check)
@@ -227,7 +228,7 @@ func (a *Applier) poll(ctx context.Context) {
 		return
 	}
 	began := time.Now()
-	if mesh := a.describeMesh(); mesh == "" || mesh != a.compared {
+	if mesh := a.meshConfigFingerprint(); mesh == "" || mesh != a.compared {
 		if err = a.cfg.Check(document); err == nil {
 			err = a.reconcile(ctx)
 		}
@@ -240,13 +241,14 @@ func (a *Applier) poll(ctx context.Context) {
 	}
 	// While the mesh is unavailable, an attempt ends before it hashes a password. With a full disk it does not.
 	if isUrgent := errors.Is(err, oci.ErrUnavailable) && (!errors.Is(err, errNotCompared) || a.isWaiting.Load()); !isUrgent {
-		a.nextAttempt = time.Now().Add(a.restAfter(time.Since(began), err))
+		a.nextAttempt = time.Now().Add(a.nextAttemptDelay(time.Since(began), err))
 	}
 }
 
-// restAfter returns the pause after an attempt. A deferred section is retried soon however long the
-// passwords took, because pushes are confirmed in one zone until its survival goal applies.
-func (a *Applier) restAfter(took time.Duration, err error) time.Duration {
+// nextAttemptDelay returns the pause after an attempt, which grows with the time that the attempt took. A
+// partly applied document is retried after the shortest pause, even if hashing passwords was slow, because
+// pushes are confirmed in only one zone until the deferred zone survival setting applies.
+func (a *Applier) nextAttemptDelay(took time.Duration, err error) time.Duration {
 	least := pollsPerComparison * a.cfg.PollInterval
 	if errors.Is(err, errPartial) {
 		return least
@@ -260,10 +262,10 @@ func (a *Applier) syncReplica(ctx context.Context) error {
 	return a.cfg.Document().Store.Sync(ctx)
 }
 
-// describeMesh returns a text that changes with the configuration and the history in this node's
-// replica, or "" if they cannot be read. The entity tag misses a new password, and the store's version
-// misses deferredField.
-func (a *Applier) describeMesh() string {
+// meshConfigFingerprint returns a string that changes whenever the configuration or the history in this
+// node's replica changes, or "" if they cannot be read. It combines the entity tag, which misses a new
+// password, with the store's version, which misses changes to deferredField.
+func (a *Applier) meshConfigFingerprint() string {
 	d := a.cfg.Document()
 	version := d.Store.Version()
 	_, etag, err := d.Export()
@@ -273,9 +275,9 @@ func (a *Applier) describeMesh() string {
 	return fmt.Sprint(etag, version)
 }
 
-// publishResult publishes the result of an attempt. A node that has joined an existing mesh refuses clients
-// only until the mesh has answered, because an upgrade may need that node before the mesh can accept
-// the document.
+// publishResult updates the status with the result of an attempt. Any result but a temporary error also lets
+// a node that has joined an existing mesh serve clients, even if the document was rejected: an upgrade may
+// need that node before the mesh can accept the document.
 func (a *Applier) publishResult(err error) {
 	if !IsTemporary(err) {
 		a.isWaiting.Store(false)
@@ -287,7 +289,7 @@ func (a *Applier) publishResult(err error) {
 	case errors.Is(err, errPartial): // the reason names only zones and members, as the status does anyway
 		status.Failure = "--apply " + a.cfg.Path + ": " + oneLine(err)
 	default:
-		status = Status{Failure: "the file of --apply is not applied, and the mesh keeps its configuration: " + a.summarizeError(err)}
+		status = Status{Failure: "the file of --apply is not applied, and the mesh keeps its configuration: " + a.redactError(err)}
 		if text = oneLine(err); text != a.lastError {
 			a.cfg.Log.Warn("could not apply the configuration file", "file", a.cfg.Path, "error", text)
 		}
@@ -298,9 +300,9 @@ func (a *Applier) publishResult(err error) {
 
 var linePattern = regexp.MustCompile(`\bline [0-9]{1,6}\b`)
 
-// summarizeError returns what every account may know of err. The full text may name accounts and
-// private repositories, or quote a secret that stands in the wrong place.
-func (a *Applier) summarizeError(err error) string {
+// redactError returns a description of err that is safe to show to every account. The full text may name
+// accounts and private repositories, or quote a misplaced secret.
+func (a *Applier) redactError(err error) string {
 	if notOpened, ok := errors.AsType[*fs.PathError](err); ok && notOpened.Path == a.cfg.Path {
 		return notOpened.Error()
 	}
@@ -320,7 +322,8 @@ var (
 	errNotCompared = errors.New("the file needs no applying, but could not be compared with the mesh")
 )
 
-// reconcile applies a.document if the history says so, and otherwise compares it with the mesh.
+// reconcile applies a.document if the version history shows that it is due. Otherwise it only reports how the
+// document differs from the mesh's configuration.
 func (a *Applier) reconcile(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
@@ -343,7 +346,7 @@ func (a *Applier) reconcile(ctx context.Context) error {
 		a.isWaiting.Store(false) // the replica is current, and has a document
 		a.rememberVersion(h, version, !isForgotten && version != a.seen.Version)
 		a.resealOnce(ctx, d, h)
-		return a.updateDifference(ctx, d, h.isCurrent(version))
+		return a.reportConfigDrift(ctx, d, h.isCurrent(version))
 	case h.isCurrent(version):
 		return a.applyDeferredSection(ctx, d, h, version)
 	}
@@ -357,15 +360,15 @@ func (a *Applier) reconcile(ctx context.Context) error {
 	return fmt.Errorf("%w: %w", errPartial, refusal)
 }
 
-// applyDeferredSection completes a partial version. It only compares the other sections, because
-// commands may have changed them since they were applied, and perhaps revoked a password.
+// applyDeferredSection applies the section that was left out when this version was partly applied. The other
+// sections are only compared, because commands may have changed them since, for example to revoke a password.
 func (a *Applier) applyDeferredSection(ctx context.Context, d settings.Document, h history, version string) error {
 	a.rememberVersion(h, version, version != a.seen.Version)
 	refusal := a.commit(ctx, selectSections(d, true), h.withCurrent(version, false), false)
 	if refusal != nil && !isDeferrable(refusal) {
 		return refusal
 	}
-	if err := a.updateDifference(ctx, selectSections(d, false), true); refusal == nil {
+	if err := a.reportConfigDrift(ctx, selectSections(d, false), true); refusal == nil {
 		return err
 	}
 	a.resealOnce(ctx, d, h)
@@ -397,9 +400,9 @@ func (a *Applier) commit(ctx context.Context, d settings.Document, next history,
 	return nil
 }
 
-// rememberVersion records whether the mesh has replaced this node's file. It records the version only if
-// isNew says that the file has changed or was applied: a file that only happens to match after a
-// rollback has not followed the mesh.
+// rememberVersion saves whether the mesh has replaced this node's file with another version. It saves version
+// itself only if isNew is set, which means that the file has changed or was applied. An unchanged file that
+// happens to match the mesh after a rollback must not count as having kept up with the mesh.
 func (a *Applier) rememberVersion(h history, version string, isNew bool) {
 	seen := a.seen
 	if isNew {
@@ -422,8 +425,8 @@ func (a *Applier) rememberVersion(h history, version string, isNew bool) {
 	}
 }
 
-// resealOnce encrypts the history's key with the mesh's new secret. It does so once in each run,
-// because during a change of the secret the nodes disagree on which one is new.
+// resealOnce re-encrypts the history's key with the mesh's new secret, if needed. It does so at most once per
+// run, because during a secret rotation the nodes disagree on which secret is new.
 func (a *Applier) resealOnce(ctx context.Context, d settings.Document, h history) {
 	var err error
 	if h.needsResealing && !a.hasResealed {
@@ -434,9 +437,9 @@ func (a *Applier) resealOnce(ctx context.Context, d settings.Document, h history
 	a.hasResealed = a.hasResealed || err == nil
 }
 
-// updateDifference sets Status.Difference by a dry run. The changes go only to the log, because every account
-// may read the status.
-func (a *Applier) updateDifference(ctx context.Context, d settings.Document, isCurrent bool) error {
+// reportConfigDrift compares the file with the mesh's configuration in a dry run, and sets Status.Difference.
+// The individual changes go only to the log, because every account may read the status.
+func (a *Applier) reportConfigDrift(ctx context.Context, d settings.Document, isCurrent bool) error {
 	changes, _, err := d.Apply(ctx, a.document, settings.ApplyOptions{Actor: a.cfg.Actor, DryRun: true, IsUnattended: true})
 	if IsTemporary(err) {
 		return errors.Join(errNotCompared, err)

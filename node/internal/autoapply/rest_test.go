@@ -16,7 +16,7 @@ func TestRestAfter(t *testing.T) {
 		{time.Minute, 5 * time.Minute, nil},
 		{time.Minute, 10 * time.Second, errPartial},
 	} {
-		if got := a.restAfter(row.took, row.err); got != row.want {
+		if got := a.nextAttemptDelay(row.took, row.err); got != row.want {
 			t.Errorf("after %v with the error %v: %v, want %v", row.took, row.err, got, row.want)
 		}
 	}

@@ -15,7 +15,8 @@ const deferredField = "settings"
 // errOvertaken says that the decision to apply a file rests on an outdated history.
 var errOvertaken = oci.ErrUnavailable.Because("another node has applied a file at the same moment")
 
-// stageHistory adds h to the plan, unless the stored history has changed since h was loaded.
+// stageHistory adds a write of h to the plan. It returns errOvertaken if the stored history has changed since
+// h was loaded.
 func stageHistory(p *settings.Plan, h history) error {
 	rows, err := historyTable().Rows(p)
 	if err != nil {
@@ -54,8 +55,9 @@ func editSections(d settings.Document, edit func(settings.Section, *settings.Dra
 	return d
 }
 
-// withHistory returns a document whose commit also stores h, and that marks a refusal of deferredField.
-// Every section stages the history, because a document may have any one of them.
+// withHistory returns a copy of d whose commit also stores h, and which wraps a rejection of the section with
+// deferredField in deferrableError. Every section stages the history, because a file may contain any single
+// section.
 func withHistory(d settings.Document, h history) settings.Document {
 	return editSections(d, func(_ settings.Section, draft *settings.Draft) {
 		stage := draft.Stage
@@ -72,7 +74,8 @@ func withHistory(d settings.Document, h history) settings.Document {
 	})
 }
 
-// selectSections returns a document that changes only deferredField, or only the other sections.
+// selectSections returns a copy of d that applies only some sections: the section with deferredField if
+// isDeferred is set, and otherwise all the others.
 func selectSections(d settings.Document, isDeferred bool) settings.Document {
 	return editSections(d, func(section settings.Section, draft *settings.Draft) {
 		if (draft.Fields[deferredField] != nil) == isDeferred {

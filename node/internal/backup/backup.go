@@ -136,8 +136,9 @@ func (a *Archiver) BackupBestEffort(ctx context.Context, w io.Writer, withBlobs,
 	return a.writeArchive(ctx, aw, withBlobs)
 }
 
-// writeArchive writes all entries. Only a current and complete backup counts as the last one, so
-// that the alert for old backups fires while none succeeds.
+// writeArchive writes the blobs, if requested, and then the report and the metadata. It records the time of
+// the last backup only if this backup is current and complete, so that the alert for old backups fires while
+// none succeeds.
 func (a *Archiver) writeArchive(ctx context.Context, w *archiveWriter, withBlobs bool) error {
 	if withBlobs {
 		progress.Begin(ctx, "reading the blobs")

@@ -48,9 +48,9 @@ func allBlobs(snapshot blobLister) iter.Seq2[metadata.Want, error] {
 	}
 }
 
-// matchKnownBlobs reports for each blob of the snapshot whether known lists it with the right size.
-// Both lists are sorted and are merged as they are read, so a client's list takes no memory. The
-// result ends where known does.
+// matchKnownBlobs reports, for each blob of the snapshot in order, whether the client's list known has it
+// with the right size. Both lists are sorted and are merged as they are read, so the client's list is never
+// held in memory. The result omits the blobs that sort after the last entry of known.
 func matchKnownBlobs(snapshot blobLister, known io.Reader) (isKnown []bool, _ error) {
 	lines := bufio.NewScanner(known)
 	var d, size string // the first line of known that does not sort before the current blob
@@ -105,8 +105,9 @@ func (l lossChecker) Wanted(after digest.Digest, n int) ([]metadata.Want, error)
 	return page, nil
 }
 
-// listBlobs returns the blobs of the snapshot. Losses that the metadata lacks are accepted only if
-// the archive can report them, and the list of members is current.
+// listBlobs returns a lister for the blobs of the snapshot. It also flags blobs that the census finds lost
+// but the metadata does not mark yet, provided that the archive can report missing blobs and the list of
+// members is current.
 func (w *archiveWriter) listBlobs(ctx context.Context) blobLister {
 	if !w.isBestEffort || w.report.Stale || w.cfg.Census.Summarize(ctx).Lost == 0 {
 		return w.snapshot
@@ -215,15 +216,16 @@ func openWithStallTimeout(ctx context.Context, cfg Config, d digest.Digest) (_ *
 	s := &blobSource{timeout: cfg.StallTimeout, cancel: cancel, cause: func() error { return context.Cause(ctx) }}
 	s.stalled = time.AfterFunc(s.timeout, func() { cancel(oci.ErrUnavailable.Because("no member sent a byte of it for %s", s.timeout)) })
 	s.content, size, err = cfg.Blobs.OpenUncached(ctx, d)
-	if err = s.endWait(err); err != nil {
+	if err = s.stopStallTimer(err); err != nil {
 		cancel(nil)
 		return nil, 0, err
 	}
 	return s, size, nil
 }
 
-// endWait stops the timer, and returns the error of a call, or the stall that caused it.
-func (s *blobSource) endWait(err error) error {
+// stopStallTimer stops the stall timer after a call that returned err. It returns err, or the cause of the
+// cancellation if the call failed and was cancelled, as after a stall.
+func (s *blobSource) stopStallTimer(err error) error {
 	s.stalled.Stop()
 	if cause := s.cause(); err != nil && cause != nil {
 		return cause
@@ -235,7 +237,7 @@ func (s *blobSource) endWait(err error) error {
 func (s *blobSource) Read(p []byte) (int, error) {
 	s.stalled.Reset(s.timeout)
 	n, err := s.content.Read(p)
-	s.readErr = s.endWait(err)
+	s.readErr = s.stopStallTimer(err)
 	return n, s.readErr
 }
 

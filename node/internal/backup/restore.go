@@ -56,7 +56,7 @@ func (a *Archiver) restore(ctx context.Context, r io.Reader, isBestEffort bool) 
 		case header.Name == admin.BackupIncompleteEntry && !isBestEffort:
 			return nil, oci.ErrUnsupported.Because("the backup is incomplete, because some blobs could not be read when it was made: restore the rest with --allow-incomplete")
 		case header.Name == admin.BackupMetadataEntry, header.Name == admin.BackupIncompleteEntry:
-			if err := a.renewIfDue(ctx, &pending); err != nil {
+			if err := a.renewPendingBlobsIfDue(ctx, &pending); err != nil {
 				return nil, err
 			}
 			progress.BeginWait(ctx, "loading the metadata", progress.MaxWait)
@@ -84,7 +84,7 @@ func (a *Archiver) restore(ctx context.Context, r io.Reader, isBestEffort bool) 
 				return nil, fmt.Errorf("restore %s: %w", d, err)
 			}
 			pending.digests = append(pending.digests, d)
-			if err := a.renewIfDue(ctx, &pending); err != nil {
+			if err := a.renewPendingBlobsIfDue(ctx, &pending); err != nil {
 				return nil, err
 			}
 			restored.Blobs++
@@ -93,7 +93,8 @@ func (a *Archiver) restore(ctx context.Context, r io.Reader, isBestEffort bool) 
 	}
 }
 
-// restoreMetadata reports whether the backup replaced the mesh's accounts with none.
+// restoreMetadata restores the catalog from entry. becameOpen reports that the mesh had accounts and the
+// backup has none, so that every client now has full access.
 func (a *Archiver) restoreMetadata(ctx context.Context, entry *lastEntryReader, blobsUsedSince time.Time) (becameOpen bool, err error) {
 	wasOpen := a.cfg.IsOpen()
 	if err := a.cfg.Catalog.Restore(ctx, entry, blobsUsedSince); err != nil {
@@ -114,9 +115,9 @@ type pendingBlobs struct {
 	usedSince time.Time // log time, which garbage collection uses; every blob was marked as used after it
 }
 
-// renewIfDue marks the pending blobs as used again, so that garbage collection keeps them however
+// renewPendingBlobsIfDue marks the pending blobs as used again, so that garbage collection keeps them however
 // long the restore takes.
-func (a *Archiver) renewIfDue(ctx context.Context, pending *pendingBlobs) error {
+func (a *Archiver) renewPendingBlobsIfDue(ctx context.Context, pending *pendingBlobs) error {
 	now := a.cfg.Catalog.LogTime()
 	if now.Sub(pending.usedSince) < a.cfg.UnusedTTL/4 {
 		return nil

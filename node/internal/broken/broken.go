@@ -35,8 +35,9 @@ type Service struct {
 	IsImmutable  func(repo, tag string) bool
 }
 
-// restriction returns the value of admin.BrokenImage.Restriction. tag is "" for an untagged image.
-func (s *Service) restriction(repo, tag string) string {
+// rollbackRestriction returns why the tag must not be rolled back, as an admin.Restriction constant, or "" if
+// it may be. tag is "" for an untagged image.
+func (s *Service) rollbackRestriction(repo, tag string) string {
 	switch {
 	case s.IsMirrored(repo):
 		return admin.RestrictionMirrored

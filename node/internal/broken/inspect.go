@@ -30,8 +30,8 @@ type image struct {
 
 func (i *image) isBroken() bool { return i.lost+i.unavailable+i.unproven > 0 }
 
-// loadManifest returns a stored manifest. One whose body cannot be read from a live member counts as
-// unknown, because a download would wait for a member that is down.
+// loadManifest returns a stored manifest and its body. If no live member has the body, it returns
+// ErrManifestUnknown, because a download would wait for a member that is down.
 func (s *Service) loadManifest(ctx context.Context, repo string, d digest.Digest) (oci.Manifest, []byte, error) {
 	stored, err := s.Catalog.ManifestHere(repo, d)
 	if err != nil {
@@ -56,8 +56,8 @@ func (s *Service) loadManifest(ctx context.Context, repo string, d digest.Digest
 	return parsed, body, err
 }
 
-// listParts fills in the parts of i from the local replica.
-func (s *Service) listParts(ctx context.Context, i *image) error {
+// loadImageParts fills in the digests of the required and optional parts of image i, using the local replica.
+func (s *Service) loadImageParts(ctx context.Context, i *image) error {
 	i.hasAllParts = true
 	load := func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
 		return s.loadManifest(ctx, i.repo, d)
@@ -110,15 +110,15 @@ func (s *Service) countDamage(ctx context.Context, images []*image) error {
 // inspect lists the parts of images, and counts their damage.
 func (s *Service) inspect(ctx context.Context, images ...*image) error {
 	for _, i := range images {
-		if err := s.listParts(ctx, i); err != nil {
+		if err := s.loadImageParts(ctx, i); err != nil {
 			return err
 		}
 	}
 	return s.countDamage(ctx, images)
 }
 
-// isComplete reports whether an inspected image can be pulled for all its platforms. That is more
-// than not being broken: since the image lost its tag, parts may have expired or been deleted.
+// isComplete reports whether an inspected image can be pulled for all its platforms. This is stricter than
+// not being broken, because parts may have expired or been deleted since the image lost its tag.
 func (s *Service) isComplete(i *image) bool {
 	return i.hasAllParts && !i.isBroken() && !slices.ContainsFunc(i.required, func(d digest.Digest) bool {
 		_, err := s.Catalog.BlobHere(i.repo, d)

@@ -55,7 +55,7 @@ func (s *Service) ListBroken(ctx context.Context, matches func(repo string) bool
 		for _, tag := range tags {
 			list.Images = append(list.Images, admin.BrokenImage{
 				Repository: i.repo, Tag: tag, Digest: i.digest, Lost: i.lost, Unavailable: i.unavailable + i.unproven,
-				Restriction: s.restriction(i.repo, tag),
+				Restriction: s.rollbackRestriction(i.repo, tag),
 			})
 		}
 	}
@@ -71,8 +71,8 @@ func (s *Service) catchUp(ctx context.Context) bool {
 // cursor returns the value of admin.BrokenList.Next for a page that ends with i.
 func (i *image) cursor() string { return i.repo + "@" + i.digest.String() }
 
-// readPage returns the next images behind the cursor after, with their parts. It omits the untagged
-// children of an index, for which the index stands. next is "" on the last page.
+// readPage returns the page of images that follows the cursor after, with their parts. It omits the untagged
+// children of an index, because the index represents them. next is "" on the last page.
 func (s *Service) readPage(ctx context.Context, matches func(repo string) bool, after string) (images []*image, next string, err error) {
 	repo, last, _ := strings.Cut(after, "@")
 	if after != "" && (oci.CheckName(repo) != nil || digest.Digest(last).Validate() != nil) {
@@ -87,7 +87,7 @@ func (s *Service) readPage(ctx context.Context, matches func(repo string) bool, 
 			parents, readErr = s.Catalog.NamedBy(repo, d)
 		}
 		if readErr == nil && len(parents) <= 1 {
-			readErr = s.listParts(ctx, i)
+			readErr = s.loadImageParts(ctx, i)
 			images, parts = append(images, i), parts+len(i.required)+len(i.optional)
 		}
 		if manifests++; manifests == maxPageManifests || parts >= maxPageParts || time.Since(began) > maxPageTime {
@@ -112,7 +112,8 @@ type tagSearch struct {
 	sawCreated bool // the history has reached the creation of the tag; older images belong to a tag that was deleted
 }
 
-// findLastComplete sets LastComplete in the rows whose tag once pointed to an image that is complete.
+// findLastComplete sets LastComplete in each row to the most recent earlier image of its tag that can still
+// be pulled in full, if it finds one.
 func (s *Service) findLastComplete(ctx context.Context, rows []admin.BrokenImage) error {
 	searches := map[tagName]*tagSearch{}
 	for i, row := range rows {
@@ -123,19 +124,19 @@ func (s *Service) findLastComplete(ctx context.Context, rows []admin.BrokenImage
 	if len(searches) == 0 {
 		return nil
 	}
-	if err := s.readMoves(ctx, searches); err != nil {
+	if err := s.loadTagMoves(ctx, searches); err != nil {
 		return err
 	}
 	for len(searches) > 0 {
-		if err := s.tryCandidates(ctx, searches); err != nil {
+		if err := s.checkNextEarlierImages(ctx, searches); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// readMoves fills in the moves of all searches in one walk over the history.
-func (s *Service) readMoves(ctx context.Context, searches map[tagName]*tagSearch) error {
+// loadTagMoves collects for each search the history records that moved its tag, in one pass over the history.
+func (s *Service) loadTagMoves(ctx context.Context, searches map[tagName]*tagSearch) error {
 	isSought := func(repo string, tags []string) bool {
 		return len(tags) == 1 && searches[tagName{repo, tags[0]}] != nil
 	}
@@ -160,9 +161,9 @@ func (s *Service) readMoves(ctx context.Context, searches map[tagName]*tagSearch
 	}
 }
 
-// tryCandidates checks the next few candidates of every search, and deletes the searches that have
-// ended.
-func (s *Service) tryCandidates(ctx context.Context, searches map[tagName]*tagSearch) error {
+// checkNextEarlierImages checks the next few earlier images of each tag in searches. It deletes a search once
+// it has found a complete image or has no candidates left.
+func (s *Service) checkNextEarlierImages(ctx context.Context, searches map[tagName]*tagSearch) error {
 	byCursor := map[string]*image{} // several tags may have had the same image
 	var images []*image
 	candidate := func(move metadata.NameChange) *image {

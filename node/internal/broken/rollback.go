@@ -49,7 +49,7 @@ func (s *Service) RollBack(ctx context.Context, r admin.Rollback) error {
 
 // checkRestriction returns ErrDenied if the tag must not be moved back.
 func (s *Service) checkRestriction(r admin.Rollback) error {
-	switch s.restriction(r.Repository, r.Tag) {
+	switch s.rollbackRestriction(r.Repository, r.Tag) {
 	case admin.RestrictionMirrored:
 		return oci.ErrDenied.Because("%s is mirrored, so its upstream decides tag %s; pull the image to fetch it again", r.Repository, r.Tag)
 	case admin.RestrictionImmutable:

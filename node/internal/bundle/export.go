@@ -25,7 +25,7 @@ func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, r
 	if err := scope.Check(); err != nil {
 		return oci.ErrUnsupported.Because("%v", err)
 	}
-	release, err := acquireSlot(s.exportSlots, "exports")
+	release, err := tryAcquireSlot(s.exportSlots, "exports")
 	if err != nil {
 		return err
 	}
@@ -35,7 +35,7 @@ func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, r
 		return err
 	}
 	progress.BeginWait(ctx, "collecting the manifests", progress.MaxWait)
-	list, err := s.computeList(ctx, scope)
+	list, err := s.listImagesInScope(ctx, scope)
 	if err != nil {
 		return err
 	}
@@ -62,19 +62,19 @@ func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, r
 	return archive.Finish()
 }
 
-// keyForExport returns the mesh's key, or one that nobody trusts if the client will not keep the signature.
+// keyForExport returns the mesh's signing key, or a throwaway key if the client will not keep the signature.
 func (s *Service) keyForExport(ctx context.Context, actor string, req admin.BundleRequest) (ed25519.PrivateKey, error) {
 	if req.OmitBlobs || req.ClientSigns {
 		return newPrivateKey(), nil
 	}
-	stored, err := s.loadSigningKey(ctx, actor, false)
+	stored, err := s.loadOrCreateSigningKey(ctx, actor, false)
 	if err != nil {
 		return nil, err
 	}
 	return s.unsealKey(stored)
 }
 
-func (s *Service) computeList(ctx context.Context, scope format.Scope) (list sitelist.List, err error) {
+func (s *Service) listImagesInScope(ctx context.Context, scope format.Scope) (list sitelist.List, err error) {
 	if err := s.cfg.Catalog.Sync(ctx); err != nil { // a lagging node would export old tags
 		return list, err
 	}

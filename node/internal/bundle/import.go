@@ -35,7 +35,7 @@ const abortedImportTimeout = 5 * time.Second
 // dry run does not ask for, and a dry run needs none. No tag changes before the archive has ended
 // properly.
 func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts admin.ImportOptions) (result admin.BundleImport, err error) {
-	release, err := acquireSlot(s.importSlots, "imports")
+	release, err := tryAcquireSlot(s.importSlots, "imports")
 	if err != nil {
 		return result, err
 	}
@@ -62,7 +62,7 @@ func (s *Service) Import(ctx context.Context, r io.Reader, actor string, opts ad
 	if err != nil {
 		return result, err
 	}
-	run := &importRun{Service: s, bundle: b, opts: edge.ApplyOptions{Offline: true, AllowOlder: opts.AllowOlder, Scope: nameScope(b.Scope)}}
+	run := &importRun{Service: s, bundle: b, opts: edge.ApplyOptions{Offline: true, AllowOlder: opts.AllowOlder, Scope: listScopeKey(b.Scope)}}
 	preview, err := run.prepare(ctx)
 	if err != nil {
 		return result, err
@@ -102,7 +102,8 @@ func (r *importRun) prepare(ctx context.Context) (edge.ApplyResult, error) {
 	return preview, r.planBlobs(ctx, preview.IsOlder)
 }
 
-// previewAndCheck returns what the bundle's list would do now, or why the bundle is refused.
+// previewAndCheck returns a dry run of applying the bundle's image list, and an error if the bundle must be
+// refused.
 func (r *importRun) previewAndCheck(ctx context.Context) (edge.ApplyResult, error) {
 	dryRun := r.opts
 	dryRun.DryRun = true
@@ -110,11 +111,11 @@ func (r *importRun) previewAndCheck(ctx context.Context) (edge.ApplyResult, erro
 	if err != nil {
 		return preview, err
 	}
-	return preview, cmp.Or(r.checkPatterns(ctx, preview), r.checkSiteName())
+	return preview, cmp.Or(r.checkKeyTrustedForRepos(ctx, preview), r.checkSiteName())
 }
 
-// storeContent stores the blobs, and then the manifests. An older bundle stores no manifests, because
-// no list would ever delete them.
+// storeContent stores the bundle's blobs, and then its manifests. If the bundle is older than the stored
+// list, it skips the manifests, because no list would ever delete them.
 func (r *importRun) storeContent(ctx context.Context, archive format.Archive, isOlder bool) error {
 	if err := r.makeRoom(ctx, isOlder); err != nil {
 		return err
@@ -133,9 +134,10 @@ func (r *importRun) storeContent(ctx context.Context, archive format.Archive, is
 	return r.cfg.Catalog.Sync(ctx) // the applier reads this node's replica
 }
 
-// nameScope returns the series of lists that a bundle continues. A bundle for a site continues the
-// lists that the site polls. A bundle for patterns removes only tags that the same patterns have brought.
-func nameScope(scope format.Scope) string {
+// listScopeKey returns the key of the series of image lists that a bundle belongs to. A bundle for a site
+// gets "", the series that the site polls. A bundle for patterns gets a key built from them, so that it
+// removes only tags that the same patterns have imported.
+func listScopeKey(scope format.Scope) string {
 	if scope.Site != "" {
 		return ""
 	}
@@ -148,9 +150,10 @@ func nameScope(scope format.Scope) string {
 	return join(scope.Repos) + ":" + join(scope.Tags)
 }
 
-// checkPatterns refuses a bundle that would change a repository for which its key is not trusted. That
-// includes the list that it replaces, and the tags of earlier lists whose removal is still outstanding.
-func (r *importRun) checkPatterns(ctx context.Context, preview edge.ApplyResult) error {
+// checkKeyTrustedForRepos refuses a bundle that would change a repository for which its key is not trusted.
+// It checks the bundle's own images, the images of the list that it replaces, and the tags of earlier lists
+// that are still to be removed.
+func (r *importRun) checkKeyTrustedForRepos(ctx context.Context, preview edge.ApplyResult) error {
 	patterns, err := r.findAllowedPatterns(ctx, r.bundle.Key)
 	if err != nil {
 		return err
@@ -195,7 +198,7 @@ func (r *importRun) checkSiteName() error {
 	return err
 }
 
-// recordSiteName makes imports refuse bundles for sites of another name.
+// recordSiteName stores the name of this site, so that later imports refuse bundles made for another site.
 func (s *Service) recordSiteName(ctx context.Context, actor, name string) error {
 	_, err := settings.Update(ctx, s.cfg.Settings, actor, func(p *settings.Plan) error {
 		rows, err := s.siteNames().Rows(p)
@@ -207,7 +210,8 @@ func (s *Service) recordSiteName(ctx context.Context, actor, name string) error 
 	return err
 }
 
-// toClientError makes a defect of the archive an error that the client sees.
+// toClientError converts an error about a damaged or unsupported archive into an OCI error whose text the
+// client sees. It returns other errors unchanged.
 func toClientError(err error) error {
 	for _, defect := range []error{format.ErrDamaged, format.ErrTruncated, format.ErrUnsigned, format.ErrNewerFormat, errors.ErrUnsupported} {
 		if errors.Is(err, defect) {

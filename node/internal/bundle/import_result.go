@@ -35,13 +35,13 @@ func formatNames(names []sitelist.Name) (texts []string) {
 	return texts
 }
 
-// describePreview completes the applier's dry run, which assumes that every tag can switch. For an older
-// bundle it predicts only the blobs.
+// describePreview returns the predicted result of the import. It corrects the applier's dry run, which
+// assumes that every tag can switch to its new image. For an older bundle it predicts only the blobs.
 func (r *importRun) describePreview(ctx context.Context, preview edge.ApplyResult) (admin.BundleImport, error) {
 	if preview.IsOlder {
 		preview = edge.ApplyResult{IsOlder: true}
 	}
-	obstacles, err := r.findObstacles(preview.Switched)
+	obstacles, err := r.findBlockedTags(preview.Switched)
 	if err != nil {
 		return admin.BundleImport{}, err
 	}
@@ -60,8 +60,8 @@ func (r *importRun) describePreview(ctx context.Context, preview edge.ApplyResul
 	return result, ctx.Err()
 }
 
-// findObstacles returns why some of the given tags cannot switch.
-func (r *importRun) findObstacles(names []sitelist.Name) (map[sitelist.Name]string, error) {
+// findBlockedTags returns the tags among names that cannot switch to their new image, each with the reason.
+func (r *importRun) findBlockedTags(names []sitelist.Name) (map[sitelist.Name]string, error) {
 	obstacles, blockedGroups := map[sitelist.Name]string{}, map[string]sitelist.Name{}
 	for _, name := range names {
 		current, err := r.cfg.Catalog.TagHere(name.Repo, name.Tag)

@@ -72,8 +72,8 @@ func (r *importRun) planBlobs(ctx context.Context, isOlder bool) error {
 	return nil
 }
 
-// holdsBlob reports whether any repository links d, and a member that is up has it. The applier links
-// such a blob where it is needed.
+// holdsBlob reports whether any repository links d and a live member has a copy. The applier links such a
+// blob into the other repositories that need it.
 func (s *Service) holdsBlob(ctx context.Context, d digest.Digest) (bool, error) {
 	repos, err := s.cfg.Catalog.Linking(d, "", 1)
 	if err != nil || len(repos) == 0 {
@@ -96,9 +96,9 @@ func (r *importRun) lackingBytes() int64 {
 	return max(0, want-room)
 }
 
-// makeRoom has old images deleted if the needed blobs do not fit, and refuses a bundle that then
-// certainly does not. Such a bundle deletes nothing. The new manifests are stored first, so that the
-// layers that they share with old images stay.
+// makeRoom has old images deleted if the needed blobs do not fit. A bundle that certainly would not fit even
+// then is refused, and nothing is deleted for it. The new manifests are stored first, so that the layers that
+// they share with old images stay.
 func (r *importRun) makeRoom(ctx context.Context, isOlder bool) error {
 	lacking := r.lackingBytes()
 	if lacking == 0 {
@@ -139,8 +139,9 @@ func (r *importRun) storeBlobs(ctx context.Context, archive format.Archive) erro
 	})
 }
 
-// storeAndCommit stores a blob on its owners, and then commits what names it. Log time jumps at the
-// first write after a long pause, as between two bundles, so a commit that is overdue is repeated.
+// storeAndCommit stores a blob on its owners, and then calls commit to write the metadata that refers to it.
+// A commit that fails with ErrOverdue is retried, because log time jumps at the first write after a long
+// pause, such as the one between two bundles.
 func (r *importRun) storeAndCommit(ctx context.Context, blob format.File, content io.Reader, commit func(placed time.Time) error) error {
 	const maxAttempts = 3
 	placed := r.cfg.Catalog.LogTime()
@@ -155,8 +156,8 @@ func (r *importRun) storeAndCommit(ctx context.Context, blob format.File, conten
 	return err
 }
 
-// storeManifests stores the manifests of r.images, without tags. Those of an incomplete image keep its
-// blobs from garbage collection, and tell a later import which blobs are awaited.
+// storeManifests stores the manifests of r.images, without tags. The manifests of an incomplete image protect
+// its blobs from garbage collection, and tell a later import which blobs are still missing.
 func (r *importRun) storeManifests(ctx context.Context) error {
 	progress.Begin(ctx, "storing the manifests")
 	if err := r.cfg.Applier.RecordImport(ctx, r.images); err != nil {
@@ -180,7 +181,8 @@ func (r *importRun) storeManifests(ctx context.Context) error {
 	return nil
 }
 
-// storeManifest requires none of the manifest's blobs. The applier sets a tag only once it has linked all.
+// storeManifest stores m without requiring its blobs to exist. The applier sets a tag only after it has
+// linked all the blobs.
 func (r *importRun) storeManifest(ctx context.Context, repo string, m format.Manifest) error {
 	put := metadata.Put{Repo: repo, Manifest: m.Manifest}
 	put.Manifest.Optional, put.Manifest.Blobs = slices.Concat(m.Blobs, m.Optional), nil

@@ -45,7 +45,8 @@ func (s *Service) Inventory(ctx context.Context, matches func(repo string) bool)
 	return inventory, nil
 }
 
-// addHeldBlobs adds those of blobs that are not lost, so that the next bundle replaces the others.
+// addHeldBlobs adds to held each of blobs that has a live copy. Lost blobs are left out, so that the next
+// bundle supplies them again.
 func (s *Service) addHeldBlobs(ctx context.Context, held map[digest.Digest]bool, repo string, blobs []digest.Digest) error {
 	for _, d := range blobs {
 		if held[d] {

@@ -48,8 +48,8 @@ func newPrivateKey() ed25519.PrivateKey {
 	return ed25519.NewKeyFromSeed(seed)
 }
 
-// loadSigningKey returns the stored key. It creates one if there is none, or if replaces is set.
-func (s *Service) loadSigningKey(ctx context.Context, actor string, replaces bool) (stored signingKey, err error) {
+// loadOrCreateSigningKey returns the stored key. It creates one if there is none, or if replaces is set.
+func (s *Service) loadOrCreateSigningKey(ctx context.Context, actor string, replaces bool) (stored signingKey, err error) {
 	_, err = settings.Update(ctx, s.cfg.Settings, actor, func(p *settings.Plan) error {
 		rows, err := s.signingKeys().Rows(p)
 		if err != nil {
@@ -80,7 +80,7 @@ func (s *Service) unsealKey(stored signingKey) (ed25519.PrivateKey, error) {
 // SigningKey returns the public key of the mesh, and creates the pair on first use. With replaces it
 // discards the current pair.
 func (s *Service) SigningKey(ctx context.Context, actor string, replaces bool) (admin.BundleKey, error) {
-	stored, err := s.loadSigningKey(ctx, actor, replaces)
+	stored, err := s.loadOrCreateSigningKey(ctx, actor, replaces)
 	if err != nil {
 		return admin.BundleKey{}, err
 	}
@@ -98,7 +98,7 @@ func (s *Service) PublicKeys(ctx context.Context) ([]string, error) {
 	if rows, err := s.signingKeys().Rows(s.cfg.Settings); err == nil && len(rows) > 0 { // spares each enrolment a Sync
 		return []string{rows[0].Value.Public}, nil
 	}
-	stored, err := s.loadSigningKey(ctx, "", false)
+	stored, err := s.loadOrCreateSigningKey(ctx, "", false)
 	if err != nil {
 		return nil, err
 	}

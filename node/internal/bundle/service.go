@@ -115,7 +115,7 @@ func New(cfg Config) *Service {
 	return &Service{cfg: cfg, exportSlots: make(chan struct{}, maxConcurrent), importing: make(chan struct{}, 1), importSlots: make(chan struct{}, maxConcurrent)}
 }
 
-func acquireSlot(slots chan struct{}, what string) (release func(), _ error) {
+func tryAcquireSlot(slots chan struct{}, what string) (release func(), _ error) {
 	select {
 	case slots <- struct{}{}:
 		return func() { <-slots }, nil

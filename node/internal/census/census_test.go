@@ -225,7 +225,7 @@ func TestBacklog(t *testing.T) {
 	w, now := &worker{Census: m.running["a1"]}, time.Now()
 	run := func(d time.Duration) {
 		for end := now.Add(d); now.Before(end); now = now.Add(stepInterval) {
-			for w.step(t.Context(), now) {
+			for w.checkNextBlobs(t.Context(), now) {
 			}
 		}
 	}
@@ -272,7 +272,7 @@ func TestScanReadsUsesOnlyOfBlobsAtRisk(t *testing.T) {
 		m.running[n.ID] = m.newCensus(n.ID)
 	}
 	for _, c := range m.running {
-		for w, now := (&worker{Census: c}), time.Now(); w.step(t.Context(), now); {
+		for w, now := (&worker{Census: c}), time.Now(); w.checkNextBlobs(t.Context(), now); {
 		}
 	}
 	if m.usesRead != 1 {

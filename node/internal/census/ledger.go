@@ -111,8 +111,8 @@ type risk struct {
 // an owner that is down.
 const standInWindow = 10 * time.Minute
 
-// assess returns the risk of a blob.
-func (t *topology) assess(at *location, use metadata.BlobUse, now time.Time) risk {
+// assessRisk returns the risk of a blob.
+func (t *topology) assessRisk(at *location, use metadata.BlobUse, now time.Time) risk {
 	r := risk{availability: t.availability(at, use)}
 	if r.availability == Unwanted {
 		return risk{}
@@ -178,9 +178,9 @@ const (
 	idleRecheckDelay = 10 * time.Minute
 )
 
-// record stores the result of a check, and reports whether it differs from the previous one. since
-// applies if the risk is new. fromScan tells that the running scan found the blob.
-func (l *ledger) record(d digest.Digest, r risk, since, now time.Time, fromScan bool) (changed bool) {
+// recordRisk stores r as the risk of blob d, and reports whether it differs from the previous risk. since is
+// used as the start time only if the risk is new. fromScan is true if the running scan found the blob.
+func (l *ledger) recordRisk(d digest.Digest, r risk, since, now time.Time, fromScan bool) (changed bool) {
 	old, isKnown := l.entries[d]
 	delete(l.entries, d)
 	if r == (risk{}) {
@@ -231,8 +231,8 @@ func (l *ledger) dependsOnRoster() bool {
 	return l.overflow.dependsOnRoster || l.scanned.dependsOnRoster
 }
 
-// pickDue returns up to n blobs that are due by the given time: the awaited ones first, and then by
-// how long they have been due.
+// pickDue returns up to n blobs that are due for a recheck by the given time. Blobs whose state is expected
+// to change (isAwaited) come first, and within each class the longest overdue.
 func (l *ledger) pickDue(by time.Time, n int) []digest.Digest {
 	type candidate struct {
 		digest digest.Digest

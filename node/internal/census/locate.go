@@ -113,16 +113,17 @@ func newLocator(cfg *Config, t *topology) *locator {
 	return &locator{cfg: cfg, topology: t, failures: map[string]int{}}
 }
 
-// locate asks the owners of each blob, then likely stand-ins if that leaves a single copy or zone,
-// and all live members if it finds no copy. It fails only if ctx ends.
+// locate finds the holders of each blob. It asks the owners first, then the likely stand-ins if the copies
+// found are only one or all in one zone, and then all live members if no copy was found. It fails only if ctx
+// ends.
 func (l *locator) locate(ctx context.Context, ds []digest.Digest) ([]location, error) {
 	locations := make([]location, len(ds))
 	for i, d := range ds {
 		locations[i] = location{digest: d, owners: l.topology.Owners(d)}
 	}
-	l.ask(ctx, locations, func(at *location) []ring.Node { return at.owners })
-	l.ask(ctx, locations, l.standIns)
-	l.ask(ctx, locations, func(at *location) []ring.Node {
+	l.queryHolders(ctx, locations, func(at *location) []ring.Node { return at.owners })
+	l.queryHolders(ctx, locations, l.standIns)
+	l.queryHolders(ctx, locations, func(at *location) []ring.Node {
 		if len(at.holders) > 0 {
 			return nil
 		}
@@ -131,8 +132,8 @@ func (l *locator) locate(ctx context.Context, ds []digest.Digest) ([]location, e
 	return locations, context.Cause(ctx)
 }
 
-// standIns returns the nodes that may hold a copy in place of an owner, if that copy would be the
-// second one, or the first in a second zone. No such copy is evicted while an owner lacks its own.
+// standIns returns the nodes that may hold a copy in place of an owner, if that copy would be the blob's
+// second, or its first in a second zone. Such copies are not evicted while an owner lacks the blob.
 func (l *locator) standIns(at *location) (nodes []ring.Node) {
 	if len(at.holders) == 0 || at.isComplete() || spansZones(at.holders) {
 		return nil
@@ -163,9 +164,10 @@ func (l *locator) standIns(at *location) (nodes []ring.Node) {
 	return nodes
 }
 
-// ask sends one request to each live member that choose names and that has not been asked, and
-// records the answers in locations.
-func (l *locator) ask(ctx context.Context, locations []location, choose func(*location) []ring.Node) {
+// queryHolders asks the live members that choose returns for each location whether they hold the blob, with
+// one request per member, and records the answers in locations. It skips members that were already asked
+// about the blob.
+func (l *locator) queryHolders(ctx context.Context, locations []location, choose func(*location) []ring.Node) {
 	byNode := map[ring.Node][]*location{}
 	for i := range locations {
 		at := &locations[i]
@@ -241,9 +243,8 @@ func (t *topology) availability(at *location, use metadata.BlobUse) Availability
 	return Lost
 }
 
-// locateWanted returns the locations of those of ds that are wanted, with their uses. It reads the
-// uses again after the members have answered, so that a blob that was deleted meanwhile does not
-// look lost.
+// locateWanted returns the locations and uses of the wanted blobs among ds. It reads the uses again after the
+// members have answered, so that a blob that was deleted meanwhile does not look lost.
 func (l *locator) locateWanted(ctx context.Context, ds []digest.Digest) ([]location, []metadata.BlobUse, error) {
 	uses, err := l.cfg.Catalog.BlobUses(ds)
 	if err != nil {

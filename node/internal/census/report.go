@@ -46,8 +46,8 @@ func (c *Census) Current() Report {
 	return Report{Counts: c.ledger.counts(), View: c.view}
 }
 
-// report returns this node's counts once they cover the log up to index, or after reportTimeout.
-func (c *Census) report(ctx context.Context, index uint64) Report {
+// awaitReport returns this node's counts once they cover the log up to index, or after reportTimeout.
+func (c *Census) awaitReport(ctx context.Context, index uint64) Report {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	applied := c.cfg.Catalog.Applied()
@@ -98,6 +98,6 @@ func (c *Census) Handler(writeError func(http.ResponseWriter, error)) http.Handl
 			c.OnBlobs(req.Damaged)
 			return
 		}
-		_ = json.NewEncoder(w).Encode(c.report(r.Context(), req.Index)) // a write error means that the peer has gone
+		_ = json.NewEncoder(w).Encode(c.awaitReport(r.Context(), req.Index)) // a write error means that the peer has gone
 	}
 }

@@ -59,7 +59,7 @@ func (c *Census) Summarize(ctx context.Context) Summary {
 	if !isRecent || cache.index < index {
 		// The latest index lets this collection also serve the requests that wait for mu.
 		cache.began, cache.index, cache.ring = time.Now(), c.cfg.Catalog.Applied(), r
-		cache.last = c.collect(ctx, newTopology(r), cache.index)
+		cache.last = c.collectReports(ctx, newTopology(r), cache.index)
 		cache.ended = time.Now()
 	}
 	s := cache.last
@@ -73,9 +73,9 @@ func (c *Census) syncCatalog(ctx context.Context) bool {
 	return c.cfg.Catalog.Sync(ctx) == nil
 }
 
-// collect sums the reports of all live members. One that owns nothing reports only its position in
-// the log.
-func (c *Census) collect(ctx context.Context, t *topology, index uint64) Summary {
+// collectReports sums the reports of all live members. A member that owns no blobs contributes only its
+// position in the log.
+func (c *Census) collectReports(ctx context.Context, t *topology, index uint64) Summary {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	reports, errs := make([]Report, len(t.live)), make([]error, len(t.live))
@@ -83,7 +83,7 @@ func (c *Census) collect(ctx context.Context, t *topology, index uint64) Summary
 	for i, n := range t.live {
 		wg.Go(func() {
 			if n.ID == c.cfg.ID {
-				reports[i] = c.report(ctx, index)
+				reports[i] = c.awaitReport(ctx, index)
 				return
 			}
 			errs[i] = peer.Call(ctx, c.cfg.Client, peer.Request{Node: n.ID, Path: Path, JSON: reportRequest{Index: index}, Idempotent: true}, &reports[i])

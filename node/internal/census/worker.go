@@ -56,7 +56,7 @@ func (c *Census) Run(ctx context.Context) {
 	defer tick.Stop()
 	for ctx.Err() == nil {
 		changed := c.cfg.Members.Changed()
-		if w.step(ctx, time.Now()) {
+		if w.checkNextBlobs(ctx, time.Now()) {
 			continue
 		}
 		select {
@@ -68,9 +68,9 @@ func (c *Census) Run(ctx context.Context) {
 	}
 }
 
-// step checks the queued blobs, those that are due, and one batch of a running scan. It reports
-// whether the next step should follow at once.
-func (w *worker) step(ctx context.Context, now time.Time) (hasMore bool) {
+// checkNextBlobs checks the queued blobs, the blobs that are due for a recheck, and one batch of a running
+// scan. It reports whether it should be called again at once.
+func (w *worker) checkNextBlobs(ctx context.Context, now time.Time) (hasMore bool) {
 	w.mu.Lock()
 	request, isRequested := w.requested, w.requested > w.served
 	w.mu.Unlock()
@@ -79,7 +79,7 @@ func (w *worker) step(ctx context.Context, now time.Time) (hasMore bool) {
 	isReady := w.cfg.IsReady() && len(r.Nodes()) > 0
 	var err error
 	if isReady {
-		w.planScan(r, needsScan, now)
+		w.startScanIfNeeded(r, needsScan, now)
 		pending = append(pending, w.announceDamaged(ctx, damaged)...)
 		hasMore, err = w.checkQueued(ctx, pending, isRequested, now)
 		if err == nil && w.scan != nil {
@@ -100,8 +100,8 @@ func (w *worker) step(ctx context.Context, now time.Time) (hasMore bool) {
 	return hasMore || w.scan != nil
 }
 
-// planScan adopts the ring r, and starts a scan if the ledger is out of date.
-func (w *worker) planScan(r *ring.Ring, needsScan bool, now time.Time) {
+// startScanIfNeeded adopts the ring r, and starts a scan if the ledger is out of date.
+func (w *worker) startScanIfNeeded(r *ring.Ring, needsScan bool, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if old := w.topology; old == nil || old.Ring != r {
@@ -128,8 +128,9 @@ func (w *worker) planScan(r *ring.Ring, needsScan bool, now time.Time) {
 	w.ledger.beginScan()
 }
 
-// checkQueued checks the pending blobs, and some that are at risk: those that are due or, for a
-// report, all awaited ones. hasMore tells that more are due, and may be checked at once.
+// checkQueued checks the pending blobs, and rechecks blobs at risk: normally those that are due, or, if a
+// report is requested, all whose state is expected to change. hasMore reports that more blobs are due and may
+// be checked at once.
 func (w *worker) checkQueued(ctx context.Context, pending []digest.Digest, isRequested bool, now time.Time) (hasMore bool, err error) {
 	var due []digest.Digest
 	w.mu.Lock()
@@ -139,11 +140,11 @@ func (w *worker) checkQueued(ctx context.Context, pending []digest.Digest, isReq
 		due = w.ledger.pickDue(now, recheckSize)
 	}
 	w.mu.Unlock()
-	if _, err := w.check(ctx, newLocator(&w.cfg, w.topology), pending, now); err != nil || len(due) == 0 {
+	if _, err := w.checkOwnBlobs(ctx, newLocator(&w.cfg, w.topology), pending, now); err != nil || len(due) == 0 {
 		return false, err
 	}
 	l := newLocator(&w.cfg, w.topology)
-	changes, err := w.check(ctx, l, due, now)
+	changes, err := w.checkOwnBlobs(ctx, l, due, now)
 	unpaid := max(0, l.crossZoneBytes-changes*bytesPerChange)
 	w.recheckAfter = now.Add(time.Duration(unpaid) * time.Second / recheckRate)
 	return len(due) == recheckSize && changes > 0 && unpaid == 0, err
@@ -176,9 +177,9 @@ func (w *worker) scanBatch(ctx context.Context, now time.Time) error {
 	return nil
 }
 
-// checkScanned locates blobs that a scan has listed, and records the results. It reads the uses of
-// only those that seem at risk, because each costs a random read. If another blob has changed since
-// it was listed, an event is waiting for the next step.
+// checkScanned locates blobs that a scan has listed, and records the results. It reads the uses only of blobs
+// that seem at risk, because each use costs a random read. If any other blob has changed since it was listed,
+// an event is already queued for the worker's next round.
 func (w *worker) checkScanned(ctx context.Context, blobs []metadata.Want, now time.Time) error {
 	ds := make([]digest.Digest, len(blobs))
 	for i, blob := range blobs {
@@ -190,7 +191,7 @@ func (w *worker) checkScanned(ctx context.Context, blobs []metadata.Want, now ti
 	}
 	var suspects []digest.Digest
 	for i, blob := range blobs {
-		if w.topology.assess(&locations[i], metadata.BlobUse{IsWanted: true, IsLost: blob.Lost}, now) != (risk{}) {
+		if w.topology.assessRisk(&locations[i], metadata.BlobUse{IsWanted: true, IsLost: blob.Lost}, now) != (risk{}) {
 			suspects = append(suspects, blob.Digest)
 		}
 	}
@@ -204,17 +205,17 @@ func (w *worker) checkScanned(ctx context.Context, blobs []metadata.Want, now ti
 		var r risk
 		var since time.Time
 		if len(suspects) > 0 && suspects[0] == d {
-			r, since = w.topology.assess(&locations[i], uses[0], now), w.riskBegan(&locations[i], uses[0].LinkedAt, now)
+			r, since = w.topology.assessRisk(&locations[i], uses[0], now), w.riskBegan(&locations[i], uses[0].LinkedAt, now)
 			suspects, uses = suspects[1:], uses[1:]
 		}
-		w.ledger.record(d, r, since, now, true)
+		w.ledger.recordRisk(d, r, since, now, true)
 	}
 	return nil
 }
 
-// check locates those of ds whose reporter is this node, and records the results. It returns how
-// many of them changed.
-func (w *worker) check(ctx context.Context, l *locator, ds []digest.Digest, now time.Time) (changes int, err error) {
+// checkOwnBlobs locates the blobs among ds whose reporter is this node, and records their risks. It returns
+// how many risks changed.
+func (w *worker) checkOwnBlobs(ctx context.Context, l *locator, ds []digest.Digest, now time.Time) (changes int, err error) {
 	for batch := range slices.Chunk(sortedSet(ds), batchSize) {
 		own := slices.DeleteFunc(slices.Clone(batch), func(d digest.Digest) bool { return w.topology.reporter(d) != w.cfg.ID })
 		locations, uses, err := l.locateWanted(ctx, own)
@@ -227,10 +228,10 @@ func (w *worker) check(ctx context.Context, l *locator, ds []digest.Digest, now 
 			var r risk
 			var since time.Time
 			if next < len(locations) && locations[next].digest == d {
-				r, since = w.topology.assess(&locations[next], uses[next], now), w.riskBegan(&locations[next], uses[next].LinkedAt, now)
+				r, since = w.topology.assessRisk(&locations[next], uses[next], now), w.riskBegan(&locations[next], uses[next].LinkedAt, now)
 				next++
 			}
-			if w.ledger.record(d, r, since, now, false) {
+			if w.ledger.recordRisk(d, r, since, now, false) {
 				changes++
 			}
 		}
@@ -251,9 +252,9 @@ func (w *worker) riskBegan(at *location, linkedAt, now time.Time) time.Time {
 	return linkedAt
 }
 
-// announceDamaged asks the reporters of blobs that this node has discarded to check them, and
-// returns those whose reporter is this node. A reporter that misses the request finds the gap in its
-// next reconcile pass.
+// announceDamaged asks the reporter of each blob in ds, which this node has discarded, to check that blob. It
+// returns the blobs whose reporter is this node. A reporter that misses the request finds the missing copy in
+// its next reconcile pass.
 func (w *worker) announceDamaged(ctx context.Context, ds []digest.Digest) (own []digest.Digest) {
 	byReporter := map[string][]digest.Digest{}
 	for _, d := range ds {

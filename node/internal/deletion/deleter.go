@@ -141,7 +141,8 @@ func truncateLists(results []admin.DeletionResult) {
 	}
 }
 
-// hashSteps omits the times of tags, because a repeated push changes nothing that a preview shows.
+// hashSteps returns a fingerprint of a deletion plan. It omits the times of tags, because a repeated push
+// changes nothing that a preview shows.
 func hashSteps(steps []step) string {
 	h := sha256.New()
 	for _, s := range steps {

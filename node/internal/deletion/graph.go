@@ -63,9 +63,10 @@ func (m *manifest) dependents() []digest.Digest {
 	return all
 }
 
-// resolve adds the dependents of the manifests, and then marks as kept whatever something that stays
-// needs. It starts from the assumption that all go, because two indexes may share a platform.
-func (g *graph) resolve(ctx context.Context) (err error) {
+// expandAndMarkKept adds the children and attachments of the manifests to the graph, and then marks as kept
+// every manifest that surviving content needs. It starts by assuming that all are deleted, because two
+// indexes may share a platform.
+func (g *graph) expandAndMarkKept(ctx context.Context) (err error) {
 	progress.Begin(ctx, "reading the images of "+g.repo)
 	for i := 0; i < len(g.discovered); i++ {
 		d := g.discovered[i]
@@ -102,8 +103,8 @@ func (g *graph) isRecent(d digest.Digest, untaggedSince time.Time) bool {
 	return !g.recentAfter.IsZero() && untaggedSince.After(g.recentAfter) && !g.hadTag[d]
 }
 
-// mayAwaitIndex reports whether d is recent, and more so than an untagged index that lists it. A running
-// push may then have sent it again, as the unchanged platform of a new index.
+// mayAwaitIndex reports whether manifest d is recent, and newer than an untagged index that lists it. A
+// running push may then have sent d again, as the unchanged platform of a new index.
 func (g *graph) mayAwaitIndex(d digest.Digest) bool {
 	m := g.manifests[d]
 	return g.isRecent(d, m.UntaggedSince) && slices.ContainsFunc(m.Parents, func(parent digest.Digest) bool {
@@ -139,7 +140,8 @@ func (m *manifest) classify() manifestKind {
 	return kindImage
 }
 
-// listParentsFirst returns the deleted manifests by kind, but each after the indexes that list it.
+// listParentsFirst returns the manifests to delete, ordered by kind, except that a manifest always follows
+// the indexes that list it.
 func (g *graph) listParentsFirst() (ordered []digest.Digest) {
 	isListed := map[digest.Digest]bool{}
 	var list func(digest.Digest)
@@ -176,7 +178,7 @@ func MeasureUntagging(ctx context.Context, view *metadata.TagView, repo string, 
 			g.addManifest(tag.Digest, 0)
 		}
 	}
-	if err := g.resolve(ctx); err != nil {
+	if err := g.expandAndMarkKept(ctx); err != nil {
 		return 0, err
 	}
 	sizes, err := view.ExclusiveSizes(repo, g.listParentsFirst())

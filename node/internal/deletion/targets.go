@@ -63,7 +63,7 @@ func planTargets(ctx context.Context, view *metadata.TagView, isImmutable TagFil
 		}
 	}
 	for _, repo := range slices.Sorted(maps.Keys(plans)) {
-		if err := plans[repo].finish(ctx); err != nil {
+		if err := plans[repo].buildStepsAndResults(ctx); err != nil {
 			return nil, err
 		}
 		steps = append(steps, plans[repo].steps...)
@@ -157,9 +157,9 @@ func (p *repoPlan) selectUntagged(ctx context.Context, olderThan string, now tim
 	return images, recent, err
 }
 
-// finish turns the selections into steps and results.
-func (p *repoPlan) finish(ctx context.Context) error {
-	if err := p.resolve(ctx); err != nil {
+// buildStepsAndResults turns the selections into steps and results.
+func (p *repoPlan) buildStepsAndResults(ctx context.Context) error {
+	if err := p.expandAndMarkKept(ctx); err != nil {
 		return err
 	}
 	manifests := p.listParentsFirst()
@@ -225,8 +225,8 @@ func (p *repoPlan) addManifestSteps(d digest.Digest, size int64) {
 	}
 }
 
-// planKeptManifest counts a manifest that stays, if it is directly tied to one that goes, and removes
-// the tags that attach it to such a one.
+// planKeptManifest counts the kept manifest m in the results if its subject or a parent index is deleted, and
+// plans the removal of the tags that attach m to a deleted image.
 func (p *repoPlan) planKeptManifest(m *manifest) {
 	isTied := p.isDeleted(m.Subject) || slices.ContainsFunc(m.Parents, p.isDeleted)
 	for _, tag := range m.Tags {
@@ -269,7 +269,8 @@ func (p *repoPlan) shortName(d digest.Digest) string {
 	return fmt.Sprintf("%s@%s:%.12s", p.repo, d.Algorithm(), d.Encoded())
 }
 
-// countKeptTags sets KeptTags for the targets that are one tag.
+// countKeptTags sets KeptTags, the number of tags that remain on the image, in the result of each target that
+// names a single tag.
 func (p *repoPlan) countKeptTags() error {
 	kept := map[digest.Digest]int{}
 	for _, selected := range p.selectedTags {

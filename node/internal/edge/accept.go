@@ -27,7 +27,7 @@ const (
 	holdRemoval hold = "removal"
 )
 
-// describe returns the cause of a hold, for people, or "" without one.
+// describe returns the cause of the hold as a message for the user, or "" if there is no hold.
 func (h hold) describe() string {
 	switch h {
 	case holdCentre:
@@ -41,8 +41,8 @@ func (h hold) describe() string {
 // tagReader returns the digest that a tag names in the mesh, or "".
 type tagReader func(sitelist.Name) (digest.Digest, error)
 
-// acceptList makes list the newest of its scope, and decides what it may do. If a newer list is known,
-// it changes nothing and returns true.
+// acceptList stores list as the newest of its scope, and decides whether a hold restricts its changes. If a
+// newer list is known, it changes nothing and returns true.
 func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagReader, now time.Time) (isOlder bool, err error) {
 	s := l.Scopes[opts.Scope]
 	if s == nil {
@@ -74,7 +74,7 @@ func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagRe
 			s.Base = append(s.Base, imageRef{image.Repo, image.Digest})
 		}
 	}
-	allowed, _ := l.splitEntries(opts)
+	allowed, _ := l.splitAllowedAndHeld(opts)
 	for _, image := range allowed {
 		l.setWanted(opts.Scope, image, now)
 	}
@@ -90,8 +90,8 @@ func (s *scope) followCentre(list sitelist.List) {
 	s.followedCentre = followedCentre{list.Centre, list.Index, list.Settings.Resume}
 }
 
-// isFromReplacedCentre reports whether list is of a centre that the scope has left, and that no administrator
-// has resumed since. Such a centre may still run, and its bundles may still be on their way.
+// isFromReplacedCentre reports whether list comes from a centre that the scope no longer follows, and that no
+// administrator has resumed since. Such a centre may still run, and its bundles may still be in transit.
 func (s *scope) isFromReplacedCentre(list sitelist.List, opts ApplyOptions) bool {
 	return slices.ContainsFunc(s.Replaced, func(c followedCentre) bool {
 		isResumedAgain := !opts.Offline && list.IsCentreResumed() && list.Settings.Resume != c.Resume && list.Index > c.Index
@@ -99,8 +99,9 @@ func (s *scope) isFromReplacedCentre(list sitelist.List, opts ApplyOptions) bool
 	})
 }
 
-// forgetOldestScope makes room for another series of lists, since a bundle for each version tag starts
-// one. The tags of the forgotten series stay, as if a client had pushed them. The site's own series is kept.
+// forgetOldestScope removes the oldest scope to make room for a new one, since a bundle for each version tag
+// starts a new scope. The tags of the removed scope stay, as if a client had pushed them. The site's own
+// scope is never removed.
 func (l *ledger) forgetOldestScope() {
 	oldest := ""
 	for _, name := range slices.Sorted(maps.Keys(l.Scopes)) {
@@ -112,7 +113,8 @@ func (l *ledger) forgetOldestScope() {
 	maps.DeleteFunc(l.Tags, func(_ string, t *ownedTag) bool { return t.Scope == oldest })
 }
 
-// recordSwitchedTags enters the switches that a crash has kept out of the ledger.
+// recordSwitchedTags updates the ledger for tags that already point to their wanted image, but whose switch
+// was not recorded because of a crash.
 func (l *ledger) recordSwitchedTags(readTag tagReader, now time.Time) error {
 	for key, t := range l.Tags {
 		if t.Wanted == "" {
@@ -129,7 +131,7 @@ func (l *ledger) recordSwitchedTags(readTag tagReader, now time.Time) error {
 	return nil
 }
 
-// decideHold returns the hold of a list that follows those of s.
+// decideHold returns the hold that applies to list as the next list of scope s, or "" if none applies.
 func (l *ledger) decideHold(s *scope, list sitelist.List, opts ApplyOptions) hold {
 	// An old bundle, or a centre that has since been replaced, may carry the release of an earlier hold.
 	isResumed := list.IsCentreResumed() && !opts.Offline && !s.isFromReplacedCentre(list, opts)
@@ -157,8 +159,8 @@ func (l *ledger) wouldChangeTags(scopeName string, list sitelist.List) bool {
 	return slices.ContainsFunc(list.Images, l.wouldMove)
 }
 
-// wouldMoveTagOfOtherCentre reports whether list moves a tag that another scope has from another centre.
-// The indexes of two centres do not tell which image is the newer.
+// wouldMoveTagOfOtherCentre reports whether list moves a tag that another scope received from a different
+// centre. The list indexes of two centres cannot be compared to tell which image is newer.
 func (l *ledger) wouldMoveTagOfOtherCentre(scopeName string, list sitelist.List) bool {
 	return slices.ContainsFunc(list.Images, func(image sitelist.Image) bool {
 		t := l.Tags[image.Name().String()]
@@ -177,8 +179,9 @@ func countTags(list sitelist.List) map[string]int {
 	return counts
 }
 
-// dropsMostTags reports whether more than half of the tags go without a successor in their repository.
-// A pin of the newest version replaces all its tags with each release.
+// dropsMostTags reports whether more than half of the tags are removed without a replacement in their
+// repository. Replaced tags do not count, because a pin of the newest version replaces all its tags with each
+// release.
 func dropsMostTags(before, after map[string]int) bool {
 	total, dropped := 0, 0
 	for repo, n := range before {
@@ -188,12 +191,12 @@ func dropsMostTags(before, after map[string]int) bool {
 	return 2*dropped > total
 }
 
-// splitEntries returns the entries of the scope's list that may be applied, and those that a hold
-// keeps back with their groups. It leaves out the tags that a newer list of another scope has.
-func (l *ledger) splitEntries(opts ApplyOptions) (allowed, held []sitelist.Image) {
+// splitAllowedAndHeld splits the scope's list into the entries that may be applied and the entries whose
+// group is blocked by a hold. It omits tags for which a newer list of another scope names a different image.
+func (l *ledger) splitAllowedAndHeld(opts ApplyOptions) (allowed, held []sitelist.Image) {
 	s := l.Scopes[opts.Scope]
 	entries := slices.DeleteFunc(slices.Clone(s.List.Images), func(image sitelist.Image) bool {
-		return !opts.AllowOlder && l.isNewerElsewhere(opts.Scope, image)
+		return !opts.AllowOlder && l.isSupersededByOtherScope(opts.Scope, image)
 	})
 	if s.Hold != holdCentre {
 		return entries, nil
@@ -214,9 +217,10 @@ func (l *ledger) splitEntries(opts ApplyOptions) (allowed, held []sitelist.Image
 	return allowed, held
 }
 
-// isNewerElsewhere reports whether a later list of the same centre, in any other scope, gives the entry's
-// tag another image. The tag's owner does not decide that: an earlier list with the same image takes it over.
-func (l *ledger) isNewerElsewhere(scopeName string, image sitelist.Image) bool {
+// isSupersededByOtherScope reports whether a later list of the same centre, in any other scope, assigns a
+// different image to the entry's tag. Checking only the scope that owns the tag is not enough, because an
+// earlier list with the same image takes over ownership.
+func (l *ledger) isSupersededByOtherScope(scopeName string, image sitelist.Image) bool {
 	own := l.Scopes[scopeName].List
 	for _, other := range l.Scopes {
 		if other.List.Centre != own.Centre || other.List.Index <= own.Index {
@@ -229,13 +233,13 @@ func (l *ledger) isNewerElsewhere(scopeName string, image sitelist.Image) bool {
 	return false
 }
 
-// isOverridden reports whether isNewerElsewhere holds for any entry of the scope's list.
+// isOverridden reports whether isSupersededByOtherScope holds for any entry of the scope's list.
 func (l *ledger) isOverridden(scopeName string) bool {
 	s := l.Scopes[scopeName]
-	return s != nil && slices.ContainsFunc(s.List.Images, func(image sitelist.Image) bool { return l.isNewerElsewhere(scopeName, image) })
+	return s != nil && slices.ContainsFunc(s.List.Images, func(image sitelist.Image) bool { return l.isSupersededByOtherScope(scopeName, image) })
 }
 
-// groupKey is equal for the entries that switch together.
+// groupKey returns a key that is equal for all entries whose tags must switch together.
 func groupKey(image sitelist.Image) string {
 	if image.Group != "" {
 		return "group " + image.Group

@@ -154,7 +154,7 @@ func (a *Applier) acceptList(ctx context.Context, list sitelist.List, opts Apply
 	return isOlder, err
 }
 
-// preview is Apply for a dry run.
+// preview returns what Apply would do with list, without changing anything.
 func (a *Applier) preview(ctx context.Context, list sitelist.List, opts ApplyOptions) (result ApplyResult, err error) {
 	l, err := a.cfg.Ledger.loadCopy(ctx)
 	if err != nil {
@@ -164,7 +164,7 @@ func (a *Applier) preview(ctx context.Context, list sitelist.List, opts ApplyOpt
 		return result, err
 	}
 	result.Held = l.Scopes[opts.Scope].Hold.describe()
-	allowed, held := l.splitEntries(opts)
+	allowed, held := l.splitAllowedAndHeld(opts)
 	for _, image := range held {
 		result.Incomplete = append(result.Incomplete, describeIncomplete(image, 0, errHeld))
 	}

@@ -142,8 +142,8 @@ func readStatusError(resp *http.Response) error {
 	return failure
 }
 
-// explainConnectError names the remedy for a certificate that fails. A clock that is years off fails
-// there, before the centre can tell the time.
+// explainConnectError turns a connection error into a message, with a remedy if the certificate was rejected.
+// A local clock that is years off fails certificate validation before the centre can report the correct time.
 func (c *centreClient) explainConnectError(err error) error {
 	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
 		day := func(t time.Time) string { return t.UTC().Format(time.DateOnly) }
@@ -169,7 +169,8 @@ func (c *centreClient) enrol(ctx context.Context, request sitelist.EnrolRequest)
 	return response, err
 }
 
-// poll returns the site's list or its difference from have, or nil if that has not changed within wait.
+// poll returns the site's list, or its difference from the list with the hash have. It returns nil if the
+// list does not change within wait.
 func (c *centreClient) poll(ctx context.Context, as credentials, have string, wait time.Duration) (list *sitelist.List, err error) {
 	query := url.Values{sitelist.WaitParameter: {wait.String()}}
 	if have != "" {

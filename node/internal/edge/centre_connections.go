@@ -58,9 +58,9 @@ func (c *centreConnections) newPool() *connectionPool {
 	return p
 }
 
-// lend passes the open connections on to RoundTrip. Those of an earlier loan may still carry downloads,
-// and close when they fall silent.
-func (c *centreConnections) lend() {
+// lendToCopier hands the open connections over to RoundTrip, and starts a new pool for the site's own
+// requests. Connections that were lent earlier may still carry downloads, and close when they become idle.
+func (c *centreConnections) lendToCopier() {
 	p := c.own.Swap(c.newPool())
 	p.isLent.Store(true)
 	for _, conn := range p.listOpen() {

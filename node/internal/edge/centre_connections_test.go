@@ -53,7 +53,7 @@ func TestTheCopierBorrowsThePollsConnection(t *testing.T) {
 		}
 
 		first := poll()
-		centre.connections.lend()
+		centre.connections.lendToCopier()
 		counted := centre.connections.bytes.Load()
 		if download() != first || centre.connections.bytes.Load() > counted+100 { // a late acknowledgement of settings may count
 			t.Errorf("HTTP/2 %t: the download had a new connection, or counts twice", isHTTP2)

@@ -62,7 +62,7 @@ type copyLoop struct {
 	neededRoom     int64 // the room at which a group that did not fit is tried again; 0 if all did
 }
 
-// runCopies runs a pass whenever the list or the conditions change, and repeats those that fail.
+// runCopies runs a pass whenever the list or the conditions change, and retries failed passes.
 func (f *follower) runCopies(ctx context.Context) {
 	ctx = metadata.WithActor(ctx, actor)
 	c := &copyLoop{follower: f, done: make(chan error, 1)}
@@ -82,7 +82,7 @@ func (f *follower) runCopies(ctx context.Context) {
 			c.finishPass(ctx, err)
 		case <-upkeep.C:
 			c.saveUsage(ctx)
-			c.relieveDisk(ctx)
+			c.pruneIfDiskFull(ctx)
 			if c.cancel == nil && c.hasChangedTag() {
 				c.due = time.Time{}
 			}
@@ -92,7 +92,8 @@ func (f *follower) runCopies(ctx context.Context) {
 	}
 }
 
-// readConditions also brings the schedule up to date.
+// readConditions returns the conditions under which a pass would run now. It also updates the schedule from
+// the stored list.
 func (c *copyLoop) readConditions() conditions {
 	stored := c.storedScope()
 	limits := stored.List.Settings
@@ -129,7 +130,7 @@ func (f *follower) usedToday() int64 {
 	if f.lastContact.IsZero() || f.schedule.location == nil {
 		return 0
 	}
-	return f.usage.total(f.schedule.day(f.clock.now()))
+	return f.usage.accrueDailyTotal(f.schedule.day(f.clock.now()))
 }
 
 func (c *copyLoop) isPassDue() bool {
@@ -152,7 +153,7 @@ func (c *copyLoop) hasChangedTag() bool {
 		isIncomplete[sitelist.Name{Repo: tag.Repo, Tag: tag.Tag}] = true
 	}
 	c.mu.Unlock()
-	allowed, _ := view.splitEntries(ApplyOptions{})
+	allowed, _ := view.splitAllowedAndHeld(ApplyOptions{})
 	return slices.ContainsFunc(allowed, func(image sitelist.Image) bool {
 		d, err := c.cfg.Applier.readTag(image.Name())
 		return err == nil && d != image.Digest && !isIncomplete[image.Name()]
@@ -163,7 +164,7 @@ func hasReason(result ApplyResult, reason sitelist.Reason) bool {
 	return slices.ContainsFunc(result.Incomplete, func(tag IncompleteTag) bool { return tag.Reason == reason })
 }
 
-// startPass replaces the running pass, if any.
+// startPass interrupts the running pass, if any, and starts a new pass under the conditions next.
 func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 	c.interruptPass()
 	isRetry := next == c.conditions
@@ -260,7 +261,7 @@ func (c *copyLoop) finishPass(ctx context.Context, err error) {
 	signal(c.wakeReport)
 }
 
-// logFailure logs why a pass is incomplete, unless the previous one was for the same reason.
+// logFailure logs why a pass is incomplete, unless the previous pass was incomplete for the same reason.
 func (c *copyLoop) logFailure(outcome ApplyResult, err error) {
 	reason, message := summarizeOutcome(outcome, err)
 	c.mu.Lock()
@@ -271,8 +272,9 @@ func (c *copyLoop) logFailure(outcome ApplyResult, err error) {
 	}
 }
 
-// makeRoomFor deletes old images for the smallest group of p that did not fit, and reports whether that
-// freed anything. If not, the group waits for room: each attempt would cost the link some bytes.
+// makeRoomFor deletes old images to make room for the smallest group of p that did not fit on disk, and
+// reports whether any space was freed. If none was, the group waits until there is room, because each retry
+// would waste bytes on the link.
 func (c *copyLoop) makeRoomFor(ctx context.Context, p *pass) bool {
 	bytes, isFound := p.smallestUnfitGroup()
 	if !isFound {
@@ -289,8 +291,8 @@ func (c *copyLoop) makeRoomFor(ctx context.Context, p *pass) bool {
 	return isFreed
 }
 
-// relieveDisk deletes dropped images if other writes lack room.
-func (c *copyLoop) relieveDisk(ctx context.Context) {
+// pruneIfDiskFull deletes images that the lists have dropped, if other writes lack disk space.
+func (c *copyLoop) pruneIfDiskFull(ctx context.Context) {
 	lacking, view := c.cfg.Disk().Lacking, c.cfg.Applier.cfg.Ledger.loadOrLast()
 	if lacking <= 0 || c.cancel != nil || view == nil || len(view.Dropped) == 0 {
 		return

@@ -45,8 +45,8 @@ func (s *Site) ServePeer(w http.ResponseWriter, _ *http.Request) {
 	_ = json.NewEncoder(w).Encode(state) // fails only if the caller has disconnected
 }
 
-// askPeers returns the states of the other live members that answer.
-func (s *Site) askPeers(ctx context.Context) map[string]peerState {
+// fetchPeerStates returns the states of the other live members that answer.
+func (s *Site) fetchPeerStates(ctx context.Context) map[string]peerState {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	states := map[string]peerState{}
@@ -88,7 +88,7 @@ func (s *Site) Run(ctx context.Context) {
 		s.mu.Lock()
 		s.canPoll = canPoll
 		s.mu.Unlock()
-		maps.Copy(peers, s.askPeers(ctx)) // a live member that does not answer keeps its last state
+		maps.Copy(peers, s.fetchPeerStates(ctx)) // a live member that does not answer keeps its last state
 		alive := s.cfg.Alive()
 		maps.DeleteFunc(peers, func(id string, _ peerState) bool { return !slices.Contains(alive, id) })
 		switch isPoller := canPoll && !hasPrecedingPoller(s.cfg.NodeID, peers); {

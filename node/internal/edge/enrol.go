@@ -62,9 +62,9 @@ func (s *Site) prepareSecret(ctx context.Context) (record enrolment, secret stri
 	return record, secret, err
 }
 
-// obtainCredentials returns the site's credentials. It enrols the site if that has not happened yet, or
-// again if wasRefused: the centre may have been restored from before the enrolment. A centre that has
-// removed the site refuses that.
+// obtainCredentials returns the site's credentials, and enrols the site first if it is not enrolled. If
+// wasRefused, it enrols again, because the centre may have been restored to a state before the enrolment. A
+// centre that has removed the site refuses the new enrolment.
 func (f *follower) obtainCredentials(ctx context.Context, wasRefused bool) (credentials, error) {
 	record, secret, err := f.prepareSecret(ctx)
 	if err != nil {

@@ -96,7 +96,8 @@ func (l *ledger) wouldMove(image sitelist.Image) bool {
 	return t != nil && t.Current.Digest != "" && t.Current.Digest != image.Digest
 }
 
-// setWanted enters an entry of a list, and drops the image that the tag was waiting for before.
+// setWanted records image as the wanted target of its tag, and drops the image that the tag was waiting for
+// before.
 func (l *ledger) setWanted(scopeName string, image sitelist.Image, now time.Time) {
 	key := image.Name().String()
 	if l.Tags[key] == nil {
@@ -148,8 +149,8 @@ func (l *ledger) dropImage(repo string, d digest.Digest, now time.Time) {
 	}
 }
 
-// listRequired returns the images that tags name or wait for, and with withPrevious their previous ones.
-// It leaves out the current images of attachment tags, which go with their subjects.
+// listRequired returns the set of the current and wanted images of all tags, and their previous images if
+// withPrevious is set. It omits the current images of attachment tags, which are deleted with their subjects.
 func (l *ledger) listRequired(withPrevious bool) map[imageRef]bool {
 	required := map[imageRef]bool{}
 	for key, t := range l.Tags {

@@ -129,7 +129,8 @@ func (s *LedgerStore) update(ctx context.Context, change func(*ledger) error) er
 	return err
 }
 
-// stageLedger replaces the oldParts stored parts by those of text.
+// stageLedger compresses text and adds it to p in parts, replacing the stored parts, of which there are
+// oldParts.
 func stageLedger(p *settings.Plan, text []byte, oldParts int) error {
 	var packed bytes.Buffer
 	w := gzip.NewWriter(&packed)
@@ -153,7 +154,8 @@ func stageLedger(p *settings.Plan, text []byte, oldParts int) error {
 	return nil
 }
 
-// decodeLedger returns the ledger in rows, which is empty without rows, and its JSON.
+// decodeLedger returns the ledger that is stored in rows, and its JSON encoding. Without rows, the ledger is
+// empty.
 func decodeLedger(rows []settings.Row[[]byte]) (l *ledger, text []byte, err error) {
 	l = &ledger{Scopes: map[string]*scope{}, Tags: map[string]*ownedTag{}}
 	if len(rows) == 0 {

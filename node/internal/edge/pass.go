@@ -85,7 +85,7 @@ func (a *Applier) newPass(opts ApplyOptions, from source) (*pass, error) {
 		source: from, applier: a, opts: opts, ledger: view.ledger, list: view.Scopes[opts.Scope].List,
 		attachmentTags: map[imageRef][]sitelist.Image{}, listedManifests: map[imageRef]bool{},
 	}
-	allowed, held := view.splitEntries(opts)
+	allowed, held := view.splitAllowedAndHeld(opts)
 	groups := map[string]*group{}
 	for _, image := range allowed {
 		g := cmp.Or(groups[groupKey(image)], &group{})
@@ -103,24 +103,26 @@ func (a *Applier) newPass(opts ApplyOptions, from source) (*pass, error) {
 	return p, nil
 }
 
-// run copies and switches, records the outcome, and prunes. A failing image holds back only its group.
+// run copies the images, switches their tags, records the outcome, and prunes unlisted tags and expired
+// images. A failing image blocks only its own group.
 func (p *pass) run(ctx context.Context) error {
-	p.copyAll(ctx)
+	p.copyAndSwitchAll(ctx)
 	if ctx.Err() != nil {
 		recordCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recordTimeout)
 		defer cancel()
-		return errors.Join(context.Cause(ctx), p.record(recordCtx, nil, false))
+		return errors.Join(context.Cause(ctx), p.recordInLedger(recordCtx, nil, false))
 	}
 	forgotten, removeErr := p.removeUnlistedTags(ctx)
-	if err := errors.Join(removeErr, p.record(ctx, forgotten, removeErr == nil)); err != nil || p.isClockUnknown {
+	if err := errors.Join(removeErr, p.recordInLedger(ctx, forgotten, removeErr == nil)); err != nil || p.isClockUnknown {
 		return err
 	}
 	return p.applier.deleteExpired(ctx, p.now())
 }
 
-// copyAll handles the changed entries first, group by group, so that checking the others delays none.
-// Attachment tags come last, since most are copied with their subjects.
-func (p *pass) copyAll(ctx context.Context) {
+// copyAndSwitchAll copies the entries, and switches the tags of each group once it is complete. Changed
+// entries go first, group by group, so that checking the unchanged entries does not delay them. Attachment
+// tags go last, since most are copied with their subjects.
+func (p *pass) copyAndSwitchAll(ctx context.Context) {
 	var changed, unchanged, attachments []*entry
 	for _, e := range p.entries {
 		switch t := p.ledger.Tags[e.Name().String()]; {
@@ -170,8 +172,8 @@ func (p *pass) finishGroup(g *group, err error) {
 	}
 }
 
-// switchGroup sets the tags of a complete group in one Raft operation. Attachment tags that do not fit
-// into it are set before, so that no image is served without its signature.
+// switchGroup sets the tags of a complete group in one Raft operation. Attachment tags that do not fit into
+// that operation are set first, so that no image is served without its signature.
 func (p *pass) switchGroup(ctx context.Context, g *group) error {
 	images := make([]sitelist.Image, 0, len(g.entries))
 	for _, e := range g.entries {
@@ -190,12 +192,12 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 	a := p.applier
 	a.deleting.RLock()
 	defer a.deleting.RUnlock()
-	if err := p.checkNewest(ctx); err != nil {
+	if err := p.checkNotSuperseded(ctx); err != nil {
 		return err
 	}
 	for _, image := range images {
 		diff, err := a.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, image.ParsePlatforms())
-		if err != nil || len(diff.Unlinked) > 0 || checkChildren(image, diff) != nil {
+		if err != nil || len(diff.Unlinked) > 0 || checkNoRequiredChildMissing(image, diff) != nil {
 			return cmp.Or(err, error(oci.ErrUnavailable.Because("a part of %s was deleted while it was copied", image.Name())))
 		}
 	}
@@ -213,7 +215,8 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 	return a.cfg.Catalog.Sync(ctx) // later steps read the tags in this replica
 }
 
-// listMoves returns, once each and in order, the images whose tags name something else now.
+// listMoves returns a target for each of images whose tag does not yet point to it, in order and without
+// duplicates.
 func (p *pass) listMoves(images []sitelist.Image) (targets []metadata.TagTarget, err error) {
 	seen := map[sitelist.Name]bool{}
 	for _, image := range images {
@@ -230,8 +233,8 @@ func (p *pass) listMoves(images []sitelist.Image) (targets []metadata.TagTarget,
 	return targets, nil
 }
 
-// checkNewest returns errSuperseded if a poll or an import has stored another list since the pass began.
-func (p *pass) checkNewest(ctx context.Context) error {
+// checkNotSuperseded returns errSuperseded if a poll or an import has stored another list since the pass began.
+func (p *pass) checkNotSuperseded(ctx context.Context) error {
 	if err := p.applier.cfg.Catalog.Sync(ctx); err != nil {
 		return err
 	}
@@ -250,10 +253,10 @@ func (p *pass) isFor(l *ledger) bool {
 
 func (p *pass) hold() hold { return p.ledger.Scopes[p.opts.Scope].Hold }
 
-// record enters the tags that were switched and forgotten into the ledger. isFinished says that the
-// pass has run to its end.
-func (p *pass) record(ctx context.Context, forgotten []sitelist.Name, isFinished bool) error {
-	hasAllEntries := len(p.entries) == len(p.list.Images) // see splitEntries
+// recordInLedger writes the switched and the forgotten tags to the ledger. isFinished is true if the pass has
+// run to its end.
+func (p *pass) recordInLedger(ctx context.Context, forgotten []sitelist.Name, isFinished bool) error {
+	hasAllEntries := len(p.entries) == len(p.list.Images) // see splitAllowedAndHeld
 	isComplete := isFinished && hasAllEntries && p.hold() == "" && !slices.ContainsFunc(p.entries, func(e *entry) bool { return !e.isDone })
 	return p.applier.cfg.Ledger.update(ctx, func(l *ledger) error {
 		for _, e := range p.entries {
@@ -298,14 +301,14 @@ func (p *pass) snapshot() ApplyResult {
 			continue
 		}
 		maps.Copy(missing, e.missing)
-		result.Incomplete = append(result.Incomplete, e.describe())
+		result.Incomplete = append(result.Incomplete, e.describeWhyIncomplete())
 	}
 	result.MissingBlobs = slices.SortedFunc(maps.Values(missing), func(a, b oci.Descriptor) int { return cmp.Compare(a.Digest, b.Digest) })
 	return result
 }
 
-// describe returns why the entry is not done. The caller holds the pass's lock.
-func (e *entry) describe() IncompleteTag {
+// describeWhyIncomplete returns why the entry is not done. The caller holds the pass's lock.
+func (e *entry) describeWhyIncomplete() IncompleteTag {
 	if e.err != nil || !e.isCopied {
 		return describeIncomplete(e.Image, e.missingBytes(), e.err)
 	}

@@ -27,17 +27,17 @@ type entryCopy struct {
 	blobErr error // the first failure of a blob; guarded by the pass's lock
 }
 
-// copyEntry returns nil once the mesh has the entry's image, its referrers and the images of its
-// attachment tags.
+// copyEntry copies the entry's image, its referrers and the images of its attachment tags. It returns nil
+// once the mesh has them all.
 func (p *pass) copyEntry(ctx context.Context, e *entry) error {
 	if err := p.checkMayChange(e.Repo); err != nil {
 		return err
 	}
 	c := &entryCopy{pass: p, entry: e, slots: make(chan struct{}, maxBlobsPerImage)}
-	manifests, err := c.startImage(ctx, e.Image)
+	manifests, err := c.startImageCopy(ctx, e.Image)
 	if err == nil && !isAttachment(e.Name()) {
 		err = mirror.WalkAttachments(manifests, func(subject digest.Digest) ([]digest.Digest, error) {
-			return c.startAttachments(ctx, subject)
+			return c.startAttachmentCopies(ctx, subject)
 		})
 	}
 	c.running.Wait()
@@ -55,12 +55,13 @@ func (p *pass) checkMayChange(repo string) error {
 	return nil
 }
 
-// startImage gets the manifests of an image, returns their digests, and starts the copies of its blobs.
-func (c *entryCopy) startImage(ctx context.Context, image sitelist.Image) ([]digest.Digest, error) {
+// startImageCopy fetches the manifests of an image, starts copying its blobs in the background, and returns
+// the manifests' digests.
+func (c *entryCopy) startImageCopy(ctx context.Context, image sitelist.Image) ([]digest.Digest, error) {
 	platforms := image.ParsePlatforms()
 	diff, err := c.applier.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, platforms)
 	// A child that was absent at the centre before is not requested again.
-	hasAllManifests := err == nil && (len(diff.Absent) == 0 || c.ledger.wasCopied(image) && checkChildren(image, diff) == nil)
+	hasAllManifests := err == nil && (len(diff.Absent) == 0 || c.ledger.wasCopied(image) && checkNoRequiredChildMissing(image, diff) == nil)
 	switch {
 	case c.opts.Offline, hasAllManifests && (len(diff.Unlinked) == 0 || c.pausedBy != nil):
 	case c.pausedBy != nil:
@@ -69,7 +70,7 @@ func (c *entryCopy) startImage(ctx context.Context, image sitelist.Image) ([]dig
 		diff, err = c.copier.Diff(ctx, image.Repo, image.Digest, platforms)
 	}
 	if err == nil {
-		err = checkChildren(image, diff)
+		err = checkNoRequiredChildMissing(image, diff)
 	}
 	if err != nil {
 		return nil, err
@@ -88,9 +89,9 @@ func (c *entryCopy) startImage(ctx context.Context, image sitelist.Image) ([]dig
 	return diff.Manifests, nil
 }
 
-// checkChildren returns an error if an index lacks an image that the site needs. Without platforms, an
-// entry asks only for the images that the source has.
-func checkChildren(image sitelist.Image, diff mirror.ListedDiff) error {
+// checkNoRequiredChildMissing returns an error if an index lacks a child image that the site needs. An entry
+// that names no platforms needs only the children that the source has.
+func checkNoRequiredChildMissing(image sitelist.Image, diff mirror.ListedDiff) error {
 	for _, child := range diff.Absent {
 		isAttestation := child.Platform != nil && child.Platform.OS == "unknown"
 		if !diff.HasImage || len(image.Platforms) > 0 && !isAttestation {
@@ -129,11 +130,12 @@ func (c *entryCopy) checkMayCopy(ctx context.Context) error {
 	return cmp.Or(c.pausedBy, context.Cause(ctx))
 }
 
-// startAttachments calls startImage for what is attached to subject, and returns those manifests.
-func (c *entryCopy) startAttachments(ctx context.Context, subject digest.Digest) (attached []digest.Digest, err error) {
+// startAttachmentCopies starts copying the attachment tags and referrers of subject, and returns the digests
+// of their manifests.
+func (c *entryCopy) startAttachmentCopies(ctx context.Context, subject digest.Digest) (attached []digest.Digest, err error) {
 	repo := c.entry.Repo
 	for _, image := range c.attachmentTags[imageRef{repo, subject}] {
-		manifests, err := c.startImage(ctx, image)
+		manifests, err := c.startImageCopy(ctx, image)
 		if err != nil {
 			return nil, err
 		}
@@ -150,7 +152,7 @@ func (c *entryCopy) startAttachments(ctx context.Context, subject digest.Digest)
 		return nil, err
 	}
 	for _, referrer := range referrers {
-		manifests, err := c.startImage(ctx, sitelist.Image{Repo: repo, Digest: referrer.Digest})
+		manifests, err := c.startImageCopy(ctx, sitelist.Image{Repo: repo, Digest: referrer.Digest})
 		if err != nil && !mirror.IsSkippableAttachment(err) {
 			return nil, err
 		}

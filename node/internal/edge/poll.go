@@ -36,7 +36,8 @@ type linkState struct {
 	received    sitelist.List // only the manifests that came with the last list
 }
 
-// findManifest is mirror.ListLimits.FindManifest.
+// findManifest looks up a manifest among those that arrived with the last list. The copier uses it as
+// mirror.ListLimits.FindManifest.
 func (f *follower) findManifest(repo string, d digest.Digest) (oci.Manifest, []byte, error) {
 	f.mu.Lock()
 	received := f.received
@@ -132,7 +133,8 @@ func (p *poller) pollOnce(ctx context.Context) time.Duration {
 	return 0
 }
 
-// ensureEnrolled returns the credentials for the next poll, and keeps the upstream * in line with them.
+// ensureEnrolled returns the credentials for the next poll, enrolling the site if necessary. It also updates
+// the upstream named "*", which mirrors the centre, to use these credentials.
 func (p *poller) ensureEnrolled(ctx context.Context) (credentials, error) {
 	p.mu.Lock()
 	as, isRevoked := p.as, p.isRevoked
@@ -175,7 +177,7 @@ func (p *poller) fetchList(ctx context.Context, as credentials, wait time.Durati
 	}
 	// The copier starts as soon as the list is stored. With a rate, it needs connections with a small window.
 	if list.Settings.Rate == 0 && sitelist.HashImages(list.Images) != sitelist.HashImages(have.Images) {
-		p.centre.connections.lend()
+		p.centre.connections.lendToCopier()
 	}
 	p.mu.Lock()
 	p.received = sitelist.List{Manifests: received.Manifests}

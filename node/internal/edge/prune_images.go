@@ -87,9 +87,9 @@ func (a *Applier) makeRoom(ctx context.Context, bytes int64, opts roomOptions) (
 			previous = append(previous, image)
 		}
 	}
-	plan, err := a.planRoom(ctx, l, slices.Concat(dropped, previous), bytes-garbage)
+	plan, err := a.planDeletionToFree(ctx, l, slices.Concat(dropped, previous), bytes-garbage)
 	if err == nil && plan.bytes < bytes-garbage && len(previous) > 0 {
-		plan, err = a.planRoom(ctx, l, dropped, bytes-garbage)
+		plan, err = a.planDeletionToFree(ctx, l, dropped, bytes-garbage)
 	}
 	if err != nil || len(plan.roots) == 0 || opts.mustSuffice && plan.bytes < bytes-garbage {
 		return garbage > 0, err
@@ -104,8 +104,9 @@ func (a *Applier) makeRoom(ctx context.Context, bytes int64, opts roomOptions) (
 	return garbage+plan.bytes > 0, nil
 }
 
-// planRoom plans the deletion of as many of the first candidates as it takes to free bytes.
-func (a *Applier) planRoom(ctx context.Context, l *ledger, candidates []imageRef, bytes int64) (*deletionPlan, error) {
+// planDeletionToFree plans the deletion of candidates, in order, until the plan frees the given number of
+// bytes.
+func (a *Applier) planDeletionToFree(ctx context.Context, l *ledger, candidates []imageRef, bytes int64) (*deletionPlan, error) {
 	plan := a.newDeletionPlan(l)
 	for _, image := range candidates {
 		if plan.bytes >= bytes {
@@ -150,7 +151,9 @@ func (p *deletionPlan) addImage(ctx context.Context, image imageRef) error {
 	return p.addManifest(ctx, image, "", 0)
 }
 
-// addManifest adds a manifest unless something keeps it. subject is the manifest that it is attached to, or "".
+// addManifest plans the deletion of manifest m with its attachments, children and blobs, unless m is
+// protected, tagged or referenced by a manifest that stays. subject is the manifest that m is attached to, or
+// "".
 func (p *deletionPlan) addManifest(ctx context.Context, m imageRef, subject digest.Digest, depth int) error {
 	if p.protected[m] || p.planned[m] || depth > maxDeletionDepth {
 		return nil
@@ -183,7 +186,7 @@ func (p *deletionPlan) addManifest(ctx context.Context, m imageRef, subject dige
 	return err
 }
 
-// addBlob adds the link of a blob, unless a manifest that stays names it.
+// addBlob plans to unlink blob b from its repository, unless a manifest that stays references it.
 func (p *deletionPlan) addBlob(b imageRef, size int64) error {
 	if isNamed, err := p.isNamedByKept(b); err != nil || isNamed || p.blobs[b] {
 		return err
@@ -206,8 +209,8 @@ func (p *deletionPlan) isNamedByKept(part imageRef) (bool, error) {
 	return slices.ContainsFunc(parents, func(d digest.Digest) bool { return d != part.Digest && !p.planned[imageRef{part.Repo, d}] }), err
 }
 
-// execute deletes what was planned. Roots go last, and leave the ledger after that, so that the next
-// plan finds whatever an interruption has left.
+// execute deletes the planned manifests and blob links. Root manifests are deleted after their dependents,
+// and removed from the ledger last, so that the next plan finds whatever an interruption has left.
 func (p *deletionPlan) execute(ctx context.Context) error {
 	if len(p.roots) == 0 {
 		return nil

@@ -35,9 +35,10 @@ func (a *Applier) isRemovable(l *ledger, name sitelist.Name) (bool, error) {
 	return d != "" && (d == t.Current.Digest || d == t.Wanted) && !a.cfg.Immutable(name.Repo, name.Tag), err
 }
 
-// removeUnlistedTags deletes the tags that the list has dropped, and returns those that the ledger
-// should forget. A tag stays while another of its repository is incomplete, which may be its successor.
-// A bundle that leaves any tag incomplete removes nothing, because an earlier one may have been lost.
+// removeUnlistedTags deletes the tags that the list has dropped, and returns the tags that the ledger should
+// forget. A tag stays while another tag of its repository is incomplete, because that tag may be its
+// replacement. An import that leaves any tag incomplete removes nothing, because an earlier bundle may have
+// been lost.
 func (p *pass) removeUnlistedTags(ctx context.Context) (forgotten []sitelist.Name, err error) {
 	incompleteRepos := map[string]bool{}
 	for _, e := range p.entries {
@@ -72,7 +73,7 @@ func (p *pass) isAttachedToKeptImage(name sitelist.Name) bool {
 }
 
 func (p *pass) removeTag(ctx context.Context, name sitelist.Name) error {
-	if err := p.checkNewest(ctx); err != nil {
+	if err := p.checkNotSuperseded(ctx); err != nil {
 		return err
 	}
 	if isOurs, err := p.applier.isRemovable(p.ledger, name); err != nil || !isOurs || p.checkMayChange(name.Repo) != nil {

@@ -75,7 +75,8 @@ type reportKey struct {
 	reconnects        int
 }
 
-// runReports tells the centre of changes, of progress while the site copies, and hourly that it is there.
+// runReports sends a report to the centre when the site's state changes, periodically while the site copies,
+// and hourly as a heartbeat.
 func (f *follower) runReports(ctx context.Context) {
 	var sent reportKey
 	var sentAt, changedAt time.Time

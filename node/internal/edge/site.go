@@ -145,7 +145,7 @@ func (s *Site) storedScope() scope {
 	return scope{}
 }
 
-// signal wakes the goroutine that waits for c, now or when it next does.
+// signal wakes the goroutine that waits on c, without blocking. If none is waiting, the signal stays pending.
 func signal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:

@@ -84,7 +84,7 @@ func (s *Site) EdgeStatus(ctx context.Context) (admin.EdgeStatus, error) {
 	if err != nil || s.cfg.URL == "" && record.Sealed == nil {
 		return admin.EdgeStatus{}, cmp.Or(err, error(oci.ErrNotFound.Because("this mesh is not a site: start it with --edge-of, or run flotilla edge list at a centre")))
 	}
-	for _, state := range s.askPeers(ctx) {
+	for _, state := range s.fetchPeerStates(ctx) {
 		if state.Status != nil {
 			return *state.Status, nil
 		}

@@ -39,7 +39,7 @@ func newUsageMeter(store settings.Store) *usageMeter {
 	return m
 }
 
-// observe takes a reading of a node's counter. The first one only sets the starting point.
+// observe records a reading of a node's byte counter. A node's first reading only sets the baseline.
 func (m *usageMeter) observe(node string, counter int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -49,8 +49,9 @@ func (m *usageMeter) observe(node string, counter int64) {
 	m.counters[node] = counter
 }
 
-// total returns the bytes of day, which is today.
-func (m *usageMeter) total(day string) int64 {
+// accrueDailyTotal adds the bytes observed since the last call to the count for day, which must be today, and
+// returns that count. A new day starts at zero.
+func (m *usageMeter) accrueDailyTotal(day string) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.today.Day != day {

@@ -33,8 +33,8 @@ type survey struct {
 // finalError is a reason for which a node gives up a recovery ID, so that it can take over the next one.
 type finalError struct{ error }
 
-// checkCandidate returns nil if self is the node that should recover, and otherwise the reason.
-func (v survey) checkCandidate() error {
+// checkSelfShouldRecover returns nil if self is the node that should recover, and otherwise the reason.
+func (v survey) checkSelfShouldRecover() error {
 	best, votes := v.self, 0
 	for _, n := range v.nodes {
 		if n.HasLeader {
@@ -84,7 +84,8 @@ func compareLogs(a, b nodeState) int {
 	return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Index, b.Index))
 }
 
-// checkZoneMajority returns an error unless the nodes stand for more than half of the members of zone.
+// checkZoneMajority returns an error unless more than half of the members of zone are running or have been
+// replaced by a running node.
 func (v survey) checkZoneMajority(zone string) error {
 	present, total := 0, 0
 	for _, m := range v.members {

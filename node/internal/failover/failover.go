@@ -71,7 +71,7 @@ func (s *Service) Check(ctx context.Context) {
 	}
 	if raft.Leader != "" {
 		s.candidateAmong = nil
-		s.dismissRequest(ctx)
+		s.dismissRequestIfLeaderExists(ctx)
 		return
 	}
 	if raft.LastContact < s.cfg.SettleDelay || !s.hasMetadata() {
@@ -96,21 +96,22 @@ func (s *Service) isOpen(request string) bool {
 	return id != "" && (zone == "" || zone == s.cfg.Zone) && s.cfg.Records.isOpenTo(id, s.cfg.ID)
 }
 
-// openRequest returns the request if this node may still act on it, and otherwise "".
-func (s *Service) openRequest() string {
+// pendingRecoveryRequest returns the recovery request if this node may still act on it, and otherwise "".
+func (s *Service) pendingRecoveryRequest() string {
 	if request := *s.request.Load(); s.isOpen(request) {
 		return request
 	}
 	return ""
 }
 
-// dismissRequest uses up the requested ID if a quorum confirms the leader.
-func (s *Service) dismissRequest(ctx context.Context) {
-	id, _ := splitRequest(s.openRequest())
+// dismissRequestIfLeaderExists marks the requested recovery ID as used if a quorum confirms that the mesh has
+// a leader.
+func (s *Service) dismissRequestIfLeaderExists(ctx context.Context) {
+	id, _ := splitRequest(s.pendingRecoveryRequest())
 	if id == "" || s.cfg.Catalog.Sync(ctx) != nil {
 		return
 	}
-	if err := s.cfg.Records.giveUp(id, s.cfg.ID); err != nil {
+	if err := s.cfg.Records.markIDUsed(id, s.cfg.ID); err != nil {
 		s.cfg.Log.Warn("could not mark the recovery ID as used; retrying", "error", err)
 		return
 	}
@@ -120,7 +121,7 @@ func (s *Service) dismissRequest(ctx context.Context) {
 // tryToRecover schedules the recovery if it is requested and this node is the one to carry it out. It
 // returns the reason why a requested recovery must wait.
 func (s *Service) tryToRecover(ctx context.Context, voters []string) (err error) {
-	id, _ := splitRequest(s.openRequest())
+	id, _ := splitRequest(s.pendingRecoveryRequest())
 	others, silent := s.fetchStates(ctx, s.peersToAsk(id != ""))
 	if id == "" {
 		s.adoptRequest(others)
@@ -129,7 +130,7 @@ func (s *Service) tryToRecover(ctx context.Context, voters []string) (err error)
 	defer func() {
 		if errors.As(err, new(finalError)) {
 			s.candidateAmong = nil
-			err = errors.Join(err, s.cfg.Records.giveUp(id, s.cfg.ID))
+			err = errors.Join(err, s.cfg.Records.markIDUsed(id, s.cfg.ID))
 		}
 	}()
 	self, err := s.ownState(ctx)
@@ -141,7 +142,7 @@ func (s *Service) tryToRecover(ctx context.Context, voters []string) (err error)
 	}
 	v := survey{self: self, nodes: append([]nodeState{self}, others...), members: s.cfg.Catalog.Members(), voters: voters}
 	if err = silent; err == nil {
-		err = v.checkCandidate()
+		err = v.checkSelfShouldRecover()
 	}
 	if err != nil {
 		s.candidateAmong = nil
@@ -169,7 +170,8 @@ func (s *Service) peersToAsk(hasRequest bool) []gossip.Peer {
 	})
 }
 
-// adoptRequest takes over the request of a node of this zone, unless this node has used its ID.
+// adoptRequest adopts the recovery request of another node of this zone, unless this node has already used
+// the request's ID.
 func (s *Service) adoptRequest(others []nodeState) {
 	for _, n := range others {
 		if n.Zone == s.cfg.Zone && s.isOpen(n.Request) {
@@ -206,7 +208,7 @@ func (s *Service) hasMetadata() bool {
 }
 
 func (s *Service) ownState(ctx context.Context) (state nodeState, err error) {
-	state = nodeState{ID: s.cfg.ID, Name: s.cfg.Name, Zone: s.cfg.Zone, Request: s.openRequest(), HasLeader: s.cfg.Catalog.Status().Leader != ""}
+	state = nodeState{ID: s.cfg.ID, Name: s.cfg.Name, Zone: s.cfg.Zone, Request: s.pendingRecoveryRequest(), HasLeader: s.cfg.Catalog.Status().Leader != ""}
 	if s.hasMetadata() {
 		state.Term, state.Index, err = s.cfg.Catalog.LastLogEntry(ctx)
 	}

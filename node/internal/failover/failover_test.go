@@ -44,7 +44,7 @@ func TestCheckCandidate(t *testing.T) {
 		{"a quorum", []nodeState{survivor("a0", 2, 9), survivor("a1", 2, 8)}, "most voters"},
 		{"a leader elsewhere", []nodeState{survivor("b0", 2, 9), {ID: "b1", Name: "b1", HasLeader: true}}, "b1 has a leader"},
 	} {
-		err := survey{self: row.nodes[0], nodes: row.nodes, members: members, voters: []string{"a0", "a1", "a2"}}.checkCandidate()
+		err := survey{self: row.nodes[0], nodes: row.nodes, members: members, voters: []string{"a0", "a1", "a2"}}.checkSelfShouldRecover()
 		if (err == nil) != (row.want == "") || err != nil && !strings.Contains(err.Error(), row.want) {
 			t.Errorf("%s: %v, want %q", row.name, err, row.want)
 		}
@@ -87,7 +87,7 @@ func TestIDActsOnce(t *testing.T) {
 
 	s := New(Config{ID: "a", Zone: "z", Records: open()})
 	s.adoptRequest([]nodeState{{Zone: "z", Request: "first"}, {Zone: "other", Request: "third"}, {Zone: "z", Request: "third@other"}})
-	if id := s.openRequest(); id != "" {
+	if id := s.pendingRecoveryRequest(); id != "" {
 		t.Errorf("the node acts on %s", id)
 	}
 
@@ -119,7 +119,7 @@ func TestAnotherID(t *testing.T) {
 			t.Errorf("%s: %t, %v", row.name, got, err)
 		}
 	}
-	if err := r.giveUp("3", "a"); err != nil || !r.isOpenTo("3", "c") {
+	if err := r.markIDUsed("3", "a"); err != nil || !r.isOpenTo("3", "c") {
 		t.Errorf("a node that gives up forgets its promise: %v", err)
 	}
 	if r.storePlan(Plan{ID: "1", Epoch: 1}, "a") == nil {
@@ -153,7 +153,7 @@ func TestNextRequest(t *testing.T) {
 		Peers: func() []gossip.Peer { return nil }, Restart: func() {}, Log: slog.New(slog.DiscardHandler),
 	})
 	s.Check(t.Context())
-	if request := s.openRequest(); request != "" || records.Plan() != nil {
+	if request := s.pendingRecoveryRequest(); request != "" || records.Plan() != nil {
 		t.Fatalf("without a zone, the request is %q and the plan %+v", request, records.Plan())
 	}
 	s.adoptRequest([]nodeState{{Zone: "a", Request: "second@a"}})

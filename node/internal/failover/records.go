@@ -75,8 +75,9 @@ func (r *Records) Finish(id string) error {
 	return r.save(record{ID: id}, nil)
 }
 
-// giveUp uses up id for the node self. A promise to another node stays, because it binds later IDs.
-func (r *Records) giveUp(id, self string) error {
+// markIDUsed marks the recovery ID as used, so that the node self can no longer act on it. A promise to
+// another node is kept, because it also constrains later IDs.
+func (r *Records) markIDUsed(id, self string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.isOpenToLocked(id, self) {
@@ -122,7 +123,8 @@ func (r *Records) recordPromise(req promiseRequest, node string) (bool, error) {
 	return true, r.save(record{ID: req.ID, PromisedTo: node, Epoch: req.Epoch}, nil)
 }
 
-// storePlan stores the plan of the node self, unless that node has given a promise since the one to itself.
+// storePlan stores the recovery plan of the node self. It fails if self has given another promise since it
+// promised the recovery to itself.
 func (r *Records) storePlan(plan Plan, self string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

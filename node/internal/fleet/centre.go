@@ -153,7 +153,7 @@ func signal(ch chan struct{}) {
 	}
 }
 
-// centreID returns the value of sitelist.List.Centre.
+// centreID returns the cluster ID and epoch that identify this centre in a site list.
 func (c *Centre) centreID() (string, error) {
 	cluster := c.cfg.Catalog.Cluster()
 	if cluster.ID == "" {
@@ -162,7 +162,7 @@ func (c *Centre) centreID() (string, error) {
 	return cluster.ID + "/" + cluster.Epoch.String(), nil
 }
 
-func (c *Centre) checkLevel() error {
+func (c *Centre) checkFeatureLevel() error {
 	if c.cfg.FeatureLevel() < levelSites {
 		return oci.ErrUnsupported.Because("a mesh can have sites only once all members run this release, at feature level %d", levelSites)
 	}

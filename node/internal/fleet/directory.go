@@ -203,7 +203,8 @@ func (r *records) listKeys() map[string]bool {
 	return keys
 }
 
-// put decodes a record. One that cannot be read is kept empty, so that it can be removed.
+// put decodes a stored record and adds it to r. A record that cannot be decoded is kept with empty content,
+// so that it can still be removed.
 func (r *records) put(record metadata.Setting) (err error) {
 	kind, name, _ := strings.Cut(record.Key, "/")
 	switch kind + "/" {
@@ -272,11 +273,11 @@ func deleteRecord(key string) metadata.SiteChange {
 	return metadata.SiteChange{Change: metadata.Change{Key: key}}
 }
 
-// update lets stage plan changes from the current records, and commits them in one entry. If another
-// request changes one of the same records first, it calls stage again.
-func (c *Centre) update(ctx context.Context, actor string, stage func(*records) ([]metadata.SiteChange, error)) (everywhere bool, err error) {
+// updateSiteRecords calls stage to plan changes from the current records, and commits them in one log entry.
+// If another request changes one of the same records first, it calls stage again.
+func (c *Centre) updateSiteRecords(ctx context.Context, actor string, stage func(*records) ([]metadata.SiteChange, error)) (everywhere bool, err error) {
 	const maxAttempts = 20
-	if err := c.checkLevel(); err != nil {
+	if err := c.checkFeatureLevel(); err != nil {
 		return false, err
 	}
 	for attempt := range maxAttempts {

@@ -73,7 +73,8 @@ func (c *Centre) runEnrolments(ctx context.Context) {
 	}
 }
 
-// collectBatch returns first with the requests that are queued or arrive within linger, up to a full entry.
+// collectBatch returns a batch of first and the requests that are queued or arrive within linger, limited to
+// what fits into one log entry.
 func (c *Centre) collectBatch(ctx context.Context, first *enrolment, linger time.Duration) []*enrolment {
 	if 1+len(c.enrolments) < maxSitesPerEntry {
 		backoff.Sleep(ctx, linger) // if ctx has ended, the batch fails with that
@@ -90,7 +91,7 @@ func (c *Centre) enrolBatch(ctx context.Context, batch []*enrolment) {
 	ctx, cancel := context.WithTimeout(ctx, enrolmentTimeout)
 	defer cancel()
 	hasSuccess := false
-	_, err := c.update(ctx, "enrolment", func(r *records) ([]metadata.SiteChange, error) {
+	_, err := c.updateSiteRecords(ctx, "enrolment", func(r *records) ([]metadata.SiteChange, error) {
 		plan := enrolmentPlan{records: r, now: c.cfg.Now().UTC().Truncate(time.Second), sites: map[string]*site{}, tokens: map[string]tokenRecord{}}
 		hasSuccess = false
 		for _, e := range batch {

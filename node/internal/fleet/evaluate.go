@@ -82,8 +82,8 @@ type publication struct {
 	replaced                    chan struct{} // closed when the next is published
 }
 
-// runEvaluations evaluates the pins after changes. It rests at least as long as it has worked, so that
-// pins on large, busy repositories cannot occupy a core.
+// runEvaluations evaluates the pins after changes. It pauses between evaluations for at least as long as the
+// last one took, so that pins on large, busy repositories cannot occupy a core.
 func (c *Centre) runEvaluations(ctx context.Context) {
 	for {
 		select {
@@ -208,7 +208,8 @@ type imageAttachments struct {
 	tags []sitelist.Image // those that are attached by a tag
 }
 
-// addTags adds the repository's tags to the result of p. A limit that p exceeds becomes p.err.
+// addTags adds the repository's tags that p selects to the result of p. If p exceeds a limit, the error is
+// stored in p.err and not returned.
 func (r *repoReader) addTags(p *pinResult) error {
 	pattern := cmp.Or(p.Tag, "*")
 	prefix, _, _ := strings.Cut(pattern, "*")

@@ -62,7 +62,7 @@ func (h *listHistory) find(hash string) siteList {
 	return siteList{}
 }
 
-// listFor returns the list of a site, and remembers it.
+// listFor returns the list of site s, and records it in the site's list history.
 func (e *evaluation) listFor(s *site) siteList {
 	h := s.lists
 	h.mu.Lock()
@@ -121,8 +121,8 @@ func (e *evaluation) contentFor(s *site) *content {
 	return built
 }
 
-// mergePins joins the results of pins for the repositories that mayPull accepts. A tag that several pins
-// select gets all their platforms, and joins their groups into one.
+// mergePins merges the results of pins for the repositories that mayPull accepts. A tag that several pins
+// select gets the union of their platforms, and the groups of those pins are merged.
 func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
 	byName := map[sitelist.Name]sitelist.Image{}
 	groups := groupMerger{}
@@ -190,8 +190,9 @@ func (m groupMerger) merge(a, b string) string {
 	return min(a, b)
 }
 
-// assemble returns the protocol's form of a site's list. Its images are shared.
-func (e *evaluation) assemble(centre string, s *site, list siteList) sitelist.List {
+// buildWireList returns a site's list in the form that the protocol sends. The result shares its Images slice
+// with list.
+func (e *evaluation) buildWireList(centre string, s *site, list siteList) sitelist.List {
 	return sitelist.List{
 		Format: sitelist.Format, Centre: centre, Index: max(e.index.Load(), s.revision), Hash: list.hash,
 		Settings: s.Settings, Images: list.content.images,
@@ -213,7 +214,7 @@ func (c *Centre) ListForSite(ctx context.Context, name string) (sitelist.List, e
 		return sitelist.List{}, oci.ErrDenied.Because("the site %s has no list: %v", name, list.content.err)
 	}
 	centre, err := c.centreID()
-	whole := e.assemble(centre, s, list)
+	whole := e.buildWireList(centre, s, list)
 	whole.Images = slices.Clone(whole.Images)
 	return whole, err
 }
@@ -230,7 +231,7 @@ func (c *Centre) ListForPatterns(ctx context.Context, repos, tags, platforms []s
 	if err := c.cfg.Catalog.Sync(ctx); err != nil {
 		return sitelist.List{}, err
 	}
-	pins, err := c.compilePatterns(repos, tags, platforms)
+	pins, err := c.compilePatternsAsPins(repos, tags, platforms)
 	if err != nil {
 		return sitelist.List{}, err
 	}
@@ -246,10 +247,10 @@ func (c *Centre) ListForPatterns(ctx context.Context, repos, tags, platforms []s
 		return sitelist.List{}, oci.ErrDenied.Because("%v", merged.err)
 	}
 	centre, err := c.centreID()
-	return e.assemble(centre, &site{}, siteList{hash: sitelist.CombineHash(merged.hash, sitelist.Settings{}), content: merged}), err
+	return e.buildWireList(centre, &site{}, siteList{hash: sitelist.CombineHash(merged.hash, sitelist.Settings{}), content: merged}), err
 }
 
-func (c *Centre) compilePatterns(repos, tags, platforms []string) (pins []*pinResult, err error) {
+func (c *Centre) compilePatternsAsPins(repos, tags, platforms []string) (pins []*pinResult, err error) {
 	resolve, err := c.cfg.PatternResolver(c.cfg.Settings)
 	if err != nil {
 		return nil, err

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
-// collectManifests returns the manifests of the images that diff adds to base, up to the first that does not
-// fit or that this replica cannot read. The site requests the others.
+// collectManifests returns the manifests of the images that diff adds to base. It stops at the first manifest
+// that exceeds the limits or that this replica cannot read. The site requests the rest separately.
 func (c *Centre) collectManifests(ctx context.Context, diff sitelist.List, base *content) (manifests []sitelist.Manifest) {
 	if len(diff.Images) == 0 || diff.Settings.Window != "" || diff.Settings.Budget > 0 { // the site decides when such bytes cross
 		return nil

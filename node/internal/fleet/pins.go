@@ -107,7 +107,7 @@ func (pinKind) Describe(p admin.SitePin) (id, line string) {
 
 // Put implements settings.Kind.
 func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.SitePin) error {
-	if err := k.c.checkLevel(); err != nil {
+	if err := k.c.checkFeatureLevel(); err != nil {
 		return err
 	}
 	resolve, err := k.c.cfg.PatternResolver(plan)
@@ -125,8 +125,8 @@ func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.SitePin) 
 	return k.c.pinTable().Put(plan, pinRowID(p), p)
 }
 
-// checkEffect refuses a pin that would leave its sites without a list, and warns of one that selects
-// nothing or that the rights of its sites exclude.
+// checkEffect refuses a pin that would leave its sites without a list. It warns if the pin matches no tag or
+// no site, or selects repositories that its sites may not pull.
 func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.SitePin) error {
 	result, err := compilePin(p)
 	if err != nil {

@@ -32,7 +32,7 @@ func (c *Centre) AwaitList(ctx context.Context, name, have string, wait time.Dur
 	start, timeout := time.Now(), time.NewTimer(wait)
 	defer timeout.Stop()
 	for {
-		s, e, list, err := c.compareList(ctx, first, have, start)
+		s, e, list, err := c.currentListForPoll(ctx, first, have, start)
 		if err != nil {
 			return nil, err
 		}
@@ -55,9 +55,10 @@ func (c *Centre) AwaitList(ctx context.Context, name, have string, wait time.Dur
 	}
 }
 
-// compareList returns the current record and list of a polling site. If the list seems to differ from
-// have, this node catches up first: the site may have got its list from a node that is ahead.
-func (c *Centre) compareList(ctx context.Context, polling *site, have string, pollStart time.Time) (s *site, e *evaluation, list siteList, err error) {
+// currentListForPoll returns the current record and list of a polling site. If the list's hash seems to
+// differ from have, this node first catches up with the leader, because the site may have received its list
+// from a node that is ahead.
+func (c *Centre) currentListForPoll(ctx context.Context, polling *site, have string, pollStart time.Time) (s *site, e *evaluation, list siteList, err error) {
 	e = c.published.Load().evaluation
 	for isSynced := false; ; isSynced = true {
 		if s, err = c.findSite(polling.name); s == nil || s.SecretHash != polling.SecretHash {
@@ -70,7 +71,7 @@ func (c *Centre) compareList(ctx context.Context, polling *site, have string, po
 		case isSynced, have != "" && list.hash == have:
 			return s, e, list, nil
 		}
-		if e, err = c.syncInTurn(ctx, pollStart); err != nil {
+		if e, err = c.syncWithConcurrencyLimit(ctx, pollStart); err != nil {
 			return nil, nil, list, err
 		}
 	}
@@ -83,8 +84,9 @@ const maxSyncingPolls = 256
 
 const sharedSyncTimeout = time.Minute
 
-// syncInTurn is shareSync for at most maxSyncingPolls callers at a time.
-func (c *Centre) syncInTurn(ctx context.Context, pollStart time.Time) (*evaluation, error) {
+// syncWithConcurrencyLimit returns an up-to-date evaluation through shareSync, admitting at most
+// maxSyncingPolls callers at a time.
+func (c *Centre) syncWithConcurrencyLimit(ctx context.Context, pollStart time.Time) (*evaluation, error) {
 	select {
 	case c.syncSlots <- struct{}{}:
 		defer func() { <-c.syncSlots }()
@@ -139,14 +141,14 @@ type encodingKey struct {
 	index              uint64
 }
 
-// encodeList returns a list as JSON in gzip: as a difference if base is known, and otherwise whole. All
-// sites that make the same step share the bytes.
+// encodeList returns list as gzipped JSON: as a difference from base if base is known, and otherwise in full.
+// The encoding is cached, and shared by all sites with the same base and list.
 func (c *Centre) encodeList(ctx context.Context, e *evaluation, s *site, list, base siteList) ([]byte, error) {
 	centre, err := c.centreID()
 	if err != nil {
 		return nil, err
 	}
-	answer := e.assemble(centre, s, list)
+	answer := e.buildWireList(centre, s, list)
 	key := encodingKey{centre: centre, hash: list.hash, base: base.hash, index: answer.Index}
 	shared := list.content
 	shared.encodedMu.Lock()

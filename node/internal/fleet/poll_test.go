@@ -51,7 +51,7 @@ func (syncScene) readClock() time.Time {
 func (s syncScene) startPoll(ctx context.Context, pollStart time.Time) <-chan error {
 	result := make(chan error, 1)
 	go func() {
-		e, err := s.centre.syncInTurn(ctx, pollStart)
+		e, err := s.centre.syncWithConcurrencyLimit(ctx, pollStart)
 		if err == nil && e == nil {
 			err = errors.New("no evaluation")
 		}

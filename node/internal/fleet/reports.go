@@ -41,10 +41,10 @@ type observation struct {
 	Stored    time.Time `json:"stored,omitzero"`
 }
 
-// merge returns o with whatever other knows that is newer. Of two equally old reports, other's is
-// taken, so other must be the one with more details.
+// merge returns o, updated with the newer information in other. If both reports have the same time, the
+// report in other wins, so other must be the more detailed observation.
 func (o observation) merge(other observation) observation {
-	if at, isFound := o.findOverlap(other); isFound && at.After(o.Cloned) {
+	if at, isFound := o.detectClone(other); isFound && at.After(o.Cloned) {
 		o.Cloned = at
 	}
 	if other.LastContact.After(o.LastContact) {
@@ -59,10 +59,11 @@ func (o observation) merge(other observation) observation {
 	return o
 }
 
-// findOverlap reports whether two reports come from instances of one node that ran side by side, and
-// returns the time of the later. One report of each suffices, which matters behind a load balancer: there
-// no node may see them alternate. Reports far apart prove nothing, because the site's clock drifts.
-func (o observation) findOverlap(other observation) (at time.Time, isFound bool) {
+// detectClone reports whether the two reports come from instances of one node that ran at the same time, and
+// returns the time of the later report. One report from each instance suffices, which matters behind a load
+// balancer, where possibly no node sees the instances alternate. Reports far apart in time prove nothing,
+// because the site's clock drifts.
+func (o observation) detectClone(other observation) (at time.Time, isFound bool) {
 	earlier, later := o, other
 	if later.Reported.Before(earlier.Reported) {
 		earlier, later = later, earlier
@@ -90,7 +91,8 @@ func (s *site) silenceLimit() time.Duration { return offlineTimeout + 2*s.Settin
 
 func (s *site) isRecent(contact, now time.Time) bool { return now.Sub(contact) < s.silenceLimit() }
 
-// touchContact notes that a site is heard now. The caller holds contactsMu.
+// touchContact sets the last contact with site s to now, and returns this node's observation of the site. The
+// caller holds contactsMu.
 func (c *Centre) touchContact(s *site) *observation {
 	heard := c.contacts[s.name]
 	if heard == nil || heard.Generation != s.generation() {
@@ -101,8 +103,8 @@ func (c *Centre) touchContact(s *site) *observation {
 	return heard
 }
 
-// recordPoll notes the start of a poll, and returns the function for its end. Only the start is a sign
-// of life: without TCP keep-alive, a poll outlasts its site.
+// recordPoll records the start of a poll, and returns a function to call when the poll ends. Only the start
+// counts as contact, because without TCP keep-alive a poll can stay open after its site has died.
 func (c *Centre) recordPoll(s *site) (end func()) {
 	c.contactsMu.Lock()
 	defer c.contactsMu.Unlock()
@@ -111,8 +113,8 @@ func (c *Centre) recordPoll(s *site) (end func()) {
 	return func() { c.waitingPolls.Add(-1) }
 }
 
-// heardHere returns what this node has heard from the site's machine.
-func (c *Centre) heardHere(s *site) observation {
+// localObservation returns what this node has heard from the site's machine.
+func (c *Centre) localObservation(s *site) observation {
 	c.contactsMu.Lock()
 	defer c.contactsMu.Unlock()
 	if heard := c.contacts[s.name]; heard != nil && heard.Generation == s.generation() {
@@ -138,7 +140,7 @@ func (c *Centre) RecordReport(name string, report sitelist.Report) error {
 	heard := c.touchContact(s)
 	before := summary.merge(*heard) // the summary tells of clones that report to other nodes
 	heard.FormerInstances, heard.Cloned = before.FormerInstances, before.Cloned
-	_, isClone := before.findOverlap(observation{Reported: heard.LastContact, Report: report})
+	_, isClone := before.detectClone(observation{Reported: heard.LastContact, Report: report})
 	if previous := before.Report.Instance; previous != "" && previous != report.Instance && before.Report.Node == report.Node {
 		if isClone || slices.Contains(before.FormerInstances, report.Instance) {
 			if heard.LastContact.Sub(heard.Cloned) >= cloneTTL {

@@ -64,7 +64,8 @@ func (c *Centre) SiteImages(ctx context.Context) (func(repo string, d digest.Dig
 	}, err
 }
 
-// estimateListTime returns a time that is not after the site got the lists of its last report.
+// estimateListTime returns a lower bound for the time when the site received the lists named in its last
+// report.
 func (v siteView) estimateListTime() time.Time {
 	if report := v.known.Report; report.Complete == report.Current && report.IncompleteCount == 0 {
 		return v.known.Reported.Add(-maxListLag - 2*v.site.Settings.Every)

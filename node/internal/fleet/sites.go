@@ -67,7 +67,7 @@ func checkProfile(p admin.SiteProfile) error {
 	return admin.CheckSiteLabels(p.Labels)
 }
 
-// checkEdit makes the checks that are too slow to repeat for each site.
+// checkEdit validates the parts of edit whose checks are too slow to repeat for each site.
 func checkEdit(edit admin.SiteEdit) error {
 	if len(edit.RemoveLabels) > admin.MaxSiteLabels {
 		return oci.ErrUnsupported.Because("a site has at most %d labels", admin.MaxSiteLabels)
@@ -89,7 +89,7 @@ func (c *Centre) AddSite(ctx context.Context, actor string, request admin.NewSit
 	if err := cmp.Or(err, checkEdit(request.SiteEdit)); err != nil {
 		return admin.EnrolmentToken{}, err
 	}
-	token.Everywhere, err = c.update(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
+	token.Everywhere, err = c.updateSiteRecords(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
 		old := r.sites[request.Name]
 		switch {
 		case old != nil && !request.Replace:
@@ -157,7 +157,7 @@ func (c *Centre) changeProfiles(ctx context.Context, actor string, selector admi
 	}
 	result := admin.SitesChanged{Everywhere: true}
 	for batch := range slices.Chunk(selected, maxSitesPerEntry) {
-		everywhere, err := c.update(ctx, actor, func(r *records) (changes []metadata.SiteChange, err error) {
+		everywhere, err := c.updateSiteRecords(ctx, actor, func(r *records) (changes []metadata.SiteChange, err error) {
 			for _, old := range batch {
 				s := r.sites[old.name]
 				if s == nil {
@@ -201,7 +201,7 @@ func (c *Centre) syncAndSelect(ctx context.Context, selector admin.SiteSelector)
 // RemoveSite implements api.Fleet.
 func (c *Centre) RemoveSite(ctx context.Context, actor, name string) (result admin.SitesChanged, err error) {
 	now := c.cfg.Now()
-	result.Everywhere, err = c.update(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
+	result.Everywhere, err = c.updateSiteRecords(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
 		s := r.sites[name]
 		if s == nil {
 			return nil, errNoSuchSite(name)

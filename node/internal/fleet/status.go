@@ -35,7 +35,7 @@ func (c *Centre) viewSites(e *evaluation, selector admin.SiteSelector) (views []
 		views = make([]siteView, len(selected))
 		for i, s := range selected {
 			summary := r.summaryOf(s)
-			known := summary.merge(c.heardHere(s))
+			known := summary.merge(c.localObservation(s))
 			// Nodes renew the summary of a site that they hear, so an old one proves nothing.
 			isOnlineElsewhere := !summary.IsOffline && now.Sub(summary.LastContact) < maxSummaryAge+time.Hour+s.silenceLimit()
 			views[i] = siteView{site: s, known: known, isOnline: isOnlineElsewhere || s.isRecent(known.LastContact, now), at: now}
@@ -57,7 +57,7 @@ func (v siteView) isUpToDate() bool {
 		(report.Current == report.Complete || report.Current == "")
 }
 
-// state returns one of admin.SiteStates, and details for people.
+// state returns one of admin.SiteStates, and an explanation for the user.
 func (v siteView) state() (state, why string) {
 	report := v.known.Report
 	switch {

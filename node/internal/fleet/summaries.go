@@ -35,8 +35,9 @@ func (c *Centre) runSummaries(ctx context.Context) {
 	}
 }
 
-// storeSummaries writes, in one entry, the summaries of which this node knows better, and returns their
-// number. A change of state waits until the stored summary is minAge old, which is 0 when the node stops.
+// storeSummaries writes, in one log entry, the summaries of the sites about which this node has newer
+// information, and returns their number. A change of state is written only once the stored summary is minAge
+// old. minAge is 0 when the node stops.
 func (c *Centre) storeSummaries(ctx context.Context, minAge time.Duration) int {
 	now := c.cfg.Now().UTC()
 	var changes []metadata.SiteChange
@@ -60,7 +61,7 @@ func (c *Centre) storeSummaries(ctx context.Context, minAge time.Duration) int {
 			// A site that polls at intervals does not turn to another node when this one stops.
 			isLastChance := minAge == 0 && s.Settings.Every > 0
 			if isFirstReport || isChanged && age >= minAge || hasNewContact && (age >= maxSummaryAge || isLastChance) {
-				if changes = append(changes, putSummary(s, next, now)); len(changes) == maxSummariesPerEntry {
+				if changes = append(changes, newSummaryChange(s, next, now)); len(changes) == maxSummariesPerEntry {
 					return
 				}
 			}
@@ -69,9 +70,10 @@ func (c *Centre) storeSummaries(ctx context.Context, minAge time.Duration) int {
 	return c.commitSummaries(ctx, changes, err)
 }
 
-// putSummary returns an unconditional change. If it overwrites a newer summary, the node that wrote
-// that one still knows better, and writes it again.
-func putSummary(s *site, summary observation, now time.Time) metadata.SiteChange {
+// newSummaryChange returns a change that writes the site's summary regardless of its stored revision. If that
+// overwrites a newer summary, the node that wrote the newer one still has the information, and writes it
+// again.
+func newSummaryChange(s *site, summary observation, now time.Time) metadata.SiteChange {
 	summary = summary.withoutImages()
 	summary.Generation, summary.Stored = s.generation(), now
 	change := putRecord(summaryPrefix+s.name, summary, 0)
@@ -90,14 +92,14 @@ func (c *Centre) commitSummaries(ctx context.Context, changes []metadata.SiteCha
 	return len(changes)
 }
 
-// markOfflineSites stores which sites no node has heard lately, and returns their number. No single node
-// can tell, because a load balancer may send each poll to another one.
+// markOfflineSites marks as offline the sites that have not contacted any node recently, and returns their
+// number. It asks the other members, because a load balancer may send each poll to a different node.
 func (c *Centre) markOfflineSites(ctx context.Context) int {
 	if c.CountSites() == 0 {
 		return 0
 	}
 	everySite := admin.SiteSelector{Site: "*"}
-	answers, silent := c.askMembers(ctx, surveyRequest{Sites: everySite, WantsNamesOnly: true})
+	answers, silent := c.surveyMembers(ctx, surveyRequest{Sites: everySite, WantsNamesOnly: true})
 	if len(silent) > 0 { // it may hear sites that no other node does
 		return 0
 	}
@@ -111,12 +113,12 @@ func (c *Centre) markOfflineSites(ctx context.Context) int {
 	var changes []metadata.SiteChange
 	err := c.directory.read(func(r *records) {
 		for _, s := range r.sites {
-			summary := r.summaryOf(s).merge(c.heardHere(s))
+			summary := r.summaryOf(s).merge(c.localObservation(s))
 			if !s.isEnrolled() || online[s.name] || summary.IsOffline || s.isRecent(summary.LastContact, now) {
 				continue
 			}
 			summary.IsOffline = true
-			if changes = append(changes, putSummary(s, summary, now)); len(changes) == maxSummariesPerEntry {
+			if changes = append(changes, newSummaryChange(s, summary, now)); len(changes) == maxSummariesPerEntry {
 				return
 			}
 		}

@@ -61,7 +61,7 @@ func (c *Centre) answerSurvey(request surveyRequest) (surveyResponse, error) {
 	isForOneSite := !strings.Contains(request.Sites.Site, "*")
 	err := c.directory.read(func(r *records) {
 		for _, s := range r.selectSites(request.Sites) {
-			heard := c.heardHere(s)
+			heard := c.localObservation(s)
 			switch {
 			case heard.LastContact.IsZero():
 				continue
@@ -84,8 +84,8 @@ func (c *Centre) answerSurvey(request surveyRequest) (surveyResponse, error) {
 	return response, err
 }
 
-// askMembers sends a survey to the other members that are up. silent names those that did not answer.
-func (c *Centre) askMembers(ctx context.Context, request surveyRequest) (answers []surveyResponse, silent []string) {
+// surveyMembers sends a survey to the other members that are up. silent names those that did not answer.
+func (c *Centre) surveyMembers(ctx context.Context, request surveyRequest) (answers []surveyResponse, silent []string) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	var mu sync.Mutex
@@ -129,7 +129,7 @@ func (c *Centre) surveySites(ctx context.Context, request surveyRequest) (result
 	}
 	var answers []surveyResponse
 	if c.CountSites() > 0 { // without sites, members may be of a version that lacks the route
-		answers, result.silent = c.askMembers(ctx, request)
+		answers, result.silent = c.surveyMembers(ctx, request)
 	}
 	if result.sites, err = c.viewSites(result.evaluation, request.Sites); err != nil {
 		return result, err

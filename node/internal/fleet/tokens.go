@@ -68,7 +68,7 @@ func (c *Centre) AddToken(ctx context.Context, actor string, request admin.NewSi
 		SiteToken: admin.SiteToken{Name: request.Name, Names: request.Names, SiteProfile: profile, Uses: request.Uses, Expires: token.Expires},
 		Hash:      sitelist.HashSecret(token.Token),
 	}
-	token.Everywhere, err = c.update(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
+	token.Everywhere, err = c.updateSiteRecords(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
 		if _, exists := r.tokens[request.Name]; exists {
 			return nil, oci.ErrConflict.Because("the token %s exists; remove it first, or choose another name", request.Name)
 		}
@@ -102,7 +102,7 @@ func (c *Centre) ListTokens(ctx context.Context) (admin.SiteTokenList, error) {
 func (c *Centre) RemoveToken(ctx context.Context, actor, name string) (result admin.SitesChanged, err error) {
 	const maxChanges = 4000
 	now := c.cfg.Now()
-	result.Everywhere, err = c.update(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
+	result.Everywhere, err = c.updateSiteRecords(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
 		if _, exists := r.tokens[name]; !exists {
 			return nil, oci.ErrNotFound.Because("there is no token %.80q", name)
 		}

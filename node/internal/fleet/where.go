@@ -62,8 +62,8 @@ func (c *content) findEntries(repo, tag string, d digest.Digest) (entries []site
 	return entries
 }
 
-// serves reports whether the site's last report proves that it serves an entry of its current list. The
-// report may be about earlier lists, which count if this node remembers them.
+// serves reports whether the site's last report proves that the site serves wanted, an entry of its current
+// list. A report about earlier lists counts if this node still has those lists in its history.
 func (v siteView) serves(wanted sitelist.Image) bool {
 	if v.isUpToDate() {
 		return true

@@ -67,9 +67,9 @@ func (s *Service) FetchAt(ctx context.Context, repo string, ref oci.Reference, p
 	return nil
 }
 
-// listMissingBlobs returns the blobs that a zone lacks of an image and its attachments. For a mirrored
-// image it first fetches their manifests. If that fails, those that the mesh has are used, unless
-// they leave out a selected platform.
+// listMissingBlobs returns the blobs of an image and its attachments that zone lacks. For a mirrored image it
+// first fetches the manifests from the upstream. If that fails, it uses the manifests that the mesh has,
+// unless they omit a selected platform.
 func (s *Service) listMissingBlobs(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, zone string) (missing []digest.Digest, err error) {
 	refs := []oci.Reference{ref}
 	var fetchErr error
@@ -136,7 +136,8 @@ func (s *Service) enqueueBlobs(request fetchRequest) {
 	}
 }
 
-// fetchRequestedBlob handles a taskBlob. It always returns nil, because such a task is not retried.
+// fetchRequestedBlob caches the blob of a taskBlob on this node, and logs a failure. It always returns nil,
+// because such a task is not retried.
 func (w *worker) fetchRequestedBlob(ctx context.Context, t task, _ bool) error {
 	if err := w.cacheBlob(ctx, t.repo, t.digest); err != nil && ctx.Err() == nil {
 		w.cfg.Log.Info("could not fetch a blob that this zone was asked to have", "repository", t.repo, "digest", t.digest, "error", err)

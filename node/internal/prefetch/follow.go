@@ -81,10 +81,10 @@ func (f *follower) enqueueDue() {
 	}
 }
 
-// checkRule handles a taskFollow. It checks the rule if that is due, or if its tags in the mesh have
-// changed, as when a client has pulled a new one. A failed check is not an error of the task: its
-// schedule repeats it, with a back-off that ends at the interval.
-func (f *follower) checkRule(ctx context.Context, t task, _ bool) error {
+// checkUpstreamIfDue handles a taskFollow. It checks the rule against its upstream if a check is due, or if
+// the rule's tags in the mesh have changed, as when a client has pulled a new tag. A failed check does not
+// fail the task: the rule's schedule retries it, with a back-off that is capped at the check interval.
+func (f *follower) checkUpstreamIfDue(ctx context.Context, t task, _ bool) error {
 	set, err := f.currentPins()
 	if err != nil {
 		return err

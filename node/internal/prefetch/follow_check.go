@@ -48,8 +48,8 @@ type upstreamCheck struct {
 	repos      mirror.RepositoryList  // result: the upstream's repositories, if the pin has a pattern of them
 }
 
-// run performs the check. A failure of one tag does not stop the others. Of several failures it
-// returns the first that makes the pin incomplete.
+// run checks the pin's tags against the upstream, and fetches their manifests. A failure of one tag does not
+// stop the others. If several fail, it prefers to return the first failure that makes the pin incomplete.
 func (c *upstreamCheck) run(ctx context.Context) error {
 	c.fetchers, c.budget = map[string]*manifestFetcher{}, recheckBudget
 	c.current, c.verified = taggedImages{}, map[digest.Digest]bool{}
@@ -66,7 +66,7 @@ func (c *upstreamCheck) run(ctx context.Context) error {
 	start, failures := c.cursor, 0
 	for i := 0; i < len(tags) && failures < maxFailedLookups; i++ {
 		tag := tags[(start+i)%len(tags)]
-		err := c.checkTag(ctx, tag, listed[tag])
+		err := c.fetchTagManifests(ctx, tag, listed[tag])
 		if c.budget >= 0 || i == 0 {
 			c.cursor = start + i + 1
 		}
@@ -95,8 +95,9 @@ func (c *upstreamCheck) run(ctx context.Context) error {
 	return cmp.Or(incomplete, unknown)
 }
 
-// prefixError returns the description of err behind a prefix. The result is a missingError if err is
-// one, or if the upstream refuses the mesh: unlike an outage, that lasts until an operator acts.
+// prefixError returns an error with the formatted prefix and a summary of err. The result is a missingError
+// if err is a missingError, or if the upstream denies access: unlike an outage, a denial lasts until an
+// operator acts.
 func prefixError(err error, format string, args ...any) error {
 	annotated := fmt.Errorf("%s: %s", fmt.Sprintf(format, args...), mirror.SummarizeError(err))
 	if isKnownMissing(err) || errors.Is(err, oci.ErrDenied) {
@@ -112,7 +113,8 @@ func (c *upstreamCheck) fetcherFor(repo string) *manifestFetcher {
 	return c.fetchers[repo]
 }
 
-// listTags returns the pin's tags at the upstream. A tag without a wildcard needs no list.
+// listTags returns the pin's tags at the upstream. For a tag without a wildcard, it does not request the
+// upstream's tag list.
 func (c *upstreamCheck) listTags(ctx context.Context) (listed map[repoTag]bool, err error) {
 	repos := []string{c.pin.resolvedRepo}
 	if strings.Contains(c.pin.resolvedRepo, "*") {
@@ -148,11 +150,12 @@ func (c *upstreamCheck) listTags(ctx context.Context) (listed map[repoTag]bool, 
 	return listed, nil
 }
 
-// checkTag fetches the manifests of the image that a tag has at the upstream, or else in the mesh.
-func (c *upstreamCheck) checkTag(ctx context.Context, tag repoTag, isListed bool) error {
+// fetchTagManifests fetches the manifests of the image that tag names at the upstream, or of the image that
+// it names in the mesh if the upstream lacks the tag.
+func (c *upstreamCheck) fetchTagManifests(ctx context.Context, tag repoTag, isListed bool) error {
 	f, d := c.fetcherFor(tag.repo), c.stored[tag]
 	if isListed {
-		switch resolved, err := f.resolve(ctx, oci.Reference{Tag: tag.name}); {
+		switch resolved, err := f.resolveAndStore(ctx, oci.Reference{Tag: tag.name}); {
 		case err == nil:
 			d = resolved
 		case isNotStored(err):

@@ -51,8 +51,8 @@ func outcomeTable() settings.Table[followOutcome] {
 	return settings.Table[followOutcome]{Prefix: "followed/", Noun: "results of pins", Max: 2 * MaxPins}
 }
 
-// withCheckResult returns the outcome that follows o, given a check and its error. An outage changes nothing
-// but Failure: the zone can still run what it has.
+// withCheckResult returns o, updated with the result of check and its error err. An upstream outage changes
+// only Failure, because the zone can still run the images that it has.
 func (o followOutcome) withCheckResult(check *upstreamCheck, err error) followOutcome {
 	switch {
 	case errors.Is(err, errTooManyTags):
@@ -129,7 +129,8 @@ func (s *Service) storedTags(ctx context.Context, p pin) (taggedImages, error) {
 	return stored[p.followRule()], err
 }
 
-// storedTagsOfPins is storedTags for several pins, in one pass over the metadata.
+// storedTagsOfPins returns, by follow rule, the tags that the mesh stores for the pins that follow an online
+// upstream. It reads the metadata in one pass.
 func (s *Service) storedTagsOfPins(ctx context.Context, pins []pin) (map[followRule]taggedImages, error) {
 	stored := map[followRule]taggedImages{}
 	var following []pin
@@ -173,7 +174,7 @@ type followStatus struct {
 func (s *Service) assessOutcome(p pin, o followOutcome, stored taggedImages) followStatus {
 	switch {
 	case o.NeedsSync:
-		return s.assessSync(p)
+		return s.syncBackedPinStatus(p)
 	case o == followOutcome{}:
 		return followStatus{why: "the upstream has yet to be asked for the images and their signatures"}
 	case o.IsIncomplete || o.Fingerprint != stored.fingerprint():
@@ -204,14 +205,14 @@ func (s *Service) fingerprintContents(ctx context.Context, p pin) (string, error
 	return contents.fingerprint(), cmp.Or(err, ctx.Err())
 }
 
-// assessOffline returns the status of a pin whose upstream is no longer asked. What the last check
-// found missing stays missing until the pin's contents change. No check can confirm that a push has
-// supplied all of it, so a warning remains.
-func (s *Service) assessOffline(ctx context.Context, p pin, o followOutcome) (followStatus, error) {
+// offlinePinStatus returns the status of a pin whose upstream is set offline. Anything that the last check
+// found missing counts as missing until the pin's contents change. After that a warning remains, because no
+// check can confirm that a push has supplied everything.
+func (s *Service) offlinePinStatus(ctx context.Context, p pin, o followOutcome) (followStatus, error) {
 	var why string
 	switch {
 	case o.NeedsSync:
-		why = s.assessSync(p).why
+		why = s.syncBackedPinStatus(p).why
 	case o.IsIncomplete:
 		why = o.Failure
 	}
@@ -225,8 +226,9 @@ func (s *Service) assessOffline(ctx context.Context, p pin, o followOutcome) (fo
 	return followStatus{why: why + "; the upstream is offline now: push what is missing, or set it online"}, err
 }
 
-// assessSync returns the status of a pin with too many tags, which leaves the upstream to a sync.
-func (s *Service) assessSync(p pin) followStatus {
+// syncBackedPinStatus returns the status of a pin that matches too many tags to follow, and therefore relies
+// on a sync to copy them from the upstream.
+func (s *Service) syncBackedPinStatus(p pin) followStatus {
 	last, found := s.cfg.Mirror.CoveringSync(p.resolvedRepo, p.Tag, p.platforms)
 	hasFailedTag := slices.ContainsFunc(last.Failures, func(f admin.SyncFailure) bool { return f.Tag != "" })
 	switch {

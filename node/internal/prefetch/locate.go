@@ -109,8 +109,8 @@ type partList struct {
 
 var errTooManyManifests = errors.New("the image has too many manifests")
 
-// addImage lists root and all that it names, for one platform or, with nil, for all, and then the
-// attachments of these. It fails only if root cannot be read or ctx ends.
+// addImage adds root and everything that it references to the list, and then their attachments. A nil
+// platform selects all platforms. It fails only if root cannot be read or ctx ends.
 func (l *partList) addImage(ctx context.Context, root metadata.Manifest, platform *v1.Platform) error {
 	l.listed, l.stored, l.maxManifests = map[digest.Digest]bool{}, map[digest.Digest]admin.ImagePart{}, MaxImageManifests
 	var filter oci.WalkFilter
@@ -155,13 +155,13 @@ func (l *partList) addAttachments(ctx context.Context, subject digest.Digest) {
 func (l *partList) addTree(ctx context.Context, root metadata.Manifest, filter oci.WalkFilter) error {
 	load := func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
 		if d == root.Digest {
-			return l.parseManifest(ctx, root)
+			return l.recordAndParseManifest(ctx, root)
 		}
 		m, err := l.cfg.Catalog.ManifestHere(l.repo, d)
 		if err != nil {
 			return oci.Manifest{}, nil, err
 		}
-		return l.parseManifest(ctx, m)
+		return l.recordAndParseManifest(ctx, m)
 	}
 	for v, err := range oci.Walk(ctx, root.Digest, load, filter) {
 		part, isStored := l.stored[v.Digest]
@@ -192,8 +192,8 @@ func (l *partList) addTree(ctx context.Context, root metadata.Manifest, filter o
 	return nil
 }
 
-// parseManifest notes m as stored, and parses it unless a limit is reached.
-func (l *partList) parseManifest(ctx context.Context, m metadata.Manifest) (parsed oci.Manifest, body []byte, err error) {
+// recordAndParseManifest notes m as stored, and parses it unless a limit is reached.
+func (l *partList) recordAndParseManifest(ctx context.Context, m metadata.Manifest) (parsed oci.Manifest, body []byte, err error) {
 	part := admin.ImagePart{Kind: manifestKind(m.MediaType), Digest: m.Digest, Size: m.Size, State: admin.PartInLog}
 	if m.Body == nil {
 		part.State = admin.PartPlaced
@@ -202,7 +202,7 @@ func (l *partList) parseManifest(ctx context.Context, m metadata.Manifest) (pars
 	if l.manifestBytes += m.Size; len(l.stored) > l.maxManifests || l.manifestBytes > maxManifestBytes {
 		return parsed, nil, errTooManyManifests
 	}
-	return l.cfg.parseManifest(ctx, m)
+	return l.cfg.readAndParseManifest(ctx, m)
 }
 
 // add lists p, unless it is listed already or the list is full.
@@ -260,7 +260,7 @@ func isNotStored(err error) bool {
 	return errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
 }
 
-// placedDigests returns the parts that are stored on members' disks.
+// placedDigests returns the digests of the parts that are stored on members' disks.
 func (l *partList) placedDigests() (digests []digest.Digest) {
 	for _, p := range l.parts {
 		if p.State == admin.PartPlaced {

@@ -41,7 +41,7 @@ func (l *Locator) Holdings(ctx context.Context, images []api.ImageID) map[api.Im
 	if lists := l.recent.reserveQuery(images, func(image api.ImageID) *partList { return l.listLocalParts(ctx, image) }); len(lists) > 0 {
 		l.recent.store(l.locateAll(ctx, lists))
 	}
-	return l.recent.lookup(images)
+	return l.recent.lookupEvenIfStale(images)
 }
 
 // listLocalParts lists the parts of an image from this replica. It returns nil if the replica
@@ -85,8 +85,8 @@ func (l *Locator) locateAll(ctx context.Context, lists map[api.ImageID]*partList
 	return locations
 }
 
-// reserveQuery selects the images to query now, uncached ones first, and delays the next query in
-// proportion to their blobs. It returns nil while the delay of the last query lasts.
+// reserveQuery selects the images to query now, uncached ones first, and delays the next query in proportion
+// to the number of their blobs. It returns nil until the previous query's delay has passed.
 func (c *locationCache) reserveQuery(images []api.ImageID, listParts func(api.ImageID) *partList) map[api.ImageID]*partList {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -124,8 +124,8 @@ func (c *locationCache) store(locations map[api.ImageID]admin.Whereabouts) {
 	}
 }
 
-// lookup returns the cached locations of the images, however old they are.
-func (c *locationCache) lookup(images []api.ImageID) map[api.ImageID]admin.Whereabouts {
+// lookupEvenIfStale returns the cached locations of the images, however old they are.
+func (c *locationCache) lookupEvenIfStale(images []api.ImageID) map[api.ImageID]admin.Whereabouts {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	locations := map[api.ImageID]admin.Whereabouts{}

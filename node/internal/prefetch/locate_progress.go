@@ -50,7 +50,7 @@ func (l *Locator) queryReceivedBytes(ctx context.Context, ids []string) received
 	return received
 }
 
-// addTo fills in how many bytes of an image each zone has received.
+// addTo adds to each zone in location the bytes that the zone has received so far of the blobs that it lacks.
 func (received receivedBytes) addTo(location *admin.Whereabouts) {
 	for i, z := range location.Zones {
 		for _, d := range location.MissingAt(z.Zone) {

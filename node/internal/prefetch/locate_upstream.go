@@ -51,14 +51,14 @@ func (l *Locator) WhereInZone(ctx context.Context, repo string, ref oci.Referenc
 	return location, nil
 }
 
-// fetchManifests stores the manifests that a mirrored image has at its upstream, for one platform or
-// with nil for all, and those of its attachments. If the upstream has deleted the tag, it uses the
-// mesh's. root is empty if the image could not be resolved.
+// fetchManifests fetches and stores the manifests of a mirrored image and its attachments from the upstream.
+// A nil platform selects all platforms. If the upstream has deleted the tag, it uses the image that the tag
+// names in the mesh. root is empty if the image could not be resolved.
 func (l *Locator) fetchManifests(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform, timeout time.Duration) (f *manifestFetcher, root digest.Digest, err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	f = newManifestFetcher(&l.cfg, repo)
-	if root, err = f.resolve(ctx, ref); isNotStored(err) {
+	if root, err = f.resolveAndStore(ctx, ref); isNotStored(err) {
 		if stored, storedErr := l.cfg.Catalog.Manifest(ctx, repo, ref); storedErr == nil {
 			root, err = stored.Digest, nil
 		}

@@ -24,8 +24,8 @@ type linkFailures struct {
 	byImage map[task]mesh.Failure
 }
 
-// record notes the failure of an image under its last unlinked blob, which other images are the
-// least likely to share.
+// record stores the failure of an image, and attributes it to the image's last unlinked blob, which other
+// images are least likely to share.
 func (l *linkFailures) record(image task, unlinked []oci.Descriptor, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -92,9 +92,9 @@ func (c *pinCheck) queryKeepers(ctx context.Context) map[string]keeperReport {
 
 const nudgeTimeout = 2 * time.Second
 
-// estimateTimeLeft sets the TimeToGo and the failures of each incomplete pin. The pins of a zone
-// share its link, so each gets the time for all of them: at the rate at which blobs arrive there,
-// or before any do, at the pace of the zone's slowest keeper.
+// estimateTimeLeft sets the TimeToGo and the failures of each incomplete pin. The pins of a zone share its
+// link, so each gets the time that all of them need together. The estimate uses the rate at which blobs
+// arrive in the zone, or the pace of its slowest keeper if none arrive yet.
 func (c *pinCheck) estimateTimeLeft(ctx context.Context) error {
 	reports := c.queryKeepers(ctx)
 	if ctx.Err() != nil {
@@ -136,7 +136,7 @@ func (c *pinCheck) attributeFailures(keeperID string, failures []mesh.Failure, i
 		blobs[i] = f.Digest
 	}
 	latest := map[int]int{} // index into failures, by pin
-	err := c.service.matchBlobs(c.pins, blobs, len(c.pins), func(failure, pinIndex int) {
+	err := c.service.forEachCoveringPin(c.pins, blobs, len(c.pins), func(failure, pinIndex int) {
 		if known, ok := latest[pinIndex]; !ok || failure < known {
 			latest[pinIndex] = failure
 		}

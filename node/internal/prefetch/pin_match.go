@@ -110,7 +110,7 @@ func (s *Service) PinnedCopies(ds []digest.Digest) ([]int, error) {
 		maxPerBlob = len(set.own)
 	}
 	copies := make([]int, len(ds))
-	err = s.matchBlobs(set.own, ds, maxPerBlob, func(blob, i int) { copies[blob] = max(copies[blob], set.own[i].copies()) })
+	err = s.forEachCoveringPin(set.own, ds, maxPerBlob, func(blob, i int) { copies[blob] = max(copies[blob], set.own[i].copies()) })
 	return copies, err
 }
 
@@ -139,12 +139,12 @@ func (s *Service) PinnedTag(repo, tag string) (pinned mirror.PinnedTag, err erro
 	return pinned, nil
 }
 
-// maxCachedRepos limits the repositories for which matchBlobs remembers the matching pins.
+// maxCachedRepos limits the repositories for which forEachCoveringPin remembers the matching pins.
 const maxCachedRepos = 1000
 
-// matchBlobs calls found with the index of a blob and the index of a pin that covers it, for at
+// forEachCoveringPin calls found with the index of a blob and the index of a pin that covers it, for at
 // most maxPerBlob pins of each blob.
-func (s *Service) matchBlobs(pins []pin, blobs []digest.Digest, maxPerBlob int, found func(blobIndex, pinIndex int)) error {
+func (s *Service) forEachCoveringPin(pins []pin, blobs []digest.Digest, maxPerBlob int, found func(blobIndex, pinIndex int)) error {
 	pinsByRepo := map[string][]int{}
 	current, matches, hasMatched := -1, 0, make([]bool, len(pins))
 	return s.cfg.Catalog.Homes(blobs, func(blob int, repo, tag string) metadata.Look {
@@ -178,9 +178,9 @@ func (s *Service) matchBlobs(pins []pin, blobs []digest.Digest, maxPerBlob int, 
 	})
 }
 
-// pinsOfManifest returns the indexes of the pins that cover the manifest d of a mirrored
-// repository: by its own tags, or by those of an index that lists it, or of the image that it is
-// attached to as a referrer or by a tag such as sha256-HEX.sig.
+// pinsOfManifest returns the indexes of the pins that cover manifest d of a mirrored repository. A pin may
+// match a tag of d itself, of an index that lists d, or of the image that d is attached to (as a referrer, or
+// by a tag such as sha256-HEX.sig).
 func (s *Service) pinsOfManifest(pins []pin, repo string, d digest.Digest) ([]int, error) {
 	indexes := pinsOfRepo(pins, repo)
 	if !slices.ContainsFunc(indexes, func(i int) bool { return pins[i].Tag != "" }) {
@@ -199,8 +199,9 @@ func (s *Service) pinsOfManifest(pins []pin, repo string, d digest.Digest) ([]in
 	return slices.DeleteFunc(indexes, func(i int) bool { return !pins[i].coversTags(tags) }), err
 }
 
-// selectsNoImage reports whether the stored manifest d is an index of other platforms than the pin's.
-func (s *Service) selectsNoImage(ctx context.Context, p pin, repo string, d digest.Digest) bool {
+// indexLacksPinnedPlatforms reports whether the stored manifest d is an index that has none of the pin's
+// platforms.
+func (s *Service) indexLacksPinnedPlatforms(ctx context.Context, p pin, repo string, d digest.Digest) bool {
 	load := func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
 		return s.cfg.loadStoredManifest(ctx, repo, d)
 	}

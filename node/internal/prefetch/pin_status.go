@@ -70,7 +70,7 @@ func (s *Service) PinStatus(ctx context.Context) (status admin.PinsStatus, err e
 	if applied == cache.applied && began.Before(cache.expiry) {
 		return cache.status, nil
 	}
-	status, err = s.checkPins(ctx, set)
+	status, err = s.computePinsStatus(ctx, set)
 	if ctx.Err() != nil {
 		return admin.PinsStatus{}, oci.ErrUnavailable.Wrap(context.Cause(ctx))
 	}
@@ -119,8 +119,8 @@ type keeperBacklog struct {
 	lastBlob digest.Digest
 }
 
-// checkPins computes the status of the pins, without the cache.
-func (s *Service) checkPins(ctx context.Context, set *pinSet) (admin.PinsStatus, error) {
+// computePinsStatus computes the status of the pins, without the cache.
+func (s *Service) computePinsStatus(ctx context.Context, set *pinSet) (admin.PinsStatus, error) {
 	c := s.newPinCheck(set)
 	// assessUpstreams precedes the counts, so that these include the manifests of a check that it has seen.
 	err := runSteps(ctx, c.assessUpstreams, c.countImages, c.countUntaggedImages, c.queryDownloads, c.countUnlinkedBlobs, c.countLinkedBlobs, c.estimateTimeLeft)
@@ -157,8 +157,8 @@ func runSteps(ctx context.Context, steps ...func(context.Context) error) error {
 	return nil
 }
 
-// assessUpstreams finds for each pin that follows an upstream, or did until that went offline, whether
-// the mesh has its manifests.
+// assessUpstreams determines whether the mesh has the manifests of each pin that follows an upstream,
+// including pins whose upstream is now offline.
 func (c *pinCheck) assessUpstreams(ctx context.Context) error {
 	stored, err := c.service.storedTagsOfPins(ctx, c.pins)
 	if err != nil {
@@ -169,7 +169,7 @@ func (c *pinCheck) assessUpstreams(ctx context.Context) error {
 		if tags, isFollowed := stored[p.followRule()]; isFollowed {
 			c.upstreams[i] = c.service.assessOutcome(p, outcome, tags)
 		} else if p.namesUpstream {
-			status, err := c.service.assessOffline(ctx, p, outcome)
+			status, err := c.service.offlinePinStatus(ctx, p, outcome)
 			if err != nil {
 				return err
 			}
@@ -207,8 +207,9 @@ func (c *pinCheck) countImages(ctx context.Context) error {
 	return cmp.Or(err, ctx.Err())
 }
 
-// countUntaggedImages adds the images without a tag to the pins that have no tag pattern. As in flotilla
-// space, platforms and attachments are no images. It must follow countImages.
+// countUntaggedImages adds the untagged images to the counts of the pins that have no tag pattern. As in the
+// flotilla space command, platform manifests and attachments do not count as images. It must run after
+// countImages.
 func (c *pinCheck) countUntaggedImages(ctx context.Context) error {
 	for repo, candidates := range c.untaggedIn {
 		for _, i := range candidates {
@@ -225,8 +226,8 @@ func (c *pinCheck) countUntaggedImages(ctx context.Context) error {
 	return nil
 }
 
-// queryDownloads asks what the pinning zones are receiving. It precedes countLinkedBlobs, so that
-// a download that finishes in between counts as complete, not as missing entirely.
+// queryDownloads asks the zones that have pins for their downloads in progress. It runs before
+// countLinkedBlobs, so that a download that finishes in between counts as complete, not as entirely missing.
 func (c *pinCheck) queryDownloads(ctx context.Context) error {
 	zones := map[string]bool{}
 	for _, p := range c.pins {
@@ -261,7 +262,7 @@ func (c *pinCheck) countBlobPage(ctx context.Context, page []metadata.Want) erro
 	}
 	pinsOfBlob := make([][]int, len(page))
 	var pinned []digest.Digest
-	err := c.service.matchBlobs(c.pins, blobs, len(c.pins), func(blob, pinIndex int) {
+	err := c.service.forEachCoveringPin(c.pins, blobs, len(c.pins), func(blob, pinIndex int) {
 		if pinsOfBlob[blob] = append(pinsOfBlob[blob], pinIndex); len(pinsOfBlob[blob]) == 1 {
 			pinned = append(pinned, blobs[blob])
 		}
@@ -286,9 +287,9 @@ func (c *pinCheck) countBlobPage(ctx context.Context, page []metadata.Want) erro
 	return nil
 }
 
-// countUnlinkedBlobs counts the blobs that have yet to come from upstreams, with the comparison
-// that the worker acts on. It precedes countLinkedBlobs: in the other order, a blob that is linked in
-// between would not be counted at all, although the zone may lack it.
+// countUnlinkedBlobs counts the blobs that are still to be fetched from upstreams, using the same Mirror.Diff
+// as the worker. It runs before countLinkedBlobs: in the other order, a blob that is linked in between would
+// not be counted at all, although the zone may lack it.
 func (c *pinCheck) countUnlinkedBlobs(ctx context.Context) error {
 	required, err := c.service.requiredImages(ctx, c.pins)
 	if err != nil {
@@ -299,7 +300,7 @@ func (c *pinCheck) countUnlinkedBlobs(ctx context.Context) error {
 		for _, i := range image.pins {
 			if err != nil && !isNotStored(err) {
 				c.unknownBlobs[i] = fmt.Sprintf("a manifest of %s@%s cannot be read", image.repo, image.digest)
-			} else if diff.LacksImages && !c.service.selectsNoImage(ctx, c.pins[i], image.repo, image.digest) {
+			} else if diff.LacksImages && !c.service.indexLacksPinnedPlatforms(ctx, c.pins[i], image.repo, image.digest) {
 				c.unknownBlobs[i] = fmt.Sprintf("no image of the index %s@%s has come from its upstream yet", image.repo, image.digest)
 			}
 		}

@@ -60,8 +60,8 @@ func (s *Service) IncompletePins(ctx context.Context) (pins []admin.Pin, isKnown
 	return c.incomplete, c.isKnown
 }
 
-// summarizePins handles a taskSummary. A zone that is down makes no pin incomplete here, because the
-// status names its members anyway.
+// summarizePins handles a taskSummary: it recomputes the cached list of incomplete pins. A pin does not count
+// as incomplete merely because its zone is down, since the status already names the members that are down.
 func (s *Service) summarizePins(ctx context.Context, _ task, _ bool) error {
 	began, applied := time.Now(), s.cfg.Catalog.Applied()
 	set, err := s.currentPins()

@@ -183,7 +183,7 @@ func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.Pin) erro
 		return err
 	}
 	if _, isMirrored := resolve(p.Repo); !isMirrored {
-		if err := k.warnOfOwnImages(ctx, plan, p); err != nil {
+		if err := k.warnIfLocalPinIsIneffective(ctx, plan, p); err != nil {
 			return err
 		}
 	}
@@ -193,8 +193,9 @@ func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.Pin) erro
 	return k.s.pinTable().Put(plan, pinRowID(p), p)
 }
 
-// warnOfOwnImages warns of what has no effect in a pin that names no upstream.
-func (k pinKind) warnOfOwnImages(ctx context.Context, plan *settings.Plan, p admin.Pin) error {
+// warnIfLocalPinIsIneffective warns if a pin that names no upstream selects a platform, which has no effect,
+// or matches no image.
+func (k pinKind) warnIfLocalPinIsIneffective(ctx context.Context, plan *settings.Plan, p admin.Pin) error {
 	if p.Platform != "" {
 		plan.Warnf("platforms select only what is fetched from an upstream, and %s names none: the zone holds all platforms", p.Repo)
 	}
@@ -225,16 +226,17 @@ func (k pinKind) Delete(_ context.Context, plan *settings.Plan, p admin.Pin) err
 	normalized, _ := k.Normalize(plan, p) // an invalid pin is not found
 	for _, spelling := range []admin.Pin{p, normalized} {
 		if slices.ContainsFunc(stored, func(other admin.Pin) bool { return pinRowID(other) == pinRowID(spelling) }) {
-			k.releaseAfterCommit(plan, spelling)
+			k.releaseLegacyLinksAfterCommit(plan, spelling)
 			return k.s.pinTable().Delete(plan, pinRowID(spelling))
 		}
 	}
 	return oci.ErrNotFound.Because("there is no pin %.400s", p)
 }
 
-// releaseAfterCommit releases the links that a removed pin got below feature level 7. The worker
-// cannot tell later that they were a pin's.
-func (k pinKind) releaseAfterCommit(plan *settings.Plan, p admin.Pin) {
+// releaseLegacyLinksAfterCommit arranges that, once plan commits, the blob links that the removed pin p
+// created below feature level 7 are released. The worker cannot tell later that those links belonged to a
+// pin.
+func (k pinKind) releaseLegacyLinksAfterCommit(plan *settings.Plan, p admin.Pin) {
 	plan.AfterCommit(func(ctx context.Context, _ *settings.Result) error {
 		repo := p.Repo
 		if resolve, err := k.s.cfg.Mirror.PatternResolver(plan); err == nil {

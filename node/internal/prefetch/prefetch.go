@@ -119,11 +119,12 @@ func (c *Config) loadStoredManifest(ctx context.Context, repo string, d digest.D
 	if err != nil {
 		return oci.Manifest{}, nil, err
 	}
-	return c.parseManifest(ctx, m)
+	return c.readAndParseManifest(ctx, m)
 }
 
-// parseManifest parses a stored manifest. A large one may have to come from another node.
-func (c *Config) parseManifest(ctx context.Context, m metadata.Manifest) (parsed oci.Manifest, body []byte, err error) {
+// readAndParseManifest parses a stored manifest. The body of a large manifest is read first, possibly from
+// another node.
+func (c *Config) readAndParseManifest(ctx context.Context, m metadata.Manifest) (parsed oci.Manifest, body []byte, err error) {
 	if body = m.Body; body == nil {
 		if body, err = c.ReadManifest(ctx, m.Digest); err != nil {
 			return parsed, nil, err

@@ -67,8 +67,8 @@ func newQueue() *queue {
 // add makes t ready, even if it is waiting for a retry. It does not block.
 func (q *queue) add(t task) { q.addWithLimit(t, -1) }
 
-// addWithLimit is add, but drops t and returns false if limit other tasks of its kind are ready.
-// A negative limit means none.
+// addWithLimit makes t ready, or has it run again if it is running. It drops a new task and returns false if
+// limit tasks of its kind are already ready. A negative limit means no limit.
 func (q *queue) addWithLimit(t task, limit int) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -88,8 +88,8 @@ func (q *queue) addWithLimit(t task, limit int) bool {
 	return true
 }
 
-// addAfter makes t ready after delay, unless it is ready or waiting already. If t is running, the
-// delay begins when it ends. addAfter drops t and returns false if the queue has limit other tasks.
+// addAfter makes t ready after delay, unless t is already ready or waiting. If t is running, the delay begins
+// when that run ends. It drops a new task and returns false if the queue already holds limit tasks.
 func (q *queue) addAfter(t task, delay time.Duration, limit int) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -105,7 +105,7 @@ func (q *queue) addAfter(t task, delay time.Duration, limit int) bool {
 	return true
 }
 
-// pushAfterLocked makes t ready after delay, which with isBackoff follows a failure.
+// pushAfterLocked makes t ready after delay. isBackoff marks the next run as a retry after a failure.
 func (q *queue) pushAfterLocked(t task, delay time.Duration, isBackoff bool) {
 	e := q.entries[t]
 	var timer *time.Timer

@@ -59,8 +59,8 @@ func (f *manifestFetcher) listTags(ctx context.Context) ([]string, error) {
 	return f.tags, f.listErr
 }
 
-// resolve stores the manifest that ref names at the upstream, and returns its digest.
-func (f *manifestFetcher) resolve(ctx context.Context, ref oci.Reference) (digest.Digest, error) {
+// resolveAndStore stores the manifest that ref names at the upstream, and returns its digest.
+func (f *manifestFetcher) resolveAndStore(ctx context.Context, ref oci.Reference) (digest.Digest, error) {
 	d, err := f.cfg.Mirror.FetchManifest(ctx, f.repo, ref)
 	if err != nil || ref.Tag == "" {
 		return d, err
@@ -75,7 +75,8 @@ func (f *manifestFetcher) resolve(ctx context.Context, ref oci.Reference) (diges
 	return d, nil
 }
 
-// checkNoTagMoving returns a missingError if a resolved tag has yet to reach its new image.
+// checkNoTagMoving returns a missingError if a tag has moved at the upstream, but does not point to its new
+// image in the mesh yet.
 func (f *manifestFetcher) checkNoTagMoving() error {
 	first := ""
 	for tag := range f.moving {
@@ -132,8 +133,8 @@ func (f *manifestFetcher) fetchTree(ctx context.Context, root digest.Digest, pla
 	return manifests, absent, nil
 }
 
-// fetchAttachments stores the attachments of the subjects, and theirs in turn. It skips those that the
-// upstream has deleted, or that have a format which registries no longer accept.
+// fetchAttachments stores the attachments of the subjects, recursively. It skips attachments that the
+// upstream has deleted, or whose format registries no longer accept.
 func (f *manifestFetcher) fetchAttachments(ctx context.Context, subjects []digest.Digest, budget *int) error {
 	seen := map[digest.Digest]bool{}
 	return mirror.WalkAttachments(subjects, func(subject digest.Digest) (fetched []digest.Digest, err error) {
@@ -167,8 +168,8 @@ func takeFromBudget(budget *int) bool {
 	return *budget >= 0
 }
 
-// findAttachments returns the referrers of subject at the upstream, and the manifests under its
-// attachment tags, which it stores.
+// findAttachments returns the digests of the upstream's referrers of subject, and of the manifests that its
+// attachment tags name. It also stores those tagged manifests.
 func (f *manifestFetcher) findAttachments(ctx context.Context, subject digest.Digest, budget *int) (attached []digest.Digest, err error) {
 	listed, listErr := f.listTags(ctx)
 	for _, tag := range mirror.CandidateAttachmentTags(subject, listed, listErr == nil) {
@@ -177,7 +178,7 @@ func (f *manifestFetcher) findAttachments(ctx context.Context, subject digest.Di
 		if !isNew && !takeFromBudget(budget) {
 			continue
 		}
-		switch d, err := f.resolve(ctx, oci.Reference{Tag: tag}); {
+		switch d, err := f.resolveAndStore(ctx, oci.Reference{Tag: tag}); {
 		case err == nil:
 			attached = append(attached, d)
 		case mirror.IsSkippableAttachment(err):

@@ -54,7 +54,8 @@ func (s *Service) OnNamed(repo string, d digest.Digest) {
 	s.queue.add(task{kind: taskScan})
 }
 
-// addFollowTasks lets the follower see whether the tags of repo have changed.
+// addFollowTasks enqueues a task for each followed pin that matches repo, so that the follower checks whether
+// the repository's tags have changed.
 func (s *Service) addFollowTasks(set *pinSet, repo string) {
 	name, delay := oci.Components(repo), time.Duration(s.repoTaskDelay.Load())
 	for rule, p := range set.followed {
@@ -78,8 +79,8 @@ func (s *Service) OnLinkChange(repo string, isReleased bool) {
 	}
 }
 
-// addRepoTask enqueues a task that reads a whole repository. The delay lets one run cover a burst
-// of events. Before Run has started, its first scan covers them.
+// addRepoTask enqueues, after a delay, a task that reads a whole repository, so that one run covers a burst
+// of events. Before Run has started it does nothing, because the first scan covers those events.
 func (s *Service) addRepoTask(kind taskKind, repo string) {
 	if delay := time.Duration(s.repoTaskDelay.Load()); delay > 0 && !s.queue.addAfter(task{kind: kind, repo: repo}, delay, maxRepoEvents) {
 		s.droppedEvents.Store(true)
@@ -119,12 +120,12 @@ func (s *Service) Run(ctx context.Context) {
 	}
 	start(taskScan, "could not compare the pins with the stored images", w.scanPins)
 	start(taskResolve, "could not get a pinned image from its upstream", w.resolvePinnedTag)
-	start(taskImage, "a pinned image is still incomplete", w.fetchImage)
-	start(taskRelease, "could not release an image that is no longer pinned", w.releaseUnrequired)
+	start(taskImage, "a pinned image is still incomplete", w.fetchPinnedBlobs)
+	start(taskRelease, "could not release an image that is no longer pinned", w.releaseUnpinnedLinks)
 	start(taskScanRepo, "could not compare the pins with the stored images", w.scanRepo)
 	start(taskSummary, "could not compare the pins with the stored images", s.summarizePins)
 	for range parallelFollows {
-		start(taskFollow, "could not compare a pin with its upstream", w.follower.checkRule)
+		start(taskFollow, "could not compare a pin with its upstream", w.follower.checkUpstreamIfDue)
 	}
 	for range parallelBlobFetches {
 		start(taskBlob, "", w.fetchRequestedBlob) // it logs its own failures
@@ -166,8 +167,8 @@ func (now scanInputs) needsFullScan(before scanInputs) bool {
 	return !equalPins(now.all, before.all) || !maps.Equal(now.upstreams, before.upstreams)
 }
 
-// scanPins follows every change of the settings. Most changes do not concern pins: they cause no reads
-// of images, and end no back-off.
+// scanPins runs after every change of the settings, and enqueues the work that changed pins or upstreams
+// require. Most changes do not concern pins; such changes cause no reads of images, and end no back-off.
 func (w *worker) scanPins(ctx context.Context, _ task, _ bool) error {
 	set, err := w.currentPins()
 	if err != nil {
@@ -183,7 +184,7 @@ func (w *worker) scanPins(ctx context.Context, _ task, _ bool) error {
 		w.cfg.Blobs.Wake() // the reconciliation pass copies all pinned blobs that are linked
 	}
 	if w.isFullScanDue.Swap(false) || hasDropped || now.needsFullScan(w.scanned) {
-		if err := w.scanImages(ctx, set); err != nil {
+		if err := w.enqueueFetchesAndReleases(ctx, set); err != nil {
 			w.isFullScanDue.Store(true)
 			return err
 		}
@@ -192,9 +193,9 @@ func (w *worker) scanPins(ctx context.Context, _ task, _ bool) error {
 	return nil
 }
 
-// scanImages enqueues the images that this zone's pins require and that are incomplete, and
-// the releases of all repositories.
-func (w *worker) scanImages(ctx context.Context, set *pinSet) error {
+// enqueueFetchesAndReleases enqueues the incomplete images that this zone's pins require. On the leader it
+// also enqueues a release task for each releasable repository, and deletes the outcomes of removed pins.
+func (w *worker) enqueueFetchesAndReleases(ctx context.Context, set *pinSet) error {
 	for _, p := range set.own {
 		if p.isExact() && w.cfg.FeatureLevel() < levelFollowing && w.cfg.Mirror.Wants(p.resolvedRepo) {
 			w.queue.add(task{kind: taskResolve, repo: p.resolvedRepo, tag: p.Tag})
@@ -244,8 +245,8 @@ func (w *worker) addIncompleteImages(ctx context.Context, pins []pin) error {
 	return nil
 }
 
-// resolvePinnedTag stores the manifests of a tag that this zone pins exactly. Their arrival
-// enqueues the image. It is for a mesh whose leader may run an earlier version, and follow no pins.
+// resolvePinnedTag stores the manifests of a tag that this zone pins by its exact name. Storing them enqueues
+// the image. It is needed while the leader may run an earlier version that does not follow pins.
 func (w *worker) resolvePinnedTag(ctx context.Context, t task, _ bool) error {
 	set, err := w.currentPins()
 	if err != nil || !slices.ContainsFunc(set.own, func(p pin) bool { return p.resolvedRepo == t.repo && p.Tag == t.tag }) {
@@ -254,9 +255,10 @@ func (w *worker) resolvePinnedTag(ctx context.Context, t task, _ bool) error {
 	return w.cfg.Mirror.Want(ctx, t.repo, oci.Reference{Tag: t.tag}, nil)
 }
 
-// fetchImage fetches those blobs of a pinned image whose keeper this node is. Only the links of a
-// mirrored image are retried through the queue: the reconciliation pass retries linked blobs.
-func (w *worker) fetchImage(ctx context.Context, t task, isRetry bool) (linkErr error) {
+// fetchPinnedBlobs fetches the blobs of a pinned image for which this node is a keeper. It returns only a
+// failure to link the blobs of a mirrored image, which the queue retries. The reconciliation pass retries
+// blobs that are already linked.
+func (w *worker) fetchPinnedBlobs(ctx context.Context, t task, isRetry bool) (linkErr error) {
 	w.linkFailures.forget(t)
 	if w.cfg.isMirrored(t.repo) {
 		linkErr = w.linkPinnedImage(ctx, t, isRetry)
@@ -273,9 +275,9 @@ func (w *worker) fetchImage(ctx context.Context, t task, isRetry bool) (linkErr 
 	return linkErr
 }
 
-// linkPinnedImage copies this node's part of what the mesh lacks of a mirrored manifest, if a pin
-// of this zone covers it. It returns errNotYet while other keepers have work left, so that this node
-// takes over if one of them fails.
+// linkPinnedImage copies this node's share of the missing blobs of a mirrored manifest, if a pin of this zone
+// covers the manifest. It returns errNotYet while other keepers have work left, so that this node takes over
+// if one of them fails.
 func (w *worker) linkPinnedImage(ctx context.Context, t task, isRetry bool) error {
 	set, err := w.currentPins()
 	if err != nil {
@@ -293,14 +295,14 @@ func (w *worker) linkPinnedImage(ctx context.Context, t task, isRetry bool) erro
 		return err
 	}
 	if diff.LacksImages {
-		pins = slices.DeleteFunc(pins, func(i int) bool { return w.selectsNoImage(ctx, set.own[i], t.repo, t.digest) })
+		pins = slices.DeleteFunc(pins, func(i int) bool { return w.indexLacksPinnedPlatforms(ctx, set.own[i], t.repo, t.digest) })
 		if len(pins) == 0 {
 			return nil
 		}
 		// The follower, or the client that pulls the index, is about to request its images. So they
 		// are requested here only after one back-off.
 		if isRetry {
-			if err := w.wantImages(ctx, set.own[pins[0]], t); err != nil {
+			if err := w.fetchPlatformsOfIndex(ctx, set.own[pins[0]], t); err != nil {
 				return err
 			}
 		}
@@ -315,8 +317,9 @@ func (w *worker) linkPinnedImage(ctx context.Context, t task, isRetry bool) erro
 	return cmp.Or(keepErr, err)
 }
 
-// wantImages stores the images of a bare index for the pin's platforms, or else for this node's.
-func (w *worker) wantImages(ctx context.Context, p pin, index task) (err error) {
+// fetchPlatformsOfIndex fetches the child images of an index that is stored without them: for the pin's
+// platforms, or for this node's platform if the pin names none.
+func (w *worker) fetchPlatformsOfIndex(ctx context.Context, p pin, index task) (err error) {
 	ref := oci.Reference{Digest: index.digest}
 	if len(p.platforms) == 0 {
 		return w.cfg.Mirror.Want(ctx, index.repo, ref, nil)
@@ -327,9 +330,9 @@ func (w *worker) wantImages(ctx context.Context, p pin, index task) (err error) 
 	return err
 }
 
-// releaseUnrequired removes the links of a repository that no pin requires any more. Only the
+// releaseUnpinnedLinks removes the links of a repository that no pin requires any more. Only the
 // leader does so, to spare the upstream the same requests from every node.
-func (w *worker) releaseUnrequired(ctx context.Context, t task, _ bool) error {
+func (w *worker) releaseUnpinnedLinks(ctx context.Context, t task, _ bool) error {
 	if !w.cfg.IsLeader() {
 		w.hasSkippedRelease.Store(true)
 		return nil

@@ -39,7 +39,7 @@ func (s *Service) CheckManifests(ctx context.Context, repo string, manifests []o
 		if areAttachments {
 			room = q.limitWithReserve() - used
 		}
-		if s.sumSizes(repo, manifests) <= room {
+		if s.maxGrowth(repo, manifests) <= room {
 			return 0, true, nil
 		}
 		growth, err = s.measureGrowth(repo, manifests)
@@ -106,8 +106,8 @@ func describeRefusal(u admin.QuotaUsage, growth int64) string {
 
 func clampDeclaredSize(d oci.Descriptor) int64 { return min(max(d.Size, 0), maxDeclaredSize) }
 
-// sumSizes returns what the manifests would add to repo if it had none of their parts.
-func (s *Service) sumSizes(repo string, manifests []oci.Manifest) (sum int64) {
+// maxGrowth returns the bytes that the manifests would add to repo if it had none of their parts.
+func (s *Service) maxGrowth(repo string, manifests []oci.Manifest) (sum int64) {
 	for _, m := range manifests {
 		sum += m.Size
 		for _, parts := range [...][]oci.Descriptor{m.Blobs, m.Optional, m.Children} {
@@ -119,8 +119,8 @@ func (s *Service) sumSizes(repo string, manifests []oci.Manifest) (sum int64) {
 	return sum
 }
 
-// lookUpSize returns the true size of a blob that repo links, because a manifest may understate it. Any
-// other part has its declared size.
+// lookUpSize returns the stored size of part if repo links it as a blob, because a manifest may understate
+// the size. Otherwise it returns the declared size.
 func (s *Service) lookUpSize(repo string, part oci.Descriptor) int64 {
 	if size, ok := s.blobSizes.Get(part.Digest); ok {
 		return size

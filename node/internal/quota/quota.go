@@ -73,7 +73,7 @@ func (s *Service) currentQuotas() ([]*quota, error) {
 }
 
 func (s *Service) loadQuotas(from settings.Reader) ([]*quota, error) {
-	all, err := settings.Compile(s.table(), from, func(row settings.Row[admin.Quota]) (*quota, error) { return compile(row.Value) })
+	all, err := settings.Compile(s.table(), from, func(row settings.Row[admin.Quota]) (*quota, error) { return compileQuota(row.Value) })
 	slices.SortFunc(all, func(a, b *quota) int { return strings.Compare(a.Name(), b.Name()) })
 	return all, err
 }

@@ -33,8 +33,8 @@ func sortPatterns(patterns []string) []string {
 	return slices.Compact(slices.Sorted(slices.Values(patterns)))
 }
 
-// compile validates spec.
-func compile(spec admin.Quota) (*quota, error) {
+// compileQuota validates spec and parses its repository patterns.
+func compileQuota(spec admin.Quota) (*quota, error) {
 	q := &quota{Quota: admin.Quota{Repositories: sortPatterns(spec.Repositories), Bytes: spec.Bytes}}
 	if n := len(q.Repositories); n == 0 || n > maxPatterns {
 		return nil, oci.ErrUnsupported.Because("a quota needs 1 to %d repository patterns, not %d", maxPatterns, n)
@@ -57,10 +57,10 @@ func (s *Service) parseEntry(entry admin.QuotaEntry) (*quota, error) {
 	if err != nil {
 		return nil, oci.ErrUnsupported.Because("bytes must be a size such as 500GiB, not %.40q", entry.Bytes)
 	}
-	return compile(admin.Quota{Repositories: entry.Repositories, Bytes: bytes})
+	return compileQuota(admin.Quota{Repositories: entry.Repositories, Bytes: bytes})
 }
 
-// toEntry writes the size in the largest unit that keeps it exact.
+// toEntry converts q to a QuotaEntry, with the size in the largest unit that keeps it exact.
 func toEntry(q admin.Quota) admin.QuotaEntry {
 	n, unit := q.Bytes, ""
 	for _, larger := range []string{"KiB", "MiB", "GiB", "TiB", "PiB"} {
@@ -83,7 +83,7 @@ func (s *Service) Section() settings.Section { return settings.ListSection("quot
 
 // SetQuota implements api.Quotas. It warns if the quota is exceeded already, or limits nothing yet.
 func (s *Service) SetQuota(ctx context.Context, actor string, spec admin.Quota) (admin.QuotaChange, error) {
-	q, err := compile(spec)
+	q, err := compileQuota(spec)
 	if err != nil {
 		return admin.QuotaChange{}, err
 	}

@@ -40,7 +40,8 @@ func (s *Service) listUsage(ctx context.Context, isWanted func(*quota) bool) (li
 	return list, nil
 }
 
-// measureUsage is the one source of the figures in refusals, commands and pages.
+// measureUsage returns the current usage of q. Refusals, commands and web pages all take their figures from
+// it.
 func (s *Service) measureUsage(ctx context.Context, q *quota) (u admin.QuotaUsage, err error) {
 	u.Quota = q.Quota
 	err = s.cfg.Catalog.EachSpace(ctx, q.covers, func(_ string, space metadata.Space) { u.UntaggedBytes += space.UntaggedBytes })

@@ -103,9 +103,10 @@ func (m *Monitor) track(raw net.Conn, l *link, relay string) net.Conn {
 	return c
 }
 
-// inspectConns suspects the links of connections that wait for a response. It returns the connections
-// that should be closed, so that their users reconnect on the better route. The caller holds m.mu.
-func (m *Monitor) inspectConns() (obsolete []*conn) {
+// flagStalledAndListObsolete marks a link as suspect if a connection over it has waited too long for a
+// response. It returns the connections that should be closed, so that their users reconnect on a better
+// route. The caller holds m.mu.
+func (m *Monitor) flagStalledAndListObsolete() (obsolete []*conn) {
 	now, timing := m.uptime(), m.cfg.Timing
 	isOlder := func(at int64, age time.Duration) bool { return now-at > int64(age) }
 	for c := range m.conns {

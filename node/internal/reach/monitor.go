@@ -156,7 +156,7 @@ func (m *Monitor) Run(ctx context.Context, currentMesh func() Mesh, gossip Gossi
 	limiter := rate.NewLimiter(rate.Every(m.cfg.Timing.Rotation), publishBurst)
 	published := ""
 	for {
-		report := m.update(ctx, currentMesh(), gossip.MaxReportSize())
+		report := m.runTick(ctx, currentMesh(), gossip.MaxReportSize())
 		if report != published && limiter.Allow() {
 			if err := gossip.PublishReport(report); err != nil {
 				m.cfg.Log.Debug("could not publish the broken links", "error", err)
@@ -172,8 +172,9 @@ func (m *Monitor) Run(ctx context.Context, currentMesh func() Mesh, gossip Gossi
 	}
 }
 
-// update runs one tick, and returns this node's report.
-func (m *Monitor) update(ctx context.Context, mesh Mesh, maxReportSize int) string {
+// runTick updates the links and the view, starts the probes that are due, closes obsolete connections, and
+// returns this node's report.
+func (m *Monitor) runTick(ctx context.Context, mesh Mesh, maxReportSize int) string {
 	at := slices.IndexFunc(mesh.Members, func(o Member) bool { return o.ID == m.cfg.ID })
 	if at < 0 { // this node has not joined yet
 		return ""
@@ -189,8 +190,8 @@ func (m *Monitor) update(ctx context.Context, mesh Mesh, maxReportSize int) stri
 		m.view.Store(&view)
 		m.suspectReportedLinks(self, old, view)
 	}
-	obsolete := m.inspectConns()
-	m.scheduleRotation(self, now)
+	obsolete := m.flagStalledAndListObsolete()
+	m.scheduleRoutineProbes(self, now)
 	m.startProbes(ctx, now)
 	m.mu.Unlock()
 	for _, c := range obsolete {
@@ -225,7 +226,8 @@ func (m *Monitor) updateLinks(self Member, members []Member) {
 	}
 }
 
-// buildReport encodes the confirmed links, and whether this node is behind. The caller holds m.mu.
+// buildReport encodes the links that are confirmed as broken, and whether this node has not heard from the
+// leader for too long. The caller holds m.mu.
 func (m *Monitor) buildReport(self Member, mesh Mesh, maxSize int) string {
 	var broken []Member
 	reached := []Member{self}

@@ -319,7 +319,7 @@ func TestIdleProbesDoNotGrowWithTheMesh(t *testing.T) {
 	m.updateLinks(members[0], members)
 	zones := map[string]bool{}
 	for i := range 29 {
-		m.scheduleRotation(members[0], time.Now().Add(time.Duration(i)*time.Minute))
+		m.scheduleRoutineProbes(members[0], time.Now().Add(time.Duration(i)*time.Minute))
 		probes := 0
 		for _, l := range m.links {
 			if l.isSuspect {

@@ -14,8 +14,9 @@ const maxActiveProbes = 64
 
 var errNoAddress = errors.New("no address is known")
 
-// probeLink tests the link and records the result. A working link must fail twice, the second time
-// with the timeout of a real connection, so that neither a restart nor congestion breaks it.
+// probeLink tests the link and records the result. A working link counts as broken only after two failures,
+// the second with the timeout of a real connection, so that neither a restart nor congestion marks it as
+// broken.
 func (m *Monitor) probeLink(ctx context.Context, l *link, id string, wasBroken bool) {
 	var err error
 	if !wasBroken {
@@ -55,8 +56,8 @@ func (m *Monitor) probeOnce(ctx context.Context, id string, timeout time.Duratio
 
 // The caller of each method below holds m.mu.
 
-// markWorking records a successful direct connection. Links tend to return together, so it has the
-// other broken links probed.
+// markWorking records a successful direct connection over l. If l was broken, it schedules probes of the
+// other broken links, because links tend to recover together.
 func (m *Monitor) markWorking(l *link) {
 	if !l.isBroken() {
 		return
@@ -78,8 +79,8 @@ func (m *Monitor) suspectZoneAndVoters(zone string) {
 	}
 }
 
-// confirmBrokenLinks confirms each broken link whose member shows a sign of life. A new confirmation
-// has one member of every zone probed.
+// confirmBrokenLinks marks a broken link as confirmed if its member shows a sign of life. After a new
+// confirmation, it schedules a probe of one member in every zone.
 func (m *Monitor) confirmBrokenLinks(mesh Mesh, now time.Time) {
 	view, hasNew := m.View(), false
 	for id, l := range m.links {
@@ -101,9 +102,9 @@ func (m *Monitor) confirmBrokenLinks(mesh Mesh, now time.Time) {
 	}
 }
 
-// suspectReportedLinks schedules probes where another member's report has changed and now differs
-// from this node's state: of the reverse link, and of links that are probably alike. Voters check
-// every report, because a voter that has not probed would seem the best leader.
+// suspectReportedLinks schedules probes when another member's report has changed and now disagrees with this
+// node's state. It selects the link to that member, and this node's links that are likely to behave like the
+// reported ones. Voters check every report, because a voter that has not probed would seem the best leader.
 func (m *Monitor) suspectReportedLinks(self Member, old, view View) {
 	for from, author := range m.links {
 		if old.byID[from].Report == author.member.Report {
@@ -121,10 +122,10 @@ func (m *Monitor) suspectReportedLinks(self Member, old, view View) {
 	}
 }
 
-// scheduleRotation schedules the probes that need no suspicion: one member of this zone, one of the
-// next other zone, and the broken link that was probed longest ago. Their cost does not grow with the
-// mesh.
-func (m *Monitor) scheduleRotation(self Member, now time.Time) {
+// scheduleRoutineProbes schedules the periodic probes that run without any sign of a fault: one member of
+// this zone, one member of the next other zone in turn, and the broken link that was probed longest ago.
+// Their cost does not grow with the mesh.
+func (m *Monitor) scheduleRoutineProbes(self Member, now time.Time) {
 	if now.After(m.nextRotation) {
 		m.nextRotation = now.Add(m.cfg.Timing.Rotation)
 		m.rotations++

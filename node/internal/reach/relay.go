@@ -125,8 +125,8 @@ func (m *Monitor) openTunnel(ctx context.Context, relay, id string) (net.Conn, e
 	return c, nil
 }
 
-// requestTunnel turns c into a tunnel. The buffered reader takes no bytes of the tunnel, because a
-// peer port does not send first.
+// requestTunnel asks relay, over c, to turn c into a tunnel to member id. The buffered reader cannot consume
+// bytes of the tunnel, because a peer port never sends first.
 func requestTunnel(c net.Conn, relay, id string) error {
 	req, err := http.NewRequest(http.MethodPost, "https://"+relay+relayPath+id, nil)
 	if err != nil {
@@ -147,9 +147,9 @@ func requestTunnel(c net.Conn, relay, id string) error {
 	return nil
 }
 
-// relayCandidates returns the members to try as relays to id: each from another zone, zones with a
-// voter first, and none whose own link is known to be broken. The order is otherwise random, which
-// spreads the tunnels, and lets a later search try other members. The caller holds m.mu.
+// relayCandidates returns the members to try as relays to id: at most one per zone, zones with a voter first,
+// and no member whose own link to id is known to be broken. The order is otherwise random, which spreads the
+// tunnels, and lets a later search try other members. The caller holds m.mu.
 func (m *Monitor) relayCandidates(id string) (ids []string) {
 	view := m.View()
 	var withVoter, others []string

@@ -40,7 +40,8 @@ func (r report) isBrokenTo(k memberKeys) bool {
 	return r.isInverse != (r.keys[k.member] || r.keys[k.zone])
 }
 
-// parseReport decodes a report. One with unknown flags, from a later version, reports no problem.
+// parseReport decodes a report. A report with unknown flags, from a later version, is treated as reporting no
+// problem.
 func parseReport(s string) report {
 	if s == "" || s[0] < flagsBase || s[0] > flagsBase+flagBehind+flagInverse || len(s)%keyLength != 1 {
 		return report{}
@@ -53,9 +54,10 @@ func parseReport(s string) report {
 	return r
 }
 
-// encodeReport returns a report of at most maxBytes, for a node that cannot connect to broken and
-// has no such problem with reached. It uses the first form that fits: members; whole zones and the
-// remaining members; the zones that are reached. If none fits, it omits links, those to voters last.
+// encodeReport returns a report of at most maxBytes, for a node that cannot connect to the members in broken
+// but can connect to those in reached. It uses the first form that fits: the broken members; the wholly
+// broken zones plus the remaining broken members; or the reached zones. If no form fits, it omits links,
+// dropping links to voters last.
 func encodeReport(broken, reached []Member, isBehind bool, maxBytes int) string {
 	if len(broken) == 0 && !isBehind || maxBytes < 1 {
 		return ""
@@ -66,7 +68,7 @@ func encodeReport(broken, reached []Member, isBehind bool, maxBytes int) string 
 	}
 	var reachedZones, members, zonesAndMembers []string
 	for _, m := range reached {
-		reachedZones = appendNew(reachedZones, keysOf(m).zone)
+		reachedZones = appendUnique(reachedZones, keysOf(m).zone)
 	}
 	hasPartialZone := false
 	for _, m := range votersFirst(broken) {
@@ -75,7 +77,7 @@ func encodeReport(broken, reached []Member, isBehind bool, maxBytes int) string 
 		if slices.Contains(reachedZones, k.zone) {
 			zonesAndMembers, hasPartialZone = append(zonesAndMembers, k.member), true
 		} else {
-			zonesAndMembers = appendNew(zonesAndMembers, k.zone)
+			zonesAndMembers = appendUnique(zonesAndMembers, k.zone)
 		}
 	}
 	maxKeys := (maxBytes - 1) / keyLength
@@ -90,7 +92,7 @@ func encodeReport(broken, reached []Member, isBehind bool, maxBytes int) string 
 	return string(flags) + strings.Join(keys, "")
 }
 
-func appendNew(keys []string, key string) []string {
+func appendUnique(keys []string, key string) []string {
 	if slices.Contains(keys, key) {
 		return keys
 	}

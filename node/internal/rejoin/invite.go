@@ -10,9 +10,9 @@ import (
 // maxInvitations is how many members one Check of the leader contacts.
 const maxInvitations = 8
 
-// inviteUnseenMembers gossips with members that this node has never seen in gossip. If all machines
-// that such a member knows were replaced, and its --join addresses too, it cannot find the mesh. But
-// its record still has the address of its peer port.
+// inviteUnseenMembers starts gossip with members that this node has never seen in gossip. Such a member
+// cannot find the mesh itself if all the machines that it knows, including its --join addresses, were
+// replaced. This node can still reach it at the peer address in its member record.
 func (s *Service) inviteUnseenMembers(ctx context.Context) {
 	var unseen []string
 	for _, m := range s.cfg.Catalog.Members() {

@@ -91,7 +91,7 @@ func (s *Service) Check(ctx context.Context) {
 	}
 	raft := s.cfg.Catalog.Status()
 	if raft.LastContact >= s.cfg.SilenceTimeout {
-		s.findLeader(ctx, raft.Voters)
+		s.trustMembersOfUnknownLeader(ctx, raft.Voters)
 		return
 	}
 	s.backoff, s.nextAttempt = 0, time.Time{}
@@ -104,9 +104,9 @@ func (s *Service) Check(ctx context.Context) {
 	}
 }
 
-// findLeader fetches the members, with back-off, and trusts them if the leader is a node that this one
-// does not know.
-func (s *Service) findLeader(ctx context.Context, voters []string) {
+// trustMembersOfUnknownLeader fetches the current members from other nodes, with back-off, and trusts them if
+// the leader is a node that this node does not know.
+func (s *Service) trustMembersOfUnknownLeader(ctx context.Context, voters []string) {
 	known := s.cfg.Catalog.Members()
 	from := s.listSources(known, voters)
 	if len(from.unknown) == 0 {
@@ -136,7 +136,8 @@ func (s *Service) findLeader(ctx context.Context, voters []string) {
 // sources holds the UUIDs of live nodes of this mesh, grouped by what the local metadata says of them.
 type sources struct{ voters, nonVoters, unknown []string }
 
-// listSources returns all live voters, and a random sample of the other nodes. It omits removed members.
+// listSources returns the nodes to ask for the current members: all live voters, and a random sample of the
+// other nodes. It omits removed members.
 func (s *Service) listSources(known []metadata.Member, voters []string) (from sources) {
 	mesh, _ := s.cfg.Mesh()
 	peers := s.cfg.Gossip.Peers()
@@ -159,11 +160,11 @@ func (s *Service) listSources(known []metadata.Member, voters []string) (from so
 	return from
 }
 
-// fetchFromBestSource returns the members according to a known member, or else to an unknown node. If
-// most known voters are up without an answer, the mesh may merely have lost its quorum, and no unknown
-// node is asked. A voter without a leader answers 503, and one of an older version 404.
+// fetchFromBestSource fetches the roster from a known member, or else from an unknown node. It asks no
+// unknown node if most known voters are up but cannot supply a roster, because the mesh may merely have lost
+// its quorum. A voter without a leader answers 503, and a voter of an older version answers 404.
 func (s *Service) fetchFromBestSource(ctx context.Context, from sources, voters []string) (roster, error) {
-	results := s.fetchFromAll(ctx, slices.Concat(from.voters, from.nonVoters))
+	results := s.fetchUntilFirstSuccess(ctx, slices.Concat(from.voters, from.nonVoters))
 	unanswered := 0
 	if slices.Contains(voters, s.cfg.ID) {
 		unanswered++
@@ -180,7 +181,7 @@ func (s *Service) fetchFromBestSource(ctx context.Context, from sources, voters 
 	if unanswered > len(voters)/2 {
 		return roster{}, err
 	}
-	for _, r := range s.fetchFromAll(ctx, from.unknown) {
+	for _, r := range s.fetchUntilFirstSuccess(ctx, from.unknown) {
 		if err = r.err; err == nil {
 			return r.roster, nil
 		}
@@ -193,8 +194,9 @@ type fetchResult struct {
 	err    error
 }
 
-// fetchFromAll asks the nodes in parallel, and returns their results in the same order.
-func (s *Service) fetchFromAll(ctx context.Context, ids []string) []fetchResult {
+// fetchUntilFirstSuccess asks the nodes for the roster in parallel, and returns their results in the order of
+// ids. The first success cancels the other requests.
+func (s *Service) fetchUntilFirstSuccess(ctx context.Context, ids []string) []fetchResult {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	results := make([]fetchResult, len(ids))

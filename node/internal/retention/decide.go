@@ -57,7 +57,8 @@ func newRanking(images []*metadata.TagDetails, n int) ranking {
 	return r
 }
 
-// rankOf returns 1 for a tag of the newest image. A rank beyond the rule's Newest is not exact.
+// rankOf returns the rank of the tag's image, where 1 is the newest. Ranks greater than the rule's Newest are
+// not exact.
 func (r ranking) rankOf(tag metadata.TagDetails) int {
 	at := tag.Set
 	if latest := r.times[tag.Digest]; latest.After(at) {
@@ -127,7 +128,7 @@ func (j judge) decide(tag metadata.TagDetails) verdict {
 	return v
 }
 
-// findReason returns the protection of a tag, or isDue if it has none.
+// findReason returns the reason why a tag is protected from removal, or isDue if it is not protected.
 func (p Protection) findReason(repo, tag string) reason {
 	switch {
 	case p.IsImmutable(repo, tag):

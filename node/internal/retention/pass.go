@@ -50,8 +50,8 @@ func (s *Service) RunIfDue(ctx context.Context) {
 	}
 }
 
-// runPass updates the progress of the rules, and removes the due tags if that allows it. It returns
-// ErrConflict if concurrent changes have kept it from finishing.
+// runPass updates the progress of the rules, and removes the due tags if the rules are active. It returns
+// ErrConflict if concurrent changes keep it from finishing.
 func (s *Service) runPass(ctx context.Context) error {
 	ctx = metadata.WithSingleZone(metadata.WithActor(ctx, metadata.RetentionActor)) // no client waits for a confirmation
 	now, err := s.cfg.Catalog.ConfirmedTime(ctx)
@@ -67,7 +67,7 @@ func (s *Service) runPass(ctx context.Context) error {
 		if err != nil || current.rulesRevision == 0 {
 			return err
 		}
-		next, repos, err := s.advanceProgress(ctx, current, now)
+		next, repos, err := s.computeNextProgress(ctx, current, now)
 		if err != nil {
 			return err
 		}
@@ -81,8 +81,10 @@ func (s *Service) runPass(ctx context.Context) error {
 	return errOvertaken
 }
 
-// advanceProgress applies the wait and the guard. It also returns the repositories with due tags.
-func (s *Service) advanceProgress(ctx context.Context, current *snapshot, now time.Time) (next progressRecord, repos []string, err error) {
+// computeNextProgress returns the next progress record of the rules, and the repositories with due tags. The
+// rules are active only once the start delay has passed, and while the guard against unconfirmed mass
+// deletions does not hold them.
+func (s *Service) computeNextProgress(ctx context.Context, current *snapshot, now time.Time) (next progressRecord, repos []string, err error) {
 	next = current.progress
 	// A later start than this was set by clocks that have been corrected since.
 	if latest := s.cfg.Now().Add(s.cfg.startDelay()); next.Starts.IsZero() || next.Starts.Sub(latest) > s.cfg.startDelay() {

@@ -33,7 +33,8 @@ type rule struct {
 
 type ruleList []*rule
 
-// compileRules validates rules. linkAge is that of metadata.CheckRetention.
+// compileRules validates and compiles the given rules. linkAge is the longest that a push may take, and
+// determines the minimum durations (see metadata.CheckRetention).
 func compileRules(given []admin.RetentionRule, linkAge time.Duration) (rules ruleList, problems []settings.Problem) {
 	if len(given) > maxRules {
 		return nil, []settings.Problem{{Path: field, Text: fmt.Sprintf("%d rules, but at most %d are allowed", len(given), maxRules)}}

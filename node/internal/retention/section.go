@@ -125,15 +125,15 @@ func (s *Service) warnOfEffects(p *settings.Plan, status admin.RetentionStatus) 
 	p.Warnf("%s; deletions begin an hour after the change", s.summarize(status))
 	listed := min(status.Pinned, len(status.DueTags))
 	if status.Pinned > 0 {
-		p.Warnf("pinned tags would go: %s", nameTags(status.DueTags[:listed], status.Pinned))
+		p.Warnf("pinned tags would go: %s", formatTagList(status.DueTags[:listed], status.Pinned))
 	}
 	if others := status.DueTags[listed:]; len(others) > 0 {
-		p.Warnf("tags that would go: %s", nameTags(others, status.Due-status.Pinned))
+		p.Warnf("tags that would go: %s", formatTagList(others, status.Due-status.Pinned))
 	}
 }
 
-// nameTags lists the first of total tags.
-func nameTags(tags []admin.DueTag, total int) string {
+// formatTagList returns the names of the first few tags, followed by how many of total are not shown.
+func formatTagList(tags []admin.DueTag, total int) string {
 	var names []string
 	for _, t := range tags[:min(len(tags), maxNamedTags)] {
 		names = append(names, t.Repository+":"+t.Tag)

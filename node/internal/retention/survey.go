@@ -48,7 +48,8 @@ func (s *Service) surveyRepository(p policy, repo string, now time.Time) (r repo
 	return r, nil
 }
 
-// surveyMesh calls fn for each repository. It holds the tags of only one in memory.
+// surveyMesh applies the policy to each repository without removing anything, and calls fn with the result.
+// It holds the tags of only one repository in memory at a time.
 func (s *Service) surveyMesh(ctx context.Context, p policy, now time.Time, fn func(repoSurvey) error) error {
 	var repos []string
 	if err := s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
@@ -83,8 +84,8 @@ func (r repoSurvey) listDue() (due []metadata.TagDetails) {
 	return due
 }
 
-// countDueAt returns how many of the due tags were due at an earlier time already, among the tags
-// that existed then.
+// countDueAt returns how many of the tags that are due now were already due at the time then, judged only
+// against the tags that existed at that time.
 func (r repoSurvey) countDueAt(then time.Time) (n int) {
 	earlier := r.judge
 	earlier.now = then

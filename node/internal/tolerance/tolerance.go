@@ -36,10 +36,10 @@ func Assess(members []admin.MemberStatus, r *ring.Ring, isBroken func(from, to s
 	if result.LacksOwners || !slices.ContainsFunc(m.up, func(o admin.MemberStatus) bool { return o.Role == "leader" }) {
 		return result
 	}
-	result.Survives.Nodes, result.NeededNodes = m.assessGroups(func(o admin.MemberStatus) string { return o.Name })
+	result.Survives.Nodes, result.NeededNodes = m.simulateGroupLosses(func(o admin.MemberStatus) string { return o.Name })
 	var neededZones []string
-	result.Survives.Zones, neededZones = m.assessGroups(func(o admin.MemberStatus) string { return o.Zone })
-	result.Survives.Domains, result.NeededDomains = m.assessGroups(func(o admin.MemberStatus) string {
+	result.Survives.Zones, neededZones = m.simulateGroupLosses(func(o admin.MemberStatus) string { return o.Zone })
+	result.Survives.Domains, result.NeededDomains = m.simulateGroupLosses(func(o admin.MemberStatus) string {
 		if o.FailureDomain == "" {
 			return ""
 		}
@@ -83,9 +83,9 @@ func newModel(members []admin.MemberStatus, r *ring.Ring, isBroken func(from, to
 
 func isVoter(m admin.MemberStatus) bool { return m.Role == "leader" || m.Role == "voter" }
 
-// assessGroups applies the loss of each group of members that are up. groupOf returns a member's
-// group, or "" if it has none.
-func (m model) assessGroups(groupOf func(admin.MemberStatus) string) (survived, needed []string) {
+// simulateGroupLosses simulates the loss of each group of live members, and returns the groups whose loss
+// pushes survive and the groups that pushes need. groupOf returns a member's group, or "" if it has none.
+func (m model) simulateGroupLosses(groupOf func(admin.MemberStatus) string) (survived, needed []string) {
 	var groups []string
 	for _, o := range m.up {
 		groups = append(groups, groupOf(o))
@@ -103,8 +103,8 @@ func (m model) assessGroups(groupOf func(admin.MemberStatus) string) (survived, 
 	return survived, needed
 }
 
-// survives reports whether all remaining members accept pushes after the loss. That takes a quorum,
-// and a voter with links to all of them, which can lead and relay their copies.
+// survives reports whether all remaining members still accept pushes after the loss. This requires a quorum,
+// and a voter with links to all remaining members, which can lead and relay their copies.
 func (m model) survives(isLost loss) bool {
 	voters, hasLeader := 0, false
 	for _, v := range m.up {
@@ -131,9 +131,9 @@ func (m model) hasOwnersAfter(isLost loss) bool {
 	return false
 }
 
-// survivesAny reports whether pushes survive the loss of any count members. It applies the three worst
-// losses: of voters, of owners, and of the holders of copies in the zones that have the fewest. With a
-// broken link there are more cases, and it promises nothing.
+// survivesAny reports whether pushes survive the loss of any count members. It simulates the three worst
+// cases: losing voters, losing owners, and losing the holders of copies in the zones that have the fewest. If
+// a link is broken it returns false, because these cases no longer cover all outcomes.
 func (m model) survivesAny(count int) bool {
 	if len(m.unlinked) > 0 {
 		return false

@@ -73,8 +73,8 @@ func describeUnreadableKey(u *Upstream) string {
 	return fmt.Sprintf("the client key for %s cannot be read: add the upstream again with its key", u.Host)
 }
 
-// sealClientKey returns the encrypted key to store with spec. If spec has a certificate without a
-// key, the old key is kept if it fits, as after a renewal, and if the URL is unchanged.
+// sealClientKey returns the encrypted client key to store with spec. If spec has a certificate but no key, as
+// after a renewal, the old key is kept if it matches the certificate and the URL is unchanged.
 func (s *Store) sealClientKey(p *settings.Plan, spec admin.Upstream, old *Upstream) ([]byte, error) {
 	switch {
 	case spec.ClientCert == "":

@@ -30,9 +30,9 @@ func describeUnreadable(u *Upstream) string {
 	return fmt.Sprintf("the password for %s cannot be read: add the upstream again with its password", u.Host)
 }
 
-// dropStoredSecrets returns spec without the password and the client key that old has already, and
-// that Put keeps if they are omitted. A document that repeats them then changes nothing.
-func (s *Store) dropStoredSecrets(spec admin.Upstream, old *Upstream) admin.Upstream {
+// omitUnchangedSecrets clears the password and the client key of spec if they equal those stored in old,
+// which Put keeps when they are omitted. Applying a document that repeats them then changes nothing.
+func (s *Store) omitUnchangedSecrets(spec admin.Upstream, old *Upstream) admin.Upstream {
 	if old == nil || old.URL != spec.URL {
 		return spec
 	}

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// normalizePrefix validates the prefix of u. It takes the prefix out of a URL of the form
-// https://HOST/v2/PREFIX, which is how containerd's override_path names one.
+// normalizePrefix validates the prefix of u. If the URL has the form https://HOST/v2/PREFIX, as used with
+// containerd's override_path, it moves the prefix from the URL to u.Prefix.
 func normalizePrefix(u *admin.Upstream) error {
 	invalid := oci.ErrUnsupported.Because
 	u.Prefix = strings.Trim(u.Prefix, "/")
@@ -43,8 +43,8 @@ func splitURL(rawURL string) (origin, path string) {
 	return u.Scheme + "://" + u.Host, strings.Trim(u.Path, "/")
 }
 
-// warnOfURLPath says how a path in the URL is used. Some registries have their API below a path, but
-// more often the operator means a prefix, and would get only 404s.
+// warnOfURLPath warns how a path in the upstream's URL will be used. Some registries serve their API below a
+// path, but more often the operator means a prefix, and would get only 404s.
 func warnOfURLPath(p *settings.Plan, u admin.Upstream) {
 	origin, path := splitURL(u.URL)
 	if path == "" || path == "v2" {

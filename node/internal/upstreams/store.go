@@ -134,7 +134,7 @@ func (s *Store) Normalize(p *settings.Plan, u admin.Upstream) (admin.Upstream, e
 		return u, err
 	}
 	set, err := s.LoadFrom(p)
-	return s.dropStoredSecrets(u, set.byFolder[FolderOf(u.Host)]), err
+	return s.omitUnchangedSecrets(u, set.byFolder[FolderOf(u.Host)]), err
 }
 
 // Describe implements settings.Kind.

@@ -36,8 +36,8 @@ func (s Set) TakenOverName(host, name string) (repo string, ok bool) {
 	return u.LocalName(strings.TrimPrefix(name, FolderOf(u.Host)+"/")), true
 }
 
-// findTakenOver returns the registry that was taken over with this host, or nil. Clients and proxies
-// add or omit default ports. Any other port is another registry, which may be the mesh itself.
+// findTakenOver returns the taken-over registry for host, or nil. Default ports are optional, because clients
+// and proxies add or omit them. Any other port identifies a different registry, which may be the mesh itself.
 func (s Set) findTakenOver(host string) *Upstream {
 	name, port, _ := strings.Cut(strings.ToLower(host), ":")
 	name = strings.TrimSuffix(name, ".")
@@ -75,7 +75,8 @@ func (s *Store) TakeOver(ctx context.Context, p *settings.Plan, host string) err
 	return s.Put(ctx, p, spec)
 }
 
-// putTakenOver is Put for a registry that is or was taken over.
+// putTakenOver stages the upstream spec for a registry that is being taken over, or has already been taken
+// over.
 func (s *Store) putTakenOver(ctx context.Context, p *settings.Plan, set Set, spec admin.Upstream) (err error) {
 	folder := FolderOf(spec.Host)
 	if !spec.TakenOver { // an old script or document must not hand the repositories back
@@ -106,8 +107,9 @@ func (s *Store) putTakenOver(ctx context.Context, p *settings.Plan, set Set, spe
 	return s.table.Put(p, folder, next)
 }
 
-// checkNoneExcluded returns ErrConflict if the mesh has a repository of the upstream that next's
-// patterns exclude. They hide it from all clients, and end with the take-over.
+// checkNoneExcluded returns ErrConflict if the mesh has a repository of the upstream that the allow and deny
+// patterns of next exclude. The patterns hide such a repository from all clients, and a take-over would
+// expose it, because they then stop applying.
 func (s *Store) checkNoneExcluded(ctx context.Context, set Set, folder string, next record) error {
 	u, err := compileUpstream(settings.Row[record]{ID: folder, Value: next})
 	if err != nil {

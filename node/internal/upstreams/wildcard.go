@@ -31,8 +31,8 @@ type exceptions struct {
 	Left []string `json:"left,omitempty"` // no longer match, but hold images from the upstream
 }
 
-// covers reports whether the wildcard upstream u, which may be nil, serves a repository, or may serve
-// one that matches a pattern.
+// covers reports whether the wildcard upstream u serves repo. If repo is a pattern, it reports whether u may
+// serve a matching repository. u may be nil.
 func (u *Upstream) covers(repo string) bool {
 	if u == nil || u.Adopted {
 		return false

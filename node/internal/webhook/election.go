@@ -32,9 +32,9 @@ func (v meshView) candidatesIn(zone string) (ids []string) {
 	return ids
 }
 
-// chooseSender returns the UUID of the node that should send for h, or "" if there is none. Without a
-// zone that is the leader. In a zone, the cursor's owner stays the sender while it is up. No other zone
-// steps in, because the operator has chosen where requests come from.
+// chooseSender returns the UUID of the node that should send the events of h, or "" if there is none. If h
+// has no zone, the leader sends. Otherwise a live member of that zone sends, preferably the cursor's owner.
+// No other zone takes over, because the operator has chosen where requests come from.
 func (v meshView) chooseSender(h *hook, c cursor) string {
 	if h.Zone == "" {
 		return v.leader
@@ -80,7 +80,7 @@ func (s *Service) Run(ctx context.Context) {
 	defer tasks.Wait()
 	sendCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	tasks.Go(func() { s.cleanUpCursors(sendCtx) })
+	tasks.Go(func() { s.runCursorCleanup(sendCtx) })
 	slots := map[string]*slot{} // by the webhook's ID
 	ticker := time.NewTicker(s.cfg.Timing.PollInterval)
 	defer ticker.Stop()
@@ -131,7 +131,7 @@ func (s *Service) reconcileSlots(ctx context.Context, slots map[string]*slot) (s
 			slots[h.ID] = &slot{cancel: func() {}}
 		}
 		one := slots[h.ID]
-		s.collectResult(one, h)
+		s.freeSlotIfSenderEnded(one, h)
 		switch isSender := s.isSender(ctx, view, one, h); {
 		case one.result != nil && (!isSender || one.revision != h.revision):
 			one.cancel()
@@ -142,8 +142,8 @@ func (s *Service) reconcileSlots(ctx context.Context, slots map[string]*slot) (s
 	return start
 }
 
-// collectResult frees the slot if its sender has ended.
-func (s *Service) collectResult(one *slot, h *hook) {
+// freeSlotIfSenderEnded frees the slot if its sender has ended.
+func (s *Service) freeSlotIfSenderEnded(one *slot, h *hook) {
 	select {
 	case err := <-one.result:
 		s.cfg.Log.Debug("the sender of a webhook has ended", "webhook", h.Name, "error", err)
@@ -180,8 +180,9 @@ func (s *Service) isSender(ctx context.Context, view meshView, one *slot, h *hoo
 	return one.isTakingOver
 }
 
-// cleanUpCursors lets the leader delete the cursors of removed webhooks, until ctx ends.
-func (s *Service) cleanUpCursors(ctx context.Context) {
+// runCursorCleanup periodically deletes the cursors of removed webhooks while this node is the leader, until
+// ctx ends.
+func (s *Service) runCursorCleanup(ctx context.Context) {
 	for backoff.Sleep(ctx, 60*s.cfg.Timing.PollInterval) {
 		if s.cfg.Catalog.Status().Leader != s.cfg.ID {
 			continue

@@ -85,8 +85,8 @@ func (f filter) matchesChange(change metadata.NameChange) bool {
 	return len(f.repositories) == 0 || slices.ContainsFunc(f.repositories, func(p oci.Pattern) bool { return p.Match(oci.Components(change.Repository)) })
 }
 
-// matchesTag accepts the tag of an attachment only for a pattern that asks for such tags. Otherwise a
-// receiver that attaches a report to each image would trigger itself.
+// matchesTag reports whether the filter selects tag. An attachment tag matches only a pattern that begins
+// with sha256- or sha512-. Otherwise a receiver that attaches a report to each image would trigger itself.
 func (f filter) matchesTag(tag string) bool {
 	isAttachment := oci.AttachedTo(tag) != ""
 	if len(f.tags) == 0 {
@@ -97,8 +97,9 @@ func (f filter) matchesTag(tag string) bool {
 	})
 }
 
-// eventsOf returns the events of a change that h asks for, from the tag at offset on. unlisted is the
-// number of further tags that were deleted with the manifest, and whose names the history lacks.
+// eventsOf returns the events of change that h subscribes to, starting with the tag at index offset. unlisted
+// is the number of further tags that were deleted with the manifest, but whose names the history does not
+// record.
 func (h *hook) eventsOf(change metadata.NameChange, offset int) (events []event, unlisted int) {
 	if !h.Start.precedes(change) || !h.filter.matchesChange(change) {
 		return nil, 0
@@ -115,8 +116,8 @@ func (h *hook) eventsOf(change metadata.NameChange, offset int) (events []event,
 	return events, max(change.Tagged-len(change.Tags), 0)
 }
 
-// skipTrimmed moves c to just before next, the oldest change after it that the history still has. It
-// returns how many of the changes in between h could have asked for.
+// skipTrimmed advances c past changes that were trimmed from the history, to just before next, the oldest
+// remaining change after c. It returns how many of the skipped changes might have been events for h.
 func (h *hook) skipTrimmed(c *cursor, next metadata.NameChange) (missed int64) {
 	if next.Number == c.Done+1 {
 		return 0

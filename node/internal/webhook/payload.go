@@ -76,8 +76,9 @@ type distributionEvent struct {
 	Missed         int64         `json:"missed,omitempty"`
 }
 
-// encodeEvents returns the body of the request for batch in the format of h, and its media type. The first
-// event reports missed. A webhook with batches always gets an array, so its receiver needs only one parser.
+// encodeEvents returns the request body for batch in the format of h, and its media type. The first event
+// carries missed, the number of lost events. A webhook that uses batches always gets an array, so that its
+// receiver needs only one parser.
 func (s *Service) encodeEvents(h *hook, batch []event, missed int64) (body []byte, mediaType string, err error) {
 	if h.Format == admin.FormatDistribution {
 		events := make([]distributionEvent, len(batch))

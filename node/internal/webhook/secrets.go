@@ -48,9 +48,9 @@ func (s *store) unseal(h *hook) (target, secret string, err error) {
 	return target, secret, nil
 }
 
-// dropStoredSecrets returns w without the URL and the secret that old has already. A document that
-// repeats them then changes nothing.
-func (s *store) dropStoredSecrets(w admin.Webhook, old *hook) admin.Webhook {
+// omitUnchangedSecrets returns w with the stored, redacted URL and without the secret, where these equal the
+// values in old. Applying a document that repeats them then changes nothing.
+func (s *store) omitUnchangedSecrets(w admin.Webhook, old *hook) admin.Webhook {
 	isEqual := func(a, b string) bool { return subtle.ConstantTimeCompare([]byte(a), []byte(b)) == 1 }
 	target, secret, err := s.unseal(old)
 	if w.URL == "" || err == nil && isEqual(w.URL, target) {
@@ -62,8 +62,9 @@ func (s *store) dropStoredSecrets(w admin.Webhook, old *hook) admin.Webhook {
 	return w
 }
 
-// setAndSeal gives r the settings of the normalized webhook w. An omitted secret is kept unless the URL
-// changes, because it must not reach another receiver.
+// setAndSeal copies the settings of the normalized webhook w into r, and encrypts the secret and any
+// confidential URL. If w omits the secret, the stored secret is kept unless the URL changes, because it must
+// not reach another receiver.
 func (s *store) setAndSeal(p *settings.Plan, r *record, w admin.Webhook) (err error) {
 	if w.URL != r.URL {
 		if r.SealedSecret != nil && w.Secret == "" {

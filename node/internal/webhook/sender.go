@@ -57,8 +57,8 @@ type sender struct {
 	splitUntil uint64 // events of the changes up to this number are sent alone, because their batch was refused
 }
 
-// runSender delivers the events of h until ctx ends or an error occurs. Unless lifetime has ended too, it
-// then commits its progress, so that the next sender repeats less.
+// runSender delivers the events of h until ctx ends or an error occurs. It then commits its progress, unless
+// lifetime has also ended, so that the next sender repeats fewer events.
 func (s *Service) runSender(ctx, lifetime context.Context, h *hook) (err error) {
 	d := &sender{Service: s, hook: h, log: s.cfg.Log.With("webhook", h.Name)}
 	if d.committed, d.revision, err = s.loadCursor(h); err != nil {
@@ -94,7 +94,7 @@ func (d *sender) readAndDeliver(ctx context.Context) error {
 		return errCursorLost
 	}
 	// The settings are checked after the read, so that no change that follows an edit meets the former filter.
-	if err := cmp.Or(d.checkCursor(), d.checkSettings()); err != nil {
+	if err := cmp.Or(d.checkCursorUnchanged(), d.checkHookUnchanged()); err != nil {
 		return err
 	}
 	if len(changes) > 0 {
@@ -149,7 +149,7 @@ func (d *sender) deliverChanges(ctx context.Context, changes []metadata.NameChan
 // deliverBatch makes one request. If the events were delivered or skipped, it moves the cursor past them,
 // and pause is 0.
 func (d *sender) deliverBatch(ctx context.Context, batch []event) (pause time.Duration, err error) {
-	if err := d.holdLease(ctx); err != nil {
+	if err := d.acquireOrRenewLease(ctx); err != nil {
 		return 0, err
 	}
 	body, mediaType, err := d.encodeEvents(d.hook, batch, d.cursor.Unreported)
@@ -181,8 +181,9 @@ func (d *sender) recordDelivery(events int) {
 	d.retryDelay = 0
 }
 
-// recordFailure decides whether batch is retried after pause, or skipped, or disables the webhook. Only
-// an event that was refused alone is skipped, because a batch may be too large or have one bad event.
+// recordFailure records a failed request, and decides whether to retry batch after pause, skip the event, or
+// disable the webhook. An event is skipped only if it was refused when sent alone, because a batch may be too
+// large or contain one bad event.
 func (d *sender) recordFailure(batch []event, o outcome) (pause time.Duration, err error) {
 	c, e := &d.cursor, batch[0]
 	if c.Error == "" {
@@ -224,8 +225,8 @@ func (d *sender) countMissed(n int64) {
 	}
 }
 
-// waitToRetry waits for pause. Meanwhile it commits the failure, and in a zone it keeps committing, which
-// tells the other nodes there that the sender works.
+// waitToRetry waits for pause, and commits the cursor with the failure meanwhile. For a webhook with a zone
+// it commits repeatedly, so that the zone's other nodes know that the sender is alive.
 func (d *sender) waitToRetry(ctx context.Context, pause time.Duration) error {
 	for end := time.Now().Add(pause); time.Now().Before(end); {
 		commit := d.commitIfDue
@@ -256,9 +257,9 @@ func (d *sender) waitForEntry(ctx context.Context, index uint64) error {
 	return ctx.Err()
 }
 
-// holdLease returns nil if this sender may start a request now. The first call claims the cursor, so a
+// acquireOrRenewLease returns nil if this sender may start a request now. The first call claims the cursor, so a
 // node that cannot commit sends nothing.
-func (d *sender) holdLease(ctx context.Context) (err error) {
+func (d *sender) acquireOrRenewLease(ctx context.Context) (err error) {
 	if d.committedAt.IsZero() {
 		err = d.commit(ctx)
 	} else {
@@ -271,16 +272,16 @@ func (d *sender) holdLease(ctx context.Context) (err error) {
 		if err := d.cfg.Catalog.Sync(ctx); err != nil {
 			return err
 		}
-		if err := d.checkCursor(); err != nil {
+		if err := d.checkCursorUnchanged(); err != nil {
 			return err
 		}
 		d.confirmedAt = began
 	}
-	return d.checkSettings()
+	return d.checkHookUnchanged()
 }
 
-// checkSettings returns errHookEdited if this node's replica has another revision of the webhook, or none.
-func (d *sender) checkSettings() error {
+// checkHookUnchanged returns errHookEdited if this node's replica has another revision of the webhook, or none.
+func (d *sender) checkHookUnchanged() error {
 	hooks, err := d.store.load()
 	if h := findHook(hooks, d.hook.Name); err == nil && (h == nil || h.revision != d.hook.revision) {
 		return errHookEdited
@@ -288,8 +289,9 @@ func (d *sender) checkSettings() error {
 	return err
 }
 
-// checkCursor returns errCursorLost if this node's replica has another cursor than the sender knows.
-func (d *sender) checkCursor() error {
+// checkCursorUnchanged returns errCursorLost if the cursor's revision in this node's replica differs from the
+// revision that the sender knows.
+func (d *sender) checkCursorUnchanged() error {
 	stored, err := d.cfg.Catalog.Cursor(cursorPrefix + d.hook.ID)
 	if err == nil && stored.Revision != d.revision {
 		return errCursorLost
@@ -303,8 +305,9 @@ func (d *sender) hasNews() bool {
 	return c.Delivered != old.Delivered || c.Failures != old.Failures || c.Missed != old.Missed || c.Done >= old.Done+maxUncommittedChanges
 }
 
-// needsFinalCommit reports whether a sender that ends should commit. After an edit, that includes changes
-// without events, or else a wider filter would send them, however old they are.
+// needsFinalCommit reports whether a stopping sender should commit its cursor. After an edit of the webhook,
+// it should also commit progress over changes that produced no events, because a wider filter would otherwise
+// send them, however old they are.
 func (d *sender) needsFinalCommit() bool {
 	hooks, _ := d.store.load() // an error counts as no edit
 	h := findHook(hooks, d.hook.Name)

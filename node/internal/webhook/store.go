@@ -95,7 +95,7 @@ func (s *store) Normalize(p *settings.Plan, w admin.Webhook) (admin.Webhook, err
 	}
 	old := findHook(hooks, w.Name)
 	if old != nil {
-		w = s.dropStoredSecrets(w, old)
+		w = s.omitUnchangedSecrets(w, old)
 	}
 	switch {
 	case w.URL == "":
@@ -143,7 +143,7 @@ func (s *store) Put(_ context.Context, p *settings.Plan, w admin.Webhook) error 
 		next.Edits++
 	} else {
 		next.ID = rand.Text()
-		if next.Start, err = s.markPresent(); err != nil {
+		if next.Start, err = s.currentHistoryEnd(); err != nil {
 			return err
 		}
 	}
@@ -157,8 +157,8 @@ func (s *store) Put(_ context.Context, p *settings.Plan, w admin.Webhook) error 
 	return s.table.Put(p, w.Name, next)
 }
 
-// markPresent returns the current end of the history.
-func (s *store) markPresent() (startMark, error) {
+// currentHistoryEnd returns a mark for the current end of the history.
+func (s *store) currentHistoryEnd() (startMark, error) {
 	if s.cfg.Catalog == nil { // a dry run without a mesh
 		return startMark{}, nil
 	}
@@ -191,7 +191,7 @@ func (s *store) Delete(_ context.Context, p *settings.Plan, w admin.Webhook) err
 	return s.table.Delete(p, w.Name)
 }
 
-// resume ends the state "disabled" and the back-off of a webhook, by counting an edit.
+// resume re-enables a disabled webhook and ends its back-off, by incrementing its edit counter.
 func (s *store) resume(ctx context.Context, actor, name string) error {
 	_, err := settings.Update(ctx, s.cfg.Settings, actor, func(p *settings.Plan) error {
 		hooks, err := s.loadFrom(p)

@@ -76,7 +76,7 @@ func readEntries(r io.Reader, visit entryVisitor) (s Summary, err error) {
 		case err == io.EOF && s.Metadata == 0:
 			return s, errors.New("not a complete backup: its last entry, the metadata, is missing")
 		case err == io.EOF:
-			s.addUnreported(damaged)
+			s.addDamagedAsMissing(damaged)
 			return s, nil
 		case err != nil:
 		case s.Metadata > 0:
@@ -107,9 +107,9 @@ func readEntries(r io.Reader, visit entryVisitor) (s Summary, err error) {
 	}
 }
 
-// addUnreported adds the damaged blobs that the report does not name. The node reports those whose
-// source failed halfway.
-func (s *Summary) addUnreported(damaged []digest.Digest) {
+// addDamagedAsMissing records damaged blobs as missing, unless the backup's report already lists them. The
+// node itself reports a blob whose source failed halfway.
+func (s *Summary) addDamagedAsMissing(damaged []digest.Digest) {
 	isReported := make(map[digest.Digest]bool, len(s.Missing))
 	for _, m := range s.Missing {
 		isReported[m.Digest] = true

@@ -219,7 +219,7 @@ func TestPlanTags(t *testing.T) {
 func TestTagsAreRestoredOldestFirst(t *testing.T) {
 	r := RepositoryRestore{Tags: []TagRestore{{Tag: "1.10"}, {Tag: "1.9"}, {Tag: "a"}, {Tag: "b"}}}
 	r.backup.TagTimes = map[string]int64{"1.9": 1, "1.10": 2}
-	if got := r.listOldestFirst(); !slices.EqualFunc(got, []string{"a", "b", "1.9", "1.10"}, func(tag *TagRestore, name string) bool { return tag.Tag == name }) {
+	if got := r.listTagsOldestFirst(); !slices.EqualFunc(got, []string{"a", "b", "1.9", "1.10"}, func(tag *TagRestore, name string) bool { return tag.Tag == name }) {
 		t.Errorf("the order is %v %v %v %v", got[0], got[1], got[2], got[3])
 	}
 }

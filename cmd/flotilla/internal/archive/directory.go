@@ -57,7 +57,7 @@ func LockDirectory(path, mesh string) (*Directory, error) {
 		return nil, err
 	}
 	if _, err := readMarker(path); errors.Is(err, errNoMarker) { // before the lock, to leave a wrong directory untouched
-		if err := checkUnused(path); err != nil {
+		if err := checkDirectoryIsEmpty(path); err != nil {
 			return nil, err
 		}
 	}
@@ -69,7 +69,7 @@ func LockDirectory(path, mesh string) (*Directory, error) {
 		return nil, err
 	}
 	d := &Directory{path: path, lock: lock}
-	if err := d.prepare(mesh); err != nil {
+	if err := d.claimForMesh(mesh); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
 	return d, nil
@@ -93,9 +93,9 @@ func readMarker(path string) (m directoryMarker, err error) {
 	return m, nil
 }
 
-// checkUnused accepts a directory that has only what a file system or an interrupted first run
-// leaves in it.
-func checkUnused(path string) error {
+// checkDirectoryIsEmpty returns an error unless the directory at path is empty, apart from hidden files,
+// lost+found and the leftovers of an interrupted first backup.
+func checkDirectoryIsEmpty(path string) error {
 	entries, err := os.ReadDir(path)
 	for _, entry := range entries {
 		name := entry.Name()
@@ -106,8 +106,9 @@ func checkUnused(path string) error {
 	return err
 }
 
-// prepare claims the directory for the mesh, and removes what an interrupted run has left.
-func (d *Directory) prepare(mesh string) error {
+// claimForMesh marks the directory as holding the backups of mesh, and fails if it belongs to another mesh.
+// It also removes the leftovers of an interrupted run and creates the subdirectories.
+func (d *Directory) claimForMesh(mesh string) error {
 	marker, err := readMarker(d.path)
 	if errors.Is(err, errNoMarker) {
 		marker = directoryMarker{Format: directoryFormat, Mesh: mesh}
@@ -183,15 +184,17 @@ type Added struct {
 
 // Add stores the blobs of the archive r, and then its metadata as a snapshot that is named after
 // now. The archive may omit KnownBlobs.
-func (d *Directory) Add(r io.Reader, now time.Time) (Added, error) { return d.add(r, now, false) }
+func (d *Directory) Add(r io.Reader, now time.Time) (Added, error) {
+	return d.addSnapshot(r, now, false)
+}
 
 // AddMetadata is like Add for an archive that was made without blobs. The snapshot is complete
 // without them.
 func (d *Directory) AddMetadata(r io.Reader, now time.Time) (Added, error) {
-	return d.add(r, now, true)
+	return d.addSnapshot(r, now, true)
 }
 
-func (d *Directory) add(r io.Reader, now time.Time, isMetadataOnly bool) (Added, error) {
+func (d *Directory) addSnapshot(r io.Reader, now time.Time, isMetadataOnly bool) (Added, error) {
 	staged, err := os.MkdirTemp(filepath.Join(d.path, tempDir), "snapshot")
 	if err != nil {
 		return Added{}, err
@@ -209,7 +212,7 @@ func (d *Directory) add(r io.Reader, now time.Time, isMetadataOnly bool) (Added,
 	if err != nil {
 		return Added{}, err
 	}
-	summary, err := d.writeInfo(staged, received, isMetadataOnly)
+	summary, err := d.verifyAndWriteInfo(staged, received, isMetadataOnly)
 	if err != nil {
 		return Added{}, err
 	}
@@ -217,8 +220,8 @@ func (d *Directory) add(r io.Reader, now time.Time, isMetadataOnly bool) (Added,
 	return Added{Summary: summary, Snapshot: name, NewBlobs: received.Blobs, NewBytes: received.Bytes}, err
 }
 
-// storeFile creates the file name with what write produces, or not at all. The caller syncs the
-// file's directory.
+// storeFile atomically creates the named file with the output of write. The caller must sync the file's
+// directory.
 func (d *Directory) storeFile(name string, write func(io.Writer) error) error {
 	f, err := os.CreateTemp(filepath.Join(d.path, tempDir), "file")
 	if err != nil {
@@ -227,8 +230,8 @@ func (d *Directory) storeFile(name string, write func(io.Writer) error) error {
 	return durable.WriteAndRename(f, name, write)
 }
 
-// writeInfo verifies the staged metadata, compares it with the stored blobs, and records the result.
-func (d *Directory) writeInfo(staged string, received Summary, isMetadataOnly bool) (Summary, error) {
+// verifyAndWriteInfo verifies the staged metadata, compares it with the stored blobs, and records the result.
+func (d *Directory) verifyAndWriteInfo(staged string, received Summary, isMetadataOnly bool) (Summary, error) {
 	blobs, err := readBlobList(staged)
 	if err != nil {
 		return Summary{}, err

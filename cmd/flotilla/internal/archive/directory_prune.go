@@ -56,7 +56,8 @@ func (d *Directory) Prune(keep int) (pruned Pruned, err error) {
 	return pruned, err
 }
 
-// deleteSnapshots removes each snapshot in one step, and returns when none can reappear in a crash.
+// deleteSnapshots removes each snapshot atomically. The removals are durable when it returns, so a crash
+// cannot bring a snapshot back.
 func (d *Directory) deleteSnapshots(names []string) error {
 	for _, name := range names {
 		discarded := filepath.Join(d.path, tempDir, name)

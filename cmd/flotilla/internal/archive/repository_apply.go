@@ -30,7 +30,7 @@ func (r *RepositoryRestore) Apply(ctx context.Context, onProgress func(done int)
 		}
 		onProgress(len(r.isRestored))
 	}
-	for _, tag := range r.listOldestFirst() {
+	for _, tag := range r.listTagsOldestFirst() {
 		if err := r.restoreTag(ctx, tag); err != nil {
 			return fmt.Errorf("restore the tag %s: %w", tag.Tag, err)
 		}
@@ -38,9 +38,10 @@ func (r *RepositoryRestore) Apply(ctx context.Context, onProgress func(done int)
 	return nil
 }
 
-// listOldestFirst returns the tags in the order in which they were set. Restored tags get new times,
-// and a retention rule that keeps the newest images must find the same ones as before.
-func (r *RepositoryRestore) listOldestFirst() (tags []*TagRestore) {
+// listTagsOldestFirst returns the tags in the order in which they were originally set. Restored tags get new
+// timestamps, so this order is needed for a retention rule that keeps the newest images to select the same
+// images as before.
+func (r *RepositoryRestore) listTagsOldestFirst() (tags []*TagRestore) {
 	for i := range r.Tags {
 		tags = append(tags, &r.Tags[i])
 	}
@@ -135,8 +136,8 @@ func (r *RepositoryRestore) restoreManifest(ctx context.Context, d digest.Digest
 	return nil
 }
 
-// readManifest returns the manifest d from the metadata or, if it is too large for that, from the
-// backup's blobs.
+// readManifest returns the manifest d from the backup's metadata. A manifest that is too large for the
+// metadata is read from the backup's blobs.
 func (r *RepositoryRestore) readManifest(d digest.Digest) (client.RestoredManifest, error) {
 	stored := r.backup.Manifests[d]
 	m := client.RestoredManifest{Digest: d, MediaType: stored.MediaType, Body: stored.Body}
@@ -159,7 +160,7 @@ func (r *RepositoryRestore) readManifest(d digest.Digest) (client.RestoredManife
 	return m, err
 }
 
-// restoreTag carries out the tag's action, and changes it to what has happened.
+// restoreTag carries out the planned tag.Action, and updates that field to the actual outcome.
 func (r *RepositoryRestore) restoreTag(ctx context.Context, tag *TagRestore) error {
 	if tag.Action == TagKeep || tag.Action == TagImmutable {
 		return nil

@@ -85,7 +85,7 @@ func OpenSnapshot(path, name string) (*Snapshot, error) {
 	}
 	s := &Snapshot{Name: names[at], directory: path}
 	s.Others = slices.Delete(names, at, at+1)
-	if err := s.findBlobs(); err != nil {
+	if err := s.scanBlobsAndSummarize(); err != nil {
 		return nil, fmt.Errorf("snapshot %s: %w", s.Name, err)
 	}
 	return s, nil
@@ -93,9 +93,10 @@ func OpenSnapshot(path, name string) (*Snapshot, error) {
 
 func (s *Snapshot) dir() string { return filepath.Join(s.directory, snapshotsDir, s.Name) }
 
-// findBlobs compares the metadata with the files. The recorded result would not do: later backups
-// add blobs that were missing, and files get lost.
-func (s *Snapshot) findBlobs() error {
+// scanBlobsAndSummarize checks which of the blobs in the snapshot's metadata are on disk, and sets s.blobs
+// and s.Summary. The summary recorded at backup time may be out of date: later backups add blobs that were
+// missing, and files get lost.
+func (s *Snapshot) scanBlobsAndSummarize() error {
 	info, infoErr := readInfo(s.dir())
 	blobs, err := readBlobList(s.dir())
 	if err := errors.Join(infoErr, err); err != nil {

@@ -48,8 +48,8 @@ func MemoryLimit(root fs.FS) (limit int64, ok bool) {
 	return limit, limit < unlimited
 }
 
-// findGroup returns the path of the process's group from the text of /proc/self/cgroup. Version 2
-// has the controller "".
+// findGroup returns the path of the process's cgroup for a controller, given the text of /proc/self/cgroup.
+// For cgroup v2, pass an empty controller.
 func findGroup(groups, controller string) string {
 	for line := range strings.Lines(groups) {
 		if f := strings.SplitN(strings.TrimSpace(line), ":", 3); len(f) == 3 && hasItem(f[1], controller) {

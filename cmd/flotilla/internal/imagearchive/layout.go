@@ -31,7 +31,8 @@ type layoutReader struct {
 	reposOf       map[digest.Digest][]string // the repositories that get each manifest
 }
 
-// decodeList parses a JSON array, after it has counted the elements without allocating them.
+// decodeList parses a JSON array of at most maxImages elements. It counts the elements first, so that an
+// oversized array is refused without allocating them.
 func decodeList[T any](name string, body []byte) (list []T, err error) {
 	var outline []struct{}
 	if err = json.Unmarshal(body, &outline); len(outline) > maxImages {
@@ -46,7 +47,8 @@ func decodeList[T any](name string, body []byte) (list []T, err error) {
 	return list, nil
 }
 
-// readLayout adds the images of index.json. The result has an entry for the config of each.
+// readLayout adds the images that index.json lists. The returned map has the config digest of each image as a
+// key, and says whether a manifest with that config lists layers.
 func (c *Contents) readLayout(ctx context.Context, indexBody []byte, naming Naming) (hasLayers map[digest.Digest]bool, _ error) {
 	index := struct{ Manifests json.RawMessage }{[]byte("[]")}
 	if err := json.Unmarshal(indexBody, &index); err != nil {
@@ -104,11 +106,11 @@ func (r *layoutReader) addNamed(ctx context.Context, d digest.Digest, naming Nam
 	if err != nil {
 		return err
 	}
-	return r.addTree(ctx, Image{Repo: repo, Tag: tag, Digest: d})
+	return r.addImageTree(ctx, Image{Repo: repo, Tag: tag, Digest: d})
 }
 
-// addUnnamed adds the entries without a name. A referrer goes where its subject goes, and a part of
-// another image needs no name. The rest gets the name of naming.
+// addUnnamed adds the index entries that have no name. A referrer is added to the repositories of its
+// subject, and a child of another image needs no name. All other entries are named by naming.
 func (r *layoutReader) addUnnamed(ctx context.Context, unnamed []digest.Digest, naming Naming) error {
 	referrers, isChild := map[digest.Digest][]digest.Digest{}, map[digest.Digest]bool{}
 	for _, d := range unnamed {
@@ -139,7 +141,7 @@ func (r *layoutReader) addUnnamed(ctx context.Context, unnamed []digest.Digest, 
 				if slices.Contains(r.reposOf[d], image.Repo) {
 					continue
 				}
-				if err := r.addTree(ctx, Image{Repo: image.Repo, Digest: d}); err != nil {
+				if err := r.addImageTree(ctx, Image{Repo: image.Repo, Digest: d}); err != nil {
 					return err
 				}
 			}
@@ -156,9 +158,9 @@ func (r *layoutReader) addUnnamed(ctx context.Context, unnamed []digest.Digest, 
 	return nil
 }
 
-// addTree adds an image with its manifests and blobs. Programs save an index with the content of only
-// some platforms, so a child that is not whole is left out.
-func (r *layoutReader) addTree(ctx context.Context, image Image) error {
+// addImageTree adds an image with its manifests and blobs. An incomplete child manifest is left out, because
+// some tools save an index with the content of only some platforms.
+func (r *layoutReader) addImageTree(ctx context.Context, image Image) error {
 	hasImage := false
 	for v, err := range oci.Walk(ctx, image.Digest, r.loadManifest, oci.WalkFilter{}) {
 		if err != nil {
@@ -193,7 +195,8 @@ func (r *layoutReader) addTree(ctx context.Context, image Image) error {
 	return r.addImage(image)
 }
 
-// findBlobs locates the blobs of a manifest. missing is a required one that the archive lacks.
+// findBlobs locates the blobs of a manifest in the archive. If a required blob is absent, it returns only
+// that blob's digest, as missing.
 func (r *layoutReader) findBlobs(v oci.Visit) (found []blob, missing digest.Digest, _ error) {
 	for i, b := range slices.Concat(v.Blobs, v.Manifest.Optional) {
 		switch _, position, err := bundle.FindBlob(r.archive, b.Digest); {
@@ -208,7 +211,8 @@ func (r *layoutReader) findBlobs(v oci.Visit) (found []blob, missing digest.Dige
 	return found, "", nil
 }
 
-// loadManifest implements oci.ManifestLoader.
+// loadManifest reads the manifest d from the archive, parses it and caches it. It implements
+// oci.ManifestLoader.
 func (r *layoutReader) loadManifest(_ context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
 	if m, ok := r.manifests[d]; ok {
 		return m.Manifest, m.Body, nil

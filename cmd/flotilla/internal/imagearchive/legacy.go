@@ -64,7 +64,7 @@ func (c *Contents) readLegacy(body []byte, hasLayers map[digest.Digest]bool, nam
 	}
 	r := &legacyReader{Contents: c, configs: map[string]blob{}, layers: map[string]*legacyLayer{}}
 	for _, image := range images {
-		if err := r.findFiles(image); err != nil {
+		if err := r.readConfigAndLocateLayers(image); err != nil {
 			return err
 		}
 	}
@@ -82,8 +82,8 @@ func (c *Contents) readLegacy(body []byte, hasLayers map[digest.Digest]bool, nam
 	return nil
 }
 
-// findFiles reads the config of an image, and locates its layers.
-func (r *legacyReader) findFiles(image legacyImage) error {
+// readConfigAndLocateLayers reads the config of an image, and locates its layers.
+func (r *legacyReader) readConfigAndLocateLayers(image legacyImage) error {
 	if len(image.Layers) > maxLayers {
 		return fmt.Errorf("the image with the config %.200q has more than %d layers", image.Config, maxLayers)
 	}

@@ -75,7 +75,7 @@ func TestLimitsOfAllImages(t *testing.T) {
 				manifests: map[digest.Digest]bundle.Manifest{}, reposOf: map[digest.Digest][]string{},
 			}
 			fill(r, excess)
-			return r.addTree(t.Context(), Image{Repo: "app", Tag: "v1", Digest: image.Digest})
+			return r.addImageTree(t.Context(), Image{Repo: "app", Tag: "v1", Digest: image.Digest})
 		}
 		if err := addImage(0); err != nil {
 			t.Errorf("at the limit: %v", err)

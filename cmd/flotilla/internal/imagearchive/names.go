@@ -22,8 +22,8 @@ type Naming struct {
 
 var errNoRepository = errors.New("the archive has an image without the name of a repository: give one with --repo, and a tag with --tag")
 
-// resolve returns the repository and tag for an image whose name in the archive has these parts,
-// each of which may be empty. A repository without a tag is the name of an image that was saved by digest.
+// resolve maps an image's repository and tag in the archive to the repository and tag to push it under.
+// Either input may be empty. An image that was saved by digest has a repository but no tag.
 func (n Naming) resolve(repo, tag string) (string, string, error) {
 	if repo != "" {
 		repo = n.localRepository(repo)
@@ -43,8 +43,8 @@ func (n Naming) resolve(repo, tag string) (string, string, error) {
 	return repo, tag, nil
 }
 
-// localRepository gives the same name for all spellings of an image: docker writes nginx where
-// containerd writes docker.io/library/nginx.
+// localRepository returns the name in the mesh for a repository of the archive. All spellings of a repository
+// map to the same name: docker writes nginx where containerd writes docker.io/library/nginx.
 func (n Naming) localRepository(repo string) string {
 	host, path, found := strings.Cut(repo, "/")
 	if !found || host != "localhost" && !strings.ContainsAny(host, ".:") {

@@ -70,7 +70,7 @@ func (c *Contents) Blobs() (blobs []bundle.File) {
 // Verify reads all blobs, and checks their digests.
 func (c *Contents) Verify(progress Progress) error {
 	for _, u := range c.uploads() {
-		err := c.useBlob(u.blob, func(content io.Reader) error {
+		err := c.withBlobReader(u.blob, func(content io.Reader) error {
 			_, err := io.Copy(io.Discard, progress.Track(content))
 			return err
 		})
@@ -81,7 +81,7 @@ func (c *Contents) Verify(progress Progress) error {
 	return nil
 }
 
-func (c *Contents) useBlob(b blob, use func(io.Reader) error) (err error) {
+func (c *Contents) withBlobReader(b blob, use func(io.Reader) error) (err error) {
 	var content io.ReadCloser
 	if b.path == "" {
 		content, err = bundle.OpenBlob(c.archive, b.File)
@@ -136,7 +136,7 @@ func (c *Contents) pushBlob(ctx context.Context, registry Registry, u *upload, p
 		isReused, err := registry.ReuseBlob(ctx, repo, u.Digest, from)
 		if err == nil && !isReused {
 			isUploaded = true
-			err = c.useBlob(u.blob, func(content io.Reader) error { return registry.PushBlob(ctx, repo, u.Digest, progress.Track(content)) })
+			err = c.withBlobReader(u.blob, func(content io.Reader) error { return registry.PushBlob(ctx, repo, u.Digest, progress.Track(content)) })
 		}
 		if err != nil {
 			return false, fmt.Errorf("%s: %w", repo, err)

@@ -63,7 +63,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			break
 		}
-		a.recordResult(err)
+		a.updateReadiness(err)
 		delay := a.cfg.Interval
 		if err != nil {
 			delay = min(retryDelay, delay)
@@ -95,8 +95,9 @@ func (a *Agent) reconcile(ctx context.Context) error {
 	return err
 }
 
-// recordResult sets the readiness, and logs when that or its reason changes.
-func (a *Agent) recordResult(err error) {
+// updateReadiness marks the agent as ready if err is nil, and as not ready otherwise. It logs only when the
+// readiness or the error changes.
+func (a *Agent) updateReadiness(err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	switch {

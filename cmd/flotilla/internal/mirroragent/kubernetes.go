@@ -19,8 +19,9 @@ const (
 	uninstallCheckDelay   = time.Second
 )
 
-// fetchClusterIP returns the address of a Service. Machines reach it, but cannot resolve the Service's
-// name. The agent does not use DNS either, whose image may have to come from the mesh.
+// fetchClusterIP returns the cluster IP of a Service. Host machines can reach that address, but cannot
+// resolve the Service's name. The agent avoids DNS too, because the DNS server's image may have to come from
+// the mesh.
 func fetchClusterIP(ctx context.Context, k *kubeapi.Client, name string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -37,9 +38,9 @@ func fetchClusterIP(ctx context.Context, k *kubeapi.Client, name string) (string
 	return service.Spec.ClusterIP, nil
 }
 
-// isDaemonSetDeleted reports whether a DaemonSet is gone or going. An uninstall deletes the agent's account
-// and role at the same time, so a refusal counts too. It must be repeated, because an API server that
-// is starting may refuse wrongly.
+// isDaemonSetDeleted reports whether a DaemonSet is deleted or being deleted. An uninstall also deletes the
+// agent's account and role, so a 401 or 403 counts as deleted too. Two such refusals in a row are required,
+// because an API server that is starting may refuse wrongly.
 func isDaemonSetDeleted(ctx context.Context, k *kubeapi.Client, daemonSet string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, uninstallCheckTimeout)
 	defer cancel()

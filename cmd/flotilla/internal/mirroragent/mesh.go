@@ -52,7 +52,8 @@ func (a *Agent) fetchSetup(ctx context.Context) (s runtimeconfig.Setup, err erro
 	return s, nil
 }
 
-// readConnectionSettings returns a setup without registries.
+// readConnectionSettings returns a Setup with the mesh's address, CA certificates and credentials, but no
+// registries.
 func (a *Agent) readConnectionSettings(ctx context.Context) (s runtimeconfig.Setup, err error) {
 	server := *a.cfg.Server
 	if a.cfg.Service != "" {
@@ -93,8 +94,9 @@ func readPassword(file string) (string, error) {
 	return password, err
 }
 
-// newHTTPClient returns a client for one request, which trusts the PEM certificates in authorities, or
-// else the system's. It uses no proxy and follows no redirect, so credentials go only to the named host.
+// newHTTPClient returns a client for a single request. The client trusts the PEM certificates in authorities,
+// or the system roots if authorities is empty. It uses no proxy and follows no redirect, so credentials go
+// only to the named host.
 func newHTTPClient(authorities []byte, skipVerify bool) *http.Client {
 	config := &tls.Config{InsecureSkipVerify: skipVerify}
 	if len(authorities) > 0 {

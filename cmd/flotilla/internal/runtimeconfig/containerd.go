@@ -14,8 +14,9 @@ const DefaultContainerdConfig = "/etc/containerd/config.toml"
 
 const defaultContainerdHostsDir = "/etc/containerd/certs.d"
 
-// readContainerdHostsDir applies findContainerdHostsDir to a configuration file below root. A
-// config_path in a file that it imports takes precedence, the last one first, as in containerd.
+// readContainerdHostsDir reads containerd's configuration file below root, and returns the directory of
+// hosts.toml files, with a warning if config_path is unusable. As in containerd, a config_path in an imported
+// file takes precedence, and the last import wins.
 func readContainerdHostsDir(root, file string) (folder, warning string, err error) {
 	config, err := readFileIfExists(filepath.Join(root, file))
 	if err != nil {
@@ -41,10 +42,10 @@ func readContainerdHostsDir(root, file string) (folder, warning string, err erro
 	return folder, warning, nil
 }
 
-// findContainerdHostsDir returns the directory in which Kubernetes' pulls look for hosts.toml files,
-// given the path and text of containerd's config.toml. It returns a warning if they may look nowhere:
-// containerd 1 has no directory by default, and containerd 2 ignores a list of two, which is its
-// default.
+// findContainerdHostsDir returns the directory in which containerd looks for hosts.toml files when Kubernetes
+// pulls, given the path and text of config.toml. It also returns a warning if containerd may use no directory
+// at all: containerd 1 has none by default, and containerd 2 ignores a list of two directories, although such
+// a list is its default.
 func findContainerdHostsDir(file string, config []byte) (folder, warning string) {
 	var all map[string]any
 	readable := toml.Unmarshal(config, &all) == nil

@@ -40,12 +40,13 @@ func (d dockerDaemon) isInsecure(host string) bool {
 	return slices.Contains(hosts, host) || slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Contains(ip) })
 }
 
-// inspectDocker repeats the settings of daemon.json in the hosts.toml files, because Docker ignores
-// them for a registry whose file names more than one host.
+// inspectDocker arranges for the registry settings of daemon.json to be copied into the hosts.toml files, and
+// reports the effects of those files. Docker ignores daemon.json for a registry whose hosts.toml names more
+// than one host.
 func (in *inspection) inspectDocker() {
 	var daemon dockerDaemon
 	file := in.path(dockerDaemonFile)
-	in.readSettings(file, json.Unmarshal, &daemon)
+	in.readForeignSettings(file, json.Unmarshal, &daemon)
 	if isOn, isSet := daemon.Features["containerd-snapshotter"]; isSet && !isOn {
 		in.warnf("%s turns off the containerd image store, without which Docker ignores these files", file)
 	}

@@ -98,13 +98,14 @@ func (f hostFolder) hasServerSettings() bool {
 
 func (in *inspection) readHostFolder(dir, registry string) (f hostFolder) {
 	f.file = resolveHostFile(in.path(hostsFile(dir, registry)))
-	in.readSettings(f.file, toml.Unmarshal, &f.settings)
+	in.readForeignSettings(f.file, toml.Unmarshal, &f.settings)
 	f.hasCertificates = findCertificateFile(filepath.Dir(f.file)) != ""
 	return f
 }
 
-// inspectHostsDir reports the effects of new files in a directory of hosts.toml files. containerd
-// reads one folder for a registry: its own if that exists, and otherwise the default one.
+// inspectHostsDir records the warnings and conflicts that writing new hosts.toml files below dir would cause.
+// containerd reads only one folder per registry: the registry's own folder if it exists, and otherwise the
+// default folder.
 func (in *inspection) inspectHostsDir(dir string) {
 	defaults := in.readHostFolder(dir, "*")
 	var withoutPushes []string
@@ -135,7 +136,8 @@ func (in *inspection) inspectHostsDir(dir string) {
 	}
 }
 
-// warnOfOtherHostFolders names the registries to which the default folder does not apply.
+// warnOfOtherHostFolders warns about each registry outside the setup that has its own folder in dir.
+// containerd does not apply the default folder to such a registry.
 func (in *inspection) warnOfOtherHostFolders(dir string) {
 	isOurs := map[string]bool{}
 	for _, registry := range in.Registries {

@@ -69,9 +69,9 @@ func (f *Findings) conflictf(format string, args ...any) {
 // path returns the path of a file of the runtime, for reading and for messages.
 func (in *inspection) path(file string) string { return filepath.Join(in.root, file) }
 
-// readSettings decodes what others have written to the file at path, without flotilla's fragments. A
-// missing file has no settings, and one that cannot be read is a conflict.
-func (in *inspection) readSettings(path string, unmarshal func([]byte, any) error, into any) {
+// readForeignSettings decodes the file at path, leaving out the fragments that flotilla wrote. A missing file
+// has no settings. An unreadable file is recorded as a conflict.
+func (in *inspection) readForeignSettings(path string, unmarshal func([]byte, any) error, into any) {
 	text, err := readFileIfExists(path)
 	if err == nil {
 		text, _, err = removeFragments(text)

@@ -80,7 +80,7 @@ func planChanges(root string, runtime Runtime, fragments []Fragment) ([]Change, 
 			}
 		}
 		if err == nil && len(old) == 0 && len(content) > 0 {
-			err = checkNoHiddenCertificates(file)
+			err = checkNoShadowedCertificates(file)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%s %w; nothing was changed", file, err)
@@ -112,9 +112,9 @@ func resolveHostFile(file string) string {
 	return filepath.Join(other, name)
 }
 
-// checkNoHiddenCertificates refuses a new hosts.toml next to certificate files, which containerd
+// checkNoShadowedCertificates refuses a new hosts.toml next to certificate files, which containerd
 // reads only while there is no hosts.toml.
-func checkNoHiddenCertificates(file string) error {
+func checkNoShadowedCertificates(file string) error {
 	if filepath.Base(file) != "hosts.toml" {
 		return nil
 	}

@@ -17,8 +17,8 @@ const (
 	k3sDropIn     = "etc/rancher/k3s/config.yaml.d/flotilla.yaml"
 )
 
-// renderK3s returns registries.yaml, from which K3s generates hosts.toml files. Setup.Only needs a
-// second file, because it is a flag of K3s.
+// renderK3s returns the fragments for registries.yaml, from which K3s generates hosts.toml files. With
+// Setup.Only it also returns a configuration drop-in, because disabling the fallback is a K3s flag.
 func renderK3s(s Setup) ([]Fragment, error) {
 	var mirrors, configs strings.Builder
 	for _, registry := range s.Registries {
@@ -48,13 +48,13 @@ func renderK3s(s Setup) ([]Fragment, error) {
 	return all, nil
 }
 
-// inspectK3s reports how the other entries of registries.yaml interact with the mesh's. K3s gives
-// every host in that file a folder of its own, to which "*" does not apply, and always keeps the
-// registry itself as an endpoint of a host under configs.
+// inspectK3s reports how existing entries of registries.yaml interact with the mesh's entries. K3s gives
+// every host in that file its own folder, so "*" does not apply to the host. For a host listed under configs,
+// K3s always keeps the registry itself as an endpoint.
 func (in *inspection) inspectK3s() {
 	var old struct{ Mirrors, Configs map[string]any }
 	file := in.path(k3sRegistries)
-	in.readSettings(file, yaml.Unmarshal, &old)
+	in.readForeignSettings(file, yaml.Unmarshal, &old)
 	mirrors, hasAll := slices.Sorted(maps.Keys(old.Mirrors)), slices.Contains(in.Registries, "*")
 	for _, host := range slices.Sorted(maps.Keys(old.Configs)) {
 		isNode := slices.ContainsFunc(in.Nodes, func(node *url.URL) bool { return node.Host == host })
@@ -78,12 +78,13 @@ func (in *inspection) inspectK3s() {
 	in.inspectK3sFlags()
 }
 
-// inspectK3sFlags reports the flags of K3s that defeat the fragments, or that these override.
+// inspectK3sFlags records a conflict for each K3s flag that would make flotilla's fragments ineffective, or
+// that the fragments would override.
 func (in *inspection) inspectK3sFlags() {
 	dropIns, _ := filepath.Glob(in.path(k3sConfig + ".d/*.y*ml"))
 	for _, file := range append([]string{in.path(k3sConfig)}, dropIns...) {
 		var flags map[string]any
-		in.readSettings(file, yaml.Unmarshal, &flags)
+		in.readForeignSettings(file, yaml.Unmarshal, &flags)
 		if other, ok := flags["private-registry"].(string); ok && other != "/"+k3sRegistries {
 			in.conflictf("%s makes K3s read %s instead of /%s: print the configuration without --write, and add it there", file, other, k3sRegistries)
 		}

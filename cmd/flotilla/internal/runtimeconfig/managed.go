@@ -103,7 +103,8 @@ func (m Managed) inspect(dir string, s Setup) Findings {
 	return in.Findings
 }
 
-// renderRegistry returns the fragment for one registry of a setup. Its file is set even with an error.
+// renderRegistry returns the hosts.toml fragment for one registry of a setup. The fragment's file field is
+// set even if an error is returned.
 func (m Managed) renderRegistry(dir, registry string, s Setup) (Fragment, error) {
 	s.Registries = []string{registry}
 	f := renderHostsFiles(dir, s)[0]
@@ -114,14 +115,14 @@ func (m Managed) renderRegistry(dir, registry string, s Setup) (Fragment, error)
 	}
 	old, err := readFileIfExists(filepath.Join(m.Root, f.file))
 	if rest, _, _ := removeFragments(old); len(rest) == 0 && s.hasFallback(registry) {
-		f.text = renderCertificateFiles(folder) + f.text
+		f.text = renderCertificateSettings(folder) + f.text
 	}
 	return f, err
 }
 
-// renderCertificateFiles returns the settings that name the certificates in a registry's folder.
-// containerd finds these by itself only while there is no hosts.toml.
-func renderCertificateFiles(folder string) (text string) {
+// renderCertificateSettings returns the hosts.toml settings that name the certificate files in a registry's
+// folder. containerd discovers those files automatically only while there is no hosts.toml.
+func renderCertificateSettings(folder string) (text string) {
 	entries, _ := os.ReadDir(folder) // the folder may not exist yet
 	var authorities, clients []string
 	for _, entry := range entries {

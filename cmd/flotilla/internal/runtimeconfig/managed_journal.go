@@ -41,7 +41,8 @@ func (m Managed) journalFile() string {
 	return path.Join(path.Dir(m.ConfigFile), ".flotilla-agent.json")
 }
 
-// openJournal reads the journal, and adds the managed files in dir that it lacks, as after it was deleted.
+// openJournal reads the journal, and adds an entry for each managed file in dir that is not yet recorded.
+// This rebuilds a journal that was deleted.
 func (m Managed) openJournal(dir string) (j *journal, err error) {
 	j = &journal{Owner: m.Owner, root: m.Root, file: filepath.Join(m.Root, m.journalFile())}
 	if j.saved, err = readFileIfExists(j.file); err != nil {
@@ -173,7 +174,8 @@ func (j *journal) restoreExcept(keep map[string]bool) error {
 	return errors.Join(append(errs, j.save())...)
 }
 
-// restoreFile removes the managed fragment from a file. Changes that others have made since stay.
+// restoreFile removes the managed fragment from a file. It keeps any edits that others made after the
+// fragment was installed.
 func (j *journal) restoreFile(file string) error {
 	original, change := j.Files[file], Change{Path: j.path(file)}
 	current, err := readFileIfExists(change.Path)

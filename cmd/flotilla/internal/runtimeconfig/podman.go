@@ -55,8 +55,8 @@ func renderPodman(s Setup) ([]Fragment, error) {
 	return all, nil
 }
 
-// podmanEntry returns the entry of a registry: the nodes, followed by what it inherits. Without a
-// fallback, the location is a node too.
+// podmanEntry returns the registries.conf entry for a registry. The mirrors are the mesh's nodes, followed by
+// the inherited mirrors. Without a fallback, only nodes are used, and the last node is the entry's location.
 func (s Setup) podmanEntry(registry string) inheritedSettings {
 	var nodes []inheritedMirror
 	for _, node := range s.Nodes {
@@ -84,7 +84,7 @@ func (in *inspection) readPodmanEntries(file string) map[string]inheritedSetting
 		Registry   []inheritedSettings
 		Registries struct{ Insecure, Block list }
 	}
-	in.readSettings(file, toml.Unmarshal, &conf)
+	in.readForeignSettings(file, toml.Unmarshal, &conf)
 	insecure, blocked := conf.Registries.Insecure.Registries, conf.Registries.Block.Registries
 	for _, host := range slices.Concat(insecure, blocked) {
 		conf.Registry = append(conf.Registry, inheritedSettings{Location: host, IsInsecure: slices.Contains(insecure, host), IsBlocked: slices.Contains(blocked, host)})
@@ -98,8 +98,9 @@ func (in *inspection) readPodmanEntries(file string) map[string]inheritedSetting
 	return entries
 }
 
-// inspectPodman repeats each registry's existing entry, because an entry in a drop-in replaces an
-// earlier one with the same prefix as a whole, and the longest prefix wins.
+// inspectPodman arranges for each registry's existing registries.conf entry to be copied into flotilla's
+// drop-in, because a drop-in entry completely replaces an earlier entry with the same prefix. It warns about
+// entries with a longer prefix, which take precedence.
 func (in *inspection) inspectPodman() {
 	entries := in.readPodmanEntries(in.path(podmanRegistries))
 	dropIns, _ := filepath.Glob(in.path(path.Dir(podmanDropIn) + "/*.conf")) // sorted, as podman reads them

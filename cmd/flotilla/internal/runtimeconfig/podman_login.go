@@ -56,7 +56,8 @@ func (f authFile) encode() []byte {
 	return encodeJSON(fields)
 }
 
-// addLogins is addFragment for an auth.json. It keeps the values in the file, but not its layout.
+// addLogins merges the fragment's logins into the text of an auth.json, and fails if a host already has a
+// login. The file's values are kept, but its formatting is not.
 func addLogins(old []byte, fragment Fragment) ([]byte, error) {
 	f, oldErr := parseAuthFile(old)
 	added, addedErr := parseAuthFile([]byte(fragment.text))
@@ -73,7 +74,8 @@ func addLogins(old []byte, fragment Fragment) ([]byte, error) {
 	return f.encode(), nil
 }
 
-// removeLogins is removeFragments for an auth.json. It leaves a file without flotilla's entries as it is.
+// removeLogins removes flotilla's logins from the text of an auth.json. A file without any is returned
+// unchanged.
 func removeLogins(old []byte) (rest []byte, found bool) {
 	f, err := parseAuthFile(old)
 	maps.DeleteFunc(f.logins, func(_ string, entry json.RawMessage) bool {

@@ -13,8 +13,8 @@ import (
 // order.
 type Unit map[string][]string
 
-// searchPath returns the directories of units in order of precedence. As for systemd,
-// SYSTEMD_UNIT_PATH replaces them, or precedes them if it ends with a colon.
+// searchPath returns the unit directories in order of precedence. As in systemd, SYSTEMD_UNIT_PATH replaces
+// the standard directories, or is prepended to them if it ends with a colon.
 func searchPath() []string {
 	standard := []string{"/etc/systemd/system", "/run/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"}
 	custom := filepath.SplitList(os.Getenv("SYSTEMD_UNIT_PATH"))
@@ -41,9 +41,9 @@ func LoadUnit(name string) Unit {
 	if main == "" {
 		return u
 	}
-	u.addFile(main)
+	u.mergeDirectivesFromFile(main)
 	for _, base := range slices.Sorted(maps.Keys(dropIns)) {
-		u.addFile(dropIns[base])
+		u.mergeDirectivesFromFile(dropIns[base])
 	}
 	return u
 }
@@ -51,8 +51,8 @@ func LoadUnit(name string) Unit {
 // word matches one value of a directive, in which quotes protect spaces.
 var word = regexp.MustCompile(`("[^"]*"|'[^']*'|[^\s"'])+`)
 
-// addFile adds the directives of one file. An empty assignment clears the earlier values.
-func (u Unit) addFile(path string) {
+// mergeDirectivesFromFile adds the directives of one file. An empty assignment clears the earlier values.
+func (u Unit) mergeDirectivesFromFile(path string) {
 	text, _ := os.ReadFile(path) // systemd skips a drop-in that it cannot read, too
 	unquote := strings.NewReplacer(`"`, "", `'`, "")
 	section := ""
