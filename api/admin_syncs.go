@@ -92,7 +92,7 @@ func (s *server) runSync(w http.ResponseWriter, r *http.Request) error {
 func parseSyncRepoParam(r *http.Request) (string, error) {
 	repo := r.URL.Query().Get("repo")
 	if repo == "" {
-		return "", oci.ErrUnsupported.Because("say repo=")
+		return "", oci.ErrUnsupported.Because("the parameter repo is required")
 	}
 	return repo, nil
 }

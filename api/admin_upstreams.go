@@ -88,7 +88,7 @@ func (s *server) addUpstream(w http.ResponseWriter, r *http.Request) error {
 func (s *server) removeUpstream(w http.ResponseWriter, r *http.Request) error {
 	host := r.URL.Query().Get("host")
 	if host == "" {
-		return oci.ErrUnsupported.Because("say host=")
+		return oci.ErrUnsupported.Because("the parameter host is required")
 	}
 	result, err := s.Admin.RemoveUpstream(r.Context(), requestStateFrom(r).accountName, host)
 	if err != nil {
