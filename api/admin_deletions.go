@@ -51,7 +51,7 @@ func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 	sender := requestStateFrom(r)
 	sender.auditAttrs = append(sender.auditAttrs, targetsAuditAttr(request.Targets))
 	for i := range request.Targets {
-		if err := s.authorizeDeletion(w, r, &request.Targets[i]); err != nil {
+		if err := s.resolveAndAuthorizeDeletion(w, r, &request.Targets[i]); err != nil {
 			return err
 		}
 	}
@@ -70,9 +70,9 @@ func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, deletion)
 }
 
-// authorizeDeletion resolves the repository of t, and checks that the client may delete from it. The client
+// resolveAndAuthorizeDeletion resolves the repository of t, and checks that the client may delete from it. The client
 // also needs the list permission, because the response names tags.
-func (s *server) authorizeDeletion(w http.ResponseWriter, r *http.Request, t *admin.DeletionTarget) (err error) {
+func (s *server) resolveAndAuthorizeDeletion(w http.ResponseWriter, r *http.Request, t *admin.DeletionTarget) (err error) {
 	if t.Repository, err = s.resolveRepository(w, r, t.Repository); err != nil || requestStateFrom(r).isOperator {
 		return err
 	}

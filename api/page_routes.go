@@ -44,7 +44,7 @@ func (s *server) addPageRoutes(m *mux.Router) {
 	// A browser that saves a link does not ask for HTML.
 	m.Path("/download").MatcherFunc(setVarsFromQuery).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.Pull, s.getImageFile)}))
 	m.Path("/sites/{site}").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAdminUnlessOpen(s.requireFleet(s.serveSitePage))}))
-	m.Path("/space/{name:.+}").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.List, s.serveUntaggedPage)}))
+	m.Path("/space/{name:.+}").MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, methodHandlers{"GET": s.requireAction(auth.List, s.serveRepositorySpacePage)}))
 	for path, on := range map[string]methodHandlers{
 		"/":          {"GET": s.serveHomePage},
 		"/images":    {"GET": s.withOptionalLogin(s.serveImagesPage)},

@@ -45,9 +45,9 @@ func (s *server) serveSpacePage(w http.ResponseWriter, r *http.Request) error {
 	return s.pages.Write(w, http.StatusOK, view)
 }
 
-// serveUntaggedPage handles GET /space/NAME?last=. It shows the space, the quotas and the untagged
+// serveRepositorySpacePage handles GET /space/NAME?last=. It shows the space, the quotas and the untagged
 // images of a repository.
-func (s *server) serveUntaggedPage(w http.ResponseWriter, r *http.Request) error {
+func (s *server) serveRepositorySpacePage(w http.ResponseWriter, r *http.Request) error {
 	repo := mux.Vars(r)["name"]
 	p, err := parsePageParams(r, checkDigest)
 	if err != nil {

@@ -36,7 +36,7 @@ func (b *Blobs) PeerHandler() http.Handler {
 		"GET /blobs/transfers":       b.serveTransfers,
 		"GET /blobs/garbage":         b.serveGarbage,
 		"POST /uploads/{$}":          b.serveUploadStart,
-		"POST /uploads/{id}/move":    b.serveUploadMove,
+		"POST /uploads/{id}/move":    b.serveUploadHandover,
 		"PATCH /uploads/{id}":        b.uploadHandler(b.appendLocalUpload),
 		"GET /uploads/{id}":          b.uploadHandler(b.localUploadSize),
 		"PUT /uploads/{id}":          b.uploadHandler(b.finishLocalUpload),
@@ -235,7 +235,7 @@ func (b *Blobs) appendLocalUpload(r *http.Request, u oci.Upload) (int64, error) 
 	if err != nil {
 		return 0, err
 	}
-	return b.appendAtHome(r.Context(), u, off, r.Body)
+	return b.appendToLocalUpload(r.Context(), u, off, r.Body)
 }
 
 func (b *Blobs) localUploadSize(r *http.Request, u oci.Upload) (int64, error) {

@@ -67,9 +67,9 @@ func (b *Blobs) AdoptUpload(ctx context.Context, u oci.Upload) oci.Upload {
 	return u
 }
 
-// serveUploadMove handles a peer's request to take over an upload of this node (see AdoptUpload). It responds
+// serveUploadHandover handles a peer's request to take over an upload of this node (see AdoptUpload). It responds
 // with the ID under which the upload continues.
-func (b *Blobs) serveUploadMove(w http.ResponseWriter, r *http.Request) error {
+func (b *Blobs) serveUploadHandover(w http.ResponseWriter, r *http.Request) error {
 	const maxUploadIDLength = 128
 	query := r.URL.Query()
 	to := oci.Upload{Repo: query.Get("repo"), ID: query.Get("to")}

@@ -33,8 +33,8 @@ func (d *electionDelay) shouldWait(term uint64) bool {
 	return now.Sub(d.firstAttempt) < d.electionTimeout && d.hasPreferredVoter()
 }
 
-// hasVoterInPreferredZone reports whether a live voter has a better leadRank than this node.
-func (c *Catalog) hasVoterInPreferredZone() bool {
+// hasBetterLeaderCandidate reports whether a live voter has a better leadRank than this node.
+func (c *Catalog) hasBetterLeaderCandidate() bool {
 	members, alive := c.state.Members(), c.cfg.Alive()
 	voters, _ := c.votersAndNonVoters()
 	e := newVoterPlan(c.state.Cluster(), members, voters)

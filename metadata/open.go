@@ -63,7 +63,7 @@ func open(cfg Config, b limits) (*Catalog, error) {
 		standingCheckDue: make(chan struct{}, 1), failed: make(chan error, 1), raftShutdown: make(chan struct{}),
 	}
 	c.readOnly.begun = make(chan struct{})
-	c.electionDelay = &electionDelay{electionTimeout: cfg.Timing.Election, hasPreferredVoter: func() bool { return c.startedRaft.Load() != nil && c.hasVoterInPreferredZone() }}
+	c.electionDelay = &electionDelay{electionTimeout: cfg.Timing.Election, hasPreferredVoter: func() bool { return c.startedRaft.Load() != nil && c.hasBetterLeaderCandidate() }}
 	c.readIndexCalls = callBatcher[readIndex]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.requestReadIndex, mayOverlap: c.isRoundCheap}
 	c.leaderChecks = callBatcher[uint64]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.leaderReadIndex, mayOverlap: func() bool { return true }}
 	c.queryStreams.open, c.queryStreams.nextTryAt = map[string]*queryStream{}, map[string]time.Time{}
@@ -235,7 +235,7 @@ func (c *Catalog) startTasks() {
 	c.tasks.start(c.limitLogSizeLoop)
 	c.tasks.start(c.syncStateLoop)
 	c.tasks.start(c.announceCommitsLoop)
-	c.tasks.start(c.barrierOnElectionLoop)
+	c.tasks.start(c.announceCommitAfterElectionLoop)
 	c.tasks.start(c.reconcileLoop)
 	c.tasks.start(c.keepLeaderStreamOpenLoop)
 	c.tasks.start(c.catchUpAfterStart)

@@ -289,10 +289,10 @@ func (c *Catalog) sendBarrierAsync() {
 	})
 }
 
-// barrierOnElectionLoop announces the commit index after this node wins an election. Raft commits an
+// announceCommitAfterElectionLoop announces the commit index after this node wins an election. Raft commits an
 // entry of the new term by itself, but only a message sent after that commit can tell the followers.
 // So the loop waits for one barrier and then requests another.
-func (c *Catalog) barrierOnElectionLoop(ctx context.Context) {
+func (c *Catalog) announceCommitAfterElectionLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():

@@ -79,7 +79,7 @@ func (c Config) CheckFiles() error {
 	check("zone", checkZoneSpelling(c.Zone, readKnownZones(c.Data)))
 	check("secret-file", c.checkSecretFile(state))
 	for _, l := range c.listenFlags() {
-		check(l.flag, checkListenHost(l.addr))
+		check(l.flag, checkCanListenOnHost(l.addr))
 	}
 	check("advertise", checkHostResolves(c.Advertise))
 	return errors.Join(errs...)
@@ -156,9 +156,9 @@ func inspectDataDir(dir string, isManaged bool) (nodeState, error) {
 	return f.state, f.checkStillMember()
 }
 
-// checkListenHost returns an error if this machine cannot listen on the host of addr. It does not test the
+// checkCanListenOnHost returns an error if this machine cannot listen on the host of addr. It does not test the
 // port, which the running node may be using.
-func checkListenHost(addr string) error {
+func checkCanListenOnHost(addr string) error {
 	host, _, _ := net.SplitHostPort(addr)
 	if host == "" {
 		return nil

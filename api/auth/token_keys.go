@@ -132,7 +132,7 @@ func (a *Authority) ensureSigningKey(ctx context.Context) (tokenKey, error) {
 		}
 	}
 	defer func() { <-a.rotationLock }()
-	return a.rotateSigningKey(ctx)
+	return a.rotateSigningKeyIfDue(ctx)
 }
 
 func (a *Authority) newestKey() (tokenKey, bool, error) {
@@ -153,9 +153,9 @@ func (a *Authority) currentKeyring() (keyring, error) {
 	return s.keys, nil
 }
 
-// rotateSigningKey proposes a new key and returns the newest key afterwards. The caller must hold
+// rotateSigningKeyIfDue proposes a new key and returns the newest key afterwards. The caller must hold
 // rotationLock.
-func (a *Authority) rotateSigningKey(ctx context.Context) (tokenKey, error) {
+func (a *Authority) rotateSigningKeyIfDue(ctx context.Context) (tokenKey, error) {
 	ring, err := a.currentKeyring()
 	old, ok := ring.newest()
 	now := a.now()

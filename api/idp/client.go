@@ -82,7 +82,7 @@ type boundedTransport struct {
 
 // RoundTrip implements http.RoundTripper.
 func (t boundedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
-	err := checkScheme(req.URL)
+	err := requireHTTPSUnlessLoopback(req.URL)
 	if err == nil {
 		err = t.checkHost(req.URL.Hostname()) // with a proxy, the dialer sees only the proxy's address
 	}
@@ -106,10 +106,10 @@ func CheckURL(text string) error {
 	if err != nil || u.Hostname() == "" || u.User != nil || u.Fragment != "" || len(text) > maxURLLength {
 		return fmt.Errorf("the address must be a URL such as https://id.example, without a password, of at most %d bytes", maxURLLength)
 	}
-	return checkScheme(u)
+	return requireHTTPSUnlessLoopback(u)
 }
 
-func checkScheme(u *url.URL) error {
+func requireHTTPSUnlessLoopback(u *url.URL) error {
 	ip, err := netip.ParseAddr(u.Hostname())
 	isLoopback := u.Hostname() == "localhost" || err == nil && ip.IsLoopback()
 	if u.Scheme != "https" && (u.Scheme != "http" || !isLoopback) {

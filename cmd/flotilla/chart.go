@@ -2,9 +2,9 @@ package main
 
 import "github.com/spf13/cobra"
 
-// chartCommand groups the commands that the Helm chart runs in its jobs. The image has no shell and
+// chartJobsCommand groups the commands that the Helm chart runs in its jobs. The image has no shell and
 // no other program.
-func chartCommand() *cobra.Command {
+func chartJobsCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:    "chart",
 		Short:  "Commands for the jobs of the Helm chart",

@@ -57,7 +57,7 @@ func rootCommand() *cobra.Command {
 			root.AddCommand(c)
 		}
 	}
-	root.AddCommand(benchCommand(), chartCommand(), versionCommand(), manualCommand())
+	root.AddCommand(benchCommand(), chartJobsCommand(), versionCommand(), manualCommand())
 	root.Args = noArguments
 	root.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")

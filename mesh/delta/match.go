@@ -61,7 +61,7 @@ func (m *matcher) buildFrame(target []byte, s alignment) alignment {
 			i += n
 			continue
 		}
-		at, ok := m.findBetterMatch(i, s)
+		at, ok := m.findBetterBasePosition(i, s)
 		if !ok {
 			i++
 			continue
@@ -85,9 +85,9 @@ func (m *matcher) buildFrame(target []byte, s alignment) alignment {
 	return s
 }
 
-// findBetterMatch returns a base position that matches the target at i better than the current
+// findBetterBasePosition returns a base position that matches the target at i better than the current
 // alignment does.
-func (m *matcher) findBetterMatch(i int, current alignment) (at int, ok bool) {
+func (m *matcher) findBetterBasePosition(i int, current alignment) (at int, ok bool) {
 	if at, ok = m.findSeed(m.target[i:]); ok {
 		n := commonPrefixLen(m.target[i:min(i+lookAhead, len(m.target))], m.base[at:])
 		if n >= countEqualBytes(m.target[i:i+n], m.alignedBase(i, current))+minGain {

@@ -108,7 +108,7 @@ func (r repoDeletion) preconditionsHold(db pebble.Reader, historyStart int64) (h
 		return false, err
 	}
 	if holds, err = r.areTagsUnchanged(db, it, historyStart); holds && err == nil {
-		holds, err = r.areManifestsUnused(db, it)
+		holds, err = r.areManifestsUnreferenced(db, it)
 	}
 	return holds, errors.Join(err, it.Close())
 }
@@ -165,9 +165,9 @@ func latestTagTime(it *pebble.Iterator, repo string, d rawDigest, historyStart i
 	return latest, err
 }
 
-// areManifestsUnused reports whether every manifest to delete exists, and the deletion also covers all its
+// areManifestsUnreferenced reports whether every manifest to delete exists, and the deletion also covers all its
 // tags and parent indexes.
-func (r repoDeletion) areManifestsUnused(db pebble.Reader, it *pebble.Iterator) (bool, error) {
+func (r repoDeletion) areManifestsUnreferenced(db pebble.Reader, it *pebble.Iterator) (bool, error) {
 	for _, d := range r.manifests {
 		isUnused, err := get(db, repoKey(r.Repo, kindManifest, string(d)), nil)
 		if isUnused && err == nil {

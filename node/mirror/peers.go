@@ -199,7 +199,7 @@ const (
 // lookupLocally handles q on this node as the coordinator.
 func (m *Mirror) lookupLocally(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	if q.List == listRepositories {
-		return m.lookupRepositories(ctx, q)
+		return m.listMatchingUpstreamRepos(ctx, q)
 	}
 	u, name, err := m.upstreamForPeer(ctx, q.Repo)
 	if err != nil {
@@ -338,7 +338,7 @@ func (m *Mirror) Handler(refuse func(http.ResponseWriter, error)) http.Handler {
 	// serve the records that restrict them.
 	all := http.NewServeMux()
 	all.HandleFunc("POST "+reportPath, m.serveReports)
-	all.HandleFunc("POST "+provenancePath, m.serveProvenance(refuse))
+	all.HandleFunc("POST "+provenancePath, m.serveBlobRepositories(refuse))
 	all.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		if m.IsReadOnly != nil && m.IsReadOnly() {
 			w.WriteHeader(http.StatusMisdirectedRequest)

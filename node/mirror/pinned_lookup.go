@@ -130,9 +130,9 @@ func (m *Mirror) lookupForPin(ctx context.Context, q lookupRequest) (lookupResul
 	return f, err
 }
 
-// lookupRepositories lists, as the coordinator, the upstream's repositories that match the pattern q.Repo.
+// listMatchingUpstreamRepos lists, as the coordinator, the upstream's repositories that match the pattern q.Repo.
 // Their local names are returned in the result's Tags field.
-func (m *Mirror) lookupRepositories(ctx context.Context, q lookupRequest) (f lookupResult, err error) {
+func (m *Mirror) listMatchingUpstreamRepos(ctx context.Context, q lookupRequest) (f lookupResult, err error) {
 	if !m.Outside {
 		return f, errNoEgress
 	}

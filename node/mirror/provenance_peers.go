@@ -136,8 +136,8 @@ func (m *Mirror) liveNodes() (ids []string) {
 	return ids
 }
 
-// serveProvenance returns the handler that tells a peer which repositories this node has recorded for a blob.
-func (m *Mirror) serveProvenance(refuse func(http.ResponseWriter, error)) http.HandlerFunc {
+// serveBlobRepositories returns the handler that tells a peer which repositories this node has recorded for a blob.
+func (m *Mirror) serveBlobRepositories(refuse func(http.ResponseWriter, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var d digest.Digest
 		if decodeRequest(r, &d) != nil || d.Validate() != nil {

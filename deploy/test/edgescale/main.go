@@ -98,7 +98,7 @@ func (s *simulation) execute(ctx context.Context, command, argument string) (ans
 	case "enrol":
 		connecting := make(chan struct{}, maxConnecting)
 		for _, one := range s.sites {
-			s.running.Go(func() { one.follow(ctx, argument, connecting) })
+			s.running.Go(func() { one.followCentre(ctx, argument, connecting) })
 		}
 		err = s.awaitSites(len(s.sites), siteState.isSettled)
 		return secondsSince(start), err

@@ -72,8 +72,8 @@ func newSite(name string, config *tls.Config, addresses []string) *site {
 	return s
 }
 
-// follow runs the site until ctx ends. While it connects, it takes a place in connecting.
-func (s *site) follow(ctx context.Context, token string, connecting chan struct{}) {
+// followCentre runs the site until ctx ends. While it connects, it takes a place in connecting.
+func (s *site) followCentre(ctx context.Context, token string, connecting chan struct{}) {
 	var delay time.Duration
 	for ctx.Err() == nil {
 		isConnecting := !s.state.Load().hasReported

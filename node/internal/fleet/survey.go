@@ -46,7 +46,7 @@ func (c *Centre) SurveyHandler(writeError func(http.ResponseWriter, error)) http
 			writeError(w, oci.ErrUnsupported.Because("malformed survey of sites").Wrap(err))
 			return
 		}
-		response, err := c.answerSurvey(request)
+		response, err := c.collectLocalObservations(request)
 		if err != nil {
 			writeError(w, err)
 			return
@@ -56,7 +56,7 @@ func (c *Centre) SurveyHandler(writeError func(http.ResponseWriter, error)) http
 	}
 }
 
-func (c *Centre) answerSurvey(request surveyRequest) (surveyResponse, error) {
+func (c *Centre) collectLocalObservations(request surveyRequest) (surveyResponse, error) {
 	response, now := surveyResponse{Heard: map[string]observation{}}, c.cfg.Now()
 	isForOneSite := !strings.Contains(request.Sites.Site, "*")
 	err := c.directory.read(func(r *records) {
