@@ -68,11 +68,11 @@ func readRoutes(t *testing.T) map[string]route {
 
 func TestOperationsMatchRoutes(t *testing.T) {
 	middleware := map[access]string{
-		forAdmins:           `require(Admin|Bundles|FleetAdmin|RestorableRepository)\(`,
+		forAdmins:           `require(Admin|AdminAndBundleSupport|FleetAdmin|RestorableRepository)\(`,
 		forAdminsUnlessOpen: `requireAdminUnlessOpen\(`,
-		forAuditors:         `require(AdminOrAuditor|Bundles|FleetAdmin)\(`,
+		forAuditors:         `require(AdminOrAuditor|AdminAndBundleSupport|FleetAdmin)\(`,
 		forTeamAdmins:       `requireManager\(`,
-		forOwnAccount:       `requireOwnAccount\(`,
+		forOwnAccount:       `requireAccountAfterSync\(`,
 		forAccounts:         `requireAccount\(s\.\w+\)`,
 		forAccountsThatPull: `requireAccount\(s\.requireActionOrOperator\(auth\.Pull,`,
 		forPullers:          `requireActionOrOperator\(auth\.Pull,`,
