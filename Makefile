@@ -37,7 +37,7 @@ repeat-short: ## run every test that takes at most 0.1 s a hundred times (REPEAT
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh short
 
 lint: ## check format and common mistakes in all Go modules, shell scripts and patches
-	@test -z "$$(gofmt -l .tools cmd api deploy mesh metadata node | tee /dev/stderr)"
+	@test -z "$$(gofmt -l .tools cmd api deploy mesh metadata node | tee -a /dev/stderr)"
 	@staticcheck=$$(go -C .tools tool -n staticcheck); for m in $(MODULES); do (cd "$$m"; go vet ./...; "$$staticcheck" ./...); done
 	@for p in cmd/faults/mutants/*.patch; do git apply --check "$$p"; done
 	@if command -v shellcheck >/dev/null; then shellcheck -x $(SCRIPTS); echo "lint: clean"; else echo "lint: INCOMPLETE: install shellcheck to check the scripts"; fi
