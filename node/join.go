@@ -279,7 +279,7 @@ func (n *Node) joinMesh(ctx context.Context) error {
 	})
 }
 
-// requestAdmissionFromAny asks the members that gossip has found, starting with the peer first, until one
+// requestAdmissionFromAny asks the members that gossip has found, starting with the given peer, until one
 // admits this node or refuses it permanently. It tries several because any one member may be cut off, or too
 // old to replace a dead member.
 func (n *Node) requestAdmissionFromAny(ctx context.Context, first mesh.Peer) error {

@@ -40,9 +40,10 @@ func (n *shutdownDelay) isNeeded(cfg Config) bool {
 	return cfg.StopDelay > 0 && (cfg.AlwaysDelayStop || time.Since(time.Unix(0, n.lastRequest.Load())) <= recentClientWindow)
 }
 
-// failReadinessAndWait makes /readyz answer 503 and, on the first call only, waits for Config.StopDelay. A
-// drained node must wait while it is still a member, because it can serve nothing once it has left. The
-// caller clears isLeaving if the drain is cancelled.
+// failReadinessAndWait makes /readyz answer 503, and waits for at least Config.StopDelay or until ctx ends.
+// It does nothing if no delay is needed (see isNeeded), or if isLeaving is already set. A drained node must
+// wait while it is still a member, because it can serve nothing once it has left. The caller clears isLeaving
+// if the drain is cancelled.
 func (n *shutdownDelay) failReadinessAndWait(ctx context.Context, cfg Config) {
 	if !n.isNeeded(cfg) || n.isLeaving.Swap(true) {
 		return

@@ -65,8 +65,9 @@ func describeMeshOfTwo(s Status, voter string) string {
 	return "a mesh of two has one voter, " + voter + ": while it is down, pulls are served and pushes are refused; add a third node to avoid that"
 }
 
-// explainRefusedPushes returns the reason why pushes are refused while members are down, or "" if pushes
-// still work. Raft's state is not enough to tell, because a node may still report a leader in that situation.
+// explainRefusedPushes returns why the members that are down stop pushes (no quorum, no leader or too few
+// owners), or "" if none of these applies. Raft's state is not enough to tell, because a node may still
+// report a leader in that situation.
 func explainRefusedPushes(members []MemberStatus, votes VotesStatus, t tolerance.Result) string {
 	isDown := func(m MemberStatus) bool { return m.State != "up" }
 	switch {

@@ -74,8 +74,8 @@ func (b *blobReader) isAtEnd() bool {
 	return err == nil && off >= info.Size()
 }
 
-// queueForVerification queues d for verification. If the queue is full the report is dropped; the next
-// failing read of d repeats it.
+// queueForVerification queues d for verification. If the queue is full, d is not queued; the next failing
+// read of d tries again.
 func (s *Store) queueForVerification(d digest.Digest) {
 	select {
 	case s.suspects <- d:

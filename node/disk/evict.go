@@ -329,7 +329,7 @@ func (l *evictionLoop) reclaimInodes() {
 }
 
 // callEvictor asks the Evictor to meet goal, and returns the bytes freed. It skips the call if a recent
-// eviction for the same reason freed nothing.
+// eviction for the same reason freed nothing and another is pointless (see shouldSkipEviction).
 func (l *evictionLoop) callEvictor(ctx context.Context, reason evictionReason, goal EvictionGoal) int64 {
 	written, began := l.store.stats.snapshot().BytesWritten, time.Now()
 	if l.futile[reason].shouldSkipEviction(reason, goal, written) {

@@ -53,8 +53,8 @@ func ignoreReadOnly(err error) error {
 	return err
 }
 
-// isDamagedButUnremovable reports whether the blob at path is damaged, and could not be removed because the file
-// system is read-only. It then counts as absent.
+// isDamagedButUnremovable reports whether the blob at path is damaged, and could not be removed because the
+// file system is read-only. Such a blob is hidden: it counts as absent.
 func (s *Store) isDamagedButUnremovable(path string) bool {
 	if !s.hasUnusableNames.Load() { // saves the lookup for every HEAD
 		return false

@@ -195,9 +195,9 @@ func (s *Store) checkWritable(n int64) error {
 }
 
 // ensureWritable returns an error unless a new file of n bytes can be written. It first has cached blobs
-// evicted if the file does not fit, or if its size is known and the free space would fall below the floor. It
-// makes room for at most maxAdvanceRoom bytes now; claimSpace does the rest during the write. The caller must
-// hold none of the Store's mutexes.
+// evicted if the file does not fit, or if its size is known and the free space would fall below the floor.
+// Room is made only for a file that can fit as a whole, and for at most maxAdvanceRoom bytes now; claimSpace
+// does the rest during the write. The caller must hold none of the Store's mutexes.
 func (s *Store) ensureWritable(ctx context.Context, n int64) error {
 	if err := s.checkAcceptsWrites(); err != nil {
 		return err

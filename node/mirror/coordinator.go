@@ -159,7 +159,7 @@ type confirmation struct {
 }
 
 // dispatchLookup answers the request q as the coordinator, by calling the handler for its kind: a token,
-// list, pull report, access check, blob, manifest or tag.
+// pending tag moves, a list, pull report, access check, blob, manifest or tag.
 func (o *upstreamClient) dispatchLookup(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	if q.Have == "" && !q.Listed {
 		ctx = upstream.WithRateLimitRetries(ctx, rateLimitWindow)
@@ -309,7 +309,7 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 	return f, err
 }
 
-// moveTagOrPassThrough moves q's tag to the manifest to, or defers the move. If the mesh cannot write
+// moveTagOrPassThrough points q's tag at its new manifest (to), or defers the move. If the mesh cannot write
 // metadata, the manifest is served from memory instead, and lag is lagUntilQuorum.
 func (o *upstreamClient) moveTagOrPassThrough(ctx context.Context, q lookupRequest, from, to digest.Digest, hasQuorum bool) (fetched bool, lag tagLag, err error) {
 	if !hasQuorum {

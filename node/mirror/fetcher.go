@@ -227,9 +227,9 @@ func (m *Mirror) requestFetch(ctx context.Context, u *upstreamConfig, req fetchR
 	return j, j.waitReadable(ctx)
 }
 
-// fetchOnAnyNode sends req to one fetcher after another until the blob is fetched. allGaveUp reports that
-// every fetcher tried has itself reported a failure. It is false if a fetcher was unreachable, because that
-// fetcher may still be downloading.
+// fetchOnAnyNode sends req to one fetcher after another until the blob is fetched or turns out not to exist.
+// allGaveUp reports that every fetcher tried has itself reported a failure. It is false if a fetcher was
+// unreachable, because that fetcher may still be downloading.
 func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetchRequest, state *progress) (allGaveUp bool, err error) {
 	failures, verdicts := 0, 0
 	isUnknown, hasOldFetcher := false, false

@@ -322,7 +322,7 @@ var (
 	errNotCompared = errors.New("the file needs no applying, but could not be compared with the mesh")
 )
 
-// reconcile applies a.document if the version history shows that it is due. Otherwise it only reports how the
+// reconcile applies a.document if the version history shows that it is due. Otherwise it reports how the
 // document differs from the mesh's configuration.
 func (a *Applier) reconcile(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)

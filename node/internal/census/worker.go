@@ -129,8 +129,8 @@ func (w *worker) startScanIfNeeded(r *ring.Ring, needsScan bool, now time.Time) 
 }
 
 // checkQueued checks the pending blobs, and rechecks blobs at risk: normally those that are due, or, if a
-// report is requested, all whose state is expected to change. hasMore reports that more blobs are due and may
-// be checked at once.
+// report is requested, up to batchSize blobs whose state is expected to change. hasMore reports that more
+// blobs are due and may be checked at once.
 func (w *worker) checkQueued(ctx context.Context, pending []digest.Digest, isRequested bool, now time.Time) (hasMore bool, err error) {
 	var due []digest.Digest
 	w.mu.Lock()

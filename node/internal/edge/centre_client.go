@@ -142,8 +142,9 @@ func readStatusError(resp *http.Response) error {
 	return failure
 }
 
-// explainConnectError turns a connection error into a message, with a remedy if the certificate was rejected.
-// A local clock that is years off fails certificate validation before the centre can report the correct time.
+// explainConnectError turns a connection error into a message, with a remedy if the certificate is outside
+// its validity period or from an unknown authority. A local clock that is years off fails certificate
+// validation before the centre can report the correct time.
 func (c *centreClient) explainConnectError(err error) error {
 	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
 		day := func(t time.Time) string { return t.UTC().Format(time.DateOnly) }

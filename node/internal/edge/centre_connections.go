@@ -59,7 +59,8 @@ func (c *centreConnections) newPool() *connectionPool {
 }
 
 // lendToCopier hands the open connections over to RoundTrip, and starts a new pool for the site's own
-// requests. Connections that were lent earlier may still carry downloads, and close when they become idle.
+// requests. Connections that were lent earlier may still carry downloads, and close once they have received
+// nothing for lentSilenceTimeout.
 func (c *centreConnections) lendToCopier() {
 	p := c.own.Swap(c.newPool())
 	p.isLent.Store(true)

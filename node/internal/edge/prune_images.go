@@ -153,7 +153,7 @@ func (p *deletionPlan) addImage(ctx context.Context, image imageRef) error {
 
 // addManifest plans the deletion of manifest m with its attachments, children and blobs, unless m is
 // protected, tagged or referenced by a manifest that stays. subject is the manifest that m is attached to, or
-// "".
+// "". Tags that attach m to subject do not keep m.
 func (p *deletionPlan) addManifest(ctx context.Context, m imageRef, subject digest.Digest, depth int) error {
 	if p.protected[m] || p.planned[m] || depth > maxDeletionDepth {
 		return nil

@@ -28,7 +28,7 @@ type usageMeter struct {
 	mu            sync.Mutex
 	today, stored dailyUsage
 	counters      map[string]int64 // the last reading, by node ID
-	unassigned    int64            // bytes since the last call of total
+	unassigned    int64            // bytes since the last call of accrueDailyTotal
 }
 
 func newUsageMeter(store settings.Store) *usageMeter {

@@ -95,8 +95,8 @@ func (s *Service) loadRules(from settings.Reader) (stored settings.Row[rulesReco
 // isPaused reports whether the wait or the guard keeps everything, untagged images included.
 func (c *snapshot) isPaused() bool { return c.rulesRevision != 0 && !c.progress.IsActive }
 
-// stageProgress adds the progress record next to p. It returns errOvertaken if the rules or their progress
-// have changed since the given snapshot was read.
+// stageProgress adds a write of the new progress record (next) to p. It returns errOvertaken if the rules or
+// their progress have changed since the given snapshot was read.
 func (s *Service) stageProgress(p *settings.Plan, was *snapshot, next progressRecord) error {
 	current, err := s.loadSnapshot(p)
 	if err == nil && current.latestRevision != was.latestRevision {

@@ -84,8 +84,8 @@ func (r repoSurvey) listDue() (due []metadata.TagDetails) {
 	return due
 }
 
-// countDueAt returns how many of the tags that are due now were already due at the time then, judged only
-// against the tags that existed at that time.
+// countDueAt returns how many of the tags that are due now were already due at an earlier time (then), judged
+// only against the tags that existed at that time.
 func (r repoSurvey) countDueAt(then time.Time) (n int) {
 	earlier := r.judge
 	earlier.now = then
