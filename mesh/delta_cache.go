@@ -186,7 +186,7 @@ func (c *deltaCache) isQueueFullFor(blob digest.Digest) bool {
 	return c.queueLength() > maxQueuedEncodes
 }
 
-// release ends the use of a delta from acquire or startDelta.
+// release ends the use of a delta from acquireIfCached, acquireEquivalentDelta or startDelta.
 func (c *deltaCache) release(m *cachedDelta) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -424,8 +424,8 @@ func TestSlowDelta(t *testing.T) {
 	}
 }
 
-// serveProgressReport has next answer a report to the zone head. It reports whether the answer moves a
-// node that has not asked for another source.
+// serveChainStep has next answer a report to the zone head. It reports whether the answer moves a node
+// that has not asked for another source.
 func serveChainStep(w http.ResponseWriter, r *http.Request, next http.Handler) (isMove bool) {
 	var request bytes.Buffer
 	r.Body = io.NopCloser(io.TeeReader(r.Body, &request))

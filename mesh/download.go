@@ -108,8 +108,8 @@ func (dl *download) currentCause() Cause {
 
 // openSourceWithRetry opens a source for the bytes from off. Before any source has answered, a single round
 // decides whether the blob is unknown or unavailable. After that, rounds are repeated with back-off until a
-// source answers, Patience.Persist passes without progress, no live member has had the missing bytes for too
-// long, or the only answers contradict the blob's size.
+// source answers, Patience.Persist passes without progress, recordFailedRound gives up because no live member
+// has the missing bytes, or the only answers contradict the blob's size.
 func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
 	if dl.size < 0 {
 		body, err := dl.openSourceOnce(ctx, off)

@@ -59,7 +59,8 @@ func (dl *download) abandonIfZoneIsSilent(node string, isWaiting func() bool, ab
 }
 
 // requestUnlessZoneIsSilent sends the GET request q for a blob. If q.node is in another zone and is slow to
-// respond, it probes that zone, and cancels the request if the zone has stopped answering.
+// respond, it lets abandonIfZoneIsSilent cancel the request. That happens only if a client is waiting, q.node
+// does not answer a ping, and a node outside its zone holds the blob.
 func (dl *download) requestUnlessZoneIsSilent(ctx context.Context, q blobRequest) (io.ReadCloser, int64, error) {
 	zone, isRemote := dl.b.remoteZoneOf(q.node)
 	if !isRemote {
@@ -120,8 +121,8 @@ func (dl *download) recordFailedRound() error {
 	return nil
 }
 
-// isPushed reports whether no upstream can supply d: either there are no upstreams, or something other than a
-// mirrored repository references d.
+// isPushed reports whether there are no upstreams, or something other than a mirrored repository references
+// d. In both cases no upstream is expected to supply d. It returns false if the metadata cannot be read.
 func (b *Blobs) isPushed(d digest.Digest) bool {
 	if b.upstreams == nil {
 		return true

@@ -62,7 +62,7 @@ func (w *repairWorkers) open(ctx context.Context) (closeWorkers func()) {
 }
 
 // startEarlyRepairs starts queued repairs on idle workers while the scan is still running. It leaves blobs
-// without a known copy for later, when all others are safe. Nothing is repaired while the disk is full,
+// without a known copy for later, when all others are safe. It starts no repair while the disk is full,
 // because a pass tries each repair only once and the rest of the scan may free space by deleting garbage.
 func (p *reconcilePass) startEarlyRepairs() {
 	for range maxConcurrentRepairs {

@@ -121,8 +121,8 @@ func (c *confirmation) startAndWait(ctx context.Context) error {
 	}
 }
 
-// claimNodesAndCheckQuorum claims the further nodes that the push needs, and returns them. isDone means that the push is
-// confirmed or, with an error, that it has failed.
+// claimNodesAndCheckQuorum claims the further nodes that the push needs, and returns them. isDone
+// means that the push is confirmed or, with an error, that it has failed.
 //
 // This zone provides as many copies as it can, on nodes that do not own the blob if necessary, so a
 // push waits for a link only if the quorum requires it. A second failure domain is awaited only while

@@ -121,7 +121,7 @@ func (b *Blobs) Cancel(ctx context.Context, u oci.Upload) error {
 	return err
 }
 
-// appendToLocalUpload appends r to an upload that was started on this node, and follows the upload if it has moved.
+// appendToLocalUpload appends r to an upload whose home is this node, and follows the upload if it has moved.
 // u.ID has no node suffix.
 func (b *Blobs) appendToLocalUpload(ctx context.Context, u oci.Upload, off int64, r io.Reader) (int64, error) {
 	size, err := b.local.Append(ctx, u, off, b.withStaging(ctx, u.ID, "", r))
@@ -132,8 +132,8 @@ func (b *Blobs) appendToLocalUpload(ctx context.Context, u oci.Upload, off int64
 	return size, err
 }
 
-// sizeAtHome returns the size of an upload that was started on this node, and follows the upload if it has
-// moved. u.ID has no node suffix.
+// sizeAtHome returns the size of an upload whose home is this node, and follows the upload if it has moved.
+// u.ID has no node suffix.
 func (b *Blobs) sizeAtHome(ctx context.Context, u oci.Upload) (int64, error) {
 	size, err := b.local.Size(ctx, u)
 	if moved, ok := followMove(u, err); ok {
@@ -142,8 +142,8 @@ func (b *Blobs) sizeAtHome(ctx context.Context, u oci.Upload) (int64, error) {
 	return size, err
 }
 
-// finishAtHome completes an upload that was started on this node, and replicates it as the blob d. It follows
-// the upload if it has moved. u.ID has no node suffix.
+// finishAtHome completes an upload whose home is this node, and replicates it as the blob d. It follows the
+// upload if it has moved. u.ID has no node suffix.
 func (b *Blobs) finishAtHome(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error) {
 	b.recentPushes.add(d)
 	size, err := b.local.Finish(ctx, u, off, b.withStaging(ctx, u.ID, d, r), d)
@@ -157,8 +157,8 @@ func (b *Blobs) finishAtHome(ctx context.Context, u oci.Upload, off int64, r io.
 	return size, b.replicateStaged(ctx, d, u.Repo, b.stagedUploads.finish(u.ID, d))
 }
 
-// cancelAtHome cancels an upload that was started on this node, and follows the upload if it has moved. u.ID
-// has no node suffix.
+// cancelAtHome cancels an upload whose home is this node, and follows the upload if it has moved. u.ID has no
+// node suffix.
 func (b *Blobs) cancelAtHome(ctx context.Context, u oci.Upload) error {
 	err := b.local.Cancel(ctx, u)
 	if moved, ok := followMove(u, err); ok {

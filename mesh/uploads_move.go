@@ -67,8 +67,8 @@ func (b *Blobs) AdoptUpload(ctx context.Context, u oci.Upload) oci.Upload {
 	return u
 }
 
-// serveUploadHandover handles a peer's request to take over an upload of this node (see AdoptUpload). It responds
-// with the ID under which the upload continues.
+// serveUploadHandover handles a peer's request to take over an upload of this node (see AdoptUpload). It
+// responds with the ID under which the upload continues.
 func (b *Blobs) serveUploadHandover(w http.ResponseWriter, r *http.Request) error {
 	const maxUploadIDLength = 128
 	query := r.URL.Query()

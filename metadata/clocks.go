@@ -172,8 +172,8 @@ func (c *Catalog) checkClockLeap(now time.Time) error {
 }
 
 // checkMemberClock returns an error if the clock of member id differs from this node's by more than
-// maxClockSkew. To allow for latency, the member counts as behind only relative to now, the time before the
-// request that expiry will use, and as ahead only relative to the arrival of its response.
+// maxClockSkew. To allow for latency, the lower bound is relative to now, and the upper bound to the arrival
+// of the response. now was read before the request, and is the time that expiry will use.
 func (c *Catalog) checkMemberClock(ctx context.Context, id string, now time.Time) error {
 	theirs, err := c.fetchMemberTime(ctx, id)
 	answered := c.cfg.Now()

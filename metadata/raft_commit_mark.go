@@ -99,8 +99,8 @@ func (c *Catalog) UnappliedBlobs() (map[digest.Digest]bool, error) {
 	return blobs, wrapReadError("the log", err)
 }
 
-// blobsReferencedAfter returns the digests of the blobs and manifests that the log's commands after index
-// refer to.
+// blobsReferencedAfter returns the digests in the log's Link and Manifest commands after index: each linked
+// blob, and each manifest with its Blobs. Other commands are ignored.
 func (s *logStore) blobsReferencedAfter(index uint64) (map[digest.Digest]bool, error) {
 	first, err := s.FirstIndex()
 	if err != nil {

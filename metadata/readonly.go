@@ -138,8 +138,8 @@ func (c *Catalog) becomeReadOnly(cause error) {
 	}
 }
 
-// stopRaftForReadOnly stops Raft and the application of entries. The transport stays open to refuse RPCs, which
-// costs less traffic than the leader's attempts to reconnect would.
+// stopRaftForReadOnly stops Raft and the application of entries. The transport stays open to refuse RPCs,
+// which costs less traffic than the leader's attempts to reconnect would.
 func (c *Catalog) stopRaftForReadOnly() {
 	reason := c.checkNotReadOnly()
 	c.log.Error("the metadata is read-only", "reason", reason)

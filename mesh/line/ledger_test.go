@@ -478,7 +478,7 @@ func (w *waits) step(n *filler) {
 	if to == nil || to == n || s.Done {
 		return
 	}
-	// What the node that is asked checks: see follow.
+	// What the node that is asked checks: see openGrowingCopy in package mesh.
 	if to.at > n.at || n.at == 0 && to.place != 0 && to.place < n.place {
 		n.from = to
 	} else {

@@ -77,7 +77,7 @@ func expand(w io.Writer, r io.Reader) error {
 	return err
 }
 
-// reset prepares x for another input. scan resets each nesting level when it enters it.
+// reset prepares x for another input. expandInput resets each nesting level when it enters it.
 func (x *expander) reset(w io.Writer) {
 	x.out.w.Reset(w)
 	x.out.matched, x.out.err, x.inflated, x.wasted = 0, nil, 0, 0

@@ -160,7 +160,7 @@ func (r *Registry) isPasswordExpired(ctx context.Context, failure error, token T
 	return isRefusalResponse(resp)
 }
 
-// sendWithRedirects sends one request and follows its redirects. It sends authorization on only to URLs
+// sendWithRedirects sends one request and follows its redirects. It forwards authorization only to URLs
 // within the registry's API, because a signed URL needs no credentials and other hosts must not see them. It
 // holds a request or download slot until the response body is closed.
 func (r *Registry) sendWithRedirects(ctx context.Context, q request, authorization string) (*http.Response, error) {

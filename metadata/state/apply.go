@@ -247,8 +247,9 @@ func (t *tx) applyOnce(e Entry, cmd *wire.Command) (decision, error) {
 	return outcome, t.batch.Set(receiptKey(id), r.encode(), nil)
 }
 
-// pruneReceipts deletes up to maxReceiptsDropped expired receipts, and then the oldest receipts until room
-// new ones fit within maxReceipts. The caller has already looked up the receipt of the current request.
+// pruneReceipts deletes up to maxReceiptsDropped expired receipts, and then the oldest receipts until the new
+// ones fit within maxReceipts. room is the number of new receipts. The caller has already looked up the
+// receipt of the current request.
 func (t *tx) pruneReceipts(room int) error {
 	q := t.receipts
 	for n := 0; q.len() > 0; n++ {

@@ -116,8 +116,8 @@ func (s *State) BlobUses(ds []digest.Digest) ([]BlobUse, error) {
 	return uses, errors.Join(err, it.Close())
 }
 
-// readBlobStatus returns whether the mesh must store blob d and, if so, its size, the last use of one link, and
-// whether it is lost. The iterator must cover the keyDigest range of r.
+// readBlobStatus returns whether the mesh must store blob d and, if so, its size, the last use of one link,
+// and whether it is lost. The iterator must cover the keyDigest range of r.
 func readBlobStatus(r pebble.Reader, it *pebble.Iterator, d rawDigest) (use BlobUse, err error) {
 	seek := func(prefix []byte) bool { return it.SeekGE(prefix) && bytes.HasPrefix(it.Key(), prefix) }
 	decode := func(v []byte) error {

@@ -165,8 +165,8 @@ func latestTagTime(it *pebble.Iterator, repo string, d rawDigest, historyStart i
 	return latest, err
 }
 
-// areManifestsUnreferenced reports whether every manifest to delete exists, and the deletion also covers all its
-// tags and parent indexes.
+// areManifestsUnreferenced reports whether every manifest to delete exists, and the deletion also covers all
+// its tags and parent indexes.
 func (r repoDeletion) areManifestsUnreferenced(db pebble.Reader, it *pebble.Iterator) (bool, error) {
 	for _, d := range r.manifests {
 		isUnused, err := get(db, repoKey(r.Repo, kindManifest, string(d)), nil)

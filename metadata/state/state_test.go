@@ -224,7 +224,7 @@ func mounted(repo, blob, from string) *wire.Link {
 
 func unlinked(repo, blob string) *wire.Unlink { return &wire.Unlink{Repo: repo, Digest: sha(blob)} }
 
-// image is a manifest whose digest is made from its name.
+// imageOf returns a manifest whose digest is made from its name.
 func imageOf(repo, name string, tags []string, blobs ...string) *wire.Manifest {
 	m := &wire.Manifest{
 		Repo: repo, Tags: tags, Digest: sha(name), MediaType: v1.MediaTypeImageManifest,
@@ -465,7 +465,7 @@ func TestOnMembers(t *testing.T) {
 	}
 }
 
-// TestFolder: what openState makes of what it finds.
+// TestFolder: what Open makes of the files that it finds.
 func TestFolder(t *testing.T) {
 	r := newReplica(t)
 	r.must(command(0, pushed("a", "b")))
