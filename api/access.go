@@ -216,9 +216,8 @@ func (s *server) withOptionalLogin(h handler) handler {
 	}
 }
 
-// requireAdminUnlessOpen allows only administrators and auditors, or every client if the mesh has no
-// accounts. It protects responses that cover all repositories, including those that an ordinary account may
-// not see.
+// requireAdminUnlessOpen is like requireAdminOrAuditor, but allows every client if the mesh has no accounts.
+// It protects responses that cover all repositories, including those that an ordinary account may not see.
 func (s *server) requireAdminUnlessOpen(h handler) handler {
 	asAdmin, login := s.requireAdminOrAuditor(h), s.requireLoginWithoutSync(h)
 	return func(w http.ResponseWriter, r *http.Request) error {

@@ -81,7 +81,8 @@ func (s *server) importBundle(w http.ResponseWriter, r *http.Request) error {
 }
 
 // getInventory handles GET /flotilla/v1/bundles/inventory?repo=PATTERN. It lists the blobs that this mesh has
-// and will keep in the matching repositories, so that a bundle for this mesh can omit them.
+// and will keep for the tagged images of the matching repositories, so that a bundle for this mesh can omit
+// them.
 func (s *server) getInventory(w http.ResponseWriter, r *http.Request) error {
 	matches, err := parseRepositoryPattern(r)
 	if err != nil {

@@ -70,8 +70,8 @@ func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, deletion)
 }
 
-// resolveAndAuthorizeDeletion resolves the repository of t, and checks that the client may delete from it. The client
-// also needs the list permission, because the response names tags.
+// resolveAndAuthorizeDeletion resolves the repository of t, and checks that the client may delete from it.
+// The client also needs the list permission, because the response names tags.
 func (s *server) resolveAndAuthorizeDeletion(w http.ResponseWriter, r *http.Request, t *admin.DeletionTarget) (err error) {
 	if t.Repository, err = s.resolveRepository(w, r, t.Repository); err != nil || requestStateFrom(r).isOperator {
 		return err

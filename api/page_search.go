@@ -145,8 +145,8 @@ func (q searchQuery) repositoryFilter() func(repo string) bool {
 	return func(repo string) bool { return strings.Contains(repo, q.name) }
 }
 
-// findReposWithDigestPrefix returns the visible repositories that have a manifest or a blob with the digest prefix. A
-// malformed prefix matches nothing.
+// findReposWithDigestPrefix returns the visible repositories that have a manifest or a blob with the digest
+// prefix. A malformed prefix matches nothing.
 func (s *server) findReposWithDigestPrefix(r *http.Request, prefix string, isVisible func(repo string) bool) (found []web.DigestMatch, err error) {
 	repos, err := s.Catalog.Repositories(r.Context(), metadata.Page{N: maxSearchedRepositories}, isVisible)
 	if err != nil {

@@ -145,8 +145,8 @@ func (rec accountRecord) oldSecretExpiry(now time.Time) (last time.Time) {
 }
 
 // secretsAfterRotation returns the old secrets that a robot keeps after a rotation: the unexpired earlier
-// secrets, plus the current secret, which stays valid for keepOld. If keepOld is 0, the robot keeps none. A
-// rotation never extends the life of a secret.
+// secrets, plus the current secret, which stays valid for at most keepOld. If keepOld is 0 or the account has
+// expired, the robot keeps none. A rotation never extends the life of a secret.
 func secretsAfterRotation(name string, acc *account, keepOld time.Duration, now time.Time) ([]secretRecord, error) {
 	if keepOld < 0 || keepOld > maxKeepOld {
 		return nil, oci.ErrUnsupported.Because("an old secret can be kept for at most %s", settings.FormatDuration(maxKeepOld))

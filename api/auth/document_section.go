@@ -50,8 +50,8 @@ func (s policySection) NewDraft() settings.Draft {
 
 // warnOfRules adds warnings about the rules of d, checked against the accounts that will exist once the whole
 // document is applied. Removing the last administrator's rule is only a warning here, because a mesh with
-// htpasswd accounts may be managed with the mesh's secret alone. If the document also has accounts,
-// verifyAccountChanges refuses it.
+// htpasswd accounts may be managed with the mesh's secret alone. verifyAccountChanges refuses that removal if
+// the document also has accounts.
 func (s policySection) warnOfRules(p *settings.Plan, d Document) error {
 	before, after, err := s.authority.snapshotsBeforeAndAfter(p)
 	if err != nil {

@@ -153,8 +153,9 @@ func (a *Authority) currentKeyring() (keyring, error) {
 	return s.keys, nil
 }
 
-// rotateSigningKeyIfDue proposes a new key and returns the newest key afterwards. The caller must hold
-// rotationLock.
+// rotateSigningKeyIfDue proposes a new key if there is none, or if the newest key is older than
+// keyRotationInterval and no rotation has failed recently. It returns the newest key afterwards. The caller
+// must hold rotationLock.
 func (a *Authority) rotateSigningKeyIfDue(ctx context.Context) (tokenKey, error) {
 	ring, err := a.currentKeyring()
 	old, ok := ring.newest()

@@ -104,8 +104,8 @@ func (a *Authority) TokenServerVerifications() map[string]uint64 {
 	return counts
 }
 
-// usesTokenServer reports whether an external token server authorizes r. It covers the registry API under
-// /v2, except for the extension _flotilla, which belongs to the admin API.
+// usesTokenServer reports whether an external token server is responsible for r. A token server covers the
+// registry API under /v2, except for the extension _flotilla, which belongs to the admin API.
 func (s *snapshot) usesTokenServer(r *http.Request) bool {
 	if s.tokenServer == nil {
 		return false

@@ -69,8 +69,8 @@ type Site struct {
 // ShownTags returns how many of the listed tags the page shows.
 func (s Site) ShownTags() int { return min(len(s.Listed), maxSiteTags) }
 
-// cssClassOfSiteState returns the CSS class for a site's state: "warn" if the state needs an operator's
-// attention, and "" if the site is complete.
+// cssClassOfSiteState returns the CSS class for a site's state: "" if the site is complete, "part" if it is
+// copying or waiting, "warn" if it needs an operator's attention, and otherwise "soft".
 func cssClassOfSiteState(state string) string {
 	switch state {
 	case admin.SiteComplete:

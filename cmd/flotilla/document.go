@@ -132,8 +132,8 @@ func printApplied(out io.Writer, done admin.Applied) error {
 
 // guardAgainstOldNodes returns the document to send, or an error if the node runs an earlier release that
 // would misread it. An old node knows only the access policy and the upstreams, and clears the policy if a
-// document omits it. A load balancer may send the next request to another node, so such a document also gets
-// a schema field, which makes old nodes refuse it.
+// document omits it. A load balancer may send the next request to another node, so a document with only
+// upstreams also gets a schema field, which makes old nodes refuse it.
 func guardAgainstOldNodes(ctx context.Context, to *client.Client, document []byte) ([]byte, error) {
 	src, err := settings.Parse(document)
 	if err != nil {

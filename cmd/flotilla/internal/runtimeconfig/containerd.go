@@ -15,8 +15,8 @@ const DefaultContainerdConfig = "/etc/containerd/config.toml"
 const defaultContainerdHostsDir = "/etc/containerd/certs.d"
 
 // readContainerdHostsDir reads containerd's configuration file below root, and returns the directory of
-// hosts.toml files, with a warning if config_path is unusable. As in containerd, a config_path in an imported
-// file takes precedence, and the last import wins.
+// hosts.toml files, with a warning if config_path is missing or unusable. As in containerd, a config_path in
+// an imported file takes precedence, and the last import wins.
 func readContainerdHostsDir(root, file string) (folder, warning string, err error) {
 	config, err := readFileIfExists(filepath.Join(root, file))
 	if err != nil {
