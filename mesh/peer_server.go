@@ -235,7 +235,7 @@ func (b *Blobs) appendLocalUpload(r *http.Request, u oci.Upload) (int64, error) 
 	if err != nil {
 		return 0, err
 	}
-	return b.appendToLocalUpload(r.Context(), u, off, r.Body)
+	return b.appendAtHome(r.Context(), u, off, r.Body)
 }
 
 func (b *Blobs) localUploadSize(r *http.Request, u oci.Upload) (int64, error) {

@@ -107,7 +107,7 @@ func (b *Blobs) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
 	var asked []ring.Node
 	for _, group := range [][]ring.Node{localOwners, r.Owners(d), r.Nodes()} {
 		group = slices.DeleteFunc(group, func(n ring.Node) bool { return containsNode(asked, n.ID) })
-		if isHeld, unanswered := b.isHeldByAnyPeer(ctx, group, d); isHeld || unanswered > 0 {
+		if isHeld, unanswered := b.askPeersForCopy(ctx, group, d); isHeld || unanswered > 0 {
 			return true
 		}
 		asked = append(asked, group...)
@@ -118,13 +118,13 @@ func (b *Blobs) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
 // isHeldByAny reports whether another live node among nodes says within silenceTimeout that it holds
 // d.
 func (b *Blobs) isHeldByAny(ctx context.Context, nodes []ring.Node, d digest.Digest) bool {
-	isHeld, _ := b.isHeldByAnyPeer(ctx, nodes, d)
+	isHeld, _ := b.askPeersForCopy(ctx, nodes, d)
 	return isHeld
 }
 
-// isHeldByAnyPeer asks the given nodes whether they hold d, and returns as soon as one does. It skips this
+// askPeersForCopy asks the given nodes whether they hold d, and returns as soon as one does. It skips this
 // node and nodes that are down. unanswered counts the asked nodes that had not replied by then.
-func (b *Blobs) isHeldByAnyPeer(ctx context.Context, nodes []ring.Node, d digest.Digest) (isHeld bool, unanswered int) {
+func (b *Blobs) askPeersForCopy(ctx context.Context, nodes []ring.Node, d digest.Digest) (isHeld bool, unanswered int) {
 	byNode := map[ring.Node][]digest.Digest{}
 	for _, n := range nodes {
 		if n.ID != b.id && !n.Down {

@@ -77,7 +77,7 @@ func (b *Blobs) Append(ctx context.Context, u oci.Upload, off int64, r io.Reader
 		return 0, err
 	}
 	if home.isLocal {
-		return b.appendToLocalUpload(ctx, home.Upload, off, r)
+		return b.appendAtHome(ctx, home.Upload, off, r)
 	}
 	return b.forwardUpload(ctx, http.MethodPatch, home, url.Values{"off": {strconv.FormatInt(off, 10)}}, r)
 }
@@ -121,9 +121,9 @@ func (b *Blobs) Cancel(ctx context.Context, u oci.Upload) error {
 	return err
 }
 
-// appendToLocalUpload appends r to an upload whose home is this node, and follows the upload if it has moved.
+// appendAtHome appends r to an upload whose home is this node, and follows the upload if it has moved.
 // u.ID has no node suffix.
-func (b *Blobs) appendToLocalUpload(ctx context.Context, u oci.Upload, off int64, r io.Reader) (int64, error) {
+func (b *Blobs) appendAtHome(ctx context.Context, u oci.Upload, off int64, r io.Reader) (int64, error) {
 	size, err := b.local.Append(ctx, u, off, b.withStaging(ctx, u.ID, "", r))
 	if moved, ok := followMove(u, err); ok {
 		return b.Append(ctx, moved, off, r)

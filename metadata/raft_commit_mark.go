@@ -100,7 +100,7 @@ func (c *Catalog) UnappliedBlobs() (map[digest.Digest]bool, error) {
 }
 
 // blobsReferencedAfter returns the digests in the log's Link and Manifest commands after index: each linked
-// blob, and each manifest with its Blobs. Other commands are ignored.
+// blob, and each manifest with its Blobs. A promotion needs no entry, because its blobs are already linked.
 func (s *logStore) blobsReferencedAfter(index uint64) (map[digest.Digest]bool, error) {
 	first, err := s.FirstIndex()
 	if err != nil {

@@ -225,9 +225,9 @@ func (f *dataDir) savePendingRejoin(found metadata.Recovered, isLossAccepted boo
 	})
 }
 
-// voteForFounder durably records that this node allows the node id to create the mesh. It returns false if it
+// promiseFounder durably records that this node allows the node id to create the mesh. It returns false if it
 // has already allowed another node to, or if this node belongs to a mesh.
-func (f *dataDir) voteForFounder(id string) (bool, error) {
+func (f *dataDir) promiseFounder(id string) (bool, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.state.meshID() != "" || f.state.Promised != "" && f.state.Promised != id {

@@ -134,7 +134,7 @@ func TestExpectOneFounder(t *testing.T) {
 	}
 	given := 0
 	for _, who := range []string{nodes[0].id(), nodes[2].id()} {
-		if ok, err := nodes[1].dataDir.voteForFounder(who); err != nil {
+		if ok, err := nodes[1].dataDir.promiseFounder(who); err != nil {
 			t.Fatal(err)
 		} else if ok {
 			given++
@@ -156,12 +156,12 @@ func TestPromiseIsDurable(t *testing.T) {
 	defer func() { f.close() }()
 	f.dir = filepath.Join(dir, "gone")
 	for range 2 {
-		if given, err := f.voteForFounder("a"); err == nil {
+		if given, err := f.promiseFounder("a"); err == nil {
 			t.Fatalf("given %v, with nothing on the disk", given)
 		}
 	}
 	f.dir = dir
-	if given, err := f.voteForFounder("b"); !given || err != nil {
+	if given, err := f.promiseFounder("b"); !given || err != nil {
 		t.Errorf("given %v, %v, after a promise that was none", given, err)
 	}
 	f.close()

@@ -37,7 +37,7 @@ func (n *Node) joinHandler() http.Handler {
 		})
 	})
 	mux.HandleFunc("POST "+promisePath, func(w http.ResponseWriter, r *http.Request) {
-		isPromised, err := n.dataDir.voteForFounder(callerFromContext(r.Context()).ID)
+		isPromised, err := n.dataDir.promiseFounder(callerFromContext(r.Context()).ID)
 		switch {
 		case err != nil:
 			writePeerError(w, err)

@@ -11,7 +11,7 @@ import (
 )
 
 // SettingsMark returns the mark of the view's settings.
-func (v *TagView) SettingsMark() (SettingsMark, error) { return computeSettingsFingerprint(v.snapshot) }
+func (v *TagView) SettingsMark() (SettingsMark, error) { return computeSettingsMark(v.snapshot) }
 
 // TagsByImage returns all tags of repo, sorted by digest and then by name. It reads sequentially, and
 // so is much faster than Tags for a whole repository.

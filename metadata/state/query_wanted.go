@@ -110,15 +110,15 @@ func (s *State) BlobUses(ds []digest.Digest) ([]BlobUse, error) {
 	uses := make([]BlobUse, len(ds))
 	for i := 0; i < len(ds) && err == nil; i++ {
 		if d, ok := parseDigest(string(ds[i])); ok {
-			uses[i], err = readBlobStatus(snap, it, d)
+			uses[i], err = readBlobUse(snap, it, d)
 		}
 	}
 	return uses, errors.Join(err, it.Close())
 }
 
-// readBlobStatus returns whether the mesh must store blob d and, if so, its size, the last use of one link,
+// readBlobUse returns whether the mesh must store blob d and, if so, its size, the last use of one link,
 // and whether it is lost. The iterator must cover the keyDigest range of r.
-func readBlobStatus(r pebble.Reader, it *pebble.Iterator, d rawDigest) (use BlobUse, err error) {
+func readBlobUse(r pebble.Reader, it *pebble.Iterator, d rawDigest) (use BlobUse, err error) {
 	seek := func(prefix []byte) bool { return it.SeekGE(prefix) && bytes.HasPrefix(it.Key(), prefix) }
 	decode := func(v []byte) error {
 		l, err := decodeLink(v)

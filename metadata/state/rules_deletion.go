@@ -255,7 +255,7 @@ type SettingsMark struct {
 	Revision uint64 // the highest
 }
 
-func computeSettingsFingerprint(r pebble.Reader) (mark SettingsMark, err error) {
+func computeSettingsMark(r pebble.Reader) (mark SettingsMark, err error) {
 	err = scanPrefix(r, []byte{keySetting}, func(_, v []byte) (bool, error) {
 		s, err := decodeSetting(v)
 		mark.Count, mark.Revision = mark.Count+1, max(mark.Revision, s.revision)
@@ -270,6 +270,6 @@ func areSettingsUnchanged(r pebble.Reader, want *wire.SettingsMark) (bool, error
 	if want == nil {
 		return true, nil
 	}
-	mark, err := computeSettingsFingerprint(r)
+	mark, err := computeSettingsMark(r)
 	return mark == SettingsMark{want.Count, want.Revision}, err
 }

@@ -59,10 +59,10 @@ type ImageDiff struct {
 // IsComplete reports whether the image can be pulled without its upstream.
 func (d ImageDiff) IsComplete() bool { return len(d.Unlinked) == 0 && !d.LacksImages }
 
-// diffAndStoreManifests walks the manifests under root and reports which manifests are absent and which blobs the
+// diffImage walks the manifests under root and reports which manifests are absent and which blobs the
 // repository does not link. If storeManifest is set, it also stores each manifest that it loads. After an
 // error the result covers the manifests visited so far.
-func (c *copier) diffAndStoreManifests(ctx context.Context, root digest.Digest) (diff ImageDiff, err error) {
+func (c *copier) diffImage(ctx context.Context, root digest.Digest) (diff ImageDiff, err error) {
 	seenBlobs, hasImage := map[digest.Digest]bool{}, false
 	for v, err := range oci.Walk(ctx, root, c.loadManifest, c.filter) {
 		if err != nil {
@@ -99,7 +99,7 @@ func (c *copier) diffAndStoreManifests(ctx context.Context, root digest.Digest) 
 // copyImage copies the blobs of root that are not linked, and returns the manifests of the
 // image. A blob that fails does not stop the others; the first error is returned.
 func (c *copier) copyImage(ctx context.Context, root digest.Digest) (manifests []digest.Digest, err error) {
-	diff, err := c.diffAndStoreManifests(ctx, root)
+	diff, err := c.diffImage(ctx, root)
 	if err != nil {
 		return nil, err
 	}

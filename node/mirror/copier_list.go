@@ -30,7 +30,7 @@ type ListedDiff struct {
 // It first restricts c to platforms and to permanent links.
 func (c *copier) diffListed(ctx context.Context, root digest.Digest, platforms []v1.Platform) (ListedDiff, error) {
 	c.filter.Platforms, c.isPermanent = platforms, true
-	diff, err := c.diffAndStoreManifests(ctx, root)
+	diff, err := c.diffImage(ctx, root)
 	if errors.Is(err, errOtherPlatforms) {
 		err = oci.ErrManifestUnknown.Because("%v", err)
 	}

@@ -178,7 +178,7 @@ func (c *tagCopier) listLinksToMakePermanent(ctx context.Context, d digest.Diges
 		roots = append(roots, referrer.(digest.Digest))
 	}
 	for _, root := range roots {
-		diff, err := synced.diffAndStoreManifests(ctx, root)
+		diff, err := synced.diffImage(ctx, root)
 		if err != nil && !errors.Is(err, errOtherPlatforms) {
 			return nil, err
 		}

@@ -75,7 +75,7 @@ func (m *Mirror) Want(ctx context.Context, repo string, ref oci.Reference, platf
 		}
 		return m.readManifest(ctx, repo, d)
 	}
-	if _, err := c.diffAndStoreManifests(ctx, root); !errors.Is(err, errOtherPlatforms) {
+	if _, err := c.diffImage(ctx, root); !errors.Is(err, errOtherPlatforms) {
 		return err
 	}
 	return nil
@@ -84,7 +84,7 @@ func (m *Mirror) Want(ctx context.Context, repo string, ref oci.Reference, platf
 // Diff returns what the mesh lacks of a mirrored image, as this replica knows it. Of an index it
 // covers the images whose manifests the mesh has. Keep acts on the same comparison.
 func (m *Mirror) Diff(ctx context.Context, repo string, d digest.Digest) (ImageDiff, error) {
-	return m.newLocalCopier(repo).diffAndStoreManifests(ctx, d)
+	return m.newLocalCopier(repo).diffImage(ctx, d)
 }
 
 // Missing returns the blobs of a mirrored image that its repository does not link. Use Diff to

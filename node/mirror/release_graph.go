@@ -146,7 +146,7 @@ func (g *repoGraph) unrequiredBlobs(ctx context.Context, candidates digestSet, i
 			}
 			c := g.m.newLocalCopier(g.repo)
 			c.filter.Platforms, c.isPermanent = s.platforms, true
-			diff, err := c.diffAndStoreManifests(ctx, d)
+			diff, err := c.diffImage(ctx, d)
 			if err != nil && !errors.Is(err, errOtherPlatforms) {
 				return nil, err
 			}

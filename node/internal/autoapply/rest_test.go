@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestRestAfter(t *testing.T) {
+func TestNextAttemptDelay(t *testing.T) {
 	a := &Applier{cfg: Config{PollInterval: 2 * time.Second}}
 	for _, row := range []struct {
 		took, want time.Duration

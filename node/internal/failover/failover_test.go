@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-func TestCheckCandidate(t *testing.T) {
+func TestCheckSelfShouldRecover(t *testing.T) {
 	var members []metadata.Member
 	for _, name := range []string{"a0", "a1", "a2", "b0", "b1"} {
 		members = append(members, metadata.Member{ID: name, Name: name, Zone: name[:1]})

@@ -48,10 +48,10 @@ func renderK3s(s Setup) ([]Fragment, error) {
 	return all, nil
 }
 
-// reportK3sConflicts reports how existing entries of registries.yaml interact with the mesh's entries. K3s
+// inspectK3s reports how existing entries of registries.yaml interact with the mesh's entries. K3s
 // gives every host in that file its own folder, so "*" does not apply to the host. For a host listed under
 // configs, K3s always keeps the registry itself as an endpoint.
-func (in *inspection) reportK3sConflicts() {
+func (in *inspection) inspectK3s() {
 	var old struct{ Mirrors, Configs map[string]any }
 	file := in.path(k3sRegistries)
 	in.readForeignSettings(file, yaml.Unmarshal, &old)

@@ -145,7 +145,7 @@ func supportedRuntimes(hostsDir string) []Runtime {
 		{
 			name:   "k3s",
 			files:  []string{k3sRegistries, k3sDropIn},
-			Render: renderK3s, RestartHint: "restart k3s", inspect: (*inspection).reportK3sConflicts,
+			Render: renderK3s, RestartHint: "restart k3s", inspect: (*inspection).inspectK3s,
 		},
 		{name: "talos", Render: renderTalosPatch},
 	}
