@@ -54,7 +54,8 @@ type deltaBase struct {
 
 // findBasesInZone returns up to maxBases layers that this zone holds and that may resemble d, most promising
 // first. If the zone holds no earlier version of the image, it also considers layers of other repositories
-// and recently fetched layers. A wrong guess only costs time, because the sender compares contents.
+// and recently fetched layers. A wrong guess only costs time, because the sender compares contents. A blob
+// that is known to be too small for a delta gets no bases, because the search delays its first byte.
 func (b *Blobs) findBasesInZone(ctx context.Context, d digest.Digest, repo string) []deltaBase {
 	var c baseCandidates
 	var err error
@@ -66,6 +67,9 @@ func (b *Blobs) findBasesInZone(ctx context.Context, d digest.Digest, repo strin
 	}
 	if err != nil {
 		b.log.Debug("no earlier versions of a layer", "digest", d, "error", err)
+	}
+	if c.Size > 0 && c.Size < minDeltaBlobSize {
+		return nil
 	}
 	held := b.locateInZone(ctx, slices.Concat(c.Earlier, c.Nearby))
 	var offer []deltaBase

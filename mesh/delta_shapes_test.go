@@ -118,15 +118,47 @@ func TestShapesOfUpgrades(t *testing.T) {
 }
 
 // noRelatives is metadata that relates no layer to any other.
-type noRelatives struct{ versions }
+type noRelatives struct {
+	versions
+	sizes map[digest.Digest]int64
+}
 
-func (*noRelatives) DeltaBases(digest.Digest, string, int) (none struct {
+func (r *noRelatives) DeltaBases(d digest.Digest, _ string, _ int) (none struct {
 	Size    int64
 	Earlier []digest.Digest
 	Nearby  []digest.Digest
 	Foreign []digest.Digest
 }, err error) {
+	none.Size = r.sizes[d]
 	return none, nil
+}
+
+// TestSmallBlobsSkipBaseSearch: only a blob that is large enough for a delta waits for the zone's other
+// nodes to list their layers.
+func TestSmallBlobsSkipBaseSearch(t *testing.T) {
+	t.Parallel()
+	small, large := bytesOf(1, 1000), bytesOf(2, 300<<10)
+	sizes := map[digest.Digest]int64{digest.FromBytes(small): int64(len(small)), digest.FromBytes(large): int64(len(large))}
+	c := upgrading(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) {
+		cfg.Relatives, cfg.ZoneRate, cfg.AlwaysDeltas = &noRelatives{sizes: sizes}, 0, true
+	}}, "hub", "-ship", "-ship")
+	hub, ships := c.nodes[0], c.nodes[1:]
+	var searches atomic.Int64
+	for _, ship := range ships {
+		ship.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if r.URL.Path == "/blobs/recent" {
+				searches.Add(1)
+			}
+			next.ServeHTTP(w, r)
+		})
+	}
+	for want, blob := range [][]byte{small, large} {
+		hub.hold(t, blob)
+		ships[0].mustRead(t, blob)
+		if got := searches.Load(); got != int64(want) {
+			t.Errorf("%d searches after a blob of %d bytes, want %d", got, len(blob), want)
+		}
+	}
 }
 
 // TestRecentLayersAsBases: without a hint from the metadata, the base is a layer that any node of the

@@ -15,7 +15,7 @@ import (
 // guards the fields.
 type referral struct {
 	since       time.Time // when the first bytes came from another zone; zero disables referrals
-	nextRequest time.Time // when to ask the remote zone head next
+	nextRequest time.Time // when to ask the remote zone head next; zero for the next progress report
 	node        string    // the node referred to, until the download switches to it
 }
 
@@ -29,7 +29,6 @@ func (dl *download) setReferralsEnabled(enabled bool) {
 		*r = referral{}
 	case r.since.IsZero():
 		r.since = time.Now()
-		r.nextRequest = r.since.Add(line.StepEvery)
 	}
 }
 

@@ -73,6 +73,7 @@ type targetImage struct {
 	manifestLocation
 	layers     []v1.Descriptor
 	layerIndex int // position of the layer in layers; -1 if no manifest references it yet
+	config     v1.Descriptor
 	platform   *v1.Platform
 	tags       []string // tags of the image, or of its parent index
 	baseImage  string   // value of the base image annotation
@@ -196,6 +197,7 @@ func (k *baseSearch) collectFromLists(im, other targetImage, lists ...func(targe
 
 // manifestJSON holds the fields of an image manifest or index that the search uses.
 type manifestJSON struct {
+	Config      v1.Descriptor     `json:"config"`
 	Layers      []v1.Descriptor   `json:"layers"`
 	Manifests   []v1.Descriptor   `json:"manifests"`
 	Annotations map[string]string `json:"annotations"`
@@ -231,7 +233,7 @@ func (k *baseSearch) loadTargetImage(p manifestLocation) (im targetImage, err er
 	if err != nil {
 		return im, err
 	}
-	im.layers, im.baseImage = doc.Layers, doc.Annotations[v1.AnnotationBaseImageName]
+	im.layers, im.config, im.baseImage = doc.Layers, doc.Config, doc.Annotations[v1.AnnotationBaseImageName]
 	im.layerIndex = slices.IndexFunc(im.layers, func(l v1.Descriptor) bool { return l.Digest == k.layer })
 	if im.tags, err = mostSpecificTags(k.r, p); err != nil || len(im.tags) > 0 {
 		return im, err

@@ -24,7 +24,7 @@ const (
 // DeltaBases holds the layers from which a delta for one layer may start. Each list has the most
 // promising layer first. Package mesh declares an identical type, so that neither imports the other.
 type DeltaBases = struct {
-	Size    int64           // size of the layer itself; 0 if no manifest references it
+	Size    int64           // size of the layer or configuration itself; 0 if no manifest references it
 	Earlier []digest.Digest // layers of earlier versions of its image
 	Nearby  []digest.Digest // other layers of its image, and layers of its repository without a manifest
 	Foreign []digest.Digest // layers of images in other repositories that share a layer with its image
@@ -58,6 +58,8 @@ func (k *baseSearch) collectAllKinds(n int) (found DeltaBases, err error) {
 	im := k.targets[max(0, slices.IndexFunc(k.targets, func(im targetImage) bool { return im.layerIndex >= 0 }))]
 	if im.layerIndex >= 0 {
 		found.Size = im.layers[im.layerIndex].Size
+	} else if im.config.Digest == k.layer {
+		found.Size = im.config.Size
 	}
 	own := im.otherLayers()
 	for i := range maxNearbyLayers { // alternate, because the caller may take only the first few

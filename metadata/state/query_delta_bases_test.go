@@ -217,6 +217,25 @@ func TestDeltaBases(t *testing.T) {
 	}
 }
 
+func TestDeltaBasesReportsSize(t *testing.T) {
+	image := built(t, "a", "v1", "layer:5000", "config:90")
+	var doc v1.Manifest
+	must(t, json.Unmarshal(image.Body, &doc))
+	doc.Layers, doc.Config = doc.Layers[:1], doc.Layers[1]
+	var err error
+	image.Body, err = json.Marshal(doc)
+	must(t, err)
+	r := mesh(t, 6)
+	r.must(command(0, image))
+	for name, want := range map[string]int64{"layer": 5000, "config": 90, "unreferenced": 0} {
+		found, err := r.DeltaBases(digest.FromString(name), "a", 16)
+		must(t, err)
+		if found.Size != want {
+			t.Errorf("%s has size %d, want %d", name, found.Size, want)
+		}
+	}
+}
+
 // TestRelativesReadsLittle: among 10,000 tags, and where a layer is in many repositories.
 func TestRelativesReadsLittle(t *testing.T) {
 	r := mesh(t, 6)
