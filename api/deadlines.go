@@ -84,10 +84,33 @@ func (w *deadlineWriter) ReadFrom(src io.Reader) (n int64, err error) {
 			return w.sendFile(to, from)
 		}
 	}
-	if from != nil && from.N > sendfileChunkSize { // a large blob that is still arriving
-		return io.CopyBuffer(struct{ io.Writer }{w}, src, make([]byte, writeChunkSize))
+	switch {
+	case from == nil:
+		return io.Copy(struct{ io.Writer }{w}, src)
+	case from.N > sendfileChunkSize: // a large blob that is still arriving
+		return io.CopyBuffer(shortWriteFlusher{w, from}, src, make([]byte, writeChunkSize))
 	}
-	return io.Copy(struct{ io.Writer }{w}, src)
+	return io.Copy(shortWriteFlusher{w, from}, src)
+}
+
+// responseBufferSize is how many bytes of a response net/http may hold back.
+const responseBufferSize = 4 << 10
+
+// shortWriteFlusher flushes after a short write that is not the last. Such a write means that source has
+// no more bytes yet, and the client would otherwise take a slowly arriving blob for a stalled one.
+type shortWriteFlusher struct {
+	w      *deadlineWriter
+	source *io.LimitedReader
+}
+
+func (f shortWriteFlusher) Write(p []byte) (int, error) {
+	n, err := f.w.Write(p)
+	if err == nil && n < responseBufferSize && f.source.N > 0 {
+		f.w.setWriteDeadline()
+		_ = f.w.control.Flush() // after a failure, the next write fails too
+		f.w.clearWriteDeadline()
+	}
+	return n, err
 }
 
 func (w *deadlineWriter) sendFile(to io.ReaderFrom, from *io.LimitedReader) (n int64, err error) {

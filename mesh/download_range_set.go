@@ -31,6 +31,9 @@ const (
 	// budget is at least minRangeGap.
 	rangeBudgetDivisor      = 8
 	deltaRangeBudgetDivisor = 64
+	// keepAliveRangeFetch is what a range gets every few seconds once the budget for a delta is spent.
+	// Clients for models restart a range that stays silent, some after five seconds.
+	keepAliveRangeFetch = 256
 	// maxFetchedRanges limits the separate ranges of one download.
 	maxFetchedRanges = 256
 )
@@ -97,7 +100,8 @@ func (s *fetchedRanges) setSource(node string, isRemote bool, resp deltaResponse
 }
 
 // reserveFetch reserves a range to fetch for the read req, or returns nil if the read must wait. isFirst is
-// set for the download's first range. A range whose fetch has failed is retried only after retryDelay.
+// set for the download's first range. A range whose fetch has failed is retried only after retryDelay. Half of
+// that is the interval of keepAliveRangeFetch.
 func (s *fetchedRanges) reserveFetch(req rangeRequest, retryDelay time.Duration) (fetch *rangeFetch, isFirst bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -134,7 +138,10 @@ func (s *fetchedRanges) reserveFetch(req rangeRequest, retryDelay time.Duration)
 	fetch = &rangeFetch{part: part, off: req.off, end: min(req.off+length, limit), blobSize: req.blobSize, source: s.source}
 	fetch.mayCrossLink = s.skipsRanges && !isNew || fetch.end-fetch.off <= s.remainingDuplicateBudget(req.blobSize)
 	if !fetch.mayCrossLink && s.isRemote {
-		return nil, false
+		if s.skipsRanges || time.Since(part.fetchStart) < retryDelay/2 {
+			return nil, false
+		}
+		fetch.end, fetch.mayCrossLink = min(fetch.end, req.off+keepAliveRangeFetch), true
 	}
 	if isNew {
 		part.sum, part.grown = sha256.New(), make(chan struct{})

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -146,6 +147,80 @@ func TestParallelRanges(t *testing.T) {
 			}
 			if crossed > size*102/100 {
 				t.Errorf("%d bytes crossed for a blob of %d", crossed, size)
+			}
+		})
+	}
+}
+
+// TestParallelRangesBehindDelta: while a delta stands still, all ranges keep moving, also after the budget
+// for bytes that cross twice is spent, and also if the client's node follows another one.
+func TestParallelRangesBehindDelta(t *testing.T) {
+	t.Parallel()
+	const parts, partSize, size, budget = 8, 2 << 20, 16 << 20, 1 << 20
+	old := bytesOf(1, size)
+	u := upgrade{old, slices.Concat(old[:partSize/2], bytesOf(2, partSize/2), old[partSize:])}
+	for _, name := range []string{"zone", "chain"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := upgrading(t, u, option{silence: time.Minute, config: func(cfg *mesh.BlobsConfig) {
+				cfg.ZoneRate, cfg.AlwaysDeltas, cfg.Patience.Stall, cfg.Patience.Link = 0, true, 2*time.Second, time.Hour
+			}}, "hub", "-ship", "-ship")
+			hub, ships := c.nodes[0], c.nodes[1:]
+			hub.hold(t, u.v1)
+			hub.hold(t, u.v2)
+			ships[0].hold(t, u.v1)
+			open := make(chan struct{})
+			release := sync.OnceFunc(func() { close(open) })
+			defer release()
+			var rangeBytes atomic.Int64
+			hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				var first, last int64
+				if n, _ := fmt.Sscanf(r.Header.Get("Range"), "bytes=%d-%d", &first, &last); n == 2 {
+					rangeBytes.Add(last + 1 - first)
+				} else if r.Method == http.MethodGet {
+					w = &gated{w, 300_000, open}
+				}
+				next.ServeHTTP(w, r)
+			})
+			reader := ships[0]
+			if isHead := reader.id == c.Ring().Head(u.d2(), "ship")[0].ID; isHead != (name == "zone") {
+				reader = ships[1]
+			}
+			var received [parts]atomic.Int64
+			var reads sync.WaitGroup
+			for i := 1; i < parts; i++ {
+				reads.Go(func() {
+					f, _, err := reader.blobs.Open(t.Context(), u.d2())
+					if err != nil {
+						t.Error(err)
+						return
+					}
+					defer f.Close()
+					_, err = f.Seek(int64(i*partSize), io.SeekStart)
+					got := make([]byte, partSize)
+					for at, n := 0, 0; err == nil && at < partSize; at += n {
+						n, err = f.Read(got[at:])
+						received[i].Add(int64(n))
+					}
+					if err != nil && err != io.EOF || !bytes.Equal(got, u.v2[i*partSize:][:partSize]) {
+						t.Errorf("range %d is wrong: %v", i, err)
+					}
+				})
+			}
+			until(t, "the budget is spent", func() bool { return rangeBytes.Load() > budget })
+			for range 2 {
+				var before [parts]int64
+				for i := range parts {
+					before[i] = received[i].Load()
+				}
+				for i := 1; i < parts; i++ {
+					until(t, "the range moves", func() bool { return received[i].Load() > before[i] })
+				}
+			}
+			release()
+			reads.Wait()
+			if n := rangeBytes.Load(); n > budget*11/10 {
+				t.Errorf("%d bytes crossed as ranges, with a budget of %d", n, budget)
 			}
 		})
 	}
