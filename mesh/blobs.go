@@ -193,6 +193,7 @@ type Blobs struct {
 	placementSlots chan struct{}        // semaphore: one token per blob being replicated within this zone
 	linkQueues     linkQueues           // copies waiting to be sent to other zones
 	isUnreachable  func(id string) bool // may be nil
+	lastAsked      sync.Map             // node ID -> time of the last request to it; at most one entry per member
 	unresponsive   sync.Map             // node ID -> time of its last unanswered request; at most one entry per member
 	silentZones    silentZones
 	suspects       suspectList

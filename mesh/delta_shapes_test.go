@@ -161,6 +161,46 @@ func TestSmallBlobsSkipBaseSearch(t *testing.T) {
 	}
 }
 
+// TestConnectsDuringBaseSearch: a node contacts its source in another zone while it still searches its own
+// zone for bases, unless it may have a connection already.
+func TestConnectsDuringBaseSearch(t *testing.T) {
+	t.Parallel()
+	relatives := &slowRelatives{searches: make(chan chan struct{})}
+	c := upgrading(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) {
+		cfg.Relatives, cfg.ZoneRate, cfg.AlwaysDeltas = relatives, 0, true
+	}}, "hub", "-ship")
+	hub, ship := c.nodes[0], c.nodes[1]
+	var pings atomic.Int64
+	hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if r.URL.Path == "/blobs/holdings" {
+			pings.Add(1)
+		}
+		next.ServeHTTP(w, r)
+	})
+	for seed := range uint64(2) {
+		layer := bytesOf(seed, 300<<10)
+		hub.hold(t, layer)
+		pull := pullAll(t, []*peer{ship}, layer)
+		finish := <-relatives.searches
+		until(t, "the source is contacted", func() bool { return pings.Load() > 0 })
+		close(finish)
+		pull.Wait()
+	}
+	if n := pings.Load(); n != 1 {
+		t.Errorf("%d pings for two layers, want 1", n)
+	}
+}
+
+// slowRelatives is metadata whose searches each send a channel, and find nothing once that is closed.
+type slowRelatives struct{ searches chan chan struct{} }
+
+func (r *slowRelatives) Relatives(digest.Digest, string, int) ([]digest.Digest, error) {
+	finish := make(chan struct{})
+	r.searches <- finish
+	<-finish
+	return nil, nil
+}
+
 // TestRecentLayersAsBases: without a hint from the metadata, the base is a layer that any node of the
 // zone fetched or stored lately. If none is similar, the attempt costs a few bytes.
 func TestRecentLayersAsBases(t *testing.T) {

@@ -66,7 +66,7 @@
 //	link_bucket.go         the token bucket with priorities behind that limit
 //	link_priority.go       puts client traffic before background traffic
 //	link_queue.go          limits the copies sent over a link at once
-//	link_silence.go        remembers zones that do not answer; opens connections ahead of a push
+//	link_silence.go        remembers zones that do not answer; opens connections ahead of a transfer
 //	link_speed.go          measures a link, to decide whether deltas save time
 //
 //	reconcile.go           Reconcile: one pass over all blobs

@@ -27,6 +27,10 @@ const (
 	// warmUpInterval is the minimum time between rounds of warmUpLinks. It is shorter than the time
 	// after which an idle connection is closed.
 	warmUpInterval = 30 * time.Second
+	// idleConnectionTTL is how long the client for peers keeps an idle connection.
+	idleConnectionTTL = 90 * time.Second
+	// connectAheadDelay exceeds the time of a search for delta bases that asks no other node.
+	connectAheadDelay = 2 * time.Millisecond
 	// zoneCheckPings is how many nodes CheckZoneOf pings inside the suspected zone, and how many
 	// outside it.
 	zoneCheckPings = 3
@@ -215,6 +219,22 @@ func (b *Blobs) warmUpLinks(ctx context.Context, r *ring.Ring) {
 			b.tasks.start(ctx, func(ctx context.Context) { _ = b.ping(ctx, n.ID) }) // the copy reports any failure
 		}
 	}
+}
+
+// connectAhead opens a connection to node in the background, unless the caller stops the returned timer first.
+// The handshake then overlaps with the caller's other work. It spares a node that may have an idle connection,
+// because the ping would take that one from the caller's request.
+func (b *Blobs) connectAhead(ctx context.Context, node string) *time.Timer {
+	return time.AfterFunc(connectAheadDelay, func() {
+		if at, ok := b.lastAsked.Load(node); ok && time.Since(at.(time.Time)) < idleConnectionTTL {
+			return
+		}
+		b.tasks.start(ctx, func(ctx context.Context) {
+			ctx, cancel := context.WithTimeout(ctx, b.timeouts.Answer/2) // before the node would count as unresponsive
+			defer cancel()
+			_ = b.ping(ctx, node) // the caller's request reports any failure
+		})
+	})
 }
 
 // announceSilentZone records that a zone is silent, and tells the other nodes of this zone in the background.

@@ -24,6 +24,7 @@ func (b *Blobs) callPeer(ctx context.Context, timeout time.Duration, req peer.Re
 	callCtx, cancel := context.WithTimeoutCause(ctx, timeout, errNoAnswer)
 	defer cancel()
 	req.Idempotent, req.MaxResponse = true, maxCallResponseSize
+	b.lastAsked.Store(req.Node, time.Now())
 	body, err := peer.Do(callCtx, b.client, req)
 	if errors.Is(err, peer.ErrNoResponse) && ctx.Err() == nil {
 		b.unresponsive.Store(req.Node, time.Now())

@@ -63,6 +63,7 @@ type blobRequest struct {
 // cannot serve now.
 func (b *Blobs) requestBlob(ctx context.Context, method string, q blobRequest) (io.ReadCloser, int64, error) {
 	body, size, err := b.requestBlobWithTimeout(ctx, method, q)
+	b.lastAsked.Store(q.node, time.Now())
 	switch {
 	case err == nil:
 		b.stats.update(func(s *Stats) { s.FetchServed++ })
