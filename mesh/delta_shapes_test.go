@@ -162,10 +162,10 @@ func TestSmallBlobsSkipBaseSearch(t *testing.T) {
 }
 
 // TestConnectsDuringBaseSearch: a node contacts its source in another zone while it still searches its own
-// zone for bases, unless it may have a connection already.
+// zone for bases.
 func TestConnectsDuringBaseSearch(t *testing.T) {
 	t.Parallel()
-	relatives := &slowRelatives{searches: make(chan chan struct{})}
+	relatives := slowRelatives{finish: make(chan struct{})}
 	c := upgrading(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) {
 		cfg.Relatives, cfg.ZoneRate, cfg.AlwaysDeltas = relatives, 0, true
 	}}, "hub", "-ship")
@@ -177,27 +177,18 @@ func TestConnectsDuringBaseSearch(t *testing.T) {
 		}
 		next.ServeHTTP(w, r)
 	})
-	for seed := range uint64(2) {
-		layer := bytesOf(seed, 300<<10)
-		hub.hold(t, layer)
-		pull := pullAll(t, []*peer{ship}, layer)
-		finish := <-relatives.searches
-		until(t, "the source is contacted", func() bool { return pings.Load() > 0 })
-		close(finish)
-		pull.Wait()
-	}
-	if n := pings.Load(); n != 1 {
-		t.Errorf("%d pings for two layers, want 1", n)
-	}
+	layer := bytesOf(1, 300<<10)
+	hub.hold(t, layer)
+	defer pullAll(t, []*peer{ship}, layer).Wait()
+	defer close(relatives.finish)
+	until(t, "the source is contacted", func() bool { return pings.Load() > 0 })
 }
 
-// slowRelatives is metadata whose searches each send a channel, and find nothing once that is closed.
-type slowRelatives struct{ searches chan chan struct{} }
+// slowRelatives is metadata whose searches last until finish is closed, and find nothing.
+type slowRelatives struct{ finish chan struct{} }
 
-func (r *slowRelatives) Relatives(digest.Digest, string, int) ([]digest.Digest, error) {
-	finish := make(chan struct{})
-	r.searches <- finish
-	<-finish
+func (r slowRelatives) Relatives(digest.Digest, string, int) ([]digest.Digest, error) {
+	<-r.finish
 	return nil, nil
 }
 

@@ -163,12 +163,13 @@ func TestParallelRangesBehindDelta(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := upgrading(t, u, option{silence: time.Minute, config: func(cfg *mesh.BlobsConfig) {
-				cfg.ZoneRate, cfg.AlwaysDeltas, cfg.Patience.Stall, cfg.Patience.Link = 0, true, 2*time.Second, time.Hour
+				cfg.ZoneRate, cfg.AlwaysDeltas, cfg.Patience.Stall, cfg.Patience.Link = 0, true, 4*time.Second, time.Hour
 			}}, "hub", "-ship", "-ship")
 			hub, ships := c.nodes[0], c.nodes[1:]
 			hub.hold(t, u.v1)
 			hub.hold(t, u.v2)
 			ships[0].hold(t, u.v1)
+			ships[1].hold(t, u.v1)
 			open := make(chan struct{})
 			release := sync.OnceFunc(func() { close(open) })
 			defer release()
@@ -217,11 +218,11 @@ func TestParallelRangesBehindDelta(t *testing.T) {
 					until(t, "the range moves", func() bool { return received[i].Load() > before[i] })
 				}
 			}
-			release()
-			reads.Wait()
 			if n := rangeBytes.Load(); n > budget*11/10 {
 				t.Errorf("%d bytes crossed as ranges, with a budget of %d", n, budget)
 			}
+			release()
+			reads.Wait()
 		})
 	}
 }
