@@ -93,7 +93,7 @@ func (w *deadlineWriter) ReadFrom(src io.Reader) (n int64, err error) {
 	return io.Copy(shortWriteFlusher{w, from}, src)
 }
 
-// responseBufferSize is how many bytes of a response net/http may hold back.
+// responseBufferSize is the size in bytes of net/http's write buffer. A shorter write stays there until a flush.
 const responseBufferSize = 4 << 10
 
 // shortWriteFlusher flushes after a short write that is not the last. Such a write means that source has

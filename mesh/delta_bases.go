@@ -34,7 +34,7 @@ type Relatives interface {
 // baseCandidates holds the layers from which a delta may start, each list with the most promising
 // first. Package state declares an identical type, so that neither imports the other.
 type baseCandidates = struct {
-	Size    int64           // size of the target layer; 0 if unknown
+	Size    int64           // size of the target layer or configuration; 0 if unknown
 	Earlier []digest.Digest // layers of earlier versions of its image
 	Nearby  []digest.Digest // other layers of its image, and layers of its repository without a manifest
 	Foreign []digest.Digest // layers of images in other repositories that share a layer with its image

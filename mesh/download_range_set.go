@@ -31,8 +31,8 @@ const (
 	// budget is at least minRangeGap.
 	rangeBudgetDivisor      = 8
 	deltaRangeBudgetDivisor = 64
-	// keepAliveRangeFetch is what a range gets every few seconds once the budget for a delta is spent.
-	// Clients for models restart a range that stays silent, some after five seconds.
+	// keepAliveRangeFetch is the length in bytes of the periodic fetch that keeps a range moving after
+	// remainingDuplicateBudget is used up. Clients for models restart a silent range, some after five seconds.
 	keepAliveRangeFetch = 256
 	// maxFetchedRanges limits the separate ranges of one download.
 	maxFetchedRanges = 256

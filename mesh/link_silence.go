@@ -27,7 +27,7 @@ const (
 	// warmUpInterval is the minimum time between rounds of warmUpLinks. It is shorter than the time
 	// after which an idle connection is closed.
 	warmUpInterval = 30 * time.Second
-	// idleConnectionTTL is how long the client for peers keeps an idle connection.
+	// idleConnectionTTL must equal the IdleConnTimeout of the client for peers, see trust.Dialer.Client.
 	idleConnectionTTL = 90 * time.Second
 	// connectAheadDelay exceeds the time of a search for delta bases that asks no other node.
 	connectAheadDelay = 2 * time.Millisecond
