@@ -25,8 +25,9 @@ const (
 	// maxStageIDLength limits the ID of a chain.
 	maxStageIDLength = 64
 
-	// When the upload has ended, a stream that still delivers bytes gets a quarter of its age to catch
-	// up, within these bounds. Cutting it sooner would waste its connection and the bytes in flight.
+	// When the upload has ended, a stream that still delivers bytes gets twice its age to catch up, within
+	// these bounds. A cut wastes its connection and the bytes in flight, and the rest then leaves the
+	// first node once for each receiver.
 	minCatchUpTimeout, maxCatchUpTimeout = 20 * time.Millisecond, 500 * time.Millisecond
 	// catchUpIdleTimeout is how long such a stream may deliver nothing.
 	catchUpIdleTimeout = 50 * time.Millisecond
@@ -80,7 +81,7 @@ func (c *stagedCopy) Read(p []byte) (int, error) {
 // stop ends the incoming stream, and returns the number of bytes staged. While bytes are still arriving, it
 // first waits briefly for the stream to end by itself.
 func (c *stagedCopy) stop(ctx context.Context) (int64, error) {
-	limit := time.After(min(max(time.Since(c.began)/4, minCatchUpTimeout), maxCatchUpTimeout))
+	limit := time.After(min(max(2*time.Since(c.began), minCatchUpTimeout), maxCatchUpTimeout))
 	for before, isLate := int64(-1), false; !isLate && c.received.Load() > before; {
 		before = c.received.Load()
 		select {

@@ -39,7 +39,8 @@ func (s *Store) Stage(ctx context.Context, alg digest.Algorithm) (StagedBlob, er
 	if err != nil {
 		return nil, fmt.Errorf("stage blob: %w", err)
 	}
-	return &stagedBlob{store: s, algorithm: alg, w: hashingWriter{file: f, hash: h}}, nil
+	// The last node of a chain relays nothing, but gets its bytes no faster than the nodes that do.
+	return &stagedBlob{store: s, algorithm: alg, w: hashingWriter{file: f, hash: h, hashesInline: relayNeedsAllCores()}}, nil
 }
 
 type stagedBlob struct {

@@ -7,6 +7,7 @@ import (
 	"hash"
 	"io"
 	"os"
+	"runtime"
 	"sync"
 	"time"
 
@@ -50,6 +51,7 @@ type hashingWriter struct {
 	writebackOffset int64            // writeback has been started for the bytes before this offset
 	onWrite         func(size int64) // optional; called with the new size after every write
 	observer        WriteObserver    // optional
+	hashesInline    bool             // the hash never runs in the background; see relayNeedsAllCores
 	// onRead, if set, is called after each read with the number of bytes received, written or not.
 	// It returns true if a reader is waiting: the bytes are then written within readerFlushDelay.
 	onRead func(size int64) bool
@@ -124,14 +126,14 @@ func (s *Store) copyToFile(ctx context.Context, w *hashingWriter, r io.Reader) e
 	}
 }
 
-// startHash adds p to the hash, in the background if p is large. The caller may write p to the file
-// meanwhile, but must not modify it before the next startHash or waitForHash.
+// startHash adds p to the hash, in the background if p is large, unless hashesInline is set. The caller may
+// write p to the file meanwhile, but must not modify it before the next startHash or waitForHash.
 func (w *hashingWriter) startHash(p []byte) {
 	w.waitForHash()
 	if w.hash == nil {
 		return
 	}
-	if len(p) <= smallBufferSize {
+	if len(p) <= smallBufferSize || w.hashesInline {
 		_, _ = w.hash.Write(p) // Hash.Write never fails
 		return
 	}
@@ -177,7 +179,7 @@ func (s *Store) writeChunk(ctx context.Context, w *hashingWriter, p []byte) erro
 		return asDiskError(err)
 	}
 	if w.observer != nil {
-		w.observer.ObserveWrite(w.size-int64(n), w.size, w.openForReading)
+		w.observer.ObserveWrite(w.size-int64(n), w.size, w.openForRelay)
 	}
 	if w.checkpoints.isDue(time.Now(), w.size) {
 		return s.startBackgroundSync(w)
@@ -185,10 +187,15 @@ func (s *Store) writeChunk(ctx context.Context, w *hashingWriter, p []byte) erro
 	return nil
 }
 
-// openForReading opens w's file a second time.
-func (w *hashingWriter) openForReading() (GrowingFile, error) {
+// openForRelay opens w's file a second time, for an observer that sends it on.
+func (w *hashingWriter) openForRelay() (GrowingFile, error) {
+	w.hashesInline = relayNeedsAllCores()
 	return openFile(w.file.Name(), os.O_RDONLY)
 }
+
+// relayNeedsAllCores reports whether writing a file and sending it on leave no core for its hash. A hash in
+// the background would then only add context switches.
+func relayNeedsAllCores() bool { return runtime.GOMAXPROCS(0) <= 2 }
 
 // checkHealthy returns an error if the disk has failed.
 func (s *Store) checkHealthy() error {
