@@ -13,11 +13,15 @@ import (
 func TestAuditLogNamesTheWorkload(t *testing.T) {
 	audit := new(lines)
 	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.Audit = slog.New(slog.NewJSONHandler(audit, nil)) })
-	password, _ := loginAsWorkload(t, n)
-	r := httptest.NewRequest("POST", "/v2/secret/app/blobs/uploads/", nil)
-	r.Header.Set("Authorization", password)
-	n.handler.ServeHTTP(httptest.NewRecorder(), r)
-	if text := audit.String(); !strings.Contains(text, `"workload":"repo:acme/app:ref:refs/heads/main"`) || strings.Contains(text, "eyJ") {
-		t.Errorf("the audit log: %s", text)
+	password, _ := addRobotWithTrust(t, n)
+	for i, login := range []string{password, exchangeForToken(t, n, password)} {
+		r := httptest.NewRequest("POST", "/v2/secret/app/blobs/uploads/", nil)
+		r.Header.Set("Authorization", login)
+		before := len(audit.String())
+		n.handler.ServeHTTP(httptest.NewRecorder(), r)
+		text := audit.String()[before:]
+		if !strings.Contains(text, `"workload":"repo:acme/app:ref:refs/heads/main"`) || strings.Contains(text, "eyJ") || strings.Contains(text, "flt1_") {
+			t.Errorf("the audit log of login %d: %s", i, text)
+		}
 	}
 }

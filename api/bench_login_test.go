@@ -33,12 +33,17 @@ func BenchmarkCachedLogin(b *testing.B) {
 	})
 	n.pushImage(b, "public/app", "app", "v1")
 	n.pushImage(b, "secret/app", "app", "v1")
-	password, token := loginAsWorkload(b, n)
+	jobPassword, robotPassword := addRobotWithTrust(b, n)
 	secure := httptest.NewUnstartedServer(n.handler)
 	secure.EnableHTTP2 = true
 	secure.StartTLS()
 	defer secure.Close()
-	for _, login := range []struct{ name, header string }{{"password", password}, {"token", token}} {
+	for _, login := range []struct{ name, header string }{
+		{"account-token", exchangeForToken(b, n, robotPassword)},
+		{"account-password", robotPassword},
+		{"workload-token", exchangeForToken(b, n, jobPassword)},
+		{"workload-password", jobPassword},
+	} {
 		b.Run("HTTP1/"+login.name, func(b *testing.B) { compareLogin(b, n.client, n.url, login.header) })
 		b.Run("HTTP2+TLS/"+login.name, func(b *testing.B) { compareLogin(b, secure.Client(), secure.URL, login.header) })
 	}
@@ -96,9 +101,11 @@ func timeRequest(b *testing.B, client *http.Client, req *http.Request) time.Dura
 	return time.Since(start)
 }
 
-// loginAsWorkload trusts a CI system, and returns the Authorization headers with a job's token as the
-// password, and with the mesh's token for it. The job's token has about 1.5 KiB, like those of GitHub Actions.
-func loginAsWorkload(b testing.TB, n *node) (password, token string) {
+// addRobotWithTrust adds a robot as which the jobs of a CI system may log in. It returns the Authorization
+// headers with a job's token, and with the robot's secret, as the password. The job's token has about 1.5 KiB,
+// like those of GitHub Actions.
+func addRobotWithTrust(b testing.TB, n *node) (jobPassword, robotPassword string) {
+	const secret = "the secret of the benchmark's robot"
 	ci := idptest.New(b, nil)
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
@@ -109,17 +116,25 @@ func loginAsWorkload(b testing.TB, n *node) (password, token string) {
 rules: [{who: [ci], repositories: ["secret/**"], allow: [pull]}]
 anonymous: {pull: ["public/**"]}
 limits: {accountRequests: 1000000, addressRequests: 1000000}
-robots: [{name: ci}]
-trust: [{issuer: %q, ca: %q, audience: r, robots: [{robot: ci, claims: {repository_id: "74"}}]}]`, ci.URL, ci.CA)
+robots: [{name: ci, secret: %q}]
+trust: [{issuer: %q, ca: %q, audience: r, robots: [{robot: ci, claims: {repository_id: "74"}}]}]`, secret, ci.URL, ci.CA)
 	if _, _, err := api.Document(n.catalog, n.auth, nil).Apply(b.Context(), document, settings.ApplyOptions{}); err != nil {
 		b.Fatal(err)
 	}
 	job := ci.Sign(idptest.Claims{"aud": "r", "sub": "repo:acme/app:ref:refs/heads/main", "repository_id": "74", "others": strings.Repeat("x", 680)})
-	password = "Basic " + base64.StdEncoding.EncodeToString([]byte("ci:"+job))
+	basic := func(password string) string {
+		return "Basic " + base64.StdEncoding.EncodeToString([]byte("ci:"+password))
+	}
+	return basic(job), basic(secret)
+}
+
+// exchangeForToken returns the Authorization header that docker and containerd send after they have logged
+// in with password.
+func exchangeForToken(b testing.TB, n *node, password string) string {
 	var issued struct{ Token string }
 	body := n.do(b, "GET", "/token?scope=repository:secret/app:pull", head{"Authorization": password}, nil).want(b, 200, nil).body
 	if err := json.Unmarshal([]byte(body), &issued); err != nil {
 		b.Fatal(err)
 	}
-	return password, "Bearer " + issued.Token
+	return "Bearer " + issued.Token
 }

@@ -61,7 +61,7 @@ func (a *Authority) Rotate(ctx context.Context, actor, name string, in admin.New
 // tokens and sessions. A wrong old password gives ErrDenied, and counts against r's address like a
 // failed login.
 func (a *Authority) ChangePassword(r *http.Request, p Principal, in admin.PasswordChange) (everywhere bool, err error) {
-	if p.Anonymous() || p.grant != nil {
+	if p.Anonymous() || p.token != nil {
 		return false, oci.ErrUnauthorized.Because("changing a password needs a login with the account's name and password")
 	}
 	s, err := a.currentSnapshot()

@@ -84,7 +84,7 @@ func with(m map[string]any, key string, value any) map[string]any {
 // TestAttackForgedTokens alters what a good token says and signs it anew, with
 // the mesh's key where the claims alone must give it away, and otherwise not.
 func TestAttackForgedTokens(t *testing.T) {
-	n := house(t)
+	n := houseWithJWTs(t)
 	good := n.token(t, "ann", annPassword, "repository:team-a/x:pull,push")
 	header, claims := open(t, good)
 	key := signingKeys(t, n)[0].Key
@@ -230,7 +230,11 @@ func TestAttackScopeWidening(t *testing.T) {
 }
 
 func TestAttackTokenAfterItsTime(t *testing.T) {
-	n := house(t)
+	t.Run("compact", func(t *testing.T) { testTokenAfterItsTime(t, house(t)) })
+	t.Run("JWT", func(t *testing.T) { testTokenAfterItsTime(t, houseWithJWTs(t)) })
+}
+
+func testTokenAfterItsTime(t *testing.T, n *node) {
 	token := n.token(t, "ann", annPassword, "repository:team-a/x:pull")
 	for _, row := range []struct {
 		pass time.Duration
@@ -449,12 +453,15 @@ func TestAttackFormOfTheTokenEndpoint(t *testing.T) {
 // TestAttackUnknownKeysAsAmplifier sends tokens with made-up keys, each of which
 // would have this node ask the mesh.
 func TestAttackUnknownKeysAsAmplifier(t *testing.T) {
-	n := house(t)
+	n := houseWithJWTs(t)
 	header, claims := open(t, n.token(t, "ann", annPassword))
 	before := n.syncs.Load()
 	const sent = 2000
-	for range sent {
+	for i := range sent {
 		token := mac([]byte("x"), part(t, with(header, "kid", "0123456789abcdef"))+"."+part(t, claims))
+		if i%2 == 0 {
+			token = signCompact([]byte("x"), meshID, []byte("made-up key ID"))
+		}
 		if err := n.may(bearer(token), "team-a/x", auth.Pull); !errors.Is(err, oci.ErrUnauthorized) && !errors.Is(err, oci.ErrUnavailable) {
 			t.Fatalf("got %v", err)
 		}

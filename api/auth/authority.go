@@ -94,7 +94,8 @@ type Authority struct {
 	expiryMark   atomic.Pointer[ExpiryMark] // never nil
 	lastMarkedAt atomic.Int64               // the wall clock at the last MarkExpiredAccounts, in Unix seconds
 
-	snapshots settings.Cache[*snapshot]
+	snapshots     settings.Cache[*snapshot]
+	snapshotCount atomic.Uint64
 
 	htpasswd        *htpasswdFile // nil if no htpasswd file is configured
 	passwords       *passwordChecker
@@ -105,13 +106,15 @@ type Authority struct {
 
 	unknownSiteSyncs *rate.Limiter // limits the syncs that unknown sites can trigger
 
-	cacheSeed      maphash.Seed // of the keys of verifiedTokens and workloadLogins
-	workloadLogins *lru.Cache[uint64, *atomic.Pointer[cachedWorkload]]
-	mismatchLog    rate.Sometimes // limits the log lines about claims that do not match
-	requestKeys    func(ctx context.Context, issuer string) error
-	checkHost      func(host string) error // may be nil
-	keyRequests    issuerPacers            // this node's requests to the leader
-	keyFetches     issuerPacers            // the leader's requests to issuers
+	cacheSeed  maphash.Seed // of the keys of verifiedTokens
+	logins     *lru.Cache[headerKey, *cachedLogin]
+	headerSalt [32]byte // of the keys of logins; random per process
+
+	mismatchLog rate.Sometimes // limits the log lines about claims that do not match
+	requestKeys func(ctx context.Context, issuer string) error
+	checkHost   func(host string) error // may be nil
+	keyRequests issuerPacers            // this node's requests to the leader
+	keyFetches  issuerPacers            // the leader's requests to issuers
 
 	rotationLock        chan struct{} // held while this node proposes a new signing key
 	nextRotationAttempt time.Time     // earliest retry after a failed rotation; guarded by rotationLock
@@ -157,7 +160,7 @@ func New(cfg Config) (*Authority, error) {
 
 		lookupSite: cfg.LookupSite, unknownSiteSyncs: rate.NewLimiter(200, 400),
 
-		cacheSeed: maphash.MakeSeed(), workloadLogins: lru.New[uint64, *atomic.Pointer[cachedWorkload]](maxCachedWorkloads),
+		cacheSeed: maphash.MakeSeed(), logins: lru.New[headerKey, *cachedLogin](maxCachedHeaders),
 		mismatchLog: rate.Sometimes{First: 10, Interval: 10 * time.Second},
 		requestKeys: cfg.RequestKeys, checkHost: cfg.CheckHost, keyRequests: newIssuerPacers(), keyFetches: newIssuerPacers(),
 	}
@@ -172,6 +175,7 @@ func New(cfg Config) (*Authority, error) {
 			return nil, err
 		}
 	}
+	rand.Read(a.headerSalt[:])
 	var seed [32]byte
 	rand.Read(seed[:])
 	a.passwords, err = newPasswordChecker(cfg.Cost, seed, runtime.GOMAXPROCS(0))
@@ -206,6 +210,8 @@ func normalizePublicURL(text string) (string, error) {
 
 // snapshot is the parsed form of this package's settings at one version. It is immutable.
 type snapshot struct {
+	number uint64 // unique among the snapshots of an Authority
+
 	tokenServer *tokenServer // nil without an external token server
 
 	accounts map[string]*account
@@ -243,7 +249,7 @@ func (a *Authority) currentSnapshot() (*snapshot, error) {
 // parseSettings builds a snapshot from stored records. It logs records that it cannot parse, which
 // then grant nothing.
 func (a *Authority) parseSettings(records []settings.Record) *snapshot {
-	s := &snapshot{accounts: map[string]*account{}, teams: map[string]*team{}, policy: &compiledPolicy{}}
+	s := &snapshot{number: a.snapshotCount.Add(1), accounts: map[string]*account{}, teams: map[string]*team{}, policy: &compiledPolicy{}}
 	for _, record := range records {
 		var err error
 		name, isAccount := strings.CutPrefix(record.Key, accountPrefix)

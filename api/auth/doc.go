@@ -10,6 +10,7 @@
 //	authority.go            the Authority and its snapshot of the settings
 //	initial_sync.go         syncing the settings before a newly started node authorizes requests
 //	principal.go            Identify and Allow
+//	login_cache.go          the Authorization headers that have been verified
 //
 //	accounts.go             users and robots of the mesh
 //	account_names.go        valid and reserved names
@@ -26,7 +27,7 @@
 //	password.go             password checks with bounded CPU use and uniform timing
 //
 //	trust.go                the issuers whose tokens are the passwords of robots, their keys, and the matching of claims
-//	trust_login.go          logins with such tokens, and their cache
+//	trust_login.go          logins with such tokens
 //	trust_keys.go           fetching the keys of these issuers
 //	trust_section.go        the section "trust" of the configuration document
 //	trust_validate.go       checks of its entries
@@ -38,6 +39,8 @@
 //	sso_status.go           counters and warnings of single sign-on
 //
 //	tokens.go               signing and verifying tokens
+//	token_compact.go        the short form of access tokens
+//	token_jwt.go            the form of all other tokens, and of access tokens for released nodes
 //	token_keys.go           signing keys and their rotation
 //	token_endpoint.go       the token endpoint
 //	challenge.go            the WWW-Authenticate header

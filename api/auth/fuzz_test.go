@@ -51,7 +51,7 @@ func FuzzAuthorization(f *testing.F) {
 // FuzzToken: no claims and no header are taken without the mesh's signature
 // over them, and with it nothing else fails than it must.
 func FuzzToken(f *testing.F) {
-	n := house(f)
+	n := houseWithJWTs(f)
 	token := n.token(f, "ann", annPassword, "repository:team-a/x:pull")
 	key := signingKeys(f, n)[0].Key
 	decoded := func(i int) []byte {

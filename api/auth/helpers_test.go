@@ -208,6 +208,14 @@ func house(t testing.TB) *node {
 	return n
 }
 
+// houseWithJWTs is like house, but one member is a released node, so access tokens are JWTs.
+func houseWithJWTs(t testing.TB) *node {
+	t.Helper()
+	n := newNode(t, newAgreed(), morning(), func(cfg *auth.Config) { cfg.FeatureLevel = func() uint32 { return 6 } })
+	furnish(t, n)
+	return n
+}
+
 func furnish(t testing.TB, n *node) {
 	t.Helper()
 	for _, user := range [][2]string{{"root", rootPassword}, {"ann", annPassword}, {"bob", bobPassword}} {

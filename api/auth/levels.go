@@ -8,9 +8,9 @@ import (
 )
 
 // levelIdentity is the feature level that added the sections login, trust, tokenServer and teams, groups,
-// auditors, name patterns, e-mail addresses as names, and several secrets for one account. An older node
-// refuses the logins of an account that it cannot parse, and denies every request if it cannot parse the
-// access policy.
+// auditors, name patterns, e-mail addresses as names, several secrets for one account, and compact tokens. An
+// older node refuses the logins of an account that it cannot parse, and denies every request if it cannot
+// parse the access policy.
 const levelIdentity = 7
 
 // hasLevel reports whether all members support a feature level.

@@ -50,7 +50,7 @@ func (m Manager) allowActionOrTeamAdmin(act Action, isWanted func(*team) bool) e
 	if err != nil {
 		return err
 	}
-	if _, err := m.authority.revalidatePrincipal(s, m.principal); err != nil || m.principal.grant != nil {
+	if _, err := m.authority.revalidatePrincipal(s, m.principal); err != nil || m.principal.token != nil {
 		return denied
 	}
 	who := s.policy.subjectOf(m.principal.name)

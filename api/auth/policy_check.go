@@ -23,7 +23,7 @@ func (m Manager) CheckAccess(name, repo string) (admin.AccessCheck, error) {
 		return admin.AccessCheck{}, oci.ErrUnsupported.Because("invalid account name %.80q: %s", name, loginNameHint)
 	}
 	seesTeam := m.allowActionOrTeamAdmin(Audit, func(t *team) bool { return isInFolder(t.record.Folder, repo) })
-	if isSelf := name == m.principal.name && m.principal.grant == nil; seesTeam != nil && !isSelf {
+	if isSelf := name == m.principal.name && m.principal.token == nil; seesTeam != nil && !isSelf {
 		return admin.AccessCheck{}, seesTeam
 	}
 	s, err := m.authority.currentSnapshot()

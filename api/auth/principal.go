@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -42,16 +43,18 @@ func (act Action) String() string {
 	return strings.Join(names, ",")
 }
 
-// Principal is the authenticated sender of one request. The zero value is an anonymous client. It
-// holds no permissions; those are looked up at each check.
+// Principal is the authenticated sender of one request. The zero value is an anonymous client. Its
+// permissions are those of the current settings at each check.
 type Principal struct {
-	name          string // empty for an anonymous client
-	generation    string // the account's generation when the credentials were checked
-	byCertificate bool   // authenticated by a client certificate
-	grant         *grant // the token's scope; nil if no token was used
+	name          string         // empty for an anonymous client
+	generation    string         // the account's generation when the credentials were checked
+	byCertificate bool           // authenticated by a client certificate
+	token         *verifiedToken // the mesh's access token; nil if none was used
 
 	external *externalToken // set for a token of the external token server; name is then no account's
 	workload *workloadLogin // nil unless the login began with a workload's token
+
+	lastDecision *atomic.Pointer[policyDecision] // shared by the requests of a cached login; nil for others
 }
 
 // anonymousName stands for clients without an account. No account may have this name.
@@ -91,18 +94,25 @@ func (a *Authority) Identify(r *http.Request) (Principal, error) {
 	if len(values) > 1 {
 		return Principal{}, oci.ErrUnauthorized.Because("the request has more than one Authorization header")
 	}
-	if len(values) == 1 {
-		if p, ok := a.findCachedWorkload(s, values[0]); ok {
-			return p, nil
-		}
-	}
-	if len(values) == 1 && (strings.Contains(values[0], "\r") || strings.Contains(values[0], "\n")) { // base64 decoding would silently skip line breaks
-		return Principal{}, oci.ErrUnauthorized.Because("the Authorization header has several lines")
-	}
 	if len(values) == 0 || values[0] == "" || values[0] == "Bearer "+certificateToken {
 		return a.identifyCertificate(s, r)
 	}
-	scheme, credentials, _ := strings.Cut(values[0], " ")
+	if p, ok := a.findCachedLogin(s, values[0]); ok {
+		return p, nil
+	}
+	p, err := a.identifyHeader(s, r, values[0])
+	if err == nil {
+		a.cacheLogin(s, values[0], p)
+	}
+	return p, err
+}
+
+// identifyHeader verifies the credentials in an Authorization header.
+func (a *Authority) identifyHeader(s *snapshot, r *http.Request, header string) (Principal, error) {
+	if strings.ContainsAny(header, "\r\n") { // base64 decoding would silently skip line breaks
+		return Principal{}, oci.ErrUnauthorized.Because("the Authorization header has several lines")
+	}
+	scheme, credentials, _ := strings.Cut(header, " ")
 	credentials = strings.Trim(credentials, " ")
 	switch {
 	case strings.EqualFold(scheme, "Bearer"):
@@ -143,7 +153,7 @@ func (a *Authority) identifyToken(ctx context.Context, token string) (Principal,
 	if err != nil {
 		return Principal{}, err
 	}
-	p := Principal{name: v.subject, generation: v.generation, grant: &v.grant, workload: v.workload}
+	p := Principal{name: v.subject, generation: v.generation, token: v, workload: v.workload}
 	s, err := a.currentSnapshot()
 	if err == nil {
 		_, err = a.revalidatePrincipal(s, p)
@@ -233,7 +243,7 @@ func (a *Authority) Allow(p Principal, repo string, act Action) error {
 	if err != nil {
 		return err
 	}
-	if !a.allowedActions(s.policy, p, isAdmin, repo).includes(act) {
+	if !a.allowedActionsCached(s, p, isAdmin, repo).includes(act) {
 		if p.Anonymous() {
 			return oci.ErrUnauthorized.Because("%s needs an account", act).Wrap(errInsufficientScope)
 		}
@@ -245,7 +255,7 @@ func (a *Authority) Allow(p Principal, repo string, act Action) error {
 		}
 		return oci.ErrDenied.Because("%s may not %s %s", p.name, act, repo)
 	}
-	if p.grant != nil && !p.grant.repositories[repo].includes(act) && !s.policy.allowedActions("", false, repo).includes(act) {
+	if p.token != nil && !p.token.grant.repositories[repo].includes(act) && !s.policy.allowedActions("", false, repo).includes(act) {
 		return oci.ErrUnauthorized.Because("the token does not cover this request").Wrap(errInsufficientScope)
 	}
 	return nil
@@ -261,7 +271,7 @@ func (a *Authority) Enter(p Principal) error {
 	if p.external != nil {
 		return p.external.checkStillTrusted(s)
 	}
-	if p.Anonymous() && p.grant == nil {
+	if p.Anonymous() && p.token == nil {
 		return oci.ErrUnauthorized
 	}
 	_, err = a.revalidatePrincipal(s, p)
@@ -286,7 +296,7 @@ func (a *Authority) Catalog(p Principal) (sees func(repo string) bool, err error
 	if err != nil {
 		return nil, err
 	}
-	if p.grant != nil && !p.grant.coversCatalog {
+	if p.token != nil && !p.token.grant.coversCatalog {
 		return nil, oci.ErrUnauthorized.Because("the token does not cover the repository list").Wrap(errInsufficientScope)
 	}
 	if p.Anonymous() && len(s.policy.anonymous) == 0 {

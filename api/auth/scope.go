@@ -60,6 +60,15 @@ func actionsToScopeNames(act Action) []string {
 	return names
 }
 
+// widenToScopeActions returns all actions that the scope for act names, so that both forms of a token
+// grant the same.
+func widenToScopeActions(act Action) (widened Action) {
+	for _, name := range actionsToScopeNames(act) {
+		widened |= parseScopeAction(name)
+	}
+	return widened
+}
+
 // parseScopeAction returns the actions for a scope action name, or 0 for an unknown name.
 func parseScopeAction(name string) Action {
 	if name == anyAction {

@@ -67,7 +67,7 @@ func (a *Authority) findOwnSSOAccount(s *snapshot, p Principal) (*account, error
 		return nil, err
 	}
 	acc, exists := a.lookupAccount(s, p.name)
-	if !exists || acc.kind != admin.SSOAccount || p.byCertificate || p.grant != nil {
+	if !exists || acc.kind != admin.SSOAccount || p.byCertificate || p.token != nil {
 		return nil, oci.ErrDenied.Because("only users of the identity provider have such passwords")
 	}
 	return acc, nil

@@ -36,10 +36,6 @@ const (
 	maxSubjectLength = 96
 )
 
-// ownTokenPrefix is how every token of signToken begins: {"alg":"HS256","kid": in base64. No token of an
-// external server with that algorithm could be accepted.
-const ownTokenPrefix = "eyJhbGciOiJIUzI1NiIsImtpZCI6"
-
 var errUnreadableTokenServer = oci.ErrUnavailable.Because("this node cannot read the settings of the token server; a newer version may have written them")
 
 // tokenServer is the section "tokenServer", prepared for requests. It is immutable.
@@ -117,7 +113,7 @@ func (s *snapshot) usesTokenServer(r *http.Request) bool {
 // identifyBearer verifies a token of this mesh or of the external token server.
 func (a *Authority) identifyBearer(s *snapshot, r *http.Request, token string) (Principal, error) {
 	switch {
-	case s.tokenServer == nil, strings.HasPrefix(token, ownTokenPrefix):
+	case s.tokenServer == nil, isOwnToken(token):
 		return a.identifyToken(r.Context(), token)
 	case !s.usesTokenServer(r):
 		return Principal{}, oci.ErrUnauthorized.Because("this request needs an account of the mesh; tokens of the token server count only in the registry API")

@@ -1,13 +1,10 @@
 package auth
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"hash/maphash"
-	"slices"
 	"strings"
 	"time"
 
@@ -41,32 +38,33 @@ const (
 	maxCachedTokenLength = 2 << 10 // longer tokens are verified on every use
 )
 
-// tokenClaims is the JWT payload. Access follows the distribution project's "Docker Registry v2
-// Bearer token specification".
-type tokenClaims struct {
-	jwt.RegisteredClaims
-	Generation string         `json:"acc,omitempty"` // the account's generation when the token was issued
-	Access     []accessClaim  `json:"access,omitempty"`
-	Workload   *workloadLogin `json:"wld,omitempty"`
+// tokenContent is what a token says, in either of its forms.
+type tokenContent struct {
+	subject         string // empty for an anonymous client
+	generation      string // the account's generation when the token was issued
+	grant           grant
+	id              string // unique; a compact token has none
+	issued, expires time.Time
+	workload        *workloadLogin // may be nil
 }
 
-type accessClaim struct {
-	Type    string   `json:"type"`
-	Name    string   `json:"name"`
-	Actions []string `json:"actions"`
-}
-
-// verifiedToken is the content of a token whose signature and issuer have been verified.
+// verifiedToken is a token whose signature and issuer have been verified.
 type verifiedToken struct {
-	subject    string // empty for an anonymous client
-	generation string
-	grant      grant
-	id         string
-	issued     time.Time
-	workload   *workloadLogin // may be nil
-	text       string         // the token itself
+	tokenContent
+	text string // the token itself
 
 	validFrom, validUntil time.Time // validity period, including clockLeeway, which does not extend a workload's token
+}
+
+// checkTime returns ErrUnauthorized unless the token is valid at now.
+func (v *verifiedToken) checkTime(now time.Time) error {
+	switch {
+	case now.Before(v.validFrom):
+		return errTokenNotYetValid
+	case !now.Before(v.validUntil):
+		return errTokenExpired
+	}
+	return nil
 }
 
 // tokenCacheKey identifies a token together with every input of its verification except the time.
@@ -86,38 +84,12 @@ func (a *Authority) signToken(ctx context.Context, tokenType string, p Principal
 	if err != nil {
 		return "", err
 	}
-	t := jwt.NewWithClaims(jwt.SigningMethodHS256, tokenClaims{
-		RegisteredClaims: jwt.RegisteredClaims{
-			Issuer: mesh, Audience: jwt.ClaimStrings{mesh}, Subject: p.name, ID: rand.Text(),
-			IssuedAt: jwt.NewNumericDate(now), NotBefore: jwt.NewNumericDate(now), ExpiresAt: jwt.NewNumericDate(p.workload.limitExpiry(expires)),
-		},
-		Generation: p.generation,
-		Access:     g.toAccessClaims(),
-		Workload:   p.workload,
-	})
-	t.Header["typ"], t.Header["kid"] = tokenType, k.ID
-	text, err := t.SignedString(k.Key)
-	if err != nil {
-		return "", fmt.Errorf("sign token: %w", err)
+	c := tokenContent{subject: p.name, generation: p.generation, grant: g, issued: now, expires: p.workload.limitExpiry(expires), workload: p.workload}
+	if tokenType == accessTokenType && a.hasLevel(levelIdentity) {
+		return encodeCompactToken(k, mesh, c), nil
 	}
-	return text, nil
-}
-
-// toAccessClaims converts the grant to claims, sorted by type and name.
-func (g grant) toAccessClaims() []accessClaim {
-	var out []accessClaim
-	if g.coversCatalog {
-		out = append(out, accessClaim{registryType, catalogName, []string{anyAction}})
-	}
-	for repo, act := range g.repositories {
-		if names := actionsToScopeNames(act); len(names) > 0 {
-			out = append(out, accessClaim{repositoryType, repo, names})
-		}
-	}
-	slices.SortFunc(out, func(a, b accessClaim) int {
-		return cmp.Or(cmp.Compare(a.Type, b.Type), cmp.Compare(a.Name, b.Name))
-	})
-	return out
+	c.id = rand.Text()
+	return encodeJWT(k, tokenType, mesh, c)
 }
 
 // verifyToken returns ErrUnauthorized unless the token has the given type, was issued by this mesh
@@ -137,21 +109,18 @@ func (a *Authority) verifyToken(ctx context.Context, token, tokenType string) (*
 	}
 	cacheKey := tokenCacheKey{maphash.String(a.cacheSeed, token), tokenType, mesh, s.keys.revision}
 	if v, ok := a.verifiedTokens.Get(cacheKey); ok && v.text == token {
-		switch {
-		case now.Before(v.validFrom):
-			return nil, errTokenNotYetValid
-		case !now.Before(v.validUntil):
-			return nil, errTokenExpired
+		if err := v.checkTime(now); err != nil {
+			return nil, err
 		}
 		return v, nil
 	}
-	v, err := a.parseAndValidateToken(token, tokenType, mesh, s, now)
+	c, err := decodeToken(token, tokenType, mesh, &s.keys, now)
 	if errors.Is(err, errUnknownKey) {
 		if s, err = a.syncForUnknownKey(ctx); err != nil {
 			return nil, err
 		}
 		cacheKey.keyringRevision = s.keys.revision
-		v, err = a.parseAndValidateToken(token, tokenType, mesh, s, now)
+		c, err = decodeToken(token, tokenType, mesh, &s.keys, now)
 	}
 	switch {
 	case errors.Is(err, jwt.ErrTokenNotValidYet), errors.Is(err, jwt.ErrTokenUsedBeforeIssued):
@@ -161,10 +130,30 @@ func (a *Authority) verifyToken(ctx context.Context, token, tokenType string) (*
 	case err != nil:
 		return nil, oci.ErrUnauthorized.Because("invalid token").Wrap(err)
 	}
+	v := &verifiedToken{
+		tokenContent: c, validFrom: c.issued.Add(-clockLeeway), validUntil: c.workload.limitExpiry(c.expires.Add(clockLeeway)),
+		text: strings.Clone(token), // a part of a header or form would keep all of it in memory
+	}
+	if err := v.checkTime(now); err != nil {
+		return nil, err
+	}
 	if len(token) <= maxCachedTokenLength {
 		a.verifiedTokens.GetOrAdd(cacheKey, v)
 	}
 	return v, nil
+}
+
+// decodeToken verifies the signature of a token in either form, and returns its content.
+func decodeToken(text, tokenType, mesh string, keys *keyring, now time.Time) (tokenContent, error) {
+	if tokenType == accessTokenType && strings.HasPrefix(text, compactTokenPrefix) {
+		return decodeCompactToken(text, mesh, keys)
+	}
+	return decodeJWT(text, tokenType, mesh, keys, now)
+}
+
+// isOwnToken reports whether text has the form of a mesh's token, rather than of an external token server's.
+func isOwnToken(text string) bool {
+	return strings.HasPrefix(text, compactTokenPrefix) || strings.HasPrefix(text, ownJWTPrefix)
 }
 
 // syncForUnknownKey syncs the settings and returns the new snapshot. It is rate-limited, because
@@ -186,51 +175,3 @@ var (
 )
 
 var errUnknownKey = errors.New("signed with an unknown key")
-
-// parseAndValidateToken checks a token's header, signature and claims against the snapshot, without
-// using the cache.
-func (a *Authority) parseAndValidateToken(text, tokenType, mesh string, s *snapshot, now time.Time) (*verifiedToken, error) {
-	var c tokenClaims
-	_, err := jwt.NewParser(
-		jwt.WithValidMethods([]string{jwt.SigningMethodHS256.Alg()}), jwt.WithStrictDecoding(),
-		jwt.WithIssuer(mesh), jwt.WithAudience(mesh), jwt.WithIssuedAt(), jwt.WithNotBeforeRequired(), jwt.WithExpirationRequired(),
-		jwt.WithLeeway(clockLeeway), jwt.WithTimeFunc(func() time.Time { return now }),
-	).ParseWithClaims(text, &c, func(t *jwt.Token) (any, error) {
-		id, _ := t.Header["kid"].(string)
-		if t.Header["typ"] != tokenType || len(t.Header) != len([]string{"alg", "typ", "kid"}) || !isValidKeyID(id) {
-			return nil, errors.New("malformed token header")
-		}
-		k, ok := s.keys.findByID(id)
-		if !ok {
-			return nil, errUnknownKey
-		}
-		return k.Key, nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	validUntil := c.Workload.limitExpiry(c.ExpiresAt.Add(clockLeeway))
-	if !now.Before(validUntil) {
-		return nil, jwt.ErrTokenExpired
-	}
-	return &verifiedToken{
-		subject: c.Subject, generation: c.Generation, grant: grantFromClaims(c.Access), id: c.ID, issued: c.NotBefore.Time,
-		validFrom: c.NotBefore.Add(-clockLeeway), validUntil: validUntil, workload: c.Workload,
-		text: strings.Clone(text), // a part of a header or form would keep all of it in memory
-	}, nil
-}
-
-func grantFromClaims(all []accessClaim) grant {
-	g := grant{repositories: make(map[string]Action, len(all))}
-	for _, one := range all {
-		switch {
-		case one.Type == registryType && one.Name == catalogName:
-			g.coversCatalog = true
-		case one.Type == repositoryType:
-			for _, action := range one.Actions {
-				g.repositories[one.Name] |= parseScopeAction(action)
-			}
-		}
-	}
-	return g
-}

@@ -69,6 +69,9 @@ type trustBinding struct {
 	claims map[string]string
 }
 
+// bindingIDLength is the number of hex digits in trustBinding.id. Every request of a workload carries one.
+const bindingIDLength = 16
+
 // shortHash identifies a list of texts by 128 bits.
 func shortHash(parts ...string) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q", parts))
@@ -114,7 +117,7 @@ func (t *trustSet) addEntry(e admin.TrustEntry) (err error) {
 		if err := checkTrustedRobot(e.Issuer, r); err != nil {
 			return err
 		}
-		id := shortHash(e.Audience, r.Robot, describeClaims(r.Claims))
+		id := shortHash(e.Audience, r.Robot, describeClaims(r.Claims))[:bindingIDLength]
 		entry.bindings, entry.bindingIDs[id] = append(entry.bindings, trustBinding{id, r.Robot, r.Claims}), true
 	}
 	issuer := t.issuers[e.Issuer]
@@ -171,7 +174,7 @@ func (t *trustSet) stillAllows(w *workloadLogin) bool {
 		return false
 	}
 	for _, e := range issuer.entries {
-		if e.bindingIDs[w.Binding] && t.keysOf(issuer, e).HasThumbprint(w.Key) {
+		if e.bindingIDs[w.Binding] && t.keysOf(issuer, e).HasShortThumbprint(w.Key) {
 			return true
 		}
 	}

@@ -5,10 +5,8 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"net/http"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -16,11 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// These constants limit the tokens of workloads, and the cache of their logins.
-const (
-	maxWorkloadTokenLength = 8 << 10
-	maxCachedWorkloads     = 2048
-)
+const maxWorkloadTokenLength = 8 << 10
 
 // workloadLogin records how a workload has logged in. The mesh's tokens carry it as a claim, so that
 // every node ends them with the presented token, with its key, and with its trust entry. It is immutable.
@@ -28,7 +22,7 @@ type workloadLogin struct {
 	Issuer  string `json:"iss"`
 	Subject string `json:"sub,omitempty"` // for the audit log; may be shortened
 	Binding string `json:"bnd"`           // see trustBinding.id
-	Key     string `json:"jkt"`           // thumbprint of the issuer's key
+	Key     string `json:"jkt"`           // idp.Key.ShortThumbprint of the issuer's key
 	Expiry  int64  `json:"exp"`           // Unix seconds
 }
 
@@ -54,33 +48,6 @@ var errTrustWithdrawn = oci.ErrUnauthorized.Because("the trust entry or the issu
 // isWorkloadToken reports whether a password is a workload's token. No account's own password is as long.
 func isWorkloadToken(password string) bool {
 	return len(password) > maxPasswordLength && idp.LooksLikeToken(password)
-}
-
-// cachedWorkload is a successful login. It is found by the whole Authorization header and a seeded,
-// fast hash, because decoding a token and hashing it with SHA-256 would cost as much as serving a
-// manifest. Clients do not know the seed, so they cannot learn from the time of the comparison.
-type cachedWorkload struct {
-	header string
-	robot  string
-	login  *workloadLogin
-}
-
-// findCachedWorkload returns the robot that previously logged in with this Authorization header, provided
-// that the login is still valid.
-func (a *Authority) findCachedWorkload(s *snapshot, header string) (Principal, bool) {
-	if !s.trust.isConfigured || !strings.HasPrefix(header, "Basic ") {
-		return Principal{}, false
-	}
-	slot, ok := a.workloadLogins.Get(maphash.String(a.cacheSeed, header))
-	if !ok {
-		return Principal{}, false
-	}
-	c := slot.Load()
-	if c == nil || c.header != header || a.now().Unix() >= c.login.Expiry || !s.trust.stillAllows(c.login) {
-		return Principal{}, false
-	}
-	p, err := a.principalOfWorkload(s, c.robot, c.login)
-	return p, err == nil
 }
 
 func (a *Authority) principalOfWorkload(s *snapshot, robot string, login *workloadLogin) (Principal, error) {
@@ -117,8 +84,8 @@ func (a *Authority) identifyWorkload(r *http.Request, robot, token string) (Prin
 	if err != nil {
 		return Principal{}, err
 	}
-	header := "Basic " + base64.StdEncoding.EncodeToString([]byte(robot+":"+token))
-	if p, ok := a.findCachedWorkload(s, header); ok {
+	header := "Basic " + base64.StdEncoding.EncodeToString([]byte(robot+":"+token)) // also for a login through a form
+	if p, ok := a.findCachedLogin(s, header); ok {
 		return p, nil
 	}
 	login, err := a.verifyWorkloadRateLimited(r, s, robot, token)
@@ -127,8 +94,7 @@ func (a *Authority) identifyWorkload(r *http.Request, robot, token string) (Prin
 	}
 	p, err := a.principalOfWorkload(s, robot, login)
 	if err == nil {
-		slot := a.workloadLogins.GetOrAdd(maphash.String(a.cacheSeed, header), new(atomic.Pointer[cachedWorkload]))
-		slot.Store(&cachedWorkload{header, robot, login})
+		a.cacheLogin(s, header, p)
 	}
 	return p, err
 }
@@ -194,7 +160,7 @@ func (a *Authority) matchTrustEntries(ctx context.Context, s *snapshot, issuerNa
 			}
 			names := b.findMismatches(token)
 			if len(names) == 0 {
-				return &workloadLogin{issuerName, subject, b.id, token.Signer.Thumbprint, token.Expiry.Unix()}, nil
+				return &workloadLogin{issuerName, subject, b.id, token.Signer.ShortThumbprint(), token.Expiry.Unix()}, nil
 			}
 			if mismatches == nil || len(names) < len(mismatches) {
 				mismatches = names

@@ -158,7 +158,11 @@ func (s KeySet) Keys() []Key { return s.keys }
 // String returns the set as a JSON Web Key Set, or "" if it is empty. Equal sets give equal text.
 func (s KeySet) String() string { return s.encoded }
 
-// HasThumbprint reports whether the set has the key with this Key.Thumbprint.
-func (s KeySet) HasThumbprint(thumbprint string) bool {
-	return slices.ContainsFunc(s.keys, func(k Key) bool { return k.Thumbprint == thumbprint })
+// ShortThumbprint returns the first 72 bits of the thumbprint. They tell the keys of one issuer apart, but
+// prove nothing about a key that a client presents.
+func (k Key) ShortThumbprint() string { return k.Thumbprint[:min(12, len(k.Thumbprint))] }
+
+// HasShortThumbprint reports whether the set has the key with this Key.ShortThumbprint.
+func (s KeySet) HasShortThumbprint(short string) bool {
+	return slices.ContainsFunc(s.keys, func(k Key) bool { return k.ShortThumbprint() == short })
 }

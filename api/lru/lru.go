@@ -49,11 +49,25 @@ func (l *Cache[K, V]) GetOrAdd(key K, value V) V {
 	if old, ok := l.getLocked(key); ok {
 		return old
 	}
+	l.addLocked(key, value)
+	return value
+}
+
+// Put stores value for key, in place of any existing value.
+func (l *Cache[K, V]) Put(key K, value V) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if old, ok := l.entries[key]; ok {
+		l.order.Remove(old)
+	}
+	l.addLocked(key, value)
+}
+
+func (l *Cache[K, V]) addLocked(key K, value V) {
 	l.entries[key] = l.order.PushFront(entry[K, V]{key, value})
 	if l.order.Len() > l.max {
 		last := l.order.Back()
 		l.order.Remove(last)
 		delete(l.entries, last.Value.(entry[K, V]).key)
 	}
-	return value
 }

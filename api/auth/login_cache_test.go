@@ -1,0 +1,82 @@
+package auth_test
+
+import (
+	"net/http"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// TestCachedLoginsFollowChanges uses a password and a token until both are cached with a decision, and then changes
+// the mesh at another node.
+func TestCachedLoginsFollowChanges(t *testing.T) {
+	ctx, errorOf := ctxOf(t), func(_ bool, err error) error { return err }
+	for name, row := range map[string]struct {
+		change                  func(t *testing.T, other *node) error
+		wantPassword, wantToken *oci.Error
+	}{
+		"another account's password": {func(_ *testing.T, n *node) error {
+			return errorOf(n.SetPassword(ctx, "test", "bob", "another password"))
+		}, nil, nil},
+		"the password": {
+			func(_ *testing.T, n *node) error {
+				return errorOf(n.SetPassword(ctx, "test", "ann", "another password"))
+			},
+			oci.ErrUnauthorized, oci.ErrUnauthorized,
+		},
+		"the account is removed": {
+			func(_ *testing.T, n *node) error { return errorOf(n.RemoveAccount(ctx, "test", "ann", false)) },
+			oci.ErrUnauthorized, oci.ErrUnauthorized,
+		},
+		"all tokens are revoked": {func(_ *testing.T, n *node) error { return errorOf(n.ReplaceKeys(ctx, "test")) }, nil, oci.ErrUnauthorized},
+		"the rule": {
+			func(t *testing.T, n *node) error {
+				n.apply(t, `rules: [{who: [ann], repositories: ["team-a/**"], allow: [pull]}]`)
+				return nil
+			},
+			oci.ErrDenied, oci.ErrDenied,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := house(t)
+			password, token := basic("ann", annPassword), bearer(n.token(t, "ann", annPassword, "repository:team-a/x:pull,push"))
+			for range 3 {
+				wantErr(t, "the password before", n.may(password, "team-a/x", auth.Push), nil)
+				wantErr(t, "the token before", n.may(token, "team-a/x", auth.Push), nil)
+			}
+			wantErr(t, "the change", row.change(t, newNode(t, n.agreed, n.clock, nil)), nil)
+			for range 3 {
+				wantErr(t, "the password", n.may(password, "team-a/x", auth.Push), row.wantPassword)
+				wantErr(t, "the token", n.may(token, "team-a/x", auth.Push), row.wantToken)
+			}
+		})
+	}
+}
+
+func TestCachedDecisionAppliesToOneRepositoryAndAccount(t *testing.T) {
+	n := house(t)
+	for range 3 {
+		wantErr(t, "ann's repository", n.may(basic("ann", annPassword), "team-a/x", auth.Push), nil)
+		wantErr(t, "another account", n.may(basic("bob", bobPassword), "team-a/x", auth.Push), oci.ErrDenied)
+		wantErr(t, "another password", n.may(basic("ann", bobPassword), "team-a/x", auth.Push), oci.ErrUnauthorized)
+		wantErr(t, "another action", n.may(basic("ann", annPassword), "team-a/x", auth.Admin), oci.ErrDenied)
+		wantErr(t, "another repository", n.may(basic("ann", annPassword), "shared/x", auth.Push), oci.ErrDenied)
+	}
+}
+
+func TestCachedLoginsAllocateNothing(t *testing.T) {
+	n := house(t)
+	token := n.token(t, "ann", annPassword, "repository:team-a/x:pull")
+	for name, r := range map[string]*http.Request{"password": basic("ann", annPassword), "token": bearer(token)} {
+		pull := func() {
+			if p, err := n.Identify(r); err != nil || n.Allow(p, "team-a/x", auth.Pull) != nil {
+				t.Fatalf("the %s is refused: %v", name, err)
+			}
+		}
+		pull()
+		if count := testing.AllocsPerRun(100, pull); count > 0 {
+			t.Errorf("a request with a cached %s allocates %v times", name, count)
+		}
+	}
+}
