@@ -144,7 +144,7 @@ mirror-bench: ## measure pulls through a mirror beside the reference registry's 
 zone-bench: ## measure pushes with "survive zone" and "survive node" over links of 30 and 150 ms (FAULT_TOPOLOGIES)
 	@FAULT_SCENARIOS=price deploy/test/faults.sh
 
-login-bench: ## check that a cached login with a workload's token adds at most 5 % to a manifest GET
+login-bench: ## check that each kind of cached login adds at most 5 % to a manifest GET
 	@go test -run '^$$' -bench BenchmarkCachedLogin -benchtime 20000x -v ./api
 
 far-node: ## check that nodes 150 and 600 ms from the leader keep up with the log

@@ -312,7 +312,7 @@ func (s *server) requireOperatorOr(allow func(*http.Request) error, h handler) h
 }
 
 // extractOperatorToken returns the bearer token if it has the form of an operator token, without
-// verifying it. Operator tokens have two dot-separated parts, and account tokens have three.
+// verifying it. Operator tokens have two dot-separated parts, and account tokens one or three.
 func extractOperatorToken(r *http.Request) (string, bool) {
 	token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	return token, ok && strings.Count(token, ".") == 1

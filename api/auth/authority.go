@@ -106,9 +106,8 @@ type Authority struct {
 
 	unknownSiteSyncs *rate.Limiter // limits the syncs that unknown sites can trigger
 
-	cacheSeed  maphash.Seed // of the keys of verifiedTokens
-	logins     *lru.Cache[headerKey, *cachedLogin]
-	headerSalt [32]byte // of the keys of logins; random per process
+	cacheSeed maphash.Seed // hashes tokens for verifiedTokens
+	logins    *loginCache
 
 	mismatchLog rate.Sometimes // limits the log lines about claims that do not match
 	requestKeys func(ctx context.Context, issuer string) error
@@ -160,7 +159,7 @@ func New(cfg Config) (*Authority, error) {
 
 		lookupSite: cfg.LookupSite, unknownSiteSyncs: rate.NewLimiter(200, 400),
 
-		cacheSeed: maphash.MakeSeed(), logins: lru.New[headerKey, *cachedLogin](maxCachedHeaders),
+		cacheSeed: maphash.MakeSeed(), logins: newLoginCache(),
 		mismatchLog: rate.Sometimes{First: 10, Interval: 10 * time.Second},
 		requestKeys: cfg.RequestKeys, checkHost: cfg.CheckHost, keyRequests: newIssuerPacers(), keyFetches: newIssuerPacers(),
 	}
@@ -175,7 +174,6 @@ func New(cfg Config) (*Authority, error) {
 			return nil, err
 		}
 	}
-	rand.Read(a.headerSalt[:])
 	var seed [32]byte
 	rand.Read(seed[:])
 	a.passwords, err = newPasswordChecker(cfg.Cost, seed, runtime.GOMAXPROCS(0))

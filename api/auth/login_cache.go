@@ -1,60 +1,107 @@
 package auth
 
 import (
+	"crypto/rand"
 	"crypto/sha256"
 	"strings"
 	"sync/atomic"
-	"time"
+
+	"github.com/flotilla-registry/flotilla/api/lru"
 )
 
-// These constants limit the cache of Authorization headers. maxPasswordHeaderLength leaves room for the longest
-// name and password.
 const (
-	maxCachedHeaders        = 2048
-	maxCachedHeaderLength   = maxBasicCredentialsLength
+	maxCachedHeaders = 2048 // in each part of a loginCache
+	// maxPasswordHeaderLength leaves room for the longest name and password of an account.
 	maxPasswordHeaderLength = 256
 )
 
-// headerKey identifies an Authorization header. One that may have a password is kept only as a salted hash.
-// A token is kept as it is, because SHA-256 of some kilobytes would be a large part of a request.
+// loginCache maps verified Authorization headers to their senders.
+type loginCache struct {
+	salt [32]byte // random per process
+	// workloads has the headers with a workload's token. Other logins must not evict them: a second
+	// verification is refused while the client's address is locked out for wrong passwords.
+	workloads *lru.Cache[headerKey, *cachedLogin]
+	others    *lru.Cache[headerKey, *cachedLogin]
+}
+
+// headerKey has either a header itself, or its salted hash.
 type headerKey struct {
-	sum  [sha256.Size]byte
 	text string
+	sum  [sha256.Size]byte
 }
 
-func (a *Authority) keyOfHeader(header string) headerKey {
-	if len(header) > maxPasswordHeaderLength || strings.HasPrefix(header, "Bearer ") {
-		return headerKey{text: header}
-	}
-	var buf [len(a.headerSalt) + maxPasswordHeaderLength]byte
-	return headerKey{sum: sha256.Sum256(append(append(buf[:0], a.headerSalt[:]...), header...))}
-}
-
-// cachedLogin is the principal that a header has proved, with what that proof rests on besides the account
-// and the trust entries. It is immutable.
+// cachedLogin is the sender of a verified header. It is immutable.
 type cachedLogin struct {
 	principal       Principal
-	mesh            string
-	keyringRevision uint64
+	mesh            string // ID of the mesh at the verification
+	keyringRevision uint64 // of the keys that verified principal.token
+}
+
+func newLoginCache() *loginCache {
+	c := &loginCache{workloads: lru.New[headerKey, *cachedLogin](maxCachedHeaders), others: lru.New[headerKey, *cachedLogin](maxCachedHeaders)}
+	rand.Read(c.salt[:])
+	return c
+}
+
+// locate returns the part of the cache and the key for a header. A header that is short enough for an account's
+// password is hashed, so that the cache holds no password. For a long token, SHA-256 would be a large part of
+// the request's time.
+func (c *loginCache) locate(header string) (*lru.Cache[headerKey, *cachedLogin], headerKey) {
+	switch {
+	case strings.HasPrefix(header, "Bearer "):
+		return c.others, headerKey{text: header}
+	case len(header) > maxPasswordHeaderLength:
+		return c.workloads, headerKey{text: header}
+	}
+	var buf [len(c.salt) + maxPasswordHeaderLength]byte
+	return c.others, headerKey{sum: sha256.Sum256(append(append(buf[:0], c.salt[:]...), header...))}
+}
+
+// isCacheable reports whether header, which has proved p, may enter the cache. Sites stay out, because thousands
+// of them would evict everything else, and their secrets are quick to check. Whether a token of the external
+// token server counts depends on the path of the request.
+func isCacheable(header string, p Principal) bool {
+	switch _, isSite := p.SiteName(); {
+	case isSite, p.external != nil, p.byCertificate:
+		return false
+	case p.token != nil:
+		return strings.HasPrefix(header, "Bearer ") && len(header) <= maxCachedTokenLength
+	case p.workload != nil:
+		return len(header) <= maxBasicCredentialsLength
+	}
+	return len(header) <= maxPasswordHeaderLength
+}
+
+// cacheLogin records that header proves p. s must be no newer than the snapshot with which it was verified.
+func (a *Authority) cacheLogin(s *snapshot, header string, p Principal) {
+	if isCacheable(header, p) {
+		p.lastDecision = new(atomic.Pointer[policyDecision])
+		part, key := a.logins.locate(header)
+		part.Put(key, &cachedLogin{p, a.meshID(), s.keys.revision})
+	}
 }
 
 // findCachedLogin returns the principal that header has proved before, if that login is still valid. Otherwise
-// the caller must check the header again, which also gives the reason for a refusal.
-func (a *Authority) findCachedLogin(s *snapshot, header string) (Principal, bool) {
-	c, ok := a.logins.Get(a.keyOfHeader(header))
-	if !ok || c.keyringRevision != s.keys.revision || c.mesh != a.meshID() || c.principal.hasOutlivedToken(a.now) {
+// the caller must verify the header again, which also gives the reason for a refusal.
+func (a *Authority) findCachedLogin(s *snapshot, header string) (p Principal, ok bool) {
+	part, key := a.logins.locate(header)
+	c, ok := part.Get(key)
+	if !ok || c.mesh != a.meshID() {
 		return Principal{}, false
 	}
-	_, err := a.revalidatePrincipal(s, c.principal)
-	return c.principal, err == nil
-}
-
-// hasOutlivedToken reports whether p has logged in with a token that is not valid now.
-func (p Principal) hasOutlivedToken(now func() time.Time) bool {
-	if p.token != nil {
-		return p.token.checkTime(now()) != nil
+	var err error
+	switch p = c.principal; {
+	case p.token != nil:
+		ok = c.keyringRevision == s.keys.revision && p.token.checkTime(a.now()) == nil
+	case p.workload != nil: // this login rests on no secret of the robot, so it follows the robot's generation
+		p, err = a.principalOfWorkload(s, p.name, p.workload)
+		p.lastDecision = c.principal.lastDecision
+		ok = err == nil && a.now().Unix() < p.workload.Expiry
 	}
-	return p.workload != nil && now().Unix() >= p.workload.Expiry
+	if ok {
+		_, err = a.revalidatePrincipal(s, p)
+	}
+	return p, ok && err == nil
 }
 
 // policyDecision is what the access policy of one snapshot allows an account in a repository. It is immutable.
@@ -76,18 +123,4 @@ func (a *Authority) allowedActionsCached(s *snapshot, p Principal, isAdmin bool,
 		p.lastDecision.Store(d)
 	}
 	return d.actions
-}
-
-// cacheLogin records that header proves p. s must be no newer than the snapshot with which it was checked.
-//
-// Sites are left out, because thousands of them would evict everything else, and their secrets are quick to
-// check. Whether a token of the external token server counts depends on the path of the request.
-func (a *Authority) cacheLogin(s *snapshot, header string, p Principal) {
-	_, isSite := p.SiteName()
-	isPassword := p.token == nil && p.workload == nil
-	if isSite || p.external != nil || p.byCertificate || len(header) > maxCachedHeaderLength || isPassword && len(header) > maxPasswordHeaderLength {
-		return
-	}
-	p.lastDecision = new(atomic.Pointer[policyDecision])
-	a.logins.Put(a.keyOfHeader(header), &cachedLogin{p, a.meshID(), s.keys.revision})
 }

@@ -23,8 +23,8 @@ const (
 	clockLeeway     = 5 * time.Minute
 )
 
-// The typ header keeps access tokens (RFC 9068) and refresh tokens from being used in place of each
-// other.
+// The typ header of a JWT keeps access tokens (RFC 9068) and refresh tokens from being used in place of each
+// other. A compact token is always an access token.
 const (
 	accessTokenType  = "at+jwt"
 	refreshTokenType = "rt+jwt"

@@ -407,8 +407,9 @@ check_secrets() {
     for node in root ann bob builder tina shop+ci; do printf '%s:%s' "$node" "$(<"$work/$name.secret")" | base64 -w 0 && say; done
   done >"$work/passwords"
   cat "$work/passwords" "$work"/{access,refresh,refreshed,newer}.secret "$work/data/1/mesh.secret" >"$work/secrets"
-  say eyJhbGciOi >>"$work/secrets" # how every token begins, the clients' too
-  grep -qF eyJhbGciOi "$work/access.secret"
+  printf '%s\n' flt1_ eyJhbGciOi >>"$work/secrets" # how all access and refresh tokens begin, the clients' too
+  grep -q ^flt1_ "$work/access.secret"
+  grep -q ^eyJhbGciOi "$work/refresh.secret"
   equal "$(grep -lFf "$work/secrets" "${said[@]}" || true)" ""
   equal "$(grep -rlFf "$work/passwords" "$work/data" || true)" ""
   say "none of $(wc -l <"$work/secrets") in $(cat "${said[@]}" | wc -l) lines of ${#said[@]} logs and answers, nor a password on a disk" >"$work/summary"

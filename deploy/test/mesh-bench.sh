@@ -143,11 +143,10 @@ floor_row() {
 }
 
 measure_push() {
-  local round build style hashing
+  local round turn build style hashing with_bare=(bare "${builds[@]}")
   meshes_start
   bare_start 3
   for ((round = 0; round < rounds; round++)); do
-    record_cpu bare put 0 1 2
     for build in "${builds[@]}"; do
       for style in put put-balanced patch patch-balanced; do record_cpu "$build" "$style" 0 1 2; done
     done
@@ -157,6 +156,11 @@ measure_push() {
     row "push by ${style^^}, round robin: CPU without hashing / direct push" "$(cpu_ratio "base.$style-balanced" "base.$style" "$hashing")" \
       "$(cpu_ratio "this.$style-balanced" "this.$style" "$hashing")" "at most" 1.1 \
       "$(cpu_median "base.$style-balanced"); $(cpu_median "this.$style-balanced") s/GiB, of which hashing $hashing"
+  done
+  # This ratio is near its target, and single rounds differ by a tenth. So it gets more rounds, in an order that rotates.
+  rm "$work"/cpu.*.put
+  for ((round = 0; round < 6 * rounds; round++)); do
+    for turn in 0 1 2; do record_cpu "${with_bare[(round + turn) % 3]}" put 0 1 2; done
   done
   floor_row "push to three nodes" put 1.15
 }
