@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"log/slog"
 	"net/netip"
 	"net/url"
@@ -18,7 +17,6 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/flotilla-registry/flotilla/api/lru"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
@@ -99,15 +97,13 @@ type Authority struct {
 
 	htpasswd        *htpasswdFile // nil if no htpasswd file is configured
 	passwords       *passwordChecker
-	verifiedTokens  *lru.Cache[tokenCacheKey, *verifiedToken] // cache of tokens whose signature is already verified
-	unknownKeySyncs *rate.Limiter                             // limits the syncs that tokens with unknown keys can trigger
+	unknownKeySyncs *rate.Limiter // limits the syncs that tokens with unknown keys can trigger
 
 	externalTokens externalTokens
 
 	unknownSiteSyncs *rate.Limiter // limits the syncs that unknown sites can trigger
 
-	cacheSeed maphash.Seed // hashes tokens for verifiedTokens
-	logins    *loginCache
+	logins *loginCache
 
 	mismatchLog rate.Sometimes // limits the log lines about claims that do not match
 	requestKeys func(ctx context.Context, issuer string) error
@@ -150,7 +146,6 @@ func New(cfg Config) (*Authority, error) {
 		settings: cfg.Settings, meshID: cfg.Mesh, acceptsClientCerts: cfg.Certificates, publicURL: publicURL,
 		trustedProxies: cfg.TrustedProxies, hasDirectLogin: cfg.DirectLogin, featureLevel: cfg.FeatureLevel,
 		takenOverName: cfg.TakenOverName, now: cfg.Now, logTime: cfg.LogTime, log: cfg.Log,
-		verifiedTokens:  lru.New[tokenCacheKey, *verifiedToken](maxCachedTokens),
 		unknownKeySyncs: rate.NewLimiter(10, 20),
 		rotationLock:    make(chan struct{}, 1),
 
@@ -159,7 +154,7 @@ func New(cfg Config) (*Authority, error) {
 
 		lookupSite: cfg.LookupSite, unknownSiteSyncs: rate.NewLimiter(200, 400),
 
-		cacheSeed: maphash.MakeSeed(), logins: newLoginCache(),
+		logins:      newLoginCache(),
 		mismatchLog: rate.Sometimes{First: 10, Interval: 10 * time.Second},
 		requestKeys: cfg.RequestKeys, checkHost: cfg.CheckHost, keyRequests: newIssuerPacers(), keyFetches: newIssuerPacers(),
 	}

@@ -43,10 +43,10 @@ func newLoginCache() *loginCache {
 	return c
 }
 
-// locate returns the part of the cache and the key for a header. A header that is short enough for an account's
-// password is hashed, so that the cache holds no password. For a long token, SHA-256 would be a large part of
-// the request's time.
-func (c *loginCache) locate(header string) (*lru.Cache[headerKey, *cachedLogin], headerKey) {
+// selectPartAndKey returns the part of the cache and the key for a header. A header that is short enough for
+// an account's password is hashed, so that the cache holds no password. For a long token, SHA-256 would be a
+// large part of the request's time.
+func (c *loginCache) selectPartAndKey(header string) (*lru.Cache[headerKey, *cachedLogin], headerKey) {
 	switch {
 	case strings.HasPrefix(header, "Bearer "):
 		return c.others, headerKey{text: header}
@@ -76,7 +76,7 @@ func isCacheable(header string, p Principal) bool {
 func (a *Authority) cacheLogin(s *snapshot, header string, p Principal) {
 	if isCacheable(header, p) {
 		p.lastDecision = new(atomic.Pointer[policyDecision])
-		part, key := a.logins.locate(header)
+		part, key := a.logins.selectPartAndKey(header)
 		part.Put(key, &cachedLogin{p, a.meshID(), s.keys.revision})
 	}
 }
@@ -84,7 +84,7 @@ func (a *Authority) cacheLogin(s *snapshot, header string, p Principal) {
 // findCachedLogin returns the principal that header has proved before, if that login is still valid. Otherwise
 // the caller must verify the header again, which also gives the reason for a refusal.
 func (a *Authority) findCachedLogin(s *snapshot, header string) (p Principal, ok bool) {
-	part, key := a.logins.locate(header)
+	part, key := a.logins.selectPartAndKey(header)
 	c, ok := part.Get(key)
 	if !ok || c.mesh != a.meshID() {
 		return Principal{}, false
@@ -104,7 +104,8 @@ func (a *Authority) findCachedLogin(s *snapshot, header string) (p Principal, ok
 	return p, ok && err == nil
 }
 
-// policyDecision is what the access policy of one snapshot allows an account in a repository. It is immutable.
+// policyDecision holds the actions that one account may perform in one repository, under the access policy of
+// one snapshot. It is immutable.
 type policyDecision struct {
 	snapshotNumber uint64
 	repo           string

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// A client sends its access token with every request, and as a JWT its mere length slows a manifest GET
-// by a twentieth. From levelIdentity on, access tokens therefore have a form of a quarter of the length:
+// A client sends its access token with every request, and the length of a JWT alone slows a manifest GET
+// by 5 % or more. From levelIdentity on, access tokens therefore have this shorter form:
 //
 //	token    = compactTokenPrefix, base64url(key ID, claims, MAC)
 //	claims   = issued, expires, subject, generation, flags, [workload], {repository, actions}

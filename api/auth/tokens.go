@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"hash/maphash"
 	"strings"
 	"time"
 
@@ -30,7 +29,7 @@ const (
 	refreshTokenType = "rt+jwt"
 )
 
-// These constants limit accepted tokens and the cache of verified ones. A token for maxScopes
+// These constants limit accepted tokens and the caches of verified ones. A token for maxScopes
 // repositories with the longest names is shorter than maxTokenLength.
 const (
 	maxTokenLength       = 16 << 10
@@ -38,7 +37,7 @@ const (
 	maxCachedTokenLength = 2 << 10 // longer tokens are verified on every use
 )
 
-// tokenContent is what a token says, in either of its forms.
+// tokenContent holds the claims of a compact token or a JWT.
 type tokenContent struct {
 	subject         string // empty for an anonymous client
 	generation      string // the account's generation when the token was issued
@@ -51,7 +50,6 @@ type tokenContent struct {
 // verifiedToken is a token whose signature and issuer have been verified.
 type verifiedToken struct {
 	tokenContent
-	text string // the token itself
 
 	validFrom, validUntil time.Time // validity period, including clockLeeway, which does not extend a workload's token
 }
@@ -65,13 +63,6 @@ func (v *verifiedToken) checkTime(now time.Time) error {
 		return errTokenExpired
 	}
 	return nil
-}
-
-// tokenCacheKey identifies a token together with every input of its verification except the time.
-type tokenCacheKey struct {
-	sum             uint64 // seeded hash of the token; a hit must be compared with verifiedToken.text
-	tokenType, mesh string
-	keyringRevision uint64
 }
 
 // signToken issues a token of the given type for p.
@@ -107,19 +98,11 @@ func (a *Authority) verifyToken(ctx context.Context, token, tokenType string) (*
 	if mesh == "" || s.keys.isBroken {
 		return nil, oci.ErrUnavailable.Because("this node cannot check tokens now")
 	}
-	cacheKey := tokenCacheKey{maphash.String(a.cacheSeed, token), tokenType, mesh, s.keys.revision}
-	if v, ok := a.verifiedTokens.Get(cacheKey); ok && v.text == token {
-		if err := v.checkTime(now); err != nil {
-			return nil, err
-		}
-		return v, nil
-	}
 	c, err := decodeToken(token, tokenType, mesh, &s.keys, now)
 	if errors.Is(err, errUnknownKey) {
 		if s, err = a.syncForUnknownKey(ctx); err != nil {
 			return nil, err
 		}
-		cacheKey.keyringRevision = s.keys.revision
 		c, err = decodeToken(token, tokenType, mesh, &s.keys, now)
 	}
 	switch {
@@ -130,15 +113,9 @@ func (a *Authority) verifyToken(ctx context.Context, token, tokenType string) (*
 	case err != nil:
 		return nil, oci.ErrUnauthorized.Because("invalid token").Wrap(err)
 	}
-	v := &verifiedToken{
-		tokenContent: c, validFrom: c.issued.Add(-clockLeeway), validUntil: c.workload.limitExpiry(c.expires.Add(clockLeeway)),
-		text: strings.Clone(token), // a part of a header or form would keep all of it in memory
-	}
+	v := &verifiedToken{tokenContent: c, validFrom: c.issued.Add(-clockLeeway), validUntil: c.workload.limitExpiry(c.expires.Add(clockLeeway))}
 	if err := v.checkTime(now); err != nil {
 		return nil, err
-	}
-	if len(token) <= maxCachedTokenLength {
-		a.verifiedTokens.GetOrAdd(cacheKey, v)
 	}
 	return v, nil
 }
