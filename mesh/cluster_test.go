@@ -328,6 +328,18 @@ func (p *peer) setTamper(f func(w http.ResponseWriter, r *http.Request, next htt
 	p.tamper = f
 }
 
+// exceptPings keeps pings from a tamper function that counts requests. On a busy machine, a ping to another zone
+// can arrive before the request that the test means.
+func exceptPings(f func(http.ResponseWriter, *http.Request, http.Handler)) func(http.ResponseWriter, *http.Request, http.Handler) {
+	return func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if r.URL.Path == "/blobs/holdings" {
+			next.ServeHTTP(w, r)
+			return
+		}
+		f(w, r, next)
+	}
+}
+
 // answers counts the requests for d that p answered so.
 func (p *peer) answers(method string, d digest.Digest, status int) int {
 	p.mu.Lock()

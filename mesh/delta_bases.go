@@ -56,7 +56,9 @@ type deltaBase struct {
 // first. If the zone holds no earlier version of the image, it also considers layers of other repositories
 // and recently fetched layers. A wrong guess only costs time, because the sender compares contents. A blob
 // that is known to be too small for a delta gets no bases, because the search delays its first byte.
-func (b *Blobs) findBasesInZone(ctx context.Context, d digest.Digest, repo string) []deltaBase {
+//
+// sender is the node that will be asked for d, or "". It is contacted while this zone's other nodes answer.
+func (b *Blobs) findBasesInZone(ctx context.Context, d digest.Digest, repo, sender string) []deltaBase {
 	var c baseCandidates
 	var err error
 	finder, searchesWidely := b.relatives.(baseFinder)
@@ -70,6 +72,9 @@ func (b *Blobs) findBasesInZone(ctx context.Context, d digest.Digest, repo strin
 	}
 	if c.Size > 0 && c.Size < minDeltaBlobSize {
 		return nil
+	}
+	if sender != "" && sender != upstreamID && len(b.zonePeers()) > 0 {
+		b.connectAhead(ctx, sender)
 	}
 	held := b.locateInZone(ctx, slices.Concat(c.Earlier, c.Nearby))
 	var offer []deltaBase
@@ -99,18 +104,21 @@ func (b *Blobs) findBasesInZone(ctx context.Context, d digest.Digest, repo strin
 	return offer
 }
 
-// forEachZonePeer calls fn concurrently for the other responsive nodes of this zone, with a context
-// that ends after probeTimeout.
+// zonePeers returns the other live and responsive nodes of this zone.
+func (b *Blobs) zonePeers() (peers []ring.Node) {
+	for _, n := range b.members.Ring().Nodes() {
+		if n.Zone == b.zone && n.ID != b.id && !n.Down && !b.isUnresponsive(n.ID) {
+			peers = append(peers, n)
+		}
+	}
+	return peers
+}
+
+// forEachZonePeer calls fn concurrently for each of zonePeers, with a context that ends after probeTimeout.
 func (b *Blobs) forEachZonePeer(ctx context.Context, fn func(ctx context.Context, node string)) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	var zone []ring.Node
-	for _, n := range b.members.Ring().Nodes() {
-		if n.Zone == b.zone && n.ID != b.id && !b.isUnresponsive(n.ID) {
-			zone = append(zone, n)
-		}
-	}
-	b.forEachLiveNode(zone, func(_ int, node string) { fn(ctx, node) })
+	b.forEachLiveNode(b.zonePeers(), func(_ int, node string) { fn(ctx, node) })
 }
 
 // locateInZone returns the blobs in ds that this node or a live node of its zone holds durably, each with a

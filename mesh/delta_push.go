@@ -26,7 +26,7 @@ func (dl *download) acceptsDeltaOffer(r *http.Request) bool {
 	}
 	dl.isPush, dl.isLowPriority = cause == CausePush, r.Header.Get(lowPriorityHeader) != ""
 	dl.delta.repo = repo
-	bases, _, _ := dl.deltaBases(r.Context(), zone, 0)
+	bases, _, _ := dl.deltaBases(r.Context(), zone, "", 0)
 	return len(bases) > 0
 }
 
@@ -39,7 +39,7 @@ func (dl *download) noDeltaReason(ctx context.Context, r *http.Request) string {
 	}
 	repo, err := strconv.Unquote(r.Header.Get(deltaOfferHeader))
 	dl.delta.repo = repo
-	switch bases, _, why := dl.deltaBases(ctx, zone, 0); {
+	switch bases, _, why := dl.deltaBases(ctx, zone, "", 0); {
 	case err != nil && (len(bases) > 0 || why == deltaNoBase): // the sender offered no delta, and without its repository bases may be missed
 		return deltaUnsupported
 	case len(bases) > 0:

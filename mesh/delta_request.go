@@ -41,8 +41,9 @@ type deltaResponse struct {
 
 // deltaBases returns the bases that this download can offer to a zone, and the smallest remaining
 // size for which a delta is worthwhile. Without bases it returns the reason. The reason is "" if
-// this download never uses deltas, whatever the link.
-func (dl *download) deltaBases(ctx context.Context, zone string, off int64) (bases []digest.Digest, minSize int64, reason string) {
+// this download never uses deltas, whatever the link. sender is the node that will be asked, or "" if
+// it is the one that waits for the result.
+func (dl *download) deltaBases(ctx context.Context, zone, sender string, off int64) (bases []digest.Digest, minSize int64, reason string) {
 	b, s := dl.b, &dl.delta
 	if !dl.storesCopy || dl.isImport && zone != upstreamID {
 		return nil, 0, ""
@@ -67,7 +68,7 @@ func (dl *download) deltaBases(ctx context.Context, zone string, off int64) (bas
 		return nil, 0, deltaTooSmall
 	}
 	if !s.basesLoaded {
-		s.basesLoaded, s.bases = true, b.findBasesInZone(ctx, dl.digest, cmp.Or(s.repo, oci.RequestRepository(ctx)))
+		s.basesLoaded, s.bases = true, b.findBasesInZone(ctx, dl.digest, cmp.Or(s.repo, oci.RequestRepository(ctx)), sender)
 	}
 	dl.moveResumedBasesFirst(ctx)
 	if len(s.bases) == 0 {
@@ -84,7 +85,7 @@ func (dl *download) deltaBases(ctx context.Context, zone string, off int64) (bas
 // short sample, then the rest (see speedProbeBody).
 func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blobRequest) (reason string) {
 	dl.loadPartialDelta()
-	bases, minSize, reason := dl.deltaBases(ctx, zone, q.off)
+	bases, minSize, reason := dl.deltaBases(ctx, zone, q.node, q.off)
 	link, _ := dl.classifyLink(zone)
 	needsResample := !dl.b.alwaysDeltas && !dl.delta.sampled && zone != upstreamID && dl.b.linkLimits.forZone(zone).speed.needsResample(time.Now())
 	if len(bases) > 0 && dl.delta.partial.length() == 0 && (link == unknownLink || needsResample) {

@@ -161,37 +161,6 @@ func TestSmallBlobsSkipBaseSearch(t *testing.T) {
 	}
 }
 
-// TestConnectsDuringBaseSearch: a node contacts its source in another zone while it still searches its own
-// zone for bases.
-func TestConnectsDuringBaseSearch(t *testing.T) {
-	t.Parallel()
-	relatives := slowRelatives{finish: make(chan struct{})}
-	c := upgrading(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) {
-		cfg.Relatives, cfg.ZoneRate, cfg.AlwaysDeltas = relatives, 0, true
-	}}, "hub", "-ship")
-	hub, ship := c.nodes[0], c.nodes[1]
-	var pings atomic.Int64
-	hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if r.URL.Path == "/blobs/holdings" {
-			pings.Add(1)
-		}
-		next.ServeHTTP(w, r)
-	})
-	layer := bytesOf(1, 300<<10)
-	hub.hold(t, layer)
-	defer pullAll(t, []*peer{ship}, layer).Wait()
-	defer close(relatives.finish)
-	until(t, "the source is contacted", func() bool { return pings.Load() > 0 })
-}
-
-// slowRelatives is metadata whose searches last until finish is closed, and find nothing.
-type slowRelatives struct{ finish chan struct{} }
-
-func (r slowRelatives) Relatives(digest.Digest, string, int) ([]digest.Digest, error) {
-	<-r.finish
-	return nil, nil
-}
-
 // TestRecentLayersAsBases: without a hint from the metadata, the base is a layer that any node of the
 // zone fetched or stored lately. If none is similar, the attempt costs a few bytes.
 func TestRecentLayersAsBases(t *testing.T) {

@@ -267,9 +267,7 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 	}
 	var resp deltaResponse
 	if isRemote {
-		connecting := dl.b.connectAhead(ctx, id) // the search for bases may have to ask the whole zone
 		resp.result = dl.prepareDeltaRequest(ctx, zone, &q)
-		connecting.Stop()
 		q.deltaResponse = &resp
 	}
 	sent := q // q.end stays as it is, because it marks a speed sample

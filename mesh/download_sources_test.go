@@ -56,7 +56,7 @@ func TestSourceComesBack(t *testing.T) {
 	content := bytesOf(3, 300_000)
 	c.nodes[1].hold(t, content)
 	var tries atomic.Int64
-	c.nodes[1].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	c.nodes[1].setTamper(exceptPings(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		switch n := tries.Add(1); {
 		case n == 1:
 			next.ServeHTTP(&cutAfter{w, 100_000}, r)
@@ -65,7 +65,7 @@ func TestSourceComesBack(t *testing.T) {
 		default:
 			next.ServeHTTP(w, r)
 		}
-	})
+	}))
 	c.nodes[0].mustRead(t, content)
 }
 
@@ -74,12 +74,12 @@ func TestSourceNeverComesBack(t *testing.T) {
 	content := bytesOf(3, 300_000)
 	c.nodes[1].hold(t, content)
 	var tries atomic.Int64
-	c.nodes[1].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	c.nodes[1].setTamper(exceptPings(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if tries.Add(1) > 1 {
 			panic(http.ErrAbortHandler)
 		}
 		next.ServeHTTP(&cutAfter{w, 100_000}, r)
-	})
+	}))
 	f, size, err := c.nodes[0].blobs.Open(t.Context(), digest.FromBytes(content))
 	if err != nil {
 		t.Fatal(err)
@@ -100,13 +100,13 @@ func TestSilentSource(t *testing.T) {
 	var first atomic.Bool
 	for _, p := range c.nodes[1:] {
 		p.hold(t, content)
-		p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		p.setTamper(exceptPings(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if first.CompareAndSwap(false, true) {
 				next.ServeHTTP(&gated{w, 50_000, never}, r)
 				return
 			}
 			next.ServeHTTP(w, r)
-		})
+		}))
 	}
 	t.Cleanup(func() { close(never) })
 	c.nodes[0].mustRead(t, content)
@@ -265,13 +265,13 @@ func TestFetchWithFullDisk(t *testing.T) {
 	for _, p := range c.nodes[2:] {
 		p.hold(t, content)
 		var cut atomic.Bool
-		p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		p.setTamper(exceptPings(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if cut.CompareAndSwap(false, true) {
 				next.ServeHTTP(&cutAfter{w, 100_000}, r)
 				return
 			}
 			next.ServeHTTP(w, r)
-		})
+		}))
 	}
 	for _, p := range c.nodes[:2] {
 		f, size, err := p.blobs.Open(t.Context(), d)

@@ -144,13 +144,13 @@ func TestContradictedSize(t *testing.T) {
 	}
 	bad.damage(t, d, truncate(100_000))
 	var asked atomic.Bool
-	bad.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+	bad.setTamper(exceptPings(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if asked.CompareAndSwap(false, true) {
 			next.ServeHTTP(&cutAfter{w, 50_000}, r)
 			return
 		}
 		http.Error(w, "in trouble", http.StatusInternalServerError)
-	})
+	}))
 	if got, err := c.nodes[0].read(t.Context(), d); err == nil || !bytes.Equal(got, content[:len(got)]) {
 		t.Fatalf("%d bytes, error %v", len(got), err)
 	}

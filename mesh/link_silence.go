@@ -29,8 +29,6 @@ const (
 	warmUpInterval = 30 * time.Second
 	// idleConnectionTTL must equal the IdleConnTimeout of the client for peers, see trust.Dialer.Client.
 	idleConnectionTTL = 90 * time.Second
-	// connectAheadDelay exceeds the time of a search for delta bases that asks no other node.
-	connectAheadDelay = 2 * time.Millisecond
 	// zoneCheckPings is how many nodes CheckZoneOf pings inside the suspected zone, and how many
 	// outside it.
 	zoneCheckPings = 3
@@ -221,19 +219,17 @@ func (b *Blobs) warmUpLinks(ctx context.Context, r *ring.Ring) {
 	}
 }
 
-// connectAhead opens a connection to node in the background, unless the caller stops the returned timer first.
-// The handshake then overlaps with the caller's other work. It spares a node that may have an idle connection,
-// because the ping would take that one from the caller's request.
-func (b *Blobs) connectAhead(ctx context.Context, node string) *time.Timer {
-	return time.AfterFunc(connectAheadDelay, func() {
-		if at, ok := b.lastAsked.Load(node); ok && time.Since(at.(time.Time)) < idleConnectionTTL {
-			return
-		}
-		b.tasks.start(ctx, func(ctx context.Context) {
-			ctx, cancel := context.WithTimeout(ctx, b.timeouts.Answer/2) // before the node would count as unresponsive
-			defer cancel()
-			_ = b.ping(ctx, node) // the caller's request reports any failure
-		})
+// connectAhead opens a connection to node in the background, so that the handshake overlaps with the caller's
+// other work. It spares a node that may have an idle connection, because the ping would take that one from the
+// caller's request.
+func (b *Blobs) connectAhead(ctx context.Context, node string) {
+	if at, ok := b.lastAsked.Load(node); ok && time.Since(at.(time.Time)) < idleConnectionTTL {
+		return
+	}
+	b.tasks.start(ctx, func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, b.timeouts.Answer/2) // before the node would count as unresponsive
+		defer cancel()
+		_ = b.ping(ctx, node) // the caller's request reports any failure
 	})
 }
 
