@@ -77,6 +77,9 @@ func (b *builder) addImage(ctx context.Context, image sitelist.Image) error {
 	if err != nil {
 		return err
 	}
+	if content.lacksPlatforms {
+		return oci.ErrManifestUnknown.Because("%s cannot be exported, because it has no image for %s; flotilla inspect lists its platforms", image.Name(), strings.Join(image.Platforms, " or "))
+	}
 	for _, blob := range content.Blobs {
 		if err := b.addBlob(ctx, image.Repo, blob.Digest); errors.Is(err, oci.ErrBlobUnknown) {
 			return oci.ErrBlobUnknown.Because("%s cannot be exported, because the mesh lacks its blob %s; see flotilla broken", image.Name(), blob.Digest)

@@ -329,6 +329,11 @@ func TestContentOfAnEntry(t *testing.T) {
 	if !bytes.Contains(b.indexBytes, []byte(`"io.containerd.image.name":"docker.io/library/app:v1"`)) {
 		t.Errorf("index.json lacks the mirrored name: %s", b.indexBytes)
 	}
+	image.Platforms = []string{"linux/amr64"}
+	mistyped := Draft{Scope: b.Scope, List: sitelist.List{Images: []sitelist.Image{image}}}
+	if _, err := Build(t.Context(), s, mistyped); err == nil || !strings.Contains(err.Error(), "app:v1 cannot be exported, because it has no image for linux/amr64") {
+		t.Errorf("an index without the platform: %v", err)
+	}
 	delete(s.blobs, shared.Digest)
 	if _, err := Build(t.Context(), s, Draft{Scope: b.Scope, List: b.List}); !errors.Is(err, oci.ErrBlobUnknown) || !strings.Contains(err.Error(), "app:v1") {
 		t.Errorf("an image with a lost blob: %v", err)

@@ -33,6 +33,8 @@ type Content struct {
 	Blobs     []oci.Descriptor // may repeat
 	// Optional are the non-distributable layers, without which the image is still complete.
 	Optional []oci.Descriptor
+
+	lacksPlatforms bool // the entry is an index that has images only for other platforms
 }
 
 // CollectContent returns the content of an image. A child that source lacks is left out, because an
@@ -52,6 +54,7 @@ func CollectContent(ctx context.Context, source ManifestSource, image sitelist.I
 		for v, err := range oci.Walk(ctx, roots[0], load, filter) {
 			if err == nil && v.Digest == roots[0] && v.State == oci.VisitOtherPlatform { // the tag still needs its index
 				v.Manifest, v.Body, err = load(ctx, v.Digest)
+				c.lacksPlatforms = true
 			}
 			if err != nil {
 				return c, fmt.Errorf("%s: %w", image.Name(), err)

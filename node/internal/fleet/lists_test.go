@@ -167,3 +167,20 @@ func TestPinsSelectAndMerge(t *testing.T) {
 		t.Error("a pin that is too large was accepted")
 	}
 }
+
+func TestAPinWarnsOfPlatformsThatAnImageLacks(t *testing.T) {
+	m := newTestMesh(t, 0)
+	m.addSite("shop-1", "**")
+	m.push("pos/menu", "stable", "an image without an index", "")
+	index := fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"manifests":[{"mediaType":%q,"digest":%q,"size":1,"platform":{"os":"linux","architecture":"arm64"}}]}`,
+		oci.TypeIndex, oci.TypeImage, m.push("pos/till", "", "till", ""))
+	m.want(m.send(0, "PUT", "/v2/pos/till/manifests/stable", basic("root", rootPassword), index, "Content-Type", oci.TypeIndex), 201, "")
+
+	if warnings := m.pin(admin.SitePin{Site: "*", Repo: "pos/*", Platforms: []string{"linux/arm64", "linux/amd64"}}); len(warnings) > 0 {
+		t.Errorf("a pin with one platform that exists: %q", warnings)
+	}
+	warnings := m.pin(admin.SitePin{Site: "*", Repo: "pos/*", Platforms: []string{"linux/amr64"}})
+	if len(warnings) != 1 || !strings.HasPrefix(warnings[0], "pos/till:stable has no image for linux/amr64") {
+		t.Errorf("a pin with a mistyped platform: %q", warnings)
+	}
+}

@@ -39,6 +39,27 @@ func (c *Centre) collectManifests(ctx context.Context, diff sitelist.List, base 
 	return manifests
 }
 
+// findImageWithoutPlatforms returns a tag of the pin whose index has images only for other platforms. It reads
+// the first maxPlatformChecks tags, and skips manifests that this replica cannot read.
+func (c *Centre) findImageWithoutPlatforms(ctx context.Context, pin *pinResult) (name sitelist.Name, isFound bool) {
+	const maxPlatformChecks = 1000
+	filter, checked := oci.WalkFilter{Platforms: sitelist.Image{Platforms: pin.Platforms}.ParsePlatforms()}, 0
+	for _, repo := range pin.repos {
+		for _, image := range repo.images {
+			if checked++; checked > maxPlatformChecks || len(filter.Platforms) == 0 {
+				return name, false
+			}
+			for root := range oci.Walk(ctx, image.Digest, c.inlineManifestLoader(repo.name), filter) {
+				if root.State == oci.VisitOtherPlatform {
+					return image.Name(), true
+				}
+				break
+			}
+		}
+	}
+	return name, false
+}
+
 // inlineManifestLoader returns a loader for the manifests of repo that this replica stores in its metadata.
 func (c *Centre) inlineManifestLoader(repo string) oci.ManifestLoader {
 	return func(_ context.Context, d digest.Digest) (oci.Manifest, []byte, error) {

@@ -126,7 +126,7 @@ func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.SitePin) 
 }
 
 // checkEffect refuses a pin that would leave its sites without a list. It warns if the pin matches no tag or
-// no site, or selects repositories that its sites may not pull.
+// no site, or selects images that lack its platforms, or repositories that its sites may not pull.
 func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.SitePin) error {
 	result, err := compilePin(p)
 	if err != nil {
@@ -140,6 +140,9 @@ func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.S
 	}
 	if len(result.repos) == 0 {
 		plan.Warnf("no tag matches the pin %s now; check the patterns, unless the images are pushed later", p)
+	}
+	if name, ok := k.c.findImageWithoutPlatforms(ctx, result); ok {
+		plan.Warnf("%s has no image for %s, so sites with this pin cannot become complete; check the platforms", name, strings.Join(p.Platforms, " or "))
 	}
 	var sites []*site
 	if err := k.c.directory.read(func(r *records) { sites = r.selectSites(p.Selector()) }); err != nil {
