@@ -82,7 +82,7 @@ func (s *Site) EdgeStatus(ctx context.Context) (admin.EdgeStatus, error) {
 	}
 	record, err := loadEnrolment(s.cfg.Settings)
 	if err != nil || s.cfg.URL == "" && record.Sealed == nil {
-		return admin.EdgeStatus{}, cmp.Or(err, error(oci.ErrNotFound.Because("this mesh is not a site: start it with --edge-of, or run flotilla edge list at a centre")))
+		return admin.EdgeStatus{}, cmp.Or(err, error(oci.ErrNotFound.Because("this mesh follows no centre: start it with --edge-of, or run flotilla edge list at a centre")))
 	}
 	for _, state := range s.fetchPeerStates(ctx) {
 		if state.Status != nil {
@@ -92,6 +92,9 @@ func (s *Site) EdgeStatus(ctx context.Context) (admin.EdgeStatus, error) {
 	status := s.describeLedger()
 	status.Centre, status.Name, status.State = s.cfg.URL, record.Name, admin.EdgeDisconnected
 	status.Problem = "no node follows the centre: that takes one with --edge-of, a quorum and a writable disk"
+	if s.cfg.URL != "" {
+		status.Problem = "no node follows the centre: this one is starting, or lacks a quorum or a writable disk"
+	}
 	return status, nil
 }
 

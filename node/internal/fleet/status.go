@@ -82,16 +82,20 @@ func (v siteView) state() (state, why string) {
 	if report.Message != "" {
 		why = strings.TrimPrefix(why+": "+report.Message, ": ")
 	}
+	const outdated = "it has not reported on the current list yet"
 	switch report.Reason {
 	case "":
 		if report.Current != v.list.hash {
-			why = "it has not reported on the current list yet"
+			why = outdated
 		}
 		return admin.SiteCopying, why
 	case sitelist.ReasonHeld:
 		return admin.SiteHeld, cmp.Or(report.Message, why)
 	case sitelist.ReasonWindow, sitelist.ReasonBudget:
-		return admin.SiteWaiting, cmp.Or(report.Message, why)
+		if why = cmp.Or(report.Message, why); report.Current != v.list.hash { // the list may have new limits
+			why = outdated + "; before: " + why
+		}
+		return admin.SiteWaiting, why
 	}
 	return admin.SiteFailing, why
 }
