@@ -22,6 +22,9 @@ const maxSearchedRepositories = 10_000
 // digestPrefix matches a digest, or as few of its digits as the commands accept.
 var digestPrefix = regexp.MustCompile(`^(sha256:[0-9a-f]{4,64}|sha512:[0-9a-f]{4,128})$`)
 
+// attachmentTag matches a tag such as sha256-HEX.sig, also in the short form sha256-HEX*.sig that lists print.
+var attachmentTag = regexp.MustCompile(`^(sha256|sha512)-([0-9a-f]{4,64})\*?(\.(sig|att|sbom))?$`)
+
 // searchQuery is the text of the search field, taken apart.
 type searchQuery struct {
 	name   string // a repository, a part of a name, or a pattern; in lower case and without this registry's host
@@ -41,10 +44,15 @@ func (s *server) parseSearchQuery(r *http.Request, text string) (q searchQuery) 
 	if len(lower) >= 12 && digestPrefix.MatchString("sha256:"+lower) { // as the pages print it
 		return searchQuery{name: lower, digest: "sha256:" + lower}
 	}
+	if m := attachmentTag.FindStringSubmatch(lower); m != nil {
+		return searchQuery{name: m[1] + ":" + m[2], digest: m[1] + ":" + m[2]}
+	}
 	name, sum, _ := strings.Cut(text, "@")
 	if colon := strings.LastIndexByte(name, ':'); colon > strings.LastIndexByte(name, '/') {
 		if oci.CheckTag(name[colon+1:]) == nil {
 			q.ref = name[colon:]
+		} else if m := attachmentTag.FindStringSubmatch(name[colon+1:]); m != nil {
+			q.ref = "@" + m[1] + ":" + m[2]
 		}
 		name = name[:colon]
 	}

@@ -122,9 +122,9 @@ func (e indexEntry) toPlatformImage() admin.PlatformImage {
 	return p
 }
 
-// selectPlatform returns the image that matches name, which is a platform or a digest. If name is empty, it
-// prefers linux/amd64, falls back to the first stored image, and returns nil if the mesh has none of the
-// images.
+// selectPlatform returns the image that matches name, which is a platform or a digest, whole or short. If name
+// is empty, it prefers linux/amd64, falls back to the first stored image, and returns nil if the mesh has
+// none of the images.
 func selectPlatform(images []indexEntry, name string) (*manifest, error) {
 	var first *manifest
 	var others []string
@@ -133,7 +133,7 @@ func selectPlatform(images []indexEntry, name string) (*manifest, error) {
 		if other := e.toPlatformImage(); other.Platform != "" {
 			others = append(others, other.Name())
 		}
-		matches := name == e.Digest.String() || e.Platform != nil && platformMatches(cmp.Or(name, "linux/amd64"), e.Platform, e.Platform.OSVersion)
+		matches := isDigestPrefix(name, e.Digest) || e.Platform != nil && platformMatches(cmp.Or(name, "linux/amd64"), e.Platform, e.Platform.OSVersion)
 		if matches && e.manifest != nil {
 			return e.manifest, nil
 		}
@@ -148,6 +148,12 @@ func selectPlatform(images []indexEntry, name string) (*manifest, error) {
 		return nil, oci.ErrManifestUnknown.Because("the index has no image for %.80q; it lists %s", name, admin.Truncate(Escape(strings.Join(others, ", "), ""), maxNameSize))
 	}
 	return nil, oci.ErrManifestUnknown.Because("the index has no image for %.80q", name)
+}
+
+// isDigestPrefix reports whether name is d, or its algorithm and at least four of its digits.
+func isDigestPrefix(name string, d digest.Digest) bool {
+	_, digits, _ := strings.Cut(name, ":")
+	return len(digits) >= 4 && strings.HasPrefix(d.String(), name)
 }
 
 // platformMatches reports whether a platform is the one that name stands for. The version in name may

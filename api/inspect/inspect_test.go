@@ -189,7 +189,7 @@ func TestPlatforms(t *testing.T) {
 	entries := []v1.Descriptor{on(absent, "linux", "s390x", ""), on(user("old"), "windows", "amd64", "10.0.17763.1"), on(user("new"), "windows", "amd64", "10.0.20348.2")}
 	windows, all := s.put(v1.Index{Manifests: entries}), s.put(v1.Index{Manifests: append(entries, on(user("linux"), "linux", "amd64", ""))})
 	in := patient(s)
-	for platform, name := range map[string]string{"": "linux", "windows/amd64": "old", "windows/amd64:10.0.20348": "new", entries[2].Digest.String(): "new"} {
+	for platform, name := range map[string]string{"": "linux", "windows/amd64": "old", "windows/amd64:10.0.20348": "new", entries[2].Digest.String(): "new", entries[2].Digest.String()[:19]: "new"} {
 		want(t, "the user of "+platform, describe(t, in, all, platform).Config.User, name)
 	}
 	details := describe(t, in, windows, "")

@@ -122,7 +122,8 @@ func TestSignedImage(t *testing.T) {
 	for text, path := range map[string]string{
 		"team/app:1.10@" + d.String(): whole, d.String(): whole, short: whole, short[7:] + "…": whole,
 		"1.10  " + short + "  5 KiB  linux/amd64  2026-01-02 15:04  ann": whole,
-		"flotilla tag team/app@" + short + " latest":                     "/images/team/app@" + short,
+		signatureTag: whole, "team/app:sha256-" + short[7:] + "*.sig": "/images/team/app@" + short,
+		"flotilla tag team/app@" + short + " latest": "/images/team/app@" + short,
 
 		"other.example/team/app:1.9": "/images/team/app:1.9", "node2:5000/team/app:RC-1": "/images/team/app:RC-1",
 		"docker run --platform linux/amd64 'team/app:1.9'":                      "/images/team/app:1.9",
