@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
+	"github.com/flotilla-registry/flotilla/node/internal/quota"
 	"github.com/flotilla-registry/flotilla/node/internal/retention"
 	"github.com/flotilla-registry/flotilla/node/internal/webhook"
 	"github.com/flotilla-registry/flotilla/node/mirror"
@@ -42,11 +43,17 @@ func (c Config) checkDocument(document []byte) error {
 		SitePin:     fleet.CheckPin,
 		Quota:       c.quotasWithoutMesh().CheckEntry,
 		Retention:   c.checkRetentionRules,
-		Webhook:     func(w admin.Webhook) error { return webhook.Check(w, namePattern.MatchString) },
+		Webhook:     CheckWebhook,
 		IsValidZone: namePattern.MatchString,
 		LinkAge:     c.Unused,
 	})
 }
+
+// CheckWebhook returns the mistakes in a webhook that do not depend on the state of a mesh.
+func CheckWebhook(w admin.Webhook) error { return webhook.Check(w, namePattern.MatchString) }
+
+// CheckQuota returns the mistakes in a quota that do not depend on the state of a mesh.
+func CheckQuota(q admin.Quota) error { return quota.Check(q) }
 
 func (c Config) checkRetentionRules(rules []admin.RetentionRule, src *settings.Source) error {
 	return retention.CheckRules(rules, src, c.Unused)

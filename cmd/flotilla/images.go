@@ -402,6 +402,9 @@ func (r *remote) tagSeveralImages(c *cobra.Command, images []string, tag string,
 	if strings.ContainsAny(tag, ":/@") {
 		return usageError{fmt.Errorf("with several images, the last argument is only the tag, such as stable, not %q", tag)}
 	}
+	if err := checkTagArgument(tag); err != nil {
+		return err
+	}
 	var batch admin.TagBatch
 	for _, text := range images {
 		i, err := r.parseImageToChange(c.Context(), text)
@@ -429,13 +432,20 @@ func (r *remote) tagSeveralImages(c *cobra.Command, images []string, tag string,
 // it returns source as the repository.
 func (r *remote) parseNewTag(ctx context.Context, source, text string) (repo, tag string, err error) {
 	if !strings.ContainsAny(text, ":/") {
-		return source, text, nil
+		return source, text, checkTagArgument(text)
 	}
 	to, err := r.parseImageToChange(ctx, text)
 	if err == nil && (!to.hasRef || to.ref.Tag == "") {
 		err = usageError{fmt.Errorf("specify the tag to set, such as %s:latest", to.repo)}
 	}
 	return to.repo, to.ref.Tag, err
+}
+
+func checkTagArgument(tag string) error {
+	if err := oci.CheckTag(tag); err != nil {
+		return usageError{err}
+	}
+	return nil
 }
 
 // tagResult is the JSON output of `flotilla tag`.

@@ -50,6 +50,9 @@ func quotaSetCommand() *cobra.Command {
 				return usageError{err}
 			}
 			quota := admin.Quota{Repositories: splitQuotaPatterns(args[:last]), Bytes: bytes}
+			if err := node.CheckQuota(quota); err != nil {
+				return usageError{err}
+			}
 			done, err := r.client().SetQuota(c.Context(), quota)
 			if err != nil {
 				return err

@@ -76,11 +76,10 @@ func (one removal) describePattern(would string) string {
 }
 
 func (one removal) describeImages(would string) string {
-	result, tags := one.result, ""
-	if result.TagCount > 0 {
-		tags = one.describeImageTags()
-	}
+	result, tags := one.result, one.describeImageTags()
 	switch {
+	case one.target.All && result.Images == 0:
+		return fmt.Sprintf("The repository %s, which has no images, %s be deleted%s", result.Repository, would, tags)
 	case one.target.All:
 		return fmt.Sprintf("The repository %s and its %s%s %s be deleted%s", result.Repository, pluralize(result.Images, "image"), formatSizeSuffix(result.Bytes), would, tags)
 	case !one.changesSomething():
@@ -97,15 +96,21 @@ func (one removal) describeImages(would string) string {
 	return fmt.Sprintf("%s%s %s be deleted%s", one.image, formatSizeSuffix(one.outline.Size), would, tags)
 }
 
-// describeImageTags returns a phrase such as ", with 1 tag: v1". It omits the tags of attachments, because
-// describeSideEffects counts attachments separately. Those tags are included if they are the only tags, or if
-// the node's list of tags is truncated.
+// describeImageTags returns a phrase such as ", with 1 tag: v1", or "". It omits the tags of attachments, because
+// describeSideEffects counts attachments separately. Those tags are included if the image is itself such an
+// attachment, or if the node's list of tags is truncated.
 func (one removal) describeImageTags() string {
-	tags, total := slices.DeleteFunc(slices.Clone(one.Tags), func(tag string) bool { return oci.AttachedTo(tag) != "" }), one.result.TagCount
-	if len(tags) > 0 && len(one.Tags) == total {
+	tags, total := one.Tags, one.result.TagCount
+	if len(tags) == total {
+		hasOwnTag := slices.ContainsFunc(tags, func(tag string) bool { return oci.AttachedTo(tag) == "" })
+		tags = slices.DeleteFunc(slices.Clone(tags), func(tag string) bool {
+			subject := oci.AttachedTo(tag)
+			return subject != "" && (hasOwnTag || subject == one.Digest || slices.Contains(one.Manifests, subject))
+		})
 		total = len(tags)
-	} else {
-		tags = one.Tags
+	}
+	if total == 0 {
+		return ""
 	}
 	return fmt.Sprintf(", with %s: %s", pluralize(total, "tag"), listFirstNames(tags, total))
 }

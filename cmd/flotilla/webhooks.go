@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/node"
 )
 
 func webhookCommand() *cobra.Command {
@@ -64,6 +65,12 @@ The secret and the URL are stored encrypted. Only the URL's host is shown again.
 				if w.Secret, err = readWebhookSecret(c.InOrStdin()); err != nil {
 					return err
 				}
+			}
+			if w.Batch < 1 { // the API takes 0 for the default
+				return usageError{fmt.Errorf("--batch must be at least 1, not %d", w.Batch)}
+			}
+			if err := node.CheckWebhook(w); err != nil {
+				return usageError{err}
 			}
 			done, err := r.client().AddWebhook(c.Context(), w)
 			if err != nil {

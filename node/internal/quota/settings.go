@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/opencontainers/go-digest"
 
@@ -72,6 +73,12 @@ func toEntry(q admin.Quota) admin.QuotaEntry {
 	return admin.QuotaEntry{Repositories: q.Repositories, Bytes: strconv.FormatInt(n, 10) + unit}
 }
 
+// Check returns the mistakes in a quota.
+func Check(spec admin.Quota) error {
+	_, err := compileQuota(spec)
+	return err
+}
+
 // CheckEntry returns the mistakes in a quota of a configuration document.
 func (s *Service) CheckEntry(entry admin.QuotaEntry) error {
 	_, err := s.parseEntry(entry)
@@ -98,6 +105,8 @@ func (s *Service) SetQuota(ctx context.Context, actor string, spec admin.Quota) 
 		}
 		if used, err := stored.meter.Bytes(ctx); err == nil && used >= stored.Bytes {
 			result.Warnings = append(result.Warnings, fmt.Sprintf("%s uses %s already: new images are refused, and nothing is deleted", q.Name(), admin.FormatSize(used)))
+		} else if err == nil && used == 0 && strings.Contains(q.Name(), "*") {
+			result.Warnings = append(result.Warnings, q.Name()+" matches no image now; check the pattern, unless the images are pushed later")
 		} else if err == nil && used == 0 {
 			result.Warnings = append(result.Warnings, q.Name()+" matches no image now; for all repositories below a name, write NAME/**")
 		}

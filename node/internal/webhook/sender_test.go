@@ -145,7 +145,7 @@ func TestOnlyRefusalsSkipAnEvent(t *testing.T) {
 	if events[1].Data.Missed != 1 || events[2].Data.Missed != 0 || slices.ContainsFunc(r.all(), func(e received) bool { return e.request.URL.Path != "/" }) {
 		t.Errorf("requests %+v", r.all())
 	}
-	if s := a.awaitState(admin.WebhookCurrent); s.Skipped != 1 || s.Failures != 12 || !strings.Contains(s.Problem, "1 were skipped") {
+	if s := a.awaitState(admin.WebhookCurrent); s.Skipped != 1 || s.Failures != 12 || !strings.Contains(s.Problem, "1 skipped") {
 		t.Errorf("status %+v", s)
 	}
 	if got := a.Warnings(t.Context()); len(got) != 1 {

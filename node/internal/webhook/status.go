@@ -79,7 +79,7 @@ func (s *Service) assess(h *hook, c cursor, status admin.WebhookStatus) (state, 
 		}
 		problem = fmt.Sprintf("the oldest pending event is %s old", age.Round(time.Minute))
 	case time.Since(c.LastLoss) < lossTTL:
-		problem = fmt.Sprintf("events were lost in the last hour; %d were skipped and up to %d missed in all", c.Skipped, c.Missed)
+		problem = fmt.Sprintf("events were lost in the last hour; in all, %d skipped and up to %d missed", c.Skipped, c.Missed)
 	}
 	return state, problem
 }
