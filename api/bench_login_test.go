@@ -43,6 +43,7 @@ func BenchmarkCachedLogin(b *testing.B) {
 		{"account-password", robotPassword},
 		{"workload-token", exchangeForToken(b, n, jobPassword)},
 		{"workload-password", jobPassword},
+		{"token-server", issueExternalToken(b, n)},
 	} {
 		b.Run("HTTP1/"+login.name, func(b *testing.B) { compareLogin(b, n.client, n.url, login.header) })
 		b.Run("HTTP2+TLS/"+login.name, func(b *testing.B) { compareLogin(b, secure.Client(), secure.URL, login.header) })
@@ -126,6 +127,19 @@ trust: [{issuer: %q, ca: %q, audience: r, robots: [{robot: ci, claims: {reposito
 		return "Basic " + base64.StdEncoding.EncodeToString([]byte("ci:"+password))
 	}
 	return basic(job), basic(secret)
+}
+
+// issueExternalToken makes the node trust a token server, and returns the Authorization header with one of
+// its tokens. Further scopes pad the token to about 1.1 KiB, the size of one that an RSA key of 4,096 bits signs.
+func issueExternalToken(b testing.TB, n *node) string {
+	if _, _, err := n.auth.AddUser(b.Context(), "test", root, strings.Repeat(root, 3), true); err != nil {
+		b.Fatal(err)
+	}
+	scopes := []string{"repository:secret/app:pull"}
+	for i := range 10 {
+		scopes = append(scopes, fmt.Sprintf("repository:other/app%d:pull", i))
+	}
+	return n.trustTokenServer(b)("eve", scopes...)["Authorization"]
 }
 
 // exchangeForToken returns the Authorization header that docker and containerd send after they have logged
