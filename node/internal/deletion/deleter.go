@@ -6,7 +6,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -17,7 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// BatchSize is the number of tags and manifests in each entry of a deletion that need not be atomic.
+// BatchSize is the most tags and manifests in each entry of a deletion that need not be atomic.
 // Other writes wait for at most one such entry.
 const BatchSize = 500
 
@@ -55,6 +54,7 @@ type step struct {
 	repo     string
 	tag      metadata.TagDetails // zero for a manifest
 	manifest digest.Digest
+	group    int // the deleted image of repo that this step belongs to, or 0; see groupByImage
 }
 
 // Delete previews a deletion, or carries out the one that request.Plan identifies. The caller has
@@ -67,11 +67,7 @@ func (d *Deleter) Delete(ctx context.Context, request admin.DeletionRequest) (ad
 		}
 		return admin.Deletion{}, err
 	}
-	batchSize := metadata.MaxDeletedAtOnce
-	if len(steps) > batchSize {
-		batchSize = BatchSize
-	}
-	batches := slices.Collect(slices.Chunk(steps, batchSize))
+	batches := splitIntoBatches(steps)
 	deletion := admin.Deletion{Plan: hashSteps(steps), Results: results, Transactions: len(batches)}
 	switch {
 	case request.Plan == "":

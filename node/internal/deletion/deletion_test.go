@@ -334,3 +334,38 @@ func deleteInBatches(f *fixture) {
 	f.must(err)
 	f.want("")
 }
+
+func TestRepeatingAStoppedDeletionLeavesNothingBehind(t *testing.T) {
+	f := &fixture{T: t, Catalog: openCatalog(t, false), repo: "app"}
+	var tags []string
+	for i := range metadata.MaxDeletedAtOnce - 2 { // leaves room for two more steps in a batch
+		tags = append(tags, fmt.Sprint("pr-", i))
+	}
+	f.push("kept", append(tags, "latest")...)
+	f.push("shared")
+	f.push("att", cosignTag("a", ".att"), cosignTag("b", ".att"))
+	for _, name := range []string{"a", "b"} {
+		f.push(name + "-amd")
+		f.push(name, "child="+name+"-amd", "child=shared")
+		f.push(name+"-sig", cosignTag(name, ".sig"))
+	}
+	untagged := admin.DeletionTarget{Untagged: true, OlderThan: "0"}
+	request, preview, err := f.preview(admin.DeletionTarget{Tag: "pr-*"}, untagged)
+	f.must(err)
+	left := preview.Transactions
+	var stopBeforeLast func()
+	stopBeforeLast = func() {
+		if left--; left > 0 {
+			f.beforeCommit = stopBeforeLast
+			return
+		}
+		f.immutable = []string{cosignTag("a", ".sig")}
+		f.changeSetting()
+	}
+	f.beforeCommit, request.InBatches = stopBeforeLast, true
+	_, err = f.send(request)
+	f.wantError(err, "repeat it for the rest")
+	f.immutable = nil
+	f.remove(untagged)
+	f.want("kept", "latest")
+}

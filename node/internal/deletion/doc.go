@@ -4,6 +4,7 @@
 //	deleter.go  Deleter: the preview, and the transactions; begin here
 //	targets.go  what each target of a request selects
 //	graph.go    which manifests go with an image, and in which order
+//	batches.go  how a large deletion is split into transactions
 //
 // A preview stores nothing. It returns a hash of the tags and manifests that would go, and the deletion
 // is refused unless a second plan has the same hash. Catalog.DeleteAll checks that plan once more when

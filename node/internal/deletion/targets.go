@@ -77,8 +77,9 @@ type repoPlan struct {
 	results []admin.DeletionResult // of the whole request
 
 	selectedTags []selectedTag
-	isSelected   map[string]bool // the names of selectedTags
-	isTaken      map[string]bool // tags that have a step
+	isSelected   map[string]bool       // the names of selectedTags
+	isTaken      map[string]bool       // tags that have a step
+	groups       map[digest.Digest]int // see groupByImage
 	steps        []step
 }
 
@@ -163,6 +164,7 @@ func (p *repoPlan) buildStepsAndResults(ctx context.Context) error {
 		return err
 	}
 	manifests := p.listParentsFirst()
+	p.groups = p.groupByImage(manifests)
 	sizes, err := p.view.ExclusiveSizes(p.repo, manifests)
 	if err != nil {
 		return err
@@ -196,7 +198,8 @@ func (p *repoPlan) addTagStep(tag metadata.TagDetails, target int) {
 		return
 	}
 	p.isTaken[tag.Name] = true
-	p.steps = append(p.steps, step{repo: p.repo, tag: tag})
+	group := cmp.Or(p.groups[p.subjectOfTag[tag.Name]], p.groups[tag.Digest]) // an attachment tag goes with its subject
+	p.steps = append(p.steps, step{repo: p.repo, tag: tag, group: group})
 	result := &p.results[target]
 	result.Tags, result.TagCount = append(result.Tags, tag.Name), result.TagCount+1
 }
@@ -206,7 +209,7 @@ func (p *repoPlan) addManifestSteps(d digest.Digest, size int64) {
 	for _, tag := range m.Tags {
 		p.addTagStep(tag, m.target)
 	}
-	p.steps = append(p.steps, step{repo: p.repo, manifest: d})
+	p.steps = append(p.steps, step{repo: p.repo, manifest: d, group: p.groups[d]})
 	result := &p.results[m.target]
 	result.Bytes += size
 	kind := m.classify()
