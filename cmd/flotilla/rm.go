@@ -130,12 +130,24 @@ func (r *remote) remove(c *cobra.Command, args []string, opts rmOptions) error {
 	request.Plan = preview.Plan
 	done, err := r.client().Delete(c.Context(), request)
 	if err != nil {
-		return err
+		return explainInterruptedRemoval(err, preview.Transactions)
 	}
 	for i := range min(len(all), len(done.Results)) {
 		all[i].result.StaysListed = done.Results[i].StaysListed
 	}
 	return printResult(c, opts.asJSON, all, printRemoved)
+}
+
+// explainInterruptedRemoval adds to err what may have been deleted, unless the node has answered.
+func explainInterruptedRemoval(err error, transactions int) error {
+	if client.StatusCode(err) != 0 {
+		return err
+	}
+	outcome := "either everything or nothing was deleted"
+	if transactions > 1 {
+		outcome = "some batches may have been deleted"
+	}
+	return fmt.Errorf("the node did not confirm the deletion: %w; %s, and --dry-run shows what is left", err, outcome)
 }
 
 // previewAndConfirmRemovals prints the planned removals, asks for confirmation if needed, and reports whether

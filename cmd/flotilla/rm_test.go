@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/opencontainers/go-digest"
@@ -223,4 +224,19 @@ func TestRemoveDuringUpgrade(t *testing.T) {
 	r.ok("rm --yes app:1", "keeps 1 other tag", "app:1 was removed")
 	r.ok("rm --yes app@"+shortOf(index), "attachments stay", "1 manifest that only this index needs")
 	r.answers(http.StatusNotFound, index, amd)
+}
+
+func TestRemoveExplainsLostResponse(t *testing.T) {
+	r := newRegistry(t)
+	r.push(indexOf("one"), "1")
+	var deletions atomic.Int32
+	node := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: r.addr})
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		if strings.HasSuffix(req.URL.Path, "/deletions") && deletions.Add(1) > 1 { // the first is the preview
+			panic(http.ErrAbortHandler)
+		}
+		node.ServeHTTP(w, req)
+	}))
+	defer proxy.Close()
+	r.no("rm --yes app:1 --server "+proxy.URL, "either everything or nothing was deleted")
 }
