@@ -79,6 +79,44 @@ func TestATagWaitsForItsPlatformsAndSignatures(t *testing.T) {
 	m.expectStored("app", true, sbom, index.children[1])
 }
 
+func TestASignedImageThatIsCompleteGetsAnotherTagWithoutTheCentre(t *testing.T) {
+	m := newTestMesh(t)
+	image := newImage("v2")
+	m.place("app", image, newReferrer("signature", image))
+	release, stable := image.as("app:v2"), image.as("app:stable")
+	release.Referrers, stable.Referrers = "1", "1"
+	m.apply(release)
+	_, err := m.Apply(t.Context(), m.newList(release, stable), ApplyOptions{})
+	m.must(err)
+	m.expectTag("app:stable", image)
+}
+
+func TestARollbackWaitsForManifestsThatWereDeletedAtTheSite(t *testing.T) {
+	v1, v2 := newIndex("v1"), newImage("v2")
+	signature := newReferrer("signature", v1)
+	for name, deleted := range map[string]testImage{"signature": signature, "platform": v1.children[0]} {
+		t.Run(name, func(t *testing.T) {
+			m := newTestMesh(t)
+			m.place("app", v1, v2, signature)
+			signed := v1.as("app:v")
+			signed.Referrers = "1"
+			m.apply(signed)
+			m.apply(v2.as("app:v"))
+			for _, d := range []digest.Digest{v1.Digest, deleted.Digest} {
+				_, err := m.catalog.DeleteTagged(t.Context(), "app", d, nil)
+				m.must(err)
+			}
+			m.must(m.storeManifest(t.Context(), "app", v1)) // as a pull by digest does
+			for _, want := range []testImage{v2, v1} {
+				_, err := m.Apply(t.Context(), m.newList(signed), ApplyOptions{})
+				m.must(err)
+				m.expectTag("app:v", want)
+				m.place("app", deleted)
+			}
+		})
+	}
+}
+
 func TestOlderListsAndOtherCentresDowngradeNothing(t *testing.T) {
 	m := newTestMesh(t)
 	v1, v2 := newImage("v1"), newImage("v2")
@@ -336,7 +374,7 @@ func TestTheLargestLedgerFitsIntoOneTransaction(t *testing.T) {
 		l.Scopes[""].List.Images = append(l.Scopes[""].List.Images, image)
 		l.Tags[image.Name().String()] = &ownedTag{
 			Wanted:  image.Digest,
-			Current: version{random("current", i), random("a", i).Encoded()[:32]}, Previous: version{random("previous", i), random("b", i).Encoded()[:32]},
+			Current: version{random("current", i), random("a", i).Encoded()[:32], i % 16}, Previous: version{random("previous", i), random("b", i).Encoded()[:32], i % 16},
 		}
 		l.Dropped = append(l.Dropped, droppedImage{imageRef: imageRef{image.Repo, random("dropped", i)}})
 		l.Scopes[""].Base = append(l.Scopes[""].Base, imageRef{image.Repo, random("dropped", i)})

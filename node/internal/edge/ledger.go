@@ -56,6 +56,13 @@ type version struct {
 	Digest digest.Digest `json:"digest"`
 	// Copied is describeParts of the entry for which the image was complete, or "" if that is not known.
 	Copied string `json:"copied,omitempty"`
+	// Manifests is the result of countCompleteManifests when the image was copied.
+	Manifests int `json:"manifests,omitempty"`
+}
+
+// matches reports whether v was complete for the entry image.
+func (v version) matches(image sitelist.Image) bool {
+	return v.Digest == image.Digest && v.Copied == describeParts(image)
 }
 
 // droppedImage is neither the current nor the previous image of its tag. Running pods may still pull it
@@ -83,11 +90,29 @@ func parseName(key string) sitelist.Name {
 
 func isAttachment(name sitelist.Name) bool { return oci.AttachedTo(name.Tag) != "" }
 
-// wasCopied reports whether all manifests of an entry were found earlier, so that the centre need not
-// be asked for referrers or for absent children.
-func (l *ledger) wasCopied(image sitelist.Image) bool {
-	t, want := l.Tags[image.Name().String()], version{image.Digest, describeParts(image)}
-	return t != nil && (t.Current == want || t.Previous == want)
+// copyKey is equal for entries that need the same content, whatever their tags.
+type copyKey struct {
+	imageRef
+	parts string // see describeParts
+}
+
+func newCopyKey(image sitelist.Image) copyKey {
+	return copyKey{imageRef{image.Repo, image.Digest}, describeParts(image)}
+}
+
+// listCopied returns the number of manifests with which each current or previous image was complete. If tags
+// disagree, the lowest counts, because the centre may no longer have the other manifests.
+func (l *ledger) listCopied() map[copyKey]int {
+	copied := map[copyKey]int{}
+	for name, t := range l.Tags {
+		for _, v := range []version{t.Current, t.Previous} {
+			key := copyKey{imageRef{parseName(name).Repo, v.Digest}, v.Copied}
+			if n, isKnown := copied[key]; v.Copied != "" && (!isKnown || v.Manifests < n) {
+				copied[key] = v.Manifests
+			}
+		}
+	}
+	return copied
 }
 
 // wouldMove reports whether an entry replaces an image that a list has set.

@@ -47,6 +47,7 @@ type pass struct {
 	entries []*entry // in the order of the list
 	// attachmentTags holds the allowed entries such as sha256-HEX.sig, by their subject.
 	attachmentTags map[imageRef][]sitelist.Image
+	copied         map[copyKey]int // see ledger.listCopied
 
 	mu              sync.Mutex // guards the fields below, and the mutable ones of entries and groups
 	switched        []sitelist.Name
@@ -61,6 +62,7 @@ type entry struct {
 
 	missing     map[digest.Digest]oci.Descriptor // blobs that are still to be copied
 	attachments []sitelist.Image                 // attachment tags that are set with this tag
+	manifests   int                              // see version.Manifests
 	err         error
 	isCopied    bool
 	isDone      bool // the tag names the image, which is complete
@@ -83,7 +85,7 @@ func (a *Applier) newPass(opts ApplyOptions, from source) (*pass, error) {
 	}
 	p := &pass{
 		source: from, applier: a, opts: opts, ledger: view.ledger, list: view.Scopes[opts.Scope].List,
-		attachmentTags: map[imageRef][]sitelist.Image{}, listedManifests: map[imageRef]bool{},
+		attachmentTags: map[imageRef][]sitelist.Image{}, listedManifests: map[imageRef]bool{}, copied: view.listCopied(),
 	}
 	allowed, held := view.splitAllowedAndHeld(opts)
 	groups := map[string]*group{}
@@ -129,7 +131,7 @@ func (p *pass) copyAndSwitchAll(ctx context.Context) {
 		case e.group == nil:
 		case isAttachment(e.Name()):
 			attachments = append(attachments, e)
-		case t != nil && t.Wanted == "" && p.ledger.wasCopied(e.Image):
+		case t != nil && t.Wanted == "" && t.Current.matches(e.Image):
 			unchanged = append(unchanged, e)
 		default:
 			changed = append(changed, e)
@@ -266,7 +268,7 @@ func (p *pass) recordInLedger(ctx context.Context, forgotten []sitelist.Name, is
 			if d, err := p.applier.readTag(e.Name()); err != nil {
 				return err
 			} else if d == e.Digest {
-				l.setCurrent(e.Name(), version{e.Digest, describeParts(e.Image)}, p.now())
+				l.setCurrent(e.Name(), version{e.Digest, describeParts(e.Image), e.manifests}, p.now())
 			}
 		}
 		if !p.isFor(l) {
@@ -296,7 +298,7 @@ func (p *pass) snapshot() ApplyResult {
 	missing := map[digest.Digest]oci.Descriptor{}
 	for _, e := range p.entries {
 		t := p.ledger.Tags[e.Name().String()]
-		isUnchanged := t != nil && t.Current == version{e.Digest, describeParts(e.Image)}
+		isUnchanged := t != nil && t.Current.matches(e.Image)
 		if e.isDone || isUnchanged && (e.err == nil || e.group == nil) && len(e.missing) == 0 {
 			continue
 		}

@@ -25,6 +25,9 @@ type entryCopy struct {
 	slots   chan struct{} // a semaphore for blobs
 	running sync.WaitGroup
 	blobErr error // the first failure of a blob; guarded by the pass's lock
+	// isIntact is set if the image was copied earlier and has lost no manifest since, so that the centre
+	// need not be asked for referrers or for absent children.
+	isIntact bool
 }
 
 // copyEntry copies the entry's image, its referrers and the images of its attachment tags. It returns nil
@@ -33,7 +36,11 @@ func (p *pass) copyEntry(ctx context.Context, e *entry) error {
 	if err := p.checkMayChange(e.Repo); err != nil {
 		return err
 	}
-	c := &entryCopy{pass: p, entry: e, slots: make(chan struct{}, maxBlobsPerImage)}
+	isIntact, err := p.isCopyIntact(ctx, e.Image)
+	if err != nil {
+		return err
+	}
+	c := &entryCopy{pass: p, entry: e, slots: make(chan struct{}, maxBlobsPerImage), isIntact: isIntact}
 	manifests, err := c.startImageCopy(ctx, e.Image)
 	if err == nil && !isAttachment(e.Name()) {
 		err = mirror.WalkAttachments(manifests, func(subject digest.Digest) ([]digest.Digest, error) {
@@ -44,7 +51,63 @@ func (p *pass) copyEntry(ctx context.Context, e *entry) error {
 	if err = cmp.Or(err, c.blobErr); p.opts.Offline && isAbsent(err) {
 		return errNotImported
 	}
+	switch {
+	case err != nil:
+	case isIntact:
+		e.manifests = p.copied[newCopyKey(e.Image)]
+	case e.Referrers == "":
+		e.manifests = len(manifests)
+	default:
+		if err = p.applier.cfg.Catalog.Sync(ctx); err == nil { // the count reads this node's replica
+			e.manifests, err = p.countCompleteManifests(ctx, e.Image)
+		}
+	}
 	return err
+}
+
+// isCopyIntact reports whether an image was copied earlier, under any tag, and still has as many manifests.
+// The ledger alone does not prove that: flotilla rm and garbage collection delete images with their referrers.
+func (p *pass) isCopyIntact(ctx context.Context, image sitelist.Image) (bool, error) {
+	before, wasCopied := p.copied[newCopyKey(image)]
+	if before <= 1 { // startImageCopy notices the loss of the only manifest
+		return wasCopied, nil
+	}
+	now, err := p.countCompleteManifests(ctx, image)
+	return now >= before, err
+}
+
+// countCompleteManifests counts the mesh's manifests of an image and of its attachments. An image or
+// attachment that lacks a blob does not count.
+func (p *pass) countCompleteManifests(ctx context.Context, image sitelist.Image) (count int, err error) {
+	mesh := p.applier.cfg.Mesh
+	addComplete := func(parts ...sitelist.Image) (manifests []digest.Digest, _ error) {
+		for _, part := range parts {
+			diff, err := mesh.Diff(ctx, image.Repo, part.Digest, part.ParsePlatforms())
+			if err == nil && len(diff.Unlinked) == 0 {
+				manifests = append(manifests, diff.Manifests...)
+			} else if err != nil && !isAbsent(err) && !mirror.IsSkippableAttachment(err) {
+				return nil, err
+			}
+		}
+		count += len(manifests)
+		return manifests, nil
+	}
+	manifests, err := addComplete(image)
+	if err != nil || image.Referrers == "" {
+		return count, err
+	}
+	err = mirror.WalkAttachments(manifests, func(subject digest.Digest) ([]digest.Digest, error) {
+		referrers, err := mesh.Referrers(ctx, image.Repo, subject)
+		if err != nil {
+			return nil, err
+		}
+		attached := slices.Clone(p.attachmentTags[imageRef{image.Repo, subject}])
+		for _, referrer := range referrers {
+			attached = append(attached, sitelist.Image{Digest: referrer.Digest})
+		}
+		return addComplete(attached...)
+	})
+	return count, err
 }
 
 // checkMayChange returns an error if the pass must leave the tags of repo alone, even if the mesh has their images.
@@ -61,7 +124,7 @@ func (c *entryCopy) startImageCopy(ctx context.Context, image sitelist.Image) ([
 	platforms := image.ParsePlatforms()
 	diff, err := c.applier.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, platforms)
 	// A child that was absent at the centre before is not requested again.
-	hasAllManifests := err == nil && (len(diff.Absent) == 0 || c.ledger.wasCopied(image) && checkNoRequiredChildMissing(image, diff) == nil)
+	hasAllManifests := err == nil && (len(diff.Absent) == 0 || c.isIntact && checkNoRequiredChildMissing(image, diff) == nil)
 	switch {
 	case c.opts.Offline, hasAllManifests && (len(diff.Unlinked) == 0 || c.pausedBy != nil):
 	case c.pausedBy != nil:
@@ -141,7 +204,7 @@ func (c *entryCopy) startAttachmentCopies(ctx context.Context, subject digest.Di
 		}
 		attached, c.entry.attachments = append(attached, manifests...), append(c.entry.attachments, image)
 	}
-	if c.entry.Referrers == "" || c.ledger.wasCopied(c.entry.Image) {
+	if c.entry.Referrers == "" || c.isIntact {
 		return attached, nil
 	}
 	if c.pausedBy != nil {
