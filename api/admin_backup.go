@@ -72,7 +72,7 @@ func (s *server) requireRestorableRepository(h handler) handler {
 	return s.requireAdmin(func(w http.ResponseWriter, r *http.Request) error {
 		if repo := mux.Vars(r)["name"]; s.isMirrored(repo) {
 			if err := s.Mirror.Pushes(repo); err != nil {
-				return oci.ErrDenied.Because("%s is mirrored, so its upstream decides what it holds: sync or pull it again, or set the upstream offline to restore it", repo).Wrap(err)
+				return oci.ErrDenied.Because("%s is mirrored, so its upstream decides what it holds: get the images from there, or run flotilla upstream offline before a restore or an import", repo).Wrap(err)
 			}
 		}
 		progress.BeginWait(r.Context(), "storing the copies", maxRestoreStepTime)
