@@ -2,6 +2,7 @@ package node
 
 import (
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -33,9 +34,9 @@ trust: [{issuer: %q, ca: %q, audience: flotilla, robots: [{robot: ci, claims: {s
 	})
 	manifest := "/v2/app/manifests/" + img.digest.String()
 	token := ci.Sign(nil)
+	login := func() string { return "Basic " + base64.StdEncoding.EncodeToString([]byte("ci:"+token)) }
 	pull := func() error {
-		login := "Basic " + base64.StdEncoding.EncodeToString([]byte("ci:"+token))
-		a, err := c.try(follower, http.MethodGet, manifest, nil, "Authorization", login)
+		a, err := c.try(follower, http.MethodGet, manifest, nil, "Authorization", login())
 		if err == nil && a.status != http.StatusOK {
 			err = fmt.Errorf("%d: %s", a.status, a.body)
 		}
@@ -58,6 +59,14 @@ trust: [{issuer: %q, ca: %q, audience: flotilla, robots: [{robot: ci, claims: {s
 		return err
 	})
 
+	c.await("the first token key", func() error {
+		keys, err := api.Settings(c.nodes[follower].catalog).List("auth/token-keys")
+		if err == nil && len(keys) == 0 {
+			err = errors.New("the leader has created none")
+		}
+		return err
+	})
+
 	ci.SetDown(true)
 	for _, i := range c.others(follower) {
 		c.nodes[i].crash()
@@ -66,4 +75,5 @@ trust: [{issuer: %q, ca: %q, audience: flotilla, robots: [{robot: ci, claims: {s
 	c.nodes[follower].crash()
 	c.nodes[follower] = c.start(c.cfgs[follower])
 	c.await("a pull after a restart", pull)
+	c.do(follower, http.StatusOK, http.MethodGet, "/token?scope=repository:app:pull", nil, "Authorization", login())
 }

@@ -135,6 +135,19 @@ func (a *Authority) ensureSigningKey(ctx context.Context) (tokenKey, error) {
 	return a.rotateSigningKeyIfDue(ctx)
 }
 
+// createFirstSigningKey creates a key if clients must log in and there is none. A zone that is cut off cannot
+// create one on demand, and could then issue neither tokens nor sessions.
+func (a *Authority) createFirstSigningKey(ctx context.Context, s *snapshot) {
+	if s.keys.revision != 0 || a.hasNoAccounts(s) || a.meshID() == "" {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, rotationTimeout)
+	defer cancel()
+	if err := a.proposeKey(ctx, s.keys, a.now()); err != nil {
+		a.log.Debug("cannot create the first token key; trying again later", "error", err)
+	}
+}
+
 func (a *Authority) newestKey() (tokenKey, bool, error) {
 	ring, err := a.currentKeyring()
 	k, ok := ring.newest()

@@ -67,7 +67,8 @@ func (p issuerPacers) pacerFor(issuer *trustedIssuer) *pacer {
 	return p.byIssuer.GetOrAdd([2]string{issuer.name, issuer.ca}, &pacer{lock: make(chan struct{}, 1)})
 }
 
-// RefreshDueKeys fetches the keys of all trusted issuers that are due. Call it often, at the leader only.
+// RefreshDueKeys fetches the keys of all trusted issuers that are due, and creates the mesh's first signing
+// key. Call it often, at the leader only.
 func (a *Authority) RefreshDueKeys(ctx context.Context) {
 	s, err := a.currentSnapshot()
 	if err != nil {
@@ -81,6 +82,7 @@ func (a *Authority) RefreshDueKeys(ctx context.Context) {
 		}
 		running.Go(func() { a.refreshKeysIfDue(ctx, issuer, interval) })
 	}
+	a.createFirstSigningKey(ctx, s)
 	running.Wait()
 }
 

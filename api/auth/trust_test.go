@@ -376,6 +376,7 @@ func TestMeshTokensEndWithTheTrust(t *testing.T) {
 
 func TestWorkloadKeyRotationNeedsNoRestart(t *testing.T) {
 	m := newWorkloadMesh(t)
+	m.leader.token(t, "root", rootPassword) // creates the signing key before writes are counted
 	old := m.job(nil)
 	m.ci.Rotate()
 	m.clock.pass(time.Minute)
@@ -404,6 +405,7 @@ func TestWorkloadKeyRotationNeedsNoRestart(t *testing.T) {
 
 func TestWorkloadProviderDownLocksOutNobody(t *testing.T) {
 	m := newWorkloadMesh(t)
+	m.leader.token(t, "root", rootPassword) // creates the signing key before writes are counted
 	m.ci.SetDown(true)
 	version := m.leader.Version()
 	for range 3 {
@@ -425,7 +427,7 @@ func TestWorkloadProviderDownLocksOutNobody(t *testing.T) {
 
 func TestWorkloadInCutOffZoneAndAfterRestart(t *testing.T) {
 	m := newWorkloadMesh(t)
-	m.follower.token(t, "root", rootPassword) // the mesh's first token creates its signing key
+	m.leader.RefreshDueKeys(t.Context()) // no client has requested a token yet
 	m.leader.fail(oci.ErrUnavailable)
 	m.ci.SetDown(true)
 	m.clock.pass(90 * 24 * time.Hour)
