@@ -3,6 +3,7 @@ package auth_test
 import (
 	"fmt"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -94,6 +95,20 @@ func TestCachedWorkloadLoginFollowsRotation(t *testing.T) {
 	_, err = n.EndOldSecrets(ctxOf(t), "test", "ci")
 	wantErr(t, "the end of the old secrets", err, nil)
 	wantErr(t, "a token from after the rotation", n.may(bearer(token), "team/app", auth.Pull), nil)
+}
+
+func TestCachedTokenNamesExpiryOfWorkloadToken(t *testing.T) {
+	m := newWorkloadMesh(t)
+	n, job := m.follower, m.job(nil)
+	m.clock.pass(59 * time.Minute)
+	token := bearer(n.token(t, "ci", job, "repository:team/app:pull"))
+	wantErr(t, "before the expiry", n.may(token, "team/app", auth.Pull), nil)
+	m.clock.pass(time.Minute)
+	err := n.may(token, "team/app", auth.Pull)
+	wantErr(t, "at the expiry", err, oci.ErrUnauthorized)
+	if !strings.Contains(fmt.Sprint(err), "workload's token") {
+		t.Errorf("the message does not name the cause: %v", err)
+	}
 }
 
 // TestCachedWorkloadLoginOutlastsLockout: a job goes on while another client at its address guesses passwords.

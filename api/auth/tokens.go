@@ -59,6 +59,8 @@ func (v *verifiedToken) checkTime(now time.Time) error {
 	switch {
 	case now.Before(v.validFrom):
 		return errTokenNotYetValid
+	case v.workload != nil && now.Unix() >= v.workload.Expiry:
+		return errWorkloadExpired
 	case !now.Before(v.validUntil):
 		return errTokenExpired
 	}
@@ -149,6 +151,7 @@ func (a *Authority) syncForUnknownKey(ctx context.Context) (*snapshot, error) {
 var (
 	errTokenNotYetValid = oci.ErrUnauthorized.Because("the token is not valid yet: the clocks of two nodes differ by more than %v; synchronise them with NTP", clockLeeway)
 	errTokenExpired     = oci.ErrUnauthorized.Because("the token has expired; if it is new, the clocks of two nodes differ: synchronise them with NTP")
+	errWorkloadExpired  = oci.ErrUnauthorized.Because("the token has expired together with the workload's token: log in again with a new one")
 )
 
 var errUnknownKey = errors.New("signed with an unknown key")
