@@ -284,13 +284,21 @@ func (s *fetchedRanges) sendersAt(off int64) []string {
 }
 
 // nextSkippableRange returns the start of the next fetched range that a download at off should use instead of
-// reading those bytes from its source. The start may be before off.
+// reading those bytes from its source. The start may be before off. Adjacent ranges count as one, because the
+// download takes them all without returning to its source.
 func (s *fetchedRanges) nextSkippableRange(off int64) (at int64, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	var start, end int64
 	for _, p := range s.parts {
-		if s.skipsRanges && !p.isFreed && p.end-max(p.off, off) >= minSkippedRange {
-			return p.off, true
+		if p.isFreed {
+			continue
+		}
+		if p.off != end {
+			start = p.off
+		}
+		if end = p.end; s.skipsRanges && end-max(start, off) >= minSkippedRange {
+			return start, true
 		}
 	}
 	return 0, false

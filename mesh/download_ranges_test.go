@@ -152,6 +152,46 @@ func TestParallelRanges(t *testing.T) {
 	}
 }
 
+// TestShortAdjacentRanges: ranges that are each too short for the download to leave its source cross the
+// link once if they are long enough together.
+func TestShortAdjacentRanges(t *testing.T) {
+	t.Parallel()
+	const parts, partSize, size = 7, 128 << 10, 4 << 20
+	content := bytesOf(1, size)
+	d := digest.FromBytes(content)
+	c := newCluster(t, option{silence: time.Minute, patience: noTimeouts}, "b", "-a")
+	holder, reader := c.nodes[0], c.nodes[1]
+	holder.hold(t, content)
+	open := make(chan struct{})
+	release := sync.OnceFunc(func() { close(open) })
+	defer release()
+	holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if r.Method == http.MethodGet && r.Header.Get("Range") == "" {
+			w = &gated{w, 100_000, open}
+		}
+		next.ServeHTTP(w, r)
+	})
+	f, _, err := reader.blobs.Open(t.Context(), d)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	for off := size - partSize; off >= size-parts*partSize; off -= partSize { // backwards, so that no read extends a range
+		if _, err := f.Seek(int64(off), io.SeekStart); err != nil {
+			t.Fatal(err)
+		}
+		got := make([]byte, partSize)
+		if _, err := io.ReadFull(f, got); err != nil || !bytes.Equal(got, content[off:][:partSize]) {
+			t.Fatalf("the range at %d is wrong: %v", off, err)
+		}
+	}
+	release()
+	until(t, "the blob is stored", func() bool { return reader.holds(d) })
+	if crossed, _ := reader.came(); crossed > size*102/100 {
+		t.Errorf("%d bytes crossed for a blob of %d", crossed, size)
+	}
+}
+
 // TestParallelRangesBehindDelta: while a delta stands still, all ranges keep moving, also after the budget
 // for bytes that cross twice is spent, and also if the client's node follows another one.
 func TestParallelRangesBehindDelta(t *testing.T) {
