@@ -63,7 +63,7 @@ func makeUpgrade(t testing.TB, text int) upgrade {
 	}
 	// Of long texts each frame of a delta has something new.
 	for at := 3 << 20; at < len(renewed); at += 4 << 20 {
-		copy(renewed[at:], bytesOf(uint64(at), freshText))
+		copy(renewed[at:], bytesOf(uint64(at>>20), freshText))
 	}
 	renewed = slices.Insert(renewed, len(renewed)/3, bytesOf(78, 1000)...)
 	return upgrade{packed(t, old), packed(t, renewed)}

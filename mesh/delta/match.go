@@ -20,6 +20,10 @@ const (
 	// the current match.
 	nearMinGain   = 12
 	nearLookAhead = 64
+	// A stretch within a match counts as replaced if it has at least minReplacedLen bytes, and less than
+	// 1/replacedEqualDivisor of them equal the base.
+	minReplacedLen       = 32 << 10
+	replacedEqualDivisor = 8
 )
 
 // matcher finds approximate matches between the base and one frame of the target, as bsdiff does. It
@@ -56,9 +60,14 @@ func (m *matcher) buildFrame(target []byte, s alignment) alignment {
 	m.reset()
 	m.near.reset()
 	m.target, m.emitted, m.lastCopyEnd, m.equalRun = target, 0, 0, 0
+	matched := 0 // end of the last exact match
 	for i := 0; i+seedLen <= len(target); {
 		if n := commonPrefixLen(target[i:], m.alignedBase(i, s)); n >= seedLen {
+			if m.omitsRuns && isReplaced(target[matched:i], m.alignedBase(matched, s)) {
+				m.emitEntry(i, s, s)
+			}
 			i += n
+			matched = i
 			continue
 		}
 		at, ok := m.findBetterBasePosition(i, s)
@@ -70,6 +79,7 @@ func (m *matcher) buildFrame(target []byte, s alignment) alignment {
 		m.emitEntry(i, s, other)
 		s = other
 		i += max(1, commonPrefixLen(target[i:min(i+lookAhead, len(target))], m.base[at:]))
+		matched = i
 	}
 	m.emitEntry(len(target), s, alignment{})
 	if m.equalRun > 0 {
@@ -83,6 +93,12 @@ func (m *matcher) buildFrame(target []byte, s alignment) alignment {
 	}
 	s.offset += len(target)
 	return s
+}
+
+// isReplaced reports whether target is long and unrelated to old, like a file that was replaced by another
+// of the same size. Such bytes must become literals: as patches, they are slow to code and compress badly.
+func isReplaced(target, old []byte) bool {
+	return len(target) >= minReplacedLen && countEqualBytes(target, old) < len(target)/replacedEqualDivisor
 }
 
 // findBetterBasePosition returns a base position that matches the target at i better than the current

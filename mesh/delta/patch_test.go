@@ -86,6 +86,18 @@ func TestPatchesPredictPointers(t *testing.T) {
 	}
 }
 
+// TestReplacedFileOfSameSize: new content costs no more if the bytes after it keep their position.
+func TestReplacedFileOfSameSize(t *testing.T) {
+	var p patcher
+	before, file, after := noise(1000, 1), bytes.Repeat(noise(1000, 2), 100), noise(200_000, 3)
+	base := slices.Concat(before, noise(len(file), 4), after)
+	inPlace := p.roundTrip(t, base, slices.Concat(before, file, after))
+	shifted := p.roundTrip(t, base, slices.Concat(before, file[1:], after))
+	if len(inPlace) > len(shifted)*11/10 {
+		t.Errorf("%d bytes for a file of the same size, %d for a shorter one", len(inPlace), len(shifted))
+	}
+}
+
 func TestPatchedTextComesBack(t *testing.T) {
 	var p patcher
 	small := program(40, 0)
