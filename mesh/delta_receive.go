@@ -343,6 +343,11 @@ func (r timedInboxReader) Read(p []byte) (int, error) {
 		r.isComputing.Store(true)
 		r.computeStart = time.Now()
 		r.waitTime += r.computeStart.Sub(began)
+		// A busy node may need minutes to decode a frame, and verifies no piece meanwhile. An endless
+		// delta must still time out.
+		if n > 0 && r.inbox.received.Load() <= r.size {
+			r.lastProgressAt = r.computeTime
+		}
 		if n > 0 || err != nil {
 			r.waitTime = 0
 			r.linkBroke = err != nil && r.inbox.hasLinkBroken()

@@ -208,6 +208,26 @@ func TestStandstill(t *testing.T) {
 	})
 }
 
+// TestSlowDecoderIsNoStandstill: a receiver keeps a delta for as long as its decoder takes new bytes.
+func TestSlowDecoderIsNoStandstill(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := receiver(t, 0)
+		defer b.Close()
+		const reads = 4
+		inbox := &deltaInbox{unsaved: make([]byte, reads)}
+		r := &rebuildReader{dl: &download{b: b}, node: "far", size: 1 << 20, inbox: inbox, waits: true, computeStart: time.Now()}
+		for range reads {
+			time.Sleep(rebuildStallTimeout / 2)
+			if _, err := (timedInboxReader{r}).Read(make([]byte, 1)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := r.recordSavingsAndCheckBudget(); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 // TestQueueOnMeasuredLink: a node that wants the layer soon waits in a moving queue for as long as the
 // link would need for the whole layer.
 func TestQueueOnMeasuredLink(t *testing.T) {
