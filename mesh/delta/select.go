@@ -14,6 +14,8 @@ const (
 	// the index for chance matches, as an even older version of the same program would.
 	minGainDivisor = 100
 	maxDilution    = 8
+	// The gaps that are filled in a trimmed base may total 1/gapShareDivisor of the target's size without its zeros.
+	gapShareDivisor = 4
 	// zeroPrefixSize is the number of zeros that precede the base of a target with many zeros.
 	zeroPrefixSize = 256 << 10
 
@@ -132,6 +134,7 @@ func (s *Sample) trimExcerpts(whole []Excerpt, blocks []blockGain, maxSize int64
 			}
 		}
 	}
+	fillGaps(kept, min(room, (s.size-s.zeros)/gapShareDivisor/size))
 	for i, e := range whole {
 		var ranges []Range
 		for _, block := range slices.Sorted(maps.Keys(kept[i])) {
@@ -147,4 +150,32 @@ func (s *Sample) trimExcerpts(whole []Excerpt, blocks []blockGain, maxSize int64
 		}
 	}
 	return trimmed
+}
+
+// fillGaps adds up to room blocks to kept, which has the blocks of each excerpt. It closes the shortest gaps
+// first. Such a gap is often a program's table of addresses: no sample matches it, because every entry has
+// changed, but it is still the best base for the new table.
+func fillGaps(kept []map[int64]bool, room int64) {
+	type gap struct {
+		excerpt       int
+		first, length int64
+	}
+	var gaps []gap
+	for excerpt := range kept {
+		blocks := slices.Sorted(maps.Keys(kept[excerpt]))
+		for i := 1; i < len(blocks); i++ {
+			if first := blocks[i-1] + 1; first < blocks[i] {
+				gaps = append(gaps, gap{excerpt, first, blocks[i] - first})
+			}
+		}
+	}
+	slices.SortStableFunc(gaps, func(a, b gap) int { return cmp.Compare(a.length, b.length) })
+	for _, g := range gaps {
+		if room -= g.length; room < 0 {
+			return
+		}
+		for n := range g.length {
+			kept[g.excerpt][g.first+n] = true
+		}
+	}
 }
