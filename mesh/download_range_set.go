@@ -125,6 +125,10 @@ func (s *fetchedRanges) reserveFetch(req rangeRequest, retryDelay time.Duration)
 		return nil, false
 	case isNew && (len(s.parts) >= maxFetchedRanges || len(s.parts) == 0 && req.gap <= minRangeGap):
 		return nil, false
+	case req.gap <= minParallelRangeGap && s.skipsRanges: // the link stands still, and a failover would wait for this fetch
+		return nil, false
+	case isNew && req.gap <= minParallelRangeGap && len(s.parts) >= maxFetchedRanges/2: // the rest is for readers far ahead
+		return nil, false
 	case part.hasFailed && time.Since(part.fetchStart) < retryDelay:
 		return nil, false
 	}

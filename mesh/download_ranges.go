@@ -34,6 +34,8 @@ type growingCopy interface {
 	io.ReadSeekCloser
 	// Lacks returns how many bytes must still arrive before a Read can return.
 	Lacks() int64
+	// Poll waits until a Read can return, and returns false if that takes longer than timeout.
+	Poll(timeout time.Duration) bool
 }
 
 // upstreamRangeFetcher is an Outside that can fetch a part of a blob. It fails under the same
@@ -57,7 +59,7 @@ type rangeReader struct {
 	digest   digest.Digest
 	size     int64
 	off      int64
-	dl       *download // nil until a read is far ahead
+	dl       *download // nil until a read is far ahead or has waited
 	isClosed atomic.Bool
 }
 
@@ -97,7 +99,10 @@ func (r *rangeReader) readFromFetchedRange(p []byte) int {
 			}
 		}
 		if grown == nil && gap <= minParallelRangeGap {
-			break
+			if gap <= 0 || r.waitOrFetchKeepAlive(gap) {
+				break
+			}
+			continue
 		}
 		if grown == nil && r.dl != nil && r.dl.startRangeFetch(r.ctx, rangeRequest{off: r.off, readSize: len(p), gap: gap, blobSize: r.size}) {
 			continue
@@ -108,6 +113,23 @@ func (r *rangeReader) readFromFetchedRange(p []byte) int {
 		}
 	}
 	return 0
+}
+
+// waitOrFetchKeepAlive waits for a download that is at most gap bytes behind the reader, and reports whether it
+// has caught up. If it stands still, as while the sender computes a delta, a few bytes are fetched ahead of it;
+// reserveFetch allows that only beside other ranges. The wait is half the interval of keepAliveRangeFetch,
+// because a source in this zone waits as long again.
+func (r *rangeReader) waitOrFetchKeepAlive(gap int64) (isReadable bool) {
+	if r.Poll(r.b.timeouts.Stall / 8) {
+		return true
+	}
+	if r.dl == nil {
+		r.dl = r.b.chains.lookup(r.digest)
+	}
+	if r.dl != nil {
+		r.dl.startRangeFetch(r.ctx, rangeRequest{off: r.off, readSize: keepAliveRangeFetch, gap: gap, blobSize: r.size})
+	}
+	return false
 }
 
 // Seek implements io.Seeker.

@@ -192,8 +192,8 @@ func TestShortAdjacentRanges(t *testing.T) {
 	}
 }
 
-// TestParallelRangesBehindDelta: while a delta stands still, all ranges keep moving, also after the budget
-// for bytes that cross twice is spent, and also if the client's node follows another one.
+// TestParallelRangesBehindDelta: while a delta stands still, all ranges keep moving, including the one that it
+// has reached. That holds after the budget for bytes that cross twice is spent, and if the client's node follows another.
 func TestParallelRangesBehindDelta(t *testing.T) {
 	t.Parallel()
 	const parts, partSize, size, budget = 8, 2 << 20, 16 << 20, 1 << 20
@@ -229,7 +229,7 @@ func TestParallelRangesBehindDelta(t *testing.T) {
 			}
 			var received [parts]atomic.Int64
 			var reads sync.WaitGroup
-			for i := 1; i < parts; i++ {
+			for i := range parts {
 				reads.Go(func() {
 					f, _, err := reader.blobs.Open(t.Context(), u.d2())
 					if err != nil {
@@ -254,7 +254,7 @@ func TestParallelRangesBehindDelta(t *testing.T) {
 				for i := range parts {
 					before[i] = received[i].Load()
 				}
-				for i := 1; i < parts; i++ {
+				for i := range parts {
 					until(t, "the range moves", func() bool { return received[i].Load() > before[i] })
 				}
 			}

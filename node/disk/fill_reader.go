@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"sync"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -33,7 +34,7 @@ type fill struct {
 	stats  *counters
 
 	mu      sync.Mutex
-	changed sync.Cond // signalled when readable grows, the download ends, or a reader closes
+	changed sync.Cond // signalled when readable grows, the download ends, or a reader closes or times out
 
 	file            *os.File // nil until ready is closed
 	size            int64    // size of the whole blob
@@ -245,6 +246,27 @@ func (r *fillReader) waitReadable(n int64) (int64, error) {
 		}
 		f.changed.Wait()
 	}
+}
+
+// Poll waits until Read would not block, and returns false if that takes longer than timeout.
+func (r *fillReader) Poll(timeout time.Duration) bool {
+	f, hasTimedOut := r.fill, false
+	timer := time.AfterFunc(timeout, func() {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		hasTimedOut = true
+		f.changed.Broadcast()
+	})
+	defer timer.Stop()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for !r.closed && !f.ended && r.off >= f.readable {
+		if hasTimedOut {
+			return false
+		}
+		f.changed.Wait()
+	}
+	return true
 }
 
 // Lacks returns how many more bytes the download must receive to reach the reader's offset. It does
