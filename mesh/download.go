@@ -49,6 +49,7 @@ type download struct {
 	denied       map[string]bool // nodes that answered that they lack the blob
 	contributors map[string]bool // nodes that sent bytes, and the first node to report the size
 	sizeMismatch bool            // a source reported a different size
+	lastOffset   int64           // of the previous call of Next
 	maxOffset    int64
 	deadline     time.Time // the download fails unless it gets past maxOffset by then
 
@@ -72,6 +73,11 @@ func (dl *download) Resumes() bool { return dl.isImport || dl.b.hasOtherZones() 
 
 // Next implements Sender. It opens the next source that has more than off bytes.
 func (dl *download) Next(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
+	if off < dl.lastOffset { // as when the store gives up a partial file; the earlier answers were about other bytes
+		clear(dl.tried)
+		clear(dl.denied)
+	}
+	dl.lastOffset = off
 	if body := dl.openFetchedRange(ctx, off); body != nil {
 		return body, dl.size, nil
 	}

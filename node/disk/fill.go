@@ -268,9 +268,9 @@ func (s *Store) download(ctx context.Context, f *fill, src Sender) error {
 	for emptyAttempts := 0; !f.hasFile() || w.size < f.size; {
 		off := w.size
 		err := s.copyFromNextSource(ctx, f, w, src)
-		if resumed > 0 && !f.hasFile() && errors.Is(err, oci.ErrBlobUnknown) {
+		if resumed > 0 && !f.hasFile() && (errors.Is(err, oci.ErrBlobUnknown) || errors.Is(err, errPartialSizeDiffers)) {
 			// No source can continue after the partial file. Restart from zero, because a peer that
-			// is still downloading may have fewer bytes.
+			// is still downloading may have fewer bytes, or the file may stem from a damaged copy.
 			_ = w.file.Close()
 			h.Reset()
 			w.file, w.size, w.writebackOffset, resumed, f.resumedBlobSize = nil, 0, 0, 0, 0
@@ -345,7 +345,7 @@ func (s *Store) prepareFillFile(ctx context.Context, f *fill, w *hashingWriter, 
 	if w.file != nil {
 		if size != f.resumedBlobSize {
 			_ = os.Remove(w.file.Name())
-			return oci.ErrUnavailable.Because("a source announced %d bytes, an earlier one %d", size, f.resumedBlobSize)
+			return errPartialSizeDiffers
 		}
 		f.setFile(w.file, size)
 		f.setReceived(w.size)

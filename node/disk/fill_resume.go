@@ -16,14 +16,15 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// An interrupted download of a large blob stays in fills/ if its Sender can resume, whether the
+// An interrupted download stays in fills/ if its Sender can resume, whether the
 // sources failed, the process was killed or the power was cut. The file name holds the digest and
 // the blob's size. The next resumable download of the blob rehashes the file and continues after it.
 // A partial file is removed after Config.PartialTTL, or when its space is needed and the cache cannot
 // supply it. The same rules apply to the journal of a download, see Store.Journal.
 
-// minResumableSize is the smallest blob size, in bytes, for which a partial download is kept.
-const minResumableSize = 1 << 20
+// minResumableSize is the smallest blob size, in bytes, for which a partial download is kept. A smaller blob
+// must fit into one time window of a site, and takes half a minute at the lowest rate.
+const minResumableSize = 32 << 10
 
 const partialPrefix = "part-"
 
@@ -102,7 +103,10 @@ func (s *Store) openPartial(ctx context.Context, path string, blobSize int64, w 
 	return nil
 }
 
-var errNothingToResume = errors.New("nothing to go on with")
+var (
+	errNothingToResume    = errors.New("nothing to go on with")
+	errPartialSizeDiffers = errors.New("the source of a partial download announced another size")
+)
 
 func hashPartialFile(ctx context.Context, w *hashingWriter, f *os.File) error {
 	buf := make([]byte, largeChunkSize)

@@ -96,6 +96,19 @@ func TestFillGoesOn(t *testing.T) {
 	}
 }
 
+// TestSmallLayerArrivesInInstalments: a site's daily budget or time window may be too small for any layer.
+func TestSmallLayerArrivesInInstalments(t *testing.T) {
+	const instalments, instalmentSize = 4, 25 << 10
+	b, d := content(instalments * instalmentSize)
+	s := newStore(t, Config{})
+	for i := 1; i <= instalments; i++ {
+		if _, err := readFill(t, s, d, &link{blob: b, left: instalmentSize}); (err == nil) != (i == instalments) {
+			t.Fatalf("instalment %d: %v", i, err)
+		}
+	}
+	wantBlob(t, s, d, b)
+}
+
 // young is a source of a copy that still grows: it denies what it does not have yet.
 type young struct {
 	link
@@ -124,6 +137,19 @@ func TestPartAheadOfAll(t *testing.T) {
 	if got, err := readFill(t, s, d, src); err != nil || !bytes.Equal(got, b) || len(src.asked) != 2 {
 		t.Errorf("read %d bytes, %v; asked for those from %d on", len(got), err, src.asked)
 	}
+}
+
+func TestPartOfTruncatedCopyIsReplaced(t *testing.T) {
+	const size = 3 << 20
+	b, d := content(size)
+	s := newStore(t, Config{})
+	if got, err := readFill(t, s, d, &link{blob: b[:size/2], left: size / 3}); err == nil {
+		t.Fatalf("%d bytes came over a broken link", len(got))
+	}
+	if got, err := readFill(t, s, d, &link{blob: b, left: 2 * size}); err != nil || !bytes.Equal(got, b) {
+		t.Errorf("read %d bytes, %v", len(got), err)
+	}
+	wantFiles(t, s, 1)
 }
 
 // TestPartsOfFullDisk: parts that no download came back to for a while make room on a full disk.
