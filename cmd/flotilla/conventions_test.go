@@ -274,7 +274,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"edge show shop", 0, "01:00-05:00", `"everySeconds":3600`},
 		{"edge list", 0, "shop", `"shop"`},
 		{"edge resume shop", 0, "resumed", `"everywhere":true`},
-		{"edge status", exitFailed, "not a site", ""},
+		{"edge status", exitFailed, "follows no centre", ""},
 		{"edge remove shop --dry-run", 0, "would be removed", `"preview"`},
 		{"edge remove shop", 0, "the site shop was removed", `"everywhere":true`},
 		{"edge token add shops --names s* --uses 1 --allow app", 0, "fle_", `"token"`},
