@@ -164,6 +164,7 @@ type tx struct {
 	level          uint32 // feature level of the mesh as of the current entry
 	actor          string // account that requested the current entry
 	lastChange     uint64 // number of the newest history record
+	trimmedBefore  uint64 // this batch has deleted all history records with a lower number
 	membersChanged bool
 
 	settingsUsage   settingsUsage

@@ -125,7 +125,7 @@ func (r repoDeletion) areTagsUnchanged(db pebble.Reader, it *pebble.Iterator, hi
 	for _, tag := range r.Tags {
 		d, _ := parseDigest(tag.Digest)
 		var set int64
-		exists, err := get(db, repoKey(r.Repo, kindManifestTag, string(d), tag.Tag), func(v []byte) (err error) {
+		exists, err := getWithIterator(it, repoKey(r.Repo, kindManifestTag, string(d), tag.Tag), func(v []byte) (err error) {
 			set, err = decodeStampTime(v, historyStart)
 			return err
 		})

@@ -89,8 +89,13 @@ func (t *tx) recordManifestDeleted(repo string, d rawDigest) error {
 // trimHistory deletes the oldest records that exceed the history's limits. Record numbers have no
 // gaps, so a number tells how many records follow it.
 func (t *tx) trimHistory() error {
+	// Without the lower bound, each trim of a large deletion would step over the records of the earlier ones.
+	it, err := t.batch.NewIter(&pebble.IterOptions{LowerBound: changeKey(t.trimmedBefore), UpperBound: prefixEnd([]byte{keyChange})})
+	if err != nil {
+		return err
+	}
 	var first, end uint64
-	err := scanPrefix(t.batch, []byte{keyChange}, func(rest, v []byte) (bool, error) {
+	err = visitKeys(it, []byte{keyChange}, func(rest, v []byte) (bool, error) {
 		number, err := parseChangeNumber(rest)
 		if err != nil {
 			return false, err
@@ -106,9 +111,10 @@ func (t *tx) trimHistory() error {
 		end = number + 1
 		return true, f.err()
 	})
-	if err != nil || end == first {
+	if err = errors.Join(err, it.Close()); err != nil || end == first {
 		return err
 	}
+	t.trimmedBefore = end
 	return t.batch.DeleteRange(changeKey(first), changeKey(end), nil)
 }
 
