@@ -60,8 +60,8 @@ type version struct {
 	Manifests int `json:"manifests,omitempty"`
 }
 
-// matches reports whether v was complete for the entry image.
-func (v version) matches(image sitelist.Image) bool {
+// wasCompleteFor reports whether v is the image of a list entry, and had all the parts that the entry asks for.
+func (v version) wasCompleteFor(image sitelist.Image) bool {
 	return v.Digest == image.Digest && v.Copied == describeParts(image)
 }
 

@@ -131,7 +131,7 @@ func (p *pass) copyAndSwitchAll(ctx context.Context) {
 		case e.group == nil:
 		case isAttachment(e.Name()):
 			attachments = append(attachments, e)
-		case t != nil && t.Wanted == "" && t.Current.matches(e.Image):
+		case t != nil && t.Wanted == "" && t.Current.wasCompleteFor(e.Image):
 			unchanged = append(unchanged, e)
 		default:
 			changed = append(changed, e)
@@ -298,7 +298,7 @@ func (p *pass) snapshot() ApplyResult {
 	missing := map[digest.Digest]oci.Descriptor{}
 	for _, e := range p.entries {
 		t := p.ledger.Tags[e.Name().String()]
-		isUnchanged := t != nil && t.Current.matches(e.Image)
+		isUnchanged := t != nil && t.Current.wasCompleteFor(e.Image)
 		if e.isDone || isUnchanged && (e.err == nil || e.group == nil) && len(e.missing) == 0 {
 			continue
 		}
