@@ -111,7 +111,7 @@ func (s *State) commitTx(db *pebble.DB, t *tx) error {
 		writeOpts = pebble.Sync
 	}
 	s.readCache.beginWrite(t.batch)
-	err := s.space.commit(db, t.batch, writeOpts)
+	err := cmp.Or(s.space.commit(db, t.batch, writeOpts), s.wal.err())
 	s.readCache.endWrite()
 	if err != nil {
 		return fmt.Errorf("write state: %w", err)
@@ -141,18 +141,6 @@ func (s *State) commitTx(db *pebble.DB, t *tx) error {
 		s.notifyMembersChanged()
 	}
 	return nil
-}
-
-// commitBatch commits b and converts a panic into an error. Pebble panics when it cannot write its
-// WAL, for example on a completely full disk. The batch may or may not be stored then, and the
-// database is unusable.
-func commitBatch(b *pebble.Batch, o *pebble.WriteOptions) (err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			err = fmt.Errorf("pebble: %v", p)
-		}
-	}()
-	return b.Commit(o)
 }
 
 // tx is a transaction that applies a batch of entries. Later entries see the writes of earlier ones.

@@ -210,7 +210,7 @@ func TestMembersSurvivePowerCut(t *testing.T) {
 // without a panic, and what was applied before is found again.
 func TestFullToTheLastByte(t *testing.T) {
 	dir := t.TempDir()
-	cmd := exec.Command(os.Args[0], "-test.run=^TestFullWriter$", "-test.timeout=30s") // a panic leaves it with a lock held
+	cmd := exec.Command(os.Args[0], "-test.run=^TestFullWriter$", "-test.timeout=30s")
 	cmd.Env = append(os.Environ(), "FLOTILLA_TEST_FULL="+dir)
 	if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), syscall.ENOSPC.Error()) {
 		t.Fatalf("%v: %s", err, out)
@@ -222,7 +222,7 @@ func TestFullToTheLastByte(t *testing.T) {
 }
 
 // TestFullWriter is the process whose disk gets full. It ends without closing
-// its database, which holds on to its locks.
+// its database, as a process that is killed.
 func TestFullWriter(t *testing.T) {
 	dir := os.Getenv("FLOTILLA_TEST_FULL")
 	if dir == "" {

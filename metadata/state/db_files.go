@@ -110,7 +110,7 @@ func (l pebbleLogger) Errorf(format string, args ...any) {
 
 // Fatalf reports a fatal error and blocks until the process exits, because pebble requires that it
 // does not return. Pebble calls it when it no longer knows what is on disk, for example after a
-// failed WAL sync.
+// failed sync of its manifest.
 func (l pebbleLogger) Fatalf(format string, args ...any) {
 	l.fatal(fmt.Errorf("pebble: "+format, args...))
 	select {}

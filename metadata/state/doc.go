@@ -54,6 +54,7 @@
 //	db_digests.go           scans the index by digest
 //	db_walk.go              scans across all repositories
 //	db_overlay.go           opens a database on a disk that takes no writes
+//	db_wal.go               keeps the disk errors of the WAL from aborting the process
 //	db_files.go             database directories, and pebble's logging
 //
 //	snapshot_stream.go      stream format of snapshots and backups

@@ -24,7 +24,12 @@ func (s *State) MakeCheckpoint(dir string, index uint64) error {
 	if have := s.Applied(); have < index {
 		return fmt.Errorf("the state went back to entry %d from %d", have, index)
 	}
-	return db.Checkpoint(dir, pebble.WithFlushedWAL())
+	err = db.Checkpoint(dir, pebble.WithFlushedWAL())
+	if walErr := s.wal.err(); walErr != nil { // the copy may lack entries
+		s.Fatal(fmt.Errorf("sync state: %w", walErr))
+		return errors.Join(walErr, s.fs.RemoveAll(dir))
+	}
+	return err
 }
 
 // Checkpoint is a read-only, point-in-time copy of the state.

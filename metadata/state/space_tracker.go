@@ -99,7 +99,7 @@ func (t *spaceTracker) commit(db *pebble.DB, b *pebble.Batch, o *pebble.WriteOpt
 	if len(t.slots)+len(t.meters) > 0 && !t.accountForBatch(db, b) {
 		t.resetLocked()
 	}
-	return commitBatch(b, o)
+	return b.Commit(o)
 }
 
 // accountForBatch drops the cached spaces of the repositories that b changes, and adds their growth to the

@@ -69,6 +69,7 @@ type State struct {
 	settingsUsage settingsUsage
 	lastChange    uint64 // number of the newest history record; 0 if there is none
 
+	wal       walFailure
 	readCache readCache
 	space     spaceTracker
 
@@ -208,6 +209,7 @@ func (s *State) pebbleOptions() *pebble.Options {
 		EventListener:      s.eventListener(),
 	}
 	o.Levels[0].FilterPolicy = bloom.FilterPolicy(10)
+	s.guardWAL(o)
 	return o
 }
 
@@ -423,12 +425,7 @@ func (s *State) Sync() error {
 		return err
 	}
 	defer s.mu.RUnlock()
-	b := db.NewBatch()
-	defer b.Close()
-	if err = b.LogData(nil, nil); err == nil {
-		err = commitBatch(b, pebble.Sync)
-	}
-	if err != nil {
+	if err = cmp.Or(db.LogData(nil, pebble.Sync), s.wal.err()); err != nil {
 		s.Fatal(fmt.Errorf("sync state: %w", err))
 	}
 	return err
@@ -453,7 +450,7 @@ func (s *State) Close() error {
 		return nil
 	}
 	s.wakeWaiters(errStateClosed)
-	err := s.db.Close()
+	err := cmp.Or(s.db.Close(), s.wal.err())
 	s.db = nil
 	s.cache.Unref()
 	if err != nil {
