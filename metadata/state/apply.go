@@ -111,7 +111,7 @@ func (s *State) commitTx(db *pebble.DB, t *tx) error {
 		writeOpts = pebble.Sync
 	}
 	s.readCache.beginWrite(t.batch)
-	err := cmp.Or(s.space.commit(db, t.batch, writeOpts), s.wal.err())
+	err := cmp.Or(s.space.commit(db, t.batch, t.newManifests, writeOpts), s.wal.err())
 	s.readCache.endWrite()
 	if err != nil {
 		return fmt.Errorf("write state: %w", err)
@@ -158,10 +158,11 @@ type tx struct {
 	settingsUsage   settingsUsage
 	settingsChanged bool
 
-	storedManifests []manifestEvent // manifests stored or tagged in this batch
-	changedBlobs    []digest.Digest // for Config.OnBlobs
-	changedSites    []string        // for Config.OnSites
-	linkEvents      []linkEvent     // for Config.OnLinkChange
+	storedManifests []manifestEvent  // manifests stored or tagged in this batch
+	newManifests    newManifestSizes // for the meters
+	changedBlobs    []digest.Digest  // for Config.OnBlobs
+	changedSites    []string         // for Config.OnSites
+	linkEvents      []linkEvent      // for Config.OnLinkChange
 }
 
 // manifestEvent identifies a stored or tagged manifest for Config.OnNamed.

@@ -48,6 +48,7 @@ func (t *tx) applyManifest(op *wire.Manifest) (decision, error) {
 	if err != nil {
 		return decision{}, err
 	}
+	t.newManifests.record(repoDigest{op.Repo, d}, m.size, known)
 	if err := t.indexReferences(op, d, n); err != nil {
 		return decision{}, err
 	}

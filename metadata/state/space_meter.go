@@ -177,15 +177,31 @@ func (s sharedBlobs) recordAndCheckShared(blob repoDigest, c digestChange) bool 
 	return false
 }
 
+// newManifestSizes holds the sizes of the manifests that a batch stores and their repositories lacked. The
+// rules have already looked them up, so the meters need not.
+type newManifestSizes map[repoDigest]int64
+
+// record notes that a manifest is stored. wasStored reports whether the database or the batch had it.
+func (s *newManifestSizes) record(manifest repoDigest, size int64, wasStored bool) {
+	if wasStored {
+		delete(*s, manifest)
+		return
+	}
+	if *s == nil {
+		*s = newManifestSizes{}
+	}
+	(*s)[manifest] = size
+}
+
 // addToMeters adds the growth of each repository between the states before and after a batch.
-func (c meteredChanges) addToMeters(before, after pebble.Reader, shared sharedBlobs) error {
+func (c meteredChanges) addToMeters(before, after pebble.Reader, shared sharedBlobs, added newManifestSizes) error {
 	for repo, changes := range c {
 		var growth int64
 		for d, change := range changes.digests {
 			if shared.recordAndCheckShared(repoDigest{repo, d}, change) {
 				continue
 			}
-			n, err := change.growth(before, after, repo, d)
+			n, err := change.growth(before, after, repo, d, added)
 			if err != nil {
 				return err
 			}
@@ -200,12 +216,11 @@ func (c meteredChanges) addToMeters(before, after pebble.Reader, shared sharedBl
 
 // growth returns how many bytes the change adds to Space.Bytes. A digest counts while it is stored and
 // referenced, and every manifest references itself. An upload or a shared layer costs one seek.
-func (c digestChange) growth(before, after pebble.Reader, repo string, d rawDigest) (n int64, err error) {
-	if c == (digestChange{writesRecord: true, addsReference: true}) { // a new manifest needs only point reads, which Bloom filters shorten
-		if oldSize, err := storedSize(before, repo, d); err != nil {
-			return 0, err
-		} else if oldSize == 0 {
-			return storedSize(after, repo, d)
+func (c digestChange) growth(before, after pebble.Reader, repo string, d rawDigest, added newManifestSizes) (n int64, err error) {
+	// A deletion in the same batch would have set lastRemoved, so before can have d only as a blob.
+	if size, isNew := added[repoDigest{repo, d}]; isNew && c.lastRemoved == "" {
+		if isLinked, err := get(before, repoKey(repo, kindLink, string(d)), nil); !isLinked || err != nil {
+			return size, err
 		}
 	}
 	wasReferenced, err := c.hasReference(before, repo, d)

@@ -93,10 +93,10 @@ func (t *spaceTracker) resetLocked() {
 }
 
 // commit commits the indexed batch b to db, and updates the cache and the meters.
-func (t *spaceTracker) commit(db *pebble.DB, b *pebble.Batch, o *pebble.WriteOptions) error {
+func (t *spaceTracker) commit(db *pebble.DB, b *pebble.Batch, added newManifestSizes, o *pebble.WriteOptions) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.slots)+len(t.meters) > 0 && !t.accountForBatch(db, b) {
+	if len(t.slots)+len(t.meters) > 0 && !t.accountForBatch(db, b, added) {
 		t.resetLocked()
 	}
 	return b.Commit(o)
@@ -104,7 +104,7 @@ func (t *spaceTracker) commit(db *pebble.DB, b *pebble.Batch, o *pebble.WriteOpt
 
 // accountForBatch drops the cached spaces of the repositories that b changes, and adds their growth to the
 // meters. It reports false if it cannot tell what b changes.
-func (t *spaceTracker) accountForBatch(db *pebble.DB, b *pebble.Batch) bool {
+func (t *spaceTracker) accountForBatch(db *pebble.DB, b *pebble.Batch, added newManifestSizes) bool {
 	var changes meteredChanges
 	for writes := b.Reader(); ; {
 		kind, key, _, ok, err := writes.Next()
@@ -112,7 +112,7 @@ func (t *spaceTracker) accountForBatch(db *pebble.DB, b *pebble.Batch) bool {
 		case err != nil:
 			return false
 		case !ok:
-			return changes.addToMeters(db, b, t.shared) == nil
+			return changes.addToMeters(db, b, t.shared, added) == nil
 		case len(key) == 0 || key[0] != keyRepo && key[0] != keyDigest:
 			continue
 		case kind == pebble.InternalKeyKindRangeDelete:
