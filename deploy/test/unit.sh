@@ -8,8 +8,9 @@ flags=() with=
 if [[ ${RACE:-} == 1 ]]; then
   # The race detector needs cgo. The tag keeps the zstd of the released builds, where the one in C takes minutes to compile.
   flags=(-race -tags pebblegozstd) with=" with the race detector"
-  # Encoders share nothing between goroutines, and would take ten times as long.
-  for pure in github.com/klauspost/compress/... github.com/moby/buildkit/... github.com/flotilla-registry/flotilla/mesh/{arith,delta,recode}; do
+  # Encoders and the cipher of bcrypt share nothing between goroutines, and would take ten times as long.
+  for pure in github.com/klauspost/compress/... github.com/moby/buildkit/... golang.org/x/crypto/blowfish \
+    github.com/flotilla-registry/flotilla/mesh/{arith,delta,recode}; do
     flags+=("-gcflags=$pure=-race=false")
   done
   export CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 ${GORACE:-}" # else each package ends with a second of nothing
