@@ -116,7 +116,7 @@ func (s *fetchedRanges) reserveFetch(req rangeRequest, retryDelay time.Duration)
 		limit = min(limit, req.blobSize-upstreamHoldback)
 	}
 	part := &fetchedRange{off: req.off, stored: req.off, fetchSize: minRangeFetch}
-	isNew := i == 0 || s.parts[i-1].end < req.off || s.parts[i-1].isFreed && s.parts[i-1].end == req.off
+	isNew := i == 0 || !s.parts[i-1].reaches(req.off)
 	if !isNew {
 		part = s.parts[i-1]
 	}
@@ -140,12 +140,16 @@ func (s *fetchedRanges) reserveFetch(req rangeRequest, retryDelay time.Duration)
 		length = minRangeFetch
 	}
 	fetch = &rangeFetch{part: part, off: req.off, end: min(req.off+length, limit), blobSize: req.blobSize, source: s.source}
-	fetch.mayCrossLink = s.skipsRanges && !isNew || fetch.end-fetch.off <= s.remainingDuplicateBudget(req.blobSize)
+	// A run that got its first full fetch may outgrow the budget, because that makes it long enough to skip.
+	isAdmitted := s.skipsRanges && !isNew && req.off-s.runStart(i-1) >= minRangeFetch
+	budget := s.remainingDuplicateBudget(req.blobSize)
+	fetch.mayCrossLink = isAdmitted || fetch.end-fetch.off <= budget
 	if !fetch.mayCrossLink && s.isRemote {
-		if s.skipsRanges || time.Since(part.fetchStart) < retryDelay/2 {
+		if time.Since(part.fetchStart) < retryDelay/2 {
 			return nil, false
 		}
-		fetch.end, fetch.mayCrossLink = min(fetch.end, req.off+keepAliveRangeFetch), true
+		fetch.end, fetch.mayCrossLink = min(fetch.end, req.off+max(keepAliveRangeFetch, budget)), true
+		part.fetchSize = minRangeFetch // a quick keep-alive says nothing about the link's speed
 	}
 	if isNew {
 		part.sum, part.grown = sha256.New(), make(chan struct{})
@@ -156,18 +160,30 @@ func (s *fetchedRanges) reserveFetch(req rangeRequest, retryDelay time.Duration)
 }
 
 // remainingDuplicateBudget returns how many more bytes may cross a link twice: once in a fetched range, and
-// again in the sequential download. The caller holds s.mu.
+// again in the sequential download. Adjacent ranges count as one, as in nextSkippableRange. The caller holds s.mu.
 func (s *fetchedRanges) remainingDuplicateBudget(blobSize int64) int64 {
 	budget := max(minRangeGap, blobSize/deltaRangeBudgetDivisor)
 	if s.skipsRanges {
 		budget = max(minRangeGap, blobSize/rangeBudgetDivisor)
 	}
-	for _, p := range s.parts {
-		if n := p.end - p.off; (p.crossedLink || s.isRemote) && (!s.skipsRanges || n < minSkippedRange) {
-			budget -= n
+	var start, end int64 // of the run that contains p
+	for i, p := range slices.Backward(s.parts) {
+		if i == len(s.parts)-1 || p.off < start {
+			start, end = s.runStart(i), p.end
+		}
+		if (p.crossedLink || s.isRemote) && (!s.skipsRanges || end-start < minSkippedRange) {
+			budget -= p.end - p.off
 		}
 	}
 	return budget
+}
+
+// runStart returns the offset of the run of adjacent ranges that contains s.parts[i]. The caller holds s.mu.
+func (s *fetchedRanges) runStart(i int) int64 {
+	for i > 0 && s.parts[i-1].end == s.parts[i].off {
+		i--
+	}
+	return s.parts[i].off
 }
 
 // prepareFetch stores cancel in part, and creates a file for part if it has none. It reports whether the
@@ -222,6 +238,12 @@ func (s *fetchedRanges) finishFetch(part *fetchedRange) {
 		part.file.Clear()
 	}
 	part.wakeReaders()
+}
+
+// reaches reports whether a read at off, which is not before p, lies within p or can extend it. A read at the
+// end of an incomplete fetch does neither: it would be silent until that fetch ends.
+func (p *fetchedRange) reaches(off int64) bool {
+	return off < p.end || off == p.stored && !p.isFreed
 }
 
 func (p *fetchedRange) wakeReaders() {

@@ -192,6 +192,119 @@ func TestShortAdjacentRanges(t *testing.T) {
 	}
 }
 
+// TestShortParallelRanges: more short ranges than the budget for duplicate bytes admits all get their first byte
+// before any fetch is complete. They finish while the download stands still, and cross the link once.
+func TestShortParallelRanges(t *testing.T) {
+	t.Parallel()
+	const parts, start = 32, 2 << 20
+	for _, partSize := range []int{64 << 10, 100_000, 256 << 10} {
+		t.Run(fmt.Sprint(partSize), func(t *testing.T) {
+			t.Parallel()
+			s := newStalledDownload(t, start+parts*partSize, noTimeouts)
+			var received [parts]*atomic.Int64
+			for i := range parts {
+				received[i] = s.startRead(t, start+i*partSize, partSize)
+				until(t, fmt.Sprintf("range %d moves", i), func() bool { return received[i].Load() > 0 })
+			}
+			s.releaseRanges()
+			for _, n := range received {
+				until(t, "the range is complete", func() bool { return n.Load() == int64(partSize) })
+			}
+			s.releaseDownload()
+			until(t, "the blob is stored", func() bool { return s.reader.holds(s.digest) })
+			if crossed, _ := s.reader.came(); crossed > int64(len(s.content))*102/100 {
+				t.Errorf("%d bytes crossed for a blob of %d", crossed, len(s.content))
+			}
+		})
+	}
+}
+
+// TestScatteredRanges: short ranges with gaps between them cross a link twice, so those beyond the budget
+// get only enough bytes to keep moving. Adjacent ranges that the download will take use none of the budget.
+func TestScatteredRanges(t *testing.T) {
+	t.Parallel()
+	const size, partSize, budget = 8 << 20, 64 << 10, 1 << 20
+	patience := noTimeouts
+	patience.Stall, patience.Link = 4*time.Second, time.Hour
+	s := newStalledDownload(t, size, patience)
+	s.releaseRanges()
+	off := size
+	for _, step := range []int{partSize, 2 * partSize} { // backwards, so that no read extends a range
+		for range budget / partSize {
+			off -= step
+			received := s.startRead(t, off, partSize)
+			until(t, "a range within the budget is complete", func() bool { return received.Load() == partSize })
+		}
+	}
+	received := s.startRead(t, off-2*partSize, partSize)
+	for range 3 {
+		before := received.Load()
+		until(t, "the range beyond the budget moves", func() bool { return received.Load() > before })
+	}
+	if n := received.Load(); n > partSize/4 {
+		t.Errorf("%d bytes crossed beyond the budget", n)
+	}
+	s.releaseDownload()
+	s.reads.Wait()
+}
+
+// stalledDownload is a blob behind a link. Its download and each fetch of a range stop after their first
+// bytes, until they are released.
+type stalledDownload struct {
+	reader          *peer
+	content         []byte
+	digest          digest.Digest
+	releaseDownload func()
+	releaseRanges   func()
+	reads           sync.WaitGroup
+}
+
+func newStalledDownload(t *testing.T, size int, patience mesh.Patience) *stalledDownload {
+	c := newCluster(t, option{silence: time.Minute, patience: patience}, "b", "-a")
+	holder, content := c.nodes[0], bytesOf(1, size)
+	holder.hold(t, content)
+	download, releaseDownload := context.WithCancel(t.Context())
+	ranges, releaseRanges := context.WithCancel(t.Context())
+	holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		switch {
+		case r.Method != http.MethodGet:
+		case r.Header.Get("Range") == "":
+			w = &gated{w, 100_000, download.Done()}
+		default:
+			w = &gated{w, 1000, ranges.Done()}
+		}
+		next.ServeHTTP(w, r)
+	})
+	s := &stalledDownload{
+		reader: c.nodes[1], content: content, digest: digest.FromBytes(content),
+		releaseDownload: releaseDownload, releaseRanges: releaseRanges,
+	}
+	t.Cleanup(s.reads.Wait)
+	return s
+}
+
+// startRead reads and checks a range in the background, and returns the counter of its bytes.
+func (s *stalledDownload) startRead(t *testing.T, off, length int) *atomic.Int64 {
+	f, _, err := s.reader.blobs.Open(t.Context(), s.digest)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var received atomic.Int64
+	s.reads.Go(func() {
+		defer f.Close()
+		_, err := f.Seek(int64(off), io.SeekStart)
+		got := make([]byte, length)
+		for at, n := 0, 0; err == nil && at < length; at += n {
+			n, err = f.Read(got[at:])
+			received.Add(int64(n))
+		}
+		if !bytes.Equal(got, s.content[off:][:length]) {
+			t.Errorf("the range at %d is wrong: %v", off, err)
+		}
+	})
+	return &received
+}
+
 // TestParallelRangesBehindDelta: while a delta stands still, all ranges keep moving, including the one that it
 // has reached. That holds after the budget for bytes that cross twice is spent, and if the client's node follows another.
 func TestParallelRangesBehindDelta(t *testing.T) {
