@@ -25,6 +25,9 @@ const (
 	cursorSaveInterval = 15 * time.Second
 	// scrubReadSize is how many bytes the scrub reads at once.
 	scrubReadSize = 1 << 20
+	// maxScrubBurst is the most bytes that the scrub reads between two waits for its rate. It waits about
+	// once a second, because waking an idle process costs more CPU than verifying several small files.
+	maxScrubBurst = 8 << 20
 	// minReadCharge is the least that a read counts against the scrub rate, in bytes, because even a
 	// small file costs a seek. The default rate then allows 32 files a second.
 	minReadCharge = scrubReadSize / 4
@@ -80,7 +83,8 @@ type scrubber struct {
 }
 
 func (s *Store) newScrubber(limit rate.Limit) *scrubber {
-	return &scrubber{store: s, limiter: rate.NewLimiter(limit, scrubReadSize), buf: make([]byte, scrubReadSize)}
+	burst := int(min(max(limit, scrubReadSize), maxScrubBurst))
+	return &scrubber{store: s, limiter: rate.NewLimiter(limit, burst), buf: make([]byte, scrubReadSize)}
 }
 
 func (c *scrubber) scrubAll(ctx context.Context) error {
@@ -180,7 +184,7 @@ func (c *scrubber) verifyBlob(ctx context.Context, d digest.Digest, quarantineUn
 	return oci.ErrUnavailable.Because("the stored copy is damaged").Wrap(err)
 }
 
-// verifyDigest hashes f from the start and compares the result with d. It takes a whole buffer from
+// verifyDigest hashes f from the start and compares the result with d. It takes a whole burst from
 // the rate limiter at a time, so that small files share one wait.
 func (c *scrubber) verifyDigest(ctx context.Context, f *os.File, d digest.Digest) error {
 	h, err := newHash(d.Algorithm())
@@ -193,8 +197,8 @@ func (c *scrubber) verifyDigest(ctx context.Context, f *os.File, d digest.Digest
 	for {
 		err := ctx.Err()
 		if err == nil && c.credit <= 0 {
-			err = c.limiter.WaitN(ctx, len(c.buf))
-			c.credit += len(c.buf)
+			err = c.limiter.WaitN(ctx, c.limiter.Burst())
+			c.credit += c.limiter.Burst()
 		}
 		if err != nil {
 			return fmt.Errorf("%w: %w", errInterrupted, err)

@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -303,6 +304,25 @@ func TestScrubRate(t *testing.T) {
 			})
 		})
 	}
+}
+
+// At the default rate, the scrub wakes once a second, and then verifies 32 small files.
+func TestScrubBursts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began, readsAt := time.Now(), map[time.Duration]int{}
+		s := newStore(t, Config{sys: osHooks{wrapReader: func(f *os.File) io.Reader {
+			readsAt[time.Since(began)]++
+			return f
+		}}})
+		for i := range 70 {
+			b, d := content(10 + i)
+			must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b)))
+		}
+		must(t, s.Scrub(t.Context()))
+		if want := map[time.Duration]int{0: 32, time.Second: 32, 2 * time.Second: 6}; !maps.Equal(readsAt, want) {
+			t.Errorf("reads by time: got %v, want %v", readsAt, want)
+		}
+	})
 }
 
 // Who has no time left to read a file has found no fault in it.
