@@ -209,6 +209,10 @@ func (s *State) pebbleOptions() *pebble.Options {
 		EventListener:      s.eventListener(),
 	}
 	o.Levels[0].FilterPolicy = bloom.FilterPolicy(10)
+	// Pebble's default scheduler wakes ten times a second, a third of an idle node's CPU, only to notice that
+	// more compactions may run at once. With a constant limit, the end of one compaction starts the next.
+	o.CompactionConcurrencyRange = func() (lower, upper int) { return 1, 1 }
+	o.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 	s.guardWAL(o)
 	return o
 }
