@@ -38,18 +38,6 @@ func scanPrefix(r pebble.Reader, prefix []byte, fn func(rest, value []byte) (boo
 	return it.Close() // Close also returns any iteration error
 }
 
-// getWithIterator is get through rescanPrefix. It is faster for many existing keys in ascending order, because the
-// iterator keeps its files and blocks open.
-func getWithIterator(it *pebble.Iterator, key []byte, fn func(value []byte) error) (exists bool, err error) {
-	err = rescanPrefix(it, key, func(rest, v []byte) (bool, error) {
-		if exists = len(rest) == 0; !exists {
-			return false, nil
-		}
-		return false, fn(v)
-	})
-	return exists, err
-}
-
 // rescanPrefix is scanPrefix with an existing iterator, which costs a fraction of a new one. It does not
 // see what was written after the iterator was made.
 func rescanPrefix(it *pebble.Iterator, prefix []byte, fn func(rest, value []byte) (bool, error)) error {

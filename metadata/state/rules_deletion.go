@@ -2,6 +2,7 @@ package state
 
 import (
 	"errors"
+	"maps"
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -18,8 +19,15 @@ const MaxDeletedAtOnce = 10_000
 type repoDeletion struct {
 	*wire.RepoDeletion
 	tags      map[string]bool
+	images    map[rawDigest]*imageTagDeletion // the deleted tags, by their manifest
 	manifests []rawDigest
 	isDeleted map[rawDigest]bool // the set of manifests
+}
+
+// imageTagDeletion is the part of a deletion that removes tags from one manifest.
+type imageTagDeletion struct {
+	tags      map[string]*wire.TagState
+	keepsTags bool // the manifest has further tags; set by scanTags
 }
 
 // applyDeletion deletes tags and manifests: all of them, or none if a condition no longer holds.
@@ -73,7 +81,7 @@ func parseDeletion(op *wire.Deletion) (repos []repoDeletion, v verdict) {
 }
 
 func parseRepoDeletion(op *wire.RepoDeletion) (r repoDeletion, v verdict) {
-	r = repoDeletion{RepoDeletion: op, tags: map[string]bool{}, isDeleted: map[rawDigest]bool{}}
+	r = repoDeletion{RepoDeletion: op, tags: map[string]bool{}, images: map[rawDigest]*imageTagDeletion{}, isDeleted: map[rawDigest]bool{}}
 	for _, tag := range op.Tags {
 		if !isValidName(tag.Tag, maxTagLen) || r.tags[tag.Tag] {
 			return r, badTag
@@ -85,7 +93,17 @@ func parseRepoDeletion(op *wire.RepoDeletion) (r repoDeletion, v verdict) {
 			return r, badTag
 		}
 	}
-	for _, tag := range slices.Concat(op.Tags, op.Kept) {
+	for _, tag := range op.Tags {
+		d, ok := parseDigest(tag.Digest)
+		if !ok {
+			return r, badDigest
+		}
+		if r.images[d] == nil {
+			r.images[d] = &imageTagDeletion{tags: map[string]*wire.TagState{}}
+		}
+		r.images[d].tags[tag.Tag] = tag
+	}
+	for _, tag := range op.Kept {
 		if _, ok := parseDigest(tag.Digest); !ok {
 			return r, badDigest
 		}
@@ -121,30 +139,34 @@ func (r repoDeletion) areTagsUnchanged(db pebble.Reader, it *pebble.Iterator, hi
 			return false, err
 		}
 	}
-	imageTimes := map[rawDigest]int64{}
-	for _, tag := range r.Tags {
-		d, _ := parseDigest(tag.Digest)
-		var set int64
-		exists, err := getWithIterator(it, repoKey(r.Repo, kindManifestTag, string(d), tag.Tag), func(v []byte) (err error) {
-			set, err = decodeStampTime(v, historyStart)
-			return err
-		})
-		if !exists || set != tag.Set || err != nil {
+	for _, d := range slices.Sorted(maps.Keys(r.images)) { // pebble seeks forward much faster than backward
+		if isUnchanged, err := r.images[d].scanTags(it, r.Repo, d, historyStart); !isUnchanged || err != nil {
 			return false, err
-		}
-		if tag.ImageSet == 0 {
-			continue
-		}
-		if _, isKnown := imageTimes[d]; !isKnown {
-			if imageTimes[d], err = latestTagTime(it, r.Repo, d, historyStart); err != nil {
-				return false, err
-			}
-		}
-		if imageTimes[d] > tag.ImageSet {
-			return false, nil
 		}
 	}
 	return true, nil
+}
+
+// scanTags reads the tags of manifest d once, and sets keepsTags. It reports whether each tag to delete has
+// the expected time, and no tag of d was set after an ImageSet.
+func (image *imageTagDeletion) scanTags(it *pebble.Iterator, repo string, d rawDigest, historyStart int64) (isUnchanged bool, err error) {
+	matched, latest := 0, int64(0)
+	err = rescanPrefix(it, repoKey(repo, kindManifestTag, string(d)), func(name, stamp []byte) (bool, error) {
+		at, err := decodeStampTime(stamp, historyStart)
+		latest = max(latest, at)
+		if tag := image.tags[string(name)]; tag == nil {
+			image.keepsTags = true
+		} else if tag.Set == at {
+			matched++
+		}
+		return true, err
+	})
+	for _, tag := range image.tags {
+		if tag.ImageSet != 0 && latest > tag.ImageSet {
+			return false, err
+		}
+	}
+	return matched == len(image.tags), err
 }
 
 // decodeStampTime returns the time of an encoded tagStamp, or historyStart for a tag without one.
@@ -153,16 +175,6 @@ func decodeStampTime(stamp []byte, historyStart int64) (int64, error) {
 		return historyStart, nil
 	}
 	return decodeTime(stamp)
-}
-
-// latestTagTime returns the log time at which a tag of manifest d was last set.
-func latestTagTime(it *pebble.Iterator, repo string, d rawDigest, historyStart int64) (latest int64, err error) {
-	err = rescanPrefix(it, repoKey(repo, kindManifestTag, string(d)), func(_, v []byte) (bool, error) {
-		at, err := decodeStampTime(v, historyStart)
-		latest = max(latest, at)
-		return true, err
-	})
-	return latest, err
 }
 
 // areManifestsUnreferenced reports whether every manifest to delete exists, and the deletion also covers all
@@ -192,13 +204,11 @@ func (r repoDeletion) areManifestsUnreferenced(db pebble.Reader, it *pebble.Iter
 // deleteTagsAndManifests carries out a deletion whose preconditions have been checked. A tag of a deleted
 // manifest gets no history record of its own, because it cannot be restored; the manifest's record lists it.
 func (t *tx) deleteTagsAndManifests(r repoDeletion) error {
-	var images []rawDigest // that lose a tag, and stay
 	for _, tag := range r.Tags {
 		d, _ := parseDigest(tag.Digest)
 		if r.isDeleted[d] {
 			continue
 		}
-		images = append(images, d)
 		if err := t.deleteKeys(repoKey(r.Repo, kindTag, tag.Tag), repoKey(r.Repo, kindManifestTag, string(d), tag.Tag)); err != nil {
 			return err
 		}
@@ -206,9 +216,13 @@ func (t *tx) deleteTagsAndManifests(r repoDeletion) error {
 			return err
 		}
 	}
-	slices.Sort(images)
-	if err := t.indexAllUntagged(r.Repo, slices.Compact(images)); err != nil {
-		return err
+	for _, d := range slices.Sorted(maps.Keys(r.images)) {
+		if r.isDeleted[d] || r.images[d].keepsTags {
+			continue
+		}
+		if err := t.batch.Set(untaggedKey(r.Repo, d), encodeTime(t.progress.now), nil); err != nil {
+			return err
+		}
 	}
 	for _, d := range r.manifests {
 		old, _, err := getManifestInfo(t.batch, r.Repo, d)
@@ -223,29 +237,6 @@ func (t *tx) deleteTagsAndManifests(r repoDeletion) error {
 		}
 	}
 	return nil
-}
-
-// indexAllUntagged adds each of manifests that has no tag to the untagged index, at the current log time. It
-// uses one iterator for all of them.
-func (t *tx) indexAllUntagged(repo string, manifests []rawDigest) error {
-	it, err := t.batch.NewIter(nil)
-	if err != nil {
-		return err
-	}
-	for _, d := range manifests {
-		isTagged := false
-		err = rescanPrefix(it, repoKey(repo, kindManifestTag, string(d)), func(_, _ []byte) (bool, error) {
-			isTagged = true
-			return false, nil
-		})
-		if !isTagged && err == nil {
-			err = t.batch.Set(untaggedKey(repo, d), encodeTime(t.progress.now), nil)
-		}
-		if err != nil {
-			break
-		}
-	}
-	return errors.Join(err, it.Close())
 }
 
 // SettingsMark identifies a state of all settings. Every write raises Revision, and every deletion
