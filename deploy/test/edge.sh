@@ -348,13 +348,15 @@ case_restored() {
 
 requests_of() { grep "^$(address "$(host_of "$1")") " "$work/requests"; }
 count_waits() { requests_of "$1" | awk '$2 == 204 && $3 > 45 { n++ } END { print n + 0 }'; }
+count_requests() { requests_of "$1" | awk '$5 ~ "/edge/report$" { reports++ } END { print NR, reports + 0 }'; }
 has_waited() { (($(count_waits "$1") >= $2)); }
 
-# sample_link SHOP POLLS: once the shop has made so many full polls, prints the time, the bytes of both directions, and its requests.
+# sample_link SHOP POLLS: once the shop has made so many full polls, prints the time, the bytes of both directions, its requests,
+# and the reports among them.
 sample_link() {
   until has_waited "$1" "$2"; do sleep 2; done
   sleep 4 # for the next request and its acknowledgement
-  say "$EPOCHREALTIME $(($(wire "$lab-core" "to$1") + $(wire "$lab-core" "from$1"))) $(requests_of "$1" | wc -l)"
+  say "$EPOCHREALTIME $(($(wire "$lab-core" "to$1") + $(wire "$lab-core" "from$1"))) $(count_requests "$1")"
 }
 
 # measure_polls SHOP: samples the link at the same phase of two polls that are $polls apart.
@@ -365,18 +367,21 @@ measure_polls() {
 }
 has_samples() { (($(wc -l <"$work/polls-$1.log") >= $2)); }
 
-# expect_idle COMMAND SHOP...: while the command repeats, the shops only poll, at 150 bit/s at most.
+# expect_idle COMMAND SHOP...: while the command repeats, the shops only poll, and report once in each full hour, at
+# 150 bit/s at most.
 expect_idle() {
-  local shop polls=${EDGE_POLLS:-6} bits requests deadline
+  local shop polls=${EDGE_POLLS:-6} polls_per_hour=72 bits requests reports deadline
   deadline=$((SECONDS + (polls + 3) * 55))
   for shop in "${@:2}"; do : >"$work/polls-$shop.log" && spawn "polls-$shop" measure_polls "$shop"; done
   for shop in "${@:2}"; do
     until has_samples "$shop" 2 || ((SECONDS > deadline)); do "$1" && sleep 5; done
     end "polls-$shop" KILL || true
-    read -r bits requests < <(awk 'NR == 2 { printf "%.1f %d", ($2 - b) * 8 / ($1 - t), $3 - n } { t = $1; b = $2; n = $3 } END { print "" }' "$work/polls-$shop.log")
+    read -r bits requests reports < <(awk 'NR == 2 { printf "%.1f %d %d", ($2 - b) * 8 / ($1 - t), $3 - n, $4 - r }
+      { t = $1; b = $2; n = $3; r = $4 } END { print "" }' "$work/polls-$shop.log")
     say "  shop-$shop, ${link_kinds[shop]}: ${bits:-unknown} bit/s, ${requests:-unknown} requests in $polls polls"
     expect "shop-$shop costs at most 150 bit/s" is_at_most "$bits" 150
-    expect "shop-$shop only polls" equal "$requests" "$polls"
+    expect "shop-$shop only polls and reports" equal "$((requests - reports))" "$polls"
+    expect "shop-$shop reports once in each full hour" equal "$reports" "$((polls / polls_per_hour))"
   done
 }
 
