@@ -14,7 +14,8 @@ const walCategory vfs.DiskWriteCategory = "pebble-wal"
 func (s *State) guardWAL(o *pebble.Options) {
 	fs := &walGuardFS{FS: o.FS, failure: &s.wal}
 	o.FS = fs
-	// A failed sync of the directory cannot be hidden from pebble, which relies on it for tables too.
+	// A failed sync of the directory cannot be hidden from pebble, which relies on it for tables too. Fatalf
+	// blocks the commit. Before Serve, pebble gets the error: its Open returns it, and a rotation aborts.
 	o.EventListener.WALCreated = func(info pebble.WALCreateInfo) {
 		if info.Err != nil && fs.hasWAL.Load() && s.serving.Load() {
 			o.Logger.Fatalf("create %s: %v", info.Path, info.Err)
@@ -22,7 +23,8 @@ func (s *State) guardWAL(o *pebble.Options) {
 	}
 }
 
-// walFailure holds the first disk error of pebble's WAL. It is safe for concurrent use.
+// walFailure holds the first disk error of pebble's WAL. All databases of a State share one, because
+// they share a disk. It is safe for concurrent use.
 type walFailure struct{ first atomic.Pointer[error] }
 
 // err returns the first error, or nil. Check it after each call to pebble that writes or syncs the WAL.
