@@ -116,7 +116,7 @@ func (s *fetchedRanges) reserveFetch(req rangeRequest, retryDelay time.Duration)
 		limit = min(limit, req.blobSize-upstreamHoldback)
 	}
 	part := &fetchedRange{off: req.off, stored: req.off, fetchSize: minRangeFetch}
-	isNew := i == 0 || !s.parts[i-1].reaches(req.off)
+	isNew := i == 0 || !s.parts[i-1].containsOrCanExtendAt(req.off)
 	if !isNew {
 		part = s.parts[i-1]
 	}
@@ -206,7 +206,7 @@ func (s *fetchedRanges) prepareFetch(part *fetchedRange, cancel context.CancelFu
 
 // store appends bytes from node to part. After a failure of the disk, no more ranges are fetched.
 func (s *fetchedRanges) store(ctx context.Context, part *fetchedRange, b []byte, node string, isRemote bool) error {
-	err := part.file.Append(ctx, b) // attach set the file in this goroutine or before it started
+	err := part.file.Append(ctx, b) // prepareFetch set the file in this goroutine or before it started
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if part.isFreed {
@@ -240,9 +240,9 @@ func (s *fetchedRanges) finishFetch(part *fetchedRange) {
 	part.wakeReaders()
 }
 
-// reaches reports whether a read at off, which is not before p, lies within p or can extend it. A read at the
-// end of an incomplete fetch does neither: it would be silent until that fetch ends.
-func (p *fetchedRange) reaches(off int64) bool {
+// containsOrCanExtendAt reports whether a read at off, which is not before p, lies within p or can extend it.
+// A read at the end of an incomplete fetch does neither: it would be silent until that fetch ends.
+func (p *fetchedRange) containsOrCanExtendAt(off int64) bool {
 	return off < p.end || off == p.stored && !p.isFreed
 }
 

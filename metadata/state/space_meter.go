@@ -201,7 +201,7 @@ func (c meteredChanges) addToMeters(before, after pebble.Reader, shared sharedBl
 			if shared.recordAndCheckShared(repoDigest{repo, d}, change) {
 				continue
 			}
-			n, err := change.growth(before, after, repo, d, added)
+			n, err := change.measureGrowth(before, after, repo, d, added)
 			if err != nil {
 				return err
 			}
@@ -214,9 +214,9 @@ func (c meteredChanges) addToMeters(before, after pebble.Reader, shared sharedBl
 	return nil
 }
 
-// growth returns how many bytes the change adds to Space.Bytes. A digest counts while it is stored and
+// measureGrowth returns how many bytes the change adds to Space.Bytes. A digest counts while it is stored and
 // referenced, and every manifest references itself. An upload or a shared layer costs one seek.
-func (c digestChange) growth(before, after pebble.Reader, repo string, d rawDigest, added newManifestSizes) (n int64, err error) {
+func (c digestChange) measureGrowth(before, after pebble.Reader, repo string, d rawDigest, added newManifestSizes) (n int64, err error) {
 	// A deletion in the same batch would have set lastRemoved, so before can have d only as a blob.
 	if size, isNew := added[repoDigest{repo, d}]; isNew && c.lastRemoved == "" {
 		if isLinked, err := get(before, repoKey(repo, kindLink, string(d)), nil); !isLinked || err != nil {
