@@ -48,6 +48,25 @@ func TestSlowMachineDeclines(t *testing.T) {
 	}
 }
 
+// TestAbandonedDeltaKeepsItsBound makes a receiver run out of time when it has read a frame with a tenth of
+// the layer, but has rebuilt nothing from it.
+func TestAbandonedDeltaKeepsItsBound(t *testing.T) {
+	t.Parallel()
+	old := bytesOf(1, 2_000_000)
+	u := upgrade{old, append(bytesOf(2, 200_000), old...)}
+	_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
+		cfg.Patience.Delta = time.Millisecond
+		if cfg.Zone == "ship" {
+			cfg.Scratch = slowly(cfg.Scratch, 2*time.Second)
+		}
+	}})
+	ship.mustRead(t, u.v2)
+	until(t, "the layer is stored", func() bool { return ship.holds(u.d2()) })
+	if crossed, _ := ship.came(); crossed*100 > int64(len(u.v2))*102 {
+		t.Errorf("%d bytes crossed for a layer of %d: %s", crossed, len(u.v2), ship.results())
+	}
+}
+
 // layers returns so many versions of one, whose texts have so many bytes.
 func layers(t *testing.T, n, size int) (all [][]byte) {
 	text := []byte(hex.EncodeToString(bytesOf(100, size/2)))

@@ -15,7 +15,20 @@ func (f deltaFormat) detectRecipe(blob io.ReaderAt, size int64) (recode.Recipe, 
 	if f == deltaFormat1 {
 		return recode.Recognise(blob, size)
 	}
-	return recode.RecogniseExpanded(blob, size)
+	recipe, err := recode.RecogniseExpanded(blob, size)
+	recipe.Expand = f.expansion()
+	return recipe, err
+}
+
+// expansion returns which compressed streams within a layer f compares by their content.
+func (f deltaFormat) expansion() recode.Expansion {
+	switch f {
+	case deltaFormat2:
+		return recode.ExpandAll
+	case deltaFormat2Fast:
+		return recode.ExpandFast
+	}
+	return recode.ExpandNone
 }
 
 // detectRecipeSerially detects the recipe of a blob, for only one blob at a time. Trying a zstd encoder takes
@@ -36,15 +49,15 @@ func (f deltaFormat) uncompress(ctx context.Context, layer io.Reader, scratch Ne
 	if f == deltaFormat1 {
 		return recode.Text(layer)
 	}
-	return recode.ExpandedText(layer, func(data []byte) (recode.SpillFile, error) {
+	return recode.ExpandedText(layer, f.expansion(), func(data []byte) (recode.SpillFile, error) {
 		return scratch(ctx, bytes.NewReader(data), int64(len(data)))
 	}), nil
 }
 
-// codecFor returns the codec for the frames of a delta with the given recipe. recipe.Expand is set if and
-// only if the delta has deltaFormat2.
+// codecFor returns the codec for the frames of a delta with the given recipe. recipe.Expand is ExpandAll
+// if and only if the delta has deltaFormat2.
 func codecFor(recipe recode.Recipe) delta.Codec {
-	if recipe.Expand {
+	if recipe.Expand == recode.ExpandAll {
 		return delta.Patches
 	}
 	return delta.Runs

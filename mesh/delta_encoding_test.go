@@ -134,3 +134,31 @@ func TestEncodingsOfLayers(t *testing.T) {
 		t.Errorf("%d bytes crossed for a model, and %d for it in a tar", bare, inTar)
 	}
 }
+
+// TestLinkSpeedDecidesWhetherArchivesOpen upgrades a jar in which a quarter of the entries change by one
+// line. These cross in full if the archive stays closed.
+func TestLinkSpeedDecidesWhetherArchivesOpen(t *testing.T) {
+	t.Parallel()
+	unchanged := slices.Concat(editedFiles(1, 0), editedFiles(2, 0), editedFiles(3, 0))
+	u := upgrade{jarOf(t, slices.Concat(unchanged, editedFiles(4, 1))...), jarOf(t, slices.Concat(unchanged, editedFiles(4, 2))...)}
+	for name, row := range map[string]struct {
+		linkRate               int64
+		isAlways               bool
+		minPercent, maxPercent int64
+	}{
+		"slow link":           {320 << 10, false, 0, 2},
+		"faster link":         {321 << 10, false, 10, 30},
+		"faster link, always": {321 << 10, true, 0, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.AlwaysDeltas = row.linkRate, row.isAlways }})
+			ship.mustRead(t, u.v2)
+			until(t, "the layer is stored", func() bool { return ship.holds(u.d2()) })
+			crossed, _ := ship.came()
+			if percent := 100 * crossed / int64(len(u.v2)); percent < row.minPercent || percent > row.maxPercent {
+				t.Errorf("%d %% of the layer crossed, want %d to %d: %s", percent, row.minPercent, row.maxPercent, ship.results())
+			}
+		})
+	}
+}

@@ -2,42 +2,48 @@ package mesh
 
 import (
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
 )
 
-// deltaFormat is the version of a delta's records and of their content. A receiver offers all
-// formats that it knows, and the sender uses the newest one that both know. The bytes and the meaning
-// of a released format never change.
+// deltaFormat is the version of a delta's records and of their content. A receiver offers the format
+// that it prefers, and a sender that does not know it uses deltaFormat1. The bytes and the meaning of a
+// released format never change.
 type deltaFormat int
 
 const (
 	deltaFormat1 deltaFormat = iota // the zero value, which every node knows
 	deltaFormat2
+	// deltaFormat2Fast has the records, bases and recipes of deltaFormat2, but trades bytes for CPU time: it
+	// leaves archives closed, and uses the codec of deltaFormat1.
+	deltaFormat2Fast
 )
+
+// deltaFormatNames holds each format's name in the headers of RFC 3229.
+var deltaFormatNames = []string{deltaFormat1: "flotilla-delta-1", deltaFormat2: "flotilla-delta-2", deltaFormat2Fast: "flotilla-delta-2-fast"}
 
 // newerFormatsHeader lists the formats that the receiver accepts besides deltaFormat1. They cannot be
 // in A-IM, because a node that knows only deltaFormat1 compares that header's whole value.
 const newerFormatsHeader = "Flotilla-A-IM"
 
-// String returns the format's name in the headers of RFC 3229.
-func (f deltaFormat) String() string { return "flotilla-delta-" + strconv.Itoa(int(f)+1) }
+func (f deltaFormat) String() string { return deltaFormatNames[f] }
 
-// offerDeltaFormats adds the headers that offer every known format to a request.
-func offerDeltaFormats(h http.Header) {
+// offerDeltaFormats adds the headers that offer preferred and deltaFormat1 to a request.
+func offerDeltaFormats(h http.Header, preferred deltaFormat) {
 	h.Set("A-IM", deltaFormat1.String())
-	h.Set(newerFormatsHeader, deltaFormat2.String())
+	h.Set(newerFormatsHeader, preferred.String())
 }
 
-// negotiateDeltaFormat returns the newest delta format that both this node and the requester support. h is
-// the header of a delta request, whose A-IM field always offers deltaFormat1.
+// negotiateDeltaFormat returns the first of the requester's formats that this node supports. h is the header
+// of a delta request, whose A-IM field always offers deltaFormat1.
 func negotiateDeltaFormat(h http.Header) deltaFormat {
 	for _, value := range h.Values(newerFormatsHeader) {
 		for name := range strings.SplitSeq(value, ",") {
-			if strings.TrimSpace(name) == deltaFormat2.String() {
-				return deltaFormat2
+			if format, isKnown := parseDeltaFormat(strings.TrimSpace(name)); isKnown {
+				return format
 			}
 		}
 	}
@@ -46,10 +52,22 @@ func negotiateDeltaFormat(h http.Header) deltaFormat {
 
 // parseDeltaFormat returns the format with the given name, and whether it is known.
 func parseDeltaFormat(name string) (deltaFormat, bool) {
-	if name == deltaFormat2.String() {
-		return deltaFormat2, true
+	if i := slices.Index(deltaFormatNames, name); i >= 0 {
+		return deltaFormat(i), true
 	}
-	return deltaFormat1, name == deltaFormat1.String()
+	return deltaFormat1, false
+}
+
+// startupFactor returns the multiple of the usual computing time that a delta of format f may take for its
+// first pieces, because of the work that comes before its first byte.
+func (f deltaFormat) startupFactor() int64 {
+	switch f {
+	case deltaFormat1:
+		return 1
+	case deltaFormat2Fast: // the sender also reads the layer and the candidates, to select the bases
+		return 2
+	}
+	return 4 // each of these reads compresses the layer's archives
 }
 
 // maxJoinedBases returns how many layers may form the base of one delta.

@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/klauspost/compress/zstd"
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/mesh/delta"
@@ -103,6 +104,73 @@ func TestDeltaNeverCostsMore(t *testing.T) {
 			t.Logf("a layer of %d bytes cost %d: %v", size, cost, sendErr)
 			if cost*100 > size*102 {
 				t.Errorf("a layer of %d bytes cost %d", size, cost)
+			}
+		})
+	}
+}
+
+// recordLog keeps a delta's records, and the length at which the gate first counted on each number of
+// rebuildable bytes.
+type recordLog struct {
+	records []byte
+	gate    *costGate
+	lengths map[int64]int
+}
+
+func (l *recordLog) Write(record []byte) (int, error) {
+	l.records = append(l.records, record...)
+	if record[0] == recDelta && l.lengths[l.gate.rebuildable] == 0 {
+		l.lengths[l.gate.rebuildable] = len(l.records)
+	}
+	return len(record), nil
+}
+
+// TestGateCountsOnlyRebuildableBytes cuts a delta after each frame. The layer equals its base, so a frame
+// is one record.
+func TestGateCountsOnlyRebuildableBytes(t *testing.T) {
+	t.Parallel()
+	content := make([]byte, 2*delta.FrameSize+100_000)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(content)
+	compress := func(newWriter func(io.Writer) (io.WriteCloser, error)) []byte {
+		var b bytes.Buffer
+		w, err := newWriter(&b)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := w.Write(content); err != nil || w.Close() != nil {
+			t.Fatal(err)
+		}
+		return b.Bytes()
+	}
+	gzipped := compress(func(w io.Writer) (io.WriteCloser, error) { return gzip.NewWriterLevel(w, 1) })
+	for name, row := range map[string]struct {
+		layer []byte
+		want  int64 // bytes that the gate counts on after two frames
+	}{
+		"gzip":            {gzipped, 7 << 20},
+		"zstd":            {compress(func(w io.Writer) (io.WriteCloser, error) { return zstd.NewWriter(w) }), 7 << 20},
+		"embedded stream": {append([]byte("header"), gzipped...), 4 << 20},
+	} {
+		t.Run(name, func(t *testing.T) {
+			size := int64(len(row.layer))
+			recipe, err := deltaFormat2Fast.detectRecipe(bytes.NewReader(row.layer), size)
+			if err != nil {
+				t.Fatal(err)
+			}
+			gate := &costGate{ctx: t.Context(), scratch: memoryScratch, blobSize: size}
+			log := &recordLog{gate: gate, lengths: map[int64]int{}}
+			gate.to = log
+			err = (&recordWriter{w: log}).writeRecord(recRecipe, []byte(recipe.String()))
+			if err := errors.Join(err, encodeRecords(gate, bytes.NewReader(row.layer), size, recipe, delta.NewIndex(content))); err != nil {
+				t.Fatal(err)
+			}
+			if log.lengths[row.want] == 0 {
+				t.Errorf("the gate never counted on %d bytes: %v", row.want, log.lengths)
+			}
+			for rebuildable, length := range log.lengths {
+				if got, _ := unpack(log.records[:length], content, size); int64(len(got)) < rebuildable { // a cut delta fails
+					t.Errorf("the gate counts on %d bytes, and the receiver has %d", rebuildable, len(got))
+				}
 			}
 		})
 	}

@@ -68,7 +68,7 @@ func (q blobRequest) setDeltaHeaders(h http.Header) {
 	if len(q.bases) == 0 {
 		return
 	}
-	offerDeltaFormats(h)
+	offerDeltaFormats(h, q.format)
 	h.Set(deltaMinSizeHeader, strconv.FormatInt(q.minDeltaSize, 10))
 	q.setResumeHeaders(h)
 	for _, d := range q.bases {

@@ -35,60 +35,7 @@ const (
 	// maxUnreadBytes limits the rebuilt bytes that wait for the reader, besides one piece. A layout can
 	// supply any number of bytes within a single write to the compressor.
 	maxUnreadBytes = 24 << 20
-	// computeBudgetDivisor sets the computing time that a delta may take on top of Patience.Delta:
-	// this fraction of the time that the link would need for the rest of the blob.
-	computeBudgetDivisor = 4
-	// rebuildStallTimeout is how long both nodes may compute without any progress when there is no
-	// link speed to compare with.
-	rebuildStallTimeout = time.Minute
 )
-
-// rebuildPool limits the concurrent rebuilds of blobs from deltas, and tracks how fast this node
-// rebuilds.
-type rebuildPool struct {
-	slots   chan struct{} // semaphore: one token per running rebuild
-	readers sync.Pool     // reuses *delta.Reader values, which are large
-
-	mu         sync.Mutex
-	speed      int64 // bytes per second of the last rebuild
-	measuredAt time.Time
-}
-
-func newRebuildPool() rebuildPool {
-	return rebuildPool{slots: make(chan struct{}, maxRebuilds), readers: sync.Pool{New: func() any { return new(delta.Reader) }}}
-}
-
-// breakEvenLinkRate returns the link speed, in bytes per second, below which a delta is faster than
-// the whole layer.
-func (r *rebuildPool) breakEvenLinkRate() int64 {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.speed == 0 || time.Since(r.measuredAt) >= speedTTL {
-		return fastLinkRate
-	}
-	return min(fastLinkRate, r.speed/2)
-}
-
-// recordSpeed records that rebuilding n bytes took d, not counting waits for the link.
-func (r *rebuildPool) recordSpeed(n int64, d time.Duration) {
-	if n < minPieceSize {
-		return // too few bytes to measure
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.speed, r.measuredAt = int64(float64(n)/max(d, time.Millisecond).Seconds()), time.Now()
-}
-
-// recordTooSlow records that a delta was abandoned because the link would have been faster. It
-// lowers the break-even rate to fastLinkRateWhenBusy.
-func (r *rebuildPool) recordTooSlow(linkRate int64) {
-	if linkRate < fastLinkRateWhenBusy {
-		return // on a link this slow, deltas are worthwhile even if some are abandoned
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.speed, r.measuredAt = 2*fastLinkRateWhenBusy, time.Now()
-}
 
 // rebuildReader rebuilds a blob from a delta. It returns the blob's own bytes from an offset, and
 // only pieces whose checksum matches.
@@ -124,7 +71,7 @@ type rebuildReader struct {
 
 	linkBroke      bool          // reading body failed
 	senderAdvanced bool          // a keep-alive has reported progress
-	queueTime      time.Duration // time in the sender's queue that is not counted as computeTime
+	uncountedTime  time.Duration // time waiting for the sender that is not counted as computeTime
 	saved          int64         // bytes already added to Blobs.deltaSavings
 	computeTime    time.Duration // time spent computing, here and at the sender
 	waitTime       time.Duration // time spent waiting for the sender since its last bytes
@@ -254,8 +201,8 @@ func (r *rebuildReader) rebuildNextChunk() error {
 		if r.verified == r.size {
 			err = io.EOF // the store will not read past the last byte, so finish now
 		}
-		if budgetErr := r.recordSavingsAndCheckBudget(); budgetErr != nil && err == nil {
-			return budgetErr
+		if err == nil && !r.hasExcessBytes() {
+			err = r.recordSavingsAndCheckBudget()
 		}
 	}
 	if err != io.EOF {
@@ -330,88 +277,6 @@ func (r *rebuildReader) acquireSlot() error {
 	return nil
 }
 
-// timedInboxReader reads the delta's records, and counts the time blocked there as waiting instead of
-// computing.
-type timedInboxReader struct{ *rebuildReader }
-
-func (r timedInboxReader) Read(p []byte) (int, error) {
-	for {
-		began := time.Now()
-		r.computeTime += began.Sub(r.computeStart)
-		r.isComputing.Store(false)
-		n, status, err := r.inbox.read(p)
-		r.isComputing.Store(true)
-		r.computeStart = time.Now()
-		r.waitTime += r.computeStart.Sub(began)
-		// A busy node may need minutes to decode a frame, and verifies no piece meanwhile. An endless
-		// delta must still time out.
-		if n > 0 && r.inbox.received.Load() <= r.size {
-			r.lastProgressAt = r.computeTime
-		}
-		if n > 0 || err != nil {
-			r.waitTime = 0
-			r.linkBroke = err != nil && r.inbox.hasLinkBroken()
-			return n, err
-		}
-		if err := r.onKeepAlive(status); err != nil {
-			return 0, err
-		}
-	}
-}
-
-// onKeepAlive adds the time spent waiting for a sender that is still encoding to the computing time, and
-// checks the time budget. Time in which this node was computing too is not counted twice. Waiting in a
-// sender's queue that makes progress is not counted, until the link could have carried the rest of the blob
-// in the time waited.
-func (r *rebuildReader) onKeepAlive(status senderStatus) error {
-	waited := min(deltaKeepAliveInterval, r.waitTime)
-	r.waitTime = 0
-	zone, _ := r.dl.b.remoteZoneOf(r.node)
-	_, rate := r.dl.b.classifyLink(zone)
-	if status == senderAdvanced|senderQueued && float64(rate)*r.queueTime.Seconds() < float64(r.size-r.off) {
-		r.queueTime += waited
-	} else {
-		r.computeTime += waited
-	}
-	if status&senderAdvanced != 0 {
-		r.senderAdvanced, r.lastProgressAt = true, r.computeTime
-	}
-	return r.recordSavingsAndCheckBudget()
-}
-
-// recordSavingsAndCheckBudget counts the bytes that the delta has saved so far. It fails if nothing
-// advances, or if sending the blob whole would have been faster, given the time that both nodes have
-// spent computing.
-func (r *rebuildReader) recordSavingsAndCheckBudget() error {
-	zone, _ := r.dl.b.remoteZoneOf(r.node)
-	saved := max(0, r.verified-r.off) - r.inbox.received.Load()
-	if saved > r.saved {
-		r.dl.b.deltaSavings.counter(zone, r.dl.b.zone, r.dl.currentCause()).Add(saved - r.saved)
-		r.saved = saved
-	}
-	if r.verified > r.lastVerified {
-		r.lastVerified, r.lastProgressAt = r.verified, r.computeTime
-	}
-	_, rate := r.dl.b.classifyLink(zone)
-	if r.waits {
-		rate = 0
-	}
-	if rate == 0 && r.computeTime-r.lastProgressAt > rebuildStallTimeout {
-		return noDeltaError{deltaBusy, fmt.Errorf("nothing new in %v of computing", r.computeTime-r.lastProgressAt)}
-	}
-	missed := int64(float64(rate) * (r.computeTime - r.dl.b.timeouts.Delta).Seconds())
-	if r.verified == 0 {
-		r.startupTime = r.computeTime
-	} else if r.verified > int64(float64(rate)*(r.computeTime-r.startupTime).Seconds()) {
-		return nil // rebuilding is faster than the link, and the startup time is already spent
-	}
-	if missed > max(0, saved)+(r.size-max(r.verified, r.off))/computeBudgetDivisor {
-		r.dl.b.rebuilds.recordTooSlow(rate)
-		return noDeltaError{deltaBusy, fmt.Errorf("%v of computing for %d bytes", r.computeTime, r.verified)}
-	}
-	return nil
-}
-
 // finishAndRecordOutcome releases the resources after r.err is set, and counts the result. After a broken
 // link the delta can resume; any other failure disables deltas for this download.
 func (r *rebuildReader) finishAndRecordOutcome() {
@@ -427,7 +292,7 @@ func (r *rebuildReader) finishAndRecordOutcome() {
 	}
 	switch {
 	case r.err == io.EOF: // the store deletes the saved delta once the blob's digest is verified
-		dl.b.rebuilds.recordSpeed(r.verified, r.computeTime-r.startupTime) // the startup time includes the sender's work
+		dl.b.rebuilds.recordSpeed(r.format, r.verified, r.computeTime-r.startupTime) // the startup time includes the sender's work
 		dl.recordDeltaResult(r.node, result)
 		return
 	case errors.As(r.err, &declined):

@@ -175,16 +175,16 @@ func TestWorthBelow(t *testing.T) {
 			}
 		}
 		want("at first", fastLinkRate)
-		r.recordTooSlow(fastLinkRateWhenBusy / 2)
+		r.recordTooSlow(deltaFormat2Fast, fastLinkRateWhenBusy/2)
 		want("too late for a thin link", fastLinkRate)
-		r.recordTooSlow(2 * fastLinkRateWhenBusy)
+		r.recordTooSlow(deltaFormat2Fast, 2*fastLinkRateWhenBusy)
 		want("too late for a quick link", fastLinkRateWhenBusy)
 		time.Sleep(speedTTL)
 		want("an hour later", fastLinkRate)
-		r.recordTooSlow(2 * fastLinkRateWhenBusy)
-		r.recordSpeed(4*fastLinkRate, time.Second)
+		r.recordTooSlow(deltaFormat2Fast, 2*fastLinkRateWhenBusy)
+		r.recordSpeed(deltaFormat2Fast, 4*fastLinkRate, time.Second)
 		want("after a quick one", fastLinkRate)
-		r.recordSpeed(fastLinkRateWhenBusy, time.Second)
+		r.recordSpeed(deltaFormat2Fast, fastLinkRateWhenBusy, time.Second)
 		want("after a slow one", fastLinkRateWhenBusy/2)
 	})
 }
@@ -240,6 +240,32 @@ func TestQueueOnMeasuredLink(t *testing.T) {
 		}
 		b.Close()
 	})
+}
+
+// TestWaitForFirstPiece measures when a node gives up on a layer that its link carries in 100 s.
+func TestWaitForFirstPiece(t *testing.T) {
+	for name, row := range map[string]struct {
+		rate   int64
+		format deltaFormat
+		status senderStatus
+		want   time.Duration // besides Patience.Delta
+	}{
+		"released sender":           {1 << 20, deltaFormat1, 0, 25 * time.Second},
+		"hung sender":               {1 << 20, deltaFormat2Fast, 0, 50 * time.Second},
+		"working sender":            {1 << 20, deltaFormat2Fast, senderAdvanced, 150 * time.Second},
+		"working sender, fast link": {2 << 20, deltaFormat2Fast, senderAdvanced, 52 * time.Second},
+		"working sender, slow link": {256 << 10, deltaFormat2, senderAdvanced, 200 * time.Second},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			b := receiver(t, 0)
+			defer b.Close()
+			b.linkLimits.forZone("b").speed.recordCapacity(row.rate, time.Now())
+			r := &rebuildReader{dl: &download{b: b}, node: "far", size: 100 * row.rate, format: row.format, inbox: &deltaInbox{}}
+			if got := waitForSender(r, row.status) - b.timeouts.Delta; got != row.want {
+				t.Errorf("%s: gave up after %v, want %v", name, got, row.want)
+			}
+		})
+	}
 }
 
 // waitForSender gives r keep-alives for an hour or until it gives up, and returns the time that they

@@ -86,7 +86,7 @@ func (dl *download) deltaBases(ctx context.Context, zone, sender string, off int
 func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blobRequest) (reason string) {
 	dl.loadPartialDelta()
 	bases, minSize, reason := dl.deltaBases(ctx, zone, q.node, q.off)
-	link, _ := dl.classifyLink(zone)
+	link, rate := dl.classifyLink(zone)
 	needsResample := !dl.b.alwaysDeltas && !dl.delta.sampled && zone != upstreamID && dl.b.linkLimits.forZone(zone).speed.needsResample(time.Now())
 	if len(bases) > 0 && dl.delta.partial.length() == 0 && (link == unknownLink || needsResample) {
 		if !dl.delta.sampled {
@@ -97,7 +97,20 @@ func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blo
 	}
 	q.bases, q.minDeltaSize, q.waitsForDelta = bases, minSize, dl.waitsForDelta()
 	q.resumeAt, q.resumePrefix = dl.delta.partial.resumeMarks()
+	q.format = dl.chooseDeltaFormat(rate)
 	return reason
+}
+
+// chooseDeltaFormat returns the format to request over a link of linkRate bytes per second. linkRate is 0
+// if only the bytes count. A saved delta keeps its variant of deltaFormat2, because the other would restart it.
+func (dl *download) chooseDeltaFormat(linkRate int64) deltaFormat {
+	switch saved := dl.delta.partial.label.Format; {
+	case dl.delta.partial.length() > 0 && (saved == deltaFormat2 || saved == deltaFormat2Fast):
+		return saved
+	case dl.b.rebuilds.needsFastFormat(linkRate):
+		return deltaFormat2Fast
+	}
+	return deltaFormat2
 }
 
 // decodeRemoteBody returns a reader of the blob's bytes for a response from another zone or an upstream. It

@@ -83,17 +83,21 @@ func TestDeltaResumesAfterCrash(t *testing.T) {
 		name       string
 		isPush     bool
 		isReleased bool
+		linkRate   int64 // before the crash; 0 for AlwaysDeltas
 		tear       int64 // bytes cut off the journal
 		most       int64 // bytes that may cross after the crash
 	}{
 		{name: "pull", most: newResumeText*102/100 - before},
 		{name: "push", isPush: true, most: newResumeText*102/100 - before},
+		{name: "begun in the fast format", linkRate: 321 << 10, most: newResumeText*102/100 - before},
 		{name: "torn write", tear: 3000, most: newResumeText*110/100 - before},
 		{name: "released sender", isReleased: true, most: newResumeText*102/100 - before},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			t.Parallel()
-			first := upgrading(t, u, option{silence: time.Minute, config: alwaysDeltas}, "hub", "-ship")
+			first := upgrading(t, u, option{silence: time.Minute, config: func(cfg *mesh.BlobsConfig) {
+				cfg.ZoneRate, cfg.AlwaysDeltas = row.linkRate, row.linkRate == 0
+			}}, "hub", "-ship")
 			hub, ship := first.nodes[0], first.nodes[1]
 			hub.hold(t, u.v1)
 			hub.hold(t, u.v2)

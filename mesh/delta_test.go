@@ -519,7 +519,7 @@ func (s *spoiled) Write(p []byte) (int, error) {
 	for at := 0; !s.done && at+4 < len(p); {
 		n := int(p[at+1])<<16 | int(p[at+2])<<8 | int(p[at+3])
 		if p[at] == s.kind {
-			last := &p[at+3+len(bytes.TrimSuffix(p[at+4:at+4+n], []byte("+expand")))]
+			last := &p[at+3+len(bytes.TrimSuffix(p[at+4:at+4+n], []byte("+expand-fast")))]
 			*last ^= '6' ^ '1' // in a recipe, the level
 			s.done = true
 		}

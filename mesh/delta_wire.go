@@ -41,8 +41,10 @@ const (
 	// maxReadAhead is more than the bytes of a blob that the sender reads before it has passed their
 	// content to the delta encoder.
 	maxReadAhead = 256 << 10
-	// expandReadAhead is added for a recipe that opens archives, which looks ahead at each level of
-	// nesting.
+	// scanReadAhead is added for a recipe that looks for embedded streams, and expandReadAhead instead once it
+	// has found one. Records wait in the costGate for as long as these bytes take to encode, and the receiver
+	// idles meanwhile.
+	scanReadAhead   = 256 << 10
 	expandReadAhead = 3 << 20
 )
 
@@ -92,18 +94,21 @@ func (w *recordWriter) flushPending() error {
 // is worth.
 type frameWriter struct {
 	*recordWriter
-	gate       *costGate
-	blob       *pieceHasher
-	readAhead  int64
-	hashedThen int64 // blob bytes that had been read at the previous frame
+	gate      *costGate
+	blob      *pieceHasher
+	readAhead int64
+	encoded   int64 // blob bytes whose content is sure to be in the previous frames
 }
+
+// ObserveStream implements recode.StreamObserver.
+func (f *frameWriter) ObserveStream() { f.readAhead = maxReadAhead + expandReadAhead }
 
 func (f *frameWriter) Write(p []byte) (int, error) {
 	// The receiver's compressor lags behind its input, so only the previous frames count, and of
 	// these only whole pieces.
 	piece := int64(f.blob.pieceSize)
-	rebuildable := max(0, f.hashedThen-f.readAhead) / piece * piece
-	f.hashedThen = f.blob.hashed
+	rebuildable := f.encoded / piece * piece
+	f.encoded = max(f.encoded, f.blob.hashed-f.readAhead)
 	payload := len(f.checksums) + len(f.layout) + len(p)
 	if err := f.gate.flushIfAffordable(int64(payload+4*(payload/maxRecordSize+3)), rebuildable); err != nil {
 		return 0, err
@@ -181,11 +186,15 @@ func encodeRecords(to *costGate, blob io.Reader, size int64, recipe recode.Recip
 	p := &recordWriter{w: to}
 	hasher := newPieceHasher(p, size)
 	frames := &frameWriter{recordWriter: p, gate: to, blob: hasher, readAhead: maxReadAhead}
-	if recipe.Expand {
-		frames.readAhead += expandReadAhead
+	if recipe.Expand != recode.ExpandNone {
+		frames.readAhead += scanReadAhead
 	}
 	uncompressed := baseIndex.NewWriterWith(frames, codecFor(recipe))
-	if err := recipe.Split(io.TeeReader(blob, hasher), &expansionLimit{uncompressed, maxExpansionRatio * size}, layoutWriter{p}); err != nil {
+	data := struct {
+		io.Writer
+		recode.StreamObserver
+	}{&expansionLimit{uncompressed, maxExpansionRatio * size}, frames}
+	if err := recipe.Split(io.TeeReader(blob, hasher), data, layoutWriter{p}); err != nil {
 		return err
 	}
 	if hasher.finishPiece(); hasher.hashed != size {

@@ -42,6 +42,8 @@
 //	delta_journal.go       the received part of a delta, on disk
 //	delta_inbox.go         moves a delta from the link to the journal, and on to the decoder
 //	delta_receive.go       rebuilds the blob from a delta
+//	delta_budget.go        abandons a rebuild that is slower than the link
+//	delta_rebuild_pool.go  limits concurrent rebuilds, and tracks their speed
 //	delta_push.go          pulls a delta instead of accepting a pushed copy
 //	delta_public.go        serves deltas to other meshes on the public port
 //	delta_stats.go         counts the outcomes

@@ -49,7 +49,7 @@ type blobRequest struct {
 	mayBeAhead  bool  // see aheadHeader
 
 	bases         []digest.Digest // layers that the requester can apply a delta to
-	format        deltaFormat     // at the sender: the newest delta format that both sides know
+	format        deltaFormat     // the delta format that the requester prefers; at the sender, the negotiated one
 	minDeltaSize  int64           // send a delta only if at least this many bytes of the blob remain
 	resumeAt      deltaOffset     // how much of an interrupted delta the requester has
 	resumePrefix  deltaPrefix     // the same for a sender that has another encoding of the delta

@@ -30,7 +30,7 @@ func recipe(path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	found.Expand = false // the archives within a layer say nothing about its builder
+	found.Expand = recode.ExpandNone // the archives within a layer say nothing about its builder
 	var layout bytes.Buffer
 	want, made := sha256.New(), sha256.New()
 	again := found.NewWriter(made, &layout)

@@ -76,11 +76,11 @@ links_carry() {
 # installed PAIR BUILDER...: all sites run the first version, and the seed has the second one too. The first one came
 # quickly, which nodes that start again do not remember.
 installed() {
-  local host name=$1 builder
+  local host name=$1 image=${1//+/p} builder # a repository name has no "+"
   links_carry 1000
   for builder in "${@:2}"; do
-    push_layer "$name-$builder" v1 "$(packed "$name" 1 "$builder")"
-    for host in "${heads[@]}"; do pull_layer "$host" "$name-$builder" v1 >/dev/null; done
+    push_layer "$image-$builder" v1 "$(packed "$name" 1 "$builder")"
+    for host in "${heads[@]}"; do pull_layer "$host" "$image-$builder" v1 >/dev/null; done
   done
   for host in "${hosts[@]:1}"; do
     end "$host" || die "$host ended with status $?"
@@ -91,7 +91,7 @@ installed() {
   done
   await 60 on h0 curl -sf 'http://127.0.0.1:5000/readyz?write' || die "the seed takes no images; $(tail -n 5 "$work/h0.log")"
   links_carry "$upgrade_link"
-  for builder in "${@:2}"; do push_layer "$name-$builder" v2 "$(packed "$name" 2 "$builder")"; done
+  for builder in "${@:2}"; do push_layer "$image-$builder" v2 "$(packed "$name" 2 "$builder")"; done
 }
 
 # site_lab PAIR SITES: a mesh with so many hosts at each site; heads are the first ones of all but the seed's. The layers of

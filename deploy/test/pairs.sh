@@ -5,7 +5,10 @@
 # The pairs of lab-deltas.sh come from Debian: its release has the older packages, and its security archive those that replaced
 # some of them since. The real releases come from conda-forge and npm. Nothing is installed on this machine.
 #
-#   pairs   a run of lab.sh: the bytes that cross for each real release, in both delta formats. PAIRS selects some by name.
+# Runs of lab.sh; PAIRS selects releases by name:
+#
+#   pairs       the bytes that cross for each real release, in both delta formats
+#   pairsauto   the same releases with the default --deltas=auto, over links of UPGRADE_LINKS Mbit/s; needs an idle machine
 
 pairs=$cache/pairs
 
@@ -128,13 +131,13 @@ pair() {
   for version in 1 2; do tarred "$work/$version" "$pairs/$1.$version.tar.new" && mv "$pairs/$1.$version.tar.new" "$pairs/$1.$version.tar"; done
 }
 
-# format1_bytes NAME: the size of the delta that the seed sends to a node that knows only the first format. A delta that the
+# format1_bytes NAME REPOSITORY: the size of the delta that the seed sends to a node that knows only the first format. A delta that the
 # seed refuses or aborts counts as the whole layer.
 format1_bytes() {
   local old new status
   old=$(packed "$1" 1 docker) new=$(packed "$1" 2 docker)
   status=$(on h0 curl -sSf -o "$work/delta" -w '%{http_code}' -H 'A-IM: flotilla-delta-1' -H 'Flotilla-Least: 0' \
-    -H "If-None-Match: \"$(hash "$old")\"" "http://127.0.0.1:5000/v2/release/blobs/$(hash "$new")")
+    -H "If-None-Match: \"$(hash "$old")\"" "http://127.0.0.1:5000/v2/$2/blobs/$(hash "$new")")
   if [[ $status == 226 && $(tail -c 4 "$work/delta" | od -An -tx1) == ' 06 00 00 00' ]]; then stat -c %s "$work/delta"; else stat -c %s "$new"; fi
 }
 
@@ -144,15 +147,45 @@ zone_bytes() { on "$1" curl -sSf http://127.0.0.1:5000/metrics | awk '/^flotilla
 # median_of VALUE...: the middle one, or the higher of two.
 median_of() { printf '%s\n' "$@" | sort -g | sed -n "$(($# / 2 + 1))p"; }
 
-# pairs_measure [RUN...]: a site pulls both versions of each real release, and checks their digests.
+# pairs_measure [RUN...]: the runs that are named, else all.
 pairs_measure() {
-  (($# == 0)) || [[ " $* " == *" pairs "* ]] || return 0
-  if ! command -v micromamba >/dev/null || ! command -v npm >/dev/null; then
-    say "INCOMPLETE: the real releases need micromamba and npm"
-    [[ ${LAB_OPTIONAL:-} == 1 ]] || missed=$((missed + 1))
-    return
-  fi
-  local fault=- rate=1000 thin=1000 sites heads=() verdict='' name package old new most bytes start before=() after=()
+  local run fault=- rate=1000 thin=1000 sites heads=() verdict=''
+  for run in pairs pairsauto; do
+    (($# == 0)) || [[ " $* " == *" $run "* ]] || continue
+    if command -v micromamba >/dev/null && command -v npm >/dev/null; then
+      "measure_$run"
+    else
+      say "INCOMPLETE: the real releases need micromamba and npm"
+      [[ ${LAB_OPTIONAL:-} == 1 ]] || missed=$((missed + 1))
+    fi
+  done
+}
+
+# measure_pairsauto: a site that weighs computing time against its link's speed must not get more bytes than format 1 needs.
+# The bound adds 1 MiB for measuring the link.
+measure_pairsauto() {
+  local name upgrade_link bytes start took share most
+  say $'\n'"| real release | link Mbit/s | sent / layer | at most | s | s of the whole layer | came as | |"
+  say "| --- | --- | --- | --- | --- | --- | --- | --- |"
+  while read -r -u 3 name _; do
+    [[ -n $name && " ${PAIRS:-$name} " == *" $name "* ]] || continue
+    for upgrade_link in ${UPGRADE_LINKS:-2 5}; do
+      site_lab "$name" 1,1
+      installed "$name" docker
+      start=$(zone_bytes h1) bytes=$(stat -c %s "$(packed "$name" 2 docker)")
+      took=$(pull_layer h1 "${name//+/p}-docker" v2) || verdict=' pull'
+      share=$(over "$(($(zone_bytes h1) - start))" "$bytes")
+      most=$(over "$(($(format1_bytes "$name" "${name//+/p}-docker") + 1048576))" "$bytes")
+      keeps bytes "$share" '<=' "$most"
+      row "$name" "$upgrade_link" "$share" "$most" "$took" "$(over "$bytes" "$((upgrade_link * 125000))")" "$(deltas h1)"
+      lab_down
+    done
+  done 3<<<"$real_releases"
+}
+
+# measure_pairs: a site pulls both versions of each real release, and checks their digests.
+measure_pairs() {
+  local name package old new most bytes start before=() after=()
   deltas_of=([h1]=always)
   say $'\n'"| real release | versions | layer MB | format 1 / layer | sent / layer | at most | came as | |"
   say "| --- | --- | --- | --- | --- | --- | --- | --- |"
@@ -165,7 +198,7 @@ pairs_measure() {
     push_layer release v2 "$(packed "$name" 2 docker)"
     pull_layer h1 release v2 >/dev/null || verdict=' pull'
     after+=("$(over "$(($(zone_bytes h1) - start))" "$bytes")")
-    before+=("$(over "$(format1_bytes "$name")" "$bytes")")
+    before+=("$(over "$(format1_bytes "$name" release)" "$bytes")")
     [[ $most == - ]] || keeps bytes "${after[-1]}" '<=' "$most"
     row "$name" "$package $old to $new" "$(over "$bytes" 1000000)" "${before[-1]}" "${after[-1]}" "$most" "$(deltas h1)"
     lab_down

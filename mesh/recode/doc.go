@@ -62,7 +62,7 @@
 // # Expanded streams
 //
 // A small change to a file in a zip archive changes all of its compressed bytes. With
-// Recipe.Expand, the DEFLATE streams within a layer are inflated too: zip entries, gzip
+// ExpandAll, the DEFLATE streams within a layer are inflated too: zip entries, gzip
 // files and zlib streams. Each is opened only as far as a known encoder reproduces it,
 // and otherwise stays as it is. Base and target are expanded by the same rules, so an
 // unchanged archive matches its base whatever its encoder.

@@ -26,13 +26,22 @@ const (
 	maxFailedEntries = 8
 )
 
+// StreamObserver is a data writer for Recipe.Split that tracks how far the blob is read ahead of the data.
+// Scanning for embedded streams adds up to 256 KiB, and inflating them up to 1 MiB for each level of nesting.
+type StreamObserver interface {
+	// ObserveStream is called before each attempt to reproduce an embedded stream.
+	ObserveStream()
+}
+
 // expander writes the expanded form of a stream. See expand_format.go.
 type expander struct {
-	out      expandedWriter
-	levels   [maxDepth]nestingLevel
-	encoders encoderPool
-	inflated int64 // bytes of inflated data so far, at all depths
-	wasted   int64 // see maxWasteRatio
+	expansion Expansion
+	observer  StreamObserver // may be nil
+	out       expandedWriter
+	levels    [maxDepth]nestingLevel
+	encoders  encoderPool
+	inflated  int64 // bytes of inflated data so far, at all depths
+	wasted    int64 // see maxWasteRatio
 }
 
 // nestingLevel holds the state for the input itself, or for the inflated data of an open stream.
@@ -61,11 +70,12 @@ func newExpander() *expander {
 	return x
 }
 
-// expand copies r to w, and replaces the embedded DEFLATE streams that it can reproduce by their
-// inflated data. newCollapser reverses it.
-func expand(w io.Writer, r io.Reader) error {
+// expand copies r to w, and replaces the embedded DEFLATE streams that expansion selects by their inflated
+// data, if it can reproduce them. newCollapser reverses it.
+func expand(w io.Writer, r io.Reader, expansion Expansion) error {
 	x := idleExpanders.Get().(*expander)
 	x.reset(w)
+	x.expansion = expansion
 	err := x.expandInput(0, r)
 	if err == nil {
 		err = x.out.w.Flush()
@@ -80,6 +90,7 @@ func expand(w io.Writer, r io.Reader) error {
 // reset prepares x for another input. expandInput resets each nesting level when it enters it.
 func (x *expander) reset(w io.Writer) {
 	x.out.w.Reset(w)
+	x.observer, _ = w.(StreamObserver)
 	x.out.matched, x.out.err, x.inflated, x.wasted = 0, nil, 0, 0
 }
 
@@ -121,6 +132,9 @@ func (x *expander) copyInput(in *lookahead, n int) {
 // findRecipe returns the index of a recipe that reproduces the start of the stream after header. It
 // leaves the level's streamReader running with that recipe.
 func (x *expander) findRecipe(depth int, header streamHeader) (recipe int, ok bool) {
+	if x.expansion == ExpandFast && header.maxLevel != 1 {
+		return 0, false
+	}
 	archive := &x.levels[depth].archive
 	switch header.kind {
 	case zipEndRecord:
@@ -173,6 +187,9 @@ func (x *expander) tryRecipes(depth int, header streamHeader, preferred int) (in
 // tryRecipe tests whether one recipe reproduces the start of the stream, and adds the cost of a failed
 // attempt to x.wasted.
 func (x *expander) tryRecipe(stream *streamReader, recipe int) probeResult {
+	if x.observer != nil {
+		x.observer.ObserveStream()
+	}
 	result := stream.probeRecipe(embeddedRecipes[recipe])
 	if result != probeMatched {
 		x.wasted += attemptCost + stream.processed

@@ -23,7 +23,7 @@ import (
 
 const marker = "\xf9\xc1\x9b\xe7"
 
-var plainExpanded = recode.Recipe{Family: recode.Plain, Expand: true}
+var plainExpanded = recode.Recipe{Family: recode.Plain, Expand: recode.ExpandAll}
 
 // compressor makes the DEFLATE streams of a zip archive. With nil, the entries are stored.
 type compressor func(io.Writer) (io.WriteCloser, error)
@@ -148,6 +148,52 @@ func TestEmbeddedStreamsAreOpened(t *testing.T) {
 				t.Errorf("opened: %v", got)
 			}
 		})
+	}
+}
+
+func TestExpandFastOpensOnlyTheFastestLevel(t *testing.T) {
+	text := words(20_000)
+	zlibOf := func(level int) []byte {
+		var b bytes.Buffer
+		w, err := zlib.NewWriterLevel(&b, level)
+		if err != nil {
+			t.Fatal(err)
+		}
+		write(t, w, text)
+		return b.Bytes()
+	}
+	r, err := recode.ParseRecipe("plain+expand-fast")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, row := range map[string]struct {
+		blob     []byte
+		isOpened bool
+	}{
+		"zlib level 1": {zlibOf(1), true},
+		"zlib level 6": {zlibOf(6), false},
+		"gzip level 6": {archive(t, member126(t, 6, text)), false},
+		"zip":          {zipOf(t, goLevel(1), text), false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			target := expandAndCollapse(t, r, row.blob)
+			if got := bytes.Contains(target, text); got != row.isOpened {
+				t.Errorf("opened: %v", got)
+			}
+			base := recode.ExpandedText(bytes.NewReader(row.blob), recode.ExpandFast, nil)
+			defer base.Close()
+			if got, err := io.ReadAll(base); err != nil || !bytes.Equal(got, target) {
+				t.Errorf("the layer is expanded differently as a base and as a target: %v", err)
+			}
+		})
+	}
+}
+
+func TestUnknownExpansionIsRefused(t *testing.T) {
+	for _, s := range []string{"plain+", "plain+other", "plain+expand+expand"} {
+		if _, err := recode.ParseRecipe(s); !errors.Is(err, recode.ErrUnknown) {
+			t.Errorf("%s: %v", s, err)
+		}
 	}
 }
 
@@ -279,13 +325,13 @@ func TestExpandedStreamIsFrozen(t *testing.T) {
 	text := words(100_000)
 	jar := zipOf(t, goLevel(5), text, []byte(marker), text[:3000])
 	blob := member126(t, 6, archive(t, slices.Concat(zipOf(t, goLevel(6), jar), zipOf(t, klauspostLevel(5), text), zipOf(t, unknownAfter(10), text))))
-	r := recode.ExpandedText(bytes.NewReader(blob), nil)
+	r := recode.ExpandedText(bytes.NewReader(blob), recode.ExpandAll, nil)
 	defer r.Close()
 	base, err := io.ReadAll(r)
 	if got := fmt.Sprintf("%.8x", sha256.Sum256(base)); got != "d9ac4ed300e75d3a" || err != nil {
 		t.Errorf("digest %s, %v", got, err)
 	}
-	if !bytes.Equal(base, expandAndCollapse(t, recode.Recipe{Family: recode.Go126, Level: 6, Expand: true}, blob)) {
+	if !bytes.Equal(base, expandAndCollapse(t, recode.Recipe{Family: recode.Go126, Level: 6, Expand: recode.ExpandAll}, blob)) {
 		t.Error("a layer is expanded differently as a base and as a target")
 	}
 }

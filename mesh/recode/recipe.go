@@ -28,8 +28,19 @@ const (
 	KlauspostZstd Family = "klauspost-zstd1.15"
 )
 
-// expandSuffix marks a recipe with Expand in its string form.
-const expandSuffix = "+expand"
+// Expansion selects the DEFLATE streams within a layer that are inflated. Its value follows a "+" in
+// the string form of a recipe.
+type Expansion string
+
+const (
+	ExpandNone Expansion = ""
+	// ExpandAll selects zip entries, gzip files and zlib streams. Each is compressed again to verify it, so
+	// reading a layer of jars takes over ten times as long as with ExpandNone.
+	ExpandAll Expansion = "expand"
+	// ExpandFast selects only streams whose header names the fastest level, such as the debug sections of
+	// Go programs.
+	ExpandFast Expansion = "expand-fast"
+)
 
 // Recipe identifies the encoder and the settings that produced a layer. It is comparable.
 type Recipe struct {
@@ -38,16 +49,15 @@ type Recipe struct {
 	// Cut is the size of the chunks that pgzip and pigz compress separately, or 0 for a single stream.
 	// For zstd it is the size of the window.
 	Cut int
-	// Expand means that the data is the expanded stream: the zip entries and other DEFLATE streams
-	// within the layer are inflated too. See ExpandedText.
-	Expand bool
+	// Expand says which DEFLATE streams within the layer are inflated too. See ExpandedText.
+	Expand Expansion
 }
 
 // String returns the recipe in the form that ParseRecipe reads, such as "go1.26/6".
 func (r Recipe) String() string {
 	switch {
-	case r.Expand:
-		return r.withoutExpand().String() + expandSuffix
+	case r.Expand != ExpandNone:
+		return r.withoutExpand().String() + "+" + string(r.Expand)
 	case r.Family == Plain:
 		return string(r.Family)
 	case r.Cut == 0:
@@ -58,17 +68,17 @@ func (r Recipe) String() string {
 
 // withoutExpand returns the recipe for the layer's own compression alone.
 func (r Recipe) withoutExpand() Recipe {
-	r.Expand = false
+	r.Expand = ExpandNone
 	return r
 }
 
 // ParseRecipe parses the result of Recipe.String, which may come from another node. It returns
 // ErrUnknown if this version does not support the recipe.
 func ParseRecipe(s string) (Recipe, error) {
-	encoder, hasExpand := strings.CutSuffix(s, expandSuffix)
+	encoder, expansion, _ := strings.Cut(s, "+")
 	family, rest, _ := strings.Cut(encoder, "/")
 	level, cut, _ := strings.Cut(rest, "/")
-	r := Recipe{Family: Family(family), Expand: hasExpand}
+	r := Recipe{Family: Family(family), Expand: Expansion(expansion)}
 	r.Level, _ = strconv.Atoi(level)
 	r.Cut, _ = strconv.Atoi(cut)
 	if r.String() != s || !r.isSupported() {
@@ -78,6 +88,9 @@ func ParseRecipe(s string) (Recipe, error) {
 }
 
 func (r Recipe) isSupported() bool {
+	if r.Expand != ExpandNone && r.Expand != ExpandAll && r.Expand != ExpandFast {
+		return false
+	}
 	switch r.Family {
 	case Plain:
 		return r.Level == 0 && r.Cut == 0

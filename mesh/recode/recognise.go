@@ -33,7 +33,7 @@ func Recognise(blob io.ReaderAt, size int64) (Recipe, error) {
 	return recogniseTarOrGzip(prefix, size)
 }
 
-// RecogniseExpanded is like Recognise, but returns a recipe with Expand, whose base must be read with
+// RecogniseExpanded is like Recognise, but returns a recipe with ExpandAll, whose base must be read with
 // ExpandedText. It also knows zstd, and takes every blob that is neither gzip nor zstd as Plain.
 func RecogniseExpanded(blob io.ReaderAt, size int64) (Recipe, error) {
 	prefix, err := readPrefix(blob, size)
@@ -48,7 +48,7 @@ func RecogniseExpanded(blob io.ReaderAt, size int64) (Recipe, error) {
 	if err != nil {
 		return Recipe{}, err
 	}
-	r.Expand = true
+	r.Expand = ExpandAll
 	return r, nil
 }
 

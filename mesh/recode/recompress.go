@@ -16,7 +16,7 @@ import (
 // blob.
 func (r Recipe) NewWriter(blob io.Writer, layout io.Reader) io.WriteCloser {
 	switch {
-	case r.Expand:
+	case r.Expand != ExpandNone:
 		return newCollapser(r.withoutExpand().NewWriter(blob, layout))
 	case r.Family == KlauspostZstd && r.isSupported():
 		return newZstdRecompressor(r, blob, layout)

@@ -19,11 +19,11 @@ func (r Recipe) Split(blob io.Reader, data, layout io.Writer) error {
 		return fmt.Errorf("recipe %s: %w", r, ErrUnknown)
 	}
 	switch {
-	case r.Expand:
+	case r.Expand != ExpandNone:
 		// data is written in the caller's goroutine, which may be recovering from page faults.
 		uncompressed := newPullReader(func(w io.Writer) error { return r.withoutExpand().Split(blob, w, layout) })
 		defer uncompressed.Close()
-		return expand(data, uncompressed)
+		return expand(data, uncompressed, r.Expand)
 	case r.Family == Plain:
 		_, err := io.Copy(data, blob)
 		return err

@@ -27,18 +27,18 @@ func Text(blob io.Reader) (io.ReadCloser, error) {
 	return io.NopCloser(in), nil
 }
 
-// ExpandedText is like Text, but also inflates the DEFLATE streams within the layer that this package
-// can reproduce. It is the base for a recipe with Expand. It reads zstd with any window up to 2 GiB,
-// and gives the part beyond 8 MiB to spill; with a nil spill the limit is 16 MiB. The reader returns
-// ErrUnknown for a larger window, and for a zstd dictionary.
-func ExpandedText(blob io.Reader, spill SpillFunc) io.ReadCloser {
+// ExpandedText is like Text, but also inflates the DEFLATE streams within the layer that expansion selects
+// and this package can reproduce. It is the base for a recipe with that expansion, which must not be
+// ExpandNone. It reads zstd with any window up to 2 GiB, and gives the part beyond 8 MiB to spill; with a
+// nil spill the limit is 16 MiB. The reader returns ErrUnknown for a larger window, and for a zstd dictionary.
+func ExpandedText(blob io.Reader, expansion Expansion, spill SpillFunc) io.ReadCloser {
 	return newPullReader(func(w io.Writer) error {
 		uncompressed, err := TextOfAnyWindow(blob, spill)
 		if err != nil {
 			return err
 		}
 		defer uncompressed.Close()
-		return expand(w, uncompressed)
+		return expand(w, uncompressed, expansion)
 	})
 }
 

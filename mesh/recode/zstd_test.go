@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
-var defaultZstd = recode.Recipe{Family: recode.KlauspostZstd, Level: 2, Cut: 8 << 20, Expand: true}
+var defaultZstd = recode.Recipe{Family: recode.KlauspostZstd, Level: 2, Cut: 8 << 20, Expand: recode.ExpandAll}
 
 // zstdStream compresses parts as one frame, and ends a block after each part but the last.
 func zstdStream(t testing.TB, option zstd.EOption, parts ...[]byte) []byte {
@@ -132,7 +132,7 @@ func TestZstdBaseWithLargeWindow(t *testing.T) {
 	}
 
 	errFull := errors.New("the disk is full")
-	r = recode.ExpandedText(bytes.NewReader(blob), func([]byte) (recode.SpillFile, error) { return nil, errFull })
+	r = recode.ExpandedText(bytes.NewReader(blob), recode.ExpandAll, func([]byte) (recode.SpillFile, error) { return nil, errFull })
 	defer r.Close()
 	if _, err := io.Copy(io.Discard, r); !errors.Is(err, errFull) {
 		t.Errorf("with a full disk: %v", err)
@@ -159,7 +159,7 @@ func TestZstdProgramAsBase(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r := recode.ExpandedText(bytes.NewReader(blob), func([]byte) (recode.SpillFile, error) { return nil, io.ErrShortWrite })
+		r := recode.ExpandedText(bytes.NewReader(blob), recode.ExpandAll, func([]byte) (recode.SpillFile, error) { return nil, io.ErrShortWrite })
 		if got, err := io.ReadAll(r); errors.Join(err, r.Close()) != nil || !bytes.Equal(got, text) {
 			t.Errorf("%s: %d of %d bytes, %v", flag, len(got), len(text), err)
 		}

@@ -1,0 +1,125 @@
+package mesh
+
+import (
+	"fmt"
+	"time"
+)
+
+const (
+	// computeBudgetDivisor sets the computing time that a delta may take on top of Patience.Delta:
+	// this fraction of the time that the link would need for the rest of the blob.
+	computeBudgetDivisor = 4
+	// startupPieces is how many pieces a rebuild needs to show its speed. Until then,
+	// deltaFormat.startupFactor applies.
+	startupPieces = 4
+	// rebuildStallTimeout is how long both nodes may compute without any progress when there is no
+	// link speed to compare with.
+	rebuildStallTimeout = time.Minute
+)
+
+// timedInboxReader reads the delta's records, and counts the time blocked there as waiting instead of
+// computing.
+type timedInboxReader struct{ *rebuildReader }
+
+func (r timedInboxReader) Read(p []byte) (int, error) {
+	for {
+		began := time.Now()
+		r.computeTime += began.Sub(r.computeStart)
+		r.isComputing.Store(false)
+		n, status, err := r.inbox.read(p)
+		r.isComputing.Store(true)
+		r.computeStart = time.Now()
+		r.waitTime += r.computeStart.Sub(began)
+		// A busy node may need minutes to decode a frame, and verifies no piece meanwhile. An endless
+		// delta must still time out.
+		if n > 0 && r.inbox.received.Load() <= r.size {
+			r.lastProgressAt = r.computeTime
+		}
+		if n > 0 || err != nil {
+			r.waitTime = 0
+			r.linkBroke = err != nil && r.inbox.hasLinkBroken()
+			return n, err
+		}
+		if err := r.onKeepAlive(status); err != nil {
+			return 0, err
+		}
+	}
+}
+
+// onKeepAlive adds the time spent waiting for a sender that is still encoding to the computing time, and
+// checks the time budget. Time in which this node was computing too is not counted twice. Time within
+// waitAllowance is not counted at all.
+func (r *rebuildReader) onKeepAlive(status senderStatus) error {
+	waited := min(deltaKeepAliveInterval, r.waitTime)
+	r.waitTime = 0
+	zone, _ := r.dl.b.remoteZoneOf(r.node)
+	_, rate := r.dl.b.classifyLink(zone)
+	if float64(rate)*r.uncountedTime.Seconds() < float64(r.waitAllowance(status, rate)) {
+		r.uncountedTime += waited
+	} else {
+		r.computeTime += waited
+	}
+	if status&senderAdvanced != 0 {
+		r.senderAdvanced, r.lastProgressAt = true, r.computeTime
+	}
+	return r.recordSavingsAndCheckBudget()
+}
+
+// waitAllowance returns how long the rebuild may wait for a sender with the given status before that counts
+// as computing time. The unit is the bytes that the link could carry meanwhile. It covers a queue that moves,
+// and the first piece, which the sender holds back until it knows that the delta pays off.
+func (r *rebuildReader) waitAllowance(status senderStatus, linkRate int64) int64 {
+	isQueued := status&senderQueued != 0
+	switch {
+	case status&senderAdvanced == 0, !isQueued && r.verified > 0:
+		return 0
+	case isQueued, linkRate < fastLinkRateWhenBusy:
+		return r.size - r.off
+	}
+	return min(r.size-r.off, gateLead)
+}
+
+// recordSavingsAndCheckBudget counts the bytes that the delta has saved so far. It fails if nothing
+// advances, or if sending the blob whole would have been faster, given the time that both nodes have
+// spent computing.
+func (r *rebuildReader) recordSavingsAndCheckBudget() error {
+	zone, _ := r.dl.b.remoteZoneOf(r.node)
+	saved := max(0, r.verified-r.off) - r.inbox.received.Load()
+	if saved > r.saved {
+		r.dl.b.deltaSavings.counter(zone, r.dl.b.zone, r.dl.currentCause()).Add(saved - r.saved)
+		r.saved = saved
+	}
+	if r.verified > r.lastVerified {
+		r.lastVerified, r.lastProgressAt = r.verified, r.computeTime
+	}
+	_, rate := r.dl.b.classifyLink(zone)
+	if r.waits {
+		rate = 0
+	}
+	if rate == 0 && r.computeTime-r.lastProgressAt > rebuildStallTimeout {
+		return noDeltaError{deltaBusy, fmt.Errorf("nothing new in %v of computing", r.computeTime-r.lastProgressAt)}
+	}
+	missed := int64(float64(rate) * (r.computeTime - r.dl.b.timeouts.Delta).Seconds())
+	if r.verified == 0 {
+		r.startupTime = r.computeTime
+	} else if r.verified > int64(float64(rate)*(r.computeTime-r.startupTime).Seconds()) {
+		return nil // rebuilding is faster than the link, and the startup time is already spent
+	}
+	budget := (r.size - max(r.verified, r.off)) / computeBudgetDivisor
+	if r.verified < startupPieces*int64(pieceSize(r.size)) {
+		budget *= r.format.startupFactor()
+	}
+	if missed > max(0, saved)+budget {
+		r.dl.b.rebuilds.recordTooSlow(r.format, rate)
+		return noDeltaError{deltaBusy, fmt.Errorf("%v of computing for %d bytes", r.computeTime, r.verified)}
+	}
+	return nil
+}
+
+// hasExcessBytes reports whether abandoning the delta now would waste more than a costGate allows. The
+// sender has counted on the pieces that these bytes yield, so the rebuild goes on, however slow it is. A
+// delta that is longer than its blob gets no such credit.
+func (r *rebuildReader) hasExcessBytes() bool {
+	received := r.inbox.received.Load()
+	return received > r.verified+r.size/maxExcessDivisor && received <= r.size
+}

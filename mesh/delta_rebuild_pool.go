@@ -1,0 +1,77 @@
+package mesh
+
+import (
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/mesh/delta"
+)
+
+const (
+	// maxFormat2LinkRate is the speed, in bytes per second, of the fastest link for deltaFormat2. That format
+	// takes one to two seconds per MiB of jars or programs, and this link takes three for the layer.
+	maxFormat2LinkRate = 320 << 10
+	// format2Slowdown is about how many times as long a rebuild takes in deltaFormat2 as in the other formats.
+	format2Slowdown = 2
+)
+
+// rebuildPool limits the concurrent rebuilds of blobs from deltas, and tracks how fast this node
+// rebuilds.
+type rebuildPool struct {
+	slots   chan struct{} // semaphore: one token per running rebuild
+	readers sync.Pool     // reuses *delta.Reader values, which are large
+
+	mu                 sync.Mutex
+	speed              int64 // bytes per second of the last rebuild, or what it would have been in deltaFormat2Fast
+	measuredAt         time.Time
+	format2AbandonedAt time.Time // when a delta of deltaFormat2 was last slower than its link
+}
+
+func newRebuildPool() rebuildPool {
+	return rebuildPool{slots: make(chan struct{}, maxRebuilds), readers: sync.Pool{New: func() any { return new(delta.Reader) }}}
+}
+
+// breakEvenLinkRate returns the link speed, in bytes per second, below which a delta is faster than
+// the whole layer.
+func (r *rebuildPool) breakEvenLinkRate() int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.speed == 0 || time.Since(r.measuredAt) >= speedTTL {
+		return fastLinkRate
+	}
+	return min(fastLinkRate, r.speed/2)
+}
+
+// recordSpeed records that rebuilding n bytes took d, not counting waits for the link.
+func (r *rebuildPool) recordSpeed(format deltaFormat, n int64, d time.Duration) {
+	if n < minPieceSize {
+		return // too few bytes to measure
+	}
+	if format == deltaFormat2 {
+		d /= format2Slowdown
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.speed, r.measuredAt = int64(float64(n)/max(d, time.Millisecond).Seconds()), time.Now()
+}
+
+// recordTooSlow records that a delta was abandoned because the link would have been faster. For speedTTL,
+// it replaces deltaFormat2 by deltaFormat2Fast, or else lowers the break-even rate to fastLinkRateWhenBusy.
+func (r *rebuildPool) recordTooSlow(format deltaFormat, linkRate int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case format == deltaFormat2:
+		r.format2AbandonedAt = time.Now()
+	case linkRate >= fastLinkRateWhenBusy: // on a slower link, deltas are worthwhile even if some are abandoned
+		r.speed, r.measuredAt = 2*fastLinkRateWhenBusy, time.Now()
+	}
+}
+
+// needsFastFormat reports whether deltaFormat2 would take too long for a link of linkRate bytes per second.
+// linkRate is 0 if only the bytes count.
+func (r *rebuildPool) needsFastFormat(linkRate int64) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return linkRate > maxFormat2LinkRate || linkRate > 0 && time.Since(r.format2AbandonedAt) < speedTTL
+}
