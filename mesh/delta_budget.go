@@ -62,7 +62,8 @@ func (r *rebuildReader) onKeepAlive(status senderStatus) error {
 	if status&senderAdvanced != 0 {
 		r.senderAdvanced, r.lastProgressAt = true, r.computeTime
 	}
-	return r.recordSavingsAndCheckBudget()
+	r.recordProgress()
+	return r.checkBudget()
 }
 
 // waitAllowance returns how long the rebuild may wait for a sender with the given status before that counts
@@ -79,19 +80,29 @@ func (r *rebuildReader) waitAllowance(status senderStatus, linkRate int64) int64
 	return min(r.size-r.off, gateLead)
 }
 
-// recordSavingsAndCheckBudget counts the bytes that the delta has saved so far. It fails if nothing
-// advances, or if sending the blob whole would have been faster, given the time that both nodes have
-// spent computing.
-func (r *rebuildReader) recordSavingsAndCheckBudget() error {
-	zone, _ := r.dl.b.remoteZoneOf(r.node)
-	saved := max(0, r.verified-r.off) - r.inbox.received.Load()
-	if saved > r.saved {
+// netSavings returns the bytes that the delta has saved so far. It is negative while the received records
+// are longer than the missing pieces that they have yielded.
+func (r *rebuildReader) netSavings() int64 { return max(0, r.verified-r.off) - r.inbox.received.Load() }
+
+// recordProgress updates the metric of saved bytes, and the times that checkBudget compares.
+func (r *rebuildReader) recordProgress() {
+	if saved := r.netSavings(); saved > r.saved {
+		zone, _ := r.dl.b.remoteZoneOf(r.node)
 		r.dl.b.deltaSavings.counter(zone, r.dl.b.zone, r.dl.currentCause()).Add(saved - r.saved)
 		r.saved = saved
 	}
 	if r.verified > r.lastVerified {
 		r.lastVerified, r.lastProgressAt = r.verified, r.computeTime
 	}
+	if r.verified == 0 {
+		r.startupTime = r.computeTime
+	}
+}
+
+// checkBudget fails if nothing advances, or if sending the blob whole would have been faster, given the time
+// that both nodes have spent computing.
+func (r *rebuildReader) checkBudget() error {
+	zone, _ := r.dl.b.remoteZoneOf(r.node)
 	_, rate := r.dl.b.classifyLink(zone)
 	if r.waits {
 		rate = 0
@@ -100,16 +111,14 @@ func (r *rebuildReader) recordSavingsAndCheckBudget() error {
 		return noDeltaError{deltaBusy, fmt.Errorf("nothing new in %v of computing", r.computeTime-r.lastProgressAt)}
 	}
 	missed := int64(float64(rate) * (r.computeTime - r.dl.b.timeouts.Delta).Seconds())
-	if r.verified == 0 {
-		r.startupTime = r.computeTime
-	} else if r.verified > int64(float64(rate)*(r.computeTime-r.startupTime).Seconds()) {
+	if r.verified > int64(float64(rate)*(r.computeTime-r.startupTime).Seconds()) {
 		return nil // rebuilding is faster than the link, and the startup time is already spent
 	}
 	budget := (r.size - max(r.verified, r.off)) / computeBudgetDivisor
 	if r.verified < startupPieces*int64(pieceSize(r.size)) {
 		budget *= r.format.startupFactor()
 	}
-	if missed > max(0, saved)+budget {
+	if missed > max(0, r.netSavings())+budget {
 		r.dl.b.rebuilds.recordTooSlow(r.format, rate)
 		return noDeltaError{deltaBusy, fmt.Errorf("%v of computing for %d bytes", r.computeTime, r.verified)}
 	}
@@ -120,6 +129,5 @@ func (r *rebuildReader) recordSavingsAndCheckBudget() error {
 // sender has counted on the pieces that these bytes yield, so the rebuild goes on, however slow it is. A
 // delta that is longer than its blob gets no such credit.
 func (r *rebuildReader) hasExcessBytes() bool {
-	received := r.inbox.received.Load()
-	return received > r.verified+r.size/maxExcessDivisor && received <= r.size
+	return -r.netSavings() > r.size/maxExcessDivisor && r.inbox.received.Load() <= r.size
 }

@@ -17,8 +17,8 @@ type deltaFormat int
 const (
 	deltaFormat1 deltaFormat = iota // the zero value, which every node knows
 	deltaFormat2
-	// deltaFormat2Fast has the records, bases and recipes of deltaFormat2, but trades bytes for CPU time: it
-	// leaves archives closed, and uses the codec of deltaFormat1.
+	// deltaFormat2Fast trades bytes for CPU time: it leaves archives closed, and uses the codec of
+	// deltaFormat1. Its headers, records and bases are those of deltaFormat2.
 	deltaFormat2Fast
 )
 
@@ -67,7 +67,7 @@ func (f deltaFormat) startupFactor() int64 {
 	case deltaFormat2Fast: // the sender also reads the layer and the candidates, to select the bases
 		return 2
 	}
-	return 4 // each of these reads compresses the layer's archives
+	return 4 // every read of a layer or a base compresses its archives again
 }
 
 // maxJoinedBases returns how many layers may form the base of one delta.

@@ -11,8 +11,8 @@ const (
 	// maxExcessDivisor limits what a delta and the rest of its blob may cost beyond the blob: one
 	// hundredth of it. As much again is left for headers and for a sample of the link's speed.
 	maxExcessDivisor = 100
-	// gateLead is about how many bytes of a blob are encoded before a costGate releases the first frames:
-	// the read-ahead, a piece and two frames.
+	// gateLead is about how many bytes of a typical gzip layer are encoded before a costGate releases the
+	// first frames.
 	gateLead = 4 << 20
 	// maxHeldBytes limits the records that a costGate holds back.
 	maxHeldBytes = maxDeltaCacheBytes / 4

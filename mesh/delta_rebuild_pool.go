@@ -69,7 +69,7 @@ func (r *rebuildPool) recordTooSlow(format deltaFormat, linkRate int64) {
 }
 
 // needsFastFormat reports whether deltaFormat2 would take too long for a link of linkRate bytes per second.
-// linkRate is 0 if only the bytes count.
+// linkRate is 0 if the delta has no time budget.
 func (r *rebuildPool) needsFastFormat(linkRate int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -201,8 +201,9 @@ func (r *rebuildReader) rebuildNextChunk() error {
 		if r.verified == r.size {
 			err = io.EOF // the store will not read past the last byte, so finish now
 		}
+		r.recordProgress()
 		if err == nil && !r.hasExcessBytes() {
-			err = r.recordSavingsAndCheckBudget()
+			err = r.checkBudget()
 		}
 	}
 	if err != io.EOF {
@@ -214,7 +215,7 @@ func (r *rebuildReader) rebuildNextChunk() error {
 	if r.verified != r.size {
 		return fmt.Errorf("%w: it ends at %d of %d bytes", errPieceChecksum, r.verified, r.size)
 	}
-	_ = r.recordSavingsAndCheckBudget()
+	r.recordProgress()
 	return io.EOF
 }
 

@@ -222,7 +222,7 @@ func TestSlowDecoderIsNoStandstill(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := r.recordSavingsAndCheckBudget(); err != nil {
+		if err := r.checkBudget(); err != nil {
 			t.Error(err)
 		}
 	})

@@ -102,7 +102,8 @@ func (dl *download) prepareDeltaRequest(ctx context.Context, zone string, q *blo
 }
 
 // chooseDeltaFormat returns the format to request over a link of linkRate bytes per second. linkRate is 0
-// if only the bytes count. A saved delta keeps its variant of deltaFormat2, because the other would restart it.
+// if only the bytes count, or the link is assumed to be slow. A saved delta keeps its variant of deltaFormat2,
+// because the other would restart it.
 func (dl *download) chooseDeltaFormat(linkRate int64) deltaFormat {
 	switch saved := dl.delta.partial.label.Format; {
 	case dl.delta.partial.length() > 0 && (saved == deltaFormat2 || saved == deltaFormat2Fast):

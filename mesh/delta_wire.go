@@ -42,7 +42,7 @@ const (
 	// content to the delta encoder.
 	maxReadAhead = 256 << 10
 	// scanReadAhead is added for a recipe that looks for embedded streams, and expandReadAhead instead once it
-	// has found one. Records wait in the costGate for as long as these bytes take to encode, and the receiver
+	// has probed one. Records wait in the costGate for as long as these bytes take to encode, and the receiver
 	// idles meanwhile.
 	scanReadAhead   = 256 << 10
 	expandReadAhead = 3 << 20
