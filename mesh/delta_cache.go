@@ -50,6 +50,8 @@ type cachedDelta struct {
 	wasCancelled  atomic.Bool   // the encoding ended because this node stops
 	lacksEnd      atomic.Bool   // the encoding failed, and the spool has no recEnd that says so
 
+	checkpoint atomic.Pointer[deltaCheckpoint] // the latest; nil before the first frame
+
 	// deltaCache.mu guards the fields below.
 	failure   string // the delta result that says why encoding failed, or ""
 	done      bool

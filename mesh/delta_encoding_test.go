@@ -146,9 +146,9 @@ func TestLinkSpeedDecidesWhetherArchivesOpen(t *testing.T) {
 		isAlways               bool
 		minPercent, maxPercent int64
 	}{
-		"slow link":           {320 << 10, false, 0, 2},
-		"faster link":         {321 << 10, false, 10, 30},
-		"faster link, always": {321 << 10, true, 0, 2},
+		"slow link":           {512 << 10, false, 0, 2},
+		"faster link":         {513 << 10, false, 10, 30},
+		"faster link, always": {513 << 10, true, 0, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

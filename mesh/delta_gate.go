@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,6 +30,8 @@ type costGate struct {
 	ctx      context.Context // context of the encoding, for writes to held
 	scratch  NewScratch
 	blobSize int64
+	// onFrame, if not nil, is called after each frame with the bytes of the blob that the passed records yield.
+	onFrame func(rebuildable int64)
 
 	sent        int64  // bytes passed on
 	rebuildable int64  // bytes of the blob that the receiver can rebuild from these
@@ -92,32 +95,39 @@ func (g *costGate) discard() {
 	}
 }
 
-// abortUnlessDeltaIsShorter waits until m is complete or longer than remaining, the number of bytes of the
-// blob that the receiver still lacks. A delta covers the whole blob, so only its final length shows whether
-// it is cheaper than those bytes. If m is longer or has failed, the delta in the response is aborted and the
-// result is io.EOF.
-func (b *Blobs) abortUnlessDeltaIsShorter(ctx context.Context, keepAlives *keepAliveWriter, m *cachedDelta, remaining int64) error {
-	var err error
-	for err != io.EOF && m.spool.length() <= remaining {
+// deltaCheckpoint says that the first length bytes of a delta, which end at a record boundary, yield the
+// first rebuildable bytes of its blob.
+type deltaCheckpoint struct{ length, rebuildable int64 }
+
+// sendAffordablePrefix begins the delta m for a receiver that already has the blob's first off bytes, on which
+// the costGate counts as savings. While m grows, it sends up to each checkpoint that pays off without them. It
+// returns nil once m is complete and its rest is shorter than the rest of the blob. If m is longer or has
+// failed, the delta in the response is aborted and the result is io.EOF.
+func (b *Blobs) sendAffordablePrefix(ctx context.Context, keepAlives *keepAliveWriter, m *cachedDelta, size, off int64) (sent int64, err error) {
+	remaining := size - off // bytes of the blob that an abort would leave to fetch
+	for err != io.EOF && m.spool.length()-sent <= remaining {
+		if c := m.checkpoint.Load(); c != nil && sent < c.length && c.length <= c.rebuildable-off {
+			n, err := io.CopyN(keepAlives.records.w, &spoolReader{m.spool, sent}, c.length-sent)
+			if sent, remaining = sent+n, size-c.rebuildable; err != nil {
+				return sent, unexpectedIfEOF(err)
+			}
+		}
 		_, err = m.spool.readAt(ctx, make([]byte, 1), m.spool.length(), deltaKeepAliveInterval)
 		if err != nil && err != io.EOF && !errors.Is(err, errNoDataYet) {
-			return err
+			return sent, err
 		}
 		if err := keepAlives.sendIfDue(!m.hasLeftQueue.Load(), false); err != nil {
-			return err
+			return sent, err
 		}
 	}
 	failure := b.deltas.failureOf(m)
 	switch {
 	case m.wasCancelled.Load(): // this node stops, and another one may have the delta
-		return io.EOF
-	case m.spool.length() > remaining:
+		return sent, io.EOF
+	case m.spool.length()-sent > remaining:
 		failure = deltaNotWorthIt
 	case failure == "":
-		return nil
+		return sent, nil
 	}
-	if err := keepAlives.records.writeRecord(recEnd, []byte(failure)); err != nil {
-		return err
-	}
-	return io.EOF
+	return sent, cmp.Or(keepAlives.records.writeRecord(recEnd, []byte(failure)), io.EOF)
 }

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"testing"
+	"testing/synctest"
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/opencontainers/go-digest"
@@ -216,6 +217,48 @@ func TestCostGate(t *testing.T) {
 			t.Errorf("seed %d: a delta of %d bytes cost %d: %v", seed, total, cost, err)
 		}
 		gate.discard()
+	}
+}
+
+// TestAffordablePrefix grows a delta for a blob of 10,000 bytes. Its first 100 bytes yield half of the blob.
+func TestAffordablePrefix(t *testing.T) {
+	for name, row := range map[string]struct {
+		off, rest int64 // bytes of the blob at the receiver; bytes of the delta after the checkpoint
+		wantEarly int64 // bytes that are sent before the delta is complete
+		wantErr   error
+	}{
+		"prefix pays off":           {1000, 100, 100, nil},
+		"prefix yields known bytes": {4950, 100, 0, nil},
+		"rest is too long":          {1000, 5001, 100, io.EOF},
+		"whole delta is too long":   {9900, 1, 0, io.EOF},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m := &cachedDelta{spool: newSpool(memoryScratch)}
+			defer m.spool.close()
+			grow := func(n int64) {
+				if err := m.spool.write(t.Context(), make([]byte, n)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			grow(100)
+			m.checkpoint.Store(&deltaCheckpoint{100, 5000})
+			var out bytes.Buffer
+			var sent int64
+			var err error
+			go func() {
+				keepAlives := newKeepAliveWriter(&out, deltaFormat2, func() int64 { return 0 })
+				sent, err = new(Blobs).sendAffordablePrefix(t.Context(), keepAlives, m, 10_000, row.off)
+			}()
+			synctest.Wait()
+			early := int64(out.Len())
+			grow(row.rest)
+			m.spool.markEnded()
+			synctest.Wait()
+			isAborted := bytes.HasSuffix(out.Bytes(), []byte(deltaNotWorthIt))
+			if early != row.wantEarly || sent != early || err != row.wantErr || isAborted != (err != nil) {
+				t.Errorf("%s: %d bytes early, %d in all, aborted %v, error %v", name, early, sent, isAborted, err)
+			}
+		})
 	}
 }
 

@@ -9,8 +9,8 @@ import (
 
 const (
 	// maxFormat2LinkRate is the speed, in bytes per second, of the fastest link for deltaFormat2. That format
-	// takes one to two seconds per MiB of jars or programs, and this link takes three for the layer.
-	maxFormat2LinkRate = 320 << 10
+	// takes one to two seconds per MiB of jars or programs, and this link takes two for the layer.
+	maxFormat2LinkRate = 512 << 10
 	// format2Slowdown is about how many times as long a rebuild takes in deltaFormat2 as in the other formats.
 	format2Slowdown = 2
 )

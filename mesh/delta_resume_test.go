@@ -89,7 +89,7 @@ func TestDeltaResumesAfterCrash(t *testing.T) {
 	}{
 		{name: "pull", most: newResumeText*102/100 - before},
 		{name: "push", isPush: true, most: newResumeText*102/100 - before},
-		{name: "begun in the fast format", linkRate: 321 << 10, most: newResumeText*102/100 - before},
+		{name: "begun in the fast format", linkRate: 513 << 10, most: newResumeText*102/100 - before},
 		{name: "torn write", tear: 3000, most: newResumeText*110/100 - before},
 		{name: "released sender", isReleased: true, most: newResumeText*102/100 - before},
 	} {

@@ -203,6 +203,7 @@ func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int6
 		return copyRecords(out, &spoolReader{twin.spool, m.spool.length()}) // both begin with the same recipe
 	}
 	gate := &costGate{to: out, ctx: ctx, scratch: b.scratch, blobSize: size}
+	gate.onFrame = func(rebuildable int64) { m.checkpoint.Store(&deltaCheckpoint{m.spool.length(), rebuildable}) }
 	defer gate.discard()
 	if m.format != deltaFormat1 {
 		if err := (&recordWriter{w: gate}).writeRecord(recBases, base.marshal()); err != nil {
@@ -308,7 +309,7 @@ func (b *Blobs) sendDelta(w http.ResponseWriter, r *http.Request, out io.Writer,
 		start, err = b.sendResumePreamble(r.Context(), keepAlives, m, q.resumePrefix, buf[:])
 	}
 	if err == nil && start == 0 && q.format != deltaFormat1 && q.off > size/maxExcessDivisor {
-		err = b.abortUnlessDeltaIsShorter(r.Context(), keepAlives, m, size-q.off)
+		sent, err = b.sendAffordablePrefix(r.Context(), keepAlives, m, size, q.off)
 	}
 	for err == nil {
 		var n int

@@ -116,6 +116,9 @@ func (f *frameWriter) Write(p []byte) (int, error) {
 	if err := errors.Join(f.flushPending(), f.writeRecord(recDelta, p)); err != nil {
 		return 0, err
 	}
+	if f.gate.onFrame != nil {
+		f.gate.onFrame(f.gate.rebuildable)
+	}
 	return len(p), nil
 }
 
