@@ -118,6 +118,9 @@ const (
 	sampleBurstSize = 16 << 10
 	// sampleReadSize is the read size for a sample, and so the resolution of its timing.
 	sampleReadSize = 4 << 10
+	// minRecordGap is less than a slow link needs for a TLS record. A record becomes readable all at once, so
+	// timing that starts within one would count its rest as free, and could triple the speed.
+	minRecordGap = time.Millisecond
 )
 
 // arrivalLog records when the bytes of a sample arrived. A slow link delivers them evenly. A fast
@@ -146,7 +149,11 @@ func (l *arrivalLog) peakRate() (best int64, known bool) {
 	for _, s := range l.arrivals {
 		for s.total-l.arrivals[from].total >= sampleBurstSize {
 			took := max(s.at.Sub(l.arrivals[from].at), time.Microsecond)
-			best, known = max(best, int64(float64(s.total-l.arrivals[from].total)/took.Seconds())), true
+			rate := int64(float64(s.total-l.arrivals[from].total) / took.Seconds())
+			startsWithinRecord := l.arrivals[from+1].at.Sub(l.arrivals[from].at) < minRecordGap
+			if rate >= fastLinkRate || !startsWithinRecord {
+				best, known = max(best, rate), true
+			}
 			from++
 		}
 	}
