@@ -9,8 +9,8 @@ const (
 	// computeBudgetDivisor sets the computing time that a delta may take on top of Patience.Delta:
 	// this fraction of the time that the link would need for the rest of the blob.
 	computeBudgetDivisor = 4
-	// startupPieces is how many pieces a rebuild needs to show its speed. Until then,
-	// deltaFormat.startupFactor applies.
+	// startupPieces is the number of verified pieces below which a rebuild has a larger time budget,
+	// because its computing time so far is mostly the one-time preparation of the base.
 	startupPieces = 4
 	// rebuildStallTimeout is how long both nodes may compute without any progress when there is no
 	// link speed to compare with.
@@ -46,14 +46,20 @@ func (r timedInboxReader) Read(p []byte) (int, error) {
 	}
 }
 
+// linkRate returns the speed of the link to the sender in bytes per second, or 0 if there is none to compare with.
+func (r *rebuildReader) linkRate() int64 {
+	zone, _ := r.dl.b.remoteZoneOf(r.node)
+	_, rate := r.dl.b.classifyLink(zone)
+	return rate
+}
+
 // onKeepAlive adds the time spent waiting for a sender that is still encoding to the computing time, and
 // checks the time budget. Time in which this node was computing too is not counted twice. Time within
 // waitAllowance is not counted at all.
 func (r *rebuildReader) onKeepAlive(status senderStatus) error {
 	waited := min(deltaKeepAliveInterval, r.waitTime)
 	r.waitTime = 0
-	zone, _ := r.dl.b.remoteZoneOf(r.node)
-	_, rate := r.dl.b.classifyLink(zone)
+	rate := r.linkRate()
 	if float64(rate)*r.uncountedTime.Seconds() < float64(r.waitAllowance(status, rate)) {
 		r.uncountedTime += waited
 	} else {
@@ -102,8 +108,7 @@ func (r *rebuildReader) recordProgress() {
 // checkBudget fails if nothing advances, or if sending the blob whole would have been faster, given the time
 // that both nodes have spent computing.
 func (r *rebuildReader) checkBudget() error {
-	zone, _ := r.dl.b.remoteZoneOf(r.node)
-	_, rate := r.dl.b.classifyLink(zone)
+	rate := r.linkRate()
 	if r.waits {
 		rate = 0
 	}

@@ -15,13 +15,11 @@ func (f deltaFormat) detectRecipe(blob io.ReaderAt, size int64) (recode.Recipe, 
 	if f == deltaFormat1 {
 		return recode.Recognise(blob, size)
 	}
-	recipe, err := recode.RecogniseExpanded(blob, size)
-	recipe.Expand = f.expansion()
-	return recipe, err
+	return recode.RecogniseExpanded(blob, size, f.streamsToExpand())
 }
 
-// expansion returns which compressed streams within a layer f compares by their content.
-func (f deltaFormat) expansion() recode.Expansion {
+// streamsToExpand returns which compressed streams within a layer f compares by their content.
+func (f deltaFormat) streamsToExpand() recode.Expansion {
 	switch f {
 	case deltaFormat2:
 		return recode.ExpandAll
@@ -49,7 +47,7 @@ func (f deltaFormat) uncompress(ctx context.Context, layer io.Reader, scratch Ne
 	if f == deltaFormat1 {
 		return recode.Text(layer)
 	}
-	return recode.ExpandedText(layer, f.expansion(), func(data []byte) (recode.SpillFile, error) {
+	return recode.ExpandedText(layer, f.streamsToExpand(), func(data []byte) (recode.SpillFile, error) {
 		return scratch(ctx, bytes.NewReader(data), int64(len(data)))
 	}), nil
 }

@@ -103,12 +103,12 @@ type deltaCheckpoint struct{ length, rebuildable int64 }
 // the costGate counts as savings. While m grows, it sends up to each checkpoint that pays off without them. It
 // returns nil once m is complete and its rest is shorter than the rest of the blob. If m is longer or has
 // failed, the delta in the response is aborted and the result is io.EOF.
-func (b *Blobs) sendAffordablePrefix(ctx context.Context, keepAlives *keepAliveWriter, m *cachedDelta, size, off int64) (sent int64, err error) {
+func (c *deltaCache) sendAffordablePrefix(ctx context.Context, keepAlives *keepAliveWriter, m *cachedDelta, size, off int64) (sent int64, err error) {
 	remaining := size - off // bytes of the blob that an abort would leave to fetch
 	for err != io.EOF && m.spool.length()-sent <= remaining {
-		if c := m.checkpoint.Load(); c != nil && sent < c.length && c.length <= c.rebuildable-off {
-			n, err := io.CopyN(keepAlives.records.w, &spoolReader{m.spool, sent}, c.length-sent)
-			if sent, remaining = sent+n, size-c.rebuildable; err != nil {
+		if latest := m.checkpoint.Load(); latest != nil && sent < latest.length && latest.length <= latest.rebuildable-off {
+			n, err := io.CopyN(keepAlives.records.w, &spoolReader{m.spool, sent}, latest.length-sent)
+			if sent, remaining = sent+n, size-latest.rebuildable; err != nil {
 				return sent, unexpectedIfEOF(err)
 			}
 		}
@@ -120,7 +120,7 @@ func (b *Blobs) sendAffordablePrefix(ctx context.Context, keepAlives *keepAliveW
 			return sent, err
 		}
 	}
-	failure := b.deltas.failureOf(m)
+	failure := c.failureOf(m)
 	switch {
 	case m.wasCancelled.Load(): // this node stops, and another one may have the delta
 		return sent, io.EOF

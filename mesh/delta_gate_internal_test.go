@@ -247,7 +247,7 @@ func TestAffordablePrefix(t *testing.T) {
 			var err error
 			go func() {
 				keepAlives := newKeepAliveWriter(&out, deltaFormat2, func() int64 { return 0 })
-				sent, err = new(Blobs).sendAffordablePrefix(t.Context(), keepAlives, m, 10_000, row.off)
+				sent, err = new(deltaCache).sendAffordablePrefix(t.Context(), keepAlives, m, 10_000, row.off)
 			}()
 			synctest.Wait()
 			early := int64(out.Len())

@@ -309,7 +309,7 @@ func (b *Blobs) sendDelta(w http.ResponseWriter, r *http.Request, out io.Writer,
 		start, err = b.sendResumePreamble(r.Context(), keepAlives, m, q.resumePrefix, buf[:])
 	}
 	if err == nil && start == 0 && q.format != deltaFormat1 && q.off > size/maxExcessDivisor {
-		sent, err = b.sendAffordablePrefix(r.Context(), keepAlives, m, size, q.off)
+		sent, err = b.deltas.sendAffordablePrefix(r.Context(), keepAlives, m, size, q.off)
 	}
 	for err == nil {
 		var n int

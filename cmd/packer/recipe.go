@@ -23,14 +23,14 @@ func recipe(path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	found, err := recode.RecogniseExpanded(file, info.Size())
+	// The archives within a layer say nothing about its builder.
+	found, err := recode.RecogniseExpanded(file, info.Size(), recode.ExpandNone)
 	if errors.Is(err, recode.ErrUnknown) {
 		return "none", nil
 	}
 	if err != nil {
 		return "", err
 	}
-	found.Expand = recode.ExpandNone // the archives within a layer say nothing about its builder
 	var layout bytes.Buffer
 	want, made := sha256.New(), sha256.New()
 	again := found.NewWriter(made, &layout)

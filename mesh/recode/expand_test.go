@@ -140,7 +140,7 @@ func TestEmbeddedStreamsAreOpened(t *testing.T) {
 		"truncated":                {jar[:len(jar)/2], false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r, err := recode.RecogniseExpanded(bytes.NewReader(row.blob), int64(len(row.blob)))
+			r, err := recode.RecogniseExpanded(bytes.NewReader(row.blob), int64(len(row.blob)), recode.ExpandAll)
 			if r != plainExpanded || err != nil {
 				t.Fatal(r, err)
 			}

@@ -33,9 +33,9 @@ func Recognise(blob io.ReaderAt, size int64) (Recipe, error) {
 	return recogniseTarOrGzip(prefix, size)
 }
 
-// RecogniseExpanded is like Recognise, but returns a recipe with ExpandAll, whose base must be read with
-// ExpandedText. It also knows zstd, and takes every blob that is neither gzip nor zstd as Plain.
-func RecogniseExpanded(blob io.ReaderAt, size int64) (Recipe, error) {
+// RecogniseExpanded is like Recognise, but returns a recipe with the given expansion, whose base must be read
+// with ExpandedText. It also knows zstd, and takes every blob that is neither gzip nor zstd as Plain.
+func RecogniseExpanded(blob io.ReaderAt, size int64, expand Expansion) (Recipe, error) {
 	prefix, err := readPrefix(blob, size)
 	r := Recipe{Family: Plain}
 	switch {
@@ -48,7 +48,7 @@ func RecogniseExpanded(blob io.ReaderAt, size int64) (Recipe, error) {
 	if err != nil {
 		return Recipe{}, err
 	}
-	r.Expand = ExpandAll
+	r.Expand = expand
 	return r, nil
 }
 

@@ -55,7 +55,7 @@ func TestZstdComesBack(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r, err := recode.RecogniseExpanded(bytes.NewReader(row.blob), int64(len(row.blob)))
+			r, err := recode.RecogniseExpanded(bytes.NewReader(row.blob), int64(len(row.blob)), recode.ExpandAll)
 			if err != nil || r.Family != recode.KlauspostZstd || r.Level != row.level {
 				t.Fatal(r, err)
 			}
@@ -92,7 +92,7 @@ func TestOtherZstdEncoders(t *testing.T) {
 		"large window":    zstdStream(t, zstd.WithWindowSize(32<<20), text),
 		"dictionary":      zstdStream(t, zstd.WithEncoderDictRaw(7, text[:1000]), text[:5000]),
 	} {
-		if r, err := recode.RecogniseExpanded(bytes.NewReader(blob), int64(len(blob))); !errors.Is(err, recode.ErrUnknown) {
+		if r, err := recode.RecogniseExpanded(bytes.NewReader(blob), int64(len(blob)), recode.ExpandAll); !errors.Is(err, recode.ErrUnknown) {
 			t.Errorf("%s: %s, %v", name, r, err)
 		}
 	}
