@@ -142,20 +142,29 @@ func (l *arrivalLog) record(n int, now time.Time) {
 	}
 }
 
-// peakRate returns the bytes per second of the fastest stretch of sampleBurstSize bytes. known is
+// endsRecord reports whether arrival i is the last one, or a pause follows it.
+func (l *arrivalLog) endsRecord(i int) bool {
+	return i == len(l.arrivals)-1 || l.arrivals[i+1].at.Sub(l.arrivals[i].at) >= minRecordGap
+}
+
+// peakRate returns the bytes per second of the fastest stretch of at least sampleBurstSize bytes. known is
 // false if the sample was too short.
 func (l *arrivalLog) peakRate() (best int64, known bool) {
-	from := 0
-	for _, s := range l.arrivals {
+	from, lastGap := 0, -1
+	for i, s := range l.arrivals {
+		if !l.endsRecord(i) {
+			continue
+		}
 		for s.total-l.arrivals[from].total >= sampleBurstSize {
 			took := max(s.at.Sub(l.arrivals[from].at), time.Microsecond)
 			rate := int64(float64(s.total-l.arrivals[from].total) / took.Seconds())
-			startsWithinRecord := l.arrivals[from+1].at.Sub(l.arrivals[from].at) < minRecordGap
-			if rate >= fastLinkRate || !startsWithinRecord {
+			isContinuous := lastGap < from
+			if rate >= fastLinkRate || isContinuous || l.endsRecord(from) {
 				best, known = max(best, rate), true
 			}
 			from++
 		}
+		lastGap = i
 	}
 	return best, known
 }

@@ -143,7 +143,8 @@ func TestFlow(t *testing.T) {
 	}{
 		{"2 Mbit/s", func(at int) time.Duration { return time.Duration(at) * 4 * time.Microsecond }, 240_000, 260_000},
 		{"2 Mbit/s after a burst", func(at int) time.Duration { return time.Duration(max(0, at-16<<10)) * 4 * time.Microsecond }, 240_000, 260_000},
-		{"2 Mbit/s in records of 10 kB", func(at int) time.Duration { return time.Duration(at/10_000) * 40 * time.Millisecond }, 200_000, 260_000},
+		{"2 Mbit/s in records of 10 kB", func(at int) time.Duration { return time.Duration(at/10_000) * 40 * time.Millisecond }, 240_000, 260_000},
+		{"20 Mbit/s without pauses", func(at int) time.Duration { return time.Duration(at) * 400 * time.Nanosecond }, 2_400_000, 2_600_000},
 		{"1 Gbit/s, 200 ms apart", func(at int) time.Duration {
 			flights := 0 // before: the sender doubles them
 			for sent, n := 0, 14_480; sent+n <= at; n *= 2 {
