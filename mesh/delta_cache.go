@@ -49,8 +49,7 @@ type cachedDelta struct {
 	hasLeftQueue  atomic.Bool   // the encoding has got the encodeSlot
 	wasCancelled  atomic.Bool   // the encoding ended because this node stops
 	lacksEnd      atomic.Bool   // the encoding failed, and the spool has no recEnd that says so
-
-	checkpoint atomic.Pointer[deltaCheckpoint] // the latest; nil before the first frame
+	checkpoints   checkpointLog
 
 	// deltaCache.mu guards the fields below.
 	failure   string // the delta result that says why encoding failed, or ""

@@ -1,9 +1,7 @@
 package mesh
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 )
@@ -93,41 +91,4 @@ func (g *costGate) discard() {
 		g.held.close()
 		g.held = nil
 	}
-}
-
-// deltaCheckpoint says that the first length bytes of a delta, which end at a record boundary, yield the
-// first rebuildable bytes of its blob.
-type deltaCheckpoint struct{ length, rebuildable int64 }
-
-// sendAffordablePrefix begins the delta m for a receiver that already has the blob's first off bytes, on which
-// the costGate counts as savings. While m grows, it sends up to each checkpoint that pays off without them. It
-// returns nil once m is complete and its rest is shorter than the rest of the blob. If m is longer or has
-// failed, the delta in the response is aborted and the result is io.EOF.
-func (c *deltaCache) sendAffordablePrefix(ctx context.Context, keepAlives *keepAliveWriter, m *cachedDelta, size, off int64) (sent int64, err error) {
-	remaining := size - off // bytes of the blob that an abort would leave to fetch
-	for err != io.EOF && m.spool.length()-sent <= remaining {
-		if latest := m.checkpoint.Load(); latest != nil && sent < latest.length && latest.length <= latest.rebuildable-off {
-			n, err := io.CopyN(keepAlives.records.w, &spoolReader{m.spool, sent}, latest.length-sent)
-			if sent, remaining = sent+n, size-latest.rebuildable; err != nil {
-				return sent, unexpectedIfEOF(err)
-			}
-		}
-		_, err = m.spool.readAt(ctx, make([]byte, 1), m.spool.length(), deltaKeepAliveInterval)
-		if err != nil && err != io.EOF && !errors.Is(err, errNoDataYet) {
-			return sent, err
-		}
-		if err := keepAlives.sendIfDue(!m.hasLeftQueue.Load(), false); err != nil {
-			return sent, err
-		}
-	}
-	failure := c.failureOf(m)
-	switch {
-	case m.wasCancelled.Load(): // this node stops, and another one may have the delta
-		return sent, io.EOF
-	case m.spool.length()-sent > remaining:
-		failure = deltaNotWorthIt
-	case failure == "":
-		return sent, nil
-	}
-	return sent, cmp.Or(keepAlives.records.writeRecord(recEnd, []byte(failure)), io.EOF)
 }

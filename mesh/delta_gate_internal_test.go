@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net/http/httptest"
 	"os"
 	"slices"
 	"strconv"
@@ -241,13 +242,13 @@ func TestAffordablePrefix(t *testing.T) {
 				}
 			}
 			grow(100)
-			m.checkpoint.Store(&deltaCheckpoint{100, 5000})
+			m.checkpoints.add(deltaCheckpoint{100, 5000})
 			var out bytes.Buffer
 			var sent int64
 			var err error
 			go func() {
 				keepAlives := newKeepAliveWriter(&out, deltaFormat2, func() int64 { return 0 })
-				sent, err = new(deltaCache).sendAffordablePrefix(t.Context(), keepAlives, m, 10_000, row.off)
+				sent, err = new(deltaCache).sendAffordablePrefix(t.Context(), keepAlives, m, 10_000, row.off, 0)
 			}()
 			synctest.Wait()
 			early := int64(out.Len())
@@ -257,6 +258,42 @@ func TestAffordablePrefix(t *testing.T) {
 			isAborted := bytes.HasSuffix(out.Bytes(), []byte(deltaNotWorthIt))
 			if early != row.wantEarly || sent != early || err != row.wantErr || isAborted != (err != nil) {
 				t.Errorf("%s: %d bytes early, %d in all, aborted %v, error %v", name, early, sent, isAborted, err)
+			}
+		})
+	}
+}
+
+// TestResumedDeltaStopsAtCheckpoint resumes a delta for a blob of 10,000 bytes, of which 1,000 crossed before
+// the delta began. Its first 100 bytes yield half of the blob, and the rest is longer than the other half.
+func TestResumedDeltaStopsAtCheckpoint(t *testing.T) {
+	for _, saved := range []int64{1, 50, 100} {
+		synctest.Test(t, func(t *testing.T) {
+			b := receiver(t, 0)
+			defer b.Close()
+			journal := &memoryJournal{limit: 1000}
+			label := deltaLabel{Base: newBaseList([]deltaBase{{digest: digest.FromString("base")}}), BlobOffset: 1000}
+			before, after := &partialDelta{journal: journal, limit: 1000, label: label}, &partialDelta{journal: journal}
+			label.BlobOffset = 4990 // a resume must keep the first offset
+			if err := errors.Join(before.save(t.Context(), make([]byte, saved)), after.readJournal(), after.resumeOrRestartAt(label, saved, true)); err != nil {
+				t.Fatal(err)
+			}
+			_, prefix := after.resumeMarks()
+			q := blobRequest{format: deltaFormat2, off: 4990, resumePrefix: parseDeltaPrefix(prefix.String())}
+
+			m := &cachedDelta{spool: newSpool(memoryScratch)}
+			defer m.spool.close()
+			w, sent := httptest.NewRecorder(), make(chan int64, 1)
+			go func() { sent <- b.sendDelta(w, httptest.NewRequest("GET", "/", nil), w, q, m, "", 10_000) }()
+			for _, c := range []deltaCheckpoint{{60, 0}, {100, 5000}, {9000, 9000}} {
+				if err := m.spool.write(t.Context(), make([]byte, c.length-m.spool.length())); err != nil {
+					t.Fatal(err)
+				}
+				m.checkpoints.add(c)
+				synctest.Wait()
+			}
+			m.spool.markEnded()
+			if n := <-sent; saved+n != 100 || !bytes.HasSuffix(w.Body.Bytes(), []byte(deltaNotWorthIt)) {
+				t.Errorf("resumed at %d: sent %d more bytes, want an abort at byte 100", saved, n)
 			}
 		})
 	}

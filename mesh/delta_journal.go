@@ -43,6 +43,8 @@ type deltaLabel struct {
 	Format deltaFormat `json:"format"`
 	Node   string      `json:"node"` // the sender
 	ID     string      `json:"id"`   // the sender's name for its encoding
+	// BlobOffset is how many bytes of the blob this node had when the delta began.
+	BlobOffset int64 `json:"blobOffset,omitempty"`
 }
 
 // partialDelta is the received part of a delta, which the download's journal keeps through failures
@@ -128,7 +130,7 @@ func (p *partialDelta) resumeMarks() (deltaOffset, deltaPrefix) {
 	if p.length() == 0 {
 		return deltaOffset{}, deltaPrefix{}
 	}
-	return deltaOffset{p.label.ID, p.saved}, deltaPrefix{p.saved, [sha256.Size]byte(p.sum.Sum(nil)), len(p.label.Base.digests())}
+	return deltaOffset{p.label.ID, p.saved}, deltaPrefix{p.saved, [sha256.Size]byte(p.sum.Sum(nil)), len(p.label.Base.digests()), p.label.BlobOffset}
 }
 
 // resumeOrRestartAt prepares p to receive the delta with the given label from offset on. The offset must be
@@ -142,6 +144,8 @@ func (p *partialDelta) resumeOrRestartAt(label deltaLabel, offset int64, isVerif
 		p.discard()
 	} else if offset != p.saved || !isVerified && (label.Base != p.label.Base || label.Format != p.label.Format) {
 		return fmt.Errorf("%w: it goes on at %d", errMalformedDelta, offset)
+	} else {
+		label.BlobOffset = p.label.BlobOffset
 	}
 	p.label = label
 	return nil
@@ -181,11 +185,11 @@ func (p *partialDelta) discard() {
 
 // startReceiving hands the partial delta over to inbox, which receives the body of node's response in
 // the background.
-func (dl *download) startReceiving(ctx context.Context, inbox *deltaInbox, node string, resp deltaResponse) {
+func (dl *download) startReceiving(ctx context.Context, inbox *deltaInbox, node string, resp deltaResponse, blobOffset int64) {
 	p, done := &dl.delta.partial, make(chan struct{})
 	p.receiverDone = done
 	p.limit = min(dl.size, maxDeltaCacheBytes) // a longer delta saves nothing, or does not fit at its sender
-	label := deltaLabel{Base: resp.base, Format: resp.format, Node: node, ID: resp.offset.id}
+	label := deltaLabel{Base: resp.base, Format: resp.format, Node: node, ID: resp.offset.id, BlobOffset: blobOffset}
 	isStarted := dl.b.tasks.start(ctx, func(ctx context.Context) {
 		defer close(done)
 		defer context.AfterFunc(ctx, func() {

@@ -144,7 +144,7 @@ func (dl *download) newRebuildReader(ctx context.Context, body sourceBody, node 
 	r := &rebuildReader{dl: dl, ctx: ctx, body: body, node: node, id: resp.offset.id, result: resp.result, size: dl.size, off: off, waits: dl.waitsForDelta()}
 	r.from, r.format = resp.base.selectFrom(dl.delta.bases), resp.format
 	r.inbox = newDeltaInbox(body, &dl.delta.partial, r.waits)
-	dl.startReceiving(ctx, r.inbox, node, resp)
+	dl.startReceiving(ctx, r.inbox, node, resp, off)
 	return r
 }
 

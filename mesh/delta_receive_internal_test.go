@@ -146,7 +146,7 @@ func TestComputingAtOnce(t *testing.T) {
 			r := &rebuildReader{dl: &download{b: b}, node: "far", size: 1 << 20, computeStart: time.Now()}
 			r.body = late{sameZoneBody{line}, row.silent}
 			r.inbox = newDeltaInbox(r.body, &r.dl.delta.partial, false)
-			r.dl.startReceiving(t.Context(), r.inbox, r.node, deltaResponse{})
+			r.dl.startReceiving(t.Context(), r.inbox, r.node, deltaResponse{}, 0)
 			r.records = newRecordReader(timedInboxReader{r})
 			time.Sleep(row.busy)
 			if _, err := r.records.readRecipe(); err != nil || r.computeTime != row.want {

@@ -39,23 +39,28 @@ type deltaPrefix struct {
 	// bases is how many of the offered bases, counted from the first, the delta was made from. The
 	// header does not name them, because the mirror may withhold some from an upstream.
 	bases int
+	// blobOffset is how many bytes of the blob the receiver had when the delta began.
+	blobOffset int64
 }
 
-func (p deltaPrefix) String() string { return fmt.Sprintf("%d %x %d", p.length, p.sum, p.bases) }
+func (p deltaPrefix) String() string {
+	return fmt.Sprintf("%d %x %d %d", p.length, p.sum, p.bases, p.blobOffset)
+}
 
 // parseDeltaPrefix parses the output of deltaPrefix.String. It returns the zero value for invalid input.
 func parseDeltaPrefix(s string) deltaPrefix {
-	fields := strings.SplitN(s, " ", 3)
-	if len(fields) != 3 {
+	fields := strings.SplitN(s, " ", 4)
+	if len(fields) != 4 {
 		return deltaPrefix{}
 	}
 	length, lengthErr := strconv.ParseInt(fields[0], 10, 64)
 	sum, sumErr := hex.DecodeString(fields[1])
 	bases, basesErr := strconv.Atoi(fields[2])
-	if errors.Join(lengthErr, sumErr, basesErr) != nil || length <= 0 || len(sum) != sha256.Size || bases < 1 || bases > maxBases {
+	blobOffset, offsetErr := strconv.ParseInt(fields[3], 10, 64)
+	if errors.Join(lengthErr, sumErr, basesErr, offsetErr) != nil || blobOffset < 0 || length <= 0 || len(sum) != sha256.Size || bases < 1 || bases > maxBases {
 		return deltaPrefix{}
 	}
-	return deltaPrefix{length, [sha256.Size]byte(sum), bases}
+	return deltaPrefix{length, [sha256.Size]byte(sum), bases, blobOffset}
 }
 
 // setResumeHeaders adds the headers that say how much of the delta the requester has, and whether it

@@ -200,10 +200,11 @@ func (b *Blobs) writeDeltaRecords(ctx context.Context, m *cachedDelta, size int6
 	}
 	if twin := b.deltas.acquireEquivalentDelta(m, base); twin != nil {
 		defer b.deltas.release(twin)
+		m.checkpoints.add(twin.checkpoints.list()...)
 		return copyRecords(out, &spoolReader{twin.spool, m.spool.length()}) // both begin with the same recipe
 	}
 	gate := &costGate{to: out, ctx: ctx, scratch: b.scratch, blobSize: size}
-	gate.onFrame = func(rebuildable int64) { m.checkpoint.Store(&deltaCheckpoint{m.spool.length(), rebuildable}) }
+	gate.onFrame = func(rebuildable int64) { m.checkpoints.add(deltaCheckpoint{m.spool.length(), rebuildable}) }
 	defer gate.discard()
 	if m.format != deltaFormat1 {
 		if err := (&recordWriter{w: gate}).writeRecord(recBases, base.marshal()); err != nil {
@@ -308,8 +309,12 @@ func (b *Blobs) sendDelta(w http.ResponseWriter, r *http.Request, out io.Writer,
 	if resp.hasPreamble {
 		start, err = b.sendResumePreamble(r.Context(), keepAlives, m, q.resumePrefix, buf[:])
 	}
-	if err == nil && start == 0 && q.format != deltaFormat1 && q.off > size/maxExcessDivisor {
-		sent, err = b.deltas.sendAffordablePrefix(r.Context(), keepAlives, m, size, q.off)
+	blobOffset := q.off
+	if start > 0 { // q.off includes the pieces that the delta has yielded
+		blobOffset = min(q.off, q.resumePrefix.blobOffset)
+	}
+	if err == nil && q.format != deltaFormat1 && blobOffset > size/maxExcessDivisor {
+		sent, err = b.deltas.sendAffordablePrefix(r.Context(), keepAlives, m, size, blobOffset, start)
 	}
 	for err == nil {
 		var n int

@@ -29,6 +29,7 @@
 //	delta_select.go        chooses among the offered bases, by content
 //	delta_join.go          decompresses and verifies the parts of layers that form a base
 //	delta_gate.go          keeps a delta from costing more than its blob
+//	delta_checkpoint.go    limits the cost of a delta for a receiver that has the start of the blob
 //	delta_headers.go       HTTP headers and results of a delta transfer
 //	delta_format.go        negotiates the format of a delta, and names its bases
 //	delta_encoding.go      the compressions and the codec that each format uses
