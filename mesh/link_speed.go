@@ -157,9 +157,11 @@ func (l *arrivalLog) peakRate() (best int64, known bool) {
 		}
 		for s.total-l.arrivals[from].total >= sampleBurstSize {
 			took := max(s.at.Sub(l.arrivals[from].at), time.Microsecond)
-			rate := int64(float64(s.total-l.arrivals[from].total) / took.Seconds())
-			isContinuous := lastGap < from
-			if rate >= fastLinkRate || isContinuous || l.endsRecord(from) {
+			n, startsWithinRecord := s.total-l.arrivals[from].total, from <= lastGap && !l.endsRecord(from)
+			if startsWithinRecord { // such a stretch can only show that the link is fast
+				n = sampleBurstSize
+			}
+			if rate := int64(float64(n) / took.Seconds()); rate >= fastLinkRate || !startsWithinRecord {
 				best, known = max(best, rate), true
 			}
 			from++

@@ -144,6 +144,7 @@ func TestFlow(t *testing.T) {
 		{"2 Mbit/s", func(at int) time.Duration { return time.Duration(at) * 4 * time.Microsecond }, 240_000, 260_000},
 		{"2 Mbit/s after a burst", func(at int) time.Duration { return time.Duration(max(0, at-16<<10)) * 4 * time.Microsecond }, 240_000, 260_000},
 		{"2 Mbit/s in records of 10 kB", func(at int) time.Duration { return time.Duration(at/10_000) * 40 * time.Millisecond }, 240_000, 260_000},
+		{"17 Mbit/s in records of 17 kB", func(at int) time.Duration { return time.Duration(at/17_000) * 8 * time.Millisecond }, 2_000_000, 2_200_000},
 		{"20 Mbit/s without pauses", func(at int) time.Duration { return time.Duration(at) * 400 * time.Nanosecond }, 2_400_000, 2_600_000},
 		{"1 Gbit/s, 200 ms apart", func(at int) time.Duration {
 			flights := 0 // before: the sender doubles them
