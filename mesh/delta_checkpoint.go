@@ -3,6 +3,7 @@ package mesh
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"io"
 	"slices"
@@ -32,35 +33,56 @@ func (l *checkpointLog) list() []deltaCheckpoint {
 	return l.checkpoints
 }
 
-// lastAffordable returns the last checkpoint within length that pays off for a receiver that got the blob's
-// first blobOffset bytes without the delta. The empty prefix always does.
-func (l *checkpointLog) lastAffordable(length, blobOffset int64) deltaCheckpoint {
+// findLast returns the last checkpoint within length that saves at least minSavings bytes.
+func (l *checkpointLog) findLast(length, minSavings int64) (c deltaCheckpoint, isFound bool) {
 	for _, c := range slices.Backward(l.list()) {
-		if c.length <= min(length, c.rebuildable-blobOffset) {
-			return c
+		if c.length <= length && c.rebuildable-c.length >= minSavings {
+			return c, true
 		}
 	}
-	return deltaCheckpoint{rebuildable: blobOffset}
+	return deltaCheckpoint{}, false
 }
 
-// sendAffordablePrefix sends the delta m from its byte start to a receiver that got the blob's first blobOffset
-// bytes without it, on which the costGate counts as savings. While m grows, it sends up to each checkpoint
-// that pays off without them. It returns nil once m is complete and its rest is shorter than the rest of the
-// blob. If m is longer or has failed, the delta in the response is aborted and the result is io.EOF.
-func (c *deltaCache) sendAffordablePrefix(ctx context.Context, keepAlives *keepAliveWriter, m *cachedDelta, size, blobOffset, start int64) (sent int64, err error) {
+// minSavings returns what a delta must have saved wherever it is aborted, if the response to q begins at the
+// delta's byte start. The response may not cost more than the bytes that the receiver lacks, and all responses
+// together not more than the bytes that it lacked when the delta began.
+func (q blobRequest) minSavings(start int64) int64 {
+	return max(q.off-start, min(q.off, q.resumePrefix.blobOffset))
+}
+
+// findRecordBoundary returns the first record boundary of the delta in s at or after offset.
+func findRecordBoundary(s *spool, offset int64) (boundary int64, err error) {
+	for boundary < offset {
+		var header [recordHeaderSize]byte
+		if _, err := io.ReadFull(&spoolReader{s, boundary}, header[:]); err != nil {
+			return 0, unexpectedIfEOF(err)
+		}
+		boundary += recordHeaderSize + int64(binary.BigEndian.Uint32(header[:])&0xffffff)
+	}
+	return boundary, nil
+}
+
+// sendAffordablePrefix sends the delta m from its byte start to a receiver that already has the blob's first
+// q.off bytes, on which the costGate counts as savings. While m grows, it sends up to each checkpoint that pays
+// off without them. It returns nil once m is complete and its rest is shorter than the rest of the blob. If m
+// is longer or has failed, the delta in the response is aborted and the result is io.EOF.
+func (c *deltaCache) sendAffordablePrefix(ctx context.Context, keepAlives *keepAliveWriter, q blobRequest, m *cachedDelta, size, start int64) (sent int64, err error) {
+	// Keep-alives and an abort can only follow a whole record.
+	target := deltaCheckpoint{rebuildable: q.off}
+	if target.length, err = findRecordBoundary(m.spool, start); err != nil {
+		return 0, err
+	}
 	var failure string
 	for err != io.EOF {
 		length := m.spool.length()
-		checkpoint := m.checkpoints.lastAffordable(length, blobOffset)
-		end := checkpoint.length
-		if end < start {
-			end = length // the interrupted response was on its way to a later checkpoint, or to the end
+		if last, isFound := m.checkpoints.findLast(length, q.minSavings(start)); isFound && last.length >= target.length {
+			target = last
 		}
-		n, copyErr := io.CopyN(keepAlives.records.w, &spoolReader{m.spool, start + sent}, max(0, end-start-sent))
+		n, copyErr := io.CopyN(keepAlives.records.w, &spoolReader{m.spool, start + sent}, target.length-start-sent)
 		if sent += n; copyErr != nil {
 			return sent, unexpectedIfEOF(copyErr)
 		}
-		if length-end > size-checkpoint.rebuildable {
+		if length-target.length > size-target.rebuildable {
 			failure = deltaNotWorthIt
 			break
 		}

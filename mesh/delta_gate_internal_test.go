@@ -248,7 +248,7 @@ func TestAffordablePrefix(t *testing.T) {
 			var err error
 			go func() {
 				keepAlives := newKeepAliveWriter(&out, deltaFormat2, func() int64 { return 0 })
-				sent, err = new(deltaCache).sendAffordablePrefix(t.Context(), keepAlives, m, 10_000, row.off, 0)
+				sent, err = new(deltaCache).sendAffordablePrefix(t.Context(), keepAlives, blobRequest{off: row.off}, m, 10_000, 0)
 			}()
 			synctest.Wait()
 			early := int64(out.Len())
@@ -263,37 +263,53 @@ func TestAffordablePrefix(t *testing.T) {
 	}
 }
 
-// TestResumedDeltaStopsAtCheckpoint resumes a delta for a blob of 10,000 bytes, of which 1,000 crossed before
-// the delta began. Its first 100 bytes yield half of the blob, and the rest is longer than the other half.
+// TestResumedDeltaStopsAtCheckpoint resumes a delta for a blob of 10,000 bytes. Its first two records
+// end at 60 and 100, and yield half of the blob. The third is longer than the other half.
 func TestResumedDeltaStopsAtCheckpoint(t *testing.T) {
-	for _, saved := range []int64{1, 50, 100} {
+	for name, row := range map[string]struct {
+		firstOff, off  int64 // bytes of the blob at the receiver when the delta began, and now
+		saved, wantEnd int64 // bytes of the delta at the receiver now, and after the abort
+	}{
+		"within a header":              {1000, 1000, 1, 100},
+		"within a record":              {1000, 1000, 70, 100},
+		"at the checkpoint":            {1000, 5000, 100, 100},
+		"saved bytes not yet decoded":  {150, 150, 100, 100},
+		"plain bytes between attempts": {0, 6000, 50, 60},
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			b := receiver(t, 0)
 			defer b.Close()
+			checkpoints := []deltaCheckpoint{{60, 0}, {100, 5000}, {9000, 9000}}
+			var encoded bytes.Buffer
+			for _, c := range checkpoints {
+				if err := (&recordWriter{w: &encoded}).writeRecord(recDelta, make([]byte, int(c.length)-encoded.Len()-4)); err != nil {
+					t.Fatal(err)
+				}
+			}
 			journal := &memoryJournal{limit: 1000}
-			label := deltaLabel{Base: newBaseList([]deltaBase{{digest: digest.FromString("base")}}), BlobOffset: 1000}
+			label := deltaLabel{Base: newBaseList([]deltaBase{{digest: digest.FromString("base")}}), BlobOffset: row.firstOff}
 			before, after := &partialDelta{journal: journal, limit: 1000, label: label}, &partialDelta{journal: journal}
-			label.BlobOffset = 4990 // a resume must keep the first offset
-			if err := errors.Join(before.save(t.Context(), make([]byte, saved)), after.readJournal(), after.resumeOrRestartAt(label, saved, true)); err != nil {
+			label.BlobOffset = 0 // a resume must keep the first offset
+			if err := errors.Join(before.save(t.Context(), encoded.Bytes()[:row.saved]), after.readJournal(), after.resumeOrRestartAt(label, row.saved, true)); err != nil {
 				t.Fatal(err)
 			}
 			_, prefix := after.resumeMarks()
-			q := blobRequest{format: deltaFormat2, off: 4990, resumePrefix: parseDeltaPrefix(prefix.String())}
+			q := blobRequest{format: deltaFormat2, off: row.off, resumePrefix: parseDeltaPrefix(prefix.String())}
 
 			m := &cachedDelta{spool: newSpool(memoryScratch)}
 			defer m.spool.close()
 			w, sent := httptest.NewRecorder(), make(chan int64, 1)
 			go func() { sent <- b.sendDelta(w, httptest.NewRequest("GET", "/", nil), w, q, m, "", 10_000) }()
-			for _, c := range []deltaCheckpoint{{60, 0}, {100, 5000}, {9000, 9000}} {
-				if err := m.spool.write(t.Context(), make([]byte, c.length-m.spool.length())); err != nil {
+			for _, c := range checkpoints {
+				if err := m.spool.write(t.Context(), encoded.Bytes()[m.spool.length():c.length]); err != nil {
 					t.Fatal(err)
 				}
 				m.checkpoints.add(c)
 				synctest.Wait()
 			}
 			m.spool.markEnded()
-			if n := <-sent; saved+n != 100 || !bytes.HasSuffix(w.Body.Bytes(), []byte(deltaNotWorthIt)) {
-				t.Errorf("resumed at %d: sent %d more bytes, want an abort at byte 100", saved, n)
+			if n := <-sent; row.saved+n != row.wantEnd || !bytes.HasSuffix(w.Body.Bytes(), []byte(deltaNotWorthIt)) {
+				t.Errorf("%s: the delta ends at %d, want an abort at %d", name, row.saved+n, row.wantEnd)
 			}
 		})
 	}

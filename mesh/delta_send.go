@@ -309,12 +309,8 @@ func (b *Blobs) sendDelta(w http.ResponseWriter, r *http.Request, out io.Writer,
 	if resp.hasPreamble {
 		start, err = b.sendResumePreamble(r.Context(), keepAlives, m, q.resumePrefix, buf[:])
 	}
-	blobOffset := q.off
-	if start > 0 { // q.off includes the pieces that the delta has yielded
-		blobOffset = min(q.off, q.resumePrefix.blobOffset)
-	}
-	if err == nil && q.format != deltaFormat1 && blobOffset > size/maxExcessDivisor {
-		sent, err = b.deltas.sendAffordablePrefix(r.Context(), keepAlives, m, size, blobOffset, start)
+	if err == nil && q.format != deltaFormat1 && q.minSavings(start) > size/maxExcessDivisor {
+		sent, err = b.deltas.sendAffordablePrefix(r.Context(), keepAlives, q, m, size, start)
 	}
 	for err == nil {
 		var n int
