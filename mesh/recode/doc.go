@@ -6,6 +6,7 @@
 //	recognise.go            finds a layer's recipe from its first MiB
 //	split.go                splits a layer into uncompressed data and layout
 //	recompress.go           rebuilds the layer from uncompressed data and layout
+//	aligned_encoder.go      makes Go's encoder independent of the sizes of writes
 //	uncompress.go           the uncompressed stream of any layer, from any encoder
 //
 //	expand_format.go        the control records of an expanded stream

@@ -132,7 +132,8 @@ func (w *recompressor) applyNextRecord() error {
 
 func (r Recipe) newEncoder(w io.Writer) (deflateEncoder, error) {
 	if r.Family == Go126 {
-		return flate126.NewWriter(w, r.Level)
+		encoder, err := flate126.NewWriter(w, r.Level)
+		return &alignedEncoder{encoder: encoder}, err
 	}
 	b := &blockWriter{w: w, headers: headerCoder{recipe: r}}
 	if r.Family == Zlib || r.Family == GNUGzip {
