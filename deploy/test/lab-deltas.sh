@@ -188,14 +188,14 @@ all_at_once() {
   return "$status"
 }
 
-# One node of a site upgrades, and then all eight of another one. The seed starts again in between, so that it has to
-# compute again.
-upgrade8() {
-  local name=flotilla builder=docker alone together before one eight
+# measure_upgrade8 PAIR BUILDER: one node of a site upgrades, and then all eight of another one. The seed restarts in between, so
+# that it computes the delta again. Appends the single node's seconds, and the ratios of time and bytes, to $work/rounds.
+measure_upgrade8() {
+  local name=$1 builder=$2 alone together before one eight
   site_lab "$name" 1,1,8
   installed "$name" "$builder"
   before=$(wire "$lab-core" to1)
-  alone=$(pull_layer h1 "$name-$builder" v2) || verdict=' pull'
+  alone=$(pull_layer h1 "$name-$builder" v2) || verdict+=' pull'
   one=$(($(wire "$lab-core" to1) - before))
   end h0 || die "the seed ended with status $?"
   node_up h0
@@ -203,13 +203,24 @@ upgrade8() {
   before=$(wire "$lab-core" to2)
   together=$(all_at_once "$name-$builder" "${hosts[@]:2}") || verdict+=' pull'
   eight=$(over "$(($(wire "$lab-core" to2) - before))" "$one")
-  together=$(over "$together" "$alone")
   keeps bytes "$eight" '<=' 1.1
+  echo "$alone $(over "$together" "$alone") $eight" >>"$work/rounds"
+}
+
+# upgrade8 checks the median time of seven rounds by default. The pulls are limited by CPU, and single ones vary by more than the bound.
+upgrade8() {
+  local name=flotilla builder=docker round alone together eight came
+  rm -f "$work/rounds"
+  for ((round = 0; round < ${LAB_ROUNDS:-7}; round++)); do
+    measure_upgrade8 "$name" "$builder"
+    came=$(deltas "${hosts[@]:1}")
+    lab_down
+  done
+  read -r alone together eight < <(medians <"$work/rounds")
   keeps time "$together" '<=' 1.1
-  say $'\n'"| upgrade of eight nodes | s of one | eight / one | bytes of eight / one | came as | |"
-  say "| --- | --- | --- | --- | --- | --- |"
-  row "$name, $builder" "$alone" "$together" "$eight" "$(deltas "${hosts[@]:1}")"
-  lab_down
+  say $'\n'"| upgrade of eight nodes | s of one | eight / one | rounds | bytes of eight / one | came as | |"
+  say "| --- | --- | --- | --- | --- | --- | --- |"
+  row "$name, $builder" "$alone" "$together" "$(cut -d ' ' -f 2 "$work/rounds" | sort -n | xargs)" "$eight" "$came"
 }
 
 upgrade10() {
