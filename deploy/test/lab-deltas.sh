@@ -203,11 +203,10 @@ measure_upgrade8() {
   before=$(wire "$lab-core" to2)
   together=$(all_at_once "$name-$builder" "${hosts[@]:2}") || verdict+=' pull'
   eight=$(over "$(($(wire "$lab-core" to2) - before))" "$one")
-  keeps bytes "$eight" '<=' 1.1
   echo "$alone $(over "$together" "$alone") $eight" >>"$work/rounds"
 }
 
-# upgrade8 checks the median time of seven rounds by default. The pulls are limited by CPU, and single ones vary by more than the bound.
+# upgrade8 checks the medians of seven rounds by default. The pulls are limited by CPU, and single ones vary by more than the bound.
 upgrade8() {
   local name=flotilla builder=docker round alone together eight came
   rm -f "$work/rounds"
@@ -217,6 +216,7 @@ upgrade8() {
     lab_down
   done
   read -r alone together eight < <(medians <"$work/rounds")
+  keeps bytes "$eight" '<=' 1.1
   keeps time "$together" '<=' 1.1
   say $'\n'"| upgrade of eight nodes | s of one | eight / one | rounds | bytes of eight / one | came as | |"
   say "| --- | --- | --- | --- | --- | --- | --- |"
