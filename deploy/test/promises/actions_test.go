@@ -1,0 +1,69 @@
+//go:build linux && amd64
+
+package promises
+
+import (
+	"context"
+)
+
+// action is something that a user, an operator or an accident does.
+type action struct {
+	// run returns nil if the action took effect, a *violation, errStuck, or any other error if it was refused.
+	run func(*world, context.Context, step) error
+	// draw chooses the arguments. It may call drawer.need.
+	draw func(drawer) step
+	// topics are those in whose scripts the action occurs; none means all.
+	topics topic
+	// weight is the action's share of the steps. One with weight 1 is left out of half of the scripts.
+	weight int
+	// next names actions that are likely to follow at once, because they depend on what this one changes.
+	next string
+}
+
+const (
+	tagSetters = "tag tag-batch promote "
+	checks     = "lose check-pins check-edge-list check-edge-status bundle "
+)
+
+var actions = map[string]action{
+	"push":      {(*world).pushImage, drawer.drawPush, 0, 5, "sign survive"},
+	"publish":   {(*world).pushImage, drawer.drawPublish, mirroring, 3, "pull"},
+	"sign":      {(*world).signImage, drawer.drawSignature, 0, 2, ""},
+	"pull":      {(*world).pullImage, drawer.drawPull, 0, 2, "upstream"},
+	"tag":       {(*world).setTag, drawer.drawTag, 0, 2, "lose"},
+	"tag-batch": {(*world).setTagBatch, drawer.drawTag, 0, 1, "lose"},
+	"promote":   {(*world).promoteImage, drawer.drawPromotion, 0, 1, "lose"},
+	"rollback":  {(*world).rollBack, drawer.drawRollback, 0, 2, checks},
+	"delete":    {(*world).deletePart, drawer.drawDelete, 0, 1, checks + "check-broken tag"},
+	"rm":        {(*world).removeImages, drawer.drawRemoval, 0, 1, "gc"},
+
+	"pin":       {(*world).addPin, drawer.drawPin, zones | shop | ship, 2, checks},
+	"unpin":     {(*world).removePin, drawer.drawUnpin, zones | shop | ship, 1, "pin"},
+	"apply":     {(*world).applyPin, drawer.drawPin, zones | shop | ship, 1, checks},
+	"sync":      {(*world).addSync, drawer.drawSync, mirroring, 1, "check-sync"},
+	"upstream":  {(*world).setUpstream, drawer.drawUpstream, mirroring, 2, "pin tag"},
+	"take-over": {(*world).takeOver, drawer.drawTakeOver, mirroring, 1, "push tag"},
+	"survive":   {(*world).setGoal, drawer.drawGoal, survival, 2, tagSetters},
+	"retention": {(*world).applyRetention, drawVariant(""), 0, 1, "days"},
+	"quota":     {(*world).setQuota, drawer.drawQuota, 0, 1, ""},
+	"gc":        {(*world).collectGarbage, drawPlaceAndVariant("", "deleted"), 0, 1, ""},
+	"backup":    {(*world).backUp, drawVariant(""), 0, 1, ""},
+	"restore":   {(*world).restoreBackup, drawer.drawRestore, 0, 1, checks},
+
+	"days":      {(*world).passDays, drawVariant("3", "16"), 0, 1, "gc"},
+	"cut":       {(*world).cutLink, drawer.drawCut, shop | mirroring, 1, ""},
+	"heal":      {(*world).heal, drawer.drawHeal, 0, 4, ""},
+	"restart":   {(*world).restart, drawPlaceAndVariant("", "kill"), 0, 1, ""},
+	"lose-file": {(*world).loseFile, drawer.drawLostFile, 0, 1, checks + "rollback check-status"},
+	"lose":      {(*world).losePlace, drawer.drawLoss, survival, 2, ""},
+
+	"check-status":      {(*world).checkStatus, drawer.drawStatusCheck, 0, 1, ""},
+	"check-broken":      {(*world).checkBroken, drawer.drawNode, 0, 1, ""},
+	"check-pins":        {(*world).checkPins, drawer.drawPinCheck, zones, 2, ""},
+	"check-where":       {(*world).checkWhere, drawer.drawWhere, zones, 1, ""},
+	"check-sync":        {(*world).checkSync, drawer.drawSyncCheck, mirroring, 2, ""},
+	"check-edge-list":   {(*world).checkEdgeList, drawer.drawShopCheck, shop, 2, ""},
+	"check-edge-status": {(*world).checkEdgeStatus, drawer.drawShopCheck, shop, 2, ""},
+	"check-where-site":  {(*world).checkWhereSite, drawer.drawShopCheck, shop, 1, ""},
+	"bundle":            {(*world).carryBundle, drawer.drawBundle, ship, 4, ""},
+}

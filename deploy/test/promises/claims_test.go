@@ -1,0 +1,159 @@
+//go:build linux && amd64
+
+package promises
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+)
+
+const (
+	// claimTimeout is how long a check waits for a claim. One that never appears is no violation.
+	claimTimeout = 3 * time.Second
+	// reactionTimeout is how long a claim may outlast damage that a node has seen.
+	reactionTimeout = 10 * time.Second
+)
+
+// claim is a statement of flotilla that something can be pulled.
+type claim string
+
+const (
+	claimSurvivesNode claim = "status survives node"
+	claimSurvivesZone claim = "status survives zone"
+	claimHealthy      claim = "status ok"
+	claimNotBroken    claim = "not broken"
+	claimPin          claim = "pin complete"
+	claimWhereZone    claim = "where --zone"
+	claimSync         claim = "sync current"
+	claimEdgeStatus   claim = "edge status"
+	claimEdgeList     claim = "edge list"
+	claimWhereSite    claim = "where --site"
+	claimImport       claim = "bundle import"
+)
+
+// allClaims must each be checked in a long run.
+var allClaims = []claim{
+	claimSurvivesNode, claimSurvivesZone, claimHealthy, claimNotBroken, claimPin, claimWhereZone, claimSync,
+	claimEdgeStatus, claimEdgeList, claimWhereSite, claimImport,
+}
+
+// violation is a claim that a pull has refuted.
+type violation struct {
+	claim claim
+	cause error
+}
+
+func (v *violation) Error() string { return fmt.Sprintf("BROKEN PROMISE (%s): %v", v.claim, v.cause) }
+
+var errNoClaim = errors.New("nothing is claimed")
+
+// check describes how to test a claim.
+type check struct {
+	claim claim
+	at    *machine // where the pulls go
+	// read asks flotilla, and returns what it claims of the centre's inventory.
+	read func(inventory) ([]target, error)
+	// cut takes away what the claim says is not needed, beyond the links of the upstream and the shop. It is optional.
+	cut func() (undo func() error)
+}
+
+// verify waits for a claim, cuts the links, and pulls all that was claimed.
+func (w *world) verify(ctx context.Context, c check) error {
+	before, targets, err := w.awaitClaim(ctx, c)
+	if err != nil {
+		return err
+	}
+	defer w.setCut("upstream", true)()
+	defer w.setCut("shop", true)()
+	undo := func() error { return nil }
+	if c.cut != nil {
+		undo = c.cut()
+	}
+	verdict := w.pullTargets(ctx, c.claim, c.at, targets)
+	if err := undo(); err != nil || verdict == nil {
+		return err
+	}
+	return w.confirmViolation(ctx, before, verdict)
+}
+
+// confirmViolation returns verdict, unless a background job has changed what the claim was about.
+func (w *world) confirmViolation(ctx context.Context, before inventory, verdict error) error {
+	var after inventory
+	if err := require(ctx, func() (err error) { after, err = w.readInventory(ctx); return err }); err != nil {
+		return err
+	}
+	if !before.equal(after) {
+		return fmt.Errorf("the centre's tags changed during the check: %v", errors.Unwrap(verdict))
+	}
+	return verdict
+}
+
+func (v *violation) Unwrap() error { return v.cause }
+
+// awaitClaim returns the first claim that appears, with the inventory from just before it.
+func (w *world) awaitClaim(ctx context.Context, c check) (v inventory, targets []target, err error) {
+	for {
+		var isEarly bool
+		err = poll(ctx, claimTimeout, func() (err error) {
+			if _, err = c.read(v); err != nil { // spares the requests for the inventory
+				return err
+			}
+			if v, err = w.readInventory(ctx); err == nil {
+				isEarly = w.hasFreshDamage(c.at)
+				targets, err = c.read(v)
+			}
+			return err
+		})
+		if err == nil && len(targets) == 0 {
+			err = errNoClaim
+		}
+		if err != nil || !isEarly {
+			return v, targets, err
+		}
+		w.awaitReaction(ctx, c.at)
+	}
+}
+
+// hasFreshDamage reports whether the mesh of m has lost a file lately, and has not replaced it.
+func (w *world) hasFreshDamage(m *machine) bool {
+	return slices.ContainsFunc(w.damages, func(d damage) bool {
+		return d.machine.SecretFile == m.SecretFile && time.Since(d.seen) < reactionTimeout && d.machine.findFile(d.blob) == ""
+	})
+}
+
+func (w *world) awaitReaction(ctx context.Context, m *machine) {
+	_ = poll(ctx, reactionTimeout, func() error {
+		if w.hasFreshDamage(m) {
+			return errNoClaim
+		}
+		return nil
+	})
+}
+
+// pullTargets returns a violation if a target cannot be pulled at m. It repeats a failed pull, since an election or a busy
+// machine may delay it. That excuses nothing: what is missing behind a cut link stays missing.
+func (w *world) pullTargets(ctx context.Context, c claim, m *machine, targets []target) error {
+	if len(targets) == 0 {
+		return errNoClaim
+	}
+	slices.SortStableFunc(targets, func(a, b target) int { return cmp.Compare(a.String(), b.String()) })
+	for _, t := range targets {
+		var wrongBytes error
+		err := poll(ctx, w.patience, func() error {
+			err := m.registry.pull(ctx, t)
+			if errors.Is(err, errWrongBytes) {
+				wrongBytes = err
+			}
+			return err
+		})
+		if err = cmp.Or(wrongBytes, err); err != nil {
+			return &violation{c, fmt.Errorf("%s at %s: %w", t, m.Name, err)}
+		}
+	}
+	w.tally.add(string(c), len(targets), 1)
+	return nil
+}

@@ -1,0 +1,64 @@
+// Package promises tests all features of flotilla together, through the public API only. It runs random scripts
+// against real nodes, and checks by pulling that
+//
+//  1. a confirmed tag, however it was set, can be pulled after any loss that the status calls survivable;
+//  2. what a command calls complete or current can be pulled there with the link cut, and damage that the mesh has
+//     seen is never "ok".
+//
+// Each script gets its own world: a centre (nodes a1, a2, b1 and c1 in zones a, b and c, with slow links), an upstream,
+// the connected site "shop", and the site "ship", which gets bundles. That needs Linux on amd64, but not root.
+//
+// # Running
+//
+// "make promises" runs random scripts, and shrinks one that fails. Save the result in testdata, where "go test"
+// replays it. A seed fixes the steps, but neither their timing nor the placement of blobs.
+//
+//	PROMISE_SEEDS           number of seeds (200)
+//	PROMISE_FIRST           the first seed (1)
+//	PROMISE_SEED            run only this seed
+//	PROMISE_MINUTES         start no seed after this time
+//	PROMISE_PARALLEL        worlds at a time (four for each CPU)
+//	PROMISE_FAILURES        stop after so many failed seeds (1; 0 never stops)
+//	PROMISE_SHRINK_MINUTES  time for shrinking each failure (5; for testdata 0)
+//	PROMISE_KEEP            a folder that keeps the nodes' data and logs; all scripts are printed then
+//
+// To see that random scripts find faults, plant those in cmd/faults/mutants:
+//
+//	make faults-mutants MUTANTS="$(basename -s .patch cmd/faults/mutants/promise-* | xargs)"
+//
+// # Adding an action
+//
+// Write a method of world that carries out a step, and one of drawer that chooses its arguments. Add both to the table
+// actions. The step must work, or return an error, after any other steps, because shrinking removes some. If it sets a
+// tag, pass the answer to recordTag. If it may delete one, call forgetTags. A new action changes the scripts of the
+// seeds, so run the mutants again.
+//
+// # Adding a promise
+//
+// Add a claim to allClaims, and an action that passes a check to verify. The check turns flotilla's statement into
+// targets. Derive them from what the user asked for, such as a pin's patterns, and never with flotilla's own code. A
+// refused request, or a claim that does not appear in time, is no violation, so a busy machine causes no failure.
+// Instead, a long run fails if an action never took effect, or a claim was never checked.
+//
+// # Files
+//
+//	promises_test.go          the tests, and their environment
+//	run_test.go               runs one script, and counts
+//	script_test.go            steps, their text, and shrinking
+//	actions_test.go           the table of actions
+//	generate_test.go          the state machine that makes a script of a seed
+//	draw_test.go              the arguments of each action
+//	steps_images_test.go      pushes, pulls, tags and deletions
+//	steps_admin_test.go       pins, syncs, settings and backups
+//	steps_faults_test.go      cut links, restarts, passing days and lost files
+//	claims_test.go            how any claim is checked
+//	promise_survival_test.go  promise 1
+//	promise_centre_test.go    promise 2 at the centre and in its zones
+//	promise_sites_test.go     promise 2 at the shop and the ship
+//	model_test.go             what was confirmed, and what patterns select
+//	oracle_test.go            the client that pushes, pulls and checks digests
+//	images_test.go            images and signatures
+//	world_test.go             starts the meshes, and waits until they have settled
+//	process_test.go           a node as a process
+//	link_test.go              the shop's link
+package promises

@@ -1,0 +1,132 @@
+//go:build linux && amd64
+
+package promises
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"pgregory.net/rapid"
+)
+
+// scriptLength is the number of steps before a script's final checks.
+const scriptLength = 22
+
+// topic is a set of parts of the product. Each script keeps to a few topics, actions and kinds of images, since a
+// script with all of them would rarely use the same image twice ("swarm testing").
+type topic int
+
+const (
+	survival topic = 1 << iota
+	zones
+	shop
+	ship
+	mirroring
+)
+
+// plan is the state of rapid's state machine. It assumes that every step succeeds, so a seed always gives the same script.
+type plan struct {
+	topics  topic
+	enabled []string // actions
+	kinds   []string // of images
+	zone    string   // the zone that gets the pins
+
+	steps  script
+	images []step // the repository, tag and image of each push
+	pins   []step
+}
+
+// drawer draws the arguments of one step.
+type drawer struct {
+	*plan
+	t          *rapid.T
+	isPossible *bool
+}
+
+// need discards the step unless the condition holds.
+func (d drawer) need(condition bool) { *d.isPossible = *d.isPossible && condition }
+
+// drawBelow draws evenly. rapid's integers prefer small values.
+func drawBelow(t *rapid.T, n int) (value int) {
+	for range 12 {
+		if value *= 2; rapid.Bool().Draw(t, "bit") {
+			value++
+		}
+	}
+	return value % n
+}
+
+func pick[T any](t *rapid.T, choices ...T) T { return choices[drawBelow(t, len(choices))] }
+
+func (p *plan) has(t topic) bool { return p.topics&t != 0 }
+
+// last returns the latest step of one of the actions, or the zero step.
+func (p *plan) last(actions ...string) step {
+	for _, s := range slices.Backward(p.steps) {
+		if slices.Contains(actions, s.action) {
+			return s
+		}
+	}
+	return step{}
+}
+
+// addStep appends a step of the action, if the script may have one now.
+func (p *plan) addStep(t *rapid.T, name string) bool {
+	a, isPossible := actions[name], true
+	if a.topics != 0 && !p.has(a.topics) {
+		return false
+	}
+	s := a.draw(drawer{p, t, &isPossible})
+	if s.action = name; !isPossible || len(p.steps) > 0 && s == p.steps[len(p.steps)-1] {
+		return false
+	}
+	p.steps = append(p.steps, s)
+	return true
+}
+
+// addChain appends a step of the action, and often some of those that depend on it.
+func (p *plan) addChain(t *rapid.T, name string) {
+	for len(p.steps) < scriptLength && p.addStep(t, name) {
+		next := slices.DeleteFunc(strings.Fields(actions[name].next), func(n string) bool { return !slices.Contains(p.enabled, n) })
+		if len(next) == 0 || drawBelow(t, 3) == 0 {
+			return
+		}
+		name = pick(t, next...)
+	}
+}
+
+func drawPlan(t *rapid.T) *plan {
+	p := &plan{zone: pick(t, "c", "c", "b", "a")}
+	p.topics = pick(t, survival, survival, zones, zones, shop, shop, ship, shop|ship, survival|zones|shop|ship) | pick(t, 0, mirroring)
+	p.kinds = []string{"index", pick(t, "index", "plain"), pick(t, "index", "plain", "foreign")}
+	for _, name := range slices.Sorted(maps.Keys(actions)) {
+		if a := actions[name]; (a.topics == 0 || p.has(a.topics)) && (a.weight > 1 || pick(t, true, false)) {
+			p.enabled = append(p.enabled, name)
+		}
+	}
+	return p
+}
+
+func drawScript(t *rapid.T) script {
+	p := drawPlan(t)
+	transitions := map[string]func(*rapid.T){}
+	for _, name := range p.enabled {
+		for range actions[name].weight { // Repeat prefers the first keys, so each script gets another order
+			transitions[fmt.Sprintf("%03d %s", drawBelow(t, 1000), name)] = func(t *rapid.T) { p.addChain(t, name) }
+		}
+	}
+	for _, name := range []string{"push", "publish", "pull", "pin"} {
+		p.addChain(t, name)
+	}
+	for len(p.steps) < scriptLength {
+		t.Repeat(transitions)
+	}
+	for name := range strings.FieldsSeq("heal check-pins check-edge-list bundle lose check-broken check-status") {
+		p.addStep(t, name)
+	}
+	return p.steps
+}
+
+func generateScript(seed int) script { return rapid.Custom(drawScript).Example(seed) }

@@ -1,0 +1,118 @@
+//go:build linux && amd64
+
+package promises
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+)
+
+const (
+	foreignLayerType = "application/vnd.oci.image.layer.nondistributable.v1.tar+gzip"
+	signatureType    = "application/vnd.dev.cosign.artifact.sig.v1+json"
+	// largeSize keeps a layer in one zone for some seconds after its push.
+	largeSize = 6 * zoneRate
+)
+
+// blob is a layer, a config or the bytes of a manifest.
+type blob struct {
+	v1.Descriptor
+	body []byte
+}
+
+// image is a manifest with all that it refers to.
+type image struct {
+	blob
+	blobs    []blob
+	children []image
+	subject  digest.Digest // set for a referrer
+}
+
+func newBlob(mediaType string, body []byte) blob {
+	return blob{v1.Descriptor{MediaType: mediaType, Digest: digest.FromBytes(body), Size: int64(len(body))}, body}
+}
+
+func encodeBlob[T v1.Manifest | v1.Index | v1.Image](mediaType string, value T) blob {
+	body, _ := json.Marshal(value) // these types always encode
+	return newBlob(mediaType, body)
+}
+
+func buildLayer(seed string, size int) blob {
+	body := make([]byte, size)
+	_, _ = rand.NewChaCha8(sha256.Sum256([]byte(seed))).Read(body)
+	return newBlob(v1.MediaTypeImageLayerGzip, body)
+}
+
+// buildImage returns the image of a name such as "index-3". The kinds are "plain", "large" and "foreign" (with a
+// non-distributable layer) for amd64, and "index" for amd64 and arm64. All images share their first layer.
+func buildImage(name string) image {
+	kind, _, _ := strings.Cut(name, "-")
+	top := buildLayer(name, 600)
+	switch kind {
+	case "large":
+		top = buildLayer(name, largeSize)
+	case "foreign":
+		top.MediaType = foreignLayerType
+	case "index":
+		children := []image{buildPlatform(name, "amd64", top), buildPlatform(name, "arm64", buildLayer(name+" arm64", 600))}
+		index := v1.Index{MediaType: v1.MediaTypeImageIndex, Manifests: []v1.Descriptor{children[0].Descriptor, children[1].Descriptor}}
+		index.SchemaVersion = 2
+		return image{blob: encodeBlob(index.MediaType, index), children: children}
+	}
+	return buildPlatform(name, "amd64", top)
+}
+
+func buildPlatform(name, architecture string, top blob) image {
+	platform := v1.Platform{OS: "linux", Architecture: architecture}
+	i := buildManifest(v1.Manifest{}, encodeBlob(v1.MediaTypeImageConfig, v1.Image{Author: name, Platform: platform}), buildLayer("base", 900), top)
+	i.Platform = &platform
+	return i
+}
+
+func buildManifest(m v1.Manifest, config blob, layers ...blob) image {
+	m.SchemaVersion, m.MediaType, m.Config = 2, v1.MediaTypeImageManifest, config.Descriptor
+	for _, layer := range layers {
+		m.Layers = append(m.Layers, layer.Descriptor)
+	}
+	return image{blob: encodeBlob(m.MediaType, m), blobs: append([]blob{config}, layers...)}
+}
+
+// buildSignature returns a referrer of subject, or a signature with its cosign tag.
+func buildSignature(subject image, isReferrer bool) (signature image, tag string) {
+	payload := newBlob("application/vnd.dev.cosign.simplesigning.v1+json", fmt.Append(nil, subject.Digest, isReferrer))
+	if !isReferrer {
+		return buildManifest(v1.Manifest{}, encodeBlob(v1.MediaTypeImageConfig, v1.Image{}), payload), digestTag(subject.Digest) + ".sig"
+	}
+	subject.Platform = nil
+	signature = buildManifest(v1.Manifest{ArtifactType: signatureType, Subject: &subject.Descriptor}, newBlob(v1.MediaTypeEmptyJSON, []byte("{}")), payload)
+	signature.subject = subject.Digest
+	return signature, ""
+}
+
+func digestTag(d digest.Digest) string { return "sha256-" + d.Encoded() }
+
+// lastPlatform returns the arm64 image of an index, and any other image itself.
+func (i image) lastPlatform() image {
+	if len(i.children) > 0 {
+		return i.children[len(i.children)-1]
+	}
+	return i
+}
+
+// topLayer returns a layer that no other image has.
+func (i image) topLayer() blob {
+	blobs := i.lastPlatform().blobs
+	return blobs[len(blobs)-1]
+}
+
+func (i image) contains(d digest.Digest) bool {
+	return i.Digest == d || slices.ContainsFunc(i.blobs, func(b blob) bool { return b.Digest == d }) ||
+		slices.ContainsFunc(i.children, func(child image) bool { return child.contains(d) })
+}

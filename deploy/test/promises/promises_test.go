@@ -1,0 +1,199 @@
+//go:build linux && amd64
+
+package promises
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// longRun is the number of seeds within which every action must take effect, and every claim be checked.
+const longRun = 150
+
+func readNumber(t *testing.T, variable string, fallback int) int {
+	t.Helper()
+	n, err := strconv.Atoi(cmp.Or(os.Getenv(variable), strconv.Itoa(fallback)))
+	if err != nil || n < 0 {
+		t.Fatalf("%s must be a whole number", variable)
+	}
+	return n
+}
+
+func readMinutes(t *testing.T, variable string, fallback int) time.Duration {
+	t.Helper()
+	return time.Duration(readNumber(t, variable, fallback)) * time.Minute
+}
+
+// search is the state of TestRandomScripts.
+type search struct {
+	t           *testing.T
+	maxFailures int
+	stop        context.CancelFunc
+
+	mu            sync.Mutex
+	tally         tally
+	passed, stuck int
+	failures      map[int]outcome // by seed
+}
+
+func (s *search) runSeed(ctx context.Context, seed int) {
+	o := runScript(ctx, generateScript(seed), pullPatience)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for name, c := range o.tally {
+		s.tally.add(name, c.all, c.done)
+	}
+	switch {
+	case o.violation != nil:
+		s.t.Errorf("seed %d: %v\n%s", seed, o.violation, o.trace)
+		if s.failures[seed] = o; len(s.failures) == s.maxFailures {
+			s.stop()
+		}
+	case o.stuck == nil:
+		if s.passed++; os.Getenv("PROMISE_KEEP") != "" {
+			s.t.Logf("seed %d passed\n%s", seed, o.trace)
+		}
+	case ctx.Err() == nil:
+		s.stuck++
+		s.t.Logf("seed %d has no verdict: %v\n%s", seed, o.stuck, o.trace)
+	}
+}
+
+// checkCoverage fails a run that has passed without testing much.
+func (s *search) checkCoverage() {
+	if s.passed == 0 || s.stuck > 1+s.passed/20 {
+		s.t.Error("too few seeds have a verdict: the machine is too busy, or the mesh does not recover")
+	}
+	names := slices.Sorted(maps.Keys(actions))
+	for _, c := range allClaims {
+		names = append(names, string(c))
+	}
+	for _, name := range names {
+		if s.passed >= longRun && s.tally[name].done == 0 {
+			s.t.Errorf("%q never succeeded", name)
+		}
+	}
+}
+
+func TestRandomScripts(t *testing.T) {
+	first, seeds := readNumber(t, "PROMISE_FIRST", 1), readNumber(t, "PROMISE_SEEDS", 0)
+	if os.Getenv("PROMISE_SEED") != "" {
+		first, seeds = readNumber(t, "PROMISE_SEED", 0), 1
+	}
+	if seeds == 0 {
+		t.Skip("run make promises")
+	}
+	began, limit, shrinkTimeout := time.Now(), readMinutes(t, "PROMISE_MINUTES", 0), readMinutes(t, "PROMISE_SHRINK_MINUTES", 5)
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	s := &search{t: t, maxFailures: readNumber(t, "PROMISE_FAILURES", 1), stop: stop, tally: tally{}, failures: map[int]outcome{}}
+	var taken atomic.Int64
+	var running sync.WaitGroup
+	for range readNumber(t, "PROMISE_PARALLEL", min(4*runtime.GOMAXPROCS(0), 32)) { // a world mostly waits
+		running.Go(func() {
+			for n := int(taken.Add(1)); n <= seeds && ctx.Err() == nil && (limit == 0 || time.Since(began) < limit); n = int(taken.Add(1)) {
+				s.runSeed(ctx, first+n-1)
+			}
+		})
+	}
+	running.Wait()
+	t.Logf("%d seeds passed, %d failed, and %d have no verdict\n%s", s.passed, len(s.failures), s.stuck, s.tally)
+	for seed, failed := range s.failures {
+		if short := shrinkFailure(t.Context(), failed, shrinkTimeout); len(short.steps) < len(failed.steps) {
+			t.Logf("seed %d shrinks to this script for testdata:\n# %v\n%s", seed, short.violation, short.steps)
+		}
+	}
+	if !t.Failed() {
+		s.checkCoverage()
+	}
+}
+
+func TestSavedScripts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts meshes")
+	}
+	files, err := filepath.Glob("testdata/*.txt")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("no scripts: %v", err)
+	}
+	var running sync.WaitGroup
+	slots := make(chan struct{}, 3*runtime.GOMAXPROCS(0)) // more than t.Parallel allows, because a world mostly waits
+	for _, file := range files {
+		slots <- struct{}{}
+		running.Go(func() {
+			defer func() { <-slots }()
+			t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) { replayFile(t, file) })
+		})
+	}
+	running.Wait()
+}
+
+func replayFile(t *testing.T, file string) {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	steps, err := parseScript(string(text))
+	if err != nil {
+		t.Fatal(err)
+	}
+	o := runScript(t.Context(), steps, pullPatience)
+	if o.stuck != nil {
+		t.Logf("trying again: %v", o.stuck)
+		o = runScript(t.Context(), steps, pullPatience)
+	}
+	if o.violation != nil {
+		o = shrinkFailure(t.Context(), o, readMinutes(t, "PROMISE_SHRINK_MINUTES", 0))
+		t.Error(o.violation)
+	}
+	if o.stuck != nil {
+		t.Error(o.stuck)
+	}
+	t.Log("\n" + o.trace)
+}
+
+func TestSeedsRepeatAndScriptsParse(t *testing.T) {
+	t.Parallel()
+	unused := maps.Clone(actions)
+	for seed := range longRun {
+		parsed, err := parseScript(generateScript(seed).String())
+		if err != nil || !slices.Equal(parsed, generateScript(seed)) {
+			t.Fatalf("seed %d: %v\n%s\ninstead of\n%s", seed, err, parsed, generateScript(seed))
+		}
+		for _, s := range parsed {
+			delete(unused, s.action)
+			for next := range strings.FieldsSeq(actions[s.action].next) {
+				if actions[next].run == nil {
+					t.Fatalf("%s is followed by the unknown action %s", s.action, next)
+				}
+			}
+		}
+	}
+	if len(unused) > 0 {
+		t.Errorf("no script has %v", slices.Sorted(maps.Keys(unused)))
+	}
+}
+
+func TestShrinkingKeepsOnlyTheCause(t *testing.T) {
+	t.Parallel()
+	var steps script
+	for i := range 25 {
+		steps = append(steps, step{action: "days", how: strconv.Itoa(i)})
+	}
+	want := script{steps[0], steps[11], steps[24]}
+	got := shrinkScript(t.Context(), steps, func(s script) bool { return slices.Contains(s, want[0]) && slices.Contains(s, want[1]) })
+	if !slices.Equal(got, want) {
+		t.Errorf("shrunk to\n%s", got)
+	}
+}

@@ -1,0 +1,149 @@
+//go:build linux && amd64
+
+package promises
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"strings"
+	"syscall"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+)
+
+func isSite(place string) bool { return place == "shop" || place == "ship" }
+
+func (s step) sitePin() admin.SitePin {
+	return admin.SitePin{Site: s.at, Repo: s.repo, Tag: s.tag, Platforms: strings.Fields(s.apiPlatform()), Together: s.how == "together"}
+}
+
+func (s step) zonePin() admin.Pin {
+	return admin.Pin{Zone: s.at, Repo: s.repo, Tag: s.tag, Platform: s.apiPlatform()}
+}
+
+func (w *world) addPin(ctx context.Context, s step) error {
+	if isSite(s.at) {
+		return errorOf(w.operator().AddSitePin(ctx, s.sitePin()))
+	}
+	return errorOf(w.operator().AddPin(ctx, s.zonePin()))
+}
+
+func (w *world) removePin(ctx context.Context, s step) error {
+	if isSite(s.at) {
+		return errorOf(w.operator().RemoveSitePin(ctx, s.sitePin()))
+	}
+	return errorOf(w.operator().RemovePin(ctx, s.zonePin()))
+}
+
+// applyPin applies a document that replaces all pins for zones, or all for sites, by one.
+func (w *world) applyPin(ctx context.Context, s step) error {
+	format := "pins: [{zone: %q, repo: %q, tag: %q, platform: %q}]"
+	if isSite(s.at) {
+		format = "sitePins: [{site: %q, repo: %q, tag: %q, platforms: [%s]}]"
+	}
+	return errorOf(w.operator().ApplyDocument(ctx, fmt.Appendf(nil, format, s.at, s.repo, s.tag, s.apiPlatform()), client.ApplyOptions{}))
+}
+
+// applyRetention lets expiringTag and untagged images expire after a day.
+func (w *world) applyRetention(ctx context.Context, _ step) error {
+	w.hasRetention = true
+	w.forgetTags(func(c confirmedTag) bool { return c.tag == expiringTag })
+	w.forgetLooseSignatures()
+	const document = `{retention: [{repositories: ["**"], tags: [` + expiringTag + `], for: 24h}], settings: {keepUntagged: 24h}}`
+	return errorOf(w.operator().ApplyDocument(ctx, []byte(document), client.ApplyOptions{}))
+}
+
+// setQuota limits repositories to about two small images. how=off lifts the limit.
+func (w *world) setQuota(ctx context.Context, s step) error {
+	if s.how == "off" {
+		return errorOf(w.operator().RemoveQuota(ctx, []string{s.repo}))
+	}
+	return errorOf(w.operator().SetQuota(ctx, admin.Quota{Repositories: []string{s.repo}, Bytes: 6 << 10}))
+}
+
+// collectGarbage is "flotilla gc". how=deleted also frees what was deleted lately.
+func (w *world) collectGarbage(ctx context.Context, s step) error {
+	if s.how != "deleted" {
+		return w.nodeAt(s.at).admin.CollectGarbage(ctx)
+	}
+	ctx, cancel := context.WithTimeout(ctx, claimTimeout) // it would wait for frozen members
+	defer cancel()
+	return errorOf(w.nodeAt(s.at).admin.PurgeDeleted(ctx))
+}
+
+// setGoal sets "survive node" or "survive zone".
+func (w *world) setGoal(ctx context.Context, s step) error {
+	for n, c := range w.confirmed {
+		c.isInTwoZones = c.isInTwoZones && s.how == admin.SurviveZone
+		w.confirmed[n] = c
+	}
+	err := w.operator().SetSurvivalGoal(ctx, s.how)
+	return cmp.Or(w.settle(ctx), err)
+}
+
+func (w *world) addSync(ctx context.Context, s step) error {
+	return errorOf(w.operator().AddSync(ctx, admin.Sync{Repo: mirroredRepo, Tags: strings.Fields(s.tag), Platforms: strings.Fields(s.apiPlatform()), Prune: s.how == "prune"}))
+}
+
+// setUpstream sets the upstream "offline" or "online".
+func (w *world) setUpstream(ctx context.Context, s step) error {
+	_, err := w.operator().SetUpstreamOffline(ctx, upstreamHost, s.how == "offline")
+	if s.how == "online" && !isRefusal(err) { // the upstream decides the tags again
+		w.forgetTags(func(c confirmedTag) bool { return c.repo == mirroredRepo })
+	}
+	return err
+}
+
+func (w *world) takeOver(ctx context.Context, s step) error {
+	return errorOf(w.operator().TakeOver(ctx, upstreamHost, s.how == "force"))
+}
+
+func readArchive(stream io.ReadCloser, err error) ([]byte, error) {
+	if err != nil {
+		return nil, err
+	}
+	defer stream.Close()
+	return io.ReadAll(stream)
+}
+
+func (w *world) backUp(ctx context.Context, _ step) error {
+	archive, err := readArchive(w.operator().Backup(ctx, true))
+	if err == nil {
+		w.backup, w.backedUp = archive, maps.Clone(w.confirmed)
+	}
+	return err
+}
+
+// restoreBackup replaces the centre by a new mesh, in which zone c owns blobs too, and restores the last backup.
+func (w *world) restoreBackup(ctx context.Context, _ step) error {
+	if w.backup == nil {
+		return errors.New("there is no backup")
+	}
+	defer w.setCut("shop", true)()
+	for _, m := range w.centre {
+		m.stop(syscall.SIGKILL)
+		m.Weight = 1
+		if err := os.RemoveAll(m.Data); err != nil {
+			return fmt.Errorf("%w: %v", errStuck, err)
+		}
+	}
+	if err := w.foundCentre(ctx); err != nil {
+		return err
+	}
+	if err := require(ctx, func() error { return errorOf(w.operator().Restore(ctx, bytes.NewReader(w.backup))) }); err != nil {
+		return err
+	}
+	clear(w.confirmed)
+	for n, c := range w.backedUp {
+		c.isInTwoZones = false
+		w.confirmed[n] = c
+	}
+	return w.settle(ctx)
+}

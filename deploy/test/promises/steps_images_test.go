@@ -1,0 +1,189 @@
+//go:build linux && amd64
+
+package promises
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+// tagName returns the tag that the step names. "own-digest" stands for sha256-HEX of the image itself, the tag that
+// oc-mirror gives to an image that it copies by digest.
+func (s step) tagName() name {
+	if s.tag == "own-digest" {
+		return name{s.repo, digestTag(buildImage(s.image).Digest)}
+	}
+	return name{s.repo, s.tag}
+}
+
+// apiPlatform returns the step's platform as the API spells it, or "".
+func (s step) apiPlatform() string {
+	if s.platform == "" {
+		return ""
+	}
+	return "linux/" + s.platform
+}
+
+func (w *world) pushImage(ctx context.Context, s step) error {
+	return w.storeImage(ctx, s.at, s.tagName(), buildImage(s.image))
+}
+
+// signImage signs an image, or with a platform its arm64 child. how is "tag" or "referrer".
+func (w *world) signImage(ctx context.Context, s step) error {
+	subject := buildImage(s.image)
+	if s.platform != "" {
+		subject = subject.lastPlatform()
+	}
+	signature, tag := buildSignature(subject, s.how == "referrer")
+	return w.storeImage(ctx, s.at, name{s.repo, tag}, signature)
+}
+
+func (w *world) storeImage(ctx context.Context, place string, n name, i image) error {
+	w.noteSent(n.repo, i)
+	if place == "upstream" {
+		w.publishImage(n.tag, i)
+		return nil
+	}
+	return w.recordTag(ctx, "push", n, i, w.nodeAt(place).registry.push(ctx, n.repo, n.tag, i))
+}
+
+func (w *world) publishImage(tag string, i image) {
+	for _, child := range i.children {
+		w.publishImage("", child)
+	}
+	for _, b := range i.blobs {
+		w.upstream.Blob(upstreamRepo, b.MediaType, b.body)
+	}
+	described := w.upstream.Manifest(upstreamRepo, i.MediaType, i.body, strings.Fields(tag)...)
+	if i.subject != "" { // the fake answers the referrers API from this tag
+		described.ArtifactType = signatureType
+		w.upstream.Index(upstreamRepo, []v1.Descriptor{described}, digestTag(i.subject))
+	}
+	w.published.manifests[manifestName{mirroredRepo, i.Digest}] = i
+	if tag != "" {
+		w.published.tags[name{mirroredRepo, tag}] = i.Digest
+	}
+}
+
+// pullImage fills caches. Nothing was promised of the pull, except that it gets no wrong bytes.
+func (w *world) pullImage(ctx context.Context, s step) error {
+	t := target{name: s.tagName(), platform: s.platform}
+	if t.tag == "" {
+		t.digest = buildImage(s.image).Digest
+	}
+	ctx, cancel := context.WithTimeout(ctx, claimTimeout)
+	defer cancel()
+	err := w.nodeAt(s.at).registry.pull(ctx, t)
+	if errors.Is(err, errWrongBytes) {
+		return &violation{"pull", err}
+	}
+	return err
+}
+
+func (w *world) setTag(ctx context.Context, s step) error {
+	i := buildImage(s.image)
+	_, err := w.nodeAt(s.at).admin.SetTag(ctx, s.repo, i.Digest.String(), s.tag)
+	return w.recordTag(ctx, s.action, s.tagName(), i, err)
+}
+
+// setTagBatch sets the step's tag and "latest" in one request.
+func (w *world) setTagBatch(ctx context.Context, s step) error {
+	i := buildImage(s.image)
+	_, err := w.nodeAt(s.at).admin.SetTags(ctx, admin.TagBatch{Tags: []admin.BatchTag{
+		{Repository: s.repo, Image: i.Digest.String(), Tag: s.tag},
+		{Repository: s.repo, Image: i.Digest.String(), Tag: "latest"},
+	}})
+	return cmp.Or(w.recordTag(ctx, s.action, s.tagName(), i, err), w.recordTag(ctx, s.action, name{s.repo, "latest"}, i, err))
+}
+
+func (w *world) promoteImage(ctx context.Context, s step) error {
+	i := buildImage(s.image)
+	for _, m := range w.sent[s.repo] { // signatures travel too
+		w.noteSent(s.to, m)
+	}
+	_, err := w.nodeAt(s.at).admin.Promote(ctx, admin.Promotion{From: s.repo, Image: i.Digest.String(), Repository: s.to, Tag: s.tag})
+	return w.recordTag(ctx, s.action, name{s.to, s.tag}, i, err)
+}
+
+// rollBack moves a broken tag back to the image that "flotilla broken" offers.
+func (w *world) rollBack(ctx context.Context, s step) error {
+	list, err := w.operator().BrokenImages(ctx, "")
+	for _, b := range list.Images {
+		if b.CanRollBack() {
+			err := w.operator().RollBack(ctx, admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete})
+			return w.recordTag(ctx, s.action, name{b.Repository, b.Tag}, w.sent[b.Repository][b.LastComplete], err)
+		}
+	}
+	return cmp.Or(err, errors.New("no tag can be moved back"))
+}
+
+// deletePart sends a DELETE of the registry API. how is "tag", "image", "platform" or "layer".
+func (w *world) deletePart(ctx context.Context, s step) error {
+	i, kind := buildImage(s.image), "/manifests/"
+	ref := i.Digest.String()
+	switch s.how {
+	case "tag":
+		ref = cmp.Or(s.tagName().tag, ref)
+	case "platform":
+		ref = i.lastPlatform().Digest.String()
+	case "layer":
+		kind, ref = "/blobs/", i.topLayer().Digest.String()
+		if i.topLayer().MediaType == foreignLayerType { // an image is whole without that layer, but not without its config
+			ref = i.blobs[0].Digest.String()
+		}
+	}
+	_, err := w.nodeAt(s.at).registry.send(ctx, http.MethodDelete, "/v2/"+s.repo+kind+ref, blob{})
+	if !isRefusal(err) && s.at != "shop" {
+		w.forgetTags(func(c confirmedTag) bool {
+			return c.repo == s.repo && (c.tag == ref || c.image.contains(digest.Digest(ref)))
+		})
+		w.forgetLooseSignatures()
+	}
+	return err
+}
+
+// removeImages is "flotilla rm". how is "tag", "image", "untagged" or "all".
+func (w *world) removeImages(ctx context.Context, s step) error {
+	what := admin.DeletionTarget{Repository: s.repo, All: s.how == "all"}
+	switch s.how {
+	case "tag":
+		what.Tag = s.tagName().tag
+	case "image":
+		what.Digest = buildImage(s.image).Digest.String()
+	case "untagged":
+		what.Untagged, what.OlderThan = true, "0s"
+	}
+	request := admin.DeletionRequest{Targets: []admin.DeletionTarget{what}}
+	preview, err := w.operator().Delete(ctx, request)
+	if err != nil {
+		return err
+	}
+	request.Plan = preview.Plan
+	if _, err = w.operator().Delete(ctx, request); !isRefusal(err) {
+		w.forgetTags(func(c confirmedTag) bool {
+			return c.repo == s.repo && (what.All || c.tag == what.Tag || c.digest.String() == what.Digest)
+		})
+		w.forgetLooseSignatures()
+	}
+	return err
+}
+
+// forgetLooseSignatures forgets the signature tags that may go with their image, because it has no confirmed tag.
+func (m *model) forgetLooseSignatures() {
+	tags := slices.Collect(maps.Values(m.confirmed))
+	m.forgetTags(func(signature confirmedTag) bool {
+		subject := signedBy(signature.tag)
+		_, isBesideImage := m.sent[signature.repo][subject]
+		return isBesideImage && !slices.ContainsFunc(tags, func(c confirmedTag) bool { return c.repo == signature.repo && c.image.contains(subject) })
+	})
+}
