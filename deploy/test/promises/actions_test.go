@@ -26,15 +26,15 @@ const (
 )
 
 var actions = map[string]action{
-	"push":      {(*world).pushImage, drawer.drawPush, 0, 5, "sign survive"},
+	"push":      {(*world).pushImage, drawer.drawPush, 0, 5, "sign survive survive"},
 	"publish":   {(*world).pushImage, drawer.drawPublish, mirroring, 3, "pull"},
 	"sign":      {(*world).signImage, drawer.drawSignature, 0, 2, ""},
 	"pull":      {(*world).pullImage, drawer.drawPull, 0, 2, "upstream"},
 	"tag":       {(*world).setTag, drawer.drawTag, 0, 2, "lose"},
 	"tag-batch": {(*world).setTagBatch, drawer.drawTag, 0, 1, "lose"},
 	"promote":   {(*world).promoteImage, drawer.drawPromotion, 0, 1, "lose"},
-	"rollback":  {(*world).rollBack, drawer.drawRollback, 0, 2, checks},
-	"delete":    {(*world).deletePart, drawer.drawDelete, 0, 1, checks + "check-broken tag"},
+	"rollback":  {(*world).rollBack, drawer.drawRollback, 0, 6, checks},
+	"delete":    {(*world).deletePart, drawer.drawDelete, 0, 1, checks + "check-broken tag rollback"},
 	"rm":        {(*world).removeImages, drawer.drawRemoval, 0, 1, "gc"},
 
 	"pin":       {(*world).addPin, drawer.drawPin, zones | shop | ship, 2, checks},
@@ -59,11 +59,11 @@ var actions = map[string]action{
 
 	"check-status":      {(*world).checkStatus, drawer.drawStatusCheck, 0, 1, ""},
 	"check-broken":      {(*world).checkBroken, drawer.drawNode, 0, 1, ""},
-	"check-pins":        {(*world).checkPins, drawer.drawPinCheck, zones, 2, ""},
+	"check-pins":        {(*world).checkPins, drawer.drawPinCheck, zones, 2, "lose-file delete push"},
 	"check-where":       {(*world).checkWhere, drawer.drawWhere, zones, 1, ""},
 	"check-sync":        {(*world).checkSync, drawer.drawSyncCheck, mirroring, 2, ""},
-	"check-edge-list":   {(*world).checkEdgeList, drawer.drawShopCheck, shop, 2, ""},
-	"check-edge-status": {(*world).checkEdgeStatus, drawer.drawShopCheck, shop, 2, ""},
+	"check-edge-list":   {(*world).checkEdgeList, drawer.drawShopCheck, shop, 2, "lose-file delete push"},
+	"check-edge-status": {(*world).checkEdgeStatus, drawer.drawShopCheck, shop, 2, "lose-file delete push"},
 	"check-where-site":  {(*world).checkWhereSite, drawer.drawShopCheck, shop, 1, ""},
-	"bundle":            {(*world).carryBundle, drawer.drawBundle, ship, 4, ""},
+	"bundle":            {(*world).carryBundle, drawer.drawBundle, ship, 4, "lose-file push"},
 }

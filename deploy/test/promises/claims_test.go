@@ -134,26 +134,34 @@ func (w *world) awaitReaction(ctx context.Context, m *machine) {
 	})
 }
 
-// pullTargets returns a violation if a target cannot be pulled at m. It repeats a failed pull, since an election or a busy
-// machine may delay it. That excuses nothing: what is missing behind a cut link stays missing.
+// pullTargets returns a violation if a target cannot be pulled at m.
 func (w *world) pullTargets(ctx context.Context, c claim, m *machine, targets []target) error {
 	if len(targets) == 0 {
 		return errNoClaim
 	}
 	slices.SortStableFunc(targets, func(a, b target) int { return cmp.Compare(a.String(), b.String()) })
 	for _, t := range targets {
-		var wrongBytes error
-		err := poll(ctx, w.patience, func() error {
-			err := m.registry.pull(ctx, t)
-			if errors.Is(err, errWrongBytes) {
-				wrongBytes = err
-			}
-			return err
-		})
-		if err = cmp.Or(wrongBytes, err); err != nil {
+		if err := w.pullWithRetry(ctx, m, t); err != nil {
 			return &violation{c, fmt.Errorf("%s at %s: %w", t, m.Name, err)}
 		}
 	}
 	w.tally.add(string(c), len(targets), 1)
 	return nil
+}
+
+// pullWithRetry repeats a failed pull, since an election or a busy machine may delay it. That excuses nothing: what is
+// missing behind a cut link stays missing.
+func (w *world) pullWithRetry(ctx context.Context, m *machine, t target) error {
+	for left := w.patience; ; {
+		began := time.Now()
+		err := m.registry.pull(ctx, t)
+		if err == nil || left <= 0 || errors.Is(err, errWrongBytes) || ctx.Err() != nil {
+			return err
+		}
+		if isMachineBusy() && !isRefusal(err) { // its measurement is the pause between attempts
+			left -= time.Since(began) / 6
+		} else {
+			left -= time.Since(began)
+		}
+	}
 }

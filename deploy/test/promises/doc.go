@@ -17,7 +17,7 @@
 //	PROMISE_FIRST           the first seed (1)
 //	PROMISE_SEED            run only this seed
 //	PROMISE_MINUTES         start no seed after this time
-//	PROMISE_PARALLEL        worlds at a time (four for each CPU)
+//	PROMISE_PARALLEL        most worlds at a time (six for each CPU; fewer while the machine is busy)
 //	PROMISE_FAILURES        stop after so many failed seeds (1; 0 never stops)
 //	PROMISE_SHRINK_MINUTES  time for shrinking each failure (5; for testdata 0)
 //	PROMISE_KEEP            a folder that keeps the nodes' data and logs; all scripts are printed then
@@ -44,6 +44,7 @@
 //
 //	promises_test.go          the tests, and their environment
 //	run_test.go               runs one script, and counts
+//	load_test.go              how many worlds run at a time
 //	script_test.go            steps, their text, and shrinking
 //	actions_test.go           the table of actions
 //	generate_test.go          the state machine that makes a script of a seed

@@ -63,10 +63,15 @@ func (d drawer) drawPush() step {
 		s.tag = "own-digest"
 	case n < 4 && len(d.images) > 0:
 		s.image = d.pickImage().image
+	case n < 7 && len(d.images) > 0:
+		if old := d.pickImage(); old.repo != mirroredRepo {
+			s.repo, s.tag = old.repo, old.tag
+		}
 	}
 	hasLarge := slices.ContainsFunc(d.images, func(i step) bool { return i.image == "large" })
 	if d.has(survival) && !hasLarge && d.last("survive").how != "zone" && drawBelow(d.t, 3) > 0 {
-		s.image = "large" // only one, because each copy of it takes seconds
+		// Only one, because each copy takes seconds. Only zone a has the two nodes to confirm it alone.
+s.image, s.at = "large", pick(d.t, "a1", "a2")
 	}
 	if d.isUpstreamOffline() {
 		s.repo = pick(d.t, s.repo, mirroredRepo)

@@ -90,7 +90,7 @@ func (p *plan) addStep(t *rapid.T, name string) bool {
 func (p *plan) addChain(t *rapid.T, name string) {
 	for len(p.steps) < scriptLength && p.addStep(t, name) {
 		next := slices.DeleteFunc(strings.Fields(actions[name].next), func(n string) bool { return !slices.Contains(p.enabled, n) })
-		if len(next) == 0 || drawBelow(t, 3) == 0 {
+		if len(next) == 0 || drawBelow(t, 4) == 0 {
 			return
 		}
 		name = pick(t, next...)

@@ -42,7 +42,7 @@ func (c registryClient) send(ctx context.Context, method, path string, content b
 	if content.MediaType != "" {
 		req.Header.Set("Content-Type", content.MediaType)
 	}
-	if c.account != "" {
+	if c.account != "" && method != http.MethodGet { // anyone may pull, and the first login at a node is costly
 		req.SetBasicAuth(c.account, c.password)
 	}
 	resp, err := c.http.Do(req)

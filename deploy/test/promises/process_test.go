@@ -93,13 +93,13 @@ func (m *machine) start(ahead time.Duration) error {
 	}
 	defer log.Close()
 	cmd := exec.Command("/proc/self/exe")
-	cmd.Env = []string{nodeEnv + "=1", "GOMAXPROCS=1", "GOGC=400", "GORACE=halt_on_error=1"} // idle threads would double the cost
+	cmd.Env = []string{nodeEnv + "=1", "GOMAXPROCS=1", "GORACE=halt_on_error=1"} // idle threads would double the cost
 	cmd.Stderr, cmd.SysProcAttr = log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	settings, err := cmd.StdinPipe()
 	if err != nil {
 		return err
 	}
-	if err := cmd.Start(); err != nil {
+	if err := startWithLaxTimers(cmd); err != nil {
 		return err
 	}
 	exited := make(chan struct{})

@@ -8,12 +8,10 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -98,16 +96,11 @@ func TestRandomScripts(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	s := &search{t: t, maxFailures: readNumber(t, "PROMISE_FAILURES", 1), stop: stop, tally: tally{}, failures: map[int]outcome{}}
-	var taken atomic.Int64
-	var running sync.WaitGroup
-	for range readNumber(t, "PROMISE_PARALLEL", min(4*runtime.GOMAXPROCS(0), 32)) { // a world mostly waits
-		running.Go(func() {
-			for n := int(taken.Add(1)); n <= seeds && ctx.Err() == nil && (limit == 0 || time.Since(began) < limit); n = int(taken.Add(1)) {
-				s.runSeed(ctx, first+n-1)
-			}
-		})
+	worlds := newPool(t)
+	for seed := first; seed < first+seeds && ctx.Err() == nil && (limit == 0 || time.Since(began) < limit); seed++ {
+		worlds.start(func() { s.runSeed(ctx, seed) })
 	}
-	running.Wait()
+	worlds.done.Wait()
 	t.Logf("%d seeds passed, %d failed, and %d have no verdict\n%s", s.passed, len(s.failures), s.stuck, s.tally)
 	for seed, failed := range s.failures {
 		if short := shrinkFailure(t.Context(), failed, shrinkTimeout); len(short.steps) < len(failed.steps) {
@@ -127,16 +120,13 @@ func TestSavedScripts(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no scripts: %v", err)
 	}
-	var running sync.WaitGroup
-	slots := make(chan struct{}, 3*runtime.GOMAXPROCS(0)) // more than t.Parallel allows, because a world mostly waits
+	worlds := newPool(t)
 	for _, file := range files {
-		slots <- struct{}{}
-		running.Go(func() {
-			defer func() { <-slots }()
+		worlds.start(func() {
 			t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) { replayFile(t, file) })
 		})
 	}
-	running.Wait()
+	worlds.done.Wait()
 }
 
 func replayFile(t *testing.T, file string) {

@@ -17,7 +17,7 @@ import (
 const (
 	// pullPatience is how long a pull must keep failing to refute a claim. Shrinking takes shrinkPatience, and
 	// confirms its result with pullPatience.
-	pullPatience, shrinkPatience = 30 * time.Second, 4 * time.Second
+	pullPatience, shrinkPatience = 20 * time.Second, 2 * time.Second
 )
 
 // count is, for an action, its steps and those that took effect. For a claim, it is the pulls and the checks.

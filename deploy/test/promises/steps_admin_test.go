@@ -80,6 +80,9 @@ func (w *world) collectGarbage(ctx context.Context, s step) error {
 
 // setGoal sets "survive node" or "survive zone".
 func (w *world) setGoal(ctx context.Context, s step) error {
+	if err := w.healCentre(ctx); err != nil {
+		return err
+	}
 	for n, c := range w.confirmed {
 		c.isInTwoZones = c.isInTwoZones && s.how == admin.SurviveZone
 		w.confirmed[n] = c

@@ -230,7 +230,8 @@ func (w *world) start(ctx context.Context, steps script) error {
 	err := w.foundCentre(ctx)
 	if err == nil {
 		err = require(ctx, func() error { return w.addRobot(ctx) }, func() error {
-			return errorOf(w.operator().AddUpstream(ctx, admin.Upstream{Host: upstreamHost, URL: w.upstream.URL, CheckAfter: time.Second}))
+			document := fmt.Appendf(nil, `{anonymous: {pull: ["**"]}, upstreams: [{host: %s, url: %q, checkAfter: 1s}]}`, upstreamHost, w.upstream.URL)
+			return errorOf(w.operator().ApplyDocument(ctx, document, client.ApplyOptions{}))
 		})
 	}
 	if err == nil && steps.usesPlace("shop") {
@@ -244,7 +245,7 @@ func (w *world) start(ctx context.Context, steps script) error {
 
 func (w *world) addRobot(ctx context.Context) error {
 	made, err := w.operator().AddAccount(ctx, admin.NewAccount{Name: robotName, Kind: admin.RobotAccount, Admin: true})
-	if err != nil { // an earlier attempt may have succeeded without its answer
+	if isRefusal(err) { // an earlier attempt may have succeeded without its answer
 		made, err = w.operator().RotateSecret(ctx, robotName, admin.NewSecret{})
 	}
 	for _, m := range w.centre {
