@@ -71,7 +71,7 @@ func (d drawer) drawPush() step {
 	hasLarge := slices.ContainsFunc(d.images, func(i step) bool { return i.image == "large" })
 	if d.has(survival) && !hasLarge && d.last("survive").how != "zone" && drawBelow(d.t, 3) > 0 {
 		// Only one, because each copy takes seconds. Only zone a has the two nodes to confirm it alone.
-s.image, s.at = "large", pick(d.t, "a1", "a2")
+		s.image, s.at = "large", pick(d.t, "a1", "a2")
 	}
 	if d.isUpstreamOffline() {
 		s.repo = pick(d.t, s.repo, mirroredRepo)
