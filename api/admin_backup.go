@@ -123,11 +123,7 @@ func (s *server) relinkBlob(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer content.Close()
-	err = s.storeAndCommit(r, pushSteps{
-		store:  func() error { return s.Blobs.Put(ctx, d, size, content) },
-		renew:  func() error { return s.Blobs.Renew(ctx, d) },
-		commit: func(placed time.Time) error { return s.Catalog.LinkBlob(ctx, repo, d, size, placed) },
-	})
+	err = s.storeAndLinkBlob(r, repo, d, size, content)
 	if err != nil {
 		return err
 	}
@@ -146,12 +142,4 @@ func (s *server) restoreManifest(w http.ResponseWriter, r *http.Request) error {
 		return oci.ErrConflict.Because("the tag points to another manifest, and was not moved").Wrap(err)
 	}
 	return err
-}
-
-// tagsThatMustNotMove returns the subset of tags that r may create but must not point at another manifest.
-func (s *server) tagsThatMustNotMove(r *http.Request, repo string, tags []string) []string {
-	if requestStateFrom(r).keepsExistingTags {
-		return tags
-	}
-	return s.immutableTags(repo, tags)
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"net/http"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -49,7 +50,8 @@ func (s *server) rollBackTag(w http.ResponseWriter, r *http.Request) error {
 	if err := errors.Join(move.From.Validate(), move.To.Validate()); err != nil {
 		return oci.ErrDigestInvalid.Because("from and to must be digests").Wrap(err)
 	}
-	if err := oci.CheckName(move.Repository); err != nil {
+	var err error
+	if move.Repository, err = s.resolveRepository(w, r, move.Repository); err != nil {
 		return err
 	}
 	if err := oci.CheckTag(move.Tag); err != nil {
@@ -58,10 +60,19 @@ func (s *server) rollBackTag(w http.ResponseWriter, r *http.Request) error {
 	state := requestStateFrom(r)
 	state.auditAttrs = append(state.auditAttrs, slog.String("repository", move.Repository), slog.String("reference", move.Tag),
 		slog.String("digest", move.To.String()), slog.String("replaced", move.From.String()))
-	if err := s.Room(); err != nil {
-		return err
+	err = s.publish(r, []string{move.Repository}, func() (publication, error) {
+		return publication{
+			images: []publishedImage{{repo: move.Repository, digest: move.To}},
+			// RollBack refuses an immutable tag by itself, since a rollback always moves its tag.
+			commit: func(ctx context.Context, _ time.Time, _ tagPredicate) error {
+				return s.Admin.Broken.RollBack(ctx, move)
+			},
+		}, nil
+	})
+	if oci.IsManifestUnknown(err) || errors.Is(err, oci.ErrManifestBlobUnknown) || errors.Is(err, errNoLiveCopy) {
+		err = oci.ErrConflict.Because("the image %s is not complete, so tag %s was not moved to it", move.To, move.Tag).Wrap(err)
 	}
-	if err := s.Admin.Broken.RollBack(contextWithActor(r), move); err != nil {
+	if err != nil {
 		return err
 	}
 	return writeJSON(w, http.StatusOK, move)

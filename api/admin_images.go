@@ -1,9 +1,6 @@
 package api
 
 import (
-	"bytes"
-	"cmp"
-	"io"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -246,15 +243,9 @@ func (s *server) setTags(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, admin.Tagged{Digest: d})
 }
 
-// tagExistingManifest sets tags on the manifest that r refers to, and returns its digest. The caller
-// must have authorized the request.
-func (s *server) tagExistingManifest(r *http.Request, tags []string) (digest.Digest, error) {
-	repo := mux.Vars(r)["name"]
-	if s.isMirrored(repo) { // operator tokens bypass requireAction, which normally checks this
-		if err := s.Mirror.Pushes(repo); err != nil {
-			return "", err
-		}
-	}
+// tagExistingManifest sets tags on the manifest that r refers to, and returns its digest.
+func (s *server) tagExistingManifest(r *http.Request, tags []string) (d digest.Digest, _ error) {
+	repo, state := mux.Vars(r)["name"], requestStateFrom(r)
 	ref, err := oci.ParseReference(mux.Vars(r)["reference"])
 	if err != nil {
 		return "", err
@@ -262,45 +253,25 @@ func (s *server) tagExistingManifest(r *http.Request, tags []string) (digest.Dig
 	if len(tags) == 0 {
 		return "", oci.ErrTagInvalid.Because("tag must name the tag to set")
 	}
-	if err := s.Room(); err != nil {
-		return "", err
-	}
-	stored, err := s.Catalog.Manifest(r.Context(), repo, ref)
+	release := func() {}
+	defer func() { release() }()
+	err = s.publish(r, []string{repo}, func() (publication, error) {
+		stored, err := s.Catalog.Manifest(r.Context(), repo, ref)
+		if err == nil && stored.Body == nil {
+			release, err = s.acquireLargeManifestSlot(state.accountName)
+		}
+		if err != nil {
+			return publication{}, err
+		}
+		d = stored.Digest
+		m, body, err := metadata.NewLoader(s.Catalog, repo, newBodyReader(s.Catalog, s.Blobs, repo))(r.Context(), d)
+		p := s.describeManifestPut(r, repo, m, body, tags)
+		p.linkCached = func() error { return s.linkCachedImages(r, p.images) }
+		return p, err
+	})
 	if err != nil {
 		return "", err
 	}
-	body, done, err := s.loadManifestBody(r, stored)
-	defer done()
-	if err != nil {
-		return "", err
-	}
-	m, err := oci.ParseManifest(stored.MediaType, stored.Digest, body)
-	if err != nil {
-		return "", err
-	}
-	if err := s.storeManifest(r, m, body, tags); err != nil {
-		return "", err
-	}
-	state := requestStateFrom(r)
-	state.auditAttrs = append(state.auditAttrs, slog.String("digest", m.Digest.String()), slog.Any("tags", tags))
-	return m.Digest, nil
-}
-
-// loadManifestBody returns the body of a stored manifest. The caller must call release when it no
-// longer needs the body, even after an error.
-func (s *server) loadManifestBody(r *http.Request, m metadata.Manifest) (body []byte, release func(), err error) {
-	release = func() {}
-	if m.Body != nil {
-		return m.Body, release, nil
-	}
-	if release, err = s.acquireLargeManifestSlot(requestStateFrom(r).accountName); err != nil {
-		return nil, release, err
-	}
-	content, size, err := s.openWithSizeCheck(r.Context(), m.Digest, m.Size, s.Blobs.Open)
-	if err != nil {
-		return nil, release, err
-	}
-	var b bytes.Buffer
-	_, err = io.Copy(&b, io.LimitReader(content, min(size, oci.MaxManifest)))
-	return b.Bytes(), release, cmp.Or(err, content.Close())
+	state.auditAttrs = append(state.auditAttrs, slog.String("digest", d.String()), slog.Any("tags", tags))
+	return d, nil
 }

@@ -37,29 +37,24 @@ func (s *server) promoteImage(w http.ResponseWriter, r *http.Request) error {
 	state := requestStateFrom(r)
 	state.auditAttrs = append(state.auditAttrs, slog.String("repository", req.Repository), slog.String("reference", req.Tag), slog.String("from", req.From))
 	state.authorize = func() error { return s.authorizePromotion(w, r, req) }
-	for _, check := range []func() error{state.authorize, s.Catalog.CheckPromotionLevel, s.Room} {
-		if err := check(); err != nil {
-			return err
+	var plan *promotionPlan
+	err = s.publish(r, []string{req.Repository}, func() (p publication, err error) {
+		if err := s.Catalog.CheckPromotionLevel(); err != nil {
+			return p, err
 		}
-	}
-	plan, err := s.planPromotion(r, req, ref)
+		if plan, err = s.planPromotion(r, req, ref); err != nil {
+			return p, err
+		}
+		return publication{
+			images:     plan.images,
+			charges:    []quotaCharge{{plan.to, plan.manifests[:plan.imageManifests], false}, {plan.to, plan.manifests, true}},
+			linkCached: func() error { return s.storeMirroredBlobs(r, plan) },
+			commit: func(ctx context.Context, _ time.Time, isImmutable tagPredicate) error {
+				return s.Catalog.Promote(ctx, plan.toPromotion(isImmutable))
+			},
+		}, nil
+	})
 	if err != nil {
-		return err
-	}
-	ctx := contextWithActor(r)
-	if err := s.Admin.Quotas.CheckManifests(ctx, req.Repository, plan.manifests[:plan.imageManifests], false); err != nil {
-		return err
-	}
-	if err := s.Admin.Quotas.CheckManifests(ctx, req.Repository, plan.manifests, true); err != nil {
-		return err
-	}
-	if err := s.makePromotedBlobsDurable(r, plan); err != nil {
-		return err
-	}
-	if err := recheckAuthorization(r); err != nil {
-		return err
-	}
-	if err := s.Catalog.Promote(ctx, plan.toPromotion()); err != nil {
 		return err
 	}
 	state.auditAttrs = append(state.auditAttrs, slog.String("digest", plan.result.Digest.String()))
@@ -86,8 +81,8 @@ func (s *server) parsePromotion(w http.ResponseWriter, r *http.Request) (req adm
 // authorizePromotion requires the rights to pull from the source and to push to the target.
 func (s *server) authorizePromotion(w http.ResponseWriter, r *http.Request, req admin.Promotion) error {
 	state := requestStateFrom(r)
-	if err := s.checkMirrorAllowsPush(req.Repository, auth.Push); err != nil || state.isOperator {
-		return err
+	if state.isOperator {
+		return nil
 	}
 	err := s.Auth.Allow(state.principal, req.Repository, auth.Push)
 	if err == nil {
@@ -96,18 +91,15 @@ func (s *server) authorizePromotion(w http.ResponseWriter, r *http.Request, req 
 	return s.addAuthChallenge(w, r, err, requiredTokenScope(req.Repository, auth.Push), requiredTokenScope(req.From, auth.Pull))
 }
 
-// makePromotedBlobsDurable returns once every blob of the plan is as durable as a pushed one.
-func (s *server) makePromotedBlobsDurable(r *http.Request, plan *promotionPlan) error {
-	ctx := r.Context()
+// storeMirroredBlobs uploads the blobs of a mirrored source that neither repository links.
+func (s *server) storeMirroredBlobs(r *http.Request, plan *promotionPlan) error {
+	if !plan.isMirrored {
+		return nil
+	}
+	lookup := metadata.NewLinkLookup(s.Catalog, plan.from, plan.to)
 	for _, d := range plan.blobs {
-		_, err := s.Catalog.BlobHere(plan.from, d)
+		err := lookup(oci.Descriptor{Digest: d})
 		if errors.Is(err, oci.ErrBlobUnknown) {
-			_, err = s.Catalog.BlobHere(plan.to, d)
-		}
-		switch {
-		case err == nil && !s.hasLiveCopy(ctx, d):
-			err = oci.ErrUnavailable.Because("no node that holds the blob %s can be reached", d)
-		case errors.Is(err, oci.ErrBlobUnknown) && plan.isMirrored:
 			err = s.storeMirroredBlob(r, plan, d)
 		}
 		if errors.Is(err, oci.ErrBlobUnknown) {
@@ -117,12 +109,7 @@ func (s *server) makePromotedBlobsDurable(r *http.Request, plan *promotionPlan) 
 			return err
 		}
 	}
-	checker, ok := s.Blobs.(copyChecker)
-	if !ok {
-		return nil
-	}
-	progress.BeginWait(ctx, "confirming the copies", maxRestoreStepTime)
-	return checker.ConfirmInTwoZones(ctx, func() ([]digest.Digest, error) { return plan.listStoredParts(), nil })
+	return nil
 }
 
 // storeMirroredBlob uploads a blob of the mirrored source to the target, from the cache or the upstream.
@@ -134,35 +121,25 @@ func (s *server) storeMirroredBlob(r *http.Request, plan *promotionPlan, d diges
 	if err != nil {
 		return err
 	}
-	content, size, err := s.openWithSizeCheck(ctx, d, size, func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	content, size, err := openWithSizeCheck(ctx, s.Blobs, d, size, func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 		return s.Mirror.Open(ctx, plan.from, d)
 	})
 	if err != nil {
 		return err
 	}
 	defer content.Close()
-	return s.storeAndCommit(r, pushSteps{
-		store:  func() error { return s.Blobs.Put(ctx, d, size, content) },
-		renew:  func() error { return s.Blobs.Renew(ctx, d) },
-		commit: func(placed time.Time) error { return s.Catalog.LinkBlob(ctx, plan.to, d, size, placed) },
-	})
+	return s.storeAndLinkBlob(r, plan.to, d, size, content)
 }
 
 // toPromotion converts the plan to a metadata operation. The image comes last, so that the history shows its
-// signatures before it. Call toPromotion just before the commit: copying blobs may take minutes, and a tag
-// may become immutable meanwhile.
-func (p *promotionPlan) toPromotion() metadata.Promotion {
+// signatures before it.
+func (p *promotionPlan) toPromotion(isImmutable tagPredicate) metadata.Promotion {
 	op := metadata.Promotion{From: p.from, To: p.to, Blobs: p.blobs}
 	for _, m := range slices.Backward(p.manifests) {
 		for i, tag := range p.tags[m.Digest] {
-			p.tags[m.Digest][i].IsImmutable = p.server.Auth.Immutable(p.to, tag.Name)
+			p.tags[m.Digest][i].IsImmutable = isImmutable(p.to, tag.Name)
 		}
 		op.Manifests = append(op.Manifests, metadata.PromotedManifest{Digest: m.Digest, Tags: p.tags[m.Digest]})
 	}
 	return op
-}
-
-// listStoredParts returns all parts of the plan that are stored as blobs.
-func (p *promotionPlan) listStoredParts() []digest.Digest {
-	return slices.Concat(p.blobs, p.largeManifests)
 }

@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -29,7 +28,7 @@ type promotionPlan struct {
 	manifests      []oci.Manifest // the image and its children, and then what is attached to them
 	imageManifests int            // how many of manifests are the image and its children
 	manifestBytes  int64
-	largeManifests []digest.Digest // those whose bodies are stored as blobs
+	images         []publishedImage // the image and each attachment
 	blobs          []digest.Digest
 	tags           map[digest.Digest][]metadata.PromotedTag
 	hasManifest    map[digest.Digest]bool
@@ -54,7 +53,7 @@ func (s *server) planPromotion(r *http.Request, req admin.Promotion, ref oci.Ref
 	if err == nil {
 		err = p.addImage(ctx, root)
 	}
-	if isManifestMissing(err) {
+	if oci.IsManifestUnknown(err) {
 		err = oci.ErrManifestUnknown.Because("%s has no image %s", req.From, ref)
 	}
 	if err != nil {
@@ -72,10 +71,6 @@ func (s *server) planPromotion(r *http.Request, req admin.Promotion, ref oci.Ref
 		progress.Set(ctx, int64(i+1), int64(len(p.manifests)))
 	}
 	return p, nil
-}
-
-func isManifestMissing(err error) bool {
-	return errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
 }
 
 func (p *promotionPlan) warn(text string) {
@@ -102,19 +97,13 @@ func (p *promotionPlan) resolveInSource(ctx context.Context, ref oci.Reference) 
 	return tag.Digest, err
 }
 
-// loadManifest returns the stored manifest d of repo, and whether its body is stored as a blob.
-func (p *promotionPlan) loadManifest(ctx context.Context, repo string, d digest.Digest) (_ oci.Manifest, body []byte, isLarge bool, _ error) {
-	stored, err := p.server.Catalog.Manifest(ctx, repo, oci.Reference{Digest: d})
-	if err != nil {
-		return oci.Manifest{}, nil, false, err
+// loadManifest returns the stored manifest d of repo.
+func (p *promotionPlan) loadManifest(ctx context.Context, repo string, d digest.Digest) (oci.Manifest, []byte, error) {
+	s := p.server
+	if _, err := s.Catalog.Manifest(ctx, repo, oci.Reference{Digest: d}); err != nil { // catches up with one that the mirror has just stored
+		return oci.Manifest{}, nil, err
 	}
-	body, release, err := p.server.loadManifestBody(p.request, stored)
-	defer release()
-	if err != nil {
-		return oci.Manifest{}, nil, false, err
-	}
-	m, err := oci.ParseManifest(stored.MediaType, d, body)
-	return m, body, stored.Body == nil, err
+	return metadata.NewLoader(s.Catalog, repo, s.limitManifestReads(p.request)(newBodyReader(s.Catalog, s.Blobs, repo)))(ctx, d)
 }
 
 // addImage adds the manifest root and its children.
@@ -126,11 +115,7 @@ func (p *promotionPlan) addImage(ctx context.Context, root digest.Digest) error 
 		if _, err := p.resolveInSource(ctx, oci.Reference{Digest: d}); err != nil {
 			return oci.Manifest{}, nil, err
 		}
-		m, body, isLarge, err := p.loadManifest(ctx, p.from, d)
-		if isLarge && !p.hasManifest[d] {
-			p.largeManifests = append(p.largeManifests, d)
-		}
-		return m, body, err
+		return p.loadManifest(ctx, p.from, d)
 	}
 	for v, err := range oci.Walk(ctx, root, load, oci.WalkFilter{}) {
 		switch {
@@ -144,6 +129,7 @@ func (p *promotionPlan) addImage(ctx context.Context, root digest.Digest) error 
 			}
 		}
 	}
+	p.images = append(p.images, publishedImage{repo: p.from, digest: root, copiedTo: p.to})
 	return nil
 }
 
@@ -183,7 +169,7 @@ func (p *promotionPlan) addAttachmentsOf(ctx context.Context, subject digest.Dig
 		return err
 	}
 	for _, referrer := range referrers {
-		if err := p.addImage(ctx, referrer.Digest); err != nil && !isManifestMissing(err) {
+		if err := p.addImage(ctx, referrer.Digest); err != nil && !oci.IsManifestUnknown(err) {
 			return err
 		}
 	}
@@ -191,7 +177,7 @@ func (p *promotionPlan) addAttachmentsOf(ctx context.Context, subject digest.Dig
 		if p.isMirrored && tag == oci.ReferrersTag(subject) { // the mirror has read it for listReferrers
 			continue
 		}
-		if err := p.addAttachmentTag(ctx, subject, tag); err != nil && !isManifestMissing(err) {
+		if err := p.addAttachmentTag(ctx, subject, tag); err != nil && !oci.IsManifestUnknown(err) {
 			return err
 		}
 	}
@@ -253,7 +239,7 @@ func (p *promotionPlan) addAttachmentTag(ctx context.Context, subject digest.Dig
 // listEntries returns the set of a manifest's layer and child descriptors, each as raw JSON. Digests alone
 // would not distinguish the entries, because cosign stores a signature in the annotations of a layer.
 func (p *promotionPlan) listEntries(ctx context.Context, repo string, d digest.Digest) (map[string]bool, error) {
-	_, body, _, err := p.loadManifest(ctx, repo, d)
+	_, body, err := p.loadManifest(ctx, repo, d)
 	if err != nil {
 		return nil, err
 	}

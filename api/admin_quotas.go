@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"net/http"
-	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -43,15 +42,6 @@ func (noQuotas) SetQuota(context.Context, string, admin.Quota) (admin.QuotaChang
 
 func (noQuotas) RemoveQuota(context.Context, string, []string) (admin.QuotaChange, error) {
 	return admin.QuotaChange{}, oci.ErrUnsupported
-}
-
-// checkQuotaForManifest returns nil if r may store m with these tags in repo.
-func (s *server) checkQuotaForManifest(r *http.Request, repo string, m oci.Manifest, tags []string) error {
-	if requestStateFrom(r).ignoresQuotas {
-		return nil
-	}
-	isAttachment := m.Subject != nil || slices.ContainsFunc(tags, func(tag string) bool { return oci.AttachedTo(tag) != "" })
-	return s.Admin.Quotas.CheckManifests(r.Context(), repo, []oci.Manifest{m}, isAttachment)
 }
 
 // listQuotas handles GET /flotilla/v1/quotas.

@@ -2,9 +2,9 @@ package api
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"net/http"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
@@ -39,82 +39,81 @@ func (s *server) setTagBatch(w http.ResponseWriter, r *http.Request) error {
 	if len(batch.Tags) == 0 || len(batch.Tags) > metadata.MaxTagsAtOnce {
 		return oci.ErrTooManyTags.Because("1 to %d tags can be set at once, not %d", metadata.MaxTagsAtOnce, len(batch.Tags))
 	}
-	state, seen := requestStateFrom(r), map[string]bool{}
-	for _, t := range batch.Tags {
-		if err := s.authorizeBatchTag(w, r, t); err != nil {
-			return err
-		}
-		name := t.Repository + ":" + t.Tag
-		if seen[name] {
-			return oci.ErrTagInvalid.Because("%s is given twice", name)
-		}
-		seen[name] = true
-	}
-	if err := s.Room(); err != nil {
+	repos, err := s.resolveBatchNames(w, r, batch)
+	if err != nil {
 		return err
 	}
-	var targets []metadata.TagTarget
+	state := requestStateFrom(r)
+	state.authorize = func() error { return s.authorizePushes(w, r, repos) }
+	if err := s.publish(r, repos, func() (publication, error) { return s.describeTagBatch(r, batch) }); err != nil {
+		return err
+	}
 	var audited []string
-	for i, t := range batch.Tags {
-		target, err := s.resolveBatchTag(r, t)
-		if err != nil {
-			return err
-		}
-		batch.Tags[i].Digest = target.Digest
-		targets, audited = append(targets, target), append(audited, t.Repository+":"+t.Tag+"@"+target.Digest.String())
-	}
-	if err := s.Admin.Tags.SetTags(contextWithActor(r), targets); err != nil {
-		return err
+	for _, t := range batch.Tags {
+		audited = append(audited, t.Repository+":"+t.Tag+"@"+t.Digest.String())
 	}
 	state.auditAttrs = append(state.auditAttrs, slog.Any("tags", audited))
 	return writeJSON(w, http.StatusOK, batch)
 }
 
-// authorizeBatchTag validates the names of t, and checks that the client may set the tag.
-func (s *server) authorizeBatchTag(w http.ResponseWriter, r *http.Request, t admin.BatchTag) error {
-	if err := oci.CheckName(t.Repository); err != nil {
-		return err
+// resolveBatchNames validates the tags of batch, replaces its names by local repositories, and returns these.
+func (s *server) resolveBatchNames(w http.ResponseWriter, r *http.Request, batch admin.TagBatch) (repos []string, err error) {
+	seen := map[string]bool{}
+	for i := range batch.Tags {
+		t := &batch.Tags[i]
+		if t.Repository, err = s.resolveRepository(w, r, t.Repository); err != nil {
+			return nil, err
+		}
+		if err := oci.CheckTag(t.Tag); err != nil {
+			return nil, err
+		}
+		name := t.Repository + ":" + t.Tag
+		if seen[name] {
+			return nil, oci.ErrTagInvalid.Because("%s is given twice", name)
+		}
+		seen[name], repos = true, append(repos, t.Repository)
 	}
-	if err := oci.CheckTag(t.Tag); err != nil {
-		return err
-	}
-	if err := s.checkMirrorAllowsPush(t.Repository, auth.Push); err != nil {
-		return err
-	}
+	return repos, nil
+}
+
+// authorizePushes requires the right to push to each of repos.
+func (s *server) authorizePushes(w http.ResponseWriter, r *http.Request, repos []string) error {
 	state := requestStateFrom(r)
 	if state.isOperator {
 		return nil
 	}
-	return s.addAuthChallenge(w, r, s.Auth.Allow(state.principal, t.Repository, auth.Push), requiredTokenScope(t.Repository, auth.Push))
-}
-
-// resolveBatchTag resolves t.Image to the manifest that the tag will point to. As for a push, the repository
-// must have the manifest's blobs, unless the mesh allows sparse images.
-func (s *server) resolveBatchTag(r *http.Request, t admin.BatchTag) (target metadata.TagTarget, err error) {
-	ref, err := oci.ParseReference(t.Image)
-	if err != nil {
-		return target, err
-	}
-	stored, err := s.Catalog.Manifest(r.Context(), t.Repository, ref)
-	if errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown) {
-		err = oci.ErrManifestUnknown.Because("%s has no image %s", t.Repository, ref)
-	}
-	if err != nil {
-		return target, err
-	}
-	body, release, err := s.loadManifestBody(r, stored)
-	defer release()
-	if err != nil {
-		return target, err
-	}
-	m, err := oci.ParseManifest(stored.MediaType, stored.Digest, body)
-	if err != nil {
-		return target, err
-	}
-	for _, b := range m.Blobs {
-		if _, err := s.Catalog.BlobHere(t.Repository, b.Digest); err != nil && !s.Admin.Tags.Cluster().AllowSparse {
-			return target, oci.ErrManifestBlobUnknown.Because("%s lacks the blob %s of the image %s", t.Repository, b.Digest, ref)
+	for _, repo := range repos {
+		if err := s.Auth.Allow(state.principal, repo, auth.Push); err != nil {
+			return s.addAuthChallenge(w, r, err, requiredTokenScope(repo, auth.Push))
 		}
 	}
-	return metadata.TagTarget{Repo: t.Repository, Tag: t.Tag, Digest: m.Digest, IsImmutable: s.Auth.Immutable(t.Repository, t.Tag)}, nil
+	return nil
+}
+
+// describeTagBatch fills in the digests of batch, and returns the publication that sets its tags.
+func (s *server) describeTagBatch(r *http.Request, batch admin.TagBatch) (p publication, _ error) {
+	for i, t := range batch.Tags {
+		ref, err := oci.ParseReference(t.Image)
+		if err != nil {
+			return p, err
+		}
+		stored, err := s.Catalog.Manifest(r.Context(), t.Repository, ref)
+		if oci.IsManifestUnknown(err) {
+			err = oci.ErrManifestUnknown.Because("%s has no image %s", t.Repository, ref)
+		}
+		if err != nil {
+			return p, err
+		}
+		batch.Tags[i].Digest = stored.Digest
+		p.images = append(p.images, publishedImage{repo: t.Repository, digest: stored.Digest})
+	}
+	p.linkCached = func() error { return s.linkCachedImages(r, p.images) }
+	p.commit = func(ctx context.Context, _ time.Time, isImmutable tagPredicate) error {
+		var targets []metadata.TagTarget
+		for _, t := range batch.Tags {
+			targets = append(targets, metadata.TagTarget{Repo: t.Repository, Tag: t.Tag, Digest: t.Digest, IsImmutable: isImmutable(t.Repository, t.Tag)})
+		}
+		return s.Admin.Tags.SetTags(ctx, targets)
+	}
+	return p, nil
 }

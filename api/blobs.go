@@ -45,7 +45,7 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 			return oci.ErrBlobUnknown
 		}
 		if s.needsLinkForPush(repo, d) { // a pushing client will skip the upload, so verify that the content exists
-			content, size, err := s.openWithSizeCheck(r.Context(), d, link.Size, s.Blobs.Open)
+			content, size, err := openWithSizeCheck(r.Context(), s.Blobs, d, link.Size, s.Blobs.Open)
 			if err != nil {
 				return err
 			}
@@ -65,7 +65,7 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	if s.Deltas != nil && s.Deltas(w, r, d, link.Size, readable) {
 		return nil
 	}
-	content, _, err := s.openWithSizeCheck(oci.WithRequestRepository(r.Context(), repo), d, link.Size, open)
+	content, _, err := openWithSizeCheck(oci.WithRequestRepository(r.Context(), repo), s.Blobs, d, link.Size, open)
 	if err != nil {
 		return err
 	}
@@ -90,8 +90,8 @@ type sizeCheckingOpener interface {
 // openWithSizeCheck opens a blob and, if the store supports it, checks its size against wantSize
 // from the metadata. Without the check, a truncated file would produce a response that looks
 // complete.
-func (s *server) openWithSizeCheck(ctx context.Context, d digest.Digest, wantSize int64, open openBlobFunc) (io.ReadSeekCloser, int64, error) {
-	if blobs, ok := s.Blobs.(sizeCheckingOpener); ok {
+func openWithSizeCheck(ctx context.Context, store Blobs, d digest.Digest, wantSize int64, open openBlobFunc) (io.ReadSeekCloser, int64, error) {
+	if blobs, ok := store.(sizeCheckingOpener); ok {
 		return blobs.OpenSized(ctx, d, wantSize, open)
 	}
 	return open(ctx, d)

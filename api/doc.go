@@ -24,7 +24,9 @@
 //	uploads.go          blob uploads and mounts
 //	lists.go            lists of tags, repositories and referrers
 //	push.go             the order of a push: store the content, then commit the metadata
-//	push_existing.go    checks the content that a push relies on without uploading it
+//	push_existing.go    whether a client may skip the upload of a blob
+//	publish.go          the one path on which requests set tags and store manifests
+//	publish_confirm.go  its checks that images are complete, and in two zones
 //	immutable.go        protection of immutable tags and their content from deletion
 //	mirror.go           requests for repositories of upstreams
 //	location_header.go  the Location header

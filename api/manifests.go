@@ -1,14 +1,13 @@
 package api
 
 import (
-	"bytes"
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"net/http"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/gorilla/mux"
 	"github.com/opencontainers/go-digest"
@@ -56,7 +55,7 @@ func (s *server) getManifest(w http.ResponseWriter, r *http.Request) error {
 	case r.Method == http.MethodHead:
 		return serveHeadFromSize(w, r, m.Digest, m.Size)
 	}
-	content, _, err := s.openWithSizeCheck(r.Context(), m.Digest, m.Size, s.Blobs.Open)
+	content, _, err := openWithSizeCheck(r.Context(), s.Blobs, m.Digest, m.Size, s.Blobs.Open)
 	if err != nil {
 		return err
 	}
@@ -101,47 +100,32 @@ func (s *server) putManifest(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	if err := s.Room(); err != nil { // metadata also needs disk space, from the reserve that blobs leave free
-		return err
-	}
-	body, done, err := s.readManifestBody(r)
-	defer done()
-	if err != nil {
-		return err
-	}
-	d := digest.FromBytes(body)
-	if ref.Digest != "" {
-		if d = ref.Digest.Algorithm().FromBytes(body); d != ref.Digest {
-			return oci.ErrDigestInvalid.Because("the manifest has the digest %s, which is not the one in the URL", d)
-		}
-	}
-	m, err := s.parseManifestThrottled(r, d, body)
-	if err != nil {
-		return err
-	}
-	allTags := appendUniqueTag(tags, ref.Tag)
-	if err := s.checkQuotaForManifest(r, repo, m, allTags); err != nil {
-		return err
-	}
-	if err := s.linkSkippedUploads(r, repo, m); err != nil {
-		return err
-	}
-	isComplete, err := s.confirmImageInTwoZones(r.Context(), repo, m, body)
-	if err != nil {
-		return err
-	}
+	var m oci.Manifest
 	var previous previousTarget
-	if ref.Tag != "" {
-		previous = s.lookupPreviousTarget(r, repo, ref)
-	}
-	if err := s.storeManifest(r, m, body, allTags); err != nil {
+	release := func() {}
+	defer func() { release() }()
+	err = s.publish(r, []string{repo}, func() (p publication, err error) {
+		var body []byte
+		if body, release, err = s.readManifestBody(r); err != nil {
+			return p, err
+		}
+		if m, err = s.parsePushedManifest(r, ref, body); err != nil {
+			return p, err
+		}
+		if ref.Tag != "" {
+			previous = s.lookupPreviousTarget(r, repo, ref)
+		}
+		allTags := appendUniqueTag(tags, ref.Tag)
+		isAttachment := m.Subject != nil || slices.ContainsFunc(allTags, func(tag string) bool { return oci.AttachedTo(tag) != "" })
+		p = s.describeManifestPut(r, repo, m, body, allTags)
+		p.charges = []quotaCharge{{repo, []oci.Manifest{m}, isAttachment}}
+		p.linkCached = func() error { return s.linkSkippedUploads(r, repo, m) }
+		return p, nil
+	})
+	if err != nil {
 		return err
 	}
-	if !isComplete { // the missing blob may have been linked between the check and the commit
-		if _, err := s.confirmImageInTwoZones(r.Context(), repo, m, body); err != nil {
-			return err
-		}
-	}
+	d := m.Digest
 	state := requestStateFrom(r)
 	state.auditAttrs = append(state.auditAttrs, slog.String("digest", d.String()))
 	if previous.digest != "" && previous.digest != d {
@@ -161,23 +145,6 @@ func (s *server) putManifest(w http.ResponseWriter, r *http.Request) error {
 	}
 	w.WriteHeader(http.StatusCreated)
 	return nil
-}
-
-// storeManifest commits m with the given tags. A body that is too large for the Raft log is first
-// stored as a blob. Immutable tags are determined last, so the policy in force at commit time
-// applies.
-func (s *server) storeManifest(r *http.Request, m oci.Manifest, body []byte, tags []string) error {
-	place := func() error { return nil }
-	if large := body; len(large) > s.Catalog.InlineLimit() {
-		place = func() error { return s.Blobs.Put(r.Context(), m.Digest, m.Size, bytes.NewReader(large)) }
-		body = nil
-	}
-	repo := mux.Vars(r)["name"]
-	return s.storeAndCommit(r, pushSteps{store: place, renew: place, commit: func(placed time.Time) error {
-		return s.Catalog.PutManifest(contextWithActor(r), metadata.Put{
-			Repo: repo, Tags: tags, Manifest: m, Body: body, Placed: placed, ImmutableTags: s.tagsThatMustNotMove(r, repo, tags),
-		})
-	}})
 }
 
 // deleteManifest handles DELETE of a tag, or of a manifest with all its tags (end-9).
@@ -244,8 +211,14 @@ const (
 	maxConcurrentParses         = 2
 )
 
-// parseManifestThrottled parses a manifest, and limits how many large ones are parsed at a time.
-func (s *server) parseManifestThrottled(r *http.Request, d digest.Digest, body []byte) (oci.Manifest, error) {
+// parsePushedManifest verifies and parses a manifest, and limits how many large ones are parsed at a time.
+func (s *server) parsePushedManifest(r *http.Request, ref oci.Reference, body []byte) (oci.Manifest, error) {
+	d := digest.FromBytes(body)
+	if ref.Digest != "" {
+		if d = ref.Digest.Algorithm().FromBytes(body); d != ref.Digest {
+			return oci.Manifest{}, oci.ErrDigestInvalid.Because("the manifest has the digest %s, which is not the one in the URL", d)
+		}
+	}
 	if len(body) > smallManifestSize {
 		select {
 		case s.parseSlots <- struct{}{}:
@@ -300,6 +273,36 @@ func (s *server) acquireLargeManifestSlot(account string) (release func(), err e
 		s.largeManifestsByAccount.release(account)
 		return func() {}, oci.ErrTooManyRequests.Because("clients are uploading too many large manifests at once")
 	}
+}
+
+// limitManifestReads returns a wrapper that takes one of the sender's slots for each read of a large manifest.
+func (s *server) limitManifestReads(r *http.Request) func(metadata.BodyReader) metadata.BodyReader {
+	return func(read metadata.BodyReader) metadata.BodyReader {
+		return func(ctx context.Context, d digest.Digest) ([]byte, error) {
+			release, err := s.acquireLargeManifestSlot(requestStateFrom(r).accountName)
+			defer release()
+			if err != nil {
+				return nil, err
+			}
+			return read(ctx, d)
+		}
+	}
+}
+
+// newBodyReader returns a reader for the manifests of repo that are stored as blobs. It replaces a copy of
+// the wrong size.
+func newBodyReader(catalog *metadata.Catalog, blobs Blobs, repo string) metadata.BodyReader {
+	return metadata.NewBodyReader(func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+		stored, err := catalog.ManifestHere(repo, d)
+		if err != nil {
+			return nil, 0, err
+		}
+		content, size, err := openWithSizeCheck(ctx, blobs, d, stored.Size, blobs.Open)
+		if errors.Is(err, oci.ErrBlobUnknown) {
+			err = oci.ErrManifestBlobUnknown.Because("no node holds the manifest %s: push it again", d)
+		}
+		return content, size, err
+	})
 }
 
 // parseTagParams returns the distinct values of the query parameter tag.

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"sort"
 	"strings"
-	"time"
 
 	"github.com/gorilla/mux"
 	"github.com/opencontainers/go-digest"
@@ -107,6 +106,22 @@ func (s *server) linkSkippedUploads(r *http.Request, repo string, m oci.Manifest
 	return nil
 }
 
+// linkCachedImages links the blobs of stored images that their repositories have only as cached upstream
+// content. A blob that is not cached stays absent.
+func (s *server) linkCachedImages(r *http.Request, images []publishedImage) error {
+	for _, image := range images {
+		if !s.isMirrored(image.repo) {
+			continue
+		}
+		for _, b := range s.Mirror.Missing(r.Context(), image.repo, image.digest) {
+			if err := s.linkCachedBlob(r, image.repo, b.Digest); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
 // linkCachedBlob stores and links a cached upstream blob as if r had uploaded it.
 func (s *server) linkCachedBlob(r *http.Request, repo string, d digest.Digest) error {
 	if !s.needsLinkForPush(repo, d) {
@@ -117,16 +132,12 @@ func (s *server) linkCachedBlob(r *http.Request, repo string, d digest.Digest) e
 	if err != nil {
 		return err
 	}
-	content, size, err := s.openWithSizeCheck(ctx, d, size, s.Blobs.Open)
+	content, size, err := openWithSizeCheck(ctx, s.Blobs, d, size, s.Blobs.Open)
 	if err != nil {
 		return err
 	}
 	defer content.Close()
-	return s.storeAndCommit(r, pushSteps{
-		store:  func() error { return s.Blobs.Put(ctx, d, size, content) },
-		renew:  func() error { return s.Blobs.Renew(ctx, d) },
-		commit: func(placed time.Time) error { return s.Catalog.LinkBlob(ctx, repo, d, size, placed) },
-	})
+	return s.storeAndLinkBlob(r, repo, d, size, content)
 }
 
 // paginate returns page p of a complete list, which must be sorted by key.

@@ -1,11 +1,13 @@
 package api
 
 import (
-	"errors"
+	"io"
 	"net/http"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // pushSteps are the operations with which storeAndCommit pushes a blob or manifest.
@@ -16,29 +18,22 @@ type pushSteps struct {
 }
 
 // storeAndCommit stores the content, checks that the sender is still authorized, and then commits
-// the metadata.
-//
-// Content without metadata is garbage-collected after a day, and a push can stall for that long, or
-// all clocks can jump. So the Raft log's time is read before storing, and is sent with the commit.
-// If the log's time has advanced by half a day when the commit is applied, it fails with ErrOverdue.
-// storeAndCommit then renews the content, which is cheap if it still exists, and commits again with
-// the current log time. The same retry lets the first push succeed after a long period without
-// writes. If the content is gone, the client is told to push again.
+// the metadata; see metadata.StoreAndCommit.
 func (s *server) storeAndCommit(r *http.Request, steps pushSteps) error {
-	const maxAttempts = 3
-	store := steps.store
-	for attempt := 1; ; attempt++ {
-		storedAt := s.Catalog.LogTime()
-		if err := store(); err != nil {
-			return err
-		}
+	return metadata.StoreAndCommit(s.Catalog.LogTime, steps.store, steps.renew, func(placed time.Time) error {
 		if err := recheckAuthorization(r); err != nil {
 			return err
 		}
-		err := steps.commit(storedAt)
-		if attempt == maxAttempts || !errors.Is(err, oci.ErrOverdue) {
-			return err
-		}
-		store = steps.renew
-	}
+		return steps.commit(placed)
+	})
+}
+
+// storeAndLinkBlob stores content as the blob d, and links it to repo.
+func (s *server) storeAndLinkBlob(r *http.Request, repo string, d digest.Digest, size int64, content io.Reader) error {
+	ctx := r.Context()
+	return s.storeAndCommit(r, pushSteps{
+		store:  func() error { return s.Blobs.Put(ctx, d, size, content) },
+		renew:  func() error { return s.Blobs.Renew(ctx, d) },
+		commit: func(placed time.Time) error { return s.Catalog.LinkBlob(ctx, repo, d, size, placed) },
+	})
 }

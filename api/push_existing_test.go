@@ -48,8 +48,8 @@ func (s *checkedStore) ConfirmInTwoZones(_ context.Context, list func() ([]diges
 
 func newCheckedNode(t *testing.T, h api.Health) (*node, *checkedStore) {
 	store := &checkedStore{}
-	return newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
-		store.Blobs = cfg.Blobs
+	return newNode(t, func(cfg *api.Config, cluster *metadata.Cluster) {
+		store.Blobs, cluster.AllowSparse = cfg.Blobs, true
 		cfg.Blobs, cfg.Health = store, h
 	}), store
 }
@@ -96,7 +96,7 @@ func TestManifestWaitsForAllItsParts(t *testing.T) {
 	wantConfirmed("config of x", "layer of x", large)
 
 	sparse := strings.Replace(n.image(t, "r", "y", ""), digest.FromString("config of y").String(), digest.FromString("never pushed").String(), 1)
-	put("sparse", oci.TypeImage, sparse) // only a mesh that allows sparse images accepts it
+	put("sparse", oci.TypeImage, sparse).want(t, 201, nil)
 	wantConfirmed("layer of y")
 
 	store.setDown(true)

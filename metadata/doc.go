@@ -11,6 +11,7 @@
 //
 //	reads.go               reads, and the consistency that each needs
 //	reads_blobs.go         whether blobs are wanted or lost; resumable walks over all images
+//	loader.go              the manifests and links of a repository, for oci.Walk and oci.Check
 //	reads_parents.go       manifests that reference a digest
 //	reads_outline.go       a manifest with its tags, parents and children; digest prefixes
 //	reads_delta_bases.go   layers that are probably earlier versions of another

@@ -2,6 +2,7 @@ package metadata
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -66,6 +67,27 @@ func (c *Catalog) PutManifest(ctx context.Context, p Put) error {
 // arrived.
 func (c *Catalog) commitDeadline(placed time.Time) int64 {
 	return max(1, placed.Add(c.cfg.Timing.LinkAge/2).UnixNano()) // 0 would mean no deadline
+}
+
+// StoreAndCommit calls store, which makes content durable, and then commit, which names it in the log.
+// logTime is Catalog.LogTime.
+//
+// Content without a name is garbage-collected after a day, and a push can stall for that long, or all
+// clocks can jump. So commit gets the log's time from before the content was stored, and fails with
+// ErrOverdue if that is half a day ago. StoreAndCommit then calls renew, which is cheap if the content
+// still exists, and commits again. The same retry lets the first write succeed after a long period
+// without any.
+func StoreAndCommit(logTime func() time.Time, store, renew func() error, commit func(placed time.Time) error) error {
+	const maxAttempts = 3
+	for attempt := 1; ; attempt, store = attempt+1, renew {
+		placed := logTime()
+		if err := store(); err != nil {
+			return err
+		}
+		if err := commit(placed); attempt == maxAttempts || !errors.Is(err, oci.ErrOverdue) {
+			return err
+		}
+	}
 }
 
 func annotationBytes(m oci.Manifest) (n int) {

@@ -104,7 +104,7 @@ var (
 		"node/internal/backup":    {"api/progress", "api/admin", "api/oci", "metadata", "node/durable", "node/internal/census"},
 		"node/internal/broken":    {"api/admin", "api/oci", "metadata", "node/internal/census", "node/mirror"},
 		"node/internal/bundle":    {"api/admin", "api/bundle", "api/oci", "api/progress", "api/settings", "api/sitelist", "metadata", "node/internal/edge"},
-		"node/internal/census":    {"api/admin", "api/oci", "api/peer", "mesh/ring", "metadata"},
+		"node/internal/census":    {"api/admin", "api/oci", "api/peer", "mesh/ring", "metadata", "node/backoff"},
 		"node/internal/prefetch":  {"api/progress", "api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror"},
 		"node/internal/edge":      {"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/mirror"},
 		"node/internal/fleet":     {"api/admin", "api/auth", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/backoff"},

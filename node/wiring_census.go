@@ -1,6 +1,13 @@
 package node
 
 import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/node/internal/broken"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 )
@@ -15,8 +22,31 @@ func (n *Node) censusConfig() census.Config {
 		Client:    n.memberClient,
 		IsReady:   func() bool { return n.catalog.Ready() == nil },
 		HasLeader: func() bool { return n.catalog.Status().Leader != "" },
+		OnLoss:    n.onBlobsLost,
 		Log:       n.log,
 	}
+}
+
+// onBlobsLost tells the syncs and the site list that blobs have no live copy, so that they stop calling their
+// images complete, and fetch them again. nil stands for all blobs.
+func (n *Node) onBlobsLost(ctx context.Context, ds []digest.Digest) error {
+	const maxReposPerBlob = 1000
+	repos, isTruncated := map[string]bool{}, ds == nil
+	for _, d := range ds {
+		linking, err := n.catalog.Linking(d, "", maxReposPerBlob)
+		if err != nil {
+			return err
+		}
+		for _, repo := range linking {
+			repos[repo] = true
+		}
+		isTruncated = isTruncated || len(linking) == maxReposPerBlob || len(linking) == 0 // a large manifest has no links
+	}
+	var affected []string
+	if !isTruncated {
+		affected = slices.Sorted(maps.Keys(repos))
+	}
+	return errors.Join(n.siteLists.OnLoss(ctx, affected), n.mirror.OnLoss(ctx, affected))
 }
 
 // newBrokenImageService connects package broken to the other components. n.auth must be open.

@@ -8,7 +8,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
@@ -27,6 +30,9 @@ func (n *Node) openSiteListApplier() *edge.Applier {
 		Purge: func(ctx context.Context) int64 {
 			freed, _ := n.purgeBlobsOnAllMembers(ctx) // the log names the members that failed
 			return freed
+		},
+		Confirm: func(ctx context.Context, repo string, d digest.Digest, filter oci.WalkFilter) error {
+			return api.ConfirmImage(ctx, n.catalog, n.blobs, repo, d, filter)
 		},
 		CheckFromCentre: n.mirror.CheckFromCentre,
 		Now:             time.Now,

@@ -48,6 +48,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 			found, err := n.blobs.Where(ctx, ds)
 			return found.Holders, err == nil && len(found.Silent) == 0
 		},
+		HasLiveCopy:   func(ctx context.Context, d digest.Digest) bool { return n.blobs.HasLiveCopy(ctx, d) },
 		ProvenanceDir: n.dataDir.path("provenance"),
 	})
 }

@@ -2,14 +2,13 @@ package node
 
 import (
 	"context"
-	"io"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 )
 
@@ -43,17 +42,7 @@ func (n *Node) prefetchConfig() prefetch.Config {
 	return cfg
 }
 
-// readManifestBlob reads a manifest that is too large for the Raft log, and is stored as a blob.
+// readManifestBlob implements metadata.BodyReader. Components may get it before n.blobs is set.
 func (n *Node) readManifestBlob(ctx context.Context, d digest.Digest) ([]byte, error) {
-	f, size, err := n.blobs.Open(ctx, d)
-	if err != nil {
-		return nil, err
-	}
-	stop := context.AfterFunc(ctx, func() { _ = f.Close() }) // unblocks a Read that waits for another node
-	defer func() {
-		if stop() {
-			_ = f.Close()
-		}
-	}()
-	return io.ReadAll(io.LimitReader(f, min(size, oci.MaxManifest)))
+	return metadata.NewBodyReader(n.blobs.Open)(ctx, d)
 }

@@ -7,6 +7,7 @@
 //	digest.go      digests
 //	manifest.go    parsing and validating manifests and indexes
 //	walk.go        traversal of an image: its manifests, platforms and blobs
+//	check.go       which parts of an image are present
 //	platform.go    platform names and matching
 //	error.go       errors with the specification's codes
 //	request.go     request IDs, loop detection between meshes, and upload sessions

@@ -135,3 +135,8 @@ func DecodeError(b []byte) error {
 	}
 	return e
 }
+
+// IsManifestUnknown reports whether err says that a manifest or its repository does not exist.
+func IsManifestUnknown(err error) bool {
+	return errors.Is(err, ErrManifestUnknown) || errors.Is(err, ErrNameUnknown)
+}

@@ -3,7 +3,6 @@ package oci
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"iter"
 	"slices"
 
@@ -85,7 +84,7 @@ func Walk(ctx context.Context, root digest.Digest, load ManifestLoader, filter W
 				return
 			}
 			children, err := v.loadAndListChildren(ctx, load, filter)
-			if v.Digest != root && (errors.Is(err, ErrManifestUnknown) || errors.Is(err, ErrNameUnknown)) {
+			if v.Digest != root && IsManifestUnknown(err) {
 				err = nil
 			}
 			if !yield(v, err) {

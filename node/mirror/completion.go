@@ -214,7 +214,7 @@ func (m *Mirror) listManifestAndAncestors(repo string, d digest.Digest) []digest
 
 // cachedImage is the image of one platform, and what the mesh lacks of it.
 type cachedImage struct {
-	oci.Visit
+	oci.Part
 	missing []oci.Descriptor // blobs that are neither linked nor known to be on a node that is up
 }
 
@@ -238,22 +238,21 @@ func (m *Mirror) locateBlobs(ctx context.Context, ds []digest.Digest) (holders m
 // inspectCache reports which manifests and blobs the mesh lacks for the images under root that filter
 // selects. It asks other members only about blobs that this node does not have.
 func (m *Mirror) inspectCache(ctx context.Context, repo string, root digest.Digest, filter oci.WalkFilter) (view cacheView, err error) {
+	parts, err := oci.Check(oci.Walk(ctx, root, m.localLoader(repo), filter), func(b oci.Descriptor) error {
+		return absentUnless(m.Held(b.Digest) || m.isLinked(repo, b, false))
+	})
+	if err != nil {
+		return view, err
+	}
+	for _, child := range parts.Missing(oci.PartManifest) {
+		view.missingManifests = append(view.missingManifests, child.Digest)
+	}
+	for _, image := range parts.Images() {
+		view.images = append(view.images, cachedImage{image, parts.MissingBlobsOf(image)})
+	}
 	var elsewhere []digest.Digest
-	for v, err := range oci.Walk(ctx, root, m.localLoader(repo), filter) {
-		switch {
-		case err != nil:
-			return view, err
-		case v.State == oci.VisitMissing:
-			view.missingManifests = append(view.missingManifests, v.Digest)
-		case v.IsImage():
-			image := cachedImage{Visit: v}
-			for _, b := range v.Blobs {
-				if !m.Held(b.Digest) && !m.isLinked(repo, b, false) {
-					image.missing, elsewhere = append(image.missing, b), append(elsewhere, b.Digest)
-				}
-			}
-			view.images = append(view.images, image)
-		}
+	for _, b := range parts.MissingBlobs() {
+		elsewhere = append(elsewhere, b.Digest)
 	}
 	if len(elsewhere) == 0 || m.Locate == nil {
 		return view, nil

@@ -453,20 +453,14 @@ func (o *upstreamClient) lookupBlob(ctx context.Context, q lookupRequest, d dige
 // that they need not be present and get no links.
 func (m *Mirror) storeManifest(ctx context.Context, p metadata.Put) error {
 	p.Manifest.Optional, p.Manifest.Blobs = slices.Concat(p.Manifest.Blobs, p.Manifest.Optional), nil
-	const tries = 3
-	for try, body := 1, p.Body; ; try++ {
-		p.Body, p.Placed = body, m.Catalog.LogTime()
-		if len(body) > m.Catalog.InlineLimit() {
-			if err := m.blobs.Put(ctx, p.Manifest.Digest, p.Manifest.Size, bytes.NewReader(body)); err != nil {
-				return err
-			}
-			p.Body = nil
-		}
-		err := m.Catalog.PutManifest(ctx, p)
-		if try == tries || !errors.Is(err, oci.ErrOverdue) {
-			return err
-		}
+	store := func() error { return nil }
+	if body := p.Body; len(body) > m.Catalog.InlineLimit() {
+		p.Body, store = nil, func() error { return m.blobs.Put(ctx, p.Manifest.Digest, p.Manifest.Size, bytes.NewReader(body)) }
 	}
+	return metadata.StoreAndCommit(m.Catalog.LogTime, store, store, func(placed time.Time) error {
+		p.Placed = placed
+		return m.Catalog.PutManifest(ctx, p)
+	})
 }
 
 // recordResult records the result of a request to the upstream, and updates the back-off.

@@ -3,15 +3,21 @@ package mirror
 import (
 	"context"
 	"errors"
+	"iter"
+	"slices"
 
 	"github.com/opencontainers/go-digest"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// errOtherPlatforms means that an index has no image for the requested platforms.
+// errOtherPlatforms means that an image is for none of the requested platforms.
 var errOtherPlatforms = errors.New("it has no image for these platforms")
+
+// IsOtherPlatform reports whether err says that a single image is for none of the requested platforms.
+func IsOtherPlatform(err error) bool { return errors.Is(err, errOtherPlatforms) }
 
 // copier compares images of one mirrored repository with what the mesh links, and links the
 // rest. Pins, syncs, moved tags and site lists all use it. They differ in where manifests come from, and in
@@ -39,9 +45,9 @@ func (m *Mirror) newLocalCopier(repo string) *copier {
 
 // localLoader returns a loader for the manifests of repo that this replica has.
 func (m *Mirror) localLoader(repo string) oci.ManifestLoader {
-	return func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
-		return m.readManifest(ctx, repo, d)
-	}
+	return metadata.NewLoader(m.Catalog, repo, func(ctx context.Context, d digest.Digest) ([]byte, error) {
+		return metadata.NewBodyReader(m.blobs.Open)(ctx, d)
+	})
 }
 
 // ImageDiff is what the mesh lacks of a mirrored image.
@@ -52,48 +58,45 @@ type ImageDiff struct {
 	// blobs are then unknown, so an empty Unlinked proves nothing.
 	LacksImages bool
 
-	manifests []digest.Digest  // all that were loaded, the root first
-	absent    []oci.Descriptor // selected children of an index that could not be loaded
+	parts oci.Completeness
 }
 
 // IsComplete reports whether the image can be pulled without its upstream.
 func (d ImageDiff) IsComplete() bool { return len(d.Unlinked) == 0 && !d.LacksImages }
 
-// diffImage walks the manifests under root and reports which manifests are absent and which blobs the
-// repository does not link. If storeManifest is set, it also stores each manifest that it loads. After an
+// diffImage reports which manifests under root are absent, and which blobs the repository lacks. After an
 // error the result covers the manifests visited so far.
-func (c *copier) diffImage(ctx context.Context, root digest.Digest) (diff ImageDiff, err error) {
-	seenBlobs, hasImage := map[digest.Digest]bool{}, false
-	for v, err := range oci.Walk(ctx, root, c.loadManifest, c.filter) {
-		if err != nil {
-			return diff, err
-		}
-		if v.State == oci.VisitOtherPlatform && v.Digest == root {
-			return diff, errOtherPlatforms
-		}
-		if v.State == oci.VisitMissing {
-			diff.absent = append(diff.absent, v.Descriptor)
-		}
-		if v.State != oci.VisitLoaded {
-			continue
-		}
-		if c.storeManifest != nil {
-			if err := c.storeManifest(ctx, v); err != nil {
-				return diff, err
+func (c *copier) diffImage(ctx context.Context, root digest.Digest) (ImageDiff, error) {
+	parts, err := oci.Check(c.walkAndStore(ctx, root), func(b oci.Descriptor) error { return absentUnless(c.hasBlob(ctx, b)) })
+	if err == nil && len(parts.Parts) == 0 {
+		err = errOtherPlatforms
+	}
+	hasImage := slices.ContainsFunc(parts.Images(), func(p oci.Part) bool { return !p.IsAttestation() })
+	lacksImages := err == nil && !hasImage && len(parts.Missing(oci.PartManifest)) > 0
+	return ImageDiff{Unlinked: parts.MissingBlobs(), LacksImages: lacksImages, parts: parts}, err
+}
+
+// walkAndStore is oci.Walk with a call of storeManifest for each manifest. It ends at the first error, so
+// that a failing upstream is not asked for every platform.
+func (c *copier) walkAndStore(ctx context.Context, root digest.Digest) iter.Seq2[oci.Visit, error] {
+	return func(yield func(oci.Visit, error) bool) {
+		for v, err := range oci.Walk(ctx, root, c.loadManifest, c.filter) {
+			if v.State == oci.VisitLoaded && c.storeManifest != nil {
+				err = c.storeManifest(ctx, v)
 			}
-		}
-		diff.manifests = append(diff.manifests, v.Digest)
-		isAttestation := v.Platform != nil && v.Platform.OS == "unknown"
-		hasImage = hasImage || v.IsImage() && !isAttestation
-		for _, b := range v.Blobs {
-			if !seenBlobs[b.Digest] && !c.isLinked(b) {
-				diff.Unlinked = append(diff.Unlinked, b)
+			if !yield(v, err) || err != nil {
+				return
 			}
-			seenBlobs[b.Digest] = true
 		}
 	}
-	diff.LacksImages = len(diff.absent) > 0 && !hasImage
-	return diff, nil
+}
+
+// absentUnless converts a condition to the result of an oci.BlobLookup.
+func absentUnless(isPresent bool) error {
+	if isPresent {
+		return nil
+	}
+	return oci.ErrBlobUnknown
 }
 
 // copyImage copies the blobs of root that are not linked, and returns the manifests of the
@@ -107,13 +110,19 @@ func (c *copier) copyImage(ctx context.Context, root digest.Digest) (manifests [
 	copies.SetLimit(c.parallel)
 	for _, b := range diff.Unlinked {
 		copies.Go(func() error {
-			if c.isLinked(b) { // by the copy of another image, since the diff
+			if c.hasBlob(ctx, b) { // by the copy of another image, since the diff
 				return nil
 			}
 			return c.copyBlob(ctx, b)
 		})
 	}
-	return diff.manifests, copies.Wait()
+	return diff.parts.Present(oci.PartManifest), copies.Wait()
 }
 
-func (c *copier) isLinked(b oci.Descriptor) bool { return c.mirror.isLinked(c.repo, b, c.isPermanent) }
+// hasBlob reports whether b need not be copied.
+func (c *copier) hasBlob(ctx context.Context, b oci.Descriptor) bool {
+	if c.isPermanent {
+		return c.mirror.isKept(ctx, c.repo, b)
+	}
+	return c.mirror.isLinked(c.repo, b, false)
+}

@@ -22,19 +22,33 @@ import (
 type ListedDiff struct {
 	Manifests []digest.Digest  // those that the mesh has now, the root first
 	Absent    []oci.Descriptor // selected children of an index that the source lacks
-	Unlinked  []oci.Descriptor // blobs that the repository does not link permanently
+	Unlinked  []oci.Descriptor // blobs that the repository does not link permanently, or that have no live copy
 	HasImage  bool             // false if all images of an index are absent
+	// Foreign is like Unlinked, for the non-distributable layers. The source may lack them.
+	Foreign []oci.Descriptor
+	// IsPlatformUnknown is set for a single image whose platform matters, and whose config is Unlinked[0].
+	IsPlatformUnknown bool
 }
 
 // diffListed reports the unlinked blobs of an image on a site list, and the manifests that the source lacks.
-// It first restricts c to platforms and to permanent links.
+// It first restricts c to platforms and to permanent links. An image for none of the platforms gives
+// ErrManifestUnknown.
 func (c *copier) diffListed(ctx context.Context, root digest.Digest, platforms []v1.Platform) (ListedDiff, error) {
 	c.filter.Platforms, c.isPermanent = platforms, true
 	diff, err := c.diffImage(ctx, root)
 	if errors.Is(err, errOtherPlatforms) {
 		err = oci.ErrManifestUnknown.Because("%v", err)
 	}
-	return ListedDiff{Manifests: diff.manifests, Absent: diff.absent, Unlinked: diff.Unlinked, HasImage: !diff.LacksImages}, err
+	listed := ListedDiff{
+		Manifests: diff.parts.Present(oci.PartManifest), Absent: diff.parts.Missing(oci.PartManifest),
+		Unlinked: diff.Unlinked, Foreign: diff.parts.Missing(oci.PartForeignLayer), HasImage: !diff.LacksImages,
+	}
+	if config, isSingle := findRootConfig(diff.parts); err == nil && isSingle && len(platforms) > 0 {
+		if listed.IsPlatformUnknown = config.State != oci.PartPresent; !listed.IsPlatformUnknown {
+			err = checkPlatform(c.mirror.readConfigPlatform(ctx, config.Descriptor), platforms)
+		}
+	}
+	return listed, err
 }
 
 // MeshCopier completes images from the manifests and blobs that the mesh has, in any repository,
@@ -59,7 +73,6 @@ func (c MeshCopier) Referrers(ctx context.Context, repo string, subject digest.D
 
 // CopyBlob gives the owners of b their copies, and links it. It returns ErrBlobUnknown if no member has b.
 func (c MeshCopier) CopyBlob(ctx context.Context, repo string, b oci.Descriptor) error {
-	placed := c.m.Catalog.LogTime()
 	f, size, err := c.m.blobs.Open(ctx, b.Digest)
 	if err != nil {
 		return err
@@ -68,10 +81,10 @@ func (c MeshCopier) CopyBlob(ctx context.Context, repo string, b oci.Descriptor)
 	if size != b.Size {
 		return oci.ErrSizeInvalid.Because("the blob %s has %d bytes, but its manifest says %d", b.Digest, size, b.Size)
 	}
-	if err := c.m.blobs.Adopt(ctx, b.Digest); err != nil {
-		return err
-	}
-	return c.m.unguarded.LinkBlob(ctx, repo, b.Digest, b.Size, placed)
+	adopt := func() error { return c.m.blobs.Adopt(ctx, b.Digest) }
+	return metadata.StoreAndCommit(c.m.Catalog.LogTime, adopt, adopt, func(placed time.Time) error {
+		return c.m.unguarded.LinkBlob(ctx, repo, b.Digest, b.Size, placed)
+	})
 }
 
 // ListLimits limits the downloads of a ListCopier. Downloads that a client waits for are exempt.

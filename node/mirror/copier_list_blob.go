@@ -62,7 +62,7 @@ func (c *ListCopier) CopyBlob(ctx context.Context, repo string, b oci.Descriptor
 		return err
 	}
 	defer release()
-	if m.isLinked(repo, b, true) { // for another image, during the wait
+	if m.isKept(ctx, repo, b) { // for another image, during the wait
 		return nil
 	}
 	if err := c.checkAllowed(); err != nil {

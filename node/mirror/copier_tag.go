@@ -234,7 +234,7 @@ func (c *tagCopier) copyOptionalLayers(ctx context.Context, manifests []digest.D
 			return err
 		}
 		for _, b := range parsed.Optional {
-			if _, isAbsent := c.absentLayers.Load(b.Digest); isAbsent || c.isLinked(b) {
+			if _, isAbsent := c.absentLayers.Load(b.Digest); isAbsent || c.hasBlob(ctx, b) {
 				continue
 			}
 			if err := c.copyBlob(ctx, b); errors.Is(err, oci.ErrBlobUnknown) {

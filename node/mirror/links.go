@@ -80,19 +80,21 @@ func (m *Mirror) isLinked(repo string, b oci.Descriptor, isPermanent bool) bool 
 	return err == nil && kind != metadata.LinkProvisional
 }
 
+// isKept reports whether repo links b permanently, and a member that is up holds it. A link outlasts the
+// last copy until a reconcile pass records the loss.
+func (m *Mirror) isKept(ctx context.Context, repo string, b oci.Descriptor) bool {
+	return m.isLinked(repo, b, true) && (m.HasLiveCopy == nil || m.HasLiveCopy(ctx, b.Digest))
+}
+
 // linkBlob calls place, which must give the owners of b their copies, and then links b to repo.
-// The log time is read first, so that the link is refused if the copies may have been collected in
-// between.
 func (m *Mirror) linkBlob(ctx context.Context, repo string, b oci.Descriptor, isPermanent bool, place func() error) error {
-	placed := m.Catalog.LogTime()
-	if err := place(); err != nil {
-		return err
-	}
-	if isPermanent {
-		return m.Catalog.LinkBlob(ctx, repo, b.Digest, b.Size, placed)
-	}
-	if err := m.authorizeLink(ctx, repo, b.Digest, b.Size); err != nil {
-		return err
-	}
-	return m.links.LinkProvisionally(ctx, repo, b.Digest, b.Size, placed)
+	return metadata.StoreAndCommit(m.Catalog.LogTime, place, place, func(placed time.Time) error {
+		if isPermanent {
+			return m.Catalog.LinkBlob(ctx, repo, b.Digest, b.Size, placed)
+		}
+		if err := m.authorizeLink(ctx, repo, b.Digest, b.Size); err != nil {
+			return err
+		}
+		return m.links.LinkProvisionally(ctx, repo, b.Digest, b.Size, placed)
+	})
 }

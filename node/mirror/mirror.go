@@ -97,6 +97,9 @@ type Config struct {
 	// Locate asks the members which of them hold each blob. isCertain is false if one did not answer. It
 	// is optional; without it, only this node's copies and linked blobs count as cached.
 	Locate func(ctx context.Context, ds []digest.Digest) (holders map[digest.Digest][]string, isCertain bool)
+	// HasLiveCopy reports whether a member that is up may hold a linked blob. It is optional; without it,
+	// syncs and site lists trust the link.
+	HasLiveCopy func(ctx context.Context, d digest.Digest) bool
 	// ProvenanceDir is the directory that records for which repositories each blob was obtained. By
 	// default, these records are kept in memory only.
 	ProvenanceDir string
@@ -393,23 +396,8 @@ func (m *Mirror) blobSizeFromMetadata(ctx context.Context, repo string, d digest
 
 // readManifest reads and parses a manifest that this replica lists in repo. It never contacts the
 // upstream.
-func (m *Mirror) readManifest(ctx context.Context, repo string, d digest.Digest) (parsed oci.Manifest, body []byte, err error) {
-	stored, err := m.Catalog.ManifestHere(repo, d)
-	if err != nil {
-		return parsed, nil, err
-	}
-	if body = stored.Body; body == nil {
-		f, size, err := m.blobs.Open(ctx, d)
-		if err != nil {
-			return parsed, nil, err
-		}
-		defer f.Close()
-		if body, err = io.ReadAll(io.LimitReader(f, min(size, oci.MaxManifest))); err != nil {
-			return parsed, nil, err
-		}
-	}
-	parsed, err = oci.ParseManifest(stored.MediaType, d, body)
-	return parsed, body, err
+func (m *Mirror) readManifest(ctx context.Context, repo string, d digest.Digest) (oci.Manifest, []byte, error) {
+	return m.localLoader(repo)(ctx, d)
 }
 
 // Open implements api.Mirror. A blob that the mesh has is served even if the upstream fails. The

@@ -240,21 +240,18 @@ func (r *syncRun) checkAllPlatforms(ctx context.Context, c *repoCopier, tag stri
 	if err != nil || root == "" {
 		return err
 	}
-	for v, err := range oci.Walk(ctx, root, c.m.localLoader(c.repo), oci.WalkFilter{Platforms: c.rule.platforms, SkipAttestations: true}) {
-		if err != nil {
-			return err
-		}
-		if v.State == oci.VisitMissing && len(r.plan.platforms) == 0 {
-			r.m.Log.Info("the upstream lacks an image of an index", "repository", c.repo, "tag", tag, "digest", v.Digest)
-			r.updateStatus(func(s *api.SyncStatus) { s.Partial++ })
-			return nil
-		}
-		if v.State == oci.VisitMissing {
-			return oci.ErrManifestUnknown.Because("%s does not have the image for %s, which the index names; the others were copied",
-				c.u.Host, cmp.Or(oci.PlatformName(v.Platform), v.Digest.String()))
-		}
+	parts, err := c.m.checkLinks(ctx, c.repo, root, oci.WalkFilter{Platforms: c.rule.platforms, SkipAttestations: true})
+	absent := parts.Missing(oci.PartManifest)
+	if err != nil || len(absent) == 0 {
+		return err
 	}
-	return nil
+	if len(r.plan.platforms) == 0 {
+		r.m.Log.Info("the upstream lacks an image of an index", "repository", c.repo, "tag", tag, "digest", absent[0].Digest)
+		r.updateStatus(func(s *api.SyncStatus) { s.Partial++ })
+		return nil
+	}
+	return oci.ErrManifestUnknown.Because("%s does not have the image for %s, which the index names; the others were copied",
+		c.u.Host, cmp.Or(oci.PlatformName(absent[0].Platform), absent[0].Digest.String()))
 }
 
 // listRepositories returns the upstream's names of the repositories that the sync selects. If the

@@ -1,10 +1,14 @@
 package mirror
 
 import (
+	"cmp"
+	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 // overdueDelay is how long a sync may be due or running before it is reported. A sync that cannot
@@ -65,4 +69,24 @@ func describeSyncsBehind(all []admin.SyncStatus) []string {
 		return []string{"1 sync is behind; see flotilla sync status"}
 	}
 	return []string{fmt.Sprintf("%d syncs are behind; see flotilla sync status", behind)}
+}
+
+// OnLoss marks the current syncs that cover one of repos as behind, so that they run again soon. Call it when
+// these repositories have lost content; nil stands for all repositories.
+func (m *Mirror) OnLoss(ctx context.Context, repos []string) error {
+	if plans, err := m.syncPlans(); err != nil || len(plans) == 0 {
+		return err
+	}
+	_, err := settings.Update(ctx, m.settings, "", func(change *settings.Plan) error {
+		plans, err := m.syncPlans()
+		for _, p := range plans {
+			isCovered := func(repo string) bool { return p.coversRepo(m.upstreams.Current(), repo) }
+			if o := p.last; o.State == admin.SyncCurrent && (repos == nil || slices.ContainsFunc(repos, isCovered)) {
+				o.State, o.Why, o.Early = admin.SyncBehind, "a part of its images has been lost since its last run", true
+				err = cmp.Or(err, outcomeTable().Put(change, p.key, o))
+			}
+		}
+		return err
+	})
+	return err
 }

@@ -10,27 +10,51 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // splitByCompleteness splits the images of an index, or the single image root, by whether the
 // repository links all their blobs. The descriptors carry the platforms. Attestations are left out.
 func (m *Mirror) splitByCompleteness(ctx context.Context, repo string, root digest.Digest) (complete, incomplete []v1.Descriptor, err error) {
-	c := m.newLocalCopier(repo)
-	isUnlinked := func(b oci.Descriptor) bool { return !c.isLinked(b) }
-	for v, err := range oci.Walk(ctx, root, c.loadManifest, oci.WalkFilter{SkipAttestations: true}) {
-		switch {
-		case err != nil && !isManifestUnknown(err):
-			return nil, nil, err
-		case v.State == oci.VisitMissing || slices.ContainsFunc(v.Blobs, isUnlinked):
-			incomplete = append(incomplete, v.Descriptor)
-		case v.IsImage():
-			if v.Digest == root && len(v.Manifest.Blobs) > 0 { // no index states its platform
-				v.Platform = m.readConfigPlatform(ctx, v.Manifest.Blobs[0])
-			}
-			complete = append(complete, v.Descriptor)
+	parts, err := m.checkLinks(ctx, repo, root, oci.WalkFilter{SkipAttestations: true})
+	if err != nil && !oci.IsManifestUnknown(err) {
+		return nil, nil, err
+	}
+	incomplete = parts.Missing(oci.PartManifest)
+	for _, image := range parts.Images() {
+		if len(parts.MissingBlobsOf(image)) > 0 {
+			incomplete = append(incomplete, image.Descriptor)
+			continue
 		}
+		if config, isSingle := findRootConfig(parts); isSingle {
+			image.Platform = m.readConfigPlatform(ctx, config.Descriptor)
+		}
+		complete = append(complete, image.Descriptor)
 	}
 	return complete, incomplete, nil
+}
+
+// checkLinks is oci.Check for the manifests and links that repo has in this replica.
+func (m *Mirror) checkLinks(ctx context.Context, repo string, root digest.Digest, filter oci.WalkFilter) (oci.Completeness, error) {
+	return oci.Check(oci.Walk(ctx, root, m.localLoader(repo), filter), metadata.NewLinkLookup(m.Catalog, repo))
+}
+
+// findRootConfig returns the config of a single image, whose platform no index states.
+func findRootConfig(c oci.Completeness) (config oci.Part, isSingle bool) {
+	if len(c.Parts) < 2 || c.Parts[1].Kind != oci.PartConfig {
+		return config, false
+	}
+	return c.Parts[1], true
+}
+
+// checkPlatform returns ErrManifestUnknown if a config states a platform that is none of wanted. Artifacts
+// state none, and many configs omit the variant.
+func checkPlatform(has *v1.Platform, wanted []v1.Platform) error {
+	fits := func(want v1.Platform) bool { return oci.PlatformFits(want, has) || oci.PlatformFits(*has, &want) }
+	if oci.PlatformName(has) == "" || has.OS == "unknown" || slices.ContainsFunc(wanted, fits) {
+		return nil
+	}
+	return oci.ErrManifestUnknown.Because("it is an image for %s only, and the pin selects other platforms", oci.PlatformName(has)).Wrap(errOtherPlatforms)
 }
 
 // readConfigPlatform returns the platform in an image's config blob, or nil if it has none or

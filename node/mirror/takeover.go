@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -233,25 +234,24 @@ type storedImage struct {
 // adoptRepository permanently links each blob of the images, if the mesh has it and repo may use it.
 func (m *Mirror) adoptRepository(ctx context.Context, u *upstreamConfig, repo string, images []storedImage) (incomplete int, err error) {
 	isAbsent := map[digest.Digest]bool{}
-	for _, image := range images {
-		isComplete := true
-		for v, err := range oci.Walk(ctx, image.digest, m.localLoader(repo), oci.WalkFilter{}) {
-			if err != nil && !isManifestUnknown(err) && !errors.Is(err, oci.ErrBlobUnknown) && !errors.Is(err, oci.ErrUnsupported) {
-				return incomplete, err
+	var failure error // of a blob that may exist; the remaining ones are not tried
+	adopt := func(b oci.Descriptor) error {
+		if failure == nil && !isAbsent[b.Digest] {
+			if failure = m.promoteCachedBlob(ctx, u, repo, b); errors.Is(failure, oci.ErrBlobUnknown) {
+				isAbsent[b.Digest], failure = true, nil
 			}
-			for _, b := range slices.Concat(v.Blobs, v.Manifest.Optional) {
-				if isAbsent[b.Digest] {
-					continue
-				}
-				if err := m.promoteCachedBlob(ctx, u, repo, b); errors.Is(err, oci.ErrBlobUnknown) {
-					isAbsent[b.Digest] = true
-				} else if err != nil {
-					return incomplete, err
-				}
-			}
-			isComplete = isComplete && v.State == oci.VisitLoaded && !slices.ContainsFunc(v.Blobs, func(b oci.Descriptor) bool { return isAbsent[b.Digest] })
 		}
-		if !isComplete && image.isTagged {
+		return cmp.Or(failure, absentUnless(!isAbsent[b.Digest]))
+	}
+	for _, image := range images {
+		parts, err := oci.Check(oci.Walk(ctx, image.digest, m.localLoader(repo), oci.WalkFilter{}), adopt)
+		if oci.IsManifestUnknown(err) || errors.Is(err, oci.ErrBlobUnknown) || errors.Is(err, oci.ErrUnsupported) {
+			err = failure
+		}
+		if err != nil {
+			return incomplete, err
+		}
+		if !parts.IsComplete() && image.isTagged {
 			incomplete++
 			m.Log.Warn("the mesh lacks parts of an image of a registry that it has taken over", "repository", repo, "digest", image.digest)
 		}
@@ -263,7 +263,7 @@ func (m *Mirror) adoptRepository(ctx context.Context, u *upstreamConfig, repo st
 // returns ErrBlobUnknown if no member has the blob, or if the blob belongs to a restricted repository and the
 // upstream never sent it.
 func (m *Mirror) promoteCachedBlob(ctx context.Context, u *upstreamConfig, repo string, b oci.Descriptor) error {
-	if m.isLinked(repo, b, true) {
+	if m.isKept(ctx, repo, b) {
 		return nil
 	}
 	return m.linkBlob(ctx, repo, b, true, func() error {

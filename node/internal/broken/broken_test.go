@@ -179,7 +179,7 @@ func TestList(t *testing.T) {
 	_, err = r.catalog.UnlinkBlob(ctx, "index", digest.FromString("i3a"))
 	r.must(err)
 	r.set(census.Lost, "i4b")
-	check("index", "index:latest i4 1+0 i1")
+	check("index", "index: i3 1+0 -", "index:latest i4 1+0 i1")
 
 	// A tag that was deleted and pushed anew does not inherit the old one's images.
 	r.push("anew", "a1", "latest")

@@ -1,4 +1,4 @@
-// Package broken finds the images that cannot be pulled because a blob is lost or has no live copy,
+// Package broken finds the images that cannot be pulled because a blob is lost, deleted or has no live copy,
 // and moves their tags back to complete images.
 //
 //	broken.go    Service and its dependencies

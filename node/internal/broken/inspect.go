@@ -3,12 +3,12 @@ package broken
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 )
 
@@ -21,85 +21,67 @@ type image struct {
 	digest digest.Digest
 	tags   []string
 
-	required    []digest.Digest // its configs and layers
-	optional    []digest.Digest // non-distributable layers, and manifests that could not be loaded
-	hasAllParts bool            // every manifest of the image was loaded
+	parts oci.Completeness // a blob counts as present if the repository links it
 
 	lost, unavailable, unproven int // blobs in each state; see census.Availability
 }
 
 func (i *image) isBroken() bool { return i.lost+i.unavailable+i.unproven > 0 }
 
-// loadManifest returns a stored manifest and its body. If no live member has the body, it returns
-// ErrManifestUnknown, because a download would wait for a member that is down.
-func (s *Service) loadManifest(ctx context.Context, repo string, d digest.Digest) (oci.Manifest, []byte, error) {
-	stored, err := s.Catalog.ManifestHere(repo, d)
-	if err != nil {
-		return oci.Manifest{}, nil, err
-	}
-	body := stored.Body
-	if body == nil {
+// newLoader returns a loader for the manifests of repo. One that is stored as a blob counts as absent if no
+// live member has it, because a download would wait for a member that is down.
+func (s *Service) newLoader(repo string) oci.ManifestLoader {
+	return metadata.NewLoader(s.Catalog, repo, func(ctx context.Context, d digest.Digest) ([]byte, error) {
 		found, err := s.CheckBlobs(ctx, []digest.Digest{d})
 		if err != nil {
-			return oci.Manifest{}, nil, err
+			return nil, err
 		}
 		if found[d] != census.Available {
-			return oci.Manifest{}, nil, oci.ErrManifestUnknown
+			return nil, oci.ErrManifestUnknown
 		}
 		ctx, cancel := context.WithTimeout(ctx, readTimeout)
 		defer cancel()
-		if body, err = s.ReadManifest(ctx, d); err != nil {
-			return oci.Manifest{}, nil, oci.ErrUnavailable.Because("the manifest %s of %s could not be read; try again", d, repo).Wrap(err)
+		body, err := s.ReadManifest(ctx, d)
+		if err != nil {
+			return nil, oci.ErrUnavailable.Because("the manifest %s of %s could not be read; try again", d, repo).Wrap(err)
 		}
-	}
-	parsed, err := oci.ParseManifest(stored.MediaType, d, body)
-	return parsed, body, err
+		return body, nil
+	})
 }
 
-// loadImageParts fills in the digests of the required and optional parts of image i, using the local replica.
-func (s *Service) loadImageParts(ctx context.Context, i *image) error {
-	i.hasAllParts = true
-	load := func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
-		return s.loadManifest(ctx, i.repo, d)
+// loadImageParts fills in the parts of image i from the local replica.
+func (s *Service) loadImageParts(ctx context.Context, i *image) (err error) {
+	i.parts, err = oci.Check(oci.Walk(ctx, i.digest, s.newLoader(i.repo), oci.WalkFilter{}), metadata.NewLinkLookup(s.Catalog, i.repo))
+	if ctx.Err() != nil || errors.Is(err, oci.ErrUnavailable) {
+		return errors.Join(err, context.Cause(ctx))
 	}
-	for v, err := range oci.Walk(ctx, i.digest, load, oci.WalkFilter{}) {
-		if ctx.Err() != nil || errors.Is(err, oci.ErrUnavailable) {
-			return errors.Join(err, context.Cause(ctx))
-		}
-		if v.State == oci.VisitMissing {
-			i.optional, i.hasAllParts = append(i.optional, v.Digest), false
-		}
-		for _, b := range v.Blobs {
-			i.required = append(i.required, b.Digest)
-		}
-		for _, b := range v.Manifest.Optional {
-			i.optional = append(i.optional, b.Digest)
-		}
-	}
-	slices.Sort(i.required)
-	i.required = slices.Compact(i.required)
 	return nil
 }
 
 // countDamage asks the members about the parts of all images at once, and counts those that cannot
-// be pulled. A part that no repository links does not count: the mesh has not promised to hold it.
+// be pulled. A config or layer without a link counts as lost, unless an upstream supplies it.
 func (s *Service) countDamage(ctx context.Context, images []*image) error {
 	var ds []digest.Digest
 	for _, i := range images {
-		ds = append(append(ds, i.required...), i.optional...)
+		for _, p := range i.parts.Parts {
+			if p.Kind != oci.PartManifest || p.State != oci.PartPresent {
+				ds = append(ds, p.Digest)
+			}
+		}
 	}
 	found, err := s.CheckBlobs(ctx, ds)
 	if err != nil {
 		return err
 	}
 	for _, i := range images {
-		for _, d := range slices.Concat(i.required, i.optional) {
-			switch found[d] {
-			case census.Lost:
+		for _, p := range i.parts.Parts {
+			needsLink := p.Kind == oci.PartConfig || p.Kind == oci.PartLayer
+			switch availability := found[p.Digest]; {
+			case availability == census.Lost, needsLink && p.State == oci.PartAbsent && !s.IsMirrored(i.repo):
 				i.lost++
-			case census.Unavailable:
+			case availability == census.Unavailable:
 				i.unavailable++
-			case census.Unproven:
+			case availability == census.Unproven, needsLink && p.State == oci.PartUnknown:
 				i.unproven++
 			}
 		}
@@ -118,10 +100,5 @@ func (s *Service) inspect(ctx context.Context, images ...*image) error {
 }
 
 // isComplete reports whether an inspected image can be pulled for all its platforms. This is stricter than
-// not being broken, because parts may have expired or been deleted since the image lost its tag.
-func (s *Service) isComplete(i *image) bool {
-	return i.hasAllParts && !i.isBroken() && !slices.ContainsFunc(i.required, func(d digest.Digest) bool {
-		_, err := s.Catalog.BlobHere(i.repo, d)
-		return err != nil
-	})
-}
+// not being broken, because platforms may have expired or been deleted since the image lost its tag.
+func (i *image) isComplete() bool { return i.parts.IsComplete() && !i.isBroken() }

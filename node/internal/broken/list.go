@@ -88,7 +88,7 @@ func (s *Service) readPage(ctx context.Context, matches func(repo string) bool, 
 		}
 		if readErr == nil && len(parents) <= 1 {
 			readErr = s.loadImageParts(ctx, i)
-			images, parts = append(images, i), parts+len(i.required)+len(i.optional)
+			images, parts = append(images, i), parts+len(i.parts.Parts)
 		}
 		if manifests++; manifests == maxPageManifests || parts >= maxPageParts || time.Since(began) > maxPageTime {
 			next = i.cursor()
@@ -184,7 +184,7 @@ func (s *Service) checkNextEarlierImages(ctx context.Context, searches map[tagNa
 	for name, search := range searches {
 		tried := search.moves[:min(candidatesPerRound, len(search.moves))]
 		search.moves = search.moves[len(tried):]
-		at := slices.IndexFunc(tried, func(move metadata.NameChange) bool { return s.isComplete(candidate(move)) })
+		at := slices.IndexFunc(tried, func(move metadata.NameChange) bool { return candidate(move).isComplete() })
 		if at >= 0 {
 			search.row.LastComplete, search.row.Replaced = tried[at].Before, tried[at].Time
 		}

@@ -27,14 +27,14 @@ func (s *Service) RollBack(ctx context.Context, r admin.Rollback) error {
 		return oci.ErrConflict.Because("the image %s is not broken any more, so tag %s was not moved", r.From, r.Tag)
 	case from.lost+from.unavailable == 0:
 		return oci.ErrUnavailable.Because("a member that may hold the blobs of tag %s does not answer; try again", r.Tag)
-	case !s.isComplete(to):
+	case !to.isComplete():
 		return oci.ErrConflict.Because("the image %s is not complete, so tag %s was not moved to it", r.To, r.Tag)
 	}
 	stored, err := s.Catalog.ManifestHere(r.Repository, r.To)
 	if err != nil {
 		return err
 	}
-	parsed, _, err := s.loadManifest(ctx, r.Repository, r.To)
+	parsed, _, err := s.newLoader(r.Repository)(ctx, r.To)
 	if err != nil {
 		return err
 	}

@@ -101,7 +101,7 @@ func newTestMesh(t *testing.T, capacity int64) *testMesh {
 	m.must(err)
 	t.Cleanup(func() { _ = m.store.Close() })
 	log, blobs := slog.New(slog.DiscardHandler), localBlobs{store: m.store}
-	local := mirror.New(mirror.Config{Catalog: m.catalog, Log: log})
+	local := mirror.New(mirror.Config{Catalog: m.catalog, HasLiveCopy: blobs.HasLiveCopy, Log: log})
 	local.Use(blobs)
 	t.Cleanup(local.Close)
 	isImmutable := func(_, tag string) bool { return tag == "fixed" }

@@ -41,13 +41,22 @@ func (r *importRun) describePreview(ctx context.Context, preview edge.ApplyResul
 	if preview.IsOlder {
 		preview = edge.ApplyResult{IsOlder: true}
 	}
-	obstacles, err := r.findBlockedTags(preview.Switched)
+	names := preview.Switched
+	for name := range r.plan.missing { // a tag that need not switch may have lost a blob
+		isHeld := func(tag edge.IncompleteTag) bool { return tag.Repo == name.Repo && tag.Tag == name.Tag }
+		if !preview.IsOlder && !slices.ContainsFunc(preview.Incomplete, isHeld) {
+			names = append(names, name)
+		}
+	}
+	slices.SortFunc(names, sitelist.Name.Compare)
+	names = slices.Compact(names)
+	obstacles, err := r.findBlockedTags(names)
 	if err != nil {
 		return admin.BundleImport{}, err
 	}
 	result := r.describeResult(preview)
 	result.Switched, result.LacksBytes = nil, r.lackingBytes()
-	for _, name := range preview.Switched {
+	for _, name := range names {
 		if reason := obstacles[name]; reason == "" {
 			result.Switched = append(result.Switched, name.String())
 		} else {

@@ -140,20 +140,10 @@ func (r *importRun) storeBlobs(ctx context.Context, archive format.Archive) erro
 }
 
 // storeAndCommit stores a blob on its owners, and then calls commit to write the metadata that refers to it.
-// A commit that fails with ErrOverdue is retried, because log time jumps at the first write after a long
-// pause, such as the one between two bundles.
 func (r *importRun) storeAndCommit(ctx context.Context, blob format.File, content io.Reader, commit func(placed time.Time) error) error {
-	const maxAttempts = 3
-	placed := r.cfg.Catalog.LogTime()
-	err := r.cfg.Blobs.Put(ctx, blob.Digest, blob.Size, content)
-	for attempt := 1; err == nil; attempt++ {
-		if err = commit(placed); attempt == maxAttempts || !errors.Is(err, oci.ErrOverdue) {
-			break
-		}
-		placed = r.cfg.Catalog.LogTime()
-		err = r.cfg.Blobs.Renew(ctx, blob.Digest)
-	}
-	return err
+	store := func() error { return r.cfg.Blobs.Put(ctx, blob.Digest, blob.Size, content) }
+	renew := func() error { return r.cfg.Blobs.Renew(ctx, blob.Digest) }
+	return metadata.StoreAndCommit(r.cfg.Catalog.LogTime, store, renew, commit)
 }
 
 // storeManifests stores the manifests of r.images, without tags. The manifests of an incomplete image protect

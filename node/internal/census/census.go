@@ -32,7 +32,7 @@ type Members interface {
 	Changed() <-chan struct{}
 }
 
-// Config holds the dependencies of a Census. All fields are required.
+// Config holds the dependencies of a Census. All fields but OnLoss are required.
 type Config struct {
 	ID      string // this node's UUID
 	Catalog Catalog
@@ -44,7 +44,10 @@ type Config struct {
 	IsReady func() bool
 	// HasLeader lets a summary skip the wait for a leader that is known to be missing.
 	HasLeader func() bool
-	Log       *slog.Logger
+	// OnLoss receives blobs that this node counts, when they are found to have no live copy; or nil, if
+	// there are too many to list. It may block, and is called again after an error.
+	OnLoss func(ctx context.Context, ds []digest.Digest) error
+	Log    *slog.Logger
 }
 
 const (
@@ -59,7 +62,7 @@ const (
 // use.
 type Census struct {
 	cfg  Config
-	wake chan struct{} // capacity 1; tells Run that a report is waiting
+	wake chan struct{} // capacity 1; tells Run that a report or a damaged copy is waiting
 
 	inbox struct {
 		sync.Mutex // taken by Raft's FSM goroutine, so never held for long
@@ -76,12 +79,13 @@ type Census struct {
 	stepped   chan struct{} // closed and replaced after each step of the worker
 
 	summaries summaryCache
+	losses    lossQueue
 }
 
 // New returns a Census that only collects events. It exists before the Catalog, which calls OnBlobs
 // while it opens. Call Connect before any method other than OnBlobs and OnDamaged.
 func New() *Census {
-	return &Census{wake: make(chan struct{}, 1), ledger: newLedger(maxEntries), stepped: make(chan struct{})}
+	return &Census{wake: make(chan struct{}, 1), ledger: newLedger(maxEntries), stepped: make(chan struct{}), losses: lossQueue{due: make(chan struct{}, 1)}}
 }
 
 // Connect gives c its dependencies.
@@ -105,6 +109,7 @@ func (c *Census) OnDamaged(d digest.Digest) {
 	if len(c.inbox.damaged) < maxDamaged {
 		c.inbox.damaged = append(c.inbox.damaged, d)
 	}
+	signal(c.wake)
 }
 
 // OnPass takes the findings of a reconcile pass, which notices copies that vanished without an
@@ -126,4 +131,12 @@ func (c *Census) takeInbox() (pending, damaged []digest.Digest, needsScan bool) 
 	pending, damaged, needsScan = in.pending, in.damaged, in.needsScan
 	in.pending, in.damaged, in.needsScan = nil, nil, false
 	return pending, damaged, needsScan
+}
+
+// signal wakes the receiver of a channel with capacity 1, unless a signal is already pending.
+func signal(wake chan<- struct{}) {
+	select {
+	case wake <- struct{}{}:
+	default:
+	}
 }

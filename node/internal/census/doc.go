@@ -5,6 +5,7 @@
 //	worker.go   decides which blobs to check, and when
 //	locate.go   asks the members which blobs they hold
 //	ledger.go   the blobs at risk that this node counts, in bounded memory
+//	losses.go   tells the node of blobs that have lost their last live copy
 //	report.go   one node's counts, and the peer route that serves them
 //	summary.go  the sum over all nodes
 //	status.go   writes the sum into the status

@@ -67,10 +67,7 @@ func (c *Census) awaitChecks(ctx context.Context) bool {
 	c.requested++
 	request := c.requested
 	c.mu.Unlock()
-	select {
-	case c.wake <- struct{}{}:
-	default: // a signal is already pending
-	}
+	signal(c.wake)
 	for {
 		c.mu.Lock()
 		isDone, stepped := c.served >= request && c.view != "", c.stepped

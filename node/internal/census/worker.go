@@ -3,6 +3,7 @@ package census
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -51,6 +52,11 @@ type scan struct {
 
 // Run keeps this node's counts current until ctx ends.
 func (c *Census) Run(ctx context.Context) {
+	var reporter sync.WaitGroup
+	defer reporter.Wait()
+	if c.cfg.OnLoss != nil {
+		reporter.Go(func() { c.reportLosses(ctx) })
+	}
 	w := &worker{Census: c}
 	tick := time.NewTicker(stepInterval)
 	defer tick.Stop()
@@ -208,7 +214,7 @@ func (w *worker) checkScanned(ctx context.Context, blobs []metadata.Want, now ti
 			r, since = w.topology.assessRisk(&locations[i], uses[0], now), w.riskBegan(&locations[i], uses[0].LinkedAt, now)
 			suspects, uses = suspects[1:], uses[1:]
 		}
-		w.ledger.recordRisk(d, r, since, now, true)
+		w.recordRisk(d, r, since, now, true)
 	}
 	return nil
 }
@@ -231,13 +237,22 @@ func (w *worker) checkOwnBlobs(ctx context.Context, l *locator, ds []digest.Dige
 				r, since = w.topology.assessRisk(&locations[next], uses[next], now), w.riskBegan(&locations[next], uses[next].LinkedAt, now)
 				next++
 			}
-			if w.ledger.recordRisk(d, r, since, now, false) {
+			if w.recordRisk(d, r, since, now, false) {
 				changes++
 			}
 		}
 		w.mu.Unlock()
 	}
 	return changes, nil
+}
+
+// recordRisk is ledger.recordRisk, and also queues a blob that has just lost its last live copy. The caller
+// holds w.mu.
+func (w *worker) recordRisk(d digest.Digest, r risk, since, now time.Time, fromScan bool) (changed bool) {
+	if r.availability >= Unavailable && w.ledger.entries[d].availability < Unavailable {
+		w.losses.add(d)
+	}
+	return w.ledger.recordRisk(d, r, since, now, fromScan)
 }
 
 // riskBegan estimates since when a blob has been at risk: since its push, unless an owner is down

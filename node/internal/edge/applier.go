@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -52,6 +53,8 @@ type ApplierConfig struct {
 	// CheckFromCentre returns an error for a repository that polled lists must not change, such as one of
 	// the site's own. It is optional.
 	CheckFromCentre func(repo string) error
+	// Confirm returns once an image is as durable as a pushed one; see api.ConfirmImage. It is optional.
+	Confirm func(ctx context.Context, repo string, d digest.Digest, filter oci.WalkFilter) error
 	// Purge deletes the blobs that nothing names on all members at once, and returns the bytes freed.
 	Purge func(context.Context) int64
 	Now   func() time.Time
@@ -197,4 +200,21 @@ func (a *Applier) Listed(scope string) (sitelist.List, bool) {
 		return view.Scopes[scope].List, true
 	}
 	return sitelist.List{}, false
+}
+
+// OnLoss stops calling the lists complete that have images in one of repos, and makes a site check and repair
+// its images. Call it when these repositories have lost content; nil stands for all repositories.
+func (a *Applier) OnLoss(ctx context.Context, repos []string) error {
+	if view, err := a.cfg.Ledger.load(); err != nil || len(view.Scopes) == 0 {
+		return err
+	}
+	isAffected := func(image sitelist.Image) bool { return repos == nil || slices.Contains(repos, image.Repo) }
+	return a.cfg.Ledger.update(ctx, func(l *ledger) error {
+		for _, s := range l.Scopes {
+			if slices.ContainsFunc(s.List.Images, isAffected) {
+				s.Complete, s.Losses = "", s.Losses+1
+			}
+		}
+		return nil
+	})
 }

@@ -42,6 +42,7 @@ type copyState struct {
 type conditions struct {
 	hash     string
 	hold     hold
+	losses   int
 	pausedBy error
 	rate     int64
 	isScarce bool // the link has a rate or a budget
@@ -102,7 +103,7 @@ func (c *copyLoop) readConditions() conditions {
 		c.schedule = newSchedule(limits, c.as.name)
 	}
 	c.mu.Unlock()
-	return conditions{stored.List.Hash, stored.Hold, c.checkMayCopy(), limits.Rate, limits.Rate > 0 || limits.Budget > 0}
+	return conditions{stored.List.Hash, stored.Hold, stored.Losses, c.checkMayCopy(), limits.Rate, limits.Rate > 0 || limits.Budget > 0}
 }
 
 // checkMayCopy returns why the site must not download now, or nil. It waits for the first contact,

@@ -32,6 +32,8 @@ type scope struct {
 	Baseline map[string]int `json:"baseline,omitempty"`
 	Hold     hold           `json:"hold,omitempty"`
 	Complete string         `json:"complete,omitempty"` // hash of the last list that was applied in full
+	// Losses counts the calls of Applier.OnLoss. A pass that began before the last one proves nothing.
+	Losses int `json:"losses,omitempty"`
 	// Base holds the images of the last list with ApplyOptions.IsBase.
 	Base []imageRef `json:"base,omitempty"`
 }
@@ -56,8 +58,14 @@ type version struct {
 	Digest digest.Digest `json:"digest"`
 	// Copied is describeParts of the entry for which the image was complete, or "" if that is not known.
 	Copied string `json:"copied,omitempty"`
-	// Manifests is the result of countCompleteManifests when the image was copied.
-	Manifests int `json:"manifests,omitempty"`
+	copyCounts
+}
+
+// copyCounts describes an image just after it was copied, so that a later pass can tell a loss from what the
+// source never had.
+type copyCounts struct {
+	Manifests    int `json:"manifests,omitempty"`    // see countCompleteManifests
+	AbsentLayers int `json:"absentLayers,omitempty"` // non-distributable layers that the source lacked
 }
 
 // wasCompleteFor reports whether v is the image of a list entry, and had all the parts that the entry asks for.
@@ -100,15 +108,15 @@ func newCopyKey(image sitelist.Image) copyKey {
 	return copyKey{imageRef{image.Repo, image.Digest}, describeParts(image)}
 }
 
-// listCopied returns the number of manifests with which each current or previous image was complete. If tags
-// disagree, the lowest counts, because the centre may no longer have the other manifests.
-func (l *ledger) listCopied() map[copyKey]int {
-	copied := map[copyKey]int{}
+// listCopied returns the counts with which each current or previous image was complete. If tags
+// disagree, the one with the fewest manifests wins, because the centre may no longer have the other manifests.
+func (l *ledger) listCopied() map[copyKey]copyCounts {
+	copied := map[copyKey]copyCounts{}
 	for name, t := range l.Tags {
 		for _, v := range []version{t.Current, t.Previous} {
 			key := copyKey{imageRef{parseName(name).Repo, v.Digest}, v.Copied}
-			if n, isKnown := copied[key]; v.Copied != "" && (!isKnown || v.Manifests < n) {
-				copied[key] = v.Manifests
+			if n, isKnown := copied[key]; v.Copied != "" && (!isKnown || v.Manifests < n.Manifests) {
+				copied[key] = v.copyCounts
 			}
 		}
 	}

@@ -47,7 +47,7 @@ type pass struct {
 	entries []*entry // in the order of the list
 	// attachmentTags holds the allowed entries such as sha256-HEX.sig, by their subject.
 	attachmentTags map[imageRef][]sitelist.Image
-	copied         map[copyKey]int // see ledger.listCopied
+	copied         map[copyKey]copyCounts // see ledger.listCopied
 
 	mu              sync.Mutex // guards the fields below, and the mutable ones of entries and groups
 	switched        []sitelist.Name
@@ -62,7 +62,7 @@ type entry struct {
 
 	missing     map[digest.Digest]oci.Descriptor // blobs that are still to be copied
 	attachments []sitelist.Image                 // attachment tags that are set with this tag
-	manifests   int                              // see version.Manifests
+	counts      copyCounts
 	err         error
 	isCopied    bool
 	isDone      bool // the tag names the image, which is complete
@@ -192,6 +192,9 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 		return p.pausedBy
 	}
 	a := p.applier
+	if err := a.confirmImages(ctx, images); err != nil {
+		return err
+	}
 	a.deleting.RLock()
 	defer a.deleting.RUnlock()
 	if err := p.checkNotSuperseded(ctx); err != nil {
@@ -215,6 +218,18 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 		p.mu.Unlock()
 	}
 	return a.cfg.Catalog.Sync(ctx) // later steps read the tags in this replica
+}
+
+func (a *Applier) confirmImages(ctx context.Context, images []sitelist.Image) error {
+	if a.cfg.Confirm == nil {
+		return nil
+	}
+	for _, image := range images {
+		if err := a.cfg.Confirm(ctx, image.Repo, image.Digest, oci.WalkFilter{Platforms: image.ParsePlatforms()}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // listMoves returns a target for each of images whose tag does not yet point to it, in order and without
@@ -268,7 +283,7 @@ func (p *pass) recordInLedger(ctx context.Context, forgotten []sitelist.Name, is
 			if d, err := p.applier.readTag(e.Name()); err != nil {
 				return err
 			} else if d == e.Digest {
-				l.setCurrent(e.Name(), version{e.Digest, describeParts(e.Image), e.manifests}, p.now())
+				l.setCurrent(e.Name(), version{e.Digest, describeParts(e.Image), e.counts}, p.now())
 			}
 		}
 		if !p.isFor(l) {
@@ -277,7 +292,7 @@ func (p *pass) recordInLedger(ctx context.Context, forgotten []sitelist.Name, is
 		for _, name := range forgotten {
 			l.forgetTag(name, p.now())
 		}
-		if s := l.Scopes[p.opts.Scope]; isComplete {
+		if s := l.Scopes[p.opts.Scope]; isComplete && s.Losses == p.ledger.Scopes[p.opts.Scope].Losses {
 			s.Complete = p.list.Hash
 		} else if isFinished && s.Complete == p.list.Hash {
 			s.Complete = "" // an image was lost since

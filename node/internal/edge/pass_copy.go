@@ -48,18 +48,18 @@ func (p *pass) copyEntry(ctx context.Context, e *entry) error {
 		})
 	}
 	c.running.Wait()
-	if err = cmp.Or(err, c.blobErr); p.opts.Offline && isAbsent(err) {
+	if err = cmp.Or(err, c.blobErr); p.opts.Offline && isAbsent(err) && !mirror.IsOtherPlatform(err) {
 		return errNotImported
 	}
 	switch {
 	case err != nil:
 	case isIntact:
-		e.manifests = p.copied[newCopyKey(e.Image)]
+		e.counts.Manifests = p.copied[newCopyKey(e.Image)].Manifests
 	case e.Referrers == "":
-		e.manifests = len(manifests)
+		e.counts.Manifests = len(manifests)
 	default:
 		if err = p.applier.cfg.Catalog.Sync(ctx); err == nil { // the count reads this node's replica
-			e.manifests, err = p.countCompleteManifests(ctx, e.Image)
+			e.counts.Manifests, err = p.countCompleteManifests(ctx, e.Image)
 		}
 	}
 	return err
@@ -69,11 +69,11 @@ func (p *pass) copyEntry(ctx context.Context, e *entry) error {
 // The ledger alone does not prove that: flotilla rm and garbage collection delete images with their referrers.
 func (p *pass) isCopyIntact(ctx context.Context, image sitelist.Image) (bool, error) {
 	before, wasCopied := p.copied[newCopyKey(image)]
-	if before <= 1 { // startImageCopy notices the loss of the only manifest
+	if before.Manifests <= 1 { // startImageCopy notices the loss of the only manifest
 		return wasCopied, nil
 	}
 	now, err := p.countCompleteManifests(ctx, image)
-	return now >= before, err
+	return now >= before.Manifests, err
 }
 
 // countCompleteManifests counts the mesh's manifests of an image and of its attachments. An image or
@@ -126,11 +126,14 @@ func (c *entryCopy) startImageCopy(ctx context.Context, image sitelist.Image) ([
 	// A child that was absent at the centre before is not requested again.
 	hasAllManifests := err == nil && (len(diff.Absent) == 0 || c.isIntact && checkNoRequiredChildMissing(image, diff) == nil)
 	switch {
-	case c.opts.Offline, hasAllManifests && (len(diff.Unlinked) == 0 || c.pausedBy != nil):
+	case c.opts.Offline, mirror.IsOtherPlatform(err), hasAllManifests && (len(diff.Unlinked) == 0 || c.pausedBy != nil):
 	case c.pausedBy != nil:
 		return nil, c.pausedBy
 	default:
 		diff, err = c.copier.Diff(ctx, image.Repo, image.Digest, platforms)
+	}
+	if err == nil && diff.IsPlatformUnknown {
+		diff, err = c.copyConfigFirst(ctx, image, diff)
 	}
 	if err == nil {
 		err = checkNoRequiredChildMissing(image, diff)
@@ -138,18 +141,41 @@ func (c *entryCopy) startImageCopy(ctx context.Context, image sitelist.Image) ([
 	if err != nil {
 		return nil, err
 	}
+	foreign := c.selectForeignLayers(image, diff)
 	c.mu.Lock()
 	for _, d := range diff.Manifests {
 		c.listedManifests[imageRef{image.Repo, d}] = true
 	}
-	for _, b := range diff.Unlinked {
+	for _, b := range slices.Concat(diff.Unlinked, foreign) {
 		c.entry.missing[b.Digest] = b
 	}
 	c.mu.Unlock()
-	if len(diff.Unlinked) > 0 {
-		c.running.Go(func() { c.copyBlobs(ctx, diff.Unlinked) })
+	if len(diff.Unlinked)+len(foreign) > 0 {
+		c.running.Go(func() { c.copyBlobs(ctx, diff.Unlinked, foreign) })
 	}
 	return diff.Manifests, nil
+}
+
+// copyConfigFirst copies the config of a single image and compares again, so that no layer of the wrong platform
+// crosses the link. If the config cannot be copied, it returns diff, and copyBlobs reports the failure.
+func (c *entryCopy) copyConfigFirst(ctx context.Context, image sitelist.Image, diff mirror.ListedDiff) (mirror.ListedDiff, error) {
+	if c.checkMayCopy(ctx) != nil || c.copier.CopyBlob(ctx, image.Repo, diff.Unlinked[0]) != nil {
+		return diff, nil
+	}
+	return c.applier.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, image.ParsePlatforms())
+}
+
+// selectForeignLayers returns the non-distributable layers of the entry's own image to request. Those that the
+// source lacked before are not requested again.
+func (c *entryCopy) selectForeignLayers(image sitelist.Image, diff mirror.ListedDiff) []oci.Descriptor {
+	if image.Name() != c.entry.Name() {
+		return nil
+	}
+	if c.isIntact && len(diff.Foreign) <= c.copied[newCopyKey(image)].AbsentLayers {
+		c.entry.counts.AbsentLayers = len(diff.Foreign)
+		return nil
+	}
+	return diff.Foreign
 }
 
 // checkNoRequiredChildMissing returns an error if an index lacks a child image that the site needs. An entry
@@ -164,9 +190,10 @@ func checkNoRequiredChildMissing(image sitelist.Image, diff mirror.ListedDiff) e
 	return nil
 }
 
-// copyBlobs copies each of the blobs. One that fails does not stop the others, unless the disk is full.
-func (c *entryCopy) copyBlobs(ctx context.Context, blobs []oci.Descriptor) {
-	for _, b := range blobs {
+// copyBlobs copies each of the blobs. One that fails does not stop the others, unless the disk is full. The
+// source may lack the foreign ones.
+func (c *entryCopy) copyBlobs(ctx context.Context, required, foreign []oci.Descriptor) {
+	for i, b := range slices.Concat(required, foreign) {
 		c.slots <- struct{}{}
 		c.running.Go(func() {
 			defer func() { <-c.slots }()
@@ -176,6 +203,9 @@ func (c *entryCopy) copyBlobs(ctx context.Context, blobs []oci.Descriptor) {
 			}
 			c.mu.Lock()
 			defer c.mu.Unlock()
+			if i >= len(required) && errors.Is(err, oci.ErrBlobUnknown) {
+				c.entry.counts.AbsentLayers, err = c.entry.counts.AbsentLayers+1, nil
+			}
 			if c.blobErr = cmp.Or(c.blobErr, err); err == nil {
 				delete(c.entry.missing, b.Digest)
 			}

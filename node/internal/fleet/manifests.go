@@ -3,10 +3,9 @@ package fleet
 import (
 	"context"
 
-	"github.com/opencontainers/go-digest"
-
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // collectManifests returns the manifests of the images that diff adds to base. It stops at the first manifest
@@ -27,7 +26,7 @@ func (c *Centre) collectManifests(ctx context.Context, diff sitelist.List, base 
 		if _, isMirrored := resolve(image.Repo); isMirrored { // only the mirror knows whether its upstream has revoked the access
 			continue
 		}
-		for v, err := range oci.Walk(ctx, image.Digest, c.inlineManifestLoader(image.Repo), oci.WalkFilter{Platforms: image.ParsePlatforms()}) {
+		for v, err := range oci.Walk(ctx, image.Digest, metadata.NewLoader(c.cfg.Catalog, image.Repo, nil), oci.WalkFilter{Platforms: image.ParsePlatforms()}) {
 			if size += len(v.Body); err != nil || size > sitelist.MaxManifestBytes || len(manifests) == sitelist.MaxManifests {
 				return manifests
 			}
@@ -49,7 +48,7 @@ func (c *Centre) findImageWithoutPlatforms(ctx context.Context, pin *pinResult) 
 			if checked++; checked > maxPlatformChecks || len(filter.Platforms) == 0 {
 				return name, false
 			}
-			for root := range oci.Walk(ctx, image.Digest, c.inlineManifestLoader(repo.name), filter) {
+			for root := range oci.Walk(ctx, image.Digest, metadata.NewLoader(c.cfg.Catalog, repo.name, nil), filter) {
 				if root.State == oci.VisitOtherPlatform {
 					return image.Name(), true
 				}
@@ -58,19 +57,4 @@ func (c *Centre) findImageWithoutPlatforms(ctx context.Context, pin *pinResult) 
 		}
 	}
 	return name, false
-}
-
-// inlineManifestLoader returns a loader for the manifests of repo that this replica stores in its metadata.
-func (c *Centre) inlineManifestLoader(repo string) oci.ManifestLoader {
-	return func(_ context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
-		stored, err := c.cfg.Catalog.ManifestHere(repo, d)
-		if err != nil {
-			return oci.Manifest{}, nil, err
-		}
-		if len(stored.Body) == 0 { // it is stored as a blob
-			return oci.Manifest{}, nil, oci.ErrManifestTooLarge
-		}
-		parsed, err := oci.ParseManifest(stored.MediaType, d, stored.Body)
-		return parsed, stored.Body, err
-	}
 }

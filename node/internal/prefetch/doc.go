@@ -6,7 +6,8 @@
 //	pins.go                storing, validating and normalizing pins
 //	pin_match.go           which pins cover a blob or an image
 //	pin_status.go          whether the images of each pin are complete
-//	pin_estimate.go        why they are not, and the time left
+//	pin_images.go          pinned images of which the mesh itself lacks a part
+//	pin_estimate.go        why blobs are missing, and the time left
 //	pin_summary.go         incomplete pins for the mesh's status and the metrics, from the metadata alone
 //	follow.go              when the leader checks a pin at its upstream
 //	follow_check.go        one such check: repositories, tags, and the limits on requests

@@ -117,7 +117,7 @@ func (l *partList) addImage(ctx context.Context, root metadata.Manifest, platfor
 	if platform != nil {
 		filter.Platforms = []v1.Platform{*platform}
 	}
-	if err := l.addTree(ctx, root, filter); err != nil {
+	if err := l.addTree(ctx, root.Digest, filter); err != nil {
 		return err
 	}
 	l.maxManifests += maxAttachments
@@ -140,11 +140,7 @@ func (l *partList) addAttachments(ctx context.Context, subject digest.Digest) {
 		if l.listed[d] || l.isTruncated {
 			continue
 		}
-		m, failed := l.cfg.Catalog.ManifestHere(l.repo, d)
-		if failed == nil {
-			failed = l.addTree(ctx, m, oci.WalkFilter{})
-		}
-		if !isNotStored(failed) {
+		if failed := l.addTree(ctx, d, oci.WalkFilter{}); !isNotStored(failed) {
 			err = cmp.Or(err, failed)
 		}
 	}
@@ -152,57 +148,49 @@ func (l *partList) addAttachments(ctx context.Context, subject digest.Digest) {
 }
 
 // addTree lists root and those of its descendants that the filter selects.
-func (l *partList) addTree(ctx context.Context, root metadata.Manifest, filter oci.WalkFilter) error {
-	load := func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
-		if d == root.Digest {
-			return l.recordAndParseManifest(ctx, root)
-		}
-		m, err := l.cfg.Catalog.ManifestHere(l.repo, d)
-		if err != nil {
-			return oci.Manifest{}, nil, err
-		}
-		return l.recordAndParseManifest(ctx, m)
+func (l *partList) addTree(ctx context.Context, root digest.Digest, filter oci.WalkFilter) error {
+	sizes := map[digest.Digest]int64{} // of the linked blobs; a manifest may state a wrong one
+	found, err := oci.Check(oci.Walk(ctx, root, l.recordAndLoadManifest, filter), func(b oci.Descriptor) error {
+		link, err := l.cfg.Catalog.BlobHere(l.repo, b.Digest)
+		sizes[b.Digest] = link.Size
+		return err
+	})
+	switch {
+	case err == nil:
+	case ctx.Err() != nil:
+		return oci.ErrUnavailable.Wrap(context.Cause(ctx))
+	case len(found.Present(oci.PartManifest)) == 0:
+		return err
+	default:
+		l.isTruncated = true
+		l.cfg.Log.Debug("a part of an image cannot be read", "digest", root, "error", err, "request", oci.RequestID(ctx))
 	}
-	for v, err := range oci.Walk(ctx, root.Digest, load, filter) {
-		part, isStored := l.stored[v.Digest]
-		part.Platform = oci.PlatformName(v.Platform)
-		switch {
-		case err != nil && ctx.Err() != nil:
-			return oci.ErrUnavailable.Wrap(context.Cause(ctx))
-		case err != nil && v.Digest == root.Digest:
-			return err
-		case v.State == oci.VisitOtherPlatform:
-			l.skippedPlatforms = true
-		case errors.Is(err, oci.ErrUnsupported): // the limit of Walk
-			l.isTruncated = true
-		case isStored && v.State == oci.VisitMissing:
-			l.add(part)
-			l.isTruncated = true
-			l.cfg.Log.Debug("a manifest of an image cannot be read", "digest", v.Digest, "error", err, "request", oci.RequestID(ctx))
-		case isStored:
-			l.add(part)
-			l.addBlobs(v)
-		case l.addIfLinked(v.Descriptor): // an entry without a media type may be a blob
-		case l.subject != "": // a referrers tag may still list deleted artifacts
-		default:
-			state := l.missingState(cmp.Or(err, error(oci.ErrManifestUnknown)))
-			l.add(admin.ImagePart{Kind: manifestKind(v.MediaType), Digest: v.Digest, Size: v.Size, Platform: part.Platform, State: state})
+	l.skippedPlatforms = l.skippedPlatforms || found.HasOtherPlatforms
+	for _, p := range found.Parts {
+		if p.Kind == oci.PartManifest {
+			l.addManifest(p)
+		} else {
+			l.addBlob(p, sizes[p.Digest])
 		}
 	}
 	return nil
 }
 
-// recordAndParseManifest notes m as stored, and parses it unless a limit is reached.
-func (l *partList) recordAndParseManifest(ctx context.Context, m metadata.Manifest) (parsed oci.Manifest, body []byte, err error) {
-	part := admin.ImagePart{Kind: manifestKind(m.MediaType), Digest: m.Digest, Size: m.Size, State: admin.PartInLog}
+// recordAndLoadManifest notes the manifest d as stored, and loads it unless a limit is reached.
+func (l *partList) recordAndLoadManifest(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
+	m, err := l.cfg.Catalog.ManifestHere(l.repo, d)
+	if err != nil {
+		return oci.Manifest{}, nil, err
+	}
+	part := admin.ImagePart{Kind: manifestKind(m.MediaType), Digest: d, Size: m.Size, State: admin.PartInLog}
 	if m.Body == nil {
 		part.State = admin.PartPlaced
 	}
-	l.stored[m.Digest] = part
+	l.stored[d] = part
 	if l.manifestBytes += m.Size; len(l.stored) > l.maxManifests || l.manifestBytes > maxManifestBytes {
-		return parsed, nil, errTooManyManifests
+		return oci.Manifest{}, nil, errTooManyManifests
 	}
-	return l.cfg.readAndParseManifest(ctx, m)
+	return l.cfg.newLoader(l.repo)(ctx, d)
 }
 
 // add lists p, unless it is listed already or the list is full.
@@ -217,39 +205,40 @@ func (l *partList) add(p admin.ImagePart) {
 	}
 }
 
-// addBlobs lists the config and the layers of a manifest. A blob that the repository does not link
-// counts as missing, so that nothing is revealed about other repositories. The exception is a
-// mirrored repository, whose blobs need no links.
-func (l *partList) addBlobs(v oci.Visit) {
-	for i, b := range v.Blobs {
-		part := admin.ImagePart{Kind: "layer", Digest: b.Digest, Size: b.Size, State: admin.PartPlaced}
-		if i == 0 && len(v.Manifest.Blobs) > 0 {
-			part.Kind = "config"
+func (l *partList) addManifest(p oci.Part) {
+	part, isStored := l.stored[p.Digest]
+	if !isStored {
+		if l.subject != "" { // a referrers tag may still list deleted artifacts
+			return
 		}
-		if link, err := l.cfg.Catalog.BlobHere(l.repo, b.Digest); err == nil {
-			part.Size = link.Size
-		} else if !l.cfg.isMirrored(l.repo) {
-			part.State = l.missingState(err)
-		}
-		l.add(part)
+		part = admin.ImagePart{Kind: manifestKind(p.MediaType), Digest: p.Digest, Size: p.Size, State: l.missingState(p)}
 	}
-	for _, foreign := range v.Manifest.Optional {
-		l.addIfLinked(foreign) // otherwise clients fetch it from elsewhere
-	}
+	part.Platform = oci.PlatformName(p.Platform)
+	l.add(part)
 }
 
-// addIfLinked lists a blob as a layer if the repository links it, and reports whether it does.
-func (l *partList) addIfLinked(b oci.Descriptor) bool {
-	link, err := l.cfg.Catalog.BlobHere(l.repo, b.Digest)
-	if err == nil {
-		l.add(admin.ImagePart{Kind: "layer", Digest: b.Digest, Size: link.Size, State: admin.PartPlaced})
+// addBlob lists a config or a layer. A blob that the repository does not link counts as missing, so that
+// nothing is revealed about other repositories. The exception is a mirrored repository, whose blobs need
+// no links.
+func (l *partList) addBlob(p oci.Part, linkedSize int64) {
+	part := admin.ImagePart{Kind: "layer", Digest: p.Digest, Size: p.Size, State: admin.PartPlaced}
+	if p.Kind == oci.PartConfig {
+		part.Kind = "config"
 	}
-	return err == nil
+	switch {
+	case p.State == oci.PartPresent:
+		part.Size = linkedSize
+	case p.Kind == oci.PartForeignLayer: // clients fetch it from elsewhere
+		return
+	case !l.cfg.isMirrored(l.repo):
+		part.State = l.missingState(p)
+	}
+	l.add(part)
 }
 
-// missingState returns the state of a part whose lookup failed with err.
-func (l *partList) missingState(err error) string {
-	if l.isCurrent && (isNotStored(err) || errors.Is(err, oci.ErrBlobUnknown)) {
+// missingState returns the state of a part that is not present.
+func (l *partList) missingState(p oci.Part) string {
+	if l.isCurrent && p.State == oci.PartAbsent {
 		return admin.PartAbsent
 	}
 	return admin.PartUnknown

@@ -202,10 +202,7 @@ func (s *Service) pinsOfManifest(pins []pin, repo string, d digest.Digest) ([]in
 // indexLacksPinnedPlatforms reports whether the stored manifest d is an index that has none of the pin's
 // platforms.
 func (s *Service) indexLacksPinnedPlatforms(ctx context.Context, p pin, repo string, d digest.Digest) bool {
-	load := func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
-		return s.cfg.loadStoredManifest(ctx, repo, d)
-	}
-	for root := range oci.Walk(ctx, d, load, oci.WalkFilter{Platforms: p.platforms}) {
+	for root := range oci.Walk(ctx, d, s.cfg.newLoader(repo), oci.WalkFilter{Platforms: p.platforms}) {
 		return root.State == oci.VisitOtherPlatform
 	}
 	return false

@@ -89,7 +89,8 @@ type pinCheck struct {
 	pins    []pin
 	status  []admin.PinStatus // parallel to pins
 
-	hasMatch map[int]bool // the pin covers a manifest, which may be only a part of an image
+	hasMatch map[int]bool   // the pin covers a manifest, which may be only a part of an image
+	covered  []coveredImage // set by countImages
 	// untaggedIn has the repositories with manifests that lack a tag, each with the pins that match its name.
 	untaggedIn map[string][]int
 
@@ -98,8 +99,8 @@ type pinCheck struct {
 	received     receivedBytes
 	backlogs     map[string]*keeperBacklog // by the keeper's UUID
 	failures     map[int][]admin.PinFailure
-	// unknownBlobs says for a pin why some blobs of its images cannot even be listed.
-	unknownBlobs map[int]string
+	// lackingParts says for a pin why the mesh itself lacks a part of its images.
+	lackingParts map[int]string
 	// unlinked has the blobs that countUnlinkedBlobs has counted.
 	unlinked  map[pinnedBlob]bool
 	outcomes  map[string]followOutcome // by followRule.rowID
@@ -123,7 +124,7 @@ type keeperBacklog struct {
 func (s *Service) computePinsStatus(ctx context.Context, set *pinSet) (admin.PinsStatus, error) {
 	c := s.newPinCheck(set)
 	// assessUpstreams precedes the counts, so that these include the manifests of a check that it has seen.
-	err := runSteps(ctx, c.assessUpstreams, c.countImages, c.countUntaggedImages, c.queryDownloads, c.countUnlinkedBlobs, c.countLinkedBlobs, c.estimateTimeLeft)
+	err := runSteps(ctx, c.assessUpstreams, c.countImages, c.countUntaggedImages, c.queryDownloads, c.countUnlinkedBlobs, c.findIncompleteImages, c.countLinkedBlobs, c.estimateTimeLeft)
 	if err != nil {
 		return admin.PinsStatus{}, err
 	}
@@ -133,7 +134,7 @@ func (s *Service) computePinsStatus(ctx context.Context, set *pinSet) (admin.Pin
 func (s *Service) newPinCheck(set *pinSet) *pinCheck {
 	c := &pinCheck{
 		service: s, cfg: &s.cfg, pins: set.all, zoneOf: map[string]string{}, unresponsive: map[string]bool{},
-		backlogs: map[string]*keeperBacklog{}, failures: map[int][]admin.PinFailure{}, unknownBlobs: map[int]string{},
+		backlogs: map[string]*keeperBacklog{}, failures: map[int][]admin.PinFailure{}, lackingParts: map[int]string{},
 		outcomes: set.outcomes, upstreams: map[int]followStatus{}, unlinked: map[pinnedBlob]bool{},
 		hasMatch: map[int]bool{}, untaggedIn: map[string][]int{},
 	}
@@ -189,9 +190,12 @@ func (c *pinCheck) countImages(ctx context.Context) error {
 	lastRepo, candidates := "", []int(nil)
 	err := c.cfg.Catalog.Images(ctx, func(repo string) bool {
 		return len(pinsOfRepo(c.pins, repo)) > 0
-	}, func(repo string, _ digest.Digest, tags []string) bool {
+	}, func(repo string, d digest.Digest, tags []string) bool {
 		if repo != lastRepo {
 			lastRepo, candidates = repo, pinsOfRepo(c.pins, repo)
+		}
+		if slices.ContainsFunc(candidates, func(i int) bool { return c.pins[i].coversTags(tags) }) {
+			c.covered = append(c.covered, coveredImage{repo, d, tags, candidates})
 		}
 		if len(tags) == 0 {
 			c.untaggedIn[repo] = candidates
@@ -299,9 +303,9 @@ func (c *pinCheck) countUnlinkedBlobs(ctx context.Context) error {
 		diff, err := c.cfg.Mirror.Diff(ctx, image.repo, image.digest)
 		for _, i := range image.pins {
 			if err != nil && !isNotStored(err) {
-				c.unknownBlobs[i] = fmt.Sprintf("a manifest of %s@%s cannot be read", image.repo, image.digest)
+				c.lackingParts[i] = fmt.Sprintf("a manifest of %s@%s cannot be read", image.repo, image.digest)
 			} else if diff.LacksImages && !c.service.indexLacksPinnedPlatforms(ctx, c.pins[i], image.repo, image.digest) {
-				c.unknownBlobs[i] = fmt.Sprintf("no image of the index %s@%s has come from its upstream yet", image.repo, image.digest)
+				c.lackingParts[i] = fmt.Sprintf("no image of the index %s@%s has come from its upstream yet", image.repo, image.digest)
 			}
 		}
 		for _, b := range diff.Unlinked {
@@ -419,7 +423,7 @@ func (c *pinCheck) whyZoneTooSmall(pinIndex int) string {
 // images. Otherwise it returns "".
 func (c *pinCheck) whyImagesUnknown(pinIndex int) string {
 	upstream, isFollowed := c.upstreams[pinIndex]
-	reasons := []string{c.unknownBlobs[pinIndex], upstream.why}
+	reasons := []string{c.lackingParts[pinIndex], upstream.why}
 	if !c.hasMatch[pinIndex] {
 		reasons = []string{"no image matches", cmp.Or(upstream.why, upstream.warning)}
 		if isFollowed && reasons[1] == "" {

@@ -69,7 +69,7 @@ func (s *Service) summarizePins(ctx context.Context, _ task, _ bool) error {
 		return err
 	}
 	check := s.newPinCheck(set)
-	if err := runSteps(ctx, check.assessUpstreams, check.countImages, check.countUnlinkedBlobs); err != nil {
+	if err := runSteps(ctx, check.assessUpstreams, check.countImages, check.countUnlinkedBlobs, check.findIncompleteImages); err != nil {
 		return err
 	}
 	var incomplete []admin.Pin

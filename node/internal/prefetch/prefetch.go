@@ -113,25 +113,9 @@ func (c *Config) isMirrored(repo string) bool {
 	return ok
 }
 
-// loadStoredManifest reads and parses a manifest that this replica has.
-func (c *Config) loadStoredManifest(ctx context.Context, repo string, d digest.Digest) (oci.Manifest, []byte, error) {
-	m, err := c.Catalog.ManifestHere(repo, d)
-	if err != nil {
-		return oci.Manifest{}, nil, err
-	}
-	return c.readAndParseManifest(ctx, m)
-}
-
-// readAndParseManifest parses a stored manifest. The body of a large manifest is read first, possibly from
-// another node.
-func (c *Config) readAndParseManifest(ctx context.Context, m metadata.Manifest) (parsed oci.Manifest, body []byte, err error) {
-	if body = m.Body; body == nil {
-		if body, err = c.ReadManifest(ctx, m.Digest); err != nil {
-			return parsed, nil, err
-		}
-	}
-	parsed, err = oci.ParseManifest(m.MediaType, m.Digest, body)
-	return parsed, body, err
+// newLoader returns a loader for the manifests of repo that this replica has.
+func (c *Config) newLoader(repo string) oci.ManifestLoader {
+	return metadata.NewLoader(c.Catalog, repo, c.ReadManifest)
 }
 
 // memberNames returns the name and zone of each member, by UUID.

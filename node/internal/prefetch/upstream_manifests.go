@@ -93,7 +93,7 @@ func (f *manifestFetcher) loadManifest(ctx context.Context, d digest.Digest) (oc
 	if _, err := f.cfg.Mirror.FetchManifest(ctx, f.repo, oci.Reference{Digest: d}); err != nil {
 		return oci.Manifest{}, nil, missingError{err}
 	}
-	return f.cfg.loadStoredManifest(ctx, f.repo, d)
+	return f.cfg.newLoader(f.repo)(ctx, d)
 }
 
 // fetchImage stores the manifests of root for the platforms, or for all if there are none, and those

@@ -1,0 +1,128 @@
+package api
+
+import (
+	"bytes"
+	"context"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// publication is one transaction that stores manifests or sets tags. A handler describes it, and publish
+// decides whether it may happen.
+type publication struct {
+	// images must be complete and durable before the commit.
+	images []publishedImage
+	// charges is what the publication adds to repositories. A tag on a stored manifest adds nothing.
+	charges []quotaCharge
+	// linkCached, if set, links the blobs that the images have only as cached content of an upstream.
+	linkCached func() error
+	// storeBody, if set, stores a manifest that is too large for the Raft log. It may be called again.
+	storeBody func() error
+	// commit writes the transaction, which must not move a tag for which isImmutable is true. placed is
+	// the log's time before storeBody.
+	commit func(ctx context.Context, placed time.Time, isImmutable tagPredicate) error
+}
+
+type tagPredicate func(repo, tag string) bool
+
+// quotaCharge is a set of manifests that must fit into the quotas of repo; see Quotas.CheckManifests.
+type quotaCharge struct {
+	repo           string
+	manifests      []oci.Manifest
+	areAttachments bool
+}
+
+// publish is the only path on which a request sets a tag or stores a manifest. repos are the resolved names
+// of the repositories that it changes. describe runs only for a sender who may change them.
+//
+// A request can wait for hours, for its body or for a second zone. So access and immutability are decided
+// again just before the commit.
+//
+// The exemptions: a restore ignores quotas, and a mesh that allows sparse images accepts absent blobs.
+func (s *server) publish(r *http.Request, repos []string, describe func() (publication, error)) error {
+	if err := s.authorizePublication(r, repos); err != nil {
+		return err
+	}
+	if err := s.Room(); err != nil { // metadata also needs disk space, from the reserve that blobs leave free
+		return err
+	}
+	p, err := describe()
+	if err != nil {
+		return err
+	}
+	if err := s.checkQuotas(r, p.charges); err != nil {
+		return err
+	}
+	if err := callIfSet(p.linkCached); err != nil {
+		return err
+	}
+	confirmer := imageConfirmer{catalog: s.Catalog, blobs: s.Blobs, limitRead: s.limitManifestReads(r)}
+	lacksBlobs, err := confirmer.confirm(r.Context(), p.images)
+	if err != nil {
+		return err
+	}
+	storeBody := func() error { return callIfSet(p.storeBody) }
+	err = metadata.StoreAndCommit(s.Catalog.LogTime, storeBody, storeBody, func(placed time.Time) error {
+		if err := s.authorizePublication(r, repos); err != nil {
+			return err
+		}
+		return p.commit(contextWithActor(r), placed, func(repo, tag string) bool {
+			return requestStateFrom(r).keepsExistingTags || s.Auth.Immutable(repo, tag)
+		})
+	})
+	if err == nil && lacksBlobs { // they may have been linked between the check and the commit
+		_, err = confirmer.confirm(r.Context(), p.images)
+	}
+	return err
+}
+
+func callIfSet(step func() error) error {
+	if step == nil {
+		return nil
+	}
+	return step()
+}
+
+// authorizePublication returns nil if repos accept pushes, even of an operator, and the sender has the
+// rights that its route requires.
+func (s *server) authorizePublication(r *http.Request, repos []string) error {
+	for _, repo := range repos {
+		if err := s.checkMirrorAllowsPush(repo, auth.Push); err != nil {
+			return err
+		}
+	}
+	return recheckAuthorization(r)
+}
+
+func (s *server) checkQuotas(r *http.Request, charges []quotaCharge) error {
+	if requestStateFrom(r).ignoresQuotas {
+		return nil
+	}
+	for _, c := range charges {
+		if err := s.Admin.Quotas.CheckManifests(r.Context(), c.repo, c.manifests, c.areAttachments); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// describeManifestPut returns the publication that stores m in repo, with these tags.
+func (s *server) describeManifestPut(r *http.Request, repo string, m oci.Manifest, body []byte, tags []string) publication {
+	p := publication{images: []publishedImage{{repo: repo, digest: m.Digest, manifest: m, body: body}}}
+	put := metadata.Put{Repo: repo, Tags: tags, Manifest: m, Body: body}
+	if len(body) > s.Catalog.InlineLimit() {
+		put.Body = nil
+		p.storeBody = func() error { return s.Blobs.Put(r.Context(), m.Digest, m.Size, bytes.NewReader(body)) }
+	}
+	p.commit = func(ctx context.Context, placed time.Time, isImmutable tagPredicate) error {
+		put.Placed = placed
+		put.ImmutableTags = slices.DeleteFunc(slices.Clone(tags), func(tag string) bool { return !isImmutable(repo, tag) })
+		return s.Catalog.PutManifest(ctx, put)
+	}
+	return p
+}

@@ -1,0 +1,177 @@
+package api_test
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// tagBench is a node whose tag full/app:prod names the image from, and is to name the index to. The repository
+// is also called short/app. The bench stands in for the rest of a mesh, and fails as the test says.
+type tagBench struct {
+	*node
+	api.Quotas
+	api.BrokenImages
+	from, to digest.Digest
+	index    string
+
+	isMirrored, isDiskFull, isOverQuota, areHoldersDown, isZoneDown bool
+	duringWait                                                      func()
+	confirmed                                                       []digest.Digest
+}
+
+func failIf(condition bool, err error) error {
+	if condition {
+		return err
+	}
+	return nil
+}
+
+type benchBlobs struct {
+	api.Blobs
+	bench *tagBench
+}
+
+func (b benchBlobs) HasLiveCopy(context.Context, digest.Digest) bool { return !b.bench.areHoldersDown }
+
+func (b benchBlobs) ConfirmInTwoZones(_ context.Context, list func() ([]digest.Digest, error)) (err error) {
+	b.bench.duringWait()
+	b.bench.confirmed, err = list()
+	return cmp.Or(err, failIf(b.bench.isZoneDown, oci.ErrUnavailable.Because("no second zone")))
+}
+
+type benchMirror struct {
+	api.Mirror
+	bench *tagBench
+}
+
+func (m benchMirror) Resolve(_, name string) (string, bool) {
+	return "full/app", name == "short/app" || name == "full/app" && m.bench.isMirrored
+}
+
+func (benchMirror) Pushes(repo string) error { return oci.ErrDenied.Because("%s is mirrored", repo) }
+
+func (*tagBench) CheckUpload(context.Context, string) error { return nil }
+
+func (b *tagBench) CheckManifests(context.Context, string, []oci.Manifest, bool) error {
+	return failIf(b.isOverQuota, oci.ErrDenied.Because("over the quota"))
+}
+
+func (b *tagBench) Cluster() metadata.Cluster { return b.catalog.Cluster() }
+
+func (b *tagBench) SetTags(ctx context.Context, targets []metadata.TagTarget) error {
+	return b.catalog.SetTags(ctx, targets)
+}
+
+// RollBack refuses an immutable tag, as package broken does.
+func (b *tagBench) RollBack(ctx context.Context, r admin.Rollback) error {
+	return b.SetTags(ctx, []metadata.TagTarget{{Repo: r.Repository, Tag: r.Tag, Digest: r.To, IsImmutable: b.auth.Immutable(r.Repository, r.Tag)}})
+}
+
+func newTagBench(t *testing.T) *tagBench {
+	b := &tagBench{duringWait: func() {}}
+	b.node = newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
+		cfg.Blobs, cfg.Mirror = benchBlobs{cfg.Blobs, b}, benchMirror{bench: b}
+		cfg.Admin.Quotas, cfg.Admin.Tags, cfg.Admin.Broken = b, b, b
+		cfg.Room = func() error { return failIf(b.isDiskFull, oci.ErrDiskFull) }
+		cfg.Web = func(context.Context) web.Mesh { return web.Mesh{} }
+	})
+	b.from = b.pushImage(t, "full/app", "old", "prod")
+	for _, repo := range []string{"full/app", "dev"} {
+		b.pushImage(t, repo, "new", "")
+		b.index = fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"manifests":[%s]}`, oci.TypeIndex, descriptor(oci.TypeImage, b.image(t, repo, "new", "")))
+		b.do(t, "PUT", "/v2/"+repo+"/manifests/next", head{"Content-Type": oci.TypeIndex}, b.index).want(t, 201, nil)
+	}
+	b.to = digest.FromString(b.index)
+	for _, name := range []string{root, carol} {
+		if _, _, err := b.auth.AddUser(t.Context(), "test", name, strings.Repeat(name, 3), false); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return b
+}
+
+// TestEveryWayToSetATagPassesEveryCheck has the table of all routes that set a tag. Site lists and bundles
+// have no sender, and are tested in package node.
+func TestEveryWayToSetATagPassesEveryCheck(t *testing.T) {
+	t.Parallel()
+	ways := []struct {
+		name, request, body string
+		isCharged           bool // a tag on a stored manifest adds no bytes, and a restore ignores quotas
+	}{
+		{"push", "PUT /v2/short/app/manifests/prod", "INDEX", true},
+		{"push by digest", "PUT /v2/short/app/manifests/TO?tag=prod", "INDEX", true},
+		{"promotion", "POST " + promotePath, promotion("dev", "next", "short/app", "prod"), true},
+		{"tag", "PUT /flotilla/v1/tags?repo=short/app&ref=next&tag=prod", "", false},
+		{"batch", "POST /flotilla/v1/tags/batch", `{"tags":[{"repository":"short/app","image":"next","tag":"prod"}]}`, false},
+		{"undo on a page", "POST /tags/set?repo=short/app&ref=TO&tag=prod&was=FROM", "", false},
+		{"rollback", "POST /flotilla/v1/broken/rollback", `{"repository":"short/app","tag":"prod","from":"FROM","to":"TO"}`, false},
+		{"restore", "PUT /flotilla/v1/restore/manifest?repo=short/app&ref=TO&tag=prod&overwrite=true", "INDEX", false},
+	}
+	const immutable = `immutable: [{repositories: [full/app], tags: [prod]}]`
+	layer := digest.FromString("layer of new")
+	checks := []struct {
+		name, sender string
+		arrange      func(t *testing.T, b *tagBench)
+		refusals     []int // none if the tag must move
+	}{
+		{"short name", root, func(*testing.T, *tagBench) {}, nil},
+		{"access", carol, func(*testing.T, *tagBench) {}, []int{403}},
+		{"mirrored", root, func(_ *testing.T, b *tagBench) { b.isMirrored = true }, []int{403}},
+		{"room", root, func(_ *testing.T, b *tagBench) { b.isDiskFull = true }, []int{507}},
+		{"quota", root, func(_ *testing.T, b *tagBench) { b.isOverQuota = true }, []int{403}},
+		{"deleted layer", root, func(t *testing.T, b *tagBench) {
+			for _, repo := range []string{"full/app", "dev"} {
+				b.do(t, "DELETE", "/v2/"+repo+"/blobs/"+layer.String(), as(root), nil).want(t, 202, nil)
+			}
+		}, []int{400, 409}},
+		{"live copy", root, func(_ *testing.T, b *tagBench) { b.areHoldersDown = true }, []int{503, 409}},
+		{"second zone", root, func(_ *testing.T, b *tagBench) { b.isZoneDown = true }, []int{503}},
+		{"immutable", root, func(t *testing.T, b *tagBench) { b.apply(t, immutable) }, []int{403, 409}},
+		{"immutable during the wait", root, func(t *testing.T, b *tagBench) {
+			b.duringWait = func() { b.apply(t, immutable) }
+		}, []int{403, 409}},
+		{"account removed during the wait", alice, func(t *testing.T, b *tagBench) {
+			if _, _, err := b.auth.AddUser(t.Context(), "test", alice, strings.Repeat(alice, 3), true); err != nil {
+				t.Fatal(err)
+			}
+			b.duringWait = func() { b.do(t, "DELETE", "/flotilla/v1/accounts/"+alice, as(root), nil).want(t, 200, nil) }
+		}, []int{401, 403, 303}},
+	}
+	for _, way := range ways {
+		for _, check := range checks {
+			t.Run(way.name+"/"+check.name, func(t *testing.T) {
+				t.Parallel()
+				b := newTagBench(t)
+				check.arrange(t, b)
+				fill := strings.NewReplacer("INDEX", b.index, "FROM", b.from.String(), "TO", b.to.String()).Replace
+				method, path, _ := strings.Cut(way.request, " ")
+				header := as(check.sender)
+				if strings.HasPrefix(path, "/tags/") {
+					header["Accept"] = "text/html"
+				}
+				b.confirmed = nil
+				got := ask(b.handler, method, "http://mesh.lan"+fill(path), header, fill(way.body))
+				tag, err := b.catalog.TagHere("full/app", "prod")
+				isRight := tag.Digest == b.from && slices.Contains(check.refusals, got.status)
+				if check.refusals == nil || b.isOverQuota && !way.isCharged {
+					isRight = tag.Digest == b.to && got.status < 400 && slices.Contains(b.confirmed, layer)
+				}
+				if err != nil || !isRight {
+					t.Errorf("got %d %.300s; moved: %t (%v); confirmed %v", got.status, got.body, tag.Digest == b.to, err, b.confirmed)
+				}
+			})
+		}
+	}
+}
