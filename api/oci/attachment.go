@@ -24,6 +24,16 @@ func AttachedTo(tag string) digest.Digest {
 	return digest.Digest(match[1] + ":" + match[2])
 }
 
+// SubjectOfTag is AttachedTo for a tag that is known to name the manifest target. A tag that is named
+// after its own manifest attaches nothing: oc-mirror gives sha256-HEX to the images that it copies by digest.
+func SubjectOfTag(tag string, target digest.Digest) digest.Digest {
+	subject := AttachedTo(tag)
+	if strings.HasPrefix(string(target), string(subject)) { // a prefix, because of SHA-512
+		return ""
+	}
+	return subject
+}
+
 // ReferrersTag returns the tag under which clients list the referrers of d in a registry without
 // the referrers API; see distribution-spec, "Referrers Tag Schema".
 func ReferrersTag(d digest.Digest) string {

@@ -4,6 +4,7 @@
 //	name.go        repository names, tags and references
 //	attachment.go  tags that attach signatures to an image
 //	pattern.go     repository and tag patterns
+//	selector.go    which repositories and tags a rule selects
 //	digest.go      digests
 //	manifest.go    parsing and validating manifests and indexes
 //	walk.go        traversal of an image: its manifests, platforms and blobs

@@ -18,14 +18,16 @@ const (
 
 // tagFilter selects the tags that a sync copies for their own sake.
 type tagFilter struct {
-	include, exclude []string            // patterns; an empty include matches all tags
-	versions         *semver.Constraints // nil if tags need not be versions
-	newest           int                 // versions to select in each repository; 0 for all
+	include  []string            // patterns; empty for all tags
+	included oci.Selector        // compiled from include
+	excluded *oci.Selector       // nil if no tag is excluded
+	versions *semver.Constraints // nil if tags need not be versions
+	newest   int                 // versions to select in each repository; 0 for all
 }
 
 func compileTagFilter(s admin.Sync) (f tagFilter, err error) {
 	invalid := oci.ErrUnsupported.Because
-	f = tagFilter{include: s.Tags, exclude: s.ExcludeTags, newest: s.Newest}
+	f = tagFilter{include: s.Tags, newest: s.Newest}
 	switch {
 	case len(s.Tags) > maxTagPatterns || len(s.ExcludeTags) > maxTagPatterns:
 		return f, invalid("more than %d patterns of tags", maxTagPatterns)
@@ -34,10 +36,12 @@ func compileTagFilter(s admin.Sync) (f tagFilter, err error) {
 	case len(s.Semver) > maxRangeLength:
 		return f, invalid("the range of versions is longer than %d bytes", maxRangeLength)
 	}
-	for _, tag := range slices.Concat(s.Tags, s.ExcludeTags) {
-		if err := oci.CheckTagPattern(tag); err != nil {
-			return f, invalid("tag %.80q: %v", tag, err)
-		}
+	if f.included, err = oci.NewSelector(nil, s.Tags); err == nil && len(s.ExcludeTags) > 0 {
+		f.excluded = new(oci.Selector)
+		*f.excluded, err = oci.NewSelector(nil, s.ExcludeTags)
+	}
+	if err != nil {
+		return f, invalid("%v", err)
 	}
 	if s.Semver == "" && s.Newest == 0 {
 		return f, nil
@@ -49,10 +53,10 @@ func compileTagFilter(s admin.Sync) (f tagFilter, err error) {
 }
 
 // matches reports whether tag passes the filter's patterns and version range. It ignores the rules that
-// depend on the repository's other tags, which selectTags applies.
+// depend on the repository's other tags, which selectTags applies. Attachment tags pass like others, because
+// an upstream's list does not tell whether their images are in the same repository.
 func (f tagFilter) matches(tag string) bool {
-	fits := func(pattern string) bool { return oci.MatchTag(pattern, tag) }
-	if slices.ContainsFunc(f.exclude, fits) || len(f.include) > 0 && !slices.ContainsFunc(f.include, fits) {
+	if !f.included.MatchesTag(tag) || f.excluded != nil && f.excluded.MatchesTag(tag) {
 		return false
 	}
 	if !f.mustBeVersion(tag) {

@@ -5,7 +5,6 @@ import (
 	"crypto/ed25519"
 	"crypto/rand"
 	"errors"
-	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	format "github.com/flotilla-registry/flotilla/api/bundle"
@@ -204,15 +203,9 @@ func (s *Service) findAllowedPatterns(ctx context.Context, key format.PublicKey)
 
 // compilePatterns returns a function that reports whether one of the patterns matches a repository.
 func compilePatterns(texts []string) (func(repo string) bool, error) {
-	patterns := make([]oci.Pattern, len(texts))
-	for i, text := range texts {
-		var err error
-		if patterns[i], err = oci.ParsePattern(text); err != nil {
-			return nil, oci.ErrUnsupported.Because("invalid repository pattern %.255q: %v", text, err)
-		}
+	selector, err := oci.NewSelector(texts, nil)
+	if err != nil {
+		return nil, oci.ErrUnsupported.Because("%v", err)
 	}
-	return func(repo string) bool {
-		name := oci.Components(repo)
-		return slices.ContainsFunc(patterns, func(p oci.Pattern) bool { return p.Match(name) })
-	}, nil
+	return func(repo string) bool { return selector.SelectsRepository(oci.Components(repo)) }, nil
 }

@@ -110,11 +110,12 @@ func (p *repoPlan) addTarget(ctx context.Context, i int, target admin.DeletionTa
 // selectTags selects a tag, or the tags of a pattern. A pattern selects attachment tags only if it
 // begins like one, so that "*" leaves the signatures with their images.
 func (p *repoPlan) selectTags(target int, pattern string) error {
-	prefix, _, isPattern := strings.Cut(pattern, "*")
-	wantsAttachments := strings.HasPrefix(prefix, "sha256-") || strings.HasPrefix(prefix, "sha512-")
-	tags, err := p.view.Tags(p.repo, prefix, func(tag string) bool {
-		return oci.MatchTag(pattern, tag) && (wantsAttachments || oci.AttachedTo(tag) == "")
-	})
+	selector, err := oci.NewSelector(nil, []string{pattern})
+	if err != nil {
+		return err
+	}
+	isPattern := strings.Contains(pattern, "*")
+	tags, err := p.view.Tags(p.repo, selector.TagPrefix(), func(tag string) bool { return selector.SelectsTag(tag, "") })
 	if err != nil {
 		return err
 	} else if len(tags) == 0 {

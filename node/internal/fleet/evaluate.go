@@ -27,8 +27,8 @@ import (
 // pinResult is a pin with the tags that it selects.
 type pinResult struct {
 	admin.SitePin
-	id      string
-	pattern oci.Pattern
+	id       string
+	selector oci.Selector
 
 	repos []repoImages // sorted by name, and none empty
 	tags  int          // in repos, not counting the tags of attachments
@@ -45,8 +45,8 @@ func compilePin(p admin.SitePin) (*pinResult, error) {
 	if err := p.Check(); err != nil {
 		return nil, err
 	}
-	pattern, err := oci.ParsePattern(p.Repo)
-	return &pinResult{SitePin: p, id: pinRowID(p), pattern: pattern}, err
+	selector, err := oci.NewSelector([]string{p.Repo}, []string{cmp.Or(p.Tag, "*")})
+	return &pinResult{SitePin: p, id: pinRowID(p), selector: selector}, err
 }
 
 // evaluation holds the results of all pins as of one log entry.
@@ -71,7 +71,7 @@ func (e *evaluation) coversRepository(repo string) bool {
 		return false
 	}
 	name := oci.Components(repo)
-	return slices.ContainsFunc(e.pins, func(p *pinResult) bool { return p.pattern.Match(name) })
+	return slices.ContainsFunc(e.pins, func(p *pinResult) bool { return p.selector.SelectsRepository(name) })
 }
 
 // publication is the outcome of the latest attempt to evaluate the pins.
@@ -182,7 +182,7 @@ func selectTags(ctx context.Context, view *metadata.TagView, pins []*pinResult) 
 		name := oci.Components(repo)
 		reader := repoReader{view: view, repo: repo}
 		for _, p := range pins {
-			if p.err != nil || !p.pattern.Match(name) {
+			if p.err != nil || !p.selector.SelectsRepository(name) {
 				continue
 			}
 			if err := cmp.Or(ctx.Err(), reader.addTags(p)); err != nil {
@@ -208,22 +208,56 @@ type imageAttachments struct {
 	tags []sitelist.Image // those that are attached by a tag
 }
 
+// listTagsToCopy returns the repository's tags that p selects, without the attachments that follow them.
+// Tags that are named after a digest are ranked apart for p.Newest, so that they never displace a release.
+// Attachments of images in other repositories are not ranked, because their age says nothing of who needs them.
+func (r *repoReader) listTagsToCopy(p *pinResult) ([]metadata.TagDetails, error) {
+	matching, err := r.view.Tags(r.repo, p.selector.TagPrefix(), p.selector.MatchesTag)
+	if err != nil {
+		return nil, err
+	}
+	hasManifest := func(d digest.Digest) (bool, error) { return r.view.HasManifest(r.repo, d) }
+	var releases, digestNamed, strays []metadata.TagDetails
+	for _, tag := range matching {
+		switch isCopied, err := p.selector.CopiesTag(tag.Name, tag.Digest, hasManifest); {
+		case err != nil:
+			return nil, err
+		case !isCopied:
+		case oci.AttachedTo(tag.Name) == "":
+			releases = append(releases, tag)
+		case p.selector.SelectsTag(tag.Name, tag.Digest):
+			digestNamed = append(digestNamed, tag)
+		default:
+			strays = append(strays, tag)
+		}
+	}
+	return slices.Concat(keepNewest(releases, p.Newest), keepNewest(digestNamed, p.Newest), strays), nil
+}
+
+// keepNewest returns the n tags that were set last, or all if n is 0.
+func keepNewest(tags []metadata.TagDetails, n int) []metadata.TagDetails {
+	if n == 0 || len(tags) <= n {
+		return tags
+	}
+	slices.SortFunc(tags, func(a, b metadata.TagDetails) int {
+		return cmp.Or(b.Set.Compare(a.Set), strings.Compare(b.Name, a.Name))
+	})
+	return tags[:n]
+}
+
 // addTags adds the repository's tags that p selects to the result of p. If p exceeds a limit, the error is
 // stored in p.err and not returned.
 func (r *repoReader) addTags(p *pinResult) error {
-	pattern := cmp.Or(p.Tag, "*")
-	prefix, _, _ := strings.Cut(pattern, "*")
-	tags, err := r.view.Tags(r.repo, prefix, func(tag string) bool { return oci.MatchTag(pattern, tag) && oci.AttachedTo(tag) == "" })
+	tags, err := r.listTagsToCopy(p)
 	if err != nil || len(tags) == 0 {
 		return err
 	}
-	if p.Newest > 0 && len(tags) > p.Newest {
-		slices.SortFunc(tags, func(a, b metadata.TagDetails) int {
-			return cmp.Or(b.Set.Compare(a.Set), strings.Compare(b.Name, a.Name))
-		})
-		tags = tags[:p.Newest]
+	for _, tag := range tags {
+		if oci.SubjectOfTag(tag.Name, tag.Digest) == "" {
+			p.tags++
+		}
 	}
-	switch p.tags += len(tags); {
+	switch {
 	case p.tags > sitelist.MaxImages:
 		p.err = fmt.Errorf("the pin %s selects more than %d tags; narrow its patterns, or use --newest", p.SitePin, sitelist.MaxImages)
 		return nil

@@ -135,8 +135,9 @@ func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
 				continue
 			}
 			for _, image := range repo.images {
-				if oci.AttachedTo(image.Tag) == "" {
-					earlier, isRepeated := byName[image.Name()]
+				earlier, isRepeated := byName[image.Name()]
+				image.Referrers = cmp.Or(image.Referrers, earlier.Referrers) // a tag that only follows an image has no hash
+				if oci.SubjectOfTag(image.Tag, image.Digest) == "" {
 					image.Platforms, image.Group = p.Platforms, earlier.Group
 					if isRepeated {
 						image.Platforms = mergePlatforms(earlier.Platforms, p.Platforms)

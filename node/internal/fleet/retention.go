@@ -56,7 +56,7 @@ func (c *Centre) SiteImages(ctx context.Context) (func(repo string, d digest.Dig
 	}
 	return func(repo string, d digest.Digest, untaggedSince time.Time) bool {
 		for p, since := range unknownSince {
-			if !untaggedSince.Before(since) && p.pattern.Match(oci.Components(repo)) {
+			if !untaggedSince.Before(since) && p.selector.SelectsRepository(oci.Components(repo)) {
 				return true
 			}
 		}

@@ -20,6 +20,7 @@ type pin struct {
 	admin.Pin
 	resolvedRepo string        // Repo in the mesh's names
 	repos        oci.Pattern   // compiled from resolvedRepo
+	tags         oci.Selector  // compiled from Tag
 	platforms    []v1.Platform // parsed from Platform; empty for all
 	// namesUpstream is true if resolvedRepo begins with an upstream, which the pin then follows. Any
 	// other pattern, such as ** beside a mirror of Docker Hub, holds mirrored images as they were pulled.
@@ -31,8 +32,9 @@ func compilePin(p admin.Pin, resolvedRepo string) (pin, error) {
 		return pin{}, err
 	}
 	repos, err := oci.ParsePattern(resolvedRepo)
-	platforms, _ := p.Platforms() // Check has validated them
-	return pin{Pin: p, resolvedRepo: resolvedRepo, repos: repos, platforms: platforms}, err
+	tags, _ := oci.NewSelector(nil, strings.Fields(p.Tag)) // Check has validated it
+	platforms, _ := p.Platforms()                          // Check has validated them
+	return pin{Pin: p, resolvedRepo: resolvedRepo, repos: repos, tags: tags, platforms: platforms}, err
 }
 
 // copies returns how many nodes of the zone must hold each blob.
@@ -43,13 +45,13 @@ func (p pin) followRule() followRule { return followRule{p.resolvedRepo, p.Tag, 
 // followsTag reports whether the pin asks the upstream for a tag for its own sake. Attachment tags
 // come with their images instead, unless the pin's pattern begins like one.
 func (p pin) followsTag(tag string) bool {
-	return p.coversTag(tag) && (oci.AttachedTo(tag) == "" || strings.HasPrefix(p.Tag, "sha"))
+	return p.tags.SelectsTag(tag, "")
 }
 
 // coversTag reports whether the pin covers an image with this tag in a repository that it
 // matches. The empty tag stands for an untagged image.
 func (p pin) coversTag(tag string) bool {
-	return p.Tag == "" || tag == metadata.AnyTag || tag != "" && oci.MatchTag(p.Tag, tag)
+	return tag == metadata.AnyTag || p.tags.MatchesTag(tag)
 }
 
 // coversTags is coversTag for an image with any number of tags.

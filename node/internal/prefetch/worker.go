@@ -227,7 +227,7 @@ func (w *worker) scanRepo(ctx context.Context, t task, _ bool) error {
 	}
 	var narrowed []pin
 	for _, i := range pinsOfRepo(set.own, t.repo) {
-		narrowed = append(narrowed, pin{Pin: set.own[i].Pin, resolvedRepo: t.repo, repos: only})
+		narrowed = append(narrowed, pin{Pin: set.own[i].Pin, resolvedRepo: t.repo, repos: only, tags: set.own[i].tags})
 	}
 	return w.addIncompleteImages(ctx, narrowed)
 }

@@ -52,13 +52,12 @@ func New(cfg Config) *Service {
 // quota is a stored quota with its compiled patterns.
 type quota struct {
 	admin.Quota
-	patterns []oci.Pattern
+	selector oci.Selector
 	meter    *metadata.Meter // nil unless the quota is from currentQuotas
 }
 
 func (q *quota) covers(repo string) bool {
-	name := oci.Components(repo)
-	return slices.ContainsFunc(q.patterns, func(p oci.Pattern) bool { return p.Match(name) })
+	return q.selector.SelectsRepository(oci.Components(repo))
 }
 
 // currentQuotas returns the quotas in this node's replica, sorted by name.

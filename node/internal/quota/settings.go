@@ -43,12 +43,9 @@ func compileQuota(spec admin.Quota) (*quota, error) {
 	if q.Bytes < 1 || q.Bytes > maxBytes {
 		return nil, oci.ErrUnsupported.Because("a quota must be between 1 byte and 1024PiB; for no limit, remove it")
 	}
-	for _, text := range q.Repositories {
-		p, err := oci.ParsePattern(text)
-		if err != nil {
-			return nil, oci.ErrUnsupported.Because("%.300q is not a repository pattern: %v", text, err)
-		}
-		q.patterns = append(q.patterns, p)
+	var err error
+	if q.selector, err = oci.NewSelector(q.Repositories, nil); err != nil {
+		return nil, oci.ErrUnsupported.Because("%v", err)
 	}
 	return q, nil
 }

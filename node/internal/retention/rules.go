@@ -2,7 +2,6 @@ package retention
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -26,7 +25,7 @@ const (
 type rule struct {
 	admin.RetentionRule
 	number       int // counted from 1
-	repos        []oci.Pattern
+	selector     oci.Selector
 	keepFor      time.Duration
 	keepUntagged time.Duration // 0 for forever, and if Untagged is empty
 }
@@ -59,11 +58,9 @@ func (r *rule) compilePatterns(report problemReporter) {
 		return
 	}
 	for _, text := range r.Repositories {
-		pattern, err := oci.ParsePattern(text)
-		if err != nil {
+		if _, err := oci.ParsePattern(text); err != nil {
 			report("repositories", "%.80q is not a pattern of repositories: %v", text, err)
 		}
-		r.repos = append(r.repos, pattern)
 	}
 	if len(r.Tags) > maxPatterns {
 		report("tags", "must have at most %d patterns", maxPatterns)
@@ -76,6 +73,7 @@ func (r *rule) compilePatterns(report problemReporter) {
 			report("tags", `%.80q matches no tag: patterns are not regular expressions, and "*" matches all tags`, text)
 		}
 	}
+	r.selector, _ = oci.NewSelector(r.Repositories, r.Tags) // each mistake is reported above, with its field
 }
 
 func (r *rule) compileLimits(linkAge time.Duration, report problemReporter) {
@@ -122,20 +120,21 @@ func findEmptyFields(given []admin.RetentionRule, src *settings.Source) (problem
 func (rules ruleList) forRepository(repo string) (matching ruleList) {
 	name := oci.Components(repo)
 	for _, r := range rules {
-		if slices.ContainsFunc(r.repos, func(p oci.Pattern) bool { return p.Match(name) }) {
+		if r.selector.SelectsRepository(name) {
 			matching = append(matching, r)
 		}
 	}
 	return matching
 }
 
-// forTag returns the first of a repository's rules that matches tag, or nil. Attachment tags match none.
+// forTag returns the first of a repository's rules that matches tag, or nil. A tag that is named after
+// a digest matches none, whatever the patterns: no schedule may take the signature of an image that stays.
 func (rules ruleList) forTag(tag string) *rule {
 	if oci.AttachedTo(tag) != "" {
 		return nil
 	}
 	for _, r := range rules {
-		if len(r.Tags) == 0 || slices.ContainsFunc(r.Tags, func(pattern string) bool { return oci.MatchTag(pattern, tag) }) {
+		if r.selector.MatchesTag(tag) {
 			return r
 		}
 	}

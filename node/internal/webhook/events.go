@@ -1,11 +1,11 @@
 package webhook
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -45,13 +45,13 @@ func eventKindOf(change metadata.NameChange) string {
 
 // filter selects the events that a webhook asks for.
 type filter struct {
-	kinds        []string
-	repositories []oci.Pattern // empty for all
-	tags         []string      // patterns; empty for all
+	kinds []string
+	// selector leaves out attachments, or a receiver that attaches a report to each image would trigger itself.
+	selector oci.Selector
 }
 
 func newFilter(w admin.Webhook) (filter, error) {
-	f := filter{kinds: w.Events, tags: w.Tags}
+	f := filter{kinds: w.Events}
 	if len(f.kinds) == 0 {
 		f.kinds = []string{admin.EventTagged}
 	}
@@ -63,38 +63,18 @@ func newFilter(w admin.Webhook) (filter, error) {
 			return f, oci.ErrUnsupported.Because("unknown event %.40q: use tagged, untagged or deleted", kind)
 		}
 	}
-	for _, text := range w.Repositories {
-		pattern, err := oci.ParsePattern(text)
-		if err != nil {
-			return f, oci.ErrUnsupported.Because("invalid repository pattern %.80q: %v", text, err)
-		}
-		f.repositories = append(f.repositories, pattern)
+	if len(w.Repositories) == 0 {
+		w.Repositories = []string{"**"}
 	}
-	for _, text := range w.Tags {
-		if err := oci.CheckTagPattern(text); err != nil {
-			return f, oci.ErrUnsupported.Because("invalid tag pattern %.80q: %v", text, err)
-		}
+	var err error
+	if f.selector, err = oci.NewSelector(w.Repositories, w.Tags); err != nil {
+		return f, oci.ErrUnsupported.Because("%v", err)
 	}
 	return f, nil
 }
 
 func (f filter) matchesChange(change metadata.NameChange) bool {
-	if !slices.Contains(f.kinds, eventKindOf(change)) {
-		return false
-	}
-	return len(f.repositories) == 0 || slices.ContainsFunc(f.repositories, func(p oci.Pattern) bool { return p.Match(oci.Components(change.Repository)) })
-}
-
-// matchesTag reports whether the filter selects tag. An attachment tag matches only a pattern that begins
-// with sha256- or sha512-. Otherwise a receiver that attaches a report to each image would trigger itself.
-func (f filter) matchesTag(tag string) bool {
-	isAttachment := oci.AttachedTo(tag) != ""
-	if len(f.tags) == 0 {
-		return !isAttachment
-	}
-	return tag != "" && slices.ContainsFunc(f.tags, func(pattern string) bool {
-		return oci.MatchTag(pattern, tag) && (!isAttachment || strings.HasPrefix(pattern, "sha256-") || strings.HasPrefix(pattern, "sha512-"))
-	})
+	return slices.Contains(f.kinds, eventKindOf(change)) && f.selector.SelectsRepository(oci.Components(change.Repository))
 }
 
 // eventsOf returns the events of change that h subscribes to, starting with the tag at index offset. unlisted
@@ -109,7 +89,7 @@ func (h *hook) eventsOf(change metadata.NameChange, offset int) (events []event,
 		tags = []string{""}
 	}
 	for i := offset; i < len(tags); i++ {
-		if h.filter.matchesTag(tags[i]) {
+		if h.filter.selector.SelectsTag(tags[i], cmp.Or(change.Digest, change.Before)) {
 			events = append(events, event{change: change, kind: eventKindOf(change), tag: tags[i], index: i})
 		}
 	}
