@@ -11,18 +11,13 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // PatternResolver returns a function that spells a repository pattern in the mesh's names, as for
 // a sync, with the upstreams that from has. A pattern that names no upstream stays as it is.
 func (m *Mirror) PatternResolver(from settings.Reader) (func(pattern string) (resolved string, isMirrored bool), error) {
-	set, err := m.upstreams.LoadFrom(from)
-	return func(pattern string) (string, bool) {
-		if resolved, err := resolveSyncPattern(set, pattern); err == nil {
-			return resolved, true
-		}
-		return pattern, set.Lookup(pattern) != nil // the wildcard upstream also has names without a slash
-	}, err
+	return upstreams.PatternResolver(from)
 }
 
 // Wants reports whether Want asks an upstream for images of repo.

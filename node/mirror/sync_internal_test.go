@@ -126,7 +126,7 @@ func TestSyncPatterns(t *testing.T) {
 		"**": "**", "*": "*", "app": "app", "app-*": "app-*", "*/app": "*/app", "apps/**": "apps/**", "hq.example/**": "**", "hq.example/app": "app",
 		"docker.io/**": "docker.io/**", "docker.io/alpine": "docker.io/library/alpine", "docker.io": "", "hq.example": "", "apps/": "", "local/app": "",
 	} {
-		if got, err := resolveSyncPattern(set, pattern); got != want || (err != nil) != (want == "") {
+		if got, err := set.ResolvePattern(pattern); got != want || (err != nil) != (want == "") {
 			t.Errorf("%s: %q, %v", pattern, got, err)
 		}
 	}

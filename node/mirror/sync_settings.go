@@ -79,7 +79,7 @@ func (k syncKind) Normalize(p *settings.Plan, s admin.Sync) (admin.Sync, error) 
 	if err != nil {
 		return s, err
 	}
-	if pattern, err := resolveSyncPattern(set, s.Repo); err == nil {
+	if pattern, err := set.ResolvePattern(s.Repo); err == nil {
 		s.Repo = pattern
 	} else if _, notStored := k.findPlan(p, s.Repo); notStored != nil {
 		return s, err
@@ -132,10 +132,10 @@ func (k syncKind) Put(_ context.Context, p *settings.Plan, s admin.Sync) error {
 	}
 	u := plan.upstreamIn(set)
 	if u == nil {
-		return errNotUpstream(plan.folder)
+		return upstreams.NotUpstreamError(plan.folder)
 	}
 	if u.TakenOver {
-		return errTakenOver(u)
+		return upstreams.TakenOverError(u)
 	}
 	if plan.isSingleRepo() {
 		if err := oci.CheckName(s.Repo); err != nil {
@@ -188,45 +188,11 @@ func (k syncKind) findPlan(from settings.Reader, pattern string) (*syncPlan, err
 	if err != nil {
 		return nil, err
 	}
-	resolved, _ := resolveSyncPattern(set, pattern) // its upstream may have been removed
+	resolved, _ := set.ResolvePattern(pattern) // its upstream may have been removed
 	for _, plan := range plans {
 		if plan.Repo == pattern || plan.Repo == resolved {
 			return plan, nil
 		}
 	}
 	return nil, oci.ErrNotFound.Because("there is no sync of %.255s", pattern)
-}
-
-// resolveSyncPattern returns a sync's repository pattern in the mesh's names.
-func resolveSyncPattern(set upstreams.Set, pattern string) (string, error) {
-	host, rest, hasFolder := strings.Cut(pattern, "/")
-	named, wildcard := set.ByFolder(upstreams.FolderOf(host)), set.ByFolder(upstreams.Wildcard)
-	repo, isMirrored := set.Resolve("", pattern)
-	switch spansHosts := strings.Contains(host, "*"); {
-	case spansHosts && wildcard == nil:
-		return "", oci.ErrUnsupported.Because("%.80q names no single upstream: begin with its host, such as docker.io, or first add the upstream '*'", pattern)
-	case spansHosts && wildcard.Adopted:
-		return "", errTakenOver(wildcard)
-	case spansHosts:
-		return pattern, nil
-	case named != nil && named.Adopted:
-		return "", errTakenOver(named)
-	case rest == "" && (hasFolder || named != nil || !isMirrored || host == wildcard.Host):
-		return "", oci.ErrUnsupported.Because("%.80q names no repositories of an upstream, such as docker.io/library/alpine or registry.example/**", pattern)
-	case rest == "**" && named == nil && wildcard != nil && !wildcard.Adopted && upstreams.FolderOf(host) == upstreams.FolderOf(wildcard.Host):
-		return "**", nil
-	case !isMirrored:
-		return "", errNotUpstream(host)
-	case rest == "**":
-		return upstreams.FolderOf(host) + "/**", nil
-	}
-	return repo, nil
-}
-
-func errTakenOver(u *upstreamConfig) error {
-	return oci.ErrUnsupported.Because("%s was taken over, so there is nothing to copy from: leave the sync out", u.Host)
-}
-
-func errNotUpstream(host string) error {
-	return oci.ErrUnsupported.Because("%.80s is no upstream: begin with the host of one, or add it first with flotilla upstream add", host)
 }

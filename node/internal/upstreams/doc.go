@@ -2,6 +2,7 @@
 // repository name. It never contacts an upstream; package mirror does.
 //
 //	set.go       the upstreams at one moment, and the mapping of names to them; begin here
+//	patterns.go  repository patterns in the mesh's names
 //	store.go     reading, adding and removing upstreams, as a settings.Kind
 //	validate.go  the checks of an upstream's settings
 //	wildcard.go  the upstream "*", which serves every name that nothing else claims

@@ -51,7 +51,11 @@ type Store struct {
 
 // New returns a Store.
 func New(cfg Config) *Store {
-	return &Store{cfg: cfg, table: settings.Table[record]{Prefix: "upstream/", Noun: "upstreams", Max: maxUpstreams, Log: cfg.Log}}
+	return &Store{cfg: cfg, table: newTable(cfg.Log)}
+}
+
+func newTable(log *slog.Logger) settings.Table[record] {
+	return settings.Table[record]{Prefix: "upstream/", Noun: "upstreams", Max: maxUpstreams, Log: log}
 }
 
 // levelNewFields is the feature level that added fields to upstreams and syncs.
@@ -98,8 +102,10 @@ func (s *Store) Registries() (all []admin.Registry, err error) {
 }
 
 // LoadFrom returns the upstreams that a reader has, such as a plan with its staged changes.
-func (s *Store) LoadFrom(from settings.Reader) (Set, error) {
-	all, err := settings.Compile(s.table, from, compileUpstream)
+func (s *Store) LoadFrom(from settings.Reader) (Set, error) { return loadSet(s.table, from) }
+
+func loadSet(table settings.Table[record], from settings.Reader) (Set, error) {
+	all, err := settings.Compile(table, from, compileUpstream)
 	set := Set{byFolder: map[string]*Upstream{}, takenOver: map[string]*Upstream{}}
 	for _, u := range all {
 		set.byFolder[u.Folder] = u

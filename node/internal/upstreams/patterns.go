@@ -1,0 +1,56 @@
+package upstreams
+
+import (
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+// PatternResolver returns a function that spells a repository pattern in the mesh's names, with the
+// upstreams that from has. A pattern that names no upstream stays as it is.
+func PatternResolver(from settings.Reader) (func(pattern string) (resolved string, isMirrored bool), error) {
+	set, err := loadSet(newTable(nil), from) // the Store logs the rows that cannot be read
+	return func(pattern string) (string, bool) {
+		if resolved, err := set.ResolvePattern(pattern); err == nil {
+			return resolved, true
+		}
+		return pattern, set.Lookup(pattern) != nil // the wildcard upstream also has names without a slash
+	}, err
+}
+
+// ResolvePattern returns a pattern of mirrored repositories in the mesh's names.
+func (s Set) ResolvePattern(pattern string) (string, error) {
+	host, rest, hasFolder := strings.Cut(pattern, "/")
+	named, wildcard := s.ByFolder(FolderOf(host)), s.ByFolder(Wildcard)
+	repo, isMirrored := s.Resolve("", pattern)
+	switch spansHosts := strings.Contains(host, "*"); {
+	case spansHosts && wildcard == nil:
+		return "", oci.ErrUnsupported.Because("%.80q names no single upstream: begin with its host, such as docker.io, or first add the upstream '*'", pattern)
+	case spansHosts && wildcard.Adopted:
+		return "", TakenOverError(wildcard)
+	case spansHosts:
+		return pattern, nil
+	case named != nil && named.Adopted:
+		return "", TakenOverError(named)
+	case rest == "" && (hasFolder || named != nil || !isMirrored || host == wildcard.Host):
+		return "", oci.ErrUnsupported.Because("%.80q names no repositories of an upstream, such as docker.io/library/alpine or registry.example/**", pattern)
+	case rest == "**" && named == nil && wildcard != nil && !wildcard.Adopted && FolderOf(host) == FolderOf(wildcard.Host):
+		return "**", nil
+	case !isMirrored:
+		return "", NotUpstreamError(host)
+	case rest == "**":
+		return FolderOf(host) + "/**", nil
+	}
+	return repo, nil
+}
+
+// TakenOverError refuses a sync from an upstream that was taken over.
+func TakenOverError(u *Upstream) error {
+	return oci.ErrUnsupported.Because("%s was taken over, so there is nothing to copy from: leave the sync out", u.Host)
+}
+
+// NotUpstreamError refuses a sync from a host that is not mirrored.
+func NotUpstreamError(host string) error {
+	return oci.ErrUnsupported.Because("%.80s is no upstream: begin with the host of one, or add it first with flotilla upstream add", host)
+}
