@@ -2,11 +2,8 @@ package broken
 
 import (
 	"context"
-	"crypto/ed25519"
 	"errors"
 	"fmt"
-	"net"
-	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -17,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 )
 
@@ -32,21 +30,8 @@ type registry struct {
 }
 
 func newRegistry(t *testing.T, level uint32) *registry {
-	const id = "00000000-0000-4000-8000-000000000001"
 	r := &registry{t: t, damage: map[digest.Digest]census.Availability{}, bodies: map[digest.Digest][]byte{}, digests: map[string]digest.Digest{}}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	r.must(err)
-	r.catalog, err = metadata.Open(metadata.Config{
-		Dir: t.TempDir(), ID: id, Listener: ln, Client: http.DefaultClient,
-		Dial:      func(context.Context, string) (net.Conn, error) { return nil, errors.New("no other member exists") },
-		Alive:     func() []string { return []string{id} },
-		OnMembers: func([]metadata.Member, metadata.Cluster) {},
-		Fatal:     func(err error) { t.Errorf("fatal: %v", err) },
-	})
-	r.must(err)
-	t.Cleanup(func() { _ = r.catalog.Close() })
-	self := metadata.Member{ID: id, Name: "n1", Key: make([]byte, ed25519.PublicKeySize), Zone: "a", Weight: 1, Level: level}
-	r.must(r.catalog.Found(t.Context(), metadata.Cluster{ID: "mesh", Epoch: 1, Replicas: 1}, self))
+	r.catalog = catalogtest.Found(t, func(m *catalogtest.Mesh) { m.Self.Level = level })
 	r.Service = &Service{
 		Catalog:      r.catalog,
 		CheckBlobs:   r.checkBlobs,

@@ -3,13 +3,10 @@ package bundle
 import (
 	"bytes"
 	"context"
-	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
-	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -24,11 +21,10 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
-
-const testNodeID = "00000000-0000-4000-8000-000000000001"
 
 // testMesh is a Service on a real catalog, disk and applier. The test sets its list and its secrets.
 type testMesh struct {
@@ -84,19 +80,8 @@ func (c cachingMirror) Open(ctx context.Context, _ string, d digest.Digest) (io.
 
 func newTestMesh(t *testing.T, capacity int64) *testMesh {
 	m := &testMesh{t: t, secrets: []string{"first"}, list: sitelist.List{Format: sitelist.Format, Centre: "centre/1"}}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	m.must(err)
-	m.catalog, err = metadata.Open(metadata.Config{
-		Dir: t.TempDir(), ID: testNodeID, Listener: ln, Client: http.DefaultClient,
-		Dial:      func(context.Context, string) (net.Conn, error) { return nil, errors.New("no other member exists") },
-		Alive:     func() []string { return []string{testNodeID} },
-		OnMembers: func([]metadata.Member, metadata.Cluster) {},
-		Fatal:     func(err error) { t.Errorf("fatal: %v", err) },
-	})
-	m.must(err)
-	t.Cleanup(func() { _ = m.catalog.Close() })
-	self := metadata.Member{ID: testNodeID, Name: "n1", Key: make([]byte, ed25519.PublicKeySize), Zone: "a", Weight: 1, Level: metadata.FeatureLevel}
-	m.must(m.catalog.Found(t.Context(), metadata.Cluster{ID: "mesh", Epoch: 1, Replicas: 1}, self))
+	m.catalog = catalogtest.Found(t)
+	var err error
 	m.store, err = disk.Open(disk.Config{Dir: t.TempDir(), Capacity: capacity})
 	m.must(err)
 	t.Cleanup(func() { _ = m.store.Close() })

@@ -2,21 +2,18 @@ package deletion
 
 import (
 	"context"
-	"crypto/ed25519"
 	"errors"
 	"fmt"
-	"net"
-	"net/http"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
 // fixture is a repository in a real catalog. Manifests are called by names, from which their digests derive.
@@ -30,25 +27,7 @@ type fixture struct {
 }
 
 func openCatalog(t *testing.T, allowSparse bool) *metadata.Catalog {
-	const id = "00000000-0000-4000-8000-000000000001"
-	f := fixture{T: t}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	f.must(err)
-	key, _, err := ed25519.GenerateKey(nil)
-	f.must(err)
-	c, err := metadata.Open(metadata.Config{
-		Dir: t.TempDir(), ID: id, Listener: ln, Client: http.DefaultClient,
-		Dial:      func(context.Context, string) (net.Conn, error) { return nil, errors.New("no other replica") },
-		Alive:     func() []string { return []string{id} },
-		OnMembers: func([]metadata.Member, metadata.Cluster) {},
-		Fatal:     func(err error) { t.Errorf("fatal: %v", err) },
-		Timing:    metadata.Timing{Proof: time.Minute},
-	})
-	f.must(err)
-	t.Cleanup(func() { _ = c.Close() })
-	self := metadata.Member{ID: id, Name: "n0", Key: key, Zone: "default", Weight: 1, Level: metadata.FeatureLevel, Address: ln.Addr().String()}
-	f.must(c.Found(t.Context(), metadata.Cluster{ID: "4e1d7c6a-8b2f-4f0e-b9a3-5c7d9e1f2a34", Replicas: 1, AllowSparse: allowSparse}, self))
-	return c
+	return catalogtest.Found(t, func(m *catalogtest.Mesh) { m.Cluster.AllowSparse = allowSparse })
 }
 
 func (f *fixture) must(err error) {

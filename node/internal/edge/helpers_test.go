@@ -3,13 +3,9 @@ package edge
 import (
 	"bytes"
 	"context"
-	"crypto/ed25519"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
-	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -23,11 +19,12 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 const (
-	testNodeID = "00000000-0000-4000-8000-000000000001"
+	testNodeID = catalogtest.NodeID
 	layerSize  = 1000
 )
 
@@ -44,20 +41,7 @@ type testMesh struct {
 
 func newTestMesh(t *testing.T) *testMesh {
 	t.Parallel()
-	m := &testMesh{t: t}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	m.must(err)
-	m.catalog, err = metadata.Open(metadata.Config{
-		Dir: t.TempDir(), ID: testNodeID, Listener: ln, Client: http.DefaultClient,
-		Dial:      func(context.Context, string) (net.Conn, error) { return nil, errors.New("no other member exists") },
-		Alive:     func() []string { return []string{testNodeID} },
-		OnMembers: func([]metadata.Member, metadata.Cluster) {},
-		Fatal:     func(err error) { t.Errorf("fatal: %v", err) },
-	})
-	m.must(err)
-	t.Cleanup(func() { _ = m.catalog.Close() })
-	self := metadata.Member{ID: testNodeID, Name: "n1", Key: make([]byte, ed25519.PublicKeySize), Zone: "a", Weight: 1, Level: metadata.FeatureLevel}
-	m.must(m.catalog.Found(t.Context(), metadata.Cluster{ID: "site", Epoch: 1, Replicas: 1}, self))
+	m := &testMesh{t: t, catalog: catalogtest.Found(t)}
 	log := slog.New(slog.DiscardHandler)
 	local := mirror.New(mirror.Config{Catalog: m.catalog, Log: log})
 	local.Use(m)

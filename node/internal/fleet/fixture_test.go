@@ -3,14 +3,11 @@ package fleet
 import (
 	"bytes"
 	"context"
-	"crypto/ed25519"
 	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
@@ -32,10 +29,11 @@ import (
 	"github.com/flotilla-registry/flotilla/api/web"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
 const (
-	raftID       = "00000000-0000-4000-8000-000000000001"
+	raftID       = catalogtest.NodeID
 	otherID      = "00000000-0000-4000-8000-000000000002"
 	rootPassword = "root's password"
 )
@@ -135,34 +133,19 @@ func newTestMesh(t *testing.T, maxClients int) *testMesh {
 }
 
 func (m *testMesh) openCatalog() {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	m.must(err)
-	key, _, err := ed25519.GenerateKey(nil)
-	m.must(err)
-	onChange := func(repo string) {
-		for _, n := range m.nodes {
-			n.OnTags(repo)
+	m.catalog = catalogtest.Found(m, func(c *catalogtest.Mesh) {
+		c.Config.OnTags = func(repo string) {
+			for _, n := range m.nodes {
+				n.OnTags(repo)
+			}
 		}
-	}
-	m.catalog, err = metadata.Open(metadata.Config{
-		Dir: filepath.Join(m.TempDir(), "catalog"), ID: raftID, Listener: ln, Client: http.DefaultClient,
-		Dial:      func(context.Context, string) (net.Conn, error) { return nil, errors.New("no other replica") },
-		Alive:     func() []string { return []string{raftID} },
-		OnMembers: func([]metadata.Member, metadata.Cluster) {},
-		OnTags:    onChange,
-		OnSites: func(keys []string) {
+		c.Config.OnSites = func(keys []string) {
 			m.entries.Add(1)
 			for _, n := range m.nodes {
 				n.OnSites(keys)
 			}
-		},
-		Fatal: func(err error) { m.Errorf("fatal: %v", err) },
-		Log:   slog.New(slog.DiscardHandler),
+		}
 	})
-	m.must(err)
-	m.Cleanup(func() { _ = m.catalog.Close() })
-	self := metadata.Member{ID: raftID, Name: "n0", Key: key, Zone: "default", Weight: 1, Level: metadata.FeatureLevel, Address: ln.Addr().String()}
-	m.must(m.catalog.Found(m.Context(), metadata.Cluster{ID: "4e1d7c6a-8b2f-4f0e-b9a3-5c7d9e1f2a34", Replicas: 1}, self))
 }
 
 func (m *testMesh) startNode(n *testNode, id string, store *disk.Store, maxClients int) {

@@ -24,6 +24,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
 const day = 24 * time.Hour
@@ -112,11 +113,10 @@ func (n *testNode) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func (n *testNode) start() {
 	m := n.mesh
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	m.must(err)
+	var raftAddr string
 	n.service = New()
-	n.Catalog, err = metadata.Open(metadata.Config{
-		Dir: n.dir, ID: n.member.ID, Listener: ln, Client: &http.Client{Transport: n}, Now: n.now, Untagged: hookedRules{n.service, m},
+	n.Catalog, raftAddr = catalogtest.Open(m, metadata.Config{
+		Dir: n.dir, ID: n.member.ID, Client: &http.Client{Transport: n}, Now: n.now, Untagged: hookedRules{n.service, m},
 		Dial: func(ctx context.Context, id string) (net.Conn, error) {
 			addr, _ := m.node(id).addresses()
 			if addr == "" {
@@ -132,11 +132,8 @@ func (n *testNode) start() {
 			}
 			return ids
 		},
-		OnMembers: func([]metadata.Member, metadata.Cluster) {},
-		Fatal:     func(err error) { m.Errorf("fatal: %v", err) },
-		Timing:    metadata.Timing{Election: 500 * time.Millisecond, Stable: 100 * time.Millisecond, Tick: 50 * time.Millisecond, Proof: 10 * time.Second},
+		Timing: metadata.Timing{Election: 500 * time.Millisecond, Stable: 100 * time.Millisecond, Tick: 50 * time.Millisecond, Proof: 10 * time.Second},
 	})
-	m.must(err)
 	n.service.Connect(n.serviceConfig())
 	handler := n.PeerHandler()
 	n.mu.Lock()
@@ -144,7 +141,7 @@ func (n *testNode) start() {
 	n.peers = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		handler.ServeHTTP(w, r.WithContext(peer.WithCaller(r.Context(), r.Header.Get("Caller"))))
 	}))
-	n.raftAddr, n.peerAddr = ln.Addr().String(), n.peers.Listener.Addr().String()
+	n.raftAddr, n.peerAddr = raftAddr, n.peers.Listener.Addr().String()
 }
 
 func (n *testNode) stop() {

@@ -3,13 +3,11 @@ package webhook
 import (
 	"bytes"
 	"context"
-	"crypto/ed25519"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -25,6 +23,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
 const patience = 2 * time.Minute
@@ -60,25 +59,7 @@ func newMesh(t *testing.T) *testMesh {
 }
 
 func openMesh(t *testing.T) *testMesh {
-	const id = "7c0b1f52-3a0e-4d6b-8f41-2b9e5d7a6c13"
-	m := &testMesh{T: t, nodes: map[string]*testNode{}, leader: "a", alive: []string{"a", "b", "c"}}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	m.must(err)
-	key, _, err := ed25519.GenerateKey(nil)
-	m.must(err)
-	m.catalog, err = metadata.Open(metadata.Config{
-		Dir: t.TempDir(), ID: id, Listener: ln, Client: http.DefaultClient,
-		Dial:      func(context.Context, string) (net.Conn, error) { return nil, errors.New("no other replica") },
-		Alive:     func() []string { return []string{id} },
-		OnMembers: func([]metadata.Member, metadata.Cluster) {},
-		Fatal:     func(err error) { t.Errorf("fatal: %v", err) },
-		Log:       slog.New(slog.DiscardHandler),
-	})
-	m.must(err)
-	t.Cleanup(func() { _ = m.catalog.Close() })
-	self := metadata.Member{ID: id, Name: "n0", Key: key, Zone: "default", Weight: 1, Level: metadata.FeatureLevel, Address: ln.Addr().String()}
-	m.must(m.catalog.Found(t.Context(), metadata.Cluster{ID: "4e1d7c6a-8b2f-4f0e-b9a3-5c7d9e1f2a34", Replicas: 1}, self))
-	return m
+	return &testMesh{T: t, catalog: catalogtest.Found(t), nodes: map[string]*testNode{}, leader: "a", alive: []string{"a", "b", "c"}}
 }
 
 // newNode returns a node that does not run yet.
