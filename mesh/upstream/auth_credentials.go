@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -63,9 +64,11 @@ func (a *credentialSource) isLockedOut(l credentials, repository string) bool {
 	return b != nil && b.credentials == l && time.Now().Before(b.until) && (b.repository == repository || !a.hasSucceeded.Load())
 }
 
-func newCredentialSource(cfg Config, isDockerHub bool) *credentialSource {
-	a := &credentialSource{helper: cfg.Helper, server: cfg.Host, lock: make(chan struct{}, 1)}
-	if isDockerHub {
+// newCredentialSource returns the credentials for apiHost, which receives them. That may be a cache of
+// Config.Host, which must not see that registry's password.
+func newCredentialSource(cfg Config, apiHost string) *credentialSource {
+	a := &credentialSource{helper: cfg.Helper, server: apiHost, lock: make(chan struct{}, 1)}
+	if slices.Contains(dockerHubHosts, apiHost) {
 		a.server = "https://index.docker.io/v1/" // the key under which docker login stores Docker Hub
 	}
 	if cfg.Helper == "" {

@@ -55,11 +55,13 @@ const maxCachedTokens = 10_000
 type repoAuth struct {
 	challenge challenge
 	token     Token
+	isUnasked bool // the repository answers anonymous requests, and challenge is that of /v2/
 	// needsMetadata is set once a challenge has asked for metadataAction. Later tokens keep it, so
 	// that lists and pulls do not replace each other's token.
-	needsMetadata bool
-	redirect      redirectToken
-	isPublic      bool // this client, as a Config.Anonymous, has read the repository
+	needsMetadata  bool
+	redirect       redirectToken
+	isPublic       bool      // this client, as a Config.Anonymous, has read the repository
+	anonymousUntil time.Time // see noAccountTTL
 }
 
 // authCache stores a repoAuth for each repository. The key is never the scope in the challenge,
@@ -193,7 +195,13 @@ func (r *Registry) login(ctx context.Context, repository, refused string) (Token
 	}
 	if c.scheme == "basic" {
 		creds, err := r.credentials.get(ctx, func(l credentials) bool { return l.basicAuth() == refused })
-		if err == nil && creds == (credentials{}) {
+		staysAnonymous := err == nil && r.authCache.get(repository).isUnasked && (creds == credentials{} || creds.user == refreshTokenUser)
+		switch {
+		case staysAnonymous && repository == catalogRepository:
+			return Token{}, r.anonymousCatalogError()
+		case staysAnonymous:
+			return Token{}, nil
+		case err == nil && creds == credentials{}:
 			err = errAccountRequired
 		}
 		if err != nil {
@@ -204,6 +212,9 @@ func (r *Registry) login(ctx context.Context, repository, refused string) (Token
 	creds, err := r.credentials.get(ctx, func(l credentials) bool { return r.credentials.isLockedOut(l, repository) })
 	if err != nil {
 		return Token{}, r.credentialsError(err)
+	}
+	if repository == catalogRepository && r.hasAccount() && creds == (credentials{}) {
+		return Token{}, r.anonymousCatalogError()
 	}
 	scope := tokenScope(r.remoteName(repository), r.authCache.get(repository).needsMetadata)
 	token, err := r.fetchToken(ctx, c, scope, creds)
@@ -217,6 +228,9 @@ func (r *Registry) login(ctx context.Context, repository, refused string) (Token
 	case http.StatusUnauthorized, http.StatusForbidden, http.StatusBadRequest:
 		// The helper's password may have expired, so ask the helper for a new one.
 		if other, helperErr := r.credentials.get(ctx, func(l credentials) bool { return l == creds }); helperErr == nil {
+			if repository == catalogRepository && other == (credentials{}) {
+				return Token{}, r.anonymousCatalogError()
+			}
 			return r.fetchToken(ctx, c, scope, other)
 		}
 	}
@@ -246,6 +260,10 @@ func (r *Registry) probeChallenge(ctx context.Context, repository string) (isPub
 	if err != nil {
 		return false, r.unreachableError(err)
 	}
+	if r.mayDifferWithAccount(resp, q) {
+		drainAndClose(resp)
+		return false, r.storeUnaskedChallenge(ctx, repository)
+	}
 	if resp.StatusCode != http.StatusUnauthorized {
 		resp, err = r.checkResponse(resp, q)
 		if err == nil {
@@ -257,25 +275,20 @@ func (r *Registry) probeChallenge(ctx context.Context, repository string) (isPub
 	return false, r.storeChallenge(ctx, repository, resp)
 }
 
-// storeChallenge caches the challenge of a 401 response. If the response has no challenge, it gets one with a
-// request to /v2/.
-func (r *Registry) storeChallenge(ctx context.Context, repository string, resp *http.Response) error {
+// storeChallenge caches the challenge of a 401 response. If the response has no challenge, or is from
+// another host behind a redirect, it takes that of /v2/.
+func (r *Registry) storeChallenge(ctx context.Context, repository string, resp *http.Response) (err error) {
 	c, ok := selectChallenge(resp.Header)
-	if !ok {
-		u := *r.base
-		u.Path += "/v2/"
-		ping, err := r.sendWithRedirects(ctx, request{method: http.MethodGet, url: &u}, "")
-		if err != nil {
-			return r.unreachableError(err)
-		}
-		drainAndClose(ping)
-		if c, ok = selectChallenge(ping.Header); !ok {
+	if !ok || !r.transport.isRegistryURL(resp.Request.URL) {
+		if c, err = r.fetchRootChallenge(ctx); err != nil {
+			return err
+		} else if c.scheme == "" {
 			return oci.ErrDenied.Because("%s does not say how to log in", r.cfg.Host)
 		}
 	}
 	_, actions := c.firstRepository()
 	r.authCache.update(repository, func(g *repoAuth) {
-		g.challenge, g.needsMetadata = c, g.needsMetadata || slices.Contains(actions, metadataAction)
+		g.challenge, g.isUnasked, g.needsMetadata = c, false, g.needsMetadata || slices.Contains(actions, metadataAction)
 	})
 	return nil
 }
@@ -289,6 +302,10 @@ func (r *Registry) fetchToken(ctx context.Context, c challenge, scope string, cr
 	}
 	defer release()
 	resp, err := r.sendTokenRequest(ctx, c, scope, creds)
+	if err == nil && resp.StatusCode == http.StatusBadRequest && scope == catalogScope { // Quay lists for a token without a scope
+		drainAndClose(resp)
+		resp, err = r.sendTokenRequest(ctx, c, "", creds)
+	}
 	if err != nil {
 		return Token{}, err
 	}
@@ -358,7 +375,9 @@ func (r *Registry) newTokenRequest(ctx context.Context, c challenge, scope strin
 		return nil, oci.ErrUnavailable.Because("%s names a token server without TLS", r.cfg.Host)
 	}
 	form := u.Query()
-	form.Set("scope", scope)
+	if scope != "" {
+		form.Set("scope", scope)
+	}
 	if c.service != "" {
 		form.Set("service", c.service)
 	}

@@ -19,11 +19,13 @@ const maxRepositories = 100_000
 // valid repository name, so it cannot collide with one.
 const catalogRepository = "_catalog"
 
+const catalogScope = "registry:catalog:*"
+
 // tokenScope returns the scope to request from the token server for a repository.
 func tokenScope(repository string, withMetadata bool) string {
 	switch {
 	case repository == catalogRepository:
-		return "registry:catalog:*"
+		return catalogScope
 	case withMetadata:
 		return "repository:" + repository + ":pull," + metadataAction
 	}

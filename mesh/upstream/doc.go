@@ -9,6 +9,7 @@
 //	response_body.go     reading a response with a size limit and an idle timeout
 //	auth_token.go        obtaining and caching a token for each repository
 //	auth_challenge.go    parsing WWW-Authenticate
+//	auth_unasked.go      logging in at a registry that sends no challenge
 //	auth_redirect.go     anonymous tokens for a registry to which requests are redirected
 //	auth_anonymous.go    what counts as a refusal, and repeating a request without the account
 //	auth_credentials.go  passwords and Docker credential helpers

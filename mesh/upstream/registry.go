@@ -60,7 +60,7 @@ type Config struct {
 	// the credential of a site, which a centre's external token server neither knows nor may see.
 	UsesOwnTokenEndpoint bool
 	// Helper is the NAME of a program docker-credential-NAME on the PATH. It is run to get the
-	// account, and again whenever its password has expired.
+	// account for the host of URL, and again whenever its password has expired.
 	Helper string
 
 	// Tokens supplies the tokens. If it is nil, the client logs in by itself.
@@ -144,11 +144,7 @@ func newRegistry(cfg Config, proxy proxyFunc) (*Registry, error) {
 		net.borrowed = cfg.Borrowed
 	}
 	if cfg.Host == "" {
-		cfg.Host = base.Host // error messages and credential helpers need a host name
-	}
-	account := newCredentialSource(cfg, hub)
-	if cfg.Prefix != "" {
-		account.server = base.Host // the account belongs to the cache, not to the registry that it caches
+		cfg.Host = base.Host // error messages need a host name
 	}
 	return &Registry{
 		cfg: cfg, base: base, isDockerHub: hub, transport: net,
@@ -157,7 +153,7 @@ func newRegistry(cfg Config, proxy proxyFunc) (*Registry, error) {
 		mediumBlobSlots: make(chan struct{}, maxMediumBlobs),
 		largeBlobSlots:  make(chan struct{}, maxLargeBlobs),
 		rangeSlots:      make(chan struct{}, maxRanges),
-		credentials:     account,
+		credentials:     newCredentialSource(cfg, base.Host),
 	}, nil
 }
 

@@ -90,7 +90,7 @@ func (r *Registry) doWithAuth(ctx context.Context, q request) (*http.Response, e
 	if r.cfg.Tokens != nil {
 		renewals = 2 // the first token from Config.Tokens may be a cached one that is no longer valid
 	}
-	for hasRedirectToken := false; ; {
+	for hasRedirectToken, needsLogin := false, token.Value == ""; ; {
 		if err := r.budget.checkRetryAfter(r.cfg.Host); err != nil {
 			return nil, err
 		}
@@ -106,6 +106,14 @@ func (r *Registry) doWithAuth(ctx context.Context, q request) (*http.Response, e
 			hasRedirectToken = true
 			continue
 		}
+		if needsLogin && r.mayDifferWithAccount(resp, q) {
+			drainAndClose(resp)
+			if token, err = r.loginUnasked(ctx, q, resp.StatusCode); err != nil {
+				return nil, err
+			}
+			needsLogin = false
+			continue
+		}
 		if renewals == 0 || !r.needsNewToken(resp, token) {
 			if resp, err = r.checkResponse(resp, q); err == nil {
 				r.recordTokenFallback(first, token)
@@ -115,7 +123,7 @@ func (r *Registry) doWithAuth(ctx context.Context, q request) (*http.Response, e
 			}
 			return resp, err
 		}
-		renewals--
+		renewals, needsLogin = renewals-1, false
 		drainAndClose(resp)
 		if r.cfg.Tokens == nil && resp.StatusCode == http.StatusUnauthorized {
 			if err := r.storeChallenge(ctx, q.repository, resp); err != nil {

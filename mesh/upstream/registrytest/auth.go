@@ -41,7 +41,7 @@ func (s *Server) Expire() {
 		t.expires = time.Time{}
 		s.tokens[text] = t
 	}
-	if s.quirks.scheme == "Basic" {
+	if s.quirks.rotatesPassword {
 		s.expiredPasswords = append(s.expiredPasswords, s.password)
 		s.password = rand.Text()
 	}
@@ -107,7 +107,11 @@ func (s *Server) serveToken(w http.ResponseWriter, q *http.Request) {
 		return
 	}
 	name, actions, _ := strings.Cut(strings.TrimPrefix(q.FormValue("scope"), "repository:"), ":")
-	if q.FormValue("scope") == catalogScope {
+	switch scope := q.FormValue("scope"); {
+	case scope == catalogScope && s.quirks.lacksCatalogScope:
+		writeError(w, http.StatusBadRequest, "INVALID_REQUEST", "Unable to decode repository and actions: "+scope)
+		return
+	case scope == catalogScope, scope == "" && s.quirks.lacksCatalogScope:
 		name, actions = catalogRepository, "pull"
 	}
 	mayList := actions == "pull,"+s.quirks.listAction
@@ -187,6 +191,9 @@ func (s *Server) authorize(w http.ResponseWriter, q *http.Request, name string, 
 			s.recordStray("credentials where nobody logs in")
 		}
 		return true
+	case authorization == "" && name == catalogRepository && s.quirks.listsPublic,
+		authorization == "" && s.quirks.admitsAnonymous && s.mayRead("", name):
+		return true
 	case basic && (s.quirks.acceptsBasic || s.quirks.scheme == "Basic"):
 		if s.checkPassword(user, password) {
 			return true
@@ -231,6 +238,7 @@ func (s *Server) writeChallenge(w http.ResponseWriter, q *http.Request, name str
 	}
 	text := fmt.Sprintf("%s realm=%q,service=%q", s.quirks.scheme, realm, s.serviceName())
 	switch {
+	case name == catalogRepository && s.quirks.lacksCatalogScope:
 	case name == catalogRepository:
 		text += fmt.Sprintf(",scope=%q", catalogScope)
 	case name != "":

@@ -51,6 +51,9 @@ func (s *Server) serveCatalog(w http.ResponseWriter, q *http.Request) {
 	s.mu.Lock()
 	names := slices.Sorted(maps.Keys(s.repositories))
 	s.mu.Unlock()
+	if user := s.requestUser(q); s.quirks.listsPublic {
+		names = slices.DeleteFunc(names, func(name string) bool { return !s.mayRead(user, name) })
+	}
 	s.servePage(w, q, names, func(page []string) map[string]any { return map[string]any{"repositories": page} })
 }
 

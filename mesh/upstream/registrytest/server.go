@@ -129,8 +129,12 @@ func (s *Server) serveSecondHost(w http.ResponseWriter, q *http.Request) {
 
 func (s *Server) servePing(w http.ResponseWriter, q *http.Request) {
 	defer s.trackRequest(q, "ping")()
-	if s.nextFault("ping").intercept(w, q, false) || !s.authorize(w, q, "", Fault{}) {
+	f := s.nextFault("ping")
+	if f.intercept(w, q, false) || !s.authorize(w, q, "", Fault{}) {
 		return
+	}
+	if f.NoChallenge && s.quirks.admitsAnonymous { // only /v2/ says how to log in; some versions of zot do so with a 200
+		w.Header().Set("WWW-Authenticate", `Basic realm="zot"`)
 	}
 	writeJSON(w, map[string]any{})
 }

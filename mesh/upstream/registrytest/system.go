@@ -21,13 +21,14 @@ const (
 	Harbor       System = "harbor.example"
 	Azure        System = "acme.azurecr.io"
 	AmazonPublic System = "public.ecr.aws"
+	Zot          System = "zot.example"      // with a policy for anonymous clients
 	Legacy       System = "legacy.example"   // combines the habits of old versions of Harbor and distribution
 	Plain        System = "registry.example" // follows the specification and needs no login
 )
 
 // Systems returns every System.
 func Systems() []System {
-	return []System{DockerHub, GitHub, Google, Amazon, Quay, GitLab, Artifactory, Huawei, Harbor, Plain, Azure, AmazonPublic, Legacy}
+	return []System{DockerHub, GitHub, Google, Amazon, Quay, GitLab, Artifactory, Huawei, Harbor, Plain, Azure, AmazonPublic, Legacy, Zot}
 }
 
 // quirks lists how a system differs from the specification.
@@ -52,6 +53,11 @@ type quirks struct {
 	redirectsToken  bool   // the realm redirects to its path with a trailing slash
 	refusesBlobHead bool   // every HEAD for a blob gets 401
 
+	rotatesPassword   bool // Server.Expire replaces the password
+	admitsAnonymous   bool // /v2/ and public repositories send no challenge
+	listsPublic       bool // the catalog sends no challenge, and shows anonymous clients the public repositories
+	lacksCatalogScope bool // the token server answers the catalog's scope with 400; a token without a scope lists
+
 	storage        blobLocation
 	requiresAccept bool // an index is 404 unless the Accept header lists its type
 
@@ -65,7 +71,7 @@ type quirks struct {
 	readsTagAsDigest bool   // a missing tag sha256-HEX names that digest
 	omitsTagLinks    bool   // tag lists have no Link header
 	maxCatalogPage   int    // a larger n parameter for the catalog gets 400; 0 for no limit
-	hasCatalog       bool   // /v2/_catalog exists, for accounts only
+	hasCatalog       bool   // /v2/_catalog exists; without listsPublic, for accounts only
 
 	pullLimit int // manifest downloads per account or address in pullWindow; 0 for no limit
 }
@@ -102,11 +108,11 @@ func quirksOf(system System) quirks {
 		}
 	case Amazon:
 		return quirks{
-			scheme: "Basic", user: "AWS", password: "first", storage: storageSecondHost, pageSize: 100, maxPageSize: 1000, pageTokenParam: "last", hasReferrers: true, hasCatalog: true,
+			scheme: "Basic", user: "AWS", password: "first", rotatesPassword: true, storage: storageSecondHost, pageSize: 100, maxPageSize: 1000, pageTokenParam: "last", hasReferrers: true, hasCatalog: true,
 		}
 	case Quay:
 		return quirks{
-			prefix: "acme/", scheme: "Bearer", user: "acme+robot", password: "ROBOT", realm: "/v2/auth", tokenTTL: time.Hour,
+			prefix: "acme/", scheme: "Bearer", user: "acme+robot", password: "ROBOT", realm: "/v2/auth", tokenTTL: time.Hour, listsPublic: true, lacksCatalogScope: true,
 			omitsExpiry: true, tokenField: "token", postStatus: http.StatusMethodNotAllowed, storage: storageSecondHost, pageSize: 100, pageTokenParam: "next_page", hasReferrers: true, hasCatalog: true,
 		}
 	case GitLab:
@@ -138,6 +144,10 @@ func quirksOf(system System) quirks {
 		return quirks{
 			prefix: "acme/", scheme: "Bearer", user: "AWS", password: "public-1", service: "public.ecr.aws", realm: "/token/",
 			tokenTTL: 12 * time.Hour, omitsExpiry: true, tokenField: "token", refusesBlobHead: true, storage: storageSecondHost, pageSize: 1000,
+		}
+	case Zot:
+		return quirks{
+			scheme: "Basic", user: "ann", password: "zot-1", admitsAnonymous: true, listsPublic: true, pageSize: 1000, hasReferrers: true, hasCatalog: true,
 		}
 	case Legacy:
 		return quirks{
