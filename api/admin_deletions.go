@@ -55,7 +55,7 @@ func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 			return err
 		}
 	}
-	deletion, err := s.Admin.Deleter.Delete(contextWithActor(r), request)
+	deletion, err := s.deleteAsSender(r, request)
 	if err != nil {
 		return err
 	}

@@ -128,6 +128,9 @@ func (s *server) deleteBlob(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	repo := mux.Vars(r)["name"]
+	if err := s.checkUnlisted(r, repo, oci.Reference{Digest: d}); err != nil {
+		return err
+	}
 	if err := s.checkNoImmutableParent(r.Context(), repo, d); err != nil {
 		return err
 	}

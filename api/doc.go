@@ -25,7 +25,7 @@
 //	lists.go            lists of tags, repositories and referrers
 //	push.go             the order of a push: store the content, then commit the metadata
 //	push_existing.go    checks the content that a push relies on without uploading it
-//	immutable.go        protection of immutable tags and their content from deletion
+//	immutable.go        protection of immutable and listed tags, and their content, from deletion
 //	mirror.go           requests for repositories of upstreams
 //	location_header.go  the Location header
 //	sites.go            enrolment, polls, reports and downloads of the sites that follow this mesh

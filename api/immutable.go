@@ -3,11 +3,44 @@ package api
 import (
 	"context"
 	"errors"
+	"net/http"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
+
+// siteListGuard is a Deleter that keeps clients from deleting what a site list needs.
+type siteListGuard interface {
+	DeleteAsAdmin(ctx context.Context, request admin.DeletionRequest) (admin.Deletion, error)
+	CheckUnlisted(ctx context.Context, repo string, ref oci.Reference, isAdmin bool) error
+}
+
+// checkUnlisted returns ErrDenied if a site list keeps the sender from deleting a tag, manifest or blob.
+func (s *server) checkUnlisted(r *http.Request, repo string, ref oci.Reference) error {
+	if guard, ok := s.Admin.Deleter.(siteListGuard); ok {
+		return guard.CheckUnlisted(r.Context(), repo, ref, s.isFromAdmin(r))
+	}
+	return nil
+}
+
+// deleteAsSender previews or carries out a deletion with the rights of the sender.
+func (s *server) deleteAsSender(r *http.Request, request admin.DeletionRequest) (admin.Deletion, error) {
+	if guard, ok := s.Admin.Deleter.(siteListGuard); ok && s.isFromAdmin(r) {
+		return guard.DeleteAsAdmin(contextWithActor(r), request)
+	}
+	return s.Admin.Deleter.Delete(contextWithActor(r), request)
+}
+
+// isFromAdmin reports whether the sender is an administrator, or has the mesh's secret. It verifies the
+// token itself, because the middleware of a mesh without accounts does not.
+func (s *server) isFromAdmin(r *http.Request) bool {
+	state := requestStateFrom(r)
+	token, hasToken := extractOperatorToken(r)
+	return state.isOperator || hasToken && s.Admin.Check(token) == nil || s.Auth.Allow(state.principal, "", auth.Admin) == nil
+}
 
 // immutableTags returns those of tags that may be neither moved nor deleted.
 func (s *server) immutableTags(repo string, tags []string) (immutable []string) {

@@ -197,6 +197,9 @@ func (s *server) deleteManifest(w http.ResponseWriter, r *http.Request) error {
 // deleteReference deletes a tag, or a manifest with all its tags. The caller must have authorized
 // the request.
 func (s *server) deleteReference(r *http.Request, repo string, ref oci.Reference) (everywhere bool, err error) {
+	if err := s.checkUnlisted(r, repo, ref); err != nil {
+		return false, err
+	}
 	previous := s.lookupPreviousTarget(r, repo, ref)
 	switch {
 	case ref.Digest == "":

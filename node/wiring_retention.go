@@ -11,7 +11,13 @@ import (
 )
 
 func (n *Node) newDeleter() *deletion.Deleter {
-	return deletion.New(n.catalog, func() (deletion.TagFilter, error) { return auth.ImmutableTags(api.Settings(n.catalog)) })
+	return deletion.New(n.catalog, func(isAdmin bool) (p deletion.Protection, err error) {
+		if p.IsImmutable, err = auth.ImmutableTags(api.Settings(n.catalog)); err != nil {
+			return p, err
+		}
+		hasCentre, _ := n.mirror.HasCentre()
+		return n.siteLedger.ProtectFromClient(p, hasCentre, isAdmin)
+	})
 }
 
 // retentionConfig connects package retention to the other components. Only the catalog must be open already;
@@ -30,12 +36,15 @@ func (n *Node) retentionConfig() retention.Config {
 	}
 }
 
-func (n *Node) loadTagProtection(from settings.Reader) (p retention.Protection, err error) {
+func (n *Node) loadTagProtection(from settings.Reader) (p deletion.Protection, err error) {
 	if p.IsImmutable, err = auth.ImmutableTags(from); err != nil {
 		return p, err
 	}
 	isMirrored, isSynced, err := n.mirror.TagFilters(from)
-	p.IsMirrored, p.IsListed, p.HasListed = isMirrored, n.siteLedger.HasTag, n.siteLedger.HasRepository
+	if err != nil {
+		return p, err
+	}
+	p.IsMirrored = isMirrored
 	p.IsSynced = func(repo, tag string) bool {
 		if !isMirrored(repo) {
 			return false
@@ -44,7 +53,7 @@ func (n *Node) loadTagProtection(from settings.Reader) (p retention.Protection, 
 		followsUpstream := pinned.NeedsAllPlatforms || len(pinned.Platforms) > 0
 		return err != nil || followsUpstream || isSynced(repo, tag)
 	}
-	return p, err
+	return n.siteLedger.ProtectFromRetention(p)
 }
 
 func (n *Node) loadPinnedTags(ctx context.Context) (func(repo, tag string) bool, error) {

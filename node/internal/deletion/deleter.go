@@ -21,12 +21,15 @@ import (
 const BatchSize = 500
 
 const (
-	maxConcurrentPlans = 2 // a plan for a large repository takes seconds, and tens of megabytes
-	maxCommitAttempts  = 3 // a conflict may only be a change of an unrelated setting
+	maxConcurrentPlans = 2   // a plan for a large repository takes seconds, and tens of megabytes
+	maxCommitAttempts  = 3   // a conflict may only be a change of an unrelated setting
+	maxNamedBy         = 100 // the length at which Catalog.NamedBy truncates its result
 )
 
 // Catalog is the part of metadata.Catalog that a Deleter uses.
 type Catalog interface {
+	Sync(ctx context.Context) error
+	NamedBy(repo string, d digest.Digest) ([]digest.Digest, error)
 	SyncTime(ctx context.Context) (time.Time, error)
 	ViewTags(fn func(*metadata.TagView) error) error
 	MarkSettings(ctx context.Context) (metadata.SettingsMark, error)
@@ -34,19 +37,53 @@ type Catalog interface {
 	DropUnneededIn(ctx context.Context, repo string) (isDone bool, err error)
 }
 
-// TagFilter reports whether a tag has some property. It does not call the Catalog.
-type TagFilter = func(repo, tag string) bool
-
 // Deleter implements api.Deleter.
 type Deleter struct {
-	catalog       Catalog
-	immutableTags func() (TagFilter, error)
-	planSlots     chan struct{}
+	catalog        Catalog
+	loadProtection func(isAdmin bool) (Protection, error)
+	planSlots      chan struct{}
+	isAdmin        bool // set in the copy that serves a request of an administrator
 }
 
-// New returns a Deleter. immutableTags returns a filter for the current access policy.
-func New(catalog Catalog, immutableTags func() (TagFilter, error)) *Deleter {
-	return &Deleter{catalog, immutableTags, make(chan struct{}, maxConcurrentPlans)}
+// New returns a Deleter. loadProtection returns what a client, or an administrator, may not delete now.
+func New(catalog Catalog, loadProtection func(isAdmin bool) (Protection, error)) *Deleter {
+	return &Deleter{catalog: catalog, loadProtection: loadProtection, planSlots: make(chan struct{}, maxConcurrentPlans)}
+}
+
+// DeleteAsAdmin is Delete for an administrator.
+func (d *Deleter) DeleteAsAdmin(ctx context.Context, request admin.DeletionRequest) (admin.Deletion, error) {
+	forAdmin := *d
+	forAdmin.isAdmin = true
+	return forAdmin.Delete(ctx, request)
+}
+
+// CheckUnlisted returns ErrDenied if a site list needs the tag, manifest or blob that ref names.
+func (d *Deleter) CheckUnlisted(ctx context.Context, repo string, ref oci.Reference, isAdmin bool) error {
+	if err := d.catalog.Sync(ctx); err != nil {
+		return err
+	}
+	protection, err := d.loadProtection(isAdmin)
+	if err != nil || !protection.hasListed(repo) {
+		return err
+	}
+	if ref.Digest == "" {
+		return d.checkSteps(protection, []step{{repo: repo, tag: metadata.TagDetails{Name: ref.Tag}}})
+	}
+	users, err := d.catalog.NamedBy(repo, ref.Digest)
+	if err != nil {
+		return err
+	}
+	err = d.catalog.ViewTags(func(view *metadata.TagView) error {
+		return protection.checkNotListed(view, repo, repo+"@"+ref.Digest.String(), append(users, ref.Digest)...)
+	})
+	if err == nil && len(users) >= maxNamedBy {
+		return oci.ErrDenied.Because("%s is part of too many images to check them all against the site list; delete those images first", ref.Digest)
+	}
+	return err
+}
+
+func (d *Deleter) checkSteps(protection Protection, steps []step) error {
+	return d.catalog.ViewTags(func(view *metadata.TagView) error { return protection.checkSteps(view, steps) })
 }
 
 // step deletes one tag or one manifest. The steps of a plan have an order in which no image is ever broken.
@@ -113,13 +150,13 @@ func (d *Deleter) makePlan(ctx context.Context, targets []admin.DeletionTarget) 
 	if err != nil {
 		return nil, nil, err
 	}
-	isImmutable, err := d.immutableTags()
+	protection, err := d.loadProtection(d.isAdmin)
 	if err != nil {
 		return nil, nil, err
 	}
 	results = make([]admin.DeletionResult, len(targets))
 	err = d.catalog.ViewTags(func(view *metadata.TagView) (err error) {
-		steps, err = planTargets(ctx, view, isImmutable, now, targets, results)
+		steps, err = planTargets(ctx, view, protection, now, targets, results)
 		return err
 	})
 	truncateLists(results)
@@ -170,14 +207,17 @@ func (d *Deleter) commitBatches(ctx context.Context, batches [][]step) (everywhe
 	return everywhere, nil
 }
 
-// commitBatch deletes the steps in one transaction, under the access policy of that moment.
+// commitBatch deletes the steps in one transaction, under the protection of that moment.
 func (d *Deleter) commitBatch(ctx context.Context, batch []step) (everywhere bool, err error) {
 	mark, err := d.catalog.MarkSettings(ctx)
 	if err != nil {
 		return false, err
 	}
-	isImmutable, err := d.immutableTags()
+	protection, err := d.loadProtection(d.isAdmin)
 	if err != nil {
+		return false, err
+	}
+	if err := d.checkSteps(protection, batch); err != nil {
 		return false, err
 	}
 	var deletions []metadata.Deletion
@@ -185,18 +225,11 @@ func (d *Deleter) commitBatch(ctx context.Context, batch []step) (everywhere boo
 		if len(deletions) == 0 || deletions[len(deletions)-1].Repo != s.repo {
 			deletions = append(deletions, metadata.Deletion{Repo: s.repo})
 		}
-		switch last := &deletions[len(deletions)-1]; {
-		case s.manifest != "":
+		if last := &deletions[len(deletions)-1]; s.manifest != "" {
 			last.Manifests = append(last.Manifests, s.manifest)
-		case isImmutable(s.repo, s.tag.Name):
-			return false, errImmutable(s.repo, s.tag.Name)
-		default:
+		} else {
 			last.Tags = append(last.Tags, s.tag)
 		}
 	}
 	return d.catalog.DeleteAll(ctx, mark, deletions...)
-}
-
-func errImmutable(repo, tag string) error {
-	return oci.ErrDenied.Because("tag %s of %s is immutable; no changes made", tag, repo)
 }

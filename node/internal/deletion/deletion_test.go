@@ -76,7 +76,7 @@ func (f *fixture) push(name string, ties ...string) {
 
 func (f *fixture) send(request admin.DeletionRequest) (admin.Deletion, error) {
 	isImmutable := func(_, tag string) bool { return slices.Contains(f.immutable, tag) }
-	return New(f, func() (TagFilter, error) { return isImmutable, nil }).Delete(metadata.WithActor(f.Context(), "ann"), request)
+	return New(f, func(bool) (Protection, error) { return Protection{IsImmutable: isImmutable}, nil }).Delete(metadata.WithActor(f.Context(), "ann"), request)
 }
 
 func (f *fixture) preview(targets ...admin.DeletionTarget) (request admin.DeletionRequest, preview admin.Deletion, err error) {
@@ -213,7 +213,7 @@ func selectOverlappingPatterns(f *fixture) {
 	f.push("a", "pr-1", "pr-2")
 	p := &repoPlan{isSelected: map[string]bool{}}
 	f.must(f.ViewTags(func(view *metadata.TagView) error {
-		p.graph = newGraph(view, f.repo, nil)
+		p.graph = newGraph(view, f.repo, Protection{})
 		return errors.Join(p.selectTags(0, "*"), p.selectTags(1, "pr-*"))
 	}))
 	if len(p.selectedTags) != 2 {

@@ -1,10 +1,12 @@
-// Package deletion carries out flotilla rm: it previews and deletes tags, images with their platforms
+// Package deletion decides what must stay and what goes with an image, for flotilla rm, retention and a
+// site's pruning. It also carries out flotilla rm: it previews and deletes tags, images with their platforms
 // and attachments, the untagged images of a repository, or all of it.
 //
-//	deleter.go  Deleter: the preview, and the transactions; begin here
-//	targets.go  what each target of a request selects
-//	graph.go    which manifests go with an image, and in which order
-//	batches.go  how a large deletion is split into transactions
+//	deleter.go     Deleter: the preview, and the transactions; begin here
+//	targets.go     what each target of a request selects
+//	protection.go  Protection: why a tag or an image must stay
+//	graph.go       which manifests go with an image, and in which order
+//	batches.go     how a large deletion is split into transactions
 //
 // A preview stores nothing. It returns a hash of the tags and manifests that would go, and the deletion
 // is refused unless a second plan has the same hash. Catalog.DeleteAll checks that plan once more when

@@ -16,14 +16,15 @@ import (
 // graph holds the manifests that may go from one repository: the selected ones, and all that they list
 // or that is attached to them.
 type graph struct {
-	view        *metadata.TagView
-	repo        string
-	isImmutable TagFilter
+	view       *metadata.TagView
+	repo       string
+	protection Protection
 
 	manifests    map[digest.Digest]*manifest
 	discovered   []digest.Digest          // the keys of manifests, in a repeatable order
 	subjectOfTag map[string]digest.Digest // the attachment tags of manifests
 	ignoredTags  map[string]bool          // tags that count as removed already
+	isGone       map[digest.Digest]bool   // manifests that count as deleted already
 
 	// A manifest is recent if it was pushed by digest, or lost its tag, after recentAfter, and is not in
 	// hadTag. Both are zero unless a target selects untagged images.
@@ -38,8 +39,9 @@ type manifest struct {
 	isKept bool
 }
 
-func newGraph(view *metadata.TagView, repo string, isImmutable TagFilter) *graph {
-	return &graph{view: view, repo: repo, isImmutable: isImmutable, manifests: map[digest.Digest]*manifest{}, subjectOfTag: map[string]digest.Digest{}}
+func newGraph(view *metadata.TagView, repo string, protection Protection) *graph {
+	protection.IsSynced = nil // it cannot run inside the view
+	return &graph{view: view, repo: repo, protection: protection, manifests: map[digest.Digest]*manifest{}, subjectOfTag: map[string]digest.Digest{}}
 }
 
 func (g *graph) addManifest(d digest.Digest, target int) *manifest {
@@ -51,7 +53,7 @@ func (g *graph) addManifest(d digest.Digest, target int) *manifest {
 
 func (g *graph) isDeleted(d digest.Digest) bool {
 	m := g.manifests[d]
-	return m != nil && !m.isKept
+	return g.isGone[d] || m != nil && !m.isKept
 }
 
 // dependents returns the children and the attachments of m.
@@ -64,8 +66,8 @@ func (m *manifest) dependents() []digest.Digest {
 }
 
 // expandAndMarkKept adds the children and attachments of the manifests to the graph, and then marks as kept
-// every manifest that surviving content needs. It starts by assuming that all are deleted, because two
-// indexes may share a platform.
+// every manifest that surviving content needs, or that is protected. It starts by assuming that all are
+// deleted, because two indexes may share a platform.
 func (g *graph) expandAndMarkKept(ctx context.Context) (err error) {
 	progress.Begin(ctx, "reading the images of "+g.repo)
 	for i := 0; i < len(g.discovered); i++ {
@@ -80,12 +82,18 @@ func (g *graph) expandAndMarkKept(ctx context.Context) (err error) {
 			}
 		}
 		for _, dependent := range m.dependents() {
-			g.addManifest(dependent, m.target)
+			if !g.isGone[dependent] {
+				g.addManifest(dependent, m.target)
+			}
 		}
 		progress.Set(ctx, int64(i+1), int64(len(g.discovered)))
 	}
 	for queue := slices.Clone(g.discovered); len(queue) > 0; queue = queue[1:] {
-		if m := g.manifests[queue[0]]; !m.isRoot && !m.isKept && (g.isNeeded(m) || g.mayAwaitIndex(queue[0])) {
+		d, m := queue[0], g.manifests[queue[0]]
+		if m == nil || m.isRoot || m.isKept {
+			continue
+		}
+		if g.isNeeded(m) || g.mayAwaitIndex(d) || g.protection.findImageReason(g.repo, d) != "" {
 			m.isKept, queue = true, append(queue, m.dependents()...)
 		}
 	}
@@ -113,9 +121,10 @@ func (g *graph) mayAwaitIndex(d digest.Digest) bool {
 	})
 }
 
-// goesWithImage reports whether tag is a mutable attachment tag of a deleted manifest.
+// goesWithImage reports whether tag is an unprotected attachment tag of a deleted manifest.
 func (g *graph) goesWithImage(tag string) bool {
-	return g.isDeleted(g.subjectOfTag[tag]) && !g.isImmutable(g.repo, tag)
+	isOrphaned := g.isDeleted(g.subjectOfTag[tag]) || g.isGone[oci.AttachedTo(tag)]
+	return isOrphaned && g.protection.FindTagReason(g.repo, tag) == ""
 }
 
 // manifestKind is the role of a manifest. Lower kinds are deleted first, so that an image that a
@@ -167,8 +176,8 @@ func (g *graph) listParentsFirst() (ordered []digest.Digest) {
 
 // MeasureUntagging returns the bytes that repo needs only because of tags: those of the images that
 // have no other tag, with their platforms and attachments.
-func MeasureUntagging(ctx context.Context, view *metadata.TagView, repo string, tags []metadata.TagDetails) (bytes int64, err error) {
-	g := newGraph(view, repo, func(string, string) bool { return false })
+func MeasureUntagging(ctx context.Context, view *metadata.TagView, repo string, protection Protection, tags []metadata.TagDetails) (bytes int64, err error) {
+	g := newGraph(view, repo, protection)
 	g.ignoredTags = map[string]bool{}
 	for _, tag := range tags {
 		g.ignoredTags[tag.Name] = true
@@ -186,4 +195,35 @@ func MeasureUntagging(ctx context.Context, view *metadata.TagView, repo string, 
 		bytes += size
 	}
 	return bytes, err
+}
+
+// Unneeded is a manifest that nothing keeps, with the attachment tags that go with it.
+type Unneeded struct {
+	Digest digest.Digest
+	Tags   []string
+}
+
+// ListUnneeded returns image with its platforms and attachments, except those that a tag, another manifest or
+// protection keeps. Each follows the manifest through which it was found. The manifests in isGone count as
+// deleted, so that a caller can plan image by image.
+func ListUnneeded(ctx context.Context, view *metadata.TagView, repo string, protection Protection, image digest.Digest, isGone map[digest.Digest]bool) (all []Unneeded, err error) {
+	if exists, err := view.HasManifest(repo, image); err != nil || !exists || isGone[image] {
+		return nil, err
+	}
+	g := newGraph(view, repo, protection)
+	g.isGone = isGone
+	g.addManifest(image, 0)
+	if err := g.expandAndMarkKept(ctx); err != nil {
+		return nil, err
+	}
+	for _, d := range g.discovered {
+		if m := g.manifests[d]; !m.isKept {
+			one := Unneeded{Digest: d}
+			for _, tag := range m.Tags {
+				one.Tags = append(one.Tags, tag.Name)
+			}
+			all = append(all, one)
+		}
+	}
+	return all, nil
 }

@@ -44,7 +44,7 @@ func checkTarget(t admin.DeletionTarget) error {
 }
 
 // planTargets returns the steps for all targets, by repository, and fills in their results.
-func planTargets(ctx context.Context, view *metadata.TagView, isImmutable TagFilter, now time.Time, targets []admin.DeletionTarget, results []admin.DeletionResult) (steps []step, err error) {
+func planTargets(ctx context.Context, view *metadata.TagView, protection Protection, now time.Time, targets []admin.DeletionTarget, results []admin.DeletionResult) (steps []step, err error) {
 	plans := map[string]*repoPlan{}
 	for i, target := range targets {
 		p := plans[target.Repository]
@@ -54,7 +54,7 @@ func planTargets(ctx context.Context, view *metadata.TagView, isImmutable TagFil
 			} else if !exists {
 				return nil, oci.ErrNameUnknown.Because("there is no repository %s", target.Repository)
 			}
-			p = &repoPlan{graph: newGraph(view, target.Repository, isImmutable), results: results, isSelected: map[string]bool{}, isTaken: map[string]bool{}}
+			p = &repoPlan{graph: newGraph(view, target.Repository, protection), results: results, isSelected: map[string]bool{}, isTaken: map[string]bool{}}
 			plans[target.Repository] = p
 		}
 		results[i].Repository = target.Repository
@@ -185,10 +185,8 @@ func (p *repoPlan) buildStepsAndResults(ctx context.Context) error {
 			p.planKeptManifest(m)
 		}
 	}
-	for _, s := range p.steps {
-		if s.manifest == "" && p.isImmutable(p.repo, s.tag.Name) {
-			return errImmutable(p.repo, s.tag.Name)
-		}
+	if err := p.protection.checkSteps(p.view, p.steps); err != nil {
+		return err
 	}
 	return p.countKeptTags()
 }

@@ -21,9 +21,8 @@ type Catalog interface {
 	Sync(ctx context.Context) error
 	TagHere(repo, tag string) (metadata.TagDetails, error)
 	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
-	TagsOn(ctx context.Context, repo string, d digest.Digest) ([]string, error)
+	ViewTags(fn func(*metadata.TagView) error) error
 	NamedBy(repo string, d digest.Digest) ([]digest.Digest, error)
-	Attachments(repo string, d digest.Digest) ([]digest.Digest, error)
 	Linking(d digest.Digest, after string, n int) ([]string, error)
 
 	SetTags(ctx context.Context, targets []metadata.TagTarget) error

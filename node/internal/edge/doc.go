@@ -12,6 +12,7 @@
 //	pass_copy.go     copies one entry with its attachments
 //	prune_tags.go    removes the tags that the list has dropped
 //	prune_images.go  deletes old images, after a week or for room
+//	protection.go    what clients and retention may not delete
 //	imports.go       records the images of a bundle before its list, and makes room for them
 //	reasons.go       why a tag is incomplete
 //

@@ -2,14 +2,17 @@ package edge
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
 const (
@@ -20,8 +23,6 @@ const (
 	// purgeRetryDelay outlasts the time for which a purge spares a blob that was just used. Without the
 	// retry, further images would be deleted for the same bytes.
 	purgeRetryDelay = 3 * time.Second
-	// maxDeletionDepth bounds the nesting of indexes and attachments that a deletion follows.
-	maxDeletionDepth = 16
 )
 
 // deleteExpired deletes the images that were dropped droppedTTL ago. Garbage collection frees their bytes.
@@ -32,7 +33,10 @@ func (a *Applier) deleteExpired(ctx context.Context, now time.Time) error {
 	if err != nil {
 		return err
 	}
-	plan := a.newDeletionPlan(view.ledger)
+	plan, err := a.newDeletionPlan(view.ledger)
+	if err != nil {
+		return err
+	}
 	isBase := map[imageRef]bool{}
 	for _, s := range view.Scopes {
 		for _, image := range s.Base {
@@ -107,7 +111,10 @@ func (a *Applier) makeRoom(ctx context.Context, bytes int64, opts roomOptions) (
 // planDeletionToFree plans the deletion of candidates, in order, until the plan frees the given number of
 // bytes.
 func (a *Applier) planDeletionToFree(ctx context.Context, l *ledger, candidates []imageRef, bytes int64) (*deletionPlan, error) {
-	plan := a.newDeletionPlan(l)
+	plan, err := a.newDeletionPlan(l)
+	if err != nil {
+		return nil, err
+	}
 	for _, image := range candidates {
 		if plan.bytes >= bytes {
 			break
@@ -121,13 +128,14 @@ func (a *Applier) planDeletionToFree(ctx context.Context, l *ledger, candidates 
 
 // deletionPlan collects images, with the children, attachments and blobs that nothing else needs.
 type deletionPlan struct {
-	applier   *Applier
-	protected map[imageRef]bool // images that the ledger keeps
-	roots     map[imageRef]bool // images that leave the ledger, also if something else keeps them in the mesh
-	manifests []taggedManifest  // each before its children and attachments
-	planned   map[imageRef]bool // those manifests
-	blobs     map[imageRef]bool
-	bytes     int64 // of the blobs that no other repository links
+	applier    *Applier
+	protection deletion.Protection
+	protected  map[imageRef]bool                 // images that the ledger keeps
+	roots      map[imageRef]bool                 // images that leave the ledger, even if something else keeps them
+	manifests  []taggedManifest                  // each before its children and attachments
+	planned    map[string]map[digest.Digest]bool // those manifests, by repository
+	blobs      map[imageRef]bool
+	bytes      int64 // of the blobs that no other repository links
 }
 
 // taggedManifest is a manifest with the attachment tags that are deleted with it.
@@ -136,54 +144,53 @@ type taggedManifest struct {
 	tags []string
 }
 
-func (a *Applier) newDeletionPlan(l *ledger) *deletionPlan {
-	plan := &deletionPlan{applier: a, protected: l.listRequired(true), roots: map[imageRef]bool{}, planned: map[imageRef]bool{}, blobs: map[imageRef]bool{}}
-	for _, image := range l.Dropped {
-		plan.protected[image.imageRef] = true
+func (a *Applier) newDeletionPlan(l *ledger) (*deletionPlan, error) {
+	isImmutable, err := auth.ImmutableTags(a.cfg.Ledger.store) // ApplierConfig.Immutable may call the Catalog
+	if err != nil {
+		return nil, err
 	}
-	return plan
+	protected := l.listRequired(true)
+	for _, image := range l.Dropped {
+		protected[image.imageRef] = true
+	}
+	return &deletionPlan{
+		applier: a, protected: protected, roots: map[imageRef]bool{}, planned: map[string]map[digest.Digest]bool{}, blobs: map[imageRef]bool{},
+		protection: deletion.Protection{
+			IsImmutable:   isImmutable,
+			IsListed:      func(repo, tag string) bool { return isOnAnyList(l.Scopes, sitelist.Name{Repo: repo, Tag: tag}) },
+			IsListedImage: func(repo string, d digest.Digest) bool { return protected[imageRef{repo, d}] },
+		},
+	}, nil
 }
 
-// addImage adds a dropped or previous image.
+// addImage adds a dropped or previous image, with the manifests and blobs that only it needs.
 func (p *deletionPlan) addImage(ctx context.Context, image imageRef) error {
+	repo := image.Repo
 	delete(p.protected, image)
 	p.roots[image] = true
-	return p.addManifest(ctx, image, "", 0)
-}
-
-// addManifest plans the deletion of manifest m with its attachments, children and blobs, unless m is
-// protected, tagged or referenced by a manifest that stays. subject is the manifest that m is attached to, or
-// "". Tags that attach m to subject do not keep m.
-func (p *deletionPlan) addManifest(ctx context.Context, m imageRef, subject digest.Digest, depth int) error {
-	if p.protected[m] || p.planned[m] || depth > maxDeletionDepth {
-		return nil
+	if p.planned[repo] == nil {
+		p.planned[repo] = map[digest.Digest]bool{}
 	}
-	catalog := p.applier.cfg.Catalog
-	parsed, err := p.applier.readManifest(ctx, m)
-	if isAbsent(err) {
-		return nil
-	} else if err != nil {
+	var unneeded []deletion.Unneeded
+	if err := p.applier.cfg.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		unneeded, err = deletion.ListUnneeded(ctx, view, repo, p.protection, image.Digest, p.planned[repo])
+		return err
+	}); err != nil {
 		return err
 	}
-	tags, err := catalog.TagsOn(ctx, m.Repo, m.Digest)
-	if err != nil || slices.ContainsFunc(tags, func(tag string) bool { return subject == "" || oci.AttachedTo(tag) != subject }) {
-		return err
+	for _, m := range unneeded {
+		p.manifests, p.planned[repo][m.Digest] = append(p.manifests, taggedManifest{imageRef{repo, m.Digest}, m.Tags}), true
+		parsed, err := p.applier.readManifest(ctx, imageRef{repo, m.Digest})
+		if err != nil && !isAbsent(err) {
+			return err
+		}
+		for _, b := range slices.Concat(parsed.Blobs, parsed.Optional, parsed.Children) { // a build cache lists blobs as children
+			if err := p.addBlob(imageRef{repo, b.Digest}, b.Size); err != nil {
+				return err
+			}
+		}
 	}
-	if isNamed, err := p.isNamedByKept(m); err != nil || isNamed {
-		return err
-	}
-	p.manifests, p.planned[m] = append(p.manifests, taggedManifest{m, tags}), true
-	attached, err := catalog.Attachments(m.Repo, m.Digest)
-	for _, d := range attached {
-		err = errors.Join(err, p.addManifest(ctx, imageRef{m.Repo, d}, m.Digest, depth+1))
-	}
-	for _, child := range parsed.Children {
-		err = errors.Join(err, p.addManifest(ctx, imageRef{m.Repo, child.Digest}, "", depth+1))
-	}
-	for _, b := range slices.Concat(parsed.Blobs, parsed.Optional, parsed.Children) { // a build cache lists blobs as children
-		err = errors.Join(err, p.addBlob(imageRef{m.Repo, b.Digest}, b.Size))
-	}
-	return err
+	return nil
 }
 
 // addBlob plans to unlink blob b from its repository, unless a manifest that stays references it.
@@ -206,7 +213,7 @@ func (p *deletionPlan) addBlob(b imageRef, size int64) error {
 // isNamedByKept reports whether another manifest that is not in the plan names a manifest or blob.
 func (p *deletionPlan) isNamedByKept(part imageRef) (bool, error) {
 	parents, err := p.applier.cfg.Catalog.NamedBy(part.Repo, part.Digest)
-	return slices.ContainsFunc(parents, func(d digest.Digest) bool { return d != part.Digest && !p.planned[imageRef{part.Repo, d}] }), err
+	return slices.ContainsFunc(parents, func(d digest.Digest) bool { return d != part.Digest && !p.planned[part.Repo][d] }), err
 }
 
 // execute deletes the planned manifests and blob links. Root manifests are deleted after their dependents,

@@ -14,12 +14,7 @@ func (l *ledger) listUnlisted(scopeName string) (names []sitelist.Name) {
 		return nil
 	}
 	for key, t := range l.Tags {
-		name, isListed := parseName(key), false
-		for _, s := range l.Scopes {
-			_, found := s.List.Find(name)
-			isListed = isListed || found
-		}
-		if t.Scope == scopeName && !isListed {
+		if name := parseName(key); t.Scope == scopeName && !isOnAnyList(l.Scopes, name) {
 			names = append(names, name)
 		}
 	}
@@ -65,7 +60,8 @@ func (p *pass) removeUnlistedTags(ctx context.Context) (forgotten []sitelist.Nam
 // still has, although the list does not. A rollback needs its signature.
 func (p *pass) isAttachedToKeptImage(name sitelist.Name) bool {
 	subject := oci.AttachedTo(name.Tag)
-	if subject == "" || p.listedManifests[imageRef{name.Repo, subject}] {
+	isOwnDigest := subject == p.ledger.Tags[name.String()].Current.Digest
+	if subject == "" || isOwnDigest || p.listedManifests[imageRef{name.Repo, subject}] {
 		return false
 	}
 	_, err := p.applier.cfg.Catalog.ManifestHere(name.Repo, subject)

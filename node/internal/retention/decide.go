@@ -9,6 +9,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
 // ranking holds the newest images among the tags of one rule in one repository. Images that were
@@ -77,9 +78,7 @@ const (
 	isMirrored
 	isAmongNewest
 	isRecent
-	isImmutable
-	isListed
-	isSynced
+	isProtected
 )
 
 // verdict is the decision about one tag.
@@ -87,6 +86,8 @@ type verdict struct {
 	reason reason
 	rule   *rule // nil for hasNoRule
 	rank   int   // for isAmongNewest
+
+	protectedAs deletion.Reason // for isProtected
 }
 
 // judge decides about the tags of one repository.
@@ -94,7 +95,7 @@ type judge struct {
 	repo       string
 	rules      ruleList // those that match repo
 	rankings   map[*rule]ranking
-	protection Protection
+	protection deletion.Protection
 	isMirrored bool
 	now        time.Time
 }
@@ -123,20 +124,9 @@ func (j judge) decide(tag metadata.TagDetails) verdict {
 	case v.rule.keepFor > 0 && j.now.Before(tag.Set.Add(v.rule.keepFor)):
 		v.reason = isRecent
 	default:
-		v.reason = j.protection.findReason(j.repo, tag.Name)
+		if v.protectedAs = j.protection.FindTagReason(j.repo, tag.Name); v.protectedAs != "" {
+			v.reason = isProtected
+		}
 	}
 	return v
-}
-
-// findReason returns the reason why a tag is protected from removal, or isDue if it is not protected.
-func (p Protection) findReason(repo, tag string) reason {
-	switch {
-	case p.IsImmutable(repo, tag):
-		return isImmutable
-	case p.IsListed(repo, tag):
-		return isListed
-	case p.IsSynced(repo, tag):
-		return isSynced
-	}
-	return isDue
 }

@@ -75,12 +75,8 @@ func (v verdict) explain(tag metadata.TagDetails) string {
 			return "goes with its image"
 		}
 		return "no rule matches"
-	case isImmutable:
-		return "immutable"
-	case isListed:
-		return "on the site list"
-	case isSynced:
-		return "copied from its upstream by a sync or a pin"
+	case isProtected:
+		return string(v.protectedAs)
 	case ruleKeepsAll:
 		text = "always kept"
 	case isMirrored:

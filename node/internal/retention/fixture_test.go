@@ -25,6 +25,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
 const day = 24 * time.Hour
@@ -160,8 +161,8 @@ func (n *testNode) serviceConfig() Config {
 		Catalog: hookedCatalog{n.Catalog, n}, Settings: api.Settings(n.Catalog), Now: n.now, Log: slog.New(slog.DiscardHandler),
 		FeatureLevel: func() uint32 { return n.mesh.level },
 		FormatSize:   func(bytes int64) string { return fmt.Sprint(bytes, " B") },
-		Protection: func(settings.Reader) (Protection, error) {
-			return Protection{
+		Protection: func(settings.Reader) (deletion.Protection, error) {
+			return deletion.Protection{
 				IsImmutable: hasPrefix("fixed"), IsListed: hasPrefix("listed"), IsSynced: hasPrefix("synced"),
 				IsMirrored: func(repo string) bool { return strings.HasPrefix(repo, "up.example/") },
 				HasListed:  func(string) bool { return false },

@@ -142,7 +142,7 @@ func (m *testMesh) pushMeanwhile(repo string) (stop func() (pushes int, longest 
 
 func (m *testMesh) deleteRepository(repo string) {
 	n := m.leader()
-	deleter := deletion.New(n.Catalog, func() (deletion.TagFilter, error) { return func(string, string) bool { return false }, nil })
+	deleter := deletion.New(n.Catalog, func(bool) (deletion.Protection, error) { return deletion.Protection{}, nil })
 	request := admin.DeletionRequest{Targets: []admin.DeletionTarget{{Repository: repo, All: true}}, InBatches: true}
 	preview, err := deleter.Delete(m.Context(), request)
 	m.must(err)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
 // levelRetention is the feature level from which every member knows retention rules.
@@ -29,24 +30,13 @@ type Catalog interface {
 	DeleteAll(ctx context.Context, mark metadata.SettingsMark, deletions ...metadata.Deletion) (everywhere bool, err error)
 }
 
-// Protection tells which tags stay whatever the rules say. Its functions may call the Catalog.
-type Protection struct {
-	IsImmutable func(repo, tag string) bool
-	IsMirrored  func(repo string) bool
-	// IsSynced reports whether a sync or a pin would copy the tag from its upstream again.
-	IsSynced func(repo, tag string) bool
-	// IsListed reports whether a site list manages the tag, and HasListed whether it manages any of repo.
-	IsListed  func(repo, tag string) bool
-	HasListed func(repo string) bool
-}
-
 // Config connects a Service. All fields but LinkAge and Now are required.
 type Config struct {
 	Catalog      Catalog // nil in the dry run for a mesh that does not exist yet
 	Settings     settings.Store
 	FeatureLevel func() uint32
 	// Protection returns the protection under the given settings, which may be those of a plan.
-	Protection func(from settings.Reader) (Protection, error)
+	Protection func(from settings.Reader) (deletion.Protection, error)
 	// PinnedTags returns a filter for the tags that a pin selects, for a zone or for sites.
 	PinnedTags func(ctx context.Context) (func(repo, tag string) bool, error)
 	// SiteImages returns a filter for the untagged images that a site may still have as current.

@@ -91,7 +91,7 @@ func (s *Service) addDueBytes(ctx context.Context, status *admin.RetentionStatus
 	}
 	status.Repositories++
 	return s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
-		bytes, err := deletion.MeasureUntagging(ctx, view, r.repo, r.listDue())
+		bytes, err := deletion.MeasureUntagging(ctx, view, r.repo, r.protection, r.listDue())
 		status.Bytes += bytes
 		return err
 	})

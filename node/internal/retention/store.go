@@ -7,6 +7,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
 // Each table has one row.
@@ -40,7 +41,7 @@ func progressTable() settings.Table[progressRecord] {
 // policy is all that decides about tags.
 type policy struct {
 	rules      ruleList
-	protection Protection // may be zero if there are no rules
+	protection deletion.Protection // may be zero if there are no rules
 }
 
 // snapshot is the policy and its progress as of one state of the settings. It is immutable.

@@ -63,6 +63,6 @@ func (s *Service) loadExpiryRules(ctx context.Context) (rules metadata.ExpiryRul
 	}
 	isAtSite, err := s.cfg.SiteImages(ctx)
 	rules.IsHeld = func(m metadata.Candidate) bool { return isAtSite(m.Repo, m.Digest, m.Since) }
-	rules.IsTagProtected = func(repo, tag string) bool { return protection.findReason(repo, tag) != isDue }
+	rules.IsTagProtected = func(repo, tag string) bool { return protection.FindTagReason(repo, tag) != "" }
 	return rules, err
 }

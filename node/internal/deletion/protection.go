@@ -1,0 +1,126 @@
+package deletion
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// TagFilter reports whether a tag has some property.
+type TagFilter = func(repo, tag string) bool
+
+// Reason is why a tag or an image must stay, in words for people, or "" if it may go.
+type Reason string
+
+// The reasons, strongest first.
+const (
+	Immutable Reason = "immutable"
+	Listed    Reason = "on the site list"
+	Synced    Reason = "copied from its upstream by a sync or a pin"
+)
+
+// Protection tells what one deleter must leave alone, as of one state of the settings. A nil function
+// protects nothing. Except for IsSynced, the functions run inside a metadata.TagView, so they must not call
+// the Catalog.
+type Protection struct {
+	IsImmutable TagFilter
+	// IsSynced reports whether a sync or a pin would copy the tag from its upstream again.
+	IsSynced TagFilter
+	// IsMirrored reports whether repo has an upstream. Only retention asks, and requires it.
+	IsMirrored func(repo string) bool
+
+	// IsListed reports whether a site list manages the tag.
+	IsListed TagFilter
+	// IsListedImage reports whether a site list needs the manifest, even if no tag names it.
+	IsListedImage func(repo string, d digest.Digest) bool
+	// HasListed is false if neither IsListed nor IsListedImage holds for anything in repo.
+	HasListed func(repo string) bool
+	// ListedAdvice tells a refused client how to get rid of a listed image.
+	ListedAdvice string
+}
+
+// FindTagReason returns why a tag must stay.
+func (p Protection) FindTagReason(repo, tag string) Reason {
+	switch {
+	case p.IsImmutable != nil && p.IsImmutable(repo, tag):
+		return Immutable
+	case p.isListed(repo, tag):
+		return Listed
+	case p.IsSynced != nil && p.IsSynced(repo, tag):
+		return Synced
+	}
+	return ""
+}
+
+// findImageReason returns why a manifest must stay whatever its tags are. Such a manifest is a protected
+// root of the graph: it keeps its platforms and attachments.
+func (p Protection) findImageReason(repo string, d digest.Digest) Reason {
+	if p.IsListedImage != nil && p.IsListedImage(repo, d) {
+		return Listed
+	}
+	return ""
+}
+
+func (p Protection) isListed(repo, tag string) bool {
+	return p.IsListed != nil && p.IsListed(repo, tag)
+}
+
+func (p Protection) hasListed(repo string) bool { return p.HasListed != nil && p.HasListed(repo) }
+
+// checkSteps returns ErrDenied if a step removes a protected tag, or any part of a listed image.
+func (p Protection) checkSteps(view *metadata.TagView, steps []step) error {
+	for _, s := range steps {
+		name, part := s.repo+"@"+s.manifest.String(), s.manifest
+		if s.manifest == "" {
+			name, part = s.repo+":"+s.tag.Name, oci.AttachedTo(s.tag.Name)
+			if reason := p.FindTagReason(s.repo, s.tag.Name); reason == Listed {
+				return oci.ErrDenied.Because("%s is %s; %s", name, reason, p.ListedAdvice)
+			} else if reason != "" {
+				return oci.ErrDenied.Because("tag %s of %s is %s; no changes made", s.tag.Name, s.repo, reason)
+			}
+		}
+		if part != "" && p.hasListed(s.repo) {
+			if err := p.checkNotListed(view, s.repo, name, part); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// checkNotListed returns ErrDenied if one of the manifests is a listed image, or a platform or attachment
+// of one. name is what the client wants to delete.
+func (p Protection) checkNotListed(view *metadata.TagView, repo, name string, manifests ...digest.Digest) error {
+	refuse := func(image string) error {
+		return oci.ErrDenied.Because("%s is needed for %s, which is %s; %s", name, image, Listed, p.ListedAdvice)
+	}
+	seen := map[digest.Digest]bool{"": true} // "" stands for no subject
+	for queue := slices.Clone(manifests); len(queue) > 0; queue = queue[1:] {
+		d := queue[0]
+		if seen[d] {
+			continue
+		}
+		seen[d] = true
+		m, err := view.Relations(repo, d)
+		if errors.Is(err, oci.ErrManifestUnknown) {
+			continue
+		} else if err != nil {
+			return err
+		}
+		for _, tag := range m.Tags {
+			if p.isListed(repo, tag.Name) {
+				return refuse(repo + ":" + tag.Name)
+			}
+			queue = append(queue, oci.AttachedTo(tag.Name))
+		}
+		if p.findImageReason(repo, d) == Listed {
+			return refuse("the image " + d.String())
+		}
+		queue = append(append(queue, m.Subject), m.Parents...)
+	}
+	return nil
+}

@@ -1,0 +1,51 @@
+package edge
+
+import (
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+func TestPruningKeepsImmutableSignatureTags(t *testing.T) {
+	for name, prune := range map[string]func(*testMesh) error{
+		"after a week": func(m *testMesh) error { return m.deleteExpired(m.t.Context(), m.now().Add(droppedTTL)) },
+		"for room": func(m *testMesh) error {
+			_, err := m.MakeRoom(m.t.Context(), 100*layerSize)
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := newTestMesh(t)
+			_, err := settings.Update(t.Context(), m.cfg.Ledger.store, "", func(p *settings.Plan) error {
+				p.Stage(settings.Change{Key: "auth/policy", Value: []byte(`{"immutable":[{"repositories":["app"],"tags":["*.sig"]}]}`)})
+				return nil
+			})
+			m.must(err)
+			old, signature, attestation := newIndex("old"), newImage("signature"), newImage("attestation")
+			tag := "app:" + oci.ReferrersTag(old.Digest)
+			m.place("app", old, signature, attestation)
+			m.apply(old.as("app:v"), signature.as(tag+".sig"), attestation.as(tag+".att"))
+			for _, next := range []testImage{newImage("v2"), newImage("v3")} {
+				m.place("app", next)
+				m.apply(next.as("app:v"))
+			}
+			m.must(prune(m))
+			m.expectStored("app", false, old, attestation)
+			m.expectStored("app", true, signature)
+			m.expectTag(tag+".sig", signature)
+		})
+	}
+}
+
+func TestAnImageTaggedWithItsOwnDigestLeavesWithItsEntry(t *testing.T) {
+	m := newTestMesh(t)
+	image, other := newImage("image"), newImage("other")
+	tag := "app:" + oci.ReferrersTag(image.Digest)
+	m.place("app", image, other)
+	m.apply(image.as(tag), other.as("app:v"))
+	m.apply(other.as("app:v"))
+	m.expectTag(tag, testImage{})
+	m.must(m.deleteExpired(t.Context(), m.now().Add(droppedTTL)))
+	m.expectStored("app", false, image)
+}
