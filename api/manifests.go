@@ -116,7 +116,7 @@ func (s *server) putManifest(w http.ResponseWriter, r *http.Request) error {
 			previous = s.lookupPreviousTarget(r, repo, ref)
 		}
 		allTags := appendUniqueTag(tags, ref.Tag)
-		isAttachment := m.Subject != nil || slices.ContainsFunc(allTags, func(tag string) bool { return oci.AttachedTo(tag) != "" })
+		isAttachment := m.Subject != nil || slices.ContainsFunc(allTags, func(tag string) bool { return oci.SubjectOfTag(tag, m.Digest) != "" })
 		p = s.describeManifestPut(r, repo, m, body, allTags)
 		p.charges = []quotaCharge{{repo, []oci.Manifest{m}, isAttachment}}
 		p.linkCached = func() error { return s.linkSkippedUploads(r, repo, m) }

@@ -197,11 +197,23 @@ func TestSiteHoldsAllThatItsCentreHas(t *testing.T) {
 	t.Parallel()
 	h := newHeadOffice(t)
 	windows, _ := withForeignLayer(newImage(1000))
-	_, early := withForeignLayer(newImage(1000))
+	amd, arm := newImage(1000), newImage(1000)
+	h.publish("pos/multi", amd.digest.String(), amd)
+	h.publishIndex("pos/multi", "stable", newLinuxIndex(amd, arm))
+	late, early := withForeignLayer(newImage(1000))
 	h.publish("pos/windows", "stable", windows)
 	h.publish("pos/late", "stable", early)
 	h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable"}`)
 	shop := h.newShop(1)
 	h.awaitShop(admin.SiteComplete, "", windows)
 	h.expectLocalPull(shop, "pos/windows", "stable", windows)
+	if details := h.administer(http.MethodGet, "sites/shop-1", ""); !bytes.Contains(details, []byte(`"sparse":[{"repo":"pos/multi","tag":"stable"}]`)) {
+		t.Errorf("the absent platform does not show: %s", details)
+	}
+
+	h.publish("pos/multi", arm.digest.String(), arm)
+	h.publish("pos/late", "stable", late)
+	h.awaitShop(admin.SiteComplete, "", late)
+	h.expectLocalPull(shop, "pos/multi", arm.digest.String(), arm)
+	h.expectLocalPull(shop, "pos/late", "stable", late)
 }

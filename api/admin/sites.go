@@ -198,7 +198,9 @@ type SiteDetails struct {
 	Site
 	Pins   []SitePin        `json:"pins"`   // those that select the site
 	Listed []sitelist.Image `json:"listed"` // its current list
-	Silent []string         `json:"silent,omitempty"`
+	// Sparse names the listed indexes of which the centre lacks images, so that the site lacks them too.
+	Sparse []sitelist.Name `json:"sparse,omitempty"`
+	Silent []string        `json:"silent,omitempty"`
 }
 
 // ImageAtSites is the response of GET /flotilla/v1/site-where.

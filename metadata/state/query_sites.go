@@ -147,6 +147,67 @@ func (v *TagView) Attachments(repo string, d digest.Digest) (all []Attached, err
 	return all, nil
 }
 
+// AbsentParts returns what the image d may lack and repo does lack, in an order that depends only on the
+// content: entries of its indexes, and non-distributable layers. It omits the layers of manifests that are
+// stored as blobs.
+func (v *TagView) AbsentParts(repo string, d digest.Digest) (children, layers []digest.Digest, err error) {
+	seen := map[digest.Digest]bool{}
+	for queue := []digest.Digest{d}; len(queue) > 0 && len(seen) <= maxImageManifests; queue = queue[1:] {
+		if d = queue[0]; seen[d] {
+			continue
+		}
+		seen[d] = true
+		id, _ := parseDigest(string(d))
+		var entries, foreign []digest.Digest
+		isStored, err := get(v.snapshot, repoKey(repo, kindManifest, string(id)), func(record []byte) (err error) {
+			entries, foreign, err = decodeOptionalParts(d, record)
+			return err
+		})
+		if err == nil && isStored {
+			layers, err = v.appendUnlinked(layers, repo, foreign...)
+		} else if err == nil {
+			children, err = v.appendUnlinked(children, repo, d) // a build cache lists blobs
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+		queue = append(queue, entries...)
+	}
+	return children, layers, nil
+}
+
+// decodeOptionalParts returns the entries of a stored index, or the non-distributable layers of a stored image.
+func decodeOptionalParts(d digest.Digest, record []byte) (entries, foreign []digest.Digest, _ error) {
+	m, err := decodeManifest(record)
+	switch {
+	case err != nil:
+	case m.mediaType == oci.TypeIndex || m.mediaType == oci.TypeDockerList:
+		var refs manifestRefs
+		refs, err = decodeManifestRefs(m.refs)
+		for _, ref := range refs.refs {
+			entries = append(entries, formatDigest([]byte(ref)))
+		}
+	case bytes.Contains(m.body, []byte(".foreign.")), bytes.Contains(m.body, []byte(".nondistributable.")): // spares most images the parser
+		parsed, _ := oci.ParseManifest(m.mediaType, d, m.body) // it was validated before it was stored
+		for _, layer := range parsed.Optional {
+			foreign = append(foreign, layer.Digest)
+		}
+	}
+	return entries, foreign, err
+}
+
+func (v *TagView) appendUnlinked(list []digest.Digest, repo string, ds ...digest.Digest) ([]digest.Digest, error) {
+	for _, d := range ds {
+		id, _ := parseDigest(string(d))
+		if isLinked, err := get(v.snapshot, repoKey(repo, kindLink, string(id)), nil); err != nil {
+			return nil, err
+		} else if !isLinked {
+			list = append(list, d)
+		}
+	}
+	return list, nil
+}
+
 func (v *TagView) listChildren(repo string, m rawDigest) (children []rawDigest, err error) {
 	manifest, ok, err := getManifestInfo(v.snapshot, repo, m)
 	if err != nil || !ok {

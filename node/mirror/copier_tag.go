@@ -130,7 +130,8 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 		c.client.moves.attempts.Store(attempt, nil)
 		defer c.client.moves.attempts.Delete(attempt)
 	}
-	if isAttachmentTag(tag) {
+	// A tag that is named after its own image is also found as that image's attachment, while its copy runs.
+	if oci.SubjectOfTag(tag, to) != "" || isAttachmentTag(tag) && !c.rule.selectsTag(tag) {
 		_, err = c.copyImage(ctx, to)
 	} else if err = c.copyWithAttachments(ctx, to); err == nil {
 		err = c.checkPlatformsKept(ctx, from, to)

@@ -152,7 +152,7 @@ func (l *ledger) decideHold(s *scope, list sitelist.List, opts ApplyOptions) hol
 func (l *ledger) wouldChangeTags(scopeName string, list sitelist.List) bool {
 	for key, t := range l.Tags {
 		name := parseName(key)
-		if _, isListed := list.Find(name); !isListed && t.Scope == scopeName && !isAttachment(name) {
+		if _, isListed := list.Find(name); !isListed && t.Scope == scopeName && !isAttachment(name, t.Current.Digest) {
 			return true
 		}
 	}
@@ -172,7 +172,7 @@ func (l *ledger) wouldMoveTagOfOtherCentre(scopeName string, list sitelist.List)
 func countTags(list sitelist.List) map[string]int {
 	counts := map[string]int{}
 	for _, image := range list.Images {
-		if !isAttachment(image.Name()) {
+		if !isAttachment(image.Name(), image.Digest) {
 			counts[image.Repo]++
 		}
 	}

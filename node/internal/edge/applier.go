@@ -180,7 +180,7 @@ func (a *Applier) preview(ctx context.Context, list sitelist.List, opts ApplyOpt
 	for _, name := range l.listUnlisted(opts.Scope) {
 		if isOurs, err := a.isRemovable(l, name); err != nil {
 			return result, err
-		} else if isOurs && !isAttachment(name) {
+		} else if isOurs && !isAttachment(name, l.Tags[name.String()].Current.Digest) {
 			result.Removed = append(result.Removed, name)
 		}
 	}

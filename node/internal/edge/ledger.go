@@ -96,7 +96,10 @@ func parseName(key string) sitelist.Name {
 	return sitelist.Name{Repo: repo, Tag: tag}
 }
 
-func isAttachment(name sitelist.Name) bool { return oci.AttachedTo(name.Tag) != "" }
+// isAttachment reports whether a tag that names target attaches it to another manifest.
+func isAttachment(name sitelist.Name, target digest.Digest) bool {
+	return oci.SubjectOfTag(name.Tag, target) != ""
+}
 
 // copyKey is equal for entries that need the same content, whatever their tags.
 type copyKey struct {
@@ -153,7 +156,7 @@ func (l *ledger) setCurrent(name sitelist.Name, v version, now time.Time) {
 	}
 	switch {
 	case t.Current.Digest == v.Digest || t.Current.Digest == "":
-	case isAttachment(name):
+	case isAttachment(name, t.Current.Digest):
 		l.dropImage(name.Repo, t.Current.Digest, now)
 	default:
 		if t.Previous.Digest != v.Digest {
@@ -189,7 +192,7 @@ func (l *ledger) listRequired(withPrevious bool) map[imageRef]bool {
 	for key, t := range l.Tags {
 		name := parseName(key)
 		required[imageRef{name.Repo, t.Wanted}] = true
-		if !isAttachment(name) {
+		if !isAttachment(name, t.Current.Digest) {
 			required[imageRef{name.Repo, t.Current.Digest}] = true
 		}
 		if withPrevious {

@@ -94,7 +94,7 @@ func (a *Applier) newPass(opts ApplyOptions, from source) (*pass, error) {
 		e := &entry{Image: image, group: g, missing: map[digest.Digest]oci.Descriptor{}}
 		g.entries, g.pending, groups[groupKey(image)] = append(g.entries, e), g.pending+1, g
 		p.entries = append(p.entries, e)
-		if subject := (imageRef{image.Repo, oci.AttachedTo(image.Tag)}); subject.Digest != "" {
+		if subject := (imageRef{image.Repo, oci.SubjectOfTag(image.Tag, image.Digest)}); subject.Digest != "" {
 			p.attachmentTags[subject] = append(p.attachmentTags[subject], image)
 		}
 	}
@@ -129,7 +129,7 @@ func (p *pass) copyAndSwitchAll(ctx context.Context) {
 	for _, e := range p.entries {
 		switch t := p.ledger.Tags[e.Name().String()]; {
 		case e.group == nil:
-		case isAttachment(e.Name()):
+		case isAttachment(e.Name(), e.Digest):
 			attachments = append(attachments, e)
 		case t != nil && t.Wanted == "" && t.Current.wasCompleteFor(e.Image):
 			unchanged = append(unchanged, e)

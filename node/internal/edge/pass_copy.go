@@ -42,7 +42,7 @@ func (p *pass) copyEntry(ctx context.Context, e *entry) error {
 	}
 	c := &entryCopy{pass: p, entry: e, slots: make(chan struct{}, maxBlobsPerImage), isIntact: isIntact}
 	manifests, err := c.startImageCopy(ctx, e.Image)
-	if err == nil && !isAttachment(e.Name()) {
+	if err == nil && !isAttachment(e.Name(), e.Digest) {
 		err = mirror.WalkAttachments(manifests, func(subject digest.Digest) ([]digest.Digest, error) {
 			return c.startAttachmentCopies(ctx, subject)
 		})

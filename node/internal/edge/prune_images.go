@@ -9,7 +9,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
@@ -180,7 +179,7 @@ func (p *deletionPlan) addImage(ctx context.Context, image imageRef) error {
 	}
 	for _, m := range unneeded {
 		p.manifests, p.planned[repo][m.Digest] = append(p.manifests, taggedManifest{imageRef{repo, m.Digest}, m.Tags}), true
-		parsed, err := p.applier.readManifest(ctx, imageRef{repo, m.Digest})
+		parsed, _, err := metadata.NewLoader(p.applier.cfg.Catalog, repo, p.applier.cfg.ReadManifest)(ctx, m.Digest)
 		if err != nil && !isAbsent(err) {
 			return err
 		}
@@ -247,15 +246,4 @@ func (p *deletionPlan) execute(ctx context.Context) error {
 		}
 		return nil
 	})
-}
-
-func (a *Applier) readManifest(ctx context.Context, m imageRef) (oci.Manifest, error) {
-	stored, err := a.cfg.Catalog.ManifestHere(m.Repo, m.Digest)
-	if err == nil && stored.Body == nil {
-		stored.Body, err = a.cfg.ReadManifest(ctx, m.Digest)
-	}
-	if err != nil {
-		return oci.Manifest{}, err
-	}
-	return oci.ParseManifest(stored.MediaType, m.Digest, stored.Body)
 }

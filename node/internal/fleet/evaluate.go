@@ -30,9 +30,10 @@ type pinResult struct {
 	id       string
 	selector oci.Selector
 
-	repos []repoImages // sorted by name, and none empty
-	tags  int          // in repos, not counting the tags of attachments
-	err   error        // why the pin's sites get no list; repos is nil then
+	repos  []repoImages    // sorted by name, and none empty
+	tags   int             // in repos, not counting the tags of attachments
+	sparse []sitelist.Name // tags whose index lists images that the centre lacks, unless the pin names platforms
+	err    error           // why the pin's sites get no list; repos is nil then
 }
 
 // repoImages are the entries for one repository, without platforms and groups.
@@ -204,8 +205,24 @@ type repoReader struct {
 }
 
 type imageAttachments struct {
-	hash string           // see sitelist.Image.Referrers
+	hash string           // of all attachments; empty if there are none
 	tags []sitelist.Image // those that are attached by a tag
+	// absentChildren and absentLayers are the parts that the centre lacks; see TagView.AbsentParts.
+	absentChildren, absentLayers []digest.Digest
+}
+
+// hashFor returns sitelist.Image.Referrers for an entry of p. It changes when the centre gets a part that it
+// has lacked, so that sites ask for it again. Sites keep asking by themselves for the platforms that p names.
+func (a imageAttachments) hashFor(p *pinResult) string {
+	absent := a.absentLayers
+	if len(p.Platforms) == 0 {
+		absent = slices.Concat(absent, a.absentChildren)
+	}
+	if len(absent) == 0 {
+		return a.hash
+	}
+	sum := sha256.Sum256(fmt.Append(nil, a.hash, absent))
+	return hex.EncodeToString(sum[:8])
 }
 
 // listTagsToCopy returns the repository's tags that p selects, without the attachments that follow them.
@@ -274,7 +291,10 @@ func (r *repoReader) addTags(p *pinResult) error {
 		} else if err != nil {
 			return err
 		}
-		entry.images = append(entry.images, sitelist.Image{Repo: r.repo, Tag: tag.Name, Digest: tag.Digest, Referrers: attached.hash})
+		entry.images = append(entry.images, sitelist.Image{Repo: r.repo, Tag: tag.Name, Digest: tag.Digest, Referrers: attached.hashFor(p)})
+		if len(p.Platforms) == 0 && len(attached.absentChildren) > 0 && oci.SubjectOfTag(tag.Name, tag.Digest) == "" {
+			p.sparse = append(p.sparse, sitelist.Name{Repo: r.repo, Tag: tag.Name})
+		}
 		entry.images = append(entry.images, attached.tags...)
 	}
 	p.repos = append(p.repos, entry)
@@ -287,6 +307,9 @@ func (r *repoReader) findAttachments(d digest.Digest) (imageAttachments, error) 
 	}
 	var found imageAttachments
 	all, err := r.view.Attachments(r.repo, d)
+	if err == nil {
+		found.absentChildren, found.absentLayers, err = r.view.AbsentParts(r.repo, d)
+	}
 	if err != nil {
 		return found, err
 	}

@@ -136,7 +136,10 @@ func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
 			}
 			for _, image := range repo.images {
 				earlier, isRepeated := byName[image.Name()]
-				image.Referrers = cmp.Or(image.Referrers, earlier.Referrers) // a tag that only follows an image has no hash
+				// A tag that only follows an image has no hash, and the hash for all platforms covers most.
+				if image.Referrers == "" || earlier.Referrers != "" && len(earlier.Platforms) == 0 {
+					image.Referrers = earlier.Referrers
+				}
 				if oci.SubjectOfTag(image.Tag, image.Digest) == "" {
 					image.Platforms, image.Group = p.Platforms, earlier.Group
 					if isRepeated {

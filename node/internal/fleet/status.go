@@ -152,7 +152,14 @@ func (c *Centre) DescribeSite(ctx context.Context, name string) (admin.SiteDetai
 	details := admin.SiteDetails{Site: v.describe(), Pins: []admin.SitePin{}, Listed: append([]sitelist.Image{}, v.list.content.images...), Silent: found.silent}
 	for _, p := range found.evaluation.pinsFor(v.site) {
 		details.Pins = append(details.Pins, p.SitePin)
+		for _, name := range p.sparse {
+			if _, isListed := v.list.content.find(name); isListed {
+				details.Sparse = append(details.Sparse, name)
+			}
+		}
 	}
+	slices.SortFunc(details.Sparse, sitelist.Name.Compare)
+	details.Sparse = slices.Compact(details.Sparse)
 	return details, nil
 }
 

@@ -53,7 +53,7 @@ func (c *pinCheck) explainLackingPart(ctx context.Context, p pin, image coveredI
 	ctx, cancel := context.WithTimeout(ctx, imageCheckTimeout)
 	defer cancel()
 	isMirrored, name := c.cfg.isMirrored(image.repo), image.repo+"@"+image.digest.String()
-	at := slices.IndexFunc(image.tags, func(tag string) bool { return p.coversTag(tag) && oci.AttachedTo(tag) == "" })
+	at := slices.IndexFunc(image.tags, func(tag string) bool { return p.coversTag(tag) && oci.SubjectOfTag(tag, image.digest) == "" })
 	if at >= 0 {
 		name = image.repo + ":" + image.tags[at]
 	}
