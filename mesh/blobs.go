@@ -17,6 +17,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -191,7 +192,7 @@ type Blobs struct {
 	traffic        trafficCounters
 	linkLimits     linkLimits
 	placementSlots chan struct{}        // semaphore: one token per blob being replicated within this zone
-	linkQueues     linkQueues           // copies waiting to be sent to other zones
+	linkQueues     *linkqueue.Queues    // copies waiting to be sent to other zones
 	isUnreachable  func(id string) bool // may be nil
 	lastAsked      sync.Map             // node ID -> time of the last request to it; at most one entry per member
 	unresponsive   sync.Map             // node ID -> time of its last unanswered request; at most one entry per member
@@ -244,7 +245,7 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 	b := &Blobs{
 		id: cfg.ID, zone: cfg.Zone, local: newDownloader(cfg.Local), members: cfg.Members, client: cfg.Client, upstreams: cfg.Outside,
 		timeouts: cfg.Patience.withDefaults(), log: cfg.Log, isUnreachable: cfg.IsUnreachable,
-		placementSlots: make(chan struct{}, maxPlacements), linkQueues: linkQueues{log: cfg.Log},
+		placementSlots: make(chan struct{}, maxPlacements), linkQueues: linkqueue.New(maxPlacements, cfg.Log),
 		verifiedSizes: newVerifiedSizes(),
 		chains:        newChainRegistry(cfg.ID),
 		linkLimits:    newLinkLimits(cfg.ZoneRate),

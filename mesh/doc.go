@@ -65,10 +65,8 @@
 //	peer_body.go           request and response bodies with timeouts; error responses
 //
 //	link_traffic.go        counts the bytes between zones, by cause
-//	link_limit.go          a zone-wide rate limit for each incoming link
-//	link_bucket.go         the token bucket with priorities behind that limit
+//	link_limit.go          a zone-wide rate limit for each incoming link, on the buckets of internal/linkqueue
 //	link_priority.go       puts client traffic before background traffic
-//	link_queue.go          limits the copies sent over a link at once
 //	link_silence.go        remembers zones that do not answer; opens connections ahead of a transfer
 //	link_speed.go          measures a link, to decide whether deltas save time
 //
@@ -90,7 +88,6 @@
 //	status_failures.go     why downloads to this node failed
 //	status_locations.go    which nodes hold a blob
 //	status_transfers.go    running transfers
-//	rate_meter.go          measures the speed of a transfer
 //	stats.go               counters for metrics
 //
 // Only this package knows how blobs move between nodes. It knows nothing of files ([Local] is the

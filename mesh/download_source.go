@@ -7,6 +7,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/line"
 )
 
@@ -38,7 +39,7 @@ type sourceStream struct {
 	lastRead atomic.Int64 // when bytes last arrived, in nanoseconds since the node started
 
 	isRemote       bool // the source is in another zone, or is an upstream
-	meter          rateMeter
+	meter          linkqueue.Meter
 	heartbeatTimer *time.Timer
 }
 
@@ -105,8 +106,8 @@ func (src *sourceStream) Read(p []byte) (int, error) {
 	if n > 0 {
 		now := time.Now()
 		src.lastRead.Store(int64(now.Sub(src.dl.b.started)))
-		if src.meter.add(n, now); src.isRemote {
-			src.dl.b.inbound.remote.add(n, now)
+		if src.meter.Add(n, now); src.isRemote {
+			src.dl.b.inbound.remote.Add(n, now)
 		}
 		src.dl.contributors[src.node] = true
 		src.dl.position.offset.Add(int64(n))

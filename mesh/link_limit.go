@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 )
 
 const (
@@ -44,15 +45,15 @@ func newLinkLimits(perSecond int64) linkLimits {
 
 // inboundLink is the state of the link from one other zone into this one.
 type inboundLink struct {
-	zoneBucket *priorityBucket // the bucket for the whole zone, used while this node is the limiter; nil without a limit
-	priority   linkPriority    // puts client traffic first, with or without a limit
-	speed      linkSpeed       // the measured speed
+	zoneBucket *linkqueue.Bucket // the bucket for the whole zone, used while this node is the limiter; nil without a limit
+	priority   linkPriority      // puts client traffic first, with or without a limit
+	speed      linkSpeed         // the measured speed
 
 	mu               sync.Mutex
-	rate             int64           // bytes per second, as the limiter last reported; initially this node's setting
-	rateUpdatedAt    time.Time       // when the limiter last reported rate
-	skipLimiterUntil time.Time       // set after the limiter failed to answer
-	fallback         *priorityBucket // this node's share, used while the limiter does not answer
+	rate             int64             // bytes per second, as the limiter last reported; initially this node's setting
+	rateUpdatedAt    time.Time         // when the limiter last reported rate
+	skipLimiterUntil time.Time         // set after the limiter failed to answer
+	fallback         *linkqueue.Bucket // this node's share, used while the limiter does not answer
 }
 
 // forZone returns the link from a zone, and creates it on first use.
@@ -63,7 +64,7 @@ func (l *linkLimits) forZone(from string) *inboundLink {
 	if link == nil {
 		link = &inboundLink{rate: l.perSecond}
 		if l.perSecond > 0 {
-			link.zoneBucket = newPriorityBucket(l.perSecond)
+			link.zoneBucket = linkqueue.NewBucket(l.perSecond)
 		}
 		l.byZone[from] = link
 	}
@@ -78,7 +79,7 @@ func (l *inboundLink) maxReadSize() int64 {
 	if l.rate == 0 {
 		return maxAllowance
 	}
-	return grantSize(l.rate)
+	return linkqueue.GrantSize(l.rate)
 }
 
 // allowanceRequest asks the limiter for permission to read more bytes.
@@ -182,7 +183,7 @@ func (b *Blobs) askLimiterAndRecord(ctx context.Context, link *inboundLink, limi
 
 // fallbackBucket returns the bucket for this node's equal share of the zone's rate, or nil if there
 // is no limit.
-func (l *inboundLink) fallbackBucket(liveNodes int64) *priorityBucket {
+func (l *inboundLink) fallbackBucket(liveNodes int64) *linkqueue.Bucket {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.rate == 0 {
@@ -190,22 +191,22 @@ func (l *inboundLink) fallbackBucket(liveNodes int64) *priorityBucket {
 	}
 	share := max(1, l.rate/liveNodes)
 	if l.fallback == nil {
-		l.fallback = newPriorityBucket(share)
+		l.fallback = linkqueue.NewBucket(share)
 	}
-	l.fallback.setRate(share)
+	l.fallback.SetRate(share)
 	return l.fallback
 }
 
 // grantFromBucket takes up to req.Bytes from a bucket; a nil bucket grants everything. If nothing
 // becomes available within a short wait, it returns 0, so that a remote requester asks again,
 // possibly with another priority, instead of timing out.
-func (b *Blobs) grantFromBucket(ctx context.Context, bucket *priorityBucket, req allowanceRequest) (int64, error) {
+func (b *Blobs) grantFromBucket(ctx context.Context, bucket *linkqueue.Bucket, req allowanceRequest) (int64, error) {
 	if bucket == nil {
 		return req.Bytes, nil
 	}
 	wait, cancel := context.WithTimeout(ctx, b.timeouts.Answer/4)
 	defer cancel()
-	n, err := bucket.take(wait, req.Cause.priority(), time.Now().Add(-req.Waited), req.Bytes)
+	n, err := bucket.Take(wait, req.Cause.priority(), time.Now().Add(-req.Waited), req.Bytes)
 	if err != nil && ctx.Err() != nil {
 		return 0, context.Cause(ctx)
 	}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -40,10 +41,7 @@ func receiver(t *testing.T, rate int64) *Blobs {
 
 // claims returns how many wait for bytes from zone b.
 func (b *Blobs) claims() int {
-	kept := b.linkLimits.forZone("b").zoneBucket
-	kept.mu.Lock()
-	defer kept.mu.Unlock()
-	return len(kept.waiting)
+	return b.linkLimits.forZone("b").zoneBucket.Waiting()
 }
 
 func always(c Cause) func() Cause { return func() Cause { return c } }
@@ -154,7 +152,7 @@ func TestCrossingCloses(t *testing.T) {
 		body := b.from("far", 1<<20, always(CausePull))
 		held := func() bool { _, held := body.linkState(); return held }
 		for range 2 { // the first grant is there
-			if _, err := body.Read(make([]byte, minGrant)); err != nil {
+			if _, err := body.Read(make([]byte, linkqueue.MinGrant)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -163,7 +161,7 @@ func TestCrossingCloses(t *testing.T) {
 		}
 		read := make(chan error)
 		go func() {
-			_, err := body.Read(make([]byte, minGrant))
+			_, err := body.Read(make([]byte, linkqueue.MinGrant))
 			read <- err
 		}()
 		synctest.Wait()

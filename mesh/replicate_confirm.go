@@ -8,6 +8,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -206,7 +207,7 @@ func (c *confirmation) shortfallError(holders []ring.Node) error {
 	written := c.quorum.Copies - ring.WriteQuorum{Copies: c.quorum.Copies}.Missing(holders)
 	switch {
 	case len(c.busyZones) > 0:
-		return oci.ErrUnavailable.Because("%v", errLinkBusy)
+		return oci.ErrUnavailable.Because("%v", linkqueue.ErrBusy)
 	case c.needsTwoZones:
 		return oci.ErrUnavailable.Because("the blob must be durable in two zones, but no node in another zone has stored it. " +
 			"If that zone is lost, run flotilla settings set survive node to accept pushes in one zone")

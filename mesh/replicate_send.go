@@ -17,6 +17,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -221,7 +222,7 @@ func (p *placement) runLane(ctx context.Context, lane []ring.Node) {
 		case err == nil:
 			p.b.silentZones.remove(n.Zone)
 			p.b.stats.update(func(s *Stats) { s.CopiesPlaced++ })
-		case !errors.Is(err, errLinkBusy):
+		case !errors.Is(err, linkqueue.ErrBusy):
 			p.b.stats.update(func(s *Stats) { s.CopiesFailed++ })
 			p.b.log.Debug("a copy could not be placed", "node", n.ID, "digest", p.digest, "error", err, "request", oci.RequestID(ctx))
 		}
@@ -258,7 +259,7 @@ func (p *placement) advanceLane(lane []ring.Node, relayed []string, err error, m
 	switch first.state = copyFailed; {
 	case err == nil:
 		count(first, copyStored)
-	case errors.Is(err, errLinkBusy):
+	case errors.Is(err, linkqueue.ErrBusy):
 		p.busyZones = append(p.busyZones, first.node.Zone)
 		return nil // the queue would also refuse the lane's other nodes and the fallbacks
 	case first.isWanted && mayReplace:
@@ -292,12 +293,12 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 		relayed, _, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
 		return relayed, err
 	}
-	queue, err := p.b.linkQueues.acquire(ctx, n.Zone, &queuedCopy{isAwaited: p.isPushWaitingForRemote, isRepair: p.limiter != nil}, p.b.timeouts.Durable)
+	queue, err := p.b.linkQueues.Acquire(ctx, n.Zone, &linkqueue.Copy{IsAwaited: p.isPushWaitingForRemote, IsRepair: p.limiter != nil}, p.b.timeouts.Durable)
 	if err != nil {
 		return nil, err
 	}
 	created, begun := false, time.Now()
-	defer func() { queue.release(created, time.Since(begun)) }()
+	defer func() { queue.Release(created, time.Since(begun)) }()
 	o.isLowPriority = !p.isPushWaitingForRemote()
 	o.savesRoundTrips = p.needsTwoZones && !o.isLowPriority
 	relayed, created, err = p.b.sendCopy(ctx, n.ID, p.digest, o)

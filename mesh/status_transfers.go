@@ -11,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -37,7 +38,7 @@ const MaxTransfers = 100
 
 // inboundTransfers tracks the streams that this node is receiving. The zero value is ready to use.
 type inboundTransfers struct {
-	remote rateMeter // rate of all streams from outside the zone
+	remote linkqueue.Meter // rate of all streams from outside the zone
 
 	mu     sync.Mutex
 	active map[*sourceStream]struct{} // at most one stream per download
@@ -60,7 +61,7 @@ func (in *inboundTransfers) remoteRate() int64 {
 	if len(in.active) == 0 {
 		return 0
 	}
-	return in.remote.rate(time.Now())
+	return in.remote.Rate(time.Now())
 }
 
 func (in *inboundTransfers) remove(src *sourceStream) {
@@ -76,7 +77,7 @@ func (b *Blobs) Transfers() []Transfer {
 	for src := range b.inbound.active {
 		list = append(list, Transfer{
 			Digest: src.dl.digest, From: src.node, To: b.id, Repair: src.dl.isRepair,
-			Received: min(src.dl.position.offset.Load(), src.size), Size: src.size, Rate: src.meter.rate(time.Now()),
+			Received: min(src.dl.position.offset.Load(), src.size), Size: src.size, Rate: src.meter.Rate(time.Now()),
 		})
 	}
 	b.inbound.mu.Unlock()

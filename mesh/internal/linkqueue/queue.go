@@ -1,4 +1,4 @@
-package mesh
+package linkqueue
 
 import (
 	"context"
@@ -9,12 +9,11 @@ import (
 )
 
 const (
-	// minLinkConcurrency and maxLinkConcurrency bound how many copies this node sends to one other
+	// minLinkConcurrency and the maximum given to New bound how many copies this node sends to one other
 	// zone at once. A few copies fill a slow link, and many would starve each other. The limit rises
 	// while copies finish quickly, because small blobs are then bound by latency and not by
 	// bandwidth.
 	minLinkConcurrency = 4
-	maxLinkConcurrency = maxPlacements
 	// fastCopyDuration is the time within which a copy must finish for the concurrency to rise.
 	fastCopyDuration = time.Second
 	// maxLinkQueueLen limits the copies that wait for one link. Further copies are left to the next
@@ -25,55 +24,60 @@ const (
 	fifoTurnInterval = 4
 )
 
-// errLinkBusy means that a link's queue is full, or that a push has waited too long in it.
-var errLinkBusy = errors.New("too many copies wait for the link to another zone")
+// ErrBusy means that a link's queue is full, or that a push has waited too long in it.
+var ErrBusy = errors.New("too many copies wait for the link to another zone")
 
-// linkQueues holds the queue of outgoing copies for each other zone.
-type linkQueues struct {
-	log *slog.Logger
+// Queues holds the queue of outgoing copies for each other zone.
+type Queues struct {
+	log            *slog.Logger
+	maxConcurrency int
 
 	mu     sync.Mutex
-	byZone map[string]*linkQueue
+	byZone map[string]*Queue
 }
 
-// linkQueue limits the copies that this node sends to one other zone at once.
-type linkQueue struct {
+// New returns queues that each let at most maxConcurrency copies be sent at once.
+func New(maxConcurrency int, log *slog.Logger) *Queues {
+	return &Queues{log: log, maxConcurrency: maxConcurrency, byZone: map[string]*Queue{}}
+}
+
+// Queue limits the copies that this node sends to one other zone at once.
+type Queue struct {
+	maxConcurrency int
+
 	mu          sync.Mutex
-	concurrency int           // current limit for inFlight
-	inFlight    int           // copies being sent
-	turns       int           // slots granted so far
-	waiting     []*queuedCopy // in order of arrival
-	warnedFull  bool          // the warning about a full queue was logged since the queue was last empty
+	concurrency int     // current limit for inFlight
+	inFlight    int     // copies being sent
+	turns       int     // slots granted so far
+	waiting     []*Copy // in order of arrival
+	warnedFull  bool    // the warning about a full queue was logged since the queue was last empty
 }
 
-// queuedCopy is a copy that waits for a slot on its link.
-type queuedCopy struct {
-	isAwaited func() bool // reports whether a push waits for the copy
-	isRepair  bool        // repairs are few at a time, so they are queued even if the queue is full
+// Copy is a copy that waits for a slot on its link.
+type Copy struct {
+	IsAwaited func() bool // reports whether a push waits for the copy
+	IsRepair  bool        // repairs are few at a time, so they are queued even if the queue is full
 	granted   chan struct{}
 }
 
 // forZone returns the queue for a zone, and creates it on first use.
-func (l *linkQueues) forZone(zone string) *linkQueue {
+func (l *Queues) forZone(zone string) *Queue {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.byZone == nil {
-		l.byZone = map[string]*linkQueue{}
-	}
 	if l.byZone[zone] == nil {
-		l.byZone[zone] = &linkQueue{concurrency: minLinkConcurrency}
+		l.byZone[zone] = &Queue{concurrency: minLinkConcurrency, maxConcurrency: l.maxConcurrency}
 	}
 	return l.byZone[zone]
 }
 
-// acquire waits for a slot to send a copy to zone. The caller must call release on the returned
-// queue. Copies that a push waits for go first, and fail with errLinkBusy after timeout.
-func (l *linkQueues) acquire(ctx context.Context, zone string, waiter *queuedCopy, timeout time.Duration) (*linkQueue, error) {
+// Acquire waits for a slot to send a copy to zone. The caller must call Release on the returned
+// queue. Copies that a push waits for go first, and fail with ErrBusy after timeout.
+func (l *Queues) Acquire(ctx context.Context, zone string, waiter *Copy, timeout time.Duration) (*Queue, error) {
 	queue := l.forZone(zone)
 	waiter.granted = make(chan struct{})
 	if !queue.enqueue(waiter) {
 		l.warnQueueFull(queue, zone)
-		return nil, errLinkBusy
+		return nil, ErrBusy
 	}
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
@@ -84,8 +88,8 @@ func (l *linkQueues) acquire(ctx context.Context, zone string, waiter *queuedCop
 		case <-ctx.Done():
 			return nil, queue.cancelWait(waiter, context.Cause(ctx))
 		case <-timer.C:
-			if waiter.isAwaited() {
-				return nil, queue.cancelWait(waiter, errLinkBusy)
+			if waiter.IsAwaited() {
+				return nil, queue.cancelWait(waiter, ErrBusy)
 			}
 		}
 	}
@@ -93,7 +97,7 @@ func (l *linkQueues) acquire(ctx context.Context, zone string, waiter *queuedCop
 
 // warnQueueFull logs that the queue is full, so that copies are left to later repairs. It does not log again
 // until the queue has emptied.
-func (l *linkQueues) warnQueueFull(queue *linkQueue, zone string) {
+func (l *Queues) warnQueueFull(queue *Queue, zone string) {
 	queue.mu.Lock()
 	warned := queue.warnedFull
 	queue.warnedFull = true
@@ -105,10 +109,10 @@ func (l *linkQueues) warnQueueFull(queue *linkQueue, zone string) {
 }
 
 // enqueue adds t to the queue, or returns false if the queue is full.
-func (q *linkQueue) enqueue(t *queuedCopy) bool {
+func (q *Queue) enqueue(t *Copy) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if len(q.waiting) >= maxLinkQueueLen && !t.isRepair {
+	if len(q.waiting) >= maxLinkQueueLen && !t.IsRepair {
 		return false
 	}
 	q.waiting = append(q.waiting, t)
@@ -117,7 +121,7 @@ func (q *linkQueue) enqueue(t *queuedCopy) bool {
 }
 
 // cancelWait removes t from the queue or, if t was just granted a slot, releases that slot. It returns cause.
-func (q *linkQueue) cancelWait(t *queuedCopy, cause error) error {
+func (q *Queue) cancelWait(t *Copy, cause error) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for i, other := range q.waiting {
@@ -131,16 +135,16 @@ func (q *linkQueue) cancelWait(t *queuedCopy, cause error) error {
 	return cause
 }
 
-// release frees a copy's slot. If the copy was created, its duration raises or lowers the link's
+// Release frees a copy's slot. If the copy was created, its duration raises or lowers the link's
 // concurrency.
-func (q *linkQueue) release(created bool, took time.Duration) {
+func (q *Queue) Release(created bool, took time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.inFlight--
 	switch {
 	case !created:
 	case took < fastCopyDuration:
-		q.concurrency = min(q.concurrency+1, maxLinkConcurrency)
+		q.concurrency = min(q.concurrency+1, q.maxConcurrency)
 	default:
 		q.concurrency = max(q.concurrency/2, minLinkConcurrency)
 	}
@@ -148,7 +152,7 @@ func (q *linkQueue) release(created bool, took time.Duration) {
 }
 
 // admitWaiting grants free slots to waiting copies. The caller holds q.mu.
-func (q *linkQueue) admitWaiting() {
+func (q *Queue) admitWaiting() {
 	for q.inFlight < q.concurrency && len(q.waiting) > 0 {
 		i := q.nextToAdmit()
 		close(q.waiting[i].granted)
@@ -160,12 +164,12 @@ func (q *linkQueue) admitWaiting() {
 }
 
 // nextToAdmit returns the index of the waiting copy that gets the next slot.
-func (q *linkQueue) nextToAdmit() int {
+func (q *Queue) nextToAdmit() int {
 	if q.turns%fifoTurnInterval == fifoTurnInterval-1 {
 		return 0
 	}
 	for i, t := range q.waiting {
-		if t.isAwaited() {
+		if t.IsAwaited() {
 			return i
 		}
 	}

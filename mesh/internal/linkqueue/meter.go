@@ -1,17 +1,17 @@
-package mesh
+package linkqueue
 
 import (
 	"sync"
 	"time"
 )
 
-// meterSeconds is the window of a rateMeter. It is long enough to smooth the bursts of a
+// meterSeconds is the window of a Meter. It is long enough to smooth the bursts of a
 // rate-limited link, and short enough to show when a download gains the bandwidth of one that has
 // ended.
 const meterSeconds = 8
 
-// rateMeter measures bytes per second over a sliding window. The zero value is ready to use.
-type rateMeter struct {
+// Meter measures bytes per second over a sliding window. The zero value is ready to use.
+type Meter struct {
 	mu     sync.Mutex
 	began  time.Time // when the first bytes after a pause arrived
 	second int       // the current second, counted from began
@@ -20,7 +20,7 @@ type rateMeter struct {
 
 // slideWindow moves the window forward to now, and reports whether the window still contains any bytes. The
 // caller holds m.mu.
-func (m *rateMeter) slideWindow(now time.Time) bool {
+func (m *Meter) slideWindow(now time.Time) bool {
 	if now.Sub(m.began) >= time.Duration(m.second+meterSeconds)*time.Second {
 		clear(m.bytes[:])
 		return false
@@ -32,7 +32,8 @@ func (m *rateMeter) slideWindow(now time.Time) bool {
 	return m.bytes != [meterSeconds]int64{}
 }
 
-func (m *rateMeter) add(n int, now time.Time) {
+// Add counts n bytes that arrived at now.
+func (m *Meter) Add(n int, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.slideWindow(now) {
@@ -41,9 +42,9 @@ func (m *rateMeter) add(n int, now time.Time) {
 	m.bytes[m.second%meterSeconds] += int64(n)
 }
 
-// rate returns the current bytes per second. It returns 0 during the first second, which is too
+// Rate returns the current bytes per second. It returns 0 during the first second, which is too
 // short to measure.
-func (m *rateMeter) rate(now time.Time) int64 {
+func (m *Meter) Rate(now time.Time) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.slideWindow(now) || m.second == 0 {

@@ -1,4 +1,4 @@
-package mesh
+package linkqueue
 
 import (
 	"context"
@@ -11,9 +11,9 @@ import (
 )
 
 // drain takes from b until ctx ends, a grant at a time, and counts.
-func drain(ctx context.Context, b *priorityBucket, rank int, n int64, got *atomic.Int64) {
+func drain(ctx context.Context, b *Bucket, rank int, n int64, got *atomic.Int64) {
 	for {
-		granted, err := b.take(ctx, rank, time.Now(), n)
+		granted, err := b.Take(ctx, rank, time.Now(), n)
 		if err != nil {
 			return
 		}
@@ -38,7 +38,7 @@ func TestBucketHoldsRate(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const period = 10 * time.Second
-				b := newPriorityBucket(row.rate)
+				b := NewBucket(row.rate)
 				ctx, cancel := context.WithTimeout(t.Context(), period)
 				defer cancel()
 				var got atomic.Int64
@@ -47,7 +47,7 @@ func TestBucketHoldsRate(t *testing.T) {
 					takers.Go(func() { drain(ctx, b, i%3, row.each, &got) })
 				}
 				takers.Wait()
-				most := row.rate*int64(period/time.Second) + grantSize(row.rate)
+				most := row.rate*int64(period/time.Second) + GrantSize(row.rate)
 				if n := got.Load(); n > most || n < most*9/10 {
 					t.Errorf("%d bytes in %v at %d a second", n, period, row.rate)
 				}
@@ -64,7 +64,7 @@ func TestBucketHoldsRate(t *testing.T) {
 func TestBucketRightOfWay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rate = 1 << 20
-		b := newPriorityBucket(rate)
+		b := NewBucket(rate)
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
 		busy, calm := context.WithTimeout(ctx, 10*time.Second)
@@ -100,8 +100,8 @@ func TestBucketRightOfWay(t *testing.T) {
 // waited elsewhere included.
 func TestBucketTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newPriorityBucket(64 << 10)
-		if _, err := b.take(t.Context(), 0, time.Now(), minGrant); err != nil { // all there is
+		b := NewBucket(64 << 10)
+		if _, err := b.Take(t.Context(), 0, time.Now(), MinGrant); err != nil { // all there is
 			t.Fatal(err)
 		}
 		start := time.Now()
@@ -111,7 +111,7 @@ func TestBucketTurns(t *testing.T) {
 			since time.Time
 		}{{"new", start}, {"old", start.Add(-time.Minute)}, {"older", start.Add(-time.Hour)}} {
 			go func() {
-				_, _ = b.take(t.Context(), 0, c.since, minGrant)
+				_, _ = b.Take(t.Context(), 0, c.since, MinGrant)
 				order <- c.name
 			}()
 			synctest.Wait()
@@ -127,13 +127,13 @@ func TestBucketTurns(t *testing.T) {
 // TestBucketCancelled: who gives up takes nothing along and holds up nobody.
 func TestBucketCancelled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newPriorityBucket(64 << 10)
-		_, _ = b.take(t.Context(), 0, time.Now(), minGrant)
+		b := NewBucket(64 << 10)
+		_, _ = b.Take(t.Context(), 0, time.Now(), MinGrant)
 		gone := errors.New("gone")
 		ctx, cancel := context.WithCancelCause(t.Context())
 		for range 10 {
 			go func() {
-				if n, err := b.take(ctx, 0, time.Now(), minGrant); n != 0 || !errors.Is(err, gone) {
+				if n, err := b.Take(ctx, 0, time.Now(), MinGrant); n != 0 || !errors.Is(err, gone) {
 					t.Errorf("one that gave up has %d bytes, %v", n, err)
 				}
 			}()
@@ -142,7 +142,7 @@ func TestBucketCancelled(t *testing.T) {
 		cancel(gone)
 		synctest.Wait()
 		began := time.Now()
-		if _, err := b.take(t.Context(), 2, time.Now(), minGrant); err != nil || time.Since(began) > 70*time.Millisecond {
+		if _, err := b.Take(t.Context(), 2, time.Now(), MinGrant); err != nil || time.Since(began) > 70*time.Millisecond {
 			t.Errorf("the next one waited %v, %v", time.Since(began), err)
 		}
 		if len(b.waiting) != 0 {
@@ -155,16 +155,16 @@ func TestBucketCancelled(t *testing.T) {
 // served all the same.
 func TestBucketSlower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newPriorityBucket(100 << 20)
-		_, _ = b.take(t.Context(), 0, time.Now(), maxGrant)
+		b := NewBucket(100 << 20)
+		_, _ = b.Take(t.Context(), 0, time.Now(), maxGrant)
 		got := make(chan int64)
 		go func() {
-			n, _ := b.take(t.Context(), 0, time.Now(), maxGrant)
+			n, _ := b.Take(t.Context(), 0, time.Now(), maxGrant)
 			got <- n
 		}()
 		synctest.Wait()
-		b.setRate(64 << 10)
-		if n := <-got; n != minGrant {
+		b.SetRate(64 << 10)
+		if n := <-got; n != MinGrant {
 			t.Errorf("%d bytes at once at 64 KiB a second", n)
 		}
 	})

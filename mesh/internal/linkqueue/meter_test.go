@@ -1,4 +1,4 @@
-package mesh
+package linkqueue
 
 import (
 	"testing"
@@ -7,7 +7,7 @@ import (
 
 // TestMeter: the rate is that of the last seconds, whatever came before.
 func TestMeter(t *testing.T) {
-	var m rateMeter
+	var m Meter
 	now := time.Now()
 	for _, step := range []struct {
 		rate, seconds int
@@ -15,12 +15,12 @@ func TestMeter(t *testing.T) {
 	}{{0, 1, 0}, {1000, 3, 1000}, {1000, 600, 1000}, {4000, meterSeconds, 4000}, {0, 60, 0}, {500, 2, 500}} {
 		for range 10 * step.seconds {
 			if step.rate > 0 {
-				m.add(step.rate/10, now)
+				m.Add(step.rate/10, now)
 			}
 			now = now.Add(time.Second / 10)
-			m.rate(now) // a look changes nothing
+			m.Rate(now) // a look changes nothing
 		}
-		if got := m.rate(now); got != step.want {
+		if got := m.Rate(now); got != step.want {
 			t.Errorf("after %d s at %d bytes a second: %d", step.seconds, step.rate, got)
 		}
 	}

@@ -1,4 +1,4 @@
-package mesh
+package linkqueue
 
 import (
 	"context"
@@ -10,10 +10,10 @@ import (
 )
 
 const (
-	// minGrant and maxGrant bound the size of one grant, which is otherwise a sixteenth of a
+	// MinGrant and maxGrant bound the size of one grant, which is otherwise a sixteenth of a
 	// second's bytes. Small grants keep a high-priority request from waiting long behind another
 	// grant, and let a low rate reach many streams before they count as stalled.
-	minGrant = 4 << 10
+	MinGrant = 4 << 10
 	maxGrant = 4 << 20
 
 	// fifoGrantInterval prevents starvation: every nth grant goes to the oldest request, whatever
@@ -22,12 +22,12 @@ const (
 	fifoGrantInterval = 16
 )
 
-// grantSize returns the most bytes that a bucket with the given rate grants at once.
-func grantSize(perSecond int64) int64 { return max(minGrant, min(maxGrant, perSecond/16)) }
+// GrantSize returns the most bytes that a bucket with the given rate grants at once.
+func GrantSize(perSecond int64) int64 { return max(MinGrant, min(maxGrant, perSecond/16)) }
 
-// priorityBucket is a token bucket of bytes. It serves the highest priority (the lowest number)
+// Bucket is a token bucket of bytes. It serves the highest priority (the lowest number)
 // first, and within a priority the oldest request. Its burst is one grant.
-type priorityBucket struct {
+type Bucket struct {
 	mu      sync.Mutex
 	limit   *rate.Limiter
 	waiting []*bucketRequest // in order of arrival
@@ -35,7 +35,7 @@ type priorityBucket struct {
 	timer   *time.Timer
 }
 
-// bucketRequest is a request that waits in a priorityBucket.
+// bucketRequest is a request that waits in a Bucket.
 type bucketRequest struct {
 	priority int
 	since    time.Time
@@ -43,28 +43,29 @@ type bucketRequest struct {
 	granted  chan struct{} // closed when the request is granted
 }
 
-func newPriorityBucket(perSecond int64) *priorityBucket {
-	b := &priorityBucket{limit: rate.NewLimiter(rate.Limit(perSecond), int(grantSize(perSecond)))}
+// NewBucket returns a full bucket that grants perSecond bytes a second.
+func NewBucket(perSecond int64) *Bucket {
+	b := &Bucket{limit: rate.NewLimiter(rate.Limit(perSecond), int(GrantSize(perSecond)))}
 	b.timer = time.AfterFunc(time.Hour, b.onRefill)
 	b.timer.Stop()
 	return b
 }
 
-// setRate changes the rate, also for requests that are already waiting.
-func (b *priorityBucket) setRate(perSecond int64) {
+// SetRate changes the rate, also for requests that are already waiting.
+func (b *Bucket) SetRate(perSecond int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.limit.Limit() != rate.Limit(perSecond) {
 		b.limit.SetLimit(rate.Limit(perSecond))
-		b.limit.SetBurst(int(grantSize(perSecond)))
+		b.limit.SetBurst(int(GrantSize(perSecond)))
 		b.grantWaiting()
 	}
 }
 
-// take waits until up to n bytes are granted, and returns how many, at most the bucket's burst size. n must
+// Take waits until up to n bytes are granted, and returns how many, at most the bucket's burst size. n must
 // be positive. since is when the caller first began to wait, which orders requests of the same priority. If
-// ctx ends first, take returns the context's error and takes nothing.
-func (b *priorityBucket) take(ctx context.Context, priority int, since time.Time, n int64) (int64, error) {
+// ctx ends first, Take returns the context's error and takes nothing.
+func (b *Bucket) Take(ctx context.Context, priority int, since time.Time, n int64) (int64, error) {
 	c := &bucketRequest{priority: priority, since: since, bytes: n, granted: make(chan struct{})}
 	b.mu.Lock()
 	b.waiting = append(b.waiting, c)
@@ -86,8 +87,15 @@ func (b *priorityBucket) take(ctx context.Context, priority int, since time.Time
 	return 0, context.Cause(ctx)
 }
 
+// Waiting returns the number of requests that wait for a grant.
+func (b *Bucket) Waiting() int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(b.waiting)
+}
+
 // onRefill runs when the timer signals that there are enough tokens for the next request.
-func (b *priorityBucket) onRefill() {
+func (b *Bucket) onRefill() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.grantWaiting()
@@ -95,7 +103,7 @@ func (b *priorityBucket) onRefill() {
 
 // grantWaiting grants requests while there are tokens, and then sets the timer for the next one. The
 // caller holds b.mu.
-func (b *priorityBucket) grantWaiting() {
+func (b *Bucket) grantWaiting() {
 	b.timer.Stop()
 	for now := time.Now(); len(b.waiting) > 0; {
 		i := b.nextToGrant()
@@ -113,7 +121,7 @@ func (b *priorityBucket) grantWaiting() {
 }
 
 // nextToGrant returns the index of the waiting request to serve next.
-func (b *priorityBucket) nextToGrant() int {
+func (b *Bucket) nextToGrant() int {
 	fair := b.grants%fifoGrantInterval == fifoGrantInterval-1
 	best := 0
 	for i, c := range b.waiting {

@@ -1,0 +1,84 @@
+package linkqueue
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// TestLinkTurns: a push that waits for its copy goes first, and no copy waits for
+// ever; where copies are quickly made, there are more at once.
+func TestLinkTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := New(64, slog.New(slog.DiscardHandler))
+		var entered []string
+		enter := func(name string, awaited bool) {
+			go func() {
+				if _, err := l.Acquire(t.Context(), "b", &Copy{IsAwaited: func() bool { return awaited }}, time.Hour); err != nil {
+					t.Error(err)
+				}
+				entered = append(entered, name)
+			}()
+			synctest.Wait()
+		}
+		for range minLinkConcurrency {
+			enter("first", false)
+		}
+		for _, name := range []string{"later 1", "later 2", "later 3"} {
+			enter(name, false)
+		}
+		for range 4 {
+			enter("push", true)
+		}
+		k := l.forZone("b")
+		for range 7 {
+			k.Release(true, time.Minute)
+			synctest.Wait()
+		}
+		want := []string{"push", "push", "push", "later 1", "push", "later 2", "later 3"}
+		if got := entered[minLinkConcurrency:]; !slices.Equal(got, want) {
+			t.Errorf("entered in the order %v", got)
+		}
+		for range 4 {
+			k.Release(true, time.Millisecond)
+		}
+		if k.concurrency != 2*minLinkConcurrency || k.inFlight != 0 {
+			t.Errorf("%d at once, %d under way", k.concurrency, k.inFlight)
+		}
+		if k.Release(true, time.Minute); k.concurrency != minLinkConcurrency {
+			t.Errorf("%d at once on a slow link", k.concurrency)
+		}
+	})
+}
+
+// TestLinkFull: what waits for a link is bounded, in number and, where a push waits
+// for it, in time.
+func TestLinkFull(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := New(64, slog.New(slog.DiscardHandler))
+		ctx, cancel := context.WithCancel(t.Context())
+		later := func() bool { return false }
+		for range minLinkConcurrency + maxLinkQueueLen - 1 {
+			go func() { _, _ = l.Acquire(ctx, "b", &Copy{IsAwaited: later}, time.Hour) }()
+		}
+		synctest.Wait()
+		began := time.Now()
+		if _, err := l.Acquire(ctx, "b", &Copy{IsAwaited: func() bool { return true }}, time.Minute); !errors.Is(err, ErrBusy) || time.Since(began) != time.Minute {
+			t.Errorf("after %v: %v", time.Since(began), err)
+		}
+		go func() { _, _ = l.Acquire(ctx, "b", &Copy{IsAwaited: later}, time.Hour) }()
+		synctest.Wait()
+		if _, err := l.Acquire(ctx, "b", &Copy{IsAwaited: later}, time.Hour); !errors.Is(err, ErrBusy) {
+			t.Errorf("beyond the bound: %v", err)
+		}
+		cancel()
+		synctest.Wait()
+		if k := l.forZone("b"); len(k.waiting) != 0 {
+			t.Errorf("%d wait after the end", len(k.waiting))
+		}
+	})
+}
