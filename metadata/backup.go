@@ -10,7 +10,6 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"path/filepath"
 	"strconv"
 	"time"
 
@@ -35,6 +34,15 @@ type Backup struct {
 	checkpoint *state.Checkpoint
 }
 
+// createBackup returns a backup of the local state as it is now.
+func (c *Catalog) createBackup() (*Backup, error) {
+	stream, checkpoint, err := c.snaps.StreamState()
+	if err != nil {
+		return nil, err
+	}
+	return &Backup{ReadCloser: stream, Size: checkpoint.Size, checkpoint: checkpoint}, nil
+}
+
 // Wanted is like Catalog.Wanted, but reads from the backup.
 func (b *Backup) Wanted(after digest.Digest, n int) ([]Want, error) {
 	all, err := b.checkpoint.Wanted(after, n)
@@ -52,7 +60,7 @@ func (c *Catalog) Backup(ctx context.Context) (*Backup, error) {
 	if err := c.catchUpAcrossElection(ctx); err != nil {
 		return nil, fmt.Errorf("back up: %w", err)
 	}
-	b, err := c.snaps.createBackup()
+	b, err := c.createBackup()
 	if err != nil {
 		return nil, fmt.Errorf("back up: %w", oci.ErrUnavailable.Because("this node cannot make a backup").Wrap(err))
 	}
@@ -74,7 +82,7 @@ func (c *Catalog) StateHash(ctx context.Context) (index uint64, hash string, err
 
 func (c *Catalog) hashState(ctx context.Context) (index uint64, hash string, err error) {
 	progress.BeginWait(ctx, "measuring the metadata", progress.MaxWait)
-	b, err := c.snaps.createBackup() // read a checkpoint, so that hashing blocks nothing
+	b, err := c.createBackup() // read a checkpoint, so that hashing blocks nothing
 	if err != nil {
 		return 0, "", err
 	}
@@ -224,11 +232,11 @@ type backupFile struct {
 
 // receiveBackup copies r to a temporary file and verifies it.
 func (c *Catalog) receiveBackup(r io.Reader) (*backupFile, error) {
-	dir, err := c.snaps.makeTempDir("restore")
+	path, discard, err := c.snaps.ReserveTempFile("restore")
 	if err != nil {
 		return nil, oci.ErrUnavailable.Wrap(err)
 	}
-	b := &backupFile{path: filepath.Join(c.snaps.dir, dir, streamFile), discard: func() { c.snaps.removeDir(dir) }}
+	b := &backupFile{path: path, discard: discard}
 	if err := b.writeAndVerify(r, c.state.Level()); err != nil {
 		b.discard()
 		if errors.Is(err, state.ErrStream) || errors.Is(err, state.ErrRecord) {

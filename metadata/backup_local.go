@@ -32,7 +32,7 @@ func (c *Catalog) LocalBackup(ctx context.Context) (b *Backup, currentAsOf time.
 	if lastChange := c.LogTime(); lastChange.After(currentAsOf) {
 		currentAsOf = lastChange
 	}
-	if b, err = c.snaps.createBackup(); err != nil {
+	if b, err = c.createBackup(); err != nil {
 		return nil, time.Time{}, oci.ErrUnavailable.Because("this node cannot make a backup").Wrap(err)
 	}
 	return b, currentAsOf, nil

@@ -52,7 +52,7 @@ func backup(t testing.TB, n *testNode) []byte {
 // nothingSpare checks that neither backups nor restores left anything behind.
 func (n *testNode) nothingSpare(t testing.TB) {
 	t.Helper()
-	left, err := filepath.Glob(filepath.Join(n.dir, "snapshots", "*"+tmpSuffix))
+	left, err := filepath.Glob(filepath.Join(n.dir, "snapshots", "*.tmp"))
 	if len(left) > 0 || err != nil {
 		t.Errorf("left over: %v %v", left, err)
 	}

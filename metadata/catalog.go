@@ -18,6 +18,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 )
@@ -32,8 +33,8 @@ type Catalog struct {
 	// Tasks and callers use raft, which uses logs, state and streams. Close stops them in that
 	// order.
 	state   *state.State
-	logs    *logStore
-	snaps   *snapshotStore
+	logs    *raftstore.Log
+	snaps   *raftstore.Snapshots
 	streams *streamLayer
 	trans   *transport
 	raft    *raft.Raft
@@ -173,7 +174,7 @@ type Config struct {
 	Timing   Timing
 	Log      *slog.Logger // nil discards the log
 
-	wrapLog func(walStore) walStore // lets tests slow down or fail the log; may be nil
+	wrapLog func(raftstore.WAL) raftstore.WAL // lets tests slow down or fail the log; may be nil
 }
 
 // Timing lets tests shorten the timeouts. A zero field takes the default given in its comment. All

@@ -52,23 +52,18 @@
 //	voters_resign.go       a stopping node offers its vote to another member
 //	members_remove.go      removal of a member
 //
-//	raft_fsm.go            adapts the state to raft.FSM
 //	raft_commit_mark.go    replays committed entries after a crash, without a leader
-//	raft_log.go            the Raft log on disk, with a watchdog for hung writes
-//	raft_log_checksums.go  detects and repairs corrupt log entries
-//	raft_log_readonly.go   opens the log on a disk that takes no writes
+//	raft_upkeep.go         limits the size of the log, and syncs the state
 //	raft_transport.go      outbound RPCs, retried when a member returns
 //	raft_batch.go          sizes each request to the member's link
 //	raft_heartbeats.go     throttles heartbeats between zones
 //	raft_inbound.go        checks inbound RPCs for diverged logs
 //	raft_conns.go          Raft connections and their deadlines
 //	raft_logger.go         adapts the node's logger to hclog
-//	snapshot_store.go      snapshots on disk
-//	snapshot_sink.go       writes one snapshot
 //
-// Only this package knows Raft: elections, voters, the log, snapshots and linearizable
-// reads. Package state decides the effect of an entry, and package wire defines the
-// commands.
+// Only this package knows Raft: elections, voters and linearizable reads, and in
+// internal/raftstore the log and snapshots. Package state decides the effect of an entry, and
+// package wire defines the commands.
 //
 // # Adding a Raft operation with a feature level
 //

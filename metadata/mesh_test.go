@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"net/http"
 	"os"
@@ -21,6 +22,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
 // quick is a mesh's patience in tests. Two busy cores under the race detector must
@@ -542,3 +544,17 @@ func must(t testing.TB, err error) {
 func contains(ids []string, id string) bool { return slices.Contains(ids, id) }
 
 func removeAll(dir, name string) error { return os.RemoveAll(filepath.Join(dir, name)) }
+
+// hash stands for the whole state of a node.
+func (n *testNode) hash() ([]byte, error) {
+	_, hash, err := n.StateHash(context.Background())
+	return []byte(hash), err
+}
+
+// untagged lists the manifests that the state of a node knows to have no tag.
+func (n *testNode) untagged(t testing.TB) []Candidate {
+	t.Helper()
+	found, err := n.state.FindIdle(nil, state.Ages{Untagged: math.MaxInt64}, 100, 10_000)
+	must(t, err)
+	return found.Found
+}

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 )
 
 // limits holds the size limits of the Raft log and of expiry. Tests use smaller values.
@@ -22,6 +23,10 @@ type limits struct {
 	maxLogBytes       int    // total size of the entries in the log
 	segmentSize       int    // size of a log segment file in bytes; preallocated
 	expireKeysPerPass int    // keys that one Expire pass scans
+}
+
+func (l limits) forLog() raftstore.Limits {
+	return raftstore.Limits{MaxLogBytes: l.maxLogBytes, SegmentSize: l.segmentSize}
 }
 
 var errClosed = oci.ErrUnavailable.Because("this node is stopping")
@@ -115,7 +120,7 @@ func (c *Catalog) start() error {
 	c.tasks.start(func(ctx context.Context) { // before Raft's first write
 		t := time.NewTicker(time.Second)
 		defer t.Stop()
-		c.logs.runWatchdog(ctx, t.C)
+		c.logs.RunWatchdog(ctx, t.C)
 	})
 	if err := c.startRaft(stores); err != nil {
 		return err
@@ -168,8 +173,9 @@ func (c *Catalog) startRaft(stores raftStores) error {
 		leaderWatchers: &c.leaderWatchers, sendBarrier: c.sendBarrierAsync, done: c.streams.done,
 		heartbeatSignals: make(map[raft.ServerID]chan struct{}), removed: make(map[raft.ServerID]bool),
 		failedHeartbeats: make(map[raft.ServerID]time.Time), abortStalledCalls: c.streams.abortStalledCalls,
-		inbox: make(chan raft.RPC), isEligibleLeader: c.isEligibleLeader, attachPrevEntryTime: c.logs.attachPrevEntryTime,
-		electionDelay: c.electionDelay, isReadOnly: c.IsReadOnly, onVoteReply: c.observeVoteReply,
+		inbox: make(chan raft.RPC), isEligibleLeader: c.isEligibleLeader,
+		attachPrevEntryTime: func(a *raft.AppendEntriesRequest) { attachPrevEntryTime(c.logs, a) },
+		electionDelay:       c.electionDelay, isReadOnly: c.IsReadOnly, onVoteReply: c.observeVoteReply,
 	}
 	c.trans.isLeaderInTerm = func(term uint64) bool {
 		r := c.startedRaft.Load() // nil until the observer that notifies leaderWatchers is registered
@@ -186,7 +192,7 @@ func (c *Catalog) startRaft(stores raftStores) error {
 		return fmt.Errorf("cache raft log: %w", err)
 	}
 	c.trans.readEntry = func(index uint64) (*raft.Log, bool) { return c.readAppendedEntry(cached, index) }
-	if c.raft, err = raft.NewRaft(conf, markingFSM{fsm{c.state}, c.commitMark}, cached, stores.stable, stores.snaps, c.trans); err != nil {
+	if c.raft, err = raft.NewRaft(conf, markingFSM{raftstore.FSM{State: c.state}, c.commitMark}, cached, stores.stable, stores.snaps, c.trans); err != nil {
 		return fmt.Errorf("start raft: %w", err)
 	}
 	c.shutDownRaft = sync.OnceValue(func() raft.Future { // only Raft's first call returns a future that waits
@@ -334,10 +340,10 @@ func (c *Catalog) resetTermIfLogEmpty() error {
 	if err != nil || last > 0 {
 		return err
 	}
-	if metas, err := c.snaps.listSnapshots(); err != nil || len(metas) > 0 {
+	if metas, err := c.snaps.ListMeta(); err != nil || len(metas) > 0 {
 		return err
 	}
-	return c.logs.SetUint64([]byte(termKey), 0)
+	return c.logs.SetUint64([]byte(raftstore.TermKey), 0)
 }
 
 // publishMembers passes the members to Config.OnMembers, after which the node rejects new

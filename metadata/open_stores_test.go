@@ -15,6 +15,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -22,7 +23,7 @@ import (
 func latest(t testing.TB, n *testNode) (*raft.SnapshotMeta, []byte) {
 	t.Helper()
 	must(t, n.raft.Snapshot().Error())
-	store, err := newSnapshotStore(filepath.Join(n.dir, "snapshots"), n.state, testLog())
+	store, err := raftstore.OpenSnapshots(filepath.Join(n.dir, "snapshots"), n.state, testLog())
 	must(t, err)
 	list, err := store.List()
 	must(t, err)
@@ -39,7 +40,7 @@ func receive(t testing.TB, dir string, meta *raft.SnapshotMeta, b []byte, restor
 	t.Helper()
 	s, err := state.Open(state.Config{Dir: filepath.Join(dir, "state"), Log: testLog(), Fatal: func(err error) { t.Error(err) }})
 	must(t, err)
-	store, err := newSnapshotStore(filepath.Join(dir, "snapshots"), s, testLog())
+	store, err := raftstore.OpenSnapshots(filepath.Join(dir, "snapshots"), s, testLog())
 	must(t, err)
 	sink, err := store.Create(1, meta.Index, meta.Term, meta.Configuration, meta.ConfigurationIndex, nil)
 	must(t, err)
@@ -103,15 +104,15 @@ func TestLogEmptiedByOlderSnapshot(t *testing.T) {
 	if err := reopen(t, n, dir); err == nil {
 		t.Fatal("a node that lost its log started")
 	}
-	logs, err := openLogStore(filepath.Join(dir, "raft"), newRaftLogger(testLog()), n.limits, func(err error) { t.Error(err) })
+	logs, err := raftstore.OpenLog(filepath.Join(dir, "raft"), newRaftLogger(testLog()), n.limits.forLog(), func(err error) { t.Error(err) })
 	must(t, err)
-	logs.applied = func() uint64 { return have }
-	must(t, logs.SetUint64([]byte(termKey), meta.Term)) // as Raft does before it appends
+	logs.Applied = func() uint64 { return have }
+	must(t, logs.SetUint64([]byte(raftstore.TermKey), meta.Term)) // as Raft does before it appends
 	for i := range have {
-		must(t, logs.StoreLog(logEntry(i+1, raft.LogCommand, 1)))
+		must(t, logs.StoreLog(&raft.Log{Index: i + 1, Term: 1, Data: []byte{0}}))
 	}
 	must(t, logs.DeleteRange(1, have-1)) // keeps one
-	if n, err := logs.appliedWhenEmptied(); n != 0 || err != nil {
+	if n, err := logs.AppliedWhenEmptied(); n != 0 || err != nil {
 		t.Errorf("it was not emptied, but noted %d %v", n, err)
 	}
 	must(t, logs.DeleteRange(have, have))
@@ -180,7 +181,7 @@ func TestDamagedSnapshotReceived(t *testing.T) {
 
 	n.dir = before
 	receive(t, n.dir, meta, b, false)
-	file := filepath.Join(n.dir, "snapshots", newestFolder(t, n.dir), streamFile)
+	file := filepath.Join(n.dir, "snapshots", newestFolder(t, n.dir), "stream")
 	b[len(b)/2] ^= 1
 	must(t, os.WriteFile(file, b, 0o600))
 	n.start(nil)
@@ -194,8 +195,8 @@ func TestDamagedSnapshotReceived(t *testing.T) {
 
 func newestFolder(t testing.TB, dir string) string {
 	t.Helper()
-	store := &snapshotStore{dir: filepath.Join(dir, "snapshots"), log: testLog()}
-	metas, err := store.listSnapshots()
+	store := raftstore.ViewSnapshots(filepath.Join(dir, "snapshots"), nil, testLog())
+	metas, err := store.ListMeta()
 	must(t, err)
 	return metas[0].ID
 }
@@ -205,9 +206,9 @@ func TestFounderInterrupted(t *testing.T) {
 	m := newMesh(t)
 	n := m.make("z")
 	must(t, os.MkdirAll(filepath.Join(n.dir, "raft"), 0o700))
-	logs, err := openLogStore(filepath.Join(n.dir, "raft"), newRaftLogger(testLog()), m.bounds, func(err error) { t.Error(err) })
+	logs, err := raftstore.OpenLog(filepath.Join(n.dir, "raft"), newRaftLogger(testLog()), m.bounds.forLog(), func(err error) { t.Error(err) })
 	must(t, err)
-	must(t, logs.SetUint64([]byte(termKey), 1))
+	must(t, logs.SetUint64([]byte(raftstore.TermKey), 1))
 	must(t, logs.Close())
 	n.epoch = 1
 	n.start(&Cluster{ID: m.id, Epoch: 1, Replicas: 3})

@@ -10,6 +10,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
@@ -30,7 +31,7 @@ const commitMarkSize = 24
 
 // markingFSM writes the commit mark before it applies entries.
 type markingFSM struct {
-	fsm
+	raftstore.FSM
 	mark *os.File
 }
 
@@ -44,7 +45,7 @@ func (f markingFSM) ApplyBatch(logs []*raft.Log) []any {
 		}
 		_, _ = f.mark.WriteAt(mark, 0) // with an older mark, the entries wait for a leader
 	}
-	return f.fsm.ApplyBatch(logs)
+	return f.FSM.ApplyBatch(logs)
 }
 
 // openCommitMark opens the commit mark in dir, or creates an empty one.
@@ -53,14 +54,14 @@ func openCommitMark(dir string) (*os.File, error) {
 }
 
 // replayToCommitMark applies the entries up to the commit mark in dir that s lacks. The stores must
-// have passed checkAndRepairStores, and Raft must not be running.
-func replayToCommitMark(dir string, s *state.State, logs *logStore) error {
+// have passed raftstore.CheckAndRepair, and Raft must not be running.
+func replayToCommitMark(dir string, s *state.State, logs *raftstore.Log) error {
 	mark, err := os.ReadFile(filepath.Join(dir, commitMarkFile))
 	if err != nil || len(mark) != commitMarkSize {
 		return nil
 	}
 	index := binary.BigEndian.Uint64(mark)
-	term, appendedAt := logs.termAndAppendTime(index)
+	term, appendedAt := logs.TermAndAppendTime(index)
 	if term == 0 || term != binary.BigEndian.Uint64(mark[8:]) || uint64(appendedAt) != binary.BigEndian.Uint64(mark[16:]) {
 		return nil
 	}
@@ -69,7 +70,7 @@ func replayToCommitMark(dir string, s *state.State, logs *logStore) error {
 
 // replayLog applies to s the log entries up to index that it has not applied yet. Those entries must be
 // committed.
-func replayLog(s *state.State, logs *logStore, index uint64) error {
+func replayLog(s *state.State, logs *raftstore.Log, index uint64) error {
 	first, err := logs.FirstIndex()
 	if err != nil {
 		return fmt.Errorf("read raft log: %w", err)
@@ -81,7 +82,7 @@ func replayLog(s *state.State, logs *logStore, index uint64) error {
 			if err := logs.GetLog(next, &l); err != nil {
 				return fmt.Errorf("read raft log: %w", err)
 			}
-			batch = append(batch, toStateEntry(&l))
+			batch = append(batch, raftstore.ToStateEntry(&l))
 		}
 		s.ApplyBatch(batch)
 		if err := s.Failure(); err != nil {
@@ -95,13 +96,13 @@ func replayLog(s *state.State, logs *logStore, index uint64) error {
 // its state lacks. After a power cut, such an entry may be an acknowledged push. Call it before reading
 // the state, so that an entry which is applied in between is seen in one of them.
 func (c *Catalog) UnappliedBlobs() (map[digest.Digest]bool, error) {
-	blobs, err := c.logs.blobsReferencedAfter(c.state.Applied())
+	blobs, err := blobsReferencedAfter(c.logs, c.state.Applied())
 	return blobs, wrapReadError("the log", err)
 }
 
 // blobsReferencedAfter returns the digests in the log's Link and Manifest commands after index: each linked
 // blob, and each manifest with its Blobs. A promotion needs no entry, because its blobs are already linked.
-func (s *logStore) blobsReferencedAfter(index uint64) (map[digest.Digest]bool, error) {
+func blobsReferencedAfter(s *raftstore.Log, index uint64) (map[digest.Digest]bool, error) {
 	first, err := s.FirstIndex()
 	if err != nil {
 		return nil, err

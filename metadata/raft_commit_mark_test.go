@@ -58,7 +58,7 @@ func TestRestartWithoutLeaderKeepsServedTags(t *testing.T) {
 }
 
 func TestBlobsOfUnappliedEntries(t *testing.T) {
-	s, _, _ := testLogStore(t)
+	s := openTestLog(t, func(err error) { t.Error(err) })
 	for i, cmd := range []*wire.Command{
 		{Op: &wire.Command_Link{Link: &wire.Link{Digest: "applied"}}},
 		{Op: &wire.Command_Link{Link: &wire.Link{Digest: "linked"}}},
@@ -70,7 +70,7 @@ func TestBlobsOfUnappliedEntries(t *testing.T) {
 		must(t, s.StoreLog(&raft.Log{Index: uint64(i + 1), Term: 1, Type: raft.LogCommand, Data: data}))
 	}
 	for applied, want := range map[uint64][]digest.Digest{1: {"linked", "manifest", "named"}, 4: nil} {
-		blobs, err := s.blobsReferencedAfter(applied)
+		blobs, err := blobsReferencedAfter(s, applied)
 		if got := slices.Sorted(maps.Keys(blobs)); err != nil || !slices.Equal(got, want) {
 			t.Errorf("after entry %d: %v, %v", applied, got, err)
 		}

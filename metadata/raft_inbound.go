@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -62,7 +63,7 @@ func (c *Catalog) interceptRPC(rpc raft.RPC) bool {
 	case *raft.RequestPreVoteRequest:
 		// While a term or vote is being stored, an election is under way. Raft would grant the request
 		// afterwards, and the second candidate would split the vote.
-		if c.logs.stableWrites.Load() == 0 && c.isEligibleLeader(state.Position{Term: a.LastLogTerm, Index: a.LastLogIndex}) {
+		if !c.logs.IsSavingTermOrVote() && c.isEligibleLeader(state.Position{Term: a.LastLogTerm, Index: a.LastLogIndex}) {
 			return false
 		}
 		rpc.Respond(&raft.RequestPreVoteResponse{Term: term}, nil)
@@ -80,7 +81,7 @@ func (c *Catalog) interceptRPC(rpc raft.RPC) bool {
 // rejectDivergentAppend rejects entries from a log that has diverged from this node's in a way that
 // Raft would not notice, and reports whether it did.
 func (c *Catalog) rejectDivergentAppend(rpc raft.RPC, a *raft.AppendEntriesRequest) bool {
-	index, term := c.logs.findSameTermConflict(a)
+	index, term := findSameTermConflict(c.logs, a)
 	first, err := c.logs.FirstIndex()
 	switch {
 	case err != nil:
@@ -107,9 +108,9 @@ func (c *Catalog) rejectDivergentAppend(rpc raft.RPC, a *raft.AppendEntriesReque
 // findSameTermConflict returns the first entry in the request that matches a local entry in index and
 // term but not in append time, or 0 and 0. Two leaders can use one term after members were restored
 // from old copies of their disks, and Raft cannot detect that.
-func (s *logStore) findSameTermConflict(a *raft.AppendEntriesRequest) (index, term uint64) {
+func findSameTermConflict(s *raftstore.Log, a *raft.AppendEntriesRequest) (index, term uint64) {
 	if appendedAt, ok := prevEntryTime(a); ok {
-		if t, here := s.termAndAppendTime(a.PrevLogEntry); t == a.PrevLogTerm && here != appendedAt {
+		if t, here := s.TermAndAppendTime(a.PrevLogEntry); t == a.PrevLogTerm && here != appendedAt {
 			return a.PrevLogEntry, t
 		}
 	}
@@ -121,7 +122,7 @@ func (s *logStore) findSameTermConflict(a *raft.AppendEntriesRequest) (index, te
 		if l.Index > last {
 			break
 		}
-		t, appendedAt := s.termAndAppendTime(l.Index)
+		t, appendedAt := s.TermAndAppendTime(l.Index)
 		if t != l.Term { // Raft resolves a conflict of terms itself
 			break
 		}
@@ -135,8 +136,8 @@ func (s *logStore) findSameTermConflict(a *raft.AppendEntriesRequest) (index, te
 // attachPrevEntryTime adds the append time of the previous entry to a request, which otherwise
 // identifies that entry only by index and term. The time is sent in the deprecated Leader field.
 // Raft reads that field only if the header has no address, and every version of flotilla sets one.
-func (s *logStore) attachPrevEntryTime(a *raft.AppendEntriesRequest) {
-	if term, made := s.termAndAppendTime(a.PrevLogEntry); term == a.PrevLogTerm && term != 0 && len(a.Addr) > 0 {
+func attachPrevEntryTime(s *raftstore.Log, a *raft.AppendEntriesRequest) {
+	if term, made := s.TermAndAppendTime(a.PrevLogEntry); term == a.PrevLogTerm && term != 0 && len(a.Addr) > 0 {
 		a.Leader = binary.BigEndian.AppendUint64(nil, uint64(made))
 	}
 }
@@ -155,7 +156,7 @@ func prevEntryTime(a *raft.AppendEntriesRequest) (made int64, ok bool) {
 func (c *Catalog) lastDispatchedCommand() uint64 {
 	index := c.state.Applied()
 	if r := c.startedRaft.Load(); r != nil {
-		if last, ok := c.logs.lastCommandUpTo(r.AppliedIndex()); ok {
+		if last, ok := c.logs.LastCommandUpTo(r.AppliedIndex()); ok {
 			index = max(index, last)
 		}
 	}
@@ -167,14 +168,14 @@ func (c *Catalog) lastDispatchedCommand() uint64 {
 // the leader's next entries match the applied ones.
 func (c *Catalog) checkSnapshotCoversApplied(end state.Position) error {
 	dispatched := c.lastDispatchedCommand()
-	term := c.logs.termAt(dispatched)
+	term := c.logs.TermAt(dispatched)
 	if term == 0 {
 		term = c.state.Last().Term
 	}
 	if end.Index > dispatched || end.Index == dispatched && end.Term == term {
 		return nil
 	}
-	leader, err := c.logs.GetUint64([]byte(termKey))
+	leader, err := c.logs.GetUint64([]byte(raftstore.TermKey))
 	if err != nil {
 		return err
 	}

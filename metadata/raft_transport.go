@@ -26,7 +26,7 @@ type transport struct {
 	abortStalledCalls   func(id string, since time.Time)
 	inbox               chan raft.RPC                        // inbound RPCs that passed filterInboundRPCs
 	isEligibleLeader    func(end state.Position) bool        // see Catalog.isEligibleLeader
-	attachPrevEntryTime func(*raft.AppendEntriesRequest)     // see logStore.attachPrevEntryTime
+	attachPrevEntryTime func(*raft.AppendEntriesRequest)     // see the function of this name
 	readEntry           func(index uint64) (*raft.Log, bool) // see Catalog.readAppendedEntry
 	isReadOnly          func() bool                          // see Catalog.IsReadOnly
 	onVoteReply         func(took time.Duration)             // see Catalog.observeVoteReply

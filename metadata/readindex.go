@@ -342,10 +342,10 @@ func (c *Catalog) lastCommittedCommand() (term, index uint64, err error) {
 		return 0, 0, errNotLeader.WithDetail(c.leader())
 	}
 	commit := c.raft.CommitIndex()
-	if c.logs.termAt(commit) != term {
+	if c.logs.TermAt(commit) != term {
 		return 0, 0, oci.ErrUnavailable.Because("the leader was elected just now")
 	}
-	index, ok := c.logs.lastCommandUpTo(commit)
+	index, ok := c.logs.LastCommandUpTo(commit)
 	if !ok {
 		// The log has only internal entries. All earlier commands are in a snapshot, which the state
 		// includes.

@@ -13,6 +13,7 @@ import (
 	wal "github.com/hashicorp/raft-wal"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/durable"
@@ -74,7 +75,7 @@ func (c *Catalog) CheckDisk() error {
 	if err := c.checkNotReadOnly(); err != nil {
 		return err
 	}
-	if _, age := c.logs.agePendingWrites(0); age >= hungTicks {
+	if c.logs.IsStalled() {
 		return oci.ErrUnavailable.Because("this node's disk does not complete writes: check the disk")
 	}
 	return nil
@@ -91,7 +92,7 @@ func HasRoom(dir string) bool {
 func (c *Catalog) findUnwritableCause(failure error) error {
 	size := minFreeBytes
 	switch {
-	case errors.Is(failure, errHung), errors.As(failure, new(*state.Unfit)):
+	case errors.Is(failure, raftstore.ErrHung), errors.As(failure, new(*state.Unfit)):
 		return nil
 	case c.cfg.IsDiskReadOnly():
 		return syscall.EROFS
@@ -179,7 +180,7 @@ func (c *Catalog) openReadOnlyStores(cause error) (stores raftStores, err error)
 		return stores, fmt.Errorf("the disk takes no writes, and holds no complete metadata: %w", errors.Join(cause, err))
 	}
 	c.readOnly.begin(cause)
-	if c.logs, err = openReadOnlyLogStore(c.raftDir(), newRaftLogger(c.log), c.limits, c.onStoreFailure); err != nil {
+	if c.logs, err = raftstore.OpenReadOnlyLog(c.raftDir(), newRaftLogger(c.log), c.limits.forLog(), c.onStoreFailure); err != nil {
 		return stores, errors.Join(cause, err)
 	}
 	if c.state, err = state.OpenInMemory(c.stateConfig(c.onStoreFailure)); err != nil {
@@ -188,7 +189,7 @@ func (c *Catalog) openReadOnlyStores(cause error) (stores raftStores, err error)
 	if err := c.checkEpoch(); err != nil {
 		return stores, err
 	}
-	c.snaps = &snapshotStore{dir: c.snapshotDir(), state: c.state, log: c.log}
+	c.snaps = raftstore.ViewSnapshots(c.snapshotDir(), c.state, c.log)
 	voters, err := c.readVotersFromDisk()
 	if err == nil {
 		err = c.replayInMemory(voters)
@@ -203,12 +204,12 @@ func (c *Catalog) openReadOnlyStores(cause error) (stores raftStores, err error)
 // does not continue from the state's last entry. If this node is the only voter, its whole log counts as
 // committed.
 func (c *Catalog) replayInMemory(voters []string) error {
-	isBehindSnapshot, err := c.snaps.isNewerThanState()
+	isBehindSnapshot, err := c.snaps.IsNewerThanState()
 	if err != nil {
 		return err
 	}
 	have := c.state.Last()
-	if term := c.logs.termAt(have.Index); isBehindSnapshot || term != 0 && term != have.Term {
+	if term := c.logs.TermAt(have.Index); isBehindSnapshot || term != 0 && term != have.Term {
 		return errors.New("the raft log does not continue the state")
 	}
 	if !slices.Equal(voters, []string{c.cfg.ID}) {
@@ -233,9 +234,9 @@ func (c *Catalog) newMemoryStores(voters []string) (raftStores, error) {
 		conf.Servers = append(conf.Servers, server)
 	}
 	memory := raft.NewInmemStore()
-	term, err := c.logs.GetUint64([]byte(termKey))
+	term, err := c.logs.GetUint64([]byte(raftstore.TermKey))
 	return raftStores{logs: memory, stable: memory, snaps: raft.NewDiscardSnapshotStore()}, errors.Join(err,
-		memory.SetUint64([]byte(termKey), term),
+		memory.SetUint64([]byte(raftstore.TermKey), term),
 		memory.StoreLog(&raft.Log{Index: 1, Term: term, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(conf)}))
 }
 

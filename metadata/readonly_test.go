@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 )
 
 // listFiles returns the size and modification time of everything in dir.
@@ -162,7 +163,7 @@ func TestStoreFailures(t *testing.T) {
 		{"an I/O error that makes the file system read-only", syscall.EIO, true, "read-only"},
 		{"no space", syscall.ENOSPC, false, "is full"},
 		{"no quota", syscall.EDQUOT, false, "is full"},
-		{"a hung disk", errHung, false, ""},
+		{"a hung disk", raftstore.ErrHung, false, ""},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			n := newMesh(t).add("z")
@@ -186,7 +187,7 @@ func TestOpenReturnsFromStuckWrite(t *testing.T) {
 	if dir := os.Getenv(dirVariable); dir != "" {
 		_, err := Open(Config{
 			Dir: dir, ID: "a", Listener: listen(t), Fatal: func(error) {},
-			wrapLog: func(s walStore) walStore { return &badDisk{walStore: s, err: syscall.EIO} },
+			wrapLog: func(s raftstore.WAL) raftstore.WAL { return brokenLog{s} },
 		})
 		fmt.Println(err)
 		os.Exit(1)
@@ -195,7 +196,7 @@ func TestOpenReturnsFromStuckWrite(t *testing.T) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^"+t.Name()+"$")
 	cmd.Env = append(os.Environ(), dirVariable+"="+t.TempDir())
-	if out, err := cmd.CombinedOutput(); !strings.Contains(string(out), "open metadata: "+stableWriteName) {
+	if out, err := cmd.CombinedOutput(); !strings.Contains(string(out), "open metadata: write raft's vote or term") {
 		t.Errorf("%v: %s", err, out)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 	"github.com/flotilla-registry/flotilla/node/durable"
@@ -155,8 +156,8 @@ type recovery struct {
 	log *slog.Logger
 
 	state       *state.State
-	logs        *logStore
-	snaps       *snapshotStore
+	logs        *raftstore.Log
+	snaps       *raftstore.Snapshots
 	diskErr     error // fatal errors reported by the stores
 	index, term uint64
 }
@@ -207,19 +208,19 @@ func (r *recovery) openStores() (err error) {
 	if r.state, err = open(state.Config{Dir: filepath.Join(r.cfg.Dir, "state"), Log: r.log, Fatal: fatal}); err != nil {
 		return err
 	}
-	if r.logs, err = openLogStore(filepath.Join(r.cfg.Dir, "raft"), newRaftLogger(r.log), defaultLimits(), fatal); err != nil {
+	if r.logs, err = raftstore.OpenLog(filepath.Join(r.cfg.Dir, "raft"), newRaftLogger(r.log), defaultLimits().forLog(), fatal); err != nil {
 		return err
 	}
 	dir := filepath.Join(r.cfg.Dir, "snapshots")
 	if r.cfg.DryRun {
-		r.snaps = &snapshotStore{dir: dir, state: r.state, log: r.log, opened: make(map[string]*sharedCheckpoint)}
+		r.snaps = raftstore.ViewSnapshots(dir, r.state, r.log)
 		return nil
 	}
-	r.logs.syncState, r.logs.applied = r.state.Sync, r.state.Applied
-	if r.snaps, err = newSnapshotStore(dir, r.state, r.log); err != nil {
+	r.logs.SyncState, r.logs.Applied = r.state.Sync, r.state.Applied
+	if r.snaps, err = raftstore.OpenSnapshots(dir, r.state, r.log); err != nil {
 		return err
 	}
-	return checkAndRepairStores(r.state, r.logs, r.snaps)
+	return raftstore.CheckAndRepair(r.state, r.logs, r.snaps)
 }
 
 func (r *recovery) close() error {
@@ -246,7 +247,7 @@ func (r *recovery) markAndReplayLog() error {
 }
 
 func (r *recovery) applyEntry(l *raft.Log) error {
-	r.state.ApplyBatch([]state.Entry{toStateEntry(l)}) // no client is waiting for the result
+	r.state.ApplyBatch([]state.Entry{raftstore.ToStateEntry(l)}) // no client is waiting for the result
 	return r.state.Failure()
 }
 
@@ -282,11 +283,11 @@ func (r *recovery) appendNewEpoch(found Recovered) error {
 func (r *recovery) snapshotAsSoleVoter() error {
 	voter := raft.Server{ID: raft.ServerID(r.cfg.ID), Address: raft.ServerAddress(r.cfg.ID)}
 	conf := raft.Configuration{Servers: []raft.Server{voter}}
-	if err := takeSnapshot(r.state, r.snaps, state.Position{Term: r.term, Index: r.index}, conf, r.index); err != nil {
+	if err := raftstore.TakeSnapshot(r.state, r.snaps, state.Position{Term: r.term, Index: r.index}, conf, r.index); err != nil {
 		return err
 	}
 	r.reachStep("snapshot")
-	if err := deleteAllLogEntries(r.logs, r.index); err != nil {
+	if err := raftstore.DeleteAllLogEntries(r.logs, r.index); err != nil {
 		return err
 	}
 	r.reachStep("emptied")

@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -16,7 +17,7 @@ import (
 // preview returns the mesh as it would be with the whole log applied, and which members would be
 // kept.
 func (r *recovery) preview() (out Recovered, err error) {
-	metas, err := r.snaps.listSnapshots()
+	metas, err := r.snaps.ListMeta()
 	if err != nil {
 		return out, err
 	}
@@ -31,7 +32,7 @@ func (r *recovery) preview() (out Recovered, err error) {
 		}
 	}
 	applied, _ := run.Applied()
-	err = r.forEachEntryAfter(applied, func(l *raft.Log) error { return run.Apply(toStateEntry(l)) })
+	err = r.forEachEntryAfter(applied, func(l *raft.Log) error { return run.Apply(raftstore.ToStateEntry(l)) })
 	if err != nil {
 		return out, err
 	}
@@ -51,19 +52,19 @@ func (r *recovery) preview() (out Recovered, err error) {
 
 // commandTerm returns the term of the command at index, which is in the log, the state or the newest
 // snapshot. For a snapshot it returns that snapshot's term, which may be later.
-func (r *recovery) commandTerm(index uint64, metas []snapshotMeta) uint64 {
+func (r *recovery) commandTerm(index uint64, metas []raftstore.SnapshotMeta) uint64 {
 	if last := r.state.Last(); last.Index == index {
 		return last.Term
 	}
 	if len(metas) > 0 && index <= metas[0].Index {
 		return metas[0].Term
 	}
-	return r.logs.termAt(index)
+	return r.logs.TermAt(index)
 }
 
 // findLastEntry sets r.index and r.term to the end of the log or of the newest snapshot, whichever
 // is later.
-func (r *recovery) findLastEntry(metas []snapshotMeta) error {
+func (r *recovery) findLastEntry(metas []raftstore.SnapshotMeta) error {
 	end, err := r.logs.LastIndex()
 	if err != nil {
 		return err
@@ -72,7 +73,7 @@ func (r *recovery) findLastEntry(metas []snapshotMeta) error {
 		r.index, r.term = metas[0].Index, metas[0].Term
 	}
 	if end > r.index {
-		r.index, r.term = end, r.logs.termAt(end)
+		r.index, r.term = end, r.logs.TermAt(end)
 	}
 	if r.index == 0 {
 		return errors.New("this node's log is empty")
@@ -108,8 +109,8 @@ func (r *recovery) forEachEntryAfter(index uint64, fn func(*raft.Log) error) err
 }
 
 // readVoters returns the voters of the latest configuration in the log or the newest snapshot.
-func (r *recovery) readVoters(metas []snapshotMeta) ([]string, error) {
-	var newest snapshotMeta
+func (r *recovery) readVoters(metas []raftstore.SnapshotMeta) ([]string, error) {
+	var newest raftstore.SnapshotMeta
 	if len(metas) > 0 {
 		newest = metas[0]
 	}
@@ -122,7 +123,7 @@ func (r *recovery) readVoters(metas []snapshotMeta) ([]string, error) {
 	for i := max(first, newest.Index+1); i <= last; i++ {
 		var l raft.Log
 		switch err := r.logs.GetLog(i, &l); {
-		case errors.Is(err, errDamagedEntry): // not a configuration entry, so it can be skipped
+		case errors.Is(err, raftstore.ErrDamagedEntry): // not a configuration entry, so it can be skipped
 		case err != nil:
 			return nil, err
 		case l.Type == raft.LogConfiguration:

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
@@ -47,8 +48,7 @@ const resyncFile = "renewal.json"
 // to the operator. It first seals the log, so that this node acknowledges no further entries.
 func (c *Catalog) scheduleResync(u *state.Unfit, voters []string) error {
 	if c.logs != nil {
-		c.logs.sealed.Store(true)
-		c.logs.verified.Store(false) // the node is already exiting, so report no further corruption
+		c.logs.Seal()
 	}
 	if len(without(voters, []string{c.cfg.ID})) == 0 {
 		return fmt.Errorf("%w; no other voter has the metadata: start this node with an empty data folder and restore a backup into it (flotilla restore)", u)
@@ -84,8 +84,8 @@ func (c *Catalog) lastLogPosition() (state.Position, error) {
 	if err != nil {
 		return state.Position{}, err
 	}
-	end := state.Position{Term: c.logs.termAt(last), Index: last}
-	metas, err := (&snapshotStore{dir: c.snapshotDir(), log: c.log}).listSnapshots()
+	end := state.Position{Term: c.logs.TermAt(last), Index: last}
+	metas, err := raftstore.ViewSnapshots(c.snapshotDir(), nil, c.log).ListMeta()
 	if err == nil && len(metas) > 0 && end.Before(state.Position{Term: metas[0].Term, Index: metas[0].Index}) {
 		end = state.Position{Term: metas[0].Term, Index: metas[0].Index}
 	}
@@ -150,16 +150,16 @@ func (c *Catalog) discardMetadata(fatal func(error)) error {
 	if err := durable.SyncFolder(c.cfg.Dir); err != nil {
 		return err
 	}
-	logs, err := openLogStore(c.raftDir(), newRaftLogger(c.log), c.limits, fatal)
+	logs, err := raftstore.OpenLog(c.raftDir(), newRaftLogger(c.log), c.limits.forLog(), fatal)
 	if err != nil {
 		return err
 	}
 	end, err := logs.LastIndex()
 	if err == nil && end > 0 {
-		err = deleteAllLogEntries(logs, end)
+		err = raftstore.DeleteAllLogEntries(logs, end)
 	}
 	if err == nil {
-		err = logs.SetUint64([]byte(emptiedKey), 0)
+		err = logs.ForgetAppliedWhenEmptied()
 	}
 	return errors.Join(err, logs.Close())
 }

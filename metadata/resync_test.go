@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -132,18 +132,18 @@ func TestOverwritten(t *testing.T) {
 func TestOverwrittenInOneTerm(t *testing.T) {
 	m := grow(t, 3, 3)
 	ahead := putBack(t, m, func(*testNode) {}, func(ahead, old *testNode) {
-		logs := func(n *testNode) *logStore {
-			s, err := openLogStore(filepath.Join(n.dir, "raft"), newRaftLogger(testLog()), m.bounds, func(err error) { t.Error(err) })
+		logs := func(n *testNode) *raftstore.Log {
+			s, err := raftstore.OpenLog(filepath.Join(n.dir, "raft"), newRaftLogger(testLog()), m.bounds.forLog(), func(err error) { t.Error(err) })
 			must(t, err)
 			return s
 		}
 		s := logs(ahead)
 		last, err := s.LastIndex()
 		must(t, err)
-		term := s.termAt(last)
+		term := s.TermAt(last)
 		must(t, s.Close())
 		s = logs(old)
-		must(t, s.SetUint64([]byte(termKey), term-1))
+		must(t, s.SetUint64([]byte(raftstore.TermKey), term-1))
 		must(t, s.Close())
 	})
 	ahead.start(nil)
@@ -196,18 +196,6 @@ func TestRenewedVotes(t *testing.T) {
 	n.start(nil)
 	if n.Renewing() != "" {
 		t.Error("a restart does it again")
-	}
-}
-
-// What is appended after the decision to give up the log does not count.
-func TestSealedLog(t *testing.T) {
-	s, err := openLogStore(t.TempDir(), newRaftLogger(testLog()), defaultLimits(), func(err error) { t.Error(err) })
-	must(t, err)
-	defer s.Close()
-	must(t, s.StoreLog(logEntry(1, raft.LogCommand, 1)))
-	s.sealed.Store(true)
-	if err := s.StoreLog(logEntry(2, raft.LogCommand, 1)); !errors.Is(err, errSealed) {
-		t.Errorf("append: %v", err)
 	}
 }
 

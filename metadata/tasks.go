@@ -242,3 +242,11 @@ func (w *leaderWatchers) notify(leader string) {
 		f(leader)
 	}
 }
+
+// wake signals c, a channel of capacity 1, without blocking.
+func wake(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

@@ -1,4 +1,4 @@
-package metadata
+package raftstore
 
 import (
 	"bufio"
@@ -21,9 +21,9 @@ var _ raft.SnapshotSink = (*snapshotSink)(nil)
 // snapshotSink writes one snapshot: either a checkpoint of the local state, or a stream that the
 // leader sends through Write. The snapshot becomes visible when Close succeeds.
 type snapshotSink struct {
-	store  *snapshotStore
+	store  *Snapshots
 	dir    string
-	meta   snapshotMeta
+	meta   SnapshotMeta
 	closed bool
 
 	hasCheckpoint bool     // writeCheckpoint has succeeded
@@ -113,8 +113,8 @@ func (k *snapshotSink) syncAndVerifyStream() error {
 		return err
 	}
 	k.meta.Applied = end.Index
-	if k.store.checkCoversApplied != nil {
-		if err := k.store.checkCoversApplied(end); err != nil {
+	if k.store.CheckCoversApplied != nil {
+		if err := k.store.CheckCoversApplied(end); err != nil {
 			k.store.state.Fatal(err)
 			return err
 		}

@@ -1,4 +1,4 @@
-package metadata
+package raftstore
 
 import (
 	"testing"
@@ -9,7 +9,7 @@ import (
 // TestNoSnapshotOfFailure: Raft counts an entry as applied that the state
 // refused, and would drop it from the log after a snapshot.
 func TestNoSnapshotOfFailure(t *testing.T) {
-	f := fsm{newReplica(t).State}
+	f := FSM{newReplica(t).State}
 	if _, err := f.Snapshot(); err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package metadata
+package raftstore
 
 import (
 	"cmp"
@@ -20,15 +20,15 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
-// snapshotStore keeps the two newest snapshots, each in its own directory. A local snapshot is a
+// Snapshots keeps the two newest snapshots, each in its own directory. A local snapshot is a
 // checkpoint: hard links to the database files, created in milliseconds at any size. It is encoded
 // as a stream only when a follower needs it. A received snapshot is stored as the stream, after
 // verification.
-type snapshotStore struct {
+type Snapshots struct {
 	dir                string
 	state              *state.State
 	log                *slog.Logger
-	checkCoversApplied func(end state.Position) error // validates a received snapshot; nil skips the check
+	CheckCoversApplied func(end state.Position) error // validates a received snapshot; nil skips the check
 
 	mu         sync.Mutex
 	lastNumber uint64                       // last number given to a snapshot or temporary directory
@@ -44,27 +44,33 @@ const (
 	checkpointDir = "db"
 )
 
-// snapshotMeta is the content of a snapshot's meta.json.
-type snapshotMeta struct {
+// SnapshotMeta is the content of a snapshot's meta.json.
+type SnapshotMeta struct {
 	raft.SnapshotMeta
 	Number  uint64 // increases with each snapshot in this store
 	Applied uint64 // the snapshot contains at least the commands up to this index
 }
 
-var _ raft.SnapshotStore = (*snapshotStore)(nil)
+var _ raft.SnapshotStore = (*Snapshots)(nil)
 
-// newSnapshotStore opens the snapshots in dir, creating it if necessary. dir must be on the same
+// OpenSnapshots opens the snapshots in dir, creating it if necessary. dir must be on the same
 // file system as s, because checkpoints are hard links.
-func newSnapshotStore(dir string, s *state.State, log *slog.Logger) (*snapshotStore, error) {
-	t := &snapshotStore{dir: dir, state: s, log: log, opened: make(map[string]*sharedCheckpoint)}
+func OpenSnapshots(dir string, s *state.State, log *slog.Logger) (*Snapshots, error) {
+	t := ViewSnapshots(dir, s, log)
 	if err := t.prepareDir(); err != nil {
 		return nil, fmt.Errorf("open snapshots: %w", err)
 	}
 	return t, nil
 }
 
+// ViewSnapshots returns the snapshots in dir for reading, without changing the disk. s may be nil if the
+// caller only lists them.
+func ViewSnapshots(dir string, s *state.State, log *slog.Logger) *Snapshots {
+	return &Snapshots{dir: dir, state: s, log: log, opened: make(map[string]*sharedCheckpoint)}
+}
+
 // prepareDir creates the directory, deletes temporary entries, and initializes lastNumber.
-func (t *snapshotStore) prepareDir() error {
+func (t *Snapshots) prepareDir() error {
 	if err := os.MkdirAll(t.dir, 0o700); err != nil {
 		return err
 	}
@@ -77,7 +83,7 @@ func (t *snapshotStore) prepareDir() error {
 			t.removeDir(e.Name())
 		}
 	}
-	metas, err := t.listSnapshots()
+	metas, err := t.ListMeta()
 	for _, m := range metas {
 		t.lastNumber = max(t.lastNumber, m.Number)
 	}
@@ -90,13 +96,13 @@ func (t *snapshotStore) prepareDir() error {
 //
 // A corrupt received snapshot is deleted. That is safe: Raft has not acknowledged it, and neither
 // the log nor the state has changed since.
-func (t *snapshotStore) restoreIfNewer() error {
+func (t *Snapshots) restoreIfNewer() error {
 	for {
-		due, err := t.isNewerThanState()
+		due, err := t.IsNewerThanState()
 		if err != nil || !due {
 			return err
 		}
-		metas, err := t.listSnapshots()
+		metas, err := t.ListMeta()
 		if err != nil {
 			return err
 		}
@@ -114,7 +120,7 @@ func (t *snapshotStore) restoreIfNewer() error {
 	}
 }
 
-func (t *snapshotStore) restore(id string) error {
+func (t *Snapshots) restore(id string) error {
 	_, stream, err := t.Open(id)
 	if err != nil {
 		return err
@@ -122,9 +128,9 @@ func (t *snapshotStore) restore(id string) error {
 	return errors.Join(t.state.Restore(stream), stream.Close())
 }
 
-// isNewerThanState reports whether the newest snapshot contains commands that the state lacks.
-func (t *snapshotStore) isNewerThanState() (bool, error) {
-	metas, err := t.listSnapshots()
+// IsNewerThanState reports whether the newest snapshot contains commands that the state lacks.
+func (t *Snapshots) IsNewerThanState() (bool, error) {
+	metas, err := t.ListMeta()
 	if err != nil || len(metas) == 0 {
 		return false, err
 	}
@@ -132,8 +138,8 @@ func (t *snapshotStore) isNewerThanState() (bool, error) {
 }
 
 // List implements raft.SnapshotStore. It leaves the size of checkpoints unset; Open computes it.
-func (t *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
-	metas, err := t.listSnapshots()
+func (t *Snapshots) List() ([]*raft.SnapshotMeta, error) {
+	metas, err := t.ListMeta()
 	if err != nil {
 		return nil, fmt.Errorf("list snapshots: %w", err)
 	}
@@ -144,13 +150,13 @@ func (t *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	return list, nil
 }
 
-// listSnapshots returns the metadata of all usable snapshots, newest first.
-func (t *snapshotStore) listSnapshots() ([]snapshotMeta, error) {
+// ListMeta returns the metadata of all usable snapshots, newest first.
+func (t *Snapshots) ListMeta() ([]SnapshotMeta, error) {
 	entries, err := os.ReadDir(t.dir)
 	if err != nil {
 		return nil, err
 	}
-	var all []snapshotMeta
+	var all []SnapshotMeta
 	for _, e := range entries {
 		if strings.HasSuffix(e.Name(), tmpSuffix) {
 			continue
@@ -165,13 +171,13 @@ func (t *snapshotStore) listSnapshots() ([]snapshotMeta, error) {
 		}
 		all = append(all, m)
 	}
-	slices.SortFunc(all, func(a, b snapshotMeta) int {
+	slices.SortFunc(all, func(a, b SnapshotMeta) int {
 		return cmp.Or(cmp.Compare(b.Term, a.Term), cmp.Compare(b.Index, a.Index), cmp.Compare(b.Number, a.Number))
 	})
 	return all, nil
 }
 
-func (t *snapshotStore) readMeta(id string) (m snapshotMeta, err error) {
+func (t *Snapshots) readMeta(id string) (m SnapshotMeta, err error) {
 	b, err := os.ReadFile(filepath.Join(t.dir, id, metaFile))
 	if err != nil {
 		return m, err
@@ -186,7 +192,7 @@ func (t *snapshotStore) readMeta(id string) (m snapshotMeta, err error) {
 }
 
 // Create implements raft.SnapshotStore.
-func (t *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration,
+func (t *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, configuration raft.Configuration,
 	configurationIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
 	if version != 1 {
 		return nil, fmt.Errorf("make snapshot: unknown version %d", version)
@@ -195,7 +201,7 @@ func (t *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 	t.lastNumber++
 	n := t.lastNumber
 	t.mu.Unlock()
-	k := &snapshotSink{store: t, meta: snapshotMeta{Number: n, SnapshotMeta: raft.SnapshotMeta{
+	k := &snapshotSink{store: t, meta: SnapshotMeta{Number: n, SnapshotMeta: raft.SnapshotMeta{
 		Version: version, ID: fmt.Sprintf("%d-%d-%d", term, index, n), Index: index, Term: term,
 		Configuration: configuration, ConfigurationIndex: configurationIndex,
 	}}}
@@ -207,7 +213,7 @@ func (t *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 }
 
 // Open implements raft.SnapshotStore.
-func (t *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+func (t *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	m, err := t.readMeta(id)
 	if err != nil {
 		return nil, nil, fmt.Errorf("open snapshot: %w", err)
@@ -235,7 +241,7 @@ type sharedCheckpoint struct {
 
 // openCheckpointStream returns the stream of checkpoint id, and its size. Concurrent readers share
 // the checkpoint, so the size is computed only once.
-func (t *snapshotStore) openCheckpointStream(id string) (io.ReadCloser, int64, error) {
+func (t *Snapshots) openCheckpointStream(id string) (io.ReadCloser, int64, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	c := t.opened[id]
@@ -255,27 +261,27 @@ func (t *snapshotStore) openCheckpointStream(id string) (io.ReadCloser, int64, e
 	return &checkpointStream{ReadCloser: r, store: t, id: id}, c.Size, nil
 }
 
-// createBackup returns a stream of the current state. It reads from a temporary checkpoint, so a
+// StreamState returns a stream of the current state. It reads from a temporary checkpoint, so a
 // slow reader blocks nothing. The checkpoint is deleted when the stream is closed, or at the next
 // start.
-func (t *snapshotStore) createBackup() (*Backup, error) {
+func (t *Snapshots) StreamState() (io.ReadCloser, *state.Checkpoint, error) {
 	name, err := t.makeTempDir("backup")
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	r, size, err := t.checkpointAndStream(name)
+	r, _, err := t.checkpointAndStream(name)
 	if err != nil {
 		t.removeDir(name)
-		return nil, err
+		return nil, nil, err
 	}
 	t.mu.Lock()
 	at := t.opened[name].Checkpoint // stays open until r is closed
 	t.mu.Unlock()
-	return &Backup{Size: size, checkpoint: at, ReadCloser: &backupStream{Reader: r, cleanup: sync.OnceValue(func() error {
+	return &backupStream{Reader: r, cleanup: sync.OnceValue(func() error {
 		err := r.Close()
 		t.removeDir(name)
 		return err
-	})}}, nil
+	})}, at, nil
 }
 
 // backupStream deletes its temporary checkpoint on Close.
@@ -287,8 +293,18 @@ type backupStream struct {
 // Close implements io.Closer.
 func (b *backupStream) Close() error { return b.cleanup() }
 
+// ReserveTempFile returns the path for a new file beside the snapshots. discard deletes the file, as the
+// next start does.
+func (t *Snapshots) ReserveTempFile(prefix string) (path string, discard func(), err error) {
+	name, err := t.makeTempDir(prefix)
+	if err != nil {
+		return "", nil, err
+	}
+	return filepath.Join(t.dir, name, streamFile), func() { t.removeDir(name) }, nil
+}
+
 // makeTempDir creates a directory in the store that the next start deletes, and returns its name.
-func (t *snapshotStore) makeTempDir(prefix string) (name string, err error) {
+func (t *Snapshots) makeTempDir(prefix string) (name string, err error) {
 	t.mu.Lock()
 	t.lastNumber++
 	name = fmt.Sprintf("%s-%d%s", prefix, t.lastNumber, tmpSuffix)
@@ -296,7 +312,7 @@ func (t *snapshotStore) makeTempDir(prefix string) (name string, err error) {
 	return name, os.Mkdir(filepath.Join(t.dir, name), 0o700)
 }
 
-func (t *snapshotStore) checkpointAndStream(name string) (io.ReadCloser, int64, error) {
+func (t *Snapshots) checkpointAndStream(name string) (io.ReadCloser, int64, error) {
 	if err := t.state.MakeCheckpoint(filepath.Join(t.dir, name, checkpointDir), 0); err != nil {
 		return nil, 0, err
 	}
@@ -305,7 +321,7 @@ func (t *snapshotStore) checkpointAndStream(name string) (io.ReadCloser, int64, 
 
 // releaseCheckpointLocked drops one reader of a checkpoint, and closes it after the last. t.mu must
 // be held.
-func (t *snapshotStore) releaseCheckpointLocked(id string) error {
+func (t *Snapshots) releaseCheckpointLocked(id string) error {
 	c := t.opened[id]
 	if c.readers--; c.readers > 0 {
 		return nil
@@ -318,8 +334,8 @@ func (t *snapshotStore) releaseCheckpointLocked(id string) error {
 
 // deleteOldLocked deletes all snapshots except the newest keepSnapshots and those being streamed.
 // t.mu must be held.
-func (t *snapshotStore) deleteOldLocked() {
-	metas, err := t.listSnapshots()
+func (t *Snapshots) deleteOldLocked() {
+	metas, err := t.ListMeta()
 	if err != nil {
 		t.log.Warn("cannot list old snapshots", "error", err)
 	}
@@ -335,7 +351,7 @@ func (t *snapshotStore) deleteOldLocked() {
 
 // deleteSnapshotLocked renames a snapshot before deleting it, so that a crash leaves no partial
 // snapshot that looks complete. t.mu must be held.
-func (t *snapshotStore) deleteSnapshotLocked(id string) error {
+func (t *Snapshots) deleteSnapshotLocked(id string) error {
 	if err := os.Rename(filepath.Join(t.dir, id), filepath.Join(t.dir, id+tmpSuffix)); err != nil {
 		return err
 	}
@@ -343,7 +359,7 @@ func (t *snapshotStore) deleteSnapshotLocked(id string) error {
 	return nil
 }
 
-func (t *snapshotStore) removeDir(name string) {
+func (t *Snapshots) removeDir(name string) {
 	if err := os.RemoveAll(filepath.Join(t.dir, name)); err != nil {
 		t.log.Warn("cannot delete an old snapshot", "error", err)
 	}
@@ -352,7 +368,7 @@ func (t *snapshotStore) removeDir(name string) {
 // checkpointStream is the stream of a shared checkpoint. Close releases the checkpoint.
 type checkpointStream struct {
 	io.ReadCloser
-	store *snapshotStore
+	store *Snapshots
 	id    string
 	once  sync.Once
 }

@@ -1,12 +1,11 @@
-package metadata
+package raftstore
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	"math"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"testing"
@@ -31,7 +30,7 @@ func newReplica(t testing.TB) *replica { return openReplica(t, t.TempDir()) }
 
 func openReplica(t testing.TB, dir string) *replica {
 	t.Helper()
-	s, err := state.Open(state.Config{Dir: dir, Log: testLog(), Fatal: func(error) {}})
+	s, err := state.Open(state.Config{Dir: dir, Log: slog.New(slog.DiscardHandler), Fatal: func(error) {}})
 	must(t, err)
 	t.Cleanup(func() { s.Close() })
 	return &replica{State: s, t: t, dir: dir, last: s.Applied()}
@@ -89,9 +88,11 @@ func encoded(t testing.TB, cmd *wire.Command) []byte {
 	return b
 }
 
-func founding(mesh string, epoch Epoch) *wire.Command {
-	m := Member{ID: "1", Name: "n", Key: fmt.Appendf(nil, "%-32s", "k"), Zone: "z", Weight: 1, Level: 1}
-	return newMemberCommand(m, &Cluster{ID: mesh, Epoch: epoch, Replicas: 3})
+func founding(mesh string, epoch state.Epoch) *wire.Command {
+	return &wire.Command{Op: &wire.Command_Member{Member: &wire.Member{
+		Id: "1", Name: "n", Key: fmt.Appendf(nil, "%-32s", "k"), Zone: "z", Weight: 1, Level: 1,
+		Cluster: &wire.Cluster{Id: mesh, Epoch: uint64(epoch), Replicas: 3},
+	}}}
 }
 
 func linking(repo, blob string) *wire.Command {
@@ -101,23 +102,10 @@ func linking(repo, blob string) *wire.Command {
 
 // tagging puts a manifest that is made from its tag.
 func tagging(repo, tag string) *wire.Command {
-	return newManifestCommand(Put{Repo: repo, Tags: []string{tag, "latest"}, Body: []byte(tag), Manifest: oci.Manifest{
-		MediaType: oci.TypeImage, Digest: digest.FromString(tag), Size: int64(len(tag)),
-	}})
-}
-
-// hash stands for the whole state of a node.
-func (n *testNode) hash() ([]byte, error) {
-	_, hash, err := n.StateHash(context.Background())
-	return []byte(hash), err
-}
-
-// untagged lists the manifests that the state of a node knows to have no tag.
-func (n *testNode) untagged(t testing.TB) []Candidate {
-	t.Helper()
-	found, err := n.state.FindIdle(nil, state.Ages{Untagged: math.MaxInt64}, 100, 10_000)
-	must(t, err)
-	return found.Found
+	return &wire.Command{Op: &wire.Command_Manifest{Manifest: &wire.Manifest{
+		Repo: repo, Tags: []string{tag, "latest"}, Body: []byte(tag),
+		MediaType: oci.TypeImage, Digest: digest.FromString(tag).String(), Size: int64(len(tag)),
+	}}}
 }
 
 // copyDir copies a folder that may be in use: an open database deletes old files at
@@ -128,6 +116,13 @@ func copyDir(t testing.TB, to, from string) {
 	for tries := 0; errors.Is(err, fs.ErrNotExist) && tries < 100; tries++ {
 		err = errors.Join(os.RemoveAll(to), os.CopyFS(to, os.DirFS(from)))
 	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}

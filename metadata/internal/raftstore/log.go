@@ -1,4 +1,4 @@
-package metadata
+package raftstore
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
 	"github.com/hashicorp/raft-wal/metadb"
@@ -18,31 +19,34 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
-// logStore is Raft's log store and stable store: raft-wal with a watchdog.
+// Log is Raft's log store and stable store: raft-wal with a watchdog.
 //
 // Raft handles disk errors, but a leader whose append hangs keeps sending heartbeats while nothing
-// commits (hashicorp/raft#503). So a write that lasts hungTicks is fatal where another voter can take
+// commits (hashicorp/raft#503). So a write that lasts HungTicks is fatal where another voter can take
 // over. A failed write is fatal too, because a second fsync may falsely succeed after a failed one. A
-// full disk is not fatal: Raft steps down and retries. Catalog.onStoreFailure decides whether a fatal
+// full disk is not fatal: Raft steps down and retries. The owner decides whether a fatal
 // error ends the process, or only its part in Raft.
 //
-// logStore also caches what Raft does not expose about each entry: its term, its size, and the last
+// Log also caches what Raft does not expose about each entry: its term, its size, and the last
 // command at or before it.
-type logStore struct {
-	walStore
+type Log struct {
+	WAL
+
+	// The owner sets these hooks before it shares the log. Each may be nil.
+	SyncState      func() error        // makes the state durable before the log drops old entries
+	Applied        func() uint64       // returns the state's applied index
+	LastDispatched func() uint64       // returns the index of the last command that Raft has passed to the state
+	OnAppend       func(time.Duration) // receives the duration of each append
+	OnStableWrite  func(time.Duration) // receives the duration of each write of a term or vote
+	ToleratesStall func() bool         // reports whether StalledTicks applies instead of HungTicks
+
 	fatal          func(error)
-	syncState      func() error  // makes the state durable before the log drops old entries
 	sizeCheckDue   chan struct{} // capacity 1; signalled after every sizeCheckBytes of appends
 	closed         chan struct{} // closed by Close
 	sizeCheckBytes int
 
-	applied        func() uint64       // returns the state's applied index
-	lastDispatched func() uint64       // Catalog.lastDispatchedCommand; nil when Raft is not running
-	onAppend       func(time.Duration) // receives the duration of each append; may be nil
-	onStableWrite  func(time.Duration) // receives the duration of each write of a term or vote; may be nil
-	toleratesStall func() bool         // reports whether stalledTicks applies instead of hungTicks; may be nil
-	sealed         atomic.Bool         // a resync will discard the log, so appends must not be acknowledged
-	verified       atomic.Bool         // the log passed its checks at startup, so corruption is now fatal
+	sealed   atomic.Bool // a resync will discard the log, so appends must not be acknowledged
+	verified atomic.Bool // the log passed its checks at startup, so corruption is now fatal
 
 	stableWrites atomic.Int32      // writes of a term or vote that are in progress
 	stableMu     sync.Mutex        // held during such a write
@@ -59,8 +63,8 @@ type logStore struct {
 	bytesSinceCheck int // bytes appended since sizeCheckDue was last signalled
 }
 
-// walStore is the part of raft-wal that logStore uses.
-type walStore interface {
+// WAL is the part of raft-wal that Log uses.
+type WAL interface {
 	raft.LogStore
 	raft.StableStore
 	io.Closer
@@ -76,52 +80,80 @@ type entryInfo struct {
 	size        uint32
 }
 
-const hungTicks = 10 // watchdog ticks, one second each, after which a write counts as hung
+const HungTicks = 10 // watchdog ticks, one second each, after which a write counts as hung
 
-// termKey is the stable store key under which Raft keeps its current term.
-const termKey = "CurrentTerm"
+// TermKey is the stable store key under which Raft keeps its current term.
+const TermKey = "CurrentTerm"
 
-// stalledTicks replaces hungTicks on a node whose exit would help no other, and only stop its pulls.
+// StalledTicks replaces HungTicks on a node whose exit would help no other, and only stop its pulls.
 // Flash cards stall for tens of seconds and then work again.
-const stalledTicks = 300
+const StalledTicks = 300
 
-var errHung = errors.New("no answer from the disk")
+// ErrHung is the fatal error for a write that the watchdog gave up on.
+var ErrHung = errors.New("no answer from the disk")
 
 // emptiedKey is the stable store key for the state's applied index at the time the log was last
 // emptied.
 const emptiedKey = "flotilla-emptied"
 
-func openLogStore(dir string, log raftLogger, b limits, fatal func(error)) (*logStore, error) {
+// Limits holds the sizes of a log, in bytes.
+type Limits struct {
+	MaxLogBytes int // total size of the entries, which the owner enforces; see SizeCheckDue
+	SegmentSize int // size of a segment file; preallocated
+}
+
+// OpenLog opens or creates the log in dir. fatal receives the errors after which the log must not be used.
+func OpenLog(dir string, log hclog.Logger, limits Limits, fatal func(error)) (*Log, error) {
 	meta := new(metadb.BoltMetaDB)
-	w, err := wal.Open(dir, wal.WithSegmentSize(b.segmentSize), wal.WithLogger(log), wal.WithMetaStore(meta))
+	w, err := wal.Open(dir, wal.WithSegmentSize(limits.SegmentSize), wal.WithLogger(log), wal.WithMetaStore(meta))
 	if err != nil {
 		_ = meta.Close() // raft-wal leaves it locked
 		return nil, fmt.Errorf("open raft log: %w", err)
 	}
-	return newLogStore(w, b, fatal), nil
+	return newLog(w, limits, fatal), nil
 }
 
-func newLogStore(w walStore, b limits, fatal func(error)) *logStore {
-	s := &logStore{
-		walStore: w, fatal: fatal, sizeCheckBytes: b.maxLogBytes / 16, sizeCheckDue: make(chan struct{}, 1), closed: make(chan struct{}),
+func newLog(w WAL, limits Limits, fatal func(error)) *Log {
+	s := &Log{
+		WAL: w, fatal: fatal, sizeCheckBytes: limits.MaxLogBytes / 16, sizeCheckDue: make(chan struct{}, 1), closed: make(chan struct{}),
 		stableValues: make(map[string]string), pendingWrites: make(map[*string]int),
 	}
 	s.sizeCheckDue <- struct{}{} // check the size of the existing log too
 	return s
 }
 
-// IsMonotonic implements raft.MonotonicLogStore, as raft-wal does.
-func (s *logStore) IsMonotonic() bool { return true }
+// MarkVerified records that the log has passed its checks at startup. From now on corruption is fatal.
+func (s *Log) MarkVerified() { s.verified.Store(true) }
 
-func (s *logStore) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
+// Seal makes all later appends fail, because a resync will discard the log.
+func (s *Log) Seal() {
+	s.sealed.Store(true)
+	s.verified.Store(false) // the node is already exiting, so report no further corruption
+}
 
-func (s *logStore) StoreLogs(logs []*raft.Log) error {
-	began := time.Now()
-	err := s.watchedWrite("append to the raft log", func() error { return s.walStore.StoreLogs(withChecksums(logs)) })
-	if err == nil && s.onAppend != nil {
-		s.onAppend(time.Since(began))
+// SizeCheckDue returns a channel that is ready when the log may have outgrown Limits.MaxLogBytes.
+func (s *Log) SizeCheckDue() <-chan struct{} { return s.sizeCheckDue }
+
+// RequestSizeCheck signals SizeCheckDue without blocking.
+func (s *Log) RequestSizeCheck() {
+	select {
+	case s.sizeCheckDue <- struct{}{}:
+	default:
 	}
-	if err == nil && s.sealed.Load() { // check after the append: scheduleResync seals the log and then reads its end
+}
+
+// IsMonotonic implements raft.MonotonicLogStore, as raft-wal does.
+func (s *Log) IsMonotonic() bool { return true }
+
+func (s *Log) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
+
+func (s *Log) StoreLogs(logs []*raft.Log) error {
+	began := time.Now()
+	err := s.watchedWrite("append to the raft log", func() error { return s.WAL.StoreLogs(withChecksums(logs)) })
+	if err == nil && s.OnAppend != nil {
+		s.OnAppend(time.Since(began))
+	}
+	if err == nil && s.sealed.Load() { // check after the append: a resync seals the log and then reads its end
 		return errSealed
 	}
 	if err == nil {
@@ -130,16 +162,19 @@ func (s *logStore) StoreLogs(logs []*raft.Log) error {
 	return err
 }
 
-func (s *logStore) Set(key, val []byte) error {
-	return s.writeStable(key, string(val), func() error { return s.walStore.Set(key, val) })
+func (s *Log) Set(key, val []byte) error {
+	return s.writeStable(key, string(val), func() error { return s.WAL.Set(key, val) })
 }
+
+// IsSavingTermOrVote reports whether a write to the stable store is in progress.
+func (s *Log) IsSavingTermOrVote() bool { return s.stableWrites.Load() != 0 }
 
 const stableWriteName = "write raft's vote or term"
 
 // writeStable calls write, unless this process has already stored val under key. Raft often stores the same
 // term or candidate again, and each write costs two syncs. A value left by an earlier process is always
 // rewritten, because it may not be durable.
-func (s *logStore) writeStable(key []byte, val string, write func() error) error {
+func (s *Log) writeStable(key []byte, val string, write func() error) error {
 	s.stableWrites.Add(1)
 	defer s.stableWrites.Add(-1)
 	s.stableMu.Lock()
@@ -153,8 +188,8 @@ func (s *logStore) writeStable(key []byte, val string, write func() error) error
 		return err
 	}
 	s.stableValues[string(key)] = val
-	if s.onStableWrite != nil {
-		s.onStableWrite(time.Since(began))
+	if s.OnStableWrite != nil {
+		s.OnStableWrite(time.Since(began))
 	}
 	return nil
 }
@@ -162,8 +197,8 @@ func (s *logStore) writeStable(key []byte, val string, write func() error) error
 // SetUint64 implements raft.StableStore. On failure it reports a fatal error and blocks until Close.
 // Raft panics if it cannot save its term, and the node must not continue with a term that it would
 // forget.
-func (s *logStore) SetUint64(key []byte, val uint64) error {
-	err := s.writeStable(key, strconv.FormatUint(val, 10), func() error { return s.walStore.SetUint64(key, val) })
+func (s *Log) SetUint64(key []byte, val uint64) error {
+	err := s.writeStable(key, strconv.FormatUint(val, 10), func() error { return s.WAL.SetUint64(key, val) })
 	if err != nil {
 		s.fatal(fmt.Errorf("%s: %w", stableWriteName, err))
 		<-s.closed
@@ -172,9 +207,9 @@ func (s *logStore) SetUint64(key []byte, val uint64) error {
 }
 
 // Close closes the store. Call it once, after Raft has stopped or failed to start.
-func (s *logStore) Close() error {
+func (s *Log) Close() error {
 	close(s.closed)
-	return s.walStore.Close()
+	return s.WAL.Close()
 }
 
 // DeleteRange implements raft.LogStore. Raft calls it to truncate the tail, when a new leader
@@ -183,7 +218,7 @@ func (s *logStore) Close() error {
 //
 // Raft empties the log after receiving a snapshot, even one that ends before the log does. The
 // applied index is saved then, because no entry remains to show that the log ever reached it.
-func (s *logStore) DeleteRange(lo, hi uint64) error {
+func (s *Log) DeleteRange(lo, hi uint64) error {
 	first, err := s.FirstIndex()
 	if err != nil {
 		return err
@@ -196,7 +231,7 @@ func (s *logStore) DeleteRange(lo, hi uint64) error {
 		s.fatal(err)
 		return err
 	}
-	err = s.watchedWrite("truncate the raft log", func() error { return s.walStore.DeleteRange(lo, hi) })
+	err = s.watchedWrite("truncate the raft log", func() error { return s.WAL.DeleteRange(lo, hi) })
 	if err != nil {
 		// The log may now be shorter on disk than in memory, and then rejects all appends even when
 		// there is space again. Only reopening it repairs that.
@@ -210,15 +245,15 @@ func (s *logStore) DeleteRange(lo, hi uint64) error {
 // checkTruncateTail returns an error if truncating from lo would replace entries that were applied
 // here. Raft never replaces committed entries, unless members were restored from older copies of
 // their disks.
-func (s *logStore) checkTruncateTail(lo uint64) error {
-	if s.lastDispatched == nil {
+func (s *Log) checkTruncateTail(lo uint64) error {
+	if s.LastDispatched == nil {
 		return nil
 	}
-	dispatched := s.lastDispatched()
+	dispatched := s.LastDispatched()
 	if lo > dispatched {
 		return nil
 	}
-	term, err := s.GetUint64([]byte(termKey)) // the term of the leader that causes the truncation
+	term, err := s.GetUint64([]byte(TermKey)) // the term of the leader that causes the truncation
 	if err != nil {
 		return err
 	}
@@ -227,25 +262,28 @@ func (s *logStore) checkTruncateTail(lo uint64) error {
 
 // prepareCompaction syncs the state before the entries up to hi are deleted. If that empties the
 // log, it also saves the applied index.
-func (s *logStore) prepareCompaction(hi uint64) error {
-	if s.syncState != nil {
-		if err := s.syncState(); err != nil {
+func (s *Log) prepareCompaction(hi uint64) error {
+	if s.SyncState != nil {
+		if err := s.SyncState(); err != nil {
 			return err
 		}
 	}
 	last, err := s.LastIndex()
-	if err != nil || hi < last || s.applied == nil {
+	if err != nil || hi < last || s.Applied == nil {
 		return err
 	}
-	return s.SetUint64([]byte(emptiedKey), s.applied())
+	return s.SetUint64([]byte(emptiedKey), s.Applied())
 }
 
-// appliedWhenEmptied returns the state's applied index at the time the log was last emptied, or 0 if
+// AppliedWhenEmptied returns the state's applied index at the time the log was last emptied, or 0 if
 // it never was.
-func (s *logStore) appliedWhenEmptied() (uint64, error) { return s.GetUint64([]byte(emptiedKey)) }
+func (s *Log) AppliedWhenEmptied() (uint64, error) { return s.GetUint64([]byte(emptiedKey)) }
+
+// ForgetAppliedWhenEmptied resets AppliedWhenEmptied, for a log whose state is discarded.
+func (s *Log) ForgetAppliedWhenEmptied() error { return s.SetUint64([]byte(emptiedKey), 0) }
 
 // watchedWrite runs the write f under the watchdog, and treats a disk failure as fatal.
-func (s *logStore) watchedWrite(what string, f func() error) error {
+func (s *Log) watchedWrite(what string, f func() error) error {
 	s.watchdogMu.Lock()
 	s.pendingWrites[&what] = 0
 	s.watchdogMu.Unlock()
@@ -272,10 +310,10 @@ func isDiskFailure(err error) bool {
 	}
 }
 
-// runWatchdog reports a fatal error when a write has lasted hungTicks, or stalledTicks if toleratesStall
+// RunWatchdog reports a fatal error when a write has lasted HungTicks, or StalledTicks if ToleratesStall
 // returns true. It counts ticks rather than elapsed time, so that a process that was suspended for a minute
 // sees only one tick.
-func (s *logStore) runWatchdog(ctx context.Context, ticks <-chan time.Time) {
+func (s *Log) RunWatchdog(ctx context.Context, ticks <-chan time.Time) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -283,16 +321,22 @@ func (s *logStore) runWatchdog(ctx context.Context, ticks <-chan time.Time) {
 		case <-ticks:
 		}
 		what, age := s.agePendingWrites(1)
-		if age >= stalledTicks || age >= hungTicks && (s.toleratesStall == nil || !s.toleratesStall()) {
-			s.fatal(fmt.Errorf("%s: %w for %d s", what, errHung, age))
+		if age >= StalledTicks || age >= HungTicks && (s.ToleratesStall == nil || !s.ToleratesStall()) {
+			s.fatal(fmt.Errorf("%s: %w for %d s", what, ErrHung, age))
 			return
 		}
 	}
 }
 
+// IsStalled reports whether a write in progress has lasted HungTicks.
+func (s *Log) IsStalled() bool {
+	_, age := s.agePendingWrites(0)
+	return age >= HungTicks
+}
+
 // agePendingWrites adds elapsed ticks to the age of each write in progress, and returns the description and
 // age of the oldest.
-func (s *logStore) agePendingWrites(elapsed int) (what string, age int) {
+func (s *Log) agePendingWrites(elapsed int) (what string, age int) {
 	s.watchdogMu.Lock()
 	defer s.watchdogMu.Unlock()
 	for w := range s.pendingWrites {
@@ -305,7 +349,7 @@ func (s *logStore) agePendingWrites(elapsed int) (what string, age int) {
 
 // cacheEntryInfo adds appended entries to the cache, and signals sizeCheckDue when enough bytes have
 // accumulated.
-func (s *logStore) cacheEntryInfo(logs []*raft.Log) {
+func (s *Log) cacheEntryInfo(logs []*raft.Log) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, l := range logs {
@@ -324,12 +368,12 @@ func (s *logStore) cacheEntryInfo(logs []*raft.Log) {
 	}
 	if s.bytesSinceCheck >= s.sizeCheckBytes {
 		s.bytesSinceCheck = 0
-		wake(s.sizeCheckDue)
+		s.RequestSizeCheck()
 	}
 }
 
 // evictEntryInfo removes the deleted entries lo to hi from the cache.
-func (s *logStore) evictEntryInfo(lo, hi uint64) {
+func (s *Log) evictEntryInfo(lo, hi uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := uint64(len(s.infos))
@@ -349,7 +393,7 @@ func (s *logStore) evictEntryInfo(lo, hi uint64) {
 }
 
 // cachedEntryInfo returns the summary of the entry at index, if it is cached.
-func (s *logStore) cachedEntryInfo(index uint64) (entryInfo, bool) {
+func (s *Log) cachedEntryInfo(index uint64) (entryInfo, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if index < s.first || index-s.first >= uint64(len(s.infos)) {
@@ -358,15 +402,15 @@ func (s *logStore) cachedEntryInfo(index uint64) (entryInfo, bool) {
 	return s.infos[index-s.first], true
 }
 
-// termAt returns the term of the entry at index, or 0 if it is not in the log.
-func (s *logStore) termAt(index uint64) uint64 {
-	term, _ := s.termAndAppendTime(index)
+// TermAt returns the term of the entry at index, or 0 if it is not in the log.
+func (s *Log) TermAt(index uint64) uint64 {
+	term, _ := s.TermAndAppendTime(index)
 	return term
 }
 
-// termAndAppendTime returns the term of the entry at index and the time at which its leader appended
+// TermAndAppendTime returns the term of the entry at index and the time at which its leader appended
 // it, or 0 and 0 if it is not in the log.
-func (s *logStore) termAndAppendTime(index uint64) (term uint64, appendedAt int64) {
+func (s *Log) TermAndAppendTime(index uint64) (term uint64, appendedAt int64) {
 	if m, ok := s.cachedEntryInfo(index); ok {
 		return m.term, m.appendedAt
 	}
@@ -377,9 +421,9 @@ func (s *logStore) termAndAppendTime(index uint64) (term uint64, appendedAt int6
 	return l.Term, l.AppendedAt.UnixNano()
 }
 
-// lastCommandUpTo returns the index of the last command at or before index. It returns false if the
+// LastCommandUpTo returns the index of the last command at or before index. It returns false if the
 // log has none, in which case the preceding snapshot contains them all.
-func (s *logStore) lastCommandUpTo(index uint64) (uint64, bool) {
+func (s *Log) LastCommandUpTo(index uint64) (uint64, bool) {
 	m, ok := s.cachedEntryInfo(index)
 	if !ok {
 		return s.scanBackForCommand(index)
@@ -406,7 +450,7 @@ func (s *logStore) lastCommandUpTo(index uint64) (uint64, bool) {
 
 // scanBackForCommand reads the log on disk backwards from index, and returns the index of the first command
 // that it finds. It returns false if there is none or a read fails.
-func (s *logStore) scanBackForCommand(index uint64) (uint64, bool) {
+func (s *Log) scanBackForCommand(index uint64) (uint64, bool) {
 	first, err := s.FirstIndex()
 	for ; err == nil && first > 0 && index >= first; index-- {
 		var l raft.Log
@@ -420,9 +464,9 @@ func (s *logStore) scanBackForCommand(index uint64) (uint64, bool) {
 	return 0, false
 }
 
-// countNewestWithin returns how many of the newest entries fit into limit bytes, and whether that is
+// CountNewestWithin returns how many of the newest entries fit into limit bytes, and whether that is
 // the whole log.
-func (s *logStore) countNewestWithin(limit int) (n uint64, all bool) {
+func (s *Log) CountNewestWithin(limit int) (n uint64, all bool) {
 	first, err := s.FirstIndex()
 	if err != nil || first == 0 {
 		return 0, true
@@ -448,51 +492,4 @@ func (s *logStore) countNewestWithin(limit int) (n uint64, all bool) {
 		n++
 	}
 	return n, true
-}
-
-// limitLogSizeLoop limits the log by bytes, since Raft limits only the number of entries. When the
-// log exceeds maxLogBytes, it compacts it to half that size.
-func (c *Catalog) limitLogSizeLoop(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-c.readOnly.begun:
-			return
-		case <-c.logs.sizeCheckDue:
-		}
-		if _, all := c.logs.countNewestWithin(c.limits.maxLogBytes); all {
-			continue
-		}
-		half, _ := c.logs.countNewestWithin(c.limits.maxLogBytes / 2)
-		if err := c.compactLog(ctx, half); err != nil {
-			c.log.Info("could not shorten the Raft log; retrying", "error", err)
-			select { // for example, a configuration change is in progress
-			case <-ctx.Done():
-				return
-			case <-time.After(5 * time.Second):
-				wake(c.logs.sizeCheckDue)
-			}
-		}
-	}
-}
-
-// compactLog makes Raft take a snapshot that leaves at most keep entries in the log.
-func (c *Catalog) compactLog(ctx context.Context, keep uint64) error {
-	setTrailingLogs := func(n uint64) error {
-		return c.reloadRaftConfig(func(conf *raft.ReloadableConfig) { conf.TrailingLogs = n })
-	}
-	if err := setTrailingLogs(min(keep, c.limits.trailingLogs)); err != nil {
-		return err
-	}
-	err := c.awaitFuture(ctx, func() raft.Future { return c.raft.Snapshot() })
-	return errors.Join(err, setTrailingLogs(c.limits.trailingLogs))
-}
-
-// wake signals c, a channel of capacity 1, without blocking.
-func wake(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

@@ -1,4 +1,4 @@
-package metadata
+package raftstore
 
 import (
 	"errors"
@@ -10,43 +10,43 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
-// fsm adapts state.State to raft.FSM, so that package state need not import Raft.
-type fsm struct{ state *state.State }
+// FSM adapts state.State to raft.FSM, so that package state need not import Raft.
+type FSM struct{ State *state.State }
 
-var _ raft.BatchingFSM = fsm{}
+var _ raft.BatchingFSM = FSM{}
 
 // Apply implements raft.FSM.
-func (f fsm) Apply(l *raft.Log) any { return f.state.ApplyBatch([]state.Entry{toStateEntry(l)})[0] }
+func (f FSM) Apply(l *raft.Log) any { return f.State.ApplyBatch([]state.Entry{ToStateEntry(l)})[0] }
 
 // ApplyBatch implements raft.BatchingFSM. Each result is a *state.Result.
-func (f fsm) ApplyBatch(logs []*raft.Log) []any {
+func (f FSM) ApplyBatch(logs []*raft.Log) []any {
 	entries := make([]state.Entry, len(logs))
 	for i, l := range logs {
-		entries[i] = toStateEntry(l)
+		entries[i] = ToStateEntry(l)
 	}
 	results := make([]any, len(logs))
-	for i, r := range f.state.ApplyBatch(entries) {
+	for i, r := range f.State.ApplyBatch(entries) {
 		results[i] = r
 	}
 	return results
 }
 
-func toStateEntry(l *raft.Log) state.Entry {
+func ToStateEntry(l *raft.Log) state.Entry {
 	return state.Entry{Index: l.Index, Term: l.Term, Data: l.Data, Internal: l.Type != raft.LogCommand}
 }
 
 // Restore implements raft.FSM.
-func (f fsm) Restore(stream io.ReadCloser) error { return f.state.Restore(stream) }
+func (f FSM) Restore(stream io.ReadCloser) error { return f.State.Restore(stream) }
 
 // Snapshot implements raft.FSM. It only records the applied index. The checkpoint that Persist makes
 // may contain later commands too; Raft replays them and the state skips them, as after any restart.
-func (f fsm) Snapshot() (raft.FSMSnapshot, error) {
+func (f FSM) Snapshot() (raft.FSMSnapshot, error) {
 	// Raft counts an entry as applied even if the state failed on it. A snapshot would let Raft drop
 	// that entry from the log.
-	if err := f.state.Failure(); err != nil {
+	if err := f.State.Failure(); err != nil {
 		return nil, err
 	}
-	return &fsmSnapshot{state: f.state, applied: f.state.Applied()}, nil
+	return &fsmSnapshot{state: f.State, applied: f.State.Applied()}, nil
 }
 
 // fsmSnapshot is a pending snapshot; Persist creates the checkpoint.

@@ -1,4 +1,4 @@
-package metadata
+package raftstore
 
 import (
 	"bytes"
@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -19,9 +20,9 @@ import (
 )
 
 // take takes a snapshot as raft does.
-func take(t testing.TB, store *snapshotStore, r *replica, index uint64) string {
+func take(t testing.TB, store *Snapshots, r *replica, index uint64) string {
 	t.Helper()
-	snap, err := fsm{r.State}.Snapshot()
+	snap, err := FSM{r.State}.Snapshot()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +34,7 @@ func take(t testing.TB, store *snapshotStore, r *replica, index uint64) string {
 	return sink.ID()
 }
 
-func sinkAt(t testing.TB, store *snapshotStore, index uint64) raft.SnapshotSink {
+func sinkAt(t testing.TB, store *Snapshots, index uint64) raft.SnapshotSink {
 	t.Helper()
 	conf := raft.Configuration{Servers: []raft.Server{{ID: "1", Address: "1"}}}
 	sink, err := store.Create(1, index, 7, conf, 2, nil)
@@ -43,16 +44,16 @@ func sinkAt(t testing.TB, store *snapshotStore, index uint64) raft.SnapshotSink 
 	return sink
 }
 
-func openStore(t testing.TB, dir string, r *replica) *snapshotStore {
+func openStore(t testing.TB, dir string, r *replica) *Snapshots {
 	t.Helper()
-	store, err := newSnapshotStore(dir, r.State, testLog())
+	store, err := OpenSnapshots(dir, r.State, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
 	return store
 }
 
-func ids(t testing.TB, store *snapshotStore) string {
+func ids(t testing.TB, store *Snapshots) string {
 	t.Helper()
 	list, err := store.List()
 	if err != nil {
@@ -66,7 +67,7 @@ func ids(t testing.TB, store *snapshotStore) string {
 }
 
 // fetch reads a snapshot's stream to its end.
-func fetch(t testing.TB, store *snapshotStore, id string) []byte {
+func fetch(t testing.TB, store *Snapshots, id string) []byte {
 	t.Helper()
 	meta, rc, err := store.Open(id)
 	if err != nil {
@@ -149,7 +150,7 @@ func TestRestoreAtStart(t *testing.T) {
 	r, dir := populated(t), t.TempDir()
 	expect := func(want bool, s *replica, when string) {
 		t.Helper()
-		if got, err := openStore(t, dir, s).isNewerThanState(); got != want || err != nil {
+		if got, err := openStore(t, dir, s).IsNewerThanState(); got != want || err != nil {
 			t.Errorf("%s: %v %v", when, got, err)
 		}
 	}
@@ -179,7 +180,7 @@ func TestReceivedSnapshot(t *testing.T) {
 	r, dir := populated(t), t.TempDir()
 	good := r.stream()
 	store := openStore(t, dir, r)
-	of := func(mesh string, epoch Epoch) []byte {
+	of := func(mesh string, epoch state.Epoch) []byte {
 		other := newReplica(t)
 		other.must(founding(mesh, epoch))
 		return other.stream()
@@ -313,7 +314,7 @@ func TestRaft(t *testing.T) {
 type raftNode struct {
 	*replica
 	id    string
-	store *snapshotStore
+	store *Snapshots
 	snaps string
 	log   *raft.InmemStore
 	trans *raft.InmemTransport
@@ -330,7 +331,7 @@ func newRaftNode(t testing.TB, id string) *raftNode {
 func (n *raftNode) start() {
 	n.t.Helper()
 	n.store = openStore(n.t, n.snaps, n.replica)
-	restore, err := n.store.isNewerThanState()
+	restore, err := n.store.IsNewerThanState()
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -338,7 +339,7 @@ func (n *raftNode) start() {
 	conf.LocalID, conf.LogOutput, conf.BatchApplyCh = raft.ServerID(n.id), io.Discard, true
 	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = 300*time.Millisecond, 300*time.Millisecond, 200*time.Millisecond
 	conf.TrailingLogs, conf.NoSnapshotRestoreOnStart = 5, !restore
-	if n.raft, err = raft.NewRaft(conf, fsm{n.State}, n.log, n.log, n.store, n.trans); err != nil {
+	if n.raft, err = raft.NewRaft(conf, FSM{n.State}, n.log, n.log, n.store, n.trans); err != nil {
 		n.t.Fatal(err)
 	}
 }

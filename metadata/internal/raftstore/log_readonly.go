@@ -1,4 +1,4 @@
-package metadata
+package raftstore
 
 import (
 	"bytes"
@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	wal "github.com/hashicorp/raft-wal"
 	walfs "github.com/hashicorp/raft-wal/fs"
 	"github.com/hashicorp/raft-wal/metadb"
@@ -18,15 +19,15 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// openReadOnlyLogStore opens an existing log without modifying its files. raft-wal has no such mode,
+// OpenReadOnlyLog opens an existing log without modifying its files. raft-wal has no such mode,
 // so it gets a file system and a meta store that do not write.
-func openReadOnlyLogStore(dir string, log raftLogger, b limits, fatal func(error)) (*logStore, error) {
+func OpenReadOnlyLog(dir string, log hclog.Logger, limits Limits, fatal func(error)) (*Log, error) {
 	w, err := wal.Open(dir, wal.WithLogger(log), wal.WithMetaStore(new(readOnlyMetaStore)),
 		wal.WithSegmentFiler(segment.NewFiler(dir, readOnlyWALFiles{walfs.New()})))
 	if err != nil {
 		return nil, fmt.Errorf("open raft log: %w", err)
 	}
-	return newLogStore(w, b, fatal), nil
+	return newLog(w, limits, fatal), nil
 }
 
 // readOnlyMetaStore implements types.MetaStore on the file of metadb.BoltMetaDB.
