@@ -10,7 +10,6 @@ import (
 	"log/slog"
 	"net/http"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -218,26 +217,11 @@ type Blobs struct {
 
 	buffers *sync.Pool
 
-	names              Names
-	lister             digestLister // the local store, or nil if it has only Walk
-	pins               Pins
-	cacheSize          int64
-	grace, settleDelay time.Duration
-	started            time.Time
-	passSlot           chan struct{} // semaphore: one reconcile pass at a time
-	garbageListSlot    chan struct{} // semaphore: one call of Garbage at a time
-	garbageBatches     atomic.Int64  // batches that calls of Garbage have scanned
-	passDue            chan struct{}
-	cacheGrowth        atomic.Int64              // bytes downloaded since cache growth last triggered a pass
-	lastNudge          atomic.Pointer[time.Time] // when another member last triggered a pass
-	lastRoomWake       atomic.Pointer[time.Time] // when evictForRoom last triggered a pass
-	searchRetries      atomic.Int64              // consecutive passes with an incomplete search, since a member last joined or returned
-	repairSends        sync.Map                  // digest being sent at the repair rate -> *atomic.Bool, set when a client waits for it
-	repairLimiter      *rate.Limiter             // shared by all repairs of this node
-	repairCursors      repairCursors             // guarded by passSlot
-	health             healthReport
-	failures           failureLog
-	missingPins        missingPins
+	names         Names
+	started       time.Time
+	repairSends   sync.Map      // digest being sent at the repair rate -> *atomic.Bool, set when a client waits for it
+	repairLimiter *rate.Limiter // shared by all repairs of this node
+	reconciler    *reconciler
 }
 
 // NewBlobs returns this node's view of the mesh's blob store. The caller must Close it.
@@ -254,16 +238,13 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 
 		buffers: &sync.Pool{New: func() any { return new([copyBufferSize]byte) }},
 
-		names: cfg.Names, pins: cfg.Pins, cacheSize: cfg.CacheSize, started: time.Now(),
-		grace:         cmp.Or(cfg.Grace, 24*time.Hour),
-		settleDelay:   cmp.Or(cfg.Settle, 10*time.Minute),
+		names: cfg.Names, started: time.Now(),
 		repairLimiter: newRepairLimiter(cmp.Or(cfg.RepairRate, 64<<20)),
-		passSlot:      make(chan struct{}, 1), garbageListSlot: make(chan struct{}, 1), passDue: make(chan struct{}, 1),
 	}
-	b.lister, _ = cfg.Local.(digestLister)
-	b.tasks.start(context.Background(), b.watchMembership)
+	b.reconciler = newReconciler(b, cfg)
+	b.tasks.start(context.Background(), b.reconciler.watchMembership)
 	if store, ok := b.local.(evictingStore); ok && b.names != nil {
-		b.tasks.start(context.Background(), store.AttachEvictor(b.evictForRoom))
+		b.tasks.start(context.Background(), store.AttachEvictor(b.reconciler.evictForRoom))
 	}
 	return b
 }

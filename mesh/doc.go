@@ -70,6 +70,7 @@
 //	link_silence.go        remembers zones that do not answer; opens connections ahead of a transfer
 //	link_speed.go          measures a link, to decide whether deltas save time
 //
+//	reconciler.go          the state that lasts between passes
 //	reconcile.go           Reconcile: one pass over all blobs
 //	reconcile_scan.go      iterates over local and required blobs in digest order
 //	reconcile_decide.go    the decision table: keep, fetch, send or drop

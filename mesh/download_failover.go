@@ -135,7 +135,7 @@ func (b *Blobs) isPushed(d digest.Digest) bool {
 	if err != nil {
 		return false
 	}
-	states, err := b.classifyReferences(ds, named)
+	states, err := b.reconciler.classifyReferences(ds, named)
 	return err == nil && states[0] >= refReferenced
 }
 

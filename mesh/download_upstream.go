@@ -81,7 +81,7 @@ func (b *Blobs) Import(ctx context.Context, d digest.Digest, resume bool, grows 
 
 // Adopt stores d on this node and replicates it to its owners, as if it had been pushed here.
 func (b *Blobs) Adopt(ctx context.Context, d digest.Digest) error {
-	if err := b.downloadAtRepairRate(ctx, d, CauseRepair); err != nil {
+	if err := b.reconciler.downloadAtRepairRate(ctx, d, CauseRepair); err != nil {
 		return fmt.Errorf("copy blob: %w", asOCIError(err))
 	}
 	return b.replicate(ctx, d, "")

@@ -95,7 +95,7 @@ func (b *Blobs) newLocalCopyConfirmer(membership string, ds []digest.Digest) (fu
 	if r.Fingerprint() != membership {
 		return func(digest.Digest) bool { return false }, nil
 	}
-	kept, err := b.keptOnlyForPins(r, ds)
+	kept, err := b.reconciler.keptOnlyForPins(r, ds)
 	if err != nil {
 		return nil, err
 	}

@@ -29,7 +29,7 @@ func (b *Blobs) PeerHandler() http.Handler {
 		"POST /blobs/{digest}/check": b.serveSizeCheck,
 		"PATCH /blobs/staged/{id}":   b.serveStageStream,
 		"POST /blobs/staged/stop":    b.serveStageStop,
-		"POST /blobs/wake":           b.serveWake,
+		"POST /blobs/wake":           b.reconciler.serveWake,
 		"POST /blobs/silence":        b.serveSilentZoneNotice,
 		"POST /blobs/allowance":      b.serveAllowance,
 		"GET /blobs/health":          b.serveHealth,

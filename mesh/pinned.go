@@ -36,9 +36,9 @@ type PinCopies interface {
 }
 
 // lookupPinnedCopies returns, for each blob in ds, how many copies this zone must keep because of pins.
-func (b *Blobs) lookupPinnedCopies(ds []digest.Digest) (copies []int, err error) {
+func (rc *reconciler) lookupPinnedCopies(ds []digest.Digest) (copies []int, err error) {
 	copies = make([]int, len(ds))
-	switch pins := b.pins.(type) {
+	switch pins := rc.pins.(type) {
 	case PinCopies:
 		var found []int
 		found, err = pins.PinnedCopies(ds)
@@ -60,14 +60,14 @@ func (b *Blobs) lookupPinnedCopies(ds []digest.Digest) (copies []int, err error)
 
 // keptOnlyForPins returns the blobs in ds that this node must keep only because its zone pins them, and not
 // because it is an owner in the ring.
-func (b *Blobs) keptOnlyForPins(r *ring.Ring, ds []digest.Digest) (map[digest.Digest]bool, error) {
-	copies, err := b.lookupPinnedCopies(ds)
+func (rc *reconciler) keptOnlyForPins(r *ring.Ring, ds []digest.Digest) (map[digest.Digest]bool, error) {
+	copies, err := rc.lookupPinnedCopies(ds)
 	if err != nil {
 		return nil, err
 	}
 	kept := map[digest.Digest]bool{}
 	for i, d := range ds {
-		if copies[i] > 0 && containsNode(r.Keepers(d, b.zone, copies[i]), b.id) && !containsNode(r.Owners(d), b.id) {
+		if copies[i] > 0 && containsNode(r.Keepers(d, rc.b.zone, copies[i]), rc.b.id) && !containsNode(r.Owners(d), rc.b.id) {
 			kept[d] = true
 		}
 	}
@@ -77,12 +77,16 @@ func (b *Blobs) keptOnlyForPins(r *ring.Ring, ds []digest.Digest) (map[digest.Di
 // Fetch downloads d to this node at the priority of a pull, for a prefetch that no client waits for.
 // Like any copy that a pull leaves, it can be evicted.
 func (b *Blobs) Fetch(ctx context.Context, d digest.Digest) error {
-	err := b.local.Full()
+	return b.reconciler.fetchForPrefetch(ctx, d)
+}
+
+func (rc *reconciler) fetchForPrefetch(ctx context.Context, d digest.Digest) error {
+	err := rc.b.local.Full()
 	if err == nil {
-		b.unthrottle(d) // a repair may already be downloading d
-		err = b.local.ObtainFrom(ctx, d, b.newDownload(d, true))
+		rc.b.unthrottle(d) // a repair may already be downloading d
+		err = rc.b.local.ObtainFrom(ctx, d, rc.b.newDownload(d, true))
 	}
-	b.failures.recordResult(d, 0, err)
+	rc.failures.recordResult(d, 0, err)
 	return err
 }
 
@@ -91,31 +95,35 @@ func (b *Blobs) Fetch(ctx context.Context, d digest.Digest) error {
 // downloads, which the next reconcile pass retries. It skips blobs that this node owns in the ring,
 // because their push is already replicating them.
 func (b *Blobs) Keep(ctx context.Context, ds []digest.Digest) error {
-	kept, err := b.keptOnlyForPins(b.members.Ring(), ds)
+	return b.reconciler.keepPinned(ctx, ds)
+}
+
+func (rc *reconciler) keepPinned(ctx context.Context, ds []digest.Digest) error {
+	kept, err := rc.keptOnlyForPins(rc.b.members.Ring(), ds)
 	if err != nil {
 		return err
 	}
-	maps.DeleteFunc(kept, func(d digest.Digest, _ bool) bool { return b.local.Has(d) })
+	maps.DeleteFunc(kept, func(d digest.Digest, _ bool) bool { return rc.b.local.Has(d) })
 	for d := range kept {
-		b.missingPins.add(d)
+		rc.missingPins.add(d)
 	}
-	defer b.recountMissingPins() // drops the fetched blobs from missingPins, whose size is limited
+	defer rc.recountMissingPins() // drops the fetched blobs from missingPins, whose size is limited
 	var fetching errgroup.Group
 	fetching.SetLimit(maxConcurrentRepairs)
 	failed := make(chan error, len(kept))
 	for d := range kept {
 		fetching.Go(func() error {
-			err := b.local.Full()
+			err := rc.b.local.Full()
 			if err == nil {
-				err = b.downloadAtRepairRate(ctx, d, CauseRepair)
+				err = rc.downloadAtRepairRate(ctx, d, CauseRepair)
 			}
-			b.failures.recordResult(d, 0, err)
+			rc.failures.recordResult(d, 0, err)
 			if err != nil {
-				b.stats.update(func(s *Stats) { s.RepairFailed++ })
+				rc.b.stats.update(func(s *Stats) { s.RepairFailed++ })
 				failed <- fmt.Errorf("%s: %w", d, err)
 				return nil // let the other downloads continue
 			}
-			b.stats.update(func(s *Stats) { s.Repaired++ })
+			rc.b.stats.update(func(s *Stats) { s.Repaired++ })
 			return nil
 		})
 	}

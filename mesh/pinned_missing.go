@@ -53,15 +53,15 @@ func (m *missingPins) finishPass() {
 
 // recountMissingPins drops the blobs that have arrived or that this node no longer has to keep. It
 // returns how many remain, and whether that count is complete.
-func (b *Blobs) recountMissingPins() (n int64, complete bool) {
-	u := &b.missingPins
+func (rc *reconciler) recountMissingPins() (n int64, complete bool) {
+	u := &rc.missingPins
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	maps.DeleteFunc(u.blobs, func(d digest.Digest, _ bool) bool { return b.local.Has(d) })
+	maps.DeleteFunc(u.blobs, func(d digest.Digest, _ bool) bool { return rc.b.local.Has(d) })
 	if len(u.blobs) == 0 {
 		return 0, !u.incomplete
 	}
-	if kept, err := b.keptOnlyForPins(b.members.Ring(), slices.Collect(maps.Keys(u.blobs))); err == nil {
+	if kept, err := rc.keptOnlyForPins(rc.b.members.Ring(), slices.Collect(maps.Keys(u.blobs))); err == nil {
 		u.blobs = kept
 	}
 	return int64(len(u.blobs)), !u.incomplete

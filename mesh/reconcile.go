@@ -47,7 +47,7 @@ var errMembershipChanged = errors.New("the membership changed")
 
 // reconcilePass is the state of one call of Reconcile.
 type reconcilePass struct {
-	b          *Blobs
+	*reconciler
 	ring       *ring.Ring // as of the last refreshRing; the pass ends if its fingerprint changes
 	membership string     // fingerprint of the ring at the start of the pass
 	ownsBlobs  bool       // this node has a weight, and so owns blobs
@@ -68,10 +68,10 @@ type reconcilePass struct {
 
 	hasIncompleteSearch bool // isSearchIncomplete was true for some blob
 
-	health             Health                       // the figures so far; guarded by b.health.mu while repairs run
+	health             Health                       // the figures so far; guarded by report.mu while repairs run
 	repairStart        time.Time                    // when the repairs started
 	initialBytesToMove int64                        // bytes missing at repairStart
-	incoming           map[digest.Digest]repairTask // queued and running repairs that copy a blob to this node; guarded by b.health.mu
+	incoming           map[digest.Digest]repairTask // queued and running repairs that copy a blob to this node; guarded by report.mu
 }
 
 // Reconcile makes one pass over all local blobs and all blobs that the metadata requires:
@@ -82,15 +82,17 @@ type reconcilePass struct {
 //     long, this begins while it runs.
 //
 // Unfinished work, or a membership change during the pass, makes another pass due.
-func (b *Blobs) Reconcile(ctx context.Context) error {
+func (b *Blobs) Reconcile(ctx context.Context) error { return b.reconciler.runPass(ctx) }
+
+func (rc *reconciler) runPass(ctx context.Context) error {
 	select {
-	case b.passSlot <- struct{}{}:
-		defer func() { <-b.passSlot }()
+	case rc.passSlot <- struct{}{}:
+		defer func() { <-rc.passSlot }()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	b.stats.update(func(s *Stats) { s.Passes++ })
-	p, err := b.newPass(ctx)
+	rc.b.stats.update(func(s *Stats) { s.Passes++ })
+	p, err := rc.newPass(ctx)
 	if err != nil {
 		return fmt.Errorf("reconcile: %w", err)
 	}
@@ -101,13 +103,12 @@ func (b *Blobs) Reconcile(ctx context.Context) error {
 // that lack copies, evicts surplus copies, and runs the repairs. If the membership changes, it ends early and
 // requests a new pass.
 func (p *reconcilePass) run(ctx context.Context) error {
-	b := p.b
 	defer p.workers.open(ctx)()
-	b.missingPins.beginPass()
+	p.missingPins.beginPass()
 	for _, step := range []func(context.Context) error{p.scanBlobs, p.retryIncompleteSearch, p.nudgeLackingOwners, p.evictSurplus, p.runRepairs} {
 		if err := step(ctx); errors.Is(err, errMembershipChanged) {
-			b.log.Info("the membership changed under a pass, which ends early")
-			b.Wake()
+			p.b.log.Info("the membership changed under a pass, which ends early")
+			p.wake()
 			return nil
 		} else if err != nil {
 			return fmt.Errorf("reconcile: %w", err)
@@ -128,38 +129,38 @@ func (p *reconcilePass) run(ctx context.Context) error {
 //
 // Log time that a wrong clock has put ahead stands still, and the metadata refuses no late reference
 // meanwhile. Blobs that are used in that period carry at least that time, and so stay until it has passed.
-func (b *Blobs) newPass(ctx context.Context) (*reconcilePass, error) {
-	p, err := b.newUnsyncedPass()
+func (rc *reconciler) newPass(ctx context.Context) (*reconcilePass, error) {
+	p, err := rc.newUnsyncedPass()
 	if err != nil {
 		return nil, err
 	}
-	p.logTime, err = b.names.Sync(ctx)
+	p.logTime, err = rc.b.names.Sync(ctx)
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
 	if err != nil {
-		b.log.Info("nothing is removed in this pass: the latest metadata could not be confirmed with the leader", "error", err)
+		rc.b.log.Info("nothing is removed in this pass: the latest metadata could not be confirmed with the leader", "error", err)
 	}
 	p.synced = err == nil
-	if old := p.logTime.Add(-b.grace); old.Before(p.cutoff) {
+	if old := p.logTime.Add(-rc.grace); old.Before(p.cutoff) {
 		p.cutoff = old
 	}
 	p.health.Synced = p.synced
 	// Nothing is deleted soon after startup: a power cut may have lost recent marks of use.
-	p.mayDelete = p.synced && time.Since(b.started) >= b.settleDelay
+	p.mayDelete = p.synced && time.Since(rc.b.started) >= rc.settleDelay
 	return p, nil
 }
 
 // newUnsyncedPass returns a pass for the current membership that may not delete anything yet.
-func (b *Blobs) newUnsyncedPass() (*reconcilePass, error) {
-	r := b.members.Ring()
-	if len(r.Nodes()) == 0 || b.names == nil {
+func (rc *reconciler) newUnsyncedPass() (*reconcilePass, error) {
+	r := rc.b.members.Ring()
+	if len(r.Nodes()) == 0 || rc.b.names == nil {
 		return nil, oci.ErrUnavailable.Because("the members of the mesh are not known yet")
 	}
-	self, _ := r.Node(b.id)
+	self, _ := r.Node(rc.b.id)
 	p := &reconcilePass{
-		b: b, ring: r, membership: r.Fingerprint(), ownsBlobs: self.Weight > 0, startedAt: b.currentUseTime(),
-		cutoff: time.Now().Add(-b.grace), lackingOwners: map[string]bool{}, failedRequests: map[string]int{},
+		reconciler: rc, ring: r, membership: r.Fingerprint(), ownsBlobs: self.Weight > 0, startedAt: rc.currentUseTime(),
+		cutoff: time.Now().Add(-rc.grace), lackingOwners: map[string]bool{}, failedRequests: map[string]int{},
 		repairs: repairQueue{limit: maxQueuedRepairs},
 		surplus: shortlist[blobState]{limit: maxShortlistLen, compare: compareForEviction},
 	}
@@ -176,7 +177,7 @@ func (p *reconcilePass) refreshRing() bool {
 // scanBlobs decides what to do with each blob. It deletes garbage at once, and queues repairs and
 // evictions.
 func (p *reconcilePass) scanBlobs(ctx context.Context) error {
-	for batch, err := range p.b.blobBatches(ctx, "") {
+	for batch, err := range p.blobBatches(ctx, "") {
 		if err == nil {
 			err = p.surveyBatch(ctx, batch)
 		}
@@ -196,7 +197,7 @@ func (p *reconcilePass) scanBlobs(ctx context.Context) error {
 			p.startEarlyRepairs()
 		}
 	}
-	if store := p.b.lister; store != nil { // the scan has not seen all sizes
+	if store := p.lister; store != nil { // the scan has not seen all sizes
 		bytes, err := store.StoredBytes(ctx)
 		if err != nil {
 			return err
@@ -204,7 +205,7 @@ func (p *reconcilePass) scanBlobs(ctx context.Context) error {
 		p.health.HeldBytes = bytes
 	}
 	p.updateHealth(func(h *Health) { h.At = time.Now() })
-	p.b.missingPins.finishPass()
+	p.missingPins.finishPass()
 	return nil
 }
 
@@ -220,7 +221,7 @@ func (p *reconcilePass) surveyBatch(ctx context.Context, batch []blobState) erro
 	if err := p.findOwners(batch); err != nil {
 		return err
 	}
-	if err := p.b.fillSizesOfMissingBlobs(batch); err != nil {
+	if err := p.fillSizesOfMissingBlobs(batch); err != nil {
 		return err
 	}
 	p.findHolders(ctx, batch, p.shouldAskOwners, liveOwners, p.membershipIfDraining())
@@ -246,7 +247,7 @@ func (p *reconcilePass) resolveRefStates(batch []blobState) error {
 	if err != nil {
 		return err
 	}
-	states, err := p.b.classifyReferences(ds, named)
+	states, err := p.classifyReferences(ds, named)
 	if err != nil {
 		return err
 	}
@@ -259,7 +260,7 @@ func (p *reconcilePass) resolveRefStates(batch []blobState) error {
 
 // classifyReferences returns the refState of each blob in ds. No blob in ds may be in state refWanted.
 // named[i] says whether the metadata references ds[i] at all.
-func (b *Blobs) classifyReferences(ds []digest.Digest, named []bool) ([]refState, error) {
+func (rc *reconciler) classifyReferences(ds []digest.Digest, named []bool) ([]refState, error) {
 	all := make([]refState, len(ds))
 	var lookup []digest.Digest
 	var indexes []int // index in ds of each element of lookup
@@ -268,14 +269,14 @@ func (b *Blobs) classifyReferences(ds []digest.Digest, named []bool) ([]refState
 		case named[i]:
 			all[i] = refReferenced
 			lookup, indexes = append(lookup, d), append(indexes, i)
-		case b.upstreams != nil && b.upstreams.IsLoose(d):
+		case rc.b.upstreams != nil && rc.b.upstreams.IsLoose(d):
 			all[i] = refCached
 		}
 	}
-	if b.upstreams == nil || len(lookup) == 0 {
+	if rc.b.upstreams == nil || len(lookup) == 0 {
 		return all, nil
 	}
-	onlyMirrored, refetchable, err := b.upstreams.Mirrored(lookup)
+	onlyMirrored, refetchable, err := rc.b.upstreams.Mirrored(lookup)
 	if err != nil {
 		return nil, fmt.Errorf("what is mirrored: %w", err)
 	}
@@ -297,7 +298,7 @@ func (p *reconcilePass) findOwners(batch []blobState) error {
 	for i, v := range batch {
 		ds[i] = v.digest
 	}
-	pinnedCopies, err := p.b.lookupPinnedCopies(ds)
+	pinnedCopies, err := p.lookupPinnedCopies(ds)
 	if err != nil {
 		return err
 	}
@@ -313,7 +314,7 @@ func (p *reconcilePass) findOwners(batch []blobState) error {
 		}
 		v.isOwner, v.isOwnedOnlyForPin = containsNode(v.owners, p.b.id), containsNode(v.owners[v.ringOwners:], p.b.id)
 		if !v.isOwner {
-			p.b.statCopy(v)
+			p.statCopy(v)
 		}
 		v.isSpare = v.held && !v.isOwner && p.ring.NeedsCopyOn(v.digest, self)
 	}

@@ -18,8 +18,8 @@ type useClock interface {
 
 // currentUseTime returns the time that would be recorded if a local blob were used now. The result has a
 // monotonic clock reading only if it is the system time.
-func (b *Blobs) currentUseTime() time.Time {
-	if clock, ok := b.local.(useClock); ok {
+func (rc *reconciler) currentUseTime() time.Time {
+	if clock, ok := rc.b.local.(useClock); ok {
 		return clock.Now()
 	}
 	return time.Now()
@@ -32,7 +32,7 @@ func (b *Blobs) currentUseTime() time.Time {
 // An unreferenced blob is marked as used now, which gives it a whole grace period. Any other is
 // backdated, because it would otherwise outlast the blobs that are really in use.
 func (p *reconcilePass) resetFutureUseTime(v *blobState) {
-	margin := p.b.grace / 24
+	margin := p.grace / 24
 	now := time.Now().Add(margin)
 	if !v.held || !v.lastUsed.After(now) || p.logTime.After(now) {
 		return

@@ -44,7 +44,7 @@ func compareForEviction(a, b blobState) int {
 // fast as others, so that superseded images are evicted early. Such a blob is still young while clients are
 // pulling it.
 func (p *reconcilePass) queueSurplus(batch []blobState) error {
-	ranks, err := p.b.rankMirroredBlobs(batch)
+	ranks, err := p.rankMirroredBlobs(batch)
 	if err != nil {
 		return err
 	}
@@ -67,14 +67,14 @@ func (p *reconcilePass) queueSurplus(batch []blobState) error {
 
 // rankMirroredBlobs returns the eviction ranks of the surplus copies in batch that an upstream is expected to
 // have. Other surplus copies need no rank, because they are evicted only if another node has the blob.
-func (b *Blobs) rankMirroredBlobs(batch []blobState) (map[digest.Digest]EvictionRank, error) {
+func (rc *reconciler) rankMirroredBlobs(batch []blobState) (map[digest.Digest]EvictionRank, error) {
 	var ds []digest.Digest
 	for _, v := range batch {
 		if v.isSurplus() && v.refState == refCached {
 			ds = append(ds, v.digest)
 		}
 	}
-	ranker, ok := b.upstreams.(EvictionRanker)
+	ranker, ok := rc.b.upstreams.(EvictionRanker)
 	if !ok || len(ds) == 0 {
 		return nil, nil
 	}
@@ -94,8 +94,8 @@ func (b *Blobs) rankMirroredBlobs(batch []blobState) (map[digest.Digest]Eviction
 // cache.
 func (p *reconcilePass) excessCacheBytes() int64 {
 	var excess int64
-	if p.b.cacheSize > 0 {
-		excess = p.health.CacheBytes - p.b.cacheSize
+	if p.cacheSize > 0 {
+		excess = p.health.CacheBytes - p.cacheSize
 	}
 	if _, asks := p.b.local.(evictingStore); !asks && p.b.local.Full() != nil {
 		excess = max(excess, p.health.CacheBytes/10+1)
@@ -126,7 +126,7 @@ func (p *reconcilePass) evictSurplus(ctx context.Context) error {
 		list = list[n:]
 	}
 	if excess > 0 && p.surplus.truncated {
-		p.b.Wake()
+		p.wake()
 	}
 	return nil
 }

@@ -29,11 +29,15 @@ const MaxCandidates = 1000
 // Garbage lists up to n local copies that a pass would delete now because nothing references them.
 // It does not list copies that would be evicted, because their blobs remain in the mesh.
 func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
-	if err := b.acquireGarbageListSlot(ctx); err != nil {
+	return b.reconciler.listGarbage(ctx, n)
+}
+
+func (rc *reconciler) listGarbage(ctx context.Context, n int) ([]Candidate, error) {
+	if err := rc.acquireGarbageListSlot(ctx); err != nil {
 		return nil, err
 	}
-	defer func() { <-b.garbageListSlot }()
-	p, err := b.newPass(ctx)
+	defer func() { <-rc.garbageListSlot }()
+	p, err := rc.newPass(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -42,21 +46,21 @@ func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
 	}
 	p.mayDelete = true // list what a pass will delete once the settle delay is over
 	list := []Candidate{}
-	for batch, err := range b.blobBatches(ctx, "") {
+	for batch, err := range rc.blobBatches(ctx, "") {
 		if err == nil {
 			err = p.resolveRefStates(batch)
 		}
 		if err != nil {
 			return nil, err
 		}
-		b.garbageBatches.Add(1)
+		rc.garbageBatches.Add(1)
 		for i := range batch {
 			v := &batch[i]
 			if len(list) == min(n, MaxCandidates+1) {
 				return list, nil
 			}
 			if decideAction(p.gatherFacts(v)) == actionDrop {
-				list = append(list, Candidate{v.digest, v.size, v.lastUsed, fmt.Sprintf("no manifest names it, and it was not used for %v", b.grace)})
+				list = append(list, Candidate{v.digest, v.size, v.lastUsed, fmt.Sprintf("no manifest names it, and it was not used for %v", rc.grace)})
 			}
 		}
 	}
@@ -65,16 +69,16 @@ func (b *Blobs) Garbage(ctx context.Context, n int) ([]Candidate, error) {
 
 // acquireGarbageListSlot waits until earlier calls of Garbage have finished, and takes the slot. While it
 // waits, it reports their progress on ctx, so that the waiting client gives up only if those calls hang.
-func (b *Blobs) acquireGarbageListSlot(ctx context.Context) error {
-	for seen := b.garbageBatches.Load(); ; {
+func (rc *reconciler) acquireGarbageListSlot(ctx context.Context) error {
+	for seen := rc.garbageBatches.Load(); ; {
 		select {
-		case b.garbageListSlot <- struct{}{}:
+		case rc.garbageListSlot <- struct{}{}:
 			return nil
 		case <-ctx.Done():
 			return oci.ErrUnavailable.Wrap(context.Cause(ctx))
 		case <-time.After(time.Second):
 		}
-		if batches := b.garbageBatches.Load(); batches != seen {
+		if batches := rc.garbageBatches.Load(); batches != seen {
 			seen = batches
 			progress.Advance(ctx)
 		}
@@ -88,13 +92,17 @@ const purgeMargin = time.Second
 // bytes freed. fence replaces the grace period: once it returns, each blob placed before it is
 // either referenced in this replica, or must be placed again, which marks it as used.
 func (b *Blobs) Purge(ctx context.Context, fence func(context.Context) error) (freed int64, err error) {
-	began := b.currentUseTime().Add(-purgeMargin)
+	return b.reconciler.purgeGarbage(ctx, fence)
+}
+
+func (rc *reconciler) purgeGarbage(ctx context.Context, fence func(context.Context) error) (freed int64, err error) {
+	began := rc.currentUseTime().Add(-purgeMargin)
 	if err := fence(ctx); err != nil {
 		return 0, err
 	}
-	defer b.Wake() // a new pass updates Health
-	p := &reconcilePass{b: b}
-	for batch, err := range b.blobBatches(ctx, "") {
+	defer rc.wake() // a new pass updates Health
+	p := &reconcilePass{reconciler: rc}
+	for batch, err := range rc.blobBatches(ctx, "") {
 		if err == nil {
 			err = p.resolveRefStates(batch)
 		}
@@ -104,7 +112,7 @@ func (b *Blobs) Purge(ctx context.Context, fence func(context.Context) error) (f
 		for i := range batch {
 			if v := &batch[i]; v.held && v.refState == refNone && p.removeCopy(v, adjustForClockSetBack(began)) {
 				freed += v.size
-				b.stats.update(func(s *Stats) { s.Dropped++; s.DroppedBytes += v.size })
+				rc.b.stats.update(func(s *Stats) { s.Dropped++; s.DroppedBytes += v.size })
 			}
 		}
 	}

@@ -12,7 +12,7 @@ import (
 
 // ReconcileWithQueueLimit is Reconcile with room for only so many repairs.
 func (b *Blobs) ReconcileWithQueueLimit(ctx context.Context, limit int) error {
-	p, err := b.newPass(ctx)
+	p, err := b.reconciler.newPass(ctx)
 	if err != nil {
 		return err
 	}

@@ -99,11 +99,11 @@ func (p *reconcilePass) repairBlob(ctx context.Context, r repairTask) {
 		err = p.fetchMissingCopy(ctx, r)
 	}
 	if err != nil && context.Cause(ctx) == errRepairTimeUp {
-		p.b.Wake()
+		p.wake()
 		return
 	}
 	if len(r.targets) == 0 {
-		p.b.failures.recordResult(r.digest, r.size, err)
+		p.failures.recordResult(r.digest, r.size, err)
 	}
 	p.updateRepairFigures(func(h *Health) {
 		if err == nil || len(p.incoming) > maxQueuedRepairs { // an early failure stays, so that its reason is retained
@@ -156,7 +156,7 @@ func (p *reconcilePass) fetchMissingCopy(ctx context.Context, r repairTask) erro
 	if !b.local.Has(r.digest) {
 		err := b.local.Full()
 		if err == nil {
-			err = b.downloadAtRepairRate(ctx, r.digest, r.cause)
+			err = p.downloadAtRepairRate(ctx, r.digest, r.cause)
 		}
 		if errors.Is(err, oci.ErrBlobUnknown) && r.copies == 0 {
 			err = errors.Join(err, p.recordLost(ctx, r.digest))
@@ -187,10 +187,10 @@ func (p *reconcilePass) recordLost(ctx context.Context, d digest.Digest) error {
 
 // downloadAtRepairRate stores a durable copy of d on this node. The download is throttled until a
 // client waits for the blob.
-func (b *Blobs) downloadAtRepairRate(ctx context.Context, d digest.Digest, cause Cause) error {
-	dl := b.newDownload(d, true)
+func (rc *reconciler) downloadAtRepairRate(ctx context.Context, d digest.Digest, cause Cause) error {
+	dl := rc.b.newDownload(d, true)
 	dl.isRepair, dl.cause = true, cause
-	return b.local.ObtainFrom(ctx, d, dl)
+	return rc.b.local.ObtainFrom(ctx, d, dl)
 }
 
 // unthrottle lifts the repair rate limit and the low priority from this node's transfers of d,

@@ -58,8 +58,8 @@ var errReplaying = errors.New("the metadata may not be replayed yet")
 // evictForRoom evicts surplus copies until goal is met, and returns the bytes freed. If an all-or-nothing
 // goal is out of reach, it evicts nothing and returns, as evictable, the total size of the copies that could
 // be evicted.
-func (b *Blobs) evictForRoom(ctx context.Context, goal evictionGoal) (freed, evictable int64, err error) {
-	p, err := b.newEvictionPass(ctx)
+func (rc *reconciler) evictForRoom(ctx context.Context, goal evictionGoal) (freed, evictable int64, err error) {
+	p, err := rc.newEvictionPass(ctx)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -84,8 +84,8 @@ func (b *Blobs) evictForRoom(ctx context.Context, goal evictionGoal) (freed, evi
 		freed, list = freed+batchBytes, list[n:]
 	}
 	if p.health.Evicted > 0 {
-		b.log.Debug("cached blobs were evicted to make room", "blobs", p.health.Evicted, "bytes", freed)
-		b.wakeRateLimited(&b.lastRoomWake) // a pass updates Health, and deletes garbage
+		rc.b.log.Debug("cached blobs were evicted to make room", "blobs", p.health.Evicted, "bytes", freed)
+		rc.wakeRateLimited(&rc.lastRoomWake) // a pass updates Health, and deletes garbage
 	}
 	return freed, 0, err
 }
@@ -114,19 +114,19 @@ func countVictims(list []blobState, bytes, files, headroom, maxOptionalSize int6
 // newEvictionPass returns a reconcile pass for freeing disk space. It waits up to roomSyncTimeout for current
 // metadata. If the sync fails, the pass uses the local metadata, unless the node has only just started and
 // may still be replaying its log.
-func (b *Blobs) newEvictionPass(ctx context.Context) (*reconcilePass, error) {
+func (rc *reconciler) newEvictionPass(ctx context.Context) (*reconcilePass, error) {
 	syncing, cancel := context.WithTimeout(ctx, roomSyncTimeout)
 	defer cancel()
-	logTime, syncErr := b.names.Sync(syncing)
-	if syncErr != nil && time.Since(b.started) < min(replayDelay, b.settleDelay) {
+	logTime, syncErr := rc.b.names.Sync(syncing)
+	if syncErr != nil && time.Since(rc.b.started) < min(replayDelay, rc.settleDelay) {
 		return nil, errors.Join(errReplaying, syncErr)
 	}
-	p, err := b.newUnsyncedPass()
+	p, err := rc.newUnsyncedPass()
 	if err != nil {
 		return nil, err
 	}
 	p.synced, p.logTime, p.mayDelete = syncErr == nil, logTime, true
-	if log, ok := b.names.(unappliedLog); ok && !p.synced {
+	if log, ok := rc.b.names.(unappliedLog); ok && !p.synced {
 		if p.unapplied, err = log.UnappliedBlobs(); err != nil {
 			return nil, err
 		}
@@ -137,7 +137,7 @@ func (b *Blobs) newEvictionPass(ctx context.Context) (*reconcilePass, error) {
 // scanSurplus queues the surplus copies whose eviction may succeed, and returns their size. It asks no
 // other member.
 func (p *reconcilePass) scanSurplus(ctx context.Context) (bytes int64, err error) {
-	for batch, err := range p.b.blobBatches(ctx, "") {
+	for batch, err := range p.blobBatches(ctx, "") {
 		if err != nil {
 			return 0, err
 		}

@@ -90,16 +90,16 @@ type sizeReader interface {
 }
 
 // statCopy sets the size and the last use of an unexamined copy, or notes that it is gone.
-func (b *Blobs) statCopy(v *blobState) {
+func (rc *reconciler) statCopy(v *blobState) {
 	if v.isUnexamined {
-		v.size, v.lastUsed, v.held = b.lister.Stat(v.digest)
+		v.size, v.lastUsed, v.held = rc.lister.Stat(v.digest)
 		v.isUnexamined = false
 	}
 }
 
 // fillSizesOfMissingBlobs sets the sizes of the blobs in batch that this node should hold but lacks.
-func (b *Blobs) fillSizesOfMissingBlobs(batch []blobState) error {
-	names, ok := b.names.(sizeReader)
+func (rc *reconciler) fillSizesOfMissingBlobs(batch []blobState) error {
+	names, ok := rc.b.names.(sizeReader)
 	if !ok {
 		return nil
 	}
@@ -127,16 +127,16 @@ func (b *Blobs) fillSizesOfMissingBlobs(batch []blobState) error {
 // the given one. They come in digest order, in batches of up to maxHoldingsDigests. Only a required blob can
 // still have isUnexamined set. The batch's slice is reused, so only one batch is in memory. An error ends the
 // sequence.
-func (b *Blobs) blobBatches(ctx context.Context, after digest.Digest) iter.Seq2[[]blobState, error] {
+func (rc *reconciler) blobBatches(ctx context.Context, after digest.Digest) iter.Seq2[[]blobState, error] {
 	return func(yield func([]blobState, error) bool) {
 		batch := make([]blobState, 0, maxHoldingsDigests)
-		for v, err := range mergeByDigest(b.heldBlobs(ctx, after), b.wantedBlobs(ctx, after)) {
+		for v, err := range mergeByDigest(rc.heldBlobs(ctx, after), rc.wantedBlobs(ctx, after)) {
 			if err != nil {
 				yield(nil, err)
 				return
 			}
 			if v.refState != refWanted {
-				if b.statCopy(&v); !v.held {
+				if rc.statCopy(&v); !v.held {
 					continue
 				}
 			}
@@ -156,17 +156,17 @@ func (b *Blobs) blobBatches(ctx context.Context, after digest.Digest) iter.Seq2[
 }
 
 // heldBlobs yields the blobs that are stored durably on this node, in digest order.
-func (b *Blobs) heldBlobs(ctx context.Context, after digest.Digest) iter.Seq2[blobState, error] {
+func (rc *reconciler) heldBlobs(ctx context.Context, after digest.Digest) iter.Seq2[blobState, error] {
 	return func(yield func(blobState, error) bool) {
 		more := true
 		var err error
-		if b.lister != nil {
-			err = b.lister.WalkDigests(ctx, after, func(d digest.Digest) bool {
+		if rc.lister != nil {
+			err = rc.lister.WalkDigests(ctx, after, func(d digest.Digest) bool {
 				more = yield(blobState{digest: d, held: true, isUnexamined: true}, nil)
 				return more
 			})
 		} else {
-			err = b.local.Walk(ctx, after, func(d digest.Digest, size int64, used time.Time) bool {
+			err = rc.b.local.Walk(ctx, after, func(d digest.Digest, size int64, used time.Time) bool {
 				more = yield(blobState{digest: d, size: size, held: true, lastUsed: used}, nil)
 				return more
 			})
@@ -178,10 +178,10 @@ func (b *Blobs) heldBlobs(ctx context.Context, after digest.Digest) iter.Seq2[bl
 }
 
 // wantedBlobs yields the blobs that the metadata requires, in digest order.
-func (b *Blobs) wantedBlobs(ctx context.Context, after digest.Digest) iter.Seq2[blobState, error] {
+func (rc *reconciler) wantedBlobs(ctx context.Context, after digest.Digest) iter.Seq2[blobState, error] {
 	return func(yield func(blobState, error) bool) {
 		for {
-			page, err := b.names.Wanted(after, maxHoldingsDigests)
+			page, err := rc.b.names.Wanted(after, maxHoldingsDigests)
 			if err == nil {
 				err = ctx.Err()
 			}

@@ -36,10 +36,10 @@ type repairWorkers struct {
 	start  func(work func(context.Context), mayWait bool) bool // runs work if a worker is free, or with mayWait, once one is
 	cancel func()                                              // ends the running repairs with errRepairTimeUp
 
-	// isScanOver ends the first phase. It is set while b.health.mu is held. Until then the scan owns
+	// isScanOver ends the first phase. It is set while report.mu is held. Until then the scan owns
 	// the pass's figures, and repairs count in earlyFigures.
 	isScanOver   atomic.Bool
-	earlyFigures Health // guarded by b.health.mu
+	earlyFigures Health // guarded by report.mu
 }
 
 // open binds the workers to ctx. The returned function cancels them and waits for them.
@@ -87,7 +87,7 @@ func (p *reconcilePass) startEarlyRepairs() {
 // passes.
 func (p *reconcilePass) runRepairs(ctx context.Context) (err error) {
 	isComplete := p.initRepairProgress()
-	defer p.b.health.setRepairingPass(nil)
+	defer p.report.setRepairingPass(nil)
 	defer time.AfterFunc(p.b.timeouts.Repair, p.workers.cancel).Stop()
 	for rank := 0; rank <= rankNoCopy && err == nil; rank++ {
 		err = p.startRepairsOfRank(ctx, rank)
@@ -95,11 +95,11 @@ func (p *reconcilePass) runRepairs(ctx context.Context) (err error) {
 	_ = p.workers.Wait()                               // the goroutines return no errors
 	p.updateHealth(func(*Health) { p.incoming = nil }) // a download that goes on belongs to the next pass
 	if errors.Is(err, errRepairTimeUp) {
-		p.b.Wake()
+		p.wake()
 		return nil
 	}
 	if !isComplete && p.health.Repaired > 0 {
-		p.b.Wake() // a resumed scan skips a blob whose rank has changed
+		p.wake() // a resumed scan skips a blob whose rank has changed
 	}
 	return err
 }
@@ -118,16 +118,16 @@ func (p *reconcilePass) initRepairProgress() (isComplete bool) {
 			p.addIncoming(r)
 		}
 		if isComplete {
-			p.b.failures.retainOnly(p.incoming)
+			p.failures.retainOnly(p.incoming)
 		}
 		arrived, _ := p.receivedRepairBytes()
 		p.repairStart, p.initialBytesToMove = time.Now(), h.BytesToMove-arrived
 	})
-	p.b.health.setRepairingPass(p)
+	p.report.setRepairingPass(p)
 	return isComplete
 }
 
-// addIncoming records r if it copies a blob to this node. The caller holds b.health.mu.
+// addIncoming records r if it copies a blob to this node. The caller holds report.mu.
 func (p *reconcilePass) addIncoming(r repairTask) {
 	if p.incoming == nil {
 		p.incoming = map[digest.Digest]repairTask{}
@@ -137,10 +137,10 @@ func (p *reconcilePass) addIncoming(r repairTask) {
 	}
 }
 
-// updateRepairFigures calls change under b.health.mu with the health figures that currently count repairs:
+// updateRepairFigures calls change under report.mu with the health figures that currently count repairs:
 // workers.earlyFigures during the scan, and the pass's own figures afterwards.
 func (p *reconcilePass) updateRepairFigures(change func(h *Health)) {
-	r := &p.b.health
+	r := &p.report
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if p.workers.isScanOver.Load() {
@@ -163,7 +163,7 @@ func (p *reconcilePass) startRepairsOfRank(ctx context.Context, rank int) error 
 		return nil
 	}
 	if p.areAllRepairsFailing() {
-		after = max(after, p.b.repairCursors[rank])
+		after = max(after, p.repairCursors[rank])
 	}
 	return p.rescanAndStartRepairs(ctx, rank, after)
 }
@@ -179,7 +179,7 @@ func (p *reconcilePass) areAllRepairsFailing() (isFailing bool) {
 // repairs of that rank are still pending.
 func (p *reconcilePass) rescanAndStartRepairs(ctx context.Context, rank int, after digest.Digest) error {
 	started := 0
-	for batch, err := range p.b.blobBatches(ctx, after) {
+	for batch, err := range p.blobBatches(ctx, after) {
 		if err == nil {
 			err = p.surveyBatch(ctx, batch)
 		}
@@ -196,13 +196,13 @@ func (p *reconcilePass) rescanAndStartRepairs(ctx context.Context, rank int, aft
 				}
 				started++
 			}
-			p.b.repairCursors[rank] = batch[i].digest
+			p.repairCursors[rank] = batch[i].digest
 			if started >= p.repairs.limit && p.areAllRepairsFailing() {
 				return nil
 			}
 		}
 	}
-	p.b.repairCursors[rank] = ""
+	p.repairCursors[rank] = ""
 	return nil
 }
 

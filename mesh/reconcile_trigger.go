@@ -20,12 +20,14 @@ const minWakeInterval = 5 * time.Minute
 
 // Due returns a channel that is ready when a reconcile pass should run soon. Several triggers are
 // merged into one signal. The receiver decides how soon and how often to run passes.
-func (b *Blobs) Due() <-chan struct{} { return b.passDue }
+func (b *Blobs) Due() <-chan struct{} { return b.reconciler.passDue }
 
 // Wake signals on Due that a reconcile pass should run.
-func (b *Blobs) Wake() {
+func (b *Blobs) Wake() { b.reconciler.wake() }
+
+func (rc *reconciler) wake() {
 	select {
-	case b.passDue <- struct{}{}:
+	case rc.passDue <- struct{}{}:
 	default: // a signal is already pending
 	}
 }
@@ -34,22 +36,28 @@ func (b *Blobs) Wake() {
 // so the delay lets one pass cover many downloads.
 const evictionDelay = 30 * time.Second
 
-// Stored implements Sender. Whenever downloads have added a tenth of the cache's size, it schedules
-// a pass, but not before eviction is allowed (BlobsConfig.Settle).
+// Stored implements Sender.
 func (dl *download) Stored(size int64) {
-	b := dl.b
-	if b.cacheSize == 0 || dl.isRepair || dl.isPush {
+	if !dl.isRepair && !dl.isPush {
+		dl.b.reconciler.recordCacheGrowth(size)
+	}
+}
+
+// recordCacheGrowth counts a downloaded blob. Whenever downloads have added a tenth of the cache's size, it
+// schedules a pass, but not before eviction is allowed (BlobsConfig.Settle).
+func (rc *reconciler) recordCacheGrowth(size int64) {
+	if rc.cacheSize == 0 {
 		return
 	}
-	if grown, step := b.cacheGrowth.Add(size), b.cacheSize/10; grown <= step || grown-size > step {
+	if grown, step := rc.cacheGrowth.Add(size), rc.cacheSize/10; grown <= step || grown-size > step {
 		return // below the threshold, or an earlier download has scheduled the pass
 	}
-	b.tasks.start(context.Background(), func(ctx context.Context) {
+	rc.b.tasks.start(context.Background(), func(ctx context.Context) {
 		select {
 		case <-ctx.Done():
-		case <-time.After(max(min(evictionDelay, b.settleDelay), b.settleDelay-time.Since(b.started))):
-			b.cacheGrowth.Store(0)
-			b.Wake()
+		case <-time.After(max(min(evictionDelay, rc.settleDelay), rc.settleDelay-time.Since(rc.b.started))):
+			rc.cacheGrowth.Store(0)
+			rc.wake()
 		}
 	})
 }
@@ -58,24 +66,24 @@ func (dl *download) Stored(size int64) {
 // lack blobs that were pushed meanwhile, or hold blobs that were missing. It also triggers one when
 // the set of possible keepers in this zone changes. A member that goes down triggers nothing,
 // because it may be back in a minute.
-func (b *Blobs) watchMembership(ctx context.Context) {
+func (rc *reconciler) watchMembership(ctx context.Context) {
 	membership, up, keepers := "", map[string]bool{}, map[string]bool{}
 	for {
-		changed := b.members.Changed()
-		r := b.members.Ring()
+		changed := rc.b.members.Changed()
+		r := rc.b.members.Ring()
 		wasUp, oldKeepers, due := up, keepers, membership != r.Fingerprint()
 		up, keepers = map[string]bool{}, map[string]bool{}
 		for _, n := range r.Nodes() {
 			up[n.ID] = !n.Down
 			due = due || up[n.ID] && !wasUp[n.ID]
-			if n.Zone == b.zone && !n.Leaves && !n.Out {
+			if n.Zone == rc.b.zone && !n.Leaves && !n.Out {
 				keepers[n.ID] = true
 			}
 		}
-		due = due || b.pins != nil && !maps.Equal(keepers, oldKeepers)
+		due = due || rc.pins != nil && !maps.Equal(keepers, oldKeepers)
 		if membership = r.Fingerprint(); due && len(up) > 0 {
-			b.searchRetries.Store(0)
-			b.Wake()
+			rc.searchRetries.Store(0)
+			rc.wake()
 		}
 		select {
 		case <-ctx.Done():
@@ -105,17 +113,16 @@ func (p *reconcilePass) isSearchIncomplete(v *blobState) bool {
 // retryIncompleteSearch schedules another pass if a search was incomplete. A member that joins or
 // returns triggers a pass before it accepts requests, and it may have the only copy of a blob.
 func (p *reconcilePass) retryIncompleteSearch(context.Context) error {
-	b := p.b
 	if !p.hasIncompleteSearch {
-		b.searchRetries.Store(0)
+		p.searchRetries.Store(0)
 		return nil
 	}
-	if retries := b.searchRetries.Add(1); retries <= maxSearchRetries {
-		b.tasks.start(context.Background(), func(ctx context.Context) {
+	if retries := p.searchRetries.Add(1); retries <= maxSearchRetries {
+		p.b.tasks.start(context.Background(), func(ctx context.Context) {
 			select {
 			case <-ctx.Done():
 			case <-time.After(firstSearchRetryDelay << (2 * (retries - 1))):
-				b.Wake()
+				p.wake()
 			}
 		})
 	}
@@ -129,7 +136,7 @@ func (p *reconcilePass) nudgeLackingOwners(ctx context.Context) error {
 	telling.SetLimit(maxConcurrentRequests)
 	for node := range p.lackingOwners {
 		telling.Go(func() error {
-			p.b.Nudge(ctx, node)
+			p.nudge(ctx, node)
 			return nil
 		})
 	}
@@ -138,28 +145,30 @@ func (p *reconcilePass) nudgeLackingOwners(ctx context.Context) error {
 
 // Nudge triggers a reconcile pass on a member that lacks blobs, unless that member was nudged
 // recently.
-func (b *Blobs) Nudge(ctx context.Context, node string) {
-	if node == b.id {
-		b.wakeRateLimited(&b.lastNudge)
-	} else if _, err := b.callPeer(ctx, b.timeouts.Answer, peer.Request{Node: node, Path: "/blobs/wake"}); err != nil {
-		b.log.Debug("could not tell a member that it lacks copies", "node", node, "error", err)
+func (b *Blobs) Nudge(ctx context.Context, node string) { b.reconciler.nudge(ctx, node) }
+
+func (rc *reconciler) nudge(ctx context.Context, node string) {
+	if node == rc.b.id {
+		rc.wakeRateLimited(&rc.lastNudge)
+	} else if _, err := rc.b.callPeer(ctx, rc.b.timeouts.Answer, peer.Request{Node: node, Path: "/blobs/wake"}); err != nil {
+		rc.b.log.Debug("could not tell a member that it lacks copies", "node", node, "error", err)
 	}
 }
 
 // serveWake handles the request of Nudge.
-func (b *Blobs) serveWake(w http.ResponseWriter, _ *http.Request) error {
-	b.wakeRateLimited(&b.lastNudge)
+func (rc *reconciler) serveWake(w http.ResponseWriter, _ *http.Request) error {
+	rc.wakeRateLimited(&rc.lastNudge)
 	w.WriteHeader(http.StatusNoContent)
 	return nil
 }
 
 // wakeRateLimited triggers a pass unless lastWake is less than minWakeInterval ago, and reports
 // whether it did. Each kind of trigger has its own lastWake.
-func (b *Blobs) wakeRateLimited(lastWake *atomic.Pointer[time.Time]) bool {
+func (rc *reconciler) wakeRateLimited(lastWake *atomic.Pointer[time.Time]) bool {
 	now, last := time.Now(), lastWake.Load()
 	if last != nil && now.Sub(*last) < minWakeInterval || !lastWake.CompareAndSwap(last, &now) {
 		return false
 	}
-	b.Wake()
+	rc.wake()
 	return true
 }

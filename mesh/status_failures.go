@@ -75,31 +75,35 @@ func (f *failureLog) sorted() []Failure {
 
 // Failures returns why this node could not download blobs that it still lacks, latest first. It
 // omits a failure while a new download of the blob is making progress.
-func (b *Blobs) Failures() []Failure {
-	b.failures.mu.Lock()
-	list := b.failures.sorted()
-	b.failures.mu.Unlock()
-	running := b.Transfers()
+func (b *Blobs) Failures() []Failure { return b.reconciler.listFailures() }
+
+func (rc *reconciler) listFailures() []Failure {
+	rc.failures.mu.Lock()
+	list := rc.failures.sorted()
+	rc.failures.mu.Unlock()
+	running := rc.b.Transfers()
 	return slices.DeleteFunc(list, func(f Failure) bool {
-		return b.local.Has(f.Digest) || slices.ContainsFunc(running, func(t Transfer) bool { return t.Digest == f.Digest && t.Rate > 0 })
+		return rc.b.local.Has(f.Digest) || slices.ContainsFunc(running, func(t Transfer) bool { return t.Digest == f.Digest && t.Rate > 0 })
 	})
 }
 
 // RetryWithRoom triggers a pass, and clears the disk-full failures, once fits reports room for all
 // blobs that did not fit. It is rate-limited, because a quota may refuse the blobs again after their
 // bytes have crossed a link.
-func (b *Blobs) RetryWithRoom(fits func(bytes int64) bool) {
+func (b *Blobs) RetryWithRoom(fits func(bytes int64) bool) { b.reconciler.retryWithRoom(fits) }
+
+func (rc *reconciler) retryWithRoom(fits func(bytes int64) bool) {
 	needed := int64(0)
-	for _, f := range b.Failures() {
+	for _, f := range rc.listFailures() {
 		needed += f.spaceNeeded
 	}
 	if needed == 0 || !fits(needed) {
 		return
 	}
-	b.failures.mu.Lock() // lock first, so that the new pass's failures are not cleared too
-	defer b.failures.mu.Unlock()
-	if b.wakeRateLimited(&b.failures.lastRetry) {
-		maps.DeleteFunc(b.failures.byDigest, func(_ digest.Digest, f Failure) bool { return f.spaceNeeded > 0 })
+	rc.failures.mu.Lock() // lock first, so that the new pass's failures are not cleared too
+	defer rc.failures.mu.Unlock()
+	if rc.wakeRateLimited(&rc.failures.lastRetry) {
+		maps.DeleteFunc(rc.failures.byDigest, func(_ digest.Digest, f Failure) bool { return f.spaceNeeded > 0 })
 	}
 }
 

@@ -109,7 +109,7 @@ func (p *reconcilePass) addToHealth(v *blobState) {
 	}
 	if v.refState == refWanted && v.isOwnedOnlyForPin && !v.held {
 		h.Unkept++
-		p.b.missingPins.add(v.digest)
+		p.missingPins.add(v.digest)
 	}
 	if p.needsHandover(v) {
 		h.OnlyHere++
@@ -213,7 +213,7 @@ type healthReport struct {
 
 // updateHealth applies change to the pass's figures, and publishes them.
 func (p *reconcilePass) updateHealth(change func(h *Health)) {
-	r := &p.b.health
+	r := &p.report
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	change(&p.health)
@@ -221,7 +221,7 @@ func (p *reconcilePass) updateHealth(change func(h *Health)) {
 }
 
 // currentHealth returns the pass's figures, adjusted for running repairs: bytes already received no
-// longer count as missing, and their rate gives the time estimates. The caller holds b.health.mu.
+// longer count as missing, and their rate gives the time estimates. The caller holds report.mu.
 func (p *reconcilePass) currentHealth() Health {
 	h := p.health
 	all, pinned := p.receivedRepairBytes()
@@ -263,20 +263,22 @@ func (r *healthReport) setRepairingPass(p *reconcilePass) {
 
 // Health returns the findings of this node's last pass, with current figures for repairs, pins and
 // traffic.
-func (b *Blobs) Health() Health {
-	unkept, all := b.recountMissingPins()
-	b.health.mu.Lock()
-	defer b.health.mu.Unlock()
-	if p := b.health.repairingPass; p != nil { // the estimates must include the time since the last finished copy
-		b.health.last = p.currentHealth()
+func (b *Blobs) Health() Health { return b.reconciler.reportHealth() }
+
+func (rc *reconciler) reportHealth() Health {
+	unkept, all := rc.recountMissingPins()
+	rc.report.mu.Lock()
+	defer rc.report.mu.Unlock()
+	if p := rc.report.repairingPass; p != nil { // the estimates must include the time since the last finished copy
+		rc.report.last = p.currentHealth()
 	}
-	h := b.health.last
+	h := rc.report.last
 	if all || unkept > h.Unkept {
 		h.Unkept = unkept
 	}
-	h.ZoneRate, h.Inflow = b.linkLimits.perSecond, b.inbound.remoteRate()
-	h.Received, _ = b.Traffic()
-	h.Deltas, h.Saved = b.Deltas()
+	h.ZoneRate, h.Inflow = rc.b.linkLimits.perSecond, rc.b.inbound.remoteRate()
+	h.Received, _ = rc.b.Traffic()
+	h.Deltas, h.Saved = rc.b.Deltas()
 	return h
 }
 

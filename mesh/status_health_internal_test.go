@@ -19,8 +19,8 @@ import (
 func TestEstimateOnSlowLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := receiver(t, 0)
-		p := &reconcilePass{b: b, repairStart: time.Now(), initialBytesToMove: 10_000, health: Health{BytesToMove: 10_000}}
-		b.health.setRepairingPass(p)
+		p := &reconcilePass{reconciler: b.reconciler, repairStart: time.Now(), initialBytesToMove: 10_000, health: Health{BytesToMove: 10_000}}
+		b.reconciler.report.setRepairingPass(p)
 		time.Sleep(time.Second)
 		p.updateHealth(func(h *Health) { h.BytesToMove -= 1000 })
 		if h := b.Health(); h.Pace != 1000 || h.TimeToGo != 9*time.Second {
@@ -42,8 +42,8 @@ func TestPartsThatArrived(t *testing.T) {
 		d := digest.FromString("x")
 		dl := b.newDownload(d, true)
 		dl.isRepair, dl.size = true, 10_000
-		p := &reconcilePass{b: b, repairStart: time.Now(), initialBytesToMove: 20_000, health: Health{BytesToMove: 20_000}, incoming: map[digest.Digest]repairTask{d: {digest: d}}}
-		b.health.setRepairingPass(p)
+		p := &reconcilePass{reconciler: b.reconciler, repairStart: time.Now(), initialBytesToMove: 20_000, health: Health{BytesToMove: 20_000}, incoming: map[digest.Digest]repairTask{d: {digest: d}}}
+		b.reconciler.report.setRepairingPass(p)
 		y := dl.trackSource(sameZoneBody{io.NopCloser(strings.NewReader(strings.Repeat("x", 10_000)))}, "near")
 		for range 5 {
 			if _, err := io.ReadFull(y, make([]byte, 1000)); err != nil {
@@ -96,20 +96,21 @@ func (emptyDisk) Has(digest.Digest) bool { return false }
 // TestRetryWithRoom: blobs that did not fit are tried again once all of them do, but not again
 // and again.
 func TestRetryWithRoom(t *testing.T) {
-	b := &Blobs{local: emptyDisk{}, passDue: make(chan struct{}, 1)}
-	b.failures.recordResult(digest.FromString("elsewhere"), 1000, oci.ErrUnavailable)
+	b := &Blobs{local: emptyDisk{}}
+	b.reconciler = newReconciler(b, BlobsConfig{})
+	b.reconciler.failures.recordResult(digest.FromString("elsewhere"), 1000, oci.ErrUnavailable)
 	for _, step := range []struct {
 		free         int64
 		due, failing int
 	}{{150, 0, 3}, {200, 1, 1}, {200, 0, 3}} {
-		b.failures.recordResult(digest.FromString("a"), 100, oci.ErrDiskFull)
-		b.failures.recordResult(digest.FromString("b"), 100, oci.ErrDiskFull)
+		b.reconciler.failures.recordResult(digest.FromString("a"), 100, oci.ErrDiskFull)
+		b.reconciler.failures.recordResult(digest.FromString("b"), 100, oci.ErrDiskFull)
 		b.RetryWithRoom(func(bytes int64) bool { return bytes <= step.free })
-		if len(b.passDue) != step.due || len(b.Failures()) != step.failing {
-			t.Fatalf("%+v: %d passes are due, failures: %v", step, len(b.passDue), b.Failures())
+		if len(b.reconciler.passDue) != step.due || len(b.Failures()) != step.failing {
+			t.Fatalf("%+v: %d passes are due, failures: %v", step, len(b.reconciler.passDue), b.Failures())
 		}
 		for range step.due {
-			<-b.passDue
+			<-b.reconciler.passDue
 		}
 	}
 }
