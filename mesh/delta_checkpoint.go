@@ -3,7 +3,6 @@ package mesh
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"io"
 	"slices"
@@ -57,7 +56,7 @@ func findRecordBoundary(s *spool, offset int64) (boundary int64, err error) {
 		if _, err := io.ReadFull(&spoolReader{s, boundary}, header[:]); err != nil {
 			return 0, unexpectedIfEOF(err)
 		}
-		boundary += recordHeaderSize + int64(binary.BigEndian.Uint32(header[:])&0xffffff)
+		boundary += recordHeaderSize + int64(decodePayloadLen(header[:]))
 	}
 	return boundary, nil
 }

@@ -7,17 +7,14 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
 )
 
-const (
-	// recordHeaderSize is the size of a record's kind and length.
-	recordHeaderSize = 4
-	// inboxReadSize is the most that a deltaInbox reads from the link at once.
-	inboxReadSize = 32 << 10
-)
+// inboxReadSize is the most that a deltaInbox reads from the link at once.
+const inboxReadSize = 32 << 10
 
 // recordFraming follows the record boundaries in the bytes that are written to it, so that a delta can
 // resume within a record. The zero value is at a boundary.
@@ -36,7 +33,7 @@ func (f *recordFraming) consumeToRecordEnd(b []byte) (n int) {
 		if f.headerLen += n; f.headerLen < recordHeaderSize {
 			return n
 		}
-		f.headerLen, f.remaining = 0, int(binary.BigEndian.Uint32(f.header[:])&0xffffff)
+		f.headerLen, f.remaining = 0, decodePayloadLen(f.header[:])
 	}
 	payload := min(f.remaining, len(b)-n)
 	f.remaining -= payload
@@ -255,10 +252,11 @@ func readShortRecord(body io.Reader) (kind byte, payload []byte, err error) {
 	if _, err := io.ReadFull(body, header[:]); err != nil {
 		return 0, nil, err
 	}
-	if header[1] != 0 || header[2] != 0 {
+	n := decodePayloadLen(header[:])
+	if n > math.MaxUint8 {
 		return 0, nil, fmt.Errorf("%w: a record of kind %d is too long", errMalformedDelta, header[0])
 	}
-	payload = make([]byte, header[3])
+	payload = make([]byte, n)
 	_, err = io.ReadFull(body, payload)
 	return header[0], payload, err
 }

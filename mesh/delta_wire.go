@@ -27,6 +27,12 @@ const (
 	recKinds
 )
 
+// recordHeaderSize is the size of a record's kind and length.
+const recordHeaderSize = 4
+
+// decodePayloadLen returns the length in a record's header. It may exceed maxRecordSize.
+func decodePayloadLen(header []byte) int { return int(binary.BigEndian.Uint32(header) & 0xffffff) }
+
 const (
 	maxRecordSize = 64 << 10
 	// maxBufferedPerKind limits the bytes of one record kind that the receiver buffers while it
@@ -214,15 +220,15 @@ func encodeRecords(to *costGate, blob io.Reader, size int64, recipe recode.Recip
 
 // copyRecords copies the complete records in from, one per Write.
 func copyRecords(to io.Writer, from io.Reader) error {
-	record := make([]byte, 4+maxRecordSize)
+	record := make([]byte, recordHeaderSize+maxRecordSize)
 	for {
-		if _, err := io.ReadFull(from, record[:4]); err == io.EOF {
+		if _, err := io.ReadFull(from, record[:recordHeaderSize]); err == io.EOF {
 			return nil
 		} else if err != nil {
 			return err
 		}
-		n := 4 + min(int(binary.BigEndian.Uint32(record)&0xffffff), maxRecordSize)
-		if _, err := io.ReadFull(from, record[4:n]); err != nil {
+		n := recordHeaderSize + min(decodePayloadLen(record), maxRecordSize)
+		if _, err := io.ReadFull(from, record[recordHeaderSize:n]); err != nil {
 			return unexpectedIfEOF(err)
 		}
 		if _, err := to.Write(record[:n]); err != nil {
@@ -237,7 +243,7 @@ var errMalformedDelta = errors.New("the delta cannot be read")
 // recordReader splits the records of a delta into one stream per kind.
 type recordReader struct {
 	in      *bufio.Reader
-	buf     [4 + maxRecordSize]byte
+	buf     [recordHeaderSize + maxRecordSize]byte
 	queues  [recKinds]bytes.Buffer
 	ended   bool
 	failure string // once ended: why the sender aborted the delta, or ""
@@ -249,18 +255,18 @@ func newRecordReader(r io.Reader) *recordReader {
 
 // readRecord reads one record, and appends its payload to the queue of its kind.
 func (r *recordReader) readRecord() error {
-	if _, err := io.ReadFull(r.in, r.buf[:4]); err != nil {
+	if _, err := io.ReadFull(r.in, r.buf[:recordHeaderSize]); err != nil {
 		return unexpectedIfEOF(err)
 	}
-	kind, n := r.buf[0], int(binary.BigEndian.Uint32(r.buf[:])&0xffffff)
+	kind, n := r.buf[0], decodePayloadLen(r.buf[:])
 	if kind == 0 || kind >= recKinds || n > maxRecordSize || r.queues[kind].Len() > maxBufferedPerKind {
 		return fmt.Errorf("%w: a record of kind %d and %d bytes", errMalformedDelta, kind, n)
 	}
-	record := r.buf[:4+n]
-	if _, err := io.ReadFull(r.in, record[4:]); err != nil {
+	record := r.buf[:recordHeaderSize+n]
+	if _, err := io.ReadFull(r.in, record[recordHeaderSize:]); err != nil {
 		return unexpectedIfEOF(err)
 	}
-	r.queues[kind].Write(record[4:])
+	r.queues[kind].Write(record[recordHeaderSize:])
 	if kind == recEnd {
 		r.ended, r.failure = true, r.queues[kind].String()
 	}
