@@ -9,25 +9,23 @@ import (
 
 // taskGroup owns goroutines: close cancels their context and waits for them.
 type taskGroup struct {
-	mu           sync.Mutex
-	closed       bool
-	wg           sync.WaitGroup
-	cancel       context.CancelFunc
-	bind         func(f func(context.Context)) func()                            // binds f to the group's context
-	withShutdown func(ctx context.Context) (context.Context, context.CancelFunc) // derives a context that close also cancels
+	mu     sync.Mutex
+	closed bool
+	wg     sync.WaitGroup
+	ctx    context.Context // ends with close
+	cancel context.CancelFunc
 }
 
 func newTaskGroup() *taskGroup {
-	life, end := context.WithCancel(context.Background())
-	return &taskGroup{
-		cancel: end,
-		bind:   func(f func(context.Context)) func() { return func() { f(life) } },
-		withShutdown: func(ctx context.Context) (context.Context, context.CancelFunc) {
-			ctx, cancel := context.WithCancel(ctx)
-			stop := context.AfterFunc(life, cancel)
-			return ctx, func() { stop(); cancel() }
-		},
-	}
+	ctx, cancel := context.WithCancel(context.Background())
+	return &taskGroup{ctx: ctx, cancel: cancel}
+}
+
+// withShutdown derives from ctx a context that close also cancels.
+func (t *taskGroup) withShutdown(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(t.ctx, cancel)
+	return ctx, func() { stop(); cancel() }
 }
 
 // start runs f in a new goroutine. It returns false if the group is closed.
@@ -37,7 +35,7 @@ func (t *taskGroup) start(f func(ctx context.Context)) bool {
 	if t.closed {
 		return false
 	}
-	t.wg.Go(t.bind(f))
+	t.wg.Go(func() { f(t.ctx) })
 	return true
 }
 
