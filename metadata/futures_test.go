@@ -16,8 +16,9 @@ func TestFuturesFailAfterShutdown(t *testing.T) {
 	must(t, n.shutDownRaft().Error())
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
+	apply := func() raft.Future { return n.raft.Apply(nil, enqueueTimeout) }
 	for range 20 {
-		for name, call := range map[string]func() raft.Future{"barrier": n.barrier, "transfer": n.raft.LeadershipTransfer} {
+		for name, call := range map[string]func() raft.Future{"apply": apply, "barrier": n.barrier, "transfer": n.raft.LeadershipTransfer} {
 			if err := n.awaitFuture(ctx, call); !errors.Is(err, raft.ErrRaftShutdown) {
 				t.Fatalf("%s: %v", name, err)
 			}
