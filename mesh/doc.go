@@ -10,6 +10,7 @@
 //	size_check.go          verifies copies whose size differs from the metadata's
 //	uploads.go             chunked uploads, forwarded to the node that holds them
 //	uploads_move.go        moves an empty upload to the node that gets its bytes
+//	compat.go              deprecated names that a release exported
 //
 //	download.go            tries one source after another; proves a miss
 //	download_chain.go      reads from a neighbour; reports progress to the zone head

@@ -13,11 +13,10 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/api/peer"
 )
 
 // PeerHandler serves /blobs/ and /uploads/ to other members. The caller must authenticate each
-// request, see WithCaller.
+// request, see peer.WithCaller.
 func (b *Blobs) PeerHandler() http.Handler {
 	mux := http.NewServeMux()
 	for pattern, serve := range map[string]func(http.ResponseWriter, *http.Request) error{
@@ -49,12 +48,6 @@ func (b *Blobs) PeerHandler() http.Handler {
 		})
 	}
 	return mux
-}
-
-// WithCaller returns a context that tells PeerHandler the UUID of the authenticated node that sent
-// the request. A request without it counts as coming from a non-member.
-func WithCaller(ctx context.Context, id string) context.Context {
-	return peer.WithCaller(ctx, id)
 }
 
 // serveBlob sends a blob, a range of the blob or a delta to a peer. It serves a complete copy, or a growing

@@ -8,6 +8,7 @@
 //	ready.go               when a starting node may serve reads
 //	readonly.go            serves reads without Raft when the disk is read-only or full
 //	tasks.go               goroutine ownership, and batching of calls
+//	compat.go              deprecated names that a release exported
 //
 //	reads.go               reads, and the consistency that each needs
 //	reads_blobs.go         whether blobs are wanted or lost; resumable walks over all images

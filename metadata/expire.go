@@ -154,26 +154,15 @@ func (c *Catalog) Fence(ctx context.Context) error {
 	return c.Sync(ctx)
 }
 
-// Expirable lists up to n links and manifests that Expire would delete at the time now, according to
-// the local replica. It changes nothing and works on any node.
-func (c *Catalog) Expirable(ctx context.Context, now time.Time, n int) ([]Candidate, error) {
-	all, _, err := c.PreviewExpiry(ctx, now, n)
-	return all, err
-}
-
 // Leftover summarizes the unreferenced links that are too recent to expire.
 type Leftover struct {
 	Bytes int64     // size of their blobs, which other repositories may still use
 	Until time.Time // when the last of these links may expire
 }
 
-// Leftover summarizes the links that will expire within Timing.LinkAge unless they are used again.
-func (c *Catalog) Leftover(ctx context.Context, now time.Time) (l Leftover, err error) {
-	_, l, err = c.PreviewExpiry(ctx, now, 0)
-	return l, err
-}
-
-// PreviewExpiry returns the results of Expirable, sorted by repository, and of Leftover from one scan.
+// PreviewExpiry lists up to n links and manifests that Expire would delete at the time now, sorted by
+// repository, and summarizes the links that will expire within Timing.LinkAge unless they are used again.
+// It reads the local replica, changes nothing and works on any node.
 func (c *Catalog) PreviewExpiry(ctx context.Context, now time.Time, n int) (due []Candidate, later Leftover, err error) {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {

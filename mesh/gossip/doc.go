@@ -8,8 +8,9 @@
 //	report.go      a short text that a node publishes with its metadata
 //	conflicts.go   detects one node ID at two addresses
 //	log.go         forwards memberlist's log, and detects blocked UDP
+//	compat.go      deprecated names that a release exported
 //
 // No other package imports memberlist. Gossip never changes the ownership of blobs:
-// Raft decides the roster, and the node passes it to SetRoster. Addresses from
+// Raft decides the roster, and the node passes it to SetRosterAndGoal. Addresses from
 // gossip are not trusted: the caller's HTTP client authenticates each peer.
 package gossip

@@ -249,16 +249,11 @@ func (m *Members) Down(id string) bool {
 	return m.isDown(id)
 }
 
-// Ring returns the placement ring for the last SetRoster, with the current liveness of each node.
+// Ring returns the placement ring for the last roster, with the current liveness of each node.
 func (m *Members) Ring() *ring.Ring { return m.ring.Load() }
 
-// SetRoster sets the members of the mesh and the number of copies per blob.
-func (m *Members) SetRoster(roster []RosterMember, replicas int) {
-	m.SetRosterAndGoal(roster, replicas, false)
-}
-
-// SetRosterAndGoal is like SetRoster, and also sets whether blobs are placed to survive the loss of
-// a zone.
+// SetRosterAndGoal sets the members of the mesh, the number of copies per blob, and whether blobs
+// are placed to survive the loss of a zone.
 func (m *Members) SetRosterAndGoal(roster []RosterMember, replicas int, survivesZone bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

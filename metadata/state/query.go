@@ -65,12 +65,8 @@ func (s *State) Manifest(repo string, d digest.Digest) (m Manifest, ok bool, err
 	return m, ok, nil
 }
 
-// StaleManifest reports whether a manifest is past its retention. See Manifest.Stale.
-func (s *State) StaleManifest(repo string, d digest.Digest) (bool, error) {
-	return s.IsStaleAfter(repo, d, s.Cluster().UntaggedAfter)
-}
-
-// IsStaleAfter is StaleManifest for a repository that keeps untagged manifests for keep.
+// IsStaleAfter reports whether a manifest is past its retention, in a repository that keeps untagged
+// manifests for keep. See Manifest.Stale.
 func (s *State) IsStaleAfter(repo string, d digest.Digest, keep time.Duration) (bool, error) {
 	if keep == 0 {
 		return false, nil
