@@ -4,9 +4,11 @@
 //	name.go        repository names, tags and references
 //	attachment.go  tags that attach signatures to an image
 //	pattern.go     repository and tag patterns
+//	selector.go    which repositories and tags a rule selects
 //	digest.go      digests
 //	manifest.go    parsing and validating manifests and indexes
 //	walk.go        traversal of an image: its manifests, platforms and blobs
+//	check.go       which parts of an image are present
 //	platform.go    platform names and matching
 //	error.go       errors with the specification's codes
 //	request.go     request IDs, loop detection between meshes, and upload sessions

@@ -135,8 +135,12 @@ func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
 				continue
 			}
 			for _, image := range repo.images {
-				if oci.AttachedTo(image.Tag) == "" {
-					earlier, isRepeated := byName[image.Name()]
+				earlier, isRepeated := byName[image.Name()]
+				// A tag that only follows an image has no hash, and the hash for all platforms covers most.
+				if image.Referrers == "" || earlier.Referrers != "" && len(earlier.Platforms) == 0 {
+					image.Referrers = earlier.Referrers
+				}
+				if oci.SubjectOfTag(image.Tag, image.Digest) == "" {
 					image.Platforms, image.Group = p.Platforms, earlier.Group
 					if isRepeated {
 						image.Platforms = mergePlatforms(earlier.Platforms, p.Platforms)
