@@ -11,8 +11,11 @@ import (
 	"pgregory.net/rapid"
 )
 
-// scriptLength is the number of steps before a script's final checks.
+// scriptLength is the number of steps before finalActions.
 const scriptLength = 22
+
+// finalActions end every script, as far as its topics and its steps allow them.
+const finalActions = "heal check-pins check-edge-list bundle lose check-broken check-status check-sync check-where restore check-where-site check-status"
 
 // topic is a set of parts of the product. Each script keeps to a few topics, actions and kinds of images, since a
 // script with all of them would rarely use the same image twice ("swarm testing").
@@ -123,7 +126,7 @@ func drawScript(t *rapid.T) script {
 	for len(p.steps) < scriptLength {
 		t.Repeat(transitions)
 	}
-	for name := range strings.FieldsSeq("heal check-pins check-edge-list bundle lose check-broken check-status") {
+	for name := range strings.FieldsSeq(finalActions) {
 		p.addStep(t, name)
 	}
 	return p.steps

@@ -16,7 +16,7 @@ import (
 
 // isMachineBusy reports whether more threads wait for a CPU than nodes with short timeouts tolerate.
 func isMachineBusy() bool {
-	const samples, threadsPerCPU = 10, 4
+	const samples, threadsPerCPU = 10, 7
 	sum := 0
 	for range samples {
 		var average float64

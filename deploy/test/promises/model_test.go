@@ -27,6 +27,8 @@ type model struct {
 	published inventory // what the upstream has, under the centre's names
 	damages   []damage
 
+	mirrorChanged time.Time // when a step last named the mirrored repository
+
 	isGoalZone   bool // the centre has "survive zone"
 	mayBeOut     bool // a node has been down for so long that the centre may confirm tags in one zone
 	hasRetention bool

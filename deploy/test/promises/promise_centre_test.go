@@ -87,7 +87,8 @@ func (w *world) checkPins(ctx context.Context, s step) error {
 
 // selectPinned returns what a pin for a zone covers. Without a tag pattern, that includes untagged images.
 func (v inventory) selectPinned(pin admin.Pin) []target {
-	targets := v.selectTargets(selection{repo: pin.Repo, tag: pin.Tag, platform: pin.Platform})
+	// "**" is the way to hold mirrored images just as clients have pulled them.
+	targets := v.selectTargets(selection{repo: pin.Repo, tag: pin.Tag, platform: pin.Platform, needsAll: pin.Repo != "**"})
 	for m := range v.manifests {
 		if pin.Tag == "" && pin.Platform == "" && matchPattern(pin.Repo, m.repo) {
 			targets = append(targets, v.expandImage(name{repo: m.repo}, m.digest, selection{})[0])
@@ -124,18 +125,17 @@ func isCompleteIn(found admin.Whereabouts, zone string) bool {
 		slices.ContainsFunc(found.Zones, func(z admin.ZoneParts) bool { return z.Zone == zone && z.Blobs == z.Of })
 }
 
-// checkSync runs the sync. If that run is "current", it pulls all that the sync selects at the upstream.
+// checkSync pulls all that a "current" sync selects at the upstream. That is a claim about its last run, so it
+// starts another if the tags may have changed since.
 func (w *world) checkSync(ctx context.Context, s step) error {
 	m := w.nodeAt(s.at)
-	w.awaitReaction(ctx, m)
-	requested := w.now()
-	if err := m.admin.RunSync(ctx, mirroredRepo); err != nil {
-		return err
-	}
 	return w.verify(ctx, check{claim: claimSync, at: m, read: func(inventory) (targets []target, _ error) {
 		status, err := m.admin.SyncStatus(ctx)
 		for _, one := range status.Syncs {
-			if one.State != admin.SyncCurrent || one.Began.Before(requested) {
+			if one.State != admin.SyncRunning && one.Began.Before(w.mirrorChanged) {
+				return nil, cmp.Or(m.admin.RunSync(ctx, mirroredRepo), errNoClaim)
+			}
+			if one.State != admin.SyncCurrent {
 				return nil, fmt.Errorf("%w: %s: %s", errNoClaim, one.State, one.Why)
 			}
 			selected := selection{platform: cmp.Or(one.Platforms...)}

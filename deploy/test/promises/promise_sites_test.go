@@ -7,14 +7,16 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
 // selectForSite returns what the pins ask a site to hold. It ignores the list that the centre has made of them.
-func (w *world) selectForSite(v inventory, pins []admin.SitePin) (targets []target) {
+func (v inventory) selectForSite(pins []admin.SitePin) (targets []target) {
 	for _, pin := range pins {
 		targets = append(targets, v.selectTargets(selection{repo: pin.Repo, tag: pin.Tag, platform: cmp.Or(pin.Platforms...), mustRun: true})...)
 	}
@@ -58,7 +60,12 @@ func (w *world) checkEdgeList(ctx context.Context, _ step) error {
 		if !site.Complete {
 			return nil, fmt.Errorf("%w: %s: %s", errNoClaim, site.State, site.Why)
 		}
-		targets := w.selectForSite(v, site.Pins)
+		targets := v.selectForSite(site.Pins)
+		for i, t := range targets { // a platform may be left out only if the centre says so
+			if !slices.Contains(site.Sparse, sitelist.Name{Repo: t.repo, Tag: t.tag}) {
+				targets[i].sparse = nil
+			}
+		}
 		if site.State == admin.SiteComplete {
 			targets = append(targets, w.listUncachedTags(v, site.Pins)...)
 		}
@@ -91,7 +98,7 @@ func (w *world) checkEdgeStatus(ctx context.Context, _ step) error {
 		case status.Report.Complete != hash || status.Report.IncompleteCount > 0 || hash != site.List && !w.isCut["shop"]:
 			return nil, fmt.Errorf("%w: %s: %s", errNoClaim, status.State, status.Problem)
 		case hash == site.List:
-			targets = w.selectForSite(v, site.Pins)
+			targets = v.selectForSite(site.Pins)
 		default:
 			targets = w.shopLists[hash]
 		}
@@ -151,7 +158,7 @@ func (w *world) carryBundle(ctx context.Context, s step) error {
 	if err != nil || len(result.Incomplete) > 0 || result.Held != "" || result.Older {
 		return cmp.Or(err, fmt.Errorf("%w: %v %s", errNoClaim, result.Incomplete, result.Held))
 	}
-	targets := w.selectForSite(v, pins)
+	targets := v.selectForSite(pins)
 	if err := w.pullTargets(ctx, claimImport, w.ship, targets); err != nil {
 		return w.confirmViolation(ctx, v, err)
 	}

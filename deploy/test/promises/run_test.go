@@ -84,6 +84,9 @@ func runScript(ctx context.Context, steps script, patience time.Duration) (o out
 
 func (w *world) runStep(ctx context.Context, s step) error {
 	err := actions[s.action].run(w, ctx, s)
+	if s.repo == mirroredRepo {
+		w.mirrorChanged = w.now()
+	}
 	for _, m := range w.allMachines() {
 		err = cmp.Or(m.checkRunning(), err)
 	}
