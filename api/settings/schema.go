@@ -22,7 +22,7 @@ type FieldDoc struct {
 const schemaField = "$schema"
 
 // durationPattern matches what ParseDuration accepts, except negative durations.
-const durationPattern = `^(0|[0-9]+d|([0-9]*\.?[0-9]+(ns|us|µs|ms|s|m|h))+)$`
+const durationPattern = `^(0|[0-9]+(\.[0-9]+)?d|([0-9]+(\.[0-9]+)?d)?([0-9]*\.?[0-9]+(ns|us|µs|ms|s|m|h))+)$`
 
 type schemaNode = map[string]any
 

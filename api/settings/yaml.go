@@ -371,13 +371,13 @@ func (s *Source) decodeBool(path string, n *yaml.Node) bool {
 	return false
 }
 
-// ParseDuration is time.ParseDuration, but also accepts a number of days, such as 30d.
+var leadingDays = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?)d([0-9].*)?$`)
+
+// ParseDuration is time.ParseDuration, but also accepts leading days, such as 30d, 1.5d or 1d12h.
 func ParseDuration(text string) (time.Duration, error) {
-	const day = 24 * time.Hour
-	if number, isDays := strings.CutSuffix(text, "d"); isDays {
-		if days, err := strconv.ParseUint(number, 10, 16); err == nil {
-			return time.Duration(days) * day, nil
-		}
+	// Days are parsed as 24 times that many hours, so that time.ParseDuration detects an overflow.
+	if m := leadingDays.FindStringSubmatch(text); m != nil {
+		text = strings.Repeat(m[1]+"h", 24) + m[2]
 	}
 	return time.ParseDuration(text)
 }

@@ -74,7 +74,10 @@ type Window struct {
 }
 
 // ParseWindow parses hours such as 22:00-06:00, or "" for the whole day.
-func ParseWindow(text string) (Window, error) {
+func ParseWindow(text string) (Window, error) { return ParseWindowOfAtLeast(text, MinWindow) }
+
+// ParseWindowOfAtLeast is ParseWindow with another shortest length than that for sites.
+func ParseWindowOfAtLeast(text string, minLength time.Duration) (Window, error) {
 	if text == "" {
 		return Window{}, nil
 	}
@@ -82,8 +85,8 @@ func ParseWindow(text string) (Window, error) {
 	from, fromErr := time.Parse("15:04", first)
 	to, toErr := time.Parse("15:04", strings.Replace(second, "24:00", "00:00", 1))
 	w := Window{Opens: sinceMidnight(from), Length: (to.Sub(from) + oneDay) % oneDay}
-	if fromErr != nil || toErr != nil || w.Length < MinWindow {
-		return Window{}, fmt.Errorf("%.80q is not a part of the day of at least 15 minutes, such as 22:00-06:00", text)
+	if fromErr != nil || toErr != nil || w.Length < minLength {
+		return Window{}, fmt.Errorf("%.80q is not a part of the day of at least %.0f minutes, such as 22:00-06:00", text, minLength.Minutes())
 	}
 	return w, nil
 }
