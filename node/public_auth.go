@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 func (n *Node) openAuth() (*auth.Authority, error) {
@@ -33,7 +34,8 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 		DirectLogin:    n.cfg.DirectLogin,
 		TrustedProxies: n.cfg.trustedProxies,
 
-		TakenOverName: func(host, name string) (string, bool) { return n.mirror.TakenOverName(host, name) },
+		PatternResolver: upstreams.PatternResolver,
+		TakenOverName:   func(host, name string) (string, bool) { return n.mirror.TakenOverName(host, name) },
 	})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)

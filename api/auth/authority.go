@@ -52,6 +52,9 @@ type Config struct {
 	// TakenOverName returns the mesh's name for a repository of the registry host, if the mesh has
 	// taken that registry over. It is optional.
 	TakenOverName func(host, name string) (repo string, ok bool)
+	// PatternResolver returns the resolver for the upstreams that from has. If it is nil, repository
+	// patterns are stored as they are written.
+	PatternResolver func(from settings.Reader) (settings.PatternResolver, error)
 	// LookupSite returns an enrolled site from this node's replica. It is optional, and must be cheap.
 	LookupSite func(name string) (site Site, ok bool, err error)
 	// FeatureLevel returns the feature level that all members support. Nil means that of this version.
@@ -82,9 +85,10 @@ type Authority struct {
 	publicURL          string
 	trustedProxies     []netip.Prefix
 	hasDirectLogin     bool
-	takenOverName      func(host, name string) (repo string, ok bool) // may be nil
-	lookupSite         func(name string) (Site, bool, error)          // may be nil
-	featureLevel       func() uint32                                  // may be nil
+	newResolver        func(settings.Reader) (settings.PatternResolver, error) // may be nil
+	takenOverName      func(host, name string) (repo string, ok bool)          // may be nil
+	lookupSite         func(name string) (Site, bool, error)                   // may be nil
+	featureLevel       func() uint32                                           // may be nil
 	now                func() time.Time
 	logTime            func() time.Time // may be nil
 	log                *slog.Logger
@@ -145,7 +149,7 @@ func New(cfg Config) (*Authority, error) {
 	a := &Authority{
 		settings: cfg.Settings, meshID: cfg.Mesh, acceptsClientCerts: cfg.Certificates, publicURL: publicURL,
 		trustedProxies: cfg.TrustedProxies, hasDirectLogin: cfg.DirectLogin, featureLevel: cfg.FeatureLevel,
-		takenOverName: cfg.TakenOverName, now: cfg.Now, logTime: cfg.LogTime, log: cfg.Log,
+		takenOverName: cfg.TakenOverName, newResolver: cfg.PatternResolver, now: cfg.Now, logTime: cfg.LogTime, log: cfg.Log,
 		unknownKeySyncs: rate.NewLimiter(10, 20),
 		rotationLock:    make(chan struct{}, 1),
 
@@ -286,7 +290,7 @@ func (a *Authority) Notes() (lines []string) {
 	if a.htpasswd != nil {
 		lines = append(lines, a.htpasswd.statusWarnings(a.now())...)
 	}
-	lines = append(lines, a.listTeamWarnings()...)
+	lines = slices.Concat(lines, a.listTeamWarnings(), a.listPatternWarnings())
 	all, _ := a.Accounts() // the health check reports this error
 	ending := 0
 	for _, acc := range all {

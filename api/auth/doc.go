@@ -54,6 +54,7 @@
 //
 //	document.go             the access policy as operators write it, and its validation
 //	document_section.go     the access policy as a section of the configuration document
+//	document_patterns.go    gives the patterns of new rules the mesh's names for mirrored repositories
 //	document_accounts.go    users and robots as sections of the configuration document
 //	document_teams.go       teams as a section of the configuration document; adding and removing them
 //	document_lockout.go     checks that a document neither opens the mesh nor locks out its administrators

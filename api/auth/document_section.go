@@ -33,13 +33,21 @@ func (policySection) Export(p *settings.Plan) (settings.Content, error) {
 
 // NewDraft implements settings.Section.
 func (s policySection) NewDraft() settings.Draft {
-	var d Document
-	fields := settings.FieldsOf(&d)
+	var given, d Document // as decoded, and as staged
+	fields := settings.FieldsOf(&given)
 	delete(fields, "upstreams") // a section of its own
 	return settings.Draft{
 		Fields: fields,
+		Needs:  "upstreams", // they decide what a pattern means
 		Stage: func(_ context.Context, p *settings.Plan, src *settings.Source) ([]string, error) {
-			if err := d.Normalize(src); err != nil {
+			if err := given.Normalize(src); err != nil {
+				return nil, err
+			}
+			stored, _, err := loadPolicy(p)
+			if err != nil {
+				return nil, err
+			}
+			if d, err = s.authority.resolvePatterns(p, given, stored); err != nil {
 				return nil, err
 			}
 			return d.linesForDiff(), src.Locate("rules", s.stagePolicy(p, d))

@@ -23,14 +23,14 @@ func (a *Authority) TeamSection() settings.Section {
 
 // CheckTeamEntry returns the first mistake in an entry that shows without a mesh.
 func CheckTeamEntry(e admin.TeamEntry) error {
-	_, err := teamList{}.Normalize(nil, e)
+	_, err := normalizeTeamEntry(e)
 	return err
 }
 
 // PutTeam adds a team, or replaces its folder and administrators.
 func (a *Authority) PutTeam(ctx context.Context, actor string, e admin.TeamEntry) (admin.Applied, error) {
 	list := teamList{a}
-	e, err := list.Normalize(nil, e)
+	e, err := normalizeTeamEntry(e)
 	if err != nil {
 		return admin.Applied{}, err
 	}
@@ -40,7 +40,11 @@ func (a *Authority) PutTeam(ctx context.Context, actor string, e admin.TeamEntry
 		if err != nil {
 			return err
 		}
-		if err := list.Put(ctx, p, e); err != nil {
+		resolved, err := list.Normalize(p, e)
+		if err != nil {
+			return err
+		}
+		if err := list.Put(ctx, p, resolved); err != nil {
 			return err
 		}
 		after, err := a.TeamSection().Export(p)
@@ -141,7 +145,15 @@ func (l teamList) List(p *settings.Plan) (entries []admin.TeamEntry, err error) 
 }
 
 // Normalize implements settings.Kind.
-func (teamList) Normalize(_ *settings.Plan, e admin.TeamEntry) (admin.TeamEntry, error) {
+func (l teamList) Normalize(p *settings.Plan, e admin.TeamEntry) (admin.TeamEntry, error) {
+	e, err := normalizeTeamEntry(e)
+	if err == nil {
+		e.Folder, err = l.authority.resolveFolder(p, e)
+	}
+	return e, err
+}
+
+func normalizeTeamEntry(e admin.TeamEntry) (admin.TeamEntry, error) {
 	e.Folder, e.Admins = cmp.Or(e.Folder, e.Name), slices.Compact(slices.Sorted(slices.Values(e.Admins)))
 	return e, checkTeamEntry(e)
 }

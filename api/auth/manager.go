@@ -226,7 +226,8 @@ func (m Manager) SetTeamRules(ctx context.Context, name string, in admin.TeamRul
 		if err != nil {
 			return err
 		}
-		if err := checkTeamRules(t.record.Folder, rules); err != nil {
+		rules, err := m.authority.normalizeTeamRules(p, t, rules)
+		if err != nil {
 			return err
 		}
 		changes = Diff(Document{Rules: t.record.Rules}, Document{Rules: rules})

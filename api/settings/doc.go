@@ -7,6 +7,7 @@
 //	table.go       typed values under one key prefix
 //	kind.go        a list of settings as a section of the document
 //	document.go    the configuration document: all sections in one plan
+//	patterns.go    repository patterns of rules, which are resolved when they are written
 //	yaml.go        the strict YAML decoder, which reports problems with their lines
 //	references.go  reading a document from a file, with the secrets that it refers to
 //	schema.go      the JSON Schema of a document, derived from its Go types

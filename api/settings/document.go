@@ -41,6 +41,8 @@ type Draft struct {
 	Stage func(ctx context.Context, p *Plan, src *Source) (lines []string, err error)
 	// Verify, if set, checks the plan after all sections of the document are staged.
 	Verify func(p *Plan, src *Source) error
+	// Needs, if set, is a field of a later section that must be staged before this one.
+	Needs string
 }
 
 // Document reads and replaces several sections of the settings at once.
@@ -160,7 +162,9 @@ func (d Document) newDrafts() (drafts []Draft, fields map[string]any) {
 // stageDrafts stages and verifies the sections that src contains, and returns the changes.
 func (d Document) stageDrafts(ctx context.Context, p *Plan, src *Source, drafts []Draft, ifMatch string) (changes string, err error) {
 	var verifiers []func(*Plan, *Source) error
-	for i, draft := range drafts {
+	diffs := make([]string, len(drafts))
+	for _, i := range orderDrafts(drafts) {
+		draft := drafts[i]
 		if !src.hasSection(draft.Fields, i == 0) {
 			continue
 		}
@@ -176,7 +180,7 @@ func (d Document) stageDrafts(ctx context.Context, p *Plan, src *Source, drafts 
 		if err != nil {
 			return "", err
 		}
-		changes += Diff(current.Lines, lines)
+		diffs[i] = Diff(current.Lines, lines)
 		if draft.Verify != nil {
 			verifiers = append(verifiers, draft.Verify)
 		}
@@ -186,7 +190,20 @@ func (d Document) stageDrafts(ctx context.Context, p *Plan, src *Source, drafts 
 			return "", err
 		}
 	}
-	return changes, nil
+	return strings.Join(diffs, ""), nil
+}
+
+// orderDrafts returns the indexes of drafts in the order in which they are staged.
+func orderDrafts(drafts []Draft) (order []int) {
+	for i, draft := range drafts {
+		needed := slices.IndexFunc(drafts, func(other Draft) bool { return other.Fields[draft.Needs] != nil })
+		for _, next := range []int{needed, i} {
+			if next >= 0 && !slices.Contains(order, next) {
+				order = append(order, next)
+			}
+		}
+	}
+	return order
 }
 
 // matchesRevision reports whether etag, a dash-separated list with one revision per section, has revision at

@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -80,6 +81,17 @@ func checkEdit(edit admin.SiteEdit) error {
 	return admin.CheckSiteLabels(edit.SetLabels)
 }
 
+// resolveRights returns the patterns to store as the rights of sites. Rights are never applied from a
+// document, so each write is deliberate.
+func (c *Centre) resolveRights(ctx context.Context, patterns []string) (resolved, warnings []string, err error) {
+	result, err := settings.Update(ctx, c.cfg.Settings, "", func(p *settings.Plan) error { // stages nothing
+		resolve, err := c.cfg.PatternResolver(p)
+		resolved = settings.PatternResolver(resolve).ResolveRule(p, patterns, false)
+		return err
+	})
+	return resolved, result.Warnings, err
+}
+
 // AddSite implements api.Fleet.
 func (c *Centre) AddSite(ctx context.Context, actor string, request admin.NewSite) (admin.EnrolmentToken, error) {
 	if err := sitelist.CheckName(request.Name); err != nil {
@@ -87,6 +99,9 @@ func (c *Centre) AddSite(ctx context.Context, actor string, request admin.NewSit
 	}
 	token, err := c.newToken(request.ValidFor)
 	if err := cmp.Or(err, checkEdit(request.SiteEdit)); err != nil {
+		return admin.EnrolmentToken{}, err
+	}
+	if request.Allow, _, err = c.resolveRights(ctx, request.Allow); err != nil { // the status has the warnings
 		return admin.EnrolmentToken{}, err
 	}
 	token.Everywhere, err = c.updateSiteRecords(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
@@ -119,7 +134,14 @@ func (c *Centre) EditSites(ctx context.Context, actor string, sites admin.SiteSe
 	if err := checkEdit(edit); err != nil {
 		return admin.SitesChanged{}, err
 	}
-	return c.changeProfiles(ctx, actor, sites, func(s *site) (admin.SiteProfile, error) { return applyEdit(s.SiteProfile, edit) })
+	allow, warnings, err := c.resolveRights(ctx, edit.Allow)
+	if err != nil {
+		return admin.SitesChanged{}, err
+	}
+	edit.Allow = allow
+	result, err := c.changeProfiles(ctx, actor, sites, func(s *site) (admin.SiteProfile, error) { return applyEdit(s.SiteProfile, edit) })
+	result.Warnings = append(result.Warnings, warnings...)
+	return result, err
 }
 
 // ResumeSites implements api.Fleet.

@@ -60,6 +60,9 @@ func (c *Centre) AddToken(ctx context.Context, actor string, request admin.NewSi
 	if err := cmp.Or(err, admin.CheckSitePattern(request.Names), checkEdit(request.SiteEdit)); err != nil {
 		return admin.EnrolmentToken{}, err
 	}
+	if request.Allow, _, err = c.resolveRights(ctx, request.Allow); err != nil { // the status has the warnings
+		return admin.EnrolmentToken{}, err
+	}
 	profile, err := applyEdit(admin.SiteProfile{}, request.SiteEdit)
 	if err != nil {
 		return admin.EnrolmentToken{}, err

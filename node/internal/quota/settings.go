@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 const (
@@ -58,6 +59,25 @@ func (s *Service) parseEntry(entry admin.QuotaEntry) (*quota, error) {
 	return compileQuota(admin.Quota{Repositories: entry.Repositories, Bytes: bytes})
 }
 
+// resolveEntry is parseEntry for a quota that is being written.
+func (s *Service) resolveEntry(plan *settings.Plan, entry admin.QuotaEntry) (*quota, error) {
+	resolve, err := upstreams.PatternResolver(plan)
+	if err != nil {
+		return nil, err
+	}
+	stored, err := s.loadQuotas(plan)
+	if err != nil {
+		return nil, err
+	}
+	entry.Repositories = resolve.ResolveRule(plan, entry.Repositories, hasQuota(stored, sortPatterns(entry.Repositories)))
+	return s.parseEntry(entry)
+}
+
+func hasQuota(all []*quota, sortedPatterns []string) bool {
+	name := admin.Quota{Repositories: sortedPatterns}.Name()
+	return slices.ContainsFunc(all, func(q *quota) bool { return q.Name() == name })
+}
+
 // toEntry converts q to a QuotaEntry, with the size in the largest unit that keeps it exact.
 func toEntry(q admin.Quota) admin.QuotaEntry {
 	n, unit := q.Bytes, ""
@@ -91,7 +111,13 @@ func (s *Service) SetQuota(ctx context.Context, actor string, spec admin.Quota) 
 	if err != nil {
 		return admin.QuotaChange{}, err
 	}
-	result, err := settings.Put(ctx, s.cfg.Settings, actor, kind{s}, toEntry(q.Quota))
+	given := toEntry(q.Quota)
+	result, err := settings.Update(ctx, s.cfg.Settings, actor, func(plan *settings.Plan) (err error) {
+		if q, err = s.resolveEntry(plan, given); err != nil {
+			return err
+		}
+		return kind{s}.Put(ctx, plan, toEntry(q.Quota))
+	})
 	if err != nil {
 		return admin.QuotaChange{}, err
 	}
@@ -130,8 +156,8 @@ func (k kind) List(plan *settings.Plan) (entries []admin.QuotaEntry, err error) 
 }
 
 // Normalize implements settings.Kind.
-func (k kind) Normalize(_ *settings.Plan, entry admin.QuotaEntry) (admin.QuotaEntry, error) {
-	q, err := k.s.parseEntry(entry)
+func (k kind) Normalize(plan *settings.Plan, entry admin.QuotaEntry) (admin.QuotaEntry, error) {
+	q, err := k.s.resolveEntry(plan, entry)
 	if err != nil {
 		return entry, err
 	}
@@ -156,14 +182,21 @@ func (k kind) Put(_ context.Context, plan *settings.Plan, entry admin.QuotaEntry
 	return k.s.table().Put(plan, rowID(q.Quota), q.Quota)
 }
 
-// Delete implements settings.Kind.
+// Delete implements settings.Kind. It accepts the patterns as they are stored, or as they were typed.
 func (k kind) Delete(_ context.Context, plan *settings.Plan, entry admin.QuotaEntry) error {
 	wanted := admin.Quota{Repositories: sortPatterns(entry.Repositories)}
 	all, err := k.s.loadQuotas(plan)
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(all, func(q *quota) bool { return q.Name() == wanted.Name() }) {
+	if !hasQuota(all, wanted.Repositories) {
+		resolve, err := upstreams.PatternResolver(plan)
+		if err != nil {
+			return err
+		}
+		wanted.Repositories = sortPatterns(resolve.ResolveRule(plan, wanted.Repositories, false))
+	}
+	if !hasQuota(all, wanted.Repositories) {
 		return oci.ErrNotFound.Because("there is no quota for %.400q; flotilla quota list shows the quotas", wanted.Name())
 	}
 	return k.s.table().Delete(plan, rowID(wanted))

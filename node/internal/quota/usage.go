@@ -7,6 +7,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // warningPercent is the usage from which the status warns.
@@ -66,9 +67,18 @@ func (s *Service) CountedUsage() (list []admin.QuotaUsage) {
 // Refusals returns how many requests this node has refused because of a quota.
 func (s *Service) Refusals() int64 { return s.refusals.Load() }
 
-// Warnings returns a line for the status if quotas are nearly or fully used. It names no repository,
-// because every account may read the status.
+// Warnings returns the lines for the status. They name no repository, because every account may read them.
 func (s *Service) Warnings() []string {
+	all, _ := s.currentQuotas() // StartMeters logs the error
+	var patterns []string
+	for _, q := range all {
+		patterns = append(patterns, q.Repositories...)
+	}
+	return append(s.describeNearlyFull(), upstreams.DescribeUnresolved(s.cfg.Settings, patterns, "quotas", "flotilla quota list")...)
+}
+
+// describeNearlyFull returns a line if quotas are nearly or fully used.
+func (s *Service) describeNearlyFull() []string {
 	var count, highest int64
 	for _, u := range s.CountedUsage() {
 		if u.Percent() >= warningPercent {

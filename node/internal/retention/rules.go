@@ -147,7 +147,11 @@ func (r *rule) keepsAllTags() bool { return r.Newest == 0 && r.keepFor == 0 }
 // two lists shows only the rules that have changed.
 func (rules ruleList) describe() (lines []string) {
 	for _, r := range rules {
-		lines = append(lines, fmt.Sprintf("retention: %s: keep %s", r.Scope(), r.Effect()))
+		lines = append(lines, describeRule(r.RetentionRule))
 	}
 	return lines
+}
+
+func describeRule(r admin.RetentionRule) string {
+	return fmt.Sprintf("retention: %s: keep %s", r.Scope(), r.Effect())
 }

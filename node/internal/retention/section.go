@@ -5,12 +5,14 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // maxNamedTags limits the tags in one warning.
@@ -55,15 +57,46 @@ func checkRules(given []admin.RetentionRule, src *settings.Source, linkAge time.
 	return rules, src.Reject(append(problems, findEmptyFields(given, src)...)...)
 }
 
+// normalizeRules returns the given rules in the form in which they are stored.
+func normalizeRules(p *settings.Plan, given []admin.RetentionRule, stored ruleList) ([]admin.RetentionRule, error) {
+	resolve, err := upstreams.PatternResolver(p)
+	if err != nil {
+		return nil, err
+	}
+	rules, storedLines := slices.Clone(given), stored.describe()
+	for i := range rules {
+		r := &rules[i]
+		r.For, r.Untagged = normalizeDuration(r.For), normalizeDuration(r.Untagged)
+		r.Repositories = resolve.ResolveRule(p, r.Repositories, slices.Contains(storedLines, describeRule(*r)))
+	}
+	return rules, nil
+}
+
+// normalizeDuration rewrites a duration such as 1d12h in hours. Older members read days only as a whole
+// number of 16 bits, and could not load the rules.
+func normalizeDuration(text string) string {
+	_, wholeDaysErr := strconv.ParseUint(strings.TrimSuffix(text, "d"), 10, 16)
+	if d, err := settings.ParseDuration(text); err == nil && strings.Contains(text, "d") && wholeDaysErr != nil {
+		return strings.Replace(d.String(), "h0m0s", "h", 1)
+	}
+	return text
+}
+
 // stageRules replaces the rules. Rules that are unchanged keep their progress.
 func (s *Service) stageRules(ctx context.Context, p *settings.Plan, src *settings.Source, given []admin.RetentionRule) (lines []string, err error) {
+	_, stored, err := s.loadRules(p)
+	if err != nil {
+		return nil, err
+	}
+	if given, err = normalizeRules(p, given, stored); err != nil {
+		return nil, err
+	}
 	rules, err := checkRules(given, src, s.cfg.LinkAge)
 	if err != nil {
 		return nil, err
 	}
-	_, stored, err := s.loadRules(p)
-	if lines = rules.describe(); err != nil || slices.Equal(lines, stored.describe()) {
-		return lines, err
+	if lines = rules.describe(); slices.Equal(lines, stored.describe()) {
+		return lines, nil
 	}
 	if s.cfg.FeatureLevel() < levelRetention {
 		return nil, src.Locate(field, oci.ErrUnsupported.Because("retention rules need all members to run this release, at feature level %d", levelRetention))

@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // RetentionStatus implements api.Retention.
@@ -128,13 +129,20 @@ func (s *Service) ConfirmRetention(ctx context.Context, actor string, given admi
 	return admin.RetentionConfirmation{Tags: status.Due}, err
 }
 
-// Warnings returns the lines for the status of the mesh. They name no repositories.
-func (s *Service) Warnings() []string {
+// Warnings returns the lines for the status. They name no repository, because every account may read them.
+func (s *Service) Warnings() (lines []string) {
 	current, err := s.currentSnapshot()
-	if err != nil || current.progress.Held == 0 {
+	if err != nil {
 		return nil
 	}
-	return []string{describeHold(current.progress.Held)}
+	if current.progress.Held > 0 {
+		lines = append(lines, describeHold(current.progress.Held))
+	}
+	var patterns []string
+	for _, r := range current.rules {
+		patterns = append(patterns, r.Repositories...)
+	}
+	return append(lines, upstreams.DescribeUnresolved(s.cfg.Settings, patterns, "retention rules", "flotilla get --all")...)
 }
 
 func describeHold(tags int) string {

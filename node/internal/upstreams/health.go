@@ -69,6 +69,9 @@ func (s *Store) Warnings() (lines []string) {
 		if unreadable, ok := errors.AsType[*oci.Error](h.SecretError); ok {
 			lines = append(lines, unreadable.Message)
 		}
+		if !u.Removed && !u.TakenOver {
+			lines = append(lines, newFilterResolver(u.Folder).DescribeUnresolved(slices.Concat(u.Allow, u.Deny), "the upstream "+u.Host, "flotilla get")...)
+		}
 		if u.IsAdopting() {
 			lines = append(lines, "the take-over of "+u.Host+" is not finished: some of its layers may have only one copy; start the members that are down")
 		}

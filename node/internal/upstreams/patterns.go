@@ -9,7 +9,7 @@ import (
 
 // PatternResolver returns a function that spells a repository pattern in the mesh's names, with the
 // upstreams that from has. A pattern that names no upstream stays as it is.
-func PatternResolver(from settings.Reader) (func(pattern string) (resolved string, isMirrored bool), error) {
+func PatternResolver(from settings.Reader) (settings.PatternResolver, error) {
 	set, err := loadSet(newTable(nil), from) // the Store logs the rows that cannot be read
 	return func(pattern string) (string, bool) {
 		if resolved, err := set.ResolvePattern(pattern); err == nil {
@@ -17,6 +17,27 @@ func PatternResolver(from settings.Reader) (func(pattern string) (resolved strin
 		}
 		return pattern, set.Lookup(pattern) != nil // the wildcard upstream also has names without a slash
 	}, err
+}
+
+// DescribeUnresolved is settings.PatternResolver.DescribeUnresolved with the upstreams that from has.
+func DescribeUnresolved(from settings.Reader, patterns []string, rules, command string) []string {
+	if len(patterns) == 0 {
+		return nil
+	}
+	resolve, _ := PatternResolver(from) // without the upstreams, it changes no pattern
+	return resolve.DescribeUnresolved(patterns, rules, command)
+}
+
+// newFilterResolver returns the resolver for the allow and deny patterns of the upstream in folder. They
+// have the upstream's names, and only Docker Hub's official images have a short form of those.
+func newFilterResolver(folder string) settings.PatternResolver {
+	hubPrefix, servesHub := map[string]string{dockerHub: "", Wildcard: dockerHub + "/"}[folder]
+	return func(pattern string) (string, bool) {
+		if name, ok := strings.CutPrefix(pattern, hubPrefix); servesHub && ok && name != "**" && !strings.Contains(name, "/") {
+			return hubPrefix + "library/" + name, true
+		}
+		return pattern, true
+	}
 }
 
 // ResolvePattern returns a pattern of mirrored repositories in the mesh's names.

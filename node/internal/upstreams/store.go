@@ -136,11 +136,17 @@ func (s *Store) List(p *settings.Plan) (specs []admin.Upstream, err error) {
 // Normalize implements settings.Kind.
 func (s *Store) Normalize(p *settings.Plan, u admin.Upstream) (admin.Upstream, error) {
 	u, err := Normalize(u)
-	if err != nil || u.Password == "" && u.ClientKey == "" {
+	if err != nil {
 		return u, err
 	}
 	set, err := s.LoadFrom(p)
-	return s.omitUnchangedSecrets(u, set.byFolder[FolderOf(u.Host)]), err
+	old, resolve := set.byFolder[FolderOf(u.Host)], newFilterResolver(FolderOf(u.Host))
+	u.Allow = resolve.ResolveRule(p, u.Allow, old != nil && slices.Equal(old.Allow, u.Allow))
+	u.Deny = resolve.ResolveRule(p, u.Deny, old != nil && slices.Equal(old.Deny, u.Deny))
+	if u.Password != "" || u.ClientKey != "" {
+		u = s.omitUnchangedSecrets(u, old)
+	}
+	return u, err
 }
 
 // Describe implements settings.Kind.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 const (
@@ -119,5 +120,10 @@ func (s *Service) Warnings(ctx context.Context) (lines []string) {
 			lines = append(lines, fmt.Sprintf("webhook %s: %s", status.Name, status.Problem))
 		}
 	}
-	return lines
+	hooks, _ := s.store.load() // without them, there is no pattern to warn of
+	var patterns []string
+	for _, h := range hooks {
+		patterns = append(patterns, h.Repositories...)
+	}
+	return append(lines, upstreams.DescribeUnresolved(s.cfg.Settings, patterns, "webhooks", "flotilla get --all")...)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 const (
@@ -93,7 +94,13 @@ func (s *store) Normalize(p *settings.Plan, w admin.Webhook) (admin.Webhook, err
 	if err != nil {
 		return w, err
 	}
+	resolve, err := upstreams.PatternResolver(p)
+	if err != nil {
+		return w, err
+	}
 	old := findHook(hooks, w.Name)
+	isStored := old != nil && slices.Equal(old.Repositories, w.Repositories)
+	w.Repositories = normalizeList(resolve.ResolveRule(p, w.Repositories, isStored), "**")
 	if old != nil {
 		w = s.omitUnchangedSecrets(w, old)
 	}
