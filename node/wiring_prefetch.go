@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 )
 
@@ -20,6 +21,7 @@ func (n *Node) prefetchConfig() prefetch.Config {
 		Zone:         n.cfg.Zone,
 		Catalog:      n.catalog,
 		Settings:     api.Settings(n.catalog),
+		SitePins:     fleet.ReadExactPins,
 		Blobs:        n.blobs,
 		Mirror:       n.mirror,
 		Members:      n.members,

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,6 +16,9 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
+
+// maxOmissions keeps the header small if many indexes are sparse.
+const maxOmissions = 100
 
 // Source is the registry that a bundle is made from.
 type Source interface {
@@ -30,6 +34,8 @@ type Draft struct {
 	Created time.Time
 	Host    string                 // of the registry, for the names under which containerd imports the images
 	Have    map[digest.Digest]bool // blobs that the site has, and the bundle omits
+
+	Omissions []string // see Header; Build adds the missing platforms
 }
 
 // builder is a bundle that Build is filling. It implements ManifestSource, and records what it loads.
@@ -46,13 +52,16 @@ type builder struct {
 func Build(ctx context.Context, source Source, draft Draft) (*Bundle, error) {
 	b := newBundle(Header{
 		Format: Format, Created: draft.Created.UTC().Truncate(time.Second), Scope: draft.Scope, List: draft.List,
-		Manifests: []File{}, Blobs: []File{},
+		Manifests: []File{}, Blobs: []File{}, Omissions: slices.Clone(draft.Omissions),
 	})
 	builder := &builder{bundle: b, source: source, draft: draft, hasBlob: map[digest.Digest]bool{}}
 	for _, image := range draft.List.Images {
 		if err := builder.addImage(ctx, image); err != nil {
 			return nil, err
 		}
+	}
+	if more := len(b.Omissions) - maxOmissions; more > 0 {
+		b.Omissions = append(b.Omissions[:maxOmissions], fmt.Sprintf("and %d more", more))
 	}
 	var err error
 	if b.indexBytes, err = json.Marshal(b.newIndex(draft.Host)); err != nil {
@@ -79,6 +88,9 @@ func (b *builder) addImage(ctx context.Context, image sitelist.Image) error {
 	}
 	if content.lacksPlatforms {
 		return oci.ErrManifestUnknown.Because("%s cannot be exported, because it has no image for %s; flotilla inspect lists its platforms", image.Name(), strings.Join(image.Platforms, " or "))
+	}
+	if len(content.missing) > 0 {
+		b.bundle.Omissions = append(b.bundle.Omissions, fmt.Sprintf("%s lacks %.400q, which its index lists and the mesh does not have", image.Name(), strings.Join(content.missing, ", ")))
 	}
 	for _, blob := range content.Blobs {
 		if err := b.addBlob(ctx, image.Repo, blob.Digest); errors.Is(err, oci.ErrBlobUnknown) {

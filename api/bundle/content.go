@@ -1,6 +1,7 @@
 package bundle
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -34,7 +35,8 @@ type Content struct {
 	// Optional are the non-distributable layers, without which the image is still complete.
 	Optional []oci.Descriptor
 
-	lacksPlatforms bool // the entry is an index that has images only for other platforms
+	lacksPlatforms bool     // the entry is an index that has images only for other platforms
+	missing        []string // the selected platforms that the index lists and the source lacks
 }
 
 // CollectContent returns the content of an image. A child that source lacks is left out, because an
@@ -58,6 +60,10 @@ func CollectContent(ctx context.Context, source ManifestSource, image sitelist.I
 			}
 			if err != nil {
 				return c, fmt.Errorf("%s: %w", image.Name(), err)
+			}
+			isAttestation := v.Platform != nil && v.Platform.OS == "unknown"
+			if v.State == oci.VisitMissing && roots[0] == image.Digest && !isAttestation {
+				c.missing = append(c.missing, cmp.Or(oci.PlatformName(v.Platform), v.Digest.String()))
 			}
 			if v.Body == nil || seen[v.Digest] {
 				continue

@@ -64,6 +64,8 @@ type Header struct {
 	Index     File          `json:"index"`
 	Manifests []File        `json:"manifests"`
 	Blobs     []File        `json:"blobs"` // in the order of a tar archive
+	// Omissions say, for people, what the export was asked for and the mesh did not have.
+	Omissions []string `json:"omissions,omitempty"`
 }
 
 // Scope says what a bundle was exported for: one site, or patterns.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -16,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // Export writes a bundle as a tar archive. It resolves the tags once, and writes nothing until it has
@@ -40,6 +42,9 @@ func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, r
 		return err
 	}
 	draft := format.Draft{Scope: scope, List: list, Created: time.Now(), Host: host, Have: map[digest.Digest]bool{}}
+	if draft.Omissions, err = s.describeUnmatched(ctx, scope, list); err != nil {
+		return err
+	}
 	for _, d := range req.Have {
 		draft.Have[d] = true
 	}
@@ -91,6 +96,34 @@ func (s *Service) listImagesInScope(ctx context.Context, scope format.Scope) (li
 	default:
 		return list, oci.ErrNotFound.Because("no tag matches the patterns, so the bundle would be empty; flotilla images lists the repositories")
 	}
+}
+
+// describeUnmatched returns a line for each pin or pattern of scope that has added no tag to list.
+func (s *Service) describeUnmatched(ctx context.Context, scope format.Scope, list sitelist.List) (lines []string, err error) {
+	if scope.Site != "" {
+		return s.cfg.Lists.DescribeUnmatchedPins(ctx, scope.Site)
+	}
+	resolve, err := upstreams.PatternResolver(s.cfg.Settings)
+	if err != nil {
+		return nil, err
+	}
+	isListed := func(repo, tag string) bool {
+		selector, _ := oci.NewSelector([]string{repo}, []string{tag}) // the list was made from these patterns
+		return slices.ContainsFunc(list.Images, func(image sitelist.Image) bool {
+			return selector.MatchesTag(image.Tag) && selector.SelectsRepository(oci.Components(image.Repo))
+		})
+	}
+	for _, repo := range scope.Repos {
+		if resolved, _ := resolve(repo); !isListed(resolved, "*") {
+			lines = append(lines, "the repository pattern "+repo+" selects no tag")
+		}
+	}
+	for _, tag := range scope.Tags {
+		if !isListed("**", tag) {
+			lines = append(lines, "the tag pattern "+tag+" selects no tag")
+		}
+	}
+	return lines, nil
 }
 
 // exportSource implements format.Source for a mesh. A mirrored repository may hold only a part of an

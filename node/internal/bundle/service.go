@@ -63,6 +63,7 @@ type Mirror interface {
 // Lists computes site lists; fleet.Centre implements it.
 type Lists interface {
 	ListForSite(ctx context.Context, name string) (sitelist.List, error)
+	DescribeUnmatchedPins(ctx context.Context, site string) ([]string, error)
 	ListForPatterns(ctx context.Context, repos, tags, platforms []string) (sitelist.List, error)
 }
 

@@ -101,6 +101,34 @@ func (e *evaluation) pinsFor(s *site) (pins []*pinResult) {
 	return pins
 }
 
+// listUnmatchedPins returns the pins that select no tag.
+func (e *evaluation) listUnmatchedPins() []*pinResult {
+	return slices.DeleteFunc(slices.Clone(e.pins), func(p *pinResult) bool { return p.err != nil || len(p.repos) > 0 })
+}
+
+// describeUnmatchedPins returns a line for each of the unmatched pins that is for site s.
+func describeUnmatchedPins(unmatched []*pinResult, s *site) (lines []string) {
+	for _, p := range unmatched {
+		if s.isSelectedBy(p.Selector()) {
+			lines = append(lines, fmt.Sprintf("the pin %s selects no tag", p.SitePin))
+		}
+	}
+	return lines
+}
+
+// DescribeUnmatchedPins returns a line for each pin of a site that selects no tag.
+func (c *Centre) DescribeUnmatchedPins(ctx context.Context, name string) ([]string, error) {
+	e, err := c.awaitEvaluation(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s, err := c.findSite(name)
+	if s == nil {
+		return nil, cmp.Or(err, errNoSuchSite(name))
+	}
+	return describeUnmatchedPins(e.listUnmatchedPins(), s), nil
+}
+
 func (e *evaluation) contentFor(s *site) *content {
 	pins := e.pinsFor(s)
 	key := strings.Join(s.Allow, " ") + "\n"

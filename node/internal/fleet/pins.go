@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 
@@ -17,10 +18,27 @@ import (
 // maxPins limits the pins for sites, because each is tried on every repository and every site.
 const maxPins = 256
 
-// pinTable has a prefix of its own, because older nodes reject a zone's pin that has no zone.
-func (c *Centre) pinTable() settings.Table[admin.SitePin] {
-	return settings.Table[admin.SitePin]{Prefix: "site-pin/", Noun: "pins for sites", Max: maxPins, Log: c.cfg.Log}
+// newPinTable has a prefix of its own, because older nodes reject a zone's pin that has no zone.
+func newPinTable(log *slog.Logger) settings.Table[admin.SitePin] {
+	return settings.Table[admin.SitePin]{Prefix: "site-pin/", Noun: "pins for sites", Max: maxPins, Log: log}
 }
+
+func (c *Centre) pinTable() settings.Table[admin.SitePin] { return newPinTable(c.cfg.Log) }
+
+// ReadExactPins returns the pins that name one tag of one repository, which the centre follows if it is
+// mirrored. A pattern is not followed: it selects among the tags that syncs and clients have chosen, and
+// would otherwise send all tags of an upstream over every site's link.
+func ReadExactPins(from settings.Reader) (pins []admin.SitePin, err error) {
+	rows, err := newPinTable(nil).Rows(from)
+	for _, row := range rows {
+		if isExact(row.Value) {
+			pins = append(pins, row.Value)
+		}
+	}
+	return pins, err
+}
+
+func isExact(p admin.SitePin) bool { return p.Tag != "" && !strings.Contains(p.Repo+p.Tag, "*") }
 
 // pinRowID returns the ID under which a normalized pin is stored, which is also its group in a list.
 func pinRowID(p admin.SitePin) string {
@@ -114,7 +132,9 @@ func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.SitePin) 
 	if err != nil {
 		return err
 	}
-	if _, isMirrored := resolve(p.Repo); isMirrored {
+	if _, isMirrored := resolve(p.Repo); isMirrored && isExact(p) {
+		plan.Warnf("%s is mirrored: while its upstream is online, this mesh fetches the tag from there and follows it", p.Repo)
+	} else if isMirrored {
 		plan.Warnf("%s is mirrored: sites get only the tags that this mesh holds, so keep them current with flotilla sync add", p.Repo)
 	}
 	if k.c.cfg.Catalog != nil {
@@ -139,7 +159,7 @@ func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.S
 		return oci.ErrDenied.Because("%v", result.err)
 	}
 	if len(result.repos) == 0 {
-		plan.Warnf("no tag matches the pin %s now; check the patterns, unless the images are pushed later", p)
+		plan.Warnf("no tag matches the pin %s now; check the patterns, unless the images are pushed later; sites get no images without a tag", p)
 	}
 	if name, ok := k.c.findImageWithoutPlatforms(ctx, result); ok {
 		plan.Warnf("%s has no image for %s, so sites with this pin cannot become complete; check the platforms", name, strings.Join(p.Platforms, " or "))

@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
@@ -20,11 +22,12 @@ const (
 
 // siteView is a site with its current list and what is known about it.
 type siteView struct {
-	site     *site
-	list     siteList
-	known    observation
-	isOnline bool
-	at       time.Time // when the view was made
+	site      *site
+	list      siteList
+	unmatched []*pinResult // the pins that select no tag, also those of other sites
+	known     observation
+	isOnline  bool
+	at        time.Time // when the view was made
 }
 
 // viewSites returns the selected sites, in no order, from the summaries and this node's memory.
@@ -41,8 +44,9 @@ func (c *Centre) viewSites(e *evaluation, selector admin.SiteSelector) (views []
 			views[i] = siteView{site: s, known: known, isOnline: isOnlineElsewhere || s.isRecent(known.LastContact, now), at: now}
 		}
 	})
+	unmatched := e.listUnmatchedPins()
 	for i := range views {
-		views[i].list = e.listFor(views[i].site)
+		views[i].list, views[i].unmatched = e.listFor(views[i].site), unmatched
 	}
 	return views, err
 }
@@ -107,6 +111,9 @@ func (v siteView) describe() admin.Site {
 		LastContact: v.known.LastContact, Reported: v.known.Reported, Report: v.known.Report,
 	}
 	s.State, s.Why = v.state()
+	if s.State == admin.SiteComplete {
+		s.Why = strings.Join(describeUnmatchedPins(v.unmatched, v.site), "; ")
+	}
 	s.Complete = v.isUpToDate() && s.Images > 0
 	return s
 }
@@ -189,5 +196,39 @@ func (c *Centre) Warnings() (lines []string) {
 			lines = append(lines, fmt.Sprintf("sites %s: %d; flotilla edge list --state %s shows them", one.what, n, one.state))
 		}
 	}
-	return lines
+	if n := len(c.published.Load().evaluation.listUnmatchedPins()); n > 0 && len(counts) > 0 {
+		lines = append(lines, fmt.Sprintf("pins for sites that select no tag: %d; push their images, or correct them; flotilla edge list names them at complete sites", n))
+	}
+	return append(lines, c.listPatternWarnings()...)
+}
+
+// listPatternWarnings returns the lines about rights and pins that miss mirrored repositories.
+func (c *Centre) listPatternWarnings() []string {
+	rights := map[string]bool{} // thousands of sites share a few patterns
+	addRights := func(profile admin.SiteProfile) {
+		for _, pattern := range profile.Allow {
+			rights[pattern] = true
+		}
+	}
+	readErr := c.directory.read(func(r *records) {
+		for _, s := range r.sites {
+			addRights(s.SiteProfile)
+		}
+		for _, token := range r.tokens {
+			addRights(token.SiteProfile)
+		}
+	})
+	resolve, err := c.cfg.PatternResolver(c.cfg.Settings)
+	if readErr != nil || err != nil {
+		return nil
+	}
+	var pinned []string
+	for _, p := range c.published.Load().evaluation.pins {
+		pinned = append(pinned, p.Repo)
+	}
+	describe := settings.PatternResolver(resolve).DescribeUnresolved
+	return slices.Concat(
+		describe(slices.Collect(maps.Keys(rights)), "the rights of sites", "flotilla edge list --json or flotilla edge token list"),
+		describe(pinned, "pins for sites", "flotilla get --all"),
+	)
 }

@@ -10,6 +10,7 @@
 //	pin_summary.go         incomplete pins for the mesh's status and the metrics, from the metadata alone
 //	follow.go              when the leader checks a pin at its upstream
 //	follow_check.go        one such check: repositories, tags, and the limits on requests
+//	follow_strays.go       the part of a check for tags such as sha256-HEX that follow no image
 //	follow_outcome.go      its stored result, and what that means for the pin's status
 //	upstream_manifests.go  fetches the manifests of a mirrored image and of its attachments
 //	queue.go               the work queue, with back-off

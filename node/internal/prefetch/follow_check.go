@@ -41,11 +41,12 @@ type upstreamCheck struct {
 	fetchers map[string]*manifestFetcher // by repository
 	budget   int                         // what is left of recheckBudget
 
-	current    taggedImages           // result: the image that each tag must have
-	verified   map[digest.Digest]bool // result: the images that were fetched without a failure
-	listedTags int                    // result: total length of the upstream's tag lists
-	matches    int                    // result: tags with an image for the pin's platforms
-	repos      mirror.RepositoryList  // result: the upstream's repositories, if the pin has a pattern of them
+	current     taggedImages           // result: the image that each tag must have
+	verified    map[digest.Digest]bool // result: the images that were fetched without a failure
+	listedTags  int                    // result: total length of the upstream's tag lists
+	matches     int                    // result: tags with an image for the pin's platforms
+	repos       mirror.RepositoryList  // result: the upstream's repositories, if the pin has a pattern of them
+	strayCaveat string                 // result: why fetchStrayTags has left tags out
 }
 
 // run checks the pin's tags against the upstream, and fetches their manifests. A failure of one tag does not
@@ -80,6 +81,11 @@ func (c *upstreamCheck) run(ctx context.Context) error {
 			incomplete = cmp.Or(incomplete, failure)
 		} else {
 			unknown = cmp.Or(unknown, failure)
+		}
+	}
+	if incomplete == nil && unknown == nil { // otherwise the signatures of a missing image would look stray
+		if unknown = c.fetchStrayTags(ctx); isKnownMissing(unknown) {
+			incomplete = unknown
 		}
 	}
 	for _, repo := range slices.Sorted(maps.Keys(c.fetchers)) {

@@ -36,7 +36,7 @@ type followOutcome struct {
 	NeedsSync bool `json:"needsSync,omitempty"`
 	// Failure says why the last check failed.
 	Failure string `json:"failure,omitempty"`
-	// Caveat says why the last successful check may not have seen every matching repository.
+	// Caveat says why the last successful check may not have seen every matching repository or tag.
 	Caveat string `json:"caveat,omitempty"`
 	// IsIncomplete means that a check since the last successful one has found something missing.
 	IsIncomplete bool `json:"incomplete,omitempty"`
@@ -46,9 +46,9 @@ type followOutcome struct {
 }
 
 // outcomeTable has no log: a rule whose outcome cannot be read is simply checked again. It has room
-// for the rows of removed pins, which the leader deletes later.
+// for the rows of the sites' pins, and of removed pins, which the leader deletes later.
 func outcomeTable() settings.Table[followOutcome] {
-	return settings.Table[followOutcome]{Prefix: "followed/", Noun: "results of pins", Max: 2 * MaxPins}
+	return settings.Table[followOutcome]{Prefix: "followed/", Noun: "results of pins", Max: 4 * MaxPins}
 }
 
 // withCheckResult returns o, updated with the result of check and its error err. An upstream outage changes
@@ -61,7 +61,7 @@ func (o followOutcome) withCheckResult(check *upstreamCheck, err error) followOu
 		o.Failure, o.IsIncomplete = err.Error(), o.IsIncomplete || isKnownMissing(err)
 		return o
 	}
-	next := followOutcome{Fingerprint: check.current.fingerprint(), Caveat: check.repos.Caveat}
+	next := followOutcome{Fingerprint: check.current.fingerprint(), Caveat: cmp.Or(check.repos.Caveat, check.strayCaveat)}
 	if check.repos.IsPartial {
 		next.Failure, next.IsIncomplete = check.repos.Caveat, true
 	}

@@ -82,13 +82,14 @@ func (s *Service) ZoneHasPins(zone string) bool {
 	return err == nil && slices.ContainsFunc(set.all, func(p pin) bool { return p.Zone == zone })
 }
 
-// AnyZonePins reports whether any zone pins an image of repo that has these tags.
+// AnyZonePins reports whether a zone's pin, or a followed pin for sites, covers an image of repo that has
+// these tags.
 func (s *Service) AnyZonePins(repo string, tags []string) (bool, error) {
 	set, err := s.currentPins()
 	if err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(pinsOfRepo(set.all, repo), func(i int) bool { return set.all[i].coversTags(tags) }), nil
+	return slices.ContainsFunc(pinsOfRepo(set.withSites, repo), func(i int) bool { return set.withSites[i].coversTags(tags) }), nil
 }
 
 // Pinned implements mesh.Pins.
@@ -116,15 +117,15 @@ func (s *Service) PinnedCopies(ds []digest.Digest) ([]int, error) {
 	return copies, err
 }
 
-// PinnedTag returns what the pins of all zones require of a tag of a mirrored repository. An
+// PinnedTag returns what the pins of zones and sites require of a tag of a mirrored repository. An
 // attachment tag is pinned with its image.
 func (s *Service) PinnedTag(repo, tag string) (pinned mirror.PinnedTag, err error) {
 	set, err := s.currentPins()
 	if err != nil {
 		return pinned, err
 	}
-	for _, i := range pinsOfRepo(set.all, repo) {
-		p := set.all[i]
+	for _, i := range pinsOfRepo(set.withSites, repo) {
+		p := set.withSites[i]
 		if !p.coversTag(tag) {
 			continue
 		}
@@ -135,7 +136,7 @@ func (s *Service) PinnedTag(repo, tag string) (pinned mirror.PinnedTag, err erro
 		}
 	}
 	if subject, err := oci.ParseDigest(oci.AttachedTo(tag).String()); err == nil && !pinned.IsPinned {
-		pins, err := s.pinsOfManifest(set.all, repo, subject)
+		pins, err := s.pinsOfManifest(set.withSites, repo, subject)
 		return mirror.PinnedTag{IsPinned: len(pins) > 0}, err
 	}
 	return pinned, nil

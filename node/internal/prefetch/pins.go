@@ -36,8 +36,9 @@ func pinRowID(p admin.Pin) string {
 
 // pinSet is an immutable snapshot of the pins.
 type pinSet struct {
-	all []pin // sorted by zone, repository and tag
-	own []pin // those for this node's zone
+	all       []pin // sorted by zone, repository and tag
+	own       []pin // those for this node's zone
+	withSites []pin // all, and then the followed pins for sites, which have no zone
 
 	followed map[followRule]pin       // one pin for each rule, of those that name an upstream
 	outcomes map[string]followOutcome // by followRule.rowID
@@ -67,7 +68,7 @@ func (s *Service) loadPins(from settings.Reader) (*pinSet, error) {
 	slices.SortFunc(all, func(a, b pin) int {
 		return cmp.Or(cmp.Compare(a.Zone, b.Zone), cmp.Compare(a.Repo, b.Repo), cmp.Compare(a.Tag, b.Tag))
 	})
-	set := &pinSet{all: all, followed: map[followRule]pin{}, outcomes: map[string]followOutcome{}}
+	set := &pinSet{all: all, withSites: slices.Clone(all), followed: map[followRule]pin{}, outcomes: map[string]followOutcome{}}
 	for _, p := range all {
 		if p.Zone == s.cfg.Zone {
 			set.own = append(set.own, p)
@@ -76,11 +77,32 @@ func (s *Service) loadPins(from settings.Reader) (*pinSet, error) {
 			set.followed[p.followRule()] = p
 		}
 	}
+	if err := s.followSitePins(set, from, resolve); err != nil {
+		return nil, err
+	}
 	rows, err := outcomeTable().Rows(from)
 	for _, row := range rows {
 		set.outcomes[row.ID] = row.Value
 	}
 	return set, err
+}
+
+// followSitePins adds the sites' pins on mirrored names to set. Their tags are fetched and moved like those
+// of a zone's pin, but no zone must hold the blobs.
+func (s *Service) followSitePins(set *pinSet, from settings.Reader, resolve settings.PatternResolver) error {
+	if s.cfg.SitePins == nil {
+		return nil
+	}
+	sitePins, err := s.cfg.SitePins(from)
+	for _, sitePin := range sitePins {
+		repo, isMirrored := resolve(sitePin.Repo)
+		p, err := compilePin(admin.Pin{Repo: repo, Tag: sitePin.Tag, Platform: strings.Join(sitePin.Platforms, ",")}, repo)
+		if err == nil && isMirrored && repo == sitePin.Repo { // under another name, no site would get the tag
+			p.namesUpstream = true
+			set.followed[p.followRule()], set.withSites = p, append(set.withSites, p)
+		}
+	}
+	return err
 }
 
 // Pins implements api.Pinner.

@@ -99,6 +99,9 @@ type Config struct {
 	// does not answer soon, or runs an earlier version, is missing from the result.
 	CopyFailures func(ctx context.Context, ids []string) map[string][]mesh.Failure
 
+	// SitePins, if set, returns pins for sites that are followed at their upstreams like those of zones.
+	SitePins func(from settings.Reader) ([]admin.SitePin, error)
+
 	// RetryDelay is the first delay before a failed task runs again; 0 means 5 s. It doubles up
 	// to 10 minutes.
 	RetryDelay time.Duration

@@ -37,7 +37,7 @@ func (s *Service) OnNamed(repo string, d digest.Digest) {
 	if repo != "" {
 		// If these pins are out of date, a full scan is due, which reads the manifests after the pins.
 		set := s.pins.Last()
-		if set == nil || len(pinsOfRepo(set.all, repo)) == 0 {
+		if set == nil || len(pinsOfRepo(set.withSites, repo)) == 0 {
 			return
 		}
 		s.addRepoTask(taskRelease, repo) // a tag may have left an image
@@ -174,7 +174,7 @@ func (w *worker) scanPins(ctx context.Context, _ task, _ bool) error {
 	if err != nil {
 		return err
 	}
-	now := scanInputs{own: set.own, all: set.all, upstreams: w.cfg.Mirror.UpstreamRevisions()}
+	now := scanInputs{own: set.own, all: set.withSites, upstreams: w.cfg.Mirror.UpstreamRevisions()}
 	if !maps.Equal(now.upstreams, w.scanned.upstreams) {
 		w.follower.makeAllDue()
 	}

@@ -1,0 +1,100 @@
+package node
+
+import (
+	"errors"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/bundle"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
+)
+
+func TestSitePinFollowsMirroredTag(t *testing.T) {
+	t.Parallel()
+	h := newHeadOffice(t)
+	s := h.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Second })
+	repo := strings.ReplaceAll(s.Host, ":", "_") + "/app"
+	s.Image("app", "amd64", []int{1000}, "nightly")
+	first := s.Image("app", "amd64", []int{1000}, "stable")
+	shop := h.newShop(1)
+	h.await("the enrolment", func() error {
+		_, err := h.webhookClient(0).EditSites(t.Context(), admin.SiteSelector{Site: "shop-1"}, admin.SiteEdit{Allow: []string{repo}})
+		return err
+	})
+	h.administer(http.MethodPost, "site-pins", `{"site":"*","repo":"`+repo+`","tag":"stable"}`)
+	h.administer(http.MethodPost, "site-pins", `{"site":"*","repo":"`+repo+`","tag":"night*"}`)
+	h.awaitShop(admin.SiteComplete, "", image{digest: first.Digest})
+	second := s.Image("app", "amd64", []int{2000}, "stable")
+	h.awaitShop(admin.SiteComplete, "", image{digest: second.Digest})
+	if err := shop.linksAre(true, repo, second)(); err != nil {
+		t.Error(err)
+	}
+
+	site, err := h.webhookClient(0).Site(t.Context(), "shop-1")
+	if err != nil || !strings.Contains(site.Why, "app:night* selects no tag") || strings.Contains(site.Why, "stable") {
+		t.Errorf("why: %q, %v", site.Why, err)
+	}
+	status, err := h.webhookClient(0).Status(t.Context())
+	if err != nil || !strings.Contains(strings.Join(status.Notes, "\n"), "pins for sites that select no tag: 1;") {
+		t.Errorf("status: %q, %v", status.Notes, err)
+	}
+}
+
+func TestExportNamesWhatItOmits(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	operator, ctx := c.webhookClient(0), t.Context()
+	c.push(0, "pos/till", "stable", newImage(100))
+	s := c.outside(0, registrytest.Plain)
+	repo, path := strings.ReplaceAll(s.Host, ":", "_")+"/app", asNamed(s.Host, "app")
+	amd := s.Image("app", "amd64", []int{100})
+	s.Index("app", []oci.Descriptor{amd, s.Image("app", "arm64", []int{200})}, "v1")
+	c.do(0, http.StatusOK, http.MethodGet, path("/manifests/v1"), nil)
+	pullErr := c.pullManifest(0, path, amd.Digest)
+	_, offlineErr := operator.SetUpstreamOffline(ctx, s.Host, true)
+	c.addAnnAndCI()
+	_, siteErr := operator.AddSite(ctx, admin.NewSite{Name: "ship", SiteEdit: admin.SiteEdit{Allow: []string{"**"}}})
+	if err := errors.Join(pullErr, offlineErr, siteErr); err != nil {
+		t.Fatal(err)
+	}
+	c.applyDocument(`sitePins: [{site: ship, repo: "pos/**"}, {site: ship, repo: "mneu/**"}, {site: shop, repo: other}]`)
+
+	for _, tc := range []struct {
+		request admin.BundleRequest
+		want    string
+	}{
+		{admin.BundleRequest{Repos: []string{"pos/**", "mneu/**"}}, "pattern mneu/** selects no tag"},
+		{admin.BundleRequest{Repos: []string{"pos/**"}, Tags: []string{"stable", "stabel"}}, "pattern stabel selects no tag"},
+		{admin.BundleRequest{Site: "ship"}, "mneu/** selects no tag"},
+		{admin.BundleRequest{Repos: []string{repo}}, `app:v1 lacks "linux/arm64"`},
+		{admin.BundleRequest{Repos: []string{"pos/**", repo}, Tags: []string{"stable", "v1"}, Platforms: []string{"linux/amd64"}}, ""},
+	} {
+		got := c.exportOmissions(tc.request)
+		if len(got) != min(len(tc.want), 1) || !strings.Contains(strings.Join(got, ""), tc.want) {
+			t.Errorf("%+v: %q, want %q", tc.request, got, tc.want)
+		}
+	}
+}
+
+func (c *cluster) exportOmissions(request admin.BundleRequest) []string {
+	c.t.Helper()
+	request.OmitBlobs = true
+	body, err := c.webhookClient(0).ExportBundle(c.t.Context(), request)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer body.Close()
+	archive, err := bundle.OpenStream(body)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	b, err := bundle.Read(archive, nil)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return b.Omissions
+}
