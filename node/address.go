@@ -137,7 +137,7 @@ func (n *Node) watchAddress(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(min(addressCheckInterval, n.minTaskInterval())):
+		case <-time.After(min(addressCheckInterval, n.cfg.timing().addressCheckInterval)):
 		}
 		current := n.cfg.network.localAddrs()
 		hasChosen := slices.ContainsFunc(current, chosen.Equal)

@@ -23,21 +23,21 @@ func (n *Node) backgroundTasks() []backgroundTask {
 		{"retry what did not fit", 10 * time.Second, nil, func(context.Context) { n.blobs.RetryWithRoom(n.disk.Fits) }},
 		{"scrub", 6 * time.Hour, n.scrubDue, n.scrubBlobs},
 		{"expire uploads", time.Minute, nil, func(context.Context) { n.disk.Sweep(time.Now()) }},
-		{"find an unknown leader", n.minTaskInterval(), nil, n.rejoin.Check},
-		{"recover on request", n.minTaskInterval() / 5, nil, n.checkFailover},
+		{"find an unknown leader", n.cfg.timing().rejoinInterval, nil, n.rejoin.Check},
+		{"recover on request", n.cfg.timing().failoverInterval, nil, n.checkFailover},
 		{"drop provisional keys", 10 * time.Second, nil, func(context.Context) { n.dropProvisionalKeys() }},
 		{"compare clocks", 10 * time.Minute, nil, n.measureClockSkew},
 		{"note members that are up", lastUpInterval, nil, n.updateLastUpTimes},
-		{"note expired accounts", n.minTaskInterval(), nil, n.saveAccountExpiryMark},
-		{"refresh the keys of trusted issuers", n.minTaskInterval(), nil, n.refreshIssuerKeys},
+		{"note expired accounts", n.cfg.timing().housekeepingInterval, nil, n.saveAccountExpiryMark},
+		{"refresh the keys of trusted issuers", n.cfg.timing().housekeepingInterval, nil, n.refreshIssuerKeys},
 		{"note used accounts", 10 * time.Minute, nil, n.saveAccountLastUse},
-		{"restart on a writable disk", n.minTaskInterval(), nil, n.restartIfWritableAgain},
+		{"restart on a writable disk", n.cfg.timing().housekeepingInterval, nil, n.restartIfWritableAgain},
 		{"still a member", time.Minute, nil, n.failIfRemoved},
 		{"start syncs", time.Minute, nil, n.mirror.StartSyncs},
 		{"finish take-overs", time.Minute, nil, n.mirror.FinishTakeOvers},
-		{"count new quotas", n.minTaskInterval(), nil, n.quotas.StartMeters},
-		{"sample the space", n.minTaskInterval(), nil, n.space.Refresh},
-		{"apply retention rules", 12 * n.minTaskInterval(), nil, n.retention.RunIfDue},
+		{"count new quotas", n.cfg.timing().housekeepingInterval, nil, n.quotas.StartMeters},
+		{"sample the space", n.cfg.timing().housekeepingInterval, nil, n.space.Refresh},
+		{"apply retention rules", n.cfg.timing().retentionInterval, nil, n.retention.RunIfDue},
 		{"log troubles", healthCheckInterval, nil, newHealthChangeLogger(n.healthChecks(), n.log)},
 	}
 }
@@ -66,19 +66,11 @@ func (n *Node) startBackgroundTasks(ctx context.Context) {
 				select {
 				case <-ctx.Done():
 					return
-				case <-time.After(n.minTaskInterval()):
+				case <-time.After(n.cfg.timing().minTriggerGap):
 				}
 			}
 		})
 	}
-}
-
-// minTaskInterval returns the minimum delay between two runs of a background task.
-func (n *Node) minTaskInterval() time.Duration {
-	if n.cfg.Quick {
-		return 200 * time.Millisecond
-	}
-	return 5 * time.Second
 }
 
 // dropProvisionalKeys forgets the member keys from a join or a rejoin once this node's own metadata

@@ -73,7 +73,7 @@ func (n *Node) probeMissingMembers(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(min(probeInterval, n.minTaskInterval())):
+		case <-time.After(min(probeInterval, n.cfg.timing().memberProbeInterval)):
 		}
 	}
 }

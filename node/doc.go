@@ -22,6 +22,7 @@
 //	wiring_webhooks.go        connects package webhook
 //	background.go             table of periodic tasks, and their scheduler
 //	background_repair.go      tasks that expire metadata, and replicate and scrub blobs
+//	timing.go                 intervals and timeouts, with and without Config.Quick
 //	reload.go                 what a node does on SIGHUP
 //	shutdown_delay.go         keeps serving while clients move to other nodes
 //

@@ -15,15 +15,6 @@ import (
 // too, unless the node is managed.
 var ErrRemoved = errors.New("this node was removed from its mesh: to join again as a new node, delete everything but mesh.secret and blobs/ in its data folder, and start it with --join")
 
-// uploadIdleTimeout returns how long a drained node waits for the next request of an open upload.
-// Uploads do not survive their node, so leaving earlier would make the client start over.
-func (n *Node) uploadIdleTimeout() time.Duration {
-	if n.cfg.Quick {
-		return 2 * time.Second
-	}
-	return 5 * time.Second
-}
-
 // leaveWhenDrained removes a draining node from the mesh once every referenced or recently used blob
 // on it has its copies elsewhere. began is the start time of the reconcile pass that has just
 // completed.
@@ -35,13 +26,13 @@ func (n *Node) leaveWhenDrained(ctx context.Context, began time.Time) {
 	}
 	// Recheck after other nodes have had time to make copies or elect a leader. A pass visits all
 	// stored blobs, so the delay keeps passes to about a fifth of the time.
-	wait := min(max(n.minTaskInterval(), 4*time.Since(began)), time.Minute)
+	wait := min(max(n.cfg.timing().minTriggerGap, 4*time.Since(began)), time.Minute)
 	if !n.areBlobsHandedOver(began) {
 		n.drainRecheck.Reset(wait)
 		return
 	}
 	n.shutdownDelay.failReadinessAndWait(ctx, n.cfg)
-	if n.disk.Receiving(n.uploadIdleTimeout()) { // wait for open uploads; new ones start on other nodes
+	if n.disk.Receiving(n.cfg.timing().uploadIdleTimeout) { // wait for open uploads; new ones start on other nodes
 		n.drainRecheck.Reset(min(wait, time.Second))
 		return
 	}

@@ -242,7 +242,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.archiver = n.openArchiver()
 	n.rejoin = n.openRejoin()
 	n.failover = n.openFailover(recoveries)
-	n.quotas, n.space = n.openQuotas(), space.NewSampler(n.catalog, n.cfg.spaceSampleInterval(), n.log)
+	n.quotas, n.space = n.openQuotas(), space.NewSampler(n.catalog, n.cfg.timing().spaceSampleInterval, n.log)
 	n.webhooks = n.openWebhooks()
 	n.drainRecheck = time.AfterFunc(time.Hour, n.blobs.Wake)
 	n.drainRecheck.Stop()
@@ -273,7 +273,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 			n.resealStoredSecrets(lifetime)
 		}
 	})
-	if !n.cfg.Quick { // a Quick node stores few blobs, and its data directory is often short-lived
+	if n.cfg.timing().createsShardsAtStart {
 		n.running.Go(func() {
 			if err := n.disk.MakeShards(lifetime); err != nil && lifetime.Err() == nil {
 				n.log.Warn("could not create all blob folders; pushes will create the rest", "error", err)

@@ -21,10 +21,6 @@ type shutdownDelay struct {
 // recentClientWindow is how long after the last client request a stop is still delayed.
 const recentClientWindow = time.Minute
 
-// failedProbesDelay is how long an orchestrator needs to see that a node which it is not stopping has
-// become unready: three probes, five seconds apart.
-const failedProbesDelay = 15 * time.Second
-
 // observeRequest records the time of a client request. Probes and operator requests do not count.
 func (n *shutdownDelay) observeRequest(s api.Served) {
 	switch s.Route {
@@ -49,8 +45,8 @@ func (n *shutdownDelay) failReadinessAndWait(ctx context.Context, cfg Config) {
 		return
 	}
 	delay := cfg.StopDelay
-	if cfg.Managed && !cfg.Quick {
-		delay += failedProbesDelay
+	if cfg.Managed {
+		delay += cfg.timing().failedProbesDelay
 	}
 	cfg.Log.Info("drained, and leaving soon: /readyz answers 503, new clients are still served", "for", delay)
 	select {

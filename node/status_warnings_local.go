@@ -119,12 +119,8 @@ func certExpiryProblem(c *x509.Certificate, now time.Time) string {
 // isolationProblem returns a message if this member reaches no other member, for example after all
 // machines moved to another network at once. Otherwise it returns "".
 func (n *Node) isolationProblem() string {
-	silence := leaderSilenceTimeout
-	if n.cfg.Quick {
-		silence = time.Second
-	}
 	raft := n.catalog.Status()
-	if len(n.catalog.Members()) < 2 || len(n.members.Alive()) > 1 || raft.State == "leader" || raft.LastContact < silence {
+	if len(n.catalog.Members()) < 2 || len(n.members.Alive()) > 1 || raft.State == "leader" || raft.LastContact < n.cfg.timing().isolationTimeout {
 		return ""
 	}
 	return "no other member answers at its last address: if the machines have new addresses, restart this node with --join and the address of another member, such as --join 10.0.0.2:5002; if the secret was changed, compare the secret files"

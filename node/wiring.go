@@ -30,12 +30,6 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 	if err != nil {
 		return nil, fmt.Errorf("data folder: %w", err)
 	}
-	var settle time.Duration // zero selects the default
-	var patience mesh.Patience
-	if n.cfg.Quick {
-		settle = 200 * time.Millisecond
-		patience.Delta = time.Minute // many nodes share the machine, so a slow delta does not mean that deltas are not worthwhile
-	}
 	cfg := mesh.BlobsConfig{
 		ID:       n.id(),
 		Zone:     n.cfg.Zone,
@@ -43,7 +37,7 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 		Members:  n.members,
 		Client:   n.memberClient,
 		Log:      n.log,
-		Patience: patience,
+		Patience: n.cfg.timing().blobs,
 		ZoneRate: n.cfg.sizes.zoneRate,
 		Outside:  n.mirror,
 
@@ -54,7 +48,7 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 		CacheSize:  max(n.cfg.sizes.cache.bytesFor(total), 1), // 0 would mean no limit
 		RepairRate: n.cfg.sizes.repairRate,
 		Grace:      n.cfg.Unused,
-		Settle:     settle,
+		Settle:     n.cfg.timing().blobSettleDelay,
 	}
 	if n.cfg.Deltas != "never" {
 		cfg.Relatives, cfg.Scratch, cfg.AlwaysDeltas = n.catalog, n.disk.Scratch, n.cfg.Deltas == "always"
@@ -129,19 +123,6 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 
 func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
 	host, _, _ := net.SplitHostPort(n.peerAddr)
-	timing := mesh.LAN()
-	switch {
-	case n.cfg.Quick:
-		timing = mesh.Fast()
-		if n.cfg.toleratesPauses {
-			timing.Suspicion = 25
-		}
-		if n.cfg.toleratesSlowNodes {
-			timing.Probe, timing.ProbeWait, timing.PushPull = time.Minute, time.Minute/2, 5*time.Second
-		}
-	case n.cfg.Zone != defaultZone: // a named zone implies that there are other zones
-		timing = mesh.WAN()
-	}
 	m, err := mesh.Start(ctx, mesh.Config{
 		ID:        n.id(),
 		Meta:      n.gossipMeta(n.dataDir.currentState().Cluster),
@@ -150,7 +131,7 @@ func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
 		Keys:      n.trust.GossipKeys(),
 		Seeds:     n.cfg.Join,
 		StatePath: n.dataDir.path(knownPeersFile),
-		Timing:    timing,
+		Timing:    n.cfg.timing().gossip,
 		Log:       n.log,
 	})
 	if errors.Is(err, mesh.ErrAdvertise) && n.cfg.Advertise != "" {
@@ -168,17 +149,6 @@ func (n *Node) gossipMeta(cluster string) mesh.Meta {
 }
 
 func (n *Node) openCatalog() (*metadata.Catalog, error) {
-	var timing metadata.Timing // zero selects the defaults
-	if n.cfg.Quick {
-		timing = metadata.Timing{Election: 500 * time.Millisecond, Stable: 200 * time.Millisecond, Tick: 100 * time.Millisecond}
-	}
-	if n.cfg.toleratesPauses {
-		timing.Election = 0 // the default
-	}
-	if n.cfg.toleratesSlowNodes {
-		timing.Election, timing.Proof = 5*time.Second, 30*time.Second
-	}
-	timing.LinkAge, timing.Alone = n.cfg.Unused, n.cfg.aloneTimeout
 	return metadata.Open(metadata.Config{
 		Dir:      n.dataDir.path(catalogDir),
 		ID:       n.id(),
@@ -213,7 +183,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		NoVote:        n.cfg.NoVote,
 		Domain:        n.cfg.FailureDomain,
 		TagReads:      metadata.TagReads(n.cfg.TagReads),
-		Timing:        timing,
+		Timing:        n.cfg.timing().catalog,
 		Log:           n.log,
 	})
 }

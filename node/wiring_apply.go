@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"net/http"
 	"slices"
-	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
@@ -17,10 +16,6 @@ import (
 // openApplier prepares --apply. It returns nil without that flag. The Applier uses the other
 // components only once it runs.
 func (n *Node) openApplier() (*autoapply.Applier, error) {
-	interval := 2 * time.Second
-	if n.cfg.Quick {
-		interval = 50 * time.Millisecond
-	}
 	state := n.dataDir.currentState()
 	applier, err := autoapply.New(autoapply.Config{
 		Path:         n.cfg.Apply,
@@ -33,7 +28,7 @@ func (n *Node) openApplier() (*autoapply.Applier, error) {
 		Unseal:       func(use string, sealed []byte) (string, bool, error) { return n.trust.Unseal(use, sealed) },
 		Actor:        auth.OperatorName,
 		OnApplied:    func(changes string) { n.audit.recordAppliedFile(n.cfg.Apply, changes) },
-		PollInterval: interval,
+		PollInterval: n.cfg.timing().applyPollInterval,
 		Log:          n.log,
 	})
 	if err != nil {

@@ -74,9 +74,8 @@ func (n *Node) openSite() (*edge.Site, error) {
 		},
 		Disk: func() edge.Disk { return describeSiteDisk(n.disk) },
 		Log:  n.log,
-	}
-	if n.cfg.Quick {
-		cfg.Second = 100 * time.Millisecond
+
+		Second: n.cfg.timing().siteSecond,
 	}
 	return edge.NewSite(cfg), nil
 }

@@ -2,16 +2,11 @@ package node
 
 import (
 	"context"
-	"time"
 
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
 )
 
 func (n *Node) openFailover(records *failover.Records) *failover.Service {
-	settle, incomplete := 10*time.Second, 2*time.Minute // longer than an election, and than the start of a pod
-	if n.cfg.Quick {
-		settle, incomplete = time.Second, 2*time.Second
-	}
 	return failover.New(failover.Config{
 		ID:              n.id(),
 		Name:            n.cfg.Name,
@@ -22,8 +17,8 @@ func (n *Node) openFailover(records *failover.Records) *failover.Service {
 		Peers:           n.members.Peers,
 		Client:          n.joinClient,
 		Restart:         func() { n.fail(errRecoveryDue) },
-		SettleDelay:     settle,
-		IncompleteDelay: incomplete,
+		SettleDelay:     n.cfg.timing().failoverSettleDelay,
+		IncompleteDelay: n.cfg.timing().failoverIncompleteDelay,
 		Log:             n.log,
 	})
 }

@@ -1,15 +1,13 @@
 package node
 
 import (
-	"time"
-
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 )
 
 // fleetConfig connects package fleet to the other components, which must all be open.
 func (n *Node) fleetConfig() fleet.Config {
-	cfg := fleet.Config{
+	return fleet.Config{
 		ID:              n.id(),
 		Catalog:         n.catalog,
 		Settings:        api.Settings(n.catalog),
@@ -19,9 +17,8 @@ func (n *Node) fleetConfig() fleet.Config {
 		PatternResolver: n.mirror.PatternResolver,
 		SigningKeys:     n.bundles.PublicKeys,
 		Log:             n.log,
+
+		EvaluationInterval: n.cfg.timing().siteEvaluationInterval,
+		SummaryInterval:    n.cfg.timing().siteSummaryInterval,
 	}
-	if n.cfg.Quick {
-		cfg.EvaluationInterval, cfg.SummaryInterval = 50*time.Millisecond, time.Second
-	}
-	return cfg
 }

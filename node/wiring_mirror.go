@@ -14,10 +14,6 @@ import (
 )
 
 func (n *Node) openMirror() *mirror.Mirror {
-	var pause time.Duration // zero selects the default
-	if n.cfg.Quick {
-		pause = 100 * time.Millisecond
-	}
 	return mirror.New(mirror.Config{
 		ID:        n.id(),
 		Zone:      n.cfg.Zone,
@@ -33,7 +29,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		Pinned:    n.prefetch.AnyZonePins,
 		PinnedTag: n.prefetch.PinnedTag,
 		SiteList:  n.siteLedger,
-		Pause:     pause,
+		Pause:     n.cfg.timing().mirrorRetryDelay,
 		Rate:      n.cfg.sizes.repairRate,
 		Log:       n.log,
 

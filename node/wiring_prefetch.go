@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"io"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -15,7 +14,7 @@ import (
 
 // prefetchConfig connects package prefetch to the other components, which must all be open.
 func (n *Node) prefetchConfig() prefetch.Config {
-	cfg := prefetch.Config{
+	return prefetch.Config{
 		ID:           n.id(),
 		Zone:         n.cfg.Zone,
 		Catalog:      n.catalog,
@@ -36,11 +35,10 @@ func (n *Node) prefetchConfig() prefetch.Config {
 			return failures
 		},
 		Log: n.log,
+
+		RetryDelay:     n.cfg.timing().prefetchRetryDelay,
+		FollowInterval: n.cfg.timing().pinFollowInterval,
 	}
-	if n.cfg.Quick {
-		cfg.RetryDelay, cfg.FollowInterval = 100*time.Millisecond, time.Second
-	}
-	return cfg
 }
 
 // readManifestBlob reads a manifest that is too large for the Raft log, and is stored as a blob.

@@ -18,10 +18,6 @@ func (n *Node) openLinkMonitor() *reach.Monitor {
 			return new(net.Dialer).DialContext(ctx, "tcp", addr)
 		}
 	}
-	timing := reach.DefaultTiming()
-	if n.cfg.Quick {
-		timing = reach.FastTiming()
-	}
 	direct := &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Connect: dialTCP}
 	return reach.New(reach.Config{
 		ID:      n.id(),
@@ -30,7 +26,7 @@ func (n *Node) openLinkMonitor() *reach.Monitor {
 		DialHTTP: func(ctx context.Context, id string) (net.Conn, error) {
 			return direct.Dial(ctx, id, trust.ProtoHTTP, true)
 		},
-		Timing: timing,
+		Timing: n.cfg.timing().links,
 		Log:    n.log,
 	})
 }

@@ -2,17 +2,12 @@ package node
 
 import (
 	"context"
-	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
 )
 
 func (n *Node) openRejoin() *rejoin.Service {
-	silence := 5 * time.Second // longer than an election
-	if n.cfg.Quick {
-		silence = time.Second
-	}
 	return rejoin.New(rejoin.Config{
 		ID:      n.id(),
 		Catalog: n.catalog,
@@ -30,7 +25,7 @@ func (n *Node) openRejoin() *rejoin.Service {
 			hello, err := n.fetchHello(ctx, id)
 			return hello.Gossip, err
 		},
-		SilenceTimeout: silence,
+		SilenceTimeout: n.cfg.timing().rejoinSilenceTimeout,
 		Log:            n.log,
 	})
 }

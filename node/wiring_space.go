@@ -1,8 +1,6 @@
 package node
 
 import (
-	"time"
-
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/node/internal/quota"
 )
@@ -20,12 +18,4 @@ func (n *Node) openQuotas() *quota.Service {
 // quotasWithoutMesh returns a service that only validates the quotas of a document.
 func (c Config) quotasWithoutMesh() *quota.Service {
 	return quota.New(quota.Config{FeatureLevel: c.announcedLevel, ParseSize: ParseSize})
-}
-
-// spaceSampleInterval returns the time between two samples for the metrics of space.
-func (c Config) spaceSampleInterval() time.Duration {
-	if c.Quick {
-		return time.Second
-	}
-	return 5 * time.Minute
 }

@@ -2,7 +2,6 @@ package node
 
 import (
 	"net"
-	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/node/internal/webhook"
@@ -25,9 +24,7 @@ func (n *Node) openWebhooks() *webhook.Service {
 		RegistryName:  n.cfg.RegistryName,
 		PublicAddress: net.JoinHostPort(host, port),
 		Log:           n.log,
-	}
-	if n.cfg.Quick {
-		cfg.Timing = webhook.Timing{PollInterval: 100 * time.Millisecond, CommitInterval: time.Second, LeaseTTL: 500 * time.Millisecond, FirstRetryDelay: 50 * time.Millisecond}
+		Timing:        n.cfg.timing().webhooks,
 	}
 	return webhook.New(cfg)
 }
