@@ -72,8 +72,6 @@
 //	status_member.go          each member's report of its version, disk and problems
 //	status_warnings.go        assembles the warnings
 //	status_warnings_local.go  health checks: full disk, expiring certificate, isolation
-//	status_quorum.go          which failures the quorum survives
-//	status_survival.go        broken links, and the losses that pushes survive
 //	status_clocks.go          clock skew
 //	status_lastup.go          when each member was last up
 //	status_web.go             converts the status for the web pages

@@ -8,6 +8,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
 // The level of a mesh is the lowest that a member announces, and nothing of a higher level is
@@ -70,5 +71,5 @@ func levelHoldWarnings(s Status) []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("the feature level is held at %d by %s, so the upgrade can be undone and newer features are off; to release it, restart each of them without --feature-level (FLOTILLA_FEATURE_LEVEL)",
-		level, abbreviateNames(names))}
+		level, health.AbbreviateNames(names))}
 }

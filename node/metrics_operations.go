@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/survival"
 )
 
@@ -24,7 +25,7 @@ func (w operationsCollector) Collect(ch chan<- prometheus.Metric) {
 	emit(prometheus.CounterValue, "raft_elections_total", "Raft elections that this node has won. The sum over all nodes is that of the mesh.", float64(w.n.catalog.Status().Elections))
 	if cluster := w.n.catalog.Cluster(); cluster.SurviveZone {
 		s := Status{Cluster: ClusterStatus{Survive: survivalGoal(cluster)}, Members: w.n.buildMemberStatuses(w.n.catalog.Status(), meshSnapshot{})}
-		s.Votes = summarizeVoters(s.Members)
+		s.Votes = health.SummarizeVoters(s.Members)
 		emit(prometheus.GaugeValue, "survival_goal_met", "0 while this node sees that new pushes would not survive the loss of a zone, otherwise 1. Only with the setting survive zone.", boolToFloat(len(survival.GoalWarnings(s)) == 0))
 	}
 	if at := w.n.archiver.LastTime(); at != 0 {

@@ -10,6 +10,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/tolerance"
 )
 
 // statusReport is a Status together with the details of its warnings, which only the web pages show.
@@ -138,4 +140,19 @@ func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot meshSnapshot) 
 	}
 	slices.SortFunc(out, func(a, b MemberStatus) int { return cmp.Compare(a.Name, b.Name) })
 	return out
+}
+
+// addLinksAndFaultTolerance fills in the broken links and the Votes field of s. It returns the warnings about
+// links, and the reason why the mesh refuses pushes, or "" if it accepts them.
+func (n *Node) addLinksAndFaultTolerance(s *Status) (notes []warning, refusal string) {
+	links := n.links.View()
+	for _, w := range links.AddToStatus(s) {
+		notes = append(notes, warning{line: w.Line, problem: w.Problem, more: seeStatus})
+	}
+	losses := tolerance.Assess(s.Members, n.members.Ring(), links.IsBroken)
+	s.Votes = health.RefineFaultTolerance(health.SummarizeVoters(s.Members), s.Members, losses)
+	if refusal = health.ExplainRefusedPushes(s.Members, s.Votes, losses); refusal == "" && n.catalog.CheckSecondZone() != nil {
+		refusal = "no second zone is up"
+	}
+	return notes, refusal
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/survival"
 )
 
@@ -40,7 +41,7 @@ func newWarnings(lines []string, problem string, more web.More) (notes []warning
 
 // collectWarnings returns all warnings of the status, the most severe first.
 func (n *Node) collectWarnings(ctx context.Context, s Status, snapshot meshSnapshot) []warning {
-	s.Votes = summarizeVoters(s.Members) // the warnings advise about voters, so owners and links must not count in s.Votes
+	s.Votes = health.SummarizeVoters(s.Members) // the warnings advise about voters, so owners and links must not count in s.Votes
 	return slices.Concat(
 		newWarnings(n.metadataResyncWarnings(), "", web.More{}),
 		newWarnings(n.dataDir.lostChangesWarnings(), "a recovery may have lost pushes", seeStatus),
@@ -54,7 +55,7 @@ func (n *Node) collectWarnings(ctx context.Context, s Status, snapshot meshSnaps
 		newWarnings(n.prefetch.Warnings(ctx), "a pin needs attention", seePins),
 		newWarnings(n.incompletePinWarnings(s), "", seePins),
 		newWarnings(n.quotas.Warnings(), "", web.More{Page: "/space", Name: "Space", Command: "flotilla quota list"}),
-		newWarnings(voterPlacementWarnings(s), "", seeStatus),
+		newWarnings(health.VoterPlacementWarnings(s), "", seeStatus),
 		newWarnings(zoneSpellingWarnings(n.catalog.Members()), "", seeNodes),
 		newWarnings(n.auth.IssuerWarnings(), "the keys of a trusted issuer cannot be fetched", seeStatus),
 		newWarnings(n.auth.SSOWarnings(), "single sign-on needs attention", seeStatus),
@@ -95,12 +96,12 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []warn
 		one.pageText = describeDownMembers(s.Members, time.Now())
 		if s.Votes.Down > 0 && s.Votes.Spare <= 0 {
 			one.problem, _, _ = strings.Cut(one.pageText, " since ")
-			one.pageText += ": " + describeFaultTolerance(s.Votes, 1)
+			one.pageText += ": " + health.DescribeFaultTolerance(s.Votes, 1)
 		}
 		notes = append(notes, one)
 	}
 	if len(s.Members) == 2 && voters == 1 {
-		add(describeMeshOfTwo(s, voter), "", web.More{})
+		add(health.DescribeMeshOfTwo(s, voter), "", web.More{})
 	}
 	c := s.Copies
 	if c.Lost > 0 {
@@ -128,7 +129,7 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []warn
 		add(line, "", web.More{})
 	}
 	if len(c.UnkeptAt) > 0 {
-		add("pinned blobs are missing at "+abbreviateNames(c.UnkeptAt)+"; see flotilla pin status", "", seePins)
+		add("pinned blobs are missing at "+health.AbbreviateNames(c.UnkeptAt)+"; see flotilla pin status", "", seePins)
 	}
 	if c.OneZone > 0 {
 		add(admin.Pluralize(c.OneZone, "blob has all copies in one zone", "blobs have all copies in one zone"), "", web.More{})
@@ -147,7 +148,7 @@ func (n *Node) incompletePinWarnings(s Status) []string {
 	if len(down) == 0 {
 		return nil
 	}
-	return []string{"pins may be incomplete without " + abbreviateNames(down) + "; see flotilla pin status"}
+	return []string{"pins may be incomplete without " + health.AbbreviateNames(down) + "; see flotilla pin status"}
 }
 
 // describeDownMembers names the member that is down, or counts them if there are several. At least
@@ -162,15 +163,6 @@ func describeDownMembers(members []MemberStatus, now time.Time) string {
 	default:
 		return first.Name + " is unreachable"
 	}
-}
-
-// abbreviateNames joins the first four names with commas and counts the rest.
-func abbreviateNames(names []string) string {
-	const maxNames = 4
-	if len(names) > maxNames {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
-	}
-	return strings.Join(names, ", ")
 }
 
 // metadataResyncWarnings warns while this node cannot serve because it is fetching all metadata from

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
 // TestNotesOfPages: what needs an operator comes first, and only that is in the title.
@@ -37,7 +38,7 @@ func TestNotesOfPages(t *testing.T) {
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := Status{Members: c.members, Copies: c.copies, Votes: summarizeVoters(c.members)}
+			s := Status{Members: c.members, Copies: c.copies, Votes: health.SummarizeVoters(c.members)}
 			m := web.Mesh{Notes: webWarnings(statusReport{Status: s, warnings: memberAndReplicationWarnings(s, repairBacklog{})})}
 			var texts []string
 			for _, one := range m.Notes {

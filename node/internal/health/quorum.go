@@ -1,4 +1,4 @@
-package node
+package health
 
 import (
 	"fmt"
@@ -9,9 +9,9 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
-// summarizeVoters counts the voters and works out which failures the quorum survives.
-func summarizeVoters(members []MemberStatus) VotesStatus {
-	var v VotesStatus
+// SummarizeVoters counts the voters and works out which failures the quorum survives.
+func SummarizeVoters(members []admin.MemberStatus) admin.VotesStatus {
+	var v admin.VotesStatus
 	up := map[string]int{} // zone -> number of voters that are up
 	zones := map[string]bool{}
 	for _, m := range members {
@@ -43,11 +43,11 @@ func summarizeVoters(members []MemberStatus) VotesStatus {
 	if len(zones) > 1 {
 		v.Summary += ", " + describeVoterZones(slices.Sorted(maps.Keys(up)), v.Voters)
 	}
-	v.Summary += ": " + describeFaultTolerance(v, len(zones))
+	v.Summary += ": " + DescribeFaultTolerance(v, len(zones))
 	return v
 }
 
-func isVoter(m MemberStatus) bool { return m.Role == "leader" || m.Role == "voter" }
+func isVoter(m admin.MemberStatus) bool { return m.Role == "leader" || m.Role == "voter" }
 
 func describeVoterZones(zones []string, voters int) string {
 	switch {
@@ -59,9 +59,9 @@ func describeVoterZones(zones []string, voters int) string {
 	return "in zone " + zones[0]
 }
 
-// describeFaultTolerance returns a phrase that says which failures pushes survive. zones is the
+// DescribeFaultTolerance returns a phrase that says which failures pushes survive. zones is the
 // number of zones in the mesh.
-func describeFaultTolerance(v VotesStatus, zones int) string {
+func DescribeFaultTolerance(v admin.VotesStatus, zones int) string {
 	switch {
 	case v.Spare < 0 && v.Voters == 1:
 		return "pushes are refused until it is back"
@@ -102,9 +102,9 @@ func joinWithConjunction(names []string, conjunction string) string {
 	return strings.Join(names[:last], ", ") + " " + conjunction + " " + names[last]
 }
 
-// voterPlacementWarnings warns if the loss of one voter or zone would stop pushes although other
+// VoterPlacementWarnings warns if the loss of one voter or zone would stop pushes although other
 // running members could vote.
-func voterPlacementWarnings(s Status) []string {
+func VoterPlacementWarnings(s admin.Status) []string {
 	var eligible, optedOut, owners int // running non-voters that may vote; those with --voter=false; members with a weight that may vote
 	up := s.Votes.Voters - s.Votes.Down
 	zones := map[string]bool{} // zones with a running member that may vote

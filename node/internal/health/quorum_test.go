@@ -1,16 +1,18 @@
-package node
+package health
 
 import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // voting makes members of words such as "hq:vote hq:vote,down shop:barred".
-func voting(text string) (members []MemberStatus) {
+func voting(text string) (members []admin.MemberStatus) {
 	for word := range strings.FieldsSeq(text) {
 		zone, traits, _ := strings.Cut(word, ":")
-		m := MemberStatus{Zone: zone, Role: "replica", State: "up", Standing: "in", Weight: 1}
+		m := admin.MemberStatus{Zone: zone, Role: "replica", State: "up", Standing: "in", Weight: 1}
 		for trait := range strings.SplitSeq(traits, ",") {
 			switch trait {
 			case "lead":
@@ -71,12 +73,12 @@ func TestVotesStatus(t *testing.T) {
 
 		{"a:lead a:vote", "2: pushes stop if one of them is lost", 0, "a", ""}, // while a pair gets its votes
 	} {
-		s := Status{Members: voting(row.members)}
-		s.Votes = summarizeVoters(s.Members)
+		s := admin.Status{Members: voting(row.members)}
+		s.Votes = SummarizeVoters(s.Members)
 		if v := s.Votes; v.Summary != row.summary || v.Spare != row.spare || !slices.Equal(v.NeededZones, strings.Fields(row.needed)) {
 			t.Errorf("%s:\n got %q, spare %d, needed %q\nwant %q, spare %d, needed %q", row.members, v.Summary, v.Spare, v.NeededZones, row.summary, row.spare, row.needed)
 		}
-		notes := strings.Join(voterPlacementWarnings(s), "\n")
+		notes := strings.Join(VoterPlacementWarnings(s), "\n")
 		if (notes == "") != (row.note == "") || !strings.Contains(notes, row.note) {
 			t.Errorf("%s: note %q, want %q", row.members, notes, row.note)
 		}

@@ -1,16 +1,18 @@
-package node
+package health
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/node/internal/tolerance"
 )
 
-// refineFaultTolerance lowers the fault tolerance in votes, which considers only the Raft quorum, to the
+// RefineFaultTolerance lowers the fault tolerance in votes, which considers only the Raft quorum, to the
 // failures that pushes survive according to t. t also considers blob owners, links and failure domains.
-func refineFaultTolerance(votes VotesStatus, members []MemberStatus, t tolerance.Result) VotesStatus {
+func RefineFaultTolerance(votes admin.VotesStatus, members []admin.MemberStatus, t tolerance.Result) admin.VotesStatus {
 	votes.Survives = t.Survives
 	if votes.Voters == 0 || votes.Spare < 0 {
 		return votes
@@ -28,7 +30,7 @@ func refineFaultTolerance(votes VotesStatus, members []MemberStatus, t tolerance
 	limited := votes
 	limited.Spare = min(votes.Spare, t.Survives.AnyNodes)
 	limited.NeededZones = slices.DeleteFunc(slices.Sorted(maps.Keys(zones)), votes.SurvivesZone)
-	phrase := describeFaultTolerance(limited, len(zones))
+	phrase := DescribeFaultTolerance(limited, len(zones))
 	switch {
 	case t.LacksOwners:
 		phrase = "pushes are refused until more of the nodes that store blobs are up"
@@ -48,16 +50,16 @@ func refineFaultTolerance(votes VotesStatus, members []MemberStatus, t tolerance
 
 // listAlternatives lists names as in "a, b or c", and abbreviates a long list.
 func listAlternatives(names []string) string {
-	if short := abbreviateNames(names); strings.HasSuffix(short, " more") {
+	if short := AbbreviateNames(names); strings.HasSuffix(short, " more") {
 		return "one of " + short
 	}
 	return joinWithConjunction(names, "or")
 }
 
-// describeMeshOfTwo returns the warning that explains what stops working when a member of a two-node mesh is
+// DescribeMeshOfTwo returns the warning that explains what stops working when a member of a two-node mesh is
 // down. voter is the name of the mesh's only voter.
-func describeMeshOfTwo(s Status, voter string) string {
-	ownsNothing := func(m MemberStatus) bool { return m.Weight == 0 || m.Standing != "in" }
+func DescribeMeshOfTwo(s admin.Status, voter string) string {
+	ownsNothing := func(m admin.MemberStatus) bool { return m.Weight == 0 || m.Standing != "in" }
 	if s.Cluster.Replicas > 1 && !slices.ContainsFunc(s.Members, ownsNothing) {
 		return "a mesh of two needs both nodes for a push, because each blob is stored twice and only " + voter +
 			" votes: while either is down, pulls are served and pushes are refused; add a third node to avoid that"
@@ -65,15 +67,15 @@ func describeMeshOfTwo(s Status, voter string) string {
 	return "a mesh of two has one voter, " + voter + ": while it is down, pulls are served and pushes are refused; add a third node to avoid that"
 }
 
-// explainRefusedPushes returns why the members that are down stop pushes (no quorum, no leader or too few
+// ExplainRefusedPushes returns why the members that are down stop pushes (no quorum, no leader or too few
 // owners), or "" if none of these applies. Raft's state is not enough to tell, because a node may still
 // report a leader in that situation.
-func explainRefusedPushes(members []MemberStatus, votes VotesStatus, t tolerance.Result) string {
-	isDown := func(m MemberStatus) bool { return m.State != "up" }
+func ExplainRefusedPushes(members []admin.MemberStatus, votes admin.VotesStatus, t tolerance.Result) string {
+	isDown := func(m admin.MemberStatus) bool { return m.State != "up" }
 	switch {
 	case votes.Spare < 0:
 		return "no quorum"
-	case slices.ContainsFunc(members, func(m MemberStatus) bool { return m.Role == "leader" && isDown(m) }):
+	case slices.ContainsFunc(members, func(m admin.MemberStatus) bool { return m.Role == "leader" && isDown(m) }):
 		return "the leader is down"
 	case t.LacksOwners && slices.ContainsFunc(members, isDown):
 		return "too few of the nodes that store blobs are up"
@@ -81,17 +83,11 @@ func explainRefusedPushes(members []MemberStatus, votes VotesStatus, t tolerance
 	return ""
 }
 
-// addLinksAndFaultTolerance fills in the broken links and the Votes field of s. It returns the warnings about
-// links, and the reason why the mesh refuses pushes, or "" if it accepts them.
-func (n *Node) addLinksAndFaultTolerance(s *Status) (notes []warning, refusal string) {
-	links := n.links.View()
-	for _, w := range links.AddToStatus(s) {
-		notes = append(notes, warning{line: w.Line, problem: w.Problem, more: seeStatus})
+// AbbreviateNames joins the first four names with commas and counts the rest.
+func AbbreviateNames(names []string) string {
+	const maxNames = 4
+	if len(names) > maxNames {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
 	}
-	losses := tolerance.Assess(s.Members, n.members.Ring(), links.IsBroken)
-	s.Votes = refineFaultTolerance(summarizeVoters(s.Members), s.Members, losses)
-	if refusal = explainRefusedPushes(s.Members, s.Votes, losses); refusal == "" && n.catalog.CheckSecondZone() != nil {
-		refusal = "no second zone is up"
-	}
-	return notes, refusal
+	return strings.Join(names, ", ")
 }
