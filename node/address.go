@@ -9,9 +9,6 @@ import (
 	"time"
 )
 
-// addressCheckInterval is how often a node checks that the machine still has its advertised address.
-const addressCheckInterval = 2 * time.Second
-
 // hostNetwork looks up the machine's addresses and routes. Tests replace its functions.
 type hostNetwork struct {
 	// localAddrFor returns the source address of packets to target. It returns nil if there is no
@@ -137,7 +134,7 @@ func (n *Node) watchAddress(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(min(addressCheckInterval, n.cfg.timing().addressCheckInterval)):
+		case <-time.After(n.cfg.timing().addressCheckInterval):
 		}
 		current := n.cfg.network.localAddrs()
 		hasChosen := slices.ContainsFunc(current, chosen.Equal)

@@ -11,11 +11,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/internal/edge"
-	"github.com/flotilla-registry/flotilla/node/internal/fleet"
-	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
-	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
-	"github.com/flotilla-registry/flotilla/node/internal/webhook"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -144,21 +139,4 @@ func (n *Node) BeginScrub() {
 // StateHash implements api.Checker.
 func (n *Node) StateHash(ctx context.Context) (index uint64, hash string, err error) {
 	return n.catalog.StateHash(ctx)
-}
-
-// nodePeerHandler serves the peer routes under /node/, which are those not handled by the packages
-// metadata and mesh.
-func (n *Node) nodePeerHandler() http.Handler {
-	mux := http.NewServeMux()
-	mux.HandleFunc("GET "+selfReportPath, n.serveSelfReport)
-	mux.HandleFunc("GET "+rejoin.RosterPath, n.rejoin.RosterHandler(writePeerError))
-	mux.HandleFunc("POST "+collectPath, func(http.ResponseWriter, *http.Request) { n.blobs.Wake() })
-	mux.HandleFunc("POST "+purgePath, n.servePurge)
-	mux.HandleFunc("POST "+prefetch.FetchPath, n.prefetch.FetchHandler(writePeerError))
-	mux.HandleFunc("GET "+edge.PeerPath, n.site.ServePeer)
-	mux.HandleFunc("POST "+fleet.SurveyPath, n.fleet.SurveyHandler(writePeerError))
-	mux.HandleFunc("POST "+webhook.TestPath, n.webhooks.TestHandler(writePeerError))
-	mux.HandleFunc("POST "+issuerKeysPath, n.serveIssuerKeysRequest)
-	mux.Handle("/node/mirror/", n.mirror.Handler(writePeerError))
-	return mux
 }

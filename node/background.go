@@ -5,78 +5,66 @@ import (
 	"context"
 	"math/rand/v2"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
-// backgroundTask is a periodic job. Its run function is usually a plain method, so that tests can
-// call it directly.
-type backgroundTask struct {
-	name     string
-	interval time.Duration
-	trigger  <-chan struct{} // starts a run before the interval ends; may be nil
-	run      func(ctx context.Context)
-}
-
-// backgroundTasks lists the node's periodic jobs. The packages mesh and metadata run their own.
-func (n *Node) backgroundTasks() []backgroundTask {
-	return []backgroundTask{
-		{"reconcile", 10 * time.Minute, n.blobs.Due(), n.expireAndReconcile},
-		{"retry what did not fit", 10 * time.Second, nil, func(context.Context) { n.blobs.RetryWithRoom(n.disk.Fits) }},
-		{"scrub", 6 * time.Hour, n.scrubDue, n.scrubBlobs},
-		{"expire uploads", time.Minute, nil, func(context.Context) { n.disk.Sweep(time.Now()) }},
-		{"find an unknown leader", n.cfg.timing().rejoinInterval, nil, n.rejoin.Check},
-		{"recover on request", n.cfg.timing().failoverInterval, nil, n.checkFailover},
-		{"drop provisional keys", 10 * time.Second, nil, func(context.Context) { n.dropProvisionalKeys() }},
-		{"compare clocks", 10 * time.Minute, nil, n.measureClockSkew},
-		{"note members that are up", lastUpInterval, nil, n.updateLastUpTimes},
-		{"note expired accounts", n.cfg.timing().housekeepingInterval, nil, n.saveAccountExpiryMark},
-		{"refresh the keys of trusted issuers", n.cfg.timing().housekeepingInterval, nil, n.refreshIssuerKeys},
-		{"note used accounts", 10 * time.Minute, nil, n.saveAccountLastUse},
-		{"restart on a writable disk", n.cfg.timing().housekeepingInterval, nil, n.restartIfWritableAgain},
-		{"still a member", time.Minute, nil, n.failIfRemoved},
-		{"start syncs", time.Minute, nil, n.mirror.StartSyncs},
-		{"finish take-overs", time.Minute, nil, n.mirror.FinishTakeOvers},
-		{"count new quotas", n.cfg.timing().housekeepingInterval, nil, n.quotas.StartMeters},
-		{"sample the space", n.cfg.timing().housekeepingInterval, nil, n.space.Refresh},
-		{"apply retention rules", n.cfg.timing().retentionInterval, nil, n.retention.RunIfDue},
-		{"log troubles", healthCheckInterval, nil, newHealthChangeLogger(n.healthChecks(), n.log)},
-	}
+// job is periodic work of a feature. The packages mesh and metadata schedule their own.
+type job struct {
+	name string
+	// interval is the time from the end of one run to the next. It gets up to 10% jitter, so that nodes
+	// that started together do not work in step.
+	interval   time.Duration
+	trigger    func() <-chan struct{} // returns a channel that starts a run before the interval ends; may be nil
+	leaderOnly bool                   // a run is skipped unless this node leads when it is due
+	run        func(ctx context.Context)
 }
 
 // firstScrubDelay is the time from a start to the first scrub, which continues an interrupted one. A
 // machine may never be up for the scrub's whole interval.
 const firstScrubDelay = 30 * time.Second
 
-// startBackgroundTasks runs each task in its own goroutine until ctx ends. Intervals get up to 10%
-// jitter, so that nodes that started together do not work in step. Runs of a task are at least
-// minTaskInterval apart, however often it is triggered.
-func (n *Node) startBackgroundTasks(ctx context.Context) {
+// startJobs runs each job in its own goroutine until ctx ends.
+func (n *Node) startJobs(ctx context.Context) {
 	firstScrub := time.AfterFunc(cmp.Or(n.cfg.scrubDelay, firstScrubDelay), n.BeginScrub)
 	context.AfterFunc(ctx, func() { firstScrub.Stop() })
-	for _, p := range n.backgroundTasks() {
-		n.running.Go(func() {
-			for {
-				wait := p.interval + time.Duration(rand.Int64N(int64(p.interval/10)))
-				select {
-				case <-ctx.Done():
-					return
-				case <-p.trigger:
-				case <-time.After(wait):
-				}
-				p.run(ctx)
-				select {
-				case <-ctx.Done():
-					return
-				case <-time.After(n.cfg.timing().minTriggerGap):
-				}
-			}
-		})
+	jobs := []job{{name: "log troubles", interval: healthCheckInterval, run: health.NewChangeLogger(n.warningSources(), n.log)}}
+	for _, f := range n.features {
+		jobs = append(jobs, f.jobs...)
+	}
+	for _, j := range jobs {
+		n.running.Go(func() { j.repeat(ctx, n.cfg.timing().minTriggerGap, n.isLeader) })
 	}
 }
 
-// dropProvisionalKeys forgets the member keys from a join or a rejoin once this node's own metadata
-// is current, so that a member that is removed later is rejected.
-func (n *Node) dropProvisionalKeys() {
-	if n.catalog.Proven() && n.Ready() == nil {
-		n.trust.SetProvisional(nil)
+func (n *Node) isLeader() bool { return n.catalog.Status().State == "leader" }
+
+// repeat runs j until ctx ends. A trigger takes effect no sooner than minTriggerGap after the last run.
+func (j job) repeat(ctx context.Context, minTriggerGap time.Duration, isLeader func() bool) {
+	for gap := time.Duration(0); j.awaitTurn(ctx, gap); gap = minTriggerGap {
+		if !j.leaderOnly || isLeader() {
+			j.run(ctx)
+		}
+	}
+}
+
+// awaitTurn waits for the end of the interval, or for a trigger after gap. It returns false if ctx ends.
+func (j job) awaitTurn(ctx context.Context, gap time.Duration) bool {
+	due := time.After(j.interval + rand.N(j.interval/10))
+	var gapEnded <-chan time.Time
+	var triggered <-chan struct{}
+	if j.trigger != nil {
+		gapEnded = time.After(gap)
+	}
+	for {
+		select {
+		case <-gapEnded:
+			triggered = j.trigger()
+			continue
+		case <-triggered:
+		case <-due:
+		case <-ctx.Done():
+		}
+		return ctx.Err() == nil
 	}
 }

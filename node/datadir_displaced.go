@@ -29,7 +29,6 @@ import (
 )
 
 const (
-	probeInterval = time.Second
 	probeTimeout  = 2 * time.Second // limit for one probe
 	maxNoticeSize = 4 << 10
 
@@ -73,7 +72,7 @@ func (n *Node) probeMissingMembers(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(min(probeInterval, n.cfg.timing().memberProbeInterval)):
+		case <-time.After(n.cfg.timing().memberProbeInterval):
 		}
 	}
 }

@@ -4,7 +4,9 @@
 // Lifecycle and wiring:
 //
 //	node.go                   Start, Wait and Stop; the order of startup and shutdown
+//	features.go               the list of features, and what each adds to a node
 //	wiring.go                 constructs the components and connects them
+//	wiring_core.go            the rows of the status, membership, blobs and backups
 //	wiring_apply.go           connects package autoapply, and holds clients back for it
 //	wiring_disk.go            opens the blob store, and derives the default weight
 //	wiring_catalog.go         adapts the metadata catalog for package mesh
@@ -20,8 +22,8 @@
 //	wiring_reach.go           connects package reach
 //	wiring_space.go           connects the packages quota and space
 //	wiring_webhooks.go        connects package webhook
-//	background.go             table of periodic tasks, and their scheduler
-//	background_repair.go      tasks that expire metadata, and replicate and scrub blobs
+//	background.go             the scheduler of the features' jobs
+//	background_repair.go      jobs that expire metadata, and replicate and scrub blobs
 //	timing.go                 intervals and timeouts, with and without Config.Quick
 //	reload.go                 what a node does on SIGHUP
 //	shutdown_delay.go         keeps serving while clients move to other nodes
@@ -85,12 +87,15 @@
 //	metrics_space.go          space of repositories, and usage of quotas
 //	metrics_retention.go      what the retention rules remove and hold back
 //	metrics_syncs.go          results of syncs
-//	metrics_upstreams.go      problems in the settings of upstreams
+//	metrics_upstreams.go      traffic and problems of upstreams
 //	metrics_webhooks.go       progress of webhooks
 //	metrics_port.go           optional separate port for /metrics
 //	log_names.go              replaces member UUIDs by names in the log
 //	format_size.go            formats byte counts
 //	compat.go                 released names whose implementation is in other packages
+//
+// To add a feature, write a wiring file with its constructor and its row, open it in node.go, and list the
+// row in features.go. The row brings its sections, jobs, peer routes, metrics, secrets and warnings.
 //
 // Only this package knows all components. The packages mesh and metadata do not import each
 // other; wiring.go gives each what it needs from the other. Secrets and authenticated

@@ -12,7 +12,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/mesh"
-	"github.com/flotilla-registry/flotilla/node/internal/webhook"
 )
 
 // metrics holds the registry behind /metrics. Requests are counted when they end; all other values
@@ -24,25 +23,21 @@ type metrics struct {
 	bytesIn  *prometheus.CounterVec
 	bytesOut *prometheus.CounterVec
 
-	startSeconds *prometheus.HistogramVec // registered by latencyMetrics
+	startSeconds *prometheus.HistogramVec // created by latencyMetrics
 
 	seriesMu sync.RWMutex
 	series   map[requestLabels]requestSeries
 
 	inspectReads *prometheus.CounterVec
 
-	lastSyncs func() []SyncStatus
-	space     spaceCollector
-	webhooks  *webhook.Service
+	features []feature
 }
 
 func newMetrics(n *Node) *metrics {
 	route := []string{"route"}
 	m := &metrics{
 		registry:     prometheus.NewRegistry(),
-		lastSyncs:    n.mirror.LastSyncs,
-		webhooks:     n.webhooks,
-		space:        spaceCollector{sampler: n.space, quotas: n.quotas},
+		features:     n.features,
 		startSeconds: n.latency.responses,
 		series:       map[requestLabels]requestSeries{},
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
@@ -62,8 +57,8 @@ func newMetrics(n *Node) *metrics {
 			Name: "flotilla_inspect_reads_total", Help: "Attempts to read a config or a large manifest for flotilla inspect or the page of an image, by result: ok, absent, too_large, timeout or failed.",
 		}, []string{"result"}),
 	}
-	m.registry.MustRegister(m.inspectReads)
-	m.registry.MustRegister(m.requests, m.seconds, m.bytesIn, m.bytesOut, &componentCollector{n}, siteCollector{n.fleet},
+	m.registry.MustRegister(m.inspectReads, n.latency.responses, n.latency.commits, n.latency.logWrites)
+	m.registry.MustRegister(m.requests, m.seconds, m.bytesIn, m.bytesOut, &componentCollector{n},
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return m
 }
@@ -118,19 +113,48 @@ func (m *metrics) observeInspectRead(result string) { m.inspectReads.WithLabelVa
 
 // handler serves all metrics, including the names of syncs, repositories, quotas and webhooks.
 func (m *metrics) handler() http.Handler {
-	return m.handlerWith(syncCollector{lastRuns: m.lastSyncs}, m.space, webhookCollector{webhooks: m.webhooks})
+	return m.newHandler(false)
 }
 
 // redactedHandler serves the metrics without the names of syncs, repositories, quotas and webhooks.
 func (m *metrics) redactedHandler() http.Handler {
-	return m.handlerWith(syncCollector{lastRuns: m.lastSyncs, isRedacted: true}, webhookCollector{webhooks: m.webhooks, isRedacted: true}, m.space.redacted())
+	return m.newHandler(true)
 }
 
-func (m *metrics) handlerWith(named ...prometheus.Collector) http.Handler {
+func (m *metrics) newHandler(isRedacted bool) http.Handler {
 	extra := prometheus.NewRegistry()
-	extra.MustRegister(named...)
+	for _, f := range m.features {
+		if f.metrics != nil {
+			extra.MustRegister(featureCollector{f.metrics, isRedacted})
+		}
+	}
 	return promhttp.HandlerFor(prometheus.Gatherers{m.registry, extra}, promhttp.HandlerOpts{})
 }
+
+// scrape receives the metrics of a feature for one request to /metrics.
+type scrape struct {
+	ch         chan<- prometheus.Metric
+	isRedacted bool // the client may not see the names of syncs, repositories, quotas and webhooks
+}
+
+func (s scrape) count(name, help string, v float64) { s.emit(prometheus.CounterValue, name, help, v) }
+func (s scrape) gauge(name, help string, v float64) { s.emit(prometheus.GaugeValue, name, help, v) }
+
+func (s scrape) emit(kind prometheus.ValueType, name, help string, v float64) {
+	s.ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_"+name, help, nil, nil), kind, v)
+}
+
+// featureCollector exports the metrics of one feature.
+type featureCollector struct {
+	collect    func(scrape)
+	isRedacted bool
+}
+
+// Describe implements prometheus.Collector. It describes nothing, because metrics come and go with the settings.
+func (featureCollector) Describe(chan<- *prometheus.Desc) {}
+
+// Collect implements prometheus.Collector.
+func (c featureCollector) Collect(ch chan<- prometheus.Metric) { c.collect(scrape{ch, c.isRedacted}) }
 
 // componentCollector exports the statistics of the node's components at scrape time.
 type componentCollector struct{ n *Node }
@@ -148,18 +172,14 @@ func (p *componentCollector) Describe(ch chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (p *componentCollector) Collect(ch chan<- prometheus.Metric) {
-	emit := func(kind prometheus.ValueType, name, help string, v float64) {
-		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_"+name, help, nil, nil), kind, v)
-	}
-	count := func(name, help string, v float64) { emit(prometheus.CounterValue, name, help, v) }
-	gauge := func(name, help string, v float64) { emit(prometheus.GaugeValue, name, help, v) }
+	out := scrape{ch: ch}
+	count, gauge := out.count, out.gauge
 	info := prometheus.NewDesc("flotilla_info", "Always 1. The labels are the version, name and zone of this node.", []string{"version", "name", "zone"}, nil)
 	ch <- prometheus.MustNewConstMetric(info, prometheus.GaugeValue, 1, p.n.cfg.Version, p.n.cfg.Name, p.n.cfg.Zone)
 	if c := p.n.publicCertificate(); c != nil {
 		gauge("tls_certificate_expiry_timestamp_seconds", "Unix time at which the TLS certificate of the public port expires.", float64(c.NotAfter.Unix()))
 	}
 	p.collectRaft(count, gauge)
-	p.collectLinks(ch, count, gauge)
 	p.collectDisk(count, gauge)
 	p.collectTransfers(count)
 	for zone, n := range p.inboundTransfersByZone() {
@@ -167,7 +187,6 @@ func (p *componentCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	p.collectReplication(ch, count, gauge)
 	p.collectZoneTraffic(ch)
-	p.collectUpstreams(ch)
 }
 
 // inboundTransfersByZone counts this node's active downloads by the sender's zone. Every zone of the
@@ -270,35 +289,6 @@ func (p *componentCollector) collectZoneTraffic(ch chan<- prometheus.Metric) {
 	desc := prometheus.NewDesc("flotilla_deltas_total", "Layers received from other zones as a difference (made, reused), or the reason why they crossed whole.", []string{"from", "to", "result"}, nil)
 	for _, d := range deltas {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(d.Layers), d.From, d.To, d.Result)
-	}
-}
-
-// collectUpstreams exports the cache hits, misses and downloads of each upstream.
-func (p *componentCollector) collectUpstreams(ch chan<- prometheus.Metric) {
-	emit := func(name, help string, v int64, host string, more ...string) {
-		labels := []string{"upstream", "cause"}[:1+len(more)]
-		desc := prometheus.NewDesc("flotilla_upstream_"+name, help, labels, nil)
-		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(v), append([]string{host}, more...)...)
-	}
-	for _, c := range p.n.mirror.Counts() {
-		emit("hits_total", "Mirrored manifests and blobs that clients got at this node and that the mesh had.", c.Hits, c.Host)
-		emit("misses_total", "Mirrored manifests and blobs that clients got at this node and that had to come from the upstream.", c.Misses, c.Host)
-		emit("stale_total", "Tags of mirrored images that this node served though the upstream did not confirm them.", c.Stale, c.Host)
-		emit("fetched_total", "Manifests and blobs that this node fetched from the upstream, for all nodes.", c.Fetched, c.Host)
-		for cause, n := range c.Received {
-			emit("bytes_total", "Bytes of manifests and blobs that this node fetched from the upstream, for all nodes.", n, c.Host, cause)
-		}
-	}
-	gauge := func(name, help string, v int, host string) {
-		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_upstream_"+name, help, []string{"upstream"}, nil), prometheus.GaugeValue, float64(v), host)
-	}
-	for _, s := range p.n.mirror.AccountStates() {
-		isLoginRefused := 0
-		if s.IsLoginRefused {
-			isLoginRefused = 1
-		}
-		gauge("login_refused", "1 if the upstream refuses the mesh's password to this node, as when it has expired.", isLoginRefused, s.Host)
-		gauge("refused_repositories", "Private repositories that the upstream refuses the mesh's account. After a day, their copies are refused too.", s.RefusedRepositories, s.Host)
 	}
 }
 

@@ -6,14 +6,18 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
-// collectSiteMetrics exports the status of a site. Only the node that polls the centre exports it.
-func collectSiteMetrics(ch chan<- prometheus.Metric, s admin.EdgeStatus) {
+// collectEdgeMetrics exports the status of a site. Only the node that polls the centre exports it.
+func (n *Node) collectEdgeMetrics(out scrape) {
+	s, isPoller := n.site.LocalStatus()
+	if !isPoller {
+		return
+	}
 	emit := func(name, help string, v float64) {
-		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_edge_"+name, help, nil, nil), prometheus.GaugeValue, v)
+		out.ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_edge_"+name, help, nil, nil), prometheus.GaugeValue, v)
 	}
 	states := prometheus.NewDesc("flotilla_edge_state", "1 for the state in which this site follows its centre, as flotilla edge status shows it, and 0 for the others.", []string{"state"}, nil)
 	for _, state := range admin.EdgeStates() {
-		ch <- prometheus.MustNewConstMetric(states, prometheus.GaugeValue, boolToFloat(s.State == state), state)
+		out.ch <- prometheus.MustNewConstMetric(states, prometheus.GaugeValue, boolToFloat(s.State == state), state)
 	}
 	emit("listed_tags", "Tags on this site's list.", float64(s.Tags))
 	emit("incomplete_tags", "Tags on this site's list that do not name their listed image yet, or whose image is incomplete.", float64(s.Report.IncompleteCount))

@@ -32,8 +32,3 @@ func newLatencyMetrics() *latencyMetrics {
 
 func (t *latencyMetrics) observeCommit(d time.Duration)   { t.commits.Observe(d.Seconds()) }
 func (t *latencyMetrics) observeLogWrite(d time.Duration) { t.logWrites.Observe(d.Seconds()) }
-
-// register adds the histograms and the collectors of operations and upstreams to the node's registry.
-func (t *latencyMetrics) register(n *Node) {
-	n.metrics.registry.MustRegister(t.responses, t.commits, t.logWrites, operationsCollector{n}, upstreamHealthCollector{n})
-}

@@ -1,19 +1,15 @@
 package node
 
-import (
-	"github.com/prometheus/client_golang/prometheus"
-
-	"github.com/flotilla-registry/flotilla/node/internal/retention"
-)
+import "github.com/prometheus/client_golang/prometheus"
 
 // collectRetentionMetrics exports the statistics of the retention service, if the mesh has retention rules.
-func collectRetentionMetrics(ch chan<- prometheus.Metric, service *retention.Service) {
-	stats, hasRules := service.Stats()
+func (n *Node) collectRetentionMetrics(out scrape) {
+	stats, hasRules := n.retention.Stats()
 	if !hasRules {
 		return
 	}
 	emit := func(kind prometheus.ValueType, name, help string, v float64) {
-		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_retention_"+name, help, nil, nil), kind, v)
+		out.ch <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_retention_"+name, help, nil, nil), kind, v)
 	}
 	emit(prometheus.CounterValue, "removed_tags_total", "Tags that this node has removed by the retention rules, as the leader. The sum over all nodes is that of the mesh.", float64(stats.Removed))
 	emit(prometheus.CounterValue, "failures_total", "Passes of the retention rules that failed on this node, as when the clocks of the voters differ.", float64(stats.Failures))

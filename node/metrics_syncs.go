@@ -8,25 +8,16 @@ import (
 // not see their names.
 const redactedSyncName = "(private)"
 
-// syncCollector exports the result of each sync's last run. Every node reports all syncs.
-type syncCollector struct {
-	lastRuns   func() []SyncStatus
-	isRedacted bool // export one summary of all syncs, which names no repository
-}
-
-// Describe implements prometheus.Collector. It describes nothing, because syncs come and go.
-func (syncCollector) Describe(chan<- *prometheus.Desc) {}
-
-// Collect implements prometheus.Collector.
-func (c syncCollector) Collect(ch chan<- prometheus.Metric) {
-	runs := c.lastRuns()
-	if c.isRedacted && len(runs) > 0 {
+// collectSyncMetrics exports the result of each sync's last run. Every node reports all syncs.
+func (n *Node) collectSyncMetrics(out scrape) {
+	runs := n.mirror.LastSyncs()
+	if out.isRedacted && len(runs) > 0 {
 		runs = []SyncStatus{summarizeSyncs(runs)}
 	}
 	for _, s := range runs {
 		emit := func(name, help string, v float64) {
 			desc := prometheus.NewDesc("flotilla_sync_"+name, help, []string{"sync"}, nil)
-			ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, v, s.Repo)
+			out.ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, v, s.Repo)
 		}
 		if !s.Succeeded.IsZero() {
 			emit("last_success_timestamp_seconds", "Unix time at which the last run of a sync ended that copied all that matched. Every node knows it of all syncs.", float64(s.Succeeded.Unix()))

@@ -7,28 +7,18 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/node/internal/webhook"
 )
 
-// webhookCollector exports the progress of the webhooks. It is replicated, so every node reports all of them.
-type webhookCollector struct {
-	webhooks   *webhook.Service
-	isRedacted bool // export one summary, which names no webhook
-}
-
-// Describe implements prometheus.Collector. It describes nothing, because webhooks come and go.
-func (webhookCollector) Describe(chan<- *prometheus.Desc) {}
-
-// Collect implements prometheus.Collector.
-func (c webhookCollector) Collect(ch chan<- prometheus.Metric) {
-	statuses := c.webhooks.RecentStatus(context.Background())
-	if c.isRedacted && len(statuses) > 0 {
+// collectWebhookMetrics exports the progress of the webhooks. It is replicated, so every node reports all of them.
+func (n *Node) collectWebhookMetrics(out scrape) {
+	statuses := n.webhooks.RecentStatus(context.Background())
+	if out.isRedacted && len(statuses) > 0 {
 		statuses = []admin.WebhookStatus{summarizeWebhooks(statuses)}
 	}
 	for _, s := range statuses {
 		emit := func(name string, kind prometheus.ValueType, v float64, help string) {
 			desc := prometheus.NewDesc("flotilla_webhook_"+name, help+" Every node reports all webhooks.", []string{"webhook"}, nil)
-			ch <- prometheus.MustNewConstMetric(desc, kind, v, s.Name)
+			out.ch <- prometheus.MustNewConstMetric(desc, kind, v, s.Name)
 		}
 		var age, isDisabled float64
 		if !s.OldestPending.IsZero() {

@@ -82,6 +82,8 @@ type Node struct {
 	bundles    *bundle.Service
 	site       *edge.Site
 
+	features []feature // set once all components are open, before any port is served
+
 	openedCatalog atomic.Pointer[metadata.Catalog] // same as catalog, for callbacks of components that start earlier
 
 	// The peer port, and connections to other nodes.
@@ -246,16 +248,20 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.webhooks = n.openWebhooks()
 	n.drainRecheck = time.AfterFunc(time.Hour, n.blobs.Wake)
 	n.drainRecheck.Stop()
-	n.metrics = newMetrics(n)
-	n.latency.register(n)
 	if err := n.restoreDisplacedState(); err != nil {
 		return err
 	}
 	if n.auth, err = n.openAuth(); err != nil {
 		return err
 	}
+	audit, err := n.openAuditLog()
+	if err != nil {
+		return err
+	}
+	n.features = n.listFeatures()
+	n.metrics = newMetrics(n)
 	n.servePeers()
-	if err := n.servePublic(); err != nil {
+	if err := n.servePublic(audit); err != nil {
 		return err
 	}
 	n.serveMetrics()
@@ -290,7 +296,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.running.Go(func() { n.fleet.Run(lifetime) })
 	n.running.Go(func() { n.webhooks.Run(lifetime) })
 	n.running.Go(func() { n.reloadOnSignal(lifetime) })
-	n.startBackgroundTasks(lifetime)
+	n.startJobs(lifetime)
 	return nil
 }
 

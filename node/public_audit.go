@@ -11,7 +11,16 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
+
+func (n *Node) auditFeature() feature {
+	return feature{
+		name:     "audit",
+		metrics:  n.collectAuditMetrics,
+		warnings: []health.Source{health.FromLines(health.AuditLog, n.audit.warnings)},
+	}
+}
 
 // openAuditLog returns the logger for --audit-log, or nil if the flag is not set.
 func (n *Node) openAuditLog() (*slog.Logger, error) {

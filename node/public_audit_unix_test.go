@@ -4,9 +4,11 @@ package node
 
 import (
 	"bufio"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -90,6 +92,45 @@ func TestAuditLogNotReopened(t *testing.T) {
 		notes := strings.Join(n.Status(t.Context()).Notes, "\n")
 		if strings.Contains(notes, "old audit log") != (move[1] != dir) {
 			t.Errorf("with the folder at %s: %q", move[1], notes)
+		}
+	}
+}
+
+// TestEveryNodeNamesTheNodeWithAWarning breaks the audit log and the htpasswd file of n1.
+func TestEveryNodeNamesTheNodeWithAWarning(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	htpasswd := filepath.Join(dir, "htpasswd")
+	if err := os.WriteFile(htpasswd, []byte("ann:$2y$04$"+strings.Repeat("a", 53)+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c := newCluster(t, 2, steady, func(cfg *Config) {
+		if cfg.Name == "n1" {
+			cfg.AuditLog, cfg.Htpasswd = filepath.Join(dir, "audit.log"), htpasswd
+		}
+	})
+	for _, step := range []struct {
+		from, to string
+		want     []string
+	}{{dir, dir + ".away", []string{"node-accounts at n1", "audit-log at n1"}}, {dir + ".away", dir, nil}} {
+		if err := os.Rename(step.from, step.to); err != nil {
+			t.Fatal(err)
+		}
+		c.nodes[1].Reload()
+		for i, prefix := range []string{"n1: ", ""} {
+			c.await("each warning once", func() error {
+				s := c.nodes[i].statusForClient(t.Context(), false)
+				var got []string
+				for _, w := range s.Warnings {
+					if strings.Contains(w.Message, dir) && slices.Contains(s.Notes, prefix+w.Message) {
+						got = append(got, w.Code+" at "+w.Node)
+					}
+				}
+				if !slices.Equal(got, step.want) || len(s.Notes) != len(s.Warnings) {
+					return fmt.Errorf("n%d has the warnings %+v and the notes %q", i, s.Warnings, s.Notes)
+				}
+				return nil
+			})
 		}
 	}
 }

@@ -5,13 +5,40 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"net/http"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
+
+func (n *Node) authFeature() feature {
+	return feature{
+		name: "auth",
+		jobs: []job{
+			{name: "note expired accounts", interval: n.cfg.timing().housekeepingInterval, run: n.saveAccountExpiryMark},
+			{name: "refresh the keys of trusted issuers", interval: n.cfg.timing().housekeepingInterval, leaderOnly: true, run: n.auth.RefreshDueKeys},
+			{name: "note used accounts", interval: 10 * time.Minute, run: n.saveAccountLastUse},
+		},
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.HandleFunc("POST "+issuerKeysPath, n.serveIssuerKeysRequest)
+		},
+		metrics: n.collectAuthMetrics,
+		reseal:  n.auth.ResealClientSecret,
+		warnings: []health.Source{
+			health.FromLines(health.IssuerKeys, n.auth.IssuerWarnings),
+			health.FromLines(health.Accounts, n.auth.Notes),
+			health.FromLines(health.SSO, n.auth.SSOWarnings),
+			health.FromLines(health.TokenServer, n.auth.TokenServerWarnings),
+			health.FromLines(health.NodeAccounts, func() []string { lines, _, _ := n.auth.NodeWarnings(); return lines }),
+			health.FromLines(health.NodeSSO, func() []string { _, lines, _ := n.auth.NodeWarnings(); return lines }),
+			health.FromLines(health.NodeTokenServer, func() []string { _, _, lines := n.auth.NodeWarnings(); return lines }),
+		},
+	}
+}
 
 func (n *Node) openAuth() (*auth.Authority, error) {
 	a, err := auth.New(auth.Config{

@@ -15,13 +15,6 @@ import (
 // issuerKeysPath is the peer route at which a node asks the leader to refresh an issuer's keys.
 const issuerKeysPath = "/node/issuer-keys"
 
-// refreshIssuerKeys fetches the keys that are due, if this node leads.
-func (n *Node) refreshIssuerKeys(ctx context.Context) {
-	if n.catalog.Status().Leader == n.id() {
-		n.auth.RefreshDueKeys(ctx)
-	}
-}
-
 // requestIssuerKeys asks the leader, which may be this node, to refresh the keys of a trusted token issuer.
 // It implements auth.Config.RequestKeys.
 func (n *Node) requestIssuerKeys(ctx context.Context, issuer string) error {

@@ -48,8 +48,8 @@ trust: [{issuer: %q, ca: %q, audience: flotilla, robots: [{robot: ci, claims: {s
 	token = ci.Sign(nil)
 	c.await("a pull with the new key", pull)
 
-	tasks := c.nodes[follower].backgroundTasks()
-	saveLastUse := tasks[slices.IndexFunc(tasks, func(task backgroundTask) bool { return task.name == "note used accounts" })]
+	tasks := c.nodes[follower].authFeature().jobs
+	saveLastUse := tasks[slices.IndexFunc(tasks, func(task job) bool { return task.name == "note used accounts" })]
 	c.await("the robot's last use at another node", func() error {
 		saveLastUse.run(t.Context())
 		accounts, err := c.nodes[c.others(follower)[0]].auth.Accounts()

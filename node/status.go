@@ -17,7 +17,7 @@ import (
 // statusReport is a Status together with the details of its warnings, which only the web pages show.
 type statusReport struct {
 	Status
-	warnings []warning
+	warnings []health.Warning
 }
 
 // Status returns the state of the mesh as this node sees it.
@@ -61,14 +61,17 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	}
 	snapshot.backlog.isNew = snapshot.copies.Short == 0 && time.Since(atRisk.ShortSince) < shortNoteDelay
 	if len(linkWarnings) > 0 && s.Health == "ok" {
-		s.Health, s.IsMeshProblem = linkWarnings[0].problem, true
+		s.Health, s.IsMeshProblem = linkWarnings[0].Problem, true
 	}
 	if refusal != "" && s.Health == "ok" { // a mesh problem, because restarting this node would not help
 		s.Health, s.IsMeshProblem = refusal+": pulls are served, pushes are refused", true
 	}
-	notes := append(linkWarnings, n.collectWarnings(ctx, s, snapshot)...)
-	for _, one := range notes {
-		s.Notes = append(s.Notes, one.line)
+	var notes []health.Warning
+	for _, w := range n.collectWarnings(ctx, s, snapshot, linkWarnings) {
+		s.Warnings = append(s.Warnings, w.Warning)
+		if w.Node == "" || w.Note != s.Health { // people need not read a node's problem twice
+			notes, s.Notes = append(notes, w), append(s.Notes, w.Note)
+		}
 	}
 	return statusReport{Status: s, warnings: notes}
 }
@@ -144,10 +147,10 @@ func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot meshSnapshot) 
 
 // addLinksAndFaultTolerance fills in the broken links and the Votes field of s. It returns the warnings about
 // links, and the reason why the mesh refuses pushes, or "" if it accepts them.
-func (n *Node) addLinksAndFaultTolerance(s *Status) (notes []warning, refusal string) {
+func (n *Node) addLinksAndFaultTolerance(s *Status) (notes []health.Warning, refusal string) {
 	links := n.links.View()
 	for _, w := range links.AddToStatus(s) {
-		notes = append(notes, warning{line: w.Line, problem: w.Problem, more: seeStatus})
+		notes = append(notes, health.New(health.LinkBroken, w.Line).WithProblem(w.Problem))
 	}
 	losses := tolerance.Assess(s.Members, n.members.Ring(), links.IsBroken)
 	s.Votes = health.RefineFaultTolerance(health.SummarizeVoters(s.Members), s.Members, losses)

@@ -8,7 +8,7 @@ import (
 )
 
 // lastUpInterval is how often a node records which members are up.
-const lastUpInterval = 5 * time.Second
+const lastUpInterval = 10 * time.Second
 
 // lastUpTimes records when this node last saw each member up. The zero value is ready to use.
 type lastUpTimes struct {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
 // selfReportPath is the peer route that returns a member's selfReport. Older versions do not serve
@@ -19,6 +20,7 @@ const selfReportTimeout = 2 * time.Second
 
 // selfReport is a member's description of itself, which other nodes show in their status.
 type selfReport struct {
+	health.Report
 	Version string     `json:"version"`
 	Level   uint32     `json:"level"`
 	Disk    DiskStatus `json:"disk"`
@@ -26,31 +28,22 @@ type selfReport struct {
 	LevelHeld bool `json:"levelHeld,omitempty"`
 	// CertificateExpires is the expiry of the public port's certificate, or zero without TLS.
 	CertificateExpires time.Time `json:"certificateExpires,omitzero"`
-	// Troubles are the messages of the node's failing health checks.
-	Troubles []string `json:"troubles,omitempty"`
 	// Failures lists the blobs that the node could not copy, latest first.
 	Failures []mesh.Failure `json:"failures,omitempty"`
 }
 
-// maxProblemsPerMember limits how many of a member's Troubles the status shows.
-const maxProblemsPerMember = 8
-
-func (n *Node) buildSelfReport() selfReport {
+func (n *Node) buildSelfReport(ctx context.Context) selfReport {
 	report := selfReport{Version: n.cfg.Version, Level: n.cfg.announcedLevel(), LevelHeld: n.cfg.holdsLevel(), Failures: n.prefetch.AddLinkFailures(n.blobs.Failures())}
 	report.Disk.Free, report.Disk.Total, _ = n.disk.Free()
 	if c := n.publicCertificate(); c != nil {
 		report.CertificateExpires = c.NotAfter
 	}
-	for _, t := range n.healthChecks() {
-		if line := t.problem(); line != "" {
-			report.Troubles = append(report.Troubles, line)
-		}
-	}
+	report.Report = health.BuildReport(ctx, n.warningSources())
 	return report
 }
 
-func (n *Node) serveSelfReport(w http.ResponseWriter, _ *http.Request) {
-	_ = json.NewEncoder(w).Encode(n.buildSelfReport())
+func (n *Node) serveSelfReport(w http.ResponseWriter, r *http.Request) {
+	_ = json.NewEncoder(w).Encode(n.buildSelfReport(r.Context()))
 }
 
 // fetchSelfReports fetches the reports of the members ids in parallel and returns them by ID,
@@ -60,7 +53,7 @@ func (n *Node) fetchSelfReports(ctx context.Context, ids []string) map[string]se
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	reports := map[string]selfReport{n.id(): n.buildSelfReport()}
+	reports := map[string]selfReport{n.id(): n.buildSelfReport(ctx)}
 	for _, id := range ids {
 		if id == n.id() {
 			continue
@@ -84,31 +77,14 @@ func (n *Node) fetchSelfReports(ctx context.Context, ids []string) map[string]se
 // because they are shown to operators.
 func (n *Node) fetchSelfReport(ctx context.Context, id string) (report selfReport, err error) {
 	if id == n.id() {
-		return n.buildSelfReport(), nil
+		return n.buildSelfReport(ctx), nil
 	}
 	if err := callMember(ctx, n.memberClient, http.MethodGet, id, selfReportPath, nil, &report); err != nil {
 		return selfReport{}, err
 	}
 	report.Version = mesh.OneLine(report.Version)
-	report.Troubles = report.Troubles[:min(len(report.Troubles), maxProblemsPerMember)]
-	for i, line := range report.Troubles {
-		report.Troubles[i] = mesh.OneLine(line)
-	}
 	for i, f := range report.Failures {
 		report.Failures[i].Why = mesh.OneLine(f.Why)
 	}
 	return report, nil
-}
-
-// peerProblemWarnings returns a warning for each problem that another member reports about itself.
-func (n *Node) peerProblemWarnings(s Status, snapshot meshSnapshot) (notes []warning) {
-	for _, m := range s.Members {
-		if m.ID == n.id() {
-			continue
-		}
-		for _, line := range snapshot.reports[m.ID].Troubles {
-			notes = append(notes, warning{line: m.Name + ": " + line, problem: m.Name + " needs attention", more: seeNodes})
-		}
-	}
-	return notes
 }

@@ -1,10 +1,8 @@
 package node
 
 import (
-	"context"
 	"crypto/x509"
 	"fmt"
-	"log/slog"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/node/disk"
@@ -16,56 +14,6 @@ const healthCheckInterval = 10 * time.Second
 // certExpiryWarningPeriod is the longest time before the public certificate's expiry at which a
 // warning appears.
 const certExpiryWarningPeriod = 14 * 24 * time.Hour
-
-// healthCheck detects a local problem that an operator must fix. The node logs failMessage when the
-// problem begins and recoverMessage when it ends. The status shows it in between.
-type healthCheck struct {
-	failMessage, recoverMessage string
-	problem                     func() string // describes the problem and its remedy; "" while the check passes
-}
-
-func (n *Node) healthChecks() []healthCheck {
-	return []healthCheck{
-		{"pushes are refused", "pushes are accepted again", n.diskFullProblem},
-		{"disk space is low", "disk space is no longer low", func() string { return diskPressureProblem(n.disk.Pressure()) }},
-		{"the certificate of the public port must be renewed", "the certificate of the public port was renewed", func() string {
-			return certExpiryProblem(n.publicCertificate(), time.Now())
-		}},
-		{"no other member answers", "other members answer again", n.isolationProblem},
-		{"the metadata cannot be written", "the problem of the metadata has ended", n.metadataDiskProblem},
-		{"the configuration file is not applied", "the configuration file is in order again", func() string { return n.applier.Status().Failure }},
-		{"an upstream refuses the mesh's account", "the upstreams accept the mesh's accounts again", func() string { return n.mirror.AccountProblem() }},
-	}
-}
-
-// localProblemWarnings returns a warning for each failing health check, except one that s.Health
-// already reports.
-func (n *Node) localProblemWarnings(s Status) (notes []warning) {
-	for _, t := range n.healthChecks() {
-		if line := t.problem(); line != "" && line != s.Health {
-			notes = append(notes, warning{line: line, problem: t.failMessage, more: seeStatus})
-		}
-	}
-	return notes
-}
-
-// newHealthChangeLogger returns a background task that runs the checks and logs those that have
-// failed or recovered since its last run.
-func newHealthChangeLogger(checks []healthCheck, log *slog.Logger) func(context.Context) {
-	wasFailing := make([]bool, len(checks))
-	return func(context.Context) {
-		for i, t := range checks {
-			line := t.problem()
-			switch {
-			case line != "" && !wasFailing[i]:
-				log.Warn(t.failMessage, "reason", line)
-			case line == "" && wasFailing[i]:
-				log.Info(t.recoverMessage)
-			}
-			wasFailing[i] = line != ""
-		}
-	}
-}
 
 func (n *Node) diskFullProblem() string {
 	if err := n.disk.Full(); err != nil {

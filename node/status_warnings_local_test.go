@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
 // noted waits until the status of node i has a note with these words, or has none.
@@ -39,7 +40,7 @@ func TestFullDiskIsLogged(t *testing.T) {
 	full, roomy := open(1<<60), open(0)
 	var log logRecord
 	n := &Node{}
-	round := newHealthChangeLogger(n.healthChecks()[:1], slog.New(slog.NewTextHandler(&log, nil)))
+	round := health.NewChangeLogger(n.diskFeature().warnings[:1], slog.New(slog.NewTextHandler(&log, nil)))
 	for _, n.disk = range []*disk.Store{roomy, full, full, roomy, roomy} {
 		round(t.Context())
 	}

@@ -32,12 +32,12 @@ func formatTimeOfDay(t, now time.Time) string {
 // first.
 func webWarnings(s statusReport) (notes []web.Note) {
 	for _, one := range s.warnings {
-		notes = append(notes, web.Note{Text: capitalizeUnlessName(cmp.Or(one.pageText, one.line), s.Members), Wrong: one.problem, More: one.more})
+		notes = append(notes, web.Note{Text: capitalizeUnlessName(cmp.Or(one.PageText, one.Note), s.Members), Wrong: one.Problem, More: one.More})
 	}
 	for _, m := range s.Members {
 		if m.Failing != nil { // the reason is omitted, because it may contain digests
 			text := m.Name + " could not copy " + admin.Pluralize(m.Failing.Blobs, "blob", "blobs") + ", and tries again"
-			notes = append(notes, web.Note{Text: text, More: seeStatus})
+			notes = append(notes, web.Note{Text: text, More: web.More{Command: "flotilla status"}})
 		}
 	}
 	slices.SortStableFunc(notes, func(a, b web.Note) int {

@@ -21,7 +21,7 @@ type timing struct {
 	minTriggerGap        time.Duration // from the end of a job's run to the next run that a trigger starts
 	housekeepingInterval time.Duration // of the jobs that look for work in this node's own state
 	rejoinInterval       time.Duration
-	addressCheckInterval time.Duration
+	addressCheckInterval time.Duration // of the check that the machine still has the advertised address
 	memberProbeInterval  time.Duration
 	failoverInterval     time.Duration
 	retentionInterval    time.Duration
@@ -81,8 +81,8 @@ func defaultTiming() timing {
 		minTriggerGap:        5 * time.Second,
 		housekeepingInterval: 10 * time.Second,
 		rejoinInterval:       5 * time.Second,
-		addressCheckInterval: 5 * time.Second,
-		memberProbeInterval:  5 * time.Second,
+		addressCheckInterval: 2 * time.Second,
+		memberProbeInterval:  time.Second,
 		failoverInterval:     time.Second,
 		retentionInterval:    time.Minute,
 		spaceSampleInterval:  5 * time.Minute,

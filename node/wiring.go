@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"slices"
@@ -15,13 +16,9 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/inspect"
-	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
-	"github.com/flotilla-registry/flotilla/node/internal/census"
-	"github.com/flotilla-registry/flotilla/node/internal/reach"
-	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -235,41 +232,13 @@ func (n *Node) resolvePeerAddr(id string) (string, bool) {
 	return addr.(string), true
 }
 
-// peerRoutes returns the router for all requests between members.
-func (n *Node) peerRoutes() *http.ServeMux {
-	mux := http.NewServeMux()
-	mux.Handle("/metadata/", n.catalog.PeerHandler())
-	blobs := n.blobs.PeerHandler()
-	mux.Handle("/blobs/", blobs)
-	mux.Handle("GET /blobs/", trust.BatchLargeWrites(blobs))
-	mux.Handle("/uploads/", blobs)
-	mux.Handle("/node/", n.nodePeerHandler())
-	mux.HandleFunc(reach.RelayPattern, n.links.ServeRelay)
-	mux.Handle("POST "+census.Path, n.census.Handler(writePeerError))
-	return mux
-}
-
 func (n *Node) servePeers() {
 	n.peerServer = newServer(authorizePeerRequests(n.trust, n.peerRoutes(), n.joinHandler(), n.log), n.log)
 	n.peerServer.ConnContext = trust.ConnContext
 	n.running.Go(func() { _ = n.peerServer.Serve(n.peerPort.HTTP()) })
 }
 
-func (n *Node) featureSections() []settings.Section {
-	return listFeatureSections(n.mirror, n.prefetch, n.fleet, n.quotas, n.retention, n.webhooks.Section())
-}
-
-// listFeatureSections returns the sections of the configuration document that package api does not have.
-// A node and the dry run for a new mesh share it, so that neither can lack a section.
-func listFeatureSections(m *mirror.Mirror, pins, centre, quotas, rules interface{ Section() settings.Section }, webhooks settings.Section) []settings.Section {
-	return append(m.Sections(), pins.Section(), centre.Section(), quotas.Section(), rules.Section(), webhooks)
-}
-
-func (n *Node) servePublic() error {
-	audit, err := n.openAuditLog()
-	if err != nil {
-		return err
-	}
+func (n *Node) servePublic(audit *slog.Logger) error {
 	clients := newConnLimiter(maxOpenFiles(), n.fleet.WaitingPolls)
 	h, err := api.New(api.Config{
 		Node:    n.cfg.Name,

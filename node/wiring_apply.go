@@ -11,7 +11,19 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
+
+func (n *Node) applyFeature() feature {
+	return feature{
+		name:    "apply",
+		metrics: n.collectApplyMetrics,
+		warnings: []health.Source{
+			health.FromLine(health.ApplyFailing, func() string { return n.applier.Status().Failure }),
+			health.FromLines(health.ApplyDiffers, n.applier.Warnings),
+		},
+	}
+}
 
 // openApplier prepares --apply. It returns nil without that flag. The Applier uses the other
 // components only once it runs.

@@ -5,6 +5,13 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/bundle"
 )
 
+func (n *Node) bundlesFeature() feature {
+	return feature{
+		name:   "bundles",
+		reseal: n.bundles.ResealKey,
+	}
+}
+
 // openBundles connects package bundle to the lists of the centre and to the applier of the site.
 func (n *Node) openBundles() *bundle.Service {
 	return bundle.New(bundle.Config{

@@ -1,9 +1,20 @@
 package node
 
 import (
+	"net/http"
+
 	"github.com/flotilla-registry/flotilla/node/internal/broken"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 )
+
+func (n *Node) censusFeature() feature {
+	return feature{
+		name: "census",
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.Handle("POST "+census.Path, n.census.Handler(writePeerError))
+		},
+	}
+}
 
 // censusConfig connects package census to the other components, which must all be open.
 func (n *Node) censusConfig() census.Config {

@@ -2,12 +2,14 @@ package node
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"os"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
 // metadataReserve is the disk space, in bytes, that blobs must leave free. The Raft log, state and
@@ -17,6 +19,22 @@ const metadataReserve = 1 << 30
 // partialDownloadTTL is how long an interrupted download waits for its link to return, if there is
 // room for it.
 const partialDownloadTTL = 30 * 24 * time.Hour
+
+func (n *Node) diskFeature() feature {
+	return feature{
+		name: "disk",
+		jobs: []job{
+			{name: "scrub", interval: 6 * time.Hour, trigger: func() <-chan struct{} { return n.scrubDue }, run: n.scrubBlobs},
+			{name: "expire uploads", interval: time.Minute, run: func(context.Context) { n.disk.Sweep(time.Now()) }},
+			{name: "restart on a writable disk", interval: n.cfg.timing().housekeepingInterval, run: n.restartIfWritableAgain},
+		},
+		warnings: []health.Source{
+			health.FromLine(health.DiskFull, n.diskFullProblem),
+			health.FromLine(health.DiskLow, func() string { return diskPressureProblem(n.disk.Pressure()) }),
+			health.FromLine(health.MetadataUnwritable, n.metadataDiskProblem),
+		},
+	}
+}
 
 // openDisk opens the blob store, even if the disk is full. In that case cached blobs are evicted as soon as
 // the metadata shows which blobs are only cached.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/http"
 	"os"
 	"strings"
 	"time"
@@ -12,8 +13,20 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
+
+func (n *Node) edgeFeature() feature {
+	return feature{
+		name: "edge",
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.HandleFunc("GET "+edge.PeerPath, n.site.ServePeer)
+		},
+		metrics:  n.collectEdgeMetrics,
+		warnings: []health.Source{health.FromQuery(health.Edge, n.site.Warnings)},
+	}
+}
 
 // openSiteListApplier returns the component that applies site lists. Every mesh has one, even if it is not a
 // site, because bundles use it too.

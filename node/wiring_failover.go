@@ -1,10 +1,14 @@
 package node
 
-import (
-	"context"
+import "github.com/flotilla-registry/flotilla/node/internal/failover"
 
-	"github.com/flotilla-registry/flotilla/node/internal/failover"
-)
+func (n *Node) failoverFeature() feature {
+	f := feature{name: "failover"}
+	if n.cfg.Managed { // other nodes do not act on --recover, and only report their logs
+		f.jobs = []job{{name: "recover on request", interval: n.cfg.timing().failoverInterval, run: n.failover.Check}}
+	}
+	return f
+}
 
 func (n *Node) openFailover(records *failover.Records) *failover.Service {
 	return failover.New(failover.Config{
@@ -21,11 +25,4 @@ func (n *Node) openFailover(records *failover.Records) *failover.Service {
 		IncompleteDelay: n.cfg.timing().failoverIncompleteDelay,
 		Log:             n.log,
 	})
-}
-
-// checkFailover lets a managed node act on --recover. Other nodes only report their logs.
-func (n *Node) checkFailover(ctx context.Context) {
-	if n.cfg.Managed {
-		n.failover.Check(ctx)
-	}
 }

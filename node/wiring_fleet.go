@@ -1,9 +1,34 @@
 package node
 
 import (
+	"net/http"
+
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
+
+func (n *Node) fleetFeature() feature {
+	return feature{
+		name: "fleet",
+		sections: &documentSections{
+			live: func() []settings.Section { return []settings.Section{n.fleet.Section()} },
+			dryRun: func(m *mirror.Mirror) []settings.Section {
+				centre := fleet.New()
+				centre.Connect(fleet.Config{FeatureLevel: n.cfg.announcedLevel, PatternResolver: m.PatternResolver, Log: n.log})
+				return []settings.Section{centre.Section()}
+			},
+			addChecks: func(c *api.EntryChecks) { c.SitePin = fleet.CheckPin },
+		},
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.HandleFunc("POST "+fleet.SurveyPath, n.fleet.SurveyHandler(writePeerError))
+		},
+		metrics:  n.collectFleetMetrics,
+		warnings: []health.Source{health.FromLines(health.Sites, n.fleet.Warnings)},
+	}
+}
 
 // fleetConfig connects package fleet to the other components, which must all be open.
 func (n *Node) fleetConfig() fleet.Config {

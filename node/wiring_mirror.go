@@ -2,16 +2,50 @@ package node
 
 import (
 	"context"
+	"errors"
+	"net/http"
+	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
+
+func (n *Node) mirrorFeature() feature {
+	return feature{
+		name: "mirror",
+		sections: &documentSections{
+			live:   n.mirror.Sections,
+			dryRun: (*mirror.Mirror).Sections,
+			addChecks: func(c *api.EntryChecks) {
+				c.Upstream = func(u Upstream) error { _, err := mirror.Check(u); return err }
+				c.Sync = mirror.CheckSync
+			},
+		},
+		jobs: []job{
+			{name: "start syncs", interval: time.Minute, run: n.mirror.StartSyncs},
+			{name: "finish take-overs", interval: time.Minute, run: n.mirror.FinishTakeOvers},
+		},
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.Handle("/node/mirror/", n.mirror.Handler(writePeerError))
+		},
+		metrics: n.collectMirrorMetrics,
+		reseal:  n.mirror.ResealPasswords,
+		warnings: []health.Source{
+			health.FromLine(health.UpstreamAccount, n.mirror.AccountProblem),
+			health.FromLines(health.UpstreamSecret, n.upstreamSecretWarnings),
+			health.FromLines(health.Upstreams, n.mirror.Warnings),
+			health.FromLines(health.Syncs, n.mirror.SyncWarnings),
+		},
+	}
+}
 
 func (n *Node) openMirror() *mirror.Mirror {
 	return mirror.New(mirror.Config{
@@ -112,14 +146,13 @@ func (n *Node) warnOfUpstreamAccess(p *settings.Plan, u Upstream, folder string)
 	return nil
 }
 
-// resealStoredSecrets encrypts the stored secrets of upstreams, bundles, webhooks and single sign-on again with
-// this node's first secret. It retries until the mesh has a quorum or ctx ends.
-func (n *Node) resealStoredSecrets(ctx context.Context) {
-	for n.mirror.ResealPasswords(ctx) != nil || n.bundles.ResealKey(ctx) != nil || n.webhooks.ResealSecrets(ctx) != nil || n.auth.ResealClientSecret(ctx) != nil {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(joinRetryInterval):
+// upstreamSecretWarnings warns of the passwords and keys that this node's secrets cannot decrypt.
+func (n *Node) upstreamSecretWarnings() (lines []string) {
+	for _, h := range n.mirror.UpstreamHealth() {
+		if unreadable, ok := errors.AsType[*oci.Error](h.SecretError); ok {
+			lines = append(lines, unreadable.Message)
 		}
 	}
+	slices.Sort(lines)
+	return lines
 }

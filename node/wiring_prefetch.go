@@ -3,14 +3,44 @@ package node
 import (
 	"context"
 	"io"
+	"net/http"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
+
+func (n *Node) prefetchFeature() feature {
+	return feature{
+		name: "prefetch",
+		sections: &documentSections{
+			live: func() []settings.Section { return []settings.Section{n.prefetch.Section()} },
+			dryRun: func(m *mirror.Mirror) []settings.Section {
+				pins := prefetch.New()
+				pins.Connect(prefetch.Config{Catalog: emptyCatalog{}, Mirror: m, IsValidZone: namePattern.MatchString, FeatureLevel: n.cfg.announcedLevel, Log: n.log})
+				return []settings.Section{pins.Section()}
+			},
+			addChecks: func(c *api.EntryChecks) {
+				c.Pin = func(p Pin) error { return prefetch.CheckPin(p, namePattern.MatchString) }
+			},
+		},
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.HandleFunc("POST "+prefetch.FetchPath, n.prefetch.FetchHandler(writePeerError))
+		},
+		metrics: n.collectPinMetrics,
+		warnings: []health.Source{
+			health.FromQuery(health.Pins, n.prefetch.Warnings),
+			health.FromStatus(health.PinMembersDown, n.incompletePinWarnings),
+		},
+	}
+}
 
 // prefetchConfig connects package prefetch to the other components, which must all be open.
 func (n *Node) prefetchConfig() prefetch.Config {
@@ -23,7 +53,7 @@ func (n *Node) prefetchConfig() prefetch.Config {
 		Mirror:       n.mirror,
 		Members:      n.members,
 		Client:       n.memberClient,
-		IsLeader:     func() bool { return n.catalog.Status().State == "leader" },
+		IsLeader:     n.isLeader,
 		IsValidZone:  namePattern.MatchString,
 		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 		ReadManifest: n.readManifestBlob,
@@ -54,4 +84,29 @@ func (n *Node) readManifestBlob(ctx context.Context, d digest.Digest) ([]byte, e
 		}
 	}()
 	return io.ReadAll(io.LimitReader(f, min(size, oci.MaxManifest)))
+}
+
+// incompletePinWarnings warns if members are down in zones that have pins.
+func (n *Node) incompletePinWarnings(s Status) []string {
+	var down []string
+	for _, m := range s.Members {
+		if m.State == "down" && n.prefetch.ZoneHasPins(m.Zone) {
+			down = append(down, m.Name)
+		}
+	}
+	if len(down) == 0 {
+		return nil
+	}
+	return []string{"pins may be incomplete without " + health.AbbreviateNames(down) + "; see flotilla pin status"}
+}
+
+// emptyCatalog has the methods that the staging of a pin calls.
+type emptyCatalog struct{ prefetch.Catalog }
+
+// Members implements prefetch.Catalog.
+func (emptyCatalog) Members() []metadata.Member { return nil }
+
+// Images implements prefetch.Catalog.
+func (emptyCatalog) Images(context.Context, func(string) bool, func(string, digest.Digest, []string) bool) error {
+	return nil
 }

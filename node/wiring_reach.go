@@ -3,11 +3,22 @@ package node
 import (
 	"context"
 	"net"
+	"net/http"
 	"slices"
 
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
+
+func (n *Node) linksFeature() feature {
+	return feature{
+		name: "links",
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.HandleFunc(reach.RelayPattern, n.links.ServeRelay)
+		},
+		metrics: n.collectLinkMetrics,
+	}
+}
 
 // openLinkMonitor returns the monitor through which n.dialer opens its connections. The monitor
 // reaches relays with a dialer of its own, so that a tunnel never runs inside another.

@@ -4,11 +4,36 @@ import (
 	"context"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/retention"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
+
+func (n *Node) retentionFeature() feature {
+	return feature{
+		name: "retention",
+		sections: &documentSections{
+			live: func() []settings.Section { return []settings.Section{n.retention.Section()} },
+			dryRun: func(*mirror.Mirror) []settings.Section {
+				rules := retention.New()
+				rules.Connect(retention.Config{FeatureLevel: n.cfg.announcedLevel, LinkAge: n.cfg.Unused, Log: n.log})
+				return []settings.Section{rules.Section()}
+			},
+			addChecks: func(c *api.EntryChecks) { c.Retention = n.cfg.checkRetentionRules },
+		},
+		jobs:     []job{{name: "apply retention rules", interval: n.cfg.timing().retentionInterval, leaderOnly: true, run: n.retention.RunIfDue}},
+		metrics:  n.collectRetentionMetrics,
+		warnings: []health.Source{health.FromLines(health.Retention, n.retention.Warnings)},
+	}
+}
+
+func (c Config) checkRetentionRules(rules []admin.RetentionRule, src *settings.Source) error {
+	return retention.CheckRules(rules, src, c.Unused)
+}
 
 func (n *Node) newDeleter() *deletion.Deleter {
 	return deletion.New(n.catalog, func() (deletion.TagFilter, error) { return auth.ImmutableTags(api.Settings(n.catalog)) })

@@ -2,8 +2,31 @@ package node
 
 import (
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/quota"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
+
+func (n *Node) spaceFeature() feature {
+	return feature{
+		name: "space",
+		sections: &documentSections{
+			live: func() []settings.Section { return []settings.Section{n.quotas.Section()} },
+			dryRun: func(*mirror.Mirror) []settings.Section {
+				return []settings.Section{n.cfg.quotasWithoutMesh().Section()}
+			},
+			addChecks: func(c *api.EntryChecks) { c.Quota = n.cfg.quotasWithoutMesh().CheckEntry },
+		},
+		jobs: []job{
+			{name: "count new quotas", interval: n.cfg.timing().housekeepingInterval, run: n.quotas.StartMeters},
+			{name: "sample the space", interval: n.cfg.timing().housekeepingInterval, run: n.space.Refresh},
+		},
+		metrics:  n.collectSpaceMetrics,
+		warnings: []health.Source{health.FromLines(health.Quotas, n.quotas.Warnings)},
+	}
+}
 
 func (n *Node) openQuotas() *quota.Service {
 	return quota.New(quota.Config{
@@ -19,3 +42,6 @@ func (n *Node) openQuotas() *quota.Service {
 func (c Config) quotasWithoutMesh() *quota.Service {
 	return quota.New(quota.Config{FeatureLevel: c.announcedLevel, ParseSize: ParseSize})
 }
+
+// CheckQuota returns the mistakes in a quota that do not depend on the state of a mesh.
+func CheckQuota(q admin.Quota) error { return quota.Check(q) }

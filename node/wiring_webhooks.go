@@ -2,10 +2,34 @@ package node
 
 import (
 	"net"
+	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/webhook"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
+
+func (n *Node) webhooksFeature() feature {
+	return feature{
+		name: "webhooks",
+		sections: &documentSections{
+			live: func() []settings.Section { return []settings.Section{n.webhooks.Section()} },
+			dryRun: func(*mirror.Mirror) []settings.Section {
+				return []settings.Section{webhook.SectionForDryRun(n.cfg.announcedLevel, namePattern.MatchString)}
+			},
+			addChecks: func(c *api.EntryChecks) { c.Webhook = CheckWebhook },
+		},
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.HandleFunc("POST "+webhook.TestPath, n.webhooks.TestHandler(writePeerError))
+		},
+		metrics:  n.collectWebhookMetrics,
+		reseal:   n.webhooks.ResealSecrets,
+		warnings: []health.Source{health.FromQuery(health.Webhooks, n.webhooks.Warnings)},
+	}
+}
 
 // openWebhooks connects package webhook to the other components.
 func (n *Node) openWebhooks() *webhook.Service {
@@ -28,3 +52,6 @@ func (n *Node) openWebhooks() *webhook.Service {
 	}
 	return webhook.New(cfg)
 }
+
+// CheckWebhook returns the mistakes in a webhook that do not depend on the state of a mesh.
+func CheckWebhook(w admin.Webhook) error { return webhook.Check(w, namePattern.MatchString) }

@@ -21,6 +21,9 @@ type Status struct {
 	Votes   VotesStatus    `json:"votes"`
 	Zones   []ZoneTraffic  `json:"zones,omitempty"`
 	Members []MemberStatus `json:"members"`
+	// Warnings has the Notes in a form for programs, in the same order. It also has the problem of the
+	// responding node that Notes omits because Health states it.
+	Warnings []Warning `json:"warnings,omitempty"`
 	// VotesMoving reports that the voters or the leader are not yet where the mesh wants them.
 	VotesMoving bool `json:"votesMoving,omitempty"`
 	// IsMeshProblem tells that Health is about the mesh, such as lost blobs, and not about the responding node.
@@ -187,3 +190,25 @@ type Failing struct {
 	Blobs int    `json:"blobs"`
 	Why   string `json:"why,omitempty"` // the latest error; empty if the client may not see digests
 }
+
+// Warning is a condition that an operator should know. Every account may read it.
+type Warning struct {
+	Code     string `json:"code"`           // the kind of condition, such as "disk-full"; stable across releases
+	Severity string `json:"severity"`       // SeverityCritical, SeverityWarning or SeverityInfo
+	Scope    string `json:"scope"`          // ScopeNode or ScopeMesh
+	Node     string `json:"node,omitempty"` // name of the member that has the condition; only with ScopeNode
+	Message  string `json:"message"`        // for people; "this node" in it is Node
+}
+
+// Values of Warning.Severity.
+const (
+	SeverityCritical = "critical" // data is lost or unavailable, or a node cannot do its work
+	SeverityWarning  = "warning"  // an operator should act
+	SeverityInfo     = "info"     // advice, or a condition that usually ends by itself
+)
+
+// Values of Warning.Scope.
+const (
+	ScopeNode = "node"
+	ScopeMesh = "mesh"
+)

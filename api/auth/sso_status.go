@@ -53,12 +53,7 @@ func (a *Authority) SSOWarnings() (lines []string) {
 	if err != nil || s.login == nil {
 		return nil
 	}
-	if _, _, err := a.currentCodeFlow(); err != nil {
-		lines = append(lines, err.Error())
-	}
-	if f := a.sso.lastFailure.Load(); f != nil && f.revision == s.login.revision && a.now().Sub(f.at).Abs() < providerFailureTTL {
-		lines = append(lines, fmt.Sprintf("single sign-on at %s: %v", f.at.UTC().Format("15:04 UTC"), f.err))
-	}
+	lines = a.listSSOFailures(s.login)
 	if used := s.measureSSOAccounts(); used.count*10 >= maxSSOAccounts*9 || used.bytes*10 >= maxSSOAccountBytes*9 {
 		lines = append(lines, fmt.Sprintf("the identity provider has %d of at most %d accounts, with %d of %d KiB; flotilla user remove makes room",
 			used.count, maxSSOAccounts, used.bytes>>10, maxSSOAccountBytes>>10))

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -202,10 +201,7 @@ func (a *Authority) listTeamWarnings() (lines []string) {
 	if a.hasNoAccounts(s) {
 		lines = append(lines, "there are teams but no accounts, so anyone may do everything in their folders; add an administrator with flotilla user add")
 	}
-	if slices.ContainsFunc(slices.Collect(maps.Values(s.teams)), func(t *team) bool { return t.isBroken }) {
-		lines = append(lines, "this node cannot read some teams, which therefore grant nothing here; a newer version may have written them")
-	}
-	return lines
+	return append(lines, s.listUnreadableTeamWarnings()...)
 }
 
 var errTeamRobotAsAdmin = oci.ErrUnsupported.Because("a team's robot cannot be an administrator, because the team's administrators can replace its secret")

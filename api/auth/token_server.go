@@ -270,7 +270,7 @@ func (a *Authority) TokenServerWarnings() []string {
 	case err != nil || s.tokenServer == nil: // the health check reports the error
 		return nil
 	case s.tokenServer.verifier == nil:
-		return []string{"this node cannot read the section tokenServer, and refuses the tokens of that server; upgrade the node, or apply the section again"}
+		return []string{unreadableTokenServerWarning}
 	}
 	if warning := s.tokenServer.certExpiryWarning(a.now()); warning != "" {
 		return []string{warning}

@@ -53,6 +53,7 @@ type Service struct {
 	candidateAmong []string  // UUIDs of the nodes among which this one is the candidate
 	candidateSince time.Time // when candidateAmong last changed
 	lastReason     string    // the reason for waiting that was logged last
+	nextSearch     time.Time // when a node without a request may ask its zone for one again
 }
 
 // New returns a Service. It only answers other nodes until Check is called.
@@ -122,6 +123,12 @@ func (s *Service) dismissRequestIfLeaderExists(ctx context.Context) {
 // returns the reason why a requested recovery must wait.
 func (s *Service) tryToRecover(ctx context.Context, voters []string) (err error) {
 	id, _ := splitRequest(s.pendingRecoveryRequest())
+	if id == "" {
+		if time.Now().Before(s.nextSearch) { // an ordinary outage may last for days
+			return nil
+		}
+		s.nextSearch = time.Now().Add(s.cfg.SettleDelay / 2)
+	}
 	others, silent := s.fetchStates(ctx, s.peersToAsk(id != ""))
 	if id == "" {
 		s.adoptRequest(others)

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/mesh/gossip"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -161,4 +163,25 @@ func TestNextRequest(t *testing.T) {
 	if plan := records.Plan(); plan == nil || plan.ID != "second" {
 		t.Errorf("the plan is %+v", plan)
 	}
+}
+
+func TestSearchForARequestIsPaced(t *testing.T) {
+	t.Parallel()
+	records, err := OpenRecords(filepath.Join(t.TempDir(), "failover.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		searches := 0
+		s := New(Config{ID: "a0", Records: records, SettleDelay: 10 * time.Second, Peers: func() []gossip.Peer { searches++; return nil }})
+		for range 60 {
+			if err := s.tryToRecover(t.Context(), nil); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+		}
+		if searches != 12 {
+			t.Errorf("the node asked its zone %d times in a minute, want 12", searches)
+		}
+	})
 }

@@ -1,5 +1,11 @@
-// Package health words the state of a mesh for its operator. It holds no state and sends no requests.
+// Package health words the state of a mesh for its operator. It sends no requests.
 //
+//	kinds.go     the table of all kinds of warnings
+//	warning.go   sources of warnings, and their collection for the status and the log
+//	report.go    the warnings that members tell each other
 //	quorum.go    which failures the quorum survives
 //	survival.go  which losses pushes survive, and why they are refused
+//
+// To add a warning, give it a [Code] and a row in [Kinds], and add its [Source] to the feature's row in
+// package node. If the scope is a node, every other node then shows it with that node's name.
 package health

@@ -21,12 +21,12 @@ const minOverdue = 10
 // errOvertaken ends a pass whose decisions a concurrent change has outdated. The next one follows soon.
 var errOvertaken = oci.ErrConflict.Because("the retention rules or the tags have changed meanwhile; try again")
 
-// RunIfDue runs a pass if this node leads, and the time has come or the rules have changed. Call it
-// about once a minute.
+// RunIfDue runs a pass if the time has come or the rules have changed. Call it
+// about once a minute, at the leader only.
 func (s *Service) RunIfDue(ctx context.Context) {
 	s.schedule.Lock()
 	defer s.schedule.Unlock()
-	if s.cfg.Catalog.Status().State != "leader" || s.cfg.FeatureLevel() < levelRetention {
+	if s.cfg.FeatureLevel() < levelRetention {
 		return
 	}
 	current, err := s.currentSnapshot()

@@ -1,0 +1,107 @@
+package node
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/mirror"
+)
+
+// feature is what one component adds to the shared machinery of a node. Every field is optional.
+// Constructing, starting and stopping the component is left to node.go, where the order is visible.
+//
+// Building a row must not call a component: the checks of a document read the rows of a Node that has
+// only its Config.
+type feature struct {
+	name       string
+	sections   *documentSections
+	jobs       []job
+	peerRoutes func(*http.ServeMux) // adds routes that only members may call
+	metrics    func(scrape)
+	reseal     func(context.Context) error // encrypts stored secrets again with this node's first secret
+	warnings   []health.Source
+}
+
+// documentSections are a feature's parts of the configuration document. Every field is required, so that
+// a node and the checks without a mesh reject the same documents.
+type documentSections struct {
+	live func() []settings.Section
+	// dryRun returns the same sections for an empty mesh, whose upstreams are staged in m.
+	dryRun func(m *mirror.Mirror) []settings.Section
+	// addChecks sets the checks that hold whatever the state of the mesh.
+	addChecks func(*api.EntryChecks)
+}
+
+// listFeatures returns the rows of all features. Add new ones at the end: sections are staged in this
+// order, and their revisions are compared by position.
+func (n *Node) listFeatures() []feature {
+	return []feature{
+		n.statusFeature(),
+		n.membershipFeature(),
+		n.diskFeature(),
+		n.blobsFeature(),
+		n.censusFeature(),
+		n.linksFeature(),
+		n.rejoinFeature(),
+		n.failoverFeature(),
+		n.backupFeature(),
+		n.applyFeature(),
+		n.auditFeature(),
+		n.mirrorFeature(),
+		n.prefetchFeature(),
+		n.fleetFeature(),
+		n.spaceFeature(),
+		n.retentionFeature(),
+		n.edgeFeature(),
+		n.bundlesFeature(),
+		n.webhooksFeature(),
+		n.authFeature(),
+	}
+}
+
+// featureSections returns the sections of the configuration document that package api does not have.
+func (n *Node) featureSections() (sections []settings.Section) {
+	for _, f := range n.features {
+		if f.sections != nil {
+			sections = append(sections, f.sections.live()...)
+		}
+	}
+	return sections
+}
+
+func (n *Node) warningSources() (sources []health.Source) {
+	for _, f := range n.features {
+		sources = append(sources, f.warnings...)
+	}
+	return sources
+}
+
+// peerRoutes returns the router for all requests between members.
+func (n *Node) peerRoutes() *http.ServeMux {
+	mux := http.NewServeMux()
+	for _, f := range n.features {
+		if f.peerRoutes != nil {
+			f.peerRoutes(mux)
+		}
+	}
+	return mux
+}
+
+// resealStoredSecrets encrypts the stored secrets of all features again with this node's first secret. It
+// retries until the mesh has a quorum or ctx ends.
+func (n *Node) resealStoredSecrets(ctx context.Context) {
+	for _, f := range n.features {
+		for f.reseal != nil && f.reseal(ctx) != nil {
+			n.log.Debug("stored secrets are not sealed with the first secret yet; retrying", "feature", f.name)
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(joinRetryInterval):
+			}
+		}
+	}
+}

@@ -1,0 +1,161 @@
+package health
+
+import (
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/web"
+)
+
+// Code identifies a kind of warning. Scripts depend on codes, so a released one never changes.
+type Code string
+
+// Each code has a row in the table of kinds.
+const (
+	LinkBroken         Code = "link-broken"
+	MetadataResync     Code = "metadata-resync"
+	RecoveryLoss       Code = "recovery-loss"
+	AddressTaken       Code = "address-taken"
+	DiskFull           Code = "disk-full"
+	DiskLow            Code = "disk-low"
+	CertificateExpiry  Code = "certificate-expiry"
+	Isolated           Code = "isolated"
+	MetadataUnwritable Code = "metadata-unwritable"
+	ApplyFailing       Code = "apply-failing"
+	UpstreamAccount    Code = "upstream-account"
+	Unclassified       Code = "unclassified"
+	MemberDuplicate    Code = "member-duplicate"
+	MembersDown        Code = "members-down"
+	MeshOfTwo          Code = "mesh-of-two"
+	BlobsLost          Code = "blobs-lost"
+	BlobsUnavailable   Code = "blobs-unavailable"
+	BlobsUncounted     Code = "blobs-uncounted"
+	BlobsShort         Code = "blobs-short"
+	PinBlobsMissing    Code = "pin-blobs-missing"
+	BlobsInOneZone     Code = "blobs-in-one-zone"
+	SurvivalGoal       Code = "survival-goal"
+	Placement          Code = "placement"
+	Pins               Code = "pins"
+	PinMembersDown     Code = "pin-members-down"
+	Quotas             Code = "quotas"
+	VoterPlacement     Code = "voter-placement"
+	ZoneSpelling       Code = "zone-spelling"
+	IssuerKeys         Code = "issuer-keys"
+	NodeSSO            Code = "node-sso"
+	SSO                Code = "sso"
+	NodeAccounts       Code = "node-accounts"
+	Accounts           Code = "accounts"
+	NodeTokenServer    Code = "node-token-server"
+	TokenServer        Code = "token-server"
+	UpstreamSecret     Code = "upstream-secret"
+	Upstreams          Code = "upstreams"
+	Syncs              Code = "syncs"
+	Edge               Code = "edge"
+	Sites              Code = "sites"
+	Retention          Code = "retention"
+	Webhooks           Code = "webhooks"
+	ApplyDiffers       Code = "apply-differs"
+	AuditLog           Code = "audit-log"
+	ClockSkew          Code = "clock-skew"
+	LevelHeld          Code = "level-held"
+)
+
+// Kind is what all warnings with one Code have in common.
+type Kind struct {
+	Code     Code
+	Severity string   // see admin.Warning
+	Scope    string   // see admin.Warning
+	Summary  string   // completes the sentence "images can be pulled, but ..."
+	More     web.More // where the details are
+
+	isQuiet bool // Summary stays out of the title of the overview page
+	// isWitnessed marks a condition of the mesh that only some nodes may notice. They tell the others.
+	isWitnessed bool
+	// recovery is logged when the condition ends, and Summary when it begins. Without it, neither is.
+	recovery string
+}
+
+const (
+	critical, warning, info = admin.SeverityCritical, admin.SeverityWarning, admin.SeverityInfo
+	node, wholeMesh         = admin.ScopeNode, admin.ScopeMesh
+)
+
+// Links from a warning to the page or command that shows its details.
+var (
+	seeNodes     = web.More{Page: "#nodes", Name: "Nodes"}
+	seePins      = web.More{Page: "/pins", Name: "Pins"}
+	seeBroken    = web.More{Command: "flotilla broken"}
+	seeStatus    = web.More{Command: "flotilla status"}
+	seeAccess    = web.More{Page: "/access", Name: "Access", Command: "flotilla status"}
+	seeUpstreams = web.More{Page: "/upstreams", Name: "Upstreams", Command: "flotilla upstream list"}
+)
+
+// Kinds lists all kinds of warnings, in the order in which the status shows them.
+var Kinds = []Kind{
+	{Code: LinkBroken, Severity: warning, Scope: wholeMesh, Summary: "members cannot connect to each other", More: seeStatus},
+	{Code: MetadataResync, Severity: info, Scope: node, Summary: "the node is fetching all metadata from the leader", isQuiet: true},
+	{Code: RecoveryLoss, Severity: critical, Scope: node, Summary: "a recovery may have lost pushes", More: seeStatus},
+	{Code: AddressTaken, Severity: critical, Scope: wholeMesh, Summary: "a member's address belongs to another mesh", More: seeStatus, isWitnessed: true},
+	{Code: DiskFull, Severity: critical, Scope: node, Summary: "pushes are refused", More: seeStatus,
+		recovery: "pushes are accepted again"},
+	{Code: DiskLow, Severity: warning, Scope: node, Summary: "disk space is low", More: seeStatus,
+		recovery: "disk space is no longer low"},
+	{Code: CertificateExpiry, Severity: warning, Scope: node, Summary: "the certificate of the public port must be renewed", More: seeStatus,
+		recovery: "the certificate of the public port was renewed"},
+	{Code: Isolated, Severity: critical, Scope: node, Summary: "no other member answers", More: seeStatus,
+		recovery: "other members answer again"},
+	{Code: MetadataUnwritable, Severity: critical, Scope: node, Summary: "the metadata cannot be written", More: seeStatus,
+		recovery: "the problem of the metadata has ended"},
+	{Code: ApplyFailing, Severity: warning, Scope: node, Summary: "the configuration file is not applied", More: seeStatus,
+		recovery: "the configuration file is in order again"},
+	{Code: UpstreamAccount, Severity: warning, Scope: node, Summary: "an upstream refuses the mesh's account", More: seeStatus,
+		recovery: "the upstreams accept the mesh's accounts again"},
+	{Code: Unclassified, Severity: warning, Scope: node, Summary: "a member of another release reports a problem", More: seeNodes},
+	{Code: MemberDuplicate, Severity: critical, Scope: wholeMesh, Summary: "a node runs twice", More: seeNodes, isWitnessed: true},
+	{Code: MembersDown, Severity: warning, Scope: wholeMesh, Summary: "members are down", More: seeNodes, isQuiet: true},
+	{Code: MeshOfTwo, Severity: info, Scope: wholeMesh, Summary: "a mesh of two nodes has one voter", isQuiet: true},
+	{Code: BlobsLost, Severity: critical, Scope: wholeMesh, Summary: "blobs are lost", More: seeBroken},
+	{Code: BlobsUnavailable, Severity: critical, Scope: wholeMesh, Summary: "blobs have no live copy", More: seeBroken},
+	{Code: BlobsUncounted, Severity: info, Scope: wholeMesh, Summary: "it is unknown which blobs are in one zone only", isQuiet: true},
+	{Code: BlobsShort, Severity: info, Scope: wholeMesh, Summary: "blobs have too few copies", isQuiet: true},
+	{Code: PinBlobsMissing, Severity: info, Scope: wholeMesh, Summary: "pinned blobs have yet to reach their zone", More: seePins, isQuiet: true},
+	{Code: BlobsInOneZone, Severity: info, Scope: wholeMesh, Summary: "blobs have all copies in one zone", isQuiet: true},
+	{Code: SurvivalGoal, Severity: warning, Scope: wholeMesh, Summary: "the mesh would not survive the loss of a zone", More: seeStatus},
+	{Code: Placement, Severity: info, Scope: wholeMesh, Summary: "the main zone or the failure domains need attention", More: seeStatus, isQuiet: true},
+	{Code: Pins, Severity: warning, Scope: wholeMesh, Summary: "a pin needs attention", More: seePins},
+	{Code: PinMembersDown, Severity: info, Scope: wholeMesh, Summary: "members are down in a zone that has pins", More: seePins, isQuiet: true},
+	{Code: Quotas, Severity: warning, Scope: wholeMesh, Summary: "a quota needs attention", More: web.More{Page: "/space", Name: "Space", Command: "flotilla quota list"}, isQuiet: true},
+	{Code: VoterPlacement, Severity: info, Scope: wholeMesh, Summary: "other voters would survive more failures", More: seeStatus, isQuiet: true},
+	{Code: ZoneSpelling, Severity: warning, Scope: wholeMesh, Summary: "names of zones differ only in case", More: seeNodes, isQuiet: true},
+	{Code: IssuerKeys, Severity: warning, Scope: wholeMesh, Summary: "the keys of a trusted issuer cannot be fetched", More: seeStatus},
+	{Code: NodeSSO, Severity: warning, Scope: node, Summary: "single sign-on needs attention", More: seeStatus},
+	{Code: SSO, Severity: warning, Scope: wholeMesh, Summary: "single sign-on needs attention", More: seeStatus},
+	{Code: NodeAccounts, Severity: warning, Scope: node, Summary: "some accounts need attention", More: seeAccess},
+	{Code: Accounts, Severity: warning, Scope: wholeMesh, Summary: "some accounts need attention", More: seeAccess},
+	{Code: NodeTokenServer, Severity: warning, Scope: node, Summary: "the token server needs attention", More: seeStatus},
+	{Code: TokenServer, Severity: warning, Scope: wholeMesh, Summary: "the token server needs attention", More: seeStatus},
+	{Code: UpstreamSecret, Severity: warning, Scope: node, Summary: "an upstream needs attention", More: seeUpstreams},
+	{Code: Upstreams, Severity: warning, Scope: wholeMesh, Summary: "an upstream needs attention", More: seeUpstreams},
+	{Code: Syncs, Severity: warning, Scope: wholeMesh, Summary: "a sync is behind", More: web.More{Page: "/upstreams", Name: "Upstreams", Command: "flotilla sync status"}},
+	{Code: Edge, Severity: warning, Scope: wholeMesh, Summary: "this site does not follow its centre as it should", More: web.More{Command: "flotilla edge status"}},
+	{Code: Sites, Severity: warning, Scope: wholeMesh, Summary: "sites of this centre need attention", More: web.More{Page: "/sites", Name: "Sites", Command: "flotilla edge list"}, isQuiet: true},
+	{Code: Retention, Severity: warning, Scope: wholeMesh, Summary: "the retention rules need attention", More: web.More{Page: "/retention", Name: "Retention", Command: "flotilla retention status"}, isQuiet: true},
+	{Code: Webhooks, Severity: warning, Scope: wholeMesh, Summary: "a webhook needs attention", More: web.More{Page: "/webhooks", Name: "Webhooks", Command: "flotilla webhook status"}},
+	{Code: ApplyDiffers, Severity: info, Scope: node, Summary: "the mesh's configuration differs from the file of --apply", More: seeStatus, isQuiet: true},
+	{Code: AuditLog, Severity: warning, Scope: node, Summary: "the audit log needs attention", More: seeStatus},
+	{Code: ClockSkew, Severity: warning, Scope: wholeMesh, Summary: "a clock is wrong", More: seeNodes},
+	{Code: LevelHeld, Severity: info, Scope: wholeMesh, Summary: "the feature level is held", More: seeNodes, isQuiet: true},
+}
+
+// rank returns the position of c in Kinds. A code of a later release ranks as Unclassified.
+func (c Code) rank() int {
+	if i := slices.IndexFunc(Kinds, func(k Kind) bool { return k.Code == c }); i >= 0 {
+		return i
+	}
+	return Unclassified.rank()
+}
+
+func (c Code) kind() Kind { return Kinds[c.rank()] }
+
+// isLocal reports whether other nodes learn of the condition only from the node that notices it.
+func (k Kind) isLocal() bool { return k.Scope == node || k.isWitnessed }

@@ -1,0 +1,75 @@
+package health
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/mesh"
+)
+
+// Limits of a Report. The first keeps one kind from crowding out the others.
+const (
+	maxReportedPerKind = 3
+	maxReported        = 64
+)
+
+// Report holds the warnings that a member tells the others.
+type Report struct {
+	Warnings []admin.Warning `json:"warnings,omitempty"`
+	// Troubles has the messages of the node's warnings, for and from releases that have no codes.
+	Troubles []string `json:"troubles,omitempty"`
+}
+
+// BuildReport returns the warnings of sources that other nodes cannot find themselves.
+func BuildReport(ctx context.Context, sources []Source) (r Report) {
+	// Releases without codes show only the first Troubles.
+	byRank := func(a, b Source) int { return a.Code.rank() - b.Code.rank() }
+	for _, source := range slices.SortedFunc(slices.Values(sources), byRank) {
+		if !source.Code.kind().isLocal() {
+			continue
+		}
+		messages := source.find(ctx, admin.Status{})
+		if last := maxReportedPerKind - 1; len(messages) > maxReportedPerKind {
+			messages = append(messages[:last:last], fmt.Sprintf("%d more warnings of the kind %s are omitted", len(messages)-last, source.Code))
+		}
+		for _, message := range messages {
+			w := New(source.Code, mesh.OneLine(message)).Warning
+			if r.Warnings = append(r.Warnings, w); w.Scope == node {
+				r.Troubles = append(r.Troubles, w.Message)
+			}
+		}
+	}
+	return r
+}
+
+// appendTo adds the warnings that the named member has reported to all. Their texts are reduced to single
+// lines, because they are shown to operators.
+func (r Report) appendTo(all []Warning, member string) []Warning {
+	if len(r.Warnings) == 0 {
+		for _, message := range r.Troubles {
+			r.Warnings = append(r.Warnings, New(Unclassified, message).Warning)
+		}
+	}
+	earlier := all
+	for _, sent := range r.Warnings[:min(len(r.Warnings), maxReported)] {
+		w := New(Code(mesh.OneLine(sent.Code)), mesh.OneLine(sent.Message))
+		if slices.Contains([]string{critical, warning, info}, sent.Severity) { // this release may not know the code
+			w.Severity = sent.Severity
+		}
+		if sent.Scope == wholeMesh {
+			// One witness is enough, and two may word the same condition differently.
+			if w.Scope = wholeMesh; !slices.ContainsFunc(earlier, func(e Warning) bool { return e.Code == w.Code }) {
+				all = append(all, w)
+			}
+			continue
+		}
+		w.Scope, w.Node, w.Note, w.More = node, member, member+": "+w.Message, seeNodes
+		if w.Problem != "" {
+			w.Problem = member + " needs attention"
+		}
+		all = append(all, w)
+	}
+	return all
+}

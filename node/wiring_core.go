@@ -1,0 +1,76 @@
+package node
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/survival"
+	"github.com/flotilla-registry/flotilla/node/trust"
+)
+
+func (n *Node) statusFeature() feature {
+	return feature{
+		name: "status",
+		jobs: []job{
+			{name: "compare clocks", interval: 10 * time.Minute, run: n.measureClockSkew},
+			{name: "note members that are up", interval: lastUpInterval, run: n.updateLastUpTimes},
+		},
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.HandleFunc("GET "+selfReportPath, n.serveSelfReport)
+		},
+		warnings: []health.Source{
+			health.FromStatus(health.ClockSkew, clockSkewWarnings),
+			health.FromLine(health.CertificateExpiry, func() string { return certExpiryProblem(n.publicCertificate(), time.Now()) }),
+		},
+	}
+}
+
+func (n *Node) membershipFeature() feature {
+	return feature{
+		name: "membership",
+		jobs: []job{{name: "still a member", interval: time.Minute, run: n.failIfRemoved}},
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.Handle("/metadata/", n.catalog.PeerHandler())
+		},
+		metrics: n.collectQuorumMetrics,
+		warnings: []health.Source{
+			health.FromLines(health.MetadataResync, n.metadataResyncWarnings),
+			health.FromLines(health.RecoveryLoss, n.dataDir.lostChangesWarnings),
+			health.FromLines(health.AddressTaken, n.addressTakeoverWarnings),
+			health.FromLine(health.Isolated, n.isolationProblem),
+			health.FromLines(health.MemberDuplicate, n.duplicateMemberWarnings),
+			health.FromStatus(health.SurvivalGoal, survival.GoalWarnings),
+			health.FromStatus(health.Placement, survival.PlacementWarnings),
+			health.FromStatus(health.VoterPlacement, health.VoterPlacementWarnings),
+			health.FromLines(health.ZoneSpelling, func() []string { return zoneSpellingWarnings(n.catalog.Members()) }),
+			health.FromStatus(health.LevelHeld, levelHoldWarnings),
+		},
+	}
+}
+
+func (n *Node) blobsFeature() feature {
+	return feature{
+		name: "blobs",
+		jobs: []job{
+			{name: "reconcile", interval: 10 * time.Minute, trigger: n.blobs.Due, run: n.expireAndReconcile},
+			{name: "retry what did not fit", interval: 10 * time.Second, run: func(context.Context) { n.blobs.RetryWithRoom(n.disk.Fits) }},
+		},
+		peerRoutes: func(mux *http.ServeMux) {
+			blobs := n.blobs.PeerHandler()
+			mux.Handle("/blobs/", blobs)
+			mux.Handle("GET /blobs/", trust.BatchLargeWrites(blobs))
+			mux.Handle("/uploads/", blobs)
+			mux.HandleFunc("POST "+collectPath, func(http.ResponseWriter, *http.Request) { n.blobs.Wake() })
+			mux.HandleFunc("POST "+purgePath, n.servePurge)
+		},
+	}
+}
+
+func (n *Node) backupFeature() feature {
+	return feature{
+		name:    "backup",
+		metrics: n.collectBackupMetrics,
+	}
+}
