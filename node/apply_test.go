@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
 // mountVersion replaces the files in dir at once, by swapping a symbolic link as a kubelet does. It
@@ -155,9 +157,9 @@ func TestValidateDocument(t *testing.T) {
 		{"settings: {survive: zone, copies: 1}", 0, false, false},
 	} {
 		cfg := Config{Apply: mountVersion(t, t.TempDir(), row.document, ""), FeatureLevel: row.level}
-		created := cfg.checkApplyFile(nodeState{})
+		created := cfg.checkApplyFile(datadir.State{})
 		cfg.Join = []string{"a.example:5002"}
-		if joined := cfg.checkApplyFile(nodeState{}); (created == nil) != row.canCreate || (joined == nil) != row.canJoinOther {
+		if joined := cfg.checkApplyFile(datadir.State{}); (created == nil) != row.canCreate || (joined == nil) != row.canJoinOther {
 			t.Errorf("%s\nfor a new mesh: %v\nfor another: %v", row.document, created, joined)
 		}
 	}

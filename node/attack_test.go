@@ -99,10 +99,10 @@ func TestPeerCertificateOfAnotherNode(t *testing.T) {
 		key   ed25519.PrivateKey
 		taken bool
 	}{
-		{"a member's, with its key", [][]byte{shown.Raw}, member.dataDir.key, true},
+		{"a member's, with its key", [][]byte{shown.Raw}, member.dataDir.Key, true},
 		{"a member's, without its key", [][]byte{shown.Raw}, own, false},
 		{"a member's behind one of its own", [][]byte{signed(&x509.Certificate{Subject: pkix.Name{CommonName: "flotilla mesh"}}, own, trust.NewID()), shown.Raw}, own, false},
-		{"one made with a member's", [][]byte{signed(shown, member.dataDir.key, trust.NewID()), shown.Raw}, own, false},
+		{"one made with a member's", [][]byte{signed(shown, member.dataDir.Key, trust.NewID()), shown.Raw}, own, false},
 		{"one that names a member, made by itself", [][]byte{signed(&x509.Certificate{Subject: pkix.Name{CommonName: "flotilla mesh"}}, own, member.id())}, own, false},
 		{"none", nil, nil, false},
 	} {

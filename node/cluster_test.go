@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
-	"github.com/opencontainers/image-spec/specs-go"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
@@ -145,7 +144,7 @@ func (n *Node) crash() {
 	_ = n.members.Close()
 	n.running.Wait()
 	_ = n.disk.Close()
-	n.dataDir.close()
+	n.dataDir.Close()
 }
 
 // await waits until check returns nil.

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -87,11 +87,11 @@ func (c Config) CheckFiles() error {
 
 // createsMesh reports whether a node with these settings and this state would create a new mesh by
 // itself. Only such a node generates a missing secret.
-func (c Config) createsMesh(state nodeState) bool {
-	return len(c.Join) == 0 && len(c.Expect) == 0 && state.meshID() == ""
+func (c Config) createsMesh(state datadir.State) bool {
+	return len(c.Join) == 0 && len(c.Expect) == 0 && state.MeshID() == ""
 }
 
-func (c Config) checkSecretFile(state nodeState) error {
+func (c Config) checkSecretFile(state datadir.State) error {
 	_, err := os.ReadFile(c.SecretFile)
 	switch {
 	case errors.Is(err, fs.ErrPermission) && filepath.Dir(c.SecretFile) == filepath.Clean(c.Data) && checkWriteAccess(c.Data) != nil:
@@ -131,29 +131,20 @@ func wrapWriteError(path string, err error) error {
 
 // inspectDataDir returns the node state in dir, and the error that starting a node there would cause. It
 // locks and creates nothing.
-func inspectDataDir(dir string, isManaged bool) (nodeState, error) {
+func inspectDataDir(dir string, isManaged bool) (datadir.State, error) {
 	existing := dir
 	info, err := os.Stat(existing)
 	for ; err != nil && existing != filepath.Dir(existing); info, err = os.Stat(existing) {
 		existing = filepath.Dir(existing)
 	}
 	if err == nil && !info.IsDir() {
-		return nodeState{}, fmt.Errorf("%s is not a directory", existing)
+		return datadir.State{}, fmt.Errorf("%s is not a directory", existing)
 	}
-	f := &dataDir{dir: dir}
-	_, err = os.Stat(f.path("node.json"))
-	isUsed := err == nil || metadata.Exists(f.path(catalogDir))
 	// A node that has data also serves from a read-only disk.
-	if err := checkWriteAccess(existing); err != nil && !(isUsed && errors.Is(err, syscall.EROFS)) {
-		return nodeState{}, wrapWriteError(dir, err)
+	if err := checkWriteAccess(existing); err != nil && !(datadir.IsUsed(dir) && errors.Is(err, syscall.EROFS)) {
+		return datadir.State{}, wrapWriteError(dir, err)
 	}
-	if !isUsed {
-		return nodeState{}, f.checkMounted()
-	}
-	if err := f.loadIdentity(); err != nil || isManaged { // a managed node renews its identity by itself
-		return f.state, err
-	}
-	return f.state, f.checkStillMember()
+	return datadir.Inspect(dir, isManaged)
 }
 
 // checkCanListenOnHost returns an error if this machine cannot listen on the host of addr. It does not test the

@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
 // ignoredFlagWarnings returns a warning for each flag that does not have its expected effect, mostly
@@ -89,7 +90,7 @@ func checkZoneSpelling(zone string, known []string) error {
 // file is only a hint, so errors are ignored.
 func readKnownZones(dir string) (zones []string) {
 	var peers []mesh.Peer
-	b, _ := os.ReadFile(filepath.Join(dir, knownPeersFile))
+	b, _ := os.ReadFile(filepath.Join(dir, datadir.KnownPeersFile))
 	_ = json.Unmarshal(b, &peers)
 	for _, p := range peers {
 		zones = append(zones, p.Zone)

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
 // damagedMember is a mesh of three with an image under many tags. Node 2 is stopped, and a bit
@@ -22,7 +24,7 @@ func damagedMember(t *testing.T, at float64) (*cluster, image) {
 	c.nodes[2].Stop()
 	c.restart(2) // moves the database's log into its files
 	c.nodes[2].Stop()
-	files, _ := filepath.Glob(filepath.Join(c.cfgs[2].Data, catalogDir, "state", "db-*", "*.sst"))
+	files, _ := filepath.Glob(filepath.Join(c.cfgs[2].Data, datadir.CatalogDir, "state", "db-*", "*.sst"))
 	if len(files) == 0 {
 		t.Fatal("nothing to damage")
 	}
@@ -68,7 +70,7 @@ func TestRecoverFromDamaged(t *testing.T) {
 // TestMissingIdentity: the node takes no new id and key over its old metadata.
 func TestMissingIdentity(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *Config) { // a new disk for the metadata is not metadata
-		if err := os.MkdirAll(filepath.Join(cfg.Data, catalogDir, "lost+found"), 0o700); err != nil {
+		if err := os.MkdirAll(filepath.Join(cfg.Data, datadir.CatalogDir, "lost+found"), 0o700); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -76,7 +78,7 @@ func TestMissingIdentity(t *testing.T) {
 	if err := os.Remove(filepath.Join(c.cfgs[0].Data, "node.json")); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := openDataDir(c.cfgs[0].Data); err == nil || !strings.Contains(err.Error(), "node.json is missing") {
+	if _, err := datadir.Open(c.cfgs[0].Data); err == nil || !strings.Contains(err.Error(), "node.json is missing") {
 		t.Error(err)
 	}
 }

@@ -218,7 +218,7 @@ func (n *Node) processDisplacementNotices(ctx context.Context) {
 			}
 			if n.displacedErr.Load() == nil {
 				n.refuseClientsIfDisplaced(ctx, notice)
-			} else if n.dataDir.isShadowed() {
+			} else if n.dataDir.IsShadowed() {
 				n.fail(fmt.Errorf("another folder is mounted at %s now: restart this node", n.cfg.Data))
 			}
 		}
@@ -229,10 +229,10 @@ func (n *Node) processDisplacementNotices(ctx context.Context) {
 // machine can send a notice, so one without this machine's fingerprint is trusted only while the
 // mesh has no repository.
 func (n *Node) refuseClientsIfDisplaced(ctx context.Context, notice displacementNotice) {
-	if n.dataDir.currentState().Founding || len(n.catalog.Members()) != 1 {
+	if n.dataDir.CurrentState().Founding || len(n.catalog.Members()) != 1 {
 		return
 	}
-	age, err := n.dataDir.identityAge()
+	age, err := n.dataDir.IdentityAge()
 	isProven := notice.Machine != "" && notice.Machine == machineFingerprint(n.cfg.Name) && err == nil && age < maxDisplacedAge
 	if !isProven && !n.hasNoRepositories(ctx) {
 		return // checked first, so that a forged notice never causes a client to be refused
@@ -242,7 +242,7 @@ func (n *Node) refuseClientsIfDisplaced(ctx context.Context, notice displacement
 		n.displacedErr.Store(nil)
 		return
 	}
-	if err := n.dataDir.saveDisplacedMeshID(notice.Mesh); err != nil {
+	if err := n.dataDir.SaveDisplacedMeshID(notice.Mesh); err != nil {
 		n.log.Warn("after a restart, this node will serve clients for a moment", "error", err)
 	}
 	n.log.Error("this node serves no clients: it created a new mesh, but was a member of another", "mesh", notice.Mesh, "data", n.cfg.Data, "reason", *n.displacedErr.Load())
@@ -263,11 +263,11 @@ func (n *Node) markDisplaced() {
 // restoreDisplacedState reapplies a displacement that was saved before a restart, or clears it if
 // --found is set.
 func (n *Node) restoreDisplacedState() error {
-	switch state := n.dataDir.currentState(); {
+	switch state := n.dataDir.CurrentState(); {
 	case state.Displaced == "":
 		return nil
 	case n.cfg.Found:
-		return n.dataDir.saveDisplacedMeshID("")
+		return n.dataDir.SaveDisplacedMeshID("")
 	}
 	n.markDisplaced()
 	n.log.Error("this node serves no clients", "reason", *n.displacedErr.Load())

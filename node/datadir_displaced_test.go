@@ -182,7 +182,7 @@ func TestSurvivorOutlivesItsSeed(t *testing.T) {
 func (c *cluster) hears(i int, said displacementNotice) {
 	c.t.Helper()
 	key := make([]byte, 32)
-	stranger, err := trust.New([][]byte{key}, trust.NewID(), c.nodes[i].dataDir.key)
+	stranger, err := trust.New([][]byte{key}, trust.NewID(), c.nodes[i].dataDir.Key)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -232,7 +232,7 @@ func TestStrangerStopsNoMesh(t *testing.T) {
 	over()
 	watching.Wait()
 	c.pull(0, "app", "v1", img)
-	if known := c.nodes[0].dataDir.currentState(); known.Displaced != "" {
+	if known := c.nodes[0].dataDir.CurrentState(); known.Displaced != "" {
 		t.Errorf("the folder says that it was displaced: %+v", known)
 	}
 }
@@ -257,7 +257,7 @@ func TestCallsGoOn(t *testing.T) {
 		return ln
 	}
 	id := trust.NewID()
-	starting, err := trust.New([][]byte{make([]byte, 32)}, id, n.dataDir.key)
+	starting, err := trust.New([][]byte{make([]byte, 32)}, id, n.dataDir.Key)
 	if err != nil {
 		t.Fatal(err)
 	}

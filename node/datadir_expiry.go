@@ -16,7 +16,7 @@ import (
 const expiryMarkFile = "expired.json"
 
 func (n *Node) loadAccountExpiryMark() (mark auth.ExpiryMark) {
-	b, err := os.ReadFile(n.dataDir.path(expiryMarkFile))
+	b, err := os.ReadFile(n.dataDir.Path(expiryMarkFile))
 	if err == nil {
 		err = json.Unmarshal(b, &mark)
 	}
@@ -33,7 +33,7 @@ func (n *Node) saveAccountExpiryMark(context.Context) {
 	}
 	b, err := json.Marshal(mark)
 	if err == nil {
-		err = durable.WriteFile(n.dataDir.path(expiryMarkFile), b)
+		err = durable.WriteFile(n.dataDir.Path(expiryMarkFile), b)
 	}
 	if err != nil {
 		n.log.Warn("could not record that an account has expired; a boot with a wrong clock may accept it again", "error", err)

@@ -7,10 +7,9 @@ package node
 import (
 	"context"
 	"errors"
-	"os"
-	"syscall"
 
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
 // resumeFreeBytes is the free space at which a node restarts whose disk had no room for the metadata.
@@ -20,26 +19,6 @@ const resumeFreeBytes = 64 << 20
 
 // errWritableAgain makes Run restart the node.
 var errWritableAgain = errors.New("the disk takes writes again: restart this node")
-
-// hasBeenReadOnly reports whether the directory is read-only now, or was found read-only at any time since it
-// was opened. After such an interruption, only a restart can tell what the disk has stored.
-func (f *dataDir) hasBeenReadOnly() bool {
-	if !f.wasReadOnly.Load() && f.refusesWrites() {
-		f.wasReadOnly.Store(true)
-	}
-	return f.wasReadOnly.Load()
-}
-
-// refusesWrites reports whether the file system is read-only now. It tests that by opening the lock file for
-// writing, which writes nothing, because the mount flags do not show that ext4 has stopped writing after an
-// error.
-func (f *dataDir) refusesWrites() bool {
-	file, err := os.OpenFile(f.path("lock"), os.O_WRONLY, 0)
-	if err == nil {
-		_ = file.Close()
-	}
-	return errors.Is(err, syscall.EROFS)
-}
 
 // checkDisk returns nil if this node's disk can store a push, otherwise the reason.
 func (n *Node) checkDisk() error {
@@ -61,7 +40,7 @@ func (n *Node) metadataDiskProblem() string {
 // failUnlessReadOnly handles a failure of the blob store. The error that makes a file system turn
 // read-only also fails the sync that met it, but leaves the stored blobs readable.
 func (n *Node) failUnlessReadOnly(err error) {
-	if !n.dataDir.hasBeenReadOnly() {
+	if !n.dataDir.HasBeenReadOnly() {
 		n.fail(err)
 	}
 }
@@ -76,17 +55,17 @@ func (n *Node) toleratesDiskStalls() bool {
 // restartIfWritableAgain stops a read-only node with errWritableAgain, so that it restarts, once its disk has
 // been repaired or has enough free space.
 func (n *Node) restartIfWritableAgain(ctx context.Context) {
-	if !n.catalog.IsReadOnly() || n.dataDir.refusesWrites() {
+	if !n.catalog.IsReadOnly() || n.dataDir.RefusesWrites() {
 		return
 	}
 	free, total, err := n.disk.Free()
 	// Eviction frees a quarter of a small disk, so that must be enough if a log segment fits into it.
 	needed := min(resumeFreeBytes, total/2, max(total/4, resumeFreeBytes*5/8))
-	if err != nil || !n.dataDir.hasBeenReadOnly() && free < needed {
+	if err != nil || !n.dataDir.HasBeenReadOnly() && free < needed {
 		return
 	}
 	defer n.disk.PauseEvictions(ctx)() // HasRoom writes a file as large as a segment of the log
-	if metadata.HasRoom(n.dataDir.path(catalogDir)) {
+	if metadata.HasRoom(n.dataDir.Path(datadir.CatalogDir)) {
 		n.fail(errWritableAgain)
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
 // A node boots on a disk that takes no writes. It serves its images with a warning, names the cause,
@@ -42,7 +44,7 @@ func TestBootOnUnwritableDisk(t *testing.T) {
 			img := newImage(1000)
 			c.push(0, "app", "v1", img)
 			c.await("the marker of a complete replica", func() error {
-				_, err := os.Stat(filepath.Join(card, "data", catalogDir, "whole"))
+				_, err := os.Stat(filepath.Join(card, "data", datadir.CatalogDir, "whole"))
 				return err
 			})
 			c.nodes[0].Stop()

@@ -36,10 +36,7 @@
 //	config_edge.go            checks and files of the settings that make the mesh a site
 //	config_warnings.go        warnings about flags that have no effect, or are likely mistakes
 //	config_secret.go          warnings about the secret file
-//	datadir.go                lock, node ID, private key and mesh ID
-//	datadir_mount.go          detects an empty directory whose disk is not mounted
 //	datadir_displaced.go      detects a member that was started on an empty directory
-//	datadir_fence.go          keeps a node from starting after a recovery without it
 //	datadir_readonly.go       serves from a read-only or full disk, and restarts when it is writable
 //	datadir_expiry.go         remembers across boots that accounts have expired
 //	os_*.go                   descriptor limits and access checks of each system

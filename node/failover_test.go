@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
 // These tests follow docs/failover.md.
@@ -90,7 +91,7 @@ func TestFenceAndReturnWithBlobs(t *testing.T) {
 	}
 
 	// An operator who deletes the fence gets the old side back.
-	if err := os.Remove(filepath.Join(c.cfgs[a].Data, fenceFile)); err != nil {
+	if err := os.Remove(filepath.Join(c.cfgs[a].Data, datadir.FenceFile)); err != nil {
 		t.Fatal(err)
 	}
 	c.restart(a)
@@ -129,7 +130,7 @@ func TestFailoverAndFailback(t *testing.T) {
 	c.mustEnd(c.cfgs[ahead], "repeat flotilla recover with n2 first")
 
 	c.nodes[behind].Stop()
-	dir := filepath.Join(c.cfgs[ahead].Data, catalogDir)
+	dir := filepath.Join(c.cfgs[ahead].Data, datadir.CatalogDir)
 	if err := errors.Join(os.RemoveAll(dir), os.Rename(aside, dir)); err != nil {
 		t.Fatal(err)
 	}
@@ -163,27 +164,27 @@ func TestFailoverAndFailback(t *testing.T) {
 }
 
 func TestRecoveryKeptChanges(t *testing.T) {
-	old := logPosition{Epoch: 1, Term: 5, Index: 100}
+	old := datadir.LogPosition{Epoch: 1, Term: 5, Index: 100}
 	recovered := old.Epoch.Next()
 	for _, tc := range []struct {
 		name       string
-		own        logPosition
+		own        datadir.LogPosition
 		mustKeep   bool
-		recoveries []logPosition
+		recoveries []datadir.LogPosition
 		want       string
 	}{
-		{"the same log", old, true, []logPosition{old}, "joins"},
-		{"a longer log of an earlier term", logPosition{1, 4, 200}, true, []logPosition{old}, "joins"},
-		{"a newer change", logPosition{1, 5, 101}, true, []logPosition{old}, "stops"},
-		{"a change of a later term", logPosition{1, 6, 90}, true, []logPosition{old}, "stops"},
-		{"a newer change, and the recovery was repeated", logPosition{1, 5, 101}, true, []logPosition{old, {recovered, 5, 101}}, "stops"},
-		{"a newer change whose loss is accepted", logPosition{1, 5, 101}, false, []logPosition{old}, "joins"},
+		{"the same log", old, true, []datadir.LogPosition{old}, "joins"},
+		{"a longer log of an earlier term", datadir.LogPosition{Epoch: 1, Term: 4, Index: 200}, true, []datadir.LogPosition{old}, "joins"},
+		{"a newer change", datadir.LogPosition{Epoch: 1, Term: 5, Index: 101}, true, []datadir.LogPosition{old}, "stops"},
+		{"a change of a later term", datadir.LogPosition{Epoch: 1, Term: 6, Index: 90}, true, []datadir.LogPosition{old}, "stops"},
+		{"a newer change, and the recovery was repeated", datadir.LogPosition{Epoch: 1, Term: 5, Index: 101}, true, []datadir.LogPosition{old, {Epoch: recovered, Term: 5, Index: 101}}, "stops"},
+		{"a newer change whose loss is accepted", datadir.LogPosition{Epoch: 1, Term: 5, Index: 101}, false, []datadir.LogPosition{old}, "joins"},
 		{"a member that was not first", old, true, nil, "waits"},
 		{"an older version", old, false, nil, "joins"},
-		{"a recovery that was given up", logPosition{old.Epoch.Next(), 6, 200}, true, []logPosition{old}, "joins"},
+		{"a recovery that was given up", datadir.LogPosition{Epoch: old.Epoch.Next(), Term: 6, Index: 200}, true, []datadir.LogPosition{old}, "joins"},
 	} {
-		n := &Node{log: testLog(t), dataDir: &dataDir{dir: t.TempDir()}}
-		err := n.checkRecoveryKeptChanges(nodeState{LastChange: tc.own, MustKeepChanges: tc.mustKeep}, helloResponse{Epoch: recovered, Recoveries: tc.recoveries})
+		n := &Node{log: testLog(t), dataDir: &datadir.Dir{Root: t.TempDir()}}
+		err := n.checkRecoveryKeptChanges(datadir.State{LastChange: tc.own, MustKeepChanges: tc.mustKeep}, helloResponse{Epoch: recovered, Recoveries: tc.recoveries})
 		outcomes := []bool{err == nil, errors.As(err, new(permanentError)), true}
 		if got := []string{"joins", "stops", "waits"}[slices.Index(outcomes, true)]; got != tc.want {
 			t.Errorf("%s: the node %s (%v), want that it %s", tc.name, got, err, tc.want)

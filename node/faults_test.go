@@ -18,6 +18,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -134,7 +135,7 @@ func TestExpectOneFounder(t *testing.T) {
 	}
 	given := 0
 	for _, who := range []string{nodes[0].id(), nodes[2].id()} {
-		if ok, err := nodes[1].dataDir.promiseFounder(who); err != nil {
+		if ok, err := nodes[1].dataDir.PromiseFounder(who); err != nil {
 			t.Fatal(err)
 		} else if ok {
 			given++
@@ -149,26 +150,26 @@ func TestExpectOneFounder(t *testing.T) {
 // often it is asked for.
 func TestPromiseIsDurable(t *testing.T) {
 	dir := t.TempDir()
-	f, err := openDataDir(dir)
+	f, err := datadir.Open(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { f.close() }()
-	f.dir = filepath.Join(dir, "gone")
+	defer func() { f.Close() }()
+	f.Root = filepath.Join(dir, "gone")
 	for range 2 {
-		if given, err := f.promiseFounder("a"); err == nil {
+		if given, err := f.PromiseFounder("a"); err == nil {
 			t.Fatalf("given %v, with nothing on the disk", given)
 		}
 	}
-	f.dir = dir
-	if given, err := f.promiseFounder("b"); !given || err != nil {
+	f.Root = dir
+	if given, err := f.PromiseFounder("b"); !given || err != nil {
 		t.Errorf("given %v, %v, after a promise that was none", given, err)
 	}
-	f.close()
-	if f, err = openDataDir(dir); err != nil {
+	f.Close()
+	if f, err = datadir.Open(dir); err != nil {
 		t.Fatal(err)
 	}
-	if got := f.currentState().Promised; got != "b" {
+	if got := f.CurrentState().Promised; got != "b" {
 		t.Errorf("the folder remembers a promise to %q", got)
 	}
 }

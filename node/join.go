@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -28,7 +29,7 @@ const (
 // that it joins. Temporary failures are retried forever and reported by Ready, so a returned error
 // is permanent.
 func (n *Node) createOrJoinMesh(ctx context.Context) error {
-	state := n.dataDir.currentState()
+	state := n.dataDir.CurrentState()
 	switch {
 	case state.Founding:
 		return n.createMesh(ctx)
@@ -63,7 +64,7 @@ func (n *Node) rejoinMesh(ctx context.Context, cluster string) error {
 // directory first, marked as Founding until the metadata has it, so that a restart after a crash
 // completes the same mesh.
 func (n *Node) createMesh(ctx context.Context) error {
-	c := metadata.Cluster{ID: n.dataDir.currentState().Cluster, Epoch: 1, Replicas: n.cfg.Replicas, AllowSparse: n.cfg.AllowSparse}
+	c := metadata.Cluster{ID: n.dataDir.CurrentState().Cluster, Epoch: 1, Replicas: n.cfg.Replicas, AllowSparse: n.cfg.AllowSparse}
 	if c.ID == "" {
 		c.ID = trust.NewID()
 	}
@@ -265,7 +266,7 @@ func (n *Node) joinMesh(ctx context.Context) error {
 		switch {
 		case err == nil:
 			err = errors.New("no member was found yet")
-		case n.dataDir.currentState().meshID() != "": // a former member: gossip finds the peers that it knew
+		case n.dataDir.CurrentState().MeshID() != "": // a former member: gossip finds the peers that it knew
 		case errors.Is(err, mesh.ErrSecret):
 			return permanentError{err}
 		default:
@@ -336,7 +337,7 @@ type helloResponse struct {
 	Gone    bool           `json:"gone,omitempty"`   // the caller was removed from this mesh
 	Gossip  string         `json:"gossip,omitempty"` // host:port of the gossip port; older versions omit it
 	// Recoveries says where this node's log ended in the epochs that were recovered from it.
-	Recoveries []logPosition `json:"recoveries,omitempty"`
+	Recoveries []datadir.LogPosition `json:"recoveries,omitempty"`
 }
 
 // joinRequest asks a member to admit the sender.
@@ -356,7 +357,7 @@ type joinResponse struct {
 // requestAdmission asks the member p to admit this node, and on success records the membership
 // locally.
 func (n *Node) requestAdmission(ctx context.Context, p mesh.Peer) error {
-	if own := n.dataDir.currentState().meshID(); own != "" && own != p.Cluster {
+	if own := n.dataDir.CurrentState().MeshID(); own != "" && own != p.Cluster {
 		return permanentError{fmt.Errorf("the data folder %s belongs to mesh %s, but %s (%s) to mesh %s: use another folder, or other --join addresses",
 			n.cfg.Data, own, p.Name, p.Addr, p.Cluster)}
 	}
@@ -401,7 +402,7 @@ func (n *Node) explainRefusal(ctx context.Context, p mesh.Peer, denial error) er
 // same number of recoveries is accepted, because a node may abandon its own recovery for another node's. It
 // also checks that the recovery kept this node's changes.
 func (n *Node) checkPeerIsRecovered(ctx context.Context, p mesh.Peer) error {
-	state := n.dataDir.currentState()
+	state := n.dataDir.CurrentState()
 	if state.Returning == "" {
 		return nil
 	}
@@ -428,7 +429,7 @@ func (n *Node) checkPeerIsRecovered(ctx context.Context, p mesh.Peer) error {
 // unless founding is set, in gossip. The data directory comes first, so that no peer learns of the
 // membership before it is durable.
 func (n *Node) recordMeshMembership(ctx context.Context, c metadata.Cluster, founding bool) error {
-	if err := n.dataDir.saveMembership(c, founding); err != nil {
+	if err := n.dataDir.SaveMembership(c, founding); err != nil {
 		return err
 	}
 	if err := n.trust.Enter(c); err != nil {

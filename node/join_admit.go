@@ -30,14 +30,14 @@ func isJoinPath(path string) bool {
 func (n *Node) joinHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+helloPath, func(w http.ResponseWriter, r *http.Request) {
-		recoveries, _ := n.dataDir.loadRecoveries() // without them, a returning node reports that it cannot compare logs
+		recoveries, _ := n.dataDir.LoadRecoveries() // without them, a returning node reports that it cannot compare logs
 		writeJSON(w, helloResponse{
-			Name: n.cfg.Name, Cluster: n.clusterID(), Epoch: n.dataDir.currentState().Epoch, Gossip: n.members.Address(),
+			Name: n.cfg.Name, Cluster: n.clusterID(), Epoch: n.dataDir.CurrentState().Epoch, Gossip: n.members.Address(),
 			Recoveries: recoveries, Gone: n.isFormerMember(r.Context(), callerFromContext(r.Context())),
 		})
 	})
 	mux.HandleFunc("POST "+promisePath, func(w http.ResponseWriter, r *http.Request) {
-		isPromised, err := n.dataDir.promiseFounder(callerFromContext(r.Context()).ID)
+		isPromised, err := n.dataDir.PromiseFounder(callerFromContext(r.Context()).ID)
 		switch {
 		case err != nil:
 			writePeerError(w, err)

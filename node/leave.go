@@ -2,10 +2,10 @@ package node
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
 // This file handles the three ways in which a membership ends: a drain, a removal, and a recovery of
@@ -13,7 +13,7 @@ import (
 
 // ErrRemoved stops a node that is no longer a member of its mesh. Every later start fails with it
 // too, unless the node is managed.
-var ErrRemoved = errors.New("this node was removed from its mesh: to join again as a new node, delete everything but mesh.secret and blobs/ in its data folder, and start it with --join")
+var ErrRemoved = datadir.ErrRemoved
 
 // leaveWhenDrained removes a draining node from the mesh once every referenced or recently used blob
 // on it has its copies elsewhere. began is the start time of the reconcile pass that has just
@@ -104,5 +104,5 @@ func (n *Node) isRemoved(ctx context.Context) bool {
 // failOnNewerEpoch fences and stops a node whose mesh was recovered without it. The old epoch may still
 // have a quorum of running nodes, and any pushes that they accepted would be lost.
 func (n *Node) failOnNewerEpoch(epoch metadata.Epoch) {
-	n.fail(n.dataDir.fence(epoch))
+	n.fail(n.dataDir.Fence(epoch))
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
 func managed(cfg *Config) { cfg.Managed = true }
@@ -113,7 +114,7 @@ func TestManaged(t *testing.T) {
 	t.Log("a voter that has lost its log gets a new identity")
 	old = c.nodes[1].id()
 	c.nodes[1].Stop()
-	c.deleteData(1, catalogDir)
+	c.deleteData(1, datadir.CatalogDir)
 	c.startManaged(1, 0, 2)
 	mustBeNew(1, old)
 
@@ -160,7 +161,7 @@ func TestManaged(t *testing.T) {
 	}
 	c.cfgs[0].Recover = "outage-1@default"
 	c.startManaged(0, 2)
-	if epoch := c.nodes[0].dataDir.currentState().Epoch; epoch.Recoveries() != 0 {
+	if epoch := c.nodes[0].dataDir.CurrentState().Epoch; epoch.Recoveries() != 0 {
 		t.Fatalf("a new process has carried out an old plan: epoch %s", epoch)
 	}
 	c.awaitManagedMesh(0, 2)
@@ -171,20 +172,20 @@ func TestManaged(t *testing.T) {
 	if err := os.CopyFS(ahead.Data, os.DirFS(c.cfgs[1].Data)); err != nil {
 		t.Fatal(err)
 	}
-	dir, err := openDataDir(ahead.Data)
+	dir, err := datadir.Open(ahead.Data)
 	if err != nil {
 		t.Fatal(err)
 	}
 	found := metadata.Recovered{Cluster: metadata.Cluster{ID: mesh, Epoch: 1, SurviveZone: true}}
 	found.LastCommand.Term, found.LastCommand.Index = 1000, 1000
-	err = errors.Join(dir.savePendingRejoin(found, false), os.RemoveAll(dir.path(catalogDir)))
-	dir.close()
+	err = errors.Join(dir.SavePendingRejoin(found, false), os.RemoveAll(dir.Path(datadir.CatalogDir)))
+	dir.Close()
 	if err != nil {
 		t.Fatal(err)
 	}
 	c.awaitRefusal(ahead, "has changes up to entry 1000")
-	if err := c.nodes[2].checkManagedRejoin(t.Context(), nodeState{LastChange: logPosition{Epoch: 7, Index: 1}}, helloResponse{}); err != nil ||
-		len(c.nodes[2].dataDir.lostChangesWarnings()) != 1 {
+	if err := c.nodes[2].checkManagedRejoin(t.Context(), datadir.State{LastChange: datadir.LogPosition{Epoch: 7, Index: 1}}, helloResponse{}); err != nil ||
+		len(c.nodes[2].dataDir.LostChangesWarnings()) != 1 {
 		t.Errorf("a log that cannot be compared causes no warning: %v", err)
 	}
 
@@ -192,7 +193,7 @@ func TestManaged(t *testing.T) {
 	c.cfgs[1].Recover = "outage-1"
 	c.startManaged(1, 0, 2)
 	mustBeNew(1, old)
-	if _, err := os.Stat(filepath.Join(metadata.Aside(filepath.Join(c.cfgs[1].Data, catalogDir)), "node.key")); err != nil {
+	if _, err := os.Stat(filepath.Join(metadata.Aside(filepath.Join(c.cfgs[1].Data, datadir.CatalogDir)), "node.key")); err != nil {
 		t.Errorf("the recovery cannot be undone: %v", err)
 	}
 	for i, n := range c.nodes {

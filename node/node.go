@@ -23,6 +23,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/bundle"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
@@ -54,7 +55,7 @@ type Node struct {
 	cfg      Config
 	log      *slog.Logger
 	logNames atomic.Pointer[map[string]string] // UUID -> name, for memberNameHandler
-	dataDir  *dataDir
+	dataDir  *datadir.Dir
 	trust    *trust.Trust
 
 	// Components, in the order in which startComponents opens them. Each is nil until then.
@@ -197,10 +198,10 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 // fails, the caller runs stopComponents. ctx limits the startup, and lifetime the background
 // goroutines.
 func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
-	if n.dataDir, err = openDataDir(n.cfg.Data); err != nil {
+	if n.dataDir, err = datadir.Open(n.cfg.Data); err != nil {
 		return err
 	}
-	recoveries, err := n.dataDir.prepareToStart(n.cfg, n.log)
+	recoveries, err := n.dataDir.PrepareToStart(n.cfg.Managed, n.cfg.isRecoveryDue, n.log)
 	if err != nil {
 		return err
 	}
@@ -346,7 +347,7 @@ func (n *Node) stopUnlessStuck() error {
 // is nil if err only reports the removal at the end of a drain.
 func (n *Node) stopAfterFailure(err error) error {
 	if errors.Is(err, ErrRemoved) && n.cfg.Managed {
-		if err := n.dataDir.retireIdentity(); err != nil {
+		if err := n.dataDir.RetireIdentity(); err != nil {
 			n.log.Warn("could not record that this node has left the mesh; the next start finds that out again", "error", err)
 		}
 	}
@@ -488,7 +489,7 @@ func (n *Node) stopComponents() {
 		n.audit.close()
 	}
 	if n.dataDir != nil {
-		n.dataDir.close()
+		n.dataDir.Close()
 	}
 	n.log.Info("stopped")
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
 // Recovery holds the options of Recover, which lets a stopped node continue after the mesh has
@@ -44,13 +45,13 @@ func Recover(r Recovery) (Recovered, error) {
 	if _, err := os.Stat(r.Data); err != nil {
 		return Recovered{}, fmt.Errorf("data folder: %w", err)
 	}
-	f, err := openDataDir(r.Data)
+	f, err := datadir.Open(r.Data)
 	if err != nil {
 		return Recovered{}, err
 	}
-	defer f.close()
-	state := f.currentState()
-	cfg := metadata.RecoverConfig{Dir: f.path(catalogDir), ID: state.ID, DryRun: true, Log: r.Log}
+	defer f.Close()
+	state := f.CurrentState()
+	cfg := metadata.RecoverConfig{Dir: f.Path(datadir.CatalogDir), ID: state.ID, DryRun: true, Log: r.Log}
 	found, aside, err := inspectMetadata(cfg, state)
 	if err != nil {
 		return Recovered{}, err
@@ -78,7 +79,7 @@ func Recover(r Recovery) (Recovered, error) {
 	slices.Sort(out.Buried)
 	switch {
 	case out.First && aside != "":
-		return out, fmt.Errorf("the metadata of this node was set aside: to continue with it, replace %s by %s", f.path(catalogDir), aside)
+		return out, fmt.Errorf("the metadata of this node was set aside: to continue with it, replace %s by %s", f.Path(datadir.CatalogDir), aside)
 	case out.First && !r.Yes:
 		cfg.Verify = true
 		_, err := metadata.Recover(cfg)
@@ -87,10 +88,10 @@ func Recover(r Recovery) (Recovered, error) {
 		return out, nil
 	case out.First:
 		cfg.DryRun, cfg.Keep = false, keep
-		out.Epoch, err = f.startNewEpoch(cfg, found, epoch)
+		out.Epoch, err = f.StartNewEpoch(cfg, found, epoch)
 		return out, err
 	}
-	if err := f.savePendingRejoin(found, r.AcceptLoss); err != nil {
+	if err := f.SavePendingRejoin(found, r.AcceptLoss); err != nil {
 		return out, err
 	}
 	if aside == "" {
@@ -98,36 +99,12 @@ func Recover(r Recovery) (Recovered, error) {
 			return out, err
 		}
 	}
-	return out, f.unfence()
-}
-
-// startNewEpoch recovers the metadata that found describes, and returns the new epoch. epoch is the node's
-// epoch before the recovery. It fails on a fenced node, because recovering that node would create a second
-// mesh.
-func (f *dataDir) startNewEpoch(cfg metadata.RecoverConfig, found metadata.Recovered, epoch metadata.Epoch) (metadata.Epoch, error) {
-	if err := f.checkNotFenced(); err != nil {
-		return epoch, fmt.Errorf("this node cannot be first in --voters: %w", err)
-	}
-	// node.json gets the new epoch last. After an interruption the node therefore refuses to start,
-	// and comparing the epochs shows whether the metadata was already recovered.
-	isInOldEpoch := found.Cluster.Epoch == epoch
-	if isInOldEpoch {
-		if err := f.saveRecovery(logPosition{Epoch: epoch, Term: found.Term, Index: found.Index}); err != nil {
-			return epoch, err
-		}
-	}
-	if isInOldEpoch || found.Unfinished {
-		var err error
-		if found, err = metadata.Recover(cfg); err != nil {
-			return epoch, err
-		}
-	}
-	return found.Cluster.Epoch, f.saveMembership(found.Cluster, false)
+	return out, f.Unfence()
 }
 
 // inspectMetadata reads the metadata that a recovery would start from; cfg must be a dry run. If an
 // earlier recovery set the metadata aside, it reads that copy and returns its directory.
-func inspectMetadata(cfg metadata.RecoverConfig, state nodeState) (found metadata.Recovered, aside string, err error) {
+func inspectMetadata(cfg metadata.RecoverConfig, state datadir.State) (found metadata.Recovered, aside string, err error) {
 	found, err = metadata.Recover(cfg)
 	if err == nil || state.Returning == "" {
 		return found, "", err

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
 // contents returns a hash of each file of a folder.
@@ -155,7 +157,7 @@ func TestRecoverTwo(t *testing.T) {
 	if out := c.mustRecover(first, voters...); out.Epoch != done.Epoch || !slices.Equal(out.Kept, voters) {
 		t.Errorf("repeated: %+v", out)
 	}
-	half := filepath.Join(c.cfgs[first].Data, catalogDir, "recovering")
+	half := filepath.Join(c.cfgs[first].Data, datadir.CatalogDir, "recovering")
 	if err := os.WriteFile(half, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -204,7 +206,7 @@ func TestRecoverRefusesOlderEpoch(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	c.nodes[0].Stop()
-	dir := filepath.Join(c.cfgs[0].Data, catalogDir)
+	dir := filepath.Join(c.cfgs[0].Data, datadir.CatalogDir)
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

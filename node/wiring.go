@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -62,7 +63,7 @@ func (n *Node) openArchiver() *backup.Archiver {
 		IsOpen:     func() bool { return n.auth.Open() },
 		CountSites: n.fleet.CountSites,
 		UnusedTTL:  cmp.Or(n.cfg.Unused, 24*time.Hour),
-		TimeFile:   n.dataDir.path("last-backup"),
+		TimeFile:   n.dataDir.Path("last-backup"),
 		Log:        n.log,
 	})
 }
@@ -70,7 +71,7 @@ func (n *Node) openArchiver() *backup.Archiver {
 // openTrust loads the mesh secrets and sets up this node's TLS identity. Only a node that creates a
 // mesh may generate a secret.
 func (n *Node) openTrust() error {
-	createsMesh := n.cfg.createsMesh(n.dataDir.currentState())
+	createsMesh := n.cfg.createsMesh(n.dataDir.CurrentState())
 	n.warnOfSecretFile(createsMesh)
 	secrets, err := trust.ReadSecrets(n.cfg.SecretFile, createsMesh)
 	if err != nil {
@@ -79,11 +80,11 @@ func (n *Node) openTrust() error {
 	if len(secrets) > 1 {
 		n.log.Info("two secrets are accepted, the first is used: remove the old one once every member has the new one", "file", n.cfg.SecretFile)
 	}
-	if n.trust, err = trust.New(secrets, n.dataDir.currentState().ID, n.dataDir.key); err != nil {
+	if n.trust, err = trust.New(secrets, n.dataDir.CurrentState().ID, n.dataDir.Key); err != nil {
 		return err
 	}
 	n.trust.Outlived, n.trust.Left = n.failOnNewerEpoch, n.markForProbe
-	state := n.dataDir.currentState()
+	state := n.dataDir.CurrentState()
 	return n.trust.Enter(metadata.Cluster{ID: state.Cluster, Epoch: state.Epoch})
 }
 
@@ -122,12 +123,12 @@ func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
 	host, _, _ := net.SplitHostPort(n.peerAddr)
 	m, err := mesh.Start(ctx, mesh.Config{
 		ID:        n.id(),
-		Meta:      n.gossipMeta(n.dataDir.currentState().Cluster),
+		Meta:      n.gossipMeta(n.dataDir.CurrentState().Cluster),
 		Bind:      n.cfg.GossipListen,
 		Advertise: host,
 		Keys:      n.trust.GossipKeys(),
 		Seeds:     n.cfg.Join,
-		StatePath: n.dataDir.path(knownPeersFile),
+		StatePath: n.dataDir.Path(datadir.KnownPeersFile),
 		Timing:    n.cfg.timing().gossip,
 		Log:       n.log,
 	})
@@ -147,9 +148,9 @@ func (n *Node) gossipMeta(cluster string) mesh.Meta {
 
 func (n *Node) openCatalog() (*metadata.Catalog, error) {
 	return metadata.Open(metadata.Config{
-		Dir:      n.dataDir.path(catalogDir),
+		Dir:      n.dataDir.Path(datadir.CatalogDir),
 		ID:       n.id(),
-		Epoch:    n.dataDir.currentState().Epoch,
+		Epoch:    n.dataDir.CurrentState().Epoch,
 		Listener: n.peerPort.Raft(),
 		Dial: func(ctx context.Context, id string) (net.Conn, error) {
 			proto := trust.ProtoRaft
@@ -158,7 +159,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 			}
 			return n.dialer.Dial(ctx, id, proto, true)
 		},
-		IsDiskReadOnly: n.dataDir.hasBeenReadOnly,
+		IsDiskReadOnly: n.dataDir.HasBeenReadOnly,
 		IsLinkBroken:   func(from, to string) bool { return n.links.View().IsBroken(from, to) },
 
 		Client:        n.dialer.Client(true),

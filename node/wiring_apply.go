@@ -28,11 +28,11 @@ func (n *Node) applyFeature() feature {
 // openApplier prepares --apply. It returns nil without that flag. The Applier uses the other
 // components only once it runs.
 func (n *Node) openApplier() (*autoapply.Applier, error) {
-	state := n.dataDir.currentState()
+	state := n.dataDir.CurrentState()
 	applier, err := autoapply.New(autoapply.Config{
 		Path:         n.cfg.Apply,
-		StatePath:    n.dataDir.path("applied.json"),
-		IsNewNode:    state.meshID() == "" || state.Founding,
+		StatePath:    n.dataDir.Path("applied.json"),
+		IsNewNode:    state.MeshID() == "" || state.Founding,
 		CreatesMesh:  n.cfg.createsMesh(state) || state.Founding,
 		Document:     func() settings.Document { return api.Document(n.catalog, n.auth, n.featureSections()) },
 		Check:        n.cfg.checkDocument,

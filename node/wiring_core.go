@@ -37,7 +37,7 @@ func (n *Node) membershipFeature() feature {
 		metrics: n.collectQuorumMetrics,
 		warnings: []health.Source{
 			health.FromLines(health.MetadataResync, n.metadataResyncWarnings),
-			health.FromLines(health.RecoveryLoss, n.dataDir.lostChangesWarnings),
+			health.FromLines(health.RecoveryLoss, n.dataDir.LostChangesWarnings),
 			health.FromLines(health.AddressTaken, n.addressTakeoverWarnings),
 			health.FromLine(health.Isolated, n.isolationProblem),
 			health.FromLines(health.MemberDuplicate, n.duplicateMemberWarnings),

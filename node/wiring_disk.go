@@ -1,14 +1,11 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/node/disk"
-	"github.com/flotilla-registry/flotilla/node/durable"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
@@ -44,7 +41,7 @@ func (n *Node) openDisk() (*disk.Store, error) {
 		return nil, fmt.Errorf("data folder: %w", err)
 	}
 	sizes := &n.cfg.sizes
-	capacity, err := n.dataDir.chooseCapacity(sizes.capacity.bytesFor(size), sizes.volume.bytesFor(size))
+	capacity, err := n.dataDir.ChooseCapacity(sizes.capacity.bytesFor(size), sizes.volume.bytesFor(size))
 	if err != nil {
 		return nil, fmt.Errorf("data folder: %w", err)
 	}
@@ -74,21 +71,6 @@ func (n *Node) openDisk() (*disk.Store, error) {
 		n.cfg.Weight, sizes.wholeDiskWeight = weightOf(usable), weightOf(size)
 	}
 	return store, nil
-}
-
-// chooseCapacity returns the size limit of the blob store. An explicit capacity always applies. volumeSize
-// applies only to a directory that has had a limit since its first start, which a marker file records. The
-// Helm chart sets volumeSize by default, and any other directory may already hold more than that, because its
-// volume was enlarged or does not enforce its size.
-func (f *dataDir) chooseCapacity(capacity, volumeSize int64) (int64, error) {
-	marker := f.path("limited")
-	if _, err := os.Stat(marker); err == nil {
-		return cmp.Or(capacity, volumeSize), nil
-	}
-	if limit := cmp.Or(capacity, volumeSize); limit > 0 && f.currentState().meshID() == "" {
-		return limit, durable.WriteFile(marker, nil)
-	}
-	return capacity, nil
 }
 
 // weightOf returns the default weight of a node that may use so many bytes.

@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
 // A node mirrors more than its capacity, still takes a push, and says when a blob cannot fit.
@@ -72,15 +74,21 @@ func TestCapacityKeepsWeightOfMember(t *testing.T) {
 
 // TestVolumeSizeSparesOlderDirectories: an upgrade that adds --volume-size refuses no pushes.
 func TestVolumeSizeSparesOlderDirectories(t *testing.T) {
-	fresh, older := &dataDir{dir: t.TempDir()}, &dataDir{dir: t.TempDir(), state: nodeState{Cluster: "mesh"}}
+	fresh, older := &datadir.Dir{Root: t.TempDir()}, &datadir.Dir{Root: t.TempDir()}
+	join := func(dir *datadir.Dir) {
+		if err := dir.SaveMembership(metadata.Cluster{ID: "mesh"}, false); err != nil {
+			t.Fatal(err)
+		}
+	}
+	join(older)
 	for i, row := range []struct {
-		dir                        *dataDir
+		dir                        *datadir.Dir
 		capacity, volumeSize, want int64
 	}{{fresh, 0, 50, 50}, {fresh, 0, 60, 60}, {fresh, 70, 60, 70}, {older, 0, 50, 0}, {older, 70, 50, 70}, {older, 0, 50, 0}} {
-		if got, err := row.dir.chooseCapacity(row.capacity, row.volumeSize); got != row.want || err != nil {
+		if got, err := row.dir.ChooseCapacity(row.capacity, row.volumeSize); got != row.want || err != nil {
 			t.Errorf("start %d: capacity %d, want %d: %v", i, got, row.want, err)
 		}
-		row.dir.state.Cluster = "mesh"
+		join(row.dir)
 	}
 }
 

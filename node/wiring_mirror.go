@@ -78,7 +78,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 			found, err := n.blobs.Where(ctx, ds)
 			return found.Holders, err == nil && len(found.Silent) == 0
 		},
-		ProvenanceDir: n.dataDir.path("provenance"),
+		ProvenanceDir: n.dataDir.Path("provenance"),
 	})
 }
 

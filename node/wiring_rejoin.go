@@ -29,7 +29,7 @@ func (n *Node) openRejoin() *rejoin.Service {
 		Gossip:  n.members,
 		Client:  n.joinClient,
 		Mesh: func() (string, metadata.Epoch) {
-			state := n.dataDir.currentState()
+			state := n.dataDir.CurrentState()
 			return state.Cluster, state.Epoch
 		},
 		TrustMembers: func(members []metadata.Member) {

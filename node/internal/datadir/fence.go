@@ -1,4 +1,4 @@
-package node
+package datadir
 
 import (
 	"errors"
@@ -12,39 +12,39 @@ import (
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
-// fenceFile exists in the data directory of a node that has met a member of a later epoch, and holds
+// FenceFile exists in the data directory of a node that has met a member of a later epoch, and holds
 // that epoch. It keeps the node from starting: the nodes that a recovery left out may still form a
 // quorum, and would confirm pushes whenever they cannot reach the recovered mesh.
-const fenceFile = "fenced"
+const FenceFile = "fenced"
 
-// errFenced marks the error of a node whose fence is on disk.
-var errFenced = errors.New("this mesh was recovered without this node")
+// ErrFenced marks the error of a node whose fence is on disk.
+var ErrFenced = errors.New("this mesh was recovered without this node")
 
 // fencedError says that the mesh was recovered without this node, and what to do.
-func (f *dataDir) fencedError(epoch string) error {
+func (f *Dir) fencedError(epoch string) error {
 	return fmt.Errorf("%w, and is of epoch %s now: run flotilla recover on this node too if --voters named it; "+
 		"else delete everything but mesh.secret and blobs/ in its data folder, and start it with --join (blobs/ may hold the only copy of an image); "+
-		"if the recovery was a mistake, stop the recovered nodes permanently and delete %s", errFenced, epoch, f.path(fenceFile))
+		"if the recovery was a mistake, stop the recovered nodes permanently and delete %s", ErrFenced, epoch, f.Path(FenceFile))
 }
 
-// fence records that the mesh has reached epoch without this node, and returns the error with which
+// Fence records that the mesh has reached epoch without this node, and returns the error with which
 // the node must stop.
-func (f *dataDir) fence(epoch metadata.Epoch) error {
+func (f *Dir) Fence(epoch metadata.Epoch) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err := f.checkNotFenced(); err != nil {
 		return err
 	}
 	verdict := f.fencedError(epoch.String())
-	if err := durable.WriteFile(f.path(fenceFile), []byte(epoch.String()+"\n")); err != nil {
+	if err := durable.WriteFile(f.Path(FenceFile), []byte(epoch.String()+"\n")); err != nil {
 		return fmt.Errorf("%s; do not restart the node as it is, because this could not be recorded: %w", verdict.Error(), err)
 	}
 	return verdict
 }
 
 // checkNotFenced returns an error if the node is fenced, or if that is unknown.
-func (f *dataDir) checkNotFenced() error {
-	epoch, err := os.ReadFile(f.path(fenceFile))
+func (f *Dir) checkNotFenced() error {
+	epoch, err := os.ReadFile(f.Path(FenceFile))
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
@@ -54,15 +54,15 @@ func (f *dataDir) checkNotFenced() error {
 	return f.fencedError(mesh.OneLine(strings.TrimSpace(string(epoch))))
 }
 
-// unfence lets the node start again. Call it only once node.json no longer names the old epoch as
+// Unfence lets the node start again. Call it only once node.json no longer names the old epoch as
 // the node's own.
-func (f *dataDir) unfence() error {
-	err := os.Remove(f.path(fenceFile))
+func (f *Dir) Unfence() error {
+	err := os.Remove(f.Path(FenceFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err == nil {
-		err = durable.SyncFolder(f.dir)
+		err = durable.SyncFolder(f.Root)
 	}
 	if err != nil {
 		return fmt.Errorf("data folder: %w", err)

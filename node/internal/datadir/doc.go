@@ -1,0 +1,9 @@
+// Package datadir owns a node's data directory: its lock, the node's identity, and what the node must
+// remember of its mesh outside the metadata.
+//
+//	datadir.go   lock, node ID, private key and mesh ID
+//	mount.go     detects an empty directory whose disk is not mounted
+//	fence.go     keeps a node from starting after a recovery without it
+//	prepare.go   the steps before a start: planned recoveries and new identities
+//	recovery.go  starts a new epoch, and records where the log ended
+package datadir

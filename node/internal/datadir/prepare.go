@@ -1,0 +1,174 @@
+package datadir
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/node/internal/failover"
+	"github.com/flotilla-registry/flotilla/node/trust"
+)
+
+// ErrRemoved stops a node that is no longer a member of its mesh.
+var ErrRemoved = errors.New("this node was removed from its mesh: to join again as a new node, delete everything but mesh.secret and blobs/ in its data folder, and start it with --join")
+
+// failoverFile holds the failover.Records.
+const failoverFile = "failover.json"
+
+// PrepareToStart returns the failover records of --recover, and fails if the node is removed or fenced. On a
+// managed node it first carries out any pending recovery and replaces a retired identity. isRecoveryDue
+// says that this process has planned the recovery.
+func (f *Dir) PrepareToStart(isManaged, isRecoveryDue bool, log *slog.Logger) (*failover.Records, error) {
+	records, err := failover.OpenRecords(f.Path(failoverFile))
+	if err != nil {
+		return nil, err
+	}
+	if !isManaged {
+		return records, f.checkStillMember()
+	}
+	if err := f.recoverAsPlanned(records, isRecoveryDue, log); err != nil {
+		return nil, err
+	}
+	if err := f.prepareRejoinIfFenced(log); err != nil {
+		return nil, err
+	}
+	// A member that has lost its log may have voted, and must not do so again under the same ID.
+	if state := f.CurrentState(); state.Cluster != "" && !state.Founding && metadata.IsMissing(f.Path(CatalogDir)) {
+		if err := f.RetireIdentity(); err != nil {
+			return nil, err
+		}
+	}
+	if err := f.renewRetiredIdentity(log); err != nil {
+		return nil, err
+	}
+	return records, f.checkNotFenced()
+}
+
+// checkStillMember returns an error if the directory records a removal, or a recovery without this node.
+func (f *Dir) checkStillMember() error {
+	if f.CurrentState().IsRetired {
+		return ErrRemoved
+	}
+	return f.checkNotFenced()
+}
+
+// recoverAsPlanned starts a new epoch from this node's metadata, if records holds a recovery plan that the
+// nodes agreed on. Only the process that made the plan (isFresh) may begin the recovery, because the mesh may
+// have changed since. The plan is kept until node.json has the new epoch, so that a restart completes a
+// recovery that has already changed the metadata.
+func (f *Dir) recoverAsPlanned(records *failover.Records, isFresh bool, log *slog.Logger) error {
+	plan, state := records.Plan(), f.CurrentState()
+	if plan == nil {
+		return nil
+	}
+	if plan.Epoch != state.Epoch || f.checkNotFenced() != nil { // finished, or another recovery came first
+		return records.Finish(plan.ID)
+	}
+	cfg := metadata.RecoverConfig{Dir: f.Path(CatalogDir), ID: state.ID, DryRun: true, Verify: isFresh, Log: log}
+	found, err := metadata.Recover(cfg)
+	if err != nil {
+		log.Error("this node cannot recover the mesh: if another node has metadata, start this one with an empty data folder, and set another ID",
+			"recovery", plan.ID, "error", err)
+		return records.Finish(plan.ID)
+	}
+	if hasBegun := found.Unfinished || found.Cluster.Epoch != state.Epoch; !hasBegun && !isFresh {
+		log.Warn("this node stopped before it began the recovery; asking the other nodes again", "recovery", plan.ID)
+		return records.DropPlan()
+	}
+	var removed []string
+	for _, m := range found.Buried {
+		if slices.Contains(plan.Keep, m.ID) {
+			cfg.Keep = append(cfg.Keep, m.ID)
+		} else {
+			removed = append(removed, m.Name)
+		}
+	}
+	cfg.DryRun = false
+	epoch, err := f.StartNewEpoch(cfg, found, state.Epoch)
+	if err != nil {
+		return err
+	}
+	log.Warn("recovered the mesh with this node's metadata; changes that it had not received are lost",
+		"recovery", plan.ID, "epoch", epoch.String(), "written", found.LogTime, "removed", removed)
+	return records.Finish(plan.ID)
+}
+
+// prepareRejoinIfFenced sets a fenced node's metadata aside so that the node can join the recovered mesh, as
+// Recover does on every node but the first. The fence is removed last, once the node can no longer run in the
+// old epoch. If the recovery removed this node, the node finds out when it joins, and gets a new identity
+// then.
+func (f *Dir) prepareRejoinIfFenced(log *slog.Logger) error {
+	if !errors.Is(f.checkNotFenced(), ErrFenced) {
+		return nil
+	}
+	state, dir := f.CurrentState(), f.Path(CatalogDir)
+	if state.Cluster != "" {
+		found, err := metadata.Recover(metadata.RecoverConfig{Dir: dir, ID: state.ID, DryRun: true, Log: log})
+		if err != nil {
+			log.Warn("cannot tell whether the recovery kept all changes that this node had", "error", err)
+			found = metadata.Recovered{Cluster: metadata.Cluster{ID: state.Cluster, Epoch: state.Epoch}}
+		}
+		if err := f.copyIdentityTo(dir); err != nil {
+			return err
+		}
+		if err := f.SavePendingRejoin(found, false); err != nil {
+			return err
+		}
+	}
+	aside, err := metadata.SetAside(dir)
+	if err != nil {
+		return err
+	}
+	log.Warn("the mesh was recovered with the metadata of another node; joining it again", "metadata", aside)
+	return f.Unfence()
+}
+
+// copyIdentityTo copies node.json and node.key into dir, so that an operator can undo a mistaken
+// recovery even after the identity was renewed.
+func (f *Dir) copyIdentityTo(dir string) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return fmt.Errorf("data folder: %w", err)
+	}
+	for _, name := range []string{"node.json", "node.key"} {
+		b, err := os.ReadFile(f.Path(name))
+		if err == nil {
+			err = durable.WriteFile(filepath.Join(dir, name), b)
+		}
+		if err != nil {
+			return fmt.Errorf("data folder: %w", err)
+		}
+	}
+	return nil
+}
+
+// RetireIdentity records that this node must not run under its ID again.
+func (f *Dir) RetireIdentity() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	next := f.state
+	next.IsRetired = true
+	return f.saveIfChanged(next)
+}
+
+// renewRetiredIdentity turns a retired node into a new one, which keeps the blobs and can join only the
+// same mesh. node.json is replaced last, so an interrupted renewal is repeated.
+func (f *Dir) renewRetiredIdentity(log *slog.Logger) error {
+	old := f.CurrentState()
+	if !old.IsRetired {
+		return nil
+	}
+	if err := cmp.Or(os.RemoveAll(f.Path(CatalogDir)), durable.SyncFolder(f.Root)); err != nil {
+		return fmt.Errorf("data folder: %w", err)
+	}
+	if err := f.createKey(); err != nil {
+		return err
+	}
+	log.Info("this node is no longer a member, or has lost its metadata; joining as a new member, with its blobs", "former", old.ID)
+	return f.save(State{ID: trust.NewID(), Returning: old.MeshID(), After: old.After})
+}
