@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -57,7 +58,7 @@ func (c Config) CheckFiles() error {
 		}
 	}
 	if c.TLSCert != "" {
-		_, err := newCertReloader(c.TLSCert, c.TLSKey, c.Log)
+		_, err := port.NewCertReloader(c.TLSCert, c.TLSKey, c.Log)
 		errs = append(errs, err)
 	}
 	if c.TLSClientCA != "" {

@@ -25,6 +25,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -283,6 +284,6 @@ func (n *Node) rejectWhileDisplaced(h http.Handler) http.Handler {
 			h.ServeHTTP(w, r)
 			return
 		}
-		writeUnavailable(w, *why)
+		port.WriteUnavailable(w, *why)
 	})
 }

@@ -55,11 +55,9 @@
 //
 // Ports and admin API:
 //
-//	public_port.go            listeners, timeouts and certificate reloading
-//	public_limits.go          limits of connections and requests
 //	public_auth.go            accounts and client certificates
 //	public_issuer_keys.go     the leader fetches the keys of trusted issuers
-//	public_audit.go           the audit log
+//	public_audit.go           opens the audit log
 //	peer_port.go              authorization of requests between nodes
 //	admin.go                  drain, remove, garbage collection and scrub
 //	admin_purge.go            immediate deletion of unreferenced blobs
@@ -97,4 +95,6 @@
 // Only this package knows all components. The packages mesh and metadata do not import each
 // other; wiring.go gives each what it needs from the other. Secrets and authenticated
 // connections are in node/trust, blob files in node/disk, and pins in node/internal/prefetch.
+// The data directory, the limits of ports and the kinds of warnings are in the internal packages datadir,
+// port and health.
 package node

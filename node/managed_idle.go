@@ -6,18 +6,20 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 )
 
 // idleAfterDrain answers on the public port of a stopped node until ctx ends. If the process exited
 // instead, the orchestrator would start it again, and the node would rejoin the mesh that it has just
 // left.
 func (n *Node) idleAfterDrain(ctx context.Context) error {
-	ln, err := listen("listen", n.Addr())
+	ln, err := port.Listen("listen", n.Addr())
 	if err != nil {
 		return err
 	}
 	n.log.Info("idle: if this node is started again, it joins the mesh as a new member")
-	server := newServer(http.HandlerFunc(serveIdle), n.log)
+	server := port.NewServer(http.HandlerFunc(serveIdle), n.log)
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
 	if n.certs != nil {
 		server.TLSConfig = n.publicTLSConfig()
@@ -43,5 +45,5 @@ func serveIdle(w http.ResponseWriter, r *http.Request) {
 	if strings.HasPrefix(r.URL.Path, "/flotilla/") {
 		status = http.StatusGone
 	}
-	writeUnavailableAs(w, status, errors.New("this node was drained and has left the mesh; restart it to join again"))
+	port.WriteUnavailableAs(w, status, errors.New("this node was drained and has left the mesh; restart it to join again"))
 }

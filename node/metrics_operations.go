@@ -39,7 +39,7 @@ func (n *Node) collectApplyMetrics(out scrape) {
 
 func (n *Node) collectAuditMetrics(out scrape) {
 	if n.audit != nil {
-		out.gauge("audit_log_failing", "1 while this node cannot write its audit log.", boolToFloat(n.audit.isFailing()))
+		out.gauge("audit_log_failing", "1 while this node cannot write its audit log.", boolToFloat(n.audit.IsFailing()))
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 )
 
 // openMetricsPort listens on --metrics-listen, if that is set.
@@ -11,7 +13,7 @@ func (n *Node) openMetricsPort() (err error) {
 	if n.cfg.MetricsListen == "" {
 		return nil
 	}
-	n.metricsLn, err = listen("metrics-listen", n.cfg.MetricsListen)
+	n.metricsLn, err = port.Listen("metrics-listen", n.cfg.MetricsListen)
 	return err
 }
 
@@ -32,7 +34,7 @@ func (n *Node) serveMetrics() {
 	}
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", n.metrics.handler())
-	n.metricsServer = newServer(mux, n.log)
+	n.metricsServer = port.NewServer(mux, n.log)
 	n.running.Go(func() {
 		if err := n.metricsServer.Serve(n.metricsLn); !errors.Is(err, http.ErrServerClosed) {
 			n.fail(fmt.Errorf("metrics port: %w", err))

@@ -27,6 +27,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/internal/quota"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
@@ -101,10 +102,10 @@ type Node struct {
 	// The public port.
 	publicLn     net.Listener
 	publicServer *http.Server
-	certs        *certReloader  // nil if the public port has no TLS
-	clientCAs    *x509.CertPool // nil if client certificates are not accepted
+	certs        *port.CertReloader // nil if the public port has no TLS
+	clientCAs    *x509.CertPool     // nil if client certificates are not accepted
 	auth         *auth.Authority
-	audit        *auditWriter // nil without an audit log
+	audit        *port.AuditWriter // nil without an audit log
 
 	// Metrics.
 	metrics       *metrics
@@ -486,7 +487,7 @@ func (n *Node) stopComponents() {
 		_ = n.disk.Close()
 	}
 	if n.audit != nil {
-		n.audit.close()
+		n.audit.Close()
 	}
 	if n.dataDir != nil {
 		n.dataDir.Close()

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -58,16 +59,16 @@ func servePeer(t *testing.T, of *trust.Trust) (addr string) {
 	}
 	fine := http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
 	log := slog.New(slog.DiscardHandler)
-	port := trust.NewPort(ln, of, func(_ context.Context, conn net.Conn) { _ = conn.Close() }, log)
-	srv := newServer(authorizePeerRequests(of, fine, fine, log), log)
+	peerPort := trust.NewPort(ln, of, func(_ context.Context, conn net.Conn) { _ = conn.Close() }, log)
+	srv := port.NewServer(authorizePeerRequests(of, fine, fine, log), log)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_ = srv.Serve(port.HTTP())
+		_ = srv.Serve(peerPort.HTTP())
 	}()
 	t.Cleanup(func() {
 		_ = srv.Close()
-		port.Close()
+		peerPort.Close()
 		<-done
 	})
 	return ln.Addr().String()

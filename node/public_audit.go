@@ -1,163 +1,28 @@
 package node
 
 import (
-	"cmp"
 	"fmt"
-	"io"
 	"log/slog"
-	"os"
-	"sync"
-	"syscall"
-	"time"
 
-	"github.com/flotilla-registry/flotilla/node/durable"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 )
 
 func (n *Node) auditFeature() feature {
 	return feature{
 		name:     "audit",
 		metrics:  n.collectAuditMetrics,
-		warnings: []health.Source{health.FromLines(health.AuditLog, n.audit.warnings)},
+		warnings: []health.Source{health.FromLines(health.AuditLog, n.audit.Warnings)},
 	}
 }
 
 // openAuditLog returns the logger for --audit-log, or nil if the flag is not set.
-func (n *Node) openAuditLog() (*slog.Logger, error) {
-	switch n.cfg.AuditLog {
-	case "":
+func (n *Node) openAuditLog() (_ *slog.Logger, err error) {
+	if n.cfg.AuditLog == "" {
 		return nil, nil
-	case "-":
-		n.audit = &auditWriter{out: os.Stdout, log: n.log}
-	default:
-		f, err := openAuditFile(n.cfg.AuditLog)
-		if err != nil && !durable.IsUnwritable(err) {
-			return nil, fmt.Errorf("%w: --audit-log: %w", ErrConfig, err)
-		}
-		n.audit = &auditWriter{path: n.cfg.AuditLog, out: f, log: n.log}
-		if err != nil { // the node serves as it would if the disk had stopped taking writes later
-			n.audit.out = unwritableFile{err}
-		}
+	}
+	if n.audit, err = port.OpenAuditWriter(n.cfg.AuditLog, n.log); err != nil {
+		return nil, fmt.Errorf("%w: --audit-log: %w", ErrConfig, err)
 	}
 	return slog.New(slog.NewJSONHandler(n.audit, nil)), nil
-}
-
-// openAuditFile opens path for appending. It uses O_NONBLOCK, because a pipe without a reader would
-// otherwise block the node's start.
-func openAuditFile(path string) (*os.File, error) {
-	return os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE|syscall.O_NONBLOCK, 0o600)
-}
-
-// unwritableFile stands in for an audit log that a read-only or full disk kept from being opened.
-type unwritableFile struct{ err error }
-
-func (f unwritableFile) Write([]byte) (int, error) { return 0, f.err }
-func (unwritableFile) Close() error                { return nil }
-
-// Write deadlines for an audit log that is a pipe. The short one applies after a failed write, so
-// that a stalled reader does not slow down every request.
-const (
-	auditWriteTimeout   = time.Second
-	auditFailingTimeout = time.Millisecond
-)
-
-// auditWriter serializes writes to the audit log. If a write fails, for example on a full disk or
-// pipe, the line is lost, the failure is logged, and requests continue.
-type auditWriter struct {
-	path string // file to reopen on Reload; "" for standard output
-	log  *slog.Logger
-
-	mu              sync.Mutex // guards the fields below
-	out             io.Writer
-	lastWriteFailed bool  // the last line was lost
-	hasPartialLine  bool  // the output ends in the middle of a line
-	reopenErr       error // error of the last reopen, or nil
-}
-
-// Write implements io.Writer.
-func (w *auditWriter) Write(line []byte) (int, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.hasPartialLine { // end the partial line, so that this one can be parsed
-		line = append([]byte{'\n'}, line...)
-	}
-	if to, ok := w.out.(interface{ SetWriteDeadline(time.Time) error }); ok {
-		timeout := auditWriteTimeout
-		if w.lastWriteFailed {
-			timeout = auditFailingTimeout
-		}
-		_ = to.SetWriteDeadline(time.Now().Add(timeout)) // regular files neither support nor need deadlines
-	}
-	n, err := w.out.Write(line)
-	w.hasPartialLine = n < len(line) && (n > 0 || w.hasPartialLine)
-	switch {
-	case err != nil && !w.lastWriteFailed:
-		w.log.Error("could not write to the audit log; its lines are lost", "error", err)
-	case err == nil && w.lastWriteFailed:
-		w.log.Warn("the audit log can be written again")
-	}
-	w.lastWriteFailed = err != nil
-	return n, err
-}
-
-// isFailing reports whether the last line was lost.
-func (w *auditWriter) isFailing() bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.lastWriteFailed
-}
-
-// warnings returns the status warnings about the audit log. w may be nil.
-func (w *auditWriter) warnings() (lines []string) {
-	if w == nil {
-		return nil
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.lastWriteFailed {
-		lines = append(lines, "this node cannot write its audit log, and the lines are lost: its own log has the reason")
-	}
-	if w.reopenErr != nil {
-		lines = append(lines, fmt.Sprintf("this node still writes to its old audit log (%v): correct that, and send it SIGHUP again", w.reopenErr))
-	}
-	return lines
-}
-
-// reopen switches to the file that is now at w.path, for log rotation. The old file stays in use
-// until the new one is open, so that no line is lost.
-func (w *auditWriter) reopen() error {
-	if w.path == "" {
-		return nil
-	}
-	f, err := openAuditFile(w.path)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.reopenErr = err; err != nil {
-		return err
-	}
-	old := w.out
-	w.out, w.hasPartialLine = f, false
-	return closeFile(old)
-}
-
-func (w *auditWriter) close() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.path != "" {
-		_ = closeFile(w.out)
-	}
-}
-
-func closeFile(to io.Writer) error { return to.(io.Closer).Close() }
-
-// reopenAndLog calls reopen, and logs the result. w may be nil.
-func (w *auditWriter) reopenAndLog() {
-	if w == nil {
-		return
-	}
-	if err := w.reopen(); err != nil {
-		w.log.Error("the audit log could not be reopened; the node keeps writing to the old file", "error", err)
-		return
-	}
-	w.log.Info("reloaded", "auditLog", cmp.Or(w.path, "-"))
 }

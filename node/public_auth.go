@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 )
 
 func (n *Node) authFeature() feature {
@@ -91,7 +92,7 @@ func Authorities(file string) (*x509.CertPool, error) {
 // publicTLSConfig returns the TLS configuration of the public port. With --tls-client-ca, client
 // certificates are verified but optional.
 func (n *Node) publicTLSConfig() *tls.Config {
-	c := n.certs.tlsConfig()
+	c := n.certs.TLSConfig()
 	if n.clientCAs != nil {
 		c.ClientCAs, c.ClientAuth = n.clientCAs, tls.VerifyClientCertIfGiven
 	}
@@ -108,11 +109,11 @@ func (n *Node) warnOfInsecureAccess(ctx context.Context) {
 		case <-time.After(joinRetryInterval):
 		}
 	}
-	if n.auth.Open() && isReachableFromNetwork(n.publicLn.Addr()) {
+	if n.auth.Open() && port.IsReachableFromNetwork(n.publicLn.Addr()) {
 		n.log.Warn("the public port is reachable from other machines and there are no accounts: every client that reaches it can pull, push and delete; create an account with flotilla user add",
 			"listen", n.publicLn.Addr().String())
 	}
-	if !n.auth.Open() && n.certs == nil && isReachableFromNetwork(n.publicLn.Addr()) {
+	if !n.auth.Open() && n.certs == nil && port.IsReachableFromNetwork(n.publicLn.Addr()) {
 		n.log.Warn("the public port accepts passwords over plain HTTP: set --tls-cert and --tls-key, or let only a TLS proxy reach it",
 			"listen", n.publicLn.Addr().String())
 	}

@@ -15,17 +15,13 @@ import (
 	"math/big"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync"
-	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 )
 
 // writePair makes a certificate for 127.0.0.1 with this serial number.
@@ -126,8 +122,8 @@ func TestHTTP2Window(t *testing.T) {
 			ofConnection += binary.BigEndian.Uint32(payload)
 		}
 	}
-	if ofStream != http2ReceiveWindow || ofConnection != http2ReceiveWindow {
-		t.Errorf("%d on a request, %d on a connection; want %d", ofStream, ofConnection, http2ReceiveWindow)
+	if ofStream != port.HTTP2ReceiveWindow || ofConnection != port.HTTP2ReceiveWindow {
+		t.Errorf("%d on a request, %d on a connection; want %d", ofStream, ofConnection, port.HTTP2ReceiveWindow)
 	}
 }
 
@@ -146,15 +142,15 @@ func TestFullPublicPort(t *testing.T) {
 				t.Fatal(err)
 			}
 			busy, release := make(chan struct{}), make(chan struct{})
-			srv := newServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			srv := port.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 				if r.URL.Path == "/busy" {
 					busy <- struct{}{}
 					<-release
 				}
 			}), slog.New(slog.DiscardHandler))
-			clients, idle := newConnLimiter(most*filesPerClient, countNoPolls), make(chan struct{}, 100)
+			clients, idle := port.NewConnLimiter(most*port.FilesPerClient, func() int64 { return 0 }), make(chan struct{}, 100)
 			srv.ConnState = func(conn net.Conn, state http.ConnState) {
-				clients.trackConnState(conn, state)
+				clients.TrackConnState(conn, state)
 				if state == http.StateIdle {
 					idle <- struct{}{}
 				}
@@ -207,63 +203,6 @@ func TestFullPublicPort(t *testing.T) {
 	}
 }
 
-// TestRequestsAreBounded: many requests on few connections wait for each other.
-func TestRequestsAreBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const most = 3
-		var running atomic.Int32
-		release := make(chan struct{})
-		h := newConnLimiter(most*filesPerClient, countNoPolls).limitRequests(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
-			running.Add(1)
-			<-release
-		}))
-		for range 2 * most {
-			go h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
-		}
-		synctest.Wait()
-		if n := running.Load(); n != most {
-			t.Errorf("%d requests are under way, want %d", n, most)
-		}
-		close(release)
-		synctest.Wait()
-		if n := running.Load(); n != 2*most {
-			t.Errorf("%d requests were served, want %d", n, 2*most)
-		}
-	})
-}
-
-func countNoPolls() int64 { return 0 }
-
-// With 20,000 open files, one node holds 10,000 polls and still serves 2,500 other clients.
-func TestPollsUseOneFile(t *testing.T) {
-	var polls int64
-	clients := newConnLimiter(20_000, func() int64 { return polls })
-	if got := clients.maxConns(); got != 5000 {
-		t.Errorf("without polls, the limit is %d connections, want 5000", got)
-	}
-	polls = int64(clients.maxSitePolls())
-	if got := clients.maxConns(); polls != 10_000 || got != 12_500 {
-		t.Errorf("with all %d polls, the limit is %d connections, want 10000 and 12500", polls, got)
-	}
-
-	synctest.Test(t, func(t *testing.T) {
-		var running atomic.Int32
-		release := make(chan struct{})
-		defer close(release)
-		h := newConnLimiter(2*filesPerClient, countNoPolls).limitRequests(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
-			running.Add(1)
-			<-release
-		}))
-		for _, path := range append(slices.Repeat([]string{sitelist.ListPath}, filesPerClient), "/v2/", "/v2/") {
-			go h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, nil))
-			synctest.Wait()
-		}
-		if n := running.Load(); n != filesPerClient+1 {
-			t.Errorf("%d requests are in progress, want %d polls and one other", n, filesPerClient)
-		}
-	})
-}
-
 // TestSavedCertificates: editors and PowerShell write PEM files with marks, in
 // UTF-16 and with other line ends.
 func TestSavedCertificates(t *testing.T) {
@@ -281,19 +220,11 @@ func TestSavedCertificates(t *testing.T) {
 		if err := os.WriteFile(cert, text, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := newCertReloader(cert, key, nil); err != nil {
+		if _, err := port.NewCertReloader(cert, key, nil); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 		if _, err := Authorities(cert); err != nil {
 			t.Errorf("%s: as an authority: %v", name, err)
-		}
-	}
-}
-
-func TestReceiveWindowFitsMemory(t *testing.T) {
-	for limit, want := range map[int64]int{1 << 20: 64 << 10, 128 << 20: 256 << 10, 1 << 30 / 3 * 2: http2ReceiveWindow} {
-		if got := receiveWindowFor(limit); got != want {
-			t.Errorf("a window of %d for a limit of %d, want %d", got, limit, want)
 		}
 	}
 }

@@ -4,7 +4,7 @@ import "context"
 
 // Reload reopens the audit log after log rotation. The TLS certificate, the htpasswd file and the file
 // of Config.Apply need no Reload: the node checks them for changes by itself.
-func (n *Node) Reload() { n.audit.reopenAndLog() }
+func (n *Node) Reload() { n.audit.ReopenAndLog() }
 
 // reloadOnSignal calls Reload for each signal on Config.Reload until ctx ends.
 func (n *Node) reloadOnSignal(ctx context.Context) {

@@ -38,7 +38,7 @@ func (n *Node) publicCertificate() *x509.Certificate {
 	if n.certs == nil {
 		return nil
 	}
-	pair, err := n.certs.getCertificate(nil)
+	pair, err := n.certs.GetCertificate(nil)
 	if err != nil {
 		return nil
 	}

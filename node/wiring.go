@@ -20,6 +20,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -90,7 +91,7 @@ func (n *Node) openTrust() error {
 
 func (n *Node) openPorts(ctx context.Context) (err error) {
 	if n.cfg.TLSCert != "" {
-		if n.certs, err = newCertReloader(n.cfg.TLSCert, n.cfg.TLSKey, n.log); err != nil {
+		if n.certs, err = port.NewCertReloader(n.cfg.TLSCert, n.cfg.TLSKey, n.log); err != nil {
 			return fmt.Errorf("%w: %w", ErrConfig, err)
 		}
 	}
@@ -99,20 +100,20 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 			return fmt.Errorf("%w: --tls-client-ca: %w", ErrConfig, err)
 		}
 	}
-	if n.publicLn, err = listen("listen", n.cfg.Listen); err != nil {
+	if n.publicLn, err = port.Listen("listen", n.cfg.Listen); err != nil {
 		return err
 	}
 	if err = n.openMetricsPort(); err != nil {
 		return err
 	}
-	ln, err := listen("peer-listen", n.cfg.PeerListen)
+	ln, err := port.Listen("peer-listen", n.cfg.PeerListen)
 	if err != nil {
 		return err
 	}
 	n.peerPort = trust.NewPort(ln, n.trust, n.receiveDisplacementNotice, n.log)
-	_, port, _ := net.SplitHostPort(ln.Addr().String())
+	_, peerPort, _ := net.SplitHostPort(ln.Addr().String())
 	host, guessed := n.cfg.chooseAdvertiseHost(ctx)
-	n.peerAddr, n.isAddrGuessed = net.JoinHostPort(host, port), guessed
+	n.peerAddr, n.isAddrGuessed = net.JoinHostPort(host, peerPort), guessed
 	n.links = n.openLinkMonitor()
 	n.dialer = &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Missed: n.markForProbe, Connect: n.links.Connect}
 	n.memberClient, n.joinClient = n.dialer.Client(true), n.dialer.Client(false)
@@ -234,13 +235,13 @@ func (n *Node) resolvePeerAddr(id string) (string, bool) {
 }
 
 func (n *Node) servePeers() {
-	n.peerServer = newServer(authorizePeerRequests(n.trust, n.peerRoutes(), n.joinHandler(), n.log), n.log)
+	n.peerServer = port.NewServer(authorizePeerRequests(n.trust, n.peerRoutes(), n.joinHandler(), n.log), n.log)
 	n.peerServer.ConnContext = trust.ConnContext
 	n.running.Go(func() { _ = n.peerServer.Serve(n.peerPort.HTTP()) })
 }
 
 func (n *Node) servePublic(audit *slog.Logger) error {
-	clients := newConnLimiter(maxOpenFiles(), n.fleet.WaitingPolls)
+	clients := port.NewConnLimiter(maxOpenFiles(), n.fleet.WaitingPolls)
 	h, err := api.New(api.Config{
 		Node:    n.cfg.Name,
 		Blobs:   n.blobs,
@@ -276,8 +277,8 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 		AuditPulls: n.cfg.AuditPulls,
 		Metrics:    n.publicMetricsHandler(),
 
-		MaxSitePolls:     clients.maxSitePolls(),
-		MaxSiteDownloads: clients.maxSiteDownloads(),
+		MaxSitePolls:     clients.MaxSitePolls(),
+		MaxSiteDownloads: clients.MaxSiteDownloads(),
 		RedactedMetrics:  n.metrics.redactedHandler(),
 		TrustedProxies:   n.cfg.trustedProxies,
 		RegistryName:     n.cfg.RegistryName,
@@ -292,8 +293,8 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 	if err != nil {
 		return fmt.Errorf("public port: %w", err)
 	}
-	n.publicServer = newServer(clients.limitRequests(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, h))), n.log)
-	n.publicServer.ConnState, n.publicServer.ConnContext = clients.trackConnState, api.WithConn
+	n.publicServer = port.NewServer(clients.LimitRequests(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, h))), n.log)
+	n.publicServer.ConnState, n.publicServer.ConnContext = clients.TrackConnState, api.WithConn
 	serve := func() error { return n.publicServer.Serve(n.publicLn) }
 	if n.certs != nil {
 		n.publicServer.TLSConfig = n.publicTLSConfig()

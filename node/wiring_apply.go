@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 )
 
 func (n *Node) applyFeature() feature {
@@ -39,7 +40,7 @@ func (n *Node) openApplier() (*autoapply.Applier, error) {
 		Seal:         func(use, text string) ([]byte, error) { return n.trust.Seal(use, text) },
 		Unseal:       func(use string, sealed []byte) (string, bool, error) { return n.trust.Unseal(use, sealed) },
 		Actor:        auth.OperatorName,
-		OnApplied:    func(changes string) { n.audit.recordAppliedFile(n.cfg.Apply, changes) },
+		OnApplied:    func(changes string) { recordAppliedFile(n.audit, n.cfg.Apply, changes) },
 		PollInterval: n.cfg.timing().applyPollInterval,
 		Log:          n.log,
 	})
@@ -63,7 +64,7 @@ func classifyApplyError(err error) error {
 func rejectUntilApplied(applier *autoapply.Applier, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if err := applier.CheckOpen(); err != nil && !slices.Contains([]string{"/healthz", "/readyz", "/metrics", "/flotilla/v1/status"}, r.URL.Path) {
-			writeUnavailable(w, err)
+			port.WriteUnavailable(w, err)
 			return
 		}
 		h.ServeHTTP(w, r)
@@ -72,7 +73,7 @@ func rejectUntilApplied(applier *autoapply.Applier, h http.Handler) http.Handler
 
 // recordAppliedFile writes an audit entry for the applied --apply file, in the same form as for a document
 // applied through the API. w may be nil.
-func (w *auditWriter) recordAppliedFile(path, changes string) {
+func recordAppliedFile(w *port.AuditWriter, path, changes string) {
 	const maxChangesLen = 512
 	if w != nil {
 		slog.New(slog.NewJSONHandler(w, nil)).InfoContext(context.Background(), "audit",

@@ -1,4 +1,4 @@
-package node
+package port
 
 import (
 	"container/list"
@@ -15,14 +15,14 @@ import (
 const (
 	// maxClients limits the connections and the concurrent requests of the public port, for their memory.
 	maxClients = 16 << 10
-	// filesPerClient is how many file descriptors a request may use. A site's poll uses one.
-	filesPerClient = 4
+	// FilesPerClient is how many file descriptors a request may use. A site's poll uses one.
+	FilesPerClient = 4
 )
 
-// connLimiter keeps clients from exhausting the file descriptors that the node needs to write blobs
+// ConnLimiter keeps clients from exhausting the file descriptors that the node needs to write blobs
 // and the Raft log. At the limit, a new connection evicts the one that has been idle longest, whose
 // client can reconnect. There is no limit per address, because all clients behind a proxy share one.
-type connLimiter struct {
+type ConnLimiter struct {
 	files        int64 // descriptors for all clients together
 	waitingPolls func() int64
 
@@ -31,24 +31,25 @@ type connLimiter struct {
 	idle list.List                  // idle connections (net.Conn), longest idle first
 }
 
-func newConnLimiter(maxOpenFiles uint64, waitingPolls func() int64) *connLimiter {
-	files := int64(min(maxOpenFiles, maxClients*filesPerClient))
-	return &connLimiter{files: files, waitingPolls: waitingPolls, open: map[net.Conn]*list.Element{}}
+// NewConnLimiter returns a limiter for so many descriptors. waitingPolls counts the open polls of sites.
+func NewConnLimiter(maxOpenFiles uint64, waitingPolls func() int64) *ConnLimiter {
+	files := int64(min(maxOpenFiles, maxClients*FilesPerClient))
+	return &ConnLimiter{files: files, waitingPolls: waitingPolls, open: map[net.Conn]*list.Element{}}
 }
 
-// maxSitePolls and maxSiteDownloads are the shares of edge sites. Together they leave room for at least
+// MaxSitePolls and MaxSiteDownloads are the shares of edge sites. Together they leave room for at least
 // an eighth of the other clients.
-func (c *connLimiter) maxSitePolls() int     { return int(min(c.files/2, maxClients*3/4)) }
-func (c *connLimiter) maxSiteDownloads() int { return int(c.files / filesPerClient / 8) }
+func (c *ConnLimiter) MaxSitePolls() int     { return int(min(c.files/2, maxClients*3/4)) }
+func (c *ConnLimiter) MaxSiteDownloads() int { return int(c.files / FilesPerClient / 8) }
 
 // maxConns returns the current limit of connections, which grows as more of them are polls.
-func (c *connLimiter) maxConns() int {
-	return int(min((c.files+(filesPerClient-1)*c.waitingPolls())/filesPerClient, maxClients))
+func (c *ConnLimiter) maxConns() int {
+	return int(min((c.files+(FilesPerClient-1)*c.waitingPolls())/FilesPerClient, maxClients))
 }
 
-// trackConnState is the http.Server.ConnState hook. At the limit, it closes a new connection if no
+// TrackConnState is the http.Server.ConnState hook. At the limit, it closes a new connection if no
 // idle one can be evicted.
-func (c *connLimiter) trackConnState(conn net.Conn, state http.ConnState) {
+func (c *ConnLimiter) TrackConnState(conn net.Conn, state http.ConnState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e := c.open[conn]; e != nil {
@@ -72,7 +73,7 @@ func (c *connLimiter) trackConnState(conn net.Conn, state http.ConnState) {
 
 // evictIdleConn closes the connection that has been idle longest, and reports whether there was one.
 // The caller holds c.mu.
-func (c *connLimiter) evictIdleConn() bool {
+func (c *ConnLimiter) evictIdleConn() bool {
 	e := c.idle.Front()
 	if e == nil {
 		return false
@@ -91,14 +92,14 @@ func closeWithoutTLSAlert(conn net.Conn) {
 	_ = conn.Close()
 }
 
-// limitRequests wraps h so that a new request waits while the requests in progress could use up all file
+// LimitRequests wraps h so that a new request waits while the requests in progress could use up all file
 // descriptors. Limiting connections is not enough, because one HTTP/2 connection can carry hundreds of
 // requests.
-func (c *connLimiter) limitRequests(h http.Handler) http.Handler {
+func (c *ConnLimiter) LimitRequests(h http.Handler) http.Handler {
 	files := semaphore.NewWeighted(c.files)
 	filesPerPoll := max(1, c.files/maxClients) // above one where memory is the tighter limit
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		weight := int64(filesPerClient)
+		weight := int64(FilesPerClient)
 		if r.URL.Path == sitelist.ListPath {
 			weight = filesPerPoll
 		}
