@@ -8,9 +8,11 @@
 //	ready.go               when a starting node may serve reads
 //	readonly.go            serves reads without Raft when the disk is read-only or full
 //	tasks.go               goroutine ownership, and batching of calls
+//	compat.go              deprecated names that a release exported
 //
 //	reads.go               reads, and the consistency that each needs
 //	reads_blobs.go         whether blobs are wanted or lost; resumable walks over all images
+//	loader.go              the manifests and links of a repository, for oci.Walk and oci.Check
 //	reads_parents.go       manifests that reference a digest
 //	reads_outline.go       a manifest with its tags, parents and children; digest prefixes
 //	reads_delta_bases.go   layers that are probably earlier versions of another
@@ -52,23 +54,18 @@
 //	voters_resign.go       a stopping node offers its vote to another member
 //	members_remove.go      removal of a member
 //
-//	raft_fsm.go            adapts the state to raft.FSM
 //	raft_commit_mark.go    replays committed entries after a crash, without a leader
-//	raft_log.go            the Raft log on disk, with a watchdog for hung writes
-//	raft_log_checksums.go  detects and repairs corrupt log entries
-//	raft_log_readonly.go   opens the log on a disk that takes no writes
+//	raft_upkeep.go         limits the size of the log, and syncs the state
 //	raft_transport.go      outbound RPCs, retried when a member returns
 //	raft_batch.go          sizes each request to the member's link
 //	raft_heartbeats.go     throttles heartbeats between zones
 //	raft_inbound.go        checks inbound RPCs for diverged logs
 //	raft_conns.go          Raft connections and their deadlines
 //	raft_logger.go         adapts the node's logger to hclog
-//	snapshot_store.go      snapshots on disk
-//	snapshot_sink.go       writes one snapshot
 //
-// Only this package knows Raft: elections, voters, the log, snapshots and linearizable
-// reads. Package state decides the effect of an entry, and package wire defines the
-// commands.
+// Only this package knows Raft: elections, voters and linearizable reads, and in
+// internal/raftstore the log and snapshots. Package state decides the effect of an entry, and
+// package wire defines the commands.
 //
 // # Adding a Raft operation with a feature level
 //

@@ -78,6 +78,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 			found, err := n.blobs.Where(ctx, ds)
 			return found.Holders, err == nil && len(found.Silent) == 0
 		},
+		HasLiveCopy:   func(ctx context.Context, d digest.Digest) bool { return n.blobs.HasLiveCopy(ctx, d) },
 		ProvenanceDir: n.dataDir.Path("provenance"),
 	})
 }

@@ -130,7 +130,8 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 		c.client.moves.attempts.Store(attempt, nil)
 		defer c.client.moves.attempts.Delete(attempt)
 	}
-	if isAttachmentTag(tag) {
+	// A tag that is named after its own image is also found as that image's attachment, while its copy runs.
+	if oci.SubjectOfTag(tag, to) != "" || isAttachmentTag(tag) && !c.rule.selectsTag(tag) {
 		_, err = c.copyImage(ctx, to)
 	} else if err = c.copyWithAttachments(ctx, to); err == nil {
 		err = c.checkPlatformsKept(ctx, from, to)
@@ -234,7 +235,7 @@ func (c *tagCopier) copyOptionalLayers(ctx context.Context, manifests []digest.D
 			return err
 		}
 		for _, b := range parsed.Optional {
-			if _, isAbsent := c.absentLayers.Load(b.Digest); isAbsent || c.isLinked(b) {
+			if _, isAbsent := c.absentLayers.Load(b.Digest); isAbsent || c.hasBlob(ctx, b) {
 				continue
 			}
 			if err := c.copyBlob(ctx, b); errors.Is(err, oci.ErrBlobUnknown) {
