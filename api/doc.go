@@ -42,7 +42,7 @@
 //	admin_teams.go      teams, and the access check
 //	admin_document.go   the configuration document: its sections and routes
 //	document_settings.go its section with the settings of the mesh
-//	document_schema.go   its JSON Schema, and its checks without a mesh
+//	document_schema*.go  its JSON Schema and its checks without a mesh, with one function for each section
 //	admin_images.go     lists of images and tags, the history, and retagging
 //	admin_inspect.go    the description of an image, and downloads of its files
 //	admin_where.go      locating and prefetching an image

@@ -1,0 +1,128 @@
+package api
+
+import (
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+// These schemas are not in the packages of their features, because DocumentSchema must return all of them,
+// and package api cannot import those packages.
+
+func describeUpstreamSection(check func(admin.Upstream) error) sectionSchema {
+	return newListSchema("upstreams", check, map[string]settings.FieldDoc{
+		"upstreams":             {Text: "All registries that the mesh mirrors."},
+		"upstreams.host":        {Text: `The registry's name in image references, such as docker.io; "*" serves all other names.`, IsRequired: true},
+		"upstreams.url":         {Text: "The registry's address. The default is https://HOST."},
+		"upstreams.prefix":      {Text: "The path below which the registry has the repositories, such as a Harbor project."},
+		"upstreams.username":    {Text: "The user that all nodes log in with."},
+		"upstreams.password":    {Text: "If omitted, the stored password is kept, unless username or url changes."},
+		"upstreams.helper":      {Text: "Gets the credentials from docker-credential-HELPER on each node."},
+		"upstreams.clientCert":  {Text: "Certificate chain in PEM, for mutual TLS."},
+		"upstreams.clientKey":   {Text: "Private key in PEM. If omitted, the stored key is kept, unless url changes."},
+		"upstreams.ca":          {Text: "Certificates in PEM to trust in addition to the system's."},
+		"upstreams.expectLogin": {Text: "Turns off the warning that anonymous clients cannot pull these images."},
+		"upstreams.cacheCopies": {Text: "Number of nodes that cache each layer, from 1 to 3."},
+		"upstreams.allow":       {Text: "Patterns of the repositories to mirror, without the host. The default is all."},
+		"upstreams.deny":        {Text: "Patterns of repositories that are not mirrored."},
+		"upstreams.checkAfter":  {Text: "How long a resolved tag is cached. The default is 1m."},
+		"upstreams.zones":       {Text: "Zones whose nodes may contact the registry. The default is all."},
+		"upstreams.offline":     {Text: "Never contact the registry, and let clients push to its repositories."},
+		"upstreams.takenOver":   {Text: "The mesh has replaced the registry, and owns its repositories."},
+	})
+}
+
+func describeSyncSection(check func(admin.Sync) error) sectionSchema {
+	return newListSchema("syncs", check, map[string]settings.FieldDoc{
+		"syncs":             {Text: "All scheduled copies from upstreams."},
+		"syncs.repo":        {Text: "A repository or pattern with its host, such as docker.io/library/alpine.", IsRequired: true},
+		"syncs.tags":        {Text: "Tag patterns. The default is all tags."},
+		"syncs.excludeTags": {Text: "Patterns of tags to leave out."},
+		"syncs.semver":      {Text: `A range of versions, such as ">=1.25, <2".`},
+		"syncs.newest":      {Text: "Copy only this many of the highest versions of each repository."},
+		"syncs.platforms":   {Text: "Such as linux/arm64. The default is all platforms."},
+		"syncs.every":       {Text: "Interval between runs. The default is 6h."},
+		"syncs.hours":       {Text: "When the sync may run, in UTC, such as 22:00-06:00."},
+		"syncs.prune":       {Text: "Delete tags that the upstream no longer has."},
+	})
+}
+
+func describePinSection(check func(admin.Pin) error) sectionSchema {
+	return newListSchema("pins", check, map[string]settings.FieldDoc{
+		"pins":          {Text: "All rules that hold images in a zone."},
+		"pins.zone":     {Text: "The zone that holds the images.", IsRequired: true},
+		"pins.repo":     {Text: "A repository pattern.", IsRequired: true},
+		"pins.tag":      {Text: "A tag pattern. If omitted, the pin covers all images of the repositories."},
+		"pins.platform": {Text: "Platforms such as linux/arm64, separated by commas. The default is all."},
+		"pins.copies":   {Text: "Number of nodes in the zone that hold each blob."},
+	})
+}
+
+func describeSitePinSection(check func(admin.SitePin) error) sectionSchema {
+	return newListSchema("sitePins", check, map[string]settings.FieldDoc{
+		"sitePins":           {Text: "All rules that hold tags at the sites that follow this mesh."},
+		"sitePins.site":      {Text: "A pattern of site names, such as shop-*.", IsRequired: true},
+		"sitePins.labels":    {Text: "Labels such as ring=1. A site must have all of them."},
+		"sitePins.repo":      {Text: "A repository pattern.", IsRequired: true},
+		"sitePins.tag":       {Text: "A tag pattern. The default is all tags."},
+		"sitePins.platforms": {Text: "Such as linux/arm64. The default is all platforms."},
+		"sitePins.newest":    {Text: "Hold only this many of the most recently pushed tags of each repository."},
+		"sitePins.together":  {Text: "Switch all tags of the pin at once, when the site has all their images."},
+	})
+}
+
+func describeQuotaSection(check func(admin.QuotaEntry) error) sectionSchema {
+	return newListSchema("quotas", check, map[string]settings.FieldDoc{
+		"quotas":              {Text: "All limits on the bytes that repositories may hold. Every matching quota applies."},
+		"quotas.repositories": {Text: "Patterns of the repositories that share the quota.", IsRequired: true},
+		"quotas.bytes":        {Text: "A size such as 500GiB.", IsRequired: true},
+	})
+}
+
+func describeWebhookSection(check func(admin.Webhook) error) sectionSchema {
+	return newListSchema("webhooks", check, map[string]settings.FieldDoc{
+		"webhooks":              {Text: "All receivers that get an HTTP request when a tag changes."},
+		"webhooks.name":         {Text: "Lower-case letters, digits, dots, underscores and hyphens.", IsRequired: true},
+		"webhooks.url":          {Text: "The receiver's address. If omitted, or as exported with /*** for its path, the stored one is kept."},
+		"webhooks.secret":       {Text: "Key of the signature in X-Signature. If omitted, the stored secret is kept, unless url changes."},
+		"webhooks.secretHeader": {Text: "A header in which the secret itself is sent too, such as X-Webhook-Secret."},
+		"webhooks.ca":           {Text: "Certificates in PEM to trust in addition to the system's."},
+		"webhooks.repositories": {Text: "Repository patterns. The default is all repositories."},
+		"webhooks.tags":         {Text: "Tag patterns. The default is all tags but those of signatures and other attachments."},
+		"webhooks.events":       {Text: "The default is tagged.", Values: []string{admin.EventTagged, admin.EventUntagged, admin.EventDeleted}},
+		"webhooks.format":       {Text: "The default is cloudevents.", Values: []string{admin.FormatCloudEvents, admin.FormatDistribution}},
+		"webhooks.batch":        {Text: "The most events in one request, up to 256. The default is 1."},
+		"webhooks.registry":     {Text: "The host by which the receiver knows this registry. The default is --registry-name."},
+		"webhooks.zone":         {Text: "The zone that sends the requests. The default is the leader's."},
+	})
+}
+
+func describeRetentionSection(checkRules func([]admin.RetentionRule, *settings.Source) error) sectionSchema {
+	check := func(src *settings.Source, rules []admin.RetentionRule) error {
+		if checkRules == nil {
+			return nil
+		}
+		return checkRules(rules, src)
+	}
+	return newValueSchema("retention", check, map[string]settings.FieldDoc{
+		"retention":              {Text: "All rules that remove old tags. The first rule that matches a tag decides; other tags stay."},
+		"retention.repositories": {Text: "Repository patterns.", IsRequired: true},
+		"retention.tags":         {Text: "Tag patterns. The default is all tags."},
+		"retention.newest":       {Text: "Keep the tags of this many most recently tagged images in each repository, from 1 to 1000."},
+		"retention.for":          {Text: "Keep each tag for this long after it was set, such as 14d. Without newest and for, all tags stay."},
+		"retention.untagged":     {Text: "How long an image without a tag is kept: forever, or a duration such as 7d. Only in a rule without tags."},
+		"retention.mirrored":     {Text: "Also delete in mirrored repositories."},
+	})
+}
+
+func describeMeshSection(checks EntryChecks) sectionSchema {
+	check := func(src *settings.Source, given admin.MeshSettings) error {
+		return checkMeshSettings(given, src, checks)
+	}
+	return newValueSchema("settings", check, map[string]settings.FieldDoc{
+		"settings":              {Text: "Settings of the whole mesh. An omitted setting is unchanged."},
+		"settings.copies":       {Text: "Number of copies of each blob, from 1 to 15."},
+		"settings.survive":      {Text: "The loss that a confirmed push must survive.", Values: []string{admin.SurviveNode, admin.SurviveZone}},
+		"settings.mainZone":     {Text: `The zone that holds the leader; "" for none.`},
+		"settings.keepUntagged": {Text: "How long an image without a tag is kept: forever, or a duration such as 30d."},
+	})
+}
