@@ -70,6 +70,7 @@ func (c *cluster) config(i int) Config {
 		PeerListen:   any,
 		GossipListen: any,
 		Weight:       1,
+		passwordCost: 4, // the lowest of bcrypt
 		Quick:        true,
 		Drain:        time.Second,
 		Log:          testLog(c.t).With("node", i),

@@ -122,6 +122,7 @@ type Config struct {
 	addressChange addressChangedError // set when Run restarts the node with a new address
 	isRecoveryDue bool                // set when Run restarts the node that was chosen to recover the mesh
 	aloneTimeout  time.Duration       // metadata.Timing.Alone, for tests
+	passwordCost  int                 // bcrypt cost of new passwords, for tests; zero selects the default
 	scrubDelay    time.Duration       // replaces firstScrubDelay, for tests
 
 	trustedProxies []netip.Prefix // TrustedProxies, parsed

@@ -82,6 +82,7 @@ func (c *cluster) awaitEmptyFolderNote(shown bool) {
 // TestFounderWithoutDisk: a founder that is started on an empty data folder, as
 // when its disk is not mounted, serves no second mesh while its own one runs.
 func TestFounderWithoutDisk(t *testing.T) {
+	t.Parallel()
 	c, empty := founderWithoutDisk(t)
 	img := newImage(1000)
 	c.push(1, "app", "v1", img)
@@ -105,6 +106,7 @@ func TestFounderWithoutDisk(t *testing.T) {
 // TestFounderWithoutDiskComesFirst: after a power cut it may have taken pushes
 // before the others are back. That it was a member is proved by its machine.
 func TestFounderWithoutDiskComesFirst(t *testing.T) {
+	t.Parallel()
 	if machineFingerprint("n0") == "" {
 		t.Skip("this machine has no /etc/machine-id")
 	}
@@ -129,6 +131,7 @@ func TestFounderWithoutDiskComesFirst(t *testing.T) {
 // TestMembersOutliveTheirSeed: after a power cut the members find a node of another mesh
 // at their --join address. They go on without it.
 func TestMembersOutliveTheirSeed(t *testing.T) {
+	t.Parallel()
 	for _, secret := range []string{"its own", "the same"} {
 		t.Run(secret+" secret", func(t *testing.T) {
 			c, empty := founderWithoutDisk(t)
@@ -156,6 +159,7 @@ func TestMembersOutliveTheirSeed(t *testing.T) {
 
 // TestMemberWithWrongSecret: it ends, and does not serve old tags under old rules.
 func TestMemberWithWrongSecret(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2)
 	c.nodes[1].Stop()
 	c.cfgs[1].SecretFile = filepath.Join(newCluster(t, 1).cfgs[0].Data, "mesh.secret")
@@ -164,6 +168,7 @@ func TestMemberWithWrongSecret(t *testing.T) {
 
 // TestSurvivorOutlivesItsSeed: the only member after a recovery has the only metadata.
 func TestSurvivorOutlivesItsSeed(t *testing.T) {
+	t.Parallel()
 	c, empty := founderWithoutDisk(t)
 	c.nodes[1].Stop()
 	c.nodes[2].Stop()
@@ -212,6 +217,7 @@ func (c *cluster) hears(i int, said displacementNotice) {
 // TestStrangerStopsNoMesh: a call proves nothing, and counts only while there is
 // nothing to lose.
 func TestStrangerStopsNoMesh(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	c.hears(0, displacementNotice{Mesh: trust.NewID(), Name: "n7"})
 	img := newImage(1000)
@@ -239,6 +245,7 @@ func TestStrangerStopsNoMesh(t *testing.T) {
 
 // TestNameInUse: a newcomer with the name of a running member is not advised to remove it.
 func TestNameInUse(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	again := c.config(1)
 	again.Name = c.cfgs[0].Name
@@ -248,6 +255,7 @@ func TestNameInUse(t *testing.T) {
 // TestCallsGoOn: gossip needs seconds to see that a member is gone. Until then only an
 // answer of the member itself ends the calls.
 func TestCallsGoOn(t *testing.T) {
+	t.Parallel()
 	n := newCluster(t, 1).nodes[0]
 	listen := func() net.Listener {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -293,6 +301,7 @@ func TestCallsGoOn(t *testing.T) {
 // TestLostDiskIsRemoved: the note about an empty data folder ends once the operator
 // has followed it.
 func TestLostDiskIsRemoved(t *testing.T) {
+	t.Parallel()
 	c, empty := founderWithoutDisk(t)
 	c.nodes[0] = c.start(empty)
 	c.awaitEmptyFolderNote(true)

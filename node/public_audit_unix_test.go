@@ -14,6 +14,7 @@ import (
 // TestAuditLogRotation: after the file was renamed, as log rotation does, a
 // reload has the lines go into a new one, and none is lost before or after.
 func TestAuditLogRotation(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "audit.log")
 	c := newCluster(t, 1, func(cfg *Config) { cfg.AuditLog = path })
 	img := newImage(100)
@@ -40,6 +41,7 @@ func TestAuditLogRotation(t *testing.T) {
 
 // TestAuditLogNotReopened: the status says so until a reload works.
 func TestAuditLogNotReopened(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	n := newCluster(t, 1, func(cfg *Config) { cfg.AuditLog = filepath.Join(dir, "audit.log") }).nodes[0]
 	for _, move := range [][2]string{{dir, dir + ".away"}, {dir + ".away", dir}} {

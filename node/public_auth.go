@@ -56,6 +56,7 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 
 		RequestKeys: n.requestIssuerKeys,
 		CheckHost:   upstream.CheckHost,
+		Cost:        n.cfg.passwordCost,
 		Sealer:      n.trust,
 
 		DirectLogin:    n.cfg.DirectLogin,

@@ -60,6 +60,7 @@ func writePairUntil(t *testing.T, dir string, serial int64, end time.Time) (cert
 
 // TestTLSOnThePublicPort serves over TLS and takes up a renewed certificate.
 func TestTLSOnThePublicPort(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	cert, key := writePair(t, dir, 1)
 	c := newCluster(t, 1, func(cfg *Config) { cfg.TLSCert, cfg.TLSKey = cert, key })
@@ -89,6 +90,7 @@ func TestTLSOnThePublicPort(t *testing.T) {
 // TestHTTP2Window: by HTTP/2 a client may send several MiB in each round trip, on
 // one request and on all of a connection.
 func TestHTTP2Window(t *testing.T) {
+	t.Parallel()
 	cert, key := writePair(t, t.TempDir(), 1)
 	c := newCluster(t, 1, func(cfg *Config) { cfg.TLSCert, cfg.TLSKey = cert, key })
 	conn, err := tls.Dial("tcp", c.nodes[0].Addr(), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}})

@@ -45,6 +45,7 @@ func TestStatusOfMembers(t *testing.T) {
 // TestStatusCountsAgain: copies that were made since the last check are not missing in the
 // status, as they are not for "where".
 func TestStatusCountsAgain(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2, func(cfg *Config) { cfg.Replicas = 2 })
 	img := newImage(20 << 10)
 	c.push(0, "app", "v1", img)
@@ -78,6 +79,7 @@ func TestStatusCountsAgain(t *testing.T) {
 // TestPinStatusSaysWhy: the node that cannot copy a pinned blob says why, at any node, and no
 // longer once it has it.
 func TestPinStatusSaysWhy(t *testing.T) {
+	t.Parallel()
 	c := newSites(t)
 	img := newImage(40 << 10)
 	c.push(0, "app", "v1", img)

@@ -9,6 +9,7 @@ import (
 // TestShopsCloseAtNight: small sites that are all cut off at once do not keep the
 // head office from pushing.
 func TestShopsCloseAtNight(t *testing.T) {
+	t.Parallel()
 	const office = 4
 	c := newCluster(t, 1, func(cfg *Config) { cfg.Zone = "hq" })
 	for i := 1; i < 2*office; i++ {

@@ -4,6 +4,7 @@ import "testing"
 
 // TestCopiedFolder: a member that gossips from two addresses is in the status.
 func TestCopiedFolder(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2)
 	twin := outsider(t, c.nodes[1].id(), c.nodes[1].trust.GossipKeys())
 	if _, err := twin.Join(t.Context(), []string{c.nodes[0].GossipAddr()}); err != nil {
