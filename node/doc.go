@@ -4,7 +4,9 @@
 // Lifecycle and wiring:
 //
 //	node.go                   Start, Wait and Stop; the order of startup and shutdown
+//	features.go               the list of features, and what each adds to a node
 //	wiring.go                 constructs the components and connects them
+//	wiring_core.go            the rows of the status, membership, blobs and backups
 //	wiring_apply.go           connects package autoapply, and holds clients back for it
 //	wiring_disk.go            opens the blob store, and derives the default weight
 //	wiring_catalog.go         adapts the metadata catalog for package mesh
@@ -20,8 +22,9 @@
 //	wiring_reach.go           connects package reach
 //	wiring_space.go           connects the packages quota and space
 //	wiring_webhooks.go        connects package webhook
-//	background.go             table of periodic tasks, and their scheduler
-//	background_repair.go      tasks that expire metadata, and replicate and scrub blobs
+//	background.go             the scheduler of the features' jobs
+//	background_repair.go      jobs that expire metadata, and replicate and scrub blobs
+//	timing.go                 intervals and timeouts, with and without Config.Quick
 //	reload.go                 what a node does on SIGHUP
 //	shutdown_delay.go         keeps serving while clients move to other nodes
 //
@@ -33,10 +36,7 @@
 //	config_edge.go            checks and files of the settings that make the mesh a site
 //	config_warnings.go        warnings about flags that have no effect, or are likely mistakes
 //	config_secret.go          warnings about the secret file
-//	datadir.go                lock, node ID, private key and mesh ID
-//	datadir_mount.go          detects an empty directory whose disk is not mounted
 //	datadir_displaced.go      detects a member that was started on an empty directory
-//	datadir_fence.go          keeps a node from starting after a recovery without it
 //	datadir_readonly.go       serves from a read-only or full disk, and restarts when it is writable
 //	datadir_expiry.go         remembers across boots that accounts have expired
 //	os_*.go                   descriptor limits and access checks of each system
@@ -55,11 +55,9 @@
 //
 // Ports and admin API:
 //
-//	public_port.go            listeners, timeouts and certificate reloading
-//	public_limits.go          limits of connections and requests
 //	public_auth.go            accounts and client certificates
 //	public_issuer_keys.go     the leader fetches the keys of trusted issuers
-//	public_audit.go           the audit log
+//	public_audit.go           opens the audit log
 //	peer_port.go              authorization of requests between nodes
 //	admin.go                  drain, remove, garbage collection and scrub
 //	admin_purge.go            immediate deletion of unreferenced blobs
@@ -71,8 +69,6 @@
 //	status_member.go          each member's report of its version, disk and problems
 //	status_warnings.go        assembles the warnings
 //	status_warnings_local.go  health checks: full disk, expiring certificate, isolation
-//	status_quorum.go          which failures the quorum survives
-//	status_survival.go        broken links, and the losses that pushes survive
 //	status_clocks.go          clock skew
 //	status_lastup.go          when each member was last up
 //	status_web.go             converts the status for the web pages
@@ -86,14 +82,19 @@
 //	metrics_space.go          space of repositories, and usage of quotas
 //	metrics_retention.go      what the retention rules remove and hold back
 //	metrics_syncs.go          results of syncs
-//	metrics_upstreams.go      problems in the settings of upstreams
+//	metrics_upstreams.go      traffic and problems of upstreams
 //	metrics_webhooks.go       progress of webhooks
 //	metrics_port.go           optional separate port for /metrics
 //	log_names.go              replaces member UUIDs by names in the log
 //	format_size.go            formats byte counts
 //	compat.go                 released names whose implementation is in other packages
 //
+// To add a feature, write a wiring file with its constructor and its row, open it in node.go, and list the
+// row in features.go. The row brings its sections, jobs, peer routes, metrics, secrets and warnings.
+//
 // Only this package knows all components. The packages mesh and metadata do not import each
 // other; wiring.go gives each what it needs from the other. Secrets and authenticated
 // connections are in node/trust, blob files in node/disk, and pins in node/internal/prefetch.
+// The data directory, the limits of ports and the kinds of warnings are in the internal packages datadir,
+// port and health.
 package node
