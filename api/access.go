@@ -290,7 +290,7 @@ func (s *server) requireOperatorOr(allow func(*http.Request) error, h handler) h
 		state.action = auth.Admin.String()
 		if token, ok := extractOperatorToken(r); ok {
 			if err := s.Admin.Check(token); err != nil {
-				state.accountName = state.principal.Name() // a bad token is logged and rate-limited as anonymous
+				state.accountName = auth.ActorName(state.principal.Name()) // a bad token is logged and rate-limited as anonymous
 				return s.addAuthChallenge(w, r, cmp.Or(s.applyRateLimit(state, w, r), err))
 			}
 			state.accountName, state.isOperator = auth.OperatorName, true
@@ -333,7 +333,7 @@ func (s *server) syncAndTreatAsAnonymous(state *requestState, w http.ResponseWri
 	if err := s.Auth.Prove(r.Context(), isWrite); err != nil {
 		return err
 	}
-	state.action, state.accountName = action, state.principal.Name()
+	state.action, state.accountName = action, auth.ActorName(state.principal.Name())
 	return s.applyRateLimit(state, w, r)
 }
 
@@ -345,7 +345,7 @@ func (s *server) authenticate(state *requestState, w http.ResponseWriter, r *htt
 		identify = s.Auth.SessionOf
 	}
 	principal, err := identify(r)
-	state.principal, state.accountName = principal, principal.Name()
+	state.principal, state.accountName = principal, auth.ActorName(principal.Name())
 	if _, isSite := principal.SiteName(); isSite && !state.isOpenToSites {
 		err = oci.ErrDenied.Because("%s may only pull images and follow its list", principal.Name())
 	}

@@ -27,7 +27,7 @@ func (s *server) issueToken(w http.ResponseWriter, r *http.Request) error {
 		state.principal = principal // rate-limit a login by account, because many clients may share an address
 		return s.applyRateLimit(state, w, r)
 	})
-	state.accountName = principal.Name()
+	state.accountName = auth.ActorName(principal.Name())
 	return err
 }
 

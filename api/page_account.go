@@ -14,7 +14,7 @@ const accountPath = "/account"
 
 // buildAccountView collects the data of GET /account.
 func (s *server) buildAccountView(r *http.Request) (web.View, error) {
-	name := requestStateFrom(r).accountName
+	name := requestStateFrom(r).principal.Name()
 	view := web.OwnAccount{Frame: s.newPageFrame(r, "Your account"), Version: s.Auth.AccountVersion(name), Plain: s.isRemotePlainHTTP(r)}
 	view.Here, view.SSO = accountPath, s.describeSSOAccount(r)
 	accounts, err := s.Auth.Accounts()
@@ -30,7 +30,7 @@ func (s *server) buildAccountView(r *http.Request) (web.View, error) {
 // handlePasswordForm changes the password of the account that is logged in, which ends its sessions.
 func (s *server) handlePasswordForm(w http.ResponseWriter, r *http.Request) error {
 	state := requestStateFrom(r)
-	state.subject = state.accountName
+	state.subject = state.principal.Name()
 	if r.PostForm.Get("new") != r.PostForm.Get("repeated") {
 		return oci.ErrUnsupported.Because("the two new passwords differ")
 	}

@@ -34,7 +34,7 @@ func (s *server) handleLoginForm(w http.ResponseWriter, r *http.Request) error {
 	state.action = "login"
 	requireMinBodyRate(r, 0)
 	principal, cookie, err := s.Auth.BeginSession(w, r, s.clientUsesHTTPS(r))
-	state.principal, state.accountName = principal, principal.Name()
+	state.principal, state.accountName = principal, auth.ActorName(principal.Name())
 	if refused := s.applyRateLimit(state, w, r); refused != nil {
 		err = refused
 	}
@@ -52,7 +52,7 @@ func (s *server) handleLogoutForm(w http.ResponseWriter, r *http.Request) error 
 	principal, err := s.Auth.RevokeSession(r)
 	if !principal.Anonymous() {
 		state := requestStateFrom(r)
-		state.action, state.accountName = "logout", principal.Name()
+		state.action, state.accountName = "logout", auth.ActorName(principal.Name())
 	}
 	if err != nil {
 		return oci.ErrUnavailable.Because("this browser is logged out, but the mesh could not end the session: a copy of its cookie stays valid until it expires, or until the password is changed").Wrap(err)

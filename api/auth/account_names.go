@@ -9,28 +9,34 @@ import (
 // maxAccountNameLength is in bytes.
 const maxAccountNameLength = 64
 
-// These names stand for the mesh's own actors in the history and the audit log. No new account may
-// have one of them. An account that already has one keeps working.
+// These names stand for the mesh's own actors in the history and the audit log. They grant nothing.
+// An account may have one of them too, and is then recorded under another; see ActorName.
 const (
 	OperatorName  = "operator"  // holders of the mesh's secret
 	RetentionName = "retention" // retention rules
 	SiteListName  = "site-list" // the list that a site follows
 )
 
-// checkNotReserved returns ErrUnsupported if no new account may have this name.
-func checkNotReserved(name string) error {
-	var actor string
-	switch name {
-	case OperatorName:
-		actor = "the mesh's secret"
-	case RetentionName:
-		actor = "retention rules"
-	case SiteListName:
-		actor = "the list that a site follows"
-	default:
-		return nil
+// ActorName returns the name under which the history and the logs record an account. That is its own
+// name, or "account:NAME" if the mesh uses that name for itself. No account's name has a colon.
+func ActorName(account string) string {
+	if isMeshActor(account) {
+		return "account:" + account
 	}
-	return oci.ErrUnsupported.Because("the account name %s is reserved: the history and the audit log use it for %s", name, actor)
+	return account
+}
+
+func isMeshActor(name string) bool {
+	return name == OperatorName || name == RetentionName || name == SiteListName
+}
+
+// checkNotReserved refuses the names of the mesh's own actors where an administrator does not choose
+// the name, as with single sign-on.
+func checkNotReserved(name string) error {
+	if isMeshActor(name) {
+		return oci.ErrUnsupported.Because("the account name %s is reserved: the mesh uses it for its own changes", name)
+	}
+	return nil
 }
 
 // CheckAccountName returns ErrUnsupported unless name is valid for an account of the mesh. A valid

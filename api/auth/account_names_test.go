@@ -14,7 +14,7 @@ func TestEmailAddressesAndReservedNames(t *testing.T) {
 		"joe@example.org": nil, "joe+ci@example.org": nil,
 		"Joe@example.org": oci.ErrUnsupported, "joe@": oci.ErrUnsupported, "@example.org": oci.ErrUnsupported, "a@b@c": oci.ErrUnsupported,
 		"a@b+c": oci.ErrUnsupported, "shop+joe": oci.ErrUnsupported, strings.Repeat("a", 60) + "@b.org": oci.ErrUnsupported,
-		"operator": oci.ErrUnsupported, "retention": oci.ErrUnsupported, "site-list": oci.ErrUnsupported,
+		"operator": nil, "site-list": nil, "account:operator": oci.ErrUnsupported,
 	} {
 		_, _, err := n.AddUser(ctxOf(t), "test", name, annPassword, false)
 		wantErr(t, name, err, want)
@@ -24,8 +24,8 @@ func TestEmailAddressesAndReservedNames(t *testing.T) {
 	}
 	wantErr(t, "a login", n.may(basic("joe+ci@example.org", annPassword), "shared/a", auth.Pull), nil)
 
-	n.put("auth/account/retention", string(n.values["auth/account/ann"].Value))
-	wantErr(t, "an account from before the name was reserved", n.may(basic("retention", annPassword), "shared/a", auth.Pull), nil)
+	n.mustApplyWithTeams(t, `robots: [{name: retention, secret: `+teamRobotSecret+`}]`)
+	wantErr(t, "a robot with the name of an actor", n.may(basic("retention", teamRobotSecret), "shared/a", auth.Pull), nil)
 }
 
 func TestGroupsAndNamePatternsInRules(t *testing.T) {

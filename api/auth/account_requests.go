@@ -86,7 +86,7 @@ func (a *Authority) ChangePassword(r *http.Request, p Principal, in admin.Passwo
 	if err != nil {
 		return false, err
 	}
-	return a.updateSettings(r.Context(), p.name, func(s *snapshot) ([]settings.Change, error) {
+	return a.updateSettings(r.Context(), ActorName(p.name), func(s *snapshot) ([]settings.Change, error) {
 		acc := s.accounts[p.name]
 		if acc == nil || !bytes.Equal(acc.hash, checked.hash) { // the old password must not undo an administrator's reset
 			return nil, oci.ErrConflict.Because("the password of %s has just been changed", p.name)

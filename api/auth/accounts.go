@@ -149,7 +149,7 @@ func generateRobotSecret() string {
 }
 
 func (a *Authority) addAccount(ctx context.Context, actor, name, password string, rec accountRecord) (admin.Account, bool, error) {
-	if err := cmp.Or(checkNameForKind(name, rec.Kind), checkNotReserved(name), a.checkRecordLevel(name, &rec)); err != nil {
+	if err := cmp.Or(checkNameForKind(name, rec.Kind), a.checkRecordLevel(name, &rec)); err != nil {
 		return admin.Account{}, false, err
 	}
 	if !rec.Expires.IsZero() {

@@ -380,12 +380,10 @@ func TestClientCertificates(t *testing.T) {
 	}
 }
 
-func TestOperatorNameIsReservedForNewAccounts(t *testing.T) {
+func TestAccountMayBeCalledOperator(t *testing.T) {
 	n := house(t)
-	if _, _, _, err := n.AddRobot(t.Context(), "test", "operator", time.Time{}, false); !errors.Is(err, oci.ErrUnsupported) {
-		t.Errorf("got %v", err)
+	if _, _, err := n.AddUser(t.Context(), "test", "operator", annPassword, false); err != nil {
+		t.Fatal(err)
 	}
-	// An account that an earlier release created keeps working.
-	n.put("auth/account/operator", string(n.list("auth/account/ann")[0].Value))
 	n.wantSession(t, n.beginSession(t, "operator", annPassword), true)
 }

@@ -206,6 +206,9 @@ func (l accountList[T]) Put(ctx context.Context, p *settings.Plan, entry T) erro
 	if err := checkReplaceable(old, spec); err != nil {
 		return err
 	}
+	if old == nil && isMeshActor(spec.name) {
+		p.Warnf("the mesh records its own changes as %s, so the history and the logs call this account %s", spec.name, ActorName(spec.name))
+	}
 	rec := accountRecord{Kind: l.kind, Admin: spec.isAdmin, Groups: spec.groups, Made: now.UTC().Truncate(time.Second)}
 	if rec.Expires, err = parseExpiry(spec.expires); err != nil {
 		return err
@@ -234,8 +237,6 @@ func (l accountList[T]) Put(ctx context.Context, p *settings.Plan, entry T) erro
 // account.
 func checkReplaceable(old *account, spec accountSpec) error {
 	switch {
-	case old == nil && checkNotReserved(spec.name) != nil:
-		return checkNotReserved(spec.name)
 	case old == nil && spec.password == "":
 		return oci.ErrUnsupported.Because("the %s %s is new, so it needs %[3]sFrom or %[3]s", spec.kind, spec.name, spec.passwordField())
 	case old == nil:

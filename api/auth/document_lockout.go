@@ -40,7 +40,7 @@ func (a *Authority) verifyAccountChanges(p *settings.Plan) error {
 		if after.accounts[name] != nil {
 			continue
 		}
-		if name == p.Actor() {
+		if ActorName(name) == p.Actor() {
 			p.Warnf("the document removes %s, the account that applies it", name)
 		}
 		if slices.ContainsFunc(after.document.Rules, func(r Rule) bool { return slices.Contains(r.Who, name) }) {

@@ -33,7 +33,7 @@ func (m Manager) actorName() string {
 	if m.isOperator {
 		return OperatorName
 	}
-	return m.principal.Name()
+	return ActorName(m.principal.Name())
 }
 
 // allowActionOrTeamAdmin returns nil if the sender may perform act, which is Admin or Audit, or administers a

@@ -126,7 +126,7 @@ func (a *Authority) RevokeSession(r *http.Request) (Principal, error) {
 	if _, err := a.logoutRates.takeToken(p.name, logoutsPerSecond, logoutBurst, a.now()); err != nil {
 		return p, err
 	}
-	_, err = a.updateSettings(ctx, p.name, func(s *snapshot) ([]settings.Change, error) {
+	_, err = a.updateSettings(ctx, ActorName(p.name), func(s *snapshot) ([]settings.Change, error) {
 		if s.revocations.isRevoked(session) {
 			return nil, nil
 		}

@@ -84,7 +84,7 @@ func (a *Authority) IssuePassword(ctx context.Context, p Principal, label string
 		return "", false, err
 	}
 	password = issuedPasswordPrefix + rand.Text()
-	everywhere, err = a.updateSettings(ctx, p.name, func(s *snapshot) ([]settings.Change, error) {
+	everywhere, err = a.updateSettings(ctx, ActorName(p.name), func(s *snapshot) ([]settings.Change, error) {
 		acc, err := a.findOwnSSOAccount(s, p)
 		switch {
 		case err != nil:
@@ -110,7 +110,7 @@ func (a *Authority) IssuePassword(ctx context.Context, p Principal, label string
 
 // RevokePassword ends one password of p's account, with the tokens and sessions that were made from it.
 func (a *Authority) RevokePassword(ctx context.Context, p Principal, label string) (everywhere bool, err error) {
-	return a.updateSettings(ctx, p.name, func(s *snapshot) ([]settings.Change, error) {
+	return a.updateSettings(ctx, ActorName(p.name), func(s *snapshot) ([]settings.Change, error) {
 		acc, err := a.findOwnSSOAccount(s, p)
 		if err != nil {
 			return nil, err

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 )
@@ -414,6 +415,9 @@ func (r *remote) addAccount(c *cobra.Command, in admin.NewAccount, asJSON bool, 
 		return err
 	}
 	err = reportAccountChange(c, asJSON, made, printText)
+	if actor := auth.ActorName(in.Name); actor != in.Name {
+		warnf(c, "the mesh records its own changes as %s, so the history and the logs call this account %s", in.Name, actor)
+	}
 	if made.Account.Admin && !in.Admin {
 		warnImplicitAdmin(c.ErrOrStderr(), in.Kind, in.Name)
 	}

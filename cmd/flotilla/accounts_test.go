@@ -2,7 +2,10 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -63,4 +66,32 @@ func TestAccountUpdate(t *testing.T) {
 	if stdout, _ := r.streams("robot list --json"); strings.Contains(stdout, "true") {
 		t.Errorf("the robot is still an administrator: %s", stdout)
 	}
+}
+
+// TestAccountsNamedLikeActors: such an account has only the rights that rules give it, and the history and
+// the audit log tell it from the mesh's own actor.
+func TestAccountsNamedLikeActors(t *testing.T) {
+	audit := filepath.Join(t.TempDir(), "audit.log")
+	r := newRegistry(t, "--audit-log", audit)
+	r.push(indexOf("one"), "v1")
+	r.streams("user add root --admin --password-stdin")
+	for _, name := range []string{"operator", "retention", "site-list"} {
+		if _, stderr := r.streams("user add --password-stdin " + name); !strings.Contains(stderr, "call this account account:"+name) {
+			t.Errorf("user add %s does not warn: %s", name, stderr)
+		}
+		r.ok("login --password-stdin --user " + name)
+		r.no("user list", name+" ")
+		r.no("tag app:v1 "+name, name+" ")
+		r.streams("apply -f " + r.save("rules.yaml", "rules: [{who: ["+name+"], repositories: [app], allow: [pull, push, list]}]"))
+		r.ok("tag app:v1 " + name)
+		r.ok("history --json app:"+name, `"account":"account:`+name+`"`)
+		await(t, "the audit log", func() error {
+			if text, _ := os.ReadFile(audit); !strings.Contains(string(text), `"account":"account:`+name+`"`) {
+				return fmt.Errorf("it lacks account:%s: %s", name, text)
+			}
+			return nil
+		})
+	}
+	r.streams("tag app:v1 v2")
+	r.ok("history --json app:v2", `"account":"operator"`)
 }

@@ -78,6 +78,11 @@ func printWarnings(c *cobra.Command, texts []string) {
 	}
 }
 
+// warnf formats one warning for printWarnings.
+func warnf(c *cobra.Command, format string, args ...any) {
+	printWarnings(c, []string{fmt.Sprintf(format, args...)})
+}
+
 // printNothing is the text form of a result that the command has already told in other words.
 func printNothing[T any](io.Writer, T) error { return nil }
 
