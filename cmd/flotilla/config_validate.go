@@ -36,20 +36,25 @@ func configCommand() *cobra.Command {
 func configValidateCommand() *cobra.Command {
 	var cfg node.Config
 	var logs *logOptions
-	var asJSON, skipFiles bool
+	var asJSON bool
+	var v validation
 	c := &cobra.Command{
 		Use:   "validate [FILE]",
 		Short: "Validate the settings that serve would use, and print those that are set",
 		Long: `Validate the settings that flotilla serve would use, and print those that are set. The
 command takes the flags of serve, and reads the same environment variables and the
 configuration file given by --config or FILE. A FILE whose name ends in .env contains
-lines such as FLOTILLA_ZONE=paris. Unknown settings and likely mistakes are errors
-here, whereas serve only warns about them.
+lines such as FLOTILLA_ZONE=paris. Unknown settings are errors here,
+whereas serve only warns about them.
 
 The command also reads the files that the settings name, and checks the data directory
 and the addresses. If FILE belongs to the systemd unit, it checks them as the unit's
-user and against its sandbox. It starts no node and changes no file.`,
-		Example: `  flotilla config validate /etc/flotilla/flotilla.env`,
+user and against its sandbox. It starts no node and changes no file.
+
+The settings may be meant for another machine, so what these checks find is only a
+warning, unless root checks the unit's file. Likely mistakes are warnings too.
+With --strict or --apply, all of them are errors.`,
+		Example: `  flotilla config validate --strict /etc/flotilla/flotilla.env`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 1 {
 				return usageError{fmt.Errorf("flotilla config validate takes one file: %q", args[1])}
@@ -57,9 +62,8 @@ user and against its sandbox. It starts no node and changes no file.`,
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error {
-			var unit systemd.Unit
 			if len(args) == 1 && normalizeKeyword(filepath.Ext(args[0])) == ".env" {
-				unit = loadUnitAndSetItsEnv(args[0])
+				v.unit = loadUnitAndSetItsEnv(args[0])
 				if err := loadEnvFile(args[0]); err != nil {
 					return usageError{err}
 				}
@@ -82,22 +86,15 @@ user and against its sandbox. It starts no node and changes no file.`,
 				return usageError{errors.New(pluralize(len(unknown), "unknown setting"))}
 			}
 			mistakes, err := completeConfig(c.Flags(), &cfg, logs, io.Discard)
-			if err := errors.Join(err, errors.Join(mistakes...), cfg.Check()); err != nil {
-				return usageError{err}
-			}
-			switch {
-			case skipFiles:
-			case unit != nil:
-				err = checkFilesAsService(cfg, unit)
-			default:
-				err = cfg.CheckFiles()
-			}
 			if err != nil {
-				return usageError{fmt.Errorf("%w\nto validate the settings of another machine or user, add --skip-files", err)}
+				return usageError{errors.Join(err, cfg.Check())}
+			}
+			if err := v.checkConfig(c, cfg, mistakes); err != nil {
+				return usageError{err}
 			}
 			given := map[string]string{}
 			c.Flags().VisitAll(func(f *pflag.Flag) {
-				if f.Changed && f.Name != "json" && f.Name != "skip-files" {
+				if f.Changed && f.Name != "json" && f.Name != "skip-files" && f.Name != "strict" {
 					given[f.Name] = f.Value.String()
 				}
 			})
@@ -106,8 +103,46 @@ user and against its sandbox. It starts no node and changes no file.`,
 	}
 	logs = addServeFlags(c.Flags(), &cfg)
 	addJSONFlag(c, &asJSON)
-	c.Flags().BoolVar(&skipFiles, "skip-files", false, "do not read the files that the settings name")
+	c.Flags().BoolVar(&v.skipFiles, "skip-files", false, "do not read the files that the settings name")
+	c.Flags().BoolVar(&v.isStrict, "strict", false, "fail for likely mistakes, and if a node could not start on this machine")
 	return c
+}
+
+// validation holds the options of config validate.
+type validation struct {
+	skipFiles, isStrict bool
+	unit                systemd.Unit // the installed service, if it reads the file that is checked
+}
+
+// checkConfig returns an error for settings that cannot work. Released scripts also validate the settings of
+// other machines, so a problem of this machine is a warning unless the node is known to run here.
+func (v validation) checkConfig(c *cobra.Command, cfg node.Config, mistakes []error) error {
+	isStrict := v.isStrict || cfg.Apply != "" // every release that knows --apply is strict
+	if isStrict && len(mistakes) > 0 {
+		return errors.Join(append(mistakes, cfg.Check())...)
+	}
+	for _, mistake := range mistakes {
+		warnf(c, "%v", mistake)
+	}
+	err := cfg.Check()
+	switch {
+	case err != nil || v.skipFiles:
+		return err
+	case v.unit != nil:
+		isStrict = isStrict || os.Geteuid() == 0 // only root sees the files as the service does
+		err = checkFilesAsService(cfg, v.unit)
+	default:
+		err = cfg.CheckFiles()
+	}
+	if err == nil {
+		return nil
+	}
+	if isStrict {
+		return fmt.Errorf("%w\nto validate the settings of another machine or user, add --skip-files", err)
+	}
+	printWarnings(c, strings.Split(err.Error(), "\n"))
+	warnf(c, "the settings do not fit this machine or user; --strict makes that an error, and --skip-files omits the check")
+	return nil
 }
 
 // trailingComment matches a value with a # after whitespace, outside quotes.

@@ -46,11 +46,22 @@ func TestValidateFindsMistakes(t *testing.T) {
 		"FLOTILLA_ZONE=Default":                           "which is another one",
 		"NO_PROXY=localhost":                              good,
 	} {
-		if out, err := l.run("", "config", "validate", l.save("a.env", line)); (err == nil) != (want == good) || !strings.Contains(out, want) {
+		if out, err := l.run("", "config", "validate", "--strict", l.save("a.env", line)); (err == nil) != (want == good) || !strings.Contains(out, want) {
 			t.Errorf("%s: %v: %s", line, err, out)
 		}
 	}
 	l.says([]string{good}, "", "config", "validate", "--htpasswd", "none", "--skip-files")
+}
+
+// TestValidateWarnsWithoutStrict: settings that work, here or on another machine, pass.
+func TestValidateWarnsWithoutStrict(t *testing.T) {
+	l := newLaptop(t, build(t))
+	for _, flag := range []string{"--htpasswd=none", "--weight=0100", "--cache-size=80", "--data=~/fl"} {
+		name, _, _ := strings.Cut(flag, "=")
+		l.says([]string{"warning: " + name, "settings are valid"}, "", "config", "validate", flag)
+	}
+	l.fails("--replicas 0", "", "config", "validate", "--replicas=0")
+	l.fails("none.yaml", "", "config", "validate", "--apply=none.yaml")
 }
 
 // TestAdvertiseWithPort: the node starts, and others can join it.
@@ -89,7 +100,7 @@ func TestValidateRefusesWhatServeRefuses(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		for _, command := range []string{"config validate", "serve"} {
+		for _, command := range []string{"config validate --strict", "serve"} {
 			ctx, cancel := context.WithTimeout(t.Context(), patience)
 			cmd := exec.CommandContext(ctx, build(t), strings.Fields(command+" --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --gossip-listen 127.0.0.1:0 "+row.args)...)
 			cmd.Dir = dir

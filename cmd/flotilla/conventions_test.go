@@ -60,7 +60,7 @@ func TestFlagConventions(t *testing.T) {
 		if c.Name() == "remove" && (!has("yes") || path != "remove" && !c.HasAlias("rm")) {
 			t.Errorf("%s lacks --yes or the alias rm", path)
 		}
-		if c.Args == nil {
+		if c.SetErr(io.Discard); c.Args == nil {
 			t.Errorf("%s ignores its arguments", path)
 		} else if err := c.Args(c, strings.Fields("a b c")); err != nil && exitCodeOf(err) != exitUsage {
 			t.Errorf("%s: %v is not a usage error", path, err)
@@ -162,7 +162,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"rm n1", exitUsage, "use flotilla remove", ""},
 		{"scale none --nodes 1", exitFailed, "not a node of the StatefulSet", ""},
 
-		{"images nope", exitFailed, "no image matches", `"images":[]`},
+		{"images nope --json", 0, "warning: no image matches", `"images":[]`},
 		{"space nope", exitFailed, "no repository matches", `"repositories":[]`},
 		{"space --untagged nope", exitFailed, "there is no repository nope", ""},
 		{"rm --untagged team/**", exitUsage, "name each repository", ""},
@@ -214,7 +214,9 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"webhook test ci", exitFailed, "no webhook", ""},
 
 		{"apply --dry-run -f " + document, 0, "warning: only accounts that may pull a.example/**", "may pull a.example/**"},
-		{"policy apply --dry-run -f " + document + " extra", exitUsage, "takes no arguments", ""},
+		{"policy apply --dry-run -f " + document + " extra", 0, "takes no arguments, and ignores", "{"},
+		{"policy get extra", 0, "takes no arguments, and ignores", "{"},
+		{"get extra", exitUsage, "takes no arguments", ""},
 		{"get", 0, "revision", "{"},
 		{"policy get", 0, "revision", "{"},
 		{"upstream add a.example --offline --user ann --password-stdin --check-after 1d", 0, "warning: anybody who reaches", `"warnings"`},

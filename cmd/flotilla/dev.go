@@ -32,7 +32,7 @@ func devCommand() *cobra.Command {
 		RunE:  func(c *cobra.Command, _ []string) error { return d.run(c.Context(), c.OutOrStdout()) },
 	}
 	c.Flags().IntVar(&d.nodes, "nodes", 3, "number of nodes")
-	c.Flags().Var(&dataFlag{dir: &d.data}, "data", "directory for the nodes' data (default: a temporary directory that is removed on exit)")
+	addDataFlag(c, &d.data, "directory for the nodes' data (default: a temporary directory that is removed on exit)")
 	c.Flags().StringVar(&d.listen, "listen", "127.0.0.1:5000", "public address of the first node; each further node adds 10 to the port")
 	return c
 }

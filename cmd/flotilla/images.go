@@ -59,6 +59,10 @@ number of components. Append :TAG or @DIGEST to show only that tag or image.`,
 			if len(all.Images) == 0 && len(args) > 0 {
 				noMatch = fmt.Errorf("no image matches %s", args[0])
 			}
+			if noMatch != nil && asJSON { // released scripts test the empty list, and expect success
+				warnf(c, "%v", noMatch)
+				noMatch = nil
+			}
 			applyOrder(order, all.Images, inspect.SortRepositories)
 			return printMatches(c, asJSON, all, printImages, noMatch)
 		},

@@ -283,7 +283,7 @@ func TestBadStarts(t *testing.T) {
 			args := row.args
 			if args[0] == "serve" {
 				args = append([]string{"serve", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--gossip-listen", "127.0.0.1:0"}, args[1:]...)
-				if !slices.Contains(args, "--data") { // a second --data is refused
+				if !slices.Contains(args, "--data") {
 					args = append(args, "--data", data)
 				}
 			}

@@ -10,7 +10,18 @@ func policyCommand() *cobra.Command {
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	c.AddCommand(getCommand("Same as flotilla get"), applyCommand("Same as flotilla apply"))
+	for _, sub := range c.Commands() {
+		sub.Args = ignoreArguments
+	}
 	return c
+}
+
+// ignoreArguments warns of positional arguments, for commands that a release has let take any.
+func ignoreArguments(c *cobra.Command, args []string) error {
+	if len(args) > 0 {
+		warnf(c, "%s takes no arguments, and ignores %q", c.CommandPath(), args)
+	}
+	return nil
 }
 
 func tokenCommand() *cobra.Command {

@@ -66,7 +66,7 @@ to rejoin, and says how to keep them. The full procedure is in docs/failover.md.
 	}
 	addJSONFlag(c, &asJSON)
 	r.Data = localDataDir
-	c.Flags().Var(&dataFlag{dir: &r.Data}, "data", "data directory of this node, which must be stopped; if the default does not exist, the Linux package's directory is used")
+	addDataFlag(c, &r.Data, "data directory of this node, which must be stopped; if the default does not exist, the Linux package's directory is used")
 	c.Flags().StringSliceVar(&r.Voters, "voters", nil, "names of the members to keep; the metadata of the first one is used")
 	confirm.addFlags(c, "recover; without this flag, the command only shows what it would do")
 	c.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "let this node rejoin even if it has changes that the first node lacks; they are lost")

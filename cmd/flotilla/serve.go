@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"os/user"
+	"slices"
 	"strconv"
 	"time"
 
@@ -67,7 +68,7 @@ On SIGHUP the node reopens its audit log, for log rotation.`,
 
 // completeConfig sets the fields of cfg that have no flag, and runs the checks that node.Config cannot make
 // itself. Both serve and config validate call it. The returned mistakes are values that released versions
-// accept but that are probably unintended: serve warns about them, and config validate refuses them.
+// accept but that are probably unintended: only config validate --strict refuses them.
 func completeConfig(f *pflag.FlagSet, cfg *node.Config, logs *logOptions, logTo io.Writer) (mistakes []error, err error) {
 	if cfg.Replicas == 0 { // node.Config would take 0 as the default
 		return nil, usageError{errors.New("--replicas 0: must be from 1 to 15")}
@@ -78,7 +79,8 @@ func completeConfig(f *pflag.FlagSet, cfg *node.Config, logs *logOptions, logTo 
 	cfg.Version = version()
 	cfg.AlwaysDelayStop = os.Getenv("KUBERNETES_SERVICE_HOST") != "" || f.Changed("stop-delay")
 	cfg.Log, err = logs.newLogger(logTo)
-	return append(findOctalNumbers(f), cfg.LikelyMistakes()...), err
+	data := f.Lookup("data").Value.(*lenientValue).Value.(*dataFlag)
+	return slices.Concat(findOctalNumbers(f), data.mistakes(), cfg.LikelyMistakes()), err
 }
 
 // explainPermissionError adds the node's user name to a file permission error. The usual cause is

@@ -93,7 +93,7 @@ func TestValidateAsService(t *testing.T) {
 		if err := os.WriteFile(env, []byte(line), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if out, _ := output(t, build(t), "config", "validate", env); !strings.Contains(out, want) {
+		if out, _ := output(t, build(t), "config", "validate", "--strict", env); !strings.Contains(out, want) {
 			t.Errorf("%s: %s", line, out)
 		}
 	}
