@@ -8,10 +8,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func accessCommand() *cobra.Command {
-	c := &cobra.Command{Use: "access", Short: "Check what an account may do, and which rule decides", Args: noArguments}
+	c := &cobra.Command{Use: "access", Short: "Check what an account may do, and which rule decides", Args: cli.NoArguments}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(accessCheckCommand())
 	return c
@@ -39,15 +40,15 @@ folder, and an auditor everything. Immutable tags and quotas can still refuse a 
 		Example: `  flotilla access check shop+ci push shop/api`,
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) != 3 {
-				return usageError{fmt.Errorf("%s needs three arguments: the account, the action and the repository", c.CommandPath())}
+				return cli.NewUsageError(fmt.Errorf("%s needs three arguments: the account, the action and the repository", c.CommandPath()))
 			}
 			if !slices.Contains([]string{"pull", "push", "delete", "list"}, args[1]) {
-				return usageError{fmt.Errorf("the action must be pull, push, delete or list, but is %q", args[1])}
+				return cli.NewUsageError(fmt.Errorf("the action must be pull, push, delete or list, but is %q", args[1]))
 			}
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error {
-			check, err := r.client().CheckAccess(c.Context(), args[0], args[2])
+			check, err := r.Client().CheckAccess(c.Context(), args[0], args[2])
 			if err != nil {
 				return err
 			}
@@ -56,14 +57,14 @@ folder, and an auditor everything. Immutable tags and quotas can still refuse a 
 				return fmt.Errorf("the node's response has no decision about %s", args[1])
 			}
 			result := accessCheckResult{check.Account, check.Repository, check.Actions[i]}
-			if err := printResult(c, asJSON, result, printAccessCheck); err != nil || result.Allowed {
+			if err := cli.PrintResult(c, asJSON, result, printAccessCheck); err != nil || result.Allowed {
 				return err
 			}
 			return fmt.Errorf("%s may not %s %s", result.Account, result.Action, result.Repository)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 

@@ -8,19 +8,17 @@ import (
 	"io"
 	"maps"
 	"net/http"
-	"os"
 	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/client"
-	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func userCommand() *cobra.Command {
@@ -28,7 +26,7 @@ func userCommand() *cobra.Command {
 
 A mesh without accounts lets anyone do everything. Once it has an account, a client
 may do only what the access policy allows (see flotilla apply). Administrators
-may do everything: these are accounts added with --admin, and the first account.`, userAddCommand(), userRevokeCommand(), passwordCommand())
+may do everything: these are accounts added with --admin, and the first account.`, userAddCommand(), userRevokeCommand(), cli.PasswordCommand())
 }
 
 func robotCommand() *cobra.Command {
@@ -46,7 +44,7 @@ manage too; see flotilla team.`, robotAddCommand(), robotRevokeOldCommand())
 
 // accountCommands builds the user or robot command, with the subcommands that both share.
 func accountCommands(kind admin.AccountKind, short, long string, own ...*cobra.Command) *cobra.Command {
-	c := &cobra.Command{Use: string(kind), Short: short, Long: long, Args: noArguments}
+	c := &cobra.Command{Use: string(kind), Short: short, Long: long, Args: cli.NoArguments}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(own...)
 	c.AddCommand(accountListCommand(kind), accountUpdateCommand(kind), accountRotateCommand(kind), accountRemoveCommand(kind))
@@ -59,9 +57,9 @@ func userAddCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a user, and prompt for the password",
-		Args:  oneArgument("name"),
+		Args:  cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
-			password, err := readPassword(c, stdin)
+			password, err := cli.ReadPassword(c, stdin)
 			if err != nil {
 				return err
 			}
@@ -74,10 +72,10 @@ func userAddCommand() *cobra.Command {
 			})
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&isAdmin, "admin", false, "make the account an administrator, which the access policy does not restrict")
-	addPasswordStdinFlag(c, &stdin)
+	cli.AddPasswordStdinFlag(c, &stdin)
 	return c
 }
 
@@ -90,11 +88,11 @@ func robotAddCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a robot, and print its secret",
-		Args:  oneArgument("name"),
+		Args:  cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			in := admin.NewAccount{Name: args[0], Kind: admin.RobotAccount, Admin: isAdmin}
 			if expires < 0 {
-				return usageError{errInvalidExpiry}
+				return cli.NewUsageError(errInvalidExpiry)
 			}
 			if expires > 0 {
 				in.Expires = time.Now().Add(expires)
@@ -108,10 +106,10 @@ func robotAddCommand() *cobra.Command {
 			}))
 		},
 	}
-	r.addFlags(c)
+	r.AddFlags(c)
 	addSecretStdinFlag(c, &stdin)
-	addJSONFlag(c, &asJSON)
-	c.Flags().Var((*dayDuration)(&expires), "expires", "how long the account is valid, such as 90d or 12h (default: no expiry)")
+	cli.AddJSONFlag(c, &asJSON)
+	c.Flags().Var((*cli.DayDuration)(&expires), "expires", "how long the account is valid, such as 90d or 12h (default: no expiry)")
 	c.Flags().BoolVar(&isAdmin, "admin", false, "make the account an administrator, which the access policy does not restrict")
 	return c
 }
@@ -123,7 +121,7 @@ func accountListCommand(kind admin.AccountKind) *cobra.Command {
 		Use:   "list",
 		Short: "List the " + string(kind) + "s",
 		RunE: func(c *cobra.Command, _ []string) error {
-			list, err := r.client().Accounts(c.Context())
+			list, err := r.Client().Accounts(c.Context())
 			if err != nil {
 				return err
 			}
@@ -131,7 +129,7 @@ func accountListCommand(kind admin.AccountKind) *cobra.Command {
 			maps.DeleteFunc(list.Groups, func(name string, _ []string) bool {
 				return !slices.ContainsFunc(list.Accounts, func(a admin.Account) bool { return a.Name == name })
 			})
-			if err := printResult(c, asJSON, list, printAccounts); err != nil {
+			if err := cli.PrintResult(c, asJSON, list, printAccounts); err != nil {
 				return err
 			}
 			for _, a := range list.Accounts {
@@ -144,10 +142,10 @@ func accountListCommand(kind admin.AccountKind) *cobra.Command {
 			}
 			return nil
 		},
-		Args: noArguments,
+		Args: cli.NoArguments,
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -163,7 +161,7 @@ func userOrRobotKind(a admin.Account) admin.AccountKind {
 // fetchAccountKind returns whether the stored account name is a user or a robot, or "" if the node lists no
 // stored account of that name.
 func (r *remote) fetchAccountKind(ctx context.Context, name string) (admin.AccountKind, error) {
-	list, err := r.client().Accounts(ctx)
+	list, err := r.Client().Accounts(ctx)
 	for _, a := range list.Accounts {
 		if a.Name == name && a.Kind != admin.FileAccount {
 			return userOrRobotKind(a), nil
@@ -218,12 +216,12 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "rotate NAME",
 		Short: "Replace a " + string(kind) + "'s " + credentialNoun(kind) + "; the old one and its tokens stop working immediately",
-		Args:  oneArgument("name"),
+		Args:  cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if keepOld < 0 {
-				return usageError{errors.New("--keep-old must be a duration such as 24h or 7d")}
+				return cli.NewUsageError(errors.New("--keep-old must be a duration such as 24h or 7d"))
 			}
-			in, read := admin.NewSecret{KeepOld: keepOld}, readPassword
+			in, read := admin.NewSecret{KeepOld: keepOld}, cli.ReadPassword
 			if kind == admin.RobotAccount {
 				in.Kind, read = kind, readRobotSecret
 			}
@@ -234,13 +232,13 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 			expiresGiven := c.Flags().Changed("expires")
 			switch {
 			case expires < 0:
-				return usageError{errInvalidExpiry}
+				return cli.NewUsageError(errInvalidExpiry)
 			case expires > 0:
 				in.Expires = time.Now().Add(expires)
 			case expiresGiven:
 				in.Forever = true
 			}
-			made, err := r.client().RotateSecret(c.Context(), args[0], in)
+			made, err := r.Client().RotateSecret(c.Context(), args[0], in)
 			if err != nil {
 				return explainRefusedSecret(stdin && kind == admin.RobotAccount, err)
 			}
@@ -258,19 +256,19 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 				if until := made.Account.OldSecretExpires; !until.IsZero() {
 					fmt.Fprintf(c.ErrOrStderr(), "the old secret works until %s; flotilla robot revoke-old %s ends it earlier\n", formatTimestamp(until), args[0])
 				} else if keepOld > 0 {
-					printWarnings(c, []string{"the old secret had expired, so it was not kept"})
+					cli.PrintWarnings(c, []string{"the old secret had expired, so it was not kept"})
 				}
 			})
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	if kind == admin.UserAccount {
-		addPasswordStdinFlag(c, &stdin)
+		cli.AddPasswordStdinFlag(c, &stdin)
 	} else {
 		addSecretStdinFlag(c, &stdin)
-		c.Flags().Var((*dayDuration)(&expires), "expires", "how long the account is valid, such as 90d or 12h; 0 for no expiry (default: the lifetime of the old secret)")
-		c.Flags().Var((*dayDuration)(&keepOld), "keep-old", "keep the old secret and its tokens valid for this long, such as 24h; at most 90d")
+		c.Flags().Var((*cli.DayDuration)(&expires), "expires", "how long the account is valid, such as 90d or 12h; 0 for no expiry (default: the lifetime of the old secret)")
+		c.Flags().Var((*cli.DayDuration)(&keepOld), "keep-old", "keep the old secret and its tokens valid for this long, such as 24h; at most 90d")
 		c.Short += ", unless you use --keep-old"
 	}
 	return c
@@ -282,17 +280,17 @@ func robotRevokeOldCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "revoke-old NAME",
 		Short: "Revoke the old secrets that rotate --keep-old has kept, and their tokens",
-		Args:  oneArgument("name"),
+		Args:  cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
-			done, err := r.client().EndOldSecrets(c.Context(), args[0])
+			done, err := r.Client().EndOldSecrets(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			return reportChange(c, asJSON, change{Everywhere: done.Everywhere}, "only the newest secret of "+args[0]+" works now")
+			return cli.ReportChange(c, asJSON, cli.Change{Everywhere: done.Everywhere}, "only the newest secret of "+args[0]+" works now")
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -309,10 +307,10 @@ The last administrator cannot be made an ordinary account.
 
 --groups replaces the account's groups, which rules name as group:NAME. To make auditors,
 who may read all settings and change none, allow audit for "**" in the access policy.`,
-		Args: oneArgument("name"),
+		Args: cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if c.Flags().Changed("admin") == c.Flags().Changed("groups") { // both would be two changes, of which one could fail
-				return usageError{errors.New("either --groups, or --admin or --admin=false is required")}
+				return cli.NewUsageError(errors.New("either --groups, or --admin or --admin=false is required"))
 			}
 			if actual, err := r.fetchAccountKind(c.Context(), args[0]); err != nil {
 				return err
@@ -325,15 +323,15 @@ who may read all settings and change none, allow audit for "**" in the access po
 			return r.setAdmin(c, args[0], isAdmin, asJSON)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&isAdmin, "admin", false, "administrator: may do everything, whatever the rules say")
 	c.Flags().StringSliceVar(&groups, "groups", nil, "the account's groups, separated by commas; --groups= removes all")
 	return c
 }
 
 func (r *remote) setAdmin(c *cobra.Command, name string, isAdmin, asJSON bool) error {
-	updated, err := r.client().SetAdmin(c.Context(), name, isAdmin)
+	updated, err := r.Client().SetAdmin(c.Context(), name, isAdmin)
 	if err != nil {
 		return err
 	}
@@ -347,36 +345,36 @@ func (r *remote) setAdmin(c *cobra.Command, name string, isAdmin, asJSON bool) e
 }
 
 func (r *remote) setGroups(c *cobra.Command, name string, groups []string, asJSON bool) error {
-	done, err := r.client().SetGroups(c.Context(), name, append([]string{}, groups...))
+	done, err := r.Client().SetGroups(c.Context(), name, append([]string{}, groups...))
 	if err != nil {
 		return err
 	}
-	return reportChange(c, asJSON, change{Everywhere: done.Everywhere}, name+" is in "+cmp.Or(strings.Join(groups, ", "), "no group"))
+	return cli.ReportChange(c, asJSON, cli.Change{Everywhere: done.Everywhere}, name+" is in "+cmp.Or(strings.Join(groups, ", "), "no group"))
 }
 
 func accountRemoveCommand(kind admin.AccountKind) *cobra.Command {
 	var r remote
-	var confirm confirmation
+	var confirm cli.Confirmation
 	var asJSON bool
 	c := &cobra.Command{
 		Use:     "remove NAME",
 		Aliases: []string{"rm"},
 		Short:   "Remove a " + string(kind) + "; its " + credentialNoun(kind) + " and tokens stop working immediately",
-		Args:    oneArgument("name"),
+		Args:    cli.OneArgument("name"),
 		RunE:    func(c *cobra.Command, args []string) error { return r.removeAccount(c, kind, args[0], confirm, asJSON) },
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	confirm.addFlags(c, "never ask, and allow removing your own account or the last one; without accounts, anyone may do everything")
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	confirm.AddFlags(c, "never ask, and allow removing your own account or the last one; without accounts, anyone may do everything")
 	return c
 }
 
 // removeAccount removes the account whether it is a user or a robot, because scripts written for earlier
 // releases may rely on that. If the account is not of the expected kind, it prints a warning, and on a
 // terminal asks for confirmation first.
-func (r *remote) removeAccount(c *cobra.Command, expected admin.AccountKind, name string, confirm confirmation, asJSON bool) error {
-	if r.login != nil && r.login.Account == name && !confirm.yes && !confirm.dryRun {
-		return usageError{fmt.Errorf("you are logged in as %s, and would lock yourself out; add --yes to remove it anyway", name)}
+func (r *remote) removeAccount(c *cobra.Command, expected admin.AccountKind, name string, confirm cli.Confirmation, asJSON bool) error {
+	if r.UsesLoginOf(name) && !confirm.Yes && !confirm.DryRun {
+		return cli.NewUsageError(fmt.Errorf("you are logged in as %s, and would lock yourself out; add --yes to remove it anyway", name))
 	}
 	kind, err := r.fetchAccountKind(c.Context(), name)
 	if err != nil {
@@ -384,46 +382,46 @@ func (r *remote) removeAccount(c *cobra.Command, expected admin.AccountKind, nam
 	}
 	isUnexpected := kind != "" && kind != expected
 	if isUnexpected {
-		printWarnings(c, []string{fmt.Sprintf("%s is a %s, not a %s; the command for it is flotilla %[2]s remove", name, kind, expected)})
+		cli.PrintWarnings(c, []string{fmt.Sprintf("%s is a %s, not a %s; the command for it is flotilla %[2]s remove", name, kind, expected)})
 	}
 	switch {
-	case confirm.dryRun && kind == "":
+	case confirm.DryRun && kind == "":
 		return fmt.Errorf("there is no account %q", name)
-	case confirm.dryRun:
-		return confirm.stopWithPreview(c, asJSON, fmt.Sprintf("The %s %s would be removed. Its %s and tokens would stop working.", kind, name, credentialNoun(kind)))
-	case isUnexpected && !confirm.yes && isInteractive(c):
-		if err := confirmOnTerminal(c); err != nil {
+	case confirm.DryRun:
+		return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("The %s %s would be removed. Its %s and tokens would stop working.", kind, name, credentialNoun(kind)))
+	case isUnexpected && !confirm.Yes && cli.IsInteractive(c):
+		if err := cli.ConfirmOnTerminal(c); err != nil {
 			return err
 		}
 	}
-	done, err := r.client().RemoveAccount(c.Context(), name, confirm.yes)
+	done, err := r.Client().RemoveAccount(c.Context(), name, confirm.Yes)
 	if client.StatusCode(err) == http.StatusConflict {
 		return fmt.Errorf("%w; add --yes to remove it anyway", err)
 	}
 	if err == nil {
-		err = printChangeResult(c, asJSON, done, fmt.Sprintf("the %s %s was removed", cmp.Or(kind, expected), name))
+		err = cli.PrintChangeResult(c, asJSON, done, fmt.Sprintf("the %s %s was removed", cmp.Or(kind, expected), name))
 	}
 	if err != nil {
 		return err
 	}
-	return warnAndCheckPropagation(c, prefixAll("this rule still names the account, and will apply to a new account of that name: ", done.Rules), done.Everywhere)
+	return cli.WarnAndCheckPropagation(c, prefixAll("this rule still names the account, and will apply to a new account of that name: ", done.Rules), done.Everywhere)
 }
 
 func (r *remote) addAccount(c *cobra.Command, in admin.NewAccount, asJSON bool, printText func(admin.MadeAccount)) error {
-	made, err := r.client().AddAccount(c.Context(), in)
+	made, err := r.Client().AddAccount(c.Context(), in)
 	if err != nil {
 		return err
 	}
 	err = reportAccountChange(c, asJSON, made, printText)
 	if actor := auth.ActorName(in.Name); actor != in.Name {
-		warnf(c, "the mesh records its own changes as %s, so the history and the logs call this account %s", in.Name, actor)
+		cli.Warnf(c, "the mesh records its own changes as %s, so the history and the logs call this account %s", in.Name, actor)
 	}
 	if made.Account.Admin && !in.Admin {
 		warnImplicitAdmin(c.ErrOrStderr(), in.Kind, in.Name)
 	}
 	if made.Account.Admin { // the first account, which ends anonymous pulls, is always an administrator
-		list, _ := r.client().Upstreams(c.Context()) // the account was added, so a failure here is not the command's
-		printWarnings(c, describeUnexpectedLogins(list))
+		list, _ := r.Client().Upstreams(c.Context()) // the account was added, so a failure here is not the command's
+		cli.PrintWarnings(c, describeUnexpectedLogins(list))
 	}
 	return err
 }
@@ -445,11 +443,11 @@ If %[2]s is meant to be an administrator, --admin suppresses this warning.
 // reportAccountChange prints an account that was added or changed. It prints JSON if asJSON is set, and
 // otherwise calls printText.
 func reportAccountChange(c *cobra.Command, asJSON bool, made admin.MadeAccount, printText func(admin.MadeAccount)) error {
-	err := printResult(c, asJSON, made, func(_ io.Writer, made admin.MadeAccount) error { printText(made); return nil })
+	err := cli.PrintResult(c, asJSON, made, func(_ io.Writer, made admin.MadeAccount) error { printText(made); return nil })
 	if err != nil {
 		return err
 	}
-	return warnAndCheckPropagation(c, prefixAll("this existing rule applies to the account: ", made.Rules), made.Everywhere)
+	return cli.WarnAndCheckPropagation(c, prefixAll("this existing rule applies to the account: ", made.Rules), made.Everywhere)
 }
 
 func prefixAll(prefix string, texts []string) (prefixed []string) {
@@ -457,10 +455,6 @@ func prefixAll(prefix string, texts []string) (prefixed []string) {
 		prefixed = append(prefixed, prefix+text)
 	}
 	return prefixed
-}
-
-func addPasswordStdinFlag(c *cobra.Command, stdin *bool) {
-	c.Flags().BoolVar(stdin, "password-stdin", false, "read the password from standard input")
 }
 
 func addSecretStdinFlag(c *cobra.Command, stdin *bool) {
@@ -472,7 +466,7 @@ func readRobotSecret(c *cobra.Command, stdin bool) (string, error) {
 	if !stdin {
 		return "", nil
 	}
-	line, err := readPassword(c, true)
+	line, err := cli.ReadPassword(c, true)
 	if line = strings.TrimSpace(line); err == nil && line == "" { // a document also drops these blanks
 		err = errors.New("the secret on standard input is empty")
 	}
@@ -487,51 +481,4 @@ func explainRefusedSecret(isSupplied bool, err error) error {
 		return errors.New("the node runs an earlier release, which cannot take a robot's secret; omit --secret-stdin, or name an upgraded node with --server")
 	}
 	return err
-}
-
-// readPassword reads one line from standard input, or prompts twice on a terminal.
-func readPassword(c *cobra.Command, stdin bool) (string, error) {
-	if stdin {
-		return textfile.FirstLine(io.LimitReader(c.InOrStdin(), 1024))
-	}
-	if !term.IsTerminal(int(os.Stdin.Fd())) {
-		return "", usageError{errors.New("no terminal to ask for the password; use --password-stdin")}
-	}
-	var entered [2]string
-	for i, prompt := range []string{"Password: ", "Repeat password: "} {
-		fmt.Fprint(c.ErrOrStderr(), prompt)
-		line, err := readWithoutEcho(c.Context(), int(os.Stdin.Fd()))
-		fmt.Fprintln(c.ErrOrStderr())
-		if err != nil {
-			return "", err
-		}
-		entered[i] = line
-	}
-	if entered[0] != entered[1] {
-		return "", usageError{errors.New("the passwords do not match")}
-	}
-	return entered[0], nil
-}
-
-// readWithoutEcho reads a line from a terminal with echo turned off. If ctx ends, it restores the
-// terminal and returns. The read cannot be interrupted, so its goroutine lives until the process
-// exits.
-func readWithoutEcho(ctx context.Context, fd int) (string, error) {
-	before, err := term.GetState(fd)
-	if err != nil {
-		return "", err
-	}
-	var line []byte
-	done := make(chan error, 1)
-	go func() {
-		var err error
-		line, err = term.ReadPassword(fd)
-		done <- err
-	}()
-	select {
-	case err := <-done:
-		return string(line), err
-	case <-ctx.Done():
-		return "", errors.Join(context.Cause(ctx), term.Restore(fd, before))
-	}
 }

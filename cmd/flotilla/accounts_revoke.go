@@ -1,6 +1,10 @@
 package main
 
-import "github.com/spf13/cobra"
+import (
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+)
 
 func userRevokeCommand() *cobra.Command {
 	var r remote
@@ -12,19 +16,19 @@ func userRevokeCommand() *cobra.Command {
 
 The account stays. Its user can log in again through the identity provider, and create
 new passwords. To shut someone out, disable them at the provider as well.`,
-		Args: oneArgument("name"),
+		Args: cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
-			done, err := r.client().RevokePasswords(c.Context(), args[0])
+			done, err := r.Client().RevokePasswords(c.Context(), args[0])
 			if err == nil {
-				err = printChangeResult(c, asJSON, done, "the passwords and sessions of "+args[0]+" were revoked")
+				err = cli.PrintChangeResult(c, asJSON, done, "the passwords and sessions of "+args[0]+" were revoked")
 			}
 			if err != nil {
 				return err
 			}
-			return warnAndCheckPropagation(c, nil, done.Everywhere)
+			return cli.WarnAndCheckPropagation(c, nil, done.Everywhere)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }

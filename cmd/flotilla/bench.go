@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/bench"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func benchCommand() *cobra.Command {
@@ -30,7 +31,7 @@ Workloads:` + about.String(),
 		RunE: func(c *cobra.Command, targets []string) error {
 			o.Targets, o.Progress = targets, os.Stderr
 			if err := o.Check(); err != nil {
-				return usageError{err}
+				return cli.NewUsageError(err)
 			}
 			return bench.Run(c.Context(), o, c.OutOrStdout())
 		},
@@ -44,7 +45,7 @@ Workloads:` + about.String(),
 	f.BoolVar(&o.InsecureTLS, "insecure-tls", false, "do not verify certificates")
 	f.IntVar(&o.Rounds, "rounds", 0, fmt.Sprintf("measured rounds of each workload (default %d)", d.Rounds))
 	f.IntVar(&o.Workers, "workers", 0, fmt.Sprintf("concurrent clients, for workloads with several (default %d)", d.Workers))
-	addDurationFlag(f, &o.Duration, "duration", 0, fmt.Sprintf("length of a round, for workloads that count requests (default %s)", d.Duration))
+	cli.AddDurationFlag(f, &o.Duration, "duration", 0, fmt.Sprintf("length of a round, for workloads that count requests (default %s)", d.Duration))
 	f.Var(&o.Size, "size", fmt.Sprintf("size of the blob in the monolithic, chunked and whole workloads (default %s)", d.Size))
 	f.Var(&o.Chunk, "chunk", fmt.Sprintf("size of a chunk in a chunked push (default %s)", d.Chunk))
 	f.IntVar(&o.Parts, "parts", 0, fmt.Sprintf("number of blobs in the parallel workloads (default %d)", d.Parts))

@@ -14,11 +14,12 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func brokenCommand() *cobra.Command {
 	var r remote
-	var confirm confirmation
+	var confirm cli.Confirmation
 	var rollback, asJSON bool
 	c := &cobra.Command{
 		Use:   "broken [PATTERN]",
@@ -36,10 +37,10 @@ PATTERN is a name or a pattern, as for flotilla images. Append :TAG or @DIGEST t
 one tag or image.`,
 		Example: `  flotilla broken
   flotilla broken 'team/**:latest' --rollback`,
-		Args: atMostOneArgument("pattern"),
+		Args: cli.AtMostOneArgument("pattern"),
 		RunE: func(c *cobra.Command, args []string) error {
-			if confirm.yes && !rollback {
-				return usageError{errors.New("--yes needs --rollback")}
+			if confirm.Yes && !rollback {
+				return cli.NewUsageError(errors.New("--yes needs --rollback"))
 			}
 			filter, err := r.parseImageFilter(c.Context(), args)
 			if err != nil {
@@ -52,21 +53,21 @@ one tag or image.`,
 			if rollback {
 				return r.rollBackTags(c, list, confirm, asJSON)
 			}
-			return printResult(c, asJSON, list, printBrokenWithAdvice)
+			return cli.PrintResult(c, asJSON, list, printBrokenWithAdvice)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&rollback, "rollback", false, "move the broken tags back to their last complete images")
-	confirm.addFlags(c, "do not ask for confirmation")
+	confirm.AddFlags(c, "do not ask for confirmation")
 	return c
 }
 
 // fetchBrokenImages returns the broken images that filter selects, sorted by repository and tag.
 func (r *remote) fetchBrokenImages(ctx context.Context, filter imageName) (admin.BrokenList, error) {
-	list, err := r.client().BrokenImages(ctx, filter.repo)
+	list, err := r.Client().BrokenImages(ctx, filter.repo)
 	if client.StatusCode(err) == http.StatusNotFound {
-		return list, fmt.Errorf("%s cannot list broken images; it may run an earlier version: %v", r.displayServer(), err)
+		return list, fmt.Errorf("%s cannot list broken images; it may run an earlier version: %v", r.DisplayServer(), err)
 	}
 	list.Images = slices.DeleteFunc(list.Images, func(b admin.BrokenImage) bool {
 		isSelected := b.Tag != "" && b.Tag == filter.ref.Tag || filter.matchesDigest(b.Digest)
@@ -89,11 +90,11 @@ func printBroken(out io.Writer, list admin.BrokenList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "REPOSITORY\tTAG\tDIGEST\tLOST\tUNAVAILABLE\tLAST COMPLETE\tREMEDY")
 	for _, b := range list.Images {
-		last := shortDigest(b.LastComplete)
+		last := cli.ShortDigest(b.LastComplete)
 		if b.LastComplete != "" {
 			last += " until " + formatLocalTime(b.Replaced)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s\n", b.Repository, cmp.Or(b.Tag, "-"), shortDigest(b.Digest), b.Lost, b.Unavailable, last, describeRemedy(b))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s\n", b.Repository, cmp.Or(b.Tag, "-"), cli.ShortDigest(b.Digest), b.Lost, b.Unavailable, last, describeRemedy(b))
 	}
 	return w.Flush()
 }
@@ -121,7 +122,7 @@ func printBrokenWithAdvice(out io.Writer, list admin.BrokenList) error {
 		fmt.Fprintln(out, "Unavailable blobs return with the members that are down.")
 	}
 	if moves := planRollbacks(list); len(moves) > 0 {
-		fmt.Fprintf(out, "Add --rollback to move %s back.\n", pluralize(len(moves), "tag"))
+		fmt.Fprintf(out, "Add --rollback to move %s back.\n", cli.Pluralize(len(moves), "tag"))
 	}
 	if len(list.Images) == 0 || slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Lost > 0 }) {
 		fmt.Fprintln(out, "flotilla status counts a lost blob until it is pushed again, or until no image has it and flotilla gc --deleted has run.")
@@ -147,25 +148,25 @@ type rollbackResult struct {
 // rollBackTags prints list and, after confirmation, moves each eligible tag back to its last complete image.
 // A tag that has changed since the list was fetched is reported as an error, and the remaining tags are still
 // moved.
-func (r *remote) rollBackTags(c *cobra.Command, list admin.BrokenList, confirm confirmation, asJSON bool) error {
-	out, moves := messageWriter(c, asJSON), planRollbacks(list)
+func (r *remote) rollBackTags(c *cobra.Command, list admin.BrokenList, confirm cli.Confirmation, asJSON bool) error {
+	out, moves := cli.MessageWriter(c, asJSON), planRollbacks(list)
 	if err := printBroken(out, list); err != nil {
 		return err
 	}
-	if len(moves) > 0 && !confirm.yes {
-		preview := fmt.Sprintf("%s would be moved back. Clients that pull them would get older images, also after members that are down have returned.", pluralize(len(moves), "tag"))
-		if confirm.dryRun {
-			return confirm.stopWithPreview(c, asJSON, preview)
+	if len(moves) > 0 && !confirm.Yes {
+		preview := fmt.Sprintf("%s would be moved back. Clients that pull them would get older images, also after members that are down have returned.", cli.Pluralize(len(moves), "tag"))
+		if confirm.DryRun {
+			return confirm.StopWithPreview(c, asJSON, preview)
 		}
 		fmt.Fprintln(out, preview)
-		if err := confirmOnTerminal(c); err != nil {
+		if err := cli.ConfirmOnTerminal(c); err != nil {
 			return err
 		}
 	}
 	result := rollbackResult{BrokenList: list, Moved: []admin.Rollback{}}
 	var errs []error
 	for _, move := range moves {
-		err := r.client().RollBack(c.Context(), move)
+		err := r.Client().RollBack(c.Context(), move)
 		if err == nil {
 			result.Moved = append(result.Moved, move)
 			continue
@@ -175,12 +176,12 @@ func (r *remote) rollBackTags(c *cobra.Command, list admin.BrokenList, confirm c
 			break
 		}
 	}
-	return errors.Join(append(errs, printResult(c, asJSON, result, printRollbacks))...)
+	return errors.Join(append(errs, cli.PrintResult(c, asJSON, result, printRollbacks))...)
 }
 
 func printRollbacks(out io.Writer, result rollbackResult) error {
 	for _, move := range result.Moved {
-		fmt.Fprintf(out, "%s:%s was moved from %s back to %s\n", move.Repository, move.Tag, shortDigest(move.From), shortDigest(move.To))
+		fmt.Fprintf(out, "%s:%s was moved from %s back to %s\n", move.Repository, move.Tag, cli.ShortDigest(move.From), cli.ShortDigest(move.To))
 	}
 	left := -len(result.Moved)
 	for _, b := range result.Images {
@@ -189,7 +190,7 @@ func printRollbacks(out io.Writer, result rollbackResult) error {
 		}
 	}
 	if left > 0 {
-		fmt.Fprintf(out, "not moved: %s\n", pluralize(left, "broken tag"))
+		fmt.Fprintf(out, "not moved: %s\n", cli.Pluralize(left, "broken tag"))
 	}
 	return nil
 }

@@ -4,6 +4,8 @@ import (
 	"io"
 
 	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // bashFallback is appended to cobra's bash completion, which needs a function of the package
@@ -28,9 +30,9 @@ func addCompletionCommand(root *cobra.Command) {
 	if err != nil {
 		return
 	}
-	c.Args, c.RunE = noArguments, root.RunE // cobra's own command accepts any argument
+	c.Args, c.RunE = cli.NoArguments, root.RunE // cobra's own command accepts any argument
 	for _, sub := range c.Commands() {
-		if sub.Args = noArguments; sub.Name() != "bash" {
+		if sub.Args = cli.NoArguments; sub.Name() != "bash" {
 			continue
 		}
 		generate := sub.RunE

@@ -111,3 +111,34 @@ func TestValidateRefusesWhatServeRefuses(t *testing.T) {
 		}
 	}
 }
+
+func TestConfigValidate(t *testing.T) {
+	bin := build(t)
+	good, bad := filepath.Join(t.TempDir(), "good"), filepath.Join(t.TempDir(), "bad")
+	for path, text := range map[string]string{
+		good: "zone: paris\n", bad: "zon: paris\n",
+		good + ".env": "# where it is\r\nFLOTILLA_ZONE=\"rome\"\r\n", bad + ".env": "FLOTILLA_ZONE=rome # where it is\n",
+	} {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, row := range []struct {
+		args []string
+		code int
+		want string
+	}{
+		{[]string{good}, 0, "valid"},
+		{[]string{"--config", good, "--name", "a b"}, exitUsage, "--name"},
+		{[]string{bad}, exitUsage, "did you mean zone?"},
+		{[]string{bad + ".none"}, exitUsage, "no such file"},
+		{[]string{good + ".env"}, 0, "zone  rome"},
+		{[]string{bad + ".env"}, exitUsage, "line 1: the comment would be part of the value"},
+		{[]string{good, bad}, exitUsage, "one file"},
+	} {
+		out, err := output(t, bin, append([]string{"config", "validate"}, row.args...)...)
+		if exitCode(err) != row.code || !strings.Contains(out, row.want) {
+			t.Errorf("%q: exit code %d, %s", row.args, exitCode(err), out)
+		}
+	}
+}

@@ -11,13 +11,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // walkCommands calls visit with c and all commands below it, and their paths without "flotilla".
@@ -71,45 +70,6 @@ func TestFlagConventions(t *testing.T) {
 			}
 		})
 	})
-}
-
-// TestAliasKeepsPrecedence: the command line wins over the environment and the file, under either name.
-func TestAliasKeepsPrecedence(t *testing.T) {
-	for _, row := range []struct {
-		variable, file, flag string
-		want                 int
-	}{
-		{"COPIES", "copies", "--replicas=2", 2},
-		{"REPLICAS", "replicas", "--copies=2", 2},
-		{"COPIES", "replicas", "--zone=a", 4},
-		{"REPLICAS", "copies", "--zone=a", 4},
-		{"WEIGHT", "copies", "--zone=a", 5},
-	} {
-		t.Run(fmt.Sprint(row), func(t *testing.T) {
-			t.Setenv("FLOTILLA_"+row.variable, "4")
-			if cfg, _, err := settled(t, []byte(row.file+": 5\n"), row.flag); err != nil || cfg.Replicas != row.want {
-				t.Errorf("%d copies, error %v", cfg.Replicas, err)
-			}
-		})
-	}
-}
-
-func TestStandardFields(t *testing.T) {
-	hour := time.Hour
-	for want, value := range map[string]any{
-		`{"pins":[{"zone":"a","repo":"app","repository":"app"}]}`: admin.PinList{Pins: []admin.Pin{{Zone: "a", Repo: "app"}}},
-		`{"pins":null}`: &admin.PinList{},
-		`{"name":"","kind":"","admin":false,"made":"2026-01-02T00:00:00Z","created":"2026-01-02T00:00:00Z"}`:                     admin.Account{Made: time.Date(2026, 1, 2, 0, 0, 0, 0, time.UTC)},
-		`{"id":"","epoch":"","replicas":3,"allowSparse":false,"untaggedAfter":1500000000,"copies":3,"untaggedAfterSeconds":1.5}`: admin.ClusterStatus{Replicas: 3, UntaggedAfter: 1500 * time.Millisecond},
-		`{"every":3600000000000,"everySeconds":3600}`:                                                                            admin.SiteEdit{Every: &hour},
-		`{"made":"a","repo":"\u009b"}`: map[string]string{"made": "a", "repo": "\u009b"},
-		`[{},{}]`:                      []struct{}{{}, {}},
-	} {
-		var out strings.Builder
-		if err := printJSON(&out, value); err != nil || out.String() != want+"\n" {
-			t.Errorf("error %v\n got %swant %s", err, &out, want)
-		}
-	}
 }
 
 // findMissingStandardField returns the name of a field in decoded JSON that lacks its standard field.
@@ -351,7 +311,7 @@ func (row conventionRow) findProblem(got outcome, asJSON bool) string {
 		return fmt.Sprint("want exit code ", row.code)
 	case strings.Contains(got.stdout+got.stderr, "/hidden"):
 		return "it shows the path of a webhook's URL"
-	case strings.Contains(got.stdout, `"preview"`) && !strings.Contains(got.stderr, dryRunNote):
+	case strings.Contains(got.stdout, `"preview"`) && !strings.Contains(got.stderr, cli.DryRunNote):
 		return "it does not say that nothing has changed"
 	case !asJSON && !strings.Contains(got.stdout+got.stderr, row.text):
 		return fmt.Sprintf("want %q", row.text)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -32,7 +33,7 @@ func devCommand() *cobra.Command {
 		RunE:  func(c *cobra.Command, _ []string) error { return d.run(c.Context(), c.OutOrStdout()) },
 	}
 	c.Flags().IntVar(&d.nodes, "nodes", 3, "number of nodes")
-	addDataFlag(c, &d.data, "directory for the nodes' data (default: a temporary directory that is removed on exit)")
+	cli.AddDataFlag(c, &d.data, "directory for the nodes' data (default: a temporary directory that is removed on exit)")
 	c.Flags().StringVar(&d.listen, "listen", "127.0.0.1:5000", "public address of the first node; each further node adds 10 to the port")
 	return c
 }
@@ -41,7 +42,7 @@ func devCommand() *cobra.Command {
 // reverse order when ctx ends.
 func (d devMesh) run(ctx context.Context, out io.Writer) error {
 	if d.nodes < 1 || d.nodes > 9 {
-		return usageError{fmt.Errorf("--nodes %d: must be from 1 to 9", d.nodes)}
+		return cli.NewUsageError(fmt.Errorf("--nodes %d: must be from 1 to 9", d.nodes))
 	}
 	if d.data == "" {
 		dir, err := os.MkdirTemp("", "flotilla-dev-")
@@ -82,11 +83,11 @@ func (d devMesh) run(ctx context.Context, out io.Writer) error {
 func (d devMesh) nodeConfig(i int, started []*node.Node) (node.Config, error) {
 	host, port, err := net.SplitHostPort(d.listen)
 	if err != nil {
-		return node.Config{}, usageError{fmt.Errorf("--listen %q: must be HOST:PORT", d.listen)}
+		return node.Config{}, cli.NewUsageError(fmt.Errorf("--listen %q: must be HOST:PORT", d.listen))
 	}
 	first, err := strconv.Atoi(port)
 	if err != nil || first < 1 || first+10*d.nodes > 65535 {
-		return node.Config{}, usageError{fmt.Errorf("--listen %q: the port is out of range", d.listen)}
+		return node.Config{}, cli.NewUsageError(fmt.Errorf("--listen %q: the port is out of range", d.listen))
 	}
 	name := fmt.Sprintf("node%d", i+1)
 	cfg := node.Config{

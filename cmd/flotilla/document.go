@@ -20,6 +20,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/openapi"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 const applyHelp = `Apply a configuration document. Its sections are accounts, robots, the access policy
@@ -84,18 +85,18 @@ func applyCommand(short string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if document, err = guardAgainstOldNodes(c.Context(), r.client(), document); err != nil {
+			if document, err = guardAgainstOldNodes(c.Context(), r.Client(), document); err != nil {
 				return err
 			}
-			done, err := r.client().ApplyDocument(c.Context(), document, opts)
+			done, err := r.Client().ApplyDocument(c.Context(), document, opts)
 			if err != nil {
 				return err
 			}
 			return reportApplied(c, asJSON, done, opts.DryRun)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().StringVarP(&file, "file", "f", "", "document in YAML or JSON; - reads standard input")
 	c.Flags().BoolVar(&opts.DryRun, "dry-run", false, "print what would change, and change nothing")
 	c.Flags().IntVar(&opts.ConfirmedDeletions, "confirm-deletions", 0, "the number of tags that new retention rules remove; required for more than a tenth of all tags")
@@ -105,7 +106,7 @@ func applyCommand(short string) *cobra.Command {
 func loadDocument(c *cobra.Command, file string) ([]byte, error) {
 	switch file {
 	case "":
-		return nil, usageError{errors.New("-f FILE is required; -f - reads standard input")}
+		return nil, cli.NewUsageError(errors.New("-f FILE is required; -f - reads standard input"))
 	case "-":
 		return settings.Load(c.InOrStdin(), ".")
 	}
@@ -115,12 +116,12 @@ func loadDocument(c *cobra.Command, file string) ([]byte, error) {
 // reportApplied prints the changes and warnings that result from applying a configuration document, and
 // returns an error unless every live node has applied the changes.
 func reportApplied(c *cobra.Command, asJSON bool, done admin.Applied, isDryRun bool) error {
-	if err := printResult(c, asJSON, done, printApplied); err != nil {
+	if err := cli.PrintResult(c, asJSON, done, printApplied); err != nil {
 		return err
 	}
-	err := warnAndCheckPropagation(c, done.Warnings, done.Everywhere)
+	err := cli.WarnAndCheckPropagation(c, done.Warnings, done.Everywhere)
 	if isDryRun {
-		fmt.Fprintln(c.ErrOrStderr(), dryRunNote)
+		fmt.Fprintln(c.ErrOrStderr(), cli.DryRunNote)
 	}
 	return err
 }
@@ -182,7 +183,7 @@ revision, which lets apply detect a concurrent change.
 
 --json omits that line, and without --all prints only the access policy.`,
 		RunE: func(c *cobra.Command, _ []string) error {
-			text, err := r.client().Policy(c.Context(), all)
+			text, err := r.Client().Policy(c.Context(), all)
 			switch {
 			case err != nil:
 				return err
@@ -197,8 +198,8 @@ revision, which lets apply detect a concurrent change.
 			return err
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&all, "all", false, "include the syncs, pins, accounts, robots and settings")
 	return c
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // TestApplyWithReferences sets up a mesh from files, and edits what get prints.
@@ -97,7 +98,7 @@ func TestGuardBehindLoadBalancer(t *testing.T) {
 		io.WriteString(w, "# revision \"0\"\nsettings:\n  copies: 3\n")
 	}))
 	defer server.Close()
-	to, document := (&remote{server: server.URL}).client(), []byte("# revision \"1\"\nupstreams:\n  - host: a.example\n")
+	to, document := (&cli.Remote{Server: server.URL}).Client(), []byte("# revision \"1\"\nupstreams:\n  - host: a.example\n")
 	status.Store(http.StatusBadGateway)
 	if _, err := guardAgainstOldNodes(t.Context(), to, document); err == nil {
 		t.Error("the document is sent although the check failed")

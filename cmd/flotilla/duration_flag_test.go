@@ -3,11 +3,13 @@ package main
 import (
 	"testing"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func TestExpiresInDays(t *testing.T) {
 	for text, hours := range map[string]time.Duration{"90d": 2160, "12h": 12, "1.5d": 36, "1d12h": 36, "1d5": 0, "90": 0, "d": 0, "-1d": 0, "999999d": 0} {
-		var d dayDuration
+		var d cli.DayDuration
 		if err := d.Set(text); time.Duration(d) != hours*time.Hour || (err != nil) != (hours == 0) {
 			t.Errorf("%s: %s, %v", text, &d, err)
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -26,7 +27,7 @@ func edgeCommand() *cobra.Command {
 mesh, their centre. A site has one revocable credential, with which it can pull the
 repositories that you allow and nothing else. flotilla pin add --site chooses the tags
 that it holds. For trusted datacenters, use zones instead.`,
-		Args: noArguments,
+		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(edgeAddCommand(), edgeTokenCommand(), edgeSetCommand(), edgeListCommand(), edgeShowCommand(), edgeRemoveCommand(), edgeResumeCommand(), edgeStatusCommand())
@@ -37,7 +38,7 @@ that it holds. For trusted datacenters, use zones instead.`,
 type siteProfileFlags struct {
 	labels, allow                  []string
 	window, timeZone, rate, budget string
-	every                          dayDuration
+	every                          cli.DayDuration
 }
 
 // addFlags adds the flags for a site's labels, rights and limits to c. labelFlag is the name of the flag that
@@ -46,7 +47,7 @@ func (f *siteProfileFlags) addFlags(c *cobra.Command, labelFlag string) {
 	c.Flags().StringSliceVar(&f.labels, labelFlag, nil, "label to set, such as ring=1; may be repeated")
 	c.Flags().StringSliceVar(&f.allow, "allow", nil, "pattern of the repositories that a site may pull, such as 'pos/**'; may be repeated")
 	c.Flags().StringVar(&f.window, "window", "", `part of the day in which a site copies, such as 22:00-06:00; "" is the whole day`)
-	addFlagAlias(c.Flags(), "hours", "window")
+	cli.AddFlagAlias(c.Flags(), "hours", "window")
 	c.Flags().StringVar(&f.timeZone, "time-zone", "", "time zone of the window and the budget, such as Europe/Berlin (default: UTC)")
 	c.Flags().StringVar(&f.rate, "rate", "", "bytes per second that a site copies at most, such as 256KiB; 0 is no limit")
 	c.Flags().StringVar(&f.budget, "budget", "", "bytes per day that a site copies at most, such as 2GiB; 0 is no limit")
@@ -57,7 +58,7 @@ func (f *siteProfileFlags) addFlags(c *cobra.Command, labelFlag string) {
 func (f *siteProfileFlags) toSiteEdit(c *cobra.Command) (edit admin.SiteEdit, err error) {
 	edit = admin.SiteEdit{SetLabels: f.labels, Allow: f.allow}
 	if c.Flags().Changed("allow") && len(f.allow) == 0 {
-		return edit, usageError{errors.New("--allow needs a pattern; flotilla edge remove takes all rights from a site")}
+		return edit, cli.NewUsageError(errors.New("--allow needs a pattern; flotilla edge remove takes all rights from a site"))
 	}
 	if c.Flags().Changed("window") {
 		window := strings.NewReplacer(" ", "", "\u2013", "-").Replace(f.window) // as copied from a document
@@ -84,14 +85,14 @@ func parseSizeFlag(c *cobra.Command, flag, text string) (*int64, error) {
 	}
 	size, err := node.ParseSize(text)
 	if err != nil {
-		return nil, usageError{fmt.Errorf("--%s %w", flag, err)}
+		return nil, cli.NewUsageError(fmt.Errorf("--%s %w", flag, err))
 	}
 	return &size, nil
 }
 
 // printToken writes only the token to standard output, so that it can be redirected into a file.
 func printToken(c *cobra.Command, asJSON bool, token admin.EnrolmentToken) error {
-	err := printResult(c, asJSON, token, func(out io.Writer, token admin.EnrolmentToken) error {
+	err := cli.PrintResult(c, asJSON, token, func(out io.Writer, token admin.EnrolmentToken) error {
 		fmt.Fprintf(c.ErrOrStderr(), "This token is shown only once, and enrols until %s. Store it in a file at the site, and start there:\n"+
 			"  flotilla serve --edge-of URL --edge-token-file FILE\n", formatTimestamp(token.Expires))
 		_, err := fmt.Fprintln(out, token.Token)
@@ -100,7 +101,7 @@ func printToken(c *cobra.Command, asJSON bool, token admin.EnrolmentToken) error
 	if err != nil {
 		return err
 	}
-	return warnAndCheckPropagation(c, token.Warnings, token.Everywhere)
+	return cli.WarnAndCheckPropagation(c, token.Warnings, token.Everywhere)
 }
 
 // enrolmentRequest holds what the commands that print an enrolment token have in common.
@@ -116,23 +117,23 @@ func enrolmentCommand(c *cobra.Command, send func(context.Context, *client.Clien
 	var r remote
 	var asJSON bool
 	var profile siteProfileFlags
-	validFor := dayDuration(7 * 24 * time.Hour)
+	validFor := cli.DayDuration(7 * 24 * time.Hour)
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if validFor <= 0 {
-			return usageError{errors.New("--expires must be above 0: every token expires, after 3650d at most")}
+			return cli.NewUsageError(errors.New("--expires must be above 0: every token expires, after 3650d at most"))
 		}
 		edit, err := profile.toSiteEdit(c)
 		if err != nil {
 			return err
 		}
-		token, err := send(c.Context(), r.client(), enrolmentRequest{name: args[0], edit: edit, validFor: time.Duration(validFor)})
+		token, err := send(c.Context(), r.Client(), enrolmentRequest{name: args[0], edit: edit, validFor: time.Duration(validFor)})
 		if err != nil {
 			return err
 		}
 		return printToken(c, asJSON, token)
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	profile.addFlags(c, "label")
 	c.Flags().Var(&validFor, "expires", "how long the token can enrol, such as 30d")
 	return c
@@ -148,7 +149,7 @@ func edgeAddCommand() *cobra.Command {
 With --replace, an existing site gets a new token and keeps its labels, rights and
 settings. The credential of its previous machine ends at once.`,
 		Example: `  flotilla edge add shop-114 --label ring=1 --allow 'pos/**' > token`,
-		Args:    oneArgument("name of the site"),
+		Args:    cli.OneArgument("name of the site"),
 	}
 	c.Flags().BoolVar(&replace, "replace", false, "revoke the credential of an existing site, and print a token for its new machine")
 	return enrolmentCommand(c, func(ctx context.Context, mesh *client.Client, r enrolmentRequest) (admin.EnrolmentToken, error) {
@@ -160,18 +161,18 @@ func edgeTokenCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "token",
 		Short: "Manage tokens with which many sites enrol, for golden images",
-		Args:  noArguments,
+		Args:  cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	remove := remover[change]{
+	remove := remover[cli.Change]{
 		noun: "token",
 		exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
 			list, err := mesh.SiteTokens(ctx)
 			return slices.ContainsFunc(list.Tokens, func(t admin.SiteToken) bool { return t.Name == name }), err
 		},
-		send: func(mesh *client.Client, ctx context.Context, name string) (change, error) {
+		send: func(mesh *client.Client, ctx context.Context, name string) (cli.Change, error) {
 			done, err := mesh.RemoveSiteToken(ctx, name)
-			return change{Everywhere: done.Everywhere, Warnings: done.Warnings}, err
+			return cli.Change{Everywhere: done.Everywhere, Warnings: done.Warnings}, err
 		},
 	}.buildCommand(&cobra.Command{Use: "remove NAME", Short: "Remove a token; the sites that it has enrolled stay", Args: oneNameArgument("name of the token")})
 	c.AddCommand(edgeTokenAddCommand(), listCommand("List the tokens", (*client.Client).SiteTokens, printSiteTokens), remove)
@@ -187,13 +188,13 @@ func edgeTokenAddCommand() *cobra.Command {
 		Long: `Create a token with which many sites enrol, and print it. Each machine enrols under its
 --edge-name or its host name, and gets the token's labels, rights and settings.`,
 		Example: `  flotilla edge token add shops --names 'shop-*' --uses 2000 --expires 90d --allow 'pos/**'`,
-		Args:    oneArgument("name of the token"),
+		Args:    cli.OneArgument("name of the token"),
 	}
 	c.Flags().StringVar(&names, "names", "", "pattern of the names that may enrol, such as 'shop-*'")
 	c.Flags().IntVar(&uses, "uses", 0, "how many sites may enrol")
 	return enrolmentCommand(c, func(ctx context.Context, mesh *client.Client, r enrolmentRequest) (admin.EnrolmentToken, error) {
 		if names == "" || uses == 0 {
-			return admin.EnrolmentToken{}, usageError{errors.New("--names and --uses are required")}
+			return admin.EnrolmentToken{}, cli.NewUsageError(errors.New("--names and --uses are required"))
 		}
 		return mesh.AddSiteToken(ctx, admin.NewSiteToken{Name: r.name, SiteEdit: r.edit, ValidFor: r.validFor, Names: names, Uses: uses})
 	})
@@ -202,9 +203,9 @@ func edgeTokenAddCommand() *cobra.Command {
 // oneNameArgument requires exactly one positional argument, which must be a valid name of a site or token.
 // The error message says that patterns are not allowed, because other edge commands accept them.
 func oneNameArgument(what string) cobra.PositionalArgs {
-	return cobra.MatchAll(oneArgument(what), func(_ *cobra.Command, args []string) error {
+	return cobra.MatchAll(cli.OneArgument(what), func(_ *cobra.Command, args []string) error {
 		if sitelist.CheckName(args[0]) != nil {
-			return usageError{fmt.Errorf("%q is not a valid %s; this command takes no pattern", args[0], what)}
+			return cli.NewUsageError(fmt.Errorf("%q is not a valid %s; this command takes no pattern", args[0], what))
 		}
 		return nil
 	})
@@ -227,23 +228,23 @@ func siteChangeCommand(use, short, verb string, send func(*cobra.Command, *clien
 	c := &cobra.Command{
 		Use:   use,
 		Short: short,
-		Args:  oneArgument("name or pattern of sites"),
+		Args:  cli.OneArgument("name or pattern of sites"),
 		RunE: func(c *cobra.Command, args []string) error {
-			done, err := send(c, r.client(), args[0])
+			done, err := send(c, r.Client(), args[0])
 			if err != nil {
 				return err
 			}
-			if err := printResult(c, asJSON, done, func(out io.Writer, done admin.SitesChanged) error {
-				_, err := fmt.Fprintln(out, verb, pluralize(done.Sites, "site"))
+			if err := cli.PrintResult(c, asJSON, done, func(out io.Writer, done admin.SitesChanged) error {
+				_, err := fmt.Fprintln(out, verb, cli.Pluralize(done.Sites, "site"))
 				return err
 			}); err != nil {
 				return err
 			}
-			return warnAndCheckPropagation(c, done.Warnings, done.Everywhere)
+			return cli.WarnAndCheckPropagation(c, done.Warnings, done.Everywhere)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -259,7 +260,7 @@ func edgeSetCommand() *cobra.Command {
 			edit.RemoveLabels = removeLabels
 			if len(edit.SetLabels)+len(edit.RemoveLabels)+len(edit.Allow) == 0 &&
 				edit.Window == nil && edit.TimeZone == nil && edit.Rate == nil && edit.Budget == nil && edit.Every == nil {
-				return admin.SitesChanged{}, usageError{errors.New("nothing to change: --label only selects sites, and --set-label sets a label")}
+				return admin.SitesChanged{}, cli.NewUsageError(errors.New("nothing to change: --label only selects sites, and --set-label sets a label"))
 			}
 			return mesh.EditSites(c.Context(), admin.SiteSelector{Site: pattern, Labels: withLabels}, edit)
 		})
@@ -278,15 +279,15 @@ func addLabelSelectorFlag(c *cobra.Command, labels *[]string) {
 }
 
 func edgeRemoveCommand() *cobra.Command {
-	return remover[change]{
+	return remover[cli.Change]{
 		noun: "site",
 		exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
 			_, err := mesh.Site(ctx, name)
 			return err == nil, err
 		},
-		send: func(mesh *client.Client, ctx context.Context, name string) (change, error) {
+		send: func(mesh *client.Client, ctx context.Context, name string) (cli.Change, error) {
 			done, err := mesh.RemoveSite(ctx, name)
-			return change{Everywhere: done.Everywhere, Warnings: done.Warnings}, err
+			return cli.Change{Everywhere: done.Everywhere, Warnings: done.Warnings}, err
 		},
 	}.buildCommand(&cobra.Command{
 		Use:   "remove NAME",

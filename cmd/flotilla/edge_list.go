@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func edgeListCommand() *cobra.Command {
@@ -26,10 +27,10 @@ func edgeListCommand() *cobra.Command {
 		Long: `List the sites with their state, followed by the number of sites in each state. A site
 is complete only if it has reported that it holds all of its current list.`,
 		Example: `  flotilla edge list 'shop-*' --label ring=1 --state offline,failing`,
-		Args:    atMostOneArgument("pattern of sites"),
+		Args:    cli.AtMostOneArgument("pattern of sites"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if limit < 0 {
-				return usageError{errors.New("--limit must be 0 or more")}
+				return cli.NewUsageError(errors.New("--limit must be 0 or more"))
 			}
 			query.Site = "*"
 			if len(args) > 0 {
@@ -42,19 +43,19 @@ is complete only if it has reported that it holds all of its current list.`,
 				if limit > 0 {
 					query.Limit = min(pageSize, limit-len(all.Sites))
 				}
-				page, err := r.client().Sites(c.Context(), query)
+				page, err := r.Client().Sites(c.Context(), query)
 				if err != nil {
 					return err
 				}
 				page.Sites = append(all.Sites, page.Sites...)
 				if all, query.After = page, page.Next; page.Next == "" || len(all.Sites) == limit {
-					return printResult(c, asJSON, all, printSites)
+					return cli.PrintResult(c, asJSON, all, printSites)
 				}
 			}
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	addLabelSelectorFlag(c, &query.Labels)
 	c.Flags().StringSliceVar(&query.States, "state", nil, "list only sites in these states: "+strings.Join(admin.SiteStates(), ", "))
 	c.Flags().IntVar(&limit, "limit", 100, "list at most this many sites; 0 lists all")
@@ -82,7 +83,7 @@ func printSites(out io.Writer, list admin.SiteList) error {
 			total, counts = total+n, append(counts, fmt.Sprintf("%d %s", n, state))
 		}
 	}
-	fmt.Fprintln(out, strings.TrimSuffix(pluralize(total, "site")+": "+strings.Join(counts, ", "), ": "))
+	fmt.Fprintln(out, strings.TrimSuffix(cli.Pluralize(total, "site")+": "+strings.Join(counts, ", "), ": "))
 	printSilentMembers(out, list.Silent)
 	return nil
 }
@@ -102,9 +103,9 @@ func formatSiteMissing(s admin.Site) string {
 	case s.Report.Current != s.List || s.Report.IncompleteCount == 0:
 		return "unknown"
 	case s.Report.MissingBytes == 0: // a site learns the sizes from the manifests
-		return pluralize(s.Report.IncompleteCount, "tag")
+		return cli.Pluralize(s.Report.IncompleteCount, "tag")
 	}
-	return pluralize(s.Report.IncompleteCount, "tag") + ", " + formatSize(s.Report.MissingBytes)
+	return cli.Pluralize(s.Report.IncompleteCount, "tag") + ", " + cli.FormatSize(s.Report.MissingBytes)
 }
 
 func formatLastContact(t time.Time) string {
@@ -127,15 +128,15 @@ func edgeShowCommand() *cobra.Command {
 		Short: "Show a site's state, settings, pins and list",
 		Args:  oneNameArgument("name of the site"),
 		RunE: func(c *cobra.Command, args []string) error {
-			site, err := r.client().Site(c.Context(), args[0])
+			site, err := r.Client().Site(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			return printResult(c, asJSON, site, printSiteDetails)
+			return cli.PrintResult(c, asJSON, site, printSiteDetails)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -153,14 +154,14 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	row(true, "last contact", formatLastContact(s.LastContact))
 	row(!s.Reported.IsZero(), "last report", formatTimestamp(s.Reported))
 	row(report.Version != "", "version", report.Version)
-	row(report.Disk.Total > 0, "disk", formatSize(report.Disk.Free)+" free of "+formatSize(report.Disk.Total))
+	row(report.Disk.Total > 0, "disk", cli.FormatSize(report.Disk.Free)+" free of "+cli.FormatSize(report.Disk.Total))
 	row(!s.Enrolled.IsZero(), "enrolled", formatTimestamp(s.Enrolled))
 	row(s.Token != "", "token", s.Token)
 	row(len(s.Labels) > 0, "labels", strings.Join(s.Labels, " "))
 	row(true, "may pull", strings.Join(s.Allow, " "))
 	row(limits.Window != "", "window", limits.Window+" "+cmp.Or(limits.TimeZone, "UTC"))
-	row(limits.Rate > 0, "rate", formatSize(limits.Rate)+"/s")
-	row(limits.Budget > 0, "budget", formatSize(limits.Budget)+" a day; "+formatSize(report.BytesToday)+" used at the last report")
+	row(limits.Rate > 0, "rate", cli.FormatSize(limits.Rate)+"/s")
+	row(limits.Budget > 0, "budget", cli.FormatSize(limits.Budget)+" a day; "+cli.FormatSize(report.BytesToday)+" used at the last report")
 	row(limits.Every > 0, "polls every", limits.Every.String())
 	for _, p := range s.Pins {
 		row(true, "pin", p.String())
@@ -182,13 +183,13 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 		state := "unknown"
 		if lacking, ok := incomplete[image.Name()]; ok && report.Current == s.List {
 			if state = "no"; lacking.MissingBytes > 0 {
-				state += ", " + formatSize(lacking.MissingBytes) + " missing"
+				state += ", " + cli.FormatSize(lacking.MissingBytes) + " missing"
 			}
 			state = strings.TrimSuffix(state+"; "+string(lacking.Reason), "; ")
 		} else if s.Complete || isItemized {
 			state = "yes"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", image.Name(), shortDigest(image.Digest), cmp.Or(strings.Join(image.Platforms, ","), "all"), state)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", image.Name(), cli.ShortDigest(image.Digest), cmp.Or(strings.Join(image.Platforms, ","), "all"), state)
 	}
 	return w.Flush()
 }

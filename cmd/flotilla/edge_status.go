@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func edgeStatusCommand() *cobra.Command {
@@ -46,7 +47,7 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 		row("contact", describeEdgeContact(s))
 		row("tags", fmt.Sprintf("%d of %d complete", max(0, s.Tags-s.Report.IncompleteCount), s.Tags))
 		row("today", describeEdgeUsage(s))
-		row("disk", fmt.Sprintf("%s free of %s", formatSize(s.Report.Disk.Free), formatSize(s.Report.Disk.Total)))
+		row("disk", fmt.Sprintf("%s free of %s", cli.FormatSize(s.Report.Disk.Free), cli.FormatSize(s.Report.Disk.Total)))
 	}
 	row("old images", fmt.Sprintf("%d previous, %d older", s.PreviousImages, s.DroppedImages))
 	if s.Settings.Window != "" {
@@ -63,9 +64,9 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 	for _, image := range s.Report.Incomplete {
 		missing := "-"
 		if image.MissingBytes > 0 {
-			missing = formatSize(image.MissingBytes)
+			missing = cli.FormatSize(image.MissingBytes)
 		}
-		fmt.Fprintf(w, "%s:%s\t%s\t%s\t%s\n", image.Repo, image.Tag, shortDigest(image.Digest), missing, cmp.Or(string(image.Reason), "-"))
+		fmt.Fprintf(w, "%s:%s\t%s\t%s\t%s\n", image.Repo, image.Tag, cli.ShortDigest(image.Digest), missing, cmp.Or(string(image.Reason), "-"))
 	}
 	if more := s.Report.IncompleteCount - len(s.Report.Incomplete); more > 0 {
 		fmt.Fprintf(w, "and %d more\n", more)
@@ -85,12 +86,12 @@ func describeEdgeContact(s admin.EdgeStatus) string {
 }
 
 func describeEdgeUsage(s admin.EdgeStatus) string {
-	text := formatSize(s.Report.BytesToday)
+	text := cli.FormatSize(s.Report.BytesToday)
 	if s.Settings.Budget > 0 {
-		text += " of a budget of " + formatSize(s.Settings.Budget)
+		text += " of a budget of " + cli.FormatSize(s.Settings.Budget)
 	}
 	if s.Settings.Rate > 0 {
-		text += ", at most " + formatSize(s.Settings.Rate) + " a second"
+		text += ", at most " + cli.FormatSize(s.Settings.Rate) + " a second"
 	}
 	return text
 }

@@ -8,7 +8,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
+
+// remote is the connection of a command. This package's requests of several steps are its methods.
+type remote struct{ cli.Remote }
 
 // fetcher is a method of the client that takes no arguments.
 type fetcher[T any] func(*client.Client, context.Context) (T, error)
@@ -18,19 +22,19 @@ type fetcher[T any] func(*client.Client, context.Context) (T, error)
 func reportCommand[T any](c *cobra.Command, fetch fetcher[T], printText func(io.Writer, T) error, check func(T) error) *cobra.Command {
 	var r remote
 	var asJSON bool
-	c.Args = noArguments
+	c.Args = cli.NoArguments
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		result, err := fetch(r.client(), c.Context())
+		result, err := fetch(r.Client(), c.Context())
 		if err == nil {
-			err = printResult(c, asJSON, result, printText)
+			err = cli.PrintResult(c, asJSON, result, printText)
 		}
 		if err != nil || check == nil {
 			return err
 		}
 		return check(result)
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -40,7 +44,7 @@ func listCommand[T any](short string, fetch fetcher[T], printText func(io.Writer
 }
 
 // remover describes the remove command of one kind of setting.
-type remover[T changeResponse] struct {
+type remover[T cli.ChangeResponse] struct {
 	noun string
 	// name returns the setting's name as the list prints it. If it is nil, that is the only argument.
 	name func(c *cobra.Command, r *remote, args []string) (string, error)
@@ -48,7 +52,7 @@ type remover[T changeResponse] struct {
 	// parameter and remove the setting.
 	exists func(mesh *client.Client, ctx context.Context, name string) (bool, error)
 	send   func(mesh *client.Client, ctx context.Context, name string) (T, error)
-	// report, if set, replaces reportChange.
+	// report, if set, replaces cli.ReportChange.
 	report func(c *cobra.Command, asJSON bool, done T, name string) error
 }
 
@@ -56,7 +60,7 @@ type remover[T changeResponse] struct {
 // confirmation, because scripts written for earlier releases give none.
 func (m remover[T]) buildCommand(c *cobra.Command) *cobra.Command {
 	var r remote
-	var confirm confirmation
+	var confirm cli.Confirmation
 	var asJSON bool
 	c.Aliases = []string{"rm"}
 	c.RunE = func(c *cobra.Command, args []string) (err error) {
@@ -66,25 +70,25 @@ func (m remover[T]) buildCommand(c *cobra.Command) *cobra.Command {
 		} else if name, err = m.name(c, &r, args); err != nil {
 			return err
 		}
-		if confirm.dryRun {
-			if exists, err := m.exists(r.client(), c.Context(), name); err != nil {
+		if confirm.DryRun {
+			if exists, err := m.exists(r.Client(), c.Context(), name); err != nil {
 				return err
 			} else if !exists {
 				return fmt.Errorf("there is no %s %s; --dry-run needs the name as %s list prints it", m.noun, name, c.Parent().CommandPath())
 			}
-			return confirm.stopWithPreview(c, asJSON, fmt.Sprintf("The %s %s would be removed.", m.noun, name))
+			return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("The %s %s would be removed.", m.noun, name))
 		}
-		done, err := m.send(r.client(), c.Context(), name)
+		done, err := m.send(r.Client(), c.Context(), name)
 		if err != nil {
 			return err
 		}
 		if m.report != nil {
 			return m.report(c, asJSON, done, name)
 		}
-		return reportChange(c, asJSON, done, fmt.Sprintf("the %s %s was removed", m.noun, name))
+		return cli.ReportChange(c, asJSON, done, fmt.Sprintf("the %s %s was removed", m.noun, name))
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	confirm.addFlags(c, "no effect: the command does not ask for confirmation")
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	confirm.AddFlags(c, "no effect: the command does not ask for confirmation")
 	return c
 }

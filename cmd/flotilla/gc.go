@@ -13,11 +13,12 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func gcCommand() *cobra.Command {
 	var r remote
-	var confirm confirmation
+	var confirm cli.Confirmation
 	var deleted, asJSON bool
 	keep := ""
 	c := &cobra.Command{
@@ -40,7 +41,7 @@ Without --yes, --deleted and --keep-untagged only show what would change.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			switch {
 			case deleted && keep != "":
-				return usageError{errors.New("--deleted and --keep-untagged cannot be used together")}
+				return cli.NewUsageError(errors.New("--deleted and --keep-untagged cannot be used together"))
 			case deleted:
 				return r.purgeDeleted(c, confirm, asJSON)
 			case keep != "":
@@ -48,9 +49,9 @@ Without --yes, --deleted and --keep-untagged only show what would change.`,
 				if err != nil {
 					return err
 				}
-				return printResult(c, asJSON, retentionResult{d}, printRetention)
-			case confirm.dryRun:
-				g, err := r.client().Garbage(c.Context(), client.NoLimit)
+				return cli.PrintResult(c, asJSON, retentionResult{d}, printRetention)
+			case confirm.DryRun:
+				g, err := r.Client().Garbage(c.Context(), client.NoLimit)
 				if err != nil {
 					return err
 				}
@@ -59,23 +60,23 @@ Without --yes, --deleted and --keep-untagged only show what would change.`,
 			return r.collectGarbage(c, asJSON)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().StringVar(&keep, "keep-untagged", "", "how long the whole mesh keeps manifests without a tag, such as 30d, or forever; same as flotilla settings set keep-untagged")
 	c.Flags().BoolVar(&deleted, "deleted", false, "free the space of deleted images now")
-	confirm.addFlags(c, "apply --keep-untagged or --deleted")
+	confirm.AddFlags(c, "apply --keep-untagged or --deleted")
 	return c
 }
 
 // collectGarbage starts a round of garbage collection, and prints what is deleted now and what will be
 // deleted later.
 func (r *remote) collectGarbage(c *cobra.Command, asJSON bool) error {
-	g, listErr := r.client().Garbage(c.Context(), client.NoLimit) // list first: afterwards the entries are gone
-	if err := r.client().CollectGarbage(c.Context()); err != nil {
+	g, listErr := r.Client().Garbage(c.Context(), client.NoLimit) // list first: afterwards the entries are gone
+	if err := r.Client().CollectGarbage(c.Context()); err != nil {
 		return err
 	}
 	if listErr != nil {
-		fmt.Fprintf(messageWriter(c, asJSON), "garbage collection started, but its list could not be read: %v\n", listErr)
+		fmt.Fprintf(cli.MessageWriter(c, asJSON), "garbage collection started, but its list could not be read: %v\n", listErr)
 		if !asJSON {
 			return nil
 		}
@@ -96,7 +97,7 @@ func printCollected(out io.Writer, g admin.Garbage) error {
 	if g.More {
 		least = "at least "
 	}
-	fmt.Fprintf(out, "deleting %s%s (%s) and %s that nothing uses\n", least, pluralize(copies, "stored blob"), formatSize(bytes), pluralize(names, "name"))
+	fmt.Fprintf(out, "deleting %s%s (%s) and %s that nothing uses\n", least, cli.Pluralize(copies, "stored blob"), cli.FormatSize(bytes), cli.Pluralize(names, "name"))
 	printPendingGarbage(out, g)
 	if g.LaterBytes > 0 {
 		fmt.Fprintln(out, "to delete them now, use flotilla gc --deleted")
@@ -105,23 +106,23 @@ func printCollected(out io.Writer, g admin.Garbage) error {
 }
 
 // purgeDeleted implements gc --deleted. Without --yes it only prints how much would be freed.
-func (r *remote) purgeDeleted(c *cobra.Command, confirm confirmation, asJSON bool) error {
-	if !confirm.yes {
-		g, err := r.client().Garbage(c.Context(), 0)
+func (r *remote) purgeDeleted(c *cobra.Command, confirm cli.Confirmation, asJSON bool) error {
+	if !confirm.Yes {
+		g, err := r.Client().Garbage(c.Context(), 0)
 		if err != nil {
 			return err
 		}
 		var preview strings.Builder
-		fmt.Fprintf(&preview, "Up to %s of deleted images and unfinished pushes would be deleted. Running pushes may fail,\nand must be repeated.\n", formatSize(g.LaterBytes))
+		fmt.Fprintf(&preview, "Up to %s of deleted images and unfinished pushes would be deleted. Running pushes may fail,\nand must be repeated.\n", cli.FormatSize(g.LaterBytes))
 		r.fetchUntaggedTotal(c.Context()).print(&preview)
-		return confirm.stopWithPreview(c, asJSON, strings.TrimSpace(preview.String()))
+		return confirm.StopWithPreview(c, asJSON, strings.TrimSpace(preview.String()))
 	}
-	done, err := r.client().PurgeDeleted(c.Context())
+	done, err := r.Client().PurgeDeleted(c.Context())
 	if err != nil {
 		return err
 	}
-	return printResult(c, asJSON, done, func(out io.Writer, done admin.Dropped) error {
-		_, err := fmt.Fprintf(out, "repositories dropped %s; %s freed on all disks in total\n", pluralize(done.Links, "blob"), formatSize(done.Bytes))
+	return cli.PrintResult(c, asJSON, done, func(out io.Writer, done admin.Dropped) error {
+		_, err := fmt.Fprintf(out, "repositories dropped %s; %s freed on all disks in total\n", cli.Pluralize(done.Links, "blob"), cli.FormatSize(done.Bytes))
 		if len(done.Unfinished) > 0 {
 			_, err = fmt.Fprintf(out, "not finished at %s: repeat the command, or the rest is deleted after a day\n", formatShortList(done.Unfinished))
 		}
@@ -133,22 +134,22 @@ func (r *remote) purgeDeleted(c *cobra.Command, confirm confirmation, asJSON boo
 // printPendingGarbage prints how much will be deleted after the grace period.
 func printPendingGarbage(out io.Writer, g admin.Garbage) {
 	if g.LaterBytes > 0 {
-		fmt.Fprintf(out, "up to %s of deleted images and unfinished pushes will be deleted after %s\n", formatSize(g.LaterBytes), g.LaterAfter.Local().Format("2 Jan 15:04"))
+		fmt.Fprintf(out, "up to %s of deleted images and unfinished pushes will be deleted after %s\n", cli.FormatSize(g.LaterBytes), g.LaterAfter.Local().Format("2 Jan 15:04"))
 	}
 }
 
 // setUntaggedRetention sets keep-untagged, and returns its new value. Any value other than "forever"
 // deletes manifests, and therefore needs --yes.
-func (r *remote) setUntaggedRetention(c *cobra.Command, keep string, confirm confirmation, asJSON bool) (d time.Duration, _ error) {
+func (r *remote) setUntaggedRetention(c *cobra.Command, keep string, confirm cli.Confirmation, asJSON bool) (d time.Duration, _ error) {
 	if keep != "forever" {
-		if err := (*dayDuration)(&d).Set(keep); err != nil || d < 0 {
-			return 0, usageError{fmt.Errorf("keep-untagged %q: must be a duration such as 30d, or forever", keep)}
+		if err := (*cli.DayDuration)(&d).Set(keep); err != nil || d < 0 {
+			return 0, cli.NewUsageError(fmt.Errorf("keep-untagged %q: must be a duration such as 30d, or forever", keep))
 		}
 	}
-	if !confirm.dryRun && (d == 0 || confirm.yes) {
-		return d, r.client().SetUntaggedRetention(c.Context(), d)
+	if !confirm.DryRun && (d == 0 || confirm.Yes) {
+		return d, r.Client().SetUntaggedRetention(c.Context(), d)
 	}
-	s, err := r.client().Status(c.Context())
+	s, err := r.Client().Status(c.Context())
 	if err != nil {
 		return 0, err
 	}
@@ -156,9 +157,9 @@ func (r *remote) setUntaggedRetention(c *cobra.Command, keep string, confirm con
 	if d > 0 {
 		preview = fmt.Sprintf("Every repository of the mesh at %s would lose the manifests that have had no tag for %s,\n"+
 			"except those that an index lists or that refer to an existing manifest. Manifests that are already\n"+
-			"past that age would be deleted immediately, and could no longer be pulled by digest.", r.displayServer(), settings.FormatDuration(d))
+			"past that age would be deleted immediately, and could no longer be pulled by digest.", r.DisplayServer(), settings.FormatDuration(d))
 	}
-	return 0, confirm.stopWithPreview(c, asJSON, fmt.Sprintf("%s Currently they are kept %s.", preview, formatRetention(s.Cluster.UntaggedAfter)))
+	return 0, confirm.StopWithPreview(c, asJSON, fmt.Sprintf("%s Currently they are kept %s.", preview, formatRetention(s.Cluster.UntaggedAfter)))
 }
 
 // formatRetention returns "forever" or a phrase such as "for 30d".
@@ -188,7 +189,7 @@ func printGarbage(out io.Writer, g admin.Garbage) error {
 		fmt.Fprintln(w, "nothing to delete now")
 	}
 	for _, e := range g.Entries {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", e.Kind, e.Where, e.Digest, formatSize(e.Size), e.Since.Format(time.RFC3339), e.Why)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", e.Kind, e.Where, e.Digest, cli.FormatSize(e.Size), e.Since.Format(time.RFC3339), e.Why)
 	}
 	if err := w.Flush(); err != nil {
 		return err

@@ -6,11 +6,10 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
-	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // checkImageHost refuses an image name whose host belongs to a registry other than the server's
@@ -18,13 +17,13 @@ import (
 // the server nor its public URL is therefore asked for its mesh ID.
 func (r *remote) checkImageHost(ctx context.Context, name string) error {
 	host, _, _ := strings.Cut(name, "/")
-	if r.trimRegistryHost(name) == name || urlHasHost(withScheme(r.server), host) {
+	if r.trimRegistryHost(name) == name || urlHasHost(cli.WithScheme(r.Server), host) {
 		return nil
 	}
 	if u, err := url.Parse("//" + host); err != nil || u.Host != host {
-		return usageError{fmt.Errorf("the name of an image must be HOST:PORT/%s, or have no host", r.trimRegistryHost(name))}
+		return cli.NewUsageError(fmt.Errorf("the name of an image must be HOST:PORT/%s, or have no host", r.trimRegistryHost(name)))
 	}
-	ours, err := r.identify(ctx)
+	ours, err := r.Identify(ctx)
 	if err != nil {
 		return err
 	}
@@ -32,12 +31,12 @@ func (r *remote) checkImageHost(ctx context.Context, name string) error {
 		return nil
 	}
 	schemes, why := []string{"http://", "https://"}, "could not be identified as"
-	if strings.HasPrefix(r.server, "https://") {
+	if strings.HasPrefix(r.Server, "https://") {
 		schemes = []string{"https://", "http://"}
 	}
 	for _, scheme := range schemes {
-		other := remote{server: scheme + host, ca: r.ca, insecure: r.insecure}
-		theirs, err := other.identify(ctx)
+		other := cli.Remote{Server: scheme + host, CA: r.CA, Insecure: r.Insecure}
+		theirs, err := other.Identify(ctx)
 		if err != nil || theirs.MeshID == "" || ours.MeshID == "" {
 			continue
 		}
@@ -47,17 +46,17 @@ func (r *remote) checkImageHost(ctx context.Context, name string) error {
 		why = "is a different registry from"
 		break
 	}
-	return usageError{fmt.Errorf("%s %s the mesh at %s; name it with --server, or leave the host out of the image's name", host, why, r.displayServer())}
+	return cli.NewUsageError(fmt.Errorf("%s %s the mesh at %s; name it with --server, or leave the host out of the image's name", host, why, r.DisplayServer()))
 }
 
 // trimRegistryName removes the mesh's --registry-name from the start of an image name. It asks the
 // server only if the name begins with something like a host, other than the server's.
 func (r *remote) trimRegistryName(ctx context.Context, name string) string {
 	host, rest, found := strings.Cut(name, "/")
-	if !found || !strings.ContainsAny(host, ".:") || urlHasHost(withScheme(r.server), host) {
+	if !found || !strings.ContainsAny(host, ".:") || urlHasHost(cli.WithScheme(r.Server), host) {
 		return name
 	}
-	ours, _ := r.identify(ctx) // the command's own request reports a server that fails
+	ours, _ := r.Identify(ctx) // the command's own request reports a server that fails
 	if strings.EqualFold(host, ours.RegistryName) {
 		return rest
 	}
@@ -72,7 +71,7 @@ func (r *remote) escapeUpstreamPort(ctx context.Context, name string) string {
 	if !found || !strings.Contains(host, ":") {
 		return name
 	}
-	list, _ := r.client().Upstreams(ctx) // the command's own request reports a server that fails
+	list, _ := r.Client().Upstreams(ctx) // the command's own request reports a server that fails
 	for _, u := range list.Upstreams {
 		if strings.EqualFold(u.Host, host) {
 			return strings.ReplaceAll(strings.ToLower(host), ":", "_") + "/" + rest
@@ -84,7 +83,7 @@ func (r *remote) escapeUpstreamPort(ctx context.Context, name string) string {
 // isUpstreamName reports whether repo starts with the host of an upstream, or the mesh has the wildcard
 // upstream. It ignores errors, because the result is used only for hints.
 func (r *remote) isUpstreamName(ctx context.Context, repo string) bool {
-	list, _ := r.client().Registries(ctx)
+	list, _ := r.Client().Registries(ctx)
 	return slices.ContainsFunc(list.Upstreams, func(u admin.Registry) bool {
 		return !u.TakenOver && (u.Host == "*" || strings.HasPrefix(repo, strings.ReplaceAll(u.Host, ":", "_")+"/"))
 	})
@@ -94,11 +93,4 @@ func (r *remote) isUpstreamName(ctx context.Context, repo string) bool {
 func urlHasHost(server, host string) bool {
 	u, err := url.Parse(server)
 	return err == nil && auth.SameHost(u.Scheme, u.Host, host)
-}
-
-// identify asks the server which mesh it belongs to, with a short timeout and no credentials.
-func (r *remote) identify(ctx context.Context) (client.Identity, error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-	defer cancel()
-	return r.client().Identify(ctx)
 }

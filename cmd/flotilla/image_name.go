@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // imageName is an image reference from the command line.
@@ -39,7 +40,7 @@ func (i imageName) String() string {
 func (r *remote) parseImageName(text string) (imageName, error) {
 	i, err := parseReference(r.trimRegistryHost(text))
 	if err != nil {
-		return i, usageError{err}
+		return i, cli.NewUsageError(err)
 	}
 	return i, nil
 }
@@ -50,7 +51,7 @@ var digestPrefix = regexp.MustCompile(`^(sha256:[0-9a-f]{4,64}|sha512:[0-9a-f]{4
 // withDigest returns i with its tag replaced by a digest or digest prefix.
 func (i imageName) withDigest(sum string) (imageName, error) {
 	if !digestPrefix.MatchString(sum) {
-		return i, usageError{fmt.Errorf("invalid digest %.160q: must be sha256: followed by at least 4 hex digits", sum)}
+		return i, cli.NewUsageError(fmt.Errorf("invalid digest %.160q: must be sha256: followed by at least 4 hex digits", sum))
 	}
 	if i.hasRef {
 		i.tagWithDigest = i.ref.Tag
@@ -116,7 +117,7 @@ func (r *remote) expandShortDigest(ctx context.Context, i imageName) (imageName,
 
 // fetchOutline returns a manifest's tags, parent indexes and child manifests.
 func (r *remote) fetchOutline(ctx context.Context, i imageName) (admin.ImageOutline, error) {
-	return r.client().Outline(ctx, i.repo, i.ref.String())
+	return r.Client().Outline(ctx, i.repo, i.ref.String())
 }
 
 // parseReference parses a name with an optional tag and digest. If both are given, the digest wins.
@@ -160,7 +161,7 @@ func (r *remote) trimRegistryHost(name string) string {
 	if strings.Contains(host, ":") || host == "localhost" {
 		return rest
 	}
-	if u, err := url.Parse(withScheme(r.server)); err == nil && strings.EqualFold(host, u.Hostname()) {
+	if u, err := url.Parse(cli.WithScheme(r.Server)); err == nil && strings.EqualFold(host, u.Hostname()) {
 		return rest
 	}
 	return name
@@ -217,7 +218,7 @@ func missingRepositoryError(repo string) error {
 
 // fetchTagsNewestFirst returns all tags of a repository, most recently set first.
 func (r *remote) fetchTagsNewestFirst(ctx context.Context, repo string) (admin.TagList, error) {
-	all, err := r.client().Tags(ctx, repo)
+	all, err := r.Client().Tags(ctx, repo)
 	slices.SortStableFunc(all.Tags, func(a, b admin.TagInfo) int { return b.Set.Compare(a.Set) })
 	return all, err
 }

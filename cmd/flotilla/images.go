@@ -20,6 +20,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func imagesCommand() *cobra.Command {
@@ -37,7 +38,7 @@ PATTERN is a name or a pattern: * matches within a path component, ** matches an
 number of components. Append :TAG or @DIGEST to show only that tag or image.`,
 		Example: `  flotilla images
   flotilla images 'team/**' --sort pushed`,
-		Args: atMostOneArgument("pattern"),
+		Args: cli.AtMostOneArgument("pattern"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if err := order.check(); err != nil {
 				return err
@@ -46,7 +47,7 @@ number of components. Append :TAG or @DIGEST to show only that tag or image.`,
 			if err != nil {
 				return err
 			}
-			all, err := r.client().Images(c.Context(), filter.repo)
+			all, err := r.Client().Images(c.Context(), filter.repo)
 			if err != nil {
 				return err
 			}
@@ -60,16 +61,16 @@ number of components. Append :TAG or @DIGEST to show only that tag or image.`,
 				noMatch = fmt.Errorf("no image matches %s", args[0])
 			}
 			if noMatch != nil && asJSON { // released scripts test the empty list, and expect success
-				warnf(c, "%v", noMatch)
+				cli.Warnf(c, "%v", noMatch)
 				noMatch = nil
 			}
 			applyOrder(order, all.Images, inspect.SortRepositories)
-			return printMatches(c, asJSON, all, printImages, noMatch)
+			return cli.PrintMatches(c, asJSON, all, printImages, noMatch)
 		},
 	}
 	order.addFlags(c, inspect.ByName, inspect.ByPushed, inspect.BySize, inspect.ByTags)
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -104,7 +105,7 @@ func formatImageSize(t admin.TagInfo) string {
 	if t.Size == 0 {
 		return "-"
 	}
-	return formatSize(t.Size)
+	return cli.FormatSize(t.Size)
 }
 
 func printImages(out io.Writer, list admin.ImageList) error {
@@ -153,7 +154,7 @@ func (o *listOrder) addFlags(c *cobra.Command, allowed ...string) {
 
 func (o *listOrder) check() error {
 	if !slices.Contains(o.allowed, o.by) {
-		return usageError{fmt.Errorf("--sort must be one of %s, not %q", strings.Join(o.allowed, ", "), o.by)}
+		return cli.NewUsageError(fmt.Errorf("--sort must be one of %s, not %q", strings.Join(o.allowed, ", "), o.by))
 	}
 	return nil
 }
@@ -175,7 +176,7 @@ func tagsCommand() *cobra.Command {
 attached; it is not verified. The tags of signatures and attestations, such as
 sha256-HEX.sig, are listed only with --all or --json.`,
 		Example: `  flotilla tags team/app --sort size`,
-		Args:    oneArgument("image"),
+		Args:    cli.OneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if err := order.check(); err != nil {
 				return err
@@ -199,17 +200,17 @@ sha256-HEX.sig, are listed only with --all or --json.`,
 				all.Tags = slices.DeleteFunc(all.Tags, func(t admin.TagInfo) bool { return oci.AttachedTo(t.Tag) != "" })
 			}
 			applyOrder(order, all.Tags, inspect.SortTags)
-			err = printResult(c, asJSON, all, printTags)
+			err = cli.PrintResult(c, asJSON, all, printTags)
 			if hidden := total - len(all.Tags); hidden > 0 {
-				fmt.Fprintf(c.ErrOrStderr(), "not listed without --all: %s of signatures and attestations\n", pluralize(hidden, "tag"))
+				fmt.Fprintf(c.ErrOrStderr(), "not listed without --all: %s of signatures and attestations\n", cli.Pluralize(hidden, "tag"))
 			}
 			return err
 		},
 	}
 	order.addFlags(c, inspect.ByPushed, inspect.ByName, inspect.BySize)
 	c.Flags().BoolVar(&showsAll, "all", false, "also list the tags of signatures and attestations")
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -219,7 +220,7 @@ func printTags(out io.Writer, list admin.TagList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "TAG\tDIGEST\tSIZE\tPLATFORMS\tKIND\tSIGNATURE\tPUSHED\tBY"+retentionHeading(list))
 	for _, t := range list.Tags {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Tag, shortDigest(t.Digest), formatImageSize(t), formatPlatforms(t),
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Tag, cli.ShortDigest(t.Digest), formatImageSize(t), formatPlatforms(t),
 			formatKindAndSignature(t), formatLocalTime(t.Set), cmp.Or(t.Account, "-")+retentionCell(t))
 	}
 	return w.Flush()
@@ -236,10 +237,10 @@ func historyCommand() *cobra.Command {
 without a tag or digest, or a pattern such as 'team/**'. The mesh keeps the last 30 days
 of changes, and at least the newest 5,000. For tags that were moved or removed, the
 command prints the commands that restore them, unless they are mirrored.`,
-		Args: atMostOneArgument("image"),
+		Args: cli.AtMostOneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if n < 1 {
-				return usageError{errors.New("--limit or --last must be 1 or more")}
+				return cli.NewUsageError(errors.New("--limit or --last must be 1 or more"))
 			}
 			filter, err := r.parseImageFilter(c.Context(), args)
 			if err != nil {
@@ -249,13 +250,13 @@ command prints the commands that restore them, unless they are mirrored.`,
 			if err != nil {
 				return err
 			}
-			return printResult(c, asJSON, list, printHistory)
+			return cli.PrintResult(c, asJSON, list, printHistory)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().IntVar(&n, "limit", 50, "number of changes to show, at most 10000")
-	addFlagAlias(c.Flags(), "last", "limit")
+	cli.AddFlagAlias(c.Flags(), "last", "limit")
 	return c
 }
 
@@ -264,12 +265,12 @@ command prints the commands that restore them, unless they are mirrored.`,
 func (r *remote) fetchHistory(ctx context.Context, filter imageName, n int) (list admin.HistoryList, err error) {
 	query := client.HistoryQuery{Repo: filter.repo, Tag: filter.ref.Tag, Limit: n}
 	if filter.ref.Digest == "" {
-		return r.client().History(ctx, query)
+		return r.Client().History(ctx, query)
 	}
 	query.Limit = 5000
 	found := []admin.TagChange{}
 	for more := true; more && len(found) <= n; {
-		page, err := r.client().History(ctx, query)
+		page, err := r.Client().History(ctx, query)
 		if err != nil {
 			return list, err
 		}
@@ -292,7 +293,7 @@ func printHistory(out io.Writer, list admin.HistoryList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "TIME\tBY\tCHANGE\tIMAGE\tBEFORE\tNOW")
 	for _, c := range list.Changes {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", formatLocalTime(c.Time), cmp.Or(c.Account, "-"), c.Change, formatChangedImage(c), shortDigest(c.Before), shortDigest(c.Digest))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", formatLocalTime(c.Time), cmp.Or(c.Account, "-"), c.Change, formatChangedImage(c), cli.ShortDigest(c.Before), cli.ShortDigest(c.Digest))
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -365,7 +366,7 @@ To undo a push that overwrote a tag, run the command that flotilla history print
   flotilla tag pos/till:2.0 pos/printer:1.7 stable`,
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) < 2 {
-				return usageError{fmt.Errorf("%s needs two arguments: the image and the tag", c.CommandPath())}
+				return cli.NewUsageError(fmt.Errorf("%s needs two arguments: the image and the tag", c.CommandPath()))
 			}
 			return nil
 		},
@@ -387,24 +388,24 @@ To undo a push that overwrote a tag, run the command that flotilla history print
 			if set.Repository != i.repo {
 				return r.promoteImage(c, i, set.Repository, set.Tag, asJSON)
 			}
-			if set.Digest, err = r.client().SetTag(c.Context(), i.repo, i.ref.String(), set.Tag); err != nil {
+			if set.Digest, err = r.Client().SetTag(c.Context(), i.repo, i.ref.String(), set.Tag); err != nil {
 				return r.explainMissingTag(c.Context(), err, i)
 			}
-			return printResult(c, asJSON, set, func(out io.Writer, set tagResult) error {
+			return cli.PrintResult(c, asJSON, set, func(out io.Writer, set tagResult) error {
 				_, err := fmt.Fprintf(out, "%s:%s is now %s\n", set.Repository, set.Tag, set.Digest)
 				return err
 			})
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 
 // tagSeveralImages gives the images the same tag in one transaction.
 func (r *remote) tagSeveralImages(c *cobra.Command, images []string, tag string, asJSON bool) error {
 	if strings.ContainsAny(tag, ":/@") {
-		return usageError{fmt.Errorf("with several images, the last argument is only the tag, such as stable, not %q", tag)}
+		return cli.NewUsageError(fmt.Errorf("with several images, the last argument is only the tag, such as stable, not %q", tag))
 	}
 	if err := checkTagArgument(tag); err != nil {
 		return err
@@ -420,11 +421,11 @@ func (r *remote) tagSeveralImages(c *cobra.Command, images []string, tag string,
 		}
 		batch.Tags = append(batch.Tags, admin.BatchTag{Repository: i.repo, Image: i.ref.String(), Tag: tag})
 	}
-	batch, err := r.client().SetTags(c.Context(), batch)
+	batch, err := r.Client().SetTags(c.Context(), batch)
 	if err != nil {
 		return err
 	}
-	return printResult(c, asJSON, batch, func(out io.Writer, batch admin.TagBatch) (err error) {
+	return cli.PrintResult(c, asJSON, batch, func(out io.Writer, batch admin.TagBatch) (err error) {
 		for _, t := range batch.Tags {
 			_, err = fmt.Fprintf(out, "%s:%s is now %s\n", t.Repository, t.Tag, t.Digest)
 		}
@@ -440,14 +441,14 @@ func (r *remote) parseNewTag(ctx context.Context, source, text string) (repo, ta
 	}
 	to, err := r.parseImageToChange(ctx, text)
 	if err == nil && (!to.hasRef || to.ref.Tag == "") {
-		err = usageError{fmt.Errorf("specify the tag to set, such as %s:latest", to.repo)}
+		err = cli.NewUsageError(fmt.Errorf("specify the tag to set, such as %s:latest", to.repo))
 	}
 	return to.repo, to.ref.Tag, err
 }
 
 func checkTagArgument(tag string) error {
 	if err := oci.CheckTag(tag); err != nil {
-		return usageError{err}
+		return cli.NewUsageError(err)
 	}
 	return nil
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/inspect"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func inspectCommand() *cobra.Command {
@@ -34,13 +35,13 @@ from another node within two seconds, a warning says so and the rest is shown.`,
 		Example: `  flotilla inspect team/app:1.4
   flotilla inspect team/app:1.4 --platform linux/arm64
   flotilla inspect team/app:1.4 --download sha256:9c56cc51b374 > sbom.json`,
-		Args: oneArgument("image"),
+		Args: cli.OneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if download != "" && asJSON {
-				return usageError{errors.New("--download writes the file itself, so it cannot be combined with --json")}
+				return cli.NewUsageError(errors.New("--download writes the file itself, so it cannot be combined with --json"))
 			}
 			if download != "" && !digestPrefix.MatchString(download) {
-				return usageError{fmt.Errorf("--download needs a digest that flotilla inspect prints, not %.160q", download)}
+				return cli.NewUsageError(fmt.Errorf("--download needs a digest that flotilla inspect prints, not %.160q", download))
 			}
 			i, err := r.parseImageArg(r.trimRegistryName(c.Context(), args[0]))
 			if err == nil {
@@ -49,7 +50,7 @@ from another node within two seconds, a warning says so and the rest is shown.`,
 			if err != nil {
 				return err
 			}
-			details, err := r.client().Inspect(c.Context(), i.repo, i.ref.String(), platform)
+			details, err := r.Client().Inspect(c.Context(), i.repo, i.ref.String(), platform)
 			switch {
 			case client.StatusCode(err) == http.StatusNotFound && r.isUpstreamName(c.Context(), i.repo):
 				return fmt.Errorf("%w; inspect asks no upstream, so pull a mirrored image first", r.explainMissingTag(c.Context(), err, i))
@@ -58,7 +59,7 @@ from another node within two seconds, a warning says so and the rest is shown.`,
 			case download != "":
 				return r.downloadFile(c.Context(), c.OutOrStdout(), details, download)
 			case asJSON:
-				return printJSON(c.OutOrStdout(), details)
+				return cli.PrintJSON(c.OutOrStdout(), details)
 			}
 			for _, warning := range details.Warnings {
 				fmt.Fprintln(c.ErrOrStderr(), "warning:", inspect.Escape(warning, ""))
@@ -66,8 +67,8 @@ from another node within two seconds, a warning says so and the rest is shown.`,
 			return printImageDetails(c.OutOrStdout(), details)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().StringVar(&platform, "platform", "", "the platform to show, such as linux/arm64 or windows/amd64:10.0.20348 (default linux/amd64, or the first)")
 	c.Flags().StringVar(&download, "download", "", "write the attachment or file with this digest to standard output")
 	return c
@@ -98,7 +99,7 @@ func findFileByDigestPrefix(details admin.ImageDetails, prefix string) (manifest
 	case 1:
 		return manifest, file, file.Validate()
 	}
-	return "", "", usageError{fmt.Errorf("several digests begin with %s; give more digits", prefix)}
+	return "", "", cli.NewUsageError(fmt.Errorf("several digests begin with %s; give more digits", prefix))
 }
 
 // downloadFile writes a file of the image to out, and verifies the file's digest. If out is a terminal,
@@ -108,7 +109,7 @@ func (r *remote) downloadFile(ctx context.Context, out io.Writer, details admin.
 	if err != nil {
 		return err
 	}
-	body, err := r.client().OpenFile(ctx, details.Repository, manifest, file)
+	body, err := r.Client().OpenFile(ctx, details.Repository, manifest, file)
 	if err != nil {
 		return err
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/inspect"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // escapedTable writes aligned rows. It escapes every cell, because the texts come from an image.
@@ -46,11 +47,11 @@ func printImageDetails(out io.Writer, d admin.ImageDetails) error {
 		t.startSection("PLATFORM", "DIGEST", "SIZE")
 	}
 	for _, p := range d.Platforms {
-		size := formatSize(p.Size)
+		size := cli.FormatSize(p.Size)
 		if p.Missing {
 			size = "not in the mesh"
 		}
-		t.addRow(cmp.Or(p.Name(), "-"), shortDigest(p.Digest), size)
+		t.addRow(cmp.Or(p.Name(), "-"), cli.ShortDigest(p.Digest), size)
 	}
 	if len(d.Layers) > 0 {
 		t.startSection("LAYER", "SIZE", "COMMAND")
@@ -58,22 +59,22 @@ func printImageDetails(out io.Writer, d admin.ImageDetails) error {
 	for _, layer := range d.Layers {
 		size := "-"
 		if layer.Digest != "" {
-			size = formatSize(layer.Size)
+			size = cli.FormatSize(layer.Size)
 		}
-		t.addRow(shortDigest(layer.Digest), size, cmp.Or(strings.Join(strings.Fields(layer.Command), " "), "-"))
+		t.addRow(cli.ShortDigest(layer.Digest), size, cmp.Or(strings.Join(strings.Fields(layer.Command), " "), "-"))
 	}
 	if len(d.Files) > 0 {
 		t.startSection("FILE", "SIZE", "TYPE", "NAME")
 	}
 	for _, f := range d.Files {
-		t.addRow(shortDigest(f.Digest), formatSize(f.Size), cmp.Or(f.PredicateType, f.MediaType), cmp.Or(f.Name, "-"))
+		t.addRow(cli.ShortDigest(f.Digest), cli.FormatSize(f.Size), cmp.Or(f.PredicateType, f.MediaType), cmp.Or(f.Name, "-"))
 	}
 	if len(d.Attachments) > 0 {
 		t.startSection("ATTACHED", "DIGEST", "SIZE", "FOR", "FORM", "NAME OR TYPE")
 	}
 	for _, a := range d.Attachments {
 		for _, f := range inspect.ListDownloads(a) {
-			t.addRow(f.Kind, shortDigest(f.Digest), formatSize(f.Size), cmp.Or(inspect.DescribeSubject(d, a), "all"), inspect.DescribeForm(a), inspect.DescribeFile(a, f))
+			t.addRow(f.Kind, cli.ShortDigest(f.Digest), cli.FormatSize(f.Size), cmp.Or(inspect.DescribeSubject(d, a), "all"), inspect.DescribeForm(a), inspect.DescribeFile(a, f))
 		}
 	}
 	if d.Mirrored {
@@ -88,7 +89,7 @@ func addImageFields(t escapedTable, d admin.ImageDetails) {
 	t.addField("Kind:", inspect.KindLabel(d.Kind))
 	t.addField("Type:", d.ArtifactType)
 	if d.Size > 0 {
-		t.addField("Size:", formatSize(d.Size))
+		t.addField("Size:", cli.FormatSize(d.Size))
 	}
 	if d.Signed {
 		t.addField("Signature:", "attached, not verified")

@@ -8,6 +8,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // checkInspect signs an image in a repository of its own, and looks at it with inspect, tags and images.
@@ -20,7 +21,7 @@ func checkInspect(t *testing.T, l *laptop, addr string) {
 		t.Fatalf("%+v %v", details, err)
 	}
 	pushIndex(t, addr, "signed", "the signature", oci.ReferrersTag(details.Digest)+".sig")
-	out := l.says([]string{"attached, not verified", "docker pull " + addr + "/signed@sha256:", "name=\u00fc"}, "", "inspect", "signed@"+shortDigest(details.Digest))
+	out := l.says([]string{"attached, not verified", "docker pull " + addr + "/signed@sha256:", "name=\u00fc"}, "", "inspect", "signed@"+cli.ShortDigest(details.Digest))
 	_, row, _ := strings.Cut(out, "\nsignature")
 	l.says([]string{`"the signature"`}, "", "inspect", "signed:1.10", "--download", strings.Fields(row)[0])
 	l.fails("no tag 2; there are: 1.9, 1.10\n", "", "inspect", "signed:2")
@@ -45,7 +46,7 @@ func TestInspectEscapes(t *testing.T) {
 	}
 	var text, encoded, content strings.Builder
 	for out, err := range map[*strings.Builder]error{
-		&text: printImageDetails(&text, details), &encoded: printJSON(&encoded, details), &content: copyEscaped(&content, strings.NewReader(evil)),
+		&text: printImageDetails(&text, details), &encoded: cli.PrintJSON(&encoded, details), &content: copyEscaped(&content, strings.NewReader(evil)),
 	} {
 		if err != nil || strings.ContainsAny(out.String(), "\x1b\u009b\u202e\r\x7f\U000e0001") || !strings.Contains(out.String(), `[2J\u009b\u202e`) {
 			t.Errorf("%v: %q", err, out)

@@ -14,6 +14,11 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archivecmd"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/chartcmd"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/mirrorcmd"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/servecmd"
 )
 
 // Exit codes.
@@ -41,14 +46,14 @@ func rootCommand() *cobra.Command {
 		title    string
 		commands []*cobra.Command
 	}{
-		{"Nodes:", []*cobra.Command{serveCommand(), devCommand(), statusCommand(), meshSettingsCommand(), configCommand(), drainCommand(), removeNodeCommand(), scaleCommand()}},
-		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), inspectCommand(), historyCommand(), tagCommand(), rmCommand(), retentionCommand(), whereCommand(), brokenCommand(), pinCommand(), bundleCommand(), spaceCommand(), quotaCommand(), webhookCommand(), gcCommand()}},
-		{"Access:", []*cobra.Command{loginCommand(), logoutCommand(), userCommand(), robotCommand(), teamCommand(), accessCommand(), policyCommand(), tokenCommand()}},
+		{"Nodes:", []*cobra.Command{servecmd.ServeCommand(version()), devCommand(), statusCommand(), meshSettingsCommand(), servecmd.ConfigCommand(), drainCommand(), removeNodeCommand(), chartcmd.ScaleCommand()}},
+		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), inspectCommand(), historyCommand(), tagCommand(), rmCommand(), retentionCommand(), whereCommand(), brokenCommand(), pinCommand(), archivecmd.BundleCommand(), spaceCommand(), quotaCommand(), webhookCommand(), gcCommand()}},
+		{"Access:", []*cobra.Command{cli.LoginCommand(), cli.LogoutCommand(), userCommand(), robotCommand(), teamCommand(), accessCommand(), policyCommand(), tokenCommand()}},
 		{"Edge sites:", []*cobra.Command{edgeCommand()}},
-		{"Mirroring:", []*cobra.Command{upstreamCommand(), mirrorCommand(), syncCommand()}},
+		{"Mirroring:", []*cobra.Command{upstreamCommand(), mirrorcmd.MirrorCommand(), syncCommand()}},
 		{"Configuration as a document:", []*cobra.Command{applyCommand("Apply a document with accounts, access policy, upstreams, syncs, pins and settings"),
 			getCommand("Print the configuration as a document for flotilla apply"), schemaCommand()}},
-		{"Backup and recovery:", []*cobra.Command{backupCommand(), restoreCommand(), recoverCommand()}},
+		{"Backup and recovery:", []*cobra.Command{archivecmd.BackupCommand(), archivecmd.RestoreCommand(), recoverCommand()}},
 		{"Names of earlier releases:", []*cobra.Command{revokeAllTokensCommand("logout-all", "Same as flotilla token revoke-all")}},
 	} {
 		root.AddGroup(&cobra.Group{ID: g.title, Title: g.title})
@@ -57,12 +62,12 @@ func rootCommand() *cobra.Command {
 			root.AddCommand(c)
 		}
 	}
-	root.AddCommand(benchCommand(), chartJobsCommand(), versionCommand(), manualCommand())
-	root.Args = noArguments
+	root.AddCommand(benchCommand(), chartcmd.ChartJobsCommand(), versionCommand(), manualCommand())
+	root.Args = cli.NoArguments
 	root.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
-	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
-	refuseUndeclaredArguments(root)
+	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return cli.NewUsageError(err) })
+	cli.RefuseUndeclaredArguments(root)
 	addCompletionCommand(root)
 	return root
 }
@@ -73,7 +78,7 @@ func run(ctx context.Context, args []string) int {
 	root := rootCommand()
 	root.SetArgs(args)
 	err := root.ExecuteContext(ctx)
-	if err != nil && !errors.As(err, new(loggedError)) {
+	if err != nil && !errors.As(err, new(cli.LoggedError)) {
 		fmt.Fprintln(os.Stderr, "flotilla:", strings.ReplaceAll(explainUnknownRoute(err).Error(), "\n", "; "))
 	}
 	return exitCodeOf(err)
@@ -83,7 +88,7 @@ func exitCodeOf(err error) int {
 	switch {
 	case err == nil:
 		return 0
-	case errors.As(err, new(usageError)):
+	case errors.As(err, new(cli.UsageError)):
 		return exitUsage
 	}
 	return exitFailed
@@ -97,13 +102,3 @@ func explainUnknownRoute(err error) error {
 	}
 	return err
 }
-
-// usageError marks a mistake in the command line or the settings, and causes exit code exitUsage.
-type usageError struct{ error }
-
-func (u usageError) Unwrap() error { return u.error }
-
-// loggedError marks an error that is already in the node's log, and is not printed again.
-type loggedError struct{ error }
-
-func (l loggedError) Unwrap() error { return l.error }

@@ -23,10 +23,6 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/spf13/pflag"
-
-	"github.com/flotilla-registry/flotilla/node"
 )
 
 // patience bounds every wait for a condition.
@@ -399,75 +395,33 @@ func push(t *testing.T, addr string, blob []byte) string {
 	return "http://" + addr + "/v2/app/blobs/" + d
 }
 
-// TestEnvironmentExample holds deploy/flotilla.env to the flags of serve.
-func TestEnvironmentExample(t *testing.T) {
-	b, err := os.ReadFile(filepath.Join("..", "..", "deploy", "flotilla.env"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	flags := pflag.NewFlagSet("serve", pflag.ContinueOnError)
-	addServeFlags(flags, new(node.Config))
-	flags.VisitAll(func(f *pflag.Flag) {
-		if name := envVarName(f.Name); !bytes.Contains(b, []byte(name+"=")) {
-			t.Errorf("deploy/flotilla.env does not show %s", name)
-		}
-	})
-	for _, name := range regexp.MustCompile(`(?m)^#?(FLOTILLA_[A-Z_]+)=`).FindAllSubmatch(b, -1) {
-		flag := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(string(name[1]), "FLOTILLA_"), "_", "-"))
-		if flags.Lookup(flag) == nil {
-			t.Errorf("deploy/flotilla.env shows %s, which is no setting", name[1])
+func TestUnknownCommands(t *testing.T) {
+	bin := build(t)
+	for _, row := range []struct{ args, want string }{
+		{"statu", `unknown command "statu"; did you mean "flotilla status"?`},
+		{"user rotat", `unknown command "rotat"; did you mean "flotilla user rotate"?`},
+		{"pin ad", `unknown command "ad"; did you mean "flotilla pin add"?`},
+		{"config check", `unknown command "check"; flotilla config --help lists the commands`},
+		{"completion bahs", `unknown command "bahs"; did you mean "flotilla completion bash"?`},
+		{"ls", `unknown command "ls"; did you mean "flotilla images"?`},
+		{"delete app:v1", `unknown command "delete"; did you mean "flotilla rm"?`},
+		{"passwd", `unknown command "passwd"; did you mean "flotilla user passwd"?`},
+		{"user password", `unknown command "password"; did you mean "flotilla user passwd"?`},
+		{"robot passwd ci", `unknown command "passwd"; did you mean "flotilla robot rotate"?`},
+		{"robot revoke ci", `unknown command "revoke"; did you mean "flotilla robot revoke-old"?`},
+		{"push app:v1", `unknown command "push"; images are pushed`},
+		{"sail", `unknown command "sail"; flotilla --help lists the commands`},
+	} {
+		out, err := output(t, bin, strings.Fields(row.args)...)
+		if exitCode(err) != exitUsage || !strings.Contains(out, row.want) {
+			t.Errorf("%s: exit code %d, %s", row.args, exitCode(err), out)
 		}
 	}
 }
 
-// TestSettingsPage holds docs/settings.md to the flags of serve.
-func TestSettingsPage(t *testing.T) {
-	b, err := os.ReadFile(filepath.Join("..", "..", "docs", "settings.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	flags := pflag.NewFlagSet("serve", pflag.ContinueOnError)
-	addServeFlags(flags, new(node.Config))
-	shown := map[string]bool{}
-	for _, row := range regexp.MustCompile("(?m)^\\| `--.*? \\|").FindAllString(string(b), -1) {
-		for _, name := range regexp.MustCompile("`--([a-z-]+)`").FindAllStringSubmatch(row, -1) {
-			if shown[name[1]] = true; flags.Lookup(name[1]) == nil {
-				t.Errorf("docs/settings.md shows --%s, which is no setting", name[1])
-			}
-		}
-	}
-	flags.VisitAll(func(f *pflag.Flag) {
-		if !shown[f.Name] {
-			t.Errorf("docs/settings.md does not show --%s", f.Name)
-		}
-	})
-}
-
-func TestEnvironmentSetsFlags(t *testing.T) {
-	t.Setenv("FLOTILLA_PEER_LISTEN", ":6001")
-	t.Setenv("FLOTILLA_ZONE", "shop")
-	t.Setenv("FLOTILLA_JOIN", "a:5002,b:5002")
-	t.Setenv("FLOTILLA_SERVICE_HOST", "10.0.0.1")
-	var cfg node.Config
-	flags := pflag.NewFlagSet("serve", pflag.ContinueOnError)
-	addServeFlags(flags, &cfg)
-	if err := flags.Parse([]string{"--zone", "ship"}); err != nil {
-		t.Fatal(err)
-	}
-	if err := setFlagsFromEnv(flags, nil); err != nil {
-		t.Fatal(err)
-	}
-	if cfg.PeerListen != ":6001" || cfg.Zone != "ship" || len(cfg.Join) != 2 {
-		t.Errorf("peer-listen %q, zone %q, join %q", cfg.PeerListen, cfg.Zone, cfg.Join)
-	}
-	t.Setenv("FLOTILLA_NAME", "\"n1\"")
-	t.Setenv("FLOTILLA_WEIGHT", "")
-	t.Setenv("FLOTILLA_ALLOW_SPARSE", "TRUE\r")
-	if err := setFlagsFromEnv(flags, nil); err != nil || cfg.Name != "n1" || cfg.Weight != node.OfDisk || !cfg.AllowSparse {
-		t.Errorf("error %v, name %q, weight %d, allow-sparse %t", err, cfg.Name, cfg.Weight, cfg.AllowSparse)
-	}
-	t.Setenv("FLOTILLA_REPLICAS", "many")
-	if err := setFlagsFromEnv(flags, nil); err == nil || !strings.Contains(err.Error(), "FLOTILLA_REPLICAS") {
-		t.Errorf("error %v, want one that names the variable", err)
-	}
+// output runs the program to its end, and returns all that it says.
+func output(t *testing.T, bin string, args ...string) (string, error) {
+	t.Helper()
+	out, err := exec.CommandContext(t.Context(), bin, args...).CombinedOutput()
+	return string(out), err
 }

@@ -9,6 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // manualCommand writes the man pages that packages install. They are generated from the --help
@@ -18,7 +20,7 @@ func manualCommand() *cobra.Command {
 		Use:    "manual DIRECTORY",
 		Short:  "Write a man page for each command into a directory",
 		Hidden: true,
-		Args:   oneArgument("directory"),
+		Args:   cli.OneArgument("directory"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if err := os.MkdirAll(args[0], 0o755); err != nil {
 				return err

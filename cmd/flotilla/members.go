@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
 )
 
@@ -28,15 +29,15 @@ func drainCommand() *cobra.Command {
 while it continues to serve clients. Then it leaves the mesh and its process
 exits, or idles with --managed. The command shows the progress. If you interrupt
 it, the drain continues; run the command again to see the progress.`,
-		Args: oneArgument("node"),
+		Args: cli.OneArgument("node"),
 		RunE: func(c *cobra.Command, args []string) error {
 			member, isServer, err := r.findMember(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			send := r.client().Drain
+			send := r.Client().Drain
 			if cancel {
-				send = r.client().CancelDrain
+				send = r.Client().CancelDrain
 			}
 			if err := send(c.Context(), member.Name); err != nil {
 				return err
@@ -46,21 +47,21 @@ it, the drain continues; run the command again to see the progress.`,
 			case cancel:
 				state, text = "in", " is in service"
 			case !detach:
-				w := &drainWatch{member: member, isServer: isServer, out: messageWriter(c, asJSON), bar: progress.On(os.Stderr)}
+				w := &drainWatch{member: member, isServer: isServer, out: cli.MessageWriter(c, asJSON), bar: progress.On(os.Stderr)}
 				left, err := r.watchDrain(c.Context(), w)
 				w.bar.End()
 				if err != nil {
 					return err
 				}
 				if left {
-					return printResult(c, asJSON, memberResult{member.Name, "left"}, printNothing)
+					return cli.PrintResult(c, asJSON, memberResult{member.Name, "left"}, cli.PrintNothing)
 				}
 			}
-			return printChangeResult(c, asJSON, memberResult{member.Name, state}, member.Name+text)
+			return cli.PrintChangeResult(c, asJSON, memberResult{member.Name, state}, member.Name+text)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&cancel, "cancel", false, "cancel the drain: the node returns to service")
 	c.Flags().BoolVar(&detach, "detach", false, "start the drain and return immediately")
 	return c
@@ -84,7 +85,7 @@ var errNoMember = errors.New("the mesh has no member")
 // findMember returns the member with this name or ID, and whether it is the node that answers the
 // command.
 func (r *remote) findMember(ctx context.Context, name string) (found admin.MemberStatus, isServer bool, err error) {
-	s, err := r.client().Status(ctx)
+	s, err := r.Client().Status(ctx)
 	if err != nil {
 		return found, false, err
 	}
@@ -119,7 +120,7 @@ type drainWatch struct {
 func (r *remote) watchDrain(ctx context.Context, w *drainWatch) (left bool, _ error) {
 	w.showProgress(admin.CopiesStatus{}) // the first status may take a while
 	for {
-		s, err := r.client().Status(ctx)
+		s, err := r.Client().Status(ctx)
 		if ctx.Err() != nil {
 			return false, nil
 		}
@@ -153,10 +154,10 @@ func (w *drainWatch) showProgress(c admin.CopiesStatus) {
 	w.peakBytes = max(w.peakBytes, c.BytesToMove)
 	text := w.member.Name + ": checking which blobs the other nodes need"
 	if c.BytesToMove > 0 {
-		text = fmt.Sprintf("%s: %s to copy", w.member.Name, formatSize(c.BytesToMove))
+		text = fmt.Sprintf("%s: %s to copy", w.member.Name, cli.FormatSize(c.BytesToMove))
 	}
 	if c.TimeToGo > 0 {
-		text += ", " + formatTimeLeft(c.TimeToGo)
+		text += ", " + cli.FormatTimeLeft(c.TimeToGo)
 	}
 	w.bar.Show(w.peakBytes-c.BytesToMove, w.peakBytes, text)
 }
@@ -198,7 +199,7 @@ func (w *drainWatch) handleStatus(s admin.Status) (left bool, _ error) {
 
 func removeNodeCommand() *cobra.Command {
 	var r remote
-	var confirm confirmation
+	var confirm cli.Confirmation
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "remove NODE",
@@ -206,7 +207,7 @@ func removeNodeCommand() *cobra.Command {
 		Long: `Permanently remove a dead node from the mesh. The other nodes replace its copies.
 The command first says how many blobs have no live copy on another node. These are lost
 with the node; flotilla broken then lists their images.`,
-		Args: oneArgument("node"),
+		Args: cli.OneArgument("node"),
 		RunE: func(c *cobra.Command, args []string) error {
 			member, _, err := r.findMember(c.Context(), args[0])
 			if errors.Is(err, errNoMember) {
@@ -214,23 +215,23 @@ with the node; flotilla broken then lists their images.`,
 			} else if err != nil {
 				return err
 			}
-			if !confirm.yes {
-				return confirm.stopWithPreview(c, asJSON, describeNodeRemoval(member))
+			if !confirm.Yes {
+				return confirm.StopWithPreview(c, asJSON, describeNodeRemoval(member))
 			}
-			fmt.Fprintln(messageWriter(c, asJSON), describeSoleCopies(member))
-			if err := r.client().RemoveMember(c.Context(), member.Name); err != nil {
+			fmt.Fprintln(cli.MessageWriter(c, asJSON), describeSoleCopies(member))
+			if err := r.Client().RemoveMember(c.Context(), member.Name); err != nil {
 				return err
 			}
-			return printResult(c, asJSON, removeResult{memberResult{member.Name, "removed"}, member.SoleCopies}, func(out io.Writer, d removeResult) error {
+			return cli.PrintResult(c, asJSON, removeResult{memberResult{member.Name, "removed"}, member.SoleCopies}, func(out io.Writer, d removeResult) error {
 				_, err := fmt.Fprintf(out, "%s was removed. Its disk still holds the mesh's secret: if others may have the disk, change the secret (see SECURITY.md).\n"+
 					"If it runs with --managed, stop it: it joins again as a new member.\n", d.Node)
 				return err
 			})
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	confirm.addFlags(c, "remove the node; without this flag, the command only shows what it would do")
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	confirm.AddFlags(c, "remove the node; without this flag, the command only shows what it would do")
 	return c
 }
 
@@ -251,7 +252,7 @@ func describeSoleCopies(m admin.MemberStatus) string {
 	case *m.SoleCopies == 0:
 		return "0 blobs are without a live copy on another node."
 	}
-	subject := pluralize(*m.SoleCopies, "blob") + " are"
+	subject := cli.Pluralize(*m.SoleCopies, "blob") + " are"
 	if *m.SoleCopies == 1 {
 		subject = "1 blob is"
 	}

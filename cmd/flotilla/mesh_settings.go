@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func meshSettingsCommand() *cobra.Command {
@@ -29,17 +30,17 @@ func meshSettingsCommand() *cobra.Command {
   flotilla settings set keep-untagged 30d
 
 The settings of one node are flags of flotilla serve.`,
-		Args: noArguments,
+		Args: cli.NoArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
-			s, err := r.client().Status(c.Context())
+			s, err := r.Client().Status(c.Context())
 			if err != nil {
 				return err
 			}
-			return printResult(c, asJSON, s.Cluster, printMeshSettings)
+			return cli.PrintResult(c, asJSON, s.Cluster, printMeshSettings)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.AddCommand(setMeshSettingCommand())
 	return c
 }
@@ -57,7 +58,7 @@ func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 func setMeshSettingCommand() *cobra.Command {
 	var r remote
 	var asJSON bool
-	var confirm confirmation
+	var confirm cli.Confirmation
 	var wait time.Duration
 	c := &cobra.Command{
 		Use:   "set (copies NUMBER | survive node|zone | main-zone ZONE | keep-untagged DURATION)",
@@ -91,41 +92,41 @@ keep-untagged DURATION|forever
 			var s admin.Status
 			var err error
 			if name == "main-zone" && value != "" && wait > 0 {
-				if s, err = r.awaitSwitchover(c.Context(), value, wait, messageWriter(c, asJSON)); err != nil {
+				if s, err = r.awaitSwitchover(c.Context(), value, wait, cli.MessageWriter(c, asJSON)); err != nil {
 					return err
 				}
-			} else if s, err = r.client().Status(c.Context()); err != nil {
+			} else if s, err = r.Client().Status(c.Context()); err != nil {
 				return fmt.Errorf("%s was set, but the status could not be read: %w", name, err)
 			}
 			warnIfSettingIsLimited(c.ErrOrStderr(), name, s)
-			return printResult(c, asJSON, s.Cluster, func(out io.Writer, s admin.ClusterStatus) error {
+			return cli.PrintResult(c, asJSON, s.Cluster, func(out io.Writer, s admin.ClusterStatus) error {
 				_, err := fmt.Fprintln(out, describeChangedSetting(name, s))
 				return err
 			})
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	confirm.addFlags(c, "apply a duration for keep-untagged")
-	addDurationFlag(c.Flags(), &wait, "wait", 2*time.Minute, "with main-zone: how long to wait for the votes to move; 0 returns at once")
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	confirm.AddFlags(c, "apply a duration for keep-untagged")
+	cli.AddDurationFlag(c.Flags(), &wait, "wait", 2*time.Minute, "with main-zone: how long to wait for the votes to move; 0 returns at once")
 	return c
 }
 
 // setMeshSetting sends a setting that checkMeshSetting has accepted.
-func (r *remote) setMeshSetting(c *cobra.Command, name, value string, confirm confirmation, asJSON bool) error {
+func (r *remote) setMeshSetting(c *cobra.Command, name, value string, confirm cli.Confirmation, asJSON bool) error {
 	switch ctx := c.Context(); {
 	case name == "keep-untagged":
 		_, err := r.setUntaggedRetention(c, value, confirm, asJSON)
 		return err
-	case confirm.dryRun:
-		return confirm.stopWithPreview(c, asJSON, fmt.Sprintf("%s would be set to %q.", name, value))
+	case confirm.DryRun:
+		return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("%s would be set to %q.", name, value))
 	case name == "copies":
 		copies, _ := strconv.Atoi(value)
-		return r.client().SetCopies(ctx, copies)
+		return r.Client().SetCopies(ctx, copies)
 	case name == "survive":
-		return r.client().SetSurvivalGoal(ctx, value)
+		return r.Client().SetSurvivalGoal(ctx, value)
 	}
-	return r.client().SetMainZone(c.Context(), value)
+	return r.Client().SetMainZone(c.Context(), value)
 }
 
 // warnIfSettingIsLimited prints a warning if the mesh's current members keep the named setting from taking
@@ -135,7 +136,7 @@ func warnIfSettingIsLimited(out io.Writer, name string, s admin.Status) {
 	needed := slices.DeleteFunc(slices.Clone(s.Votes.NeededZones), func(zone string) bool { return zone == main })
 	switch n := countOwningMembers(s); {
 	case name == "copies" && n < s.Cluster.Replicas:
-		fmt.Fprintf(out, "warning: only %s can own blobs, with one copy each; the other copies are made when nodes join\n", pluralize(n, "node"))
+		fmt.Fprintf(out, "warning: only %s can own blobs, with one copy each; the other copies are made when nodes join\n", cli.Pluralize(n, "node"))
 	case name == "main-zone" && main != "" && !s.VotesMoving && len(needed) > 0:
 		fmt.Fprintf(out, "warning: pushes still stop without zone %s, because the other zones cannot provide most votes or the required copies; see flotilla status\n", strings.Join(needed, " or "))
 	}
@@ -145,13 +146,13 @@ func warnIfSettingIsLimited(out io.Writer, name string, s admin.Status) {
 func checkMeshSetting(_ *cobra.Command, args []string) error {
 	switch {
 	case len(args) != 2 || !slices.Contains([]string{"copies", "survive", "main-zone", "keep-untagged"}, args[0]):
-		return usageError{errors.New("use flotilla settings set copies NUMBER, set survive node|zone, set main-zone ZONE, or set keep-untagged DURATION|forever")}
+		return cli.NewUsageError(errors.New("use flotilla settings set copies NUMBER, set survive node|zone, set main-zone ZONE, or set keep-untagged DURATION|forever"))
 	case args[0] == "copies":
 		if n, err := strconv.Atoi(args[1]); err != nil || n < 1 {
-			return usageError{fmt.Errorf("copies %q: must be a number from 1 to 15", args[1])}
+			return cli.NewUsageError(fmt.Errorf("copies %q: must be a number from 1 to 15", args[1]))
 		}
 	case args[0] == "survive" && args[1] != admin.SurviveNode && args[1] != admin.SurviveZone:
-		return usageError{fmt.Errorf("survive %q: must be node or zone", args[1])}
+		return cli.NewUsageError(fmt.Errorf("survive %q: must be node or zone", args[1]))
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // TestMeshSettings: the settings of the mesh are shown, and a change that makes no sense is not
@@ -45,7 +46,7 @@ func TestMeshSettings(t *testing.T) {
 		c.SetOut(&out)
 		c.SilenceErrors, c.SilenceUsage = true, true
 		err := c.ExecuteContext(t.Context())
-		if errors.As(err, new(usageError)) != row.usage || (err != nil) != row.usage || asked != row.asks || !strings.Contains(out.String(), row.says) {
+		if errors.As(err, new(cli.UsageError)) != row.usage || (err != nil) != row.usage || asked != row.asks || !strings.Contains(out.String(), row.says) {
 			t.Errorf("settings %s: error %v, asked %q, says\n%s", row.args, err, asked, out.String())
 		}
 	}

@@ -15,6 +15,8 @@ import (
 	"testing"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // TestMirrorAgent follows a mesh with a name from its first account to the agent's removal.
@@ -133,7 +135,7 @@ func TestMirrorAgent(t *testing.T) {
 		"config validate --registry-name a.b/c":                               "with a dot or a port",
 		"config validate --registry-name Mesh.x":                              "lower case",
 	} {
-		if _, err := execute(ctx, strings.Fields(line)...); !errors.As(err, new(usageError)) || !strings.Contains(err.Error(), want) {
+		if _, err := execute(ctx, strings.Fields(line)...); !errors.As(err, new(cli.UsageError)) || !strings.Contains(err.Error(), want) {
 			t.Errorf("flotilla %s: %v, want %q", line, err, want)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func pinCommand() *cobra.Command {
@@ -34,7 +35,7 @@ are shared by all nodes. You can add a pin for a zone that has no nodes yet.
 
 With --site instead of --zone, a pin selects the tags that edge sites hold; see
 flotilla edge.`,
-		Args: noArguments,
+		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(pinAddCommand(), listCommand("List the pins", fetchAllPins, printAllPins), pinRemoveCommand(), pinStatusCommand())
@@ -65,7 +66,7 @@ func (f *pinFlags) resolvePinName(c *cobra.Command, r *remote, _ []string) (stri
 		return "", err
 	}
 	if strings.ContainsAny(p.Zone, "*?,") {
-		return "", usageError{fmt.Errorf("--zone %s: a pin is for one zone; add one for each", p.Zone)}
+		return "", cli.NewUsageError(fmt.Errorf("--zone %s: a pin is for one zone; add one for each", p.Zone))
 	}
 	p.Repo = r.escapeUpstreamPort(c.Context(), r.trimRegistryName(c.Context(), p.Repo))
 	if err := r.checkImageHost(c.Context(), p.Repo); err != nil {
@@ -93,7 +94,7 @@ func pinAddCommand() *cobra.Command {
 	var copies, newest int
 	var together, asJSON bool
 	var platforms []string
-	c := &cobra.Command{Use: "add" + pinUsage, Short: "Keep images in a zone or at edge sites", Args: noArguments}
+	c := &cobra.Command{Use: "add" + pinUsage, Short: "Keep images in a zone or at edge sites", Args: cli.NoArguments}
 	c.RunE = func(c *cobra.Command, args []string) error {
 		name, err := f.resolvePinName(c, &r, args)
 		if err != nil {
@@ -103,17 +104,17 @@ func pinAddCommand() *cobra.Command {
 		if f.isForSites() {
 			p := f.sitePin()
 			p.Platforms, p.Newest, p.Together = platforms, newest, together
-			done, err = r.client().AddSitePin(c.Context(), p)
+			done, err = r.Client().AddSitePin(c.Context(), p)
 		} else {
-			done, err = addZonePin(c.Context(), r.client(), f.pin, copies, platforms)
+			done, err = addZonePin(c.Context(), r.Client(), f.pin, copies, platforms)
 		}
 		if err != nil {
 			return err
 		}
-		return reportChange(c, asJSON, done, "the pin "+name+" was saved")
+		return cli.ReportChange(c, asJSON, done, "the pin "+name+" was saved")
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	f.addFlags(c)
 	c.Long = `Keep images in a zone or at edge sites. A pin with the same zone or sites and the same
 patterns is replaced, and omitted flags return to their defaults.`
@@ -130,7 +131,7 @@ patterns is replaced, and omitted flags return to their defaults.`
 
 func addZonePin(ctx context.Context, mesh *client.Client, p admin.Pin, copies int, platforms []string) (admin.PinChange, error) {
 	if copies < 1 {
-		return admin.PinChange{}, usageError{fmt.Errorf("--copies %d: must be 1 or more", copies)}
+		return admin.PinChange{}, cli.NewUsageError(fmt.Errorf("--copies %d: must be 1 or more", copies))
 	}
 	if p.Platform = strings.Join(platforms, ","); copies > 1 {
 		p.Copies = copies
@@ -155,7 +156,7 @@ func checkPinOptionsStored(ctx context.Context, mesh *client.Client, added admin
 
 func pinRemoveCommand() *cobra.Command {
 	var f pinFlags
-	c := &cobra.Command{Use: "remove" + pinUsage, Short: "Remove a pin; use the same --zone or --site and --label, --repo and --tag as when it was added", Args: noArguments}
+	c := &cobra.Command{Use: "remove" + pinUsage, Short: "Remove a pin; use the same --zone or --site and --label, --repo and --tag as when it was added", Args: cli.NoArguments}
 	f.addFlags(c)
 	return remover[admin.PinChange]{
 		noun: "pin",
@@ -220,13 +221,13 @@ func printPinsStatus(out io.Writer, s admin.PinsStatus) error {
 			holds = "no"
 		}
 		if p.MissingBlobs > 0 {
-			missing, wait = fmt.Sprintf("%s, %s", pluralize(p.MissingBlobs, "blob"), formatSize(p.MissingBytes)), "unknown"
+			missing, wait = fmt.Sprintf("%s, %s", cli.Pluralize(p.MissingBlobs, "blob"), cli.FormatSize(p.MissingBytes)), "unknown"
 		}
 		if p.TimeToGo > 0 {
 			wait = max(p.TimeToGo.Round(time.Second), time.Second).String()
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%s\t%s\t%s\n",
-			p.Zone, p.Repo, cmp.Or(p.Tag, "-"), holds, p.Images, p.Blobs, formatSize(p.Bytes), missing, wait)
+			p.Zone, p.Repo, cmp.Or(p.Tag, "-"), holds, p.Images, p.Blobs, cli.FormatSize(p.Bytes), missing, wait)
 	}
 	if err := w.Flush(); err != nil {
 		return err

@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // checkPinTarget checks that a pin is either for a zone or for sites, and has only the flags of its kind.
@@ -22,17 +23,17 @@ func checkPinTarget(c *cobra.Command, p admin.Pin, sites admin.SiteSelector) err
 	isGiven := c.Flags().Changed
 	switch {
 	case p.Zone != "" && sites.Site != "":
-		return usageError{errors.New("a pin has --zone or --site, not both")}
+		return cli.NewUsageError(errors.New("a pin has --zone or --site, not both"))
 	case sites.Site != "" && p.Repo == "":
-		return usageError{errors.New("--repo is required")}
+		return cli.NewUsageError(errors.New("--repo is required"))
 	case sites.Site != "" && isGiven("copies"):
-		return usageError{errors.New("--copies is for zones: a site is a mesh of its own, with its own number of copies")}
+		return cli.NewUsageError(errors.New("--copies is for zones: a site is a mesh of its own, with its own number of copies"))
 	case sites.Site != "":
 		return nil
 	case isGiven("label") || isGiven("newest") || isGiven("together"):
-		return usageError{errors.New("--label, --newest and --together need --site; --site '*' selects all names")}
+		return cli.NewUsageError(errors.New("--label, --newest and --together need --site; --site '*' selects all names"))
 	case p.Zone == "" || p.Repo == "":
-		return usageError{errors.New("--zone and --repo are required; for edge sites, use --site instead of --zone")}
+		return cli.NewUsageError(errors.New("--zone and --repo are required; for edge sites, use --site instead of --zone"))
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -23,7 +24,7 @@ func quotaCommand() *cobra.Command {
 		Long: `Limit the total size of the repositories that match some patterns. A push that does not
 fit is refused with the figures that flotilla quota list shows. A quota deletes nothing,
 and deleting an image frees its bytes at once. All quotas that match a repository apply.`,
-		Args: noArguments,
+		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(quotaSetCommand(), listCommand("List the quotas and their usage", fetchQuotas, printQuotas), quotaRemoveCommand())
@@ -42,26 +43,26 @@ func quotaSetCommand() *cobra.Command {
 		Args: cobra.ArbitraryArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			if len(args) < 2 {
-				return usageError{fmt.Errorf("%s needs a pattern and a size, such as 'team/**' 500GiB", c.CommandPath())}
+				return cli.NewUsageError(fmt.Errorf("%s needs a pattern and a size, such as 'team/**' 500GiB", c.CommandPath()))
 			}
 			last := len(args) - 1
 			bytes, err := node.ParseSize(args[last])
 			if err != nil {
-				return usageError{err}
+				return cli.NewUsageError(err)
 			}
 			quota := admin.Quota{Repositories: splitQuotaPatterns(args[:last]), Bytes: bytes}
 			if err := node.CheckQuota(quota); err != nil {
-				return usageError{err}
+				return cli.NewUsageError(err)
 			}
-			done, err := r.client().SetQuota(c.Context(), quota)
+			done, err := r.Client().SetQuota(c.Context(), quota)
 			if err != nil {
 				return err
 			}
-			return reportChange(c, asJSON, done, fmt.Sprintf("the quota %s is now %s", quota.Name(), formatSize(bytes)))
+			return cli.ReportChange(c, asJSON, done, fmt.Sprintf("the quota %s is now %s", quota.Name(), cli.FormatSize(bytes)))
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -70,7 +71,7 @@ func quotaRemoveCommand() *cobra.Command {
 		noun: "quota",
 		name: func(c *cobra.Command, _ *remote, args []string) (string, error) {
 			if len(args) == 0 {
-				return "", usageError{fmt.Errorf("%s needs the patterns of the quota", c.CommandPath())}
+				return "", cli.NewUsageError(fmt.Errorf("%s needs the patterns of the quota", c.CommandPath()))
 			}
 			return admin.Quota{Repositories: slices.Compact(slices.Sorted(slices.Values(splitQuotaPatterns(args))))}.Name(), nil
 		},
@@ -103,7 +104,7 @@ func printQuotas(out io.Writer, list admin.QuotaList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "QUOTA\tUSED\tLIMIT\tSHARE\tUNTAGGED SIZE")
 	for _, q := range list.Quotas {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d%%\t%s\n", q.Name(), formatSize(q.UsedBytes), formatSize(q.Bytes), q.Percent(), formatSize(q.UntaggedBytes))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d%%\t%s\n", q.Name(), cli.FormatSize(q.UsedBytes), cli.FormatSize(q.Bytes), q.Percent(), cli.FormatSize(q.UntaggedBytes))
 	}
 	return w.Flush()
 }

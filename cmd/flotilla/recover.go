@@ -10,12 +10,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
 func recoverCommand() *cobra.Command {
 	var r node.Recovery
-	var confirm confirmation
+	var confirm cli.Confirmation
 	var asJSON bool
 	c := &cobra.Command{
 		Use:   "recover",
@@ -40,35 +41,35 @@ but mesh.secret and blobs/, which may hold the only copy of an image.
 With the setting "survive zone", a node that has newer changes than the first refuses
 to rejoin, and says how to keep them. The full procedure is in docs/failover.md.`,
 		RunE: func(c *cobra.Command, _ []string) error {
-			r.Yes = confirm.yes
+			r.Yes = confirm.Yes
 			r.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 			if len(r.Voters) == 0 {
-				return usageError{fmt.Errorf("--voters is required: the names of the members to keep; the metadata of the first one is used")}
+				return cli.NewUsageError(fmt.Errorf("--voters is required: the names of the members to keep; the metadata of the first one is used"))
 			}
 			if !c.Flags().Changed("data") {
-				r.Data = localOrServicePath(localDataDir, serviceDataDir())
+				r.Data = cli.LocalOrServicePath(cli.LocalDataDir, cli.ServiceDataDir())
 			}
-			if err := switchToDirOwner(r.Data); err != nil {
+			if err := cli.SwitchToDirOwner(r.Data); err != nil {
 				return err
 			}
 			done, err := node.Recover(r)
 			if err != nil {
 				return err
 			}
-			if err := printResult(c, asJSON, newRecoverResult(done), printRecovered); err != nil {
+			if err := cli.PrintResult(c, asJSON, newRecoverResult(done), printRecovered); err != nil {
 				return err
 			}
 			if !r.Yes {
-				return errNotConfirmed
+				return cli.ErrNotConfirmed
 			}
 			return nil
 		},
 	}
-	addJSONFlag(c, &asJSON)
-	r.Data = localDataDir
-	addDataFlag(c, &r.Data, "data directory of this node, which must be stopped; if the default does not exist, the Linux package's directory is used")
+	cli.AddJSONFlag(c, &asJSON)
+	r.Data = cli.LocalDataDir
+	cli.AddDataFlag(c, &r.Data, "data directory of this node, which must be stopped; if the default does not exist, the Linux package's directory is used")
 	c.Flags().StringSliceVar(&r.Voters, "voters", nil, "names of the members to keep; the metadata of the first one is used")
-	confirm.addFlags(c, "recover; without this flag, the command only shows what it would do")
+	confirm.AddFlags(c, "recover; without this flag, the command only shows what it would do")
 	c.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "let this node rejoin even if it has changes that the first node lacks; they are lost")
 	return c
 }

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/clitest"
 )
 
 // TestTLSMistakesAreExplained: the wrong scheme and a certificate that is not trusted end in
@@ -42,21 +44,9 @@ func TestTLSMistakesAreExplained(t *testing.T) {
 			if row.ca != "" {
 				args = append(args, "--ca", row.ca)
 			}
-			if err := execute(t.Context(), statusCommand(), args...); err == nil || !strings.Contains(err.Error(), row.want) {
+			if err := clitest.Execute(t.Context(), statusCommand(), args...); err == nil || !strings.Contains(err.Error(), row.want) {
 				t.Errorf("error %v, want %q", err, row.want)
 			}
 		})
-	}
-}
-
-// TestOwnNodeWithTLS: on the machine of a node, commands need no flags when it uses TLS.
-func TestOwnNodeWithTLS(t *testing.T) {
-	s := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = w.Write([]byte(`{"node":{"id":"1","name":"a"}}`))
-	}))
-	defer s.Close()
-	r := remote{server: strings.Replace(s.URL, "https", "http", 1), needsTLSProbe: true}
-	if got, err := r.client().Status(t.Context()); err != nil || got.Node.Name != "a" {
-		t.Errorf("%+v: %v", got.Node, err)
 	}
 }

@@ -2,11 +2,9 @@ package main
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"encoding/pem"
 	"errors"
-	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -16,10 +14,9 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/spf13/cobra"
-
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/clitest"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
 )
 
@@ -59,9 +56,9 @@ func TestWatchDrain(t *testing.T) {
 			t.Parallel()
 			member := m
 			member.State = row.state
-			r := remote{server: statusServer(t, func() (admin.Status, bool) {
+			r := remote{cli.Remote{Server: statusServer(t, func() (admin.Status, bool) {
 				return admin.Status{Node: admin.NodeStatus{ID: "x"}, Members: []admin.MemberStatus{member}}, !row.stops
-			})}
+			})}}
 			var out bytes.Buffer
 			left, err := r.watchDrain(t.Context(), &drainWatch{member: member, isServer: row.asked, out: &out, bar: progress.On(nil)})
 			if left != (row.want == "") {
@@ -101,7 +98,7 @@ func TestCommandsKnowTLS(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			t.Setenv("FLOTILLA_SERVER", srv.URL)
 			t.Setenv("FLOTILLA_CA", row.env)
-			if err := execute(t.Context(), statusCommand(), row.args...); (err == nil) != row.good {
+			if err := clitest.Execute(t.Context(), statusCommand(), row.args...); (err == nil) != row.good {
 				t.Errorf("error %v", err)
 			}
 		})
@@ -136,51 +133,11 @@ func TestStatusShowsTheToken(t *testing.T) {
 				_ = json.NewEncoder(w).Encode(admin.Status{Node: admin.NodeStatus{ID: "1"}, Health: "ok"})
 			}))
 			defer srv.Close()
-			err := execute(t.Context(), statusCommand(), "--server", srv.URL, "--secret-file", row.secretFile)
+			err := clitest.Execute(t.Context(), statusCommand(), "--server", srv.URL, "--secret-file", row.secretFile)
 			if row.want == "" && err != nil || row.want != "" && (err == nil || !strings.Contains(err.Error(), row.want)) {
 				t.Errorf("error %v, want %q", err, row.want)
 			}
 		})
-	}
-}
-
-// recorder is an HTTP client that answers every request itself.
-type recorder struct{ authorization string }
-
-func (r *recorder) Do(req *http.Request) (*http.Response, error) {
-	r.authorization = req.Header.Get("Authorization")
-	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader("{}"))}, nil
-}
-
-// TestTokenInPlainText: the operator's token is not made for a request that others could read
-// on its way. No request is sent here.
-func TestTokenInPlainText(t *testing.T) {
-	secret := filepath.Join(t.TempDir(), "secret")
-	if err := os.WriteFile(secret, []byte(strings.Repeat("QUFB", 11)), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for _, row := range []struct {
-		url       string
-		plaintext bool
-		signed    bool
-	}{
-		{"http://node.example:5000/", false, false},
-		{"http://192.0.2.1:5000/", false, false},
-		{"http://192.0.2.1:5000/", true, true},
-		{"https://node.example/", false, true},
-		{"http://localhost:5000/", false, true},
-		{"http://[::1]:5000/", false, true},
-	} {
-		r := remote{server: row.url, secretFile: secret, plaintext: row.plaintext}
-		config, sent := r.clientConfig(), new(recorder)
-		config.HTTPClient = sent
-		err := client.New(config).CollectGarbage(t.Context())
-		if row.signed && err != nil || !row.signed && (!errors.As(err, new(usageError)) || !strings.Contains(err.Error(), "--plaintext")) {
-			t.Errorf("%s: error %v", row.url, err)
-		}
-		if signed := sent.authorization != ""; signed != row.signed {
-			t.Errorf("%s: signed %v, want %v", row.url, signed, row.signed)
-		}
 	}
 }
 
@@ -191,7 +148,7 @@ func TestStatusFails(t *testing.T) {
 		url := statusServer(t, func() (admin.Status, bool) {
 			return admin.Status{Node: admin.NodeStatus{ID: "1", Name: "n1"}, Health: "the disk is full"}, true
 		})
-		err := execute(t.Context(), statusCommand(), append(args, "--server", url)...)
+		err := clitest.Execute(t.Context(), statusCommand(), append(args, "--server", url)...)
 		if err == nil || !strings.Contains(err.Error(), "n1 is not healthy: the disk is full") {
 			t.Errorf("status %q: error %v, want what is wrong", args, err)
 		}
@@ -221,19 +178,11 @@ func TestKeepUntaggedAsks(t *testing.T) {
 		{[]string{"--keep-untagged", "forever"}, true},
 	} {
 		asked.Store(false)
-		err := execute(t.Context(), gcCommand(), append(row.args, "--server", srv.URL, "--secret-file", secret)...)
-		if asked.Load() != row.done || errors.Is(err, errNotConfirmed) == row.done || row.done && err != nil {
+		err := clitest.Execute(t.Context(), gcCommand(), append(row.args, "--server", srv.URL, "--secret-file", secret)...)
+		if asked.Load() != row.done || errors.Is(err, cli.ErrNotConfirmed) == row.done || row.done && err != nil {
 			t.Errorf("%v: done %v, error %v", row.args, asked.Load(), err)
 		}
 	}
-}
-
-// execute runs one command by itself.
-func execute(ctx context.Context, c *cobra.Command, args ...string) error {
-	c.SetArgs(args)
-	c.SetOut(new(bytes.Buffer))
-	c.SilenceErrors, c.SilenceUsage = true, true
-	return c.ExecuteContext(ctx)
 }
 
 // TestPolicyCommands: a document that was fetched and edited is refused once
@@ -264,22 +213,5 @@ func TestPolicyCommands(t *testing.T) {
 	}
 	if out, err := run(mine, "apply", "-f", "-"); err != nil || out != "nothing changes\n" {
 		t.Errorf("the document in force: %v, %s", err, out)
-	}
-}
-
-// TestSecretHere: on a machine where a package runs the node, the commands find its secret.
-func TestSecretHere(t *testing.T) {
-	dir := t.TempDir()
-	file := func(name string) string {
-		if err := os.WriteFile(filepath.Join(dir, name), nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return filepath.Join(dir, name)
-	}
-	own, service, none := file("own"), file("service"), filepath.Join(dir, "none")
-	for _, row := range [][3]string{{own, service, own}, {none, service, service}, {own, none, own}, {none, none + "2", none}} {
-		if got := localOrServicePath(row[0], row[1]); got != row[2] {
-			t.Errorf("%s, or %s: %s", row[0], row[1], got)
-		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // asOperator starts a node for commands that use the mesh's secret.
@@ -192,7 +193,7 @@ func TestRestoreRepository(t *testing.T) {
 	to.request(http.MethodGet, "app/other/tags/list", "", "", http.StatusNotFound)
 
 	// The node refuses to move a tag that was pushed after the command's preview.
-	operator := (&remote{server: to.addr, secretFile: to.secret}).client()
+	operator := (&cli.Remote{Server: to.addr, SecretFile: to.secret}).Client()
 	m := client.RestoredManifest{Digest: digest.FromString(old), MediaType: oci.TypeImage, Body: []byte(old), Tag: "newer"}
 	if err := operator.RestoreManifest(t.Context(), "app", m); client.StatusCode(err) != http.StatusConflict {
 		t.Errorf("moving a tag without overwrite: %v", err)

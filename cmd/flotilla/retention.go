@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func retentionCommand() *cobra.Command {
@@ -27,7 +28,7 @@ flotilla apply sets; flotilla tags shows why each tag stays.
 
 Deletions begin an hour after a change. If more than a tenth of all tags would go at
 once, nothing is deleted until their number is confirmed.`,
-		Args: noArguments,
+		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(retentionStatusCommand(), retentionConfirmCommand())
@@ -43,7 +44,7 @@ func retentionStatusCommand() *cobra.Command {
 	}
 	return reportCommand(c, (*client.Client).RetentionStatus, printRetentionStatus, func(s admin.RetentionStatus) error {
 		if s.State == admin.RetentionHeld {
-			return fmt.Errorf("the removal of %s waits for a confirmation", pluralize(s.Due, "tag"))
+			return fmt.Errorf("the removal of %s waits for a confirmation", cli.Pluralize(s.Due, "tag"))
 		}
 		return nil
 	})
@@ -55,24 +56,24 @@ func retentionConfirmCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "confirm NUMBER",
 		Short: "Let the rules remove the number of tags that flotilla retention status shows",
-		Args:  oneArgument("number of tags"),
+		Args:  cli.OneArgument("number of tags"),
 		RunE: func(c *cobra.Command, args []string) error {
 			tags, err := strconv.Atoi(args[0])
 			if err != nil || tags < 1 {
-				return usageError{fmt.Errorf("%.40q is not a number of tags; flotilla retention status shows it", args[0])}
+				return cli.NewUsageError(fmt.Errorf("%.40q is not a number of tags; flotilla retention status shows it", args[0]))
 			}
-			confirmed, err := r.client().ConfirmRetention(c.Context(), tags)
+			confirmed, err := r.Client().ConfirmRetention(c.Context(), tags)
 			if err != nil {
 				return err
 			}
-			return printResult(c, asJSON, confirmed, func(out io.Writer, confirmed admin.RetentionConfirmation) error {
-				_, err := fmt.Fprintf(out, "the retention rules may remove %s\n", pluralize(confirmed.Tags, "tag"))
+			return cli.PrintResult(c, asJSON, confirmed, func(out io.Writer, confirmed admin.RetentionConfirmation) error {
+				_, err := fmt.Fprintf(out, "the retention rules may remove %s\n", cli.Pluralize(confirmed.Tags, "tag"))
 				return err
 			})
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -103,7 +104,7 @@ func printRetentionStatus(out io.Writer, s admin.RetentionStatus) error {
 			fmt.Fprintf(w, "and %d more; --json lists up to %d\n", more, admin.MaxListedNames)
 		}
 	}
-	fmt.Fprintf(w, "\nDue: %d of %s, whose images hold up to %s.\n", s.Due, pluralize(s.Tags, "tag"), formatSize(s.Bytes))
+	fmt.Fprintf(w, "\nDue: %d of %s, whose images hold up to %s.\n", s.Due, cli.Pluralize(s.Tags, "tag"), cli.FormatSize(s.Bytes))
 	switch {
 	case s.State == admin.RetentionHeld:
 		fmt.Fprintf(w, "Nothing is deleted until you run: flotilla retention confirm %d\n", s.Due)

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 const rmHelp = `Remove tags, or delete images. The command shows what would go, and asks for
@@ -35,10 +36,10 @@ they have a tag of their own or belong to another image. A manifest cannot be de
 while an index lists it, and immutable tags cannot be removed.`
 
 type rmOptions struct {
-	confirmation
+	cli.Confirmation
 	asJSON                   bool
 	untagged, all, inBatches bool
-	olderThan                dayDuration
+	olderThan                cli.DayDuration
 	hasOlderThan             bool
 }
 
@@ -56,19 +57,19 @@ func rmCommand() *cobra.Command {
 			opts.hasOlderThan = c.Flags().Changed("older-than")
 			switch {
 			case len(args) == 0:
-				return usageError{fmt.Errorf("%s needs an image, as NAME:TAG or NAME@DIGEST", c.CommandPath())}
+				return cli.NewUsageError(fmt.Errorf("%s needs an image, as NAME:TAG or NAME@DIGEST", c.CommandPath()))
 			case opts.all && opts.untagged:
-				return usageError{errors.New("--all includes --untagged; give one of them")}
+				return cli.NewUsageError(errors.New("--all includes --untagged; give one of them"))
 			case opts.hasOlderThan && (!opts.untagged || opts.olderThan < 0):
-				return usageError{errors.New("--older-than needs --untagged, and must not be negative")}
+				return cli.NewUsageError(errors.New("--older-than needs --untagged, and must not be negative"))
 			}
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error { return r.remove(c, args, opts) },
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &opts.asJSON)
-	opts.addFlags(c, "do not ask for confirmation")
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &opts.asJSON)
+	opts.AddFlags(c, "do not ask for confirmation")
 	c.Flags().BoolVar(&opts.untagged, "untagged", false, "delete the images without a tag from the named repositories")
 	c.Flags().Var(&opts.olderThan, "older-than", "with --untagged: only images that have had no tag for this long; by default, only those pushed by digest in the last hour stay")
 	c.Flags().BoolVar(&opts.all, "all", false, "delete the named repositories, with all their tags and images")
@@ -108,7 +109,7 @@ func (r *remote) remove(c *cobra.Command, args []string, opts rmOptions) error {
 	for _, one := range all {
 		request.Targets = append(request.Targets, one.target)
 	}
-	preview, err := r.client().Delete(c.Context(), request)
+	preview, err := r.Client().Delete(c.Context(), request)
 	if refusal, ok := errors.AsType[*client.Error](err); ok && refusal.StatusCode == http.StatusNotFound && refusal.Code == oci.ErrNotFound.Code {
 		return r.removeSequentially(c, all, opts)
 	} else if err != nil {
@@ -120,7 +121,7 @@ func (r *remote) remove(c *cobra.Command, args []string, opts rmOptions) error {
 		one := &all[i]
 		one.result, one.Digest, one.Tags, one.Manifests, one.Bytes = result, result.Digest, append([]string{}, result.Tags...), result.Manifests, result.Bytes
 	}
-	if preview.Transactions > 1 && !opts.inBatches && !opts.dryRun {
+	if preview.Transactions > 1 && !opts.inBatches && !opts.DryRun {
 		printPreview(c, all, false)
 		return errors.New("this is too much for one transaction, and no changes were made; add --in-batches, or select less")
 	}
@@ -128,14 +129,14 @@ func (r *remote) remove(c *cobra.Command, args []string, opts rmOptions) error {
 		return err
 	}
 	request.Plan = preview.Plan
-	done, err := r.client().Delete(c.Context(), request)
+	done, err := r.Client().Delete(c.Context(), request)
 	if err != nil {
 		return explainInterruptedRemoval(err, preview.Transactions)
 	}
 	for i := range min(len(all), len(done.Results)) {
 		all[i].result.StaysListed = done.Results[i].StaysListed
 	}
-	return printResult(c, opts.asJSON, all, printRemoved)
+	return cli.PrintResult(c, opts.asJSON, all, printRemoved)
 }
 
 // explainInterruptedRemoval adds to err what may have been deleted, unless the node has answered.
@@ -153,12 +154,12 @@ func explainInterruptedRemoval(err error, transactions int) error {
 // previewAndConfirmRemovals prints the planned removals, asks for confirmation if needed, and reports whether
 // to carry them out.
 func previewAndConfirmRemovals(c *cobra.Command, all []removal, opts rmOptions) (proceed bool, err error) {
-	printPreview(c, all, opts.yes)
-	if opts.dryRun {
-		return false, cmp.Or(printResult(c, opts.asJSON, all, printNothing), errNotConfirmed)
+	printPreview(c, all, opts.Yes)
+	if opts.DryRun {
+		return false, cmp.Or(cli.PrintResult(c, opts.asJSON, all, cli.PrintNothing), cli.ErrNotConfirmed)
 	}
-	if !opts.yes && slices.ContainsFunc(all, removal.changesSomething) {
-		err = confirmOnTerminal(c)
+	if !opts.Yes && slices.ContainsFunc(all, removal.changesSomething) {
+		err = cli.ConfirmOnTerminal(c)
 	}
 	return err == nil, err
 }
@@ -191,18 +192,18 @@ func (r *remote) resolveRemovals(ctx context.Context, args []string, opts rmOpti
 // tagPattern or by the --all or --untagged option.
 func (r *remote) resolveBulkRemoval(ctx context.Context, arg, repo, tagPattern string, opts rmOptions) (removal, error) {
 	if strings.Contains(repo, "*") {
-		return removal{}, usageError{fmt.Errorf("%s: name each repository, because only a tag may be a pattern; flotilla images lists them", arg)}
+		return removal{}, cli.NewUsageError(fmt.Errorf("%s: name each repository, because only a tag may be a pattern; flotilla images lists them", arg))
 	}
 	i, err := r.parseImageToChange(ctx, repo)
 	if err != nil {
 		return removal{}, err
 	}
 	if i.hasRef {
-		return removal{}, usageError{fmt.Errorf("%s must be a repository here, without a tag or a digest", repo)}
+		return removal{}, cli.NewUsageError(fmt.Errorf("%s must be a repository here, without a tag or a digest", repo))
 	}
 	if tagPattern != "" {
 		if err := oci.CheckTagPattern(tagPattern); err != nil {
-			return removal{}, usageError{fmt.Errorf("%s: %w", arg, err)}
+			return removal{}, cli.NewUsageError(fmt.Errorf("%s: %w", arg, err))
 		}
 	}
 	one := removal{Image: arg, target: admin.DeletionTarget{Repository: i.repo, Tag: tagPattern, Untagged: opts.untagged, All: opts.all}}
@@ -224,14 +225,14 @@ func (r *remote) resolveRemoval(ctx context.Context, arg string) (removal, error
 		if _, _, err := r.findMember(ctx, arg); err == nil {
 			hint = "; to remove the node of that name, use flotilla remove"
 		}
-		return removal{}, usageError{fmt.Errorf("specify a tag of %s, such as %[1]s:latest; flotilla tags %[1]s lists them, and --all deletes the repository%s", i.repo, hint)}
+		return removal{}, cli.NewUsageError(fmt.Errorf("specify a tag of %s, such as %[1]s:latest; flotilla tags %[1]s lists them, and --all deletes the repository%s", i.repo, hint))
 	}
 	o, err := r.fetchOutline(ctx, i)
 	if err != nil {
 		return removal{}, r.explainMissingTag(ctx, err, i)
 	}
 	if i.tagWithDigest != "" && !slices.Contains(o.Tags, i.tagWithDigest) {
-		return removal{}, fmt.Errorf("%s:%s is not %s; name either the tag or the digest", i.repo, i.tagWithDigest, shortDigest(o.Digest))
+		return removal{}, fmt.Errorf("%s:%s is not %s; name either the tag or the digest", i.repo, i.tagWithDigest, cli.ShortDigest(o.Digest))
 	}
 	one := removal{Image: arg, Digest: o.Digest, Tags: append([]string{}, o.Tags...), image: imageByDigest(i.repo, o.Digest), outline: o}
 	one.target = admin.DeletionTarget{Repository: i.repo, Digest: o.Digest.String()}

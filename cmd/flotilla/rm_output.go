@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // maxPreviewedNames limits the tags or digests in one line of a preview.
@@ -40,7 +41,7 @@ func formatSizeSuffix(bytes int64) string {
 	if bytes <= 0 {
 		return ""
 	}
-	return " (" + formatSize(bytes) + ")"
+	return " (" + cli.FormatSize(bytes) + ")"
 }
 
 // listFirstNames joins at most maxPreviewedNames names, and appends "and N more" if total is larger than the
@@ -59,7 +60,7 @@ func (one removal) describeTag(would string) string {
 	case one.result.Final:
 		return text + "It is mirrored, and cannot be put back: it returns only if the upstream still has it."
 	case one.result.KeptTags > 0:
-		return text + fmt.Sprintf("Its image keeps %s.", pluralize(one.result.KeptTags, "other tag"))
+		return text + fmt.Sprintf("Its image keeps %s.", cli.Pluralize(one.result.KeptTags, "other tag"))
 	case len(one.outline.Indexes) > 0:
 		return text + "Its image stays part of an index."
 	}
@@ -68,7 +69,7 @@ func (one removal) describeTag(would string) string {
 
 func (one removal) describePattern(would string) string {
 	result := one.result
-	text := fmt.Sprintf("%s of %s %s be removed: %s", pluralize(result.TagCount, "tag"), result.Repository, would, listFirstNames(one.Tags, result.TagCount))
+	text := fmt.Sprintf("%s of %s %s be removed: %s", cli.Pluralize(result.TagCount, "tag"), result.Repository, would, listFirstNames(one.Tags, result.TagCount))
 	if result.Final {
 		text += "\n  They are mirrored, and cannot be put back: they return only if the upstream still has them."
 	}
@@ -81,15 +82,15 @@ func (one removal) describeImages(would string) string {
 	case one.target.All && result.Images == 0:
 		return fmt.Sprintf("The repository %s, which has no images, %s be deleted%s", result.Repository, would, tags)
 	case one.target.All:
-		return fmt.Sprintf("The repository %s and its %s%s %s be deleted%s", result.Repository, pluralize(result.Images, "image"), formatSizeSuffix(result.Bytes), would, tags)
+		return fmt.Sprintf("The repository %s and its %s%s %s be deleted%s", result.Repository, cli.Pluralize(result.Images, "image"), formatSizeSuffix(result.Bytes), would, tags)
 	case !one.changesSomething():
 		return fmt.Sprintf("%s has no untagged images to delete.", result.Repository)
 	case one.target.Untagged:
 		var digests []string
 		for _, d := range one.Manifests[:min(len(one.Manifests), result.Images)] {
-			digests = append(digests, shortDigest(d))
+			digests = append(digests, cli.ShortDigest(d))
 		}
-		return fmt.Sprintf("%s of %s%s %s be deleted: %s", pluralize(result.Images, "untagged image"), result.Repository, formatSizeSuffix(result.Bytes), would, listFirstNames(digests, result.Images))
+		return fmt.Sprintf("%s of %s%s %s be deleted: %s", cli.Pluralize(result.Images, "untagged image"), result.Repository, formatSizeSuffix(result.Bytes), would, listFirstNames(digests, result.Images))
 	case tags == "":
 		tags = ". It has no tags."
 	}
@@ -112,7 +113,7 @@ func (one removal) describeImageTags() string {
 	if total == 0 {
 		return ""
 	}
-	return fmt.Sprintf(", with %s: %s", pluralize(total, "tag"), listFirstNames(tags, total))
+	return fmt.Sprintf(", with %s: %s", cli.Pluralize(total, "tag"), listFirstNames(tags, total))
 }
 
 // describeSideEffects returns lines that say which manifests and attachments are deleted along with the
@@ -126,19 +127,19 @@ func (one removal) describeSideEffects(would string) (text string) {
 		stays = " %s stay: pushed by digest in the last hour, so a push may be running. --older-than 0 includes such images."
 	}
 	if result.Platforms > 0 {
-		text += fmt.Sprintf("\n  %s that %s %s be deleted too.", pluralize(result.Platforms, "manifest"), owner, would)
+		text += fmt.Sprintf("\n  %s that %s %s be deleted too.", cli.Pluralize(result.Platforms, "manifest"), owner, would)
 	}
 	if result.Attachments > 0 {
-		text += fmt.Sprintf("\n  %s, such as signatures and SBOMs, %s be deleted too.", pluralize(result.Attachments, "attachment"), would)
+		text += fmt.Sprintf("\n  %s, such as signatures and SBOMs, %s be deleted too.", cli.Pluralize(result.Attachments, "attachment"), would)
 	}
 	if result.KeptManifests > 0 {
-		text += fmt.Sprintf("\n  %s with a tag or in another index %s stay.", pluralize(result.KeptManifests, "manifest"), would)
+		text += fmt.Sprintf("\n  %s with a tag or in another index %s stay.", cli.Pluralize(result.KeptManifests, "manifest"), would)
 	}
 	if result.Final {
 		text += "\n  The repository is mirrored: its images cannot be put back, and return only if the upstream still has them."
 	}
 	if result.KeptRecent > 0 {
-		text += "\n  " + pluralize(result.KeptRecent, "untagged image") + fmt.Sprintf(stays, would)
+		text += "\n  " + cli.Pluralize(result.KeptRecent, "untagged image") + fmt.Sprintf(stays, would)
 	}
 	return text
 }
@@ -150,15 +151,15 @@ func printRemoved(out io.Writer, done []removal) error {
 		case !one.changesSomething():
 			continue
 		case one.target.Untagged:
-			text = fmt.Sprintf("%s: deleted %s", one.Image, pluralize(one.result.Images, "untagged image"))
+			text = fmt.Sprintf("%s: deleted %s", one.Image, cli.Pluralize(one.result.Images, "untagged image"))
 		case one.result.StaysListed:
 			text = one.Image + " was emptied, and stays listed until its blobs expire"
 		case one.target.All:
 			text = one.Image + " was deleted"
 		case !one.image.hasRef:
-			text = fmt.Sprintf("%s: removed %s", one.Image, pluralize(one.result.TagCount, "tag"))
+			text = fmt.Sprintf("%s: removed %s", one.Image, cli.Pluralize(one.result.TagCount, "tag"))
 		case len(one.Manifests) > 0:
-			text += ", with " + pluralize(len(one.Manifests), "manifest")
+			text += ", with " + cli.Pluralize(len(one.Manifests), "manifest")
 		}
 		if _, err := fmt.Fprintln(out, text); err != nil {
 			return err

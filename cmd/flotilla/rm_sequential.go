@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // removeSequentially implements rm for a mesh that cannot delete in one transaction, because a member runs an
@@ -33,7 +34,7 @@ func (r *remote) removeSequentially(c *cobra.Command, all []removal, opts rmOpti
 		return err
 	}
 	done, err := r.removeImages(c.Context(), all)
-	return errors.Join(err, printResult(c, opts.asJSON, done, printRemoved))
+	return errors.Join(err, cli.PrintResult(c, opts.asJSON, done, printRemoved))
 }
 
 // removalSet is the set of tags and manifests that the command removes.
@@ -51,12 +52,12 @@ func (g removalSet) checkNoParentIndex(repo string, o admin.ImageOutline) error 
 		if len(index.Tags) > 0 {
 			tags = "tagged " + strings.Join(index.Tags, ", ")
 		}
-		names = append(names, fmt.Sprintf("%s@%s (%s)", repo, shortDigest(index.Digest), tags))
+		names = append(names, fmt.Sprintf("%s@%s (%s)", repo, cli.ShortDigest(index.Digest), tags))
 	}
 	if len(names) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%s@%s is part of the index %s, which would break; delete the index instead", repo, shortDigest(o.Digest), strings.Join(names, " and of "))
+	return fmt.Errorf("%s@%s is part of the index %s, which would break; delete the index instead", repo, cli.ShortDigest(o.Digest), strings.Join(names, " and of "))
 }
 
 // planRemovals orders the removals and finds the child manifests that each one orphans. An index is removed
@@ -158,7 +159,7 @@ func (r *remote) removeOrphanedManifests(ctx context.Context, repo string, all [
 		if err != nil && client.StatusCode(err) != http.StatusNotFound {
 			var rest []string
 			for _, d := range all[n:] {
-				rest = append(rest, repo+"@"+shortDigest(d))
+				rest = append(rest, repo+"@"+cli.ShortDigest(d))
 			}
 			return done, fmt.Errorf("%w; to delete the rest of the index: flotilla rm %s", err, strings.Join(rest, " "))
 		}
@@ -168,5 +169,5 @@ func (r *remote) removeOrphanedManifests(ctx context.Context, repo string, all [
 }
 
 func (r *remote) removeImage(ctx context.Context, i imageName) error {
-	return r.client().DeleteManifest(ctx, i.repo, i.ref.String())
+	return r.Client().DeleteManifest(ctx, i.repo, i.ref.String())
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // registry is a node, and a user whose commands ask it.
@@ -85,7 +86,7 @@ func indexOf(name string, children ...string) string {
 	return fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"manifests":[%s],"annotations":{"name":%q}}`, oci.TypeIndex, strings.Join(list, ","), name)
 }
 
-func shortOf(body string) string { return shortDigest(digest.FromString(body)) }
+func shortOf(body string) string { return cli.ShortDigest(digest.FromString(body)) }
 
 // TestOtherRegistry: a name with another registry's host changes nothing, every host of the
 // mesh works, and no host gets credentials for being named.

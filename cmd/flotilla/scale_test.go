@@ -2,16 +2,13 @@ package main
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
-	"io"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -79,27 +76,7 @@ func TestScale(t *testing.T) {
 	if out, err := scale(server, "--nodes=1"); err != nil || out != "no member is beyond the first 1\n" {
 		t.Errorf("a second run: %v:\n%s", err, out)
 	}
-	if status, err := (&remote{server: server, secretFile: secret}).client().Status(t.Context()); err != nil || len(status.Members) != 2 {
+	if status, err := (&cli.Remote{Server: server, SecretFile: secret}).Client().Status(t.Context()); err != nil || len(status.Members) != 2 {
 		t.Errorf("the member of the other StatefulSet must stay: %v, %+v", err, status.Members)
-	}
-}
-
-// TestScaleEndsAfterGrowth checks that a command that has outlived its scale-down drains nothing.
-func TestScaleEndsAfterGrowth(t *testing.T) {
-	soleCopies := int64(1)
-	var stopped admin.MemberStatus
-	stopped.ID, stopped.Name, stopped.State, stopped.SoleCopies = "old", "set-1", "down", &soleCopies
-	for _, id := range []string{"old", "new"} {
-		s := &scaleDown{
-			memberName: regexp.MustCompile(`^set-(\d)()$`), nodes: 1, timeout: time.Hour, out: io.Discard,
-			suffixes: map[string]bool{"": true}, downSince: map[string]time.Time{}, mustStay: map[string]bool{},
-		}
-		running := stopped
-		running.ID, running.State = id, "up"
-		s.updateSurplus(admin.Status{Members: []admin.MemberStatus{stopped}})
-		s.updateSurplus(admin.Status{Members: []admin.MemberStatus{running}})
-		if err := s.drainOrRemoveNextMember(t.Context(), admin.Status{}); !errors.Is(err, errGrownAgain) {
-			t.Errorf("the %s member runs: %v", id, err)
-		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func spaceCommand() *cobra.Command {
@@ -30,24 +31,24 @@ it is what deleted images and unfinished pushes leave to garbage collection.
 With --untagged, list the untagged images of one repository, newest first.`,
 		Example: `  flotilla space 'team/**'
   flotilla space --untagged team/app`,
-		Args: atMostOneArgument("pattern"),
+		Args: cli.AtMostOneArgument("pattern"),
 		RunE: func(c *cobra.Command, args []string) error {
 			filter, err := r.parseImageFilter(c.Context(), args)
 			switch {
 			case err != nil:
 				return err
 			case filter.hasRef:
-				return usageError{fmt.Errorf("specify repositories without a tag or digest, such as %s", filter.repo)}
+				return cli.NewUsageError(fmt.Errorf("specify repositories without a tag or digest, such as %s", filter.repo))
 			case untagged && (filter.repo == "" || strings.Contains(filter.repo, "*")):
-				return usageError{errors.New("--untagged needs the name of one repository")}
+				return cli.NewUsageError(errors.New("--untagged needs the name of one repository"))
 			case untagged:
-				list, err := r.client().UntaggedImages(c.Context(), filter.repo)
+				list, err := r.Client().UntaggedImages(c.Context(), filter.repo)
 				if err != nil {
 					return r.explainMissingTag(c.Context(), err, filter)
 				}
-				return printResult(c, asJSON, list, printUntaggedImages)
+				return cli.PrintResult(c, asJSON, list, printUntaggedImages)
 			}
-			list, err := r.client().Space(c.Context(), filter.repo)
+			list, err := r.Client().Space(c.Context(), filter.repo)
 			if err != nil {
 				return err
 			}
@@ -55,11 +56,11 @@ With --untagged, list the untagged images of one repository, newest first.`,
 			if len(list.Repositories) == 0 && len(args) > 0 {
 				noMatch = fmt.Errorf("no repository matches %s", args[0])
 			}
-			return printMatches(c, asJSON, list, printSpace, noMatch)
+			return cli.PrintMatches(c, asJSON, list, printSpace, noMatch)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&untagged, "untagged", false, "list the untagged images of the repository")
 	return c
 }
@@ -77,7 +78,7 @@ func printSpace(out io.Writer, list admin.SpaceList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "REPOSITORY\tSIZE\tUNTAGGED IMAGES\tUNTAGGED SIZE\tUNUSED")
 	for _, row := range rows {
-		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\n", row.Repository, formatSize(row.Bytes), row.UntaggedImages, formatSize(row.UntaggedBytes), formatSize(row.UnusedBytes))
+		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\n", row.Repository, cli.FormatSize(row.Bytes), row.UntaggedImages, cli.FormatSize(row.UntaggedBytes), cli.FormatSize(row.UnusedBytes))
 	}
 	if err := w.Flush(); err != nil || len(list.Quotas) == 0 {
 		return err
@@ -94,9 +95,9 @@ func printUntaggedImages(out io.Writer, list admin.UntaggedList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "DIGEST\tHOLDS\tUNTAGGED SINCE")
 	for _, image := range list.Images {
-		fmt.Fprintf(w, "%s\t%s\t%s\n", shortDigest(image.Digest), formatSize(image.Bytes), formatLocalTime(image.Since))
+		fmt.Fprintf(w, "%s\t%s\t%s\n", cli.ShortDigest(image.Digest), cli.FormatSize(image.Bytes), formatLocalTime(image.Since))
 	}
-	fmt.Fprintf(w, "%s of %s in %s\n", formatSize(list.UntaggedBytes), formatSize(list.Bytes), pluralize(list.UntaggedImages, "untagged image"))
+	fmt.Fprintf(w, "%s of %s in %s\n", cli.FormatSize(list.UntaggedBytes), cli.FormatSize(list.Bytes), cli.Pluralize(list.UntaggedImages, "untagged image"))
 	return w.Flush()
 }
 
@@ -109,7 +110,7 @@ type untaggedTotal struct {
 // fetchUntaggedTotal returns the number and size of all untagged images. It returns the zero value on error,
 // because gc must work without these figures, for example with a node of an earlier version.
 func (r *remote) fetchUntaggedTotal(ctx context.Context) untaggedTotal {
-	list, err := r.client().Space(ctx, "")
+	list, err := r.Client().Space(ctx, "")
 	if err != nil {
 		return untaggedTotal{}
 	}
@@ -119,7 +120,7 @@ func (r *remote) fetchUntaggedTotal(ctx context.Context) untaggedTotal {
 
 func (t untaggedTotal) print(out io.Writer) {
 	if t.UntaggedImages > 0 {
-		fmt.Fprintf(out, "up to %s are in %s, which only flotilla rm or --keep-untagged deletes; see flotilla space\n", formatSize(t.UntaggedBytes), pluralize(t.UntaggedImages, "untagged image"))
+		fmt.Fprintf(out, "up to %s are in %s, which only flotilla rm or --keep-untagged deletes; see flotilla space\n", cli.FormatSize(t.UntaggedBytes), cli.Pluralize(t.UntaggedImages, "untagged image"))
 	}
 }
 
@@ -130,7 +131,7 @@ func (r *remote) printGarbageWithUntagged(c *cobra.Command, asJSON bool, g admin
 		admin.Garbage
 		untaggedTotal
 	}
-	return printResult(c, asJSON, result{g, r.fetchUntaggedTotal(c.Context())}, func(out io.Writer, all result) error {
+	return cli.PrintResult(c, asJSON, result{g, r.fetchUntaggedTotal(c.Context())}, func(out io.Writer, all result) error {
 		err := printText(out, g)
 		all.print(out)
 		return err

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func statusCommand() *cobra.Command {
@@ -27,11 +28,11 @@ is lost or without a live copy.
 In a mesh with several zones, a table shows for each zone whether pushes go on without
 it, how many blobs exist only there, and how many log entries it is behind.`,
 		RunE: func(c *cobra.Command, _ []string) error {
-			s, err := r.client().Status(c.Context())
+			s, err := r.Client().Status(c.Context())
 			if err != nil {
 				return err
 			}
-			if err := printResult(c, asJSON, s, printStatus); err != nil {
+			if err := cli.PrintResult(c, asJSON, s, printStatus); err != nil {
 				return err
 			}
 			switch {
@@ -44,8 +45,8 @@ it, how many blobs exist only there, and how many log entries it is behind.`,
 			return nil
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&nodeOnly, "node-only", false, "do not fail for problems of the whole mesh, such as lost blobs; for the health check of a container")
 	return c
 }
@@ -61,7 +62,7 @@ func printStatus(out io.Writer, s admin.Status) error {
 	}
 	for _, m := range s.Members {
 		if m.Failing != nil {
-			fmt.Fprintf(out, "         %s could not copy %s: %s\n", m.Name, pluralize(m.Failing.Blobs, "blob"), cmp.Or(m.Failing.Why, "only administrators see why"))
+			fmt.Fprintf(out, "         %s could not copy %s: %s\n", m.Name, cli.Pluralize(m.Failing.Blobs, "blob"), cmp.Or(m.Failing.Why, "only administrators see why"))
 		}
 	}
 	if s.Votes.Summary != "" { // nodes of earlier releases report no votes
@@ -81,7 +82,7 @@ func printStatus(out io.Writer, s admin.Status) error {
 		}
 		free, version, level := "?", "?", "?"
 		if m.Version != "" {
-			free, version, level = formatSize(int64(m.Disk.Free)), m.Version, strconv.Itoa(int(m.Level))
+			free, version, level = cli.FormatSize(int64(m.Disk.Free)), m.Version, strconv.Itoa(int(m.Level))
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d GiB\t%s\t%s\t%s\t%s\t%s\n", m.Name, m.Zone, role, state, m.Weight, free, version, level, m.Address, m.ID)
 	}
@@ -95,7 +96,7 @@ func printStatus(out io.Writer, s admin.Status) error {
 		fmt.Fprintln(w, "\nFROM\tTO\tPULL\tPUSH\tREPAIR\tREBALANCE\tSAVED")
 	}
 	for _, z := range s.Zones {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s%s\n", z.From, z.To, formatSize(z.Pull), formatSize(z.Push), formatSize(z.Repair), formatSize(z.Rebalance), formatSize(z.Saved), formatDeltaMisses(z))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s%s\n", z.From, z.To, cli.FormatSize(z.Pull), cli.FormatSize(z.Push), cli.FormatSize(z.Repair), cli.FormatSize(z.Rebalance), cli.FormatSize(z.Saved), formatDeltaMisses(z))
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -109,7 +110,7 @@ func formatDeltaMisses(z admin.ZoneTraffic) string {
 	if layers == 0 {
 		return ""
 	}
-	return fmt.Sprintf("  %s whole: %s", pluralize(int(layers), "layer"), why)
+	return fmt.Sprintf("  %s whole: %s", cli.Pluralize(int(layers), "layer"), why)
 }
 
 // formatCopies returns the configured number of copies, and the actual number if too few members can
@@ -123,7 +124,7 @@ func formatCopies(s admin.Status) string {
 	}
 	text := fmt.Sprintf("%d of each blob", s.Cluster.Replicas)
 	if missing := s.Cluster.Replicas - owners; owners > 0 && missing > 0 {
-		text += fmt.Sprintf("; %d until %s can store blobs", owners, pluralize(missing, "more member"))
+		text += fmt.Sprintf("; %d until %s can store blobs", owners, cli.Pluralize(missing, "more member"))
 	}
 	return text
 }
@@ -131,7 +132,7 @@ func formatCopies(s admin.Status) string {
 // formatDiskSpace describes the node's free space. It adds the member with the least free space, if that
 // member's figure is different.
 func formatDiskSpace(s admin.Status) string {
-	text := fmt.Sprintf("%s free of %s", formatSize(int64(s.Disk.Free)), formatSize(int64(s.Disk.Total)))
+	text := fmt.Sprintf("%s free of %s", cli.FormatSize(int64(s.Disk.Free)), cli.FormatSize(int64(s.Disk.Total)))
 	least, known := admin.MemberStatus{}, 0
 	for _, m := range s.Members {
 		if m.Disk.Total == 0 {
@@ -141,8 +142,8 @@ func formatDiskSpace(s admin.Status) string {
 			least = m
 		}
 	}
-	if known > 1 && least.ID != s.Node.ID && formatSize(int64(least.Disk.Free)) != formatSize(int64(s.Disk.Free)) {
-		text += fmt.Sprintf("; least: %s with %s free of %s", least.Name, formatSize(int64(least.Disk.Free)), formatSize(int64(least.Disk.Total)))
+	if known > 1 && least.ID != s.Node.ID && cli.FormatSize(int64(least.Disk.Free)) != cli.FormatSize(int64(s.Disk.Free)) {
+		text += fmt.Sprintf("; least: %s with %s free of %s", least.Name, cli.FormatSize(int64(least.Disk.Free)), cli.FormatSize(int64(least.Disk.Total)))
 	}
 	return text
 }
@@ -164,7 +165,7 @@ func printTransfers(out io.Writer, s admin.Status) error {
 		if t.Rate > 0 {
 			left = max(time.Duration(float64(t.Size-t.Received)/float64(t.Rate)*float64(time.Second)).Round(time.Second), time.Second).String()
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", shortDigest(t.Digest), formatNodeWithZone(t.From), formatNodeWithZone(t.To), formatSize(t.Received), formatSize(t.Size), left, reason)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", cli.ShortDigest(t.Digest), cli.FormatNodeWithZone(t.From), cli.FormatNodeWithZone(t.To), cli.FormatSize(t.Received), cli.FormatSize(t.Size), left, reason)
 	}
 	if err := w.Flush(); err != nil {
 		return err

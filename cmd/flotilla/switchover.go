@@ -23,7 +23,7 @@ func (r *remote) awaitSwitchover(ctx context.Context, zone string, timeout time.
 	defer cancel()
 	progress, lastErr := "", error(nil)
 	for {
-		s, err := r.client().Status(ctx)
+		s, err := r.Client().Status(ctx)
 		if err == nil {
 			if now := describeLeaderAndVotesByZone(s); now != progress {
 				progress = now

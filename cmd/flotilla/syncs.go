@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func syncCommand() *cobra.Command {
@@ -28,7 +29,7 @@ pushed images, and are never evicted. Client pulls have priority: syncs leave a 
 of the upstream's rate limit for them.
 
 Syncs are shared by all nodes. A sync is named after its repository or pattern.`,
-		Args: noArguments,
+		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(syncAddCommand(), listCommand("List the syncs", (*client.Client).Syncs, printSyncs), syncStatusCommand(), syncRunCommand(), syncRemoveCommand())
@@ -58,45 +59,45 @@ out pre-releases such as 1.2.0-rc1, and tags that are no versions, except those 
   flotilla sync add --all registry.example`,
 		Args: func(c *cobra.Command, args []string) error {
 			if all != "" {
-				return noArguments(c, args)
+				return cli.NoArguments(c, args)
 			}
-			return oneArgument("image, pattern or --all HOST")(c, args)
+			return cli.OneArgument("image, pattern or --all HOST")(c, args)
 		},
 		RunE: func(c *cobra.Command, args []string) error {
 			if all == "*" {
 				s.Repo = "**"
 			} else if all != "" {
 				if strings.ContainsAny(all, "/*") {
-					return usageError{fmt.Errorf("--all %q: name the host of an upstream, such as registry.example, or '*'", all)}
+					return cli.NewUsageError(fmt.Errorf("--all %q: name the host of an upstream, such as registry.example, or '*'", all))
 				}
 				s.Repo = all + "/**"
 			} else if s.Repo = args[0]; strings.Contains(s.Repo, "@") {
-				return usageError{errors.New("a digest always names the same image: pull it once, or name a tag")}
+				return cli.NewUsageError(errors.New("a digest always names the same image: pull it once, or name a tag"))
 			} else if name, tag, found := cutTag(s.Repo); found {
 				s.Repo, s.Tags = name, append(s.Tags, tag)
 			}
 			if err := r.checkSyncSupported(c.Context(), s); err != nil {
 				return err
 			}
-			done, err := r.client().AddSync(c.Context(), s)
+			done, err := r.Client().AddSync(c.Context(), s)
 			if err != nil {
 				return err
 			}
-			return reportChange(c, asJSON, done, "the sync "+s.Repo+" was saved; flotilla sync status shows its progress")
+			return cli.ReportChange(c, asJSON, done, "the sync "+s.Repo+" was saved; flotilla sync status shows its progress")
 		},
 	}
-	r.addFlags(c)
+	r.AddFlags(c)
 	f := c.Flags()
-	addJSONFlag(c, &asJSON)
+	cli.AddJSONFlag(c, &asJSON)
 	f.StringVar(&all, "all", "", "copy every repository of this upstream, for example to migrate from it")
 	f.StringArrayVar(&s.Tags, "tag", nil, "pattern of tags; * matches any characters; may be repeated (default all)")
 	f.StringArrayVar(&s.ExcludeTags, "exclude-tag", nil, "pattern of tags to leave out; may be repeated")
 	f.StringVar(&s.Semver, "semver", "", "range of versions to copy, such as '>=1.25, <2' (default: any tag)")
 	f.IntVar(&s.Newest, "newest", 0, "copy only this many versions of each repository, the highest (default all)")
 	f.StringVar(&s.Hours, "hours", "", "when the sync may run, in UTC, such as 22:00-06:00 (default: always)")
-	addFlagAlias(f, "window", "hours")
+	cli.AddFlagAlias(f, "window", "hours")
 	f.StringSliceVar(&s.Platforms, "platform", nil, "copy only images for these platforms, such as linux/arm64 (default all)")
-	addDurationFlag(f, &s.Every, "every", 6*time.Hour, "interval between runs")
+	cli.AddDurationFlag(f, &s.Every, "every", 6*time.Hour, "interval between runs")
 	f.BoolVar(&s.Prune, "prune", false, "remove tags from the mesh that were removed at the upstream")
 	return c
 }
@@ -107,7 +108,7 @@ func (r *remote) checkSyncSupported(ctx context.Context, s admin.Sync) error {
 	if !s.NeedsLevel7() {
 		return nil
 	}
-	status, err := r.client().Status(ctx)
+	status, err := r.Client().Status(ctx)
 	if err != nil {
 		return err
 	}
@@ -125,7 +126,7 @@ func syncRemoveCommand() *cobra.Command {
 			return slices.ContainsFunc(list.Syncs, func(s admin.Sync) bool { return s.Repo == name }), err
 		},
 		send: (*client.Client).RemoveSync,
-	}.buildCommand(&cobra.Command{Use: "remove NAME", Short: "Remove a sync; the images that it copied are kept", Args: oneArgument("name")})
+	}.buildCommand(&cobra.Command{Use: "remove NAME", Short: "Remove a sync; the images that it copied are kept", Args: cli.OneArgument("name")})
 }
 
 func syncRunCommand() *cobra.Command {
@@ -134,16 +135,16 @@ func syncRunCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "run NAME",
 		Short: "Start a sync now; flotilla sync status shows its progress",
-		Args:  oneArgument("name"),
+		Args:  cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
-			if err := r.client().RunSync(c.Context(), args[0]); err != nil {
+			if err := r.Client().RunSync(c.Context(), args[0]); err != nil {
 				return err
 			}
-			return printChangeResult(c, asJSON, struct{}{}, "the sync "+args[0]+" was started; flotilla sync status shows its progress")
+			return cli.PrintChangeResult(c, asJSON, struct{}{}, "the sync "+args[0]+" was started; flotilla sync status shows its progress")
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -188,7 +189,7 @@ func checkSyncsCurrent(s admin.SyncsStatus) error {
 		}
 	}
 	if n > 0 {
-		return fmt.Errorf("%d of %s behind", n, pluralize(len(s.Syncs), "sync"))
+		return fmt.Errorf("%d of %s behind", n, cli.Pluralize(len(s.Syncs), "sync"))
 	}
 	return nil
 }
@@ -206,7 +207,7 @@ func printSyncsStatus(out io.Writer, s admin.SyncsStatus) error {
 			success = time.Since(one.Succeeded).Round(time.Second).String() + " ago"
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\t%d\t%s\t%s\n", one.Repo, one.State, cmp.Or(one.Node, "-"),
-			formatDoneOfTotal(one.RepositoriesDone, one.Repositories), formatDoneOfTotal(one.TagsDone, one.Tags), one.Moved, formatSize(one.Bytes), one.Failed, success, next)
+			formatDoneOfTotal(one.RepositoriesDone, one.Repositories), formatDoneOfTotal(one.TagsDone, one.Tags), one.Moved, cli.FormatSize(one.Bytes), one.Failed, success, next)
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -246,18 +247,18 @@ func printSyncNotes(out io.Writer, s admin.SyncStatus) {
 		fmt.Fprintf(out, "%s: %d more failed\n", s.Repo, more)
 	}
 	if s.Skipped > 0 {
-		fmt.Fprintf(out, "%s: %s skipped in all; push them to the upstream again in a current format, or leave them out with --exclude-tag\n", s.Repo, pluralize(s.Skipped, "tag"))
+		fmt.Fprintf(out, "%s: %s skipped in all; push them to the upstream again in a current format, or leave them out with --exclude-tag\n", s.Repo, cli.Pluralize(s.Skipped, "tag"))
 	}
 	if s.Partial > 0 {
-		fmt.Fprintf(out, "%s: %s copied without some platforms, which the upstream lacks too; see the log of %s\n", s.Repo, pluralize(s.Partial, "tag"), cmp.Or(s.Node, "the nodes"))
+		fmt.Fprintf(out, "%s: %s copied without some platforms, which the upstream lacks too; see the log of %s\n", s.Repo, cli.Pluralize(s.Partial, "tag"), cmp.Or(s.Node, "the nodes"))
 	}
 	if s.Shadowed > 0 {
 		fmt.Fprintf(out, "%s: left out %d of the upstream's repositories, because the mesh or another upstream has the same name\n", s.Repo, s.Shadowed)
 	}
 	if s.OtherPlatforms > 0 {
-		fmt.Fprintf(out, "%s: %s left out, without an image for %s\n", s.Repo, pluralize(s.OtherPlatforms, "tag"), strings.Join(s.Platforms, ", "))
+		fmt.Fprintf(out, "%s: %s left out, without an image for %s\n", s.Repo, cli.Pluralize(s.OtherPlatforms, "tag"), strings.Join(s.Platforms, ", "))
 	}
 	if left := s.Removed - s.Pruned; left > 0 {
-		fmt.Fprintf(out, "%s: %s only here: the upstream has removed them\n", s.Repo, pluralize(left, "tag"))
+		fmt.Fprintf(out, "%s: %s only here: the upstream has removed them\n", s.Repo, cli.Pluralize(left, "tag"))
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func teamCommand() *cobra.Command {
@@ -23,7 +24,7 @@ func teamCommand() *cobra.Command {
 and manage the team's rules and robots. An administrator of the mesh adds teams.
 
 A team's robots have names such as shop+ci. flotilla robot adds, rotates and removes them.`,
-		Args: noArguments,
+		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(teamAddCommand(), listCommand("List the teams that you may see", (*client.Client).Teams, printTeams), teamRulesCommand(), teamRemoveCommand())
@@ -39,19 +40,19 @@ func teamAddCommand() *cobra.Command {
 		Short:   "Add a team, or replace its folder and administrators",
 		Long:    "Add a team. For an existing team, omitted flags return to their defaults; its rules and robots stay.",
 		Example: `  flotilla team add shop --admin ann --admin group:shop-leads`,
-		Args:    oneArgument("name"),
+		Args:    cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
 			entry.Name = args[0]
-			applied, err := r.client().PutTeam(c.Context(), entry)
+			applied, err := r.Client().PutTeam(c.Context(), entry)
 			if err != nil {
 				return err
 			}
 			text := fmt.Sprintf("the team %s was saved, with the folder %s; administrators: %s", entry.Name, cmp.Or(entry.Folder, entry.Name), cmp.Or(strings.Join(entry.Admins, ", "), "none"))
-			return reportChange(c, asJSON, change{applied.Everywhere, applied.Warnings}, text)
+			return cli.ReportChange(c, asJSON, cli.Change{applied.Everywhere, applied.Warnings}, text)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().StringVar(&entry.Folder, "folder", "", "the team has this repository and all below it (default: the team's name)")
 	c.Flags().StringSliceVar(&entry.Admins, "admin", nil, "an account, or a group as group:NAME, that administers the team; can be repeated")
 	return c
@@ -87,31 +88,31 @@ func fetchTeam(ctx context.Context, mesh *client.Client, name string) (admin.Tea
 
 func teamRemoveCommand() *cobra.Command {
 	var r remote
-	var confirm confirmation
+	var confirm cli.Confirmation
 	var asJSON bool
 	c := &cobra.Command{
 		Use:     "remove NAME",
 		Aliases: []string{"rm"},
 		Short:   "Remove a team with its rules and robots; its images stay",
-		Args:    oneArgument("name"),
+		Args:    cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
-			if !confirm.yes {
-				team, err := fetchTeam(c.Context(), r.client(), args[0])
+			if !confirm.Yes {
+				team, err := fetchTeam(c.Context(), r.Client(), args[0])
 				if err != nil {
 					return err
 				}
-				return confirm.stopWithPreview(c, asJSON, fmt.Sprintf("The team %s would be removed, with %s and %s. Its images would stay.",
-					team.Name, pluralize(len(team.Rules), "rule"), pluralize(len(team.Robots), "robot")))
+				return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("The team %s would be removed, with %s and %s. Its images would stay.",
+					team.Name, cli.Pluralize(len(team.Rules), "rule"), cli.Pluralize(len(team.Robots), "robot")))
 			}
-			applied, err := r.client().RemoveTeam(c.Context(), args[0])
+			applied, err := r.Client().RemoveTeam(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
 			return reportApplied(c, asJSON, applied, false)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
-	confirm.addFlags(c, "remove the team, instead of showing a preview")
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	confirm.AddFlags(c, "remove the team, instead of showing a preview")
 	return c
 }

@@ -9,10 +9,11 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func teamRulesCommand() *cobra.Command {
-	c := &cobra.Command{Use: "rules", Short: "Print or replace the rules of a team", Args: noArguments}
+	c := &cobra.Command{Use: "rules", Short: "Print or replace the rules of a team", Args: cli.NoArguments}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(teamRulesGetCommand(), teamRulesSetCommand())
 	return c
@@ -24,17 +25,17 @@ func teamRulesGetCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "get TEAM",
 		Short: "Print the rules of a team, in the format of flotilla team rules set",
-		Args:  oneArgument("team"),
+		Args:  cli.OneArgument("team"),
 		RunE: func(c *cobra.Command, args []string) error {
-			team, err := fetchTeam(c.Context(), r.client(), args[0])
+			team, err := fetchTeam(c.Context(), r.Client(), args[0])
 			if err != nil {
 				return err
 			}
-			return printResult(c, asJSON, admin.TeamRules{Rules: append([]admin.TeamRule{}, team.Rules...), Revision: team.Revision}, printTeamRules)
+			return cli.PrintResult(c, asJSON, admin.TeamRules{Rules: append([]admin.TeamRule{}, team.Rules...), Revision: team.Revision}, printTeamRules)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -60,7 +61,7 @@ func teamRulesSetCommand() *cobra.Command {
 
 A file from flotilla team rules get has a revision. It is refused if the team has changed
 since, so that no change is lost.`,
-		Args: oneArgument("team"),
+		Args: cli.OneArgument("team"),
 		RunE: func(c *cobra.Command, args []string) error {
 			document, err := loadDocument(c, file)
 			if err != nil {
@@ -70,15 +71,15 @@ since, so that no change is lost.`,
 			if err != nil {
 				return err
 			}
-			applied, err := r.client().SetTeamRules(c.Context(), args[0], rules, isDryRun)
+			applied, err := r.Client().SetTeamRules(c.Context(), args[0], rules, isDryRun)
 			if err != nil {
 				return err
 			}
 			return reportApplied(c, asJSON, applied, isDryRun)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().StringVarP(&file, "file", "f", "", "the rules in YAML or JSON; - reads standard input")
 	c.Flags().BoolVar(&isDryRun, "dry-run", false, "print what would change, and change nothing")
 	return c

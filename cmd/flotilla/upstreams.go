@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func upstreamCommand() *cobra.Command {
@@ -29,7 +30,7 @@ images are also served while the upstream is unreachable, or after it has delete
 
 Upstreams are shared by all nodes. Run a node with --outside=false if it must not
 connect to them.`,
-		Args: noArguments,
+		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(upstreamAddCommand(), upstreamListCommand(), upstreamRemoveCommand(), upstreamOfflineCommand(), upstreamOnlineCommand(), upstreamTakeOverCommand())
@@ -66,18 +67,18 @@ exclude.`,
   flotilla upstream add ghcr.io --allow 'acme/**' --allow 'cilium/*'
   flotilla upstream add 1234.dkr.ecr.eu-west-1.amazonaws.com --helper ecr-login
   flotilla upstream add '*' --url https://registry.example --username shop --password-stdin < password`,
-		Args: oneArgument("host"),
+		Args: cli.OneArgument("host"),
 		RunE: func(c *cobra.Command, args []string) (err error) {
 			u.Host = args[0]
 			if authorities != "" {
 				pem, err := textfile.ReadCertificates(authorities)
 				if err != nil {
-					return usageError{fmt.Errorf("--upstream-ca: %w", err)}
+					return cli.NewUsageError(fmt.Errorf("--upstream-ca: %w", err))
 				}
 				u.CA = string(pem)
 			}
 			if err := readClientCertificate(&u, certFile, keyFile); err != nil {
-				return usageError{err}
+				return cli.NewUsageError(err)
 			}
 			if err := r.checkUpstreamSupported(c.Context(), u); err != nil {
 				return err
@@ -87,15 +88,15 @@ exclude.`,
 					return err
 				}
 			}
-			done, err := r.client().AddUpstream(c.Context(), u)
+			done, err := r.Client().AddUpstream(c.Context(), u)
 			if err != nil {
 				return err
 			}
 			return reportUpstreamChange(c, asJSON, done, "mirroring "+u.Host+"; flotilla mirror config sets up clients")
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	f := c.Flags()
 	f.StringVar(&u.URL, "url", "", "URL of the registry (default: https://HOST); http:// is required for plain HTTP")
 	f.StringVar(&u.Prefix, "prefix", "", "path below which the registry at --url has the repositories, such as a Harbor project")
@@ -104,12 +105,12 @@ exclude.`,
 	f.BoolVar(&u.ExpectLogin, "expect-login", false, "clients log in to the mesh for these images: do not warn that anonymous clients cannot pull them")
 	f.IntVar(&u.CacheCopies, "cache-copies", 0, "number of nodes that cache each layer of a pulled image, up to 3 (default 1)")
 	f.StringVar(&u.Username, "username", "", "user name at the registry (default: anonymous)")
-	addFlagAlias(f, "user", "username")
+	cli.AddFlagAlias(f, "user", "username")
 	f.BoolVar(&stdin, "password-stdin", false, "read the password from standard input")
 	f.StringVar(&u.Helper, "helper", "", "credential helper, such as ecr-login; the nodes run docker-credential-HELPER to get the credentials")
 	f.StringSliceVar(&u.Allow, "allow", nil, "patterns of the repositories to mirror, without the host (default all)")
 	f.StringSliceVar(&u.Deny, "deny", nil, "patterns of repositories to exclude, without the host")
-	addDurationFlag(f, &u.CheckAfter, "check-after", time.Minute, "how long a tag is cached before it is checked again")
+	cli.AddDurationFlag(f, &u.CheckAfter, "check-after", time.Minute, "how long a tag is cached before it is checked again")
 	f.StringVar(&authorities, "upstream-ca", "", "PEM file of CAs to trust for the registry, in addition to the system's")
 	f.StringSliceVar(&u.Zones, "zone", nil, "zones whose nodes may connect to the registry (default all)")
 	f.BoolVar(&u.Offline, "offline", false, "never contact the registry, and allow clients to push to its repositories")
@@ -148,7 +149,7 @@ func (r *remote) checkUpstreamSupported(ctx context.Context, u admin.Upstream) e
 	if u.Prefix == "" && u.ClientCert == "" && !u.ExpectLogin && u.CacheCopies <= 1 {
 		return nil
 	}
-	status, err := r.client().Status(ctx)
+	status, err := r.Client().Status(ctx)
 	if err != nil {
 		return err
 	}
@@ -168,20 +169,20 @@ func readUpstreamPassword(in io.Reader) (string, error) {
 	case err != nil:
 		return "", fmt.Errorf("read the password: %w", err)
 	case text == "" || len(b) > maxUpstreamPasswordSize:
-		return "", usageError{fmt.Errorf("--password-stdin: the password must have 1 to %d bytes", maxUpstreamPasswordSize)}
+		return "", cli.NewUsageError(fmt.Errorf("--password-stdin: the password must have 1 to %d bytes", maxUpstreamPasswordSize))
 	}
 	return text, nil
 }
 
 // reportUpstreamChange prints the outcome and the warnings of a change to an upstream, and returns an error
-// unless every live node has applied it. Unlike reportChange, it prints text on standard output, as released
+// unless every live node has applied it. Unlike cli.ReportChange, it prints text on standard output, as released
 // versions do.
 func reportUpstreamChange(c *cobra.Command, asJSON bool, done admin.UpstreamChange, text string) error {
-	err := printResult(c, asJSON, done, func(out io.Writer, _ admin.UpstreamChange) error {
+	err := cli.PrintResult(c, asJSON, done, func(out io.Writer, _ admin.UpstreamChange) error {
 		_, err := fmt.Fprintln(out, text)
 		return err
 	})
-	return cmp.Or(err, warnAndCheckPropagation(c, done.Warnings, done.Everywhere))
+	return cmp.Or(err, cli.WarnAndCheckPropagation(c, done.Warnings, done.Everywhere))
 }
 
 func upstreamRemoveCommand() *cobra.Command {
@@ -195,7 +196,7 @@ func upstreamRemoveCommand() *cobra.Command {
 		report: func(c *cobra.Command, asJSON bool, done admin.UpstreamChange, host string) error {
 			return reportUpstreamChange(c, asJSON, done, "stopped mirroring "+host)
 		},
-	}.buildCommand(&cobra.Command{Use: "remove HOST", Short: "Stop mirroring a registry; cached images are still served", Args: oneArgument("host")})
+	}.buildCommand(&cobra.Command{Use: "remove HOST", Short: "Stop mirroring a registry; cached images are still served", Args: cli.OneArgument("host")})
 }
 
 func upstreamListCommand() *cobra.Command {
@@ -208,7 +209,7 @@ The command fails (exit code 1) if an upstream that is not offline is unreachabl
 refuses the credentials, or has a stored password that cannot be read.`,
 	}
 	return reportCommand(c, (*client.Client).Upstreams, printUpstreams, func(list admin.UpstreamList) error {
-		printWarnings(c, append(describeUnreadablePasswords(list), describeUnexpectedLogins(list)...))
+		cli.PrintWarnings(c, append(cli.DescribeUnreadablePasswords(list), describeUnexpectedLogins(list)...))
 		return checkUpstreamsReachable(list)
 	})
 }
@@ -225,24 +226,6 @@ func checkUpstreamsReachable(list admin.UpstreamList) error {
 		return errors.New("not reachable: " + strings.Join(unreachable, ", "))
 	}
 	return nil
-}
-
-// describeUnreadablePasswords returns advice for each upstream whose password cannot be decrypted.
-func describeUnreadablePasswords(list admin.UpstreamList) (lines []string) {
-	for _, u := range list.Upstreams {
-		if !u.PasswordUnreadable || u.Removed {
-			continue
-		}
-		secret, flags := "password", "--password-stdin"
-		if u.ClientCert != "" && u.Username != "" {
-			secret, flags = "password or client key", "--password-stdin and --client-key"
-		} else if u.ClientCert != "" {
-			secret, flags = "client key", "--client-key"
-		}
-		lines = append(lines, fmt.Sprintf("the %s for %s was encrypted with another secret, and must be entered again: "+
-			"repeat flotilla upstream add for it, with its original flags and %s", secret, u.Host, flags))
-	}
-	return lines
 }
 
 // describeUnexpectedLogins returns a line for each upstream that anonymous clients cannot use.
@@ -289,7 +272,7 @@ func printUpstreams(out io.Writer, list admin.UpstreamList) error {
 		if u.PullsLeft != nil {
 			left = fmt.Sprint(*u.PullsLeft)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", u.Host, cmp.Or(u.Username, u.Helper, "-"), cmp.Or(u.Coordinator, "-"), reachable, answer, left, formatSize(u.BytesToday))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", u.Host, cmp.Or(u.Username, u.Helper, "-"), cmp.Or(u.Coordinator, "-"), reachable, answer, left, cli.FormatSize(u.BytesToday))
 	}
 	return w.Flush()
 }

@@ -4,6 +4,8 @@ import (
 	"errors"
 
 	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func upstreamTakeOverCommand() *cobra.Command {
@@ -24,27 +26,27 @@ only if they were pulled through the mesh.`,
 		Example: `  flotilla sync add --all old.example
   flotilla sync status
   flotilla upstream take-over old.example`,
-		Args: oneArgument("host"),
+		Args: cli.OneArgument("host"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if undo && force {
-				return usageError{errors.New("--force cannot be combined with --undo")}
+				return cli.NewUsageError(errors.New("--force cannot be combined with --undo"))
 			}
 			if undo {
-				done, err := r.client().UndoTakeOver(c.Context(), args[0])
+				done, err := r.Client().UndoTakeOver(c.Context(), args[0])
 				if err != nil {
 					return err
 				}
 				return reportUpstreamChange(c, asJSON, done, "undid the take-over of "+args[0])
 			}
-			done, err := r.client().TakeOver(c.Context(), args[0], force)
+			done, err := r.Client().TakeOver(c.Context(), args[0], force)
 			if err != nil {
 				return err
 			}
 			return reportUpstreamChange(c, asJSON, done, "took over "+args[0]+"; now point its DNS name at the mesh")
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	c.Flags().BoolVar(&force, "force", false, "take over although images were not copied")
 	c.Flags().BoolVar(&undo, "undo", false, "make the registry an offline upstream again")
 	return c
@@ -74,15 +76,15 @@ mesh meanwhile. Tags that it lacks stay, unless a sync with --prune removes them
 func newSetUpstreamOfflineCommand(isOffline bool, result string, c *cobra.Command) *cobra.Command {
 	var r remote
 	var asJSON bool
-	c.Args = oneArgument("host")
+	c.Args = cli.OneArgument("host")
 	c.RunE = func(c *cobra.Command, args []string) error {
-		done, err := r.client().SetUpstreamOffline(c.Context(), args[0], isOffline)
+		done, err := r.Client().SetUpstreamOffline(c.Context(), args[0], isOffline)
 		if err != nil {
 			return err
 		}
 		return reportUpstreamChange(c, asJSON, done, args[0]+result)
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }

@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func versionCommand() *cobra.Command {
@@ -18,13 +20,13 @@ func versionCommand() *cobra.Command {
 		RunE: func(c *cobra.Command, _ []string) error {
 			b := parseBuildInfo(debug.ReadBuildInfo())
 			answer := map[string]string{"version": b.version, "commit": b.commit, "date": b.date, "go": runtime.Version(), "platform": platform}
-			return printResult(c, asJSON, answer, func(out io.Writer, _ map[string]string) error {
+			return cli.PrintResult(c, asJSON, answer, func(out io.Writer, _ map[string]string) error {
 				_, err := fmt.Fprintln(out, "flotilla", b.fullVersion())
 				return err
 			})
 		},
 	}
-	addJSONFlag(c, &asJSON)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 

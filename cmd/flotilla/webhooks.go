@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -26,7 +27,7 @@ func webhookCommand() *cobra.Command {
 		Long: `Send an HTTP request when a tag changes. Each webhook gets its events in order and at
 least once, also across restarts and changes of the leader. A push never waits for a
 webhook. There are no events for pulls.`,
-		Args: noArguments,
+		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(webhookAddCommand(), listCommand("List the webhooks", (*client.Client).Webhooks, printWebhooks),
@@ -51,13 +52,13 @@ The secret and the URL are stored encrypted. Only the URL's host is shown again.
 		Example: `  flotilla webhook add flux --url https://flux.example/hook/0d5c --secret-stdin < token
   flotilla webhook add keel --url http://keel:9300/v1/webhooks/registry --format distribution
   flotilla webhook add audit --url https://audit.example --repo 'team-a/**' --event untagged,deleted`,
-		Args: oneArgument("name"),
+		Args: cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) (err error) {
 			w.Name = args[0]
 			if authorities != "" {
 				pem, err := textfile.ReadCertificates(authorities)
 				if err != nil {
-					return usageError{fmt.Errorf("--receiver-ca: %w", err)}
+					return cli.NewUsageError(fmt.Errorf("--receiver-ca: %w", err))
 				}
 				w.CA = string(pem)
 			}
@@ -67,20 +68,20 @@ The secret and the URL are stored encrypted. Only the URL's host is shown again.
 				}
 			}
 			if w.Batch < 1 { // the API takes 0 for the default
-				return usageError{fmt.Errorf("--batch must be at least 1, not %d", w.Batch)}
+				return cli.NewUsageError(fmt.Errorf("--batch must be at least 1, not %d", w.Batch))
 			}
 			if err := node.CheckWebhook(w); err != nil {
-				return usageError{err}
+				return cli.NewUsageError(err)
 			}
-			done, err := r.client().AddWebhook(c.Context(), w)
+			done, err := r.Client().AddWebhook(c.Context(), w)
 			if err != nil {
 				return err
 			}
-			return reportChange(c, asJSON, done, "the webhook "+w.Name+" was saved; flotilla webhook test sends an event")
+			return cli.ReportChange(c, asJSON, done, "the webhook "+w.Name+" was saved; flotilla webhook test sends an event")
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	f := c.Flags()
 	f.StringVar(&w.URL, "url", "", "URL of the receiver; required for a new webhook")
 	f.BoolVar(&stdin, "secret-stdin", false, "read the key of the signature in X-Signature from standard input")
@@ -106,7 +107,7 @@ func readWebhookSecret(in io.Reader) (string, error) {
 	}
 	secret := strings.TrimSpace(string(textfile.Decode(b)))
 	if secret == "" {
-		return "", usageError{errors.New("--secret-stdin: standard input is empty")}
+		return "", cli.NewUsageError(errors.New("--secret-stdin: standard input is empty"))
 	}
 	return secret, nil
 }
@@ -119,7 +120,7 @@ func webhookRemoveCommand() *cobra.Command {
 			return slices.ContainsFunc(list.Webhooks, func(w admin.Webhook) bool { return w.Name == name }), err
 		},
 		send: (*client.Client).RemoveWebhook,
-	}.buildCommand(&cobra.Command{Use: "remove NAME", Short: "Remove a webhook; its pending events are not sent", Args: oneArgument("name")})
+	}.buildCommand(&cobra.Command{Use: "remove NAME", Short: "Remove a webhook; its pending events are not sent", Args: cli.OneArgument("name")})
 }
 
 func webhookTestCommand() *cobra.Command {
@@ -131,20 +132,20 @@ func webhookTestCommand() *cobra.Command {
 		Long: `Send a test event from the node that sends the webhook's events. The command fails
 (exit code 1) unless the receiver answers 2xx. If it does, a webhook that is disabled
 or waits for a retry continues at once.`,
-		Args: oneArgument("name"),
+		Args: cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
-			result, err := r.client().TestWebhook(c.Context(), args[0])
+			result, err := r.Client().TestWebhook(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			if err := printResult(c, asJSON, result, printWebhookTest); err != nil || result.Delivered {
+			if err := cli.PrintResult(c, asJSON, result, printWebhookTest); err != nil || result.Delivered {
 				return err
 			}
 			return fmt.Errorf("%s could not deliver the test event: %s", result.Node, result.Error)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }
 
@@ -196,7 +197,7 @@ func checkWebhooksHealthy(s admin.WebhooksStatus) error {
 		}
 	}
 	if n > 0 {
-		return fmt.Errorf("%d of %s with a problem", n, pluralize(len(s.Webhooks), "webhook"))
+		return fmt.Errorf("%d of %s with a problem", n, cli.Pluralize(len(s.Webhooks), "webhook"))
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 func whereCommand() *cobra.Command {
@@ -39,7 +40,7 @@ With --site, the command counts the edge sites that have reported that they serv
 image, and succeeds if --percent of them do. This needs an administrator.`,
 		Example: `  flotilla where team/app:1.4 --zone ship --wait 2h --fetch
   flotilla where pos/till:stable --site 'shop-*' --wait 8h --percent 95`,
-		Args: oneArgument("image"),
+		Args: cli.OneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			image, err := r.parseImageArg(r.trimRegistryName(c.Context(), args[0]))
 			if err != nil {
@@ -57,15 +58,15 @@ image, and succeeds if --percent of them do. This needs an administrator.`,
 			if until.zone != "" {
 				return runWhereForZone(c, &r, until, image, asJSON)
 			}
-			w, err := r.client().Where(c.Context(), until.query(image))
+			w, err := r.Client().Where(c.Context(), until.query(image))
 			if err != nil {
 				return r.explainMissingTag(c.Context(), err, image)
 			}
-			return printResult(c, asJSON, w, printWhere)
+			return cli.PrintResult(c, asJSON, w, printWhere)
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	until.addFlags(c)
 	atSites.addFlags(c)
 	return c
@@ -76,7 +77,7 @@ image, and succeeds if --percent of them do. This needs an administrator.`,
 func runWhereForZone(c *cobra.Command, r *remote, until zoneWait, image imageName, asJSON bool) error {
 	found, err := until.waitForImage(c.Context(), r, image, newZoneProgressBar())
 	if asJSON && found.Repository != "" {
-		return errors.Join(printJSON(c.OutOrStdout(), found), err)
+		return errors.Join(cli.PrintJSON(c.OutOrStdout(), found), err)
 	}
 	if err != nil {
 		return r.explainMissingTag(c.Context(), err, image)
@@ -99,7 +100,7 @@ func printWhere(out io.Writer, found admin.Whereabouts) error {
 		if p.AttachedTo != "" {
 			fmt.Fprint(w, "attached ")
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s", strings.TrimSpace(p.Kind+" "+p.Platform), shortDigest(p.Digest), formatSize(p.Size), formatHolders(p, found.Zones))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s", strings.TrimSpace(p.Kind+" "+p.Platform), cli.ShortDigest(p.Digest), cli.FormatSize(p.Size), formatHolders(p, found.Zones))
 		if len(p.Lacking) > 0 {
 			fmt.Fprintf(w, "\tmissing at %s", formatShortList(p.Lacking))
 		}
@@ -112,7 +113,7 @@ func printWhere(out io.Writer, found admin.Whereabouts) error {
 		fmt.Fprintln(out, "the list is truncated")
 	}
 	for _, n := range found.Silent {
-		fmt.Fprintf(out, "%s did not answer: its copies are not listed\n", formatNodeWithZone(n))
+		fmt.Fprintf(out, "%s did not answer: its copies are not listed\n", cli.FormatNodeWithZone(n))
 	}
 	hasMissingBlob := slices.ContainsFunc(found.Parts, admin.ImagePart.IsMissingBlob)
 	var sums []string
@@ -196,7 +197,7 @@ func formatZoneSummary(z admin.ZoneParts, hasMissingBlob bool) string {
 	if z.Unsure {
 		format = "%s: at least %d of %d blobs, up to %s missing"
 	}
-	sum := fmt.Sprintf(format, z.Zone, z.Blobs, z.Of, formatSize(z.Left()))
+	sum := fmt.Sprintf(format, z.Zone, z.Blobs, z.Of, cli.FormatSize(z.Left()))
 	if z.Why != "" {
 		sum += " (" + z.Why + ")"
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // siteWait holds the flags of `flotilla where` that check or wait for an image at sites.
@@ -31,15 +32,15 @@ func (a *siteWait) addFlags(c *cobra.Command) {
 func (a *siteWait) validate(c *cobra.Command, zone zoneWait) error {
 	switch {
 	case a.sites.Site == "" && (len(a.sites.Labels) > 0 || c.Flags().Changed("percent")):
-		return usageError{errors.New("--label and --percent need --site; --site '*' selects all names")}
+		return cli.NewUsageError(errors.New("--label and --percent need --site; --site '*' selects all names"))
 	case a.sites.Site == "":
 		return zone.validate()
 	case zone.zone != "" || zone.fetch || zone.platform != "":
-		return usageError{errors.New("--zone, --fetch and --platform do not go with --site: a site holds what its pins select")}
+		return cli.NewUsageError(errors.New("--zone, --fetch and --platform do not go with --site: a site holds what its pins select"))
 	case !(a.percent > 0 && a.percent <= 100):
-		return usageError{fmt.Errorf("--percent %v: must be above 0 and at most 100", a.percent)}
+		return cli.NewUsageError(fmt.Errorf("--percent %v: must be above 0 and at most 100", a.percent))
 	case zone.wait < 0:
-		return usageError{fmt.Errorf("--wait %s: must be 0 or more", zone.wait)}
+		return cli.NewUsageError(fmt.Errorf("--wait %s: must be 0 or more", zone.wait))
 	}
 	return nil
 }
@@ -56,22 +57,22 @@ func (a *siteWait) run(c *cobra.Command, r *remote, image imageName, wait time.D
 	if found.Sites == 0 {
 		return r.explainMissingTag(c.Context(), err, image)
 	}
-	return errors.Join(printResult(c, asJSON, found, printImageAtSites), err)
+	return errors.Join(cli.PrintResult(c, asJSON, found, printImageAtSites), err)
 }
 
 func (a *siteWait) waitForImage(ctx context.Context, r *remote, image imageName, wait time.Duration) (found admin.ImageAtSites, err error) {
 	deadline := time.Now().Add(wait)
 	for pause := minPollInterval; ; pause = min(2*pause, maxPollInterval) {
-		now, err := r.client().WhereAtSites(ctx, image.repo, image.ref.String(), a.sites)
+		now, err := r.Client().WhereAtSites(ctx, image.repo, image.ref.String(), a.sites)
 		if err == nil {
 			found = now
 			required := a.requiredSites(found.Sites)
 			if found.Complete >= required {
 				return found, nil
 			}
-			err = fmt.Errorf("%s is complete at %d of %s, and must be at %d", image, found.Complete, pluralize(found.Sites, "site"), required)
+			err = fmt.Errorf("%s is complete at %d of %s, and must be at %d", image, found.Complete, cli.Pluralize(found.Sites, "site"), required)
 			if found.Sites-found.Unlisted < required {
-				return found, fmt.Errorf("%w; it is not on the list of %s: see flotilla pin add --site", err, pluralize(found.Unlisted, "site"))
+				return found, fmt.Errorf("%w; it is not on the list of %s: see flotilla pin add --site", err, cli.Pluralize(found.Unlisted, "site"))
 			}
 		} else if ctx.Err() != nil || !isRetryable(err, found.Sites > 0) {
 			return found, err
@@ -89,7 +90,7 @@ func (a *siteWait) waitForImage(ctx context.Context, r *remote, image imageName,
 }
 
 func printImageAtSites(out io.Writer, found admin.ImageAtSites) error {
-	fmt.Fprintf(out, "%s %s is %s\ncomplete at %d of %s\n", found.Repository, found.Reference, found.Digest, found.Complete, pluralize(found.Sites, "site"))
+	fmt.Fprintf(out, "%s %s is %s\ncomplete at %d of %s\n", found.Repository, found.Reference, found.Digest, found.Complete, cli.Pluralize(found.Sites, "site"))
 	for _, s := range found.Lacking {
 		fmt.Fprintln(out, strings.TrimSuffix(s.Name+": "+s.State+"; "+s.Why, "; "))
 	}

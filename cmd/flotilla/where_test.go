@@ -11,6 +11,8 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/clitest"
 )
 
 func TestParseImage(t *testing.T) {
@@ -35,7 +37,7 @@ func TestParseImage(t *testing.T) {
 		{"docker.io/library/app", "docker.io/library/app", "latest"},
 		{"localhost:5000", "localhost", "5000"},
 	} {
-		i, err := (&remote{server: "https://ann:secret@Registry.example:443"}).parseImageName(row.image)
+		i, err := (&remote{cli.Remote{Server: "https://ann:secret@Registry.example:443"}}).parseImageName(row.image)
 		repo, ref := i.repo, i.ref
 		if row.repo == "" {
 			if err == nil {
@@ -103,10 +105,10 @@ func TestWhereAsks(t *testing.T) {
 	}))
 	defer srv.Close()
 	server := strings.Replace(srv.URL, "://", "://ann:secret@", 1)
-	if err := execute(t.Context(), whereCommand(), "team/app:v1", "--json", "--server", server, "--secret-file", "/nowhere"); err != nil {
+	if err := clitest.Execute(t.Context(), whereCommand(), "team/app:v1", "--json", "--server", server, "--secret-file", "/nowhere"); err != nil {
 		t.Error(err)
 	}
-	if err := execute(t.Context(), whereCommand(), "Team/app", "--server", server); err == nil || !strings.Contains(err.Error(), "lower-case") {
+	if err := clitest.Execute(t.Context(), whereCommand(), "Team/app", "--server", server); err == nil || !strings.Contains(err.Error(), "lower-case") {
 		t.Errorf("error %v", err)
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // The poll interval of --wait doubles from the first value to the second, which is long enough not
@@ -40,7 +41,7 @@ type zoneWait struct {
 
 func (a *zoneWait) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&a.zone, "zone", "", "succeed only if this zone holds the whole image")
-	addDurationFlag(c.Flags(), &a.wait, "wait", 0, "wait this long for the zone or the sites to hold the image, such as 2h")
+	cli.AddDurationFlag(c.Flags(), &a.wait, "wait", 0, "wait this long for the zone or the sites to hold the image, such as 2h")
 	c.Flags().BoolVar(&a.fetch, "fetch", false, "copy the missing blobs to the zone now")
 	c.Flags().StringVar(&a.platform, "platform", "", "check only this platform of a multi-platform image, such as linux/arm64")
 }
@@ -53,9 +54,9 @@ func (a *zoneWait) query(i imageName) client.ImageQuery {
 func (a *zoneWait) validate() error {
 	switch {
 	case a.zone == "" && (a.wait != 0 || a.fetch):
-		return usageError{errors.New("--wait and --fetch need --zone")}
+		return cli.NewUsageError(errors.New("--wait and --fetch need --zone"))
 	case a.wait < 0:
-		return usageError{fmt.Errorf("--wait %s: must be 0 or more", a.wait)}
+		return cli.NewUsageError(fmt.Errorf("--wait %s: must be 0 or more", a.wait))
 	}
 	return nil
 }
@@ -70,14 +71,14 @@ func (a *zoneWait) waitForImage(ctx context.Context, r *remote, i imageName, bar
 	for pause := minPollInterval; ; pause = min(2*pause, maxPollInterval) {
 		var prefetchErr error // a temporary failure does not end the wait: a client's pull may still fetch the image
 		if a.fetch && time.Since(prefetchedAt) >= prefetchInterval {
-			if prefetchErr = r.client().Prefetch(ctx, query); prefetchErr == nil {
+			if prefetchErr = r.Client().Prefetch(ctx, query); prefetchErr == nil {
 				prefetchedAt = time.Now()
 			} else if !isRetryable(prefetchErr, found.Repository != "") {
 				return found, prefetchErr
 			}
 		}
 		var now admin.Whereabouts
-		if now, err = r.client().Where(ctx, query); err == nil {
+		if now, err = r.Client().Where(ctx, query); err == nil {
 			found = now
 			bar.show(found, a.zone)
 			if err = checkZoneComplete(found, a.zone); !errors.As(err, new(incompleteError)) {
@@ -129,7 +130,7 @@ func isRetryable(err error, answered bool) bool {
 	if status := client.StatusCode(err); status != 0 {
 		return status == http.StatusServiceUnavailable || status == http.StatusTooManyRequests
 	}
-	var usage usageError
+	var usage cli.UsageError
 	return answered && !errors.As(err, &usage)
 }
 
@@ -154,7 +155,7 @@ func checkZoneComplete(found admin.Whereabouts, zone string) error {
 		case p.State == admin.PartUnknown || found.Degraded:
 			return incompleteError("the node that was asked is disconnected from the mesh")
 		case p.State == admin.PartAbsent && (p.Kind == "config" || p.Kind == "layer"):
-			return fmt.Errorf("the repository lacks %s %s: push the image again", p.Kind, shortDigest(p.Digest))
+			return fmt.Errorf("the repository lacks %s %s: push the image again", p.Kind, cli.ShortDigest(p.Digest))
 		}
 	}
 	if absent := found.Absent(); len(absent) > 0 {
@@ -163,7 +164,7 @@ func checkZoneComplete(found admin.Whereabouts, zone string) error {
 	z := found.Zones[at]
 	switch {
 	case z.Blobs < z.Of:
-		why := fmt.Sprintf("%d of %s missing, %s", z.Of-z.Blobs, pluralize(z.Of, "blob"), formatSize(z.Left()))
+		why := fmt.Sprintf("%d of %s missing, %s", z.Of-z.Blobs, cli.Pluralize(z.Of, "blob"), cli.FormatSize(z.Left()))
 		if z.Why == "" && z.Unsure {
 			z.Why = "some members of the zone do not answer"
 		}
@@ -219,7 +220,7 @@ func (b *zoneProgressBar) formatLine(found admin.Whereabouts, z admin.ZoneParts,
 		b.startBytes, b.startTime = held, now
 	}
 	done := int(held * width / max(total, 1))
-	line := fmt.Sprintf("%s [%s%s] %3d %%, %s missing", z.Zone, strings.Repeat("#", done), strings.Repeat("-", width-done), held*100/max(total, 1), formatSize(missing))
+	line := fmt.Sprintf("%s [%s%s] %3d %%, %s missing", z.Zone, strings.Repeat("#", done), strings.Repeat("-", width-done), held*100/max(total, 1), cli.FormatSize(missing))
 	switch received := held - b.startBytes; {
 	case z.Why != "":
 		line += ", stalled" // the full reason may not fit on the line

@@ -1,0 +1,253 @@
+package archivecmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
+	"github.com/flotilla-registry/flotilla/node/durable"
+)
+
+// standardStream, in place of a file name, means standard input or standard output.
+const standardStream = "-"
+
+// backupOptions holds the flags of the backup command.
+type backupOptions struct {
+	cli.Remote
+	withBlobs, isIncremental, verify, asJSON bool
+	keep                                     int // snapshots to keep; 0 keeps all
+}
+
+// BackupCommand returns the command backup.
+func BackupCommand() *cobra.Command {
+	var o backupOptions
+	c := &cobra.Command{
+		Use:   "backup FILE | - | --incremental DIRECTORY",
+		Short: "Back up the metadata, and optionally the blobs, to a tar archive or a directory",
+		Long: `Back up the metadata to a tar archive: repositories, tags, manifests, accounts, the
+access policy, pins, upstreams and syncs. The backup is a consistent snapshot, and the
+mesh stays in use. With --with-blobs the archive also contains the blobs, except for
+layers that are only cached from an upstream. The file is created only when the backup
+is complete. With - the archive goes to standard output, and messages to standard error.
+
+With --incremental each run adds a snapshot of the metadata to a directory, and transfers
+only the blobs that the directory lacks, or none with --with-blobs=false.
+
+Without a leader, the backup is made from the node's own metadata, with a warning that it
+may be behind. If blobs cannot be read, the command names them and fails, but keeps the
+rest; a file is then called FILE.incomplete.`,
+		Args: cli.OneArgument("file"),
+		RunE: func(c *cobra.Command, args []string) error {
+			switch target := args[0]; {
+			case c.Flags().Changed("keep") && o.keep < 1:
+				return cli.NewUsageError(fmt.Errorf("--keep %d: must be 1 or more", o.keep))
+			case o.isIncremental && target == standardStream:
+				return cli.NewUsageError(errors.New("--incremental needs a directory, and cannot write to standard output"))
+			case o.isIncremental:
+				o.withBlobs = o.withBlobs || !c.Flags().Changed("with-blobs")
+				return o.backUpToDirectory(c, target)
+			case o.keep > 0 || o.verify:
+				return cli.NewUsageError(errors.New("--keep and --verify need --incremental"))
+			case target == standardStream:
+				return o.backUpToStdout(c)
+			default:
+				return o.backUpToFile(c, target)
+			}
+		},
+	}
+	o.AddFlags(c)
+	cli.AddJSONFlag(c, &o.asJSON)
+	c.Flags().BoolVar(&o.withBlobs, "with-blobs", false, "include blob data")
+	c.Flags().BoolVar(&o.isIncremental, "incremental", false, "add a snapshot and the new blobs to a directory")
+	c.Flags().IntVar(&o.keep, "keep", 0, "with --incremental: keep this many snapshots, and delete older ones and their blobs (default: keep all)")
+	c.Flags().BoolVar(&o.verify, "verify", false, "with --incremental: first read all blobs of the directory, and replace damaged ones")
+	return c
+}
+
+// receiveArchive requests a backup that omits the blobs listed in known, and passes the stream to save. It
+// shows a progress bar while save reads.
+func (o *backupOptions) receiveArchive(ctx context.Context, known io.Reader, save func(*progressReader) error) error {
+	body, err := o.Client().BackupBestEffort(ctx, o.withBlobs, known)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	stream := newProgressReader(body, "received", 0)
+	defer stream.bar.End()
+	if o.withBlobs && known == nil && stream.bar.Due() {
+		if s, err := o.Client().Status(ctx); err == nil {
+			stream.totalBlobs = s.Copies.Blobs
+		}
+	}
+	if err := save(stream); err != nil {
+		return fmt.Errorf("the backup is incomplete: %w", err)
+	}
+	return nil
+}
+
+// downloadAndCheckArchive downloads a backup to w, and verifies the archive while writing it.
+func (o *backupOptions) downloadAndCheckArchive(ctx context.Context, w io.Writer) (summary archive.Summary, err error) {
+	err = o.receiveArchive(ctx, nil, func(stream *progressReader) (err error) {
+		if summary, err = archive.Check(io.TeeReader(stream, w), func() { stream.blobs++ }); err == nil {
+			_, err = io.Copy(w, stream) // padding after the last tar entry
+		}
+		return err
+	})
+	return summary, err
+}
+
+func (o *backupOptions) backUpToStdout(c *cobra.Command) error {
+	if term.IsTerminal(int(os.Stdout.Fd())) {
+		return cli.NewUsageError(errors.New("standard output is a terminal: redirect it to a file or a pipe"))
+	}
+	summary, err := o.downloadAndCheckArchive(c.Context(), c.OutOrStdout())
+	if err != nil {
+		return err
+	}
+	c.SetOut(c.ErrOrStderr())
+	return o.printBackup(c, "the backup", summary)
+}
+
+func (o *backupOptions) backUpToFile(c *cobra.Command, name string) error {
+	if info, err := os.Lstat(name); err == nil && info.IsDir() {
+		return fmt.Errorf("%s already exists; to back up into a directory, add --incremental", name)
+	} else if err == nil {
+		return fmt.Errorf("%s already exists", name)
+	}
+	f, err := os.OpenFile(name+".partial", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	summary, err := o.downloadAndCheckArchive(c.Context(), f)
+	if !summary.IsComplete() {
+		name = unusedFileName(name + ".incomplete")
+	}
+	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
+		err = os.Rename(f.Name(), name)
+	}
+	if err != nil {
+		_ = os.Remove(f.Name())
+		return err
+	}
+	if err := durable.SyncFolder(filepath.Dir(name)); err != nil {
+		return err
+	}
+	return o.printBackup(c, name, summary)
+}
+
+// unusedFileName returns name, with a number appended if such a file exists. An earlier incomplete
+// backup may have blobs that a later one lacks, so it is never replaced.
+func unusedFileName(name string) string {
+	for n, candidate := 2, name; ; n++ {
+		if _, err := os.Lstat(candidate); err != nil {
+			return candidate
+		}
+		candidate = fmt.Sprintf("%s.%d", name, n)
+	}
+}
+
+func (o *backupOptions) printBackup(c *cobra.Command, name string, summary archive.Summary) error {
+	err := cli.PrintResult(c, o.asJSON, summary, func(out io.Writer, summary archive.Summary) error {
+		_, err := fmt.Fprintf(out, "%s holds %s\n", name, describeContents(summary))
+		return err
+	})
+	return errors.Join(err, o.warnAndCheckComplete(c, summary))
+}
+
+// incrementalResult is the output of backup --incremental.
+type incrementalResult struct {
+	archive.Added
+	Pruned archive.Pruned `json:"pruned,omitzero"`
+}
+
+func (o *backupOptions) backUpToDirectory(c *cobra.Command, path string) error {
+	status, err := o.Client().Status(c.Context())
+	if err != nil {
+		return err
+	}
+	if status.Cluster.ID == "" {
+		return fmt.Errorf("%s has no metadata yet: back up another node", status.Node.Name)
+	}
+	dir, err := archive.LockDirectory(path, status.Cluster.ID)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	var result incrementalResult
+	if result.Added, err = o.addSnapshot(c.Context(), dir); err != nil {
+		return err
+	}
+	var pruneErr error
+	if o.keep > 0 {
+		result.Pruned, pruneErr = dir.Prune(o.keep)
+	}
+	err = cli.PrintResult(c, o.asJSON, result, printIncrementalResult)
+	return errors.Join(err, o.warnAndCheckComplete(c, result.Summary), pruneErr)
+}
+
+func (o *backupOptions) addSnapshot(ctx context.Context, dir *archive.Directory) (added archive.Added, err error) {
+	if o.verify {
+		bar := progress.On(os.Stderr)
+		damaged, err := dir.RemoveDamaged(ctx, func(blobs, bytes int64) {
+			if bar.Due() {
+				bar.Show(0, 0, fmt.Sprintf("verified %s, %s", cli.Pluralize(blobs, "blob"), cli.FormatSize(bytes)))
+			}
+		})
+		bar.End()
+		for _, d := range damaged {
+			o.Warn(fmt.Sprintf("the directory's copy of %s was damaged, and was deleted; it is fetched again if the mesh still has it", d))
+		}
+		if err != nil {
+			return added, err
+		}
+	}
+	if !o.withBlobs {
+		err = o.receiveArchive(ctx, nil, func(stream *progressReader) (err error) {
+			added, err = dir.AddMetadata(stream, time.Now())
+			return err
+		})
+		return added, err
+	}
+	known, err := dir.KnownBlobs()
+	if err != nil {
+		return added, err
+	}
+	err = o.receiveArchive(ctx, known, func(stream *progressReader) (err error) {
+		added, err = dir.Add(stream, time.Now())
+		return err
+	})
+	return added, err
+}
+
+func printIncrementalResult(out io.Writer, r incrementalResult) error {
+	_, err := fmt.Fprintf(out, "snapshot %s holds %s; received %s (%s)\n", r.Snapshot, describeContents(r.Summary), cli.Pluralize(r.NewBlobs, "blob"), cli.FormatSize(r.NewBytes))
+	if r.Pruned != (archive.Pruned{}) {
+		_, err = fmt.Fprintf(out, "deleted %s and %s (%s)\n", cli.Pluralize(r.Pruned.Snapshots, "snapshot"), cli.Pluralize(r.Pruned.Blobs, "blob"), cli.FormatSize(r.Pruned.Bytes))
+	}
+	return err
+}
+
+// warnAndCheckComplete prints warnings about what a new backup lacks, and returns an error if the backup is
+// incomplete.
+func (o *backupOptions) warnAndCheckComplete(c *cobra.Command, summary archive.Summary) error {
+	if o.withBlobs {
+		if upstreams, err := o.Client().Upstreams(c.Context()); err == nil && len(upstreams.Upstreams) > 0 {
+			fmt.Fprintln(c.ErrOrStderr(), "note: layers that are only cached from an upstream are not in the backup; pin or sync an image to include it")
+		}
+	}
+	warnIfStaleOrIncomplete(c.ErrOrStderr(), summary)
+	if !summary.IsComplete() {
+		return fmt.Errorf("the backup is incomplete: it lacks %s; check flotilla status, and repeat it", cli.Pluralize(summary.MissingTotal, "blob"))
+	}
+	return nil
+}

@@ -1,0 +1,15 @@
+// Package archivecmd has the commands that write and read archives: backup, restore and bundle.
+//
+//	temporary_file.go      a copy of a pipe, for archives that are read in any order
+//	backup.go              backup: to a file, standard output or a directory
+//	restore.go             restore of a whole backup
+//	restore_repository.go  restore --repo
+//	backup_output.go       what a backup holds and lacks, for both commands
+//	backup_progress.go     their progress bar
+//	bundle.go              bundle, with its subcommands key, trust and inventory
+//	bundle_export.go       bundle export
+//	bundle_import.go       bundle import of a signed bundle
+//	bundle_unsigned.go     bundle import --unsigned
+//	bundle_inspect.go      bundle inspect
+//	bundle_archive.go      opens the folder, file or pipe that they read; their progress bar
+package archivecmd

@@ -1,0 +1,216 @@
+package archivecmd
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+)
+
+// restoreOptions holds the flags of the restore command.
+type restoreOptions struct {
+	cli.Remote
+	repo, snapshot                         string
+	confirm                                cli.Confirmation
+	asJSON, allowIncomplete, overwriteTags bool
+}
+
+// RestoreCommand returns the command restore.
+func RestoreCommand() *cobra.Command {
+	var o restoreOptions
+	c := &cobra.Command{
+		Use:   "restore FILE | - | DIRECTORY",
+		Short: "Restore a backup into a new mesh, or one repository into a mesh that is in use",
+		Long: `Restore a backup into a mesh that has no repositories. The mesh keeps its own identity
+and members. If the archive does not contain the blobs, push them again: until then,
+pulls of them fail. With - the archive is read from standard input. From a directory of
+incremental backups, the newest snapshot is restored, or the one named by --snapshot.
+
+Upstream passwords are encrypted with the secret of the mesh that made the backup. If
+this mesh has another secret, enter them again with flotilla upstream add. The same
+applies to webhooks and to the client secret of single sign-on; see flotilla status.
+
+With --repo only that repository's tags, manifests and blobs are restored, and the mesh
+may be in use. Nothing is deleted. A tag that now points to another image stays, unless
+you add --overwrite-tags; an immutable tag always stays.`,
+		Args: cli.OneArgument("file"),
+		RunE: func(c *cobra.Command, args []string) error { return o.run(c, args[0]) },
+	}
+	o.AddFlags(c)
+	cli.AddJSONFlag(c, &o.asJSON)
+	o.confirm.AddFlags(c, "restore; without this flag, the command only shows what it would do")
+	c.Flags().StringVar(&o.snapshot, "snapshot", "", "snapshot of a directory to restore (default: the newest)")
+	c.Flags().BoolVar(&o.allowIncomplete, "allow-incomplete", false, "restore a whole backup although blobs are missing or damaged")
+	c.Flags().StringVar(&o.repo, "repo", "", "restore only this repository, into a mesh that may be in use")
+	c.Flags().BoolVar(&o.overwriteTags, "overwrite-tags", false, "with --repo: move tags that now point to other images, unless they are immutable")
+	return c
+}
+
+func (o *restoreOptions) run(c *cobra.Command, name string) (err error) {
+	if err := o.checkRepositoryFlags(c); err != nil {
+		return err
+	}
+	f := os.Stdin
+	if name != standardStream {
+		if f, err = os.Open(name); err != nil {
+			return err
+		}
+		defer f.Close()
+	}
+	info, err := f.Stat()
+	switch {
+	case err != nil:
+		return err
+	case info.IsDir():
+		return o.restoreSnapshot(c, name)
+	case o.snapshot != "":
+		return cli.NewUsageError(errors.New("--snapshot needs a directory of incremental backups"))
+	case name == standardStream:
+		return o.restoreStdin(c)
+	case o.repo != "":
+		return o.restoreRepositoryFromFile(c, name, f)
+	}
+	summary, err := checkArchive(f, info.Size())
+	if err == nil {
+		_, err = f.Seek(0, io.SeekStart)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	if err := o.confirmFullRestore(c, name, summary); err != nil {
+		return err
+	}
+	return o.restoreWhole(c, f, info.Size())
+}
+
+// restoreStdin restores an archive from standard input, which can be read only once. With --yes the archive
+// is not checked in advance, because the node changes no metadata until it has verified all of it.
+func (o *restoreOptions) restoreStdin(c *cobra.Command) error {
+	const name = "standard input"
+	if term.IsTerminal(int(os.Stdin.Fd())) {
+		return cli.NewUsageError(errors.New("standard input is a terminal: redirect it from a file or a pipe"))
+	}
+	if !o.asJSON {
+		c.SetOut(c.ErrOrStderr())
+	}
+	stdin := cli.NewCancelableReader(c.Context(), os.Stdin)
+	defer stdin.Close()
+	switch {
+	case o.repo != "":
+		return o.restoreRepositoryFromStream(c, name, stdin)
+	case o.confirm.Yes:
+		return o.restoreWhole(c, stdin, 0)
+	}
+	summary, err := checkArchive(stdin, 0)
+	if err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	return o.confirmFullRestore(c, name, summary)
+}
+
+func (o *restoreOptions) restoreSnapshot(c *cobra.Command, path string) error {
+	snapshot, err := archive.OpenSnapshot(path, o.snapshot)
+	if err != nil {
+		return err
+	}
+	name := "snapshot " + snapshot.Name
+	if !o.confirm.Yes && len(snapshot.Others) > 0 {
+		fmt.Fprintf(cli.MessageWriter(c, o.asJSON), "Using %s. Others, for --snapshot: %s\n", name, strings.Join(snapshot.Others, ", "))
+	}
+	if o.repo != "" {
+		return o.restoreRepository(c, name, snapshot, snapshot.Summary)
+	}
+	if !o.confirm.Yes && snapshot.Summary.Blobs > 0 {
+		fmt.Fprintln(cli.MessageWriter(c, o.asJSON), "This preview checks only that the blobs exist. --yes verifies their digests, and refuses a damaged one without --allow-incomplete.")
+	}
+	if err := o.confirmFullRestore(c, name, snapshot.Summary); err != nil {
+		return err
+	}
+	stream, w := io.Pipe()
+	written := make(chan struct{})
+	go func() {
+		defer close(written)
+		w.CloseWithError(snapshot.WriteArchive(w))
+	}()
+	defer func() {
+		_ = stream.Close()
+		<-written
+	}()
+	return o.restoreWhole(c, stream, snapshot.Summary.Bytes+snapshot.Summary.Metadata)
+}
+
+// checkArchive verifies a backup with a progress bar. size is 0 if it is unknown.
+func checkArchive(r io.Reader, size int64) (archive.Summary, error) {
+	stream := newProgressReader(r, "checked", size)
+	defer stream.bar.End()
+	return archive.Check(stream, func() {})
+}
+
+// confirmFullRestore returns nil if the whole backup may be restored. Without --yes it prints a preview and
+// returns an error. An incomplete backup also needs --allow-incomplete.
+func (o *restoreOptions) confirmFullRestore(c *cobra.Command, name string, summary archive.Summary) (err error) {
+	if !o.confirm.Yes {
+		err = cmp.Or(cli.PrintResult(c, o.asJSON, summary, func(out io.Writer, summary archive.Summary) error {
+			_, err := fmt.Fprintf(out, "%s holds %s. All of it would be restored into the mesh at %s, which must have no repositories.\n", name, describeContents(summary), o.DisplayServer())
+			return err
+		}), cli.ErrNotConfirmed)
+	}
+	warnIfStaleOrIncomplete(c.ErrOrStderr(), summary)
+	if !summary.IsComplete() && !o.allowIncomplete {
+		return fmt.Errorf("%s is incomplete: it lacks %s; restore the rest with --allow-incomplete", name, cli.Pluralize(summary.MissingTotal, "blob"))
+	}
+	return err
+}
+
+// restoreWhole sends an archive to the node. size is 0 if it is unknown.
+func (o *restoreOptions) restoreWhole(c *cobra.Command, r io.Reader, size int64) error {
+	restore := o.Client().Restore
+	if o.allowIncomplete {
+		restore = o.Client().RestoreBestEffort
+	}
+	stream := newProgressReader(r, "sent", size)
+	got, err := restore(c.Context(), stream)
+	stream.bar.End()
+	if err != nil {
+		return err
+	}
+	err = cli.PrintResult(c, o.asJSON, got, printRestored)
+	o.warnUnreadablePasswords(c)
+	return err
+}
+
+// warnUnreadablePasswords names the upstreams whose passwords were encrypted with another mesh's
+// secret. The restore may have replaced the account that this command uses; then the upstreams
+// cannot be listed, and the warning is a general one.
+func (o *restoreOptions) warnUnreadablePasswords(c *cobra.Command) {
+	list, err := o.Client().Upstreams(c.Context())
+	if err != nil {
+		fmt.Fprintln(c.ErrOrStderr(), "warning: if the backup is from a mesh with another secret, upstream passwords must be entered again; check flotilla upstream list")
+		return
+	}
+	cli.PrintWarnings(c, cli.DescribeUnreadablePasswords(list))
+}
+
+func printRestored(out io.Writer, got admin.Restored) error {
+	fmt.Fprintf(out, "restored the metadata and %s (%s)\n", cli.Pluralize(got.Blobs, "blob"), cli.FormatSize(got.Bytes))
+	if got.Damaged > 0 {
+		fmt.Fprintf(out, "skipped %s whose content was damaged\n", cli.Pluralize(got.Damaged, "blob"))
+	}
+	if got.Sites > 0 {
+		fmt.Fprintf(out, "The backup holds %s. Sites that were removed or replaced after it was made are valid again: remove them again. "+
+			"Sites move and remove no tags until you have checked their lists and run flotilla edge resume '*'.\n", cli.Pluralize(got.Sites, "site"))
+	}
+	if got.Opened {
+		fmt.Fprintln(out, "The backup holds no accounts, so the mesh has none now: anyone may do everything until you add one with flotilla user add.")
+	}
+	return nil
+}

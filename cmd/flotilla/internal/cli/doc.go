@@ -1,0 +1,23 @@
+// Package cli has what all commands share: the connection to a node, flags, output and confirmation. It
+// also has the commands that write the saved logins, so that no other package knows that file.
+//
+//	arguments.go         checks of positional arguments
+//	confirm.go           --yes, --dry-run and the prompt
+//	errors.go            errors that decide the exit code, or are already logged
+//	flag_alias.go        second names of flags
+//	flag_data.go         --data, which warns of a second directory
+//	flag_duration.go     duration flags that accept days
+//	flag_environment.go  settings from environment variables
+//	flag_logging.go      log level and format
+//	input.go             passwords and pipes on standard input
+//	login.go             login, logout, and the file of saved logins
+//	output.go            results, confirmations and warnings, and shared formatting
+//	output_json.go       JSON output, which adds the standard fields to those of the admin API
+//	password.go          user passwd
+//	remote.go            connection flags and credentials; builds the API client
+//	remote_hints.go      advice that is added to connection errors
+//	remote_progress.go   progress that a node reports for a long request
+//	remote_warnings.go   warnings that a node sends with a response
+//	suggest.go           "did you mean" for mistyped commands and settings
+//	user_*.go            switching from root to the node's user
+package cli

@@ -1,0 +1,58 @@
+package cli
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net/http"
+	"syscall"
+
+	"github.com/flotilla-registry/flotilla/api/client"
+)
+
+var (
+	errPlaintextPassword = plaintextError("the password")
+	errPlaintextToken    = plaintextError("the token and use it for ten minutes")
+)
+
+func plaintextError(exposed string) error {
+	return NewUsageError(fmt.Errorf("--server is plain HTTP on another machine, so anyone on the network could read %s; use https, run the command on that machine, or add --plaintext", exposed))
+}
+
+// addHint adds advice in terms of the command's flags to an error of the API client, and
+// marks mistakes in those flags as usage errors.
+func (r *Remote) addHint(err error) error {
+	unknownCA := errors.As(err, new(x509.UnknownAuthorityError))
+	switch {
+	case errors.As(err, new(*client.TokenError)):
+		if errors.Is(err, client.ErrPlaintext) {
+			err = errPlaintextToken
+		}
+		return fmt.Errorf("%w; or use an account: flotilla login", err)
+	case errors.Is(err, client.ErrPlaintext):
+		return errPlaintextPassword
+	case errors.Is(err, client.ErrInvalidServer):
+		return NewUsageError(fmt.Errorf("--server: %w", err))
+	case errors.Is(err, syscall.ECONNREFUSED):
+		return rewordedError{err, fmt.Sprintf("no node answers at %s: start it, or name another one with --server", r.DisplayServer())}
+	case unknownCA && r.CA != "":
+		return fmt.Errorf("%w: the CA in %s did not sign it; pass the CA that did with --ca", err, r.CA)
+	case unknownCA:
+		return fmt.Errorf("%w: name your CA with --ca FILE or FLOTILLA_CA", err)
+	case errors.As(err, new(x509.HostnameError)):
+		return fmt.Errorf("%w: use a name of the certificate in the URL of the server", err)
+	case errors.As(err, new(tls.RecordHeaderError)), errors.Is(err, http.ErrSchemeMismatch):
+		return fmt.Errorf("%s does not use TLS: use http:// in its URL", r.DisplayServer())
+	}
+	return err
+}
+
+// rewordedError replaces the message of an error, and keeps the error for errors.Is and errors.As.
+type rewordedError struct {
+	error
+	text string
+}
+
+func (e rewordedError) Error() string { return e.text }
+func (e rewordedError) Unwrap() error { return e.error }

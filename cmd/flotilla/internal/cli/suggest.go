@@ -1,0 +1,87 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+)
+
+// subcommandSynonyms maps verbs of other programs to flotilla's subcommands, for suggestions. A key
+// that starts with the parent command applies only there, and takes precedence.
+var subcommandSynonyms = map[string]string{"passwd": "rotate", "password": "rotate", "rm": "remove", "delete": "remove", "ls": "list", "create": "add", "new": "add", "start": "serve", "run": "serve",
+	"show": "get", "set": "apply", "revoke": "revoke-all", "user password": "passwd", "robot revoke": "revoke-old"}
+
+// rootSynonyms does the same for top-level commands, where remove applies to nodes and not to
+// images.
+var rootSynonyms = map[string]string{"ls": "images", "list": "images", "repo": "images", "repos": "images", "image": "images", "catalog": "images",
+	"delete": "rm", "rmi": "rm", "untag": "rm", "members": "status", "nodes": "status", "node": "status", "ps": "status", "info": "status", "health": "status",
+	"start": "serve", "run": "serve", "join": "serve", "init": "serve", "up": "dev", "passwd": "user passwd", "log": "history", "find": "where", "search": "images"}
+
+// unknownCommandError returns a usage error that suggests the closest subcommand of c.
+func unknownCommandError(c *cobra.Command, name string) error {
+	if c.HasParent() {
+		return suggestSubcommandError(c, name, subcommandSynonyms)
+	}
+	if verb := NormalizeKeyword(name); verb == "push" || verb == "pull" {
+		return NewUsageError(fmt.Errorf("unknown command %q; images are pushed and pulled with docker, podman or another client", name))
+	}
+	return suggestSubcommandError(c, name, rootSynonyms)
+}
+
+func suggestSubcommandError(c *cobra.Command, name string, synonyms map[string]string) error {
+	var known []string
+	for _, sub := range c.Commands() {
+		if sub.IsAvailableCommand() {
+			known = append(known, sub.Name())
+		}
+	}
+	meant := ClosestName(name, known)
+	verb := NormalizeKeyword(name)
+	other := cmp.Or(synonyms[c.Name()+" "+verb], synonyms[verb])
+	if first, _, _ := strings.Cut(other, " "); slices.Contains(known, first) {
+		meant = other
+	}
+	if meant == "" {
+		return NewUsageError(fmt.Errorf("unknown command %q; %s --help lists the commands", name, c.CommandPath()))
+	}
+	return NewUsageError(fmt.Errorf("unknown command %q; did you mean \"%s %s\"?", name, c.CommandPath(), meant))
+}
+
+// ClosestName returns the known name with the smallest edit distance to name. It returns "" if more
+// than three letters, or more than half of them, differ.
+func ClosestName(name string, known []string) string {
+	best, least := "", 4
+	for _, k := range known {
+		if d := EditDistance(name, k); d < least && 2*d <= len(k) {
+			best, least = k, d
+		}
+	}
+	return best
+}
+
+// EditDistance returns the Levenshtein distance of a and b.
+func EditDistance(a, b string) int {
+	if len(a) > 100 || len(b) > 100 { // bounds the work; no known name is this long
+		return 100
+	}
+	row := make([]int, len(b)+1)
+	for j := range row {
+		row[j] = j
+	}
+	for i := range len(a) {
+		before := row[0]
+		row[0] = i + 1
+		for j := range len(b) {
+			changed := before
+			if a[i] != b[j] {
+				changed++
+			}
+			before = row[j+1]
+			row[j+1] = min(changed, row[j]+1, before+1)
+		}
+	}
+	return row[len(b)]
+}

@@ -1,0 +1,9 @@
+//go:build !unix
+
+package cli
+
+// SwitchToDirOwner does nothing on systems without Unix user IDs.
+func SwitchToDirOwner(string) error { return nil }
+
+// SwitchToUser does nothing on systems without Unix user IDs.
+func SwitchToUser(string, []string) (bool, error) { return false, nil }

@@ -1,0 +1,49 @@
+// Package clitest has the helpers that the tests of several packages of commands share.
+package clitest
+
+import (
+	"bytes"
+	"context"
+	"net"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/spf13/cobra"
+)
+
+// Execute runs one command by itself.
+func Execute(ctx context.Context, c *cobra.Command, args ...string) error {
+	c.SetArgs(args)
+	c.SetOut(new(bytes.Buffer))
+	c.SilenceErrors, c.SilenceUsage = true, true
+	return c.ExecuteContext(ctx)
+}
+
+// ListenAsSystemd opens a notification socket. next returns the first further message that has part.
+func ListenAsSystemd(t *testing.T) (socket string, next func(part string) string) {
+	t.Helper()
+	socket = filepath.Join(t.TempDir(), "n")
+	conn, err := net.ListenPacket("unixgram", socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	return socket, func(part string) string {
+		t.Helper()
+		_ = conn.SetDeadline(time.Now().Add(time.Minute))
+		for buf := make([]byte, 4096); ; {
+			n, _, err := conn.ReadFrom(buf)
+			if err != nil {
+				t.Fatalf("no message with %q: %v", part, err)
+			}
+			switch message := string(buf[:n]); {
+			case strings.Contains(message, part):
+				return message
+			case strings.Contains(message, "READY=1"):
+				t.Fatalf("%q, before a message with %q", message, part)
+			}
+		}
+	}
+}

@@ -1,0 +1,217 @@
+package mirrorcmd
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"net"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+)
+
+// maxMirrorNodes limits the nodes in a client's configuration, because during an outage the client
+// waits for each one in turn.
+const maxMirrorNodes = 3
+
+// certificateProbeTimeout bounds the connection that fetches a node's certificate.
+const certificateProbeTimeout = 2 * time.Second
+
+// addressLookupTimeout bounds all DNS lookups that compare the server with the members.
+const addressLookupTimeout = 5 * time.Second
+
+// findNodes returns the URLs of --node, or else asks the mesh for nodes near the server.
+func (m *mirrorConfig) findNodes(c *cobra.Command, forOtherMachine bool) (nodes []*url.URL, err error) {
+	for _, text := range m.nodes {
+		u, err := parseNodeURL(text)
+		if err != nil {
+			return nil, cli.NewUsageError(fmt.Errorf("--node: %w", err))
+		}
+		nodes = append(nodes, u)
+	}
+	if len(nodes) > 0 {
+		return nodes, nil
+	}
+	server, err := parseNodeURL(m.Server)
+	if err != nil {
+		return nil, cli.NewUsageError(fmt.Errorf("--server: %w", err))
+	}
+	status, err := m.Client().Status(c.Context())
+	if err != nil {
+		return nil, err
+	}
+	if strings.HasPrefix(m.Server, "https://") { // the request may have found that the default server uses TLS
+		server.Scheme = "https"
+	}
+	if !isAddressOfMember(c.Context(), server.Hostname(), status.Members) {
+		fmt.Fprintf(c.ErrOrStderr(), "note: %s is not a member's own address, so no other nodes are listed; name them with --node\n", server.Host)
+		status.Members = nil
+	}
+	nodes = selectMirrorNodes(server, status, forOtherMachine)
+	if server.Scheme == "https" {
+		var warnings []string
+		nodes, warnings = useCertificateHostNames(c.Context(), nodes, status)
+		cli.PrintWarnings(c, warnings)
+	}
+	if len(nodes) > 1 {
+		fmt.Fprintf(c.ErrOrStderr(), "note: assuming that the other nodes also serve clients on port %s; use --node if they do not\n", portOrDefault(server))
+	}
+	return nodes, nil
+}
+
+// isAddressOfMember reports whether host leads directly to a member's machine. Any other host is a proxy, a
+// Kubernetes Service or a forwarded port, which reveals nothing about how clients reach the members.
+func isAddressOfMember(ctx context.Context, host string, members []admin.MemberStatus) bool {
+	ctx, cancel := context.WithTimeout(ctx, addressLookupTimeout)
+	defer cancel()
+	resolve := func(host string) []net.IP {
+		ips, _ := net.DefaultResolver.LookupIP(ctx, "ip", host) // a name that does not resolve matches nothing
+		return ips
+	}
+	interfaces, _ := net.InterfaceAddrs() // without them, only loopback addresses are local
+	isLocal := func(ip net.IP) bool {
+		return ip.IsLoopback() || slices.ContainsFunc(interfaces, func(a net.Addr) bool {
+			network, ok := a.(*net.IPNet)
+			return ok && network.IP.Equal(ip)
+		})
+	}
+	serverIPs := resolve(host)
+	isServerLocal := slices.ContainsFunc(serverIPs, isLocal)
+	isSameMachine := func(ip net.IP) bool { return slices.ContainsFunc(serverIPs, ip.Equal) || isServerLocal && isLocal(ip) }
+	return slices.ContainsFunc(members, func(m admin.MemberStatus) bool {
+		memberHost, _, _ := net.SplitHostPort(m.Address)
+		return strings.EqualFold(memberHost, host) || slices.ContainsFunc(resolve(memberHost), isSameMachine)
+	})
+}
+
+func portOrDefault(u *url.URL) string {
+	return cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme])
+}
+
+// nodeURL returns the URL of a node's public port. It normally adds no default port, because clients look up
+// a login by the exact host. A host name without a dot does get the default port, because podman would
+// otherwise mistake it for a Docker Hub repository.
+func nodeURL(scheme, host, port string) *url.URL {
+	u := &url.URL{Scheme: scheme}
+	if port == "" && !strings.ContainsAny(host, ".:") && host != "localhost" {
+		port = portOrDefault(u)
+	}
+	u.Host = strings.TrimSuffix(net.JoinHostPort(host, port), ":")
+	return u
+}
+
+// parseNodeURL parses the URL of a node's public port, and adds the default scheme. It refuses a
+// path, which runtimes cannot use.
+func parseNodeURL(text string) (*url.URL, error) {
+	if !strings.Contains(text, "://") {
+		text = "http://" + text
+	}
+	u, err := url.Parse(text)
+	if err != nil {
+		return nil, err
+	}
+	if u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "" {
+		return nil, fmt.Errorf("%q is not the URL of a node, such as https://a.example:5000", u.Redacted())
+	}
+	return nodeURL(u.Scheme, u.Hostname(), u.Port()), nil
+}
+
+// selectMirrorNodes returns server and up to two other nodes, preferring the server's zone. It picks the
+// nodes whose names sort after the server's, so that clients of different servers pick different nodes. If
+// forOtherMachine is set, a loopback address of the server is replaced by the server's member address.
+func selectMirrorNodes(server *url.URL, s admin.Status, forOtherMachine bool) []*url.URL {
+	near := []*url.URL{server}
+	memberURL := func(m admin.MemberStatus) (*url.URL, bool) {
+		host, _, err := net.SplitHostPort(m.Address)
+		return nodeURL(server.Scheme, host, server.Port()), err == nil
+	}
+	members := slices.Clone(s.Members)
+	rank := func(m admin.MemberStatus) int {
+		rank := 0
+		if m.Zone != s.Node.Zone {
+			rank = 2
+		}
+		if m.Name < s.Node.Name {
+			rank++
+		}
+		return rank
+	}
+	slices.SortFunc(members, func(a, b admin.MemberStatus) int {
+		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Name, b.Name))
+	})
+	for _, m := range members {
+		u, ok := memberURL(m)
+		ip := net.ParseIP(server.Hostname())
+		switch {
+		case !ok:
+		case m.ID == s.Node.ID:
+			if forOtherMachine && (server.Hostname() == "localhost" || ip != nil && ip.IsLoopback()) {
+				near[0] = u
+			}
+		case m.State == "up" && m.Standing == "in" && len(near) < maxMirrorNodes &&
+			!slices.ContainsFunc(near, func(n *url.URL) bool { return n.Host == u.Host }):
+			near = append(near, u)
+		}
+	}
+	return near
+}
+
+// useCertificateHostNames rewrites the nodes' URLs to use host names that their certificates cover. Members
+// are known by their peer addresses, whereas certificates are often issued for host names. A node for which
+// no covered name is found is dropped, unless it is the first node. A node that is unreachable from here
+// keeps its URL.
+func useCertificateHostNames(ctx context.Context, nodes []*url.URL, s admin.Status) (usable []*url.URL, warnings []string) {
+	_, domain, _ := strings.Cut(nodes[0].Hostname(), ".")
+	for i, node := range nodes {
+		certificate := fetchCertificate(ctx, node)
+		if certificate == nil || certificate.VerifyHostname(node.Hostname()) == nil {
+			usable = append(usable, node)
+			continue
+		}
+		var names []string
+		for _, m := range s.Members {
+			if host, _, _ := net.SplitHostPort(m.Address); host == node.Hostname() || i == 0 && m.ID == s.Node.ID {
+				names = append(names, m.Name+"."+domain, m.Name)
+			}
+		}
+		found := slices.IndexFunc(names, func(name string) bool {
+			return certificate.VerifyHostname(name) == nil && certificate.Equal(fetchCertificate(ctx, nodeURL("https", name, node.Port())))
+		})
+		switch {
+		case found >= 0:
+			named := nodeURL("https", names[found], node.Port())
+			if !slices.ContainsFunc(usable, func(u *url.URL) bool { return u.Host == named.Host }) {
+				usable = append(usable, named)
+			}
+		case i == 0:
+			usable = append(usable, node)
+			warnings = append(warnings, fmt.Sprintf("the certificate of %s is not for that name, so clients will refuse it: name the nodes with --node", node.Host))
+		default:
+			warnings = append(warnings, fmt.Sprintf("%s is left out, because its certificate is not for that name: name the nodes with --node", node.Host))
+		}
+	}
+	return usable, warnings
+}
+
+// fetchCertificate returns the certificate that a node presents, or nil if it cannot be reached. The
+// certificate is not verified, and nothing is sent over the connection.
+func fetchCertificate(ctx context.Context, node *url.URL) (leaf *x509.Certificate) {
+	ctx, cancel := context.WithTimeout(ctx, certificateProbeTimeout)
+	defer cancel()
+	dialer := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(state tls.ConnectionState) error {
+		leaf = state.PeerCertificates[0]
+		return nil
+	}}}
+	if conn, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(node.Hostname(), portOrDefault(node))); err == nil {
+		_ = conn.Close()
+	}
+	return leaf
+}
