@@ -43,6 +43,7 @@ func terminal(t *testing.T) (person, program *os.File) {
 // TestCtrlCAtThePassword: the command ends, and the terminal shows again what
 // is typed.
 func TestCtrlCAtThePassword(t *testing.T) {
+	t.Parallel()
 	person, program := terminal(t)
 	bin := build(t)
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -86,6 +87,7 @@ func TestCtrlCAtThePassword(t *testing.T) {
 
 // TestRemovalOfOtherKindAsks: on a terminal, user remove asks before it removes a robot, and only then.
 func TestRemovalOfOtherKindAsks(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	for _, name := range []string{"first", "ci", "other"} {
 		r.streams("robot add " + name)

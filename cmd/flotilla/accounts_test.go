@@ -25,6 +25,7 @@ func (r registry) streams(line string) (stdout, stderr string) {
 // TestFirstAccountWarns: an account that becomes an administrator without --admin causes a
 // warning on standard error. Standard output stays as scripts read it.
 func TestFirstAccountWarns(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	isSecret := func(stdout string) bool { return len(strings.Fields(stdout)) == 1 }
 	for _, row := range []struct {
@@ -52,6 +53,7 @@ func TestFirstAccountWarns(t *testing.T) {
 }
 
 func TestAccountUpdate(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	r.streams("robot add first")
 	r.streams("user add ann --password-stdin")
@@ -71,6 +73,7 @@ func TestAccountUpdate(t *testing.T) {
 // TestAccountsNamedLikeActors: such an account has only the rights that rules give it, and the history and
 // the audit log tell it from the mesh's own actor.
 func TestAccountsNamedLikeActors(t *testing.T) {
+	t.Parallel()
 	audit := filepath.Join(t.TempDir(), "audit.log")
 	r := newRegistry(t, "--audit-log", audit)
 	r.push(indexOf("one"), "v1")

@@ -12,6 +12,7 @@ import (
 // TestProgress: a person at a terminal sees how far a command is, and a program that
 // reads the same output gets its lines alone.
 func TestProgress(t *testing.T) {
+	t.Parallel()
 	d := startDev(t, build(t), 2)
 	push(t, d.addrs[0], bytes.Repeat([]byte("blob"), 1<<20))
 	file := filepath.Join(t.TempDir(), "all.tar")
@@ -56,6 +57,7 @@ func TestProgress(t *testing.T) {
 }
 
 func TestArchivesAvoidTerminals(t *testing.T) {
+	t.Parallel()
 	_, tty := terminal(t)
 	for _, command := range []string{"backup", "restore"} {
 		var messages strings.Builder

@@ -31,6 +31,7 @@ func pulls(t *testing.T, url, addr string, want []byte) {
 
 // TestBackupRestore takes a mesh of two into another by a file.
 func TestBackupRestore(t *testing.T) {
+	t.Parallel()
 	from := startDev(t, build(t), 2)
 	blob := bytes.Repeat([]byte("blob"), 100_000)
 	url := push(t, from.addrs[0], blob)
@@ -63,6 +64,7 @@ func TestBackupRestore(t *testing.T) {
 // TestGarbage lists a copy that nothing has named or used for two days, and has
 // it dropped.
 func TestGarbage(t *testing.T) {
+	t.Parallel()
 	d := startDev(t, build(t), 1)
 	blob := []byte("garbage")
 	url := push(t, d.addrs[0], blob)
@@ -108,6 +110,7 @@ func TestGarbage(t *testing.T) {
 
 // TestRecover goes on with one node of three.
 func TestRecover(t *testing.T) {
+	t.Parallel()
 	d := startDev(t, build(t), 3)
 	blob := []byte("what is left")
 	url := push(t, d.addrs[0], blob)
@@ -143,6 +146,7 @@ func TestRecover(t *testing.T) {
 // TestRestoreWarnsOfUpstreamPasswords: a new mesh cannot decrypt the passwords in a backup. The
 // commands say so until the password is entered again. The upstreams are never contacted.
 func TestRestoreWarnsOfUpstreamPasswords(t *testing.T) {
+	t.Parallel()
 	const (
 		add     = "upstream add private.example --url https://127.0.0.1:1 --username ann --password-stdin"
 		warning = "the password for private.example was encrypted with another secret, and must be entered again"

@@ -36,6 +36,7 @@ func runAgainst(t *testing.T, handler http.HandlerFunc, args string) (string, er
 }
 
 func TestBrokenCommand(t *testing.T) {
+	t.Parallel()
 	bad, good := digest.FromString("bad"), digest.FromString("good")
 	var moves atomic.Int32
 	handler := func(w http.ResponseWriter, r *http.Request) {
@@ -83,6 +84,7 @@ func TestBrokenCommand(t *testing.T) {
 
 // TestBlobsAtRiskInCommands: status and remove show the counts, and never show an unknown one as 0.
 func TestBlobsAtRiskInCommands(t *testing.T) {
+	t.Parallel()
 	three, none := int64(3), uint64(0)
 	handler := func(w http.ResponseWriter, _ *http.Request) {
 		_ = json.NewEncoder(w).Encode(admin.Status{
@@ -111,6 +113,7 @@ func TestBlobsAtRiskInCommands(t *testing.T) {
 
 // TestWhereWithLostLayers uses the answer of an earlier release, whose zones omit lost blobs.
 func TestWhereWithLostLayers(t *testing.T) {
+	t.Parallel()
 	var out strings.Builder
 	found := admin.Whereabouts{Parts: []admin.ImagePart{{Kind: "layer", State: admin.PartAbsent}}, Zones: []admin.ZoneParts{{Zone: "b"}}}
 	if err := printWhere(&out, found); err != nil || !strings.HasSuffix(out.String(), "b: incomplete\n") {

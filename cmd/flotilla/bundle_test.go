@@ -8,6 +8,7 @@ import (
 )
 
 func TestBundleCommands(t *testing.T) {
+	t.Parallel()
 	centre, site := asOperator(t), asOperator(t)
 	folder, archive, inventory := filepath.Join(centre.dir, "b1"), filepath.Join(centre.dir, "b2.tar"), filepath.Join(centre.dir, "inventory.json")
 	first := centre.pushImage("pos/till", "stable", "first config", "")

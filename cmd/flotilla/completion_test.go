@@ -9,6 +9,7 @@ import (
 
 // TestBashCompletion: Tab completes in a shell that lacks the package bash-completion too.
 func TestBashCompletion(t *testing.T) {
+	t.Parallel()
 	bash, err := exec.LookPath("bash")
 	if err != nil {
 		t.Skip("no bash here")

@@ -11,6 +11,7 @@ import (
 
 // TestValidateFindsMistakes: settings that would be skipped, or could not work, are errors.
 func TestValidateFindsMistakes(t *testing.T) {
+	t.Parallel()
 	l := newLaptop(t, build(t))
 	const good = "settings are valid"
 	for line, want := range map[string]string{
@@ -55,6 +56,7 @@ func TestValidateFindsMistakes(t *testing.T) {
 
 // TestValidateWarnsWithoutStrict: settings that work, here or on another machine, pass.
 func TestValidateWarnsWithoutStrict(t *testing.T) {
+	t.Parallel()
 	l := newLaptop(t, build(t))
 	for _, flag := range []string{"--htpasswd=none", "--weight=0100", "--cache-size=80", "--data=~/fl"} {
 		name, _, _ := strings.Cut(flag, "=")
@@ -66,6 +68,7 @@ func TestValidateWarnsWithoutStrict(t *testing.T) {
 
 // TestAdvertiseWithPort: the node starts, and others can join it.
 func TestAdvertiseWithPort(t *testing.T) {
+	t.Parallel()
 	gossip := reservePort(t)
 	r := newRegistry(t, "--name", "first", "--gossip-listen", gossip, "--advertise", reservePort(t))
 	newRegistry(t, "--name", "second", "--join", gossip, "--secret-file", r.secret).ok("status", "first", "second")
@@ -73,6 +76,7 @@ func TestAdvertiseWithPort(t *testing.T) {
 
 // TestValidateRefusesWhatServeRefuses gives both commands the same settings.
 func TestValidateRefusesWhatServeRefuses(t *testing.T) {
+	t.Parallel()
 	for _, row := range []struct{ args, file, text, want string }{
 		{"--replicas 0", "", "", "--replicas 0"},
 		{"--stop-timeout -1s", "", "", "--stop-timeout"},
@@ -113,6 +117,7 @@ func TestValidateRefusesWhatServeRefuses(t *testing.T) {
 }
 
 func TestConfigValidate(t *testing.T) {
+	t.Parallel()
 	bin := build(t)
 	good, bad := filepath.Join(t.TempDir(), "good"), filepath.Join(t.TempDir(), "bad")
 	for path, text := range map[string]string{

@@ -49,6 +49,7 @@ func runInProcess(t *testing.T, server, secretFile string, stdin io.Reader, line
 }
 
 func TestFlagConventions(t *testing.T) {
+	t.Parallel()
 	walkCommands(rootCommand(), func(path string, c *cobra.Command) {
 		has := func(flag string) bool { return c.Flags().Lookup(flag) != nil }
 		for _, names := range [][2]string{{"user", "username"}, {"username", "user"}, {"hours", "window"}, {"window", "hours"}, {"last", "limit"}, {"replicas", "copies"}, {"yes", "dry-run"}} {
@@ -252,6 +253,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 
 // TestConventionRowsAreComplete makes a new command join TestCommandsAgree.
 func TestConventionRowsAreComplete(t *testing.T) {
+	t.Parallel()
 	// These change files of the machine, or need files from elsewhere, and have tests of their own.
 	others := []string{"login", "mirror config", "mirror agent", "chart check-push", "bundle import"}
 	root, hasRow, hasDryRun := rootCommand(), map[*cobra.Command]bool{}, map[*cobra.Command]bool{}
@@ -269,6 +271,7 @@ func TestConventionRowsAreComplete(t *testing.T) {
 // TestCommandsAgree: every command exits alike with and without --json, says what it has done, and prints
 // nothing but one JSON value with the standard fields.
 func TestCommandsAgree(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t, "--name", "n1")
 	image := r.push(indexOf("two platforms", r.push(indexOf("amd64")), r.push(indexOf("arm64"))), "v1")
 	r.push(indexOf("signature"), "sha256-"+digest.FromString(image).Encoded()+".sig")

@@ -6,6 +6,7 @@ import (
 )
 
 func TestSecondDataDirectoryWinsWithWarning(t *testing.T) {
+	t.Parallel()
 	const warning = "--data disk1 is ignored: a node has only one data directory, and uses disk2"
 	l := newLaptop(t, build(t))
 	// The other flags end each command before it starts a node.

@@ -105,7 +105,7 @@ func TestGuardBehindLoadBalancer(t *testing.T) {
 	}
 	status.Store(http.StatusOK)
 	sent, err := guardAgainstOldNodes(t.Context(), to, document)
-	if err != nil || !strings.HasPrefix(string(sent), "# revision") || !strings.Contains(string(sent), `"$schema"`) || api.CheckDocument(sent) != nil {
+	if err != nil || !strings.HasPrefix(string(sent), "# revision") || !strings.Contains(string(sent), `"$schema"`) || api.CheckDocumentWith(sent, api.EntryChecks{}) != nil {
 		t.Errorf("%v:\n%s", err, sent)
 	}
 }

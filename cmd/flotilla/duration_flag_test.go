@@ -8,6 +8,7 @@ import (
 )
 
 func TestExpiresInDays(t *testing.T) {
+	t.Parallel()
 	for text, hours := range map[string]time.Duration{"90d": 2160, "12h": 12, "1.5d": 36, "1d12h": 36, "1d5": 0, "90": 0, "d": 0, "-1d": 0, "999999d": 0} {
 		var d cli.DayDuration
 		if err := d.Set(text); time.Duration(d) != hours*time.Hour || (err != nil) != (hours == 0) {

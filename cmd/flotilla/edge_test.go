@@ -12,6 +12,7 @@ import (
 )
 
 func TestSiteThatWaitsHasNoMissingSize(t *testing.T) {
+	t.Parallel()
 	if got := formatSiteMissing(admin.Site{State: admin.SiteWaiting, Report: sitelist.Report{IncompleteCount: 1}}); got != "1 tag" {
 		t.Errorf("got %q", got)
 	}
@@ -19,6 +20,7 @@ func TestSiteThatWaitsHasNoMissingSize(t *testing.T) {
 
 // TestEdgeCommands manages sites, tokens and pins at a centre.
 func TestEdgeCommands(t *testing.T) {
+	t.Parallel()
 	bin, data := build(t), t.TempDir()
 	p := serve(t, bin, "--data", data)
 	for _, row := range []struct {

@@ -32,6 +32,7 @@ func (l *laptop) save(name, text string) string {
 
 // TestSavedPasswords: a password from a file is the one that its owner types.
 func TestSavedPasswords(t *testing.T) {
+	t.Parallel()
 	bin, data := build(t), t.TempDir()
 	p, l := serve(t, bin, "--data", data), newLaptop(t, bin)
 	l.environ = append(l.environ, "FLOTILLA_SERVER="+p.addr)
@@ -47,6 +48,7 @@ func TestSavedPasswords(t *testing.T) {
 // TestSavedUpstreamFiles: an upstream is reached with the authority and the password of such
 // files, and a key beside the authority stays on its machine.
 func TestSavedUpstreamFiles(t *testing.T) {
+	t.Parallel()
 	upstream := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if _, password, _ := r.BasicAuth(); password != "secret22" {
 			w.Header().Set("WWW-Authenticate", `Basic realm="upstream"`)
@@ -85,6 +87,7 @@ func TestSavedUpstreamFiles(t *testing.T) {
 
 // TestLastWordsInJSON: a collector that drops other lines still gets the reason for a stop.
 func TestLastWordsInJSON(t *testing.T) {
+	t.Parallel()
 	l := newLaptop(t, build(t))
 	out, err := l.run("", "serve", "--data", "data", "--log-format", "json", "--tls-cert", "absent", "--tls-key", "absent",
 		"--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--gossip-listen", "127.0.0.1:0")

@@ -15,6 +15,7 @@ import (
 // TestGCSaysWhatGoesWhen: what goes now, what goes later, and how to have it go earlier, which
 // needs a confirmation.
 func TestGCSaysWhatGoesWhen(t *testing.T) {
+	t.Parallel()
 	var asked []string
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/flotilla/v1/space" { // as with a node of an earlier version

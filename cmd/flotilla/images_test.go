@@ -23,7 +23,7 @@ type laptop struct {
 	environ []string
 }
 
-func newLaptop(t *testing.T, bin string) *laptop {
+func newLaptop(t *testing.T, bin string, variables ...string) *laptop {
 	l := &laptop{t: t, bin: bin, dir: t.TempDir()}
 	for _, v := range os.Environ() {
 		if !strings.HasPrefix(v, "FLOTILLA_") {
@@ -31,6 +31,7 @@ func newLaptop(t *testing.T, bin string) *laptop {
 		}
 	}
 	l.environ = append(l.environ, "XDG_CONFIG_HOME="+l.dir, "HOME="+l.dir)
+	l.environ = append(l.environ, variables...)
 	return l
 }
 
@@ -85,6 +86,7 @@ func pushIndex(t *testing.T, addr, repo, name string, tags ...string) {
 // TestImageCommands: a tag is overwritten, found in the history, set back by the line
 // that stands there, and removed.
 func TestImageCommands(t *testing.T) {
+	t.Parallel()
 	bin := build(t)
 	p, l := serve(t, bin, "--data", t.TempDir()), newLaptop(t, bin)
 	l.environ = append(l.environ, "FLOTILLA_SERVER="+p.addr)
@@ -116,6 +118,7 @@ func TestImageCommands(t *testing.T) {
 
 // TestLogin: an administrator works with an account, without the mesh's secret.
 func TestLogin(t *testing.T) {
+	t.Parallel()
 	bin, data := build(t), t.TempDir()
 	p, l := serve(t, bin, "--data", data), newLaptop(t, bin)
 	server := "http://" + p.addr
@@ -140,6 +143,7 @@ func TestLogin(t *testing.T) {
 // TestSecretComesFirst: where the mesh's secret is, commands do what they did before
 // their user had an account.
 func TestSecretComesFirst(t *testing.T) {
+	t.Parallel()
 	bin, data := build(t), t.TempDir()
 	p, l := serve(t, bin, "--data", data), newLaptop(t, bin)
 	server, account := "http://"+p.addr, "http://ann:a%20long%20password@"+p.addr

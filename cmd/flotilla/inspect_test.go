@@ -37,6 +37,7 @@ func checkInspect(t *testing.T, l *laptop, addr string) {
 
 // TestInspectEscapes: no text of an image reaches the terminal as a control character, in any output.
 func TestInspectEscapes(t *testing.T) {
+	t.Parallel()
 	const evil = "<b>\x1b[2J\u009b\u202e\r\x7f\U000e0001"
 	pairs, file := map[string]string{evil: evil}, admin.ImageFile{MediaType: evil, Name: evil, PredicateType: evil, Kind: evil}
 	details := admin.ImageDetails{

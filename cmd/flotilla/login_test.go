@@ -11,6 +11,7 @@ import (
 
 // TestPasswordIsNotShown: no error has a part of a password that was not percent-encoded.
 func TestPasswordIsNotShown(t *testing.T) {
+	t.Parallel()
 	l, addr := newLaptop(t, build(t)), reservePort(t)
 	_, port, _ := strings.Cut(addr, ":")
 	for _, password := range []string{"Secret#", "Secret/x", "Secret?", "Secret%zz", "Secret x", port + "/Secret"} {
@@ -32,6 +33,7 @@ func TestPasswordIsNotShown(t *testing.T) {
 
 // TestLoginFindsTLS: a server on this machine needs no scheme, and its certificate is verified.
 func TestLoginFindsTLS(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	r.ok("user add ann --password-stdin --secret-file " + r.secret)
 	s := httptest.NewTLSServer(httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: r.addr}))

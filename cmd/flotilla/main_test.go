@@ -39,13 +39,15 @@ func TestMain(m *testing.M) {
 		os.Exit(1)
 	}
 	program = filepath.Join(dir, "flotilla")
+	// Closing an httptest.Server closes the default transport's connections, which can fail a request of another test.
+	http.DefaultClient.Transport = http.DefaultTransport.(*http.Transport).Clone()
 	code := m.Run()
 	_ = os.RemoveAll(dir)
 	os.Exit(code)
 }
 
 var buildOnce = sync.OnceValue(func() error {
-	compile := exec.Command("go", "build", "-o", program, ".")
+	compile := exec.Command("go", "build", "-ldflags=-s -w", "-o", program, ".")
 	compile.Env = append(os.Environ(), "CGO_ENABLED=0") // as released, also when the race detector needs cgo for the tests
 	if out, err := compile.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build: %w\n%s", err, out)
@@ -57,10 +59,19 @@ var buildOnce = sync.OnceValue(func() error {
 // allows fewer goroutines than this file makes connections.
 func build(t *testing.T) string {
 	t.Helper()
+	skipIfShort(t)
 	if err := buildOnce(); err != nil {
 		t.Fatal(err)
 	}
 	return program
+}
+
+// skipIfShort skips a test that builds the program, starts nodes or waits for a timeout.
+func skipIfShort(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("too slow for -short")
+	}
 }
 
 // process is a running `flotilla serve`.
@@ -82,9 +93,15 @@ func (p *process) wait() error {
 // the node's log.
 func serve(t *testing.T, bin string, args ...string) *process {
 	t.Helper()
+	return serveWithEnv(t, nil, bin, args...)
+}
+
+// serveWithEnv is like serve, with environ as the node's environment.
+func serveWithEnv(t *testing.T, environ []string, bin string, args ...string) *process {
+	t.Helper()
 	p := &process{addr: reservePort(t), log: new(bytes.Buffer), exited: make(chan struct{})}
 	p.cmd = exec.Command(bin, append([]string{"serve", "--listen", p.addr, "--peer-listen", "127.0.0.1:0", "--gossip-listen", "127.0.0.1:0"}, args...)...)
-	p.cmd.Stderr = p.log
+	p.cmd.Env, p.cmd.Stderr = environ, p.log
 	if err := p.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -121,9 +138,7 @@ func await(t *testing.T, what string, check func() error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	for delay := 10 * time.Millisecond; ; delay = min(delay*3/2, 500*time.Millisecond) { // some checks start a process
 		err := check()
 		if err == nil {
 			return
@@ -131,12 +146,13 @@ func await(t *testing.T, what string, check func() error) {
 		select {
 		case <-ctx.Done():
 			t.Fatalf("waited in vain for %s: %v", what, err)
-		case <-tick.C:
+		case <-time.After(delay):
 		}
 	}
 }
 
 func TestServeStatusStop(t *testing.T) {
+	t.Parallel()
 	bin := build(t)
 	p := serve(t, bin, "--data", t.TempDir(), "--name", "alone")
 	out, err := exec.Command(bin, "status", "--server", p.addr).CombinedOutput()
@@ -158,6 +174,7 @@ func TestServeStatusStop(t *testing.T) {
 // TestSecondSignal: a node that waits for a client's request before it stops is
 // ended by the next signal.
 func TestSecondSignal(t *testing.T) {
+	t.Parallel()
 	p := serve(t, build(t), "--data", t.TempDir())
 	conn, err := net.Dial("tcp", p.addr)
 	if err != nil {
@@ -186,6 +203,7 @@ func TestSecondSignal(t *testing.T) {
 
 // TestHangup: a node reloads where log rotation sends SIGHUP, and serves on.
 func TestHangup(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	audit := filepath.Join(dir, "audit.log")
 	p := serve(t, build(t), "--data", filepath.Join(dir, "data"), "--audit-log", audit)
@@ -205,6 +223,7 @@ func TestHangup(t *testing.T) {
 // TestCrashStatus: what a supervisor sees of a crash differs from what it sees of
 // a wrong flag, which no restart mends.
 func TestCrashStatus(t *testing.T) {
+	t.Parallel()
 	p := serve(t, build(t), "--data", t.TempDir())
 	if err := p.cmd.Process.Signal(syscall.SIGQUIT); err != nil { // Go ends by it as by a panic
 		t.Fatal(err)
@@ -227,6 +246,7 @@ func lines(b []byte) int { return bytes.Count(b, []byte("\n")) }
 
 // TestBadStarts: one clear line on stderr, an exit code, nothing half-started.
 func TestBadStarts(t *testing.T) {
+	t.Parallel()
 	bin := build(t)
 	data0 := t.TempDir()
 	p := serve(t, bin, "--data", data0)
@@ -370,7 +390,7 @@ func TestSilentConnections(t *testing.T) {
 	if got, err := io.ReadAll(resp.Body); err != nil || !bytes.Equal(got, blob) {
 		t.Errorf("pull among silent connections: %d bytes, %v", len(got), err)
 	}
-	http.DefaultClient.CloseIdleConnections()
+	t.Parallel() // only now: beside other tests, the first connections could time out before the last are open
 	await(t, "descriptors and goroutines to return to their level", func() error {
 		f, r := figure(t, p.addr, "process_open_fds"), figure(t, p.addr, "go_goroutines")
 		if f > files+20 || r > routines+20 {
@@ -396,6 +416,7 @@ func push(t *testing.T, addr string, blob []byte) string {
 }
 
 func TestUnknownCommands(t *testing.T) {
+	t.Parallel()
 	bin := build(t)
 	for _, row := range []struct{ args, want string }{
 		{"statu", `unknown command "statu"; did you mean "flotilla status"?`},

@@ -8,6 +8,7 @@ import (
 )
 
 func TestManualPage(t *testing.T) {
+	t.Parallel()
 	root := &cobra.Command{Use: "flotilla"}
 	c := &cobra.Command{Use: "sail PORT", Short: "Go to a port", Long: "Go there.\n\n  flotilla sail a\\b\n\n.hidden is no request", Run: func(*cobra.Command, []string) {}}
 	c.Flags().String("speed", "5", "`knots` to go at")

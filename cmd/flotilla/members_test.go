@@ -71,6 +71,7 @@ func (d *dev) want(t *testing.T, code int, text string, i int, args ...string) {
 // TestDrainAndRemove lets two nodes of four go. The others stay: a mesh in one
 // process is a mesh all the same.
 func TestDrainAndRemove(t *testing.T) {
+	t.Parallel()
 	d := startDev(t, build(t), 4)
 	push(t, d.addrs[3], []byte("pushed before"))
 	d.want(t, 1, "no member named node9", 0, "drain", "node9")

@@ -18,6 +18,7 @@ import (
 // TestMeshSettings: the settings of the mesh are shown, and a change that makes no sense is not
 // sent.
 func TestMeshSettings(t *testing.T) {
+	t.Parallel()
 	asked := ""
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		asked = cmp.Or(asked, r.Method+" "+r.URL.RequestURI())
@@ -53,6 +54,7 @@ func TestMeshSettings(t *testing.T) {
 }
 
 func TestMoreCopiesThanNodes(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	r.ok("settings set copies 5 --secret-file "+r.secret, "copies is now 5", "warning: only 1 node")
 }

@@ -21,6 +21,7 @@ import (
 
 // TestMirrorAgent follows a mesh with a name from its first account to the agent's removal.
 func TestMirrorAgent(t *testing.T) {
+	t.Parallel()
 	data, root := t.TempDir(), t.TempDir()
 	p := serve(t, build(t), "--data", data, "--name", "n1", "--registry-name", "registry.internal")
 	execute := func(ctx context.Context, args ...string) (string, error) {

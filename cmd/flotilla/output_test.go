@@ -13,6 +13,7 @@ import (
 // TestEveryCommandHasJSON: scripts can read what any command answers. Only those that
 // run a node, an agent or a job of the chart, or write something else than an answer, have no such flag.
 func TestEveryCommandHasJSON(t *testing.T) {
+	t.Parallel()
 	others := []string{
 		"flotilla serve", "flotilla dev", "flotilla mirror agent", "flotilla chart check-push", "flotilla chart create-secrets",
 		"flotilla manual", "flotilla help",
@@ -40,6 +41,7 @@ func TestEveryCommandHasJSON(t *testing.T) {
 
 // TestVersionAsJSON: the answer is one object.
 func TestVersionAsJSON(t *testing.T) {
+	t.Parallel()
 	c := versionCommand()
 	var out bytes.Buffer
 	c.SetArgs([]string{"--json"})

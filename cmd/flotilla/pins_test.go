@@ -14,6 +14,7 @@ import (
 
 // TestPinCommands adds pins to a node, looks at them and takes them back.
 func TestPinCommands(t *testing.T) {
+	t.Parallel()
 	bin, data := build(t), t.TempDir()
 	p := serve(t, bin, "--data", data, "--zone", "home")
 	for _, row := range []struct {
@@ -62,6 +63,7 @@ func TestPinCommands(t *testing.T) {
 
 // TestPrintPinsStatus: people see at a glance what is missing, and how long it takes.
 func TestPrintPinsStatus(t *testing.T) {
+	t.Parallel()
 	pin := admin.Pin{Zone: "ship", Repo: "base/**"}
 	s := admin.PinsStatus{
 		Pins: []admin.PinStatus{

@@ -7,6 +7,7 @@ import (
 
 // TestPolicyGetAll: --all adds sections, and its output can be applied again in both formats.
 func TestPolicyGetAll(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	r.streams("upstream add registry.example --url http://" + newRegistry(t).addr)
 	r.streams("sync add registry.example/app --every 12h")

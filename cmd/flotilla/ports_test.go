@@ -76,6 +76,7 @@ func bindUntilCleanup(t *testing.T, port int) (netip.AddrPort, error) {
 }
 
 func TestReservedPortStaysTaken(t *testing.T) {
+	t.Parallel()
 	if runtime.GOOS != "linux" {
 		t.Skip("only Linux keeps a port reserved")
 	}

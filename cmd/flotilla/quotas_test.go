@@ -53,6 +53,7 @@ func requireTexts(t *testing.T, got string, want ...string) {
 }
 
 func TestSpaceAndQuotas(t *testing.T) {
+	t.Parallel()
 	r := asOperator(t)
 	old := r.pushImage("team/app", "latest", filler("a", 1024), "")
 	image := r.pushImage("team/app", "latest", filler("b", 2048), "")
@@ -127,6 +128,7 @@ func TestSpaceAndQuotas(t *testing.T) {
 
 // TestPromoteMirroredImage: the copy has the upstream's signatures, and does not depend on the upstream.
 func TestPromoteMirroredImage(t *testing.T) {
+	t.Parallel()
 	upstream, r := asOperator(t), asOperator(t)
 	layer := filler("a", 600)
 	image := upstream.pushImage("app", "", layer, "")

@@ -15,6 +15,7 @@ import (
 // TestTLSMistakesAreExplained: the wrong scheme and a certificate that is not trusted end in
 // a message that says what to change.
 func TestTLSMistakesAreExplained(t *testing.T) {
+	t.Parallel()
 	answer := http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
 	secure, plain := httptest.NewTLSServer(answer), httptest.NewServer(answer)
 	defer secure.Close()

@@ -14,6 +14,7 @@ import (
 
 // TestTerminalShowsProgressOfNode uses a server that answers only after its report has reached the terminal.
 func TestTerminalShowsProgressOfNode(t *testing.T) {
+	t.Parallel()
 	isShown := make(chan struct{})
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w, r, finish := progress.Serve(w, r)

@@ -40,6 +40,8 @@ func statusServer(t *testing.T, next func() (admin.Status, bool)) string {
 // TestWatchDrain: the node asked may be the one that leaves, and one that is
 // down never does.
 func TestWatchDrain(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
 	m := admin.MemberStatus{ID: "1", Name: "n1", State: "up", Standing: "draining"}
 	for _, row := range []struct {
 		name  string
@@ -108,6 +110,7 @@ func TestCommandsKnowTLS(t *testing.T) {
 // TestStatusShowsTheToken: a mesh that has accounts tells its status only to
 // whoever has its secret, and one that has none tells anybody.
 func TestStatusShowsTheToken(t *testing.T) {
+	t.Parallel()
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte(strings.Repeat("QUFB", 11)), 0o600); err != nil {
 		t.Fatal(err)
@@ -144,6 +147,7 @@ func TestStatusShowsTheToken(t *testing.T) {
 // TestStatusFails: a program that looks at the exit code alone hears that the
 // node asked is not healthy.
 func TestStatusFails(t *testing.T) {
+	t.Parallel()
 	for _, args := range [][]string{nil, {"--json"}} {
 		url := statusServer(t, func() (admin.Status, bool) {
 			return admin.Status{Node: admin.NodeStatus{ID: "1", Name: "n1"}, Health: "the disk is full"}, true
@@ -157,6 +161,7 @@ func TestStatusFails(t *testing.T) {
 
 // TestKeepUntaggedAsks: what lets manifests go needs --yes.
 func TestKeepUntaggedAsks(t *testing.T) {
+	t.Parallel()
 	var asked atomic.Bool
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPut {
@@ -188,6 +193,7 @@ func TestKeepUntaggedAsks(t *testing.T) {
 // TestPolicyCommands: a document that was fetched and edited is refused once
 // somebody else has applied another.
 func TestPolicyCommands(t *testing.T) {
+	t.Parallel()
 	bin, data := build(t), t.TempDir()
 	p := serve(t, bin, "--data", data)
 	run := func(in string, args ...string) (out string, err error) {

@@ -12,6 +12,7 @@ import (
 // TestWarningsAreShown: a command shows the warning of a node once, as text. The node is
 // behind a proxy here, at a path with an @.
 func TestWarningsAreShown(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	r.push(indexOf("a"), "v1")
 	for sent, want := range map[string]string{

@@ -7,6 +7,7 @@ import (
 )
 
 func TestRetentionCommands(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	for _, tag := range []string{"v1", "pr-1", "pr-2", "pr-3"} {
 		r.push(indexOf(tag), tag)

@@ -30,6 +30,7 @@ func folderForOthers(t *testing.T) string {
 
 // TestRights: a node that may not use a file or a port says so, and who it runs as.
 func TestRights(t *testing.T) {
+	t.Parallel()
 	open, bin := folderForOthers(t), build(t)
 	closed := filepath.Join(open, "closed")
 	for _, err := range []error{os.Chmod(filepath.Dir(bin), 0o755), os.Mkdir(closed, 0o700), os.Chown(open, nobody, nobody)} {
@@ -52,6 +53,7 @@ func TestRights(t *testing.T) {
 
 // TestRecoverAsRoot: a service can read its data folder after root has run recover there.
 func TestRecoverAsRoot(t *testing.T) {
+	t.Parallel()
 	data, bin := folderForOthers(t), build(t)
 	p := serve(t, bin, "--data", data, "--name", "a")
 	if err := errors.Join(p.cmd.Process.Signal(syscall.SIGTERM), p.wait()); err != nil {
@@ -69,8 +71,7 @@ func TestRecoverAsRoot(t *testing.T) {
 		}
 	}
 	each(func(path string, _ uint32) error { return os.Chown(path, nobody, nobody) })
-	t.Setenv("FLOTILLA_DATA", data)
-	if out, err := output(t, bin, "recover", "--voters", "a", "--yes"); err != nil {
+	if out, err := newLaptop(t, bin, "FLOTILLA_DATA="+data).run("", "recover", "--voters", "a", "--yes"); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	each(func(path string, uid uint32) error {

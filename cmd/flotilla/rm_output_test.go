@@ -11,6 +11,7 @@ import (
 
 // TestPreviewNamesOnlyTheImagesTags: the tag of an image's signature is not a tag of the image.
 func TestPreviewNamesOnlyTheImagesTags(t *testing.T) {
+	t.Parallel()
 	image := digest.FromString("an image")
 	itsSignature, otherSignature := oci.ReferrersTag(image)+".sig", oci.ReferrersTag(digest.FromString("another"))+".sig"
 	for want, tags := range map[string][]string{

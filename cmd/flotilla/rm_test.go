@@ -91,6 +91,7 @@ func shortOf(body string) string { return cli.ShortDigest(digest.FromString(body
 // TestOtherRegistry: a name with another registry's host changes nothing, every host of the
 // mesh works, and no host gets credentials for being named.
 func TestOtherRegistry(t *testing.T) {
+	t.Parallel()
 	held := httptest.NewServer(http.NotFoundHandler()) // so that no other server of this test gets the port
 	defer held.Close()
 	public := held.Listener.Addr().String()
@@ -118,6 +119,7 @@ func TestOtherRegistry(t *testing.T) {
 
 // TestRemoveIndex: no index loses a manifest, and none leaves one behind.
 func TestRemoveIndex(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	deep, shared, tagged := r.push(indexOf("deep")), r.push(indexOf("shared")), r.push(indexOf("tagged"), "arm")
 	own, named := r.push(indexOf("own", deep)), r.push(indexOf("named"))
@@ -135,6 +137,7 @@ func TestRemoveIndex(t *testing.T) {
 
 // TestRemoveSeveral: a tag may be named twice, and a refusal of one name removes nothing.
 func TestRemoveSeveral(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	r.push(indexOf("a"), "1", "2", "v1")
 	r.ok("rm --yes app:1 "+r.addr+"/app:1", "app:1 was removed")
@@ -161,6 +164,7 @@ rules:
 
 // TestFormsOfNames: commands take what other commands print, and what docker takes.
 func TestFormsOfNames(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	a, b := r.push(indexOf("a"), "old"), r.push(indexOf("b"), "new")
 	r.ok("tag app@"+shortOf(a)[:14]+" 2", digest.FromString(a).String())
@@ -193,6 +197,7 @@ func TestFormsOfNames(t *testing.T) {
 
 // TestRemoveMany: the forms that select many tags or images, and attachments.
 func TestRemoveMany(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	amd := r.push(indexOf("amd"))
 	old, release := r.push(indexOf("old", amd), "pr-1", "pr-2"), r.push(indexOf("release"), "v1")
@@ -216,6 +221,7 @@ func TestRemoveMany(t *testing.T) {
 
 // TestRemoveDuringUpgrade: below feature level 7, tags and images are removed one by one.
 func TestRemoveDuringUpgrade(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t, "--feature-level", "6")
 	amd := r.push(indexOf("amd"))
 	index := r.push(indexOf("index", amd), "1", "2")
@@ -228,6 +234,7 @@ func TestRemoveDuringUpgrade(t *testing.T) {
 }
 
 func TestRemoveExplainsLostResponse(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	r.push(indexOf("one"), "1")
 	var deletions atomic.Int32

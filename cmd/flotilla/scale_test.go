@@ -13,6 +13,8 @@ import (
 )
 
 func TestScale(t *testing.T) {
+	t.Parallel()
+	skipIfShort(t)
 	dir := t.TempDir()
 	secret := filepath.Join(dir, "secret")
 	scale := func(server string, args ...string) (string, error) {

@@ -11,13 +11,14 @@ import (
 )
 
 func TestNotifiesSystemd(t *testing.T) {
+	t.Parallel()
 	socket, next := clitest.ListenAsSystemd(t)
-	t.Setenv("NOTIFY_SOCKET", socket)
+	l := newLaptop(t, build(t), "NOTIFY_SOCKET="+socket)
 	data := t.TempDir()
-	p := serve(t, build(t), "--data", data, "--stop-timeout", "10m")
+	p := serveWithEnv(t, l.environ, l.bin, "--data", data, "--stop-timeout", "10m")
 	next("READY=1")
 
-	if out, err := output(t, build(t), "serve", "--data", data, "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--gossip-listen", "127.0.0.1:0"); err == nil {
+	if out, err := l.run("", "serve", "--data", data, "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--gossip-listen", "127.0.0.1:0"); err == nil {
 		t.Fatalf("a second node started: %s", out)
 	}
 	next("another flotilla process")
@@ -33,6 +34,7 @@ func TestNotifiesSystemd(t *testing.T) {
 
 // TestValidateAsService: the environment file of the installed unit is checked against its sandbox.
 func TestValidateAsService(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	env := filepath.Join(dir, "flotilla.env")
 	unit := "[Service]\nProtectSystem=strict\nProtectHome=yes\nLogsDirectory=flotilla-test\nEnvironmentFile=-" + env +
@@ -40,7 +42,7 @@ func TestValidateAsService(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "flotilla.service"), []byte(unit), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	t.Setenv("SYSTEMD_UNIT_PATH", dir)
+	l := newLaptop(t, build(t), "SYSTEMD_UNIT_PATH="+dir)
 	for line, want := range map[string]string{
 		"FLOTILLA_AUDIT_LOG=/var/log/flotilla-test/audit.log": "settings are valid",
 		"FLOTILLA_DATA=/srv/flotilla-test":                    "ReadWritePaths=",
@@ -50,7 +52,7 @@ func TestValidateAsService(t *testing.T) {
 		if err := os.WriteFile(env, []byte(line), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if out, _ := output(t, build(t), "config", "validate", "--strict", env); !strings.Contains(out, want) {
+		if out, _ := l.run("", "config", "validate", "--strict", env); !strings.Contains(out, want) {
 			t.Errorf("%s: %s", line, out)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 // TestPrintStatus holds what people read to what there is to know: how members
 // stand, what is wrong, and what to do about it.
 func TestPrintStatus(t *testing.T) {
+	t.Parallel()
 	s := admin.Status{
 		Node:    admin.NodeStatus{ID: "1", Name: "a", Zone: "z", Version: "v1"},
 		Cluster: admin.ClusterStatus{ID: "mesh", Replicas: 2},

@@ -12,6 +12,8 @@ import (
 // TestSwitchover: settings set main-zone returns only when the leader and the votes have moved, and
 // fails if they cannot.
 func TestSwitchover(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
 	status := func(main, roleA, roleB, stateB string, isMoving bool) admin.Status {
 		return admin.Status{
 			Node: admin.NodeStatus{ID: "1"}, Cluster: admin.ClusterStatus{MainZone: main}, VotesMoving: isMoving,

@@ -11,6 +11,7 @@ import (
 // TestSyncCommands adds syncs of an upstream that is never asked, looks at them and
 // removes them.
 func TestSyncCommands(t *testing.T) {
+	t.Parallel()
 	bin, data := build(t), t.TempDir()
 	p := serve(t, bin, "--data", data, "--name", "n1")
 	for _, row := range []struct {

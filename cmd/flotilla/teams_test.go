@@ -10,6 +10,7 @@ import (
 
 // TestTeamRulesRoundTrip: set reads what get prints, and keeps an empty list apart from a missing one.
 func TestTeamRulesRoundTrip(t *testing.T) {
+	t.Parallel()
 	for _, want := range []admin.TeamRules{
 		{Rules: []admin.TeamRule{}, Revision: 7},
 		{Rules: []admin.TeamRule{{Who: []string{"*", "group:a, b", "007"}, Repositories: []string{"shop/**"}, Allow: []string{}}}},
@@ -29,6 +30,7 @@ func TestTeamRulesRoundTrip(t *testing.T) {
 
 // TestUserChangesOwnPassword: the saved login follows the change, and the old password ends.
 func TestUserChangesOwnPassword(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	r.ok("user add root --admin --password-stdin --secret-file " + r.secret)
 	r.ok("user add ann@example.org --password-stdin --secret-file " + r.secret)

@@ -10,6 +10,7 @@ import (
 
 // TestUpstreamCommands adds an upstream that is never asked, looks at it and removes it.
 func TestUpstreamCommands(t *testing.T) {
+	t.Parallel()
 	bin, data := build(t), t.TempDir()
 	p := serve(t, bin, "--data", data, "--name", "n1")
 	for _, row := range []struct {

@@ -7,6 +7,7 @@ import (
 )
 
 func TestBuildOf(t *testing.T) {
+	t.Parallel()
 	vcs := []debug.BuildSetting{{Key: "vcs.revision", Value: "0123456789abcdef0123"}, {Key: "vcs.time", Value: "2026-01-02T03:04:05Z"}}
 	for _, row := range []struct {
 		name    string

@@ -54,6 +54,7 @@ func (l *eventLog) expect(t *testing.T, want ...string) {
 // TestEventsOfPromotionAndRemoval: each change has its events once and in order, a refused or previewed one
 // has none, and only a deleted image makes room in a quota.
 func TestEventsOfPromotionAndRemoval(t *testing.T) {
+	t.Parallel()
 	r, log := asOperator(t), &eventLog{}
 	receiver := httptest.NewServer(log)
 	defer receiver.Close()

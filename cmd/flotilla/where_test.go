@@ -16,6 +16,7 @@ import (
 )
 
 func TestParseImage(t *testing.T) {
+	t.Parallel()
 	sum := digest.FromString("x").String()
 	for _, row := range []struct{ image, repo, ref string }{
 		{"app", "app", "latest"},
@@ -53,6 +54,7 @@ func TestParseImage(t *testing.T) {
 
 // TestPrintWhere: people see at a glance which site has what.
 func TestPrintWhere(t *testing.T) {
+	t.Parallel()
 	sum := func(c string) digest.Digest { return digest.Digest("sha256:" + strings.Repeat(c, 64)) }
 	crowd := strings.Split(strings.Repeat("n ", 10)+"n", " ")
 	w := admin.Whereabouts{
@@ -95,6 +97,7 @@ of the listed blobs, a: complete; b: 1 of 2 blobs, 8.0 MiB missing; c: at least 
 // TestWhereAsks: the question is what the node takes, and may be asked with a
 // password of one's own.
 func TestWhereAsks(t *testing.T) {
+	t.Parallel()
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		name, password, _ := r.BasicAuth()
 		if r.URL.Path != "/flotilla/v1/where" || r.URL.RawQuery != "ref=v1&repo=team%2Fapp" || name != "ann" || password != "secret" {

@@ -49,6 +49,7 @@ func pushImage(t *testing.T, addr, repo, tag string, size int) {
 // TestWhereWaits: a pipeline learns whether a site has an image, waits for it, and has it
 // fetched.
 func TestWhereWaits(t *testing.T) {
+	t.Parallel()
 	bin, data, gossip := build(t), t.TempDir(), reservePort(t)
 	shore := serve(t, bin, "--name", "shore1", "--zone", "shore", "--data", data, "--gossip-listen", gossip, "--advertise", "127.0.0.1")
 	serve(t, bin, "--name", "ship1", "--zone", "ship", "--weight", "0", "--data", t.TempDir(), "--join", gossip, "--advertise", "127.0.0.1",
@@ -80,6 +81,7 @@ func TestWhereWaits(t *testing.T) {
 
 // TestWhereIsComplete: only what may still come is waited for.
 func TestWhereIsComplete(t *testing.T) {
+	t.Parallel()
 	part := func(kind, state string) admin.ImagePart {
 		return admin.ImagePart{Kind: kind, State: state, Digest: digest.FromString(kind), Size: 8 << 20}
 	}

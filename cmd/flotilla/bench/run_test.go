@@ -14,6 +14,14 @@ import (
 	"time"
 )
 
+// skipIfShort skips a test that runs workloads for seconds.
+func skipIfShort(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("too slow for -short")
+	}
+}
+
 func testTime() time.Time { return time.Unix(1_700_000_000, 0) }
 
 // tiny measures everything with next to nothing.
@@ -38,6 +46,7 @@ func measureJSON(t *testing.T, ctx context.Context, o Options) (Report, error) {
 }
 
 func TestAllWorkloads(t *testing.T) {
+	skipIfShort(t)
 	for _, manyTagsAtOnce := range []bool{false, true} {
 		a, b := newRegistry(t), newRegistry(t)
 		b.manyTagsAtOnce = manyTagsAtOnce
@@ -117,6 +126,7 @@ func TestRoundsRotate(t *testing.T) {
 }
 
 func TestFailures(t *testing.T) {
+	skipIfShort(t)
 	path := func(method, part string, status int) func(*http.Request) int {
 		return func(q *http.Request) int {
 			if q.Method == method && strings.Contains(q.URL.Path, part) {
@@ -221,6 +231,7 @@ func TestInterrupt(t *testing.T) {
 }
 
 func TestLimit(t *testing.T) {
+	skipIfShort(t)
 	r := newRegistry(t)
 	release := make(chan struct{})
 	defer close(release)
