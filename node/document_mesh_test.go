@@ -99,7 +99,7 @@ upstreams: [{host: a.example, offline: true, username: ann, password: ` + hubPas
 		{http.StatusConflict, "accounts: []\nrobots: [{name: ci, admin: true, expires: 2001-01-01}]", "leaves no administrator"},
 		{http.StatusConflict, "robots: [{name: ann, secret: " + secret + "}]", "ann is the name of a user"},
 		{http.StatusBadRequest, "robots:\n- name: ci\n- name: new", "line 3: robots[1]: the robot new is new, so it needs secretFrom"},
-		{http.StatusBadRequest, "robots: [{name: operator, secret: " + secret + "}]", "reserved"},
+		{http.StatusBadRequest, "robots: [{name: 'account:operator', secret: " + secret + "}]", "invalid account name"},
 		{http.StatusBadRequest, "robots: [{name: ci, secret: hunter2-short}]", "16 to 72"},
 		{http.StatusBadRequest, "robots: [{name: ci, secret: xxxxxxxxxxxxxxxxxxxx}]", "16 to 72"},
 		{http.StatusBadRequest, "robots: [{name: ci, secret: abc,hunter2}]", "(hidden)"},
