@@ -6,11 +6,16 @@
 # release offered (commands, flags, metrics, JSON fields) must still be there. Last, a mesh is upgraded with its feature level
 # held, and goes back to the release with everything that was pushed meanwhile.
 #
-# The check runs once for each released commit, built from the git history. RELEASES names other commits, and RELEASED names
-# one binary to use instead.
+# That is the part "mesh". The parts "commands" and "sites" are in upgrade-commands.sh and upgrade-sites.sh; UPGRADE_PARTS
+# selects some. The check runs for all released commits side by side, built from the git history. RELEASES names other commits.
+# RELEASED names a binary to use instead of building one, and RELEASES then says which release it is (default: the latest).
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
+# shellcheck source=deploy/test/upgrade-commands.sh
+source "$root/deploy/test/upgrade-commands.sh"
+# shellcheck source=deploy/test/upgrade-sites.sh
+source "$root/deploy/test/upgrade-sites.sh"
 
 image=application/vnd.oci.image
 docker=application/vnd.docker
@@ -117,6 +122,10 @@ RULES
   manage apply -f "$work/mesh.yaml"
   manage pin add --zone default --repo 'team/**'
   manage gc --keep-untagged 720h --yes
+  if has_level_7; then
+    manage quota set 'team/**' 1GiB
+    manage team add shop --admin ann
+  fi
 }
 
 # accounts: an administrator, who asks for the check from then on; a user, a robot with an end, and a guest whom the htpasswd
@@ -152,6 +161,9 @@ upload_path() { sed -nE 's/\r$//; s|^location: (https?://[^/]*)?||Ip' "$sent.hea
 
 # has_mirror: the release can mirror other registries. The first one could not.
 has_mirror() { grep -qx ' upstream' "$work/offers.released"; }
+
+# has_level_7: the release has sites, bundles, retention, quotas, webhooks and teams.
+has_level_7() { grep -qx ' edge' "$work/offers.released"; }
 
 # add_upstream mirrors a fake registry with a password, and syncs its image "synced". The images "node1" to "node3" stay
 # uncached until that node is upgraded.
@@ -410,6 +422,25 @@ policies_refused() {
   say "old and new nodes refuse retention, quotas, webhooks, promotion and rm of many, and have the same metadata" >"$work/summary"
 }
 
+# policies_shared NODE: takes the place of policies_refused for a release that has these features, and leaves the same images.
+policies_shared() {
+  local node to
+  push_unlisted 3 aging/app "old$1"
+  for node in "$1" 3; do
+    to=(--server "http://${public[node]}")
+    manage apply -f "$work/retention.yaml" --dry-run "${to[@]}"
+    manage quota set 'aging/**' 1GiB "${to[@]}"
+    manage tag aging/app:old1 promoted/app:v1 "${to[@]}"
+    walk "${public[node % 3 + 1]}" promoted/app v1
+    manage rm --yes --all promoted/app "${to[@]}"
+    push_unlisted "$node" aging/app single
+    manage rm --yes 'aging/app:s*' "${to[@]}"
+    manage quota remove 'aging/**' "${to[@]}"
+  done
+  await 30 replicas_agree || replicas_agree
+  say "old and new nodes take quotas, promotion and rm of many, and have the same metadata" >"$work/summary"
+}
+
 # policies_work: the upgraded mesh does all that it refused, with the images that the release took.
 policies_work() {
   # Any URL that answers a POST with 2xx can receive events, so the start of an upload does.
@@ -479,6 +510,7 @@ sign_token() {
 # identity_works: the upgraded mesh takes the files of write_identity_sections, and the earlier logins work beside them.
 identity_works() {
   local node section token
+  write_identity_sections
   log_in # the release's access token may have expired by now
   for section in teams trust login tokenServer; do manage apply -f "$work/$section.yaml"; done
   token=$(sign_token)
@@ -597,9 +629,11 @@ release_level() { manage status --json | jq '[.members[].level // 4] | max'; }
 
 # held: all nodes are upgraded and hold the level. They refuse what it lacks, take pushes and a pin, and make a backup.
 held() {
-  await 20 all_hold || { manage status && return 1; }
-  manage status | grep "the feature level is held at $FLOTILLA_FEATURE_LEVEL"
-  if manage settings set main-zone default; then return 1; fi
+  if ! has_level_7; then # which is this build's own level
+    await 20 all_hold || { manage status && return 1; }
+    manage status | grep "the feature level is held at $FLOTILLA_FEATURE_LEVEL"
+    if manage settings set main-zone default; then return 1; fi
+  fi
   one_repository
   manage pin add --zone default --repo 'held/**'
   push 1 held/app v1
@@ -639,33 +673,54 @@ edit_for_overlay() {
   printf '{"%s":"%s"}\n' "$root/$1" "$copy"
 }
 
-# upgrade_each_release runs this script again for each release, with the binaries that all runs share.
+# upgrade_each_release runs this script again for each release, with the binaries that all runs share. The runs mostly
+# wait, so they run side by side, each with ports of its own.
 upgrade_each_release() {
-  local release
-  [[ -z ${RELEASES:-} ]] || read -ra releases <<<"$RELEASES"
+  local release first_port=$((10000 + RANDOM % 8000)) # below the ports of other checks
   for release in "${releases[@]}"; do
+    build_commit "$release" "$work/$release"
+    spawn "$release" env RELEASES="$release" RELEASED="$work/$release" FLOTILLA="$flotilla" UPGRADE_HASTY="$hasty" \
+      UPGRADE_UPSTREAMS="$fake_registry" UPGRADE_FIRST_PORT=$((first_port += 200)) "$0"
+  done
+  for release in "${releases[@]}"; do
+    wait "${pid[$release]}" || failed=$((failed + 1))
+    unset "pid[$release]"
     say "== from $release"
-    build_commit "$release" "$work/released"
-    RELEASED=$work/released FLOTILLA=$flotilla UPGRADE_HASTY=$hasty UPGRADE_UPSTREAMS=$fake_registry "$0" || failed=$((failed + 1))
+    cat "$work/$release.log"
   done
   say "upgrade: $failed of the upgrades from ${releases[*]} failed"
   ((failed == 0))
 }
 
+# has_part NAME: UPGRADE_PARTS selects this part of the check.
+has_part() { [[ " ${UPGRADE_PARTS:-commands sites mesh} " == *" $1 "* ]]; }
+
+# finish prints the total, and ends the script.
+finish() {
+  say "upgrade: $passed passed, $failed failed in $SECONDS s"
+  exit $((failed > 0))
+}
+
+[[ -z ${RELEASES:-} ]] || read -ra releases <<<"$RELEASES"
 for command in curl jq git openssl; do need "$command"; done
 [[ -n ${FLOTILLA:-} ]] || CGO_ENABLED=0 go build -C "$root" -trimpath -buildvcs=auto -o bin/ ./cmd/flotilla
 hasty=${UPGRADE_HASTY:-$work/hasty} fake_registry=${UPGRADE_UPSTREAMS:-$work/upstreams}
-[[ -e $hasty ]] || build_hasty "$hasty"
-[[ -e $fake_registry ]] || CGO_ENABLED=0 go build -C "$root" -trimpath -o "$fake_registry" ./cmd/upstreams
+if has_part mesh; then
+  [[ -e $hasty ]] || build_hasty "$hasty"
+  [[ -e $fake_registry ]] || CGO_ENABLED=0 go build -C "$root" -trimpath -o "$fake_registry" ./cmd/upstreams
+fi
 if [[ -z ${RELEASED:-} ]]; then
   upgrade_each_release
   exit
 fi
-today=$flotilla released=$RELEASED
+today=$(realpath "$flotilla") released=$(realpath "$RELEASED") release=${releases[-1]} next_port=${UPGRADE_FIRST_PORT:-$next_port}
 
 offers "$released" >"$work/offers.released"
 offers "$today" >"$work/offers.today"
 try offers kept offers
+if has_part commands; then check_commands; fi
+if has_part sites && has_level_7; then check_sites; fi
+has_part mesh || finish
 
 flotilla=$released
 say "guest:\$2a\$04\$4t1Nd5iGgkYOiVoUXLUGQupBv1vV3bH2CdmL2qwb3oENJWL1CQ0Fu" >"$work/htpasswd" # "a secret of node 2"
@@ -695,8 +750,12 @@ for node in "${nodes[@]}"; do
   try "node$node-upgraded" mixed "$node"
   if has_mirror; then try "node$node-mirrors" mirrors "$node"; fi
   touch "$work/paused" # replicas can be compared only at the same log entry
-  if ((node < 3)); then try "node$node-policies" policies_refused "$node"; fi
-  if ((node < 3)); then try "node$node-identity" identity_refused "$node"; fi
+  if ((node < 3)) && has_level_7; then
+    try "node$node-policies" policies_shared "$node"
+  elif ((node < 3)); then
+    try "node$node-policies" policies_refused "$node"
+    try "node$node-identity" identity_refused "$node"
+  fi
   rm "$work/paused"
 done
 touch "$work/over"
@@ -743,5 +802,4 @@ mesh_start
 manage restore "$work/held.tar" --yes >"$work/restore.out"
 try held-backup undone
 mesh_stop
-say "upgrade: $passed passed, $failed failed"
-((failed == 0))
+finish
