@@ -11,13 +11,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // walkCommands calls visit with c and all commands below it, and their paths without "flotilla".
@@ -50,6 +49,7 @@ func runInProcess(t *testing.T, server, secretFile string, stdin io.Reader, line
 }
 
 func TestFlagConventions(t *testing.T) {
+	t.Parallel()
 	walkCommands(rootCommand(), func(path string, c *cobra.Command) {
 		has := func(flag string) bool { return c.Flags().Lookup(flag) != nil }
 		for _, names := range [][2]string{{"user", "username"}, {"username", "user"}, {"hours", "window"}, {"window", "hours"}, {"last", "limit"}, {"replicas", "copies"}, {"yes", "dry-run"}} {
@@ -60,7 +60,7 @@ func TestFlagConventions(t *testing.T) {
 		if c.Name() == "remove" && (!has("yes") || path != "remove" && !c.HasAlias("rm")) {
 			t.Errorf("%s lacks --yes or the alias rm", path)
 		}
-		if c.Args == nil {
+		if c.SetErr(io.Discard); c.Args == nil {
 			t.Errorf("%s ignores its arguments", path)
 		} else if err := c.Args(c, strings.Fields("a b c")); err != nil && exitCodeOf(err) != exitUsage {
 			t.Errorf("%s: %v is not a usage error", path, err)
@@ -71,45 +71,6 @@ func TestFlagConventions(t *testing.T) {
 			}
 		})
 	})
-}
-
-// TestAliasKeepsPrecedence: the command line wins over the environment and the file, under either name.
-func TestAliasKeepsPrecedence(t *testing.T) {
-	for _, row := range []struct {
-		variable, file, flag string
-		want                 int
-	}{
-		{"COPIES", "copies", "--replicas=2", 2},
-		{"REPLICAS", "replicas", "--copies=2", 2},
-		{"COPIES", "replicas", "--zone=a", 4},
-		{"REPLICAS", "copies", "--zone=a", 4},
-		{"WEIGHT", "copies", "--zone=a", 5},
-	} {
-		t.Run(fmt.Sprint(row), func(t *testing.T) {
-			t.Setenv("FLOTILLA_"+row.variable, "4")
-			if cfg, _, err := settled(t, []byte(row.file+": 5\n"), row.flag); err != nil || cfg.Replicas != row.want {
-				t.Errorf("%d copies, error %v", cfg.Replicas, err)
-			}
-		})
-	}
-}
-
-func TestStandardFields(t *testing.T) {
-	hour := time.Hour
-	for want, value := range map[string]any{
-		`{"pins":[{"zone":"a","repo":"app","repository":"app"}]}`: admin.PinList{Pins: []admin.Pin{{Zone: "a", Repo: "app"}}},
-		`{"pins":null}`: &admin.PinList{},
-		`{"name":"","kind":"","admin":false,"made":"2026-01-02T00:00:00Z","created":"2026-01-02T00:00:00Z"}`:                     admin.Account{Made: time.Date(2026, 1, 2, 0, 0, 0, 0, time.UTC)},
-		`{"id":"","epoch":"","replicas":3,"allowSparse":false,"untaggedAfter":1500000000,"copies":3,"untaggedAfterSeconds":1.5}`: admin.ClusterStatus{Replicas: 3, UntaggedAfter: 1500 * time.Millisecond},
-		`{"every":3600000000000,"everySeconds":3600}`:                                                                            admin.SiteEdit{Every: &hour},
-		`{"made":"a","repo":"\u009b"}`: map[string]string{"made": "a", "repo": "\u009b"},
-		`[{},{}]`:                      []struct{}{{}, {}},
-	} {
-		var out strings.Builder
-		if err := printJSON(&out, value); err != nil || out.String() != want+"\n" {
-			t.Errorf("error %v\n got %swant %s", err, &out, want)
-		}
-	}
 }
 
 // findMissingStandardField returns the name of a field in decoded JSON that lacks its standard field.
@@ -162,7 +123,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"rm n1", exitUsage, "use flotilla remove", ""},
 		{"scale none --nodes 1", exitFailed, "not a node of the StatefulSet", ""},
 
-		{"images nope", exitFailed, "no image matches", `"images":[]`},
+		{"images nope --json", 0, "warning: no image matches", `"images":[]`},
 		{"space nope", exitFailed, "no repository matches", `"repositories":[]`},
 		{"space --untagged nope", exitFailed, "there is no repository nope", ""},
 		{"rm --untagged team/**", exitUsage, "name each repository", ""},
@@ -214,7 +175,9 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"webhook test ci", exitFailed, "no webhook", ""},
 
 		{"apply --dry-run -f " + document, 0, "warning: only accounts that may pull a.example/**", "may pull a.example/**"},
-		{"policy apply --dry-run -f " + document + " extra", exitUsage, "takes no arguments", ""},
+		{"policy apply --dry-run -f " + document + " extra", 0, "takes no arguments, and ignores", "{"},
+		{"policy get extra", 0, "takes no arguments, and ignores", "{"},
+		{"get extra", exitUsage, "takes no arguments", ""},
 		{"get", 0, "revision", "{"},
 		{"policy get", 0, "revision", "{"},
 		{"upstream add a.example --offline --user ann --password-stdin --check-after 1d", 0, "warning: anybody who reaches", `"warnings"`},
@@ -290,6 +253,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 
 // TestConventionRowsAreComplete makes a new command join TestCommandsAgree.
 func TestConventionRowsAreComplete(t *testing.T) {
+	t.Parallel()
 	// These change files of the machine, or need files from elsewhere, and have tests of their own.
 	others := []string{"login", "mirror config", "mirror agent", "chart check-push", "bundle import"}
 	root, hasRow, hasDryRun := rootCommand(), map[*cobra.Command]bool{}, map[*cobra.Command]bool{}
@@ -307,6 +271,7 @@ func TestConventionRowsAreComplete(t *testing.T) {
 // TestCommandsAgree: every command exits alike with and without --json, says what it has done, and prints
 // nothing but one JSON value with the standard fields.
 func TestCommandsAgree(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t, "--name", "n1")
 	image := r.push(indexOf("two platforms", r.push(indexOf("amd64")), r.push(indexOf("arm64"))), "v1")
 	r.push(indexOf("signature"), "sha256-"+digest.FromString(image).Encoded()+".sig")
@@ -349,7 +314,7 @@ func (row conventionRow) findProblem(got outcome, asJSON bool) string {
 		return fmt.Sprint("want exit code ", row.code)
 	case strings.Contains(got.stdout+got.stderr, "/hidden"):
 		return "it shows the path of a webhook's URL"
-	case strings.Contains(got.stdout, `"preview"`) && !strings.Contains(got.stderr, dryRunNote):
+	case strings.Contains(got.stdout, `"preview"`) && !strings.Contains(got.stderr, cli.DryRunNote):
 		return "it does not say that nothing has changed"
 	case !asJSON && !strings.Contains(got.stdout+got.stderr, row.text):
 		return fmt.Sprintf("want %q", row.text)
