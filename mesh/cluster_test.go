@@ -3,11 +3,13 @@ package mesh_test
 import (
 	"bytes"
 	"context"
+	"crypto/ed25519"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
 	"io"
 	"log/slog"
+	"math/big"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -17,6 +19,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -82,6 +85,7 @@ type peer struct {
 	ids    []string // request ids seen
 	tamper func(w http.ResponseWriter, r *http.Request, next http.Handler)
 	lost   atomic.Bool // dialling it never ends
+	killed atomic.Bool // dialling it is refused, even once a node of another test has its port
 }
 
 // option changes a cluster before it starts.
@@ -113,6 +117,7 @@ func newCluster(t testing.TB, opt option, zones ...string) *cluster {
 	if opt.patience == (mesh.Patience{}) {
 		opt.patience = mesh.Patience{Answer: 3 * time.Second, Persist: 20 * time.Second, Pause: 10 * time.Millisecond}
 	}
+	certificate := newCertificate(t)
 	for i, p := range c.nodes {
 		cfg := disk.Config{Dir: filepath.Join(t.TempDir(), "data"), SourceSilence: opt.silence}
 		if slices.Contains(opt.full, i) {
@@ -140,6 +145,7 @@ func newCluster(t testing.TB, opt option, zones ...string) *cluster {
 		p.blobs = mesh.NewBlobs(blobs)
 		p.srv = httptest.NewUnstartedServer(p)
 		p.srv.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelError)
+		p.srv.TLS = &tls.Config{Certificates: []tls.Certificate{certificate}, CurvePreferences: []tls.CurveID{tls.X25519}}
 		p.srv.StartTLS()
 		t.Cleanup(func() {
 			p.blobs.Close()
@@ -153,6 +159,17 @@ func newCluster(t testing.TB, opt option, zones ...string) *cluster {
 	}
 	t.Cleanup(func() { close(c.over) }) // runs before the others
 	return c
+}
+
+// newCertificate returns a certificate whose handshakes cost far less than those of httptest's RSA key.
+func newCertificate(t testing.TB) tls.Certificate {
+	key := ed25519.NewKeyFromSeed(bytesOf(1, ed25519.SeedSize))
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), DNSNames: []string{"example.com"}, NotAfter: time.Now().AddDate(1, 0, 0)}
+	der, err := x509.CreateCertificate(nil, template, template, key.Public(), key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
 // Ring and Down make the cluster the Membership of its nodes.
@@ -241,9 +258,12 @@ func (c *cluster) client(id string) *http.Client {
 			return nil, ctx.Err()
 		}
 		c.dials.Add(1)
+		if p.killed.Load() {
+			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
+		}
 		roots := x509.NewCertPool()
 		roots.AddCert(p.srv.Certificate())
-		d := tls.Dialer{Config: &tls.Config{RootCAs: roots, ServerName: "example.com"}}
+		d := tls.Dialer{Config: &tls.Config{RootCAs: roots, ServerName: "example.com", CurvePreferences: p.srv.TLS.CurvePreferences}}
 		conn, err := d.DialContext(ctx, "tcp", p.srv.Listener.Addr().String())
 		if err == nil && c.zone(id) != c.zone(to) {
 			conn = &thinLine{conn, &c.overLines}
@@ -356,6 +376,7 @@ func (p *peer) answers(method string, d digest.Digest, status int) int {
 // kill ends p's connections and refuses new ones; it is not a crash of the
 // disk. revive is not needed: tests that need one tamper.
 func (p *peer) kill() {
+	p.killed.Store(true)
 	_ = p.srv.Listener.Close()
 	p.srv.CloseClientConnections()
 }

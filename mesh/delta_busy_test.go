@@ -3,7 +3,6 @@ package mesh_test
 import (
 	"bytes"
 	"context"
-	"encoding/hex"
 	"io"
 	"net/http"
 	"testing"
@@ -69,7 +68,7 @@ func TestAbandonedDeltaKeepsItsBound(t *testing.T) {
 
 // layers returns so many versions of one, whose texts have so many bytes.
 func layers(t *testing.T, n, size int) (all [][]byte) {
-	text := []byte(hex.EncodeToString(bytesOf(100, size/2)))
+	text := textOf(100, size)
 	for i := range n {
 		copy(text[size/2:], bytesOf(uint64(i), 1000))
 		all = append(all, packed(t, text))
@@ -149,7 +148,7 @@ func TestBusySender(t *testing.T) {
 // size, although its base is within the limit. The layer then crosses whole.
 func TestDeltaExpansionLimit(t *testing.T) {
 	t.Parallel()
-	text := []byte(hex.EncodeToString(bytesOf(100, 3<<19)))
+	text := textOf(100, 3<<20)
 	u := upgrade{packed(t, text), packed(t, append(text, bytes.Repeat([]byte{1}, 40<<20)...))}
 	_, ship := hubAndShip(t, u, option{})
 	ship.mustRead(t, u.v2)

@@ -36,9 +36,9 @@ func sources(t testing.TB) (old, renewed []byte) {
 }
 
 // sealed makes a layer of a text and packs it as a delta from a base.
-func sealed(t testing.TB, base, text []byte) (layer, records []byte) {
+func sealed(t testing.TB, level int, base, text []byte) (layer, records []byte) {
 	var z, out bytes.Buffer
-	w := gzip.NewWriter(&z)
+	w, _ := gzip.NewWriterLevel(&z, level) // the level is valid
 	_, err := w.Write(text)
 	if err = errors.Join(err, w.Close()); err != nil {
 		t.Fatal(err)
@@ -77,8 +77,9 @@ func unpack(records, base []byte, size int64) ([]byte, error) {
 // TestPackedLayer: what is packed comes back, and what is not as it was sent gives no
 // wrong byte.
 func TestPackedLayer(t *testing.T) {
+	t.Parallel()
 	base, text := sources(t)
-	layer, records := sealed(t, base, text)
+	layer, records := sealed(t, gzip.BestSpeed, base, text) // each round compresses the text again
 	got, err := unpack(records, base, int64(len(layer)))
 	if err != nil || !bytes.Equal(got, layer) {
 		t.Fatalf("%d bytes of %d came back, %v", len(got), len(layer), err)
@@ -96,7 +97,7 @@ func TestPackedLayer(t *testing.T) {
 // that carry half of that, deltas do not pay.
 func BenchmarkRebuild(b *testing.B) {
 	base, text := sources(b)
-	layer, records := sealed(b, base, text)
+	layer, records := sealed(b, gzip.DefaultCompression, base, text)
 	b.SetBytes(int64(len(layer)))
 	for b.Loop() {
 		if _, err := unpack(records, base, int64(len(layer))); err != nil {

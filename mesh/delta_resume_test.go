@@ -3,7 +3,6 @@ package mesh_test
 import (
 	"bytes"
 	"context"
-	"encoding/hex"
 	"errors"
 	"io"
 	"net/http"
@@ -31,7 +30,7 @@ const newResumeText = 200_000
 
 func resumableUpgrade(t testing.TB) upgrade {
 	made, _ := upgrades.LoadOrStore("resumable", sync.OnceValue(func() upgrade {
-		old := []byte(hex.EncodeToString(bytesOf(77, 400_000)))
+		old := textOf(77, 800_000)
 		return upgrade{packed(t, old), packed(t, slices.Concat(old, bytesOf(78, newResumeText)))}
 	}))
 	return made.(func() upgrade)()

@@ -55,8 +55,20 @@ func newUpgrade(t testing.TB, text int) upgrade {
 	return made.(func() upgrade)()
 }
 
+// textOf returns n bytes that gzip compresses to about 57 %. Random bytes and long repeats keep the
+// encoder fast; a few digits make its output depend on the level.
+func textOf(seed uint64, n int) []byte {
+	const record, unique, digits = 2048, 1150, 64
+	b := bytesOf(seed, n+record)
+	for at := 0; at < n; at += record {
+		hex.Encode(b[at:], b[at+unique:][:digits/2])
+		copy(b[at+unique:at+record], b[at:])
+	}
+	return b[:n]
+}
+
 func makeUpgrade(t testing.TB, text int) upgrade {
-	old := []byte(hex.EncodeToString(bytesOf(77, text/2)))
+	old := textOf(77, text)
 	renewed := slices.Clone(old)
 	for at := 1000; at < len(renewed); at += 500_000 {
 		copy(renewed[at:], "a line that is new")
@@ -175,7 +187,7 @@ func TestUpgradeCrossesAsDifference(t *testing.T) {
 func TestBaseIsFound(t *testing.T) {
 	t.Parallel()
 	u := newUpgrade(t, 3<<20)
-	unrelated := packed(t, []byte(hex.EncodeToString(bytesOf(9, 200<<10))))
+	unrelated := packed(t, textOf(9, 400<<10))
 	var skipped []digest.Digest
 	for i := range 50 {
 		skipped = append(skipped, digest.FromString(fmt.Sprint("version ", i)))
@@ -255,6 +267,7 @@ func TestWholeLayers(t *testing.T) {
 
 // TestAlwaysDeltas: where each byte counts, an upgrade crosses a quick link as its difference
 // too, and nothing of the layer is sent to find out how quick that is.
+// It runs alone, because the nodes must measure loopback as a fast link.
 func TestAlwaysDeltas(t *testing.T) {
 	u := newUpgrade(t, 3<<20)
 	for _, always := range []bool{false, true} {
@@ -372,6 +385,7 @@ func TestGrowingUpgrade(t *testing.T) {
 
 // TestSlowDelta: the sender computes for longer than a source may be silent. The other nodes of
 // the zone wait for the one that gets the difference, and none begins a crossing of its own.
+// It runs alone, because the first frame must be encoded and rebuilt within a time limit.
 func TestSlowDelta(t *testing.T) {
 	u := newUpgrade(t, 10<<20)
 	c := upgrading(t, u, option{silence: 3 * time.Second}, "hub", "-ship", "-ship", "-ship", "-ship")
@@ -634,6 +648,7 @@ func (s *trickle) Write(p []byte) (int, error) {
 
 // TestUnknownLink: nothing is known of a link. The layer begins to cross as it is; once the
 // link turns out to be thin, the difference does the rest.
+// It runs alone, because the nodes must measure loopback as a fast link.
 func TestUnknownLink(t *testing.T) {
 	u := newUpgrade(t, 3<<20)
 	for _, row := range []struct {
@@ -666,6 +681,7 @@ func TestUnknownLink(t *testing.T) {
 
 // TestPushCrossesAsDifference: the copies that a push makes in other zones come as a
 // difference too, or the receiver counts why they do not.
+// It runs alone, because the nodes must measure loopback as a fast link.
 func TestPushCrossesAsDifference(t *testing.T) {
 	u := newUpgrade(t, 3<<20)
 	for _, row := range []struct {

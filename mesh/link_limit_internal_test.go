@@ -207,6 +207,7 @@ func TestOutgoingHeldBack(t *testing.T) {
 
 // TestAllowance: what is no wish is refused, and an asker that goes leaves nothing.
 func TestAllowance(t *testing.T) {
+	t.Parallel()
 	b := receiver(t, 1) // one grant, and then none for an hour
 	ask := asker(t, b, "near")
 	for _, other := range []string{"", "far", "unknown"} {

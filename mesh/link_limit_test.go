@@ -278,6 +278,7 @@ func TestPushHeldBackIsAlive(t *testing.T) {
 // TestCopyOfRepairHurries: a copy that a repair sends is a pull's once a client
 // waits for it.
 func TestCopyOfRepairHurries(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, rated(256<<10, 1), "a", "b")
 	content := bytesOf(1, 256<<10)
 	d := digest.FromBytes(content)

@@ -36,8 +36,11 @@ func TestBurstOverThinLink(t *testing.T) {
 		}
 		next.ServeHTTP(w, r)
 	}))
+	var pushed []digest.Digest
 	for i := range uint64(pushes) {
-		if err := c.nodes[0].push(t.Context(), bytesOf(i, size)); err != nil {
+		content := bytesOf(i, size)
+		pushed = append(pushed, digest.FromBytes(content))
+		if err := c.nodes[0].push(t.Context(), content); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -51,8 +54,8 @@ func TestBurstOverThinLink(t *testing.T) {
 	}
 	close(open)
 	until(t, "the site has all copies", func() bool {
-		for i := range uint64(pushes) {
-			if !site.holds(digest.FromBytes(bytesOf(i, size))) {
+		for _, d := range pushed {
+			if !site.holds(d) {
 				return false
 			}
 		}

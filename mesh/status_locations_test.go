@@ -20,6 +20,7 @@ import (
 
 // TestWhere: what each member says counts, and who says nothing is named.
 func TestWhere(t *testing.T) {
+	t.Parallel()
 	answer := func(f func(w http.ResponseWriter)) func(*cluster, *peer) {
 		return func(_ *cluster, p *peer) {
 			p.setTamper(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { f(w) })

@@ -123,6 +123,7 @@ func TestHurrySentCopy(t *testing.T) {
 // TestStarvedRepairCrossesOnce: a rate gives a repair nothing for longer than a
 // source may be silent. Who follows it waits with it.
 func TestStarvedRepairCrossesOnce(t *testing.T) {
+	t.Parallel()
 	const size = 1 << 20
 	opt := rated(size, 4)
 	opt.silence = 300 * time.Millisecond

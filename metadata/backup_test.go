@@ -61,6 +61,7 @@ func (n *testNode) nothingSpare(t testing.TB) {
 // A backup is made while writes go on and holds all that was acknowledged
 // before; in a fresh mesh every node then has it, and life goes on.
 func TestBackupAndRestore(t *testing.T) {
+	t.Parallel()
 	from := grow(t, 3, 3)
 	var last [4]atomic.Int64 // of each writer, acknowledged
 	stop := meanwhile(t, len(last), func(w int) bool {
@@ -139,6 +140,7 @@ func (m *testMesh) goesOn(t *testing.T) {
 // What is no whole backup, or would cost a name, changes nothing, at the
 // leader as at another.
 func TestRestoreRefused(t *testing.T) {
+	t.Parallel()
 	from := newMesh(t)
 	must(t, from.add("z").push("r", "x", 1))
 	good := backup(t, from.nodes[0])
@@ -202,6 +204,7 @@ func TestRestoreRefused(t *testing.T) {
 // A leader that ends after it took in a backup, and before others did, comes
 // back with it: nobody else could lead meanwhile.
 func TestRestoreThenCrash(t *testing.T) {
+	t.Parallel()
 	from := newMesh(t)
 	must(t, from.add("z").push("r", "x", 1))
 	b := backup(t, from.nodes[0])
@@ -237,6 +240,7 @@ func TestRestoreThenCrash(t *testing.T) {
 // A leader that is to vote alone does not give votes to others first: of many
 // members there would be no end.
 func TestVoteAlone(t *testing.T) {
+	t.Parallel()
 	m := another(t, 5, 3)
 	leader := m.leader()
 	replicas := leader.Status().Replicas
@@ -304,6 +308,7 @@ func (s silent) Addr() net.Addr            { return memberAddr("") }
 // A write under way when a backup is to be restored keeps it out, or comes
 // after it; it is not lost.
 func TestWritesAtRestore(t *testing.T) {
+	t.Parallel()
 	from := newMesh(t)
 	must(t, from.add("z").push("r", "x", 1))
 	b := backup(t, from.nodes[0])
@@ -340,6 +345,7 @@ func TestWritesAtRestore(t *testing.T) {
 // Replicas that have applied the same have the same hash, one that got it from a
 // snapshot too; another command makes it another.
 func TestStateHash(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	m.bounds.trailingLogs = 4
 	for range 2 {

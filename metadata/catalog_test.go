@@ -21,6 +21,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // A mesh of one takes a write as soon as it is open, and finds all of it again.
 func TestMeshOfOne(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	if got := n.Cluster(); got.Replicas != 3 || got.ID == "" {
@@ -53,6 +54,7 @@ func TestMeshOfOne(t *testing.T) {
 
 // Entries whose effects the state lost, as in a power cut, are applied again.
 func TestReplay(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	for i := range 10 {
@@ -74,6 +76,7 @@ func TestReplay(t *testing.T) {
 // A node whose log was lost while its state was not must not take part: it
 // might vote for a leader that lacks what it once acknowledged.
 func TestLostLog(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	must(t, n.push("r", "x", 1))
@@ -229,6 +232,7 @@ func (m *testMesh) equal(t *testing.T) {
 // The leader goes in the middle of many writers: what was acknowledged is
 // there, and writes go on.
 func TestLeaderGone(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	leader := m.leader()
 	var others []*testNode
@@ -275,6 +279,7 @@ func TestLeaderGone(t *testing.T) {
 // A leader that is cut off from the other voters must not confirm a read, not
 // even with replicas at its side that still follow it; raft's VerifyLeader does.
 func TestIsolatedLeader(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	m.timing.Election = 2 * time.Second // its lease must outlast the test, so that the proof alone says no
 	for range 5 {
@@ -321,6 +326,7 @@ func TestIsolatedLeader(t *testing.T) {
 // The same request, proposed twice, is one write: another client's write in
 // between stays.
 func TestRetryIsOneWrite(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	n := m.follower()
 	ctx := context.Background()
@@ -341,6 +347,7 @@ func TestRetryIsOneWrite(t *testing.T) {
 // With the quorum gone, what is known is served and says how old it may be;
 // what is not known is not denied; writes are refused.
 func TestQuorumGone(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	m.timing.Proof = 300 * time.Millisecond
 	for range 3 {
@@ -405,6 +412,7 @@ func TestQuorumGone(t *testing.T) {
 // A delete waits for every member that seems alive, and says so where one of
 // them does not answer.
 func TestDeleteEverywhere(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	leader := m.leader()
 	must(t, leader.push("r", "x", 1))
@@ -427,6 +435,7 @@ func TestDeleteEverywhere(t *testing.T) {
 }
 
 func TestStepDown(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	leader := m.leader()
 	term := leader.Status().Term
@@ -443,6 +452,7 @@ func TestStepDown(t *testing.T) {
 // A voter that cannot be reached does not get the lead, and to offer it costs no
 // writes, however often.
 func TestHandOverToNobody(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	leader, gone := m.leader(), votingFollower(m)
 	m.part([]*testNode{leader}, []*testNode{gone}, true)
@@ -460,6 +470,7 @@ func TestHandOverToNobody(t *testing.T) {
 
 // A mesh of two has one voter, and the other is a replica that serves.
 func TestMeshOfTwo(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	first := m.add("z")
 	must(t, first.push("r", "x", 1))
@@ -480,6 +491,7 @@ func TestMeshOfTwo(t *testing.T) {
 
 // Everything ends with Close, whatever it waits for.
 func TestClose(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	n := m.follower()
 	for _, o := range m.nodes {
@@ -512,6 +524,7 @@ func TestClose(t *testing.T) {
 // A member that restarts without the others serves what it has, after a while,
 // unless it never had all of it, or has to get it anew.
 func TestReadyAlone(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	m.timing.Proof, m.timing.Election = 100*time.Millisecond, 300*time.Millisecond
 	for range 3 {
@@ -569,6 +582,7 @@ func TestReadyAlone(t *testing.T) {
 
 // A page ends by its bytes as well: nobody takes an index of gigabytes.
 func TestReferrersPageByBytes(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	subject := oci.Descriptor{Digest: digest.FromString("subject"), Size: 1}

@@ -9,6 +9,7 @@ import (
 
 // TestClocks: every member learns whose clock is wrong, that one included.
 func TestClocks(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 4, 3)
 	ids := []string{"nobody"}
 	for _, n := range m.nodes {
@@ -56,6 +57,7 @@ func TestClocks(t *testing.T) {
 
 // A lone node that boots years ahead takes writes, but log time follows only a clock that stays there.
 func TestBootYearsAhead(t *testing.T) {
+	t.Parallel()
 	n := newMesh(t).add("z")
 	n.skew.Store(int64(10 * maxClockLeap))
 	must(t, n.push("app", "v1", 1))
@@ -73,6 +75,7 @@ func TestBootYearsAhead(t *testing.T) {
 
 // The first write after a pause has the voters check the leader's clock. Its client may be gone by then.
 func TestCanceledWriteDoesNotStallLogTime(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	for _, n := range m.nodes {
 		n.skew.Store(int64(2 * time.Hour))

@@ -58,6 +58,7 @@ func TestElectionTimeout(t *testing.T) {
 
 // One stalled write does not slow down the next failover.
 func TestElectionTimeoutRecovers(t *testing.T) {
+	t.Parallel()
 	n := newMesh(t).add("z")
 	n.observeStableWrite(time.Minute)
 	if got := n.raft.ReloadableConfig(); got.ElectionTimeout != maxElectionStretch*quick.Election || got.HeartbeatTimeout != quick.Election {

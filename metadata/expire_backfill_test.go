@@ -59,6 +59,7 @@ func (n *testNode) keepsBases(t testing.TB, names ...string) {
 // TestOptionalLayers: a layer that may be absent is in use while a manifest names
 // it, and comes with the image, as all others do.
 func TestOptionalLayers(t *testing.T) {
+	t.Parallel()
 	ctx := context.Background()
 	n := newMesh(t).add("z")
 	n.pushWindows(t, "app", false, false)
@@ -95,6 +96,7 @@ func TestOptionalLayers(t *testing.T) {
 // keep their layers from the upgrade on, whether bodies are in the log or placed,
 // and so do those of a backup that it made.
 func TestUpgradeKeepsOptionalLayers(t *testing.T) {
+	t.Parallel()
 	ctx := context.Background()
 	m := newMesh(t)
 	for range 3 {

@@ -67,6 +67,7 @@ func expire(t testing.TB, n *testNode, want Expired) {
 // TestExpire: names go by age, at the leader's word, and only while most
 // voters' clocks say what its own does.
 func TestExpire(t *testing.T) {
+	t.Parallel()
 	ctx := context.Background()
 	m := grow(t, 3, 3)
 	leader := m.leader()
@@ -162,6 +163,7 @@ func TestExpire(t *testing.T) {
 // TestSyncTime: log time goes on in a quiet mesh where somebody needs it, and not
 // for everybody who asks.
 func TestSyncTime(t *testing.T) {
+	t.Parallel()
 	ctx := context.Background()
 	m := grow(t, 3, 3)
 	must(t, m.leader().link("r", "blob"))
@@ -206,6 +208,7 @@ func TestSyncTime(t *testing.T) {
 // A leader whose clock is years ahead takes writes, and log time does not follow
 // it there.
 func TestClockFarAhead(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	leader := m.leader()
 	leader.skew.Store(int64(70 * 365 * 24 * time.Hour))
@@ -224,6 +227,7 @@ func TestClockFarAhead(t *testing.T) {
 // TestClocksLeapInTurn: machines that were suspended get the right time one after
 // another. What is pushed meanwhile stays, however old log time makes it.
 func TestClocksLeapInTurn(t *testing.T) {
+	t.Parallel()
 	ctx := context.Background()
 	m := grow(t, 3, 3)
 	leader := m.leader()
@@ -261,6 +265,7 @@ func TestClocksLeapInTurn(t *testing.T) {
 // TestExpireInParts: a pass looks at a bounded number of keys and makes bounded
 // entries; the next goes on where it ended, and then begins anew.
 func TestExpireInParts(t *testing.T) {
+	t.Parallel()
 	const links = expireBatchSize + 20
 	m := newMesh(t)
 	m.bounds.expireKeysPerPass = links - 10
@@ -299,6 +304,7 @@ func TestExpireInParts(t *testing.T) {
 // TestMixedLevels: a mesh with a member that does not know an operation does
 // without it.
 func TestMixedLevels(t *testing.T) {
+	t.Parallel()
 	ctx := context.Background()
 	m := newMesh(t)
 	old := m.addLevel("z", 1) // founded it, long ago
@@ -368,6 +374,7 @@ func TestMixedLevels(t *testing.T) {
 // TestLost: a digest is recorded as lost and found by any node, and never one
 // that was pushed after the search for it began.
 func TestLost(t *testing.T) {
+	t.Parallel()
 	ctx := context.Background()
 	m := grow(t, 3, 3)
 	a, b := m.leader(), m.follower()
@@ -425,6 +432,7 @@ func TestLost(t *testing.T) {
 // TestSync: what was committed anywhere before is here after; where that
 // cannot be proven, the caller is told.
 func TestSync(t *testing.T) {
+	t.Parallel()
 	ctx := context.Background()
 	m := grow(t, 3, 3)
 	leader, n := m.leader(), m.follower()
@@ -448,6 +456,7 @@ func TestSync(t *testing.T) {
 // TestLeftover: what was deleted lately is counted once, with the time at which it
 // may go, until it is listed as what goes now.
 func TestLeftover(t *testing.T) {
+	t.Parallel()
 	ctx := context.Background()
 	n := grow(t, 1, 1).leader()
 	left := func(want int64) Leftover {
@@ -483,6 +492,7 @@ func TestLeftover(t *testing.T) {
 
 // TestDropUnneeded: what a deleted image leaves goes at once, and what an image needs stays.
 func TestDropUnneeded(t *testing.T) {
+	t.Parallel()
 	ctx := context.Background()
 	m := grow(t, 1, 1)
 	n := m.leader()

@@ -12,6 +12,7 @@ import (
 // A replica that becomes read-only shuts Raft down while callers are still at work. Raft then picks at
 // random between refusing a call and queueing it, hence the repetitions.
 func TestFuturesFailAfterShutdown(t *testing.T) {
+	t.Parallel()
 	n := newMesh(t).add("z")
 	must(t, n.shutDownRaft().Error())
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)

@@ -12,6 +12,7 @@ import (
 // TestHistory: while a member does not know the history, no member writes any; then
 // every member has the same, with the account that asked for each change.
 func TestHistory(t *testing.T) {
+	t.Parallel()
 	ctx := context.Background()
 	m := newMesh(t)
 	old := m.addLevel("z", state.LevelHistory-1)

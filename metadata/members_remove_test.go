@@ -111,6 +111,7 @@ func TestRemove(t *testing.T) {
 
 // replications counts the goroutines by which leaders of this process send
 // entries to others. One that waits for who will never answer would stay.
+// Its callers cannot run in parallel with other tests.
 func replications() int {
 	stacks := make([]byte, 4<<20)
 	return bytes.Count(stacks[:runtime.Stack(stacks, true)], []byte("raft.(*Raft).replicate("))
@@ -125,6 +126,7 @@ func votingFollower(m *testMesh) *testNode {
 // gossip still shows alive: without either, the mesh could decide nothing, not
 // even to take back what it did.
 func TestRemoveWhileAnotherDies(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	leader := m.leader()
 	var others []*testNode
@@ -160,6 +162,7 @@ func TestRemoveWhileAnotherDies(t *testing.T) {
 }
 
 func TestRemoveRefused(t *testing.T) {
+	t.Parallel()
 	n := newMesh(t).add("z")
 	for _, id := range []string{n.id, "00000000-0000-4000-8000-000000000099"} {
 		if err := n.Remove(context.Background(), id); !errors.Is(err, oci.ErrDenied) {
@@ -171,6 +174,7 @@ func TestRemoveRefused(t *testing.T) {
 
 // Replaced hardware comes under the old name, with another id.
 func TestNameAfterRemoval(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 4, 3)
 	old := votingFollower(m)
 	must(t, m.leader().push("r", "x", 1))
@@ -189,6 +193,7 @@ func TestNameAfterRemoval(t *testing.T) {
 
 // What a member holds is kept from the ring while it is away, and only then.
 func TestOutAndIn(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	m.out = 100 * time.Millisecond
 	for range 4 {
@@ -221,6 +226,7 @@ func TestOutAndIn(t *testing.T) {
 }
 
 func TestDrain(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	n := m.follower()
 	draining := func() (all []string) {
@@ -257,6 +263,7 @@ func TestDrain(t *testing.T) {
 // While a member of an earlier version is there, nothing is proposed that it
 // does not know.
 func TestStandingNeedsLevel(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	m.out = 50 * time.Millisecond
 	m.addLevel("z", state.LevelHealing-1)
@@ -287,6 +294,7 @@ func TestStandingNeedsLevel(t *testing.T) {
 // Streams to who is gone end, and so do all that are served, since whose they
 // are was proved only once.
 func TestCutStreams(t *testing.T) {
+	t.Parallel()
 	var far []net.Conn
 	s := newStreamLayer("me", listen(t), func(string, time.Duration) (net.Conn, error) {
 		near, f := net.Pipe()

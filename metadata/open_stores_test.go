@@ -69,6 +69,7 @@ func reopen(t testing.TB, like *testNode, dir string) error {
 // A snapshot may hold more than its index says: the commands applied between
 // raft's Snapshot and Persist.
 func TestSnapshotAheadOfItsIndex(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	for i := range 20 {
@@ -84,6 +85,7 @@ func TestSnapshotAheadOfItsIndex(t *testing.T) {
 // Raft empties its log after a snapshot that the state was ahead of: the state
 // stays as it is, and the node must still start.
 func TestLogEmptiedByOlderSnapshot(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	for i := range 10 {
@@ -123,6 +125,7 @@ func TestLogEmptiedByOlderSnapshot(t *testing.T) {
 // A crash after a snapshot was received and before raft has emptied its log
 // leaves a log that ends before the snapshot; the node catches up all the same.
 func TestGapAfterSnapshot(t *testing.T) {
+	t.Parallel()
 	for _, restored := range []bool{false, true} {
 		t.Run(fmt.Sprint("restored ", restored), func(t *testing.T) {
 			m := newMesh(t)
@@ -162,6 +165,7 @@ func TestGapAfterSnapshot(t *testing.T) {
 // as if it had never come. The older one does not take its place: raft would go
 // on from its index, and the state skip what is pushed then.
 func TestDamagedSnapshotReceived(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	for i := range 20 {
@@ -203,6 +207,7 @@ func newestFolder(t testing.TB, dir string) string {
 
 // A power cut between raft's two writes leaves a founder with a term and no entry.
 func TestFounderInterrupted(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.make("z")
 	must(t, os.MkdirAll(filepath.Join(n.dir, "raft"), 0o700))

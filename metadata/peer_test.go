@@ -23,6 +23,7 @@ import (
 )
 
 func TestPeerHandler(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	leader, follower := m.leader(), m.follower()
 	command := func(version uint32, edit func(*wire.Command)) []byte {
@@ -133,6 +134,7 @@ func TestPostErrors(t *testing.T) {
 // A leader takes the write, and the answer is lost on its way: the repeat is
 // taken for what it is.
 func TestAnswerLost(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	n := m.follower()
 	real := n.cfg.Client.Transport
@@ -202,6 +204,7 @@ func FuzzPeerHandler(f *testing.F) {
 
 // A peer that sent half a question holds up nobody who closes.
 func TestCloseWithHalfABody(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	begun, half := make(chan struct{}), make(chan struct{})
@@ -240,6 +243,7 @@ func TestCloseWithHalfABody(t *testing.T) {
 
 // A body that breaks off is not one that is too large.
 func TestBodyBreaksOff(t *testing.T) {
+	t.Parallel()
 	n := newMesh(t).add("z")
 	w := httptest.NewRecorder()
 	r := httptest.NewRequest("POST", "/metadata/propose", iotest.ErrReader(os.ErrDeadlineExceeded))

@@ -20,6 +20,7 @@ import (
 // A node that is killed and finds no leader has every tag that it served, and none that was not
 // committed.
 func TestRestartWithoutLeaderKeepsServedTags(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	leader, site := m.add("centre"), m.add("site")
 	m.settle(1)
@@ -58,6 +59,7 @@ func TestRestartWithoutLeaderKeepsServedTags(t *testing.T) {
 }
 
 func TestBlobsOfUnappliedEntries(t *testing.T) {
+	t.Parallel()
 	s := openTestLog(t, func(err error) { t.Error(err) })
 	for i, cmd := range []*wire.Command{
 		{Op: &wire.Command_Link{Link: &wire.Link{Digest: "applied"}}},

@@ -34,6 +34,7 @@ func damageLog(t *testing.T, dir, text string) {
 
 // The only voter repairs its log from its state, and a new member gets what was pushed.
 func TestDamagedEntryIsNotReplicated(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	must(t, n.push("r", "precious", 1))
@@ -51,6 +52,7 @@ func TestDamagedEntryIsNotReplicated(t *testing.T) {
 
 // A running node that reads a damaged entry ends, and repairs it at its next start.
 func TestDamagedEntryWhileRunning(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	leader, away := m.leader(), m.follower()
 	away.stop()
@@ -69,6 +71,7 @@ func TestDamagedEntryWhileRunning(t *testing.T) {
 
 // An entry that the state does not have yet comes from the leader again.
 func TestDamagedEntryNotApplied(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	n := m.follower()
 	n.stop()
@@ -89,6 +92,7 @@ func TestDamagedEntryNotApplied(t *testing.T) {
 
 // The files of an idle node soon hold all that it has applied.
 func TestStateFollowsLog(t *testing.T) {
+	t.Parallel()
 	n := newMesh(t).add("z")
 	must(t, n.push("r", "x", 1))
 	want := n.state.Applied()

@@ -51,6 +51,7 @@ func (l faultyLog) SetUint64(key []byte, val uint64) error {
 
 // Entries bound the log, and so do their bytes.
 func TestLogBoundedByBytes(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	m.bounds.maxLogBytes, m.bounds.segmentSize = 1<<20, 128<<10
 	n := m.add("z")
@@ -85,6 +86,7 @@ func TestLogBoundedByBytes(t *testing.T) {
 
 // A member that lost everything, or came too late for the log, gets a snapshot.
 func TestSnapshotToFollower(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	m.bounds.trailingLogs, m.bounds.segmentSize = 4, 4<<10 // a truncated entry is readable until its file goes
 	for range 3 {
@@ -160,6 +162,7 @@ func openTestLog(t *testing.T, fatal func(error)) *raftstore.Log {
 // A stalled write ends only a node whose exit lets another voter take over. The others report it, and
 // wait much longer.
 func TestStalledWriteWithoutVote(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 4, 3)
 	for _, n := range append(m.running(), newMesh(t).add("z")) {
 		voters := n.Status().Voters

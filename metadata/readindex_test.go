@@ -72,6 +72,7 @@ func TestRounds(t *testing.T) {
 
 // One round serves every read that waits for it.
 func TestRoundsAreShared(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	n := m.follower()
 	must(t, n.push("r", "x", 1))
@@ -95,6 +96,7 @@ func TestRoundsAreShared(t *testing.T) {
 
 // What a leader counts: voters that say its term after it asked.
 func TestAskVoters(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	leader := m.leader()
 	ctx := context.Background()
@@ -126,6 +128,7 @@ func TestAskVoters(t *testing.T) {
 // A read by tag over a link on which a new connection takes longer than a proof
 // in one zone may is fresh all the same.
 func TestFreshOverSatellite(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	m.timing.Proof, m.timing.Far = 200*time.Millisecond, patience
 	for range 3 {

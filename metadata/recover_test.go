@@ -59,6 +59,7 @@ func (n *testNode) opens(t *testing.T, dir string, epoch Epoch) error {
 // the two come back they are a mesh of their own, of the past, and nothing of
 // it gets into this one. One that gives up its past comes back.
 func TestRecover(t *testing.T) {
+	t.Parallel()
 	m, one, others := wrecked(t)
 	kept, buried := others[0], others[1]
 	got, err := Recover(RecoverConfig{Dir: one.dir, ID: one.id, Keep: []string{kept.id}, Log: testLog()})
@@ -122,6 +123,7 @@ func (readCloser) Close() error { return nil }
 
 // A dry run says what recovery would begin with, and leaves every byte as it is.
 func TestRecoverDryRun(t *testing.T) {
+	t.Parallel()
 	_, one, others := wrecked(t)
 	before := hashFolder(t, one.dir)
 	cfg := RecoverConfig{Dir: one.dir, ID: one.id, DryRun: true, Keep: []string{others[0].id}}
@@ -153,6 +155,7 @@ func hashFolder(t *testing.T, dir string) string {
 // A process that ends at any step of recovery leaves a folder that a node does
 // not start with, and that recovery makes whole when it is repeated.
 func TestRecoverCrash(t *testing.T) {
+	t.Parallel()
 	m, one, _ := wrecked(t)
 	images := map[string]string{} // step to copy of the folder
 	_, err := Recover(RecoverConfig{Dir: one.dir, ID: one.id, onStep: func(step string) {
@@ -196,6 +199,7 @@ func TestRecoverCrash(t *testing.T) {
 
 // All of the log counts, also what the state has not got to.
 func TestRecoverReplays(t *testing.T) {
+	t.Parallel()
 	_, one, _ := wrecked(t)
 	dir := filepath.Join(one.dir, "state")
 	empty := t.TempDir()
@@ -219,6 +223,7 @@ func TestRecoverReplays(t *testing.T) {
 
 // A snapshot that came and was not taken in yet counts too.
 func TestRecoverWithSnapshot(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	m.bounds.trailingLogs = 4
 	for range 4 {
@@ -252,6 +257,7 @@ func TestRecoverWithSnapshot(t *testing.T) {
 }
 
 func TestRecoverRefused(t *testing.T) {
+	t.Parallel()
 	_, one, others := wrecked(t)
 	blank := t.TempDir()
 	for _, tc := range []struct {

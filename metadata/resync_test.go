@@ -91,6 +91,7 @@ func putBack(t *testing.T, m *testMesh, late func(ahead *testNode), change func(
 // A member whose log is overwritten by those who were put back to older copies
 // ends, and comes back with their history.
 func TestOverwritten(t *testing.T) {
+	t.Parallel()
 	for _, compacted := range []string{"nobody", "the member", "the others", "all"} {
 		t.Run(compacted+" compacted", func(t *testing.T) {
 			m := newMesh(t)
@@ -130,6 +131,7 @@ func TestOverwritten(t *testing.T) {
 // The leader of the second history may have the term of the first: raft takes its
 // entries for those that it has.
 func TestOverwrittenInOneTerm(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	ahead := putBack(t, m, func(*testNode) {}, func(ahead, old *testNode) {
 		logs := func(n *testNode) *raftstore.Log {
@@ -158,6 +160,7 @@ func TestOverwrittenInOneTerm(t *testing.T) {
 
 // Who has given up its log votes for nobody whom it would have refused before.
 func TestRenewedVotes(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	n := m.follower()
 	must(t, m.leader().push("r", "x", 1))
@@ -201,6 +204,7 @@ func TestRenewedVotes(t *testing.T) {
 
 // The only voter has nobody to fetch from: it keeps what it has, and says so.
 func TestNoRenewalAlone(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	must(t, n.push("r", "x", 1))
@@ -217,6 +221,7 @@ func TestNoRenewalAlone(t *testing.T) {
 // A damaged block of the database ends no start and no read for ever: the node
 // gets its metadata from the leader.
 func TestDamagedDatabase(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	n := m.follower()
 	for i := range 200 {

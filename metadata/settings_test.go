@@ -29,6 +29,7 @@ func settingsOf(t testing.TB, n *testNode, prefix string) (all []string) {
 // A change is known at every live node when it is answered, and each of them
 // notices by the version.
 func TestChangeEverywhere(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	ctx := context.Background()
 	for i := range 12 {
@@ -58,6 +59,7 @@ func TestChangeEverywhere(t *testing.T) {
 // Of two nodes that change the same setting at once, one learns that the other
 // came first; so counting by read and change loses nothing.
 func TestChangeRaces(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	ctx := context.Background()
 	const writers, each = 4, 5
@@ -99,6 +101,7 @@ func TestChangeRaces(t *testing.T) {
 // Of two nodes that push different images under one immutable tag at once, one
 // is refused, and told which tag it is.
 func TestImmutableTag(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	errs := make([]error, len(m.nodes))
 	var all sync.WaitGroup
@@ -126,6 +129,7 @@ func TestImmutableTag(t *testing.T) {
 
 // What is deleted with the tags on it has no other tag by then.
 func TestDeleteTagged(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	n, ctx := m.follower(), context.Background()
 	img, body := image(1)
@@ -152,6 +156,7 @@ func TestDeleteTagged(t *testing.T) {
 
 // Who links a blob is listed in pages, by name.
 func TestLinking(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	d := digest.FromString("blob")
@@ -188,6 +193,7 @@ func TestLinking(t *testing.T) {
 
 // A newcomer has the settings from a snapshot, and they outlive restarts.
 func TestSettingsTravel(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	m.bounds.trailingLogs = 4
 	for range 2 {
@@ -221,6 +227,7 @@ func TestSettingsTravel(t *testing.T) {
 // A restored mesh has the settings of the backup at every node, and each notices
 // by the version; what was read before the restore is no base for a change.
 func TestSettingsBackup(t *testing.T) {
+	t.Parallel()
 	ctx := context.Background()
 	from := newMesh(t)
 	must(t, from.add("z").push("r", "x", 1))
@@ -259,6 +266,7 @@ func TestSettingsBackup(t *testing.T) {
 // since it would move it. A backup of such a mesh is good for a later one, and
 // leaves that its own settings; the other way round it is refused.
 func TestSettingsNeedLevel(t *testing.T) {
+	t.Parallel()
 	ctx := context.Background()
 	m := newMesh(t)
 	old := m.addLevel("z", state.LevelSettings-1)
@@ -310,6 +318,7 @@ func TestSettingsNeedLevel(t *testing.T) {
 // What cannot be a change is refused by the node that is asked, and costs no
 // entry.
 func TestChangeRefused(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	before := n.Status().Proposals

@@ -75,6 +75,7 @@ func TestElectorate(t *testing.T) {
 
 // What holds of each mesh, whoever is gone and whoever voted before.
 func TestElectorateHolds(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		zones := rapid.IntRange(1, 5).Draw(t, "zones")
 		var members []Member
@@ -138,6 +139,7 @@ func TestElectorateHolds(t *testing.T) {
 
 // Votes come to rest: followed to its end, a choice chooses itself.
 func TestElectorateRests(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		var members []Member
 		alive := make(map[string]bool)

@@ -82,6 +82,7 @@ func membersInDomains(text string) (members []Member) {
 }
 
 func TestVotesFollowSettings(t *testing.T) {
+	t.Parallel()
 	const twoZones = "a1 a2 a3 b1 b2 b3"
 	goal := Cluster{SurviveZone: true}
 	for _, tc := range []struct {
@@ -175,6 +176,7 @@ func TestDefaultPlanIsUnchanged(t *testing.T) {
 // TestVotesSettleSafely changes settings and stops members at random. The votes must come to rest
 // through safe steps, and meet the settings whenever all members are up.
 func TestVotesSettleSafely(t *testing.T) {
+	t.Parallel()
 	r := rand.New(rand.NewPCG(2, 2))
 	for range 1000 {
 		v := randomVotes(r)

@@ -13,6 +13,7 @@ import (
 
 // TestResign stops the leader and another voter of five members together.
 func TestResign(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 5, 3)
 	leaving := []*testNode{m.leader(), votingFollower(m)}
 	ctx, cancel := context.WithCancel(t.Context())

@@ -257,6 +257,7 @@ func TestTending(t *testing.T) {
 // A mesh that grows one by one has the right voters at each size, and one that
 // goes is replaced.
 func TestVotersFollowMembers(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("seven nodes")
 	}
@@ -291,6 +292,7 @@ func TestVotersFollowMembers(t *testing.T) {
 }
 
 func TestInlineLimit(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("a")
 	if got := n.InlineLimit(); got != 256<<10 {
@@ -305,6 +307,7 @@ func TestInlineLimit(t *testing.T) {
 // After any crash the largest site has the votes and the lead again, and a site
 // that is cut off stops nobody there.
 func TestVotesStayWithLargestZone(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	for _, zone := range strings.Fields("ship office office ship office") { // a small site founds it
 		m.add(zone)
@@ -346,6 +349,7 @@ func TestVotesStayWithLargestZone(t *testing.T) {
 // A member that is not to vote gives its vote back, also where it founded the
 // mesh, and once no member of an older version is left.
 func TestNoVote(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	m.noVote = 1
 	founder := m.addLevel("z", state.LevelNamedBy)
@@ -371,6 +375,7 @@ func TestNoVote(t *testing.T) {
 // A voter far away lets others stand first, for one round, and only while there
 // are others.
 func TestDeference(t *testing.T) {
+	t.Parallel()
 	owed := true
 	d := &electionDelay{electionTimeout: 50 * time.Millisecond, hasPreferredVoter: func() bool { return owed }}
 	for range 2 {

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"slices"
+	"sync"
 	"testing"
 	"testing/iotest"
 
@@ -182,8 +183,18 @@ type failing struct{ err error }
 
 func (f failing) Write([]byte) (int, error) { return 0, f.err }
 
-// lies are frames that say what is not so.
+var (
+	liesOnce sync.Once
+	allLies  map[string][]byte
+)
+
+// lies are frames that say what is not so. They are made once, because one of them packs 256 MiB.
 func lies(t testing.TB) map[string][]byte {
+	liesOnce.Do(func() { allLies = makeLies(t) })
+	return allLies
+}
+
+func makeLies(t testing.TB) map[string][]byte {
 	type list []int64
 	frame := func(skips, copies, gaps, sames, changes list, values, fresh int) []byte {
 		var columns [7][]byte

@@ -45,7 +45,8 @@ func TestKlauspost(t *testing.T) {
 
 // TestZlib has zlib itself, as python brings it, compress the texts at each level.
 func TestZlib(t *testing.T) {
-	python, err := exec.LookPath("python3")
+	// The program runs a hundred times, so this bypasses any wrapper script on the path.
+	python, err := exec.Command("python3", "-c", "import sys; print(sys.executable, end='')").Output()
 	if err != nil {
 		t.Skip("no python3, whose zlib would make the layers: ", err)
 	}
@@ -54,7 +55,7 @@ func TestZlib(t *testing.T) {
 		for name, text := range texts(level) {
 			t.Run(fmt.Sprintf("%s at level %d", name, level), func(t *testing.T) {
 				t.Parallel()
-				zlibFamily(t, recode.Recipe{Family: recode.Zlib, Level: level}, text, exec.Command(python, "-c", program, fmt.Sprint(level)))
+				zlibFamily(t, recode.Recipe{Family: recode.Zlib, Level: level}, text, exec.Command(string(python), "-S", "-c", program, fmt.Sprint(level)))
 			})
 		}
 	}

@@ -188,6 +188,7 @@ func TestUploadResumesAfterFailedWrite(t *testing.T) {
 }
 
 func TestUploadsByTwoAtOnce(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, Config{})
 	b, d := content(1000)
 	u := start(t, s, digest.SHA256)

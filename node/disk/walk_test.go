@@ -45,6 +45,7 @@ func walked(t *testing.T, s *Store, after digest.Digest) []digest.Digest {
 }
 
 func TestWalk(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, Config{})
 	all := store(t, s, 300) // more than one to a shard
 	if got := walked(t, s, ""); !slices.Equal(got, all) {
