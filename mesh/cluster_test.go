@@ -105,6 +105,9 @@ var shortLink = mesh.Patience{Answer: 3 * time.Second, Persist: 20 * time.Second
 
 // newCluster starts a node per zone named; a zone "-x" is x with weight 0.
 func newCluster(t testing.TB, opt option, zones ...string) *cluster {
+	if testing.Short() {
+		t.Skip("starts a cluster")
+	}
 	c := &cluster{t: t, replicas: max(opt.replicas, 1), over: make(chan struct{}), changed: make(chan struct{})}
 	for i, zone := range zones {
 		n := ring.Node{ID: uuid(i), Zone: zone, Weight: 1}

@@ -68,6 +68,9 @@ func TestAbandonedDeltaKeepsItsBound(t *testing.T) {
 
 // layers returns so many versions of one, whose texts have so many bytes.
 func layers(t *testing.T, n, size int) (all [][]byte) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	text := textOf(100, size)
 	for i := range n {
 		copy(text[size/2:], bytesOf(uint64(i), 1000))
@@ -147,6 +150,9 @@ func TestBusySender(t *testing.T) {
 // TestDeltaExpansionLimit: the sender gives up on a layer that expands to more than 20 times its
 // size, although its base is within the limit. The layer then crosses whole.
 func TestDeltaExpansionLimit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	t.Parallel()
 	text := textOf(100, 3<<20)
 	u := upgrade{packed(t, text), packed(t, append(text, bytes.Repeat([]byte{1}, 40<<20)...))}

@@ -68,6 +68,9 @@ func zstdOf(t *testing.T, option zstd.EOption, parts ...[]byte) []byte {
 // TestEncodingsOfLayers sends each kind of layer that only the second format handles, between the same
 // two nodes.
 func TestEncodingsOfLayers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	t.Parallel()
 	both := func(layer func(version int) []byte) upgrade { return upgrade{layer(1), layer(2)} }
 	model := func(seed uint64, version int) []byte {

@@ -68,6 +68,9 @@ func randomPair(seed uint64, size int) (base, target []byte) {
 // TestDeltaNeverCostsMore: whether a delta is completed or aborted, its bytes and the rest of the layer
 // are at most 1.02 times the layer. FLOTILLA_DELTA_SEEDS tries more pairs.
 func TestDeltaNeverCostsMore(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	t.Parallel()
 	seeds, _ := strconv.Atoi(os.Getenv("FLOTILLA_DELTA_SEEDS"))
 	for seed := range uint64(max(seeds, 3)) {
@@ -130,6 +133,9 @@ func (l *recordLog) Write(record []byte) (int, error) {
 // TestGateCountsOnlyRebuildableBytes cuts a delta after each frame. The layer equals its base, so a frame
 // is one record.
 func TestGateCountsOnlyRebuildableBytes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	t.Parallel()
 	content := make([]byte, 2*delta.FrameSize+100_000)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(content)

@@ -77,6 +77,9 @@ func unpack(records, base []byte, size int64) ([]byte, error) {
 // TestPackedLayer: what is packed comes back, and what is not as it was sent gives no
 // wrong byte.
 func TestPackedLayer(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	t.Parallel()
 	base, text := sources(t)
 	layer, records := sealed(t, gzip.BestSpeed, base, text) // each round compresses the text again

@@ -51,6 +51,9 @@ var upgrades sync.Map
 // newUpgrade returns two layers whose texts have so many bytes and differ in few places. They
 // are the same for all tests.
 func newUpgrade(t testing.TB, text int) upgrade {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	made, _ := upgrades.LoadOrStore(text, sync.OnceValue(func() upgrade { return makeUpgrade(t, text) }))
 	return made.(func() upgrade)()
 }

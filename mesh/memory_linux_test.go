@@ -69,6 +69,9 @@ func largeUpgrade(t *testing.T) (parts [][]byte, squashed []byte) {
 // TestMemoryOfDeltas: a node grows by no more than it may while it sends a difference, or makes a
 // layer of one; and the next difference takes the memory of the last.
 func TestMemoryOfDeltas(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	if raceDetector {
 		t.Skip("the race detector takes memory itself")
 	}

@@ -102,6 +102,9 @@ type testNode struct {
 }
 
 func newMesh(t testing.TB) *testMesh {
+	if testing.Short() {
+		t.Skip("starts a mesh")
+	}
 	m := &testMesh{
 		t: t, timing: quick, id: "11111111-0000-4000-8000-000000000000",
 		bounds: limits{trailingLogs: 20480, snapshotThreshold: 8192, maxLogBytes: 256 << 20, segmentSize: 1 << 20, expireKeysPerPass: 1000},

@@ -176,6 +176,9 @@ func TestDefaultPlanIsUnchanged(t *testing.T) {
 // TestVotesSettleSafely changes settings and stops members at random. The votes must come to rest
 // through safe steps, and meet the settings whenever all members are up.
 func TestVotesSettleSafely(t *testing.T) {
+	if testing.Short() {
+		t.Skip("tries many random cases")
+	}
 	t.Parallel()
 	r := rand.New(rand.NewPCG(2, 2))
 	for range 1000 {

@@ -258,9 +258,6 @@ func TestTending(t *testing.T) {
 // goes is replaced.
 func TestVotersFollowMembers(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("seven nodes")
-	}
 	m := newMesh(t)
 	for i, want := range []int{1, 1, 3, 3, 3, 3, 5} {
 		m.add(string(rune('a' + i%3)))

@@ -79,6 +79,9 @@ func changed(t *rapid.T, base []byte) []byte {
 }
 
 func TestAnyTextComesBack(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs large inputs")
+	}
 	rapid.Check(t, func(t *rapid.T) {
 		piece := rapid.SliceOfN(rapid.Byte(), 0, 3000).Draw(t, "base")
 		base := bytes.Repeat(piece, rapid.SampledFrom([]int{1, 2, 50, 3000}).Draw(t, "times"))
@@ -190,6 +193,9 @@ var (
 
 // lies are frames that say what is not so. They are made once, because one of them packs 256 MiB.
 func lies(t testing.TB) map[string][]byte {
+	if testing.Short() {
+		t.Skip("needs large inputs")
+	}
 	liesOnce.Do(func() { allLies = makeLies(t) })
 	return allLies
 }
@@ -266,6 +272,9 @@ func allocated(f func()) uint64 {
 // TestMemory: what a delta takes does not grow with the texts, the index apart, which has
 // its bound.
 func TestMemory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs large inputs")
+	}
 	base := noise(40<<20, 1)
 	text := append(noise(5<<20, 2), base...)
 	var out bytes.Buffer

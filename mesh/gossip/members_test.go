@@ -54,6 +54,9 @@ func memberConfig(t *testing.T, i int) gossip.Config {
 
 func startMember(t *testing.T, cfg gossip.Config) *gossip.Members {
 	t.Helper()
+	if testing.Short() {
+		t.Skip("starts members")
+	}
 	m, err := gossip.Start(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)

@@ -489,6 +489,9 @@ func (w *waits) step(n *filler) {
 // TestLedgerIsBounded: neither blobs nor nodes without end make it grow, and it
 // forgets.
 func TestLedgerIsBounded(t *testing.T) {
+	if testing.Short() {
+		t.Skip("fills the ledger")
+	}
 	c := newCrowd()
 	for i := range 2 * maxChains {
 		c.say(fmt.Sprint(i), Step{Node: "a", Ask: true})

@@ -17,6 +17,9 @@ import (
 // TestKlauspost has the ways in which programs use this family: through pgzip, which
 // cuts the text, and directly.
 func TestKlauspost(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	for name, text := range texts(usual) {
 		t.Run("pgzip "+name, func(t *testing.T) {
 			var b bytes.Buffer
@@ -45,6 +48,9 @@ func TestKlauspost(t *testing.T) {
 
 // TestZlib has zlib itself, as python brings it, compress the texts at each level.
 func TestZlib(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs other programs")
+	}
 	// The program runs a hundred times, so this bypasses any wrapper script on the path.
 	python, err := exec.Command("python3", "-c", "import sys; print(sys.executable, end='')").Output()
 	if err != nil {
@@ -63,6 +69,9 @@ func TestZlib(t *testing.T) {
 
 // TestGNUGzip has the program gzip do the same.
 func TestGNUGzip(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs other programs")
+	}
 	program, err := exec.LookPath("gzip")
 	if err != nil {
 		t.Skip("no gzip, which would make the layers: ", err)
@@ -129,6 +138,9 @@ func TestToolchain(t *testing.T) {
 
 // TestShortLayout: the codes of blocks follow from the text, so that there is little to send.
 func TestShortLayout(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	text := append(words(2<<20), fmt.Append(nil, random(1<<20))...)
 	blobs := map[recode.Recipe][]byte{}
 	var b bytes.Buffer

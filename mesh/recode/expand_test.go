@@ -225,6 +225,9 @@ sys.stdout.buffer.write(b.getvalue())`
 
 // TestLongEntry has entries that are accepted before their end is known.
 func TestLongEntry(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	text := words(1_500_000)
 	for name, compress := range map[string]compressor{"whole": goLevel(1), "abandoned": unknownAfter(1_000_000)} {
 		expanded := expandAndCollapse(t, plainExpanded, zipOf(t, compress, text))

@@ -23,6 +23,9 @@ import (
 // TestHoldsLittle takes a layer apart that never is anywhere as a whole, and makes it
 // again. What is live meanwhile must not grow with the layer.
 func TestHoldsLittle(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	blob, out := io.Pipe() // without a buffer
 	packed := sha256.New()
 	done := make(chan error, 1)
@@ -65,6 +68,9 @@ func TestHoldsLittle(t *testing.T) {
 // TestMemoryOfNestedArchives expands and collapses a zip of zips of zips that is never anywhere as a
 // whole. FLOTILLA_LAYER_MIB sets the size of the innermost files together.
 func TestMemoryOfNestedArchives(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	mib, err := strconv.Atoi(cmp.Or(os.Getenv("FLOTILLA_LAYER_MIB"), "2"))
 	if err != nil {
 		t.Fatal(err)

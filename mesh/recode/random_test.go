@@ -17,6 +17,9 @@ import (
 // TestAnyText has any encoder make a layer of any text, in one member or several, and
 // wants the same bytes back.
 func TestAnyText(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	all := append(words(1<<20), random(1<<18)...)
 	rapid.Check(t, func(t *rapid.T) {
 		var text []byte

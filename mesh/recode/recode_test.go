@@ -60,6 +60,9 @@ func member126(t testing.TB, level int, text []byte) []byte {
 }
 
 func TestGo126(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	for _, level := range []int{1, 6, 9} {
 		for name, text := range texts(level) {
 			t.Run(name, func(t *testing.T) {

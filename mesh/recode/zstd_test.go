@@ -36,6 +36,9 @@ func zstdStream(t testing.TB, option zstd.EOption, parts ...[]byte) []byte {
 }
 
 func TestZstdComesBack(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	text := slices.Concat(words(300_000), random(150_000), make([]byte, 300_000), words(1000))
 	usual := zstd.WithEncoderLevel(zstd.SpeedDefault)
 	for name, row := range map[string]struct {
@@ -148,6 +151,9 @@ func TestZstdBaseWithLargeWindow(t *testing.T) {
 
 // TestZstdProgramAsBase covers the parts of the format that only the reference encoder writes.
 func TestZstdProgramAsBase(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs other programs")
+	}
 	if _, err := exec.LookPath("zstd"); err != nil {
 		t.Skip(err)
 	}

@@ -59,6 +59,9 @@ func expected(t testing.TB, n uint64) string {
 // TestKill kills a process that applies entries, and looks at what it leaves:
 // exactly the entries up to the one that it says.
 func TestKill(t *testing.T) {
+	if testing.Short() {
+		t.Skip("kills processes")
+	}
 	dir, last := t.TempDir(), uint64(0)
 	for round, ticks := range []int{3, 40, 120} {
 		cmd := exec.Command(os.Args[0], "-test.run=^TestWriter$")

@@ -502,6 +502,9 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 // the same bytes however the log was cut into batches, replayed after
 // restarts, and carried over by a snapshot midway.
 func TestModel(t *testing.T) {
+	if testing.Short() {
+		t.Skip("applies many entries")
+	}
 	// A new database costs ten syncs: these are used again and again.
 	one, two, three := newReplica(t), newReplica(t), newReplica(t)
 	rapid.Check(t, func(rt *rapid.T) {

@@ -238,6 +238,9 @@ func TestDeltaBasesReportsSize(t *testing.T) {
 
 // TestRelativesReadsLittle: among 10,000 tags, and where a layer is in many repositories.
 func TestRelativesReadsLittle(t *testing.T) {
+	if testing.Short() {
+		t.Skip("applies many entries")
+	}
 	r := mesh(t, 6)
 	var ops []*wire.Command
 	for i := range 10_000 {

@@ -15,6 +15,9 @@ import (
 // TestTaggedNeverGoesBack: a read by tag shows what was applied before it began,
 // and what any read before it has shown, while entries and snapshots come in.
 func TestTaggedNeverGoesBack(t *testing.T) {
+	if testing.Short() {
+		t.Skip("applies many entries")
+	}
 	r, ahead := sparse(t), sparse(t)
 	var applied, shown atomic.Int64
 	move := func(s *replica, n int64) { s.must(command(0, imageOf("a", fmt.Sprint(n), []string{"v"}))) }

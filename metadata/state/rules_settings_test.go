@@ -136,6 +136,9 @@ func TestSettingBytes(t *testing.T) {
 // as new at least, also while the whole state is replaced; and there is a later
 // one after each change, and after a restart none that was there before.
 func TestSettingsVersion(t *testing.T) {
+	if testing.Short() {
+		t.Skip("applies many entries")
+	}
 	r, other := newReplica(t), newReplica(t)
 	write := func(x *replica, i int) {
 		x.must(command(0, changes(setTo("k", fmt.Sprint(i)))))

@@ -101,6 +101,9 @@ func copyDir(t testing.TB, to, from string) {
 
 // TestReadsDuringRestore: readers see the old state or the new, and no error.
 func TestReadsDuringRestore(t *testing.T) {
+	if testing.Short() {
+		t.Skip("applies many entries")
+	}
 	r, b := populated(t), populated(t)
 	stop := meanwhile(t, 2, func(int) bool {
 		d, ok, err := r.resolveTag("a/b", "v1")

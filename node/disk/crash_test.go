@@ -106,6 +106,9 @@ func runCrash(t *testing.T, dir, way string, step int) (said map[string][]string
 // A process that is killed between any two steps leaves the blob whole or not
 // at all, and a repeat goes through.
 func TestCrash(t *testing.T) {
+	if testing.Short() {
+		t.Skip("kills processes")
+	}
 	for way := range ways {
 		t.Run(way, func(t *testing.T) {
 			t.Parallel()

@@ -123,6 +123,9 @@ func TestBriefUseOfSpaceEvictsNothing(t *testing.T) {
 
 // Every kind of write evicts what it needs under every limit, and no more.
 func TestWriteEvictsAndGoesOn(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes many files")
+	}
 	b, d := content(3 * mib)
 	writes := map[string]func(t *testing.T, s *Store) error{
 		"put": func(t *testing.T, s *Store) error { return s.Put(t.Context(), d, 3*mib, bytes.NewReader(b)) },

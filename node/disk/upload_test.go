@@ -188,6 +188,9 @@ func TestUploadResumesAfterFailedWrite(t *testing.T) {
 }
 
 func TestUploadsByTwoAtOnce(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for timeouts")
+	}
 	t.Parallel()
 	s := newStore(t, Config{})
 	b, d := content(1000)
@@ -381,6 +384,9 @@ func TestTooManyMarks(t *testing.T) {
 
 // Uploads that nobody works on cost neither descriptors nor goroutines.
 func TestIdleUploadsHoldNoDescriptors(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes many files")
+	}
 	descriptors := func() int {
 		entries, err := os.ReadDir("/proc/self/fd")
 		if err != nil {

@@ -45,6 +45,9 @@ func walked(t *testing.T, s *Store, after digest.Digest) []digest.Digest {
 }
 
 func TestWalk(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes many files")
+	}
 	t.Parallel()
 	s := newStore(t, Config{})
 	all := store(t, s, 300) // more than one to a shard
