@@ -19,8 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// lookupRequest is a request to an upstream's coordinator. By default it resolves a tag, or fetches
-// a manifest by digest. Blob, List, Token, Moves and Pulled select other lookups.
+// lookupRequest is a request to an upstream's coordinator. Its fields select a lookupKind; see kind.
 type lookupRequest struct {
 	Repo      string `json:"repo"`      // repository name in this mesh
 	Name      string `json:"name"`      // repository name at the upstream
@@ -65,6 +64,47 @@ type lookupRequest struct {
 }
 
 func (q lookupRequest) cause() string { return cmp.Or(q.Cause, CausePull) }
+
+// lookupKind is what a lookupRequest asks for.
+type lookupKind int
+
+const (
+	kindTag          lookupKind = iota // resolves a tag
+	kindManifest                       // fetches a manifest by digest
+	kindBlob                           // the size of a blob
+	kindAccessCheck                    // whether the upstream still grants access to what the mesh has
+	kindPullReport                     // a client has pulled a part of an image
+	kindList                           // the tags of a repository, or the referrers of a manifest
+	kindRepositories                   // the repositories that match a pattern
+	kindMoves                          // the images that are being copied for lagging tags
+	kindToken                          // a token for a repository
+)
+
+// kind derives the lookupKind from the fields, because released nodes send no kind.
+func (q lookupRequest) kind() lookupKind {
+	switch {
+	case q.List == listRepositories:
+		return kindRepositories
+	case q.Token:
+		return kindToken
+	case q.Moves:
+		return kindMoves
+	case q.List != "":
+		return kindList
+	}
+	ref, _ := oci.ParseReference(q.Reference) // dispatchLookup refuses an invalid one
+	switch {
+	case ref.Digest != "" && q.Pulled != "":
+		return kindPullReport
+	case ref.Digest != "" && q.Have != "":
+		return kindAccessCheck
+	case q.Blob:
+		return kindBlob
+	case ref.Digest != "":
+		return kindManifest
+	}
+	return kindTag
+}
 
 // lookupResult is the coordinator's response to a lookupRequest.
 type lookupResult struct {
@@ -158,36 +198,36 @@ type confirmation struct {
 	ttl    time.Duration // how long after that time the tag needs no new check
 }
 
-// dispatchLookup answers the request q as the coordinator, by calling the handler for its kind: a token,
-// pending tag moves, a list, pull report, access check, blob, manifest or tag.
+// dispatchLookup answers the request q as the coordinator, by calling the handler for its kind.
 func (o *upstreamClient) dispatchLookup(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	if q.Have == "" && !q.Listed {
 		ctx = upstream.WithRateLimitRetries(ctx, rateLimitWindow)
 	}
-	switch {
-	case q.Token:
+	kind := q.kind()
+	switch kind {
+	case kindToken:
 		return o.grantToken(ctx, q)
-	case q.Moves:
+	case kindMoves:
 		return lookupResult{Moving: o.listMovingImages(q.Repo)}, nil
-	case q.List != "":
+	case kindList:
 		return o.lookupList(ctx, q)
 	}
 	ref, err := oci.ParseReference(q.Reference)
-	switch {
-	case err != nil:
+	if err != nil {
 		return lookupResult{}, err
-	case ref.Digest != "" && q.Pulled != "":
-		o.completePulledImageAsync(ctx, q, ref.Digest)
-		return lookupResult{Digest: ref.Digest}, nil
-	case ref.Digest != "" && q.Have != "":
-		return o.lookupAccess(ctx, q)
-	case q.Blob:
-		return o.lookupBlob(ctx, q, ref.Digest)
 	}
 	var f lookupResult
-	if ref.Digest != "" {
+	switch kind {
+	case kindPullReport:
+		o.completePulledImageAsync(ctx, q, ref.Digest)
+		return lookupResult{Digest: ref.Digest}, nil
+	case kindAccessCheck:
+		return o.lookupAccess(ctx, q)
+	case kindBlob:
+		return o.lookupBlob(ctx, q, ref.Digest)
+	case kindManifest:
 		f, err = o.ensureManifestCached(ctx, q, ref.Digest)
-	} else {
+	default:
 		f, err = o.lookupTag(ctx, q)
 	}
 	if err != nil {

@@ -198,7 +198,7 @@ const (
 
 // lookupLocally handles q on this node as the coordinator.
 func (m *Mirror) lookupLocally(ctx context.Context, q lookupRequest) (lookupResult, error) {
-	if q.List == listRepositories {
+	if q.kind() == kindRepositories {
 		return m.listMatchingUpstreamRepos(ctx, q)
 	}
 	u, name, err := m.upstreamForPeer(ctx, q.Repo)

@@ -175,7 +175,7 @@ func (m *Mirror) listMatchingUpstreamRepos(ctx context.Context, q lookupRequest)
 // checkPullBudget returns an error if q would download a manifest for a pin from the part of the
 // registry's pull limit that is reserved for clients.
 func (o *upstreamClient) checkPullBudget(ctx context.Context, q lookupRequest) error {
-	if q.Cause != CauseKeep || q.Reference == "" || q.List != "" || q.Blob || q.Have != "" || !o.isPullBudgetReserved() {
+	if kind := q.kind(); q.Cause != CauseKeep || kind != kindTag && kind != kindManifest || q.Have != "" || !o.isPullBudgetReserved() {
 		return nil
 	}
 	if isTag := !strings.Contains(q.Reference, ":"); isTag { // a stored tag costs only a HEAD, unless it has moved

@@ -23,7 +23,7 @@ func refusedLoginError(u *upstreamConfig, err error) error {
 // the client is at fault, so it gets the denial and not a 503, which clients retry and alerts count. A 404
 // would claim more than is known: a downstream mesh would treat the repository as deleted.
 func (m *Mirror) exposeDenialIfRepoUnknown(ctx context.Context, q lookupRequest, err error) error {
-	if q.Cause != "" || q.Token || q.Blob || q.Have != "" || !upstream.IsRepositoryDenied(err) {
+	if kind := q.kind(); q.Cause != "" || kind == kindToken || kind == kindBlob || q.Have != "" || !upstream.IsRepositoryDenied(err) {
 		return err
 	}
 	if _, listErr := m.Catalog.Tags(ctx, q.Repo, metadata.Page{N: 1}); !errors.Is(listErr, oci.ErrNameUnknown) {
