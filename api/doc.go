@@ -91,4 +91,10 @@
 //
 // Handlers trust no header that claims to come from another node, because nodes use a
 // separate port.
+//
+// # Extending it
+//
+// A route for sites needs requireSite, and its name in isOpenToSites, because all others refuse a site's
+// credential. A route that sets tags calls publish, and gets a row in publish_test.go. A page needs a
+// route in page_routes.go and a template in package web.
 package api

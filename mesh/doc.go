@@ -202,4 +202,9 @@
 //
 // The proof does not depend on any head's ledger, because B checks the rules itself. Two heads that
 // do not know of each other, or a head that is wrong, can cause a refused request but never a cycle.
+//
+// # Extending it
+//
+// A new source of blobs needs its place in openFromMembers, and in missError, which decides whether a
+// miss is proved. The upstream comes last. link_traffic.go counts the bytes.
 package mesh

@@ -154,7 +154,7 @@ var (
 		"github.com/coreos/go-oidc":           {"api/idp"},
 		"github.com/go-jose/go-jose":          {"api/idp", "api/idp/idptest"},
 		"golang.org/x/oauth2":                 {"api/idp", "api/idp/idptest"},
-		"go.yaml.in/yaml":                     {"api/settings", "cmd/flotilla", "cmd/flotilla/internal/runtimeconfig"},
+		"go.yaml.in/yaml":                     {"api/settings", "cmd/flotilla", "cmd/flotilla/internal/runtimeconfig", "cmd/flotilla/internal/servecmd"},
 		"github.com/pelletier/go-toml":        {"cmd/flotilla/internal/runtimeconfig"},
 		"golang.org/x/crypto":                 {"api/auth"},
 		"github.com/prometheus/client_golang": {"node"},

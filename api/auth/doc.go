@@ -77,4 +77,10 @@
 //
 // While there are no accounts (none in the mesh, no htpasswd file, no CA for client certificates, and
 // no trusted issuer, single sign-on or token server), anyone may do everything except use the admin API.
+//
+// # Extending it
+//
+// A new way to match the claims of a workload has its syntax in trust_validate.go and its effect in
+// trust.go. A new setting of single sign-on is checked in sso_section.go; package idp reads the claims,
+// and sso_accounts.go makes the account.
 package auth

@@ -92,4 +92,10 @@
 // upstream, because a push of such a manifest would have been refused.
 //
 // A pin's links are provisional, and go when nothing requires them; see release.go.
+//
+// # Extending it
+//
+// A new field of admin.Sync needs a check in syncs.go or sync_filter.go, and a line for diffs in
+// sync_settings.go. Background work starts once for each key through taskSet, and moves to the next node
+// through tryNodes.
 package mirror

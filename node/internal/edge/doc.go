@@ -28,4 +28,9 @@
 //	usage.go               counts the bytes of each day
 //	report.go              what the site tells its centre, and when
 //	status.go              flotilla edge status, and warnings
+//
+// # Extending it
+//
+// A new limit, like the window or the budget, is a field of sitelist.Settings. Package fleet sets it,
+// and schedule.go obeys it.
 package edge

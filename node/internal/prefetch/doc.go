@@ -43,4 +43,9 @@
 // attachments, as a client's pull would. The keepers then fetch the blobs as above. The leader also
 // stores a fingerprint of the tags that it has checked. A pin is complete only while the mesh's tags
 // have that fingerprint, so a tag that arrives in another way counts once its signatures are known.
+//
+// # Extending it
+//
+// A new field of admin.Pin must keep that type comparable, and needs its check and its part of the
+// identity in pins.go.
 package prefetch

@@ -23,4 +23,9 @@
 // In ordinary use, a tag goes minutes after it has become due. Many tags that have long been due point
 // to a mistake: a wrong rule, an old backup, a leap of all clocks, or a protection that has ended. The
 // pass then deletes nothing until an operator confirms their number. A burst of pushes never causes that.
+//
+// # Extending it
+//
+// A new condition of admin.RetentionRule needs a check in rules.go, its effect in decide.go, and the
+// same in the reference implementation of the model test.
 package retention

@@ -15,4 +15,9 @@
 //
 // A mirrored repository is named FOLDER/NAME, where the folder is the upstream's host with "_"
 // for a port's colon. Repositories of the wildcard upstream keep their names.
+//
+// # Extending it
+//
+// A new field of admin.Upstream needs a line in its Describe and a check in validate.go. Secrets are
+// encrypted as in password.go. Package mirror passes the field on to upstream.Config.
 package upstreams
