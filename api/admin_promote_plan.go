@@ -124,7 +124,7 @@ func (p *promotionPlan) addImage(ctx context.Context, root digest.Digest) error 
 		case v.State == oci.VisitMissing:
 			p.warn(fmt.Sprintf("%s lacks the manifest %s that an index lists, so the copy lacks it too", p.from, v.Digest))
 		case !p.hasManifest[v.Digest]:
-			if err := p.addManifest(v); err != nil {
+			if err := p.addManifest(ctx, v); err != nil {
 				return err
 			}
 		}
@@ -133,7 +133,7 @@ func (p *promotionPlan) addImage(ctx context.Context, root digest.Digest) error 
 	return nil
 }
 
-func (p *promotionPlan) addManifest(v oci.Visit) error {
+func (p *promotionPlan) addManifest(ctx context.Context, v oci.Visit) error {
 	m := v.Manifest
 	if p.manifestBytes += m.Size; len(p.manifests) == metadata.MaxPromotedManifests || p.manifestBytes > metadata.MaxPromotedBytes {
 		return oci.ErrDenied.Because("an image with its attachments can be promoted if it has at most %d manifests, of %s in total; copy this one with oras or regctl",
@@ -141,7 +141,11 @@ func (p *promotionPlan) addManifest(v oci.Visit) error {
 	}
 	m.Blobs = v.Blobs // includes the blobs that a build cache lists in an index
 	for _, layer := range m.Optional {
-		if _, err := p.server.Catalog.BlobHere(p.from, layer.Digest); err == nil {
+		_, err := p.server.Catalog.BlobHere(p.from, layer.Digest)
+		if err != nil && p.isMirrored {
+			_, err = p.server.Mirror.Blob(ctx, p.from, layer.Digest)
+		}
+		if err == nil {
 			m.Blobs = append(m.Blobs, layer)
 		}
 	}

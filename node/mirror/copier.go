@@ -28,6 +28,8 @@ type copier struct {
 	filter oci.WalkFilter
 	// isPermanent is set for the run of a sync, whose links last. A provisional link then counts as missing.
 	isPermanent bool
+	// isAtUpstream, unless nil, selects the non-distributable layers that count like other blobs.
+	isAtUpstream func(context.Context, oci.Descriptor) bool
 
 	loadManifest oci.ManifestLoader
 	// storeManifest, unless nil, is called with each selected manifest before any blob is copied.
@@ -73,7 +75,13 @@ func (c *copier) diffImage(ctx context.Context, root digest.Digest) (ImageDiff, 
 	}
 	hasImage := slices.ContainsFunc(parts.Images(), func(p oci.Part) bool { return !p.IsAttestation() })
 	lacksImages := err == nil && !hasImage && len(parts.Missing(oci.PartManifest)) > 0
-	return ImageDiff{Unlinked: parts.MissingBlobs(), LacksImages: lacksImages, parts: parts}, err
+	unlinked := parts.MissingBlobs()
+	for _, layer := range parts.Missing(oci.PartForeignLayer) {
+		if c.isAtUpstream != nil && c.isAtUpstream(ctx, layer) {
+			unlinked = append(unlinked, layer)
+		}
+	}
+	return ImageDiff{Unlinked: unlinked, LacksImages: lacksImages, parts: parts}, err
 }
 
 // walkAndStore is oci.Walk with a call of storeManifest for each manifest. It ends at the first error, so

@@ -79,7 +79,23 @@ func (m *Mirror) Want(ctx context.Context, repo string, ref oci.Reference, platf
 // Diff returns what the mesh lacks of a mirrored image, as this replica knows it. Of an index it
 // covers the images whose manifests the mesh has. Keep acts on the same comparison.
 func (m *Mirror) Diff(ctx context.Context, repo string, d digest.Digest) (ImageDiff, error) {
-	return m.newLocalCopier(repo).diffImage(ctx, d)
+	return m.newPinCopier(repo).diffImage(ctx, d)
+}
+
+// newPinCopier returns a local copier that also covers the non-distributable layers that the upstream says it
+// stores. Clients get the others from the URLs in the manifest.
+func (m *Mirror) newPinCopier(repo string) *copier {
+	c := m.newLocalCopier(repo)
+	c.isAtUpstream = func(ctx context.Context, layer oci.Descriptor) bool {
+		if !m.Wants(repo) {
+			return false
+		}
+		ctx, cancel := context.WithTimeout(ctx, staleTimeout)
+		defer cancel()
+		_, err := m.Blob(ctx, repo, layer.Digest) // caches both answers
+		return err == nil
+	}
+	return c
 }
 
 // Missing returns the blobs of a mirrored image that its repository does not link. Use Diff to
@@ -101,7 +117,7 @@ func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
 	if err != nil {
 		return err
 	}
-	c := m.newLocalCopier(repo)
+	c := m.newPinCopier(repo)
 	c.copyBlob = func(ctx context.Context, b oci.Descriptor) error {
 		if !m.isFirstLiveKeeper(b.Digest) {
 			return nil

@@ -166,7 +166,15 @@ func (l *partList) addTree(ctx context.Context, root digest.Digest, filter oci.W
 		l.cfg.Log.Debug("a part of an image cannot be read", "digest", root, "error", err, "request", oci.RequestID(ctx))
 	}
 	l.skippedPlatforms = l.skippedPlatforms || found.HasOtherPlatforms
+	var atUpstream []oci.Descriptor
+	if len(found.Missing(oci.PartForeignLayer)) > 0 && l.cfg.isMirrored(l.repo) {
+		diff, _ := l.cfg.Mirror.Diff(ctx, l.repo, root) // it reads the same manifests, whose errors are handled above
+		atUpstream = diff.Unlinked
+	}
 	for _, p := range found.Parts {
+		if p.Kind == oci.PartForeignLayer && slices.ContainsFunc(atUpstream, func(b oci.Descriptor) bool { return b.Digest == p.Digest }) {
+			p.Kind = oci.PartLayer
+		}
 		if p.Kind == oci.PartManifest {
 			l.addManifest(p)
 		} else {
