@@ -27,7 +27,7 @@ const (
 
 var actions = map[string]action{
 	"push":      {(*world).pushImage, drawer.drawPush, 0, 5, "sign survive survive"},
-	"publish":   {(*world).pushImage, drawer.drawPublish, mirroring, 3, "pull"},
+	"publish":   {(*world).pushImage, drawer.drawPublish, mirroring, 3, "pull sync"},
 	"sign":      {(*world).signImage, drawer.drawSignature, 0, 2, ""},
 	"pull":      {(*world).pullImage, drawer.drawPull, 0, 2, "upstream"},
 	"tag":       {(*world).setTag, drawer.drawTag, 0, 2, "lose"},
@@ -40,7 +40,7 @@ var actions = map[string]action{
 	"pin":       {(*world).addPin, drawer.drawPin, zones | shop | ship, 2, checks},
 	"unpin":     {(*world).removePin, drawer.drawUnpin, zones | shop | ship, 1, "pin"},
 	"apply":     {(*world).applyPin, drawer.drawPin, zones | shop | ship, 1, checks},
-	"sync":      {(*world).addSync, drawer.drawSync, mirroring, 1, "check-sync"},
+	"sync":      {(*world).addSync, drawer.drawSync, mirroring, 2, "check-sync"},
 	"upstream":  {(*world).setUpstream, drawer.drawUpstream, mirroring, 2, "pin tag"},
 	"take-over": {(*world).takeOver, drawer.drawTakeOver, mirroring, 1, "push tag"},
 	"survive":   {(*world).setGoal, drawer.drawGoal, survival, 2, tagSetters},
@@ -61,7 +61,7 @@ var actions = map[string]action{
 	"check-broken":      {(*world).checkBroken, drawer.drawNode, 0, 1, ""},
 	"check-pins":        {(*world).checkPins, drawer.drawPinCheck, zones, 2, "lose-file delete push"},
 	"check-where":       {(*world).checkWhere, drawer.drawWhere, zones, 1, ""},
-	"check-sync":        {(*world).checkSync, drawer.drawSyncCheck, mirroring, 2, ""},
+	"check-sync":        {(*world).checkSync, drawer.drawSyncCheck, mirroring, 2, "lose-file sign"},
 	"check-edge-list":   {(*world).checkEdgeList, drawer.drawShopCheck, shop, 2, "lose-file delete push"},
 	"check-edge-status": {(*world).checkEdgeStatus, drawer.drawShopCheck, shop, 2, "lose-file delete push"},
 	"check-where-site":  {(*world).checkWhereSite, drawer.drawShopCheck, shop, 1, ""},

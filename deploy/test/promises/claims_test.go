@@ -141,6 +141,7 @@ func (w *world) pullTargets(ctx context.Context, c claim, m *machine, targets []
 	}
 	slices.SortStableFunc(targets, func(a, b target) int { return cmp.Compare(a.String(), b.String()) })
 	for _, t := range targets {
+		t.sparse = slices.Concat(t.sparse, w.listUnprovenLayers())
 		if err := w.pullWithRetry(ctx, m, t); err != nil {
 			return &violation{c, fmt.Errorf("%s at %s: %w", t, m.Name, err)}
 		}

@@ -115,9 +115,18 @@ func (d drawer) drawPromotion() step {
 	return d.noteImage(s.to, s)
 }
 
+// drawRollback follows damage. Since the damaged tag rarely has an earlier image, it adds a bad release that has one.
 func (d drawer) drawRollback() step {
 	last := d.last("lose-file", "delete", "rollback")
-	d.need(last.at == "centre" || last.how == "layer")
+	if d.need(last.at == "centre" || last.how == "layer"); *d.isPossible {
+		for _, image := range []string{"index-good", "index-bad"} {
+			d.steps = append(d.steps, step{action: "push", repo: "pos/till", tag: "stable", image: image, at: "a1"})
+		}
+		if last.image = "index-bad"; last.action == "delete" {
+			last.repo, last.tag, last.at = "pos/till", "", "a1"
+		}
+		d.steps = append(d.steps, last)
+	}
 	return step{}
 }
 

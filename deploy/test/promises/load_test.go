@@ -41,9 +41,9 @@ func newPool(t *testing.T) *pool {
 	return &pool{limit: max(1, readNumber(t, "PROMISE_PARALLEL", min(6*runtime.GOMAXPROCS(0), 32)))}
 }
 
-// start waits for room, and runs f in the background. Two worlds always have room.
+// start waits for room, and runs f in the background. Four worlds always have room.
 func (p *pool) start(f func()) {
-	for p.running.Load() >= int64(p.limit) || p.running.Load() >= 2 && isMachineBusy() {
+	for p.running.Load() >= int64(p.limit) || p.running.Load() >= 4 && isMachineBusy() {
 		time.Sleep(time.Second)
 	}
 	p.running.Add(1)

@@ -32,6 +32,7 @@ type model struct {
 	isGoalZone   bool // the centre has "survive zone"
 	mayBeOut     bool // a node has been down for so long that the centre may confirm tags in one zone
 	hasRetention bool
+	hadOutage bool // the upstream has been cut off or offline at some time
 
 	backup    []byte
 	backedUp  map[name]confirmedTag
@@ -75,6 +76,17 @@ func (m *model) forgetTags(matches func(confirmedTag) bool) {
 // hasLostCopy reports whether a step has ever destroyed a file of the image at the centre.
 func (m *model) hasLostCopy(i image) bool {
 	return slices.ContainsFunc(m.damages, func(d damage) bool { return d.machine.Zone != "" && i.contains(d.blob.Digest) })
+}
+
+// listUnprovenLayers returns the non-distributable layers that the centre may have been unable to ask the upstream
+// about. It must then take them to be stored elsewhere, as most are.
+func (m *model) listUnprovenLayers() (layers []digest.Digest) {
+	for _, i := range m.published.manifests {
+		if m.hadOutage && i.topLayer().MediaType == foreignLayerType {
+			layers = append(layers, i.topLayer().Digest)
+		}
+	}
+	return layers
 }
 
 func statusOf(err error) int {

@@ -86,7 +86,7 @@ type target struct {
 	digest   digest.Digest   // "" accepts any image
 	platform string          // the architecture to take from an index; "" takes all
 	mustRun  bool            // an image that is not an index must be for platform too
-	sparse   []digest.Digest // children that the index is known to lack at its source
+	sparse   []digest.Digest // children and non-distributable layers that the image's source may lack
 	subject  digest.Digest   // the manifest whose referrers must include this one
 }
 
@@ -159,6 +159,9 @@ func (c registryClient) pullBlobs(ctx context.Context, t target, m manifest) err
 		return fmt.Errorf("the image is for %s instead of %s", config.Architecture, t.platform)
 	}
 	for _, layer := range m.Layers {
+		if slices.Contains(t.sparse, layer.Digest) {
+			continue
+		}
 		if _, err := c.fetch(ctx, "/v2/"+t.repo+"/blobs/", "", layer.Digest); err != nil {
 			return fmt.Errorf("layer %.19s (%s): %w", layer.Digest, strings.TrimPrefix(layer.MediaType, "application/vnd.oci.image.layer."), err)
 		}

@@ -20,6 +20,9 @@ func (v inventory) selectForSite(pins []admin.SitePin) (targets []target) {
 	for _, pin := range pins {
 		targets = append(targets, v.selectTargets(selection{repo: pin.Repo, tag: pin.Tag, platform: cmp.Or(pin.Platforms...), mustRun: true})...)
 	}
+	for i, t := range targets { // a tag that two pins select gets the platforms of both
+		targets[i].mustRun = t.mustRun && !slices.ContainsFunc(targets, func(other target) bool { return other.name == t.name && other.platform != t.platform })
+	}
 	return targets
 }
 

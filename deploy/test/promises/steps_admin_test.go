@@ -97,6 +97,7 @@ func (w *world) addSync(ctx context.Context, s step) error {
 
 // setUpstream sets the upstream "offline" or "online".
 func (w *world) setUpstream(ctx context.Context, s step) error {
+	w.hadOutage = true
 	_, err := w.operator().SetUpstreamOffline(ctx, upstreamHost, s.how == "offline")
 	if s.how == "online" && !isRefusal(err) { // the upstream decides the tags again
 		w.forgetTags(func(c confirmedTag) bool { return c.repo == mirroredRepo })
@@ -105,6 +106,7 @@ func (w *world) setUpstream(ctx context.Context, s step) error {
 }
 
 func (w *world) takeOver(ctx context.Context, s step) error {
+	w.hadOutage = true
 	return errorOf(w.operator().TakeOver(ctx, upstreamHost, s.how == "force"))
 }
 

@@ -17,6 +17,7 @@ import (
 // cutLink cuts the link of the shop or the upstream until the next heal.
 func (w *world) cutLink(_ context.Context, s step) error {
 	w.setCut(s.at, true)
+	w.hadOutage = w.hadOutage || s.at == "upstream"
 	return nil
 }
 

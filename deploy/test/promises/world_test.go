@@ -129,7 +129,10 @@ func (w *world) setCut(place string, isCut bool) (undo func()) {
 	wasCut := w.isCut[place]
 	w.isCut[place] = isCut
 	w.updateLinks()
-	return func() { w.setCut(place, wasCut) }
+	return func() {
+w.setCut(place, wasCut)
+w.hadOutage = w.hadOutage || place == "upstream"
+}
 }
 
 func (w *world) updateLinks() {
