@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // maxConcurrentRequests limits how many members are queried at once, for example about a blob that
@@ -130,7 +131,8 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 	if off > dl.maxOffset {
 		dl.maxOffset, dl.deadline = off, time.Now().Add(dl.b.timeouts.Persist)
 	}
-	for pause := dl.b.timeouts.Pause; ; pause = min(2*pause, 16*dl.b.timeouts.Pause) {
+	pauses := backoff.Exponential{First: dl.b.timeouts.Pause, Max: 16 * dl.b.timeouts.Pause}
+	for pause := pauses.First; ; pause = pauses.Next(pause) {
 		clear(dl.denied) // a node that lacked the bytes earlier may have them now
 		body, err := dl.openSourceOnce(ctx, off)
 		if err == nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
@@ -85,7 +86,8 @@ func (c *Catalog) proposeWithRetry(ctx context.Context, cmd *wire.Command) (prop
 	leaderChanged := make(chan struct{}, 1)
 	defer c.leaderWatchers.add(func(string) { wake(leaderChanged) })()
 	hint, maybeAppended := "", false
-	for pause := 10 * time.Millisecond; ; pause = min(2*pause, 500*time.Millisecond) {
+	pauses := backoff.Exponential{First: 10 * time.Millisecond, Max: 500 * time.Millisecond}
+	for pause := pauses.First; ; pause = pauses.Next(pause) {
 		if err := c.checkNotReadOnly(); err != nil {
 			return proposalResult{}, err
 		}

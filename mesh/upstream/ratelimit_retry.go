@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
@@ -35,9 +36,7 @@ func (r *Registry) doWithRateLimitRetries(ctx context.Context, q request) (*http
 		if retryAt.IsZero() || window == 0 || retryAt.After(deadline) {
 			return resp, err
 		}
-		select {
-		case <-time.After(time.Until(retryAt)):
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, time.Until(retryAt)) {
 			return nil, err
 		}
 	}
@@ -109,7 +108,7 @@ func (p *pacer) pause(class string, sentAt, now time.Time) time.Time {
 	defer p.mu.Unlock()
 	current := p.byClass[class]
 	if sentAt.After(current.doubledAt) {
-		length := min(max(firstPause, 2*current.length), maxPause)
+		length := backoff.Exponential{First: firstPause, Max: maxPause}.Next(current.length)
 		current = pause{length, now.Add(length), now}
 	}
 	if p.byClass == nil {

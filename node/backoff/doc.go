@@ -2,5 +2,5 @@
 // otherwise be much of the traffic of an idle mesh. The delay only affects how soon the
 // caller notices a return: a member that starts, or that was cut off, calls the others itself.
 //
-// [Sleep] is the cancellable pause between the attempts of any loop.
+// [Exponential] computes the growing delays of any retry loop, and [Sleep] is its cancellable pause.
 package backoff

@@ -26,7 +26,8 @@ type retryPolicy struct {
 // do calls op until it succeeds, fails permanently, or ctx ends. It returns the last error of op,
 // or the cause of ctx.
 func (p retryPolicy) do(ctx context.Context, op func() error) error {
-	for attempt, delay := 1, p.firstDelay; ; delay = min(2*delay, maxBackoff) {
+	delays := backoff.Exponential{First: p.firstDelay, Max: maxBackoff}
+	for attempt, delay := 1, delays.First; ; delay = delays.Next(delay) {
 		err := op()
 		switch {
 		case err == nil:

@@ -56,7 +56,7 @@ type copyLoop struct {
 	cancel     func()       // nil unless a pass is running
 	done       chan error   // receives the result of the running pass
 
-	retries        backoff
+	retries        retryDelays
 	due            time.Time // of the next pass
 	seenRevision   uint64    // of the ledger after the last pass; an import changes it
 	seenReconnects int
@@ -170,7 +170,7 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 	c.interruptPass()
 	isRetry := next == c.conditions
 	if !isRetry {
-		c.retries = backoff{}
+		c.retries = retryDelays{}
 	}
 	if next.pausedBy != nil || next.rate != c.conditions.rate || next.isScarce != c.conditions.isScarce {
 		c.closeCopier()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
@@ -50,11 +51,11 @@ type unusableListError struct{ error }
 
 func (e unusableListError) Unwrap() error { return e.error }
 
-// backoff yields growing delays with jitter, so that sites which failed together do not return together.
-type backoff struct{ last time.Duration }
+// retryDelays yields growing delays with jitter, so that sites which failed together do not return together.
+type retryDelays struct{ last time.Duration }
 
-func (b *backoff) next(limit time.Duration) time.Duration {
-	b.last = min(max(firstRetryDelay, b.last*3/2), limit)
+func (b *retryDelays) next(limit time.Duration) time.Duration {
+	b.last = backoff.Exponential{First: firstRetryDelay, Max: limit, Factor: 1.5}.Next(b.last)
 	return b.last/2 + rand.N(b.last/2)
 }
 
@@ -80,7 +81,7 @@ func (t *waitTuner) recordFullWait() {
 type poller struct {
 	*follower
 	tuner   waitTuner
-	retries backoff
+	retries retryDelays
 	// isBroken is set at the start and after a failure. The next poll then does not wait, so that the
 	// site knows at once whether the centre is there.
 	isBroken bool
@@ -118,14 +119,14 @@ func (p *poller) pollOnce(ctx context.Context) time.Duration {
 	p.recordContact(nil)
 	p.isBroken = isEarly && !isChanged // the node is shutting down
 	if every := p.storedScope().List.Settings.Every; every > 0 {
-		p.retries = backoff{}
+		p.retries = retryDelays{}
 		return every - rand.N(every/10)
 	}
 	if p.isBroken {
 		return p.retries.next(maxRetryDelay)
 	}
 	if wait > 0 || isChanged {
-		p.retries = backoff{}
+		p.retries = retryDelays{}
 	}
 	if wait > 0 && !isChanged {
 		p.tuner.recordFullWait()

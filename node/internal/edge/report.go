@@ -80,7 +80,7 @@ type reportKey struct {
 func (f *follower) runReports(ctx context.Context) {
 	var sent reportKey
 	var sentAt, changedAt time.Time
-	var retries backoff
+	var retries retryDelays
 	for delay := f.cfg.Second; sleep(ctx, delay, f.wakeReport); {
 		f.mu.Lock()
 		link := f.linkState
@@ -105,7 +105,7 @@ func (f *follower) runReports(ctx context.Context) {
 			sleep(ctx, f.scale(retries.next(maxRetryDelay)), nil)
 			continue
 		}
-		sent, sentAt, changedAt, retries = key, time.Now(), time.Time{}, backoff{}
+		sent, sentAt, changedAt, retries = key, time.Now(), time.Time{}, retryDelays{}
 	}
 }
 

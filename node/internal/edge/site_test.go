@@ -403,7 +403,7 @@ func TestWindowsFollowSummerTimeAndSpreadTheirStarts(t *testing.T) {
 }
 
 func TestRetriesAreJitteredAndBounded(t *testing.T) {
-	var b backoff
+	var b retryDelays
 	seen := map[time.Duration]bool{}
 	for range 100 {
 		delay := b.next(maxRetryDelay)

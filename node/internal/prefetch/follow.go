@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
@@ -129,7 +131,8 @@ func (f *follower) checkUpstreamIfDue(ctx context.Context, t task, _ bool) error
 // reschedule stores the schedule of a rule after its check. stored has the rule's tags in the mesh.
 func (f *follower) reschedule(rule followRule, s followSchedule, check *upstreamCheck, stored taggedImages, isSettled bool) {
 	interval := cmp.Or(f.cfg.FollowInterval, defaultFollowInterval) * time.Duration(1+check.listedTags/tagsPerInterval)
-	if s.backoff = min(max(2*s.backoff, f.retryDelay()), interval); isSettled {
+	s.backoff = backoff.Exponential{First: f.retryDelay(), Max: interval}.Next(s.backoff)
+	if isSettled {
 		s.backoff = 0
 	}
 	s.due, s.cursor = time.Now().Add(cmp.Or(s.backoff, interval)), check.cursor

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // taskKind selects the handler of a task. Each kind has its own workers, so that a slow download
@@ -183,7 +185,7 @@ func (q *queue) finish(t task, err error, firstDelay time.Duration) {
 	case err == nil:
 		delete(q.entries, t)
 	default:
-		e.delay = min(max(2*e.delay, firstDelay), maxRetryDelay)
+		e.delay = backoff.Exponential{First: firstDelay, Max: maxRetryDelay}.Next(e.delay)
 		q.pushAfterLocked(t, e.delay, true)
 	}
 }

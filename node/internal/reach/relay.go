@@ -12,6 +12,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // RelayPattern is the peer route of ServeRelay. Older versions answer it with 404, and so are never
@@ -199,6 +201,6 @@ func (m *Monitor) searchRelay(ctx context.Context, l *link, id string, candidate
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.activeProbes--
-	l.searchDelay = min(max(2*l.searchDelay, m.cfg.Timing.Tick), m.cfg.Timing.Confirm)
+	l.searchDelay = backoff.Exponential{First: m.cfg.Timing.Tick, Max: m.cfg.Timing.Confirm}.Next(l.searchDelay)
 	l.isSearching, l.nextSearch = false, time.Now().Add(l.searchDelay)
 }

@@ -117,7 +117,7 @@ func (s *Service) trustMembersOfUnknownLeader(ctx context.Context, voters []stri
 		return
 	}
 	r, err := s.fetchFromBestSource(ctx, from, voters)
-	s.backoff = min(max(2*s.backoff, s.cfg.SilenceTimeout), maxBackoff*s.cfg.SilenceTimeout)
+	s.backoff = backoff.Exponential{First: s.cfg.SilenceTimeout, Max: maxBackoff * s.cfg.SilenceTimeout}.Next(s.backoff)
 	s.nextAttempt = time.Now().Add(s.backoff)
 	if err != nil {
 		s.cfg.Log.Info("this node has no leader, and could not fetch the current members", "reason", err)

@@ -210,12 +210,8 @@ func (d *sender) recordFailure(batch []event, o outcome) (pause time.Duration, e
 		d.retryDelay = 0
 		return 0, nil
 	}
-	d.retryDelay = nextRetryDelay(d.retryDelay, d.cfg.Timing.FirstRetryDelay)
+	d.retryDelay = backoff.Exponential{First: d.cfg.Timing.FirstRetryDelay, Max: maxRetryDelay}.Next(d.retryDelay)
 	return max(d.retryDelay, min(o.retryAfter, maxRetryAfter)), nil
-}
-
-func nextRetryDelay(last, first time.Duration) time.Duration {
-	return min(max(2*last, first), maxRetryDelay)
 }
 
 func (d *sender) countMissed(n int64) {

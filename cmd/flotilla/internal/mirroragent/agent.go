@@ -57,7 +57,7 @@ func New(cfg Config) *Agent {
 // Run keeps the files current until ctx ends, and then restores them if the DaemonSet is being
 // deleted. It outlasts every failure, because an agent that is not running misses that deletion.
 func (a *Agent) Run(ctx context.Context) error {
-	retryDelay := firstRetryDelay
+	var retryDelay time.Duration
 	for {
 		err := a.reconcile(ctx)
 		if ctx.Err() != nil {
@@ -66,10 +66,10 @@ func (a *Agent) Run(ctx context.Context) error {
 		a.updateReadiness(err)
 		delay := a.cfg.Interval
 		if err != nil {
-			delay = min(retryDelay, delay)
-			retryDelay = 2 * delay
+			retryDelay = backoff.Exponential{First: firstRetryDelay, Max: a.cfg.Interval}.Next(retryDelay)
+			delay = retryDelay
 		} else {
-			retryDelay = firstRetryDelay
+			retryDelay = 0
 		}
 		if !backoff.Sleep(ctx, delay) {
 			break
