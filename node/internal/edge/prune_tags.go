@@ -59,9 +59,8 @@ func (p *pass) removeUnlistedTags(ctx context.Context) (forgotten []sitelist.Nam
 // isAttachedToKeptImage reports whether a tag such as sha256-HEX.sig belongs to an image that the mesh
 // still has, although the list does not. A rollback needs its signature.
 func (p *pass) isAttachedToKeptImage(name sitelist.Name) bool {
-	subject := oci.AttachedTo(name.Tag)
-	isOwnDigest := subject == p.ledger.Tags[name.String()].Current.Digest
-	if subject == "" || isOwnDigest || p.listedManifests[imageRef{name.Repo, subject}] {
+	subject := oci.SubjectOfTag(name.Tag, p.ledger.Tags[name.String()].Current.Digest)
+	if subject == "" || p.listedManifests[imageRef{name.Repo, subject}] {
 		return false
 	}
 	_, err := p.applier.cfg.Catalog.ManifestHere(name.Repo, subject)
