@@ -11,6 +11,7 @@ import (
 )
 
 func TestPublicImagesOutlastTheAccount(t *testing.T) {
+	t.Parallel()
 	for name, spoil := range map[string]func(*upstream.Config){
 		"a wrong password": func(c *upstream.Config) { c.Password = "wrong" },
 		"a broken helper":  func(c *upstream.Config) { c.Helper = "that-nobody-has" },
@@ -37,6 +38,7 @@ func TestPublicImagesOutlastTheAccount(t *testing.T) {
 }
 
 func TestFirewallPageIsNoRefusal(t *testing.T) {
+	t.Parallel()
 	for _, system := range registrytest.Systems() {
 		for _, status := range []int{http.StatusUnauthorized, http.StatusForbidden} {
 			for _, on := range [][]string{nil, {"token"}} {

@@ -57,6 +57,7 @@ func (m *meshWithTokenServer) newClient(t *testing.T, cfg upstream.Config) *upst
 }
 
 func TestSiteSecretNeverReachesTokenServer(t *testing.T) {
+	t.Parallel()
 	m := startMeshWithTokenServer(t)
 	r := m.newClient(t, upstream.Config{SendsPasswordFirst: true, UsesOwnTokenEndpoint: true})
 	if token, err := r.Token(t.Context(), "app", ""); err != nil || token.Value != "Bearer valid" || m.ownLogins.Load() != 1 || m.foreignLogins.Load() != 0 {
@@ -65,6 +66,7 @@ func TestSiteSecretNeverReachesTokenServer(t *testing.T) {
 }
 
 func TestPasswordOfTokenServerIsTriedOnceForDeltas(t *testing.T) {
+	t.Parallel()
 	m := startMeshWithTokenServer(t)
 	r, blob := m.newClient(t, upstream.Config{}), oci.Descriptor{Digest: digest.FromString("layer"), Size: 5}
 	for range 3 {

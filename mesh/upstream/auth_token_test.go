@@ -14,6 +14,7 @@ import (
 // TestPingSaysHowToLogIn where the answer to the request itself does not. The scope
 // that it names is an example at GitHub, and not what is asked for.
 func TestPingSaysHowToLogIn(t *testing.T) {
+	t.Parallel()
 	for _, system := range registrytest.Systems() {
 		s, app := start(t, system)
 		s.Private(app)
@@ -28,6 +29,7 @@ func TestPingSaysHowToLogIn(t *testing.T) {
 // TestRefusedTokenIsRenewedOnce: not more often, since a registry that refuses the
 // second one has its reasons.
 func TestRefusedTokenIsRenewedOnce(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Harbor)
 	r := client(t, s)
 	head := func() error {
@@ -54,6 +56,7 @@ func TestRefusedTokenIsRenewedOnce(t *testing.T) {
 // TestTokensAreShared: one client logs in; the others have neither password nor
 // token server, and still read, also when a token has been refused.
 func TestTokensAreShared(t *testing.T) {
+	t.Parallel()
 	for _, system := range registrytest.Systems() {
 		t.Run(string(system), func(t *testing.T) {
 			s, app := start(t, system)
@@ -96,6 +99,7 @@ func TestTokensAreShared(t *testing.T) {
 
 // TestWrongPasswordIsNotRepeated: a registry may lock out who keeps trying.
 func TestWrongPasswordIsNotRepeated(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Harbor)
 	r := client(t, s, func(c *upstream.Config) { c.Password = "wrong" })
 	for _, name := range []string{app, app, s.Name("other")} {
@@ -110,6 +114,7 @@ func TestWrongPasswordIsNotRepeated(t *testing.T) {
 
 // TestRefreshToken: the one reason for a POST.
 func TestRefreshToken(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.DockerHub)
 	s.Private(app)
 	r := client(t, s, func(c *upstream.Config) { c.Username = "<token>" })
@@ -160,6 +165,7 @@ func TestHelperIsAskedAgain(t *testing.T) {
 
 // TestHelperFails: that is no answer of the registry.
 func TestHelperFails(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Amazon)
 	r := client(t, s, anonymous, func(c *upstream.Config) { c.Helper = "that-nobody-has" })
 	if _, err := r.Head(t.Context(), app, "v1"); !errors.Is(err, oci.ErrUnavailable) {

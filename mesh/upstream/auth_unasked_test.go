@@ -27,6 +27,7 @@ func countRepositories(t *testing.T, r *upstream.Registry) (n int, err error) {
 }
 
 func TestCatalogIsReadWithTheAccountOrNotAtAll(t *testing.T) {
+	t.Parallel()
 	for _, system := range []registrytest.System{registrytest.Quay, registrytest.Zot} {
 		s, app := start(t, system)
 		s.Image(s.Name("private"), "amd64", nil, "v1")
@@ -68,6 +69,7 @@ func inFrontOf(t *testing.T, handle http.HandlerFunc) func(*upstream.Config) {
 
 // GitHub's older registry challenges only at /v2/.
 func TestAccountReadsWhatIsHiddenWithoutAChallenge(t *testing.T) {
+	t.Parallel()
 	for _, status := range []int{http.StatusForbidden, http.StatusNotFound} {
 		s, app := start(t, registrytest.Harbor)
 		target, _ := url.Parse(s.URL)
@@ -87,6 +89,7 @@ func TestAccountReadsWhatIsHiddenWithoutAChallenge(t *testing.T) {
 }
 
 func TestChallengeBehindARedirectGetsNoPassword(t *testing.T) {
+	t.Parallel()
 	other, app := start(t, registrytest.Harbor)
 	for _, status := range []int{http.StatusNotFound, http.StatusUnauthorized, http.StatusTemporaryRedirect} {
 		r := client(t, other, func(c *upstream.Config) { c.Password = "for the front" }, inFrontOf(t, func(w http.ResponseWriter, q *http.Request) {

@@ -15,6 +15,7 @@ import (
 // TestBlobResumes: wherever a connection breaks, the next request begins there, at
 // every system, and asks the registry for a new URL.
 func TestBlobResumes(t *testing.T) {
+	t.Parallel()
 	for _, system := range registrytest.Systems() {
 		t.Run(string(system), func(t *testing.T) {
 			s, app := start(t, system)
@@ -37,6 +38,7 @@ func TestBlobResumes(t *testing.T) {
 
 // TestTokenEndsDuringBlob: a long blob outlives its token, or at Amazon the password.
 func TestTokenEndsDuringBlob(t *testing.T) {
+	t.Parallel()
 	for _, system := range []registrytest.System{registrytest.GitLab, registrytest.DockerHub, registrytest.Harbor} {
 		t.Run(string(system), func(t *testing.T) {
 			s, app := start(t, system)
@@ -68,6 +70,7 @@ func TestTokenEndsDuringBlob(t *testing.T) {
 
 // TestRangeIgnored: the beginning comes again, and is skipped.
 func TestRangeIgnored(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.DockerHub)
 	r := client(t, s)
 	want := layer(t, r, app, "v1")
@@ -95,6 +98,7 @@ func TestRangeIgnored(t *testing.T) {
 // TestRangeRefused: some registries send only ranges that have an end, as the one of
 // go-containerregistry does, and some none.
 func TestRangeRefused(t *testing.T) {
+	t.Parallel()
 	for name, row := range map[string]struct {
 		refused func(string) bool
 		most    float64 // times that the blob may cross
@@ -133,6 +137,7 @@ func TestRangeRefused(t *testing.T) {
 
 // TestNoLengthIsTrusted: what the manifest says holds, whatever the answer does.
 func TestNoLengthIsTrusted(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.GitLab)
 	r := client(t, s)
 	want := layer(t, r, app, "v1")
@@ -160,6 +165,7 @@ func TestNoLengthIsTrusted(t *testing.T) {
 
 // TestHeadBlob: a signed URL is good for one method, so HEAD asks for its own.
 func TestHeadBlob(t *testing.T) {
+	t.Parallel()
 	for _, system := range registrytest.Systems() {
 		s, app := start(t, system)
 		r := client(t, s)
@@ -184,6 +190,7 @@ func TestHeadBlob(t *testing.T) {
 // TestFill: a Blob is what package disk downloads from, and with it no wrong byte is
 // taken for the blob.
 func TestFill(t *testing.T) {
+	t.Parallel()
 	for name, row := range map[string]struct {
 		fault registrytest.Fault
 		whole bool

@@ -34,6 +34,9 @@ func clientOfHandler(t *testing.T, h http.HandlerFunc) *upstream.Registry {
 }
 
 func TestShortRateLimitIsRetried(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for three rate limits of a second")
+	}
 	t.Parallel()
 	s, app := start(t, registrytest.AmazonPublic)
 	r, ctx := client(t, s, anonymous), upstream.WithRateLimitRetries(t.Context(), time.Minute)
@@ -76,6 +79,7 @@ func TestBareRateLimitPauses(t *testing.T) {
 }
 
 func TestHeadBlobAtEverySystem(t *testing.T) {
+	t.Parallel()
 	for _, system := range registrytest.Systems() {
 		s, app := start(t, system)
 		r := client(t, s)
@@ -94,6 +98,7 @@ func TestHeadBlobAtEverySystem(t *testing.T) {
 }
 
 func TestHeadBlobAtCacheThatFetchesOnGet(t *testing.T) {
+	t.Parallel()
 	r := clientOfHandler(t, func(w http.ResponseWriter, q *http.Request) {
 		if q.Method == http.MethodHead {
 			w.WriteHeader(http.StatusNotFound)
@@ -108,6 +113,7 @@ func TestHeadBlobAtCacheThatFetchesOnGet(t *testing.T) {
 
 // Lists and pulls at Azure share one token once the first list has widened its scope.
 func TestListScopeIsKept(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Azure)
 	r := client(t, s)
 	for range 3 {
@@ -125,6 +131,7 @@ func TestListScopeIsKept(t *testing.T) {
 }
 
 func TestChallengeCannotWidenScope(t *testing.T) {
+	t.Parallel()
 	r := clientOfHandler(t, func(w http.ResponseWriter, q *http.Request) {
 		if q.URL.Path != "/token" {
 			w.Header().Set("WWW-Authenticate", `Bearer realm="http://`+q.Host+`/token",scope="repository:other:pull,push,delete registry:catalog:*"`)
@@ -137,6 +144,7 @@ func TestChallengeCannotWidenScope(t *testing.T) {
 }
 
 func TestIndexIsNotItsOwnReferrerList(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.GitLab)
 	index := s.Index(app, []oci.Descriptor{s.Image(app, "amd64", nil), s.Image(app, "arm64", nil)})
 	if got, err := client(t, s).Referrers(t.Context(), app, index.Digest); err != nil || len(got) > 0 {
@@ -147,6 +155,7 @@ func TestIndexIsNotItsOwnReferrerList(t *testing.T) {
 // A list without Link headers costs one request more if its last page is full. A registry with
 // opaque page tokens may refuse that request.
 func TestFullLastPage(t *testing.T) {
+	t.Parallel()
 	for system, pages := range map[registrytest.System]int{registrytest.Legacy: 3, registrytest.Artifactory: 1} {
 		s, app := start(t, system)
 		image := s.Image(app, "amd64", nil)
@@ -178,6 +187,7 @@ func TestFullLastPage(t *testing.T) {
 }
 
 func TestSignedSchema1IsNamed(t *testing.T) {
+	t.Parallel()
 	r := clientOfHandler(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/vnd.docker.distribution.manifest.v1+prettyjws")
 		w.Header().Set("Docker-Content-Digest", digest.FromString(`{"schemaVersion":1,"fsLayers":[]}`).String())
@@ -189,6 +199,7 @@ func TestSignedSchema1IsNamed(t *testing.T) {
 }
 
 func TestPasswordFollowsRedirectWithinAPI(t *testing.T) {
+	t.Parallel()
 	r := clientOfHandler(t, func(w http.ResponseWriter, q *http.Request) {
 		if _, _, ok := q.BasicAuth(); !ok {
 			w.Header().Set("WWW-Authenticate", `Basic realm="here"`)
@@ -205,6 +216,7 @@ func TestPasswordFollowsRedirectWithinAPI(t *testing.T) {
 // A host that redirects everything leads to a registry with tokens. That one never sees the account,
 // which the fake would record as a stray.
 func TestRedirectToRegistryWithTokens(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.GitHub)
 	s.Image(s.Name("private"), "amd64", nil, "v1")
 	s.Private(s.Name("private"))
@@ -247,6 +259,7 @@ func TestHelperWithoutCredentials(t *testing.T) {
 }
 
 func TestURLMayEndInV2(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Plain)
 	if _, err := client(t, s, func(c *upstream.Config) { c.URL += "/v2/" }).Head(t.Context(), app, "v1"); err != nil {
 		t.Error(err)
@@ -254,6 +267,7 @@ func TestURLMayEndInV2(t *testing.T) {
 }
 
 func TestFailureOfStorageIsNoSilence(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.DockerHub)
 	r := client(t, s)
 	want := layer(t, r, app, "v1")
@@ -268,6 +282,7 @@ func TestFailureOfStorageIsNoSilence(t *testing.T) {
 
 // A mesh's 503 holds for one name, and its reason and wait are passed on.
 func TestUnavailableNameAtMesh(t *testing.T) {
+	t.Parallel()
 	r := clientOfHandler(t, func(w http.ResponseWriter, q *http.Request) {
 		w.Header().Set("Flotilla-Node", "n1")
 		if strings.HasPrefix(q.URL.Path, "/v2/docker.io/") {

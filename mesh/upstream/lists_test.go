@@ -17,6 +17,7 @@ import (
 // TestTags reads several pages of every kind, in any order: with Artifactory's link
 // that lacks a part, Amazon's limit, and tokens that only the registry can read.
 func TestTags(t *testing.T) {
+	t.Parallel()
 	for _, system := range registrytest.Systems() {
 		t.Run(string(system), func(t *testing.T) {
 			s, app := start(t, system)
@@ -44,6 +45,7 @@ func TestTags(t *testing.T) {
 
 // TestTagsEnd: with the caller's interest, and with an error that says why.
 func TestTagsEnd(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Harbor)
 	r := client(t, s)
 	for range r.Tags(t.Context(), app) {
@@ -86,6 +88,7 @@ func TestTagsInACircle(t *testing.T) {
 
 // TestReferrers: by the API, or by the tag where there is none.
 func TestReferrers(t *testing.T) {
+	t.Parallel()
 	for _, system := range registrytest.Systems() {
 		t.Run(string(system), func(t *testing.T) {
 			s, app := start(t, system)
@@ -123,6 +126,7 @@ func TestSignatureTags(t *testing.T) {
 // TestTagsHoldNoRequest: a caller may ask for each tag as it comes, however many
 // lists are read at once.
 func TestTagsHoldNoRequest(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Plain)
 	r := client(t, s)
 	var descend func(depth int)
@@ -143,6 +147,7 @@ func TestTagsHoldNoRequest(t *testing.T) {
 // TestRepositories reads the catalog of each system that has one, page by page, and
 // learns where there is none.
 func TestRepositories(t *testing.T) {
+	t.Parallel()
 	for _, system := range registrytest.Systems() {
 		t.Run(string(system), func(t *testing.T) {
 			s, _ := start(t, system)

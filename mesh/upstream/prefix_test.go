@@ -15,6 +15,7 @@ import (
 // TestPrefix: every kind of request finds Docker Hub's images below a prefix at another registry,
 // also with tokens from another client.
 func TestPrefix(t *testing.T) {
+	t.Parallel()
 	for _, system := range []registrytest.System{registrytest.Harbor, registrytest.Amazon, registrytest.Google, registrytest.Azure, registrytest.Legacy} {
 		t.Run(string(system), func(t *testing.T) {
 			s, _ := start(t, system)

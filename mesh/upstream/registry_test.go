@@ -19,6 +19,7 @@ import (
 // TestPull reads an image of two platforms from each system: every byte crosses
 // once, with one token, and no credential goes astray.
 func TestPull(t *testing.T) {
+	t.Parallel()
 	for _, system := range registrytest.Systems() {
 		t.Run(string(system), func(t *testing.T) {
 			s, app := start(t, system)
@@ -67,6 +68,7 @@ func TestPull(t *testing.T) {
 
 // TestErrorsAreKeptApart holds the four ways in which a pull fails apart.
 func TestErrorsAreKeptApart(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Harbor)
 	s.Image(s.Name("secret"), "amd64", []int{1}, "v1")
 	s.Private(s.Name("secret"))
@@ -116,6 +118,7 @@ func TestErrorsAreKeptApart(t *testing.T) {
 // TestHiddenIsDenied: at Docker Hub what is not there cannot be told from what is
 // for others, so it must not be reported as missing.
 func TestHiddenIsDenied(t *testing.T) {
+	t.Parallel()
 	s, _ := start(t, registrytest.DockerHub)
 	if _, err := client(t, s, anonymous).Head(t.Context(), "acme/nope", "1"); !errors.Is(err, oci.ErrDenied) {
 		t.Errorf("got %v, want ErrDenied", err)
@@ -127,6 +130,7 @@ func TestHiddenIsDenied(t *testing.T) {
 
 // TestLibraryIsAdded: Docker Hub's official images have short names.
 func TestLibraryIsAdded(t *testing.T) {
+	t.Parallel()
 	s, _ := start(t, registrytest.DockerHub)
 	if _, err := client(t, s, anonymous).Head(t.Context(), "app", "v1"); err != nil {
 		t.Error(err)
@@ -139,6 +143,7 @@ func TestLibraryIsAdded(t *testing.T) {
 
 // TestHeadIsNoPull: Docker Hub counts GET alone, and says what is left.
 func TestHeadIsNoPull(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.DockerHub)
 	s.Pulls(1)
 	r := client(t, s, anonymous)
@@ -167,6 +172,7 @@ func TestHeadIsNoPull(t *testing.T) {
 // TestRetryAfterIsShared: once a registry asked to wait, no client that knows sends
 // it anything before the time is over.
 func TestRetryAfterIsShared(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Plain)
 	first, second := client(t, s), client(t, s)
 	s.Break(registrytest.Fault{Status: 503, RetryAfter: time.Hour, Times: 1})
@@ -187,6 +193,7 @@ func TestRetryAfterIsShared(t *testing.T) {
 // TestHeadFallsBackToGet: where a registry says less than it should, the digest is
 // computed from the bytes.
 func TestHeadFallsBackToGet(t *testing.T) {
+	t.Parallel()
 	for name, fault := range map[string]registrytest.Fault{
 		"no digest": {NoDigest: true},
 		"no length": {NoLength: true},
@@ -209,6 +216,7 @@ func TestHeadFallsBackToGet(t *testing.T) {
 
 // TestSchema1IsRefused: in words that say what to do.
 func TestSchema1IsRefused(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Plain)
 	s.Manifest(app, "application/vnd.docker.distribution.manifest.v1+prettyjws", []byte(`{"schemaVersion":1,"fsLayers":[]}`), "old")
 	if _, _, err := client(t, s).Manifest(t.Context(), app, "old"); !errors.Is(err, oci.ErrManifestInvalid) {
@@ -217,6 +225,7 @@ func TestSchema1IsRefused(t *testing.T) {
 }
 
 func TestManifestIsVerified(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Plain)
 	real, other := digest.FromString("what was asked for"), s.Image(app, "arm64", []int{5})
 	r := client(t, s)
@@ -233,6 +242,7 @@ func TestManifestIsVerified(t *testing.T) {
 // TestManifestOfAFileServer: the Content-Type is that of any file, and the manifest says itself
 // what it is.
 func TestManifestOfAFileServer(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Plain)
 	r := client(t, s)
 	want, body, err := r.Manifest(t.Context(), app, "v1")
@@ -250,6 +260,7 @@ func TestManifestOfAFileServer(t *testing.T) {
 // TestPageOfAProxy: what stands before the registry answers 200 with a page, such as one that
 // asks for a login. That is no word of the registry.
 func TestPageOfAProxy(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Plain)
 	s.Manifest(app, "text/html", []byte("<html>Welcome on board</html>"), "v2")
 	r := client(t, s)
@@ -280,6 +291,7 @@ func TestNewRefuses(t *testing.T) {
 
 // Large layers fill only their own slots: a tag and a small image do not wait for them.
 func TestLargeBlobsDoNotDelayOthers(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Plain)
 	r := client(t, s)
 	hold := make(chan struct{})
@@ -315,6 +327,7 @@ func TestLargeBlobsDoNotDelayOthers(t *testing.T) {
 
 // TestOneRequestPerTag: callers that ask while a request runs share its answer.
 func TestOneRequestPerTag(t *testing.T) {
+	t.Parallel()
 	s, app := start(t, registrytest.Plain)
 	r := client(t, s)
 	errs := make(chan error)

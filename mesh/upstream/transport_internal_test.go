@@ -278,6 +278,7 @@ func newTLSClient(t *testing.T, s *httptest.Server) *Registry {
 
 // A registry behind a proxy that ends TLS may name its own token server with http://.
 func TestPlainRealmOnOwnHost(t *testing.T) {
+	t.Parallel()
 	r := newTLSClient(t, httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		if q.URL.Path == "/token" {
 			_, _ = io.WriteString(w, `{"token":"a"}`)
@@ -317,6 +318,7 @@ func (c deafConn) Read(p []byte) (int, error) {
 }
 
 func TestDeadHTTP2ConnectionIsReplaced(t *testing.T) {
+	t.Parallel()
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) {
 		if q.ProtoMajor != 2 {
 			t.Errorf("the protocol is %s", q.Proto)

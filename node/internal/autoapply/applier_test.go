@@ -143,6 +143,7 @@ func settle(t *testing.T, nodes ...*Applier) {
 //	0-    the node stops      0+  it starts      b  a backup is made
 //	*=M   a command sets M    s=yx  the mesh's secrets change    r  the backup's history is restored
 func TestOrderOfVersions(t *testing.T) {
+	t.Parallel()
 	for _, row := range []struct{ name, steps, values, warnings string }{
 		{"a rolling change", "0=A 1=A 0=B 1=B", "AB", ""},
 		{"a kubelet is two versions late", "0=A 1=A 0=B 0=C 1=B", "ABC", "1 ignored"},
@@ -207,6 +208,7 @@ func TestOrderOfVersions(t *testing.T) {
 
 // TestOvertaken: a node that has decided on a version does not commit it after a later one.
 func TestOvertaken(t *testing.T) {
+	t.Parallel()
 	m, slow, fast := newMesh(), t.TempDir(), t.TempDir()
 	saveValue(t, slow, "A")
 	m.onChange = func() {
@@ -222,6 +224,7 @@ func TestOvertaken(t *testing.T) {
 }
 
 func TestFileThatIsBeingWritten(t *testing.T) {
+	t.Parallel()
 	m, dir := newMesh(), t.TempDir()
 	a := m.start(t, dir, false)
 	for _, value := range []string{"A", "AB", "ABC", "ABC"} {
@@ -236,6 +239,7 @@ func TestFileThatIsBeingWritten(t *testing.T) {
 // TestJoinDuringUpgrade: a new node waits for the mesh's answer, but not until old members can take
 // the document. An outage is no reason to warn of a file that is applied.
 func TestJoinDuringUpgrade(t *testing.T) {
+	t.Parallel()
 	m, dir := newMesh(), t.TempDir()
 	saveValue(t, dir, "A")
 	m.noLeader, m.refusal = true, oci.ErrUnsupported.Because("a member is too old")
@@ -259,6 +263,7 @@ func TestJoinDuringUpgrade(t *testing.T) {
 // TestDeferredSettings: settings hold back no other section of an existing mesh, and when they follow,
 // they undo no command.
 func TestDeferredSettings(t *testing.T) {
+	t.Parallel()
 	m, dir := newMesh(), t.TempDir()
 	saveValue(t, dir, "A\nsettings: zones")
 	a := m.start(t, dir, false)
@@ -275,6 +280,7 @@ func TestDeferredSettings(t *testing.T) {
 
 // TestJoinWithInvalidFile: the node serves once it has the mesh's settings, and its status quotes nothing.
 func TestJoinWithInvalidFile(t *testing.T) {
+	t.Parallel()
 	m, dir := newMesh(), t.TempDir()
 	saveValue(t, dir, "{passwordFrom: {env: hunter2}}")
 	m.noLeader = true
@@ -290,6 +296,7 @@ func TestJoinWithInvalidFile(t *testing.T) {
 }
 
 func TestFileCorrectedBeforeCreation(t *testing.T) {
+	t.Parallel()
 	m, dir := newMesh(), t.TempDir()
 	saveValue(t, dir, "[")
 	a := m.start(t, dir, true)
@@ -303,6 +310,7 @@ func TestFileCorrectedBeforeCreation(t *testing.T) {
 }
 
 func TestRestAfterFullDisk(t *testing.T) {
+	t.Parallel()
 	m, dir := newMesh(), t.TempDir()
 	saveValue(t, dir, "A")
 	m.refusal = oci.ErrDiskFull

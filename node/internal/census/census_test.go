@@ -138,7 +138,11 @@ func TestVanishedCopy(t *testing.T) {
 // each status with the disks. No count may be too low, also if the ledger overflows.
 func TestCountsAgainstDisks(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(60) {
+	seeds := uint64(60)
+	if testing.Short() {
+		seeds = 12 // every topology with every limit
+	}
+	for seed := range seeds {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		ids := []string{"a1 a2 b1 b2 c1 c2", "a1 a2 a3 b1 b2 b3 w1", "a1 a2 a3 w1", "a1 b1"}[seed%4]
 		limit := []int{maxEntries, maxEntries, 2}[seed%3]

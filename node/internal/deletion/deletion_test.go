@@ -122,6 +122,7 @@ func (f *fixture) wantError(err error, text string) {
 }
 
 func TestDelete(t *testing.T) {
+	t.Parallel()
 	catalog := openCatalog(t, false)
 	for repo, run := range map[string]func(*fixture){
 		"attachments": deleteWithAttachments, "pattern": deletePattern, "untagged": deleteUntagged, "repository": deleteRepository,
@@ -233,6 +234,7 @@ func deleteRepository(f *fixture) {
 }
 
 func TestRepositoryOfASparseMeshStaysListed(t *testing.T) {
+	t.Parallel()
 	f := &fixture{T: t, Catalog: openCatalog(t, true), repo: "app"}
 	f.push("image", "1")
 	if r := f.remove(admin.DeletionTarget{All: true}); !r.StaysListed || r.Images != 1 {
@@ -315,6 +317,7 @@ func deleteInBatches(f *fixture) {
 }
 
 func TestRepeatingAStoppedDeletionLeavesNothingBehind(t *testing.T) {
+	t.Parallel()
 	f := &fixture{T: t, Catalog: openCatalog(t, false), repo: "app"}
 	var tags []string
 	for i := range metadata.MaxDeletedAtOnce - 2 { // leaves room for two more steps in a batch

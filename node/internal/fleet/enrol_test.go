@@ -15,6 +15,7 @@ import (
 )
 
 func TestEnrolment(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 0)
 	ctx, rights := t.Context(), admin.SiteEdit{Allow: []string{"pos/**"}, SetLabels: []string{"ring=1"}}
 	first, second := sitelist.NewSecret(), sitelist.NewSecret()
@@ -80,6 +81,7 @@ func TestEnrolment(t *testing.T) {
 }
 
 func TestEnrolmentsShareEntriesAndNeverExceedTheUses(t *testing.T) {
+	t.Parallel()
 	const uses = 600
 	m := newTestMesh(t, 0)
 	token, err := m.admin.AddSiteToken(t.Context(), admin.NewSiteToken{Name: "all", Names: "*", Uses: uses, SiteEdit: admin.SiteEdit{Allow: []string{"**"}}})
@@ -132,6 +134,7 @@ func TestABurstOfEnrolmentsAgesUntilItPauses(t *testing.T) {
 }
 
 func TestBackupHasSitesAndResumeNamesTheCentre(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 0)
 	m.push("pos/till", "v1", "till", "")
 	shop := m.addSite("shop-1", "pos/**")

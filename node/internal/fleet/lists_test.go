@@ -14,6 +14,7 @@ import (
 )
 
 func TestPollsFollowTheirOwnList(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 0)
 	root := basic("root", rootPassword)
 	m.push("pos/till", "stable", "till 1", "")
@@ -86,6 +87,7 @@ func TestPollsFollowTheirOwnList(t *testing.T) {
 }
 
 func TestManifestsInADifferenceAreLimited(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 0)
 	var children []string
 	for _, arch := range []string{"amd64", "arm64"} {
@@ -119,6 +121,7 @@ func (m *testMesh) siteContent(s *testSite) *content {
 }
 
 func TestPinsSelectAndMerge(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 0)
 	for _, tag := range []string{"v3", "v1", "v2", "stable"} {
 		m.push("pos/till", tag, tag, "")
@@ -169,6 +172,7 @@ func TestPinsSelectAndMerge(t *testing.T) {
 }
 
 func TestAPinWarnsOfPlatformsThatAnImageLacks(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 0)
 	m.addSite("shop-1", "**")
 	m.push("pos/menu", "stable", "an image without an index", "")

@@ -84,6 +84,7 @@ func (s syncScene) wantResult(want error, polls ...<-chan error) {
 }
 
 func TestShareSync(t *testing.T) {
+	t.Parallel()
 	for name, row := range map[string]func(s syncScene, start time.Time){
 		"concurrent polls share one sync": func(s syncScene, start time.Time) {
 			first, second := s.startPoll(s.Context(), start), s.startPoll(s.Context(), start)

@@ -12,6 +12,7 @@ import (
 // TestSiteImages: the image that a site last reported stays after its tag has moved, also at a node that
 // has forgotten the site's list.
 func TestSiteImages(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 0)
 	centre := m.nodes[0]
 	wantKept := func(repo string, d digest.Digest, untaggedSince time.Time, want bool) {

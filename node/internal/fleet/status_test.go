@@ -13,6 +13,7 @@ import (
 // In these tests sites report to node 1, and the administrator asks node 0.
 
 func TestUnknownIsNotComplete(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 0)
 	m.push("pos/till", "stable", "till 1", "")
 	m.push("pos/menu", "stable", "menu 1", "")
@@ -70,6 +71,7 @@ func TestUnknownIsNotComplete(t *testing.T) {
 }
 
 func TestSummariesAreRareAndTellOfSilentSites(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 0)
 	ctx, leader, hearer := t.Context(), m.nodes[0], m.nodes[1]
 	m.push("pos/till", "stable", "till", "")
@@ -104,6 +106,7 @@ func TestSummariesAreRareAndTellOfSilentSites(t *testing.T) {
 }
 
 func TestClonesAreFoundButRestartsAreNot(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 0)
 	m.push("pos/till", "stable", "till", "")
 	shop := m.addSite("shop-1", "**")
@@ -131,6 +134,7 @@ func TestClonesAreFoundButRestartsAreNot(t *testing.T) {
 }
 
 func TestClonesAreFoundThatReportToDifferentNodes(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 0)
 	m.push("pos/till", "stable", "till", "")
 	shop := m.addSite("shop-1", "**")
@@ -152,6 +156,7 @@ func TestClonesAreFoundThatReportToDifferentNodes(t *testing.T) {
 }
 
 func TestTheNewestReportCountsAlthoughItRepeatsTheSummary(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 0)
 	m.push("pos/till", "stable", "till", "")
 	shop := m.addSite("shop-1", "**")
@@ -170,6 +175,7 @@ func TestTheNewestReportCountsAlthoughItRepeatsTheSummary(t *testing.T) {
 }
 
 func TestARarePollIsStoredBeforeTheNodeStops(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 0)
 	shop := m.addSite("ship-1", "**")
 	_, err := m.admin.EditSites(t.Context(), admin.SiteSelector{Site: "*"}, admin.SiteEdit{Every: new(time.Hour)})

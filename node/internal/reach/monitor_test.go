@@ -200,6 +200,9 @@ func linksBetween(from, to []string) (links []Link) {
 // TestEveryBrokenLinkIsNamedAndRelayed breaks each link among three idle zones, in one direction and
 // in both.
 func TestEveryBrokenLinkIsNamedAndRelayed(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for probes to time out")
+	}
 	t.Parallel()
 	zones := map[string][]string{"a": {"a1", "a2"}, "b": {"b1", "b2"}, "c": {"c1"}}
 	var cases sync.WaitGroup // the cases mostly wait, so they all run at once, which t.Parallel would not do
@@ -232,6 +235,9 @@ func breakAndMendLink(t *testing.T, zones map[string][]string, name string) {
 // TestStalledRequestFindsTheLink has no rotation, so only the missing response can reveal the link.
 // The request has no timeout: it ends because the monitor closes its connection.
 func TestStalledRequestFindsTheLink(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for probes to time out")
+	}
 	t.Parallel()
 	timing := testTiming()
 	timing.Rotation = time.Hour
@@ -251,6 +257,9 @@ func TestStalledRequestFindsTheLink(t *testing.T) {
 }
 
 func TestRelayIsReplaced(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for probes to time out")
+	}
 	t.Parallel()
 	m := newTestMesh(t, testTiming(), []string{"a1", "b1", "c1", "d1", "e1"}, "e1")
 	client := m.client("a1")

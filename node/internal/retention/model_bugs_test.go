@@ -23,6 +23,10 @@ type plantedBug struct {
 
 // TestModelFindsPlantedBugs expects the model to notice wrong deletions of tags, manifests, attachments and blobs.
 func TestModelFindsPlantedBugs(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes thousands of steps")
+	}
+	t.Parallel()
 	for name, bug := range map[string]plantedBug{
 		"newer images are not checked": {want: "was removed", onEntry: func(_ *model, _ *metadata.SettingsMark, d *metadata.Deletion) { d.Kept = nil }},
 		"the revision of the rules is not checked": {want: "was removed", onEntry: func(m *model, mark *metadata.SettingsMark, _ *metadata.Deletion) {
@@ -42,6 +46,7 @@ func TestModelFindsPlantedBugs(t *testing.T) {
 		"shared blobs go with an image": {want: "lacks a blob", afterExpiry: unlinkBlobsOfExpired},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			m := newModel(t, 1, 1)
 			m.bug, m.onExpiry, m.untaggedLimit = bug, bug.onExpiry, bug.untaggedLimit
 			if err := m.run(3000); err == nil || !strings.Contains(err.Error(), bug.want) {

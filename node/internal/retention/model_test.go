@@ -25,6 +25,10 @@ import (
 // TestModel runs random pushes, rules, passes, leader changes and clock steps on three nodes, and compares
 // every deletion with the reference below. FLOTILLA_RETENTION_SEEDS sets the number of seeds.
 func TestModel(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for elections")
+	}
+	t.Parallel()
 	seeds, _ := strconv.Atoi(os.Getenv("FLOTILLA_RETENTION_SEEDS"))
 	for seed := range uint64(max(seeds, 1)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

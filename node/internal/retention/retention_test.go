@@ -48,6 +48,7 @@ func (m *testMesh) activate(rules ...string) {
 }
 
 func TestInvalidRules(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 1)
 	for rule, want := range map[string]string{
 		`{newest: 5}`:         "repositories: must have",
@@ -77,6 +78,7 @@ func TestInvalidRules(t *testing.T) {
 
 // TestChangeOfRules follows rules from the dry run to their first deletions.
 func TestChangeOfRules(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 1)
 	shared := m.push("app", "pr-1", "v1")
 	m.push("app", "pinned")
@@ -140,6 +142,7 @@ func TestChangeOfRules(t *testing.T) {
 // TestGuard: an unattended change, a leap of all clocks and a restore need a confirmation, and a burst
 // of ordinary pushes does not.
 func TestGuard(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 1)
 	pushMany := func(prefix string) {
 		for i := range 12 {
@@ -189,6 +192,7 @@ func TestGuard(t *testing.T) {
 
 // TestUntaggedImages: each repository has its own retention, and signatures go with their image.
 func TestUntaggedImages(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 1)
 	n := m.leader()
 	m.must(n.SetPolicy(t.Context(), metadata.Policy{UntaggedAfter: 30 * day}))
@@ -233,6 +237,7 @@ func TestUntaggedImages(t *testing.T) {
 
 // TestWrongClock: a leader whose clock the voters do not confirm deletes nothing.
 func TestWrongClock(t *testing.T) {
+	t.Parallel()
 	m := newTestMesh(t, 3)
 	m.push("app", "1")
 	m.activate(`{repositories: [app], for: 30d}`)
