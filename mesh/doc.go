@@ -10,6 +10,7 @@
 //	size_check.go          verifies copies whose size differs from the metadata's
 //	uploads.go             chunked uploads, forwarded to the node that holds them
 //	uploads_move.go        moves an empty upload to the node that gets its bytes
+//	compat.go              deprecated names that a release exported
 //
 //	download.go            tries one source after another; proves a miss
 //	download_chain.go      reads from a neighbour; reports progress to the zone head
@@ -65,13 +66,12 @@
 //	peer_body.go           request and response bodies with timeouts; error responses
 //
 //	link_traffic.go        counts the bytes between zones, by cause
-//	link_limit.go          a zone-wide rate limit for each incoming link
-//	link_bucket.go         the token bucket with priorities behind that limit
+//	link_limit.go          a zone-wide rate limit for each incoming link, on the buckets of internal/linkqueue
 //	link_priority.go       puts client traffic before background traffic
-//	link_queue.go          limits the copies sent over a link at once
 //	link_silence.go        remembers zones that do not answer; opens connections ahead of a transfer
 //	link_speed.go          measures a link, to decide whether deltas save time
 //
+//	reconciler.go          the state that lasts between passes
 //	reconcile.go           Reconcile: one pass over all blobs
 //	reconcile_scan.go      iterates over local and required blobs in digest order
 //	reconcile_decide.go    the decision table: keep, fetch, send or drop
@@ -90,7 +90,6 @@
 //	status_failures.go     why downloads to this node failed
 //	status_locations.go    which nodes hold a blob
 //	status_transfers.go    running transfers
-//	rate_meter.go          measures the speed of a transfer
 //	stats.go               counters for metrics
 //
 // Only this package knows how blobs move between nodes. It knows nothing of files ([Local] is the
@@ -203,4 +202,9 @@
 //
 // The proof does not depend on any head's ledger, because B checks the rules itself. Two heads that
 // do not know of each other, or a head that is wrong, can cause a refused request but never a cycle.
+//
+// # Extending it
+//
+// A new source of blobs needs its place in openFromMembers, and in missError, which decides whether a
+// miss is proved. The upstream comes last. link_traffic.go counts the bytes.
 package mesh

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -22,7 +23,7 @@ import (
 func latest(t testing.TB, n *testNode) (*raft.SnapshotMeta, []byte) {
 	t.Helper()
 	must(t, n.raft.Snapshot().Error())
-	store, err := newSnapshotStore(filepath.Join(n.dir, "snapshots"), n.state, testLog())
+	store, err := raftstore.OpenSnapshots(filepath.Join(n.dir, "snapshots"), n.state, testLog())
 	must(t, err)
 	list, err := store.List()
 	must(t, err)
@@ -39,7 +40,7 @@ func receive(t testing.TB, dir string, meta *raft.SnapshotMeta, b []byte, restor
 	t.Helper()
 	s, err := state.Open(state.Config{Dir: filepath.Join(dir, "state"), Log: testLog(), Fatal: func(err error) { t.Error(err) }})
 	must(t, err)
-	store, err := newSnapshotStore(filepath.Join(dir, "snapshots"), s, testLog())
+	store, err := raftstore.OpenSnapshots(filepath.Join(dir, "snapshots"), s, testLog())
 	must(t, err)
 	sink, err := store.Create(1, meta.Index, meta.Term, meta.Configuration, meta.ConfigurationIndex, nil)
 	must(t, err)
@@ -68,6 +69,7 @@ func reopen(t testing.TB, like *testNode, dir string) error {
 // A snapshot may hold more than its index says: the commands applied between
 // raft's Snapshot and Persist.
 func TestSnapshotAheadOfItsIndex(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	for i := range 20 {
@@ -83,6 +85,7 @@ func TestSnapshotAheadOfItsIndex(t *testing.T) {
 // Raft empties its log after a snapshot that the state was ahead of: the state
 // stays as it is, and the node must still start.
 func TestLogEmptiedByOlderSnapshot(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	for i := range 10 {
@@ -103,15 +106,15 @@ func TestLogEmptiedByOlderSnapshot(t *testing.T) {
 	if err := reopen(t, n, dir); err == nil {
 		t.Fatal("a node that lost its log started")
 	}
-	logs, err := openLogStore(filepath.Join(dir, "raft"), newRaftLogger(testLog()), n.limits, func(err error) { t.Error(err) })
+	logs, err := raftstore.OpenLog(filepath.Join(dir, "raft"), newRaftLogger(testLog()), n.limits.forLog(), func(err error) { t.Error(err) })
 	must(t, err)
-	logs.applied = func() uint64 { return have }
-	must(t, logs.SetUint64([]byte(termKey), meta.Term)) // as Raft does before it appends
+	logs.Applied = func() uint64 { return have }
+	must(t, logs.SetUint64([]byte(raftstore.TermKey), meta.Term)) // as Raft does before it appends
 	for i := range have {
-		must(t, logs.StoreLog(logEntry(i+1, raft.LogCommand, 1)))
+		must(t, logs.StoreLog(&raft.Log{Index: i + 1, Term: 1, Data: []byte{0}}))
 	}
 	must(t, logs.DeleteRange(1, have-1)) // keeps one
-	if n, err := logs.appliedWhenEmptied(); n != 0 || err != nil {
+	if n, err := logs.AppliedWhenEmptied(); n != 0 || err != nil {
 		t.Errorf("it was not emptied, but noted %d %v", n, err)
 	}
 	must(t, logs.DeleteRange(have, have))
@@ -122,6 +125,7 @@ func TestLogEmptiedByOlderSnapshot(t *testing.T) {
 // A crash after a snapshot was received and before raft has emptied its log
 // leaves a log that ends before the snapshot; the node catches up all the same.
 func TestGapAfterSnapshot(t *testing.T) {
+	t.Parallel()
 	for _, restored := range []bool{false, true} {
 		t.Run(fmt.Sprint("restored ", restored), func(t *testing.T) {
 			m := newMesh(t)
@@ -161,6 +165,7 @@ func TestGapAfterSnapshot(t *testing.T) {
 // as if it had never come. The older one does not take its place: raft would go
 // on from its index, and the state skip what is pushed then.
 func TestDamagedSnapshotReceived(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	for i := range 20 {
@@ -180,7 +185,7 @@ func TestDamagedSnapshotReceived(t *testing.T) {
 
 	n.dir = before
 	receive(t, n.dir, meta, b, false)
-	file := filepath.Join(n.dir, "snapshots", newestFolder(t, n.dir), streamFile)
+	file := filepath.Join(n.dir, "snapshots", newestFolder(t, n.dir), "stream")
 	b[len(b)/2] ^= 1
 	must(t, os.WriteFile(file, b, 0o600))
 	n.start(nil)
@@ -194,20 +199,21 @@ func TestDamagedSnapshotReceived(t *testing.T) {
 
 func newestFolder(t testing.TB, dir string) string {
 	t.Helper()
-	store := &snapshotStore{dir: filepath.Join(dir, "snapshots"), log: testLog()}
-	metas, err := store.listSnapshots()
+	store := raftstore.ViewSnapshots(filepath.Join(dir, "snapshots"), nil, testLog())
+	metas, err := store.ListMeta()
 	must(t, err)
 	return metas[0].ID
 }
 
 // A power cut between raft's two writes leaves a founder with a term and no entry.
 func TestFounderInterrupted(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.make("z")
 	must(t, os.MkdirAll(filepath.Join(n.dir, "raft"), 0o700))
-	logs, err := openLogStore(filepath.Join(n.dir, "raft"), newRaftLogger(testLog()), m.bounds, func(err error) { t.Error(err) })
+	logs, err := raftstore.OpenLog(filepath.Join(n.dir, "raft"), newRaftLogger(testLog()), m.bounds.forLog(), func(err error) { t.Error(err) })
 	must(t, err)
-	must(t, logs.SetUint64([]byte(termKey), 1))
+	must(t, logs.SetUint64([]byte(raftstore.TermKey), 1))
 	must(t, logs.Close())
 	n.epoch = 1
 	n.start(&Cluster{ID: m.id, Epoch: 1, Replicas: 3})

@@ -20,6 +20,7 @@ import (
 // A node that is killed and finds no leader has every tag that it served, and none that was not
 // committed.
 func TestRestartWithoutLeaderKeepsServedTags(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	leader, site := m.add("centre"), m.add("site")
 	m.settle(1)
@@ -58,7 +59,8 @@ func TestRestartWithoutLeaderKeepsServedTags(t *testing.T) {
 }
 
 func TestBlobsOfUnappliedEntries(t *testing.T) {
-	s, _, _ := testLogStore(t)
+	t.Parallel()
+	s := openTestLog(t, func(err error) { t.Error(err) })
 	for i, cmd := range []*wire.Command{
 		{Op: &wire.Command_Link{Link: &wire.Link{Digest: "applied"}}},
 		{Op: &wire.Command_Link{Link: &wire.Link{Digest: "linked"}}},
@@ -70,7 +72,7 @@ func TestBlobsOfUnappliedEntries(t *testing.T) {
 		must(t, s.StoreLog(&raft.Log{Index: uint64(i + 1), Term: 1, Type: raft.LogCommand, Data: data}))
 	}
 	for applied, want := range map[uint64][]digest.Digest{1: {"linked", "manifest", "named"}, 4: nil} {
-		blobs, err := s.blobsReferencedAfter(applied)
+		blobs, err := blobsReferencedAfter(s, applied)
 		if got := slices.Sorted(maps.Keys(blobs)); err != nil || !slices.Equal(got, want) {
 			t.Errorf("after entry %d: %v, %v", applied, got, err)
 		}

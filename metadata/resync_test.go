@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -91,6 +91,7 @@ func putBack(t *testing.T, m *testMesh, late func(ahead *testNode), change func(
 // A member whose log is overwritten by those who were put back to older copies
 // ends, and comes back with their history.
 func TestOverwritten(t *testing.T) {
+	t.Parallel()
 	for _, compacted := range []string{"nobody", "the member", "the others", "all"} {
 		t.Run(compacted+" compacted", func(t *testing.T) {
 			m := newMesh(t)
@@ -130,20 +131,21 @@ func TestOverwritten(t *testing.T) {
 // The leader of the second history may have the term of the first: raft takes its
 // entries for those that it has.
 func TestOverwrittenInOneTerm(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	ahead := putBack(t, m, func(*testNode) {}, func(ahead, old *testNode) {
-		logs := func(n *testNode) *logStore {
-			s, err := openLogStore(filepath.Join(n.dir, "raft"), newRaftLogger(testLog()), m.bounds, func(err error) { t.Error(err) })
+		logs := func(n *testNode) *raftstore.Log {
+			s, err := raftstore.OpenLog(filepath.Join(n.dir, "raft"), newRaftLogger(testLog()), m.bounds.forLog(), func(err error) { t.Error(err) })
 			must(t, err)
 			return s
 		}
 		s := logs(ahead)
 		last, err := s.LastIndex()
 		must(t, err)
-		term := s.termAt(last)
+		term := s.TermAt(last)
 		must(t, s.Close())
 		s = logs(old)
-		must(t, s.SetUint64([]byte(termKey), term-1))
+		must(t, s.SetUint64([]byte(raftstore.TermKey), term-1))
 		must(t, s.Close())
 	})
 	ahead.start(nil)
@@ -158,6 +160,7 @@ func TestOverwrittenInOneTerm(t *testing.T) {
 
 // Who has given up its log votes for nobody whom it would have refused before.
 func TestRenewedVotes(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	n := m.follower()
 	must(t, m.leader().push("r", "x", 1))
@@ -199,20 +202,9 @@ func TestRenewedVotes(t *testing.T) {
 	}
 }
 
-// What is appended after the decision to give up the log does not count.
-func TestSealedLog(t *testing.T) {
-	s, err := openLogStore(t.TempDir(), newRaftLogger(testLog()), defaultLimits(), func(err error) { t.Error(err) })
-	must(t, err)
-	defer s.Close()
-	must(t, s.StoreLog(logEntry(1, raft.LogCommand, 1)))
-	s.sealed.Store(true)
-	if err := s.StoreLog(logEntry(2, raft.LogCommand, 1)); !errors.Is(err, errSealed) {
-		t.Errorf("append: %v", err)
-	}
-}
-
 // The only voter has nobody to fetch from: it keeps what it has, and says so.
 func TestNoRenewalAlone(t *testing.T) {
+	t.Parallel()
 	m := newMesh(t)
 	n := m.add("z")
 	must(t, n.push("r", "x", 1))
@@ -229,6 +221,7 @@ func TestNoRenewalAlone(t *testing.T) {
 // A damaged block of the database ends no start and no read for ever: the node
 // gets its metadata from the leader.
 func TestDamagedDatabase(t *testing.T) {
+	t.Parallel()
 	m := grow(t, 3, 3)
 	n := m.follower()
 	for i := range 200 {

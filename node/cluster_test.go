@@ -70,6 +70,7 @@ func (c *cluster) config(i int) Config {
 		PeerListen:   any,
 		GossipListen: any,
 		Weight:       1,
+		passwordCost: 4, // the lowest of bcrypt
 		Quick:        true,
 		Drain:        time.Second,
 		Log:          testLog(c.t).With("node", i),
@@ -145,7 +146,7 @@ func (n *Node) crash() {
 	_ = n.members.Close()
 	n.running.Wait()
 	_ = n.disk.Close()
-	n.dataDir.close()
+	n.dataDir.Close()
 }
 
 // await waits until check returns nil.

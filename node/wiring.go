@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"slices"
@@ -15,13 +16,11 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/inspect"
-	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
-	"github.com/flotilla-registry/flotilla/node/internal/census"
-	"github.com/flotilla-registry/flotilla/node/internal/reach"
-	"github.com/flotilla-registry/flotilla/node/mirror"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -30,12 +29,6 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 	if err != nil {
 		return nil, fmt.Errorf("data folder: %w", err)
 	}
-	var settle time.Duration // zero selects the default
-	var patience mesh.Patience
-	if n.cfg.Quick {
-		settle = 200 * time.Millisecond
-		patience.Delta = time.Minute // many nodes share the machine, so a slow delta does not mean that deltas are not worthwhile
-	}
 	cfg := mesh.BlobsConfig{
 		ID:       n.id(),
 		Zone:     n.cfg.Zone,
@@ -43,7 +36,7 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 		Members:  n.members,
 		Client:   n.memberClient,
 		Log:      n.log,
-		Patience: patience,
+		Patience: n.cfg.timing().blobs,
 		ZoneRate: n.cfg.sizes.zoneRate,
 		Outside:  n.mirror,
 
@@ -54,7 +47,7 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 		CacheSize:  max(n.cfg.sizes.cache.bytesFor(total), 1), // 0 would mean no limit
 		RepairRate: n.cfg.sizes.repairRate,
 		Grace:      n.cfg.Unused,
-		Settle:     settle,
+		Settle:     n.cfg.timing().blobSettleDelay,
 	}
 	if n.cfg.Deltas != "never" {
 		cfg.Relatives, cfg.Scratch, cfg.AlwaysDeltas = n.catalog, n.disk.Scratch, n.cfg.Deltas == "always"
@@ -71,7 +64,7 @@ func (n *Node) openArchiver() *backup.Archiver {
 		IsOpen:     func() bool { return n.auth.Open() },
 		CountSites: n.fleet.CountSites,
 		UnusedTTL:  cmp.Or(n.cfg.Unused, 24*time.Hour),
-		TimeFile:   n.dataDir.path("last-backup"),
+		TimeFile:   n.dataDir.Path("last-backup"),
 		Log:        n.log,
 	})
 }
@@ -79,7 +72,7 @@ func (n *Node) openArchiver() *backup.Archiver {
 // openTrust loads the mesh secrets and sets up this node's TLS identity. Only a node that creates a
 // mesh may generate a secret.
 func (n *Node) openTrust() error {
-	createsMesh := n.cfg.createsMesh(n.dataDir.currentState())
+	createsMesh := n.cfg.createsMesh(n.dataDir.CurrentState())
 	n.warnOfSecretFile(createsMesh)
 	secrets, err := trust.ReadSecrets(n.cfg.SecretFile, createsMesh)
 	if err != nil {
@@ -88,17 +81,17 @@ func (n *Node) openTrust() error {
 	if len(secrets) > 1 {
 		n.log.Info("two secrets are accepted, the first is used: remove the old one once every member has the new one", "file", n.cfg.SecretFile)
 	}
-	if n.trust, err = trust.New(secrets, n.dataDir.currentState().ID, n.dataDir.key); err != nil {
+	if n.trust, err = trust.New(secrets, n.dataDir.CurrentState().ID, n.dataDir.Key); err != nil {
 		return err
 	}
 	n.trust.Outlived, n.trust.Left = n.failOnNewerEpoch, n.markForProbe
-	state := n.dataDir.currentState()
+	state := n.dataDir.CurrentState()
 	return n.trust.Enter(metadata.Cluster{ID: state.Cluster, Epoch: state.Epoch})
 }
 
 func (n *Node) openPorts(ctx context.Context) (err error) {
 	if n.cfg.TLSCert != "" {
-		if n.certs, err = newCertReloader(n.cfg.TLSCert, n.cfg.TLSKey, n.log); err != nil {
+		if n.certs, err = port.NewCertReloader(n.cfg.TLSCert, n.cfg.TLSKey, n.log); err != nil {
 			return fmt.Errorf("%w: %w", ErrConfig, err)
 		}
 	}
@@ -107,20 +100,20 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 			return fmt.Errorf("%w: --tls-client-ca: %w", ErrConfig, err)
 		}
 	}
-	if n.publicLn, err = listen("listen", n.cfg.Listen); err != nil {
+	if n.publicLn, err = port.Listen("listen", n.cfg.Listen); err != nil {
 		return err
 	}
 	if err = n.openMetricsPort(); err != nil {
 		return err
 	}
-	ln, err := listen("peer-listen", n.cfg.PeerListen)
+	ln, err := port.Listen("peer-listen", n.cfg.PeerListen)
 	if err != nil {
 		return err
 	}
 	n.peerPort = trust.NewPort(ln, n.trust, n.receiveDisplacementNotice, n.log)
-	_, port, _ := net.SplitHostPort(ln.Addr().String())
+	_, peerPort, _ := net.SplitHostPort(ln.Addr().String())
 	host, guessed := n.cfg.chooseAdvertiseHost(ctx)
-	n.peerAddr, n.isAddrGuessed = net.JoinHostPort(host, port), guessed
+	n.peerAddr, n.isAddrGuessed = net.JoinHostPort(host, peerPort), guessed
 	n.links = n.openLinkMonitor()
 	n.dialer = &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Missed: n.markForProbe, Connect: n.links.Connect}
 	n.memberClient, n.joinClient = n.dialer.Client(true), n.dialer.Client(false)
@@ -129,28 +122,15 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 
 func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
 	host, _, _ := net.SplitHostPort(n.peerAddr)
-	timing := mesh.LAN()
-	switch {
-	case n.cfg.Quick:
-		timing = mesh.Fast()
-		if n.cfg.toleratesPauses {
-			timing.Suspicion = 25
-		}
-		if n.cfg.toleratesSlowNodes {
-			timing.Probe, timing.ProbeWait, timing.PushPull = time.Minute, time.Minute/2, 5*time.Second
-		}
-	case n.cfg.Zone != defaultZone: // a named zone implies that there are other zones
-		timing = mesh.WAN()
-	}
 	m, err := mesh.Start(ctx, mesh.Config{
 		ID:        n.id(),
-		Meta:      n.gossipMeta(n.dataDir.currentState().Cluster),
+		Meta:      n.gossipMeta(n.dataDir.CurrentState().Cluster),
 		Bind:      n.cfg.GossipListen,
 		Advertise: host,
 		Keys:      n.trust.GossipKeys(),
 		Seeds:     n.cfg.Join,
-		StatePath: n.dataDir.path(knownPeersFile),
-		Timing:    timing,
+		StatePath: n.dataDir.Path(datadir.KnownPeersFile),
+		Timing:    n.cfg.timing().gossip,
 		Log:       n.log,
 	})
 	if errors.Is(err, mesh.ErrAdvertise) && n.cfg.Advertise != "" {
@@ -168,21 +148,10 @@ func (n *Node) gossipMeta(cluster string) mesh.Meta {
 }
 
 func (n *Node) openCatalog() (*metadata.Catalog, error) {
-	var timing metadata.Timing // zero selects the defaults
-	if n.cfg.Quick {
-		timing = metadata.Timing{Election: 500 * time.Millisecond, Stable: 200 * time.Millisecond, Tick: 100 * time.Millisecond}
-	}
-	if n.cfg.toleratesPauses {
-		timing.Election = 0 // the default
-	}
-	if n.cfg.toleratesSlowNodes {
-		timing.Election, timing.Proof = 5*time.Second, 30*time.Second
-	}
-	timing.LinkAge, timing.Alone = n.cfg.Unused, n.cfg.aloneTimeout
 	return metadata.Open(metadata.Config{
-		Dir:      n.dataDir.path(catalogDir),
+		Dir:      n.dataDir.Path(datadir.CatalogDir),
 		ID:       n.id(),
-		Epoch:    n.dataDir.currentState().Epoch,
+		Epoch:    n.dataDir.CurrentState().Epoch,
 		Listener: n.peerPort.Raft(),
 		Dial: func(ctx context.Context, id string) (net.Conn, error) {
 			proto := trust.ProtoRaft
@@ -191,7 +160,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 			}
 			return n.dialer.Dial(ctx, id, proto, true)
 		},
-		IsDiskReadOnly: n.dataDir.hasBeenReadOnly,
+		IsDiskReadOnly: n.dataDir.HasBeenReadOnly,
 		IsLinkBroken:   func(from, to string) bool { return n.links.View().IsBroken(from, to) },
 
 		Client:        n.dialer.Client(true),
@@ -213,7 +182,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		NoVote:        n.cfg.NoVote,
 		Domain:        n.cfg.FailureDomain,
 		TagReads:      metadata.TagReads(n.cfg.TagReads),
-		Timing:        timing,
+		Timing:        n.cfg.timing().catalog,
 		Log:           n.log,
 	})
 }
@@ -265,42 +234,14 @@ func (n *Node) resolvePeerAddr(id string) (string, bool) {
 	return addr.(string), true
 }
 
-// peerRoutes returns the router for all requests between members.
-func (n *Node) peerRoutes() *http.ServeMux {
-	mux := http.NewServeMux()
-	mux.Handle("/metadata/", n.catalog.PeerHandler())
-	blobs := n.blobs.PeerHandler()
-	mux.Handle("/blobs/", blobs)
-	mux.Handle("GET /blobs/", trust.BatchLargeWrites(blobs))
-	mux.Handle("/uploads/", blobs)
-	mux.Handle("/node/", n.nodePeerHandler())
-	mux.HandleFunc(reach.RelayPattern, n.links.ServeRelay)
-	mux.Handle("POST "+census.Path, n.census.Handler(writePeerError))
-	return mux
-}
-
 func (n *Node) servePeers() {
-	n.peerServer = newServer(authorizePeerRequests(n.trust, n.peerRoutes(), n.joinHandler(), n.log), n.log)
+	n.peerServer = port.NewServer(authorizePeerRequests(n.trust, n.peerRoutes(), n.joinHandler(), n.log), n.log)
 	n.peerServer.ConnContext = trust.ConnContext
 	n.running.Go(func() { _ = n.peerServer.Serve(n.peerPort.HTTP()) })
 }
 
-func (n *Node) featureSections() []settings.Section {
-	return listFeatureSections(n.mirror, n.prefetch, n.fleet, n.quotas, n.retention, n.webhooks.Section())
-}
-
-// listFeatureSections returns the sections of the configuration document that package api does not have.
-// A node and the dry run for a new mesh share it, so that neither can lack a section.
-func listFeatureSections(m *mirror.Mirror, pins, centre, quotas, rules interface{ Section() settings.Section }, webhooks settings.Section) []settings.Section {
-	return append(m.Sections(), pins.Section(), centre.Section(), quotas.Section(), rules.Section(), webhooks)
-}
-
-func (n *Node) servePublic() error {
-	audit, err := n.openAuditLog()
-	if err != nil {
-		return err
-	}
-	clients := newConnLimiter(maxOpenFiles(), n.fleet.WaitingPolls)
+func (n *Node) servePublic(audit *slog.Logger) error {
+	clients := port.NewConnLimiter(maxOpenFiles(), n.fleet.WaitingPolls)
 	h, err := api.New(api.Config{
 		Node:    n.cfg.Name,
 		Blobs:   n.blobs,
@@ -336,8 +277,8 @@ func (n *Node) servePublic() error {
 		AuditPulls: n.cfg.AuditPulls,
 		Metrics:    n.publicMetricsHandler(),
 
-		MaxSitePolls:     clients.maxSitePolls(),
-		MaxSiteDownloads: clients.maxSiteDownloads(),
+		MaxSitePolls:     clients.MaxSitePolls(),
+		MaxSiteDownloads: clients.MaxSiteDownloads(),
 		RedactedMetrics:  n.metrics.redactedHandler(),
 		TrustedProxies:   n.cfg.trustedProxies,
 		RegistryName:     n.cfg.RegistryName,
@@ -352,8 +293,8 @@ func (n *Node) servePublic() error {
 	if err != nil {
 		return fmt.Errorf("public port: %w", err)
 	}
-	n.publicServer = newServer(clients.limitRequests(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, h))), n.log)
-	n.publicServer.ConnState, n.publicServer.ConnContext = clients.trackConnState, api.WithConn
+	n.publicServer = port.NewServer(clients.LimitRequests(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, h))), n.log)
+	n.publicServer.ConnState, n.publicServer.ConnContext = clients.TrackConnState, api.WithConn
 	serve := func() error { return n.publicServer.Serve(n.publicLn) }
 	if n.certs != nil {
 		n.publicServer.TLSConfig = n.publicTLSConfig()

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/http"
 	"os"
 	"strings"
 	"time"
@@ -15,8 +16,20 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
+
+func (n *Node) edgeFeature() feature {
+	return feature{
+		name: "edge",
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.HandleFunc("GET "+edge.PeerPath, n.site.ServePeer)
+		},
+		metrics:  n.collectEdgeMetrics,
+		warnings: []health.Source{health.FromQuery(health.Edge, n.site.Warnings)},
+	}
+}
 
 // openSiteListApplier returns the component that applies site lists. Every mesh has one, even if it is not a
 // site, because bundles use it too.
@@ -80,9 +93,8 @@ func (n *Node) openSite() (*edge.Site, error) {
 		},
 		Disk: func() edge.Disk { return describeSiteDisk(n.disk) },
 		Log:  n.log,
-	}
-	if n.cfg.Quick {
-		cfg.Second = 100 * time.Millisecond
+
+		Second: n.cfg.timing().siteSecond,
 	}
 	return edge.NewSite(cfg), nil
 }

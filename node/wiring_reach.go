@@ -3,11 +3,22 @@ package node
 import (
 	"context"
 	"net"
+	"net/http"
 	"slices"
 
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
+
+func (n *Node) linksFeature() feature {
+	return feature{
+		name: "links",
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.HandleFunc(reach.RelayPattern, n.links.ServeRelay)
+		},
+		metrics: n.collectLinkMetrics,
+	}
+}
 
 // openLinkMonitor returns the monitor through which n.dialer opens its connections. The monitor
 // reaches relays with a dialer of its own, so that a tunnel never runs inside another.
@@ -18,10 +29,6 @@ func (n *Node) openLinkMonitor() *reach.Monitor {
 			return new(net.Dialer).DialContext(ctx, "tcp", addr)
 		}
 	}
-	timing := reach.DefaultTiming()
-	if n.cfg.Quick {
-		timing = reach.FastTiming()
-	}
 	direct := &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Connect: dialTCP}
 	return reach.New(reach.Config{
 		ID:      n.id(),
@@ -30,7 +37,7 @@ func (n *Node) openLinkMonitor() *reach.Monitor {
 		DialHTTP: func(ctx context.Context, id string) (net.Conn, error) {
 			return direct.Dial(ctx, id, trust.ProtoHTTP, true)
 		},
-		Timing: timing,
+		Timing: n.cfg.timing().links,
 		Log:    n.log,
 	})
 }

@@ -11,6 +11,7 @@ import (
 
 // TestValidateFindsMistakes: settings that would be skipped, or could not work, are errors.
 func TestValidateFindsMistakes(t *testing.T) {
+	t.Parallel()
 	l := newLaptop(t, build(t))
 	const good = "settings are valid"
 	for line, want := range map[string]string{
@@ -46,15 +47,28 @@ func TestValidateFindsMistakes(t *testing.T) {
 		"FLOTILLA_ZONE=Default":                           "which is another one",
 		"NO_PROXY=localhost":                              good,
 	} {
-		if out, err := l.run("", "config", "validate", l.save("a.env", line)); (err == nil) != (want == good) || !strings.Contains(out, want) {
+		if out, err := l.run("", "config", "validate", "--strict", l.save("a.env", line)); (err == nil) != (want == good) || !strings.Contains(out, want) {
 			t.Errorf("%s: %v: %s", line, err, out)
 		}
 	}
 	l.says([]string{good}, "", "config", "validate", "--htpasswd", "none", "--skip-files")
 }
 
+// TestValidateWarnsWithoutStrict: settings that work, here or on another machine, pass.
+func TestValidateWarnsWithoutStrict(t *testing.T) {
+	t.Parallel()
+	l := newLaptop(t, build(t))
+	for _, flag := range []string{"--htpasswd=none", "--weight=0100", "--cache-size=80", "--data=~/fl"} {
+		name, _, _ := strings.Cut(flag, "=")
+		l.says([]string{"warning: " + name, "settings are valid"}, "", "config", "validate", flag)
+	}
+	l.fails("--replicas 0", "", "config", "validate", "--replicas=0")
+	l.fails("none.yaml", "", "config", "validate", "--apply=none.yaml")
+}
+
 // TestAdvertiseWithPort: the node starts, and others can join it.
 func TestAdvertiseWithPort(t *testing.T) {
+	t.Parallel()
 	gossip := reservePort(t)
 	r := newRegistry(t, "--name", "first", "--gossip-listen", gossip, "--advertise", reservePort(t))
 	newRegistry(t, "--name", "second", "--join", gossip, "--secret-file", r.secret).ok("status", "first", "second")
@@ -62,6 +76,7 @@ func TestAdvertiseWithPort(t *testing.T) {
 
 // TestValidateRefusesWhatServeRefuses gives both commands the same settings.
 func TestValidateRefusesWhatServeRefuses(t *testing.T) {
+	t.Parallel()
 	for _, row := range []struct{ args, file, text, want string }{
 		{"--replicas 0", "", "", "--replicas 0"},
 		{"--stop-timeout -1s", "", "", "--stop-timeout"},
@@ -89,7 +104,7 @@ func TestValidateRefusesWhatServeRefuses(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		for _, command := range []string{"config validate", "serve"} {
+		for _, command := range []string{"config validate --strict", "serve"} {
 			ctx, cancel := context.WithTimeout(t.Context(), patience)
 			cmd := exec.CommandContext(ctx, build(t), strings.Fields(command+" --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --gossip-listen 127.0.0.1:0 "+row.args)...)
 			cmd.Dir = dir
@@ -97,6 +112,38 @@ func TestValidateRefusesWhatServeRefuses(t *testing.T) {
 				t.Errorf("%s %s: %v: %s", command, row.args, err, out)
 			}
 			cancel()
+		}
+	}
+}
+
+func TestConfigValidate(t *testing.T) {
+	t.Parallel()
+	bin := build(t)
+	good, bad := filepath.Join(t.TempDir(), "good"), filepath.Join(t.TempDir(), "bad")
+	for path, text := range map[string]string{
+		good: "zone: paris\n", bad: "zon: paris\n",
+		good + ".env": "# where it is\r\nFLOTILLA_ZONE=\"rome\"\r\n", bad + ".env": "FLOTILLA_ZONE=rome # where it is\n",
+	} {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, row := range []struct {
+		args []string
+		code int
+		want string
+	}{
+		{[]string{good}, 0, "valid"},
+		{[]string{"--config", good, "--name", "a b"}, exitUsage, "--name"},
+		{[]string{bad}, exitUsage, "did you mean zone?"},
+		{[]string{bad + ".none"}, exitUsage, "no such file"},
+		{[]string{good + ".env"}, 0, "zone  rome"},
+		{[]string{bad + ".env"}, exitUsage, "line 1: the comment would be part of the value"},
+		{[]string{good, bad}, exitUsage, "one file"},
+	} {
+		out, err := output(t, bin, append([]string{"config", "validate"}, row.args...)...)
+		if exitCode(err) != row.code || !strings.Contains(out, row.want) {
+			t.Errorf("%q: exit code %d, %s", row.args, exitCode(err), out)
 		}
 	}
 }

@@ -1,15 +1,22 @@
 package main
 
-import "github.com/spf13/cobra"
+import (
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+)
 
 func policyCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "policy",
 		Short: "Show or change the access policy and other mesh-wide configuration",
-		Args:  noArguments,
+		Args:  cli.NoArguments,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	c.AddCommand(getCommand("Same as flotilla get"), applyCommand("Same as flotilla apply"))
+	for _, sub := range c.Commands() {
+		sub.Args = cli.IgnoreArguments
+	}
 	return c
 }
 
@@ -17,7 +24,7 @@ func tokenCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "token",
 		Short: "Revoke the tokens issued to clients",
-		Args:  noArguments,
+		Args:  cli.NoArguments,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	c.AddCommand(revokeAllTokensCommand("revoke-all", "Revoke all issued tokens; clients with a stored password log in again automatically"))
@@ -32,16 +39,16 @@ func revokeAllTokensCommand(name, short string) *cobra.Command {
 		Short: short,
 		Long: `Revoke all tokens that the registry has issued, and end all web sessions.
 Clients with a stored password log in again automatically.`,
-		Args: noArguments,
+		Args: cli.NoArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
-			done, err := r.client().RevokeTokens(c.Context())
+			done, err := r.Client().RevokeTokens(c.Context())
 			if err != nil {
 				return err
 			}
-			return reportChange(c, asJSON, change{Everywhere: done.Everywhere}, "all tokens and web sessions were revoked")
+			return cli.ReportChange(c, asJSON, cli.Change{Everywhere: done.Everywhere}, "all tokens and web sessions were revoked")
 		},
 	}
-	r.addFlags(c)
-	addJSONFlag(c, &asJSON)
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
 	return c
 }

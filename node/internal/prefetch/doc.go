@@ -11,6 +11,7 @@
 //	pin_summary.go         incomplete pins for the mesh's status and the metrics, from the metadata alone
 //	follow.go              when the leader checks a pin at its upstream
 //	follow_check.go        one such check: repositories, tags, and the limits on requests
+//	follow_strays.go       the part of a check for tags such as sha256-HEX that follow no image
 //	follow_outcome.go      its stored result, and what that means for the pin's status
 //	upstream_manifests.go  fetches the manifests of a mirrored image and of its attachments
 //	queue.go               the work queue, with back-off
@@ -42,4 +43,9 @@
 // attachments, as a client's pull would. The keepers then fetch the blobs as above. The leader also
 // stores a fingerprint of the tags that it has checked. A pin is complete only while the mesh's tags
 // have that fingerprint, so a tag that arrives in another way counts once its signatures are known.
+//
+// # Extending it
+//
+// A new field of admin.Pin must keep that type comparable, and needs its check and its part of the
+// identity in pins.go.
 package prefetch

@@ -1,0 +1,177 @@
+package linkqueue
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"time"
+)
+
+const (
+	// minLinkConcurrency and the maximum given to New bound how many copies this node sends to one other
+	// zone at once. A few copies fill a slow link, and many would starve each other. The limit rises
+	// while copies finish quickly, because small blobs are then bound by latency and not by
+	// bandwidth.
+	minLinkConcurrency = 4
+	// fastCopyDuration is the time within which a copy must finish for the concurrency to rise.
+	fastCopyDuration = time.Second
+	// maxLinkQueueLen limits the copies that wait for one link. Further copies are left to the next
+	// reconcile pass.
+	maxLinkQueueLen = 1024
+	// fifoTurnInterval prevents starvation: every nth slot goes to the oldest waiting copy, even if
+	// a push waits for another.
+	fifoTurnInterval = 4
+)
+
+// ErrBusy means that a link's queue is full, or that a push has waited too long in it.
+var ErrBusy = errors.New("too many copies wait for the link to another zone")
+
+// Queues holds the queue of outgoing copies for each other zone.
+type Queues struct {
+	log            *slog.Logger
+	maxConcurrency int
+
+	mu     sync.Mutex
+	byZone map[string]*Queue
+}
+
+// New returns queues that each let at most maxConcurrency copies be sent at once.
+func New(maxConcurrency int, log *slog.Logger) *Queues {
+	return &Queues{log: log, maxConcurrency: maxConcurrency, byZone: map[string]*Queue{}}
+}
+
+// Queue limits the copies that this node sends to one other zone at once.
+type Queue struct {
+	maxConcurrency int
+
+	mu          sync.Mutex
+	concurrency int     // current limit for inFlight
+	inFlight    int     // copies being sent
+	turns       int     // slots granted so far
+	waiting     []*Copy // in order of arrival
+	warnedFull  bool    // the warning about a full queue was logged since the queue was last empty
+}
+
+// Copy is a copy that waits for a slot on its link.
+type Copy struct {
+	IsAwaited func() bool // reports whether a push waits for the copy
+	IsRepair  bool        // repairs are few at a time, so they are queued even if the queue is full
+	granted   chan struct{}
+}
+
+// forZone returns the queue for a zone, and creates it on first use.
+func (l *Queues) forZone(zone string) *Queue {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.byZone[zone] == nil {
+		l.byZone[zone] = &Queue{concurrency: minLinkConcurrency, maxConcurrency: l.maxConcurrency}
+	}
+	return l.byZone[zone]
+}
+
+// Acquire waits for a slot to send a copy to zone. The caller must call Release on the returned
+// queue. Copies that a push waits for go first, and fail with ErrBusy after timeout.
+func (l *Queues) Acquire(ctx context.Context, zone string, waiter *Copy, timeout time.Duration) (*Queue, error) {
+	queue := l.forZone(zone)
+	waiter.granted = make(chan struct{})
+	if !queue.enqueue(waiter) {
+		l.warnQueueFull(queue, zone)
+		return nil, ErrBusy
+	}
+	timer := time.NewTimer(timeout)
+	defer timer.Stop()
+	for {
+		select {
+		case <-waiter.granted:
+			return queue, nil
+		case <-ctx.Done():
+			return nil, queue.cancelWait(waiter, context.Cause(ctx))
+		case <-timer.C:
+			if waiter.IsAwaited() {
+				return nil, queue.cancelWait(waiter, ErrBusy)
+			}
+		}
+	}
+}
+
+// warnQueueFull logs that the queue is full, so that copies are left to later repairs. It does not log again
+// until the queue has emptied.
+func (l *Queues) warnQueueFull(queue *Queue, zone string) {
+	queue.mu.Lock()
+	warned := queue.warnedFull
+	queue.warnedFull = true
+	queue.mu.Unlock()
+	if !warned {
+		l.log.Warn("the link to another zone is too slow for what is pushed: copies are made there later, as repairs",
+			"zone", zone, "waiting", maxLinkQueueLen)
+	}
+}
+
+// enqueue adds t to the queue, or returns false if the queue is full.
+func (q *Queue) enqueue(t *Copy) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if len(q.waiting) >= maxLinkQueueLen && !t.IsRepair {
+		return false
+	}
+	q.waiting = append(q.waiting, t)
+	q.admitWaiting()
+	return true
+}
+
+// cancelWait removes t from the queue or, if t was just granted a slot, releases that slot. It returns cause.
+func (q *Queue) cancelWait(t *Copy, cause error) error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for i, other := range q.waiting {
+		if other == t {
+			q.waiting = append(q.waiting[:i], q.waiting[i+1:]...)
+			return cause
+		}
+	}
+	q.inFlight--
+	q.admitWaiting()
+	return cause
+}
+
+// Release frees a copy's slot. If the copy was created, its duration raises or lowers the link's
+// concurrency.
+func (q *Queue) Release(created bool, took time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.inFlight--
+	switch {
+	case !created:
+	case took < fastCopyDuration:
+		q.concurrency = min(q.concurrency+1, q.maxConcurrency)
+	default:
+		q.concurrency = max(q.concurrency/2, minLinkConcurrency)
+	}
+	q.admitWaiting()
+}
+
+// admitWaiting grants free slots to waiting copies. The caller holds q.mu.
+func (q *Queue) admitWaiting() {
+	for q.inFlight < q.concurrency && len(q.waiting) > 0 {
+		i := q.nextToAdmit()
+		close(q.waiting[i].granted)
+		q.waiting = append(q.waiting[:i], q.waiting[i+1:]...)
+		q.inFlight++
+		q.turns++
+	}
+	q.warnedFull = q.warnedFull && len(q.waiting) > 0
+}
+
+// nextToAdmit returns the index of the waiting copy that gets the next slot.
+func (q *Queue) nextToAdmit() int {
+	if q.turns%fifoTurnInterval == fifoTurnInterval-1 {
+		return 0
+	}
+	for i, t := range q.waiting {
+		if t.IsAwaited() {
+			return i
+		}
+	}
+	return 0
+}
