@@ -15,7 +15,6 @@ import (
 const (
 	maxDeletionRequestSize = 1 << 20 // fits the names of the longest command line that xargs builds
 	maxAuditedNames        = 100
-	levelDeletions         = 7 // the feature level of metadata.Catalog.DeleteAll
 )
 
 // Deleter deletes many tags and images in one transaction.
@@ -37,8 +36,8 @@ func (s *server) authenticateAndDeleteMany(w http.ResponseWriter, r *http.Reques
 // like a node of an earlier release, so that a client behind a load balancer gets the same answer from every
 // node.
 func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
-	if s.Admin.Deleter == nil || s.meshLevel() < levelDeletions {
-		return oci.ErrNotFound.Because("deleting in one transaction needs all members to run this release, at feature level %d", levelDeletions)
+	if s.Admin.Deleter == nil || s.meshLevel() < admin.LevelZones {
+		return oci.ErrNotFound.Because("deleting in one transaction needs all members to run this release, at feature level %d", admin.LevelZones)
 	}
 	body, err := readBodyUpTo(r, maxDeletionRequestSize)
 	if err != nil {

@@ -212,3 +212,8 @@ const (
 	ScopeNode = "node"
 	ScopeMesh = "mesh"
 )
+
+// LevelZones is the feature level, as in MemberStatus.Level, that added the survival goal. It also added
+// sites, quotas, retention, webhooks, deletions in one transaction, teams, groups, external logins, and
+// further fields of accounts, upstreams, syncs and pins. Each waits until all members have the level.
+const LevelZones = 7

@@ -13,13 +13,11 @@ import (
 	"github.com/opencontainers/go-digest"
 	"golang.org/x/sync/singleflight"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
-
-// levelSites is the feature level from which every member stores and serves sites.
-const levelSites = 7
 
 // Catalog is the metadata of the mesh; metadata.Catalog implements it.
 type Catalog interface {
@@ -163,8 +161,8 @@ func (c *Centre) centreID() (string, error) {
 }
 
 func (c *Centre) checkFeatureLevel() error {
-	if c.cfg.FeatureLevel() < levelSites {
-		return oci.ErrUnsupported.Because("a mesh can have sites only once all members run this release, at feature level %d", levelSites)
+	if c.cfg.FeatureLevel() < admin.LevelZones {
+		return oci.ErrUnsupported.Because("a mesh can have sites only once all members run this release, at feature level %d", admin.LevelZones)
 	}
 	return nil
 }
