@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/mirror"
@@ -47,6 +48,7 @@ func (n *Node) prefetchConfig() prefetch.Config {
 		Zone:         n.cfg.Zone,
 		Catalog:      n.catalog,
 		Settings:     api.Settings(n.catalog),
+		SitePins:     fleet.ReadExactPins,
 		Blobs:        n.blobs,
 		Mirror:       n.mirror,
 		Members:      n.members,

@@ -33,7 +33,7 @@ func (m Manager) actorName() string {
 	if m.isOperator {
 		return OperatorName
 	}
-	return m.principal.Name()
+	return ActorName(m.principal.Name())
 }
 
 // allowActionOrTeamAdmin returns nil if the sender may perform act, which is Admin or Audit, or administers a
@@ -226,7 +226,8 @@ func (m Manager) SetTeamRules(ctx context.Context, name string, in admin.TeamRul
 		if err != nil {
 			return err
 		}
-		if err := checkTeamRules(t.record.Folder, rules); err != nil {
+		rules, err := m.authority.normalizeTeamRules(p, t, rules)
+		if err != nil {
 			return err
 		}
 		changes = Diff(Document{Rules: t.record.Rules}, Document{Rules: rules})

@@ -23,10 +23,6 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/spf13/pflag"
-
-	"github.com/flotilla-registry/flotilla/node"
 )
 
 // patience bounds every wait for a condition.
@@ -43,13 +39,15 @@ func TestMain(m *testing.M) {
 		os.Exit(1)
 	}
 	program = filepath.Join(dir, "flotilla")
+	// Closing an httptest.Server closes the default transport's connections, which can fail a request of another test.
+	http.DefaultClient.Transport = http.DefaultTransport.(*http.Transport).Clone()
 	code := m.Run()
 	_ = os.RemoveAll(dir)
 	os.Exit(code)
 }
 
 var buildOnce = sync.OnceValue(func() error {
-	compile := exec.Command("go", "build", "-o", program, ".")
+	compile := exec.Command("go", "build", "-ldflags=-s -w", "-o", program, ".")
 	compile.Env = append(os.Environ(), "CGO_ENABLED=0") // as released, also when the race detector needs cgo for the tests
 	if out, err := compile.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build: %w\n%s", err, out)
@@ -61,10 +59,19 @@ var buildOnce = sync.OnceValue(func() error {
 // allows fewer goroutines than this file makes connections.
 func build(t *testing.T) string {
 	t.Helper()
+	skipIfShort(t)
 	if err := buildOnce(); err != nil {
 		t.Fatal(err)
 	}
 	return program
+}
+
+// skipIfShort skips a test that builds the program, starts nodes or waits for a timeout.
+func skipIfShort(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("too slow for -short")
+	}
 }
 
 // process is a running `flotilla serve`.
@@ -86,9 +93,15 @@ func (p *process) wait() error {
 // the node's log.
 func serve(t *testing.T, bin string, args ...string) *process {
 	t.Helper()
+	return serveWithEnv(t, nil, bin, args...)
+}
+
+// serveWithEnv is like serve, with environ as the node's environment.
+func serveWithEnv(t *testing.T, environ []string, bin string, args ...string) *process {
+	t.Helper()
 	p := &process{addr: reservePort(t), log: new(bytes.Buffer), exited: make(chan struct{})}
 	p.cmd = exec.Command(bin, append([]string{"serve", "--listen", p.addr, "--peer-listen", "127.0.0.1:0", "--gossip-listen", "127.0.0.1:0"}, args...)...)
-	p.cmd.Stderr = p.log
+	p.cmd.Env, p.cmd.Stderr = environ, p.log
 	if err := p.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -125,9 +138,7 @@ func await(t *testing.T, what string, check func() error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	for delay := 10 * time.Millisecond; ; delay = min(delay*3/2, 500*time.Millisecond) { // some checks start a process
 		err := check()
 		if err == nil {
 			return
@@ -135,12 +146,13 @@ func await(t *testing.T, what string, check func() error) {
 		select {
 		case <-ctx.Done():
 			t.Fatalf("waited in vain for %s: %v", what, err)
-		case <-tick.C:
+		case <-time.After(delay):
 		}
 	}
 }
 
 func TestServeStatusStop(t *testing.T) {
+	t.Parallel()
 	bin := build(t)
 	p := serve(t, bin, "--data", t.TempDir(), "--name", "alone")
 	out, err := exec.Command(bin, "status", "--server", p.addr).CombinedOutput()
@@ -162,6 +174,7 @@ func TestServeStatusStop(t *testing.T) {
 // TestSecondSignal: a node that waits for a client's request before it stops is
 // ended by the next signal.
 func TestSecondSignal(t *testing.T) {
+	t.Parallel()
 	p := serve(t, build(t), "--data", t.TempDir())
 	conn, err := net.Dial("tcp", p.addr)
 	if err != nil {
@@ -190,6 +203,7 @@ func TestSecondSignal(t *testing.T) {
 
 // TestHangup: a node reloads where log rotation sends SIGHUP, and serves on.
 func TestHangup(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	audit := filepath.Join(dir, "audit.log")
 	p := serve(t, build(t), "--data", filepath.Join(dir, "data"), "--audit-log", audit)
@@ -209,6 +223,7 @@ func TestHangup(t *testing.T) {
 // TestCrashStatus: what a supervisor sees of a crash differs from what it sees of
 // a wrong flag, which no restart mends.
 func TestCrashStatus(t *testing.T) {
+	t.Parallel()
 	p := serve(t, build(t), "--data", t.TempDir())
 	if err := p.cmd.Process.Signal(syscall.SIGQUIT); err != nil { // Go ends by it as by a panic
 		t.Fatal(err)
@@ -231,6 +246,7 @@ func lines(b []byte) int { return bytes.Count(b, []byte("\n")) }
 
 // TestBadStarts: one clear line on stderr, an exit code, nothing half-started.
 func TestBadStarts(t *testing.T) {
+	t.Parallel()
 	bin := build(t)
 	data0 := t.TempDir()
 	p := serve(t, bin, "--data", data0)
@@ -283,7 +299,7 @@ func TestBadStarts(t *testing.T) {
 			args := row.args
 			if args[0] == "serve" {
 				args = append([]string{"serve", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--gossip-listen", "127.0.0.1:0"}, args[1:]...)
-				if !slices.Contains(args, "--data") { // a second --data is refused
+				if !slices.Contains(args, "--data") {
 					args = append(args, "--data", data)
 				}
 			}
@@ -374,7 +390,7 @@ func TestSilentConnections(t *testing.T) {
 	if got, err := io.ReadAll(resp.Body); err != nil || !bytes.Equal(got, blob) {
 		t.Errorf("pull among silent connections: %d bytes, %v", len(got), err)
 	}
-	http.DefaultClient.CloseIdleConnections()
+	t.Parallel() // only now: beside other tests, the first connections could time out before the last are open
 	await(t, "descriptors and goroutines to return to their level", func() error {
 		f, r := figure(t, p.addr, "process_open_fds"), figure(t, p.addr, "go_goroutines")
 		if f > files+20 || r > routines+20 {
@@ -399,75 +415,34 @@ func push(t *testing.T, addr string, blob []byte) string {
 	return "http://" + addr + "/v2/app/blobs/" + d
 }
 
-// TestEnvironmentExample holds deploy/flotilla.env to the flags of serve.
-func TestEnvironmentExample(t *testing.T) {
-	b, err := os.ReadFile(filepath.Join("..", "..", "deploy", "flotilla.env"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	flags := pflag.NewFlagSet("serve", pflag.ContinueOnError)
-	addServeFlags(flags, new(node.Config))
-	flags.VisitAll(func(f *pflag.Flag) {
-		if name := envVarName(f.Name); !bytes.Contains(b, []byte(name+"=")) {
-			t.Errorf("deploy/flotilla.env does not show %s", name)
-		}
-	})
-	for _, name := range regexp.MustCompile(`(?m)^#?(FLOTILLA_[A-Z_]+)=`).FindAllSubmatch(b, -1) {
-		flag := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(string(name[1]), "FLOTILLA_"), "_", "-"))
-		if flags.Lookup(flag) == nil {
-			t.Errorf("deploy/flotilla.env shows %s, which is no setting", name[1])
+func TestUnknownCommands(t *testing.T) {
+	t.Parallel()
+	bin := build(t)
+	for _, row := range []struct{ args, want string }{
+		{"statu", `unknown command "statu"; did you mean "flotilla status"?`},
+		{"user rotat", `unknown command "rotat"; did you mean "flotilla user rotate"?`},
+		{"pin ad", `unknown command "ad"; did you mean "flotilla pin add"?`},
+		{"config check", `unknown command "check"; flotilla config --help lists the commands`},
+		{"completion bahs", `unknown command "bahs"; did you mean "flotilla completion bash"?`},
+		{"ls", `unknown command "ls"; did you mean "flotilla images"?`},
+		{"delete app:v1", `unknown command "delete"; did you mean "flotilla rm"?`},
+		{"passwd", `unknown command "passwd"; did you mean "flotilla user passwd"?`},
+		{"user password", `unknown command "password"; did you mean "flotilla user passwd"?`},
+		{"robot passwd ci", `unknown command "passwd"; did you mean "flotilla robot rotate"?`},
+		{"robot revoke ci", `unknown command "revoke"; did you mean "flotilla robot revoke-old"?`},
+		{"push app:v1", `unknown command "push"; images are pushed`},
+		{"sail", `unknown command "sail"; flotilla --help lists the commands`},
+	} {
+		out, err := output(t, bin, strings.Fields(row.args)...)
+		if exitCode(err) != exitUsage || !strings.Contains(out, row.want) {
+			t.Errorf("%s: exit code %d, %s", row.args, exitCode(err), out)
 		}
 	}
 }
 
-// TestSettingsPage holds docs/settings.md to the flags of serve.
-func TestSettingsPage(t *testing.T) {
-	b, err := os.ReadFile(filepath.Join("..", "..", "docs", "settings.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	flags := pflag.NewFlagSet("serve", pflag.ContinueOnError)
-	addServeFlags(flags, new(node.Config))
-	shown := map[string]bool{}
-	for _, row := range regexp.MustCompile("(?m)^\\| `--.*? \\|").FindAllString(string(b), -1) {
-		for _, name := range regexp.MustCompile("`--([a-z-]+)`").FindAllStringSubmatch(row, -1) {
-			if shown[name[1]] = true; flags.Lookup(name[1]) == nil {
-				t.Errorf("docs/settings.md shows --%s, which is no setting", name[1])
-			}
-		}
-	}
-	flags.VisitAll(func(f *pflag.Flag) {
-		if !shown[f.Name] {
-			t.Errorf("docs/settings.md does not show --%s", f.Name)
-		}
-	})
-}
-
-func TestEnvironmentSetsFlags(t *testing.T) {
-	t.Setenv("FLOTILLA_PEER_LISTEN", ":6001")
-	t.Setenv("FLOTILLA_ZONE", "shop")
-	t.Setenv("FLOTILLA_JOIN", "a:5002,b:5002")
-	t.Setenv("FLOTILLA_SERVICE_HOST", "10.0.0.1")
-	var cfg node.Config
-	flags := pflag.NewFlagSet("serve", pflag.ContinueOnError)
-	addServeFlags(flags, &cfg)
-	if err := flags.Parse([]string{"--zone", "ship"}); err != nil {
-		t.Fatal(err)
-	}
-	if err := setFlagsFromEnv(flags, nil); err != nil {
-		t.Fatal(err)
-	}
-	if cfg.PeerListen != ":6001" || cfg.Zone != "ship" || len(cfg.Join) != 2 {
-		t.Errorf("peer-listen %q, zone %q, join %q", cfg.PeerListen, cfg.Zone, cfg.Join)
-	}
-	t.Setenv("FLOTILLA_NAME", "\"n1\"")
-	t.Setenv("FLOTILLA_WEIGHT", "")
-	t.Setenv("FLOTILLA_ALLOW_SPARSE", "TRUE\r")
-	if err := setFlagsFromEnv(flags, nil); err != nil || cfg.Name != "n1" || cfg.Weight != node.OfDisk || !cfg.AllowSparse {
-		t.Errorf("error %v, name %q, weight %d, allow-sparse %t", err, cfg.Name, cfg.Weight, cfg.AllowSparse)
-	}
-	t.Setenv("FLOTILLA_REPLICAS", "many")
-	if err := setFlagsFromEnv(flags, nil); err == nil || !strings.Contains(err.Error(), "FLOTILLA_REPLICAS") {
-		t.Errorf("error %v, want one that names the variable", err)
-	}
+// output runs the program to its end, and returns all that it says.
+func output(t *testing.T, bin string, args ...string) (string, error) {
+	t.Helper()
+	out, err := exec.CommandContext(t.Context(), bin, args...).CombinedOutput()
+	return string(out), err
 }

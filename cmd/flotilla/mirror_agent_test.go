@@ -15,10 +15,13 @@ import (
 	"testing"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // TestMirrorAgent follows a mesh with a name from its first account to the agent's removal.
 func TestMirrorAgent(t *testing.T) {
+	t.Parallel()
 	data, root := t.TempDir(), t.TempDir()
 	p := serve(t, build(t), "--data", data, "--name", "n1", "--registry-name", "registry.internal")
 	execute := func(ctx context.Context, args ...string) (string, error) {
@@ -133,7 +136,7 @@ func TestMirrorAgent(t *testing.T) {
 		"config validate --registry-name a.b/c":                               "with a dot or a port",
 		"config validate --registry-name Mesh.x":                              "lower case",
 	} {
-		if _, err := execute(ctx, strings.Fields(line)...); !errors.As(err, new(usageError)) || !strings.Contains(err.Error(), want) {
+		if _, err := execute(ctx, strings.Fields(line)...); !errors.As(err, new(cli.UsageError)) || !strings.Contains(err.Error(), want) {
 			t.Errorf("flotilla %s: %v, want %q", line, err, want)
 		}
 	}

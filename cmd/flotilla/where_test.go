@@ -11,9 +11,12 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/clitest"
 )
 
 func TestParseImage(t *testing.T) {
+	t.Parallel()
 	sum := digest.FromString("x").String()
 	for _, row := range []struct{ image, repo, ref string }{
 		{"app", "app", "latest"},
@@ -35,7 +38,7 @@ func TestParseImage(t *testing.T) {
 		{"docker.io/library/app", "docker.io/library/app", "latest"},
 		{"localhost:5000", "localhost", "5000"},
 	} {
-		i, err := (&remote{server: "https://ann:secret@Registry.example:443"}).parseImageName(row.image)
+		i, err := (&remote{cli.Remote{Server: "https://ann:secret@Registry.example:443"}}).parseImageName(row.image)
 		repo, ref := i.repo, i.ref
 		if row.repo == "" {
 			if err == nil {
@@ -51,6 +54,7 @@ func TestParseImage(t *testing.T) {
 
 // TestPrintWhere: people see at a glance which site has what.
 func TestPrintWhere(t *testing.T) {
+	t.Parallel()
 	sum := func(c string) digest.Digest { return digest.Digest("sha256:" + strings.Repeat(c, 64)) }
 	crowd := strings.Split(strings.Repeat("n ", 10)+"n", " ")
 	w := admin.Whereabouts{
@@ -93,6 +97,7 @@ of the listed blobs, a: complete; b: 1 of 2 blobs, 8.0 MiB missing; c: at least 
 // TestWhereAsks: the question is what the node takes, and may be asked with a
 // password of one's own.
 func TestWhereAsks(t *testing.T) {
+	t.Parallel()
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		name, password, _ := r.BasicAuth()
 		if r.URL.Path != "/flotilla/v1/where" || r.URL.RawQuery != "ref=v1&repo=team%2Fapp" || name != "ann" || password != "secret" {
@@ -103,10 +108,10 @@ func TestWhereAsks(t *testing.T) {
 	}))
 	defer srv.Close()
 	server := strings.Replace(srv.URL, "://", "://ann:secret@", 1)
-	if err := execute(t.Context(), whereCommand(), "team/app:v1", "--json", "--server", server, "--secret-file", "/nowhere"); err != nil {
+	if err := clitest.Execute(t.Context(), whereCommand(), "team/app:v1", "--json", "--server", server, "--secret-file", "/nowhere"); err != nil {
 		t.Error(err)
 	}
-	if err := execute(t.Context(), whereCommand(), "Team/app", "--server", server); err == nil || !strings.Contains(err.Error(), "lower-case") {
+	if err := clitest.Execute(t.Context(), whereCommand(), "Team/app", "--server", server); err == nil || !strings.Contains(err.Error(), "lower-case") {
 		t.Errorf("error %v", err)
 	}
 }
