@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -189,7 +190,14 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 		} else if s.Complete || isItemized {
 			state = "yes"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", image.Name(), cli.ShortDigest(image.Digest), cmp.Or(strings.Join(image.Platforms, ","), "all"), state)
+		platforms := "all"
+		if slices.Contains(s.Sparse, image.Name()) {
+			platforms = "those at the centre"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", image.Name(), cli.ShortDigest(image.Digest), cmp.Or(strings.Join(image.Platforms, ","), platforms), state)
+	}
+	if len(s.Sparse) > 0 {
+		fmt.Fprintf(w, "\nThe centre lacks platforms of %s, so the site does too: push them, or pin the others with --platform.\n", cli.Pluralize(len(s.Sparse), "tag"))
 	}
 	return w.Flush()
 }

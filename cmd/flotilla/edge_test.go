@@ -18,6 +18,16 @@ func TestSiteThatWaitsHasNoMissingSize(t *testing.T) {
 	}
 }
 
+func TestSiteDetailsNameSparseIndexes(t *testing.T) {
+	t.Parallel()
+	sparse := sitelist.Image{Repo: "app", Tag: "v1"}
+	var out strings.Builder
+	err := printSiteDetails(&out, admin.SiteDetails{Listed: []sitelist.Image{sparse, {Repo: "app", Tag: "v2"}}, Sparse: []sitelist.Name{sparse.Name()}})
+	if err != nil || strings.Count(out.String(), "those at the centre") != 1 || !strings.Contains(out.String(), "lacks platforms of 1 tag") {
+		t.Errorf("error %v:\n%s", err, &out)
+	}
+}
+
 // TestEdgeCommands manages sites, tokens and pins at a centre.
 func TestEdgeCommands(t *testing.T) {
 	t.Parallel()

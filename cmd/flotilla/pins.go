@@ -55,7 +55,7 @@ func (f *pinFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&f.sites.Site, "site", "", "name or pattern of the edge sites that keep the images")
 	addLabelSelectorFlag(c, &f.sites.Labels)
 	c.Flags().StringVar(&f.pin.Repo, "repo", "", "pattern of repositories; * matches within a path component, ** any number of components")
-	c.Flags().StringVar(&f.pin.Tag, "tag", "", "pattern of tags; * matches any characters; pins the images that currently have a matching tag (default: all images, with or without a tag)")
+	c.Flags().StringVar(&f.pin.Tag, "tag", "", "pattern of tags; * matches any characters; pins the images that currently have a matching tag (default: all tags; for a zone, also the images without a tag)")
 }
 
 // resolvePinName validates the flags, rewrites the pin's repository to the name that the mesh uses, and
