@@ -239,13 +239,17 @@ told() {
     jq -S 'if .manifests then .manifests |= sort_by(.digest) else . end' "$work/list"
   done
   {
-    manage user list "${to[@]}" | grep -v '^guest ' # whom node 2 alone knows
-    manage robot list "${to[@]}"
+    manage user list "${to[@]}" | grep -v '^guest ' | hide_last_use # whom node 2 alone knows
+    manage robot list "${to[@]}" | hide_last_use
+    if has_level_7; then manage get --all "${to[@]}" | grep -v '^#'; fi
     manage pin list "${to[@]}"
     manage status --json "${to[@]}" | jq .cluster.untaggedAfter
     manage get "${to[@]}" | grep -v '^#' # the revision
   } | tr -s ' '
 }
+
+# hide_last_use: the check's own logins change that column of a list of accounts, which is the last but one.
+hide_last_use() { sed -E 's/ [0-9]{4}-[0-9]{2}-[0-9]{2}( +-)$/ -\1/'; }
 
 # same NODE...: the nodes serve and say what they did as the release.
 same() {
