@@ -5,13 +5,42 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"net/http"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/port"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
+
+func (n *Node) authFeature() feature {
+	return feature{
+		name: "auth",
+		jobs: []job{
+			{name: "note expired accounts", interval: n.cfg.timing().housekeepingInterval, run: n.saveAccountExpiryMark},
+			{name: "refresh the keys of trusted issuers", interval: n.cfg.timing().housekeepingInterval, leaderOnly: true, run: n.auth.RefreshDueKeys},
+			{name: "note used accounts", interval: 10 * time.Minute, run: n.saveAccountLastUse},
+		},
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.HandleFunc("POST "+issuerKeysPath, n.serveIssuerKeysRequest)
+		},
+		metrics: n.collectAuthMetrics,
+		reseal:  n.auth.ResealClientSecret,
+		warnings: []health.Source{
+			health.FromLines(health.IssuerKeys, n.auth.IssuerWarnings),
+			health.FromLines(health.Accounts, n.auth.Notes),
+			health.FromLines(health.SSO, n.auth.SSOWarnings),
+			health.FromLines(health.TokenServer, n.auth.TokenServerWarnings),
+			health.FromLines(health.NodeAccounts, func() []string { lines, _, _ := n.auth.NodeWarnings(); return lines }),
+			health.FromLines(health.NodeSSO, func() []string { _, lines, _ := n.auth.NodeWarnings(); return lines }),
+			health.FromLines(health.NodeTokenServer, func() []string { _, _, lines := n.auth.NodeWarnings(); return lines }),
+		},
+	}
+}
 
 func (n *Node) openAuth() (*auth.Authority, error) {
 	a, err := auth.New(auth.Config{
@@ -28,12 +57,14 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 
 		RequestKeys: n.requestIssuerKeys,
 		CheckHost:   upstream.CheckHost,
+		Cost:        n.cfg.passwordCost,
 		Sealer:      n.trust,
 
 		DirectLogin:    n.cfg.DirectLogin,
 		TrustedProxies: n.cfg.trustedProxies,
 
-		TakenOverName: func(host, name string) (string, bool) { return n.mirror.TakenOverName(host, name) },
+		PatternResolver: upstreams.PatternResolver,
+		TakenOverName:   func(host, name string) (string, bool) { return n.mirror.TakenOverName(host, name) },
 	})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
@@ -64,7 +95,7 @@ func Authorities(file string) (*x509.CertPool, error) {
 // publicTLSConfig returns the TLS configuration of the public port. With --tls-client-ca, client
 // certificates are verified but optional.
 func (n *Node) publicTLSConfig() *tls.Config {
-	c := n.certs.tlsConfig()
+	c := n.certs.TLSConfig()
 	if n.clientCAs != nil {
 		c.ClientCAs, c.ClientAuth = n.clientCAs, tls.VerifyClientCertIfGiven
 	}
@@ -81,11 +112,11 @@ func (n *Node) warnOfInsecureAccess(ctx context.Context) {
 		case <-time.After(joinRetryInterval):
 		}
 	}
-	if n.auth.Open() && isReachableFromNetwork(n.publicLn.Addr()) {
+	if n.auth.Open() && port.IsReachableFromNetwork(n.publicLn.Addr()) {
 		n.log.Warn("the public port is reachable from other machines and there are no accounts: every client that reaches it can pull, push and delete; create an account with flotilla user add",
 			"listen", n.publicLn.Addr().String())
 	}
-	if !n.auth.Open() && n.certs == nil && isReachableFromNetwork(n.publicLn.Addr()) {
+	if !n.auth.Open() && n.certs == nil && port.IsReachableFromNetwork(n.publicLn.Addr()) {
 		n.log.Warn("the public port accepts passwords over plain HTTP: set --tls-cert and --tls-key, or let only a TLS proxy reach it",
 			"listen", n.publicLn.Addr().String())
 	}

@@ -1,13 +1,12 @@
 package node
 
 import (
-	"cmp"
+	"context"
 	"fmt"
-	"os"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/node/disk"
-	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
 // metadataReserve is the disk space, in bytes, that blobs must leave free. The Raft log, state and
@@ -18,6 +17,22 @@ const metadataReserve = 1 << 30
 // room for it.
 const partialDownloadTTL = 30 * 24 * time.Hour
 
+func (n *Node) diskFeature() feature {
+	return feature{
+		name: "disk",
+		jobs: []job{
+			{name: "scrub", interval: 6 * time.Hour, trigger: func() <-chan struct{} { return n.scrubDue }, run: n.scrubBlobs},
+			{name: "expire uploads", interval: time.Minute, run: func(context.Context) { n.disk.Sweep(time.Now()) }},
+			{name: "restart on a writable disk", interval: n.cfg.timing().housekeepingInterval, run: n.restartIfWritableAgain},
+		},
+		warnings: []health.Source{
+			health.FromLine(health.DiskFull, n.diskFullProblem),
+			health.FromLine(health.DiskLow, func() string { return diskPressureProblem(n.disk.Pressure()) }),
+			health.FromLine(health.MetadataUnwritable, n.metadataDiskProblem),
+		},
+	}
+}
+
 // openDisk opens the blob store, even if the disk is full. In that case cached blobs are evicted as soon as
 // the metadata shows which blobs are only cached.
 func (n *Node) openDisk() (*disk.Store, error) {
@@ -26,7 +41,7 @@ func (n *Node) openDisk() (*disk.Store, error) {
 		return nil, fmt.Errorf("data folder: %w", err)
 	}
 	sizes := &n.cfg.sizes
-	capacity, err := n.dataDir.chooseCapacity(sizes.capacity.bytesFor(size), sizes.volume.bytesFor(size))
+	capacity, err := n.dataDir.ChooseCapacity(sizes.capacity.bytesFor(size), sizes.volume.bytesFor(size))
 	if err != nil {
 		return nil, fmt.Errorf("data folder: %w", err)
 	}
@@ -56,21 +71,6 @@ func (n *Node) openDisk() (*disk.Store, error) {
 		n.cfg.Weight, sizes.wholeDiskWeight = weightOf(usable), weightOf(size)
 	}
 	return store, nil
-}
-
-// chooseCapacity returns the size limit of the blob store. An explicit capacity always applies. volumeSize
-// applies only to a directory that has had a limit since its first start, which a marker file records. The
-// Helm chart sets volumeSize by default, and any other directory may already hold more than that, because its
-// volume was enlarged or does not enforce its size.
-func (f *dataDir) chooseCapacity(capacity, volumeSize int64) (int64, error) {
-	marker := f.path("limited")
-	if _, err := os.Stat(marker); err == nil {
-		return cmp.Or(capacity, volumeSize), nil
-	}
-	if limit := cmp.Or(capacity, volumeSize); limit > 0 && f.currentState().meshID() == "" {
-		return limit, durable.WriteFile(marker, nil)
-	}
-	return capacity, nil
 }
 
 // weightOf returns the default weight of a node that may use so many bytes.

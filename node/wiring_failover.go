@@ -1,17 +1,16 @@
 package node
 
-import (
-	"context"
-	"time"
+import "github.com/flotilla-registry/flotilla/node/internal/failover"
 
-	"github.com/flotilla-registry/flotilla/node/internal/failover"
-)
+func (n *Node) failoverFeature() feature {
+	f := feature{name: "failover"}
+	if n.cfg.Managed { // other nodes do not act on --recover, and only report their logs
+		f.jobs = []job{{name: "recover on request", interval: n.cfg.timing().failoverInterval, run: n.failover.Check}}
+	}
+	return f
+}
 
 func (n *Node) openFailover(records *failover.Records) *failover.Service {
-	settle, incomplete := 10*time.Second, 2*time.Minute // longer than an election, and than the start of a pod
-	if n.cfg.Quick {
-		settle, incomplete = time.Second, 2*time.Second
-	}
 	return failover.New(failover.Config{
 		ID:              n.id(),
 		Name:            n.cfg.Name,
@@ -22,15 +21,8 @@ func (n *Node) openFailover(records *failover.Records) *failover.Service {
 		Peers:           n.members.Peers,
 		Client:          n.joinClient,
 		Restart:         func() { n.fail(errRecoveryDue) },
-		SettleDelay:     settle,
-		IncompleteDelay: incomplete,
+		SettleDelay:     n.cfg.timing().failoverSettleDelay,
+		IncompleteDelay: n.cfg.timing().failoverIncompleteDelay,
 		Log:             n.log,
 	})
-}
-
-// checkFailover lets a managed node act on --recover. Other nodes only report their logs.
-func (n *Node) checkFailover(ctx context.Context) {
-	if n.cfg.Managed {
-		n.failover.Check(ctx)
-	}
 }

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"slices"
+	"sync"
 	"testing"
 	"testing/iotest"
 
@@ -78,6 +79,9 @@ func changed(t *rapid.T, base []byte) []byte {
 }
 
 func TestAnyTextComesBack(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs large inputs")
+	}
 	rapid.Check(t, func(t *rapid.T) {
 		piece := rapid.SliceOfN(rapid.Byte(), 0, 3000).Draw(t, "base")
 		base := bytes.Repeat(piece, rapid.SampledFrom([]int{1, 2, 50, 3000}).Draw(t, "times"))
@@ -182,8 +186,21 @@ type failing struct{ err error }
 
 func (f failing) Write([]byte) (int, error) { return 0, f.err }
 
-// lies are frames that say what is not so.
+var (
+	liesOnce sync.Once
+	allLies  map[string][]byte
+)
+
+// lies are frames that say what is not so. They are made once, because one of them packs 256 MiB.
 func lies(t testing.TB) map[string][]byte {
+	if testing.Short() {
+		t.Skip("needs large inputs")
+	}
+	liesOnce.Do(func() { allLies = makeLies(t) })
+	return allLies
+}
+
+func makeLies(t testing.TB) map[string][]byte {
 	type list []int64
 	frame := func(skips, copies, gaps, sames, changes list, values, fresh int) []byte {
 		var columns [7][]byte
@@ -255,6 +272,9 @@ func allocated(f func()) uint64 {
 // TestMemory: what a delta takes does not grow with the texts, the index apart, which has
 // its bound.
 func TestMemory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs large inputs")
+	}
 	base := noise(40<<20, 1)
 	text := append(noise(5<<20, 2), base...)
 	var out bytes.Buffer
