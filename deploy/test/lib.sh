@@ -95,7 +95,7 @@ build_alone() {
 
 # build_all builds flotilla, and the programs for these checks, from this tree.
 build_all() {
-  CGO_ENABLED=0 go build -C "$root" -trimpath -buildvcs=auto -o bin/ ./cmd/...
+  CGO_ENABLED=0 go build -C "$root" -trimpath -buildvcs=auto -o bin/ ./cmd/... ./deploy/test/{balancer,packer,puller,upstreams}
 }
 
 # export_commit COMMIT FOLDER: writes the files of a commit into a new folder.
@@ -124,7 +124,7 @@ build_older() {
 
 # build_balanced builds what a check of a balanced mesh runs.
 build_balanced() {
-  if [[ -z ${FLOTILLA:-} ]]; then build_all; else (cd "$root" && go build -o bin/ ./cmd/balancer); fi
+  if [[ -z ${FLOTILLA:-} ]]; then build_all; else (cd "$root" && go build -o bin/ ./deploy/test/balancer); fi
 }
 
 # free_port sets $port to the next port that nobody answers at, below the range that the system hands out itself.

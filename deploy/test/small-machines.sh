@@ -11,7 +11,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 cases=(cache_fills full_card no_inodes shared_disk damaged_copy read_only_boot wrong_clocks)
 (($# == 0)) || cases=("$@")
-upstreams=${UPSTREAMS:-$root/bin/upstreams} # UPSTREAMS names the program that was built from cmd/upstreams
+upstreams=${UPSTREAMS:-$root/bin/upstreams} # UPSTREAMS names the program that was built from deploy/test/upstreams
 leap=${LEAP:-$root/bin/leap}                # and LEAP that from cmd/faults/leap
 [[ -n ${FLOTILLA:-} && -n ${UPSTREAMS:-} && -n ${LEAP:-} ]] || build_all
 need jq
