@@ -1,15 +1,19 @@
 // Command apicheck prints the incompatible changes between the exported Go APIs of two
 // checkouts of one module, one per line:
 //
-//	apicheck OLD-DIR NEW-DIR
+//	apicheck [-additions LIST] OLD-DIR NEW-DIR
 //
 // The rules are those of golang.org/x/exp/apidiff, except that a type may move to another
 // package of the module behind an alias. The exit status is 0 if the comparison succeeded,
 // whatever it found.
+//
+// With -additions, it prints instead how the file LIST differs from the names that only NEW-DIR
+// exports. additions.txt describes the format.
 package main
 
 import (
 	"errors"
+	"flag"
 	"fmt"
 	"go/types"
 	"os"
@@ -33,18 +37,31 @@ const mergedPath = "merged"
 var methodPrefix = regexp.MustCompile(`^[^ ]*?\.(\(\*)?` + mergedPath + `\.`)
 
 func main() {
-	if len(os.Args) != 3 {
-		fmt.Fprintln(os.Stderr, "usage: apicheck OLD-DIR NEW-DIR")
+	listFile := flag.String("additions", "", "check the added names against this `list`")
+	flag.Parse()
+	if flag.NArg() != 2 {
+		fmt.Fprintln(os.Stderr, "usage: apicheck [-additions LIST] OLD-DIR NEW-DIR")
 		os.Exit(2)
 	}
-	breaks, err := findBreaks(os.Args[1], os.Args[2])
+	findings, err := compareModules(flag.Arg(0), flag.Arg(1), *listFile)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "apicheck:", err)
 		os.Exit(1)
 	}
-	for _, line := range breaks {
+	for _, line := range findings {
 		fmt.Println(line)
 	}
+}
+
+func compareModules(oldDir, newDir, listFile string) ([]string, error) {
+	if listFile == "" {
+		return findBreaks(oldDir, newDir)
+	}
+	list, err := os.ReadFile(listFile)
+	if err != nil {
+		return nil, err
+	}
+	return checkAdditions(oldDir, newDir, string(list))
 }
 
 // findBreaks returns the incompatible changes from the module in oldDir to the one in newDir, sorted.
@@ -68,24 +85,40 @@ func findBreaks(oldDir, newDir string) ([]string, error) {
 	return slices.Compact(breaks), nil
 }
 
-// loadMerged returns the API of the module in dir as one package, with names such as
-// "Ωapi/auth.Account". apidiff follows an alias and compares fields, methods and comparability
-// only within one package. Across packages it reports every moved type and compares nothing.
-func loadMerged(dir string) (*types.Package, error) {
+// loadPackages returns the packages of the module in dir, by their paths within the module.
+func loadPackages(dir string) (map[string]*types.Package, error) {
 	loaded, err := packages.Load(&packages.Config{Dir: dir, Mode: packages.NeedName | packages.NeedTypes | packages.NeedModule}, "./...")
 	if err != nil {
 		return nil, fmt.Errorf("load %s: %w", dir, err)
 	}
-	merged := types.NewPackage(mergedPath, mergedPath)
+	byPath := map[string]*types.Package{}
 	for _, pkg := range loaded {
 		if len(pkg.Errors) > 0 {
 			return nil, fmt.Errorf("load %s: %w", dir, pkg.Errors[0])
 		}
-		path := strings.TrimPrefix(pkg.PkgPath, pkg.Module.Path+"/")
-		isImportable := pkg.Name != "main" && !slices.Contains(strings.Split(path, "/"), "internal")
-		for _, name := range pkg.Types.Scope().Names() {
-			object := pkg.Types.Scope().Lookup(name)
-			isPublic := isImportable && object.Exported()
+		byPath[strings.TrimPrefix(pkg.PkgPath, pkg.Module.Path+"/")] = pkg.Types
+	}
+	return byPath, nil
+}
+
+// isImportable reports whether other modules can import pkg.
+func isImportable(pkg *types.Package) bool {
+	return pkg.Name() != "main" && !slices.Contains(strings.Split(pkg.Path(), "/"), "internal")
+}
+
+// loadMerged returns the API of the module in dir as one package, with names such as
+// "Ωapi/auth.Account". apidiff follows an alias and compares fields, methods and comparability
+// only within one package. Across packages it reports every moved type and compares nothing.
+func loadMerged(dir string) (*types.Package, error) {
+	loaded, err := loadPackages(dir)
+	if err != nil {
+		return nil, err
+	}
+	merged := types.NewPackage(mergedPath, mergedPath)
+	for path, pkg := range loaded {
+		for _, name := range pkg.Scope().Names() {
+			object := pkg.Scope().Lookup(name)
+			isPublic := isImportable(pkg) && object.Exported()
 			mergedName := path + "." + name
 			if isPublic {
 				mergedName = exportPrefix + mergedName

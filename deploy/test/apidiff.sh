@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Compares the exported Go API of this tree with each released commit, and fails on an incompatible change. A type may move
 # to another package behind an alias; its fields, methods and comparability are still compared (see .tools/apicheck).
+# It also fails on a name that the last release lacks, unless .tools/apicheck/additions.txt gives its reason.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
@@ -26,5 +27,8 @@ for release in "${releases[@]}"; do
     breaks=$((breaks + 1))
   done <"$work/changes"
 done
-say "apidiff: $breaks incompatible changes since ${releases[*]}"
-((breaks == 0))
+list=.tools/apicheck/additions.txt list_state=current
+"$work/apicheck" -additions "$root/$list" "$work/${releases[-1]}" "$root" | tee "$work/additions"
+[[ ! -s $work/additions ]] || list_state=outdated
+say "apidiff: $breaks incompatible changes since ${releases[*]}; $list is $list_state"
+[[ $breaks == 0 && $list_state == current ]]

@@ -139,6 +139,7 @@ for commit in "${releases[@]}"; do
   chart=$work/$commit/deploy/helm render
   upgrades "an upgrade from $commit"
 done
+commit=7bb9745 # the last chart that rendered the secret itself, and had no values for backups
 chart=$work/$commit/deploy/helm render -f "$work/released.yaml"
 upgrades "an upgrade of a release with join" -f "$work/released.yaml" --is-upgrade
 holds "renames no node" 'FLOTILLA_NAME, valueFrom: .*metadata.name'

@@ -9,8 +9,7 @@
 #   upgrade10    ten sites at once
 #   upgradefast  links of more and more Mbit/s, UPGRADE_LINKS: is a difference taken where it is quicker?
 #   shapes       the same upgrade in squashed, split, moved and other images, see lab-shapes.sh
-#   mixed        one zone runs this build and the other one the last release, which is built from the git history unless
-#                RELEASED names a binary
+#   mixed        one zone runs this build and the other one a release, which is built from the git history
 #
 # UPGRADE_PAIRS and UPGRADE_BUILDERS choose some for upgrade2, and the first pair is that of upgradefast.
 
@@ -281,12 +280,17 @@ mixed_upgrade() {
 
 has_crossed() { (($(zone_bytes "$1") > $2)); }
 
-# A mesh of the release has one of its two zones upgraded. A layer crosses as a delta in either direction, for a pull and
-# for the copy of a push. A bare file, for which the release has no deltas, still arrives.
 mixed() {
-  local today=$flotilla released=${RELEASED:-$work/released} flotilla fault upgraded host layer bare came
-  local -A direction=([h0]="this build to ${releases[-1]}" [h1]="${releases[-1]} to this build") cause=([-]=pull [copies]=push)
-  [[ -n ${RELEASED:-} ]] || build_commit "${releases[-1]}" "$released"
+  mix_with_release 7bb9745 # knows only the first format of deltas
+  mix_with_release "${releases[-1]}"
+}
+
+# mix_with_release COMMIT: a mesh of the release has one of its two zones upgraded. A layer crosses as a delta in either
+# direction, for a pull and for the copy of a push. A bare file, for which the first format has no deltas, still arrives.
+mix_with_release() {
+  local today=$flotilla released=$work/flotilla-$1 flotilla fault upgraded host layer bare came
+  local -A direction=([h0]="this build to $1" [h1]="$1 to this build") cause=([-]=pull [copies]=push)
+  build_commit "$1" "$released"
   make_mixed_files
   deltas_of=([h1]=always)
   say $'\n'"| mixed versions | for a | sent / layer | at most | came as, with the old image | sent / bare file | |"
