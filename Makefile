@@ -9,7 +9,7 @@ MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/flotilla-credential-provider deploy/package/scripts/*.sh
 RELEASE_CHECKS ?= vuln fuzz cross quotas token-server mirror migration bundles web sso monitoring packages installs stories kube kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins token-server quotas mirror migration bundles proxies web sso screenshots helm kube monitoring upgrade kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds scale retention-scale edge edge-scale edge-floor lab cross packages image-push installs stories clean
+.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins token-server quotas mirror migration bundles proxies web sso screenshots helm kube monitoring upgrade kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds scale retention-scale edge edge-scale lab cross packages image-push installs stories clean
 
 help: ## list the commands
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
@@ -144,7 +144,7 @@ mirror-bench: ## measure pulls through a mirror beside the reference registry's 
 zone-bench: ## measure pushes with "survive zone" and "survive node" over links of 30 and 150 ms (FAULT_TOPOLOGIES)
 	@FAULT_SCENARIOS=price deploy/test/faults.sh
 
-login-bench: ## check that each kind of cached login adds at most 5 % to a manifest GET
+login-bench: ## check that each kind of cached login adds at most 5 points more to a manifest GET than its header alone
 	@go test -run '^$$' -bench BenchmarkCachedLogin -benchtime 20000x -v ./api
 
 far-node: ## check that nodes 150 and 600 ms from the leader keep up with the log
@@ -161,9 +161,6 @@ retention-scale: ## check the CPU of a retention pass over 100,000 tags and that
 
 edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nodes, against their targets (EDGE_SITES)
 	@deploy/test/edge-scale.sh $(EDGE_SITES)
-
-edge-floor: ## measure how the CPU of a change grows from 1,000 to 10,000 sites at a bare HTTP/2 server (EDGE_SITES)
-	@go run ./deploy/test/edgefloor $(EDGE_SITES)
 
 lab: ## let many hosts with shaped links pull one image at once (as root; LAB_RUNS, LAB_ROUNDS)
 	@deploy/test/lab.sh $(LAB_RUNS)

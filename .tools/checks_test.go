@@ -54,3 +54,27 @@ checks: 1 passed, 1 failed, 1 skipped
 		}
 	}
 }
+
+// TestVerdicts runs the functions of deploy/test/lib.sh with which the scripts judge their figures.
+func TestVerdicts(t *testing.T) {
+	for call, want := range map[string]string{
+		"judge_goal 9 '<=' 10":      "met",
+		"judge_goal 11.4 '<=' 10":   "near",
+		"judge_goal 11.6 '<=' 10":   "MISSED",
+		"judge_goal 8.6 '>=' 10":    "near",
+		"judge_goal 8.4 '>=' 10":    "MISSED",
+		"judge_goal 1e+03 '>' 10":   "met",
+		"judge_goal 0 '<=' 0":       "met",
+		"judge_goal 1 '<=' 0":       "MISSED",
+		"judge_goal '' '<=' 10":     "MISSED",
+		"judge_goal -nan '<=' 10":   "MISSED",
+		"judge_limit 10 '==' 10":    "met",
+		"judge_limit 10 '<' 10":     "MISSED",
+		"judge_limit 10.01 '<=' 10": "MISSED",
+	} {
+		out, err := exec.Command("bash", "-euc", "source ../deploy/test/lib.sh; "+call).CombinedOutput()
+		if string(out) != want+"\n" || (err != nil) != (want == "MISSED") {
+			t.Errorf("%s: %q, %v; want %s", call, out, err, want)
+		}
+	}
+}

@@ -21,8 +21,9 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// maxCachedLoginRatio bounds the time of a manifest GET with a cached login, relative to one without a login.
-const maxCachedLoginRatio = 1.05
+// maxCachedLoginPoints bounds what a cached login adds to a manifest GET beyond carrying its header, in
+// percent of a request without a login. The mesh does not choose the length of others' tokens.
+const maxCachedLoginPoints = 5
 
 // BenchmarkCachedLogin compares manifest GETs over a kept-alive connection on loopback, where a login has
 // its greatest share. The kinds of request take turns, so that all see the same noise, and the medians are compared.
@@ -82,10 +83,11 @@ func compareLogin(b *testing.B, client *http.Client, url, authorization string) 
 		return slices.Sorted(slices.Values(rows[row].times))[len(rows[row].times)/2].Seconds() * 1e6
 	}
 	anonymous, padded, loggedIn := median(0), median(1), median(2)
+	points := 100 * (loggedIn - padded) / anonymous
 	b.Logf("%.1f µs without a login; with one of %d bytes %.3f times as long: %+.1f %% for carrying the header, %+.1f %% for checking it",
-		anonymous, len(authorization), loggedIn/anonymous, 100*(padded-anonymous)/anonymous, 100*(loggedIn-padded)/anonymous)
-	if loggedIn/anonymous > maxCachedLoginRatio {
-		b.Errorf("the ratio exceeds the bound of %.2f", maxCachedLoginRatio)
+		anonymous, len(authorization), loggedIn/anonymous, 100*(padded-anonymous)/anonymous, points)
+	if points > maxCachedLoginPoints {
+		b.Errorf("the login costs more than %d points above its header alone", maxCachedLoginPoints)
 	}
 }
 

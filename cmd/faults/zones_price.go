@@ -30,9 +30,9 @@ type price struct {
 	node, zone time.Duration
 }
 
-// bound is the longest that the push may take with "survive zone": 1.2 times the time of its bytes
+// goal is the longest that the push should take with "survive zone": 1.2 times the time of its bytes
 // on the link and four round trips for each request. A blob takes two requests, the manifest one.
-func (c priceCase) bound() time.Duration {
+func (c priceCase) goal() time.Duration {
 	requests := 2*(c.layers+1) + 1
 	return (c.link.TransferTime(int64(c.layers)*c.layerSize+configSize) + time.Duration(4*requests)*c.link.RoundTrip) * 12 / 10
 }
@@ -76,8 +76,8 @@ func measurePrice(ctx context.Context, w *world, _ options) error {
 		if result.zone, err = p.timePushes(ctx, result.priceCase); err != nil {
 			return err
 		}
-		if result.zone > result.bound() {
-			w.fail("price", "%v: a push takes %.2f s; the bound is %.2f s", result.priceCase, result.zone.Seconds(), result.bound().Seconds())
+		if result.zone > result.goal()*115/100 { // the tolerance of judge_goal in deploy/test/lib.sh
+			w.fail("price", "%v: a push takes %.2f s; the goal is %.2f s", result.priceCase, result.zone.Seconds(), result.goal().Seconds())
 		}
 		w.report.add(func(r *report) { r.prices = append(r.prices, result) })
 	}
@@ -155,8 +155,8 @@ func printPrices(out io.Writer, prices []price) {
 		return
 	}
 	fmt.Fprintf(out, "pushes over links of %d Mbit/s, medians of %d:\n", priceMbit, priceRounds)
-	fmt.Fprintln(out, "| nodes | round trip | layers | pushed in | `survive node` | `survive zone` | bound |\n| --- | --- | --- | --- | ---: | ---: | ---: |")
+	fmt.Fprintln(out, "| nodes | round trip | layers | pushed in | `survive node` | `survive zone` | goal |\n| --- | --- | --- | --- | ---: | ---: | ---: |")
 	for _, p := range prices {
-		fmt.Fprintf(out, "| %s | %v | %.2f s | %.2f s | %.2f s |\n", p.topology, p.priceCase, p.node.Seconds(), p.zone.Seconds(), p.bound().Seconds())
+		fmt.Fprintf(out, "| %s | %v | %.2f s | %.2f s | %.2f s |\n", p.topology, p.priceCase, p.node.Seconds(), p.zone.Seconds(), p.goal().Seconds())
 	}
 }

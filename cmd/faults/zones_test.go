@@ -24,7 +24,7 @@ func TestLinkCasesCoverEveryLinkAndDirection(t *testing.T) {
 func TestPriceBound(t *testing.T) {
 	// The layer and the config need one second, and five requests get 20 round trips.
 	c := priceCase{link: rig.Link{RoundTrip: 150 * time.Millisecond, Mbit: 8}, layers: 1, layerSize: 1_000_000 - configSize}
-	if got, want := c.bound(), 4800*time.Millisecond; got != want {
+	if got, want := c.goal(), 4800*time.Millisecond; got != want {
 		t.Errorf("the bound is %v, want %v", got, want)
 	}
 }

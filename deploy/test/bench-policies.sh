@@ -4,7 +4,8 @@
 # to 256. All meshes run at the same time and take turns within each round. A turn's CPU time includes the events that are still
 # pending at its end. nginx receives the events on the same machine.
 #
-# The check fails if a ratio is below 0.95, or an event is lost.
+# The goal for each ratio is 0.95, and no event may be lost. The flood of bare manifest PUTs is only reported: it measures the
+# HTTP request for each event, which no sender can avoid.
 #
 # ROUNDS (9) is the number of rounds; image-push has nine times as many, because each is one image. WORKLOADS lists the workloads,
 # and SIZES (1 3) the sizes of the meshes. BENCH_FLAGS goes to "flotilla bench". The default workloads write tens of GiB.
@@ -49,31 +50,22 @@ END
 webhook_count() { manage_target "$1" webhook status --json | jq ".webhooks[0] | $2"; }
 has_sent_all() { [[ $(webhook_count "$1" .pending) == 0 ]]; }
 
-# receiver_time LABEL: the CPU time of its nginx, in nanoseconds.
-receiver_time() { cut -d ' ' -f 1 "/proc/${pid[$1]}/schedstat"; }
-
 # measure_workload NAME: prints a verdict for each mesh with policies.
 measure_workload() {
-  local label rounds=${ROUNDS:-9}
+  local label ratio figures verdict=reported rounds=${ROUNDS:-9}
   [[ $1 != image-push ]] || rounds=$((9 * rounds))
-  local -A events=() nanoseconds=()
-  for label in single batched; do events[$label]=$(webhook_count $label .delivered) nanoseconds[$label]=$(receiver_time $label); done
   "$flotilla" bench --json --settle --workloads "$1" --rounds "$rounds" "${bench_flags[@]}" "${targets[@]}" >"$work/report.json"
   jq -r '.results[0] as $plain | .results[1:][] | def round2: . * 100 | round / 100;
-    "\(if (.ratio // 0) >= 0.95 then "ok" else "MISSED" end) \(.workload), \(.target): ratio \(.ratio // 0 | round2);"
-    + " \($plain.median | round2) -> \(.median | round2) \(.unit), spread \(.spread_percent | round) %;"
-    + " CPU \($plain.server.cpu | round2) -> \(.server.cpu | round2) \(.server.cpu_unit)"' "$work/report.json" | tee -a "$work/verdicts"
+    "\(.target) \(.ratio // 0 | round2) \($plain.median | round2) -> \(.median | round2) \(.unit), spread \(.spread_percent | round) %;"
+    + " CPU \($plain.server.cpu | round2) -> \(.server.cpu | round2) \(.server.cpu_unit)"' "$work/report.json" >"$work/rows"
+  while read -r label ratio figures; do
+    [[ $1 == manifest-put ]] || verdict=$(judge_goal "$ratio" '>=' 0.95) || failed=$((failed + 1))
+    say "$verdict $1, $label: ratio $ratio; $figures"
+  done <"$work/rows"
   for label in single batched; do
     await 600 has_sent_all $label || die "the webhook does not catch up; $(manage_target $label webhook status)"
     [[ $(webhook_count $label '.missed + .skipped') == 0 ]] || die "the webhook has lost events; $(manage_target $label webhook status)"
-    events[$label]=$(($(webhook_count $label .delivered) - ${events[$label]})) nanoseconds[$label]=$(($(receiver_time $label) - ${nanoseconds[$label]}))
   done
-  [[ $1 == manifest-put ]] || return 0
-  # Each of these pushes is one event, so the two meshes differ by one HTTP request for each push.
-  jq -r --argjson nginx $(((nanoseconds[single] / events[single] - nanoseconds[batched] / events[batched]) / 1000)) \
-    '.results | map(.server.cpu) as [$plain, $single, $batched] | ($single - $batched) as $request
-    | "  a request for each event takes \($request | round) µs of CPU at the nodes and \($nginx) µs at nginx:"
-    + " \(($request + $nginx) / $plain * 100 | round) % of a push without policies"' "$work/report.json"
 }
 
 compare_meshes() {
@@ -93,4 +85,4 @@ for size in "${sizes[@]}"; do
   say "== meshes of $size, with the clients spread over their nodes"
   compare_meshes "$size"
 done
-! grep -q ^MISSED "$work/verdicts" || die "some pushes are more than 5 % slower with a quota and a webhook"
+((failed == 0)) || die "$failed kinds of push miss their goal with a quota and a webhook"

@@ -97,7 +97,6 @@ has_received() { (($(sent_to "$1") >= $2)); }
 
 # ratio A B
 ratio() { awk -v a="$1" -v b="$2" 'BEGIN { printf "%.3f\n", a / b }'; }
-is_at_most() { awk -v a="$1" -v b="$2" 'BEGIN { exit !(a != "" && a <= b) }'; }
 
 # tag_at SHOP REPOSITORY: the digest that the shop serves for the pinned tag.
 tag_at() { curl_at "$1" "/v2/$2/manifests/stable" -I -H "Accept: $accept" | tr -d '\r' | sed -n 's/^docker-content-digest: //Ip'; }
@@ -171,8 +170,8 @@ time_moved_tag() {
     link_set "${link_kinds[shop]}"
     took=$(awk -v from="$moved_at" '{ printf "%.1f", $1 - from }' "$work/watch-$shop.log")
     bound=$(awk -v b="$size" -v kbit="$down" 'BEGIN { printf "%.1f", 1.15 * b * 8 / kbit / 1000 + 5 }')
-    say "  shop-$shop, ${link_kinds[shop]}: complete after ${took:-more than 180} s of at most $bound; $(ratio "$(sent_to "$shop")" "$size") times the bytes"
-    expect "shop-$shop is complete in time" is_at_most "$took" "$bound"
+    say "  shop-$shop, ${link_kinds[shop]}: complete after ${took:-more than 180} s, with a goal of $bound; $(ratio "$(sent_to "$shop")" "$size") times the bytes"
+    expect "shop-$shop is complete in time" judge_goal "$took" '<=' "$bound"
   done
   expect "where --site counts all shops" centre where pos/till:stable --site 'shop-*' --wait 30s
   for shop in "${shops[@]}"; do expect_complete 1 "$shop" pos/till; done
@@ -217,8 +216,8 @@ case_power_cut() {
     expect_complete 180 "$shop" "own/shop-$shop"
     crossed=$(ratio "$(sent_to "$shop")" "$size")
     say "  shop-$shop, ${link_kinds[shop]}: cut at ${crossed_at_cut[$shop]} times the bytes; $crossed in the end"
-    expect "shop-$shop is cut in mid-download" is_at_most "${crossed_at_cut[$shop]}" 0.9
-    expect "at most 1.1 times the bytes cross to shop-$shop" is_at_most "$crossed" 1.1
+    expect "shop-$shop is cut in mid-download" judge_limit "${crossed_at_cut[$shop]}" '<=' 0.9
+    expect "at most 1.1 times the bytes cross to shop-$shop" judge_limit "$crossed" '<=' 1.1
   done
 }
 
@@ -238,7 +237,7 @@ case_cut_link() {
   expect_complete 330 2 own/shop-2 # retries are at most five minutes apart
   crossed=$(ratio "$(sent_to 2)" "$size")
   say "  complete $((SECONDS - since)) s after the link's return; $crossed times the bytes"
-  expect "the download continues where it was" is_at_most "$crossed" 1.1
+  expect "the download continues where it was" judge_limit "$crossed" '<=' 1.1
 }
 
 # Another program leaves 1 MiB of the disk of shop 3 free, and later frees the rest.
@@ -271,7 +270,7 @@ case_revoked() {
   expect "the shop says revoked" within 30 shop_says 4 revoked
   expect "the download ends" within 30 is_quiet 4
   say "  the download ended at $(ratio "$(sent_to 4)" "$size") times the bytes"
-  expect "the download ends early" is_at_most "$(sent_to 4)" "$((size * 9 / 10))"
+  expect "the download ends early" judge_limit "$(sent_to 4)" '<=' "$((size * 9 / 10))"
   expect "the shop serves the old image" serves_image 4 own/shop-4 "$old"
   expect "the reusable token does not enrol the shop again" shop_says 4 revoked
   centre edge add shop-4 --allow 'pos/**' --allow 'own/**' >"$work/token-4"
@@ -379,7 +378,7 @@ expect_idle() {
     read -r bits requests reports < <(awk 'NR == 2 { printf "%.1f %d %d", ($2 - b) * 8 / ($1 - t), $3 - n, $4 - r }
       { t = $1; b = $2; n = $3; r = $4 } END { print "" }' "$work/polls-$shop.log")
     say "  shop-$shop, ${link_kinds[shop]}: ${bits:-unknown} bit/s, ${requests:-unknown} requests in $polls polls"
-    expect "shop-$shop costs at most 150 bit/s" is_at_most "$bits" 150
+    expect "shop-$shop costs at most 150 bit/s" judge_limit "$bits" '<=' 150
     expect "shop-$shop only polls and reports" equal "$((requests - reports))" "$polls"
     expect "shop-$shop reports once in each full hour" equal "$reports" "$((polls / polls_per_hour))"
   done

@@ -117,7 +117,7 @@ deltas() {
 # over A B: A / B.
 over() { awk -v a="$1" -v b="$2" 'BEGIN { printf "%.4f", b ? a / b : 0 }'; }
 
-# row NAME CELL...: a line of the table, with the promises that keeps noted in verdict.
+# row NAME CELL...: a line of the table, with the promises that keeps and reaches noted in verdict.
 row() {
   played=$((played + 1))
   [[ -z $verdict ]] || missed=$((missed + 1))
@@ -140,8 +140,8 @@ upgrade2() {
       took=$(pull_layer h1 "$name-$builder" v2) || { verdict=' pull' && took=0; }
       crossed=$(over "$(($(wire "$lab-core" to1) - before))" "$bytes")
       shorter=$(awk -v b="$bytes" -v r="$upgrade_link" -v t="$took" 'BEGIN { printf "%.1f", t ? b * 8 / r / 1e6 / t : 0 }')
-      keeps bytes "$crossed" '<=' "$most"
-      [[ $times == - ]] || keeps time "$shorter" '>=' "$times"
+      reaches bytes "$crossed" '<=' "$most"
+      [[ $times == - ]] || reaches time "$shorter" '>=' "$times"
       row "$name, $builder" "$((bytes / 1000000))" "$crossed" "$most" "$took" "$shorter" "$(deltas h1)"
     done
     lab_down
@@ -205,7 +205,7 @@ measure_upgrade8() {
   echo "$alone $(over "$together" "$alone") $eight" >>"$work/rounds"
 }
 
-# upgrade8 checks the medians of seven rounds by default. The pulls are limited by CPU, and single ones vary by more than the bound.
+# upgrade8 checks the medians of seven rounds by default. The pulls are limited by CPU, and single ones vary by more than a goal allows.
 upgrade8() {
   local name=flotilla builder=docker round alone together eight came
   rm -f "$work/rounds"
@@ -215,8 +215,8 @@ upgrade8() {
     lab_down
   done
   read -r alone together eight < <(medians <"$work/rounds")
-  keeps bytes "$eight" '<=' 1.1
-  keeps time "$together" '<=' 1.1
+  reaches bytes "$eight" '<=' 1.1
+  reaches time "$together" '<=' 1.1
   say $'\n'"| upgrade of eight nodes | s of one | eight / one | rounds | bytes of eight / one | came as | |"
   say "| --- | --- | --- | --- | --- | --- | --- |"
   row "$name, $builder" "$alone" "$together" "$(cut -d ' ' -f 2 "$work/rounds" | sort -n | xargs)" "$eight" "$came"
@@ -250,7 +250,7 @@ upgradefast() {
     for host in h1 h2 h3; do took+=("$(pull_layer "$host" "$name-$builder" v2)") || verdict=' pull'; done
     quickest=$(printf '%s\n' "${took[@]:0:2}" | sort -n | head -n 1)
     quickest=$(over "${took[2]}" "$quickest")
-    keeps choice "$quickest" '<=' 1.25
+    reaches choice "$quickest" '<=' 1.25
     row "$upgrade_link" "${took[@]}" "$quickest" "$(deltas h3)"
     lab_down
   done

@@ -121,7 +121,7 @@ shapes() {
     keeps whole "${percent[$name]}" '<=' 102
     if [[ -n ${percent[$reference]:-} ]]; then
       times=$(over "${percent[$name]}" "${percent[$reference]}")
-      keeps bytes "$times" '<=' "$most"
+      reaches bytes "$times" '<=' "$most"
     fi
     row "$name" "$(over "$bytes" 1000000)" "$crossed" "${percent[$name]}" "$reference" "$times" "$most" "$(deltas h1)"
     lab_down

@@ -53,20 +53,18 @@ upload_measure() {
 
 # uploads_measure [RUN...]: plays the runs named, else all, and adds them to $played and $missed.
 uploads_measure() {
-  local name method rate mib bound round confirmed copied sent verdict has_header=0 sites=4 fault=copies
+  local name method rate mib bound round confirmed copied sent verdict='' has_header=0 sites=4 fault=copies
   while read -r name method rate mib bound; do
     [[ -n $name ]] || continue
     (($# == 0)) || [[ " $* " == *" $name "* ]] || continue
     ((has_header++ > 0)) || printf '%s\n' '| run | confirmed / limit | all copies / limit | busiest node out / B | |' '| --- | --- | --- | --- | --- |'
-    played=$((played + 1)) verdict=ok
     rm -f "$work/rounds"
     for ((round = 0; round < ${LAB_ROUNDS:-1}; round++)); do
-      upload_measure "$method" >>"$work/rounds" || verdict="FAILED in some round"
+      upload_measure "$method" >>"$work/rounds" || verdict=' round'
       lab_down
     done
     read -r confirmed copied sent < <(medians <"$work/rounds") || true
-    [[ $verdict != ok ]] || verdict=$(judge "$copied" - - - - "$bound" - - - -)
-    [[ $verdict == ok ]] || missed=$((missed + 1))
-    say "| $name | $confirmed | $copied | $sent | $verdict |"
+    reaches time "$copied" '<=' "$bound"
+    row "$name" "$confirmed" "$copied" "$sent"
   done <<<"$upload_runs"
 }

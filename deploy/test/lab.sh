@@ -150,15 +150,6 @@ medians() {
     }'
 }
 
-# judge VALUES... -- BOUNDS...: whether each value keeps its bound.
-judge() {
-  local values=("${@:1:5}") bounds=("${@:6:5}") i verdict=ok
-  for i in "${!values[@]}"; do
-    [[ ${bounds[i]} == - ]] || awk -v a="${values[i]}" -v b="${bounds[i]}" 'BEGIN { exit !(a <= b) }' || verdict="MISSED (${values[i]} > ${bounds[i]})"
-  done
-  say "$verdict"
-}
-
 need_namespaces
 need curl
 if [[ -z ${FLOTILLA:-} ]]; then
@@ -175,18 +166,21 @@ while read -r name n rate mib layer_count gap fault sites thin must; do
   ((played > 0)) || say "| --- | --- | --- | --- | --- | --- | --- | --- | --- |"
   played=$((played + 1))
   rm -f "$work/rounds"
-  broken=0
+  verdict=''
   for ((round = 0; round < ${LAB_ROUNDS:-1}; round++)); do
-    if [[ $fault == idle ]]; then measure_idle; else measure; fi >>"$work/rounds" || { say "  a round of $name failed" >&2 && broken=1; }
+    if [[ $fault == idle ]]; then measure_idle; else measure; fi >>"$work/rounds" || { say "  a round of $name failed" >&2 && verdict=' round'; }
     lab_down
   done
   [[ -s $work/rounds ]] || { say "| $name | failed |" && missed=$((missed + 1)) && continue; }
   read -r slowest median seed all first line < <(medians <"$work/rounds")
   read -ra bounds <<<"$must"
-  verdict=$(judge "$slowest" "$seed" "$all" "$first" "$line" "${bounds[@]}")
-  ((broken == 0)) || verdict="FAILED in some round"
-  [[ $verdict == ok ]] || missed=$((missed + 1))
-  say "| $name | $slowest | $(cut -d ' ' -f 1 "$work/rounds" | sort -n | tr '\n' ' ')| $median | $seed | $all | $first | $line | $verdict |"
+  [[ ${bounds[0]} == - ]] || reaches time "$slowest" '<=' "${bounds[0]}"
+  [[ ${bounds[1]} == - ]] || keeps seed "$seed" '<=' "${bounds[1]}"
+  [[ ${bounds[2]} == - ]] || keeps bytes "$all" '<=' "${bounds[2]}"
+  [[ ${bounds[3]} == - ]] || reaches first-byte "$first" '<=' "${bounds[3]}"
+  [[ ${bounds[4]} == - ]] || keeps line "$line" '<=' "${bounds[4]}"
+  [[ -z $verdict ]] || missed=$((missed + 1))
+  say "| $name | $slowest | $(cut -d ' ' -f 1 "$work/rounds" | sort -n | tr '\n' ' ')| $median | $seed | $all | $first | $line | ${verdict:+MISSED:}${verdict:-ok} |"
 done <<<"$runs"
 links_measure "$@"
 deltas_measure "$@"

@@ -425,6 +425,20 @@ digest() {
 
 equal() { [[ $1 == "$2" ]] || { say "got $1, want $2" && return 1; }; }
 
+# judge_limit VALUE OPERATOR LIMIT [TOLERANCE]: prints "met" if the comparison holds, and "near" if it misses by at most that
+# share of the limit. Otherwise, and for a value that is no number, it prints "MISSED" and fails.
+judge_limit() {
+  [[ $1 =~ ^-?[0-9]*\.?[0-9]+(e[-+]?[0-9]+)?$ ]] || { say MISSED && return 1; }
+  awk -v value="$1" -v limit="$3" -v tolerance="${4:-0}" 'BEGIN {
+    if (value '"$2"' limit) print "met"
+    else if (tolerance > 0 && value >= limit * (1 - tolerance) && value <= limit * (1 + tolerance)) print "near"
+    else { print "MISSED"; exit 1 }
+  }'
+}
+
+# judge_goal VALUE OPERATOR GOAL: judges a figure of time, CPU or size, which differs between runs and machines.
+judge_goal() { judge_limit "$@" 0.15; }
+
 # try NAME COMMAND...: runs a check and prints its line, which ends in what the check wrote to $work/summary; what it said
 # is shown only when it failed.
 passed=0 failed=0

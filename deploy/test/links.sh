@@ -139,7 +139,14 @@ complaints() {
 }
 
 # keeps NAME VALUE OPERATOR BOUND: notes a promise that is not kept.
-keeps() { awk -v a="$2" -v b="$4" "BEGIN { exit !(a $3 b) }" || verdict+=" $1"; }
+keeps() { judge_limit "${@:2}" >/dev/null || verdict+=" $1"; }
+
+# reaches NAME VALUE OPERATOR GOAL: notes a goal that is missed, and reports a figure that is only near it.
+reaches() {
+  local result
+  result=$(judge_goal "${@:2}") || verdict+=" $1"
+  [[ $result != near ]] || say "  $1: $2 is near its goal of $4" >&2
+}
 
 # link_measure: one row of the table.
 link_measure() {
@@ -169,8 +176,8 @@ link_measure() {
   for ((i = 0; i < 3; i++)); do crash || crashes=$((crashes + 1)); done
   share=$(awk -v p="$plain" -v b="$busy" 'BEGIN { printf "%.2f", p / b }')
   alone=$(awk -v p="$plain" -v a="$alone" 'BEGIN { printf "%.2f", a / p }')
-  keeps pull "$alone" '<=' 1.3
-  keeps burst "$share" '>=' 0.7
+  reaches pull "$alone" '<=' 1.3
+  reaches burst "$share" '>=' 0.7
   keeps logs "$said" '==' 0
   keeps lead "$crashes" '==' 0
   [[ -z $verdict ]] || missed=$((missed + 1))

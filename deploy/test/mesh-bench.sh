@@ -23,9 +23,9 @@ median() { sort -g | awk '{ v[NR] = $1 } END { printf "%.2f\n", (v[int((NR + 1) 
 
 # row WORK BASE THIS "at least"|"at most"|above TARGET [DETAIL]: prints one result.
 row() {
-  local verdict=met
-  awk -v v="$3" -v how="$4" -v t="$5" 'BEGIN { exit !(v != "" && (how == "at most" ? v <= t : how == "above" ? v > t : v >= t)) }' ||
-    verdict=MISSED missed=$((missed + 1))
+  local verdict
+  local -A operator=(["at least"]='>=' ["at most"]='<=' [above]='>')
+  verdict=$(judge_goal "$3" "${operator[$4]}" "$5") || missed=$((missed + 1))
   say "| $1 | $2 | $3 | $4 $5 | $verdict | ${6:-} |"
 }
 

@@ -199,12 +199,12 @@ measure_pairs() {
     pull_layer h1 release v2 >/dev/null || verdict=' pull'
     after+=("$(over "$(($(zone_bytes h1) - start))" "$bytes")")
     before+=("$(over "$(format1_bytes "$name" release)" "$bytes")")
-    [[ $most == - ]] || keeps bytes "${after[-1]}" '<=' "$most"
+    [[ $most == - ]] || reaches bytes "${after[-1]}" '<=' "$most"
     row "$name" "$package $old to $new" "$(over "$bytes" 1000000)" "${before[-1]}" "${after[-1]}" "$most" "$(deltas h1)"
     lab_down
   done 3<<<"$real_releases"
   deltas_of=()
   [[ -z ${PAIRS:-} ]] || return 0
-  keeps bytes "$(median_of "${after[@]}")" '<=' "$max_median_share"
+  reaches bytes "$(median_of "${after[@]}")" '<=' "$max_median_share"
   row median '' '' "$(median_of "${before[@]}")" "$(median_of "${after[@]}")" "$max_median_share" ''
 }

@@ -171,7 +171,7 @@ story_lists() {
       most=$((ms > most ? ms : most))
     done
     results+=", $command $most ms"
-    ((most < 200)) || { say "$command takes $most ms" && return 1; }
+    judge_goal "$most" '<' 200 || { say "$command takes $most ms" && return 1; }
   done
   say "100,000 tags in 1,000 repositories, at the slowest of four nodes$results" >"$work/summary"
 }

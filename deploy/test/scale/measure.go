@@ -28,7 +28,6 @@ type result struct {
 	// CPU times, without what the node uses anyway meanwhile.
 	start       time.Duration // from the start until the node is quiet
 	dryRun      time.Duration
-	listing     time.Duration // of this program, which only reads the names of the blobs: the floor of dryRun
 	pass        time.Duration
 	changedPass time.Duration // a pass after every directory of blobs has changed
 
@@ -198,41 +197,15 @@ func (m *measurement) measureNodeCPU(count int, work func() error) (time.Duratio
 // sample is equally precise.
 func measureDryRuns(ctx context.Context, all []*measurement) error {
 	largest := all[len(all)-1].images
-	err := measureInTurns(all, func(m *measurement) (time.Duration, error) {
+	return measureInTurns(all, func(m *measurement) (time.Duration, error) {
 		return m.measureNodeCPU(largest/m.images, func() error { return m.runDryRun(ctx) })
 	}, func(m *measurement, cpu time.Duration) { m.dryRun = cpu })
-	if err != nil {
-		return err
-	}
-	return measureInTurns(all, func(m *measurement) (time.Duration, error) {
-		count, before := largest/m.images, readCPUTime(os.Getpid())
-		for range count {
-			if err := m.readBlobNames(); err != nil {
-				return 0, err
-			}
-		}
-		return (readCPUTime(os.Getpid()) - before) / time.Duration(count), nil
-	}, func(m *measurement, cpu time.Duration) { m.listing = cpu })
 }
 
 func (m *measurement) runDryRun(ctx context.Context) error {
 	g, err := m.node.client().Garbage(ctx, client.NoLimit)
 	if err == nil && (len(g.Entries) > 0 || len(g.Silent) > 0 || g.LaterBytes != m.seed.leftoverBytes) {
 		err = fmt.Errorf("got %d entries, %d bytes for later and silent nodes %v; want only %d bytes for later", len(g.Entries), g.LaterBytes, g.Silent, m.seed.leftoverBytes)
-	}
-	return err
-}
-
-// readBlobNames does the least that a search for unreferenced files can do.
-func (m *measurement) readBlobNames() error {
-	shards, err := m.listShards()
-	for _, shard := range shards {
-		dir, openErr := os.Open(shard)
-		if openErr != nil {
-			return openErr
-		}
-		_, readErr := dir.Readdirnames(-1)
-		err = errors.Join(err, readErr, dir.Close())
 	}
 	return err
 }

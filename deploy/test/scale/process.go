@@ -128,12 +128,10 @@ func (p *process) metric(ctx context.Context, name string) int {
 	return int(value)
 }
 
-func (p *process) cpuTime() time.Duration { return readCPUTime(p.cmd.Process.Pid) }
-
-// readCPUTime returns the user and system time of a process so far, or 0 if it has ended.
-func readCPUTime(pid int) (sum time.Duration) {
+// cpuTime returns the user and system time of the process so far, or 0 if it has ended.
+func (p *process) cpuTime() (sum time.Duration) {
 	const tick = 10 * time.Millisecond // of /proc, on all architectures
-	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.cmd.Process.Pid))
 	if fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:])); len(fields) > 12 {
 		for _, field := range fields[11:13] {
 			ticks, _ := strconv.Atoi(field)
