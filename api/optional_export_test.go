@@ -1,0 +1,15 @@
+package api
+
+// These aliases let optional_test.go name the optional interfaces.
+type (
+	CopyChecker        = copyChecker
+	SizeCheckingOpener = sizeCheckingOpener
+	UncachedOpener     = uncachedOpener
+	UploadAdopter      = uploadAdopter
+	AttachmentResolver = attachmentResolver
+	PatternClassifier  = patternClassifier
+	RegistryLister     = registryLister
+	TakenOverNames     = takenOverNames
+	UnstoredManifests  = unstoredManifests
+	BestEffortArchive  = bestEffortArchive
+)

@@ -1,0 +1,33 @@
+package mesh
+
+import (
+	"github.com/flotilla-registry/flotilla/mesh/recode"
+	"github.com/flotilla-registry/flotilla/node/disk"
+)
+
+// These types implement optional interfaces of other packages.
+var (
+	_ disk.WriteObserver    = observedBody{}
+	_ recode.StreamObserver = (*frameWriter)(nil)
+)
+
+// These aliases let optional_test.go name the optional interfaces.
+type (
+	BlobVerifier         = blobVerifier
+	DigestLister         = digestLister
+	Downloader           = downloader
+	EvictingStore        = evictingStore
+	SideFileStore        = sideFileStore
+	StagingStore         = stagingStore
+	UploadMover          = uploadMover
+	UseClock             = useClock
+	DeltaPreferrer       = deltaPreferrer
+	SharedLinkWatcher    = sharedLinkWatcher
+	SlowLinkAssumer      = slowLinkAssumer
+	UpstreamRangeFetcher = upstreamRangeFetcher
+	BaseFinder           = baseFinder
+	SizeReader           = sizeReader
+	UnappliedLog         = unappliedLog
+	GrowingCopy          = growingCopy
+	VerifiableReader     = verifiableReader
+)
