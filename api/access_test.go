@@ -70,10 +70,16 @@ func (n *node) apply(t testing.TB, text string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	n.replacePolicy(t, d)
+}
+
+func (n *node) replacePolicy(t testing.TB, d auth.Document) {
+	t.Helper()
 	_, revision, err := n.auth.Document()
 	if err != nil {
 		t.Fatal(err)
 	}
+	//lint:ignore SA1019 it sets the policy alone, without the checks of a whole document
 	if _, err := n.auth.Apply(t.Context(), "test", d, revision); err != nil {
 		t.Fatal(err)
 	}
@@ -334,13 +340,7 @@ func TestTokens(t *testing.T) {
 	n.do(t, "GET", app, pull, nil).refused(t, 401, "UNAUTHORIZED")
 	bobs := n.token(t, bob, "repository:team-b/shared:pull")
 	n.do(t, "GET", "/v2/team-b/shared/manifests/latest", bobs, nil).refused(t, 404, "NAME_UNKNOWN")
-	_, revision, err := n.auth.Document()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := n.auth.Apply(t.Context(), "test", auth.Document{}, revision); err != nil {
-		t.Fatal(err)
-	}
+	n.replacePolicy(t, auth.Document{})
 	n.do(t, "GET", "/v2/team-b/shared/manifests/latest", bobs, nil).refused(t, 403, "DENIED")
 }
 
@@ -515,14 +515,8 @@ func TestAudit(t *testing.T) {
 
 func TestTooManyRequests(t *testing.T) {
 	n, _ := guarded(t)
-	_, revision, err := n.auth.Document()
-	if err != nil {
-		t.Fatal(err)
-	}
 	d := auth.Document{Limits: auth.Limits{AccountRequests: 0.5, AddressRequests: 1000}}
-	if _, err := n.auth.Apply(t.Context(), "test", d, revision); err != nil {
-		t.Fatal(err)
-	}
+	n.replacePolicy(t, d)
 	for i := 0; ; i++ {
 		got := n.do(t, "GET", "/v2/", as(carol), nil)
 		if got.status == http.StatusTooManyRequests {

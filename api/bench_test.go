@@ -74,14 +74,12 @@ func BenchmarkWho(b *testing.B) {
 	open.pushImage(b, "public/app", "app", "v1")
 	closed, _ := guarded(b)
 	closed.stock(b, "public/app", "v1")
-	d, revision, err := closed.auth.Document()
+	d, _, err := closed.auth.Document()
 	if err != nil {
 		b.Fatal(err)
 	}
 	d.Limits = auth.Limits{AccountRequests: 1e6, AddressRequests: 1e6}
-	if _, err := closed.auth.Apply(b.Context(), "bench", d, revision); err != nil {
-		b.Fatal(err)
-	}
+	closed.replacePolicy(b, d)
 	token := closed.token(b, alice, "repository:public/app:pull")
 	external := closed.trustTokenServer(b)("eve", "repository:public/app:pull")
 	for _, row := range []struct {

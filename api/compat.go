@@ -101,3 +101,9 @@ func (k keeperKind) Delete(_ context.Context, p *settings.Plan, u Upstream) erro
 	})
 	return nil
 }
+
+// CheckDocument returns the mistakes that show without a mesh in a document from settings.Load:
+// those of syntax, names and types, and those in the access policy and the accounts.
+//
+// Deprecated: use CheckDocumentWith.
+func CheckDocument(text []byte) error { return CheckDocumentWith(text, EntryChecks{}) }

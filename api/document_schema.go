@@ -35,10 +35,6 @@ type documentFields struct {
 	TokenServer admin.TokenServer `yaml:"tokenServer"`
 }
 
-// CheckDocument returns the mistakes that show without a mesh in a document from settings.Load:
-// those of syntax, names and types, and those in the access policy and the accounts.
-func CheckDocument(text []byte) error { return CheckDocumentWith(text, EntryChecks{}) }
-
 // EntryChecks validate single entries of the sections that other packages provide. Each is optional.
 type EntryChecks struct {
 	Upstream func(admin.Upstream) error
@@ -63,7 +59,8 @@ func checkEntries[T any](src *settings.Source, field string, entries []T, check 
 	return nil
 }
 
-// CheckDocumentWith is CheckDocument with further checks.
+// CheckDocumentWith returns the mistakes that show without a mesh in a document from settings.Load:
+// those of syntax, names and types, those in the access policy and the accounts, and what checks find.
 func CheckDocumentWith(text []byte, checks EntryChecks) error {
 	var d documentFields
 	src, err := settings.Parse(text)

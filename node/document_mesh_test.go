@@ -80,7 +80,7 @@ upstreams: [{host: a.example, offline: true, username: ann, password: ` + hubPas
 		if changes := c.applyDocument(text).Changes; changes != "" || catalog.SettingsVersion() != version || strings.Contains(exported, "hunter2") {
 			t.Errorf("%s\nchanges %s", text, changes)
 		}
-		if err := api.CheckDocument([]byte(text)); err != nil {
+		if err := api.CheckDocumentWith([]byte(text), api.EntryChecks{}); err != nil {
 			t.Error(err)
 		}
 	}

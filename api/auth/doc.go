@@ -59,7 +59,7 @@
 //	document_lockout.go     checks that a document neither opens the mesh nor locks out its administrators
 //	policy.go               the compiled access policy
 //	policy_who.go           names, patterns, groups and teams in rules
-//	policy_explain.go       warnings about rules, and explanations of decisions
+//	policy_explain.go       warnings about rules
 //	policy_check.go         the access check, which names the deciding rule
 //	teams.go                teams: their folders, rules and limits
 //	manager.go              what administrators of teams and auditors may read and change
@@ -68,7 +68,7 @@
 //	rate_limits.go          per-account and per-address limits
 //	claimed_credentials.go  the unverified credentials of a request, for the audit log
 //	login_stats.go          counters of refused logins
-//	compat.go               released names of types that moved to other packages
+//	compat.go               released names that moved to other packages, or are deprecated
 //
 // The package fails closed: a setting that this version cannot parse, such as one written by a
 // newer version, grants nothing.

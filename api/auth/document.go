@@ -1,8 +1,6 @@
 package auth
 
 import (
-	"cmp"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -212,9 +210,6 @@ func (c *policyValidator) checkRateLimit(path string, v float64) {
 // for If-Match when the document is applied again.
 const RevisionComment = "# revision "
 
-// YAML encodes the document in the format that ParseDocument reads.
-func (d Document) YAML() ([]byte, error) { return settings.EncodeYAML(d) }
-
 // Diff returns the changes from old to new, in the format of settings.Diff.
 func Diff(old, new Document) string { return settings.Diff(old.linesForDiff(), new.linesForDiff()) }
 
@@ -263,20 +258,6 @@ func (a *Authority) Document() (Document, uint64, error) {
 		return Document{}, s.policyRevision, errUnreadablePolicy
 	}
 	return s.document, s.policyRevision, nil
-}
-
-// Apply replaces the access policy with d, provided that the stored policy still has the given
-// revision. It returns ErrUnsupported for an invalid document, and ErrConflict for another revision.
-// everywhere reports whether every live node has applied d.
-func (a *Authority) Apply(ctx context.Context, actor string, d Document, revision uint64) (everywhere bool, err error) {
-	if err := cmp.Or(d.Check(), a.checkRulesLevel(d.Rules)); err != nil {
-		return false, err
-	}
-	change, err := d.toSettingsChange(revision)
-	if err != nil {
-		return false, err
-	}
-	return a.settings.Change(ctx, actor, change)
 }
 
 // toSettingsChange returns the change that stores the policy in place of the given revision.

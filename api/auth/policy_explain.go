@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-
-	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // RulesAbout returns the rules that name the account, formatted as in Diff. Rules remain when an
@@ -51,16 +49,6 @@ func (s *snapshot) describeTeamReferences(name string) (lines []string) {
 	}
 	slices.Sort(lines)
 	return lines
-}
-
-// Advise returns warnings about likely mistakes in a valid document: unknown accounts, and rules
-// that have no effect or an unexpected one.
-func (a *Authority) Advise(d Document) (warnings []string) {
-	s, err := a.currentSnapshot()
-	if err != nil {
-		return nil
-	}
-	return a.adviseOnRules(s, d)
 }
 
 // adviseOnRules returns warnings about likely mistakes in the rules of d, such as names that match no account
@@ -126,36 +114,6 @@ func adviseOnRule(rules []Rule, i int) (warnings []string) {
 		warnings = append(warnings, fmt.Sprintf("rules[%d]: never applies: rules[%d] comes first and matches everything that it matches", i, j))
 	}
 	return warnings
-}
-
-// Decision explains what an account may do to a repository.
-type Decision struct {
-	Allow []string // names of the allowed actions
-	Admin bool     // the account is an administrator, so it may do everything
-	Rule  int      // index of the first matching rule of the access policy, or -1; a team may allow more
-}
-
-// Decide evaluates the access policy for an account and a repository. An empty name means an
-// anonymous client. An unknown name is not an error, because it may belong to a client certificate.
-func (a *Authority) Decide(name, repo string) (d Decision, err error) {
-	if err := oci.CheckName(repo); err != nil {
-		return d, err
-	}
-	s, err := a.currentSnapshot()
-	if err != nil {
-		return d, err
-	}
-	if acc, ok := a.lookupAccount(s, name); ok {
-		d.Admin = acc.isAdmin
-		if err := acc.checkUsable(a.nowForAccountExpiry(acc)); err != nil {
-			return Decision{Rule: -1}, err
-		}
-	}
-	if allow := s.policy.allowedActions(name, d.Admin, repo) & repositoryActions; allow != 0 {
-		d.Allow = strings.Split(allow.String(), ",")
-	}
-	d.Rule = s.policy.evaluate(name, repo).meshRule
-	return d, nil
 }
 
 // shadows reports whether r matches every account and repository that other matches. It recognises

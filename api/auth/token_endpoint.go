@@ -38,7 +38,7 @@ type tokenResponse struct {
 	Refresh   string `json:"refresh_token,omitempty"`
 }
 
-// Token serves the token endpoint, which behaves the same on every node. GET takes a name and
+// TokenIf serves the token endpoint, which behaves the same on every node. GET takes a name and
 // password by Basic authentication. POST takes them, or a refresh token, in a form (RFC 6749,
 // sections 4.3 and 6). The token covers the requested actions that the policy allows, which may be
 // none. An anonymous client gets a token only if the policy allows anonymous pulls. A client with
@@ -48,14 +48,11 @@ type tokenResponse struct {
 // instead of the password. A pull secret made from Docker's file would have no password, and because
 // kubelet does not support refresh tokens, pulls would fail once the token expired.
 //
-// Token returns the sender for logging, even with an error if the sender is known. The caller must
+// TokenIf returns the sender for logging, even with an error if the sender is known. The caller must
 // write the error response. For ErrUnauthorized, WWW-Authenticate is already set.
-func (a *Authority) Token(w http.ResponseWriter, r *http.Request) (Principal, error) {
-	return a.TokenIf(w, r, func(Principal) error { return nil })
-}
-
-// TokenIf is like Token, but first calls admit with the sender, and fails if admit does. The sender
-// is anonymous if authentication failed.
+//
+// TokenIf first calls admit with the sender, and fails if admit does. The sender is anonymous if
+// authentication failed.
 func (a *Authority) TokenIf(w http.ResponseWriter, r *http.Request, admit func(Principal) error) (Principal, error) {
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("Pragma", "no-cache")

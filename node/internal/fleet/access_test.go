@@ -61,6 +61,7 @@ func TestSiteCredential(t *testing.T) {
 	m := newTestMesh(t, 0)
 	policy, err := auth.ParseDocument([]byte(`{rules: [{who: ["*"], repositories: ["**"], allow: [pull, push, delete, list, admin]}], anonymous: {pull: ["public/**"]}}`))
 	m.must(err)
+	//lint:ignore SA1019 it sets the policy alone, without the checks of a whole document
 	_, err = m.nodes[0].auth.Apply(t.Context(), "test", policy, 0)
 	m.must(err)
 	own, secret := m.push("pos/till", "v1", "till", ""), m.push("hr/pay", "v1", "pay", "")
