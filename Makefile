@@ -7,12 +7,13 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/flotilla-credential-provider deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz cross quotas token-server mirror migration bundles web sso monitoring packages installs stories kube kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab repeat-short repeat
+RELEASE_CHECKS ?= vuln fuzz cross promises quotas token-server mirror migration bundles web sso monitoring packages installs stories kube kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab repeat-short repeat
 
-.PHONY: help run build test test-tools fuzz repeat repeat-short lint tidy apidiff release-check vuln tools conformance clients logins token-server quotas mirror migration bundles proxies web sso screenshots helm kube monitoring upgrade kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants bench mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds scale retention-scale edge edge-scale lab cross packages image-push installs stories clean
+##@ Every day
+.PHONY: help run build test-quick test lint clean
 
 help: ## list the commands
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 21
+	@sed -n -e 's/^##@ \(.*\)/\n\1/p' -e 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
 
 run: build ## run a mesh of three nodes in one process, to try things out
 	@exec bin/flotilla dev
@@ -20,8 +21,30 @@ run: build ## run a mesh of three nodes in one process, to try things out
 build: ## build flotilla into bin/
 	@CGO_ENABLED=0 go build -trimpath -buildvcs=auto -o bin/ ./cmd/flotilla
 
+test-quick: ## run the tests that need no mesh, before each commit
+	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh -short
+
 test: ## run every test (RACE=1: with the race detector, which needs a C compiler)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh
+
+lint: ## check format and common mistakes in all Go modules, shell scripts and patches
+	@test -z "$$(gofmt -l .tools cmd api deploy internal mesh metadata node | tee -a /dev/stderr)"
+	@staticcheck=$$(go -C .tools tool -n staticcheck); for m in $(MODULES); do (cd "$$m"; go vet ./...; "$$staticcheck" ./...); done
+	@for p in cmd/faults/mutants/*.patch; do git apply --check "$$p"; done
+	@if command -v shellcheck >/dev/null; then shellcheck -x $(SCRIPTS); echo "lint: clean"; else echo "lint: INCOMPLETE: install shellcheck to check the scripts"; fi
+
+clean: ## remove what the commands above made
+	@rm -rf bin .cache
+
+##@ Code and dependencies
+.PHONY: apidiff tidy test-tools fuzz vuln cross repeat repeat-short
+
+apidiff: ## compare the exported Go API with the released commits, and require a reason for each addition
+	@deploy/test/apidiff.sh
+
+tidy: ## check that go.mod and go.sum of every module are tidy
+	@for m in $(MODULES); do go -C "$$m" mod tidy -diff; done
+	@echo "tidy: $(words $(MODULES)) modules are tidy"
 
 test-tools: ## run the tests of the packager and of the tools in .tools
 	@for m in $(filter-out .,$(MODULES)); do go -C "$$m" test ./...; done
@@ -30,79 +53,27 @@ test-tools: ## run the tests of the packager and of the tools in .tools
 fuzz: ## run every fuzz target for ten seconds (FUZZ_TIME, FUZZ_MATCH, FUZZ_COUNT)
 	@deploy/test/fuzz.sh
 
+vuln: ## look for known vulnerabilities in what the programs call
+	@deploy/test/vuln.sh
+
+cross: ## build for the other platforms
+	@for p in $(PLATFORMS); do \
+	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -ldflags='-s -w' -o ".cache/cross/$${p/\//-}/" ./cmd/flotilla; \
+	  echo "built $$p"; \
+	done
+	@echo "cross: $(words $(PLATFORMS)) platforms built"
+
 repeat: ## run "make test" ten times, five of them beside a busy CPU (REPEAT_RUNS)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh all
 
 repeat-short: ## run every test that takes at most 0.1 s a hundred times (REPEAT_COUNT, REPEAT_LIMIT, REPEAT_PACKAGES)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh short
 
-lint: ## check format and common mistakes in all Go modules, shell scripts and patches
-	@test -z "$$(gofmt -l .tools cmd api deploy mesh metadata node | tee -a /dev/stderr)"
-	@staticcheck=$$(go -C .tools tool -n staticcheck); for m in $(MODULES); do (cd "$$m"; go vet ./...; "$$staticcheck" ./...); done
-	@for p in cmd/faults/mutants/*.patch; do git apply --check "$$p"; done
-	@if command -v shellcheck >/dev/null; then shellcheck -x $(SCRIPTS); echo "lint: clean"; else echo "lint: INCOMPLETE: install shellcheck to check the scripts"; fi
+##@ Promises under faults
+.PHONY: promises upgrade kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants lab edge
 
-tidy: ## check that go.mod and go.sum of every module are tidy
-	@for m in $(MODULES); do go -C "$$m" mod tidy -diff; done
-	@echo "tidy: $(words $(MODULES)) modules are tidy"
-
-apidiff: ## compare the exported Go API with the released commits
-	@deploy/test/apidiff.sh
-
-release-check: ## run the slow checks that .ci/run leaves out or shortens, and sum them up (hours; as root on Debian; RELEASE_CHECKS)
-	@BASE=$(or $(BASE),7bb9745) CHECK_LOGS=.cache/release-check deploy/test/checks.sh $(RELEASE_CHECKS)
-
-vuln: ## look for known vulnerabilities in what the programs call
-	@deploy/test/vuln.sh
-
-tools: ## compile the clients and registries that the checks below use
-	@deploy/test/tools.sh conformance crane oras regctl helm cosign containerd ctr registry
-
-conformance: ## run the distribution specification's tests through three nodes at once
-	@deploy/test/conformance.sh
-
-clients: ## push and pull with docker, podman, helm and others (as root on Debian)
-	@deploy/test/clients.sh
-
-logins: ## log in to a mesh with accounts and TLS with docker, podman, helm and others (as root on Debian)
-	@deploy/test/logins.sh
-
-token-server: ## grant the scopes of an external token server to docker, containerd and skopeo, and compare with CNCF distribution (as root on Debian)
-	@deploy/test/token-server.sh
-
-quotas: ## show that docker, podman and others print the message of a quota; promote a signed image (as root on Debian)
-	@deploy/test/quotas.sh
-
-mirror: ## pull other registries' images through a mesh with containerd, docker and others (as root on Debian)
-	@deploy/test/mirror.sh
-
-migration: ## migrate from CNCF distribution 2.8 and 3, then pull and push under the old names (as root on Debian)
-	@deploy/test/migration.sh
-
-bundles: ## read bundles with skopeo and ctr, and import the archives of docker, podman and ctr (as root on Debian)
-	@deploy/test/bundles.sh
-
-proxies: ## upload and log in through nginx and haproxy, which end TLS (as root on Debian)
-	@deploy/test/proxies.sh
-
-web: ## open the web pages in Chromium and check their layout, contrast and names (as root on Debian)
-	@deploy/test/web.sh
-	@deploy/test/web-teams.sh
-
-sso: ## log in through a real OpenID provider in Chromium, and push with the issued password (as root on Debian)
-	@deploy/test/sso.sh
-
-screenshots: ## take the screenshots in docs/images again (as root on Debian)
-	@deploy/test/screenshots.sh
-
-helm: ## render the Helm chart and hold it against Kubernetes' types
-	@deploy/test/helm.sh
-
-kube: ## install, use, disturb and remove the Helm chart on a real Kubernetes of three machines (as root on Debian; KUBE_CASES)
-	@deploy/test/kube.sh $(KUBE_CASES)
-
-monitoring: ## check alerts and dashboard with Prometheus, on a running mesh (as root on Debian)
-	@deploy/test/monitoring.sh
+promises: ## use all features together in random order, and check every claim by pulling (PROMISE_SEEDS, PROMISE_SEED, PROMISE_MINUTES)
+	@PROMISE_SEEDS=$${PROMISE_SEEDS:-200} go test -count=1 -timeout 0 -v -run '^TestRandomScripts$$' ./deploy/test/promises
 
 upgrade: ## upgrade a mesh of each released build to this one, with clients at work, and compare all that it held (RELEASES)
 	@deploy/test/upgrade.sh
@@ -131,10 +102,68 @@ faults-status: ## apply every loss that status calls survivable, and break every
 faults-mutants: ## plant bugs one at a time and expect the checks to catch each (MUTANTS)
 	@deploy/test/faults-mutants.sh
 
+lab: ## let many hosts with shaped links pull one image at once (as root; LAB_RUNS, LAB_ROUNDS)
+	@deploy/test/lab.sh $(LAB_RUNS)
+
+edge: ## run a centre and eight edge sites over shaped links and nginx, with faults (as root; EDGE_CASES, EDGE_POLLS, EDGE_MIB)
+	@deploy/test/edge.sh $(EDGE_CASES)
+
+##@ Real clients and servers
+.PHONY: tools conformance clients logins token-server sso quotas mirror migration bundles proxies web monitoring helm kube
+
+tools: ## compile the clients and registries that the checks below use
+	@deploy/test/tools.sh conformance crane oras regctl helm cosign containerd ctr registry
+
+conformance: ## run the distribution specification's tests through three nodes at once
+	@deploy/test/conformance.sh
+
+clients: ## push and pull with docker, podman, helm and others (as root on Debian)
+	@deploy/test/clients.sh
+
+logins: ## log in to a mesh with accounts and TLS with docker, podman, helm and others (as root on Debian)
+	@deploy/test/logins.sh
+
+token-server: ## grant the scopes of an external token server to docker, containerd and skopeo, and compare with CNCF distribution (as root on Debian)
+	@deploy/test/token-server.sh
+
+sso: ## log in through a real OpenID provider in Chromium, and push with the issued password (as root on Debian)
+	@deploy/test/sso.sh
+
+quotas: ## show that docker, podman and others print the message of a quota; promote a signed image (as root on Debian)
+	@deploy/test/quotas.sh
+
+mirror: ## pull other registries' images through a mesh with containerd, docker and others (as root on Debian)
+	@deploy/test/mirror.sh
+
+migration: ## migrate from CNCF distribution 2.8 and 3, then pull and push under the old names (as root on Debian)
+	@deploy/test/migration.sh
+
+bundles: ## read bundles with skopeo and ctr, and import the archives of docker, podman and ctr (as root on Debian)
+	@deploy/test/bundles.sh
+
+proxies: ## upload and log in through nginx and haproxy, which end TLS (as root on Debian)
+	@deploy/test/proxies.sh
+
+web: ## open the web pages in Chromium and check their layout, contrast and names (as root on Debian)
+	@deploy/test/web.sh
+	@deploy/test/web-teams.sh
+
+monitoring: ## check alerts and dashboard with Prometheus, on a running mesh (as root on Debian)
+	@deploy/test/monitoring.sh
+
+helm: ## render the Helm chart and hold it against Kubernetes' types
+	@deploy/test/helm.sh
+
+kube: ## install, use, disturb and remove the Helm chart on a real Kubernetes of three machines (as root on Debian; KUBE_CASES)
+	@deploy/test/kube.sh $(KUBE_CASES)
+
+##@ Speed and size (on an idle machine)
+.PHONY: bench mesh-bench mirror-bench zone-bench login-bench far-node delta-bounds scale retention-scale edge-scale
+
 bench: ## measure every workload beside the reference registry, or beside the commits in BASE; POLICIES=1: pushes with a quota and a webhook (ROUNDS, BENCH_FLAGS)
 	@$(if $(POLICIES),deploy/test/bench-policies.sh,$(if $(BASE),deploy/test/bench-compare.sh $(BASE),deploy/test/bench.sh))
 
-mesh-bench: ## measure reads at followers, pushes and first pulls of a mesh beside the last release, against their targets (ROUNDS, MESH_PARTS)
+mesh-bench: ## measure reads at followers, pushes and first pulls of a mesh beside release 7bb9745, against their targets (ROUNDS, MESH_PARTS)
 	@deploy/test/mesh-bench.sh $(MESH_PARTS)
 
 mirror-bench: ## measure pulls through a mirror beside the reference registry's proxy mode, and without a mirror (ROUNDS)
@@ -162,18 +191,12 @@ retention-scale: ## check the CPU of a retention pass over 100,000 tags and that
 edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nodes, against their targets (EDGE_SITES)
 	@deploy/test/edge-scale.sh $(EDGE_SITES)
 
-lab: ## let many hosts with shaped links pull one image at once (as root; LAB_RUNS, LAB_ROUNDS)
-	@deploy/test/lab.sh $(LAB_RUNS)
+##@ Releases
+.PHONY: release-check packages installs stories image-push screenshots
 
-edge: ## run a centre and eight edge sites over shaped links and nginx, with faults (as root; EDGE_CASES, EDGE_POLLS, EDGE_MIB)
-	@deploy/test/edge.sh $(EDGE_CASES)
-
-cross: ## build for the other platforms
-	@for p in $(PLATFORMS); do \
-	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -ldflags='-s -w' -o ".cache/cross/$${p/\//-}/" ./cmd/flotilla; \
-	  echo "built $$p"; \
-	done
-	@echo "cross: $(words $(PLATFORMS)) platforms built"
+# Only "make scale" reads BASE here. Its goal of half the CPU refers to 7bb9745, and not to later releases.
+release-check: ## run the slow checks that .ci/run leaves out or shortens, and sum them up (hours; as root on Debian; RELEASE_CHECKS)
+	@BASE=$(or $(BASE),7bb9745) CHECK_LOGS=.cache/release-check deploy/test/checks.sh $(RELEASE_CHECKS)
 
 packages: ## make Debian and RPM packages, archives and an image of the last commit in bin/packages (PACKAGE_PLATFORMS)
 	@test -z "$$(git status --porcelain)" || echo "changes that are not committed are left out"
@@ -182,15 +205,15 @@ packages: ## make Debian and RPM packages, archives and an image of the last com
 	@rm -rf .cache/source
 	@echo "packages: $$(wc -l <bin/packages/SHA256SUMS) files and an image in bin/packages"
 
-image-push: ## push the image of "make packages" for all its platforms (IMAGE=registry.example/flotilla:v1, CRANE_FLAGS)
-	@test -n '$(IMAGE)' || { echo "say where to: make image-push IMAGE=registry.example/flotilla:v1" >&2; exit 2; }
-	@source deploy/test/versions.env && CGO_ENABLED=0 go run "$$crane" push $(CRANE_FLAGS) bin/packages/image '$(IMAGE)'
-
 installs: ## install the packages in a bare Debian, with podman and by go install, and use them (as root on Debian; INSTALLS)
 	@deploy/test/packages.sh
 
 stories: ## use the Debian package on a laptop, three machines and forty shops, and list 100,000 tags (as root; STORIES)
 	@deploy/test/stories.sh
 
-clean: ## remove what the commands above made
-	@rm -rf bin .cache
+image-push: ## push the image of "make packages" for all its platforms (IMAGE=registry.example/flotilla:v1, CRANE_FLAGS)
+	@test -n '$(IMAGE)' || { echo "say where to: make image-push IMAGE=registry.example/flotilla:v1" >&2; exit 2; }
+	@source deploy/test/versions.env && CGO_ENABLED=0 go run "$$crane" push $(CRANE_FLAGS) bin/packages/image '$(IMAGE)'
+
+screenshots: ## take the screenshots in docs/images again (as root on Debian)
+	@deploy/test/screenshots.sh

@@ -4,7 +4,7 @@
 #   repeat.sh all     runs "make test" REPEAT_RUNS times (10), the second half beside a busy loop on every core
 #   repeat.sh short   runs every short test REPEAT_COUNT times (100), in the packages REPEAT_PACKAGES (./...)
 #
-# A test is short if it passes under "go test -short" within REPEAT_LIMIT seconds (0.1), its subtests included. A first run
+# A test is short if it passes within REPEAT_LIMIT seconds (0.1), its subtests included. A first run
 # measures that, so no list needs maintenance and the total time stays bounded.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
@@ -40,7 +40,7 @@ list_short_tests() {
 }
 
 repeat_short() {
-  local count=${REPEAT_COUNT:-100} flags=(-short -timeout "${GOTEST_TIMEOUT:-20m}" -parallel 4) packages package tests total=0
+  local count=${REPEAT_COUNT:-100} flags=(-timeout "${GOTEST_TIMEOUT:-20m}" -parallel 4) packages package tests total=0
   need jq
   read -ra packages <<<"${REPEAT_PACKAGES:-./...}"
   if ! go test "${flags[@]}" -count=1 -json "${packages[@]}" >"$work/events"; then

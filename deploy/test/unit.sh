@@ -1,13 +1,18 @@
 #!/usr/bin/env bash
 # Runs every test: the package node, which takes the longest, beside all others. RACE=1 adds the race detector, which needs a
-# C compiler and takes half as long again. GOTEST_TIMEOUT bounds each package.
+# C compiler and takes half as long again. GOTEST_TIMEOUT bounds each package, and TEST_PARALLEL is the number of its tests
+# that run at once.
+#
+#   unit.sh [FLAG...]    the flags go to "go test", such as -short
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-flags=() with=
+# Tests with a mesh wait most of the time, so many more run at once than there are cores.
+flags=() with='' parallel=12 packages_at_once=3
 if [[ ${RACE:-} == 1 ]]; then
   # The race detector needs cgo. The tag keeps the zstd of the released builds, where the one in C takes minutes to compile.
   flags=(-race -tags pebblegozstd) with=" with the race detector"
+  parallel=6 packages_at_once=2 # even an idle node takes several times the CPU
   # Encoders and the cipher of bcrypt share nothing between goroutines, and would take ten times as long.
   for pure in github.com/klauspost/compress/... github.com/moby/buildkit/... golang.org/x/crypto/blowfish \
     github.com/flotilla-registry/flotilla/mesh/{arith,delta,recode}; do
@@ -20,15 +25,15 @@ echo "test: compiling every package$with"
 tested=$(go list -export "${flags[@]}" -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
 mapfile -t rest < <(grep -v '/node$' <<<"$tested")
 echo "test: running the package node, and beside it ${#rest[@]} others$with"
-flags+=(-timeout "${GOTEST_TIMEOUT:-20m}" -parallel 4) # tests that run in parallel wait most of the time
+flags+=(-timeout "${GOTEST_TIMEOUT:-20m}" -parallel "${TEST_PARALLEL:-$parallel}" -vet=off "$@") # "make lint" runs vet
 go test "${flags[@]}" ./node &
 node=$!
 trap 'kill "$node" 2>/dev/null || true' EXIT
 
 failed=()
-go test "${flags[@]}" -p 2 "${rest[@]}" || failed+=("others")
+go test "${flags[@]}" -p "$packages_at_once" "${rest[@]}" || failed+=("others")
 wait "$node" || failed+=("node")
-[[ -z $with ]] || CGO_ENABLED=0 go test -run TestMemoryOfDeltas ./mesh || failed+=("memory") # which the race detector changes
+[[ -z $with ]] || CGO_ENABLED=0 go test -vet=off "$@" -run TestMemoryOfDeltas ./mesh || failed+=("memory") # which the race detector changes
 trap - EXIT
 ((${#failed[@]} == 0)) || { echo "test: FAILED in ${failed[*]} after $SECONDS s"; exit 1; }
 echo "test: $((${#rest[@]} + 1)) packages passed in $SECONDS s"
