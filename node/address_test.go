@@ -20,6 +20,7 @@ import (
 // TestAddressChanges: a node that starts before its network, and whose machine
 // has one address after another, is reached by the others at each of them.
 func TestAddressChanges(t *testing.T) {
+	t.Parallel()
 	if runtime.GOOS != "linux" {
 		t.Skip("only Linux has all of 127.0.0.0/8")
 	}
@@ -77,6 +78,7 @@ func TestAddressChanges(t *testing.T) {
 // TestAddressChangesWithoutRoute: on a network without a gateway the node takes the machine's
 // new address, and not an old one that is left meanwhile.
 func TestAddressChangesWithoutRoute(t *testing.T) {
+	t.Parallel()
 	old, bridge, next := net.ParseIP("192.0.2.1"), net.ParseIP("198.51.100.1"), net.ParseIP("203.0.113.1")
 	looks := [][]net.IP{{old}, {old, bridge}, {bridge}, {bridge, next}}
 	member := newCluster(t, 1).nodes[0]
@@ -106,6 +108,7 @@ func TestAddressChangesWithoutRoute(t *testing.T) {
 }
 
 func TestCheckLoopback(t *testing.T) {
+	t.Parallel()
 	here := metadata.Member{ID: "1", Address: "127.0.0.1:5001"}
 	for _, row := range []struct {
 		members []metadata.Member
@@ -129,6 +132,7 @@ func TestCheckLoopback(t *testing.T) {
 // TestAddressInCommon: a node that finds itself at the address of another, as
 // behind NAT, says which one is to be started with --advertise.
 func TestAddressInCommon(t *testing.T) {
+	t.Parallel()
 	n := newCluster(t, 1).nodes[0]
 	other := mesh.Peer{ID: trust.NewID(), Name: "v1", Addr: n.peerPort.Addr().String(), Cluster: n.clusterID()}
 	n.addrHints.Store(other.ID, other.Addr)
@@ -140,6 +144,7 @@ func TestAddressInCommon(t *testing.T) {
 // TestAdvertise: an IPv6 address may have the brackets of a URL, and what cannot be
 // advertised is blamed on its own flag.
 func TestAdvertise(t *testing.T) {
+	t.Parallel()
 	c := newClusterOn(t, "::1", 1, func(cfg *Config) { cfg.Advertise = "[::1]" })
 	if host, _, err := net.SplitHostPort(c.nodes[0].peerAddr); err != nil || host != "::1" {
 		t.Errorf("others are told %q: %v", c.nodes[0].peerAddr, err)

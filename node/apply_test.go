@@ -62,6 +62,7 @@ func (c *cluster) awaitWarning(i int, part string) {
 // TestApplyFile follows one mesh from its creation through a change of a secret, a bad file, and a
 // restart without a leader.
 func TestApplyFile(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	const document = robotDocument + "settings: {survive: zone}\n"
 	path := mountVersion(t, dir, document, firstSecret)
@@ -134,6 +135,7 @@ func TestApplyFile(t *testing.T) {
 // TestValidateDocument: config validate refuses what a new mesh would, but lets a joining node rely on
 // what its mesh has stored.
 func TestValidateDocument(t *testing.T) {
+	t.Parallel()
 	const user = "accounts: [{name: ann, admin: true, password: long-enough}]\n"
 	const upstream = "upstreams: [{host: a.example, username: u, password: p, expectLogin: true}, {host: '*', url: 'https://b.example'}]\n"
 	for _, row := range []struct {

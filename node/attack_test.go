@@ -73,6 +73,7 @@ func TestPeerEndpointsOnThePublicPort(t *testing.T) {
 // TestPeerCertificateOfAnotherNode: what a node shows in every handshake is
 // public, and of no use to anybody else; nor can a node make certificates.
 func TestPeerCertificateOfAnotherNode(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2)
 	n, member := c.nodes[0], c.nodes[1]
 	mine := n.catalog.Cluster()

@@ -113,6 +113,7 @@ func (c *cluster) flip(i int, d digest.Digest) {
 // TestRepair takes bytes away in every way that a disk can, and pulls all of
 // them from each node once passes have been there.
 func TestRepair(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, func(cfg *Config) { cfg.Replicas, cfg.ScrubRate = 2, "1GiB" })
 	all := c.others()
 	images := c.pushMany(9, 20<<10, all...)
@@ -180,6 +181,7 @@ func TestRepair(t *testing.T) {
 // TestOutAndBack: the copies of a member that stays away are made elsewhere,
 // and go when it is back.
 func TestOutAndBack(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 4, func(cfg *Config) { cfg.Replicas, cfg.OutAfter, cfg.CacheSize = 2, time.Second, "0" })
 	all := c.others()
 	images := c.pushMany(8, 10<<10, all...)
@@ -208,6 +210,7 @@ func TestOutAndBack(t *testing.T) {
 // TestEviction: of the copies that a node need not hold the least recently used
 // go first, and none whose owner cannot vouch for its own.
 func TestEviction(t *testing.T) {
+	t.Parallel()
 	const size = 100 << 10
 	c := newCluster(t, 3, func(cfg *Config) { cfg.Replicas, cfg.CacheSize = 1, "350KiB" })
 	var of [3][]digest.Digest // layers, by their owner
@@ -262,6 +265,7 @@ func TestEviction(t *testing.T) {
 // TestRebalance: who comes, or weighs more or less than before, gets the copies
 // that are its own, and the others let go of theirs.
 func TestRebalance(t *testing.T) {
+	t.Parallel()
 	lean := func(cfg *Config) { cfg.Replicas, cfg.CacheSize = 1, "0" }
 	c := newCluster(t, 2, lean)
 	images := c.pushMany(15, 5<<10, 0, 1)
@@ -309,6 +313,7 @@ func TestRebalance(t *testing.T) {
 
 // TestHealthOfCopies: what the passes saw is there for people to read.
 func TestHealthOfCopies(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	images := c.pushMany(3, 1<<10, 0)
 	status := func(want CopiesStatus) func() error {

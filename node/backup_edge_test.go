@@ -18,6 +18,7 @@ import (
 // TestBackupWhileNamesGo: a blob that nothing names any more is left out of a
 // backup that began before; one that is named and missing fails it.
 func TestBackupWhileNamesGo(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	n, img := c.nodes[0], newImage(1000)
 	c.push(0, "app", "v1", img)
@@ -63,6 +64,7 @@ func newArchiver(t *testing.T, n *Node, catalog backup.Catalog) *backup.Archiver
 // TestRestoreOrder: an archive whose metadata is not its last entry is refused
 // before anything is named.
 func TestRestoreOrder(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	c.push(0, "app", "v1", newImage(1000))
 	var backup bytes.Buffer
@@ -118,6 +120,7 @@ func TestRestoreOrder(t *testing.T) {
 
 // TestRestoreRenews: what a slow restore placed first stays.
 func TestRestoreRenews(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	n := c.nodes[0]
 	content, d := random(100)
@@ -149,6 +152,7 @@ func TestRestoreRenews(t *testing.T) {
 // TestOneLookForAll: however many ask for the status, the members are asked
 // once a second.
 func TestOneLookForAll(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	n := c.nodes[0]
 	n.snapshots.mu.Lock()

@@ -33,6 +33,7 @@ func (c *cluster) repositories(i int) (names []string) {
 // need not lead: every tag and byte is there at every node, and the mesh is
 // itself. Damaged archives change nothing.
 func TestBackupRestore(t *testing.T) {
+	t.Parallel()
 	from := newCluster(t, 3, func(cfg *Config) { cfg.Replicas = 2 })
 	images := from.pushMany(5, 30<<10, 0, 1, 2)
 	large := newImage(100)
@@ -112,6 +113,7 @@ func TestBackupRestore(t *testing.T) {
 // TestMetadataAlone restores names without bytes: they are unknown until they
 // are pushed again, and then all is well.
 func TestMetadataAlone(t *testing.T) {
+	t.Parallel()
 	from := newCluster(t, 1)
 	images := from.pushMany(3, 1000, 0)
 	archive := from.backup(0, "")
@@ -144,6 +146,7 @@ func TestMetadataAlone(t *testing.T) {
 // TestRestoreThatOpens: the backup of a mesh that had keys for tokens and no
 // accounts leaves a mesh without any, and says so.
 func TestRestoreThatOpens(t *testing.T) {
+	t.Parallel()
 	from, to := newCluster(t, 1), newCluster(t, 1)
 	from.push(0, "app", "v1", newImage(100))
 	from.do(0, http.StatusOK, http.MethodGet, "/token", nil)

@@ -377,7 +377,7 @@ func TestDeltaRightsOfSeveralBases(t *testing.T) {
 		}
 		r.SetBasicAuth(account, password)
 		r.Close = true
-		resp, err := http.DefaultClient.Do(r)
+		resp, err := testClient.Do(r)
 		if err != nil {
 			t.Fatal(err)
 		}

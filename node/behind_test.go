@@ -37,6 +37,7 @@ func (c *cluster) accounts() (password string) {
 // TestBehindNames: a mesh behind another one has its images under the same names, those
 // that it mirrors too. What is its own stays its own.
 func TestBehindNames(t *testing.T) {
+	t.Parallel()
 	head, shop := newCluster(t, 1), newCluster(t, 1)
 	hub := head.outside(0, registrytest.DockerHub)
 	alpine := hub.Image("library/alpine", "amd64", []int{100 << 10}, "3")
@@ -106,6 +107,7 @@ func TestBehindNames(t *testing.T) {
 // TestBehindInCircle: two meshes that are upstreams of each other, and one that is its own,
 // answer at once that they lack what neither has.
 func TestBehindInCircle(t *testing.T) {
+	t.Parallel()
 	a, b := newCluster(t, 1), newCluster(t, 1)
 	a.behind(a)
 	image := newImage(1000)
@@ -206,6 +208,7 @@ func TestBehindPowerCut(t *testing.T) {
 // TestPinBehindIsIncomplete: a pinned image is complete only when all of it has come from the
 // upstream. Until then its status says what is missing, also while the upstream is away.
 func TestPinBehindIsIncomplete(t *testing.T) {
+	t.Parallel()
 	const size = 3 << 20
 	head := newCluster(t, 1)
 	shop := newCluster(t, 1, func(cfg *Config) { cfg.ZoneRate = "1MiB" })
@@ -245,6 +248,7 @@ func TestPinBehindIsIncomplete(t *testing.T) {
 // the shops' images, and no others. What they pin is there before anybody pulls it, and is
 // served while the head office is away.
 func TestTenShops(t *testing.T) {
+	t.Parallel()
 	head := newCluster(t, 3)
 	till, secret, next := newImage(3<<20), newImage(1000), newImage(100<<10)
 	head.push(0, "apps/till", "v1", till)

@@ -28,6 +28,7 @@ type byteStore interface {
 // tell them apart. Each step of a row asks the next store, which for the disk
 // is always the same one.
 func TestBytes(t *testing.T) {
+	t.Parallel()
 	t.Run("one disk", func(t *testing.T) {
 		s, err := disk.Open(disk.Config{Dir: t.TempDir()})
 		if err != nil {

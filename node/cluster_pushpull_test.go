@@ -13,6 +13,7 @@ import (
 )
 
 func TestPushAnywhereReadEverywhere(t *testing.T) {
+	t.Parallel()
 	for _, size := range []int{1, 3, 5} {
 		t.Run(fmt.Sprintf("%d nodes", size), func(t *testing.T) {
 			c := newCluster(t, size)
@@ -32,6 +33,7 @@ func TestPushAnywhereReadEverywhere(t *testing.T) {
 // any wait between, and does the same with its removal. Where a node answers from its own
 // metadata without a proof that it is current, this fails within a hundred moves.
 func TestTagMovesAtOnce(t *testing.T) {
+	t.Parallel()
 	const moves, removals = 500, 50
 	c := newCluster(t, 3)
 	var manifests [2][]byte
@@ -61,6 +63,7 @@ func TestTagMovesAtOnce(t *testing.T) {
 }
 
 func TestDeletedManifestIsGoneEverywhere(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	for i := range 60 {
 		a, b, img := i%3, (i+1)%3, newImage(100)
@@ -72,6 +75,7 @@ func TestDeletedManifestIsGoneEverywhere(t *testing.T) {
 }
 
 func TestUploadChunkedOverAllNodes(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	const chunk, chunks = 100 << 10, 9
 	blob := make([]byte, chunk*chunks)
@@ -101,6 +105,7 @@ func TestUploadChunkedOverAllNodes(t *testing.T) {
 }
 
 func TestNewcomerPullsEverything(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	images := map[string]image{}
 	for i := range 6 {
@@ -117,6 +122,7 @@ func TestNewcomerPullsEverything(t *testing.T) {
 // TestLargeManifests pushes manifests that do not fit into an entry of the log
 // through every node: bodies are placed, lists of children ride along.
 func TestLargeManifests(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, steady)
 	for i := range c.nodes {
 		img := newImage(100)
@@ -143,6 +149,7 @@ func TestLargeManifests(t *testing.T) {
 // TestLeaderKilled ends the leader amid a stream of pushes through the others.
 // What was acknowledged is there, and pushes go on after the election.
 func TestLeaderKilled(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	leader := c.leader(0, 1, 2)
 	alive := c.others(leader)
@@ -234,6 +241,7 @@ func TestQuorumGone(t *testing.T) {
 // TestRollingRestart restarts each node in turn, on new ports, while pushes
 // and pulls go on through the others.
 func TestRollingRestart(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	kept := newImage(50 << 10)
 	c.push(0, "app", "kept", kept)
@@ -276,6 +284,7 @@ func TestRollingRestart(t *testing.T) {
 // TestAllRestart stops every node and starts them again with the flags that
 // they had, on other ports: they find each other by what their folders know.
 func TestAllRestart(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	img := newImage(10 << 10)
 	c.push(1, "app", "v1", img)
@@ -296,6 +305,7 @@ func TestAllRestart(t *testing.T) {
 }
 
 func TestIPv6(t *testing.T) {
+	t.Parallel()
 	c := newClusterOn(t, "::1", 3)
 	img := newImage(10 << 10)
 	c.push(0, "app", "v1", img)

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -22,8 +23,12 @@ import (
 )
 
 // patience bounds every wait for a condition. It is long, since the machines
-// that run tests are busy; a condition that holds is seen within milliseconds.
+// that run tests are busy.
 const patience = 60 * time.Second
+
+// testClient has a transport of its own. Closing any httptest.Server closes the idle connections of the
+// default one, which can fail a request of a parallel test.
+var testClient = &http.Client{Transport: &http.Transport{}}
 
 // cluster is a mesh of real nodes in this process: real sockets, real disks.
 type cluster struct {
@@ -38,11 +43,31 @@ type cluster struct {
 // serve reads and Raft has as many voters as it should.
 func newCluster(t *testing.T, n int, change ...func(*Config)) *cluster {
 	t.Helper()
-	return newClusterOn(t, "127.0.0.1", n, change...)
+	return newClusterOn(t, pickLoopbackHost(), n, change...)
+}
+
+// pickLoopbackHost returns an address for one test alone, so that no other test or outgoing connection
+// takes the ports of a stopped node. Only Linux has all of 127.0.0.0/8.
+func pickLoopbackHost() string {
+	if runtime.GOOS != "linux" {
+		return "127.0.0.1"
+	}
+	var b [3]byte
+	rand.Read(b[:])
+	return fmt.Sprintf("127.%d.%d.%d", 1+b[0]%254, b[1], b[2])
+}
+
+// skipIfShort keeps the tests that run nodes out of the quick tier.
+func skipIfShort(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("runs a mesh")
+	}
 }
 
 func newClusterOn(t *testing.T, host string, n int, change ...func(*Config)) *cluster {
 	t.Helper()
+	skipIfShort(t)
 	c := &cluster{t: t, dir: t.TempDir(), host: host}
 	t.Cleanup(func() {
 		for _, n := range c.nodes {
@@ -74,9 +99,9 @@ func (c *cluster) config(i int) Config {
 		Drain:        time.Second,
 		Log:          testLog(c.t).With("node", i),
 	}
-	// With the race detector, nodes wait for the CPU for seconds. They would take each other for dead,
+	// Beside other tests, nodes can wait for the CPU for seconds. They would take each other for dead,
 	// and the leader would lose its lease.
-	cfg.toleratesPauses = raceDetector
+	cfg.toleratesPauses = true
 	// On a busy machine, the first scrub would start in the middle of a test. It would add to the bytes
 	// that are checked, and quarantine the blobs that the test has damaged.
 	cfg.scrubDelay = time.Hour
@@ -105,6 +130,9 @@ func (c *cluster) add(change ...func(*Config)) *Node {
 	cfg := c.config(len(c.nodes))
 	for _, f := range change {
 		f(&cfg)
+	}
+	if cfg.TLSCert != "" {
+		cfg.Listen = "127.0.0.1:0" // the address in the certificates of these tests
 	}
 	n := c.start(cfg)
 	c.nodes = append(c.nodes, n)
@@ -148,14 +176,13 @@ func (n *Node) crash() {
 	n.dataDir.close()
 }
 
-// await waits until check returns nil.
+// await waits until check returns nil. It asks less often as time passes, because many checks make
+// every node work.
 func (c *cluster) await(what string, check func() error) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	for pause := 5 * time.Millisecond; ; pause = min(pause*5/4, 100*time.Millisecond) {
 		err := check()
 		if err == nil {
 			return
@@ -163,7 +190,7 @@ func (c *cluster) await(what string, check func() error) {
 		select {
 		case <-ctx.Done():
 			c.t.Fatalf("timed out: %s: %v", what, err)
-		case <-tick.C:
+		case <-time.After(pause):
 		}
 	}
 }
@@ -239,7 +266,7 @@ func (c *cluster) try(i int, method, path string, body []byte, header ...string)
 	for k := 0; k+1 < len(header); k += 2 {
 		req.Header.Set(header[k], header[k+1])
 	}
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := testClient.Do(req)
 	if err != nil {
 		return answer{}, err
 	}

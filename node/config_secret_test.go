@@ -11,6 +11,7 @@ import (
 // TestSecretAdvice: a secret that others can read, or that probably belongs to another
 // mesh, is worth a warning; one that the node made itself is not.
 func TestSecretAdvice(t *testing.T) {
+	t.Parallel()
 	given := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(given, []byte(secretLine(7, 32)), 0o644); err != nil {
 		t.Fatal(err)

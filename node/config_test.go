@@ -6,6 +6,7 @@ import (
 )
 
 func TestConfigRefusals(t *testing.T) {
+	t.Parallel()
 	for _, row := range []struct {
 		name string
 		cfg  Config
@@ -65,6 +66,7 @@ func TestConfigRefusals(t *testing.T) {
 }
 
 func TestParseSize(t *testing.T) {
+	t.Parallel()
 	for _, row := range []struct {
 		in   string
 		want int64

@@ -14,6 +14,7 @@ import (
 // TestIgnoredSettings: a node that joins warns of each setting that the mesh decides, where it
 // was set to something else.
 func TestIgnoredSettings(t *testing.T) {
+	t.Parallel()
 	var log logRecord
 	c := newCluster(t, 1, func(cfg *Config) { cfg.Replicas = 2 })
 	c.add(func(cfg *Config) {
@@ -37,6 +38,7 @@ func TestIgnoredSettings(t *testing.T) {
 
 // TestPinOfNothing: a pin that no image matches is taken, with a warning.
 func TestPinOfNothing(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	c.push(0, "app/web", "v1", newImage(1000))
 	for _, row := range []struct {
@@ -57,6 +59,7 @@ func TestPinOfNothing(t *testing.T) {
 // TestChangeCopies: the number of copies changes for a mesh that runs, and the nodes make what
 // is missing.
 func TestChangeCopies(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, func(cfg *Config) { cfg.Replicas = 1 })
 	img := newImage(10 << 10)
 	c.push(0, "app", "v1", img)
@@ -77,6 +80,7 @@ func TestChangeCopies(t *testing.T) {
 }
 
 func TestZoneSpellingWarnings(t *testing.T) {
+	t.Parallel()
 	lines := zoneSpellingWarnings([]metadata.Member{{Zone: "berlin"}, {Zone: "paris"}, {Zone: "Berlin"}, {Zone: "paris"}})
 	if len(lines) != 1 || !strings.Contains(lines[0], "Berlin and berlin") {
 		t.Errorf("warnings %q", lines)

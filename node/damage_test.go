@@ -42,6 +42,7 @@ func damagedMember(t *testing.T, at float64) (*cluster, image) {
 // TestDamagedListOfMembers: the first block has the members. The node asks for them again,
 // at the addresses that it remembers if the node of --join is gone.
 func TestDamagedListOfMembers(t *testing.T) {
+	t.Parallel()
 	c, img := damagedMember(t, 0)
 	c.cfgs[2].Join = []string{c.nodes[2].GossipAddr()} // nothing listens there any more
 	c.nodes[2] = c.start(c.cfgs[2])
@@ -53,6 +54,7 @@ func TestDamagedListOfMembers(t *testing.T) {
 // TestRecoverFromDamaged: the others give up their metadata for that of the first node, so all
 // of it must be readable. That of a later node need not be.
 func TestRecoverFromDamaged(t *testing.T) {
+	t.Parallel()
 	c, _ := damagedMember(t, 0.5)
 	for _, yes := range []bool{false, true} {
 		_, err := Recover(Recovery{Data: c.cfgs[2].Data, Voters: []string{"n2", "n1"}, Yes: yes})
@@ -67,6 +69,7 @@ func TestRecoverFromDamaged(t *testing.T) {
 
 // TestMissingIdentity: the node takes no new id and key over its old metadata.
 func TestMissingIdentity(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1, func(cfg *Config) { // a new disk for the metadata is not metadata
 		if err := os.MkdirAll(filepath.Join(cfg.Data, catalogDir, "lost+found"), 0o700); err != nil {
 			t.Fatal(err)

@@ -19,6 +19,7 @@ import (
 // TestUpstreamsInDocument: the document of apply and get names the upstreams, without their
 // passwords. One that says nothing of them, as those of earlier versions, leaves them alone.
 func TestUpstreamsInDocument(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	const password = "a long password"
 	c.addUpstream(0, Upstream{Host: "docker.io", Username: "ann", Password: password})

@@ -163,6 +163,7 @@ func TestFailoverAndFailback(t *testing.T) {
 }
 
 func TestRecoveryKeptChanges(t *testing.T) {
+	t.Parallel()
 	old := logPosition{Epoch: 1, Term: 5, Index: 100}
 	recovered := old.Epoch.Next()
 	for _, tc := range []struct {

@@ -24,6 +24,7 @@ import (
 // TestLostLogOfAVoter: a voter that lost its log may have acknowledged what it
 // no longer has. It is not let back in with its vote.
 func TestLostLogOfAVoter(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	lost := c.others(c.leader(0, 1, 2))[0]
 	c.nodes[lost].crash()
@@ -42,6 +43,7 @@ func TestLostLogOfAVoter(t *testing.T) {
 // TestLostState: the state is not synced with each write, so a power cut may
 // take all of it; the log on the same disk brings it back.
 func TestLostState(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	img := newImage(100)
 	c.push(0, "app", "v1", img)
@@ -53,10 +55,10 @@ func TestLostState(t *testing.T) {
 	c.pull(0, "app", "v1", img)
 }
 
-// freePort returns an address on loopback whose port is free now.
-func freePort(t *testing.T) string {
+// freePort returns an address on host whose port is free now.
+func freePort(t *testing.T, host string) string {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := net.Listen("tcp", host+":0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,6 +69,7 @@ func freePort(t *testing.T) string {
 // expectants starts nodes with these names at once, which expect each other.
 func expectants(t *testing.T, names ...string) []*Node {
 	t.Helper()
+	skipIfShort(t)
 	dir := t.TempDir()
 	secret := filepath.Join(dir, "secret")
 	if _, err := trust.ReadSecrets(secret, true); err != nil {
@@ -74,16 +77,17 @@ func expectants(t *testing.T, names ...string) []*Node {
 	}
 	var seeds []string
 	for range names {
-		seeds = append(seeds, freePort(t))
+		seeds = append(seeds, freePort(t, pickLoopbackHost()))
 	}
 	nodes := make([]*Node, len(names))
 	var starting sync.WaitGroup
 	for i, name := range names {
 		starting.Go(func() {
+			host, _, _ := net.SplitHostPort(seeds[i])
 			n, err := Start(t.Context(), Config{
 				Name: name, Data: filepath.Join(dir, fmt.Sprint(i)), SecretFile: secret,
-				Listen: "127.0.0.1:0", PeerListen: "127.0.0.1:0", GossipListen: seeds[i],
-				Expect: names, Join: seeds, Weight: 1, Quick: true, Drain: time.Second, Log: testLog(t),
+				Listen: host + ":0", PeerListen: host + ":0", GossipListen: seeds[i],
+				Expect: names, Join: seeds, Weight: 1, Quick: true, Drain: time.Second, Log: testLog(t), toleratesPauses: true,
 			})
 			if err != nil {
 				t.Error(err)
@@ -106,6 +110,7 @@ func expectants(t *testing.T, names ...string) []*Node {
 
 // TestExpect starts three nodes at once: they end in one mesh.
 func TestExpect(t *testing.T) {
+	t.Parallel()
 	c := &cluster{t: t, nodes: expectants(t, "a", "b", "c")}
 	for i, n := range c.nodes {
 		c.await(fmt.Sprintf("node %d ready", i), n.Ready)
@@ -119,6 +124,7 @@ func TestExpect(t *testing.T) {
 // TestExpectOneFounder: two nodes of the lowest name cannot both found, since
 // each of the others promises one of them alone.
 func TestExpectOneFounder(t *testing.T) {
+	t.Parallel()
 	nodes := expectants(t, "a", "b", "a")
 	c := &cluster{t: t, nodes: nodes}
 	c.await("one of them to say what is wrong, or a mesh", func() error {
@@ -148,6 +154,7 @@ func TestExpectOneFounder(t *testing.T) {
 // TestPromiseIsDurable: a promise that could not be written is not given, however
 // often it is asked for.
 func TestPromiseIsDurable(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	f, err := openDataDir(dir)
 	if err != nil {
@@ -176,9 +183,10 @@ func TestPromiseIsDurable(t *testing.T) {
 // TestJoinWhileFounding: a node that names its new mesh already lets nobody in
 // before the mesh has its first entry.
 func TestJoinWhileFounding(t *testing.T) {
-	c := &cluster{t: t, dir: t.TempDir(), host: "127.0.0.1"}
+	t.Parallel()
+	c := &cluster{t: t, dir: t.TempDir(), host: pickLoopbackHost()}
 	cfg := c.config(0)
-	cfg.Expect, cfg.GossipListen = []string{cfg.Name, "later"}, freePort(t)
+	cfg.Expect, cfg.GossipListen = []string{cfg.Name, "later"}, freePort(t, c.host)
 	cfg.Join = []string{cfg.GossipListen} // it meets itself alone
 	cfg.SecretFile = filepath.Join(c.dir, "secret")
 	if _, err := trust.ReadSecrets(cfg.SecretFile, true); err != nil {
@@ -198,6 +206,7 @@ func TestJoinWhileFounding(t *testing.T) {
 // TestEnterOutlastsItsAttempt: that the news of a mesh takes until the attempt to
 // join it is over does not undo the joining.
 func TestEnterOutlastsItsAttempt(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2)
 	late, cancel := context.WithDeadline(t.Context(), time.Now())
 	defer cancel()
@@ -210,6 +219,7 @@ func TestEnterOutlastsItsAttempt(t *testing.T) {
 // that the metadata needs is touched, pulls go on, and space that comes back
 // is used.
 func TestDiskFull(t *testing.T) {
+	t.Parallel()
 	small := filepath.Join(t.TempDir(), "small")
 	if err := os.Mkdir(small, 0o700); err != nil {
 		t.Fatal(err)
@@ -244,6 +254,7 @@ func TestDiskFull(t *testing.T) {
 // TestStopWithFailingDisk: a stop that a disk holds up ends all the same once the
 // node knows that it cannot go on.
 func TestStopWithFailingDisk(t *testing.T) {
+	t.Parallel()
 	errDisk := errors.New("no answer from the disk")
 	for _, row := range []struct {
 		name string

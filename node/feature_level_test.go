@@ -50,6 +50,7 @@ func TestFeatureLevelHold(t *testing.T) {
 }
 
 func TestAnnouncedLevel(t *testing.T) {
+	t.Parallel()
 	for setting, want := range map[int]uint32{0: metadata.FeatureLevel, 4: 4, metadata.FeatureLevel + 1: metadata.FeatureLevel, 3: 0, -1: 0} {
 		cfg := Config{FeatureLevel: setting}
 		if err := cfg.Check(); (err != nil) != (want == 0) || err == nil && cfg.announcedLevel() != want {

@@ -48,6 +48,7 @@ func (c *cluster) garbage(i int) (entries map[string]int) {
 // TestGarbage: names that nothing needs go, then bytes that nothing names. What
 // goes is listed before.
 func TestGarbage(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, func(cfg *Config) { cfg.Replicas, cfg.Unused = 2, unused })
 	all := c.others()
 	kept := c.pushMany(2, 5000, 0, 1)
@@ -122,6 +123,7 @@ func (c *cluster) putManifest(i int, repo, mediaType, body string) digest.Digest
 // TestKeepUntagged: manifests without a tag stay until the mesh is told
 // otherwise, and then those stay that others need or that speak of others.
 func TestKeepUntagged(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, func(cfg *Config) { cfg.Unused = unused })
 	tagged, child, plain := newImage(1000), newImage(1001), newImage(1002)
 	c.push(0, "app", "v1", tagged)
@@ -186,6 +188,7 @@ func TestKeepUntagged(t *testing.T) {
 // TestLost: a blob that no node has any more is unknown once all have said so,
 // and not before. A push brings it back, and so does its file.
 func TestLost(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, func(cfg *Config) { cfg.Replicas = 2 })
 	all := c.others()
 	images := c.pushMany(1, 5000, all...)

@@ -45,6 +45,7 @@ next:
 // TestRequestIDCrossesNodes: one client request has one name in the logs of
 // all nodes that it touches.
 func TestRequestIDCrossesNodes(t *testing.T) {
+	t.Parallel()
 	var log logRecord
 	c := newCluster(t, 3, func(cfg *Config) {
 		cfg.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug})).With("node", cfg.Name)
@@ -70,6 +71,7 @@ func TestRequestIDCrossesNodes(t *testing.T) {
 // TestLogNamesMembers: lines name a member as people do, also in errors and under a prefix;
 // what is no member, and the attribute for the UUID itself, stay.
 func TestLogNamesMembers(t *testing.T) {
+	t.Parallel()
 	var log logRecord
 	n := &Node{}
 	l := slog.New(memberNameHandler{slog.NewTextHandler(&log, nil), &n.logNames}).With("part", "mesh")
@@ -87,6 +89,7 @@ func TestLogNamesMembers(t *testing.T) {
 
 // TestVoterIsLoggedByName: package metadata knows members by their UUIDs only.
 func TestVoterIsLoggedByName(t *testing.T) {
+	t.Parallel()
 	var log logRecord
 	c := newCluster(t, 2, func(cfg *Config) { cfg.Log = slog.New(slog.NewTextHandler(&log, nil)).With("node", cfg.Name) })
 	c.await("a new voter by its name", func() error {

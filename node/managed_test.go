@@ -81,6 +81,7 @@ func (c *cluster) deleteData(i int, names ...string) {
 
 // TestManaged takes one mesh through what happens to a StatefulSet. The steps depend on each other.
 func TestManaged(t *testing.T) {
+	t.Parallel()
 	secret := filepath.Join(t.TempDir(), "secret")
 	c := newCluster(t, 3, managed, func(cfg *Config) { cfg.SecretFile = secret })
 	images := c.pushMany(2, 1000, 0, 1)

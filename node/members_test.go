@@ -129,6 +129,7 @@ func (c *cluster) awaitMembers(at, want int) {
 // the others notice nothing. Started again it says what became of it; with an
 // empty folder the machine may come back under its old name.
 func TestDrain(t *testing.T) {
+	t.Parallel()
 	for _, row := range []struct {
 		name   string
 		nodes  int
@@ -140,6 +141,7 @@ func TestDrain(t *testing.T) {
 		{"the founder of two", 2, true, -1},
 	} {
 		t.Run(row.name, func(t *testing.T) {
+			t.Parallel()
 			c := newCluster(t, row.nodes, func(cfg *Config) { cfg.Replicas = 1 })
 			all := c.others()
 			leaves := c.leader(all...)
@@ -191,6 +193,7 @@ func TestDrain(t *testing.T) {
 // TestDrainWaits: a node does not leave before every owner has what it holds,
 // and is a member like the others again when the drain is called off.
 func TestDrainWaits(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, func(cfg *Config) { cfg.Replicas = 2 })
 	images := c.pushMany(6, 1000, 0, 1, 2)
 	c.heal("all copies", c.others(), c.placed(c.others(), images, false))
@@ -230,6 +233,7 @@ func TestDrainWaits(t *testing.T) {
 // TestDrainWaitsForNames: a blob that a push had placed at its one owner before
 // the drain, and names only later, is not left behind.
 func TestDrainWaitsForNames(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, func(cfg *Config) { cfg.Replicas = 1 })
 	lead := c.leader(0, 1, 2)
 	leaves := c.others(lead)[0]
@@ -255,6 +259,7 @@ func TestDrainWaitsForNames(t *testing.T) {
 // TestDrainWaitsForUploads: a node that is being drained stays for a client that is in
 // the middle of an upload there.
 func TestDrainWaitsForUploads(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, func(cfg *Config) { cfg.Replicas = 1 })
 	lead := c.leader(0, 1, 2)
 	leaves := c.others(lead)[0]
@@ -281,6 +286,7 @@ func TestDrainWaitsForUploads(t *testing.T) {
 // TestMembersRefused: what would leave a mesh without bytes or members is
 // refused, also to administrators.
 func TestMembersRefused(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	c.operate(0, http.StatusForbidden, http.MethodPut, "members/n0/drain")
 	c.operate(0, http.StatusForbidden, http.MethodDelete, "members/n0")
@@ -306,6 +312,7 @@ func TestMembersRefused(t *testing.T) {
 // end with the reason, the second as soon as it is back. Replaced hardware
 // takes the name over, which it could not before.
 func TestRemove(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 4, func(cfg *Config) { cfg.Replicas = 2 })
 	all := c.others()
 	images := c.pushMany(8, 10<<10, all...)

@@ -28,6 +28,7 @@ func metricAt(text, name string) float64 {
 // TestTimingsAndBackup: a push, a backup and a wrong password show in the metrics, and the
 // time of the backup outlives a restart.
 func TestTimingsAndBackup(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	c.push(0, "app", "v1", newImage(1000))
 	scrape := func() string { return string(c.do(0, http.StatusOK, http.MethodGet, "/metrics", nil).body) }
@@ -69,9 +70,10 @@ func TestTimingsAndBackup(t *testing.T) {
 
 // TestMetricsPort: with a port of their own, the metrics are there and not on the public one.
 func TestMetricsPort(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1, func(cfg *Config) { cfg.MetricsListen = "127.0.0.1:0" })
 	get := func(path string) (int, string) {
-		resp, err := http.Get(fmt.Sprintf("http://%s%s", c.nodes[0].metricsLn.Addr(), path))
+		resp, err := testClient.Get(fmt.Sprintf("http://%s%s", c.nodes[0].metricsLn.Addr(), path))
 		if err != nil {
 			t.Fatal(err)
 		}

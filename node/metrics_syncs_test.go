@@ -37,6 +37,7 @@ func TestMetricsHideSyncNames(t *testing.T) {
 }
 
 func TestSummarizeSyncs(t *testing.T) {
+	t.Parallel()
 	oldest := time.Unix(100, 0)
 	got := summarizeSyncs([]SyncStatus{{Succeeded: oldest.Add(time.Hour), Failed: 1}, {Succeeded: oldest}, {Failed: 2}})
 	if !got.Succeeded.Equal(oldest) || got.Failed != 3 {

@@ -9,6 +9,7 @@ import (
 
 // TestMetricsNameTheNode: dashboards join the other metrics with what a node is called.
 func TestMetricsNameTheNode(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1, func(cfg *Config) { cfg.Version, cfg.Zone = "v1.2.3", "paris" })
 	text := string(c.do(0, http.StatusOK, http.MethodGet, "/metrics", nil).body)
 	if want := `flotilla_info{name="` + c.cfgs[0].Name + `",version="v1.2.3",zone="paris"} 1` + "\n"; !strings.Contains(text, want) {

@@ -48,6 +48,7 @@ func (c *cluster) awaitCopies(d digest.Digest, want int) {
 
 // TestTruncatedCopy: a file that has lost its end is replaced, and the client notices nothing.
 func TestTruncatedCopy(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2)
 	s := c.outside(0, registrytest.Plain)
 	for _, size := range []int64{100_000, 0} {
@@ -83,6 +84,7 @@ func TestTruncatedCopy(t *testing.T) {
 
 // TestMirrorMisstatedSize: a manifest with a wrong size costs no good copy, and one check.
 func TestMirrorMisstatedSize(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	s := c.outside(0, registrytest.Plain)
 	img := newImage(300_000)
@@ -102,6 +104,7 @@ func TestMirrorMisstatedSize(t *testing.T) {
 // TestBehindEvicts: blobs from the upstream for all names are a cache, and the pulls that fill
 // it bring about the eviction. The shop's own, pinned and synced images stay.
 func TestBehindEvicts(t *testing.T) {
+	t.Parallel()
 	head, shop := newCluster(t, 1), newCluster(t, 1, func(cfg *Config) { cfg.CacheSize = "1MiB" })
 	kept := map[string]image{"own": newImage(300 << 10), "apps/pinned": newImage(300 << 10), "apps/synced": newImage(300 << 10)}
 	shop.push(0, "own", "v", kept["own"])
@@ -139,6 +142,7 @@ func TestBehindEvicts(t *testing.T) {
 // TestPushOfMirroredLayers: a client that uploads only what HEAD does not find can push to an
 // offline upstream, whether an earlier pull brought the layers or only their names.
 func TestPushOfMirroredLayers(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2)
 	s := c.outside(0, registrytest.Plain)
 	repo := s.Host + "/app"
@@ -167,6 +171,7 @@ func TestPushOfMirroredLayers(t *testing.T) {
 // TestPushOfMirroredPlatforms: a client that pushes an index skips the images that HEAD finds,
 // with all their layers. The push is acknowledged only when those are stored like its own.
 func TestPushOfMirroredPlatforms(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2)
 	s := c.outside(0, registrytest.Plain)
 	repo := s.Host + "/app"
@@ -199,6 +204,7 @@ func TestPushOfMirroredPlatforms(t *testing.T) {
 // TestMirrorCannotResume: an upstream that cuts each answer and ignores Range is given up soon,
 // and all that it sent is counted.
 func TestMirrorCannotResume(t *testing.T) {
+	t.Parallel()
 	const cut = 256 << 10
 	c := newCluster(t, 1)
 	s := c.outside(0, registrytest.Plain)
@@ -263,7 +269,7 @@ func (c *cluster) firstByte(i int, path string) io.Reader {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	resp, err := (&http.Client{Timeout: patience}).Do(req)
+	resp, err := (&http.Client{Transport: testClient.Transport, Timeout: patience}).Do(req)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -277,6 +283,7 @@ func (c *cluster) firstByte(i int, path string) io.Reader {
 
 // TestMirrorFollowerGivesUp: once the fetchers have given up, a node that follows them ends its answer.
 func TestMirrorFollowerGivesUp(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	c.add(func(cfg *Config) { cfg.NoOutside = true })
 	s := c.outside(0, registrytest.Plain)

@@ -20,6 +20,7 @@ import (
 // TestMirrorRanges: clients that read an image lazily ask for its end first. They get that part
 // also of a blob that is not here yet.
 func TestMirrorRanges(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	s := c.outside(0, registrytest.Plain)
 	for i, row := range []struct {
@@ -39,6 +40,7 @@ func TestMirrorRanges(t *testing.T) {
 // TestMirrorLostFile: a layer that two images share, and whose only copy has gone from the disk, is
 // fetched again for either.
 func TestMirrorLostFile(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	s := c.outside(0, registrytest.Plain)
 	shared := s.Blob("one", v1.MediaTypeImageLayerGzip, []byte("shared"))
@@ -86,6 +88,7 @@ func TestPinOutlivesOutage(t *testing.T) {
 // TestMirrorForeignLayers: Windows images have layers that no registry holds. Their clients are told
 // so, and look elsewhere; a sync copies the rest.
 func TestMirrorForeignLayers(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	s := c.outside(0, registrytest.Plain)
 	foreign := oci.Descriptor{MediaType: "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip", Digest: digest.FromString("base"), Size: 4, URLs: []string{"https://vendor.example/base"}}

@@ -60,6 +60,7 @@ func TestMirrorsApart(t *testing.T) {
 // TestMirrorBrokenOff: a blob that comes and is wrong each time is not one that the upstream
 // lacks.
 func TestMirrorBrokenOff(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	s := c.outside(0, registrytest.Plain)
 	path := asNamed(s.Host, "app")
@@ -85,6 +86,7 @@ func TestMirrorBrokenOff(t *testing.T) {
 
 // TestMirrorSize: an upstream cannot have the mesh make room for more than the image says.
 func TestMirrorSize(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	s := c.outside(0, registrytest.Plain)
 	layer := s.Blob("app", v1.MediaTypeImageLayerGzip, make([]byte, 1<<20))
@@ -108,6 +110,7 @@ func TestMirrorSize(t *testing.T) {
 // TestMirrorWithdrawn: when an upstream has refused the mesh's account for long, what is here
 // is refused too, also by digest. It is served again once the account may read it.
 func TestMirrorWithdrawn(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2)
 	for _, n := range c.nodes {
 		n.mirror.Withdrawn = time.Second
@@ -182,6 +185,7 @@ func TestMirrorCoordinatorFreezes(t *testing.T) {
 // TestMirrorCoordinatorCutOff: where the coordinator does not reach the upstream, a node asks
 // it that does: at once for what is not here, and soon for a tag that is.
 func TestMirrorCoordinatorCutOff(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	s := c.outside(0, registrytest.Plain, func(u *Upstream) {
 		to, err := url.Parse(u.URL)
@@ -215,6 +219,7 @@ func TestMirrorCoordinatorCutOff(t *testing.T) {
 
 // TestMirrorLoose: what clients ask for by digest alone fills neither the metadata nor the disk.
 func TestMirrorLoose(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1, func(cfg *Config) { cfg.CacheSize = "1MiB" })
 	c.nodes[0].mirror.Loose = 3
 	s := c.outside(0, registrytest.Plain)
@@ -253,6 +258,7 @@ func TestMirrorLoose(t *testing.T) {
 // TestMirrorUnpinned: when a pin has gone, what it held makes room again. What a sync holds
 // stays, and so does what was pushed while the upstream was offline.
 func TestMirrorUnpinned(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	s := c.outside(0, registrytest.Plain)
 	pinned := s.Image("pinned", "amd64", []int{1000}, "v")
@@ -308,6 +314,7 @@ func TestMirrorUnpinned(t *testing.T) {
 // TestMirrorNames: which repositories are mirrored is known without another read of the
 // settings, which could wait for the caller's own lock on the metadata.
 func TestMirrorNames(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	s := c.outside(0, registrytest.Plain)
 	mirrored := c.nodes[0].mirror.Names()

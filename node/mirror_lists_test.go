@@ -13,6 +13,7 @@ import (
 
 // TestMirrorKeepsReferrers: a signature that is here is listed once, whether the upstream has it or not.
 func TestMirrorKeepsReferrers(t *testing.T) {
+	t.Parallel()
 	s := newCluster(t, 2).scene(t, "signed.example")
 	signature := s.outer.Referrer("app", "application/signature", s.old).Digest.String()
 	s.ask(0, http.StatusOK, http.MethodGet, "/manifests/"+signature)
@@ -30,6 +31,7 @@ func TestMirrorKeepsReferrers(t *testing.T) {
 
 // TestMirrorListsManyTags: the tags here are listed beyond one page of the metadata.
 func TestMirrorListsManyTags(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	c.addUpstream(0, Upstream{Host: "old.example", Offline: true})
 	img := newImage(10)
@@ -48,6 +50,7 @@ func TestMirrorListsManyTags(t *testing.T) {
 
 // TestMirrorListsInSilence: clients get the lists of the mesh before a request to a silent upstream has failed.
 func TestMirrorListsInSilence(t *testing.T) {
+	t.Parallel()
 	s := newCluster(t, 2).scene(t, "silent.example")
 	hold := make(chan struct{})
 	defer close(hold)
@@ -64,6 +67,7 @@ func TestMirrorListsInSilence(t *testing.T) {
 
 // TestMirrorFailoverEnds: a client that has waited long for one node does not wait for the next too.
 func TestMirrorFailoverEnds(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2)
 	for _, n := range c.nodes {
 		n.mirror.Pause, n.mirror.Failover = time.Hour, time.Nanosecond
@@ -81,6 +85,7 @@ func TestMirrorFailoverEnds(t *testing.T) {
 // TestMirrorPasswordExpired: the list of upstreams shows a password that has run out, whichever
 // node found out. One forbidden repository is no such failure.
 func TestMirrorPasswordExpired(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2)
 	s := registry(t, registrytest.Amazon)
 	user, password := s.Account()

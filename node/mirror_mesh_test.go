@@ -29,6 +29,7 @@ func (c *cluster) parts(i int, path func(string) string, d digest.Digest) (all [
 // TestMirrorFetcherGoes: the node that fetches a blob from outside dies when half of it
 // is here. Another one goes on from there, and the client notices nothing.
 func TestMirrorFetcherGoes(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	hold := make(chan struct{})
 	s := c.outside(0, registrytest.Plain)
@@ -72,6 +73,7 @@ func TestMirrorFetcherGoes(t *testing.T) {
 // TestMirrorGoesOut: only nodes that may go out do, in the zones that the upstream
 // names; the others get all through them.
 func TestMirrorGoesOut(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1, func(cfg *Config) { cfg.Zone = "a" })
 	c.add(func(cfg *Config) { cfg.Zone, cfg.NoOutside = "b", true })
 	c.add(func(cfg *Config) { cfg.Zone = "b" })
@@ -97,6 +99,7 @@ func TestMirrorGoesOut(t *testing.T) {
 // TestMirrorSpace: mirrored blobs make room, whoever owns them, and need one copy. The
 // mesh's own images stay, and so does what is pinned.
 func TestMirrorSpace(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2, func(cfg *Config) { cfg.CacheSize = "1MiB" })
 	s := c.outside(0, registrytest.Plain)
 	path := asNamed(s.Host, "app")
@@ -150,6 +153,7 @@ func TestMirrorSpace(t *testing.T) {
 // an account is never asked for one, whatever credentials come along, and the
 // upstream's password is shown to nobody.
 func TestMirrorAccess(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	s, path, image := c.outsidePrivate(0)
 	user, password := s.Account()

@@ -87,6 +87,7 @@ func (s *scene) asked(kind string) int { return s.outer.Counts().Requests[kind] 
 // TestMirrorTable: what clients get, by what the upstream says of a tag or digest and
 // what the mesh has.
 func TestMirrorTable(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	for name, row := range map[string]func(s *scene){
 		"tag: the same digest": func(s *scene) {
@@ -266,6 +267,7 @@ func (s *scene) unavailable(rest, why string) {
 // TestMirrorBytes: whatever becomes of the bytes on their way, no client sees the end
 // of a wrong blob, and what breaks off is resumed.
 func TestMirrorBytes(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	const size = 3 << 20
 	for name, row := range map[string]struct {

@@ -104,6 +104,7 @@ func asNamed(host, name string) func(string) string {
 // TestMirrorForms pulls an image of Docker Hub in each form in which clients ask a
 // mirror. It comes from there once.
 func TestMirrorForms(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	hub := c.outside(0, registrytest.DockerHub)
 	name := hub.Name("app")
@@ -161,6 +162,7 @@ func (c *cluster) crossed() (bytes int64) {
 // TestMirrorCrowd: the eight nodes of two sites pull an image at the same moment. To the
 // registry they look like one client, and between the sites each blob goes once.
 func TestMirrorCrowd(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 4, steady, func(cfg *Config) { cfg.Zone = "a" })
 	for range 4 {
 		c.add(steady, func(cfg *Config) { cfg.Zone = "b" })
@@ -205,6 +207,7 @@ func TestMirrorCrowd(t *testing.T) {
 // TestMirrorLists: a list of tags is the same each time, also where the mesh has tags that
 // the upstream has no more.
 func TestMirrorLists(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	s := c.outside(0, registrytest.Plain)
 	path := asNamed(s.Host, "app")
@@ -222,6 +225,7 @@ func TestMirrorLists(t *testing.T) {
 
 // TestMirrorFailsOne: an image that the upstream cannot serve keeps nobody from others.
 func TestMirrorFailsOne(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	c.nodes[0].mirror.Pause = time.Hour
 	s := c.outside(0, registrytest.Plain)
@@ -237,6 +241,7 @@ func TestMirrorFailsOne(t *testing.T) {
 
 // TestMirrorLogin: an upstream that refuses the mesh's account is not well.
 func TestMirrorLogin(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	s := c.outside(0, registrytest.Harbor, func(u *Upstream) { u.Username, u.Password = "ann", "wrong" })
 	c.do(0, http.StatusServiceUnavailable, http.MethodGet, asNamed(s.Host, s.Name("app"))("/manifests/v"), nil)
@@ -248,6 +253,7 @@ func TestMirrorLogin(t *testing.T) {
 // TestPushToOfflineUpstream: while nothing is asked outside, clients may push to the names
 // of an upstream, unless they could name blobs there that they never had.
 func TestPushToOfflineUpstream(t *testing.T) {
+	t.Parallel()
 	for _, row := range []struct {
 		sparse bool
 		want   int

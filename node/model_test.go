@@ -79,6 +79,7 @@ const (
 // run, though not the order in which goroutines come to make them;
 // FLOTILLA_MODEL_FOR is how long it goes on at least: a slow machine needs more
 // episodes until all that the model is about has happened.
+// The test is not parallel, because its actors keep every core busy.
 func TestModel(t *testing.T) {
 	m := newModel(t)
 	t.Logf("FLOTILLA_MODEL_SEED=%d", m.seed)
@@ -132,6 +133,7 @@ func (m *model) yetToCome() string {
 }
 
 func newModel(t *testing.T) *model {
+	skipIfShort(t)
 	m := &model{
 		t: t, seed: rand.Uint64(), began: time.Now(), grace: 700 * time.Millisecond, linkAge: time.Second,
 		zones: []string{"a", "b", "a", "b", "a"}, contents: map[digest.Digest][]byte{},

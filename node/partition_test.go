@@ -106,6 +106,7 @@ func (c *cluster) exchangeImages(repo string, nodes ...int) {
 }
 
 func TestBrokenLinkOfATriangle(t *testing.T) {
+	t.Parallel()
 	c, firewall := newFirewalledCluster(t, "abc", 3)
 	zone := func(i int) string { return c.nodes[i].cfg.Zone }
 	awaitLeader := func(isWanted func(int) bool) {
@@ -145,6 +146,7 @@ func TestBrokenLinkOfATriangle(t *testing.T) {
 
 // TestZoneWithoutLinkToTheVoters: all votes are in a, which b cannot reach, and c reaches both.
 func TestZoneWithoutLinkToTheVoters(t *testing.T) {
+	t.Parallel()
 	c, firewall := newFirewalledCluster(t, "aaabc", 3)
 	firewall.block("a>b", "b>a")
 	c.awaitBrokenLinks("a>b", "b>a")

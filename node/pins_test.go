@@ -94,6 +94,7 @@ func (c *cluster) kept(these, those []image) func() error {
 
 // TestPin follows a pin from the first push on to its end.
 func TestPin(t *testing.T) {
+	t.Parallel()
 	c := newSites(t)
 	old, other := newImage(20<<10), newImage(21<<10)
 	c.push(0, "app/web", "v0", old)
@@ -139,6 +140,7 @@ func TestPin(t *testing.T) {
 // an index, a manifest that is too large for the log, and signatures that come
 // later.
 func TestPinIndex(t *testing.T) {
+	t.Parallel()
 	c := newSites(t)
 	c.pin(0, Pin{Zone: "b", Repo: "app", Tag: "v1"})
 	amd, arm := newImage(10<<10), newImage(11<<10)
@@ -180,6 +182,7 @@ func TestPinIndex(t *testing.T) {
 // TestPinDrain: a keeper that is drained leaves when the next node of the zone
 // has all that it kept; with the last one the zone holds nothing.
 func TestPinDrain(t *testing.T) {
+	t.Parallel()
 	c := newSites(t)
 	c.pin(0, Pin{Zone: "b", Repo: "**"})
 	images := c.pushMany(4, 10<<10, 0, 1)
@@ -330,6 +333,7 @@ func TestPinBounds(t *testing.T) {
 // TestPinMissing: what a zone lacks is counted, with the time that it takes over
 // a line with a rate.
 func TestPinMissing(t *testing.T) {
+	t.Parallel()
 	c := newSites(t, func(cfg *Config) { cfg.ZoneRate = "64KiB" })
 	img := newImage(40 << 10)
 	c.push(0, "app", "v1", img)

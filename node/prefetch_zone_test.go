@@ -12,6 +12,7 @@ import (
 // TestFetchAtAZone: a zone that owns nothing fetches an image when asked, each blob to one
 // of its nodes, and says how far it is.
 func TestFetchAtAZone(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1, func(cfg *Config) { cfg.Zone, cfg.Replicas = "a", 1 })
 	for range 2 {
 		c.add(func(cfg *Config) { cfg.Zone, cfg.Weight = "b", 0 })

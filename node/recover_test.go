@@ -44,6 +44,7 @@ func (c *cluster) mustRecover(i int, voters ...string) Recovered {
 // TestRecover: of three nodes one is left. What it holds is the truth of a new
 // epoch, and the others, should they be back, have no part in it.
 func TestRecover(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	images := c.pushMany(3, 10<<10, 0, 1, 2)
 	c.heal("all copies", c.others(), c.placed(c.others(), images, false))
@@ -121,6 +122,7 @@ func TestRecover(t *testing.T) {
 // the other gives up its own, comes back with its bytes, and votes again once
 // there are enough members. Each step may be repeated.
 func TestRecoverTwo(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 5, func(cfg *Config) { cfg.Replicas = 2 })
 	const first, second = 0, 1
 	images := map[string]image{}

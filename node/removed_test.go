@@ -20,6 +20,7 @@ import (
 // with its key, its certificate and the secret, is a member nowhere: what it had
 // open ends, what it opens is refused, and gossip alone lets nobody in.
 func TestRemovedNodeIsShutOut(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 4)
 	lead := c.leader(c.others()...)
 	stolen := c.others(lead)[0]
@@ -123,6 +124,7 @@ func ringIDs(n *Node) (ids []string) {
 
 // TestRefusedByMembers: what members refuse this node is no verdict on its client.
 func TestRefusedByMembers(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	lead := c.leader(c.others()...)
 	here := c.others(lead)[0]

@@ -13,6 +13,7 @@ import (
 // TestReturnsToLaterEpoch: a member that was recovered does not go back to
 // those who were not, though they are met first, are the majority, and know it.
 func TestReturnsToLaterEpoch(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 4)
 	kept := []int{2, 3}
 	for _, i := range kept {
@@ -44,6 +45,7 @@ func TestReturnsToLaterEpoch(t *testing.T) {
 // TestTwoRecoveries: two nodes that were recovered each on its own have become
 // two meshes. They meet, know each other as members, and merge nothing.
 func TestTwoRecoveries(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	for _, n := range c.nodes {
 		n.Stop()

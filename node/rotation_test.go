@@ -56,6 +56,7 @@ func (c *cluster) pushingOn(nodes func() []*Node) (stop func() (map[string]image
 // clients push and pull. Nobody else notices, at no step; at the end the old
 // secret opens nothing.
 func TestSecretChanges(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	all := c.others()
 	file := func(i int) string { return filepath.Join(c.dir, fmt.Sprintf("secret%d", i)) }
@@ -115,6 +116,7 @@ func TestSecretChanges(t *testing.T) {
 // TestSecretChangesAtOnce: nodes that all start with another secret are the mesh
 // that they were; it is the way to shut a thief out without waiting.
 func TestSecretChangesAtOnce(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	before := base64.StdEncoding.EncodeToString(secretOf(t, c))
 	img := newImage(20 << 10)

@@ -3,13 +3,13 @@ package node
 import (
 	"context"
 	"errors"
-	"net/http"
 	"testing"
 	"time"
 )
 
 // TestNotice: a node that is told to stop serves new clients on while /readyz
-// says 503, where clients have come and there is another node for them.
+// says 503, where clients have come and there is another node for them. It is not parallel,
+// because it closes the connections of testClient.
 func TestNotice(t *testing.T) {
 	c := newCluster(t, 2, func(cfg *Config) { cfg.StopDelay = time.Hour })
 	ctx, cancel := context.WithCancel(t.Context())
@@ -24,7 +24,7 @@ func TestNotice(t *testing.T) {
 		}
 		return err
 	})
-	http.DefaultClient.CloseIdleConnections() // the next client is a new one
+	testClient.CloseIdleConnections() // the next client is a new one
 	c.do(0, 202, "POST", "/v2/r/blobs/uploads/", nil)
 	broken := errors.New("broken")
 	c.nodes[0].fail(broken) // which does not wait
@@ -40,6 +40,7 @@ func TestNotice(t *testing.T) {
 
 // TestNoticeOfOne: where there is no other node, a stop does not wait.
 func TestNoticeOfOne(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1, func(cfg *Config) { cfg.StopDelay = time.Hour })
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -54,6 +55,7 @@ func TestNoticeOfOne(t *testing.T) {
 // TestDelayBeforeLeaving: an idle node that has been drained reports that it is not ready while it is
 // still a member, and so can serve the clients that keep coming.
 func TestDelayBeforeLeaving(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2, func(cfg *Config) { cfg.StopDelay, cfg.AlwaysDelayStop = time.Hour, true })
 	if err := c.nodes[0].Drain(t.Context(), c.nodes[1].cfg.Name, true); err != nil {
 		t.Fatal(err)

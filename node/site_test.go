@@ -196,6 +196,7 @@ func attachTo(subject image) image {
 }
 
 func TestSiteFollowsItsCentre(t *testing.T) {
+	t.Parallel()
 	h := newHeadOffice(t)
 	till1, till2 := newUpgrade(1<<20, 1000)
 	printer1, printer2, printer3, signature, sbom := newImage(1000), newImage(1000), newImage(3<<20), newImage(100), attachTo(till1)
@@ -301,6 +302,7 @@ func TestSiteFollowsItsCentre(t *testing.T) {
 }
 
 func TestSiteKeepsToItsRateAndWindow(t *testing.T) {
+	t.Parallel()
 	const (
 		rate = 64 << 10
 		size = 64 * rate // takes longer than patience, so the window closes in mid-download on any machine
@@ -371,6 +373,7 @@ func TestSiteKeepsToItsRateAndWindow(t *testing.T) {
 }
 
 func TestSiteMakesRoomButKeepsItsCurrentImage(t *testing.T) {
+	t.Parallel()
 	const size = 3 << 20
 	h := newHeadOffice(t)
 	h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable"}`)
@@ -395,6 +398,7 @@ func TestSiteMakesRoomButKeepsItsCurrentImage(t *testing.T) {
 }
 
 func TestSiteOfThreeNodesHasOnePoller(t *testing.T) {
+	t.Parallel()
 	h := newHeadOffice(t)
 	first, second := newImage(1000), newImage(1000)
 	h.publish("pos/till", "stable", first)
@@ -424,6 +428,7 @@ func TestSiteOfThreeNodesHasOnePoller(t *testing.T) {
 }
 
 func TestSiteFlagsAreChecked(t *testing.T) {
+	t.Parallel()
 	for want, cfg := range map[string]Config{
 		"need --edge-of":   {EdgeTokenFile: "token"},
 		"the centre's URL": {EdgeOf: "https://registry.example?token=secret"},

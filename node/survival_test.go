@@ -10,6 +10,7 @@ import (
 // TestSurvivalGoalInTwoZones follows an operator through the settings of a mesh with two nodes on one
 // machine in zone a, and one node in zone b, until zone b is lost.
 func TestSurvivalGoalInTwoZones(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2, func(cfg *Config) { cfg.Zone, cfg.FailureDomain = "a", "host1" })
 	c.noted(0, "all nodes that own blobs share the failure domain a/host1", true)
 	c.operate(0, http.StatusForbidden, http.MethodPut, "settings/survive?value=zone")

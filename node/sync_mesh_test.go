@@ -125,6 +125,7 @@ func TestSyncLeavesPulls(t *testing.T) {
 // TestSyncWithoutCatalog: a registry that does not list its repositories has those synced
 // that the mesh knows, and the status says what to do about the others.
 func TestSyncWithoutCatalog(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	hub := c.outside(0, registrytest.DockerHub)
 	known, other := hub.Name("known"), hub.Name("other")
@@ -166,6 +167,7 @@ func TestSyncOfSilence(t *testing.T) {
 // TestSyncBehindAMesh: an upstream for all names has its repositories synced under the same
 // names, but for those that are the mesh's own.
 func TestSyncBehindAMesh(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	own := newImage(1000)
 	c.push(0, "team/own", "v", own)

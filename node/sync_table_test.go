@@ -193,6 +193,7 @@ func TestSyncTable(t *testing.T) {
 // TestSyncMany moves everything from another registry: hundreds of repositories, and one
 // with thousands of tags. Each request has little to do, and few are under way at once.
 func TestSyncMany(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	s := c.outside(0, registrytest.Harbor)
 	const repositories, tags = 150, 3000

@@ -91,6 +91,7 @@ func (c *cluster) mustPull(s *registrytest.Server, name, tag string, want digest
 // TestSync: tags that match are copied and held like pushed images, and come once. When
 // one moves, the next run brings what is new. All is served while the upstream is down.
 func TestSync(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	s := c.outside(0, registrytest.Plain)
 	first, other := s.Image("app", "amd64", []int{1 << 20, 1000}, "3.1", "3"), s.Image("app", "arm64", []int{500}, "2.0")

@@ -31,7 +31,7 @@ func (c *cluster) doAtHost(host string, want int, method, path string, body []by
 	if authorization != "" {
 		req.Header.Set("Authorization", authorization)
 	}
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := testClient.Do(req)
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -119,6 +119,7 @@ func raftStream(t *testing.T, d *trust.Dialer, id string) bool {
 }
 
 func TestJoinRefused(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	secret := filepath.Join(t.TempDir(), "secret")
 	write := func(b string) string {
@@ -166,6 +167,7 @@ func TestJoinRefused(t *testing.T) {
 }
 
 func TestErrorsOfTheDoor(t *testing.T) {
+	t.Parallel()
 	if !errors.Is(permanentError{mesh.ErrSecret}, mesh.ErrSecret) || !errors.Is(oci.DecodeError(oci.EncodeError(oci.ErrDenied.Because("x"))), oci.ErrDenied) {
 		t.Error("a refusal loses its kind on the way")
 	}

@@ -11,6 +11,7 @@ import (
 
 // Behind a round-robin balancer, the node that gets a blob's bytes keeps them instead of forwarding them.
 func TestUploadMovesToItsBytes(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 2)
 	c.awaitUp()
 	location := func(a answer) string {

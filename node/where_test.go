@@ -39,6 +39,7 @@ func slowly(cfg *Config) {
 // TestStatusShowsTransfers: who takes what from whom is seen at any node, and
 // counted where it arrives.
 func TestStatusShowsTransfers(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, slowly)
 	c.nodes[2].crash()
 	img := newImage(4 << 20)
@@ -169,6 +170,7 @@ func TestWhere(t *testing.T) {
 // TestWhereIsolated: of blobs that a manifest names and the repository does not
 // have nothing is told; and a manifest that is placed like a blob is, as one.
 func TestWhereIsolated(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1, func(cfg *Config) { cfg.AllowSparse = true })
 	img := newImage(1000)
 	c.push(0, "secret", "v1", img)
@@ -197,6 +199,7 @@ func TestWhereIsolated(t *testing.T) {
 // that an image calls non-distributable, and those that a build cache lists where
 // others list manifests.
 func TestWhereOptional(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	img, base, cached := newImage(1000), c.pushBlob(0, "app", 2000), c.pushBlob(0, "app", 3000)
 	c.push(0, "app", "plain", img)
@@ -227,6 +230,7 @@ func TestWhereOptional(t *testing.T) {
 // TestWhereIsBounded: an index of indexes without end, or of a great many
 // images, ends the list and not the node.
 func TestWhereIsBounded(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	child, mediaType := newImage(10).digest, v1.MediaTypeImageManifest
 	for range prefetch.MaxImageManifests + 5 {

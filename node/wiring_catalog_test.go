@@ -23,6 +23,7 @@ func (l lateRing) Ring() *ring.Ring {
 
 // TestSyncWaitsForRing: the metadata does not count as current while the ring lacks a member.
 func TestSyncWaitsForRing(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	n := c.nodes[0]
 	old := n.members.Ring()

@@ -72,6 +72,7 @@ func TestCapacityKeepsWeightOfMember(t *testing.T) {
 
 // TestVolumeSizeSparesOlderDirectories: an upgrade that adds --volume-size refuses no pushes.
 func TestVolumeSizeSparesOlderDirectories(t *testing.T) {
+	t.Parallel()
 	fresh, older := &dataDir{dir: t.TempDir()}, &dataDir{dir: t.TempDir(), state: nodeState{Cluster: "mesh"}}
 	for i, row := range []struct {
 		dir                        *dataDir

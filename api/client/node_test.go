@@ -61,6 +61,9 @@ func startExampleMesh() (server string, stop func()) {
 // newMesh starts a mesh of one node, and returns its operator's client and its URL.
 func newMesh(t *testing.T) (*client.Client, string) {
 	t.Helper()
+	if testing.Short() {
+		t.Skip("runs a mesh")
+	}
 	config, stop, err := startNode(t.Context(), t.TempDir())
 	check(t, err)
 	t.Cleanup(stop)

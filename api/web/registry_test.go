@@ -46,6 +46,9 @@ func newRegistry(t testing.TB, change func(*node.Config)) *registry {
 // start starts a node, and returns what stops it.
 func start(t testing.TB, cfg node.Config) (r *registry, stop func()) {
 	t.Helper()
+	if testing.Short() {
+		t.Skip("runs a mesh")
+	}
 	n, err := node.Start(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
