@@ -14,12 +14,7 @@ func (l *ledger) listUnlisted(scopeName string) (names []sitelist.Name) {
 		return nil
 	}
 	for key, t := range l.Tags {
-		name, isListed := parseName(key), false
-		for _, s := range l.Scopes {
-			_, found := s.List.Find(name)
-			isListed = isListed || found
-		}
-		if t.Scope == scopeName && !isListed {
+		if name := parseName(key); t.Scope == scopeName && !isOnAnyList(l.Scopes, name) {
 			names = append(names, name)
 		}
 	}
@@ -64,7 +59,7 @@ func (p *pass) removeUnlistedTags(ctx context.Context) (forgotten []sitelist.Nam
 // isAttachedToKeptImage reports whether a tag such as sha256-HEX.sig belongs to an image that the mesh
 // still has, although the list does not. A rollback needs its signature.
 func (p *pass) isAttachedToKeptImage(name sitelist.Name) bool {
-	subject := oci.AttachedTo(name.Tag)
+	subject := oci.SubjectOfTag(name.Tag, p.ledger.Tags[name.String()].Current.Digest)
 	if subject == "" || p.listedManifests[imageRef{name.Repo, subject}] {
 		return false
 	}
