@@ -12,4 +12,5 @@ type (
 	TakenOverNames     = takenOverNames
 	UnstoredManifests  = unstoredManifests
 	BestEffortArchive  = bestEffortArchive
+	SiteListGuard      = siteListGuard
 )

@@ -1,8 +1,12 @@
 package api_test
 
 import (
+	"context"
+	"io"
+
 	"github.com/flotilla-registry/flotilla/api"
-	"github.com/flotilla-registry/flotilla/internal/optionaltest"
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -18,5 +22,19 @@ var (
 	_ api.RegistryLister     = (*mirror.Mirror)(nil)
 	_ api.TakenOverNames     = (*mirror.Mirror)(nil)
 	_ api.UnstoredManifests  = (*mirror.Mirror)(nil)
-	_ api.BestEffortArchive  = optionaltest.Archive(nil)
+	_ api.BestEffortArchive  = optionalsOfArchive(nil)
+	_ api.SiteListGuard      = optionalsOfDeleter(nil)
+)
+
+// These interfaces stand for types that this package cannot name. Keep them equal to their copies in
+// node/optional_test.go, which holds the real types against them.
+type (
+	optionalsOfArchive interface {
+		BackupBestEffort(context.Context, io.Writer, bool, bool, io.Reader) error
+		RestoreBestEffort(context.Context, io.Reader) (any, error)
+	}
+	optionalsOfDeleter interface {
+		DeleteAsAdmin(context.Context, admin.DeletionRequest) (admin.Deletion, error)
+		CheckUnlisted(context.Context, string, oci.Reference, bool) error
+	}
 )

@@ -1,7 +1,11 @@
 package mesh_test
 
 import (
-	"github.com/flotilla-registry/flotilla/internal/optionaltest"
+	"io"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/mesh"
 	realmetadata "github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
@@ -23,8 +27,25 @@ var (
 	_ mesh.SlowLinkAssumer      = (*mirror.Mirror)(nil)
 	_ mesh.UpstreamRangeFetcher = (*mirror.Mirror)(nil)
 	_ mesh.BaseFinder           = (*realmetadata.Catalog)(nil)
-	_ mesh.SizeReader           = optionaltest.Names(nil)
-	_ mesh.UnappliedLog         = optionaltest.Names(nil)
-	_ mesh.GrowingCopy          = optionaltest.FillReader(nil)
-	_ mesh.VerifiableReader     = optionaltest.BlobReader(nil)
+	_ mesh.SizeReader           = optionalsOfNames(nil)
+	_ mesh.UnappliedLog         = optionalsOfNames(nil)
+	_ mesh.GrowingCopy          = optionalsOfFillReader(nil)
+	_ mesh.VerifiableReader     = optionalsOfBlobReader(nil)
+)
+
+// These interfaces stand for types that this package cannot name. Keep them equal to their copies in
+// optional_test.go of node and node/disk, which hold the real types against them.
+type (
+	optionalsOfNames interface {
+		Sizes([]digest.Digest) ([]int64, error)
+		UnappliedBlobs() (map[digest.Digest]bool, error)
+	}
+	optionalsOfBlobReader interface {
+		MarkVerified()
+	}
+	optionalsOfFillReader interface {
+		io.ReadSeekCloser
+		Lacks() int64
+		Poll(time.Duration) bool
+	}
 )

@@ -1,11 +1,25 @@
 package disk
 
 import (
-	"github.com/flotilla-registry/flotilla/internal/optionaltest"
+	"io"
+	"time"
 )
 
 // Optional interfaces are found by type assertion, so a mismatch would silently turn a feature off.
 var (
-	_ optionaltest.BlobReader = (*blobReader)(nil)
-	_ optionaltest.FillReader = (*fillReader)(nil)
+	_ optionalsOfBlobReader = (*blobReader)(nil)
+	_ optionalsOfFillReader = (*fillReader)(nil)
+)
+
+// These interfaces stand for private ones of mesh. Keep them equal to their copies in
+// mesh/optional_test.go.
+type (
+	optionalsOfBlobReader interface {
+		MarkVerified()
+	}
+	optionalsOfFillReader interface {
+		io.ReadSeekCloser
+		Lacks() int64
+		Poll(time.Duration) bool
+	}
 )
