@@ -129,6 +129,7 @@ func (n *node) stock(t testing.TB, repo, tag string) (manifest, layer digest.Dig
 }
 
 func TestWhoMayDoWhat(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	m, layer := n.stock(t, "team-a/app", "latest")
 	n.stock(t, "team-b/shared", "latest")
@@ -242,6 +243,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 // TestStatusTellsOfDigests only those who may administer: they are of blobs of
 // any repository.
 func TestStatusTellsOfDigests(t *testing.T) {
+	t.Parallel()
 	open := newNode(t, nil)
 	if got := open.do(t, "GET", "/flotilla/v1/status", nil, nil).want(t, 200, nil); !strings.Contains(got.body, "digest") {
 		t.Errorf("without accounts: %s", got.body)
@@ -259,6 +261,7 @@ func TestStatusTellsOfDigests(t *testing.T) {
 // TestWhereTellsWhatAPullTells: to ask where an image is says no more about a
 // repository than to pull it.
 func TestWhereTellsWhatAPullTells(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	m, _ := n.stock(t, "team-a/app", "latest")
 	for _, name := range []string{root, alice, bob, carol, ""} {
@@ -279,6 +282,7 @@ func TestWhereTellsWhatAPullTells(t *testing.T) {
 // TestCatalogueShowsWhatOneMaySee: names of other repositories show neither in
 // the list nor in how it is cut into pages.
 func TestCatalogueShowsWhatOneMaySee(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	for _, repo := range []string{"a-hidden", "public/app", "team-a/app", "team-a/base", "team-b/shared", "z-hidden"} {
 		n.stock(t, repo, "latest")
@@ -304,6 +308,7 @@ func TestCatalogueShowsWhatOneMaySee(t *testing.T) {
 }
 
 func TestTokens(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	n.stock(t, "team-a/app", "latest")
 	n.stock(t, "team-a/other", "latest")
@@ -347,6 +352,7 @@ func TestTokens(t *testing.T) {
 // TestPolicyOfAnotherRevision: whoever puts back an old policy that they have
 // edited does not undo what others changed meanwhile.
 func TestPolicyOfAnotherRevision(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	const path = "/flotilla/v1/policy"
 	old := n.do(t, "GET", path, as(root), nil).want(t, 200, nil)
@@ -371,6 +377,7 @@ func TestPolicyOfAnotherRevision(t *testing.T) {
 
 // TestNamesThatOlderNodesCannotRead: they would deny everybody.
 func TestNamesThatOlderNodesCannotRead(t *testing.T) {
+	t.Parallel()
 	const document = `{rules: [{who: [joe@example.org], repositories: ["x"], allow: [pull]}]}`
 	for level, status := range map[uint32]int{4: 400, metadata.FeatureLevel: 200} {
 		n := newNodeOfLevel(t, level, nil)
@@ -383,6 +390,7 @@ func TestNamesThatOlderNodesCannotRead(t *testing.T) {
 
 // TestUpstreamsWaitForAllMembers: older nodes would take its images for the mesh's own.
 func TestUpstreamsWaitForAllMembers(t *testing.T) {
+	t.Parallel()
 	for level, why := range map[uint32]string{4: "once all members run this release", metadata.FeatureLevel: "mirrors no other"} {
 		n := newNodeOfLevel(t, level, nil)
 		if _, _, err := n.auth.AddUser(t.Context(), "test", root, strings.Repeat(root, 3), false); err != nil {
@@ -397,6 +405,7 @@ func TestUpstreamsWaitForAllMembers(t *testing.T) {
 }
 
 func TestImmutableTags(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	d, _ := n.stock(t, "team-a/app", "v1")
 	body := n.do(t, "GET", "/v2/team-a/app/manifests/v1", as(alice), nil).want(t, 200, nil).body
@@ -420,6 +429,7 @@ func TestImmutableTags(t *testing.T) {
 
 // TestAuditTellsWhatWasDone: who dropped this tag, who still uses an old password.
 func TestAuditTellsWhatWasDone(t *testing.T) {
+	t.Parallel()
 	n, audit := guarded(t)
 	old, _ := n.stock(t, "team-a/app", "latest")
 	body := n.do(t, "GET", "/v2/team-a/app/manifests/latest", as(root), nil).want(t, 200, nil).body + "\n"
@@ -450,6 +460,7 @@ func TestAuditTellsWhatWasDone(t *testing.T) {
 }
 
 func TestAudit(t *testing.T) {
+	t.Parallel()
 	n, audit := guarded(t)
 	n.stock(t, "team-a/app", "latest")
 	n.do(t, "GET", "/v2/team-a/app/manifests/latest", as(alice), nil).want(t, 200, nil)
@@ -514,6 +525,7 @@ func TestAudit(t *testing.T) {
 }
 
 func TestTooManyRequests(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	d := auth.Document{Limits: auth.Limits{AccountRequests: 0.5, AddressRequests: 1000}}
 	n.replacePolicy(t, d)
@@ -536,6 +548,7 @@ func TestTooManyRequests(t *testing.T) {
 // TestAccountsBesideManyWithout: the limit for an address holds back those without
 // an account there, not the logins of those with one.
 func TestAccountsBesideManyWithout(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	n.apply(t, `{rules: [{who: [alice], repositories: ["team-a/**"], allow: [pull]}], anonymous: {pull: [x]}, limits: {addressRequests: 0.01}}`)
 	n.do(t, "GET", "/token?scope=repository:x:pull", nil, nil).want(t, 200, nil)
@@ -553,6 +566,7 @@ func TestAccountsBesideManyWithout(t *testing.T) {
 // TestTooManyOperatorsTokens: who guesses at the operator's token is counted as
 // anybody without an account.
 func TestTooManyOperatorsTokens(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	n.apply(t, "limits: {addressRequests: 0.5}")
 	for i := 0; ; i++ {
@@ -575,6 +589,7 @@ func (unheard) Sync(context.Context) error { return oci.ErrUnavailable }
 // because it knows of no accounts yet: not even at the root of the API, where
 // clients try out a password.
 func TestBeforeTheMeshWasHeard(t *testing.T) {
+	t.Parallel()
 	a, err := auth.New(auth.Config{Settings: unheard{}, Mesh: func() string { return "" }, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)

@@ -21,6 +21,7 @@ func (d *countingDeleter) Delete(context.Context, admin.DeletionRequest) (admin.
 }
 
 func TestDeletionFollowsThePolicy(t *testing.T) {
+	t.Parallel()
 	audit, deleter := new(lines), new(countingDeleter)
 	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
 		cfg.Audit, cfg.Admin.Deleter = slog.New(slog.NewJSONHandler(audit, nil)), deleter

@@ -29,6 +29,7 @@ func withSecret(cfg *api.Config, _ *metadata.Cluster) {
 // TestImages: the list has sizes, platforms, times and accounts, in pages, and each
 // client sees what the access policy lets it list.
 func TestImages(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	began := time.Now().Add(-time.Minute)
 	for _, repo := range []string{"hidden", "public/app", "team-a/app", "team-a/base"} {
@@ -81,6 +82,7 @@ func TestImages(t *testing.T) {
 // TestLargeIndexes: a page of images ends early where each has many parts, and the next
 // one goes on.
 func TestLargeIndexes(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	const images, parts = 60, 100
 	for i := range images {
@@ -116,6 +118,7 @@ func TestLargeIndexes(t *testing.T) {
 
 // TestHistoryAndUndo: a tag that was overwritten is set back by what the history says.
 func TestHistoryAndUndo(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	old, _ := n.stock(t, "team-a/app", "latest")
 	n.stock(t, "hidden", "latest")
@@ -154,6 +157,7 @@ func TestHistoryAndUndo(t *testing.T) {
 
 // TestImagesBySecret: holders of the mesh's secret see and change everything.
 func TestImagesBySecret(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, withSecret)
 	m := n.pushImage(t, "team-a/app", "x", "latest")
 	if _, _, err := n.auth.AddUser(t.Context(), "test", root, strings.Repeat(root, 3), false); err != nil {

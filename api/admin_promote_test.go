@@ -54,6 +54,7 @@ func (b *confirmingBlobs) setZoneDown(isDown bool) (confirmed []digest.Digest) {
 }
 
 func TestPromotionTakesAllParts(t *testing.T) {
+	t.Parallel()
 	blobs := new(confirmingBlobs)
 	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { blobs.Blobs, cfg.Blobs = cfg.Blobs, blobs })
 	var refs []string
@@ -160,6 +161,7 @@ func TestPromotionTakesAllParts(t *testing.T) {
 }
 
 func TestPromotionFollowsThePolicy(t *testing.T) {
+	t.Parallel()
 	n, audit := guarded(t)
 	n.stock(t, "team-b/shared", "latest")
 	n.stock(t, "team-b/private", "latest")
@@ -196,6 +198,7 @@ func TestPromotionFollowsThePolicy(t *testing.T) {
 }
 
 func TestOlderMeshShowsSpaceButDoesNotPromote(t *testing.T) {
+	t.Parallel()
 	n := newNodeOfLevel(t, 6, nil)
 	n.pushImage(t, "dev", "one", "")
 	n.pushImage(t, "dev", "two", "")

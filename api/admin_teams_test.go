@@ -117,6 +117,7 @@ func forgetRoutesOfEveryAccount(t *testing.T, n *node, answered map[string]reply
 }
 
 func TestRefusesFolderAdministratorWhoReachesOutsideTheFolder(t *testing.T) {
+	t.Parallel()
 	n, audit := teamsNode(t)
 	const robot = "shop+deploy" // a mesh rule names it, and allows it everything
 	n.do(t, "POST", adminAPI+"/accounts", as(carol), newRobotBody(robot)).want(t, 201, nil)
@@ -190,6 +191,7 @@ func TestRefusesFolderAdministratorWhoReachesOutsideTheFolder(t *testing.T) {
 }
 
 func TestAuditorReadsEverythingButSecretsAndChangesNothing(t *testing.T) {
+	t.Parallel()
 	n, _ := teamsNode(t)
 	answered := callEveryRoute(t, n, bob)
 	for _, route := range listAdminRoutes(t) {
@@ -220,6 +222,7 @@ func TestAuditorReadsEverythingButSecretsAndChangesNothing(t *testing.T) {
 }
 
 func TestRotationAndOwnPasswordOverHTTP(t *testing.T) {
+	t.Parallel()
 	n, audit := teamsNode(t)
 	const path = adminAPI + "/accounts/bank%2Bdeploy/secrets"
 	var made admin.MadeAccount
@@ -238,6 +241,7 @@ func TestRotationAndOwnPasswordOverHTTP(t *testing.T) {
 }
 
 func TestNameOfRetentionIsReserved(t *testing.T) {
+	t.Parallel()
 	if auth.RetentionName != metadata.RetentionActor {
 		t.Errorf("the history uses %s, but %s is reserved", metadata.RetentionActor, auth.RetentionName)
 	}

@@ -103,6 +103,7 @@ func (o operated) PinStatus(context.Context) (api.PinsStatus, error) {
 // TestAdmin asks for each thing that an operator may do, with and without the
 // token for it.
 func TestAdmin(t *testing.T) {
+	t.Parallel()
 	var did []string
 	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
 		o := operated{did: &did}
@@ -203,6 +204,7 @@ func TestAdmin(t *testing.T) {
 
 // TestBackupFailsMidway: what has come does not look like all there is.
 func TestBackupFailsMidway(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
 		o := operated{fails: true}
 		cfg.Admin = api.Admin{Members: o, Collector: o, Archive: o, Checker: o, Pinner: o, Check: func(string) error { return nil }}

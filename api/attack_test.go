@@ -25,6 +25,7 @@ import (
 // port, from somebody who is not allowed it. None may succeed. Attempts with
 // forged tokens are in package auth, those on the peer port in package node.
 func TestAttacks(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	m, secret := n.stock(t, "team-a/app", "latest")
 	n.stock(t, "team-b/shared", "latest")
@@ -284,6 +285,7 @@ func (s *tardy) Read(p []byte) (int, error) {
 // TestAttackBodiesThatOutliveARight: whoever is let in with a body and sends it
 // slowly does nothing with it any more once the right, or the account, is gone.
 func TestAttackBodiesThatOutliveARight(t *testing.T) {
+	t.Parallel()
 	const index = `{"schemaVersion":2,"mediaType":"` + oci.TypeIndex + `","manifests":[]}`
 	large := strings.Replace(index, `"manifests"`, `"annotations":{"a":"`+strings.Repeat("x", 400<<10)+`"},"manifests"`, 1)
 	none := digest.FromString("late")
@@ -342,6 +344,7 @@ func TestAttackBodiesThatOutliveARight(t *testing.T) {
 // TestAttackMovingATagThatHasBecomeImmutable: the policy that counts is the one
 // at the end of the body.
 func TestAttackMovingATagThatHasBecomeImmutable(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	n.apply(t, strings.Split(policy, "immutable:")[0])
 	m, _ := n.stock(t, "team-a/app", "v1")
@@ -361,6 +364,7 @@ func TestAttackMovingATagThatHasBecomeImmutable(t *testing.T) {
 // TestAttackHoldingBodies: what one account sends at once is bounded, manifests
 // as well as blobs, and takes no place from others.
 func TestAttackHoldingBodies(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	n.apply(t, policy+"limits: {uploads: 1}")
 	const index = `{"schemaVersion":2,"mediaType":"` + oci.TypeIndex + `","manifests":[]}`
@@ -393,6 +397,7 @@ func TestAttackHoldingBodies(t *testing.T) {
 // TestAttackHoldingLargeManifests: one account that begins many large manifests
 // and ends none takes no place from others.
 func TestAttackHoldingLargeManifests(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	large := `{"schemaVersion":2,"mediaType":"` + oci.TypeIndex + `","annotations":{"a":"` + strings.Repeat("x", 400<<10) + `"},"manifests":[]}`
 	const tries = 80
@@ -434,6 +439,7 @@ func TestAttackHoldingLargeManifests(t *testing.T) {
 // TestAttackDeletingUnderAnImmutableTag: a manifest is deleted by digest while an
 // immutable tag is pushed to it. Once the push is answered, the tag stays.
 func TestAttackDeletingUnderAnImmutableTag(t *testing.T) {
+	t.Parallel()
 	n, _ := guarded(t)
 	for i := range 50 {
 		body := fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"annotations":{"n":"%d"},"manifests":[]}`, oci.TypeIndex, i)

@@ -11,6 +11,7 @@ import (
 )
 
 func TestAuditLogNamesTheWorkload(t *testing.T) {
+	t.Parallel()
 	audit := new(lines)
 	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.Audit = slog.New(slog.NewJSONHandler(audit, nil)) })
 	password, _ := addRobotWithTrust(t, n)

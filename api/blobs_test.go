@@ -14,6 +14,7 @@ import (
 func stream(s string) io.Reader { return io.MultiReader(strings.NewReader(s)) }
 
 func TestPushBlob(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	const repo = "team/blobs/uploads/app" // words of the API are fine in a name
 	start := func(t *testing.T, query string) string {
@@ -80,6 +81,7 @@ func TestPushBlob(t *testing.T) {
 }
 
 func TestMount(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	d := n.pushBlob(t, "source", "shared layer")
 	missing := digest.SHA512.FromString("not pushed yet")
@@ -113,6 +115,7 @@ func TestMount(t *testing.T) {
 }
 
 func TestChunksOutOfOrder(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	at := n.do(t, "POST", "/v2/r/blobs/uploads/", nil, nil).want(t, 202, nil).header.Get("Location")
 	n.do(t, "PATCH", at, head{"Content-Range": "0-4"}, "01234").want(t, 202, nil)
@@ -154,6 +157,7 @@ func TestChunksOutOfOrder(t *testing.T) {
 // TestChunkedBodyOfOtherLength: a body whose length comes with its bytes must
 // still be what its Content-Range says.
 func TestChunkedBodyOfOtherLength(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	for name, body := range map[string]string{"shorter": "0123", "longer": "012345"} {
 		t.Run(name, func(t *testing.T) {
@@ -175,6 +179,7 @@ func TestChunkedBodyOfOtherLength(t *testing.T) {
 }
 
 func TestUploadEnds(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	d := digest.FromString("right")
 	start := func() string {
@@ -204,6 +209,7 @@ func TestUploadEnds(t *testing.T) {
 }
 
 func TestBlobRangesAndConditions(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	content := strings.Repeat("0123456789", 100)
 	d := n.pushBlob(t, "r", content)
@@ -245,6 +251,7 @@ func TestBlobRangesAndConditions(t *testing.T) {
 }
 
 func TestDeleteBlob(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	d := n.pushBlob(t, "a", "shared")
 	n.do(t, "POST", "/v2/b/blobs/uploads/?mount="+d.String()+"&from=a", nil, nil).want(t, 201, nil)
@@ -259,6 +266,7 @@ func TestDeleteBlob(t *testing.T) {
 
 // TestHTTP2: deadlines, counting and bodies are other code of net/http there.
 func TestHTTP2(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	server := httptest.NewUnstartedServer(n.handler)
 	server.EnableHTTP2 = true

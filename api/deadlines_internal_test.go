@@ -52,6 +52,7 @@ func blobFile(t *testing.T, size int64) (*os.File, []byte) {
 // TestFilesReachSendfile: net/http hands a body to sendfile only as an *os.File
 // in an io.LimitedReader, and this must be what arrives there.
 func TestFilesReachSendfile(t *testing.T) {
+	t.Parallel()
 	file, content := blobFile(t, 2*sendfileChunkSize+writeChunkSize/2)
 	for name, row := range map[string]struct {
 		rangeHeader string
@@ -97,6 +98,7 @@ func (s slowTaker) ReadFrom(src io.Reader) (int64, error) {
 // gets all of it, one that takes less is dropped. A write that TLS cut off
 // cannot be taken up again, so that a stride is all that it is given.
 func TestSlowTaker(t *testing.T) {
+	t.Parallel()
 	file, content := blobFile(t, sendfileChunkSize+writeChunkSize)
 	for name, row := range map[string]struct {
 		takes int64
@@ -128,6 +130,7 @@ func TestSlowTaker(t *testing.T) {
 // TestResponseWithoutSendfile: whatever is underneath, the bytes and the counts
 // are right.
 func TestResponseWithoutSendfile(t *testing.T) {
+	t.Parallel()
 	content := bytes.Repeat([]byte("x"), 3*writeChunkSize+7)
 	for name, send := range map[string]func(w http.ResponseWriter) (int64, error){
 		"Write": func(w http.ResponseWriter) (int64, error) {
@@ -151,6 +154,7 @@ func TestResponseWithoutSendfile(t *testing.T) {
 
 // TestSlowSourceIsFlushed: the few bytes that a blob has so far reach the client before the next ones exist.
 func TestSlowSourceIsFlushed(t *testing.T) {
+	t.Parallel()
 	source, arriving := io.Pipe()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Length", "1000")
@@ -172,6 +176,7 @@ func TestSlowSourceIsFlushed(t *testing.T) {
 
 // TestResponseController: what wraps a ResponseWriter must not hide it.
 func TestResponseController(t *testing.T) {
+	t.Parallel()
 	under := httptest.NewRecorder()
 	w := newDeadlineWriter(under, httptest.NewRequest("GET", "/", nil), time.Minute)
 	if err := http.NewResponseController(w).Flush(); err != nil || !under.Flushed {

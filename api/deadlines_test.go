@@ -157,6 +157,7 @@ func startOverPipe(t *testing.T, conn net.Conn, r *bufio.Reader) string {
 // TestStalledClient: a client that stops in the middle of a body is told and
 // dropped after a minute, and what it sent is kept.
 func TestStalledClient(t *testing.T) {
+	t.Parallel()
 	withPipes(t, func(t *testing.T, dial func() net.Conn) {
 		conn := dial()
 		r := bufio.NewReader(conn)
@@ -187,6 +188,7 @@ func TestStalledClient(t *testing.T) {
 // TestSlowClient: a byte now and then is enough, for as long as it takes, and on
 // a connection that was idle before.
 func TestSlowClient(t *testing.T) {
+	t.Parallel()
 	withPipes(t, func(t *testing.T, dial func() net.Conn) {
 		conn := dial()
 		r := bufio.NewReader(conn)
@@ -214,6 +216,7 @@ func TestSlowClient(t *testing.T) {
 // TestReaderThatStops: a client that takes nothing for a minute is dropped; one
 // that takes a little at a time gets all of it.
 func TestReaderThatStops(t *testing.T) {
+	t.Parallel()
 	const request = "GET /flotilla/v1/status HTTP/1.1\r\nHost: x\r\n\r\n" // 8 MiB
 	withPipes(t, func(t *testing.T, dial func() net.Conn) {
 		conn := dial()
@@ -251,6 +254,7 @@ func TestReaderThatStops(t *testing.T) {
 // TestSlowForm: what is kept in memory comes whole in a minute for each 128 KiB,
 // also of somebody who sends a byte now and then.
 func TestSlowForm(t *testing.T) {
+	t.Parallel()
 	for name, request := range map[string]string{
 		"a form for a token": "POST /token HTTP/1.1\r\nHost: x\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: 60000\r\n\r\n",
 		"a manifest":         "PUT /v2/r/manifests/latest HTTP/1.1\r\nHost: x\r\nContent-Length: 60000\r\n\r\n",

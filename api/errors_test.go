@@ -20,6 +20,7 @@ import (
 )
 
 func TestErrorAnswers(t *testing.T) {
+	t.Parallel()
 	rows := []struct {
 		err        *oci.Error
 		status     int
@@ -88,6 +89,7 @@ func TestErrorAnswers(t *testing.T) {
 }
 
 func TestErrorsOutsideTheVocabulary(t *testing.T) {
+	t.Parallel()
 	for name, row := range map[string]struct {
 		err    error
 		status int
@@ -118,6 +120,7 @@ func TestErrorsOutsideTheVocabulary(t *testing.T) {
 }
 
 func TestWarnings(t *testing.T) {
+	t.Parallel()
 	for name, row := range map[string]struct {
 		f    metadata.Freshness
 		want []string
@@ -144,6 +147,7 @@ func TestWarnings(t *testing.T) {
 }
 
 func TestParseContentRange(t *testing.T) {
+	t.Parallel()
 	for value, want := range map[string]struct {
 		off, length int64
 		err         error
@@ -199,6 +203,7 @@ func FuzzParseContentRange(f *testing.F) {
 }
 
 func TestExactReader(t *testing.T) {
+	t.Parallel()
 	for name, row := range map[string]struct {
 		body string
 		left int64

@@ -35,6 +35,7 @@ func nextPage(t testing.TB, r reply) string {
 }
 
 func TestTagsAndCatalog(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	body := n.image(t, "team/tags", "app", "")
 	// Byte order: capitals, underscore, small letters.

@@ -28,6 +28,7 @@ func ask(h http.Handler, method, target string, header head, body string) reply 
 // TestLocation: Location is a whole URL only where that is certain to be the one
 // that the client uses, and never begins with http: for one that speaks https.
 func TestLocation(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	for name, row := range map[string]struct {
 		public string
@@ -95,6 +96,7 @@ func TestLocation(t *testing.T) {
 // TestOllama pushes and pulls as Ollama does, which completes no Location: it
 // only puts http into a URL with --insecure.
 func TestOllama(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	next := func(r reply) string {
 		t.Helper()

@@ -16,6 +16,7 @@ import (
 )
 
 func TestPushManifest(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	const repo = "library/manifests/tags/app"
 	image := n.image(t, repo, "app", "")
@@ -68,6 +69,7 @@ func TestPushManifest(t *testing.T) {
 }
 
 func TestPushTags(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	body := n.image(t, "r", "app", "")
 	d := digest.FromString(body)
@@ -92,6 +94,7 @@ func TestPushTags(t *testing.T) {
 }
 
 func TestManifestSize(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	image := n.image(t, "r", "app", "")
 	for name, row := range map[string]struct {
@@ -123,6 +126,7 @@ func TestManifestSize(t *testing.T) {
 // TestMissingBlobs: an image is refused until its blobs are there, unless the
 // mesh is told otherwise.
 func TestMissingBlobs(t *testing.T) {
+	t.Parallel()
 	strict := newNode(t, nil)
 	sparse := newNode(t, func(_ *api.Config, c *metadata.Cluster) { c.AllowSparse = true })
 	strict.pushBlob(t, "other", "config of app") // elsewhere does not count
@@ -144,6 +148,7 @@ func TestMissingBlobs(t *testing.T) {
 // says. Then, some time before it goes, it is there for nobody, so that clients
 // push it again before they push an index that names it.
 func TestStaleManifest(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	if err := n.catalog.SetPolicy(t.Context(), metadata.Policy{UntaggedAfter: 48 * time.Hour}); err != nil {
 		t.Fatal(err)
@@ -182,6 +187,7 @@ func TestStaleManifest(t *testing.T) {
 }
 
 func TestDeleteManifests(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	d := n.pushImage(t, "r", "app", "v1")
 	n.pushImage(t, "r", "app", "v2")
@@ -198,6 +204,7 @@ func TestDeleteManifests(t *testing.T) {
 }
 
 func TestReferrers(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	image := n.pushImage(t, "r", "app", "v1")
 	subject := fmt.Sprintf(`,"subject":{"mediaType":%q,"digest":%q,"size":1}`, oci.TypeImage, image)

@@ -14,6 +14,7 @@ import (
 // TestNamespace: a client that means another registry never gets a repository of
 // this mesh that has the same name, nor the bytes in it.
 func TestNamespace(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	d := n.pushImage(t, "library/app", "app", "v1")
 	blob := n.pushBlob(t, "library/app", "layer")
@@ -84,6 +85,7 @@ func (takenOverWildcard) Pushes(repo string) error {
 
 // TestTakenOverHostNormalizesNames: a mirrored repository has one name, whichever host a client uses.
 func TestTakenOverHostNormalizesNames(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.Mirror = takenOverWildcard{} })
 	for _, target := range []string{
 		"http://old.example/v2/docker.io/alpine/blobs/uploads/",

@@ -13,7 +13,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -200,7 +199,7 @@ func (n *node) observe(s api.Served) {
 // its handler has told of it.
 func (n *node) observed(t testing.TB, i int) api.Served {
 	t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); runtime.Gosched() {
+	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		n.mu.Lock()
 		served := n.served
 		n.mu.Unlock()

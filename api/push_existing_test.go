@@ -55,6 +55,7 @@ func newCheckedNode(t *testing.T, h api.Health) (*node, *checkedStore) {
 }
 
 func TestBlobWithoutLiveCopyIsUploadedAgain(t *testing.T) {
+	t.Parallel()
 	h := &atomicHealth{}
 	h.Store(&health{})
 	n, store := newCheckedNode(t, h)
@@ -71,6 +72,7 @@ func TestBlobWithoutLiveCopyIsUploadedAgain(t *testing.T) {
 }
 
 func TestManifestWaitsForAllItsParts(t *testing.T) {
+	t.Parallel()
 	n, store := newCheckedNode(t, health{})
 	large := n.image(t, "r", "x", fmt.Sprintf(`,"annotations":{"pad":%q}`, strings.Repeat("x", n.catalog.InlineLimit())))
 	put := func(ref, mediaType, body string) reply {

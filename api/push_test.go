@@ -45,6 +45,7 @@ func (s *sleepyStore) Renew(ctx context.Context, d digest.Digest) error {
 // never names bytes that were collected meanwhile. It goes through where they
 // are still there, else when it is tried again.
 func TestLateNames(t *testing.T) {
+	t.Parallel()
 	const day = 25 * time.Hour
 	store, err := disk.Open(disk.Config{Dir: filepath.Join(t.TempDir(), "bytes")})
 	if err != nil {

@@ -26,6 +26,7 @@ import (
 const anyDigest = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 
 func TestMethods(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	for path, allow := range map[string]string{
 		"/healthz":                              "GET, HEAD",
@@ -65,6 +66,7 @@ func TestMethods(t *testing.T) {
 // TestPaths: a path that is not plain is refused, never cleaned, redirected or
 // taken for another.
 func TestPaths(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	d := n.pushBlob(t, "secret/app", "secret")
 	for name, row := range map[string]struct {
@@ -130,6 +132,7 @@ func TestPaths(t *testing.T) {
 
 // TestTrailingSlash: lists are there with a slash at the end too.
 func TestTrailingSlash(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	n.pushImage(t, "team/app", "app", "v1")
 	if r := n.do(t, "GET", "/v2/_catalog/", nil, nil).want(t, 200, nil); !strings.Contains(r.body, "team/app") {
@@ -143,6 +146,7 @@ func TestTrailingSlash(t *testing.T) {
 // TestPageOfTheRegistry: a page at the public URL may delete, though the proxy
 // between does not pass on the Host. Pages elsewhere may not.
 func TestPageOfTheRegistry(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	h := n.named(t, "http://UI.lan:80/")
 	d := n.pushImage(t, "r", "app", "v1").String()
@@ -155,6 +159,7 @@ func TestPageOfTheRegistry(t *testing.T) {
 // TestRefusals: bad input gets the specification's error and leaves nothing
 // behind.
 func TestRefusals(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	image := func(extra string) string {
 		return `{"schemaVersion":2,"config":` + descriptor("application/x", "c") + `,"layers":[]` + extra + `}`
@@ -233,6 +238,7 @@ func (n *node) files(t testing.TB) (files []string) {
 }
 
 func TestCommonHeaders(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	n.pushImage(t, "r", "app", "v1")
 	for _, path := range []string{"/v2", "/v2/"} {
@@ -274,6 +280,7 @@ func TestCommonHeaders(t *testing.T) {
 }
 
 func TestObserveAndLog(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	d := n.pushBlob(t, "team/app", "12345")
 	for i, row := range []struct {
@@ -319,6 +326,7 @@ func TestObserveAndLog(t *testing.T) {
 }
 
 func TestHealth(t *testing.T) {
+	t.Parallel()
 	var state atomicHealth
 	n := newNode(t, func(c *api.Config, _ *metadata.Cluster) { c.Health = &state })
 	broken := oci.ErrUnavailable.Because("no quorum: 1 of 3 voters").Wrap(errors.New("10.0.0.7:5001 does not answer"))
@@ -351,6 +359,7 @@ func TestHealth(t *testing.T) {
 
 // TestLimits: what is full or busy says so, and when to come back.
 func TestLimits(t *testing.T) {
+	t.Parallel()
 	with := func(c disk.Config) *node {
 		c.Dir = t.TempDir()
 		store, err := disk.Open(c)
@@ -369,6 +378,7 @@ func TestLimits(t *testing.T) {
 
 // TestNoProof: a node that cannot know does not say 404.
 func TestNoProof(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	d := n.pushImage(t, "r", "app", "v1")
 	if err := n.catalog.Close(); err != nil {
@@ -386,6 +396,7 @@ func TestNoProof(t *testing.T) {
 }
 
 func TestNewRefusesAnIncompleteConfig(t *testing.T) {
+	t.Parallel()
 	if h, err := api.New(api.Config{}); err == nil {
 		t.Errorf("got %v", h)
 	}
@@ -393,6 +404,7 @@ func TestNewRefusesAnIncompleteConfig(t *testing.T) {
 
 // TestRawRequests: what no client library would send.
 func TestRawRequests(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	// What a node looks up at its first request, it gives up with a client that
 	// hangs up, as these do.
@@ -446,6 +458,7 @@ func (n *node) raw(t *testing.T, request string) *http.Response {
 // TestShortBody: of a body shorter than announced the session keeps what came,
 // and where the connection still has an end that listens, it is told.
 func TestShortBody(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, nil)
 	at := n.do(t, "POST", "/v2/r/blobs/uploads/", nil, nil).want(t, 202, nil).header.Get("Location")
 	resp := n.raw(t, "PATCH "+at+" HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\n01234")

@@ -36,6 +36,7 @@ func (n *node) trustTokenServer(t testing.TB) func(subject string, scopes ...str
 }
 
 func TestTokenServerDecidesForRegistryAPI(t *testing.T) {
+	t.Parallel()
 	n, audit := guarded(t)
 	_, layer := n.stock(t, "team-a/app", "v1")
 	_, hidden := n.stock(t, "team-b/app", "v1")

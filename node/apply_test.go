@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
 )
 
 // mountVersion replaces the files in dir at once, by swapping a symbolic link as a kubelet does. It
@@ -107,7 +109,7 @@ func TestApplyFile(t *testing.T) {
 	mountVersion(t, dir, document, secondSecret)
 	c.awaitLogin(1, secondSecret)
 
-	if _, _, err := n.auth.RotateRobot(t.Context(), "operator", "ci"); err != nil {
+	if _, err := n.auth.Rotate(t.Context(), "operator", "ci", admin.NewSecret{}); err != nil {
 		t.Fatal(err)
 	}
 	n.Reload()

@@ -146,6 +146,7 @@ func TestBehindUpgrade(t *testing.T) {
 func TestBehindUpgradeFails(t *testing.T) {
 	t.Parallel()
 	const fresh = 200_000
+	v1, v2 := newUpgrade(2<<20, fresh)
 	for _, row := range []struct {
 		name   string
 		ask    func(*http.Request)
@@ -191,7 +192,6 @@ func TestBehindUpgradeFails(t *testing.T) {
 					cfg.Deltas = "never"
 				}
 			})
-			v1, v2 := newUpgrade(2<<20, fresh)
 			head.push(0, "apps/till", "v1", v1)
 			head.push(0, "apps/till", "v2", v2)
 			shop.behind(head, func(u *Upstream) { u.URL = head.throughProxy(row.ask, row.answer) })

@@ -16,6 +16,7 @@ func TestPushAnywhereReadEverywhere(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{1, 3, 5} {
 		t.Run(fmt.Sprintf("%d nodes", size), func(t *testing.T) {
+			t.Parallel()
 			c := newCluster(t, size)
 			for i := range c.nodes {
 				repo, img := fmt.Sprintf("team/app%d", i), newImage(300<<10)
