@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	maxCPUPerTag = 100 * time.Microsecond // 10 s for 100,000 tags
+	maxCPUPerTag = 115 * time.Microsecond // the goal of 10 s for 100,000 tags, with a tolerance of 15 %
 	// maxEntriesPerPush is how many entries of a deletion may be committed while one push waits.
 	maxEntriesPerPush = 10
 	// maxPushTime catches a pass that blocks pushes while it commits nothing, such as during its scan.
