@@ -64,10 +64,6 @@ func newListSchema[T any](field string, check func(T) error, docs map[string]set
 	return newValueSchema(field, func(src *settings.Source, entries []T) error { return checkEntries(src, field, entries, check) }, docs)
 }
 
-// CheckDocument returns the mistakes that show without a mesh in a document from settings.Load:
-// those of syntax, names and types, and those in the access policy and the accounts.
-func CheckDocument(text []byte) error { return CheckDocumentWith(text, EntryChecks{}) }
-
 // EntryChecks validate single entries of the sections that other packages provide. Each is optional.
 type EntryChecks struct {
 	Upstream func(admin.Upstream) error
@@ -92,7 +88,8 @@ func checkEntries[T any](src *settings.Source, field string, entries []T, check 
 	return nil
 }
 
-// CheckDocumentWith is CheckDocument with further checks.
+// CheckDocumentWith returns the mistakes that show without a mesh in a document from settings.Load:
+// those of syntax, names and types, those in the access policy and the accounts, and what checks find.
 func CheckDocumentWith(text []byte, checks EntryChecks) error {
 	d := describeDocument(checks)
 	src, err := settings.Parse(text)
