@@ -164,6 +164,7 @@ func TestFailoverAndFailback(t *testing.T) {
 }
 
 func TestRecoveryKeptChanges(t *testing.T) {
+	t.Parallel()
 	old := datadir.LogPosition{Epoch: 1, Term: 5, Index: 100}
 	recovered := old.Epoch.Next()
 	for _, tc := range []struct {

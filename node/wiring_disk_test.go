@@ -74,6 +74,7 @@ func TestCapacityKeepsWeightOfMember(t *testing.T) {
 
 // TestVolumeSizeSparesOlderDirectories: an upgrade that adds --volume-size refuses no pushes.
 func TestVolumeSizeSparesOlderDirectories(t *testing.T) {
+	t.Parallel()
 	fresh, older := &datadir.Dir{Root: t.TempDir()}, &datadir.Dir{Root: t.TempDir()}
 	join := func(dir *datadir.Dir) {
 		if err := dir.SaveMembership(metadata.Cluster{ID: "mesh"}, false); err != nil {
