@@ -69,7 +69,7 @@ func highestSecretCost(secrets []secretRecord) (highest int, err error) {
 }
 
 // recordKeepingTokens returns a copy of the stored record. Storing it keeps tokens and sessions valid,
-// and needs levelIdentity.
+// and needs admin.LevelZones.
 func (acc *account) recordKeepingTokens() accountRecord {
 	rec := acc.record
 	rec.Generation, rec.Secrets = acc.generation, slices.Clone(rec.Secrets)

@@ -28,7 +28,7 @@ type accountRecord struct {
 	Made    time.Time         `json:"made"`
 	Expires time.Time         `json:"expires,omitzero"`
 
-	// The remaining fields need levelIdentity; see checkRecordLevel.
+	// The remaining fields need admin.LevelZones; see checkRecordLevel.
 	Groups  []string       `json:"groups,omitempty"`  // see normalizeGroups
 	Secrets []secretRecord `json:"secrets,omitempty"` // valid beside Hash
 	// Generation keeps the tokens of an earlier revision valid. Empty means the record's own revision.

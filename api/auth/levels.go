@@ -4,24 +4,22 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
-
-// levelIdentity is the feature level that added the sections login, trust, tokenServer and teams, groups,
-// auditors, name patterns, e-mail addresses as names, several secrets for one account, and compact tokens. An
-// older node refuses the logins of an account that it cannot parse, and denies every request if it cannot
-// parse the access policy.
-const levelIdentity = 7
 
 // hasLevel reports whether all members support a feature level.
 func (a *Authority) hasLevel(level uint32) bool {
 	return a.featureLevel == nil || a.featureLevel() >= level
 }
 
-// checkIdentityLevel returns ErrUnsupported unless all members support the feature level levelIdentity.
+// checkIdentityLevel returns ErrUnsupported unless all members support the feature level admin.LevelZones.
 // feature names the refused feature in the error message.
+//
+// An older node refuses the logins of an account that it cannot parse, and denies every request if it
+// cannot parse the access policy.
 func (a *Authority) checkIdentityLevel(feature string) error {
-	if !a.hasLevel(levelIdentity) {
+	if !a.hasLevel(admin.LevelZones) {
 		return oci.ErrUnsupported.Because("%s can be used only once all members run this release", feature)
 	}
 	return nil

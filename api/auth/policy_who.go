@@ -74,7 +74,7 @@ func matchAnyName(patterns []string, name string) bool {
 }
 
 // isSelector reports whether an entry of Rule.Who is a group, a team or a name pattern. These need
-// levelIdentity.
+// admin.LevelZones.
 func isSelector(entry string) bool { return entry != anyAccount && strings.ContainsAny(entry, ":*") }
 
 // checkWhoEntry validates an entry of Rule.Who.

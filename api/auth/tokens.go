@@ -9,6 +9,7 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
@@ -78,7 +79,7 @@ func (a *Authority) signToken(ctx context.Context, tokenType string, p Principal
 		return "", err
 	}
 	c := tokenContent{subject: p.name, generation: p.generation, grant: g, issued: now, expires: p.workload.limitExpiry(expires), workload: p.workload}
-	if tokenType == accessTokenType && a.hasLevel(levelIdentity) {
+	if tokenType == accessTokenType && a.hasLevel(admin.LevelZones) {
 		return encodeCompactToken(k, mesh, c), nil
 	}
 	c.id = rand.Text()

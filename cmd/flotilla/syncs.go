@@ -112,7 +112,7 @@ func (r *remote) checkSyncSupported(ctx context.Context, s admin.Sync) error {
 	if err != nil {
 		return err
 	}
-	if slices.ContainsFunc(status.Members, func(m admin.MemberStatus) bool { return m.Level < 7 }) {
+	if slices.ContainsFunc(status.Members, func(m admin.MemberStatus) bool { return m.Level < admin.LevelZones }) {
 		return errors.New("tag filters, hours, and patterns that begin with a wildcard can be used only once all members run this release, at feature level 7")
 	}
 	return nil

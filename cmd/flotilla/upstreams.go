@@ -138,10 +138,6 @@ func readClientCertificate(u *admin.Upstream, certFile, keyFile string) error {
 	return nil
 }
 
-// levelUpstreamFields is the feature level that added the prefix, the client certificate,
-// --expect-login and --cache-copies.
-const levelUpstreamFields = 7
-
 // checkUpstreamSupported returns an error if u has settings that the server node is too old to support. Such
 // a node would store the upstream without them and report success. A node of this version checks the other
 // members itself.
@@ -154,7 +150,7 @@ func (r *remote) checkUpstreamSupported(ctx context.Context, u admin.Upstream) e
 		return err
 	}
 	for _, m := range status.Members {
-		if m.ID == status.Node.ID && m.Level < levelUpstreamFields {
+		if m.ID == status.Node.ID && m.Level < admin.LevelZones {
 			return errors.New("--prefix, --client-cert, --expect-login and --cache-copies can be used only once all members run this release")
 		}
 	}

@@ -138,7 +138,7 @@ func newFollowedPin(t *testing.T, p admin.Pin) *followedPin {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &Service{cfg: Config{Mirror: r, Catalog: r, FeatureLevel: func() uint32 { return levelFollowing - 1 }}}
+	s := &Service{cfg: Config{Mirror: r, Catalog: r, FeatureLevel: func() uint32 { return admin.LevelZones - 1 }}}
 	return &followedPin{fakeRepo: r, t: t, pin: compiled, follower: &follower{Service: s, schedules: map[followRule]followSchedule{}}}
 }
 
@@ -316,7 +316,7 @@ func TestPinThatCannotBeFollowed(t *testing.T) {
 
 // TestPinOptionsNeedFeatureLevel: a node of an earlier release would ignore copies and platforms.
 func TestPinOptionsNeedFeatureLevel(t *testing.T) {
-	s := &Service{cfg: Config{FeatureLevel: func() uint32 { return levelFollowing - 1 }}}
+	s := &Service{cfg: Config{FeatureLevel: func() uint32 { return admin.LevelZones - 1 }}}
 	for _, p := range []admin.Pin{{Repo: "app", Copies: 2}, {Repo: "app", Platform: "linux/arm64"}} {
 		if err := (pinKind{s}).Put(t.Context(), nil, p); !errors.Is(err, oci.ErrUnsupported) {
 			t.Errorf("%+v: %v", p, err)

@@ -20,10 +20,6 @@ import (
 // MaxPins limits the pins of a mesh, because each may be tried on every blob.
 const MaxPins = 256
 
-// levelFollowing is the feature level from which every member follows upstreams for pins, and knows
-// their copies and platforms.
-const levelFollowing = 7
-
 func (s *Service) pinTable() settings.Table[admin.Pin] {
 	return settings.Table[admin.Pin]{Prefix: "pin/", Noun: "pins", Max: MaxPins, Log: s.cfg.Log}
 }
@@ -191,8 +187,8 @@ func (pinKind) Describe(p admin.Pin) (id, line string) {
 // Put implements settings.Kind. A zone with too few members only causes a warning, because its nodes
 // may join later.
 func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.Pin) error {
-	if (p.Copies > 1 || p.Platform != "") && k.s.cfg.FeatureLevel() < levelFollowing {
-		return oci.ErrUnsupported.Because("a pin can have copies or platforms only once all members run this release, at feature level %d", levelFollowing)
+	if (p.Copies > 1 || p.Platform != "") && k.s.cfg.FeatureLevel() < admin.LevelZones {
+		return oci.ErrUnsupported.Because("a pin can have copies or platforms only once all members run this release, at feature level %d", admin.LevelZones)
 	}
 	members := slices.DeleteFunc(slices.Clone(k.s.cfg.Catalog.Members()), func(m metadata.Member) bool { return m.Zone != p.Zone })
 	if len(members) == 0 {

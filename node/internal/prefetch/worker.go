@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -197,7 +198,7 @@ func (w *worker) scanPins(ctx context.Context, _ task, _ bool) error {
 // also enqueues a release task for each releasable repository, and deletes the outcomes of removed pins.
 func (w *worker) enqueueFetchesAndReleases(ctx context.Context, set *pinSet) error {
 	for _, p := range set.own {
-		if p.isExact() && w.cfg.FeatureLevel() < levelFollowing && w.cfg.Mirror.Wants(p.resolvedRepo) {
+		if p.isExact() && w.cfg.FeatureLevel() < admin.LevelZones && w.cfg.Mirror.Wants(p.resolvedRepo) {
 			w.queue.add(task{kind: taskResolve, repo: p.resolvedRepo, tag: p.Tag})
 		}
 	}

@@ -19,9 +19,6 @@ const (
 	maxQuotas   = 256 // each is matched against the repository of every push
 	maxPatterns = 16  // of one quota
 	maxBytes    = 1 << 60
-
-	// levelQuotas is the feature level from which every member enforces quotas.
-	levelQuotas = 7
 )
 
 func (s *Service) table() settings.Table[admin.Quota] {
@@ -172,8 +169,8 @@ func (kind) Describe(entry admin.QuotaEntry) (id, line string) {
 
 // Put implements settings.Kind.
 func (k kind) Put(_ context.Context, plan *settings.Plan, entry admin.QuotaEntry) error {
-	if k.s.cfg.FeatureLevel() < levelQuotas {
-		return oci.ErrUnsupported.Because("quotas can be set only once all members run this release, at feature level %d", levelQuotas)
+	if k.s.cfg.FeatureLevel() < admin.LevelZones {
+		return oci.ErrUnsupported.Because("quotas can be set only once all members run this release, at feature level %d", admin.LevelZones)
 	}
 	q, err := k.s.parseEntry(entry)
 	if err != nil {

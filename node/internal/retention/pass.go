@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -26,7 +27,7 @@ var errOvertaken = oci.ErrConflict.Because("the retention rules or the tags have
 func (s *Service) RunIfDue(ctx context.Context) {
 	s.schedule.Lock()
 	defer s.schedule.Unlock()
-	if s.cfg.FeatureLevel() < levelRetention {
+	if s.cfg.FeatureLevel() < admin.LevelZones {
 		return
 	}
 	current, err := s.currentSnapshot()

@@ -98,8 +98,8 @@ func (s *Service) stageRules(ctx context.Context, p *settings.Plan, src *setting
 	if lines = rules.describe(); slices.Equal(lines, stored.describe()) {
 		return lines, nil
 	}
-	if s.cfg.FeatureLevel() < levelRetention {
-		return nil, src.Locate(field, oci.ErrUnsupported.Because("retention rules need all members to run this release, at feature level %d", levelRetention))
+	if s.cfg.FeatureLevel() < admin.LevelZones {
+		return nil, src.Locate(field, oci.ErrUnsupported.Because("retention rules need all members to run this release, at feature level %d", admin.LevelZones))
 	}
 	record := rulesRecord{Rules: given}
 	// Nobody could answer for an unattended change, so the guard of the pass asks instead.

@@ -15,14 +15,10 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
-// levelRetention is the feature level from which every member knows retention rules.
-const levelRetention = 7
-
 const defaultLinkAge = 24 * time.Hour
 
 // Catalog is the part of metadata.Catalog that a Service uses.
 type Catalog interface {
-	Status() metadata.Status
 	Cluster() metadata.Cluster
 	ViewTags(fn func(*metadata.TagView) error) error
 	ConfirmedTime(ctx context.Context) (time.Time, error)

@@ -58,14 +58,11 @@ func newTable(log *slog.Logger) settings.Table[record] {
 	return settings.Table[record]{Prefix: "upstream/", Noun: "upstreams", Max: maxUpstreams, Log: log}
 }
 
-// levelNewFields is the feature level that added fields to upstreams and syncs.
-const levelNewFields = 7
-
 // CheckNewFields returns ErrUnsupported while a member would ignore or drop the fields of upstreams
-// and syncs that levelNewFields added. what names the fields in the message.
+// and syncs that admin.LevelZones added. what names the fields in the message.
 func (s *Store) CheckNewFields(what string) error {
-	if s.cfg.MeshLevel != nil && s.cfg.MeshLevel() < levelNewFields {
-		return oci.ErrUnsupported.Because("%s can be used only once all members run this release, at feature level %d", what, levelNewFields)
+	if s.cfg.MeshLevel != nil && s.cfg.MeshLevel() < admin.LevelZones {
+		return oci.ErrUnsupported.Because("%s can be used only once all members run this release, at feature level %d", what, admin.LevelZones)
 	}
 	return nil
 }

@@ -18,8 +18,7 @@ import (
 )
 
 const (
-	maxWebhooks   = 64
-	levelWebhooks = 7 // the feature level that added cursors
+	maxWebhooks = 64
 )
 
 // record is the stored form of a webhook. Its URL is redacted, and its Secret is empty.
@@ -137,8 +136,8 @@ func (s *store) Describe(w admin.Webhook) (id, line string) {
 
 // Put implements settings.Kind. A webhook that exists keeps its place in the history.
 func (s *store) Put(_ context.Context, p *settings.Plan, w admin.Webhook) error {
-	if s.cfg.FeatureLevel() < levelWebhooks {
-		return oci.ErrUnsupported.Because("a mesh can have webhooks only once all members run this release, at feature level %d", levelWebhooks)
+	if s.cfg.FeatureLevel() < admin.LevelZones {
+		return oci.ErrUnsupported.Because("a mesh can have webhooks only once all members run this release, at feature level %d", admin.LevelZones)
 	}
 	hooks, err := s.loadFrom(p)
 	if err != nil {

@@ -48,14 +48,14 @@ func TestMistakesAreRefused(t *testing.T) {
 		valid + `, ca: "text"}`:                         "no certificate",
 		strings.Join(tooMany, ", "):                     "64 webhooks",
 	} {
-		if err := dryRun(levelWebhooks, entries); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hunter2") {
+		if err := dryRun(admin.LevelZones, entries); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%.80s: %v, want %q", entries, err, want)
 		}
 	}
-	if err := dryRun(levelWebhooks-1, valid+"}"); err == nil || !strings.Contains(err.Error(), "feature level") {
+	if err := dryRun(admin.LevelZones-1, valid+"}"); err == nil || !strings.Contains(err.Error(), "feature level") {
 		t.Errorf("with an old member: %v", err)
 	}
-	if err := errors.Join(dryRun(levelWebhooks, valid+"}"), dryRun(levelWebhooks-1, "")); err != nil {
+	if err := errors.Join(dryRun(admin.LevelZones, valid+"}"), dryRun(admin.LevelZones-1, "")); err != nil {
 		t.Error(err)
 	}
 }
