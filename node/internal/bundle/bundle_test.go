@@ -174,6 +174,9 @@ func TestTheLastFullBundleOutlastsPruning(t *testing.T) {
 }
 
 func TestBundlesForPatternsLeaveEachOtherAlone(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes three seconds")
+	}
 	centre, site := newPair(t, 0)
 	image := centre.push("app", "one")
 	const releases = 66 // more than the applier remembers
@@ -293,6 +296,9 @@ func TestAKeyCannotFinishTheHeldRemovalOfOtherRepositories(t *testing.T) {
 }
 
 func TestANodeImportsOneBundleAtATime(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for abortedImportTimeout")
+	}
 	centre, site := newPair(t, 0)
 	image := centre.push("app", "one")
 	centre.setList(entry("app:v1", image))
