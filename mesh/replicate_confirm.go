@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // replanInterval is how often a push that waits for copies checks whether a zone has gone silent.
@@ -30,7 +31,8 @@ func (b *Blobs) replicate(ctx context.Context, d digest.Digest, repo string) err
 func (b *Blobs) replicateStaged(ctx context.Context, d digest.Digest, repo string, staged stageChain) error {
 	defer b.recentPushes.add(d) // the push will reference the blob next
 	deadline := time.Now().Add(b.timeouts.Stall)
-	for pause := b.timeouts.Pause; ; pause = min(2*pause, 8*b.timeouts.Pause) {
+	pauses := backoff.Exponential{First: b.timeouts.Pause, Max: 8 * b.timeouts.Pause}
+	for pause := pauses.First; ; pause = pauses.Next(pause) {
 		r := b.members.Ring()
 		if len(r.Nodes()) == 0 {
 			return oci.ErrUnavailable.Because("the members of the mesh are not known yet")

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // This file implements linearizable reads on any node with ReadIndex (Raft thesis, section 6.4).
@@ -165,7 +166,8 @@ func (c *Catalog) catchUpWithRetry(ctx context.Context) error {
 	}
 	leaderChanged := make(chan struct{}, 1)
 	defer c.leaderWatchers.add(func(string) { wake(leaderChanged) })()
-	for pause := 5 * time.Millisecond; err != nil; pause = min(2*pause, 100*time.Millisecond) {
+	pauses := backoff.Exponential{First: 5 * time.Millisecond, Max: 100 * time.Millisecond}
+	for pause := pauses.First; err != nil; pause = pauses.Next(pause) {
 		select {
 		case <-ctx.Done():
 			return err

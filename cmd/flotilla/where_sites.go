@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // siteWait holds the flags of `flotilla where` that check or wait for an image at sites.
@@ -62,7 +63,8 @@ func (a *siteWait) run(c *cobra.Command, r *remote, image imageName, wait time.D
 
 func (a *siteWait) waitForImage(ctx context.Context, r *remote, image imageName, wait time.Duration) (found admin.ImageAtSites, err error) {
 	deadline := time.Now().Add(wait)
-	for pause := minPollInterval; ; pause = min(2*pause, maxPollInterval) {
+	pauses := backoff.Exponential{First: minPollInterval, Max: maxPollInterval}
+	for pause := pauses.First; ; pause = pauses.Next(pause) {
 		now, err := r.Client().WhereAtSites(ctx, image.repo, image.ref.String(), a.sites)
 		if err == nil {
 			found = now

@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // The poll interval of --wait doubles from the first value to the second, which is long enough not
@@ -68,7 +69,8 @@ func (a *zoneWait) waitForImage(ctx context.Context, r *remote, i imageName, bar
 	deadline := time.Now().Add(a.wait)
 	var prefetchedAt time.Time
 	defer bar.clear()
-	for pause := minPollInterval; ; pause = min(2*pause, maxPollInterval) {
+	pauses := backoff.Exponential{First: minPollInterval, Max: maxPollInterval}
+	for pause := pauses.First; ; pause = pauses.Next(pause) {
 		var prefetchErr error // a temporary failure does not end the wait: a client's pull may still fetch the image
 		if a.fetch && time.Since(prefetchedAt) >= prefetchInterval {
 			if prefetchErr = r.Client().Prefetch(ctx, query); prefetchErr == nil {

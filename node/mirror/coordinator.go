@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // lookupRequest is a request to an upstream's coordinator. Its fields select a lookupKind; see kind.
@@ -522,7 +523,7 @@ func (o *upstreamClient) updateBackoff(err error, isDown, isOnlySlow bool) {
 	case !isDown:
 		o.backoff, o.backoffUntil = 0, time.Time{}
 	case now.After(o.backoffUntil):
-		o.backoff = min(max(o.m.Pause, 2*o.backoff), maxBackoff)
+		o.backoff = backoff.Exponential{First: o.m.Pause, Max: maxBackoff}.Next(o.backoff)
 		o.backoffUntil = now.Add(o.backoff)
 	}
 }
