@@ -37,6 +37,7 @@ type exportOptions struct {
 	have             []string
 	keyFile, maxFile string
 	dryRun, asJSON   bool
+	isStrict         bool
 
 	key          ed25519.PrivateKey // from keyFile; nil if the node signs
 	maxFileBytes int64
@@ -49,7 +50,8 @@ func bundleExportCommand() *cobra.Command {
 		Short: "Write a signed bundle for a site, or for patterns of repositories",
 		Long: `Write a signed bundle with the tags that are pinned for --site, or that match --repo and
 --tag, and with their signatures and other referrers. A name that ends in .tar gives a tar
-archive, - writes one to standard output, and any other name is a new folder.
+archive, - writes one to standard output, and any other name is a new folder. Images
+without a tag are not exported.
 
 With --have, the bundle omits the blobs of an inventory or of an earlier bundle. It still
 has the whole list of tags and all manifests, which a name that ends in .tar.gz compresses.`,
@@ -74,6 +76,7 @@ has the whole list of tags and all manifests, which a name that ends in .tar.gz 
 	f.StringVar(&o.keyFile, "key-file", "", "sign with this Ed25519 private key in PEM, and not with the mesh's key")
 	f.StringVar(&o.maxFile, "max-file", "", "in a folder: split larger blobs into parts of this size; 0 never splits (default: the limit of FAT32, just below 4GiB)")
 	f.BoolVar(&o.dryRun, "dry-run", false, "list the tags and the size, and write nothing")
+	f.BoolVar(&o.isStrict, "strict", false, "fail, and write nothing, if a pattern or pin selects no tag or the mesh lacks a platform")
 	return c
 }
 
@@ -131,6 +134,9 @@ func (o *exportOptions) export(c *cobra.Command, target string) (err error) {
 	b, err := bundle.Read(archive, nil)
 	if err != nil {
 		return explainFailedExport(err)
+	}
+	if cli.PrintWarnings(c, b.Omissions); o.isStrict && len(b.Omissions) > 0 {
+		return errors.New("the bundle would be incomplete, so nothing was written; to export the rest, omit --strict")
 	}
 	if o.key != nil {
 		b.Sign(o.key)

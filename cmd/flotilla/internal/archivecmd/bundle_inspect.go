@@ -30,6 +30,7 @@ type bundleSummary struct {
 	Bytes        int64            `json:"bytes"`
 	AssumedBlobs int              `json:"assumedBlobs"` // needed by the images, and expected at the site
 	AssumedBytes int64            `json:"assumedBytes"`
+	Omissions    []string         `json:"omissions,omitempty"` // what the export was asked for and the mesh did not have
 }
 
 func summarizeBundle(ctx context.Context, b *bundle.Bundle) (bundleSummary, error) {
@@ -37,6 +38,7 @@ func summarizeBundle(ctx context.Context, b *bundle.Bundle) (bundleSummary, erro
 	return bundleSummary{
 		Scope: b.Scope, Created: b.Created, Centre: b.List.Centre, Index: b.List.Index, KeyID: b.Key.ID(), Images: b.List.Images,
 		Manifests: len(b.Manifests), Blobs: len(b.Blobs), Bytes: bundle.SumSizes(b.Blobs), AssumedBlobs: len(assumed), AssumedBytes: bundle.SumSizes(assumed),
+		Omissions: b.Omissions,
 	}, err
 }
 

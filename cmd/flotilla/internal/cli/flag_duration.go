@@ -2,11 +2,11 @@ package cli
 
 import (
 	"errors"
-	"regexp"
-	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
+
+	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
 // DayDuration is a flag value for a duration that also accepts days, such as 90d, 1.5d or 1d12h.
@@ -18,15 +18,9 @@ func AddDurationFlag(f *pflag.FlagSet, d *time.Duration, name string, initial ti
 	f.Var((*DayDuration)(d), name, usage)
 }
 
-var leadingDays = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?)d([0-9].*)?$`)
-
 // Set implements pflag.Value.
 func (d *DayDuration) Set(text string) error {
-	// Days are parsed as 24 times that many hours, so that ParseDuration detects an overflow.
-	if m := leadingDays.FindStringSubmatch(text); m != nil {
-		text = strings.Repeat(m[1]+"h", 24) + m[2]
-	}
-	v, err := time.ParseDuration(text)
+	v, err := settings.ParseDuration(text)
 	if err != nil {
 		return errors.New("must be a duration such as 90d or 12h")
 	}
