@@ -663,7 +663,7 @@ build_hasty() {
   {
     edit_for_overlay metadata/state/query.go 's/^\tLinkAge = 24 \* time.Hour/\tLinkAge = 6 * time.Second/'
     edit_for_overlay node/internal/retention/service.go 's/^const defaultLinkAge = .*/const defaultLinkAge = 6 * time.Second/'
-    edit_for_overlay node/background.go 's/\("apply retention rules",\) [^,]*/\1 time.Second/'
+    edit_for_overlay node/wiring_retention.go 's/n.cfg.timing().retentionInterval/1e9/' # one second
   } >"$1.edits"
   jq -s '{Replace: add}' "$1.edits" >"$1.json"
   CGO_ENABLED=0 go build -C "$root" -trimpath -overlay "$1.json" -o "$1" ./cmd/flotilla
@@ -711,7 +711,7 @@ for command in curl jq git openssl; do need "$command"; done
 hasty=${UPGRADE_HASTY:-$work/hasty} fake_registry=${UPGRADE_UPSTREAMS:-$work/upstreams}
 if has_part mesh; then
   [[ -e $hasty ]] || build_hasty "$hasty"
-  [[ -e $fake_registry ]] || CGO_ENABLED=0 go build -C "$root" -trimpath -o "$fake_registry" ./cmd/upstreams
+  [[ -e $fake_registry ]] || CGO_ENABLED=0 go build -C "$root" -trimpath -o "$fake_registry" ./deploy/test/upstreams
 fi
 if [[ -z ${RELEASED:-} ]]; then
   upgrade_each_release
