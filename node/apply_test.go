@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
@@ -64,6 +65,7 @@ func (c *cluster) awaitWarning(i int, part string) {
 // TestApplyFile follows one mesh from its creation through a change of a secret, a bad file, and a
 // restart without a leader.
 func TestApplyFile(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	const document = robotDocument + "settings: {survive: zone}\n"
 	path := mountVersion(t, dir, document, firstSecret)
@@ -108,7 +110,7 @@ func TestApplyFile(t *testing.T) {
 	mountVersion(t, dir, document, secondSecret)
 	c.awaitLogin(1, secondSecret)
 
-	if _, _, err := n.auth.RotateRobot(t.Context(), "operator", "ci"); err != nil {
+	if _, err := n.auth.Rotate(t.Context(), "operator", "ci", admin.NewSecret{}); err != nil {
 		t.Fatal(err)
 	}
 	n.Reload()
@@ -136,6 +138,7 @@ func TestApplyFile(t *testing.T) {
 // TestValidateDocument: config validate refuses what a new mesh would, but lets a joining node rely on
 // what its mesh has stored.
 func TestValidateDocument(t *testing.T) {
+	t.Parallel()
 	const user = "accounts: [{name: ann, admin: true, password: long-enough}]\n"
 	const upstream = "upstreams: [{host: a.example, username: u, password: p, expectLogin: true}, {host: '*', url: 'https://b.example'}]\n"
 	for _, row := range []struct {

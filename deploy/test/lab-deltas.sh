@@ -9,8 +9,7 @@
 #   upgrade10    ten sites at once
 #   upgradefast  links of more and more Mbit/s, UPGRADE_LINKS: is a difference taken where it is quicker?
 #   shapes       the same upgrade in squashed, split, moved and other images, see lab-shapes.sh
-#   mixed        one zone runs this build and the other one the last release, which is built from the git history unless
-#                RELEASED names a binary
+#   mixed        one zone runs this build and the other one a release, which is built from the git history
 #
 # UPGRADE_PAIRS and UPGRADE_BUILDERS choose some for upgrade2, and the first pair is that of upgradefast.
 
@@ -118,7 +117,7 @@ deltas() {
 # over A B: A / B.
 over() { awk -v a="$1" -v b="$2" 'BEGIN { printf "%.4f", b ? a / b : 0 }'; }
 
-# row NAME CELL...: a line of the table, with the promises that keeps noted in verdict.
+# row NAME CELL...: a line of the table, with the promises that keeps and reaches noted in verdict.
 row() {
   played=$((played + 1))
   [[ -z $verdict ]] || missed=$((missed + 1))
@@ -141,8 +140,8 @@ upgrade2() {
       took=$(pull_layer h1 "$name-$builder" v2) || { verdict=' pull' && took=0; }
       crossed=$(over "$(($(wire "$lab-core" to1) - before))" "$bytes")
       shorter=$(awk -v b="$bytes" -v r="$upgrade_link" -v t="$took" 'BEGIN { printf "%.1f", t ? b * 8 / r / 1e6 / t : 0 }')
-      keeps bytes "$crossed" '<=' "$most"
-      [[ $times == - ]] || keeps time "$shorter" '>=' "$times"
+      reaches bytes "$crossed" '<=' "$most"
+      [[ $times == - ]] || reaches time "$shorter" '>=' "$times"
       row "$name, $builder" "$((bytes / 1000000))" "$crossed" "$most" "$took" "$shorter" "$(deltas h1)"
     done
     lab_down
@@ -206,7 +205,7 @@ measure_upgrade8() {
   echo "$alone $(over "$together" "$alone") $eight" >>"$work/rounds"
 }
 
-# upgrade8 checks the medians of seven rounds by default. The pulls are limited by CPU, and single ones vary by more than the bound.
+# upgrade8 checks the medians of seven rounds by default. The pulls are limited by CPU, and single ones vary by more than a goal allows.
 upgrade8() {
   local name=flotilla builder=docker round alone together eight came
   rm -f "$work/rounds"
@@ -216,8 +215,8 @@ upgrade8() {
     lab_down
   done
   read -r alone together eight < <(medians <"$work/rounds")
-  keeps bytes "$eight" '<=' 1.1
-  keeps time "$together" '<=' 1.1
+  reaches bytes "$eight" '<=' 1.1
+  reaches time "$together" '<=' 1.1
   say $'\n'"| upgrade of eight nodes | s of one | eight / one | rounds | bytes of eight / one | came as | |"
   say "| --- | --- | --- | --- | --- | --- | --- |"
   row "$name, $builder" "$alone" "$together" "$(cut -d ' ' -f 2 "$work/rounds" | sort -n | xargs)" "$eight" "$came"
@@ -251,7 +250,7 @@ upgradefast() {
     for host in h1 h2 h3; do took+=("$(pull_layer "$host" "$name-$builder" v2)") || verdict=' pull'; done
     quickest=$(printf '%s\n' "${took[@]:0:2}" | sort -n | head -n 1)
     quickest=$(over "${took[2]}" "$quickest")
-    keeps choice "$quickest" '<=' 1.25
+    reaches choice "$quickest" '<=' 1.25
     row "$upgrade_link" "${took[@]}" "$quickest" "$(deltas h3)"
     lab_down
   done
@@ -281,12 +280,17 @@ mixed_upgrade() {
 
 has_crossed() { (($(zone_bytes "$1") > $2)); }
 
-# A mesh of the release has one of its two zones upgraded. A layer crosses as a delta in either direction, for a pull and
-# for the copy of a push. A bare file, for which the release has no deltas, still arrives.
 mixed() {
-  local today=$flotilla released=${RELEASED:-$work/released} flotilla fault upgraded host layer bare came
-  local -A direction=([h0]="this build to ${releases[-1]}" [h1]="${releases[-1]} to this build") cause=([-]=pull [copies]=push)
-  [[ -n ${RELEASED:-} ]] || build_commit "${releases[-1]}" "$released"
+  mix_with_release 7bb9745 # knows only the first format of deltas
+  mix_with_release "${releases[-1]}"
+}
+
+# mix_with_release COMMIT: a mesh of the release has one of its two zones upgraded. A layer crosses as a delta in either
+# direction, for a pull and for the copy of a push. A bare file, for which the first format has no deltas, still arrives.
+mix_with_release() {
+  local today=$flotilla released=$work/flotilla-$1 flotilla fault upgraded host layer bare came
+  local -A direction=([h0]="this build to $1" [h1]="$1 to this build") cause=([-]=pull [copies]=push)
+  build_commit "$1" "$released"
   make_mixed_files
   deltas_of=([h1]=always)
   say $'\n'"| mixed versions | for a | sent / layer | at most | came as, with the old image | sent / bare file | |"

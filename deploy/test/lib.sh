@@ -10,7 +10,7 @@ export FLOTILLA_STOP_DELAY=0              # no load balancer waits for a node to
 declare -A pid=()                         # processes of ours that run, by name
 nodes=(1 2 3)
 # shellcheck disable=SC2034 # read by the scripts that source this file
-releases=(8d3898f 7bb9745) # the released commits, oldest first
+releases=(8d3898f 7bb9745 8788809) # the released commits, oldest first
 every=()    # flags of every node
 own=()      # one more flag of a node, by its number
 scheme=http # of the nodes' public ports
@@ -95,7 +95,7 @@ build_alone() {
 
 # build_all builds flotilla, and the programs for these checks, from this tree.
 build_all() {
-  CGO_ENABLED=0 go build -C "$root" -trimpath -buildvcs=auto -o bin/ ./cmd/...
+  CGO_ENABLED=0 go build -C "$root" -trimpath -buildvcs=auto -o bin/ ./cmd/... ./deploy/test/{balancer,packer,puller,upstreams}
 }
 
 # export_commit COMMIT FOLDER: writes the files of a commit into a new folder.
@@ -124,7 +124,7 @@ build_older() {
 
 # build_balanced builds what a check of a balanced mesh runs.
 build_balanced() {
-  if [[ -z ${FLOTILLA:-} ]]; then build_all; else (cd "$root" && go build -o bin/ ./cmd/balancer); fi
+  if [[ -z ${FLOTILLA:-} ]]; then build_all; else (cd "$root" && go build -o bin/ ./deploy/test/balancer); fi
 }
 
 # free_port sets $port to the next port that nobody answers at, below the range that the system hands out itself.
@@ -424,6 +424,20 @@ digest() {
 }
 
 equal() { [[ $1 == "$2" ]] || { say "got $1, want $2" && return 1; }; }
+
+# judge_limit VALUE OPERATOR LIMIT [TOLERANCE]: prints "met" if the comparison holds, and "near" if it misses by at most that
+# share of the limit. Otherwise, and for a value that is no number, it prints "MISSED" and fails.
+judge_limit() {
+  [[ $1 =~ ^-?[0-9]*\.?[0-9]+(e[-+]?[0-9]+)?$ ]] || { say MISSED && return 1; }
+  awk -v value="$1" -v limit="$3" -v tolerance="${4:-0}" 'BEGIN {
+    if (value '"$2"' limit) print "met"
+    else if (tolerance > 0 && value >= limit * (1 - tolerance) && value <= limit * (1 + tolerance)) print "near"
+    else { print "MISSED"; exit 1 }
+  }'
+}
+
+# judge_goal VALUE OPERATOR GOAL: judges a figure of time, CPU or size, which differs between runs and machines.
+judge_goal() { judge_limit "$@" 0.15; }
 
 # try NAME COMMAND...: runs a check and prints its line, which ends in what the check wrote to $work/summary; what it said
 # is shown only when it failed.
