@@ -232,6 +232,9 @@ func watch(all ...*gossip.Members) (seen func() [][]string, stop func()) {
 // TestGossipFromOutside: without the key, nothing that is sent to a gossip port
 // is heard, and the port goes on.
 func TestGossipFromOutside(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts members")
+	}
 	otherKey := bytes.Repeat([]byte{8}, 32)
 	said := map[string]*relay{}
 	for name, row := range map[string]struct {

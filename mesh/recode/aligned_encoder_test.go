@@ -14,6 +14,9 @@ import (
 // TestRebuildIgnoresWriteSizes rebuilds a layer from two writes, which meet near the end of the encoder's
 // window. The layer has a match there that an early shift of the window would put out of reach.
 func TestRebuildIgnoresWriteSizes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	const windowEnd, matchAt, distance = 64 << 10, 64<<10 - 262, 32_700
 	data := base64.StdEncoding.AppendEncode(nil, random(60_000))
 	copy(data[matchAt:matchAt+100], data[matchAt-distance:])

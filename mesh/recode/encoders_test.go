@@ -128,6 +128,9 @@ func back(t testing.TB, blob []byte) recode.Recipe {
 // TestToolchain takes the gzip of the Go that builds the tests, which is of one family
 // before 1.27 and of the other from then on.
 func TestToolchain(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	var b bytes.Buffer
 	write(t, gzip.NewWriter(&b), words(3<<20))
 	r := back(t, b.Bytes())

@@ -199,6 +199,9 @@ func TestUnknownExpansionIsRefused(t *testing.T) {
 
 // TestArchivesOfOtherPrograms covers zlib's and Info-ZIP's streams, and headers with sizes and zip64.
 func TestArchivesOfOtherPrograms(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs other programs")
+	}
 	const python = `import io, sys, zipfile
 b = io.BytesIO()
 with zipfile.ZipFile(b, "w", zipfile.ZIP_DEFLATED, compresslevel=int(sys.argv[1])) as z, z.open("a", "w", force_zip64=True) as f:
@@ -240,6 +243,9 @@ func TestLongEntry(t *testing.T) {
 // TestIncompressibleStart has streams whose first 128 KiB many recipes reproduce. They are opened to
 // their end if they have their encoder's default level.
 func TestIncompressibleStart(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	data := slices.Concat(random(300_000), words(100_000))
 	for name, blob := range map[string][]byte{
 		"Go's zip":  zipOf(t, goLevel(5), data),
@@ -325,6 +331,9 @@ func TestRandomArchivesComeBack(t *testing.T) {
 // TestExpandedStreamIsFrozen guards the delta format: both nodes expand the base, so another
 // expansion needs another format name.
 func TestExpandedStreamIsFrozen(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	text := words(100_000)
 	jar := zipOf(t, goLevel(5), text, []byte(marker), text[:3000])
 	blob := member126(t, 6, archive(t, slices.Concat(zipOf(t, goLevel(6), jar), zipOf(t, klauspostLevel(5), text), zipOf(t, unknownAfter(10), text))))

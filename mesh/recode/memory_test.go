@@ -144,6 +144,9 @@ func (r replayWriter) Close() error {
 // TestAllocationDoesNotGrow expands and collapses the same input several times in one stream. Once
 // the buffers and encoders exist, nothing more is allocated.
 func TestAllocationDoesNotGrow(t *testing.T) {
+	if testing.Short() {
+		t.Skip("compresses large layers")
+	}
 	text := words(20_000)
 	var wrapped bytes.Buffer
 	write(t, zlib.NewWriter(&wrapped), text)

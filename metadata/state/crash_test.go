@@ -118,6 +118,9 @@ func TestWriter(t *testing.T) {
 // TestPowerCut: whatever part of the unsynced log is lost, what is found are
 // whole batches, up to the entry that the state says.
 func TestPowerCut(t *testing.T) {
+	if testing.Short() {
+		t.Skip("applies many entries")
+	}
 	r := newReplica(t)
 	at := map[uint64]string{0: r.sum()}
 	for r.last < 60 {

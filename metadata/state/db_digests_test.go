@@ -38,6 +38,9 @@ func randomState(t *testing.T, rng *rand.Rand) *replica {
 // The scans of the index by digest agree with a walk over the repositories that looks up each link,
 // however they are cut into pages.
 func TestDigestScansAgreeWithLookups(t *testing.T) {
+	if testing.Short() {
+		t.Skip("applies many entries")
+	}
 	for seed := range uint64(8) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		r, ages := randomState(t, rng), Ages{Links: minute(200 + rng.IntN(200)), Untagged: minute(200 + rng.IntN(200))}

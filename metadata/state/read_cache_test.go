@@ -52,6 +52,9 @@ func TestTaggedNeverGoesBack(t *testing.T) {
 
 // TestHotBounded: what is held stays in bounds, and is counted right.
 func TestHotBounded(t *testing.T) {
+	if testing.Short() {
+		t.Skip("applies many entries")
+	}
 	r := sparse(t)
 	const images, size = 60, 200 << 10
 	for i := range images {

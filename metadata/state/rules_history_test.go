@@ -179,6 +179,9 @@ func TestRestoredMarks(t *testing.T) {
 // TestHistoryIsBounded: what is old goes, but for the newest changes; and what is
 // too much goes, however new.
 func TestHistoryIsBounded(t *testing.T) {
+	if testing.Short() {
+		t.Skip("applies many entries")
+	}
 	r := newReplica(t)
 	r.must(command(0, levelled(LevelHistory)))
 	tags := make([]string, historyTrimBatch)

@@ -179,6 +179,9 @@ func drawPromotion(t *rapid.T, m *model) *wire.Promote {
 // TestSpaceAndPromotionModel: after any history in any batches, meters and cached spaces equal a plain
 // count, and promotions do all or nothing.
 func TestSpaceAndPromotionModel(t *testing.T) {
+	if testing.Short() {
+		t.Skip("applies many entries")
+	}
 	r := newReplica(t)
 	meter := r.NewMeter(func(repo string) bool { return repo != "a-b" })
 	rapid.Check(t, func(rt *rapid.T) {

@@ -182,6 +182,9 @@ func TestHopelessWriteKeepsCache(t *testing.T) {
 
 // A large write evicts as its bytes arrive, and not at all if it can never fit.
 func TestDeclaredLengthKeepsCache(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes many files")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		const cached = maxAdvanceRoom/mib + 4
 		c := newCard(t, &card{size: 100 * mib}, Config{Capacity: cached*mib + 2*mib + mib/2}, cached)
@@ -197,6 +200,9 @@ func TestDeclaredLengthKeepsCache(t *testing.T) {
 
 // Another program fills a card of 2 GiB that has 800 MiB of cache, or less.
 func TestGivesWayToOtherPrograms(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes many files")
+	}
 	for _, tt := range []struct {
 		name         string
 		cached, left int // blobs of 100 MiB

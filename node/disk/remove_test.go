@@ -207,6 +207,9 @@ func TestRemoveUnderReaders(t *testing.T) {
 // Whatever runs at once: who was told that the blob is held, or stored it, since
 // the cutoff finds it held.
 func TestRemoveRaces(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes many files")
+	}
 	s := newStore(t, Config{})
 	b, d := content(1000)
 	old := time.Now().Add(-48 * time.Hour)

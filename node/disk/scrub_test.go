@@ -95,6 +95,9 @@ func scrubbed(t *testing.T, m *badDisk, n int, bad func(digest.Digest)) (*Store,
 // Whatever happened to a stored file: it is found, put away, reported, counted,
 // and can be had again.
 func TestScrubFindsDamage(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes many files")
+	}
 	b, d := content(3*scrubReadSize + 5)
 	other, otherDigest := content(1000)
 	for _, tt := range []struct {
@@ -390,6 +393,9 @@ func TestScrubRaces(t *testing.T) {
 
 // Whatever else goes on, no good file is found bad, and nothing is left behind.
 func TestScrubAmongOthers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes many files")
+	}
 	s := newStore(t, Config{ScrubRate: fast})
 	const blobs = 8
 	var others, scrubs sync.WaitGroup
