@@ -34,23 +34,25 @@ func (s scenario) title() string {
 	return s.name + " " + s.topology.name
 }
 
+// scenarios returns all scenarios in their order. Those that mostly wait for timeouts share a batch.
+// Those that keep clients busy, fill disks or time an election run alone.
 func scenarios() []scenario {
 	return append([]scenario{
 		{name: "one-copy", about: "the node that took a push loses its disk before it could hand the bytes on", nodes: 5, needs: []string{rig.Shaping, rig.Disks}, run: oneCopy},
 		{name: "power", about: "the power goes with the answer to a push", nodes: 5, apart: true, needs: []string{rig.Disks}, run: power},
-		{name: "old-leader", about: "a leader that others have replaced is asked for a tag", nodes: 5, run: oldLeader},
-		{name: "minority", about: "a leader with all non-voters is cut off from the other voters and asked for a tag", nodes: 5, run: minority},
-		{name: "lost-answer", about: "a write's answer is lost on the way, and another write comes before it is tried again", nodes: 5, run: lostAnswer},
-		{name: "bad-copy", about: "of two copies one is bad, and the other out of reach", nodes: 5, run: badCopy},
+		{name: "old-leader", about: "a leader that others have replaced is asked for a tag", nodes: 5, batch: "lines", run: oldLeader},
+		{name: "minority", about: "a leader with all non-voters is cut off from the other voters and asked for a tag", nodes: 5, batch: "lines", run: minority},
+		{name: "lost-answer", about: "a write's answer is lost on the way, and another write comes before it is tried again", nodes: 5, batch: "lines", run: lostAnswer},
+		{name: "bad-copy", about: "of two copies one is bad, and the other out of reach", nodes: 5, batch: "lines", run: badCopy},
+		{name: "away", about: "the line to a site flaps, and is then cut", nodes: 5, batch: "lines", zone: siteOf, run: away},
 		{name: "leaders", about: "one leader after another is killed", nodes: 5, run: leaders},
 		{name: "heal", about: "of three nodes one goes, and then its disk is lost", nodes: 3, run: heal},
 		{name: "upgrade", about: "three nodes are upgraded one by one, across a feature level, with clients at work", nodes: 3, old: true, needs: []string{older}, run: upgrade},
-		{name: "away", about: "the line to a site flaps, and is then cut", nodes: 5, zone: siteOf, run: away},
 		{name: "collect", about: "days go by, and what was deleted goes", nodes: 5, needs: []string{rig.Clocks}, run: collect},
-		{name: "copies", about: "members are put back to copies of their disks, one and then a majority", nodes: 3, needs: []string{rig.Disks}, run: copies},
-		{name: "unplugged", about: "the first node starts while its disk is not mounted", nodes: 3, needs: []string{rig.Disks}, run: unplugged},
-		{name: "damaged", about: "bytes flip in the database of names", nodes: 3, run: damagedState},
-		{name: "snapshot", about: "a node starts with a snapshot that it never restored and that is damaged", nodes: 1, needs: []string{rig.Disks}, run: badSnapshot},
+		{name: "copies", about: "members are put back to copies of their disks, one and then a majority", nodes: 3, batch: "disks", needs: []string{rig.Disks}, run: copies},
+		{name: "unplugged", about: "the first node starts while its disk is not mounted", nodes: 3, batch: "disks", needs: []string{rig.Disks}, run: unplugged},
+		{name: "damaged", about: "bytes flip in the database of names", nodes: 3, batch: "disks", run: damagedState},
+		{name: "snapshot", about: "a node starts with a snapshot that it never restored and that is damaged", nodes: 1, batch: "disks", needs: []string{rig.Disks}, run: badSnapshot},
 		{name: "shops", about: "a head office and shops that go off at night", nodes: 8, zone: zoneOf, weight: weightOf, run: shops},
 		{name: "outage", about: "a lone node is without its upstream for 30 days", nodes: 1, batch: "outage", needs: []string{rig.Clocks, rig.Disks}, run: surviveOutages},
 		{name: "outage-mesh", about: "three nodes are without their upstream for 30 days", nodes: 3, batch: "outage", isFullOnly: true, needs: []string{rig.Clocks, rig.Disks}, run: surviveOutages},
