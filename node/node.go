@@ -23,9 +23,11 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/bundle"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/internal/quota"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
@@ -54,7 +56,7 @@ type Node struct {
 	cfg      Config
 	log      *slog.Logger
 	logNames atomic.Pointer[map[string]string] // UUID -> name, for memberNameHandler
-	dataDir  *dataDir
+	dataDir  *datadir.Dir
 	trust    *trust.Trust
 
 	// Components, in the order in which startComponents opens them. Each is nil until then.
@@ -82,6 +84,8 @@ type Node struct {
 	bundles    *bundle.Service
 	site       *edge.Site
 
+	features []feature // set once all components are open, before any port is served
+
 	openedCatalog atomic.Pointer[metadata.Catalog] // same as catalog, for callbacks of components that start earlier
 
 	// The peer port, and connections to other nodes.
@@ -98,10 +102,10 @@ type Node struct {
 	// The public port.
 	publicLn     net.Listener
 	publicServer *http.Server
-	certs        *certReloader  // nil if the public port has no TLS
-	clientCAs    *x509.CertPool // nil if client certificates are not accepted
+	certs        *port.CertReloader // nil if the public port has no TLS
+	clientCAs    *x509.CertPool     // nil if client certificates are not accepted
 	auth         *auth.Authority
-	audit        *auditWriter // nil without an audit log
+	audit        *port.AuditWriter // nil without an audit log
 
 	// Metrics.
 	metrics       *metrics
@@ -195,10 +199,10 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 // fails, the caller runs stopComponents. ctx limits the startup, and lifetime the background
 // goroutines.
 func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
-	if n.dataDir, err = openDataDir(n.cfg.Data); err != nil {
+	if n.dataDir, err = datadir.Open(n.cfg.Data); err != nil {
 		return err
 	}
-	recoveries, err := n.dataDir.prepareToStart(n.cfg, n.log)
+	recoveries, err := n.dataDir.PrepareToStart(n.cfg.Managed, n.cfg.isRecoveryDue, n.log)
 	if err != nil {
 		return err
 	}
@@ -242,20 +246,24 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.archiver = n.openArchiver()
 	n.rejoin = n.openRejoin()
 	n.failover = n.openFailover(recoveries)
-	n.quotas, n.space = n.openQuotas(), space.NewSampler(n.catalog, n.cfg.spaceSampleInterval(), n.log)
+	n.quotas, n.space = n.openQuotas(), space.NewSampler(n.catalog, n.cfg.timing().spaceSampleInterval, n.log)
 	n.webhooks = n.openWebhooks()
 	n.drainRecheck = time.AfterFunc(time.Hour, n.blobs.Wake)
 	n.drainRecheck.Stop()
-	n.metrics = newMetrics(n)
-	n.latency.register(n)
 	if err := n.restoreDisplacedState(); err != nil {
 		return err
 	}
 	if n.auth, err = n.openAuth(); err != nil {
 		return err
 	}
+	audit, err := n.openAuditLog()
+	if err != nil {
+		return err
+	}
+	n.features = n.listFeatures()
+	n.metrics = newMetrics(n)
 	n.servePeers()
-	if err := n.servePublic(); err != nil {
+	if err := n.servePublic(audit); err != nil {
 		return err
 	}
 	n.serveMetrics()
@@ -273,7 +281,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 			n.resealStoredSecrets(lifetime)
 		}
 	})
-	if !n.cfg.Quick { // a Quick node stores few blobs, and its data directory is often short-lived
+	if n.cfg.timing().createsShardsAtStart {
 		n.running.Go(func() {
 			if err := n.disk.MakeShards(lifetime); err != nil && lifetime.Err() == nil {
 				n.log.Warn("could not create all blob folders; pushes will create the rest", "error", err)
@@ -290,7 +298,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.running.Go(func() { n.fleet.Run(lifetime) })
 	n.running.Go(func() { n.webhooks.Run(lifetime) })
 	n.running.Go(func() { n.reloadOnSignal(lifetime) })
-	n.startBackgroundTasks(lifetime)
+	n.startJobs(lifetime)
 	return nil
 }
 
@@ -340,7 +348,7 @@ func (n *Node) stopUnlessStuck() error {
 // is nil if err only reports the removal at the end of a drain.
 func (n *Node) stopAfterFailure(err error) error {
 	if errors.Is(err, ErrRemoved) && n.cfg.Managed {
-		if err := n.dataDir.retireIdentity(); err != nil {
+		if err := n.dataDir.RetireIdentity(); err != nil {
 			n.log.Warn("could not record that this node has left the mesh; the next start finds that out again", "error", err)
 		}
 	}
@@ -479,10 +487,10 @@ func (n *Node) stopComponents() {
 		_ = n.disk.Close()
 	}
 	if n.audit != nil {
-		n.audit.close()
+		n.audit.Close()
 	}
 	if n.dataDir != nil {
-		n.dataDir.close()
+		n.dataDir.Close()
 	}
 	n.log.Info("stopped")
 }

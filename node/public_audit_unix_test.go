@@ -3,57 +3,18 @@
 package node
 
 import (
-	"bufio"
-	"log/slog"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
-	"time"
 )
-
-// TestAuditLogIntoAPipe: a reader that stops reading holds up no requests, and
-// has whole lines again once it goes on.
-func TestAuditLogIntoAPipe(t *testing.T) {
-	t.Parallel()
-	out, in, err := os.Pipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer out.Close()
-	defer in.Close()
-	var log logRecord
-	w := &auditWriter{out: in, log: slog.New(slog.NewTextHandler(&log, nil))}
-	line := []byte(strings.Repeat("x", 999) + "\n")
-	for range 1000 { // far more than a pipe holds
-		_, _ = w.Write(line)
-	}
-	if got := log.with("level=ERROR", "audit log"); len(got) != 1 {
-		t.Errorf("told %q", got)
-	}
-	last := make(chan string, 1)
-	go func() {
-		lines := bufio.NewScanner(out)
-		for lines.Scan() && lines.Text() != "last" {
-			continue
-		}
-		last <- lines.Text()
-	}()
-	for deadline := time.Now().Add(20 * time.Second); ; {
-		if _, err := w.Write([]byte("last\n")); err == nil {
-			break
-		} else if time.Now().After(deadline) {
-			t.Fatal(err)
-		}
-	}
-	if got := <-last; got != "last" {
-		t.Errorf("read %q", got)
-	}
-}
 
 // TestAuditLogRotation: after the file was renamed, as log rotation does, a
 // reload has the lines go into a new one, and none is lost before or after.
 func TestAuditLogRotation(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "audit.log")
 	c := newCluster(t, 1, func(cfg *Config) { cfg.AuditLog = path })
 	img := newImage(100)
@@ -80,6 +41,7 @@ func TestAuditLogRotation(t *testing.T) {
 
 // TestAuditLogNotReopened: the status says so until a reload works.
 func TestAuditLogNotReopened(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	n := newCluster(t, 1, func(cfg *Config) { cfg.AuditLog = filepath.Join(dir, "audit.log") }).nodes[0]
 	for _, move := range [][2]string{{dir, dir + ".away"}, {dir + ".away", dir}} {
@@ -90,6 +52,45 @@ func TestAuditLogNotReopened(t *testing.T) {
 		notes := strings.Join(n.Status(t.Context()).Notes, "\n")
 		if strings.Contains(notes, "old audit log") != (move[1] != dir) {
 			t.Errorf("with the folder at %s: %q", move[1], notes)
+		}
+	}
+}
+
+// TestEveryNodeNamesTheNodeWithAWarning breaks the audit log and the htpasswd file of n1.
+func TestEveryNodeNamesTheNodeWithAWarning(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	htpasswd := filepath.Join(dir, "htpasswd")
+	if err := os.WriteFile(htpasswd, []byte("ann:$2y$04$"+strings.Repeat("a", 53)+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c := newCluster(t, 2, steady, func(cfg *Config) {
+		if cfg.Name == "n1" {
+			cfg.AuditLog, cfg.Htpasswd = filepath.Join(dir, "audit.log"), htpasswd
+		}
+	})
+	for _, step := range []struct {
+		from, to string
+		want     []string
+	}{{dir, dir + ".away", []string{"node-accounts at n1", "audit-log at n1"}}, {dir + ".away", dir, nil}} {
+		if err := os.Rename(step.from, step.to); err != nil {
+			t.Fatal(err)
+		}
+		c.nodes[1].Reload()
+		for i, prefix := range []string{"n1: ", ""} {
+			c.await("each warning once", func() error {
+				s := c.nodes[i].statusForClient(t.Context(), false)
+				var got []string
+				for _, w := range s.Warnings {
+					if strings.Contains(w.Message, dir) && slices.Contains(s.Notes, prefix+w.Message) {
+						got = append(got, w.Code+" at "+w.Node)
+					}
+				}
+				if !slices.Equal(got, step.want) || len(s.Notes) != len(s.Warnings) {
+					return fmt.Errorf("n%d has the warnings %+v and the notes %q", i, s.Warnings, s.Notes)
+				}
+				return nil
+			})
 		}
 	}
 }

@@ -6,34 +6,42 @@ import (
 	"log/slog"
 	"net/http"
 	"slices"
-	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/port"
 )
+
+func (n *Node) applyFeature() feature {
+	return feature{
+		name:    "apply",
+		metrics: n.collectApplyMetrics,
+		warnings: []health.Source{
+			health.FromLine(health.ApplyFailing, func() string { return n.applier.Status().Failure }),
+			health.FromLines(health.ApplyDiffers, n.applier.Warnings),
+		},
+	}
+}
 
 // openApplier prepares --apply. It returns nil without that flag. The Applier uses the other
 // components only once it runs.
 func (n *Node) openApplier() (*autoapply.Applier, error) {
-	interval := 2 * time.Second
-	if n.cfg.Quick {
-		interval = 50 * time.Millisecond
-	}
-	state := n.dataDir.currentState()
+	state := n.dataDir.CurrentState()
 	applier, err := autoapply.New(autoapply.Config{
 		Path:         n.cfg.Apply,
-		StatePath:    n.dataDir.path("applied.json"),
-		IsNewNode:    state.meshID() == "" || state.Founding,
+		StatePath:    n.dataDir.Path("applied.json"),
+		IsNewNode:    state.MeshID() == "" || state.Founding,
 		CreatesMesh:  n.cfg.createsMesh(state) || state.Founding,
 		Document:     func() settings.Document { return api.Document(n.catalog, n.auth, n.featureSections()) },
 		Check:        n.cfg.checkDocument,
 		Seal:         func(use, text string) ([]byte, error) { return n.trust.Seal(use, text) },
 		Unseal:       func(use string, sealed []byte) (string, bool, error) { return n.trust.Unseal(use, sealed) },
 		Actor:        auth.OperatorName,
-		OnApplied:    func(changes string) { n.audit.recordAppliedFile(n.cfg.Apply, changes) },
-		PollInterval: interval,
+		OnApplied:    func(changes string) { recordAppliedFile(n.audit, n.cfg.Apply, changes) },
+		PollInterval: n.cfg.timing().applyPollInterval,
 		Log:          n.log,
 	})
 	if err != nil {
@@ -56,7 +64,7 @@ func classifyApplyError(err error) error {
 func rejectUntilApplied(applier *autoapply.Applier, h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if err := applier.CheckOpen(); err != nil && !slices.Contains([]string{"/healthz", "/readyz", "/metrics", "/flotilla/v1/status"}, r.URL.Path) {
-			writeUnavailable(w, err)
+			port.WriteUnavailable(w, err)
 			return
 		}
 		h.ServeHTTP(w, r)
@@ -65,7 +73,7 @@ func rejectUntilApplied(applier *autoapply.Applier, h http.Handler) http.Handler
 
 // recordAppliedFile writes an audit entry for the applied --apply file, in the same form as for a document
 // applied through the API. w may be nil.
-func (w *auditWriter) recordAppliedFile(path, changes string) {
+func recordAppliedFile(w *port.AuditWriter, path, changes string) {
 	const maxChangesLen = 512
 	if w != nil {
 		slog.New(slog.NewJSONHandler(w, nil)).InfoContext(context.Background(), "audit",

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"net/http"
 	"slices"
 
 	"github.com/opencontainers/go-digest"
@@ -11,6 +12,15 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/broken"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 )
+
+func (n *Node) censusFeature() feature {
+	return feature{
+		name: "census",
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.Handle("POST "+census.Path, n.census.Handler(writePeerError))
+		},
+	}
+}
 
 // censusConfig connects package census to the other components, which must all be open.
 func (n *Node) censusConfig() census.Config {

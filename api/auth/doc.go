@@ -54,6 +54,7 @@
 //
 //	document.go             the access policy as operators write it, and its validation
 //	document_section.go     the access policy as a section of the configuration document
+//	document_patterns.go    gives the patterns of new rules the mesh's names for mirrored repositories
 //	document_accounts.go    users and robots as sections of the configuration document
 //	document_teams.go       teams as a section of the configuration document; adding and removing them
 //	document_lockout.go     checks that a document neither opens the mesh nor locks out its administrators
@@ -68,6 +69,7 @@
 //	rate_limits.go          per-account and per-address limits
 //	claimed_credentials.go  the unverified credentials of a request, for the audit log
 //	login_stats.go          counters of refused logins
+//	status_node.go          the status warnings that are about this node alone
 //	compat.go               released names that moved to other packages, or are deprecated
 //
 // The package fails closed: a setting that this version cannot parse, such as one written by a
@@ -75,4 +77,10 @@
 //
 // While there are no accounts (none in the mesh, no htpasswd file, no CA for client certificates, and
 // no trusted issuer, single sign-on or token server), anyone may do everything except use the admin API.
+//
+// # Extending it
+//
+// A new way to match the claims of a workload has its syntax in trust_validate.go and its effect in
+// trust.go. A new setting of single sign-on is checked in sso_section.go; package idp reads the claims,
+// and sso_accounts.go makes the account.
 package auth

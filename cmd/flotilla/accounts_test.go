@@ -2,7 +2,10 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -22,6 +25,7 @@ func (r registry) streams(line string) (stdout, stderr string) {
 // TestFirstAccountWarns: an account that becomes an administrator without --admin causes a
 // warning on standard error. Standard output stays as scripts read it.
 func TestFirstAccountWarns(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	isSecret := func(stdout string) bool { return len(strings.Fields(stdout)) == 1 }
 	for _, row := range []struct {
@@ -49,6 +53,7 @@ func TestFirstAccountWarns(t *testing.T) {
 }
 
 func TestAccountUpdate(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	r.streams("robot add first")
 	r.streams("user add ann --password-stdin")
@@ -63,4 +68,33 @@ func TestAccountUpdate(t *testing.T) {
 	if stdout, _ := r.streams("robot list --json"); strings.Contains(stdout, "true") {
 		t.Errorf("the robot is still an administrator: %s", stdout)
 	}
+}
+
+// TestAccountsNamedLikeActors: such an account has only the rights that rules give it, and the history and
+// the audit log tell it from the mesh's own actor.
+func TestAccountsNamedLikeActors(t *testing.T) {
+	t.Parallel()
+	audit := filepath.Join(t.TempDir(), "audit.log")
+	r := newRegistry(t, "--audit-log", audit)
+	r.push(indexOf("one"), "v1")
+	r.streams("user add root --admin --password-stdin")
+	for _, name := range []string{"operator", "retention", "site-list"} {
+		if _, stderr := r.streams("user add --password-stdin " + name); !strings.Contains(stderr, "call this account account:"+name) {
+			t.Errorf("user add %s does not warn: %s", name, stderr)
+		}
+		r.ok("login --password-stdin --user " + name)
+		r.no("user list", name+" ")
+		r.no("tag app:v1 "+name, name+" ")
+		r.streams("apply -f " + r.save("rules.yaml", "rules: [{who: ["+name+"], repositories: [app], allow: [pull, push, list]}]"))
+		r.ok("tag app:v1 " + name)
+		r.ok("history --json app:"+name, `"account":"account:`+name+`"`)
+		await(t, "the audit log", func() error {
+			if text, _ := os.ReadFile(audit); !strings.Contains(string(text), `"account":"account:`+name+`"`) {
+				return fmt.Errorf("it lacks account:%s: %s", name, text)
+			}
+			return nil
+		})
+	}
+	r.streams("tag app:v1 v2")
+	r.ok("history --json app:v2", `"account":"operator"`)
 }
