@@ -213,7 +213,7 @@ func (c *Catalog) rereadStaleManifest(ctx context.Context, m Manifest, read func
 }
 
 func isNotFound(err error) bool {
-	return errors.Is(err, oci.ErrBlobUnknown) || errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
+	return errors.Is(err, oci.ErrBlobUnknown) || oci.IsManifestUnknown(err)
 }
 
 // catchUpForTagRead brings the replica up to date as far as Config.TagReads requires, and returns

@@ -102,7 +102,7 @@ func (r *reader) warn(format string, args ...any) {
 func (r *reader) readManifest(ctx context.Context, d digest.Digest) *manifest {
 	r.count++
 	mediaType, size, body, err := r.store.Manifest(r.repo, d)
-	if errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown) {
+	if oci.IsManifestUnknown(err) {
 		return nil
 	}
 	m := &manifest{digest: d, mediaType: mediaType}

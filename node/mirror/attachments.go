@@ -49,5 +49,5 @@ func CandidateAttachmentTags(subject digest.Digest, sortedTags []string, hasList
 // IsSkippableAttachment reports whether an attachment failed permanently, so that its image is
 // complete without it: it was deleted, or has a format that registries no longer accept.
 func IsSkippableAttachment(err error) bool {
-	return isManifestUnknown(err) || errors.Is(err, oci.ErrManifestInvalid)
+	return oci.IsManifestUnknown(err) || errors.Is(err, oci.ErrManifestInvalid)
 }

@@ -385,7 +385,7 @@ func (o *upstreamClient) cacheFailure(ctx context.Context, key reference, err er
 	if errors.Is(err, oci.ErrUnavailable) && !upstream.IsSilent(err) {
 		o.failures.put(o.scopedKey(ctx, key), err, o.m.Pause)
 	}
-	if errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown) || errors.Is(err, oci.ErrBlobUnknown) {
+	if oci.IsManifestUnknown(err) || errors.Is(err, oci.ErrBlobUnknown) {
 		o.failures.put(o.scopedKey(ctx, key), err, o.notFoundTTL(key))
 	}
 	return err
@@ -437,7 +437,7 @@ func (o *upstreamClient) ensureManifestCached(ctx context.Context, q lookupReque
 	}
 	f, err := o.fetchManifestOnce(ctx, q, d, hasQuorum, isUntagged)
 	if err != nil {
-		if ctx.Err() == nil && !isManifestUnknown(err) {
+		if ctx.Err() == nil && !oci.IsManifestUnknown(err) {
 			o.setImageFailing(q.Repo, d, true)
 		}
 		return lookupResult{}, clientError(o.u, err)

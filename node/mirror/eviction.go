@@ -5,6 +5,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -57,7 +58,7 @@ func (m *Mirror) EvictionRanks(ds []digest.Digest) ([]mesh.EvictionRank, error) 
 // requesting the tag. Denied access counts as a deletion, because that is Docker Hub's answer for a deleted
 // repository.
 func (m *Mirror) trackDeletion(ctx context.Context, tag reference, err error) {
-	isDeleted := isManifestUnknown(err) || upstream.IsRepositoryDenied(err)
+	isDeleted := oci.IsManifestUnknown(err) || upstream.IsRepositoryDenied(err)
 	if err == nil || isDeleted {
 		m.deletedTags.set(ctx, m, tag, isDeleted)
 	}

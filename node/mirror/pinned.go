@@ -51,7 +51,7 @@ func (m *Mirror) Want(ctx context.Context, repo string, ref oci.Reference, platf
 	}
 	stored, err := m.Catalog.Manifest(ctx, repo, ref)
 	root := stored.Digest
-	if isManifestUnknown(err) {
+	if oci.IsManifestUnknown(err) {
 		root, err = fetchManifest(ref.String())
 	}
 	if err != nil {
@@ -128,7 +128,7 @@ func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
 		}
 		return nil
 	}
-	if manifests, err := c.copyImage(ctx, d); len(manifests) > 0 || !isManifestUnknown(err) {
+	if manifests, err := c.copyImage(ctx, d); len(manifests) > 0 || !oci.IsManifestUnknown(err) {
 		return err
 	}
 	return nil
@@ -165,9 +165,4 @@ func (m *Mirror) replicatePinnedBlob(ctx context.Context, u *upstreamConfig, req
 		}
 	}
 	return m.blobs.Adopt(ctx, request.Digest)
-}
-
-// isManifestUnknown reports whether err says that a manifest or its repository does not exist.
-func isManifestUnknown(err error) bool {
-	return errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
 }

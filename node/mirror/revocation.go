@@ -37,7 +37,7 @@ type refusal struct {
 // apart count as a single refusal, because one pull makes several requests.
 func (r refusal) withResult(err error, now time.Time, gap time.Duration) refusal {
 	switch {
-	case err == nil, isManifestUnknown(err), errors.Is(err, oci.ErrBlobUnknown):
+	case err == nil, oci.IsManifestUnknown(err), errors.Is(err, oci.ErrBlobUnknown):
 		return refusal{}
 	case !upstream.IsRefusal(err):
 		r.last = time.Time{}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 )
 
@@ -62,7 +63,7 @@ func (o *upstreamClient) probeVisibility(ctx context.Context, name string, d dig
 	if err == nil {
 		return visibilityPublic
 	}
-	if upstream.IsRefusal(err) || isManifestUnknown(err) {
+	if upstream.IsRefusal(err) || oci.IsManifestUnknown(err) {
 		if _, err := o.registry.Head(ctx, name, d.String()); err == nil {
 			return visibilityPrivate
 		}

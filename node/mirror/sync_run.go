@@ -221,7 +221,7 @@ func (r *syncRun) newRepoCopier(name string) *repoCopier {
 	load := c.loadManifest
 	c.loadManifest = func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
 		parsed, body, err := load(ctx, d)
-		if isManifestUnknown(err) {
+		if oci.IsManifestUnknown(err) {
 			c.hasMissingPart.Store(true)
 		}
 		return parsed, body, err

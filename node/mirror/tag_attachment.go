@@ -39,7 +39,7 @@ func (m *Mirror) Attachment(ctx context.Context, repo, tag string) (d digest.Dig
 func (m *Mirror) replicaLacksTag(ctx context.Context, repo, tag string) bool {
 	_, err := m.Catalog.Manifest(ctx, repo, oci.Reference{Tag: tag})
 	if !isUnavailable(err) {
-		return isManifestUnknown(err)
+		return oci.IsManifestUnknown(err)
 	}
 	isFound := false // a node that is cut off may refuse to resolve a tag that it has
 	err = m.Catalog.Images(ctx, func(other string) bool { return other == repo }, func(_ string, _ digest.Digest, tags []string) bool {
@@ -55,7 +55,7 @@ func (o *upstreamClient) trackAttachment(key reference, d digest.Digest, err err
 	case !isAttachmentTag(key.name):
 	case err == nil:
 		o.seenAttachments.put(key, d, seenAttachmentTTL)
-	case isManifestUnknown(err):
+	case oci.IsManifestUnknown(err):
 		o.seenAttachments.remove(key)
 	}
 }

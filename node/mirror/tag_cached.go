@@ -182,7 +182,7 @@ func (o *upstreamClient) fetchMissingManifestsOrBlobs(ctx context.Context, q loo
 			return false, oci.ErrTooManyRequests.Because("the remaining pulls at %s are for clients", o.u.Host)
 		}
 		q.Reference, tried[d], isDone = d.String(), true, false
-		if _, err := o.fetchManifestOnce(ctx, q, d, true, false); err != nil && !isManifestUnknown(err) { // an index may name an absent image
+		if _, err := o.fetchManifestOnce(ctx, q, d, true, false); err != nil && !oci.IsManifestUnknown(err) { // an index may name an absent image
 			return false, err
 		}
 	}

@@ -37,7 +37,7 @@ type pendingMove struct {
 // storedTagDigest returns the digest that a tag names in the mesh, or "" if the tag does not exist.
 func (m *Mirror) storedTagDigest(ctx context.Context, tag reference) (digest.Digest, error) {
 	stored, err := m.Catalog.Manifest(ctx, tag.repo, oci.Reference{Tag: tag.name})
-	if isManifestUnknown(err) {
+	if oci.IsManifestUnknown(err) {
 		return "", nil
 	}
 	return stored.Digest, err

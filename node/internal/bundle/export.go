@@ -139,24 +139,18 @@ func (e *exportSource) isMirrored(repo string) bool {
 }
 
 // LoadManifest implements format.Source.
-func (e *exportSource) LoadManifest(ctx context.Context, repo string, d digest.Digest) (format.Manifest, error) {
-	stored, err := e.cfg.Catalog.ManifestHere(repo, d)
-	if errors.Is(err, oci.ErrManifestUnknown) && e.isMirrored(repo) {
-		if _, _, err = e.cfg.Mirror.Manifest(ctx, repo, oci.Reference{Digest: d}); err == nil {
-			stored, err = e.cfg.Catalog.Manifest(ctx, repo, oci.Reference{Digest: d})
-		}
+func (e *exportSource) LoadManifest(ctx context.Context, repo string, d digest.Digest) (m format.Manifest, err error) {
+	load := metadata.NewLoader(e.cfg.Catalog, repo, e.cfg.ReadManifest)
+	if m.Manifest, m.Body, err = load(ctx, d); !errors.Is(err, oci.ErrManifestUnknown) || !e.isMirrored(repo) {
+		return m, err
 	}
-	if err == nil && stored.Body == nil {
-		stored.Body, err = e.cfg.ReadManifest(ctx, d)
+	if _, _, err = e.cfg.Mirror.Manifest(ctx, repo, oci.Reference{Digest: d}); err == nil {
+		err = e.cfg.Catalog.Sync(ctx) // another node may have stored it
 	}
-	if err != nil {
-		return format.Manifest{}, err
+	if err == nil {
+		m.Manifest, m.Body, err = load(ctx, d)
 	}
-	if d.Algorithm().FromBytes(stored.Body) != d {
-		return format.Manifest{}, oci.ErrUnavailable.Because("this node's copy of the manifest %s is damaged: export at another node", d)
-	}
-	parsed, err := oci.ParseManifest(stored.MediaType, d, stored.Body)
-	return format.Manifest{Manifest: parsed, Body: stored.Body}, err
+	return m, err
 }
 
 // ListReferrers implements format.Source.

@@ -22,7 +22,6 @@ const maxConcurrent = 4
 // Catalog is the metadata of the mesh; metadata.Catalog implements it.
 type Catalog interface {
 	Sync(ctx context.Context) error
-	Manifest(ctx context.Context, repo string, ref oci.Reference) (metadata.Manifest, error)
 	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
 	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)
 	TagHere(repo, tag string) (metadata.TagDetails, error)

@@ -99,7 +99,7 @@ type step struct {
 func (d *Deleter) Delete(ctx context.Context, request admin.DeletionRequest) (admin.Deletion, error) {
 	steps, results, err := d.makePlan(ctx, request.Targets)
 	if err != nil {
-		if request.Plan != "" && (errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)) {
+		if request.Plan != "" && oci.IsManifestUnknown(err) {
 			err = errOutdated.Wrap(err)
 		}
 		return admin.Deletion{}, err

@@ -23,7 +23,7 @@ var (
 
 // isAbsent reports whether err says that a source does not have a manifest or a blob.
 func isAbsent(err error) bool {
-	return errors.Is(err, oci.ErrBlobUnknown) || errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
+	return errors.Is(err, oci.ErrBlobUnknown) || oci.IsManifestUnknown(err)
 }
 
 // classifyFailure returns the reason and the message that a report gives for err. Both are empty for nil.

@@ -85,7 +85,7 @@ func (s *Service) listMissingBlobs(ctx context.Context, repo string, ref oci.Ref
 	}
 	for _, ref := range refs {
 		location, err := s.WhereFor(ctx, repo, ref, platform)
-		if isFetchFailure := errors.As(fetchErr, new(*oci.Error)); isFetchFailure && (isNotStored(err) || len(location.Absent()) > 0) {
+		if isFetchFailure := errors.As(fetchErr, new(*oci.Error)); isFetchFailure && (oci.IsManifestUnknown(err) || len(location.Absent()) > 0) {
 			if errors.Is(fetchErr, oci.ErrDenied) { // the refusal is about the mesh's account, not the client's
 				return nil, oci.ErrUnavailable.Because("%s", mirror.SummarizeError(fetchErr))
 			}

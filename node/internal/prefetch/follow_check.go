@@ -140,7 +140,7 @@ func (c *upstreamCheck) listTags(ctx context.Context) (listed map[repoTag]bool, 
 	for _, repo := range repos {
 		tags := []string{c.pin.Tag}
 		if !c.pin.isExact() {
-			if tags, err = c.fetcherFor(repo).listTags(ctx); err != nil && !isNotStored(err) {
+			if tags, err = c.fetcherFor(repo).listTags(ctx); err != nil && !oci.IsManifestUnknown(err) {
 				return nil, prefixError(err, "cannot list the tags of %s at the upstream", repo)
 			}
 		}
@@ -165,7 +165,7 @@ func (c *upstreamCheck) fetchTagManifests(ctx context.Context, tag repoTag, isLi
 		switch resolved, err := f.resolveAndStore(ctx, oci.Reference{Tag: tag.name}); {
 		case err == nil:
 			d = resolved
-		case isNotStored(err):
+		case oci.IsManifestUnknown(err):
 		case d == "":
 			return missingError{err}
 		default:

@@ -32,7 +32,7 @@ func (c *upstreamCheck) fetchStrayTags(ctx context.Context) error {
 	for _, tag := range slices.SortedFunc(maps.Keys(strays), repoTag.compare) {
 		f, budget := c.fetcherFor(tag.repo), &c.budget
 		d, err := f.resolveAndStore(ctx, oci.Reference{Tag: tag.name})
-		if isNotStored(err) {
+		if oci.IsManifestUnknown(err) {
 			continue
 		}
 		isNew := strays[tag] == "" || err == nil && !c.checked[d]
@@ -68,7 +68,7 @@ func (c *upstreamCheck) listStrayTags(ctx context.Context) (taggedImages, error)
 				continue
 			}
 			stored, err := c.cfg.Catalog.Manifest(ctx, repo, oci.Reference{Tag: tag})
-			if err != nil && !isNotStored(err) {
+			if err != nil && !oci.IsManifestUnknown(err) {
 				return nil, err
 			}
 			// An unstored tag of a stored manifest may be that manifest's own, if a client has pulled it by digest.

@@ -140,7 +140,7 @@ func (l *partList) addAttachments(ctx context.Context, subject digest.Digest) {
 		if l.listed[d] || l.isTruncated {
 			continue
 		}
-		if failed := l.addTree(ctx, d, oci.WalkFilter{}); !isNotStored(failed) {
+		if failed := l.addTree(ctx, d, oci.WalkFilter{}); !oci.IsManifestUnknown(failed) {
 			err = cmp.Or(err, failed)
 		}
 	}
@@ -250,11 +250,6 @@ func (l *partList) missingState(p oci.Part) string {
 		return admin.PartAbsent
 	}
 	return admin.PartUnknown
-}
-
-// isNotStored reports whether err says that a manifest or its repository does not exist.
-func isNotStored(err error) bool {
-	return errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
 }
 
 // placedDigests returns the digests of the parts that are stored on members' disks.

@@ -58,7 +58,7 @@ func (l *Locator) fetchManifests(ctx context.Context, repo string, ref oci.Refer
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	f = newManifestFetcher(&l.cfg, repo)
-	if root, err = f.resolveAndStore(ctx, ref); isNotStored(err) {
+	if root, err = f.resolveAndStore(ctx, ref); oci.IsManifestUnknown(err) {
 		if stored, storedErr := l.cfg.Catalog.Manifest(ctx, repo, ref); storedErr == nil {
 			root, err = stored.Digest, nil
 		}

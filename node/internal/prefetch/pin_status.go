@@ -302,7 +302,7 @@ func (c *pinCheck) countUnlinkedBlobs(ctx context.Context) error {
 	for _, image := range required {
 		diff, err := c.cfg.Mirror.Diff(ctx, image.repo, image.digest)
 		for _, i := range image.pins {
-			if err != nil && !isNotStored(err) {
+			if err != nil && !oci.IsManifestUnknown(err) {
 				c.lackingParts[i] = fmt.Sprintf("a manifest of %s@%s cannot be read", image.repo, image.digest)
 			} else if diff.LacksImages && !c.service.indexLacksPinnedPlatforms(ctx, c.pins[i], image.repo, image.digest) {
 				c.lackingParts[i] = fmt.Sprintf("no image of the index %s@%s has come from its upstream yet", image.repo, image.digest)

@@ -66,7 +66,7 @@ func (f *manifestFetcher) resolveAndStore(ctx context.Context, ref oci.Reference
 		return d, err
 	}
 	stored, err := f.cfg.Catalog.Manifest(ctx, f.repo, ref)
-	if err != nil && !isNotStored(err) {
+	if err != nil && !oci.IsManifestUnknown(err) {
 		return "", err
 	}
 	if stored.Digest != d {
@@ -174,7 +174,7 @@ func (f *manifestFetcher) findAttachments(ctx context.Context, subject digest.Di
 	listed, listErr := f.listTags(ctx)
 	for _, tag := range mirror.CandidateAttachmentTags(subject, listed, listErr == nil) {
 		_, err := f.cfg.Catalog.Manifest(ctx, f.repo, oci.Reference{Tag: tag})
-		isNew := listErr == nil && isNotStored(err)
+		isNew := listErr == nil && oci.IsManifestUnknown(err)
 		if !isNew && !takeFromBudget(budget) {
 			continue
 		}

@@ -289,7 +289,7 @@ func (w *worker) linkPinnedImage(ctx context.Context, t task, isRetry bool) erro
 		return err
 	}
 	diff, err := w.cfg.Mirror.Diff(ctx, t.repo, t.digest)
-	if isNotStored(err) {
+	if oci.IsManifestUnknown(err) {
 		return nil // the manifest has been deleted
 	}
 	if err != nil || diff.IsComplete() {
