@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // lookupRequest is a request to an upstream's coordinator. Its fields select a lookupKind; see kind.
@@ -384,7 +385,7 @@ func (o *upstreamClient) cacheFailure(ctx context.Context, key reference, err er
 	if errors.Is(err, oci.ErrUnavailable) && !upstream.IsSilent(err) {
 		o.failures.put(o.scopedKey(ctx, key), err, o.m.Pause)
 	}
-	if errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown) || errors.Is(err, oci.ErrBlobUnknown) {
+	if oci.IsManifestUnknown(err) || errors.Is(err, oci.ErrBlobUnknown) {
 		o.failures.put(o.scopedKey(ctx, key), err, o.notFoundTTL(key))
 	}
 	return err
@@ -436,7 +437,7 @@ func (o *upstreamClient) ensureManifestCached(ctx context.Context, q lookupReque
 	}
 	f, err := o.fetchManifestOnce(ctx, q, d, hasQuorum, isUntagged)
 	if err != nil {
-		if ctx.Err() == nil && !isManifestUnknown(err) {
+		if ctx.Err() == nil && !oci.IsManifestUnknown(err) {
 			o.setImageFailing(q.Repo, d, true)
 		}
 		return lookupResult{}, clientError(o.u, err)
@@ -522,7 +523,7 @@ func (o *upstreamClient) updateBackoff(err error, isDown, isOnlySlow bool) {
 	case !isDown:
 		o.backoff, o.backoffUntil = 0, time.Time{}
 	case now.After(o.backoffUntil):
-		o.backoff = min(max(o.m.Pause, 2*o.backoff), maxBackoff)
+		o.backoff = backoff.Exponential{First: o.m.Pause, Max: maxBackoff}.Next(o.backoff)
 		o.backoffUntil = now.Add(o.backoff)
 	}
 }

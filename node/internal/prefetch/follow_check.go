@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -124,7 +125,7 @@ func (c *upstreamCheck) fetcherFor(repo string) *manifestFetcher {
 func (c *upstreamCheck) listTags(ctx context.Context) (listed map[repoTag]bool, err error) {
 	repos := []string{c.pin.resolvedRepo}
 	if strings.Contains(c.pin.resolvedRepo, "*") {
-		if c.cfg.FeatureLevel() < levelFollowing {
+		if c.cfg.FeatureLevel() < admin.LevelZones {
 			return nil, missingError{errors.New("the upstream's repositories can be listed only once all members run this release; until then, pin each repository by its name")}
 		}
 		if c.repos, err = c.cfg.Mirror.UpstreamRepositories(ctx, c.pin.resolvedRepo); err != nil {
@@ -139,7 +140,7 @@ func (c *upstreamCheck) listTags(ctx context.Context) (listed map[repoTag]bool, 
 	for _, repo := range repos {
 		tags := []string{c.pin.Tag}
 		if !c.pin.isExact() {
-			if tags, err = c.fetcherFor(repo).listTags(ctx); err != nil && !isNotStored(err) {
+			if tags, err = c.fetcherFor(repo).listTags(ctx); err != nil && !oci.IsManifestUnknown(err) {
 				return nil, prefixError(err, "cannot list the tags of %s at the upstream", repo)
 			}
 		}
@@ -164,7 +165,7 @@ func (c *upstreamCheck) fetchTagManifests(ctx context.Context, tag repoTag, isLi
 		switch resolved, err := f.resolveAndStore(ctx, oci.Reference{Tag: tag.name}); {
 		case err == nil:
 			d = resolved
-		case isNotStored(err):
+		case oci.IsManifestUnknown(err):
 		case d == "":
 			return missingError{err}
 		default:
