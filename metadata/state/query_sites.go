@@ -2,10 +2,13 @@ package state
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
+	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
@@ -149,9 +152,9 @@ func (v *TagView) Attachments(repo string, d digest.Digest) (all []Attached, err
 
 // AbsentParts returns what the image d may lack and repo does lack, in an order that depends only on the
 // content: entries of its indexes, and non-distributable layers. It omits the layers of manifests that are
-// stored as blobs.
-func (v *TagView) AbsentParts(repo string, d digest.Digest) (children, layers []digest.Digest, err error) {
-	seen := map[digest.Digest]bool{}
+// stored as blobs, and the platforms in those and in nested indexes.
+func (v *TagView) AbsentParts(repo string, d digest.Digest) (children, layers []digest.Digest, platforms []v1.Platform, err error) {
+	root, seen := d, map[digest.Digest]bool{}
 	for queue := []digest.Digest{d}; len(queue) > 0 && len(seen) <= maxImageManifests; queue = queue[1:] {
 		if d = queue[0]; seen[d] {
 			continue
@@ -169,11 +172,34 @@ func (v *TagView) AbsentParts(repo string, d digest.Digest) (children, layers []
 			children, err = v.appendUnlinked(children, repo, d) // a build cache lists blobs
 		}
 		if err != nil {
-			return nil, nil, err
+			return nil, nil, nil, err
 		}
 		queue = append(queue, entries...)
 	}
-	return children, layers, nil
+	if len(children) > 0 {
+		platforms, err = v.readPlatforms(repo, root, children)
+	}
+	return children, layers, platforms, err
+}
+
+// readPlatforms returns the platforms under which a stored index lists the children.
+func (v *TagView) readPlatforms(repo string, index digest.Digest, children []digest.Digest) (platforms []v1.Platform, _ error) {
+	id, _ := parseDigest(string(index))
+	_, err := get(v.snapshot, repoKey(repo, kindManifest, string(id)), func(record []byte) error {
+		m, err := decodeManifest(record)
+		if err != nil {
+			return err
+		}
+		var parsed v1.Index                 // oci.ParseManifest drops the platforms
+		_ = json.Unmarshal(m.body, &parsed) // an index that is stored as a blob has no body here
+		for _, child := range parsed.Manifests {
+			if child.Platform != nil && slices.Contains(children, child.Digest) {
+				platforms = append(platforms, *child.Platform)
+			}
+		}
+		return nil
+	})
+	return platforms, err
 }
 
 // decodeOptionalParts returns the entries of a stored index, or the non-distributable layers of a stored image.

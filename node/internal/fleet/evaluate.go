@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -34,6 +35,8 @@ type pinResult struct {
 	tags   int             // in repos, not counting the tags of attachments
 	sparse []sitelist.Name // tags whose index lists images that the centre lacks, unless the pin names platforms
 	err    error           // why the pin's sites get no list; repos is nil then
+
+	waiting []sitelist.Name // tags of which the centre lacks a platform that the pin names
 }
 
 // repoImages are the entries for one repository, without platforms and groups.
@@ -209,6 +212,15 @@ type imageAttachments struct {
 	tags []sitelist.Image // those that are attached by a tag
 	// absentChildren and absentLayers are the parts that the centre lacks; see TagView.AbsentParts.
 	absentChildren, absentLayers []digest.Digest
+	absentPlatforms              []v1.Platform // of absentChildren
+}
+
+// lacksPlatformOf reports whether the centre lacks an image that p names by its platform.
+func (a imageAttachments) lacksPlatformOf(p *pinResult) bool {
+	return slices.ContainsFunc(a.absentPlatforms, func(absent v1.Platform) bool {
+		wanted := sitelist.Image{Platforms: p.Platforms}.ParsePlatforms()
+		return slices.ContainsFunc(wanted, func(want v1.Platform) bool { return oci.PlatformFits(want, &absent) })
+	})
 }
 
 // hashFor returns sitelist.Image.Referrers for an entry of p. It changes when the centre gets a part that it
@@ -295,6 +307,9 @@ func (r *repoReader) addTags(p *pinResult) error {
 		if len(p.Platforms) == 0 && len(attached.absentChildren) > 0 && oci.SubjectOfTag(tag.Name, tag.Digest) == "" {
 			p.sparse = append(p.sparse, sitelist.Name{Repo: r.repo, Tag: tag.Name})
 		}
+		if attached.lacksPlatformOf(p) && oci.SubjectOfTag(tag.Name, tag.Digest) == "" {
+			p.waiting = append(p.waiting, sitelist.Name{Repo: r.repo, Tag: tag.Name})
+		}
 		entry.images = append(entry.images, attached.tags...)
 	}
 	p.repos = append(p.repos, entry)
@@ -308,7 +323,7 @@ func (r *repoReader) findAttachments(d digest.Digest) (imageAttachments, error) 
 	var found imageAttachments
 	all, err := r.view.Attachments(r.repo, d)
 	if err == nil {
-		found.absentChildren, found.absentLayers, err = r.view.AbsentParts(r.repo, d)
+		found.absentChildren, found.absentLayers, found.absentPlatforms, err = r.view.AbsentParts(r.repo, d)
 	}
 	if err != nil {
 		return found, err

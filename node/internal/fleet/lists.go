@@ -184,6 +184,7 @@ func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
 			}
 		}
 	}
+	requireNamedPlatforms(byName, pins)
 	images := make([]sitelist.Image, 0, len(byName))
 	groupSizes := map[string]int{}
 	for _, image := range byName {
@@ -195,6 +196,19 @@ func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
 	}
 	sitelist.SortImages(images)
 	return &content{images: images, hash: sitelist.HashImages(images)}
+}
+
+// requireNamedPlatforms keeps a tag waiting for a platform that one pin names and the centre lacks, although
+// another pin selects all platforms. An entry for all would be complete without it.
+func requireNamedPlatforms(byName map[sitelist.Name]sitelist.Image, pins []*pinResult) {
+	for _, p := range pins {
+		for _, name := range p.waiting {
+			if image, isListed := byName[name]; isListed && len(image.Platforms) == 0 {
+				image.Platforms = p.Platforms
+				byName[name] = image
+			}
+		}
+	}
 }
 
 // mergePlatforms returns the union of two selections, in which nil means all platforms.
