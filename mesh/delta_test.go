@@ -58,14 +58,14 @@ func newUpgrade(t testing.TB, text int) upgrade {
 	return made.(func() upgrade)()
 }
 
-// textOf returns n bytes that gzip compresses to about 57 %. Random bytes and long repeats keep the
+// textOf returns n bytes that gzip compresses to about 57 %. Random bytes and runs of zeros keep the
 // encoder fast; a few digits make its output depend on the level.
 func textOf(seed uint64, n int) []byte {
 	const record, unique, digits = 2048, 1150, 64
 	b := bytesOf(seed, n+record)
 	for at := 0; at < n; at += record {
 		hex.Encode(b[at:], b[at+unique:][:digits/2])
-		copy(b[at+unique:at+record], b[at:])
+		clear(b[at+unique : at+record])
 	}
 	return b[:n]
 }

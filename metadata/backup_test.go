@@ -219,6 +219,8 @@ func TestRestoreThenCrash(t *testing.T) {
 			others = append(others, n)
 		}
 	}
+	// The last demotion commits without the demoted node, which would campaign in vain if it missed it.
+	m.settle(1)
 	m.part([]*testNode{leader}, others, true)
 	_, err = leader.replaceState(file)
 	must(t, err)
