@@ -42,7 +42,7 @@
 //	admin_teams.go      teams, and the access check
 //	admin_document.go   the configuration document: its sections and routes
 //	document_settings.go its section with the settings of the mesh
-//	document_schema.go   its JSON Schema, and its checks without a mesh
+//	document_schema*.go  its JSON Schema and its checks without a mesh, with one function for each section
 //	admin_images.go     lists of images and tags, the history, and retagging
 //	admin_inspect.go    the description of an image, and downloads of its files
 //	admin_where.go      locating and prefetching an image
@@ -91,4 +91,10 @@
 //
 // Handlers trust no header that claims to come from another node, because nodes use a
 // separate port.
+//
+// # Extending it
+//
+// A route for sites needs requireSite, and its name in isOpenToSites, because all others refuse a site's
+// credential. A route that sets tags calls publish, and gets a row in publish_test.go. A page needs a
+// route in page_routes.go and a template in package web.
 package api

@@ -10,6 +10,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
 // mountVersion replaces the files in dir at once, by swapping a symbolic link as a kubelet does. It
@@ -62,6 +65,7 @@ func (c *cluster) awaitWarning(i int, part string) {
 // TestApplyFile follows one mesh from its creation through a change of a secret, a bad file, and a
 // restart without a leader.
 func TestApplyFile(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	const document = robotDocument + "settings: {survive: zone}\n"
 	path := mountVersion(t, dir, document, firstSecret)
@@ -106,7 +110,7 @@ func TestApplyFile(t *testing.T) {
 	mountVersion(t, dir, document, secondSecret)
 	c.awaitLogin(1, secondSecret)
 
-	if _, _, err := n.auth.RotateRobot(t.Context(), "operator", "ci"); err != nil {
+	if _, err := n.auth.Rotate(t.Context(), "operator", "ci", admin.NewSecret{}); err != nil {
 		t.Fatal(err)
 	}
 	n.Reload()
@@ -134,6 +138,7 @@ func TestApplyFile(t *testing.T) {
 // TestValidateDocument: config validate refuses what a new mesh would, but lets a joining node rely on
 // what its mesh has stored.
 func TestValidateDocument(t *testing.T) {
+	t.Parallel()
 	const user = "accounts: [{name: ann, admin: true, password: long-enough}]\n"
 	const upstream = "upstreams: [{host: a.example, username: u, password: p, expectLogin: true}, {host: '*', url: 'https://b.example'}]\n"
 	for _, row := range []struct {
@@ -155,9 +160,9 @@ func TestValidateDocument(t *testing.T) {
 		{"settings: {survive: zone, copies: 1}", 0, false, false},
 	} {
 		cfg := Config{Apply: mountVersion(t, t.TempDir(), row.document, ""), FeatureLevel: row.level}
-		created := cfg.checkApplyFile(nodeState{})
+		created := cfg.checkApplyFile(datadir.State{})
 		cfg.Join = []string{"a.example:5002"}
-		if joined := cfg.checkApplyFile(nodeState{}); (created == nil) != row.canCreate || (joined == nil) != row.canJoinOther {
+		if joined := cfg.checkApplyFile(datadir.State{}); (created == nil) != row.canCreate || (joined == nil) != row.canJoinOther {
 			t.Errorf("%s\nfor a new mesh: %v\nfor another: %v", row.document, created, joined)
 		}
 	}

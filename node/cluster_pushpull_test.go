@@ -13,8 +13,10 @@ import (
 )
 
 func TestPushAnywhereReadEverywhere(t *testing.T) {
+	t.Parallel()
 	for _, size := range []int{1, 3, 5} {
 		t.Run(fmt.Sprintf("%d nodes", size), func(t *testing.T) {
+			t.Parallel()
 			c := newCluster(t, size)
 			for i := range c.nodes {
 				repo, img := fmt.Sprintf("team/app%d", i), newImage(300<<10)
@@ -32,6 +34,7 @@ func TestPushAnywhereReadEverywhere(t *testing.T) {
 // any wait between, and does the same with its removal. Where a node answers from its own
 // metadata without a proof that it is current, this fails within a hundred moves.
 func TestTagMovesAtOnce(t *testing.T) {
+	t.Parallel()
 	const moves, removals = 500, 50
 	c := newCluster(t, 3)
 	var manifests [2][]byte
@@ -61,6 +64,7 @@ func TestTagMovesAtOnce(t *testing.T) {
 }
 
 func TestDeletedManifestIsGoneEverywhere(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	for i := range 60 {
 		a, b, img := i%3, (i+1)%3, newImage(100)
@@ -72,6 +76,7 @@ func TestDeletedManifestIsGoneEverywhere(t *testing.T) {
 }
 
 func TestUploadChunkedOverAllNodes(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	const chunk, chunks = 100 << 10, 9
 	blob := make([]byte, chunk*chunks)
@@ -101,6 +106,7 @@ func TestUploadChunkedOverAllNodes(t *testing.T) {
 }
 
 func TestNewcomerPullsEverything(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	images := map[string]image{}
 	for i := range 6 {
@@ -117,6 +123,7 @@ func TestNewcomerPullsEverything(t *testing.T) {
 // TestLargeManifests pushes manifests that do not fit into an entry of the log
 // through every node: bodies are placed, lists of children ride along.
 func TestLargeManifests(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3, steady)
 	for i := range c.nodes {
 		img := newImage(100)
@@ -143,6 +150,7 @@ func TestLargeManifests(t *testing.T) {
 // TestLeaderKilled ends the leader amid a stream of pushes through the others.
 // What was acknowledged is there, and pushes go on after the election.
 func TestLeaderKilled(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	leader := c.leader(0, 1, 2)
 	alive := c.others(leader)
@@ -234,6 +242,7 @@ func TestQuorumGone(t *testing.T) {
 // TestRollingRestart restarts each node in turn, on new ports, while pushes
 // and pulls go on through the others.
 func TestRollingRestart(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	kept := newImage(50 << 10)
 	c.push(0, "app", "kept", kept)
@@ -276,6 +285,7 @@ func TestRollingRestart(t *testing.T) {
 // TestAllRestart stops every node and starts them again with the flags that
 // they had, on other ports: they find each other by what their folders know.
 func TestAllRestart(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	img := newImage(10 << 10)
 	c.push(1, "app", "v1", img)
@@ -296,6 +306,7 @@ func TestAllRestart(t *testing.T) {
 }
 
 func TestIPv6(t *testing.T) {
+	t.Parallel()
 	c := newClusterOn(t, "::1", 3)
 	img := newImage(10 << 10)
 	c.push(0, "app", "v1", img)

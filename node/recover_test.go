@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
 // contents returns a hash of each file of a folder.
@@ -44,6 +46,7 @@ func (c *cluster) mustRecover(i int, voters ...string) Recovered {
 // TestRecover: of three nodes one is left. What it holds is the truth of a new
 // epoch, and the others, should they be back, have no part in it.
 func TestRecover(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 3)
 	images := c.pushMany(3, 10<<10, 0, 1, 2)
 	c.heal("all copies", c.others(), c.placed(c.others(), images, false))
@@ -121,6 +124,7 @@ func TestRecover(t *testing.T) {
 // the other gives up its own, comes back with its bytes, and votes again once
 // there are enough members. Each step may be repeated.
 func TestRecoverTwo(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 5, func(cfg *Config) { cfg.Replicas = 2 })
 	const first, second = 0, 1
 	images := map[string]image{}
@@ -155,7 +159,7 @@ func TestRecoverTwo(t *testing.T) {
 	if out := c.mustRecover(first, voters...); out.Epoch != done.Epoch || !slices.Equal(out.Kept, voters) {
 		t.Errorf("repeated: %+v", out)
 	}
-	half := filepath.Join(c.cfgs[first].Data, catalogDir, "recovering")
+	half := filepath.Join(c.cfgs[first].Data, datadir.CatalogDir, "recovering")
 	if err := os.WriteFile(half, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -204,7 +208,7 @@ func TestRecoverRefusesOlderEpoch(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	c.nodes[0].Stop()
-	dir := filepath.Join(c.cfgs[0].Data, catalogDir)
+	dir := filepath.Join(c.cfgs[0].Data, datadir.CatalogDir)
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

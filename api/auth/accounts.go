@@ -28,7 +28,7 @@ type accountRecord struct {
 	Made    time.Time         `json:"made"`
 	Expires time.Time         `json:"expires,omitzero"`
 
-	// The remaining fields need levelIdentity; see checkRecordLevel.
+	// The remaining fields need admin.LevelZones; see checkRecordLevel.
 	Groups  []string       `json:"groups,omitempty"`  // see normalizeGroups
 	Secrets []secretRecord `json:"secrets,omitempty"` // valid beside Hash
 	// Generation keeps the tokens of an earlier revision valid. Empty means the record's own revision.
@@ -149,7 +149,7 @@ func generateRobotSecret() string {
 }
 
 func (a *Authority) addAccount(ctx context.Context, actor, name, password string, rec accountRecord) (admin.Account, bool, error) {
-	if err := cmp.Or(checkNameForKind(name, rec.Kind), checkNotReserved(name), a.checkRecordLevel(name, &rec)); err != nil {
+	if err := cmp.Or(checkNameForKind(name, rec.Kind), a.checkRecordLevel(name, &rec)); err != nil {
 		return admin.Account{}, false, err
 	}
 	if !rec.Expires.IsZero() {

@@ -8,11 +8,15 @@ import (
 )
 
 func TestBundleCommands(t *testing.T) {
+	t.Parallel()
 	centre, site := asOperator(t), asOperator(t)
 	folder, archive, inventory := filepath.Join(centre.dir, "b1"), filepath.Join(centre.dir, "b2.tar"), filepath.Join(centre.dir, "inventory.json")
 	first := centre.pushImage("pos/till", "stable", "first config", "")
 	key := strings.TrimSpace(centre.says([]string{"ed25519:"}, "", "bundle", "key"))
 	centre.fails("no tag matches", "", "bundle", "export", folder, "--repo", "web/**")
+	centre.no("bundle export b1 --repo pos/** --repo web/** --strict", "nothing was written")
+	centre.ok("bundle export b1 --repo pos/** --repo web/** --dry-run --json", "warning: ", `"omissions":[`)
+	centre.ok("bundle export b1 --repo pos/** --dry-run --strict")
 	centre.says([]string{"would hold 1 tag", "pos/till:stable"}, "", "bundle", "export", folder, "--repo", "pos/**", "--dry-run")
 	centre.says([]string{"holds 1 tag and 1 blob"}, "", "bundle", "export", folder, "--repo", "pos/**")
 	centre.fails("already exists", "", "bundle", "export", folder, "--repo", "pos/**")

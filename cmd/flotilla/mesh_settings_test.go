@@ -12,11 +12,13 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
 // TestMeshSettings: the settings of the mesh are shown, and a change that makes no sense is not
 // sent.
 func TestMeshSettings(t *testing.T) {
+	t.Parallel()
 	asked := ""
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		asked = cmp.Or(asked, r.Method+" "+r.URL.RequestURI())
@@ -45,13 +47,14 @@ func TestMeshSettings(t *testing.T) {
 		c.SetOut(&out)
 		c.SilenceErrors, c.SilenceUsage = true, true
 		err := c.ExecuteContext(t.Context())
-		if errors.As(err, new(usageError)) != row.usage || (err != nil) != row.usage || asked != row.asks || !strings.Contains(out.String(), row.says) {
+		if errors.As(err, new(cli.UsageError)) != row.usage || (err != nil) != row.usage || asked != row.asks || !strings.Contains(out.String(), row.says) {
 			t.Errorf("settings %s: error %v, asked %q, says\n%s", row.args, err, asked, out.String())
 		}
 	}
 }
 
 func TestMoreCopiesThanNodes(t *testing.T) {
+	t.Parallel()
 	r := newRegistry(t)
 	r.ok("settings set copies 5 --secret-file "+r.secret, "copies is now 5", "warning: only 1 node")
 }

@@ -51,7 +51,7 @@ func (m *Mirror) Want(ctx context.Context, repo string, ref oci.Reference, platf
 	}
 	stored, err := m.Catalog.Manifest(ctx, repo, ref)
 	root := stored.Digest
-	if isManifestUnknown(err) {
+	if oci.IsManifestUnknown(err) {
 		root, err = fetchManifest(ref.String())
 	}
 	if err != nil {
@@ -79,7 +79,23 @@ func (m *Mirror) Want(ctx context.Context, repo string, ref oci.Reference, platf
 // Diff returns what the mesh lacks of a mirrored image, as this replica knows it. Of an index it
 // covers the images whose manifests the mesh has. Keep acts on the same comparison.
 func (m *Mirror) Diff(ctx context.Context, repo string, d digest.Digest) (ImageDiff, error) {
-	return m.newLocalCopier(repo).diffImage(ctx, d)
+	return m.newPinCopier(repo).diffImage(ctx, d)
+}
+
+// newPinCopier returns a local copier that also covers the non-distributable layers that the upstream says it
+// stores. Clients get the others from the URLs in the manifest.
+func (m *Mirror) newPinCopier(repo string) *copier {
+	c := m.newLocalCopier(repo)
+	c.isAtUpstream = func(ctx context.Context, layer oci.Descriptor) bool {
+		if !m.Wants(repo) {
+			return false
+		}
+		ctx, cancel := context.WithTimeout(ctx, staleTimeout)
+		defer cancel()
+		_, err := m.Blob(ctx, repo, layer.Digest) // caches both answers
+		return err == nil
+	}
+	return c
 }
 
 // Missing returns the blobs of a mirrored image that its repository does not link. Use Diff to
@@ -101,7 +117,7 @@ func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
 	if err != nil {
 		return err
 	}
-	c := m.newLocalCopier(repo)
+	c := m.newPinCopier(repo)
 	c.copyBlob = func(ctx context.Context, b oci.Descriptor) error {
 		if !m.isFirstLiveKeeper(b.Digest) {
 			return nil
@@ -112,7 +128,7 @@ func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
 		}
 		return nil
 	}
-	if manifests, err := c.copyImage(ctx, d); len(manifests) > 0 || !isManifestUnknown(err) {
+	if manifests, err := c.copyImage(ctx, d); len(manifests) > 0 || !oci.IsManifestUnknown(err) {
 		return err
 	}
 	return nil
@@ -149,9 +165,4 @@ func (m *Mirror) replicatePinnedBlob(ctx context.Context, u *upstreamConfig, req
 		}
 	}
 	return m.blobs.Adopt(ctx, request.Digest)
-}
-
-// isManifestUnknown reports whether err says that a manifest or its repository does not exist.
-func isManifestUnknown(err error) bool {
-	return errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
 }

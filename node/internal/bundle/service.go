@@ -22,7 +22,6 @@ const maxConcurrent = 4
 // Catalog is the metadata of the mesh; metadata.Catalog implements it.
 type Catalog interface {
 	Sync(ctx context.Context) error
-	Manifest(ctx context.Context, repo string, ref oci.Reference) (metadata.Manifest, error)
 	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
 	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)
 	TagHere(repo, tag string) (metadata.TagDetails, error)
@@ -63,6 +62,7 @@ type Mirror interface {
 // Lists computes site lists; fleet.Centre implements it.
 type Lists interface {
 	ListForSite(ctx context.Context, name string) (sitelist.List, error)
+	DescribeUnmatchedPins(ctx context.Context, site string) ([]string, error)
 	ListForPatterns(ctx context.Context, repos, tags, platforms []string) (sitelist.List, error)
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -41,11 +42,12 @@ type upstreamCheck struct {
 	fetchers map[string]*manifestFetcher // by repository
 	budget   int                         // what is left of recheckBudget
 
-	current    taggedImages           // result: the image that each tag must have
-	verified   map[digest.Digest]bool // result: the images that were fetched without a failure
-	listedTags int                    // result: total length of the upstream's tag lists
-	matches    int                    // result: tags with an image for the pin's platforms
-	repos      mirror.RepositoryList  // result: the upstream's repositories, if the pin has a pattern of them
+	current     taggedImages           // result: the image that each tag must have
+	verified    map[digest.Digest]bool // result: the images that were fetched without a failure
+	listedTags  int                    // result: total length of the upstream's tag lists
+	matches     int                    // result: tags with an image for the pin's platforms
+	repos       mirror.RepositoryList  // result: the upstream's repositories, if the pin has a pattern of them
+	strayCaveat string                 // result: why fetchStrayTags has left tags out
 }
 
 // run checks the pin's tags against the upstream, and fetches their manifests. A failure of one tag does not
@@ -80,6 +82,11 @@ func (c *upstreamCheck) run(ctx context.Context) error {
 			incomplete = cmp.Or(incomplete, failure)
 		} else {
 			unknown = cmp.Or(unknown, failure)
+		}
+	}
+	if incomplete == nil && unknown == nil { // otherwise the signatures of a missing image would look stray
+		if unknown = c.fetchStrayTags(ctx); isKnownMissing(unknown) {
+			incomplete = unknown
 		}
 	}
 	for _, repo := range slices.Sorted(maps.Keys(c.fetchers)) {
@@ -118,7 +125,7 @@ func (c *upstreamCheck) fetcherFor(repo string) *manifestFetcher {
 func (c *upstreamCheck) listTags(ctx context.Context) (listed map[repoTag]bool, err error) {
 	repos := []string{c.pin.resolvedRepo}
 	if strings.Contains(c.pin.resolvedRepo, "*") {
-		if c.cfg.FeatureLevel() < levelFollowing {
+		if c.cfg.FeatureLevel() < admin.LevelZones {
 			return nil, missingError{errors.New("the upstream's repositories can be listed only once all members run this release; until then, pin each repository by its name")}
 		}
 		if c.repos, err = c.cfg.Mirror.UpstreamRepositories(ctx, c.pin.resolvedRepo); err != nil {
@@ -133,7 +140,7 @@ func (c *upstreamCheck) listTags(ctx context.Context) (listed map[repoTag]bool, 
 	for _, repo := range repos {
 		tags := []string{c.pin.Tag}
 		if !c.pin.isExact() {
-			if tags, err = c.fetcherFor(repo).listTags(ctx); err != nil && !isNotStored(err) {
+			if tags, err = c.fetcherFor(repo).listTags(ctx); err != nil && !oci.IsManifestUnknown(err) {
 				return nil, prefixError(err, "cannot list the tags of %s at the upstream", repo)
 			}
 		}
@@ -158,7 +165,7 @@ func (c *upstreamCheck) fetchTagManifests(ctx context.Context, tag repoTag, isLi
 		switch resolved, err := f.resolveAndStore(ctx, oci.Reference{Tag: tag.name}); {
 		case err == nil:
 			d = resolved
-		case isNotStored(err):
+		case oci.IsManifestUnknown(err):
 		case d == "":
 			return missingError{err}
 		default:

@@ -140,7 +140,7 @@ func (l *partList) addAttachments(ctx context.Context, subject digest.Digest) {
 		if l.listed[d] || l.isTruncated {
 			continue
 		}
-		if failed := l.addTree(ctx, d, oci.WalkFilter{}); !isNotStored(failed) {
+		if failed := l.addTree(ctx, d, oci.WalkFilter{}); !oci.IsManifestUnknown(failed) {
 			err = cmp.Or(err, failed)
 		}
 	}
@@ -166,7 +166,15 @@ func (l *partList) addTree(ctx context.Context, root digest.Digest, filter oci.W
 		l.cfg.Log.Debug("a part of an image cannot be read", "digest", root, "error", err, "request", oci.RequestID(ctx))
 	}
 	l.skippedPlatforms = l.skippedPlatforms || found.HasOtherPlatforms
+	var atUpstream []oci.Descriptor
+	if len(found.Missing(oci.PartForeignLayer)) > 0 && l.cfg.isMirrored(l.repo) {
+		diff, _ := l.cfg.Mirror.Diff(ctx, l.repo, root) // it reads the same manifests, whose errors are handled above
+		atUpstream = diff.Unlinked
+	}
 	for _, p := range found.Parts {
+		if p.Kind == oci.PartForeignLayer && slices.ContainsFunc(atUpstream, func(b oci.Descriptor) bool { return b.Digest == p.Digest }) {
+			p.Kind = oci.PartLayer
+		}
 		if p.Kind == oci.PartManifest {
 			l.addManifest(p)
 		} else {
@@ -242,11 +250,6 @@ func (l *partList) missingState(p oci.Part) string {
 		return admin.PartAbsent
 	}
 	return admin.PartUnknown
-}
-
-// isNotStored reports whether err says that a manifest or its repository does not exist.
-func isNotStored(err error) bool {
-	return errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
 }
 
 // placedDigests returns the digests of the parts that are stored on members' disks.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -37,7 +38,7 @@ func (s *Service) OnNamed(repo string, d digest.Digest) {
 	if repo != "" {
 		// If these pins are out of date, a full scan is due, which reads the manifests after the pins.
 		set := s.pins.Last()
-		if set == nil || len(pinsOfRepo(set.all, repo)) == 0 {
+		if set == nil || len(pinsOfRepo(set.withSites, repo)) == 0 {
 			return
 		}
 		s.addRepoTask(taskRelease, repo) // a tag may have left an image
@@ -174,7 +175,7 @@ func (w *worker) scanPins(ctx context.Context, _ task, _ bool) error {
 	if err != nil {
 		return err
 	}
-	now := scanInputs{own: set.own, all: set.all, upstreams: w.cfg.Mirror.UpstreamRevisions()}
+	now := scanInputs{own: set.own, all: set.withSites, upstreams: w.cfg.Mirror.UpstreamRevisions()}
 	if !maps.Equal(now.upstreams, w.scanned.upstreams) {
 		w.follower.makeAllDue()
 	}
@@ -197,7 +198,7 @@ func (w *worker) scanPins(ctx context.Context, _ task, _ bool) error {
 // also enqueues a release task for each releasable repository, and deletes the outcomes of removed pins.
 func (w *worker) enqueueFetchesAndReleases(ctx context.Context, set *pinSet) error {
 	for _, p := range set.own {
-		if p.isExact() && w.cfg.FeatureLevel() < levelFollowing && w.cfg.Mirror.Wants(p.resolvedRepo) {
+		if p.isExact() && w.cfg.FeatureLevel() < admin.LevelZones && w.cfg.Mirror.Wants(p.resolvedRepo) {
 			w.queue.add(task{kind: taskResolve, repo: p.resolvedRepo, tag: p.Tag})
 		}
 	}
@@ -288,7 +289,7 @@ func (w *worker) linkPinnedImage(ctx context.Context, t task, isRetry bool) erro
 		return err
 	}
 	diff, err := w.cfg.Mirror.Diff(ctx, t.repo, t.digest)
-	if isNotStored(err) {
+	if oci.IsManifestUnknown(err) {
 		return nil // the manifest has been deleted
 	}
 	if err != nil || diff.IsComplete() {

@@ -14,11 +14,11 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 const (
-	maxWebhooks   = 64
-	levelWebhooks = 7 // the feature level that added cursors
+	maxWebhooks = 64
 )
 
 // record is the stored form of a webhook. Its URL is redacted, and its Secret is empty.
@@ -93,7 +93,13 @@ func (s *store) Normalize(p *settings.Plan, w admin.Webhook) (admin.Webhook, err
 	if err != nil {
 		return w, err
 	}
+	resolve, err := upstreams.PatternResolver(p)
+	if err != nil {
+		return w, err
+	}
 	old := findHook(hooks, w.Name)
+	isStored := old != nil && slices.Equal(old.Repositories, w.Repositories)
+	w.Repositories = normalizeList(resolve.ResolveRule(p, w.Repositories, isStored), "**")
 	if old != nil {
 		w = s.omitUnchangedSecrets(w, old)
 	}
@@ -130,8 +136,8 @@ func (s *store) Describe(w admin.Webhook) (id, line string) {
 
 // Put implements settings.Kind. A webhook that exists keeps its place in the history.
 func (s *store) Put(_ context.Context, p *settings.Plan, w admin.Webhook) error {
-	if s.cfg.FeatureLevel() < levelWebhooks {
-		return oci.ErrUnsupported.Because("a mesh can have webhooks only once all members run this release, at feature level %d", levelWebhooks)
+	if s.cfg.FeatureLevel() < admin.LevelZones {
+		return oci.ErrUnsupported.Because("a mesh can have webhooks only once all members run this release, at feature level %d", admin.LevelZones)
 	}
 	hooks, err := s.loadFrom(p)
 	if err != nil {
