@@ -32,7 +32,7 @@ type model struct {
 	isGoalZone   bool // the centre has "survive zone"
 	mayBeOut     bool // a node has been down for so long that the centre may confirm tags in one zone
 	hasRetention bool
-	hadOutage bool // the upstream has been cut off or offline at some time
+	hadOutage    bool // the upstream has been cut off or offline at some time
 
 	backup    []byte
 	backedUp  map[name]confirmedTag

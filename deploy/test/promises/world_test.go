@@ -130,9 +130,9 @@ func (w *world) setCut(place string, isCut bool) (undo func()) {
 	w.isCut[place] = isCut
 	w.updateLinks()
 	return func() {
-w.setCut(place, wasCut)
-w.hadOutage = w.hadOutage || place == "upstream"
-}
+		w.setCut(place, wasCut)
+		w.hadOutage = w.hadOutage || place == "upstream"
+	}
 }
 
 func (w *world) updateLinks() {
