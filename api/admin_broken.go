@@ -26,7 +26,7 @@ func (s *server) listBrokenImages(w http.ResponseWriter, r *http.Request) error 
 	if s.Admin.Broken == nil {
 		return oci.ErrUnsupported
 	}
-	matches, err := parseRepositoryPattern(r)
+	matches, err := s.parseRepositoryPattern(r)
 	if err != nil {
 		return err
 	}

@@ -193,15 +193,16 @@ func (s *server) newRepositoryFilter(w http.ResponseWriter, r *http.Request) (fu
 			return nil, s.addAuthChallenge(w, r, err, auth.Scope{})
 		}
 	}
-	matches, err := parseRepositoryPattern(r)
+	matches, err := s.parseRepositoryPattern(r)
 	if err != nil {
 		return nil, err
 	}
 	return func(repo string) bool { return matches(repo) && isVisible(repo) }, nil
 }
 
-// parseRepositoryPattern returns a filter for the optional repo pattern in the query.
-func parseRepositoryPattern(r *http.Request) (func(repo string) bool, error) {
+// parseRepositoryPattern returns a filter for the optional repo pattern in the query. A short name such
+// as docker.io/alpine also matches the repository that it stands for.
+func (s *server) parseRepositoryPattern(r *http.Request) (func(repo string) bool, error) {
 	text := r.URL.Query().Get("repo")
 	if text == "" {
 		return func(string) bool { return true }, nil
@@ -210,7 +211,14 @@ func parseRepositoryPattern(r *http.Request) (func(repo string) bool, error) {
 	if err != nil {
 		return nil, oci.ErrNameInvalid.Because("repo must be a name, or a pattern such as team/**: %v", err)
 	}
-	return func(repo string) bool { return pattern.Match(oci.Components(repo)) }, nil
+	var resolved oci.Pattern
+	if name, isMirrored := s.Mirror.Resolve("", text); isMirrored && !strings.HasPrefix(name, "*") { // HOST/** of the upstream * is not **
+		resolved, _ = oci.ParsePattern(name) // an invalid one matches nothing
+	}
+	return func(repo string) bool {
+		name := oci.Components(repo)
+		return pattern.Match(name) || resolved.Match(name)
+	}, nil
 }
 
 // redactAccountForAnonymous returns account, or "" if the sender is anonymous. Anonymous clients

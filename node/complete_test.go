@@ -127,6 +127,13 @@ func TestDeletedLayerShowsEverywhere(t *testing.T) {
 
 func TestSyncIsBehindAfterALoss(t *testing.T) {
 	t.Parallel()
+	for _, witness := range []string{"scrub", "pull", "broken"} {
+		t.Run(witness, func(t *testing.T) { testSyncAfterLoss(t, witness) })
+	}
+}
+
+func testSyncAfterLoss(t *testing.T, witness string) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	s := c.outside(0, registrytest.Plain)
 	img, _ := newLayeredImages(s, "app").put("amd64", "v1")
@@ -138,7 +145,18 @@ func TestSyncIsBehindAfterALoss(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Break(registrytest.Fault{Down: true})
-	c.corruptAndScrub(0, stored.Blobs[1].Digest)
+	c.nodes[0].Status(t.Context()) // makes the census check the new blobs now, while they exist
+	layer := stored.Blobs[1].Digest
+	switch {
+	case witness == "scrub":
+		c.corruptAndScrub(0, layer)
+	case os.Remove(c.blobFile(0, layer)) != nil:
+		t.Fatal("the node has no file of the layer")
+	case witness == "pull":
+		c.do(0, http.StatusServiceUnavailable, http.MethodGet, "/v2/"+repo+"/blobs/"+layer.String(), nil)
+	default:
+		c.operate(0, http.StatusOK, http.MethodGet, "broken")
+	}
 	c.await("the sync to be behind", func() error {
 		if status := c.synced(0, repo); status.State != SyncBehind {
 			return fmt.Errorf("%+v", status)
@@ -146,7 +164,7 @@ func TestSyncIsBehindAfterALoss(t *testing.T) {
 		return nil
 	})
 	s.Break(registrytest.Fault{})
-	if status := c.again(0, repo); status.State != SyncCurrent || !c.nodes[0].disk.Has(stored.Blobs[1].Digest) {
+	if status := c.again(0, repo); status.State != SyncCurrent || !c.nodes[0].disk.Has(layer) {
 		t.Errorf("the layer was not copied again: %+v", status)
 	}
 }
@@ -216,4 +234,17 @@ func TestSiteHoldsAllThatItsCentreHas(t *testing.T) {
 	h.awaitShop(admin.SiteComplete, "", late)
 	h.expectLocalPull(shop, "pos/multi", arm.digest.String(), arm)
 	h.expectLocalPull(shop, "pos/late", "stable", late)
+}
+
+func TestListsUnderstandShortNames(t *testing.T) {
+	t.Parallel()
+	c, img := newCluster(t, 1), newImage(1000)
+	c.outside(0, registrytest.DockerHub, func(u *Upstream) { u.Offline = true })
+	c.push(0, "docker.io/alpine", "3", img)
+	c.corruptAndScrub(0, img.largestBlob())
+	for _, list := range []string{"images", "history", "space", "broken"} {
+		if body := c.operate(0, http.StatusOK, http.MethodGet, list+"?repo=docker.io/alpine").body; !bytes.Contains(body, []byte("docker.io/library/alpine")) {
+			t.Errorf("%s: %s", list, body)
+		}
+	}
 }

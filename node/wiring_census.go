@@ -37,6 +37,15 @@ func (n *Node) censusConfig() census.Config {
 	}
 }
 
+// checkLiveCopy reports whether a member that is up may hold the linked blob d, and tells the census if none does.
+func (n *Node) checkLiveCopy(ctx context.Context, d digest.Digest) bool {
+	hasCopy := n.blobs.HasLiveCopy(ctx, d)
+	if !hasCopy {
+		n.census.OnDamaged(d)
+	}
+	return hasCopy
+}
+
 // onBlobsLost tells the syncs and the site list that blobs have no live copy, so that they stop calling their
 // images complete, and fetch them again. nil stands for all blobs.
 func (n *Node) onBlobsLost(ctx context.Context, ds []digest.Digest) error {

@@ -78,7 +78,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 			found, err := n.blobs.Where(ctx, ds)
 			return found.Holders, err == nil && len(found.Silent) == 0
 		},
-		HasLiveCopy:   func(ctx context.Context, d digest.Digest) bool { return n.blobs.HasLiveCopy(ctx, d) },
+		HasLiveCopy:   n.checkLiveCopy,
 		ProvenanceDir: n.dataDir.Path("provenance"),
 	})
 }

@@ -97,8 +97,8 @@ type Config struct {
 	// Locate asks the members which of them hold each blob. isCertain is false if one did not answer. It
 	// is optional; without it, only this node's copies and linked blobs count as cached.
 	Locate func(ctx context.Context, ds []digest.Digest) (holders map[digest.Digest][]string, isCertain bool)
-	// HasLiveCopy reports whether a member that is up may hold a linked blob. It is optional; without it,
-	// syncs and site lists trust the link.
+	// HasLiveCopy reports whether a member that is up may hold a linked blob, and has the loss recorded if
+	// none does. It is optional; without it, syncs and site lists trust the link.
 	HasLiveCopy func(ctx context.Context, d digest.Digest) bool
 	// ProvenanceDir is the directory that records for which repositories each blob was obtained. By
 	// default, these records are kept in memory only.
@@ -448,6 +448,9 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 		}
 		m.statsFor(u.Host).countServed(fetched, false)
 		return f, size, nil
+	}
+	if m.HasLiveCopy != nil && m.isLinked(repo, oci.Descriptor{Digest: d}, false) {
+		m.HasLiveCopy(ctx, d) // records a loss, which a failing upstream would otherwise hide
 	}
 	if err != nil {
 		return nil, 0, fmt.Errorf("fetch blob from %s: %w", u.Host, clientError(u, err))

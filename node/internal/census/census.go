@@ -102,7 +102,7 @@ func (c *Census) OnBlobs(ds []digest.Digest) {
 	c.inbox.pending = append(c.inbox.pending, ds...)
 }
 
-// OnDamaged tells the reporter of d that this node has discarded its copy. It does not block.
+// OnDamaged tells the reporter of d that a copy was discarded or has vanished. It does not block.
 func (c *Census) OnDamaged(d digest.Digest) {
 	c.inbox.Lock()
 	defer c.inbox.Unlock()

@@ -277,7 +277,10 @@ func (c *Census) Check(ctx context.Context, ds []digest.Digest) (map[digest.Dige
 			found[d] = Unwanted
 		}
 		for i := range locations {
-			found[locations[i].digest] = l.topology.availability(&locations[i], uses[i])
+			d := locations[i].digest
+			if found[d] = l.topology.availability(&locations[i], uses[i]); found[d] == Lost && !uses[i].IsLost {
+				c.OnDamaged(d) // the status must not stay ok until the next reconcile pass
+			}
 		}
 	}
 	return found, nil
