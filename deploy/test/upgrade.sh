@@ -699,10 +699,10 @@ upgrade_each_release() {
 # has_part NAME: UPGRADE_PARTS selects this part of the check.
 has_part() { [[ " ${UPGRADE_PARTS:-commands sites mesh} " == *" $1 "* ]]; }
 
-# finish prints the total, and ends the script.
-finish() {
+# report_total prints the total, and fails if a case has.
+report_total() {
   say "upgrade: $passed passed, $failed failed in $SECONDS s"
-  exit $((failed > 0))
+  ((failed == 0))
 }
 
 [[ -z ${RELEASES:-} ]] || read -ra releases <<<"$RELEASES"
@@ -724,7 +724,7 @@ offers "$today" >"$work/offers.today"
 try offers kept offers
 if has_part commands; then check_commands; fi
 if has_part sites && has_level_7; then check_sites; fi
-has_part mesh || finish
+has_part mesh || { report_total; exit; }
 
 flotilla=$released
 say "guest:\$2a\$04\$4t1Nd5iGgkYOiVoUXLUGQupBv1vV3bH2CdmL2qwb3oENJWL1CQ0Fu" >"$work/htpasswd" # "a secret of node 2"
@@ -806,4 +806,4 @@ mesh_start
 manage restore "$work/held.tar" --yes >"$work/restore.out"
 try held-backup undone
 mesh_stop
-finish
+report_total
