@@ -205,14 +205,6 @@ func (a *Authority) SetPassword(ctx context.Context, actor, name, password strin
 	return everywhere, err
 }
 
-// RotateRobot replaces a robot's secret and returns the new one, which has the same lifetime as the
-// old one. The old secret and all tokens become invalid. It returns ErrNotFound if there is no such
-// robot.
-func (a *Authority) RotateRobot(ctx context.Context, actor, name string) (secret string, everywhere bool, err error) {
-	made, err := a.rotateRobot(ctx, actor, name, admin.NewSecret{})
-	return made.Secret, made.Everywhere, err
-}
-
 func (a *Authority) rotateRobot(ctx context.Context, actor, name string, in admin.NewSecret) (made admin.MadeAccount, err error) {
 	secret := generateRobotSecret()
 	made.Account, made.Everywhere, err = a.replacePassword(ctx, actor, name, admin.RobotAccount, secret, in)

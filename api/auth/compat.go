@@ -117,3 +117,13 @@ func (a *Authority) Decide(name, repo string) (d Decision, err error) {
 func (a *Authority) Token(w http.ResponseWriter, r *http.Request) (Principal, error) {
 	return a.TokenIf(w, r, func(Principal) error { return nil })
 }
+
+// RotateRobot replaces a robot's secret and returns the new one, which has the same lifetime as the
+// old one. The old secret and all tokens become invalid. It returns ErrNotFound if there is no such
+// robot.
+//
+// Deprecated: use Rotate.
+func (a *Authority) RotateRobot(ctx context.Context, actor, name string) (secret string, everywhere bool, err error) {
+	made, err := a.rotateRobot(ctx, actor, name, admin.NewSecret{})
+	return made.Secret, made.Everywhere, err
+}
