@@ -150,7 +150,7 @@ func TestValidateDocument(t *testing.T) {
 		{upstream, 6, false, true},
 		{"upstreams: [{host: a.example}]", 4, false, true},
 		{"accounts: [{name: ann}]", 0, false, true},
-		{"accounts: [{name: operator, password: long-enough}]", 0, false, true},
+		{"accounts: [{name: operator, password: long-enough}]", 0, true, true},
 		{"syncs: [{repo: a.example/app}]", 0, false, true},
 		{user + "robots: [{name: ann, secret: " + firstSecret + "}]", 0, false, false},
 		{"settings: {copies: 99}", 0, false, false},

@@ -141,6 +141,14 @@ func TestMirrorTable(t *testing.T) {
 			s.stale("cannot be reached")
 		},
 		"tag: no copy, gone": func(s *scene) {
+			// The scene's own upstream caches a 404 for less time than a request takes on a busy machine.
+			s.host = "lasting-" + s.host
+			s.outer = s.outside(0, registrytest.Plain, func(u *Upstream) { u.Host, u.CheckAfter = s.host, time.Hour })
+			image := s.outer.Image("app", "amd64", []int{own(s.host)}, "v")
+			if err := s.pullMirrored(1, s.path, "v", image.Digest); err != nil {
+				s.t.Fatal(err)
+			}
+			s.outer.Reset()
 			s.ask(0, http.StatusNotFound, http.MethodGet, "/manifests/none")
 			s.ask(2, http.StatusNotFound, http.MethodGet, "/manifests/none")
 			if n := s.asked("HEAD manifests"); n != 1 {

@@ -208,14 +208,6 @@ func TestSyncMany(t *testing.T) {
 	c.addUpstream(0, Upstream{Host: s.Host, URL: s.URL, Username: user, Password: password})
 	repo := s.Host + "/**"
 	c.sync(0, Sync{Repo: repo})
-	for done := 100; done < tags+repositories; done += 100 { // a busy machine may take longer than one wait
-		c.await(fmt.Sprint(done, " tags"), func() error {
-			if s, err := c.syncStatus(0, repo); err != nil || s.TagsDone < done {
-				return fmt.Errorf("%+v, %w", s, err)
-			}
-			return nil
-		})
-	}
 	got := c.synced(0, repo)
 	if got.State != SyncCurrent || got.RepositoriesDone != repositories || got.Moved != tags+repositories-1 {
 		t.Errorf("status %+v", got)

@@ -50,16 +50,22 @@ func (c *cluster) syncStatus(i int, repo string) (SyncStatus, error) {
 	return SyncStatus{}, fmt.Errorf("no sync of %s: %+v", repo, s)
 }
 
-// synced waits for the end of a sync's run, and returns its status.
+// synced waits for the end of a sync's run, and returns its status. The wait begins anew whenever
+// more tags are done, because a large sync can take minutes on a busy machine.
 func (c *cluster) synced(i int, repo string) (s SyncStatus) {
 	c.t.Helper()
-	c.await("the end of the sync of "+repo, func() (err error) {
-		s, err = c.syncStatus(i, repo)
-		if err == nil && s.State != SyncCurrent && s.State != SyncBehind {
-			err = fmt.Errorf("%+v", s)
-		}
-		return err
-	})
+	hasEnded := func() bool { return s.State == SyncCurrent || s.State == SyncBehind }
+	for !hasEnded() {
+		const tagsPerWait = 100
+		next := s.TagsDone + tagsPerWait
+		c.await("the end of the sync of "+repo, func() (err error) {
+			s, err = c.syncStatus(i, repo)
+			if err == nil && !hasEnded() && s.TagsDone < next {
+				err = fmt.Errorf("%+v", s)
+			}
+			return err
+		})
+	}
 	return s
 }
 
