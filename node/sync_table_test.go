@@ -209,7 +209,7 @@ func TestSyncMany(t *testing.T) {
 	repo := s.Host + "/**"
 	c.sync(0, Sync{Repo: repo})
 	got := c.synced(0, repo)
-	if got.State != SyncCurrent || got.RepositoriesDone != repositories || got.Moved != tags+repositories-1 {
+	if got.State != SyncCurrent || got.RepositoriesDone != repositories || got.Moved != tags+repositories-1 || got.TagsDone < got.Moved {
 		t.Errorf("status %+v", got)
 	}
 	once(t, s)
