@@ -123,7 +123,8 @@ func (m *machine) setClocks(ahead time.Duration) error {
 	return rig.Leap(m.process.Process.Pid, ahead)
 }
 
-// setFrozen suspends or resumes the node. To the other nodes, that is a link that drops all packets.
+// setFrozen suspends or resumes the node. To the other nodes, that is a link that drops all packets, except
+// that bytes in the buffers of its sockets still arrive.
 func (m *machine) setFrozen(isFrozen bool) {
 	if m.process == nil {
 		return
