@@ -145,7 +145,7 @@ var (
 	homes = map[string][]string{
 		"github.com/hashicorp/memberlist":     {"mesh/gossip"},
 		"github.com/hashicorp/raft":           {"metadata", "metadata/internal/raftstore"},
-		"github.com/hashicorp/raft-wal":       {"metadata/internal/raftstore"},
+		"github.com/hashicorp/raft-wal":       {"metadata", "metadata/internal/raftstore"},
 		"go.etcd.io/bbolt":                    {"metadata/internal/raftstore"},
 		"github.com/cockroachdb/pebble":       {"metadata/state"},
 		"google.golang.org/protobuf":          {"metadata", "metadata/state", "metadata/wire"},
