@@ -36,20 +36,39 @@ func (n *Node) leaveWhenDrained(ctx context.Context, began time.Time) {
 		n.drainRecheck.Reset(min(wait, time.Second))
 		return
 	}
-	// Read the current metadata, because the drain may have been cancelled.
-	err = n.catalog.Sync(ctx)
-	if err == nil {
-		if m, err = n.findMember(n.id()); err == nil && m.Draining {
-			n.isDrained.Store(true)
-			err = n.catalog.Remove(ctx, n.id())
-		} else if err == nil {
-			n.shutdownDelay.isLeaving.Store(false)
-		}
-	}
-	if err != nil && ctx.Err() == nil {
+	switch err := n.removeIfDraining(ctx); {
+	case err == nil || ctx.Err() != nil:
+	case n.isDrained.Load() && n.isRemoved(ctx):
+		// The leader soon stops replicating to a removed member, which can therefore miss its own removal.
+		n.fail(ErrRemoved)
+	default:
 		n.log.Warn("drained, but could not leave the mesh yet; retrying", "error", err)
 		n.drainRecheck.Reset(wait)
 	}
+}
+
+// leaveTimeout bounds one attempt of a drained node to remove itself. A node that has missed its own
+// removal waits this long before it asks its peers.
+const leaveTimeout = 10 * time.Second
+
+// removeIfDraining removes this node from the mesh, unless the current metadata says that the drain
+// was cancelled.
+func (n *Node) removeIfDraining(ctx context.Context) error {
+	if err := n.catalog.Sync(ctx); err != nil {
+		return err
+	}
+	m, err := n.findMember(n.id())
+	if err != nil {
+		return err
+	}
+	if !m.Draining {
+		n.shutdownDelay.isLeaving.Store(false)
+		return nil
+	}
+	n.isDrained.Store(true)
+	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
+	defer cancel()
+	return n.catalog.Remove(ctx, n.id())
 }
 
 // areBlobsHandedOver reports whether a reconcile pass that began at or after since found no blob
