@@ -58,10 +58,15 @@ func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+	var changedRepos []string
 	for i, result := range deletion.Results {
+		if request.Plan != "" && result.TagCount+result.Images > 0 {
+			changedRepos = append(changedRepos, result.Repository)
+		}
 		deletion.Results[i].Final = result.TagCount > 0 && s.isMirrored(result.Repository) &&
 			(result.Digest == "" || !s.acceptsTagOn(r.Context(), result.Repository, result.Digest))
 	}
+	s.markSyncsBehind(r.Context(), changedRepos...)
 	if request.Plan != "" && !deletion.Everywhere {
 		addWarningHeader(w, notEverywhereWarning)
 	}

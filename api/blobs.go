@@ -138,6 +138,7 @@ func (s *server) deleteBlob(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+	s.markSyncsBehind(r.Context(), repo)
 	writeDeleteAccepted(w, everywhere)
 	return nil
 }

@@ -181,6 +181,7 @@ func (s *server) deleteReference(r *http.Request, repo string, ref oci.Reference
 	if err != nil {
 		return false, err
 	}
+	s.markSyncsBehind(r.Context(), repo)
 	state := requestStateFrom(r)
 	if previous.digest != "" {
 		state.auditAttrs = append(state.auditAttrs, slog.String("digest", previous.digest.String()))

@@ -228,3 +228,20 @@ func (s *server) isPublicMirrorRead(r *http.Request, act auth.Action) bool {
 	repo := mux.Vars(r)["name"]
 	return act&^(auth.Pull|auth.List) == 0 && s.isMirrored(repo) && s.Auth.Allow(auth.Principal{}, repo, act) == nil
 }
+
+// lossObserver is a Mirror whose syncs must learn that their repositories have lost content.
+type lossObserver interface {
+	OnLoss(ctx context.Context, repos []string) error
+}
+
+// markSyncsBehind tells the syncs of repos that a client has deleted something there. Otherwise they would stay
+// current, and allow a take-over. The deletion is committed, so an error is only logged.
+func (s *server) markSyncsBehind(ctx context.Context, repos ...string) {
+	observer, ok := s.Mirror.(lossObserver)
+	if !ok || !slices.ContainsFunc(repos, s.isMirrored) {
+		return
+	}
+	if err := observer.OnLoss(context.WithoutCancel(ctx), repos); err != nil {
+		s.Log.Warn("could not mark the syncs as behind after a deletion", "error", err)
+	}
+}

@@ -7,6 +7,7 @@ type (
 	UncachedOpener     = uncachedOpener
 	UploadAdopter      = uploadAdopter
 	AttachmentResolver = attachmentResolver
+	LossObserver       = lossObserver
 	PatternClassifier  = patternClassifier
 	RegistryLister     = registryLister
 	TakenOverNames     = takenOverNames

@@ -18,6 +18,7 @@ var (
 	_ api.UncachedOpener     = (*mesh.Blobs)(nil)
 	_ api.UploadAdopter      = (*mesh.Blobs)(nil)
 	_ api.AttachmentResolver = (*mirror.Mirror)(nil)
+	_ api.LossObserver       = (*mirror.Mirror)(nil)
 	_ api.PatternClassifier  = (*mirror.Mirror)(nil)
 	_ api.RegistryLister     = (*mirror.Mirror)(nil)
 	_ api.TakenOverNames     = (*mirror.Mirror)(nil)

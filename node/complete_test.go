@@ -2,6 +2,7 @@ package node
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -127,7 +128,7 @@ func TestDeletedLayerShowsEverywhere(t *testing.T) {
 
 func TestSyncIsBehindAfterALoss(t *testing.T) {
 	t.Parallel()
-	for _, witness := range []string{"scrub", "pull", "broken"} {
+	for _, witness := range []string{"scrub", "pull", "broken", "delete layer", "delete tag", "rm"} {
 		t.Run(witness, func(t *testing.T) { testSyncAfterLoss(t, witness) })
 	}
 }
@@ -150,6 +151,20 @@ func testSyncAfterLoss(t *testing.T, witness string) {
 	switch {
 	case witness == "scrub":
 		c.corruptAndScrub(0, layer)
+	case witness == "delete layer":
+		c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/"+repo+"/blobs/"+layer.String(), nil)
+	case witness == "delete tag":
+		c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/"+repo+"/manifests/v1", nil)
+	case witness == "rm":
+		const request = `{"targets":[{"repository":%q,"tag":"v1"}],"plan":%q}`
+		var preview admin.Deletion
+		if err := json.Unmarshal(c.do(0, http.StatusOK, http.MethodPost, "/flotilla/v1/deletions", fmt.Appendf(nil, request, repo, "")).body, &preview); err != nil {
+			t.Fatal(err)
+		}
+		if status := c.synced(0, repo); status.State != SyncCurrent {
+			t.Errorf("after a preview: %+v", status)
+		}
+		c.do(0, http.StatusOK, http.MethodPost, "/flotilla/v1/deletions", fmt.Appendf(nil, request, repo, preview.Plan))
 	case os.Remove(c.blobFile(0, layer)) != nil:
 		t.Fatal("the node has no file of the layer")
 	case witness == "pull":
@@ -227,6 +242,11 @@ func TestSiteHoldsAllThatItsCentreHas(t *testing.T) {
 	h.expectLocalPull(shop, "pos/windows", "stable", windows)
 	if details := h.administer(http.MethodGet, "sites/shop-1", ""); !bytes.Contains(details, []byte(`"sparse":[{"repo":"pos/multi","tag":"stable"}]`)) {
 		t.Errorf("the absent platform does not show: %s", details)
+	}
+	for repo, isSparse := range map[string]bool{"pos/multi": true, "pos/windows": false} {
+		if found := h.administer(http.MethodGet, "site-where?site=*&ref=stable&repo="+repo, ""); bytes.Contains(found, []byte(`"sparse":true`)) != isSparse {
+			t.Errorf("%s: sparse should be %v: %s", repo, isSparse, found)
+		}
 	}
 
 	h.publish("pos/multi", arm.digest.String(), arm)

@@ -211,6 +211,8 @@ type ImageAtSites struct {
 	Sites      int           `json:"sites"`    // selected
 	Complete   int           `json:"complete"` // known to serve the image, with its attachments
 	Unlisted   int           `json:"unlisted"` // whose list lacks the image, so that waiting does not help
+	// Sparse is true if the centre lacks images of the index, so that a complete site lacks them too.
+	Sparse bool `json:"sparse,omitempty"`
 	// Lacking has the first 100 of the sites that are not complete, sorted by name.
 	Lacking []LackingSite `json:"lacking,omitempty"`
 	Silent  []string      `json:"silent,omitempty"`

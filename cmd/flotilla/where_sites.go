@@ -99,6 +99,9 @@ func printImageAtSites(out io.Writer, found admin.ImageAtSites) error {
 	if more := found.Sites - found.Complete - len(found.Lacking); more > 0 {
 		fmt.Fprintf(out, "and %d more\n", more)
 	}
+	if found.Sparse {
+		fmt.Fprintln(out, "The centre lacks platforms of this index, so the sites do too: push them, or pin the others with --platform.")
+	}
 	printSilentMembers(out, found.Silent)
 	return nil
 }

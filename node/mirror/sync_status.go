@@ -82,7 +82,7 @@ func (m *Mirror) OnLoss(ctx context.Context, repos []string) error {
 		for _, p := range plans {
 			isCovered := func(repo string) bool { return p.coversRepo(m.upstreams.Current(), repo) }
 			if o := p.last; o.State == admin.SyncCurrent && (repos == nil || slices.ContainsFunc(repos, isCovered)) {
-				o.State, o.Why, o.Early = admin.SyncBehind, "a part of its images has been lost since its last run", true
+				o.State, o.Why, o.Early = admin.SyncBehind, "something in its repositories has been lost or deleted since its last run", true
 				err = cmp.Or(err, outcomeTable().Put(change, p.key, o))
 			}
 		}

@@ -38,6 +38,9 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 		}
 		if slices.ContainsFunc(entries, v.serves) {
 			result.Complete++
+			result.Sparse = result.Sparse || slices.ContainsFunc(found.evaluation.pinsFor(v.site), func(p *pinResult) bool {
+				return slices.Contains(p.sparse, entries[0].Name())
+			})
 			continue
 		}
 		state, why := v.state()
