@@ -12,7 +12,7 @@ flags=() with='' parallel=12 packages_at_once=3
 if [[ ${RACE:-} == 1 ]]; then
   # The race detector needs cgo. The tag keeps the zstd of the released builds, where the one in C takes minutes to compile.
   flags=(-race -tags pebblegozstd) with=" with the race detector"
-  parallel=6 packages_at_once=2 # even an idle node takes several times the CPU
+  parallel=3 packages_at_once=2 # even an idle node takes several times the CPU
   # Encoders and the cipher of bcrypt share nothing between goroutines, and would take ten times as long.
   for pure in github.com/klauspost/compress/... github.com/moby/buildkit/... golang.org/x/crypto/blowfish \
     github.com/flotilla-registry/flotilla/mesh/{arith,delta,recode}; do
