@@ -34,7 +34,7 @@ func TestPushAnywhereReadEverywhere(t *testing.T) {
 // any wait between, and does the same with its removal. Where a node answers from its own
 // metadata without a proof that it is current, this fails within a hundred moves.
 func TestTagMovesAtOnce(t *testing.T) {
-	t.Parallel()
+	// Not parallel: a follower that other tests starve of CPU rightly calls its answers stale.
 	const moves, removals = 500, 50
 	c := newCluster(t, 3)
 	var manifests [2][]byte

@@ -162,7 +162,7 @@ func (c *cluster) crossed() (bytes int64) {
 // TestMirrorCrowd: the eight nodes of two sites pull an image at the same moment. To the
 // registry they look like one client, and between the sites each blob goes once.
 func TestMirrorCrowd(t *testing.T) {
-	t.Parallel()
+	// Not parallel: the crowd would starve the meshes of other tests.
 	c := newCluster(t, 4, steady, func(cfg *Config) { cfg.Zone = "a" })
 	for range 4 {
 		c.add(steady, func(cfg *Config) { cfg.Zone = "b" })
