@@ -5,7 +5,9 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
+	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -25,10 +27,19 @@ type relay struct {
 	streams []*bytes.Buffer // the bytes to target, of each connection
 }
 
+// pickLoopbackHost returns an address for one relay's target alone, so that no other test or outgoing
+// connection takes its port before the target listens. Only Linux has all of 127.0.0.0/8.
+func pickLoopbackHost() string {
+	if runtime.GOOS != "linux" {
+		return "127.0.0.1"
+	}
+	return fmt.Sprintf("127.%d.%d.%d", 1+rand.IntN(254), rand.IntN(256), 1+rand.IntN(254))
+}
+
 // newRelay listens on a free port, and passes on to one that is free now.
 func newRelay(t *testing.T) *relay {
 	t.Helper()
-	spare, err := net.Listen("tcp", "127.0.0.1:0")
+	spare, err := net.Listen("tcp", pickLoopbackHost()+":0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -305,7 +316,7 @@ func talk(t *testing.T, label string, key []byte) *relay {
 			t.Fatal(err)
 		}
 		conf := memberlist.DefaultLocalConfig()
-		conf.Name, conf.BindAddr, conf.BindPort, conf.AdvertisePort = uuid(8+i), "127.0.0.1", addr.Port, 0
+		conf.Name, conf.BindAddr, conf.BindPort, conf.AdvertisePort = uuid(8+i), addr.IP.String(), addr.Port, 0
 		conf.Label, conf.SecretKey, conf.LogOutput, conf.Delegate = label, key, io.Discard, announcer(i)
 		if i == 0 {
 			way, err := net.ResolveTCPAddr("tcp", r.addr)
