@@ -222,9 +222,17 @@ func TestHasLiveCopy(t *testing.T) {
 	if !c.nodes[0].blobs.HasLiveCopy(t.Context(), d) {
 		t.Error("the copy of a node that is no owner was not found")
 	}
+	if !site.blobs.HasProvenCopy(t.Context(), d) {
+		t.Error("a site finds no proof of a copy in another zone")
+	}
 	holder.kill()
 	if !c.nodes[0].blobs.HasLiveCopy(t.Context(), d) {
 		t.Error("the blob is denied although its holder has not answered, and is not known to be down")
+	}
+	for _, p := range []*peer{c.nodes[0], site} {
+		if p.blobs.HasProvenCopy(t.Context(), d) {
+			t.Errorf("node %s takes a link or silence for a proof", p.id)
+		}
 	}
 	c.setDown(holder, true)
 	for _, p := range []*peer{c.nodes[0], site} {

@@ -96,18 +96,31 @@ func (b *Blobs) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
 		return true
 	}
 	r := b.members.Ring()
-	localOwners := slices.DeleteFunc(r.Owners(d), func(n ring.Node) bool { return n.Zone != b.zone })
+	hasLocalOwner := slices.ContainsFunc(r.Owners(d), func(n ring.Node) bool { return n.Zone == b.zone })
 	isFailing := func(n ring.Node) bool {
 		return n.Zone != b.zone && n.Weight > 0 && b.silentZones.has(n.Zone) || n.Down && (n.Weight > 0 || n.Out || n.Leaves)
 	}
-	if len(localOwners) == 0 && !slices.ContainsFunc(r.Nodes(), isFailing) {
+	if !hasLocalOwner && !slices.ContainsFunc(r.Nodes(), isFailing) {
 		return true
 	}
-	// The owners come first, so that a member that stays down does not make every HEAD ask the whole mesh.
+	return b.searchForCopy(ctx, r, d, true)
+}
+
+// HasProvenCopy reports whether a node that is up says that it holds d. Unlike HasLiveCopy it trusts
+// neither the link nor silence, so it may cost a request to another zone. It is for callers that are about
+// to call an image complete.
+func (b *Blobs) HasProvenCopy(ctx context.Context, d digest.Digest) bool {
+	return b.local.Has(d) || b.searchForCopy(ctx, b.members.Ring(), d, false)
+}
+
+// searchForCopy asks the other nodes for d. The owners come first, those in this zone before all, so that
+// a member that stays down does not make every HEAD ask the whole mesh.
+func (b *Blobs) searchForCopy(ctx context.Context, r *ring.Ring, d digest.Digest, isSilenceEnough bool) bool {
+	localOwners := slices.DeleteFunc(r.Owners(d), func(n ring.Node) bool { return n.Zone != b.zone })
 	var asked []ring.Node
 	for _, group := range [][]ring.Node{localOwners, r.Owners(d), r.Nodes()} {
 		group = slices.DeleteFunc(group, func(n ring.Node) bool { return containsNode(asked, n.ID) })
-		if isHeld, unanswered := b.askPeersForCopy(ctx, group, d); isHeld || unanswered > 0 {
+		if isHeld, unanswered := b.askPeersForCopy(ctx, group, d); isHeld || isSilenceEnough && unanswered > 0 {
 			return true
 		}
 		asked = append(asked, group...)

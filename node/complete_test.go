@@ -184,6 +184,67 @@ func testSyncAfterLoss(t *testing.T, witness string) {
 	}
 }
 
+// A zone that owns no blobs takes a link for a copy, unless it asks for a proof.
+func TestSyncFromAZoneWithoutOwnersRepairsALoss(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, steady, func(cfg *Config) { cfg.Zone, cfg.NoOutside = "a", true })
+	c.add(steady, func(cfg *Config) { cfg.Zone, cfg.Weight = "b", 0 })
+	c.awaitUp()
+	s := c.outside(0, registrytest.Plain)
+	img, _ := newLayeredImages(s, "app").put("amd64", "v1")
+	repo := s.Host + "/app"
+	c.sync(0, Sync{Repo: repo})
+	c.synced(0, repo)
+	stored, _, err := metadata.NewLoader(c.nodes[1].catalog, repo, nil)(t.Context(), img.Digest)
+	if err != nil {
+		t.Fatal(err)
+	}
+	layer := stored.Blobs[1].Digest
+	for i, n := range c.nodes {
+		if n.disk.Has(layer) {
+			if err := os.Remove(c.blobFile(i, layer)); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	if err := c.nodes[0].mirror.OnLoss(t.Context(), nil); err != nil {
+		t.Fatal(err)
+	}
+	if status := c.again(0, repo); status.State == SyncCurrent && !c.nodes[0].disk.Has(layer) {
+		t.Errorf("the sync is current without the layer: %+v", status)
+	}
+	c.await("the layer to return", func() error {
+		if !c.nodes[0].disk.Has(layer) {
+			return errors.New("it is missing")
+		}
+		return nil
+	})
+}
+
+func TestSyncRunsAgainAfterALossDuringItsRun(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	s := c.outside(0, registrytest.Plain)
+	newLayeredImages(s, "app").put("amd64", "v1")
+	repo, release := s.Host+"/app", make(chan struct{})
+	s.Break(registrytest.Fault{On: []string{"referrers"}, Hold: release})
+	c.sync(0, Sync{Repo: repo})
+	var first SyncStatus
+	c.await("the run to begin", func() (err error) {
+		if first, err = c.syncStatus(0, repo); err == nil && first.Began.IsZero() {
+			err = fmt.Errorf("%+v", first)
+		}
+		return err
+	})
+	err := c.nodes[0].mirror.OnLoss(t.Context(), []string{repo})
+	if close(release); err != nil {
+		t.Fatal(err)
+	}
+	if status := c.synced(0, repo); status.State != SyncCurrent || !status.Began.After(first.Began) {
+		t.Errorf("the run that began at %v, before the loss, has the last word: %+v", first.Began, status)
+	}
+}
+
 func TestSiteReportsAndRepairsALostLayer(t *testing.T) {
 	t.Parallel()
 	h, img := newHeadOffice(t), newImage(1000)

@@ -37,13 +37,15 @@ func (n *Node) censusConfig() census.Config {
 	}
 }
 
-// checkLiveCopy reports whether a member that is up may hold the linked blob d, and tells the census if none does.
-func (n *Node) checkLiveCopy(ctx context.Context, d digest.Digest) bool {
-	hasCopy := n.blobs.HasLiveCopy(ctx, d)
-	if !hasCopy {
-		n.census.OnDamaged(d)
+// reportIfMissing wraps a search for a copy of a linked blob, so that the census hears of each that fails.
+func (n *Node) reportIfMissing(search func(context.Context, digest.Digest) bool) func(context.Context, digest.Digest) bool {
+	return func(ctx context.Context, d digest.Digest) bool {
+		hasCopy := search(ctx, d)
+		if !hasCopy {
+			n.census.OnDamaged(d)
+		}
+		return hasCopy
 	}
-	return hasCopy
 }
 
 // onBlobsLost tells the syncs and the site list that blobs have no live copy, so that they stop calling their

@@ -78,7 +78,8 @@ func (n *Node) openMirror() *mirror.Mirror {
 			found, err := n.blobs.Where(ctx, ds)
 			return found.Holders, err == nil && len(found.Silent) == 0
 		},
-		HasLiveCopy:   n.checkLiveCopy,
+		HasLiveCopy:   n.reportIfMissing(func(ctx context.Context, d digest.Digest) bool { return n.blobs.HasLiveCopy(ctx, d) }),
+		HasProvenCopy: n.reportIfMissing(func(ctx context.Context, d digest.Digest) bool { return n.blobs.HasProvenCopy(ctx, d) }),
 		ProvenanceDir: n.dataDir.Path("provenance"),
 	})
 }

@@ -28,6 +28,8 @@ type copier struct {
 	filter oci.WalkFilter
 	// isPermanent is set for the run of a sync, whose links last. A provisional link then counts as missing.
 	isPermanent bool
+	// trustsLinks is set for the run of a sync that has been proved, and has lost nothing since.
+	trustsLinks bool
 	// isAtUpstream, unless nil, selects the non-distributable layers that count like other blobs.
 	isAtUpstream func(context.Context, oci.Descriptor) bool
 
@@ -129,7 +131,10 @@ func (c *copier) copyImage(ctx context.Context, root digest.Digest) (manifests [
 
 // hasBlob reports whether b need not be copied.
 func (c *copier) hasBlob(ctx context.Context, b oci.Descriptor) bool {
-	if c.isPermanent {
+	switch {
+	case c.trustsLinks:
+		return c.mirror.seemsKept(ctx, c.repo, b)
+	case c.isPermanent:
 		return c.mirror.isKept(ctx, c.repo, b)
 	}
 	return c.mirror.isLinked(c.repo, b, false)

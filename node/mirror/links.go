@@ -80,9 +80,18 @@ func (m *Mirror) isLinked(repo string, b oci.Descriptor, isPermanent bool) bool 
 	return err == nil && kind != metadata.LinkProvisional
 }
 
-// isKept reports whether repo links b permanently, and a member that is up holds it. A link outlasts the
-// last copy until a reconcile pass records the loss.
+// isKept reports whether repo links b permanently, and a member that is up says that it holds it. A link
+// outlasts the last copy until a reconcile pass records the loss.
 func (m *Mirror) isKept(ctx context.Context, repo string, b oci.Descriptor) bool {
+	if m.HasProvenCopy == nil {
+		return m.seemsKept(ctx, repo, b)
+	}
+	return m.isLinked(repo, b, true) && m.HasProvenCopy(ctx, b.Digest)
+}
+
+// seemsKept is isKept without requests to other zones. It is enough for a blob that has been proved before,
+// in a repository that has lost nothing since.
+func (m *Mirror) seemsKept(ctx context.Context, repo string, b oci.Descriptor) bool {
 	return m.isLinked(repo, b, true) && (m.HasLiveCopy == nil || m.HasLiveCopy(ctx, b.Digest))
 }
 

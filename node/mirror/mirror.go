@@ -100,6 +100,8 @@ type Config struct {
 	// HasLiveCopy reports whether a member that is up may hold a linked blob, and has the loss recorded if
 	// none does. It is optional; without it, syncs and site lists trust the link.
 	HasLiveCopy func(ctx context.Context, d digest.Digest) bool
+	// HasProvenCopy is like HasLiveCopy, but a member must say that it holds the blob. The default is HasLiveCopy.
+	HasProvenCopy func(ctx context.Context, d digest.Digest) bool
 	// ProvenanceDir is the directory that records for which repositories each blob was obtained. By
 	// default, these records are kept in memory only.
 	ProvenanceDir string

@@ -150,7 +150,9 @@ func (r *syncRun) finalOutcome(runErr error) syncOutcome {
 	}
 	r.statusMu.Lock()
 	defer r.statusMu.Unlock()
-	return syncOutcome{Of: r.plan.revision, UpstreamRevision: r.u.Revision, SyncStatus: s, Early: runErr != nil || r.retrySoon}
+	o := syncOutcome{Of: r.plan.revision, UpstreamRevision: r.u.Revision, SyncStatus: s, Early: runErr != nil || r.retrySoon, Losses: r.plan.last.Losses}
+	o.IsProven = !o.Early || r.plan.last.Of == r.plan.revision && r.plan.last.IsProven
+	return o
 }
 
 // recordFailure adds a failed tag to the status, or with an empty tag, a failed repository.
@@ -217,6 +219,7 @@ func (r *syncRun) newRepoCopier(name string) *repoCopier {
 	c := &repoCopier{selected: map[string]bool{}}
 	isSelected := func(tag string) bool { return c.selected[tag] }
 	c.tagCopier = newTagCopier(r.copySession, name, copyRule{platforms: r.plan.platforms, isSync: true, isRun: true, selectsTag: isSelected})
+	c.trustsLinks = r.plan.last.Of == r.plan.revision && r.plan.last.IsProven
 	c.onBlobCopied = func(size int64) { r.updateStatus(func(s *api.SyncStatus) { s.Bytes += size }) }
 	load := c.loadManifest
 	c.loadManifest = func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {

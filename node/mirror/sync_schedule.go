@@ -53,6 +53,9 @@ func (p *syncPlan) nextRunTime() time.Time {
 	if p.isUpstreamChanged && p.last.State == api.SyncBehind {
 		return p.last.Ended // the change may be the remedy, such as a new password
 	}
+	if p.last.IsOvertaken {
+		return p.last.Ended
+	}
 	if p.last.Early {
 		return p.last.Ended.Add(min(p.Every, failedSyncRetryDelay))
 	}
@@ -162,13 +165,11 @@ func (m *Mirror) startSyncRun(ctx context.Context, p *syncPlan, u *upstreamConfi
 	}
 	isStarted := m.goBackground(ctx, func(ctx context.Context) {
 		m.Log.Info("a sync begins", "repositories", p.Repo)
-		if err := r.execute(ctx); ctx.Err() == nil {
-			m.storeOutcome(ctx, r, err)
-		}
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if s.runs[p.key] == r {
-			delete(s.runs, p.key)
+		err := r.execute(ctx)
+		isOvertaken := ctx.Err() == nil && m.storeOutcome(ctx, r, err)
+		s.removeRun(r)
+		if isOvertaken {
+			m.StartSyncs(ctx)
 		}
 	})
 	if !isStarted {
@@ -179,6 +180,15 @@ func (m *Mirror) startSyncRun(ctx context.Context, p *syncPlan, u *upstreamConfi
 	}
 	s.runs[p.key] = r
 	return nil
+}
+
+// removeRun forgets a run that has ended, unless another has replaced it.
+func (s *syncScheduler) removeRun(r *syncRun) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.runs[r.plan.key] == r {
+		delete(s.runs, r.plan.key)
+	}
 }
 
 // snapshotRuns returns a copy of the map of running syncs.
@@ -202,11 +212,12 @@ func (s *syncScheduler) limitsFor(folder string) *copyLimits {
 }
 
 // storeOutcome records how a run ended, so that any node can report it and the next coordinator
-// does not repeat it. A run that was stopped, or whose sync has changed, leaves no outcome.
-func (m *Mirror) storeOutcome(ctx context.Context, r *syncRun, runErr error) {
+// does not repeat it. A run that was stopped, or whose sync has changed, leaves no outcome. It
+// reports whether a loss during the run has made the next one due.
+func (m *Mirror) storeOutcome(ctx context.Context, r *syncRun, runErr error) (isOvertaken bool) {
 	if errors.Is(runErr, errRunStopped) {
 		m.Log.Info("a sync ends early", "repositories", r.plan.Repo, "why", runErr)
-		return
+		return false
 	}
 	o := r.finalOutcome(runErr)
 	m.Log.Info("a sync has ended", "repositories", o.Repo, "state", o.State, "tags", o.TagsDone, "moved", o.Moved, "failed", o.Failed, "why", o.Why)
@@ -214,12 +225,23 @@ func (m *Mirror) storeOutcome(ctx context.Context, r *syncRun, runErr error) {
 		if err := r.stopIfChanged(); err != nil {
 			return err
 		}
+		stored, err := outcomeTable().Rows(p)
+		if err != nil {
+			return err
+		}
+		for _, row := range stored {
+			if row.ID == r.plan.key && row.Value.Losses != o.Losses {
+				o.Losses, o.IsOvertaken = row.Value.Losses, true
+				o.markLoss()
+			}
+		}
 		return outcomeTable().Put(p, r.plan.key, o)
 	})
 	if err != nil && !errors.Is(err, errSyncChanged) {
 		m.Log.Warn("the end of a sync could not be recorded; it will be repeated", "repositories", o.Repo, "error", err)
 	}
 	m.deleteOrphanedOutcomes(ctx) // the sync may have been removed between the check and the write
+	return err == nil && o.IsOvertaken
 }
 
 // deleteOrphanedOutcomes deletes stored outcomes whose sync does not exist. StartSyncs calls it

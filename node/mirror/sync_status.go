@@ -71,8 +71,8 @@ func describeSyncsBehind(all []admin.SyncStatus) []string {
 	return []string{fmt.Sprintf("%d syncs are behind; see flotilla sync status", behind)}
 }
 
-// OnLoss marks the current syncs that cover one of repos as behind, so that they run again soon. Call it when
-// these repositories have lost content; nil stands for all repositories.
+// OnLoss marks the syncs that cover one of repos as behind, also those that are running, so that they run again
+// soon. Call it when these repositories have lost content; nil stands for all repositories.
 func (m *Mirror) OnLoss(ctx context.Context, repos []string) error {
 	if plans, err := m.syncPlans(); err != nil || len(plans) == 0 {
 		return err
@@ -81,8 +81,9 @@ func (m *Mirror) OnLoss(ctx context.Context, repos []string) error {
 		plans, err := m.syncPlans()
 		for _, p := range plans {
 			isCovered := func(repo string) bool { return p.coversRepo(m.upstreams.Current(), repo) }
-			if o := p.last; o.State == admin.SyncCurrent && (repos == nil || slices.ContainsFunc(repos, isCovered)) {
-				o.State, o.Why, o.Early = admin.SyncBehind, "something in its repositories has been lost or deleted since its last run", true
+			if o := p.last; repos == nil || slices.ContainsFunc(repos, isCovered) {
+				o.Losses++
+				o.markLoss()
 				err = cmp.Or(err, outcomeTable().Put(change, p.key, o))
 			}
 		}

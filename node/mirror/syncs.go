@@ -58,6 +58,20 @@ type syncOutcome struct {
 	Early bool `json:"early,omitempty"` // the run was aborted, and is retried soon
 	// UpstreamRevision is the revision of the upstream in the run; zero if an older version ran it.
 	UpstreamRevision uint64 `json:"upstreamRevision,omitempty"`
+	// Losses counts the calls of Mirror.OnLoss. A run that began before the last one proves nothing.
+	Losses uint64 `json:"losses,omitempty"`
+	// IsProven means that a run has found a live copy of each linked blob, and nothing has been lost since.
+	IsProven bool `json:"proven,omitempty"`
+	// IsOvertaken means that a loss was reported during the run, which may have repaired it. The next run tells.
+	IsOvertaken bool `json:"overtaken,omitempty"`
+}
+
+// markLoss withdraws what o says about the sync's images.
+func (o *syncOutcome) markLoss() {
+	if o.State == api.SyncCurrent {
+		o.State, o.Why = api.SyncBehind, "something in its repositories has been lost or deleted since its last run"
+	}
+	o.Early, o.IsProven = true, false
 }
 
 func syncKey(repo string) string {
