@@ -24,6 +24,9 @@ type (
 // FeatureLevel is the highest feature level that this version supports.
 const FeatureLevel = state.FeatureLevel
 
+// LevelLifecycle is the feature level from which the mesh records pulls, and deletions can be undone.
+const LevelLifecycle = state.LevelLifecycle
+
 // The values of ChangeKind.
 const (
 	TagSet          = state.TagSet

@@ -4,7 +4,7 @@ import "github.com/flotilla-registry/flotilla/metadata/wire"
 
 // FeatureLevel is the highest feature level that this version supports. Each member announces its
 // level, and the log contains only operations of the lowest level among the members.
-const FeatureLevel = 7
+const FeatureLevel = 8
 
 // LevelHealing added the self-healing operations and the indexes that they need (rules_index.go).
 const LevelHealing = 2
@@ -27,6 +27,10 @@ const LevelHistory = 6
 // LevelZones added the survival goal, the main zone and the members' failure domains
 // (rules_policy.go), the conditional move of a tag, and the kinds of links (rules_link_kind.go).
 const LevelZones = 7
+
+// LevelLifecycle added the days of last pulls (rules_pulls.go), deletions that can be undone
+// (rules_trash.go), and tags that keep their age when they are copied.
+const LevelLifecycle = 8
 
 // Needs returns the feature level that every member must have before cmd is proposed. A member stops
 // when it meets an operation that it does not know.
