@@ -37,8 +37,9 @@ type requestState struct {
 
 	isOpenToSites bool // the route accepts a site's credential
 
-	keepsExistingTags bool // the request may create tags, but not move them
-	ignoresQuotas     bool // the request restores what an administrator provides
+	keepsExistingTags bool      // the request may create tags, but not move them
+	tagsSet           time.Time // unless zero, the request's tags are copies of ones that were set then
+	ignoresQuotas     bool      // the request restores what an administrator provides
 
 	isWrite    bool   // the request changes something although its method is GET
 	returnPath string // where a login leads, if the query does not say

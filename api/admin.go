@@ -87,9 +87,11 @@ type Admin struct {
 	Site    EdgeSite       // optional
 	Quotas  Quotas         // optional
 
-	Deleter   Deleter   // optional
-	Retention Retention // optional
-	Webhooks  Webhooks  // optional
+	Deleter   Deleter        // optional
+	Undeleter Undeleter      // optional
+	Retention Retention      // optional
+	Explainer ImageExplainer // optional
+	Webhooks  Webhooks       // optional
 
 	// Sections are the sections of the configuration document that follow the access policy. The
 	// first must be the upstreams. If Sections is nil, UpstreamKeeper provides that section.

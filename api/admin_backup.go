@@ -131,12 +131,20 @@ func (s *server) relinkBlob(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// restoreManifest handles PUT /flotilla/v1/restore/manifest?repo=&ref=&tag=&overwrite=. Without
+// restoreManifest handles PUT /flotilla/v1/restore/manifest?repo=&ref=&tag=&overwrite=&set=. set is when the
+// tag was first pushed. Without
 // overwrite, a tag that points to another manifest is a conflict. The metadata checks that
 // atomically, so a tag that a client pushes during the restore is safe too.
 func (s *server) restoreManifest(w http.ResponseWriter, r *http.Request) error {
 	requestStateFrom(r).keepsExistingTags = !isSwitchOn(r, "overwrite")
 	requestStateFrom(r).ignoresQuotas = true
+	if text := r.URL.Query().Get("set"); text != "" {
+		set, err := time.Parse(time.RFC3339Nano, text)
+		if err != nil || set.Unix() <= 0 || set.Year() > 2200 {
+			return oci.ErrUnsupported.Because("set must be a time such as 2026-12-18T17:00:00Z")
+		}
+		requestStateFrom(r).tagsSet = set
+	}
 	err := s.putManifest(w, r)
 	if errors.Is(err, oci.ErrDenied) && recheckAuthorization(r) == nil {
 		return oci.ErrConflict.Because("the tag points to another manifest, and was not moved").Wrap(err)

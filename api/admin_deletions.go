@@ -10,6 +10,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 const (
@@ -67,6 +69,9 @@ func (s *server) deleteMany(w http.ResponseWriter, r *http.Request) error {
 			(result.Digest == "" || !s.acceptsTagOn(r.Context(), result.Repository, result.Digest))
 	}
 	s.markSyncsBehind(r.Context(), changedRepos...)
+	if keep, err := s.Catalog.KeepDeleted(); err == nil && s.meshLevel() >= metadata.LevelLifecycle {
+		deletion.UndoFor = settings.FormatDuration(keep)
+	}
 	if request.Plan != "" && !deletion.Everywhere {
 		addWarningHeader(w, notEverywhereWarning)
 	}

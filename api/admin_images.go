@@ -83,7 +83,7 @@ func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
 	warnIfStale(w, tags.Freshness)
 	list := admin.TagList{Repository: repo, Tags: []admin.TagInfo{}, More: tags.More}
 	known := map[digest.Digest]admin.TagInfo{} // cache, because many tags may point to one image
-	manifestsRead, reasons := 0, s.explainTagRetention(repo, tags.Items...)
+	manifestsRead, reasons, pulled := 0, s.explainTagRetention(repo, tags.Items...), s.readLastPulls(repo, tags.Items)
 	for _, tag := range tags.Items {
 		if manifestsRead >= maxManifestsPerResponse {
 			list.More = true
@@ -96,7 +96,7 @@ func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
 			known[tag.Digest] = info
 			manifestsRead += n
 		}
-		info.Retention = reasons[tag.Name]
+		info.Retention, info.LastPull = reasons[tag.Name], pulled[tag.Digest]
 		list.Tags = append(list.Tags, withTagDetails(r, info, tag))
 	}
 	return writeJSON(w, http.StatusOK, list)
@@ -165,7 +165,7 @@ func (s *server) listHistory(w http.ResponseWriter, r *http.Request) error {
 		list.Changes[i] = admin.TagChange{
 			Number: c.Number, Time: c.Time, Account: redactAccountForAnonymous(r, c.By), Change: classifyChange(c), Repository: c.Repository,
 			Tags: c.Tags, Tagged: c.Tagged, Digest: c.Digest, Before: c.Before,
-			Final: c.Before != "" && !s.acceptsTagOn(r.Context(), c.Repository, c.Before),
+			Final: c.Before != "" && !s.acceptsTagOn(r.Context(), c.Repository, c.Before), BeforeIs: s.describeFate(c.Repository, c.Before), Copy: c.IsCopy,
 		}
 	}
 	return writeJSON(w, http.StatusOK, list)
@@ -269,10 +269,16 @@ func (s *server) tagExistingManifest(r *http.Request, tags []string) (d digest.D
 			release, err = s.acquireLargeManifestSlot(state.accountName)
 		}
 		if err != nil {
-			return publication{}, err
+			return publication{}, s.explainIfDeleted(err, repo, ref.Digest)
 		}
 		d = stored.Digest
 		m, body, err := metadata.NewLoader(s.Catalog, repo, newBodyReader(s.Catalog, s.Blobs, repo))(r.Context(), d)
+		if len(tags) == 1 && err == nil { // a tag that is put back is no new push
+			err = s.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
+				state.tagsSet, err = view.DeletedTagTime(repo, tags[0], d)
+				return err
+			})
+		}
 		p := s.describeManifestPut(r, repo, m, body, tags)
 		p.linkCached = func() error { return s.linkCachedImages(r, p.images) }
 		return p, err

@@ -41,7 +41,9 @@ func (s *server) describeImage(r *http.Request, tag string, d digest.Digest) (ad
 	details, err := s.inspector.Describe(r.Context(), inspect.Query{
 		Repository: repo, Tag: tag, Digest: d, Platform: r.URL.Query().Get("platform"), Host: host, IsPlainHTTP: scheme == "http",
 	})
-	details.Mirrored = s.isMirrored(repo)
+	if details.Mirrored = s.isMirrored(repo); err == nil {
+		details.Retention = s.explainImageRetention(r, repo, d)
+	}
 	return details, err
 }
 
@@ -63,7 +65,8 @@ func (s *server) getImageFile(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	file, send := admin.ImageFile{Digest: d, MediaType: m.MediaType}, s.getManifest
+	file := admin.ImageFile{Digest: d, MediaType: m.MediaType}
+	send := func(w http.ResponseWriter, r *http.Request) error { return s.sendManifest(w, r, false) }
 	if d != parent {
 		if file, err = s.inspector.FindFile(r.Context(), vars["name"], parent, d); err != nil {
 			return err

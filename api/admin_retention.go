@@ -4,8 +4,12 @@ import (
 	"context"
 	"log/slog"
 	"net/http"
+	"time"
+
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -18,6 +22,11 @@ type Retention interface {
 	ConfirmRetention(ctx context.Context, actor string, given admin.RetentionConfirmation) (admin.RetentionConfirmation, error)
 	// ExplainTags returns, by name, why tags of repo stay or go. The result is empty if no rule matches repo.
 	ExplainTags(repo string, tags []metadata.TagDetails) (map[string]*admin.TagRetention, error)
+}
+
+// ImageExplainer says why an image stays, or when it goes.
+type ImageExplainer interface {
+	ExplainImage(ctx context.Context, repo string, d digest.Digest) (admin.ImageRetention, error)
 }
 
 // requireRetention refuses a request if Admin.Retention is not set.
@@ -65,4 +74,33 @@ func (s *server) explainTagRetention(repo string, tags ...metadata.TagDetails) m
 		s.Log.Warn("could not apply the retention rules to a list of tags", "repository", repo, "error", err)
 	}
 	return reasons
+}
+
+// explainImageRetention returns why an image stays, or nil if that is not known. The reasons name other tags, so
+// the sender needs the right to list them.
+func (s *server) explainImageRetention(r *http.Request, repo string, d digest.Digest) *admin.ImageRetention {
+	if s.Admin.Explainer == nil || !s.isAllowedOrOperator(r, repo, auth.List) {
+		return nil
+	}
+	e, err := s.Admin.Explainer.ExplainImage(r.Context(), repo, d)
+	if err != nil {
+		s.Log.Debug("could not find out why an image stays", "repository", repo, "error", err)
+		return nil
+	}
+	return &e
+}
+
+// readLastPulls returns the last pull of each tag's image. It is empty if they cannot be read.
+func (s *server) readLastPulls(repo string, tags []metadata.TagDetails) map[digest.Digest]time.Time {
+	pulled := map[digest.Digest]time.Time{}
+	_ = s.Catalog.ViewTags(func(view *metadata.TagView) error { // the list is of use without them
+		for _, tag := range tags {
+			use, err := view.Use(repo, tag.Digest)
+			if pulled[tag.Digest] = use.Pulled; err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return pulled
 }

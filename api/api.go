@@ -114,6 +114,10 @@ type Config struct {
 	// address, in logs and for rate limits.
 	TrustedProxies []netip.Prefix
 
+	// OnPull, if set, is called for each manifest that a client of the registry API gets, unless the setting
+	// ignorePullsBy names the client. It must not block.
+	OnPull func(repo string, d digest.Digest)
+
 	// OpenLocal opens a blob only if this node's disk has it. If it is nil, descriptions of images omit
 	// configs that are too large to fetch from other nodes.
 	OpenLocal func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
@@ -145,6 +149,7 @@ type server struct {
 	crossOrigin             http.CrossOriginProtection // rejects unsafe cross-origin requests from browsers
 	pages                   *web.Pages
 	inspector               *inspect.Inspector
+	housekeeping            settings.Cache[housekeepingSettings]
 
 	sitePolls, siteDownloads *siteLimiter
 }

@@ -110,6 +110,7 @@ func describeRetentionSection(checkRules func([]admin.RetentionRule, *settings.S
 		"retention.newest":       {Text: "Keep the tags of this many most recently tagged images in each repository, from 1 to 1000."},
 		"retention.for":          {Text: "Keep each tag for this long after it was set, such as 14d. Without newest and for, all tags stay."},
 		"retention.untagged":     {Text: "How long an image without a tag is kept: forever, or a duration such as 7d. Only in a rule without tags."},
+		"retention.ignore":       {Text: "Reasons to stay that do not count for this rule: pulls, lastImage, repositoryPins."},
 		"retention.mirrored":     {Text: "Also delete in mirrored repositories."},
 	})
 }
@@ -119,10 +120,12 @@ func describeMeshSection(checks EntryChecks) sectionSchema {
 		return checkMeshSettings(given, src, checks)
 	}
 	return newValueSchema("settings", check, map[string]settings.FieldDoc{
-		"settings":              {Text: "Settings of the whole mesh. An omitted setting is unchanged."},
-		"settings.copies":       {Text: "Number of copies of each blob, from 1 to 15."},
-		"settings.survive":      {Text: "The loss that a confirmed push must survive.", Values: []string{admin.SurviveNode, admin.SurviveZone}},
-		"settings.mainZone":     {Text: `The zone that holds the leader; "" for none.`},
-		"settings.keepUntagged": {Text: "How long an image without a tag is kept: forever, or a duration such as 30d."},
+		"settings":               {Text: "Settings of the whole mesh. An omitted setting is unchanged."},
+		"settings.copies":        {Text: "Number of copies of each blob, from 1 to 15."},
+		"settings.survive":       {Text: "The loss that a confirmed push must survive.", Values: []string{admin.SurviveNode, admin.SurviveZone}},
+		"settings.mainZone":      {Text: `The zone that holds the leader; "" for none.`},
+		"settings.keepDeleted":   {Text: "How long the deletion of an image can be undone: from 1d, the default, to 365d."},
+		"settings.ignorePullsBy": {Text: "Accounts, such as a scanner's, whose pulls do not keep images from expiring."},
+		"settings.keepUntagged":  {Text: "How long an image without a tag is kept: forever, or a duration such as 30d."},
 	})
 }

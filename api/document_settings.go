@@ -46,8 +46,12 @@ func (s documentStore) Change(ctx context.Context, actor string, changes ...sett
 type meshSection struct{ catalog *metadata.Catalog }
 
 // Export implements settings.Section.
-func (s meshSection) Export(*settings.Plan) (settings.Content, error) {
-	current := toMeshSettings(s.catalog.Cluster())
+func (s meshSection) Export(p *settings.Plan) (settings.Content, error) {
+	stored, err := loadHousekeeping(p)
+	if err != nil {
+		return settings.Content{}, err
+	}
+	current := stored.addTo(toMeshSettings(s.catalog.Cluster()))
 	lines := describeMeshSettings(current)
 	return settings.Content{Value: map[string]admin.MeshSettings{"settings": current}, Lines: lines, Revision: settings.RevisionOf(lines)}, nil
 }
@@ -63,7 +67,11 @@ func (s meshSection) NewDraft() settings.Draft {
 			if err != nil {
 				return nil, err
 			}
-			return describeMeshSettings(toMeshSettings(wanted)), s.stageCluster(p, src, current, wanted)
+			housekeeping, err := s.stageHousekeeping(p, given, src)
+			if err != nil {
+				return nil, err
+			}
+			return describeMeshSettings(housekeeping.addTo(toMeshSettings(wanted))), s.stageCluster(p, src, current, wanted)
 		},
 	}
 }
@@ -98,6 +106,9 @@ func checkMeshSettings(given admin.MeshSettings, src *settings.Source, checks En
 	const validCopies = 2 // stands for a number that the document omits
 	c, err := overlayMeshSettings(metadata.Cluster{Replicas: validCopies}, given, src)
 	if err != nil {
+		return err
+	}
+	if _, err := (housekeepingSettings{}).overlay(given, src, checks.LinkAge); err != nil {
 		return err
 	}
 	if c.MainZone != "" && checks.IsValidZone != nil && !checks.IsValidZone(c.MainZone) {
@@ -147,7 +158,11 @@ func (s meshSection) stageCluster(p *settings.Plan, src *settings.Source, curren
 		return nil
 	}
 	if keep := wanted.UntaggedAfter; keep != 0 && (current.UntaggedAfter == 0 || keep < current.UntaggedAfter) {
-		p.Warnf("images that have had no tag for %s will be deleted, also those that clients pull by digest", formatRetention(keep))
+		if MeshLevel(s.catalog) >= metadata.LevelLifecycle {
+			p.Warnf("images that have had no tag for %s will be deleted, unless they were pulled in that time, or are pinned", formatRetention(keep))
+		} else {
+			p.Warnf("images that have had no tag for %s will be deleted, also those that clients pull by digest", formatRetention(keep))
+		}
 	}
 	encoded, err := json.Marshal(cc)
 	p.Stage(settings.Change{Key: clusterChangeKey, Value: encoded})
@@ -174,5 +189,20 @@ func describeMeshSettings(m admin.MeshSettings) []string {
 	if m.MainZone != "" {
 		lines = append(lines, "setting: mainZone "+m.MainZone)
 	}
+	if m.KeepDeleted != "" {
+		lines = append(lines, "setting: keepDeleted "+m.KeepDeleted)
+	}
+	if m.IgnorePullsBy != nil {
+		lines = append(lines, "setting: ignorePullsBy "+strings.Join(*m.IgnorePullsBy, ", "))
+	}
 	return lines
+}
+
+// PlannedKeepUntagged returns the setting keepUntagged as it will be after the plan of a document.
+func PlannedKeepUntagged(p *settings.Plan, catalog *metadata.Catalog) time.Duration {
+	var cc metadata.ClusterChange
+	if staged, err := p.List(clusterChangeKey); err == nil && len(staged) > 0 && json.Unmarshal(staged[0].Value, &cc) == nil && cc.UntaggedAfter != nil {
+		return *cc.UntaggedAfter
+	}
+	return catalog.Cluster().UntaggedAfter
 }

@@ -19,9 +19,24 @@ import (
 // maxTagsPerRequest limits the tags that one push sets. The specification requires at least 10.
 const maxTagsPerRequest = 100
 
-// getManifest handles GET and HEAD of a manifest (end-3). It ignores Accept and sends the manifest
-// as it was pushed, because a conversion would change the digest.
+// getManifest handles GET and HEAD of a manifest (end-3). Both count as a pull, because a client that has the
+// image sends only a HEAD.
 func (s *server) getManifest(w http.ResponseWriter, r *http.Request) error {
+	return s.sendManifest(w, r, s.isUse(r))
+}
+
+// isUse reports whether the sender's pulls keep images from expiring.
+func (s *server) isUse(r *http.Request) bool {
+	account := requestStateFrom(r).accountName
+	if s.OnPull == nil || account == "" {
+		return s.OnPull != nil
+	}
+	current, _ := s.housekeeping.Get(s.Catalog.SettingsVersion, func() (housekeepingSettings, error) { return loadHousekeeping(Settings(s.Catalog)) })
+	return !slices.Contains(current.IgnorePullsBy, account)
+}
+
+// sendManifest ignores Accept and sends the manifest as it was pushed, because a conversion would change the digest.
+func (s *server) sendManifest(w http.ResponseWriter, r *http.Request, isUse bool) error {
 	ref, err := oci.ParseReference(mux.Vars(r)["reference"])
 	if err != nil {
 		return err
@@ -46,6 +61,9 @@ func (s *server) getManifest(w http.ResponseWriter, r *http.Request) error {
 	}
 	if m.Stale { // the manifest may expire before an index refers to it, so make the client push it again
 		return oci.ErrManifestUnknown
+	}
+	if isUse {
+		s.OnPull(repo, m.Digest)
 	}
 	warnIfStale(w, m.Freshness)
 	w.Header().Set("Content-Type", m.MediaType)

@@ -125,6 +125,10 @@ func (s *server) toChangeViews(r *http.Request, changes []metadata.NameChange) (
 			_, gone := s.Catalog.ManifestHere(c.Repository, c.Before)
 			one.MayUndo = err == nil && gone == nil && now.Digest == c.Digest && (now.Digest == "" || now.Set.Equal(c.Time) && s.checkTagsMutable(c.Repository, one.Tag()) == nil)
 		}
+		if s.describeFate(c.Repository, c.Before) == admin.ImageDeleted && one.Kind != admin.ChangeMoved && s.checkMirrorAllowsPush(c.Repository, auth.Push) == nil {
+			one.MayUndelete = s.Auth.Allow(principal, c.Repository, auth.Push) == nil && s.Auth.Allow(principal, c.Repository, auth.Delete) == nil
+		}
+		one.IsCopy = c.IsCopy
 		shown = append(shown, one)
 	}
 	return shown
@@ -136,6 +140,7 @@ func (s *server) addDeletedTags(view *web.Repository, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+	s.addDeletedImages(view, r, found.Items)
 	seen := map[string]bool{}
 	removed := slices.DeleteFunc(found.Items, func(c metadata.NameChange) bool {
 		last := c.Kind == metadata.TagRemoved && !seen[c.Tags[0]]
@@ -152,6 +157,34 @@ func (s *server) addDeletedTags(view *web.Repository, r *http.Request) error {
 		}
 	}
 	return nil
+}
+
+// addDeletedImages adds the most recently deleted images that can be brought back, without their platforms and
+// attachments.
+func (s *server) addDeletedImages(view *web.Repository, r *http.Request, changes []metadata.NameChange) {
+	if !slices.ContainsFunc(changes, func(c metadata.NameChange) bool { return c.Kind == metadata.ManifestDeleted }) {
+		return
+	}
+	deleted, _, err := s.planUndelete(r)
+	if err != nil { // the page is of use without them
+		return
+	}
+	principal := requestStateFrom(r).principal
+	view.MayUndelete = s.checkMirrorAllowsPush(view.Name, auth.Push) == nil && s.Auth.Allow(principal, view.Name, auth.Push) == nil && s.Auth.Allow(principal, view.Name, auth.Delete) == nil
+	view.Deleted = slices.DeleteFunc(deleted.Images, func(image admin.UndeletedImage) bool { return image.Until.IsZero() })
+	view.Deleted = view.Deleted[:min(len(view.Deleted), maxDeletedTagsShown)]
+}
+
+// handleUndeleteForm handles POST /undelete?repo=&ref=, which brings back a deleted image or tag.
+func (s *server) handleUndeleteForm(w http.ResponseWriter, r *http.Request) error {
+	if mux.Vars(r)["reference"] == "" {
+		return oci.ErrUnsupported.Because("ref must name an image")
+	}
+	result, err := s.undeleteSelected(w, r)
+	if err != nil {
+		return err
+	}
+	return redirectSeeOther(w, "/images/"+result.Repository+"@"+result.Images[0].Digest.String())
 }
 
 // handleDeleteTagForm handles POST /tags/delete?repo=&ref=&was=.

@@ -81,6 +81,7 @@ func (s *server) addPageRoutes(m *mux.Router) {
 	for path, on := range map[string]methodHandlers{
 		"/tags/delete": {"POST": s.requireAction(auth.Delete, s.handleDeleteTagForm)},
 		"/tags/set":    {"POST": s.requireAction(auth.Push, s.handleRestoreTagForm)},
+		"/undelete":    {"POST": s.requireAction(auth.Push, s.handleUndeleteForm)},
 		"/fetch":       {"POST": s.requireAccount(s.requireAction(auth.Pull, s.handlePrefetchForm))},
 	} {
 		m.Path(path).MatcherFunc(acceptsHTML).MatcherFunc(setVarsFromQuery).Handler(s.wrapEndpoint(pageRoute, on))

@@ -19,7 +19,8 @@ type publication struct {
 	images []publishedImage
 	// charges is what the publication adds to repositories. A tag on a stored manifest adds nothing.
 	charges []quotaCharge
-	// linkCached, if set, links the blobs that the images have only as cached content of an upstream.
+	// linkCached, if set, links the blobs that the images have only as cached content of an upstream, or that
+	// their deletion has unlinked.
 	linkCached func() error
 	// storeBody, if set, stores a manifest that is too large for the Raft log. It may be called again.
 	storeBody func() error
@@ -114,7 +115,7 @@ func (s *server) checkQuotas(r *http.Request, charges []quotaCharge) error {
 // describeManifestPut returns the publication that stores m in repo, with these tags.
 func (s *server) describeManifestPut(r *http.Request, repo string, m oci.Manifest, body []byte, tags []string) publication {
 	p := publication{images: []publishedImage{{repo: repo, digest: m.Digest, manifest: m, body: body}}}
-	put := metadata.Put{Repo: repo, Tags: tags, Manifest: m, Body: body}
+	put := metadata.Put{Repo: repo, Tags: tags, Manifest: m, Body: body, TagsSet: requestStateFrom(r).tagsSet}
 	if len(body) > s.Catalog.InlineLimit() {
 		put.Body = nil
 		p.storeBody = func() error { return s.Blobs.Put(r.Context(), m.Digest, m.Size, bytes.NewReader(body)) }

@@ -84,6 +84,9 @@ func (s *server) newRouter() http.Handler {
 		{"images", "/flotilla/v1/space/untagged?repo={name}&ref={reference}", methodHandlers{"GET": s.requireActionOrOperator(auth.List, s.listUntaggedImages)}},
 		{"admin", "/flotilla/v1/quotas", methodHandlers{"GET": s.requireAdminUnlessOpen(s.listQuotas), "PUT": s.requireAdmin(s.setQuota), "DELETE": s.requireAdmin(s.removeQuota)}},
 		{"tags", "/flotilla/v1/deletions", methodHandlers{"POST": s.branchOnOperatorToken(s.deleteMany, s.authenticateAndDeleteMany)}},
+		{"tags", "/flotilla/v1/undelete?repo={name}&ref={reference}", methodHandlers{
+			"GET": s.requireActionOrOperator(auth.List, s.previewUndelete), "POST": s.requireActionOrOperator(auth.Push, s.undelete),
+		}},
 		{"admin", "/flotilla/v1/retention", methodHandlers{"GET": s.requireAdminUnlessOpen(s.requireRetention(s.getRetentionStatus))}},
 		{"admin", "/flotilla/v1/retention/confirm", methodHandlers{"POST": s.requireAdmin(s.requireRetention(s.confirmRetention))}},
 		{"admin", "/flotilla/v1/members/{member:[^/]+}", methodHandlers{"DELETE": s.requireAdmin(s.removeMember)}},

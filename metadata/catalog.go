@@ -138,6 +138,11 @@ type Config struct {
 	OnBlobs func(ds []digest.Digest)
 	// Untagged, if set, decides how long each repository keeps untagged manifests.
 	Untagged UntaggedRules
+	// MustStay, if set, reports whether a manifest stays although it has been untagged for longer than
+	// Untagged allows. Reads then do not mark it as stale. It may call the Catalog.
+	MustStay func(repo string, d digest.Digest) bool
+	// KeepDeleted, if set, returns how long a deletion can be undone. Nil, or 0, means Timing.LinkAge.
+	KeepDeleted func() (time.Duration, error)
 	// Body reads a manifest body that is stored as a blob. Only Expire calls it.
 	Body func(ctx context.Context, d digest.Digest) ([]byte, error)
 	// Fatal is called at most once, when the disk hangs or fails a sync, or the log contains an
@@ -257,6 +262,10 @@ type Put struct {
 	// Keep lists further blobs that the repository must link. Like those of Manifest.Blobs, their
 	// provisional links become permanent. It is ignored below feature level 7.
 	Keep []digest.Digest
+
+	// TagsSet, unless zero, marks Tags as copies that were first set at that time. It is ignored below
+	// feature level 8.
+	TagsSet time.Time
 }
 
 // Status is the current state of the Raft server, for operators and metrics.

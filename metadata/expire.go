@@ -32,7 +32,7 @@ type Expired struct {
 
 // Expire runs one expiry pass. It deletes links that have been unused for Timing.LinkAge and that no
 // manifest of their repository references. If retention is set, it also deletes untagged manifests
-// that nothing retains. A pass is bounded, and the next one resumes where it ended.
+// that nothing retains. It forgets the deletions that are older than Config.KeepDeleted. A pass is bounded, and the next one resumes where it ended.
 //
 // Expire does nothing unless this node is the leader, every member supports expiry, and no other
 // pass is running. It returns ErrUnavailable unless a majority of the voters agree with this node's
@@ -65,7 +65,7 @@ func (c *Catalog) Expire(ctx context.Context) (expired Expired, err error) {
 		}
 		left -= f.Keys
 	}
-	return expired, nil
+	return expired, c.forgetOldDeletions(ctx, p.now)
 }
 
 // prepareExpiryPass checks the clock, backfills references, and returns a pass that may delete.
@@ -110,7 +110,7 @@ func (c *Catalog) proposeExpiry(ctx context.Context, found []Candidate, p expiry
 
 // DropUnneeded deletes all links that no manifest of their repository references, regardless of age.
 // That includes the links of deleted images, but also those of running pushes, which then fail and
-// must be repeated. It works on any node.
+// must be repeated. No deletion of an image can be undone afterwards. It works on any node.
 func (c *Catalog) DropUnneeded(ctx context.Context) (links int, err error) {
 	ctx, leave, err := c.tasks.enter(ctx)
 	if err != nil {
@@ -127,6 +127,9 @@ func (c *Catalog) DropUnneeded(ctx context.Context) (links int, err error) {
 	if complete, err := c.state.IsComplete(); err != nil || !complete {
 		return 0, cmp.Or(wrapReadError("links that no manifest needs", err),
 			error(oci.ErrUnavailable.Because("what manifests need is not known completely yet; nodes of an earlier version may be the reason")))
+	}
+	if err := c.forgetDeletions(ctx, false, at.Add(1)); err != nil {
+		return 0, err
 	}
 	a, expired := state.Ages{Links: at.UnixNano() + 1}, Expired{}
 	var writeErr error

@@ -48,6 +48,9 @@ func (c *Catalog) localManifestByDigest(repo string, d digest.Digest) (Manifest,
 	if err == nil {
 		m.Stale, err = c.state.IsStaleAfter(repo, d, c.untaggedRetention(repo))
 	}
+	if m.Stale && c.cfg.MustStay != nil && c.hasUntaggedRules() {
+		m.Stale = !c.cfg.MustStay(repo, d)
+	}
 	return m, err
 }
 

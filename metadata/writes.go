@@ -113,6 +113,7 @@ func newManifestCommand(p Put) *wire.Command {
 
 		ImmutableTags: p.ImmutableTags,
 		MovesFrom:     p.MovesFrom.String(),
+		TagsSet:       toLogTime(p.TagsSet),
 	}
 	for _, d := range p.Keep {
 		m.Keep = append(m.Keep, d.String())
@@ -156,15 +157,25 @@ func (c *Catalog) DeleteTag(ctx context.Context, repo, tag string) (everywhere b
 
 // DeleteManifest deletes a manifest and all its tags. For everywhere, see UnlinkBlob.
 func (c *Catalog) DeleteManifest(ctx context.Context, repo string, d digest.Digest) (everywhere bool, err error) {
-	op := &wire.Unmanifest{Repo: repo, Digest: d.String()}
+	op := &wire.Unmanifest{Repo: repo, Digest: d.String(), Final: isFinal(ctx)}
 	return c.writeAndAwaitMembers(ctx, "delete manifest", &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Unmanifest{Unmanifest: op}})
 }
 
 // DeleteTagged is like DeleteManifest, but returns ErrConflict unless the manifest still has exactly
 // these tags, as listed by TagsOn. It returns ErrUnsupported while a member below level 3 remains.
 func (c *Catalog) DeleteTagged(ctx context.Context, repo string, d digest.Digest, tags []string) (everywhere bool, err error) {
-	op := &wire.Unmanifest{Repo: repo, Digest: d.String(), Tags: state.SumTags(tags)}
+	op := &wire.Unmanifest{Repo: repo, Digest: d.String(), Tags: state.SumTags(tags), Final: isFinal(ctx)}
 	return c.writeAndAwaitMembers(ctx, "delete manifest", &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Unmanifest{Unmanifest: op}})
+}
+
+// writeAtLevel commits cmd if all members know it. It checks that here, because a leader of an older version
+// could not.
+func (c *Catalog) writeAtLevel(ctx context.Context, what string, cmd *wire.Command) error {
+	err := c.checkFeatureLevel(cmd)
+	if err == nil {
+		_, err = c.write(ctx, cmd)
+	}
+	return wrapWrite(what, err)
 }
 
 // writeAndAwaitMembers commits cmd and waits for all live members to apply it. It is for deletions

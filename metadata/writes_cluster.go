@@ -93,3 +93,6 @@ func CheckRetention(d, linkAge time.Duration) error {
 	}
 	return nil
 }
+
+// LinkAge returns Timing.LinkAge, the day of all periods of housekeeping.
+func (c *Catalog) LinkAge() time.Duration { return c.cfg.Timing.LinkAge }

@@ -2,6 +2,7 @@ package metadata
 
 import (
 	"context"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -18,6 +19,9 @@ type TagTarget struct {
 	Repo, Tag   string
 	Digest      digest.Digest
 	IsImmutable bool // the tag must not name another manifest now
+	// Set, unless zero, only gives the tag this earlier time, and only if it names the manifest already. It
+	// needs feature level 8.
+	Set time.Time
 }
 
 // SetTags sets distinct tags, of any repositories, in one transaction. It changes nothing and returns
@@ -29,12 +33,7 @@ func (c *Catalog) SetTags(ctx context.Context, targets []TagTarget) error {
 	}
 	op := &wire.Tags{}
 	for _, t := range targets {
-		op.Targets = append(op.Targets, &wire.TagTarget{Repo: t.Repo, Tag: t.Tag, Digest: t.Digest.String(), Immutable: t.IsImmutable})
+		op.Targets = append(op.Targets, &wire.TagTarget{Repo: t.Repo, Tag: t.Tag, Digest: t.Digest.String(), Immutable: t.IsImmutable, Set: toLogTime(t.Set)})
 	}
-	cmd := &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Tags{Tags: op}}
-	if err := c.checkFeatureLevel(cmd); err != nil { // a leader of an older version would not know the operation
-		return wrapWrite("set tags", err)
-	}
-	_, err := c.write(ctx, cmd)
-	return wrapWrite("set tags", err)
+	return c.writeAtLevel(ctx, "set tags", &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Tags{Tags: op}})
 }

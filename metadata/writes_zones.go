@@ -49,7 +49,8 @@ func WithSingleZone(ctx context.Context) context.Context {
 // disable SurviveZone while a zone is down.
 func mustSurviveZone(ctx context.Context, cmd *wire.Command) bool {
 	switch cmd.Op.(type) {
-	case *wire.Command_Manifest, *wire.Command_Promote, *wire.Command_Tags, *wire.Command_Untag, *wire.Command_Unmanifest, *wire.Command_Deletion:
+	case *wire.Command_Manifest, *wire.Command_Promote, *wire.Command_Tags, *wire.Command_Untag, *wire.Command_Unmanifest, *wire.Command_Deletion,
+		*wire.Command_Undelete:
 		return ctx.Value(singleZoneKey{}) == nil
 	}
 	return false

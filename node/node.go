@@ -29,6 +29,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
+	"github.com/flotilla-registry/flotilla/node/internal/pulls"
 	"github.com/flotilla-registry/flotilla/node/internal/quota"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
 	"github.com/flotilla-registry/flotilla/node/internal/rejoin"
@@ -77,6 +78,7 @@ type Node struct {
 	webhooks *webhook.Service
 
 	retention *retention.Service
+	pulls     *pulls.Recorder
 
 	// Site lists, from a centre or from bundles.
 	siteLedger *edge.LedgerStore
@@ -230,6 +232,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.openedCatalog.Store(n.catalog)
 	n.siteLedger = edge.NewLedgerStore(api.Settings(n.catalog))
 	n.mirror = n.openMirror()
+	n.pulls = n.openPullRecorder()
 	n.retention.Connect(n.retentionConfig())
 	if n.blobs, err = n.openBlobs(); err != nil {
 		return err
@@ -480,6 +483,9 @@ func (n *Node) stopComponents() {
 		n.peerPort.Close()
 	}
 	n.running.Wait()
+	if n.pulls != nil {
+		n.pulls.Close()
+	}
 	if n.members != nil {
 		_ = n.members.Close()
 	}

@@ -37,7 +37,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		TransfersTotal: snapshot.transferCount,
 
 		Node:    NodeStatus{ID: n.id(), Name: n.cfg.Name, Zone: n.cfg.Zone, Version: n.cfg.Version},
-		Cluster: ClusterStatus{ID: c.ID, Epoch: c.Epoch.String(), Replicas: c.Replicas, AllowSparse: c.AllowSparse, UntaggedAfter: c.UntaggedAfter, Survive: survivalGoal(c), MainZone: c.MainZone},
+		Cluster: ClusterStatus{ID: c.ID, Epoch: c.Epoch.String(), Replicas: c.Replicas, AllowSparse: c.AllowSparse, UntaggedAfter: c.UntaggedAfter, KeepDeleted: n.readKeepDeleted(), Survive: survivalGoal(c), MainZone: c.MainZone},
 		Health:  "ok",
 		Leader:  raft.Leader,
 		Term:    raft.Term,

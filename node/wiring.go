@@ -175,6 +175,8 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		OnTags:        n.fleet.OnTags,
 		OnBlobs:       n.census.OnBlobs,
 		Untagged:      n.retention,
+		MustStay:      n.retention.MustStay,
+		KeepDeleted:   func() (time.Duration, error) { return api.KeepDeleted(api.Settings(n.openedCatalog.Load())) },
 		OnCommit:      n.latency.observeCommit,
 		OnLogged:      n.latency.observeLogWrite,
 		Fatal:         n.fail,
@@ -242,6 +244,7 @@ func (n *Node) servePeers() {
 
 func (n *Node) servePublic(audit *slog.Logger) error {
 	clients := port.NewConnLimiter(maxOpenFiles(), n.fleet.WaitingPolls)
+	deleter := n.newDeleter()
 	h, err := api.New(api.Config{
 		Node:    n.cfg.Name,
 		Blobs:   n.blobs,
@@ -262,7 +265,9 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 			Bundles:   n.bundles,
 			Switch:    n.mirror,
 			Tags:      n.catalog,
-			Deleter:   n.newDeleter(),
+			Deleter:   deleter,
+			Undeleter: deleter,
+			Explainer: n.retention,
 			Retention: n.retention,
 			Site:      n.site,
 			Quotas:    n.quotas,
@@ -282,6 +287,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 		RedactedMetrics:  n.metrics.redactedHandler(),
 		TrustedProxies:   n.cfg.trustedProxies,
 		RegistryName:     n.cfg.RegistryName,
+		OnPull:           n.pulls.Note,
 		OpenLocal:        n.disk.Open,
 		Inspect:          inspect.Options{ObserveRead: n.metrics.observeInspectRead},
 		Observe: func(s api.Served) {

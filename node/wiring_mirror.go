@@ -80,6 +80,8 @@ func (n *Node) openMirror() *mirror.Mirror {
 		},
 		HasLiveCopy:   n.reportIfMissing(func(ctx context.Context, d digest.Digest) bool { return n.blobs.HasLiveCopy(ctx, d) }),
 		HasProvenCopy: n.reportIfMissing(func(ctx context.Context, d digest.Digest) bool { return n.blobs.HasProvenCopy(ctx, d) }),
+		DateTags:      n.retention.DateMigratedTags,
+		HasRetention:  n.retention.HasRules,
 		ProvenanceDir: n.dataDir.Path("provenance"),
 	})
 }

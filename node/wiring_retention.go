@@ -1,14 +1,24 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"net/http"
+	"time"
+
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
+	"github.com/flotilla-registry/flotilla/node/internal/pulls"
 	"github.com/flotilla-registry/flotilla/node/internal/retention"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -25,7 +35,13 @@ func (n *Node) retentionFeature() feature {
 			},
 			addChecks: func(c *api.EntryChecks) { c.Retention = n.cfg.checkRetentionRules },
 		},
-		jobs:     []job{{name: "apply retention rules", interval: n.cfg.timing().retentionInterval, leaderOnly: true, run: n.retention.RunIfDue}},
+		jobs: []job{
+			{name: "apply retention rules", interval: n.cfg.timing().retentionInterval, leaderOnly: true, run: n.retention.RunIfDue},
+			{name: "record pulls", interval: n.cfg.timing().housekeepingInterval, run: n.flushPulls},
+		},
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.HandleFunc("POST "+pulls.FlushPath, n.pulls.FlushHandler(writePeerError))
+		},
 		metrics:  n.collectRetentionMetrics,
 		warnings: []health.Source{health.FromLines(health.Retention, n.retention.Warnings)},
 	}
@@ -36,32 +52,55 @@ func (c Config) checkRetentionRules(rules []admin.RetentionRule, src *settings.S
 }
 
 func (n *Node) newDeleter() *deletion.Deleter {
-	return deletion.New(n.catalog, func(isAdmin bool) (p deletion.Protection, err error) {
+	d := deletion.New(n.catalog, func(isAdmin bool) (p deletion.Protection, err error) {
 		if p.IsImmutable, err = auth.ImmutableTags(api.Settings(n.catalog)); err != nil {
 			return p, err
 		}
 		hasCentre, _ := n.mirror.HasCentre()
 		return n.siteLedger.ProtectFromClient(p, hasCentre, isAdmin)
 	})
+	d.LoadReasons = n.retention.LoadReasons
+	return d
 }
 
-// retentionConfig connects package retention to the other components. Only the catalog must be open already;
-// the others are used later.
-func (n *Node) retentionConfig() retention.Config {
-	return retention.Config{
+func (n *Node) openPullRecorder() *pulls.Recorder {
+	return pulls.Open(pulls.Config{
+		ID:           n.id(),
 		Catalog:      n.catalog,
-		Settings:     api.Settings(n.catalog),
+		Client:       n.memberClient,
 		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
-		Protection:   n.loadTagProtection,
-		PinnedTags:   n.loadPinnedTags,
-		SiteImages:   n.fleet.SiteImages,
-		FormatSize:   FormatSize,
-		LinkAge:      n.cfg.Unused,
+		File:         n.dataDir.Path("pulls.json"),
+		Day:          cmp.Or(n.cfg.Unused, 24*time.Hour),
 		Log:          n.log,
+	})
+}
+
+func (n *Node) flushPulls(ctx context.Context) {
+	if err := n.pulls.Flush(ctx); err != nil && ctx.Err() == nil {
+		n.log.Debug("pulls are not recorded yet; retrying", "error", err)
 	}
 }
 
-func (n *Node) loadTagProtection(from settings.Reader) (p deletion.Protection, err error) {
+// retentionConfig connects package retention to the other components. The catalog, the mirror and the recorder of
+// pulls must be open already; the others are used later.
+func (n *Node) retentionConfig() retention.Config {
+	return retention.Config{
+		Catalog:             n.catalog,
+		Settings:            api.Settings(n.catalog),
+		FeatureLevel:        func() uint32 { return api.MeshLevel(n.catalog) },
+		Protection:          n.loadProtection,
+		CollectPulls:        n.pulls.Collect,
+		SiteImages:          n.fleet.SiteImages,
+		PlannedKeepUntagged: func(p *settings.Plan) time.Duration { return api.PlannedKeepUntagged(p, n.catalog) },
+		BuildTime:           n.readBuildTime,
+		FormatSize:          FormatSize,
+		LinkAge:             n.cfg.Unused,
+		Log:                 n.log,
+	}
+}
+
+// loadProtection returns all that the settings in from protect against the mesh's own housekeeping.
+func (n *Node) loadProtection(from settings.Reader) (p deletion.Protection, err error) {
 	if p.IsImmutable, err = auth.ImmutableTags(from); err != nil {
 		return p, err
 	}
@@ -69,22 +108,36 @@ func (n *Node) loadTagProtection(from settings.Reader) (p deletion.Protection, e
 	if err != nil {
 		return p, err
 	}
-	p.IsMirrored = isMirrored
-	p.IsSynced = func(repo, tag string) bool {
-		if !isMirrored(repo) {
-			return false
+	p.IsMirrored, p.IsSynced = isMirrored, func(repo, tag string) bool { return isMirrored(repo) && isSynced(repo, tag) }
+	for _, describe := range []func(settings.Reader) ([]string, error){auth.DescribeImmutable, n.mirror.DescribeTagFilters} {
+		lines, err := describe(from)
+		if p.Basis = append(p.Basis, lines...); err != nil {
+			return p, err
 		}
-		pinned, err := n.prefetch.PinnedTag(repo, tag)
-		followsUpstream := pinned.NeedsAllPlatforms || len(pinned.Platforms) > 0
-		return err != nil || followsUpstream || isSynced(repo, tag)
+	}
+	resolve, err := n.mirror.PatternResolver(from)
+	if err != nil {
+		return p, err
+	}
+	if p, err = prefetch.ProtectPinned(p, from, resolve); err != nil {
+		return p, err
+	}
+	if p, err = fleet.ProtectPinned(p, from); err != nil {
+		return p, err
 	}
 	return n.siteLedger.ProtectFromRetention(p)
 }
 
-func (n *Node) loadPinnedTags(ctx context.Context) (func(repo, tag string) bool, error) {
-	isPinnedForSites, err := n.fleet.PinnedTags(ctx)
-	return func(repo, tag string) bool {
-		isPinned, _ := n.prefetch.AnyZonePins(repo, []string{tag}) // a pin decides nothing here
-		return isPinned || isPinnedForSites(repo, tag)
-	}, err
+// readBuildTime reads the configs of an image through the mesh, and never from an upstream.
+func (n *Node) readBuildTime(ctx context.Context, repo string, d digest.Digest) (time.Time, error) {
+	return inspect.ReadBuildTime(ctx, d, metadata.NewLoader(n.catalog, repo, n.readManifestBlob), n.readManifestBlob)
+}
+
+// readKeepDeleted returns ClusterStatus.KeepDeleted, which is also zero if the settings cannot be read.
+func (n *Node) readKeepDeleted() time.Duration {
+	keep, err := n.catalog.KeepDeleted()
+	if err != nil || api.MeshLevel(n.catalog) < metadata.LevelLifecycle {
+		return 0
+	}
+	return keep
 }

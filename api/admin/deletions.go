@@ -1,6 +1,10 @@
 package admin
 
-import "github.com/opencontainers/go-digest"
+import (
+	"time"
+
+	"github.com/opencontainers/go-digest"
+)
 
 // MaxListedNames limits the tags and manifests that a response names. Its counts include the rest.
 const MaxListedNames = 10_000
@@ -33,6 +37,10 @@ type Deletion struct {
 	Results      []DeletionResult `json:"results"`              // one for each target
 	Transactions int              `json:"transactions"`         // more than one needs DeletionRequest.InBatches
 	Everywhere   bool             `json:"everywhere,omitempty"` // every live node has applied the deletion
+	// InUse says, in a preview, which of the tags and images are pinned, served at a site or lately pulled.
+	InUse []string `json:"inUse,omitempty"`
+	// UndoFor, such as "1d", is how long deleted images can be brought back; empty below feature level 8.
+	UndoFor string `json:"undoFor,omitempty"`
 }
 
 // DeletionResult is what goes for one target. What several targets select counts for one of them.
@@ -59,4 +67,32 @@ type DeletionResult struct {
 	KeptRecent int `json:"keptRecent,omitempty"`
 	// Final reports that the tags cannot be put back, because the repository is mirrored.
 	Final bool `json:"final,omitempty"`
+}
+
+// UndeleteQuery selects deleted images and tags of one repository. Its fields are the parameters repo, ref and
+// since of /flotilla/v1/undelete.
+type UndeleteQuery struct {
+	Repository string
+	// Reference is a tag, a pattern of tags, or a digest or the start of one. Empty selects everything.
+	Reference string
+	// Since leaves out earlier deletions. If it is zero and Reference is empty, it is the start of keepDeleted.
+	Since time.Time
+}
+
+// Undeletion is the response of /flotilla/v1/undelete: what a POST would bring back, or has.
+type Undeletion struct {
+	Repository string           `json:"repository"`
+	Images     []UndeletedImage `json:"images"`         // the latest deletion first
+	Gone       []string         `json:"gone,omitempty"` // selected tags whose image can no longer be brought back
+	More       bool             `json:"more,omitempty"` // the rest needs another transaction; repeat the request
+}
+
+// UndeletedImage is a deleted image with what returns with it, or deleted tags of an image that is stored.
+type UndeletedImage struct {
+	Digest      digest.Digest `json:"digest"`
+	Tags        []string      `json:"tags,omitempty"`
+	Platforms   int           `json:"platforms,omitempty"`
+	Attachments int           `json:"attachments,omitempty"`
+	Deleted     time.Time     `json:"deleted"`
+	Until       time.Time     `json:"until,omitzero"` // when the image is forgotten; zero if only tags were deleted
 }

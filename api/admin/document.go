@@ -26,4 +26,9 @@ type MeshSettings struct {
 	Survive      string `json:"survive" yaml:"survive"`           // SurviveNode or SurviveZone
 	MainZone     string `json:"mainZone" yaml:"mainZone"`         // zone that holds the leader; empty for none
 	KeepUntagged string `json:"keepUntagged" yaml:"keepUntagged"` // retention of untagged manifests: a duration, or "forever"
+	// KeepDeleted, a duration, is how long the deletion of an image can be undone. An export omits the default.
+	KeepDeleted string `json:"keepDeleted,omitempty" yaml:"keepDeleted,omitempty"`
+	// IgnorePullsBy names accounts, such as a scanner's, whose pulls do not count as use. It is a pointer so that
+	// MeshSettings can be compared.
+	IgnorePullsBy *[]string `json:"ignorePullsBy,omitempty" yaml:"ignorePullsBy,omitempty,flow"`
 }

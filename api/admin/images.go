@@ -42,6 +42,9 @@ type TagInfo struct {
 	Set     time.Time `json:"set,omitzero"`
 	Account string    `json:"account,omitempty"` // who pushed the tag; empty if unknown, and hidden from anonymous clients
 
+	// LastPull is the first pull of the image on the last day that had one; zero if none is known. Only in a TagList.
+	LastPull time.Time `json:"lastPull,omitzero"`
+
 	Kind string `json:"kind,omitempty"` // see ImageDetails.Kind; empty whenever Size is zero
 	// Signed reports that a signature is attached to the manifest. Nobody has verified it.
 	Signed bool `json:"signed,omitempty"`
@@ -101,7 +104,16 @@ type TagChange struct {
 	Digest     digest.Digest `json:"digest,omitempty"` // the tag's new target
 	Before     digest.Digest `json:"before,omitempty"` // the tag's previous target, or the deleted manifest
 	Final      bool          `json:"final,omitempty"`  // the change cannot be undone, because the repository is mirrored
+	// BeforeIs says what has become of Before, unless it is stored: ImageDeleted or ImageGone.
+	BeforeIs string `json:"beforeIs,omitempty"`
+	Copy     bool   `json:"copy,omitempty"` // the tag was restored or put back, not pushed
 }
+
+// The values of TagChange.BeforeIs.
+const (
+	ImageDeleted = "deleted" // POST /flotilla/v1/undelete brings it back
+	ImageGone    = "gone"
+)
 
 // The values of TagChange.Change.
 const (

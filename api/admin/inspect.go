@@ -35,6 +35,8 @@ type ImageDetails struct {
 	Attachments []Attachment `json:"attachments"`
 	// Mirrored reports that an upstream serves the repository, and may have more attachments.
 	Mirrored bool `json:"mirrored,omitempty"`
+	// Retention says why the image stays, or when it goes. It needs the right to list the repository.
+	Retention *ImageRetention `json:"retention,omitempty"`
 	// Warnings say what the description lacks and why, such as a config that did not arrive in time.
 	Warnings []string `json:"warnings,omitempty"`
 }

@@ -13,13 +13,23 @@ type RetentionRule struct {
 	Tags         []string `json:"tags,omitempty" yaml:"tags,omitempty,flow"` // patterns; empty for all tags
 	// Newest keeps the tags of this many images in each repository, by when they were last tagged.
 	Newest int `json:"newest,omitempty" yaml:"newest,omitempty"`
-	// For, such as "14d", keeps each tag for that long after it was set.
+	// For, such as "14d", keeps each tag for that long after it was set, or its image was last pulled.
 	For string `json:"for,omitempty" yaml:"for,omitempty"`
 	// Untagged, such as "7d" or "forever", replaces MeshSettings.KeepUntagged. It excludes Tags.
 	Untagged string `json:"untagged,omitempty" yaml:"untagged,omitempty"`
 	// Mirrored lets the rule delete in mirrored repositories too.
 	Mirrored bool `json:"mirrored,omitempty" yaml:"mirrored,omitempty"`
+	// Ignore lists reasons to stay that do not count for this rule: IgnorePulls, IgnoreLastImage and
+	// IgnoreRepositoryPins.
+	Ignore []string `json:"ignore,omitempty" yaml:"ignore,omitempty,flow"`
 }
+
+// The values of RetentionRule.Ignore.
+const (
+	IgnorePulls          = "pulls"          // age counts from the push alone
+	IgnoreLastImage      = "lastImage"      // the rule may empty a repository
+	IgnoreRepositoryPins = "repositoryPins" // pins that name no tag protect nothing
+)
 
 // Scope returns the patterns of the rule as text.
 func (r RetentionRule) Scope() string {
@@ -47,6 +57,9 @@ func (r RetentionRule) Effect() string {
 	if r.Untagged != "" {
 		effect += "; untagged images " + r.Untagged
 	}
+	if len(r.Ignore) > 0 {
+		effect += "; ignoring " + strings.Join(r.Ignore, ", ")
+	}
 	return effect
 }
 
@@ -71,8 +84,51 @@ type RetentionStatus struct {
 	// Bytes counts the images that lose their last tag, without the blobs that others in the same
 	// repository need. They are freed when these images expire.
 	Bytes   int64    `json:"bytes"`
-	Pinned  int      `json:"pinned"`            // due tags that a pin for a zone or for sites selects
+	Pinned  int      `json:"pinned"`            // due tags that a pin selects, which takes IgnoreRepositoryPins
 	DueTags []DueTag `json:"dueTags,omitempty"` // the pinned ones first; see MaxListedNames
+
+	KeptByPins int `json:"keptByPins,omitempty"` // tags that would be due without their pins
+	DueImages  int `json:"dueImages,omitempty"`  // untagged images that have outlasted their period
+	// Large is set if a large deletion is due, or will be within a week unless the images are pulled.
+	Large *LargeDeletion `json:"large,omitempty"`
+	// Unreachable lists the members whose pulls are not known. Only rules that ignore pulls delete meanwhile.
+	Unreachable []string `json:"unreachable,omitempty"`
+}
+
+// LargeDeletion is all that goes within a week, if that makes the mesh smaller by more than a tenth.
+type LargeDeletion struct {
+	Tags      int       `json:"tags"`
+	Images    int       `json:"images"`              // untagged ones
+	Day       time.Time `json:"day"`                 // on which most of them go
+	Confirmed bool      `json:"confirmed,omitempty"` // the guard lets it pass
+}
+
+// String returns the numbers of tags and images as text.
+func (d LargeDeletion) String() string {
+	tags, images := Pluralize(d.Tags, "tag", "tags"), Pluralize(d.Images, "untagged image", "untagged images")
+	switch {
+	case d.Images == 0:
+		return tags
+	case d.Tags == 0:
+		return images
+	}
+	return tags + " and " + images
+}
+
+// NumberToConfirm returns the number with which a RetentionConfirmation lets everything pass that s shows.
+func (s RetentionStatus) NumberToConfirm() int {
+	if s.Large != nil {
+		return s.Large.Tags + s.Large.Images
+	}
+	return s.Due
+}
+
+// ImageRetention says why an image stays, or when it goes.
+type ImageRetention struct {
+	Reasons []string `json:"reasons"` // such as "tagged v1" or "pinned for zone berlin"; strongest first
+	// Goes is when the image will be deleted unless it is used again; zero if nothing will delete it.
+	Goes     time.Time `json:"goes,omitzero"`
+	LastPull time.Time `json:"lastPull,omitzero"` // see TagInfo.LastPull
 }
 
 // RetentionRuleStatus is a rule, and the tags that it decides.
@@ -92,7 +148,7 @@ type DueTag struct {
 
 // RetentionConfirmation is the request and the response of POST /flotilla/v1/retention/confirm.
 type RetentionConfirmation struct {
-	Tags int `json:"tags"` // RetentionStatus.Due
+	Tags int `json:"tags"` // RetentionStatus.NumberToConfirm, or RetentionStatus.Due for only the due tags
 }
 
 // TagRetention says why a tag stays or goes.

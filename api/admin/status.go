@@ -57,6 +57,8 @@ type ClusterStatus struct {
 	AllowSparse bool   `json:"allowSparse"`
 	// UntaggedAfter is how long an untagged manifest is kept. Zero means forever.
 	UntaggedAfter time.Duration `json:"untaggedAfter,omitempty"`
+	// KeepDeleted is how long the deletion of an image can be undone. It is zero below feature level 8.
+	KeepDeleted time.Duration `json:"keepDeleted,omitempty"`
 	// Survive is the survival goal, SurviveNode or SurviveZone. Older nodes leave it empty.
 	Survive string `json:"survive,omitempty"`
 	// MainZone is the zone that should hold the leader. It is empty if the mesh chooses.

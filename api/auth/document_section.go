@@ -112,6 +112,19 @@ func ImmutableTags(from settings.Reader) (func(repo, tag string) bool, error) {
 	return policy.isTagImmutable, err
 }
 
+// DescribeImmutable returns one line for each rule that ImmutableTags rests on.
+func DescribeImmutable(from settings.Reader) ([]string, error) {
+	records, err := from.List(policyKey)
+	if err != nil || len(records) == 0 || records[0].Key != policyKey {
+		return nil, err
+	}
+	d, _, err := parsePolicy(records[0].Value)
+	if err != nil {
+		return []string{"immutable: all tags"}, nil
+	}
+	return Document{Immutable: d.Immutable}.linesForDiff(), nil
+}
+
 // loadPolicy returns the access policy and its revision. It reads the plan's snapshot, so that the commit and
 // the If-Match check use the same revision.
 func loadPolicy(p *settings.Plan) (d Document, revision uint64, err error) {

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -96,6 +97,8 @@ type RestoredManifest struct {
 	// Overwrite allows Tag to move, unless it is immutable. A tag that may not move gives
 	// status 409.
 	Overwrite bool
+	// TagSet is when Tag was first pushed; zero if that is not known. Nodes below feature level 8 ignore it.
+	TagSet time.Time
 }
 
 // RestoreManifest stores a manifest in repo, which must have its blobs.
@@ -103,6 +106,9 @@ func (c *Client) RestoreManifest(ctx context.Context, repo string, m RestoredMan
 	query := nonEmptyQuery(map[string]string{"repo": repo, "ref": m.Digest.String(), "tag": m.Tag})
 	if m.Overwrite {
 		query.Set("overwrite", "")
+	}
+	if !m.TagSet.IsZero() {
+		query.Set("set", m.TagSet.UTC().Format(time.RFC3339Nano))
 	}
 	return c.callTransfer(ctx, request{
 		method: http.MethodPut, path: restorePath + "/manifest", query: query, body: bytes.NewReader(m.Body), contentType: m.MediaType,

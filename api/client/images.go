@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -81,6 +82,24 @@ func (c *Client) Promote(ctx context.Context, p admin.Promotion) (admin.Promoted
 func (c *Client) DeleteManifest(ctx context.Context, repo, ref string) error {
 	_, err := c.callBytes(ctx, request{method: http.MethodDelete, path: tagsPath, query: url.Values{"repo": {repo}, "ref": {ref}}, tokenOptional: true})
 	return err
+}
+
+// PreviewUndelete returns what Undelete would bring back.
+func (c *Client) PreviewUndelete(ctx context.Context, q admin.UndeleteQuery) (admin.Undeletion, error) {
+	return callJSON[admin.Undeletion](ctx, c, newUndeleteRequest(http.MethodGet, q))
+}
+
+// Undelete brings back deleted images and tags, in one transaction. Repeat it while the result has More.
+func (c *Client) Undelete(ctx context.Context, q admin.UndeleteQuery) (admin.Undeletion, error) {
+	return callJSON[admin.Undeletion](ctx, c, newUndeleteRequest(http.MethodPost, q))
+}
+
+func newUndeleteRequest(method string, q admin.UndeleteQuery) request {
+	query := nonEmptyQuery(map[string]string{"repo": q.Repository, "ref": q.Reference})
+	if !q.Since.IsZero() {
+		query.Set("since", q.Since.UTC().Format(time.RFC3339))
+	}
+	return request{method: method, path: apiPrefix + "/undelete", query: query, tokenOptional: true}
 }
 
 // HistoryQuery selects changes of tags. A zero field does not restrict the result.

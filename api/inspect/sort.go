@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // The orders of lists. Names ascend, and the others put the greatest value first.
@@ -38,29 +39,9 @@ func SortRepositories(repos []admin.ImageSummary, order string) {
 func compareTags(a, b *admin.TagInfo, order string) int {
 	switch order {
 	case ByName:
-		return cmp.Or(compareNatural(a.Tag, b.Tag), strings.Compare(a.Tag, b.Tag))
+		return oci.CompareTags(a.Tag, b.Tag)
 	case BySize:
 		return cmp.Compare(b.Size, a.Size)
 	}
 	return b.Set.Compare(a.Set)
-}
-
-// compareNatural compares runs of digits by their value, so that 1.9 comes before 1.10.
-func compareNatural(a, b string) int {
-	for a != "" && b != "" {
-		restA, restB := strings.TrimLeft(a, "0123456789"), strings.TrimLeft(b, "0123456789")
-		if len(restA) == len(a) || len(restB) == len(b) {
-			if a[0] != b[0] {
-				return cmp.Compare(a[0], b[0])
-			}
-			a, b = a[1:], b[1:]
-			continue
-		}
-		x, y := strings.TrimLeft(a[:len(a)-len(restA)], "0"), strings.TrimLeft(b[:len(b)-len(restB)], "0")
-		if c := cmp.Or(cmp.Compare(len(x), len(y)), strings.Compare(x, y)); c != 0 {
-			return c
-		}
-		a, b = restA, restB
-	}
-	return cmp.Compare(len(a), len(b))
 }

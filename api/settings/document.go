@@ -41,6 +41,8 @@ type Draft struct {
 	Stage func(ctx context.Context, p *Plan, src *Source) (lines []string, err error)
 	// Verify, if set, checks the plan after all sections of the document are staged.
 	Verify func(p *Plan, src *Source) error
+	// Review, if set, looks at the plan of every document, also of one without this section.
+	Review func(ctx context.Context, p *Plan) error
 	// Needs, if set, is a field of a later section that must be staged before this one.
 	Needs string
 }
@@ -187,6 +189,14 @@ func (d Document) stageDrafts(ctx context.Context, p *Plan, src *Source, drafts 
 	}
 	for _, verify := range verifiers {
 		if err := verify(p, src); err != nil {
+			return "", err
+		}
+	}
+	for _, draft := range drafts {
+		if draft.Review == nil {
+			continue
+		}
+		if err := draft.Review(ctx, p); err != nil {
 			return "", err
 		}
 	}

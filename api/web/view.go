@@ -222,6 +222,9 @@ type Repository struct {
 	ShowsAll  bool // the tags of attachments are listed too
 	HasHidden bool // tags of attachments were left out
 
+	Deleted     []admin.UndeletedImage // images that can be brought back, the latest deletion first
+	MayUndelete bool
+
 	Reasons TagReasons // empty unless a retention rule matches the repository
 }
 
@@ -255,6 +258,9 @@ type Change struct {
 	Digest     string   // the tag's new target; empty if it has none
 	Before     string   // the tag's previous target, or the deleted image
 	MayUndo    bool     // the client may point the tag back at Before
+
+	MayUndelete bool // Before is deleted, and the client may bring it back
+	IsCopy      bool // the tag was restored or put back
 }
 
 // Tag returns the first of the change's tags, or "" if it has none.

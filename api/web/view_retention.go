@@ -22,5 +22,5 @@ func (Retention) RuleNumber(index int) int { return index + 1 }
 
 // ConfirmCommand returns the command that ends a hold.
 func (r Retention) ConfirmCommand() string {
-	return "flotilla retention confirm " + strconv.Itoa(r.Due)
+	return "flotilla retention confirm " + strconv.Itoa(r.NumberToConfirm())
 }

@@ -31,11 +31,12 @@ and shows what is deleted now and later. With --dry-run it lists what a round wo
 delete, and why.
 
 With --deleted the space of deleted images is freed now, without these waiting
-periods. Pushes that are running at that moment may fail, and must be repeated.
+periods, and flotilla undelete can no longer bring them back. Pushes that are running
+at that moment may fail, and must be repeated.
 
 Manifests without a tag are kept forever, unless --keep-untagged sets a retention
-period of 24h or more. Manifests that an index lists, or that refer to an existing
-manifest, are always kept.
+period of 24h or more, which counts from their last pull. Manifests that are pinned,
+that an index lists, or that refer to an existing manifest, are always kept.
 
 Without --yes, --deleted and --keep-untagged only show what would change.`,
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -113,7 +114,7 @@ func (r *remote) purgeDeleted(c *cobra.Command, confirm cli.Confirmation, asJSON
 			return err
 		}
 		var preview strings.Builder
-		fmt.Fprintf(&preview, "Up to %s of deleted images and unfinished pushes would be deleted. Running pushes may fail,\nand must be repeated.\n", cli.FormatSize(g.LaterBytes))
+		fmt.Fprintf(&preview, "Up to %s of deleted images and unfinished pushes would be deleted. Running pushes may fail,\nand must be repeated. No deleted image could be brought back afterwards.\n", cli.FormatSize(g.LaterBytes))
 		r.fetchUntaggedTotal(c.Context()).print(&preview)
 		return confirm.StopWithPreview(c, asJSON, strings.TrimSpace(preview.String()))
 	}
@@ -156,8 +157,8 @@ func (r *remote) setUntaggedRetention(c *cobra.Command, keep string, confirm cli
 	preview := "Manifests without a tag would be kept forever."
 	if d > 0 {
 		preview = fmt.Sprintf("Every repository of the mesh at %s would lose the manifests that have had no tag for %s,\n"+
-			"except those that an index lists or that refer to an existing manifest. Manifests that are already\n"+
-			"past that age would be deleted immediately, and could no longer be pulled by digest.", r.DisplayServer(), settings.FormatDuration(d))
+			"except those that an index lists or that refer to an existing manifest. Once all members have feature\n"+
+			"level 8, those stay too that are pinned or were pulled in that time, and deletions begin an hour later.", r.DisplayServer(), settings.FormatDuration(d))
 	}
 	return 0, confirm.StopWithPreview(c, asJSON, fmt.Sprintf("%s Currently they are kept %s.", preview, formatRetention(s.Cluster.UntaggedAfter)))
 }

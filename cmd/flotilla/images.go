@@ -99,6 +99,14 @@ func formatLocalTime(t time.Time) string {
 	return t.Local().Format("2006-01-02 15:04")
 }
 
+// formatDay formats the day of t in UTC, by which the mesh counts, or returns "-" for the zero time.
+func formatDay(t time.Time) string {
+	if t.IsZero() {
+		return "-"
+	}
+	return t.UTC().Format(time.DateOnly)
+}
+
 // formatImageSize formats the size of a tag's image. It returns "-" if the size is unknown because the
 // manifest is too large.
 func formatImageSize(t admin.TagInfo) string {
@@ -218,10 +226,10 @@ var errNoTag = &client.Error{StatusCode: http.StatusNotFound, Code: "MANIFEST_UN
 
 func printTags(out io.Writer, list admin.TagList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "TAG\tDIGEST\tSIZE\tPLATFORMS\tKIND\tSIGNATURE\tPUSHED\tBY"+retentionHeading(list))
+	fmt.Fprintln(w, "TAG\tDIGEST\tSIZE\tPLATFORMS\tKIND\tSIGNATURE\tPUSHED\tBY\tPULLED"+retentionHeading(list))
 	for _, t := range list.Tags {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Tag, cli.ShortDigest(t.Digest), formatImageSize(t), formatPlatforms(t),
-			formatKindAndSignature(t), formatLocalTime(t.Set), cmp.Or(t.Account, "-")+retentionCell(t))
+			formatKindAndSignature(t), formatLocalTime(t.Set), cmp.Or(t.Account, "-")+"\t"+formatDay(t.LastPull)+retentionCell(t))
 	}
 	return w.Flush()
 }
@@ -235,8 +243,8 @@ func historyCommand() *cobra.Command {
 		Short: "Show who set, moved or deleted which tag, and how to undo it",
 		Long: `Show who set, moved or deleted which tag, newest first. IMAGE is a name with or
 without a tag or digest, or a pattern such as 'team/**'. The mesh keeps the last 30 days
-of changes, and at least the newest 5,000. For tags that were moved or removed, the
-command prints the commands that restore them, unless they are mirrored.`,
+of changes, and at least the newest 5,000. For tags that were moved or removed, and for
+deleted images, the command prints the commands that restore them, unless they are mirrored.`,
 		Args: cli.AtMostOneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
 			if n < 1 {
@@ -326,23 +334,39 @@ func formatChangedImage(c admin.TagChange) string {
 
 var digestInTag = regexp.MustCompile(`(sha(?:256|512)-[0-9a-f]{12})[0-9a-f]{52}`)
 
-// undoCommands returns the commands that restore the previous target of a tag, for the first few
-// tags whose last change was a move or a removal.
+// undoCommands returns the commands that undo the first few changes that can be: deletions of images, and the
+// last change of a tag if that was a move or a removal.
 func undoCommands(changes []admin.TagChange) (lines []string) {
 	const most = 5
 	seen, deleted := map[string]bool{}, map[string]bool{}
+	add := func(words ...string) {
+		if line := "flotilla " + strings.Join(words, " "); len(lines) < most && !slices.Contains(lines, line) {
+			lines = append(lines, line)
+		}
+	}
+	hasTags := func(c admin.TagChange) bool { return len(c.Tags) > 0 && oci.AttachedTo(c.Tags[0]) == "" }
 	for _, c := range changes {
+		before := c.Repository + "@" + c.Before.String()
 		if c.Change == admin.ChangeDeleted {
-			deleted[c.Repository+"@"+c.Before.String()] = true
+			deleted[before] = deleted[before] || c.BeforeIs != admin.ImageDeleted // an earlier release does not tell
+			goesWithOther := slices.ContainsFunc(changes, func(other admin.TagChange) bool {
+				return other.Change == admin.ChangeDeleted && other.Time.Equal(c.Time) && other.Repository == c.Repository && hasTags(other)
+			})
+			if c.BeforeIs == admin.ImageDeleted && !c.Final && (hasTags(c) || !goesWithOther) {
+				add("undelete", before)
+			}
 		}
 		for _, tag := range c.Tags {
 			name := c.Repository + ":" + tag
-			before := c.Repository + "@" + c.Before.String()
-			undoable := !c.Final && (c.Change == admin.ChangeMoved || c.Change == admin.ChangeRemoved)
-			if undoable && !seen[name] && !deleted[before] && len(lines) < most {
-				lines = append(lines, fmt.Sprintf("flotilla tag %s %s", before, tag))
+			isUndoable := !c.Final && !seen[name] && !deleted[before] && c.BeforeIs != admin.ImageGone
+			switch seen[name] = true; {
+			case !isUndoable || c.Change != admin.ChangeMoved && c.Change != admin.ChangeRemoved:
+			case c.BeforeIs == admin.ImageDeleted:
+				add("undelete", before)
+				fallthrough
+			default:
+				add("tag", before, tag)
 			}
-			seen[name] = true
 		}
 	}
 	return lines

@@ -98,6 +98,17 @@ func addImageFields(t escapedTable, d admin.ImageDetails) {
 	}
 	t.addField("Attached to:", d.AttachedTo.String())
 	t.addField("Pull:", d.PullCommand)
+	if r := d.Retention; r != nil {
+		t.addField("Stays:", r.Reasons...)
+		if !r.Goes.IsZero() {
+			t.addField("Goes:", formatDay(r.Goes)+", unless it is used again")
+		} else if len(r.Reasons) == 0 {
+			t.addField("Stays:", "untagged, and kept until somebody deletes it")
+		}
+		if !r.LastPull.IsZero() {
+			t.addField("Last pulled:", formatDay(r.LastPull))
+		}
+	}
 	t.addField("Annotations:", formatPairs(d.Annotations)...)
 	t.addField("Platform:", d.SelectedPlatform())
 	if !d.Created.IsZero() {

@@ -13,6 +13,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
@@ -28,6 +30,7 @@ func meshSettingsCommand() *cobra.Command {
   flotilla settings set survive zone
   flotilla settings set main-zone berlin
   flotilla settings set keep-untagged 30d
+  flotilla settings set keep-deleted 7d
 
 The settings of one node are flags of flotilla serve.`,
 		Args: cli.NoArguments,
@@ -52,6 +55,9 @@ func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 	}
 	_, err := fmt.Fprintf(out, "copies         %d of each blob\nkeep-untagged  %s; change it with flotilla settings set keep-untagged\nallow-sparse   %v; it was set when the mesh was created\nsurvive        %s\nmain-zone      %s\n",
 		s.Replicas, keep, s.AllowSparse, cmp.Or(s.Survive, admin.SurviveNode), cmp.Or(s.MainZone, "not set"))
+	if err == nil && s.KeepDeleted > 0 {
+		_, err = fmt.Fprintf(out, "keep-deleted   %s\n", settings.FormatDuration(s.KeepDeleted))
+	}
 	return err
 }
 
@@ -61,8 +67,8 @@ func setMeshSettingCommand() *cobra.Command {
 	var confirm cli.Confirmation
 	var wait time.Duration
 	c := &cobra.Command{
-		Use:   "set (copies NUMBER | survive node|zone | main-zone ZONE | keep-untagged DURATION)",
-		Short: "Change the number of copies, the survival goal, the main zone, or how long untagged images stay",
+		Use:   "set (copies NUMBER | survive node|zone | main-zone ZONE | keep-untagged DURATION | keep-deleted DURATION)",
+		Short: "Change the number of copies, the survival goal, the main zone, or how long old images stay",
 		Long: `Change a setting of the whole mesh.
 
 copies NUMBER
@@ -82,7 +88,11 @@ main-zone ZONE
 
 keep-untagged DURATION|forever
   How long images without a tag are kept, such as 30d; at least 24h. A duration deletes
-  older ones, so without --yes the command only shows what would change.`,
+  older ones, so without --yes the command only shows what would change.
+
+keep-deleted DURATION
+  How long flotilla undelete can bring back a deleted image, and so how long its layers
+  take space: from 1d, the default, to 365d.`,
 		Args: checkMeshSetting,
 		RunE: func(c *cobra.Command, args []string) error {
 			name, value := args[0], args[1]
@@ -120,6 +130,12 @@ func (r *remote) setMeshSetting(c *cobra.Command, name, value string, confirm cl
 		return err
 	case confirm.DryRun:
 		return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("%s would be set to %q.", name, value))
+	case name == "keep-deleted":
+		applied, err := r.Client().ApplyDocument(ctx, fmt.Appendf(nil, "settings: {keepDeleted: %q}", value), client.ApplyOptions{})
+		for _, warning := range applied.Warnings {
+			cli.Warnf(c, "%s", warning)
+		}
+		return err
 	case name == "copies":
 		copies, _ := strconv.Atoi(value)
 		return r.Client().SetCopies(ctx, copies)
@@ -145,11 +161,15 @@ func warnIfSettingIsLimited(out io.Writer, name string, s admin.Status) {
 // checkMeshSetting validates the arguments of flotilla settings set.
 func checkMeshSetting(_ *cobra.Command, args []string) error {
 	switch {
-	case len(args) != 2 || !slices.Contains([]string{"copies", "survive", "main-zone", "keep-untagged"}, args[0]):
-		return cli.NewUsageError(errors.New("use flotilla settings set copies NUMBER, set survive node|zone, set main-zone ZONE, or set keep-untagged DURATION|forever"))
+	case len(args) != 2 || !slices.Contains([]string{"copies", "survive", "main-zone", "keep-untagged", "keep-deleted"}, args[0]):
+		return cli.NewUsageError(errors.New("use flotilla settings set copies NUMBER, set survive node|zone, set main-zone ZONE, set keep-untagged DURATION|forever, or set keep-deleted DURATION"))
 	case args[0] == "copies":
 		if n, err := strconv.Atoi(args[1]); err != nil || n < 1 {
 			return cli.NewUsageError(fmt.Errorf("copies %q: must be a number from 1 to 15", args[1]))
+		}
+	case args[0] == "keep-deleted":
+		if err := new(cli.DayDuration).Set(args[1]); err != nil {
+			return cli.NewUsageError(fmt.Errorf("keep-deleted %q: must be a duration such as 7d", args[1]))
 		}
 	case args[0] == "survive" && args[1] != admin.SurviveNode && args[1] != admin.SurviveZone:
 		return cli.NewUsageError(fmt.Errorf("survive %q: must be node or zone", args[1]))
@@ -165,6 +185,8 @@ func describeChangedSetting(name string, s admin.ClusterStatus) string {
 		return fmt.Sprintf("survive is now %s; flotilla status shows the progress", s.Survive)
 	case name == "keep-untagged":
 		return "manifests without a tag are now kept " + formatRetention(s.UntaggedAfter)
+	case name == "keep-deleted":
+		return "deleted images can now be brought back " + formatRetention(s.KeepDeleted)
 	case s.MainZone == "":
 		return "main-zone is not set; the mesh chooses where the votes are"
 	}

@@ -26,8 +26,9 @@ flotilla apply sets; flotilla tags shows why each tag stays.
       - {repositories: ["team-a/**"], tags: ["pr-*"], newest: 5, for: 14d}  # keep both
       - {repositories: ["**"], for: 90d, untagged: 7d}
 
-Deletions begin an hour after a change. If more than a tenth of all tags would go at
-once, nothing is deleted until their number is confirmed.`,
+Age counts from the last push or pull. What is pinned or immutable stays, and so does the
+last image of a repository. Deletions begin an hour after a change. If more than a tenth
+of all tags would go within a day, nothing is deleted until their number is confirmed.`,
 		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
@@ -43,7 +44,9 @@ func retentionStatusCommand() *cobra.Command {
 (exit code 1) while a mass deletion waits for flotilla retention confirm.`,
 	}
 	return reportCommand(c, (*client.Client).RetentionStatus, printRetentionStatus, func(s admin.RetentionStatus) error {
-		if s.State == admin.RetentionHeld {
+		if s.State == admin.RetentionHeld && s.Large != nil {
+			return fmt.Errorf("the removal of %s waits for a confirmation", s.Large)
+		} else if s.State == admin.RetentionHeld {
 			return fmt.Errorf("the removal of %s waits for a confirmation", cli.Pluralize(s.Due, "tag"))
 		}
 		return nil
@@ -81,11 +84,38 @@ func retentionConfirmCommand() *cobra.Command {
 const maxPrintedDueTags = 50
 
 func printRetentionStatus(out io.Writer, s admin.RetentionStatus) error {
-	if s.State == admin.RetentionOff {
-		_, err := fmt.Fprintln(out, "no retention rules: all tags stay")
-		return err
-	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	if len(s.Rules) == 0 {
+		fmt.Fprintln(w, "no retention rules: all tags stay")
+	} else {
+		printRulesAndDueTags(w, s)
+	}
+	if s.DueImages > 0 {
+		fmt.Fprintf(w, "Due: %s; flotilla gc --dry-run lists them once deletions have begun.\n", cli.Pluralize(s.DueImages, "untagged image"))
+	}
+	if s.KeptByPins > 0 {
+		fmt.Fprintf(w, "Pins keep %s that the rules would remove.\n", cli.Pluralize(s.KeptByPins, "tag"))
+	}
+	if s.Large != nil {
+		fmt.Fprintf(w, "Within a week, unless they are pulled: %s, most of them on %s.\n", s.Large, formatDay(s.Large.Day))
+	}
+	if len(s.Unreachable) > 0 {
+		fmt.Fprintf(w, "Deletions wait for %s, where images may have been pulled.\n", formatShortList(s.Unreachable))
+	}
+	switch {
+	case s.State == admin.RetentionHeld:
+		fmt.Fprintf(w, "Nothing is deleted until you run: flotilla retention confirm %d\n", s.NumberToConfirm())
+	case !s.Starts.IsZero():
+		fmt.Fprintf(w, "The rules or what they protect have changed. Deletions begin at %s.\n", formatLocalTime(s.Starts))
+	case s.State == admin.RetentionWaiting:
+		fmt.Fprintln(w, "Deletions have not begun: they wait for an hour after a change, and for the leader's next pass.")
+	case s.Large != nil && !s.Large.Confirmed:
+		fmt.Fprintf(w, "To allow that now: flotilla retention confirm %d\n", s.NumberToConfirm())
+	}
+	return w.Flush()
+}
+
+func printRulesAndDueTags(w io.Writer, s admin.RetentionStatus) {
 	fmt.Fprintln(w, "RULE\tMATCHES\tKEEPS\tTAGS\tDUE")
 	for i, r := range s.Rules {
 		fmt.Fprintf(w, "%d\t%s\t%s\t%d\t%d\n", i+1, r.Rule.Scope(), r.Rule.Effect(), r.Tags, r.Due)
@@ -105,15 +135,6 @@ func printRetentionStatus(out io.Writer, s admin.RetentionStatus) error {
 		}
 	}
 	fmt.Fprintf(w, "\nDue: %d of %s, whose images hold up to %s.\n", s.Due, cli.Pluralize(s.Tags, "tag"), cli.FormatSize(s.Bytes))
-	switch {
-	case s.State == admin.RetentionHeld:
-		fmt.Fprintf(w, "Nothing is deleted until you run: flotilla retention confirm %d\n", s.Due)
-	case !s.Starts.IsZero():
-		fmt.Fprintf(w, "The rules have changed. Deletions begin at %s.\n", formatLocalTime(s.Starts))
-	case s.State == admin.RetentionWaiting:
-		fmt.Fprintln(w, "Deletions have not begun: they wait for an hour after a change, and for the leader's next pass.")
-	}
-	return w.Flush()
 }
 
 // retentionHeading returns the heading of the RETENTION column in a table of tags, with a leading tab. It

@@ -33,7 +33,8 @@ long such images are kept.
 
 An image is deleted with its platforms, signatures, SBOMs and other attachments, unless
 they have a tag of their own or belong to another image. A manifest cannot be deleted
-while an index lists it, and immutable tags cannot be removed.`
+while an index lists it, and immutable tags cannot be removed. The preview names what is
+pinned or in use. flotilla undelete undoes a deletion, by default for a day.`
 
 type rmOptions struct {
 	cli.Confirmation
@@ -122,10 +123,10 @@ func (r *remote) remove(c *cobra.Command, args []string, opts rmOptions) error {
 		one.result, one.Digest, one.Tags, one.Manifests, one.Bytes = result, result.Digest, append([]string{}, result.Tags...), result.Manifests, result.Bytes
 	}
 	if preview.Transactions > 1 && !opts.inBatches && !opts.DryRun {
-		printPreview(c, all, false)
+		printPreview(c, all, preview, false)
 		return errors.New("this is too much for one transaction, and no changes were made; add --in-batches, or select less")
 	}
-	if proceed, err := previewAndConfirmRemovals(c, all, opts); !proceed {
+	if proceed, err := previewAndConfirmRemovals(c, all, preview, opts); !proceed {
 		return err
 	}
 	request.Plan = preview.Plan
@@ -153,8 +154,8 @@ func explainInterruptedRemoval(err error, transactions int) error {
 
 // previewAndConfirmRemovals prints the planned removals, asks for confirmation if needed, and reports whether
 // to carry them out.
-func previewAndConfirmRemovals(c *cobra.Command, all []removal, opts rmOptions) (proceed bool, err error) {
-	printPreview(c, all, opts.Yes)
+func previewAndConfirmRemovals(c *cobra.Command, all []removal, preview admin.Deletion, opts rmOptions) (proceed bool, err error) {
+	printPreview(c, all, preview, opts.Yes)
 	if opts.DryRun {
 		return false, cmp.Or(cli.PrintResult(c, opts.asJSON, all, cli.PrintNothing), cli.ErrNotConfirmed)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
@@ -17,7 +18,7 @@ const maxPreviewedNames = 20
 
 // printPreview describes the removals on standard error. The text says "will" if isConfirmed is set, and
 // "would" otherwise.
-func printPreview(c *cobra.Command, all []removal, isConfirmed bool) {
+func printPreview(c *cobra.Command, all []removal, preview admin.Deletion, isConfirmed bool) {
 	would := "would"
 	if isConfirmed {
 		would = "will"
@@ -31,6 +32,12 @@ func printPreview(c *cobra.Command, all []removal, isConfirmed bool) {
 		default:
 			fmt.Fprintln(c.ErrOrStderr(), one.describeImages(would)+one.describeSideEffects(would))
 		}
+	}
+	for _, line := range preview.InUse {
+		fmt.Fprintln(c.ErrOrStderr(), "  In use: "+line)
+	}
+	if preview.UndoFor != "" && slices.ContainsFunc(all, func(one removal) bool { return one.result.Images > 0 && !one.result.Final }) {
+		fmt.Fprintf(c.ErrOrStderr(), "  flotilla undelete brings deleted images back, for %s.\n", preview.UndoFor)
 	}
 }
 

@@ -30,7 +30,7 @@ func (r *remote) removeSequentially(c *cobra.Command, all []removal, opts rmOpti
 	if slices.ContainsFunc(all, func(one removal) bool { return one.image.ref.Tag == "" }) {
 		fmt.Fprintln(c.ErrOrStderr(), "Signatures and other attachments stay, because not all members of the mesh run this release.")
 	}
-	if proceed, err := previewAndConfirmRemovals(c, all, opts); !proceed {
+	if proceed, err := previewAndConfirmRemovals(c, all, admin.Deletion{}, opts); !proceed {
 		return err
 	}
 	done, err := r.removeImages(c.Context(), all)

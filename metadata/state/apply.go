@@ -311,6 +311,12 @@ func (t *tx) dispatch(cmd *wire.Command) (decision, error) {
 		return t.applyPromote(op.Promote)
 	case *wire.Command_Cursor:
 		return t.applyCursor(op.Cursor)
+	case *wire.Command_Pulls:
+		return t.applyPulls(op.Pulls)
+	case *wire.Command_Undelete:
+		return t.applyUndelete(op.Undelete)
+	case *wire.Command_Forget:
+		return t.applyForget(op.Forget)
 	case *wire.Command_Amend:
 		return t.applyAddReferences(op.Amend)
 	}

@@ -76,11 +76,12 @@ func (r *backupRewriter) writePreamble(own pebble.Reader, at progress) error {
 	}
 	r.writeRecord([]byte{keyProgress}, at.encode())
 	for first, kind := range keyKinds {
-		if kind.restoreFrom != fromMesh && kind.restoreFrom != fromBackupOrMesh && kind.restoreFrom != fromBackupOrNow {
+		isTime := kind.restoreFrom == fromBackupOrNow || kind.restoreFrom == fromNow
+		if kind.restoreFrom != fromMesh && kind.restoreFrom != fromBackupOrMesh && !isTime {
 			continue
 		}
 		err := scanPrefix(own, []byte{byte(first)}, func(rest, v []byte) (bool, error) {
-			if kind.restoreFrom == fromBackupOrNow {
+			if isTime {
 				v = encodeTime(at.now)
 			}
 			r.meshRecords = append(r.meshRecords, keyValue{append([]byte{byte(first)}, rest...), bytes.Clone(v)})

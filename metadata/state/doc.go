@@ -10,6 +10,8 @@
 //	rules_promote.go        copies an image to another repository
 //	rules_tags.go           sets several tags at once
 //	rules_deletion.go       deletes many tags and manifests at once
+//	rules_undelete.go       keeps deleted manifests and tags, brings them back, and forgets them
+//	rules_pulls.go          the last pull of each manifest
 //	rules_members.go        rules for blob ownership, voting and recovery
 //	rules_policy.go         the number of copies, the survival goal, the main zone and the retention
 //	rules_expire.go         expiry of links, retention of untagged manifests
@@ -42,6 +44,8 @@
 //	query_delta_bases_other.go  other layers that may resemble it
 //	query_expiry.go         candidates for expiry
 //	query_deletion.go       what a deletion needs to know: relations, sizes and untagged manifests
+//	query_deleted.go        deleted manifests and tags
+//	query_use.go            last pulls, and the manifests that only their use can keep
 //	query_sites.go          site records, and a consistent view of tags for site lists
 //	query_amend.go          manifests that rules_amend.go must update
 //	tag_versions.go         guesses the tags of earlier versions
@@ -111,8 +115,9 @@
 // leader adds them after the upgrade (rules_amend.go).
 //
 // Some member must hold a blob while a repository links it, or while it is the body
-// of a manifest too large for a log entry. A blob may be deleted only when no link or
-// manifest in any repository references it. A blob that no member holds is marked as
+// of a manifest too large for a log entry, or while a deletion that needs it can be
+// undone. A blob may be deleted only when no link or manifest in any repository
+// references it. A blob that no member holds is marked as
 // lost (rules_lost.go): clients are told that it is unknown, and the next push
 // restores it.
 //
@@ -135,4 +140,5 @@
 //	5  optional blobs, and members that never vote
 //	6  the history, and changes to the number of copies
 //	7  the survival goal, zones and failure domains; the kinds of links; site records; cursors
+//	8  last pulls; deletions that can be undone; tags that keep their age
 package state

@@ -22,6 +22,10 @@ import (
 //	0x08 number                          changeRecord    history of tags and manifests (level 6)
 //	0x09                                 log time        fence: deadlines up to this time count as missed (level 6)
 //	0x0a key                             settingRecord   sites that follow this mesh, their tokens and summaries (level 7)
+//	0x0b                                 log time        pulls before this time are not known (level 8)
+//	0x0c repo 00 manifest                useRecord       last pull of a manifest (level 8)
+//	0x0d repo 00 'm' manifest            deletedManifest a manifest whose deletion can be undone (level 8)
+//	0x0d repo 00 't' tag                 deletedTag      the last deletion of a tag (level 8)
 //	0x0f key                             settingRecord   cursors: how far each webhook has read the history (level 7)
 //	0x10 repo 00 'g' manifest tag        tagStamp        tags of a manifest; the value is empty below level 6
 //	0x10 repo 00 'l' blob                linkRecord      blobs of a repository
@@ -32,6 +36,7 @@ import (
 //	0x20 digest 'l' repo                 -               repositories that link the blob
 //	0x20 digest 'm' repo 00 manifest     -               manifests that reference the digest
 //	0x20 digest 'p' repo                 linkRecord      repositories that store this manifest's body as a blob (level 2)
+//	0x20 digest 'p' repo 00 manifest     linkRecord      deleted manifests that need the blob (level 8)
 //	0x20 digest 'x'                      log time        the blob is lost, and since when
 //
 // The keys of a repository are adjacent, so listing repositories costs one seek
@@ -53,6 +58,9 @@ const (
 	keyChange       = 0x08
 	keyFence        = 0x09
 	keySite         = 0x0a
+	keyPullsStart   = 0x0b
+	keyUse          = 0x0c
+	keyDeleted      = 0x0d
 	keyCursor       = 0x0f
 	keyRepo         = 0x10
 	keyDigest       = 0x20
@@ -80,6 +88,9 @@ var keyKinds = [256]keyKind{
 	keyChange:       {hasSuffix: true, restoreFrom: fromBackup},
 	keyFence:        {restoreFrom: fromMesh},
 	keySite:         {hasSuffix: true, restoreFrom: fromBackup},
+	keyPullsStart:   {restoreFrom: fromNow}, // the pulls since the backup are not known
+	keyUse:          {hasSuffix: true, restoreFrom: fromBackup},
+	keyDeleted:      {hasSuffix: true, restoreFrom: fromBackup},
 	keyCursor:       {hasSuffix: true, restoreFrom: fromBackup}, // with the history that they point into
 	keyRepo:         {hasSuffix: true, restoreFrom: fromBackup},
 	keyDigest:       {hasSuffix: true, restoreFrom: fromBackup},
@@ -102,6 +113,7 @@ const (
 	fromMesh                       // kept from the target mesh
 	fromBackupOrMesh               // from the backup if it has any, otherwise from the target mesh
 	fromBackupOrNow                // from the backup if it has one, otherwise the log time of the restore
+	fromNow                        // the log time of the restore, if the target mesh has such a record
 	fromNone                       // dropped
 )
 
@@ -255,6 +267,25 @@ func linkIndexKey(d rawDigest, repo string) []byte { return digestKey(d, kindLin
 // bodyBlobKey returns the index key which records that the body of manifest d in repo is stored as a
 // blob. With an empty repo, it is the prefix for all repositories.
 func bodyBlobKey(d rawDigest, repo string) []byte { return digestKey(d, kindBodyBlob, repo) }
+
+// heldBlobKey returns the index key which records that a deleted manifest of repo needs blob d. It has the
+// kind of a body's key, so the blob stays wanted without a link.
+func heldBlobKey(d rawDigest, repo string, manifest rawDigest) []byte {
+	return bodyBlobKey(d, repo+"\x00"+string(manifest))
+}
+
+// useKey returns the key of a manifest's useRecord. With an empty d, it is the prefix for all of repo.
+func useKey(repo string, d rawDigest) []byte {
+	return append([]byte{keyUse}, repo+"\x00"+string(d)...)
+}
+
+// deletedKey returns the key, or a key prefix, of a deleted manifest or tag. It lies outside the keys of the
+// repository, which exists only while it has one of those.
+func deletedKey(repo string, kind byte, name string) []byte {
+	key := repoKey(repo, kind, name)
+	key[0] = keyDeleted
+	return key
+}
 
 func lostKey(d rawDigest) []byte { return digestKey(d, kindLost, "") }
 

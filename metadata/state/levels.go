@@ -1,6 +1,10 @@
 package state
 
-import "github.com/flotilla-registry/flotilla/metadata/wire"
+import (
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
 
 // FeatureLevel is the highest feature level that this version supports. Each member announces its
 // level, and the log contains only operations of the lowest level among the members.
@@ -29,7 +33,7 @@ const LevelHistory = 6
 const LevelZones = 7
 
 // LevelLifecycle added the days of last pulls (rules_pulls.go), deletions that can be undone
-// (rules_trash.go), and tags that keep their age when they are copied.
+// (rules_undelete.go), and tags that keep their age when they are copied.
 const LevelLifecycle = 8
 
 // Needs returns the feature level that every member must have before cmd is proposed. A member stops
@@ -67,7 +71,14 @@ func Needs(cmd *wire.Command) uint32 {
 			return LevelZones
 		}
 		return LevelSettings
-	case *wire.Command_Tags, *wire.Command_Deletion, *wire.Command_Sites:
+	case *wire.Command_Pulls, *wire.Command_Undelete, *wire.Command_Forget:
+		return LevelLifecycle
+	case *wire.Command_Tags:
+		if slices.ContainsFunc(op.Tags.Targets, func(t *wire.TagTarget) bool { return t.Set != 0 }) { // an older member would set the tag
+			return LevelLifecycle
+		}
+		return LevelZones
+	case *wire.Command_Deletion, *wire.Command_Sites:
 		return LevelZones
 	case *wire.Command_Promote, *wire.Command_Cursor:
 		return LevelZones

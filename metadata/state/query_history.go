@@ -235,5 +235,6 @@ func (c changeRecord) toNameChange(number uint64) NameChange {
 	return NameChange{
 		Number: number, Kind: c.kind, Time: fromLogTime(c.at), By: c.by, Repository: c.repo,
 		Digest: formatDigest([]byte(c.current)), Before: formatDigest([]byte(c.previous)), Tags: c.tags, Tagged: c.tagCount,
+		IsCopy: c.isCopy,
 	}
 }

@@ -271,6 +271,7 @@ func decodeTagStamp(b []byte) (tagStamp, error) {
 type changeRecord struct {
 	tagStamp
 	kind     ChangeKind
+	isCopy   bool // the tag was restored or put back, not pushed
 	repo     string
 	current  rawDigest // new target of the tag; "" if the tag or its manifest was deleted
 	previous rawDigest // previous target of the tag, or the deleted manifest
@@ -278,8 +279,14 @@ type changeRecord struct {
 	tags     []string  // the changed tag, or the first tags deleted with the manifest
 }
 
+// copyFlag is added to the stored kind for changeRecord.isCopy, because the record can take no further field.
+const copyFlag ChangeKind = 0x40
+
 func (c changeRecord) encode() []byte {
 	b := binary.AppendUvarint(nil, uint64(c.at))
+	if c.isCopy {
+		c.kind |= copyFlag
+	}
 	b = append(b, byte(c.kind))
 	b = appendString(b, c.repo)
 	b = appendString(b, c.by)
@@ -295,6 +302,7 @@ func (c changeRecord) encode() []byte {
 func decodeChange(b []byte) (changeRecord, error) {
 	f := recordReader{b: b}
 	c := changeRecord{tagStamp: tagStamp{at: f.readInt()}, kind: ChangeKind(f.readUint()), repo: f.readString()}
+	c.kind, c.isCopy = c.kind&^copyFlag, c.kind&copyFlag != 0
 	c.by = f.readString()
 	c.current, c.previous = rawDigest(f.readBytes()), rawDigest(f.readBytes())
 	c.tagCount = int(f.readInt())

@@ -202,17 +202,17 @@ func (r repoDeletion) areManifestsUnreferenced(db pebble.Reader, it *pebble.Iter
 }
 
 // deleteTagsAndManifests carries out a deletion whose preconditions have been checked. A tag of a deleted
-// manifest gets no history record of its own, because it cannot be restored; the manifest's record lists it.
+// manifest gets no history record of its own; the manifest's record lists it.
 func (t *tx) deleteTagsAndManifests(r repoDeletion) error {
 	for _, tag := range r.Tags {
 		d, _ := parseDigest(tag.Digest)
 		if r.isDeleted[d] {
 			continue
 		}
-		if err := t.deleteKeys(repoKey(r.Repo, kindTag, tag.Tag), repoKey(r.Repo, kindManifestTag, string(d), tag.Tag)); err != nil {
+		if err := t.recordTagRemoved(r.Repo, tag.Tag, d); err != nil {
 			return err
 		}
-		if err := t.recordChange(changeRecord{kind: TagRemoved, repo: r.Repo, previous: d, tags: []string{tag.Tag}}); err != nil {
+		if err := t.deleteKeys(repoKey(r.Repo, kindTag, tag.Tag), repoKey(r.Repo, kindManifestTag, string(d), tag.Tag)); err != nil {
 			return err
 		}
 	}
@@ -227,7 +227,7 @@ func (t *tx) deleteTagsAndManifests(r repoDeletion) error {
 	for _, d := range r.manifests {
 		old, _, err := getManifestInfo(t.batch, r.Repo, d)
 		if err == nil {
-			err = t.recordManifestDeleted(r.Repo, d)
+			err = t.recordManifestDeleted(r.Repo, d, false)
 		}
 		if err == nil {
 			err = t.deleteManifest(r.Repo, d, old, t.progress.now)

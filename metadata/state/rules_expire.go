@@ -106,6 +106,11 @@ func (t *tx) expireManifest(repo string, d rawDigest, before int64, attachmentTa
 			return false, err
 		}
 	}
+	if t.level >= LevelLifecycle {
+		if err := t.recordManifestDeleted(repo, d, false); err != nil {
+			return false, err
+		}
+	}
 	return true, t.deleteManifest(repo, d, m, since)
 }
 

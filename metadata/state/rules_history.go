@@ -12,8 +12,7 @@ import (
 // of changes. Tags set below level 6 have no stamp. They count as set when the mesh reached level 6,
 // or when their backup was restored, so that no age-based rule overestimates their age.
 //
-// The history is for people and for programs that follow changes. It omits expired manifests, which
-// have no tag and were not deleted on request.
+// The history is for people and for programs that follow changes. Below level 8 it omits expired manifests.
 
 const (
 	// The newest minHistory records are always kept. Older ones are kept for historyTTL, up to
@@ -34,21 +33,25 @@ const (
 	maxRecordedTags  = 1024
 )
 
-// newTagStamp returns the encoded stamp for a tag set by the current entry, or nil below level 6.
-func (t *tx) newTagStamp() []byte {
-	if t.level < LevelHistory {
-		return nil
+// stampOfCopy returns the stamp of a tag that an entry sets with an earlier time. It is zero if set is, and
+// below level 8.
+func (t *tx) stampOfCopy(set int64) tagStamp {
+	if set <= 0 || t.level < LevelLifecycle {
+		return tagStamp{}
 	}
-	return tagStamp{at: t.progress.now, by: t.actor}.encode()
+	return tagStamp{at: min(set, t.progress.now), by: t.actor}
 }
 
-// refreshTagStamp updates the stamp of a tag that already points to d. It adds no history record,
-// because the tag did not move.
-func (t *tx) refreshTagStamp(repo, tag string, d rawDigest) error {
-	if t.level < LevelHistory {
-		return nil
+// writeTagStamp records that the current entry has set a tag on d, or has copied one with that stamp.
+func (t *tx) writeTagStamp(repo, tag string, d rawDigest, copied tagStamp) error {
+	key := repoKey(repo, kindManifestTag, string(d), tag)
+	switch {
+	case t.level < LevelHistory:
+		return t.batch.Set(key, nil, nil)
+	case copied.at == 0:
+		return t.batch.Set(key, tagStamp{at: t.progress.now, by: t.actor}.encode(), nil)
 	}
-	return t.batch.Set(repoKey(repo, kindManifestTag, string(d), tag), t.newTagStamp(), nil)
+	return errors.Join(t.batch.Set(key, copied.encode(), nil), t.recordCopy(repo, d))
 }
 
 // recordChange appends a change made by the current entry to the history.
@@ -67,15 +70,29 @@ func (t *tx) recordChange(c changeRecord) error {
 	return t.trimHistory()
 }
 
-// recordManifestDeleted appends the deletion of a manifest to the history. Call it before deleting the
-// manifest, while its tags still exist.
-func (t *tx) recordManifestDeleted(repo string, d rawDigest) error {
+// recordTagRemoved appends the removal of a tag from d to the history, and keeps what is needed to undo it.
+// Call it before deleting the tag.
+func (t *tx) recordTagRemoved(repo, tag string, d rawDigest) error {
+	if err := t.keepDeletedTag(repo, tag, d); err != nil {
+		return err
+	}
+	return t.recordChange(changeRecord{kind: TagRemoved, repo: repo, previous: d, tags: []string{tag}})
+}
+
+// recordManifestDeleted appends the deletion of a manifest to the history, and unless isFinal keeps what is
+// needed to undo it. Call it before deleting the manifest, while its tags still exist.
+func (t *tx) recordManifestDeleted(repo string, d rawDigest, isFinal bool) error {
 	if t.level < LevelHistory {
 		return nil
 	}
 	tags, err := listManifestTags(t.batch, repo, d)
 	if err != nil {
 		return err
+	}
+	if !isFinal {
+		if err := t.keepDeletedManifest(repo, d, tags); err != nil {
+			return err
+		}
 	}
 	limit := maxTagsPerChange
 	if t.level >= LevelZones {

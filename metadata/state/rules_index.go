@@ -23,6 +23,11 @@ func (t *tx) updateFeatureLevel() error {
 			return err
 		}
 	}
+	if was < LevelLifecycle && t.level >= LevelLifecycle {
+		if err := t.restartPulls(); err != nil {
+			return err
+		}
+	}
 	if was >= LevelHealing || t.level < LevelHealing {
 		return nil
 	}

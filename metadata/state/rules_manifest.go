@@ -59,7 +59,7 @@ func (t *tx) applyManifest(op *wire.Manifest) (decision, error) {
 		return decision{}, err
 	}
 	for _, tag := range op.Tags {
-		if err := t.setTag(op.Repo, tag, d); err != nil {
+		if err := t.setTag(op.Repo, tag, d, t.stampOfCopy(op.TagsSet)); err != nil {
 			return decision{}, err
 		}
 	}
@@ -220,14 +220,15 @@ func (t *tx) unindexReferences(repo string, d rawDigest, old, n manifestRefs, re
 	return nil
 }
 
-// setTag points tag at manifest d and records the change.
-func (t *tx) setTag(repo, tag string, d rawDigest) error {
+// setTag points tag at manifest d and records the change. copied is the stamp of a tag that is a copy of an
+// earlier one, and zero for any other.
+func (t *tx) setTag(repo, tag string, d rawDigest, copied tagStamp) error {
 	old, had, err := t.getTag(repo, tag)
 	if err != nil {
 		return err
 	}
-	if old == d {
-		return t.refreshTagStamp(repo, tag, d)
+	if err := t.writeTagStamp(repo, tag, d, copied); err != nil || old == d { // the history has only moves
+		return err
 	}
 	if had {
 		if err := t.deleteTag(repo, tag, old); err != nil {
@@ -237,10 +238,7 @@ func (t *tx) setTag(repo, tag string, d rawDigest) error {
 	if err := t.batch.Set(repoKey(repo, kindTag, tag), []byte(d), nil); err != nil {
 		return err
 	}
-	if err := t.batch.Set(repoKey(repo, kindManifestTag, string(d), tag), t.newTagStamp(), nil); err != nil {
-		return err
-	}
-	return t.recordChange(changeRecord{kind: TagSet, repo: repo, current: d, previous: old, tags: []string{tag}})
+	return t.recordChange(changeRecord{kind: TagSet, isCopy: copied.at != 0, repo: repo, current: d, previous: old, tags: []string{tag}})
 }
 
 func (t *tx) getTag(repo, tag string) (d rawDigest, ok bool, err error) {
@@ -271,10 +269,10 @@ func (t *tx) applyUntag(op *wire.Untag) (decision, error) {
 
 // deleteTagWithHistory removes tag from manifest d, and records the removal in the history.
 func (t *tx) deleteTagWithHistory(repo, tag string, d rawDigest) error {
-	if err := t.deleteTag(repo, tag, d); err != nil {
+	if err := t.recordTagRemoved(repo, tag, d); err != nil {
 		return err
 	}
-	return t.recordChange(changeRecord{kind: TagRemoved, repo: repo, previous: d, tags: []string{tag}})
+	return t.deleteTag(repo, tag, d)
 }
 
 // deleteTag removes tag from manifest d, and indexes d as untagged if that was its last tag.
@@ -307,7 +305,7 @@ func (t *tx) applyDeleteManifest(op *wire.Unmanifest) (decision, error) {
 			return decision{verdict: tagsMismatch}, err
 		}
 	}
-	if err := t.recordManifestDeleted(op.Repo, d); err != nil {
+	if err := t.recordManifestDeleted(op.Repo, d, op.Final); err != nil {
 		return decision{}, err
 	}
 	return decision{}, t.deleteManifest(op.Repo, d, old, t.progress.now)
@@ -358,6 +356,9 @@ func (t *tx) deleteManifest(repo string, d rawDigest, old manifestInfo, retained
 		return err
 	}
 	gone := [][]byte{repoKey(repo, kindManifest, string(d)), referenceKey(d, repo, d)}
+	if t.level >= LevelLifecycle {
+		gone = append(gone, useKey(repo, d))
+	}
 	for _, tag := range tags {
 		gone = append(gone, repoKey(repo, kindTag, tag), repoKey(repo, kindManifestTag, string(d), tag))
 	}

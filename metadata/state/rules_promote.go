@@ -77,37 +77,44 @@ func (t *tx) buildPromotionPushes(op *wire.Promote) (copies []*wire.Manifest, _ 
 }
 
 // readManifestAsPush returns a push command that recreates manifest d of repo, or nil if there is no such
-// manifest. All references go into Children, because the stored record does not say which are required.
+// manifest.
 func (t *tx) readManifestAsPush(repo string, d rawDigest) (op *wire.Manifest, err error) {
-	var n manifestRefs
-	_, err = get(t.batch, repoKey(repo, kindManifest, string(d)), func(v []byte) error {
-		m, err := decodeManifest(v)
-		if err != nil {
-			return err
-		}
-		op = &wire.Manifest{Digest: string(formatDigest([]byte(d))), MediaType: m.mediaType, Size: m.size}
-		if m.inline {
-			op.Body = append([]byte{}, m.body...)
-		}
-		n, err = decodeManifestRefs(m.refs)
+	_, err = get(t.batch, repoKey(repo, kindManifest, string(d)), func(v []byte) (err error) {
+		op, err = decodeAsPush(d, v)
 		return err
 	})
-	if op == nil || err != nil {
+	if op == nil || op.Subject == "" || err != nil {
+		return op, err
+	}
+	subject, _ := parseDigest(op.Subject)
+	_, err = get(t.batch, repoKey(repo, kindReferrer, string(subject), string(d)), func(v []byte) error { return addReferrerFields(op, v) })
+	return op, err
+}
+
+// decodeAsPush returns the push command for the encoded manifestRecord of d. All references go into Children,
+// because the record does not say which are required.
+func decodeAsPush(d rawDigest, record []byte) (*wire.Manifest, error) {
+	m, err := decodeManifest(record)
+	if err != nil {
 		return nil, err
 	}
+	op := &wire.Manifest{Digest: string(formatDigest([]byte(d))), MediaType: m.mediaType, Size: m.size}
+	if m.inline {
+		op.Body = append([]byte{}, m.body...)
+	}
+	n, err := decodeManifestRefs(m.refs)
 	for _, ref := range n.refs {
 		op.Children = append(op.Children, string(formatDigest([]byte(ref))))
 	}
-	if n.subject == "" {
-		return op, nil
-	}
 	op.Subject = string(formatDigest([]byte(n.subject)))
-	_, err = get(t.batch, repoKey(repo, kindReferrer, string(n.subject), string(d)), func(v []byte) error {
-		r, err := decodeReferrer(v)
-		op.ArtifactType, op.Annotations = r.artifactType, r.annotations
-		return err
-	})
 	return op, err
+}
+
+// addReferrerFields copies into op what an encoded referrerRecord has beyond the manifest's record.
+func addReferrerFields(op *wire.Manifest, record []byte) error {
+	r, err := decodeReferrer(record)
+	op.ArtifactType, op.Annotations = r.artifactType, r.annotations
+	return err
 }
 
 // checkPromotedTag decides whether tag may point to d in repo.

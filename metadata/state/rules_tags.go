@@ -24,7 +24,13 @@ func (t *tx) applyTags(op *wire.Tags) (decision, error) {
 	}
 	for _, target := range op.Targets {
 		d, _ := parseDigest(target.Digest)
-		if err := t.setTag(target.Repo, target.Tag, d); err != nil {
+		if target.Set != 0 {
+			if err := t.backdateTag(target, d); err != nil {
+				return decision{}, err
+			}
+			continue
+		}
+		if err := t.setTag(target.Repo, target.Tag, d, tagStamp{}); err != nil {
 			return decision{}, err
 		}
 		if err := t.deleteKeys(untaggedKey(target.Repo, d)); err != nil {
@@ -33,6 +39,16 @@ func (t *tx) applyTags(op *wire.Tags) (decision, error) {
 		t.storedManifests = append(t.storedManifests, manifestEvent{target.Repo, target.Digest})
 	}
 	return decision{}, nil
+}
+
+// backdateTag gives a tag the earlier time of target, if the tag names d.
+func (t *tx) backdateTag(target *wire.TagTarget, d rawDigest) error {
+	current, _, err := t.getTag(target.Repo, target.Tag)
+	if err != nil || current != d {
+		return err
+	}
+	t.storedManifests = append(t.storedManifests, manifestEvent{target.Repo, target.Digest}) // pins select by time
+	return t.writeTagStamp(target.Repo, target.Tag, d, t.stampOfCopy(target.Set))
 }
 
 // checkTagTarget decides whether one tag may be set. It writes nothing.
@@ -45,6 +61,8 @@ func (t *tx) checkTagTarget(target *wire.TagTarget) (decision, error) {
 		return decision{verdict: badTag}, nil
 	case !isDigest:
 		return decision{verdict: badDigest}, nil
+	case target.Set != 0:
+		return decision{}, nil
 	}
 	if exists, err := get(t.batch, repoKey(target.Repo, kindManifest, string(d)), nil); err != nil || !exists {
 		return decision{verdict: manifestUnknown}, err

@@ -111,6 +111,7 @@ type NameChange struct {
 	Before     digest.Digest // previous target of the tag ("" if it is new), or the deleted manifest
 	Tags       []string      // the changed tag, or the first tags deleted with the manifest
 	Tagged     int           // number of tags deleted with the manifest
+	IsCopy     bool          // the tag was restored or put back, not pushed
 }
 
 // Page selects at most N items after Last, in byte order. A negative N selects the default page

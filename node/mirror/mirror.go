@@ -102,6 +102,11 @@ type Config struct {
 	HasLiveCopy func(ctx context.Context, d digest.Digest) bool
 	// HasProvenCopy is like HasLiveCopy, but a member must say that it holds the blob. The default is HasLiveCopy.
 	HasProvenCopy func(ctx context.Context, d digest.Digest) bool
+	// DateTags is called for each repository of a take-over, before that counts as the mesh's own, with the time
+	// at which the take-over began, and the order of versions. It is optional.
+	DateTags func(ctx context.Context, repo string, copiedBy time.Time, compareVersions func(a, b string) int) error
+	// HasRetention reports whether the mesh has retention rules. It is optional.
+	HasRetention func() bool
 	// ProvenanceDir is the directory that records for which repositories each blob was obtained. By
 	// default, these records are kept in memory only.
 	ProvenanceDir string

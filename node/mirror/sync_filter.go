@@ -116,3 +116,18 @@ func (f tagFilter) selectTags(tags []string) []string {
 	oldest := versions[len(versions)-f.newest]
 	return slices.DeleteFunc(selected, func(tag string) bool { return f.mustBeVersion(tag) && f.parseVersion(tag).LessThan(oldest) })
 }
+
+// compareVersions puts a pre-release before its release, and names such as latest after all versions.
+func compareVersions(a, b string) int {
+	x, errA := semver.NewVersion(a)
+	y, errB := semver.NewVersion(b)
+	switch {
+	case errA == nil && errB == nil:
+		return cmp.Or(x.Compare(y), strings.Compare(a, b))
+	case errA == nil:
+		return -1
+	case errB == nil:
+		return 1
+	}
+	return oci.CompareTags(a, b)
+}

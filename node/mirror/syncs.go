@@ -111,6 +111,24 @@ func (m *Mirror) TagFilters(from settings.Reader) (isMirrored func(repo string) 
 	}, err
 }
 
+// DescribeTagFilters returns one line for each setting that the results of TagFilters rest on.
+func (m *Mirror) DescribeTagFilters(from settings.Reader) (lines []string, err error) {
+	set, err := m.upstreams.LoadFrom(from)
+	if err != nil {
+		return nil, err
+	}
+	for _, u := range set.All() {
+		if !u.Adopted {
+			lines = append(lines, "upstream "+u.Folder)
+		}
+	}
+	plans, err := m.loadSyncPlans(from)
+	for _, p := range plans {
+		lines = append(lines, "sync "+p.Repo+describeSelection(p.Sync))
+	}
+	return lines, err
+}
+
 func (m *Mirror) loadSyncPlans(from settings.Reader) ([]*syncPlan, error) {
 	rows, err := outcomeTable().Rows(from)
 	if err != nil {

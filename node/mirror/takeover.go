@@ -61,6 +61,9 @@ func (m *Mirror) TakeOver(ctx context.Context, actor, host string, isForced bool
 		if u.IsOnline() && len(u.Allow)+len(u.Deny) > 0 {
 			p.Warnf("the repositories of %s that --allow or --deny exclude were not copied", u.Host)
 		}
+		if m.HasRetention != nil && m.HasRetention() {
+			p.Warnf("the retention rules now apply to the repositories of %s; their images count as pulled today, and flotilla tags shows when each tag goes", u.Host)
+		}
 		return m.upstreams.TakeOver(ctx, p, host)
 	})
 	if err == nil {
@@ -190,6 +193,7 @@ func (m *Mirror) adoptRepositories(ctx context.Context, u *upstreamConfig) (inco
 	if err := m.Catalog.Sync(ctx); err != nil {
 		return 0, err
 	}
+	began := m.Catalog.LogTime()
 	set := m.upstreams.Current() // before Images, whose lock a read of the settings would wait for
 	isOwned := func(repo string) bool {
 		owner := set.Lookup(repo)
@@ -206,6 +210,9 @@ func (m *Mirror) adoptRepositories(ctx context.Context, u *upstreamConfig) (inco
 	var failure error
 	for repo := range images {
 		n, err := m.adoptRepository(ctx, u, repo, images[repo])
+		if err == nil && m.DateTags != nil {
+			err = m.DateTags(ctx, repo, began, compareVersions)
+		}
 		if current := m.upstreams.Current().ByFolder(u.Folder); current != nil && current.Adopted {
 			return incomplete, nil // another node was faster
 		}

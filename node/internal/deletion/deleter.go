@@ -31,6 +31,7 @@ type Catalog interface {
 	Sync(ctx context.Context) error
 	NamedBy(repo string, d digest.Digest) ([]digest.Digest, error)
 	SyncTime(ctx context.Context) (time.Time, error)
+	KeepDeleted() (time.Duration, error)
 	ViewTags(fn func(*metadata.TagView) error) error
 	MarkSettings(ctx context.Context) (metadata.SettingsMark, error)
 	DeleteAll(ctx context.Context, mark metadata.SettingsMark, deletions ...metadata.Deletion) (everywhere bool, err error)
@@ -39,6 +40,9 @@ type Catalog interface {
 
 // Deleter implements api.Deleter.
 type Deleter struct {
+	// LoadReasons, if set, returns what the mesh's housekeeping respects. A preview names it.
+	LoadReasons func(context.Context) (Protection, Criteria, error)
+
 	catalog        Catalog
 	loadProtection func(isAdmin bool) (Protection, error)
 	planSlots      chan struct{}
@@ -108,7 +112,8 @@ func (d *Deleter) Delete(ctx context.Context, request admin.DeletionRequest) (ad
 	deletion := admin.Deletion{Plan: hashSteps(steps), Results: results, Transactions: len(batches)}
 	switch {
 	case request.Plan == "":
-		return deletion, nil
+		deletion.InUse, err = d.describeUse(ctx, steps)
+		return deletion, err
 	case request.Plan != deletion.Plan:
 		return admin.Deletion{}, errOutdated
 	case len(batches) > 1 && !request.InBatches:
@@ -130,6 +135,30 @@ func (d *Deleter) Delete(ctx context.Context, request admin.DeletionRequest) (ad
 	return deletion, nil
 }
 
+func (d *Deleter) describeUse(ctx context.Context, steps []step) (lines []string, err error) {
+	if d.LoadReasons == nil {
+		return nil, nil
+	}
+	protection, criteria, err := d.LoadReasons(ctx)
+	if err != nil { // settings that cannot be read must not keep a person from deleting
+		return []string{"it is not known whether this is pinned or in use"}, nil
+	}
+	err = d.catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		lines, err = describeUse(view, protection, criteria, steps)
+		return err
+	})
+	return lines, err
+}
+
+func (d *Deleter) acquirePlanSlot(ctx context.Context) (release func(), err error) {
+	select {
+	case d.planSlots <- struct{}{}:
+		return func() { <-d.planSlots }, nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
 var errOutdated = oci.ErrOutdated.Because("the tags or images have changed since the preview, and nothing was deleted; try again")
 
 // makePlan resolves the targets in one view of the current metadata.
@@ -140,12 +169,11 @@ func (d *Deleter) makePlan(ctx context.Context, targets []admin.DeletionTarget) 
 		}
 	}
 	progress.Begin(ctx, "finding what to delete")
-	select {
-	case d.planSlots <- struct{}{}:
-		defer func() { <-d.planSlots }()
-	case <-ctx.Done():
-		return nil, nil, context.Cause(ctx)
+	release, err := d.acquirePlanSlot(ctx)
+	if err != nil {
+		return nil, nil, err
 	}
+	defer release()
 	now, err := d.catalog.SyncTime(ctx)
 	if err != nil {
 		return nil, nil, err

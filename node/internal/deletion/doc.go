@@ -1,10 +1,13 @@
 // Package deletion decides what must stay and what goes with an image, for flotilla rm, retention and a
 // site's pruning. It also carries out flotilla rm: it previews and deletes tags, images with their platforms
-// and attachments, the untagged images of a repository, or all of it.
+// and attachments, the untagged images of a repository, or all of it. And it plans how to undo that.
 //
 //	deleter.go     Deleter: the preview, and the transactions; begin here
 //	targets.go     what each target of a request selects
-//	protection.go  Protection: why a tag or an image must stay
+//	protection.go  Protection: what the settings protect
+//	keeper.go      Keeper: the one answer to why a tag or an image must stay
+//	reasons.go     what a preview says of pins and pulls
+//	undelete.go    which deleted images and tags return together
 //	graph.go       which manifests go with an image, and in which order
 //	batches.go     how a large deletion is split into transactions
 //

@@ -40,7 +40,6 @@ type manifest struct {
 }
 
 func newGraph(view *metadata.TagView, repo string, protection Protection) *graph {
-	protection.IsSynced = nil // it cannot run inside the view
 	return &graph{view: view, repo: repo, protection: protection, manifests: map[digest.Digest]*manifest{}, subjectOfTag: map[string]digest.Digest{}}
 }
 

@@ -3,6 +3,7 @@ package deletion
 import (
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -20,15 +21,23 @@ type Reason string
 const (
 	Immutable Reason = "immutable"
 	Listed    Reason = "on the site list"
-	Synced    Reason = "copied from its upstream by a sync or a pin"
+	Synced    Reason = "copied from its upstream by a sync"
+	Pinned    Reason = "pinned"
+	AtSite    Reason = "served at a site"
+	Tagged    Reason = "tagged"
+	Pulled    Reason = "pulled"
+	// MaybePulled is the reason of an image whose recent pulls are not known.
+	MaybePulled Reason = "pulls are recorded only since"
+	// AttachedElsewhere is the reason of a referrer whose subject is in another repository.
+	AttachedElsewhere Reason = "attached to an image of another repository"
+	TooManyOwners     Reason = "part of very many images"
 )
 
 // Protection tells what one deleter must leave alone, as of one state of the settings. A nil function
-// protects nothing. Except for IsSynced, the functions run inside a metadata.TagView, so they must not call
-// the Catalog.
+// protects nothing. The functions run inside a metadata.TagView, so they must not call the Catalog.
 type Protection struct {
 	IsImmutable TagFilter
-	// IsSynced reports whether a sync or a pin would copy the tag from its upstream again.
+	// IsSynced reports whether a sync would copy the tag from its upstream again.
 	IsSynced TagFilter
 	// IsMirrored reports whether repo has an upstream. Only retention asks, and requires it.
 	IsMirrored func(repo string) bool
@@ -41,6 +50,15 @@ type Protection struct {
 	HasListed func(repo string) bool
 	// ListedAdvice tells a refused client how to get rid of a listed image.
 	ListedAdvice string
+
+	// Pins and IsAtSite count only for a Keeper: they stop the mesh's own housekeeping, and not a person.
+	Pins []Pin
+	// IsAtSite reports whether a site may still serve an image that lost its tags at the given time.
+	IsAtSite func(repo string, d digest.Digest, untaggedSince time.Time) bool
+
+	// Basis has one line for each setting that the protection rests on. If a line goes, something may have
+	// lost its protection.
+	Basis []string
 }
 
 // FindTagReason returns why a tag must stay.

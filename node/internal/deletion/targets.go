@@ -3,7 +3,6 @@ package deletion
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -268,7 +267,7 @@ func (p *repoPlan) checkNoParentStays(d digest.Digest) error {
 }
 
 func (p *repoPlan) shortName(d digest.Digest) string {
-	return fmt.Sprintf("%s@%s:%.12s", p.repo, d.Algorithm(), d.Encoded())
+	return p.repo + "@" + shortDigest(d)
 }
 
 // countKeptTags sets KeptTags, the number of tags that remain on the image, in the result of each target that

@@ -24,7 +24,8 @@ const (
 	purgeRetryDelay = 3 * time.Second
 )
 
-// deleteExpired deletes the images that were dropped droppedTTL ago. Garbage collection frees their bytes.
+// deleteExpired deletes the images that were dropped droppedTTL ago, unless they are still pulled.
+// Garbage collection frees their bytes.
 func (a *Applier) deleteExpired(ctx context.Context, now time.Time) error {
 	a.deleting.Lock()
 	defer a.deleting.Unlock()
@@ -43,13 +44,34 @@ func (a *Applier) deleteExpired(ctx context.Context, now time.Time) error {
 		}
 	}
 	for i, image := range view.Dropped {
-		if now.Sub(image.Since) >= droppedTTL && !isBase[image.imageRef] || len(view.Dropped)-i > maxDropped {
+		isExpired := now.Sub(image.Since) >= droppedTTL && !isBase[image.imageRef]
+		if isExpired {
+			isInUse, err := a.isInUse(image.imageRef, now)
+			if isExpired = !isInUse; err != nil {
+				return err
+			}
+		}
+		if isExpired || len(view.Dropped)-i > maxDropped {
 			if err := plan.addImage(ctx, image.imageRef); err != nil {
 				return err
 			}
 		}
 	}
 	return plan.execute(ctx)
+}
+
+// isInUse reports whether a client here has pulled the image within droppedTTL, or may have.
+func (a *Applier) isInUse(image imageRef, now time.Time) (isInUse bool, err error) {
+	err = a.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+		keeper, err := deletion.Protection{}.NewKeeper(view, image.Repo)
+		if err != nil {
+			return err
+		}
+		reasons, err := keeper.FindReasons(image.Digest, deletion.Criteria{UsedAfter: now.Add(-droppedTTL), Day: 24 * time.Hour})
+		isInUse = slices.ContainsFunc(reasons, deletion.Finding.IsUse)
+		return err
+	})
+	return isInUse, err
 }
 
 // MakeRoom frees about the given bytes at once, and reports whether it freed any. It deletes dropped
@@ -223,7 +245,7 @@ func (p *deletionPlan) execute(ctx context.Context) error {
 	}
 	catalog := p.applier.cfg.Catalog
 	for _, m := range slices.Backward(p.manifests) {
-		if _, err := catalog.DeleteTagged(ctx, m.Repo, m.Digest, m.tags); err != nil && !isAbsent(err) {
+		if _, err := catalog.DeleteTagged(metadata.WithoutUndo(ctx), m.Repo, m.Digest, m.tags); err != nil && !isAbsent(err) {
 			return err
 		}
 	}

@@ -16,7 +16,7 @@
 //	survey.go     what all nodes have heard
 //	status.go     the state of each site; counts and warnings
 //	where.go      which sites serve an image
-//	retention.go  the images that sites still need at the centre
+//	retention.go  the tags and images that sites still need at the centre
 //
 // # Cost
 //

@@ -2,13 +2,16 @@ package fleet
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
 // maxListLag is how much older than its report a site's newest list can be, beside its poll interval.
@@ -20,7 +23,7 @@ type imageID struct {
 }
 
 // SiteImages returns a filter for the untagged images that a site may still serve. The centre needs
-// them as the bases of deltas.
+// them as the bases of deltas. It reads this node's replica.
 //
 // A site reports only the hashes of its lists. If this node does not remember one, as after a restart,
 // the site may have any image of its pins' repositories that had a tag when it got that list.
@@ -28,7 +31,7 @@ func (c *Centre) SiteImages(ctx context.Context) (func(repo string, d digest.Dig
 	if c.CountSites() == 0 {
 		return func(string, digest.Digest, time.Time) bool { return false }, nil
 	}
-	e, err := c.syncEvaluation(ctx)
+	e, err := c.awaitEvaluation(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -73,19 +76,28 @@ func (v siteView) estimateListTime() time.Time {
 	return v.site.Enrolled.Add(-maxListLag)
 }
 
-// PinnedTags returns a filter for the tags that a pin for sites selects now.
-func (c *Centre) PinnedTags(ctx context.Context) (func(repo, tag string) bool, error) {
-	e, err := c.syncEvaluation(ctx)
-	if err != nil {
-		return nil, err
+// ProtectPinned adds to protection the tags that the pins for sites select. from may be a plan.
+func ProtectPinned(protection deletion.Protection, from settings.Reader) (deletion.Protection, error) {
+	pins, err := settings.Compile(newPinTable(nil), from, func(row settings.Row[admin.SitePin]) (*pinResult, error) { return compilePin(row.Value) })
+	for _, p := range pins {
+		protection.Basis = append(protection.Basis, fmt.Sprint("site pin ", p.id, " ", p.Newest))
+		protection.Pins = append(protection.Pins, deletion.Pin{
+			Holder: "sites " + p.Selector().String(), SelectsRepository: p.selector.SelectsRepository, SelectTags: p.selectTagsOf,
+			NamesTags: p.Tag != "" || p.Newest > 0,
+		})
 	}
-	selected := map[sitelist.Name]bool{}
-	for _, p := range e.pins {
-		for _, repo := range p.repos {
-			for _, image := range repo.images {
-				selected[image.Name()] = true
-			}
-		}
+	return protection, err
+}
+
+// selectTagsOf returns a filter for the tags of repo that p puts on its sites' lists.
+func (p *pinResult) selectTagsOf(view *metadata.TagView, repo string) (func(tag string) bool, error) {
+	if p.Newest == 0 {
+		return p.selector.MatchesTag, nil
 	}
-	return func(repo, tag string) bool { return selected[sitelist.Name{Repo: repo, Tag: tag}] }, nil
+	tags, err := (&repoReader{view: view, repo: repo}).listTagsToCopy(p)
+	isSelected := map[string]bool{}
+	for _, tag := range tags {
+		isSelected[tag.Name] = true
+	}
+	return func(tag string) bool { return isSelected[tag] }, err
 }

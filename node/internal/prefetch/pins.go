@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 
@@ -20,9 +21,11 @@ import (
 // MaxPins limits the pins of a mesh, because each may be tried on every blob.
 const MaxPins = 256
 
-func (s *Service) pinTable() settings.Table[admin.Pin] {
-	return settings.Table[admin.Pin]{Prefix: "pin/", Noun: "pins", Max: MaxPins, Log: s.cfg.Log}
+func newPinTable(log *slog.Logger) settings.Table[admin.Pin] {
+	return settings.Table[admin.Pin]{Prefix: "pin/", Noun: "pins", Max: MaxPins, Log: log}
 }
+
+func (s *Service) pinTable() settings.Table[admin.Pin] { return newPinTable(s.cfg.Log) }
 
 // pinRowID returns the ID under which a pin is stored.
 func pinRowID(p admin.Pin) string {

@@ -8,6 +8,8 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
@@ -73,12 +75,13 @@ type reason int
 
 const (
 	isDue reason = iota
+	isRecent
 	hasNoRule
 	ruleKeepsAll
 	isMirrored
 	isAmongNewest
-	isRecent
 	isProtected
+	isLastImage
 )
 
 // verdict is the decision about one tag.
@@ -86,25 +89,62 @@ type verdict struct {
 	reason reason
 	rule   *rule // nil for hasNoRule
 	rank   int   // for isAmongNewest
+	// until is when the rule's periods end, unless the tag is pushed or pulled again. It is zero for a tag that only
+	// newer images have displaced, and for the reasons from hasNoRule to isAmongNewest.
+	until    time.Time
+	isPulled bool // until counts from a pull
 
-	protectedAs deletion.Reason // for isProtected
+	protectedAs deletion.Finding // for isProtected
 }
+
+// goesWithTime reports whether the tag is due, or will be at v.until.
+func (v verdict) goesWithTime() bool { return v.reason == isDue || v.reason == isRecent }
 
 // judge decides about the tags of one repository.
 type judge struct {
 	repo       string
 	rules      ruleList // those that match repo
 	rankings   map[*rule]ranking
-	protection deletion.Protection
+	keeper     *deletion.Keeper
+	uses       metadata.Uses
+	lastImage  digest.Digest // stays because age would take all other tags; may be empty
 	isMirrored bool
+	day        time.Duration
 	now        time.Time
 }
 
-// newJudge returns a judge without rankings.
-func (p policy) newJudge(repo string, now time.Time) judge {
-	j := judge{repo: repo, rules: p.rules.forRepository(repo), protection: p.protection, now: now}
-	j.isMirrored = len(j.rules) > 0 && p.protection.IsMirrored(repo)
-	return j
+// newJudge returns the judge of repo, which has these tags. The judge outlasts the view.
+func (p policy) newJudge(view *metadata.TagView, repo string, tags []metadata.TagDetails, now time.Time) (j judge, err error) {
+	j = judge{repo: repo, rules: p.rules.forRepository(repo), day: p.day, now: now}
+	if len(j.rules) == 0 {
+		return j, nil
+	}
+	if j.keeper, err = p.protection.NewKeeper(view, repo); err != nil {
+		return j, err
+	}
+	j.isMirrored, j.rankings = p.protection.IsMirrored(repo), rankImages(j.rules, tags)
+	j.uses, err = view.Uses(repo)
+	j.lastImage = j.findLastImage(tags)
+	return j, err
+}
+
+// findLastImage returns the image whose tags would go last, or "" if some tag stays whatever its age.
+func (j judge) findLastImage(tags []metadata.TagDetails) digest.Digest {
+	var last metadata.TagDetails
+	var lastUntil time.Time
+	for _, tag := range tags {
+		if oci.AttachedTo(tag.Name) != "" {
+			continue
+		}
+		v := j.decide(tag)
+		if !v.goesWithTime() {
+			return ""
+		}
+		if last.Name == "" || cmp.Or(v.until.Compare(lastUntil), tag.Set.Compare(last.Set), oci.CompareTags(tag.Name, last.Name)) > 0 {
+			last, lastUntil = tag, v.until
+		}
+	}
+	return last.Digest
 }
 
 func (j judge) decide(tag metadata.TagDetails) verdict {
@@ -121,12 +161,30 @@ func (j judge) decide(tag metadata.TagDetails) verdict {
 		v.reason = isMirrored
 	case v.rank <= v.rule.Newest:
 		v.reason = isAmongNewest
-	case v.rule.keepFor > 0 && j.now.Before(tag.Set.Add(v.rule.keepFor)):
-		v.reason = isRecent
 	default:
-		if v.protectedAs = j.protection.FindTagReason(j.repo, tag.Name); v.protectedAs != "" {
-			v.reason = isProtected
-		}
+		j.decideByAge(tag, &v)
 	}
 	return v
+}
+
+// decideByAge completes the verdict about a tag that its rule does not keep for its rank.
+func (j judge) decideByAge(tag metadata.TagDetails, v *verdict) {
+	r := v.rule
+	if r.keepFor > 0 {
+		v.until = tag.Set.Add(r.keepFor)
+	}
+	if used := deletion.LastUse(j.uses.Of(tag.Digest), tag.Set, j.day); !used.IsZero() && !r.ignores(admin.IgnorePulls) {
+		if until := used.Add(r.keepAfterPull(j.day)); until.After(v.until) {
+			v.until, v.isPulled = until, true
+		}
+	}
+	v.protectedAs = j.keeper.FindTagReason(tag.Name, deletion.Criteria{IgnoresRepositoryPins: r.ignores(admin.IgnoreRepositoryPins)})
+	switch {
+	case v.protectedAs.Reason != "":
+		v.reason = isProtected
+	case tag.Digest == j.lastImage && !r.ignores(admin.IgnoreLastImage):
+		v.reason = isLastImage
+	case j.now.Before(v.until):
+		v.reason = isRecent
+	}
 }

@@ -1,40 +1,36 @@
 package retention
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
 // A client reads a long list of tags in many pages, and each needs the ranks among all tags. So the
-// ranks of one repository with more than minCachedTags are kept for rankingTTL.
+// judge of one repository with more than minCachedTags is kept for judgeTTL.
 const (
 	minCachedTags = 1000
-	rankingTTL    = 10 * time.Second
+	judgeTTL      = 10 * time.Second
 )
 
-type cachedRanking struct {
-	of       *snapshot
-	repo     string
-	rankings map[*rule]ranking
+type cachedJudge struct {
+	judge
+	revision uint64 // of the settings
 	expires  time.Time
 }
 
 // ExplainTags implements api.Retention.
 func (s *Service) ExplainTags(repo string, tags []metadata.TagDetails) (map[string]*admin.TagRetention, error) {
-	current, err := s.currentSnapshot()
-	if err != nil {
-		return nil, err
-	}
-	j := current.newJudge(repo, s.cfg.Now())
-	if len(j.rules) == 0 {
-		return nil, nil
-	}
-	if j.rankings, err = s.loadRankings(current, j); err != nil {
+	j, err := s.loadJudge(repo)
+	if err != nil || len(j.rules) == 0 {
 		return nil, err
 	}
 	reasons := make(map[string]*admin.TagRetention, len(tags))
@@ -49,23 +45,111 @@ func (s *Service) ExplainTags(repo string, tags []metadata.TagDetails) (map[stri
 	return reasons, nil
 }
 
-func (s *Service) loadRankings(current *snapshot, j judge) (map[*rule]ranking, error) {
-	if !slices.ContainsFunc(j.rules, func(r *rule) bool { return r.Newest > 0 }) {
-		return nil, nil
+// loadJudge returns a judge for explanations, which may be some seconds old.
+func (s *Service) loadJudge(repo string) (j judge, _ error) {
+	revision := s.cfg.Settings.Version()
+	current, err := s.currentSnapshot()
+	if err != nil || len(current.rules.forRepository(repo)) == 0 {
+		return j, err
 	}
-	if last := s.lastRanking.Load(); last != nil && last.of == current && last.repo == j.repo && time.Now().Before(last.expires) {
-		return last.rankings, nil
+	if last := s.lastJudge.Load(); last != nil && last.revision == revision && last.repo == repo && time.Now().Before(last.expires) {
+		return last.judge, nil
 	}
-	tags, err := s.readTags(j.repo)
-	if err != nil {
-		return nil, err
-	}
-	rankings := rankImages(j.rules, tags)
-	if len(tags) > minCachedTags {
-		s.lastRanking.Store(&cachedRanking{current, j.repo, rankings, time.Now().Add(rankingTTL)})
-	}
-	return rankings, nil
+	err = s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+		tags, err := view.TagsByImage(repo)
+		if err == nil {
+			j, err = current.newJudge(view, repo, tags, s.cfg.Now())
+		}
+		if err == nil && len(tags) > minCachedTags {
+			s.lastJudge.Store(&cachedJudge{j, revision, time.Now().Add(judgeTTL)})
+		}
+		return err
+	})
+	return j, err
 }
+
+// loadPolicyForReads returns the current policy, with the images that sites had some seconds ago.
+func (s *Service) loadPolicyForReads(ctx context.Context) (p policy, _ error) {
+	current, err := s.currentSnapshot()
+	if err != nil {
+		return p, err
+	}
+	p = current.policy
+	p.protection.IsAtSite, err = s.loadRecentSiteImages(ctx)
+	return p, err
+}
+
+// LoadReasons returns what housekeeping respects now, with the pulls of the last week.
+func (s *Service) LoadReasons(ctx context.Context) (deletion.Protection, deletion.Criteria, error) {
+	p, err := s.loadPolicyForReads(ctx)
+	return p.protection, deletion.Criteria{UsedAfter: s.cfg.Now().Add(-daysPerWeek * p.day), Day: p.day}, err
+}
+
+// ExplainImage implements api.ImageExplainer. It says why the manifest d of repo stays, or when it goes.
+func (s *Service) ExplainImage(ctx context.Context, repo string, d digest.Digest) (e admin.ImageRetention, _ error) {
+	p, err := s.loadPolicyForReads(ctx)
+	if err != nil {
+		return e, err
+	}
+	tagJudge, err := s.loadJudge(repo)
+	if err != nil {
+		return e, err
+	}
+	err = s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+		j, err := p.newUntaggedJudge(view, repo)
+		if err == nil {
+			e, err = j.explainImage(d, tagJudge, s.cfg.Now())
+		}
+		return err
+	})
+	return e, err
+}
+
+// explainImage lists the reasons of d. It sets Goes only for an image of its own, whose reasons all end with time.
+func (j untaggedJudge) explainImage(d digest.Digest, tagJudge judge, now time.Time) (e admin.ImageRetention, _ error) {
+	m, err := j.view.Relations(j.repo, d)
+	if err != nil {
+		return e, err
+	}
+	use, err := j.view.Use(j.repo, d)
+	if err != nil {
+		return e, err
+	}
+	criteria := j.criteria()
+	criteria.UsedAfter = now.Add(-max(j.keep, daysPerWeek*j.day))
+	findings, err := j.keeper.FindReasons(d, criteria)
+	if err != nil {
+		return e, err
+	}
+	e.LastPull, e.Reasons = use.Pulled, []string{}
+	goes := j.keep > 0 && len(m.Parents) == 0 && m.Subject == ""
+	for _, f := range findings {
+		e.Reasons = append(e.Reasons, f.String())
+		goes = goes && f.Of == "" && (f.Reason == deletion.Tagged || f.IsUse())
+	}
+	since := m.UntaggedSince
+	for _, tag := range m.Tags {
+		v := tagJudge.decide(tag)
+		if v.reason == isLastImage && !slices.Contains(e.Reasons, lastImageReason) {
+			e.Reasons = append(e.Reasons, lastImageReason)
+		}
+		goes, since = goes && v.goesWithTime(), latest(since, now, v.until)
+	}
+	if len(m.Tags) == 0 && goes {
+		if last, err := j.findLastImage(); err != nil || last == d {
+			e.Reasons = append(e.Reasons, lastImageReason)
+			return e, err
+		}
+	}
+	if goes {
+		e.Goes = latest(now, j.findEnd(since, use)).UTC()
+	}
+	return e, nil
+}
+
+const lastImageReason = "last image of the repository"
+
+func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
 
 func (v verdict) explain(tag metadata.TagDetails) string {
 	text := ""
@@ -76,7 +160,7 @@ func (v verdict) explain(tag metadata.TagDetails) string {
 		}
 		return "no rule matches"
 	case isProtected:
-		return string(v.protectedAs)
+		return v.protectedAs.String()
 	case ruleKeepsAll:
 		text = "always kept"
 	case isMirrored:
@@ -84,7 +168,11 @@ func (v verdict) explain(tag metadata.TagDetails) string {
 	case isAmongNewest:
 		text = fmt.Sprintf("%snewest of %d", formatOrdinal(v.rank), v.rule.Newest)
 	case isRecent:
-		text = "kept until " + tag.Set.Add(v.rule.keepFor).UTC().Format("2006-01-02 15:04 UTC")
+		if text = "kept until " + v.until.UTC().Format("2006-01-02 15:04 UTC"); v.isPulled {
+			text += " for its use"
+		}
+	case isLastImage:
+		text = lastImageReason
 	case isDue:
 		text = "will be removed"
 	}

@@ -15,10 +15,6 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
-// minOverdue is the number of overdue tags that never needs a confirmation after the first pass. A
-// small registry that was off for a weekend has some.
-const minOverdue = 10
-
 // errOvertaken ends a pass whose decisions a concurrent change has outdated. The next one follows soon.
 var errOvertaken = oci.ErrConflict.Because("the retention rules or the tags have changed meanwhile; try again")
 
@@ -32,11 +28,11 @@ func (s *Service) RunIfDue(ctx context.Context) {
 	}
 	current, err := s.currentSnapshot()
 	if err == nil {
-		isIdle := len(current.rules) == 0 && !current.isPaused()
-		if isIdle || current.latestRevision == s.schedule.revision && time.Now().Before(s.schedule.next) {
+		isUnchanged := current.latestRevision == s.schedule.revision && current.basis == s.schedule.basis
+		if current.isIdle() && current.isAtRest() || isUnchanged && time.Now().Before(s.schedule.next) {
 			return
 		}
-		s.schedule.revision = current.latestRevision
+		s.schedule.revision, s.schedule.basis = current.latestRevision, current.basis
 		s.schedule.next = time.Now().Add(s.cfg.passInterval())
 		if wait := current.progress.Starts.Sub(s.cfg.Now()); wait > 0 && wait < s.cfg.passInterval() {
 			s.schedule.next = time.Now().Add(wait)
@@ -59,20 +55,20 @@ func (s *Service) runPass(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for range 2 { // the write that activates the rules outdates the first mark
+	for range 3 { // each write of the progress outdates the mark
 		mark, err := s.cfg.Catalog.MarkSettings(ctx)
 		if err != nil {
 			return err
 		}
 		current, err := s.currentSnapshot()
-		if err != nil || current.rulesRevision == 0 {
+		if err != nil || !current.hasProgress() {
 			return err
 		}
 		next, repos, err := s.computeNextProgress(ctx, current, now)
 		if err != nil {
 			return err
 		}
-		if next == current.progress && next.IsActive {
+		if next.equals(current.progress) && next.IsActive {
 			return s.removeDueTags(ctx, current, mark, repos, now)
 		}
 		if err := s.storeProgress(ctx, current, next); err != nil || !next.IsActive {
@@ -82,46 +78,13 @@ func (s *Service) runPass(ctx context.Context) error {
 	return errOvertaken
 }
 
-// computeNextProgress returns the next progress record of the rules, and the repositories with due tags. The
-// rules are active only once the start delay has passed, and while the guard against unconfirmed mass
-// deletions does not hold them.
-func (s *Service) computeNextProgress(ctx context.Context, current *snapshot, now time.Time) (next progressRecord, repos []string, err error) {
-	next = current.progress
-	// A later start than this was set by clocks that have been corrected since.
-	if latest := s.cfg.Now().Add(s.cfg.startDelay()); next.Starts.IsZero() || next.Starts.Sub(latest) > s.cfg.startDelay() {
-		next.Starts = latest.UTC()
-	}
-	overdueAt, tolerated := now.Add(-s.cfg.overdueAge()), minOverdue
-	if !next.IsSettled { // all that the change itself has made due counts
-		tolerated = 0
-		if changed := next.Starts.Add(-s.cfg.startDelay()); changed.After(overdueAt) {
-			overdueAt = changed
-		}
-	}
-	var all, due, overdue int
-	err = s.surveyMesh(ctx, current.policy, now, func(r repoSurvey) error {
-		if all += r.counted; len(r.due) > 0 {
-			repos, due, overdue = append(repos, r.repo), due+len(r.listDue()), overdue+r.countDueAt(overdueAt)
-		}
-		return nil
-	})
-	next.Held = 0
-	if unconfirmed := overdue - next.Confirmed; unconfirmed > tolerated && exceedsTenth(unconfirmed, all) {
-		next.Held = due
-	}
-	next.IsActive = next.Held == 0 && !now.Before(next.Starts)
-	return next, repos, err
-}
-
-func exceedsTenth(part, all int) bool { return 10*part > all }
-
 func (s *Service) storeProgress(ctx context.Context, current *snapshot, next progressRecord) error {
-	if next == current.progress {
+	if next.equals(current.progress) {
 		return nil
 	}
 	_, err := settings.Update(ctx, s.cfg.Settings, metadata.RetentionActor, func(p *settings.Plan) error { return s.stageProgress(p, current, next) })
 	if err == nil && next.Held > 0 && current.progress.Held == 0 {
-		s.cfg.Log.Warn(describeHold(next.Held))
+		s.cfg.Log.Warn(describeHold(next))
 	}
 	return err
 }
@@ -133,7 +96,7 @@ func (s *Service) removeDueTags(ctx context.Context, current *snapshot, mark met
 	for _, repo := range repos {
 		r, err := s.surveyRepository(current.policy, repo, now)
 		if err == nil {
-			err = s.removeFromRepository(ctx, mark, r)
+			err = s.removeFromRepository(ctx, mark, r, current.progress.Unreachable == "")
 		}
 		if errors.Is(err, oci.ErrConflict) {
 			conflict = err
@@ -147,13 +110,17 @@ func (s *Service) removeDueTags(ctx context.Context, current *snapshot, mark met
 	if conflict != nil {
 		return conflict
 	}
+	if current.progress.Unreachable != "" {
+		return nil
+	}
 	s.lastPass.Store(s.cfg.Now().Unix())
 	next := current.progress
 	next.IsSettled, next.Confirmed = true, 0
 	return s.storeProgress(ctx, current, next)
 }
 
-func (s *Service) removeFromRepository(ctx context.Context, mark metadata.SettingsMark, r repoSurvey) error {
+// removeFromRepository removes the due tags. Unless arePullsKnown, it leaves those that a pull could keep.
+func (s *Service) removeFromRepository(ctx context.Context, mark metadata.SettingsMark, r repoSurvey, arePullsKnown bool) error {
 	imageTimes := map[digest.Digest]time.Time{}
 	for _, tag := range r.tags {
 		if tag.Set.After(imageTimes[tag.Digest]) {
@@ -161,9 +128,14 @@ func (s *Service) removeFromRepository(ctx context.Context, mark metadata.Settin
 		}
 	}
 	for _, rule := range r.rules {
+		if !arePullsKnown && !rule.ignores(admin.IgnorePulls) {
+			continue
+		}
 		d := metadata.Deletion{Repo: r.repo}
 		if len(r.due[rule]) > 0 && rule.Newest > 0 { // the tags are due only while these images are newer than theirs
 			d.Kept, d.ImageTimes = r.rankings[rule].newest[:rule.Newest], imageTimes
+		} else if r.survivor.Name != "" { // or they may be the last
+			d.Kept = []metadata.TagDetails{r.survivor}
 		}
 		for d.Tags = range slices.Chunk(r.due[rule], deletion.BatchSize) {
 			if _, err := s.cfg.Catalog.DeleteAll(ctx, mark, d); err != nil {

@@ -2,6 +2,7 @@ package retention
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -20,6 +21,11 @@ const (
 	field   = "retention"
 	forever = "forever"
 )
+
+// daysPerWeek scales the periods that are a week long to Config.LinkAge.
+const daysPerWeek = 7
+
+var ignorable = []string{admin.IgnorePulls, admin.IgnoreLastImage, admin.IgnoreRepositoryPins}
 
 // rule is a validated admin.RetentionRule.
 type rule struct {
@@ -45,6 +51,11 @@ func compileRules(given []admin.RetentionRule, linkAge time.Duration) (rules rul
 		}
 		r.compilePatterns(report)
 		r.compileLimits(linkAge, report)
+		for _, reason := range r.Ignore {
+			if !slices.Contains(ignorable, reason) {
+				report("ignore", "%.40q is none of %s", reason, strings.Join(ignorable, ", "))
+			}
+		}
 		rules = append(rules, r)
 	}
 	return rules, problems
@@ -142,6 +153,17 @@ func (rules ruleList) forTag(tag string) *rule {
 }
 
 func (r *rule) keepsAllTags() bool { return r.Newest == 0 && r.keepFor == 0 }
+
+// ignores reports whether the rule lists a reason in Ignore. A nil rule lists none.
+func (r *rule) ignores(reason string) bool { return r != nil && slices.Contains(r.Ignore, reason) }
+
+// keepAfterPull returns how long a pull keeps the tags of an image.
+func (r *rule) keepAfterPull(day time.Duration) time.Duration {
+	if r.Newest > 0 {
+		return max(r.keepFor, daysPerWeek*day)
+	}
+	return r.keepFor
+}
 
 // describe returns one line for each rule. The lines have no numbers, so that the difference between
 // two lists shows only the rules that have changed.

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
@@ -43,6 +44,7 @@ func (c section) NewDraft() settings.Draft {
 		Stage: func(ctx context.Context, p *settings.Plan, src *settings.Source) ([]string, error) {
 			return c.s.stageRules(ctx, p, src, given)
 		},
+		Review: c.s.reviewLiftedProtections,
 	}
 }
 
@@ -67,6 +69,7 @@ func normalizeRules(p *settings.Plan, given []admin.RetentionRule, stored ruleLi
 	for i := range rules {
 		r := &rules[i]
 		r.For, r.Untagged = normalizeDuration(r.For), normalizeDuration(r.Untagged)
+		r.Ignore = slices.Compact(slices.Sorted(slices.Values(r.Ignore)))
 		r.Repositories = resolve.ResolveRule(p, r.Repositories, slices.Contains(storedLines, describeRule(*r)))
 	}
 	return rules, nil
@@ -101,6 +104,9 @@ func (s *Service) stageRules(ctx context.Context, p *settings.Plan, src *setting
 	if s.cfg.FeatureLevel() < admin.LevelZones {
 		return nil, src.Locate(field, oci.ErrUnsupported.Because("retention rules need all members to run this release, at feature level %d", admin.LevelZones))
 	}
+	if !s.hasLifecycleLevel() && slices.ContainsFunc(rules, func(r *rule) bool { return len(r.Ignore) > 0 }) {
+		return nil, src.Locate(field, oci.ErrUnsupported.Because("ignore needs all members to run this release, at feature level %d", metadata.LevelLifecycle))
+	}
 	record := rulesRecord{Rules: given}
 	// Nobody could answer for an unattended change, so the guard of the pass asks instead.
 	if s.cfg.Catalog != nil && len(rules) > 0 && !p.Options().IsUnattended {
@@ -115,12 +121,15 @@ func (s *Service) stageRules(ctx context.Context, p *settings.Plan, src *setting
 // reviewChange tells the operator what new rules would remove, and returns the number of confirmed
 // deletions. It refuses a mass deletion that is not confirmed.
 func (s *Service) reviewChange(ctx context.Context, p *settings.Plan, rules ruleList) (confirmed int, err error) {
-	protection, err := s.cfg.Protection(p)
+	planned, err := s.newPolicy(p, rules, s.cfg.PlannedKeepUntagged(p))
 	if err != nil {
 		return 0, err
 	}
-	status, err := s.preview(ctx, policy{rules, protection})
+	status, err := s.preview(ctx, planned, s.cfg.Now())
 	if err != nil {
+		return 0, err
+	}
+	if err := s.warnOfPatterns(p, planned, status); err != nil {
 		return 0, err
 	}
 	s.warnOfEffects(p, status)
@@ -138,6 +147,31 @@ func (s *Service) reviewChange(ctx context.Context, p *settings.Plan, rules rule
 	return 0, oci.ErrDenied.Because("nothing was applied: %s; "+advice, s.summarize(status), status.Due)
 }
 
+// reviewLiftedProtections tells the operator what a document makes due by ending a protection, or by a shorter
+// keepUntagged. The pass makes such deletions wait, and its guard judges them.
+func (s *Service) reviewLiftedProtections(ctx context.Context, p *settings.Plan) error {
+	if s.cfg.Catalog == nil || p.Options().IsUnattended {
+		return nil
+	}
+	current, err := s.currentSnapshot()
+	if err != nil {
+		return nil // a document must be able to repair the rules
+	}
+	_, rules, err := s.loadRules(p)
+	if err != nil || !slices.Equal(rules.describe(), current.rules.describe()) { // reviewChange has covered it
+		return err
+	}
+	planned, err := s.newPolicy(p, rules, s.cfg.PlannedKeepUntagged(p))
+	if err != nil || len(rules) == 0 && planned.basis.KeepUntagged == 0 || !planned.basis.lifts(current.basis) && !planned.basis.shortens(current.basis) {
+		return err
+	}
+	status, err := s.preview(ctx, planned, s.cfg.Now())
+	if err == nil && (status.Due > 0 || status.DueImages > 0 || status.Large != nil) {
+		s.warnOfEffects(p, status)
+	}
+	return err
+}
+
 func (s *Service) summarize(status admin.RetentionStatus) string {
 	if status.Due == 0 {
 		return "the retention rules would remove none of the " + admin.Pluralize(status.Tags, "tag", "tags") + " now"
@@ -146,16 +180,62 @@ func (s *Service) summarize(status admin.RetentionStatus) string {
 		admin.Pluralize(status.Tags, "tag", "tags"), admin.Pluralize(status.Repositories, "repository", "repositories"), s.cfg.FormatSize(status.Bytes))
 }
 
-func (s *Service) warnOfEffects(p *settings.Plan, status admin.RetentionStatus) {
+// warnOfPatterns warns of rules and patterns that decide about nothing, and of rules that delete images.
+func (s *Service) warnOfPatterns(p *settings.Plan, planned policy, status admin.RetentionStatus) error {
 	for i, r := range status.Rules {
 		if r.Tags == 0 && r.Rule.Untagged == "" {
 			p.Warnf("retention rule %d decides about no tag now; check its patterns, and the rules before it", i+1)
+		} else if unmatched, err := s.listUnmatchedPatterns(planned.rules[i]); err != nil {
+			return err
+		} else if len(unmatched) > 0 {
+			p.Warnf("in retention rule %d, no tag matches %s now; patterns are not regular expressions, and only * is special", i+1, strings.Join(unmatched, " or "))
 		}
 		if r.Rule.Untagged != "" && r.Rule.Untagged != forever {
-			p.Warnf("retention rule %d deletes images that have had no tag for %s, also those that clients pull by digest", i+1, r.Rule.Untagged)
+			p.Warnf("retention rule %d deletes images that have had no tag for %s%s", i+1, r.Rule.Untagged, s.describeRoleOfPulls(planned.rules[i]))
 		}
 	}
-	p.Warnf("%s; deletions begin an hour after the change", s.summarize(status))
+	return nil
+}
+
+func (s *Service) describeRoleOfPulls(r *rule) string {
+	if r.ignores(admin.IgnorePulls) || !s.hasLifecycleLevel() {
+		return ", also those that clients pull by digest"
+	}
+	return ", and no pull"
+}
+
+// listUnmatchedPatterns returns the tag patterns of r that match no tag in its repositories.
+func (s *Service) listUnmatchedPatterns(r *rule) ([]string, error) {
+	unmatched := slices.Clone(r.Tags)
+	err := s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+		return view.EachRepository(func(repo string) error {
+			if len(unmatched) == 0 || !r.selector.SelectsRepository(oci.Components(repo)) {
+				return nil
+			}
+			_, err := view.HasTag(repo, func(tag string) bool {
+				unmatched = slices.DeleteFunc(unmatched, func(pattern string) bool { return oci.MatchTag(pattern, tag) })
+				return len(unmatched) == 0
+			})
+			return err
+		})
+	})
+	return unmatched, err
+}
+
+// warnOfEffects says what goes, and what only pins keep.
+func (s *Service) warnOfEffects(p *settings.Plan, status admin.RetentionStatus) {
+	if len(status.Rules) > 0 {
+		p.Warnf("%s; deletions begin an hour after the change", s.summarize(status))
+	}
+	if status.DueImages > 0 {
+		p.Warnf("%s would be deleted, beginning an hour after the change; flotilla space --untagged lists them", admin.Pluralize(status.DueImages, "untagged image", "untagged images"))
+	}
+	if status.Large != nil && status.NumberToConfirm() > status.Due {
+		p.Warnf("%s would go within a week, more than a tenth of all; that needs flotilla retention confirm %d", status.Large, status.NumberToConfirm())
+	}
+	if status.KeptByPins > 0 {
+		p.Warnf("pins keep %s that the rules would remove; a rule with ignore: [%s] disregards the pins that name no tag", admin.Pluralize(status.KeptByPins, "tag", "tags"), admin.IgnoreRepositoryPins)
+	}
 	listed := min(status.Pinned, len(status.DueTags))
 	if status.Pinned > 0 {
 		p.Warnf("pinned tags would go: %s", formatTagList(status.DueTags[:listed], status.Pinned))

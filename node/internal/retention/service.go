@@ -20,11 +20,15 @@ const defaultLinkAge = 24 * time.Hour
 // Catalog is the part of metadata.Catalog that a Service uses.
 type Catalog interface {
 	Cluster() metadata.Cluster
+	LogTime() time.Time
+	SetTags(ctx context.Context, targets []metadata.TagTarget) error
 	ViewTags(fn func(*metadata.TagView) error) error
 	ConfirmedTime(ctx context.Context) (time.Time, error)
 	MarkSettings(ctx context.Context) (metadata.SettingsMark, error)
 	DeleteAll(ctx context.Context, mark metadata.SettingsMark, deletions ...metadata.Deletion) (everywhere bool, err error)
 }
+
+type siteFilter = func(repo string, d digest.Digest, untaggedSince time.Time) bool
 
 // Config connects a Service. All fields but LinkAge and Now are required.
 type Config struct {
@@ -33,11 +37,15 @@ type Config struct {
 	FeatureLevel func() uint32
 	// Protection returns the protection under the given settings, which may be those of a plan.
 	Protection func(from settings.Reader) (deletion.Protection, error)
-	// PinnedTags returns a filter for the tags that a pin selects, for a zone or for sites.
-	PinnedTags func(ctx context.Context) (func(repo, tag string) bool, error)
+	// CollectPulls has every member store the pulls that it has seen, and returns the names of those that did not.
+	CollectPulls func(ctx context.Context) (unreachable []string, err error)
 	// SiteImages returns a filter for the untagged images that a site may still have as current.
-	SiteImages func(ctx context.Context) (func(repo string, d digest.Digest, untaggedSince time.Time) bool, error)
-	FormatSize func(bytes int64) string
+	SiteImages func(ctx context.Context) (siteFilter, error)
+	// BuildTime returns when an image says that it was built, or the zero time.
+	BuildTime func(ctx context.Context, repo string, d digest.Digest) (time.Time, error)
+	// PlannedKeepUntagged returns the setting keepUntagged as it will be after the plan.
+	PlannedKeepUntagged func(*settings.Plan) time.Duration
+	FormatSize          func(bytes int64) string
 	// LinkAge is metadata.Timing.LinkAge, a day if it is 0. The periods of this package are in proportion.
 	LinkAge time.Duration
 	Now     func() time.Time // the clock of the Catalog; nil means time.Now
@@ -59,12 +67,17 @@ type Service struct {
 	snapshot settings.Cache[*snapshot]
 
 	previewSlot chan struct{} // lets one preview at a time read all tags
-	lastRanking atomic.Pointer[cachedRanking]
+
+	// These caches serve reads, and never a decision to delete.
+	lastJudge      atomic.Pointer[cachedJudge]
+	lastSiteImages atomic.Pointer[cachedSiteImages]
+	lastUntagged   atomic.Pointer[cachedLastImage]
 
 	schedule struct {
 		sync.Mutex
 		next     time.Time
 		revision uint64 // snapshot.latestRevision before the last pass
+		basis    basis  // of the policy in the last pass
 	}
 
 	removed, failures atomic.Uint64
@@ -88,14 +101,20 @@ type Stats struct {
 	Removed  uint64 // tags that this node has removed as the leader
 	Failures uint64 // passes that ended with an error
 	LastPass int64  // Unix time of this node's last pass that left nothing due; 0 if there was none
-	Held     int    // due tags that wait for a confirmation
+	Held     int    // tags and untagged images that wait for a confirmation
 }
 
-// Stats returns the current figures, and false if the mesh has no rules.
+// Stats returns the current figures, and false if the mesh deletes nothing by itself.
 func (s *Service) Stats() (stats Stats, hasRules bool) {
 	current, err := s.currentSnapshot()
-	if err != nil || len(current.rules) == 0 {
+	if err != nil || current.isIdle() {
 		return stats, false
 	}
 	return Stats{Removed: s.removed.Load(), Failures: s.failures.Load(), LastPass: s.lastPass.Load(), Held: current.progress.Held}, true
+}
+
+// HasRules reports whether the mesh has retention rules.
+func (s *Service) HasRules() bool {
+	current, err := s.currentSnapshot()
+	return err == nil && len(current.rules) > 0
 }

@@ -5,12 +5,15 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
@@ -24,18 +27,24 @@ func (s *Service) loadStatus(ctx context.Context) (status admin.RetentionStatus,
 	if err := s.cfg.Settings.Sync(ctx); err != nil {
 		return status, nil, err
 	}
-	if current, err = s.currentSnapshot(); err != nil || len(current.rules) == 0 {
+	if current, err = s.currentSnapshot(); err != nil || current.isIdle() {
 		return admin.RetentionStatus{State: admin.RetentionOff, Rules: []admin.RetentionRuleStatus{}}, current, err
 	}
-	status, err = s.preview(ctx, current.policy)
-	isWaiting := current.progress.Starts.After(s.cfg.Now())
-	if isWaiting {
+	overdueAt, _ := s.findOverdueTime(current.progress, s.cfg.Now())
+	status, err = s.preview(ctx, current.policy, overdueAt)
+	if current.progress.Starts.After(s.cfg.Now()) && !current.isLifted {
 		status.Starts = current.progress.Starts
 	}
+	if status.Large != nil {
+		status.Large.Confirmed = current.progress.allows(status.NumberToConfirm(), s.cfg.Now())
+	}
+	status.Unreachable = strings.Fields(current.progress.Unreachable)
 	switch {
 	case current.progress.Held > 0:
 		status.State = admin.RetentionHeld
-	case current.progress.IsActive:
+	case len(current.rules) == 0:
+		status.State = admin.RetentionOff
+	case !current.isPaused():
 		status.State = admin.RetentionActive
 	default:
 		status.State = admin.RetentionWaiting
@@ -44,28 +53,28 @@ func (s *Service) loadStatus(ctx context.Context) (status admin.RetentionStatus,
 }
 
 // preview returns what a policy would remove now, by this node's replica and clock.
-func (s *Service) preview(ctx context.Context, p policy) (status admin.RetentionStatus, err error) {
+func (s *Service) preview(ctx context.Context, p policy, overdueAt time.Time) (status admin.RetentionStatus, err error) {
 	select {
 	case s.previewSlot <- struct{}{}:
 		defer func() { <-s.previewSlot }()
 	case <-ctx.Done():
 		return status, context.Cause(ctx)
 	}
-	isPinned, err := s.cfg.PinnedTags(ctx)
-	if err != nil {
-		return status, err
-	}
+	status.Rules = []admin.RetentionRuleStatus{}
 	for _, r := range p.rules {
 		status.Rules = append(status.Rules, admin.RetentionRuleStatus{Rule: r.RetentionRule})
 	}
 	listed := map[bool][]admin.DueTag{} // by whether they are pinned
-	err = s.surveyMesh(ctx, p, s.cfg.Now(), func(r repoSurvey) error {
-		status.Tags += r.counted
+	f := newForecast(s.cfg.Now(), p.day, overdueAt)
+	err = s.surveyMesh(ctx, p, f.now, func(r repoSurvey) error {
+		f.addRepository(r)
+		status.Tags, status.KeptByPins = status.Tags+r.counted, status.KeptByPins+r.keptByPins
 		for _, rule := range r.rules {
 			status.Rules[rule.number-1].Tags += r.decided[rule]
 			status.Rules[rule.number-1].Due += len(r.due[rule])
 			for _, tag := range r.due[rule] {
-				one := admin.DueTag{Repository: r.repo, Tag: tag.Name, Rule: rule.number, Pinned: isPinned(r.repo, tag.Name)}
+				one := admin.DueTag{Repository: r.repo, Tag: tag.Name, Rule: rule.number}
+				one.Pinned = r.keeper.FindTagReason(tag.Name, deletion.Criteria{}).Reason == deletion.Pinned
 				if status.Due++; one.Pinned {
 					status.Pinned++
 				}
@@ -74,8 +83,9 @@ func (s *Service) preview(ctx context.Context, p policy) (status admin.Retention
 				}
 			}
 		}
-		return s.addDueBytes(ctx, &status, r)
+		return s.addDueBytes(ctx, &status, p, r)
 	})
+	status.DueImages, status.Large = f.dueImages, f.findLargeDeletion()
 	for _, tags := range listed {
 		slices.SortFunc(tags, func(a, b admin.DueTag) int {
 			return cmp.Or(cmp.Compare(a.Repository, b.Repository), cmp.Compare(a.Tag, b.Tag))
@@ -86,13 +96,13 @@ func (s *Service) preview(ctx context.Context, p policy) (status admin.Retention
 	return status, err
 }
 
-func (s *Service) addDueBytes(ctx context.Context, status *admin.RetentionStatus, r repoSurvey) error {
+func (s *Service) addDueBytes(ctx context.Context, status *admin.RetentionStatus, p policy, r repoSurvey) error {
 	if len(r.due) == 0 {
 		return nil
 	}
 	status.Repositories++
 	return s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
-		bytes, err := deletion.MeasureUntagging(ctx, view, r.repo, r.protection, r.listDue())
+		bytes, err := deletion.MeasureUntagging(ctx, view, r.repo, p.protection, r.listDue())
 		status.Bytes += bytes
 		return err
 	})
@@ -107,9 +117,13 @@ func confirms(given, due int) bool {
 // ConfirmRetention implements api.Retention. It does not shorten the wait after a change.
 func (s *Service) ConfirmRetention(ctx context.Context, actor string, given admin.RetentionConfirmation) (admin.RetentionConfirmation, error) {
 	status, current, err := s.loadStatus(ctx)
+	confirmsLarge := status.Large != nil && confirms(given.Tags, status.NumberToConfirm())
 	switch {
 	case err != nil:
 		return given, err
+	case confirmsLarge:
+	case status.Large != nil && !confirms(given.Tags, status.Due):
+		return given, oci.ErrDenied.Because("%s would go within a week, so the number is %d, not %d; see flotilla retention status", status.Large, status.NumberToConfirm(), given.Tags)
 	case status.Due == 0:
 		return given, oci.ErrDenied.Because("the retention rules would remove no tags, so there is nothing to confirm")
 	case !confirms(given.Tags, status.Due):
@@ -124,8 +138,15 @@ func (s *Service) ConfirmRetention(ctx context.Context, actor string, given admi
 		}
 		next := latest.progress
 		next.Confirmed, next.Held = status.Due, 0
+		if confirmsLarge {
+			next.Allowed, next.AllowedUntil = status.NumberToConfirm(), s.cfg.Now().Add((daysPerWeek+1)*s.cfg.LinkAge).UTC()
+			next.Announced = admin.LargeDeletion{}
+		}
 		return progressTable().Put(p, rowID, next)
 	})
+	if confirmsLarge {
+		return admin.RetentionConfirmation{Tags: status.NumberToConfirm()}, err
+	}
 	return admin.RetentionConfirmation{Tags: status.Due}, err
 }
 
@@ -135,8 +156,14 @@ func (s *Service) Warnings() (lines []string) {
 	if err != nil {
 		return nil
 	}
-	if current.progress.Held > 0 {
-		lines = append(lines, describeHold(current.progress.Held))
+	if p := current.progress; p.Held > 0 {
+		lines = append(lines, describeHold(p))
+	} else if !p.Announced.Day.IsZero() {
+		lines = append(lines, fmt.Sprintf("retention is about to remove %s, more than a tenth of all, most of them on %s, and will wait for a confirmation: check it with flotilla retention status",
+			p.Announced, p.Announced.Day.Format(time.DateOnly)))
+	}
+	if names := strings.Fields(current.progress.Unreachable); len(names) > 0 {
+		lines = append(lines, fmt.Sprintf("retention waits for %s, where images may have been pulled: it goes on when they answer, or are removed with flotilla remove", health.AbbreviateNames(names)))
 	}
 	var patterns []string
 	for _, r := range current.rules {
@@ -145,6 +172,10 @@ func (s *Service) Warnings() (lines []string) {
 	return append(lines, upstreams.DescribeUnresolved(s.cfg.Settings, patterns, "retention rules", "flotilla get --all")...)
 }
 
-func describeHold(tags int) string {
-	return fmt.Sprintf("retention deletes nothing until its removal of %s, more than a tenth of all, is confirmed: check it with flotilla retention status", admin.Pluralize(tags, "tag", "tags"))
+func describeHold(p progressRecord) string {
+	what := admin.Pluralize(p.Held, "tag", "tags")
+	if !p.Announced.Day.IsZero() {
+		what = p.Announced.String()
+	}
+	return fmt.Sprintf("retention deletes nothing until its removal of %s, more than a tenth of all, is confirmed: check it with flotilla retention status", what)
 }

@@ -1,12 +1,19 @@
 package retention
 
 import (
+	"bytes"
 	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
@@ -29,19 +36,77 @@ type progressRecord struct {
 	RulesRevision uint64    `json:"rulesRevision"`
 	Starts        time.Time `json:"starts,omitzero"`     // end of the wait; zero until the leader has seen the rules
 	Confirmed     int       `json:"confirmed,omitempty"` // due tags that the guard lets pass, until a pass has removed them
-	Held          int       `json:"held,omitempty"`      // due tags, while the guard holds them back
+	Held          int       `json:"held,omitempty"`      // the number to confirm, while the guard holds deletions back
 	IsActive      bool      `json:"active,omitempty"`    // the wait is over, and the guard holds nothing back
 	IsSettled     bool      `json:"settled,omitempty"`   // a pass has removed all that was due
+
+	Basis basis `json:"basis,omitzero"` // of the policy in the last pass; zero below level 8
+	// Announced is the large deletion of the coming week, unless it is confirmed.
+	Announced admin.LargeDeletion `json:"announced,omitzero"`
+	// Allowed is the size of a large deletion that the guard lets pass until AllowedUntil.
+	Allowed      int       `json:"allowed,omitempty"`
+	AllowedUntil time.Time `json:"allowedUntil,omitzero"`
+	// Unreachable names the members, separated by spaces, whose pulls are not known while something is due.
+	Unreachable string `json:"unreachable,omitempty"`
+}
+
+// equals compares two records as they are stored.
+func (p progressRecord) equals(other progressRecord) bool {
+	a, errA := json.Marshal(p)
+	b, errB := json.Marshal(other)
+	return errA == nil && errB == nil && bytes.Equal(a, b)
 }
 
 func progressTable() settings.Table[progressRecord] {
 	return settings.Table[progressRecord]{Prefix: "retention-progress/", Noun: "records of retention", Max: 1}
 }
 
-// policy is all that decides about tags.
+// basis is what a policy rests on beside its rules.
+type basis struct {
+	KeepUntagged time.Duration `json:"keepUntagged,omitempty"`
+	Protections  string        `json:"protections,omitempty"` // a hash of each line of Protection.Basis, separated by spaces
+}
+
+// lifts reports whether b lacks a protection of earlier.
+func (b basis) lifts(earlier basis) bool {
+	if b.Protections == earlier.Protections {
+		return false
+	}
+	have := strings.Fields(b.Protections)
+	return slices.ContainsFunc(strings.Fields(earlier.Protections), func(hash string) bool {
+		_, isKept := slices.BinarySearch(have, hash)
+		return !isKept
+	})
+}
+
+// shortens reports whether b keeps untagged images for a shorter time than earlier.
+func (b basis) shortens(earlier basis) bool {
+	return b.KeepUntagged > 0 && (earlier.KeepUntagged == 0 || b.KeepUntagged < earlier.KeepUntagged)
+}
+
+func hashProtections(lines []string) string {
+	hashes := make([]string, len(lines))
+	for i, line := range lines {
+		sum := sha256.Sum256([]byte(line))
+		hashes[i] = hex.EncodeToString(sum[:6])
+	}
+	slices.Sort(hashes)
+	return strings.Join(slices.Compact(hashes), " ")
+}
+
+// policy is all that decides about tags and untagged images.
 type policy struct {
 	rules      ruleList
-	protection deletion.Protection // may be zero if there are no rules
+	protection deletion.Protection
+	basis      basis
+	day        time.Duration // Config.LinkAge
+}
+
+func (s *Service) newPolicy(from settings.Reader, rules ruleList, keepUntagged time.Duration) (p policy, err error) {
+	p = policy{rules: rules, day: s.cfg.LinkAge}
+	p.protection, err = s.cfg.Protection(from)
+	p.basis = basis{keepUntagged, hashProtections(p.protection.Basis)}
+	return p, err
 }
 
 // snapshot is the policy and its progress as of one state of the settings. It is immutable.
@@ -50,34 +115,56 @@ type snapshot struct {
 	progress       progressRecord
 	rulesRevision  uint64 // 0 if the mesh has never had rules
 	latestRevision uint64 // of both records
+	// recordsBasis is set from level 8 on, where every leader stores progressRecord.Basis.
+	recordsBasis bool
+	// isLifted means that a protection has ended, or keepUntagged has become shorter, since the last pass.
+	isLifted bool
 }
 
+// currentSnapshot returns the snapshot of this node's replica.
 func (s *Service) currentSnapshot() (*snapshot, error) {
-	return s.snapshot.Get(s.cfg.Settings.Version, func() (*snapshot, error) { return s.loadSnapshot(s.cfg.Settings) })
-}
-
-func (s *Service) loadSnapshot(from settings.Reader) (current *snapshot, err error) {
-	current = new(snapshot)
-	stored, rules, err := s.loadRules(from)
-	if err != nil || stored.Revision == 0 {
+	current, err := s.snapshot.Get(s.cfg.Settings.Version, func() (*snapshot, error) { return s.loadSnapshot(s.cfg.Settings) })
+	if err != nil || current.basis.KeepUntagged == s.readKeepUntagged() && current.recordsBasis == s.hasLifecycleLevel() {
 		return current, err
 	}
-	if current.protection, err = s.cfg.Protection(from); err != nil {
+	return s.withClusterState(*current), nil // these two change without the settings
+}
+
+func (s *Service) readKeepUntagged() time.Duration {
+	if s.cfg.Catalog == nil {
+		return 0
+	}
+	return s.cfg.Catalog.Cluster().UntaggedAfter
+}
+
+func (s *Service) hasLifecycleLevel() bool { return s.cfg.FeatureLevel() >= metadata.LevelLifecycle }
+
+// withClusterState returns c with the mesh's current level and keepUntagged.
+func (s *Service) withClusterState(c snapshot) *snapshot {
+	c.basis.KeepUntagged, c.recordsBasis = s.readKeepUntagged(), s.hasLifecycleLevel()
+	c.isLifted = c.recordsBasis && (c.basis.lifts(c.progress.Basis) || c.basis.shortens(c.progress.Basis))
+	return &c
+}
+
+func (s *Service) loadSnapshot(from settings.Reader) (*snapshot, error) {
+	stored, rules, err := s.loadRules(from)
+	if err != nil {
 		return nil, err
 	}
-	current.rules, current.rulesRevision, current.latestRevision = rules, stored.Revision, stored.Revision
+	current := snapshot{rulesRevision: stored.Revision, latestRevision: stored.Revision}
+	if current.policy, err = s.newPolicy(from, rules, 0); err != nil {
+		return nil, err
+	}
 	current.progress = progressRecord{RulesRevision: stored.Revision, Confirmed: stored.Value.Confirmed}
 	rows, err := progressTable().Rows(from)
-	if err != nil || len(rows) == 0 {
-		return current, err
-	}
-	switch row := rows[0]; {
-	case row.Revision <= stored.Revision: // a restore gives all settings one revision, and voids the confirmation
+	switch {
+	case err != nil || len(rows) == 0:
+	case rows[0].Revision <= stored.Revision: // a restore gives all settings one revision, and voids the confirmation
 		current.progress.Confirmed = 0
-	case row.Value.RulesRevision == stored.Revision:
-		current.progress, current.latestRevision = row.Value, row.Revision
+	case rows[0].Value.RulesRevision == stored.Revision:
+		current.progress, current.latestRevision = rows[0].Value, rows[0].Revision
 	}
-	return current, nil
+	return s.withClusterState(current), err
 }
 
 // loadRules returns the stored row, which is zero if there is none, and its compiled rules.
@@ -93,8 +180,25 @@ func (s *Service) loadRules(from settings.Reader) (stored settings.Row[rulesReco
 	return rows[0], rules, nil
 }
 
+// hasProgress reports whether the leader keeps a progressRecord. From level 8 on, keepUntagged is the
+// implicit last rule.
+func (c *snapshot) hasProgress() bool {
+	return c.rulesRevision != 0 || c.latestRevision != 0 || c.recordsBasis && c.basis.KeepUntagged > 0
+}
+
+// isIdle reports whether the guard has nothing to judge.
+func (c *snapshot) isIdle() bool {
+	return len(c.rules) == 0 && !(c.recordsBasis && c.basis.KeepUntagged > 0)
+}
+
+// isAtRest reports whether a pass of an idle policy would leave the progress as it is.
+func (c *snapshot) isAtRest() bool {
+	p := c.progress
+	return !c.isPaused() && p.Basis.KeepUntagged == 0 && p.Unreachable == "" && p.Announced.Day.IsZero()
+}
+
 // isPaused reports whether the wait or the guard keeps everything, untagged images included.
-func (c *snapshot) isPaused() bool { return c.rulesRevision != 0 && !c.progress.IsActive }
+func (c *snapshot) isPaused() bool { return c.hasProgress() && (!c.progress.IsActive || c.isLifted) }
 
 // stageProgress adds a write of the new progress record (next) to p. It returns errOvertaken if the rules or
 // their progress have changed since the given snapshot was read.

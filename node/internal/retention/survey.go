@@ -8,41 +8,57 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
-// repoSurvey is the decision about all tags of one repository, as of one log entry.
+// repoSurvey is the decision about all tags and untagged images of one repository, as of one log entry.
 type repoSurvey struct {
 	judge
-	tags    []metadata.TagDetails // by image and name
-	counted int                   // tags that are not those of attachments
-	decided map[*rule]int         // number of tags
-	due     map[*rule][]metadata.TagDetails
-}
+	tags       []metadata.TagDetails // by image and name
+	counted    int                   // tags that are not those of attachments
+	decided    map[*rule]int         // number of tags
+	due        map[*rule][]metadata.TagDetails
+	keptByPins int
+	survivor   metadata.TagDetails // a tag that stays; zero if none does
 
-func (s *Service) readTags(repo string) (tags []metadata.TagDetails, err error) {
-	err = s.cfg.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
-		tags, err = view.TagsByImage(repo)
-		return err
-	})
-	return tags, err
+	untagged      []untaggedImage // empty if the repository keeps them forever
+	untaggedUnder *rule           // the rule whose Ignore holds for them; may be nil
 }
 
 func (s *Service) surveyRepository(p policy, repo string, now time.Time) (r repoSurvey, err error) {
-	r = repoSurvey{judge: p.newJudge(repo, now), decided: map[*rule]int{}, due: map[*rule][]metadata.TagDetails{}}
-	if r.tags, err = s.readTags(repo); err != nil {
+	r = repoSurvey{decided: map[*rule]int{}, due: map[*rule][]metadata.TagDetails{}}
+	err = s.cfg.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		if r.tags, err = view.TagsByImage(repo); err != nil {
+			return err
+		}
+		if r.judge, err = p.newJudge(view, repo, r.tags, now); err != nil {
+			return err
+		}
+		untagged, err := p.newUntaggedJudge(view, repo)
+		if err == nil && untagged.keep > 0 {
+			r.untaggedUnder = untagged.rule
+			r.untagged, err = untagged.listImages()
+		}
+		return err
+	})
+	if err != nil {
 		return r, err
 	}
-	r.rankings = rankImages(r.rules, r.tags)
 	for _, tag := range r.tags {
-		if oci.AttachedTo(tag.Name) == "" {
-			r.counted++
+		if oci.AttachedTo(tag.Name) != "" {
+			continue
 		}
 		v := r.decide(tag)
-		if v.rule != nil {
+		if r.counted++; v.rule != nil {
 			r.decided[v.rule]++
+		}
+		if v.protectedAs.Reason == deletion.Pinned && !now.Before(v.until) {
+			r.keptByPins++
 		}
 		if v.reason == isDue {
 			r.due[v.rule] = append(r.due[v.rule], tag)
+		} else if !tag.Set.Before(r.survivor.Set) {
+			r.survivor = tag
 		}
 	}
 	return r, nil
@@ -50,7 +66,12 @@ func (s *Service) surveyRepository(p policy, repo string, now time.Time) (r repo
 
 // surveyMesh applies the policy to each repository without removing anything, and calls fn with the result.
 // It holds the tags of only one repository in memory at a time.
-func (s *Service) surveyMesh(ctx context.Context, p policy, now time.Time, fn func(repoSurvey) error) error {
+func (s *Service) surveyMesh(ctx context.Context, p policy, now time.Time, fn func(repoSurvey) error) (err error) {
+	if p.findShortestUntagged() > 0 {
+		if p.protection.IsAtSite, err = s.cfg.SiteImages(ctx); err != nil {
+			return err
+		}
+	}
 	var repos []string
 	if err := s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
 		return view.EachRepository(func(repo string) error {
@@ -87,6 +108,9 @@ func (r repoSurvey) listDue() (due []metadata.TagDetails) {
 // countDueAt returns how many of the tags that are due now were already due at an earlier time (then), judged
 // only against the tags that existed at that time.
 func (r repoSurvey) countDueAt(then time.Time) (n int) {
+	if len(r.due) == 0 {
+		return 0
+	}
 	earlier := r.judge
 	earlier.now = then
 	earlier.rankings = rankImages(r.rules, slices.DeleteFunc(slices.Clone(r.tags), func(tag metadata.TagDetails) bool { return tag.Set.After(then) }))

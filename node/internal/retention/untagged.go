@@ -2,34 +2,233 @@ package retention
 
 import (
 	"context"
+	"errors"
+	"sync"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
-// KeepUntagged implements metadata.UntaggedRules. The first rule without tags that matches repo decides;
-// if it has no Untagged, the setting of the mesh applies.
+// findUntaggedPeriod returns how long repo keeps untagged images, where 0 is forever, and the first rule without
+// tags that matches it. If there is none, or it has no Untagged, the setting of the mesh applies.
+func (p policy) findUntaggedPeriod(repo string) (keep time.Duration, r *rule) {
+	if len(p.rules) == 0 { // spares most meshes the parsing of repo
+		return p.basis.KeepUntagged, nil
+	}
+	for _, r := range p.rules.forRepository(repo) {
+		if len(r.Tags) > 0 {
+			continue
+		}
+		isExempt := func() bool { return !r.Mirrored && p.protection.IsMirrored(repo) || p.protection.HasListed(repo) }
+		if r.Untagged == forever || r.Untagged != "" && !isExempt() {
+			return r.keepUntagged, r
+		}
+		return p.basis.KeepUntagged, r
+	}
+	return p.basis.KeepUntagged, nil
+}
+
+// findShortestUntagged returns the shortest period of any repository, or 0 if all keep untagged images forever.
+func (p policy) findShortestUntagged() time.Duration {
+	shortest := p.basis.KeepUntagged
+	for _, r := range p.rules {
+		if r.keepUntagged > 0 && (shortest == 0 || r.keepUntagged < shortest) {
+			shortest = r.keepUntagged
+		}
+	}
+	return shortest
+}
+
+// untaggedJudge decides about the untagged images of one repository. It is valid as long as its view.
+type untaggedJudge struct {
+	view   *metadata.TagView
+	repo   string
+	keeper *deletion.Keeper
+	keep   time.Duration // 0 is forever
+	rule   *rule         // may be nil
+	day    time.Duration
+}
+
+func (p policy) newUntaggedJudge(view *metadata.TagView, repo string) (j untaggedJudge, err error) {
+	j = untaggedJudge{view: view, repo: repo, day: p.day}
+	j.keep, j.rule = p.findUntaggedPeriod(repo)
+	j.keeper, err = p.protection.NewKeeper(view, repo)
+	return j, err
+}
+
+// criteria returns the Criteria under which no pull counts.
+func (j untaggedJudge) criteria() deletion.Criteria {
+	return deletion.Criteria{Day: j.day, IgnoresRepositoryPins: j.rule.ignores(admin.IgnoreRepositoryPins)}
+}
+
+// findEnd returns when the period of an image ends that is untagged since the given time.
+func (j untaggedJudge) findEnd(since time.Time, use metadata.Use) time.Time {
+	if !j.rule.ignores(admin.IgnorePulls) {
+		since = latest(since, deletion.LastUse(use, since, j.day))
+	}
+	return since.Add(j.keep)
+}
+
+// untaggedImage is a manifest that no tag, index or subject keeps.
+type untaggedImage struct {
+	digest        digest.Digest
+	since, pulled time.Time
+	goes          time.Time // zero if it stays whatever its age
+}
+
+// listImages returns the untagged images of the repository.
+func (j untaggedJudge) listImages() (images []untaggedImage, _ error) {
+	images, last, err := j.listByAge()
+	for i := 0; i < len(images) && err == nil; i++ {
+		var reasons []deletion.Finding
+		if reasons, err = j.keeper.FindReasons(images[i].digest, j.criteria()); len(reasons) > 0 || images[i].digest == last {
+			images[i].goes = time.Time{}
+		}
+	}
+	return images, err
+}
+
+// listByAge returns the untagged images with the ends of their periods, and the result of findLastImage.
+func (j untaggedJudge) listByAge() (images []untaggedImage, last digest.Digest, _ error) {
+	manifests, err := j.view.UnreferencedManifests(j.repo)
+	if err != nil || len(manifests) == 0 {
+		return nil, "", err
+	}
+	uses, err := j.view.Uses(j.repo)
+	if err != nil {
+		return nil, "", err
+	}
+	mayBeLast, err := j.mayHaveLastImage()
+	var lastEnd time.Time
+	for _, m := range manifests {
+		use := uses.Of(m.Digest)
+		image := untaggedImage{digest: m.Digest, since: m.Since, pulled: use.Pulled, goes: j.findEnd(m.Since, use)}
+		if images = append(images, image); err != nil || !mayBeLast || image.goes.Before(lastEnd) {
+			continue
+		}
+		var subject digest.Digest
+		if subject, err = j.view.DeclaredSubject(j.repo, m.Digest); subject == "" {
+			last, lastEnd = m.Digest, image.goes
+		}
+	}
+	return images, last, err
+}
+
+// mayHaveLastImage reports whether an untagged image must stay so that the repository has one.
+func (j untaggedJudge) mayHaveLastImage() (bool, error) {
+	hasTag, err := j.view.HasTag(j.repo, func(tag string) bool { return oci.AttachedTo(tag) == "" })
+	return !hasTag && !j.rule.ignores(admin.IgnoreLastImage), err
+}
+
+// findLastImage returns the image that would go last from a repository without tags, or "".
+func (j untaggedJudge) findLastImage() (digest.Digest, error) {
+	if may, err := j.mayHaveLastImage(); !may || err != nil {
+		return "", err
+	}
+	_, last, err := j.listByAge()
+	return last, err
+}
+
+// mustStay reports whether a reason keeps the manifest d at now, although it has been untagged for its period.
+// findLast is findLastImage, or a cache of it.
+func (j untaggedJudge) mustStay(d digest.Digest, now time.Time, findLast func(untaggedJudge) (digest.Digest, error)) (bool, error) {
+	criteria := j.criteria()
+	if !j.rule.ignores(admin.IgnorePulls) {
+		criteria.UsedAfter = now.Add(-j.keep)
+	}
+	if reasons, err := j.keeper.FindReasons(d, criteria); len(reasons) > 0 || err != nil {
+		return true, err
+	}
+	last, err := findLast(j)
+	if last == "" || last == d || err != nil {
+		return last == d, err
+	}
+	return j.keeper.IsPartOf(d, last)
+}
+
+// KeepUntagged implements metadata.UntaggedRules.
 func (s *Service) KeepUntagged(repo string) time.Duration {
 	current, err := s.currentSnapshot()
 	if err != nil || current.isPaused() {
 		return 0
 	}
-	if len(current.rules) == 0 { // spares most meshes the parsing of repo
-		return s.cfg.Catalog.Cluster().UntaggedAfter
+	keep, r := current.findUntaggedPeriod(repo)
+	if current.progress.Unreachable != "" && !r.ignores(admin.IgnorePulls) {
+		return 0
 	}
-	for _, r := range current.rules.forRepository(repo) {
-		if len(r.Tags) > 0 {
-			continue
-		}
-		isExempt := func() bool {
-			return !r.Mirrored && current.protection.IsMirrored(repo) || current.protection.HasListed(repo)
-		}
-		if r.Untagged == forever || r.Untagged != "" && !isExempt() {
-			return r.keepUntagged
-		}
-		break
+	return keep
+}
+
+// siteImagesTTL is how long reads use one result of Config.SiteImages, which visits every site.
+const siteImagesTTL = 5 * time.Second
+
+type cachedSiteImages struct {
+	isAtSite siteFilter
+	expires  time.Time
+}
+
+func (s *Service) loadRecentSiteImages(ctx context.Context) (siteFilter, error) {
+	if last := s.lastSiteImages.Load(); last != nil && time.Now().Before(last.expires) {
+		return last.isAtSite, nil
 	}
-	return s.cfg.Catalog.Cluster().UntaggedAfter
+	isAtSite, err := s.cfg.SiteImages(ctx)
+	if err == nil {
+		s.lastSiteImages.Store(&cachedSiteImages{isAtSite, time.Now().Add(siteImagesTTL)})
+	}
+	return isAtSite, err
+}
+
+// cachedLastImage is a result of untaggedJudge.findLastImage, which reads the whole repository.
+type cachedLastImage struct {
+	repo  string
+	index uint64 // of the view
+	image digest.Digest
+}
+
+func (s *Service) findLastImageOfView(j untaggedJudge) (digest.Digest, error) {
+	if last := s.lastUntagged.Load(); last != nil && last.repo == j.repo && last.index == j.view.Index {
+		return last.image, nil
+	}
+	image, err := j.findLastImage()
+	if err == nil {
+		s.lastUntagged.Store(&cachedLastImage{j.repo, j.view.Index, image})
+	}
+	return image, err
+}
+
+// MustStay is metadata.Config.MustStay. A manifest stays if that cannot be decided.
+func (s *Service) MustStay(repo string, d digest.Digest) bool {
+	const maxDelay = time.Second // of the read that asks
+	ctx, cancel := context.WithTimeout(context.Background(), maxDelay)
+	defer cancel()
+	p, err := s.loadPolicyForReads(ctx)
+	if err != nil {
+		return true
+	}
+	mustStay, err := s.mustStay(p, repo, d, 0)
+	return mustStay || err != nil
+}
+
+// mustStay reports whether a reason keeps a manifest, by this node's replica. A pull counts for grace longer
+// than the manifest's period.
+func (s *Service) mustStay(p policy, repo string, d digest.Digest, grace time.Duration) (mustStay bool, err error) {
+	now := s.cfg.Now()
+	if logged := s.cfg.Catalog.LogTime(); logged.Before(now) {
+		now = logged
+	}
+	err = s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+		j, err := p.newUntaggedJudge(view, repo)
+		if err == nil {
+			mustStay, err = j.mustStay(d, now.Add(-grace), s.findLastImageOfView)
+		}
+		return err
+	})
+	return mustStay, err
 }
 
 // PrepareExpiry implements metadata.UntaggedRules. If it cannot tell what must stay, all untagged
@@ -48,21 +247,36 @@ func (s *Service) loadExpiryRules(ctx context.Context) (rules metadata.ExpiryRul
 	if err != nil || current.isPaused() {
 		return rules, err
 	}
-	rules.Shortest = s.cfg.Catalog.Cluster().UntaggedAfter
-	for _, r := range current.rules {
-		if r.keepUntagged > 0 && (rules.Shortest == 0 || r.keepUntagged < rules.Shortest) {
-			rules.Shortest = r.keepUntagged
-		}
-	}
-	if rules.Shortest == 0 {
+	p := current.policy
+	if rules.Shortest = p.findShortestUntagged(); rules.Shortest == 0 {
 		return rules, nil
 	}
-	protection, err := s.cfg.Protection(s.cfg.Settings)
-	if err != nil {
+	if p.protection.IsAtSite, err = s.cfg.SiteImages(ctx); err != nil {
 		return rules, err
 	}
-	isAtSite, err := s.cfg.SiteImages(ctx)
-	rules.IsHeld = func(m metadata.Candidate) bool { return isAtSite(m.Repo, m.Digest, m.Since) }
-	rules.IsTagProtected = func(repo, tag string) bool { return protection.FindTagReason(repo, tag) != "" }
-	return rules, err
+	// The last pass may be minutes old, and clocks may have leapt since. So the guard judges again before the
+	// first deletion, which also collects the latest pulls.
+	judgeAgain := sync.OnceValues(func() (progressRecord, error) {
+		if !current.hasProgress() {
+			return progressRecord{IsActive: true}, nil
+		}
+		next, _, err := s.computeNextProgress(ctx, current, s.cfg.Now())
+		return next, err
+	})
+	rules.IsHeld = func(m metadata.Candidate) bool {
+		grace := p.day / 2 // see metadata.Manifest.Stale
+		mustStay, err := s.mustStay(p, m.Repo, m.Digest, grace)
+		if !mustStay && err == nil {
+			next, guardErr := judgeAgain()
+			_, r := p.findUntaggedPeriod(m.Repo)
+			mustStay, err = s.mustStay(p, m.Repo, m.Digest, grace)
+			mustStay, err = mustStay || !next.IsActive || next.Unreachable != "" && !r.ignores(admin.IgnorePulls), errors.Join(err, guardErr)
+		}
+		if err != nil && ctx.Err() == nil {
+			s.cfg.Log.Debug("an untagged image does not expire now", "repository", m.Repo, "digest", m.Digest, "error", err)
+		}
+		return mustStay || err != nil
+	}
+	rules.IsTagProtected = func(repo, tag string) bool { return p.protection.FindTagReason(repo, tag) != "" }
+	return rules, nil
 }

@@ -11,6 +11,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -38,9 +39,8 @@ func (r *RepositoryRestore) Apply(ctx context.Context, onProgress func(done int)
 	return nil
 }
 
-// listTagsOldestFirst returns the tags in the order in which they were originally set. Restored tags get new
-// timestamps, so this order is needed for a retention rule that keeps the newest images to select the same
-// images as before.
+// listTagsOldestFirst returns the tags in the order in which they were originally set. A mesh below feature
+// level 8 gives restored tags new times, and then keeps at least their order among themselves.
 func (r *RepositoryRestore) listTagsOldestFirst() (tags []*TagRestore) {
 	for i := range r.Tags {
 		tags = append(tags, &r.Tags[i])
@@ -160,6 +160,9 @@ func (r *RepositoryRestore) readManifest(d digest.Digest) (client.RestoredManife
 	return m, err
 }
 
+// undatedTagTime is the time of a tag whose backup has none. Such a tag is older than all that have one.
+const undatedTagTime = int64(time.Second)
+
 // restoreTag carries out the planned tag.Action, and updates that field to the actual outcome.
 func (r *RepositoryRestore) restoreTag(ctx context.Context, tag *TagRestore) error {
 	if tag.Action == TagKeep || tag.Action == TagImmutable {
@@ -176,6 +179,7 @@ func (r *RepositoryRestore) restoreTag(ctx context.Context, tag *TagRestore) err
 		return err
 	}
 	m.Tag, m.Overwrite = tag.Tag, tag.Action == TagMove
+	m.TagSet = time.Unix(0, max(r.backup.TagTimes[tag.Tag], undatedTagTime))
 	err = r.mesh.RestoreManifest(ctx, r.Repository, m)
 	if client.StatusCode(err) == http.StatusConflict { // it was pushed, or became immutable, after the plan was made
 		tag.Action, err = TagKeep, nil

@@ -1,0 +1,167 @@
+package api
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"time"
+
+	"github.com/gorilla/mux"
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// Undeleter finds what undoing a deletion brings back.
+type Undeleter interface {
+	// PlanUndelete returns one transaction, and its description for the client. It changes nothing.
+	PlanUndelete(ctx context.Context, q admin.UndeleteQuery) (admin.Undeletion, metadata.Undeletion, error)
+}
+
+// previewUndelete handles GET /flotilla/v1/undelete?repo=&ref=&since=.
+func (s *server) previewUndelete(w http.ResponseWriter, r *http.Request) error {
+	result, _, err := s.planUndelete(r)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, result)
+}
+
+// undelete handles POST /flotilla/v1/undelete?repo=&ref=&since=.
+func (s *server) undelete(w http.ResponseWriter, r *http.Request) error {
+	result, err := s.undeleteSelected(w, r)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, result)
+}
+
+func (s *server) planUndelete(r *http.Request) (result admin.Undeletion, plan metadata.Undeletion, err error) {
+	if s.Admin.Undeleter == nil || s.meshLevel() < metadata.LevelLifecycle {
+		return result, plan, oci.ErrUnsupported.Because("deletions can be undone only once all members run this release, at feature level %d", metadata.LevelLifecycle)
+	}
+	q := admin.UndeleteQuery{Repository: mux.Vars(r)["name"], Reference: mux.Vars(r)["reference"]}
+	if text := r.URL.Query().Get("since"); text != "" {
+		if q.Since, err = time.Parse(time.RFC3339, text); err != nil {
+			return result, plan, oci.ErrUnsupported.Because("since must be a time such as 2026-12-18T17:00:00Z")
+		}
+	}
+	return s.Admin.Undeleter.PlanUndelete(r.Context(), q)
+}
+
+// undeleteSelected brings back what the request selects. Beside the right to push, that takes the right to list,
+// because the result names tags. An image also takes the right to delete: it may have been deleted to hide it.
+func (s *server) undeleteSelected(w http.ResponseWriter, r *http.Request) (result admin.Undeletion, _ error) {
+	repo, state := mux.Vars(r)["name"], requestStateFrom(r)
+	require := func(act auth.Action) error {
+		if state.isOperator {
+			return nil
+		}
+		if err := s.Auth.Allow(state.principal, repo, act); err != nil {
+			return s.addAuthChallenge(w, r, err, requiredTokenScope(repo, act))
+		}
+		return nil
+	}
+	err := s.publish(r, []string{repo}, func() (p publication, err error) {
+		if err := require(auth.List); err != nil {
+			return p, err
+		}
+		var plan metadata.Undeletion
+		if result, plan, err = s.planUndelete(r); err != nil {
+			return p, err
+		}
+		if len(plan.Manifests) > 0 {
+			if err := require(auth.Delete); err != nil {
+				return p, err
+			}
+		}
+		return s.describeUndeletion(r, plan)
+	})
+	if err != nil {
+		return result, err
+	}
+	var names []string
+	for _, image := range result.Images[:min(len(result.Images), maxAuditedNames)] {
+		names = append(names, repo+"@"+image.Digest.String())
+	}
+	state.auditAttrs = append(state.auditAttrs, slog.Any("undeleted", names), slog.Int("imageCount", len(result.Images)))
+	return result, nil
+}
+
+// describeUndeletion returns the publication that carries out plan.
+func (s *server) describeUndeletion(r *http.Request, plan metadata.Undeletion) (p publication, _ error) {
+	p.commit = func(ctx context.Context, _ time.Time, _ tagPredicate) error { // it moves no tag
+		if len(plan.Manifests)+len(plan.Tags) == 0 {
+			return nil
+		}
+		return s.Catalog.Undelete(ctx, plan)
+	}
+	charge, isPublished := quotaCharge{repo: plan.Repo}, map[digest.Digest]bool{}
+	load := metadata.NewLoader(deletedManifests{s.Catalog}, plan.Repo, s.limitManifestReads(r)(metadata.NewBodyReader(s.Blobs.Open)))
+	for _, d := range plan.Manifests {
+		m, body, err := load(r.Context(), d)
+		if err != nil {
+			return p, err
+		}
+		p.images = append(p.images, publishedImage{repo: plan.Repo, digest: d, manifest: m, body: body})
+		charge.manifests, isPublished[d] = append(charge.manifests, m), true
+	}
+	for _, tag := range plan.Tags {
+		if !isPublished[tag.Digest] {
+			p.images, isPublished[tag.Digest] = append(p.images, publishedImage{repo: plan.Repo, digest: tag.Digest}), true
+		}
+	}
+	if len(plan.Manifests) > 0 {
+		p.charges = []quotaCharge{charge}
+		p.linkCached = func() error { return s.Catalog.RelinkDeleted(r.Context(), plan) }
+	}
+	return p, nil
+}
+
+// deletedManifests lets metadata.NewLoader read manifests whose deletion can be undone.
+type deletedManifests struct{ catalog *metadata.Catalog }
+
+func (d deletedManifests) ManifestHere(repo string, id digest.Digest) (m metadata.Manifest, err error) {
+	err = d.catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		m, err = view.DeletedBody(repo, id)
+		return err
+	})
+	return m, err
+}
+
+// describeFate returns admin.TagChange.BeforeIs for the manifest d, which may be empty.
+func (s *server) describeFate(repo string, d digest.Digest) (fate string) {
+	if d == "" {
+		return ""
+	}
+	_ = s.Catalog.ViewTags(func(view *metadata.TagView) error { // after an error, the fate is not known
+		if isStored, err := view.HasManifest(repo, d); isStored || err != nil {
+			return err
+		}
+		isDeleted, err := view.IsDeleted(repo, d)
+		if isDeleted {
+			fate = admin.ImageDeleted
+		} else if err == nil {
+			fate = admin.ImageGone
+		}
+		return err
+	})
+	return fate
+}
+
+// explainIfDeleted adds the remedy to the error for an unknown manifest d, if its deletion can be undone.
+func (s *server) explainIfDeleted(err error, repo string, d digest.Digest) error {
+	if !oci.IsManifestUnknown(err) || s.describeFate(repo, d) != admin.ImageDeleted {
+		return err
+	}
+	return oci.ErrManifestUnknown.Because("the image is deleted; bring it back with flotilla undelete %s@%s", repo, d)
+}
+
+// isAllowedOrOperator reports whether the sender may do act in repo, or has the mesh's secret.
+func (s *server) isAllowedOrOperator(r *http.Request, repo string, act auth.Action) bool {
+	state := requestStateFrom(r)
+	return state.isOperator || s.Auth.Allow(state.principal, repo, act) == nil
+}

@@ -1,0 +1,104 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+const (
+	maxKeepDeletedDays = 365
+	maxIgnoredAccounts = 100
+	maxAccountNameSize = 256
+	housekeepingRowID  = "current"
+)
+
+// housekeepingSettings are the fields of the section "settings" that are not in the cluster record. The zero
+// value is the default.
+type housekeepingSettings struct {
+	KeepDeleted   time.Duration `json:"keepDeleted,omitempty"`
+	IgnorePullsBy []string      `json:"ignorePullsBy,omitempty"` // sorted
+}
+
+func housekeepingTable() settings.Table[housekeepingSettings] {
+	return settings.Table[housekeepingSettings]{Prefix: "housekeeping/", Noun: "settings of housekeeping", Max: 1}
+}
+
+func loadHousekeeping(from settings.Reader) (h housekeepingSettings, err error) {
+	rows, err := housekeepingTable().Rows(from)
+	if len(rows) > 0 {
+		h = rows[0].Value
+	}
+	return h, err
+}
+
+// KeepDeleted returns the setting keepDeleted, or 0 if it has its default.
+func KeepDeleted(from settings.Reader) (time.Duration, error) {
+	h, err := loadHousekeeping(from)
+	return h.KeepDeleted, err
+}
+
+// addTo returns m with those settings of h that do not have their default.
+func (h housekeepingSettings) addTo(m admin.MeshSettings) admin.MeshSettings {
+	if h.KeepDeleted != 0 {
+		m.KeepDeleted = settings.FormatDuration(h.KeepDeleted)
+	}
+	if len(h.IgnorePullsBy) > 0 {
+		m.IgnorePullsBy = &h.IgnorePullsBy
+	}
+	return m
+}
+
+// overlay returns h with the settings that the document gives. linkAge is metadata.Timing.LinkAge, or 0 for its default.
+func (h housekeepingSettings) overlay(given admin.MeshSettings, src *settings.Source, linkAge time.Duration) (housekeepingSettings, error) {
+	var problems []settings.Problem
+	if day := cmp.Or(linkAge, 24*time.Hour); src.Has("settings.keepDeleted") {
+		keep, err := settings.ParseDuration(given.KeepDeleted)
+		if err != nil || keep < day || keep > maxKeepDeletedDays*24*time.Hour {
+			text := fmt.Sprintf("must be a duration from %s to %dd; flotilla gc --deleted destroys deleted images at once", settings.FormatDuration(day), maxKeepDeletedDays)
+			problems = append(problems, settings.Problem{Path: "settings.keepDeleted", Text: text})
+		}
+		if h.KeepDeleted = keep; keep == day {
+			h.KeepDeleted = 0
+		}
+	}
+	if given.IgnorePullsBy != nil {
+		h.IgnorePullsBy = slices.Compact(slices.Sorted(slices.Values(*given.IgnorePullsBy)))
+		isInvalid := func(name string) bool {
+			return name == "" || len(name) > maxAccountNameSize || strings.ContainsFunc(name, func(c rune) bool { return c == '*' || !unicode.IsGraphic(c) })
+		}
+		if len(h.IgnorePullsBy) > maxIgnoredAccounts || slices.ContainsFunc(h.IgnorePullsBy, isInvalid) {
+			text := fmt.Sprintf("must be at most %d names of accounts, without patterns", maxIgnoredAccounts)
+			problems = append(problems, settings.Problem{Path: "settings.ignorePullsBy", Text: text})
+		}
+	}
+	return h, src.Reject(problems...)
+}
+
+// stageHousekeeping stages the housekeepingSettings of a document, and returns them as they will be.
+func (s meshSection) stageHousekeeping(p *settings.Plan, given admin.MeshSettings, src *settings.Source) (wanted housekeepingSettings, _ error) {
+	stored, err := loadHousekeeping(p)
+	if err != nil {
+		return wanted, err
+	}
+	if wanted, err = stored.overlay(given, src, s.catalog.LinkAge()); err != nil {
+		return wanted, err
+	}
+	switch {
+	case wanted.KeepDeleted == stored.KeepDeleted && slices.Equal(wanted.IgnorePullsBy, stored.IgnorePullsBy):
+		return wanted, nil
+	case MeshLevel(s.catalog) < metadata.LevelLifecycle:
+		return wanted, src.Locate("settings", oci.ErrUnsupported.Because("keepDeleted and ignorePullsBy need all members to run this release, at feature level %d", metadata.LevelLifecycle))
+	case wanted.KeepDeleted < stored.KeepDeleted:
+		p.Warnf("images that were deleted more than %s ago can no longer be brought back", settings.FormatDuration(cmp.Or(wanted.KeepDeleted, s.catalog.LinkAge())))
+	}
+	return wanted, housekeepingTable().Put(p, housekeepingRowID, wanted)
+}

@@ -1,0 +1,126 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+)
+
+func undeleteCommand() *cobra.Command {
+	var r remote
+	var asJSON, all, dryRun bool
+	var since time.Duration
+	c := &cobra.Command{
+		Use:   "undelete IMAGE",
+		Short: "Bring back deleted images and tags",
+		Long: `Undo a deletion, whether it was made by rm, a client or the retention rules.
+
+  NAME@DIGEST   a deleted image, with its tags, platforms and signatures
+  NAME:TAG      a deleted tag, and its image if that was deleted too
+  NAME:PATTERN  the deleted tags that match
+  --all NAME    all that was deleted from the repository lately
+
+Tags keep their age, and a tag that has been set again stays as it is. An image can be
+brought back for a day, or as long as flotilla settings set keep-deleted says, and not
+after flotilla gc --deleted. With --dry-run the command lists what would return.`,
+		Example: `  flotilla undelete team/app:prod
+  flotilla undelete --all --since 2h team/app --dry-run`,
+		Args: cli.OneArgument("image"),
+		RunE: func(c *cobra.Command, args []string) error {
+			q, err := r.parseUndeleteArgument(c.Context(), args[0], all)
+			if err != nil {
+				return err
+			}
+			if since < 0 {
+				return cli.NewUsageError(errors.New("--since must not be negative"))
+			} else if since > 0 {
+				q.Since = time.Now().Add(-since)
+			}
+			if dryRun {
+				preview, err := r.Client().PreviewUndelete(c.Context(), q)
+				if err != nil {
+					return err
+				}
+				return cli.PrintResult(c, asJSON, preview, printUndeletion("would bring back"))
+			}
+			done, err := r.undeleteAll(c.Context(), q)
+			if err != nil {
+				return err
+			}
+			return cli.PrintResult(c, asJSON, done, printUndeletion("brought back"))
+		},
+	}
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	c.Flags().BoolVar(&all, "all", false, "bring back all that was deleted from the named repository")
+	c.Flags().BoolVar(&dryRun, "dry-run", false, "only list what would return")
+	cli.AddDurationFlag(c.Flags(), &since, "since", 0, "only what was deleted within this time; with --all the default is keep-deleted")
+	return c
+}
+
+func (r *remote) parseUndeleteArgument(ctx context.Context, arg string, all bool) (q admin.UndeleteQuery, _ error) {
+	if name, tag, _ := cutTag(arg); strings.Contains(tag, "*") && !strings.Contains(arg, "@") {
+		arg, q.Reference = name, tag
+	}
+	i, err := r.parseImageToChange(ctx, arg)
+	if err != nil {
+		return q, err
+	}
+	if q.Repository = i.repo; i.hasRef {
+		q.Reference = i.ref.String()
+	}
+	switch {
+	case all && q.Reference != "":
+		return q, cli.NewUsageError(errors.New("--all takes a repository, without a tag or a digest"))
+	case !all && q.Reference == "":
+		return q, cli.NewUsageError(fmt.Errorf("specify a tag or a digest of %s, or --all; flotilla undelete --all %[1]s --dry-run lists what was deleted", i.repo))
+	}
+	return q, nil
+}
+
+// undeleteAll repeats the request until everything has returned, because one transaction is limited.
+func (r *remote) undeleteAll(ctx context.Context, q admin.UndeleteQuery) (all admin.Undeletion, err error) {
+	if all, err = r.Client().Undelete(ctx, q); err != nil {
+		return all, err
+	}
+	for all.More {
+		next, err := r.Client().Undelete(ctx, q)
+		if err != nil {
+			return all, fmt.Errorf("%s have returned; repeat the command for the rest: %w", cli.Pluralize(len(all.Images), "image"), err)
+		}
+		all.Images, all.Gone, all.More = append(all.Images, next.Images...), next.Gone, next.More
+	}
+	return all, nil
+}
+
+func printUndeletion(verb string) func(io.Writer, admin.Undeletion) error {
+	return func(out io.Writer, u admin.Undeletion) error {
+		w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+		if len(u.Images) == 0 {
+			fmt.Fprintf(w, "%s has nothing to bring back; --since looks further into the past\n", u.Repository)
+		} else {
+			fmt.Fprintf(w, "%s in %s:\nIMAGE\tTAGS\tPLATFORMS\tATTACHMENTS\tDELETED\tKEPT UNTIL\n", verb, u.Repository)
+		}
+		for _, image := range u.Images {
+			fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%s\t%s\n", cli.ShortDigest(image.Digest), cmp.Or(listFirstNames(image.Tags, len(image.Tags)), "-"),
+				image.Platforms, image.Attachments, formatLocalTime(image.Deleted), formatLocalTime(image.Until))
+		}
+		if u.More {
+			fmt.Fprintln(w, "and more")
+		}
+		if len(u.Gone) > 0 {
+			fmt.Fprintf(w, "the images of these tags are gone: %s\n", listFirstNames(u.Gone, len(u.Gone)))
+		}
+		return w.Flush()
+	}
+}

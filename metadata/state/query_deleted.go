@@ -1,0 +1,139 @@
+package state
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
+
+// DeletedManifest is a manifest whose deletion can be undone.
+type DeletedManifest struct {
+	Digest     digest.Digest
+	Deleted    time.Time
+	Subject    digest.Digest   // the manifest that it refers to, or ""
+	References []digest.Digest // its blobs and children
+	Bytes      int64           // of the manifest, and of the blobs that it keeps
+}
+
+// DeletedTag is a tag that can be put back, as it was before its deletion.
+type DeletedTag struct {
+	TagDetails
+	Deleted time.Time
+}
+
+// DeletedManifests returns the deleted manifests of repo that have not been pushed again, sorted by digest.
+func (v *TagView) DeletedManifests(repo string) (all []DeletedManifest, err error) {
+	err = scanPrefix(v.snapshot, deletedKey(repo, kindManifest, ""), func(d, value []byte) (bool, error) {
+		if exists, err := get(v.snapshot, repoKey(repo, kindManifest, string(d)), nil); exists || err != nil {
+			return true, err
+		}
+		record, err := decodeDeletedManifest(value)
+		m, manifestErr := decodeManifest(record.manifest)
+		refs, refsErr := decodeManifestRefs(m.refs)
+		one := DeletedManifest{Digest: formatDigest(d), Deleted: fromLogTime(record.deleted), Subject: formatDigest([]byte(refs.subject))}
+		for _, ref := range refs.refs {
+			one.References = append(one.References, formatDigest([]byte(ref)))
+		}
+		one.Bytes = int64(len(m.body))
+		for _, b := range record.blobs {
+			one.Bytes += b.size
+		}
+		all = append(all, one)
+		return true, cmp.Or(err, manifestErr, refsErr)
+	})
+	return all, err
+}
+
+// DeletedBody returns a deleted manifest with its body, or ErrManifestUnknown.
+func (v *TagView) DeletedBody(repo string, d digest.Digest) (Manifest, error) {
+	id, _ := parseDigest(string(d))
+	record, ok, err := getDeletedManifest(v.snapshot, repo, id)
+	if !ok || err != nil {
+		return Manifest{}, cmp.Or(err, error(oci.ErrManifestUnknown))
+	}
+	m, err := decodeManifest(record.manifest)
+	stored := Manifest{Digest: d, MediaType: m.mediaType, Size: m.size}
+	if m.inline {
+		stored.Body = m.body
+	}
+	return stored, err
+}
+
+// IsDeleted reports whether the manifest d is absent from repo, and its deletion can be undone.
+func (v *TagView) IsDeleted(repo string, d digest.Digest) (bool, error) {
+	id, ok := parseDigest(string(d))
+	if exists, err := v.HasManifest(repo, d); !ok || exists || err != nil {
+		return false, err
+	}
+	return get(v.snapshot, deletedKey(repo, kindManifest, string(id)), nil)
+}
+
+// DeletedTags returns the deleted tags of repo that have not been set again, sorted by name. Their manifests
+// may be stored, deleted or forgotten.
+func (v *TagView) DeletedTags(repo string) (all []DeletedTag, err error) {
+	err = scanPrefix(v.snapshot, deletedKey(repo, kindTag, ""), func(name, value []byte) (bool, error) {
+		if isSet, err := get(v.snapshot, repoKey(repo, kindTag, string(name)), nil); isSet || err != nil {
+			return true, err
+		}
+		record, err := decodeDeletedTag(value)
+		details := TagDetails{Name: string(name), Digest: formatDigest([]byte(record.digest)), Set: fromLogTime(record.stamp.at), By: record.stamp.by}
+		all = append(all, DeletedTag{details, fromLogTime(record.deleted)})
+		return true, err
+	})
+	return all, err
+}
+
+// DeletedTagTime returns when a tag was set that was deleted from the manifest d, and has not been set since.
+// Otherwise it returns the zero time.
+func (v *TagView) DeletedTagTime(repo, tag string, d digest.Digest) (time.Time, error) {
+	record, ok, err := getDeletedTag(v.snapshot, repo, tag)
+	if !ok || err != nil || formatDigest([]byte(record.digest)) != d {
+		return time.Time{}, err
+	}
+	if isSet, err := get(v.snapshot, repoKey(repo, kindTag, tag), nil); isSet || err != nil {
+		return time.Time{}, err
+	}
+	return fromLogTime(record.stamp.at), nil
+}
+
+// FindForgettable returns up to n deleted names whose records are older than the log time before: manifests, or
+// with ofTags set, tags. It starts at the key from, and next is nil at the end.
+func (s *State) FindForgettable(from []byte, ofTags bool, before int64, n int) (names []*wire.DeletedName, next []byte, err error) {
+	db, err := s.acquireDB()
+	if err != nil {
+		return nil, nil, err
+	}
+	defer s.mu.RUnlock()
+	it, err := newPrefixIter(db, []byte{keyDeleted})
+	if err != nil {
+		return nil, nil, err
+	}
+	for ok := it.SeekGE(from); ok && err == nil; ok = it.Next() {
+		if len(names) == n {
+			next = bytes.Clone(it.Key())
+			break
+		}
+		repo, rest, _ := bytes.Cut(it.Key()[1:], []byte{0})
+		var value []byte
+		var deleted int64
+		if value, err = it.ValueAndErr(); err == nil {
+			deleted, err = decodeTime(value)
+		}
+		switch {
+		case len(rest) == 0:
+			err = ErrRecord
+		case err != nil || deleted >= before || ofTags != (rest[0] == kindTag):
+		case ofTags:
+			names = append(names, &wire.DeletedName{Repo: string(repo), Tag: string(rest[1:])})
+		default:
+			names = append(names, &wire.DeletedName{Repo: string(repo), Digest: string(formatDigest(rest[1:]))})
+		}
+	}
+	return names, next, errors.Join(err, it.Close())
+}

@@ -1,0 +1,102 @@
+package metadata
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
+
+// DeletedManifest and DeletedTag are what a deletion leaves behind, so that it can be undone.
+type (
+	DeletedManifest = state.DeletedManifest
+	DeletedTag      = state.DeletedTag
+)
+
+// deletedTagDays is how long a deleted tag can be put back at least, in multiples of Timing.LinkAge. It
+// equals the reach of the history, because such a record holds no blob.
+const deletedTagDays = 30
+
+type finalKey struct{}
+
+// WithoutUndo returns a context in which DeleteManifest and DeleteTagged keep nothing of the manifest. It is
+// for copies that can be fetched again, and whose space is needed.
+func WithoutUndo(ctx context.Context) context.Context {
+	return context.WithValue(ctx, finalKey{}, true)
+}
+
+func isFinal(ctx context.Context) bool { return ctx.Value(finalKey{}) != nil }
+
+// Undeletion lists what Undelete brings back into one repository, at most MaxDeletedAtOnce names.
+type Undeletion struct {
+	Repo      string
+	Manifests []digest.Digest
+	Tags      []TagDetails // by name and digest
+}
+
+// Undelete stores deleted manifests again, and sets deleted tags with their old times, in one transaction. It
+// changes nothing and returns ErrManifestUnknown if a manifest has been forgotten, ErrManifestBlobUnknown if one
+// of its blobs is lost, and ErrConflict if a tag has been set since.
+func (c *Catalog) Undelete(ctx context.Context, u Undeletion) error {
+	op := u.toWire()
+	return c.writeAtLevel(ctx, "undelete", &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Undelete{Undelete: op}})
+}
+
+// RelinkDeleted is like Undelete, but only links the blobs, so that they can be checked like those of a push.
+func (c *Catalog) RelinkDeleted(ctx context.Context, u Undeletion) error {
+	op := u.toWire()
+	op.OnlyLinks = true
+	return c.writeAtLevel(WithSingleZone(ctx), "link the blobs of deleted images", &wire.Command{Op: &wire.Command_Undelete{Undelete: op}})
+}
+
+func (u Undeletion) toWire() *wire.Undelete {
+	op := &wire.Undelete{Repo: u.Repo}
+	for _, d := range u.Manifests {
+		op.Manifests = append(op.Manifests, d.String())
+	}
+	for _, tag := range u.Tags {
+		op.Tags = append(op.Tags, &wire.TagState{Tag: tag.Name, Digest: tag.Digest.String()})
+	}
+	return op
+}
+
+// KeepDeleted returns how long the deletion of a manifest can be undone.
+func (c *Catalog) KeepDeleted() (keep time.Duration, err error) {
+	if c.cfg.KeepDeleted != nil {
+		keep, err = c.cfg.KeepDeleted()
+	}
+	return cmp.Or(keep, c.cfg.Timing.LinkAge), err
+}
+
+// forgetOldDeletions forgets the deleted manifests and tags whose time is over at now.
+func (c *Catalog) forgetOldDeletions(ctx context.Context, now time.Time) error {
+	keep, err := c.KeepDeleted()
+	if err != nil {
+		return err
+	}
+	if err := c.forgetDeletions(ctx, false, now.Add(-keep)); err != nil {
+		return err
+	}
+	return c.forgetDeletions(ctx, true, now.Add(-max(keep, deletedTagDays*c.cfg.Timing.LinkAge)))
+}
+
+// forgetDeletions forgets the manifests, or else the tags, that were deleted before the given time.
+func (c *Catalog) forgetDeletions(ctx context.Context, ofTags bool, before time.Time) error {
+	for from := []byte(nil); ; {
+		names, next, err := c.state.FindForgettable(from, ofTags, before.UnixNano(), expireBatchSize)
+		if err != nil {
+			return wrapReadError("deleted names", err)
+		}
+		if len(names) > 0 {
+			op := &wire.Forget{Before: before.UnixNano(), Names: names}
+			err = c.writeAtLevel(ctx, "forget deleted names", &wire.Command{Op: &wire.Command_Forget{Forget: op}})
+		}
+		if from = next; from == nil || err != nil {
+			return err
+		}
+	}
+}
