@@ -181,6 +181,7 @@ func New(cfg Config) (http.Handler, error) {
 	}
 	s.sitePolls = newSiteLimiter(cmp.Or(cfg.MaxSitePolls, defaultMaxSitePolls), maxPollsPerSite)
 	s.siteDownloads = newSiteLimiter(cmp.Or(cfg.MaxSiteDownloads, defaultMaxSiteDownloads), maxDownloadsPerSite)
+	cfg.Inspect.IsMirrored = s.isMirrored
 	s.inspector = inspect.New(imageStore{s}, cfg.Inspect)
 	var err error
 	if s.pages, err = web.New(); err != nil {

@@ -72,7 +72,8 @@ func (c *summaryCache) fillTagSummary(r *http.Request, repo string, tag *admin.T
 		info, n = c.inspector.Summarize(r.Context(), repo, tag.Digest)
 		c.known[id], c.manifestsRead = info, c.manifestsRead+n
 	}
-	tag.Size, tag.Platforms, tag.Kind, tag.Signed = info.Size, info.Platforms, info.Kind, info.Signed
+	tag.Size, tag.Kind, tag.Signed = info.Size, info.Kind, info.Signed
+	tag.Platform, tag.Platforms, tag.MissingPlatforms = info.Platform, info.Platforms, info.MissingPlatforms
 }
 
 // toTagInfo returns what the metadata knows of a tag without reading a manifest.
@@ -81,7 +82,7 @@ func toTagInfo(r *http.Request, tag metadata.TagDetails) admin.TagInfo {
 }
 
 func toTagView(t admin.TagInfo) web.Tag {
-	return web.Tag{Name: t.Tag, Size: t.Size, Platforms: t.Platforms, Set: t.Set, By: t.Account, Kind: t.Kind, IsSigned: t.Signed}
+	return web.Tag{Name: t.Tag, Size: t.Size, Platforms: t.DescribePlatforms(), Set: t.Set, By: t.Account, Kind: t.Kind, IsSigned: t.Signed}
 }
 
 // serveImagesPage handles GET /images?q=&last=&sort=&skip=. It lists the repositories that match q. If q

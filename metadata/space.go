@@ -13,7 +13,7 @@ type (
 	Space = state.Space
 	// UntaggedImage is an image that no tag keeps.
 	UntaggedImage = state.UntaggedImage
-	// Meter is the sum of Space.Bytes over a set of repositories in the local replica.
+	// Meter is the size of a set of repositories in the local replica, with each digest counted once.
 	Meter = state.Meter
 )
 

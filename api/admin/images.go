@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -37,6 +38,12 @@ type TagInfo struct {
 	// shared blobs once. It is zero if the manifest is too large to be stored in the metadata.
 	Size      int64    `json:"size"`
 	Platforms []string `json:"platforms,omitempty"` // platforms that the index lists
+	// MissingPlatforms are those of Platforms whose image the repository lacks. It is empty for a mirrored
+	// repository, whose upstream supplies them.
+	MissingPlatforms []string `json:"missingPlatforms,omitempty"`
+	// Platform is the platform of an image that is no index. It is empty unless the answering node has the
+	// image's config, or has read it lately.
+	Platform string `json:"platform,omitempty"`
 	// Set is when the tag was last pushed. For a tag that is older than the mesh's record of
 	// push times, it is when that record began.
 	Set     time.Time `json:"set,omitzero"`
@@ -49,6 +56,20 @@ type TagInfo struct {
 	AttachedTo digest.Digest `json:"attachedTo,omitempty"`
 
 	Retention *TagRetention `json:"retention,omitempty"` // only in a TagList, if a retention rule matches the repository
+}
+
+// DescribePlatforms returns the platforms of an index or of a single image, with the missing ones marked.
+func (t TagInfo) DescribePlatforms() (names []string) {
+	if t.Platform != "" {
+		return []string{t.Platform}
+	}
+	for _, name := range t.Platforms {
+		if slices.Contains(t.MissingPlatforms, name) {
+			name += "(missing)" // without a space, because scripts split tables into columns
+		}
+		names = append(names, name)
+	}
+	return names
 }
 
 // Tagged is the response of PUT /flotilla/v1/tags.

@@ -2,8 +2,8 @@ package admin
 
 import "strings"
 
-// Quota limits the total Space.Bytes of the repositories that match one of its patterns. It is the
-// request of PUT /flotilla/v1/quotas.
+// Quota limits the size of the repositories that match one of its patterns. It counts what Space.Bytes
+// counts, but a blob that several of them have only once. It is the request of PUT /flotilla/v1/quotas.
 type Quota struct {
 	Repositories []string `json:"repositories"` // patterns, which identify the quota
 	Bytes        int64    `json:"bytes"`
@@ -21,8 +21,17 @@ type QuotaEntry struct {
 // QuotaUsage is a quota, and what its repositories hold.
 type QuotaUsage struct {
 	Quota
-	UsedBytes     int64 `json:"usedBytes"`
-	UntaggedBytes int64 `json:"untaggedBytes"` // the part of UsedBytes that no tagged image needs
+	UsedBytes int64 `json:"usedBytes"`
+	// UntaggedBytes is the sum of the repositories' Space.UntaggedBytes, and at most UsedBytes. Deleting the
+	// untagged images frees less if other repositories of the quota share their layers.
+	UntaggedBytes int64 `json:"untaggedBytes"`
+	// CoversMirrors reports that the patterns can match mirrored repositories, whose cached layers do not count.
+	CoversMirrors bool `json:"coversMirrors,omitempty"`
+}
+
+// DescribeMirroredQuota returns the note for a quota that has QuotaUsage.CoversMirrors.
+func DescribeMirroredQuota(q Quota) string {
+	return q.Name() + " covers mirrored repositories: their cached layers do not count, only manifests and what syncs and pins keep"
 }
 
 // Percent returns the used share of the quota, rounded down. It can exceed 100.

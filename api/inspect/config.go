@@ -53,6 +53,7 @@ func (r *reader) readConfig(ctx context.Context, blob descriptor) (config *image
 	if err != nil {
 		return nil, err
 	}
+	r.platforms.Put(d, config.Platform)
 	return r.configs.GetOrAdd(d, config), nil
 }
 

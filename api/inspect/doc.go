@@ -4,7 +4,7 @@
 //
 //	inspector.go    Inspector, and the store that it reads from
 //	manifest.go     the fields of a manifest that descriptions use, and reading them
-//	summary.go      the size, kind and signature mark for a row of a list
+//	summary.go      the size, platforms, kind and signature mark for a row of a list
 //	details.go      the whole description of one image
 //	blob.go         reading a small blob within limits of size and time
 //	config.go       the config of an image, and its cache
@@ -15,6 +15,6 @@
 //	text.go         shortening and escaping the texts of an image
 //	sort.go         the orders of lists
 //
-// A summary reads only this node's metadata. A description also reads one config, and manifests that
-// are too large for the metadata. It never reads a layer, and never asks an upstream.
+// A summary reads only this node's metadata, and its copy of a config. A description also fetches one
+// config, and manifests that are too large for the metadata. It never reads a layer, and never asks an upstream.
 package inspect

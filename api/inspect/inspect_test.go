@@ -358,3 +358,38 @@ func FuzzConfig(f *testing.F) {
 		}
 	})
 }
+
+func TestSummaryHasThePlatformOfASingleImage(t *testing.T) {
+	t.Parallel()
+	s := newStore()
+	in := patient(s)
+	local := s.image(`{"os":"linux","architecture":"arm","variant":"v7"}`, 10)
+	remote := s.image(`{"os":"linux","architecture":"amd64"}`, 10)
+	summarize := func(repo string, d v1.Descriptor) []string {
+		info, _ := in.Summarize(t.Context(), repo, d.Digest)
+		want(t, "the platforms of an index", info.Platforms, "[]")
+		return info.DescribePlatforms()
+	}
+	for range 2 {
+		want(t, "with a local config", summarize("app", local), "[linux/arm/v7]")
+	}
+	want(t, "in a repository that lacks the config", summarize("other", local), "[]")
+	s.isRemote = true
+	want(t, "with a remote config", summarize("app", remote), "[]")
+	want(t, "blobs read", len(s.opened), "1")
+	describe(t, in, remote, "")
+	want(t, "after a description", summarize("app", remote), "[linux/amd64]")
+}
+
+func TestSummaryMarksMissingPlatforms(t *testing.T) {
+	t.Parallel()
+	s := newStore()
+	amd, arm := s.image("{}", 1), s.image("{}", 2)
+	index := s.put(v1.Index{Manifests: []v1.Descriptor{on(amd, "linux", "amd64", ""), on(arm, "linux", "arm64", "")}})
+	delete(s.manifests, arm.Digest)
+	in := inspect.New(s, inspect.Options{IsMirrored: func(repo string) bool { return repo == "mirrored" }})
+	for repo, platforms := range map[string]string{"app": "[linux/amd64 linux/arm64(missing)]", "mirrored": "[linux/amd64 linux/arm64]"} {
+		info, _ := in.Summarize(t.Context(), repo, index.Digest)
+		want(t, repo, info.DescribePlatforms(), platforms)
+	}
+}

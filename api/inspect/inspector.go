@@ -35,6 +35,8 @@ type Options struct {
 	// ObserveRead, if set, is called with the result of each attempt to read a blob: "ok", "absent",
 	// "too_large", "timeout" or "failed".
 	ObserveRead func(result string)
+	// IsMirrored, if set, reports whether an upstream supplies the manifests that repo lacks.
+	IsMirrored func(repo string) bool
 }
 
 // Inspector describes images. It is safe for concurrent use.
@@ -42,7 +44,8 @@ type Inspector struct {
 	store      Store
 	options    Options
 	configs    *lru.Cache[digest.Digest, *imageConfig]
-	largeReads chan struct{} // semaphore for blobs above maxRemoteSize that are held in memory
+	platforms  *lru.Cache[digest.Digest, string] // by config; "" if it states none
+	largeReads chan struct{}                     // semaphore for blobs above maxRemoteSize that are held in memory
 }
 
 // New returns an Inspector that reads from store.
@@ -53,5 +56,11 @@ func New(store Store, options Options) *Inspector {
 	if options.ObserveRead == nil {
 		options.ObserveRead = func(string) {}
 	}
-	return &Inspector{store, options, lru.New[digest.Digest, *imageConfig](maxCachedConfigs), make(chan struct{}, maxLargeReads)}
+	if options.IsMirrored == nil {
+		options.IsMirrored = func(string) bool { return false }
+	}
+	return &Inspector{
+		store: store, options: options, largeReads: make(chan struct{}, maxLargeReads),
+		configs: lru.New[digest.Digest, *imageConfig](maxCachedConfigs), platforms: lru.New[digest.Digest, string](maxCachedPlatforms),
+	}
 }

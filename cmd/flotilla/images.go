@@ -127,7 +127,9 @@ func printImages(out io.Writer, list admin.ImageList) error {
 	return w.Flush()
 }
 
-func formatPlatforms(t admin.TagInfo) string { return cmp.Or(strings.Join(t.Platforms, ","), "-") }
+func formatPlatforms(t admin.TagInfo) string {
+	return cmp.Or(strings.Join(t.DescribePlatforms(), ","), "-")
+}
 
 // formatKindAndSignature returns the table cells for KIND and SIGNATURE. The second cell says only
 // "attached", because the signature has not been verified.

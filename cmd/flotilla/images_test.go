@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
@@ -170,4 +172,17 @@ func TestSecretComesFirst(t *testing.T) {
 	l.says([]string{"root"}, "", "user", "list", "--server", server)
 	l.says([]string{"root"}, "", "user", "list", "--server", account)
 	l.says([]string{"logged in", "use that instead"}, "a long password", "login", server, "--user", "ann", "--password-stdin")
+}
+
+func TestListsShowThePlatformOfASingleImage(t *testing.T) {
+	t.Parallel()
+	r := asOperator(t)
+	const config = `{"os":"linux","architecture":"riscv64"}`
+	r.request("POST", "app/blobs/uploads/?digest="+digest.FromString(config).String(), "", config, 201)
+	body := fmt.Sprintf(`{"schemaVersion":2,"config":%s,"layers":[]}`, describeContent("application/vnd.oci.image.config.v1+json", config))
+	r.request("PUT", "app/manifests/v1", oci.TypeImage, body, 201)
+	r.ok("tags app", "linux/riscv64")
+	r.ok("images", "linux/riscv64")
+	r.ok("tags app --json", `"platform":"linux/riscv64"`)
+	requireTexts(t, r.browse("/images/app"), "linux/riscv64")
 }

@@ -23,7 +23,8 @@ func quotaCommand() *cobra.Command {
 		Short: "Limit the bytes that repositories may hold",
 		Long: `Limit the total size of the repositories that match some patterns. A push that does not
 fit is refused with the figures that flotilla quota list shows. A quota deletes nothing,
-and deleting an image frees its bytes at once. All quotas that match a repository apply.`,
+and deleting an image frees its bytes at once. All quotas that match a repository apply.
+A blob counts once in a quota. Cached layers of mirrored repositories do not count.`,
 		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
@@ -105,6 +106,11 @@ func printQuotas(out io.Writer, list admin.QuotaList) error {
 	fmt.Fprintln(w, "QUOTA\tUSED\tLIMIT\tSHARE\tUNTAGGED SIZE")
 	for _, q := range list.Quotas {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%d%%\t%s\n", q.Name(), cli.FormatSize(q.UsedBytes), cli.FormatSize(q.Bytes), q.Percent(), cli.FormatSize(q.UntaggedBytes))
+	}
+	for _, q := range list.Quotas {
+		if q.CoversMirrors {
+			fmt.Fprintln(w, admin.DescribeMirroredQuota(q.Quota))
+		}
 	}
 	return w.Flush()
 }

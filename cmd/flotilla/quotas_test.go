@@ -137,6 +137,8 @@ func TestPromoteMirroredImage(t *testing.T) {
 	signatureTag := oci.AttachmentTags(digest.FromString(index))[0]
 	signature := upstream.pushImage("app", signatureTag, "signature", "")
 	r.ok("upstream add outside.example --url http://" + upstream.addr)
+	r.ok("quota set outside.example/** 1MiB", "cached layers do not count")
+	r.ok("quota list", "outside.example/** covers mirrored repositories: their cached layers do not count")
 
 	r.ok("tag outside.example/app:v1 prod/app:v1", "prod/app:v1 is now "+digest.FromString(index).String()+", with 1 platform and 2 attachments")
 	r.no("tag prod/app:v1 outside.example/app:mine", "mirrored")

@@ -2,14 +2,21 @@ package state
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"errors"
+	"iter"
+	"slices"
+	"strings"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/opencontainers/go-digest"
 )
 
-// Meter is the sum of Space.Bytes over a set of repositories. It scans them once, and then follows
-// each commit at a cost that depends only on the commit.
+// Meter is the size of what Space.Bytes counts in a set of repositories, with each digest counted once.
+// It scans them once, and then follows each commit. Its memory does not grow with the repositories, because
+// the index of references tells which of them share a digest.
 type Meter struct {
 	state *State
 	match func(repo string) bool
@@ -54,6 +61,22 @@ func (m *Meter) Bytes(ctx context.Context) (int64, error) {
 	return m.bytes.Load(), err
 }
 
+// Includes reports whether the sum includes the blob or manifest d.
+func (m *Meter) Includes(d digest.Digest) (bool, error) {
+	id, ok := parseDigest(string(d))
+	if !ok {
+		return false, nil
+	}
+	db, err := m.state.acquireDB()
+	if err != nil {
+		return false, err
+	}
+	defer m.state.mu.RUnlock()
+	refs := referenceIndex{r: db}
+	holder, _, err := refs.findHolder(id, m.match)
+	return holder != "", errors.Join(err, refs.close())
+}
+
 // scanAndSubscribe measures the matching repositories in a snapshot, and registers m for updates. Commits
 // during the scan already add to m.bytes.
 func (m *Meter) scanAndSubscribe(ctx context.Context) error {
@@ -63,14 +86,8 @@ func (m *Meter) scanAndSubscribe(ctx context.Context) error {
 			t.meters, t.shared = append(t.meters, m), sharedBlobs{} // removals were not followed for all repositories
 		}
 	}, func(r pebble.Reader) error {
-		err := eachRepository(r, func(repo string) error {
-			if !m.match(repo) {
-				return ctx.Err()
-			}
-			space, _, err := measureRepo(ctx, r, repo)
-			m.bytes.Add(space.Bytes)
-			return err
-		})
+		sum, err := m.scan(ctx, r)
+		m.bytes.Add(sum)
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		if err != nil {
@@ -79,6 +96,102 @@ func (m *Meter) scanAndSubscribe(ctx context.Context) error {
 		m.isCounted.Store(t.isFollowing(m)) // a reset during the scan has dropped some commits
 		return err
 	})
+}
+
+// scan returns the sum in r. A digest counts in the first matching repository that holds it.
+func (m *Meter) scan(ctx context.Context, r pebble.Reader) (sum int64, err error) {
+	refs := referenceIndex{r: r}
+	repeated := map[rawDigest]bool{} // spares a common base layer one search for each repository
+	err = eachRepository(r, func(repo string) error {
+		if !m.match(repo) {
+			return ctx.Err()
+		}
+		g, err := loadRepoGraph(ctx, r, repo)
+		if err != nil {
+			return err
+		}
+		isFirst := sum == 0
+		for d, size := range g.listHeld() {
+			if !isFirst && !repeated[d] {
+				holder, _, err := refs.findHolder(d, m.match)
+				if err != nil {
+					return err
+				}
+				if holder != "" && holder < repo {
+					repeated[d] = true
+				}
+			}
+			if !repeated[d] {
+				sum += size
+			}
+		}
+		return nil
+	})
+	return sum, errors.Join(err, refs.close())
+}
+
+// listHeld yields the manifests of g and the linked blobs that they reference, with their sizes.
+func (g *repoGraph) listHeld() iter.Seq2[rawDigest, int64] {
+	return func(yield func(rawDigest, int64) bool) {
+		for i := range g.manifests {
+			g.countNewImageBytes(&g.manifests[i])
+			if !yield(g.manifests[i].digest, g.manifests[i].size) {
+				return
+			}
+		}
+		for _, b := range g.blobs {
+			if b.isCounted && !yield(b.digest, b.size) {
+				return
+			}
+		}
+	}
+}
+
+// referenceIndex searches the references to digests in all repositories. Its searches share one iterator,
+// which costs several times as much to create as to position.
+type referenceIndex struct {
+	r  pebble.Reader
+	it *pebble.Iterator // nil before the first search
+}
+
+func (x *referenceIndex) close() error {
+	if x.it == nil {
+		return nil
+	}
+	return x.it.Close()
+}
+
+// seekFirst positions x.it on the first reference to d, and reports whether there is one. prefix is what
+// precedes the repository in the keys of these references.
+func (x *referenceIndex) seekFirst(d rawDigest) (prefix []byte, found bool, err error) {
+	prefix = referenceKey(d, "", "")
+	prefix = prefix[:len(prefix)-1]
+	if x.it != nil {
+		x.it.SetBounds(prefix, prefixEnd(prefix))
+	} else if x.it, err = newPrefixIter(x.r, prefix); err != nil {
+		return nil, false, err
+	}
+	found = x.it.First()
+	return prefix, found, x.it.Error()
+}
+
+// findHolder returns the first repository that match accepts and in which d adds to Space.Bytes, with the
+// size of d there. It returns "" if there is none. It costs one seek for each repository that it passes.
+func (x *referenceIndex) findHolder(d rawDigest, match func(repo string) bool) (repo string, size int64, err error) {
+	prefix, found, err := x.seekFirst(d)
+	if err != nil {
+		return "", 0, err
+	}
+	for ; found; found = x.it.SeekGE(prefixEnd(referenceKey(d, repo, ""))) {
+		name, _, _ := bytes.Cut(x.it.Key()[len(prefix):], []byte{0})
+		if repo = string(name); !match(repo) {
+			continue
+		}
+		if size, err := storedSize(x.r, repo, d); size > 0 || err != nil {
+			return repo, size, err
+		}
+	}
+	return "", 0, x.it.Error()
 }
 
 // digestChange says how a batch touches the records of one digest in one repository.
@@ -193,52 +306,102 @@ func (s *newManifestSizes) record(manifest repoDigest, size int64, wasStored boo
 	(*s)[manifest] = size
 }
 
-// addToMeters adds the growth of each repository between the states before and after a batch.
-func (c meteredChanges) addToMeters(before, after pebble.Reader, shared sharedBlobs, added newManifestSizes) error {
+// holding is what one digest adds to Space.Bytes of a repository, before and after a batch.
+type holding struct {
+	repo          string
+	before, after int64
+}
+
+// meteredDigest is a digest as one meter counts it.
+type meteredDigest struct {
+	meter  *Meter
+	digest rawDigest
+}
+
+// addToMeters adds to each meter its growth between the states before and after a batch.
+func (c meteredChanges) addToMeters(before, after pebble.Reader, shared sharedBlobs, added newManifestSizes) (err error) {
+	refs := referenceIndex{r: before}
+	defer func() { err = errors.Join(err, refs.close()) }()
+	// A batch can change a digest in several repositories of a meter, so these changes are combined.
+	changed, isUsed := map[meteredDigest][]holding{}, map[rawDigest]bool{}
 	for repo, changes := range c {
-		var growth int64
 		for d, change := range changes.digests {
 			if shared.recordAndCheckShared(repoDigest{repo, d}, change) {
 				continue
 			}
-			n, err := change.measureGrowth(before, after, repo, d, added)
+			h, wasUsed, err := change.measure(&refs, after, repo, d, added)
 			if err != nil {
 				return err
 			}
-			growth += n
+			if h.before == h.after {
+				continue
+			}
+			if wasUsed {
+				isUsed[d] = true
+			}
+			for _, m := range changes.meters {
+				changed[meteredDigest{m, d}] = append(changed[meteredDigest{m, d}], h)
+			}
 		}
-		for _, m := range changes.meters {
-			m.bytes.Add(growth)
+	}
+	growth := map[*Meter]int64{} // added at once, so that no reader sees half a batch
+	for at, holdings := range changed {
+		if isUsed[at.digest] {
+			repo, size, err := refs.findHolder(at.digest, func(repo string) bool {
+				return at.meter.match(repo) && !slices.ContainsFunc(holdings, func(h holding) bool { return h.repo == repo })
+			})
+			if err != nil {
+				return err
+			}
+			holdings = append(holdings, holding{repo, size, size})
 		}
+		growth[at.meter] += combineHoldings(holdings)
+	}
+	for m, n := range growth {
+		m.bytes.Add(n)
 	}
 	return nil
 }
 
-// measureGrowth returns how many bytes the change adds to Space.Bytes. A digest counts while it is stored and
-// referenced, and every manifest references itself. An upload or a shared layer costs one seek.
-func (c digestChange) measureGrowth(before, after pebble.Reader, repo string, d rawDigest, added newManifestSizes) (n int64, err error) {
-	// A deletion in the same batch would have set lastRemoved, so before can have d only as a blob.
-	if size, isNew := added[repoDigest{repo, d}]; isNew && c.lastRemoved == "" {
-		if isLinked, err := get(before, repoKey(repo, kindLink, string(d)), nil); !isLinked || err != nil {
-			return size, err
-		}
+// combineHoldings returns the growth of a digest that counts in the first repository that holds it.
+func combineHoldings(holdings []holding) int64 {
+	slices.SortFunc(holdings, func(a, b holding) int { return strings.Compare(a.repo, b.repo) })
+	var before, after int64
+	for _, h := range holdings {
+		before, after = cmp.Or(before, h.before), cmp.Or(after, h.after)
 	}
-	wasReferenced, err := c.hasReference(before, repo, d)
+	return after - before
+}
+
+// measure returns what d adds to Space.Bytes of repo before and after the change. A digest counts while it is
+// stored and referenced, and every manifest references itself. wasUsed is false only if no repository
+// referenced d before. Then, as for most uploads and new manifests, one seek suffices.
+func (c digestChange) measure(before *referenceIndex, after pebble.Reader, repo string, d rawDigest, added newManifestSizes) (h holding, wasUsed bool, err error) {
+	h.repo, wasUsed = repo, true
+	if c.lastRemoved == "" { // among removals, this seek would step over many deleted keys
+		_, wasUsed, err = before.seekFirst(d)
+	}
+	wasReferenced := false
+	if wasUsed && err == nil {
+		wasReferenced, err = c.hasReference(before.r, repo, d)
+	}
 	isReferenced := wasReferenced || c.addsReference
 	if err == nil && c.lastRemoved != "" {
 		isReferenced, err = c.hasReference(after, repo, d)
 	}
 	if err != nil || wasReferenced == isReferenced && !c.writesRecord {
-		return 0, err
+		return h, wasUsed, err
 	}
-	var oldSize, newSize int64
 	if wasReferenced {
-		oldSize, err = storedSize(before, repo, d)
+		h.before, err = storedSize(before.r, repo, d)
 	}
-	if isReferenced && err == nil {
-		newSize, err = storedSize(after, repo, d)
+	// A deletion of the new manifest in the same batch would have set lastRemoved.
+	if size, isNew := added[repoDigest{repo, d}]; isNew && c.lastRemoved == "" {
+		h.after = size
+	} else if isReferenced && err == nil {
+		h.after, err = storedSize(after, repo, d)
 	}
-	return newSize - oldSize, err
+	return h, wasUsed, err
 }
 
 // hasReference reports whether a manifest of repo references d. It first searches the keys after the last

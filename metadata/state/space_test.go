@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -87,17 +88,23 @@ func TestUntaggedImages(t *testing.T) {
 	r.wantUntagged("cycle 10")
 }
 
-// bytesOf is the reference for Space.Bytes.
-func (m *model) bytesOf(repo string) (sum int64) {
-	for at, manifest := range m.manifests {
-		if at[0] == repo {
-			sum += manifest.Size
+// bytesOf is the reference for Space.Bytes of one repository, and for a Meter of several, in byte order.
+func (m *model) bytesOf(repos ...string) (sum int64) {
+	sizes := map[string]int64{}
+	for _, repo := range repos {
+		for at, manifest := range m.manifests {
+			if at[0] == repo {
+				sizes[at[1]] = cmp.Or(sizes[at[1]], manifest.Size)
+			}
+		}
+		for at, link := range m.links {
+			if at[0] == repo && m.manifests[at] == nil && m.uses(repo, at[1]) {
+				sizes[at[1]] = cmp.Or(sizes[at[1]], link.size)
+			}
 		}
 	}
-	for at, link := range m.links {
-		if at[0] == repo && m.manifests[at] == nil && m.uses(repo, at[1]) {
-			sum += link.size
-		}
+	for _, size := range sizes {
+		sum += size
 	}
 	return sum
 }
@@ -213,8 +220,8 @@ func TestSpaceAndPromotionModel(t *testing.T) {
 				}
 			}
 			batch, wantErrs = nil, nil
-			if got, err := meter.Bytes(t.Context()); got != m.bytesOf("a")+m.bytesOf("a/b") || err != nil {
-				rt.Fatalf("the meter has %d, %v; want %d", got, err, m.bytesOf("a")+m.bytesOf("a/b"))
+			if got, err := meter.Bytes(t.Context()); got != m.bytesOf("a", "a/b") || err != nil {
+				rt.Fatalf("the meter has %d, %v; want %d", got, err, m.bytesOf("a", "a/b"))
 			}
 			for _, repo := range modelRepos {
 				if got, err := r.SpaceOf(t.Context(), repo); got.Bytes != m.bytesOf(repo) || err != nil {
@@ -224,6 +231,12 @@ func TestSpaceAndPromotionModel(t *testing.T) {
 		}
 		r.ApplyBatch(batch)
 		m.agree(rt, r.State)
+		late := r.NewMeter(func(string) bool { return true })
+		defer late.Close()
+		want := m.bytesOf(slices.Sorted(slices.Values(modelRepos))...)
+		if got, err := late.Bytes(t.Context()); got != want || err != nil {
+			rt.Fatalf("a new meter has %d, %v; want %d", got, err, want)
+		}
 	})
 }
 

@@ -42,7 +42,7 @@ func (s *Service) CheckManifests(ctx context.Context, repo string, manifests []o
 		if s.maxGrowth(repo, manifests) <= room {
 			return 0, true, nil
 		}
-		growth, err = s.measureGrowth(repo, manifests)
+		growth, err = s.measureGrowth(q, repo, manifests)
 		return growth, growth == 0 || growth <= room, err
 	})
 }
@@ -132,22 +132,21 @@ func (s *Service) lookUpSize(repo string, part oci.Descriptor) int64 {
 	return s.blobSizes.GetOrAdd(part.Digest, link.Size)
 }
 
-// measureGrowth returns the bytes that the manifests add to repo.
-func (s *Service) measureGrowth(repo string, manifests []oci.Manifest) (growth int64, err error) {
+// measureGrowth returns the bytes that the manifests add to q if they are stored in repo.
+func (s *Service) measureGrowth(q *quota, repo string, manifests []oci.Manifest) (growth int64, err error) {
 	seen := map[digest.Digest]bool{}
 	for _, m := range manifests {
-		switch _, err := s.cfg.Catalog.ManifestHere(repo, m.Digest); {
-		case errors.Is(err, oci.ErrManifestUnknown), errors.Is(err, oci.ErrNameUnknown):
-			growth += m.Size
-		case err != nil:
+		if isCounted, err := q.meter.Includes(m.Digest); err != nil {
 			return 0, err
+		} else if !isCounted {
+			growth += m.Size
 		}
 		for i, part := range slices.Concat(m.Blobs, m.Optional, m.Children) {
 			if seen[part.Digest] {
 				continue
 			}
 			seen[part.Digest] = true
-			n, err := s.measureBlobGrowth(repo, part, i < len(m.Blobs))
+			n, err := s.measureBlobGrowth(q, repo, part, i < len(m.Blobs))
 			if err != nil {
 				return 0, err
 			}
@@ -157,9 +156,12 @@ func (s *Service) measureGrowth(repo string, manifests []oci.Manifest) (growth i
 	return growth, nil
 }
 
-// measureBlobGrowth returns the bytes that a reference to the blob adds to repo. A required blob that
+// measureBlobGrowth returns the bytes that a reference to the blob in repo adds to q. A required blob that
 // is not linked yet counts with its declared size.
-func (s *Service) measureBlobGrowth(repo string, blob oci.Descriptor, isRequired bool) (int64, error) {
+func (s *Service) measureBlobGrowth(q *quota, repo string, blob oci.Descriptor, isRequired bool) (int64, error) {
+	if isCounted, err := q.meter.Includes(blob.Digest); isCounted || err != nil {
+		return 0, err
+	}
 	if users, err := s.cfg.Catalog.NamedBy(repo, blob.Digest); len(users) > 0 || err != nil {
 		return 0, err
 	}

@@ -7,5 +7,6 @@
 //
 // Each node decides from its own replica, where a metadata.Meter for each quota follows the log. No
 // space is reserved, so concurrent pushes can exceed a quota by their size. Only what a manifest
-// refers to counts: deleting an image frees its bytes at once, and a refused push uses none.
+// refers to counts: deleting an image frees its bytes at once, and a refused push uses none. A digest
+// counts once in a quota, however many of its repositories have it.
 package quota

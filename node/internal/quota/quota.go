@@ -20,7 +20,6 @@ import (
 type Catalog interface {
 	NewMeter(match func(repo string) bool) *metadata.Meter
 	EachSpace(ctx context.Context, match func(repo string) bool, fn func(repo string, space metadata.Space)) error
-	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
 	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)
 	NamedBy(repo string, d digest.Digest) ([]digest.Digest, error)
 }

@@ -129,3 +129,48 @@ func TestInvalidQuotasAreRefused(t *testing.T) {
 	_, err := f.SetQuota(t.Context(), "", admin.Quota{Repositories: app, Bytes: 1})
 	f.want(err, oci.ErrUnsupported)
 }
+
+func TestSharedBlobCountsOnce(t *testing.T) {
+	f := newFixture(t)
+	f.setQuota(100_000, "team/**")
+	wantUsed := func(atLeast, atMost int64) {
+		t.Helper()
+		list, err := f.AllQuotas(t.Context())
+		if f.want(err, nil); list[0].UsedBytes < atLeast || list[0].UsedBytes > atMost {
+			t.Fatalf("got %+v, want %d to %d bytes", list, atLeast, atMost)
+		}
+	}
+	services := []string{"team/a", "team/b", "team/c", "team/d"}
+	for _, repo := range services {
+		f.want(f.push(repo, 60_000, false), nil)
+	}
+	f.want(f.push("other", 50_000, false), nil)
+	f.want(f.push("team/a", 50_000, false), oci.ErrDenied) // only a repository outside the quota has it
+	for _, repo := range services {
+		wantUsed(60_000, 61_000)
+		tag, err := f.catalog.TagHere(repo, "latest")
+		f.want(err, nil)
+		_, err = f.catalog.DeleteManifest(t.Context(), repo, tag.Digest)
+		f.want(err, nil)
+	}
+	wantUsed(0, 0)
+}
+
+func TestQuotaOnMirrorSaysThatCachedLayersDoNotCount(t *testing.T) {
+	f := newFixture(t)
+	_, err := f.cfg.Settings.Change(t.Context(), "", settings.Change{Key: "upstream/docker.io", Value: []byte(`{"host":"docker.io"}`)})
+	f.want(err, nil)
+	covers := map[string]bool{"**": true, "docker.io/**": true, "*.io/library/*": true, "docker.io/library/alpine": true, "team/**": false, "*": false}
+	for pattern, want := range covers {
+		if warnings := f.setQuota(1000, pattern); strings.Contains(warnings, "cached layers do not count") != want {
+			t.Errorf("%s warns: %q", pattern, warnings)
+		}
+	}
+	list, err := f.AllQuotas(t.Context())
+	f.want(err, nil)
+	for _, u := range list {
+		if u.CoversMirrors != covers[u.Name()] {
+			t.Errorf("the list has %+v", u)
+		}
+	}
+}

@@ -176,6 +176,9 @@ func (k kind) Put(_ context.Context, plan *settings.Plan, entry admin.QuotaEntry
 	if err != nil {
 		return err
 	}
+	if upstreams.MayMatchMirrored(plan, q.Repositories) {
+		plan.Warnf("%s", admin.DescribeMirroredQuota(q.Quota))
+	}
 	return k.s.table().Put(plan, rowID(q.Quota), q.Quota)
 }
 

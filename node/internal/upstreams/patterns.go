@@ -28,6 +28,24 @@ func DescribeUnresolved(from settings.Reader, patterns []string, rules, command 
 	return resolve.DescribeUnresolved(patterns, rules, command)
 }
 
+// MayMatchMirrored reports whether one of the repository patterns can match a mirrored repository, with
+// the upstreams that from has.
+func MayMatchMirrored(from settings.Reader, patterns []string) bool {
+	set, _ := loadSet(newTable(nil), from) // without the upstreams, nothing is mirrored
+	for _, pattern := range patterns {
+		if set.Lookup(pattern) != nil {
+			return true
+		}
+		first, _, hasFolder := strings.Cut(pattern, "/")
+		for folder, u := range set.byFolder {
+			if !u.Adopted && (first == "**" || hasFolder && oci.MatchTag(first, folder)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // newFilterResolver returns the resolver for the allow and deny patterns of the upstream in folder. They
 // have the upstream's names, and only Docker Hub's official images have a short form of those.
 func newFilterResolver(folder string) settings.PatternResolver {
