@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
@@ -19,6 +21,21 @@ type BrokenImages interface {
 	// RollBack moves a tag from a broken image to a complete one. It returns ErrConflict if the tag
 	// or either image is not as r says.
 	RollBack(ctx context.Context, r admin.Rollback) error
+}
+
+// deletionObserver is a BrokenImages that keeps track of the images that a client's DELETE breaks.
+type deletionObserver interface {
+	OnDeleted(ctx context.Context, repo string, d digest.Digest) error
+}
+
+// reportDeleted tells the observer that a client has deleted the blob or manifest d. The deletion is
+// committed, so an error is only logged.
+func (s *server) reportDeleted(ctx context.Context, repo string, d digest.Digest) {
+	if observer, ok := s.Admin.Broken.(deletionObserver); ok {
+		if err := observer.OnDeleted(context.WithoutCancel(ctx), repo, d); err != nil {
+			s.Log.Warn("could not record that a deletion breaks a tagged image", "repository", repo, "digest", d, "error", err)
+		}
+	}
 }
 
 // listBrokenImages handles GET /flotilla/v1/broken?repo=PATTERN&after=.

@@ -139,6 +139,7 @@ func (s *server) deleteBlob(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	s.markSyncsBehind(r.Context(), repo)
+	s.reportDeleted(r.Context(), repo, d)
 	writeDeleteAccepted(w, everywhere)
 	return nil
 }

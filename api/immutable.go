@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // siteListGuard is a Deleter that keeps clients from deleting what a site list needs.
@@ -84,14 +86,32 @@ func (s *server) deleteUnlessImmutable(ctx context.Context, repo string, d diges
 	return false, oci.ErrConflict.Because("other requests keep changing the tags of this manifest; try again")
 }
 
-// maxParentsChecked bounds the search of checkNoImmutableParent. It must not exceed the
+// maxParentsChecked bounds the search of checkHoldersMutable. It must not exceed the
 // length at which Catalog.NamedBy truncates its result, or a parent could go unseen.
 const maxParentsChecked = 100
 
-// checkNoImmutableParent returns ErrDenied if a manifest with an immutable tag refers to the
-// blob or manifest d, directly or through nested indexes. It also refuses if d has too many
-// parents to check. The check is not atomic with the delete that follows it: a parent that gets
-// its immutable tag between the two is not protected.
+// checkTagDeletable returns ErrDenied if a tag is immutable, or attaches a signature or the like to an image
+// that an immutable tag needs. Such a tag may still move, because cosign moves it to add a signature.
+func (s *server) checkTagDeletable(ctx context.Context, repo, tag string) error {
+	if err := s.checkTagsMutable(repo, tag); err != nil || oci.AttachedTo(tag) == "" || !s.Auth.HasImmutable(repo) {
+		return err
+	}
+	if err := s.Catalog.Sync(ctx); err != nil {
+		return err
+	}
+	current, err := s.Catalog.TagHere(repo, tag)
+	if err != nil || current.Digest == "" {
+		return err
+	}
+	if subject := oci.SubjectOfTag(tag, current.Digest); subject.Validate() == nil {
+		return s.checkHoldersMutable(ctx, repo, "tag "+tag, []digest.Digest{subject})
+	}
+	return nil
+}
+
+// checkNoImmutableParent returns ErrDenied if the blob or manifest d is part of an image with an
+// immutable tag, or of something that is attached to one. The check is not atomic with the delete that
+// follows it: an image that gets its immutable tag between the two is not protected.
 func (s *server) checkNoImmutableParent(ctx context.Context, repo string, d digest.Digest) error {
 	if !s.Auth.HasImmutable(repo) {
 		return nil
@@ -99,28 +119,64 @@ func (s *server) checkNoImmutableParent(ctx context.Context, repo string, d dige
 	if err := s.Catalog.Sync(ctx); err != nil {
 		return err
 	}
-	visited := map[digest.Digest]bool{d: true}
-	for queue := []digest.Digest{d}; len(queue) > 0; queue = queue[1:] {
-		parents, err := s.Catalog.NamedBy(repo, queue[0])
+	holders, err := s.listHolders(repo, d)
+	if err != nil {
+		return err
+	}
+	return s.checkHoldersMutable(ctx, repo, d.String(), holders)
+}
+
+// checkHoldersMutable returns ErrDenied if one of the manifests in queue has an immutable tag, or one
+// that holds them, directly or through others. It also refuses if they are too many to check. part names
+// what is being deleted.
+func (s *server) checkHoldersMutable(ctx context.Context, repo, part string, queue []digest.Digest) error {
+	for visited := map[digest.Digest]bool{}; len(queue) > 0; queue = queue[1:] {
+		if visited[queue[0]] {
+			continue
+		}
+		visited[queue[0]] = true
+		tags, err := s.Catalog.TagsOn(ctx, repo, queue[0])
 		if err != nil {
 			return err
 		}
-		for _, parent := range parents {
-			if visited[parent] {
-				continue
-			}
-			visited[parent], queue = true, append(queue, parent)
-			tags, err := s.Catalog.TagsOn(ctx, repo, parent)
-			if err != nil {
-				return err
-			}
-			if immutable := s.immutableTags(repo, tags); len(immutable) > 0 {
-				return oci.ErrDenied.Because("%s is part of the image with the immutable tag %s", d, immutable[0])
-			}
-			if len(visited) >= maxParentsChecked {
-				return oci.ErrDenied.Because("%s is part of too many images to check them all for immutable tags; delete those images first", d)
-			}
+		if immutable := s.immutableTags(repo, tags); len(immutable) > 0 {
+			return oci.ErrDenied.Because("%s is part of the image with the immutable tag %s", part, immutable[0])
 		}
+		if len(visited)+1 >= maxParentsChecked { // Catalog.NamedBy also lists the part, if that is a manifest
+			return oci.ErrDenied.Because("%s is part of too many images to check them all for immutable tags; delete those images first", part)
+		}
+		holders, err := s.listHolders(repo, queue[0])
+		if err != nil {
+			return err
+		}
+		queue = append(queue, holders...)
 	}
 	return nil
+}
+
+// listHolders returns the other manifests that refer to d, and the images that d is attached to.
+func (s *server) listHolders(repo string, d digest.Digest) ([]digest.Digest, error) {
+	holders, err := s.Catalog.NamedBy(repo, d)
+	if err != nil {
+		return nil, err
+	}
+	err = s.Catalog.ViewTags(func(view *metadata.TagView) error {
+		relations, err := view.Relations(repo, d)
+		if err != nil {
+			return err
+		}
+		if relations.Subject != "" {
+			holders = append(holders, relations.Subject)
+		}
+		for _, tag := range relations.Tags {
+			if subject := oci.SubjectOfTag(tag.Name, d); subject.Validate() == nil {
+				holders = append(holders, subject)
+			}
+		}
+		return nil
+	})
+	if err != nil && !oci.IsManifestUnknown(err) { // d may be a blob
+		return nil, err
+	}
+	return slices.DeleteFunc(holders, func(holder digest.Digest) bool { return holder == d }), nil
 }

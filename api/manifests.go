@@ -170,7 +170,7 @@ func (s *server) deleteReference(r *http.Request, repo string, ref oci.Reference
 	previous := s.lookupPreviousTarget(r, repo, ref)
 	switch {
 	case ref.Digest == "":
-		if err = s.checkTagsMutable(repo, ref.Tag); err == nil {
+		if err = s.checkTagDeletable(r.Context(), repo, ref.Tag); err == nil {
 			everywhere, err = s.Catalog.DeleteTag(contextWithActor(r), repo, ref.Tag)
 		}
 	case s.Auth.HasImmutable(repo):
@@ -182,6 +182,9 @@ func (s *server) deleteReference(r *http.Request, repo string, ref oci.Reference
 		return false, err
 	}
 	s.markSyncsBehind(r.Context(), repo)
+	if ref.Digest != "" {
+		s.reportDeleted(r.Context(), repo, ref.Digest)
+	}
 	state := requestStateFrom(r)
 	if previous.digest != "" {
 		state.auditAttrs = append(state.auditAttrs, slog.String("digest", previous.digest.String()))

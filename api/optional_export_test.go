@@ -13,5 +13,6 @@ type (
 	TakenOverNames     = takenOverNames
 	UnstoredManifests  = unstoredManifests
 	BestEffortArchive  = bestEffortArchive
+	DeletionObserver   = deletionObserver
 	SiteListGuard      = siteListGuard
 )

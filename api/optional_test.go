@@ -4,6 +4,8 @@ import (
 	"context"
 	"io"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -24,6 +26,7 @@ var (
 	_ api.TakenOverNames     = (*mirror.Mirror)(nil)
 	_ api.UnstoredManifests  = (*mirror.Mirror)(nil)
 	_ api.BestEffortArchive  = optionalsOfArchive(nil)
+	_ api.DeletionObserver   = optionalsOfBroken(nil)
 	_ api.SiteListGuard      = optionalsOfDeleter(nil)
 )
 
@@ -33,6 +36,9 @@ type (
 	optionalsOfArchive interface {
 		BackupBestEffort(context.Context, io.Writer, bool, bool, io.Reader) error
 		RestoreBestEffort(context.Context, io.Reader) (any, error)
+	}
+	optionalsOfBroken interface {
+		OnDeleted(context.Context, string, digest.Digest) error
 	}
 	optionalsOfDeleter interface {
 		DeleteAsAdmin(context.Context, admin.DeletionRequest) (admin.Deletion, error)

@@ -126,6 +126,49 @@ func TestDeletedLayerShowsEverywhere(t *testing.T) {
 	}
 }
 
+func TestDeletedPartOfATaggedIndexIsNeverOK(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	amd, arm := newImage(1000), newImage(1000)
+	index := newLinuxIndex(amd, arm)
+	c.push(0, "app", amd.digest.String(), amd)
+	c.push(0, "app", "1-arm64", arm)
+	c.do(0, http.StatusCreated, http.MethodPut, "/v2/app/manifests/1", index.manifest, "Content-Type", oci.TypeIndex)
+	c.pin(0, Pin{Zone: defaultZone, Repo: "app", Tag: "1"})
+	wantDamage := func(isDamaged bool) {
+		t.Helper()
+		c.await("the health", func() error {
+			s := c.nodes[0].Status(t.Context())
+			hasWarning := slices.ContainsFunc(s.Warnings, func(w admin.Warning) bool { return w.Code == "images-broken" })
+			if (s.Health != "ok") != isDamaged || s.IsMeshProblem != isDamaged || hasWarning != isDamaged {
+				return fmt.Errorf("%s, with %+v", s.Health, s.Warnings)
+			}
+			return nil
+		})
+		if list := c.operate(0, http.StatusOK, http.MethodGet, "broken").body; bytes.Contains(list, []byte(index.digest)) != isDamaged {
+			t.Errorf("the broken images are %s", list)
+		}
+	}
+
+	c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/manifests/"+arm.digest.String(), nil)
+	wantDamage(true)
+	c.awaitPinReason("lacks the image for linux/arm64")
+	if tags := c.operate(0, http.StatusOK, http.MethodGet, "tags?repo=app").body; !bytes.Contains(tags, []byte(`"missingPlatforms":["linux/arm64"]`)) {
+		t.Errorf("the tags are %s", tags)
+	}
+	c.push(0, "app", arm.digest.String(), arm)
+	wantDamage(false)
+
+	c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/blobs/"+amd.largestBlob().String(), nil)
+	wantDamage(true)
+	c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/manifests/"+index.digest.String(), nil)
+	wantDamage(false)
+	untagged := c.operate(0, http.StatusOK, http.MethodGet, "space/untagged?repo=app").body
+	if !bytes.Contains(untagged, []byte(amd.digest)) || !bytes.Contains(untagged, []byte(arm.digest)) {
+		t.Errorf("the platforms of the deleted index are not among %s", untagged)
+	}
+}
+
 func TestSyncIsBehindAfterALoss(t *testing.T) {
 	t.Parallel()
 	for _, witness := range []string{"scrub", "pull", "broken", "delete layer", "delete tag", "rm"} {

@@ -114,7 +114,7 @@ var (
 		"node/filelock":             {},
 		"node/internal/backup":      {"api/progress", "api/admin", "api/oci", "metadata", "node/durable", "node/internal/census"},
 		"node/internal/health":      {"api/admin", "api/web", "mesh", "node/internal/tolerance"},
-		"node/internal/broken":      {"api/admin", "api/oci", "metadata", "node/internal/census", "node/mirror"},
+		"node/internal/broken":      {"api/admin", "api/oci", "api/settings", "metadata", "node/internal/census", "node/mirror"},
 		"node/internal/bundle":      {"api/admin", "api/bundle", "api/oci", "api/progress", "api/settings", "api/sitelist", "metadata", "node/internal/edge", "node/internal/upstreams"},
 		"node/internal/census":      {"api/admin", "api/oci", "api/peer", "mesh/ring", "metadata", "node/backoff"},
 		"node/internal/catalogtest": {"metadata"},

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/node/internal/broken"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
@@ -17,6 +18,7 @@ import (
 var (
 	_ api.ZoneLocator    = new(Node).prefetch
 	_ optionalsOfArchive = new(Node).archiver
+	_ optionalsOfBroken  = (*broken.Service)(nil)
 	_ optionalsOfNames   = catalogAdapter{}
 	_ optionalsOfDeleter = (*deletion.Deleter)(nil)
 	_ mesh.PinCopies     = new(Node).prefetch
@@ -28,6 +30,9 @@ type (
 	optionalsOfArchive interface {
 		BackupBestEffort(context.Context, io.Writer, bool, bool, io.Reader) error
 		RestoreBestEffort(context.Context, io.Reader) (any, error)
+	}
+	optionalsOfBroken interface {
+		OnDeleted(context.Context, string, digest.Digest) error
 	}
 	optionalsOfDeleter interface {
 		DeleteAsAdmin(context.Context, admin.DeletionRequest) (admin.Deletion, error)

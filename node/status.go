@@ -59,6 +59,9 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	if problem := atRisk.Problem(s.Copies); problem != "" && s.Health == "ok" {
 		s.Health, s.IsMeshProblem = problem, true
 	}
+	if problem := n.newBrokenImageService().Problem(ctx); problem != "" && s.Health == "ok" {
+		s.Health, s.IsMeshProblem = problem, true
+	}
 	snapshot.backlog.isNew = snapshot.copies.Short == 0 && time.Since(atRisk.ShortSince) < shortNoteDelay
 	if len(linkWarnings) > 0 && s.Health == "ok" {
 		s.Health, s.IsMeshProblem = linkWarnings[0].Problem, true

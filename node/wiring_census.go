@@ -9,8 +9,10 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/node/internal/broken"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
 func (n *Node) censusFeature() feature {
@@ -19,6 +21,12 @@ func (n *Node) censusFeature() feature {
 		peerRoutes: func(mux *http.ServeMux) {
 			mux.Handle("POST "+census.Path, n.census.Handler(writePeerError))
 		},
+		warnings: []health.Source{health.FromQuery(health.ImagesBroken, func(ctx context.Context) []string {
+			if problem := n.newBrokenImageService().Problem(ctx); problem != "" {
+				return []string{problem}
+			}
+			return nil
+		})},
 	}
 }
 
@@ -74,6 +82,7 @@ func (n *Node) onBlobsLost(ctx context.Context, ds []digest.Digest) error {
 func (n *Node) newBrokenImageService() *broken.Service {
 	return &broken.Service{
 		Catalog:      n.catalog,
+		Settings:     api.Settings(n.catalog),
 		CheckBlobs:   n.census.Check,
 		ReadManifest: n.readManifestBlob,
 		IsMirrored: func(repo string) bool {

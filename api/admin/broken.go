@@ -22,7 +22,7 @@ type BrokenImage struct {
 	Repository  string        `json:"repository"`
 	Tag         string        `json:"tag,omitempty"`
 	Digest      digest.Digest `json:"digest"`
-	Lost        int           `json:"lost"`        // blobs that no member holds
+	Lost        int           `json:"lost"`        // blobs that no member holds, and deleted layers and platforms
 	Unavailable int           `json:"unavailable"` // blobs that only a member that is down or does not answer may hold
 	// LastComplete is the newest earlier image of the tag that can be pulled, if the history has one.
 	// Replaced is when the tag left that image.

@@ -26,7 +26,8 @@ func brokenCommand() *cobra.Command {
 		Short: "List the images that cannot be pulled, and move their tags back",
 		Long: `List the images that cannot be pulled, each tag with the last complete image from its
 history. A blob is lost if no member has it. It is unavailable if only a member that
-is down may have it; the image works again when that member returns.
+is down may have it; the image works again when that member returns. A layer or platform
+that a client has deleted counts as lost.
 
 With --rollback, the command moves these tags back to their last complete images, after
 it has shown them and asked for confirmation. It does not move a tag that was pushed in

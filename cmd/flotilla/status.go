@@ -22,8 +22,8 @@ func statusCommand() *cobra.Command {
 		Short: "Show the members, zones, leader and health of the mesh",
 		Long: `Show the members, zones, leader and health of the mesh, as one node sees them.
 The command fails (exit code 1) unless the health is ok: that node serves pulls, knows
-a leader and has free disk space, enough members are up to confirm a push, and no blob
-is lost or without a live copy.
+a leader and has free disk space, enough members are up to confirm a push, no blob is
+lost or without a live copy, and no tagged image lacks a part that a client has deleted.
 
 In a mesh with several zones, a table shows for each zone whether pushes go on without
 it, how many blobs exist only there, and how many log entries it is behind.`,

@@ -101,6 +101,19 @@ func (r *backupRewriter) writeMeshRecordsBefore(before int) {
 	}
 }
 
+// writeMeshConfiguration writes the pending settings of the mesh, except those that describe images. A backup
+// that has no other settings than those must not replace the mesh's accounts and configuration with nothing.
+func (r *backupRewriter) writeMeshConfiguration() {
+	for len(r.meshRecords) > 0 && r.meshRecords[0].key[0] == keySetting && !describesImages(r.meshRecords[0].key) {
+		r.writeRecord(r.meshRecords[0].key, r.meshRecords[0].value)
+		r.meshRecords = r.meshRecords[1:]
+	}
+}
+
+// describesImages reports whether key is that of a setting that records a fact about images, and configures
+// nothing. Such names begin with a tilde, so they sort after all others.
+func describesImages(key []byte) bool { return len(key) > 1 && key[0] == keySetting && key[1] == '~' }
+
 // dropMeshRecords discards the pending mesh records of a kind that the backup replaces. Call
 // writeMeshRecordsBefore first.
 func (r *backupRewriter) dropMeshRecords(kind byte) {
@@ -113,6 +126,9 @@ func (r *backupRewriter) dropMeshRecords(kind byte) {
 // keyKinds says that it is restored.
 func (r *backupRewriter) mergeBackupRecord(key, value []byte) error {
 	r.writeMeshRecordsBefore(int(key[0]))
+	if describesImages(key) {
+		r.writeMeshConfiguration()
+	}
 	switch keyKinds[key[0]].restoreFrom {
 	case fromBackupOrMesh, fromBackupOrNow:
 		r.dropMeshRecords(key[0])

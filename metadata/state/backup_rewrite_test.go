@@ -46,6 +46,32 @@ func TestRewrite(t *testing.T) {
 	}
 }
 
+func TestFactsAboutImagesDoNotReplaceTheConfiguration(t *testing.T) {
+	t.Parallel()
+	for want, inBackup := range map[string][]string{"user/own ~old": {"~old"}, "user/old ~old": {"user/old", "~old"}} {
+		old, own := newReplica(t), newReplica(t)
+		old.applyInTurn(levelled(FeatureLevel))
+		for _, key := range inBackup {
+			old.applyInTurn(changes(setTo(key, "x")))
+		}
+		own.applyInTurn(levelled(FeatureLevel), changes(setTo("user/own", "x"), setTo("~own", "x")))
+		stream, err := own.Rewrite(bytes.NewReader(old.stream()), Position{Term: 9, Index: 99})
+		must(t, err)
+		b, err := io.ReadAll(stream)
+		must(t, err)
+		must(t, own.restore(b))
+		restored, err := listSettings(own.db, "")
+		must(t, err)
+		var keys []string
+		for _, s := range restored {
+			keys = append(keys, s.Key)
+		}
+		if got := strings.Join(keys, " "); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}
+
 func keysOf(t *testing.T, r *replica, kind byte) string {
 	var b strings.Builder
 	must(t, scanPrefix(r.db, []byte{kind}, func(k, v []byte) (bool, error) {

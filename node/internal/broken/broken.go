@@ -7,6 +7,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/mirror"
@@ -21,12 +22,14 @@ type Catalog interface {
 	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
 	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)
 	History(ctx context.Context, before uint64, n int, match func(repo string, tags []string) bool) (metadata.List[metadata.NameChange], error)
+	ViewTags(fn func(*metadata.TagView) error) error
 	PutManifest(ctx context.Context, p metadata.Put) error
 }
 
 // Service implements api.BrokenImages. All fields are required. It is safe for concurrent use.
 type Service struct {
-	Catalog Catalog
+	Catalog  Catalog
+	Settings settings.Store
 	// CheckBlobs asks the members for the availability of blobs; see census.Census.Check.
 	CheckBlobs func(ctx context.Context, ds []digest.Digest) (map[digest.Digest]census.Availability, error)
 	// ReadManifest reads a manifest body that is stored as a blob.

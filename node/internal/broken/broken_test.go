@@ -11,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -34,6 +35,7 @@ func newRegistry(t *testing.T, level uint32) *registry {
 	r.catalog = catalogtest.Found(t, func(m *catalogtest.Mesh) { m.Self.Level = level })
 	r.Service = &Service{
 		Catalog:      r.catalog,
+		Settings:     api.Settings(r.catalog),
 		CheckBlobs:   r.checkBlobs,
 		ReadManifest: func(_ context.Context, d digest.Digest) ([]byte, error) { return r.bodies[d], nil },
 		IsMirrored:   func(repo string) bool { return strings.HasPrefix(repo, "docker.io/") },
@@ -284,4 +286,42 @@ func TestRollBackWaitsForUpgrade(t *testing.T) {
 	if rows, _ := r.list(""); !errors.Is(err, oci.ErrUnsupported) || !slices.Equal(rows, []string{"app:latest bad 1+0 good"}) {
 		t.Errorf("%v, and the list is %q", err, rows)
 	}
+}
+
+func TestDeletedParts(t *testing.T) {
+	t.Parallel()
+	r := newRegistry(t, metadata.FeatureLevel)
+	ctx := t.Context()
+	deleteManifest := func(name string) {
+		_, err := r.catalog.DeleteManifest(ctx, "app", r.digests[name])
+		r.must(errors.Join(err, r.OnDeleted(ctx, "app", r.digests[name])))
+	}
+	check := func(hasProblem bool, records int, want ...string) {
+		t.Helper()
+		got, _ := r.list("app")
+		parts, err := r.loadDeletedParts()
+		if problem := r.Problem(ctx); (problem != "") != hasProblem || len(parts) != records || !slices.Equal(got, want) || err != nil {
+			t.Fatalf("the status says %q, with the records %v, %v, and the list %q", problem, parts, err, got)
+		}
+	}
+
+	// Neither an index that was stored without a platform nor an untagged one is damage.
+	absent := descriptor(oci.TypeImage, digest.FromString("absent"))
+	r.put("app", "sparse", oci.TypeIndex, `{"schemaVersion":2,"manifests":[`+absent+`]}`, []string{"sparse"})
+	r.pushIndex("app", "i1", "latest", "i1a", "i1b")
+	r.pushIndex("app", "i2", "latest", "i2a", "i2b")
+	r.pushIndex("app", "i3", "latest", "i3a", "i3b")
+	deleteManifest("i1a")
+	check(false, 0)
+
+	deleteManifest("i3b")
+	check(true, 1, "app:latest i3 1+0 i2")
+	r.push("app", "i3b")
+	check(false, 1)
+
+	_, err := r.catalog.UnlinkBlob(ctx, "app", digest.FromString("i3a"))
+	r.must(errors.Join(err, r.OnDeleted(ctx, "app", digest.FromString("i3a"))))
+	check(true, 1, "app:latest i3 1+0 i2")
+	r.push("app", "other", "latest")
+	check(false, 1, "app: i3 1+0 -")
 }

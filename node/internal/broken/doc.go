@@ -3,12 +3,14 @@
 //
 //	broken.go    Service and its dependencies
 //	inspect.go   whether images are broken, complete or neither
+//	deleted.go   parts of tagged images that clients have deleted, and the line for the status
 //	list.go      one page of broken images, with their last complete ones from the history
 //	rollback.go  moves one tag back
 //
 // An image is a manifest with its blobs and, for an index, all its children. Its signatures and
 // other referrers are images of their own: a lost signature does not break what it signs.
 //
-// Every answer comes from asking the members at the time of the request. The package stores
-// nothing.
+// Every answer comes from asking the members at the time of the request. The package stores only
+// which parts of tagged images clients have deleted. Such a record has no effect once the part is back
+// or no tag needs it.
 package broken

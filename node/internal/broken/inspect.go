@@ -59,7 +59,8 @@ func (s *Service) loadImageParts(ctx context.Context, i *image) (err error) {
 }
 
 // countDamage asks the members about the parts of all images at once, and counts those that cannot
-// be pulled. A config or layer without a link counts as lost, unless an upstream supplies it.
+// be pulled. A config or layer without a link counts as lost, unless an upstream supplies it. So does a
+// platform that a client has deleted.
 func (s *Service) countDamage(ctx context.Context, images []*image) error {
 	var ds []digest.Digest
 	for _, i := range images {
@@ -73,11 +74,16 @@ func (s *Service) countDamage(ctx context.Context, images []*image) error {
 	if err != nil {
 		return err
 	}
+	deleted, err := s.loadDeletedParts()
+	if err != nil {
+		return err
+	}
 	for _, i := range images {
 		for _, p := range i.parts.Parts {
 			needsLink := p.Kind == oci.PartConfig || p.Kind == oci.PartLayer
+			isGone := isLacking(p) && (needsLink || deleted[deletedPart{i.repo, p.Digest}])
 			switch availability := found[p.Digest]; {
-			case availability == census.Lost, needsLink && p.State == oci.PartAbsent && !s.IsMirrored(i.repo):
+			case availability == census.Lost, isGone && !s.IsMirrored(i.repo):
 				i.lost++
 			case availability == census.Unavailable:
 				i.unavailable++

@@ -29,6 +29,7 @@ const (
 	MeshOfTwo          Code = "mesh-of-two"
 	BlobsLost          Code = "blobs-lost"
 	BlobsUnavailable   Code = "blobs-unavailable"
+	ImagesBroken       Code = "images-broken"
 	BlobsUncounted     Code = "blobs-uncounted"
 	BlobsShort         Code = "blobs-short"
 	PinBlobsMissing    Code = "pin-blobs-missing"
@@ -116,6 +117,7 @@ var Kinds = []Kind{
 	{Code: MeshOfTwo, Severity: info, Scope: wholeMesh, Summary: "a mesh of two nodes has one voter", isQuiet: true},
 	{Code: BlobsLost, Severity: critical, Scope: wholeMesh, Summary: "blobs are lost", More: seeBroken},
 	{Code: BlobsUnavailable, Severity: critical, Scope: wholeMesh, Summary: "blobs have no live copy", More: seeBroken},
+	{Code: ImagesBroken, Severity: critical, Scope: wholeMesh, Summary: "parts of tagged images were deleted", More: seeBroken},
 	{Code: BlobsUncounted, Severity: info, Scope: wholeMesh, Summary: "it is unknown which blobs are in one zone only", isQuiet: true},
 	{Code: BlobsShort, Severity: info, Scope: wholeMesh, Summary: "blobs have too few copies", isQuiet: true},
 	{Code: PinBlobsMissing, Severity: info, Scope: wholeMesh, Summary: "pinned blobs have yet to reach their zone", More: seePins, isQuiet: true},
