@@ -91,6 +91,9 @@ type Admin struct {
 	Retention Retention // optional
 	Webhooks  Webhooks  // optional
 
+	MirrorEditor  MirrorEditor  // optional
+	WebhookEditor WebhookEditor // optional
+
 	// Sections are the sections of the configuration document that follow the access policy. The
 	// first must be the upstreams. If Sections is nil, UpstreamKeeper provides that section.
 	Sections []settings.Section

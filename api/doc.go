@@ -59,6 +59,7 @@
 //	admin_sites.go      sites, their tokens and their pins
 //	admin_syncs.go      syncs
 //	admin_webhooks.go   webhooks
+//	admin_edits.go      changes of single fields of upstreams, syncs and webhooks, and replays
 //	admin_upstreams.go  upstreams
 //	admin_registries.go the hosts for which clients use the mesh
 //	admin_takeover.go   taking an upstream over, and setting it offline

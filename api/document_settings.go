@@ -56,7 +56,8 @@ func (s meshSection) Export(*settings.Plan) (settings.Content, error) {
 func (s meshSection) NewDraft() settings.Draft {
 	var given admin.MeshSettings
 	return settings.Draft{
-		Fields: map[string]any{"settings": &given},
+		Fields:       map[string]any{"settings": &given},
+		KeepsOmitted: true,
 		Stage: func(_ context.Context, p *settings.Plan, src *settings.Source) ([]string, error) {
 			current := s.catalog.Cluster()
 			wanted, err := overlayMeshSettings(current, given, src)

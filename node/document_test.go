@@ -230,12 +230,27 @@ func TestUpstreamPasswordSurvivesNewSecret(t *testing.T) {
 	if err != nil || !list[0].PasswordUnreadable || list[0].Reachable {
 		t.Fatalf("upstreams: %+v, %v", list, err)
 	}
-	const warning = "add the upstream again with its password"
+	const warning = "cannot be read: enter it again with flotilla upstream set"
 	if status := c.operate(0, http.StatusOK, http.MethodGet, "status").body; !strings.Contains(string(status), warning) {
 		t.Errorf("status: %s", status)
 	}
 	change, err := c.nodes[0].AddUpstream(t.Context(), "test", list[0].Upstream)
 	if err != nil || !slices.ContainsFunc(change.Warnings, func(line string) bool { return strings.Contains(line, warning) }) {
 		t.Errorf("adding it without the password: %+v, %v", change, err)
+	}
+}
+
+// TestSectionsWithoutValueWarn: the stored entries stay, and what the warning advises removes them.
+func TestSectionsWithoutValueWarn(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.applyDocument("retention: [{repositories: [app], tags: [pr-*], newest: 3}]\nquotas: [{repositories: [app], bytes: 1GiB}]")
+	applied := c.applyDocument("retention:\n#  - {repositories: [app]}\nquotas:\npins:\nlogin:\nsettings:\n")
+	said := strings.Join(applied.Warnings, "\n")
+	if applied.Changes != "" || len(applied.Warnings) != 2 || !strings.Contains(said, "write retention: []") || !strings.Contains(said, "write quotas: []") {
+		t.Errorf("changes %q with warnings %q", applied.Changes, applied.Warnings)
+	}
+	if changes := c.applyDocument("retention: []").Changes; !strings.HasPrefix(changes, "- ") {
+		t.Errorf("changes %q", changes)
 	}
 }

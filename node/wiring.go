@@ -268,6 +268,8 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 			Quotas:    n.quotas,
 			Webhooks:  n.webhooks,
 			Sections:  n.featureSections(),
+
+			MirrorEditor: n.mirror, WebhookEditor: n.webhooks,
 		},
 		Auth:       n.auth,
 		Fleet:      n.fleet,

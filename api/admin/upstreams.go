@@ -97,7 +97,7 @@ type UpstreamStatus struct {
 	BytesToday  int64     `json:"bytesToday"`            // blob bytes downloaded since midnight UTC by the members that responded
 
 	// PasswordUnreadable reports that the stored password or client key was encrypted with a secret
-	// that the mesh no longer has, as after a restore into a new mesh. Add the upstream again with it.
+	// that the mesh no longer has, as after a restore into a new mesh. An UpstreamEdit sets it again.
 	PasswordUnreadable bool `json:"passwordUnreadable,omitempty"`
 	// Adopting reports that the registry was taken over, and that its cached layers do not yet have
 	// as many copies as pushed ones.

@@ -15,6 +15,9 @@ const (
 	FormatDistribution = "distribution" // the notification envelope of CNCF distribution
 )
 
+// ContentTypeJSON is the Webhook.ContentType for receivers that parse only plain JSON.
+const ContentTypeJSON = "application/json"
+
 // Webhook is a receiver that gets an HTTP request for each matching change of a tag. It is the request
 // of POST /flotilla/v1/webhooks.
 type Webhook struct {
@@ -41,6 +44,8 @@ type Webhook struct {
 	// Batch is the most events in one request; the default is 1. Above that, CloudEvents are sent in
 	// batched mode, which the receiver must support.
 	Batch int `json:"batch,omitempty" yaml:"batch,omitempty"`
+	// ContentType is ContentTypeJSON, or empty for the media type of Format. The body is the same.
+	ContentType string `json:"contentType,omitempty" yaml:"contentType,omitempty"`
 }
 
 // WebhookList is the response of GET /flotilla/v1/webhooks.
@@ -61,6 +66,22 @@ type WebhookTest struct {
 	Status    int    `json:"status,omitempty"`  // HTTP status of the answer, if there was one
 	Error     string `json:"error,omitempty"`   // why the event was not delivered
 	Resumed   bool   `json:"resumed,omitempty"` // the webhook was disabled or failing, and continues now
+}
+
+// WebhookReplay is the request of POST /flotilla/v1/webhooks/replay. It has either Since or From.
+type WebhookReplay struct {
+	Since  time.Time `json:"since,omitzero"`   // time of the first change to send again
+	From   uint64    `json:"from,omitempty"`   // its number in the history, which is "sequence" in an event
+	DryRun bool      `json:"dryRun,omitempty"` // only count the events
+}
+
+// WebhookReplayed is the response of POST /flotilla/v1/webhooks/replay.
+type WebhookReplayed struct {
+	Events     int       `json:"events"`          // from the first one to the end of the history
+	From       uint64    `json:"from,omitempty"`  // sequence number of the first event
+	Oldest     time.Time `json:"oldest,omitzero"` // time of the first event
+	Everywhere bool      `json:"everywhere"`      // every live node has applied the change
+	Warnings   []string  `json:"warnings,omitempty"`
 }
 
 // The values of WebhookStatus.State.
@@ -99,6 +120,6 @@ type WebhookStatus struct {
 	// The totals since the webhook was added.
 	Delivered int64 `json:"delivered"`
 	Failures  int64 `json:"failures"` // requests without a 2xx answer
-	Skipped   int64 `json:"skipped"`  // events that the receiver refused three times
+	Skipped   int64 `json:"skipped"`  // events that the receiver kept refusing
 	Missed    int64 `json:"missed"`   // changes that left the history before they were read
 }

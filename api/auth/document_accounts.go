@@ -216,6 +216,9 @@ func (l accountList[T]) Put(ctx context.Context, p *settings.Plan, entry T) erro
 	if !rec.Expires.IsZero() && !now.Before(rec.Expires) { // not an error, or an old document could not set up a new mesh
 		p.Warnf("the robot %s expired at %s, and cannot log in", spec.name, spec.expires)
 	}
+	if old != nil && !old.expiresAt.IsZero() && rec.Expires.IsZero() {
+		p.Warnf("this lifts a protection: the robot %s no longer expires, because the document omits its expires", spec.name)
+	}
 	if err := l.authority.checkRecordLevel(spec.name, &rec); err != nil {
 		return err
 	}

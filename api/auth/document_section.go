@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -50,10 +51,42 @@ func (s policySection) NewDraft() settings.Draft {
 			if d, err = s.authority.resolvePatterns(p, given, stored); err != nil {
 				return nil, err
 			}
+			warnOfLiftedProtections(p, stored, d)
 			return d.linesForDiff(), src.Locate("rules", s.stagePolicy(p, d))
 		},
 		Verify: func(p *settings.Plan, _ *settings.Source) error { return s.warnOfRules(p, d) },
 	}
+}
+
+// warnOfLiftedProtections warns of the immutable tags and the limits of old that next lacks. The fields of the
+// policy are replaced together, so a document with only rules drops both.
+func warnOfLiftedProtections(p *settings.Plan, old, next Document) {
+	for _, im := range old.Immutable {
+		if !im.isKeptBy(next.Immutable) {
+			p.Warnf("this lifts a protection: tags [%s] in [%s] are no longer all immutable, so clients and retention rules may move or delete them; "+
+				"to keep it, repeat it under immutable", strings.Join(im.Tags, ", "), strings.Join(im.Repositories, ", "))
+		}
+	}
+	warnOfLimit := func(name string, stored, given, fallback float64) {
+		if stored != 0 && given == 0 && stored < fallback {
+			p.Warnf("this lifts a protection: limits.%s rises from %v to its default of %v, because the document omits it", name, stored, fallback)
+		}
+	}
+	warnOfLimit("accountRequests", old.Limits.AccountRequests, next.Limits.AccountRequests, defaultAccountRequests)
+	warnOfLimit("addressRequests", old.Limits.AddressRequests, next.Limits.AddressRequests, defaultAddressRequests)
+	warnOfLimit("wrongPasswords", old.Limits.WrongPasswords, next.Limits.WrongPasswords, defaultWrongPasswords)
+	warnOfLimit("uploads", float64(old.Limits.Uploads), float64(next.Limits.Uploads), defaultUploads)
+}
+
+// isKeptBy reports whether rules are certain to protect every tag that im protects.
+func (im Immutable) isKeptBy(rules []Immutable) bool {
+	var repositories []string // in which a rule protects all those tags
+	for _, rule := range rules {
+		if len(oci.UncoveredPatterns(im.Tags, rule.Tags))+len(oci.UncoveredPatterns(rule.Except, im.Except)) == 0 {
+			repositories = append(repositories, rule.Repositories...)
+		}
+	}
+	return len(oci.UncoveredPatterns(im.Repositories, repositories)) == 0
 }
 
 // warnOfRules adds warnings about the rules of d, checked against the accounts that will exist once the whole

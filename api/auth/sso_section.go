@@ -230,6 +230,9 @@ func (a *Authority) stageLogin(p *settings.Plan, wanted admin.Login) (lines []st
 		}
 	}
 	rec.Secret = ""
+	if len(old.Who) > 0 && len(rec.Who) == 0 {
+		p.Warnf("this widens access: login.who %s is dropped, so every user of the identity provider can log in", formatList(old.Who))
+	}
 	if rec.Issuer != old.Issuer || rec.CA != old.CA {
 		p.AfterCommit(a.warnIfProviderFails)
 	}

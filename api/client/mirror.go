@@ -32,6 +32,12 @@ func (c *Client) AddUpstream(ctx context.Context, upstream admin.Upstream) (admi
 	return callJSON[admin.UpstreamChange](ctx, c, request{method: http.MethodPost, path: upstreamsPath, json: upstream})
 }
 
+// EditUpstream changes the fields of an upstream that edit names. A node of an earlier release answers
+// with status 405.
+func (c *Client) EditUpstream(ctx context.Context, host string, edit admin.UpstreamEdit) (admin.Applied, error) {
+	return callJSON[admin.Applied](ctx, c, request{method: http.MethodPatch, path: upstreamsPath, query: url.Values{"host": {host}}, json: edit})
+}
+
 // RemoveUpstream stops mirroring a registry. The mesh still serves the images that it holds.
 func (c *Client) RemoveUpstream(ctx context.Context, host string) (admin.UpstreamChange, error) {
 	return callJSON[admin.UpstreamChange](ctx, c, request{method: http.MethodDelete, path: upstreamsPath, query: url.Values{"host": {host}}})
@@ -69,6 +75,11 @@ func (c *Client) Syncs(ctx context.Context) (admin.SyncList, error) {
 // AddSync adds a sync, or replaces the one with the same Repo, and starts it.
 func (c *Client) AddSync(ctx context.Context, sync admin.Sync) (admin.SyncChange, error) {
 	return callJSON[admin.SyncChange](ctx, c, request{method: http.MethodPost, path: syncsPath, json: sync})
+}
+
+// EditSync is EditUpstream for the sync with this Repo. A changed sync starts a run.
+func (c *Client) EditSync(ctx context.Context, repo string, edit admin.SyncEdit) (admin.Applied, error) {
+	return callJSON[admin.Applied](ctx, c, request{method: http.MethodPatch, path: syncsPath, query: url.Values{"repo": {repo}}, json: edit})
 }
 
 // RemoveSync removes the sync with this Repo. The images that it copied stay.

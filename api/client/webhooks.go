@@ -20,6 +20,17 @@ func (c *Client) AddWebhook(ctx context.Context, w admin.Webhook) (admin.Webhook
 	return callJSON[admin.WebhookChange](ctx, c, request{method: http.MethodPost, path: webhooksPath, json: w})
 }
 
+// EditWebhook is EditUpstream for a webhook.
+func (c *Client) EditWebhook(ctx context.Context, name string, edit admin.WebhookEdit) (admin.Applied, error) {
+	return callJSON[admin.Applied](ctx, c, request{method: http.MethodPatch, path: webhooksPath, query: url.Values{"name": {name}}, json: edit})
+}
+
+// ReplayWebhook makes the mesh send a webhook's events again, from a change in the history to its end. It
+// does not wait for the deliveries.
+func (c *Client) ReplayWebhook(ctx context.Context, name string, replay admin.WebhookReplay) (admin.WebhookReplayed, error) {
+	return callJSON[admin.WebhookReplayed](ctx, c, request{method: http.MethodPost, path: webhooksPath + "/replay", query: url.Values{"name": {name}}, json: replay})
+}
+
 // RemoveWebhook removes a webhook. Its pending events are not sent.
 func (c *Client) RemoveWebhook(ctx context.Context, name string) (admin.WebhookChange, error) {
 	return callJSON[admin.WebhookChange](ctx, c, request{method: http.MethodDelete, path: webhooksPath, query: url.Values{"name": {name}}})

@@ -3,6 +3,7 @@ package oci
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -58,6 +59,37 @@ func (p Pattern) Match(name []string) bool {
 	return len(name) > 0 && matchGlob(len(p.parts), len(name),
 		func(i int) bool { return p.parts[i] == "**" },
 		func(i, j int) bool { return MatchTag(p.parts[i], name[j]) })
+}
+
+// UncoveredPatterns returns those of patterns that may match a name which no pattern of by matches. It takes
+// repository patterns and tag patterns. Patterns that cover one only together do not count.
+func UncoveredPatterns(patterns, by []string) (uncovered []string) {
+	for _, pattern := range patterns {
+		if slices.Contains(by, pattern) {
+			continue
+		}
+		inner := strings.Split(pattern, "/")
+		covers := func(text string) bool {
+			outer := strings.Split(text, "/")
+			// A wildcard of inner is matched as text, which only a wildcard of outer can do.
+			return matchGlob(len(outer), len(inner),
+				func(i int) bool { return outer[i] == "**" },
+				func(i, j int) bool { return inner[j] != "**" && MatchTag(outer[i], inner[j]) })
+		}
+		if !slices.ContainsFunc(by, covers) {
+			uncovered = append(uncovered, pattern)
+		}
+	}
+	return uncovered
+}
+
+// WidensFilter reports whether the patterns next may admit a name that the patterns old do not. An empty
+// list admits all names.
+func WidensFilter(old, next []string) bool {
+	if len(next) == 0 {
+		next = []string{"**"}
+	}
+	return len(old) > 0 && len(UncoveredPatterns(next, old)) > 0
 }
 
 // MatchTag reports whether pattern matches all of text. In pattern, "*" matches any characters.

@@ -68,3 +68,27 @@ func TestTagPattern(t *testing.T) {
 		}
 	}
 }
+
+func TestWidensFilter(t *testing.T) {
+	for _, row := range []struct {
+		old, next string
+		want      bool
+	}{
+		{"", "", false},
+		{"", "a", false},
+		{"**", "", false},
+		{"a/**", "", true},
+		{"a/**", "a a/* a/b/** a/**/c", false},
+		{"a/*", "a/**", true},
+		{"a/*", "a/b*", false},
+		{"a/b*", "a/*", true},
+		{"a b", "b a", false},
+		{"a b", "a c", true},
+		{"v*", "v1.* v2", false},
+		{"v1.*", "v*", true},
+	} {
+		if got := oci.WidensFilter(strings.Fields(row.old), strings.Fields(row.next)); got != row.want {
+			t.Errorf("from %q to %q: %t", row.old, row.next, got)
+		}
+	}
+}

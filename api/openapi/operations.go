@@ -181,7 +181,8 @@ func listMirrorOperations() []operation {
 	return []operation{
 		{"GET /registries", "listRegistries", forAnyone, "List the hosts for which clients use the mesh", nil, nil, 200, admin.RegistryList{}},
 		{"GET /upstreams", "listUpstreams", forAdminsUnlessOpen, "List the upstreams with their state", nil, nil, 200, admin.UpstreamList{}},
-		{"POST /upstreams", "addUpstream", forAdmins, "Add or change an upstream", nil, admin.Upstream{}, 201, admin.UpstreamChange{}},
+		{"POST /upstreams", "addUpstream", forAdmins, "Add an upstream, or replace its settings", nil, admin.Upstream{}, 201, admin.UpstreamChange{}},
+		{"PATCH /upstreams", "editUpstream", forAdmins, "Change the named fields of an upstream", params{host}, admin.UpstreamEdit{}, 200, admin.Applied{}},
 		{"DELETE /upstreams", "removeUpstream", forAdmins, "Remove an upstream", params{host}, nil, 200, admin.UpstreamChange{}},
 		{"PUT /upstreams/offline", "setUpstreamOffline", forAdmins, "Set an upstream offline", params{host}, nil, 200, admin.UpstreamChange{}},
 		{"DELETE /upstreams/offline", "setUpstreamOnline", forAdmins, "Set an upstream online", params{host}, nil, 200, admin.UpstreamChange{}},
@@ -189,7 +190,8 @@ func listMirrorOperations() []operation {
 			params{host, switchParam("force", "Do not check that its syncs have copied everything.")}, nil, 200, admin.UpstreamChange{}},
 		{"DELETE /upstreams/takeover", "undoTakeOver", forAdmins, "Undo a take-over", params{host}, nil, 200, admin.UpstreamChange{}},
 		{"GET /syncs", "listSyncs", forAdminsUnlessOpen, "List the syncs", nil, nil, 200, admin.SyncList{}},
-		{"POST /syncs", "addSync", forAdmins, "Add or change a sync, and start a run", nil, admin.Sync{}, 201, admin.SyncChange{}},
+		{"POST /syncs", "addSync", forAdmins, "Add a sync or replace its settings, and start a run", nil, admin.Sync{}, 201, admin.SyncChange{}},
+		{"PATCH /syncs", "editSync", forAdmins, "Change the named fields of a sync, and start a run", params{repo}, admin.SyncEdit{}, 200, admin.Applied{}},
 		{"DELETE /syncs", "removeSync", forAdmins, "Remove a sync", params{repo}, nil, 200, admin.SyncChange{}},
 		{"POST /syncs/run", "runSync", forAdmins, "Start a run now", params{repo}, nil, 202, emptyObject{}},
 		{"GET /syncs/status", "getSyncStatus", forAdminsUnlessOpen, "Show the progress of the syncs", nil, nil, 200, admin.SyncsStatus{}},
@@ -271,8 +273,10 @@ func listWebhookOperations() []operation {
 	name := textParam("name", "The name of the webhook.").asRequired()
 	return []operation{
 		{"GET /webhooks", "listWebhooks", forAdminsUnlessOpen, "List the webhooks, without their secrets", nil, nil, 200, admin.WebhookList{}},
-		{"POST /webhooks", "addWebhook", forAdmins, "Add or change a webhook", nil, admin.Webhook{}, 201, admin.WebhookChange{}},
+		{"POST /webhooks", "addWebhook", forAdmins, "Add a webhook, or replace its settings", nil, admin.Webhook{}, 201, admin.WebhookChange{}},
+		{"PATCH /webhooks", "editWebhook", forAdmins, "Change the named fields of a webhook", params{name}, admin.WebhookEdit{}, 200, admin.Applied{}},
 		{"DELETE /webhooks", "removeWebhook", forAdmins, "Remove a webhook", params{name}, nil, 200, admin.WebhookChange{}},
+		{"POST /webhooks/replay", "replayWebhook", forAdmins, "Send events again from the history", params{name}, admin.WebhookReplay{}, 200, admin.WebhookReplayed{}},
 		{"POST /webhooks/test", "testWebhook", forAdmins, "Send a test event; the response is 200 also if the receiver fails", params{name}, nil, 200, admin.WebhookTest{}},
 		{"GET /webhooks/status", "getWebhookStatus", forAdminsUnlessOpen, "Show the state and the pending events of each webhook", nil, nil, 200, admin.WebhooksStatus{}},
 	}

@@ -6,6 +6,7 @@
 //	plan.go        a transaction: staged changes that are committed atomically
 //	table.go       typed values under one key prefix
 //	kind.go        a list of settings as a section of the document
+//	replace.go     replacing a setting with a warning of what it loses, and editing some of its fields
 //	document.go    the configuration document: all sections in one plan
 //	patterns.go    repository patterns of rules, which are resolved when they are written
 //	yaml.go        the strict YAML decoder, which reports problems with their lines

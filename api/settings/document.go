@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -43,6 +44,8 @@ type Draft struct {
 	Verify func(p *Plan, src *Source) error
 	// Needs, if set, is a field of a later section that must be staged before this one.
 	Needs string
+	// KeepsOmitted is set for a section that is merged with the stored one, and so cannot be emptied.
+	KeepsOmitted bool
 }
 
 // Document reads and replaces several sections of the settings at once.
@@ -166,6 +169,7 @@ func (d Document) stageDrafts(ctx context.Context, p *Plan, src *Source, drafts 
 	for _, i := range orderDrafts(drafts) {
 		draft := drafts[i]
 		if !src.hasSection(draft.Fields, i == 0) {
+			warnOfMissingValue(p, src, d.Sections[i], draft)
 			continue
 		}
 		current, err := d.Sections[i].Export(p)
@@ -191,6 +195,24 @@ func (d Document) stageDrafts(ctx context.Context, p *Plan, src *Source, drafts 
 		}
 	}
 	return strings.Join(diffs, ""), nil
+}
+
+// warnOfMissingValue warns if src names a section that has stored entries, and gives it no value. That
+// changes nothing, but whoever comments out all entries of a section means to remove them.
+func warnOfMissingValue(p *Plan, src *Source, section Section, draft Draft) {
+	for name, field := range draft.Fields {
+		if draft.KeepsOmitted || !src.Mentions(name) {
+			continue
+		}
+		if current, err := section.Export(p); err == nil && len(current.Lines) == 0 { // one that cannot be read stays too
+			continue
+		}
+		empty := "{}"
+		if reflect.TypeOf(field).Elem().Kind() == reflect.Slice {
+			empty = "[]"
+		}
+		p.Warnf("%s", src.formatProblem(Problem{name, fmt.Sprintf("has no value, so its stored entries stay in effect; to remove them, write %s: %s", name, empty)}))
+	}
 }
 
 // orderDrafts returns the indexes of drafts in the order in which they are staged.

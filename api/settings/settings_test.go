@@ -206,3 +206,50 @@ func TestUnreadableRowIsSkipped(t *testing.T) {
 		t.Errorf("exported %q of %v", text, store.records)
 	}
 }
+
+func TestSectionWithoutValueWarnsAndStays(t *testing.T) {
+	d, _ := newDocument()
+	warningsOf := func(text string) string {
+		changes, result, err := d.Apply(t.Context(), []byte(text), settings.ApplyOptions{})
+		if err != nil || changes != "" {
+			t.Fatalf("%s: %q, %v", text, changes, err)
+		}
+		return strings.Join(result.Warnings, "\n")
+	}
+	const commentedOut = "first: []\nsecond:\n#  - {name: a}\n"
+	if got := warningsOf(commentedOut); got != "" {
+		t.Errorf("without stored entries: %s", got)
+	}
+	mustApply(t, d, "second: [{name: a}]", settings.ApplyOptions{})
+	if got, want := warningsOf(commentedOut), "line 2: second: has no value, so its stored entries stay in effect; to remove them, write second: []"; got != want {
+		t.Errorf("warning %q, want %q", got, want)
+	}
+	if got := warningsOf("first: []"); got != "" {
+		t.Errorf("with the section omitted: %s", got)
+	}
+}
+
+func TestEditKeepsAConcurrentChange(t *testing.T) {
+	_, store := newDocument()
+	kind := hookKind{settings.Table[hook]{Prefix: "first/", Noun: "hooks", Max: 2}}
+	addTimeout := func(d time.Duration) string {
+		changes, _, err := settings.Edit(t.Context(), store, "", kind, func(p *settings.Plan) (hook, error) {
+			all, err := kind.List(p)
+			return hook{Name: "a", Timeout: all[0].Timeout + d}, err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return changes
+	}
+	if _, err := settings.Put(t.Context(), store, "", kind, hook{Name: "a"}); err != nil {
+		t.Fatal(err)
+	}
+	store.beforeCommit = func() { addTimeout(time.Minute) }
+	if got := addTimeout(time.Second); got != "- a 1m0s\n+ a 1m1s\n" {
+		t.Errorf("changes %q", got)
+	}
+	if before := store.commits; addTimeout(0) != "" || store.commits != before {
+		t.Error("an edit without a difference was committed")
+	}
+}

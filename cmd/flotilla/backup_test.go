@@ -164,10 +164,11 @@ func TestRestoreWarnsOfUpstreamPasswords(t *testing.T) {
 	to.no("upstream list", "no (password unreadable)")
 	to.no("upstream list", warning)
 	to.ok("status", "the password for private.example cannot be read")
-	to.streams(add)
+	to.streams("upstream set private.example --password-stdin")
 	if stdout, stderr := to.streams("upstream list"); strings.Contains(stdout+stderr, "password") {
 		t.Errorf("after the password was entered: %s%s", stdout, stderr)
 	}
+	to.ok("upstream list --json", `"url":"https://127.0.0.1:1","username":"ann"`)
 
 	// The restore removes the account that runs it, so the upstreams cannot be listed.
 	from.streams("user add ann --password-stdin")

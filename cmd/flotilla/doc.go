@@ -6,7 +6,7 @@
 // packages beside it: servecmd, archivecmd, mirrorcmd and chartcmd. Tests that run the program are here.
 //
 //	main.go               the list of commands, and exit codes; start here
-//	frames.go             what the list, status and remove commands of all settings share
+//	frames.go             what the list, status, set and remove commands of all settings share
 //
 //	dev.go                dev: several nodes in one process
 //	status.go             status

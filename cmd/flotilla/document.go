@@ -26,7 +26,8 @@ import (
 const applyHelp = `Apply a configuration document. Its sections are accounts, robots, the access policy
 (rules, anonymous, immutable and limits together), upstreams, syncs, pins and settings.
 A section that is present replaces the current one completely; an omitted section is not
-changed. "pins: []" removes all pins, and the document "{}" clears the access policy.
+changed. "pins: []" removes all pins, whereas "pins:" alone keeps them, with a warning.
+The document "{}" clears the access policy.
 
 The document is validated first, and is then applied completely or not at all. The
 command prints the changes; a second run makes none. With --dry-run it changes nothing.

@@ -2,12 +2,21 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"net/http"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
@@ -41,6 +50,81 @@ func reportCommand[T any](c *cobra.Command, fetch fetcher[T], printText func(io.
 // listCommand builds a "list" command that prints the result of fetch.
 func listCommand[T any](short string, fetch fetcher[T], printText func(io.Writer, T) error) *cobra.Command {
 	return reportCommand(&cobra.Command{Use: "list", Short: short}, fetch, printText, nil)
+}
+
+// editHelp is the part of the help that the set commands share.
+const editHelp = `Omitted flags change nothing, and a flag that takes a list replaces the whole list. To
+return a setting to its default, give '', or 0 for a number or a duration, or =false for
+a switch. The command prints the difference.`
+
+// editor describes the set command of one kind of setting.
+type editor[E admin.UpstreamEdit | admin.SyncEdit | admin.WebhookEdit] struct {
+	// read returns the flags that were given as an edit.
+	read func(c *cobra.Command) (E, error)
+	send func(mesh *client.Client, ctx context.Context, name string, edit E) (admin.Applied, error)
+}
+
+// buildCommand adds the behaviour of a set command to c, which must have only the flags of the setting.
+func (e editor[E]) buildCommand(c *cobra.Command) *cobra.Command {
+	var r remote
+	var asJSON bool
+	c.Flags().VisitAll(func(f *pflag.Flag) { // an omitted flag does not take its default
+		f.Usage, _, _ = strings.Cut(f.Usage, " (default")
+		if zero, ok := map[string]string{"string": "", "int": "0", "duration": "0"}[f.Value.Type()]; ok {
+			f.DefValue = zero
+		}
+	})
+	c.RunE = func(c *cobra.Command, args []string) error {
+		edit, err := e.read(c)
+		if err != nil {
+			return err
+		}
+		if reflect.ValueOf(edit).IsZero() {
+			return cli.NewUsageError(errors.New("nothing to change: name a setting with its flag"))
+		}
+		done, err := e.send(r.Client(), c.Context(), args[0], edit)
+		if client.StatusCode(err) == http.StatusMethodNotAllowed {
+			return lacksCommandError(c)
+		} else if err != nil {
+			return err
+		}
+		return reportApplied(c, asJSON, done, false)
+	}
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	return c
+}
+
+func lacksCommandError(c *cobra.Command) error {
+	return fmt.Errorf("nothing was changed: the node runs an earlier release, which lacks %s; upgrade it, or name an upgraded node with --server", c.CommandPath())
+}
+
+// ifGiven returns the value of a flag for an edit, or nil if the flag was not given.
+func ifGiven[T string | bool | int | time.Duration](c *cobra.Command, flag string, value T) *T {
+	if !c.Flags().Changed(flag) {
+		return nil
+	}
+	return &value
+}
+
+// listIfGiven is ifGiven for a list. An empty value gives a list that is empty, but not nil.
+func listIfGiven(c *cobra.Command, flag string, values []string) []string {
+	if !c.Flags().Changed(flag) {
+		return nil
+	}
+	return slices.DeleteFunc(append([]string{}, values...), func(value string) bool { return value == "" })
+}
+
+// readCertificatesFlag returns the PEM certificates in the file that a flag names, or "" if it names none.
+func readCertificatesFlag(flag, file string) (string, error) {
+	if file == "" {
+		return "", nil
+	}
+	pem, err := textfile.ReadCertificates(file)
+	if err != nil {
+		return "", cli.NewUsageError(fmt.Errorf("--%s: %w", flag, err))
+	}
+	return string(pem), nil
 }
 
 // remover describes the remove command of one kind of setting.

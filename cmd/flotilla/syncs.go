@@ -32,7 +32,7 @@ Syncs are shared by all nodes. A sync is named after its repository or pattern.`
 		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(syncAddCommand(), listCommand("List the syncs", (*client.Client).Syncs, printSyncs), syncStatusCommand(), syncRunCommand(), syncRemoveCommand())
+	c.AddCommand(syncAddCommand(), syncSetCommand(), listCommand("List the syncs", (*client.Client).Syncs, printSyncs), syncStatusCommand(), syncRunCommand(), syncRemoveCommand())
 	return c
 }
 
@@ -45,8 +45,9 @@ func syncAddCommand() *cobra.Command {
 		Use:   "add IMAGE|PATTERN | --all HOST",
 		Short: "Add a sync, or replace its settings",
 		Long: `Add a sync and start it, or replace the settings of an existing one. Omitted flags
-return to their defaults. Add the upstream first, with flotilla upstream add. A pattern
-requires an upstream that lists its repositories, which Docker Hub does not.
+return to their defaults; flotilla sync set keeps them. Add the upstream first, with
+flotilla upstream add. A pattern requires an upstream that lists its repositories, which
+Docker Hub does not.
 
 A tag is copied if it matches --tag, does not match --exclude-tag, and is in the range
 of --semver. --newest then keeps the highest versions of each repository. Both leave
@@ -87,9 +88,15 @@ out pre-releases such as 1.2.0-rc1, and tags that are no versions, except those 
 		},
 	}
 	r.AddFlags(c)
-	f := c.Flags()
 	cli.AddJSONFlag(c, &asJSON)
-	f.StringVar(&all, "all", "", "copy every repository of this upstream, for example to migrate from it")
+	c.Flags().StringVar(&all, "all", "", "copy every repository of this upstream, for example to migrate from it")
+	addSyncFlags(c, &s)
+	return c
+}
+
+// addSyncFlags adds the flags that sync add and sync set share.
+func addSyncFlags(c *cobra.Command, s *admin.Sync) {
+	f := c.Flags()
 	f.StringArrayVar(&s.Tags, "tag", nil, "pattern of tags; * matches any characters; may be repeated (default all)")
 	f.StringArrayVar(&s.ExcludeTags, "exclude-tag", nil, "pattern of tags to leave out; may be repeated")
 	f.StringVar(&s.Semver, "semver", "", "range of versions to copy, such as '>=1.25, <2' (default: any tag)")
@@ -99,7 +106,29 @@ out pre-releases such as 1.2.0-rc1, and tags that are no versions, except those 
 	f.StringSliceVar(&s.Platforms, "platform", nil, "copy only images for these platforms, such as linux/arm64 (default all)")
 	cli.AddDurationFlag(f, &s.Every, "every", 6*time.Hour, "interval between runs")
 	f.BoolVar(&s.Prune, "prune", false, "remove tags from the mesh that were removed at the upstream")
-	return c
+}
+
+func syncSetCommand() *cobra.Command {
+	var s admin.Sync
+	c := &cobra.Command{
+		Use:   "set NAME",
+		Short: "Change some settings of a sync, and keep the others",
+		Long:  "Change some settings of a sync, and start a run.\n\n" + editHelp,
+		Example: `  flotilla sync set docker.io/library/alpine --every 1h
+  flotilla sync set 'apps/**' --hours '' --prune=false`,
+		Args: cli.OneArgument("name"),
+	}
+	addSyncFlags(c, &s)
+	return editor[admin.SyncEdit]{
+		read: func(c *cobra.Command) (admin.SyncEdit, error) {
+			return admin.SyncEdit{
+				Tags: listIfGiven(c, "tag", s.Tags), ExcludeTags: listIfGiven(c, "exclude-tag", s.ExcludeTags), Platforms: listIfGiven(c, "platform", s.Platforms),
+				Semver: ifGiven(c, "semver", s.Semver), Newest: ifGiven(c, "newest", s.Newest),
+				Every: ifGiven(c, "every", s.Every), Hours: ifGiven(c, "hours", s.Hours), Prune: ifGiven(c, "prune", s.Prune),
+			}, nil
+		},
+		send: (*client.Client).EditSync,
+	}.buildCommand(c)
 }
 
 // checkSyncSupported returns an error if the sync has settings that some member is too old to support. An

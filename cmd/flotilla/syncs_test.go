@@ -24,7 +24,7 @@ func TestSyncCommands(t *testing.T) {
 		{"upstream add registry.example:5000 --offline --deny secret/**", 0, "", ""},
 		{"sync add registry.example:5000/app:3.* --tag 4 --platform linux/arm64 --every 12h --prune", 0, "", "not asked now"},
 		{"sync list", 0, "registry.example_5000/app  4,3.*  linux/arm64  12h0m0s  yes", ""},
-		{"sync add registry.example:5000/app:5", 0, "", "tags [4, 3.*], platforms [linux/arm64], prune; to keep the earlier tags too, add it again with --tag '3.*' --tag '4' --tag '5'"},
+		{"sync add registry.example:5000/app:5", 0, "", "tags [4, 3.*], platforms [linux/arm64], every 12h0m0s, prune; to keep the earlier tags too, run flotilla sync set 'registry.example_5000/app' --tag '3.*' --tag '4' --tag '5'"},
 		{"upstream add 127.0.0.1:1 --offline", 0, "", ""},
 		{"pin add --zone default --repo 127.0.0.1:1/team/app:v1", 0, "", ""},
 		{"pin list --json", 0, `"repo":"127.0.0.1_1/team/app","tag":"v1"`, ""},

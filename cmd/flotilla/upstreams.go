@@ -33,29 +33,113 @@ connect to them.`,
 		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(upstreamAddCommand(), upstreamListCommand(), upstreamRemoveCommand(), upstreamOfflineCommand(), upstreamOnlineCommand(), upstreamTakeOverCommand())
+	c.AddCommand(upstreamAddCommand(), upstreamSetCommand(), upstreamListCommand(), upstreamRemoveCommand(), upstreamOfflineCommand(), upstreamOnlineCommand(), upstreamTakeOverCommand())
 	return c
 }
 
 // maxUpstreamPasswordSize is large enough for the JSON key files of cloud providers.
 const maxUpstreamPasswordSize = 16 << 10
 
+// upstreamFlags are the flags of upstream add and upstream set.
+type upstreamFlags struct {
+	admin.Upstream
+	caFile, certFile, keyFile string
+	readsPassword             bool
+}
+
+func (u *upstreamFlags) add(c *cobra.Command) {
+	f := c.Flags()
+	f.StringVar(&u.URL, "url", "", "URL of the registry (default: https://HOST); http:// is required for plain HTTP")
+	f.StringVar(&u.Prefix, "prefix", "", "path below which the registry at --url has the repositories, such as a Harbor project")
+	f.StringVar(&u.certFile, "client-cert", "", "PEM file of a client certificate, for a registry that requires mutual TLS")
+	f.StringVar(&u.keyFile, "client-key", "", "PEM file of the client certificate's private key, which is stored like the password")
+	f.BoolVar(&u.ExpectLogin, "expect-login", false, "clients log in to the mesh for these images: do not warn that anonymous clients cannot pull them")
+	f.IntVar(&u.CacheCopies, "cache-copies", 0, "number of nodes that cache each layer of a pulled image, up to 3 (default 1)")
+	f.StringVar(&u.Username, "username", "", "user name at the registry (default: anonymous)")
+	cli.AddFlagAlias(f, "user", "username")
+	f.BoolVar(&u.readsPassword, "password-stdin", false, "read the password from standard input")
+	f.StringVar(&u.Helper, "helper", "", "credential helper, such as ecr-login; the nodes run docker-credential-HELPER to get the credentials")
+	f.StringSliceVar(&u.Allow, "allow", nil, "patterns of the repositories to mirror, without the host (default all)")
+	f.StringSliceVar(&u.Deny, "deny", nil, "patterns of repositories to exclude, without the host")
+	cli.AddDurationFlag(f, &u.CheckAfter, "check-after", time.Minute, "how long a tag is cached before it is checked again")
+	f.StringVar(&u.caFile, "upstream-ca", "", "PEM file of CAs to trust for the registry, in addition to the system's")
+	f.StringSliceVar(&u.Zones, "zone", nil, "zones whose nodes may connect to the registry (default all)")
+	f.BoolVar(&u.Offline, "offline", false, "never contact the registry, and allow clients to push to its repositories")
+}
+
+// readFiles sets the certificates and the client key from the files that are named. The key may also be in
+// the certificate's file.
+func (u *upstreamFlags) readFiles() (err error) {
+	if u.CA, err = readCertificatesFlag("upstream-ca", u.caFile); err != nil {
+		return err
+	}
+	if u.ClientCert, err = readCertificatesFlag("client-cert", u.certFile); err != nil || u.keyFile+u.certFile == "" {
+		return err
+	}
+	key, err := textfile.ReadPrivateKey(cmp.Or(u.keyFile, u.certFile))
+	if err != nil && u.keyFile != "" {
+		return cli.NewUsageError(fmt.Errorf("--client-key: %w", err))
+	}
+	u.ClientKey = string(key)
+	return nil
+}
+
+// toEdit converts the flags that were given to c to the changes for an upstream.
+func (u *upstreamFlags) toEdit(c *cobra.Command) (edit admin.UpstreamEdit, err error) {
+	if err := u.readFiles(); err != nil {
+		return edit, err
+	}
+	edit = admin.UpstreamEdit{
+		URL: ifGiven(c, "url", u.URL), Prefix: ifGiven(c, "prefix", u.Prefix),
+		Username: ifGiven(c, "username", u.Username), Helper: ifGiven(c, "helper", u.Helper),
+		ClientCert: ifGiven(c, "client-cert", u.ClientCert), CA: ifGiven(c, "upstream-ca", u.CA),
+		Allow: listIfGiven(c, "allow", u.Allow), Deny: listIfGiven(c, "deny", u.Deny), Zones: listIfGiven(c, "zone", u.Zones),
+		ExpectLogin: ifGiven(c, "expect-login", u.ExpectLogin), Offline: ifGiven(c, "offline", u.Offline),
+		CacheCopies: ifGiven(c, "cache-copies", u.CacheCopies), CheckAfter: ifGiven(c, "check-after", u.CheckAfter),
+	}
+	if u.ClientKey != "" {
+		edit.ClientKey = &u.ClientKey
+	}
+	if u.readsPassword {
+		edit.Password = &u.Password
+		u.Password, err = readUpstreamPassword(c.InOrStdin())
+	}
+	return edit, err
+}
+
+func upstreamSetCommand() *cobra.Command {
+	var flags upstreamFlags
+	c := &cobra.Command{
+		Use:   "set HOST",
+		Short: "Change some settings of an upstream, and keep the others",
+		Long: "Change some settings of an upstream.\n\n" + editHelp + `
+
+The stored password and client key are kept. They are never sent to another server, so a
+--url with another scheme or host needs them again. --username '' removes the password,
+and --client-cert '' the key.`,
+		Example: `  flotilla upstream set docker.io --password-stdin < password
+  flotilla upstream set ghcr.io --allow 'acme/**' --deny ''`,
+		Args: cli.OneArgument("host"),
+	}
+	flags.add(c)
+	return editor[admin.UpstreamEdit]{read: flags.toEdit, send: (*client.Client).EditUpstream}.buildCommand(c)
+}
+
 func upstreamAddCommand() *cobra.Command {
 	var r remote
-	var u admin.Upstream
-	var authorities, certFile, keyFile string
-	var stdin, asJSON bool
+	var flags upstreamFlags
+	var asJSON bool
 	c := &cobra.Command{
 		Use:   "add HOST",
 		Short: "Start mirroring a registry, or replace its settings",
 		Long: `Start mirroring a registry, or replace its settings. HOST is the registry's host as
 it appears in image references. Omitted flags return to their defaults, except that an
 omitted password is kept if --username and --url are unchanged, and an omitted
---client-key if it fits --client-cert and --url is unchanged.
+--client-key if it fits --client-cert and --url is unchanged. To change some settings
+and keep the others, use flotilla upstream set.
 
-To keep an upstream offline, pass --offline each time. Once it is online, its tags
-replace those that were pushed to the mesh, and a sync with --prune removes tags that
-the upstream does not have.
+Without --offline, an offline upstream goes online. Its tags then replace those that
+were pushed to the mesh, and a sync with --prune removes tags that it does not have.
 
 The host '*' is a fallback to another mesh. It serves, under unchanged names, every
 repository that this mesh does not hold and no other upstream covers. Clients can then
@@ -69,21 +153,18 @@ exclude.`,
   flotilla upstream add '*' --url https://registry.example --username shop --password-stdin < password`,
 		Args: cli.OneArgument("host"),
 		RunE: func(c *cobra.Command, args []string) (err error) {
+			if flags.keyFile != "" && flags.certFile == "" {
+				return cli.NewUsageError(errors.New("--client-key needs --client-cert"))
+			}
+			if err := flags.readFiles(); err != nil {
+				return err
+			}
+			u := flags.Upstream
 			u.Host = args[0]
-			if authorities != "" {
-				pem, err := textfile.ReadCertificates(authorities)
-				if err != nil {
-					return cli.NewUsageError(fmt.Errorf("--upstream-ca: %w", err))
-				}
-				u.CA = string(pem)
-			}
-			if err := readClientCertificate(&u, certFile, keyFile); err != nil {
-				return cli.NewUsageError(err)
-			}
 			if err := r.checkUpstreamSupported(c.Context(), u); err != nil {
 				return err
 			}
-			if stdin {
+			if flags.readsPassword {
 				if u.Password, err = readUpstreamPassword(c.InOrStdin()); err != nil {
 					return err
 				}
@@ -97,45 +178,8 @@ exclude.`,
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	f := c.Flags()
-	f.StringVar(&u.URL, "url", "", "URL of the registry (default: https://HOST); http:// is required for plain HTTP")
-	f.StringVar(&u.Prefix, "prefix", "", "path below which the registry at --url has the repositories, such as a Harbor project")
-	f.StringVar(&certFile, "client-cert", "", "PEM file of a client certificate, for a registry that requires mutual TLS")
-	f.StringVar(&keyFile, "client-key", "", "PEM file of the client certificate's private key, which is stored like the password")
-	f.BoolVar(&u.ExpectLogin, "expect-login", false, "clients log in to the mesh for these images: do not warn that anonymous clients cannot pull them")
-	f.IntVar(&u.CacheCopies, "cache-copies", 0, "number of nodes that cache each layer of a pulled image, up to 3 (default 1)")
-	f.StringVar(&u.Username, "username", "", "user name at the registry (default: anonymous)")
-	cli.AddFlagAlias(f, "user", "username")
-	f.BoolVar(&stdin, "password-stdin", false, "read the password from standard input")
-	f.StringVar(&u.Helper, "helper", "", "credential helper, such as ecr-login; the nodes run docker-credential-HELPER to get the credentials")
-	f.StringSliceVar(&u.Allow, "allow", nil, "patterns of the repositories to mirror, without the host (default all)")
-	f.StringSliceVar(&u.Deny, "deny", nil, "patterns of repositories to exclude, without the host")
-	cli.AddDurationFlag(f, &u.CheckAfter, "check-after", time.Minute, "how long a tag is cached before it is checked again")
-	f.StringVar(&authorities, "upstream-ca", "", "PEM file of CAs to trust for the registry, in addition to the system's")
-	f.StringSliceVar(&u.Zones, "zone", nil, "zones whose nodes may connect to the registry (default all)")
-	f.BoolVar(&u.Offline, "offline", false, "never contact the registry, and allow clients to push to its repositories")
+	flags.add(c)
 	return c
-}
-
-// readClientCertificate sets the client certificate and key of u from the files that are named. The
-// key may also be in the certificate's file.
-func readClientCertificate(u *admin.Upstream, certFile, keyFile string) error {
-	if certFile == "" {
-		if keyFile != "" {
-			return errors.New("--client-key needs --client-cert")
-		}
-		return nil
-	}
-	chain, err := textfile.ReadCertificates(certFile)
-	if err != nil {
-		return fmt.Errorf("--client-cert: %w", err)
-	}
-	key, err := textfile.ReadPrivateKey(cmp.Or(keyFile, certFile))
-	if err != nil && keyFile != "" {
-		return fmt.Errorf("--client-key: %w", err)
-	}
-	u.ClientCert, u.ClientKey = string(chain), string(key)
-	return nil
 }
 
 // checkUpstreamSupported returns an error if u has settings that the server node is too old to support. Such

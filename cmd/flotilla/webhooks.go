@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/node"
@@ -25,56 +27,123 @@ func webhookCommand() *cobra.Command {
 		Use:   "webhook",
 		Short: "Send an HTTP request when a tag changes",
 		Long: `Send an HTTP request when a tag changes. Each webhook gets its events in order and at
-least once, also across restarts and changes of the leader. A push never waits for a
-webhook. There are no events for pulls.`,
+least once, also across restarts and changes of the leader. An event that the receiver
+keeps refusing is skipped, and flotilla webhook replay sends it again. A push never waits
+for a webhook. There are no events for pulls.`,
 		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(webhookAddCommand(), listCommand("List the webhooks", (*client.Client).Webhooks, printWebhooks),
-		webhookStatusCommand(), webhookTestCommand(), webhookRemoveCommand())
+	c.AddCommand(webhookAddCommand(), webhookSetCommand(), listCommand("List the webhooks", (*client.Client).Webhooks, printWebhooks),
+		webhookStatusCommand(), webhookTestCommand(), webhookReplayCommand(), webhookRemoveCommand())
 	return c
+}
+
+// webhookFlags are the flags of webhook add and webhook set.
+type webhookFlags struct {
+	admin.Webhook
+	caFile      string
+	readsSecret bool
+}
+
+func (w *webhookFlags) add(c *cobra.Command) {
+	f := c.Flags()
+	f.StringVar(&w.URL, "url", "", "URL of the receiver")
+	f.BoolVar(&w.readsSecret, "secret-stdin", false, "read the key of the signature in X-Signature from standard input")
+	f.StringVar(&w.SecretHeader, "secret-header", "", "also send the secret itself in this header, such as X-Webhook-Secret")
+	f.StringVar(&w.caFile, "receiver-ca", "", "PEM file of CAs to trust for the receiver, in addition to the system's")
+	f.StringSliceVar(&w.Repositories, "repo", nil, "pattern of repositories; may be repeated (default all)")
+	f.StringSliceVar(&w.Tags, "tag", nil, "pattern of tags; may be repeated (default: all but those of signatures and other attachments)")
+	f.StringSliceVar(&w.Events, "event", nil, "tagged, untagged or deleted; may be repeated (default tagged)")
+	f.StringVar(&w.Format, "format", admin.FormatCloudEvents, "cloudevents or distribution")
+	f.StringVar(&w.ContentType, "content-type", "", "application/json, for a receiver that parses only that (default: the format's own)")
+	f.IntVar(&w.Batch, "batch", 1, "most events in one request, up to 256; the receiver must accept several")
+	f.StringVar(&w.Registry, "registry", "", "host by which the receiver knows this registry (default: the nodes' --registry-name)")
+	f.StringVar(&w.Zone, "zone", "", "zone that sends the requests (default: the leader's)")
+}
+
+// read returns the webhook that the flags and the arguments of c describe, once it has checked them.
+func (w *webhookFlags) read(c *cobra.Command) (hook admin.Webhook, err error) {
+	hook = w.Webhook
+	hook.Name = c.Flags().Arg(0)
+	if hook.CA, err = readCertificatesFlag("receiver-ca", w.caFile); err != nil {
+		return hook, err
+	}
+	if w.readsSecret {
+		if hook.Secret, err = readWebhookSecret(c.InOrStdin()); err != nil {
+			return hook, err
+		}
+	}
+	if err := node.CheckWebhook(hook); err != nil {
+		return hook, cli.NewUsageError(err)
+	}
+	return hook, nil
+}
+
+func webhookSetCommand() *cobra.Command {
+	var flags webhookFlags
+	var removesSecret bool
+	c := &cobra.Command{
+		Use:   "set NAME",
+		Short: "Change some settings of a webhook, and keep the others",
+		Long: "Change some settings of a webhook. It keeps its pending events.\n\n" + editHelp + `
+
+The stored secret is kept. It is never used for another server, so a --url with another
+scheme or host needs --secret-stdin or --no-secret.`,
+		Example: `  flotilla webhook set flux --secret-stdin < token
+  flotilla webhook set audit --content-type application/json`,
+		Args: cli.OneArgument("name"),
+	}
+	flags.add(c)
+	c.Flags().BoolVar(&removesSecret, "no-secret", false, "remove the secret, so that requests are not signed")
+	read := func(c *cobra.Command) (edit admin.WebhookEdit, err error) {
+		if removesSecret && flags.readsSecret {
+			return edit, cli.NewUsageError(errors.New("give either --secret-stdin or --no-secret"))
+		}
+		w, err := flags.read(c)
+		edit = admin.WebhookEdit{
+			URL: ifGiven(c, "url", w.URL), SecretHeader: ifGiven(c, "secret-header", w.SecretHeader), CA: ifGiven(c, "receiver-ca", w.CA),
+			Repositories: listIfGiven(c, "repo", w.Repositories), Tags: listIfGiven(c, "tag", w.Tags), Events: listIfGiven(c, "event", w.Events),
+			Format: ifGiven(c, "format", w.Format), ContentType: ifGiven(c, "content-type", w.ContentType), Batch: ifGiven(c, "batch", w.Batch),
+			Registry: ifGiven(c, "registry", w.Registry), Zone: ifGiven(c, "zone", w.Zone),
+		}
+		if removesSecret || flags.readsSecret {
+			edit.Secret = &w.Secret
+		}
+		return edit, err
+	}
+	return editor[admin.WebhookEdit]{read: read, send: (*client.Client).EditWebhook}.buildCommand(c)
 }
 
 func webhookAddCommand() *cobra.Command {
 	var r remote
-	var w admin.Webhook
-	var authorities string
-	var stdin, asJSON bool
+	var flags webhookFlags
+	var asJSON bool
 	c := &cobra.Command{
 		Use:   "add NAME",
 		Short: "Add a webhook, or replace its settings",
 		Long: `Add a webhook, or replace the settings of an existing one. A new webhook gets the
 changes from now on; an existing one keeps its pending events. Omitted flags return to
 their defaults, except that an omitted --url is kept, and an omitted secret is kept if
-the URL is unchanged.
+the URL is unchanged. To change some settings and keep the others, use flotilla webhook set.
 
 The secret and the URL are stored encrypted. Only the URL's host is shown again.`,
 		Example: `  flotilla webhook add flux --url https://flux.example/hook/0d5c --secret-stdin < token
   flotilla webhook add keel --url http://keel:9300/v1/webhooks/registry --format distribution
   flotilla webhook add audit --url https://audit.example --repo 'team-a/**' --event untagged,deleted`,
 		Args: cli.OneArgument("name"),
-		RunE: func(c *cobra.Command, args []string) (err error) {
-			w.Name = args[0]
-			if authorities != "" {
-				pem, err := textfile.ReadCertificates(authorities)
-				if err != nil {
-					return cli.NewUsageError(fmt.Errorf("--receiver-ca: %w", err))
-				}
-				w.CA = string(pem)
+		RunE: func(c *cobra.Command, _ []string) error {
+			if flags.Batch < 1 { // the API takes 0 for the default
+				return cli.NewUsageError(fmt.Errorf("--batch must be at least 1, not %d", flags.Batch))
 			}
-			if stdin {
-				if w.Secret, err = readWebhookSecret(c.InOrStdin()); err != nil {
-					return err
-				}
-			}
-			if w.Batch < 1 { // the API takes 0 for the default
-				return cli.NewUsageError(fmt.Errorf("--batch must be at least 1, not %d", w.Batch))
-			}
-			if err := node.CheckWebhook(w); err != nil {
-				return cli.NewUsageError(err)
+			w, err := flags.read(c)
+			if err != nil {
+				return err
 			}
 			done, err := r.Client().AddWebhook(c.Context(), w)
 			if err != nil {
+				return err
+			}
+			if err := r.checkContentTypeStored(c.Context(), w); err != nil {
 				return err
 			}
 			return cli.ReportChange(c, asJSON, done, "the webhook "+w.Name+" was saved; flotilla webhook test sends an event")
@@ -82,19 +151,21 @@ The secret and the URL are stored encrypted. Only the URL's host is shown again.
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	f := c.Flags()
-	f.StringVar(&w.URL, "url", "", "URL of the receiver; required for a new webhook")
-	f.BoolVar(&stdin, "secret-stdin", false, "read the key of the signature in X-Signature from standard input")
-	f.StringVar(&w.SecretHeader, "secret-header", "", "also send the secret itself in this header, such as X-Webhook-Secret")
-	f.StringVar(&authorities, "receiver-ca", "", "PEM file of CAs to trust for the receiver, in addition to the system's")
-	f.StringSliceVar(&w.Repositories, "repo", nil, "pattern of repositories; may be repeated (default all)")
-	f.StringSliceVar(&w.Tags, "tag", nil, "pattern of tags; may be repeated (default: all but those of signatures and other attachments)")
-	f.StringSliceVar(&w.Events, "event", nil, "tagged, untagged or deleted; may be repeated (default tagged)")
-	f.StringVar(&w.Format, "format", admin.FormatCloudEvents, "cloudevents or distribution")
-	f.IntVar(&w.Batch, "batch", 1, "most events in one request, up to 256; the receiver must accept several")
-	f.StringVar(&w.Registry, "registry", "", "host by which the receiver knows this registry (default: the nodes' --registry-name)")
-	f.StringVar(&w.Zone, "zone", "", "zone that sends the requests (default: the leader's)")
+	flags.add(c)
 	return c
+}
+
+// checkContentTypeStored returns an error if the node has ignored the content type of w, as one of an earlier
+// release does. A node of this release checks the other members itself.
+func (r *remote) checkContentTypeStored(ctx context.Context, w admin.Webhook) error {
+	if w.ContentType == "" {
+		return nil
+	}
+	list, err := r.Client().Webhooks(ctx)
+	if slices.ContainsFunc(list.Webhooks, func(stored admin.Webhook) bool { return stored.Name == w.Name && stored.ContentType == "" }) {
+		return errors.New("the webhook was saved without --content-type, because the node runs an earlier release: upgrade all nodes, and run flotilla webhook set")
+	}
+	return err
 }
 
 // readWebhookSecret reads a webhook's secret and trims white space. It trims exactly as secretFrom does, so
@@ -114,13 +185,86 @@ func readWebhookSecret(in io.Reader) (string, error) {
 
 func webhookRemoveCommand() *cobra.Command {
 	return remover[admin.WebhookChange]{
-		noun: "webhook",
-		exists: func(mesh *client.Client, ctx context.Context, name string) (bool, error) {
-			list, err := mesh.Webhooks(ctx)
-			return slices.ContainsFunc(list.Webhooks, func(w admin.Webhook) bool { return w.Name == name }), err
-		},
-		send: (*client.Client).RemoveWebhook,
+		noun:   "webhook",
+		exists: hasWebhook,
+		send:   (*client.Client).RemoveWebhook,
 	}.buildCommand(&cobra.Command{Use: "remove NAME", Short: "Remove a webhook; its pending events are not sent", Args: cli.OneArgument("name")})
+}
+
+func hasWebhook(mesh *client.Client, ctx context.Context, name string) (bool, error) {
+	list, err := mesh.Webhooks(ctx)
+	return slices.ContainsFunc(list.Webhooks, func(w admin.Webhook) bool { return w.Name == name }), err
+}
+
+func webhookReplayCommand() *cobra.Command {
+	var r remote
+	var replay admin.WebhookReplay
+	var since string
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   "replay NAME --since DURATION|TIME | --from SEQUENCE",
+		Short: "Send events again from the history",
+		Long: `Send a webhook's events again, in order, from a change in the history up to now. The
+webhook's current filters select them, also from before it was added. Each event has the
+ID of its first delivery, so a receiver can ignore those that it has seen. New events
+follow the replayed ones; flotilla webhook status shows the progress.`,
+		Example: `  flotilla webhook replay flux --since 2h --dry-run
+  flotilla webhook replay flux --from 4711`,
+		Args: cli.OneArgument("name"),
+		RunE: func(c *cobra.Command, args []string) (err error) {
+			if (since == "") == (replay.From == 0) {
+				return cli.NewUsageError(errors.New("give either --since or --from, which begins at 1"))
+			}
+			if replay.Since, err = parseReplayStart(since); err != nil {
+				return err
+			}
+			done, err := r.Client().ReplayWebhook(c.Context(), args[0], replay)
+			if client.StatusCode(err) == http.StatusNotFound {
+				if exists, _ := hasWebhook(r.Client(), c.Context(), args[0]); exists { // so it is the route that was not found
+					return lacksCommandError(c)
+				}
+			}
+			if err != nil {
+				return err
+			}
+			return reportReplay(c, asJSON, done, replay.DryRun)
+		},
+	}
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	c.Flags().StringVar(&since, "since", "", "start this long ago, such as 2h or 1d, or at a time such as 2030-01-31T12:00:00Z")
+	c.Flags().Uint64Var(&replay.From, "from", 0, "start at the change with this number, which is an event's sequence")
+	c.Flags().BoolVar(&replay.DryRun, "dry-run", false, "count the events, and send none")
+	return c
+}
+
+// parseReplayStart parses the value of --since. An empty one gives the zero time.
+func parseReplayStart(text string) (time.Time, error) {
+	if age, err := settings.ParseDuration(text); err == nil && age > 0 {
+		return time.Now().Add(-age), nil
+	}
+	at, err := time.Parse(time.RFC3339, text)
+	if err != nil && text != "" {
+		return at, cli.NewUsageError(fmt.Errorf("--since %q is neither a duration such as 2h nor a time such as 2030-01-31T12:00:00Z", text))
+	}
+	return at, nil
+}
+
+func reportReplay(c *cobra.Command, asJSON bool, done admin.WebhookReplayed, isDryRun bool) error {
+	verb := "sending"
+	if isDryRun {
+		verb = "would send"
+		defer fmt.Fprintln(c.ErrOrStderr(), cli.DryRunNote)
+	}
+	text := fmt.Sprintf("%s %s, from sequence %d at %s", verb, cli.Pluralize(done.Events, "event"), done.From, formatTimestamp(done.Oldest))
+	if done.Events == 0 {
+		text = "the history has no event for this webhook since then"
+	}
+	err := cli.PrintResult(c, asJSON, done, func(out io.Writer, _ admin.WebhookReplayed) error {
+		_, err := fmt.Fprintln(out, text)
+		return err
+	})
+	return cmp.Or(err, cli.WarnAndCheckPropagation(c, done.Warnings, done.Everywhere))
 }
 
 func webhookTestCommand() *cobra.Command {

@@ -15,7 +15,7 @@ func refusedLoginError(u *upstreamConfig, err error) error {
 	if !hasAccount(u) || !upstream.IsRefusedLogin(err) {
 		return nil
 	}
-	return oci.ErrDenied.Because("%s refuses the mesh's account: if its password has expired, set a new one with flotilla upstream add", u.Host)
+	return oci.ErrDenied.Because("%s refuses the mesh's account: if its password has expired, set a new one with flotilla upstream set", u.Host)
 }
 
 // exposeDenialIfRepoUnknown returns the error for a client's lookup that failed with err. GHCR, Docker Hub

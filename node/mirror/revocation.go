@@ -236,7 +236,7 @@ func (m *Mirror) AccountProblem() string {
 	var problems []string
 	for _, s := range m.AccountStates() {
 		if s.IsLoginRefused {
-			problems = append(problems, "the password for the upstream "+s.Host+" has expired or is wrong, so only public images can be fetched: set a new one with flotilla upstream add")
+			problems = append(problems, "the password for the upstream "+s.Host+" has expired or is wrong, so only public images can be fetched: set a new one with flotilla upstream set")
 		}
 		if s.RefusedRepositories == 0 {
 			continue

@@ -15,33 +15,54 @@ import (
 
 // AddSync implements api.Syncer.
 func (m *Mirror) AddSync(ctx context.Context, actor string, s admin.Sync) (admin.SyncChange, error) {
-	kind := syncKind{m}
-	result, err := settings.Update(ctx, m.settings, actor, func(p *settings.Plan) error {
-		next, err := kind.Normalize(p, s)
-		if err != nil {
-			return err
-		}
-		if old, err := kind.findPlan(p, next.Repo); err == nil {
-			warnOfReplacement(p, old.Sync, next)
-		}
-		return kind.Put(ctx, p, next)
-	})
+	result, err := settings.Replace(ctx, m.settings, actor, syncKind{m}, s, adviseOnReplacedSync)
 	return admin.SyncChange(result), err
 }
 
-// warnOfReplacement adds a warning to p that describes the sync old, which next replaces. An operator who
-// adds REPO:v2 after REPO:v1 may expect a second sync, not a replacement.
-func warnOfReplacement(p *settings.Plan, old, next admin.Sync) {
-	_, before := syncKind{}.Describe(old)
-	if _, after := (syncKind{}).Describe(next); before == after {
-		return
+// adviseOnReplacedSync says how to keep what next drops from old. An operator who adds REPO:v2 after REPO:v1
+// may expect a second sync, not a replacement.
+func adviseOnReplacedSync(old, next admin.Sync) string {
+	if len(next.Tags) == 0 || len(oci.UncoveredPatterns(old.Tags, next.Tags)) == 0 {
+		return "flotilla sync set changes only what it names"
 	}
-	var advice string
 	both := slices.Compact(slices.Sorted(slices.Values(slices.Concat(old.Tags, next.Tags))))
-	if len(next.Tags) > 0 && slices.ContainsFunc(old.Tags, func(tag string) bool { return !slices.Contains(next.Tags, tag) }) {
-		advice = "; to keep the earlier tags too, add it again with --tag '" + strings.Join(both, "' --tag '") + "'"
+	return "to keep the earlier tags too, run flotilla sync set '" + next.Repo + "' --tag '" + strings.Join(both, "' --tag '") + "'"
+}
+
+// EditSync implements api.MirrorEditor.
+func (m *Mirror) EditSync(ctx context.Context, actor, repo string, edit admin.SyncEdit) (admin.Applied, error) {
+	kind := syncKind{m}
+	changes, result, err := settings.Edit(ctx, m.settings, actor, kind, func(p *settings.Plan) (admin.Sync, error) {
+		old, err := kind.findPlan(p, repo)
+		if err != nil {
+			return admin.Sync{}, err
+		}
+		// An upstream that was added later can give the pattern another meaning, and the edit would add a second sync.
+		if current, err := kind.Normalize(p, old.Sync); err == nil && current.Repo != old.Repo {
+			return admin.Sync{}, oci.ErrConflict.Because("the pattern %s now means %s: remove the sync, and add it under that name", old.Repo, current.Repo)
+		}
+		return edit.Apply(old.Sync), nil
+	})
+	return admin.Applied{Changes: changes, Everywhere: result.Everywhere, Warnings: result.Warnings}, err
+}
+
+// warnOfWiderSync warns if next lacks a limit of old on what is copied, or when.
+func warnOfWiderSync(p *settings.Plan, old, next admin.Sync) {
+	var lifted []string
+	add := func(isLifted bool, limit string) {
+		if isLifted {
+			lifted = append(lifted, limit)
+		}
 	}
-	p.Warnf("this replaces the %s%s", before, advice)
+	add(len(old.Tags) > 0 && len(next.Tags) == 0, "tags")
+	add(len(oci.UncoveredPatterns(old.ExcludeTags, next.ExcludeTags)) > 0, "excludeTags")
+	add(old.Semver != "" && next.Semver == "", "semver")
+	add(old.Newest > 0 && next.Newest == 0, "newest")
+	add(len(old.Platforms) > 0 && len(next.Platforms) == 0, "platforms")
+	add(old.Hours != "" && next.Hours == "", "hours")
+	if len(lifted) > 0 {
+		p.Warnf("this widens the sync %s: it now also copies outside its former %s", old.Repo, strings.Join(lifted, ", "))
+	}
 }
 
 // RemoveSync implements api.Syncer. The images that the sync copied stay, and keep their copies.
@@ -144,6 +165,9 @@ func (k syncKind) Put(_ context.Context, p *settings.Plan, s admin.Sync) error {
 		if _, _, err := set.Locate(s.Repo); err != nil {
 			return err
 		}
+	}
+	if old, err := k.findPlan(p, s.Repo); err == nil {
+		warnOfWiderSync(p, old.Sync, s)
 	}
 	if !u.IsOnline() {
 		p.Warnf("%s is not asked now: the sync begins once it is", u.Host)

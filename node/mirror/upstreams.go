@@ -108,8 +108,13 @@ func (m *Mirror) Settings() (specs []admin.Upstream, err error) {
 
 // Add implements api.UpstreamKeeper.AddUpstream.
 func (m *Mirror) Add(ctx context.Context, actor string, u admin.Upstream) (admin.UpstreamChange, error) {
-	result, err := settings.Put(ctx, m.settings, actor, m.upstreams, u)
+	result, err := m.upstreams.Add(ctx, actor, u)
 	return admin.UpstreamChange(result), err
+}
+
+// EditUpstream implements api.MirrorEditor.
+func (m *Mirror) EditUpstream(ctx context.Context, actor, host string, edit admin.UpstreamEdit) (admin.Applied, error) {
+	return m.upstreams.Edit(ctx, actor, host, edit)
 }
 
 // Remove implements api.UpstreamKeeper.RemoveUpstream.

@@ -70,7 +70,7 @@ func (s *Store) ClientKey(u *Upstream) (string, error) {
 }
 
 func describeUnreadableKey(u *Upstream) string {
-	return fmt.Sprintf("the client key for %s cannot be read: add the upstream again with its key", u.Host)
+	return fmt.Sprintf("the client key for %s cannot be read: enter it again with %s --client-key FILE", u.Host, u.setCommand())
 }
 
 // sealClientKey returns the encrypted client key to store with spec. If spec has a certificate but no key, as

@@ -4,6 +4,7 @@
 //	set.go       the upstreams at one moment, and the mapping of names to them; begin here
 //	patterns.go  repository patterns in the mesh's names
 //	store.go     reading, adding and removing upstreams, as a settings.Kind
+//	edit.go      replacing an upstream or some of its fields, and warnings of wider access
 //	validate.go  the checks of an upstream's settings
 //	wildcard.go  the upstream "*", which serves every name that nothing else claims
 //	takeover.go  taking a registry over, its old names, and setting it offline
@@ -18,6 +19,6 @@
 //
 // # Extending it
 //
-// A new field of admin.Upstream needs a line in its Describe and a check in validate.go. Secrets are
-// encrypted as in password.go. Package mirror passes the field on to upstream.Config.
+// A new field of admin.Upstream needs a line in its Describe, a field in admin.UpstreamEdit and a check in
+// validate.go. Secrets are encrypted as in password.go. Package mirror passes the field on to upstream.Config.
 package upstreams

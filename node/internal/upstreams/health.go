@@ -77,14 +77,15 @@ func (s *Store) Warnings() (lines []string) {
 		}
 		if h.IsLoginUnexpected {
 			lines = append(lines, fmt.Sprintf("clients without a login cannot pull images of %s, and bypass the mesh or fail: add %q to anonymous.pull in the access policy, "+
-				"or add the upstream again with --expect-login", u.Host, u.LocalName("**")))
+				"or run %s --expect-login", u.Host, u.LocalName("**"), u.setCommand()))
 		}
 		if left := time.Until(h.CertificateExpires); !h.CertificateExpires.IsZero() && left < certificateWarningPeriod {
 			verb := "expires"
 			if left < 0 {
 				verb = "expired"
 			}
-			lines = append(lines, fmt.Sprintf("the client certificate for %s %s on %s: add the upstream again with a new one", u.Host, verb, h.CertificateExpires.UTC().Format(time.DateOnly)))
+			lines = append(lines, fmt.Sprintf("the client certificate for %s %s on %s: renew it with %s --client-cert FILE",
+				u.Host, verb, h.CertificateExpires.UTC().Format(time.DateOnly), u.setCommand()))
 		}
 	}
 	slices.Sort(lines)

@@ -27,7 +27,7 @@ func (s *Store) Password(u *Upstream) (string, error) {
 }
 
 func describeUnreadable(u *Upstream) string {
-	return fmt.Sprintf("the password for %s cannot be read: add the upstream again with its password", u.Host)
+	return fmt.Sprintf("the password for %s cannot be read: enter it again with %s --password-stdin", u.Host, u.setCommand())
 }
 
 // omitUnchangedSecrets clears the password and the client key of spec if they equal those stored in old,

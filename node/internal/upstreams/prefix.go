@@ -55,8 +55,8 @@ func warnOfURLPath(p *settings.Plan, u admin.Upstream) {
 		if after != "" {
 			advice += " --prefix " + strings.TrimSuffix(after, "/")
 		}
-		p.Warnf("requests go to %s/%s/v2/; if that has one /v2/ too many, add the upstream again with %s", origin, path, advice)
+		p.Warnf("requests go to %s/%s/v2/; if that has one /v2/ too many, run flotilla upstream set with %s", origin, path, advice)
 	} else if u.Prefix == "" && u.Host != Wildcard {
-		p.Warnf("requests go to %[1]s/%[2]s/v2/; if %[2]s is a part of the image names there, as a Harbor project is, add the upstream again with --url %[1]s --prefix %[2]s", origin, path)
+		p.Warnf("requests go to %[1]s/%[2]s/v2/; if %[2]s is a part of the image names there, as a Harbor project is, run flotilla upstream set with --url %[1]s --prefix %[2]s", origin, path)
 	}
 }

@@ -179,7 +179,10 @@ func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) 
 		}
 	}
 	if old != nil && !old.IsOnline() && !spec.Offline { // a removed upstream may have been offline before
-		p.Warnf("%s is asked again: its tags replace any that were pushed here while it was offline, and a sync with --prune removes those that it lacks; to stop that, add it again with --offline", spec.Host)
+		p.Warnf("%s is asked again: its tags replace any that were pushed here while it was offline, and a sync with --prune removes those that it lacks; to stop that, run flotilla upstream offline", spec.Host)
+	}
+	if old != nil {
+		warnOfWiderAccess(p, old, spec)
 	}
 	next := record{Upstream: spec}
 	next.Password, next.ClientKey = "", ""

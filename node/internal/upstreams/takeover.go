@@ -143,7 +143,7 @@ func (s *Store) UndoTakeOver(p *settings.Plan, host string) error {
 			return oci.ErrConflict.Because("%s was not taken over", u.Host)
 		}
 		r.TakenOver, r.Adopted = false, false
-		p.Warnf("%s is an offline upstream again, without its credentials; to mirror it, point its DNS name back at it, and repeat flotilla upstream add", u.Host)
+		p.Warnf("%s is an offline upstream again, without its credentials; to mirror it, point its DNS name back at it, and run %s --offline=false with them", u.Host, u.setCommand())
 		return nil
 	})
 }
@@ -151,12 +151,10 @@ func (s *Store) UndoTakeOver(p *settings.Plan, host string) error {
 // SetOffline stages a change of Offline that keeps all other settings.
 func (s *Store) SetOffline(p *settings.Plan, host string, isOffline bool) error {
 	return s.edit(p, host, func(u *Upstream, r *record) error {
-		switch {
-		case u.TakenOver:
-			return oci.ErrConflict.Because("%s was taken over: first run flotilla upstream take-over --undo", u.Host)
-		case u.Removed || u.Pending:
-			return oci.ErrConflict.Because("%s is not mirrored now: add it with flotilla upstream add", u.Host)
-		case u.Offline && !isOffline:
+		if err := u.checkEditable(); err != nil {
+			return err
+		}
+		if u.Offline && !isOffline {
 			p.Warnf("%s is asked again: its tags replace any that were pushed here while it was offline, and a sync with --prune removes those that it lacks", u.Host)
 		}
 		r.Offline = isOffline

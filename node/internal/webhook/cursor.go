@@ -13,8 +13,8 @@ import (
 // cursorPrefix is followed by the ID of a webhook.
 const cursorPrefix = "webhook/"
 
-// startMark is the end of the history when a webhook was added. The number alone would not do: a restore
-// can replace the history and keep the webhook.
+// startMark is a place in the history, such as its end when a webhook was added. The number alone
+// would not do: a restore can replace the history and keep the webhook.
 type startMark struct {
 	LogTime int64  `json:"logTime"` // Unix nanoseconds
 	Number  uint64 `json:"number"`  // of the newest change; decides among changes at LogTime
@@ -48,10 +48,19 @@ type cursor struct {
 	Error        string    `json:"error,omitempty"`
 	FailingSince time.Time `json:"failingSince,omitzero"`
 	IsDisabled   bool      `json:"disabled,omitempty"` // the receiver answered 410
+	// RefusedSince is when the receiver began to give only answers for which outcome.mayBeRollout holds.
+	RefusedSince time.Time `json:"refusedSince,omitzero"`
+
+	// EventRefusal is such a status with which this receiver has proved to refuse single events. It is not
+	// waited out again until the webhook is edited.
+	EventRefusal int `json:"eventRefusal,omitempty"`
+	// UnreadableSince is the end of the history when a sender first failed to decrypt the webhook. It tells
+	// the changes in a restored backup from later ones.
+	UnreadableSince startMark `json:"unreadableSince,omitzero"`
 }
 
 // loadCursor returns the cursor of a webhook from this node's replica, and its revision.
-func (s *Service) loadCursor(h *hook) (c cursor, revision uint64, err error) {
+func (s *store) loadCursor(h *hook) (c cursor, revision uint64, err error) {
 	stored, err := s.cfg.Catalog.Cursor(cursorPrefix + h.ID)
 	if err == nil && stored.Revision != 0 {
 		err = json.Unmarshal(stored.Value, &c)
@@ -59,8 +68,12 @@ func (s *Service) loadCursor(h *hook) (c cursor, revision uint64, err error) {
 	if err != nil {
 		return c, 0, fmt.Errorf("read the cursor of the webhook %s: %w", h.Name, err)
 	}
+	if c.Edits < h.Rewind.Edits && c.Done >= h.Rewind.Done {
+		c.Done, c.Offset = h.Rewind.Done, 0
+	}
 	if c.Edits != h.Edits {
 		c.Edits, c.Error, c.FailingSince, c.IsDisabled = h.Edits, "", time.Time{}, false
+		c.RefusedSince, c.EventRefusal = time.Time{}, 0
 	}
 	return c, stored.Revision, nil
 }

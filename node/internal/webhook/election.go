@@ -163,7 +163,7 @@ func (s *Service) isSender(ctx context.Context, view meshView, one *slot, h *hoo
 	if !slices.Contains(view.candidatesIn(h.Zone), s.cfg.ID) {
 		return false
 	}
-	c, revision, err := s.loadCursor(h)
+	c, revision, err := s.store.loadCursor(h)
 	if err != nil {
 		return false
 	}
@@ -174,7 +174,7 @@ func (s *Service) isSender(ctx context.Context, view meshView, one *slot, h *hoo
 		return true
 	}
 	if time.Since(one.checkedAt) >= s.cfg.Timing.StallTimeout && !c.IsDisabled {
-		pending, _, _ := s.countPending(ctx, h, c, 1) // counts none after an error
+		pending, _, _ := s.store.countPending(ctx, h, c, 1) // counts none after an error
 		one.checkedAt, one.wasPending, one.isTakingOver = time.Now(), pending > 0, pending > 0 && one.wasPending
 	}
 	return one.isTakingOver

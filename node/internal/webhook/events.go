@@ -110,7 +110,7 @@ func (h *hook) skipTrimmed(c *cursor, next metadata.NameChange) (missed int64) {
 }
 
 // countPending returns how many events of h follow c, up to limit, and the first of them.
-func (s *Service) countPending(ctx context.Context, h *hook, c cursor, limit int) (count int, first event, err error) {
+func (s *store) countPending(ctx context.Context, h *hook, c cursor, limit int) (count int, first event, err error) {
 	for count < limit {
 		changes, _, err := s.cfg.Catalog.HistoryAfter(c.Done, pageSize)
 		if err != nil || len(changes) == 0 {

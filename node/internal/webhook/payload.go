@@ -87,7 +87,7 @@ func (s *Service) encodeEvents(h *hook, batch []event, missed int64) (body []byt
 		}
 		events[0].Missed = missed
 		body, err = json.Marshal(map[string][]distributionEvent{"events": events})
-		return body, distributionMediaType, err
+		return body, cmp.Or(h.ContentType, distributionMediaType), err
 	}
 	source := "flotilla" // receivers recognize a duplicate by source and ID, so neither may depend on the sending node
 	if name := cmp.Or(h.Registry, s.cfg.RegistryName); name != "" {
@@ -100,10 +100,10 @@ func (s *Service) encodeEvents(h *hook, batch []event, missed int64) (body []byt
 	events[0].Data.Missed = missed
 	if h.Batch > 1 {
 		body, err = json.Marshal(events)
-		return body, cloudEventsBatchMediaType, err
+		return body, cmp.Or(h.ContentType, cloudEventsBatchMediaType), err
 	}
 	body, err = json.Marshal(&events[0])
-	return body, cloudEventsMediaType, err
+	return body, cmp.Or(h.ContentType, cloudEventsMediaType), err
 }
 
 func (s *Service) describeEvent(h *hook, e event) eventData {

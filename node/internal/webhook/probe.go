@@ -30,7 +30,7 @@ func (s *Service) Test(ctx context.Context, actor, name string) (result admin.We
 	if err != nil {
 		return result, err
 	}
-	c, _, err := s.loadCursor(h)
+	c, _, err := s.store.loadCursor(h)
 	if err != nil {
 		return result, err
 	}
@@ -71,12 +71,7 @@ func (s *Service) syncAndFind(ctx context.Context, name string) (*hook, error) {
 	if err := s.cfg.Settings.Sync(ctx); err != nil {
 		return nil, err
 	}
-	hooks, err := s.store.load()
-	h := findHook(hooks, name)
-	if err == nil && h == nil {
-		err = notFoundError(name)
-	}
-	return h, err
+	return s.store.find(s.cfg.Settings, name)
 }
 
 func (s *Service) sendTestEvent(ctx context.Context, h *hook) admin.WebhookTest {

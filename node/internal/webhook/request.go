@@ -16,6 +16,7 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 )
 
@@ -87,6 +88,12 @@ func (o outcome) isRefusal() bool {
 	return o.status/100 == 4 && o.status != http.StatusRequestTimeout && o.status != http.StatusTooEarly && o.status != http.StatusTooManyRequests
 }
 
+// mayBeRollout reports whether a refusal may come from a receiver that is being deployed: its ingress lacks the
+// route for a while, or it has not got its new secret yet.
+func (o outcome) mayBeRollout() bool {
+	return o.status == http.StatusUnauthorized || o.status == http.StatusForbidden || o.status == http.StatusNotFound
+}
+
 // post signs and sends one body. The response's body and headers stay out of the outcome, because they
 // may repeat the request.
 func (p *endpoint) post(ctx context.Context, body []byte, mediaType string) outcome {
@@ -111,6 +118,9 @@ func (p *endpoint) post(ctx context.Context, body []byte, mediaType string) outc
 	o.failure = strings.TrimSpace(fmt.Sprintf("the receiver answered %d %s", o.status, http.StatusText(o.status)))
 	if o.status/100 == 3 {
 		o.failure += ", and redirects are not followed"
+	}
+	if o.status == http.StatusUnsupportedMediaType && mediaType != admin.ContentTypeJSON {
+		o.failure += "; it may need flotilla webhook set NAME --content-type " + admin.ContentTypeJSON
 	}
 	now := time.Now()
 	if at := upstream.ParseRetryAfter(resp.Header, now); !at.IsZero() {

@@ -14,7 +14,7 @@ import (
 // of them, so they are treated like the secret.
 const redactedPath = "/***"
 
-var errUnreadable = errors.New("its URL or secret was encrypted with another secret of the mesh: add the webhook again with both")
+var errUnreadable = errors.New("its URL or secret was encrypted with another secret of the mesh: enter them again with flotilla webhook set NAME --url URL --secret-stdin")
 
 // urlSealContext and secretSealContext bind an encrypted value to its webhook and field.
 func urlSealContext(name string) string    { return "webhook URL " + name }
@@ -22,15 +22,20 @@ func secretSealContext(name string) string { return "webhook secret " + name }
 
 // redactURL returns the part of a valid URL that may be shown.
 func redactURL(text string) string {
-	u, err := url.Parse(text)
-	if err != nil {
-		return redactedPath
-	}
-	origin := u.Scheme + "://" + u.Host
+	origin := originOf(text)
 	if text == origin || text == origin+"/" {
 		return text
 	}
 	return origin + redactedPath
+}
+
+// originOf returns the scheme and the host of a URL, or "" if it is not valid.
+func originOf(text string) string {
+	u, err := url.Parse(text)
+	if err != nil {
+		return ""
+	}
+	return u.Scheme + "://" + u.Host
 }
 
 // unseal returns the whole URL and the secret of a webhook, or errUnreadable.
@@ -62,15 +67,28 @@ func (s *store) omitUnchangedSecrets(w admin.Webhook, old *hook) admin.Webhook {
 	return w
 }
 
+// warnOfDroppedLogin warns if the normalized webhook w has a new URL without the user and password that the
+// URL of old has. No command shows them, so they are easily forgotten.
+func (s *store) warnOfDroppedLogin(p *settings.Plan, old *hook, w admin.Webhook) {
+	hasLogin := func(text string) bool {
+		u, err := url.Parse(text)
+		return err == nil && u.User != nil
+	}
+	if target, _, _ := s.unseal(old); w.URL != old.URL && hasLogin(target) && !hasLogin(w.URL) {
+		p.Warnf("the former URL of the webhook %s had a user and a password, and the new one has none", w.Name)
+	}
+}
+
 // setAndSeal copies the settings of the normalized webhook w into r, and encrypts the secret and any
 // confidential URL. If w omits the secret, the stored secret is kept unless the URL changes, because it must
-// not reach another receiver.
-func (s *store) setAndSeal(p *settings.Plan, r *record, w admin.Webhook) (err error) {
+// not reach another receiver. keepsSecret states that the receiver is the same.
+func (s *store) setAndSeal(p *settings.Plan, r *record, w admin.Webhook, keepsSecret bool) (err error) {
 	if w.URL != r.URL {
-		if r.SealedSecret != nil && w.Secret == "" {
+		if r.SealedSecret != nil && w.Secret == "" && !keepsSecret {
 			p.Warnf("the stored secret of the webhook %s is dropped, because its URL changes: give the secret again", w.Name)
+			r.SealedSecret = nil
 		}
-		r.SealedURL, r.SealedSecret = nil, nil
+		r.SealedURL = nil
 		if w.URL != redactURL(w.URL) {
 			r.SealedURL, err = s.cfg.Seal(urlSealContext(w.Name), w.URL)
 		}

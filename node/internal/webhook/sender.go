@@ -54,6 +54,7 @@ type sender struct {
 	retryDelay time.Duration // the last back-off; 0 after a delivery
 	refusals   int           // of the event with refusedID
 	refusedID  string
+	skipStatus int    // the answer for which the previous request's event was skipped; 0 if it was not
 	splitUntil uint64 // events of the changes up to this number are sent alone, because their batch was refused
 }
 
@@ -61,16 +62,17 @@ type sender struct {
 // lifetime has also ended, so that the next sender repeats fewer events.
 func (s *Service) runSender(ctx, lifetime context.Context, h *hook) (err error) {
 	d := &sender{Service: s, hook: h, log: s.cfg.Log.With("webhook", h.Name)}
-	if d.committed, d.revision, err = s.loadCursor(h); err != nil {
+	if d.committed, d.revision, err = s.store.loadCursor(h); err != nil {
 		return err
 	}
 	if d.cursor = d.committed; d.cursor.IsDisabled {
 		return errDisabled
 	}
 	if d.endpoint, err = s.openEndpoint(h); err != nil {
-		return err
+		return cmp.Or(d.markUnreadable(ctx), err)
 	}
 	defer d.endpoint.close()
+	d.cursor.UnreadableSince = startMark{}
 	for err == nil {
 		err = d.readAndDeliver(ctx)
 	}
@@ -80,6 +82,17 @@ func (s *Service) runSender(ctx, lifetime context.Context, h *hook) (err error) 
 		_ = d.commit(ctx) // a failure only causes duplicates
 	}
 	return err
+}
+
+// markUnreadable commits the cursor's UnreadableSince, unless that is set.
+func (d *sender) markUnreadable(ctx context.Context) (err error) {
+	if d.cursor.UnreadableSince != (startMark{}) {
+		return nil
+	}
+	if d.cursor.UnreadableSince, err = d.store.currentHistoryEnd(); err != nil {
+		return err
+	}
+	return d.commit(ctx)
 }
 
 // readAndDeliver handles one page of the history, up to the first failure. At the end of the history it
@@ -176,9 +189,12 @@ func (d *sender) recordDelivery(events int) {
 	if c.Error != "" {
 		d.log.Info("a webhook delivers again")
 	}
+	if d.skipStatus != 0 && time.Since(c.LastLoss) < d.cfg.Timing.RequestTimeout { // so the receiver was up when it refused
+		c.EventRefusal = d.skipStatus
+	}
 	c.Delivered += int64(events)
 	c.LastDelivered, c.FailingSince, c.Error, c.Unreported = time.Now().UTC(), time.Time{}, "", 0
-	d.retryDelay = 0
+	c.RefusedSince, d.retryDelay, d.skipStatus = time.Time{}, 0, 0
 }
 
 // recordFailure records a failed request, and decides whether to retry batch after pause, skip the event, or
@@ -191,6 +207,7 @@ func (d *sender) recordFailure(batch []event, o outcome) (pause time.Duration, e
 		d.log.Warn("a webhook is failing", "url", d.hook.URL, "error", o.failure)
 	}
 	c.Failures, c.Error = c.Failures+1, o.failure
+	d.skipStatus = 0
 	if o.status == http.StatusGone {
 		d.log.Warn("a webhook is disabled, because its receiver answered 410", "url", d.hook.URL)
 		c.IsDisabled = true
@@ -199,19 +216,36 @@ func (d *sender) recordFailure(batch []event, o outcome) (pause time.Duration, e
 	if id := e.id(); id != d.refusedID {
 		d.refusedID, d.refusals = id, 0
 	}
-	if o.isRefusal() && len(batch) > 1 {
+	if isRefused := !d.waitsForRollout(o) && o.isRefusal(); isRefused && len(batch) > 1 {
 		d.splitUntil = batch[len(batch)-1].change.Number
-	} else if o.isRefusal() {
+	} else if isRefused {
 		d.refusals++
 	}
 	if d.refusals == maxRefusals {
 		d.log.Warn("a webhook skips an event", "id", d.refusedID, "repository", e.change.Repository, "tag", e.tag, "error", o.failure)
 		c.Skipped, c.Unreported, c.LastLoss = c.Skipped+1, c.Unreported+1, time.Now().UTC()
-		d.retryDelay = 0
+		if d.retryDelay = 0; o.mayBeRollout() {
+			d.skipStatus = o.status
+		}
 		return 0, nil
 	}
 	d.retryDelay = backoff.Exponential{First: d.cfg.Timing.FirstRetryDelay, Max: maxRetryDelay}.Next(d.retryDelay)
 	return max(d.retryDelay, min(o.retryAfter, maxRetryAfter)), nil
+}
+
+// waitsForRollout updates the cursor's RefusedSince with a failed request, and reports whether to retry it like
+// an outage. The time is limited for the receiver and not for each event, so that a webhook whose receiver is
+// gone does not fall ever further behind.
+func (d *sender) waitsForRollout(o outcome) bool {
+	c := &d.cursor
+	if !o.mayBeRollout() || o.status == c.EventRefusal {
+		c.RefusedSince = time.Time{}
+		return false
+	}
+	if c.RefusedSince.IsZero() {
+		c.RefusedSince = time.Now().UTC()
+	}
+	return time.Since(c.RefusedSince) < d.cfg.Timing.RolloutTimeout
 }
 
 func (d *sender) countMissed(n int64) {
@@ -298,7 +332,8 @@ func (d *sender) checkCursorUnchanged() error {
 // hasNews reports whether the cursor differs enough from the committed one to be worth a log entry.
 func (d *sender) hasNews() bool {
 	c, old := d.cursor, d.committed
-	return c.Delivered != old.Delivered || c.Failures != old.Failures || c.Missed != old.Missed || c.Done >= old.Done+maxUncommittedChanges
+	return c.Delivered != old.Delivered || c.Failures != old.Failures || c.Missed != old.Missed || c.UnreadableSince != old.UnreadableSince ||
+		c.Done >= old.Done+maxUncommittedChanges
 }
 
 // needsFinalCommit reports whether a stopping sender should commit its cursor. After an edit of the webhook,

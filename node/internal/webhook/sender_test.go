@@ -129,7 +129,7 @@ func TestImageWithManyTagsIsDeleted(t *testing.T) {
 func TestOnlyRefusalsSkipAnEvent(t *testing.T) {
 	m := newMesh(t)
 	a, r := m.start("a"), m.newReceiver()
-	answers := map[string][]int{"retried": {400, 408, 425, 429, 500, 307, 404, 503}, "refused": {400, 500, 401, 404}}
+	answers := map[string][]int{"retried": {400, 408, 425, 429, 500, 307, 422, 401, 403, 404, 503}, "refused": {400, 500, 415, 422}}
 	r.setRespond(func(w http.ResponseWriter, req *http.Request, e cloudEvent) bool {
 		left := answers[e.Data.Tag]
 		if len(left) > 0 {
@@ -145,7 +145,7 @@ func TestOnlyRefusalsSkipAnEvent(t *testing.T) {
 	if events[1].Data.Missed != 1 || events[2].Data.Missed != 0 || slices.ContainsFunc(r.all(), func(e received) bool { return e.request.URL.Path != "/" }) {
 		t.Errorf("requests %+v", r.all())
 	}
-	if s := a.awaitState(admin.WebhookCurrent); s.Skipped != 1 || s.Failures != 12 || !strings.Contains(s.Problem, "1 skipped") {
+	if s := a.awaitState(admin.WebhookCurrent); s.Skipped != 1 || s.Failures != 15 || !strings.Contains(s.Problem, "1 skipped") {
 		t.Errorf("status %+v", s)
 	}
 	if got := a.Warnings(t.Context()); len(got) != 1 {

@@ -56,6 +56,7 @@ type Timing struct {
 	LeaseTTL        time.Duration // how long a sender may start requests after it confirmed that it owns the cursor
 	RequestTimeout  time.Duration // for one request, including its response
 	FirstRetryDelay time.Duration // doubles with each failure, up to maxRetryDelay
+	RolloutTimeout  time.Duration // how long a receiver may answer 401, 403 or 404 before events are skipped
 	StallTimeout    time.Duration // how long a zone's sender may leave events pending without a commit before it is replaced
 }
 
@@ -66,12 +67,13 @@ func (t Timing) withDefaults() Timing {
 		LeaseTTL:        cmp.Or(t.LeaseTTL, 2*time.Second),
 		RequestTimeout:  cmp.Or(t.RequestTimeout, 10*time.Second),
 		FirstRetryDelay: cmp.Or(t.FirstRetryDelay, time.Second),
+		RolloutTimeout:  cmp.Or(t.RolloutTimeout, time.Hour),
 		StallTimeout:    cmp.Or(t.StallTimeout, 3*time.Minute),
 	}
 }
 
 // Service stores the webhooks, and sends the events of those for which this node is the sender. It
-// implements api.Webhooks.
+// implements api.Webhooks and api.WebhookEditor.
 type Service struct {
 	cfg    Config
 	store  *store
@@ -100,7 +102,9 @@ func (s *Service) List(ctx context.Context) (admin.WebhookList, error) {
 
 // Add implements api.Webhooks.
 func (s *Service) Add(ctx context.Context, actor string, w admin.Webhook) (admin.WebhookChange, error) {
-	result, err := settings.Put(ctx, s.cfg.Settings, actor, s.store, w)
+	result, err := settings.Replace(ctx, s.cfg.Settings, actor, s.store, w, func(_, _ admin.Webhook) string {
+		return "flotilla webhook set changes only what it names"
+	})
 	return admin.WebhookChange(result), err
 }
 

@@ -36,11 +36,11 @@ func (s *Service) localStatus(ctx context.Context) ([]admin.WebhookStatus, error
 	}
 	view := s.viewMesh()
 	for _, h := range hooks {
-		c, _, err := s.loadCursor(h)
+		c, _, err := s.store.loadCursor(h)
 		if err != nil {
 			return nil, err
 		}
-		pending, first, err := s.countPending(ctx, h, c, admin.MaxPendingEvents)
+		pending, first, err := s.store.countPending(ctx, h, c, admin.MaxPendingEvents)
 		if err != nil {
 			return nil, err
 		}
@@ -80,7 +80,7 @@ func (s *Service) assess(h *hook, c cursor, status admin.WebhookStatus) (state, 
 		}
 		problem = fmt.Sprintf("the oldest pending event is %s old", age.Round(time.Minute))
 	case time.Since(c.LastLoss) < lossTTL:
-		problem = fmt.Sprintf("events were lost in the last hour; in all, %d skipped and up to %d missed", c.Skipped, c.Missed)
+		problem = fmt.Sprintf("events were lost in the last hour; in all, %d skipped and up to %d missed; flotilla webhook replay sends skipped ones again", c.Skipped, c.Missed)
 	}
 	return state, problem
 }

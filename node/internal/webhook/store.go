@@ -30,6 +30,8 @@ type record struct {
 	ID    string    `json:"id"`    // random; a webhook that is removed and added again does not inherit the cursor
 	Start startMark `json:"start"` // the webhook gets the changes after this
 	Edits int       `json:"edits"` // counts the operators' changes, each of which ends the state "disabled"
+
+	Rewind rewind `json:"rewind,omitzero"` // the latest replay
 }
 
 // hook is a stored webhook. Values are shared and must not be modified.
@@ -70,8 +72,14 @@ func findHook(hooks []*hook, name string) *hook {
 	return nil
 }
 
-func notFoundError(name string) error {
-	return oci.ErrNotFound.Because("there is no webhook called %.80q", name)
+// find returns the webhook with the given name, or ErrNotFound.
+func (s *store) find(from settings.Reader, name string) (*hook, error) {
+	hooks, err := s.loadFrom(from)
+	h := findHook(hooks, name)
+	if err == nil && h == nil {
+		err = oci.ErrNotFound.Because("there is no webhook called %.80q", name)
+	}
+	return h, err
 }
 
 // List implements settings.Kind.
@@ -128,6 +136,7 @@ func (s *store) Describe(w admin.Webhook) (id, line string) {
 	add(len(w.Tags) > 0, "tags "+strings.Join(w.Tags, " "))
 	add(len(w.Events) > 0, "events "+strings.Join(w.Events, " "))
 	add(w.Format != "", "format "+w.Format)
+	add(w.ContentType != "", "content type "+w.ContentType)
 	add(w.Batch > 0, fmt.Sprint("batches of ", w.Batch))
 	add(w.Registry != "", "registry "+w.Registry)
 	add(w.Zone != "", "from zone "+w.Zone)
@@ -135,16 +144,25 @@ func (s *store) Describe(w admin.Webhook) (id, line string) {
 }
 
 // Put implements settings.Kind. A webhook that exists keeps its place in the history.
-func (s *store) Put(_ context.Context, p *settings.Plan, w admin.Webhook) error {
+func (s *store) Put(ctx context.Context, p *settings.Plan, w admin.Webhook) error {
+	return s.put(ctx, p, w, false)
+}
+
+// put stages a normalized webhook. See setAndSeal for keepsSecret.
+func (s *store) put(ctx context.Context, p *settings.Plan, w admin.Webhook, keepsSecret bool) error {
 	if s.cfg.FeatureLevel() < admin.LevelZones {
 		return oci.ErrUnsupported.Because("a mesh can have webhooks only once all members run this release, at feature level %d", admin.LevelZones)
+	}
+	if w.ContentType != "" && s.cfg.FeatureLevel() < metadata.LevelLifecycle {
+		return oci.ErrUnsupported.Because("a webhook can have a content type only once all members run this release, at feature level %d", metadata.LevelLifecycle)
 	}
 	hooks, err := s.loadFrom(p)
 	if err != nil {
 		return err
 	}
 	var next record
-	if old := findHook(hooks, w.Name); old != nil {
+	old := findHook(hooks, w.Name)
+	if old != nil {
 		next = old.record
 		next.Edits++
 	} else {
@@ -153,14 +171,34 @@ func (s *store) Put(_ context.Context, p *settings.Plan, w admin.Webhook) error 
 			return err
 		}
 	}
-	if err := s.setAndSeal(p, &next, w); err != nil {
+	if err := s.setAndSeal(p, &next, w, keepsSecret); err != nil {
 		return err
 	}
 	if w.SecretHeader != "" && next.SealedSecret == nil {
 		return oci.ErrUnsupported.Because("the webhook %s has no secret to send in %s", w.Name, w.SecretHeader)
 	}
+	if old != nil {
+		warnOfWiderFilter(p, old.Webhook, w)
+		s.warnOfDroppedLogin(p, old, w)
+		if err := s.repairIfUnreadable(ctx, p, old, &next); err != nil {
+			return err
+		}
+	}
 	s.warnOfLikelyMistakes(p, w)
 	return s.table.Put(p, w.Name, next)
+}
+
+// repairIfUnreadable prepares next to continue if the secrets of old cannot be decrypted, or warns that
+// those of next cannot be either.
+func (s *store) repairIfUnreadable(ctx context.Context, p *settings.Plan, old *hook, next *record) error {
+	if _, _, err := s.unseal(old); err == nil {
+		return nil
+	}
+	if _, _, err := s.unseal(&hook{record: *next}); err != nil {
+		p.Warnf("the webhook %s stays stalled: %v", old.Name, err)
+		return nil
+	}
+	return s.skipOldChanges(ctx, p, old, next)
 }
 
 // currentHistoryEnd returns a mark for the current end of the history.
@@ -187,12 +225,8 @@ func (s *store) warnOfLikelyMistakes(p *settings.Plan, w admin.Webhook) {
 
 // Delete implements settings.Kind; it uses only the Name. The leader deletes the cursor afterwards.
 func (s *store) Delete(_ context.Context, p *settings.Plan, w admin.Webhook) error {
-	hooks, err := s.loadFrom(p)
-	if err != nil {
+	if _, err := s.find(p, w.Name); err != nil {
 		return err
-	}
-	if findHook(hooks, w.Name) == nil {
-		return notFoundError(w.Name)
 	}
 	return s.table.Delete(p, w.Name)
 }

@@ -40,6 +40,8 @@ func TestMistakesAreRefused(t *testing.T) {
 		valid + `, secretHeader: Host, secret: "key"}`:  "without a value",
 		valid + `, batch: 257}`:                         "1 to 256 events",
 		valid + `, events: [pulled]}`:                   "unknown event",
+		valid + `, contentType: text/xml}`:              "unknown content type",
+		valid + `, contentType: application/json}`:      "feature level",
 		valid + `, format: xml}`:                        "unknown format",
 		valid + `, tags: ["**"]}`:                       "tag pattern",
 		valid + `, repositories: ["Team/*"]}`:           "repository pattern",

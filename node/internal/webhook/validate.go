@@ -61,6 +61,8 @@ func normalize(w admin.Webhook, isValidZone func(string) bool) (admin.Webhook, e
 		return w, oci.ErrUnsupported.Because("a webhook's name has 1 to 63 lower-case letters, digits, dots, underscores and hyphens, and begins with a letter or digit")
 	case w.Format != "" && w.Format != admin.FormatDistribution:
 		return w, oci.ErrUnsupported.Because("unknown format %.40q: use cloudevents or distribution", w.Format)
+	case w.ContentType != "" && w.ContentType != admin.ContentTypeJSON:
+		return w, oci.ErrUnsupported.Because("unknown content type %.40q: use application/json, or none for that of the format", w.ContentType)
 	case w.Batch < 0 || w.Batch > maxBatch:
 		return w, oci.ErrUnsupported.Because("a batch has 1 to %d events, not %d", maxBatch, w.Batch)
 	case w.Zone != "" && !isValidZone(w.Zone):

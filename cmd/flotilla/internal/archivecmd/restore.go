@@ -36,7 +36,7 @@ pulls of them fail. With - the archive is read from standard input. From a direc
 incremental backups, the newest snapshot is restored, or the one named by --snapshot.
 
 Upstream passwords are encrypted with the secret of the mesh that made the backup. If
-this mesh has another secret, enter them again with flotilla upstream add. The same
+this mesh has another secret, enter them again with flotilla upstream set. The same
 applies to webhooks and to the client secret of single sign-on; see flotilla status.
 
 With --repo only that repository's tags, manifests and blobs are restored, and the mesh

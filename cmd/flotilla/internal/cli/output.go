@@ -150,7 +150,7 @@ func DescribeUnreadablePasswords(list admin.UpstreamList) (lines []string) {
 			secret, flags = "client key", "--client-key"
 		}
 		lines = append(lines, fmt.Sprintf("the %s for %s was encrypted with another secret, and must be entered again: "+
-			"repeat flotilla upstream add for it, with its original flags and %s", secret, u.Host, flags))
+			"run flotilla upstream set '%s' with %s", secret, u.Host, u.Host, flags))
 	}
 	return lines
 }

@@ -1,0 +1,88 @@
+package api
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// MirrorEditor changes the fields of an upstream or a sync that an edit names, and keeps all others. Its
+// methods return ErrNotFound if there is no such setting.
+type MirrorEditor interface {
+	EditUpstream(ctx context.Context, actor, host string, edit admin.UpstreamEdit) (admin.Applied, error)
+	EditSync(ctx context.Context, actor, repo string, edit admin.SyncEdit) (admin.Applied, error)
+}
+
+// WebhookEditor changes an existing webhook. Its methods return ErrNotFound if no webhook has the name.
+type WebhookEditor interface {
+	// Edit changes the fields that edit names, and keeps all others.
+	Edit(ctx context.Context, actor, name string, edit admin.WebhookEdit) (admin.Applied, error)
+	// Replay makes the webhook continue at an earlier change of the history.
+	Replay(ctx context.Context, actor, name string, replay admin.WebhookReplay) (admin.WebhookReplayed, error)
+}
+
+// editUpstream handles PATCH /flotilla/v1/upstreams?host=, whose body is an admin.UpstreamEdit.
+func (s *server) editUpstream(w http.ResponseWriter, r *http.Request) error {
+	if s.Admin.MirrorEditor == nil {
+		return oci.ErrUnsupported.Because("this registry mirrors no other")
+	}
+	return serveEdit(w, r, "host", s.Admin.MirrorEditor.EditUpstream)
+}
+
+// editSync handles PATCH /flotilla/v1/syncs?repo=, whose body is an admin.SyncEdit.
+func (s *server) editSync(w http.ResponseWriter, r *http.Request) error {
+	if s.Admin.MirrorEditor == nil {
+		return oci.ErrUnsupported.Because("this registry mirrors no other")
+	}
+	return serveEdit(w, r, "repo", s.Admin.MirrorEditor.EditSync)
+}
+
+// editWebhook handles PATCH /flotilla/v1/webhooks?name=, whose body is an admin.WebhookEdit.
+func (s *server) editWebhook(w http.ResponseWriter, r *http.Request) error {
+	if s.Admin.WebhookEditor == nil {
+		return oci.ErrUnsupported
+	}
+	return serveEdit(w, r, "name", s.Admin.WebhookEditor.Edit)
+}
+
+// serveEdit applies the request's body to the setting that the parameter param names, and sends the changes.
+func serveEdit[E admin.UpstreamEdit | admin.SyncEdit | admin.WebhookEdit](w http.ResponseWriter, r *http.Request, param string,
+	apply func(ctx context.Context, actor, name string, edit E) (admin.Applied, error),
+) error {
+	name, state := r.URL.Query().Get(param), requestStateFrom(r)
+	if name == "" {
+		return oci.ErrUnsupported.Because("the parameter %s is required", param)
+	}
+	var edit E
+	if err := decodeJSONBody(r, &edit); err != nil {
+		return err
+	}
+	applied, err := apply(r.Context(), state.accountName, name, edit)
+	if err != nil {
+		return err
+	}
+	state.subject = name
+	state.auditAttrs = append(state.auditAttrs, slog.String("changes", truncateForLog(applied.Changes)))
+	return writeJSON(w, http.StatusOK, applied)
+}
+
+// replayWebhook handles POST /flotilla/v1/webhooks/replay?name=, whose body is an admin.WebhookReplay.
+func (s *server) replayWebhook(w http.ResponseWriter, r *http.Request) error {
+	if s.Admin.WebhookEditor == nil {
+		return oci.ErrUnsupported
+	}
+	var replay admin.WebhookReplay
+	if err := decodeJSONBody(r, &replay); err != nil {
+		return err
+	}
+	name, state := r.URL.Query().Get("name"), requestStateFrom(r)
+	result, err := s.Admin.WebhookEditor.Replay(r.Context(), state.accountName, name, replay)
+	if err != nil {
+		return err
+	}
+	state.subject = name
+	return writeJSON(w, http.StatusOK, result)
+}

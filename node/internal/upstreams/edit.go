@@ -1,0 +1,104 @@
+package upstreams
+
+import (
+	"cmp"
+	"context"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+)
+
+// Add adds an upstream, or replaces all settings of the one with the same host.
+func (s *Store) Add(ctx context.Context, actor string, spec admin.Upstream) (settings.Result, error) {
+	return settings.Replace(ctx, s.cfg.Settings, actor, s, spec, func(_, _ admin.Upstream) string {
+		return "flotilla upstream set changes only what it names"
+	})
+}
+
+// Edit changes the fields of an upstream that edit names. It decrypts no secret in order to keep it, so it
+// also repairs an upstream after a restore.
+func (s *Store) Edit(ctx context.Context, actor, host string, edit admin.UpstreamEdit) (admin.Applied, error) {
+	var removal string
+	changes, result, err := settings.Edit(ctx, s.cfg.Settings, actor, s, func(p *settings.Plan) (admin.Upstream, error) {
+		old, err := s.Find(p, host)
+		if err != nil {
+			return admin.Upstream{}, err
+		}
+		if err := old.checkEditable(); err != nil {
+			return admin.Upstream{}, err
+		}
+		next, err := Normalize(edit.Apply(old.Spec()))
+		if err != nil {
+			return next, err
+		}
+		removesPassword := len(old.Sealed) > 0 && edit.Password != nil && *edit.Password == ""
+		if removal = ""; removesPassword {
+			removal = "- upstream: " + next.Host + ", with a password\n"
+		}
+		return next, s.carryOverSecrets(p, old, next, removesPassword)
+	})
+	return admin.Applied{Changes: changes + removal, Everywhere: result.Everywhere, Warnings: result.Warnings}, err
+}
+
+// checkEditable returns ErrConflict unless u has all its settings, and they are in effect.
+func (u *Upstream) checkEditable() error {
+	switch {
+	case u.TakenOver:
+		return oci.ErrConflict.Because("%s was taken over: first run flotilla upstream take-over --undo", u.Host)
+	case u.Removed || u.Pending:
+		return oci.ErrConflict.Because("%s is not mirrored now: add it with flotilla upstream add", u.Host)
+	}
+	return nil
+}
+
+// carryOverSecrets stages the stored secrets under the URL and the user of next, so that Put keeps them. A
+// secret must not reach another server, so an edit that would have to drop one is refused.
+func (s *Store) carryOverSecrets(p *settings.Plan, old *Upstream, next admin.Upstream, removesPassword bool) error {
+	isSameServer := originOf(old.Spec()) == originOf(next)
+	if !isSameServer && len(old.Sealed) > 0 && next.Username != "" && next.Password == "" && !removesPassword {
+		return oci.ErrUnsupported.Because("the stored password for %s is not sent to another server: give it again with --password-stdin, or remove it with --username ''", old.Host)
+	}
+	needsCarrying := isSameServer && (old.URL != next.URL || old.Username != next.Username)
+	if !needsCarrying && !removesPassword {
+		return nil
+	}
+	return s.edit(p, next.Host, func(_ *Upstream, r *record) error {
+		if isSameServer {
+			r.URL, r.Username = next.URL, next.Username
+		}
+		if removesPassword {
+			r.Sealed = nil
+		}
+		return nil
+	})
+}
+
+// originOf returns the scheme and the host to which the requests for an upstream go.
+func originOf(u admin.Upstream) string {
+	origin, _ := splitURL(cmp.Or(u.URL, "https://"+u.Host))
+	return strings.ToLower(origin)
+}
+
+// warnOfWiderAccess warns if next admits repositories or zones that old kept out.
+func warnOfWiderAccess(p *settings.Plan, old *Upstream, next admin.Upstream) {
+	list := func(patterns []string) string { return "[" + strings.Join(patterns, ", ") + "]" }
+	if oci.WidensFilter(old.Allow, next.Allow) {
+		p.Warnf("this widens access: clients can now pull repositories of %s outside allow %s", old.Host, list(old.Allow))
+	}
+	if lifted := oci.UncoveredPatterns(old.Deny, next.Deny); len(lifted) > 0 {
+		p.Warnf("this widens access: deny %s no longer keeps clients from those repositories of %s", list(lifted), old.Host)
+	}
+	if oci.WidensFilter(old.Zones, next.Zones) {
+		p.Warnf("this lifts a restriction: nodes outside the zones %s may now contact %s", list(old.Zones), old.Host)
+	}
+}
+
+// setCommand returns the start of the command that changes u, for advice.
+func (u *Upstream) setCommand() string {
+	if u.Folder == Wildcard {
+		return "flotilla upstream set '*'"
+	}
+	return "flotilla upstream set " + u.Host
+}
