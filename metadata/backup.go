@@ -49,6 +49,16 @@ func (b *Backup) Wanted(after digest.Digest, n int) ([]Want, error) {
 	return all, wrapReadError("wanted blobs", err)
 }
 
+// VisitUnlinked calls visit, in the order of the digests, with the blobs that the backup's manifests
+// reference and Wanted omits. A Size is what a manifest claims, or -1.
+func (b *Backup) VisitUnlinked(visit func(Want) error) error {
+	return b.checkpoint.VisitUnlinked(visit)
+}
+
+// ReadBackupCluster returns the settings of the mesh that made a backup. head is the start of its stream,
+// of which 4 KiB suffice. The result is unverified until Restore has accepted the stream.
+func ReadBackupCluster(head []byte) (Cluster, error) { return state.ReadBackupCluster(head) }
+
 // Backup returns a backup that contains everything committed before the call. The mesh keeps serving
 // while it is read.
 func (c *Catalog) Backup(ctx context.Context) (*Backup, error) {
@@ -105,7 +115,7 @@ func (c *Catalog) hashState(ctx context.Context) (index uint64, hash string, err
 	return index, hex.EncodeToString(sum.Sum(nil)), nil
 }
 
-// Restore loads a backup into this mesh, which must have no repositories. The backup's settings
+// Restore loads a backup into this mesh, which must pass CheckRestorable. The backup's settings
 // replace those of the mesh, unless it has none. All of r is verified before anything changes.
 // Restore returns when every live member has the new state, or has had a minute to get it. placed is
 // the log time from before the backup's blobs were uploaded, or all marked as used again.
@@ -133,7 +143,7 @@ func (c *Catalog) Restore(ctx context.Context, r io.Reader, placed time.Time) er
 
 // restoreViaLeader runs the restore on the leader, and returns the log index of the restored state.
 func (c *Catalog) restoreViaLeader(ctx context.Context, r io.Reader, deadline int64) (uint64, error) {
-	if err := c.checkRestorable(); err != nil {
+	if err := c.CheckRestorable(); err != nil {
 		return 0, err
 	}
 	switch leader := c.leader(); leader {
@@ -168,7 +178,7 @@ func (c *Catalog) restoreAsLeader(ctx context.Context, r io.Reader, deadline int
 	if c.raft.State() != raft.Leader {
 		return 0, errNotLeader.WithDetail(c.leader())
 	}
-	if err := c.checkRestorable(); err != nil {
+	if err := c.CheckRestorable(); err != nil {
 		return 0, err
 	}
 	b, err := c.receiveBackup(r) // before tasks.enter, so that Close does not wait for a slow sender
@@ -208,19 +218,34 @@ func (c *Catalog) restoreAsLeader(ctx context.Context, r io.Reader, deadline int
 	}
 }
 
-// checkRestorable returns nil if the mesh exists and has no repositories that a restore would
-// overwrite.
-func (c *Catalog) checkRestorable() error {
-	held, err := c.state.HoldsNames()
+// CheckRestorable returns nil if the mesh exists, and has no repositories but those that
+// Config.Replaceable gives up. It reads the local replica.
+func (c *Catalog) CheckRestorable() error {
+	held, err := c.findIrreplaceableRepository()
 	switch {
 	case err != nil:
 		return oci.ErrUnavailable.Wrap(err)
-	case held:
-		return oci.ErrDenied.Because("this mesh holds repositories: a backup is restored into a mesh that has none")
+	case held != "":
+		return oci.ErrDenied.Because("the mesh holds repositories, such as %s: a whole backup is restored into a new mesh, where it replaces only images that an upstream can supply again", held)
 	case c.state.Cluster().ID == "":
 		return oci.ErrUnavailable.Because("this node belongs to no mesh yet")
 	}
 	return nil
+}
+
+// findIrreplaceableRepository returns a repository that a restore must not discard, or "".
+func (c *Catalog) findIrreplaceableRepository() (repo string, err error) {
+	isReplaceable := func(string) bool { return false }
+	if c.cfg.Replaceable != nil {
+		if isReplaceable, err = c.cfg.Replaceable(c); err != nil {
+			return "", err
+		}
+	}
+	repos, _, err := c.state.Repositories(context.Background(), Page{N: 1}, func(repo string) bool { return !isReplaceable(repo) })
+	if len(repos) == 0 {
+		return "", err
+	}
+	return repos[0], err
 }
 
 // backupFile is a received and verified backup in a temporary file.
@@ -300,7 +325,7 @@ func (c *Catalog) replaceState(b *backupFile) (uint64, error) {
 	if !c.isCaughtUpLeader() || !c.isSoleVoter() {
 		return 0, oci.ErrUnavailable.Because("this node is no longer the leader and only voter")
 	}
-	if err := c.checkRestorable(); err != nil { // check again, now that no proposal is in flight
+	if err := c.CheckRestorable(); err != nil { // check again, now that no proposal is in flight
 		return 0, err
 	}
 	if late, err := c.state.Overdue(b.deadline); err != nil {

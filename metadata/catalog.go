@@ -117,6 +117,9 @@ type Config struct {
 	// IsLinkBroken, if set, reports whether member from cannot connect directly to member to.
 	// Leadership goes to a voter with the fewest such links.
 	IsLinkBroken func(from, to string) bool
+	// Replaceable, if set, returns a test for the repositories that Restore may discard, because their
+	// images can be fetched again. It may read the Catalog; the test must not.
+	Replaceable func(*Catalog) (func(repo string) bool, error)
 	// OnMembers is called with the members and the cluster record once before Open returns, and
 	// after each change. Calls are not concurrent. It must not call the Catalog.
 	OnMembers func([]Member, Cluster)

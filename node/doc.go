@@ -6,7 +6,8 @@
 //	node.go                   Start, Wait and Stop; the order of startup and shutdown
 //	features.go               the list of features, and what each adds to a node
 //	wiring.go                 constructs the components and connects them
-//	wiring_core.go            the rows of the status, membership, blobs and backups
+//	wiring_core.go            the rows of the status, membership and blobs
+//	wiring_backup.go          connects package backup
 //	wiring_apply.go           connects package autoapply, and holds clients back for it
 //	wiring_disk.go            opens the blob store, and derives the default weight
 //	wiring_catalog.go         adapts the metadata catalog for package mesh

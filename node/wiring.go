@@ -4,7 +4,6 @@ package node
 // through small interfaces that they declare.
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,7 +17,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -53,20 +51,6 @@ func (n *Node) openBlobs() (*mesh.Blobs, error) {
 		cfg.Relatives, cfg.Scratch, cfg.AlwaysDeltas = n.catalog, n.disk.Scratch, n.cfg.Deltas == "always"
 	}
 	return mesh.NewBlobs(cfg), nil
-}
-
-func (n *Node) openArchiver() *backup.Archiver {
-	return backup.New(backup.Config{
-		Catalog:    n.catalog,
-		Blobs:      n.blobs,
-		Disk:       n.disk,
-		Census:     n.census,
-		IsOpen:     func() bool { return n.auth.Open() },
-		CountSites: n.fleet.CountSites,
-		UnusedTTL:  cmp.Or(n.cfg.Unused, 24*time.Hour),
-		TimeFile:   n.dataDir.Path("last-backup"),
-		Log:        n.log,
-	})
 }
 
 // openTrust loads the mesh secrets and sets up this node's TLS identity. Only a node that creates a
@@ -161,6 +145,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 			return n.dialer.Dial(ctx, id, proto, true)
 		},
 		IsDiskReadOnly: n.dataDir.HasBeenReadOnly,
+		Replaceable:    loadReplaceable,
 		IsLinkBroken:   func(from, to string) bool { return n.links.View().IsBroken(from, to) },
 
 		Client:        n.dialer.Client(true),

@@ -3,12 +3,14 @@ package node
 import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/node/internal/bundle"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
 func (n *Node) bundlesFeature() feature {
 	return feature{
-		name:   "bundles",
-		reseal: n.bundles.ResealKey,
+		name:     "bundles",
+		reseal:   n.bundles.ResealKey,
+		warnings: []health.Source{health.FromLine(health.BundleKey, n.bundles.KeyProblem)},
 	}
 }
 

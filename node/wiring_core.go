@@ -67,10 +67,3 @@ func (n *Node) blobsFeature() feature {
 		},
 	}
 }
-
-func (n *Node) backupFeature() feature {
-	return feature{
-		name:    "backup",
-		metrics: n.collectBackupMetrics,
-	}
-}

@@ -10,6 +10,10 @@ import (
 const (
 	// BackupBlobsPrefix is followed by a blob's algorithm, a slash and its hash.
 	BackupBlobsPrefix = "blobs/"
+	// BackupLastCopiesEntry has a line with the digest of each blob of a mirrored image that no upstream
+	// can supply. No repository links these blobs, and the backup has those that the mesh had. Released
+	// versions skip the entry, and an archive without such blobs lacks it.
+	BackupLastCopiesEntry = "last-copies"
 	// BackupReportEntry is a BackupReport. Only best-effort backups have it, and released versions
 	// skip it.
 	BackupReportEntry = "report.json"

@@ -51,6 +51,8 @@ type Restored struct {
 	Damaged int `json:"damaged,omitempty"`
 	// Sites counts the restored sites. Those that were removed after the backup are valid again.
 	Sites int `json:"sites,omitempty"`
+	// Warnings name the settings and keys of the backup that are not in effect.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // StateHash is the response of GET /flotilla/v1/statehash. Nodes that report the same

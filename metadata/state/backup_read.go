@@ -7,8 +7,8 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// The functions in this file read a backup without a database. Each verifies the whole stream
-// before it returns anything.
+// The functions in this file read a backup without a database. Their results are valid only if they
+// return no error, for which all but ReadBackupCluster verify the whole stream.
 
 // BackupBlob is a blob that a backup's metadata needs.
 type BackupBlob struct {
@@ -29,6 +29,7 @@ type BackupManifest struct {
 	MediaType  string
 	Body       []byte          // nil if the body is a blob under the manifest's digest
 	References []digest.Digest // blobs and child manifests; the repository may lack some
+	Subject    digest.Digest   // the manifest that this one refers to, or ""
 }
 
 // ReadBackupBlobs returns the blobs that State.Wanted would list after a restore of the stream.
@@ -57,14 +58,60 @@ func ReadBackupBlobs(stream io.Reader) (blobs []BackupBlob, err error) {
 // ReadBackupRepository returns the repository repo of the stream. Its maps are empty if the backup
 // has no such repository.
 func ReadBackupRepository(stream io.Reader, repo string) (BackupRepository, error) {
-	r := BackupRepository{
+	found := newBackupRepository()
+	if err := VisitBackupRepositories(stream, func(name string) bool { return name == repo }, func(_ string, r BackupRepository) { found = r }); err != nil {
+		return BackupRepository{}, err
+	}
+	return found, nil
+}
+
+// VisitBackupRepositories calls visit with each repository of the stream that include accepts, in the order
+// of their names. It holds one of them in memory at a time.
+func VisitBackupRepositories(stream io.Reader, include func(repo string) bool, visit func(repo string, r BackupRepository)) error {
+	var name string
+	var current *BackupRepository // nil while the records of name are skipped
+	flush := func() {
+		if current != nil {
+			visit(name, *current)
+		}
+		current = nil
+	}
+	err := scanStream(stream, []byte{keyRepo}, func(key, value []byte) error {
+		repo, rest, _ := bytes.Cut(key, []byte{0})
+		if string(repo) != name {
+			flush()
+			if name = string(repo); include(name) {
+				current = new(newBackupRepository())
+			}
+		}
+		if current == nil {
+			return nil
+		}
+		return current.addRecord(rest, value)
+	})
+	if err == nil {
+		flush()
+	}
+	return err
+}
+
+func newBackupRepository() BackupRepository {
+	return BackupRepository{
 		Tags: map[string]digest.Digest{}, TagTimes: map[string]int64{},
 		Manifests: map[digest.Digest]BackupManifest{}, Blobs: map[digest.Digest]int64{},
 	}
-	if err := scanStream(stream, repoPrefix(repo), r.addRecord); err != nil {
-		return BackupRepository{}, err
+}
+
+// ReadBackupCluster returns the record of the cluster from the start of a stream. It is the second record.
+func ReadBackupCluster(head []byte) (Cluster, error) {
+	d, err := newStreamDecoder(bytes.NewReader(head))
+	for err == nil {
+		var key, value []byte
+		if key, value, err = d.nextRecord(); err == nil && key[0] == keyCluster {
+			return decodeCluster(value)
+		}
 	}
-	return r, nil
+	return Cluster{}, err
 }
 
 // addRecord decodes one record and adds it to r. key has the repository's prefix removed. Index records are
@@ -111,6 +158,7 @@ func decodeBackupManifest(value []byte) (BackupManifest, error) {
 		m.Body = bytes.Clone(record.body)
 	}
 	refs, err := decodeManifestRefs(record.refs)
+	m.Subject = formatDigest([]byte(refs.subject))
 	for _, ref := range refs.refs {
 		m.References = append(m.References, formatDigest([]byte(ref)))
 	}

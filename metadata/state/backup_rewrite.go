@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"io"
 
@@ -13,7 +14,8 @@ import (
 // members.
 //
 // If the backup has no settings, the mesh keeps its own: restoring images must not erase the
-// accounts and the access policy.
+// accounts and the access policy. The record of the cluster is the mesh's, with the additions of
+// adoptZoneSettings.
 type backupRewriter struct {
 	streamWriter
 	backup      *streamDecoder // nil once fully read
@@ -113,6 +115,9 @@ func (r *backupRewriter) dropMeshRecords(kind byte) {
 // keyKinds says that it is restored.
 func (r *backupRewriter) mergeBackupRecord(key, value []byte) error {
 	r.writeMeshRecordsBefore(int(key[0]))
+	if key[0] == keyCluster && len(r.meshRecords) > 0 && r.meshRecords[0].key[0] == keyCluster {
+		return adoptZoneSettings(&r.meshRecords[0], value)
+	}
 	switch keyKinds[key[0]].restoreFrom {
 	case fromBackupOrMesh, fromBackupOrNow:
 		r.dropMeshRecords(key[0])
@@ -124,6 +129,22 @@ func (r *backupRewriter) mergeBackupRecord(key, value []byte) error {
 		return r.writeSetting(key, value)
 	}
 	r.writeRecord(key, value)
+	return nil
+}
+
+// adoptZoneSettings gives the mesh's cluster record the backup's survival goal and main zone, unless the mesh
+// has chosen its own. Zones that the mesh lacks are no obstacle: as after the removal of their members, the
+// settings wait for them, and the status warns. A backup with these settings has LevelZones, and so has a mesh
+// that accepts it.
+func adoptZoneSettings(record *keyValue, backupValue []byte) error {
+	mesh, meshErr := decodeCluster(record.value)
+	backup, err := decodeCluster(backupValue)
+	if err := cmp.Or(meshErr, err); err != nil {
+		return err
+	}
+	mesh.SurviveZone = mesh.SurviveZone || backup.SurviveZone && mesh.Replicas >= 2
+	mesh.MainZone = cmp.Or(mesh.MainZone, backup.MainZone)
+	record.value = encodeCluster(mesh)
 	return nil
 }
 

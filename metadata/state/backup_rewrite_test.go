@@ -117,3 +117,27 @@ func TestEveryKindIsRestored(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoreAdoptsZoneSettings(t *testing.T) {
+	t.Parallel()
+	backup := Cluster{ID: "old", Replicas: 3, SurviveZone: true, MainZone: "a"}
+	for mesh, want := range map[Cluster]Cluster{
+		{ID: "new", Replicas: 2}:                {ID: "new", Replicas: 2, SurviveZone: true, MainZone: "a"},
+		{ID: "new", Replicas: 2, MainZone: "b"}: {ID: "new", Replicas: 2, SurviveZone: true, MainZone: "b"},
+		{ID: "new", Replicas: 1}:                {ID: "new", Replicas: 1, MainZone: "a"},
+	} {
+		old, own := populated(t), populated(t)
+		must(t, old.db.Set([]byte{keyCluster}, encodeCluster(backup), nil))
+		must(t, own.db.Set([]byte{keyCluster}, encodeCluster(mesh), nil))
+		if got, err := ReadBackupCluster(old.stream()[:256]); err != nil || got != backup {
+			t.Errorf("the backup has %+v, %v", got, err)
+		}
+		r, err := newBackupRewriter(bytes.NewReader(old.stream()), own.db, progress{index: 777, term: 7})
+		must(t, err)
+		stream, err := io.ReadAll(r)
+		must(t, err)
+		if got, err := ReadBackupCluster(stream); err != nil || got != want {
+			t.Errorf("%+v became %+v, %v", mesh, got, err)
+		}
+	}
+}

@@ -62,7 +62,8 @@
 //	snapshot_restore.go     replaces the state with a stream
 //	snapshot_checkpoint.go  point-in-time copies that are read while the node runs
 //	backup_rewrite.go       converts a backup into a snapshot for the target mesh
-//	backup_read.go          reads the blobs or one repository from a backup
+//	backup_read.go          reads the blobs, repositories or cluster record of a backup
+//	backup_unlinked.go      the blobs of a backup that manifests reference without a link
 //	dryrun.go               previews the effect of further entries
 //	resync_errors.go        errors that require fetching the metadata from the leader
 //

@@ -25,7 +25,8 @@ type Catalog interface {
 	Backup(ctx context.Context) (*metadata.Backup, error)
 	LocalBackup(ctx context.Context) (b *metadata.Backup, currentAsOf time.Time, err error)
 	Restore(ctx context.Context, r io.Reader, placed time.Time) error
-	Repositories(ctx context.Context, p metadata.Page, include func(repo string) bool) (metadata.List[string], error)
+	CheckRestorable() error
+	Cluster() metadata.Cluster
 	Referenced(ds []digest.Digest) ([]bool, error)
 	Linking(d digest.Digest, after string, n int) ([]string, error)
 	Sync(ctx context.Context) error
@@ -51,16 +52,19 @@ type Census interface {
 	Check(ctx context.Context, ds []digest.Digest) (map[digest.Digest]census.Availability, error)
 }
 
-// Config holds the dependencies of an Archiver. All fields but CountSites and StallTimeout are required.
+// Config holds the dependencies of an Archiver. Mirror, CountSites, AfterRestore and StallTimeout are optional.
 type Config struct {
 	Catalog Catalog
 	Blobs   Blobs
 	Disk    Disk
 	Census  Census
+	Mirror  Mirror
 	// IsOpen reports whether the mesh has no accounts, so that every client may do everything.
 	IsOpen func() bool
 	// CountSites returns the number of sites that follow the mesh.
 	CountSites func() int
+	// AfterRestore is called once the mesh has the restored metadata, and returns warnings for the operator.
+	AfterRestore func(context.Context) []string
 	// UnusedTTL is how long garbage collection keeps a blob that nothing references.
 	UnusedTTL time.Duration
 	// StallTimeout is how long a backup waits for the next byte of a blob; 0 means 30 s.
@@ -94,13 +98,14 @@ type archiveWriter struct {
 	cfg          Config
 	tar          *tar.Writer
 	snapshot     *metadata.Backup
-	isBestEffort bool   // what cannot be read goes into report, instead of failing the backup
-	isKnown      []bool // by position in the snapshot's list of blobs: the client has the blob already
+	isBestEffort bool       // what cannot be read goes into report, instead of failing the backup
+	isKnown      []bool     // by position in the snapshot's list of blobs: the client has the blob already
+	lastCopies   []lastCopy // sorted by digest
 	report       admin.BackupReport
 }
 
 // Backup writes the metadata as it is when the backup begins, and with withBlobs the blobs that it
-// references. A blob that cannot be read fails the backup, unless it has lost its last reference since.
+// links and its last copies. A blob that cannot be read fails the backup, unless it has lost its last reference since.
 func (a *Archiver) Backup(ctx context.Context, w io.Writer, withBlobs bool) error {
 	progress.BeginWait(ctx, snapshotStep, progress.MaxWait)
 	snapshot, err := a.cfg.Catalog.Backup(ctx)
@@ -108,7 +113,11 @@ func (a *Archiver) Backup(ctx context.Context, w io.Writer, withBlobs bool) erro
 		return err
 	}
 	defer snapshot.Close()
-	return a.writeArchive(ctx, &archiveWriter{cfg: a.cfg, tar: tar.NewWriter(w), snapshot: snapshot}, withBlobs)
+	aw := &archiveWriter{cfg: a.cfg, tar: tar.NewWriter(w), snapshot: snapshot}
+	if err := aw.findLastCopies(ctx); err != nil {
+		return err
+	}
+	return a.writeArchive(ctx, aw, withBlobs)
 }
 
 // BackupBestEffort is like Backup, but continues after a blob that cannot be read, and with
@@ -129,8 +138,11 @@ func (a *Archiver) BackupBestEffort(ctx context.Context, w io.Writer, withBlobs,
 		return err
 	}
 	defer aw.snapshot.Close()
+	if err := aw.findLastCopies(ctx); err != nil {
+		return err
+	}
 	// HTTP/1 cannot read a request after its response has begun, so known is consumed first.
-	if aw.isKnown, err = matchKnownBlobs(aw.snapshot, known); err != nil {
+	if aw.isKnown, err = matchKnownBlobs(withLastCopies{aw.snapshot, aw.lastCopies}, known); err != nil {
 		return err
 	}
 	return a.writeArchive(ctx, aw, withBlobs)
@@ -138,7 +150,7 @@ func (a *Archiver) BackupBestEffort(ctx context.Context, w io.Writer, withBlobs,
 
 // writeArchive writes the blobs, if requested, and then the report and the metadata. It records the time of
 // the last backup only if this backup is current and complete, so that the alert for old backups fires while
-// none succeeds.
+// none succeeds. A backup without blobs is not complete; it only starts that clock, if there is no time yet.
 func (a *Archiver) writeArchive(ctx context.Context, w *archiveWriter, withBlobs bool) error {
 	if withBlobs {
 		progress.Begin(ctx, "reading the blobs")
@@ -150,13 +162,16 @@ func (a *Archiver) writeArchive(ctx context.Context, w *archiveWriter, withBlobs
 	if err := w.writeReportAndMetadata(); err != nil {
 		return fmt.Errorf("back up metadata: %w", err)
 	}
-	if !w.report.Stale && w.report.MissingTotal == 0 {
+	if !w.report.Stale && w.report.MissingTotal == 0 && (withBlobs || a.LastTime() == 0) {
 		a.saveLastTime(time.Now())
 	}
 	return nil
 }
 
 func (w *archiveWriter) writeReportAndMetadata() error {
+	if err := w.writeLastCopyList(); err != nil {
+		return err
+	}
 	if w.isBestEffort {
 		report, err := json.Marshal(w.report)
 		if err != nil {

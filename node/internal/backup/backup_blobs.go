@@ -31,7 +31,7 @@ type blobLister interface {
 func allBlobs(snapshot blobLister) iter.Seq2[metadata.Want, error] {
 	return func(yield func(metadata.Want, error) bool) {
 		for after := digest.Digest(""); ; {
-			page, err := snapshot.Wanted(after, 1000)
+			page, err := snapshot.Wanted(after, batchSize)
 			if err != nil {
 				yield(metadata.Want{}, err)
 			}
@@ -118,14 +118,22 @@ func (w *archiveWriter) listBlobs(ctx context.Context) blobLister {
 }
 
 func (w *archiveWriter) writeBlobs(ctx context.Context) error {
+	unheld, err := w.findUnheldLastCopies(ctx)
+	if err != nil {
+		return err
+	}
 	position := -1
-	for blob, err := range allBlobs(w.listBlobs(ctx)) {
+	for blob, err := range allBlobs(withLastCopies{w.listBlobs(ctx), w.lastCopies}) {
 		progress.SetDigest(ctx, blob.Digest)
+		whyMissing, isUnheld := unheld[blob.Digest]
 		switch position++; {
 		case err != nil:
 		case position < len(w.isKnown) && w.isKnown[position]:
 		case blob.Lost:
 			w.report.Lost++
+		case whyMissing != nil:
+			err = w.reportMissing(ctx, blob.Digest, whyMissing)
+		case isUnheld:
 		default:
 			err = w.writeBlob(ctx, blob.Digest)
 		}

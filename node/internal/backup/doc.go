@@ -9,8 +9,10 @@
 // report of both before the metadata. If blobs are missing, the metadata has another name, which
 // only a best-effort restore accepts.
 //
-//	backup.go        the Archiver, and writing an archive
-//	backup_blobs.go  which blobs an archive gets, and those that cannot be read
-//	restore.go       reading an archive
-//	last.go          the time of the last backup, for the metrics
+//	backup.go            the Archiver, and writing an archive
+//	backup_blobs.go      which blobs an archive gets, and those that cannot be read
+//	backup_mirrored.go   the last copies of mirrored images, which no repository links
+//	restore.go           reading an archive
+//	restore_settings.go  the settings in which a restored mesh differs from its backup
+//	last.go              the time of the last backup, for the metrics
 package backup

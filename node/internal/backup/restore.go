@@ -2,6 +2,7 @@ package backup
 
 import (
 	"archive/tar"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -21,7 +22,7 @@ import (
 
 var errNotArchive = oci.ErrUnsupported.Because("this is not a tar archive, or it ends early")
 
-// Restore reads a backup into a mesh without repositories, and returns an admin.Restored. It
+// Restore reads a backup into a mesh without repositories of its own, and returns an admin.Restored. It
 // stores the blobs on their owners as a push does, and then restores the metadata in one step. If
 // the archive ends early, garbage collection deletes the blobs.
 func (a *Archiver) Restore(ctx context.Context, r io.Reader) (any, error) {
@@ -37,12 +38,10 @@ func (a *Archiver) restore(ctx context.Context, r io.Reader, isBestEffort bool) 
 	if err := a.cfg.Disk.Full(); err != nil { // also for a backup without blobs
 		return nil, err
 	}
-	repos, err := a.cfg.Catalog.Repositories(ctx, metadata.Page{N: 1}, nil)
-	if err != nil {
+	// This check only spares a useless upload. The leader repeats it, so an outdated replica does no harm.
+	_ = a.cfg.Catalog.Sync(ctx)
+	if err := a.cfg.Catalog.CheckRestorable(); err != nil {
 		return nil, err
-	}
-	if len(repos.Items) > 0 {
-		return nil, oci.ErrDenied.Because("the mesh holds repositories: a backup is restored into a new mesh only")
 	}
 	var restored admin.Restored
 	pending := pendingBlobs{usedSince: a.cfg.Catalog.LogTime()}
@@ -61,11 +60,8 @@ func (a *Archiver) restore(ctx context.Context, r io.Reader, isBestEffort bool) 
 			}
 			progress.BeginWait(ctx, "loading the metadata", progress.MaxWait)
 			entry := &lastEntryReader{archive: archive, source: r, remaining: header.Size}
-			if restored.Opened, err = a.restoreMetadata(ctx, entry, pending.usedSince); err != nil {
+			if err := a.restoreMetadata(ctx, entry, pending.usedSince, &restored); err != nil {
 				return nil, err
-			}
-			if a.cfg.CountSites != nil {
-				restored.Sites = a.cfg.CountSites()
 			}
 			return restored, nil
 		case strings.HasPrefix(header.Name, admin.BackupBlobsPrefix):
@@ -93,20 +89,35 @@ func (a *Archiver) restore(ctx context.Context, r io.Reader, isBestEffort bool) 
 	}
 }
 
-// restoreMetadata restores the catalog from entry. becameOpen reports that the mesh had accounts and the
-// backup has none, so that every client now has full access.
-func (a *Archiver) restoreMetadata(ctx context.Context, entry *lastEntryReader, blobsUsedSince time.Time) (becameOpen bool, err error) {
+// headSize is how many bytes of the metadata metadata.ReadBackupCluster needs.
+const headSize = 4 << 10
+
+// restoreMetadata restores the catalog from entry, and adds to restored what the operator must know about it.
+func (a *Archiver) restoreMetadata(ctx context.Context, entry *lastEntryReader, blobsUsedSince time.Time, restored *admin.Restored) error {
 	wasOpen := a.cfg.IsOpen()
-	if err := a.cfg.Catalog.Restore(ctx, entry, blobsUsedSince); err != nil {
+	head, err := io.ReadAll(io.LimitReader(entry, headSize))
+	if err == nil {
+		err = a.cfg.Catalog.Restore(ctx, io.MultiReader(bytes.NewReader(head), entry), blobsUsedSince)
+	}
+	if err != nil {
 		if entry.hasFailed.Load() { // err is only a consequence of the damaged archive
 			err = errNotArchive.Wrap(err)
 		}
-		return false, err
+		return err
 	}
-	if becameOpen = !wasOpen && a.cfg.IsOpen(); becameOpen {
+	if restored.Opened = !wasOpen && a.cfg.IsOpen(); restored.Opened {
 		a.cfg.Log.Warn("the restored backup held no accounts: every client that reaches the public port can pull, push and delete")
 	}
-	return becameOpen, nil
+	if a.cfg.CountSites != nil {
+		restored.Sites = a.cfg.CountSites()
+	}
+	if original, err := metadata.ReadBackupCluster(head); err == nil {
+		restored.Warnings = describeSettingDifferences(original, a.cfg.Catalog.Cluster())
+	}
+	if a.cfg.AfterRestore != nil {
+		restored.Warnings = append(restored.Warnings, a.cfg.AfterRestore(ctx)...)
+	}
+	return nil
 }
 
 // pendingBlobs lists the blobs that a restore has stored and no metadata references yet.

@@ -76,6 +76,18 @@ func (s *Service) unsealKey(stored signingKey) (ed25519.PrivateKey, error) {
 	return ed25519.NewKeyFromSeed([]byte(seed)), nil
 }
 
+// KeyProblem returns a warning if this node cannot decrypt the signing key, and otherwise "".
+func (s *Service) KeyProblem() string {
+	rows, err := s.signingKeys().Rows(s.cfg.Settings)
+	if err != nil || len(rows) == 0 {
+		return ""
+	}
+	if _, err := s.unsealKey(rows[0].Value); err == nil {
+		return ""
+	}
+	return "the key that signs bundles was encrypted with another secret, so no bundle can be exported: add the old mesh's secret as the second line of one node's secret file and restart that node, or run flotilla bundle key --replace"
+}
+
 // SigningKey returns the public key of the mesh, and creates the pair on first use. With replaces it
 // discards the current pair.
 func (s *Service) SigningKey(ctx context.Context, actor string, replaces bool) (admin.BundleKey, error) {

@@ -55,6 +55,7 @@ const (
 	Retention          Code = "retention"
 	Webhooks           Code = "webhooks"
 	ApplyDiffers       Code = "apply-differs"
+	BundleKey          Code = "bundle-key"
 	AuditLog           Code = "audit-log"
 	ClockSkew          Code = "clock-skew"
 	LevelHeld          Code = "level-held"
@@ -142,6 +143,7 @@ var Kinds = []Kind{
 	{Code: Retention, Severity: warning, Scope: wholeMesh, Summary: "the retention rules need attention", More: web.More{Page: "/retention", Name: "Retention", Command: "flotilla retention status"}, isQuiet: true},
 	{Code: Webhooks, Severity: warning, Scope: wholeMesh, Summary: "a webhook needs attention", More: web.More{Page: "/webhooks", Name: "Webhooks", Command: "flotilla webhook status"}},
 	{Code: ApplyDiffers, Severity: info, Scope: node, Summary: "the mesh's configuration differs from the file of --apply", More: seeStatus, isQuiet: true},
+	{Code: BundleKey, Severity: warning, Scope: node, Summary: "bundles cannot be signed", More: seeStatus},
 	{Code: AuditLog, Severity: warning, Scope: node, Summary: "the audit log needs attention", More: seeStatus},
 	{Code: ClockSkew, Severity: warning, Scope: wholeMesh, Summary: "a clock is wrong", More: seeNodes},
 	{Code: LevelHeld, Severity: info, Scope: wholeMesh, Summary: "the feature level is held", More: seeNodes, isQuiet: true},

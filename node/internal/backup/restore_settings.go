@@ -1,0 +1,45 @@
+package backup
+
+import (
+	"fmt"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// describeSettingDifferences returns a warning for each setting in which the restored mesh differs from
+// the one that made the backup.
+func describeSettingDifferences(backup, mesh metadata.Cluster) (warnings []string) {
+	for _, setting := range []struct {
+		name string
+		text func(metadata.Cluster) string
+	}{
+		{"copies", func(c metadata.Cluster) string { return fmt.Sprint(c.Replicas) }},
+		{"survive", func(c metadata.Cluster) string {
+			if c.SurviveZone {
+				return admin.SurviveZone
+			}
+			return admin.SurviveNode
+		}},
+		{"main-zone", func(c metadata.Cluster) string {
+			if c.MainZone == "" {
+				return "not set"
+			}
+			return c.MainZone
+		}},
+		{"keep-untagged", func(c metadata.Cluster) string {
+			if c.UntaggedAfter == 0 {
+				return "forever"
+			}
+			return c.UntaggedAfter.String()
+		}},
+	} {
+		if was, is := setting.text(backup), setting.text(mesh); was != is {
+			warnings = append(warnings, fmt.Sprintf("%s is %s in the backup, and stays %s in this mesh; change it with flotilla settings set %[1]s", setting.name, was, is))
+		}
+	}
+	if backup.AllowSparse && !mesh.AllowSparse {
+		warnings = append(warnings, "the mesh of the backup accepted images before their blobs, and this one does not; that is chosen when a mesh is created")
+	}
+	return warnings
+}

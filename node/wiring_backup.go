@@ -1,0 +1,101 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/backup"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
+)
+
+// resealTimeout is how long a restore tries to encrypt the restored secrets again. The next start of a
+// node completes that.
+const resealTimeout = 30 * time.Second
+
+func (n *Node) backupFeature() feature {
+	return feature{
+		name:    "backup",
+		metrics: n.collectBackupMetrics,
+	}
+}
+
+func (n *Node) openArchiver() *backup.Archiver {
+	return backup.New(backup.Config{
+		Catalog:      n.catalog,
+		Blobs:        n.blobs,
+		Disk:         n.disk,
+		Census:       n.census,
+		Mirror:       mirroredBlobs{n},
+		IsOpen:       func() bool { return n.auth.Open() },
+		CountSites:   n.fleet.CountSites,
+		AfterRestore: n.adoptRestoredSecrets,
+		UnusedTTL:    cmp.Or(n.cfg.Unused, 24*time.Hour),
+		TimeFile:     n.dataDir.Path("last-backup"),
+		Log:          n.log,
+	})
+}
+
+// adoptRestoredSecrets encrypts with this mesh's secret what only the second line of this node's secret
+// file can decrypt, so that the other nodes can read it, and the line can go.
+func (n *Node) adoptRestoredSecrets(ctx context.Context) (warnings []string) {
+	ctx, cancel := context.WithTimeout(ctx, resealTimeout)
+	defer cancel()
+	if n.resealStoredSecrets(ctx); ctx.Err() != nil {
+		warnings = append(warnings, "stored passwords and keys may still depend on the old secret: restart this node before you remove that from its secret file")
+	}
+	if problem := n.bundles.KeyProblem(); problem != "" {
+		warnings = append(warnings, problem)
+	}
+	return warnings
+}
+
+// loadReplaceable returns a function that reports whether an upstream can supply the images of a
+// repository again. That function does not read the metadata.
+func loadReplaceable(catalog *metadata.Catalog) (func(repo string) bool, error) {
+	set, err := upstreams.New(upstreams.Config{}).LoadFrom(api.Settings(catalog))
+	return func(repo string) bool {
+		u := set.Lookup(repo)
+		return u != nil && u.IsOnline() && u.Allows(u.RemoteName(repo))
+	}, err
+}
+
+// mirroredBlobs implements backup.Mirror.
+type mirroredBlobs struct{ n *Node }
+
+// Origins implements backup.Mirror with the ranks of eviction, so that a backup has what eviction spares.
+func (m mirroredBlobs) Origins(ds []digest.Digest) ([]backup.Origin, error) {
+	ranks, err := m.n.mirror.EvictionRanks(ds)
+	if err != nil {
+		return nil, err
+	}
+	isReplaceable, err := loadReplaceable(m.n.catalog)
+	if err != nil {
+		return nil, err
+	}
+	origins, isMirrored := make([]backup.Origin, len(ds)), m.n.mirror.Names()
+	err = m.n.catalog.Homes(ds, func(i int, repo, _ string) metadata.Look {
+		switch {
+		case ranks[i] != mesh.RankIrreplaceable:
+			return metadata.Enough
+		case isReplaceable(repo):
+			origins[i] = backup.OriginDeleted
+			return metadata.Enough
+		case isMirrored(repo): // any other repository serves only the blobs that it links
+			origins[i] = backup.OriginGone
+		}
+		return metadata.Elsewhere
+	})
+	return origins, err
+}
+
+// Locate implements backup.Mirror.
+func (m mirroredBlobs) Locate(ctx context.Context, ds []digest.Digest) (map[digest.Digest][]string, bool, error) {
+	found, err := m.n.blobs.Where(ctx, ds)
+	return found.Holders, len(found.Silent) == 0, err
+}
