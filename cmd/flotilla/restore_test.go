@@ -217,3 +217,46 @@ func TestRestoreRepository(t *testing.T) {
 	from.ok("restore --yes --repo app/other "+names, "created")
 	from.request(http.MethodGet, "app/other/blobs/"+digest.FromString("other").String(), "", "", http.StatusOK)
 }
+
+// TestRestoreFindsTheSnapshot: after a backup that followed a mistake, the commands name what is missing, and where it is.
+func TestRestoreFindsTheSnapshot(t *testing.T) {
+	t.Parallel()
+	r := asOperator(t)
+	dir := filepath.Join(t.TempDir(), "backups")
+	one := r.pushImage("team/app", "v1", "one", "")
+	r.pushImage("team/app", "pr-1", "draft", "")
+	r.pushImage("team/web", "v1", "one", "")
+	r.pushImage("other", "v1", "one", "")
+	first := strings.Fields(r.ok("backup --incremental " + dir))[1]
+	for _, tag := range []string{"team/app/manifests/v1", "team/app/manifests/pr-1", "team/web/manifests/v1", "other/manifests/v1"} {
+		r.request(http.MethodDelete, tag, "", "", http.StatusAccepted)
+	}
+	r.pushImage("late", "v1", "late", "")
+	r.ok("backup --incremental --with-blobs=false --keep 1 "+dir, "cannot restore every image")
+
+	r.says([]string{"none comes back", "such as team/app:pr-1, team/app:v1", "--snapshot " + first}, "", "restore", "--yes", "--repo", "team/app", dir)
+	r.no("restore --yes --repo team/* --tag v* "+dir, "has no tag v* in team/*; the newest snapshot that has it is --snapshot "+first)
+	r.no("restore --yes --repo nothing/** "+dir, "no other snapshot has")
+	r.no("restore --yes --tag v1 "+dir, "--tag needs --repo")
+	r.ok("restore --yes --json --repo team/* --tag v* --snapshot "+first+" "+dir, `"repositories"`, "team/web")
+	r.wantImage("team/app", "v1", one, "one")
+	r.wantImage("team/web", "v1", one, "one")
+	r.request(http.MethodGet, "team/app/manifests/pr-1", "", "", http.StatusNotFound)
+	r.request(http.MethodGet, "other/manifests/v1", "", "", http.StatusNotFound)
+
+	r.fails("lacks blobs: late:v1", "", "restore", dir)
+	r.fails("the newest that can is --snapshot "+first, "", "restore", dir)
+	r.no("restore --yes "+dir, "--allow-incomplete")
+
+	draft := filepath.Join(dir, "blobs", "sha256", digest.FromString("draft").Encoded())
+	if err := os.Truncate(draft, 0); err != nil {
+		t.Fatal(err)
+	}
+	r.no("restore --snapshot "+first+" "+dir, "lacks blobs: team/app:pr-1")
+	if err := os.WriteFile(draft, []byte("DRAFT"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r.request(http.MethodDelete, "team/app/blobs/"+digest.FromString("draft").String(), "", "", http.StatusAccepted)
+	r.no("backup --incremental --verify "+dir, "snapshot "+first+" lacks 1 blob:\nmissing: team/app@"+digest.FromString("draft").String())
+	r.no("backup --incremental --verify "+dir, "lacks blobs: team/app:pr-1")
+}

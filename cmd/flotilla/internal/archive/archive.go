@@ -2,10 +2,13 @@ package archive
 
 import (
 	"archive/tar"
+	"bufio"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
@@ -27,6 +30,10 @@ type Summary struct {
 	Metadata int64 `json:"metadataBytes"`
 	// BackupReport is the node's report, plus the damaged blobs that a check has found.
 	admin.BackupReport
+	// Gaps is set only by Inspect and Snapshot.FindGaps.
+	Gaps
+
+	lastCopies []digest.Digest // from admin.BackupLastCopiesEntry
 }
 
 // IsComplete reports whether the backup has every blob that it was meant to have.
@@ -40,8 +47,8 @@ func (s *Summary) addMissing(d digest.Digest, reason string) {
 
 // Check reads an archive to its end and verifies the digests of its blobs. It returns an error for
 // a truncated archive; missing and damaged blobs are in the summary. onBlob is called for each blob.
-func Check(r io.Reader, onBlob func()) (Summary, error) {
-	return readEntries(r, func(d digest.Digest, _ int64, content io.Reader) error {
+func Check(r io.Reader, onBlob func()) (s Summary, err error) {
+	err = s.readEntries(r, func(d digest.Digest, _ int64, content io.Reader) error {
 		if d == "" {
 			_, err := io.Copy(io.Discard, content)
 			return err
@@ -49,6 +56,37 @@ func Check(r io.Reader, onBlob func()) (Summary, error) {
 		onBlob()
 		return copyVerified(io.Discard, content, d)
 	})
+	return s, err
+}
+
+// ErrUnreadableMetadata means that the metadata of a backup fails its checksum, or has an unknown form.
+var ErrUnreadableMetadata = errors.New("the metadata is damaged, or was written by a later version of flotilla")
+
+// Inspect is like Check, but also verifies the metadata, and names the images that lack blobs. With
+// ErrUnreadableMetadata the rest of the summary is valid, and a node of a later version may accept the archive.
+func Inspect(r io.Reader) (s Summary, err error) {
+	isIntact := map[digest.Digest]bool{}
+	var damaged []admin.MissingBlob
+	var gaps Gaps
+	var metadataErr error
+	err = s.readEntries(r, func(d digest.Digest, _ int64, content io.Reader) error {
+		if d != "" {
+			err := copyVerified(io.Discard, content, d)
+			if isIntact[d] = err == nil; err != nil {
+				damaged = append(damaged, admin.MissingBlob{Digest: d})
+			}
+			return err
+		}
+		isMissing := map[digest.Digest]bool{}
+		for _, m := range slices.Concat(s.Missing, damaged) {
+			isMissing[m.Digest] = true
+		}
+		gaps, metadataErr = findGaps(content, func(d digest.Digest, isLinked bool) bool { return !isIntact[d] && (isLinked || isMissing[d]) }, nil)
+		_, err := io.Copy(io.Discard, content)
+		return err
+	})
+	s.Gaps = gaps
+	return s, cmp.Or(err, metadataErr)
 }
 
 // copyVerified copies a blob, and returns errDamaged unless it has the digest d.
@@ -67,30 +105,33 @@ func copyVerified(w io.Writer, content io.Reader, d digest.Digest) error {
 // content. If it returns errDamaged, the blob counts as missing.
 type entryVisitor func(d digest.Digest, size int64, content io.Reader) error
 
-// readEntries passes the blobs and the metadata to visit, and checks that the metadata comes last.
-func readEntries(r io.Reader, visit entryVisitor) (s Summary, err error) {
+// readEntries passes the blobs and the metadata to visit, and checks that the metadata comes last. It fills s
+// as it reads, so s has the node's report when visit gets the metadata.
+func (s *Summary) readEntries(r io.Reader, visit entryVisitor) error {
 	var damaged []digest.Digest
 	for entries := tar.NewReader(r); ; {
 		header, err := entries.Next()
 		switch {
 		case err == io.EOF && s.Metadata == 0:
-			return s, errors.New("not a complete backup: its last entry, the metadata, is missing")
+			return errors.New("not a complete backup: its last entry, the metadata, is missing")
 		case err == io.EOF:
 			s.addDamagedAsMissing(damaged)
-			return s, nil
+			return nil
 		case err != nil:
 		case s.Metadata > 0:
-			return s, errors.New("not a backup: entries follow the metadata")
+			return errors.New("not a backup: entries follow the metadata")
+		case header.Name == admin.BackupLastCopiesEntry:
+			s.lastCopies, err = readDigests(entries)
 		case header.Name == admin.BackupReportEntry:
 			err = json.NewDecoder(io.LimitReader(entries, maxReportSize)).Decode(&s.BackupReport)
 		case header.Name == admin.BackupIncompleteEntry && s.IsComplete():
-			return s, errors.New("not a complete backup: it lacks blobs, and the report that names them")
+			return errors.New("not a complete backup: it lacks blobs, and the report that names them")
 		case header.Name == admin.BackupMetadataEntry, header.Name == admin.BackupIncompleteEntry:
 			s.Metadata, err = header.Size, visit("", header.Size, entries)
 		case strings.HasPrefix(header.Name, admin.BackupBlobsPrefix):
 			var d digest.Digest
 			if d, err = oci.ParseDigest(strings.Replace(strings.TrimPrefix(header.Name, admin.BackupBlobsPrefix), "/", ":", 1)); err != nil {
-				return s, fmt.Errorf("not a backup: the entry %.200q is not a blob", header.Name)
+				return fmt.Errorf("not a backup: the entry %.200q is not a blob", header.Name)
 			}
 			if err = visit(d, header.Size, entries); errors.Is(err, errDamaged) {
 				damaged, err = append(damaged, d), nil
@@ -102,9 +143,22 @@ func readEntries(r io.Reader, visit entryVisitor) (s Summary, err error) {
 			err = fmt.Errorf("not a complete backup: it ends early: %w", err)
 		}
 		if err != nil {
-			return s, err
+			return err
 		}
 	}
+}
+
+// readDigests reads one digest from each line.
+func readDigests(r io.Reader) (ds []digest.Digest, _ error) {
+	lines := bufio.NewScanner(r)
+	for lines.Scan() {
+		d, err := oci.ParseDigest(lines.Text())
+		if err != nil {
+			return nil, cmp.Or(lines.Err(), fmt.Errorf("not a backup: %.200q in the entry %s is not a digest", lines.Text(), admin.BackupLastCopiesEntry))
+		}
+		ds = append(ds, d)
+	}
+	return ds, lines.Err()
 }
 
 // addDamagedAsMissing records damaged blobs as missing, unless the backup's report already lists them. The

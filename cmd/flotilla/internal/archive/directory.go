@@ -16,6 +16,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/durable"
 	"github.com/flotilla-registry/flotilla/node/filelock"
 )
@@ -188,8 +189,8 @@ func (d *Directory) Add(r io.Reader, now time.Time) (Added, error) {
 	return d.addSnapshot(r, now, false)
 }
 
-// AddMetadata is like Add for an archive that was made without blobs. The snapshot is complete
-// without them.
+// AddMetadata is like Add for an archive that was made without blobs. The snapshot uses those that
+// the directory has.
 func (d *Directory) AddMetadata(r io.Reader, now time.Time) (Added, error) {
 	return d.addSnapshot(r, now, true)
 }
@@ -200,7 +201,8 @@ func (d *Directory) addSnapshot(r io.Reader, now time.Time, isMetadataOnly bool)
 		return Added{}, err
 	}
 	defer os.RemoveAll(staged)
-	received, err := readEntries(r, func(blob digest.Digest, _ int64, content io.Reader) error {
+	var received Summary
+	err = received.readEntries(r, func(blob digest.Digest, _ int64, content io.Reader) error {
 		if blob == "" {
 			return d.storeFile(filepath.Join(staged, metadataFile), func(w io.Writer) error {
 				_, err := io.Copy(w, content)
@@ -237,6 +239,15 @@ func (d *Directory) verifyAndWriteInfo(staged string, received Summary, isMetada
 		return Summary{}, err
 	}
 	info := snapshotInfo{Summary: Summary{Metadata: received.Metadata, BackupReport: received.BackupReport}, MetadataOnly: isMetadataOnly}
+	isMissing := map[digest.Digest]bool{}
+	for _, m := range received.Missing {
+		isMissing[m.Digest] = true
+	}
+	for _, blob := range received.lastCopies { // of the others, the mesh had no copy either
+		if _, err := os.Stat(blobPath(d.path, blob)); isMissing[blob] || !errors.Is(err, fs.ErrNotExist) {
+			info.LastCopies, blobs = append(info.LastCopies, blob), append(blobs, state.BackupBlob{Digest: blob})
+		}
+	}
 	for _, blob := range blobs {
 		switch file, err := os.Stat(blobPath(d.path, blob.Digest)); {
 		case err == nil:

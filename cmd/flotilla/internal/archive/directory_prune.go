@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/opencontainers/go-digest"
 )
@@ -18,34 +20,51 @@ type Pruned struct {
 	Bytes     int64 `json:"bytes"`
 }
 
-// Prune keeps the newest keep snapshots, and deletes the older ones and the blobs that no kept
-// snapshot needs. A stale or incomplete snapshot does not count towards keep, so a long outage
-// cannot displace the last good ones. Nothing is deleted if a kept snapshot cannot be read.
+// Prune deletes old snapshots, and the blobs that no kept snapshot needs. A snapshot goes once keep newer ones
+// can replace it, judged by what the directory has now:
+//
+//   - one that is stale or incomplete replaces none, so a long outage cannot displace the last good ones;
+//   - one that was made without blobs replaces only others of its kind;
+//   - nothing replaces the newest one with blobs that can restore every image, which matters once the mesh has
+//     lost a blob that the directory never had.
+//
+// Nothing is deleted if a kept snapshot cannot be read.
 func (d *Directory) Prune(keep int) (pruned Pruned, err error) {
 	names, err := listSnapshots(d.path)
 	if err != nil {
 		return pruned, err
 	}
 	isNeeded := map[digest.Digest]bool{}
-	for keep > 0 && len(names) > 0 {
-		dir := filepath.Join(d.path, snapshotsDir, names[len(names)-1])
-		names = names[:len(names)-1]
-		info, infoErr := readInfo(dir)
-		blobs, err := readBlobList(dir)
-		if err := errors.Join(infoErr, err); err != nil {
-			return pruned, fmt.Errorf("nothing was pruned, because %s cannot be read; delete it if it is damaged: %w", dir, err)
+	var replaced []string
+	newer, newerWithBlobs, hasWhole := 0, 0, false
+	for _, name := range slices.Backward(names) {
+		s := &Snapshot{Name: name, directory: d.path}
+		if info, err := readInfo(s.dir()); newerWithBlobs >= keep && hasWhole || err == nil && info.MetadataOnly && newer >= keep {
+			replaced = append(replaced, name)
+			continue
 		}
-		for _, blob := range blobs {
-			isNeeded[blob.Digest] = true
+		if err := s.scanBlobsAndSummarize(); err != nil {
+			return pruned, fmt.Errorf("nothing was pruned, because %s cannot be read; delete it if it is damaged: %w", s.dir(), err)
 		}
-		if info.IsComplete() && !info.Stale {
-			keep--
+		hasBlobs := !s.info.MetadataOnly
+		if hasBlobs && newerWithBlobs >= keep && !s.isWhole() {
+			replaced = append(replaced, name)
+			continue
+		}
+		for _, blob := range s.blobs {
+			isNeeded[blob] = true
+		}
+		if !s.Summary.IsComplete() || s.Summary.Stale {
+			continue
+		}
+		if newer++; hasBlobs {
+			newerWithBlobs, hasWhole = newerWithBlobs+1, hasWhole || s.isWhole()
 		}
 	}
-	if err := d.deleteSnapshots(names); err != nil {
+	if err := d.deleteSnapshots(replaced); err != nil {
 		return pruned, err
 	}
-	pruned.Snapshots = len(names)
+	pruned.Snapshots = len(replaced)
 	err = d.walkBlobs(func(blob digest.Digest, size int64) error {
 		if isNeeded[blob] {
 			return nil
@@ -94,5 +113,38 @@ func (d *Directory) RemoveDamaged(ctx context.Context, onProgress func(blobs, by
 		damaged = append(damaged, blob)
 		return os.Remove(f.Name())
 	})
+	return damaged, err
+}
+
+// DamagedSnapshot is a snapshot that has lost a part since it was made.
+type DamagedSnapshot struct {
+	Snapshot   string `json:"snapshot"`
+	Unreadable string `json:"unreadable,omitempty"` // why its metadata cannot be read; then Summary is empty
+	Summary
+}
+
+// FindDamagedSnapshots returns the snapshots whose metadata is damaged, or that lack blobs which they had, oldest
+// first. removed is the result of RemoveDamaged; a backup since may have brought these blobs again.
+func (d *Directory) FindDamagedSnapshots(removed []digest.Digest) (damaged []DamagedSnapshot, _ error) {
+	names, err := listSnapshots(d.path)
+	for _, name := range names {
+		s := &Snapshot{Name: name, directory: d.path}
+		if err := s.scanBlobsAndSummarize(); err != nil {
+			damaged = append(damaged, DamagedSnapshot{Snapshot: name, Unreadable: err.Error()})
+			continue
+		}
+		if s.Summary.Blobs >= s.info.Blobs && !slices.ContainsFunc(removed, func(blob digest.Digest) bool { return s.absent[blob] }) {
+			continue
+		}
+		if s.Summary.IsComplete() { // the summary excuses lost blobs, and all of a snapshot that was made without blobs
+			for _, blob := range slices.Sorted(maps.Keys(s.absent)) {
+				s.Summary.addMissing(blob, reasonAbsent)
+			}
+		}
+		if err := s.FindGaps(); err != nil {
+			return nil, fmt.Errorf("snapshot %s: %w", name, err)
+		}
+		damaged = append(damaged, DamagedSnapshot{Snapshot: name, Summary: s.Summary})
+	}
 	return damaged, err
 }

@@ -14,8 +14,8 @@ type Source interface {
 	OpenMetadata() (io.ReadCloser, error)
 	// OpenBlob returns the unverified content of d, or fs.ErrNotExist.
 	OpenBlob(d digest.Digest) (io.ReadCloser, error)
-	// HasBlob reports whether OpenBlob would find d.
-	HasBlob(d digest.Digest) bool
+	// StatBlob reports whether OpenBlob would find d, and its size.
+	StatBlob(d digest.Digest) (size int64, exists bool)
 }
 
 // File is an archive in a file.
@@ -31,7 +31,7 @@ type fileRange struct{ offset, size int64 }
 // headers, so it is fast for an archive of any size.
 func OpenFile(f *os.File) (_ *File, err error) {
 	a := &File{file: f, entries: map[digest.Digest]fileRange{}}
-	a.Summary, err = readEntries(f, func(d digest.Digest, size int64, _ io.Reader) error {
+	err = a.Summary.readEntries(f, func(d digest.Digest, size int64, _ io.Reader) error {
 		offset, err := f.Seek(0, io.SeekCurrent) // package tar does not read ahead
 		a.entries[d] = fileRange{offset, size}
 		return err
@@ -59,8 +59,8 @@ func (a *File) OpenBlob(d digest.Digest) (io.ReadCloser, error) {
 	return io.NopCloser(io.NewSectionReader(a.file, entry.offset, entry.size)), nil
 }
 
-// HasBlob implements Source.
-func (a *File) HasBlob(d digest.Digest) bool {
-	_, ok := a.entries[d]
-	return ok
+// StatBlob implements Source.
+func (a *File) StatBlob(d digest.Digest) (size int64, exists bool) {
+	entry, exists := a.entries[d]
+	return entry.size, exists
 }

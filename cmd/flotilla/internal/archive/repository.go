@@ -53,6 +53,7 @@ type RepositoryRestore struct {
 	Bytes      int64        `json:"bytes"` // total size of the blobs
 	// NotInBackup counts the blobs that can be restored only if the mesh still has them.
 	NotInBackup int `json:"notInBackup,omitempty"`
+	Gaps            // the images that have these blobs
 	// Failed lists the blobs and manifests that Apply could not restore. It leaves out the manifests
 	// that failed only because they reference one of these.
 	Failed []admin.MissingBlob `json:"failed,omitempty"`
@@ -60,16 +61,36 @@ type RepositoryRestore struct {
 	mesh       Mesh
 	source     Source
 	backup     state.BackupRepository
+	isInMesh   map[string]bool        // the tags that the mesh had when the plan was made
 	isRestored map[digest.Digest]bool // outcome for each blob and manifest that Apply has tried
 }
 
-// PlanRepository compares the repository repo of a backup with the mesh, and changes nothing. With
-// overwrite, tags that point elsewhere are to be moved, unless they are immutable.
-func PlanRepository(ctx context.Context, mesh Mesh, source Source, repo string, overwrite bool) (*RepositoryRestore, error) {
-	backup, err := readRepository(source, repo)
+// PlanRepositories compares the selected part of a backup with the mesh, and changes nothing. With overwrite,
+// tags that point elsewhere are to be moved, unless they are immutable. The error is a NotInBackupError if a
+// pattern matches nothing. refused has the reason for each repository that the mesh does not accept, such as
+// a mirrored one; if it accepts none, the first reason is the error.
+func PlanRepositories(ctx context.Context, mesh Mesh, source Source, selection Selection, overwrite bool) (plans []*RepositoryRestore, refused []error, _ error) {
+	repos, err := selection.read(source)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
+	for _, repo := range slices.Sorted(maps.Keys(repos)) {
+		switch plan, err := planRepository(ctx, mesh, source, repo, repos[repo], overwrite); {
+		case err == nil:
+			plans = append(plans, plan)
+		case client.StatusCode(err) == http.StatusForbidden && !slices.Contains(selection.repos, repo):
+			refused = append(refused, err)
+		default:
+			return nil, nil, err
+		}
+	}
+	if len(plans) == 0 && len(refused) > 0 {
+		return nil, nil, refused[0]
+	}
+	return plans, refused, nil
+}
+
+func planRepository(ctx context.Context, mesh Mesh, source Source, repo string, backup state.BackupRepository, overwrite bool) (*RepositoryRestore, error) {
 	existing, err := mesh.ExistingTags(ctx, repo)
 	if client.StatusCode(err) == http.StatusNotFound {
 		return nil, fmt.Errorf("the node runs an earlier version, which cannot restore one repository: upgrade it, or choose another with --server: %w", err)
@@ -77,31 +98,40 @@ func PlanRepository(ctx context.Context, mesh Mesh, source Source, repo string, 
 	if err != nil {
 		return nil, err
 	}
+	addUnlinkedBlobs(backup, source)
 	r := &RepositoryRestore{
 		Repository: repo, Tags: planTags(backup.Tags, existing, overwrite), Manifests: len(backup.Manifests), Blobs: len(backup.Blobs),
-		mesh: mesh, source: source, backup: backup, isRestored: map[digest.Digest]bool{},
+		mesh: mesh, source: source, backup: backup, isInMesh: map[string]bool{}, isRestored: map[digest.Digest]bool{},
 	}
+	for _, tag := range existing {
+		r.isInMesh[tag.Tag] = true
+	}
+	isAbsent := map[digest.Digest]bool{}
 	for d, size := range backup.Blobs {
-		if r.Bytes += size; !source.HasBlob(d) {
-			r.NotInBackup++
+		r.Bytes += size
+		if _, exists := source.StatBlob(d); !exists {
+			isAbsent[d] = true
 		}
 	}
+	r.NotInBackup = len(isAbsent)
+	r.Gaps.addRepository(repo, backup, func(d digest.Digest, _ bool) bool { return isAbsent[d] })
 	return r, nil
 }
 
-func readRepository(source Source, repo string) (backup state.BackupRepository, err error) {
-	stream, err := source.OpenMetadata()
-	if err != nil {
-		return backup, err
+// addUnlinkedBlobs adds to backup.Blobs what its manifests reference and source has. These are the last copies of
+// mirrored images, without which the mesh would refuse the manifests.
+func addUnlinkedBlobs(backup state.BackupRepository, source Source) {
+	for _, m := range backup.Manifests {
+		for _, d := range m.References {
+			_, isLinked := backup.Blobs[d]
+			if _, isManifest := backup.Manifests[d]; isLinked || isManifest {
+				continue
+			}
+			if size, exists := source.StatBlob(d); exists {
+				backup.Blobs[d] = size
+			}
+		}
 	}
-	defer stream.Close()
-	if backup, err = state.ReadBackupRepository(stream, repo); err != nil {
-		return backup, explainMetadataError(err)
-	}
-	if len(backup.Manifests) == 0 && len(backup.Blobs) == 0 {
-		return backup, fmt.Errorf("the backup has no repository %s", repo)
-	}
-	return backup, nil
 }
 
 // planTags decides the action for each tag of the backup, and returns them sorted by name.

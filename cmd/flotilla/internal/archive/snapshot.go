@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -26,6 +27,8 @@ type snapshotInfo struct {
 	Deleted []digest.Digest `json:"deleted,omitempty"`
 	// MetadataOnly means that no blobs were requested. The snapshot uses those that the directory has.
 	MetadataOnly bool `json:"metadataOnly,omitempty"`
+	// LastCopies lists the blobs of mirrored images that the snapshot needs, although its metadata does not link them.
+	LastCopies []digest.Digest `json:"lastCopies,omitempty"`
 }
 
 func readInfo(snapshotDir string) (info snapshotInfo, err error) {
@@ -49,7 +52,7 @@ func readBlobList(snapshotDir string) ([]state.BackupBlob, error) {
 
 func explainMetadataError(err error) error {
 	if errors.Is(err, state.ErrStream) || errors.Is(err, state.ErrRecord) {
-		return fmt.Errorf("the metadata is damaged, or was written by a later version of flotilla: %w", err)
+		return fmt.Errorf("%w: %w", ErrUnreadableMetadata, err)
 	}
 	return err
 }
@@ -62,7 +65,9 @@ type Snapshot struct {
 	Summary Summary  // counts the blobs that the directory has now
 
 	directory string
-	blobs     []digest.Digest // the blobs that Summary counts
+	info      snapshotInfo
+	blobs     []digest.Digest        // the blobs that Summary counts
+	absent    map[digest.Digest]bool // the blobs that its images need and the directory lacks, for whatever reason
 }
 
 // OpenSnapshot opens the named snapshot of the backup directory at path, or the newest if name is "".
@@ -86,15 +91,63 @@ func OpenSnapshot(path, name string) (*Snapshot, error) {
 	s := &Snapshot{Name: names[at], directory: path}
 	s.Others = slices.Delete(names, at, at+1)
 	if err := s.scanBlobsAndSummarize(); err != nil {
+		if whole := s.FindOtherWhole(); whole != "" {
+			err = fmt.Errorf("%w; the newest snapshot that can restore every image is %s", err, whole)
+		}
 		return nil, fmt.Errorf("snapshot %s: %w", s.Name, err)
+	}
+	// A directory of metadata alone promises no blobs. In one with blobs, the newest snapshot must not pass
+	// for a whole backup because of the way it was made.
+	if s.info.MetadataOnly && len(s.absent) > 0 && (s.Summary.Blobs > 0 || s.findOther((*Snapshot).wasMadeWithBlobs) != "") {
+		for _, d := range slices.Sorted(maps.Keys(s.absent)) {
+			s.Summary.addMissing(d, "the snapshot was made without blobs, and no other has brought this one")
+		}
 	}
 	return s, nil
 }
 
+// findOther returns the name of the newest other snapshot that accept accepts, or "". accept gets a snapshot
+// that has not been scanned.
+func (s *Snapshot) findOther(accept func(*Snapshot) bool) string {
+	for _, name := range slices.Backward(s.Others) {
+		if accept(&Snapshot{Name: name, directory: s.directory}) {
+			return name
+		}
+	}
+	return ""
+}
+
+func (s *Snapshot) wasMadeWithBlobs() bool {
+	info, err := readInfo(s.dir())
+	return err == nil && !info.MetadataOnly
+}
+
+// FindOtherWhole returns the newest other snapshot that can restore every image, or "".
+func (s *Snapshot) FindOtherWhole() string {
+	return s.findOther(func(other *Snapshot) bool { return other.scanBlobsAndSummarize() == nil && other.isWhole() })
+}
+
+// isWhole reports whether the directory has the blobs of all of the snapshot's images.
+func (s *Snapshot) isWhole() bool { return len(s.absent) == 0 && s.Summary.Lost == 0 }
+
+// FindGaps sets s.Summary.Gaps, and the repositories of the missing blobs.
+func (s *Snapshot) FindGaps() error {
+	if len(s.absent) == 0 {
+		return nil
+	}
+	metadata, err := s.OpenMetadata()
+	if err != nil {
+		return err
+	}
+	defer metadata.Close()
+	s.Summary.Gaps, err = findGaps(metadata, func(d digest.Digest, _ bool) bool { return s.absent[d] }, s.Summary.Missing)
+	return err
+}
+
 func (s *Snapshot) dir() string { return filepath.Join(s.directory, snapshotsDir, s.Name) }
 
-// scanBlobsAndSummarize checks which of the blobs in the snapshot's metadata are on disk, and sets s.blobs
-// and s.Summary. The summary recorded at backup time may be out of date: later backups add blobs that were
+// scanBlobsAndSummarize checks which of the blobs in the snapshot's metadata are on disk, and sets the
+// fields of s accordingly. The summary recorded at backup time may be out of date: later backups add blobs that were
 // missing, and files get lost.
 func (s *Snapshot) scanBlobsAndSummarize() error {
 	info, infoErr := readInfo(s.dir())
@@ -102,26 +155,76 @@ func (s *Snapshot) scanBlobsAndSummarize() error {
 	if err := errors.Join(infoErr, err); err != nil {
 		return err
 	}
+	for _, d := range info.LastCopies {
+		blobs = append(blobs, state.BackupBlob{Digest: d})
+	}
+	s.info, s.absent = info, map[digest.Digest]bool{}
+	sizes, err := s.statBlobs(blobs)
+	if err != nil {
+		return err
+	}
 	s.Summary = Summary{Metadata: info.Metadata, BackupReport: admin.BackupReport{Stale: info.Stale, CurrentAsOf: info.CurrentAsOf}}
 	omitted := 0 // absent blobs of info.Deleted, which may have been lost without a mark in the metadata
 	for _, blob := range blobs {
-		switch file, err := os.Stat(blobPath(s.directory, blob.Digest)); {
-		case err == nil:
+		switch size, exists := sizes[blob.Digest]; {
+		case exists:
 			s.blobs = append(s.blobs, blob.Digest)
-			s.Summary.Blobs, s.Summary.Bytes = s.Summary.Blobs+1, s.Summary.Bytes+file.Size()
-		case !errors.Is(err, fs.ErrNotExist):
-			return err
+			s.Summary.Blobs, s.Summary.Bytes = s.Summary.Blobs+1, s.Summary.Bytes+size
 		case blob.Lost:
 			s.Summary.Lost++
+			s.absent[blob.Digest] = true
 		case info.MetadataOnly:
+			s.absent[blob.Digest] = true
 		case !slices.Contains(info.Deleted, blob.Digest):
-			s.Summary.addMissing(blob.Digest, "it is not in the directory")
+			s.absent[blob.Digest] = true
+			s.Summary.addMissing(blob.Digest, reasonAbsent)
 		default:
 			omitted++
 		}
 	}
 	s.Summary.Lost = max(s.Summary.Lost, min(info.Lost, s.Summary.Lost+omitted))
 	return nil
+}
+
+// reasonAbsent is why a blob that statBlobs omits is missing.
+const reasonAbsent = "it is not in the directory, or has the wrong size"
+
+// statBlobs returns the sizes of the files of blobs. It omits a file whose size differs from that in the metadata,
+// as after an interrupted copy of the directory.
+func (s *Snapshot) statBlobs(blobs []state.BackupBlob) (map[digest.Digest]int64, error) {
+	sizes, total := map[digest.Digest]int64{}, int64(0)
+	for _, blob := range blobs {
+		if file, err := os.Stat(blobPath(s.directory, blob.Digest)); err == nil {
+			sizes[blob.Digest], total = file.Size(), total+file.Size()
+		} else if !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+	}
+	if total == s.info.Bytes && !s.info.MetadataOnly { // the backup compared the sizes, which spares a second reading of the metadata
+		return sizes, nil
+	}
+	metadata, err := s.OpenMetadata()
+	if err != nil {
+		return nil, err
+	}
+	defer metadata.Close()
+	err = state.VisitBackupRepositories(metadata, func(string) bool { return true }, func(_ string, r state.BackupRepository) {
+		for d, size := range r.Blobs {
+			if stored, exists := sizes[d]; exists && stored != size && !s.matchesDigest(d) { // Prune deletes what is omitted here
+				delete(sizes, d)
+			}
+		}
+	})
+	return sizes, explainMetadataError(err)
+}
+
+func (s *Snapshot) matchesDigest(d digest.Digest) bool {
+	content, err := s.OpenBlob(d)
+	if err != nil {
+		return false
+	}
+	defer content.Close()
+	return copyVerified(io.Discard, content, d) == nil
 }
 
 // OpenMetadata implements Source.
@@ -134,10 +237,13 @@ func (s *Snapshot) OpenBlob(d digest.Digest) (io.ReadCloser, error) {
 	return os.Open(blobPath(s.directory, d))
 }
 
-// HasBlob implements Source.
-func (s *Snapshot) HasBlob(d digest.Digest) bool {
-	_, err := os.Stat(blobPath(s.directory, d))
-	return err == nil
+// StatBlob implements Source.
+func (s *Snapshot) StatBlob(d digest.Digest) (size int64, exists bool) {
+	file, err := os.Stat(blobPath(s.directory, d))
+	if err != nil {
+		return 0, false
+	}
+	return file.Size(), true
 }
 
 // WriteArchive writes the snapshot as an archive that every release restores. The caller decides

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/opencontainers/go-digest"
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
@@ -37,11 +38,13 @@ func BackupCommand() *cobra.Command {
 		Long: `Back up the metadata to a tar archive: repositories, tags, manifests, accounts, the
 access policy, pins, upstreams and syncs. The backup is a consistent snapshot, and the
 mesh stays in use. With --with-blobs the archive also contains the blobs, except for
-layers that are only cached from an upstream. The file is created only when the backup
+cached layers that an upstream can supply again. The file is created only when the backup
 is complete. With - the archive goes to standard output, and messages to standard error.
 
 With --incremental each run adds a snapshot of the metadata to a directory, and transfers
-only the blobs that the directory lacks, or none with --with-blobs=false.
+only the blobs that the directory lacks, or none with --with-blobs=false. --keep never deletes
+the last snapshot that can restore every image, nor one with blobs for one without.
+--verify fails, and names the snapshots and images, if it cannot repair the directory.
 
 Without a leader, the backup is made from the node's own metadata, with a warning that it
 may be behind. If blobs cannot be read, the command names them and fails, but keeps the
@@ -167,7 +170,8 @@ func (o *backupOptions) printBackup(c *cobra.Command, name string, summary archi
 // incrementalResult is the output of backup --incremental.
 type incrementalResult struct {
 	archive.Added
-	Pruned archive.Pruned `json:"pruned,omitzero"`
+	Pruned  archive.Pruned            `json:"pruned,omitzero"`
+	Damaged []archive.DamagedSnapshot `json:"damaged,omitempty"` // what --verify could not repair
 }
 
 func (o *backupOptions) backUpToDirectory(c *cobra.Command, path string) error {
@@ -183,34 +187,47 @@ func (o *backupOptions) backUpToDirectory(c *cobra.Command, path string) error {
 		return err
 	}
 	defer dir.Close()
+	var removed []digest.Digest
+	if o.verify {
+		if removed, err = o.removeDamagedBlobs(c.Context(), dir); err != nil {
+			return err
+		}
+	}
 	var result incrementalResult
 	if result.Added, err = o.addSnapshot(c.Context(), dir); err != nil {
 		return err
 	}
-	var pruneErr error
+	if !o.withBlobs {
+		if s, err := archive.OpenSnapshot(path, result.Snapshot); err == nil && !s.Summary.IsComplete() {
+			cli.Warnf(c, "snapshot %s cannot restore every image: the directory lacks %s until a backup with blobs", s.Name, cli.Pluralize(s.Summary.MissingTotal, "blob"))
+		}
+	}
+	var pruneErr, verifyErr error
 	if o.keep > 0 {
 		result.Pruned, pruneErr = dir.Prune(o.keep)
 	}
+	if o.verify {
+		result.Damaged, verifyErr = dir.FindDamagedSnapshots(removed)
+	}
 	err = cli.PrintResult(c, o.asJSON, result, printIncrementalResult)
-	return errors.Join(err, o.warnAndCheckComplete(c, result.Summary), pruneErr)
+	return errors.Join(err, o.warnAndCheckComplete(c, result.Summary), pruneErr, verifyErr, reportDamage(c.ErrOrStderr(), result.Damaged))
+}
+
+func (o *backupOptions) removeDamagedBlobs(ctx context.Context, dir *archive.Directory) ([]digest.Digest, error) {
+	bar := progress.On(os.Stderr)
+	damaged, err := dir.RemoveDamaged(ctx, func(blobs, bytes int64) {
+		if bar.Due() {
+			bar.Show(0, 0, fmt.Sprintf("verified %s, %s", cli.Pluralize(blobs, "blob"), cli.FormatSize(bytes)))
+		}
+	})
+	bar.End()
+	for _, d := range damaged {
+		o.Warn(fmt.Sprintf("the directory's copy of %s was damaged, and was deleted; it is fetched again if the mesh still has it", d))
+	}
+	return damaged, err
 }
 
 func (o *backupOptions) addSnapshot(ctx context.Context, dir *archive.Directory) (added archive.Added, err error) {
-	if o.verify {
-		bar := progress.On(os.Stderr)
-		damaged, err := dir.RemoveDamaged(ctx, func(blobs, bytes int64) {
-			if bar.Due() {
-				bar.Show(0, 0, fmt.Sprintf("verified %s, %s", cli.Pluralize(blobs, "blob"), cli.FormatSize(bytes)))
-			}
-		})
-		bar.End()
-		for _, d := range damaged {
-			o.Warn(fmt.Sprintf("the directory's copy of %s was damaged, and was deleted; it is fetched again if the mesh still has it", d))
-		}
-		if err != nil {
-			return added, err
-		}
-	}
 	if !o.withBlobs {
 		err = o.receiveArchive(ctx, nil, func(stream *progressReader) (err error) {
 			added, err = dir.AddMetadata(stream, time.Now())
@@ -242,7 +259,7 @@ func printIncrementalResult(out io.Writer, r incrementalResult) error {
 func (o *backupOptions) warnAndCheckComplete(c *cobra.Command, summary archive.Summary) error {
 	if o.withBlobs {
 		if upstreams, err := o.Client().Upstreams(c.Context()); err == nil && len(upstreams.Upstreams) > 0 {
-			fmt.Fprintln(c.ErrOrStderr(), "note: layers that are only cached from an upstream are not in the backup; pin or sync an image to include it")
+			fmt.Fprintln(c.ErrOrStderr(), "note: layers that are only cached from an upstream are not in the backup while it can supply them; pin or sync an image to include it")
 		}
 	}
 	warnIfStaleOrIncomplete(c.ErrOrStderr(), summary)

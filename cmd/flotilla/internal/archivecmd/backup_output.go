@@ -3,6 +3,7 @@ package archivecmd
 import (
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -10,7 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 )
 
-// maxListedBlobs limits the missing blobs in text output. --json lists more.
+// maxListedBlobs limits the missing blobs, and their images, in text output. --json lists more.
 const maxListedBlobs = 100
 
 // describeContents returns a phrase such as "2.0 KiB of metadata and 3 blobs (1.5 MiB)".
@@ -31,6 +32,36 @@ func warnIfStaleOrIncomplete(out io.Writer, s archive.Summary) {
 		fmt.Fprintf(out, "warning: the backup lacks %s that the mesh had already lost\n", cli.Pluralize(s.Lost, "blob"))
 	}
 	printMissing(out, s.Missing, s.MissingTotal)
+	printGaps(out, s.Gaps)
+}
+
+// printGaps lists up to maxListedBlobs images that lack blobs, one per line.
+func printGaps(out io.Writer, gaps archive.Gaps) {
+	images := gaps.Images[:min(len(gaps.Images), maxListedBlobs)]
+	for _, image := range images {
+		fmt.Fprintln(out, "lacks blobs:", cli.QuoteIfUnprintable(image))
+	}
+	if gaps.ImagesTotal > len(images) {
+		fmt.Fprintf(out, "lacks blobs: %d more; see --json\n", gaps.ImagesTotal-len(images))
+	}
+}
+
+// reportDamage describes the snapshots that --verify could not repair, and returns an error if there are any.
+func reportDamage(out io.Writer, damaged []archive.DamagedSnapshot) error {
+	var names []string
+	for _, s := range damaged {
+		if names = append(names, s.Snapshot); s.Unreadable != "" {
+			fmt.Fprintf(out, "snapshot %s cannot be restored: %s\n", s.Snapshot, s.Unreadable)
+			continue
+		}
+		fmt.Fprintf(out, "snapshot %s lacks %s:\n", s.Snapshot, cli.Pluralize(s.MissingTotal, "blob"))
+		printMissing(out, s.Missing, s.MissingTotal)
+		printGaps(out, s.Gaps)
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return fmt.Errorf("the damage to %s was not repaired: %s; copy what is missing from another backup, or delete them from the folder snapshots", cli.Pluralize(len(names), "snapshot"), strings.Join(names, ", "))
 }
 
 // printMissing lists up to maxListedBlobs missing blobs, one per line, and then prints how many of total were

@@ -19,7 +19,9 @@ import (
 // restoreOptions holds the flags of the restore command.
 type restoreOptions struct {
 	cli.Remote
-	repo, snapshot                         string
+	repos, tags                            []string
+	selection                              archive.Selection // of repos and tags
+	snapshot                               string
 	confirm                                cli.Confirmation
 	asJSON, allowIncomplete, overwriteTags bool
 }
@@ -29,19 +31,22 @@ func RestoreCommand() *cobra.Command {
 	var o restoreOptions
 	c := &cobra.Command{
 		Use:   "restore FILE | - | DIRECTORY",
-		Short: "Restore a backup into a new mesh, or one repository into a mesh that is in use",
-		Long: `Restore a backup into a mesh that has no repositories. The mesh keeps its own identity
-and members. If the archive does not contain the blobs, push them again: until then,
-pulls of them fail. With - the archive is read from standard input. From a directory of
-incremental backups, the newest snapshot is restored, or the one named by --snapshot.
+		Short: "Restore a backup into a new mesh, or some repositories into a mesh that is in use",
+		Long: `Restore a backup into a mesh that has no repositories of its own; mirrored images give
+way. The mesh keeps its own identity and members. If the archive does not contain the
+blobs, push them again: until then, pulls of them fail. With - the archive is read from
+standard input. From a directory of incremental backups, the newest snapshot is restored,
+or the one named by --snapshot.
 
-Upstream passwords are encrypted with the secret of the mesh that made the backup. If
-this mesh has another secret, enter them again with flotilla upstream add. The same
-applies to webhooks and to the client secret of single sign-on; see flotilla status.
+Upstream passwords, the secrets of webhooks and single sign-on, and the key that signs
+bundles are encrypted with the secret of the mesh that made the backup. To keep them, add
+that secret as the second line of this node's secret file, and restart the node, before
+or after the restore. Otherwise enter them again; flotilla status names them.
 
-With --repo only that repository's tags, manifests and blobs are restored, and the mesh
-may be in use. Nothing is deleted. A tag that now points to another image stays, unless
-you add --overwrite-tags; an immutable tag always stays.`,
+With --repo only the tags, manifests and blobs of the matching repositories are restored,
+and the mesh may be in use. --tag narrows that to some images, with their signatures.
+Nothing is deleted. A tag that now points to another image stays, unless you add
+--overwrite-tags; an immutable tag always stays.`,
 		Args: cli.OneArgument("file"),
 		RunE: func(c *cobra.Command, args []string) error { return o.run(c, args[0]) },
 	}
@@ -50,13 +55,14 @@ you add --overwrite-tags; an immutable tag always stays.`,
 	o.confirm.AddFlags(c, "restore; without this flag, the command only shows what it would do")
 	c.Flags().StringVar(&o.snapshot, "snapshot", "", "snapshot of a directory to restore (default: the newest)")
 	c.Flags().BoolVar(&o.allowIncomplete, "allow-incomplete", false, "restore a whole backup although blobs are missing or damaged")
-	c.Flags().StringVar(&o.repo, "repo", "", "restore only this repository, into a mesh that may be in use")
+	c.Flags().StringArrayVar(&o.repos, "repo", nil, "restore only the repositories that match this pattern, into a mesh that may be in use; repeatable")
+	c.Flags().StringArrayVar(&o.tags, "tag", nil, "with --repo: restore only the tags that match this pattern; repeatable (default: all, and the untagged images)")
 	c.Flags().BoolVar(&o.overwriteTags, "overwrite-tags", false, "with --repo: move tags that now point to other images, unless they are immutable")
 	return c
 }
 
 func (o *restoreOptions) run(c *cobra.Command, name string) (err error) {
-	if err := o.checkRepositoryFlags(c); err != nil {
+	if err := o.parseSelection(); err != nil {
 		return err
 	}
 	f := os.Stdin
@@ -76,17 +82,17 @@ func (o *restoreOptions) run(c *cobra.Command, name string) (err error) {
 		return cli.NewUsageError(errors.New("--snapshot needs a directory of incremental backups"))
 	case name == standardStream:
 		return o.restoreStdin(c)
-	case o.repo != "":
+	case len(o.repos) > 0:
 		return o.restoreRepositoryFromFile(c, name, f)
 	}
-	summary, err := checkArchive(f, info.Size())
+	summary, err := o.checkArchive(f, info.Size())
 	if err == nil {
 		_, err = f.Seek(0, io.SeekStart)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	if err := o.confirmFullRestore(c, name, summary); err != nil {
+	if err := o.confirmFullRestore(c, name, preview{Summary: summary}); err != nil {
 		return err
 	}
 	return o.restoreWhole(c, f, info.Size())
@@ -105,16 +111,16 @@ func (o *restoreOptions) restoreStdin(c *cobra.Command) error {
 	stdin := cli.NewCancelableReader(c.Context(), os.Stdin)
 	defer stdin.Close()
 	switch {
-	case o.repo != "":
+	case len(o.repos) > 0:
 		return o.restoreRepositoryFromStream(c, name, stdin)
 	case o.confirm.Yes:
 		return o.restoreWhole(c, stdin, 0)
 	}
-	summary, err := checkArchive(stdin, 0)
+	summary, err := o.checkArchive(stdin, 0)
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	return o.confirmFullRestore(c, name, summary)
+	return o.confirmFullRestore(c, name, preview{Summary: summary})
 }
 
 func (o *restoreOptions) restoreSnapshot(c *cobra.Command, path string) error {
@@ -126,13 +132,21 @@ func (o *restoreOptions) restoreSnapshot(c *cobra.Command, path string) error {
 	if !o.confirm.Yes && len(snapshot.Others) > 0 {
 		fmt.Fprintf(cli.MessageWriter(c, o.asJSON), "Using %s. Others, for --snapshot: %s\n", name, strings.Join(snapshot.Others, ", "))
 	}
-	if o.repo != "" {
-		return o.restoreRepository(c, name, snapshot, snapshot.Summary)
+	if len(o.repos) > 0 {
+		return o.restoreRepositoriesFromSnapshot(c, name, snapshot)
+	}
+	if err := snapshot.FindGaps(); err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	if !snapshot.Summary.IsComplete() || snapshot.Summary.ImagesTotal > 0 {
+		if whole := snapshot.FindOtherWhole(); whole != "" {
+			cli.Warnf(c, "%s cannot restore every image; the newest that can is --snapshot %s", name, whole)
+		}
 	}
 	if !o.confirm.Yes && snapshot.Summary.Blobs > 0 {
-		fmt.Fprintln(cli.MessageWriter(c, o.asJSON), "This preview checks only that the blobs exist. --yes verifies their digests, and refuses a damaged one without --allow-incomplete.")
+		fmt.Fprintln(cli.MessageWriter(c, o.asJSON), "This preview checks only that the blobs exist, and their sizes. --yes verifies their digests, and refuses a damaged one without --allow-incomplete.")
 	}
-	if err := o.confirmFullRestore(c, name, snapshot.Summary); err != nil {
+	if err := o.confirmFullRestore(c, name, preview{Summary: snapshot.Summary, Snapshot: snapshot.Name}); err != nil {
 		return err
 	}
 	stream, w := io.Pipe()
@@ -149,18 +163,30 @@ func (o *restoreOptions) restoreSnapshot(c *cobra.Command, path string) error {
 }
 
 // checkArchive verifies a backup with a progress bar. size is 0 if it is unknown.
-func checkArchive(r io.Reader, size int64) (archive.Summary, error) {
+func (o *restoreOptions) checkArchive(r io.Reader, size int64) (archive.Summary, error) {
 	stream := newProgressReader(r, "checked", size)
 	defer stream.bar.End()
-	return archive.Check(stream, func() {})
+	summary, err := archive.Inspect(stream)
+	if errors.Is(err, archive.ErrUnreadableMetadata) && o.confirm.Yes { // the node decides, because it may be of a later version
+		return summary, nil
+	}
+	return summary, err
+}
+
+// preview is the output of a whole restore without --yes.
+type preview struct {
+	archive.Summary
+	Snapshot string `json:"snapshot,omitempty"` // for a directory
 }
 
 // confirmFullRestore returns nil if the whole backup may be restored. Without --yes it prints a preview and
 // returns an error. An incomplete backup also needs --allow-incomplete.
-func (o *restoreOptions) confirmFullRestore(c *cobra.Command, name string, summary archive.Summary) (err error) {
+func (o *restoreOptions) confirmFullRestore(c *cobra.Command, name string, backup preview) (err error) {
+	summary := backup.Summary
 	if !o.confirm.Yes {
-		err = cmp.Or(cli.PrintResult(c, o.asJSON, summary, func(out io.Writer, summary archive.Summary) error {
-			_, err := fmt.Fprintf(out, "%s holds %s. All of it would be restored into the mesh at %s, which must have no repositories.\n", name, describeContents(summary), o.DisplayServer())
+		err = cmp.Or(cli.PrintResult(c, o.asJSON, backup, func(out io.Writer, _ preview) error {
+			fmt.Fprintf(out, "%s holds %s. All of it would be restored into the mesh at %s, which must have no repositories. Its mirrored images would give way.\n", name, describeContents(summary), o.DisplayServer())
+			_, err := fmt.Fprintln(out, oldSecretAdvice)
 			return err
 		}), cli.ErrNotConfirmed)
 	}
@@ -184,9 +210,14 @@ func (o *restoreOptions) restoreWhole(c *cobra.Command, r io.Reader, size int64)
 		return err
 	}
 	err = cli.PrintResult(c, o.asJSON, got, printRestored)
+	cli.PrintWarnings(c, got.Warnings)
 	o.warnUnreadablePasswords(c)
 	return err
 }
+
+// oldSecretAdvice says how to keep what the mesh of a backup has encrypted.
+const oldSecretAdvice = "Stored passwords and the key that signs bundles need the old mesh's secret. If this mesh has another, " +
+	"add the old one as the second line of one node's secret file, and restart that node."
 
 // warnUnreadablePasswords names the upstreams whose passwords were encrypted with another mesh's
 // secret. The restore may have replaced the account that this command uses; then the upstreams
@@ -195,9 +226,13 @@ func (o *restoreOptions) warnUnreadablePasswords(c *cobra.Command) {
 	list, err := o.Client().Upstreams(c.Context())
 	if err != nil {
 		fmt.Fprintln(c.ErrOrStderr(), "warning: if the backup is from a mesh with another secret, upstream passwords must be entered again; check flotilla upstream list")
+		fmt.Fprintln(c.ErrOrStderr(), oldSecretAdvice)
 		return
 	}
-	cli.PrintWarnings(c, cli.DescribeUnreadablePasswords(list))
+	if warnings := cli.DescribeUnreadablePasswords(list); len(warnings) > 0 {
+		cli.PrintWarnings(c, warnings)
+		fmt.Fprintln(c.ErrOrStderr(), oldSecretAdvice)
+	}
 }
 
 func printRestored(out io.Writer, got admin.Restored) error {

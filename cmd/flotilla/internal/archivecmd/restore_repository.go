@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
+	"strings"
 	"text/tabwriter"
 
 	"github.com/spf13/cobra"
@@ -17,20 +19,27 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
 )
 
-// checkRepositoryFlags validates --repo and --overwrite-tags. An empty --repo is refused, so that an unset
-// shell variable cannot turn the command into a full restore.
-func (o *restoreOptions) checkRepositoryFlags(c *cobra.Command) error {
-	switch hasRepo := c.Flags().Changed("repo"); {
-	case hasRepo && oci.CheckName(o.repo) != nil:
-		return cli.NewUsageError(fmt.Errorf("--repo %q: must be the name of one repository, such as team/app", o.repo))
-	case !hasRepo && o.overwriteTags:
+// parseSelection validates --repo, --tag and --overwrite-tags, and sets o.selection. An empty --repo is refused, so
+// that an unset shell variable cannot turn the command into a full restore.
+func (o *restoreOptions) parseSelection() (err error) {
+	for _, repo := range o.repos {
+		if _, err := oci.ParsePattern(repo); err != nil || !strings.Contains(repo, "*") && oci.CheckName(repo) != nil {
+			return cli.NewUsageError(fmt.Errorf("--repo %q: must be the name of one repository, such as team/app, or a pattern, such as 'team/**'; give tags with --tag", repo))
+		}
+	}
+	switch o.selection, err = archive.NewSelection(o.repos, o.tags); {
+	case err != nil:
+		return cli.NewUsageError(fmt.Errorf("--tag: %w", err))
+	case len(o.repos) == 0 && o.overwriteTags:
 		return cli.NewUsageError(errors.New("--overwrite-tags needs --repo"))
+	case len(o.repos) == 0 && len(o.tags) > 0:
+		return cli.NewUsageError(errors.New("--tag needs --repo"))
 	}
 	return nil
 }
 
-// restoreRepositoryFromStream restores one repository from an archive stream. It first copies the stream to a
-// temporary file, because only the archive's last entry tells which blobs belong to the repository.
+// restoreRepositoryFromStream restores repositories from an archive stream. It first copies the stream to a
+// temporary file, because only the archive's last entry tells which blobs belong to them.
 func (o *restoreOptions) restoreRepositoryFromStream(c *cobra.Command, name string, r io.Reader) error {
 	f, discard, err := copyToTemporaryFile(name, r)
 	if err != nil {
@@ -45,36 +54,69 @@ func (o *restoreOptions) restoreRepositoryFromFile(c *cobra.Command, name string
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	return o.restoreRepository(c, name, file, file.Summary)
+	plans, err := o.planRepositories(c, file, file.Summary)
+	if err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	return o.restoreRepositories(c, name, plans)
 }
 
-func (o *restoreOptions) restoreRepository(c *cobra.Command, name string, source archive.Source, summary archive.Summary) error {
-	plan, err := archive.PlanRepository(c.Context(), o.Client(), source, o.repo, o.overwriteTags)
+// restoreRepositoriesFromSnapshot also names another snapshot if this one lacks what is asked for, or brings no tag
+// back. The newest snapshot is often from after the mistake.
+func (o *restoreOptions) restoreRepositoriesFromSnapshot(c *cobra.Command, name string, snapshot *archive.Snapshot) error {
+	plans, err := o.planRepositories(c, snapshot, snapshot.Summary)
+	if _, isLacking := errors.AsType[*archive.NotInBackupError](err); isLacking {
+		if other := snapshot.FindOtherWith(o.selection); other != "" {
+			return fmt.Errorf("%s: %w; the newest snapshot that has it is --snapshot %s", name, err, other)
+		}
+		return fmt.Errorf("%s: %w; no other snapshot has all that you asked for", name, err)
+	}
 	if err != nil {
 		return err
 	}
-	// The plan counts the missing blobs of this repository, so only staleness is left to report.
+	if idle := slices.DeleteFunc(slices.Clone(plans), createsTag); len(idle) > 0 {
+		if other, tags := snapshot.FindOtherWithMoreTags(o.selection, idle); other != "" {
+			cli.Warnf(c, "%s lacks %s that the mesh lacks too, such as %s; the newest snapshot with such tags is --snapshot %s",
+				name, cli.Pluralize(len(tags), "tag"), cli.QuoteIfUnprintable(strings.Join(tags[:min(len(tags), 3)], ", ")), other)
+		}
+	}
+	return o.restoreRepositories(c, name, plans)
+}
+
+func createsTag(plan *archive.RepositoryRestore) bool {
+	return slices.ContainsFunc(plan.Tags, func(tag archive.TagRestore) bool { return tag.Action == archive.TagCreate })
+}
+
+func (o *restoreOptions) planRepositories(c *cobra.Command, source archive.Source, summary archive.Summary) ([]*archive.RepositoryRestore, error) {
+	plans, refused, err := archive.PlanRepositories(c.Context(), o.Client(), source, o.selection, o.overwriteTags)
+	if err != nil {
+		return nil, err
+	}
+	for _, reason := range refused {
+		cli.Warnf(c, "a repository is left out: %v", reason)
+	}
+	// The plans count the missing blobs of their repositories, so only staleness is left to report.
 	warnIfStaleOrIncomplete(c.ErrOrStderr(), archive.Summary{BackupReport: admin.BackupReport{Stale: summary.Stale, CurrentAsOf: summary.CurrentAsOf}})
+	return plans, nil
+}
+
+func (o *restoreOptions) restoreRepositories(c *cobra.Command, name string, plans []*archive.RepositoryRestore) error {
 	if !o.confirm.Yes {
-		return cmp.Or(cli.PrintResult(c, o.asJSON, plan, func(out io.Writer, plan *archive.RepositoryRestore) error {
+		return cmp.Or(o.printPlans(c, plans, func(out io.Writer, plan *archive.RepositoryRestore) error {
 			fmt.Fprintf(out, "%s holds %s. It would be restored into the mesh at %s.\n", name, describeRepository(plan), o.DisplayServer())
 			if plan.NotInBackup > 0 {
 				fmt.Fprintf(out, "The backup lacks the content of %s; their images are restored only if the mesh still has it.\n", cli.Pluralize(plan.NotInBackup, "blob"))
+				printGaps(out, plan.Gaps)
 			}
 			return printTagActions(out, plan.Tags, false)
 		}), cli.ErrNotConfirmed)
 	}
-	bar, total := progress.On(os.Stderr), plan.Manifests+plan.Blobs
-	err = plan.Apply(c.Context(), func(done int) {
-		if bar.Due() {
-			bar.Show(int64(done), int64(total), fmt.Sprintf("%d of %d blobs and manifests", done, total))
+	for _, plan := range plans {
+		if err := applyWithProgress(c, plan); err != nil {
+			return fmt.Errorf("%s: %w; repeat the command to restore the rest", plan.Repository, err)
 		}
-	})
-	bar.End()
-	if err != nil {
-		return fmt.Errorf("%w; repeat the command to restore the rest", err)
 	}
-	err = cli.PrintResult(c, o.asJSON, plan, func(out io.Writer, result *archive.RepositoryRestore) error {
+	err := o.printPlans(c, plans, func(out io.Writer, result *archive.RepositoryRestore) error {
 		verb := "restored"
 		if len(result.Failed) > 0 {
 			verb = "restored only a part of"
@@ -82,10 +124,41 @@ func (o *restoreOptions) restoreRepository(c *cobra.Command, name string, source
 		fmt.Fprintln(out, verb, describeRepository(result))
 		return printTagActions(out, result.Tags, true)
 	})
-	if printMissing(c.ErrOrStderr(), plan.Failed, len(plan.Failed)); len(plan.Failed) > 0 {
-		return fmt.Errorf("%s is incomplete: images with missing content were skipped; restore them from another backup, or push them again", o.repo)
+	for _, plan := range plans {
+		if printMissing(c.ErrOrStderr(), plan.Failed, len(plan.Failed)); len(plan.Failed) > 0 {
+			err = errors.Join(err, fmt.Errorf("%s is incomplete: images with missing content were skipped; restore them from another backup, or push them again", plan.Repository))
+		}
 	}
 	return err
+}
+
+func applyWithProgress(c *cobra.Command, plan *archive.RepositoryRestore) error {
+	bar, total := progress.On(os.Stderr), plan.Manifests+plan.Blobs
+	defer bar.End()
+	return plan.Apply(c.Context(), func(done int) {
+		if bar.Due() {
+			bar.Show(int64(done), int64(total), fmt.Sprintf("%s: %d of %d blobs and manifests", plan.Repository, done, total))
+		}
+	})
+}
+
+// repositoryList is the output of --repo with a pattern, or with several names.
+type repositoryList struct {
+	Repositories []*archive.RepositoryRestore `json:"repositories"`
+}
+
+// printPlans prints each plan with printText, or all as JSON. The form of that depends on the flags alone, and not on
+// how many repositories match.
+func (o *restoreOptions) printPlans(c *cobra.Command, plans []*archive.RepositoryRestore, printText func(io.Writer, *archive.RepositoryRestore) error) error {
+	if o.selection.IsOneRepository() {
+		return cli.PrintResult(c, o.asJSON, plans[0], printText)
+	}
+	return cli.PrintResult(c, o.asJSON, repositoryList{plans}, func(out io.Writer, _ repositoryList) (err error) {
+		for _, plan := range plans {
+			err = cmp.Or(err, printText(out, plan))
+		}
+		return err
+	})
 }
 
 func describeRepository(r *archive.RepositoryRestore) string {
@@ -118,6 +191,9 @@ func printTagActions(out io.Writer, tags []archive.TagRestore, isDone bool) erro
 	}
 	if listed < len(tags) {
 		fmt.Fprintf(w, "unchanged: %s\n", cli.Pluralize(len(tags)-listed, "tag"))
+	}
+	if len(tags) == 0 {
+		fmt.Fprintln(w, "The backup has no tag in this repository, so none comes back.")
 	}
 	return w.Flush()
 }

@@ -1,0 +1,146 @@
+package archive
+
+import (
+	"archive/tar"
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+func (d *testDirectory) addMetadata(linked string) Added {
+	return must(d.AddMetadata(bytes.NewReader(archiveOf("", linked, admin.BackupReport{})), d.now))
+}
+
+func (d *testDirectory) wantSnapshots(want ...Added) {
+	d.t.Helper()
+	if got := must(listSnapshots(d.path)); !slices.EqualFunc(got, want, func(name string, a Added) bool { return name == a.Snapshot }) {
+		d.t.Errorf("the directory has the snapshots %v, want %v", got, want)
+	}
+}
+
+func TestMetadataAloneReplacesNoSnapshotWithBlobs(t *testing.T) {
+	t.Parallel()
+	d := newTestDirectory(t)
+	full := d.add("old", "old", admin.BackupReport{})
+	var last Added
+	for _, linked := range []string{"", "new", "new"} {
+		last = d.addMetadata(linked)
+		must(d.Prune(1))
+		d.wantSnapshots(full, last)
+	}
+	d.wantBlobs("old")
+	if s := must(OpenSnapshot(d.path, "")); s.Summary.IsComplete() || s.FindOtherWhole() != full.Snapshot {
+		t.Errorf("the newest snapshot: %+v; the newest whole one is %q", s.Summary, s.FindOtherWhole())
+	}
+	last = d.add("new", "new", admin.BackupReport{})
+	must(d.Prune(1))
+	d.wantSnapshots(last)
+	d.wantBlobs("new")
+}
+
+func TestPruneDirectoryWithoutBlobs(t *testing.T) {
+	t.Parallel()
+	d := newTestDirectory(t)
+	damaged := d.addMetadata("a")
+	must(0, os.Truncate(filepath.Join(d.path, snapshotsDir, damaged.Snapshot, metadataFile), 20))
+	second, third := d.addMetadata("a"), d.addMetadata("a")
+	must(d.Prune(2))
+	d.wantSnapshots(second, third)
+}
+
+func TestPruneKeepsTheLastWholeSnapshot(t *testing.T) {
+	t.Parallel()
+	t.Run("the mesh has lost a blob", func(t *testing.T) {
+		d := newTestDirectory(t)
+		d.add("a", "a", admin.BackupReport{})
+		whole := d.add("b", "b", admin.BackupReport{})
+		for range 2 {
+			last := d.add("", "lost", admin.BackupReport{Lost: 1})
+			must(d.Prune(1))
+			d.wantSnapshots(whole, last)
+		}
+		d.wantBlobs("b")
+	})
+	t.Run("the directory has lost a blob", func(t *testing.T) {
+		d := newTestDirectory(t)
+		whole, last := d.add("a", "a", admin.BackupReport{}), d.add("b", "b", admin.BackupReport{})
+		must(0, os.Remove(blobPath(d.path, digest.FromString("b"))))
+		must(d.Prune(1))
+		d.wantSnapshots(whole, last)
+	})
+}
+
+// withLastCopies returns the archive behind a list of these last copies.
+func withLastCopies(archive []byte, blobs ...string) []byte {
+	var list []byte
+	for _, blob := range blobs {
+		list = append(append(list, digest.FromString(blob)...), '\n')
+	}
+	var out bytes.Buffer
+	w := tar.NewWriter(&out)
+	must(0, w.WriteHeader(&tar.Header{Name: admin.BackupLastCopiesEntry, Size: int64(len(list))}))
+	must(w.Write(list))
+	must(0, w.Flush())
+	return append(out.Bytes(), archive...)
+}
+
+func TestDirectoryKeepsLastCopies(t *testing.T) {
+	t.Parallel()
+	d := newTestDirectory(t)
+	for _, sent := range []string{"a mirrored", ""} {
+		added := must(d.Add(bytes.NewReader(withLastCopies(archiveOf(sent, "a", admin.BackupReport{}), "mirrored", "never pulled")), d.now))
+		must(d.Prune(1))
+		d.wantSnapshots(added)
+		d.wantBlobs("a mirrored")
+	}
+	var out bytes.Buffer
+	snapshot := must(OpenSnapshot(d.path, ""))
+	must(0, snapshot.WriteArchive(&out))
+	if s := must(Check(&out, func() {})); s.Blobs != 2 || !snapshot.Summary.IsComplete() {
+		t.Errorf("the snapshot: %+v, as an archive %+v", snapshot.Summary, s)
+	}
+	must(0, os.Remove(blobPath(d.path, digest.FromString("mirrored"))))
+	if must(OpenSnapshot(d.path, "")).Summary.IsComplete() {
+		t.Error("the snapshot is complete without its last copy")
+	}
+}
+
+func TestFindDamagedSnapshots(t *testing.T) {
+	t.Parallel()
+	d := newTestDirectory(t)
+	d.add("a", "a b", lacking("b")) // was never complete
+	d.addMetadata("a c")
+	if damaged := must(d.FindDamagedSnapshots(nil)); len(damaged) > 0 {
+		t.Errorf("without damage: %+v", damaged)
+	}
+	rotten, deleted, unreadable := d.add("x", "x", admin.BackupReport{}), d.add("y", "y", admin.BackupReport{}), d.add("", "a", admin.BackupReport{})
+	must(0, os.WriteFile(blobPath(d.path, digest.FromString("x")), []byte("X"), 0o600))
+	must(0, os.Remove(blobPath(d.path, digest.FromString("y"))))
+	must(0, os.Truncate(filepath.Join(d.path, snapshotsDir, unreadable.Snapshot, metadataFile), 20))
+	damaged := must(d.FindDamagedSnapshots(must(d.RemoveDamaged(t.Context(), func(_, _ int64) {}))))
+	if !slices.EqualFunc(damaged, []Added{rotten, deleted, unreadable}, func(s DamagedSnapshot, a Added) bool { return s.Snapshot == a.Snapshot }) {
+		t.Errorf("damaged: %+v", damaged)
+	}
+	whole, broken := d.add("z", "z", admin.BackupReport{}), d.add("", "z", admin.BackupReport{})
+	must(0, os.Truncate(filepath.Join(d.path, snapshotsDir, broken.Snapshot, metadataFile), 0))
+	if _, err := OpenSnapshot(d.path, ""); err == nil || !strings.Contains(err.Error(), "every image is "+whole.Snapshot) {
+		t.Errorf("the newest snapshot is damaged: %v", err)
+	}
+}
+
+func TestInspectVerifiesTheMetadata(t *testing.T) {
+	t.Parallel()
+	whole := archiveOf("one", "one", admin.BackupReport{})
+	must(Inspect(bytes.NewReader(whole)))
+	if _, err := Inspect(bytes.NewReader(bytes.Replace(whole, []byte("lapp"), []byte("lapq"), 1))); !errors.Is(err, ErrUnreadableMetadata) {
+		t.Errorf("with a changed byte: %v", err)
+	}
+}
