@@ -7,7 +7,7 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/flotilla-credential-provider deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln fuzz cross promises quotas token-server mirror migration bundles web sso monitoring packages installs stories kube kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab repeat-short repeat
+RELEASE_CHECKS ?= vuln fuzz cross promises quotas token-server mirror migration bundles backup-s3 web sso monitoring packages installs stories kube kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab repeat-short repeat
 
 ##@ Every day
 .PHONY: help run build test-quick test lint clean
@@ -109,7 +109,7 @@ edge: ## run a centre and eight edge sites over shaped links and nginx, with fau
 	@deploy/test/edge.sh $(EDGE_CASES)
 
 ##@ Real clients and servers
-.PHONY: tools conformance clients logins token-server sso quotas mirror migration bundles proxies web monitoring helm kube
+.PHONY: tools conformance clients logins token-server sso quotas mirror migration bundles backup-s3 proxies web monitoring helm kube
 
 tools: ## compile the clients and registries that the checks below use
 	@deploy/test/tools.sh conformance crane oras regctl helm cosign containerd ctr registry
@@ -140,6 +140,9 @@ migration: ## migrate from CNCF distribution 2.8 and 3, then pull and push under
 
 bundles: ## read bundles with skopeo and ctr, and import the archives of docker, podman and ctr (as root on Debian)
 	@deploy/test/bundles.sh
+
+backup-s3: ## copy backups to an S3 server with rclone as docs/backup.md says, and restore from there
+	@deploy/test/backup-s3.sh
 
 proxies: ## upload and log in through nginx and haproxy, which end TLS (as root on Debian)
 	@deploy/test/proxies.sh
