@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -17,32 +16,6 @@ var errHelperFailed = errors.New("no account")
 // it was denied, or the credential helper failed.
 func IsAccountFailure(err error) bool {
 	return errors.Is(err, oci.ErrDenied) || errors.Is(err, errHelperFailed)
-}
-
-// IsRefusal reports whether the registry itself, or its token server, denied the request. It is false
-// for the 401 or 403 of a firewall or captive portal, which is an outage.
-func IsRefusal(err error) bool {
-	if a, ok := errors.AsType[*statusError](err); ok {
-		return a.isRefusal && errors.Is(err, oci.ErrDenied)
-	}
-	return IsRefusedLogin(err)
-}
-
-// isRefusalResponse reports whether resp is a 401 or 403 in a form that registries send. It looks
-// only at headers, because the response to a HEAD has no body.
-func isRefusalResponse(resp *http.Response) bool {
-	switch resp.StatusCode {
-	case http.StatusUnauthorized:
-		_, hasChallenge := selectChallenge(resp.Header)
-		return hasChallenge || !isHTML(resp)
-	case http.StatusForbidden:
-		return !isHTML(resp) && (strings.Contains(resp.Header.Get("Content-Type"), "json") || resp.Header.Get("Docker-Distribution-Api-Version") != "")
-	}
-	return false
-}
-
-func isHTML(resp *http.Response) bool {
-	return strings.Contains(strings.ToLower(resp.Header.Get("Content-Type")), "html")
 }
 
 // doWithAnonymousFallback sends q with the configured account. If the account fails, it repeats q with

@@ -30,6 +30,8 @@ func (l credentials) basicAuth() string {
 var (
 	errAccountRequired = errors.New("the registry requires an account, and none is configured")
 	errPasswordRefused = errors.New("the registry refuses the password")
+	// errHelperEmpty is an outage, because ecr-login reports every failure as "credentials not found".
+	errHelperEmpty = errors.New("the credential helper has no credentials for the registry")
 )
 
 // credentialSource supplies the client's credentials. They are either fixed, or come from a
@@ -40,8 +42,9 @@ type credentialSource struct {
 	lock   chan struct{} // holds one token, which guards cached; unlike a mutex, waiting for it can be cancelled
 	cached credentials
 
-	hasSucceeded atomic.Bool // a token server has accepted credentials at least once
-	lockout      atomic.Pointer[lockout]
+	hasSucceeded  atomic.Bool // a token server has accepted credentials at least once
+	isHelperEmpty atomic.Bool // the helper has been asked, and has never had credentials
+	lockout       atomic.Pointer[lockout]
 }
 
 // lockout records credentials that a token server refused. They are not sent again for a while,
@@ -79,8 +82,8 @@ func newCredentialSource(cfg Config, apiHost string) *credentialSource {
 }
 
 // get returns the credentials, which are anonymous if none are configured. If isRefused matches the cached
-// credentials, it runs the credential helper again. It returns errPasswordRefused if only refused credentials
-// are available.
+// credentials, it runs the credential helper again. It returns errPasswordRefused if only those credentials
+// are available, and errHelperEmpty if the helper has stopped giving any.
 func (a *credentialSource) get(ctx context.Context, isRefused func(credentials) bool) (credentials, error) {
 	select {
 	case <-a.lock:
@@ -99,7 +102,11 @@ func (a *credentialSource) get(ctx context.Context, isRefused func(credentials) 
 	if err != nil {
 		return credentials{}, err
 	}
+	if next == (credentials{}) && known {
+		return credentials{}, errHelperEmpty
+	}
 	a.cached = next
+	a.isHelperEmpty.Store(next == credentials{})
 	if isRefused(next) {
 		return credentials{}, errPasswordRefused
 	}

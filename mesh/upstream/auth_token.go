@@ -1,12 +1,14 @@
 package upstream
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -34,7 +36,7 @@ func (t Token) isFresh() bool {
 // client.
 //
 // The argument refused is the value of the last token that the registry rejected, or "". Token
-// returns a different one.
+// returns a different one, unless that value is a password which the registry still accepts.
 type Tokens interface {
 	Token(ctx context.Context, repository, refused string) (Token, error)
 }
@@ -59,6 +61,7 @@ type repoAuth struct {
 	// needsMetadata is set once a challenge has asked for metadataAction. Later tokens keep it, so
 	// that lists and pulls do not replace each other's token.
 	needsMetadata  bool
+	scopeName      string // the repository that sent the challenge, which differs after a redirect; may be empty
 	redirect       redirectToken
 	isPublic       bool      // this client, as a Config.Anonymous, has read the repository
 	anonymousUntil time.Time // see noAccountTTL
@@ -147,10 +150,10 @@ func (r *Registry) Token(ctx context.Context, repository, refused string) (Token
 	if err != nil {
 		return Token{}, err
 	}
-	token, err := r.renewToken(ctx, repository, refused)
-	if err == nil && refused != "" && token.Value == refused {
+	token, isShared, err := r.renewToken(ctx, repository, refused)
+	if err == nil && isShared && refused != "" && token.Value == refused {
 		// This call shared a renewal with a caller that did not know about the refusal.
-		token, err = r.renewToken(ctx, repository, refused)
+		token, _, err = r.renewToken(ctx, repository, refused)
 	}
 	if err != nil {
 		r.recordLoginResult(err)
@@ -158,8 +161,10 @@ func (r *Registry) Token(ctx context.Context, repository, refused string) (Token
 	return token, err
 }
 
-func (r *Registry) renewToken(ctx context.Context, repository, refused string) (Token, error) {
-	return r.renewals.do(ctx, repository, func() (Token, error) {
+func (r *Registry) renewToken(ctx context.Context, repository, refused string) (token Token, isShared bool, err error) {
+	isShared = true
+	token, err = r.renewals.do(ctx, repository, func() (Token, error) {
+		isShared = false
 		known := r.authCache.get(repository)
 		if known.token.isFresh() && known.token.Value != refused {
 			return known.token, nil
@@ -177,6 +182,7 @@ func (r *Registry) renewToken(ctx context.Context, repository, refused string) (
 		r.authCache.update(repository, func(g *repoAuth) { g.token = token })
 		return token, nil
 	})
+	return token, isShared, err
 }
 
 // login obtains a new token by following the registry's last challenge.
@@ -194,21 +200,42 @@ func (r *Registry) login(ctx context.Context, repository, refused string) (Token
 		c = r.authCache.get(repository).challenge
 	}
 	if c.scheme == "basic" {
-		creds, err := r.credentials.get(ctx, func(l credentials) bool { return l.basicAuth() == refused })
-		staysAnonymous := err == nil && r.authCache.get(repository).isUnasked && (creds == credentials{} || creds.user == refreshTokenUser)
-		switch {
-		case staysAnonymous && repository == catalogRepository:
-			return Token{}, r.anonymousCatalogError()
-		case staysAnonymous:
-			return Token{}, nil
-		case err == nil && creds == credentials{}:
-			err = errAccountRequired
-		}
-		if err != nil {
-			return Token{}, r.credentialsError(err)
-		}
-		return Token{Value: creds.basicAuth()}, nil
+		return r.loginWithPassword(ctx, repository, refused)
 	}
+	return r.loginAtTokenServer(ctx, repository, c)
+}
+
+// loginWithPassword returns the token for a registry that takes Basic authentication.
+func (r *Registry) loginWithPassword(ctx context.Context, repository, refused string) (Token, error) {
+	creds, err := r.credentials.get(ctx, func(l credentials) bool { return l.basicAuth() == refused })
+	if errors.Is(err, errPasswordRefused) { // there is no other password, but this one may only lack a permission
+		isRefused, err := r.isRefusedAtRoot(ctx, refused)
+		if err != nil {
+			return Token{}, err
+		}
+		if !isRefused {
+			return Token{Value: refused}, nil
+		}
+	}
+	staysAnonymous := err == nil && r.authCache.get(repository).isUnasked && (creds == credentials{} || creds.user == refreshTokenUser)
+	switch {
+	case staysAnonymous && repository == catalogRepository:
+		return Token{}, r.anonymousCatalogError()
+	case staysAnonymous:
+		return Token{}, nil
+	case err == nil && creds == credentials{} && r.cfg.Helper != "":
+		err = errHelperEmpty
+	case err == nil && creds == credentials{}:
+		err = errAccountRequired
+	}
+	if err != nil {
+		return Token{}, r.credentialsError(err)
+	}
+	return Token{Value: creds.basicAuth()}, nil
+}
+
+// loginAtTokenServer returns a token from the server that c names.
+func (r *Registry) loginAtTokenServer(ctx context.Context, repository string, c challenge) (Token, error) {
 	creds, err := r.credentials.get(ctx, func(l credentials) bool { return r.credentials.isLockedOut(l, repository) })
 	if err != nil {
 		return Token{}, r.credentialsError(err)
@@ -216,7 +243,8 @@ func (r *Registry) login(ctx context.Context, repository, refused string) (Token
 	if repository == catalogRepository && r.hasAccount() && creds == (credentials{}) {
 		return Token{}, r.anonymousCatalogError()
 	}
-	scope := tokenScope(r.remoteName(repository), r.authCache.get(repository).needsMetadata)
+	known := r.authCache.get(repository)
+	scope := tokenScope(cmp.Or(known.scopeName, r.remoteName(repository)), known.needsMetadata)
 	token, err := r.fetchToken(ctx, c, scope, creds)
 	switch {
 	case IsRefusedLogin(err):
@@ -227,11 +255,12 @@ func (r *Registry) login(ctx context.Context, repository, refused string) (Token
 	switch statusCode(err) {
 	case http.StatusUnauthorized, http.StatusForbidden, http.StatusBadRequest:
 		// The helper's password may have expired, so ask the helper for a new one.
-		if other, helperErr := r.credentials.get(ctx, func(l credentials) bool { return l == creds }); helperErr == nil {
-			if repository == catalogRepository && other == (credentials{}) {
-				return Token{}, r.anonymousCatalogError()
-			}
+		other, helperErr := r.credentials.get(ctx, func(l credentials) bool { return l == creds })
+		if helperErr == nil {
 			return r.fetchToken(ctx, c, scope, other)
+		}
+		if !errors.Is(helperErr, errPasswordRefused) {
+			return Token{}, r.credentialsError(helperErr)
 		}
 	}
 	return token, err
@@ -242,7 +271,11 @@ func (r *Registry) credentialsError(err error) error {
 	if errors.Is(err, errAccountRequired) || errors.Is(err, errPasswordRefused) {
 		return oci.ErrDenied.Because("%s requires another account", r.cfg.Host).Wrap(err)
 	}
-	return oci.ErrUnavailable.Because("the credential helper for %s fails", r.cfg.Host).Wrap(fmt.Errorf("%w: %w", errHelperFailed, err))
+	failure := "fails"
+	if errors.Is(err, errHelperEmpty) {
+		failure = "fails, or has no credentials"
+	}
+	return oci.ErrUnavailable.Because("the credential helper for %s %s", r.cfg.Host, failure).Wrap(fmt.Errorf("%w: %w", errHelperFailed, err))
 }
 
 // probeChallenge makes the registry send its challenge, with a request that does not count as a
@@ -286,8 +319,12 @@ func (r *Registry) storeChallenge(ctx context.Context, repository string, resp *
 			return oci.ErrDenied.Because("%s does not say how to log in", r.cfg.Host)
 		}
 	}
-	_, actions := c.firstRepository()
+	name, actions := c.firstRepository()
+	if oci.CheckName(name) != nil || !strings.HasSuffix(path.Dir(path.Dir(resp.Request.URL.Path)), "/v2/"+name) {
+		name = "" // a challenge cannot ask for another repository than the one that has sent it
+	}
 	r.authCache.update(repository, func(g *repoAuth) {
+		g.scopeName = name
 		g.challenge, g.isUnasked, g.needsMetadata = c, false, g.needsMetadata || slices.Contains(actions, metadataAction)
 	})
 	return nil
@@ -302,7 +339,7 @@ func (r *Registry) fetchToken(ctx context.Context, c challenge, scope string, cr
 	}
 	defer release()
 	resp, err := r.sendTokenRequest(ctx, c, scope, creds)
-	if err == nil && resp.StatusCode == http.StatusBadRequest && scope == catalogScope { // Quay lists for a token without a scope
+	if err == nil && r.mayRefuseOnlyScope(resp, scope, creds) {
 		drainAndClose(resp)
 		resp, err = r.sendTokenRequest(ctx, c, "", creds)
 	}
@@ -322,6 +359,17 @@ func (r *Registry) fetchToken(ctx context.Context, c challenge, scope string, cr
 		return Token{}, oci.ErrUnavailable.Because("the token server of %s gives no token", r.cfg.Host).Wrap(err)
 	}
 	return token, nil
+}
+
+// mayRefuseOnlyScope reports whether a token server that has answered resp may grant a token without a scope.
+// Quay answers the catalog's scope with 400, and lists for such a token. Others answer 401 for a scope that
+// the account lacks, which must not count as a wrong password. A password that has never worked is not
+// repeated for each repository, because registries lock out accounts that keep failing.
+func (r *Registry) mayRefuseOnlyScope(resp *http.Response, scope string, creds credentials) bool {
+	if resp.StatusCode == http.StatusUnauthorized && creds != (credentials{}) {
+		return scope == catalogScope || r.credentials.hasSucceeded.Load()
+	}
+	return resp.StatusCode == http.StatusBadRequest && scope == catalogScope
 }
 
 // sendTokenRequest returns the token server's response. It follows redirects only within that
@@ -351,8 +399,13 @@ func (r *Registry) sendTokenRequest(ctx context.Context, c challenge, scope stri
 // tokenServerError converts a token server's response that is not 200 into an error.
 func (r *Registry) tokenServerError(resp *http.Response) error {
 	_, _, hasPassword := resp.Request.BasicAuth()
-	a := &statusError{status: resp.StatusCode, isTokenServer: true, isRefusal: isRefusalResponse(resp), retryAt: ParseRetryAfter(resp.Header, time.Now())}
-	a.isLoginRefused = a.isRefusal && a.status == http.StatusUnauthorized && (hasPassword || resp.Request.Method == http.MethodPost)
+	a := &statusError{status: resp.StatusCode, isTokenServer: true, retryAt: ParseRetryAfter(resp.Header, time.Now())}
+	if isRefusalResponse(resp) {
+		a.refused = refusedRepository
+		if a.status == http.StatusUnauthorized && (hasPassword || resp.Request.Method == http.MethodPost) {
+			a.refused = refusedLogin
+		}
+	}
 	switch {
 	case a.status == http.StatusTooManyRequests || !a.retryAt.IsZero():
 		return oci.ErrTooManyRequests.Because("the token server of %s asks to wait", r.cfg.Host).After(time.Until(a.retryAt)).Wrap(a)

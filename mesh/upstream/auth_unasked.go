@@ -71,18 +71,10 @@ func (r *Registry) storeUnaskedChallenge(ctx context.Context, repository string)
 // fetchRootChallenge returns the challenge of /v2/, or the zero value. It ignores that of another host
 // behind a redirect, whose token server must not get the password.
 func (r *Registry) fetchRootChallenge(ctx context.Context) (c challenge, err error) {
-	u := *r.base
-	u.Path += "/v2/"
-	q := request{method: http.MethodGet, url: &u, notFound: oci.ErrNotFound}
-	resp, err := r.sendWithRedirects(ctx, q, "")
+	resp, err := r.getRoot(ctx, "")
 	if err != nil {
-		return c, r.unreachableError(err)
-	}
-	if resp.StatusCode == http.StatusTooManyRequests || resp.StatusCode >= http.StatusInternalServerError {
-		_, err := r.checkResponse(resp, q)
 		return c, err
 	}
-	drainAndClose(resp)
 	if r.transport.isRegistryURL(resp.Request.URL) {
 		c, _ = selectChallenge(resp.Header)
 	}

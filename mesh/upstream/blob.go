@@ -55,7 +55,7 @@ func (r *Registry) HeadBlob(ctx context.Context, repository string, d digest.Dig
 // answers 401 to every HEAD for a blob, and some storage signs its URLs only for GET.
 func shouldRetryHeadAsGet(err error) bool {
 	switch statusCode(err) {
-	case http.StatusUnauthorized, http.StatusForbidden, http.StatusMethodNotAllowed, http.StatusNotImplemented:
+	case http.StatusUnauthorized, http.StatusForbidden, http.StatusMethodNotAllowed, http.StatusPreconditionFailed, http.StatusNotImplemented:
 		return !IsRefusedLogin(err) && !isFromTokenServer(err)
 	}
 	return false

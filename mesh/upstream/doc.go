@@ -11,8 +11,9 @@
 //	auth_challenge.go    parsing WWW-Authenticate
 //	auth_unasked.go      logging in at a registry that sends no challenge
 //	auth_redirect.go     anonymous tokens for a registry to which requests are redirected
-//	auth_anonymous.go    what counts as a refusal, and repeating a request without the account
+//	auth_anonymous.go    repeating a request without the account
 //	auth_credentials.go  passwords and Docker credential helpers
+//	refusal.go           whether a login, a repository, an operation or an image was refused
 //	ratelimit.go         remaining pulls and Retry-After
 //	ratelimit_retry.go   back-off and retries after a 429
 //	mesh_detect.go       whether the registry is another mesh, which can send deltas

@@ -17,16 +17,15 @@ import (
 
 // statusError describes an HTTP error response. It is the wrapped cause of the oci error.
 type statusError struct {
-	status         int
-	retryAt        time.Time // from Retry-After; zero if that header is absent
-	message        string
-	isLoginRefused bool // the token server refused the password
-	isTokenServer  bool
-	isRefusal      bool // see IsRefusal
-	isOtherHost    bool // the response came from a host to which the registry had referred
-	isWebPage      bool // see errWebPage
-	isMeshVerdict  bool // an upstream mesh cannot serve this name, which says nothing about its others
-	isPullLimit    bool // the registry reported that no pulls are left, which a short wait does not change
+	status        int
+	retryAt       time.Time // from Retry-After; zero if that header is absent
+	message       string
+	refused       refusal // refusedRepository until explainRefusal knows better
+	isTokenServer bool
+	isOtherHost   bool // the response came from a host to which the registry had referred
+	isWebPage     bool // see errWebPage
+	isMeshVerdict bool // an upstream mesh cannot serve this name, which says nothing about its others
+	isPullLimit   bool // the registry reported that no pulls are left, which a short wait does not change
 }
 
 // Is reports where the response came from, if target is errOtherHost or errWebPage.
@@ -66,6 +65,9 @@ func (a *statusError) Error() string {
 	return fmt.Sprintf("the answer was %d %s: %q", a.status, http.StatusText(a.status), a.message)
 }
 
+// reason returns the registry's message in a form that clients may see.
+func (a *statusError) reason() string { return stripUnprintable(cmp.Or(a.message, "no reason given")) }
+
 // RetryAfter returns the remaining wait that the registry requested in the response behind err, or
 // 0.
 func RetryAfter(err error) time.Duration {
@@ -94,19 +96,6 @@ func IsSilent(err error) bool {
 	return false
 }
 
-// IsRefusedLogin reports whether err means that the registry refused the credentials, or requires
-// credentials and none are configured.
-func IsRefusedLogin(err error) bool {
-	a := (*statusError)(nil)
-	return errors.Is(err, errPasswordRefused) || errors.Is(err, errAccountRequired) || errors.As(err, &a) && a.isLoginRefused
-}
-
-// IsRepositoryDenied reports whether the registry or its token server denied a repository although it
-// did not refuse the credentials. Many registries answer so for a repository that does not exist.
-func IsRepositoryDenied(err error) bool {
-	return IsRefusal(err) && !IsRefusedLogin(err)
-}
-
 // statusCode returns the HTTP status of the response behind err, or 0.
 func statusCode(err error) int {
 	if a := (*statusError)(nil); errors.As(err, &a) {
@@ -117,7 +106,7 @@ func statusCode(err error) int {
 
 // checkResponse returns resp if it is successful, and otherwise closes it and returns an oci error.
 // The registry's own message goes into the cause, which is logged but not shown to clients. Only a
-// mesh's reason for a 503 is passed on.
+// mesh's reason for a 503, and the reason for a refused image, are passed on.
 func (r *Registry) checkResponse(resp *http.Response, q request) (*http.Response, error) {
 	if resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusPartialContent || isDelta(resp) && len(q.deltaHeader) > 0 {
 		return resp, nil
@@ -126,20 +115,28 @@ func (r *Registry) checkResponse(resp *http.Response, q request) (*http.Response
 	isRegistry := r.transport.isRegistryURL(resp.Request.URL)
 	remaining, _, hasLimit := parseRateLimit(resp.Header.Get("RateLimit-Remaining"))
 	a.isOtherHost, a.isMeshVerdict, a.isPullLimit = !isRegistry, isRegistry && isMeshVerdict(resp), hasLimit && remaining == 0 && a.retryAt.IsZero()
-	a.isRefusal = isRegistry && isRefusalResponse(resp)
+	isPolicyViolation := a.status == http.StatusPreconditionFailed && q.kind == "manifests" && hasRegistryHeaders(resp) // Harbor's
+	if isRegistry && (isRefusalResponse(resp) || isPolicyViolation) {
+		a.refused = refusedRepository
+	}
 	a.isWebPage = a.status/100 == 4 && a.status != http.StatusRequestTimeout && r.isFromWebHost(resp)
 	switch {
 	case a.status == http.StatusNotFound:
 		return nil, q.notFound.Wrap(a)
 	case a.isMeshVerdict:
-		return nil, oci.ErrUnavailable.Because("%s cannot serve it now: %s", r.cfg.Host, stripUnprintable(cmp.Or(a.message, "no reason given"))).After(time.Until(a.retryAt)).Wrap(a)
+		return nil, oci.ErrUnavailable.Because("%s cannot serve it now: %s", r.cfg.Host, a.reason()).After(time.Until(a.retryAt)).Wrap(a)
 	case a.status == http.StatusTooManyRequests || !a.retryAt.IsZero():
 		return nil, oci.ErrTooManyRequests.Because("%s asks to wait", r.cfg.Host).After(time.Until(a.retryAt)).Wrap(a)
-	case isRegistry && (a.status == http.StatusUnauthorized || a.status == http.StatusForbidden):
-		// Some registries also answer 401 or 403 for a repository that does not exist.
-		return nil, oci.ErrDenied.Because("%s does not have %s, or not for this account", r.cfg.Host, q.repository).Wrap(a)
+	case isRegistry && (a.status == http.StatusUnauthorized || a.status == http.StatusForbidden || isPolicyViolation):
+		return nil, r.deniedRepositoryError(q, a)
 	}
 	return nil, oci.ErrUnavailable.Because("%s answered %d", r.cfg.Host, a.status).Wrap(a)
+}
+
+// deniedRepositoryError names both causes, because some registries also answer 401 or 403 for a repository
+// that does not exist.
+func (r *Registry) deniedRepositoryError(q request, a *statusError) error {
+	return oci.ErrDenied.Because("%s does not have %s, or not for this account", r.cfg.Host, q.repository).Wrap(a)
 }
 
 // stripUnprintable removes control characters and invalid bytes from an upstream's text.
@@ -182,8 +179,11 @@ func (r *Registry) badResponseError(err error) error {
 	return oci.ErrUnavailable.Because("%s sent an answer that cannot be used", r.cfg.Host).Wrap(err)
 }
 
-// maxErrorBody is the most bytes that are read from an error response.
-const maxErrorBody = 64 << 10
+// Limits on an error response, in bytes.
+const (
+	maxErrorBody    = 64 << 10
+	maxErrorMessage = 500 // Xray gives its reason after the path of the file, which has a digest
+)
 
 // readErrorMessage closes resp, and returns the start of its first error message. It returns "" if
 // the body is not in the specification's format.
@@ -195,5 +195,5 @@ func readErrorMessage(resp *http.Response) string {
 	if err != nil || json.Unmarshal(body, &list) != nil || len(list.Errors) == 0 {
 		return ""
 	}
-	return list.Errors[0].Message[:min(200, len(list.Errors[0].Message))]
+	return list.Errors[0].Message[:min(maxErrorMessage, len(list.Errors[0].Message))]
 }

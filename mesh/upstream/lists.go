@@ -20,9 +20,10 @@ import (
 
 // Limits of a list. The byte limits cover all pages together.
 const (
-	pageSize     = 1000 // Amazon ECR refuses larger pages
-	maxTags      = 1_000_000
-	maxReferrers = 10_000
+	pageSize      = 1000 // Amazon ECR refuses larger pages
+	maxTags       = 1_000_000
+	maxReferrers  = 10_000
+	maxEmptyPages = 1000 // in a row
 
 	// maxNameListBytes is large because Google sends a description of each tag with the list.
 	maxNameListBytes = 64 << 20
@@ -86,6 +87,7 @@ func (r *Registry) yieldNames(ctx context.Context, q request, limit int, yield f
 			}
 			switch {
 			case entries <= limit && (seen[name] || validate(name) != nil):
+				page.hasSeen = page.hasSeen || seen[name]
 				return nil
 			case entries > limit || len(seen) == limit:
 				return fmt.Errorf("more than %d names", limit)
@@ -110,65 +112,112 @@ func (r *Registry) yieldNames(ctx context.Context, q request, limit int, yield f
 
 var errIterationStopped = errors.New("the caller has enough")
 
-// pageResult says whether a list may continue after a page.
+// pageResult says whether and where a list continues after a page.
 type pageResult struct {
-	hasNew    bool   // the page had an entry that no earlier one had
-	fullAfter string // the last name of a page with exactly pageSize names; otherwise ""
+	hasNew    bool     // the page had an entry that no earlier one had
+	hasSeen   bool     // the page had an entry of an earlier one
+	fullAfter string   // the last name of a page with exactly pageSize names; otherwise ""
+	link      *url.URL // the target of the Link header; nil without one
 }
 
-// forEachPage passes each page of a list to handlePage, until there is no next page or handlePage
-// reports that a page had nothing new. All pages together may have maxBytes. The specification lets
-// a registry omit the Link header, so a full page without one is followed by a request with "last".
+func (p pageResult) isRepeat() bool { return p.hasSeen && !p.hasNew }
+
+// forEachPage passes each page of a list to handlePage, until there is no next page or one only repeats
+// earlier ones. An empty page does not end the list, because registries apply permissions after paging. All
+// pages together may have maxBytes. The specification lets a registry omit the Link header, so a full page
+// without one is followed by a request with "last".
 func (r *Registry) forEachPage(ctx context.Context, q request, maxBytes int64, handlePage func([]byte) (pageResult, error)) error {
-	first := *q.url
-	hasBrokenLinks := false // Artifactory's links omit a part of the repository's path
-	hasLinks, isGuess := false, false
-	for remaining := maxBytes; ; {
-		resp, err := r.doWithAnonymousFallback(ctx, q)
-		if q.url.Path != first.Path && (errors.Is(err, q.notFound) || errors.Is(err, oci.ErrDenied)) {
-			hasBrokenLinks = true
-			q.url.Path, q.url.RawPath = first.Path, first.RawPath
-			resp, err = r.doWithAnonymousFallback(ctx, q)
-		}
-		if s := statusCode(err); isGuess && (s == http.StatusBadRequest || s == http.StatusNotFound || s == http.StatusMethodNotAllowed) {
-			return nil // the registry takes only its own page tokens, so the list has ended
-		}
-		if err != nil {
-			return err
-		}
-		body, err := readBody(resp, remaining) // frees the request slot first: handlePage may send requests of its own
-		remaining -= int64(len(body))
-		var page pageResult
-		isComplete := err == nil
-		if isComplete {
-			page, err = handlePage(body)
+	p := pageReader{r: r, first: q, maxBytes: maxBytes, handlePage: handlePage}
+	page, err := p.read(ctx, q.url)
+	// A caller could only start again, and would meet the rate limit at the same page each time.
+	ctx = withDefaultRateLimitRetries(ctx, maxRetryAfter)
+	var followed url.URL
+	for emptyPages := 0; err == nil && !page.isRepeat(); {
+		if emptyPages++; page.hasNew {
+			emptyPages = 0
 		}
 		switch {
-		case errors.Is(err, errIterationStopped):
-			return err
-		case errors.Is(err, errTooLong):
-			return oci.ErrUnavailable.Because("%s sent a list of more than %d MiB", r.cfg.Host, maxBytes>>20)
-		case err != nil && isComplete && r.isFromWebHost(resp):
-			return r.badResponseError(errors.Join(errOtherHost, errWebPage, err))
-		case err != nil && !r.transport.isRegistryURL(resp.Request.URL):
-			return r.badResponseError(errors.Join(errOtherHost, err))
-		case err != nil:
-			return r.badResponseError(err)
-		}
-		next, ok := nextPageURL(resp.Request.URL, resp.Header)
-		hasLinks = hasLinks || ok
-		if isGuess = !hasLinks && page.fullAfter != ""; isGuess {
-			next = new(first)
-			next.RawQuery = url.Values{"n": {strconv.Itoa(pageSize)}, "last": {page.fullAfter}}.Encode()
-		}
-		if next == nil || !page.hasNew {
+		case emptyPages > maxEmptyPages:
+			return r.badResponseError(fmt.Errorf("more than %d empty pages in a row", maxEmptyPages))
+		case page.link != nil && (page.hasNew || *page.link != followed):
+			followed = *page.link
+			page, err = p.follow(ctx, page.link)
+		case page.link == nil && followed == url.URL{} && page.hasNew && page.fullAfter != "":
+			page, err = p.read(ctx, p.withQuery(url.Values{"n": {strconv.Itoa(pageSize)}, "last": {page.fullAfter}}.Encode()))
+			if isUnknownPage(err) {
+				return nil // the registry takes only its own page tokens, so the list has ended
+			}
+		default:
 			return nil
 		}
-		if hasBrokenLinks {
-			next.Path, next.RawPath = first.Path, first.RawPath
+		if isUnknownPage(err) { // callers would take the status for a list that does not exist
+			return oci.ErrUnavailable.Because("%s does not send the next page of a list: it answered %d", r.cfg.Host, statusCode(err))
 		}
-		q.url = next
 	}
+	return err
+}
+
+func isUnknownPage(err error) bool {
+	s := statusCode(err)
+	return !isFromTokenServer(err) && (s == http.StatusBadRequest || s == http.StatusNotFound || s == http.StatusMethodNotAllowed)
+}
+
+// pageReader reads the pages of one list.
+type pageReader struct {
+	r          *Registry
+	first      request
+	maxBytes   int64
+	bytesRead  int64
+	handlePage func([]byte) (pageResult, error)
+}
+
+// withQuery returns the URL of the first page with another query.
+func (p *pageReader) withQuery(query string) *url.URL {
+	u := *p.first.url
+	u.RawQuery = query
+	return &u
+}
+
+// follow reads the page that link names. It takes only the query from link, because registries get the rest
+// wrong: Artifactory omits a part of the path, Nexus adds one, and behind a proxy they name an internal host or
+// omit the port. Only if the query does not lead on is link requested as it is.
+func (p *pageReader) follow(ctx context.Context, link *url.URL) (pageResult, error) {
+	own := p.withQuery(link.RawQuery)
+	page, err := p.read(ctx, own)
+	if (isUnknownPage(err) || err == nil && page.isRepeat() && page.link != nil) && own.String() != link.String() {
+		return p.read(ctx, link)
+	}
+	return page, err
+}
+
+// read passes the page at u to handlePage.
+func (p *pageReader) read(ctx context.Context, u *url.URL) (page pageResult, err error) {
+	r, q := p.r, p.first
+	q.url = u
+	resp, err := r.doWithAnonymousFallback(ctx, q)
+	if err != nil {
+		return page, err
+	}
+	body, err := readBody(resp, p.maxBytes-p.bytesRead) // frees the request slot first: handlePage may send requests of its own
+	p.bytesRead += int64(len(body))
+	isComplete := err == nil
+	if isComplete {
+		page, err = p.handlePage(body)
+	}
+	switch {
+	case errors.Is(err, errIterationStopped):
+		return page, err
+	case errors.Is(err, errTooLong):
+		return page, oci.ErrUnavailable.Because("%s sent a list of more than %d MiB", r.cfg.Host, p.maxBytes>>20)
+	case err != nil && isComplete && r.isFromWebHost(resp):
+		return page, r.badResponseError(errors.Join(errOtherHost, errWebPage, err))
+	case err != nil && !r.transport.isRegistryURL(resp.Request.URL):
+		return page, r.badResponseError(errors.Join(errOtherHost, err))
+	case err != nil:
+		return page, r.badResponseError(err)
+	}
+	page.link, _ = nextPageURL(resp.Request.URL, resp.Header)
+	return page, nil
 }
 
 // nextPageURL returns the target of the "next" Link header, resolved against the request URL u.
@@ -236,14 +285,17 @@ func (r *Registry) Referrers(ctx context.Context, repository string, d digest.Di
 		if len(all) > maxReferrers {
 			return pageResult{}, fmt.Errorf("more than %d referrers", maxReferrers)
 		}
-		return pageResult{hasNew: len(all) > before}, err
+		return pageResult{hasNew: len(all) > before, hasSeen: len(all)-before < len(page)}, err
 	})
+	if len(all) > 0 { // the API exists, so the tag cannot replace its later pages
+		return all, err
+	}
 	switch statusCode(err) {
 	case http.StatusNotFound, http.StatusBadRequest, http.StatusMethodNotAllowed, http.StatusNotAcceptable, http.StatusNotImplemented:
 		return r.referrersFromTag(ctx, repository, d)
 	}
 	// Older versions of Harbor answer 401 for the unknown route, and GitHub redirects it to a web page.
-	if len(all) == 0 && (errors.Is(err, oci.ErrDenied) && !isFromTokenServer(err) || errors.Is(err, errWebPage)) {
+	if errors.Is(err, oci.ErrDenied) && !isFromTokenServer(err) || errors.Is(err, errWebPage) {
 		return r.referrersFromTag(ctx, repository, d)
 	}
 	return all, err

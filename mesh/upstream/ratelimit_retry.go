@@ -26,6 +26,14 @@ func WithRateLimitRetries(ctx context.Context, window time.Duration) context.Con
 	return context.WithValue(ctx, retryWindowKey{}, window)
 }
 
+// withDefaultRateLimitRetries is WithRateLimitRetries, unless ctx already has a window.
+func withDefaultRateLimitRetries(ctx context.Context, window time.Duration) context.Context {
+	if ctx.Value(retryWindowKey{}) != nil {
+		return ctx
+	}
+	return WithRateLimitRetries(ctx, window)
+}
+
 // doWithRateLimitRetries sends q. After a 429 it backs off and retries, as long as the next attempt falls
 // within the retry window in ctx. Without a window it makes one attempt.
 func (r *Registry) doWithRateLimitRetries(ctx context.Context, q request) (*http.Response, error) {

@@ -71,8 +71,8 @@ type Config struct {
 }
 
 // Registry is a client of one registry. It is safe for concurrent use and stores nothing on disk. It
-// repeats a request only if a new token may help, or as WithRateLimitRetries allows; other retries
-// are up to the caller.
+// repeats a request only if a new token may help, as WithRateLimitRetries allows, or to continue a list
+// after a rate limit; other retries are up to the caller.
 //
 // Its errors are those of api/oci. Missing content is ErrManifestUnknown, ErrBlobUnknown or
 // ErrNameUnknown. Forbidden or hidden content is ErrDenied. A rate limit is ErrTooManyRequests, for
@@ -196,8 +196,9 @@ func (r *Registry) Head(ctx context.Context, repository, reference string) (oci.
 	}
 	return r.heads.do(ctx, r.flightKey(ctx, q), func() (oci.Descriptor, error) {
 		resp, err := r.doWithAnonymousFallback(ctx, q)
-		// A mesh's reason for a 503 is in the body, which a HEAD does not get.
-		if s := statusCode(err); s == http.StatusMethodNotAllowed || s == http.StatusNotImplemented || isMeshVerdictError(err) {
+		// The reason for a mesh's 503 or for a refusal is in the body, which a HEAD does not get. A 401 holds
+		// for the whole repository.
+		if s := statusCode(err); isMeshVerdictError(err) || s != http.StatusUnauthorized && shouldRetryHeadAsGet(err) {
 			return r.headByGet(ctx, repository, reference)
 		} else if err != nil {
 			return oci.Descriptor{}, err

@@ -82,9 +82,15 @@ func (r *Registry) newManifestRequest(method, repository, reference string) (req
 	return q, ref, err
 }
 
-// doWithAuth sends q with the repository's cached token, and retries with a new token if that is
-// refused. It returns only successful responses, whose body the caller must close.
+// doWithAuth sends q with the account. It returns only successful responses, whose body the caller must close.
 func (r *Registry) doWithAuth(ctx context.Context, q request) (*http.Response, error) {
+	resp, token, err := r.sendWithAuth(ctx, q)
+	return resp, r.explainRefusal(ctx, q, token, err)
+}
+
+// sendWithAuth sends q with the repository's cached token, and retries with a new token if that is
+// refused. It also returns the token that the registry has answered.
+func (r *Registry) sendWithAuth(ctx context.Context, q request) (*http.Response, Token, error) {
 	first := r.tokenForFirstAttempt(ctx, q)
 	token, renewals := first, 1
 	if r.cfg.Tokens != nil {
@@ -92,16 +98,16 @@ func (r *Registry) doWithAuth(ctx context.Context, q request) (*http.Response, e
 	}
 	for hasRedirectToken, needsLogin := false, token.Value == ""; ; {
 		if err := r.budget.checkRetryAfter(r.cfg.Host); err != nil {
-			return nil, err
+			return nil, Token{}, err
 		}
 		resp, err := r.sendWithRedirects(ctx, q, token.Value)
 		if err != nil {
-			return nil, r.unreachableError(err)
+			return nil, Token{}, r.unreachableError(err)
 		}
 		if c, ok := r.redirectChallenge(resp); ok && !hasRedirectToken {
 			drainAndClose(resp)
 			if err := r.renewRedirectToken(ctx, q.repository, resp.Request.URL, c); err != nil {
-				return nil, err
+				return nil, Token{}, err
 			}
 			hasRedirectToken = true
 			continue
@@ -109,7 +115,7 @@ func (r *Registry) doWithAuth(ctx context.Context, q request) (*http.Response, e
 		if needsLogin && r.mayDifferWithAccount(resp, q) {
 			drainAndClose(resp)
 			if token, err = r.loginUnasked(ctx, q, resp.StatusCode); err != nil {
-				return nil, err
+				return nil, Token{}, err
 			}
 			needsLogin = false
 			continue
@@ -118,20 +124,21 @@ func (r *Registry) doWithAuth(ctx context.Context, q request) (*http.Response, e
 			if resp, err = r.checkResponse(resp, q); err == nil {
 				r.recordTokenFallback(first, token)
 			}
-			if r.isPasswordExpired(ctx, err, token) {
-				err = r.credentialsError(errors.Join(errPasswordRefused, err))
-			}
-			return resp, err
+			return resp, token, err
 		}
 		renewals, needsLogin = renewals-1, false
 		drainAndClose(resp)
 		if r.cfg.Tokens == nil && resp.StatusCode == http.StatusUnauthorized {
 			if err := r.storeChallenge(ctx, q.repository, resp); err != nil {
-				return nil, err
+				return nil, Token{}, err
 			}
 		}
-		if token, err = r.Token(ctx, q.repository, token.Value); err != nil {
-			return nil, err
+		refused := token.Value
+		if token, err = r.Token(ctx, q.repository, refused); err != nil {
+			return nil, Token{}, err
+		}
+		if token.Value == refused && refused != "" { // the password is valid, so another renewal cannot help
+			renewals = 0
 		}
 	}
 }
@@ -151,37 +158,42 @@ func (r *Registry) needsNewToken(resp *http.Response, token Token) bool {
 	return false
 }
 
-// isPasswordExpired reports whether a request was denied because the password has expired. Amazon
-// ECR answers 403 both for that and for a repository that the account may not read. Only an expired
-// password is also refused at /v2/.
-func (r *Registry) isPasswordExpired(ctx context.Context, failure error, token Token) bool {
-	if !IsRefusal(failure) || !strings.HasPrefix(token.Value, "Basic ") {
-		return false
-	}
+// getRoot requests /v2/, and returns the response with its body closed. It fails if the registry is down
+// or asks to wait.
+func (r *Registry) getRoot(ctx context.Context, authorization string) (*http.Response, error) {
 	u := *r.base
 	u.Path += "/v2/"
-	resp, err := r.sendWithRedirects(ctx, request{method: http.MethodGet, url: &u}, token.Value)
+	q := request{method: http.MethodGet, url: &u, notFound: oci.ErrNotFound}
+	resp, err := r.sendWithRedirects(ctx, q, authorization)
 	if err != nil {
-		return false
+		return nil, r.unreachableError(err)
+	}
+	if resp.StatusCode == http.StatusTooManyRequests || resp.StatusCode >= http.StatusInternalServerError {
+		return r.checkResponse(resp, q)
 	}
 	drainAndClose(resp)
-	return isRefusalResponse(resp)
+	return resp, nil
 }
 
-// sendWithRedirects sends one request and follows its redirects. It forwards authorization only to URLs
-// within the registry's API, because a signed URL needs no credentials and other hosts must not see them. It
-// holds a request or download slot until the response body is closed.
+// sendWithRedirects sends one request and follows its redirects. Other hosts must not see authorization, nor
+// direct it back to the registry. On the registry's own host it goes only to the API, and to a URL that
+// answers 401 without it, because storage refuses a signed URL that comes with credentials. The request holds
+// a request or download slot until the response body is closed.
 func (r *Registry) sendWithRedirects(ctx context.Context, q request, authorization string) (*http.Response, error) {
 	release, err := acquireSlot(ctx, cmp.Or(q.downloadSlots, r.requestSlots))
 	if err != nil {
 		return nil, err
 	}
-	u := q.url
-	if !r.transport.isRegistryURL(u) {
-		authorization = "" // a list's next page can be on another host
-	}
+	u, sent := q.url, authorization
 	for range maxRedirects {
-		resp, err := r.sendOnce(ctx, q, u, cmp.Or(authorization, r.redirectTokenFor(q.repository, u)))
+		if !r.transport.isRegistryURL(u) { // a list's next page can be on another host too
+			authorization, sent = "", ""
+		}
+		resp, err := r.sendOnce(ctx, q, u, cmp.Or(sent, r.redirectTokenFor(q.repository, u)))
+		if err == nil && resp.StatusCode == http.StatusUnauthorized && sent != authorization {
+			drainAndClose(resp)
+			resp, err = r.sendOnce(ctx, q, u, authorization)
+		}
 		if err != nil {
 			release()
 			if !r.transport.isRegistryURL(u) {
@@ -197,17 +209,25 @@ func (r *Registry) sendWithRedirects(ctx context.Context, q request, authorizati
 		drainAndClose(resp)
 		next.User = nil
 		upgradeToHTTPS(u, next)
-		if u = next; !r.isAPIURL(u) {
-			authorization = ""
+		if u, sent = next, ""; r.isAPIPath(u, q) {
+			sent = authorization
 		}
 	}
 	release()
 	return nil, fmt.Errorf("more than %d redirects", maxRedirects)
 }
 
-// isAPIURL reports whether u is below the registry's /v2/, as opposed to storage on the same host.
-func (r *Registry) isAPIURL(u *url.URL) bool {
-	return r.transport.isRegistryURL(u) && strings.HasPrefix(path.Clean(u.Path), r.base.Path+"/v2/")
+// isAPIPath reports whether u, to which q was redirected, has a path of the registry's API, as opposed to one
+// of storage. That is a path below /v2/, or q's own route below another /v2/, as at a proxy in front of
+// Artifactory. Such a route may not challenge, and show an anonymous client less.
+func (r *Registry) isAPIPath(u *url.URL, q request) bool {
+	target, own := path.Clean(u.Path), path.Clean(q.url.Path)
+	route := "/" + path.Base(own)
+	if q.kind != "" {
+		route = "/" + q.kind + route
+	}
+	isSameRoute := strings.Contains(target+"/", "/v2/") && strings.HasSuffix(target, route) && u.RawQuery == q.url.RawQuery
+	return isSameRoute || strings.HasPrefix(target, r.base.Path+"/v2/")
 }
 
 // upgradeToHTTPS switches next to HTTPS if u uses HTTPS and both have the same host. A registry

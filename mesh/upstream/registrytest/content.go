@@ -20,6 +20,7 @@ import (
 // repository holds the content of one fake repository.
 type repository struct {
 	private   bool
+	blocked   []digest.Digest // see Server.Block
 	blobs     map[digest.Digest][]byte
 	manifests map[digest.Digest]manifest
 	tags      map[string]digest.Digest

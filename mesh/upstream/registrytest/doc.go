@@ -6,6 +6,7 @@
 //	content.go  adding repositories, images and tags
 //	auth.go     passwords, tokens, and detection of leaked credentials
 //	lists.go    lists of tags, repositories and referrers
+//	policy.go   permissions, blocked images, and rate limits of lists
 //	fault.go    fault injection and request counts
 //
 //	certificate.go  client certificates, and servers that ask for them

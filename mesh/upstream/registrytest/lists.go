@@ -34,7 +34,7 @@ const catalogRepository = "_catalog"
 func (s *Server) serveCatalog(w http.ResponseWriter, q *http.Request) {
 	defer s.trackRequest(q, "catalog")()
 	f := s.nextFault("catalog")
-	if f.intercept(w, q, false) || !s.authorize(w, q, catalogRepository, f) {
+	if f.intercept(w, q, false) || !s.authorize(w, q, catalogRepository, f) || s.refuseUnlessPull(w) {
 		return
 	}
 	if !s.quirks.hasCatalog {
@@ -60,6 +60,10 @@ func (s *Server) serveCatalog(w http.ResponseWriter, q *http.Request) {
 // servePage responds with one page of tags or repositories, in the JSON object that list builds.
 // Systems with opaque page tokens use an order that clients cannot predict.
 func (s *Server) servePage(w http.ResponseWriter, q *http.Request, tags []string, list func(page []string) map[string]any) {
+	if s.isPageLimited() {
+		Fault{Status: http.StatusTooManyRequests, WebPage: true}.intercept(w, q, false)
+		return
+	}
 	n, err := strconv.Atoi(q.FormValue("n"))
 	if s.quirks.maxPageSize > 0 && n > s.quirks.maxPageSize {
 		writeError(w, http.StatusMethodNotAllowed, "UNSUPPORTED", fmt.Sprintf("n must be at most %d", s.quirks.maxPageSize))
@@ -99,7 +103,11 @@ func (s *Server) nextPageLink(q *http.Request, n int, last string) string {
 		key, last = s.quirks.pageTokenParam, base64.URLEncoding.EncodeToString([]byte(last))
 	}
 	query := url.Values{"n": {strconv.Itoa(n)}, key: {last}}
-	return fmt.Sprintf("<%s?%s>; rel=\"next\"", strings.Replace(q.URL.Path, s.quirks.linkOmits, "", 1), query.Encode())
+	target := strings.Replace(q.URL.Path, s.quirks.linkOmits, "", 1)
+	if s.quirks.linkPrefix != "" {
+		target = s.URL + s.quirks.linkPrefix + target
+	}
+	return fmt.Sprintf("<%s?%s>; rel=\"next\"", target, query.Encode())
 }
 
 func (s *Server) serveReferrers(w http.ResponseWriter, name string, subject digest.Digest) {

@@ -44,6 +44,9 @@ type Server struct {
 	expiredPasswords []string // passwords that Expire has replaced
 	tokenTTL         time.Duration
 	pulls            map[string]int // manifest downloads by account or client address
+	allowsOnlyPulls  bool           // see AllowOnlyPulls
+	pageBurst        int            // see LimitPages; 0 for no limit
+	pagesInBurst     int
 	fault            Fault
 	faultHits        int // responses that the current fault has affected
 	counts           Counts
@@ -104,9 +107,13 @@ func (s *Server) serveAPI(w http.ResponseWriter, q *http.Request) {
 		http.Redirect(w, q, s.quirks.realm+"?"+q.URL.RawQuery, http.StatusMovedPermanently)
 	case strings.HasPrefix(q.URL.Path, storagePath):
 		s.serveStorage(w, q)
-	case q.URL.Path == "/v2/":
+	case s.quirks.linkPrefix != "" && strings.HasPrefix(q.URL.Path, s.quirks.linkPrefix):
+		http.Error(w, "Not a Docker request", http.StatusBadRequest)
+	case !strings.HasPrefix(q.URL.Path, s.quirks.apiPath):
+		http.Redirect(w, q, s.quirks.apiPath+q.URL.RequestURI(), http.StatusTemporaryRedirect)
+	case q.URL.Path == s.quirks.apiPath+"/v2/":
 		s.servePing(w, q)
-	case q.URL.Path == "/v2/"+catalogRepository:
+	case q.URL.Path == s.quirks.apiPath+"/v2/"+catalogRepository:
 		s.serveCatalog(w, q)
 	default:
 		s.serveRepository(w, q)
@@ -141,7 +148,7 @@ func (s *Server) servePing(w http.ResponseWriter, q *http.Request) {
 
 // serveRepository handles /v2/NAME/KIND/REFERENCE.
 func (s *Server) serveRepository(w http.ResponseWriter, q *http.Request) {
-	parts := strings.Split(strings.TrimPrefix(q.URL.Path, "/v2/"), "/")
+	parts := strings.Split(strings.TrimPrefix(q.URL.Path, s.quirks.apiPath+"/v2/"), "/")
 	if len(parts) < 3 || q.Method != http.MethodGet && q.Method != http.MethodHead {
 		writeError(w, http.StatusNotFound, "UNSUPPORTED", "not here")
 		return
@@ -157,6 +164,8 @@ func (s *Server) serveRepository(w http.ResponseWriter, q *http.Request) {
 		s.writeChallenge(w, q, name, f)
 	case kind == "referrers" && s.quirks.referrersStatus == http.StatusFound:
 		http.Redirect(w, q, s.secondHostURL+webPagePath, http.StatusFound)
+	case (kind == "tags" || kind == "blobs" && q.Method == http.MethodHead) && s.refuseUnlessPull(w):
+	case s.refuseIfBlocked(w, name, reference):
 	case !s.hasRepository(name):
 		writeError(w, http.StatusNotFound, "NAME_UNKNOWN", "repository name not known to registry")
 	case kind == "manifests":

@@ -22,18 +22,21 @@ const (
 	Azure        System = "acme.azurecr.io"
 	AmazonPublic System = "public.ecr.aws"
 	Zot          System = "zot.example"      // with a policy for anonymous clients
+	Nexus        System = "nexus.example"    // at the port of a connector
+	Proxied      System = "proxied.example"  // Artifactory behind a proxy that redirects to its API path
 	Legacy       System = "legacy.example"   // combines the habits of old versions of Harbor and distribution
 	Plain        System = "registry.example" // follows the specification and needs no login
 )
 
 // Systems returns every System.
 func Systems() []System {
-	return []System{DockerHub, GitHub, Google, Amazon, Quay, GitLab, Artifactory, Huawei, Harbor, Plain, Azure, AmazonPublic, Legacy, Zot}
+	return []System{DockerHub, GitHub, Google, Amazon, Quay, GitLab, Artifactory, Huawei, Harbor, Plain, Azure, AmazonPublic, Legacy, Zot, Nexus, Proxied}
 }
 
 // quirks lists how a system differs from the specification.
 type quirks struct {
-	prefix string // prepended to repository names by Server.Name
+	prefix  string // prepended to repository names by Server.Name
+	apiPath string // requests for /v2/ are redirected below this path, on the same host
 
 	scheme          string // "Bearer", "Basic", or "" for no authentication
 	user            string
@@ -65,6 +68,7 @@ type quirks struct {
 	maxPageSize      int    // a larger n parameter is an error; 0 for no limit
 	pageTokenParam   string // query parameter for an opaque page token; "" pages by the last name
 	linkOmits        string // a part of the path that Link headers omit
+	linkPrefix       string // Link headers are absolute, and begin with this path, which answers 400
 	hasVerboseTags   bool   // tag lists have additional fields, as Google's do
 	hasReferrers     bool   // the referrers API exists
 	referrersStatus  int    // status of the referrers route if the API does not exist; 0 for 404, and 302 redirects to a web page that answers 429
@@ -148,6 +152,16 @@ func quirksOf(system System) quirks {
 	case Zot:
 		return quirks{
 			scheme: "Basic", user: "ann", password: "zot-1", admitsAnonymous: true, listsPublic: true, pageSize: 1000, hasReferrers: true, hasCatalog: true,
+		}
+	case Nexus:
+		return quirks{
+			scheme: "Bearer", user: "ann", password: "nexus-1", realm: "/v2/token", tokenTTL: time.Hour, omitsExpiry: true, tokenField: "token",
+			acceptsBasic: true, pageSize: 1000, linkPrefix: "/repository/docker-hosted", hasCatalog: true,
+		}
+	case Proxied:
+		return quirks{
+			apiPath: "/artifactory/api/docker/docker-local", scheme: "Bearer", user: "ann", password: "AKC2", realm: "/artifactory/api/docker/docker-local/v2/token",
+			tokenTTL: time.Hour, storage: storageSameHost, pageSize: 1000, hasReferrers: true, hasCatalog: true,
 		}
 	case Legacy:
 		return quirks{
