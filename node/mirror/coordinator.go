@@ -126,7 +126,7 @@ type lookupResult struct {
 	// should prefer other nodes.
 	Silent  time.Duration   `json:"silent,omitempty"`
 	Failure json.RawMessage `json:"failure,omitempty"` // the encoded error, if the result crosses the network
-	// IsDenied is set if the lookup failed because the upstream refuses the mesh. Clients get ErrUnavailable.
+	// IsDenied is set if the lookup failed because the upstream refuses the mesh, whatever error clients get.
 	IsDenied bool `json:"isDenied,omitempty"`
 
 	Tags      []string        `json:"tags,omitempty"`
@@ -170,10 +170,11 @@ type upstreamClient struct {
 
 	seenAttachments ttlCache[reference, digest.Digest] // attachment tags that the upstream has
 
-	refusalsMu   sync.Mutex                   // held from reading a refusal until it is replaced
-	refusals     ttlCache[string, refusal]    // by repository; private ones only
-	accessChecks ttlCache[string, struct{}]   // repositories whose access was checked recently
-	visibilities ttlCache[string, visibility] // by repository
+	refusalsMu     sync.Mutex                   // held from reading a refusal until it is replaced
+	refusals       ttlCache[string, refusal]    // by repository; private ones only
+	accessChecks   ttlCache[string, struct{}]   // repositories whose access was checked recently
+	visibilities   ttlCache[string, visibility] // by repository
+	loggedRefusals ttlCache[string, struct{}]   // messages of the narrow refusals that were logged recently
 
 	completions     taskSet                         // background downloads for pulled images and lagging tags
 	completedImages ttlCache[reference, struct{}]   // reports of pulls that were handled recently
@@ -382,7 +383,7 @@ func (o *upstreamClient) cachedFailure(ctx context.Context, key reference) error
 
 // cacheFailure caches err if it is a 404, or a failure that affects only this key. It returns err.
 func (o *upstreamClient) cacheFailure(ctx context.Context, key reference, err error) error {
-	if errors.Is(err, oci.ErrUnavailable) && !upstream.IsSilent(err) {
+	if errors.Is(err, oci.ErrUnavailable) && !upstream.IsSilent(err) || isNarrowRefusal(err) {
 		o.failures.put(o.scopedKey(ctx, key), err, o.m.Pause)
 	}
 	if oci.IsManifestUnknown(err) || errors.Is(err, oci.ErrBlobUnknown) {
@@ -505,7 +506,10 @@ func (m *Mirror) storeManifest(ctx context.Context, p metadata.Put) error {
 }
 
 // recordResult records the result of a request to the upstream, and updates the back-off.
-func (o *upstreamClient) recordResult(err error) { o.updateBackoff(err, upstream.IsSilent(err), false) }
+func (o *upstreamClient) recordResult(err error) {
+	o.logNarrowRefusal(err)
+	o.updateBackoff(err, upstream.IsSilent(err), false)
+}
 
 // updateBackoff records err as the last result. It starts or doubles the back-off if isDown, and
 // ends it otherwise. Callers set isDown only if the whole upstream is failing, so that one broken
@@ -575,6 +579,8 @@ func staleWarning(u *upstreamConfig, err error, confirmed time.Time) string {
 		why = "this node is disconnected from the mesh"
 	case errors.Is(err, oci.ErrManifestUnknown), errors.Is(err, oci.ErrNameUnknown):
 		why = u.Host + " no longer has this tag"
+	case isNarrowRefusal(err):
+		why = SummarizeError(err)
 	case errors.Is(err, oci.ErrDenied):
 		why = u.Host + " does not let this registry read it"
 	case errors.Is(err, oci.ErrTooManyRequests):

@@ -116,7 +116,16 @@ func (s *copySession) retry(ctx context.Context, policy retryPolicy, op func() e
 // callUpstream sends a request to the registry within the limits for background work. It retries
 // if there is no answer, and for as long as the registry answers 429.
 func (s *copySession) callUpstream(ctx context.Context, request func() error) error {
-	err := s.retry(ctx, retryPolicy{attempts: upstreamAttempts, isRetryable: isUnavailable, isFree: isRateLimited}, func() error {
+	return s.callUpstreamWith(ctx, upstreamRetries(), request)
+}
+
+func upstreamRetries() retryPolicy {
+	return retryPolicy{attempts: upstreamAttempts, isRetryable: isUnavailable, isFree: isRateLimited}
+}
+
+// callUpstreamWith is callUpstream with the given retries.
+func (s *copySession) callUpstreamWith(ctx context.Context, policy retryPolicy, request func() error) error {
+	err := s.retry(ctx, policy, func() error {
 		if err := s.waitForBackoff(ctx); err != nil {
 			return err
 		}
@@ -189,6 +198,9 @@ func (s *copySession) waitWithReason(ctx context.Context, d time.Duration, why s
 func (s *copySession) currentWait() (why string, isWaiting bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.waiting == 0 && time.Now().Before(s.client.registry.Budget().Until) { // the client waits between the pages of a list
+		return s.u.Host + " asks to wait", true
+	}
 	return s.waitReason, s.waiting > 0
 }
 

@@ -73,9 +73,9 @@ func newTagCopier(s *copySession, upstreamRepo string, rule copyRule) *tagCopier
 	return c
 }
 
-// listTags sets upstreamTags, and returns the tags in the registry's order.
-func (c *tagCopier) listTags(ctx context.Context) (tags []string, err error) {
-	err = c.callUpstream(ctx, func() error {
+// listTags sets upstreamTags and hasNoTagList, and returns the tags in the registry's order.
+func (c *tagCopier) listTags(ctx context.Context, retries retryPolicy) (tags []string, err error) {
+	err = c.callUpstreamWith(ctx, retries, func() error {
 		tags = nil
 		for tag, err := range c.client.registry.Tags(ctx, c.upstreamRepo) {
 			if err != nil {
@@ -85,6 +85,9 @@ func (c *tagCopier) listTags(ctx context.Context) (tags []string, err error) {
 		}
 		return nil
 	})
+	if c.hasNoTagList = err != nil; c.hasNoTagList {
+		tags = nil
+	}
 	c.upstreamTags = slices.Sorted(slices.Values(tags))
 	return tags, err
 }

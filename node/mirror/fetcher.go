@@ -413,7 +413,7 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 		o.recordResult(err)
 	}
 	if err != nil {
-		return nil, 0, nil, err
+		return nil, 0, nil, markNarrowRefusal(err)
 	}
 	if size, err = m.checkBlobSize(ctx, u, j, size); err != nil {
 		_ = body.Close()

@@ -472,13 +472,13 @@ func (m *Mirror) expectedBlobSize(ctx context.Context, repo string, d digest.Dig
 }
 
 // clientError converts an upstream failure into the error for a client, when there is no copy to
-// serve. Only the upstream's own "not found" and invalid manifests pass through. Everything else
-// becomes ErrUnavailable with the reason.
+// serve. Only the upstream's own "not found", invalid manifests and narrow refusals pass through.
+// Everything else becomes ErrUnavailable with the reason.
 func clientError(u *upstreamConfig, err error) error {
 	var ociErr *oci.Error
 	switch {
 	case errors.Is(err, oci.ErrBlobUnknown), errors.Is(err, oci.ErrManifestUnknown), errors.Is(err, oci.ErrNameUnknown),
-		errors.Is(err, oci.ErrManifestInvalid), errors.Is(err, oci.ErrUnavailable):
+		errors.Is(err, oci.ErrManifestInvalid), errors.Is(err, oci.ErrUnavailable), isNarrowRefusal(err):
 		return err
 	case errors.As(err, &ociErr):
 		return oci.ErrUnavailable.Because("%s", ociErr.Message).After(ociErr.Wait).Wrap(err)

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/mesh/upstream"
 )
 
 // If an upstream keeps refusing the mesh's account a private repository, the copies are served for a
@@ -37,9 +36,9 @@ type refusal struct {
 // apart count as a single refusal, because one pull makes several requests.
 func (r refusal) withResult(err error, now time.Time, gap time.Duration) refusal {
 	switch {
-	case err == nil, oci.IsManifestUnknown(err), errors.Is(err, oci.ErrBlobUnknown):
+	case err == nil, oci.IsManifestUnknown(err), errors.Is(err, oci.ErrBlobUnknown), isNarrowRefusal(err):
 		return refusal{}
-	case !upstream.IsRefusal(err):
+	case !isAccountRefusal(err):
 		r.last = time.Time{}
 	case r.last.IsZero():
 		r.count, r.last = r.count+1, now

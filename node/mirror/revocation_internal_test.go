@@ -27,9 +27,11 @@ func TestOnlyRepeatedRefusalsWithdraw(t *testing.T) {
 		_, err := r.Head(t.Context(), "app", "v")
 		return err
 	}
+	s.Block("app", s.Image("app", "amd64", nil, "v").Digest)
 	results := map[rune]error{
 		'r': failure(registrytest.Fault{Status: http.StatusForbidden}),
 		'f': failure(registrytest.Fault{Status: http.StatusForbidden, WebPage: true}),
+		'b': failure(registrytest.Fault{}),
 		'd': errors.New("down"), 'n': oci.ErrManifestUnknown, 'o': nil,
 	}
 	// Each letter is a result, and each dot is 13 hours without a request.
@@ -45,6 +47,8 @@ func TestOnlyRepeatedRefusalsWithdraw(t *testing.T) {
 		"rd..rd..r":   false,
 		"f.f.f.f":     false,
 		"r.f.f.r":     false,
+		"b.b.b.b":     false,
+		"r.rbr.r":     false,
 		"r.r.ro":      false,
 		"r.rnr.r":     false,
 	} {

@@ -316,10 +316,7 @@ func (r *syncRun) listLocalRepositories(ctx context.Context, isSelected func(nam
 // tags afterwards. workers tracks that work. Tags are copied in the registry's order, which tends to put the
 // newest ones together.
 func (r *syncRun) startRepositoryCopy(ctx context.Context, c *repoCopier, workers *sync.WaitGroup) error {
-	tags, err := c.listTags(ctx)
-	if errors.Is(err, oci.ErrNameUnknown) && !r.plan.isSingleRepo() {
-		err = nil // some registries list repositories whose last tag was deleted
-	}
+	tags, err := r.findTags(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -347,6 +344,45 @@ func (r *syncRun) startRepositoryCopy(ctx context.Context, c *repoCopier, worker
 		r.updateStatus(func(s *api.SyncStatus) { s.RepositoriesDone++ })
 	})
 	return nil
+}
+
+// findTags returns the upstream's tags of a repository. Tags that the sync names in full need no list, which
+// the account may not be allowed to read, and which a cache may fill only with what it has served.
+func (r *syncRun) findTags(ctx context.Context, c *repoCopier) ([]string, error) {
+	named := slices.DeleteFunc(slices.Clone(r.plan.Tags), func(pattern string) bool { return oci.CheckTag(pattern) != nil })
+	needsList := len(named) == 0 || len(named) < len(r.plan.Tags)
+	listCtx, retries := ctx, upstreamRetries()
+	if !needsList { // the list only saves requests for signatures, which is not worth a wait
+		listCtx, retries = upstream.WithRateLimitRetries(ctx, 0), retryPolicy{attempts: 1}
+	}
+	tags, listErr := c.listTags(listCtx, retries)
+	isUnknown := errors.Is(listErr, oci.ErrNameUnknown)
+	switch {
+	case !r.plan.isSingleRepo() && (listErr == nil || isUnknown): // some registries list repositories whose last tag was deleted
+		return tags, nil
+	case isAccountRefusal(listErr), needsList && listErr != nil && (len(named) == 0 || isUnavailable(listErr)):
+		return nil, listErr
+	}
+	for _, tag := range named {
+		if c.upstreamHasTag(tag) || !r.plan.matchesTag(tag) {
+			continue
+		}
+		switch err := r.headManifest(ctx, c.upstreamRepo, tag); {
+		case oci.IsManifestUnknown(err):
+		case isUnavailable(err), ctx.Err() != nil:
+			return nil, cmp.Or(err, context.Cause(ctx))
+		default: // the copy reports any other failure, with the tag
+			i, _ := slices.BinarySearch(c.upstreamTags, tag)
+			tags, c.upstreamTags = append(tags, tag), slices.Insert(c.upstreamTags, i, tag)
+		}
+	}
+	switch {
+	case isUnknown && len(tags) == 0:
+		return nil, listErr
+	case needsList && listErr != nil:
+		r.recordFailure(c.repo, "", listErr)
+	}
+	return tags, nil
 }
 
 // copyAndCountTag copies one tag, and adds the result to the status.
@@ -388,11 +424,12 @@ func (r *syncRun) pruneRemovedTags(ctx context.Context, c *repoCopier) error {
 			if last = tag; c.upstreamHasTag(tag) || !r.plan.copiesTag(tag) {
 				continue
 			}
-			r.updateStatus(func(s *api.SyncStatus) { s.Removed++ })
-			if !r.plan.Prune || len(c.upstreamTags) == 0 || r.m.Immutable(c.repo, tag) {
+			isAbsent := sync.OnceValue(func() bool { return errors.Is(r.headManifest(ctx, c.upstreamRepo, tag), oci.ErrManifestUnknown) })
+			if c.hasNoTagList && !isAbsent() {
 				continue
 			}
-			if err := r.headManifest(ctx, c.upstreamRepo, tag); !errors.Is(err, oci.ErrManifestUnknown) {
+			r.updateStatus(func(s *api.SyncStatus) { s.Removed++ })
+			if !r.plan.Prune || len(c.upstreamTags) == 0 || r.m.Immutable(c.repo, tag) || !isAbsent() {
 				continue
 			}
 			if err := r.catchUpAndStopIfChanged(ctx); err != nil {

@@ -230,10 +230,7 @@ func (o *upstreamClient) copyPendingMove(ctx context.Context, pending pendingMov
 	}
 	c := newTagCopier(session, upstreamRepo, *rule)
 	if !isAttachmentTag(pending.tag.name) { // attachment tags are found in the list
-		_, err := c.listTags(ctx)
-		if c.hasNoTagList = err != nil; err != nil && rule.isSync {
-			return err
-		}
+		_, _ = c.listTags(ctx, upstreamRetries()) // without it, each of them is tried
 	}
 	_, err = c.copyTag(ctx, pending.tag.name)
 	return err
