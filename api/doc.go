@@ -42,6 +42,7 @@
 //	admin_teams.go      teams, and the access check
 //	admin_document.go   the configuration document: its sections and routes
 //	document_settings.go its section with the settings of the mesh
+//	document_housekeeping.go  its settings keepDeleted and ignorePullsBy
 //	document_schema*.go  its JSON Schema and its checks without a mesh, with one function for each section
 //	admin_images.go     lists of images and tags, the history, and retagging
 //	admin_inspect.go    the description of an image, and downloads of its files
@@ -53,6 +54,7 @@
 //	admin_space.go      bytes and untagged images of repositories
 //	admin_quotas.go     quotas, and their checks in a push
 //	admin_deletions.go  deleting many tags and images at once
+//	admin_undelete.go   undoing deletions
 //	admin_retention.go  what the retention rules remove, and its confirmation
 //	admin_edge_status.go  how a site follows its centre
 //	admin_pins.go       pins

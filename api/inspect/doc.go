@@ -8,6 +8,7 @@
 //	details.go      the whole description of one image
 //	blob.go         reading a small blob within limits of size and time
 //	config.go       the config of an image, and its cache
+//	build_time.go   when an image was built
 //	attachments.go  attachments in their three forms
 //	kind.go         kinds of artifacts, by their media types
 //	pull.go         the pull command of each kind

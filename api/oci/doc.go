@@ -3,6 +3,7 @@
 //
 //	name.go        repository names, tags and references
 //	attachment.go  tags that attach signatures to an image
+//	tag_order.go   the order of tags that contain numbers
 //	pattern.go     repository and tag patterns
 //	selector.go    which repositories and tags a rule selects
 //	digest.go      digests

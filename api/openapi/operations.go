@@ -91,6 +91,8 @@ func listImageOperations() []operation {
 			nil, admin.Promotion{}, 200, admin.Promoted{}},
 		{"POST /deletions", "deleteMany", forRightsByBody, "Preview a deletion, or carry out the plan of a preview; needs delete and list",
 			nil, admin.DeletionRequest{}, 200, admin.Deletion{}},
+		{"GET /undelete", "previewUndelete", forListers, "List the deleted tags and images that can be brought back", undeleteParams(), nil, 200, admin.Undeletion{}},
+		{"POST /undelete", "undelete", forPushers, "Bring back deleted tags and images; needs list, and for an image delete", undeleteParams(), nil, 200, admin.Undeletion{}},
 		{"GET /inspect", "inspectImage", forPullers, "Describe an image or artifact, with its attachments",
 			params{repoParam(), refParam(), textParam("platform", "The entry of an index to describe, such as linux/arm64.")}, nil, 200, admin.ImageDetails{}},
 		{"GET /inspect/file", "getImageFile", forPullers, "Download a file of an attachment or artifact", params{
@@ -280,5 +282,12 @@ func listWebhookOperations() []operation {
 		{"POST /webhooks/replay", "replayWebhook", forAdmins, "Send events again from the history", params{name}, admin.WebhookReplay{}, 200, admin.WebhookReplayed{}},
 		{"POST /webhooks/test", "testWebhook", forAdmins, "Send a test event; the response is 200 also if the receiver fails", params{name}, nil, 200, admin.WebhookTest{}},
 		{"GET /webhooks/status", "getWebhookStatus", forAdminsUnlessOpen, "Show the state and the pending events of each webhook", nil, nil, 200, admin.WebhooksStatus{}},
+	}
+}
+
+func undeleteParams() params {
+	return params{
+		repoParam(), textParam("ref", "A tag, a pattern of tags, a digest or its start. Without it, everything is selected."),
+		textParam("since", "Leaves out deletions before this time, such as 2026-12-18T17:00:00Z."),
 	}
 }
