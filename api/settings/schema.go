@@ -107,6 +107,8 @@ func (b *schemaBuilder) describeType(path string, t reflect.Type, values []strin
 		return schemaNode{"type": "number"}
 	case kind == reflect.Map:
 		return schemaNode{"type": "object", "additionalProperties": schemaNode{"type": []string{"string", "number", "boolean"}}}
+	case kind == reflect.Pointer:
+		return b.describeType(path, t.Elem(), values)
 	case kind == reflect.Slice:
 		return schemaNode{"type": "array", "items": b.describeType(path, t.Elem(), values)}
 	}

@@ -103,8 +103,8 @@ func FieldsOf(ptr any) map[string]any {
 }
 
 // Decode stores the top-level fields of the document in the pointers of the same names. They may
-// point to a string, bool, int, float64 or time.Duration, or to slices and structs of those. The
-// error lists all problems.
+// point to a string, bool, int, float64 or time.Duration, or to slices, structs and pointers of those.
+// The error lists all problems.
 func (s *Source) Decode(fields map[string]any) error {
 	fields = maps.Clone(fields)
 	fields[schemaField] = new(string)
@@ -316,9 +316,13 @@ func (s *Source) decodeValue(path string, n *yaml.Node, ptr any) {
 	case *map[string]string:
 		*ptr = s.decodeStringMap(path, n)
 	default:
-		if target := reflect.ValueOf(ptr).Elem(); target.Kind() == reflect.Slice {
+		switch target := reflect.ValueOf(ptr).Elem(); target.Kind() {
+		case reflect.Slice:
 			s.decodeList(path, n, target)
-		} else {
+		case reflect.Pointer:
+			target.Set(reflect.New(target.Type().Elem()))
+			s.decodeValue(path, n, target.Interface())
+		default:
 			s.decodeMapping(path, n, FieldsOf(ptr))
 		}
 	}
