@@ -1,6 +1,7 @@
 package state
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/sha512"
 	"fmt"
@@ -57,6 +58,16 @@ func TestDigestScansAgreeWithLookups(t *testing.T) {
 			c, ok, err := expiryCandidate(r.db, e, ages)
 			if ok {
 				want = append(want, c)
+			}
+			return true, err
+		}))
+		must(t, scanPrefix(r.db, []byte{keyDeleted}, func(key, value []byte) (bool, error) {
+			if _, name, _ := bytes.Cut(key, []byte{0}); name[0] == kindTag {
+				return true, nil
+			}
+			deleted, err := decodeDeletedManifest(value)
+			for _, b := range deleted.blobs {
+				wanted[formatDigest([]byte(b.digest))] = true
 			}
 			return true, err
 		}))

@@ -72,7 +72,7 @@ func (m *model) tagged(at [2]string) bool {
 	return false
 }
 
-// wants returns the links on d, and on manifests that are d.
+// wants returns the links on d, on manifests that are d, and of deleted manifests that keep d.
 func (m *model) wants(d string) (all []linkRecord) {
 	for _, from := range []map[[2]string]linkRecord{m.links, m.placed} {
 		for k, l := range from {
@@ -81,10 +81,15 @@ func (m *model) wants(d string) (all []linkRecord) {
 			}
 		}
 	}
+	for _, record := range m.deleted {
+		if size, ok := record.held[d]; ok {
+			all = append(all, linkRecord{size: size, lastUsed: record.deleted})
+		}
+	}
 	return all
 }
 
-func (m *model) expire(op *wire.Expire) (gone int64) {
+func (m *model) expire(op *wire.Expire, actor string) (gone int64) {
 	for _, n := range op.Links {
 		at := [2]string{n.Repo, n.Digest}
 		if l, ok := m.links[at]; ok && l.lastUsed < op.LinksBefore && !m.uses(at[0], at[1]) {
@@ -96,7 +101,11 @@ func (m *model) expire(op *wire.Expire) (gone int64) {
 		at := [2]string{n.Repo, n.Digest}
 		since, untagged := m.untagged[at]
 		if man := m.manifests[at]; man != nil && untagged && since < op.UntaggedBefore && !m.kept(man) {
-			m.drop(at, since)
+			if m.level() >= LevelLifecycle {
+				m.removeManifest(at, actor, since, false)
+			} else {
+				m.drop(at, since)
+			}
 			gone++
 		}
 	}
@@ -187,11 +196,12 @@ func (m *model) agreeStale(t *rapid.T, s *State) {
 	later.now += int64(LinkAge) / 2
 	later.links, later.bodies, later.tags = maps.Clone(m.links), maps.Clone(m.bodies), maps.Clone(m.tags)
 	later.manifests, later.untagged = maps.Clone(m.manifests), maps.Clone(m.untagged)
+	later.deleted, later.history = maps.Clone(m.deleted), nil
 	op := &wire.Expire{UntaggedBefore: later.now - m.policy - int64(LinkAge)/2}
 	for at := range m.manifests {
 		op.Manifests = append(op.Manifests, &wire.Name{Repo: at[0], Digest: at[1]})
 	}
-	for later.expire(op) > 0 {
+	for later.expire(op, "") > 0 {
 	}
 	for at := range m.manifests {
 		stale, err := s.StaleManifest(at[0], digest.Digest(at[1]))

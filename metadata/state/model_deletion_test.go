@@ -23,14 +23,11 @@ func (m *model) deleteAll(op *wire.Deletion, actor string) *oci.Error {
 	for _, r := range op.Repos {
 		for _, tag := range r.Tags {
 			if !slices.Contains(r.Manifests, tag.Digest) {
-				m.tell(TagRemoved, actor, r.Repo, "", tag.Digest, tag.Tag)
-				delete(m.tags, [2]string{r.Repo, tag.Tag})
+				m.removeTag([2]string{r.Repo, tag.Tag}, actor)
 			}
 		}
 		for _, d := range r.Manifests {
-			at := [2]string{r.Repo, d}
-			m.tell(ManifestDeleted, actor, r.Repo, "", d, m.tagsOn(at)...)
-			m.drop(at, m.now)
+			m.removeManifest([2]string{r.Repo, d}, actor, m.now, false)
 		}
 	}
 	return nil

@@ -62,7 +62,7 @@ func (m *model) agreeHistory(t *rapid.T, s *State) {
 		tags := slices.Equal(a.Tags, b.Tags)
 		a.Tags, b.Tags = nil, nil
 		return tags && a.Time.Equal(b.Time) && a.Number == b.Number && a.Kind == b.Kind && a.By == b.By &&
-			a.Repository == b.Repository && a.Digest == b.Digest && a.Before == b.Before && a.Tagged == b.Tagged
+			a.Repository == b.Repository && a.Digest == b.Digest && a.Before == b.Before && a.Tagged == b.Tagged && a.IsCopy == b.IsCopy
 	}
 	if err != nil || !slices.EqualFunc(got, m.history, same) {
 		t.Fatalf("history %+v %v, want %+v", got, err, m.history)

@@ -40,6 +40,9 @@ type model struct {
 	marks     map[[2]string]modelMark // of tags
 	marked    int64                   // since when tags get them
 	history   []NameChange            // oldest first
+
+	deleted     map[[2]string]modelDeletedManifest
+	deletedTags map[[2]string]modelDeletedTag
 }
 
 type modelReceipt struct {
@@ -54,6 +57,7 @@ func newModel() *model {
 		tags: map[[2]string]string{}, members: map[string]*wire.Member{}, seen: map[string]modelReceipt{},
 		untagged: map[[2]string]int64{}, placed: map[[2]string]linkRecord{}, lost: map[string]bool{}, settings: map[string]Setting{},
 		marks: map[[2]string]modelMark{}, sites: map[string]Setting{},
+		deleted: map[[2]string]modelDeletedManifest{}, deletedTags: map[[2]string]modelDeletedTag{},
 	}
 }
 
@@ -108,23 +112,24 @@ func (m *model) decide(c *wire.Command) (*oci.Error, int64) {
 		return m.deleteAll(op.Deletion, c.Actor), 0
 	case *wire.Command_Untag:
 		at := [2]string{op.Untag.Repo, op.Untag.Tag}
-		d, ok := m.tags[at]
-		if !ok {
+		if m.tags[at] == "" {
 			return oci.ErrManifestUnknown, 0
 		}
-		m.tell(TagRemoved, c.Actor, at[0], "", d, at[1])
-		delete(m.tags, at)
+		m.removeTag(at, c.Actor)
+	case *wire.Command_Undelete:
+		return m.undelete(op.Undelete, c.Actor), 0
+	case *wire.Command_Forget:
+		m.forget(op.Forget)
 	case *wire.Command_Unmanifest:
 		at := [2]string{op.Unmanifest.Repo, op.Unmanifest.Digest}
 		if m.manifests[at] == nil {
 			return oci.ErrManifestUnknown, 0
 		}
-		m.tell(ManifestDeleted, c.Actor, at[0], "", at[1], m.tagsOn(at)...)
-		m.drop(at, m.now)
+		m.removeManifest(at, c.Actor, m.now, op.Unmanifest.Final)
 	case *wire.Command_Member:
 		return m.member(op.Member), 0
 	case *wire.Command_Expire:
-		return nil, m.expire(op.Expire)
+		return nil, m.expire(op.Expire, c.Actor)
 	case *wire.Command_Lost:
 		return m.lose(op.Lost), 0
 	case *wire.Command_Policy:
@@ -340,6 +345,7 @@ func (m *model) agree(t *rapid.T, s *State) {
 	m.agreeSettings(t, s)
 	m.agreeSites(t, s)
 	m.agreeHistory(t, s)
+	m.agreeDeleted(t, s)
 }
 
 // agreeTagged asks after every entry, so that what is held in memory is there to
@@ -429,6 +435,9 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 	if m.level() >= LevelZones { // below it, no member proposes the others
 		lastOp = 19
 	}
+	if m.level() >= LevelLifecycle {
+		lastOp = 23
+	}
 	switch rapid.IntRange(0, lastOp).Draw(t, "op") {
 	case 0, 1:
 		link := pushed(repo, pick("blob", append(modelBlobs, "m0")...))
@@ -465,7 +474,7 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 			op = tags
 		}
 	case 8:
-		op = dropped(repo, pick("manifest", modelManifests...))
+		op = &wire.Unmanifest{Repo: repo, Digest: sha(pick("manifest", modelManifests...)), Final: rapid.IntRange(0, 3).Draw(t, "final") == 2}
 	case 9:
 		m := joined(pick("id", "1", "2", "3"), pick("name", "n1", "n2"), pick("key", "k1", "k2"))
 		m.Level, m.Zone = rapid.Uint32Range(1, FeatureLevel).Draw(t, "level"), pick("zone", "z", "y")
@@ -491,6 +500,10 @@ func drawCommand(t *rapid.T, m *model) *wire.Command {
 		op = drawDeletion(t, m)
 	case 19:
 		op = drawPromotion(t, m)
+	case 20, 21, 22:
+		op = drawUndelete(t, m, repo)
+	case 23:
+		op = drawForget(t, m, repo)
 	}
 	c := command(rapid.SampledFrom([]int{0, 1, 5, 16, -10, 60, 60 * 13}).Draw(t, "clock"), op)
 	c.RequestId = pick("request", "", "", "r1", "r2", "r3")
@@ -515,7 +528,7 @@ func TestModel(t *testing.T) {
 		for i := range rapid.IntRange(1, 60).Draw(rt, "length") {
 			c := drawCommand(rt, m)
 			if i == 0 && rapid.IntRange(0, 3).Draw(rt, "upgraded") > 0 {
-				c = command(0, levelled(rapid.SampledFrom([]uint32{LevelHealing, FeatureLevel}).Draw(rt, "to")))
+				c = command(0, levelled(rapid.SampledFrom([]uint32{LevelHealing, LevelZones, FeatureLevel, FeatureLevel}).Draw(rt, "to")))
 			}
 			if i == 1 && m.founded && rapid.Bool().Draw(rt, "second zone") { // a survival goal needs one
 				second := joined("2", "n2", "k2")

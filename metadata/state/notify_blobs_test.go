@@ -41,7 +41,8 @@ func TestOnBlobs(t *testing.T) {
 		{lost("layer", 100), "layer", true, true, true},
 		{unlinked("a", "layer"), "layer", true, true, true},
 		{unlinked("b", "layer"), "layer", true, false, false},
-		{dropped("a", "large"), "large", true, false, false},
+		{dropped("a", "large"), "large", true, true, false},
+		{&wire.Forget{Before: minute(100), Names: []*wire.DeletedName{{Repo: "a", Digest: sha("large")}}}, "large", true, false, false},
 	} {
 		got = nil
 		r.do(command(i+1, row.op))

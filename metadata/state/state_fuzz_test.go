@@ -39,6 +39,8 @@ func FuzzApply(f *testing.F) {
 		}),
 		command(0, lost("large", 1)), command(0, &wire.Lost{Digest: sha("gone"), Found: true}), command(0, &wire.Policy{UntaggedAfter: 7}),
 		command(0, changes(ifAt(11, setTo("user/a", "y")), ifAt(0, setTo("user/c", "z")), unset("user/b"))),
+		command(0, pulled("a/b", "m", 0)), command(0, &wire.Undelete{Repo: "a/b", Manifests: []string{sha("s")}}),
+		command(0, &wire.Forget{Before: minute(1), Names: []*wire.DeletedName{{Repo: "a/b", Tag: "v1"}}}),
 		command(0, fixed(imageOf("a/b", "s", []string{"v1"}), "v1")),
 		command(0, &wire.Amend{Manifests: []*wire.Amendment{{Repo: "a/b", Digest: sha("s"), Blobs: []string{sha("gone")}}}, Complete: true}),
 	} {

@@ -193,6 +193,12 @@ func command(minutes int, op any) *wire.Command {
 		c.Op = &wire.Command_Promote{Promote: op}
 	case *wire.Cursor:
 		c.Op = &wire.Command_Cursor{Cursor: op}
+	case *wire.Pulls:
+		c.Op = &wire.Command_Pulls{Pulls: op}
+	case *wire.Undelete:
+		c.Op = &wire.Command_Undelete{Undelete: op}
+	case *wire.Forget:
+		c.Op = &wire.Command_Forget{Forget: op}
 	case *wire.Amend:
 		c.Op = &wire.Command_Amend{Amend: op}
 	}
