@@ -2,14 +2,18 @@ package node
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
 
@@ -42,6 +46,45 @@ func TestSitePinFollowsMirroredTag(t *testing.T) {
 	if err != nil || !strings.Contains(strings.Join(status.Notes, "\n"), "pins for sites that select no tag: 1;") {
 		t.Errorf("status: %q, %v", status.Notes, err)
 	}
+}
+
+func TestCentreEvictsLastWhatASiteStillServes(t *testing.T) {
+	t.Parallel()
+	h := newHeadOffice(t)
+	s := h.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Second })
+	repo := strings.ReplaceAll(s.Host, ":", "_") + "/app"
+	served := s.Image("app", "amd64", []int{1000}, "stable")
+	shop := h.newShop(1)
+	h.await("the enrolment", func() error {
+		_, err := h.webhookClient(0).EditSites(t.Context(), admin.SiteSelector{Site: "shop-1"}, admin.SiteEdit{Allow: []string{repo}})
+		return err
+	})
+	h.administer(http.MethodPost, "site-pins", `{"site":"*","repo":"`+repo+`","tag":"stable"}`)
+	h.awaitShop(admin.SiteComplete, "", image{digest: served.Digest})
+	shop.nodes[0].Stop()
+	next := s.Image("app", "amd64", []int{2000}, "stable")
+	h.await("the move of the tag", func() error { return h.tagged(repo, "stable", next.Digest) })
+
+	stored, err := h.nodes[0].catalog.ManifestHere(repo, served.Digest)
+	if err != nil {
+		t.Fatal(err)
+	}
+	manifest, err := oci.ParseManifest(stored.MediaType, served.Digest, stored.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	awaitRank := func(want mesh.EvictionRank) {
+		t.Helper()
+		h.await("the eviction rank", func() error {
+			if got, err := h.nodes[0].mirror.EvictionRanks([]digest.Digest{manifest.Blobs[1].Digest}); err != nil || got[0] != want {
+				return fmt.Errorf("%v, want %v: %w", got, want, err)
+			}
+			return nil
+		})
+	}
+	awaitRank(mesh.RankIrreplaceable)
+	h.administer(http.MethodDelete, "sites/shop-1", "")
+	awaitRank(mesh.RankUntagged)
 }
 
 func TestExportNamesWhatItOmits(t *testing.T) {

@@ -82,6 +82,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		HasProvenCopy: n.reportIfMissing(func(ctx context.Context, d digest.Digest) bool { return n.blobs.HasProvenCopy(ctx, d) }),
 		DateTags:      n.retention.DateMigratedTags,
 		HasRetention:  n.retention.HasRules,
+		FindNeeded:    n.findNeededBlobs,
 		ProvenanceDir: n.dataDir.Path("provenance"),
 	})
 }

@@ -128,6 +128,25 @@ func (n *Node) loadProtection(from settings.Reader) (p deletion.Protection, err 
 	return n.siteLedger.ProtectFromRetention(p)
 }
 
+// reasonsTimeout limits how long eviction waits to learn which images the sites serve.
+const reasonsTimeout = 2 * time.Second
+
+// findNeededBlobs implements mirror.Config.FindNeeded. Pulls do not count, because eviction goes by the last
+// use of each blob anyway. Nor do pins of whole repositories, which release a mirrored image when its tag moves.
+func (n *Node) findNeededBlobs(blobs []digest.Digest) (isNeeded []bool, _ error) {
+	ctx, cancel := context.WithTimeout(context.Background(), reasonsTimeout)
+	defer cancel()
+	protection, _, err := n.retention.LoadReasons(ctx)
+	if err != nil {
+		return nil, err
+	}
+	err = n.catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		isNeeded, err = protection.FindNeededBlobs(view, blobs, deletion.Criteria{IgnoresRepositoryPins: true})
+		return err
+	})
+	return isNeeded, err
+}
+
 // readBuildTime reads the configs of an image through the mesh, and never from an upstream.
 func (n *Node) readBuildTime(ctx context.Context, repo string, d digest.Digest) (time.Time, error) {
 	return inspect.ReadBuildTime(ctx, d, metadata.NewLoader(n.catalog, repo, n.readManifestBlob), n.readManifestBlob)

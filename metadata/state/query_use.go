@@ -95,15 +95,23 @@ func (v *TagView) DeclaredSubject(repo string, d digest.Digest) (digest.Digest, 
 
 // RepositoriesOf returns the repositories that have the manifest d, in byte order.
 func (v *TagView) RepositoriesOf(d digest.Digest) (repos []string, err error) {
-	id, ok := parseDigest(string(d))
-	if !ok {
-		return nil, nil
-	}
-	err = scanPrefix(v.snapshot, digestKey(id, kindManifest, ""), func(rest, _ []byte) (bool, error) {
-		if repo, manifest, _ := bytes.Cut(rest, []byte{0}); rawDigest(manifest) == id {
-			repos = append(repos, string(repo))
+	err = v.VisitManifestsUsing(d, func(repo string, manifest digest.Digest) (bool, error) {
+		if manifest == d {
+			repos = append(repos, repo)
 		}
 		return true, nil
 	})
 	return repos, err
+}
+
+// VisitManifestsUsing calls visit with the manifests that are d or reference it, until visit returns false.
+func (v *TagView) VisitManifestsUsing(d digest.Digest, visit func(repo string, manifest digest.Digest) (bool, error)) error {
+	id, ok := parseDigest(string(d))
+	if !ok {
+		return nil
+	}
+	return scanPrefix(v.snapshot, digestKey(id, kindManifest, ""), func(rest, _ []byte) (bool, error) {
+		repo, manifest, _ := bytes.Cut(rest, []byte{0})
+		return visit(string(repo), formatDigest(manifest))
+	})
 }

@@ -41,6 +41,7 @@ func (m *Mirror) EvictionRanks(ds []digest.Digest) ([]mesh.EvictionRank, error) 
 		return metadata.Further
 	})
 	ranks := make([]mesh.EvictionRank, len(ds))
+	var untagged []digest.Digest
 	for i, f := range found {
 		switch {
 		case f.hasLiveTag:
@@ -48,10 +49,33 @@ func (m *Mirror) EvictionRanks(ds []digest.Digest) ([]mesh.EvictionRank, error) 
 		case f.hasDeletedTag || f.isNamed && !f.isOnline:
 			ranks[i] = mesh.RankIrreplaceable
 		default:
-			ranks[i] = mesh.RankUntagged
+			ranks[i], untagged = mesh.RankUntagged, append(untagged, ds[i])
+		}
+	}
+	isNeeded := m.findNeeded(untagged)
+	for i, d := range ds {
+		if isNeeded[d] { // an upstream may delete an image as soon as its tag has moved
+			ranks[i] = mesh.RankIrreplaceable
 		}
 	}
 	return ranks, err
+}
+
+// findNeeded returns the set of those blobs whose image must stay. After a failure it is empty, because a
+// node whose disk is full must still evict.
+func (m *Mirror) findNeeded(blobs []digest.Digest) map[digest.Digest]bool {
+	if m.FindNeeded == nil || len(blobs) == 0 {
+		return nil
+	}
+	answers, err := m.FindNeeded(blobs)
+	if err != nil {
+		m.Log.Debug("cannot tell which cached images must stay", "error", err)
+	}
+	isNeeded := map[digest.Digest]bool{}
+	for i, answer := range answers {
+		isNeeded[blobs[i]] = answer
+	}
+	return isNeeded
 }
 
 // trackDeletion records whether the upstream has deleted a tag that the mesh caches. err is the result of

@@ -107,6 +107,8 @@ type Config struct {
 	DateTags func(ctx context.Context, repo string, copiedBy time.Time, compareVersions func(a, b string) int) error
 	// HasRetention reports whether the mesh has retention rules. It is optional.
 	HasRetention func() bool
+	// FindNeeded reports for each blob whether its image must stay although it has no tag. It is optional.
+	FindNeeded func(blobs []digest.Digest) ([]bool, error)
 	// ProvenanceDir is the directory that records for which repositories each blob was obtained. By
 	// default, these records are kept in memory only.
 	ProvenanceDir string

@@ -6,6 +6,7 @@
 //	targets.go     what each target of a request selects
 //	protection.go  Protection: what the settings protect
 //	keeper.go      Keeper: the one answer to why a tag or an image must stay
+//	blobs.go       which cached blobs are parts of images that must stay
 //	reasons.go     what a preview says of pins and pulls
 //	undelete.go    which deleted images and tags return together
 //	graph.go       which manifests go with an image, and in which order

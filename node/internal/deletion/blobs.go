@@ -1,0 +1,45 @@
+package deletion
+
+import (
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// maxImagesPerBlob limits the manifests that are asked about one blob.
+const maxImagesPerBlob = 100
+
+// FindNeededBlobs reports for each blob whether it is part of an image that has a reason to stay.
+func (p Protection) FindNeededBlobs(view *metadata.TagView, blobs []digest.Digest, c Criteria) ([]bool, error) {
+	type image struct {
+		repo   string
+		digest digest.Digest
+	}
+	keepers, answers := map[string]*Keeper{}, map[image]bool{}
+	mustStay := func(repo string, d digest.Digest) (_ bool, err error) {
+		if answer, isKnown := answers[image{repo, d}]; isKnown {
+			return answer, nil
+		}
+		if keepers[repo] == nil {
+			if keepers[repo], err = p.NewKeeper(view, repo); err != nil {
+				return false, err
+			}
+		}
+		reasons, err := keepers[repo].FindReasons(d, c)
+		answers[image{repo, d}] = len(reasons) > 0
+		return len(reasons) > 0, err
+	}
+	isNeeded := make([]bool, len(blobs))
+	for i, blob := range blobs {
+		asked := 0
+		err := view.VisitManifestsUsing(blob, func(repo string, d digest.Digest) (_ bool, err error) {
+			isNeeded[i], err = mustStay(repo, d)
+			asked++
+			return !isNeeded[i] && asked < maxImagesPerBlob, err
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return isNeeded, nil
+}
