@@ -135,3 +135,21 @@ func TestRestoreWithTheOldSecret(t *testing.T) {
 		t.Errorf("the key is %+v, %v, want %+v", got, err, key)
 	}
 }
+
+func TestRestoreAdoptsTheSettingsThatTheMeshHasNotChosen(t *testing.T) {
+	t.Parallel()
+	from := newCluster(t, 1, steady, func(cfg *Config) { cfg.Replicas = 5 })
+	from.operate(0, http.StatusOK, http.MethodPut, "policy", []byte("settings: {keepUntagged: 30d, keepDeleted: 7d, ignorePullsBy: [scanner]}")...)
+	archive := from.backup(0, "?blobs")
+	for chosen, want := range map[int]int{Defaults().Replicas: 5, 2: 2} {
+		to := newCluster(t, 1, steady, func(cfg *Config) { cfg.Replicas = chosen })
+		_, warnings := to.restore(archive)
+		got := to.nodes[0].catalog.Cluster()
+		if got.Replicas != want || got.UntaggedAfter != 30*24*time.Hour || strings.Contains(warnings, "copies is 5") != (want != 5) {
+			t.Errorf("a mesh with %d copies has %+v, and warns %q", chosen, got, warnings)
+		}
+		if document := to.getDocument("?all"); !strings.Contains(document, "7d") || !strings.Contains(document, "scanner") {
+			t.Errorf("the settings are %s", document)
+		}
+	}
+}

@@ -38,6 +38,9 @@ func (n *Node) openArchiver() *backup.Archiver {
 		UnusedTTL:    cmp.Or(n.cfg.Unused, 24*time.Hour),
 		TimeFile:     n.dataDir.Path("last-backup"),
 		Log:          n.log,
+
+		DefaultReplicas: Defaults().Replicas,
+		FeatureLevel:    func() uint32 { return api.MeshLevel(n.catalog) },
 	})
 }
 

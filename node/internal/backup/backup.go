@@ -27,6 +27,8 @@ type Catalog interface {
 	Restore(ctx context.Context, r io.Reader, placed time.Time) error
 	CheckRestorable() error
 	Cluster() metadata.Cluster
+	SetReplicas(ctx context.Context, actor string, n int) error
+	SetPolicy(ctx context.Context, p metadata.Policy) error
 	Referenced(ds []digest.Digest) ([]bool, error)
 	Linking(d digest.Digest, after string, n int) ([]string, error)
 	Sync(ctx context.Context) error
@@ -65,6 +67,10 @@ type Config struct {
 	CountSites func() int
 	// AfterRestore is called once the mesh has the restored metadata, and returns warnings for the operator.
 	AfterRestore func(context.Context) []string
+	// DefaultReplicas is the number of copies of a mesh that has chosen none.
+	DefaultReplicas int
+	// FeatureLevel returns the feature level of the mesh.
+	FeatureLevel func() uint32
 	// UnusedTTL is how long garbage collection keeps a blob that nothing references.
 	UnusedTTL time.Duration
 	// StallTimeout is how long a backup waits for the next byte of a blob; 0 means 30 s.

@@ -13,6 +13,6 @@
 //	backup_blobs.go      which blobs an archive gets, and those that cannot be read
 //	backup_mirrored.go   the last copies of mirrored images, which no repository links
 //	restore.go           reading an archive
-//	restore_settings.go  the settings in which a restored mesh differs from its backup
+//	restore_settings.go  the settings that a restored mesh adopts, and those in which it differs
 //	last.go              the time of the last backup, for the metrics
 package backup

@@ -112,6 +112,9 @@ func (a *Archiver) restoreMetadata(ctx context.Context, entry *lastEntryReader, 
 		restored.Sites = a.cfg.CountSites()
 	}
 	if original, err := metadata.ReadBackupCluster(head); err == nil {
+		if err := a.adoptSettings(ctx, original); err != nil { // the warnings name the settings
+			a.cfg.Log.Warn("a setting of the backup is not restored", "error", err)
+		}
 		restored.Warnings = describeSettingDifferences(original, a.cfg.Catalog.Cluster())
 	}
 	if a.cfg.AfterRestore != nil {
