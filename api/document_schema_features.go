@@ -91,6 +91,7 @@ func describeWebhookSection(check func(admin.Webhook) error) sectionSchema {
 		"webhooks.events":       {Text: "The default is tagged.", Values: []string{admin.EventTagged, admin.EventUntagged, admin.EventDeleted}},
 		"webhooks.format":       {Text: "The default is cloudevents.", Values: []string{admin.FormatCloudEvents, admin.FormatDistribution}},
 		"webhooks.contentType":  {Text: "The Content-Type of the requests. The default is the media type of the format.", Values: []string{admin.ContentTypeJSON}},
+		"webhooks.skipCopies":   {Text: "Leave out old tags that are restored, put back, or copied by the first run of a sync."},
 		"webhooks.batch":        {Text: "The most events in one request, up to 256. The default is 1."},
 		"webhooks.registry":     {Text: "The host by which the receiver knows this registry. The default is --registry-name."},
 		"webhooks.zone":         {Text: "The zone that sends the requests. The default is the leader's."},

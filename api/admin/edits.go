@@ -84,6 +84,7 @@ type WebhookEdit struct {
 
 	Format      *string `json:"format,omitempty"`
 	ContentType *string `json:"contentType,omitempty"`
+	SkipCopies  *bool   `json:"skipCopies,omitempty"`
 	Registry    *string `json:"registry,omitempty"`
 	Zone        *string `json:"zone,omitempty"`
 	Batch       *int    `json:"batch,omitempty"`
@@ -100,6 +101,7 @@ func (e WebhookEdit) Apply(w Webhook) Webhook {
 	overwriteList(&w.Events, e.Events)
 	overwrite(&w.Format, e.Format)
 	overwrite(&w.ContentType, e.ContentType)
+	overwrite(&w.SkipCopies, e.SkipCopies)
 	overwrite(&w.Registry, e.Registry)
 	overwrite(&w.Zone, e.Zone)
 	overwrite(&w.Batch, e.Batch)

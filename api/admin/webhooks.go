@@ -46,6 +46,8 @@ type Webhook struct {
 	Batch int `json:"batch,omitempty" yaml:"batch,omitempty"`
 	// ContentType is ContentTypeJSON, or empty for the media type of Format. The body is the same.
 	ContentType string `json:"contentType,omitempty" yaml:"contentType,omitempty"`
+	// SkipCopies leaves out the events of old tags that are restored, put back, or copied by the first run of a sync.
+	SkipCopies bool `json:"skipCopies,omitempty" yaml:"skipCopies,omitempty"`
 }
 
 // WebhookList is the response of GET /flotilla/v1/webhooks.

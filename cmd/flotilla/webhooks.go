@@ -54,6 +54,7 @@ func (w *webhookFlags) add(c *cobra.Command) {
 	f.StringSliceVar(&w.Repositories, "repo", nil, "pattern of repositories; may be repeated (default all)")
 	f.StringSliceVar(&w.Tags, "tag", nil, "pattern of tags; may be repeated (default: all but those of signatures and other attachments)")
 	f.StringSliceVar(&w.Events, "event", nil, "tagged, untagged or deleted; may be repeated (default tagged)")
+	f.BoolVar(&w.SkipCopies, "skip-copies", false, "leave out old tags that are restored, put back, or copied by the first run of a sync")
 	f.StringVar(&w.Format, "format", admin.FormatCloudEvents, "cloudevents or distribution")
 	f.StringVar(&w.ContentType, "content-type", "", "application/json, for a receiver that parses only that (default: the format's own)")
 	f.IntVar(&w.Batch, "batch", 1, "most events in one request, up to 256; the receiver must accept several")
@@ -104,7 +105,7 @@ scheme or host needs --secret-stdin or --no-secret.`,
 			URL: ifGiven(c, "url", w.URL), SecretHeader: ifGiven(c, "secret-header", w.SecretHeader), CA: ifGiven(c, "receiver-ca", w.CA),
 			Repositories: listIfGiven(c, "repo", w.Repositories), Tags: listIfGiven(c, "tag", w.Tags), Events: listIfGiven(c, "event", w.Events),
 			Format: ifGiven(c, "format", w.Format), ContentType: ifGiven(c, "content-type", w.ContentType), Batch: ifGiven(c, "batch", w.Batch),
-			Registry: ifGiven(c, "registry", w.Registry), Zone: ifGiven(c, "zone", w.Zone),
+			Registry: ifGiven(c, "registry", w.Registry), Zone: ifGiven(c, "zone", w.Zone), SkipCopies: ifGiven(c, "skip-copies", w.SkipCopies),
 		}
 		if removesSecret || flags.readsSecret {
 			edit.Secret = &w.Secret
@@ -143,7 +144,7 @@ The secret and the URL are stored encrypted. Only the URL's host is shown again.
 			if err != nil {
 				return err
 			}
-			if err := r.checkContentTypeStored(c.Context(), w); err != nil {
+			if err := r.checkNewFieldsStored(c.Context(), w); err != nil {
 				return err
 			}
 			return cli.ReportChange(c, asJSON, done, "the webhook "+w.Name+" was saved; flotilla webhook test sends an event")
@@ -155,15 +156,17 @@ The secret and the URL are stored encrypted. Only the URL's host is shown again.
 	return c
 }
 
-// checkContentTypeStored returns an error if the node has ignored the content type of w, as one of an earlier
-// release does. A node of this release checks the other members itself.
-func (r *remote) checkContentTypeStored(ctx context.Context, w admin.Webhook) error {
-	if w.ContentType == "" {
+// checkNewFieldsStored returns an error if the node has ignored the fields of feature level 8, as one of an
+// earlier release does. A node of this release checks the other members itself.
+func (r *remote) checkNewFieldsStored(ctx context.Context, w admin.Webhook) error {
+	if w.ContentType == "" && !w.SkipCopies {
 		return nil
 	}
 	list, err := r.Client().Webhooks(ctx)
-	if slices.ContainsFunc(list.Webhooks, func(stored admin.Webhook) bool { return stored.Name == w.Name && stored.ContentType == "" }) {
-		return errors.New("the webhook was saved without --content-type, because the node runs an earlier release: upgrade all nodes, and run flotilla webhook set")
+	if slices.ContainsFunc(list.Webhooks, func(stored admin.Webhook) bool {
+		return stored.Name == w.Name && stored.ContentType == "" && !stored.SkipCopies
+	}) {
+		return errors.New("the webhook was saved without --content-type and --skip-copies, because the node runs an earlier release: upgrade all nodes, and run flotilla webhook set")
 	}
 	return err
 }

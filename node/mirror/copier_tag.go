@@ -32,6 +32,8 @@ type copyRule struct {
 	// isRun is set for the run of a sync, whose links are permanent at once, so that an interrupted
 	// run loses nothing. Otherwise they become permanent when a synced tag moves, which it may never do.
 	isRun bool
+	// isFirstRun is set while a sync copies the tags that existed before it did.
+	isFirstRun bool
 	// selectsTag reports whether a tag is copied anyway, so that it need not be copied as an attachment.
 	selectsTag func(tag string) bool
 }
@@ -151,7 +153,11 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 		if err != nil {
 			return false, err
 		}
-		if err := c.callMetadata(ctx, func() error { return c.client.moveTag(ctx, key, from, parsed, body, keep) }); err != nil {
+		put := metadata.Put{Manifest: parsed, Body: body, Keep: keep}
+		if c.rule.isFirstRun && from == "" {
+			put.TagsSet = c.m.Catalog.LogTime()
+		}
+		if err := c.callMetadata(ctx, func() error { return c.client.moveTag(ctx, key, from, put) }); err != nil {
 			return false, err
 		}
 		// Until the tag moved, the release of another image could unlink a layer that both share.

@@ -218,7 +218,9 @@ type repoCopier struct {
 func (r *syncRun) newRepoCopier(name string) *repoCopier {
 	c := &repoCopier{selected: map[string]bool{}}
 	isSelected := func(tag string) bool { return c.selected[tag] }
-	c.tagCopier = newTagCopier(r.copySession, name, copyRule{platforms: r.plan.platforms, isSync: true, isRun: true, selectsTag: isSelected})
+	c.tagCopier = newTagCopier(r.copySession, name, copyRule{
+		platforms: r.plan.platforms, isSync: true, isRun: true, isFirstRun: r.plan.last.Of == 0, selectsTag: isSelected,
+	})
 	c.trustsLinks = r.plan.last.Of == r.plan.revision && r.plan.last.IsProven
 	c.onBlobCopied = func(size int64) { r.updateStatus(func(s *api.SyncStatus) { s.Bytes += size }) }
 	load := c.loadManifest

@@ -10,6 +10,7 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // A tag that is only cached lags like a synced one (tag_move.go), but nothing is copied until a client
@@ -167,7 +168,7 @@ func (o *upstreamClient) tryCatchUpTag(ctx context.Context, pending pendingMove,
 	if err != nil || o.isObsolete(pending) {
 		return err
 	}
-	return o.moveTag(ctx, pending.tag, from, parsed, body, nil)
+	return o.moveTag(ctx, pending.tag, from, metadata.Put{Manifest: parsed, Body: body})
 }
 
 // fetchMissingManifestsOrBlobs fetches the missing manifests of view that are not in tried, and adds them to

@@ -43,22 +43,22 @@ func (m *Mirror) storedTagDigest(ctx context.Context, tag reference) (digest.Dig
 	return stored.Digest, err
 }
 
-// moveTag points tag at the manifest to, provided that tag still names from, the digest that was read before
-// the upstream was asked. Otherwise tag may already name a newer image, and moveTag returns errOvertaken. The
-// same write makes the links of the blobs in keep permanent.
-func (o *upstreamClient) moveTag(ctx context.Context, tag reference, from digest.Digest, to oci.Manifest, body []byte, keep []digest.Digest) error {
+// moveTag points tag at the manifest of put, provided that tag still names from, the digest that was read before
+// the upstream was asked. Otherwise tag may already name a newer image, and moveTag returns errOvertaken.
+func (o *upstreamClient) moveTag(ctx context.Context, tag reference, from digest.Digest, put metadata.Put) error {
 	mu := &o.moves.tagLocks[crc32.ChecksumIEEE([]byte(tag.repo+tag.name))%uint32(len(o.moves.tagLocks))]
 	mu.Lock()
 	defer mu.Unlock()
 	switch current, err := o.m.storedTagDigest(ctx, tag); {
-	case err != nil || current == to.Digest:
+	case err != nil || current == put.Manifest.Digest:
 		return err
 	case current != from:
 		return errOvertaken
 	case current != "" && o.m.isListed(o.u, tag):
 		return oci.ErrDenied.Because("%s:%s moves only with the list of this site", tag.repo, tag.name)
 	}
-	return o.m.storeManifest(ctx, metadata.Put{Repo: tag.repo, Tags: []string{tag.name}, Manifest: to, Body: body, Keep: keep})
+	put.Repo, put.Tags = tag.repo, []string{tag.name}
+	return o.m.storeManifest(ctx, put)
 }
 
 // cacheTagAnswer caches the upstream's answer for a tag, unless a later answer is cached. It returns
@@ -101,7 +101,7 @@ func (o *upstreamClient) moveOrDeferTag(ctx context.Context, q lookupRequest, fr
 		}
 	}
 	if rule == nil {
-		if err := o.moveTag(ctx, tag, from, parsed, body, nil); !errors.Is(err, errOvertaken) {
+		if err := o.moveTag(ctx, tag, from, metadata.Put{Manifest: parsed, Body: body}); !errors.Is(err, errOvertaken) {
 			if cannotWrite(err) {
 				o.m.keepInMemory(q.Repo, parsed, body)
 			}

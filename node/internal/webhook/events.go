@@ -45,13 +45,14 @@ func eventKindOf(change metadata.NameChange) string {
 
 // filter selects the events that a webhook asks for.
 type filter struct {
-	kinds []string
+	kinds       []string
+	skipsCopies bool
 	// selector leaves out attachments, or a receiver that attaches a report to each image would trigger itself.
 	selector oci.Selector
 }
 
 func newFilter(w admin.Webhook) (filter, error) {
-	f := filter{kinds: w.Events}
+	f := filter{kinds: w.Events, skipsCopies: w.SkipCopies}
 	if len(f.kinds) == 0 {
 		f.kinds = []string{admin.EventTagged}
 	}
@@ -74,6 +75,9 @@ func newFilter(w admin.Webhook) (filter, error) {
 }
 
 func (f filter) matchesChange(change metadata.NameChange) bool {
+	if change.IsCopy && f.skipsCopies {
+		return false
+	}
 	return slices.Contains(f.kinds, eventKindOf(change)) && f.selector.SelectsRepository(oci.Components(change.Repository))
 }
 

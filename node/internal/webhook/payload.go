@@ -41,11 +41,12 @@ type eventData struct {
 	MediaType      string        `json:"mediaType,omitempty"`      // absent once the image is deleted
 	Size           int64         `json:"size,omitempty"`           // of the manifest, in bytes
 	Account        string        `json:"account,omitempty"`
+	Copy           bool          `json:"copy,omitempty"`     // the tag is an old one that was restored, put back or first synced
 	Sequence       uint64        `json:"sequence,omitempty"` // number of the change in the history
 	Missed         int64         `json:"missed,omitempty"`   // events lost since the last delivery, at most
 }
 
-// distributionEvent has the fields of an event of CNCF distribution that the history knows, and three of
+// distributionEvent has the fields of an event of CNCF distribution that the history knows, and four of
 // its own at the end.
 type distributionEvent struct {
 	ID        string    `json:"id"`
@@ -72,6 +73,7 @@ type distributionEvent struct {
 	} `json:"source"`
 
 	PreviousDigest digest.Digest `json:"previousDigest,omitempty"`
+	Copy           bool          `json:"copy,omitempty"`
 	Sequence       uint64        `json:"sequence,omitempty"`
 	Missed         int64         `json:"missed,omitempty"`
 }
@@ -110,7 +112,7 @@ func (s *Service) describeEvent(h *hook, e event) eventData {
 	c := e.change
 	data := eventData{
 		Registry: cmp.Or(h.Registry, s.cfg.RegistryName, s.cfg.PublicAddress), Repository: c.Repository, Tag: e.tag,
-		Digest: cmp.Or(c.Digest, c.Before), Account: c.By, Sequence: c.Number,
+		Digest: cmp.Or(c.Digest, c.Before), Account: c.By, Copy: c.IsCopy, Sequence: c.Number,
 	}
 	if e.kind == admin.EventTagged {
 		data.PreviousDigest = c.Before
@@ -133,7 +135,7 @@ func newCloudEvent(e event, data eventData, source string) cloudEvent {
 }
 
 func newDistributionEvent(e event, data eventData) distributionEvent {
-	d := distributionEvent{ID: e.id(), Timestamp: e.change.Time.UTC(), PreviousDigest: data.PreviousDigest, Sequence: data.Sequence}
+	d := distributionEvent{ID: e.id(), Timestamp: e.change.Time.UTC(), PreviousDigest: data.PreviousDigest, Copy: data.Copy, Sequence: data.Sequence}
 	d.Request.Host, d.Source.Addr, d.Actor.Name = data.Registry, data.Registry, data.Account
 	d.Target.Repository, d.Target.Tag, d.Target.Digest = data.Repository, data.Tag, data.Digest
 	switch e.kind {

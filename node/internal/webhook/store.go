@@ -135,6 +135,7 @@ func (s *store) Describe(w admin.Webhook) (id, line string) {
 	add(len(w.Repositories) > 0, "repositories "+strings.Join(w.Repositories, " "))
 	add(len(w.Tags) > 0, "tags "+strings.Join(w.Tags, " "))
 	add(len(w.Events) > 0, "events "+strings.Join(w.Events, " "))
+	add(w.SkipCopies, "skips copies")
 	add(w.Format != "", "format "+w.Format)
 	add(w.ContentType != "", "content type "+w.ContentType)
 	add(w.Batch > 0, fmt.Sprint("batches of ", w.Batch))
@@ -153,8 +154,8 @@ func (s *store) put(ctx context.Context, p *settings.Plan, w admin.Webhook, keep
 	if s.cfg.FeatureLevel() < admin.LevelZones {
 		return oci.ErrUnsupported.Because("a mesh can have webhooks only once all members run this release, at feature level %d", admin.LevelZones)
 	}
-	if w.ContentType != "" && s.cfg.FeatureLevel() < metadata.LevelLifecycle {
-		return oci.ErrUnsupported.Because("a webhook can have a content type only once all members run this release, at feature level %d", metadata.LevelLifecycle)
+	if (w.ContentType != "" || w.SkipCopies) && s.cfg.FeatureLevel() < metadata.LevelLifecycle {
+		return oci.ErrUnsupported.Because("a webhook can have a content type or skip copies only once all members run this release, at feature level %d", metadata.LevelLifecycle)
 	}
 	hooks, err := s.loadFrom(p)
 	if err != nil {
