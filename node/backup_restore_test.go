@@ -23,7 +23,7 @@ func (c *cluster) restore(archive []byte) (restored Restored, warnings string) {
 	if err := json.Unmarshal(c.operate(0, http.StatusOK, http.MethodPost, "restore", archive...).body, &restored); err != nil {
 		c.t.Fatal(err)
 	}
-	return restored, strings.Join(restored.Warnings, "\n")
+	return restored, restored.Warning
 }
 
 // cacheImage pulls the tag v of a new image with two blobs through node 0, and waits until that has stored them.

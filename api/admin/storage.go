@@ -51,8 +51,9 @@ type Restored struct {
 	Damaged int `json:"damaged,omitempty"`
 	// Sites counts the restored sites. Those that were removed after the backup are valid again.
 	Sites int `json:"sites,omitempty"`
-	// Warnings name the settings and keys of the backup that are not in effect.
-	Warnings []string `json:"warnings,omitempty"`
+	// Warning has a line for each setting or key of the backup that is not in effect. It is not a slice, so
+	// that Restored can be compared.
+	Warning string `json:"warning,omitempty"`
 }
 
 // StateHash is the response of GET /flotilla/v1/statehash. Nodes that report the same

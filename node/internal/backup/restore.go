@@ -111,15 +111,17 @@ func (a *Archiver) restoreMetadata(ctx context.Context, entry *lastEntryReader, 
 	if a.cfg.CountSites != nil {
 		restored.Sites = a.cfg.CountSites()
 	}
+	var warnings []string
 	if original, err := metadata.ReadBackupCluster(head); err == nil {
 		if err := a.adoptSettings(ctx, original); err != nil { // the warnings name the settings
 			a.cfg.Log.Warn("a setting of the backup is not restored", "error", err)
 		}
-		restored.Warnings = describeSettingDifferences(original, a.cfg.Catalog.Cluster())
+		warnings = describeSettingDifferences(original, a.cfg.Catalog.Cluster())
 	}
 	if a.cfg.AfterRestore != nil {
-		restored.Warnings = append(restored.Warnings, a.cfg.AfterRestore(ctx)...)
+		warnings = append(warnings, a.cfg.AfterRestore(ctx)...)
 	}
+	restored.Warning = strings.Join(warnings, "\n")
 	return nil
 }
 

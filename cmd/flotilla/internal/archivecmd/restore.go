@@ -210,7 +210,7 @@ func (o *restoreOptions) restoreWhole(c *cobra.Command, r io.Reader, size int64)
 		return err
 	}
 	err = cli.PrintResult(c, o.asJSON, got, printRestored)
-	cli.PrintWarnings(c, got.Warnings)
+	cli.PrintWarnings(c, strings.FieldsFunc(got.Warning, func(r rune) bool { return r == '\n' }))
 	o.warnUnreadablePasswords(c)
 	return err
 }
