@@ -22,9 +22,12 @@ type ranking struct {
 	times  map[digest.Digest]time.Time
 }
 
-// rankImages returns the rankings of the rules that have Newest. The tags of each image must be adjacent.
-func rankImages(rules ruleList, tags []metadata.TagDetails) map[*rule]ranking {
-	latest := map[*rule][]*metadata.TagDetails{} // the latest tag of each image
+// ruleImages holds the latest tag of each image, newest first, for each rule that has Newest.
+type ruleImages map[*rule][]*metadata.TagDetails
+
+// groupImages returns the images of the rules. The tags of each image must be adjacent.
+func groupImages(rules ruleList, tags []metadata.TagDetails) ruleImages {
+	latest := ruleImages{}
 	for i := range tags {
 		tag, r := &tags[i], rules.forTag(tags[i].Name)
 		if r == nil || r.Newest == 0 {
@@ -36,27 +39,69 @@ func rankImages(rules ruleList, tags []metadata.TagDetails) map[*rule]ranking {
 			images[last] = tag
 		}
 	}
+	for _, images := range latest {
+		slices.SortFunc(images, func(a, b *metadata.TagDetails) int {
+			if order := b.Set.Compare(a.Set); order != 0 {
+				return order
+			}
+			return cmp.Compare(a.Name, b.Name)
+		})
+	}
+	return latest
+}
+
+// extraIndexReads is how many images beyond a rule's Newest are searched for indexes. The platforms of an index
+// may be tagged after it, and the guard ranks the images of a day ago.
+const extraIndexReads = 64
+
+// readPlatforms returns the manifests that the newest images list.
+func (all ruleImages) readPlatforms(view *metadata.TagView, repo string) (map[digest.Digest][]digest.Digest, error) {
+	platforms := map[digest.Digest][]digest.Digest{}
+	for r, images := range all {
+		isPlatform, left := map[digest.Digest]bool{}, r.Newest+extraIndexReads
+		for i := 0; i < len(images) && left > 0; i++ {
+			m, err := view.Relations(repo, images[i].Digest)
+			if err != nil {
+				return nil, err
+			}
+			if !isPlatform[images[i].Digest] {
+				left--
+			}
+			platforms[images[i].Digest] = m.Children
+			for _, child := range m.Children {
+				isPlatform[child] = true
+			}
+		}
+	}
+	return platforms, nil
+}
+
+// rank returns the ranking of each rule. platforms is a result of readPlatforms.
+func (all ruleImages) rank(platforms map[digest.Digest][]digest.Digest) map[*rule]ranking {
 	rankings := map[*rule]ranking{}
-	for r, images := range latest {
-		rankings[r] = newRanking(images, r.Newest)
+	for r, images := range all {
+		rankings[r] = newRanking(images, r.Newest, platforms)
 	}
 	return rankings
 }
 
-// newRanking ranks the newest n of images, and those that tie with the last of them.
-func newRanking(images []*metadata.TagDetails, n int) ranking {
-	times := make([]int64, len(images))
-	for i, tag := range images {
-		times[i] = tag.Set.UnixNano()
-	}
-	slices.Sort(times)
-	oldestKept, r := times[max(0, len(times)-n)], ranking{times: map[digest.Digest]time.Time{}}
+// newRanking ranks the newest n of images, and those that tie with the last of them. A platform of one of the
+// images takes no rank of its own, and is at least as new as its index.
+func newRanking(images []*metadata.TagDetails, n int, platforms map[digest.Digest][]digest.Digest) ranking {
+	indexTimes := map[digest.Digest]time.Time{}
 	for _, tag := range images {
-		if tag.Set.UnixNano() >= oldestKept {
+		for _, child := range platforms[tag.Digest] {
+			indexTimes[child] = latest(indexTimes[child], tag.Set)
+		}
+	}
+	r := ranking{times: map[digest.Digest]time.Time{}}
+	for _, tag := range images {
+		if indexTime, isPlatform := indexTimes[tag.Digest]; isPlatform {
+			r.times[tag.Digest] = latest(indexTime, tag.Set)
+		} else if len(r.newest) < n || tag.Set.Equal(r.newest[n-1].Set) {
 			r.newest, r.times[tag.Digest] = append(r.newest, *tag), tag.Set
 		}
 	}
-	slices.SortFunc(r.newest, func(a, b metadata.TagDetails) int { return cmp.Or(b.Set.Compare(a.Set), cmp.Compare(a.Name, b.Name)) })
 	return r
 }
 
@@ -105,6 +150,7 @@ type judge struct {
 	repo       string
 	rules      ruleList // those that match repo
 	rankings   map[*rule]ranking
+	platforms  map[digest.Digest][]digest.Digest // of the indexes among the newest images
 	keeper     *deletion.Keeper
 	uses       metadata.Uses
 	lastImage  digest.Digest // stays because age would take all other tags; may be empty
@@ -122,13 +168,18 @@ func (p policy) newJudge(view *metadata.TagView, repo string, tags []metadata.Ta
 	if j.keeper, err = p.protection.NewKeeper(view, repo); err != nil {
 		return j, err
 	}
-	j.isMirrored, j.rankings = p.protection.IsMirrored(repo), rankImages(j.rules, tags)
+	images := groupImages(j.rules, tags)
+	if j.platforms, err = images.readPlatforms(view, repo); err != nil {
+		return j, err
+	}
+	j.isMirrored, j.rankings = p.protection.IsMirrored(repo), images.rank(j.platforms)
 	j.uses, err = view.Uses(repo)
 	j.lastImage = j.findLastImage(tags)
 	return j, err
 }
 
-// findLastImage returns the image whose tags would go last, or "" if some tag stays whatever its age.
+// findLastImage returns the image whose tags would go last, or "" if some tag stays whatever its age. It
+// passes over the tags of rules that ignore the last image, because they would not stay in place of the others.
 func (j judge) findLastImage(tags []metadata.TagDetails) digest.Digest {
 	var last metadata.TagDetails
 	var lastUntil time.Time
@@ -139,6 +190,8 @@ func (j judge) findLastImage(tags []metadata.TagDetails) digest.Digest {
 		v := j.decide(tag)
 		if !v.goesWithTime() {
 			return ""
+		} else if v.rule.ignores(admin.IgnoreLastImage) {
+			continue
 		}
 		if last.Name == "" || cmp.Or(v.until.Compare(lastUntil), tag.Set.Compare(last.Set), oci.CompareTags(tag.Name, last.Name)) > 0 {
 			last, lastUntil = tag, v.until

@@ -116,7 +116,9 @@ func (j untaggedJudge) explainImage(d digest.Digest, tagJudge judge, now time.Ti
 		return e, err
 	}
 	criteria := j.criteria()
-	criteria.UsedAfter = now.Add(-max(j.keep, daysPerWeek*j.day))
+	if len(m.Tags) > 0 || !j.rule.ignores(admin.IgnorePulls) {
+		criteria.UsedAfter = now.Add(-max(j.keep, daysPerWeek*j.day))
+	}
 	findings, err := j.keeper.FindReasons(d, criteria)
 	if err != nil {
 		return e, err

@@ -113,7 +113,8 @@ func (r repoSurvey) countDueAt(then time.Time) (n int) {
 	}
 	earlier := r.judge
 	earlier.now = then
-	earlier.rankings = rankImages(r.rules, slices.DeleteFunc(slices.Clone(r.tags), func(tag metadata.TagDetails) bool { return tag.Set.After(then) }))
+	existing := slices.DeleteFunc(slices.Clone(r.tags), func(tag metadata.TagDetails) bool { return tag.Set.After(then) })
+	earlier.rankings = groupImages(r.rules, existing).rank(r.platforms)
 	for _, tag := range r.listDue() {
 		if !tag.Set.After(then) && earlier.decide(tag).reason == isDue {
 			n++
