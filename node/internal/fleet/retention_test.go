@@ -32,9 +32,6 @@ func TestSiteImages(t *testing.T) {
 	shop.update()
 	shop.reportComplete(0)
 	wantKept("app", first, time.Now(), false)
-	if isPinned, err := centre.PinnedTags(t.Context()); err != nil || !isPinned("app", "latest") || isPinned("other", "latest") {
-		t.Fatalf("the pinned tags are wrong: %v", err)
-	}
 
 	m.push("app", "latest", "third", "")
 	_, err := centre.syncEvaluation(t.Context())

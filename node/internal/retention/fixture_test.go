@@ -32,8 +32,9 @@ const day = 24 * time.Hour
 
 // testMesh is a Raft group on real disks and sockets. Its clocks stand still until a test moves them.
 //
-// Tags that start with "fixed" are immutable, "listed" on a site list, and "synced" synced. Repositories
-// below up.example are mirrored.
+// Tags that start with "fixed" are immutable, "listed" on a site list, and "synced" synced. A pin names the tags
+// that start with "pinned", and a pin of whole repositories selects those with "bulk". Repositories below up.example
+// are mirrored.
 type testMesh struct {
 	testing.TB
 	nodes []*testNode
@@ -44,7 +45,10 @@ type testMesh struct {
 	onDelete func(n *testNode, mark metadata.SettingsMark, d metadata.Deletion, commit commitFunc) error
 	passTime time.Time // the last result of ConfirmedTime
 	atSite   map[digest.Digest]bool
+	built    map[digest.Digest]time.Time
 	serial   int
+
+	unreachable []string // the members that do not answer for their pulls
 
 	onExpiry      func(*metadata.ExpiryRules) // if set, changes the rules of each expiry pass
 	untaggedLimit time.Duration               // if set, the longest retention of untagged images but forever
@@ -66,7 +70,7 @@ type testNode struct {
 }
 
 func newTestMesh(t testing.TB, nodes int) *testMesh {
-	m := &testMesh{TB: t, level: metadata.FeatureLevel, atSite: map[digest.Digest]bool{}}
+	m := &testMesh{TB: t, level: metadata.FeatureLevel, atSite: map[digest.Digest]bool{}, built: map[digest.Digest]time.Time{}}
 	m.clock.Store(time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC).UnixNano())
 	for i := range nodes {
 		key, _, err := ed25519.GenerateKey(nil)
@@ -117,7 +121,7 @@ func (n *testNode) start() {
 	var raftAddr string
 	n.service = New()
 	n.Catalog, raftAddr = catalogtest.Open(m, metadata.Config{
-		Dir: n.dir, ID: n.member.ID, Client: &http.Client{Transport: n}, Now: n.now, Untagged: hookedRules{n.service, m},
+		Dir: n.dir, ID: n.member.ID, Client: &http.Client{Transport: n}, Now: n.now, Untagged: hookedRules{n.service, m}, MustStay: n.service.MustStay,
 		Dial: func(ctx context.Context, id string) (net.Conn, error) {
 			addr, _ := m.node(id).addresses()
 			if addr == "" {
@@ -154,25 +158,54 @@ func (n *testNode) stop() {
 }
 
 func (n *testNode) serviceConfig() Config {
-	hasPrefix := func(prefix string) func(repo, tag string) bool {
-		return func(_, tag string) bool { return strings.HasPrefix(tag, prefix) }
-	}
 	return Config{
 		Catalog: hookedCatalog{n.Catalog, n}, Settings: api.Settings(n.Catalog), Now: n.now, Log: slog.New(slog.DiscardHandler),
-		FeatureLevel: func() uint32 { return n.mesh.level },
-		FormatSize:   func(bytes int64) string { return fmt.Sprint(bytes, " B") },
-		Protection: func(settings.Reader) (deletion.Protection, error) {
-			return deletion.Protection{
-				IsImmutable: hasPrefix("fixed"), IsListed: hasPrefix("listed"), IsSynced: hasPrefix("synced"),
-				IsMirrored: func(repo string) bool { return strings.HasPrefix(repo, "up.example/") },
-				HasListed:  func(string) bool { return false },
-			}, nil
-		},
-		PinnedTags: func(context.Context) (func(repo, tag string) bool, error) { return hasPrefix("pinned"), nil },
+		FeatureLevel:        func() uint32 { return n.mesh.level },
+		FormatSize:          func(bytes int64) string { return fmt.Sprint(bytes, " B") },
+		Protection:          loadTestProtection,
+		CollectPulls:        func(context.Context) ([]string, error) { return n.mesh.unreachable, nil },
+		BuildTime:           func(_ context.Context, _ string, d digest.Digest) (time.Time, error) { return n.mesh.built[d], nil },
+		PlannedKeepUntagged: func(*settings.Plan) time.Duration { return n.Cluster().UntaggedAfter },
 		SiteImages: func(context.Context) (func(string, digest.Digest, time.Time) bool, error) {
 			return func(_ string, d digest.Digest, _ time.Time) bool { return n.mesh.atSite[d] }, nil
 		},
 	}
+}
+
+// liftedTable has a row for each prefix of tags that has lost its protection.
+func liftedTable() settings.Table[string] {
+	return settings.Table[string]{Prefix: "test-lifted/", Noun: "lifted protections", Max: 10}
+}
+
+func loadTestProtection(from settings.Reader) (p deletion.Protection, _ error) {
+	lifted, err := liftedTable().Rows(from)
+	protect := func(prefix string) deletion.TagFilter {
+		if slices.ContainsFunc(lifted, func(row settings.Row[string]) bool { return row.ID == prefix }) {
+			return func(_, _ string) bool { return false }
+		}
+		p.Basis = append(p.Basis, prefix)
+		return func(_, tag string) bool { return strings.HasPrefix(tag, prefix) }
+	}
+	p.IsImmutable, p.IsListed, p.IsSynced = protect("fixed"), protect("listed"), protect("synced")
+	p.IsMirrored = func(repo string) bool { return strings.HasPrefix(repo, "up.example/") }
+	p.HasListed = func(string) bool { return false }
+	for _, prefix := range []string{"pinned", "bulk"} {
+		selects := protect(prefix)
+		p.Pins = append(p.Pins, deletion.Pin{
+			Holder: "zone berlin", NamesTags: prefix == "pinned", SelectsRepository: func([]string) bool { return true },
+			SelectTags: func(_ *metadata.TagView, repo string) (func(string) bool, error) {
+				return func(tag string) bool { return selects(repo, tag) }, nil
+			},
+		})
+	}
+	return p, err
+}
+
+// lift ends the protection of the tags that start with prefix.
+func (m *testMesh) lift(prefix string) {
+	m.Helper()
+	_, err := settings.Update(m.Context(), api.Settings(m.leader().Catalog), "ann", func(p *settings.Plan) error { return liftedTable().Put(p, prefix, prefix) })
+	m.must(err)
 }
 
 // hookedRules lets a test change what the expiry of untagged images is told.
@@ -309,10 +342,19 @@ func (m *testMesh) push(repo string, tags ...string) digest.Digest {
 	return m.put(repo, m.newImage(), tags...)
 }
 
-func (m *testMesh) tags(repo string) []metadata.TagDetails {
+func (m *testMesh) pull(repo string, d digest.Digest) {
 	m.Helper()
-	tags, err := m.leader().service.readTags(repo)
-	m.must(err)
+	m.retry(func() error {
+		return m.leader().RecordPulls(m.Context(), []metadata.Pull{{Repo: repo, Digest: d, At: m.now()}}, false)
+	})
+}
+
+func (m *testMesh) tags(repo string) (tags []metadata.TagDetails) {
+	m.Helper()
+	m.must(m.leader().ViewTags(func(view *metadata.TagView) (err error) {
+		tags, err = view.TagsByImage(repo)
+		return err
+	}))
 	return tags
 }
 

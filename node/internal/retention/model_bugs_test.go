@@ -18,6 +18,7 @@ type plantedBug struct {
 	onEntry       func(*model, *metadata.SettingsMark, *metadata.Deletion) // changes a log entry of a pass
 	onExpiry      func(*metadata.ExpiryRules)
 	untaggedLimit time.Duration
+	alsoIgnores   string                      // a reason to stay that no rule of the mesh respects
 	afterExpiry   func(m *model, repo string) // deletes what a faulty expiry would have
 }
 
@@ -41,6 +42,9 @@ func TestModelFindsPlantedBugs(t *testing.T) {
 		}},
 		"the images of sites expire":    {want: "expired too early", onExpiry: func(r *metadata.ExpiryRules) { r.IsHeld = nil }},
 		"untagged images expire early":  {want: "expired too early", untaggedLimit: time.Hour},
+		"pulls do not count":            {want: "was removed", alsoIgnores: "pulls"},
+		"pins do not count":             {want: "bulk", alsoIgnores: "repositoryPins"},
+		"the last image goes":           {want: unprotectedRepo, alsoIgnores: "lastImage"},
 		"platforms count as untagged":   {want: "a tag needs it", afterExpiry: deleteParts(false)},
 		"referrers count as untagged":   {want: "a tag needs it", afterExpiry: deleteParts(true)},
 		"shared blobs go with an image": {want: "lacks a blob", afterExpiry: unlinkBlobsOfExpired},

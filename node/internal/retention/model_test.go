@@ -22,7 +22,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// TestModel runs random pushes, rules, passes, leader changes and clock steps on three nodes, and compares
+// TestModel runs random pushes, pulls, rules, passes, leader changes and clock steps on three nodes, and compares
 // every deletion with the reference below. FLOTILLA_RETENTION_SEEDS sets the number of seeds.
 func TestModel(t *testing.T) {
 	if testing.Short() {
@@ -53,6 +53,7 @@ type modelTag struct {
 type modelManifest struct {
 	oci.Manifest
 	lastNeeded  time.Time // by a tag
+	lastPulled  time.Time
 	isSignature bool
 }
 
@@ -66,6 +67,7 @@ type modelRule struct {
 	newest            int
 	keepFor, untagged time.Duration
 	mirrored          bool
+	ignore            string // one reason, or empty
 }
 
 // model is the reference. It shares no code with the package, and is written for clarity alone.
@@ -76,6 +78,7 @@ type model struct {
 	rules        []modelRule
 	rulesChanged time.Time
 	hasWaited    bool // the clocks have shown an hour after rulesChanged
+	isDisturbed  bool // the running pass decided on a state that has changed since
 	counts       map[string]int
 	failure      error
 	bug          plantedBug
@@ -97,15 +100,61 @@ func (m *model) ruleOf(repo, tag string) int {
 
 // keeps reports whether the rules keep a tag at the time now.
 func (m *model) keeps(repo, tag string, now time.Time) bool {
+	return m.keepsAtAnyAge(repo, tag) || now.Before(m.endOf(repo, tag)) || !m.isDisturbed && m.isOnLastImage(repo, tag)
+}
+
+// endOfDay returns the midnight after t.
+func endOfDay(t time.Time) time.Time {
+	year, month, date := t.UTC().Date()
+	return time.Date(year, month, date+1, 0, 0, 0, 0, time.UTC)
+}
+
+// endOf returns the time until which its push and its pulls keep a tag that has a rule.
+func (m *model) endOf(repo, tag string) (end time.Time) {
+	r, t := m.rules[m.ruleOf(repo, tag)], m.repos[repo].tags[tag]
+	if r.keepFor > 0 {
+		end = t.set.Add(r.keepFor)
+	}
+	image := m.repos[repo].manifests[t.digest]
+	if image == nil || image.lastPulled.IsZero() || r.ignore == "pulls" {
+		return end
+	}
+	ends := []time.Time{end, endOfDay(image.lastPulled).Add(r.keepFor)}
+	if r.newest > 0 {
+		ends = append(ends, endOfDay(image.lastPulled).Add(7*day))
+	}
+	return slices.MaxFunc(ends, time.Time.Compare)
+}
+
+// isOnLastImage reports whether age would take all tags of repo, and one of this tag's image last.
+func (m *model) isOnLastImage(repo, tag string) bool {
+	tags := m.repos[repo].tags
+	var names []string
+	for name := range tags {
+		if isSignatureTag(name) {
+			continue
+		} else if m.keepsAtAnyAge(repo, name) {
+			return false
+		} else if m.rules[m.ruleOf(repo, name)].ignore != "lastImage" {
+			names = append(names, name)
+		}
+	}
+	return slices.Contains(names, tag) && tags[tag].digest == tags[slices.MaxFunc(names, func(a, b string) int {
+		return cmp.Or(m.endOf(repo, a).Compare(m.endOf(repo, b)), tags[a].set.Compare(tags[b].set), oci.CompareTags(a, b))
+	})].digest
+}
+
+func (m *model) keepsAtAnyAge(repo, tag string) bool {
 	i, tags := m.ruleOf(repo, tag), m.repos[repo].tags
-	if i < 0 || strings.HasPrefix(tag, "fixed") || strings.HasPrefix(tag, "listed") || strings.HasPrefix(tag, "synced") {
+	kind := strings.TrimRight(tag, "0123456789")
+	if i < 0 || slices.Contains([]string{"fixed", "listed", "synced", "pinned"}, kind) {
 		return true
 	}
 	r := m.rules[i]
-	if r.newest == 0 && r.keepFor == 0 || strings.HasPrefix(repo, "up.example/") && !r.mirrored {
+	if kind == "bulk" && r.ignore != "repositoryPins" {
 		return true
 	}
-	if r.keepFor > 0 && now.Sub(tags[tag].set) < r.keepFor {
+	if r.newest == 0 && r.keepFor == 0 || strings.HasPrefix(repo, "up.example/") && !r.mirrored {
 		return true
 	}
 	imageTimes := map[digest.Digest]time.Time{}
@@ -114,9 +163,19 @@ func (m *model) keeps(repo, tag string, now time.Time) bool {
 			imageTimes[other.digest] = other.set
 		}
 	}
+	own, isPlatform := imageTimes[tags[tag].digest], map[digest.Digest]bool{}
+	for d, at := range imageTimes {
+		if index := m.repos[repo].manifests[d]; index != nil {
+			for _, child := range index.Children {
+				if isPlatform[child.Digest] = true; child.Digest == tags[tag].digest && at.After(own) {
+					own = at
+				}
+			}
+		}
+	}
 	newer := 0
-	for _, at := range imageTimes {
-		if at.After(imageTimes[tags[tag].digest]) {
+	for d, at := range imageTimes {
+		if at.After(own) && !isPlatform[d] {
 			newer++
 		}
 	}
@@ -124,16 +183,16 @@ func (m *model) keeps(repo, tag string, now time.Time) bool {
 }
 
 // keepUntagged returns how long repo keeps untagged images; 0 is forever.
-func (m *model) keepUntagged(repo string) time.Duration {
+func (m *model) keepUntagged(repo string) (keep time.Duration, ignore string) {
 	for _, r := range m.rules {
 		if r.matchesRepo(repo) && r.tag == "" {
 			if strings.HasPrefix(repo, "up.example/") && !r.mirrored {
-				return 0
+				return 0, ""
 			}
-			return r.untagged
+			return r.untagged, r.ignore
 		}
 	}
-	return 0
+	return 0, ""
 }
 
 // needed returns the manifests of the tags, with their platforms and signatures.
@@ -187,6 +246,8 @@ func (m *model) reconcile() {
 			case stays:
 			case m.keeps(repo, name, m.now()):
 				m.fail("%s:%s was removed, but the rules %+v keep it", repo, name, m.rules)
+			case len(actual) == 0 && m.rules[m.ruleOf(repo, name)].ignore != "lastImage":
+				m.fail("%s:%s was removed, and no tag is left", repo, name)
 			case !m.hasWaited:
 				m.fail("%s:%s was removed within an hour of a change", repo, name)
 			default:
@@ -216,11 +277,15 @@ func (m *model) reconcileManifests(n *testNode, repo string, r *modelRepo) {
 			}
 			continue
 		}
-		switch keep := m.keepUntagged(repo); {
+		switch keep, ignore := m.keepUntagged(repo); {
 		case needed[d]:
 			m.fail("%s@%s is gone, but a tag needs it", repo, d)
 		case keep == 0 || m.now().Sub(manifest.lastNeeded) < keep || !m.hasWaited || m.atSite[d]:
 			m.fail("%s@%s has expired too early under the rules %+v", repo, d, m.rules)
+		case ignore != "pulls" && m.now().Sub(endOfDay(manifest.lastPulled)) < keep:
+			m.fail("%s@%s has expired although it was pulled", repo, d)
+		case ignore != "lastImage" && len(r.manifests) == 1 && manifest.Subject == nil:
+			m.fail("%s@%s has expired, and was the last image", repo, d)
 		}
 		m.counts["expired manifests"]++
 		delete(r.manifests, d)
@@ -232,9 +297,12 @@ func (m *model) reconcileManifests(n *testNode, repo string, r *modelRepo) {
 	}
 }
 
+// unprotectedRepo gets no protected tags, so that it comes down to its last image.
+const unprotectedRepo = "team/plain"
+
 func newModel(t *testing.T, nodes int, seed uint64) *model {
 	m := &model{testMesh: newTestMesh(t, nodes), random: rand.New(rand.NewPCG(seed, 1)), repos: map[string]*modelRepo{}, counts: map[string]int{}}
-	for _, repo := range []string{"team/a", "b", "up.example/c"} {
+	for _, repo := range []string{"team/a", "b", "up.example/c", unprotectedRepo} {
 		m.repos[repo] = &modelRepo{map[string]modelTag{}, map[digest.Digest]*modelManifest{}}
 	}
 	return m
@@ -254,8 +322,10 @@ func (m *model) run(steps int) error {
 	for ; steps > 0 && m.failure == nil; steps-- {
 		repo := pickKey(m, m.repos)
 		switch n := m.random.IntN(100); {
-		case n < 45:
+		case n < 39:
 			m.pushSomething(repo)
+		case n < 45:
+			m.pullManifest(repo, pickKey(m, m.repos[repo].manifests))
 		case n < 48:
 			m.removeTag(repo, pickKey(m, m.repos[repo].tags))
 		case n < 51:
@@ -289,8 +359,32 @@ func (m *model) store(repo string, manifest oci.Manifest, tags ...string) oci.De
 	return oci.Descriptor{Digest: manifest.Digest}
 }
 
-func (m *model) newTag() string {
-	return pick(m, "pr-", "pr-", "pr-", "pr-", "v", "v", "v", "x", "fixed", pick(m, "listed", "synced")) + strconv.Itoa(m.random.IntN(12))
+func (m *model) newTag(repo string) string {
+	kind := pick(m, "pr-", "pr-", "pr-", "pr-", "v", "v", "v", "x", pick(m, "fixed", "bulk"), pick(m, "listed", "synced", "pinned"))
+	if repo == unprotectedRepo {
+		kind = pick(m, "pr-", "v")
+	}
+	return kind + strconv.Itoa(m.random.IntN(12))
+}
+
+// pullManifest pulls d, which also counts for the indexes that list it.
+func (m *model) pullManifest(repo string, d digest.Digest) {
+	if d == "" {
+		return
+	}
+	m.pull(repo, d)
+	m.counts["pulls"]++
+	at := slices.MinFunc([]time.Time{m.now(), m.leader().LogTime()}, time.Time.Compare)
+	for pulled := []digest.Digest{d}; len(pulled) > 0; pulled = pulled[1:] {
+		if manifest := m.repos[repo].manifests[pulled[0]]; at.After(manifest.lastPulled) {
+			manifest.lastPulled = at
+		}
+		for other, index := range m.repos[repo].manifests {
+			if slices.ContainsFunc(index.Children, func(child oci.Descriptor) bool { return child.Digest == pulled[0] }) {
+				pulled = append(pulled, other)
+			}
+		}
+	}
 }
 
 // pushSomething pushes an image, an index or a signature, or tags an existing manifest.
@@ -300,10 +394,10 @@ func (m *model) pushSomething(repo string) {
 	existing := pickKey(m, r.manifests)
 	switch kind := m.random.IntN(10); {
 	case kind < 4 || existing == "" || r.manifests[existing].isSignature:
-		m.store(repo, manifest, m.newTag(), m.newTag())
+		m.store(repo, manifest, m.newTag(repo), m.newTag(repo))
 	case kind < 5:
 		manifest.Blobs, manifest.Children = nil, []oci.Descriptor{m.store(repo, m.newImage()), {Digest: existing}}
-		m.store(repo, manifest, m.newTag())
+		m.store(repo, manifest, m.newTag(repo))
 	case kind < 6:
 		manifest.Subject = &oci.Descriptor{Digest: existing}
 		m.store(repo, manifest)
@@ -311,7 +405,7 @@ func (m *model) pushSomething(repo string) {
 		m.store(repo, manifest, oci.ReferrersTag(existing)+".sig")
 		r.manifests[manifest.Digest].isSignature = true
 	default:
-		m.store(repo, r.manifests[existing].Manifest, m.newTag())
+		m.store(repo, r.manifests[existing].Manifest, m.newTag(repo))
 		if m.random.IntN(4) == 0 {
 			m.atSite[existing] = true
 		}
@@ -338,11 +432,12 @@ func (m *model) changeRules() {
 		r := modelRule{
 			repo: pick(m, "**", "**", "team/*", "b"), tag: pick(m, "pr-*", "v*", "*1"), mirrored: pick(m, true, false),
 			newest: pick(m, 0, 1, 2, 3), keepFor: pick(m, 0, 0, 2*time.Hour, 3*day),
+			ignore: pick(m, "", "", "", "", "pulls", "lastImage", "repositoryPins"),
 		}
 		if i == 0 {
 			r.repo, r.tag, r.untagged = "**", "", pick(m, 0, day, day, 4*day)
 		}
-		text := fmt.Sprintf("{repositories: [%q], mirrored: %v", r.repo, r.mirrored)
+		text := fmt.Sprintf("{repositories: [%q], mirrored: %v, ignore: [%s]", r.repo, r.mirrored, strings.Trim(r.ignore+","+m.bug.alsoIgnores, ","))
 		for _, field := range []string{"tags: [\"" + r.tag + "\"]", fmt.Sprint("newest: ", r.newest), fmt.Sprint("for: ", r.keepFor), fmt.Sprint("untagged: ", r.untagged)} {
 			if _, value, _ := strings.Cut(field, " "); !slices.Contains([]string{`[""]`, "0", "0s"}, value) {
 				text += ", " + field
@@ -386,10 +481,10 @@ func (m *model) changeLeader() {
 
 // runPass runs a pass, and disturbs some of its entries after the leader has chosen their tags.
 func (m *model) runPass() {
-	isDisturbed := false
+	defer func() { m.isDisturbed = false }()
 	m.onDelete = func(_ *testNode, mark metadata.SettingsMark, d metadata.Deletion, commit commitFunc) error {
 		if m.random.IntN(2) == 0 {
-			isDisturbed = true
+			m.isDisturbed = true
 			m.disturb(d)
 		}
 		if m.bug.onEntry != nil {
@@ -413,7 +508,7 @@ func (m *model) runPass() {
 		m.counts["holds"]++
 		_, _ = service.ConfirmRetention(m.Context(), "test", admin.RetentionConfirmation{Tags: current.progress.Held}) // the number may be outdated
 	}
-	if err != nil || isDisturbed || !current.progress.IsActive {
+	if err != nil || m.isDisturbed || !current.progress.IsActive {
 		return
 	}
 	m.counts["complete passes"]++

@@ -64,13 +64,17 @@ func TestInvalidRules(t *testing.T) {
 		`{repositories: [a], for: 6m}`:                       "m stands for minutes",
 		`{repositories: [a], untagged: 1h}`:                  "at least 24h",
 		`{repositories: [a], tags: [b], untagged: 7d}`:       "only for a rule without tags",
+		`{repositories: [a], for: 1d, ignore: [pins]}`:       "none of pulls, lastImage, repositoryPins",
 		`{repositories: [a], newest: 1, except: ["latest"]}`: "unknown field",
 	} {
 		_, _, err := m.applyWith("retention:\n- "+rule, settings.ApplyOptions{})
 		m.wantText(err, want, "line 2")
 	}
+	m.level = 7
+	_, _, err := m.applyWith(`retention: [{repositories: [a], for: 1d, ignore: [pulls]}]`, settings.ApplyOptions{})
+	m.wantText(err, "feature level 8")
 	m.level = 6
-	_, _, err := m.applyWith(`retention: [{repositories: [a]}]`, settings.ApplyOptions{})
+	_, _, err = m.applyWith(`retention: [{repositories: [a]}]`, settings.ApplyOptions{})
 	m.wantText(err, "feature level 7")
 	_, _, err = m.applyWith(`retention: []`, settings.ApplyOptions{})
 	m.must(err)
@@ -81,6 +85,7 @@ func TestChangeOfRules(t *testing.T) {
 	t.Parallel()
 	m := newTestMesh(t, 1)
 	shared := m.push("app", "pr-1", "v1")
+	m.push("app", "bulk")
 	m.push("app", "pinned")
 	m.push("app", "fixed")
 	signed := m.push("app", "pr-2", "pr-2b")
@@ -88,11 +93,11 @@ func TestChangeOfRules(t *testing.T) {
 	m.push("app", signature)
 	m.push("app", "pr-3")
 	m.push("up.example/app", "1")
-	const document = `retention: [{repositories: [ap]}, {repositories: ["**"], tags: ["v*"], for: 14d}, {repositories: ["**"], newest: 2}]`
+	const document = `retention: [{repositories: [ap]}, {repositories: ["**"], tags: ["v*"], for: 14d}, {repositories: ["**"], newest: 2, ignore: [repositoryPins]}]`
 
 	_, result, err := m.applyWith(document, settings.ApplyOptions{DryRun: true})
 	m.must(err)
-	m.wantText(result.Warnings, "2 of 8 tags in 1 repository, whose images hold up to 102 B", "pinned tags would go: app:pinned",
+	m.wantText(result.Warnings, "2 of 9 tags in 1 repository, whose images hold up to 102 B", "pinned tags would go: app:bulk", "pins keep 1 tag",
 		"would go: app:pr-1", "--confirm-deletions 2", "rule 1 decides about no tag")
 	for _, number := range []int{0, 1, 1000} {
 		_, _, err = m.applyWith(document, settings.ApplyOptions{ConfirmedDeletions: number})
@@ -106,7 +111,7 @@ func TestChangeOfRules(t *testing.T) {
 	reasons, err := service.ExplainTags("app", m.tags("app"))
 	m.must(err)
 	for tag, want := range map[string]string{
-		"pr-3": "newest of 2, rule 3", "pr-2b": "2nd newest of 2, rule 3", "pr-1": "will be removed, rule 3", "fixed": "immutable",
+		"pr-3": "newest of 2, rule 3", "pr-2b": "2nd newest of 2, rule 3", "pr-1": "will be removed, rule 3", "fixed": "immutable", "pinned": "pinned for zone berlin",
 		"v1": "kept until 2030-01-15 00:00 UTC, rule 2", signature: "goes with its image",
 	} {
 		if got := reasons[tag].Reason; got != want {
@@ -121,10 +126,10 @@ func TestChangeOfRules(t *testing.T) {
 	}
 	m.pass()
 	m.wantState(admin.RetentionWaiting)
-	m.wantTags("app", "fixed pinned pr-1 pr-2 pr-2b pr-3 "+signature+" v1")
+	m.wantTags("app", "bulk fixed pinned pr-1 pr-2 pr-2b pr-3 "+signature+" v1")
 	m.advance(2 * time.Minute)
 	service.RunIfDue(t.Context())
-	m.wantTags("app", "fixed pr-2 pr-2b pr-3 "+signature+" v1")
+	m.wantTags("app", "fixed pinned pr-2 pr-2b pr-3 "+signature+" v1")
 	m.wantState(admin.RetentionActive)
 
 	history, err := m.leader().HistoryHere(t.Context(), 2, nil)
@@ -150,7 +155,7 @@ func TestGuard(t *testing.T) {
 		}
 	}
 	pushMany("pr-")
-	m.activate(`{repositories: [app], tags: ["pr-*"], newest: 1}`, `{repositories: [app], for: 30d}`)
+	m.activate(`{repositories: [app], tags: ["pr-*"], newest: 1}`, `{repositories: [app], for: 30d, ignore: [pulls]}`)
 	m.wantState(admin.RetentionHeld)
 	m.wantText(m.leader().service.Warnings(), "11 tags")
 	m.wantText(m.confirm(3), "11 of 12 tags")
@@ -199,6 +204,7 @@ func TestUntaggedImages(t *testing.T) {
 	images := map[string]digest.Digest{}
 	for _, repo := range []string{"app", "release", "archive", "up.example/app"} {
 		images[repo] = m.push(repo)
+		m.push(repo, "latest") // so that the other is not the last image
 	}
 	atSite := m.push("app")
 	m.atSite[atSite] = true
@@ -227,7 +233,7 @@ func TestUntaggedImages(t *testing.T) {
 		t.Fatalf("before it expires, the image is not hidden from pushes: %v", err)
 	}
 	expire("release archive up.example/app")
-	m.wantTags("app", elsewhere)
+	m.wantTags("app", "latest "+elsewhere)
 	if m.hasManifest("app", signature) || !m.hasManifest("app", atSite) {
 		t.Fatal("the signature is left, or the image of a site is gone")
 	}
@@ -240,7 +246,7 @@ func TestWrongClock(t *testing.T) {
 	t.Parallel()
 	m := newTestMesh(t, 3)
 	m.push("app", "1")
-	m.activate(`{repositories: [app], for: 30d}`)
+	m.activate(`{repositories: [app], for: 30d, ignore: [lastImage]}`)
 	n := m.leader()
 	n.skew.Store(int64(31 * day))
 	if err := n.service.runPass(t.Context()); !errors.Is(err, oci.ErrUnavailable) {
