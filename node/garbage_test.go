@@ -144,6 +144,14 @@ func TestKeepUntagged(t *testing.T) {
 			return err
 		}
 	}
+	gone := func(d digest.Digest) func() error { // asks the catalog, because a client's request would count as a pull
+		return func() error {
+			if _, err := c.nodes[1].catalog.ManifestHere("app", d); !errors.Is(err, oci.ErrManifestUnknown) {
+				return fmt.Errorf("%s is stored: %v", d, err)
+			}
+			return there(http.StatusNotFound, d)()
+		}
+	}
 	stay := []digest.Digest{tagged.digest, child.digest, signature, digest.FromString(index)}
 	old := time.Now()
 	stray := c.pushBlob(0, "app", 100) // younger than all of them
@@ -167,7 +175,7 @@ func TestKeepUntagged(t *testing.T) {
 		}
 		return nil
 	})
-	c.heal("what nothing keeps to go", c.others(), there(http.StatusNotFound, plain.digest))
+	c.heal("what nothing keeps to go", c.others(), gone(plain.digest))
 	for _, d := range stay {
 		if err := there(http.StatusOK, d)(); err != nil {
 			t.Errorf("with the policy: %s: %v", d, err)
@@ -175,7 +183,7 @@ func TestKeepUntagged(t *testing.T) {
 	}
 	c.pull(2, "app", child.digest.String(), child)
 	c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/manifests/"+tagged.digest.String(), nil)
-	c.heal("what spoke of it to go too", c.others(), there(http.StatusNotFound, signature))
+	c.heal("what spoke of it to go too", c.others(), gone(signature))
 	c.operate(0, http.StatusAccepted, http.MethodPut, "gc/untagged?after=0")
 	c.await("the policy to be gone", func() error {
 		if after := c.nodes[1].Status(t.Context()).Cluster.UntaggedAfter; after != 0 {

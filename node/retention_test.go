@@ -64,3 +64,69 @@ retention: [{repositories: [%q], for: 3s, mirrored: true}, {repositories: ["**"]
 		t.Errorf("the cached tag is left: %v", err)
 	}
 }
+
+// TestRetentionSparesWhatShopsAndClientsUse: of four applications without a release for longer than the rule's
+// period, one is pinned for a shop, one for a zone, and one is only pulled.
+func TestRetentionSparesWhatShopsAndClientsUse(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for tags and images to age")
+	}
+	t.Parallel()
+	h := newHeadOffice(t, func(cfg *Config) { cfg.Unused = unused })
+	n, shop := h.nodes[0], h.newShop(1)
+	stable := map[string]image{}
+	for i, repo := range []string{"pos/till", "pos/pay", "pos/menu", "pos/retired"} {
+		stable[repo] = newImage(100 + i)
+		h.publish(repo, "stable", stable[repo])
+		h.publish(repo, "v0", newImage(200+i)) // so that stable is not the last image
+	}
+	h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/till","tag":"stable"}`)
+	h.administer(http.MethodPost, "pins", `{"zone":"default","repo":"pos/pay","tag":"stable"}`)
+	h.awaitShop(admin.SiteComplete, "", stable["pos/till"])
+	pull := func(repo string) {
+		t.Helper()
+		h.do(0, http.StatusOK, http.MethodGet, "/v2/"+repo+"/manifests/stable", nil, "Authorization", ciLogin)
+	}
+	pull("pos/menu")
+	const document = `retention: [{repositories: ["**"], tags: ["v*", latest]}, {repositories: ["**"], for: 6s, untagged: 3s}]`
+	if _, _, err := api.Document(n.catalog, n.auth, n.featureSections()).Apply(t.Context(), []byte(document), settings.ApplyOptions{IsUnattended: true}); err != nil {
+		t.Fatal(err)
+	}
+	h.heal("the unused image to go", []int{0}, func() error {
+		pull("pos/menu")
+		if status, err := n.retention.RetentionStatus(t.Context()); err == nil && status.State == admin.RetentionHeld {
+			_, _ = n.retention.ConfirmRetention(t.Context(), "ann", admin.RetentionConfirmation{Tags: status.Due}) // the next round tries again
+		}
+		if _, err := n.catalog.ManifestHere("pos/retired", stable["pos/retired"].digest); !oci.IsManifestUnknown(err) {
+			return fmt.Errorf("it is stored: %v", err)
+		}
+		return nil
+	})
+	for repo, want := range map[string]string{"pos/till": "pinned for sites shop-*", "pos/pay": "pinned for zone default", "pos/menu": "pulled on"} {
+		wantText(t, h.administer(http.MethodGet, "inspect?ref=stable&repo="+repo, ""), want)
+		pull(repo)
+	}
+	h.expectLocalPull(shop, "pos/till", "stable", stable["pos/till"])
+}
+
+func TestTakeOverOrdersTagsByVersion(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	s := c.outside(0, registrytest.Plain, func(u *Upstream) { u.Host = "old.example" })
+	oldestFirst := []string{"1.2.0", "1.9.0", "1.10.0-rc1", "1.10.0", "latest"}
+	for i, tag := range oldestFirst {
+		s.Image("app", "amd64", []int{100 + i}, tag)
+	}
+	c.sync(0, Sync{Repo: "old.example/**"})
+	c.synced(0, "old.example/**")
+	c.operate(0, http.StatusOK, http.MethodPut, "upstreams/takeover?host=old.example")
+	c.awaitAdopted("old.example/app")
+	var previous time.Time
+	for _, name := range oldestFirst {
+		tag, err := c.nodes[0].catalog.TagHere("old.example/app", name)
+		if err != nil || !tag.Set.After(previous) {
+			t.Errorf("%s is from %v, and the version before it from %v: %v", name, tag.Set, previous, err)
+		}
+		previous = tag.Set
+	}
+}

@@ -70,7 +70,7 @@ func (c meteredConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-func newHeadOffice(t *testing.T) *headOffice {
+func newHeadOffice(t *testing.T, change ...func(*Config)) *headOffice {
 	h, silent := &headOffice{}, log.New(io.Discard, "", 0)
 	h.proxy = httptest.NewUnstartedServer(&httputil.ReverseProxy{ErrorLog: silent, Rewrite: func(r *httputil.ProxyRequest) {
 		if r.SetURL(h.target.Load()); r.In.URL.Path == sitelist.ListPath {
@@ -87,7 +87,7 @@ func newHeadOffice(t *testing.T) *headOffice {
 	h.proxy.Listener, h.proxy.EnableHTTP2, h.proxy.Config.ErrorLog = meteredListener{h.proxy.Listener, &h.bytes}, true, silent
 	h.proxy.StartTLS()
 	t.Cleanup(h.proxy.Close)
-	h.cluster = h.newMesh(t)
+	h.cluster = h.newMesh(t, change...)
 	h.target.Store(&url.URL{Scheme: "http", Host: h.nodes[0].Addr()})
 	h.operate(0, http.StatusOK, http.MethodPut, "policy", []byte(`{"anonymous":{"pull":[]},"rules":[{"who":["ci"],"repositories":["pos/**"],"allow":["pull","push"]}]}`)...)
 	for _, name := range []string{"ann", "ci"} { // the first is an administrator
@@ -96,8 +96,8 @@ func newHeadOffice(t *testing.T) *headOffice {
 	return h
 }
 
-func (h *headOffice) newMesh(t *testing.T) *cluster {
-	return newCluster(t, 1, func(cfg *Config) { cfg.PublicURL = h.proxy.URL })
+func (h *headOffice) newMesh(t *testing.T, change ...func(*Config)) *cluster {
+	return newCluster(t, 1, append(change, func(cfg *Config) { cfg.PublicURL = h.proxy.URL })...)
 }
 
 // ciLogin is the Authorization header of ci.

@@ -177,8 +177,8 @@ func TestWebhookEventsSurviveFaults(t *testing.T) {
 	}
 }
 
-// TestRetentionSendsEventsAndLiftsQuota: each tag that a pass removes has an event. The expiry of its image
-// has none, and makes room in the quota.
+// TestRetentionSendsEventsAndLiftsQuota: each tag that a pass removes has an event. So has the expiry of its
+// image, which makes room in the quota.
 func TestRetentionSendsEventsAndLiftsQuota(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
@@ -206,9 +206,11 @@ func TestRetentionSendsEventsAndLiftsQuota(t *testing.T) {
 			return err
 		})
 	}
-	push := func(repo, tag, letter string, want int) error { // an index of 1 KiB, which needs no blob
-		index := fmt.Sprintf(`{"schemaVersion":2,"manifests":[],"annotations":{"a":%q}}`, strings.Repeat(letter, 1000))
-		a, err := c.try(0, http.MethodPut, "/v2/"+repo+"/manifests/"+tag, []byte(index), "Content-Type", oci.TypeIndex)
+	newIndex := func(letter string) string { // of 1 KiB, and needs no blob
+		return fmt.Sprintf(`{"schemaVersion":2,"manifests":[],"annotations":{"a":%q}}`, strings.Repeat(letter, 1000))
+	}
+	push := func(repo, tag, letter string, want int) error {
+		a, err := c.try(0, http.MethodPut, "/v2/"+repo+"/manifests/"+tag, []byte(newIndex(letter)), "Content-Type", oci.TypeIndex)
 		if err == nil && a.status != want {
 			err = fmt.Errorf("%d %s", a.status, a.body)
 		}
@@ -230,7 +232,8 @@ webhooks: [{name: all, url: %q, events: [tagged, untagged, deleted]}]`, server.U
 	c.await("room in the quota", func() error {
 		return cmp.Or(c.webhookClient(0).CollectGarbage(t.Context()), push("next", "c1", "c", http.StatusCreated))
 	})
-	want := []string{"tagged app:a1", "tagged app:a2", "tagged app:b1", "untagged app:a1 retention", "untagged app:a2 retention", "tagged next:c1"}
+	want := []string{"tagged app:a1", "tagged app:a2", "tagged app:b1", "untagged app:a1 retention", "untagged app:a2 retention",
+		"deleted app@" + digest.FromString(newIndex("a")).String() + " retention", "tagged next:c1"}
 	c.await("the events", func() error {
 		mu.Lock()
 		defer mu.Unlock()

@@ -2,9 +2,11 @@ package edge
 
 import (
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 func TestPruningKeepsImmutableSignatureTags(t *testing.T) {
@@ -48,4 +50,20 @@ func TestAnImageTaggedWithItsOwnDigestLeavesWithItsEntry(t *testing.T) {
 	m.expectTag(tag, testImage{})
 	m.must(m.deleteExpired(t.Context(), m.now().Add(droppedTTL)))
 	m.expectStored("app", false, image)
+}
+
+func TestPruningKeepsADroppedImageThatIsStillPulled(t *testing.T) {
+	m := newTestMesh(t)
+	m.advance(time.Since(m.now()) - droppedTTL) // the catalog records pulls by the real clock
+	pulled, unused, current := newImage("pulled"), newImage("unused"), newImage("current")
+	m.place("app", pulled, unused)
+	m.place("other", current)
+	m.apply(pulled.as("app:a"), unused.as("app:b"), current.as("other:a"), current.as("other:b"), current.as("other:c"))
+	m.apply(current.as("other:a"), current.as("other:b"), current.as("other:c"))
+	m.must(m.catalog.RecordPulls(t.Context(), []metadata.Pull{{Repo: "app", Digest: pulled.Digest, At: time.Now()}}, false))
+	m.must(m.deleteExpired(t.Context(), time.Now().Add(droppedTTL-time.Hour)))
+	m.expectStored("app", true, pulled)
+	m.expectStored("app", false, unused)
+	m.must(m.deleteExpired(t.Context(), time.Now().Add(droppedTTL+24*time.Hour)))
+	m.expectStored("app", false, pulled)
 }

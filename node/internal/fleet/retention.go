@@ -83,7 +83,7 @@ func ProtectPinned(protection deletion.Protection, from settings.Reader) (deleti
 		protection.Basis = append(protection.Basis, fmt.Sprint("site pin ", p.id, " ", p.Newest))
 		protection.Pins = append(protection.Pins, deletion.Pin{
 			Holder: "sites " + p.Selector().String(), SelectsRepository: p.selector.SelectsRepository, SelectTags: p.selectTagsOf,
-			NamesTags: p.Tag != "" || p.Newest > 0,
+			NamesTags: p.Tag != "" && p.Tag != "*" || p.Newest > 0,
 		})
 	}
 	return protection, err

@@ -1,12 +1,16 @@
 package fleet
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
 // TestSiteImages: the image that a site last reported stays after its tag has moved, also at a node that
@@ -44,4 +48,41 @@ func TestSiteImages(t *testing.T) {
 	wantKept("app", second, time.Now(), true)
 	wantKept("other", second, time.Now(), false)
 	wantKept("app", first, time.Now().Add(-2*maxListLag), false)
+}
+
+func TestPinsProtectTheTagsOfTheirLists(t *testing.T) {
+	t.Parallel()
+	m := newTestMesh(t, 0)
+	for _, repo := range []string{"pos", "menu", "base", "tools", "other"} {
+		m.push(repo, "old", repo+" old", "")
+		m.push(repo, "stable", repo+" stable", "")
+	}
+	for _, p := range []admin.SitePin{{Repo: "pos", Tag: "stable"}, {Repo: "menu", Newest: 1}, {Repo: "base"}, {Repo: "tools", Tag: "*"}} {
+		p.Site = "shop-*"
+		m.pin(p)
+	}
+	protection, err := ProtectPinned(deletion.Protection{}, api.Settings(m.catalog))
+	m.must(err)
+	for ignoresRepositoryPins, want := range map[bool]string{
+		false: "[pos:stable menu:stable base:old base:stable tools:old tools:stable]", true: "[pos:stable menu:stable]",
+	} {
+		var pinned []string
+		m.must(m.catalog.ViewTags(func(view *metadata.TagView) error {
+			for _, repo := range []string{"pos", "menu", "base", "tools", "other"} {
+				keeper, err := protection.NewKeeper(view, repo)
+				if err != nil {
+					return err
+				}
+				for _, tag := range []string{"old", "stable"} {
+					if keeper.FindTagReason(tag, deletion.Criteria{IgnoresRepositoryPins: ignoresRepositoryPins}).Reason == deletion.Pinned {
+						pinned = append(pinned, repo+":"+tag)
+					}
+				}
+			}
+			return nil
+		}))
+		if fmt.Sprint(pinned) != want {
+			t.Errorf("the pins protect %v, want %s", pinned, want)
+		}
+	}
 }

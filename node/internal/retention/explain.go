@@ -138,7 +138,7 @@ func (j untaggedJudge) explainImage(d digest.Digest, tagJudge judge, now time.Ti
 		goes, since = goes && v.goesWithTime(), latest(since, now, v.until)
 	}
 	if len(m.Tags) == 0 && goes {
-		if last, err := j.findLastImage(); err != nil || last == d {
+		if last, err := j.findLastImages(); err != nil || slices.Contains(last, d) {
 			e.Reasons = append(e.Reasons, lastImageReason)
 			return e, err
 		}

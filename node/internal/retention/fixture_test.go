@@ -51,7 +51,8 @@ type testMesh struct {
 	unreachable []string // the members that do not answer for their pulls
 
 	onExpiry      func(*metadata.ExpiryRules) // if set, changes the rules of each expiry pass
-	untaggedLimit time.Duration               // if set, the longest retention of untagged images but forever
+	ignoresSites  bool
+	untaggedLimit time.Duration // if set, the longest retention of untagged images but forever
 }
 
 type commitFunc func(metadata.SettingsMark, metadata.Deletion) error
@@ -167,7 +168,7 @@ func (n *testNode) serviceConfig() Config {
 		BuildTime:           func(_ context.Context, _ string, d digest.Digest) (time.Time, error) { return n.mesh.built[d], nil },
 		PlannedKeepUntagged: func(*settings.Plan) time.Duration { return n.Cluster().UntaggedAfter },
 		SiteImages: func(context.Context) (func(string, digest.Digest, time.Time) bool, error) {
-			return func(_ string, d digest.Digest, _ time.Time) bool { return n.mesh.atSite[d] }, nil
+			return func(_ string, d digest.Digest, _ time.Time) bool { return n.mesh.atSite[d] && !n.mesh.ignoresSites }, nil
 		},
 	}
 }

@@ -18,8 +18,8 @@ func exceedsTenth(part, all int) bool { return 10*part > all }
 
 // forecast adds up what is due in a mesh, and what will be within a week if nothing is pushed or pulled.
 //
-// Its losses leave out ordinary churn: names that go within a week of their push, and as many others of a
-// repository as its last week of pushes replaces.
+// Its losses leave out ordinary churn: names that go within eight days of their push, and as many others of a
+// repository as its last eight days of pushes replace.
 type forecast struct {
 	now       time.Time
 	day       time.Duration
@@ -69,7 +69,7 @@ func (f *forecast) addRepository(r repoSurvey) {
 		if !image.goes.IsZero() && !image.goes.After(f.now) {
 			f.dueImages, f.needsPulls = f.dueImages+1, f.needsPulls || !r.untaggedUnder.ignores(admin.IgnorePulls)
 		}
-		if !image.goes.IsZero() && !image.goes.After(f.overdueAt) {
+		if !image.goes.IsZero() && !image.goes.After(f.findImagesOverdueTime()) {
 			f.overdueImages++
 		}
 		if f.addName(&loss, image.since, image.pulled, image.goes) {
@@ -79,18 +79,30 @@ func (f *forecast) addRepository(r repoSurvey) {
 	f.dayLoss, f.weekLoss = f.dayLoss+max(0, loss.inDay-loss.replacements), f.weekLoss+max(0, loss.inWeek-loss.replacements)
 }
 
+// findImagesOverdueTime is overdueAt for untagged images, whose expiry waits half a day after their period.
+func (f *forecast) findImagesOverdueTime() time.Time {
+	if f.now.Sub(f.overdueAt) < f.day { // a change has made them due
+		return f.overdueAt
+	}
+	return f.overdueAt.Add(-f.day / 2)
+}
+
 // addName counts a tag or an untagged image, and reports whether it goes within a week. goes is zero if it stays.
 func (f *forecast) addName(loss *repoLoss, since, pulled, goes time.Time) bool {
 	week := daysPerWeek * f.day
 	left := max(0, goes.Sub(f.now))
 	isInUse := left > 0 && f.now.Sub(pulled) < week // its next pull will move the date
-	if goes.IsZero() || left > week || isInUse {
-		if f.now.Sub(since) <= week {
-			loss.replacements++
-		}
+	stays := goes.IsZero() || left > week || isInUse
+	recent := week + f.day // a daily job may not have run yet today
+	isShortLived := !stays && goes.Sub(since) <= recent
+	// Under a period of less than two weeks, a name replaces an older one and is itself about to go.
+	if !isShortLived && f.now.Sub(since) <= recent {
+		loss.replacements++
+	}
+	if stays {
 		return false
 	}
-	if goes.Sub(since) > week {
+	if !isShortLived {
 		loss.inWeek++
 		if left <= f.day {
 			loss.inDay++

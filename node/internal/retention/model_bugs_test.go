@@ -18,6 +18,7 @@ type plantedBug struct {
 	onEntry       func(*model, *metadata.SettingsMark, *metadata.Deletion) // changes a log entry of a pass
 	onExpiry      func(*metadata.ExpiryRules)
 	untaggedLimit time.Duration
+	ignoresSites  bool
 	alsoIgnores   string                      // a reason to stay that no rule of the mesh respects
 	afterExpiry   func(m *model, repo string) // deletes what a faulty expiry would have
 }
@@ -40,19 +41,20 @@ func TestModelFindsPlantedBugs(t *testing.T) {
 		"a signature outlasts its image": {want: "exists: true, but its image: false", onExpiry: func(r *metadata.ExpiryRules) {
 			r.IsTagProtected = func(_, _ string) bool { return true }
 		}},
-		"the images of sites expire":    {want: "expired too early", onExpiry: func(r *metadata.ExpiryRules) { r.IsHeld = nil }},
-		"untagged images expire early":  {want: "expired too early", untaggedLimit: time.Hour},
-		"pulls do not count":            {want: "was removed", alsoIgnores: "pulls"},
-		"pins do not count":             {want: "bulk", alsoIgnores: "repositoryPins"},
-		"the last image goes":           {want: unprotectedRepo, alsoIgnores: "lastImage"},
-		"platforms count as untagged":   {want: "a tag needs it", afterExpiry: deleteParts(false)},
-		"referrers count as untagged":   {want: "a tag needs it", afterExpiry: deleteParts(true)},
-		"shared blobs go with an image": {want: "lacks a blob", afterExpiry: unlinkBlobsOfExpired},
+		"the images of sites expire":        {want: "expired too early", ignoresSites: true},
+		"no reason keeps an untagged image": {want: "has expired", onExpiry: func(r *metadata.ExpiryRules) { r.IsHeld = nil }},
+		"untagged images expire early":      {want: "expired too early", untaggedLimit: time.Hour},
+		"pulls do not count":                {want: "was removed", alsoIgnores: "pulls"},
+		"pins do not count":                 {want: "bulk", alsoIgnores: "repositoryPins"},
+		"the last image goes":               {want: unprotectedRepo, alsoIgnores: "lastImage"},
+		"platforms count as untagged":       {want: "a tag needs it", afterExpiry: deleteParts(false)},
+		"referrers count as untagged":       {want: "a tag needs it", afterExpiry: deleteParts(true)},
+		"shared blobs go with an image":     {want: "lacks a blob", afterExpiry: unlinkBlobsOfExpired},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			m := newModel(t, 1, 1)
-			m.bug, m.onExpiry, m.untaggedLimit = bug, bug.onExpiry, bug.untaggedLimit
+			m.bug, m.onExpiry, m.untaggedLimit, m.ignoresSites = bug, bug.onExpiry, bug.untaggedLimit, bug.ignoresSites
 			if err := m.run(3000); err == nil || !strings.Contains(err.Error(), bug.want) {
 				t.Fatalf("got %v, want %q", err, bug.want)
 			} else {

@@ -428,6 +428,10 @@ func (m *model) removeTag(repo, tag string) {
 func (m *model) changeRules() {
 	var rules []modelRule
 	var texts []string
+	if m.random.IntN(2) == 0 {
+		rules = append(rules, modelRule{repo: unprotectedRepo, keepFor: 2 * time.Hour, untagged: day})
+		texts = append(texts, fmt.Sprintf("{repositories: [%s], for: 2h, untagged: 1d, ignore: [%s]}", unprotectedRepo, m.bug.alsoIgnores))
+	}
 	for i := m.random.IntN(3); i >= 0; i-- {
 		r := modelRule{
 			repo: pick(m, "**", "**", "team/*", "b"), tag: pick(m, "pr-*", "v*", "*1"), mirrored: pick(m, true, false),

@@ -185,10 +185,8 @@ func (s *Service) warnOfPatterns(p *settings.Plan, planned policy, status admin.
 	for i, r := range status.Rules {
 		if r.Tags == 0 && r.Rule.Untagged == "" {
 			p.Warnf("retention rule %d decides about no tag now; check its patterns, and the rules before it", i+1)
-		} else if unmatched, err := s.listUnmatchedPatterns(planned.rules[i]); err != nil {
+		} else if err := s.warnOfUnmatchedPatterns(p, planned.rules[i]); err != nil {
 			return err
-		} else if len(unmatched) > 0 {
-			p.Warnf("in retention rule %d, no tag matches %s now; patterns are not regular expressions, and only * is special", i+1, strings.Join(unmatched, " or "))
 		}
 		if r.Rule.Untagged != "" && r.Rule.Untagged != forever {
 			p.Warnf("retention rule %d deletes images that have had no tag for %s%s", i+1, r.Rule.Untagged, s.describeRoleOfPulls(planned.rules[i]))
@@ -204,22 +202,35 @@ func (s *Service) describeRoleOfPulls(r *rule) string {
 	return ", and no pull"
 }
 
-// listUnmatchedPatterns returns the tag patterns of r that match no tag in its repositories.
-func (s *Service) listUnmatchedPatterns(r *rule) ([]string, error) {
-	unmatched := slices.Clone(r.Tags)
-	err := s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+// warnOfUnmatchedPatterns names the patterns of r that match no repository, or no tag in its repositories.
+func (s *Service) warnOfUnmatchedPatterns(p *settings.Plan, r *rule) error {
+	repos, tags := slices.Clone(r.Repositories), slices.Clone(r.Tags)
+	if err := s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
 		return view.EachRepository(func(repo string) error {
-			if len(unmatched) == 0 || !r.selector.SelectsRepository(oci.Components(repo)) {
+			name := oci.Components(repo)
+			if !r.selector.SelectsRepository(name) {
 				return nil
 			}
+			repos = slices.DeleteFunc(repos, func(text string) bool {
+				pattern, err := oci.ParsePattern(text)
+				return err == nil && pattern.Match(name)
+			})
 			_, err := view.HasTag(repo, func(tag string) bool {
-				unmatched = slices.DeleteFunc(unmatched, func(pattern string) bool { return oci.MatchTag(pattern, tag) })
-				return len(unmatched) == 0
+				tags = slices.DeleteFunc(tags, func(pattern string) bool { return oci.MatchTag(pattern, tag) })
+				return len(tags) == 0
 			})
 			return err
 		})
-	})
-	return unmatched, err
+	}); err != nil {
+		return err
+	}
+	if len(repos) > 0 {
+		p.Warnf("in retention rule %d, no repository matches %s now", r.number, strings.Join(repos, " or "))
+	}
+	if len(tags) > 0 {
+		p.Warnf("in retention rule %d, no tag matches %s now; patterns are not regular expressions, and only * is special", r.number, strings.Join(tags, " or "))
+	}
+	return nil
 }
 
 // warnOfEffects says what goes, and what only pins keep.

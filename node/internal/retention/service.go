@@ -71,7 +71,7 @@ type Service struct {
 	// These caches serve reads, and never a decision to delete.
 	lastJudge      atomic.Pointer[cachedJudge]
 	lastSiteImages atomic.Pointer[cachedSiteImages]
-	lastUntagged   atomic.Pointer[cachedLastImage]
+	lastUntagged   atomic.Pointer[cachedLastImages]
 
 	schedule struct {
 		sync.Mutex

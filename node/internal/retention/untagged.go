@@ -1,8 +1,10 @@
 package retention
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -82,61 +84,76 @@ type untaggedImage struct {
 }
 
 // listImages returns the untagged images of the repository.
-func (j untaggedJudge) listImages() (images []untaggedImage, _ error) {
-	images, last, err := j.listByAge()
+func (j untaggedJudge) listImages() ([]untaggedImage, error) {
+	images, err := j.listByAge()
+	if err != nil || len(images) == 0 {
+		return nil, err
+	}
+	last, err := j.findLastImages()
 	for i := 0; i < len(images) && err == nil; i++ {
 		var reasons []deletion.Finding
-		if reasons, err = j.keeper.FindReasons(images[i].digest, j.criteria()); len(reasons) > 0 || images[i].digest == last {
+		if reasons, err = j.keeper.FindReasons(images[i].digest, j.criteria()); len(reasons) > 0 || slices.Contains(last, images[i].digest) {
 			images[i].goes = time.Time{}
 		}
 	}
 	return images, err
 }
 
-// listByAge returns the untagged images with the ends of their periods, and the result of findLastImage.
-func (j untaggedJudge) listByAge() (images []untaggedImage, last digest.Digest, _ error) {
+// listByAge returns the untagged images with the ends of their periods, the latest first.
+func (j untaggedJudge) listByAge() (images []untaggedImage, _ error) {
 	manifests, err := j.view.UnreferencedManifests(j.repo)
 	if err != nil || len(manifests) == 0 {
-		return nil, "", err
+		return nil, err
 	}
 	uses, err := j.view.Uses(j.repo)
-	if err != nil {
-		return nil, "", err
-	}
-	mayBeLast, err := j.mayHaveLastImage()
-	var lastEnd time.Time
 	for _, m := range manifests {
 		use := uses.Of(m.Digest)
-		image := untaggedImage{digest: m.Digest, since: m.Since, pulled: use.Pulled, goes: j.findEnd(m.Since, use)}
-		if images = append(images, image); err != nil || !mayBeLast || image.goes.Before(lastEnd) {
+		images = append(images, untaggedImage{digest: m.Digest, since: m.Since, pulled: use.Pulled, goes: j.findEnd(m.Since, use)})
+	}
+	slices.SortStableFunc(images, func(a, b untaggedImage) int { return cmp.Or(b.goes.Compare(a.goes), b.since.Compare(a.since)) })
+	return images, err
+}
+
+// findLastImages returns the images that stay so that a repository without tags has one: the one that would go
+// last, and the last one with an attachment tag. The first may be no real image, because cosign leaves an untagged
+// manifest behind whenever it signs an image again.
+func (j untaggedJudge) findLastImages() (last []digest.Digest, _ error) {
+	hasAttachmentTag := false
+	hasTag, err := j.view.HasTag(j.repo, func(tag string) bool {
+		hasAttachmentTag = oci.AttachedTo(tag) != ""
+		return !hasAttachmentTag
+	})
+	if hasTag || j.rule.ignores(admin.IgnoreLastImage) || err != nil {
+		return nil, err
+	}
+	images, err := j.listByAge()
+	if err != nil {
+		return nil, err
+	}
+	for _, image := range images {
+		if subject, err := j.view.DeclaredSubject(j.repo, image.digest); err != nil {
+			return nil, err
+		} else if subject != "" {
 			continue
 		}
-		var subject digest.Digest
-		if subject, err = j.view.DeclaredSubject(j.repo, m.Digest); subject == "" {
-			last, lastEnd = m.Digest, image.goes
+		m, err := j.view.Relations(j.repo, image.digest)
+		isSigned := false
+		for _, attached := range m.Attached {
+			isSigned = isSigned || attached.Tag != ""
+		}
+		if len(last) == 0 || isSigned {
+			last = append(last, image.digest)
+		}
+		if isSigned || !hasAttachmentTag || err != nil {
+			return last, err
 		}
 	}
-	return images, last, err
-}
-
-// mayHaveLastImage reports whether an untagged image must stay so that the repository has one.
-func (j untaggedJudge) mayHaveLastImage() (bool, error) {
-	hasTag, err := j.view.HasTag(j.repo, func(tag string) bool { return oci.AttachedTo(tag) == "" })
-	return !hasTag && !j.rule.ignores(admin.IgnoreLastImage), err
-}
-
-// findLastImage returns the image that would go last from a repository without tags, or "".
-func (j untaggedJudge) findLastImage() (digest.Digest, error) {
-	if may, err := j.mayHaveLastImage(); !may || err != nil {
-		return "", err
-	}
-	_, last, err := j.listByAge()
-	return last, err
+	return last, nil
 }
 
 // mustStay reports whether a reason keeps the manifest d at now, although it has been untagged for its period.
-// findLast is findLastImage, or a cache of it.
-func (j untaggedJudge) mustStay(d digest.Digest, now time.Time, findLast func(untaggedJudge) (digest.Digest, error)) (bool, error) {
+// findLast is findLastImages, or a cache of it.
+func (j untaggedJudge) mustStay(d digest.Digest, now time.Time, findLast func(untaggedJudge) ([]digest.Digest, error)) (bool, error) {
 	criteria := j.criteria()
 	if !j.rule.ignores(admin.IgnorePulls) {
 		criteria.UsedAfter = now.Add(-j.keep)
@@ -145,10 +162,12 @@ func (j untaggedJudge) mustStay(d digest.Digest, now time.Time, findLast func(un
 		return true, err
 	}
 	last, err := findLast(j)
-	if last == "" || last == d || err != nil {
-		return last == d, err
+	for _, image := range last {
+		if isPart, err := j.keeper.IsPartOf(d, image); isPart || err != nil {
+			return isPart, err
+		}
 	}
-	return j.keeper.IsPartOf(d, last)
+	return false, err
 }
 
 // KeepUntagged implements metadata.UntaggedRules.
@@ -183,22 +202,22 @@ func (s *Service) loadRecentSiteImages(ctx context.Context) (siteFilter, error) 
 	return isAtSite, err
 }
 
-// cachedLastImage is a result of untaggedJudge.findLastImage, which reads the whole repository.
-type cachedLastImage struct {
-	repo  string
-	index uint64 // of the view
-	image digest.Digest
+// cachedLastImages is a result of untaggedJudge.findLastImages, which reads the whole repository.
+type cachedLastImages struct {
+	repo   string
+	index  uint64 // of the view
+	images []digest.Digest
 }
 
-func (s *Service) findLastImageOfView(j untaggedJudge) (digest.Digest, error) {
+func (s *Service) findLastImagesOfView(j untaggedJudge) ([]digest.Digest, error) {
 	if last := s.lastUntagged.Load(); last != nil && last.repo == j.repo && last.index == j.view.Index {
-		return last.image, nil
+		return last.images, nil
 	}
-	image, err := j.findLastImage()
+	images, err := j.findLastImages()
 	if err == nil {
-		s.lastUntagged.Store(&cachedLastImage{j.repo, j.view.Index, image})
+		s.lastUntagged.Store(&cachedLastImages{j.repo, j.view.Index, images})
 	}
-	return image, err
+	return images, err
 }
 
 // MustStay is metadata.Config.MustStay. A manifest stays if that cannot be decided.
@@ -224,7 +243,7 @@ func (s *Service) mustStay(p policy, repo string, d digest.Digest, grace time.Du
 	err = s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
 		j, err := p.newUntaggedJudge(view, repo)
 		if err == nil {
-			mustStay, err = j.mustStay(d, now.Add(-grace), s.findLastImageOfView)
+			mustStay, err = j.mustStay(d, now.Add(-grace), s.findLastImagesOfView)
 		}
 		return err
 	})
