@@ -31,7 +31,7 @@ func TestRetention(t *testing.T) {
 	}
 	document := fmt.Sprintf(`
 immutable: [{repositories: [app], tags: ["v*"]}]
-retention: [{repositories: [%q], for: 3s, mirrored: true}, {repositories: ["**"], newest: 1}]`, mirrored)
+retention: [{repositories: [%q], for: 3s, mirrored: true, ignore: [pulls]}, {repositories: ["**"], newest: 1}]`, mirrored)
 	if _, _, err := api.Document(n.catalog, n.auth, n.featureSections()).Apply(t.Context(), []byte(document), settings.ApplyOptions{IsUnattended: true}); err != nil {
 		t.Fatal(err)
 	}
