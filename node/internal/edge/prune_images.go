@@ -75,7 +75,8 @@ func (a *Applier) isInUse(image imageRef, now time.Time) (isInUse bool, err erro
 }
 
 // MakeRoom frees about the given bytes at once, and reports whether it freed any. It deletes dropped
-// images, oldest first. If those are too few, it deletes previous images, but only if that is enough.
+// images, oldest first, but those that are still pulled last. If they are too few, it deletes previous
+// images, but only if that is enough.
 // It never deletes a current image. Blobs that are stored but not linked yet are deleted too.
 func (a *Applier) MakeRoom(ctx context.Context, bytes int64) (isFreed bool, err error) {
 	return a.makeRoom(ctx, bytes, roomOptions{mayDeletePrevious: true})
@@ -99,12 +100,11 @@ func (a *Applier) makeRoom(ctx context.Context, bytes int64, opts roomOptions) (
 	if err != nil {
 		return false, err
 	}
-	var dropped, previous []imageRef
-	for _, image := range l.Dropped {
-		if !opts.spared[image.imageRef] {
-			dropped = append(dropped, image.imageRef)
-		}
+	dropped, err := a.listDroppedByNeed(l, opts.spared)
+	if err != nil {
+		return false, err
 	}
+	var previous []imageRef
 	current := l.listRequired(false)
 	maps.Copy(current, opts.spared)
 	for _, key := range slices.Sorted(maps.Keys(l.Tags)) {
@@ -127,6 +127,22 @@ func (a *Applier) makeRoom(ctx context.Context, bytes int64, opts roomOptions) (
 		a.cfg.Purge(ctx)
 	}
 	return garbage+plan.bytes > 0, nil
+}
+
+// listDroppedByNeed returns the dropped images that are not spared: the unused ones, and then those in use.
+func (a *Applier) listDroppedByNeed(l *ledger, spared map[imageRef]bool) ([]imageRef, error) {
+	byUse := map[bool][]imageRef{}
+	for _, image := range l.Dropped {
+		if spared[image.imageRef] {
+			continue
+		}
+		isInUse, err := a.isInUse(image.imageRef, a.cfg.Now())
+		if err != nil {
+			return nil, err
+		}
+		byUse[isInUse] = append(byUse[isInUse], image.imageRef)
+	}
+	return append(byUse[false], byUse[true]...), nil
 }
 
 // planDeletionToFree plans the deletion of candidates, in order, until the plan frees the given number of

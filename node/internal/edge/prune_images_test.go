@@ -67,3 +67,18 @@ func TestPruningKeepsADroppedImageThatIsStillPulled(t *testing.T) {
 	m.must(m.deleteExpired(t.Context(), time.Now().Add(droppedTTL+24*time.Hour)))
 	m.expectStored("app", false, pulled)
 }
+
+func TestMakeRoomTakesUnusedImagesFirst(t *testing.T) {
+	m := newTestMesh(t)
+	m.advance(time.Since(m.now())) // the catalog records pulls by the real clock
+	pulled, unused := newImage("pulled"), newImage("unused")
+	for _, next := range []testImage{pulled, unused, newImage("previous"), newImage("current")} {
+		m.place("app", next)
+		m.apply(next.as("app:v"))
+	}
+	m.must(m.catalog.RecordPulls(t.Context(), []metadata.Pull{{Repo: "app", Digest: pulled.Digest, At: time.Now()}}, false))
+	_, err := m.MakeRoom(t.Context(), 1)
+	m.must(err)
+	m.expectStored("app", true, pulled)
+	m.expectStored("app", false, unused)
+}
