@@ -11,6 +11,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -61,13 +62,24 @@ type backlog struct {
 
 func (b backlog) isEmpty() bool { return len(b.Pulls) == 0 && !b.IsIncomplete }
 
+// notedImages are the images whose pull has been noted during one day. Reading them takes no lock.
+type notedImages struct {
+	day    time.Time
+	images sync.Map // the keys are of type image
+	count  int      // guarded by Recorder.mu
+}
+
+func (n *notedImages) has(day time.Time, i image) bool {
+	_, isNoted := n.images.Load(i)
+	return isNoted && n.day.Equal(day)
+}
+
 // Recorder records the pulls at one node. It is safe for concurrent use.
 type Recorder struct {
-	cfg Config
+	cfg   Config
+	noted atomic.Pointer[notedImages] // changed under mu
 
-	mu           sync.RWMutex
-	day          time.Time
-	noted        map[image]bool      // during day
+	mu           sync.Mutex
 	pending      map[image]time.Time // the latest noted pull, until it is committed
 	isIncomplete bool
 	changes      uint64 // counts the changes of pending and isIncomplete
@@ -82,7 +94,8 @@ func Open(cfg Config) *Recorder {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	r := &Recorder{cfg: cfg, noted: map[image]bool{}, pending: map[image]time.Time{}, flushing: make(chan struct{}, 1)}
+	r := &Recorder{cfg: cfg, pending: map[image]time.Time{}, flushing: make(chan struct{}, 1)}
+	r.noted.Store(new(notedImages))
 	content, err := os.ReadFile(cfg.File)
 	if errors.Is(err, fs.ErrNotExist) {
 		return r
@@ -100,14 +113,12 @@ func Open(cfg Config) *Recorder {
 	return r
 }
 
-// Note notes that a client has asked for a manifest. It does not block.
+// Note notes that a client has asked for a manifest. For an image that it has noted today, it neither locks nor
+// allocates.
 func (r *Recorder) Note(repo string, d digest.Digest) {
 	now := r.cfg.Now()
 	day := now.Truncate(r.cfg.Day)
-	r.mu.RLock()
-	isNoted := r.day.Equal(day) && r.noted[image{repo, d}]
-	r.mu.RUnlock()
-	if isNoted {
+	if r.noted.Load().has(day, image{repo, d}) {
 		return
 	}
 	if logged := r.cfg.Catalog.LogTime(); logged.After(now) { // a clock that is behind must not age the image
@@ -116,10 +127,16 @@ func (r *Recorder) Note(repo string, d digest.Digest) {
 	pulled := image{strings.Clone(repo), digest.Digest(strings.Clone(d.String()))} // copies do not keep the request alive
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.day.Equal(day) || len(r.noted) == maxImages {
-		r.day, r.noted = day, map[image]bool{}
+	noted := r.noted.Load()
+	if noted.has(day, pulled) { // by a concurrent request
+		return
 	}
-	r.noted[pulled] = true
+	if !noted.day.Equal(day) || noted.count == maxImages {
+		noted = &notedImages{day: day}
+		r.noted.Store(noted)
+	}
+	noted.images.Store(pulled, nil)
+	noted.count++
 	r.changes++
 	if _, isPending := r.pending[pulled]; isPending || len(r.pending) < maxImages {
 		r.pending[pulled] = now.Round(0)
@@ -128,16 +145,9 @@ func (r *Recorder) Note(repo string, d digest.Digest) {
 	}
 }
 
-// Pending returns the number of images whose pulls wait for a commit.
-func (r *Recorder) Pending() int {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	return len(r.pending)
-}
-
 func (r *Recorder) readBacklog() (b backlog, changes uint64) {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	for i, at := range r.pending {
 		b.Pulls = append(b.Pulls, metadata.Pull{Repo: i.repo, Digest: i.digest, At: at})
 	}
