@@ -100,3 +100,20 @@ func (c *Catalog) forgetDeletions(ctx context.Context, ofTags bool, before time.
 		}
 	}
 }
+
+// AddDeleted returns l with the blobs that only deleted manifests keep, and with the time at which the last of
+// these manifests is forgotten if that is later.
+func (c *Catalog) AddDeleted(l Leftover) (Leftover, error) {
+	keep, err := c.KeepDeleted()
+	if err != nil {
+		return l, err
+	}
+	err = c.ViewTags(func(view *TagView) error {
+		size, latest, err := view.SumDeleted()
+		if l.Bytes += size; !latest.IsZero() && l.Bytes > 0 && latest.Add(keep).After(l.Until) {
+			l.Until = latest.Add(keep)
+		}
+		return err
+	})
+	return l, err
+}

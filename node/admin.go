@@ -69,6 +69,9 @@ func (n *Node) Garbage(ctx context.Context, limit int) (g Garbage, err error) {
 		return g, err
 	}
 	names, later, err := n.catalog.PreviewExpiry(ctx, time.Now(), limit+1)
+	if err == nil {
+		later, err = n.catalog.AddDeleted(later)
+	}
 	if err != nil {
 		return g, err
 	}

@@ -137,3 +137,34 @@ func (s *State) FindForgettable(from []byte, ofTags bool, before int64, n int) (
 	}
 	return names, next, errors.Join(err, it.Close())
 }
+
+// SumDeleted returns the size of the blobs that deleted manifests keep without a link in their repository, and
+// the time of the latest deletion that can be undone, or the zero time.
+func (v *TagView) SumDeleted() (size int64, latest time.Time, err error) {
+	isCounted := map[rawDigest]bool{}
+	err = scanPrefix(v.snapshot, []byte{keyDeleted}, func(key, value []byte) (bool, error) {
+		repo, rest, _ := bytes.Cut(key, []byte{0})
+		if len(rest) == 0 || rest[0] != kindManifest {
+			return true, nil
+		}
+		if isPushedAgain, err := get(v.snapshot, repoKey(string(repo), kindManifest, string(rest[1:])), nil); isPushedAgain || err != nil {
+			return true, err
+		}
+		record, err := decodeDeletedManifest(value)
+		if err != nil {
+			return false, err
+		}
+		if at := fromLogTime(record.deleted); at.After(latest) {
+			latest = at
+		}
+		for _, b := range record.blobs {
+			if isLinked, err := get(v.snapshot, repoKey(string(repo), kindLink, string(b.digest)), nil); err != nil {
+				return false, err
+			} else if !isLinked && !isCounted[b.digest] {
+				size, isCounted[b.digest] = size+b.size, true
+			}
+		}
+		return true, nil
+	})
+	return size, latest, err
+}
