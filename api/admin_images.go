@@ -161,11 +161,13 @@ func (s *server) listHistory(w http.ResponseWriter, r *http.Request) error {
 	}
 	warnIfStale(w, changes.Freshness)
 	list := admin.HistoryList{Changes: make([]admin.TagChange, len(changes.Items)), More: changes.More}
+	parts := deletedParts{catalog: s.Catalog}
 	for i, c := range changes.Items {
 		list.Changes[i] = admin.TagChange{
 			Number: c.Number, Time: c.Time, Account: redactAccountForAnonymous(r, c.By), Change: classifyChange(c), Repository: c.Repository,
 			Tags: c.Tags, Tagged: c.Tagged, Digest: c.Digest, Before: c.Before,
 			Final: c.Before != "" && !s.acceptsTagOn(r.Context(), c.Repository, c.Before), BeforeIs: s.describeFate(c.Repository, c.Before), Copy: c.IsCopy,
+			PartOf: parts.findImage(c),
 		}
 	}
 	return writeJSON(w, http.StatusOK, list)

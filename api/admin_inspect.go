@@ -23,7 +23,7 @@ func (s *server) getImageDetails(w http.ResponseWriter, r *http.Request) error {
 	}
 	m, err := s.Catalog.Manifest(r.Context(), mux.Vars(r)["name"], ref)
 	if err != nil {
-		return err
+		return s.explainIfDeleted(err, mux.Vars(r)["name"], ref.Digest)
 	}
 	details, err := s.describeImage(r, ref.Tag, m.Digest)
 	if err != nil {

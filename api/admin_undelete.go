@@ -152,6 +152,71 @@ func (s *server) describeFate(repo string, d digest.Digest) (fate string) {
 	return fate
 }
 
+// deletedParts finds the deleted images that other deleted manifests belong to. It reads each repository once.
+type deletedParts struct {
+	catalog *metadata.Catalog
+	imageOf map[string]map[digest.Digest]digest.Digest // by repository, then by deleted manifest; "" for an image
+}
+
+// findImage returns admin.TagChange.PartOf for a change. A manifest that had a tag of its own is an image.
+func (p *deletedParts) findImage(c metadata.NameChange) (image digest.Digest) {
+	if c.Kind != metadata.ManifestDeleted {
+		return ""
+	}
+	imageOf := p.load(c.Repository)
+	if _, isDeleted := imageOf[c.Before]; !isDeleted {
+		return ""
+	}
+	image = imageOf[c.Before]
+	for _, tag := range c.Tags {
+		image = oci.SubjectOfTag(tag, c.Before)
+		if _, isDeleted := imageOf[image]; !isDeleted {
+			return ""
+		}
+	}
+	return image
+}
+
+func (p *deletedParts) load(repo string) map[digest.Digest]digest.Digest {
+	if imageOf, isLoaded := p.imageOf[repo]; isLoaded {
+		return imageOf
+	}
+	var all []metadata.DeletedManifest
+	_ = p.catalog.ViewTags(func(view *metadata.TagView) (err error) { // after an error, parts are shown as images
+		all, err = view.DeletedManifests(repo)
+		return err
+	})
+	imageOf := make(map[digest.Digest]digest.Digest, len(all))
+	for _, m := range all {
+		imageOf[m.Digest] = ""
+	}
+	for _, m := range all {
+		if _, isDeleted := imageOf[m.Subject]; isDeleted {
+			imageOf[m.Digest] = m.Subject
+		}
+		for _, ref := range m.References {
+			if _, isDeleted := imageOf[ref]; isDeleted {
+				imageOf[ref] = m.Digest
+			}
+		}
+	}
+	if p.imageOf == nil {
+		p.imageOf = map[string]map[digest.Digest]digest.Digest{}
+	}
+	p.imageOf[repo] = imageOf
+	return imageOf
+}
+
+// isDeletedTag reports whether the last change of a tag was its deletion from the manifest d.
+func (s *server) isDeletedTag(repo, tag string, d digest.Digest) bool {
+	var set time.Time
+	err := s.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		set, err = view.DeletedTagTime(repo, tag, d)
+		return err
+	})
+	return err == nil && !set.IsZero()
+}
+
 // explainIfDeleted adds the remedy to the error for an unknown manifest d, if its deletion can be undone.
 func (s *server) explainIfDeleted(err error, repo string, d digest.Digest) error {
 	if !oci.IsManifestUnknown(err) || s.describeFate(repo, d) != admin.ImageDeleted {

@@ -114,7 +114,7 @@ func (s *server) fillBytesHeldPerZone(r *http.Request, shown []web.Latest, image
 // toChangeViews converts history entries for display. A change can be undone if the sender may push,
 // the previous image still exists, and the tag has not changed since.
 func (s *server) toChangeViews(r *http.Request, changes []metadata.NameChange) (shown []web.Change) {
-	principal := requestStateFrom(r).principal
+	principal, parts := requestStateFrom(r).principal, deletedParts{catalog: s.Catalog}
 	for _, c := range changes {
 		one := web.Change{
 			Time: c.Time, By: redactAccountForAnonymous(r, c.By), Kind: classifyChange(c), Repository: c.Repository, Tags: c.Tags,
@@ -125,13 +125,19 @@ func (s *server) toChangeViews(r *http.Request, changes []metadata.NameChange) (
 			_, gone := s.Catalog.ManifestHere(c.Repository, c.Before)
 			one.MayUndo = err == nil && gone == nil && now.Digest == c.Digest && (now.Digest == "" || now.Set.Equal(c.Time) && s.checkTagsMutable(c.Repository, one.Tag()) == nil)
 		}
-		if s.describeFate(c.Repository, c.Before) == admin.ImageDeleted && one.Kind != admin.ChangeMoved && s.checkMirrorAllowsPush(c.Repository, auth.Push) == nil {
-			one.MayUndelete = s.Auth.Allow(principal, c.Repository, auth.Push) == nil && s.Auth.Allow(principal, c.Repository, auth.Delete) == nil
+		one.IsCopy, one.PartOf = c.IsCopy, parts.findImage(c).String()
+		if one.Kind == admin.ChangeDeleted && one.PartOf == "" || one.Kind == admin.ChangeRemoved && s.isDeletedTag(c.Repository, one.Tag(), c.Before) {
+			one.MayUndelete = s.describeFate(c.Repository, c.Before) == admin.ImageDeleted && s.mayUndelete(r, c.Repository)
 		}
-		one.IsCopy = c.IsCopy
 		shown = append(shown, one)
 	}
 	return shown
+}
+
+// mayUndelete reports whether the sender may bring back deleted images of repo.
+func (s *server) mayUndelete(r *http.Request, repo string) bool {
+	principal := requestStateFrom(r).principal
+	return s.checkMirrorAllowsPush(repo, auth.Push) == nil && s.Auth.Allow(principal, repo, auth.Push) == nil && s.Auth.Allow(principal, repo, auth.Delete) == nil
 }
 
 // addDeletedTags adds the most recently deleted tags that have not been set again.
@@ -140,7 +146,9 @@ func (s *server) addDeletedTags(view *web.Repository, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	s.addDeletedImages(view, r, found.Items)
+	if slices.ContainsFunc(found.Items, func(c metadata.NameChange) bool { return c.Kind == metadata.ManifestDeleted }) {
+		s.addDeletedImages(view, r)
+	}
 	seen := map[string]bool{}
 	removed := slices.DeleteFunc(found.Items, func(c metadata.NameChange) bool {
 		last := c.Kind == metadata.TagRemoved && !seen[c.Tags[0]]
@@ -159,18 +167,24 @@ func (s *server) addDeletedTags(view *web.Repository, r *http.Request) error {
 	return nil
 }
 
+// serveDeletedRepositoryPage lists the deleted images of a repository that no longer exists. Without any, it
+// returns notFound.
+func (s *server) serveDeletedRepositoryPage(w http.ResponseWriter, r *http.Request, view web.Repository, notFound error) error {
+	if s.addDeletedImages(&view, r); len(view.Deleted) == 0 {
+		return notFound
+	}
+	view.IsDeleted = true
+	return s.pages.Write(w, http.StatusNotFound, view)
+}
+
 // addDeletedImages adds the most recently deleted images that can be brought back, without their platforms and
 // attachments.
-func (s *server) addDeletedImages(view *web.Repository, r *http.Request, changes []metadata.NameChange) {
-	if !slices.ContainsFunc(changes, func(c metadata.NameChange) bool { return c.Kind == metadata.ManifestDeleted }) {
-		return
-	}
+func (s *server) addDeletedImages(view *web.Repository, r *http.Request) {
 	deleted, _, err := s.planUndelete(r)
 	if err != nil { // the page is of use without them
 		return
 	}
-	principal := requestStateFrom(r).principal
-	view.MayUndelete = s.checkMirrorAllowsPush(view.Name, auth.Push) == nil && s.Auth.Allow(principal, view.Name, auth.Push) == nil && s.Auth.Allow(principal, view.Name, auth.Delete) == nil
+	view.MayUndelete = s.mayUndelete(r, view.Name)
 	view.Deleted = slices.DeleteFunc(deleted.Images, func(image admin.UndeletedImage) bool { return image.Until.IsZero() })
 	view.Deleted = view.Deleted[:min(len(view.Deleted), maxDeletedTagsShown)]
 }

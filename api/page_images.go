@@ -65,7 +65,7 @@ func (s *server) serveImagePage(w http.ResponseWriter, r *http.Request) error {
 	}
 	found, err := s.locateImage(r.Context(), repo, ref, nil, "")
 	if err != nil {
-		return err
+		return s.explainIfDeleted(err, repo, ref.Digest)
 	}
 	view := web.Image{Frame: s.newPageFrame(r, repo+":"+ref.Tag), Name: repo, Tag: ref.Tag, Digest: found.Digest.String(), More: found.More}
 	if ref.Tag == "" {

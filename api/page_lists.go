@@ -1,6 +1,7 @@
 package api
 
 import (
+	"errors"
 	"net/http"
 	"net/url"
 	"slices"
@@ -185,7 +186,9 @@ func (s *server) serveRepositoryPage(w http.ResponseWriter, r *http.Request) err
 	repo, q := mux.Vars(r)["name"], r.URL.Query()
 	view := web.Repository{Frame: s.newPageFrame(r, repo), Name: repo, Filter: truncateForLog(strings.TrimSpace(q.Get("tag"))), ShowsAll: q.Get("all") != ""}
 	view.Here = "/images"
-	if err := s.addTagRows(&view, r); err != nil {
+	if err := s.addTagRows(&view, r); errors.Is(err, oci.ErrNameUnknown) {
+		return s.serveDeletedRepositoryPage(w, r, view, err)
+	} else if err != nil {
 		return err
 	}
 	view.Reasons = s.explainRetentionOfTagRows(view)

@@ -127,7 +127,9 @@ type TagChange struct {
 	Final      bool          `json:"final,omitempty"`  // the change cannot be undone, because the repository is mirrored
 	// BeforeIs says what has become of Before, unless it is stored: ImageDeleted or ImageGone.
 	BeforeIs string `json:"beforeIs,omitempty"`
-	Copy     bool   `json:"copy,omitempty"` // the tag was restored or put back, not pushed
+	// PartOf is the deleted image that Before is a platform or an attachment of, and returns with.
+	PartOf digest.Digest `json:"partOf,omitempty"`
+	Copy   bool          `json:"copy,omitempty"` // the tag was restored or put back, not pushed
 }
 
 // The values of TagChange.BeforeIs.

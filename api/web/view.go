@@ -224,6 +224,7 @@ type Repository struct {
 
 	Deleted     []admin.UndeletedImage // images that can be brought back, the latest deletion first
 	MayUndelete bool
+	IsDeleted   bool // the repository has nothing but Deleted
 
 	Reasons TagReasons // empty unless a retention rule matches the repository
 }
@@ -259,8 +260,9 @@ type Change struct {
 	Before     string   // the tag's previous target, or the deleted image
 	MayUndo    bool     // the client may point the tag back at Before
 
-	MayUndelete bool // Before is deleted, and the client may bring it back
-	IsCopy      bool // the tag was restored or put back
+	MayUndelete bool   // Before is deleted, and the client may bring it back
+	IsCopy      bool   // the tag was restored or put back
+	PartOf      string // the deleted image that Before is a platform or an attachment of
 }
 
 // Tag returns the first of the change's tags, or "" if it has none.

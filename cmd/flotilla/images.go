@@ -346,15 +346,11 @@ func undoCommands(changes []admin.TagChange) (lines []string) {
 			lines = append(lines, line)
 		}
 	}
-	hasTags := func(c admin.TagChange) bool { return len(c.Tags) > 0 && oci.AttachedTo(c.Tags[0]) == "" }
 	for _, c := range changes {
 		before := c.Repository + "@" + c.Before.String()
 		if c.Change == admin.ChangeDeleted {
 			deleted[before] = deleted[before] || c.BeforeIs != admin.ImageDeleted // an earlier release does not tell
-			goesWithOther := slices.ContainsFunc(changes, func(other admin.TagChange) bool {
-				return other.Change == admin.ChangeDeleted && other.Time.Equal(c.Time) && other.Repository == c.Repository && hasTags(other)
-			})
-			if c.BeforeIs == admin.ImageDeleted && !c.Final && (hasTags(c) || !goesWithOther) {
+			if c.BeforeIs == admin.ImageDeleted && !c.Final && c.PartOf == "" {
 				add("undelete", before)
 			}
 		}

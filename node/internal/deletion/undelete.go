@@ -130,7 +130,7 @@ func (p *undeletePlan) describeLimit() string {
 func (p *undeletePlan) selectTags(pattern string, since time.Time) error {
 	selector, err := oci.NewSelector(nil, []string{pattern})
 	if err != nil {
-		return oci.ErrTagInvalid.Because("%.140q is not a tag or a pattern: %v", pattern, err)
+		return oci.ErrTagInvalid.Because("%.300s", err)
 	}
 	err = p.addTags(func(tag metadata.DeletedTag) bool {
 		return selector.SelectsTag(tag.Name, "") && !tag.Deleted.Before(since)
@@ -141,7 +141,12 @@ func (p *undeletePlan) selectTags(pattern string, since time.Time) error {
 	case len(p.result.Gone) > 0:
 		return oci.ErrManifestUnknown.Because("the image of %s:%s is gone; %s", p.plan.Repo, p.result.Gone[0], p.describeLimit())
 	}
-	return oci.ErrManifestUnknown.Because("no deleted tag of %s matches %s; for a tag that was moved, see flotilla history", p.plan.Repo, pattern)
+	if exists, err := p.view.HasTag(p.plan.Repo, func(tag string) bool { return tag == pattern }); err != nil {
+		return err
+	} else if exists {
+		return oci.ErrManifestUnknown.Because("%s:%s exists, and undelete moves no tag; flotilla history shows its earlier images", p.plan.Repo, pattern)
+	}
+	return oci.ErrManifestUnknown.Because("no deleted tag of %s matches %s; flotilla history shows what was deleted, and when", p.plan.Repo, pattern)
 }
 
 // selectAll selects every image and tag that was deleted since the given time.
