@@ -92,7 +92,7 @@ keep-untagged DURATION|forever
 
 keep-deleted DURATION
   How long flotilla undelete can bring back a deleted image, and so how long its layers
-  take space: from 1d, the default, to 365d.`,
+  take space: from 1d, the default, to 365d. A shorter time needs --yes.`,
 		Args: checkMeshSetting,
 		RunE: func(c *cobra.Command, args []string) error {
 			name, value := args[0], args[1]
@@ -117,7 +117,7 @@ keep-deleted DURATION
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	confirm.AddFlags(c, "apply a duration for keep-untagged")
+	confirm.AddFlags(c, "apply a duration for keep-untagged, or a shorter one for keep-deleted")
 	cli.AddDurationFlag(c.Flags(), &wait, "wait", 2*time.Minute, "with main-zone: how long to wait for the votes to move; 0 returns at once")
 	return c
 }
@@ -128,14 +128,10 @@ func (r *remote) setMeshSetting(c *cobra.Command, name, value string, confirm cl
 	case name == "keep-untagged":
 		_, err := r.setUntaggedRetention(c, value, confirm, asJSON)
 		return err
+	case name == "keep-deleted":
+		return r.setKeepDeleted(c, value, confirm, asJSON)
 	case confirm.DryRun:
 		return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("%s would be set to %q.", name, value))
-	case name == "keep-deleted":
-		applied, err := r.Client().ApplyDocument(ctx, fmt.Appendf(nil, "settings: {keepDeleted: %q}", value), client.ApplyOptions{})
-		for _, warning := range applied.Warnings {
-			cli.Warnf(c, "%s", warning)
-		}
-		return err
 	case name == "copies":
 		copies, _ := strconv.Atoi(value)
 		return r.Client().SetCopies(ctx, copies)
@@ -143,6 +139,34 @@ func (r *remote) setMeshSetting(c *cobra.Command, name, value string, confirm cl
 		return r.Client().SetSurvivalGoal(ctx, value)
 	}
 	return r.Client().SetMainZone(c.Context(), value)
+}
+
+// setKeepDeleted needs --yes for a shorter time, because that destroys the images that were deleted before it.
+func (r *remote) setKeepDeleted(c *cobra.Command, value string, confirm cli.Confirmation, asJSON bool) error {
+	keep, err := settings.ParseDuration(value)
+	if err != nil {
+		return cli.NewUsageError(fmt.Errorf("keep-deleted %q: must be a duration such as 7d", value))
+	}
+	s, err := r.Client().Status(c.Context())
+	if err != nil {
+		return err
+	}
+	isShorter := keep < s.Cluster.KeepDeleted
+	isPreview := confirm.DryRun || isShorter && !confirm.Yes
+	if _, err := r.Client().ApplyDocument(c.Context(), fmt.Appendf(nil, "settings: {keepDeleted: %q}", value), client.ApplyOptions{DryRun: isPreview}); err != nil {
+		if _, problem, isOfValue := strings.Cut(err.Error(), "settings.keepDeleted: "); isOfValue { // the user has written no document
+			return fmt.Errorf("keep-deleted %q: %s", value, problem)
+		}
+		return err
+	}
+	switch {
+	case !isPreview:
+		return nil
+	case isShorter:
+		return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("Images that were deleted more than %s ago could no longer be brought back. Currently they are kept %s.",
+			settings.FormatDuration(keep), formatRetention(s.Cluster.KeepDeleted)))
+	}
+	return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("keep-deleted would be set to %q.", value))
 }
 
 // warnIfSettingIsLimited prints a warning if the mesh's current members keep the named setting from taking
@@ -166,10 +190,6 @@ func checkMeshSetting(_ *cobra.Command, args []string) error {
 	case args[0] == "copies":
 		if n, err := strconv.Atoi(args[1]); err != nil || n < 1 {
 			return cli.NewUsageError(fmt.Errorf("copies %q: must be a number from 1 to 15", args[1]))
-		}
-	case args[0] == "keep-deleted":
-		if err := new(cli.DayDuration).Set(args[1]); err != nil {
-			return cli.NewUsageError(fmt.Errorf("keep-deleted %q: must be a duration such as 7d", args[1]))
 		}
 	case args[0] == "survive" && args[1] != admin.SurviveNode && args[1] != admin.SurviveZone:
 		return cli.NewUsageError(fmt.Errorf("survive %q: must be node or zone", args[1]))

@@ -51,13 +51,14 @@ after flotilla gc --deleted. With --dry-run the command lists what would return.
 				if err != nil {
 					return err
 				}
-				return cli.PrintResult(c, asJSON, preview, printUndeletion("would bring back"))
+				defer fmt.Fprintln(c.ErrOrStderr(), cli.DryRunNote)
+				return cli.PrintResult(c, asJSON, preview, printUndeletion(true))
 			}
 			done, err := r.undeleteAll(c.Context(), q)
 			if err != nil {
 				return err
 			}
-			return cli.PrintResult(c, asJSON, done, printUndeletion("brought back"))
+			return cli.PrintResult(c, asJSON, done, printUndeletion(false))
 		},
 	}
 	r.AddFlags(c)
@@ -103,17 +104,25 @@ func (r *remote) undeleteAll(ctx context.Context, q admin.UndeleteQuery) (all ad
 	return all, nil
 }
 
-func printUndeletion(verb string) func(io.Writer, admin.Undeletion) error {
+func printUndeletion(isPreview bool) func(io.Writer, admin.Undeletion) error {
+	verb, lastHeading := "brought back", ""
+	if isPreview {
+		verb, lastHeading = "would bring back", "\tKEPT UNTIL"
+	}
 	return func(out io.Writer, u admin.Undeletion) error {
 		w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 		if len(u.Images) == 0 {
-			fmt.Fprintf(w, "%s has nothing to bring back; --since looks further into the past\n", u.Repository)
+			fmt.Fprintf(w, "%s has nothing to bring back; for tags that were deleted earlier, use a longer --since\n", u.Repository)
 		} else {
-			fmt.Fprintf(w, "%s in %s:\nIMAGE\tTAGS\tPLATFORMS\tATTACHMENTS\tDELETED\tKEPT UNTIL\n", verb, u.Repository)
+			fmt.Fprintf(w, "%s in %s:\nIMAGE\tTAGS\tPLATFORMS\tATTACHMENTS\tDELETED%s\n", verb, u.Repository, lastHeading)
 		}
 		for _, image := range u.Images {
-			fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%s\t%s\n", cli.ShortDigest(image.Digest), cmp.Or(listFirstNames(image.Tags, len(image.Tags)), "-"),
-				image.Platforms, image.Attachments, formatLocalTime(image.Deleted), formatLocalTime(image.Until))
+			fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%s", cli.ShortDigest(image.Digest), cmp.Or(listFirstNames(image.Tags, len(image.Tags)), "-"),
+				image.Platforms, image.Attachments, formatLocalTime(image.Deleted))
+			if isPreview {
+				fmt.Fprint(w, "\t"+formatLocalTime(image.Until))
+			}
+			fmt.Fprintln(w)
 		}
 		if u.More {
 			fmt.Fprintln(w, "and more")
