@@ -633,15 +633,15 @@ release_level() { manage status --json | jq '[.members[].level // 4] | max'; }
 
 # held: all nodes are upgraded and hold the level. They refuse what it lacks, take pushes and a pin, and make a backup.
 held() {
-  if ! has_level_7; then # which is this build's own level
-    await 20 all_hold || { manage status && return 1; }
-    manage status | grep "the feature level is held at $FLOTILLA_FEATURE_LEVEL"
-    if manage settings set main-zone default; then return 1; fi
-  fi
+  await 20 all_hold || { manage status && return 1; }
+  manage status | grep "the feature level is held at $FLOTILLA_FEATURE_LEVEL"
+  if ! has_level_7 && manage settings set main-zone default; then return 1; fi
+  refused settings set keep-deleted 7d
   one_repository
   manage pin add --zone default --repo 'held/**'
   push 1 held/app v1
   push 2 held/app v1
+  refused undelete --all held/app
   push 3 held/app large '' ',"annotations":{"note":"'"$(head -c 300000 /dev/zero | tr '\0' x)"'"}'
   manage backup --with-blobs - >"$work/held.tar"
   say "at level $FLOTILLA_FEATURE_LEVEL, the mesh takes pushes and each repository of the release's backup" >"$work/summary"
@@ -782,7 +782,6 @@ mesh_stop
 flotilla=$today own=() asking=()
 mesh_start --replicas 2
 manage restore "$work/backup.tar" --yes >"$work/restore.out"
-manage gc --keep-untagged 720h --yes # a mesh has its own
 asking=(-u 'root:a secret of root')
 try restored same "${nodes[@]}"
 mesh_stop
