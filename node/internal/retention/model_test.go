@@ -501,7 +501,10 @@ func (m *model) runPass() {
 		m.reconcile()
 		return err
 	}
-	service := m.leader().service
+	service, before := m.leader().service, map[string]map[string]modelTag{}
+	for repo, r := range m.repos {
+		before[repo] = maps.Clone(r.tags)
+	}
 	err := service.runPass(m.Context())
 	if err != nil && !errors.Is(err, oci.ErrConflict) && !errors.Is(err, oci.ErrUnavailable) {
 		m.fail("pass: %v", err)
@@ -517,11 +520,15 @@ func (m *model) runPass() {
 	}
 	m.counts["complete passes"]++
 	for repo, r := range m.repos {
-		for tag := range r.tags {
+		// A platform takes a rank once its index has lost its tags, and what it displaces goes in the next pass.
+		left := r.tags
+		r.tags = before[repo]
+		for tag := range left {
 			if !m.keeps(repo, tag, m.passTime) {
 				m.fail("%s:%s is left after a pass with the rules %+v", repo, tag, m.rules)
 			}
 		}
+		r.tags = left
 	}
 }
 
