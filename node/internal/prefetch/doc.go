@@ -4,6 +4,7 @@
 //
 //	prefetch.go            the Service, and what it needs from its node
 //	pins.go                storing, validating and normalizing pins
+//	pins_protect.go        what pins keep from retention and expiry
 //	pin_match.go           which pins cover a blob or an image
 //	pin_status.go          whether the images of each pin are complete
 //	pin_images.go          pinned images of which the mesh itself lacks a part
