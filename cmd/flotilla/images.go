@@ -228,10 +228,15 @@ var errNoTag = &client.Error{StatusCode: http.StatusNotFound, Code: "MANIFEST_UN
 
 func printTags(out io.Writer, list admin.TagList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "TAG\tDIGEST\tSIZE\tPLATFORMS\tKIND\tSIGNATURE\tPUSHED\tBY\tPULLED"+retentionHeading(list))
+	heading := retentionHeading(list)
+	fmt.Fprintln(w, "TAG\tDIGEST\tSIZE\tPLATFORMS\tKIND\tSIGNATURE\tPUSHED\tBY"+heading+"\tPULLED")
 	for _, t := range list.Tags {
+		account := cmp.Or(t.Account, "-")
+		if heading != "" {
+			account += retentionCell(t)
+		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Tag, cli.ShortDigest(t.Digest), formatImageSize(t), formatPlatforms(t),
-			formatKindAndSignature(t), formatLocalTime(t.Set), cmp.Or(t.Account, "-")+"\t"+formatDay(t.LastPull)+retentionCell(t))
+			formatKindAndSignature(t), formatLocalTime(t.Set), account+"\t"+formatDay(t.LastPull))
 	}
 	return w.Flush()
 }

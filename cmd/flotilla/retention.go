@@ -146,11 +146,10 @@ func retentionHeading(list admin.TagList) string {
 	return ""
 }
 
-// retentionCell returns a tag's cell in the RETENTION column, with a leading tab, or "" if the tag has no
-// retention information.
+// retentionCell returns a tag's cell in the RETENTION column, with a leading tab.
 func retentionCell(t admin.TagInfo) string {
 	if t.Retention == nil {
-		return ""
+		return "\t"
 	}
 	return "\t" + t.Retention.Reason
 }

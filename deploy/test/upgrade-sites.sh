@@ -66,8 +66,9 @@ sites_serve() {
 
 # check_sites pairs the builds in both directions. Every process that changes its build keeps its data.
 check_sites() {
-  local nodes=(1) flotilla=$released asking=() name
+  local nodes=(1) flotilla=$released asking=() name level
   mesh_start
+  level=$(release_level)
   site_start offline "$released"
   try centre prepare_centre
   asking=(-u 'root:a secret of root')
@@ -75,7 +76,7 @@ check_sites() {
   try released-sites deliver_version 1 linked
   end node1
   site_start linked "$today"
-  site_start offline "$today"
+  FLOTILLA_FEATURE_LEVEL=$level site_start offline "$today" # so that it can return to the release
   try upgraded-sites sites_serve linked offline
 
   restart 1
