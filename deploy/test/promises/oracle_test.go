@@ -23,6 +23,7 @@ type registryClient struct {
 	http              *http.Client
 	url               string
 	account, password string // empty at a mesh without accounts
+	logsInToPull      bool
 }
 
 // statusError is a response that is not a success.
@@ -42,7 +43,7 @@ func (c registryClient) send(ctx context.Context, method, path string, content b
 	if content.MediaType != "" {
 		req.Header.Set("Content-Type", content.MediaType)
 	}
-	if c.account != "" && method != http.MethodGet { // anyone may pull, and the first login at a node is costly
+	if c.account != "" && (method != http.MethodGet || c.logsInToPull) { // anyone may pull, and the first login at a node is costly
 		req.SetBasicAuth(c.account, c.password)
 	}
 	resp, err := c.http.Do(req)
