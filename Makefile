@@ -72,8 +72,9 @@ repeat-short: ## run every test that takes at most 0.1 s a hundred times (REPEAT
 ##@ Promises under faults
 .PHONY: promises upgrade kill webhooks small-machines faults faults-zones faults-outage faults-status faults-mutants lab edge
 
-promises: ## use all features together in random order, and check every claim by pulling (PROMISE_SEEDS, PROMISE_SEED, PROMISE_MINUTES)
-	@PROMISE_SEEDS=$${PROMISE_SEEDS:-200} go test -count=1 -timeout 0 -v -run '^TestRandomScripts$$' ./deploy/test/promises
+promises: ## use all features together in random order, and check every claim by pulling (PROMISE_SEEDS, PROMISE_HISTORIES, PROMISE_SEED, PROMISE_MINUTES)
+	@PROMISE_SEEDS=$${PROMISE_SEEDS:-200} PROMISE_HISTORIES=$${PROMISE_HISTORIES:-$(if $(PROMISE_MINUTES),1,12)} \
+		go test -count=1 -timeout 0 -failfast -v -run '^TestRandom(Histories|Scripts)$$' ./deploy/test/promises
 
 upgrade: ## upgrade a mesh of each released build to this one, with clients at work, and compare all that it held (RELEASES)
 	@deploy/test/upgrade.sh

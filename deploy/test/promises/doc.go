@@ -3,10 +3,25 @@
 //
 //  1. a confirmed tag, however it was set, can be pulled after any loss that the status calls survivable;
 //  2. what a command calls complete or current can be pulled there with the link cut, and damage that the mesh has
-//     seen is never "ok".
+//     seen is never "ok";
+//  3. nothing automatic removes what is tagged, immutable, pinned, served at a site or lately pulled, nor a platform or
+//     a signature of such an image; a deletion can be undone; and what nothing keeps goes, with its bytes;
+//  4. a backup restores every image and setting.
+//
+// Scripts check promises 1 and 2, and histories check 3 and 4.
 //
 // Each script gets its own world: a centre (nodes a1, a2, b1 and c1 in zones a, b and c, with slow links), an upstream,
 // the connected site "shop", and the site "ship", which gets bundles. That needs Linux on amd64, but not root.
+//
+// # Histories
+//
+// A history leaps through 400 days with a centre and the shop, and takes random steps on the way. A ledger, written
+// from the manual, says what must stay and what must be gone, two days apart. After each leap, the test waits for the
+// deletions that are due, and pulls all that must stay with an account whose pulls do not count. At the end, it
+// searches the disks for the layers of deleted images. Every history starts with one witness for each reason to stay.
+//
+// A failed history prints its seed and its steps, and is not shrunk. To add a step, add it to historyActions, and let it
+// change the ledger.
 //
 // # Running
 //
@@ -14,6 +29,8 @@
 // replays it. A seed fixes the steps, but neither their timing nor the placement of blobs.
 //
 //	PROMISE_SEEDS           number of seeds (200)
+//	PROMISE_HISTORIES       number of histories, which run first (12; with PROMISE_MINUTES 1)
+//	PROMISE_NODES           nodes of a history's centre (1; at most 4)
 //	PROMISE_FIRST           the first seed (1)
 //	PROMISE_SEED            run only this seed
 //	PROMISE_MINUTES         start no seed after this time
@@ -56,6 +73,10 @@
 //	promise_survival_test.go  promise 1
 //	promise_centre_test.go    promise 2 at the centre and in its zones
 //	promise_sites_test.go     promise 2 at the shop and the ship
+//	history_test.go           promises 3 and 4: the days of a history, and the table of its steps
+//	history_steps_test.go     the steps of a history
+//	history_model_test.go     the ledger: why a tag or an image must stay
+//	history_check_test.go     compares the centre with the ledger
 //	model_test.go             what was confirmed, and what patterns select
 //	oracle_test.go            the client that pushes, pulls and checks digests
 //	images_test.go            images and signatures

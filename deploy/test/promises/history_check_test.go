@@ -121,6 +121,7 @@ func (e *imageEntry) noteListing(list listing, isTagged bool, now time.Time) {
 func (h *history) pullAllKept(ctx context.Context, c claim) error {
 	now := h.now()
 	pull := func(what string, r reason, try func() error) error {
+		r = cmp.Or(r, reasonRestored) // otherwise, what has no reason has been released
 		if err := poll(ctx, h.patience, try); err != nil {
 			return &violation{c, fmt.Errorf("%s cannot be pulled despite its reason: %s: %w", what, r, err)}
 		}

@@ -32,6 +32,7 @@ const (
 	reasonNewest    reason = "among the newest"
 	reasonRecent    reason = "recent"
 	reasonLastImage reason = "last image"
+	reasonRestored  reason = "just restored"
 )
 
 // witnessedReasons must each have kept something in every history.
@@ -189,7 +190,7 @@ func (l *ledger) findTagReason(n name, now time.Time, b bound) reason {
 		return reasonZonePin
 	case l.sitePins[n]:
 		return reasonSitePin
-	case !slices.ContainsFunc(sortNames(l.tags), func(other name) bool { return other.repo == n.repo && l.tags[other].image != t.image }):
+	case !slices.ContainsFunc(sortNames(l.tags), func(other name) bool { return other.repo == n.repo && other != n }):
 		return reasonLastImage
 	}
 	return ""

@@ -377,16 +377,10 @@ func (h *history) purge(ctx context.Context) error {
 	for label := range h.images {
 		h.updateImage(label, func(e *imageEntry) { e.undoUntil = time.Time{} })
 	}
-	if err := require(ctx, func() error {
-		done, err := h.operator().PurgeDeleted(ctx)
-		if err == nil && len(done.Unfinished) > 0 {
-			err = fmt.Errorf("%v did not finish", done.Unfinished)
-		}
-		return err
+	// A purge spares the files that were used in the last second. No time passes here that could free them otherwise.
+	if err := poll(ctx, h.patience, func() error {
+		return cmp.Or(errorOf(h.operator().PurgeDeleted(ctx)), h.findLeftover(ctx, gone))
 	}); err != nil {
-		return err
-	}
-	if err := h.findLeftover(ctx, gone); err != nil {
 		return &violation{claimGoes, fmt.Errorf("after gc --deleted, %w", err)}
 	}
 	h.forget(gone)
@@ -437,13 +431,23 @@ func (h *history) restore(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := h.foundCentre(ctx); err != nil {
+	if err := runInTurn(ctx, h.foundCentre, h.settle); err != nil {
 		return err
 	}
-	if err := require(ctx, func() error { return errorOf(h.operator().Restore(ctx, bytes.NewReader(h.saved.archive))) }); err != nil {
+	var restored admin.Restored
+	if err := require(ctx, func() (err error) {
+		restored, err = h.operator().Restore(ctx, bytes.NewReader(h.saved.archive))
+		return err
+	}); err != nil {
 		return err
 	}
 	h.ledger = h.saved.ledger.clone()
+	// The new mesh keeps its own keepUntagged. The operator sets it only if the restore says so.
+	if strings.Contains(fmt.Sprint(restored.Warnings), "flotilla settings set keep-untagged") {
+		if err := require(ctx, func() error { return h.operator().SetUntaggedRetention(ctx, h.rules.keepUntagged) }); err != nil {
+			return err
+		}
+	}
 	clear(h.removed) // a backup need not have what was deleted
 	for label := range h.images {
 		h.updateImage(label, func(e *imageEntry) { e.undoUntil, e.maybeUsed = time.Time{}, h.now() })
@@ -454,6 +458,9 @@ func (h *history) restore(ctx context.Context) error {
 		return &violation{claimRestore, fmt.Errorf("the settings are\n%s\ninstead of\n%s", settings, h.saved.settings)}
 	}
 	if err := h.checkAll(ctx, claimRestore); err != nil {
+		return err
+	}
+	if err := runInTurn(ctx, h.running...); err != nil { // within the wait after a restore
 		return err
 	}
 	h.release(h.now())

@@ -105,10 +105,8 @@ func (h *history) checkAll(ctx context.Context, c claim) error {
 
 // passDaysUntil leaps to noon of a day, waits for what must go by then, and pulls what must stay.
 func (h *history) passDaysUntil(ctx context.Context, number int) error {
-	for _, pull := range h.running {
-		if err := pull(ctx); err != nil {
-			return err
-		}
+	if err := runInTurn(ctx, h.running...); err != nil {
+		return err
 	}
 	if err := h.leap(ctx, h.began.Add(time.Duration(number)*day+time.Second).Sub(h.now())); err != nil {
 		return err
@@ -158,14 +156,7 @@ func (h *history) plantWitnesses(ctx context.Context) error {
 			return err
 		}
 		if n.tag == "pulled" || n.tag == "" {
-			h.running = append(h.running, func(ctx context.Context) error {
-				if h.images[e.label].isReleased { // by the restore of an old backup
-					return nil
-				} else if t, exists := h.tags[n]; !exists || t.isReleased {
-					return h.pull(ctx, "", e)
-				}
-				return h.pull(ctx, n.tag, e)
-			})
+			h.running = append(h.running, func(ctx context.Context) error { return h.pull(ctx, n.tag, e) })
 		}
 	}
 	return runInTurn(ctx, h.startShop, h.visitShop, func(ctx context.Context) error { return errorOf(h.pushNew(ctx, served, "index", true)) })
@@ -195,7 +186,7 @@ func (h *history) runAction(ctx context.Context, a historyAction) error {
 // live runs the history of a seed. The days come from a generator of their own, and each has another one for its
 // steps, so that the timing of a deletion changes as few later steps as possible.
 func (h *history) live(ctx context.Context, seed uint64) error {
-	if err := runInTurn(ctx, h.foundCentre, h.addAccounts, h.plantWitnesses, h.takeBackup); err != nil {
+	if err := runInTurn(ctx, h.foundCentre, h.settle, h.addAccounts, h.plantWitnesses, h.takeBackup); err != nil {
 		return err
 	}
 	days := rand.New(rand.NewPCG(seed, 0))
