@@ -23,7 +23,7 @@ func (c *cluster) restore(archive []byte) (restored Restored, warnings string) {
 	if err := json.Unmarshal(c.operate(0, http.StatusOK, http.MethodPost, "restore", archive...).body, &restored); err != nil {
 		c.t.Fatal(err)
 	}
-	return restored, strings.Join(restored.Warnings, "\n")
+	return restored, restored.Warning
 }
 
 // cacheImage pulls the tag v of a new image with two blobs through node 0, and waits until that has stored them.
@@ -133,5 +133,23 @@ func TestRestoreWithTheOldSecret(t *testing.T) {
 	restartWith(string(own))
 	if got, err := to.nodes[0].bundles.SigningKey(t.Context(), "", false); err != nil || got.Key != key.Key {
 		t.Errorf("the key is %+v, %v, want %+v", got, err, key)
+	}
+}
+
+func TestRestoreAdoptsTheSettingsThatTheMeshHasNotChosen(t *testing.T) {
+	t.Parallel()
+	from := newCluster(t, 1, steady, func(cfg *Config) { cfg.Replicas = 5 })
+	from.operate(0, http.StatusOK, http.MethodPut, "policy", []byte("settings: {keepUntagged: 30d, keepDeleted: 7d, ignorePullsBy: [scanner]}")...)
+	archive := from.backup(0, "?blobs")
+	for chosen, want := range map[int]int{Defaults().Replicas: 5, 2: 2} {
+		to := newCluster(t, 1, steady, func(cfg *Config) { cfg.Replicas = chosen })
+		_, warnings := to.restore(archive)
+		got := to.nodes[0].catalog.Cluster()
+		if got.Replicas != want || got.UntaggedAfter != 30*24*time.Hour || strings.Contains(warnings, "copies is 5") != (want != 5) {
+			t.Errorf("a mesh with %d copies has %+v, and warns %q", chosen, got, warnings)
+		}
+		if document := to.getDocument("?all"); !strings.Contains(document, "7d") || !strings.Contains(document, "scanner") {
+			t.Errorf("the settings are %s", document)
+		}
 	}
 }
