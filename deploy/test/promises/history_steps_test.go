@@ -443,7 +443,7 @@ func (h *history) restore(ctx context.Context) error {
 	}
 	h.ledger = h.saved.ledger.clone()
 	// The new mesh keeps its own keepUntagged. The operator sets it only if the restore says so.
-	if strings.Contains(fmt.Sprint(restored.Warnings), "flotilla settings set keep-untagged") {
+	if strings.Contains(restored.Warning, "flotilla settings set keep-untagged") {
 		if err := require(ctx, func() error { return h.operator().SetUntaggedRetention(ctx, h.rules.keepUntagged) }); err != nil {
 			return err
 		}
