@@ -47,6 +47,7 @@ func (n *Node) openSiteListApplier() *edge.Applier {
 		Confirm: func(ctx context.Context, repo string, d digest.Digest, filter oci.WalkFilter) error {
 			return api.ConfirmImage(ctx, n.catalog, n.blobs, repo, d, filter)
 		},
+		CollectPulls:    func(ctx context.Context) ([]string, error) { return n.pulls.Collect(ctx) },
 		CheckFromCentre: n.mirror.CheckFromCentre,
 		Now:             time.Now,
 		Log:             n.log,

@@ -56,8 +56,10 @@ type ApplierConfig struct {
 	Confirm func(ctx context.Context, repo string, d digest.Digest, filter oci.WalkFilter) error
 	// Purge deletes the blobs that nothing names on all members at once, and returns the bytes freed.
 	Purge func(context.Context) int64
-	Now   func() time.Time
-	Log   *slog.Logger
+	// CollectPulls has all members record their pulls, and returns those that did not. It is optional.
+	CollectPulls func(context.Context) (unreachable []string, err error)
+	Now          func() time.Time
+	Log          *slog.Logger
 }
 
 // Applier makes the mesh's tags follow site lists, whether they come from a poll or from a bundle. It

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -43,11 +44,11 @@ func (a *Applier) deleteExpired(ctx context.Context, now time.Time) error {
 			isBase[image] = true
 		}
 	}
+	arePullsKnown := sync.OnceValue(func() bool { return a.collectPulls(ctx) })
 	for i, image := range view.Dropped {
 		isExpired := now.Sub(image.Since) >= droppedTTL && !isBase[image.imageRef]
 		if isExpired {
-			isInUse, err := a.isInUse(image.imageRef, now)
-			if isExpired = !isInUse; err != nil {
+			if isExpired, err = a.isProvenUnused(image.imageRef, now, arePullsKnown); err != nil {
 				return err
 			}
 		}
@@ -58,6 +59,25 @@ func (a *Applier) deleteExpired(ctx context.Context, now time.Time) error {
 		}
 	}
 	return plan.execute(ctx)
+}
+
+// collectPulls reports whether the catalog has the pulls of all members.
+func (a *Applier) collectPulls(ctx context.Context) bool {
+	if a.cfg.CollectPulls == nil {
+		return true
+	}
+	unreachable, err := a.cfg.CollectPulls(ctx)
+	return len(unreachable) == 0 && err == nil
+}
+
+// isProvenUnused reports whether no member has served the image lately. It calls arePullsKnown, which asks them
+// all, only if no such pull is recorded.
+func (a *Applier) isProvenUnused(image imageRef, now time.Time, arePullsKnown func() bool) (bool, error) {
+	if isInUse, err := a.isInUse(image, now); isInUse || err != nil || !arePullsKnown() {
+		return false, err
+	}
+	isInUse, err := a.isInUse(image, now)
+	return !isInUse, err
 }
 
 // isInUse reports whether a client here has pulled the image within droppedTTL, or may have.

@@ -1,6 +1,7 @@
 package edge
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -66,6 +67,26 @@ func TestPruningKeepsADroppedImageThatIsStillPulled(t *testing.T) {
 	m.expectStored("app", false, unused)
 	m.must(m.deleteExpired(t.Context(), time.Now().Add(droppedTTL+24*time.Hour)))
 	m.expectStored("app", false, pulled)
+}
+
+func TestPruningWaitsForThePullsOfAllMembers(t *testing.T) {
+	m := newTestMesh(t)
+	m.advance(time.Since(m.now()) - droppedTTL)
+	pulled, unused, current := newImage("pulled"), newImage("unused"), newImage("current")
+	m.place("app", pulled, unused)
+	m.place("other", current)
+	m.apply(pulled.as("app:a"), unused.as("app:b"), current.as("other:a"), current.as("other:b"), current.as("other:c"))
+	m.apply(current.as("other:a"), current.as("other:b"), current.as("other:c"))
+	m.cfg.CollectPulls = func(context.Context) ([]string, error) { return []string{"cut-off"}, nil }
+	m.must(m.deleteExpired(t.Context(), time.Now().Add(droppedTTL-time.Hour)))
+	m.expectStored("app", true, unused)
+
+	m.cfg.CollectPulls = func(ctx context.Context) ([]string, error) {
+		return nil, m.catalog.RecordPulls(ctx, []metadata.Pull{{Repo: "app", Digest: pulled.Digest, At: time.Now()}}, false)
+	}
+	m.must(m.deleteExpired(t.Context(), time.Now().Add(droppedTTL-time.Hour)))
+	m.expectStored("app", true, pulled)
+	m.expectStored("app", false, unused)
 }
 
 func TestMakeRoomTakesUnusedImagesFirst(t *testing.T) {

@@ -242,7 +242,7 @@ func (s *Service) warnOfEffects(p *settings.Plan, status admin.RetentionStatus) 
 		p.Warnf("%s would be deleted, beginning an hour after the change; flotilla space --untagged lists them", admin.Pluralize(status.DueImages, "untagged image", "untagged images"))
 	}
 	if status.Large != nil && status.NumberToConfirm() > status.Due {
-		p.Warnf("%s would go within a week, more than a tenth of all; that needs flotilla retention confirm %d", status.Large, status.NumberToConfirm())
+		p.Warnf("%s would go within a week, more than a tenth of all; a day that takes so many waits for flotilla retention confirm %d", status.Large, status.NumberToConfirm())
 	}
 	if status.KeptByPins > 0 {
 		p.Warnf("pins keep %s that the rules would remove; a rule with ignore: [%s] disregards the pins that name no tag", admin.Pluralize(status.KeptByPins, "tag", "tags"), admin.IgnoreRepositoryPins)

@@ -159,7 +159,7 @@ func (s *Service) Warnings() (lines []string) {
 	if p := current.progress; p.Held > 0 {
 		lines = append(lines, describeHold(p))
 	} else if !p.Announced.Day.IsZero() {
-		lines = append(lines, fmt.Sprintf("retention is about to remove %s, more than a tenth of all, most of them on %s, and will wait for a confirmation: check it with flotilla retention status",
+		lines = append(lines, fmt.Sprintf("retention is about to remove %s, more than a tenth of all, most of them on %s; a day that takes so many waits for a confirmation: check it with flotilla retention status",
 			p.Announced, p.Announced.Day.Format(time.DateOnly)))
 	}
 	if names := strings.Fields(current.progress.Unreachable); len(names) > 0 {
