@@ -15,10 +15,10 @@
 //
 // # Histories
 //
-// A history leaps through 400 days with a centre and the shop, and takes random steps on the way. A ledger, written
-// from the manual, says what must stay and what must be gone, two days apart. After each leap, the test waits for the
-// deletions that are due, and pulls all that must stay with an account whose pulls do not count. At the end, it
-// searches the disks for the layers of deleted images. Every history starts with one witness for each reason to stay.
+// A history leaps through 400 days with a centre of one node and the shop, and takes random steps on the way. A
+// ledger, written from the manual, says what must stay and what must be gone, two days apart. After each leap, the test
+// waits for the deletions that are due, and pulls all that must stay with an account whose pulls do not count. At the
+// end, it searches the disk for the layers of deleted images. Every history has a witness for each reason to stay.
 //
 // A failed history prints its seed and its steps, and is not shrunk. To add a step, add it to historyActions, and let it
 // change the ledger.
@@ -30,7 +30,6 @@
 //
 //	PROMISE_SEEDS           number of seeds (200)
 //	PROMISE_HISTORIES       number of histories, which run first (12; with PROMISE_MINUTES 1)
-//	PROMISE_NODES           nodes of a history's centre (1; at most 4)
 //	PROMISE_FIRST           the first seed (1)
 //	PROMISE_SEED            run only this seed
 //	PROMISE_MINUTES         start no seed after this time

@@ -78,7 +78,7 @@ type history struct {
 
 func (h *history) today() int { return int(h.now().Sub(h.began) / day) }
 
-func (h *history) user() registryClient { return h.centre[h.pushes%len(h.centre)].registry }
+func (h *history) user() registryClient { return h.centre[0].registry }
 
 func (h *history) logf(format string, args ...any) {
 	fmt.Fprintf(&h.trace, "day %3d  %s\n", h.today(), fmt.Sprintf(format, args...))
@@ -223,7 +223,7 @@ func (h *history) awaitFreedBytes(ctx context.Context) error {
 	return h.pullAllKept(ctx, claimStays)
 }
 
-func runHistory(t *testing.T, seed, nodes int) {
+func runHistory(t *testing.T, seed int) {
 	keepIn := os.Getenv("PROMISE_KEEP")
 	dir, err := os.MkdirTemp(keepIn, "history")
 	if err != nil {
@@ -239,7 +239,8 @@ func runHistory(t *testing.T, seed, nodes int) {
 	defer w.close()
 	h := &history{world: w, ledger: newLedger(), kept: map[reason]int{}, steps: map[string]int{}}
 	h.began = time.Now().Truncate(day).Add(day + day/2)
-	w.centre, w.ahead = w.centre[:nodes], time.Until(h.began).Truncate(time.Second)+time.Second
+	w.ahead = time.Until(h.began).Truncate(time.Second) + time.Second
+	w.centre = w.centre[:1] // several nodes would have to find each other again after every leap
 	if err = h.live(t.Context(), uint64(seed)); err != nil || keepIn != "" {
 		t.Logf("data and logs: %s\n%s", cmp.Or(keepIn, "set PROMISE_KEEP"), &h.trace)
 	}
@@ -265,10 +266,9 @@ func TestRandomHistories(t *testing.T) {
 	if os.Getenv("PROMISE_SEED") != "" {
 		first, seeds = readNumber(t, "PROMISE_SEED", 0), 1
 	}
-	nodes := min(max(1, readNumber(t, "PROMISE_NODES", 1)), 4)
 	worlds := newPool(t)
 	for seed := first; seed < first+seeds && !t.Failed(); seed++ {
-		worlds.start(func() { t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { runHistory(t, seed, nodes) }) })
+		worlds.start(func() { t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { runHistory(t, seed) }) })
 	}
 	worlds.done.Wait()
 }
