@@ -20,10 +20,20 @@ const purgePath = "/node/purge"
 // the minute that such a client waits.
 const purgeTimeout = 45 * time.Second
 
+// purgeDelay outlasts the time for which a purge spares a blob that was just used, so that an image that was
+// pushed or pulled right before its deletion is destroyed too.
+const purgeDelay = 1100 * time.Millisecond
+
 // DropUnneeded implements api.Dropper.
 func (n *Node) DropUnneeded(ctx context.Context) (done Dropped, err error) {
+	delay := time.After(purgeDelay)
 	if done.Links, err = n.catalog.DropUnneeded(ctx); err != nil {
 		return done, err
+	}
+	select {
+	case <-delay:
+	case <-ctx.Done():
+		return done, context.Cause(ctx)
 	}
 	done.Bytes, done.Unfinished = n.purgeBlobsOnAllMembers(ctx)
 	return done, nil

@@ -51,3 +51,18 @@ func TestPurge(t *testing.T) {
 		c.pull(i, "app", "again", deleted)
 	}
 }
+
+func TestPurgeTakesAnImageThatWasJustPushed(t *testing.T) {
+	t.Parallel()
+	c, leaked := newCluster(t, 1), newImage(100)
+	c.push(0, "app", "v1", leaked)
+	c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/manifests/"+leaked.digest.String(), nil)
+	if _, err := c.nodes[0].DropUnneeded(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for d := range leaked.blobs {
+		if c.nodes[0].disk.Has(d) {
+			t.Errorf("%s is still stored", d)
+		}
+	}
+}

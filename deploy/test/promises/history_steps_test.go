@@ -377,10 +377,10 @@ func (h *history) purge(ctx context.Context) error {
 	for label := range h.images {
 		h.updateImage(label, func(e *imageEntry) { e.undoUntil = time.Time{} })
 	}
-	// A purge spares the files that were used in the last second. No time passes here that could free them otherwise.
-	if err := poll(ctx, h.patience, func() error {
-		return cmp.Or(errorOf(h.operator().PurgeDeleted(ctx)), h.findLeftover(ctx, gone))
-	}); err != nil {
+	if err := require(ctx, func() error { return errorOf(h.operator().PurgeDeleted(ctx)) }); err != nil {
+		return err
+	}
+	if err := h.findLeftover(ctx, gone); err != nil {
 		return &violation{claimGoes, fmt.Errorf("after gc --deleted, %w", err)}
 	}
 	h.forget(gone)
@@ -442,11 +442,8 @@ func (h *history) restore(ctx context.Context) error {
 		return err
 	}
 	h.ledger = h.saved.ledger.clone()
-	// The new mesh keeps its own keepUntagged. The operator sets it only if the restore says so.
-	if strings.Contains(restored.Warning, "flotilla settings set keep-untagged") {
-		if err := require(ctx, func() error { return h.operator().SetUntaggedRetention(ctx, h.rules.keepUntagged) }); err != nil {
-			return err
-		}
+	if restored.Warning != "" {
+		h.logf("warning: %s", restored.Warning)
 	}
 	clear(h.removed) // a backup need not have what was deleted
 	for label := range h.images {
