@@ -89,6 +89,16 @@ func (r *remote) parseUndeleteArgument(ctx context.Context, arg string, all bool
 	return q, nil
 }
 
+// canUndeleteTag reports whether i names a deleted tag that undelete would bring back. An error counts as no,
+// because the account may lack the right to ask, and an earlier release lacks the route.
+func (r *remote) canUndeleteTag(ctx context.Context, i imageName) bool {
+	if i.ref.Tag == "" {
+		return false
+	}
+	preview, err := r.Client().PreviewUndelete(ctx, admin.UndeleteQuery{Repository: i.repo, Reference: i.ref.Tag})
+	return err == nil && len(preview.Images) > 0
+}
+
 // undeleteAll repeats the request until everything has returned, because one transaction is limited.
 func (r *remote) undeleteAll(ctx context.Context, q admin.UndeleteQuery) (all admin.Undeletion, err error) {
 	if all, err = r.Client().Undelete(ctx, q); err != nil {

@@ -39,6 +39,22 @@ func TestHistoryUndoesWholeImages(t *testing.T) {
 	r.manifest(http.MethodGet, "v1", "", http.StatusOK)
 }
 
+func TestInspectOffersToUndeleteATag(t *testing.T) {
+	t.Parallel()
+	r := newRegistry(t)
+	r.push(indexOf("untagged"), "v1")
+	r.push(indexOf("deleted"), "v2")
+	r.push(indexOf("kept"), "v3")
+	r.ok("rm --yes app:v1 app@" + digest.FromString(indexOf("deleted")).String())
+	r.no("inspect app:v1", "flotilla undelete app:v1")
+	r.no("inspect app:v2", "flotilla undelete app:v2")
+	r.no("inspect app:v4", "no tag v4; there are: v3")
+	r.ok("gc --deleted --yes --secret-file " + r.secret)
+	r.no("inspect app:v2", "no tag v2; there are: v3")
+	r.ok("rm --yes --all app")
+	r.no("inspect app:v3", "flotilla undelete app:v3")
+}
+
 func TestRestoredTagKeepsItsAge(t *testing.T) {
 	t.Parallel()
 	r, backup := newRegistry(t), filepath.Join(t.TempDir(), "backup")
