@@ -20,10 +20,19 @@ const purgePath = "/node/purge"
 // the minute that such a client waits.
 const purgeTimeout = 45 * time.Second
 
+// purgeDelay outlasts the second in which a purge spares a blob after its last use. Without it, a leaked secret
+// that was pulled just before gc --deleted would stay on the disks.
+const purgeDelay = 1100 * time.Millisecond
+
 // DropUnneeded implements api.Dropper.
 func (n *Node) DropUnneeded(ctx context.Context) (done Dropped, err error) {
 	if done.Links, err = n.catalog.DropUnneeded(ctx); err != nil {
 		return done, err
+	}
+	select {
+	case <-time.After(purgeDelay):
+	case <-ctx.Done():
+		return done, context.Cause(ctx)
 	}
 	done.Bytes, done.Unfinished = n.purgeBlobsOnAllMembers(ctx)
 	return done, nil

@@ -12,6 +12,25 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
+// TestPurgeTakesWhatWasJustPulled: a script that deletes a leaked secret runs the command only once.
+func TestPurgeTakesWhatWasJustPulled(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	leaked := newImage(1 << 10)
+	c.push(0, "app", "leaked", leaked)
+	c.pull(0, "app", "leaked", leaked)
+	c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/manifests/"+leaked.digest.String(), nil)
+	done, err := c.nodes[0].DropUnneeded(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for d := range leaked.blobs {
+		if c.nodes[0].disk.Has(d) {
+			t.Errorf("%s is still on the disk after %+v", d, done)
+		}
+	}
+}
+
 // TestPurge: the bytes of a deleted image leave every disk now. A push that had stored its
 // bytes, and not named them yet, is not confirmed without them.
 func TestPurge(t *testing.T) {
