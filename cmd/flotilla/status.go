@@ -58,7 +58,9 @@ func printStatus(out io.Writer, s admin.Status) error {
 	}
 	fmt.Fprintf(out, "mesh     %s\nnode     %s (%s), zone %s, flotilla %s\nhealth   %s\n", mesh, s.Node.Name, s.Node.ID, s.Node.Zone, s.Node.Version, s.Health)
 	for _, note := range s.Notes {
-		fmt.Fprintf(out, "         %s\n", note)
+		if note != s.Health {
+			fmt.Fprintf(out, "         %s\n", note)
+		}
 	}
 	for _, m := range s.Members {
 		if m.Failing != nil {

@@ -70,3 +70,14 @@ and 3 more
 		t.Errorf("status prints\n%swant\n%s", out.String(), want)
 	}
 }
+
+func TestStatusPrintsAProblemOnce(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	if err := printStatus(&out, admin.Status{Health: "an image is broken", Notes: []string{"an image is broken", "a sync is behind"}}); err != nil {
+		t.Fatal(err)
+	}
+	if got := out.String(); strings.Count(got, "an image is broken") != 1 || !strings.Contains(got, "a sync is behind") {
+		t.Errorf("the status is:\n%s", got)
+	}
+}
