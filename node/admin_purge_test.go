@@ -12,6 +12,25 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
+// TestPurgeTakesWhatWasJustPulled: a script that deletes a leaked secret runs the command only once.
+func TestPurgeTakesWhatWasJustPulled(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	leaked := newImage(1 << 10)
+	c.push(0, "app", "leaked", leaked)
+	c.pull(0, "app", "leaked", leaked)
+	c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/manifests/"+leaked.digest.String(), nil)
+	done, err := c.nodes[0].DropUnneeded(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for d := range leaked.blobs {
+		if c.nodes[0].disk.Has(d) {
+			t.Errorf("%s is still on the disk after %+v", d, done)
+		}
+	}
+}
+
 // TestPurge: the bytes of a deleted image leave every disk now. A push that had stored its
 // bytes, and not named them yet, is not confirmed without them.
 func TestPurge(t *testing.T) {
@@ -49,20 +68,5 @@ func TestPurge(t *testing.T) {
 	for i := range c.nodes {
 		c.pull(i, "app", "kept", kept)
 		c.pull(i, "app", "again", deleted)
-	}
-}
-
-func TestPurgeTakesAnImageThatWasJustPushed(t *testing.T) {
-	t.Parallel()
-	c, leaked := newCluster(t, 1), newImage(100)
-	c.push(0, "app", "v1", leaked)
-	c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/manifests/"+leaked.digest.String(), nil)
-	if _, err := c.nodes[0].DropUnneeded(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	for d := range leaked.blobs {
-		if c.nodes[0].disk.Has(d) {
-			t.Errorf("%s is still stored", d)
-		}
 	}
 }
