@@ -59,7 +59,7 @@ func LastUse(use metadata.Use, since time.Time, day time.Duration) (last time.Ti
 	if !use.Pulled.IsZero() {
 		last = use.Pulled.Truncate(day).Add(day)
 	}
-	if since.Before(use.KnownSince) && last.Before(use.KnownSince) {
+	if !since.After(use.KnownSince) && last.Before(use.KnownSince) {
 		return use.KnownSince
 	}
 	return last
