@@ -29,7 +29,7 @@ type Catalog interface {
 	Cluster() metadata.Cluster
 	SetReplicas(ctx context.Context, actor string, n int) error
 	SetPolicy(ctx context.Context, p metadata.Policy) error
-	Referenced(ds []digest.Digest) ([]bool, error)
+	ViewTags(fn func(*metadata.TagView) error) error
 	Linking(d digest.Digest, after string, n int) ([]string, error)
 	Sync(ctx context.Context) error
 	LogTime() time.Time

@@ -176,13 +176,20 @@ func (w *archiveWriter) writeBlob(ctx context.Context, d digest.Digest) error {
 	return err
 }
 
-// isUnreferenced reports whether the current metadata proves that nothing references d.
+// isUnreferenced reports whether the current metadata proves that no link and no manifest references d. A deleted
+// image may still hold it, but deleting a broken image must let the backup succeed.
 func (w *archiveWriter) isUnreferenced(ctx context.Context, d digest.Digest) bool {
 	if w.report.Stale || w.cfg.Catalog.Sync(ctx) != nil {
 		return false
 	}
-	referenced, err := w.cfg.Catalog.Referenced([]digest.Digest{d})
-	return err == nil && !referenced[0]
+	repos, err := w.cfg.Catalog.Linking(d, "", 1)
+	isUsed := len(repos) > 0
+	return err == nil && w.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+		return view.VisitManifestsUsing(d, func(string, digest.Digest) (bool, error) {
+			isUsed = true
+			return false, nil
+		})
+	}) == nil && !isUsed
 }
 
 // reportMissing adds d to the report. It returns an error if the backup must end instead.
