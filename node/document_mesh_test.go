@@ -75,6 +75,13 @@ upstreams: [{host: a.example, offline: true, username: ann, password: ` + hubPas
 	}
 	wantLogin(1, http.StatusOK, "/flotilla/v1/accounts", "ann:hunter2-ann")
 
+	c.await("retention to record the wait for keepUntagged, which is a setting too", func() error {
+		c.nodes[0].retention.RunIfDue(t.Context())
+		if rows, err := catalog.Settings("retention-progress/"); err != nil || len(rows) == 0 {
+			return errors.Join(errors.New("no record"), err)
+		}
+		return nil
+	})
 	version, exported := catalog.SettingsVersion(), c.getDocument("?all")
 	for _, text := range []string{whole, exported, `{"$schema": "mesh.schema.json"}`, "settings: {}\naccounts:"} {
 		if changes := c.applyDocument(text).Changes; changes != "" || catalog.SettingsVersion() != version || strings.Contains(exported, "hunter2") {
