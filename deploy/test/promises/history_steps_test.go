@@ -220,7 +220,7 @@ func (h *history) visitShop(ctx context.Context) error {
 	began := h.now()
 	h.setCut("shop", false)
 	h.shop.setFrozen(false)
-	defer h.setCut("shop", true)
+	defer func() { h.setCut("shop", true) }()
 	defer h.shop.setFrozen(true)
 	var site admin.SiteDetails
 	err := require(ctx, func() (err error) {
