@@ -141,13 +141,14 @@ func TestStarvedRepairCrossesOnce(t *testing.T) {
 		next.ServeHTTP(w, r)
 	})
 	open := make(chan struct{})
-	var granted, refused atomic.Int64
+	var granted atomic.Int64
+	var lastRefusal atomic.Pointer[time.Time]
 	limiter.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if r.URL.Path == "/blobs/allowance" && granted.Add(1) > 4 {
 			select {
 			case <-open:
 			case <-time.After(opt.silence / 3):
-				refused.Add(1)
+				lastRefusal.Store(new(time.Now()))
 				_, _ = io.WriteString(w, `{"rate":1048576}`)
 				return
 			}
@@ -164,8 +165,10 @@ func TestStarvedRepairCrossesOnce(t *testing.T) {
 	}
 	takes(first, c.nodes[0])
 	takes(second, first)
-	from := refused.Load()
-	until(t, "both had nothing for long", func() bool { return refused.Load() > from+70 })
+	// The refusals are not counted, because the tests that run beside this one can make each take much longer.
+	until(t, "the rate gives nothing", func() bool { return lastRefusal.Load() != nil })
+	from := time.Now()
+	until(t, "both had nothing for long", func() bool { return lastRefusal.Load().Sub(from) > 7*time.Second })
 	close(open)
 	repairs.Wait()
 	if !first.holds(d) || !second.holds(d) {
