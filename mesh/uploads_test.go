@@ -280,7 +280,7 @@ func TestFinishRetriesPlacing(t *testing.T) {
 // TestSlowHomeIsWaitedFor: placing takes longer than any answer may, and the
 // home is up.
 func TestSlowHomeIsWaitedFor(t *testing.T) {
-	t.Parallel()
+	// Not parallel: other tests can keep the home from reading for longer than Stall.
 	c := newCluster(t, option{replicas: 1, patience: mesh.Patience{Answer: 300 * time.Millisecond, Stall: 400 * time.Millisecond}}, "a", "a")
 	home, entry := c.nodes[0], c.nodes[1]
 	for _, body := range []io.Reader{nil, strings.NewReader("")} {
