@@ -32,7 +32,8 @@ type Expired struct {
 
 // Expire runs one expiry pass. It deletes links that have been unused for Timing.LinkAge and that no
 // manifest of their repository references. If retention is set, it also deletes untagged manifests
-// that nothing retains. It forgets the deletions that are older than Config.KeepDeleted. A pass is bounded, and the next one resumes where it ended.
+// that nothing retains. It forgets the deletions that are older than Config.KeepDeleted. A pass is bounded,
+// and the next one resumes where it ended.
 //
 // Expire does nothing unless this node is the leader, every member supports expiry, and no other
 // pass is running. It returns ErrUnavailable unless a majority of the voters agree with this node's

@@ -18,7 +18,6 @@ type DeletedManifest struct {
 	Deleted    time.Time
 	Subject    digest.Digest   // the manifest that it refers to, or ""
 	References []digest.Digest // its blobs and children
-	Bytes      int64           // of the manifest, and of the blobs that it keeps
 }
 
 // DeletedTag is a tag that can be put back, as it was before its deletion.
@@ -39,10 +38,6 @@ func (v *TagView) DeletedManifests(repo string) (all []DeletedManifest, err erro
 		one := DeletedManifest{Digest: formatDigest(d), Deleted: fromLogTime(record.deleted), Subject: formatDigest([]byte(refs.subject))}
 		for _, ref := range refs.refs {
 			one.References = append(one.References, formatDigest([]byte(ref)))
-		}
-		one.Bytes = int64(len(m.body))
-		for _, b := range record.blobs {
-			one.Bytes += b.size
 		}
 		all = append(all, one)
 		return true, cmp.Or(err, manifestErr, refsErr)
