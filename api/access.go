@@ -80,7 +80,8 @@ func requestStateFrom(r *http.Request) *requestState {
 func (s *server) requireAction(act auth.Action, h handler) handler {
 	actionName := act.String()
 	return func(w http.ResponseWriter, r *http.Request) error {
-		state, repo := requestStateFrom(r), mux.Vars(r)["name"]
+		state := requestStateFrom(r)
+		repo := mux.Vars(r)["name"]
 		state.authorize = func() error {
 			if err := s.checkMirrorAllowsPush(repo, act); err != nil {
 				return err
@@ -192,7 +193,8 @@ func (c *concurrencyLimiter) tryAcquire(name string, limit int) bool {
 func (c *concurrencyLimiter) release(name string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.inFlight[name]--; c.inFlight[name] == 0 {
+	c.inFlight[name]--
+	if c.inFlight[name] == 0 {
 		delete(c.inFlight, name)
 	}
 }
@@ -243,7 +245,8 @@ func (s *server) withOptionalLogin(h handler) handler {
 // requireAdminUnlessOpen is like requireAdminOrAuditor, but allows every client if the mesh has no accounts.
 // It protects responses that cover all repositories, including those that an ordinary account may not see.
 func (s *server) requireAdminUnlessOpen(h handler) handler {
-	asAdmin, login := s.requireAdminOrAuditor(h), s.requireLoginWithoutSync(h)
+	asAdmin := s.requireAdminOrAuditor(h)
+	login := s.requireLoginWithoutSync(h)
 	return func(w http.ResponseWriter, r *http.Request) error {
 		if err := s.Auth.Prove(r.Context(), false); err != nil { // a node with stale settings could wrongly see no accounts
 			return err
@@ -329,7 +332,8 @@ func (s *server) requireOperatorOr(allow func(*http.Request) error, h handler) h
 				state.accountName = auth.ActorName(state.principal.Name()) // a bad token is logged and rate-limited as anonymous
 				return s.addAuthChallenge(w, r, cmp.Or(s.applyRateLimit(state, w, r), err))
 			}
-			state.accountName, state.isOperator = auth.OperatorName, true
+			state.accountName = auth.OperatorName
+			state.isOperator = true
 			return h(w, r)
 		}
 		state.authorize = func() error { return s.addAuthChallenge(w, r, allow(r)) }

@@ -255,7 +255,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 		for name, want := range map[string]int{root: row.root, alice: row.alice, bob: row.bob, carol: row.carol, "": row.nobody} {
 			t.Run(row.what+" by "+name, func(t *testing.T) {
 				got := n.do(t, row.method, row.path, as(name), nil)
-				if want == ok && got.status/100 != 2 || want != ok && got.status != want {
+				if (want == ok && got.status/100 != 2) || (want != ok && got.status != want) {
 					t.Errorf("got %d %s, want %d", got.status, got.body, want)
 				}
 				if challenge := got.header.Get("WWW-Authenticate"); (want == login) != strings.HasPrefix(challenge, "Bearer realm=\""+n.url+"/token\"") {
@@ -298,7 +298,7 @@ func TestWhereTellsWhatAPullTells(t *testing.T) {
 			pull := n.do(t, "GET", "/v2/"+row.repo+"/manifests/"+row.ref, as(name), nil)
 			asked := n.do(t, "GET", "/flotilla/v1/where?repo="+row.repo+"&ref="+row.ref, as(name), nil)
 			if asked.status != pull.status || asked.header.Get("WWW-Authenticate") != pull.header.Get("WWW-Authenticate") ||
-				pull.status != 200 && asked.body != pull.body {
+				(pull.status != 200 && asked.body != pull.body) {
 				t.Errorf("%s %v: %d %s\na pull: %d %s", name, row, asked.status, asked.body, pull.status, pull.body)
 			}
 		}
@@ -564,7 +564,8 @@ func TestTooManyRequests(t *testing.T) {
 			}
 			break
 		}
-		if got.want(t, 200, nil); i == 100 {
+		got.want(t, 200, nil)
+		if i == 100 {
 			t.Fatal("no request was refused")
 		}
 	}
@@ -600,7 +601,8 @@ func TestTooManyOperatorsTokens(t *testing.T) {
 		if got.status == http.StatusTooManyRequests {
 			break
 		}
-		if got.refused(t, 401, "UNAUTHORIZED"); i == 100 {
+		got.refused(t, 401, "UNAUTHORIZED")
+		if i == 100 {
 			t.Fatal("no guess was refused for being one too many")
 		}
 	}
@@ -634,7 +636,8 @@ func TestBeforeTheMeshWasHeard(t *testing.T) {
 		w := httptest.NewRecorder()
 		r := httptest.NewRequestWithContext(t.Context(), "GET", path, nil)
 		r.SetBasicAuth("anybody", "anything")
-		if h.ServeHTTP(w, r); w.Code != want {
+		h.ServeHTTP(w, r)
+		if w.Code != want {
 			t.Errorf("%s: got %d %s, want %d", path, w.Code, w.Body, want)
 		}
 	}

@@ -116,7 +116,8 @@ func (s *server) changeOwnPassword(w http.ResponseWriter, r *http.Request) error
 // setAccountAdmin handles /flotilla/v1/accounts/NAME/admin: PUT makes the account an
 // administrator, and DELETE makes it an ordinary account.
 func (s *server) setAccountAdmin(w http.ResponseWriter, r *http.Request) error {
-	state, isAdmin := requestStateFrom(r), r.Method == http.MethodPut
+	state := requestStateFrom(r)
+	isAdmin := r.Method == http.MethodPut
 	account, everywhere, err := s.Auth.SetAdmin(r.Context(), state.accountName, mux.Vars(r)["account"], isAdmin)
 	if err != nil {
 		return err

@@ -114,7 +114,9 @@ func (s *server) relinkBlob(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	ctx, repo, open := r.Context(), mux.Vars(r)["name"], s.Blobs.Open
+	ctx := r.Context()
+	repo := mux.Vars(r)["name"]
+	open := s.Blobs.Open
 	if blobs, ok := s.Blobs.(uncachedOpener); ok {
 		open = blobs.OpenUncached
 	}

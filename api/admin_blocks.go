@@ -148,6 +148,7 @@ func (s *server) serveBlocksPage(w http.ResponseWriter, r *http.Request) error {
 	const maxSites = 100
 	view := web.Blocks{Frame: s.newPageFrame(r, "Blocked images"), BlockList: list, MoreSites: max(0, len(list.Unconfirmed)-maxSites)}
 	view.Unconfirmed = list.Unconfirmed[:len(list.Unconfirmed)-view.MoreSites]
-	view.Here, view.Every = "/blocks", siteRefreshSeconds
+	view.Here = "/blocks"
+	view.Every = siteRefreshSeconds
 	return s.pages.Write(w, http.StatusOK, view)
 }

@@ -116,7 +116,8 @@ func (s *server) recordSiteInventory(r *http.Request) (any, error) {
 
 // ensureSigningKey handles POST /flotilla/v1/bundles/key?replace=.
 func (s *server) ensureSigningKey(w http.ResponseWriter, r *http.Request) error {
-	state, replaces := requestStateFrom(r), isSwitchOn(r, "replace")
+	state := requestStateFrom(r)
+	replaces := isSwitchOn(r, "replace")
 	key, err := s.Admin.Bundles.SigningKey(r.Context(), state.accountName, replaces)
 	if err != nil {
 		return err
@@ -150,7 +151,8 @@ func (s *server) trustKey(w http.ResponseWriter, r *http.Request) error {
 
 // distrustKey handles DELETE /flotilla/v1/bundles/trust?key=.
 func (s *server) distrustKey(w http.ResponseWriter, r *http.Request) error {
-	state, key := requestStateFrom(r), r.URL.Query().Get("key")
+	state := requestStateFrom(r)
+	key := r.URL.Query().Get("key")
 	if err := s.Admin.Bundles.Distrust(r.Context(), state.accountName, key); err != nil {
 		return err
 	}

@@ -117,7 +117,8 @@ func deletionAuditAttrs(d admin.Deletion, isPreview bool) []slog.Attr {
 	var names []string
 	tags, manifests := 0, 0
 	for _, result := range d.Results {
-		tags, manifests = tags+result.TagCount, manifests+result.Images+result.Platforms+result.Attachments
+		tags += result.TagCount
+		manifests = manifests + result.Images + result.Platforms + result.Attachments
 		if result.Digest != "" && result.Images > 0 {
 			names = append(names, result.Repository+"@"+result.Digest.String())
 		}

@@ -51,7 +51,8 @@ func (s *server) editWebhook(w http.ResponseWriter, r *http.Request) error {
 func serveEdit[E admin.UpstreamEdit | admin.SyncEdit | admin.WebhookEdit](w http.ResponseWriter, r *http.Request, param string,
 	apply func(ctx context.Context, actor, name string, edit E) (admin.Applied, error),
 ) error {
-	name, state := r.URL.Query().Get(param), requestStateFrom(r)
+	name := r.URL.Query().Get(param)
+	state := requestStateFrom(r)
 	if name == "" {
 		return oci.ErrUnsupported.Because("the parameter %s is required", param)
 	}
@@ -76,7 +77,8 @@ func (s *server) replayWebhook(w http.ResponseWriter, r *http.Request) error {
 	if err := decodeJSONBody(r, &replay); err != nil {
 		return err
 	}
-	name, state := r.URL.Query().Get("name"), requestStateFrom(r)
+	name := r.URL.Query().Get("name")
+	state := requestStateFrom(r)
 	result, err := s.Admin.WebhookEditor.Replay(r.Context(), state.accountName, name, replay)
 	if err != nil {
 		return err

@@ -48,7 +48,8 @@ func (s *server) listRepositorySummaries(w http.ResponseWriter, r *http.Request)
 	}
 	warnIfStale(w, repos.Freshness)
 	list := admin.ImageList{Images: []admin.ImageSummary{}, More: repos.More}
-	manifestsRead, infos := 0, map[ImageID][]*admin.TagInfo{}
+	manifestsRead := 0
+	infos := map[ImageID][]*admin.TagInfo{}
 	for _, one := range repos.Items {
 		if manifestsRead >= maxManifestsPerResponse {
 			list.More = true
@@ -58,7 +59,8 @@ func (s *server) listRepositorySummaries(w http.ResponseWriter, r *http.Request)
 		if one.Tags > 0 {
 			info, n := s.inspector.Summarize(r.Context(), one.Name, one.Newest.Digest)
 			tag := withTagDetails(r, info, one.Newest)
-			image.Newest, infos[ImageID{one.Name, tag.Digest}] = &tag, []*admin.TagInfo{&tag}
+			image.Newest = &tag
+			infos[ImageID{one.Name, tag.Digest}] = []*admin.TagInfo{&tag}
 			manifestsRead += n
 		}
 		list.Images = append(list.Images, image)
@@ -84,7 +86,9 @@ func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
 	warnIfStale(w, tags.Freshness)
 	list := admin.TagList{Repository: repo, Tags: []admin.TagInfo{}, More: tags.More}
 	known := map[digest.Digest]admin.TagInfo{} // cache, because many tags may point to one image
-	manifestsRead, reasons, pulled := 0, s.explainTagRetention(repo, tags.Items...), s.readLastPulls(repo, tags.Items)
+	manifestsRead := 0
+	reasons := s.explainTagRetention(repo, tags.Items...)
+	pulled := s.readLastPulls(repo, tags.Items)
 	for _, tag := range tags.Items {
 		if manifestsRead >= maxManifestsPerResponse {
 			list.More = true
@@ -271,7 +275,8 @@ func (s *server) setTags(w http.ResponseWriter, r *http.Request) error {
 
 // tagExistingManifest sets tags on the manifest that r refers to, and returns its digest.
 func (s *server) tagExistingManifest(r *http.Request, tags []string) (d digest.Digest, _ error) {
-	repo, state := mux.Vars(r)["name"], requestStateFrom(r)
+	repo := mux.Vars(r)["name"]
+	state := requestStateFrom(r)
 	ref, err := oci.ParseReference(mux.Vars(r)["reference"])
 	if err != nil {
 		return "", err

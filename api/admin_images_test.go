@@ -49,7 +49,7 @@ func TestImages(t *testing.T) {
 			list := decode[api.ImageList](t, n.do(t, "GET", "/flotilla/v1/images?n=1&last="+last, as(name), nil).want(t, 200, nil).body)
 			for _, one := range list.Images {
 				got = append(got, fmt.Sprint(one.Repository, ":", one.Tags))
-				if by := one.Newest.Account; name == "" && by != "" || name != "" && by == "" {
+				if by := one.Newest.Account; (name == "" && by != "") || (name != "" && by == "") {
 					t.Errorf("%q sees that %s was pushed by %q", name, one.Repository, by)
 				}
 				last = one.Repository

@@ -42,7 +42,8 @@ func (s *server) describeImage(r *http.Request, tag string, d digest.Digest) (ad
 	details, err := s.inspector.Describe(r.Context(), inspect.Query{
 		Repository: repo, Tag: tag, Digest: d, Platform: r.URL.Query().Get("platform"), Host: host, IsPlainHTTP: scheme == "http",
 	})
-	if details.Mirrored = s.isMirrored(repo); err == nil {
+	details.Mirrored = s.isMirrored(repo)
+	if err == nil {
 		details.Retention = s.explainImageRetention(r, repo, d)
 		s.addVerification(r.Context(), &details)
 		if err := s.checkImageUnblocked(r.Context(), repo, d); errors.Is(err, oci.ErrDenied) {
@@ -76,7 +77,8 @@ func (s *server) getImageFile(w http.ResponseWriter, r *http.Request) error {
 		if file, err = s.inspector.FindFile(r.Context(), vars["name"], parent, d); err != nil {
 			return err
 		}
-		vars["digest"], send = d.String(), s.getBlob
+		vars["digest"] = d.String()
+		send = s.getBlob
 	}
 	if strings.Contains(r.Header.Get("Range"), ",") { // several ranges need the type multipart/byteranges, which downloadWriter replaces
 		r.Header.Del("Range")

@@ -70,7 +70,8 @@ func (s *server) recordMachineReport(w http.ResponseWriter, r *http.Request) err
 	if err := json.Unmarshal(body, &report); err != nil {
 		return oci.ErrUnsupported.Because("the request body is not the report of a machine").Wrap(err)
 	}
-	state, pull := requestStateFrom(r), r.Clone(r.Context())
+	state := requestStateFrom(r)
+	pull := r.Clone(r.Context())
 	err = s.Admin.Machines.RecordReport(state.accountName, report, func(host, name string) (string, error) {
 		pull.URL.RawQuery = url.Values{"ns": {host}}.Encode()
 		repo, err := s.resolveRepository(w, pull, name)

@@ -135,7 +135,8 @@ func (p *promotionPlan) addImage(ctx context.Context, root digest.Digest) error 
 
 func (p *promotionPlan) addManifest(ctx context.Context, v oci.Visit) error {
 	m := v.Manifest
-	if p.manifestBytes += m.Size; len(p.manifests) == metadata.MaxPromotedManifests || p.manifestBytes > metadata.MaxPromotedBytes {
+	p.manifestBytes += m.Size
+	if len(p.manifests) == metadata.MaxPromotedManifests || p.manifestBytes > metadata.MaxPromotedBytes {
 		return oci.ErrDenied.Because("an image with its attachments can be promoted if it has at most %d manifests, of %s in total; copy this one with oras or regctl",
 			metadata.MaxPromotedManifests, admin.FormatSize(metadata.MaxPromotedBytes))
 	}
@@ -199,7 +200,9 @@ func (p *promotionPlan) listReferrers(ctx context.Context, subject digest.Digest
 	for next := (metadata.Page{N: metadata.MaxPromotedManifests}); ; { // large annotations make a page shorter
 		page, err := p.server.Catalog.Referrers(ctx, p.from, subject, "", next)
 		for _, referrer := range page.Items {
-			all, size, next.Last = append(all, referrer), size+referrer.Size, referrer.Digest.String()
+			all = append(all, referrer)
+			size += referrer.Size
+			next.Last = referrer.Digest.String()
 		}
 		exceedsLimits := len(all) >= metadata.MaxPromotedManifests || size > metadata.MaxPromotedBytes // addManifest refuses these
 		if err != nil || !page.More || exceedsLimits {

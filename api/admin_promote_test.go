@@ -95,7 +95,8 @@ func TestPromotionTakesAllParts(t *testing.T) {
 	}
 	for _, name := range names {
 		layer := digest.FromString("layer of " + name)
-		if n.do(t, "GET", "/v2/prod/blobs/"+layer.String(), nil, nil).want(t, 200, nil); !slices.Contains(confirmed, layer) {
+		n.do(t, "GET", "/v2/prod/blobs/"+layer.String(), nil, nil).want(t, 200, nil)
+		if !slices.Contains(confirmed, layer) {
 			t.Errorf("the layer of %s was not confirmed", name)
 		}
 	}

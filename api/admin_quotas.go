@@ -80,7 +80,8 @@ func (s *server) setQuota(w http.ResponseWriter, r *http.Request) error {
 
 // removeQuota handles DELETE /flotilla/v1/quotas?repo=, with one parameter for each pattern.
 func (s *server) removeQuota(w http.ResponseWriter, r *http.Request) error {
-	q, state := admin.Quota{Repositories: r.URL.Query()["repo"]}, requestStateFrom(r)
+	q := admin.Quota{Repositories: r.URL.Query()["repo"]}
+	state := requestStateFrom(r)
 	result, err := s.Admin.Quotas.RemoveQuota(r.Context(), state.accountName, q.Repositories)
 	if err != nil {
 		return err

@@ -96,7 +96,8 @@ func (s *server) readLastPulls(repo string, tags []metadata.TagDetails) map[dige
 	_ = s.Catalog.ViewTags(func(view *metadata.TagView) error { // the list is of use without them
 		for _, tag := range tags {
 			use, err := view.Use(repo, tag.Digest)
-			if pulled[tag.Digest] = use.Pulled; err != nil {
+			pulled[tag.Digest] = use.Pulled
+			if err != nil {
 				return err
 			}
 		}

@@ -43,7 +43,8 @@ func (s *server) addVerification(ctx context.Context, details *admin.ImageDetail
 		return
 	}
 	var warning string
-	if details.Verified, warning = s.Admin.Verifier.VerifyImage(ctx, details.Repository, details.Digest); warning != "" {
+	details.Verified, warning = s.Admin.Verifier.VerifyImage(ctx, details.Repository, details.Digest)
+	if warning != "" {
 		details.Warnings = append(details.Warnings, warning)
 	}
 }

@@ -153,7 +153,8 @@ func (s *server) locateImageAtSites(w http.ResponseWriter, r *http.Request) erro
 		return err
 	}
 	if s.managerFor(r).AllowTeam(auth.Audit, "") != nil {
-		found.Lacking, found.LingeringAt = nil, nil
+		found.Lacking = nil
+		found.LingeringAt = nil
 	}
 	return writeJSON(w, http.StatusOK, found)
 }

@@ -71,7 +71,8 @@ func (s *server) resolveBatchNames(w http.ResponseWriter, r *http.Request, batch
 		if seen[name] {
 			return nil, oci.ErrTagInvalid.Because("%s is given twice", name)
 		}
-		seen[name], repos = true, append(repos, t.Repository)
+		seen[name] = true
+		repos = append(repos, t.Repository)
 	}
 	return repos, nil
 }

@@ -43,7 +43,8 @@ func (s *server) undoTakeOver(w http.ResponseWriter, r *http.Request) error {
 
 // serveUpstreamChange calls change for the upstream in the host parameter, and sends its result.
 func (s *server) serveUpstreamChange(w http.ResponseWriter, r *http.Request, change func(actor, host string) (admin.UpstreamChange, error)) error {
-	host, state := r.URL.Query().Get("host"), requestStateFrom(r)
+	host := r.URL.Query().Get("host")
+	state := requestStateFrom(r)
 	switch {
 	case s.Admin.Switch == nil:
 		return oci.ErrUnsupported.Because("this registry mirrors no other")

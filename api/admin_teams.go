@@ -39,7 +39,8 @@ func (s *server) setTeamRules(w http.ResponseWriter, r *http.Request) error {
 	if err := decodeJSONBody(r, &in); err != nil {
 		return err
 	}
-	name, isDryRun := mux.Vars(r)["team"], isSwitchOn(r, "dry-run")
+	name := mux.Vars(r)["team"]
+	isDryRun := isSwitchOn(r, "dry-run")
 	applied, err := s.managerFor(r).SetTeamRules(r.Context(), name, in, isDryRun)
 	if isDryRun && err == nil {
 		return writeJSON(w, http.StatusOK, applied)

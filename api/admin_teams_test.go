@@ -35,7 +35,8 @@ func listAdminRoutes(t *testing.T) (routes []string) {
 			routes = append(routes, strings.ToUpper(method)+" "+strings.TrimPrefix(path, adminAPI))
 		}
 	}
-	if slices.Sort(routes); len(routes) < 80 {
+	slices.Sort(routes)
+	if len(routes) < 80 {
 		t.Fatalf("only %d routes", len(routes))
 	}
 	return routes
@@ -198,7 +199,7 @@ func TestAuditorReadsEverythingButSecretsAndChangesNothing(t *testing.T) {
 	for _, route := range listAdminRoutes(t) {
 		got, isAnswered := answered[route]
 		isContent := slices.Contains([]string{"GET /inspect", "GET /inspect/file", "GET /where", "GET /restore/tags", "GET /verify"}, route)
-		if isRead := strings.HasPrefix(route, "GET "); isRead && isAnswered == isContent || !isRead && got.status/100 == 2 {
+		if isRead := strings.HasPrefix(route, "GET "); (isRead && isAnswered == isContent) || (!isRead && got.status/100 == 2) {
 			t.Errorf("%s: %d %s", route, got.status, got.body)
 		}
 		if regexp.MustCompile(`\$2a\$|deploybank|robotmesh|rootroot|flr_`).MatchString(got.body) {

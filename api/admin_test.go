@@ -196,7 +196,8 @@ func TestAdmin(t *testing.T) {
 	// accounts, see TestWhoMayDoWhat, and for everybody until then.
 	for path, want := range map[string]string{"pins": "pins", "pins/status": "pin status"} {
 		did = nil
-		if n.do(t, "GET", "/flotilla/v1/"+path, nil, nil).want(t, 200, nil); len(did) != 1 || did[0] != want {
+		n.do(t, "GET", "/flotilla/v1/"+path, nil, nil).want(t, 200, nil)
+		if len(did) != 1 || did[0] != want {
 			t.Errorf("%s did %q", path, did)
 		}
 	}

@@ -57,7 +57,8 @@ func (s *server) planUndelete(r *http.Request) (result admin.Undeletion, plan me
 // undeleteSelected brings back what the request selects. Beside the right to push, that takes the right to list,
 // because the result names tags. An image or blob also takes the right to delete: it may have been deleted to hide it.
 func (s *server) undeleteSelected(w http.ResponseWriter, r *http.Request) (result admin.Undeletion, _ error) {
-	repo, state := mux.Vars(r)["name"], requestStateFrom(r)
+	repo := mux.Vars(r)["name"]
+	state := requestStateFrom(r)
 	require := func(act auth.Action) error {
 		if state.isOperator {
 			return nil
@@ -84,7 +85,8 @@ func (s *server) undeleteSelected(w http.ResponseWriter, r *http.Request) (resul
 		if p, err = s.describeUndeletion(r, plan); err != nil {
 			return p, err
 		}
-		if refusal = s.dropRefusedTags(r.Context(), p, &plan); refusal == nil {
+		refusal = s.dropRefusedTags(r.Context(), p, &plan)
+		if refusal == nil {
 			return p, nil
 		}
 		return s.describeUndeletion(r, plan)
@@ -103,7 +105,8 @@ func (s *server) undeleteSelected(w http.ResponseWriter, r *http.Request) (resul
 // dropRefusedTags removes the tags that lack a signature from the plan that p describes, and returns the answer for
 // the client if there are any. Their images must still return, or nobody could sign them.
 func (s *server) dropRefusedTags(ctx context.Context, p publication, plan *metadata.Undeletion) (refusal error) {
-	all, attached := p.tags, map[digest.Digest][]metadata.TagTarget{}
+	all := p.tags
+	attached := map[digest.Digest][]metadata.TagTarget{}
 	for _, t := range all {
 		subject := oci.SubjectOfTag(t.Tag, t.Digest)
 		attached[subject] = append(attached[subject], t)
@@ -131,7 +134,8 @@ func (s *server) describeUndeletion(r *http.Request, plan metadata.Undeletion) (
 		}
 		return s.Catalog.Undelete(ctx, plan)
 	}
-	charge, isPublished := quotaCharge{repo: plan.Repo}, map[digest.Digest]bool{}
+	charge := quotaCharge{repo: plan.Repo}
+	isPublished := map[digest.Digest]bool{}
 	load := metadata.NewLoader(deletedManifests{s.Catalog}, plan.Repo, s.limitManifestReads(r)(metadata.NewBodyReader(s.Blobs.Open)))
 	for _, d := range plan.Manifests {
 		m, body, err := load(r.Context(), d)
@@ -139,13 +143,16 @@ func (s *server) describeUndeletion(r *http.Request, plan metadata.Undeletion) (
 			return p, err
 		}
 		p.images = append(p.images, publishedImage{repo: plan.Repo, digest: d, manifest: m, body: body})
-		charge.manifests, isPublished[d] = append(charge.manifests, m), true
+		charge.manifests = append(charge.manifests, m)
+		isPublished[d] = true
 	}
-	p.added, p.loadAdded = charge.manifests, load
+	p.added = charge.manifests
+	p.loadAdded = load
 	for _, tag := range plan.Tags {
 		p.tags = append(p.tags, metadata.TagTarget{Repo: plan.Repo, Tag: tag.Name, Digest: tag.Digest, Set: tag.Set})
 		if !isPublished[tag.Digest] {
-			p.images, isPublished[tag.Digest] = append(p.images, publishedImage{repo: plan.Repo, digest: tag.Digest}), true
+			p.images = append(p.images, publishedImage{repo: plan.Repo, digest: tag.Digest})
+			isPublished[tag.Digest] = true
 		}
 	}
 	if len(plan.Manifests) > 0 {

@@ -40,7 +40,8 @@ func (s *server) setMainZone(w http.ResponseWriter, r *http.Request) error {
 	}
 	zone := ""
 	if r.Method == http.MethodPut {
-		if zone = r.URL.Query().Get("value"); zone == "" || len(zone) > maxZoneLen || !utf8.ValidString(zone) {
+		zone = r.URL.Query().Get("value")
+		if zone == "" || len(zone) > maxZoneLen || !utf8.ValidString(zone) {
 			return oci.ErrUnsupported.Because("value must be the name of a zone")
 		}
 	}

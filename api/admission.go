@@ -61,7 +61,7 @@ func weighRequest(route string, r *http.Request) admission.Weight {
 	if isUpload {
 		w.Bytes += uploadWeight
 	}
-	if r.TLS != nil && (isUpload || route == "blob" && r.Method == http.MethodGet) {
+	if r.TLS != nil && (isUpload || (route == "blob" && r.Method == http.MethodGet)) {
 		w.Bytes += tlsTransferWeight
 	}
 	if route == SiteListRoute {
@@ -77,13 +77,15 @@ func (s *server) admitAndDispatch(w http.ResponseWriter, r *http.Request, state 
 		return s.dispatch(w, r, handlers)
 	}
 	defer state.lease.Release()
-	state.address, state.isMonitoring = parseClientNetwork(r.RemoteAddr), route == "status" || route == "metrics"
-	client, weight := admission.Client{Address: state.address, IsUnidentified: true}, weighRequest(route, r)
+	state.address = parseClientNetwork(r.RemoteAddr)
+	state.isMonitoring = route == "status" || route == "metrics"
+	client := admission.Client{Address: state.address, IsUnidentified: true}
+	weight := weighRequest(route, r)
 	var ok bool
 	if state.lease, ok = s.budget.Admit(client, weight); !ok && state.isMonitoring {
 		state.lease, ok = s.monitoringBudget.Admit(client, weight)
 	}
-	identifiesFirst := strings.HasPrefix(r.URL.Path, "/v2") || route == "token" && r.Method == http.MethodGet
+	identifiesFirst := strings.HasPrefix(r.URL.Path, "/v2") || (route == "token" && r.Method == http.MethodGet)
 	switch {
 	case ok:
 		return s.dispatch(w, r, handlers)
@@ -121,7 +123,7 @@ func (state *requestState) assignLease() error {
 	if !state.principal.Anonymous() {
 		client = admission.Client{Account: state.principal.Name()}
 	}
-	if state.admitLate != nil && !state.admitLate(client) || !state.isMonitoring && !state.lease.TryAssign(client) {
+	if (state.admitLate != nil && !state.admitLate(client)) || (!state.isMonitoring && !state.lease.TryAssign(client)) {
 		return newOverloadError()
 	}
 	state.admitLate = nil
@@ -136,7 +138,8 @@ func parseClientNetwork(remote string) netip.Addr {
 	if err != nil { // an address from a trusted proxy has no port
 		addr, _ = netip.ParseAddr(remote)
 	}
-	if addr = addr.Unmap(); addr.Is6() {
+	addr = addr.Unmap()
+	if addr.Is6() {
 		return netip.PrefixFrom(addr, 64).Masked().Addr()
 	}
 	return addr

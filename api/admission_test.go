@@ -86,7 +86,7 @@ func TestFullNodeAnswersProbes(t *testing.T) {
 	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.RequestFiles = 64 })
 	path := "/v2/app/blobs/" + n.pushBlob(t, "app", "content").String()
 	for i := range 8 {
-		if got := len(n.stallDownloads(t, "", fmt.Sprintf("[2001:db8:%d::1]:1", i), path, 100)); got > 8 || i < 3 && got == 0 {
+		if got := len(n.stallDownloads(t, "", fmt.Sprintf("[2001:db8:%d::1]:1", i), path, 100)); got > 8 || (i < 3 && got == 0) {
 			t.Errorf("address %d holds %d of 16 requests", i, got)
 		}
 	}

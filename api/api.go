@@ -184,7 +184,8 @@ func New(cfg Config) (http.Handler, error) {
 	}
 	if cfg.Admin.Sections == nil {
 		keeper := keeperKind{cfg.Admin.UpstreamKeeper, cfg.Catalog}
-		cfg.Admin.UpstreamKeeper, cfg.Admin.Sections = keeper, []settings.Section{settings.ListSection("upstreams", keeper)}
+		cfg.Admin.UpstreamKeeper = keeper
+		cfg.Admin.Sections = []settings.Section{settings.ListSection("upstreams", keeper)}
 	}
 	if cfg.Admin.Quotas == nil {
 		cfg.Admin.Quotas = noQuotas{}

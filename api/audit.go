@@ -20,7 +20,7 @@ import (
 // The entry omits headers, the body and undeclared parameters, which may contain secrets. For a refusal it
 // includes the claimed account name and the reason from err.
 func (s *server) writeAuditLog(r *http.Request, id string, state *requestState, served Served, err error) {
-	if s.Audit == nil || state.action == "" || served.Status == http.StatusUnauthorized && !auth.ShowsCredentials(r) {
+	if s.Audit == nil || state.action == "" || (served.Status == http.StatusUnauthorized && !auth.ShowsCredentials(r)) {
 		return
 	}
 	isRead := (r.Method == http.MethodGet || r.Method == http.MethodHead) && !state.isWrite
@@ -31,7 +31,7 @@ func (s *server) writeAuditLog(r *http.Request, id string, state *requestState, 
 		return
 	}
 	op := s.findOperation(r, served.Route)
-	if isRoutineRead && !isExport(op) || !isRefused && formatRoute(r) == machineReportRoute {
+	if (isRoutineRead && !isExport(op)) || (!isRefused && formatRoute(r) == machineReportRoute) {
 		return
 	}
 	attrs := []slog.Attr{
@@ -77,7 +77,8 @@ const maxLoggedGroups = 1000
 
 // ssoLoginAttrs returns the audit log fields that say what a provider sent, and what the login made of it.
 func (s *server) ssoLoginAttrs(login auth.SSOLogin) []slog.Attr {
-	sent, groups := login.Groups(), []string{}
+	sent := login.Groups()
+	groups := []string{}
 	for _, group := range sent[:min(len(sent), maxLoggedGroups)] {
 		groups = append(groups, truncateForLog(group))
 	}

@@ -145,7 +145,8 @@ var secretParameterName = regexp.MustCompile(`(?i)secret|password|token|credenti
 // listParameters returns the variables in the path of r, and those parameters in its query that op declares. A switch is
 // listed only if it is on. Undeclared parameters have no effect, and may be secrets that were sent by mistake.
 func listParameters(r *http.Request, op openapi.Operation) map[string]string {
-	listed, query := map[string]string{}, r.URL.Query()
+	listed := map[string]string{}
+	query := r.URL.Query()
 	add := func(name, value string) {
 		if secretParameterName.MatchString(name) {
 			value = audit.Hidden

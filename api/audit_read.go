@@ -78,7 +78,8 @@ func (s *server) readAuditTrail(r *http.Request, n int) (admin.AuditList, error)
 		list.Warnings = append(list.Warnings, "the mesh keeps an audit trail only once all members run "+oci.DescribeLevel(metadata.LevelLifecycle))
 	}
 	stats, err := s.Catalog.AuditStats()
-	list.More, list.Dropped = found.More, stats.Dropped
+	list.More = found.More
+	list.Dropped = stats.Dropped
 	return list, err
 }
 
@@ -93,7 +94,8 @@ func parseAuditQuery(r *http.Request, n int) (q metadata.AuditQuery, err error) 
 	if sinceErr != nil || untilErr != nil {
 		return q, oci.ErrUnsupported.Because("since and until must be times such as 2026-12-18T17:00:00Z, or days such as 2026-12-18")
 	}
-	account, operation := param("account"), param("operation")
+	account := param("account")
+	operation := param("operation")
 	quoted, _ := json.Marshal(param("text")) // as the details spell it
 	q.N, q.Match = n, func(e metadata.AuditEntry) bool {
 		return (account == "" || strings.EqualFold(e.Account, account)) && (operation == "" || strings.EqualFold(e.Operation, operation)) &&

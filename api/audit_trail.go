@@ -38,7 +38,8 @@ func (d *committedDiff) describe(edits []metadata.Edit, newEntry func() trailEnt
 		return entry, nil
 	}
 	e := newEntry()
-	e.details.Diff, e.details.DiffOmitted = changes, omitted
+	e.details.Diff = changes
+	e.details.DiffOmitted = omitted
 	return e.encode(), func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()

@@ -37,7 +37,8 @@ func parseRanges(header string, size int64) (ranges oci.RangeSet, ok bool) {
 	}
 	for spec := range strings.SplitSeq(list, ",") {
 		from, to, _ := strings.Cut(spec, "-")
-		from, to = strings.TrimSpace(from), strings.TrimSpace(to)
+		from = strings.TrimSpace(from)
+		to = strings.TrimSpace(to)
 		first, firstErr := strconv.ParseInt(from, 10, 64)
 		last, lastErr := strconv.ParseInt(to, 10, 64)
 		switch {

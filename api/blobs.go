@@ -210,7 +210,8 @@ type rangeErrorFilter struct {
 }
 
 func (w *rangeErrorFilter) WriteHeader(status int) {
-	if w.isRangeRefused = status == http.StatusRequestedRangeNotSatisfiable; !w.isRangeRefused {
+	w.isRangeRefused = status == http.StatusRequestedRangeNotSatisfiable
+	if !w.isRangeRefused {
 		w.ResponseWriter.WriteHeader(status)
 	}
 }

@@ -25,7 +25,8 @@ func forwardedClient(r *http.Request, trusted []netip.Prefix) (client netip.Addr
 		if !addr.IsValid() {
 			break
 		}
-		if client = addr; !isTrusted(addr) {
+		client = addr
+		if !isTrusted(addr) {
 			break
 		}
 	}

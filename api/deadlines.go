@@ -60,7 +60,8 @@ func (w *deadlineWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter 
 // WriteHeader records the first final status and the time at which it was sent.
 func (w *deadlineWriter) WriteHeader(status int) {
 	if w.status == 0 && status >= 200 {
-		w.status, w.headerWrittenAt = status, time.Now()
+		w.status = status
+		w.headerWrittenAt = time.Now()
 		w.limitBodyDrain()
 	}
 	w.ResponseWriter.WriteHeader(status)
@@ -157,7 +158,8 @@ func (w *deadlineWriter) sendFile(to io.ReaderFrom, from *io.LimitedReader) (n i
 // defaultToStatusOK records the implicit status 200 of a response that starts without WriteHeader.
 func (w *deadlineWriter) defaultToStatusOK() {
 	if w.status == 0 {
-		w.status, w.headerWrittenAt = http.StatusOK, time.Now()
+		w.status = http.StatusOK
+		w.headerWrittenAt = time.Now()
 		w.limitBodyDrain()
 	}
 }

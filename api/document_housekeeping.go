@@ -84,7 +84,8 @@ func (h housekeepingSettings) overlay(given admin.MeshSettings, src *settings.So
 			text := fmt.Sprintf("must be a duration from %s to %dd; flotilla gc --deleted destroys deleted images at once", settings.FormatDuration(day), maxKeepDeletedDays)
 			problems = append(problems, settings.Problem{Path: "settings.keepDeleted", Text: text})
 		}
-		if h.KeepDeleted = keep; keep == day {
+		h.KeepDeleted = keep
+		if keep == day {
 			h.KeepDeleted = 0
 		}
 	}

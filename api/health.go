@@ -42,7 +42,8 @@ func (s *server) getReadiness(w http.ResponseWriter, r *http.Request) error {
 		defer cancel()
 		checks["write"] = "ok"
 		if werr := s.Health.Writable(ctx); werr != nil {
-			checks["write"], err = toClientError(werr).Message, werr
+			checks["write"] = toClientError(werr).Message
+			err = werr
 		}
 	}
 	if site, ok := s.Admin.Site.(stockChecker); ok {
@@ -50,7 +51,8 @@ func (s *server) getReadiness(w http.ResponseWriter, r *http.Request) error {
 		case lack == nil:
 			checks["site"] = "ok"
 		case isSwitchOn(r, "site"):
-			checks["site"], err = toClientError(lack).Message, lack
+			checks["site"] = toClientError(lack).Message
+			err = lack
 		case isSite:
 			checks["site"] = toClientError(lack).Message
 		}

@@ -41,7 +41,7 @@ func (s *server) deleteAsSender(r *http.Request, request admin.DeletionRequest) 
 func (s *server) isFromAdmin(r *http.Request) bool {
 	state := requestStateFrom(r)
 	token, hasToken := extractOperatorToken(r)
-	return state.isOperator || hasToken && s.Admin.Check(token) == nil || s.Auth.Allow(state.principal, "", auth.Admin) == nil
+	return state.isOperator || (hasToken && s.Admin.Check(token) == nil) || s.Auth.Allow(state.principal, "", auth.Admin) == nil
 }
 
 // immutableTags returns those of tags that may be neither moved nor deleted.

@@ -62,7 +62,8 @@ func TestTagsAndCatalog(t *testing.T) {
 			if name == "tags" && string(fields["name"]) != `"team/tags"` {
 				t.Errorf("name %s", fields["name"])
 			}
-			if items = decode[[]string](t, string(fields[list.key])); items == nil {
+			items = decode[[]string](t, string(fields[list.key]))
+			if items == nil {
 				t.Errorf("null, not an empty list: %s", r.body)
 			}
 			return items, nextPage(t, r)

@@ -241,7 +241,8 @@ const (
 func (s *server) parsePushedManifest(r *http.Request, ref oci.Reference, body []byte) (oci.Manifest, error) {
 	d := digest.FromBytes(body)
 	if ref.Digest != "" {
-		if d = ref.Digest.Algorithm().FromBytes(body); d != ref.Digest {
+		d = ref.Digest.Algorithm().FromBytes(body)
+		if d != ref.Digest {
 			return oci.Manifest{}, oci.ErrDigestInvalid.Because("the manifest has the digest %s, which is not the one in the URL", d)
 		}
 	}
@@ -305,7 +306,8 @@ func parseTagParams(r *http.Request) ([]string, error) {
 		if err := oci.CheckTag(tag); err != nil {
 			return nil, err
 		}
-		if tags = appendUniqueTag(tags, tag); len(tags) > maxTagsPerRequest {
+		tags = appendUniqueTag(tags, tag)
+		if len(tags) > maxTagsPerRequest {
 			return nil, oci.ErrTooManyTags.Because("a request can set at most %d tags", maxTagsPerRequest)
 		}
 	}

@@ -109,7 +109,7 @@ func (s *server) needsLinkForPush(repo string, d digest.Digest) bool {
 // acceptsTagOn reports whether mirroring lets a client point a tag at the stored manifest d, as the
 // undo of a deletion does. That needs a repository that accepts pushes, and links all blobs of d.
 func (s *server) acceptsTagOn(ctx context.Context, repo string, d digest.Digest) bool {
-	return !s.isMirrored(repo) || s.Mirror.Pushes(repo) == nil && len(s.Mirror.Missing(ctx, repo, d)) == 0
+	return !s.isMirrored(repo) || (s.Mirror.Pushes(repo) == nil && len(s.Mirror.Missing(ctx, repo, d)) == 0)
 }
 
 // linkSkippedUploads links the parts of a pushed manifest that repo has only as cached upstream content. The
@@ -234,7 +234,7 @@ func (s *server) moveHostIntoRepoName(u *url.URL) (*url.URL, bool) {
 	host, rest, found := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/v2")
 	looksLikeHost := host == "localhost" || strings.ContainsAny(host, ".:_") // needed because the wildcard upstream matches any name
 	host = strings.ReplaceAll(host, ":", "_")                                // repository names write a port as _PORT
-	if !found || !looksLikeHost || strings.Contains(host, "/") || rest != "" && rest[0] != '/' {
+	if !found || !looksLikeHost || strings.Contains(host, "/") || (rest != "" && rest[0] != '/') {
 		return nil, false
 	}
 	if _, isTakenOver := s.takenOverName("", host+"/any"); !isTakenOver && !s.isMirrored(host+"/any") {
@@ -244,7 +244,8 @@ func (s *server) moveHostIntoRepoName(u *url.URL) (*url.URL, bool) {
 	if name := strings.TrimPrefix(rest, "/"); name != "" && name[0] != '_' { // paths such as _catalog are not repositories
 		rest = "/" + host + rest
 	}
-	moved.Path, moved.RawPath = "/v2"+rest, ""
+	moved.Path = "/v2" + rest
+	moved.RawPath = ""
 	if !hasOnlyAllowedEscapes(u, true, false) {
 		moved.RawPath = u.EscapedPath() // keep the escapes, so that dispatch refuses the path
 	}

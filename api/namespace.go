@@ -111,7 +111,8 @@ func (s *server) nameForRuntimes() string {
 // requestHost. The ports must be equal. The host name must be the member's address or name, and the
 // name may be qualified with the domain of requestHost.
 func isHostOfMember(m metadata.Member, host, requestHost string) bool {
-	candidate, requested := url.URL{Host: host}, url.URL{Host: requestHost}
+	candidate := url.URL{Host: host}
+	requested := url.URL{Host: requestHost}
 	if candidate.Port() != requested.Port() {
 		return false
 	}

@@ -39,12 +39,14 @@ func (s *server) pageWithForms(buildView viewBuilder, forms formHandlers) method
 		if err := readPageForm(r); err != nil {
 			return err
 		}
-		name, state := r.PostForm.Get("form"), requestStateFrom(r)
+		name := r.PostForm.Get("form")
+		state := requestStateFrom(r)
 		submit := forms[name]
 		if submit == nil {
 			return oci.ErrUnsupported.Because("this node does not know the form %.40q; reload the page", name)
 		}
-		state.form, state.formPage = name, buildView
+		state.form = name
+		state.formPage = buildView
 		state.auditAttrs = append(state.auditAttrs, slog.String("form", name))
 		return submit(w, r)
 	}

@@ -32,7 +32,8 @@ const maxRecentTags = 8
 func (s *server) serveActivityPage(w http.ResponseWriter, r *http.Request) error {
 	q := r.URL.Query()
 	view := web.Activity{Frame: s.newPageFrame(r, "Activity"), Filter: truncateForLog(strings.TrimSpace(q.Get("part")))}
-	view.Here, view.Every = "/activity", localRefreshSeconds
+	view.Here = "/activity"
+	view.Every = localRefreshSeconds
 	before := uint64(0)
 	if text := q.Get("before"); text != "" {
 		var err error
@@ -114,7 +115,8 @@ func (s *server) fillBytesHeldPerZone(r *http.Request, shown []web.Latest, image
 // toChangeViews converts history entries for display. A change can be undone if the sender may push,
 // the previous image still exists, and the tag has not changed since.
 func (s *server) toChangeViews(r *http.Request, changes []metadata.NameChange) (shown []web.Change) {
-	principal, parts := requestStateFrom(r).principal, newDeletedParts(s.Catalog)
+	principal := requestStateFrom(r).principal
+	parts := newDeletedParts(s.Catalog)
 	for _, c := range changes {
 		one := web.Change{
 			Time: c.Time, By: redactAccountForAnonymous(r, c.By), Kind: classifyChange(c), Repository: c.Repository, Tags: c.Tags,
@@ -123,10 +125,10 @@ func (s *server) toChangeViews(r *http.Request, changes []metadata.NameChange) (
 		if (one.Kind == admin.ChangeRemoved || one.Kind == admin.ChangeMoved) && s.Auth.Allow(principal, c.Repository, auth.Push) == nil && s.acceptsTagOn(r.Context(), c.Repository, c.Before) {
 			now, err := s.Catalog.TagHere(c.Repository, one.Tag())
 			_, gone := s.Catalog.ManifestHere(c.Repository, c.Before)
-			one.MayUndo = err == nil && gone == nil && now.Digest == c.Digest && (now.Digest == "" || now.Set.Equal(c.Time) && s.checkTagsMutable(c.Repository, one.Tag()) == nil)
+			one.MayUndo = err == nil && gone == nil && now.Digest == c.Digest && (now.Digest == "" || (now.Set.Equal(c.Time) && s.checkTagsMutable(c.Repository, one.Tag()) == nil))
 		}
 		one.IsCopy, one.PartOf = c.IsCopy, parts.findImage(c).String()
-		if deletesContent(c) && one.PartOf == "" || one.Kind == admin.ChangeRemoved && s.isDeletedTag(c.Repository, one.Tag(), c.Before) {
+		if (deletesContent(c) && one.PartOf == "") || (one.Kind == admin.ChangeRemoved && s.isDeletedTag(c.Repository, one.Tag(), c.Before)) {
 			one.MayUndelete = parts.describeFate(c) == admin.ImageDeleted && s.mayUndelete(r, c.Repository)
 		}
 		shown = append(shown, one)
@@ -174,7 +176,8 @@ func (s *server) addDeletedTags(view *web.Repository, r *http.Request) error {
 // serveDeletedRepositoryPage lists the deleted images of a repository that no longer exists. Without any, it
 // returns notFound.
 func (s *server) serveDeletedRepositoryPage(w http.ResponseWriter, r *http.Request, view web.Repository, notFound error) error {
-	if s.addDeletedImages(&view, r); len(view.Deleted) == 0 {
+	s.addDeletedImages(&view, r)
+	if len(view.Deleted) == 0 {
 		return notFound
 	}
 	view.IsDeleted = true
@@ -257,7 +260,8 @@ func (s *server) checkTagUnchanged(r *http.Request, tag string) error {
 
 // handlePrefetchForm handles POST /fetch?repo=&ref=&zone=, which prefetches an image to a zone.
 func (s *server) handlePrefetchForm(w http.ResponseWriter, r *http.Request) error {
-	repo, zone := mux.Vars(r)["name"], r.URL.Query().Get("zone")
+	repo := mux.Vars(r)["name"]
+	zone := r.URL.Query().Get("zone")
 	ref, err := oci.ParseReference(mux.Vars(r)["reference"])
 	if err != nil {
 		return err

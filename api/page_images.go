@@ -71,7 +71,8 @@ func (s *server) serveImagePage(w http.ResponseWriter, r *http.Request) error {
 	if ref.Tag == "" {
 		view.Title = repo
 	}
-	view.Here, view.Every = "/images", meshRefreshSeconds
+	view.Here = "/images"
+	view.Every = meshRefreshSeconds
 	if found.Degraded {
 		view.Stale = "stale"
 		if found.Age > 0 {
@@ -100,7 +101,8 @@ func (s *server) addImageParts(view *web.Image, found admin.Whereabouts) {
 		platforms[p.Digest] = p.Name()
 	}
 	absent := found.Absent()
-	view.Places, view.Absent = toZoneCoverage(found), absent[:min(len(absent), maxShownItems)]
+	view.Places = toZoneCoverage(found)
+	view.Absent = absent[:min(len(absent), maxShownItems)]
 	for i, p := range found.Parts {
 		if i == maxShownParts {
 			view.More = true
@@ -108,7 +110,8 @@ func (s *server) addImageParts(view *web.Image, found admin.Whereabouts) {
 		}
 		part := web.Part{Kind: p.Kind, Platform: cmp.Or(platforms[p.Digest], p.Platform), Digest: p.Digest.String(), Size: p.Size, Everywhere: p.State == admin.PartInLog}
 		if p.Platform == admin.AttestationPlatform {
-			part.Kind, part.Platform = "attestation", ""
+			part.Kind = "attestation"
+			part.Platform = ""
 		}
 		if p.AttachedTo != "" {
 			part.Kind = "attached " + p.Kind

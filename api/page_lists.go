@@ -32,7 +32,8 @@ func parseListOrder(r *http.Request, kept url.Values, orders ...string) (order w
 	q := r.URL.Query()
 	order = web.Order{By: orders[0], Path: r.URL.Path, Query: kept}
 	if by := q.Get("sort"); by != "" {
-		if order.By = by; !slices.Contains(orders, by) {
+		order.By = by
+		if !slices.Contains(orders, by) {
 			return order, 0, oci.ErrUnsupported.Because("sort must be one of %s", strings.Join(orders, ", "))
 		}
 	}
@@ -73,8 +74,12 @@ func (c *summaryCache) fillTagSummary(r *http.Request, repo string, tag *admin.T
 		info, n = c.inspector.Summarize(r.Context(), repo, tag.Digest)
 		c.known[id], c.manifestsRead = info, c.manifestsRead+n
 	}
-	tag.Size, tag.Kind, tag.Signed = info.Size, info.Kind, info.Signed
-	tag.Platform, tag.Platforms, tag.MissingPlatforms = info.Platform, info.Platforms, info.MissingPlatforms
+	tag.Size = info.Size
+	tag.Kind = info.Kind
+	tag.Signed = info.Signed
+	tag.Platform = info.Platform
+	tag.Platforms = info.Platforms
+	tag.MissingPlatforms = info.MissingPlatforms
 }
 
 // toTagInfo returns what the metadata knows of a tag without reading a manifest.
@@ -107,7 +112,9 @@ func (s *server) serveImagesPage(w http.ResponseWriter, r *http.Request) error {
 	if len(view.Matches) == 1 && view.Matches[0].Digest != "" {
 		return redirectSeeOther(w, "/images/"+view.Matches[0].Repository+"@"+view.Matches[0].Digest)
 	}
-	view.Searched, view.IsPattern, view.IsDigest = q.name, strings.Contains(q.name, "*"), q.digest == q.name && q.name != ""
+	view.Searched = q.name
+	view.IsPattern = strings.Contains(q.name, "*")
+	view.IsDigest = q.digest == q.name && q.name != ""
 	matches := q.repositoryFilter()
 	if err := s.addRepositoryRows(&view, r, func(repo string) bool { return matches(repo) && isVisible(repo) }); err != nil {
 		return err
@@ -129,7 +136,8 @@ func (s *server) addRepositoryRows(view *web.Images, r *http.Request, match func
 		return err
 	}
 	isSorted := view.Order.By != inspect.ByName
-	if p.N = rowsPerPage; isSorted {
+	p.N = rowsPerPage
+	if isSorted {
 		p = metadata.Page{N: maxSortedRows}
 	}
 	repos, err := s.Catalog.Summaries(r.Context(), p, match)
@@ -149,7 +157,8 @@ func (s *server) addRepositoryRows(view *web.Images, r *http.Request, match func
 		}
 		rows = append(rows, admin.ImageSummary{Repository: one.Name, Tags: one.Tags, AttachmentTags: one.AttachmentTags, Newest: &newest})
 	}
-	if view.More = repos.More && !isSorted; isSorted {
+	view.More = repos.More && !isSorted
+	if isSorted {
 		if repos.More {
 			view.Order.Limit = len(rows)
 		}
@@ -183,7 +192,8 @@ func queryFromNonEmptyPairs(pairs ...string) url.Values {
 // names contain the "tag" parameter, newest first unless "sort" is given. "last" and "set" are the name and
 // time of the last tag on the previous page. The tags of attachments are listed only if "all" is given.
 func (s *server) serveRepositoryPage(w http.ResponseWriter, r *http.Request) error {
-	repo, q := mux.Vars(r)["name"], r.URL.Query()
+	repo := mux.Vars(r)["name"]
+	q := r.URL.Query()
 	view := web.Repository{Frame: s.newPageFrame(r, repo), Name: repo, Filter: truncateForLog(strings.TrimSpace(q.Get("tag"))), ShowsAll: q.Get("all") != ""}
 	view.Here = "/images"
 	if err := s.addTagRows(&view, r); errors.Is(err, oci.ErrNameUnknown) {
@@ -206,11 +216,14 @@ func (s *server) serveRepositoryPage(w http.ResponseWriter, r *http.Request) err
 
 // addTagRows adds one page of the tags that match the view's filter, in the requested order.
 func (s *server) addTagRows(view *web.Repository, r *http.Request) (err error) {
-	q, skip := r.URL.Query(), 0
+	q := r.URL.Query()
+	skip := 0
 	if view.Order, skip, err = parseListOrder(r, queryFromNonEmptyPairs("tag", view.Filter, "all", truncateForLog(q.Get("all"))), inspect.ByPushed, inspect.ByName, inspect.BySize); err != nil {
 		return err
 	}
-	after, n, isSorted := metadata.TagDetails{Name: q.Get("last")}, rowsPerPage, view.Order.By != inspect.ByPushed
+	after := metadata.TagDetails{Name: q.Get("last")}
+	n := rowsPerPage
+	isSorted := view.Order.By != inspect.ByPushed
 	if isSorted {
 		after, n = metadata.TagDetails{}, maxSortedRows-1 // NewestTags reads one more, within the same limit
 	} else if after.Name != "" {

@@ -57,7 +57,8 @@ func (s *server) serveUpstreamsPage(w http.ResponseWriter, r *http.Request) erro
 		return err
 	}
 	view := web.Upstreams{Frame: s.newPageFrame(r, "Upstreams")}
-	view.Here, view.Every = "/upstreams", meshRefreshSeconds
+	view.Here = "/upstreams"
+	view.Every = meshRefreshSeconds
 	for _, u := range all {
 		row := web.Upstream{Host: u.Host, URL: u.URL, Coordinator: u.Coordinator, State: "reachable", At: u.At, Today: u.BytesToday}
 		switch {
@@ -75,7 +76,8 @@ func (s *server) serveUpstreamsPage(w http.ResponseWriter, r *http.Request) erro
 			row.State = "not asked yet"
 		}
 		if u.NeedsLogin && !u.TakenOver && !row.Trouble {
-			row.State, row.Trouble = row.State+"; only for clients that log in", !u.ExpectLogin
+			row.State += "; only for clients that log in"
+			row.Trouble = !u.ExpectLogin
 		}
 		if u.PullsLeft != nil {
 			row.PullsLeft = strconv.FormatInt(*u.PullsLeft, 10)

@@ -48,7 +48,8 @@ func (s *server) buildRobotView(r *http.Request) (web.View, error) {
 // authorizeAndFindRobot returns the robot named in the URL path, if the client may perform act on the robot's
 // team. A refusal does not reveal whether the robot exists.
 func (s *server) authorizeAndFindRobot(r *http.Request, act auth.Action) (admin.Account, error) {
-	manager, name := s.managerFor(r), mux.Vars(r)["account"]
+	manager := s.managerFor(r)
+	name := mux.Vars(r)["account"]
 	if err := manager.AllowTeam(act, auth.TeamOfRobot(name)); err != nil {
 		return admin.Account{}, err
 	}
@@ -92,7 +93,8 @@ func readExpiryField(r *http.Request) (expires time.Time, isForever bool, err er
 // handleAddRobotForm creates a robot, which belongs to a team if the URL path names one. Reloading the page
 // does not create a second secret, because the robot's name is taken by then.
 func (s *server) handleAddRobotForm(w http.ResponseWriter, r *http.Request) error {
-	team, name := mux.Vars(r)["team"], strings.TrimSpace(r.PostForm.Get("name"))
+	team := mux.Vars(r)["team"]
+	name := strings.TrimSpace(r.PostForm.Get("name"))
 	if team != "" {
 		name = team + "+" + strings.TrimPrefix(name, team+"+")
 	}
@@ -125,7 +127,8 @@ func (s *server) handleAddRobotForm(w http.ResponseWriter, r *http.Request) erro
 
 // handleRotateRobotForm gives the robot in the path a new secret.
 func (s *server) handleRotateRobotForm(w http.ResponseWriter, r *http.Request) (err error) {
-	name, in := mux.Vars(r)["account"], admin.NewSecret{}
+	name := mux.Vars(r)["account"]
+	in := admin.NewSecret{}
 	if in.KeepOld, err = readDurationField(r, "keep"); err != nil {
 		return err
 	}

@@ -143,7 +143,8 @@ func (s *server) serveHomePage(w http.ResponseWriter, r *http.Request) error {
 	}
 	w.Header().Del("WWW-Authenticate") // the page is served even if the login check failed
 	view.Frame = s.newPageFrame(r, "")
-	view.Here, view.Every = "/", homeRefreshSeconds
+	view.Here = "/"
+	view.Every = homeRefreshSeconds
 	view.NoPulls, view.NoPush = s.checkPullAndPushHealth(r)
 	return s.pages.Write(w, http.StatusOK, view)
 }
@@ -181,7 +182,8 @@ func (s *server) servePinsPage(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	view := web.Pins{Frame: s.newPageFrame(r, "Pinned images"), Silent: status.Silent, Stale: status.Degraded}
-	view.Here, view.Every = "/pins", meshRefreshSeconds
+	view.Here = "/pins"
+	view.Every = meshRefreshSeconds
 	for _, p := range status.Pins {
 		row := web.Pin{
 			Zone: p.Zone, Repositories: p.Repo, Tags: p.Tag, Images: p.Images, Size: p.Bytes,

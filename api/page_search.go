@@ -59,7 +59,8 @@ func (s *server) parseSearchQuery(r *http.Request, text string) (q searchQuery) 
 	if digestPrefix.MatchString(sum) {
 		q.ref = "@" + sum
 	}
-	if q.name = s.trimRegistryHost(r, strings.ToLower(name)); oci.CheckName(q.name) != nil {
+	q.name = s.trimRegistryHost(r, strings.ToLower(name))
+	if oci.CheckName(q.name) != nil {
 		q.ref = ""
 	}
 	return q
@@ -68,7 +69,9 @@ func (s *server) parseSearchQuery(r *http.Request, text string) (q searchQuery) 
 // extractImageReference returns the word of pasted text that looks most like a reference, without a URL
 // scheme or quotes. It appends the --version of a helm command as the tag.
 func extractImageReference(text string) (reference string) {
-	words, best, version := strings.Fields(text), -1, ""
+	words := strings.Fields(text)
+	best := -1
+	version := ""
 	for i, word := range words {
 		if flag, value, ok := strings.Cut(word, "="); ok && flag == "--version" {
 			version = value
@@ -79,18 +82,19 @@ func extractImageReference(text string) (reference string) {
 		if _, value, ok := strings.Cut(word, "ref="); ok { // BuildKit's type=registry,ref=NAME
 			word, _, _ = strings.Cut(value, ",")
 		}
-		if strings.HasPrefix(word, "--") || i > 0 && words[i-1] == "--platform" {
+		if strings.HasPrefix(word, "--") || (i > 0 && words[i-1] == "--platform") {
 			continue
 		}
 		word = strings.Trim(word, "\"'`(),.…")
 		if _, rest, ok := strings.Cut(word, "://"); ok {
 			word = rest
 		}
-		if rank := scoreAsImageReference(word); rank > best || rank == 0 && best == 0 { // a command ends with its image
+		if rank := scoreAsImageReference(word); rank > best || (rank == 0 && best == 0) { // a command ends with its image
 			reference, best = word, rank
 		}
 	}
-	if version = strings.Trim(version, `"'`); version != "" {
+	version = strings.Trim(version, `"'`)
+	if version != "" {
 		reference += ":" + strings.ReplaceAll(version, "+", "_")
 	}
 	return reference
@@ -115,7 +119,7 @@ func scoreAsImageReference(word string) int {
 // decided by which repository exists.
 func (s *server) trimRegistryHost(r *http.Request, name string) string {
 	host, rest, found := strings.Cut(name, "/")
-	if !found || host != "localhost" && !strings.ContainsAny(host, ".:") {
+	if !found || (host != "localhost" && !strings.ContainsAny(host, ".:")) {
 		return name
 	}
 	if mirrored := strings.ReplaceAll(host, ":", "_") + "/" + rest; s.isKnownRepository(r, mirrored) { // repository names write a port as _PORT

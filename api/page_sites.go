@@ -50,6 +50,7 @@ func (s *server) serveSitePage(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	view := web.Site{Frame: s.newPageFrame(r, details.Name), SiteDetails: details}
-	view.Here, view.Every = "/sites", siteRefreshSeconds
+	view.Here = "/sites"
+	view.Every = siteRefreshSeconds
 	return s.pages.Write(w, http.StatusOK, view)
 }

@@ -22,7 +22,8 @@ func (s *server) serveSpacePage(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	view := web.Space{Frame: s.newPageFrame(r, "Space")}
-	view.Here, view.Every = "/space", homeRefreshSeconds
+	view.Here = "/space"
+	view.Every = homeRefreshSeconds
 	var names []string
 	err = s.Catalog.EachSpace(r.Context(), isVisible, func(repo string, space metadata.Space) {
 		names = append(names, repo)

@@ -111,7 +111,8 @@ func (s *server) handleRevokePasswordForm(w http.ResponseWriter, r *http.Request
 
 // auditPasswordLabel returns the name of the password that a form is about, and adds it to the audit log.
 func auditPasswordLabel(r *http.Request) string {
-	state, label := requestStateFrom(r), r.PostForm.Get("label")
+	state := requestStateFrom(r)
+	label := r.PostForm.Get("label")
 	state.subject, state.auditAttrs = state.accountName, append(state.auditAttrs, slog.String("label", truncateForLog(label)))
 	return label
 }

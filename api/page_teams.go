@@ -43,7 +43,8 @@ func (s *server) buildTeamsView(r *http.Request) (web.View, error) {
 
 // authorizeAndFindTeam returns the team named in the URL path, if the client may perform act on that team.
 func (s *server) authorizeAndFindTeam(r *http.Request, act auth.Action) (admin.Team, error) {
-	manager, name := s.managerFor(r), mux.Vars(r)["team"]
+	manager := s.managerFor(r)
+	name := mux.Vars(r)["team"]
 	if err := manager.AllowTeam(act, name); err != nil {
 		return admin.Team{}, err
 	}
@@ -66,7 +67,8 @@ func (s *server) buildTeamView(r *http.Request) (web.View, error) {
 		return nil, err
 	}
 	view := web.Team{Frame: s.newPageFrame(r, team.Name), Team: team, RobotList: s.newRobotList(r, team.Name), Rule: fillRuleForm(r, team)}
-	view.Here, view.Robots = teamsPagePath, team.Robots
+	view.Here = teamsPagePath
+	view.Robots = team.Robots
 	view.Who, view.What = readCheckQuery(r)
 	view.Answer = s.answerAccessCheck(r, view.Who, view.What)
 	return view, nil
@@ -111,13 +113,15 @@ func joinListField(entries []string) string {
 // splitListField splits text at commas. It parses text as CSV, because a group name can contain a comma.
 func splitListField(text string) (entries []string, err error) {
 	reader := csv.NewReader(strings.NewReader(strings.TrimSpace(text)))
-	reader.TrimLeadingSpace, reader.FieldsPerRecord = true, -1
+	reader.TrimLeadingSpace = true
+	reader.FieldsPerRecord = -1
 	lines, err := reader.ReadAll()
 	if err != nil {
 		return nil, oci.ErrUnsupported.Because(`separate entries with commas, and quote a whole entry that contains one, as in "group:a,b"`)
 	}
 	for _, entry := range slices.Concat(lines...) {
-		if entry = strings.TrimSpace(entry); entry != "" {
+		entry = strings.TrimSpace(entry)
+		if entry != "" {
 			entries = append(entries, entry)
 		}
 	}

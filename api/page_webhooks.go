@@ -13,6 +13,7 @@ func (s *server) serveWebhooksPage(w http.ResponseWriter, r *http.Request) error
 		return err
 	}
 	view := web.Webhooks{Frame: s.newPageFrame(r, "Webhooks"), WebhooksStatus: status}
-	view.Here, view.Every = "/webhooks", meshRefreshSeconds
+	view.Here = "/webhooks"
+	view.Every = meshRefreshSeconds
 	return s.pages.Write(w, http.StatusOK, view)
 }

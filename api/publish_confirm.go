@@ -72,7 +72,8 @@ func (c imageConfirmer) confirm(ctx context.Context, images []publishedImage) (l
 	if err != nil {
 		return false, err
 	}
-	if lacksBlobs = parts.errAbsent != nil; lacksBlobs && !c.catalog.Cluster().AllowSparse {
+	lacksBlobs = parts.errAbsent != nil
+	if lacksBlobs && !c.catalog.Cluster().AllowSparse {
 		return true, parts.errAbsent
 	}
 	copies, ok := c.blobs.(copyChecker)

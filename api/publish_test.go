@@ -61,7 +61,7 @@ type benchMirror struct {
 }
 
 func (m benchMirror) Resolve(_, name string) (string, bool) {
-	return "full/app", name == "short/app" || name == "full/app" && m.bench.isMirrored
+	return "full/app", name == "short/app" || (name == "full/app" && m.bench.isMirrored)
 }
 
 func (benchMirror) Pushes(repo string) error { return oci.ErrDenied.Because("%s is mirrored", repo) }
@@ -207,7 +207,7 @@ func TestEveryWayToSetATagPassesEveryCheck(t *testing.T) {
 				tag, err := b.catalog.TagHere("full/app", "prod")
 				isRight := tag.Digest == b.from && slices.Contains(check.refusals, got.status)
 				createsImmutableTag := b.from == "" && strings.HasPrefix(check.name, "immutable")
-				if check.refusals == nil || createsImmutableTag || b.isOverQuota && !way.isCharged {
+				if check.refusals == nil || createsImmutableTag || (b.isOverQuota && !way.isCharged) {
 					isRight = tag.Digest == b.to && got.status < 400 && slices.Contains(b.confirmed, layer)
 				}
 				if err != nil || !isRight {

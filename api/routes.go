@@ -219,14 +219,15 @@ func (s *server) newRouter() http.Handler {
 func matchRepositoryPath(suffix string) mux.MatcherFunc {
 	fixed, variable, _ := strings.Cut(strings.TrimSuffix(suffix, "}"), "{")
 	return func(r *http.Request, m *mux.RouteMatch) bool {
-		path, value := strings.TrimSuffix(r.URL.Path, "/"), ""
+		path := strings.TrimSuffix(r.URL.Path, "/")
+		value := ""
 		if variable != "" {
 			end := strings.LastIndexByte(path, '/') + 1
 			path, value = path[:end], path[end:]
 		}
 		path, ends := strings.CutSuffix(path, fixed)
 		name, begins := strings.CutPrefix(path, "/v2/")
-		if !ends || !begins || name == "" || variable != "" && value == "" {
+		if !ends || !begins || name == "" || (variable != "" && value == "") {
 			return false
 		}
 		m.Vars = map[string]string{"name": name}
@@ -256,7 +257,8 @@ func (s *server) wrapEndpoint(route string, handlers methodHandlers) http.Handle
 		state.isPage, state.isOpenToSites = route == pageRoute, isOpenToSites(route, r.URL.Path)
 		r = r.WithContext(ctx)
 		if client, ok := forwardedClient(r, s.TrustedProxies); ok {
-			state.proxy, r.RemoteAddr = r.RemoteAddr, client.String()
+			state.proxy = r.RemoteAddr
+			r.RemoteAddr = client.String()
 		}
 		r = s.withAuditor(r, route)
 		w := newDeadlineWriter(rw, r, s.Idle)
@@ -380,7 +382,7 @@ func hasOnlyAllowedEscapes(u *url.URL, allowEscapedSlashes, isAccountPath bool) 
 			return true
 		}
 		code := strings.ToUpper(after[:min(len(after), 2)])
-		if isAllowed := code == "3A" || allowEscapedSlashes && code == "2F" || isAccountPath && isEscapedAddressSymbol(code); !isAllowed {
+		if isAllowed := code == "3A" || (allowEscapedSlashes && code == "2F") || (isAccountPath && isEscapedAddressSymbol(code)); !isAllowed {
 			return false
 		}
 		path = after[2:]

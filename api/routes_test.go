@@ -503,7 +503,7 @@ func FuzzRequest(f *testing.F) {
 		r.Header.Set("Content-Range", contentRange)
 		w := httptest.NewRecorder()
 		n.handler.ServeHTTP(w, r)
-		if w.Code >= 300 && w.Code < 400 || w.Code == 500 || w.Code < 200 {
+		if (w.Code >= 300 && w.Code < 400) || w.Code == 500 || w.Code < 200 {
 			t.Errorf("%s %q: %d %s", method, path, w.Code, w.Body)
 		}
 		plain := "/v2/secret/app/blobs/" + d.String()

@@ -171,7 +171,8 @@ func (s *server) enrolSite(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	state.subject, state.auditAttrs = response.Name, []slog.Attr{slog.String("mesh", request.MeshID)}
+	state.subject = response.Name
+	state.auditAttrs = []slog.Attr{slog.String("mesh", request.MeshID)}
 	return writeJSON(w, http.StatusOK, response)
 }
 

@@ -19,7 +19,8 @@ import (
 // (end-4b), or opens an upload session (end-4a, end-4c). A failed mount falls back to opening a
 // session.
 func (s *server) startUpload(w http.ResponseWriter, r *http.Request) error {
-	repo, q := mux.Vars(r)["name"], r.URL.Query()
+	repo := mux.Vars(r)["name"]
+	q := r.URL.Query()
 	alg, err := oci.ParseAlgorithm(q.Get("digest-algorithm"))
 	if err != nil {
 		return err
@@ -149,7 +150,8 @@ func (s *server) finishUpload(w http.ResponseWriter, r *http.Request) error {
 
 // commitUpload writes the last chunk of u, links the result as the blob d, and sends the response.
 func (s *server) commitUpload(w http.ResponseWriter, r *http.Request, u oci.Upload, off int64, body io.Reader, d digest.Digest) error {
-	repo, size := mux.Vars(r)["name"], int64(0)
+	repo := mux.Vars(r)["name"]
+	size := int64(0)
 	err := s.storeAndCommit(r, pushSteps{
 		store: func() (err error) {
 			if size, err = s.Uploads.Finish(contextWithChunkLength(r), u, off, body, d); err != nil {
@@ -184,7 +186,7 @@ type uploadAdopter interface {
 // Otherwise the result is u.
 func (s *server) moveUploadHereIfLarge(r *http.Request, u oci.Upload, off int64) oci.Upload {
 	adopter, ok := s.Uploads.(uploadAdopter)
-	if !ok || off > 0 || r.ContentLength >= 0 && r.ContentLength < minAdoptedBodySize {
+	if !ok || off > 0 || (r.ContentLength >= 0 && r.ContentLength < minAdoptedBodySize) {
 		return u
 	}
 	return adopter.AdoptUpload(contextWithChunkLength(r), u)
@@ -244,7 +246,8 @@ func parseUploadSession(r *http.Request) (oci.Upload, error) {
 // setUploadHeaders sets the session's location and the range of bytes received. The specification
 // has no range for an empty session, so it gets 0-0, as in other registries.
 func (s *server) setUploadHeaders(w http.ResponseWriter, r *http.Request, id string, size int64) {
-	h, repo := w.Header(), mux.Vars(r)["name"]
+	h := w.Header()
+	repo := mux.Vars(r)["name"]
 	location := "/v2/" + repo + "/blobs/uploads/" + id
 	if query := s.Auth.UploadQuery(r.Context(), requestStateFrom(r).principal, repo, id); query != "" {
 		location += "?" + query

@@ -180,7 +180,8 @@ func (c *cluster) Ring() *ring.Ring {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.ring == nil {
-		if c.ring = ring.New(c.members, c.replicas); c.zoneGoal {
+		c.ring = ring.New(c.members, c.replicas)
+		if c.zoneGoal {
 			c.ring = c.ring.WithZoneSurvival()
 		}
 	}

@@ -217,7 +217,9 @@ func (c *deltaCache) close() {
 func (c *deltaCache) markDone(m *cachedDelta, failure string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m.failure, m.done, m.lastUsed = failure, true, time.Now()
+	m.failure = failure
+	m.done = true
+	m.lastUsed = time.Now()
 	m.spool.markEnded()
 	select {
 	case <-m.recipeChecked:

@@ -78,7 +78,8 @@ func (c *deltaCache) sendAffordablePrefix(ctx context.Context, keepAlives *keepA
 			target = last
 		}
 		n, copyErr := io.CopyN(keepAlives.records.w, &spoolReader{m.spool, start + sent}, target.length-start-sent)
-		if sent += n; copyErr != nil {
+		sent += n
+		if copyErr != nil {
 			return sent, unexpectedIfEOF(copyErr)
 		}
 		if length-target.length > size-target.rebuildable {
@@ -96,7 +97,8 @@ func (c *deltaCache) sendAffordablePrefix(ctx context.Context, keepAlives *keepA
 	if m.wasCancelled.Load() { // this node stops, and another one may have the delta
 		return sent, io.EOF
 	}
-	if failure = cmp.Or(failure, c.failureOf(m)); failure == "" {
+	failure = cmp.Or(failure, c.failureOf(m))
+	if failure == "" {
 		return sent, nil
 	}
 	return sent, cmp.Or(keepAlives.records.writeRecord(recEnd, []byte(failure)), io.EOF)

@@ -112,9 +112,11 @@ func (v *pieceVerifier) Write(p []byte) (int, error) {
 		n := min(int64(len(rest)), left)
 		if v.piece == nil { // allocate once: gradual growth would multiply the memory use
 			most := min(left, 16*minPieceSize) // capped, because the blob's size comes from the sender and may be wrong
-			v.piece, v.ready = make([]byte, 0, most), make([]byte, 0, most)
+			v.piece = make([]byte, 0, most)
+			v.ready = make([]byte, 0, most)
 		}
-		v.piece, rest = append(v.piece, rest[:n]...), rest[n:]
+		v.piece = append(v.piece, rest[:n]...)
+		rest = rest[n:]
 		if n == left {
 			if err := v.verifyPiece(); err != nil {
 				return 0, err
@@ -147,8 +149,10 @@ func (v *pieceVerifier) verifyPiece() error {
 // takeVerified moves verified bytes to p, and returns their number.
 func (v *pieceVerifier) takeVerified(p []byte) int {
 	n := copy(p, v.ready[v.consumed:])
-	if v.consumed += n; v.consumed == len(v.ready) {
-		v.ready, v.consumed = v.ready[:0], 0
+	v.consumed += n
+	if v.consumed == len(v.ready) {
+		v.ready = v.ready[:0]
+		v.consumed = 0
 	}
 	return n
 }

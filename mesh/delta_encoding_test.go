@@ -128,7 +128,7 @@ func TestEncodingsOfLayers(t *testing.T) {
 		until(t, "the layer is stored", func() bool { return ship.holds(row.u.d2()) })
 		after, _ := ship.came()
 		crossed[row.name] = after - before
-		if count(row.want) != counted+1 || row.want == "made" && after-before > int64(len(row.u.v2))/20 {
+		if count(row.want) != counted+1 || (row.want == "made" && after-before > int64(len(row.u.v2))/20) {
 			t.Errorf("%s: %d of %d bytes crossed, want %s: %s", row.name, after-before, len(row.u.v2), row.want, ship.results())
 		}
 	}

@@ -187,7 +187,8 @@ func (b *Blobs) openDeltaRecords(ctx context.Context, records io.Reader, size in
 // Read implements io.Reader.
 func (r *deltaFileReader) Read(p []byte) (int, error) {
 	for len(r.ready) == 0 && r.err == nil {
-		if r.err = context.Cause(r.ctx); r.err == nil {
+		r.err = context.Cause(r.ctx)
+		if r.err == nil {
 			r.err = r.decodeChunk()
 		}
 	}

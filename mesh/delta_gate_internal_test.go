@@ -51,7 +51,8 @@ func randomPair(seed uint64, size int) (base, target []byte) {
 		case 1: // repetitive, and matched approximately by a noisy base
 			old := slices.Clone(part)
 			for i := range part {
-				if part[i] = old[i%4096]; i > 4096 && i%4096 > 64 && i%4096 < 2000 {
+				part[i] = old[i%4096]
+				if i > 4096 && i%4096 > 64 && i%4096 < 2000 {
 					continue
 				}
 				old[i] = part[i]
@@ -220,7 +221,7 @@ func TestCostGate(t *testing.T) {
 			}
 			cost = out.Len() + (frames-max(whole-1, 0))*perFrame
 		}
-		if cost*100 > frames*perFrame*101 || err != nil && total < cost {
+		if cost*100 > frames*perFrame*101 || (err != nil && total < cost) {
 			t.Errorf("seed %d: a delta of %d bytes cost %d: %v", seed, total, cost, err)
 		}
 		gate.discard()
@@ -349,7 +350,7 @@ func FuzzJoinedBase(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if base.zeros > delta.FrameSize || len(base.parts) == 0 || len(base.parts) > 1 && base.parts[0].digest == base.parts[1].digest {
+		if base.zeros > delta.FrameSize || len(base.parts) == 0 || (len(base.parts) > 1 && base.parts[0].digest == base.parts[1].digest) {
 			t.Fatalf("accepted %v", base)
 		}
 		for _, part := range base.parts {

@@ -89,7 +89,8 @@ func parseDeltaRequest(r *http.Request) (bases []digest.Digest, minSize int64, e
 		if err != nil {
 			return nil, 0, err
 		}
-		if bases = append(bases, d); len(bases) > maxBases {
+		bases = append(bases, d)
+		if len(bases) > maxBases {
 			return nil, 0, oci.ErrUnsupported.Because("more than %d bases of a delta", maxBases)
 		}
 	}

@@ -30,7 +30,8 @@ func (f *recordFraming) isAtBoundary() bool { return f.headerLen == 0 && f.remai
 func (f *recordFraming) consumeToRecordEnd(b []byte) (n int) {
 	if f.remaining == 0 {
 		n = copy(f.header[f.headerLen:], b)
-		if f.headerLen += n; f.headerLen < recordHeaderSize {
+		f.headerLen += n
+		if f.headerLen < recordHeaderSize {
 			return n
 		}
 		f.headerLen, f.remaining = 0, decodePayloadLen(f.header[:])
@@ -116,7 +117,9 @@ func (in *deltaInbox) read(p []byte) (int, senderStatus, error) {
 			in.status = 0
 			return 0, status, nil
 		case in.next < in.end:
-			journal, off, n := in.journal, in.next, min(int64(len(p)), in.end-in.next)
+			journal := in.journal
+			off := in.next
+			n := min(int64(len(p)), in.end-in.next)
 			in.next += n
 			in.mu.Unlock()
 			got, err := journal.ReadAt(p[:n], off)
@@ -156,7 +159,7 @@ func (in *deltaInbox) hasSavedBytes() bool {
 func (in *deltaInbox) hasLinkBroken() bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	return in.isClosed || in.linkBroke && in.next == in.end
+	return in.isClosed || (in.linkBroke && in.next == in.end)
 }
 
 // receive reads the body of resp until it ends, fails or is closed. label describes its delta.
@@ -194,12 +197,15 @@ func (in *deltaInbox) receiveRecords(ctx context.Context, body *bufio.Reader, li
 		}
 		buffered, _ := body.Peek(body.Buffered())
 		chunk := buffered[:framing.consumeToRecordEnd(buffered)]
-		if link.isUnsaved = link.isUnsaved || p.save(ctx, chunk) != nil; link.isUnsaved {
+		link.isUnsaved = link.isUnsaved || p.save(ctx, chunk) != nil
+		if link.isUnsaved {
 			in.update(func() { in.unsaved, in.isWanted = append(in.unsaved, chunk...), false })
 		} else {
 			in.update(func() {
-				in.next, in.end = max(in.next, p.start), p.start+p.saved
-				in.hasSaved, in.isWanted = true, false
+				in.next = max(in.next, p.start)
+				in.end = p.start + p.saved
+				in.hasSaved = true
+				in.isWanted = false
 			})
 		}
 		_, _ = body.Discard(len(chunk)) // the bytes are buffered
@@ -219,10 +225,12 @@ func (in *deltaInbox) consumeKeepAlives(body *bufio.Reader) error {
 			return err
 		}
 		in.update(func() {
-			if in.status &= senderAdvanced; len(payload) > 0 {
+			in.status &= senderAdvanced
+			if len(payload) > 0 {
 				in.status |= senderStatus(payload[0]) & (senderAdvanced | senderQueued)
 			}
-			in.keepAlives, in.isWanted = in.keepAlives+1, false
+			in.keepAlives++
+			in.isWanted = false
 		})
 	}
 }

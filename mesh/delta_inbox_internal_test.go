@@ -37,7 +37,8 @@ func receiveAll(ctx context.Context, p *partialDelta, body io.Reader, resp delta
 	in.receive(ctx, deltaLabel{Base: `"sha256:` + baseList(bytes.Repeat([]byte("a"), 64)) + `"`}, resp)
 	for buf := make([]byte, 7); ; {
 		n, _, err := in.read(buf)
-		if got = append(got, buf[:n]...); err != nil {
+		got = append(got, buf[:n]...)
+		if err != nil {
 			return got
 		}
 	}

@@ -75,7 +75,8 @@ func parseJoinedBase(b []byte, allowed []deltaBase) (j joinedBase, err error) {
 		if i < 0 {
 			return joinedBase{}, fmt.Errorf("%w: the base %.80q was not offered", errMalformedDelta, d)
 		}
-		part, end := basePart{deltaBase: allowed[i]}, int64(0)
+		part := basePart{deltaBase: allowed[i]}
+		end := int64(0)
 		allowed = slices.Delete(allowed, i, i+1)
 		for range next(1, delta.MaxRanges) {
 			start := end + next(0, maxOffset)
@@ -182,7 +183,8 @@ func (r *basePartReader) readRange(p []byte) (int, error) {
 	if err == nil {
 		n, err = r.uncompressed.Read(p[:min(int64(len(p)), current.End-r.offset)])
 	}
-	if r.offset += int64(n); r.offset == current.End {
+	r.offset += int64(n)
+	if r.offset == current.End {
 		r.ranges = r.ranges[1:]
 		return n, nil
 	}

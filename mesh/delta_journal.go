@@ -76,7 +76,8 @@ func (dl *download) loadPartialDelta() {
 	if err != nil {
 		return
 	}
-	if p.journal = journal; journal.Size() == 0 {
+	p.journal = journal
+	if journal.Size() == 0 {
 		return
 	}
 	if err := p.readJournal(); err != nil {
@@ -104,7 +105,8 @@ func (p *partialDelta) readJournal() error {
 	if len(bases) > maxBases {
 		return fmt.Errorf("it has %d bases", len(bases))
 	}
-	p.start, p.sum = int64(len(line)), sha256.New()
+	p.start = int64(len(line))
+	p.sum = sha256.New()
 	p.saved, err = io.Copy(io.MultiWriter(p.sum, &p.framing), in)
 	return err
 }
@@ -140,7 +142,7 @@ func (p *partialDelta) resumeOrRestartAt(label deltaLabel, offset int64, isVerif
 			p.restarts++
 		}
 		p.discard()
-	} else if offset != p.saved || !isVerified && (label.Base != p.label.Base || label.Format != p.label.Format) {
+	} else if offset != p.saved || (!isVerified && (label.Base != p.label.Base || label.Format != p.label.Format)) {
 		return fmt.Errorf("%w: it goes on at %d", errMalformedDelta, offset)
 	} else {
 		label.BlobOffset = p.label.BlobOffset
@@ -162,7 +164,9 @@ func (p *partialDelta) save(ctx context.Context, b []byte) error {
 		if err != nil {
 			return err
 		}
-		entry, p.start, p.sum = slices.Concat(line, []byte{'\n'}, b), int64(len(line)+1), sha256.New()
+		entry = slices.Concat(line, []byte{'\n'}, b)
+		p.start = int64(len(line) + 1)
+		p.sum = sha256.New()
 	}
 	if err := p.journal.Append(ctx, entry); err != nil {
 		return err
@@ -178,13 +182,17 @@ func (p *partialDelta) discard() {
 	if p.journal != nil {
 		p.journal.Clear()
 	}
-	p.label, p.start, p.saved, p.framing = deltaLabel{}, 0, 0, recordFraming{}
+	p.label = deltaLabel{}
+	p.start = 0
+	p.saved = 0
+	p.framing = recordFraming{}
 }
 
 // startReceiving hands the partial delta over to inbox, which receives the body of node's response in
 // the background.
 func (dl *download) startReceiving(ctx context.Context, inbox *deltaInbox, node string, resp deltaResponse, blobOffset int64) {
-	p, done := &dl.delta.partial, make(chan struct{})
+	p := &dl.delta.partial
+	done := make(chan struct{})
 	p.receiverDone = done
 	p.limit = min(dl.size, maxDeltaCacheBytes) // a longer delta saves nothing, or does not fit at its sender
 	label := deltaLabel{Base: resp.base, Format: resp.format, Node: node, ID: resp.offset.id, BlobOffset: blobOffset}

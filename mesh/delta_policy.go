@@ -72,7 +72,7 @@ func (dl *download) classifyLink(zone string) (linkClass, int64) {
 		return dl.b.classifyLink(zone, dl.b.rebuilds.breakEvenLinkRate(dl.delta.kind))
 	}
 	link, _ := dl.b.classifyLink(zone, lanRate)
-	if link == fastLink || link == unknownLink && dl.b.linkLimits.forZone(zone).speed.floor.lookup(resampleInterval) >= lanRate {
+	if link == fastLink || (link == unknownLink && dl.b.linkLimits.forZone(zone).speed.floor.lookup(resampleInterval) >= lanRate) {
 		return fastLink, 0
 	}
 	return slowLink, 0

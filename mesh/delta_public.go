@@ -32,7 +32,7 @@ func (b *Blobs) ServeDelta(w http.ResponseWriter, r *http.Request, d digest.Dige
 	}
 	bases, minSize, err := parseDeltaRequest(r)
 	off, end, rangeErr := parseRange(r.Header.Get("Range"))
-	if err != nil || rangeErr != nil || len(bases) == 0 || end > 0 && end != size {
+	if err != nil || rangeErr != nil || len(bases) == 0 || (end > 0 && end != size) {
 		return false
 	}
 	q := blobRequest{digest: d, off: off, format: negotiateDeltaFormat(r.Header), minDeltaSize: minSize}

@@ -58,7 +58,8 @@ func newRebuildPool() rebuildPool {
 func (r *rebuildPool) breakEvenLinkRate(kind blobKind) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	most, last := int64(fastLinkRate), r.speeds[kind]
+	most := int64(fastLinkRate)
+	last := r.speeds[kind]
 	if kind == rawBlob {
 		most = fastLinkRateForRaw
 	}
@@ -99,5 +100,5 @@ func (r *rebuildPool) recordTooSlow(kind blobKind, format deltaFormat, linkRate 
 func (r *rebuildPool) needsFastFormat(linkRate int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return linkRate > maxFormat2LinkRate || linkRate > 0 && time.Since(r.format2AbandonedAt) < speedTTL
+	return linkRate > maxFormat2LinkRate || (linkRate > 0 && time.Since(r.format2AbandonedAt) < speedTTL)
 }

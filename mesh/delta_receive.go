@@ -80,7 +80,8 @@ type rebuildReader struct {
 func (dl *download) newRebuildReader(ctx context.Context, body sourceBody, node string, resp deltaResponse, off int64) sourceBody {
 	r := &rebuildReader{dl: dl, ctx: ctx, body: body, node: node, id: resp.offset.id, result: resp.result, size: dl.size, off: off, waits: dl.waitsForDelta()}
 	r.beganInBackground = !dl.countsEveryByte() && dl.hasTimeToSpare()
-	r.from, r.format = resp.base.selectFrom(dl.delta.bases), resp.format
+	r.from = resp.base.selectFrom(dl.delta.bases)
+	r.format = resp.format
 	r.inbox = newDeltaInbox(body, &dl.delta.partial, r.waits)
 	dl.startReceiving(ctx, r.inbox, node, resp, off)
 	return r
@@ -91,7 +92,7 @@ func (dl *download) newRebuildReader(ctx context.Context, body sourceBody, node 
 func (r *rebuildReader) linkState() (crosses, held bool) {
 	crosses, held = r.body.linkState()
 	down := r.node != upstreamID && r.dl.b.members.Down(r.node)
-	return crosses, held || r.isComputing.Load() || r.inbox.silence() < r.dl.b.timeouts.Stall && !down
+	return crosses, held || r.isComputing.Load() || (r.inbox.silence() < r.dl.b.timeouts.Stall && !down)
 }
 
 // Read implements io.Reader.
@@ -108,7 +109,8 @@ func (r *rebuildReader) Read(p []byte) (int, error) {
 	r.isComputing.Store(true)
 	defer r.isComputing.Store(false)
 	for len(r.ready) == 0 && r.err == nil {
-		if r.err = r.rebuildNextChunk(); r.err != nil {
+		r.err = r.rebuildNextChunk()
+		if r.err != nil {
 			r.finishAndRecordOutcome()
 		}
 	}
@@ -235,7 +237,7 @@ func (r *rebuildReader) finishAndRecordOutcome() {
 // the delta again.
 func (r *rebuildReader) shouldRetryAfterInterruption() bool {
 	dl, limit := r.dl, maxEmptyAttempts
-	if r.inbox.hasSavedBytes() || r.waits && r.senderAdvanced {
+	if r.inbox.hasSavedBytes() || (r.waits && r.senderAdvanced) {
 		dl.delta.emptyAttempts, dl.maxOffset = 0, -1 // progress, even if the blob has not grown
 	}
 	if r.inbox.hasSavedBytes() {

@@ -90,7 +90,7 @@ func TestPackedLayer(t *testing.T) {
 	for i := range 20 {
 		bad := bytes.Clone(records)
 		bad[len(bad)*i/20]++
-		if got, err := unpack(bad, base, int64(len(layer))); !bytes.HasPrefix(layer, got) || err == nil && len(got) < len(layer) {
+		if got, err := unpack(bad, base, int64(len(layer))); !bytes.HasPrefix(layer, got) || (err == nil && len(got) < len(layer)) {
 			t.Errorf("byte %d changed: %d bytes, of which some are wrong, %v", len(bad)*i/20, len(got), err)
 		}
 	}
@@ -276,7 +276,8 @@ func TestWaitForFirstPiece(t *testing.T) {
 // stand for.
 func waitForSender(r *rebuildReader, status senderStatus) (waited time.Duration) {
 	for ; waited < time.Hour; waited += deltaKeepAliveInterval {
-		if r.waitTime = deltaKeepAliveInterval; r.onKeepAlive(status) != nil {
+		r.waitTime = deltaKeepAliveInterval
+		if r.onKeepAlive(status) != nil {
 			break
 		}
 	}

@@ -47,7 +47,7 @@ type deltaResponse struct {
 // it is the one that waits for the result.
 func (dl *download) deltaBases(ctx context.Context, zone, sender string, off int64) (bases []digest.Digest, minSize int64, reason string) {
 	b, s := dl.b, &dl.delta
-	if !dl.storesCopy || dl.isImport && zone != upstreamID {
+	if !dl.storesCopy || (dl.isImport && zone != upstreamID) {
 		return nil, 0, ""
 	}
 	switch {
@@ -101,7 +101,7 @@ func (dl *download) loadBases(ctx context.Context, zone, sender string) {
 	}
 	c := dl.b.findBaseCandidates(dl.digest, cmp.Or(s.repo, oci.RequestRepository(ctx)))
 	s.expectedSize = cmp.Or(s.expectedSize, c.Size)
-	if link == fastLink && (len(c.Earlier) == 0 || s.expectedSize > 0 && s.expectedSize < rate) {
+	if link == fastLink && (len(c.Earlier) == 0 || (s.expectedSize > 0 && s.expectedSize < rate)) {
 		return
 	}
 	s.basesLoaded, s.bases = true, dl.b.findBasesInZone(ctx, dl.digest, c, sender)
@@ -150,7 +150,8 @@ func (dl *download) chooseDeltaFormat(linkRate int64) deltaFormat {
 func (dl *download) decodeRemoteBody(ctx context.Context, body sourceBody, resp deltaResponse, q blobRequest) sourceBody {
 	switch c := body.(type) {
 	case *crossZoneBody:
-		c.isDelta, c.isLowPriorityPush = resp.base != "", dl.isLowPriority
+		c.isDelta = resp.base != ""
+		c.isLowPriorityPush = dl.isLowPriority
 	case upstreamBody:
 		c.isDelta = resp.base != ""
 	}

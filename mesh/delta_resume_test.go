@@ -296,7 +296,8 @@ type flipping struct {
 func (f *flipping) Unwrap() http.ResponseWriter { return f.ResponseWriter }
 
 func (f *flipping) Write(p []byte) (int, error) {
-	if p = slices.Clone(p); f.at >= 0 && f.at < len(p) {
+	p = slices.Clone(p)
+	if f.at >= 0 && f.at < len(p) {
 		p[f.at]++
 	}
 	f.at -= len(p)
@@ -411,7 +412,7 @@ func TestWaitingForFullQueue(t *testing.T) {
 		alwaysDeltas(cfg)
 		write := cfg.Scratch
 		cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
-			if cfg.Zone != "hub" || !isHeld.Load() && ctx.Value(queuedKey{}) == nil {
+			if cfg.Zone != "hub" || (!isHeld.Load() && ctx.Value(queuedKey{}) == nil) {
 				return write(ctx, r, most)
 			}
 			for isHeld.Load() && ctx.Err() == nil { // an encoding that crawls

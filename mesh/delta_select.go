@@ -183,7 +183,8 @@ func (b *Blobs) mostSimilarBase(ctx context.Context, d digest.Digest, bases []de
 	if len(bases) == 1 {
 		return best
 	}
-	own, bestShare := b.similaritySketch(ctx, deltaBase{d, b.id}), -minSimilarityLead
+	own := b.similaritySketch(ctx, deltaBase{d, b.id})
+	bestShare := -minSimilarityLead
 	for _, from := range bases {
 		if bestShare+minSimilarityLead > 100 || ctx.Err() != nil {
 			break

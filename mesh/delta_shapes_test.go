@@ -237,7 +237,8 @@ func TestOffersShareADelta(t *testing.T) {
 	for _, row := range []struct{ bases, offset int }{{1, 0}, {2, 0}, {3, 0}, {1, 350 << 10}, {2, 350 << 10}} {
 		resp := c.askDeltaInFormat2(ship, hub, ds[0], ds[1:1+row.bases], row.offset)
 		body, err := io.ReadAll(resp.Body)
-		if _ = resp.Body.Close(); err != nil || resp.Header.Get("IM") != "flotilla-delta-2" {
+		_ = resp.Body.Close()
+		if err != nil || resp.Header.Get("IM") != "flotilla-delta-2" {
 			t.Fatalf("%s, %v: %v", resp.Status, resp.Header, err)
 		}
 		bodies = append(bodies, body)

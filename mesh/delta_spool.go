@@ -67,7 +67,8 @@ func (s *spool) write(ctx context.Context, p []byte) error {
 		}
 		part, err := s.scratch(ctx, bytes.NewReader(tail), spoolPartSize)
 		s.mu.Lock()
-		if s.err = err; err != nil {
+		s.err = err
+		if err != nil {
 			defer s.mu.Unlock()
 			return err
 		}
@@ -104,7 +105,8 @@ func (s *spool) flushToDisk(ctx context.Context) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.parts, s.tail = append(s.parts, part), nil
+	s.parts = append(s.parts, part)
+	s.tail = nil
 	return nil
 }
 
@@ -138,7 +140,9 @@ func (s *spool) readAt(ctx context.Context, p []byte, off int64, timeout time.Du
 	defer timer.Stop()
 	for {
 		s.mu.Lock()
-		size, over, grown := s.size, s.ended, s.grown
+		size := s.size
+		over := s.ended
+		grown := s.grown
 		if off < size {
 			n, err := s.copyAt(p[:min(int64(len(p)), size-off)], off)
 			s.mu.Unlock()
@@ -160,7 +164,8 @@ func (s *spool) readAt(ctx context.Context, p []byte, off int64, timeout time.Du
 
 // copyAt copies written bytes at off into p, stopping at the end of a part. The caller holds s.mu.
 func (s *spool) copyAt(p []byte, off int64) (int, error) {
-	i, at := int(off/spoolPartSize), off%spoolPartSize
+	i := int(off / spoolPartSize)
+	at := off % spoolPartSize
 	if i >= len(s.parts) {
 		return copy(p, s.tail[at:]), nil
 	}
@@ -195,6 +200,9 @@ func (s *spool) close() {
 	for _, part := range s.parts {
 		_ = part.Close()
 	}
-	s.parts, s.tail, s.size, s.ended = nil, nil, 0, true
+	s.parts = nil
+	s.tail = nil
+	s.size = 0
+	s.ended = true
 	s.wakeReaders()
 }

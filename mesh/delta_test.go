@@ -644,7 +644,8 @@ func (s *trickle) Write(p []byte) (int, error) {
 			return done, http.ErrHandlerTimeout
 		}
 		n, err := s.ResponseWriter.Write(p[done:min(done+4000, len(p))])
-		if done += n; err != nil {
+		done += n
+		if err != nil {
 			return done, err
 		}
 		_ = http.NewResponseController(s.ResponseWriter).Flush()

@@ -108,14 +108,16 @@ func (w *keepAliveWriter) send(isQueued bool) error {
 	if isQueued {
 		status |= senderQueued
 	}
-	w.lastProgress, w.hasAdvanced = progress, false
+	w.lastProgress = progress
+	w.hasAdvanced = false
 	return w.records.writeRecord(recKeepAlive, []byte{byte(status)})
 }
 
 // sendIfDue notes whether the response has advanced, and writes a keep-alive if the last one is old
 // enough.
 func (w *keepAliveWriter) sendIfDue(isQueued, hasAdvanced bool) error {
-	if w.hasAdvanced = w.hasAdvanced || hasAdvanced; time.Since(w.lastSent) < deltaKeepAliveInterval {
+	w.hasAdvanced = w.hasAdvanced || hasAdvanced
+	if time.Since(w.lastSent) < deltaKeepAliveInterval {
 		return nil
 	}
 	return w.send(isQueued)

@@ -183,7 +183,8 @@ type expansionLimit struct {
 }
 
 func (l *expansionLimit) Write(p []byte) (int, error) {
-	if l.remaining -= delta.Work(p); l.remaining < 0 {
+	l.remaining -= delta.Work(p)
+	if l.remaining < 0 {
 		return 0, noDeltaError{deltaNotWorthIt, fmt.Errorf("the layer expands to more than %d times its size", maxExpansionRatio)}
 	}
 	return l.w.Write(p)
@@ -206,7 +207,8 @@ func encodeRecords(to *costGate, blob io.Reader, size int64, recipe recode.Recip
 	if err := recipe.Split(io.TeeReader(blob, hasher), data, layoutWriter{p}); err != nil {
 		return err
 	}
-	if hasher.finishPiece(); hasher.hashed != size {
+	hasher.finishPiece()
+	if hasher.hashed != size {
 		return fmt.Errorf("the blob has %d bytes instead of %d", hasher.hashed, size)
 	}
 	if err := errors.Join(uncompressed.Close(), p.flushPending()); err != nil {
@@ -258,7 +260,8 @@ func (r *recordReader) readRecord() error {
 	if _, err := io.ReadFull(r.in, r.buf[:recordHeaderSize]); err != nil {
 		return unexpectedIfEOF(err)
 	}
-	kind, n := r.buf[0], decodePayloadLen(r.buf[:])
+	kind := r.buf[0]
+	n := decodePayloadLen(r.buf[:])
 	if kind == 0 || kind >= recKinds || n > maxRecordSize || r.queues[kind].Len() > maxBufferedPerKind {
 		return fmt.Errorf("%w: a record of kind %d and %d bytes", errMalformedDelta, kind, n)
 	}

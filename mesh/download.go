@@ -99,8 +99,10 @@ func (dl *download) openStream(ctx context.Context, off int64) (io.ReadCloser, i
 	if dl.storesCopy && dl.fetcher.Load() == nil {
 		_, isSparse := dl.b.local.(sparseStore)
 		_, isPartial := oci.PartialReadOf(ctx, dl.digest)
-		if dl.requestEnd = 0; isFirst && isSparse && isPartial {
-			dl.startsPartial, dl.requestEnd = true, off+1
+		dl.requestEnd = 0
+		if isFirst && isSparse && isPartial {
+			dl.startsPartial = true
+			dl.requestEnd = off + 1
 		}
 	}
 	body, size, err := dl.openSourceWithRetry(ctx, off)
@@ -164,7 +166,7 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 			return nil, 0, err
 		}
 		// A lazy puller retries or turns elsewhere, but only after an error.
-		if time.Now().After(dl.deadline) || time.Since(began) > dl.b.timeouts.Stall && dl.b.demands.summarize(dl.digest).hasOnlyShortReads() {
+		if time.Now().After(dl.deadline) || (time.Since(began) > dl.b.timeouts.Stall && dl.b.demands.summarize(dl.digest).hasOnlyShortReads()) {
 			return nil, 0, oci.ErrUnavailable.Because("no source for the rest of the blob")
 		}
 		select {
@@ -185,7 +187,7 @@ var errNoSource = errors.New("no node serves it")
 func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadCloser, error) {
 	if dl.storesCopy {
 		body, err := dl.openFromNeighbour(ctx, off)
-		if err == nil || errors.Is(err, errWaitForZone) && dl.size >= 0 {
+		if err == nil || (errors.Is(err, errWaitForZone) && dl.size >= 0) {
 			return body, err
 		}
 	}
@@ -276,7 +278,9 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 	cause := dl.currentCause
 	if dl.requestEnd > 0 {
 		// No node waits for a reader without a copy, so it may wait for any range.
-		q.end, q.partial, q.mayBeAhead = dl.requestEnd, schedule.ShortRead, !dl.storesCopy
+		q.end = dl.requestEnd
+		q.partial = schedule.ShortRead
+		q.mayBeAhead = !dl.storesCopy
 		cause = func() Cause { return q.cause }
 	}
 	if first := dl.previousDeltaSender(isRemote); first != "" && first != id {

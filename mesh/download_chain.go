@@ -96,7 +96,7 @@ func (b *Blobs) localZoneHead(d digest.Digest) string {
 // there is none.
 func (b *Blobs) zoneHead(zone string, d digest.Digest) string {
 	for _, n := range b.members.Ring().Head(d, zone) {
-		if n.ID == b.id || !n.Down && !b.isUnresponsive(n.ID) {
+		if n.ID == b.id || (!n.Down && !b.isUnresponsive(n.ID)) {
 			return n.ID
 		}
 	}
@@ -158,7 +158,9 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 			isBehind = errors.Is(err, oci.ErrBlobUnknown)
 		}
 		dl.position.mu.Lock()
-		dl.position.neighbour, dl.position.failedNeighbour, dl.position.neighbourBehind = "", node, isBehind
+		dl.position.neighbour = ""
+		dl.position.failedNeighbour = node
+		dl.position.neighbourBehind = isBehind
 		dl.position.mu.Unlock()
 		if node == head || ctx.Err() != nil {
 			break
@@ -195,7 +197,9 @@ func (dl *download) register(ctx context.Context, off int64) {
 	dl.position.mu.Lock()
 	defer dl.position.mu.Unlock()
 	if dl.position.nextNeighbour == "" && dl.position.neighbour != "" {
-		dl.position.failedNeighbour, dl.position.neighbour, dl.position.neighbourBehind = dl.position.neighbour, "", false
+		dl.position.failedNeighbour = dl.position.neighbour
+		dl.position.neighbour = ""
+		dl.position.neighbourBehind = false
 	}
 }
 
@@ -215,7 +219,8 @@ func (dl *download) takeNextNeighbour() string {
 	defer dl.position.mu.Unlock()
 	node := dl.position.nextNeighbour
 	if node != "" {
-		dl.position.nextNeighbour, dl.position.neighbour = "", node
+		dl.position.nextNeighbour = ""
+		dl.position.neighbour = node
 	}
 	return node
 }
@@ -245,7 +250,9 @@ func (p *chainPosition) assign(place int64, from string) {
 	if p.place == 0 {
 		p.place = max(0, place)
 	}
-	p.neighbour, p.failedNeighbour, p.lastReport = from, "", time.Now()
+	p.neighbour = from
+	p.failedNeighbour = ""
+	p.lastReport = time.Now()
 	select {
 	case <-p.placeKnown:
 	default:
@@ -362,12 +369,14 @@ func (dl *download) reportProgressAsync(done bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	if p.place == 0 || !done && (p.isReporting || now.Sub(p.lastReport) < line.StepEvery) {
+	if p.place == 0 || (!done && (p.isReporting || now.Sub(p.lastReport) < line.StepEvery)) {
 		return
 	}
-	p.isReporting, p.lastReport = true, now
+	p.isReporting = true
+	p.lastReport = now
 	step := line.Step{Node: dl.b.id, Place: p.place, At: p.offset.Load(), From: p.neighbour, Done: done, Idle: p.stream.isIdleButAlive()}
-	source, referralDue := p.source, p.referral.tryStartRequest(now)
+	source := p.source
+	referralDue := p.referral.tryStartRequest(now)
 	dl.b.tasks.start(oci.WithRequestID(context.Background(), p.requestID), func(ctx context.Context) {
 		t := dl.reportToZoneHead(ctx, step)
 		neighbour, referred := t.From, ""

@@ -56,7 +56,8 @@ func (t *demandTable) update(d digest.Digest, change func(*blobDemands)) {
 		}
 		t.byDigest[d] = all
 	}
-	if change(all); all.fetcher != nil {
+	change(all)
+	if all.fetcher != nil {
 		all.fetcher.wake()
 	} else if len(all.list) == 0 {
 		delete(t.byDigest, d)
@@ -66,10 +67,11 @@ func (t *demandTable) update(d digest.Digest, change func(*blobDemands)) {
 // add registers a demand until the returned function is called.
 func (t *demandTable) add(d digest.Digest, one *demand) (remove func()) {
 	t.update(d, func(all *blobDemands) {
-		if all.list = append(all.list, one); one.peer != "" && one.ranges != nil {
+		all.list = append(all.list, one)
+		if one.peer != "" && one.ranges != nil {
 			all.peers[one.peer] = true
 		}
-		all.hadClient = all.hadClient || one.isReader && one.priority > schedule.Background
+		all.hadClient = all.hadClient || (one.isReader && one.priority > schedule.Background)
 	})
 	return func() {
 		t.update(d, func(all *blobDemands) {
@@ -200,9 +202,10 @@ func (b *Blobs) holdDemand(f io.ReadSeekCloser, size int64, d digest.Digest, one
 // Read implements io.Reader. A client that reads other bytes than it announced is taken to want all from there on.
 func (r *demandReader) Read(p []byte) (int, error) {
 	ranges := r.demand.ranges // only this goroutine changes it
-	isExpected := r.demand.peer != "" || ranges.RunAt(r.off) > 0 || ranges == nil && r.off <= r.readEnd
+	isExpected := r.demand.peer != "" || ranges.RunAt(r.off) > 0 || (ranges == nil && r.off <= r.readEnd)
 	if !isExpected && r.off < r.size && r.size > smallBlobSize {
-		if ranges = nil; r.off > 0 {
+		ranges = nil
+		if r.off > 0 {
 			ranges = oci.RangeSet{{Start: r.off, End: r.size}}
 		}
 		r.demands.update(r.digest, func(*blobDemands) {
@@ -232,7 +235,8 @@ func (r *demandReader) restartDownload() error {
 		return errAbandoned
 	}
 	f, _, err := r.reopen()
-	if r.reopen = nil; err != nil {
+	r.reopen = nil
+	if err != nil {
 		return err
 	}
 	if err := r.replaceFile(f); err != nil {

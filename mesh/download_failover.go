@@ -93,7 +93,8 @@ func (dl *download) requestUnlessZoneIsSilent(ctx context.Context, q blobRequest
 // Patience.Link. It waits as long as for any source if half of the members seem down, because then
 // this node may be the one that is cut off.
 func (dl *download) recordFailedRound() error {
-	nodes, down := dl.b.members.Ring().Nodes(), 0
+	nodes := dl.b.members.Ring().Nodes()
+	down := 0
 	isStranded := !dl.isImport
 	for _, n := range nodes {
 		switch {

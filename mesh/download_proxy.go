@@ -41,7 +41,8 @@ func (dl *download) openProxyReader(ctx context.Context) (io.ReadSeekCloser, int
 		if moved || off == dl.requestEnd { // the previous sources did not fail, so they may be asked again
 			clear(dl.tried)
 		}
-		if dl.requestEnd = 0; read.Ranges.RunAt(off) > 0 {
+		dl.requestEnd = 0
+		if read.Ranges.RunAt(off) > 0 {
 			dl.requestEnd = off + read.Ranges.RunAt(off)
 		}
 		body, _, err := dl.Next(ctx, off)
@@ -136,7 +137,8 @@ func (r *proxyReader) replaceBody(body io.ReadCloser) (err error) {
 	if r.body != nil {
 		err = r.body.Close()
 	}
-	if r.body = body; body != nil && r.closed {
+	r.body = body
+	if body != nil && r.closed {
 		r.body = nil
 		_ = body.Close()
 		return fs.ErrClosed

@@ -71,7 +71,8 @@ func (f *rangeFetcher) copyRange(ctx context.Context, fetch *schedule.Fetch, rou
 	if fetch.Priority == schedule.Background {
 		from = throttledReader{ctx, body, b.repairLimiter, new(atomic.Bool)}
 	}
-	link, buf := b.history.Link(route.Zone), make([]byte, min(rangeBufferSize, fetch.Len()))
+	link := b.history.Link(route.Zone)
+	buf := make([]byte, min(rangeBufferSize, fetch.Len()))
 	for off := fetch.Start; off < fetch.End; {
 		n, err := from.Read(buf[:min(int64(len(buf)), fetch.End-off)])
 		if n > 0 {
@@ -85,7 +86,8 @@ func (f *rangeFetcher) copyRange(ctx context.Context, fetch *schedule.Fetch, rou
 			fetch.Advance(n)
 			signalChange(f.progressed)
 		}
-		if off += int64(n); err != nil && off < fetch.End {
+		off += int64(n)
+		if err != nil && off < fetch.End {
 			return err
 		}
 	}
@@ -124,7 +126,8 @@ func (f *rangeFetcher) cancelIfSilent(ctx context.Context, cancel func(), fetch 
 		}
 		switch n, silence := reads.Load(), time.Since(since); {
 		case n > seen || isHeld:
-			seen, since = n, time.Now()
+			seen = n
+			since = time.Now()
 		case silence > timeout, silence > b.timeouts.Answer && fetch.Source != upstreamID && b.members.Down(fetch.Source):
 			cancel()
 		}
@@ -133,7 +136,8 @@ func (f *rangeFetcher) cancelIfSilent(ctx context.Context, cancel func(), fetch 
 
 // openRange sends the request of a fetch. Only the source that the download chose may answer from a growing copy.
 func (f *rangeFetcher) openRange(ctx context.Context, fetch *schedule.Fetch, route schedule.Route) (sourceBody, error) {
-	b, isChosen := f.dl.b, fetch.Source == route.Source
+	b := f.dl.b
+	isChosen := fetch.Source == route.Source
 	q := blobRequest{
 		node: fetch.Source, digest: f.dl.digest, off: fetch.Start, end: fetch.End, cause: CausePull,
 		mayBeAhead: isChosen, durableOnly: !isChosen, partial: fetch.Priority,
@@ -184,7 +188,7 @@ func (b *Blobs) openAheadForPeer(ctx context.Context, q blobRequest) (io.ReadSee
 	if !q.mayBeAhead {
 		return nil, 0, false
 	}
-	if f := b.demands.summarize(q.digest).fetcher; f != nil && (f.isFedBy(peer.Caller(ctx)) || f.isSeekingSource() && !f.isFedBy(upstreamID)) {
+	if f := b.demands.summarize(q.digest).fetcher; f != nil && (f.isFedBy(peer.Caller(ctx)) || (f.isSeekingSource() && !f.isFedBy(upstreamID))) {
 		return nil, 0, false
 	}
 	return b.local.Follow(ctx, q.digest, -1)

@@ -143,7 +143,8 @@ func (f *rangeFetcher) finish() {
 
 // step makes a plan, and applies it to the stream. The caller starts and cancels the fetches.
 func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
-	dl, now := f.dl, time.Now()
+	dl := f.dl
+	now := time.Now()
 	demands := f.readDemands(now)
 	f.mu.Lock()
 	state := schedule.State{
@@ -151,7 +152,8 @@ func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
 		Stream: f.kind, IsThrottled: f.isThrottled.Swap(false), MayUseDelta: f.mayUseDelta,
 	}
 	stream, route := f.stream, f.route
-	if state.Offset = state.Present.RunAt(0); stream != nil {
+	state.Offset = state.Present.RunAt(0)
+	if stream != nil {
 		_, isHeld := stream.linkState()
 		state.Offset, state.IsThrottled = stream.off.Load(), state.IsThrottled || isHeld
 	}
@@ -173,7 +175,7 @@ func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
 		stream.setEnd(plan.StreamEnd) // first, or a limit for background work could end it like a failure
 	}
 	if demands.hadClient {
-		f.setStreamPriority(plan.IsStreamAwaited || plan.NeedsSource && demands.hasClient)
+		f.setStreamPriority(plan.IsStreamAwaited || (plan.NeedsSource && demands.hasClient))
 	}
 	signalChange(f.progressed)
 	return plan, route

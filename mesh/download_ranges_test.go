@@ -91,7 +91,7 @@ func TestEndFirst(t *testing.T) {
 		if _, err := f.Seek(0, io.SeekStart); err != nil {
 			t.Fatal(err)
 		}
-		if got, err = io.ReadAll(f); (err != nil) != wrong || bytes.Equal(got, content) == wrong || wrong && len(got) == size {
+		if got, err = io.ReadAll(f); (err != nil) != wrong || bytes.Equal(got, content) == wrong || (wrong && len(got) == size) {
 			t.Errorf("%d bytes of the whole, %v", len(got), err)
 		}
 		_ = f.Close()
@@ -130,7 +130,8 @@ func forEachPlace(t *testing.T, opt option, content []byte, test func(t *testing
 			case name == "upstream":
 				site, upstream := opt, countedUpstream{newBalancer(t, len(content), func() []*peer { return []*peer{holder} }), sent}
 				site.config = func(cfg *mesh.BlobsConfig) {
-					if cfg.Outside = upstream; opt.config != nil {
+					cfg.Outside = upstream
+					if opt.config != nil {
 						opt.config(cfg)
 					}
 				}
@@ -187,7 +188,7 @@ func TestLazyReads(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				until(t, "the download ends", func() bool { return reader.holds(d) || cacheSize < size && len(reader.blobs.Transfers()) == 0 })
+				until(t, "the download ends", func() bool { return reader.holds(d) || (cacheSize < size && len(reader.blobs.Transfers()) == 0) })
 				if want := map[bool]int64{true: size, false: reads * readSize}[cacheSize == size]; sent.Load() < want || sent.Load() > want*102/100 {
 					t.Errorf("%d bytes were sent, want %d", sent.Load(), want)
 				}
@@ -240,7 +241,8 @@ func TestWholeReaderOutlivesAbandonedDownload(t *testing.T) {
 		var gets atomic.Int64
 		holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if r.Method == http.MethodGet && gets.Add(1) == 1 {
-				if w = (&gated{w, size / 2, open}); wasWrong {
+				w = (&gated{w, size / 2, open})
+				if wasWrong {
 					w = zeros{w}
 				}
 			}
@@ -259,7 +261,7 @@ func TestWholeReaderOutlivesAbandonedDownload(t *testing.T) {
 		until(t, "the download ends", func() bool { return !reader.blobs.AbandonDownload(d) })
 		close(open)
 		rest, err := io.ReadAll(f)
-		if wasWrong != (err != nil) || err == nil && !bytes.Equal(append(start, rest...), content) {
+		if wasWrong != (err != nil) || (err == nil && !bytes.Equal(append(start, rest...), content)) {
 			t.Errorf("after wrong bytes: %t: %d more bytes, %v", wasWrong, len(rest), err)
 		}
 	}
@@ -442,7 +444,7 @@ func TestStreamResumesAfterTrial(t *testing.T) {
 					next.ServeHTTP(&trickle{w, link.C, r.Context().Done()}, r)
 				})
 			}
-			for try := 0; !hasTrial.Load() || zoneRate == 0 && !isResumed.Load(); try++ {
+			for try := 0; !hasTrial.Load() || (zoneRate == 0 && !isResumed.Load()); try++ {
 				if try == 5 {
 					t.Fatalf("a trial ran: %v; a stream was resumed: %v", hasTrial.Load(), isResumed.Load())
 				}
@@ -640,7 +642,7 @@ func TestParallelRangesBehindDelta(t *testing.T) {
 						n, err = f.Read(got[at:])
 						received[i].Add(int64(n))
 					}
-					if err != nil && err != io.EOF || !bytes.Equal(got, u.v2[i*partSize:][:partSize]) {
+					if (err != nil && err != io.EOF) || !bytes.Equal(got, u.v2[i*partSize:][:partSize]) {
 						t.Errorf("range %d is wrong: %v", i, err)
 					}
 				})

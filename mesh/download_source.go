@@ -50,7 +50,8 @@ func (dl *download) trackSource(body sourceBody, node string) *sourceStream {
 	dl.position.mu.Lock()
 	defer dl.position.mu.Unlock()
 	src := &sourceStream{sourceBody: body, dl: dl, node: node, size: dl.size, isRemote: isRemote}
-	dl.position.stream, dl.position.source = src, node
+	dl.position.stream = src
+	dl.position.source = node
 	src.lastRead.Store(int64(time.Since(dl.b.started)))
 	dl.b.inbound.add(src)
 	src.heartbeatTimer = time.AfterFunc(heartbeatInterval, src.heartbeat)
@@ -106,7 +107,8 @@ func (src *sourceStream) Read(p []byte) (int, error) {
 	if n > 0 {
 		now := time.Now()
 		src.lastRead.Store(int64(now.Sub(src.dl.b.started)))
-		if src.meter.Add(n, now); src.isRemote {
+		src.meter.Add(n, now)
+		if src.isRemote {
 			src.dl.b.inbound.remote.Add(n, now)
 		}
 		src.dl.contributors[src.node] = true
@@ -158,16 +160,18 @@ type sharedLinkWatcher interface {
 func (src *sourceStream) isSilenceExpected() bool {
 	b := src.dl.b
 	crosses, held := src.linkState()
-	if watcher, ok := b.upstreams.(sharedLinkWatcher); held || ok && src.node == upstreamID && watcher.IsLinkAlive(src.dl.digest) {
+	if watcher, ok := b.upstreams.(sharedLinkWatcher); held || (ok && src.node == upstreamID && watcher.IsLinkAlive(src.dl.digest)) {
 		return true
 	}
-	silent, timeout := src.idleTime(), b.timeouts.Persist
+	silent := src.idleTime()
+	timeout := b.timeouts.Persist
 	switch {
 	case crosses:
 		timeout = b.timeouts.Link
 	case src.dl.currentCause() == CausePull:
 		src.dl.position.mu.Lock()
-		silent, timeout = time.Since(src.dl.position.lastToldToStay), b.timeouts.Answer
+		silent = time.Since(src.dl.position.lastToldToStay)
+		timeout = b.timeouts.Answer
 		src.dl.position.mu.Unlock()
 	}
 	return silent < timeout && !b.members.Down(src.node)

@@ -56,14 +56,17 @@ func (dl *download) scheduleStream(ctx context.Context, body sourceBody, q blobR
 	if dl.size <= smallBlobSize || !dl.storesCopy {
 		return body
 	}
-	route, f := dl.describeRoute(q.node, info, resp), dl.fetcher.Load()
+	route := dl.describeRoute(q.node, info, resp)
+	f := dl.fetcher.Load()
 	if f == nil {
-		if f = newRangeFetcher(ctx, dl, route); f == nil {
+		f = newRangeFetcher(ctx, dl, route)
+		if f == nil {
 			return body
 		}
 		dl.fetcher.Store(f)
 	}
-	if dl.noDeltaResult = resp.result; resp.result == deltaProbing {
+	dl.noDeltaResult = resp.result
+	if resp.result == deltaProbing {
 		dl.noDeltaResult = deltaFastLink // on a slow link, a delta would have replaced this stream
 	}
 	s := &limitedStream{sourceBody: body, fetcher: f, link: dl.b.history.Link(route.Zone)}
@@ -71,19 +74,26 @@ func (dl *download) scheduleStream(ctx context.Context, body sourceBody, q blobR
 	s.end.Store(dl.size)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	route.RefusesRanges = route.RefusesRanges || q.partial == schedule.Unwanted && f.failedRoutes >= maxFailedRoutes
-	f.route, f.plan, dl.lastStream = route, schedule.Plan{}, s
+	route.RefusesRanges = route.RefusesRanges || (q.partial == schedule.Unwanted && f.failedRoutes >= maxFailedRoutes)
+	f.route = route
+	f.plan = schedule.Plan{}
+	dl.lastStream = s
 	f.scheduler.SetRoute(route)
 	switch {
 	case q.partial != schedule.Unwanted:
 		f.kind = schedule.OpeningStream
 		s.end.Store(q.end)
 	case resp.base != "":
-		f.kind, f.stream, f.mayUseDelta = schedule.DeltaStream, s, true
+		f.kind = schedule.DeltaStream
+		f.stream = s
+		f.mayUseDelta = true
 	case q.end > 0: // a sample of the link's speed, which decides about a delta
-		f.kind, f.mayUseDelta = schedule.OpeningStream, true
+		f.kind = schedule.OpeningStream
+		f.mayUseDelta = true
 	default:
-		f.kind, f.stream, f.mayUseDelta = schedule.PlainStream, s, false
+		f.kind = schedule.PlainStream
+		f.stream = s
+		f.mayUseDelta = false
 	}
 	return s
 }
@@ -133,8 +143,12 @@ func (dl *download) continueWithRanges(ctx context.Context, off int64) (io.ReadC
 	if f.plan.NeedsSource {
 		f.failedRoutes++
 	}
-	plan, route, endErr, mayProbe := f.plan, f.route, f.endErr, f.failedRoutes < maxFailedRoutes
-	f.kind, f.stream = schedule.OpeningStream, nil
+	plan := f.plan
+	route := f.route
+	endErr := f.endErr
+	mayProbe := f.failedRoutes < maxFailedRoutes
+	f.kind = schedule.OpeningStream
+	f.stream = nil
 	f.mu.Unlock()
 	last := dl.lastStream
 	dl.lastStream = nil
@@ -153,7 +167,7 @@ func (dl *download) continueWithRanges(ctx context.Context, off int64) (io.ReadC
 	default:
 		dl.tried[route.Source] = true
 	}
-	if last == nil && mayProbe || dl.requestEnd > 0 {
+	if (last == nil && mayProbe) || dl.requestEnd > 0 {
 		dl.requestEnd = off + 1
 	}
 	return nil, nil
@@ -164,7 +178,8 @@ func (dl *download) hasDeltaBase(ctx context.Context, route schedule.Route, off 
 	if route.Source != upstreamID || dl.b.upstreams.GivesDeltas(ctx, dl.digest) {
 		dl.refreshLinkAssumptions()
 		bases, _, reason := dl.deltaBases(ctx, route.Zone, route.Source, off)
-		if dl.noDeltaResult = reason; len(bases) > 0 {
+		dl.noDeltaResult = reason
+		if len(bases) > 0 {
 			return true
 		}
 	}
@@ -185,7 +200,8 @@ func (dl *download) openPresentBytes(ctx context.Context, f *rangeFetcher, sourc
 	dl.position.forgetSource()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.kind, f.plan = schedule.NoStream, schedule.Plan{}
+	f.kind = schedule.NoStream
+	f.plan = schedule.Plan{}
 	f.wake()
 	return src
 }

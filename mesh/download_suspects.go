@@ -46,7 +46,8 @@ func (l *suspectList) add(key suspectKey, now time.Time) bool {
 		l.since = map[suspectKey]time.Time{}
 	}
 	if !known && len(l.since) == maxSuspects {
-		oldest, first := suspectKey{}, now
+		oldest := suspectKey{}
+		first := now
 		for key, at := range l.since {
 			if !at.After(first) {
 				oldest, first = key, at
@@ -94,7 +95,8 @@ func (dl *download) Lied() {
 		maps.Copy(dl.contributors, f.senders)
 		f.mu.Unlock()
 	}
-	why, isShared := "it sent wrong bytes", len(dl.contributors) > 1
+	why := "it sent wrong bytes"
+	isShared := len(dl.contributors) > 1
 	if isShared {
 		why = fmt.Sprintf("it or another of %d nodes sent wrong bytes", len(dl.contributors))
 	}

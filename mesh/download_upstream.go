@@ -55,11 +55,12 @@ const upstreamID = "outside"
 // durable, here or on that member. resume means that members may already have a partial copy, which
 // is then used first. It returns ErrOverdue if the download has ended because nothing needs the rest of the blob.
 func (b *Blobs) Import(ctx context.Context, d digest.Digest, resume bool, grows func()) error {
-	if b.local.Has(d) || !resume && b.isHeldByOtherMember(ctx, d) {
+	if b.local.Has(d) || (!resume && b.isHeldByOtherMember(ctx, d)) {
 		return nil
 	}
 	dl := b.newDownload(d, true)
-	dl.isImport, dl.resumesImport = true, resume
+	dl.isImport = true
+	dl.resumesImport = resume
 	f, _, err := b.local.FillFrom(ctx, d, dl)
 	if errors.Is(err, oci.ErrDiskFull) {
 		b.Wake()
@@ -165,7 +166,8 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 		}
 		info.refusesRanges = true // if the stream works; otherwise its error is the one to report
 	}
-	q, reqHeader := blobRequest{node: upstreamID, off: off}, http.Header{}
+	q := blobRequest{node: upstreamID, off: off}
+	reqHeader := http.Header{}
 	var resp deltaResponse
 	dl.refreshLinkAssumptions()
 	result := dl.prepareDeltaRequest(ctx, upstreamID, &q)
@@ -181,7 +183,8 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 	}
 	if err == nil && len(q.bases) > 0 {
 		var parseErr error
-		if resp, parseErr = parseDeltaResponse(respHeader, respHeader.Get("IM") != "", q.bases); parseErr != nil {
+		resp, parseErr = parseDeltaResponse(respHeader, respHeader.Get("IM") != "", q.bases)
+		if parseErr != nil {
 			_ = body.Close()
 			dl.b.log.Warn("a registry outside sent a delta that was not asked for; asking for the layer itself", "digest", dl.digest, "error", parseErr)
 			dl.delta.disabledReason = deltaBroken

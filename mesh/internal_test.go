@@ -17,7 +17,7 @@ func FuzzParseRange(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, s string) {
 		off, end, err := parseRange(s)
-		if err == nil && (off < 0 || end < 0 || end > 0 && end <= off || off > 0 && !strings.HasPrefix(s, "bytes=")) {
+		if err == nil && (off < 0 || end < 0 || (end > 0 && end <= off) || (off > 0 && !strings.HasPrefix(s, "bytes="))) {
 			t.Fatalf("%q is from %d to %d", s, off, end)
 		}
 	})
@@ -30,12 +30,12 @@ func FuzzBlobSize(f *testing.F) {
 	f.Add(206, "bytes 5-9/*", int64(-1), int64(5), int64(0))
 	f.Add(200, "", int64(10), int64(0), int64(0))
 	f.Fuzz(func(t *testing.T, status int, contentRange string, length, off, end int64) {
-		if off < 0 || end < 0 || end > 0 && end <= off {
+		if off < 0 || end < 0 || (end > 0 && end <= off) {
 			return
 		}
 		resp := &http.Response{StatusCode: status, ContentLength: length, Header: http.Header{"Content-Range": {contentRange}}}
 		size, err := parseBlobSize(resp, blobRequest{off: off, end: end})
-		if err == nil && (size < 0 || off > 0 && size <= off) {
+		if err == nil && (size < 0 || (off > 0 && size <= off)) {
 			t.Fatalf("%q from %d on is of a blob of %d bytes", contentRange, off, size)
 		}
 	})
@@ -62,7 +62,7 @@ func FuzzUploadID(f *testing.F) {
 			return
 		}
 		u, err := url.Parse("https://" + h.node + "/uploads/" + url.PathEscape(h.ID))
-		if err != nil || !h.isLocal && u.Host != member || path.Dir(path.Clean(u.Path)) != "/uploads" {
+		if err != nil || (!h.isLocal && u.Host != member) || path.Dir(path.Clean(u.Path)) != "/uploads" {
 			t.Fatalf("%q leads to %v, %v", id, u, err)
 		}
 	})

@@ -87,7 +87,8 @@ func measureFloor(ctx context.Context, fetch rangeFunc) (int64, error) {
 		if err != nil {
 			return 0, err
 		}
-		if took -= roundTrip; took > time.Duration(n)*time.Second/lanRate+floorJitter {
+		took -= roundTrip
+		if took > time.Duration(n)*time.Second/lanRate+floorJitter {
 			return int64(float64(n) / took.Seconds()), nil
 		}
 	}

@@ -114,7 +114,8 @@ func (b *Blobs) rateLimiterNode(from string) (id string, live int64) {
 		if n.Down && n.ID != b.id {
 			continue
 		}
-		if live++; id == "" {
+		live++
+		if id == "" {
 			id = n.ID
 		}
 	}
@@ -183,7 +184,8 @@ func (b *Blobs) askLimiterAndRecord(ctx context.Context, link *inboundLink, limi
 		b.log.Debug("the node that keeps the rate limit does not answer; using this node's share", "node", limiter, "from", req.From, "error", err)
 		return allowanceResponse{}, err
 	}
-	link.rate, link.rateUpdatedAt = answer.Rate, time.Now()
+	link.rate = answer.Rate
+	link.rateUpdatedAt = time.Now()
 	link.priority.recordLimiterStatus(answer.Busy)
 	return answer, nil
 }
@@ -258,7 +260,8 @@ func (b *Blobs) serveAllowance(w http.ResponseWriter, r *http.Request) error {
 		return b.writeJSON(w, allowanceResponse{Rate: b.linkLimits.perSecond, Busy: true})
 	}
 	if req.Yields {
-		if req.Bytes = b.grantLowPriority(r.Context(), link, req.Bytes); req.Bytes == 0 {
+		req.Bytes = b.grantLowPriority(r.Context(), link, req.Bytes)
+		if req.Bytes == 0 {
 			return b.writeJSON(w, allowanceResponse{Rate: b.linkLimits.perSecond, Busy: true})
 		}
 	}
@@ -317,7 +320,7 @@ func (c *crossZoneBody) Read(p []byte) (int, error) {
 // isLowPriority reports whether the body must give way to client traffic.
 func (c *crossZoneBody) isLowPriority() bool {
 	cause := c.cause()
-	return cause.priority() > 0 || c.isLowPriorityPush && cause == CausePush
+	return cause.priority() > 0 || (c.isLowPriorityPush && cause == CausePush)
 }
 
 // waitForCredit waits until the allowance covers all bytes read so far. It also requests credit for

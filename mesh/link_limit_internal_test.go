@@ -330,7 +330,7 @@ func TestRateLimiterNode(t *testing.T) {
 			b := &Blobs{id: n.ID, zone: "a", members: nodes}
 			limiter, live := b.rateLimiterNode("b")
 			named[limiter] = true
-			if (limiter == first) == down || down && live != 4 || !down && live != 5 {
+			if (limiter == first) == down || (down && live != 4) || (!down && live != 5) {
 				t.Errorf("node %s names %s of %d, the first of them down: %v", n.ID, limiter, live, down)
 			}
 		}

@@ -63,10 +63,12 @@ func (p *linkPriority) takeBytesToReport(n int64) int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n += p.unreported
-	if p.unreported = n; n == 0 || time.Since(p.lastReport) < clientReportInterval {
+	p.unreported = n
+	if n == 0 || time.Since(p.lastReport) < clientReportInterval {
 		return 0
 	}
-	p.unreported, p.lastReport = 0, time.Now()
+	p.unreported = 0
+	p.lastReport = time.Now()
 	return n
 }
 

@@ -134,7 +134,8 @@ func (b *Blobs) probeZoneAsync(ctx context.Context, n ring.Node) {
 // silenceProbeDelay. If askReference fails, the result is false. A late answer to a ping still clears the
 // zone's silent mark.
 func (b *Blobs) isZoneSilent(ctx context.Context, zone string, suspects []string, askReference func() bool) bool {
-	began, answered := time.Now(), make(chan struct{})
+	began := time.Now()
+	answered := make(chan struct{})
 	b.tasks.start(ctx, func(ctx context.Context) {
 		if b.pingAny(ctx, suspects) {
 			b.silentZones.remove(zone)
@@ -190,7 +191,8 @@ func (b *Blobs) CheckZoneOf(node string) {
 // at the first answer, and shuffles ids.
 func (b *Blobs) pingAny(ctx context.Context, ids []string) bool {
 	rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
-	results, started := make(chan error, zoneCheckPings), 0
+	results := make(chan error, zoneCheckPings)
+	started := 0
 	for _, id := range ids[:min(len(ids), zoneCheckPings)] {
 		if b.tasks.start(ctx, func(ctx context.Context) { results <- b.ping(ctx, id) }) {
 			started++
@@ -238,7 +240,8 @@ func (b *Blobs) connectAhead(ctx context.Context, node string) {
 // silent zone again. An older node answers the notice with 404.
 func (b *Blobs) announceSilentZone(ctx context.Context, zone string) {
 	wasKnown := b.silentZones.has(zone)
-	if b.silentZones.add(zone); wasKnown {
+	b.silentZones.add(zone)
+	if wasKnown {
 		return
 	}
 	b.log.Info("a zone does not answer, so it is asked last for blobs", "zone", zone)

@@ -51,15 +51,20 @@ func (s *linkSpeed) recordBytes(n int64, now time.Time, saturated bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if now.Sub(s.peakAt) >= speedTTL {
-		s.peak, s.saturatedAt = 0, time.Time{}
+		s.peak = 0
+		s.saturatedAt = time.Time{}
 	}
 	if now.Sub(s.secondStart) >= time.Second {
 		s.finishSecond(now, s.isSaturated)
-		s.secondStart, s.bytes, s.isSaturated = now, 0, false
+		s.secondStart = now
+		s.bytes = 0
+		s.isSaturated = false
 	}
 	s.isSaturated = s.isSaturated || saturated
-	if s.bytes += n; s.bytes >= s.peak {
-		s.peak, s.peakAt = s.bytes, now
+	s.bytes += n
+	if s.bytes >= s.peak {
+		s.peak = s.bytes
+		s.peakAt = now
 	}
 	if saturated {
 		s.saturatedAt = now
@@ -70,13 +75,16 @@ func (s *linkSpeed) recordBytes(n int64, now time.Time, saturated bool) {
 // it for slowdownSeconds. The caller holds s.mu.
 func (s *linkSpeed) finishSecond(now time.Time, saturated bool) {
 	if !saturated || s.bytes >= s.peak {
-		s.slowSeconds, s.slowPeak = 0, 0
+		s.slowSeconds = 0
+		s.slowPeak = 0
 		return
 	}
 	s.slowSeconds, s.slowPeak = s.slowSeconds+1, max(s.slowPeak, s.bytes)
 	if s.slowSeconds > slowdownSeconds { // the first second may have begun before the link was saturated
-		s.peak, s.peakAt = s.slowPeak, now
-		s.slowSeconds, s.slowPeak = 0, 0
+		s.peak = s.slowPeak
+		s.peakAt = now
+		s.slowSeconds = 0
+		s.slowPeak = 0
 	}
 }
 
@@ -103,7 +111,9 @@ func (s *linkSpeed) needsResample(now time.Time) bool {
 func (s *linkSpeed) reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.peak, s.saturatedAt, s.sampledAt = 0, time.Time{}, time.Now()
+	s.peak = 0
+	s.saturatedAt = time.Time{}
+	s.sampledAt = time.Now()
 }
 
 // recordCapacity records the link's capacity in bytes per second, as a sample measured it.
@@ -111,9 +121,11 @@ func (s *linkSpeed) recordCapacity(rate int64, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if rate >= s.peak || now.Sub(s.peakAt) >= speedTTL {
-		s.peak, s.peakAt = rate, now
+		s.peak = rate
+		s.peakAt = now
 	}
-	s.saturatedAt, s.sampledAt = now, now
+	s.saturatedAt = now
+	s.sampledAt = now
 }
 
 const (
@@ -143,7 +155,8 @@ type arrival struct {
 }
 
 func (l *arrivalLog) record(n int, now time.Time) {
-	if l.total += int64(n); n > 0 && l.total >= sampleBurstSize {
+	l.total += int64(n)
+	if n > 0 && l.total >= sampleBurstSize {
 		l.arrivals = append(l.arrivals, arrival{now, l.total})
 	}
 }
@@ -163,12 +176,14 @@ func (l *arrivalLog) peakRate() (best int64, known bool) {
 		}
 		for s.total-l.arrivals[from].total >= sampleBurstSize {
 			took := max(s.at.Sub(l.arrivals[from].at), time.Microsecond)
-			n, startsWithinRecord := s.total-l.arrivals[from].total, from <= lastGap && !l.endsRecord(from)
+			n := s.total - l.arrivals[from].total
+			startsWithinRecord := from <= lastGap && !l.endsRecord(from)
 			if startsWithinRecord { // such a stretch can only show that the link is fast
 				n = sampleBurstSize
 			}
 			if rate := int64(float64(n) / took.Seconds()); rate >= fastLinkRate || !startsWithinRecord {
-				best, known = max(best, rate), true
+				best = max(best, rate)
+				known = true
 			}
 			from++
 		}

@@ -132,7 +132,8 @@ func (o *outgoingBody) Read(p []byte) (int, error) {
 		o.mu.Unlock()
 		return 0, http.ErrBodyReadAfterClose
 	}
-	o.started, o.isReading = true, true
+	o.started = true
+	o.isReading = true
 	o.timer.Stop()
 	o.mu.Unlock()
 
@@ -224,7 +225,9 @@ func (b *Blobs) doWithBody(req *http.Request, o *outgoingBody, size int64, expec
 		WroteRequest: o.onRequestWritten, Got1xxResponse: o.onInterimResponse,
 	}))
 	if size != 0 {
-		req.Body, req.ContentLength, req.GetBody = o, size, o.reuseIfUnread
+		req.Body = o
+		req.ContentLength = size
+		req.GetBody = o.reuseIfUnread
 		if expectContinue {
 			req.Header.Set("Expect", "100-continue")
 		}
@@ -260,7 +263,7 @@ func parseBlobSize(resp *http.Response, q blobRequest) (int64, error) {
 	}
 	var from, to, size int64
 	got := resp.Header.Get("Content-Range")
-	if _, err := fmt.Sscanf(got, "bytes %d-%d/%d", &from, &to, &size); err != nil || from != q.off || to != q.lastByte(size) || size <= q.off && q.off > 0 {
+	if _, err := fmt.Sscanf(got, "bytes %d-%d/%d", &from, &to, &size); err != nil || from != q.off || to != q.lastByte(size) || (size <= q.off && q.off > 0) {
 		return 0, fmt.Errorf("the answer serves %q instead of the bytes from %d on", got, q.off)
 	}
 	return size, nil

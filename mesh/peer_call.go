@@ -23,7 +23,8 @@ const maxCallResponseSize = 512 * (MaxCandidates + 1)
 func (b *Blobs) callPeer(ctx context.Context, timeout time.Duration, req peer.Request) ([]byte, error) {
 	callCtx, cancel := context.WithTimeoutCause(ctx, timeout, errNoAnswer)
 	defer cancel()
-	req.Idempotent, req.MaxResponse = true, maxCallResponseSize
+	req.Idempotent = true
+	req.MaxResponse = maxCallResponseSize
 	b.lastAsked.Store(req.Node, time.Now())
 	body, err := peer.Do(callCtx, b.client, req)
 	if errors.Is(err, peer.ErrNoResponse) && ctx.Err() == nil {

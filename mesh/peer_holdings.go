@@ -39,7 +39,8 @@ func (b *Blobs) requestHoldings(ctx context.Context, node string, ds []digest.Di
 	if membership != "" {
 		// Confirming is slower: the first mark of use in a directory after startup syncs that
 		// directory.
-		path, wait = path+"?"+membershipParam+"="+url.QueryEscape(membership), b.timeouts.Stall
+		path = path + "?" + membershipParam + "=" + url.QueryEscape(membership)
+		wait = b.timeouts.Stall
 	}
 	answer, err := b.callPeer(ctx, wait, peer.Request{Node: node, Path: path, Body: bytes.NewReader(body)})
 	if err != nil {

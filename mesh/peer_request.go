@@ -104,12 +104,12 @@ func (b *Blobs) isUnresponsive(node string) bool {
 
 // mayBlock reports whether the receiver may have to ask other nodes before it can respond. It sends
 // keep-alives meanwhile, see startKeepAlive.
-func (q blobRequest) mayBlock() bool { return q.mayFill || q.place > 0 && q.off == 0 }
+func (q blobRequest) mayBlock() bool { return q.mayFill || (q.place > 0 && q.off == 0) }
 
 // needsStream reports whether a client waits for the receiver's copy to grow from its start. A probe after the first
 // byte does too, because it is served only once the copy has passed it.
 func (q blobRequest) needsStream() bool {
-	return !q.isRepair && !q.durableOnly && (q.partial == schedule.Unwanted || q.off > 0 && !q.mayBeAhead)
+	return !q.isRepair && !q.durableOnly && (q.partial == schedule.Unwanted || (q.off > 0 && !q.mayBeAhead))
 }
 
 // lastByte returns the offset of the last requested byte in a blob of the given size.

@@ -113,7 +113,8 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	if _, err := f.Seek(q.off, io.SeekStart); err != nil {
 		return err
 	}
-	status, length := http.StatusOK, q.lastByte(size)+1-q.off
+	status := http.StatusOK
+	length := q.lastByte(size) + 1 - q.off
 	if q.off > 0 || q.end > 0 {
 		status = http.StatusPartialContent
 		w.Header().Set("Content-Range", fmt.Sprintf("bytes %d-%d/%d", q.off, q.lastByte(size), size))
@@ -138,7 +139,8 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 func (b *Blobs) applyPeerPriority(r *http.Request, q blobRequest) *demand {
 	want := &demand{priority: schedule.LongRead, isReader: true, peer: peer.Caller(r.Context())}
 	if q.partial != schedule.Unwanted && q.end > 0 {
-		want.ranges, want.priority = oci.RangeSet{{Start: q.off, End: q.end}}, q.partial
+		want.ranges = oci.RangeSet{{Start: q.off, End: q.end}}
+		want.priority = q.partial
 	}
 	if q.isRepair {
 		want.priority = schedule.Background

@@ -84,7 +84,8 @@ func (rc *reconciler) fetchForPrefetch(ctx context.Context, d digest.Digest) err
 	err := rc.b.local.Full()
 	if err == nil {
 		dl := rc.b.newDownload(d, true)
-		dl.isRepair, dl.cause = true, CauseRepair
+		dl.isRepair = true
+		dl.cause = CauseRepair
 		err = dl.obtain(ctx, prefetchDownload{dl})
 	}
 	rc.failures.recordResult(d, 0, err)

@@ -32,7 +32,8 @@ func (m *missingPins) add(d digest.Digest) {
 		m.blobs[d] = true
 	}
 	if !m.blobs[d] {
-		m.incomplete, m.overflowedInPass = true, true
+		m.incomplete = true
+		m.overflowedInPass = true
 	}
 }
 

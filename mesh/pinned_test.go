@@ -312,7 +312,8 @@ func (twoCopies) PinnedCopies(ds []digest.Digest) ([]int, error) {
 func TestTwoKeepers(t *testing.T) {
 	for _, zones := range [][]string{{"a", "a", "-b", "-b", "-b"}, {"a", "b", "-b", "-b"}} {
 		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
-			if cfg.CacheSize = 1; cfg.Zone == "b" {
+			cfg.CacheSize = 1
+			if cfg.Zone == "b" {
 				cfg.Pins = twoCopies{}
 			}
 		}}, zones...)

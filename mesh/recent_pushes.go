@@ -52,5 +52,6 @@ func (p *recentPushes) rotate() {
 	if age >= 2*pushLinkWindow {
 		p.previous = nil
 	}
-	p.current, p.rotatedAt = map[digest.Digest]struct{}{}, time.Now()
+	p.current = map[digest.Digest]struct{}{}
+	p.rotatedAt = time.Now()
 }

@@ -237,7 +237,8 @@ func (p *reconcilePass) resolveRefStates(batch []blobState) error {
 	var indexes []int // index in batch of each element of ds
 	for i, v := range batch {
 		if v.refState == refNone {
-			ds, indexes = append(ds, v.digest), append(indexes, i)
+			ds = append(ds, v.digest)
+			indexes = append(indexes, i)
 		}
 	}
 	if len(ds) == 0 {
@@ -268,7 +269,8 @@ func (rc *reconciler) classifyReferences(ds []digest.Digest, named []bool) ([]re
 		switch {
 		case named[i]:
 			all[i] = refReferenced
-			lookup, indexes = append(lookup, d), append(indexes, i)
+			lookup = append(lookup, d)
+			indexes = append(indexes, i)
 		case rc.b.upstreams != nil && rc.b.upstreams.IsLoose(d):
 			all[i] = refCached
 		}
@@ -308,7 +310,8 @@ func (p *reconcilePass) findOwners(batch []blobState) error {
 		v.owners = p.ring.Owners(v.digest)
 		v.ringOwners = len(v.owners)
 		v.isReporter = p.isReporterFor(v)
-		if v.isPinned = pinnedCopies[i] > 0; v.isPinned {
+		v.isPinned = pinnedCopies[i] > 0
+		if v.isPinned {
 			keepers := p.ring.Keepers(v.digest, p.b.zone, pinnedCopies[i])
 			v.owners = append(v.owners, slices.DeleteFunc(keepers, func(k ring.Node) bool { return containsNode(v.owners, k.ID) })...)
 		}
@@ -380,7 +383,7 @@ func (p *reconcilePass) isDeniedByAll(v *blobState) bool {
 		return false
 	}
 	return !slices.ContainsFunc(p.ring.Nodes(), func(n ring.Node) bool {
-		return n.Down || n.ID != p.b.id && !slices.Contains(v.nonHolders, n.ID)
+		return n.Down || (n.ID != p.b.id && !slices.Contains(v.nonHolders, n.ID))
 	})
 }
 
@@ -418,7 +421,7 @@ func (p *reconcilePass) shouldAskOwners(v *blobState) bool {
 	case v.held && (v.refState == refReferenced || !p.ownsBlobs):
 		return true
 	}
-	return v.refState == refWanted && (v.isReporter || v.isOwner && !v.held)
+	return v.refState == refWanted && (v.isReporter || (v.isOwner && !v.held))
 }
 
 // shouldAskAllMembers reports whether the pass must search all members for v, because no owner holds
@@ -427,7 +430,7 @@ func (p *reconcilePass) shouldAskAllMembers(v *blobState) bool {
 	if len(v.holders) > 0 {
 		return false
 	}
-	return v.refState == refWanted && v.isOwner && !v.held || v.refState == refReferenced && v.held || v.refState.isMirrorOnly() && p.health.Leaves
+	return (v.refState == refWanted && v.isOwner && !v.held) || (v.refState == refReferenced && v.held) || (v.refState.isMirrorOnly() && p.health.Leaves)
 }
 
 // liveOwners returns the owners of v that are not down. The result may alias v.owners.
@@ -481,7 +484,8 @@ func (p *reconcilePass) queryHoldings(ctx context.Context, byNode map[string][]*
 			held, err := p.b.requestHoldings(ctx, node, ds, membership)
 			mu.Lock()
 			defer mu.Unlock()
-			if p.failedRequests[node]++; err != nil {
+			p.failedRequests[node]++
+			if err != nil {
 				p.b.log.Debug("a member does not say what it holds", "node", node, "error", err)
 				return nil
 			}

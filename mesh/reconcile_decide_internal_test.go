@@ -75,7 +75,7 @@ func TestDecideNeverDrops(t *testing.T) {
 			for _, f.sources = range []int{0, 2} {
 				for _, f.lackingOwners = range []int{0, 2} {
 					garbage := f.refState == refNone && f.pastGrace
-					surplus := f.refState == refCached && f.cacheOverLimit || (!f.isOwner || f.refState == refOrphaned) && f.confirmed
+					surplus := (f.refState == refCached && f.cacheOverLimit) || ((!f.isOwner || f.refState == refOrphaned) && f.confirmed)
 					if decideAction(f) == actionDrop && !(f.held && f.mayDelete && (garbage || surplus)) {
 						t.Fatalf("dropped: %+v", f)
 					}

@@ -111,13 +111,16 @@ func (p *reconcilePass) excessCacheBytes() int64 {
 // its limit. A copy is deleted only after every owner has confirmed its own, unless an upstream still
 // has the blob.
 func (p *reconcilePass) evictSurplus(ctx context.Context) error {
-	if p.forgetOldRangeReads(); !p.mayDelete {
+	p.forgetOldRangeReads()
+	if !p.mayDelete {
 		return nil
 	}
 	excess := p.excessCacheBytes()
 	defer p.updateHealth(func(*Health) {})
 	for list := p.surplus.sorted(); excess > 0 && len(list) > 0; {
-		n, sum, isOversized := 0, int64(0), list[0].isOversized
+		n := 0
+		sum := int64(0)
+		isOversized := list[0].isOversized
 		for n < len(list) && n < maxHoldingsDigests && sum < excess && list[n].isOversized == isOversized {
 			sum += list[n].size
 			n++
@@ -173,7 +176,7 @@ func (p *reconcilePass) evictBatch(ctx context.Context, batch []blobState) (free
 	for i := range batch {
 		v := &batch[i]
 		isUnreachable := func(n ring.Node) bool { return n.Down || p.failedRequests[n.ID] >= maxFailedRequests }
-		if v.refState == refCached || v.refState != refOrphaned && slices.ContainsFunc(v.owners, isUnreachable) {
+		if v.refState == refCached || (v.refState != refOrphaned && slices.ContainsFunc(v.owners, isUnreachable)) {
 			continue
 		}
 		for _, n := range v.owners {

@@ -145,7 +145,8 @@ func TestUnion(t *testing.T) {
 			default:
 				got += "-" + string(v.digest)
 			}
-			if n++; n == row.stop {
+			n++
+			if n == row.stop {
 				break
 			}
 		}

@@ -44,7 +44,8 @@ func (q *repairQueue) push(r repairTask) {
 		if other := &q.ranks[rank]; other == own {
 			own.isTruncated = true
 		} else if len(other.tasks) > 0 {
-			other.tasks, other.isTruncated = other.tasks[:len(other.tasks)-1], true
+			other.tasks = other.tasks[:len(other.tasks)-1]
+			other.isTruncated = true
 			q.length--
 		}
 	}
@@ -61,7 +62,8 @@ func (q *repairQueue) pop(maxRank int) (r repairTask, ok bool) {
 	for rank := range maxRank + 1 {
 		if list := &q.ranks[rank]; len(list.tasks) > 0 {
 			r = list.tasks[0]
-			list.tasks, list.lastPopped = list.tasks[1:], r.digest
+			list.tasks = list.tasks[1:]
+			list.lastPopped = r.digest
 			q.length--
 			return r, true
 		}
@@ -75,7 +77,8 @@ func (q *repairQueue) all() (tasks []repairTask, isComplete bool) {
 	defer q.mu.Unlock()
 	isComplete = true
 	for i := range q.ranks {
-		tasks, isComplete = append(tasks, q.ranks[i].tasks...), isComplete && !q.ranks[i].isTruncated
+		tasks = append(tasks, q.ranks[i].tasks...)
+		isComplete = isComplete && !q.ranks[i].isTruncated
 	}
 	return tasks, isComplete
 }

@@ -72,7 +72,7 @@ func (p *reconcilePass) formerOwners(v *blobState) []ring.Node {
 // second zone, or is missing for a pin. Otherwise it returns CauseRebalance.
 func (p *reconcilePass) repairCause(v *blobState) Cause {
 	holders := slices.DeleteFunc(p.ring.Nodes(), func(n ring.Node) bool {
-		return n.Leaves || !slices.Contains(v.holders, n.ID) && !(v.held && n.ID == p.b.id)
+		return n.Leaves || (!slices.Contains(v.holders, n.ID) && !(v.held && n.ID == p.b.id))
 	})
 	pinned := !v.held && !containsNode(v.owners[:v.ringOwners], p.b.id)
 	if pinned || len(holders) < v.ringOwners || countZones(holders) < min(2, countZones(v.owners)) {
@@ -88,7 +88,7 @@ func (p *reconcilePass) repairBlob(ctx context.Context, r repairTask) {
 		return
 	}
 	named, err := p.b.names.Referenced([]digest.Digest{r.digest})
-	if err != nil || !named[0] && !r.isUnreferenced {
+	if err != nil || (!named[0] && !r.isUnreferenced) {
 		p.updateRepairFigures(func(*Health) { delete(p.incoming, r.digest) })
 		return
 	}
@@ -138,7 +138,8 @@ func (p *reconcilePass) sendMissingCopies(ctx context.Context, r repairTask) err
 		}
 	}
 	plan := p.b.newPlacement(r.digest, to, nil)
-	plan.limiter, plan.cause = p.b.repairLimiter, r.cause
+	plan.limiter = p.b.repairLimiter
+	plan.cause = r.cause
 	for _, nodes := range plan.lanes {
 		plan.runLane(ctx, nodes)
 	}
@@ -188,7 +189,8 @@ func (p *reconcilePass) recordLost(ctx context.Context, d digest.Digest) error {
 // client waits for the blob.
 func (rc *reconciler) downloadAtRepairRate(ctx context.Context, d digest.Digest, cause Cause) error {
 	dl := rc.b.newDownload(d, true)
-	dl.isRepair, dl.cause = true, cause
+	dl.isRepair = true
+	dl.cause = cause
 	return dl.obtain(ctx, dl)
 }
 

@@ -81,7 +81,8 @@ func (rc *reconciler) evictForRoom(ctx context.Context, goal evictionGoal) (free
 		}
 		var batchBytes int64
 		batchBytes, err = p.evictBatch(ctx, list[:n])
-		freed, list = freed+batchBytes, list[n:]
+		freed += batchBytes
+		list = list[n:]
 	}
 	if p.health.Evicted > 0 {
 		rc.b.log.Debug("cached blobs were evicted to make room", "blobs", p.health.Evicted, "bytes", freed)
@@ -106,7 +107,8 @@ func countVictims(list []blobState, bytes, files, headroom, maxOptionalSize int6
 		if !isRequired && (bytes+headroom <= 0 || v.isIrreplaceable || v.size > maxOptionalSize) {
 			break
 		}
-		bytes, files = bytes-v.size, files-1
+		bytes -= v.size
+		files--
 	}
 	return n
 }
@@ -125,7 +127,9 @@ func (rc *reconciler) newEvictionPass(ctx context.Context) (*reconcilePass, erro
 	if err != nil {
 		return nil, err
 	}
-	p.synced, p.logTime, p.mayDelete = syncErr == nil, logTime, true
+	p.synced = syncErr == nil
+	p.logTime = logTime
+	p.mayDelete = true
 	if log, ok := rc.b.names.(unappliedLog); ok && !p.synced {
 		if p.unapplied, err = log.UnappliedBlobs(); err != nil {
 			return nil, err

@@ -125,7 +125,7 @@ func TestWriteEvicts(t *testing.T) {
 			names.mu.Unlock()
 			content := bytesOf(9, max(row.size, cachedSize))
 			err := p.blobs.Put(t.Context(), digest.FromBytes(content), int64(len(content)), bytes.NewReader(content))
-			if err != nil && !errors.Is(err, oci.ErrDiskFull) || (err != nil) != row.isRefused {
+			if (err != nil && !errors.Is(err, oci.ErrDiskFull)) || (err != nil) != row.isRefused {
 				t.Errorf("push: %v", err)
 			}
 			wantHeld(t, p, blobs, row.held...)

@@ -48,7 +48,7 @@ func (v *blobState) isSurplus() bool {
 	if v.refState == refCached && v.isPinned {
 		return false
 	}
-	return v.held && (v.refState.isMirrorOnly() && !v.recentlyPushed || v.refState > refOrphaned && !v.isOwner && !v.isSpare)
+	return v.held && ((v.refState.isMirrorOnly() && !v.recentlyPushed) || (v.refState > refOrphaned && !v.isOwner && !v.isSpare))
 }
 
 func containsNode(nodes []ring.Node, id string) bool {
@@ -113,7 +113,8 @@ func (rc *reconciler) fillSizesOfMissingBlobs(batch []blobState) error {
 	var ds []digest.Digest
 	for i := range batch {
 		if v := &batch[i]; v.isOwner && !v.held {
-			missing, ds = append(missing, v), append(ds, v.digest)
+			missing = append(missing, v)
+			ds = append(ds, v.digest)
 		}
 	}
 	if len(ds) == 0 {
@@ -142,11 +143,13 @@ func (rc *reconciler) blobBatches(ctx context.Context, after digest.Digest) iter
 				return
 			}
 			if v.refState != refWanted {
-				if rc.statCopy(&v); !v.held {
+				rc.statCopy(&v)
+				if !v.held {
 					continue
 				}
 			}
-			if batch = append(batch, v); len(batch) < maxHoldingsDigests {
+			batch = append(batch, v)
+			if len(batch) < maxHoldingsDigests {
 				continue
 			}
 			progress.SetDigest(ctx, v.digest)
@@ -225,7 +228,7 @@ func mergeByDigest(held, wanted iter.Seq2[blobState, error]) iter.Seq2[blobState
 			}
 			var v blobState
 			switch {
-			case !wok || hok && h.digest < w.digest:
+			case !wok || (hok && h.digest < w.digest):
 				v = h
 				h, herr, hok = nextHeld()
 			case !hok || w.digest < h.digest:
@@ -233,7 +236,8 @@ func mergeByDigest(held, wanted iter.Seq2[blobState, error]) iter.Seq2[blobState
 				w, werr, wok = nextWanted()
 			default:
 				v = h
-				v.refState, v.lost = w.refState, w.lost
+				v.refState = w.refState
+				v.lost = w.lost
 				h, herr, hok = nextHeld()
 				w, werr, wok = nextWanted()
 			}
@@ -256,7 +260,8 @@ type shortlist[T any] struct {
 }
 
 func (l *shortlist[T]) add(item T) {
-	if l.items = append(l.items, item); len(l.items) >= 2*l.limit {
+	l.items = append(l.items, item)
+	if len(l.items) >= 2*l.limit {
 		l.sorted()
 	}
 }
@@ -265,7 +270,8 @@ func (l *shortlist[T]) add(item T) {
 func (l *shortlist[T]) sorted() []T {
 	slices.SortStableFunc(l.items, l.compare)
 	if len(l.items) > l.limit {
-		l.items, l.truncated = slices.Delete(l.items, l.limit, len(l.items)), true
+		l.items = slices.Delete(l.items, l.limit, len(l.items))
+		l.truncated = true
 	}
 	return l.items
 }

@@ -121,7 +121,8 @@ func (p *reconcilePass) initRepairProgress() (isComplete bool) {
 			p.failures.retainOnly(p.incoming)
 		}
 		arrived, _ := p.receivedRepairBytes()
-		p.repairStart, p.initialBytesToMove = time.Now(), h.BytesToMove-arrived
+		p.repairStart = time.Now()
+		p.initialBytesToMove = h.BytesToMove - arrived
 	})
 	p.report.setRepairingPass(p)
 	return isComplete
@@ -188,7 +189,7 @@ func (p *reconcilePass) rescanAndStartRepairs(ctx context.Context, rank int, aft
 		}
 		for i := range batch {
 			for _, r := range p.planRepairs(&batch[i], decideAction(p.gatherFacts(&batch[i]))) {
-				if r.urgencyRank() < rank || r.urgencyRank() > rank && p.repairs.hasPending(r.urgencyRank()) || p.isAlreadyFetched(r) {
+				if r.urgencyRank() < rank || (r.urgencyRank() > rank && p.repairs.hasPending(r.urgencyRank())) || p.isAlreadyFetched(r) {
 					continue
 				}
 				if err := p.startRepair(ctx, r); err != nil {

@@ -35,7 +35,8 @@ func (n *unsizedNames) Wanted(after digest.Digest, limit int) ([]mesh.Wanted, er
 	for i := range page {
 		page[i].Size = -1
 	}
-	if n.listed.Add(int64(len(page))); len(page) == 0 && n.beforeEnd != nil {
+	n.listed.Add(int64(len(page)))
+	if len(page) == 0 && n.beforeEnd != nil {
 		n.beforeEnd()
 	}
 	return page, err

@@ -67,21 +67,27 @@ func (rc *reconciler) recordCacheGrowth(size int64) {
 // the set of possible keepers in this zone changes. A member that goes down triggers nothing,
 // because it may be back in a minute.
 func (rc *reconciler) watchMembership(ctx context.Context) {
-	membership, up, keepers := "", map[string]bool{}, map[string]bool{}
+	membership := ""
+	up := map[string]bool{}
+	keepers := map[string]bool{}
 	for {
 		changed := rc.b.members.Changed()
 		r := rc.b.members.Ring()
-		wasUp, oldKeepers, due := up, keepers, membership != r.Fingerprint()
-		up, keepers = map[string]bool{}, map[string]bool{}
+		wasUp := up
+		oldKeepers := keepers
+		due := membership != r.Fingerprint()
+		up = map[string]bool{}
+		keepers = map[string]bool{}
 		for _, n := range r.Nodes() {
 			up[n.ID] = !n.Down
-			due = due || up[n.ID] && !wasUp[n.ID]
+			due = due || (up[n.ID] && !wasUp[n.ID])
 			if n.Zone == rc.b.zone && !n.Leaves && !n.Out {
 				keepers[n.ID] = true
 			}
 		}
-		due = due || rc.pins != nil && !maps.Equal(keepers, oldKeepers)
-		if membership = r.Fingerprint(); due && len(up) > 0 {
+		due = due || (rc.pins != nil && !maps.Equal(keepers, oldKeepers))
+		membership = r.Fingerprint()
+		if due && len(up) > 0 {
 			rc.searchRetries.Store(0)
 			rc.wake()
 		}
@@ -165,8 +171,9 @@ func (rc *reconciler) serveWake(w http.ResponseWriter, _ *http.Request) error {
 // wakeRateLimited triggers a pass unless lastWake is less than minWakeInterval ago, and reports
 // whether it did. Each kind of trigger has its own lastWake.
 func (rc *reconciler) wakeRateLimited(lastWake *atomic.Pointer[time.Time]) bool {
-	now, last := time.Now(), lastWake.Load()
-	if last != nil && now.Sub(*last) < minWakeInterval || !lastWake.CompareAndSwap(last, &now) {
+	now := time.Now()
+	last := lastWake.Load()
+	if (last != nil && now.Sub(*last) < minWakeInterval) || !lastWake.CompareAndSwap(last, &now) {
 		return false
 	}
 	rc.wake()

@@ -48,7 +48,7 @@ func TestRequestAfterCopy(t *testing.T) {
 			t.Fatal(err)
 		}
 		resp.Body.Close()
-		if resp.StatusCode != http.StatusOK || path == "/complete" && resp.Close {
+		if resp.StatusCode != http.StatusOK || (path == "/complete" && resp.Close) {
 			t.Errorf("%s: status %d, connection closed: %v", path, resp.StatusCode, resp.Close)
 		}
 	}

@@ -126,7 +126,8 @@ func (c *confirmation) startAndWait(ctx context.Context) error {
 			c.activeLanes.Add(1)
 			c.startLane(ctx, []ring.Node{n}, false)
 		}
-		if extras = nil; isDone {
+		extras = nil
+		if isDone {
 			return err
 		}
 		select {
@@ -161,7 +162,8 @@ func (c *confirmation) claimNodesAndCheckQuorum() (claimed []ring.Node, isDone b
 				return
 			}
 			if scope(n) && c.isUntried(n) && missing(append(expected, n)) < lacking {
-				if claimed = append(claimed, n); c.markSending(n) == copySending {
+				claimed = append(claimed, n)
+				if c.markSending(n) == copySending {
 					expected = append(expected, n)
 				}
 			}
@@ -194,7 +196,7 @@ func (c *confirmation) claimStrandedTargets(hasQuorum bool) (claimed []ring.Node
 	}
 	state := c.transferTo(c.entryLane[0]).state
 	for _, n := range c.entryLane[1:] {
-		if (state == copyFailed || state != copyStored && hasQuorum) && c.transferTo(n).state == copyUntried {
+		if (state == copyFailed || (state != copyStored && hasQuorum)) && c.transferTo(n).state == copyUntried {
 			c.markSending(n)
 			claimed = append(claimed, n)
 		}
@@ -207,7 +209,7 @@ func (c *confirmation) claimStrandedTargets(hasQuorum bool) (claimed []ring.Node
 func (c *confirmation) expectedHolders(scope func(ring.Node) bool) []ring.Node {
 	nodes := []ring.Node{c.self}
 	for _, t := range c.transfers {
-		if t.state == copyStored || t.state == copySending && scope(t.node) {
+		if t.state == copyStored || (t.state == copySending && scope(t.node)) {
 			nodes = append(nodes, t.node)
 		}
 	}

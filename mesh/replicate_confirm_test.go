@@ -66,7 +66,8 @@ func TestPushWaitsForSecondZone(t *testing.T) {
 		next.ServeHTTP(w, r)
 	}))
 	err := c.nodes[0].push(t.Context(), content)
-	if isAnswered.Store(true); err != nil || !c.nodes[2].holds(d) {
+	isAnswered.Store(true)
+	if err != nil || !c.nodes[2].holds(d) {
 		t.Fatalf("answered with %v while zones %q hold the blob", err, c.zonesWith(d))
 	}
 }
@@ -146,7 +147,8 @@ func TestCopiesSpanTwoDomains(t *testing.T) {
 		t.Fatalf("answered with %v while %v hold the blob", err, c.holders(d))
 	}
 	names.want(d, len(content))
-	if spare.reconcile(t); !spare.holds(d) {
+	spare.reconcile(t)
+	if !spare.holds(d) {
 		t.Error("the only copy in a second domain was evicted")
 	}
 	spare.kill()
@@ -165,7 +167,8 @@ func TestReturningZoneKeepsItsCopies(t *testing.T) {
 	}
 	names.want(digest.FromBytes(content), len(content))
 	c.set(far, func(n *ring.Node) { n.Out, n.Weight = true, 0 })
-	if far.reconcile(t); !far.holds(digest.FromBytes(content)) {
+	far.reconcile(t)
+	if !far.holds(digest.FromBytes(content)) {
 		t.Error("the only copy in a second zone was evicted")
 	}
 }

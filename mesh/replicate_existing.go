@@ -54,7 +54,8 @@ func (b *Blobs) blobsWithoutQuorum(ctx context.Context, ds []digest.Digest) []di
 			holders[d] = []ring.Node{self}
 		}
 	}
-	quorum, unconfirmed := r.WriteQuorum(), slices.Clone(ds)
+	quorum := r.WriteQuorum()
+	unconfirmed := slices.Clone(ds)
 	lowerRanks := func(d digest.Digest) []ring.Node { return r.Rank(d)[len(r.Owners(d)):] }
 	for _, listNodes := range []func(digest.Digest) []ring.Node{r.Owners, lowerRanks} {
 		byNode := map[ring.Node][]digest.Digest{}
@@ -105,7 +106,7 @@ func (b *Blobs) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
 	r := b.members.Ring()
 	hasLocalOwner := slices.ContainsFunc(r.Owners(d), func(n ring.Node) bool { return n.Zone == b.zone })
 	isFailing := func(n ring.Node) bool {
-		return n.Zone != b.zone && n.Weight > 0 && b.silentZones.has(n.Zone) || n.Down && (n.Weight > 0 || n.Out || n.Leaves)
+		return (n.Zone != b.zone && n.Weight > 0 && b.silentZones.has(n.Zone)) || (n.Down && (n.Weight > 0 || n.Out || n.Leaves))
 	}
 	if !hasLocalOwner && !slices.ContainsFunc(r.Nodes(), isFailing) {
 		return true
@@ -127,7 +128,7 @@ func (b *Blobs) searchForCopy(ctx context.Context, r *ring.Ring, d digest.Digest
 	var asked []ring.Node
 	for _, group := range [][]ring.Node{localOwners, r.Owners(d), r.Nodes()} {
 		group = slices.DeleteFunc(group, func(n ring.Node) bool { return containsNode(asked, n.ID) })
-		if isHeld, unanswered := b.askPeersForCopy(ctx, group, d); isHeld || isSilenceEnough && unanswered > 0 {
+		if isHeld, unanswered := b.askPeersForCopy(ctx, group, d); isHeld || (isSilenceEnough && unanswered > 0) {
 			return true
 		}
 		asked = append(asked, group...)

@@ -57,11 +57,13 @@ func (b *Blobs) servePutCopy(w http.ResponseWriter, r *http.Request) error {
 	switch _, held := b.local.Touch(d); {
 	case held:
 	case stagedID != "":
-		err, status = b.commitStagedCopy(w, r, staged, d), http.StatusCreated
+		err = b.commitStagedCopy(w, r, staged, d)
+		status = http.StatusCreated
 	case r.ContentLength == 0 && d != d.Algorithm().FromBytes(nil):
 		err = b.answerEmptyOffer(r, d)
 	default:
-		err, status = b.receiveCopy(w, r, d), http.StatusCreated
+		err = b.receiveCopy(w, r, d)
+		status = http.StatusCreated
 	}
 	if errors.Is(err, errDownloadRunning) {
 		w.Header().Set(progressHeader, strconv.FormatInt(b.localProgress(d).At, 10))
@@ -115,7 +117,8 @@ func (b *Blobs) relayCopy(r *http.Request, answer http.Header, d digest.Digest) 
 	}
 	p := b.newPlacement(d, targets, fallbacks)
 	if repair, cause := parseRepairHeader(r); repair {
-		p.limiter, p.cause = b.repairLimiter, cause
+		p.limiter = b.repairLimiter
+		p.cause = cause
 	}
 	answer.Set(relayHeader, joinIDs(targets))
 	p.start(r.Context())

@@ -88,7 +88,8 @@ func (p *placement) isPushWaitingForRemote() bool {
 // copy, heads such a lane in any zone, even if it is no target.
 func (b *Blobs) newPlacement(d digest.Digest, targets, fallbacks []ring.Node, entries ...ring.Node) *placement {
 	p := &placement{b: b, digest: d, cause: CausePush, wanted: len(targets), fallbacks: fallbacks}
-	p.changed, p.transfers = make(chan struct{}, 1), map[string]*copyTransfer{}
+	p.changed = make(chan struct{}, 1)
+	p.transfers = map[string]*copyTransfer{}
 	laneByZone := map[string]int{}
 	others := slices.DeleteFunc(slices.Clone(targets), func(n ring.Node) bool { return containsNode(entries, n.ID) })
 	for _, n := range slices.Concat(entries, others) {
@@ -124,7 +125,8 @@ func (p *placement) isUntried(n ring.Node) bool {
 // recently failed to answer, so that a push does not rely on it. The caller holds p.mu.
 func (p *placement) markSending(n ring.Node) copyState {
 	t := p.transferTo(n)
-	if t.state = copySending; p.b.isUnresponsive(n.ID) {
+	t.state = copySending
+	if p.b.isUnresponsive(n.ID) {
 		t.state = copySlow
 	}
 	return t.state
@@ -248,10 +250,13 @@ func (p *placement) advanceLane(lane []ring.Node, relayed []string, err error, m
 		if t.isWanted {
 			p.copiesMade.Add(1)
 		}
-		t.state, t.isWanted = state, false
+		t.state = state
+		t.isWanted = false
 	}
-	first, rest := p.transferTo(lane[0]), slices.Clone(lane[1:])
-	switch first.state = copyFailed; {
+	first := p.transferTo(lane[0])
+	rest := slices.Clone(lane[1:])
+	first.state = copyFailed
+	switch {
 	case err == nil:
 		count(first, copyStored)
 	case errors.Is(err, linkqueue.ErrBusy):
@@ -293,7 +298,8 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 	if err != nil {
 		return nil, err
 	}
-	created, begun := false, time.Now()
+	created := false
+	begun := time.Now()
 	defer func() { queue.Release(created, time.Since(begun)) }()
 	o.isLowPriority = !p.isPushWaitingForRemote()
 	o.savesRoundTrips = p.needsTwoZones && !o.isLowPriority
@@ -326,7 +332,9 @@ var errConnectionBroke = errors.New("the connection broke")
 // copy, and false if it already had one. relayed lists the nodes to which it relays the copy. If the
 // node is downloading the blob from elsewhere, sendCopy polls until that download ends or stalls.
 func (b *Blobs) sendCopy(ctx context.Context, node string, d digest.Digest, offer copyOffer) (relayed []string, created bool, err error) {
-	progress, deadline, retried := int64(-1), time.Time{}, false
+	progress := int64(-1)
+	deadline := time.Time{}
+	retried := false
 	encoded := b.deltas.progress.read()
 	for {
 		resp, err := b.offerCopyOnce(ctx, node, d, offer)
@@ -391,7 +399,7 @@ func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest,
 		return b.putCopy(ctx, node, d, offer, f, size)
 	}
 	resp, err = b.putCopy(ctx, node, d, offer, nil, 0)
-	if size == 0 || !errors.Is(err, oci.ErrBlobUnknown) && !errors.Is(err, oci.ErrDigestInvalid) {
+	if size == 0 || (!errors.Is(err, oci.ErrBlobUnknown) && !errors.Is(err, oci.ErrDigestInvalid)) {
 		return resp, err
 	}
 	return b.putCopy(ctx, node, d, offer, f, size)

@@ -76,7 +76,8 @@ func TestEntryNode(t *testing.T) {
 	t.Run("it confirms the push, and the owners follow", func(t *testing.T) {
 		s, entry, owners := begin(t, func(*cluster) {})
 		release := holdCopies(t, owners...)
-		if s.confirm(); entry.blobs.Stats().BytesStaged < firstPartSize {
+		s.confirm()
+		if entry.blobs.Stats().BytesStaged < firstPartSize {
 			t.Error("the staged bytes were not used")
 		}
 		s.c.nodes[0].kill()
@@ -106,7 +107,8 @@ func TestEntryNode(t *testing.T) {
 		})
 		// A node that is silent for three seconds is not waited for, which a busy machine may cause.
 		began := time.Now()
-		if s.confirm(); !entry.holds(s.digest) && time.Since(began) < 3*time.Second {
+		s.confirm()
+		if !entry.holds(s.digest) && time.Since(began) < 3*time.Second {
 			t.Error("the push was confirmed in one failure domain")
 		}
 		s.awaitCopies([]*peer{entry})
@@ -132,7 +134,8 @@ func TestEntryNode(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, entry, owners := begin(t, prepare)
-			if s.finish(firstPartSize, append(owners, entry)...); entry.id == usual {
+			s.finish(firstPartSize, append(owners, entry)...)
+			if entry.id == usual {
 				t.Error("no other node was chosen")
 			}
 		})
@@ -146,7 +149,8 @@ func TestUploadIsStagedInSecondZone(t *testing.T) {
 	s := startStagedUpload(t, c)
 	entry, owners := s.awaitEntryNode()
 	release := holdCopies(t, owners...)
-	if s.confirm(); c.zonesWith(s.digest) != "ab" || entry.blobs.Stats().BytesStaged != stagedBlobSize {
+	s.confirm()
+	if c.zonesWith(s.digest) != "ab" || entry.blobs.Stats().BytesStaged != stagedBlobSize {
 		t.Errorf("zones %q hold the blob, with %d staged bytes", c.zonesWith(s.digest), entry.blobs.Stats().BytesStaged)
 	}
 	// The manifest need not wait for the owners either.
@@ -154,7 +158,8 @@ func TestUploadIsStagedInSecondZone(t *testing.T) {
 		t.Error(err)
 	}
 	release()
-	if s.awaitCopies(owners); c.overLines.Load() > stagedBlobSize*11/10 {
+	s.awaitCopies(owners)
+	if c.overLines.Load() > stagedBlobSize*11/10 {
 		t.Errorf("%d bytes crossed the link for a blob of %d", c.overLines.Load(), stagedBlobSize)
 	}
 }

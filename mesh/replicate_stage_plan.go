@@ -31,22 +31,26 @@ func (b *Blobs) planStageChains(d digest.Digest, repo string) (chains []stageCha
 		live, base.algorithm = rankLive(d), d.Algorithm()
 	case len(live) > r.Replicas():
 		// All uploads of this node use one entry node, so none competes with the relayed copies of the last.
-		live, areOwnersKnown = rankLive(digest.FromString(b.id)), false
+		live = rankLive(digest.FromString(b.id))
+		areOwnersKnown = false
 	}
 	owners := live[:min(r.Replicas(), len(live))]
 	add := func(nodes []ring.Node, picksEntry bool) {
 		chain := base
-		if chain.picksEntry = picksEntry; picksEntry {
+		chain.picksEntry = picksEntry
+		if picksEntry {
 			nodes = nodes[:min(len(nodes), maxEntryCandidates)]
 		}
-		if chain.nodes = splitIDs(joinIDs(nodes)); len(nodes) > 0 {
+		chain.nodes = splitIDs(joinIDs(nodes))
+		if len(nodes) > 0 {
 			chain.isRemote = nodes[0].Zone != b.zone
 			chains = append(chains, chain)
 		}
 	}
 
 	self, _ := r.Node(b.id)
-	quorum, holders := r.WriteQuorum(), []ring.Node{self}
+	quorum := r.WriteQuorum()
+	holders := []ring.Node{self}
 	for _, n := range owners {
 		if quorum.Zones > 1 && !b.silentZones.has(n.Zone) && !slices.ContainsFunc(holders, func(h ring.Node) bool { return h.Zone == n.Zone }) {
 			holders = append(holders, n)

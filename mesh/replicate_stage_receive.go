@@ -93,7 +93,8 @@ func (c *stagedCopy) stop(ctx context.Context) (int64, error) {
 		case <-time.After(catchUpIdleTimeout):
 		}
 	}
-	if c.isCut.Store(true); c.body != nil {
+	c.isCut.Store(true)
+	if c.body != nil {
 		_ = c.body.Close()
 	}
 	select {
@@ -192,7 +193,7 @@ func (b *Blobs) serveStageStream(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	store, ok := b.local.(stagingStore)
-	if !ok || chain.digest != "" && (b.local.Has(chain.digest) || b.chains.lookup(chain.digest) != nil) || b.declinesRemoteStream(w.Header(), r, chain) {
+	if !ok || (chain.digest != "" && (b.local.Has(chain.digest) || b.chains.lookup(chain.digest) != nil)) || b.declinesRemoteStream(w.Header(), r, chain) {
 		return oci.ErrUnsupported.Because("this node needs no staged copy")
 	}
 	if err := b.refuseIfDraining(); err != nil {
@@ -253,7 +254,8 @@ func (b *Blobs) receiveStagedCopy(ctx context.Context, chain stageChain, c *stag
 
 // parseStageChain decodes the request of sendStageStream. The chain's nodes are those that follow this one.
 func (b *Blobs) parseStageChain(r *http.Request) (chain stageChain, err error) {
-	query, members := r.URL.Query(), b.members.Ring()
+	query := r.URL.Query()
+	members := b.members.Ring()
 	isOutsider := func(id string) bool {
 		n, isMember := members.Node(id)
 		return !isMember || n.Zone != b.zone || id == b.id

@@ -122,7 +122,8 @@ func TestStagedCopies(t *testing.T) {
 		if _, err := home.blobs.Finish(t.Context(), s.u, -1, nil, s.digest); !errors.Is(err, oci.ErrDigestInvalid) {
 			t.Fatal(err)
 		}
-		if s.awaitDiscarded(); len(c.holders(s.digest)) > 0 {
+		s.awaitDiscarded()
+		if len(c.holders(s.digest)) > 0 {
 			t.Error("the blob was stored")
 		}
 	})
@@ -194,7 +195,8 @@ func TestStagedCopies(t *testing.T) {
 			p.tamperWithStaging(t, http.MethodPatch, func(http.ResponseWriter, *http.Request, http.Handler) { <-release })
 		}
 		began := time.Now()
-		if startStagedUpload(t, c).finish(firstPartSize, second, third); time.Since(began) >= patientStaging.Stall {
+		startStagedUpload(t, c).finish(firstPartSize, second, third)
+		if time.Since(began) >= patientStaging.Stall {
 			t.Error("the push waited for a stream")
 		}
 	})

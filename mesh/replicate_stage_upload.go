@@ -41,7 +41,7 @@ func (u stagedUpload) abort() {
 // streamTo returns the stream from which node may have a staged copy, or nil.
 func (u stagedUpload) streamTo(node string) *stageStream {
 	for _, s := range u.streams {
-		if s.entryNode() == node || !s.chain.picksEntry && slices.Contains(s.chain.nodes, node) {
+		if s.entryNode() == node || (!s.chain.picksEntry && slices.Contains(s.chain.nodes, node)) {
 			return s
 		}
 	}
@@ -68,7 +68,7 @@ func (u stagedUpload) isAheadOfLinks() (isAhead bool) {
 		case !s.chain.isRemote:
 		case s.isDeclined.Load(): // that zone may confirm the push with few bytes
 			return false
-		case s.isOver() || s.entryNode() == "" && !s.isCompared.Load() && time.Since(u.began) > slowReceiverDelay:
+		case s.isOver() || (s.entryNode() == "" && !s.isCompared.Load() && time.Since(u.began) > slowReceiverDelay):
 		case s.isCompared.Load() && s.size.Load() < firstComparedSize:
 			return false
 		case s.size.Load()-s.sent.Load() <= maxStageLag:
@@ -146,7 +146,7 @@ func (t *stagedUploads) finish(key string, d digest.Digest) stagedUpload {
 	u := t.take(key)
 	var usable []*stageStream
 	for _, s := range u.streams {
-		if s.isOver() || s.chain.algorithm != d.Algorithm() || s.chain.picksEntry && s.entryNode() == "" {
+		if s.isOver() || s.chain.algorithm != d.Algorithm() || (s.chain.picksEntry && s.entryNode() == "") {
 			s.abort()
 			continue
 		}

@@ -24,7 +24,8 @@ func TestUploadWaitsForFastestLink(t *testing.T) {
 				s := &stageStream{chain: stageChain{isRemote: state != "local", picksEntry: true}, over: make(chan struct{})}
 				s.grow(2 * maxStageLag)
 				s.receiver.Store("b")
-				switch u.streams = append(u.streams, s); state {
+				u.streams = append(u.streams, s)
+				switch state {
 				case "current":
 					s.sent.Store(maxStageLag)
 				case "catches-up":
@@ -37,7 +38,8 @@ func TestUploadWaitsForFastestLink(t *testing.T) {
 				}
 			}
 			began := time.Now()
-			if u.waitForLinks(t.Context(), minPacedRate); time.Since(began) != want {
+			u.waitForLinks(t.Context(), minPacedRate)
+			if time.Since(began) != want {
 				t.Errorf("%s: waited for %v, want %v", streams, time.Since(began), want)
 			}
 		})

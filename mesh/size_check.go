@@ -76,13 +76,14 @@ func (b *Blobs) verifyLocalSize(ctx context.Context, d digest.Digest, want int64
 		return 0, false
 	}
 	size, held := b.local.Touch(d)
-	if known, ok := b.verifiedSizes.byDigest[d]; !held || size == want || ok && size == known && want != noSize {
+	if known, ok := b.verifiedSizes.byDigest[d]; !held || size == want || (ok && size == known && want != noSize) {
 		return size, held
 	}
 	if disk, ok := b.local.(blobVerifier); !ok || disk.Check(ctx, d) != nil {
 		return 0, false
 	}
-	if size, held = b.local.Touch(d); held { // read the size again: a good copy may have replaced a damaged one
+	size, held = b.local.Touch(d)
+	if held { // read the size again: a good copy may have replaced a damaged one
 		if len(b.verifiedSizes.byDigest) == maxVerifiedSizes {
 			clear(b.verifiedSizes.byDigest)
 		}

@@ -163,7 +163,8 @@ func (p *reconcilePass) countReplication(v *blobState) {
 	case v.lost:
 		h.Lost++
 	case copies < len(owners):
-		if h.Short++; h.Short <= maxRecheckedShort {
+		h.Short++
+		if h.Short <= maxRecheckedShort {
 			h.ShortOnes = append(h.ShortOnes, v.digest)
 		} else {
 			h.ShortOnes = nil
@@ -348,13 +349,15 @@ func (b *Blobs) recheckUnderReplicated(ctx context.Context, h *Health) {
 	if err != nil {
 		return
 	}
-	r, short := b.members.Ring(), []digest.Digest(nil)
+	r := b.members.Ring()
+	short := []digest.Digest(nil)
 	for i, d := range h.ShortOnes {
 		if named[i] && slices.ContainsFunc(r.Owners(d), func(n ring.Node) bool { return !slices.Contains(where.Holders[d], n.ID) }) {
 			short = append(short, d)
 		}
 	}
-	h.ShortOnes, h.Short = short, int64(len(short))
+	h.ShortOnes = short
+	h.Short = int64(len(short))
 }
 
 func (b *Blobs) serveHealth(w http.ResponseWriter, _ *http.Request) error {

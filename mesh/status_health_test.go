@@ -71,7 +71,8 @@ func TestHealth(t *testing.T) {
 	c.setDown(c.nodes[2], true)
 	c.nodes[0].reconcile(t)
 	c.nodes[3].reconcile(t)
-	if sum, _ = c.nodes[3].blobs.MeshHealth(t.Context()); sum.Blobs != 40 {
+	sum, _ = c.nodes[3].blobs.MeshHealth(t.Context())
+	if sum.Blobs != 40 {
 		t.Errorf("sum %+v", sum)
 	}
 }

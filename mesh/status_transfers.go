@@ -134,9 +134,11 @@ func (b *Blobs) collectTransfers(ctx context.Context, nodes []ring.Node) []Trans
 
 // MeshTransfers returns the transfers to all members that answer.
 func (b *Blobs) MeshTransfers(ctx context.Context) Transfers {
-	sum, total := []Transfer{}, 0
+	sum := []Transfer{}
+	total := 0
 	for _, t := range b.collectTransfers(ctx, b.members.Ring().Nodes()) {
-		sum, total = append(sum, t.List...), total+t.Total
+		sum = append(sum, t.List...)
+		total += t.Total
 	}
 	slices.SortFunc(sum, compareByRemainingBytes)
 	return Transfers{List: sum[:min(len(sum), MaxTransfers)], Total: total}

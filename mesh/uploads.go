@@ -246,7 +246,9 @@ func (b *Blobs) forwardUpload(ctx context.Context, method string, h uploadHome, 
 		answer = 0
 	}
 	if body != nil {
-		size, stall, answer = -1, b.timeouts.Stall, 0
+		size = -1
+		stall = b.timeouts.Stall
+		answer = 0
 	}
 	out := newOutgoingBody(body, sendTimeouts{stall: stall, answer: answer, isPeerDown: func() bool { return b.members.Down(h.node) }}, cancel)
 	out.counter = b.setCauseHeader(req.Header, h.node, CausePush)

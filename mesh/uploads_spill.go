@@ -48,7 +48,7 @@ func (b *Blobs) newSpillGuard(ctx context.Context, u oci.Upload, off int64, body
 		return nil
 	}
 	size, err := b.local.Size(ctx, u)
-	if err != nil || off >= 0 && off != size {
+	if err != nil || (off >= 0 && off != size) {
 		return nil
 	}
 	return &spillGuard{b: b, store: store, upload: u, body: body, start: size, size: size, checkedUntil: size + 1} // an empty body never spills
@@ -58,7 +58,8 @@ func (b *Blobs) newSpillGuard(ctx context.Context, u oci.Upload, off int64, body
 func (g *spillGuard) mustSpill(n int64) bool {
 	buffered := min(g.size-g.start, spillCheckSize) // the most bytes that were read, and are not on the disk yet
 	spare, total, err := g.store.SpareRoom()
-	if g.checkedUntil = g.size + n; err != nil || spare-buffered >= n {
+	g.checkedUntil = g.size + n
+	if err != nil || spare-buffered >= n {
 		return false
 	}
 	g.owners = slices.DeleteFunc(g.b.listOtherLiveOwners(digest.FromString(g.upload.ID)), func(node string) bool {
@@ -102,7 +103,7 @@ func (b *Blobs) writeOrSpill(ctx context.Context, u oci.Upload, off int64, r io.
 	g := b.newSpillGuard(ctx, u, off, r)
 	length := oci.ChunkLength(ctx)
 	switch {
-	case g == nil || length >= 0 && !g.mustSpill(length):
+	case g == nil || (length >= 0 && !g.mustSpill(length)):
 		return atHome(ctx, u, off, r)
 	case length < 0:
 		if size, err := atHome(ctx, u, off, g); len(g.owners) == 0 {

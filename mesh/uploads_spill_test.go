@@ -45,7 +45,8 @@ func TestUploadOfUnknownSizeSpills(t *testing.T) {
 		for _, zone := range []string{"a", "b"} {
 			t.Run(name+", to zone "+zone, func(t *testing.T) {
 				c := newCluster(t, option{patience: noTimeouts, disk: func(node int, cfg *disk.Config) {
-					if cfg.SessionWait = noTimeouts.Answer; node == 0 {
+					cfg.SessionWait = noTimeouts.Answer
+					if node == 0 {
 						cfg.Capacity, cfg.Reserve = 6<<20, 0
 					}
 				}}, "-a", zone)

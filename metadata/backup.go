@@ -285,7 +285,7 @@ func (b *backupFile) writeAndVerify(r io.Reader, level uint32) error {
 	}
 	// A level 1 backup lacks the indexes that level 2 requires. Later levels only add records, so
 	// they accept older backups.
-	if backupLevel > level || backupLevel < state.LevelHealing && level >= state.LevelHealing {
+	if backupLevel > level || (backupLevel < state.LevelHealing && level >= state.LevelHealing) {
 		return oci.ErrDenied.Because("the backup was made by %s, but this mesh is at level %d", oci.DescribeLevel(backupLevel), level)
 	}
 	return nil

@@ -22,7 +22,7 @@ func (c *Catalog) LocalBackup(ctx context.Context) (b *Backup, currentAsOf time.
 		return nil, time.Time{}, err
 	}
 	_, markerErr := os.Stat(filepath.Join(c.cfg.Dir, caughtUpFile))
-	if c.Cluster().ID == "" || markerErr != nil && !c.Proven() {
+	if c.Cluster().ID == "" || (markerErr != nil && !c.Proven()) {
 		return nil, time.Time{}, oci.ErrUnavailable.Because("this node reaches no leader, and has not received all metadata yet: back up another node")
 	}
 	// Both times are read before the checkpoint is made, so it contains what they promise.

@@ -145,7 +145,8 @@ func (c *Catalog) checkClockQuorum(ctx context.Context, now time.Time) error {
 			errs = append(errs, err)
 			continue
 		}
-		if agree++; agree > len(voters)/2 {
+		agree++
+		if agree > len(voters)/2 {
 			return nil
 		}
 	}

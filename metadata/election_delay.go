@@ -27,7 +27,8 @@ func (d *electionDelay) shouldWait(term uint64) bool {
 	defer d.mu.Unlock()
 	now := time.Now()
 	if d.term != term || now.Sub(d.lastAttempt) > 4*max(d.electionTimeout, time.Duration(d.roundTimeout.Load())) { // a new term or a long gap starts a new delay
-		d.term, d.firstAttempt = term, now
+		d.term = term
+		d.firstAttempt = now
 	}
 	d.lastAttempt = now
 	return now.Sub(d.firstAttempt) < d.electionTimeout && d.hasPreferredVoter()
@@ -35,7 +36,8 @@ func (d *electionDelay) shouldWait(term uint64) bool {
 
 // hasBetterLeaderCandidate reports whether a live voter has a better leadRank than this node.
 func (c *Catalog) hasBetterLeaderCandidate() bool {
-	members, alive := c.state.Members(), c.cfg.Alive()
+	members := c.state.Members()
+	alive := c.cfg.Alive()
 	voters, _ := c.votersAndNonVoters()
 	e := newVoterPlan(c.state.Cluster(), members, voters)
 	var self Member // outside every zone, until this node has learned of its own membership

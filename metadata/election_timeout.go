@@ -96,7 +96,8 @@ func (c *Catalog) reloadRaftConfig(change func(*raft.ReloadableConfig)) error {
 	defer c.reloadMu.Unlock()
 	old := r.ReloadableConfig()
 	conf := old
-	if change(&conf); conf == old {
+	change(&conf)
+	if conf == old {
 		return nil
 	}
 	return r.ReloadConfig(conf)

@@ -132,7 +132,8 @@ func (c *Catalog) DropUnneeded(ctx context.Context) (links int, err error) {
 	if err := c.forgetDeletions(ctx, at.UnixNano()+1, 0); err != nil {
 		return 0, err
 	}
-	a, expired := state.Ages{Links: at.UnixNano() + 1}, Expired{}
+	a := state.Ages{Links: at.UnixNano() + 1}
+	expired := Expired{}
 	var writeErr error
 	err = c.forEachExpiredBatch(ctx, a, func(page []Candidate) error {
 		writeErr = c.proposeExpiry(ctx, page, expiryPass{ages: a}, &expired)
@@ -195,7 +196,8 @@ func (c *Catalog) PreviewExpiry(ctx context.Context, now time.Time, n int) (due 
 				continue
 			}
 			if found.Digest != counted {
-				later.Bytes, counted = later.Bytes+found.Size, found.Digest
+				later.Bytes += found.Size
+				counted = found.Digest
 			}
 			if expiresAt.After(later.Until) {
 				later.Until = expiresAt
@@ -219,7 +221,8 @@ func (c *Catalog) forEachExpiredBatch(ctx context.Context, a state.Ages, fn func
 		if err = cmp.Or(err, ctx.Err()); err == nil {
 			err = fn(f.Found)
 		}
-		if from = f.Next; from == nil || err != nil {
+		from = f.Next
+		if from == nil || err != nil {
 			return err
 		}
 		progress.SetDigest(ctx, f.Position())

@@ -47,7 +47,8 @@ func (c *Catalog) backfillReferences(ctx context.Context) error {
 			}
 			p.Found = p.Found[n:]
 		}
-		if from = p.Next; from == nil {
+		from = p.Next
+		if from == nil {
 			return c.proposeAmend(ctx, &wire.Amend{Complete: true})
 		}
 	}
@@ -62,7 +63,8 @@ func (c *Catalog) proposeAmend(ctx context.Context, op *wire.Amend) error {
 func amendBatchLen(all []*wire.Amendment) int {
 	size := 0
 	for i, a := range all {
-		if size += len(a.Repo) + 80*(1+len(a.Blobs)); size > maxAmendBytes {
+		size += len(a.Repo) + 80*(1+len(a.Blobs))
+		if size > maxAmendBytes {
 			return max(i, 1)
 		}
 	}

@@ -82,7 +82,7 @@ func TestExpire(t *testing.T) {
 	idle, used := digest.FromString("idle"), digest.FromString("used")
 	known := func(n *testNode, d digest.Digest, want bool) {
 		t.Helper()
-		if _, err := n.Blob(ctx, "r", d); (err == nil) != want || err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
+		if _, err := n.Blob(ctx, "r", d); (err == nil) != want || (err != nil && !errors.Is(err, oci.ErrBlobUnknown)) {
 			t.Errorf("%s at %s: %v", d, n.id, err)
 		}
 	}

@@ -89,7 +89,7 @@ func (c *Catalog) untaggedCutoff(now time.Time, keep time.Duration) int64 {
 // if m is too recent or a rule holds it.
 func (c *Catalog) cutoffIfExpired(p expiryPass, m Candidate) int64 {
 	cutoff := c.untaggedCutoff(p.now, c.untaggedRetention(m.Repo))
-	if m.Since.UnixNano() >= cutoff || p.rules.IsHeld != nil && p.rules.IsHeld(m) {
+	if m.Since.UnixNano() >= cutoff || (p.rules.IsHeld != nil && p.rules.IsHeld(m)) {
 		return 0
 	}
 	return cutoff

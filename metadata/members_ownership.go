@@ -35,8 +35,11 @@ func newStandingCommand(op *wire.Standing) *wire.Command {
 // two or more members keeps one owner, even if all are down. A member without weight may still store
 // blobs pinned in its zone, so it is marked as out if another member of the zone is up to take over.
 func nextOwnershipChange(members []Member, isUp, isDown func(id string) bool, replicas int) (id string, out, ok bool) {
-	owners, weight, totalWeight := 0, uint64(0), uint64(0)
-	zone, zoneOwners := make(map[string]int), make(map[string]int)
+	owners := 0
+	weight := uint64(0)
+	totalWeight := uint64(0)
+	zone := make(map[string]int)
+	zoneOwners := make(map[string]int)
 	for _, m := range members {
 		if m.Out && isUp(m.ID) {
 			return m.ID, false, true
@@ -141,7 +144,8 @@ func (c *Catalog) syncMemberConfigLoop(ctx context.Context) {
 // Config.NoVote and Config.Domain. It omits fields that the mesh's feature level cannot store. It returns nil
 // if nothing differs, or if this node is not a member.
 func (c *Catalog) pendingMemberConfigUpdate() *wire.Standing {
-	members, level := c.state.Members(), c.state.Level()
+	members := c.state.Members()
+	level := c.state.Level()
 	at := slices.IndexFunc(members, func(m Member) bool { return m.ID == c.cfg.ID })
 	if at < 0 {
 		return nil

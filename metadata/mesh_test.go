@@ -423,7 +423,7 @@ func (m *testMesh) alive(from string) []string {
 	defer m.mu.Unlock()
 	var ids []string
 	for _, n := range m.nodes {
-		if n.up && (m.reportsLinks || !m.cut[[2]string{from, n.id}]) || n.id == m.ghost {
+		if (n.up && (m.reportsLinks || !m.cut[[2]string{from, n.id}])) || n.id == m.ghost {
 			ids = append(ids, n.id)
 		}
 	}

@@ -71,7 +71,8 @@ func open(cfg Config, b limits) (*Catalog, error) {
 	c.electionDelay = &electionDelay{electionTimeout: cfg.Timing.Election, hasPreferredVoter: func() bool { return c.startedRaft.Load() != nil && c.hasBetterLeaderCandidate() }}
 	c.readIndexCalls = callBatcher[readIndex]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.requestReadIndex, mayOverlap: c.isRoundCheap}
 	c.leaderChecks = callBatcher[uint64]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.leaderReadIndex, mayOverlap: func() bool { return true }}
-	c.queryStreams.open, c.queryStreams.nextTryAt = map[string]*queryStream{}, map[string]time.Time{}
+	c.queryStreams.open = map[string]*queryStream{}
+	c.queryStreams.nextTryAt = map[string]time.Time{}
 	c.termQueries.of = make(map[string]*callBatcher[uint64])
 	c.streams = newStreamLayer(cfg.ID, cfg.Listener, c.dial)
 	if err := c.startOrGiveUp(); err != nil {
@@ -84,7 +85,8 @@ func open(cfg Config, b limits) (*Catalog, error) {
 // forever. startOrGiveUp then abandons it after stuckTimeout and returns the store's error, so that the
 // process can exit.
 func (c *Catalog) startOrGiveUp() error {
-	result, abandoned := make(chan error), make(chan struct{})
+	result := make(chan error)
+	abandoned := make(chan struct{})
 	go func() {
 		err := c.start()
 		if err != nil {

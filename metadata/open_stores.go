@@ -161,6 +161,7 @@ func (c *Catalog) closeStores() (err error) {
 	if c.logs != nil {
 		err = errors.Join(err, c.logs.Close())
 	}
-	c.state, c.logs = nil, nil
+	c.state = nil
+	c.logs = nil
 	return err
 }

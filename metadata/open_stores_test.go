@@ -145,7 +145,7 @@ func TestGapAfterSnapshot(t *testing.T) {
 			meta, b := latest(t, leader)
 			receive(t, n.dir, meta, b, restored)
 			n.start(nil)
-			if last, err := n.logs.LastIndex(); err != nil || last != 0 && last < meta.Index {
+			if last, err := n.logs.LastIndex(); err != nil || (last != 0 && last < meta.Index) {
 				t.Fatalf("the log ends at %d, the snapshot at %d (%v)", last, meta.Index, err)
 			}
 			for i := range 20 {

@@ -19,7 +19,8 @@ func TestDialBacksOff(t *testing.T) {
 	if isPostponed() || !isPostponed() {
 		t.Error("of two dials after an hour, exactly the second must be postponed")
 	}
-	if alive = []string{"site"}; isPostponed() {
+	alive = []string{"site"}
+	if isPostponed() {
 		t.Error("the dial of a member that is back is postponed")
 	}
 }

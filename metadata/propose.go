@@ -106,14 +106,14 @@ func (c *Catalog) proposeWithRetry(ctx context.Context, cmd *wire.Command) (prop
 		if err == nil {
 			return out, nil
 		}
-		if errors.Is(err, peer.ErrRefused) || !errors.Is(err, errNotLeader) && !errors.Is(err, oci.ErrUnavailable) {
+		if errors.Is(err, peer.ErrRefused) || (!errors.Is(err, errNotLeader) && !errors.Is(err, oci.ErrUnavailable)) {
 			return proposalResult{}, err
 		}
 		if ctx.Err() != nil {
 			return proposalResult{}, oci.ErrUnavailable.Because("no leader accepted the write").Wrap(err)
 		}
 		maybeAppended = maybeAppended || !errors.Is(err, errNotLeader)
-		mayGiveUp := !maybeAppended || c.cfg.IsStopping != nil && c.cfg.IsStopping()
+		mayGiveUp := !maybeAppended || (c.cfg.IsStopping != nil && c.cfg.IsStopping())
 		if mayGiveUp && c.leader() == "" && c.isElectionOverdue() {
 			return proposalResult{}, oci.ErrUnavailable.Because("no leader is reachable").Wrap(err)
 		}

@@ -29,7 +29,8 @@ const (
 func limitBatchSize(entries []*raft.Log) []*raft.Log {
 	size := 0
 	for i, l := range entries {
-		if size += len(l.Data); size > maxBatchBytes && i > 0 {
+		size += len(l.Data)
+		if size > maxBatchBytes && i > 0 {
 			return entries[:i]
 		}
 	}
@@ -91,7 +92,8 @@ func (t *transport) extendBatch(id raft.ServerID, term uint64, batch []*raft.Log
 		if !ok {
 			break
 		}
-		if room -= encodedSize(next); room >= 0 {
+		room -= encodedSize(next)
+		if room >= 0 {
 			extended = append(extended, next)
 		}
 	}

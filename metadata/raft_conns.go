@@ -142,7 +142,8 @@ func (s *streamLayer) track(conn net.Conn, inbound bool, to string) (net.Conn, e
 // SetDeadline implements net.Conn. Raft calls it at the start of each outbound RPC, and never on
 // inbound connections.
 func (st *raftConn) SetDeadline(t time.Time) error {
-	st.deadline, st.sent = t, 0
+	st.deadline = t
+	st.sent = 0
 	st.lastProgress.Store(time.Now().UnixNano())
 	return st.Conn.SetDeadline(t)
 }

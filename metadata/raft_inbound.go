@@ -93,7 +93,7 @@ func (c *Catalog) rejectDivergentAppend(rpc raft.RPC, a *raft.AppendEntriesReque
 		return true
 	case index > 0:
 		err = state.Overwritten(a.Term, "the leader has another entry %d of term %d", index, term)
-	case a.PrevLogEntry == 0 && len(a.Entries) > 0 && (first > 1 || first == 0 && a.LeaderCommitIndex < c.lastDispatchedCommand()):
+	case a.PrevLogEntry == 0 && len(a.Entries) > 0 && (first > 1 || (first == 0 && a.LeaderCommitIndex < c.lastDispatchedCommand())):
 		// The leader searched its whole log and found no entry in common with this node. Raft would
 		// reject these entries forever, or start a log that ends before the state.
 		err = state.Overwritten(a.Term, "the leader begins at entry 1, and entry %d was applied", c.lastDispatchedCommand())
@@ -172,7 +172,7 @@ func (c *Catalog) checkSnapshotCoversApplied(end state.Position) error {
 	if term == 0 {
 		term = c.state.Last().Term
 	}
-	if end.Index > dispatched || end.Index == dispatched && end.Term == term {
+	if end.Index > dispatched || (end.Index == dispatched && end.Term == term) {
 		return nil
 	}
 	leader, err := c.logs.GetUint64([]byte(raftstore.TermKey))

@@ -42,7 +42,7 @@ func toSlogLevel(l hclog.Level) slog.Level {
 
 func (l raftLogger) Log(lv hclog.Level, msg string, args ...any) {
 	ctx := context.Background()
-	if !l.log.Enabled(ctx, toSlogLevel(lv)) || lv == hclog.Error && !l.limit.Allow(msg) {
+	if !l.log.Enabled(ctx, toSlogLevel(lv)) || (lv == hclog.Error && !l.limit.Allow(msg)) {
 		return
 	}
 	plain := make([]any, len(args))

@@ -109,7 +109,7 @@ func TestSnapshotToFollower(t *testing.T) {
 	for i := range 50 {
 		must(t, n.pull("r", fmt.Sprint(i), i))
 	}
-	if first, err := n.logs.FirstIndex(); err != nil || first != 0 && first < 40 {
+	if first, err := n.logs.FirstIndex(); err != nil || (first != 0 && first < 40) {
 		t.Errorf("it got the log from %d on (%v)", first, err)
 	}
 	must(t, n.push("r", "after", 1001))

@@ -44,7 +44,8 @@ type transport struct {
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if args.PrevLogEntry == 0 && args.LeaderCommitIndex == 0 && len(args.Entries) == 0 { // Raft's own test for a heartbeat
 		if t.heartbeats.canSkip(id, args.Term) {
-			resp.Term, resp.Success = args.Term, true
+			resp.Term = args.Term
+			resp.Success = true
 			return nil
 		}
 		begun := time.Now()
@@ -62,7 +63,8 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	args.Entries = t.extendBatch(id, args.Term, batch) // Raft resumes after the last entry left in args
 	t.attachPrevEntryTime(args)
 	for {
-		next, begun := t.nextHeartbeat(id), time.Now()
+		next := t.nextHeartbeat(id)
+		begun := time.Now()
 		err := t.NetworkTransport.AppendEntries(id, target, args, resp)
 		if err == nil && resp.Success {
 			t.acks.record(id, args)

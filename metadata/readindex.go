@@ -58,7 +58,8 @@ func (c *Catalog) catchUpOrFailFast(ctx context.Context, timeout time.Duration) 
 	}
 	if ctx.Err() == nil {
 		c.readState.Lock()
-		c.readState.retryAfter, c.readState.lastErr = time.Now().Add(c.cfg.Timing.Proof), err
+		c.readState.retryAfter = time.Now().Add(c.cfg.Timing.Proof)
+		c.readState.lastErr = err
 		c.readState.Unlock()
 	}
 	return unconfirmedReadError(err)
@@ -205,7 +206,8 @@ func (c *Catalog) recordCaughtUp(r readIndex) {
 	c.readState.Lock()
 	defer c.readState.Unlock()
 	if r.began.After(c.readState.lastConfirmed) {
-		c.readState.lastConfirmed, c.readState.lastRoundTime = r.began, time.Since(r.began)
+		c.readState.lastConfirmed = r.began
+		c.readState.lastRoundTime = time.Since(r.began)
 	}
 	c.readState.retryAfter = time.Time{}
 }
@@ -399,7 +401,8 @@ func (c *Catalog) confirmTermWithQuorum(ctx context.Context, term uint64, voters
 		case a.term > term:
 			return errNotLeader
 		case a.term == term:
-			if missing--; missing == 0 {
+			missing--
+			if missing == 0 {
 				return nil
 			}
 		default: // the voter is in an earlier term, which neither confirms nor refutes

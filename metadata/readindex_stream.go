@@ -77,7 +77,8 @@ func (q *queryStreams) set(id string, s *queryStream) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	delete(q.nextTryAt, id)
-	if q.open[id] = s; s == nil {
+	q.open[id] = s
+	if s == nil {
 		delete(q.open, id)
 	}
 }
@@ -154,7 +155,8 @@ func (s *queryStream) deliverAnswers() {
 		if _, err := io.ReadFull(r, header[:]); err != nil {
 			return
 		}
-		id, a := binary.BigEndian.Uint64(header[:]), queryAnswer{value: binary.BigEndian.Uint64(header[8:])}
+		id := binary.BigEndian.Uint64(header[:])
+		a := queryAnswer{value: binary.BigEndian.Uint64(header[8:])}
 		if size := binary.BigEndian.Uint16(header[16:]); size > 0 {
 			encoded := make([]byte, size)
 			if _, err := io.ReadFull(r, encoded); err != nil {
@@ -335,7 +337,8 @@ func (c *Catalog) answerQueries(ctx context.Context, conn io.ReadWriter, asker s
 func encodeAnswer(id, value uint64, err error) []byte {
 	var encoded []byte
 	if err != nil {
-		if encoded = oci.EncodeError(err); len(encoded) > maxAnswerErrorSize {
+		encoded = oci.EncodeError(err)
+		if len(encoded) > maxAnswerErrorSize {
 			encoded = oci.EncodeError(oci.ErrUnavailable)
 		}
 	}

@@ -33,7 +33,8 @@ func (n *testNode) awaitQueryStream(leader *testNode) (s *queryStream) {
 	n.mesh.t.Helper()
 	eventually(n.mesh.t, "a query stream", func() error {
 		err := n.Sync(context.Background())
-		if s = n.queryStreams.get(leader.id); s == nil {
+		s = n.queryStreams.get(leader.id)
+		if s == nil {
 			return errors.Join(errStreamClosed, err)
 		}
 		return nil
@@ -138,7 +139,8 @@ func TestAskerCountsAsVoter(t *testing.T) {
 	})
 	nonVoter.awaitQueryStream(leader)
 	before := leader.lastQuorumCheck()
-	if must(t, nonVoter.pull("r", "x", image)); leader.lastQuorumCheck() == before {
+	must(t, nonVoter.pull("r", "x", image))
+	if leader.lastQuorumCheck() == before {
 		t.Error("a non-voter's read was confirmed without the voters")
 	}
 

@@ -209,7 +209,7 @@ func (c *Catalog) replayInMemory(voters []string) error {
 		return err
 	}
 	have := c.state.Last()
-	if term := c.logs.TermAt(have.Index); isBehindSnapshot || term != 0 && term != have.Term {
+	if term := c.logs.TermAt(have.Index); isBehindSnapshot || (term != 0 && term != have.Term) {
 		return errors.New("the raft log does not continue the state")
 	}
 	if !slices.Equal(voters, []string{c.cfg.ID}) {

@@ -299,7 +299,8 @@ func (r *recovery) finish() error {
 	if err := r.close(); err != nil {
 		return err
 	}
-	r.state, r.logs = nil, nil
+	r.state = nil
+	r.logs = nil
 	if err := os.Remove(filepath.Join(r.cfg.Dir, recoveringFile)); err != nil {
 		return err
 	}

@@ -59,7 +59,8 @@ func (c *Catalog) scheduleResync(u *state.Unfit, voters []string) error {
 		known = c.state.Shown()
 	}
 	if known != nil {
-		r.Cluster, r.Members = known.Cluster, known.Members
+		r.Cluster = known.Cluster
+		r.Members = known.Members
 	}
 	err := error(nil)
 	if r.Floor == (state.Position{}) {
@@ -173,7 +174,8 @@ func (c *Catalog) RenewAmong(mesh Cluster, members []Member) error {
 		return nil
 	}
 	r := *old
-	r.Cluster, r.Members = mesh, members
+	r.Cluster = mesh
+	r.Members = members
 	if err := r.write(c.cfg.Dir); err != nil {
 		return fmt.Errorf("write %s: %w", resyncFile, err)
 	}

@@ -183,8 +183,10 @@ func (r *callBatcher[T]) loop(ctx context.Context) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for r.next != nil {
-		call, began := r.next, time.Now()
-		r.next, r.lastStart = nil, began
+		call := r.next
+		began := time.Now()
+		r.next = nil
+		r.lastStart = began
 		r.mu.Unlock()
 		limited, cancel := context.WithTimeout(ctx, r.timeout())
 		call.val, call.err = r.run(limited)

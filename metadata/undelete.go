@@ -98,7 +98,8 @@ func (c *Catalog) forgetDeletions(ctx context.Context, contentBefore, tagsBefore
 				return err
 			}
 		}
-		if from = next; from == nil {
+		from = next
+		if from == nil {
 			return nil
 		}
 	}
@@ -113,7 +114,8 @@ func (c *Catalog) AddDeleted(l Leftover) (Leftover, error) {
 	}
 	err = c.ViewTags(func(view *TagView) error {
 		size, latest, err := view.SumDeleted()
-		if l.Bytes += size; !latest.IsZero() && l.Bytes > 0 && latest.Add(keep).After(l.Until) {
+		l.Bytes += size
+		if !latest.IsZero() && l.Bytes > 0 && latest.Add(keep).After(l.Until) {
 			l.Until = latest.Add(keep)
 		}
 		return err

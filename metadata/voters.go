@@ -38,7 +38,7 @@ func nextVoterChange(voters, picked []string, alive map[string]bool, ready func(
 			return voterChange{id, false}, true
 		}
 	}
-	if len(promotable) > 1 || len(promotable) == 1 && (len(voters)%2 == 0 || len(toDemote) > 0) {
+	if len(promotable) > 1 || (len(promotable) == 1 && (len(voters)%2 == 0 || len(toDemote) > 0)) {
 		return voterChange{promotable[0], true}, true
 	}
 	if len(toPromote) == 0 && len(toDemote) > 0 {
@@ -91,7 +91,8 @@ func (t *reconcileState) updateLiveness(members []Member, alive, voters []string
 			s.alive = slices.Contains(voters, m.ID)
 		}
 		if gossipAlive := slices.Contains(alive, m.ID); !known || gossipAlive != s.gossipAlive {
-			s.gossipAlive, s.since = gossipAlive, now
+			s.gossipAlive = gossipAlive
+			s.since = now
 		}
 		switch {
 		case s.gossipAlive && !s.alive && now.Sub(s.since) >= stablePeriod<<max(0, min(s.flaps, maxFlapPenalty)-1):
@@ -176,7 +177,8 @@ func (c *Catalog) reconcileMembership(ctx context.Context, t *reconcileState) (c
 	if !c.isCaughtUpLeader() {
 		return false, nil
 	}
-	members, alive := c.state.Members(), c.writableMembers()
+	members := c.state.Members()
+	alive := c.writableMembers()
 	voters, nonVoters := c.votersAndNonVoters()
 	for _, m := range members {
 		if slices.Contains(alive, m.ID) && !slices.Contains(voters, m.ID) && !slices.Contains(nonVoters, m.ID) {
@@ -238,7 +240,7 @@ func (c *Catalog) reconcileVoters(ctx context.Context, t *reconcileState, member
 		})
 	}
 	switch {
-	case !ok || !next.promote && next.id == c.cfg.ID: // the leader is demoted only by its successor
+	case !ok || (!next.promote && next.id == c.cfg.ID): // the leader is demoted only by its successor
 		return false, nil
 	case next.promote:
 		t.promoted = next.id

@@ -49,7 +49,9 @@ func newVoterPlan(cluster Cluster, members []Member, voters []string) voterPlan 
 		e.members = members
 	}
 	e.hasWeights = slices.ContainsFunc(e.members, func(m Member) bool { return m.Weight > 0 })
-	size, votes, leader := make(map[string]int), make(map[string]int), ""
+	size := make(map[string]int)
+	votes := make(map[string]int)
+	leader := ""
 	weighted := slices.DeleteFunc(slices.Clone(e.members), e.isLastResort)
 	for i, m := range weighted {
 		if m.Domain == "" || !slices.ContainsFunc(weighted[:i], m.SharesDomain) {
@@ -74,7 +76,8 @@ func newVoterPlan(cluster Cluster, members []Member, voters []string) voterPlan 
 	}
 	e.preferredZones = e.largeZones
 	if size[cluster.MainZone] > 0 && cluster.MainZone != "" {
-		e.mainZone, e.preferredZones = cluster.MainZone, map[string]bool{cluster.MainZone: true}
+		e.mainZone = cluster.MainZone
+		e.preferredZones = map[string]bool{cluster.MainZone: true}
 	}
 	return e
 }
@@ -87,7 +90,7 @@ func (e voterPlan) allocateVotes(zones []string, size map[string]int, weighted i
 		return e
 	}
 	large := slices.DeleteFunc(slices.Clone(zones), func(z string) bool { return 2*size[z] <= size[zones[0]] })
-	spread := len(large) > 2 || len(zones) > 2 && size[zones[0]] == size[zones[1]]
+	spread := len(large) > 2 || (len(zones) > 2 && size[zones[0]] == size[zones[1]])
 	if !spread {
 		large = zones[:1]
 	}
@@ -111,17 +114,22 @@ func (e voterPlan) allocateVotes(zones []string, size map[string]int, weighted i
 // if they fit with at most two failure domains per zone, and otherwise three. At least three zones must be
 // eligible. If only two of them have members with weight, one member of another zone votes as the witness.
 func (e voterPlan) spreadOverZones(size map[string]int) voterPlan {
-	seats, largest := btoi(len(size) < 3), 0
+	seats := btoi(len(size) < 3)
+	largest := 0
 	for _, domains := range size {
-		seats, largest = seats+min(2, domains), max(largest, domains)
+		seats += min(2, domains)
+		largest = max(largest, domains)
 	}
 	e.largeZones = make(map[string]bool)
 	for zone, domains := range size {
 		e.largeZones[zone] = 2*domains > largest
 	}
-	e.survivesZone, e.totalVoters, e.maxPerZone = true, 3, 1
+	e.survivesZone = true
+	e.totalVoters = 3
+	e.maxPerZone = 1
 	if seats >= 5 {
-		e.totalVoters, e.maxPerZone = 5, 2
+		e.totalVoters = 5
+		e.maxPerZone = 2
 	}
 	return e
 }
@@ -161,7 +169,8 @@ func pickVoters(cluster Cluster, members []Member, alive map[string]bool, voters
 	e := newVoterPlan(cluster, members, voters)
 	picked := e.pick(alive, voters)
 	if e.survivesZone && !quorumSurvivesAnyZone(picked, alive) { // with members down, three voters may still survive a zone where five do not
-		e.totalVoters, e.maxPerZone = 3, 1
+		e.totalVoters = 3
+		e.maxPerZone = 1
 		if fewer := e.pick(alive, voters); quorumSurvivesAnyZone(fewer, alive) {
 			picked = fewer
 		}
@@ -217,7 +226,8 @@ func countMembers(members []Member, match func(Member) bool) (n int) {
 
 // isBetterVoter reports whether a should be picked before b, given the members already picked.
 func (e voterPlan) isBetterVoter(a, b Member, picked []Member, voters []string) bool {
-	x, y := e.voterCosts(a, picked, voters), e.voterCosts(b, picked, voters)
+	x := e.voterCosts(a, picked, voters)
+	y := e.voterCosts(b, picked, voters)
 	return cmp.Or(slices.Compare(x[:], y[:]), cmp.Compare(a.ID, b.ID)) < 0
 }
 
@@ -236,7 +246,7 @@ func (e voterPlan) voterCosts(m Member, picked []Member, voters []string) [9]int
 		btoi(isZoneFull),
 		// The main zone gets the leader and, unless voters are spread, a quorum, even on one machine:
 		// the operator may be about to stop the other zone.
-		btoi(isOutsideMain && (votesIn(e.mainZone) == 0 || e.maxPerZone == e.totalVoters && 2*votesIn(e.mainZone) < e.totalVoters)),
+		btoi(isOutsideMain && (votesIn(e.mainZone) == 0 || (e.maxPerZone == e.totalVoters && 2*votesIn(e.mainZone) < e.totalVoters))),
 		countMembers(picked, m.SharesDomain),
 		btoi(isOutsideMain),
 		btoi(!e.largeZones[m.Zone]),
@@ -258,7 +268,8 @@ func (c *Catalog) VotesInPlace() bool {
 	for _, id := range c.cfg.Alive() {
 		alive[id] = true
 	}
-	cluster, members := c.state.Cluster(), c.state.Members()
+	cluster := c.state.Cluster()
+	members := c.state.Members()
 	picked := pickVoters(cluster, members, alive, voters)
 	return len(picked) == len(voters) && len(without(picked, voters)) == 0 &&
 		len(leaderCandidates(cluster, members, picked, voters, func(id string) bool { return alive[id] })) == 0

@@ -45,7 +45,7 @@ func (e releasedPlan) allocateVotes(zones []string, size map[string]int) release
 		return e
 	}
 	large := slices.DeleteFunc(slices.Clone(zones), func(z string) bool { return 2*size[z] <= size[zones[0]] })
-	spread := len(large) > 2 || len(zones) > 2 && size[zones[0]] == size[zones[1]]
+	spread := len(large) > 2 || (len(zones) > 2 && size[zones[0]] == size[zones[1]])
 	if !spread {
 		large = zones[:1]
 	}

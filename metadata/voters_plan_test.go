@@ -100,7 +100,7 @@ func TestElectorateHolds(t *testing.T) {
 			alive[voters[0]] = true // it leads
 		}
 		picked := pickVoters(Cluster{}, members, alive, voters)
-		if len(picked)%2 == 0 && len(picked) > 0 || len(picked) > 5 {
+		if (len(picked)%2 == 0 && len(picked) > 0) || len(picked) > 5 {
 			t.Fatalf("%d voters", len(picked))
 		}
 		votes := make(map[string]int)

@@ -189,7 +189,8 @@ func TestVotesSettleSafely(t *testing.T) {
 		allUp := maps.Clone(v.alive)
 		for range 3 {
 			v.cluster = Cluster{SurviveZone: r.IntN(2) == 0, MainZone: []string{"", "a", "b"}[r.IntN(3)]}
-			if v.stopSome(r); v.hasQuorum() {
+			v.stopSome(r)
+			if v.hasQuorum() {
 				v.settle(t)
 			}
 			v.alive = maps.Clone(allUp)

@@ -116,7 +116,8 @@ func (r *reachRanking) observe(reach map[string]int, now time.Time) {
 		h.worse = r.updateOutages(h.worse, count < reach[r.self], now)
 		history[id] = h
 	}
-	r.reach, r.history = reach, history
+	r.reach = reach
+	r.history = history
 }
 
 // observeSlowMembers records which members are slow now. Followers call it too: if leading is what makes a
@@ -128,7 +129,8 @@ func (r *reachRanking) observeSlowMembers(slow []string, now time.Time) {
 			slowness[id] = h
 		}
 	}
-	r.slow, r.slowness = slow, slowness
+	r.slow = slow
+	r.slowness = slowness
 }
 
 // updateOutages returns h after one more observation. It forgets outages that were long ago.
@@ -151,7 +153,7 @@ func (r *reachRanking) updateOutages(h outageHistory, isOut bool, now time.Time)
 func (r *reachRanking) isOnProbation(id string, now time.Time) bool {
 	isRecent := func(h outageHistory) bool { return h.count > 0 && now.Sub(h.lastAt) < r.returnDelay(h.count) }
 	count, isKnown := r.reach[id]
-	return isKnown && count == 0 || isRecent(r.history[id].worse) || isRecent(r.slowness[id])
+	return (isKnown && count == 0) || isRecent(r.history[id].worse) || isRecent(r.slowness[id])
 }
 
 // returnDelay returns how long a voter must be as good as the leader after so many outages.
@@ -182,6 +184,6 @@ func (r *reachRanking) chooseSuccessors(members []Member, eligible, planned []st
 	}
 	isSlow := hasHeld(r.slowness[r.self].since)
 	return keep(eligible, func(id string) bool {
-		return !r.isOnProbation(id, now) && (slices.Contains(planned, id) || isSlow && !isOlder(id, state.LevelLifecycle))
+		return !r.isOnProbation(id, now) && (slices.Contains(planned, id) || (isSlow && !isOlder(id, state.LevelLifecycle)))
 	})
 }

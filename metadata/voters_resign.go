@@ -48,7 +48,8 @@ func (c *Catalog) serveResign(_ context.Context, body []byte) (any, error) {
 	}
 	c.resignMu.Lock()
 	defer c.resignMu.Unlock()
-	members, now := c.state.Members(), time.Now()
+	members := c.state.Members()
+	now := time.Now()
 	if c.leader() != c.cfg.ID || !isMember(members, in.ID) {
 		return nil, oci.ErrUnavailable.Because("this node is not the leader of that member")
 	}

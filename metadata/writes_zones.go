@@ -179,7 +179,8 @@ func (a *logAcks) record(id raft.ServerID, req *raft.AppendEntriesRequest) {
 	case req.Term < a.term:
 		return
 	case req.Term > a.term:
-		a.term, a.last = req.Term, make(map[string]uint64)
+		a.term = req.Term
+		a.last = make(map[string]uint64)
 	}
 	a.last[string(id)] = req.PrevLogEntry + uint64(len(req.Entries))
 	if a.changed != nil {

@@ -156,7 +156,8 @@ func (n *Node) watchAddress(ctx context.Context) {
 		case last.isGuess && slices.ContainsFunc(current, net.ParseIP(last.from).Equal):
 			change.to = last.from
 		case !hasChosen:
-			change.to, change.isGuess = firstGlobalUnicast(current, before), true
+			change.to = firstGlobalUnicast(current, before)
+			change.isGuess = true
 		}
 		if change.to != "" && change.to != host {
 			n.fail(change)

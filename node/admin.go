@@ -75,7 +75,8 @@ func (n *Node) Garbage(ctx context.Context, limit int) (g Garbage, err error) {
 	if err != nil {
 		return g, err
 	}
-	g.LaterBytes, g.LaterAfter = later.Bytes, later.Until
+	g.LaterBytes = later.Bytes
+	g.LaterAfter = later.Until
 	g.IdleUploadBytes = n.sumIdleUploadBytes(ctx)
 	g.Entries = []GarbageEntry{}
 	for _, c := range names {
@@ -91,14 +92,16 @@ func (n *Node) Garbage(ctx context.Context, limit int) (g Garbage, err error) {
 			g.Silent = append(g.Silent, m.Name)
 		}
 		if len(copies) > mesh.MaxCandidates {
-			copies, g.More = copies[:mesh.MaxCandidates], true
+			copies = copies[:mesh.MaxCandidates]
+			g.More = true
 		}
 		for _, c := range copies {
 			g.Entries = append(g.Entries, GarbageEntry{Kind: "bytes", Where: m.Name, Digest: c.Digest, Size: c.Size, Since: c.Used, Why: c.Why})
 		}
 	}
 	if len(g.Entries) > limit {
-		g.Entries, g.More = g.Entries[:limit], true
+		g.Entries = g.Entries[:limit]
+		g.More = true
 	}
 	return g, nil
 }

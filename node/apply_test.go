@@ -89,7 +89,8 @@ func TestApplyFile(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		if resp.Body.Close(); resp.StatusCode == http.StatusOK {
+		resp.Body.Close()
+		if resp.StatusCode == http.StatusOK {
 			t.Fatal("the mesh was open")
 		}
 		return n.Ready()
@@ -127,7 +128,8 @@ func TestApplyFile(t *testing.T) {
 	// The second node gets the bad file too, and restarts while the only voter is down.
 	c.nodes[1].Stop()
 	n.Stop()
-	if cfg.Zone, cfg.Apply = "B", ""; !strings.Contains(fmt.Sprint(cfg.CheckFiles()), "only in case from the zone b") {
+	cfg.Zone, cfg.Apply = "B", ""
+	if !strings.Contains(fmt.Sprint(cfg.CheckFiles()), "only in case from the zone b") {
 		t.Errorf("a misspelt zone: %v", cfg.CheckFiles())
 	}
 	c.cfgs[1].Apply, c.cfgs[1].aloneTimeout = path, 1

@@ -51,7 +51,7 @@ func (c *cluster) placed(nodes []int, images map[string]image, exact bool) func(
 			for d := range img.blobs {
 				owners, holders := c.owners(nodes[0], d), c.holders(d, nodes)
 				lacking := slices.ContainsFunc(owners, func(i int) bool { return !slices.Contains(holders, i) })
-				if lacking || exact && len(holders) > len(owners) {
+				if lacking || (exact && len(holders) > len(owners)) {
 					return fmt.Errorf("%s is held by %v and owned by %v", d, holders, owners)
 				}
 			}
@@ -305,7 +305,7 @@ func TestRebalance(t *testing.T) {
 		c.cfgs[2].Weight = weight
 		c.restart(2)
 		settled(weight)
-		if n := held(2); weight > 0 && n <= before || weight == 0 && n > 0 {
+		if n := held(2); (weight > 0 && n <= before) || (weight == 0 && n > 0) {
 			t.Errorf("with weight %d it holds %d copies, before %d", weight, n, before)
 		}
 	}

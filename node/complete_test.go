@@ -75,7 +75,8 @@ func TestTagWaitsForTheSecondZone(t *testing.T) {
 		if err := os.Remove(c.blobFile(1, img.largestBlob())); err != nil {
 			t.Fatal(err)
 		}
-		if setTag(img); !c.nodes[1].disk.Has(img.largestBlob()) {
+		setTag(img)
+		if !c.nodes[1].disk.Has(img.largestBlob()) {
 			t.Errorf("%s: the tag was confirmed with a layer in one zone", name)
 		}
 	}
@@ -280,7 +281,8 @@ func TestSyncRunsAgainAfterALossDuringItsRun(t *testing.T) {
 		return err
 	})
 	err := c.nodes[0].mirror.OnLoss(t.Context(), []string{repo})
-	if close(release); err != nil {
+	close(release)
+	if err != nil {
 		t.Fatal(err)
 	}
 	if status := c.synced(0, repo); status.State != SyncCurrent || !status.Began.After(first.Began) {

@@ -304,7 +304,8 @@ func (c *Config) normalizeStrings() {
 // comma.
 func trimEntries(list []string) (out []string) {
 	for _, entry := range list {
-		if entry = strings.TrimSpace(entry); entry != "" {
+		entry = strings.TrimSpace(entry)
+		if entry != "" {
 			out = append(out, entry)
 		}
 	}
@@ -324,7 +325,7 @@ func (c Config) validate() error {
 	if c.FailureDomain != "" && !domainPattern.MatchString(c.FailureDomain) {
 		bad("--failure-domain %q: use letters, digits, dots, dashes and underscores, at most 128", c.FailureDomain)
 	}
-	if id, zone, hasZone := strings.Cut(c.Recover, "@"); c.Recover != "" && (!namePattern.MatchString(id) || hasZone && !namePattern.MatchString(zone)) {
+	if id, zone, hasZone := strings.Cut(c.Recover, "@"); c.Recover != "" && (!namePattern.MatchString(id) || (hasZone && !namePattern.MatchString(zone))) {
 		bad("--recover %q: must be ID or ID@ZONE, each of at most 63 letters, digits, dots, dashes and underscores", c.Recover)
 	}
 	if c.Recover != "" && !c.Managed {
@@ -428,7 +429,7 @@ func (c *Config) parseSizes() error {
 		{"zone-rate", c.ZoneRate, "2MiB, at least 16KiB; or 0 for no limit", 16 << 10, true, &c.sizes.zoneRate},
 	} {
 		s, err := parseSizeOrPercent(rate.text)
-		if err != nil || s.percent > 0 || s.bytes < rate.least && (s.bytes > 0 || !rate.none) {
+		if err != nil || s.percent > 0 || (s.bytes < rate.least && (s.bytes > 0 || !rate.none)) {
 			errs = append(errs, fmt.Errorf("--%s %q: must be bytes per second, such as %s", rate.flag, rate.text, rate.want))
 		}
 		*rate.to = s.bytes

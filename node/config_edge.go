@@ -23,7 +23,7 @@ func (c Config) validateEdge() error {
 	}
 	var errs []error
 	u, err := url.Parse(c.EdgeOf)
-	if err != nil || u.Host == "" || u.Scheme != "https" && u.Scheme != "http" || u.User != nil || strings.ContainsAny(c.EdgeOf, "?#") {
+	if err != nil || u.Host == "" || (u.Scheme != "https" && u.Scheme != "http") || u.User != nil || strings.ContainsAny(c.EdgeOf, "?#") {
 		// The value is not quoted, because it may hold a token.
 		errs = append(errs, errors.New("--edge-of: must be the centre's URL, such as https://registry.example, without a password or a query"))
 	}

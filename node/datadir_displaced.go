@@ -86,13 +86,14 @@ func (n *Node) markForProbe(id string) { n.probeDue.Store(id, true) }
 // other zones, in rotation, as remoteProbes allows. Members marked by markForProbe count as missing, and
 // their marks are cleared.
 func (n *Node) membersToProbe(round int, remoteProbes *backoff.Schedule) (targets []metadata.Member) {
-	alive, members := n.members.Alive(), n.catalog.Members()
+	alive := n.members.Alive()
+	members := n.catalog.Members()
 	var remote []string
 	for _, m := range members {
 		_, doubted := n.probeDue.LoadAndDelete(m.ID)
 		_, replaced := n.takeovers.Load(m.ID)
 		switch {
-		case m.ID == n.id() || slices.Contains(alive, m.ID) && !doubted && !replaced:
+		case m.ID == n.id() || (slices.Contains(alive, m.ID) && !doubted && !replaced):
 		case m.Zone == n.cfg.Zone || replaced:
 			targets = append(targets, m)
 		default:
@@ -280,7 +281,7 @@ func (n *Node) restoreDisplacedState() error {
 func (n *Node) rejectWhileDisplaced(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		why := n.displacedErr.Load()
-		if why == nil || r.URL.Path != "/v2" && !strings.HasPrefix(r.URL.Path, "/v2/") {
+		if why == nil || (r.URL.Path != "/v2" && !strings.HasPrefix(r.URL.Path, "/v2/")) {
 			h.ServeHTTP(w, r)
 			return
 		}

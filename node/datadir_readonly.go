@@ -61,7 +61,7 @@ func (n *Node) restartIfWritableAgain(ctx context.Context) {
 	free, total, err := n.disk.Free()
 	// Eviction frees a quarter of a small disk, so that must be enough if a log segment fits into it.
 	needed := min(resumeFreeBytes, total/2, max(total/4, resumeFreeBytes*5/8))
-	if err != nil || !n.dataDir.HasBeenReadOnly() && free < needed {
+	if err != nil || (!n.dataDir.HasBeenReadOnly() && free < needed) {
 		return
 	}
 	defer n.disk.PauseEvictions(ctx)() // HasRoom writes a file as large as a segment of the log

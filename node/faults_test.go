@@ -130,7 +130,7 @@ func TestExpectOneFounder(t *testing.T) {
 	c := &cluster{t: t, nodes: nodes}
 	c.await("one of them to say what is wrong, or a mesh", func() error {
 		for _, n := range nodes {
-			if why := n.joinErr.Load(); n.clusterID() != "" || why != nil && strings.Contains((*why).Error(), "two nodes are called a") {
+			if why := n.joinErr.Load(); n.clusterID() != "" || (why != nil && strings.Contains((*why).Error(), "two nodes are called a")) {
 				return nil
 			}
 		}

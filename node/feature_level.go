@@ -62,7 +62,8 @@ func levelHoldWarnings(s Status) []string {
 	level := uint32(0)
 	for _, m := range s.Members {
 		if m.LevelHeld {
-			if names = append(names, m.Name); level == 0 || m.Level < level {
+			names = append(names, m.Name)
+			if level == 0 || m.Level < level {
 				level = m.Level
 			}
 		}

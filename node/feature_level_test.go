@@ -53,7 +53,7 @@ func TestAnnouncedLevel(t *testing.T) {
 	t.Parallel()
 	for setting, want := range map[int]uint32{0: metadata.FeatureLevel, 4: 4, metadata.FeatureLevel + 1: metadata.FeatureLevel, 3: 0, -1: 0} {
 		cfg := Config{FeatureLevel: setting}
-		if err := cfg.Check(); (err != nil) != (want == 0) || err == nil && cfg.announcedLevel() != want {
+		if err := cfg.Check(); (err != nil) != (want == 0) || (err == nil && cfg.announcedLevel() != want) {
 			t.Errorf("--feature-level %d: level %d, %v", setting, cfg.announcedLevel(), err)
 		}
 	}

@@ -31,7 +31,7 @@ func TestFeatureRows(t *testing.T) {
 	}
 	for _, k := range health.Kinds {
 		// A node's warning reaches the other nodes only through a source.
-		if n := sources[k.Code]; n > 1 || n == 0 && k.Scope == admin.ScopeNode && k.Code != health.Unclassified {
+		if n := sources[k.Code]; n > 1 || (n == 0 && k.Scope == admin.ScopeNode && k.Code != health.Unclassified) {
 			t.Errorf("%s has %d sources", k.Code, n)
 		}
 		delete(sources, k.Code)

@@ -126,7 +126,7 @@ func (n *Node) contactSeeds(ctx context.Context) error {
 	case !errors.Is(err, mesh.ErrSecret):
 		return nil
 	}
-	if n.catalog.AlwaysAlone() || errors.Is(err, mesh.ErrSecret) && n.isRejectedByMembers(ctx) {
+	if n.catalog.AlwaysAlone() || (errors.Is(err, mesh.ErrSecret) && n.isRejectedByMembers(ctx)) {
 		return err
 	}
 	n.log.Warn("the nodes of --join refuse this node, perhaps because they were started with an empty data folder; trying the other members", "reason", err)
@@ -166,7 +166,8 @@ func (n *Node) isRejectedByMembers(ctx context.Context) bool {
 func (n *Node) bootstrapWithExpected(ctx context.Context) error {
 	names := slices.Sorted(slices.Values(n.cfg.Expect))
 	seeds := n.expectedSeedAddrs(names)
-	createsMesh, failures := false, map[string]string{}
+	createsMesh := false
+	failures := map[string]string{}
 	err := n.retryJoinStep(ctx, func(ctx context.Context) (err error) {
 		if err := n.joinSeeds(ctx, seeds, failures); errors.Is(err, mesh.ErrSecret) {
 			return permanentError{err}

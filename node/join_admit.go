@@ -93,8 +93,10 @@ func (n *Node) admitMember(r *http.Request) (joinResponse, error) {
 	if b, err := io.ReadAll(body); err != nil || json.Unmarshal(b, &req) != nil {
 		return joinResponse{}, oci.ErrDenied.Because("invalid join request")
 	}
-	m, caller := req.Member, callerFromContext(r.Context())
-	m.ID, m.Key = caller.ID, caller.Key
+	m := req.Member
+	caller := callerFromContext(r.Context())
+	m.ID = caller.ID
+	m.Key = caller.Key
 	if !namePattern.MatchString(m.Name) || !namePattern.MatchString(m.Zone) || m.Level == 0 {
 		return joinResponse{}, oci.ErrDenied.Because("invalid name, zone or feature level")
 	}
@@ -220,7 +222,7 @@ func rejectUnreachableLoopback(m metadata.Member, members []metadata.Member) err
 func isLoopbackAddr(addr string) bool {
 	host, _, _ := net.SplitHostPort(addr)
 	ip := net.ParseIP(host)
-	return host == "localhost" || ip != nil && ip.IsLoopback()
+	return host == "localhost" || (ip != nil && ip.IsLoopback())
 }
 
 // selfMember returns the member record that this node announces to the mesh.

@@ -17,5 +17,5 @@ var errRecoveryDue = errors.New("this node was chosen to recover the mesh, and r
 // stopped.
 func (n *Node) isRepairedAtStart(err error) bool {
 	return n.cfg.Managed && (errors.Is(err, errRecoveryDue) || errors.Is(err, datadir.ErrFenced) ||
-		errors.Is(err, ErrRemoved) && n.dataDir.CurrentState().IsRetired)
+		(errors.Is(err, ErrRemoved) && n.dataDir.CurrentState().IsRetired))
 }

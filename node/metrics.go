@@ -159,7 +159,8 @@ func (p *componentCollector) Collect(ch chan<- prometheus.Metric) {
 // inboundTransfersByZone counts this node's active downloads by the sender's zone. Every zone of the
 // mesh has an entry.
 func (p *componentCollector) inboundTransfersByZone() map[string]int {
-	names, zones := p.n.nodeNames(), map[string]int{p.n.cfg.Zone: 0}
+	names := p.n.nodeNames()
+	zones := map[string]int{p.n.cfg.Zone: 0}
 	for _, name := range names {
 		zones[name.Zone] = 0
 	}
@@ -255,7 +256,9 @@ func (p *componentCollector) collectZoneTraffic(out scrape) {
 // collectReplication exports the results of this node's reconcile passes and scrubs. Each blob of
 // the mesh is counted on one node, so sums over all nodes give the mesh's totals.
 func (p *componentCollector) collectReplication(out scrape) {
-	h, b, d := p.n.blobs.Health(), p.n.blobs.Stats(), p.n.disk.Stats()
+	h := p.n.blobs.Health()
+	b := p.n.blobs.Stats()
+	d := p.n.disk.Stats()
 	out.gauge("blobs", "Blobs that repositories need. Each blob is counted on one node, so the sum over all nodes is that of the mesh.", float64(h.Blobs))
 	p.collectCensus(out, h)
 	out.gauge("blobs_unkept", "Pinned blobs that this node must hold for its zone, but does not have yet.", float64(h.Unkept))

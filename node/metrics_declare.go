@@ -29,7 +29,8 @@ func (s scrape) gauge(name, help string, v float64, labels ...label) {
 func (s scrape) emit(kind prometheus.ValueType, name, help string, v float64, labels []label) {
 	var names, values []string
 	for _, l := range labels {
-		names, values = append(names, l.name), append(values, l.value)
+		names = append(names, l.name)
+		values = append(values, l.value)
 	}
 	s.ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(metricPrefix+name, help, names, nil), kind, v, values...)
 }

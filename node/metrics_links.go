@@ -5,7 +5,8 @@ import "github.com/flotilla-registry/flotilla/node/internal/reach"
 // collectLinkMetrics exports the broken links from this node, with one series for every zone, its work as a
 // relay, and whether it is slow.
 func (n *Node) collectLinkMetrics(out scrape) {
-	links, unreachable := n.links.View(), map[string]int{n.cfg.Zone: 0}
+	links := n.links.View()
+	unreachable := map[string]int{n.cfg.Zone: 0}
 	for _, m := range n.catalog.Members() {
 		unreachable[m.Zone] += 0
 		if links.IsBroken(n.id(), m.ID) {

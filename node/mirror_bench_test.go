@@ -85,7 +85,8 @@ func BenchmarkSmallImageBesideLargeDownloads(b *testing.B) {
 		}
 		slowest = max(slowest, time.Since(began))
 	}
-	if b.ReportMetric(slowest.Seconds(), "slowest-s"); slowest > limit {
+	b.ReportMetric(slowest.Seconds(), "slowest-s")
+	if slowest > limit {
 		b.Errorf("the slowest pull took %s; the limit is %s", slowest, limit)
 	}
 }

@@ -35,7 +35,7 @@ func TestSyncWithoutList(t *testing.T) {
 	awaitTag := func(tag string, want bool) {
 		t.Helper()
 		c.await("the tag "+tag, func() error {
-			if _, err := c.nodes[0].catalog.Manifest(t.Context(), repo, oci.Reference{Tag: tag}); want && err != nil || !want && !oci.IsManifestUnknown(err) {
+			if _, err := c.nodes[0].catalog.Manifest(t.Context(), repo, oci.Reference{Tag: tag}); (want && err != nil) || (!want && !oci.IsManifestUnknown(err)) {
 				return fmt.Errorf("want %t: %w", want, err)
 			}
 			return nil

@@ -171,7 +171,8 @@ func (m *mirrorModel) moveTag(tag *upstreamTag) {
 		child, blobs := tag.maker.put(architecture)
 		children, image.platforms, image.blobs[child.Digest] = append(children, child), append(image.platforms, child.Digest), blobs
 	}
-	if image.digest = children[0].Digest; len(children) > 1 {
+	image.digest = children[0].Digest
+	if len(children) > 1 {
 		image.digest = m.upstream.Index(tag.maker.name, children).Digest
 	}
 	if len(tag.history) > 1 && m.rand.IntN(5) == 0 {
@@ -253,7 +254,7 @@ func (m *mirrorModel) isSyncedTag(tag *upstreamTag) bool {
 // isPinned reports whether a pin covers an image of the tag's repository that has the tag, or that has none.
 func (m *mirrorModel) isPinned(tag *upstreamTag, hasTag bool) bool {
 	return slices.ContainsFunc(m.pins, func(p Pin) bool {
-		return oci.MatchTag(p.Repo, tag.repo) && (p.Tag == "" || hasTag && oci.MatchTag(p.Tag, tag.name))
+		return oci.MatchTag(p.Repo, tag.repo) && (p.Tag == "" || (hasTag && oci.MatchTag(p.Tag, tag.name)))
 	})
 }
 
@@ -278,7 +279,7 @@ func (m *mirrorModel) checkTagsCurrent(context.Context) (failed error) {
 	for _, tag := range m.tags {
 		err := m.tagged(tag.repo, tag.name, tag.current.digest)
 		isMissing := errors.Is(err, oci.ErrManifestUnknown) || errors.Is(err, oci.ErrNameUnknown)
-		if err != nil && (!isMissing || tag.wasDeleted && m.isPinned(tag, true)) {
+		if err != nil && (!isMissing || (tag.wasDeleted && m.isPinned(tag, true))) {
 			path := asNamed(m.upstream.Host, tag.maker.name)
 			_, _ = m.try(0, http.MethodHead, path("/manifests/"+tag.name), nil)
 			if !m.isPinned(tag, true) && !m.isSyncedTag(tag) {
@@ -300,7 +301,7 @@ func (m *mirrorModel) noteSyncedImages(ctx context.Context) error {
 	for _, tag := range m.tags {
 		for _, image := range tag.history {
 			wasNamed := slices.ContainsFunc(changes.Items, func(c metadata.NameChange) bool { return c.Number > m.lastChange && c.Digest == image.digest })
-			image.isSynced = image.isSynced || m.isSyncedTag(tag) && (wasNamed || image == tag.current)
+			image.isSynced = image.isSynced || (m.isSyncedTag(tag) && (wasNamed || image == tag.current))
 		}
 	}
 	if len(changes.Items) > 0 {
@@ -341,7 +342,7 @@ func (m *mirrorModel) checkLinks(context.Context) error {
 			for platform, blobs := range image.blobs {
 				for _, blob := range blobs {
 					l := link{tag.repo, blob}
-					required[l] = required[l] || image.isSynced || isPinned && isStored(platform)
+					required[l] = required[l] || image.isSynced || (isPinned && isStored(platform))
 					owners[l] = append(owners[l], fmt.Sprintf("%s@%.19s", tag.name, image.digest))
 				}
 			}

@@ -142,7 +142,8 @@ func TestTagMovesDuringPull(t *testing.T) {
 		s.Break(registrytest.Fault{})
 		close(hold)
 		got, err := digest.FromReader(layer.Body)
-		if layer.Body.Close(); err != nil || got != blobs[1].Digest {
+		layer.Body.Close()
+		if err != nil || got != blobs[1].Digest {
 			t.Fatalf("the layer is %s: %v", got, err)
 		}
 		if err := c.pullManifest(i, path, old); err != nil {

@@ -199,7 +199,8 @@ func (c *modelClient) uploadOnce(p *modelPeer, repo string, d digest.Digest) int
 	}
 	at := a.header.Get("Location")
 	half := len(content) / 2
-	if a = p.ask(http.MethodPatch, at, content[:half]); a.status != http.StatusAccepted {
+	a = p.ask(http.MethodPatch, at, content[:half])
+	if a.status != http.StatusAccepted {
 		return a.status
 	}
 	return p.ask(http.MethodPut, at+"?digest="+d.String(), content[half:]).status

@@ -47,7 +47,7 @@ func (m *model) assign(p *modelPeer, weight uint32, leaves bool) bool {
 			}
 		}
 		i := r.index(p)
-		if i < 0 || weight == 0 && owners < max(2, r.replicas) {
+		if i < 0 || (weight == 0 && owners < max(2, r.replicas)) {
 			return false
 		}
 		r.nodes[i].Weight, r.nodes[i].Leaves = weight, leaves
@@ -157,7 +157,8 @@ func (f *modelFate) leave(p *modelPeer) {
 		}
 		return
 	}
-	if p = f.leaving; p == f.lagging {
+	p = f.leaving
+	if p == f.lagging {
 		return // only this actor could end that
 	}
 	if f.rnd.IntN(4) == 0 { // it stays, after all

@@ -91,7 +91,7 @@ func TestModel(t *testing.T) {
 		}
 		end = time.Now().Add(d)
 	}
-	for m.failed.Load() == 0 && (time.Now().Before(end) || m.yetToCome() != "" && time.Now().Before(end.Add(patience))) {
+	for m.failed.Load() == 0 && (time.Now().Before(end) || (m.yetToCome() != "" && time.Now().Before(end.Add(patience)))) {
 		m.play()
 	}
 	if m.failed.Load() == 0 {

@@ -53,7 +53,7 @@ func (w watchedDisk) Remove(d digest.Digest, cutoff time.Time) (bool, error) {
 	m.mu.Lock()
 	surplus := w.p.now.named[d]
 	m.mu.Unlock()
-	if surplus && (m.chance(2) || m.churning.Load() && m.number(2) == 0) {
+	if surplus && (m.chance(2) || (m.churning.Load() && m.number(2) == 0)) {
 		m.upset(w.p, d)
 	}
 	m.dawdle(4)
@@ -296,7 +296,8 @@ func (m *model) head() *modelPeer {
 
 // headNames reports whether the log's head names d.
 func (m *model) headNames(d digest.Digest) (head *modelPeer, named bool) {
-	if head = m.head(); head == nil {
+	head = m.head()
+	if head == nil {
 		return nil, false
 	}
 	all, err := head.catalog.Referenced([]digest.Digest{d})

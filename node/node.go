@@ -183,7 +183,8 @@ func Run(ctx context.Context, cfg Config) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		cfg.addressChange, cfg.isRecoveryDue = moved, errors.Is(err, errRecoveryDue)
+		cfg.addressChange = moved
+		cfg.isRecoveryDue = errors.Is(err, errRecoveryDue)
 	}
 }
 
@@ -241,7 +242,8 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	if n.members, err = n.openGossip(ctx); err != nil {
 		return err
 	}
-	n.prefetch, n.census = prefetch.New(), census.New()
+	n.prefetch = prefetch.New()
+	n.census = census.New()
 	n.fleet = fleet.New()
 	n.clients = port.NewConnLimiter(maxOpenFiles(), port.DetectMemory(), n.fleet.WaitingPolls)
 	n.retention = retention.New()

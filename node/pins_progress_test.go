@@ -73,7 +73,8 @@ func TestPinsAreNoRepairs(t *testing.T) {
 	c.nodes[2].Stop()
 	var s Status
 	c.heal("too few copies, and a download for the pin", []int{0, 1}, func() error {
-		if s = c.nodes[0].Status(t.Context()); s.Copies.Short == 0 || s.Copies.BytesToMove == 0 {
+		s = c.nodes[0].Status(t.Context())
+		if s.Copies.Short == 0 || s.Copies.BytesToMove == 0 {
 			return fmt.Errorf("%+v", s.Copies)
 		}
 		return nil
@@ -124,7 +125,7 @@ func TestPinStatusMends(t *testing.T) {
 	c.push(0, "app", "v1", img)
 	c.pin(0, Pin{Zone: "b", Repo: "app"})
 	c.await("the layer fetched, and deleted", func() error {
-		if h := shop.blobs.Health(); h.Unkept > 0 || h.Repaired == 0 && h.HeldBlobs == 0 {
+		if h := shop.blobs.Health(); h.Unkept > 0 || (h.Repaired == 0 && h.HeldBlobs == 0) {
 			return fmt.Errorf("%+v", h)
 		}
 		if gone, err := shop.disk.Remove(img.layer(), time.Now().Add(time.Hour)); !gone {

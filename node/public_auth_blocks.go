@@ -63,7 +63,8 @@ func (c *blockConfirmations) listUnconfirmed(ctx context.Context) (names []strin
 	defer c.mu.Unlock()
 	confirmed := map[string]uint64{} // forgets removed members
 	for i, m := range members {
-		if confirmed[m.ID] = max(c.confirmed[m.ID], revisions[i]); confirmed[m.ID] < wanted {
+		confirmed[m.ID] = max(c.confirmed[m.ID], revisions[i])
+		if confirmed[m.ID] < wanted {
 			names = append(names, m.Name)
 		}
 	}

@@ -33,7 +33,8 @@ func TestConcurrentPushesFillAQuotaExactly(t *testing.T) {
 			}
 		})
 	}
-	if pushes.Wait(); accepted.Load() != 2 {
+	pushes.Wait()
+	if accepted.Load() != 2 {
 		t.Errorf("%d images were accepted, and 2 fit", accepted.Load())
 	}
 }

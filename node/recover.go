@@ -87,7 +87,8 @@ func Recover(r Recovery) (Recovered, error) {
 	case !r.Yes:
 		return out, nil
 	case out.First:
-		cfg.DryRun, cfg.Keep = false, keep
+		cfg.DryRun = false
+		cfg.Keep = keep
 		out.Epoch, err = f.StartNewEpoch(cfg, found, epoch)
 		return out, err
 	}
@@ -109,7 +110,8 @@ func inspectMetadata(cfg metadata.RecoverConfig, state datadir.State) (found met
 	if err == nil || state.Returning == "" {
 		return found, "", err
 	}
-	if aside = metadata.Aside(cfg.Dir); aside == "" {
+	aside = metadata.Aside(cfg.Dir)
+	if aside == "" {
 		return found, "", err
 	}
 	cfg.Dir = aside
@@ -123,7 +125,8 @@ func inspectMetadata(cfg metadata.RecoverConfig, state datadir.State) (found met
 func explainOutdatedMetadata(cfg metadata.RecoverConfig, found, current metadata.Epoch) error {
 	dir := cfg.Dir
 	problem := fmt.Sprintf("%s holds metadata of epoch %s, but this node has reached epoch %s", dir, found, current)
-	if cfg.Dir = metadata.Aside(dir); cfg.Dir != "" {
+	cfg.Dir = metadata.Aside(dir)
+	if cfg.Dir != "" {
 		if last, err := metadata.Recover(cfg); err == nil && last.Cluster.Epoch == current {
 			return fmt.Errorf("%s: replace it by %s, and repeat this command", problem, cfg.Dir)
 		}

@@ -34,7 +34,8 @@ func TestSecurityPageListsAllSecrets(t *testing.T) {
 			t.Errorf("%s: exactly the encrypted values in the metadata need a purpose and a list", k.Name)
 		}
 	}
-	if slices.Sort(want); !slices.Equal(slices.Sorted(strings.SplitSeq(table, "\n")), want) {
+	slices.Sort(want)
+	if !slices.Equal(slices.Sorted(strings.SplitSeq(table, "\n")), want) {
 		t.Errorf("the table in SECURITY.md must have these rows:\n%s", strings.Join(want, "\n"))
 	}
 }
@@ -47,7 +48,7 @@ func TestNothingBypassesTheSealer(t *testing.T) {
 	files, _ := filepath.Glob("*.go")
 	for _, file := range files {
 		text, err := os.ReadFile(file)
-		if found := bypass.Find(text); err != nil || found != nil && !strings.HasSuffix(file, "_test.go") {
+		if found := bypass.Find(text); err != nil || (found != nil && !strings.HasSuffix(file, "_test.go")) {
 			t.Errorf("%s: %s %v", file, found, err)
 		}
 	}
@@ -169,7 +170,8 @@ func TestAStolenTLSKeyIsOpenUntilItIsReloaded(t *testing.T) {
 	}
 	c.awaitOpenSecrets("mesh-secret/n0=stolen", "tls-key/n0=stolen", "tls-certificate=stolen")
 	writePair(t, dir, 2)
-	if n.Reload(); n.publicCertificate().SerialNumber.Int64() != 2 {
+	n.Reload()
+	if n.publicCertificate().SerialNumber.Int64() != 2 {
 		t.Error("Reload has not read the certificate")
 	}
 	c.awaitOpenSecrets("mesh-secret/n0=stolen", "tls-certificate=stolen")

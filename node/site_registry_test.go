@@ -168,7 +168,7 @@ func TestPollerWithoutAnUplinkIsRelieved(t *testing.T) {
 	awaitRole := func(isWanted bool) {
 		shop.await("one poller", func() error {
 			for i, n := range shop.nodes {
-				if _, isPoller := n.site.LocalStatus(); i == lowest && isPoller != isWanted || i != lowest && isPoller && isWanted {
+				if _, isPoller := n.site.LocalStatus(); (i == lowest && isPoller != isWanted) || (i != lowest && isPoller && isWanted) {
 					return fmt.Errorf("node %d polls: %v", i, isPoller)
 				}
 			}

@@ -73,11 +73,13 @@ func (c meteredConn) Write(p []byte) (int, error) {
 func newHeadOffice(t *testing.T, change ...func(*Config)) *headOffice {
 	h, silent := &headOffice{}, log.New(io.Discard, "", 0)
 	h.proxy = httptest.NewUnstartedServer(&httputil.ReverseProxy{ErrorLog: silent, Rewrite: func(r *httputil.ProxyRequest) {
-		if r.SetURL(h.target.Load()); r.In.URL.Path == sitelist.ListPath {
+		r.SetURL(h.target.Load())
+		if r.In.URL.Path == sitelist.ListPath {
 			h.polls.Add(1)
 		} else if strings.HasPrefix(r.In.URL.Path, "/v2/") {
 			h.asked.LoadOrStore(r.In.URL.Path[strings.LastIndexByte(r.In.URL.Path, '/')+1:], r.In.Header.Get("Range"))
-			if h.requests.Add(1); strings.Contains(r.In.URL.Path, "/blobs/") {
+			h.requests.Add(1)
+			if strings.Contains(r.In.URL.Path, "/blobs/") {
 				h.blobs.Add(1)
 				h.sending.Add(1)
 				context.AfterFunc(r.In.Context(), func() { h.sending.Add(-1) })
@@ -165,7 +167,8 @@ func (h *headOffice) awaitShop(state string, reason sitelist.Reason, img image) 
 func (c *cluster) awaitEdgeState(i int, state string) (status admin.EdgeStatus) {
 	c.t.Helper()
 	c.await("the site is "+state, func() error {
-		if status, _ = c.nodes[i].site.EdgeStatus(context.Background()); status.State != state {
+		status, _ = c.nodes[i].site.EdgeStatus(context.Background())
+		if status.State != state {
 			return fmt.Errorf("%+v", status)
 		}
 		return nil
@@ -233,7 +236,8 @@ func TestSiteFollowsItsCentre(t *testing.T) {
 	start := sample(next)
 	perPoll := sample(next+1) - start
 	const packetHeaders = 4 * 52 // of the request, the response and their acknowledgements
-	if t.Logf("an idle poll takes %d bytes", perPoll); (perPoll+packetHeaders)*8 > 150*int64(sitelist.DefaultWait.Seconds()) {
+	t.Logf("an idle poll takes %d bytes", perPoll)
+	if (perPoll+packetHeaders)*8 > 150*int64(sitelist.DefaultWait.Seconds()) {
 		t.Error("that is more than 150 bit/s")
 	}
 
@@ -275,7 +279,8 @@ func TestSiteFollowsItsCentre(t *testing.T) {
 	h.administer(http.MethodPatch, "sites?site=shop-1", `{"budget":0}`)
 	h.awaitShop(admin.SiteComplete, "", printer3)
 	crossed := h.bytes.Load() - before
-	if t.Logf("%d bytes crossed for a layer of %d", crossed, 3<<20); crossed > 3<<20+640<<10 { // the stop loses the receive window of 512 KiB at most
+	t.Logf("%d bytes crossed for a layer of %d", crossed, 3<<20)
+	if crossed > 3<<20+640<<10 { // the stop loses the receive window of 512 KiB at most
 		t.Error("the download did not resume at the byte")
 	}
 	h.expectLocalPull(shop, "pos/till", "stable", till1)
@@ -340,7 +345,8 @@ func TestSiteKeepsToItsRateAndWindow(t *testing.T) {
 		return nil
 	})
 	crossed, elapsed := h.bytes.Load()-before, time.Since(began)
-	if t.Logf("%d bytes crossed in %v", crossed, elapsed); crossed > int64(rate*elapsed.Seconds())+unpaced {
+	t.Logf("%d bytes crossed in %v", crossed, elapsed)
+	if crossed > int64(rate*elapsed.Seconds())+unpaced {
 		t.Fatalf("that is more than %d bytes per second", rate)
 	}
 

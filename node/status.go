@@ -25,7 +25,8 @@ type statusReport struct {
 func (n *Node) Status(ctx context.Context) Status { return n.buildStatusReport(ctx).Status }
 
 func (n *Node) buildStatusReport(ctx context.Context) statusReport {
-	raft, c := n.catalog.Status(), n.catalog.Cluster()
+	raft := n.catalog.Status()
+	c := n.catalog.Cluster()
 	var atRisk census.Summary // not part of the snapshot, which may be older than the last push
 	var counting sync.WaitGroup
 	counting.Go(func() { atRisk = n.census.Summarize(ctx) })
@@ -61,23 +62,28 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	}
 	atRisk.Fill(&s)
 	if problem := atRisk.Problem(s.Copies); problem != "" && s.Health == "ok" {
-		s.Health, s.IsMeshProblem = problem, true
+		s.Health = problem
+		s.IsMeshProblem = true
 	}
 	if problem := n.newBrokenImageService().Problem(ctx); problem != "" && s.Health == "ok" {
-		s.Health, s.IsMeshProblem = problem, true
+		s.Health = problem
+		s.IsMeshProblem = true
 	}
 	snapshot.backlog.isNew = snapshot.copies.Short == 0 && time.Since(atRisk.ShortSince) < shortNoteDelay
 	if len(linkWarnings) > 0 && s.Health == "ok" {
-		s.Health, s.IsMeshProblem = linkWarnings[0].Problem, true
+		s.Health = linkWarnings[0].Problem
+		s.IsMeshProblem = true
 	}
 	if refusal != "" && s.Health == "ok" { // a mesh problem, because restarting this node would not help
-		s.Health, s.IsMeshProblem = refusal+": pulls are served, pushes are refused", true
+		s.Health = refusal + ": pulls are served, pushes are refused"
+		s.IsMeshProblem = true
 	}
 	var notes []health.Warning
 	for _, w := range n.collectWarnings(ctx, s, snapshot, linkWarnings) {
 		s.Warnings = append(s.Warnings, w.WithRemedy().Warning)
 		if w.Node == "" || w.Note != s.Health { // people need not read a node's problem twice
-			notes, s.Notes = append(notes, w), append(s.Notes, w.Note)
+			notes = append(notes, w)
+			s.Notes = append(s.Notes, w.Note)
 		}
 	}
 	return statusReport{Status: s, warnings: notes}
@@ -127,7 +133,10 @@ func (n *Node) buildMemberStatuses(raft metadata.Status, snapshot meshSnapshot) 
 	for _, m := range n.catalog.Members() {
 		state := MemberStatus{ID: m.ID, Name: m.Name, Zone: m.Zone, Weight: m.Weight, Role: "joining", State: "down", Standing: placementStanding(m), Address: m.Address, ClockAhead: snapshot.clockSkews[m.ID].Round(time.Second), NoVote: m.NoVote, FailureDomain: m.Domain}
 		if a, ok := snapshot.reports[m.ID]; ok {
-			state.Version, state.Level, state.Disk, state.CertificateExpires = a.Version, a.Level, a.Disk, a.CertificateExpires
+			state.Version = a.Version
+			state.Level = a.Level
+			state.Disk = a.Disk
+			state.CertificateExpires = a.CertificateExpires
 			state.LevelHeld = a.LevelHeld
 			if len(a.Failures) > 0 {
 				state.Failing = &Failing{Blobs: len(a.Failures), Why: a.Failures[0].Why}
@@ -161,7 +170,8 @@ func (n *Node) addLinksAndFaultTolerance(s *Status) (notes []health.Warning, ref
 	}
 	losses := tolerance.Assess(s.Members, n.members.Ring(), links.IsBroken)
 	s.Votes = health.RefineFaultTolerance(health.SummarizeVoters(s.Members), s.Members, losses)
-	if refusal = health.ExplainRefusedPushes(s.Members, s.Votes, losses); refusal == "" && n.catalog.CheckSecondZone() != nil {
+	refusal = health.ExplainRefusedPushes(s.Members, s.Votes, losses)
+	if refusal == "" && n.catalog.CheckSecondZone() != nil {
 		refusal = "no second zone is up"
 	}
 	return notes, refusal

@@ -35,7 +35,8 @@ func TestStatusAfterLossOfZone(t *testing.T) {
 	awaitCounted := func(what string, check func() bool) {
 		t.Helper()
 		c.await(what, func() error {
-			if s = c.nodes[0].Status(t.Context()); s.Copies.Unknown != "" || !check() {
+			s = c.nodes[0].Status(t.Context())
+			if s.Copies.Unknown != "" || !check() {
 				return fmt.Errorf("%+v", s.Copies)
 			}
 			return nil

@@ -30,7 +30,7 @@ func TestShopsCloseAtNight(t *testing.T) {
 			}
 			for _, v := range append(s.Voters, s.Leader) {
 				for _, o := range c.nodes {
-					if o.id() == v && o.cfg.Zone != "hq" || v == "" || len(s.Voters) != 3 {
+					if (o.id() == v && o.cfg.Zone != "hq") || v == "" || len(s.Voters) != 3 {
 						return fmt.Errorf("%s: voters %v, leader %q", n.cfg.Name, s.Voters, s.Leader)
 					}
 				}

@@ -92,7 +92,8 @@ func toWebMesh(s statusReport) web.Mesh {
 			Version: one.Version, Address: one.Address,
 		}
 		if d := one.Disk; d.Total > 0 {
-			row.Disk, row.Used = int64(d.Total), int((d.Total-min(d.Free, d.Total))*100/d.Total)
+			row.Disk = int64(d.Total)
+			row.Used = int((d.Total - min(d.Free, d.Total)) * 100 / d.Total)
 		}
 		if row.Role == "replica" {
 			row.Role = "non-voter"

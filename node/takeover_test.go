@@ -198,7 +198,8 @@ func TestWildcardFromSyncToTakeOver(t *testing.T) {
 	pull("gone", cached.Digest)
 
 	page := c.do(0, http.StatusOK, http.MethodGet, "/images/app:gone", nil, "Accept", "text/html").body
-	if wantText(t, page, "cannot be put back"); bytes.Contains(page, []byte("You can put it back")) {
+	wantText(t, page, "cannot be put back")
+	if bytes.Contains(page, []byte("You can put it back")) {
 		t.Error("the page promises an undo")
 	}
 	c.do(0, http.StatusAccepted, http.MethodDelete, "/v2/app/manifests/gone", nil)

@@ -58,18 +58,23 @@ func (c Config) timing() timing {
 	case c.Quick:
 		t = quickTiming()
 		if c.toleratesPauses {
-			t.gossip.Suspicion, t.catalog.Election = 25, 0
+			t.gossip.Suspicion = 25
+			t.catalog.Election = 0
 		}
 		if c.toleratesSlowNodes {
-			t.gossip.Probe, t.gossip.ProbeWait, t.gossip.PushPull = time.Minute, time.Minute/2, 5*time.Second
+			t.gossip.Probe = time.Minute
+			t.gossip.ProbeWait = time.Minute / 2
+			t.gossip.PushPull = 5 * time.Second
 		}
 	case c.Zone != defaultZone: // a named zone implies that there are other zones
 		t.gossip = mesh.WAN()
 	}
 	if c.toleratesSlowNodes {
-		t.catalog.Election, t.catalog.Proof = 5*time.Second, 30*time.Second
+		t.catalog.Election = 5 * time.Second
+		t.catalog.Proof = 30 * time.Second
 	}
-	t.catalog.LinkAge, t.catalog.Alone = c.Unused, c.aloneTimeout
+	t.catalog.LinkAge = c.Unused
+	t.catalog.Alone = c.aloneTimeout
 	return t
 }
 

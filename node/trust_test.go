@@ -92,7 +92,7 @@ func TestPeerPortKnowsWhoAsks(t *testing.T) {
 			if got := get(helloPath) == http.StatusOK; got != row.hello {
 				t.Errorf("hello answered: %v, want %v", got, row.hello)
 			}
-			if got := get("/blobs/sha256:0"); row.members == http.StatusOK && (got == 0 || got == http.StatusForbidden) || row.members != http.StatusOK && got != row.members {
+			if got := get("/blobs/sha256:0"); (row.members == http.StatusOK && (got == 0 || got == http.StatusForbidden)) || (row.members != http.StatusOK && got != row.members) {
 				t.Errorf("request for members: %d, want %d", got, row.members)
 			}
 			if got := raftStream(t, d, c.nodes[0].id()); got != row.raft {

@@ -386,7 +386,7 @@ func TestUndeleteObeysRights(t *testing.T) {
 		{"pull, push, list, delete", "deleted", 0},
 	} {
 		c.applyDocument("rules: [{who: [ci], repositories: [app], allow: [" + row.rights + "]}]")
-		if _, err := ci.Undelete(t.Context(), admin.UndeleteQuery{Repository: "app", Reference: row.tag}); client.StatusCode(err) != row.want || row.want == 0 && err != nil {
+		if _, err := ci.Undelete(t.Context(), admin.UndeleteQuery{Repository: "app", Reference: row.tag}); client.StatusCode(err) != row.want || (row.want == 0 && err != nil) {
 			t.Errorf("%+v: %v", row, err)
 		}
 	}

@@ -99,7 +99,7 @@ func TestWhere(t *testing.T) {
 						want[zones[j]] = append(want[zones[j]], n.cfg.Name)
 					}
 				}
-				if p.State == PartPlaced && !reflect.DeepEqual(p.Holders, want) || len(p.Lacking) > 0 {
+				if (p.State == PartPlaced && !reflect.DeepEqual(p.Holders, want)) || len(p.Lacking) > 0 {
 					return fmt.Errorf("%+v, want %v", p, want)
 				}
 			}
@@ -136,7 +136,8 @@ func TestWhere(t *testing.T) {
 		if w.Zones[1] == want {
 			return errors.New("the node still counts as up")
 		}
-		if want.Why = "no member of the zone is up"; w.Zones[1] != want {
+		want.Why = "no member of the zone is up"
+		if w.Zones[1] != want {
 			t.Fatalf("zones %+v, want %+v", w.Zones, want)
 		}
 		return nil

@@ -99,7 +99,8 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 	n.peerPort = trust.NewPort(ln, n.trust, n.receiveDisplacementNotice, n.log)
 	_, peerPort, _ := net.SplitHostPort(ln.Addr().String())
 	host, guessed := n.cfg.chooseAdvertiseHost(ctx)
-	n.peerAddr, n.isAddrGuessed = net.JoinHostPort(host, peerPort), guessed
+	n.peerAddr = net.JoinHostPort(host, peerPort)
+	n.isAddrGuessed = guessed
 	n.links = n.openLinkMonitor()
 	n.dialer = &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Missed: n.markForProbe, Connect: n.links.Connect}
 	n.memberClient, n.joinClient = n.dialer.Client(true), n.dialer.Client(false)
@@ -297,7 +298,8 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 		return fmt.Errorf("public port: %w", err)
 	}
 	n.publicServer = port.NewServer(n.rejectWhileDisplaced(rejectUntilApplied(n.applier, h)), n.log)
-	n.publicServer.ConnState, n.publicServer.ConnContext = n.clients.TrackConnState, api.WithConn
+	n.publicServer.ConnState = n.clients.TrackConnState
+	n.publicServer.ConnContext = api.WithConn
 	serve := func() error { return n.publicServer.Serve(n.publicLn) }
 	if n.certs != nil {
 		n.certs.Attach(n.publicServer)

@@ -48,7 +48,8 @@ func (n *Node) openArchiver() *backup.Archiver {
 func (n *Node) adoptRestoredSecrets(ctx context.Context) (warnings []string) {
 	ctx, cancel := context.WithTimeout(ctx, resealTimeout)
 	defer cancel()
-	if n.resealStoredSecrets(ctx); ctx.Err() != nil {
+	n.resealStoredSecrets(ctx)
+	if ctx.Err() != nil {
 		warnings = append(warnings, "stored passwords and keys may still depend on the old secret: restart this node before you remove that from its secret file")
 	}
 	if problem := n.bundles.KeyProblem(); problem != "" {
@@ -80,7 +81,8 @@ func (m mirroredBlobs) Origins(ds []digest.Digest) ([]backup.Origin, error) {
 	if err != nil {
 		return nil, err
 	}
-	origins, isMirrored := make([]backup.Origin, len(ds)), m.n.mirror.Names()
+	origins := make([]backup.Origin, len(ds))
+	isMirrored := m.n.mirror.Names()
 	err = m.n.catalog.Homes(ds, func(i int, repo, _ string) metadata.Look {
 		switch {
 		case ranks[i] != mesh.RankIrreplaceable:

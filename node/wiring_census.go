@@ -60,7 +60,8 @@ func (n *Node) reportIfMissing(search func(context.Context, digest.Digest) bool)
 // images complete, and fetch them again. nil stands for all blobs.
 func (n *Node) onBlobsLost(ctx context.Context, ds []digest.Digest) error {
 	const maxReposPerBlob = 1000
-	repos, isTruncated := map[string]bool{}, ds == nil
+	repos := map[string]bool{}
+	isTruncated := ds == nil
 	for _, d := range ds {
 		linking, err := n.catalog.Linking(d, "", maxReposPerBlob)
 		if err != nil {

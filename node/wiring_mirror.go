@@ -146,7 +146,8 @@ func (n *Node) reviewUpstream(p *settings.Plan, u Upstream, folder string) error
 
 // warnOfUpstreamAccess tells the operator who can pull the images mirrored from u once p is committed.
 func (n *Node) warnOfUpstreamAccess(p *settings.Plan, u Upstream, folder string) error {
-	repo, names := folder+"/any/any", folder+"/**"
+	repo := folder + "/any/any"
+	names := folder + "/**"
 	if u.Host == "*" {
 		repo, names = "any/any", "**"
 	}

@@ -49,7 +49,8 @@ func (n *Node) openLinkMonitor() *reach.Monitor {
 // runLinkMonitor supplies n.links with the state of Raft and gossip until ctx ends.
 func (n *Node) runLinkMonitor(ctx context.Context) {
 	n.links.Run(ctx, func() reach.Mesh {
-		raft, alive := n.catalog.Status(), n.members.Alive()
+		raft := n.catalog.Status()
+		alive := n.members.Alive()
 		current := reach.Mesh{Leader: raft.Leader, LeaderSilence: raft.LastContact}
 		for _, m := range n.catalog.Members() {
 			current.Members = append(current.Members, reach.Member{

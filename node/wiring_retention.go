@@ -111,7 +111,8 @@ func (n *Node) loadProtection(from settings.Reader) (p deletion.Protection, err 
 	p.IsMirrored, p.IsSynced = isMirrored, func(repo, tag string) bool { return isMirrored(repo) && isSynced(repo, tag) }
 	for _, describe := range []func(settings.Reader) ([]string, error){auth.DescribeImmutable, n.mirror.DescribeTagFilters} {
 		lines, err := describe(from)
-		if p.Basis = append(p.Basis, lines...); err != nil {
+		p.Basis = append(p.Basis, lines...)
+		if err != nil {
 			return p, err
 		}
 	}

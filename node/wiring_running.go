@@ -66,12 +66,15 @@ func (n *Node) openMachines() *running.Service {
 
 // estimateCapacity implements running.Config.Capacity. It assumes that the members' disks are in proportion to their weights.
 func (n *Node) estimateCapacity() int64 {
-	bytesPerWeight, weight, owners := int64(1<<30), int64(0), 0
+	bytesPerWeight := int64(1 << 30)
+	weight := int64(0)
+	owners := 0
 	for _, m := range n.catalog.Members() {
 		if m.Weight == 0 || m.Draining {
 			continue
 		}
-		weight, owners = weight+int64(m.Weight), owners+1
+		weight += int64(m.Weight)
+		owners++
 		if m.ID == n.id() {
 			_, total, _ := n.disk.Free() // zero stands for unknown
 			bytesPerWeight = int64(total / uint64(m.Weight))
@@ -89,13 +92,14 @@ func (n *Node) loadRunningProtection() (deletion.Protection, error) {
 // mayBeRunning implements mirror.Config.IsRunning. In doubt, a tag stays.
 func (n *Node) mayBeRunning(repo, tag string) bool {
 	p, err := n.loadRunningProtection()
-	return err != nil || p.IsRunning != nil && p.IsRunning(repo, tag)
+	return err != nil || (p.IsRunning != nil && p.IsRunning(repo, tag))
 }
 
 // addRunningToReport implements edge.SiteConfig.AddRunning.
 func (n *Node) addRunningToReport(report *sitelist.Report) {
 	if list, isKnown := n.machines.PeekList(runningReportIntervals * n.cfg.timing().housekeepingInterval); isKnown {
-		report.Running, report.RunningProblems = list.Summary, running.DescribeProblems(list, sitelist.MaxRunningProblems)
+		report.Running = list.Summary
+		report.RunningProblems = running.DescribeProblems(list, sitelist.MaxRunningProblems)
 	}
 }
 

@@ -80,7 +80,8 @@ func (n *Node) describeOwnSecrets() sealed.Member {
 	m := sealed.Member{Name: n.cfg.Name, SecretIDs: n.trust.SecretIDs()}
 	if c := n.publicCertificate(); c != nil {
 		sum := sha256.Sum256(c.RawSubjectPublicKeyInfo)
-		m.TLSKeyID, m.CertificateExpires = hex.EncodeToString(sum[:]), c.NotAfter
+		m.TLSKeyID = hex.EncodeToString(sum[:])
+		m.CertificateExpires = c.NotAfter
 	}
 	return m
 }
@@ -89,7 +90,8 @@ func (n *Node) describeOwnSecrets() sealed.Member {
 func (n *Node) listMemberSecrets(reports map[string]selfReport) (members []sealed.Member) {
 	for _, m := range n.catalog.Members() {
 		member := reports[m.ID].Secrets
-		member.Name, member.SecretIDs = m.Name, nil
+		member.Name = m.Name
+		member.SecretIDs = nil
 		for _, id := range reports[m.ID].Secrets.SecretIDs {
 			member.SecretIDs = append(member.SecretIDs, mesh.OneLine(id))
 		}

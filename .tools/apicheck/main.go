@@ -124,7 +124,8 @@ func loadMerged(dir string) (*types.Package, error) {
 				mergedName = exportPrefix + mergedName
 			}
 			// Private and internal types move too: aliases and signatures can expose them.
-			if object = moveObject(object, merged, mergedName); isPublic {
+			object = moveObject(object, merged, mergedName)
+			if isPublic {
 				merged.Scope().Insert(object)
 			}
 		}

@@ -105,7 +105,8 @@ func decode(in io.Reader) (objects []object, err error) {
 // empty reports whether a document has nothing but comments.
 func empty(doc []byte) bool {
 	for line := range bytes.Lines(doc) {
-		if line = bytes.TrimSpace(line); len(line) > 0 && line[0] != '#' && !bytes.Equal(line, []byte("---")) {
+		line = bytes.TrimSpace(line)
+		if len(line) > 0 && line[0] != '#' && !bytes.Equal(line, []byte("---")) {
 			return false
 		}
 	}

@@ -65,7 +65,7 @@ func checkPod(o object) (errs []error) {
 // network is exempt, because only the value hostNetwork asks for it.
 func isRestricted(pod core.PodSpec) bool {
 	s := pod.SecurityContext
-	if s == nil || s.RunAsNonRoot == nil || !*s.RunAsNonRoot || s.RunAsUser != nil && *s.RunAsUser == 0 ||
+	if s == nil || s.RunAsNonRoot == nil || !*s.RunAsNonRoot || (s.RunAsUser != nil && *s.RunAsUser == 0) ||
 		s.SeccompProfile == nil || s.SeccompProfile.Type != core.SeccompProfileTypeRuntimeDefault ||
 		slices.ContainsFunc(pod.Volumes, func(v core.Volume) bool { return v.HostPath != nil }) {
 		return false

@@ -75,10 +75,11 @@ func run(args []string) error {
 }
 
 func (r record) check(name string, decode decoder) error {
-	seen, total := map[string]change{}, 0
+	seen := map[string]change{}
+	total := 0
 	for i, req := range r.Requests[name] {
 		events, err := decode(req)
-		if err == nil && (len(events) == 0 || len(events) > 1 && !strings.HasSuffix(name, "-batch")) {
+		if err == nil && (len(events) == 0 || (len(events) > 1 && !strings.HasSuffix(name, "-batch"))) {
 			err = fmt.Errorf("it has %d events", len(events))
 		}
 		if err = cmp.Or(err, checkSignature(req, r.Secret)); err != nil {

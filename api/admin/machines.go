@@ -43,13 +43,14 @@ type RunningImage struct {
 func (i RunningImage) ParseName() (host string, name ImageName, err error) {
 	const dockerHub = "docker.io"
 	host, rest, hasFolder := strings.Cut(i.Name, "/")
-	if !hasFolder || !strings.ContainsAny(host, ".:") && host != "localhost" {
+	if !hasFolder || (!strings.ContainsAny(host, ".:") && host != "localhost") {
 		host, rest = dockerHub, i.Name
 	}
 	if name, err = parseImageName(rest); err != nil {
 		return "", ImageName{}, oci.ErrNameInvalid.Because("the name is not that of an image in a registry").Wrap(err)
 	}
-	if host = strings.ToLower(host); host == "index.docker.io" {
+	host = strings.ToLower(host)
+	if host == "index.docker.io" {
 		host = dockerHub
 	}
 	if host == dockerHub && !strings.Contains(name.Repo, "/") {

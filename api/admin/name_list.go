@@ -56,7 +56,8 @@ func joinReference(name, reference string) string {
 // repository. The error is oci.ErrUnsupported, and names the line.
 func (l NameList) Parse() (names []ImageName, _ error) {
 	for i, line := range strings.Split(string(l), "\n") {
-		if line = trimImageLine(line); line == "" {
+		line = trimImageLine(line)
+		if line == "" {
 			continue
 		}
 		name, err := parseImageName(line)
@@ -101,7 +102,8 @@ func parseImageName(text string) (n ImageName, err error) {
 		err = oci.CheckTag(n.Tag)
 	}
 	if host, rest, hasFolder := strings.Cut(named, "/"); hasFolder && strings.ContainsAny(host, ".:") {
-		if host = strings.ToLower(host); host == "index.docker.io" || host == "registry-1.docker.io" {
+		host = strings.ToLower(host)
+		if host == "index.docker.io" || host == "registry-1.docker.io" {
 			host = "docker.io"
 		}
 		if host == "docker.io" && !strings.Contains(rest, "/") {
@@ -149,7 +151,8 @@ func (l NameList) Check() error {
 // CheckTotal applies the limits for all pins of zones, or all of sites, to the concatenation of their stored lists.
 func (l NameList) CheckTotal() error {
 	lines := l.Lines()
-	if slices.Sort(lines); len(lines) > maxPinnedLines || len(slices.Compact(lines)) > maxDistinctPinned {
+	slices.Sort(lines)
+	if len(lines) > maxPinnedLines || len(slices.Compact(lines)) > maxDistinctPinned {
 		return oci.ErrDenied.Because("the lists of all pins together have at most %d different images in %d lines: use patterns", maxDistinctPinned, maxPinnedLines)
 	}
 	return nil

@@ -46,7 +46,8 @@ func (p Pin) Platforms() (platforms []v1.Platform, err error) {
 		if !ok {
 			return nil, oci.ErrUnsupported.Because("%.80q is not a platform, such as linux/arm64 or linux/arm/v7", text)
 		}
-		if platforms = append(platforms, platform); len(platforms) > maxPinPlatforms {
+		platforms = append(platforms, platform)
+		if len(platforms) > maxPinPlatforms {
 			return nil, oci.ErrUnsupported.Because("a pin has at most %d platforms", maxPinPlatforms)
 		}
 	}

@@ -105,7 +105,8 @@ type LargeDeletion struct {
 
 // String returns the numbers of tags and images as text.
 func (d LargeDeletion) String() string {
-	tags, images := Pluralize(d.Tags, "tag", "tags"), Pluralize(d.Images, "untagged image", "untagged images")
+	tags := Pluralize(d.Tags, "tag", "tags")
+	images := Pluralize(d.Images, "untagged image", "untagged images")
 	switch {
 	case d.Images == 0:
 		return tags

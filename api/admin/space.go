@@ -78,7 +78,8 @@ func FormatSize(n int64) string {
 	case n < 1<<10:
 		return fmt.Sprintf("%d B", n)
 	}
-	value, unit := float64(n)/(1<<10), 0
+	value := float64(n) / (1 << 10)
+	unit := 0
 	for ; value >= 1<<10; unit++ {
 		value /= 1 << 10
 	}

@@ -42,7 +42,8 @@ func (z ZoneTraffic) Whole() (layers int64, why string) {
 	var results, phrases []string
 	for result, n := range z.Deltas {
 		if n > 0 && wholeTransferReasons[result] != "" {
-			results, layers = append(results, result), layers+n
+			results = append(results, result)
+			layers += n
 		}
 	}
 	slices.SortFunc(results, func(a, b string) int { return cmp.Or(cmp.Compare(z.Deltas[b], z.Deltas[a]), cmp.Compare(a, b)) })

@@ -38,7 +38,8 @@ func (rec accountRecord) listFingerprints() []string {
 // stageAuthor records the plan's actor as the author of rec's current secret, and of the account if it is new.
 func stageAuthor(p *settings.Plan, name string, rec accountRecord, isNew bool) error {
 	return authorsTable().edit(p, name, func(entries map[string]authorRecord) {
-		old, fingerprints := entries[name], rec.listFingerprints()
+		old := entries[name]
+		fingerprints := rec.listFingerprints()
 		next := authorRecord{AddedBy: old.AddedBy, Secrets: map[string]string{fingerprints[0]: p.Actor()}}
 		if isNew {
 			next.AddedBy = p.Actor()
@@ -71,7 +72,8 @@ func (a *Authority) findHandover(s *snapshot, name string) (h admin.Handover, er
 				continue
 			}
 			entry := admin.AuthoredAccount{Name: other, Kind: acc.kind, Admin: acc.isAdmin || s.policy.adminActionFromRules(other) != 0, By: suspects[0], KnowsSecret: knowsSecret}
-			h.Accounts, reached = append(h.Accounts, entry), append(reached, other)
+			h.Accounts = append(h.Accounts, entry)
+			reached = append(reached, other)
 			if acc.team == "" { // a team's robot makes no accounts
 				suspects = append(suspects, other)
 			}

@@ -148,7 +148,8 @@ func checkNewBlock(in admin.NewBlockedName) error {
 // Block refuses every login with a name, and ends those that exist. It destroys nothing, and keeps an
 // earlier block of the name. It returns ErrConflict if no administrator would remain, unless in.Last is set.
 func (m Manager) Block(ctx context.Context, in admin.NewBlockedName, dryRun bool) (out admin.NameBlocked, err error) {
-	a, name := m.authority, toLowerASCII(in.Name)
+	a := m.authority
+	name := toLowerASCII(in.Name)
 	if err := cmp.Or(m.AllowTeam(Admin, ""), checkNewBlock(in), a.checkLevel(admin.LevelLifecycle, "user block")); err != nil {
 		return out, err
 	}
@@ -173,7 +174,8 @@ func (m Manager) Block(ctx context.Context, in admin.NewBlockedName, dryRun bool
 	if err != nil {
 		return admin.NameBlocked{}, err
 	}
-	out.Everywhere, out.Warnings = result.Everywhere, result.Warnings
+	out.Everywhere = result.Everywhere
+	out.Warnings = result.Warnings
 	if a.listUnconfirmed != nil && !dryRun {
 		out.Unconfirmed = a.listUnconfirmed(ctx)
 	}
@@ -209,7 +211,7 @@ func (m Manager) Unblock(ctx context.Context, name string) (admin.Done, error) {
 	name = toLowerASCII(name)
 	result, err := m.authority.updatePlan(ctx, m.actorName(), func(p *settings.Plan, s *snapshot) error {
 		acc, removal := s.accounts[name], s.removals[name]
-		isEnded := acc == nil && removal.EndsCertificate || (acc == nil || acc.kind == admin.SSOAccount) && removal.EndsHtpasswd
+		isEnded := (acc == nil && removal.EndsCertificate) || ((acc == nil || acc.kind == admin.SSOAccount) && removal.EndsHtpasswd)
 		switch {
 		case s.isBlocked(name) && isEnded:
 			p.Warnf("the account %s was removed, so its client certificates and htpasswd lines stay refused; add the account again, or repeat this command to admit them", name)

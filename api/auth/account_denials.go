@@ -43,7 +43,8 @@ func (s *snapshot) findDenialInFolder(t *team, who ruleSubject) int {
 				return i
 			}
 		} else if r.allow&repositoryActions != 0 {
-			if decided = append(decided, patterns...); len(oci.UncoveredPatterns(folder, decided)) == 0 {
+			decided = append(decided, patterns...)
+			if len(oci.UncoveredPatterns(folder, decided)) == 0 {
 				break
 			}
 		}
@@ -111,7 +112,7 @@ func (s *snapshot) findLiftedRestriction(name string, groups []string) (rule Rul
 func findLiftedRule(compiled []compiledRule, rules []Rule, addsUp bool, before, after ruleSubject, fromTeams []string) (rule Rule, ok bool) {
 	for i := range compiled {
 		lost := &compiled[i]
-		if !lost.matchesAccount(before) || lost.matchesAccount(after) || addsUp && lost.allow != 0 {
+		if !lost.matchesAccount(before) || lost.matchesAccount(after) || (addsUp && lost.allow != 0) {
 			continue
 		}
 		if lost.allow == 0 && anyPatternsOverlap(rules[i].Repositories, fromTeams) {
@@ -143,7 +144,8 @@ func patternsOverlap(x, y string) bool {
 // of symbols.
 func globsOverlap[T comparable](x, y []T, wildcard T, symbolsOverlap func(x, y T) bool) bool {
 	// row[j] tells whether x[i:] and y[j:] overlap, and below[j] does so for x[i+1:].
-	row, below := make([]bool, len(y)+2), make([]bool, len(y)+2)
+	row := make([]bool, len(y)+2)
+	below := make([]bool, len(y)+2)
 	for i := len(x); i >= 0; i-- {
 		row, below = below, row
 		for j := len(y); j >= 0; j-- {

@@ -95,7 +95,8 @@ func (a *Authority) selectGroups(sent []string) (kept []string, omitted omittedG
 	}
 	for _, group := range s.listNamedGroups() {
 		if i, isMember := slices.BinarySearch(rest, group); isMember && len(kept) < maxGroups {
-			kept, rest = append(kept, group), slices.Delete(rest, i, i+1)
+			kept = append(kept, group)
+			rest = slices.Delete(rest, i, i+1)
 		}
 	}
 	for _, group := range rest {

@@ -89,7 +89,8 @@ func editRemoval(p *settings.Plan, name string, change func(*removalRecord)) err
 	return removalsTable().edit(p, name, func(entries map[string]removalRecord) {
 		rec := entries[name]
 		change(&rec)
-		if entries[name] = rec; rec.isEmpty() {
+		entries[name] = rec
+		if rec.isEmpty() {
 			delete(entries, name)
 		}
 	})

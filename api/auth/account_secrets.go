@@ -174,7 +174,8 @@ func (a *Authority) EndOldSecrets(ctx context.Context, actor, name string) (ever
 			return nil, oci.ErrNotFound.Because("there is no account %.80q", name)
 		}
 		rec := acc.recordKeepingTokens()
-		if rec.Secrets = slices.DeleteFunc(rec.Secrets, secretRecord.isOld); len(rec.Secrets) == len(acc.record.Secrets) {
+		rec.Secrets = slices.DeleteFunc(rec.Secrets, secretRecord.isOld)
+		if len(rec.Secrets) == len(acc.record.Secrets) {
 			return nil, nil
 		}
 		return accountAndRosterChanges(s.rosterRevision, name, acc.revision, &rec)

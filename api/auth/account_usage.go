@@ -156,14 +156,15 @@ func (a *Authority) mergeLastUse(from settings.Reader, unsaved map[string]unsave
 	for _, row := range rows {
 		shards[row.ID] = row.Value
 		count := len(row.Value)
-		if maps.DeleteFunc(row.Value, func(name string, _ usageDay) bool { return s.accounts[name] == nil }); len(row.Value) < count {
+		maps.DeleteFunc(row.Value, func(name string, _ usageDay) bool { return s.accounts[name] == nil })
+		if len(row.Value) < count {
 			changed[row.ID] = row.Value
 		}
 	}
 	tomorrow := usageDay(a.now().Unix()/secondsPerDay + 1)
 	for name, use := range unsaved {
 		shard := usageShardOf(name)
-		if stored := shards[shard][name]; !a.isUseOf(s.accounts[name], use) || stored >= use.day && stored <= tomorrow {
+		if stored := shards[shard][name]; !a.isUseOf(s.accounts[name], use) || (stored >= use.day && stored <= tomorrow) {
 			continue
 		}
 		if shards[shard] == nil {

@@ -185,7 +185,7 @@ func (a *Authority) addAccount(ctx context.Context, actor, name, password string
 			return oci.ErrConflict.Because("account %s already exists; rotate gives it a new secret", name)
 		}
 		if TeamOfRobot(name) == "" {
-			rec.Admin = wantAdmin || len(s.accounts) == 0 && !s.hasAdminGroups()
+			rec.Admin = wantAdmin || (len(s.accounts) == 0 && !s.hasAdminGroups())
 		} else if err := a.checkNewTeamRobot(s, name, &rec); err != nil {
 			return err
 		}
@@ -369,7 +369,8 @@ func (a *Authority) removeAccount(ctx context.Context, actor, name string, last 
 		p.Stage(rosterChange(s.rosterRevision, name))
 		return a.stageAccountRemoval(p, name, s.accounts[name], s.findOwnerToRemember(name))
 	})
-	done.Everywhere, done.Warnings = result.Everywhere, result.Warnings
+	done.Everywhere = result.Everywhere
+	done.Warnings = result.Warnings
 	return done, err
 }
 

@@ -75,7 +75,8 @@ func mac(key []byte, signed string) string {
 // with returns a copy of m in which key has another value; nil removes it.
 func with(m map[string]any, key string, value any) map[string]any {
 	m = maps.Clone(m)
-	if m[key] = value; value == nil {
+	m[key] = value
+	if value == nil {
 		delete(m, key)
 	}
 	return m

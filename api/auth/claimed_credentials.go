@@ -11,13 +11,14 @@ import (
 // form that this package has parsed.
 func ShowsCredentials(r *http.Request) bool {
 	return r.Header.Get("Authorization") != "" || len(r.PostForm) > 0 ||
-		r.TLS != nil && len(r.TLS.VerifiedChains) > 0
+		(r.TLS != nil && len(r.TLS.VerifiedChains) > 0)
 }
 
 // TriedName returns the unverified account name in r's credentials, for logging a refusal. It
 // returns "" for an invalid name, which may be a password typed into the wrong field.
 func TriedName(r *http.Request) string {
-	name, password := r.PostForm.Get("username"), r.PostForm.Get("password")
+	name := r.PostForm.Get("username")
+	password := r.PostForm.Get("password")
 	if basicName, basicPassword, isBasic := readBasicCredentials(r); isBasic {
 		name, password = basicName, basicPassword
 	}
@@ -34,7 +35,8 @@ func TriedName(r *http.Request) string {
 // the header is malformed.
 func readBasicCredentials(r *http.Request) (name, password string, isBasic bool) {
 	scheme, credentials, _ := strings.Cut(r.Header.Get("Authorization"), " ")
-	if isBasic = strings.EqualFold(scheme, "Basic"); isBasic {
+	isBasic = strings.EqualFold(scheme, "Basic")
+	if isBasic {
 		name, password, _ = parseBasicCredentials(strings.Trim(credentials, " "))
 	}
 	return name, password, isBasic

@@ -195,7 +195,8 @@ func (l accountList[T]) Describe(entry T) (id, line string) {
 
 // Put implements settings.Kind. Unlike AddUser, it never makes the first account an administrator.
 func (l accountList[T]) Put(ctx context.Context, p *settings.Plan, entry T) error {
-	spec, now := l.toSpec(entry), l.authority.now()
+	spec := l.toSpec(entry)
+	now := l.authority.now()
 	old, rosterRevision, err := findAccount(p, spec.name)
 	if err != nil {
 		return err
@@ -227,7 +228,10 @@ func (l accountList[T]) Put(ctx context.Context, p *settings.Plan, entry T) erro
 		if old.isAdmin == rec.Admin && old.expiresAt.Equal(rec.Expires) && !slices.Equal(old.groups, rec.Groups) { // as in SetGroups
 			kept = old.recordKeepingTokens()
 		}
-		rec.Hash, rec.Made, rec.Secrets, rec.Generation = kept.Hash, kept.Made, kept.Secrets, kept.Generation
+		rec.Hash = kept.Hash
+		rec.Made = kept.Made
+		rec.Secrets = kept.Secrets
+		rec.Generation = kept.Generation
 	} else if err := ctx.Err(); err != nil { // hashing many passwords takes long
 		return err
 	} else if rec.Hash, err = l.authority.passwords.hashPassword(spec.password); err != nil {

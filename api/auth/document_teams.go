@@ -129,7 +129,7 @@ func warnIfRulesNameRemovedTeam(p *settings.Plan, s *snapshot, name string) {
 	namesTeam := func(r Rule) bool { return slices.Contains(r.Who, teamPrefix+name) }
 	isNamed := slices.ContainsFunc(s.document.Rules, namesTeam)
 	for _, other := range s.teams {
-		isNamed = isNamed || other.name != name && slices.ContainsFunc(other.record.Rules, namesTeam)
+		isNamed = isNamed || (other.name != name && slices.ContainsFunc(other.record.Rules, namesTeam))
 	}
 	if isNamed {
 		p.Warnf("a rule still names %s%s, and will apply to a new team of that name", teamPrefix, name)

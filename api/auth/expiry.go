@@ -49,7 +49,8 @@ func (a *Authority) nowForAccountExpiry(acc *account) time.Time {
 // A clock that is behind at a boot has lost its time, but one that is set back while the node runs
 // has been corrected. The second voids a mark that lies ahead, unless the new time is older than all accounts.
 func (a *Authority) MarkExpiredAccounts() (mark ExpiryMark, hasChanged bool) {
-	old, now := *a.expiryMark.Load(), a.now()
+	old := *a.expiryMark.Load()
+	now := a.now()
 	s, err := a.currentSnapshot()
 	if err != nil {
 		return old, false

@@ -38,7 +38,8 @@ func FuzzAuthorization(f *testing.F) {
 			}
 		case !p.Anonymous():
 			_, shown, _ := strings.Cut(header, " ")
-			if shown = strings.Trim(shown, " "); p.Name() != "ann" || shown != ann && shown != token {
+			shown = strings.Trim(shown, " ")
+			if p.Name() != "ann" || (shown != ann && shown != token) {
 				t.Errorf("%q makes one %s", header, p.Name())
 			}
 		case header != "":
@@ -151,7 +152,7 @@ func FuzzPolicySetting(f *testing.F) {
 		_, _, err := n.Document()
 		for _, act := range []auth.Action{auth.Pull, auth.Push, auth.Delete, auth.List, auth.Admin} {
 			allowed := n.Allow(auth.Principal{}, "a/b", act) == nil
-			if allowed && (err != nil || act != auth.Pull && act != auth.List) {
+			if allowed && (err != nil || (act != auth.Pull && act != auth.List)) {
 				t.Errorf("%q lets anybody %s", value, act)
 			}
 		}
@@ -182,7 +183,7 @@ func FuzzScope(f *testing.F) {
 		}
 		for one := range strings.FieldsSeq(out.Scope) {
 			parts := strings.Split(one, ":")
-			if len(parts) != 3 || one != "registry:catalog:*" && (parts[0] != "repository" || parts[2] != "pull" || n.Allow(p, parts[1], auth.Pull) != nil) {
+			if len(parts) != 3 || (one != "registry:catalog:*" && (parts[0] != "repository" || parts[2] != "pull" || n.Allow(p, parts[1], auth.Pull) != nil)) {
 				t.Errorf("%q is granted as %q", scope, out.Scope)
 			}
 		}

@@ -334,7 +334,7 @@ func (n *node) may(r *http.Request, repo string, act auth.Action) error {
 // wantErr fails unless err is of the kind of want, which may be nil.
 func wantErr(t testing.TB, what string, err error, want *oci.Error) {
 	t.Helper()
-	if want == nil && err != nil || want != nil && !errors.Is(err, want) {
+	if (want == nil && err != nil) || (want != nil && !errors.Is(err, want)) {
 		t.Errorf("%s: got %v, want %v", what, err, want)
 	}
 }

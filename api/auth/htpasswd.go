@@ -165,7 +165,8 @@ func parseHtpasswdLine(line string) (name string, acc *account, err error) {
 	if !ok {
 		return "", nil, errors.New("must be NAME:HASH")
 	}
-	name, hash = strings.TrimSpace(name), strings.TrimSpace(hash)
+	name = strings.TrimSpace(name)
+	hash = strings.TrimSpace(hash)
 	if !isHtpasswdName(name) {
 		return "", nil, fmt.Errorf("invalid name: %s", htpasswdNameHint)
 	}

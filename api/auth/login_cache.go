@@ -90,7 +90,8 @@ func (a *Authority) findCachedLogin(s *snapshot, header string) (p Principal, ok
 		return Principal{}, false
 	}
 	var err error
-	switch p = c.principal; {
+	p = c.principal
+	switch {
 	case p.token != nil:
 		ok = c.keyringRevision == s.keys.revision && p.token.checkTime(a.now(), 0) == nil
 	case p.workload != nil: // this login rests on no secret of the robot, so it follows the robot's generation

@@ -45,7 +45,7 @@ func (a *Authority) Origin(r *http.Request) (origin string, certain bool) {
 		// If the two match, the request is what a direct client would send.
 		return "https://" + r.Host, name != "" && strings.EqualFold(name, r.TLS.ServerName)
 	case r.TLS != nil || proxy.isHTTPS:
-		if proxy.isHTTPS && (proxy.host != "" && !strings.EqualFold(proxy.host, r.Host) || r.Host == localAddress(r)) {
+		if proxy.isHTTPS && ((proxy.host != "" && !strings.EqualFold(proxy.host, r.Host)) || r.Host == localAddress(r)) {
 			a.warnProxyMisconfigured(r, "the proxy does not pass on the Host header of the client")
 			return "https://" + r.Host, false
 		}

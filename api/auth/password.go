@@ -160,7 +160,8 @@ func (p *passwordChecker) hashPassword(password string) (string, error) {
 // in this process. The zero-byte separators are unambiguous because names and generations contain
 // none.
 func (p *passwordChecker) loginCacheKey(acc *account, name, password string) (key [sha256.Size]byte) {
-	generation, revision := "", uint64(0)
+	generation := ""
+	revision := uint64(0)
 	if acc != nil {
 		generation, revision = acc.generation, acc.revision
 	}
@@ -253,7 +254,8 @@ func (a *Authority) loginAndCountRefusal(r *http.Request, name, password string)
 	if err == nil {
 		_, err = a.revalidatePrincipal(s, who)
 	}
-	if a.refusals.countIfRefused(err); err != nil {
+	a.refusals.countIfRefused(err)
+	if err != nil {
 		return Principal{}, err
 	}
 	return who, nil

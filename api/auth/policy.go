@@ -88,7 +88,8 @@ func compileRules(team string, rules []Rule) (compiled []compiledRule) {
 // attachAccountsAndTeams gives the policy access to the accounts and teams of the same snapshot. If the
 // policy is unreadable, teams grant nothing, because the policy may have rules that override theirs.
 func (p *compiledPolicy) attachAccountsAndTeams(lookupAccount func(name string) (*account, bool), teams map[string]*team) {
-	p.lookupAccount, p.teamsByFolder = lookupAccount, map[string]*team{}
+	p.lookupAccount = lookupAccount
+	p.teamsByFolder = map[string]*team{}
 	for _, t := range teams {
 		if !t.isBroken && !p.isBroken {
 			p.teamsByFolder[t.record.Folder] = t
@@ -126,12 +127,13 @@ func (r *compiledRule) matchesAccount(who ruleSubject) bool {
 	if who.team != "" && who.team != r.team && r.allow != 0 {
 		return r.who.matchesTeam(who)
 	}
-	return r.who.matches(who) || r.allow == 0 && r.who.matchesOmittedGroup(who)
+	return r.who.matches(who) || (r.allow == 0 && r.who.matchesOmittedGroup(who))
 }
 
 // filterRulesFor returns a copy of the policy with only the rules that can affect the account.
 func (p *compiledPolicy) filterRulesFor(name string) *compiledPolicy {
-	filtered, who := *p, p.subjectOf(name)
+	filtered := *p
+	who := p.subjectOf(name)
 	filtered.rules = slices.DeleteFunc(slices.Clone(p.rules), func(r compiledRule) bool { return !r.matchesAccount(who) && !r.who.matchesOmittedGroup(who) })
 	return &filtered
 }
@@ -182,7 +184,8 @@ func (e evaluation) actions() Action {
 // evaluate finds the rules that apply to the named account on repo, and the actions that each of them grants.
 // It ignores the account's admin flag, which the caller must check. An empty name means an anonymous client.
 func (p *compiledPolicy) evaluate(name, repo string) evaluation {
-	e, parts := evaluation{meshRule: -1, meshWideRule: -1, teamRule: -1}, oci.Components(repo)
+	e := evaluation{meshRule: -1, meshWideRule: -1, teamRule: -1}
+	parts := oci.Components(repo)
 	if matchAny(p.anonymous, parts) {
 		e.fromAnonymous = Pull | List
 	}
@@ -194,7 +197,8 @@ func (p *compiledPolicy) evaluate(name, repo string) evaluation {
 	coversRepo := func(r *compiledRule) bool { return matchAny(r.repositories, parts) }
 	e.meshRule, e.fromMeshRule = applyRules(p.rules, p.addsUp, who, coversRepo)
 	e.fromMeshRule &= repositoryActions
-	switch e.team = p.findTeamOf(repo); {
+	e.team = p.findTeamOf(repo)
+	switch {
 	case e.team == nil || parts == nil:
 	case e.meshRule >= 0 && p.rules[e.meshRule].allow == 0:
 		e.isTeamOverridden = true

@@ -20,7 +20,8 @@ func (m Manager) CheckAccess(name, repo string) (admin.AccessCheck, error) {
 	if name == "" && m.isOperator {
 		return admin.AccessCheck{}, oci.ErrUnsupported.Because("name the account to check; the mesh's secret is not an account")
 	}
-	if name = cmp.Or(name, m.principal.Name()); name != anonymousName && !isValidLoginName(name) {
+	name = cmp.Or(name, m.principal.Name())
+	if name != anonymousName && !isValidLoginName(name) {
 		return admin.AccessCheck{}, oci.ErrUnsupported.Because("invalid account name %.80q: %s", name, loginNameHint)
 	}
 	seesTeam := m.allowActionOrTeamAdmin(Audit, func(t *team) bool { return isInFolder(t.record.Folder, repo) })
@@ -36,7 +37,8 @@ func (m Manager) CheckAccess(name, repo string) (admin.AccessCheck, error) {
 	check := admin.AccessCheck{Account: name, Repository: repo}
 	for _, act := range []Action{Pull, Push, Delete, List} {
 		d := m.authority.explainAction(s, name, repo, act)
-		switch d.Action = act.String(); {
+		d.Action = act.String()
+		switch {
 		case d.Rule > 0 && d.Team == "" && seesPolicy:
 			d.RuleText = s.document.Rules[d.Rule-1].String()
 		case d.Rule > 0 && d.Team != "" && seesTeam == nil:

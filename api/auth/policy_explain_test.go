@@ -25,7 +25,7 @@ func TestAdvice(t *testing.T) {
 			t.Fatal(err)
 		}
 		got := strings.Join(n.Advise(d), "\n")
-		if want == "" && got != "" || !strings.Contains(got, want) {
+		if (want == "" && got != "") || !strings.Contains(got, want) {
 			t.Errorf("%s: %q, want %q", text, got, want)
 		}
 	}

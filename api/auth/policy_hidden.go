@@ -39,8 +39,8 @@ func findHiddenRules(rules []Rule, team string, subjectOf func(name string) rule
 					continue
 				}
 				isWider, isSame := compareWho(&compiled[j], earlier.Who, later.Who, subjectOf)
-				isHidden := (isWider || isSame) && coversAnyPattern(earlier.Repositories, later.Repositories) ||
-					isWider && coversAnyPattern(later.Repositories, earlier.Repositories)
+				isHidden := ((isWider || isSame) && coversAnyPattern(earlier.Repositories, later.Repositories)) ||
+					(isWider && coversAnyPattern(later.Repositories, earlier.Repositories))
 				if isHidden && !yield(hiddenRule{j, i, lost}) {
 					return
 				}
@@ -58,7 +58,8 @@ func coversAnyPattern(outer, inner []string) bool {
 func compareWho(earlier *compiledRule, earlierWho, laterWho []string, subjectOf func(name string) ruleSubject) (isWider, isSame bool) {
 	onlyGivesRole := earlier.allow&repositoryActions == 0 // such a rule is never meant as an exception
 	for _, entry := range laterWho {
-		isGroup, isName := strings.HasPrefix(entry, groupPrefix), entry != anyAccount && !isSelector(entry)
+		isGroup := strings.HasPrefix(entry, groupPrefix)
+		isName := entry != anyAccount && !isSelector(entry)
 		switch {
 		case isName && earlier.who.names[entry], !isName && slices.Contains(earlierWho, entry):
 			isSame = true
@@ -66,7 +67,7 @@ func compareWho(earlier *compiledRule, earlierWho, laterWho []string, subjectOf 
 			isWider = isWider || earlier.matchesAccount(subjectOf(entry))
 		case strings.HasPrefix(entry, teamPrefix):
 		default:
-			isWider = isWider || onlyGivesRole || earlier.who.matchesAnyAccount || isGroup && len(earlier.who.groups) > 0
+			isWider = isWider || onlyGivesRole || earlier.who.matchesAnyAccount || (isGroup && len(earlier.who.groups) > 0)
 		}
 	}
 	return isWider, isSame
@@ -136,7 +137,8 @@ func (s *snapshot) findAccountsOfRule(r *compiledRule) map[string]bool {
 // isDecidedBefore reports whether a rule before both rules of h decides for the account wherever they overlap.
 // The author has then dealt with the account.
 func (s *snapshot) isDecidedBefore(name string, h hiddenRule) bool {
-	who, rules := s.policy.subjectOf(name), s.document.Rules
+	who := s.policy.subjectOf(name)
+	rules := s.document.Rules
 	for i, r := range rules[:h.earlier] {
 		covers := func(other int) bool {
 			return len(oci.UncoveredPatterns(rules[other].Repositories, r.Repositories)) == 0

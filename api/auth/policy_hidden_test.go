@@ -64,7 +64,7 @@ func TestWarningsOfHiddenRules(t *testing.T) {
 			applied = n.applyRules(t, "", row.rules...)
 		}
 		for got, want := range map[string]string{"apply: " + applied: row.apply, "status: " + strings.Join(n.Notes(), "\n"): row.status} {
-			if want == "" && !strings.HasSuffix(got, ": ") || !strings.Contains(got, want) {
+			if (want == "" && !strings.HasSuffix(got, ": ")) || !strings.Contains(got, want) {
 				t.Errorf("%s: got %q, want %q", name, got, want)
 			}
 		}

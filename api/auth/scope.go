@@ -106,7 +106,8 @@ func parseScopes(texts []string) (grant, error) {
 	n := 0
 	for _, text := range texts {
 		for one := range strings.FieldsSeq(text) {
-			if n++; n > maxScopes {
+			n++
+			if n > maxScopes {
 				return grant{}, oci.ErrUnsupported.Because("the request asks for more than %d scopes in one token", maxScopes)
 			}
 			g.addScope(one)
@@ -123,7 +124,8 @@ func (g *grant) addScope(text string) {
 	if i < 0 {
 		return
 	}
-	name, actions := rest[:i], strings.Split(rest[i+1:], ",")
+	name := rest[:i]
+	actions := strings.Split(rest[i+1:], ",")
 	class, _, _ := strings.Cut(kind, "(") // "repository(plugin)" is a deprecated synonym of "repository"
 	switch {
 	case kind == registryType && name == catalogName && slices.Contains(actions, anyAction):

@@ -36,7 +36,8 @@ func (a *Authority) isTakenOver(host string) bool {
 func (a *Authority) addTakenOverNames(g grant, r *http.Request, service string) grant {
 	host := service
 	if !a.isTakenOver(host) {
-		if host = r.Host; !a.isTakenOver(host) {
+		host = r.Host
+		if !a.isTakenOver(host) {
 			return g
 		}
 	}

@@ -36,7 +36,7 @@ func (n *node) logOut(t *testing.T, session *http.Request) {
 
 func (n *node) wantSession(t *testing.T, session *http.Request, isValid bool) {
 	t.Helper()
-	if _, err := n.SessionOf(session); isValid && err != nil || !isValid && !errors.Is(err, oci.ErrUnauthorized) {
+	if _, err := n.SessionOf(session); (isValid && err != nil) || (!isValid && !errors.Is(err, oci.ErrUnauthorized)) {
 		t.Fatalf("got %v, want a valid session: %t", err, isValid)
 	}
 }

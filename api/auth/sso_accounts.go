@@ -161,7 +161,8 @@ func (a *Authority) storeRefusedPerson(ctx context.Context, issuer string, perso
 			if acc.kind != admin.SSOAccount || acc.record.SSO != (ssoIdentity{issuer, person.Subject}) {
 				continue
 			}
-			rec, now := acc.recordKeepingTokens(), a.now().UTC().Truncate(time.Second)
+			rec := acc.recordKeepingTokens()
+			now := a.now().UTC().Truncate(time.Second)
 			var err error
 			if rec.Groups, rec.OmittedGroups, err = a.selectGroups(person.Groups); err != nil || s.measureSSOAccounts().isOverLimit() {
 				rec.OmittedGroups = acc.record.OmittedGroups // they grant nothing
@@ -206,22 +207,26 @@ func (a *Authority) claimName(p *settings.Plan, s *snapshot, name string, owner 
 func (a *Authority) stageSSOAccount(p *settings.Plan, s *snapshot, name string, rec accountRecord) (generation string, err error) {
 	now := a.now().UTC().Truncate(time.Second)
 	rec.Made, rec.Expires, rec.Generation = now, now.Add(ssoAccountTTL), rand.Text()
-	change, used, old := settings.Change{Key: accountPrefix + name, If: new(uint64)}, s.measureSSOAccounts(), s.accounts[name]
+	change := settings.Change{Key: accountPrefix + name, If: new(uint64)}
+	used := s.measureSSOAccounts()
+	old := s.accounts[name]
 	if old != nil {
 		if !old.isAbandoned(now) {
-			rec.Made, rec.Secrets = old.createdAt, old.record.Secrets
+			rec.Made = old.createdAt
+			rec.Secrets = old.record.Secrets
 			if old.record.SSO == rec.SSO { // the sessions of a former subject could create passwords
 				rec.Generation = old.generation
 			}
 		}
-		change.If, used = &old.revision, ssoUsage{used.count - 1, used.bytes - old.size}
+		change.If = &old.revision
+		used = ssoUsage{used.count - 1, used.bytes - old.size}
 	}
 	if change.Value, err = json.Marshal(rec); err != nil {
 		return "", err
 	}
 	used = ssoUsage{used.count + 1, used.bytes + len(change.Value)}
 	for other, acc := range s.accounts {
-		if acc.kind == admin.SSOAccount && other != name && (acc.record.SSO == rec.SSO || acc.isAbandoned(now) || used.isOverLimit() && !now.Before(acc.expiresAt)) {
+		if acc.kind == admin.SSOAccount && other != name && (acc.record.SSO == rec.SSO || acc.isAbandoned(now) || (used.isOverLimit() && !now.Before(acc.expiresAt))) {
 			used = ssoUsage{used.count - 1, used.bytes - acc.size}
 			if err := a.stageAccountRemoval(p, other, acc, s.findOwnerToRemember(other)); err != nil {
 				return "", err

@@ -190,7 +190,8 @@ func (a *Authority) BeginSSO(w http.ResponseWriter, r *http.Request, returnPath 
 func newAttemptCookie(name string, content []byte, isSecure bool) *http.Cookie {
 	c := &http.Cookie{Name: name, Path: SSOPath, MaxAge: -1, HttpOnly: true, Secure: isSecure, SameSite: http.SameSiteLaxMode}
 	if content != nil {
-		c.Value, c.MaxAge = base64.RawURLEncoding.EncodeToString(content), int(attemptTTL/time.Second)
+		c.Value = base64.RawURLEncoding.EncodeToString(content)
+		c.MaxAge = int(attemptTTL / time.Second)
 	}
 	return c
 }
@@ -209,12 +210,14 @@ func (a *Authority) FinishSSO(w http.ResponseWriter, r *http.Request) (login SSO
 	}
 	isSecure := strings.HasPrefix(attempt.RedirectURL, "https:")
 	http.SetCookie(w, newAttemptCookie(attemptCookiePrefix+attempt.State, nil, isSecure))
-	login.ReturnPath, login.Issuer = string(attempt.ReturnPath), l.Issuer
+	login.ReturnPath = string(attempt.ReturnPath)
+	login.Issuer = l.Issuer
 	person, err := a.redeemCode(r, flow, l, attempt)
 	if err != nil {
 		return login, err
 	}
-	login.Subject, login.Name = person.Subject, person.Name
+	login.Subject = person.Subject
+	login.Name = person.Name
 	login.groups = new(slices.Clone(person.Groups))
 	if login.Principal, err = a.storeSSOAccount(r.Context(), l.Issuer, person, attempt); err != nil {
 		return login, err
@@ -301,7 +304,8 @@ func (a *Authority) stageUsedState(p *settings.Plan, name string, attempt loginA
 			p.Stage(settings.Change{Key: usedStatesTable().Prefix + row.ID}) // unconditional, so that concurrent logins do not conflict
 			continue
 		}
-		if total++; row.Value.Account == name {
+		total++
+		if row.Value.Account == name {
 			own++
 		}
 	}

@@ -137,7 +137,8 @@ func (a *Authority) RevokePassword(ctx context.Context, p Principal, label strin
 			return nil, err
 		}
 		rec := acc.recordKeepingTokens()
-		if rec.Secrets = slices.DeleteFunc(rec.Secrets, func(s secretRecord) bool { return s.Label == label }); len(rec.Secrets) == len(acc.record.Secrets) {
+		rec.Secrets = slices.DeleteFunc(rec.Secrets, func(s secretRecord) bool { return s.Label == label })
+		if len(rec.Secrets) == len(acc.record.Secrets) {
 			return nil, oci.ErrNotFound.Because("you have no password named %.80q", label)
 		}
 		return replaceRecord(p.name, acc, rec)
@@ -156,7 +157,8 @@ func (a *Authority) RevokeAllPasswords(ctx context.Context, actor, name string) 
 			return nil, oci.ErrUnsupported.Because("%s is not an account of the identity provider; rotate replaces its password or secret", name)
 		}
 		rec := acc.record
-		rec.Secrets, rec.Generation = nil, rand.Text()
+		rec.Secrets = nil
+		rec.Generation = rand.Text()
 		return replaceRecord(name, acc, rec)
 	})
 }

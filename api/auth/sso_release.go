@@ -39,7 +39,8 @@ func (s *snapshot) isHeldForAnother(name string, owner ssoIdentity, releases map
 // Release gives each chosen name to the next subject of the identity provider that logs in with it. An
 // account keeps its passwords. A name whose account was removed is released only if in.Name names it.
 func (m Manager) Release(ctx context.Context, in admin.NameRelease) (out admin.NamesReleased, err error) {
-	a, name := m.authority, toLowerASCII(in.Name)
+	a := m.authority
+	name := toLowerASCII(in.Name)
 	if err := cmp.Or(m.AllowTeam(Admin, ""), a.checkLevel(admin.LevelLifecycle, "user release")); err != nil {
 		return out, err
 	}
@@ -54,7 +55,7 @@ func (m Manager) Release(ctx context.Context, in admin.NameRelease) (out admin.N
 		}
 		byShard := map[string][]string{}
 		for _, other := range slices.Sorted(maps.Keys(s.accounts)) {
-			if s.accounts[other].kind == admin.SSOAccount && (other == name || in.All && !s.isBlocked(other)) {
+			if s.accounts[other].kind == admin.SSOAccount && (other == name || (in.All && !s.isBlocked(other))) {
 				shard := usageShardOf(other)
 				out.Names, byShard[shard] = append(out.Names, other), append(byShard[shard], other)
 			}
@@ -104,7 +105,8 @@ func (r *refusedSubjects) note(name string, owner ssoIdentity, now time.Time) {
 	if r.byName == nil {
 		r.byName = map[string]refusedSubject{}
 	}
-	if delete(r.byName, name); len(r.byName) >= maxRefusedSubjects {
+	delete(r.byName, name)
+	if len(r.byName) >= maxRefusedSubjects {
 		delete(r.byName, slices.MinFunc(slices.Collect(maps.Keys(r.byName)), func(x, y string) int { return r.byName[x].at.Compare(r.byName[y].at) }))
 	}
 	r.byName[name] = refusedSubject{owner, now}

@@ -215,7 +215,7 @@ func (s loginSection) NewDraft() settings.Draft {
 
 func (a *Authority) stageLogin(p *settings.Plan, wanted admin.Login) (lines []string, err error) {
 	old, err := loadLoginSettings(p)
-	if err != nil || old == nil && wanted.Issuer == "" {
+	if err != nil || (old == nil && wanted.Issuer == "") {
 		return nil, err
 	}
 	old = cmp.Or(old, &loginSettings{})
@@ -232,7 +232,8 @@ func (a *Authority) stageLogin(p *settings.Plan, wanted admin.Login) (lines []st
 	} else if old.SealedSecret != nil && rec.Secret == "" {
 		p.Warnf("the stored client secret is dropped, because the issuer or the client changes: give the secret again")
 	}
-	if lines = describeLogin(rec.Login); slices.Equal(lines, describeLogin(old.Login)) {
+	lines = describeLogin(rec.Login)
+	if slices.Equal(lines, describeLogin(old.Login)) {
 		return lines, nil
 	}
 	if err := a.checkIdentityLevel("single sign-on"); err != nil {

@@ -387,8 +387,8 @@ func TestAccessCheckAgreesWithAllow(t *testing.T) {
 				}
 				for i, d := range check.Actions {
 					_, listed, _ := strings.Cut(d.RuleText, "allow ")
-					isListed := strings.Contains(listed, d.Action) || actions[i] == auth.List && strings.Contains(listed, "audit") && d.Allowed
-					if d.Allowed != (n.Allow(p, repo, actions[i]) == nil) || d.Rule > 0 && isListed != d.Allowed || d.Reason == "" {
+					isListed := strings.Contains(listed, d.Action) || (actions[i] == auth.List && strings.Contains(listed, "audit") && d.Allowed)
+					if d.Allowed != (n.Allow(p, repo, actions[i]) == nil) || (d.Rule > 0 && isListed != d.Allowed) || d.Reason == "" {
 						t.Errorf("seed %d: %s in %s: %+v", seed, name, repo, d)
 					}
 				}

@@ -129,7 +129,8 @@ func (a *Authority) parseTokenPost(w http.ResponseWriter, r *http.Request) (req 
 	}
 	switch form.Get("grant_type") {
 	case "password":
-		name, password := form.Get("username"), form.Get("password")
+		name := form.Get("username")
+		password := form.Get("password")
 		if req.principal, err = a.loginSiteOrAccount(r, name, password); err != nil {
 			req.principal, err = a.reconsiderWorkload(r, name, password, req.requested, err)
 		}
@@ -239,7 +240,8 @@ func (a *Authority) issueTokens(r *http.Request, req tokenRequest) (tokenRespons
 		out.ExpiresIn = int(accessTokenTTL / time.Second)
 	} else if req.wantsRefreshToken && !p.Anonymous() {
 		// Return a presented refresh token unchanged, so that its lifetime cannot be extended.
-		if out.Refresh = req.refreshToken; out.Refresh == "" {
+		out.Refresh = req.refreshToken
+		if out.Refresh == "" {
 			out.Refresh, err = a.signToken(r.Context(), refreshTokenType, p, grant{}, now, now.Add(refreshTokenTTL))
 		}
 	}

@@ -103,7 +103,7 @@ func generateTokenKey(now time.Time) tokenKey {
 func (ring *keyring) rotatedKeys(now time.Time) []tokenKey {
 	var out []tokenKey
 	for i, k := range ring.keys {
-		if i == len(ring.keys)-1 || i > len(ring.keys)-maxKeys && now.Sub(k.Made) <= keyTTL {
+		if i == len(ring.keys)-1 || (i > len(ring.keys)-maxKeys && now.Sub(k.Made) <= keyTTL) {
 			out = append(out, k)
 		}
 	}
@@ -115,7 +115,7 @@ func (ring *keyring) rotatedKeys(now time.Time) []tokenKey {
 // key, the old one stays in use.
 func (a *Authority) ensureSigningKey(ctx context.Context) (tokenKey, error) {
 	k, ok, err := a.newestKey()
-	if err != nil || ok && a.now().Sub(k.Made).Abs() <= keyRotationInterval {
+	if err != nil || (ok && a.now().Sub(k.Made).Abs() <= keyRotationInterval) {
 		return k, err
 	}
 	if ok {
@@ -173,7 +173,7 @@ func (a *Authority) rotateSigningKeyIfDue(ctx context.Context) (tokenKey, error)
 	ring, err := a.currentKeyring()
 	old, ok := ring.newest()
 	now := a.now()
-	if err != nil || ok && (a.keyAge(old, now) <= keyRotationInterval || now.Before(a.nextRotationAttempt)) {
+	if err != nil || (ok && (a.keyAge(old, now) <= keyRotationInterval || now.Before(a.nextRotationAttempt))) {
 		return old, err // another request has just rotated the key, or the last attempt failed recently
 	}
 	// A client that disconnects must not cancel the rotation.

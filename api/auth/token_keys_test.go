@@ -96,7 +96,7 @@ func TestTokensOfNodesWithOtherClocks(t *testing.T) {
 		token := gives.token(t, "ann", annPassword, "repository:team-a/x:pull")
 		for range 2 { // the second time as it is remembered
 			err := takes.may(bearer(token), "team-a/x", auth.Pull)
-			if row.says == "" && err != nil || row.says != "" && (!errors.Is(err, oci.ErrUnauthorized) || !strings.Contains(err.Error(), row.says)) {
+			if (row.says == "" && err != nil) || (row.says != "" && (!errors.Is(err, oci.ErrUnauthorized) || !strings.Contains(err.Error(), row.says))) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}

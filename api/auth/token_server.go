@@ -107,7 +107,7 @@ func (s *snapshot) usesTokenServer(r *http.Request) bool {
 		return false
 	}
 	path := r.URL.Path
-	return path == "/v2" || strings.HasPrefix(path, "/v2/") && !strings.HasPrefix(path, "/v2/_flotilla/")
+	return path == "/v2" || (strings.HasPrefix(path, "/v2/") && !strings.HasPrefix(path, "/v2/_flotilla/"))
 }
 
 // identifyBearer verifies a token of this mesh or of the external token server.
@@ -195,7 +195,7 @@ func formatSubject(subject string) string {
 // checkStillTrusted fails if the token's key was removed since the verification. A request that began
 // in time may outlast the token's expiry, because one upload can take hours.
 func (t *externalToken) checkStillTrusted(s *snapshot) error {
-	if ts := s.tokenServer; ts != nil && (ts.sum == t.serverSum || ts.verifier != nil && ts.verifier.TrustsAnchor(t.content.Anchor)) {
+	if ts := s.tokenServer; ts != nil && (ts.sum == t.serverSum || (ts.verifier != nil && ts.verifier.TrustsAnchor(t.content.Anchor))) {
 		return nil
 	}
 	return oci.ErrUnauthorized.Because("the key of the token is no longer trusted")
@@ -207,7 +207,7 @@ func (t *externalToken) allow(s *snapshot, repo string, act Action) error {
 	if err := t.checkStillTrusted(s); err != nil {
 		return err
 	}
-	if t.grant.repositories[repo].includes(act) || (Pull|List).includes(act) && matchAny(s.policy.anonymous, oci.Components(repo)) {
+	if t.grant.repositories[repo].includes(act) || ((Pull | List).includes(act) && matchAny(s.policy.anonymous, oci.Components(repo))) {
 		return nil
 	}
 	if prefix := s.tokenServer.prefix; !strings.HasPrefix(repo, prefix) {

@@ -87,7 +87,8 @@ func compileTokenServer(config admin.TokenServer) (ts *tokenServer, problems []s
 		if oci.CheckName(folder) != nil {
 			check("repositoryPrefix", errors.New("must be the beginning of repository names, such as old.example or old.example_5000"))
 		}
-		ts.config.RepositoryPrefix, ts.prefix = folder, folder+"/"
+		ts.config.RepositoryPrefix = folder
+		ts.prefix = folder + "/"
 	}
 	ts.verifier = idp.NewRegistryVerifier(config.Issuer, config.Service, ts.roots, ts.jwks, ts.config.SigningAlgorithms)
 	return ts, problems
@@ -109,7 +110,7 @@ func checkRealm(text string) error {
 		return err
 	}
 	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "https" && u.Scheme != "http" || !isValidHost(u.Host) || u.User != nil || strings.ContainsAny(text, "# ") {
+	if err != nil || (u.Scheme != "https" && u.Scheme != "http") || !isValidHost(u.Host) || u.User != nil || strings.ContainsAny(text, "# ") {
 		return errors.New("must be an http:// or https:// URL without a user, such as https://gitlab.example/jwt/auth")
 	}
 	return nil
@@ -247,7 +248,8 @@ func (s tokenServerSection) NewDraft() settings.Draft {
 			var wanted *tokenServer
 			if !isEmptyTokenServer(config) {
 				var problems []settings.Problem
-				if wanted, problems = compileTokenServer(config); len(problems) > 0 {
+				wanted, problems = compileTokenServer(config)
+				if len(problems) > 0 {
 					return nil, src.Reject(problems...)
 				}
 			}

@@ -331,7 +331,7 @@ func TestTokenServerRefusesScopeThatIsNotNamed(t *testing.T) {
 		wantErr(t, "the version check", n.Enter(p), nil)
 		for _, act := range []auth.Action{auth.Pull, auth.List, auth.Push, auth.Delete, auth.Admin} {
 			err := n.Allow(p, "team-a/app", act)
-			if (err == nil) != (want&act != 0) || err != nil && !strings.HasSuffix(n.Challenge(r, err), `error="insufficient_scope"`) {
+			if (err == nil) != (want&act != 0) || (err != nil && !strings.HasSuffix(n.Challenge(r, err), `error="insufficient_scope"`)) {
 				t.Errorf("%s with %q: %v", act, scopes, err)
 			}
 		}

@@ -107,7 +107,8 @@ func (a *Authority) verifyTokenWithGrace(ctx context.Context, token, tokenType s
 	if err != nil {
 		return nil, err
 	}
-	now, mesh := a.now(), a.meshID()
+	now := a.now()
+	mesh := a.meshID()
 	if mesh == "" || s.keys.isBroken {
 		return nil, oci.ErrUnavailable.Because("this node cannot check tokens now")
 	}

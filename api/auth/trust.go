@@ -87,7 +87,8 @@ func trustEntryID(e admin.TrustEntry) string { return shortHash(e.Issuer, e.Audi
 // addRecord parses a setting under trustPrefix. A record that it cannot parse grants nothing.
 func (t *trustSet) addRecord(record settings.Record) error {
 	if t.issuers == nil {
-		t.issuers, t.fetched = map[string]*trustedIssuer{}, map[string]fetchedKeys{}
+		t.issuers = map[string]*trustedIssuer{}
+		t.fetched = map[string]fetchedKeys{}
 	}
 	if strings.HasPrefix(record.Key, issuerKeysPrefix) {
 		stored := fetchedKeys{revision: record.Revision}
@@ -124,7 +125,8 @@ func (t *trustSet) addEntry(e admin.TrustEntry, revision uint64) (err error) {
 			return err
 		}
 		id := shortHash(e.Audience, r.Robot, describeClaims(r.Claims))[:bindingIDLength]
-		entry.bindings, entry.bindingIDs[id] = append(entry.bindings, trustBinding{id, r.Robot, r.Claims}), true
+		entry.bindings = append(entry.bindings, trustBinding{id, r.Robot, r.Claims})
+		entry.bindingIDs[id] = true
 		if entry.passwordLifetime > 0 {
 			entry.bindingIDs[entry.passwordBindingID(id)] = true
 		}
@@ -196,7 +198,7 @@ func (t *trustSet) findEntryOf(w *workloadLogin) *trustEntry {
 func (b trustBinding) findMismatches(token *idp.Token) (names []string) {
 	for name, wanted := range b.claims {
 		prefix, isPrefix := strings.CutSuffix(wanted, "*")
-		if !slices.ContainsFunc(token.Claim(name), func(value string) bool { return isPrefix && strings.HasPrefix(value, prefix) || value == wanted }) {
+		if !slices.ContainsFunc(token.Claim(name), func(value string) bool { return (isPrefix && strings.HasPrefix(value, prefix)) || value == wanted }) {
 			names = append(names, name)
 		}
 	}

@@ -54,7 +54,8 @@ func (a *Authority) ExchangeToken(ctx context.Context, p Principal) (admin.Workl
 	if p.workload == nil || p.token != nil {
 		return admin.WorkloadPassword{}, errNotExchangeable
 	}
-	login, entry := *p.workload, s.trust.findEntryOf(p.workload)
+	login := *p.workload
+	entry := s.trust.findEntryOf(p.workload)
 	now := a.now().Truncate(time.Second)
 	switch {
 	case login.hasExpired(now):

@@ -52,7 +52,8 @@ func (p *pacer) runIfDue(ctx context.Context, now func() time.Time, interval tim
 		return nil
 	}
 	err := attempt()
-	p.endedAt, p.hasFailed = now(), err != nil
+	p.endedAt = now()
+	p.hasFailed = err != nil
 	return err
 }
 

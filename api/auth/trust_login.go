@@ -121,7 +121,8 @@ func (a *Authority) verifyWorkloadRateLimited(r *http.Request, s *snapshot, robo
 	if err != errNoTrustedKey {
 		return login, err
 	}
-	issuer, bucket := s.trust.issuers[issuerName], a.failedLoginLimiter(a.untrustedTokenRates, r, s)
+	issuer := s.trust.issuers[issuerName]
+	bucket := a.failedLoginLimiter(a.untrustedTokenRates, r, s)
 	if bucket.TokensAt(a.now()) < 1 {
 		a.noteUnknownKey(issuer)
 		return nil, oci.ErrTooManyRequests.Because("too many tokens from this address are not signed with a key that this registry trusts")
@@ -169,7 +170,8 @@ func (a *Authority) matchTrustEntries(ctx context.Context, s *snapshot, issuerNa
 			}
 			continue
 		}
-		isAddressedHere, subject = true, fmt.Sprintf("%.200s", token.Subject)
+		isAddressedHere = true
+		subject = fmt.Sprintf("%.200s", token.Subject)
 		for _, b := range e.bindings {
 			if b.robot != robot {
 				continue

@@ -491,7 +491,7 @@ func TestTrustSectionRefusesMistakes(t *testing.T) {
 		{entry(ci, audience, "sub: a") + "robots: [{name: ci}, {name: other}]", "needs secretFrom"},
 	} {
 		_, _, err := trustDocument(m.leader).Apply(t.Context(), []byte("trust:\n"+row[0]), settings.ApplyOptions{DryRun: true})
-		if (err == nil) != (row[1] == "") || err != nil && !strings.Contains(err.Error(), row[1]) {
+		if (err == nil) != (row[1] == "") || (err != nil && !strings.Contains(err.Error(), row[1])) {
 			t.Errorf("%s: got %v, want %q", row[0], err, row[1])
 		}
 	}

@@ -36,7 +36,8 @@ func (a *Authority) UploadQuery(ctx context.Context, p Principal, repo, id strin
 }
 
 func (a *Authority) signUploadTicket(k tokenKey, p Principal, repo, id string) string {
-	w, h := p.workload, hmac.New(sha256.New, k.Key)
+	w := p.workload
+	h := hmac.New(sha256.New, k.Key)
 	fmt.Fprintf(h, "upload ticket %q %d", []string{a.meshID(), repo, id, p.name, p.generation, w.Issuer, w.Subject, w.Binding, w.Key}, w.Expiry)
 	return k.ID + "." + base64.RawURLEncoding.EncodeToString(h.Sum(nil)[:compactMACSize])
 }
@@ -90,7 +91,8 @@ func (a *Authority) identifyExpiredWorkload(r *http.Request, s *snapshot) (p Pri
 
 // identifyExpiredPassword is identifyExpiredWorkload for a robot's name and password.
 func (a *Authority) identifyExpiredPassword(ctx context.Context, s *snapshot, robot, password string) (p Principal, ok bool) {
-	if password = strings.TrimSpace(password); !isWorkloadToken(password) || len(password) > maxWorkloadTokenLength {
+	password = strings.TrimSpace(password)
+	if !isWorkloadToken(password) || len(password) > maxWorkloadTokenLength {
 		return Principal{}, false
 	}
 	if strings.HasPrefix(password, exchangedPasswordPrefix) {

@@ -138,8 +138,8 @@ func checkTrustedRobot(issuer string, r admin.TrustedRobot) error {
 		case strings.Contains(prefix, "*"):
 			return oci.ErrUnsupported.Because("the claim %.80q has a * that is not at the end of its value", name)
 		}
-		isRestricted = isRestricted || prefix != "" && !slices.Contains(universalClaims, name)
-		namesOwner = namesOwner || slices.Contains(owners, name) && (!isPrefix || strings.Contains(prefix, "/")) // acme* would match acme-evil
+		isRestricted = isRestricted || (prefix != "" && !slices.Contains(universalClaims, name))
+		namesOwner = namesOwner || (slices.Contains(owners, name) && (!isPrefix || strings.Contains(prefix, "/"))) // acme* would match acme-evil
 	}
 	switch {
 	case !isRestricted:

@@ -100,7 +100,8 @@ func OpenTar(file io.ReaderAt) (Archive, error) {
 		return nil, err
 	}
 	a := &tarArchive{source: source, entries: map[string]*tarEntry{}, cache: map[*tarEntry][]byte{}}
-	scanner, cachedBytes := tarScanner{source: source}, int64(0)
+	scanner := tarScanner{source: source}
+	cachedBytes := int64(0)
 	for {
 		entry, err := scanner.scan()
 		if err == io.EOF {
@@ -118,7 +119,8 @@ func OpenTar(file io.ReaderAt) (Archive, error) {
 			if _, err := io.ReadFull(openEntry(source, entry.Entry), body); err != nil {
 				return nil, err
 			}
-			a.cache[entry], cachedBytes = body, cachedBytes+entry.Size
+			a.cache[entry] = body
+			cachedBytes += entry.Size
 		}
 	}
 }

@@ -147,7 +147,8 @@ func (b *builder) LoadManifest(ctx context.Context, repo string, d digest.Digest
 	if err != nil {
 		return m, err
 	}
-	if b.manifestBytes += m.Size; b.manifestBytes > MaxManifestBytes {
+	b.manifestBytes += m.Size
+	if b.manifestBytes > MaxManifestBytes {
 		return m, oci.ErrUnsupported.Because("the manifests of a bundle take at most %d MiB: export fewer tags", MaxManifestBytes>>20)
 	}
 	b.bundle.manifests[d] = m
@@ -194,7 +195,7 @@ func (b *Bundle) newIndex(host string, blocked map[sitelist.Name]bool) v1.Index 
 
 // qualifyName adds host to an image's name, unless the name begins with the host of a mirrored registry.
 func qualifyName(host, name string) string {
-	if first, _, found := strings.Cut(name, "/"); host == "" || found && strings.Contains(first, ".") && !strings.Contains(first, "_") {
+	if first, _, found := strings.Cut(name, "/"); host == "" || (found && strings.Contains(first, ".") && !strings.Contains(first, "_")) {
 		return name
 	}
 	return host + "/" + name

@@ -42,7 +42,8 @@ type Content struct {
 // CollectContent returns the content of an image. A child that source lacks is left out, because an
 // index may list manifests that were never pushed.
 func CollectContent(ctx context.Context, source ManifestSource, image sitelist.Image) (c Content, _ error) {
-	filter, loaded := oci.WalkFilter{Platforms: image.ParsePlatforms()}, map[digest.Digest]Manifest{}
+	filter := oci.WalkFilter{Platforms: image.ParsePlatforms()}
+	loaded := map[digest.Digest]Manifest{}
 	load := func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
 		m, err := source.LoadManifest(ctx, image.Repo, d)
 		loaded[d] = m
@@ -57,7 +58,8 @@ func CollectContent(ctx context.Context, source ManifestSource, image sitelist.I
 		}
 		manifests := parts.Present(oci.PartManifest)
 		if len(parts.Parts) == 0 { // the tag still needs its index
-			manifests, c.lacksPlatforms = roots[:1], true
+			manifests = roots[:1]
+			c.lacksPlatforms = true
 		}
 		if roots[0] == image.Digest {
 			for _, child := range parts.MissingImages() {
@@ -71,7 +73,8 @@ func CollectContent(ctx context.Context, source ManifestSource, image sitelist.I
 			if seen[d] {
 				continue
 			}
-			if seen[d] = true; len(seen) > oci.MaxWalkManifests {
+			seen[d] = true
+			if len(seen) > oci.MaxWalkManifests {
 				return c, oci.ErrUnsupported.Because("%s has more than %d manifests and referrers", image.Name(), oci.MaxWalkManifests)
 			}
 			referrers, err := source.ListReferrers(ctx, image.Repo, d)
@@ -79,7 +82,8 @@ func CollectContent(ctx context.Context, source ManifestSource, image sitelist.I
 				return c, fmt.Errorf("%s: %w", image.Name(), err)
 			}
 			referrers = slices.DeleteFunc(slices.Clone(referrers), func(d digest.Digest) bool { return !image.SelectsReferrer(d) })
-			c.Manifests, roots = append(c.Manifests, loaded[d]), append(roots, referrers...)
+			c.Manifests = append(c.Manifests, loaded[d])
+			roots = append(roots, referrers...)
 		}
 		filter = oci.WalkFilter{} // referrers are taken whole
 	}
@@ -100,7 +104,8 @@ func (c *Content) dropIfBlocked(list sitelist.List) (block sitelist.Block, isBlo
 	if i < 0 {
 		return block, false
 	}
-	c.Blobs, c.Optional = nil, nil
+	c.Blobs = nil
+	c.Optional = nil
 	for _, m := range c.Manifests {
 		if isAttachment(m) {
 			c.Blobs = append(c.Blobs, m.Blobs...)
@@ -142,7 +147,8 @@ func (b *Bundle) AssumedBlobs(ctx context.Context) (assumed []File, _ error) {
 		content.dropIfBlocked(b.List)
 		for _, blob := range content.Blobs {
 			if !seen[blob.Digest] {
-				seen[blob.Digest], assumed = true, append(assumed, File{Digest: blob.Digest, Size: min(blob.Size, maxBlobBytes)})
+				seen[blob.Digest] = true
+				assumed = append(assumed, File{Digest: blob.Digest, Size: min(blob.Size, maxBlobBytes)})
 			}
 		}
 	}

@@ -75,7 +75,8 @@ func (r *partsReader) Read(p []byte) (n int, err error) {
 // Close implements io.Closer.
 func (r *partsReader) Close() (err error) {
 	if r.part != nil {
-		err, r.part = r.part.Close(), nil
+		err = r.part.Close()
+		r.part = nil
 	}
 	return err
 }

@@ -58,7 +58,9 @@ func Read(a Archive, checkKey func(PublicKey) error) (*Bundle, error) {
 		return nil, err
 	}
 	b := newBundle(header)
-	b.Key, b.headerBytes, b.signature = key, headerBytes, signature
+	b.Key = key
+	b.headerBytes = headerBytes
+	b.signature = signature
 	if err := b.readLayoutAndManifests(a); err != nil {
 		return nil, err
 	}

@@ -42,7 +42,8 @@ func (k PublicKey) ID() string {
 // ParsePublicKey reverses PublicKey.String.
 func ParsePublicKey(text string) (k PublicKey, _ error) {
 	raw, _ := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(text, keyPrefix))
-	if copy(k[:], raw); k.String() != text {
+	copy(k[:], raw)
+	if k.String() != text {
 		return PublicKey{}, fmt.Errorf("invalid public key: use the line that begins with %q, which flotilla bundle key prints at the centre", keyPrefix)
 	}
 	return k, nil

@@ -62,7 +62,8 @@ func (s *tarScanner) scan() (*tarEntry, error) {
 	}
 	// The names are cloned, because each may be a small part of a large extended header.
 	entry.name, entry.target = strings.Clone(entry.name), strings.Clone(entry.target)
-	switch s.entries++; {
+	s.entries++
+	switch {
 	case s.entries > maxTarEntries:
 		return nil, damagedError("it has more than %d entries", maxTarEntries)
 	case isSparse(h):
@@ -134,7 +135,8 @@ type entryReader struct {
 // Read implements io.Reader.
 func (r *entryReader) Read(p []byte) (int, error) {
 	n, err := r.r.Read(p)
-	if r.remaining -= int64(n); err == io.EOF && r.remaining > 0 {
+	r.remaining -= int64(n)
+	if err == io.EOF && r.remaining > 0 {
 		err = ErrTruncated
 	}
 	return n, err
@@ -158,7 +160,8 @@ func (s *sequentialSource) ReadAt(p []byte, offset int64) (n int, err error) {
 		if err != nil {
 			return 0, err
 		}
-		s.r, s.position = r, 0
+		s.r = r
+		s.position = 0
 	}
 	if offset > s.position {
 		var skipped int64

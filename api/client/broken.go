@@ -19,11 +19,12 @@ func (c *Client) BrokenImages(ctx context.Context, pattern string) (admin.Broken
 	for after := ""; ; {
 		query := nonEmptyQuery(map[string]string{"repo": pattern, "after": after})
 		page, err := callJSON[admin.BrokenList](ctx, c, request{method: http.MethodGet, path: brokenPath, query: query})
-		if err == nil && (page.Images == nil || page.Next != "" && page.Next == after) {
+		if err == nil && (page.Images == nil || (page.Next != "" && page.Next == after)) {
 			err = c.notFlotillaError()
 		}
 		all.Images, all.Degraded = append(all.Images, page.Images...), all.Degraded || page.Degraded
-		if after = page.Next; err != nil || after == "" {
+		after = page.Next
+		if err != nil || after == "" {
 			return all, err
 		}
 		repo, _, _ := strings.Cut(after, "@")

@@ -76,7 +76,7 @@ func TestCredentials(t *testing.T) {
 			c := client.New(row.config)
 			verify := func(want string, err error) {
 				t.Helper()
-				if sent.credentials != want || want != "" && err != nil || want == "" && !errors.Is(err, row.err) {
+				if sent.credentials != want || (want != "" && err != nil) || (want == "" && !errors.Is(err, row.err)) {
 					t.Errorf("sent %q, error %v; want %q", sent.credentials, err, want)
 				}
 				sent.credentials = ""

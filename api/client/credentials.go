@@ -14,7 +14,8 @@ import (
 // reason in skippedToken, to explain a later 401.
 func (c *Client) addCredentials(req *http.Request, tokenOptional bool) (skippedToken, err error) {
 	if c.config.Token != nil {
-		if skippedToken = c.addToken(req); skippedToken == nil || !tokenOptional {
+		skippedToken = c.addToken(req)
+		if skippedToken == nil || !tokenOptional {
 			return nil, skippedToken
 		}
 	}

@@ -111,7 +111,7 @@ func CheckURL(text string) error {
 
 func requireHTTPSUnlessLoopback(u *url.URL) error {
 	ip, err := netip.ParseAddr(u.Hostname())
-	isLoopback := u.Hostname() == "localhost" || err == nil && ip.IsLoopback()
+	isLoopback := u.Hostname() == "localhost" || (err == nil && ip.IsLoopback())
 	if u.Scheme != "https" && (u.Scheme != "http" || !isLoopback) {
 		return fmt.Errorf("the address of %.80q must start with https://", u.Host)
 	}

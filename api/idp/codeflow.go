@@ -160,7 +160,7 @@ func (f *CodeFlow) discover(ctx context.Context) (*Provider, error) {
 		return nil, wrapProviderFailure(ctx.Err())
 	}
 	if last := f.discovered; last != nil {
-		if age := f.cfg.Now().Sub(last.at).Abs(); age < failedDiscoveryTTL || last.err == nil && age < discoveryTTL {
+		if age := f.cfg.Now().Sub(last.at).Abs(); age < failedDiscoveryTTL || (last.err == nil && age < discoveryTTL) {
 			return last.provider, last.err
 		}
 	}
@@ -228,7 +228,7 @@ func (f *CodeFlow) readPerson(ctx context.Context, provider *Provider, idToken *
 		return Person{}, errors.New("you are in too many groups for the identity provider to list them; it must send only those of this application")
 	}
 	nameSource, groupsSource := idToken, idToken
-	lacksName := !idToken.hasClaim(f.cfg.NameClaim) || f.cfg.NameClaim == "email" && !f.cfg.TrustNames && !idToken.hasClaim("email_verified")
+	lacksName := !idToken.hasClaim(f.cfg.NameClaim) || (f.cfg.NameClaim == "email" && !f.cfg.TrustNames && !idToken.hasClaim("email_verified"))
 	lacksGroups := f.cfg.GroupsClaim != "" && !idToken.hasClaim(f.cfg.GroupsClaim)
 	if (lacksName || lacksGroups) && provider.UserInfoURL != "" {
 		info, err := fetchUserInfo(ctx, provider, tokens, idToken.Subject)
@@ -279,12 +279,13 @@ func fetchUserInfo(ctx context.Context, provider *Provider, tokens *oauth2.Token
 // and not true, because some providers never send it.
 func (f *CodeFlow) readName(source *Token) (string, error) {
 	claim := f.cfg.NameClaim
-	values, verified := source.Claim(claim), source.Claim("email_verified")
+	values := source.Claim(claim)
+	verified := source.Claim("email_verified")
 	if len(values) != 1 || values[0] == "" {
 		return "", fmt.Errorf("the identity provider has sent no single value for the claim %q; check name and scopes in the section login", claim)
 	}
 	isVerified := len(verified) == 1 && strings.EqualFold(verified[0], "true")
-	if !isVerified && !f.cfg.TrustNames && (claim == "email" || len(verified) > 0 && strings.Contains(values[0], "@")) {
+	if !isVerified && !f.cfg.TrustNames && (claim == "email" || (len(verified) > 0 && strings.Contains(values[0], "@"))) {
 		return "", fmt.Errorf("the identity provider has not verified the address %.80q; verify it there, or ask an administrator about trustNames in the section login", values[0])
 	}
 	return values[0], nil

@@ -138,7 +138,7 @@ func parsePEMKeys(text []byte) (keys []jose.JSONWebKey, err error) {
 }
 
 func isUsableSigningKey(jwk jose.JSONWebKey) bool {
-	if jwk.Use != "" && jwk.Use != "sig" || len(jwk.KeyID) > maxKeyIDLength {
+	if (jwk.Use != "" && jwk.Use != "sig") || len(jwk.KeyID) > maxKeyIDLength {
 		return false
 	}
 	switch key := jwk.Key.(type) {

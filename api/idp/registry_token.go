@@ -161,7 +161,8 @@ func extractChain(text string) (chain [][]byte, err error) {
 	if errors.Join(err, json.Unmarshal(decoded, &header)) != nil {
 		return nil, ErrMalformed
 	}
-	if chain = header.Chain; len(chain) == 0 {
+	chain = header.Chain
+	if len(chain) == 0 {
 		chain = header.JWK.Chain
 	}
 	if len(chain) > maxChainLength {

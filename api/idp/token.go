@@ -148,8 +148,12 @@ func (s KeySet) VerifyOrigin(ctx context.Context, text, issuer string) (*Token, 
 	} else if err != nil {
 		return nil, ErrMalformed
 	}
-	t.Subject, t.Audience, t.Nonce, t.Expiry = verified.Subject, verified.Audience, verified.Nonce, verified.Expiry
-	if t.NotBefore = standard.NotBefore.Time(); verified.IssuedAt.After(t.NotBefore) {
+	t.Subject = verified.Subject
+	t.Audience = verified.Audience
+	t.Nonce = verified.Nonce
+	t.Expiry = verified.Expiry
+	t.NotBefore = standard.NotBefore.Time()
+	if verified.IssuedAt.After(t.NotBefore) {
 		t.NotBefore = verified.IssuedAt
 	}
 	return t, nil

@@ -85,7 +85,8 @@ func (r *reader) describeAttachments(ctx context.Context, root digest.Digest, en
 			queue = append(queue, r.findAttachments(ctx, e.Digest)...)
 		}
 	}
-	described, seen := []admin.Attachment{}, map[digest.Digest]bool{root: true}
+	described := []admin.Attachment{}
+	seen := map[digest.Digest]bool{root: true}
 	for i := 0; i < len(queue); i++ {
 		a := queue[i]
 		if seen[a.Digest] { // BuildKit's newer attestations are both entries and referrers
@@ -125,13 +126,15 @@ func (r *reader) fillAttachment(ctx context.Context, a *admin.Attachment) bool {
 	if err != nil {
 		return false
 	}
-	a.Kind, a.Size = admin.KindOther, size
+	a.Kind = admin.KindOther
+	a.Size = size
 	kindOfTag := cmp.Or(classifyTag(a.Tag), admin.KindOther)
 	if m := r.readManifest(ctx, a.Digest); m != nil {
 		a.Kind, a.Size, a.ArtifactType = m.attachmentKind(), sizeSet{}.add(m).total(), admin.Truncate(m.declaredType(), maxNameSize)
 		a.Files = r.listFiles(m, maxAttachmentFiles)
 		for i := range a.Files {
-			if a.Files[i].Kind = m.layerKind(m.Layers[i]); a.Files[i].Kind == admin.KindOther {
+			a.Files[i].Kind = m.layerKind(m.Layers[i])
+			if a.Files[i].Kind == admin.KindOther {
 				a.Files[i].Kind = kindOfTag
 			}
 		}
@@ -162,7 +165,7 @@ func HasKind(kinds []string, tag string, body []byte) bool {
 		return isWanted(kindOfTag)
 	}
 	return slices.ContainsFunc([]string{admin.KindAttestation, admin.KindSBOM, admin.KindProvenance, admin.KindOther}, isWanted) ||
-		tag == "" && isWanted(admin.KindSignature)
+		(tag == "" && isWanted(admin.KindSignature))
 }
 
 // classifyTag returns the kind that the suffix of one of cosign's tags stands for, or "".

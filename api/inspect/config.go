@@ -98,7 +98,8 @@ func (s buildStep) command() string {
 // parseTime returns the zero time for text that is no RFC 3339 time, or that JSON cannot encode in UTC.
 func parseTime(text string) time.Time {
 	t, err := time.Parse(time.RFC3339, text)
-	if t = t.UTC(); err != nil || t.Year() < 1 || t.Year() > 9999 {
+	t = t.UTC()
+	if err != nil || t.Year() < 1 || t.Year() > 9999 {
 		return time.Time{}
 	}
 	return t

@@ -61,7 +61,8 @@ func (r *reader) fillContentDetails(ctx context.Context, details *admin.ImageDet
 	details.ArtifactType, details.PullCommand = admin.Truncate(typical.declaredType(), maxNameSize), pullCommand(q, details.Kind, typical)
 	details.AttachedTo = cmp.Or(root.Subject.Digest, details.AttachedTo)
 	var l textLimiter
-	if details.Annotations = l.limitMap(root.Annotations); l.isTruncated {
+	details.Annotations = l.limitMap(root.Annotations)
+	if l.isTruncated {
 		r.warn("long annotations are shortened")
 	}
 	selected := root
@@ -133,11 +134,12 @@ func selectPlatform(images []indexEntry, name string) (*manifest, error) {
 		if other := e.toPlatformImage(); other.Platform != "" {
 			others = append(others, other.Name())
 		}
-		matches := isDigestPrefix(name, e.Digest) || e.Platform != nil && platformMatches(cmp.Or(name, "linux/amd64"), e.Platform, e.Platform.OSVersion)
+		matches := isDigestPrefix(name, e.Digest) || (e.Platform != nil && platformMatches(cmp.Or(name, "linux/amd64"), e.Platform, e.Platform.OSVersion))
 		if matches && e.manifest != nil {
 			return e.manifest, nil
 		}
-		first, isListed = cmp.Or(first, e.manifest), isListed || matches
+		first = cmp.Or(first, e.manifest)
+		isListed = isListed || matches
 	}
 	switch {
 	case name == "":

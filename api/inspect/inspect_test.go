@@ -67,7 +67,8 @@ func (s *store) Open(_ context.Context, _ string, d digest.Digest, localOnly boo
 	if localOnly && s.isRemote {
 		return nil, oci.ErrBlobUnknown
 	}
-	if s.opened = append(s.opened, d); s.isStalled {
+	s.opened = append(s.opened, d)
+	if s.isStalled {
 		conn, _ := net.Pipe()
 		return conn, nil
 	}
@@ -327,7 +328,8 @@ func TestTextStaysText(t *testing.T) {
 	want(t, "escaped", inspect.Escape("ü <b>\x1b[2J\u009b\u202e\r\n\xff'", "\n"), `ü <b>\x1b[2J\u009b\u202e\r`+"\n\ufffd'")
 	file := admin.ImageFile{Digest: digest.FromString(""), MediaType: "text/html"}
 	for name, saved := range map[string]string{"dir/sbom.spdx.json": "sbom.spdx.json", "a.html": "", "a.bat": "", `a".json`: "", "a\r\nb.json": "", "": ""} {
-		if file.Name = name; saved == "" {
+		file.Name = name
+		if saved == "" {
 			saved = "app-e3b0c44298fc.txt"
 		}
 		want(t, name, inspect.DownloadName("team/app", file), saved)

@@ -147,7 +147,7 @@ func classifyArtifact(root *manifest, entries []indexEntry) string {
 	if kind := m.findFormat().kind; kind != "" {
 		return kind
 	}
-	if m.isImage() || m.isIndex() && m.ArtifactType == "" {
+	if m.isImage() || (m.isIndex() && m.ArtifactType == "") {
 		return admin.KindImage
 	}
 	return m.attachmentKind()

@@ -148,7 +148,8 @@ func (r *reader) readEntries(ctx context.Context, root *manifest) (entries []ind
 	listed := map[digest.Digest]descriptor{} // oci.Walk drops the annotations of entries
 	var loaded *manifest
 	load := func(_ context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
-		if loaded = root; d != root.digest {
+		loaded = root
+		if d != root.digest {
 			loaded = r.readManifest(ctx, d)
 		}
 		if loaded == nil {
@@ -166,7 +167,8 @@ func (r *reader) readEntries(ctx context.Context, root *manifest) (entries []ind
 		if err != nil || visit.Digest == root.digest {
 			continue
 		}
-		if entries = append(entries, indexEntry{listed[visit.Digest], loaded}); len(entries) == maxPlatforms {
+		entries = append(entries, indexEntry{listed[visit.Digest], loaded})
+		if len(entries) == maxPlatforms {
 			if len(listed) > maxPlatforms {
 				r.warn("only the first %d entries of the index are shown and counted", maxPlatforms)
 			}

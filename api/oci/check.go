@@ -68,9 +68,11 @@ type Completeness struct {
 // Check goes on after an error, and returns the first one with all that it has found. An absent part is
 // an error only if it is the root.
 func Check(visits iter.Seq2[Visit, error], lookup BlobLookup) (Completeness, error) {
-	c, blobs := Completeness{blobAt: map[digest.Digest]int{}}, 0
+	c := Completeness{blobAt: map[digest.Digest]int{}}
+	blobs := 0
 	for v, err := range visits {
-		if blobs += len(v.Blobs) + len(v.Manifest.Optional); blobs > maxCheckedBlobs {
+		blobs += len(v.Blobs) + len(v.Manifest.Optional)
+		if blobs > maxCheckedBlobs {
 			c.err = cmp.Or(c.err, error(ErrUnsupported.Because("the images of the index have more than %d layers", maxCheckedBlobs)))
 			break
 		}

@@ -270,7 +270,8 @@ func checkDuplicateKeys(body []byte) error {
 			}
 			lastString = body[start : i+1]
 		case ':':
-			key, keys := unquoteJSON(lastString), seen[len(seen)-1]
+			key := unquoteJSON(lastString)
+			keys := seen[len(seen)-1]
 			if len(seen) == 1 {
 				key = foldCase(key)
 			}

@@ -155,7 +155,7 @@ func TestParseManifest(t *testing.T) {
 			if got, want := digests(m.Children), digestsOf(row.want.children); !slices.Equal(got, want) {
 				t.Errorf("children %v, want %v", got, want)
 			}
-			if (m.Subject == nil) != (row.want.subject == "") || m.Subject != nil && m.Subject.Digest != digest.FromString(row.want.subject) {
+			if (m.Subject == nil) != (row.want.subject == "") || (m.Subject != nil && m.Subject.Digest != digest.FromString(row.want.subject)) {
 				t.Errorf("subject %v, want that of %q", m.Subject, row.want.subject)
 			}
 		})
@@ -238,7 +238,7 @@ func FuzzParseManifest(f *testing.F) {
 			}
 		}
 		isIndex := m.MediaType == oci.TypeIndex || m.MediaType == oci.TypeDockerList
-		if isIndex && len(m.Blobs) > 0 || !isIndex && len(m.Children) > 0 {
+		if (isIndex && len(m.Blobs) > 0) || (!isIndex && len(m.Children) > 0) {
 			t.Errorf("both kinds at once: %+v", m)
 		}
 	})

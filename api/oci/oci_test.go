@@ -194,7 +194,7 @@ func FuzzParseReference(f *testing.F) {
 		if ref.String() != s || (ref.Tag == "") == (ref.Digest == "") {
 			t.Errorf("%q was read as %+v", s, ref)
 		}
-		if ref.Tag != "" && oci.CheckTag(ref.Tag) != nil || strings.ContainsAny(s, "/\\\x00") || strings.HasPrefix(s, ".") {
+		if (ref.Tag != "" && oci.CheckTag(ref.Tag) != nil) || strings.ContainsAny(s, "/\\\x00") || strings.HasPrefix(s, ".") {
 			t.Errorf("%q was taken", s)
 		}
 	})

@@ -38,7 +38,7 @@ func ParsePattern(text string) (Pattern, error) {
 }
 
 func isNameRune(r rune) bool {
-	return r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '.' || r == '_' || r == '-'
+	return (r >= 'a' && r <= 'z') || (r >= '0' && r <= '9') || r == '.' || r == '_' || r == '-'
 }
 
 // Components splits a repository name for Match. It returns nil, which no pattern matches, for a
@@ -119,7 +119,8 @@ func matchGlob(patternLen, textLen int, isWildcard func(i int) bool, symbolsMatc
 			j++
 		case wildcard >= 0:
 			resumeAt++
-			i, j = wildcard+1, resumeAt
+			i = wildcard + 1
+			j = resumeAt
 		default:
 			return false
 		}

@@ -67,7 +67,8 @@ func Passed(ctx context.Context) []string {
 // ParsePassed parses the value of PassedHeader.
 func ParsePassed(value string) (meshes []string) {
 	for one := range strings.SplitSeq(value, ",") {
-		if one = strings.TrimSpace(one); one != "" && len(meshes) <= maxMeshHops {
+		one = strings.TrimSpace(one)
+		if one != "" && len(meshes) <= maxMeshHops {
 			meshes = append(meshes, one)
 		}
 	}

@@ -48,7 +48,7 @@ func (s Selector) SelectsRepository(name []string) bool {
 // MatchesTag reports whether a tag pattern matches tag, whether or not that is an attachment. The empty
 // tag stands for an untagged image, which only a selector without tag patterns matches.
 func (s Selector) MatchesTag(tag string) bool {
-	return len(s.tags) == 0 || tag != "" && slices.ContainsFunc(s.tags, func(pattern string) bool { return MatchTag(pattern, tag) })
+	return len(s.tags) == 0 || (tag != "" && slices.ContainsFunc(s.tags, func(pattern string) bool { return MatchTag(pattern, tag) }))
 }
 
 // SelectsTag reports whether tag, which names the manifest target, is selected for its own sake. With an

@@ -74,7 +74,8 @@ func (v Visit) IsImage() bool { return len(v.Blobs) > 0 }
 func Walk(ctx context.Context, root digest.Digest, load ManifestLoader, filter WalkFilter) iter.Seq2[Visit, error] {
 	return func(yield func(Visit, error) bool) {
 		stack := []Visit{{Descriptor: Descriptor{Digest: root}}}
-		seen, truncated := map[digest.Digest]bool{root: true}, false
+		seen := map[digest.Digest]bool{root: true}
+		truncated := false
 		for len(stack) > 0 {
 			v := stack[len(stack)-1]
 			stack = stack[:len(stack)-1]
@@ -98,7 +99,8 @@ func Walk(ctx context.Context, root digest.Digest, load ManifestLoader, filter W
 					seen[child.Digest] = true
 					stack = append(stack, child)
 				default:
-					truncated, child.State = true, VisitMissing
+					truncated = true
+					child.State = VisitMissing
 					if !yield(child, ErrUnsupported.Because("the index names more than %d images", MaxWalkManifests)) {
 						return
 					}
@@ -124,7 +126,9 @@ func (v *Visit) loadAndListChildren(ctx context.Context, load ManifestLoader, fi
 		v.State = VisitOtherPlatform
 		return nil, nil
 	}
-	v.Manifest, v.Body, v.Blobs = m, body, slices.Concat(m.Blobs, cacheBlobs)
+	v.Manifest = m
+	v.Body = body
+	v.Blobs = slices.Concat(m.Blobs, cacheBlobs)
 	return children, nil
 }
 
@@ -135,7 +139,8 @@ func (f WalkFilter) selectChildren(m Manifest, body []byte) (manifests []Visit, 
 		return nil, nil, false
 	}
 	entries := readIndexEntries(body)
-	selected, hasOthers := map[digest.Digest]bool{}, false
+	selected := map[digest.Digest]bool{}
+	hasOthers := false
 	for _, e := range entries {
 		switch {
 		case e.Annotations[attestedDigest] != "": // follows its image, in the next loop
@@ -152,7 +157,7 @@ func (f WalkFilter) selectChildren(m Manifest, body []byte) (manifests []Visit, 
 		attested := digest.Digest(e.Annotations[attestedDigest])
 		child := Descriptor{MediaType: e.MediaType, Digest: e.Digest, Size: e.Size, Platform: e.Platform}
 		switch {
-		case attested != "" && (f.SkipAttestations || len(f.Platforms) > 0 && !selected[attested]):
+		case attested != "" && (f.SkipAttestations || (len(f.Platforms) > 0 && !selected[attested])):
 		case attested == "" && !selected[e.Digest]:
 			manifests = append(manifests, Visit{Descriptor: child, State: VisitOtherPlatform})
 		case IsManifestType(e.MediaType):

@@ -31,7 +31,10 @@ const (
 // anonymous clients.
 func (a access) describeSecurity() []object {
 	scheme := func(name string) object { return object{name: []string{}} }
-	password, certificate, token, operator := scheme("password"), scheme("clientCertificate"), scheme("registryToken"), scheme("operatorToken")
+	password := scheme("password")
+	certificate := scheme("clientCertificate")
+	token := scheme("registryToken")
+	operator := scheme("operatorToken")
 	switch a {
 	case forAdmins, forAuditors, forTeamAdmins, forOwnAccount:
 		return []object{password, certificate, operator}

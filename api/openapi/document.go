@@ -33,13 +33,15 @@ type errorEntry struct {
 
 // Document returns the description of the admin API as JSON.
 func Document() ([]byte, error) {
-	schemas, paths := newSchemaSet(), map[string]object{}
+	schemas := newSchemaSet()
+	paths := map[string]object{}
 	var tags []object
 	for _, group := range listGroups() {
 		tags = append(tags, object{"name": group.tag, "description": group.description})
 		for _, o := range group.operations {
 			method, path, _ := strings.Cut(o.route, " ")
-			if path = basePath + path; paths[path] == nil {
+			path = basePath + path
+			if paths[path] == nil {
 				paths[path] = object{}
 			}
 			paths[path][strings.ToLower(method)] = o.describe(group.tag, schemas)

@@ -160,7 +160,8 @@ func TestSchemaRefusesWhatItWouldMisstate(t *testing.T) {
 	} {
 		s := newSchemaSet()
 		s.describeType(reflect.TypeFor[errorResponse]())
-		if s.describeType(reflect.TypeOf(value)); s.errs == nil {
+		s.describeType(reflect.TypeOf(value))
+		if s.errs == nil {
 			t.Errorf("%s is accepted", what)
 		}
 	}

@@ -83,7 +83,8 @@ func (o operation) describe(tag string, schemas *schemaSet) object {
 	responses := object{strconv.Itoa(o.status): success, "default": object{"$ref": "#/components/responses/Error"}}
 	response := o.response
 	if optional, ok := response.(orNoContent); ok {
-		response, responses["204"] = optional.body, object{"description": "Nothing has changed."}
+		response = optional.body
+		responses["204"] = object{"description": "Nothing has changed."}
 	}
 	if response != nil {
 		success["content"] = describeContent(response, schemas)

@@ -113,7 +113,7 @@ func (s *schemaSet) addFields(properties object, t reflect.Type) (required []str
 			s.errs = append(s.errs, fmt.Errorf("%s.%s has no JSON name", t, field.Name))
 		}
 		schema := s.describeType(field.Type)
-		if isOmitted := strings.Contains(options, "omitzero") || strings.Contains(options, "omitempty") && kind != reflect.Struct; !isOmitted {
+		if isOmitted := strings.Contains(options, "omitzero") || (strings.Contains(options, "omitempty") && kind != reflect.Struct); !isOmitted {
 			required = append(required, name)
 			if kind == reflect.Pointer || kind == reflect.Slice || kind == reflect.Map {
 				schema = allowNull(schema)

@@ -76,8 +76,11 @@ func Do(send func(*http.Request) (*http.Response, error), req *http.Request, o O
 		_ = body.Close()
 		return nil, err
 	}
-	resp.StatusCode, resp.Status = f.Status, fmt.Sprintf("%d %s", f.Status, http.StatusText(f.Status))
-	resp.Header, resp.Body, resp.ContentLength = f.Header, body, -1
+	resp.StatusCode = f.Status
+	resp.Status = fmt.Sprintf("%d %s", f.Status, http.StatusText(f.Status))
+	resp.Header = f.Header
+	resp.Body = body
+	resp.ContentLength = -1
 	return resp, nil
 }
 
@@ -100,7 +103,8 @@ func (d *watchdog) addPendingWaits(waits int) {
 	if d.timer != nil {
 		d.timer.Stop()
 	}
-	if d.waits += waits; d.waits > 0 {
+	d.waits += waits
+	if d.waits > 0 {
 		stall := StallError{d.timeout}
 		d.timer = time.AfterFunc(stall.Timeout, func() { d.cancel(stall) })
 	}
@@ -202,7 +206,8 @@ func (r *frameReader) Read(p []byte) (int, error) {
 		return 0, r.err
 	}
 	n, err := r.from.Read(p[:min(int64(len(p)), r.remaining)])
-	if r.remaining -= int64(n); err == io.EOF {
+	r.remaining -= int64(n)
+	if err == io.EOF {
 		err = io.ErrUnexpectedEOF
 	}
 	r.err = err

@@ -141,7 +141,7 @@ func TestLongRequests(t *testing.T) {
 				var last progress.Report
 				began := time.Now()
 				got := describe(progress.Do(c.Do, req, progress.Options{Timeout: timeout, OnReport: func(r progress.Report) { last = r }}))
-				if took := time.Since(began); got != row.want || row.within > 0 && took > row.within || last != (progress.Report{}) {
+				if took := time.Since(began); got != row.want || (row.within > 0 && took > row.within) || last != (progress.Report{}) {
 					t.Errorf("got %q after %v, want %q; last report %+v", got, took, row.want, last)
 				}
 			})

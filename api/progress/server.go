@@ -41,7 +41,8 @@ func ServeWithBody(w http.ResponseWriter, r *http.Request, isBodyRead func() boo
 	if r.Header.Get(RequestHeader) != "1" || r.Method == http.MethodHead {
 		return w, r, func(bool) {}
 	}
-	fw, t := &frameWriter{to: w, header: w.Header().Clone()}, new(tracker)
+	fw := &frameWriter{to: w, header: w.Header().Clone()}
+	t := new(tracker)
 	finished := make(chan struct{})
 	var reporting sync.WaitGroup
 	reporting.Go(func() {
@@ -63,7 +64,8 @@ func ServeWithBody(w http.ResponseWriter, r *http.Request, isBodyRead func() boo
 		reporting.Wait()
 	})
 	return fw, r.WithContext(context.WithValue(r.Context(), trackerKey{}, t)), func(isComplete bool) {
-		if stopReports(); isComplete {
+		stopReports()
+		if isComplete {
 			fw.writeEnd()
 		}
 	}
@@ -106,7 +108,7 @@ func (w *frameWriter) WriteHeader(status int) {
 		return
 	}
 	w.hasStatus = true
-	if w.isFramed || status == http.StatusOK && w.header.Get("Content-Length") == "" {
+	if w.isFramed || (status == http.StatusOK && w.header.Get("Content-Length") == "") {
 		_ = w.writeFrame(frame{Status: status, Header: w.header}, nil) // the next write fails too
 		return
 	}
@@ -124,7 +126,8 @@ func (w *frameWriter) Write(p []byte) (int, error) {
 	if !w.isFramed || len(p) == 0 {
 		return w.to.Write(p)
 	}
-	if w.hasData = true; w.hasClearedDeadline {
+	w.hasData = true
+	if w.hasClearedDeadline {
 		w.hasClearedDeadline = false
 		control := http.NewResponseController(w.to)
 		_ = control.SetWriteDeadline(time.Now().Add(writeTimeout))
@@ -149,7 +152,8 @@ func (w *frameWriter) writeReport(report Report) {
 	if !w.hasData {
 		_ = w.writeFrame(frame{Progress: &report}, nil) // a broken connection cancels the request
 	}
-	w.hasData, w.hasClearedDeadline = false, true
+	w.hasData = false
+	w.hasClearedDeadline = true
 	_ = control.Flush()
 	_ = control.SetWriteDeadline(time.Time{})
 }

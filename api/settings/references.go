@@ -176,7 +176,8 @@ func readReference(field string, ref *yaml.Node, dir string) (string, error) {
 		if strings.HasPrefix(name, "~") {
 			return "", errors.New("~ is not expanded: write the full path")
 		}
-		if origin = name; !filepath.IsAbs(name) {
+		origin = name
+		if !filepath.IsAbs(name) {
 			origin = filepath.Join(dir, name)
 		}
 		var err error
@@ -218,7 +219,8 @@ func decodeReferenced(field string, content []byte) (text string, err error) {
 	default:
 		content = textfile.Decode(content)
 	}
-	switch text = strings.TrimSpace(string(content)); {
+	text = strings.TrimSpace(string(content))
+	switch {
 	case err != nil:
 		return "", err
 	case text == "": // an empty field would keep the stored secret, and hide the mistake

@@ -83,7 +83,8 @@ func Edit[T any](ctx context.Context, store Store, actor string, kind Kind[T], e
 			return err
 		}
 		id, line := kind.Describe(item)
-		if changes = Diff([]string{before[id].line}, []string{line}); changes == "" && len(p.staged) == 0 {
+		changes = Diff([]string{before[id].line}, []string{line})
+		if changes == "" && len(p.staged) == 0 {
 			return nil
 		}
 		return kind.Put(ctx, p, item)

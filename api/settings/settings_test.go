@@ -45,7 +45,8 @@ func (s *memoryStore) Change(_ context.Context, _ string, changes ...settings.Ch
 	}
 	s.commits++
 	for _, c := range changes {
-		if delete(s.records, c.Key); c.Value != nil {
+		delete(s.records, c.Key)
+		if c.Value != nil {
 			s.records[c.Key] = settings.Record{Key: c.Key, Value: c.Value, Revision: s.commits}
 		}
 	}
@@ -66,7 +67,8 @@ func (k hookKind) List(p *settings.Plan) ([]hook, error) {
 }
 
 func (hookKind) Normalize(_ *settings.Plan, h hook) (hook, error) {
-	if h.Name = strings.ToLower(h.Name); h.Name == "" {
+	h.Name = strings.ToLower(h.Name)
+	if h.Name == "" {
 		return h, oci.ErrUnsupported.Because("a name is required")
 	}
 	return h, nil
@@ -169,7 +171,7 @@ func TestConcurrentChange(t *testing.T) {
 		}
 		store.beforeCommit = func() { mustApply(t, d, "first: [{name: a, timeout: 1s}]", settings.ApplyOptions{}) }
 		changes, _, err := d.Apply(t.Context(), []byte("first: [{name: a, timeout: 2s}]"), opts)
-		if isConditional && !errors.Is(err, oci.ErrOutdated) || !isConditional && (err != nil || changes != "- a 1s\n+ a 2s\n") {
+		if (isConditional && !errors.Is(err, oci.ErrOutdated)) || (!isConditional && (err != nil || changes != "- a 1s\n+ a 2s\n")) {
 			t.Errorf("If-Match %q: %q, %v", opts.IfMatch, changes, err)
 		}
 	}

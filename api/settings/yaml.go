@@ -67,7 +67,7 @@ func Parse(text []byte) (*Source, error) {
 func parseRoot(text string) (*yaml.Node, error) {
 	dec := yaml.NewDecoder(strings.NewReader(text))
 	var doc yaml.Node
-	if err := dec.Decode(&doc); errors.Is(err, io.EOF) || err == nil && len(doc.Content) != 1 {
+	if err := dec.Decode(&doc); errors.Is(err, io.EOF) || (err == nil && len(doc.Content) != 1) {
 		return nil, errors.New("the document is empty; write {} for a policy that allows nothing")
 	} else if err != nil {
 		return nil, textfile.ExplainYAML(text, err)
@@ -170,7 +170,7 @@ func (s *Source) Mentions(path string) bool { return s.lines[path] != 0 }
 // also present if one of its fields has no value, or if the document has no fields at all.
 func (s *Source) hasSection(fields map[string]any, isDefault bool) bool {
 	for name := range fields {
-		if hasValue, isMentioned := s.hasValue[name]; hasValue || isMentioned && isDefault {
+		if hasValue, isMentioned := s.hasValue[name]; hasValue || (isMentioned && isDefault) {
 			return true
 		}
 	}
@@ -204,7 +204,7 @@ func (s *Source) expectKind(path string, n *yaml.Node, kind yaml.Kind, want stri
 	if !s.expectNoAnchorOrTag(path, n) {
 		return false
 	}
-	if n.Kind != kind || kind == yaml.ScalarNode && n.ShortTag() == "!!null" {
+	if n.Kind != kind || (kind == yaml.ScalarNode && n.ShortTag() == "!!null") {
 		s.addProblem(path, "must be %s", want)
 		return false
 	}
@@ -350,7 +350,8 @@ func (s *Source) decodeStringMap(path string, n *yaml.Node) map[string]string {
 	}
 	values := map[string]string{}
 	for pair := range slices.Chunk(n.Content, 2) {
-		name, value := strings.TrimSpace(pair[0].Value), ""
+		name := strings.TrimSpace(pair[0].Value)
+		value := ""
 		itemPath := fmt.Sprintf("%s.%.40q", path, name)
 		if !s.expectKind(itemPath, pair[0], yaml.ScalarNode, "a name") {
 			continue

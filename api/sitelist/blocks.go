@@ -47,7 +47,9 @@ func (b Block) ID() string { return b.Mark("") }
 // WithDirectives returns the report of a site that has stored list, and keeps the blocks lost beside it.
 func (r Report) WithDirectives(list List, lost ...Block) Report {
 	d := list.Directed()
-	r.Directives, r.Blocks, r.LostBlocks = d.Hash, nil, nil
+	r.Directives = d.Hash
+	r.Blocks = nil
+	r.LostBlocks = nil
 	for _, b := range lost[:min(len(lost), maxLostBlocks)] {
 		b.Parts = nil
 		r.LostBlocks = append(r.LostBlocks, b)
@@ -62,7 +64,8 @@ func (r Report) WithDirectives(list List, lost ...Block) Report {
 func CheckBlocks(blocks []Block) error {
 	count := 0
 	for _, b := range blocks {
-		if count += 1 + len(b.Parts); count > maxBlockedDigests {
+		count += 1 + len(b.Parts)
+		if count > maxBlockedDigests {
 			return fmt.Errorf("at most %d digests can be blocked, counting the platforms of each index", maxBlockedDigests)
 		}
 		isPrintable := utf8.ValidString(b.Reason) && !strings.ContainsFunc(b.Reason, func(c rune) bool { return unicode.In(c, unicode.Cc, unicode.Cf, unicode.Zl, unicode.Zp) })

@@ -12,7 +12,9 @@ var ErrWrongBase = errors.New("the difference does not apply to this site list")
 // Diff returns the difference that turns the whole list base into the whole list next.
 func Diff(base, next List) List {
 	diff := next
-	diff.Base, diff.Images, diff.Removed = base.Hash, []Image{}, nil
+	diff.Base = base.Hash
+	diff.Images = []Image{}
+	diff.Removed = nil
 	for _, image := range next.Images {
 		if old, found := base.Find(image.Name()); !found || !old.Equal(image) {
 			diff.Images = append(diff.Images, image)
@@ -49,7 +51,10 @@ func Patch(base, received List) (List, error) {
 		byName[image.Name()] = image
 	}
 	whole := received
-	whole.Base, whole.Removed, whole.Manifests, whole.Images = "", nil, nil, make([]Image, 0, len(byName))
+	whole.Base = ""
+	whole.Removed = nil
+	whole.Manifests = nil
+	whole.Images = make([]Image, 0, len(byName))
 	for _, image := range byName {
 		whole.Images = append(whole.Images, image)
 	}

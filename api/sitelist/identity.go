@@ -64,7 +64,7 @@ func (i Identity) Check() error {
 		}
 	}
 	u, err := url.Parse(i.URL)
-	if i.URL != "" && (err != nil || u.Hostname() == "" || u.Scheme != "https" && u.Scheme != "http" || !strings.HasPrefix(i.URL, u.Scheme) ||
+	if i.URL != "" && (err != nil || u.Hostname() == "" || (u.Scheme != "https" && u.Scheme != "http") || !strings.HasPrefix(i.URL, u.Scheme) ||
 		u.User != nil || strings.ContainsAny(i.URL, "?#") || len(i.URL) > maxURLLength) {
 		return errors.New("the centre's URL must be like https://registry.example, without a password or a query") // not quoted: it may hold one
 	}

@@ -231,7 +231,7 @@ func (l List) Check() error {
 	switch {
 	case l.Centre == "" || !isID(l.Centre):
 		return fmt.Errorf("the site list has the invalid centre %.80q", l.Centre)
-	case !IsHash(l.Hash) || l.Base != "" && !IsHash(l.Base):
+	case !IsHash(l.Hash) || (l.Base != "" && !IsHash(l.Base)):
 		return fmt.Errorf("the site list has an invalid hash %.80q or base %.80q", l.Hash, l.Base)
 	case len(l.Lineage) > MaxRuns:
 		return fmt.Errorf("the site list names more than %d runs of its centre", MaxRuns)
@@ -269,7 +269,8 @@ func checkImages(images []Image) error {
 		if i > 0 && images[i-1].Name().Compare(image.Name()) >= 0 {
 			return fmt.Errorf("%s is listed twice or out of order", image.Name())
 		}
-		if groupSizes[image.Group]++; image.Group != "" && groupSizes[image.Group] > MaxGroupSize {
+		groupSizes[image.Group]++
+		if image.Group != "" && groupSizes[image.Group] > MaxGroupSize {
 			return fmt.Errorf("more than %d tags switch together with %s", MaxGroupSize, image.Name())
 		}
 	}

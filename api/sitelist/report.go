@@ -137,7 +137,7 @@ func (r Report) Check() error {
 		return errors.New("the report has no valid instance or node")
 	case !isID(r.Version) || !isID(string(r.Reason)):
 		return errors.New("the report has an invalid version or reason")
-	case r.Complete != "" && !IsHash(r.Complete) || r.Current != "" && !IsHash(r.Current) || r.Identity != "" && !IsHash(r.Identity):
+	case (r.Complete != "" && !IsHash(r.Complete)) || (r.Current != "" && !IsHash(r.Current)) || (r.Identity != "" && !IsHash(r.Identity)):
 		return errors.New("the report has an invalid hash")
 	case slices.ContainsFunc(r.Leaving, LeavingTag.isMalformed):
 		return errors.New("the report has a leaving tag with an invalid name or digest")

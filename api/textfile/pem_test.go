@@ -53,7 +53,7 @@ func TestKeyPairsAsPeopleSaveThem(t *testing.T) {
 			return filepath.Join(dir, name)
 		}
 		pair, err := textfile.ReadKeyPair(save("cert", row.cert), save("key", row.key))
-		if len(pair.Certificate) != row.chain || err != nil && !strings.Contains(err.Error(), row.refusal) {
+		if len(pair.Certificate) != row.chain || (err != nil && !strings.Contains(err.Error(), row.refusal)) {
 			t.Errorf("%s: %d certificates, %v", name, len(pair.Certificate), err)
 		}
 	}

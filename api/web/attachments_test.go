@@ -59,7 +59,8 @@ func (a reply) wantOrder(texts ...string) {
 	a.t.Helper()
 	rest, found := a.body, false
 	for _, text := range texts {
-		if _, rest, found = strings.Cut(rest, text); !found {
+		_, rest, found = strings.Cut(rest, text)
+		if !found {
 			a.t.Fatalf("the answer lacks %q, of %q in this order: %s", text, texts, a.body)
 		}
 	}

@@ -25,9 +25,11 @@ func formatSize(n int64) string {
 	if n < step {
 		return fmt.Sprintf("%d B", n)
 	}
-	v, units := float64(n)/step, []string{"KiB", "MiB", "GiB", "TiB", "PiB", "EiB"}
+	v := float64(n) / step
+	units := []string{"KiB", "MiB", "GiB", "TiB", "PiB", "EiB"}
 	for v >= step-.5 && len(units) > 1 { // also covers values that would round to 1024
-		v, units = v/step, units[1:]
+		v = v / step
+		units = units[1:]
 	}
 	if v < 9.95 {
 		return fmt.Sprintf("%.1f %s", v, units[0])

@@ -24,7 +24,8 @@ func (b browser) login(name, password, to string, more map[string]string) reply 
 // leads fails the test unless the answer sends the browser to the page.
 func (a reply) leads(to string) reply {
 	a.t.Helper()
-	if a.want(303); a.header.Get("Location") != to {
+	a.want(303)
+	if a.header.Get("Location") != to {
 		a.t.Fatalf("leads to %q, want %q", a.header.Get("Location"), to)
 	}
 	return a

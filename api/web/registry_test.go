@@ -76,7 +76,8 @@ func (r *registry) send(c *http.Client, method, path string, header map[string]s
 		r.t.Fatal(err)
 	}
 	for k, v := range header {
-		if req.Header.Set(k, v); k == "Host" {
+		req.Header.Set(k, v)
+		if k == "Host" {
 			req.Host = v
 		}
 	}

@@ -39,7 +39,8 @@ func TestSitePages(t *testing.T) {
 				t.Error(err)
 				return
 			}
-			if resp.Body.Close(); resp.StatusCode != http.StatusOK {
+			resp.Body.Close()
+			if resp.StatusCode != http.StatusOK {
 				t.Errorf("enrolment %d: %s", i, resp.Status)
 			}
 		})

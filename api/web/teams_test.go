@@ -51,7 +51,8 @@ func (a reply) field(name string) string {
 
 func (a reply) shownSecret() string {
 	a.t.Helper()
-	if a.want(200); a.header.Get("Cache-Control") != "no-store" {
+	a.want(200)
+	if a.header.Get("Cache-Control") != "no-store" {
 		a.t.Errorf("a page with a secret may be stored: %v", a.header)
 	}
 	return a.extract(`<code id="secret">([^<]+)</code>`)

@@ -35,7 +35,8 @@ type Heading struct {
 func (o Order) Heading(by, title, class string) Heading {
 	h := Heading{Title: title, Class: class, URL: o.URL(by)}
 	if o.By == by {
-		if h.Direction = "descending"; by == inspect.ByName {
+		h.Direction = "descending"
+		if by == inspect.ByName {
 			h.Direction = "ascending"
 		}
 	}
@@ -76,7 +77,8 @@ func (i Image) Path() string {
 
 // HasDetails reports whether the section of details has a row. A config may be empty.
 func (i Image) HasDetails() bool {
-	d, c := i.Details, cmp.Or(i.Details.Config, new(admin.ImageConfig))
+	d := i.Details
+	c := cmp.Or(i.Details.Config, new(admin.ImageConfig))
 	return d.SelectedPlatform()+d.ArtifactType+c.User+c.WorkingDir != "" || !d.Created.IsZero() ||
 		len(c.Entrypoint)+len(c.Command)+len(c.Ports)+len(c.Env) > 0
 }

@@ -141,7 +141,8 @@ func (z *Zone) sumDiskUsage() {
 // trafficByLink returns the traffic between known zones, keyed by source and destination, and the
 // total bytes that each zone sent and received.
 func (m Mesh) trafficByLink(zones map[string]*Zone) (links map[[2]string]Traffic, exchanged map[string]int64) {
-	links, exchanged = map[[2]string]Traffic{}, map[string]int64{}
+	links = map[[2]string]Traffic{}
+	exchanged = map[string]int64{}
 	for _, t := range m.Traffic {
 		if zones[t.From] != nil && zones[t.To] != nil && t.From != t.To {
 			links[[2]string{t.From, t.To}] = t
@@ -153,7 +154,8 @@ func (m Mesh) trafficByLink(zones map[string]*Zone) (links map[[2]string]Traffic
 		if zones[t.FromZone] != nil && zones[t.ToZone] != nil && t.FromZone != t.ToZone {
 			between := [2]string{t.FromZone, t.ToZone}
 			link := links[between]
-			link.From, link.To = t.FromZone, t.ToZone
+			link.From = t.FromZone
+			link.To = t.ToZone
 			link.Rate += t.Rate
 			links[between] = link
 		}

@@ -164,7 +164,7 @@ func (c *client) manifest(ctx context.Context, n *rig.Node, repo, reference stri
 		return "", a, fmt.Errorf("read a manifest: %w", err)
 	}
 	d := digest.FromBytes(a.body)
-	if said := a.header.Get("Docker-Content-Digest"); said != d.String() || strings.Contains(reference, ":") && reference != said {
+	if said := a.header.Get("Docker-Content-Digest"); said != d.String() || (strings.Contains(reference, ":") && reference != said) {
 		return d, a, fmt.Errorf("%w: manifest %s of %s is %s, and %q by its header", errWrong, reference, repo, d, said)
 	}
 	return d, a, nil

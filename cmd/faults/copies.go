@@ -18,7 +18,9 @@ import (
 // the member that has more than that does not answer by it.
 func copies(ctx context.Context, w *world, _ options) error {
 	first := int(w.seed % 3)
-	early, late, last := w.mesh[first], w.mesh[(first+1)%3], w.mesh[(first+2)%3]
+	early := w.mesh[first]
+	late := w.mesh[(first+1)%3]
+	last := w.mesh[(first+2)%3]
 	one := &worker{w: w, id: w.newClient()}
 
 	repo, tag := w.key(0)
@@ -91,7 +93,8 @@ func (w *world) yields(ctx context.Context, n *rig.Node, truth *image, undone []
 	ends := 0
 	err := await(ctx, yieldLimit, n.Name+" has the mesh's history, or has ended", func() bool {
 		if !n.Runs() {
-			if ends++; ends > yieldEnds {
+			ends++
+			if ends > yieldEnds {
 				return true
 			}
 			if n.Start() != nil {

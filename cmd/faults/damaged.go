@@ -85,14 +85,16 @@ var reason = regexp.MustCompile(`(?i)damaged|corrupt|checksum`)
 // does not start any more; then it is replaced, as an operator would do.
 func (w *world) overcomes(ctx context.Context, n *rig.Node) error {
 	w.report.add(func(r *report) { r.damaged++ })
-	ends, heard := 0, time.Now()
+	ends := 0
+	heard := time.Now()
 	n.MayEnd()
 	err := await(ctx, damageLimit, n.Name+" is whole, or has ended", func() bool {
 		if !n.Runs() {
 			if said := n.LastWords(); !reason.MatchString(said) {
 				w.fail("damaged", "%s ended, and does not say of what: %s", n.Name, said)
 			}
-			if ends++; ends > damageEnds || n.Start() != nil {
+			ends++
+			if ends > damageEnds || n.Start() != nil {
 				return true
 			}
 			n.MayEnd()

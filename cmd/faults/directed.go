@@ -35,7 +35,8 @@ func (w *world) pushWithin(ctx context.Context, limit time.Duration, n *rig.Node
 	var last error
 	err := await(ctx, limit, "a push succeeds at "+n.Name, func() bool {
 		for _, p := range i.parts {
-			if last = w.client.pushBlob(ctx, n, i.repo, "", p.bytes()); last != nil {
+			last = w.client.pushBlob(ctx, n, i.repo, "", p.bytes())
+			if last != nil {
 				return false
 			}
 		}
@@ -134,7 +135,8 @@ func oldLeader(ctx context.Context, w *world, _ options) error {
 		return err
 	}
 	repo, tag := w.key(0)
-	before, after := w.image(0, repo, 2000), w.image(1, repo, 2000)
+	before := w.image(0, repo, 2000)
+	after := w.image(1, repo, 2000)
 	if err := w.push(ctx, old, before, tag); err != nil {
 		return err
 	}
@@ -185,7 +187,8 @@ func lostAnswer(ctx context.Context, w *world, _ options) error {
 	}
 	deaf, third := followers[0], followers[1]
 	repo, tag := w.key(0)
-	a, b := w.image(0, repo, 2000), w.image(1, repo, 2000)
+	a := w.image(0, repo, 2000)
+	b := w.image(1, repo, 2000)
 	for _, i := range []*image{a, b} { // so that all connections stand
 		if err := w.push(ctx, deaf, i, "other"); err != nil {
 			return err
@@ -195,7 +198,8 @@ func lostAnswer(ctx context.Context, w *world, _ options) error {
 		return err
 	}
 	const attempt = 10 * time.Second // for one answer, then the node asks again
-	begun, first := time.Now(), make(chan error, 1)
+	begun := time.Now()
+	first := make(chan error, 1)
 	go func() { first <- (&worker{w: w, id: w.newClient()}).put(ctx, deaf, a, tag) }()
 	c := &worker{w: w, id: w.newClient()}
 	if err := w.reads(ctx, c, third, repo, tag, a); err != nil {

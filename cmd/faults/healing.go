@@ -72,7 +72,8 @@ func (w *world) rotten() (n int) {
 // scrubbed has every node read what it stores, and expects that none keeps a
 // damaged copy.
 func (w *world) scrubbed(ctx context.Context) {
-	damaged, begun := w.rotten(), time.Now()
+	damaged := w.rotten()
+	begun := time.Now()
 	if damaged == 0 {
 		return
 	}

@@ -157,7 +157,8 @@ func (l *ledger) goBack(m moment) {
 	gone := slices.DeleteFunc(slices.Concat(l.kept, l.deleted), func(i *image) bool {
 		return slices.Contains(m.kept, i) || slices.Contains(m.deleted, i)
 	})
-	l.kept, l.deleted = slices.Clone(m.kept), slices.Concat(m.deleted, gone)
+	l.kept = slices.Clone(m.kept)
+	l.deleted = slices.Concat(m.deleted, gone)
 	for _, i := range l.kept {
 		i.taken = false
 	}

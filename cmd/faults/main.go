@@ -161,7 +161,7 @@ func run(ctx context.Context, o options) error {
 func selectScenarios(o options, r *report) (selected []scenario) {
 	for _, s := range scenarios() {
 		isNamed := slices.Contains(o.scenarios, s.name)
-		if !isNamed && (len(o.scenarios) > 0 || s.isBenchmark) || s.isFullOnly && !o.isFull {
+		if (!isNamed && (len(o.scenarios) > 0 || s.isBenchmark)) || (s.isFullOnly && !o.isFull) {
 			continue
 		}
 		if s.topology != nil && len(o.topologies) > 0 && !slices.Contains(o.topologies, s.topology.name) {

@@ -113,7 +113,9 @@ func (s promiseSetup) moveTag(ctx context.Context) ([]promise, error) {
 // pullUpperLayer pulls an image like a client that already has its base layer.
 func (s promiseSetup) pullUpperLayer(ctx context.Context) ([]promise, error) {
 	i := s.publish("upper", "v2")
-	config, base, upper := i.parts[0], i.parts[1], i.parts[2]
+	config := i.parts[0]
+	base := i.parts[1]
+	upper := i.parts[2]
 	if err := s.w.fetch(ctx, s.w.mesh[0], &image{repo: i.repo, digest: i.digest, parts: []part{config, upper}}, "v2"); err != nil {
 		return nil, err
 	}

@@ -133,7 +133,8 @@ func (w *world) inSync(ctx context.Context) error {
 		if err == nil {
 			err = json.Unmarshal(a.body, &all)
 		}
-		if last = err; err != nil || len(all.Syncs) != 1 {
+		last = err
+		if err != nil || len(all.Syncs) != 1 {
 			return false
 		}
 		s := all.Syncs[0]

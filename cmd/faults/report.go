@@ -108,7 +108,8 @@ func (r *report) close() {
 	for _, what := range slices.Sorted(maps.Keys(r.lacks)) {
 		fmt.Fprintf(r.out, "INCOMPLETE: %s: %s\n", what, r.lacks[what])
 	}
-	verdict, failed := "passed", total(r.wrong)
+	verdict := "passed"
+	failed := total(r.wrong)
 	if len(r.lacks) > 0 {
 		verdict = "INCOMPLETE"
 	}

@@ -64,7 +64,9 @@ func scenarios() []scenario {
 func zoneScenarios() (all []scenario) {
 	add := func(s scenario, topologies ...*topology) {
 		for _, t := range topologies {
-			s.topology, s.nodes, s.needs = t, len(t.nodes), []string{rig.Links}
+			s.topology = t
+			s.nodes = len(t.nodes)
+			s.needs = []string{rig.Links}
 			all = append(all, s)
 		}
 	}
@@ -130,7 +132,8 @@ func runSchedule(ctx context.Context, w *world, o options) error {
 		if err := wait(ctx, 2*time.Second); err != nil {
 			return err
 		}
-		begun, before := time.Now(), w.images.acknowledged()
+		begun := time.Now()
+		before := w.images.acknowledged()
 		if err := w.makeFault(ctx, kinds[e.kind], e); err != nil {
 			return err
 		}

@@ -55,7 +55,8 @@ func TestSchedule(t *testing.T) {
 			for _, e := range events[i : i+3] {
 				seen = append(seen, e.nemesis)
 			}
-			if slices.Sort(seen); !slices.Equal(seen, names) {
+			slices.Sort(seen)
+			if !slices.Equal(seen, names) {
 				t.Errorf("dealt %v", seen)
 			}
 		}

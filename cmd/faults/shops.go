@@ -50,7 +50,8 @@ func shops(ctx context.Context, w *world, _ options) error {
 	off := time.Now()
 	var longest time.Duration
 	for k := office; time.Since(off) < 2*nightLimit && ctx.Err() == nil; k++ {
-		n, begun := atOffice[k%office], time.Now()
+		n := atOffice[k%office]
+		begun := time.Now()
 		limited, cancel := context.WithTimeout(ctx, nightLimit) // a request too may last no longer
 		err := w.push(limited, n, w.image(k, repo, 2000), tag)
 		cancel()
@@ -82,7 +83,8 @@ func (w *world) settle(ctx context.Context) error {
 			names = append(names, n.Name+" of "+n.Zone)
 		}
 		if voters := strings.Join(names, ", "); voters != now || len(names) < 3 {
-			now, since = voters, time.Now()
+			now = voters
+			since = time.Now()
 		}
 		return time.Since(since) > calmFor
 	})

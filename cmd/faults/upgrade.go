@@ -91,7 +91,8 @@ func upgrade(ctx context.Context, w *world, o options) error {
 		if upgraded > 0 {
 			w.sameState(ctx, w.except(n))
 		}
-		if upgraded++; upgraded == len(w.mesh) {
+		upgraded++
+		if upgraded == len(w.mesh) {
 			if err := w.newest(ctx, w.mesh[0]); err == nil {
 				w.fail("level", "the mesh takes an operation that %s does not know yet", n.Name)
 			}

@@ -157,7 +157,8 @@ func (c *worker) push(ctx context.Context, n *rig.Node, repo, tag string, s step
 	var from string
 	if s.do == "mount" {
 		if other := c.w.images.pick(s.draw, true); other != nil && other.repo != repo {
-			parts, from = append(parts, other.parts[len(other.parts)-1]), other.repo
+			parts = append(parts, other.parts[len(other.parts)-1])
+			from = other.repo
 		}
 	}
 	for i, p := range parts {
@@ -256,7 +257,7 @@ func (c *worker) list(ctx context.Context, n *rig.Node, repo string) error {
 	tags, a, err := c.w.client.list(ctx, n, "/v2/"+repo+"/tags/list", "tags")
 	end := c.w.history.Now()
 	c.w.saw("list", err)
-	if a.stale() || err != nil && a.status != http.StatusNotFound {
+	if a.stale() || (err != nil && a.status != http.StatusNotFound) {
 		return err
 	}
 	for _, key := range c.w.keysOf(repo) {

@@ -164,14 +164,18 @@ func (w *world) voters(ctx context.Context, n *rig.Node) (voters []*rig.Node) {
 func (w *world) roles(ctx context.Context) (leader *rig.Node, followers, others []*rig.Node, err error) {
 	err = await(ctx, 20*time.Second, "somebody knows the leader", func() bool {
 		var latest uint64
-		leader, followers, others = nil, nil, nil
+		leader = nil
+		followers = nil
+		others = nil
 		for _, n := range w.well() {
 			s, err := w.client.status(ctx, n)
 			if err != nil || s.Leader == "" || s.Term <= latest {
 				continue
 			}
 			if voters := w.voters(ctx, n); len(voters) == 3 && voters[0].Runs() {
-				latest, leader, followers = s.Term, voters[0], voters[1:]
+				latest = s.Term
+				leader = voters[0]
+				followers = voters[1:]
 			}
 		}
 		return leader != nil

@@ -73,7 +73,7 @@ func (s meshStatus) claimFor(l loss) claim {
 	switch l.kind {
 	case "zone":
 		return claim{
-			pushesGoOn: slices.Contains(survives.Zones, l.name) || s.Votes.Spare >= 0 && !slices.Contains(s.Votes.NeededZones, l.name) ||
+			pushesGoOn: slices.Contains(survives.Zones, l.name) || (s.Votes.Spare >= 0 && !slices.Contains(s.Votes.NeededZones, l.name)) ||
 				slices.ContainsFunc(s.Zones, func(z zoneStatus) bool { return z.Name == l.name && z.PushesSurvive }),
 			nothingIsLost: s.hasNothingOnlyIn(l.name),
 		}
@@ -92,7 +92,8 @@ func checkClaims(ctx context.Context, w *world, o options) error {
 	if err := w.applyGoal(ctx); err != nil {
 		return err
 	}
-	r, applied := w.newRand(), 0
+	r := w.newRand()
+	applied := 0
 	for number, l := range possibleLosses(w.mesh, r) {
 		if applied == shortClaims && !o.isFull {
 			break
@@ -136,7 +137,8 @@ func (w *world) pushAndReadClaim(ctx context.Context, p *pusher, l loss) (c clai
 	asked := pickOne(p.rand, w.mesh)
 	for begun := time.Now(); ; {
 		s, err := w.readStatus(ctx, asked)
-		if c = s.claimFor(l); err != nil || l.kind != "zone" || c.nothingIsLost || time.Since(begun) > 10*time.Second {
+		c = s.claimFor(l)
+		if err != nil || l.kind != "zone" || c.nothingIsLost || time.Since(begun) > 10*time.Second {
 			return c, err
 		}
 		if err := wait(ctx, pollInterval); err != nil {

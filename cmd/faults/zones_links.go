@@ -40,7 +40,7 @@ func linkCases() (all []linkCase) {
 	for _, fault := range []string{linkCut, packetsDropped, connectionsBlocked} {
 		for from := range 3 {
 			for to := range 3 {
-				if from < to || from > to && fault != linkCut {
+				if from < to || (from > to && fault != linkCut) {
 					all = append(all, linkCase{fault, from, to})
 				}
 			}
@@ -59,7 +59,8 @@ func breakLinks(ctx context.Context, w *world, o options) error {
 	if err := w.applyGoal(ctx); err != nil {
 		return err
 	}
-	r, cases := w.newRand(), linkCases()
+	r := w.newRand()
+	cases := linkCases()
 	if !o.isFull {
 		cases = []linkCase{pickOne(r, slices.DeleteFunc(cases, func(c linkCase) bool { return c.from > 0 && c.to > 0 }))}
 	}
@@ -166,13 +167,15 @@ func (p *pusher) pushUntilStreak(ctx context.Context, n *rig.Node, brokenAt time
 		cancel()
 		p.w.saw("push", err)
 		if err != nil {
-			if streak = 0; time.Since(brokenAt) >= linkTimeout || wait(ctx, retryDelay) != nil {
+			streak = 0
+			if time.Since(brokenAt) >= linkTimeout || wait(ctx, retryDelay) != nil {
 				return 0, err
 			}
 			continue
 		}
 		p.w.images.add(i)
-		if streak++; streak == 1 {
+		streak++
+		if streak == 1 {
 			first = time.Since(brokenAt)
 		}
 	}
@@ -182,7 +185,7 @@ func (p *pusher) pushUntilStreak(ctx context.Context, n *rig.Node, brokenAt time
 // namesLink reports whether status lists a broken link between two zones, in either direction.
 func (s meshStatus) namesLink(a, b string) bool {
 	for _, l := range s.BrokenLinks {
-		if l.From.Zone == a && l.To.Zone == b || l.From.Zone == b && l.To.Zone == a {
+		if (l.From.Zone == a && l.To.Zone == b) || (l.From.Zone == b && l.To.Zone == a) {
 			return true
 		}
 	}

@@ -114,7 +114,8 @@ func (run *lossRun) baseRepo() string { return run.name + "/base" }
 // already present in the repository that will use it.
 func (run *lossRun) uploadOldBlobs(ctx context.Context, losses int) error {
 	for k := range 2 * losses {
-		blob, repo := newPart(48<<10, run.rand), []string{run.baseRepo(), run.reuser.repo}[k%2]
+		blob := newPart(48<<10, run.rand)
+		repo := []string{run.baseRepo(), run.reuser.repo}[k%2]
 		err := poll(ctx, time.Minute, "an upload succeeds", func(ctx context.Context) error {
 			return run.client.pushBlob(ctx, run.mesh[0], repo, "", blob.bytes())
 		})
@@ -259,9 +260,11 @@ func (run *lossRun) pushUntilLoss(ctx context.Context, number int, plan lossPlan
 
 	pushing, cancel := context.WithCancel(ctx)
 	var clients sync.WaitGroup
-	reused, uploaded := make(chan struct{}), make(chan struct{})
+	reused := make(chan struct{})
+	uploaded := make(chan struct{})
 	run.reused = reused
-	reuseAt, uploadAt := pickOne(run.rand, nodes), pickOne(run.rand, nodes)
+	reuseAt := pickOne(run.rand, nodes)
+	uploadAt := pickOne(run.rand, nodes)
 	clients.Go(func() {
 		for _, p := range reuses {
 			if run.reuser.push(pushing, reuseAt, p.image, p.last) != nil {
@@ -321,7 +324,8 @@ func (run *lossRun) pushOlderImages(ctx context.Context, number int) ([]*image, 
 	errs := make([]error, len(images))
 	var pushing sync.WaitGroup
 	for k := range images {
-		p, n := run.newPusher(fmt.Sprintf("older-%d-%d", number, k), run.rand), pickOne(run.rand, withoutWitnesses(run.mesh))
+		p := run.newPusher(fmt.Sprintf("older-%d-%d", number, k), run.rand)
+		n := pickOne(run.rand, withoutWitnesses(run.mesh))
 		images[k] = p.newImage([]int64{16 << 10, 16 << 10, 16 << 10})
 		pushing.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, time.Minute)
@@ -335,11 +339,13 @@ func (run *lossRun) pushOlderImages(ctx context.Context, number int) ([]*image, 
 
 // timePullWaves begins a pull of the next image every pullWaveInterval, and returns the longest time.
 func (w *world) timePullWaves(ctx context.Context, nodes []*rig.Node, images []*image) (time.Duration, error) {
-	times, errs := make([]time.Duration, len(images)), make([]error, len(images))
+	times := make([]time.Duration, len(images))
+	errs := make([]error, len(images))
 	var pulling sync.WaitGroup
 	for k, i := range images {
 		pulling.Go(func() {
-			if errs[k] = wait(ctx, time.Duration(k)*pullWaveInterval); errs[k] == nil {
+			errs[k] = wait(ctx, time.Duration(k)*pullWaveInterval)
+			if errs[k] == nil {
 				times[k], errs[k] = w.timePulls(ctx, nodes, i)
 			}
 		})
@@ -418,8 +424,10 @@ func printZoneLosses(out io.Writer, losses []zoneLoss) {
 		var confirmed, lost int
 		var rtos, delays []time.Duration
 		for _, l := range byRow[row] {
-			confirmed, lost = confirmed+l.confirmed, lost+l.lost
-			rtos, delays = append(rtos, l.pushRTO), append(delays, l.pullDelay)
+			confirmed += l.confirmed
+			lost += l.lost
+			rtos = append(rtos, l.pushRTO)
+			delays = append(delays, l.pullDelay)
 		}
 		fmt.Fprintf(out, "  %-18s %6d %9d %4d  %-23s %s\n", row, len(rtos), confirmed, lost, formatSpread(rtos), formatSpread(delays))
 	}

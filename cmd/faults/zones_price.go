@@ -38,7 +38,8 @@ func (c priceCase) goal() time.Duration {
 }
 
 func (c priceCase) String() string {
-	image, zone := fmt.Sprintf("%d x %d KiB", c.layers, c.layerSize>>10), "another zone"
+	image := fmt.Sprintf("%d x %d KiB", c.layers, c.layerSize>>10)
+	zone := "another zone"
 	if c.layerSize >= 1<<20 {
 		image = fmt.Sprintf("%d x %d MiB", c.layers, c.layerSize>>20)
 	}
@@ -142,7 +143,8 @@ func (w *world) awaitIdleLinks(ctx context.Context) error {
 	last := int64(-idleBytes)
 	return poll(ctx, 2*time.Minute, "the links are idle", func(context.Context) error {
 		sent := w.rig.LinkBytes() - last
-		if last += sent; sent >= idleBytes {
+		last += sent
+		if sent >= idleBytes {
 			return fmt.Errorf("they carried %d bytes in %v", sent, pollInterval)
 		}
 		return nil

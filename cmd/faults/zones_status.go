@@ -93,7 +93,7 @@ func (s meshStatus) checkProtected(zones int) error {
 		return fmt.Errorf("status lists %d of %d zones", len(s.Zones), zones)
 	}
 	for _, z := range s.Zones {
-		if !s.hasNothingOnlyIn(z.Name) || zones > 2 && !z.PushesSurvive {
+		if !s.hasNothingOnlyIn(z.Name) || (zones > 2 && !z.PushesSurvive) {
 			text, _ := json.Marshal(s.Zones) // only strings, numbers and booleans
 			return fmt.Errorf("zone %s: %s", z.Name, text)
 		}
@@ -122,7 +122,8 @@ func (w *world) awaitStatus(ctx context.Context, what string, check func(meshSta
 			return err
 		}
 		if now := fmt.Sprint(s.Members); now != roles {
-			roles, since = now, time.Now()
+			roles = now
+			since = time.Now()
 		}
 		if err := errors.Join(s.checkHealthy(len(w.mesh)), check(s)); err != nil {
 			return err

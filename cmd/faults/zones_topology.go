@@ -67,7 +67,8 @@ func (t topology) withSurviveZone() *topology {
 
 // configure gives a rig the topology's nodes, with the default number of copies.
 func (t *topology) configure(c *rig.Config) {
-	c.Nodes, c.Flags = len(t.nodes), nil
+	c.Nodes = len(t.nodes)
+	c.Flags = nil
 	c.Zone = func(number int) string { return t.nodes[number-1].zone }
 	c.Domain = func(number int) string { return t.nodes[number-1].domain }
 	c.Weight = func(number int) int { return t.nodes[number-1].weight }

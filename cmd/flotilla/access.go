@@ -73,7 +73,8 @@ func printAccessCheck(out io.Writer, result accessCheckResult) error {
 	if result.Allowed {
 		text = "allowed: "
 	}
-	if text += result.Reason; result.RuleText != "" {
+	text += result.Reason
+	if result.RuleText != "" {
 		text += "\n  " + result.RuleText
 	}
 	_, err := fmt.Fprintln(out, text)

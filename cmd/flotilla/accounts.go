@@ -244,9 +244,11 @@ func accountRotateCommand(kind admin.AccountKind) *cobra.Command {
 			if keepOld < 0 {
 				return cli.NewUsageError(errors.New("--keep-old must be a duration such as 24h or 7d"))
 			}
-			in, read := admin.NewSecret{KeepOld: keepOld}, cli.ReadPassword
+			in := admin.NewSecret{KeepOld: keepOld}
+			read := cli.ReadPassword
 			if kind == admin.RobotAccount {
-				in.Kind, read = kind, readRobotSecret
+				in.Kind = kind
+				read = readRobotSecret
 			}
 			var err error
 			if in.Password, err = read(c, stdin); err != nil {
@@ -495,7 +497,8 @@ func readRobotSecret(c *cobra.Command, stdin bool) (string, error) {
 		return "", nil
 	}
 	line, err := cli.ReadPassword(c, true)
-	if line = strings.TrimSpace(line); err == nil && line == "" { // a document also drops these blanks
+	line = strings.TrimSpace(line)
+	if err == nil && line == "" { // a document also drops these blanks
 		err = errors.New("the secret on standard input is empty")
 	}
 	return line, err

@@ -35,7 +35,8 @@ rotate or remove them.`,
 		Example: `  flotilla user block ann@example.com --reason "left in March"`,
 		Args:    cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
-			in.Name, in.Last = args[0], confirm.Yes
+			in.Name = args[0]
+			in.Last = confirm.Yes
 			return r.blockName(c, in, confirm, asJSON)
 		},
 	}

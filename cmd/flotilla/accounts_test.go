@@ -41,7 +41,7 @@ func TestFirstAccountWarns(t *testing.T) {
 		stdout, stderr := r.streams(row.line)
 		kind := strings.Fields(row.line)[0]
 		warns := strings.Contains(stderr, "ADMINISTRATOR") && strings.Contains(stderr, "flotilla "+kind+" update first --admin=false")
-		if warns != row.warns || !row.warns && stderr != "" || !row.isStdout(stdout) {
+		if warns != row.warns || (!row.warns && stderr != "") || !row.isStdout(stdout) {
 			t.Errorf("%s: stdout %q, stderr %q", row.line, stdout, stderr)
 		}
 		r.streams(kind + " remove first --yes")

@@ -91,7 +91,8 @@ func (r *remote) fetchAuditEntries(ctx context.Context, q client.AuditQuery) (ad
 			return page, err
 		}
 		entries = append(entries, page.Entries...)
-		if q.Limit -= len(page.Entries); q.Limit <= 0 || !page.More || len(page.Entries) == 0 {
+		q.Limit -= len(page.Entries)
+		if q.Limit <= 0 || !page.More || len(page.Entries) == 0 {
 			page.Entries = entries
 			return page, nil
 		}
@@ -139,7 +140,8 @@ func formatAuditHeading(e admin.AuditEntry) string {
 // formatAuditChange returns a line that starts with "+" for an addition, "-" for a removal, and "~" for another change.
 func formatAuditChange(c admin.AuditChange) string {
 	name := joinPrintable([]string{strings.Join(append([]string{c.Key}, c.OtherKeys...), ", "), c.Field}, " ")
-	before, after := cli.QuoteIfUnprintable(c.Before), cli.QuoteIfUnprintable(c.After)
+	before := cli.QuoteIfUnprintable(c.Before)
+	after := cli.QuoteIfUnprintable(c.After)
 	switch {
 	case before == "":
 		return "+ " + name + ": " + after

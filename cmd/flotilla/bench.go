@@ -29,14 +29,16 @@ deletes what it pushed, if the registry allows that.
 Workloads:` + about.String(),
 		Args: cobra.ArbitraryArgs,
 		RunE: func(c *cobra.Command, targets []string) error {
-			o.Targets, o.Progress = targets, os.Stderr
+			o.Targets = targets
+			o.Progress = os.Stderr
 			if err := o.Check(); err != nil {
 				return cli.NewUsageError(err)
 			}
 			return bench.Run(c.Context(), o, c.OutOrStdout())
 		},
 	}
-	f, d := c.Flags(), bench.Defaults()
+	f := c.Flags()
+	d := bench.Defaults()
 	f.StringSliceVar(&o.Workloads, "workloads", nil, "workloads to measure (default all)")
 	f.StringArrayVar(&o.PIDs, "pid", nil, "process IDs of each registry's server, in the order of the URLs, to report its CPU time and memory (Linux)")
 	f.BoolVar(&o.Settle, "settle", false, "after each turn, wait until the processes in --pid are idle, and count their CPU time until then")

@@ -66,7 +66,8 @@ blocked, also at paused sites. Mirrored and immutable tags stay.`,
 			if image, err = r.expandShortDigest(c.Context(), image); err != nil {
 				return err
 			}
-			request.Repository, request.Digest = image.repo, image.ref.Digest
+			request.Repository = image.repo
+			request.Digest = image.ref.Digest
 			return r.addBlock(c, request, rollback, asJSON)
 		},
 	}
@@ -111,7 +112,9 @@ func (r *remote) addBlock(c *cobra.Command, request admin.NewBlock, rollback, as
 }
 
 func printBlockResult(out io.Writer, result blockResult) error {
-	b, verb, parts := result.Block, "is", ""
+	b := result.Block
+	verb := "is"
+	parts := ""
 	if result.DryRun {
 		verb = "would be"
 	}

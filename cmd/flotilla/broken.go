@@ -71,7 +71,7 @@ func (r *remote) fetchBrokenImages(ctx context.Context, filter imageName) (admin
 		return list, fmt.Errorf("%s cannot list broken images; it may run an earlier version: %v", r.DisplayServer(), err)
 	}
 	list.Images = slices.DeleteFunc(list.Images, func(b admin.BrokenImage) bool {
-		isSelected := b.Tag != "" && b.Tag == filter.ref.Tag || filter.matchesDigest(b.Digest)
+		isSelected := (b.Tag != "" && b.Tag == filter.ref.Tag) || filter.matchesDigest(b.Digest)
 		return filter.hasRef && !isSelected
 	})
 	slices.SortStableFunc(list.Images, func(a, b admin.BrokenImage) int {
@@ -150,7 +150,8 @@ type rollbackResult struct {
 // A tag that has changed since the list was fetched is reported as an error, and the remaining tags are still
 // moved.
 func (r *remote) rollBackTags(c *cobra.Command, list admin.BrokenList, confirm cli.Confirmation, asJSON bool) error {
-	out, moves := cli.MessageWriter(c, asJSON), planRollbacks(list)
+	out := cli.MessageWriter(c, asJSON)
+	moves := planRollbacks(list)
 	if err := printBroken(out, list); err != nil {
 		return err
 	}

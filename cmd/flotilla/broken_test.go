@@ -41,7 +41,8 @@ func TestBrokenCommand(t *testing.T) {
 	var moves atomic.Int32
 	handler := func(w http.ResponseWriter, r *http.Request) {
 		var move admin.Rollback
-		switch _ = json.NewDecoder(r.Body).Decode(&move); {
+		_ = json.NewDecoder(r.Body).Decode(&move)
+		switch {
 		case move.Tag == "a-raced":
 			http.Error(w, `{"errors":[{"code":"CONFLICT"}]}`, http.StatusConflict)
 		case r.Method == http.MethodPost:

@@ -32,7 +32,8 @@ func addCompletionCommand(root *cobra.Command) {
 	}
 	c.Args, c.RunE = cli.NoArguments, root.RunE // cobra's own command accepts any argument
 	for _, sub := range c.Commands() {
-		if sub.Args = cli.NoArguments; sub.Name() != "bash" {
+		sub.Args = cli.NoArguments
+		if sub.Name() != "bash" {
 			continue
 		}
 		generate := sub.RunE

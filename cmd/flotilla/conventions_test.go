@@ -57,10 +57,11 @@ func TestFlagConventions(t *testing.T) {
 				t.Errorf("%s has --%s, but not --%s", path, names[0], names[1])
 			}
 		}
-		if c.Name() == "remove" && (!has("yes") || path != "remove" && !c.HasAlias("rm")) {
+		if c.Name() == "remove" && (!has("yes") || (path != "remove" && !c.HasAlias("rm"))) {
 			t.Errorf("%s lacks --yes or the alias rm", path)
 		}
-		if c.SetErr(io.Discard); c.Args == nil {
+		c.SetErr(io.Discard)
+		if c.Args == nil {
 			t.Errorf("%s ignores its arguments", path)
 		} else if err := c.Args(c, strings.Fields("a b c")); err != nil && exitCodeOf(err) != exitUsage {
 			t.Errorf("%s: %v is not a usage error", path, err)
@@ -88,7 +89,8 @@ func findMissingStandardField(value any) (missing string) {
 		list = append(list, field)
 	}
 	for _, element := range list {
-		if missing = findMissingStandardField(element); missing != "" {
+		missing = findMissingStandardField(element)
+		if missing != "" {
 			break
 		}
 	}
@@ -325,10 +327,10 @@ func TestConventionRowsAreComplete(t *testing.T) {
 	root, hasRow, hasDryRun := rootCommand(), map[*cobra.Command]bool{}, map[*cobra.Command]bool{}
 	for _, row := range conventionRows("", "") {
 		c, _, _ := root.Find(strings.Fields(row.line))
-		hasRow[c], hasDryRun[c] = true, hasDryRun[c] || row.code == 0 && strings.Contains(row.line, "--dry-run")
+		hasRow[c], hasDryRun[c] = true, hasDryRun[c] || (row.code == 0 && strings.Contains(row.line, "--dry-run"))
 	}
 	walkCommands(root, func(path string, c *cobra.Command) {
-		if c.Flags().Lookup("server") != nil && !slices.Contains(others, path) && (!hasRow[c] || c.Flags().Lookup("yes") != nil && !hasDryRun[c]) {
+		if c.Flags().Lookup("server") != nil && !slices.Contains(others, path) && (!hasRow[c] || (c.Flags().Lookup("yes") != nil && !hasDryRun[c])) {
 			t.Errorf("conventionRows lacks %s, or its dry run", path)
 		}
 	})

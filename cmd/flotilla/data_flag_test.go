@@ -12,7 +12,7 @@ func TestSecondDataDirectoryWinsWithWarning(t *testing.T) {
 	// The other flags end each command before it starts a node.
 	for _, command := range []string{"serve --name a/b", "dev --nodes 99", "recover", "config validate"} {
 		for second, warns := range map[string]bool{"disk1": false, "disk2": true} {
-			if out, _ := l.run("", strings.Fields(command+" --data disk1 --data "+second)...); strings.Contains(out, "is ignored") != warns || warns && !strings.Contains(out, warning) {
+			if out, _ := l.run("", strings.Fields(command+" --data disk1 --data "+second)...); strings.Contains(out, "is ignored") != warns || (warns && !strings.Contains(out, warning)) {
 				t.Errorf("%s with disk1 and %s: %s", command, second, out)
 			}
 		}

@@ -146,7 +146,8 @@ func (d devMesh) printWelcome(out io.Writer, nodes []*node.Node) {
 	for i, n := range nodes {
 		fmt.Fprintf(out, "  node%d  http://%s/v2/\n", i+1, n.Addr())
 	}
-	a, b := nodes[0].Addr(), nodes[len(nodes)-1].Addr()
+	a := nodes[0].Addr()
+	b := nodes[len(nodes)-1].Addr()
 	fmt.Fprintf(out, `
   docker pull alpine && docker tag alpine %[1]s/alpine
   docker push %[1]s/alpine && docker pull %[2]s/alpine

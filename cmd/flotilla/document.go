@@ -150,7 +150,8 @@ func guardAgainstOldNodes(ctx context.Context, to *client.Client, document []byt
 	isPolicy := func(field string) bool {
 		return slices.Contains([]string{"rules", "anonymous", "immutable", "limits", "adduprules"}, strings.ToLower(field))
 	}
-	fields, problem := src.TopLevelFields(), ""
+	fields := src.TopLevelFields()
+	problem := ""
 	if i := slices.IndexFunc(fields, func(field string) bool { return !isPolicy(field) && !strings.EqualFold(field, "upstreams") }); i >= 0 {
 		problem = fmt.Sprintf("does not know the section %.40q", fields[i])
 	} else if len(fields) > 0 && !slices.ContainsFunc(fields, isPolicy) {

@@ -50,7 +50,9 @@ is complete only if it has reported that it holds all of its current list.`,
 					return err
 				}
 				page.Sites = append(all.Sites, page.Sites...)
-				if all, query.After = page, page.Next; page.Next == "" || len(all.Sites) == limit {
+				all = page
+				query.After = page.Next
+				if page.Next == "" || len(all.Sites) == limit {
 					return cli.PrintResult(c, asJSON, all, printSites)
 				}
 			}
@@ -82,7 +84,8 @@ func printSites(out io.Writer, list admin.SiteList) error {
 	var counts []string
 	for _, state := range admin.SiteStates() {
 		if n := list.Counts[state]; n > 0 {
-			total, counts = total+n, append(counts, fmt.Sprintf("%d %s", n, state))
+			total += n
+			counts = append(counts, fmt.Sprintf("%d %s", n, state))
 		}
 	}
 	fmt.Fprintln(out, strings.TrimSuffix(cli.Pluralize(total, "site")+": "+strings.Join(counts, ", "), ": "))
@@ -204,7 +207,8 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	for _, image := range s.Listed {
 		state := "unknown"
 		if lacking, ok := incomplete[image.Name()]; ok && isCurrent {
-			if state = "no"; lacking.MissingBytes > 0 {
+			state = "no"
+			if lacking.MissingBytes > 0 {
 				state += ", " + cli.FormatSize(lacking.MissingBytes) + " missing"
 			}
 			state = strings.TrimSuffix(state+"; "+string(lacking.Reason), "; ")

@@ -72,7 +72,8 @@ func TestSavedUpstreamFiles(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if answer.Body.Close(); answer.StatusCode != http.StatusOK {
+		answer.Body.Close()
+		if answer.StatusCode != http.StatusOK {
 			t.Errorf("%s: %s", host, answer.Status)
 		}
 		l.fails("clients cannot read ca.crt", "", "mirror", "config", "containerd", "--registry", host, "--node", "https://a.example", "--ca", "ca.crt")

@@ -86,10 +86,13 @@ func (r *remote) collectGarbage(c *cobra.Command, asJSON bool) error {
 }
 
 func printCollected(out io.Writer, g admin.Garbage) error {
-	names, copies, bytes := 0, 0, int64(0)
+	names := 0
+	copies := 0
+	bytes := int64(0)
 	for _, e := range g.Entries {
 		if e.Kind == "bytes" {
-			copies, bytes = copies+1, bytes+max(e.Size, 0)
+			copies++
+			bytes += max(e.Size, 0)
 		} else {
 			names++
 		}

@@ -55,7 +55,7 @@ func TestGCSaysWhatGoesWhen(t *testing.T) {
 		if len(asked) > 0 {
 			last = asked[len(asked)-1]
 		}
-		if !strings.Contains(out.String(), row.says) || (err == nil) != (row.fails == "") || err != nil && !strings.Contains(err.Error(), row.fails) || last != row.sends {
+		if !strings.Contains(out.String(), row.says) || (err == nil) != (row.fails == "") || (err != nil && !strings.Contains(err.Error(), row.fails)) || last != row.sends {
 			t.Errorf("gc %s: error %v, asked %q, says\n%s", row.args, err, asked, out.String())
 		}
 	}

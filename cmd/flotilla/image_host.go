@@ -30,7 +30,8 @@ func (r *remote) checkImageHost(ctx context.Context, name string) error {
 	if urlHasHost(ours.PublicURL, host) {
 		return nil
 	}
-	schemes, why := []string{"http://", "https://"}, "could not be identified as"
+	schemes := []string{"http://", "https://"}
+	why := "could not be identified as"
 	if strings.HasPrefix(r.Server, "https://") {
 		schemes = []string{"https://", "http://"}
 	}

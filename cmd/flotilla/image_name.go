@@ -56,7 +56,8 @@ func (i imageName) withDigest(sum string) (imageName, error) {
 	if i.hasRef {
 		i.tagWithDigest = i.ref.Tag
 	}
-	i.ref, i.hasRef = oci.Reference{Digest: digest.Digest(sum)}, true
+	i.ref = oci.Reference{Digest: digest.Digest(sum)}
+	i.hasRef = true
 	return i, nil
 }
 
@@ -132,7 +133,8 @@ func parseReference(text string) (i imageName, err error) {
 	if err := oci.CheckName(repo); err != nil {
 		return i, err
 	}
-	i.repo, i.hasRef = repo, tagged || pinned
+	i.repo = repo
+	i.hasRef = tagged || pinned
 	if pinned {
 		i.ref.Digest, err = oci.ParseDigest(sum)
 		return i, err

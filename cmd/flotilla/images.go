@@ -173,7 +173,8 @@ func (o *listOrder) check() error {
 }
 
 func applyOrder[T any](o listOrder, rows []T, sort func([]T, string)) {
-	if sort(rows, o.by); o.isReverse {
+	sort(rows, o.by)
+	if o.isReverse {
 		slices.Reverse(rows)
 	}
 }
@@ -351,7 +352,8 @@ var digestInTag = regexp.MustCompile(`(sha(?:256|512)-[0-9a-f]{12})[0-9a-f]{52}`
 // last change of a tag if that was a move or a removal.
 func undoCommands(changes []admin.TagChange) (lines []string) {
 	const most = 5
-	seen, deleted := map[string]bool{}, map[string]bool{}
+	seen := map[string]bool{}
+	deleted := map[string]bool{}
 	add := func(words ...string) {
 		if line := "flotilla " + strings.Join(words, " "); len(lines) < most && !slices.Contains(lines, line) {
 			lines = append(lines, line)
@@ -368,8 +370,9 @@ func undoCommands(changes []admin.TagChange) (lines []string) {
 		for _, tag := range c.Tags {
 			name := c.Repository + ":" + tag
 			isUndoable := !c.Final && !seen[name] && !deleted[before] && c.BeforeIs != admin.ImageGone
-			switch seen[name] = true; {
-			case !isUndoable || c.Change != admin.ChangeMoved && c.Change != admin.ChangeRemoved:
+			seen[name] = true
+			switch {
+			case !isUndoable || (c.Change != admin.ChangeMoved && c.Change != admin.ChangeRemoved):
 			case c.BeforeIs == admin.ImageDeleted:
 				add("undelete", before)
 				fallthrough

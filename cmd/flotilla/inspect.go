@@ -80,11 +80,14 @@ from another node within two seconds, a warning says so and the rest is shown.`,
 // findFileByDigestPrefix returns the file or attachment in details whose digest starts with prefix, and the
 // manifest that it belongs to.
 func findFileByDigestPrefix(details admin.ImageDetails, prefix string) (manifest, file digest.Digest, err error) {
-	wanted, found := imageName{}, map[digest.Digest]bool{}
+	wanted := imageName{}
+	found := map[digest.Digest]bool{}
 	wanted.ref.Digest = digest.Digest(prefix)
 	consider := func(parent, d digest.Digest) {
 		if wanted.matchesDigest(d) {
-			manifest, file, found[d] = parent, d, true
+			manifest = parent
+			file = d
+			found[d] = true
 		}
 	}
 	for _, f := range details.Files {
@@ -131,7 +134,8 @@ func (r *remote) downloadFile(ctx context.Context, out io.Writer, details admin.
 
 // copyEscaped copies text, and escapes what a terminal would interpret, apart from line ends and tabs.
 func copyEscaped(out io.Writer, in io.Reader) error {
-	runes, w := bufio.NewScanner(in), bufio.NewWriter(out)
+	runes := bufio.NewScanner(in)
+	w := bufio.NewWriter(out)
 	for runes.Split(bufio.ScanRunes); runes.Scan(); {
 		if _, err := w.WriteString(inspect.Escape(runes.Text(), "\n\t")); err != nil {
 			return err

@@ -111,7 +111,8 @@ func serveWithEnv(t *testing.T, environ []string, bin string, args ...string) *p
 	}()
 	t.Cleanup(func() {
 		_ = p.cmd.Process.Kill()
-		if _ = p.wait(); t.Failed() {
+		_ = p.wait()
+		if t.Failed() {
 			t.Logf("log of the node at %s:\n%s", p.addr, p.log)
 		}
 	})

@@ -165,7 +165,7 @@ func (w *drainWatch) showProgress(c admin.CopiesStatus) {
 func (w *drainWatch) handlePollError(pollErr error) (left bool, _ error) {
 	var network *net.OpError
 	isIdle := client.StatusCode(pollErr) == http.StatusGone // a managed node keeps its port open
-	if w.isServer && (isIdle || errors.As(pollErr, &network) && network.Op == "dial") {
+	if w.isServer && (isIdle || (errors.As(pollErr, &network) && network.Op == "dial")) {
 		return true, nil
 	}
 	w.failedPolls++

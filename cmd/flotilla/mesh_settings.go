@@ -152,7 +152,7 @@ func (r *remote) setKeepDeleted(c *cobra.Command, value string, confirm cli.Conf
 		return err
 	}
 	isShorter := keep < s.Cluster.KeepDeleted
-	isPreview := confirm.DryRun || isShorter && !confirm.Yes
+	isPreview := confirm.DryRun || (isShorter && !confirm.Yes)
 	if _, err := r.Client().ApplyDocument(c.Context(), fmt.Appendf(nil, "settings: {keepDeleted: %q}", value), client.ApplyOptions{DryRun: isPreview}); err != nil {
 		if _, problem, isOfValue := strings.Cut(err.Error(), "settings.keepDeleted: "); isOfValue { // the user has written no document
 			return fmt.Errorf("keep-deleted %q: %s", value, problem)

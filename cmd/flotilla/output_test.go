@@ -26,11 +26,12 @@ func TestEveryCommandHasJSON(t *testing.T) {
 			check(sub)
 		}
 		path := c.CommandPath()
-		if !c.Runnable() || c.HasSubCommands() && c.Flags().Lookup("server") == nil ||
+		if !c.Runnable() || (c.HasSubCommands() && c.Flags().Lookup("server") == nil) ||
 			slices.Contains(others, path) || strings.HasPrefix(path, "flotilla completion") {
 			return
 		}
-		if seen++; c.Flags().Lookup("json") == nil {
+		seen++
+		if c.Flags().Lookup("json") == nil {
 			t.Errorf("%s has no --json", path)
 		}
 	}

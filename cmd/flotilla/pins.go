@@ -80,7 +80,8 @@ func (f *pinFlags) resolvePinName(c *cobra.Command, r *remote, _ []string) (stri
 		p.Repo, _, _ = cutTag(named)
 		p.Tag = sum
 	} else if name, tag, found := cutTag(p.Repo); found && p.Tag == "" {
-		p.Repo, p.Tag = name, tag
+		p.Repo = name
+		p.Tag = tag
 	}
 	if f.isForSites() {
 		return f.sitePin().String(), nil
@@ -113,7 +114,10 @@ func pinAddCommand() *cobra.Command {
 		var done admin.PinChange
 		if f.isForSites() {
 			p := f.sitePin()
-			p.Platforms, p.Newest, p.Together, p.Attachments = platforms, newest, together, attachments
+			p.Platforms = platforms
+			p.Newest = newest
+			p.Together = together
+			p.Attachments = attachments
 			if err = confirmSiteLosses(c, r.Client(), confirm, admin.SiteProposal{AddPin: &p}); err == nil && !confirm.DryRun {
 				done, err = r.Client().AddSitePin(c.Context(), p)
 			}
@@ -154,11 +158,12 @@ func addZonePin(ctx context.Context, mesh *client.Client, p admin.Pin, copies in
 	if copies < 1 {
 		return admin.PinChange{}, cli.NewUsageError(fmt.Errorf("--copies %d: must be 1 or more", copies))
 	}
-	if p.Platform = strings.Join(platforms, ","); copies > 1 {
+	p.Platform = strings.Join(platforms, ",")
+	if copies > 1 {
 		p.Copies = copies
 	}
 	done, err := mesh.AddPin(ctx, p)
-	if err != nil || p.Copies == 0 && p.Platform == "" {
+	if err != nil || (p.Copies == 0 && p.Platform == "") {
 		return done, err
 	}
 	return done, checkPinOptionsStored(ctx, mesh, p)
@@ -246,12 +251,15 @@ func printPinsStatus(out io.Writer, s admin.PinsStatus) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "ZONE\tREPOSITORIES\tTAGS\tCOMPLETE\tIMAGES\tBLOBS\tSIZE\tMISSING\tTIME LEFT")
 	for _, p := range s.Pins {
-		holds, missing, wait := "yes", "-", "-"
+		holds := "yes"
+		missing := "-"
+		wait := "-"
 		if !p.Holds {
 			holds = "no"
 		}
 		if p.MissingBlobs > 0 {
-			missing, wait = fmt.Sprintf("%s, %s", cli.Pluralize(p.MissingBlobs, "blob"), cli.FormatSize(p.MissingBytes)), "unknown"
+			missing = fmt.Sprintf("%s, %s", cli.Pluralize(p.MissingBlobs, "blob"), cli.FormatSize(p.MissingBytes))
+			wait = "unknown"
 		}
 		if p.TimeToGo > 0 {
 			wait = max(p.TimeToGo.Round(time.Second), time.Second).String()

@@ -31,7 +31,8 @@ func reserveDevPorts(t *testing.T, nodes int) []string {
 			if addr, err = bindUntilCleanup(t, port); err != nil {
 				break
 			}
-			if addrs = append(addrs, addr.String()); len(addrs) == nodes {
+			addrs = append(addrs, addr.String())
+			if len(addrs) == nodes {
 				return addrs
 			}
 			port = int(addr.Port()) + 10

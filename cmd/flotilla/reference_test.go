@@ -44,7 +44,7 @@ func TestReferenceOfCommands(t *testing.T) {
 }
 
 func isHiddenCommand(c *cobra.Command) bool {
-	return c.Hidden || c.HasParent() && isHiddenCommand(c.Parent())
+	return c.Hidden || (c.HasParent() && isHiddenCommand(c.Parent()))
 }
 
 func linkCommand(c *cobra.Command) string {

@@ -66,8 +66,8 @@ func TestWatchDrain(t *testing.T) {
 			if left != (row.want == "") {
 				t.Errorf("left: %t", left)
 			}
-			if row.want == "" && (err != nil || !strings.Contains(out.String(), "has left")) ||
-				row.want != "" && (err == nil || !strings.Contains(err.Error(), row.want)) {
+			if (row.want == "" && (err != nil || !strings.Contains(out.String(), "has left"))) ||
+				(row.want != "" && (err == nil || !strings.Contains(err.Error(), row.want))) {
 				t.Errorf("error %v, want %q; it says %q", err, row.want, out.String())
 			}
 		})
@@ -137,7 +137,7 @@ func TestStatusShowsTheToken(t *testing.T) {
 			}))
 			defer srv.Close()
 			err := clitest.Execute(t.Context(), statusCommand(), "--server", srv.URL, "--secret-file", row.secretFile)
-			if row.want == "" && err != nil || row.want != "" && (err == nil || !strings.Contains(err.Error(), row.want)) {
+			if (row.want == "" && err != nil) || (row.want != "" && (err == nil || !strings.Contains(err.Error(), row.want))) {
 				t.Errorf("error %v, want %q", err, row.want)
 			}
 		})
@@ -184,7 +184,7 @@ func TestKeepUntaggedAsks(t *testing.T) {
 	} {
 		asked.Store(false)
 		err := clitest.Execute(t.Context(), gcCommand(), append(row.args, "--server", srv.URL, "--secret-file", secret)...)
-		if asked.Load() != row.done || errors.Is(err, cli.ErrNotConfirmed) == row.done || row.done && err != nil {
+		if asked.Load() != row.done || errors.Is(err, cli.ErrNotConfirmed) == row.done || (row.done && err != nil) {
 			t.Errorf("%v: done %v, error %v", row.args, asked.Load(), err)
 		}
 	}

@@ -181,7 +181,8 @@ func (r *remote) resolveRemovals(ctx context.Context, args []string, opts rmOpti
 			return nil, err
 		}
 		if !isNamed[one.target] {
-			isNamed[one.target], all = true, append(all, one)
+			isNamed[one.target] = true
+			all = append(all, one)
 		}
 	}
 	return slices.DeleteFunc(all, func(one removal) bool { // a tag is removed with its image anyway
@@ -238,7 +239,8 @@ func (r *remote) resolveRemoval(ctx context.Context, arg string) (removal, error
 	one := removal{Image: arg, Digest: o.Digest, Tags: append([]string{}, o.Tags...), image: imageByDigest(i.repo, o.Digest), outline: o}
 	one.target = admin.DeletionTarget{Repository: i.repo, Digest: o.Digest.String()}
 	if i.ref.Tag != "" {
-		one.image, one.Tags = imageByTag(i.repo, i.ref.Tag), []string{i.ref.Tag}
+		one.image = imageByTag(i.repo, i.ref.Tag)
+		one.Tags = []string{i.ref.Tag}
 		one.target = admin.DeletionTarget{Repository: i.repo, Tag: i.ref.Tag}
 	}
 	for _, tag := range one.Tags {

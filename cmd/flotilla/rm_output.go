@@ -85,7 +85,8 @@ func (one removal) describePattern(would string) string {
 }
 
 func (one removal) describeImages(would string) string {
-	result, tags := one.result, one.describeImageTags()
+	result := one.result
+	tags := one.describeImageTags()
 	switch {
 	case one.target.All && result.Images == 0:
 		return fmt.Sprintf("The repository %s, which has no images, %s be deleted%s", result.Repository, would, tags)
@@ -127,7 +128,9 @@ func (one removal) describeImageTags() string {
 // describeSideEffects returns lines that say which manifests and attachments are deleted along with the
 // images, and what is kept.
 func (one removal) describeSideEffects(would string) (text string) {
-	result, owner, stays := one.result, "only these images need", " %s stay, because of --older-than."
+	result := one.result
+	owner := "only these images need"
+	stays := " %s stay, because of --older-than."
 	if one.image.hasRef {
 		owner = "only this index needs"
 	}

@@ -64,7 +64,8 @@ func (g removalSet) checkNoParentIndex(repo string, o admin.ImageOutline) error 
 // planRemovals orders the removals and finds the child manifests that each one orphans. An index is removed
 // before its children, so a command that fails halfway leaves no broken image.
 func (r *remote) planRemovals(ctx context.Context, waiting []removal) (all []removal, err error) {
-	named, planned := removalSet{}, removalSet{}
+	named := removalSet{}
+	planned := removalSet{}
 	for _, one := range waiting {
 		named[one.image] = true
 	}
@@ -82,7 +83,8 @@ func (r *remote) planRemovals(ctx context.Context, waiting []removal) (all []rem
 				return nil, err
 			}
 		}
-		all, waiting = append(all, one), slices.Delete(waiting, next, next+1)
+		all = append(all, one)
+		waiting = slices.Delete(waiting, next, next+1)
 	}
 	for n := range all {
 		survivors := planned.countSurvivors(all[n])
@@ -104,7 +106,9 @@ func (r *remote) findOrphanedManifests(ctx context.Context, index removal, named
 			return nil, err
 		}
 		if len(o.Tags) == 0 && planned.checkNoParentIndex(child.repo, o) == nil {
-			planned[child], orphans, queue = true, append(orphans, o.Digest), append(queue, o.Children...)
+			planned[child] = true
+			orphans = append(orphans, o.Digest)
+			queue = append(queue, o.Children...)
 		}
 	}
 	return orphans, nil
@@ -139,7 +143,8 @@ func (r *remote) removeImages(ctx context.Context, all []removal) ([]removal, er
 		}
 		var err error
 		one.Manifests, err = r.removeOrphanedManifests(ctx, one.image.repo, one.Manifests)
-		if done = append(done, one); err != nil {
+		done = append(done, one)
+		if err != nil {
 			return done, err
 		}
 	}

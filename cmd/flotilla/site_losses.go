@@ -72,7 +72,8 @@ func printSiteLosses(out io.Writer, losses admin.SiteLosses, isConfirmed bool) {
 			when = "after a grace period of " + settings.FormatDuration(group.Grace)
 		}
 		fmt.Fprintf(out, "%s %s lose %s %s: %s\n", cli.Pluralize(group.SiteCount, "site"), would, cli.Pluralize(group.TagCount, "tag"), when, listFirstNames(group.Tags, group.TagCount))
-		if rest -= group.SiteCount; len(group.Sites) > 0 {
+		rest -= group.SiteCount
+		if len(group.Sites) > 0 {
 			fmt.Fprintln(out, "  at", listFirstNames(group.Sites, group.SiteCount))
 		}
 	}

@@ -36,7 +36,7 @@ it, how many blobs exist only there, and how many log entries it is behind.`,
 				return err
 			}
 			switch {
-			case s.Health == "ok" || s.IsMeshProblem && nodeOnly:
+			case s.Health == "ok" || (s.IsMeshProblem && nodeOnly):
 			case s.IsMeshProblem:
 				return fmt.Errorf("the mesh is not healthy: %s", s.Health)
 			default:
@@ -85,9 +85,13 @@ func printStatus(out io.Writer, s admin.Status) error {
 		if role == "replica" { // the JSON keeps the released name
 			role = "non-voter"
 		}
-		free, version, level := "?", "?", "?"
+		free := "?"
+		version := "?"
+		level := "?"
 		if m.Version != "" {
-			free, version, level = cli.FormatSize(int64(m.Disk.Free)), m.Version, strconv.Itoa(int(m.Level))
+			free = cli.FormatSize(int64(m.Disk.Free))
+			version = m.Version
+			level = strconv.Itoa(int(m.Level))
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d GiB\t%s\t%s\t%s\t%s\t%s\n", m.Name, m.Zone, role, state, m.Weight, free, version, level, m.Address, m.ID)
 	}
@@ -138,12 +142,14 @@ func formatCopies(s admin.Status) string {
 // member's figure is different.
 func formatDiskSpace(s admin.Status) string {
 	text := fmt.Sprintf("%s free of %s", cli.FormatSize(int64(s.Disk.Free)), cli.FormatSize(int64(s.Disk.Total)))
-	least, known := admin.MemberStatus{}, 0
+	least := admin.MemberStatus{}
+	known := 0
 	for _, m := range s.Members {
 		if m.Disk.Total == 0 {
 			continue
 		}
-		if known++; known == 1 || m.Disk.Free < least.Disk.Free {
+		known++
+		if known == 1 || m.Disk.Free < least.Disk.Free {
 			least = m
 		}
 	}

@@ -17,7 +17,9 @@ func printZones(out io.Writer, zones []admin.ZoneStatus) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "\nZONE\tUP\tPUSHES WITHOUT IT\tBLOBS ONLY THERE\tLOG")
 	for _, z := range zones {
-		pushes, blobs, log := "stop", "unknown", "unknown"
+		pushes := "stop"
+		blobs := "unknown"
+		log := "unknown"
 		if z.PushesSurvive {
 			pushes = "go on"
 		}

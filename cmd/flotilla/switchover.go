@@ -21,7 +21,8 @@ const switchoverPollInterval = 500 * time.Millisecond
 func (r *remote) awaitSwitchover(ctx context.Context, zone string, timeout time.Duration, out io.Writer) (admin.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	progress, lastErr := "", error(nil)
+	progress := ""
+	lastErr := error(nil)
 	for {
 		s, err := r.Client().Status(ctx)
 		if err == nil {

@@ -47,7 +47,7 @@ func TestSwitchover(t *testing.T) {
 			c.SetErr(&out)
 			c.SilenceErrors, c.SilenceUsage = true, true
 			err := c.ExecuteContext(t.Context())
-			if (err == nil) != (row.fails == "") || err != nil && !strings.Contains(err.Error(), row.fails) || !strings.Contains(out.String(), row.says) {
+			if (err == nil) != (row.fails == "") || (err != nil && !strings.Contains(err.Error(), row.fails)) || !strings.Contains(out.String(), row.says) {
 				t.Errorf("error %v, want %q; it says\n%s", err, row.fails, &out)
 			}
 		})

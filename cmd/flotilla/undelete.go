@@ -71,13 +71,15 @@ after flotilla gc --deleted. With --dry-run the command lists what would return.
 
 func (r *remote) parseUndeleteArgument(ctx context.Context, arg string, all bool) (q admin.UndeleteQuery, _ error) {
 	if name, tag, _ := cutTag(arg); strings.Contains(tag, "*") && !strings.Contains(arg, "@") {
-		arg, q.Reference = name, tag
+		arg = name
+		q.Reference = tag
 	}
 	i, err := r.parseImageToChange(ctx, arg)
 	if err != nil {
 		return q, err
 	}
-	if q.Repository = i.repo; i.hasRef {
+	q.Repository = i.repo
+	if i.hasRef {
 		q.Reference = i.ref.String()
 	}
 	switch {
@@ -109,7 +111,9 @@ func (r *remote) undeleteAll(ctx context.Context, q admin.UndeleteQuery) (all ad
 		if err != nil {
 			return all, fmt.Errorf("%s have returned; repeat the command for the rest: %w", cli.Pluralize(len(all.Images), "image"), err)
 		}
-		all.Images, all.Gone, all.More = append(all.Images, next.Images...), next.Gone, next.More
+		all.Images = append(all.Images, next.Images...)
+		all.Gone = next.Gone
+		all.More = next.More
 	}
 	return all, nil
 }

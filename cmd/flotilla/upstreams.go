@@ -287,7 +287,9 @@ func printUpstreams(out io.Writer, list admin.UpstreamList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "HOST\tACCOUNT\tASKED BY\tREACHABLE\tLAST ANSWER\tPULLS LEFT\tTODAY")
 	for _, u := range list.Upstreams {
-		reachable, answer, left := "yes", "-", "-"
+		reachable := "yes"
+		answer := "-"
+		left := "-"
 		switch {
 		case u.Removed:
 			reachable = "removed"

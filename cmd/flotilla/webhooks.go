@@ -357,7 +357,8 @@ func printWebhooksStatus(out io.Writer, s admin.WebhooksStatus) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tSTATE\tNODE\tPENDING\tDELIVERED\tSKIPPED\tMISSED\tLAST DELIVERY")
 	for _, h := range s.Webhooks {
-		pending, last := fmt.Sprint(h.Pending), "-"
+		pending := fmt.Sprint(h.Pending)
+		last := "-"
 		if h.Pending == admin.MaxPendingEvents {
 			pending += "+"
 		}

@@ -46,7 +46,8 @@ func (l *eventLog) expect(t *testing.T, want ...string) {
 		got = slices.Clone(l.events[l.checked:])
 		l.mu.Unlock()
 	}
-	if l.checked += len(got); !slices.Equal(got, want) {
+	l.checked += len(got)
+	if !slices.Equal(got, want) {
 		t.Fatalf("events\n%q, want\n%q", got, want)
 	}
 }

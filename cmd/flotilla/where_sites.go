@@ -75,7 +75,8 @@ func (a *siteWait) waitForImage(ctx context.Context, r *remote, image imageName,
 			required := a.requiredSites(found.Sites)
 			ready, what := found.Complete, "complete"
 			if a.countsStaged {
-				ready, what = ready+found.Staged, "staged or complete"
+				ready += found.Staged
+				what = "staged or complete"
 			}
 			if ready >= required {
 				return found, nil

@@ -73,7 +73,8 @@ func (a *zoneWait) waitForImage(ctx context.Context, r *remote, i imageName, bar
 	for pause := pauses.First; ; pause = pauses.Next(pause) {
 		var prefetchErr error // a temporary failure does not end the wait: a client's pull may still fetch the image
 		if a.fetch && time.Since(prefetchedAt) >= prefetchInterval {
-			if prefetchErr = r.Client().Prefetch(ctx, query); prefetchErr == nil {
+			prefetchErr = r.Client().Prefetch(ctx, query)
+			if prefetchErr == nil {
 				prefetchedAt = time.Now()
 			} else if !isRetryable(prefetchErr, found.Repository != "") {
 				return found, prefetchErr
@@ -219,7 +220,8 @@ func (b *zoneProgressBar) formatLine(found admin.Whereabouts, z admin.ZoneParts,
 	missing := min(z.Left(), total)
 	held := total - missing
 	if b.startTime.IsZero() {
-		b.startBytes, b.startTime = held, now
+		b.startBytes = held
+		b.startTime = now
 	}
 	done := int(held * width / max(total, 1))
 	line := fmt.Sprintf("%s [%s%s] %3d %%, %s missing", z.Zone, strings.Repeat("#", done), strings.Repeat("-", width-done), held*100/max(total, 1), cli.FormatSize(missing))

@@ -102,7 +102,7 @@ func TestWhereIsComplete(t *testing.T) {
 	} {
 		err := checkZoneComplete(row.found, "ship")
 		_, later := err.(incompleteError)
-		if row.want == "" && err != nil || row.want != "" && (err == nil || !strings.Contains(err.Error(), row.want)) || later != row.later {
+		if (row.want == "" && err != nil) || (row.want != "" && (err == nil || !strings.Contains(err.Error(), row.want))) || later != row.later {
 			t.Errorf("%+v: %v, later %t", row.found, err, later)
 		}
 	}

@@ -36,9 +36,11 @@ func writeArchive(out string, s *source, platform, bin string) error {
 	for i := range files {
 		files[i].name = folder + "/" + files[i].name
 	}
-	path, write := filepath.Join(out, folder+".tar.gz"), writeTarball
+	path := filepath.Join(out, folder+".tar.gz")
+	write := writeTarball
 	if goos == "windows" {
-		path, write = filepath.Join(out, folder+".zip"), writeZip
+		path = filepath.Join(out, folder+".zip")
+		write = writeZip
 	}
 	f, err := os.Create(path)
 	if err != nil {
@@ -70,7 +72,9 @@ func writeTarball(w io.Writer, files []file, date time.Time) error {
 
 // writeEntry adds a file, or a folder if its name ends in a slash.
 func writeEntry(t *tar.Writer, h tar.Header, data []byte, date time.Time) error {
-	h.Size, h.ModTime, h.Format = int64(len(data)), date, tar.FormatUSTAR
+	h.Size = int64(len(data))
+	h.ModTime = date
+	h.Format = tar.FormatUSTAR
 	if err := t.WriteHeader(&h); err != nil {
 		return err
 	}

@@ -25,7 +25,7 @@ func readTar(t *testing.T, r io.Reader) map[string][]byte {
 		} else if err != nil {
 			t.Fatal(err)
 		}
-		if header.Mode&0o004 == 0 || header.Typeflag == tar.TypeDir && header.Mode&0o001 == 0 {
+		if header.Mode&0o004 == 0 || (header.Typeflag == tar.TypeDir && header.Mode&0o001 == 0) {
 			t.Errorf("%s has mode %o", header.Name, header.Mode)
 		}
 		if files[header.Name], err = io.ReadAll(archive); err != nil {

@@ -136,7 +136,8 @@ func (i *image) layer(bin []byte) ([]byte, error) {
 			header.Typeflag = tar.TypeDir
 		}
 		if f.name == "data/" {
-			header.Uid, header.Gid = user, user
+			header.Uid = user
+			header.Gid = user
 		}
 		if err := writeEntry(t, header, f.data, i.source.date); err != nil {
 			return nil, err
@@ -155,7 +156,8 @@ func (i *image) config(on platform, layer string) config {
 	c.Config.ExposedPorts = map[string]struct{}{"5000/tcp": {}, "5001/tcp": {}, "5002/tcp": {}, "5002/udp": {}}
 	c.Config.Volumes = map[string]struct{}{"/data": {}}
 	c.Config.Labels = i.labels()
-	c.RootFS.Type, c.RootFS.DiffIDs = "layers", []string{layer}
+	c.RootFS.Type = "layers"
+	c.RootFS.DiffIDs = []string{layer}
 	return c
 }
 

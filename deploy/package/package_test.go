@@ -161,7 +161,7 @@ func TestManualLinks(t *testing.T) {
 			if m[1] != "" {
 				to = path.Join(path.Dir(name), m[1])
 			}
-			if there, ok := pages[to]; !ok || m[2] != "" && !slices.Contains(headings(there), m[2]) {
+			if there, ok := pages[to]; !ok || (m[2] != "" && !slices.Contains(headings(there), m[2])) {
 				t.Errorf("%s links to %s%s, which is not there", name, m[1], m[2])
 			}
 		}

@@ -49,7 +49,8 @@ func (c *Coder) shiftInByte() {
 func (c *Coder) Bit(bit int32, probOne uint32) int32 {
 	middle := c.Low + uint32(uint64(c.high-c.Low)*uint64(probOne)>>16)
 	if c.in != nil {
-		if bit = 0; c.value <= middle {
+		bit = 0
+		if c.value <= middle {
 			bit = 1
 		}
 	}

@@ -41,7 +41,8 @@ func tree(t testing.TB, built time.Time, lines int) []byte {
 		if err != nil {
 			return err
 		}
-		if n++; n%50 == 0 {
+		n++
+		if n%50 == 0 {
 			b = append(b[:len(b)/2:len(b)/2], append(bytes.Repeat([]byte("// changed\n"), lines), b[len(b)/2:]...)...)
 		}
 		if err := w.WriteHeader(&tar.Header{Name: "src/" + path, Mode: 0o644, Size: int64(len(b)), ModTime: built.Add(time.Duration(n) * time.Millisecond)}); err != nil {

@@ -96,7 +96,8 @@ func (n *columnCoder) codeVarint(p *history, column, kind int) error {
 // codeByte encodes or decodes the next byte of a column, and adds it to the history p.
 func (n *columnCoder) codeByte(p *history, column int, contexts *[numContexts]uint64, weightSet int) (b byte) {
 	if !n.coder.Reads() {
-		b, n.remaining[column] = n.remaining[column][0], n.remaining[column][1:]
+		b = n.remaining[column][0]
+		n.remaining[column] = n.remaining[column][1:]
 	}
 	b = n.model.codeByte(n.coder, b, contexts, weightSet)
 	if n.coder.Reads() {

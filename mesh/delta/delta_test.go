@@ -143,7 +143,7 @@ func TestDamagedDeltas(t *testing.T) {
 		}
 		d[at] ^= byte(rapid.IntRange(1, 255).Draw(t, "bits"))
 		got, err := apply(base, d)
-		if err == nil && len(got) < len(text) || !bytes.HasPrefix(text, got) {
+		if (err == nil && len(got) < len(text)) || !bytes.HasPrefix(text, got) {
 			t.Fatalf("%d bytes: %v", len(got), err)
 		}
 	})

@@ -17,7 +17,8 @@ func (f flagCounter) probability() int32 { return max(1, int32(f>>16)+1<<15) }
 
 // update moves the estimate towards bit, by the mean of at most limit observations.
 func (f *flagCounter) update(bit, limit int32) {
-	estimate, count := int32(*f>>10), int32(*f&1023)
+	estimate := int32(*f >> 10)
+	count := int32(*f & 1023)
 	estimate += int32(int64(bit*(1<<22-1)-1<<21-estimate) * int64(meanRates[count]) >> 16)
 	*f = flagCounter(estimate<<10 | min(count+1, limit))
 }
@@ -64,7 +65,8 @@ func (m *flagModel) reset() {
 func (m *flagModel) code(c *arith.Coder, flag bool, kind uint64, contexts *[numFlagContexts]uint64, mixer int) bool {
 	var counters [numFlagContexts]*flagCounter
 	var inputs [numFlagContexts]int32
-	w, sum := &m.weights[mixer], int64(0)
+	w := &m.weights[mixer]
+	sum := int64(0)
 	for i, context := range contexts {
 		counters[i] = &m.counters[(context<<6|kind<<3|uint64(i))*0x9E3779B97F4A7C15>>(64-flagCounterBits)]
 		inputs[i] = int32(stretchTable[counters[i].probability()>>4])

@@ -83,7 +83,8 @@ func (f *frame) sumColumn(column int) (sum int, err error) {
 	rest := *f
 	for len(rest[column]) > 0 {
 		n, err := rest.popUvarint(column)
-		if sum += n; err != nil || sum > FrameSize {
+		sum += n
+		if err != nil || sum > FrameSize {
 			return 0, ErrDamaged
 		}
 	}

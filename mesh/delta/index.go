@@ -41,7 +41,9 @@ func NewIndex(base []byte) *Index {
 func (x *Index) Reset(base []byte) {
 	stride := max(minStride, (len(base)+maxPositions-1)/maxPositions)
 	tableBits := min(maxTableBits, max(10, bits.Len(uint(len(base)/stride))))
-	x.base, x.stride, x.hashShift = base, stride, 64-tableBits
+	x.base = base
+	x.stride = stride
+	x.hashShift = 64 - tableBits
 	if cap(x.slots) < 1<<tableBits {
 		x.slots = make([]uint32, 1<<tableBits)
 	} else {

@@ -59,7 +59,10 @@ func (m *matcher) alignedBase(i int, s alignment) []byte {
 func (m *matcher) buildFrame(target []byte, s alignment) alignment {
 	m.reset()
 	m.near.reset()
-	m.target, m.emitted, m.lastCopyEnd, m.equalRun = target, 0, 0, 0
+	m.target = target
+	m.emitted = 0
+	m.lastCopyEnd = 0
+	m.equalRun = 0
 	matched := 0 // end of the last exact match
 	for i := 0; i+seedLen <= len(target); {
 		if n := commonPrefixLen(target[i:], m.alignedBase(i, s)); n >= seedLen {
@@ -136,7 +139,8 @@ func (m *matcher) emitEntry(i int, current, next alignment) {
 	skip := 0
 	if stop > m.emitted {
 		at := m.emitted + current.offset
-		skip, m.lastCopyEnd = at-m.lastCopyEnd, at+stop-m.emitted
+		skip = at - m.lastCopyEnd
+		m.lastCopyEnd = at + stop - m.emitted
 		if !m.omitsRuns {
 			m.appendDiff(m.target[m.emitted:stop], m.base[at:])
 		}
@@ -158,7 +162,8 @@ func (m *matcher) appendDiff(target, old []byte) {
 	for {
 		n := commonPrefixLen(target, old)
 		m.equalRun += n
-		if target, old = target[n:], old[n:]; len(target) == 0 {
+		target, old = target[n:], old[n:]
+		if len(target) == 0 {
 			return
 		}
 		n = 1
@@ -182,7 +187,8 @@ func extendForward(target, old []byte) (n int) {
 	for k := 0; k < min(len(target), len(old)); {
 		if same := commonPrefixLen(target[k:], old[k:]); same > 0 {
 			k += same
-			if score += same; score > best {
+			score += same
+			if score > best {
 				best, n = score, k
 			}
 			continue
@@ -209,7 +215,8 @@ func (m *matcher) extendBackward(i int, s alignment) (n int) {
 // splitOverlap divides target[start:stop], which both matches cover. It returns how many bytes
 // should go to the current match.
 func (m *matcher) splitOverlap(start, stop int, current, next alignment) (n int) {
-	a, b := m.alignedBase(start, current), m.alignedBase(start, next)
+	a := m.alignedBase(start, current)
+	b := m.alignedBase(start, next)
 	best, score := 0, 0
 	for k, c := range m.target[start:stop] {
 		if c == a[k] {
@@ -219,7 +226,8 @@ func (m *matcher) splitOverlap(start, stop int, current, next alignment) (n int)
 			score--
 		}
 		if score > best {
-			best, n = score, k+1
+			best = score
+			n = k + 1
 		}
 	}
 	return n

@@ -100,7 +100,8 @@ var logistic = [33]int32{1, 2, 4, 6, 10, 17, 27, 45, 74, 120, 194, 311, 488, 747
 // 1/4096.
 func squash(sum int32) int32 {
 	sum = min(max(sum, -2047), 2047) + 2048
-	i, part := sum>>7, sum&127
+	i := sum >> 7
+	part := sum & 127
 	return (logistic[i]*(128-part) + logistic[i+1]*part + 64) >> 7
 }
 

@@ -43,7 +43,7 @@ func (x *nearIndex) findSeed(base, target []byte, i, at int) (int, bool) {
 	if at < 0 || at >= len(base) {
 		return 0, false
 	}
-	if (at < x.from+nearSpan/2 && x.from > 0 || at >= x.to-nearSpan/2 && x.to < len(base)) && i >= x.builtAt+nearRebuildGap {
+	if ((at < x.from+nearSpan/2 && x.from > 0) || (at >= x.to-nearSpan/2 && x.to < len(base))) && i >= x.builtAt+nearRebuildGap {
 		x.rebuildAround(base, at)
 		x.builtAt = i
 	}
@@ -64,7 +64,8 @@ func (x *nearIndex) rebuildAround(base []byte, at int) {
 		x.slots = make([]uint32, 1<<nearBits)
 	}
 	clear(x.slots)
-	x.from, x.to = max(0, at-nearSpan), min(len(base), at+2*nearSpan)
+	x.from = max(0, at-nearSpan)
+	x.to = min(len(base), at+2*nearSpan)
 	for k := x.from; k+nearSeedLen <= x.to; k += nearStride {
 		x.slots[hashNearSeed(base[k:])] = uint32(k-x.from) + 1
 	}

@@ -81,7 +81,8 @@ func (f *frame) forEachEntry(baseSize int64, visit func(entry) error) error {
 // copies from the base.
 func (p *patchCoder) codeFrame(c *arith.Coder, amounts *model, f *frame, baseSize int64, target []byte, oldBytes func(entry) []byte) error {
 	m := &p.model
-	m.coder, m.bytes = c, amounts
+	m.coder = c
+	m.bytes = amounts
 	shift := func(e entry) int32 { return int32(p.produced + int64(e.start) - e.from) }
 	err := f.forEachEntry(baseSize, func(e entry) error { // first, because pointers also lead forward
 		m.moves.record(int32(e.from), e.copy-e.start, shift(e))
@@ -118,7 +119,8 @@ func (d *Reader) readPatches(c *arith.Coder) error {
 		target = target[:e.end]
 		return nil
 	})
-	if d.decoded[colLiteral] = target; err != nil {
+	d.decoded[colLiteral] = target
+	if err != nil {
 		return err
 	}
 	return d.patches.codeFrame(c, d.columns.model, &d.decoded, d.base.size, target, func(e entry) []byte { return target[e.start:e.copy] })

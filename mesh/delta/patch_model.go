@@ -88,7 +88,8 @@ func (m *patchModel) codeCopy(s *copySpan) {
 		hasHeader := bytes.Contains(block, []byte("ustar")) || bytes.Contains(block, []byte("PK\x03\x04"))
 		context := int32(m.recentBlocks)<<2 | bitOf(hasHeader)<<1 | bitOf(len(block) < patchBlockSize/4)
 		hasPatches := m.blockFlags[context].code(m.coder, !m.coder.Reads() && !bytes.Equal(block, s.target[i:end]))
-		if m.recentBlocks = m.recentBlocks<<1 | uint8(bitOf(hasPatches)); !hasPatches {
+		m.recentBlocks = m.recentBlocks<<1 | uint8(bitOf(hasPatches))
+		if !hasPatches {
 			m.gap += uint64(end - i)
 			i = end
 			continue
@@ -127,7 +128,8 @@ func (m *patchModel) predictWordChange(s *copySpan, i int, g *wordGuesses) {
 	var relativeQuality, absoluteQuality uint64
 	a := &g.amounts
 	if g.isPointer {
-		if a[guessRelative], relativeQuality = m.relative.lookup(g.address); relativeQuality > 0 {
+		a[guessRelative], relativeQuality = m.relative.lookup(g.address)
+		if relativeQuality > 0 {
 			a[guessRelative] -= s.shift
 		}
 		a[guessMoved] = *m.moves.at(g.address) - s.shift
@@ -154,7 +156,9 @@ func (m *patchModel) codePosition(s *copySpan, i int) int {
 		m.predictWordChange(s, i, &g)
 	}
 	if !isQuiet {
-		gap, old, aligned := min(m.gap, 255), uint64(uint32(g.old)), uint64(s.position+int32(i))&3
+		gap := min(m.gap, 255)
+		old := uint64(uint32(g.old))
+		aligned := uint64(s.position+int32(i)) & 3
 		isPeriodic := uint64(bitOf(gap == m.recentGaps&0xff)<<1 | bitOf(gap == m.recentGaps>>8&0xff))
 		hasPatch = m.flags.code(m.coder, hasPatch, flagHasPatch, &[numFlagContexts]uint64{
 			m.before&0xffff<<3 | g.summary>>3&7,
@@ -204,7 +208,8 @@ func (m *patchModel) codePatch(s *copySpan, i int, g *wordGuesses) (kind int) {
 		amount = int32(binary.LittleEndian.Uint32(s.target[i:])) - g.old
 	}
 	lastGuess := &m.lastGuess[uint16(m.before)]
-	switch kind = m.codeKind(g, amount, uint64(*lastGuess)); kind {
+	kind = m.codeKind(g, amount, uint64(*lastGuess))
+	switch kind {
 	case patchByte:
 		m.codeBytePatch(s, i)
 		return kind
@@ -268,7 +273,8 @@ func (m *patchModel) codeUnpredictedAmount(g *wordGuesses, amount int32, lastGue
 		reference = 0
 	}
 	rest := amount - reference
-	left, coded := uint32(rest<<1^rest>>31), uint32(0)
+	left := uint32(rest<<1 ^ rest>>31)
+	coded := uint32(0)
 	for index := range uint64(5) {
 		tag := (2<<8 | index<<1 | uint64(bitOf(reference != 0))) << 40
 		known := uint64(coded)
@@ -279,8 +285,10 @@ func (m *patchModel) codeUnpredictedAmount(g *wordGuesses, amount int32, lastGue
 			tag | 3<<32 | uint64(uint32(g.old)^coded*0x9E3779B1),
 			tag | 4<<32 | uint64(uint32(reference)^coded*0x9E3779B1),
 		}, 3+4*int(min(index, 1)))
-		coded, left = coded|uint32(b&0x7f)<<(7*index), left>>7
-		if m.recentDiffs = m.recentDiffs<<8 | uint64(b); b < 0x80 {
+		coded = coded | uint32(b&0x7f)<<(7*index)
+		left = left >> 7
+		m.recentDiffs = m.recentDiffs<<8 | uint64(b)
+		if b < 0x80 {
 			break
 		}
 	}
@@ -289,7 +297,8 @@ func (m *patchModel) codeUnpredictedAmount(g *wordGuesses, amount int32, lastGue
 
 // codeBytePatch encodes or decodes the new value of the byte at i, as its difference from the old one.
 func (m *patchModel) codeBytePatch(s *copySpan, i int) {
-	old, follows := s.old[i], uint64(bitOf(m.gap == 0 && m.recentKinds&15 == patchByte))
+	old := s.old[i]
+	follows := uint64(bitOf(m.gap == 0 && m.recentKinds&15 == patchByte))
 	tag := (3<<8 | follows) << 40
 	diff := m.bytes.codeByte(m.coder, s.target[i]-old, &[numContexts]uint64{
 		tag | uint64(old),

@@ -53,7 +53,8 @@ func program(functions, growth int) []byte {
 	const calls, callSize = 8, 24
 	starts := make([]int, functions+1)
 	for i := range functions {
-		if starts[i+1] = starts[i] + calls*callSize; i%10 == 0 {
+		starts[i+1] = starts[i] + calls*callSize
+		if i%10 == 0 {
 			starts[i+1] += growth
 		}
 	}

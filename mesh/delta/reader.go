@@ -59,7 +59,9 @@ func (d *Reader) Reset(base io.ReaderAt, size int64, delta io.Reader) {
 func (d *Reader) ResetWith(base io.ReaderAt, size int64, delta io.Reader, codec Codec) {
 	d.resetForCodec(codec)
 	d.base = baseCache{r: base, size: size, buf: d.base.buf[:0]}
-	d.delta, d.section, d.readerState = delta, sectionReader{}, readerState{}
+	d.delta = delta
+	d.section = sectionReader{}
+	d.readerState = readerState{}
 	if d.columns != nil {
 		d.columns.reset()
 		d.err = d.unzip.Reset(&d.section)
@@ -156,7 +158,8 @@ func (d *Reader) readFrame() error {
 	if header == [frameHeaderSize]byte{} {
 		return io.EOF
 	}
-	columnsSize, literalsSize := binary.BigEndian.Uint32(header[:]), binary.BigEndian.Uint32(header[4:])
+	columnsSize := binary.BigEndian.Uint32(header[:])
+	literalsSize := binary.BigEndian.Uint32(header[4:])
 	if max(columnsSize, literalsSize) > maxSectionSize {
 		return ErrDamaged
 	}
@@ -193,7 +196,10 @@ func (d *Reader) readFrame() error {
 		return ErrDamaged
 	}
 	d.frame = d.decoded
-	d.produced, d.basePos, d.equalLeft, d.diffLeft = 0, 0, 0, 0
+	d.produced = 0
+	d.basePos = 0
+	d.equalLeft = 0
+	d.diffLeft = 0
 	if d.patches != nil {
 		d.literalsLeft = len(d.frame[colLiteral])
 	}
@@ -211,7 +217,7 @@ func (d *Reader) readColumns() error {
 	if err != nil {
 		return err
 	}
-	if entries == 0 || entries > maxVarintBytes || runs > maxVarintBytes || 3*entries+2*runs > maxVarintBytes || d.patches != nil && runs > 0 {
+	if entries == 0 || entries > maxVarintBytes || runs > maxVarintBytes || 3*entries+2*runs > maxVarintBytes || (d.patches != nil && runs > 0) {
 		return ErrDamaged
 	}
 	var c arith.Coder
@@ -258,7 +264,8 @@ func (p *sectionReader) Read(b []byte) (int, error) {
 		return 0, io.EOF
 	}
 	n, err := p.r.Read(b[:min(len(b), p.left)])
-	if p.left -= n; p.left > 0 {
+	p.left -= n
+	if p.left > 0 {
 		p.err = err
 	}
 	return n, err
@@ -297,7 +304,8 @@ func (w *baseCache) readAt(at int64, n int) ([]byte, error) {
 		}
 		length := min(int64(min(max(n, minBaseRead), maxBaseRead)), w.size-at)
 		k, err := w.r.ReadAt(w.buf[:length], at)
-		if w.at, w.buf = at, w.buf[:k]; k == 0 {
+		w.at, w.buf = at, w.buf[:k]
+		if k == 0 {
 			return nil, fmt.Errorf("%d bytes at %d: %w", n, at, wrapReadError(err))
 		}
 	}

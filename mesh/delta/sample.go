@@ -51,7 +51,9 @@ type rollingHash struct {
 // scan feeds p to the rolling hash, and samples about one position in 1<<bits. It calls visit with the hash
 // and the stream offset of each sampled position.
 func (r *rollingHash) scan(p []byte, bits int, visit func(hash uint64, at int64)) {
-	gear, hash, limit := r.gear, r.hash, uint64(1)<<(64-bits)
+	gear := r.gear
+	hash := r.hash
+	limit := uint64(1) << (64 - bits)
 	for page := range slices.Chunk(p, pageSize) {
 		length := int64(len(page))
 		if isZero(page) {
@@ -59,7 +61,8 @@ func (r *rollingHash) scan(p []byte, bits int, visit func(hash uint64, at int64)
 			r.zeros += length
 		}
 		for i, c := range page {
-			if hash = hash<<(64/sampleWindow) + gear[c]; hash < limit && hash != r.last {
+			hash = hash<<(64/sampleWindow) + gear[c]
+			if hash < limit && hash != r.last {
 				r.last = hash
 				visit(hash, r.size+int64(i))
 			}

@@ -50,8 +50,10 @@ type blockGain struct {
 // takes the first. If they are much larger than the target, or larger than maxSize, it takes only the
 // blocks that resemble the target. The result depends only on the bytes that were written.
 func (s *Sample) Select(maxSize int64) (sel Selection) {
-	isCovered, isTried := make([]bool, len(s.isFound)), make([]bool, len(s.probes))
-	missing, total := len(isCovered), int64(0)
+	isCovered := make([]bool, len(s.isFound))
+	isTried := make([]bool, len(s.probes))
+	missing := len(isCovered)
+	total := int64(0)
 	var blocks []blockGain
 	for {
 		i, gain := s.bestProbe(isCovered, isTried)
@@ -71,7 +73,8 @@ func (s *Sample) Select(maxSize int64) (sel Selection) {
 			isCovered[n] = isCovered[n] || block != 0
 		}
 		sel.Excerpts = append(sel.Excerpts, Excerpt{i, []Range{{0, p.size}}})
-		missing, total = missing-gain, total+p.size
+		missing -= gain
+		total += p.size
 	}
 	if (len(isCovered)-missing)*100 < len(isCovered)*minSharedPercent {
 		return Selection{}
@@ -171,7 +174,8 @@ func fillGaps(kept []map[int64]bool, room int64) {
 	}
 	slices.SortStableFunc(gaps, func(a, b gap) int { return cmp.Compare(a.length, b.length) })
 	for _, g := range gaps {
-		if room -= g.length; room < 0 {
+		room -= g.length
+		if room < 0 {
 			return
 		}
 		for n := range g.length {

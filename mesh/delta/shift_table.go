@@ -38,7 +38,8 @@ func (t *shiftTable) record(address, shift int32) {
 		if t[slot].tag&^1 == tag && t[slot].shift == shift {
 			tag |= 1
 		}
-		t[slot].tag, t[slot].shift = tag, shift
+		t[slot].tag = tag
+		t[slot].shift = shift
 	}
 }
 

@@ -64,7 +64,8 @@ func (d *writer) Write(p []byte) (n int, err error) {
 		}
 		k := min(len(p), FrameSize-len(d.buf))
 		d.buf = append(d.buf, p[:k]...)
-		n, p = n+k, p[k:]
+		n += k
+		p = p[k:]
 		if len(d.buf) == FrameSize {
 			d.err = d.flushFrame()
 		}
@@ -110,10 +111,13 @@ func (d *writer) encodeFrame(f *frame) error {
 		}
 		d.columns = newColumnCoder()
 	}
-	entries, runs := f.countVarints(colCopyLen), f.countVarints(colEqualLen)
-	target, checksum := d.buf, f.checksum()
+	entries := f.countVarints(colCopyLen)
+	runs := f.countVarints(colEqualLen)
+	target := d.buf
+	checksum := f.checksum()
 	if d.patches != nil { // the target is still needed, and the frame has no use for its column of differences
-		d.buf, f[colDiff] = f[colDiff], target[:0]
+		d.buf = f[colDiff]
+		f[colDiff] = target[:0]
 	}
 	d.buf = append(d.buf[:0], make([]byte, frameHeaderSize)...)
 	d.buf = binary.AppendUvarint(d.buf, uint64(entries))

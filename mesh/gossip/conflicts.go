@@ -26,7 +26,8 @@ func (m *Members) conflictTTL() time.Duration { return 10 * m.timing.PushPull }
 
 // recordConflict records that e was also announced at addr. The caller holds m.mu.
 func (m *Members) recordConflict(e *peerState, addr string) {
-	now, r := time.Now(), &e.conflict
+	now := time.Now()
+	r := &e.conflict
 	if addr != e.Gossip {
 		r.addrs = [2]string{e.Gossip, addr}
 	}
@@ -41,7 +42,8 @@ func (m *Members) recordConflict(e *peerState, addr string) {
 func (m *Members) recordClone(addr string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.cloneConflict.addrs, m.cloneConflict.last = [2]string{m.selfAddr, addr}, time.Now()
+	m.cloneConflict.addrs = [2]string{m.selfAddr, addr}
+	m.cloneConflict.last = time.Now()
 	if m.logLimit.Allow("copied") {
 		m.log.Error("another node runs on a copy of this node's data folder: each of them is a registry of its own; stop the copy, delete everything but mesh.secret in its data folder, and start it with --join and another --name", "address", addr)
 	}

@@ -174,7 +174,7 @@ func (m *Members) isCutOff() bool {
 	var seen, total uint64
 	for _, r := range m.roster {
 		total += uint64(r.Weight)
-		if e, ok := m.entries[r.ID]; r.ID == m.id || ok && m.isLivePeer(e) {
+		if e, ok := m.entries[r.ID]; r.ID == m.id || (ok && m.isLivePeer(e)) {
 			seen += uint64(r.Weight)
 		}
 	}
@@ -187,7 +187,8 @@ func (m *Members) rejoinAddrs() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	var addrs []string
-	alone, isMember := true, m.isInRoster(m.id)
+	alone := true
+	isMember := m.isInRoster(m.id)
 	for id, e := range m.entries {
 		foreign := e.Cluster != "" && m.meta.Cluster != "" && e.Cluster != m.meta.Cluster
 		switch {

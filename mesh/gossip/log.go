@@ -101,7 +101,9 @@ func (l *memberlistLogger) handleTCPOnlyAck(id string) {
 		return
 	}
 	l.m.mu.Lock()
-	self, other, address := l.m.meta.Name, id, ""
+	self := l.m.meta.Name
+	other := id
+	address := ""
 	if e, ok := l.m.entries[id]; ok {
 		other, address = e.Name, e.Gossip
 	}

@@ -28,7 +28,8 @@ func TestShortCut(t *testing.T) {
 	if said.Len() > 0 {
 		t.Errorf("said %s", said.String())
 	}
-	if lost(blockedUDPThreshold); !strings.Contains(said.String(), "seems blocked") {
+	lost(blockedUDPThreshold)
+	if !strings.Contains(said.String(), "seems blocked") {
 		t.Errorf("said %q where UDP is blocked", said.String())
 	}
 }

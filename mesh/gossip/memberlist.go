@@ -70,20 +70,30 @@ func (m *Members) createMemberlist(ctx context.Context, cfg Config, bind netip.A
 	m.selfAddr = advertise.String()
 	t := cfg.Timing
 	conf := memberlist.DefaultLANConfig()
-	conf.Name, conf.Transport, conf.Logger = cfg.ID, m.transport, logger.Logger
+	conf.Name = cfg.ID
+	conf.Transport = m.transport
+	conf.Logger = logger.Logger
 	conf.BindAddr, conf.BindPort = bind.String(), m.transport.GetAutoBindPort()
 	conf.AdvertiseAddr, conf.AdvertisePort = advertise.Addr().String(), int(advertise.Port())
 	conf.Label = packetLabel
 	if conf.Keyring, err = newKeyring(cfg.Keys); err != nil {
 		return err
 	}
-	conf.GossipVerifyIncoming, conf.GossipVerifyOutgoing = true, true
-	conf.TCPTimeout, conf.ProbeInterval, conf.ProbeTimeout = t.Stream, t.Probe, t.ProbeWait
-	conf.GossipInterval, conf.PushPullInterval, conf.SuspicionMult = t.Gossip, t.PushPull, t.Suspicion
+	conf.GossipVerifyIncoming = true
+	conf.GossipVerifyOutgoing = true
+	conf.TCPTimeout = t.Stream
+	conf.ProbeInterval = t.Probe
+	conf.ProbeTimeout = t.ProbeWait
+	conf.GossipInterval = t.Gossip
+	conf.PushPullInterval = t.PushPull
+	conf.SuspicionMult = t.Suspicion
 	// Accept a node's new address as soon as the old one is declared dead. That is safe, because the
 	// TLS handshake on the peer port proves the node's identity.
 	conf.DeadNodeReclaimTime = time.Nanosecond
-	conf.Delegate, conf.Events, conf.Merge, conf.Conflict = delegate{m}, delegate{m}, delegate{m}, delegate{m}
+	conf.Delegate = delegate{m}
+	conf.Events = delegate{m}
+	conf.Merge = delegate{m}
+	conf.Conflict = delegate{m}
 	conf.Ping = logger
 	m.list, err = memberlist.Create(conf)
 	return err
@@ -260,7 +270,9 @@ func (c delegate) NotifyMerge(nodes []*memberlist.Node) error {
 	c.m.mu.Lock()
 	ours := c.m.meta.Cluster
 	c.m.mu.Unlock()
-	theirs, others, cloneAddr := "", 0, ""
+	theirs := ""
+	others := 0
+	cloneAddr := ""
 	for _, n := range nodes {
 		if n.Name == c.m.id {
 			if n.Address() != c.m.selfAddr {
@@ -320,7 +332,10 @@ func (m *Members) handleNodeAlive(n *memberlist.Node) {
 		m.entries[n.Name] = e
 	}
 	wasLive := ok && m.isLivePeer(e)
-	e.Peer, e.alive, e.seen, e.hasPendingAddr = p, true, true, false
+	e.Peer = p
+	e.alive = true
+	e.seen = true
+	e.hasPendingAddr = false
 	e.accepted, e.refutedAddr, e.report = p, "", parseReport(n.Meta)
 	isLive := m.isLivePeer(e)
 	if isLive && !wasLive {
@@ -345,7 +360,8 @@ func (m *Members) handleNodeDown(id string) {
 	if m.isLivePeer(e) {
 		m.log.Info("node is down", "node", e.Name, "id", id, "zone", e.Zone)
 	}
-	e.alive, e.refutedAddr = false, ""
+	e.alive = false
+	e.refutedAddr = ""
 	if e.hasPendingAddr {
 		m.triggerRejoin()
 	}
@@ -367,12 +383,13 @@ func (m *Members) handleAddressConflict(n *memberlist.Node) {
 		return
 	}
 	m.recordConflict(e, p.Gossip)
-	if e.hasPendingAddr && e.Peer == p || p.Gossip == e.refutedAddr {
+	if (e.hasPendingAddr && e.Peer == p) || p.Gossip == e.refutedAddr {
 		return
 	}
 	m.log.Warn("node is announced at a new address; if it also runs at the old one, one is a copy of the other's data folder",
 		"node", p.Name, "id", p.ID, "old", e.Gossip, "new", p.Gossip)
-	e.Peer, e.hasPendingAddr = p, true
+	e.Peer = p
+	e.hasPendingAddr = true
 	m.publishChange()
 }
 

@@ -257,7 +257,9 @@ func (m *Members) Ring() *ring.Ring { return m.ring.Load() }
 func (m *Members) SetRosterAndGoal(roster []RosterMember, replicas int, survivesZone bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.roster, m.replicas, m.survivesZone = slices.Clone(roster), replicas, survivesZone
+	m.roster = slices.Clone(roster)
+	m.replicas = replicas
+	m.survivesZone = survivesZone
 	if slices.ContainsFunc(roster, func(r RosterMember) bool { return r.ID == m.id }) {
 		// Forget dead nodes that were removed, so that rejoinLoop stops trying them.
 		maps.DeleteFunc(m.entries, func(id string, e *peerState) bool { return !e.alive && !m.isInRoster(id) })
@@ -289,7 +291,8 @@ func (m *Members) UpdateMeta(ctx context.Context, meta Meta) error {
 	if withReport, fits := encodeWithReport(meta, m.report); fits {
 		encoded = withReport
 	}
-	m.meta, m.encodedMeta = meta, encoded
+	m.meta = meta
+	m.encodedMeta = encoded
 	m.publishChange()
 	m.mu.Unlock()
 	// memberlist takes a timeout instead of a context. It waits only for a packet to be sent, not
@@ -391,8 +394,10 @@ func (m *Members) rebuildRing() {
 		if r.Draining || r.Out {
 			nodes[i].Weight = 0
 		}
-		nodes[i].Leaves, nodes[i].Out = r.Draining, r.Out
-		nodes[i].Domain, nodes[i].IsWitness = r.Domain, r.Weight == 0 && !r.NoVote && !r.Draining && !r.Out
+		nodes[i].Leaves = r.Draining
+		nodes[i].Out = r.Out
+		nodes[i].Domain = r.Domain
+		nodes[i].IsWitness = r.Weight == 0 && !r.NoVote && !r.Draining && !r.Out
 	}
 	placement := ring.New(nodes, m.replicas)
 	if m.survivesZone {

@@ -37,7 +37,8 @@ func (m *Members) PublishReport(report string) error {
 	m.mu.Lock()
 	encoded, fits := encodeWithReport(m.meta, report)
 	if fits {
-		m.report, m.encodedMeta = report, encoded
+		m.report = report
+		m.encodedMeta = encoded
 	}
 	m.mu.Unlock()
 	if !fits {

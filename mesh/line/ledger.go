@@ -140,8 +140,10 @@ func (l *Ledger) Step(d digest.Digest, s, head Step, now time.Time) Turn {
 		}
 		f.parent, t.Wait = t.From, f.isWaiting
 	default:
-		if t.From = assignAsParent(n.chooseNewParent(f, s, l.self, now)); t.From != "" {
-			f.parent, f.lastMoved = t.From, now
+		t.From = assignAsParent(n.chooseNewParent(f, s, l.self, now))
+		if t.From != "" {
+			f.parent = t.From
+			f.lastMoved = now
 		} else {
 			t.Try, t.Stay = n.startTrial(f, now), n.isZoneStalled(f, now)
 		}
@@ -189,14 +191,15 @@ func (l *Ledger) getOrCreateChain(d digest.Digest, now time.Time) *chain {
 // usualParent returns the parent that node uses for most of its other blobs. Using one parent for
 // all layers of an image gives their chains the same order, which keeps every link busy.
 func (l *Ledger) usualParent(node string, except digest.Digest, now time.Time) string {
-	usual, counts := "", map[string]int{}
+	usual := ""
+	counts := map[string]int{}
 	for d, n := range l.chains {
 		f := n.nodes[node]
 		if d == except || f == nil || f.parent == "" || now.Sub(f.lastSeen) >= silenceTimeout {
 			continue
 		}
 		counts[f.parent]++
-		if c := cmp.Compare(counts[f.parent], counts[usual]); c > 0 || c == 0 && f.parent < usual {
+		if c := cmp.Compare(counts[f.parent], counts[usual]); c > 0 || (c == 0 && f.parent < usual) {
 			usual = f.parent
 		}
 	}
@@ -220,7 +223,12 @@ func (n *chain) recordProgressReport(s Step, place int64, now time.Time) *follow
 	if s.At > f.offset || f.lastProgress.IsZero() {
 		f.lastProgress = now
 	}
-	f.offset, f.parent, f.done, f.isSourceIdle, f.lastSeen, f.unreachable = s.At, s.From, s.Done, s.Idle, now, false
+	f.offset = s.At
+	f.parent = s.From
+	f.done = s.Done
+	f.isSourceIdle = s.Idle
+	f.lastSeen = now
+	f.unreachable = false
 	f.updateRate(now)
 	for _, suspect := range s.Doubts {
 		if n.nodes[suspect] != nil {

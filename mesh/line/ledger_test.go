@@ -284,7 +284,8 @@ func TestIdleSource(t *testing.T) {
 				t.Fatalf("node %s is told %+v", s.Node, turn)
 			}
 		}
-		if c.say("blob", Step{Node: "c", At: 50, Ask: true}); !c.waits("c") {
+		c.say("blob", Step{Node: "c", At: 50, Ask: true})
+		if !c.waits("c") {
 			t.Fatal("a node looks outside the zone")
 		}
 	}
@@ -293,7 +294,8 @@ func TestIdleSource(t *testing.T) {
 	if turn := c.hear("blob", steps[0]); turn.Stay {
 		t.Error("a node is to stay though the source outside is silent")
 	}
-	if c.say("blob", Step{Node: "c", At: 50, Ask: true}); c.waits("c") {
+	c.say("blob", Step{Node: "c", At: 50, Ask: true})
+	if c.waits("c") {
 		t.Error("no node looks outside the zone")
 	}
 
@@ -359,7 +361,8 @@ func (c *crowd) slowLink(moves int) string {
 		for range 20 {
 			c.now = c.now.Add(StepEvery)
 			at += 1 << 20
-			if to = c.say("blob", Step{Node: "b", At: at, From: from}); to != "" {
+			to = c.say("blob", Step{Node: "b", At: at, From: from})
+			if to != "" {
 				break
 			}
 		}
@@ -479,7 +482,7 @@ func (w *waits) step(n *filler) {
 		return
 	}
 	// What the node that is asked checks: see openGrowingCopy in package mesh.
-	if to.at > n.at || n.at == 0 && to.place != 0 && to.place < n.place {
+	if to.at > n.at || (n.at == 0 && to.place != 0 && to.place < n.place) {
 		n.from = to
 	} else {
 		n.left, n.early = to.id, true

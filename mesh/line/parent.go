@@ -88,7 +88,7 @@ func (n *chain) isZoneStalled(f *follower, now time.Time) bool {
 		case o.done || o.offset-f.offset > slowGap:
 			return false
 		default:
-			idle = idle || o.isSourceIdle && o.isFetchingExternally(now)
+			idle = idle || (o.isSourceIdle && o.isFetchingExternally(now))
 		}
 	}
 	return idle
@@ -106,7 +106,7 @@ func (n *chain) shouldWaitForFetcher(f *follower, now time.Time) bool {
 		if o.parent != "" || o.offset < f.offset || o.done || now.Sub(o.lastSeen) >= silenceTimeout || descendants[o.node] {
 			continue
 		}
-		if o.isFetchingExternally(now) || !f.isFetchingExternally(now) && o.fetchStarted.Before(f.fetchStarted) {
+		if o.isFetchingExternally(now) || (!f.isFetchingExternally(now) && o.fetchStarted.Before(f.fetchStarted)) {
 			return true
 		}
 	}
@@ -155,7 +155,8 @@ func (n *chain) findBetterParent(f *follower, head string, now time.Time) *follo
 		f.slowReports = 0
 		return nil
 	}
-	if f.slowReports++; f.slowReports < minSlowReports {
+	f.slowReports++
+	if f.slowReports < minSlowReports {
 		return nil
 	}
 	f.slowReports = 0
@@ -188,7 +189,7 @@ func (n *chain) grandparentIfParentIsSlow(f, parent *follower, now time.Time) *f
 // idleParentIfLinkIsSlow returns an idle parent for f if the current one has data ready, but f receives it
 // much slower than another node downloads. Otherwise it returns nil.
 func (n *chain) idleParentIfLinkIsSlow(f, parent *follower, head string, now time.Time) *follower {
-	if !parent.done && parent.estimatedOffset(now)-f.estimatedOffset(now) < slowGap || f.slowLinkMoves >= maxSlowLinkMoves {
+	if (!parent.done && parent.estimatedOffset(now)-f.estimatedOffset(now) < slowGap) || f.slowLinkMoves >= maxSlowLinkMoves {
 		return nil
 	}
 	for _, o := range n.nodes {
@@ -217,7 +218,7 @@ func (c *follower) canServe(f *follower, descendants map[string]bool, now time.T
 // package comment of mesh proves that this rule cannot deadlock. The parent of a parent that f just
 // left has at least as many bytes as f.
 func (c *follower) isAheadOf(f *follower, now time.Time) bool {
-	return c.done || c.estimatedOffset(now) > f.offset || f.offset == 0 && c.place < f.place || c.node == f.formerGrandparent
+	return c.done || c.estimatedOffset(now) > f.offset || (f.offset == 0 && c.place < f.place) || c.node == f.formerGrandparent
 }
 
 // descendants returns a map that is true for f and for every node that downloads from f, directly or
@@ -231,7 +232,8 @@ func (n *chain) descendants(f *follower) map[string]bool {
 				break
 			}
 			isDescendant[o.node] = false // provisional; also ends the walk if stale reports form a cycle
-			path, o = append(path, o.node), n.nodes[o.parent]
+			path = append(path, o.node)
+			o = n.nodes[o.parent]
 		}
 		if o != nil && isDescendant[o.node] {
 			for _, node := range path {

@@ -124,7 +124,8 @@ func TestTrial(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			got := row.do(newCrowd())
-			if got.Place = 0; got != row.want {
+			got.Place = 0
+			if got != row.want {
 				t.Errorf("turn %+v, want %+v", got, row.want)
 			}
 		})

@@ -15,7 +15,8 @@ type alignedEncoder struct {
 
 func (a *alignedEncoder) Write(p []byte) (int, error) {
 	n := min(len(p), writeAlignment-len(a.pending))
-	if a.pending = append(a.pending, p[:n]...); len(a.pending) < writeAlignment {
+	a.pending = append(a.pending, p[:n]...)
+	if len(a.pending) < writeAlignment {
 		return len(p), nil
 	}
 	if _, err := a.encoder.Write(a.pending); err != nil {

@@ -76,7 +76,10 @@ type headerCoder struct {
 func (h *headerCoder) resetForEmbedded(r Recipe) {
 	const nearlyCertain = 1<<15 - 64
 	h.recipe = r
-	h.lengthProbs, h.countProbs, h.runSymbolProbs, h.runExtraProbs = [2][16][16]probability{}, [3][32]probability{}, [32]probability{}, [128]probability{}
+	h.lengthProbs = [2][16][16]probability{}
+	h.countProbs = [3][32]probability{}
+	h.runSymbolProbs = [32]probability{}
+	h.runExtraProbs = [128]probability{}
 	h.hitProbs = [4]probability{nearlyCertain, nearlyCertain, nearlyCertain, nearlyCertain}
 	for kind := range h.lengthHitProbs {
 		for length := range h.lengthHitProbs[kind] {
@@ -166,7 +169,8 @@ func (h *headerCoder) codeHeader(hdr *blockHeader) error {
 			last = i + 1
 		}
 	}
-	if h.codeCount(2, &hdr.numCodeLen, 4, last); hdr.numCodeLen > len(hdr.codeLenLengths) {
+	h.codeCount(2, &hdr.numCodeLen, 4, last)
+	if hdr.numCodeLen > len(hdr.codeLenLengths) {
 		return fmt.Errorf("%w: too many codes for code lengths", errCorruptLayout)
 	}
 	return nil
@@ -208,7 +212,8 @@ func (h *headerCoder) codeFlag(p *probability, flag bool) bool {
 
 // codeCount encodes or decodes *n, one of the header's three counts of stored lengths.
 func (h *headerCoder) codeCount(kind int, n *int, minimum, expected int) {
-	if expected = max(minimum, expected); h.codeFlag(&h.hitProbs[kind], *n == expected) {
+	expected = max(minimum, expected)
+	if h.codeFlag(&h.hitProbs[kind], *n == expected) {
 		*n = expected
 		return
 	}
@@ -228,7 +233,8 @@ func (h *headerCoder) codeRuns(hdr *blockHeader, asZlib bool) {
 	for i, at := 0, 0; at < n; i++ {
 		begin, end := 0, n
 		if asZlib { // zlib encodes the two alphabets separately, so no run spans both
-			if begin = hdr.numLitLen; at < hdr.numLitLen {
+			begin = hdr.numLitLen
+			if at < hdr.numLitLen {
 				begin, end = 0, hdr.numLitLen
 			}
 		}

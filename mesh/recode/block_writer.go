@@ -82,9 +82,17 @@ const (
 func (b *blockWriter) Reset(w io.Writer) {
 	b.w = w
 	b.out.reset()
-	b.tokens, b.scannedTokens, b.scannedOffset, b.inputSize = b.tokens[:0], 0, 0, 0
-	b.pending, b.pendingBytes, b.blockStart, b.sawFinal = b.pending[:0], 0, 0, false
-	b.isLiteral, b.hasWrittenTokens, b.longestLiteral = false, false, 0
+	b.tokens = b.tokens[:0]
+	b.scannedTokens = 0
+	b.scannedOffset = 0
+	b.inputSize = 0
+	b.pending = b.pending[:0]
+	b.pendingBytes = 0
+	b.blockStart = 0
+	b.sawFinal = false
+	b.isLiteral = false
+	b.hasWrittenTokens = false
+	b.longestLiteral = 0
 	b.queued.Reset()
 	b.tokenizer.reset()
 }
@@ -100,7 +108,7 @@ func (b *blockWriter) Write(data []byte) (int, error) {
 // beginData records whether the next piece of data is literal, which means that it is a whole block without
 // matches. It fails if literal data would share a block with other data.
 func (b *blockWriter) beginData(literal bool) error {
-	if b.isLiteral || literal && b.inputSize > b.blockStart {
+	if b.isLiteral || (literal && b.inputSize > b.blockStart) {
 		return fmt.Errorf("%w: more than a whole block", errCorruptLayout)
 	}
 	b.isLiteral = literal
@@ -127,12 +135,16 @@ func (b *blockWriter) endBlock(payload []byte) error {
 	}
 	block := pendingBlock{endOffset: b.inputSize, kind: int(payload[0] >> 1), final: payload[0]&1 == 1, headerSize: len(payload) - 1}
 	if b.isLiteral {
-		block.isLiteral, block.literalSize = true, int(b.inputSize-b.blockStart)
+		block.isLiteral = true
+		block.literalSize = int(b.inputSize - b.blockStart)
 	}
 	b.queued.Write(payload[1:])
-	b.blockStart, b.isLiteral, b.sawFinal = b.inputSize, false, block.final
+	b.blockStart = b.inputSize
+	b.isLiteral = false
+	b.sawFinal = block.final
 	b.pending = append(b.pending, block)
-	if b.pendingBytes += block.memorySize(); b.pendingBytes > maxPendingBytes {
+	b.pendingBytes += block.memorySize()
+	if b.pendingBytes > maxPendingBytes {
 		return fmt.Errorf("%w: too many blocks wait for their tokens", errCorruptLayout)
 	}
 	return b.writeReadyBlocks()
@@ -167,7 +179,7 @@ func (b *blockWriter) writeBlock(block pendingBlock, tokens []token) error {
 	queued := b.queued.Next(block.literalSize + block.headerSize)
 	literal, encodedHeader := queued[:block.literalSize], queued[block.literalSize:]
 	b.longestLiteral = max(b.longestLiteral, len(literal))
-	b.hasWrittenTokens = b.hasWrittenTokens || !block.isLiteral && len(tokens) > 0
+	b.hasWrittenTokens = b.hasWrittenTokens || (!block.isLiteral && len(tokens) > 0)
 	final := uint64(0)
 	if block.final {
 		final = 1
@@ -205,7 +217,7 @@ func (b *blockWriter) writeBlock(block pendingBlock, tokens []token) error {
 }
 
 func (b *blockWriter) writeStoredBlock(data []byte, tokens int) error {
-	if len(data) > maxStoredSize || len(data) == 0 && tokens > 0 {
+	if len(data) > maxStoredSize || (len(data) == 0 && tokens > 0) {
 		return fmt.Errorf("%w: a stored block without its data", errCorruptLayout)
 	}
 	b.out.alignToByte()

@@ -37,7 +37,8 @@ func (c *collapser) currentWriter() io.Writer {
 func (c *collapser) Write(p []byte) (int, error) {
 	for rest := p; len(rest) > 0 && c.err == nil; {
 		n := min(len(rest), readSize)
-		c.pending, rest = append(c.pending, rest[:n]...), rest[n:]
+		c.pending = append(c.pending, rest[:n]...)
+		rest = rest[n:]
 		unused := c.pending
 		for n > 0 && len(unused) > 0 && c.err == nil {
 			n, c.err = c.consume(unused)
@@ -83,7 +84,8 @@ func (c *collapser) applyControl(buf []byte) (size int, err error) {
 		c.depth++
 		return 2, nil
 	case buf[0] == ctlLayout && int(buf[1]) < c.depth && c.streams[buf[1]].layout.Len() < maxQueuedLayout:
-		if size = 4 + int(binary.BigEndian.Uint16(buf[2:])); len(buf) < size {
+		size = 4 + int(binary.BigEndian.Uint16(buf[2:]))
+		if len(buf) < size {
 			return 0, nil
 		}
 		c.streams[buf[1]].layout.Write(buf[4:size])

@@ -67,7 +67,12 @@ const (
 )
 
 func (f *deflateParser) reset() {
-	f.in, f.pos, f.isLastInput, f.acc, f.n, f.state = nil, 0, false, 0, 0, atHeader
+	f.in = nil
+	f.pos = 0
+	f.isLastInput = false
+	f.acc = 0
+	f.n = 0
+	f.state = atHeader
 	f.block.final = false
 	if f.tokens == nil {
 		f.tokens = make([]token, 0, tokenBatch)
@@ -99,7 +104,7 @@ func (f *deflateParser) next() (int, error) {
 		if f.block.final {
 			return gotEnd, nil
 		}
-		if left := len(f.in) - f.pos + max(f.n, 0)/8; left == 0 || !f.isLastInput && left < maxHeaderSize {
+		if left := len(f.in) - f.pos + max(f.n, 0)/8; left == 0 || (!f.isLastInput && left < maxHeaderSize) {
 			return needMore, nil
 		}
 		if err := f.readBlockHeader(); err != nil {
@@ -136,7 +141,8 @@ func (f *deflateParser) readBlockHeader() error {
 		if n^f.readBits(16) != 0xffff {
 			return errStoredLength
 		}
-		f.storedLeft, f.state = int(n), inStored
+		f.storedLeft = int(n)
+		f.state = inStored
 	case kindFixed:
 		if err := f.literal.buildTable(fixedLengths[:288]); err != nil {
 			return err
@@ -183,7 +189,8 @@ func (f *deflateParser) readCodeLengths() (litLengths, distLengths []uint8, err 
 		f.readBits(int(e & 0xff))
 		s := lengthRun{symbol: uint8(e >> 8)}
 		s.extra = uint8(f.readBits(int(runExtraBits[s.symbol])))
-		value, repeat := s.symbol, max(1, int(runMinRepeat[s.symbol])+int(s.extra))
+		value := s.symbol
+		repeat := max(1, int(runMinRepeat[s.symbol])+int(s.extra))
 		switch {
 		case value == 16 && at == 0:
 			return nil, nil, errNothingToRepeat
@@ -269,7 +276,8 @@ func (f *deflateParser) decodeTokens() (int, error) {
 			f.state = atBlockEnd
 			break
 		}
-		if symbol -= endOfBlock + 1; symbol >= len(lengthBase) {
+		symbol -= endOfBlock + 1
+		if symbol >= len(lengthBase) {
 			return 0, f.invalidCodeError()
 		}
 		extra := lengthExtra[symbol]
@@ -277,7 +285,8 @@ func (f *deflateParser) decodeTokens() (int, error) {
 		f.acc >>= extra
 		f.n -= int(extra)
 
-		if e = f.distance.lookup(f.acc); e == 0 || e>>8 >= numDistSymbols {
+		e = f.distance.lookup(f.acc)
+		if e == 0 || e>>8 >= numDistSymbols {
 			return 0, f.invalidCodeError()
 		}
 		f.acc >>= e & 0xff

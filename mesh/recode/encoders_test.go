@@ -134,7 +134,7 @@ func TestToolchain(t *testing.T) {
 	var b bytes.Buffer
 	write(t, gzip.NewWriter(&b), words(3<<20))
 	r := back(t, b.Bytes())
-	if r.Level != 6 || r.Family != recode.Go126 && r.Family != recode.Klauspost {
+	if r.Level != 6 || (r.Family != recode.Go126 && r.Family != recode.Klauspost) {
 		t.Errorf("compress/gzip was recognised as %s", r)
 	}
 }

@@ -43,12 +43,14 @@ func (e *streamEncoder) Write(p []byte) (int, error) {
 			continue
 		}
 		n := min(len(rest), e.pieceSize-len(e.piece))
-		e.piece, rest = append(e.piece, rest[:n]...), rest[n:]
+		e.piece = append(e.piece, rest[:n]...)
+		rest = rest[n:]
 		if len(e.piece) == e.pieceSize {
 			if _, err := e.encoder.Write(e.piece); err != nil {
 				return 0, err
 			}
-			e.piece, e.pieceSize = e.piece[:0], 0
+			e.piece = e.piece[:0]
+			e.pieceSize = 0
 		}
 	}
 	return len(p), nil
@@ -71,7 +73,8 @@ func (e *streamEncoder) applyNextRecord() (err error) {
 	case op != opData && op != opLiteral:
 		return fmt.Errorf("%w: record %d in an embedded stream", errCorruptLayout, op)
 	}
-	if e.pieceSize = n; hasBlocks {
+	e.pieceSize = n
+	if hasBlocks {
 		return blocks.beginData(op == opLiteral)
 	}
 	return nil
@@ -121,7 +124,8 @@ func (p *encoderPool) get(r Recipe, w io.Writer) (e deflateEncoder, err error) {
 	if blocks, ok := e.(*blockWriter); ok {
 		blocks.headers.resetForEmbedded(r)
 		if z, ok := blocks.tokenizer.(*zlibTokenizer); ok {
-			z.zlibLevel, z.gnu = zlibLevels[r.Level], r.Family == GNUGzip
+			z.zlibLevel = zlibLevels[r.Level]
+			z.gnu = r.Family == GNUGzip
 		}
 	}
 	return e, nil

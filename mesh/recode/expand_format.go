@@ -75,7 +75,8 @@ func (e *expandedWriter) writeData(p []byte) {
 		if e.matched == len(escapeMarker) {
 			e.write(p[written : i+1])
 			e.write([]byte{ctlEscaped})
-			written, e.matched = i+1, 0
+			written = i + 1
+			e.matched = 0
 		}
 	}
 	e.write(p[written:])

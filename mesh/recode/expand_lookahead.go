@@ -30,7 +30,8 @@ func (l *lookahead) reset(r io.Reader) {
 func (l *lookahead) peek(n int) []byte {
 	for len(l.buf)-l.start < n && l.err == nil {
 		if l.start+n > cap(l.buf) {
-			l.buf, l.start = l.buf[:copy(l.buf, l.buf[l.start:])], 0
+			l.buf = l.buf[:copy(l.buf, l.buf[l.start:])]
+			l.start = 0
 		}
 		var k int
 		k, l.err = l.r.Read(l.buf[len(l.buf):min(cap(l.buf), l.start+n+readSize)])

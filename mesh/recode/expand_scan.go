@@ -91,7 +91,10 @@ func expand(w io.Writer, r io.Reader, expansion Expansion) error {
 func (x *expander) reset(w io.Writer) {
 	x.out.w.Reset(w)
 	x.observer, _ = w.(StreamObserver)
-	x.out.matched, x.out.err, x.inflated, x.wasted = 0, nil, 0, 0
+	x.out.matched = 0
+	x.out.err = nil
+	x.inflated = 0
+	x.wasted = 0
 }
 
 // expandInput copies r to the output, and expands the embedded DEFLATE streams that it can reproduce. depth

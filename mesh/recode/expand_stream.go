@@ -78,7 +78,10 @@ func (s *streamReader) startSplitter(data, layout io.Writer, recordBlocks bool) 
 	if s.split.out == nil {
 		s.split.out = make([]byte, 0, maxDataRecordSize)
 	}
-	s.split.data, s.split.layout.w, s.split.layout.err, s.split.recordBlocks = data, layout, nil, recordBlocks
+	s.split.data = data
+	s.split.layout.w = layout
+	s.split.layout.err = nil
+	s.split.recordBlocks = recordBlocks
 	s.split.startStream()
 }
 
@@ -90,7 +93,8 @@ func (s *streamReader) isPlausibleZlibStream() bool {
 	s.checksum.Reset()
 	s.startSplitter(s.checksum, io.Discard, false)
 	defer func() { s.processed = int64(s.split.size) + int64(len(s.split.out)-s.split.unwritten) }()
-	parser, input := &s.split.parser, s.in.peek(readSize)
+	parser := &s.split.parser
+	input := s.in.peek(readSize)
 	parser.feed(input, len(input) < readSize)
 	for s.split.size == 0 { // until the splitter's buffer has been full
 		switch event, err := parser.next(); {
@@ -119,7 +123,7 @@ func (s *streamReader) probeRecipe(recipe Recipe) probeResult {
 	for s.err == nil && s.verified < probeCompressedSize && len(s.data) < probeDataSize {
 		s.err = s.handleNextParserEvent()
 	}
-	if s.err == nil || s.err == io.EOF && len(s.data) >= minStreamDataSize {
+	if s.err == nil || (s.err == io.EOF && len(s.data) >= minStreamDataSize) {
 		return probeMatched
 	}
 	s.encoder.release()
@@ -163,7 +167,8 @@ func (s *streamReader) handleNextParserEvent() error {
 	case s.isLastInput:
 		return io.ErrUnexpectedEOF
 	}
-	if s.parsed += parser.releaseInput(); s.parsed > maxUnverifiedSize {
+	s.parsed += parser.releaseInput()
+	if s.parsed > maxUnverifiedSize {
 		return errExpansionLimit
 	}
 	input := s.in.peek(s.parsed + readSize)
@@ -239,7 +244,8 @@ func (s *streamReader) nextData() []byte {
 // Read returns the verified data. It returns io.EOF also for an abandoned stream.
 func (s *streamReader) Read(p []byte) (int, error) {
 	if len(s.unread) == 0 {
-		if s.unread = s.nextData(); len(s.unread) == 0 {
+		s.unread = s.nextData()
+		if len(s.unread) == 0 {
 			return 0, io.EOF
 		}
 	}

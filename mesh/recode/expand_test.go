@@ -45,7 +45,8 @@ type switchingWriter struct {
 func (s *switchingWriter) Write(p []byte) (int, error) {
 	n := min(len(p), s.left)
 	_, err := s.Writer.Write(p[:n])
-	if s.left -= n; n > 0 && s.left == 0 {
+	s.left -= n
+	if n > 0 && s.left == 0 {
 		err = errors.Join(err, s.Flush())
 	}
 	_, restErr := s.Writer.Write(p[n:])

@@ -20,7 +20,8 @@ func assignCanonicalCodes(lengths []uint8, set func(symbol int, code uint32, len
 	count[0] = 0
 	free := 1
 	for n := 1; n <= maxCodeLength; n++ {
-		if free = free<<1 - count[n]; free < 0 {
+		free = free<<1 - count[n]
+		if free < 0 {
 			return errInvalidCodeLengths
 		}
 		next[n] = (next[n-1] + count[n-1]) << 1

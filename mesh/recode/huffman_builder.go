@@ -27,7 +27,8 @@ func (t *huffmanBuilder) buildLengths(freqs []uint32, maxLength int, asZlib bool
 	clear(lengths)
 	t.numNodes, t.numMerged, t.queue = len(freqs), 0, t.queue[:0]
 	for s, n := range freqs {
-		if t.nodes[s] = (huffmanNode{freq: n}); n > 0 {
+		t.nodes[s] = (huffmanNode{freq: n})
+		if n > 0 {
 			t.queue = append(t.queue, int32(s))
 		}
 	}
@@ -143,7 +144,8 @@ func (t *huffmanBuilder) buildWithHeap() {
 		t.siftDown(i)
 	}
 	for len(t.queue) > 1 {
-		a, last := t.queue[0], len(t.queue)-1
+		a := t.queue[0]
+		last := len(t.queue) - 1
 		t.queue[0], t.queue = t.queue[last], t.queue[:last]
 		t.siftDown(0)
 		b := t.queue[0]
@@ -157,7 +159,7 @@ func (t *huffmanBuilder) buildWithHeap() {
 func (t *huffmanBuilder) siftDown(i int) {
 	less := func(a, b int32) bool {
 		x, y := &t.nodes[a], &t.nodes[b]
-		return x.freq < y.freq || x.freq == y.freq && x.depth <= y.depth
+		return x.freq < y.freq || (x.freq == y.freq && x.depth <= y.depth)
 	}
 	moved := t.queue[i]
 	for k := 2*i + 1; k < len(t.queue); k = 2*i + 1 {

@@ -62,7 +62,7 @@ func (l *layoutReader) readRecord() (op byte, n int, payload []byte, err error) 
 	if err != nil {
 		return 0, 0, nil, fmt.Errorf("%w: %w", errCorruptLayout, noEOF(err))
 	}
-	if op == 0 || op > opBlock || size > maxRecordSize && (op != opData || size > maxDataRecordSize) {
+	if op == 0 || op > opBlock || (size > maxRecordSize && (op != opData || size > maxDataRecordSize)) {
 		return 0, 0, nil, fmt.Errorf("%w: record %d of %d bytes", errCorruptLayout, op, size)
 	}
 	if op == opData || op == opLiteral {

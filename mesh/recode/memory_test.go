@@ -228,7 +228,8 @@ type meter struct {
 }
 
 func (m *meter) Write(p []byte) (int, error) {
-	if m.n += len(p); m.n > m.next {
+	m.n += len(p)
+	if m.n > m.next {
 		m.next += 16 << 20
 		live := liveBytes()
 		if m.first == 0 && m.n > 1<<20 {

@@ -19,7 +19,8 @@ type pullReader struct {
 func newPullReader(produce func(io.Writer) error) *pullReader {
 	r := &pullReader{err: io.ErrClosedPipe}
 	r.next, r.stop = iter.Pull(func(yield func([]byte) bool) {
-		if r.err = noEOF(produce(yieldWriter(yield))); r.err == nil {
+		r.err = noEOF(produce(yieldWriter(yield)))
+		if r.err == nil {
 			r.err = io.EOF
 		}
 	})

@@ -99,7 +99,7 @@ func (r Recipe) isSupported() bool {
 	case Go126, GNUGzip:
 		return 1 <= r.Level && r.Level <= 9 && r.Cut == 0
 	case Klauspost, Zlib:
-		return 1 <= r.Level && r.Level <= 9 && (r.Cut == 0 || windowSize <= r.Cut && r.Cut <= 64<<20)
+		return 1 <= r.Level && r.Level <= 9 && (r.Cut == 0 || (windowSize <= r.Cut && r.Cut <= 64<<20))
 	}
 	return false
 }

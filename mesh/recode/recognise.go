@@ -143,7 +143,7 @@ func (r Recipe) reproducesPrefix(prefix []byte, whole bool) bool {
 		return len(compare.want) == 0
 	}
 	// The sample ended without a difference.
-	return errors.Is(err, errSampleDone) || !whole && errors.Is(err, io.ErrUnexpectedEOF)
+	return errors.Is(err, errSampleDone) || (!whole && errors.Is(err, io.ErrUnexpectedEOF))
 }
 
 var (
@@ -160,7 +160,8 @@ func (c *comparingWriter) Write(p []byte) (int, error) {
 	if !bytes.Equal(p[:n], c.want[:n]) {
 		return 0, errOutputDiffers
 	}
-	if c.want = c.want[n:]; n < len(p) {
+	c.want = c.want[n:]
+	if n < len(p) {
 		return n, errSampleDone
 	}
 	return n, nil
@@ -173,7 +174,8 @@ type limitedWriter struct {
 }
 
 func (l *limitedWriter) Write(p []byte) (int, error) {
-	if l.left -= len(p); l.left < 0 {
+	l.left -= len(p)
+	if l.left < 0 {
 		return 0, errSampleDone
 	}
 	return l.w.Write(p)

@@ -51,17 +51,20 @@ func (w *recompressor) Write(p []byte) (int, error) {
 	for w.err == nil && done < len(p) {
 		if w.recipe.Family == Plain {
 			n, err := w.blob.Write(p[done:])
-			done, w.err = done+n, err
+			done += n
+			w.err = err
 			continue
 		}
 		if w.dataLeft == 0 {
-			if w.err = w.applyNextRecord(); w.err == io.EOF {
+			w.err = w.applyNextRecord()
+			if w.err == io.EOF {
 				w.err = fmt.Errorf("%w: it ends before the data", errCorruptLayout)
 			}
 			continue
 		}
 		part := p[done : done+min(w.dataLeft, len(p)-done)]
-		if _, w.err = w.encoder.Write(part); w.err == nil {
+		_, w.err = w.encoder.Write(part)
+		if w.err == nil {
 			w.sum = crc32.Update(w.sum, crc32.IEEETable, part)
 			w.size += uint32(len(part))
 			w.dataLeft -= len(part)
@@ -74,7 +77,8 @@ func (w *recompressor) Write(p []byte) (int, error) {
 // Close writes the end of the blob.
 func (w *recompressor) Close() error {
 	for w.err == nil && w.recipe.Family != Plain {
-		if w.err = w.applyNextRecord(); w.err == nil && w.dataLeft > 0 || w.err == io.EOF && w.inMember {
+		w.err = w.applyNextRecord()
+		if (w.err == nil && w.dataLeft > 0) || (w.err == io.EOF && w.inMember) {
 			w.err = fmt.Errorf("the uncompressed data ends too early: %w", io.ErrUnexpectedEOF)
 		}
 	}
@@ -96,7 +100,9 @@ func (w *recompressor) applyNextRecord() error {
 	}
 	switch op {
 	case opHeader:
-		w.inMember, w.sum, w.size = true, 0, 0
+		w.inMember = true
+		w.sum = 0
+		w.size = 0
 		if _, err := w.blob.Write(payload); err != nil {
 			return err
 		}

@@ -66,7 +66,12 @@ type splitter struct {
 func (s *splitter) startStream() {
 	s.parser.reset()
 	s.headers.startBlock()
-	s.out, s.unwritten, s.hasMatches, s.blockPartlyWritten, s.sum, s.size = s.out[:0], 0, false, false, 0, 0
+	s.out = s.out[:0]
+	s.unwritten = 0
+	s.hasMatches = false
+	s.blockPartlyWritten = false
+	s.sum = 0
+	s.size = 0
 }
 
 func (s *splitter) splitGzipMember() error {
@@ -119,7 +124,8 @@ func (s *splitter) feedParser() (last bool, err error) {
 		return false, err
 	}
 	piece, err := s.in.Peek(s.in.Size())
-	if last = err == io.EOF; err != nil && !last {
+	last = err == io.EOF
+	if err != nil && !last {
 		return false, err
 	}
 	s.parser.feed(piece, last)
@@ -138,14 +144,16 @@ func (s *splitter) expandTokens(tokens []token) error {
 			if err := s.flushData(opData); err != nil {
 				return err
 			}
-			out, s.blockPartlyWritten = s.out, true
+			out = s.out
+			s.blockPartlyWritten = true
 		}
 		if t.isLiteral() {
 			out = append(out, byte(t))
 			continue
 		}
 		pos := len(out)
-		from, end := pos-t.distance(), pos+t.length()
+		from := pos - t.distance()
+		end := pos + t.length()
 		if from < 0 {
 			return errMatchBeforeData
 		}
@@ -188,7 +196,8 @@ func (s *splitter) endBlock() error {
 // the window if out is nearly full.
 func (s *splitter) flushData(op byte) error {
 	if data := s.out[s.unwritten:]; len(data) > 0 {
-		if s.layout.writeRecord(op, len(data), nil); s.layout.err != nil {
+		s.layout.writeRecord(op, len(data), nil)
+		if s.layout.err != nil {
 			return s.layout.err
 		}
 		if _, err := s.data.Write(data); err != nil {
@@ -200,7 +209,8 @@ func (s *splitter) flushData(op byte) error {
 	if cap(s.out)-len(s.out) < maxLiteralBlockSize+maxMatch {
 		s.out = s.out[:copy(s.out, s.out[len(s.out)-windowSize:])]
 	}
-	s.unwritten, s.hasMatches = len(s.out), false
+	s.unwritten = len(s.out)
+	s.hasMatches = false
 	return nil
 }
 

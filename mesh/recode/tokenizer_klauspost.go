@@ -61,7 +61,8 @@ func (k *klauspostTokenizer) write(data []byte) error {
 		if _, err := k.encoder.Write(part); err != nil {
 			return err
 		}
-		if data = data[len(part):]; k.chunkSize > 0 && k.chunkLeft == 0 {
+		data = data[len(part):]
+		if k.chunkSize > 0 && k.chunkLeft == 0 {
 			if err := k.flush(); err != nil {
 				return err
 			}
@@ -76,7 +77,8 @@ func (k *klauspostTokenizer) updateDict(data []byte) {
 	if k.chunkLeft >= pgzipDictSize { // this data will not be among the last pgzipDictSize bytes of the chunk
 		return
 	}
-	if k.dict = append(k.dict, data...); len(k.dict) > pgzipDictSize {
+	k.dict = append(k.dict, data...)
+	if len(k.dict) > pgzipDictSize {
 		k.dict = k.dict[:copy(k.dict, k.dict[len(k.dict)-pgzipDictSize:])]
 	}
 }
@@ -110,7 +112,8 @@ func (k *klauspostTokenizer) parseOutput(flushed bool) error {
 type encoderSink struct{ k *klauspostTokenizer }
 
 func (o encoderSink) Write(p []byte) (int, error) {
-	if o.k.output = append(o.k.output, p...); len(o.k.output) < maxRecordSize {
+	o.k.output = append(o.k.output, p...)
+	if len(o.k.output) < maxRecordSize {
 		return len(p), nil
 	}
 	return len(p), o.k.parseOutput(false)

@@ -73,8 +73,11 @@ func newZlibTokenizer(r Recipe, emit func([]token) error) *zlibTokenizer {
 
 func (z *zlibTokenizer) reset() {
 	z.tokens, z.data, z.pos, z.inputSize, z.padding = z.tokens[:0], z.data[:0], 0, 0, 0
-	z.prevLength, z.prevDistance, z.literalPending = minMatch-1, 0, false
-	z.chunkLeft, z.hasUnhashedTail = z.chunkSize, false
+	z.prevLength = minMatch - 1
+	z.prevDistance = 0
+	z.literalPending = false
+	z.chunkLeft = z.chunkSize
+	z.hasUnhashedTail = false
 	clear(z.hashHead[:])
 }
 
@@ -230,7 +233,8 @@ func (z *zlibTokenizer) stepLazy() {
 			z.pos++
 			z.insertHash(z.pos)
 		}
-		z.prevLength, z.literalPending = minMatch-1, false
+		z.prevLength = minMatch - 1
+		z.literalPending = false
 	case z.literalPending:
 		z.tokens = append(z.tokens, token(z.data[z.pos-1]))
 	default:
@@ -262,7 +266,8 @@ func (z *zlibTokenizer) longestMatch(candidate, prevLength int) (length, distanc
 	if len(here) > maxMatch {
 		here = here[:maxMatch]
 	}
-	nice, chain := min(z.niceLength, len(here)), z.maxChain
+	nice := min(z.niceLength, len(here))
+	chain := z.maxChain
 	if prevLength >= z.goodLength {
 		chain /= 4
 	}
@@ -270,14 +275,16 @@ func (z *zlibTokenizer) longestMatch(candidate, prevLength int) (length, distanc
 	for limit := max(0, z.pos-maxDistance); ; {
 		if there := z.data[candidate:]; length < len(here) && there[length] == here[length] && there[length-1] == here[length-1] && there[0] == here[0] {
 			if n := commonPrefixLen(here, there); n > length {
-				length, distance = n, z.pos-candidate
+				length = n
+				distance = z.pos - candidate
 				if n >= nice {
 					break
 				}
 			}
 		}
 		candidate = int(z.hashPrev[candidate%windowSize])
-		if chain--; chain == 0 || candidate <= limit {
+		chain--
+		if chain == 0 || candidate <= limit {
 			break
 		}
 	}

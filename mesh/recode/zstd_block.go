@@ -124,11 +124,14 @@ func (p *zstdBlockParser) parseBlock(body []byte) error {
 // readLiteralsHeader parses the start of a literals section, and returns the rest of b.
 func (p *zstdBlockParser) readLiteralsHeader(b []byte) (rest []byte, err error) {
 	p.literalsKind = int(bitsAt(b, 0, 2))
-	sizeFormat, headerBits := bitsAt(b, 2, 2), 0
+	sizeFormat := bitsAt(b, 2, 2)
+	headerBits := 0
 	if p.literalsKind < zstdCompressed {
 		start, width := [4]int{3, 4, 3, 4}[sizeFormat], [4]int{5, 12, 5, 20}[sizeFormat]
-		p.numLiterals, headerBits = int(bitsAt(b, start, width)), start+width
-		if p.literalsSize = p.numLiterals; p.literalsKind == zstdRLE {
+		p.numLiterals = int(bitsAt(b, start, width))
+		headerBits = start + width
+		p.literalsSize = p.numLiterals
+		if p.literalsKind == zstdRLE {
 			p.literalsSize = 1
 		}
 	} else {
@@ -147,7 +150,7 @@ func (p *zstdBlockParser) readLiteralsHeader(b []byte) (rest []byte, err error) 
 		}
 		p.literalsSize -= before - len(rest)
 	}
-	if p.literalsSize < 0 || p.literalsKind == zstdTreeless && p.huffman.maxLength == 0 {
+	if p.literalsSize < 0 || (p.literalsKind == zstdTreeless && p.huffman.maxLength == 0) {
 		return nil, corruptZstd("literals header")
 	}
 	p.literalsHeader = b[:len(b)-len(rest)]
@@ -156,13 +159,17 @@ func (p *zstdBlockParser) readLiteralsHeader(b []byte) (rest []byte, err error) 
 
 // readSequencesHeader parses the start of a sequences section, and returns the rest of b.
 func (p *zstdBlockParser) readSequencesHeader(b []byte) (rest []byte, err error) {
-	n, size := int(bitsAt(b, 0, 8)), 1
+	n := int(bitsAt(b, 0, 8))
+	size := 1
 	if n == 255 {
-		n, size = int(bitsAt(b, 8, 16))+0x7f00, 3
+		n = int(bitsAt(b, 8, 16)) + 0x7f00
+		size = 3
 	} else if n >= 128 {
-		n, size = (n-128)<<8+int(bitsAt(b, 8, 8)), 2
+		n = (n-128)<<8 + int(bitsAt(b, 8, 8))
+		size = 2
 	}
-	if p.numSequences = n; n > 0 {
+	p.numSequences = n
+	if n > 0 {
 		size++ // the modes of the tables
 	}
 	if size > len(b) {
@@ -203,7 +210,8 @@ var (
 )
 
 func (p *zstdBlockParser) decodeSequences(stream []byte) error {
-	p.sequences, p.lastStates = p.sequences[:0], [numSeqFields]uint32{}
+	p.sequences = p.sequences[:0]
+	p.lastStates = [numSeqFields]uint32{}
 	if p.numSequences == 0 {
 		return nil
 	}

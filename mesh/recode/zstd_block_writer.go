@@ -87,7 +87,8 @@ func (w *zstdBlockWriter) rebuildBlock(skeleton, data []byte) ([]byte, error) {
 		return nil, nil
 	}
 	w.writeLiterals(data)
-	if w.out.buf = append(w.out.buf, p.sequencesHeader...); p.numSequences > 0 && !w.writeSequences() {
+	w.out.buf = append(w.out.buf, p.sequencesHeader...)
+	if p.numSequences > 0 && !w.writeSequences() {
 		return nil, nil
 	}
 	return w.out.buf, nil
@@ -108,16 +109,19 @@ func (w *zstdBlockWriter) findSequences(data []byte, isLast bool) error {
 	if err == nil && w.isFirst && len(b) > 0 {
 		var frame zstdFrameHeader
 		if frame, err = parseZstdFrameHeader(b); err == nil {
-			b, w.isFirst = b[frame.size:], false
+			b = b[frame.size:]
+			w.isFirst = false
 		}
 	}
 	for blocks := 0; err == nil && len(b) >= zstdBlockHeaderSize; {
 		header := parseZstdBlockHeader(b)
 		body := b[zstdBlockHeaderSize:][:header.bodySize()]
-		if b = b[zstdBlockHeaderSize+len(body):]; len(body) == 0 {
+		b = b[zstdBlockHeaderSize+len(body):]
+		if len(body) == 0 {
 			continue
 		}
-		if blocks++; header.kind() == zstdCompressed {
+		blocks++
+		if header.kind() == zstdCompressed {
 			err = w.found.parseBlock(body)
 			w.sequences = w.found.sequences
 		}
@@ -149,7 +153,8 @@ func (w *zstdBlockWriter) writeLiterals(data []byte) {
 		out.buf = append(out.buf, make([]byte, jumpTableSize)...)
 		for i := range 4 {
 			start := len(out.buf)
-			if p.huffman.encodeStream(out, quarterOf(literals, i)); i < 3 {
+			p.huffman.encodeStream(out, quarterOf(literals, i))
+			if i < 3 {
 				binary.LittleEndian.PutUint16(out.buf[jumpTable+2*i:], uint16(len(out.buf)-start))
 			}
 		}

@@ -73,7 +73,8 @@ type fseState struct {
 // readDescription builds the table from the normalized counts at the start of b, and returns the
 // rest of b.
 func (t *fseTable) readDescription(b []byte, maxLog uint8, numSymbols int) ([]byte, error) {
-	log, pos := uint8(bitsAt(b, 0, 4))+5, 4
+	log := uint8(bitsAt(b, 0, 4)) + 5
+	pos := 4
 	if log > maxLog {
 		return nil, corruptZstd("FSE accuracy")
 	}
@@ -81,9 +82,11 @@ func (t *fseTable) readDescription(b []byte, maxLog uint8, numSymbols int) ([]by
 	for left := 1 << log; left > 0; {
 		// The values 0 to left+1 are possible, and the smallest ones take one bit less.
 		width := bits.Len(uint(left + 1))
-		value, numShort := int(bitsAt(b, pos, width)), 1<<width-left-2
+		value := int(bitsAt(b, pos, width))
+		numShort := 1<<width - left - 2
 		if low := value & (1<<(width-1) - 1); low < numShort {
-			value, width = low, width-1
+			value = low
+			width--
 		} else if value != low {
 			value -= numShort
 		}
@@ -110,7 +113,8 @@ func (t *fseTable) build(log uint8, counts []int16) {
 	var next [maxFSESymbols]int
 	free := size
 	for symbol, count := range counts {
-		if next[symbol] = int(count); count < 0 {
+		next[symbol] = int(count)
+		if count < 0 {
 			free--
 			t.states[free].symbol, next[symbol] = uint8(symbol), 1
 		}
@@ -173,7 +177,8 @@ func (c *literalCode) readDescription(b []byte) ([]byte, error) {
 		return nil, corruptZstd("Huffman weights")
 	}
 	weights = append(weights, uint8(bits.Len(missing)))
-	c.maxLength, c.lengths = uint8(maxLength), [256]uint8{}
+	c.maxLength = uint8(maxLength)
+	c.lengths = [256]uint8{}
 	at := 0
 	for weight := uint8(1); weight <= c.maxLength; weight++ {
 		for symbol, w := range weights {
@@ -219,7 +224,8 @@ func readHuffmanWeights(b []byte) (weights, rest []byte, err error) {
 	for state, other := in.read(table.log), in.read(table.log); len(weights) < 254; {
 		s := table.states[state]
 		weights = append(weights, s.symbol)
-		if state, other = other, uint32(s.baseline)+in.read(s.numBits); in.left < 0 {
+		state, other = other, uint32(s.baseline)+in.read(s.numBits)
+		if in.left < 0 {
 			return append(weights, table.states[state].symbol), rest, nil
 		}
 	}
@@ -232,7 +238,8 @@ func (c *literalCode) decodeStream(literals, stream []byte) error {
 	if err != nil {
 		return err
 	}
-	left, width := in.left, int(c.maxLength)
+	left := in.left
+	width := int(c.maxLength)
 	for i := range literals {
 		literals[i] = c.symbols[bitsAt(stream, left-width, width)]
 		left -= int(c.lengths[literals[i]])

@@ -36,18 +36,21 @@ func parseZstdFrameHeader(b []byte) (h zstdFrameHeader, err error) {
 	if h.isSingleSegment {
 		contentBytes = max(contentBytes, 1)
 	} else {
-		exponent, mantissa := bitsAt(b, 43, 5), bitsAt(b, 40, 3)
+		exponent := bitsAt(b, 43, 5)
+		mantissa := bitsAt(b, 40, 3)
 		h.window = int64(8+mantissa) << (7 + exponent)
 		h.size++
 	}
 	dictionary := bitsAt(b, 8*h.size, 8*dictionaryBytes)
-	if h.size += dictionaryBytes + contentBytes; h.size > len(b) {
+	h.size += dictionaryBytes + contentBytes
+	if h.size > len(b) {
 		return h, io.ErrUnexpectedEOF
 	}
 	if h.isSingleSegment {
 		var content [8]byte
 		copy(content[:], b[h.size-contentBytes:h.size])
-		if h.window = int64(min(binary.LittleEndian.Uint64(content[:]), 1<<62)); contentBytes == 2 {
+		h.window = int64(min(binary.LittleEndian.Uint64(content[:]), 1<<62))
+		if contentBytes == 2 {
 			h.window += 256
 		}
 	}
@@ -192,11 +195,14 @@ func (z *zstdReader) decompressBlock(body []byte) (err error) {
 	}
 	w, literals, size := &z.window, z.literals, len(z.literals)
 	for _, seq := range z.parser.sequences {
-		run, length := int(seq[seqLiteralLength]), int(seq[seqMatchLength])
-		if size += length; run > len(literals) || size > maxZstdBlockSize {
+		run := int(seq[seqLiteralLength])
+		length := int(seq[seqMatchLength])
+		size += length
+		if run > len(literals) || size > maxZstdBlockSize {
 			return corruptZstd("length in a sequence")
 		}
-		w.recent, literals = append(w.recent, literals[:run]...), literals[run:]
+		w.recent = append(w.recent, literals[:run]...)
+		literals = literals[run:]
 		if err := w.appendMatch(z.resolveOffset(seq), length); err != nil {
 			return err
 		}
@@ -208,12 +214,15 @@ func (z *zstdReader) decompressBlock(body []byte) (err error) {
 // resolveOffset returns the distance of a sequence's match, and updates the recent offsets.
 func (z *zstdReader) resolveOffset(seq sequence) int64 {
 	recent := &z.recentOffsets
-	distance, index := int64(seq[seqOffset])-3, 3
+	distance := int64(seq[seqOffset]) - 3
+	index := 3
 	if distance <= 0 {
-		if index = int(seq[seqOffset]) - 1; seq[seqLiteralLength] == 0 {
+		index = int(seq[seqOffset]) - 1
+		if seq[seqLiteralLength] == 0 {
 			index++
 		}
-		if distance = recent[0] - 1; index < 3 {
+		distance = recent[0] - 1
+		if index < 3 {
 			distance = recent[index]
 		}
 	}

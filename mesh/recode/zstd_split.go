@@ -56,7 +56,8 @@ func (s *zstdSplitter) split(r Recipe, blob io.Reader) (err error) {
 func (s *zstdSplitter) writeRecord(op byte, dataSize int, payload []byte) error {
 	s.record = binary.AppendUvarint(append(s.record[:0], op), uint64(dataSize))
 	s.record = append(binary.AppendUvarint(s.record, uint64(len(payload))), payload...)
-	if s.layoutLeft = min(maxZstdLayoutBurst, s.layoutLeft+dataSize/zstdLayoutRatio) - len(s.record); s.layoutLeft < 0 {
+	s.layoutLeft = min(maxZstdLayoutBurst, s.layoutLeft+dataSize/zstdLayoutRatio) - len(s.record)
+	if s.layoutLeft < 0 {
 		return errOtherZstdEncoder
 	}
 	_, err := s.layout.Write(s.record)
@@ -156,13 +157,15 @@ func (w *zstdRecompressor) Write(p []byte) (int, error) {
 	done := 0
 	for w.err == nil && done < len(p) {
 		if w.dataSize == 0 {
-			if w.err = w.applyNextRecord(); w.err == io.EOF {
+			w.err = w.applyNextRecord()
+			if w.err == io.EOF {
 				w.err = fmt.Errorf("%w: it ends before the data", errCorruptLayout)
 			}
 			continue
 		}
 		n := min(len(p)-done, w.dataSize-len(w.data))
-		w.data, done = append(w.data, p[done:done+n]...), done+n
+		w.data = append(w.data, p[done:done+n]...)
+		done += n
 		if len(w.data) == w.dataSize {
 			w.err = w.writeBlock()
 		}
@@ -194,7 +197,8 @@ func (w *zstdRecompressor) applyNextRecord() error {
 		w.verbatim = append(w.verbatim[:0], w.payload...)
 		return nil
 	case zstdOpBlock:
-		if w.dataSize = int(sizes[0]); w.dataSize > 0 {
+		w.dataSize = int(sizes[0])
+		if w.dataSize > 0 {
 			return nil
 		}
 		return w.writeBlock()

@@ -76,7 +76,8 @@ func (w *zstdWindow) makeRoom() error {
 
 // appendMatch appends length bytes that repeat the data at the given distance.
 func (w *zstdWindow) appendMatch(distance int64, length int) error {
-	pos, end := len(w.recent), len(w.recent)+length
+	pos := len(w.recent)
+	end := len(w.recent) + length
 	if distance <= 0 || distance > int64(pos)+int64(len(w.spilled))*spillSize {
 		return corruptZstd("match offset")
 	}

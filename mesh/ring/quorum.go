@@ -11,7 +11,8 @@ type WriteQuorum struct {
 // WriteQuorum returns the copies that a push waits for. They depend only on what Raft has recorded:
 // a node or a zone that gossip sees as down does not lower them.
 func (r *Ring) WriteQuorum() WriteQuorum {
-	owners, zones := 0, map[string]bool{}
+	owners := 0
+	zones := map[string]bool{}
 	for _, n := range r.nodes {
 		if n.Weight > 0 {
 			owners++
@@ -32,7 +33,8 @@ func (r *Ring) WriteQuorum() WriteQuorum {
 // everything handed over before the push, and the node may be gone after it. A zone counts only
 // through a node with weight or a witness, because other sites may be offline for weeks.
 func (q WriteQuorum) Missing(holders []Node) int {
-	copies, zones := 0, map[string]bool{}
+	copies := 0
+	zones := map[string]bool{}
 	for _, n := range holders {
 		if n.Leaves {
 			continue

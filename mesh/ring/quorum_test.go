@@ -60,7 +60,7 @@ func TestZoneSurvivalSpreadsOwnersEvenly(t *testing.T) {
 		inZone := func(of Node) int { return count(func(n Node) bool { return n.Zone == of.Zone }) }
 		for _, unused := range ranked[len(owners):] {
 			for _, owner := range owners {
-				if inZone(owner) > inZone(unused)+1 || owner.Zone == unused.Zone && count(owner.SharesDomain) > count(unused.SharesDomain)+1 {
+				if inZone(owner) > inZone(unused)+1 || (owner.Zone == unused.Zone && count(owner.SharesDomain) > count(unused.SharesDomain)+1) {
 					t.Fatalf("owners %+v, although %+v is free", owners, unused)
 				}
 			}
@@ -84,7 +84,7 @@ func TestSpareIsInAnotherDomain(t *testing.T) {
 			return slices.ContainsFunc(nodes, func(n Node) bool { return !n.SharesDomain(nodes[0]) })
 		}
 		spare, ok := r.Spare(d)
-		if ok != (hasTwoDomains(r.Rank(d)) && !hasTwoDomains(r.Owners(d))) || ok && (spare.SharesDomain(r.Owners(d)[0]) || !r.NeedsCopyOn(d, spare)) {
+		if ok != (hasTwoDomains(r.Rank(d)) && !hasTwoDomains(r.Owners(d))) || (ok && (spare.SharesDomain(r.Owners(d)[0]) || !r.NeedsCopyOn(d, spare))) {
 			t.Fatalf("spare %+v (%v) for owners %+v", spare, ok, r.Owners(d))
 		}
 	})

@@ -29,7 +29,7 @@ type Node struct {
 
 // SharesDomain reports whether one failure within a zone takes down both nodes.
 func (n Node) SharesDomain(other Node) bool {
-	return n.ID == other.ID || n.Domain != "" && n.Domain == other.Domain && n.Zone == other.Zone
+	return n.ID == other.ID || (n.Domain != "" && n.Domain == other.Domain && n.Zone == other.Zone)
 }
 
 // Source is a node to ask for a blob.
@@ -255,7 +255,8 @@ func (r *Ring) spreadAcrossZones(ranked []Node) {
 // failure domain that has the fewest. The other nodes keep their order.
 func (r *Ring) spreadEvenly(ranked []Node) {
 	for next := 1; next < min(r.replicas, len(ranked)); next++ {
-		best, fewest := next, [2]int{math.MaxInt}
+		best := next
+		fewest := [2]int{math.MaxInt}
 		for i := next; i < len(ranked); i++ {
 			var shared [2]int // owners so far in the node's zone, and in its domain
 			for _, owner := range ranked[:next] {

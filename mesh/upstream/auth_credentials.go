@@ -154,7 +154,8 @@ type limitedBuffer struct {
 }
 
 func (l *limitedBuffer) Write(p []byte) (int, error) {
-	if l.remaining -= len(p); l.remaining < 0 {
+	l.remaining -= len(p)
+	if l.remaining < 0 {
 		return 0, errors.New("the output is too long")
 	}
 	return l.buf.Write(p)

@@ -84,7 +84,7 @@ func (g *authCache) update(repository string, change func(*repoAuth)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	auth, isCached := g.byRepository[repository]
-	if g.byRepository == nil || !isCached && len(g.byRepository) >= maxCachedTokens {
+	if g.byRepository == nil || (!isCached && len(g.byRepository) >= maxCachedTokens) {
 		g.byRepository = map[string]repoAuth{} // clearing is cheap: each entry costs one request to restore
 	}
 	change(&auth)
@@ -388,7 +388,8 @@ func (r *Registry) sendTokenRequest(ctx context.Context, c challenge, scope stri
 		if resp.StatusCode/100 != 3 || err != nil || redirects == maxRedirects {
 			return resp, nil
 		}
-		if upgradeToHTTPS(req.URL, next); !isSameOrigin(req.URL, next) {
+		upgradeToHTTPS(req.URL, next)
+		if !isSameOrigin(req.URL, next) {
 			return resp, nil
 		}
 		drainAndClose(resp)
@@ -421,10 +422,11 @@ func (r *Registry) tokenServerError(resp *http.Response) error {
 // if the password is a refresh token.
 func (r *Registry) newTokenRequest(ctx context.Context, c challenge, scope string, creds credentials) (*http.Request, error) {
 	u, err := url.Parse(c.realm)
-	if err != nil || u.Host == "" || u.User != nil || u.Scheme != "https" && u.Scheme != "http" {
+	if err != nil || u.Host == "" || u.User != nil || (u.Scheme != "https" && u.Scheme != "http") {
 		return nil, oci.ErrUnavailable.Because("%s names a token server that has no address", r.cfg.Host)
 	}
-	if upgradeToHTTPS(r.base, u); r.base.Scheme == "https" && u.Scheme != "https" {
+	upgradeToHTTPS(r.base, u)
+	if r.base.Scheme == "https" && u.Scheme != "https" {
 		return nil, oci.ErrUnavailable.Because("%s names a token server without TLS", r.cfg.Host)
 	}
 	form := u.Query()

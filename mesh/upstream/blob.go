@@ -151,9 +151,11 @@ func (r *Registry) Delta(ctx context.Context, repository string, blob oci.Descri
 // repeated If-None-Match, so after a 400 the values are joined into one line, as they always are if
 // Config.IsCurrentMesh is set.
 func (r *Registry) doDeltaRequest(ctx context.Context, q request) (*http.Response, error) {
-	folded, isRepeated := http.Header{}, false
+	folded := http.Header{}
+	isRepeated := false
 	for name, values := range q.deltaHeader {
-		folded[name], isRepeated = []string{strings.Join(values, ", ")}, isRepeated || len(values) > 1
+		folded[name] = []string{strings.Join(values, ", ")}
+		isRepeated = isRepeated || len(values) > 1
 	}
 	if !r.cfg.IsCurrentMesh && !r.refusesRepeatedHeaders.Load() {
 		if resp, err := r.doWithAnonymousFallback(ctx, q); !isRepeated || statusCode(err) != http.StatusBadRequest {
@@ -178,7 +180,8 @@ func (r *Registry) Range(ctx context.Context, repository string, d digest.Digest
 	if err != nil {
 		return nil, err
 	}
-	q.byteRange, q.downloadSlots = fmt.Sprintf("bytes=%d-%d", off, end-1), r.rangeSlots
+	q.byteRange = fmt.Sprintf("bytes=%d-%d", off, end-1)
+	q.downloadSlots = r.rangeSlots
 	if r.detector.isMesh.Load() && r.cfg.ReceiveWindow == 0 && end-off >= minUnsharedRange {
 		ctx = withOwnConnection(ctx)
 	}
@@ -224,7 +227,7 @@ func seekToOffset(resp *http.Response, off int64, skipped func(int64)) (size int
 			return 0, err
 		}
 	}
-	if start > off || size >= 0 && (size < off || size == off && off > 0) {
+	if start > off || (size >= 0 && (size < off || (size == off && off > 0))) {
 		return 0, fmt.Errorf("asked for the bytes from %d on, got those from %d of %d", off, start, size)
 	}
 	n, err := skipBytes(resp.Body, off-start)
@@ -247,7 +250,8 @@ func parseContentRange(s string) (start, size int64, err error) {
 	end, err2 := strconv.ParseInt(last, 10, 64)
 	size, err3 := strconv.ParseInt(whole, 10, 64)
 	if whole == "*" {
-		size, err3 = end+1, nil
+		size = end + 1
+		err3 = nil
 	}
 	if !ok || !slash || !dash || err1 != nil || err2 != nil || err3 != nil || start < 0 || end < start || size <= end {
 		return 0, 0, fmt.Errorf("unreadable Content-Range %.100q", s)

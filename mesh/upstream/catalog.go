@@ -42,7 +42,7 @@ func (r *Registry) Repositories(ctx context.Context) iter.Seq2[string, error] {
 		q := request{method: http.MethodGet, url: &u, repository: catalogRepository, notFound: oci.ErrNotFound}
 		yieldBelowPrefix := func(name string, err error) bool {
 			name, isBelow := strings.CutPrefix(name, r.remoteName(""))
-			return err == nil && !isBelow || yield(name, err)
+			return (err == nil && !isBelow) || yield(name, err)
 		}
 		r.yieldNames(ctx, q, maxRepositories, yieldBelowPrefix, func(body []byte, add entryDecoder[string]) error {
 			return json.Unmarshal(body, &struct{ Repositories *entryDecoder[string] }{&add})

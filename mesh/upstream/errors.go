@@ -30,7 +30,7 @@ type statusError struct {
 
 // Is reports where the response came from, if target is errOtherHost or errWebPage.
 func (a *statusError) Is(target error) bool {
-	return target == errOtherHost && a.isOtherHost || target == errWebPage && a.isWebPage
+	return (target == errOtherHost && a.isOtherHost) || (target == errWebPage && a.isWebPage)
 }
 
 // errWebPage is wrapped if a redirect led to a host that is no registry, and that host sent an
@@ -108,7 +108,7 @@ func statusCode(err error) int {
 // The registry's own message goes into the cause, which is logged but not shown to clients. Only a
 // mesh's reason for a 503, and the reason for a refused image, are passed on.
 func (r *Registry) checkResponse(resp *http.Response, q request) (*http.Response, error) {
-	if resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusPartialContent || isDelta(resp) && len(q.deltaHeader) > 0 {
+	if resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusPartialContent || (isDelta(resp) && len(q.deltaHeader) > 0) {
 		return resp, nil
 	}
 	a := &statusError{status: resp.StatusCode, retryAt: ParseRetryAfter(resp.Header, time.Now()), message: readErrorMessage(resp)}

@@ -165,7 +165,8 @@ func TestFullLastPage(t *testing.T) {
 		r, n := client(t, s), 0
 		layer(t, r, app, "v1") // gets the token
 		for _, err := range r.Tags(t.Context(), app) {
-			if n++; err != nil {
+			n++
+			if err != nil {
 				t.Fatal(err)
 			}
 		}

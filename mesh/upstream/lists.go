@@ -80,7 +80,8 @@ func (r *Registry) yieldNames(ctx context.Context, q request, limit int, yield f
 	handlePage := func(body []byte) (page pageResult, err error) {
 		entries := 0
 		err = decodePage(body, func(name string) error {
-			if entries++; entries == pageSize {
+			entries++
+			if entries == pageSize {
 				page.fullAfter = name
 			} else {
 				page.fullAfter = ""
@@ -92,7 +93,8 @@ func (r *Registry) yieldNames(ctx context.Context, q request, limit int, yield f
 			case entries > limit || len(seen) == limit:
 				return fmt.Errorf("more than %d names", limit)
 			}
-			seen[name], page.hasNew = true, true
+			seen[name] = true
+			page.hasNew = true
 			if !yield(name, nil) {
 				return errIterationStopped
 			}
@@ -133,7 +135,8 @@ func (r *Registry) forEachPage(ctx context.Context, q request, maxBytes int64, h
 	ctx = withDefaultRateLimitRetries(ctx, maxRetryAfter)
 	var followed url.URL
 	for emptyPages := 0; err == nil && !page.isRepeat(); {
-		if emptyPages++; page.hasNew {
+		emptyPages++
+		if page.hasNew {
 			emptyPages = 0
 		}
 		switch {
@@ -184,7 +187,7 @@ func (p *pageReader) withQuery(query string) *url.URL {
 func (p *pageReader) follow(ctx context.Context, link *url.URL) (pageResult, error) {
 	own := p.withQuery(link.RawQuery)
 	page, err := p.read(ctx, own)
-	if (isUnknownPage(err) || err == nil && page.isRepeat() && page.link != nil) && own.String() != link.String() {
+	if (isUnknownPage(err) || (err == nil && page.isRepeat() && page.link != nil)) && own.String() != link.String() {
 		return p.read(ctx, link)
 	}
 	return page, err
@@ -228,7 +231,7 @@ func nextPageURL(u *url.URL, h http.Header) (*url.URL, bool) {
 			continue
 		}
 		next, err := u.Parse(target)
-		if err != nil || next.Scheme != "https" && next.Scheme != "http" {
+		if err != nil || (next.Scheme != "https" && next.Scheme != "http") {
 			continue
 		}
 		next.User = nil
@@ -295,7 +298,7 @@ func (r *Registry) Referrers(ctx context.Context, repository string, d digest.Di
 		return r.referrersFromTag(ctx, repository, d)
 	}
 	// Older versions of Harbor answer 401 for the unknown route, and GitHub redirects it to a web page.
-	if errors.Is(err, oci.ErrDenied) && !isFromTokenServer(err) || errors.Is(err, errWebPage) {
+	if (errors.Is(err, oci.ErrDenied) && !isFromTokenServer(err)) || errors.Is(err, errWebPage) {
 		return r.referrersFromTag(ctx, repository, d)
 	}
 	return all, err
@@ -306,7 +309,7 @@ func (r *Registry) Referrers(ctx context.Context, repository string, d digest.Di
 func (r *Registry) referrersFromTag(ctx context.Context, repository string, d digest.Digest) ([]oci.Descriptor, error) {
 	head, err := r.Head(ctx, repository, oci.ReferrersTag(d))
 	isSubject := head.Digest == d // GitLab reads the tag as that digest
-	if errors.Is(err, oci.ErrManifestUnknown) || err == nil && (head.MediaType != oci.TypeIndex || isSubject) {
+	if errors.Is(err, oci.ErrManifestUnknown) || (err == nil && (head.MediaType != oci.TypeIndex || isSubject)) {
 		return nil, nil
 	} else if err != nil {
 		return nil, err

@@ -157,13 +157,14 @@ func TestRepositories(t *testing.T) {
 			n := 0
 			var failed error
 			for _, err := range client(t, s).Repositories(t.Context()) {
-				if failed = err; err == nil {
+				failed = err
+				if err == nil {
 					n++
 				}
 			}
 			switch system {
 			case registrytest.DockerHub, registrytest.GitHub, registrytest.GitLab, registrytest.Huawei, registrytest.AmazonPublic:
-				if n > 0 || !errors.Is(failed, oci.ErrNotFound) && !errors.Is(failed, oci.ErrDenied) {
+				if n > 0 || (!errors.Is(failed, oci.ErrNotFound) && !errors.Is(failed, oci.ErrDenied)) {
 					t.Errorf("%d repositories, %v", n, failed)
 				}
 			default:

@@ -19,7 +19,7 @@ const maxMeshProbes = 3
 func (s *meshDetector) update(resp *http.Response) {
 	status := resp.StatusCode
 	isGatewayError := status >= http.StatusBadGateway && status <= http.StatusGatewayTimeout
-	if !isFromMesh(resp) && (isGatewayError || status == http.StatusTooManyRequests && s.isMesh.Load()) {
+	if !isFromMesh(resp) && (isGatewayError || (status == http.StatusTooManyRequests && s.isMesh.Load())) {
 		return
 	}
 	s.isMesh.Store(isFromMesh(resp))

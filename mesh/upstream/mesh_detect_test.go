@@ -150,7 +150,8 @@ func TestBasesPassAProxyThatRefusesRepeatedHeaders(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _ = body.Close(); header.Get("Offered") != `"a", "b"` || refused.Load() != wantRefused {
+			_ = body.Close()
+			if header.Get("Offered") != `"a", "b"` || refused.Load() != wantRefused {
 				t.Errorf("folds %t: offered %q, after %d refusals", folds, header.Get("Offered"), refused.Load())
 			}
 		}

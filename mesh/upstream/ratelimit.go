@@ -47,7 +47,10 @@ func (r *Registry) Heed(b Budget) {
 	defer r.budget.mu.Unlock()
 	own := &r.budget.Budget
 	if b.Told.After(own.Told) {
-		own.Told, own.Limit, own.Remaining, own.Window = b.Told, b.Limit, b.Remaining, b.Window
+		own.Told = b.Told
+		own.Limit = b.Limit
+		own.Remaining = b.Remaining
+		own.Window = b.Window
 	}
 	own.extendWait(b.Until, time.Now())
 }
@@ -72,10 +75,12 @@ func (b *budgetTracker) update(resp *http.Response, sentAt time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if hasLimit && (remaining < b.Remaining || !sentAt.Before(b.Told)) {
-		b.Told, b.Remaining, b.Window = now, remaining, window
+		b.Told = now
+		b.Remaining = remaining
+		b.Window = window
 		b.Limit, _, _ = parseRateLimit(resp.Header.Get("RateLimit-Limit"))
 	}
-	if resp.StatusCode == http.StatusTooManyRequests || resp.StatusCode == http.StatusServiceUnavailable && !isMeshVerdict(resp) {
+	if resp.StatusCode == http.StatusTooManyRequests || (resp.StatusCode == http.StatusServiceUnavailable && !isMeshVerdict(resp)) {
 		b.extendWait(ParseRetryAfter(resp.Header, now), now)
 	}
 }

@@ -22,7 +22,8 @@ func TestBudgetOutOfOrder(t *testing.T) {
 	} {
 		resp := &http.Response{StatusCode: http.StatusOK, Header: http.Header{}}
 		resp.Header.Set("RateLimit-Remaining", step.remaining)
-		if b.update(resp, b.Told.Add(step.sentOffset)); b.Remaining != step.want {
+		b.update(resp, b.Told.Add(step.sentOffset))
+		if b.Remaining != step.want {
 			t.Errorf("%s: %d pulls remain, want %d", step.name, b.Remaining, step.want)
 		}
 	}

@@ -38,7 +38,8 @@ func withDefaultRateLimitRetries(ctx context.Context, window time.Duration) cont
 // within the retry window in ctx. Without a window it makes one attempt.
 func (r *Registry) doWithRateLimitRetries(ctx context.Context, q request) (*http.Response, error) {
 	window, _ := ctx.Value(retryWindowKey{}).(time.Duration)
-	deadline, class := time.Now().Add(window), q.method+" "+q.kind
+	deadline := time.Now().Add(window)
+	class := q.method + " " + q.kind
 	for {
 		resp, retryAt, err := r.doUnlessPaused(ctx, q, class)
 		if retryAt.IsZero() || window == 0 || retryAt.After(deadline) {

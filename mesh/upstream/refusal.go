@@ -156,7 +156,8 @@ func (r *Registry) probeAccess(ctx context.Context, repository, method, kind, re
 	if err != nil {
 		return false, err
 	}
-	if q.method = method; kind == "tags" {
+	q.method = method
+	if kind == "tags" {
 		q.url.RawQuery = "n=1"
 	} else {
 		q.accept = strings.Join(manifestTypes, ", ")
@@ -179,7 +180,7 @@ func (r *Registry) isRefusedAtRoot(ctx context.Context, authorization string) (b
 	if err != nil {
 		return false, err
 	}
-	return isRefusalResponse(resp) || resp.StatusCode == http.StatusBadRequest && hasRegistryHeaders(resp), nil
+	return isRefusalResponse(resp) || (resp.StatusCode == http.StatusBadRequest && hasRegistryHeaders(resp)), nil
 }
 
 // describe returns what q does, for a message.

@@ -171,12 +171,13 @@ func parseBaseURL(cfg Config, isDockerHub bool) (*url.URL, error) {
 	switch {
 	case err != nil:
 		return nil, errors.New("the URL cannot be read") // err is left out because it would quote a password in the URL
-	case u.Scheme != "https" && u.Scheme != "http" || u.Host == "":
+	case (u.Scheme != "https" && u.Scheme != "http") || u.Host == "":
 		return nil, errors.New("the URL must begin with https:// or http:// and a host")
 	case u.User != nil || u.RawQuery != "" || u.Fragment != "":
 		return nil, errors.New("the URL must hold a host and a path only")
 	}
-	u.Path, u.RawPath = strings.TrimSuffix(u.Path, "/"), ""
+	u.Path = strings.TrimSuffix(u.Path, "/")
+	u.RawPath = ""
 	if u.Path == "/v2" { // the API's root, which every request appends
 		u.Path = ""
 	}
@@ -204,7 +205,7 @@ func (r *Registry) Head(ctx context.Context, repository, reference string) (oci.
 		resp, err := r.doWithAnonymousFallback(ctx, q)
 		// The reason for a mesh's 503 or for a refusal is in the body, which a HEAD does not get. A 401 holds
 		// for the whole repository.
-		if s := statusCode(err); isMeshVerdictError(err) || s != http.StatusUnauthorized && shouldRetryHeadAsGet(err) {
+		if s := statusCode(err); isMeshVerdictError(err) || (s != http.StatusUnauthorized && shouldRetryHeadAsGet(err)) {
 			return r.headByGet(ctx, repository, reference)
 		} else if err != nil {
 			return oci.Descriptor{}, err

@@ -78,7 +78,8 @@ func (r *Registry) newManifestRequest(method, repository, reference string) (req
 		return request{}, ref, err
 	}
 	q, err := r.newRequest(repository, "manifests", reference, oci.ErrManifestUnknown)
-	q.method, q.accept = method, strings.Join(manifestTypes, ", ")+", */*"
+	q.method = method
+	q.accept = strings.Join(manifestTypes, ", ") + ", */*"
 	return q, ref, err
 }
 
@@ -126,7 +127,8 @@ func (r *Registry) sendWithAuth(ctx context.Context, q request) (*http.Response,
 			}
 			return resp, token, err
 		}
-		renewals, needsLogin = renewals-1, false
+		renewals--
+		needsLogin = false
 		drainAndClose(resp)
 		if r.cfg.Tokens == nil && resp.StatusCode == http.StatusUnauthorized {
 			if err := r.storeChallenge(ctx, q.repository, resp); err != nil {
@@ -209,7 +211,8 @@ func (r *Registry) sendWithRedirects(ctx context.Context, q request, authorizati
 		drainAndClose(resp)
 		next.User = nil
 		upgradeToHTTPS(u, next)
-		if u, sent = next, ""; r.isAPIPath(u, q) {
+		u, sent = next, ""
+		if r.isAPIPath(u, q) {
 			sent = authorization
 		}
 	}
@@ -221,7 +224,8 @@ func (r *Registry) sendWithRedirects(ctx context.Context, q request, authorizati
 // of storage. That is a path below /v2/, or q's own route below another /v2/, as at a proxy in front of
 // Artifactory. Such a route may not challenge, and show an anonymous client less.
 func (r *Registry) isAPIPath(u *url.URL, q request) bool {
-	target, own := path.Clean(u.Path), path.Clean(q.url.Path)
+	target := path.Clean(u.Path)
+	own := path.Clean(q.url.Path)
 	route := "/" + path.Base(own)
 	if q.kind != "" {
 		route = "/" + q.kind + route
@@ -294,7 +298,7 @@ func (r *Registry) flightKey(ctx context.Context, q request) string {
 // response is valid only for requests with the same header.
 func (r *Registry) CacheScope(ctx context.Context) string {
 	passed := oci.Passed(ctx)
-	if len(passed) == 0 || r.cfg.Mesh == "" || r.detector.isKnown.Load() && !r.detector.isMesh.Load() {
+	if len(passed) == 0 || r.cfg.Mesh == "" || (r.detector.isKnown.Load() && !r.detector.isMesh.Load()) {
 		return ""
 	}
 	return " via " + digest.FromString(strings.Join(passed, ",")).Encoded() // hashed to bound the key

@@ -72,7 +72,9 @@ func newGuardedTransport(registryURL *url.URL, ca []byte, proxy proxyFunc) (*gua
 		return conn, err
 	})
 	n.unshared = newTransport(config, n.direct.DialContext)
-	n.unshared.ForceAttemptHTTP2, n.unshared.MaxIdleConnsPerHost, n.unshared.MaxIdleConns = false, maxRanges, maxRanges
+	n.unshared.ForceAttemptHTTP2 = false
+	n.unshared.MaxIdleConnsPerHost = maxRanges
+	n.unshared.MaxIdleConns = maxRanges
 	n.guarded = newTransport(config, (&net.Dialer{Timeout: connectTimeout, Control: n.checkDialAddress}).DialContext)
 	n.proxied = newTransport(config, dialer.DialContext)
 	n.proxied.Proxy = proxy

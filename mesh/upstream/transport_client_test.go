@@ -55,7 +55,7 @@ func TestClientCertificate(t *testing.T) {
 		t.Cleanup(r.Close)
 		want := oci.Descriptor{Digest: digest.FromString("layer"), Size: 5}
 		got, _, err := fetch(t.Context(), r, "app", want)
-		if row.failure == "" && got != want.Digest || row.failure != "" && (err == nil || !strings.Contains(err.Error(), row.failure)) {
+		if (row.failure == "" && got != want.Digest) || (row.failure != "" && (err == nil || !strings.Contains(err.Error(), row.failure))) {
 			t.Errorf("got %s, %v; want the failure %q", got, err, row.failure)
 		}
 	}

@@ -116,7 +116,9 @@ func (s *State) commitTx(db *pebble.DB, t *tx) error {
 	if err != nil {
 		return fmt.Errorf("write state: %w", err)
 	}
-	s.progress, s.settingsUsage, s.lastChange = t.progress, t.settingsUsage, t.lastChange
+	s.progress = t.progress
+	s.settingsUsage = t.settingsUsage
+	s.lastChange = t.lastChange
 	if t.settingsChanged {
 		s.settingsVersion.Store(t.progress.index)
 	}
@@ -181,7 +183,7 @@ func (t *tx) decodeEntry(e Entry) (*wire.Command, error) {
 		return nil, nil
 	}
 	if e.Index <= t.progress.index {
-		if e.Term > t.progress.term || e.Index == t.progress.index && e.Term != t.progress.term {
+		if e.Term > t.progress.term || (e.Index == t.progress.index && e.Term != t.progress.term) {
 			return nil, Overwritten(e.Term, "it is of term %d, and entry %d of term %d was applied", e.Term, t.progress.index, t.progress.term)
 		}
 		return nil, nil
@@ -202,7 +204,8 @@ func (t *tx) decodeEntry(e Entry) (*wire.Command, error) {
 // applyOnce applies cmd and stores a receipt. If the request ID already has a receipt, it returns
 // the stored decision instead.
 func (t *tx) applyOnce(e Entry, cmd *wire.Command) (decision, error) {
-	t.progress.index, t.progress.term = e.Index, e.Term
+	t.progress.index = e.Index
+	t.progress.term = e.Term
 	t.progress.now = max(t.progress.now, cmd.Now) // leaders' clocks differ, and log time must not go back
 	t.actor = cmd.Actor[:min(len(cmd.Actor), maxActorLen)]
 	id := cmd.RequestId
@@ -353,7 +356,8 @@ func (q *receiptQueue) pop() {
 	q.items[q.head] = queuedReceipt{}
 	q.head++
 	if q.head > len(q.items)/2 {
-		q.items, q.head = slices.Delete(q.items, 0, q.head), 0
+		q.items = slices.Delete(q.items, 0, q.head)
+		q.head = 0
 	}
 }
 

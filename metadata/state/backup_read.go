@@ -39,7 +39,8 @@ func ReadBackupBlobs(stream io.Reader) (blobs []BackupBlob, err error) {
 		if n == 0 || n == len(key) {
 			return ErrRecord
 		}
-		d, kind := formatDigest(key[:n]), key[n]
+		d := formatDigest(key[:n])
+		kind := key[n]
 		isListed := len(blobs) > 0 && blobs[len(blobs)-1].Digest == d
 		switch {
 		case !isListed && (kind == kindLink || kind == kindBodyBlob):
@@ -80,7 +81,8 @@ func VisitBackupRepositories(stream io.Reader, include func(repo string) bool, v
 		repo, rest, _ := bytes.Cut(key, []byte{0})
 		if string(repo) != name {
 			flush()
-			if name = string(repo); include(name) {
+			name = string(repo)
+			if include(name) {
 				current = new(newBackupRepository())
 			}
 		}

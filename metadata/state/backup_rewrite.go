@@ -66,7 +66,8 @@ func (r *backupRewriter) writePreamble(own pebble.Reader, at progress) error {
 	if err != nil {
 		return err
 	}
-	h.index, h.term = at.index, at.term
+	h.index = at.index
+	h.term = at.term
 	r.writeHeader(h)
 	_, err = get(own, []byte{keyProgress}, func(v []byte) error {
 		here, err := decodeProgress(v)
@@ -159,7 +160,7 @@ func adoptZoneSettings(record *keyValue, backupValue []byte) error {
 	if err := cmp.Or(meshErr, err); err != nil {
 		return err
 	}
-	mesh.SurviveZone = mesh.SurviveZone || backup.SurviveZone && mesh.Replicas >= 2
+	mesh.SurviveZone = mesh.SurviveZone || (backup.SurviveZone && mesh.Replicas >= 2)
 	mesh.MainZone = cmp.Or(mesh.MainZone, backup.MainZone)
 	record.value = encodeCluster(mesh)
 	return nil

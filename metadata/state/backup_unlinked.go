@@ -25,7 +25,8 @@ func (c *Checkpoint) VisitUnlinked(visit func(Want) error) error {
 		if cursor.seekKind(kindBodyBlob, "") {
 			continue
 		}
-		blob, isBlob := Want{Digest: formatDigest(cursor.digest())}, false
+		blob := Want{Digest: formatDigest(cursor.digest())}
+		isBlob := false
 		if isBlob, err = readClaimedSize(c.db, string(repo), manifest, &blob); isBlob && err == nil {
 			err = visit(blob)
 		}
@@ -47,12 +48,14 @@ func readClaimedSize(r pebble.Reader, repo string, manifest []byte, blob *Want) 
 		}
 		parsed, err := oci.ParseManifest(record.mediaType, d, record.body)
 		if !record.inline || err != nil {
-			blob.Size, isBlob = -1, record.mediaType != oci.TypeIndex && record.mediaType != oci.TypeDockerList
+			blob.Size = -1
+			isBlob = record.mediaType != oci.TypeIndex && record.mediaType != oci.TypeDockerList
 			return nil
 		}
 		for _, b := range parsed.Blobs {
 			if b.Digest == blob.Digest {
-				blob.Size, isBlob = b.Size, true
+				blob.Size = b.Size
+				isBlob = true
 			}
 		}
 		return nil

@@ -97,7 +97,8 @@ func findAllIdle(t *testing.T, r *replica, a Ages, n, keys int) (all []Candidate
 		if len(f.Found) > n || f.Keys > keys {
 			t.Fatalf("a page has %d candidates from %d keys", len(f.Found), f.Keys)
 		}
-		if all, from = append(all, f.Found...), f.Next; from == nil {
+		all, from = append(all, f.Found...), f.Next
+		if from == nil {
 			return sortCandidates(all)
 		}
 	}

@@ -15,7 +15,9 @@ import (
 // meant for the few entries that a crash left in the log only.
 func OpenInMemory(cfg Config) (*State, error) {
 	return openWithoutWriting(cfg, func(dir string, o *pebble.Options) (err error) {
-		o.DisableAutomaticCompactions, o.L0StopWritesThreshold, o.ErrorIfNotExists = true, math.MaxInt32, true
+		o.DisableAutomaticCompactions = true
+		o.L0StopWritesThreshold = math.MaxInt32
+		o.ErrorIfNotExists = true
 		o.FS, err = newOverlayFS(dir)
 		return err
 	})

@@ -37,7 +37,8 @@ func walkRepos(r pebble.Reader, from []byte, kinds string, fn func(repoEntry) (b
 		if e.repo != string(repo) {
 			e.repo = string(repo)
 		}
-		if e.kind = rest[0]; strings.IndexByte(kinds, e.kind) < 0 {
+		e.kind = rest[0]
+		if strings.IndexByte(kinds, e.kind) < 0 {
 			ok = it.SeekGE(nextKindKey(e.repo, e.kind, kinds))
 			continue
 		}

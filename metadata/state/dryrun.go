@@ -23,7 +23,8 @@ func OpenReadOnly(cfg Config) (*State, error) {
 func openWithoutWriting(cfg Config, configure func(dir string, o *pebble.Options) error) (*State, error) {
 	s := newState(cfg)
 	name, err := s.readCurrentDBName()
-	dir, o := filepath.Join(s.dir, name), s.pebbleOptions()
+	dir := filepath.Join(s.dir, name)
+	o := s.pebbleOptions()
 	if err == nil {
 		err = configure(dir, o)
 	}

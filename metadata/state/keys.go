@@ -163,7 +163,8 @@ func appendRawDigest(b []byte, d string) (_ []byte, ok bool) {
 		return b, false
 	}
 	for i := 0; i < len(hash); i += 2 {
-		hi, lo := unhex(hash[i]), unhex(hash[i+1])
+		hi := unhex(hash[i])
+		lo := unhex(hash[i+1])
 		if hi > 15 || lo > 15 {
 			return b, false
 		}
@@ -335,7 +336,8 @@ func changeKey(number uint64) []byte { return binary.BigEndian.AppendUint64([]by
 func prefixEnd(prefix []byte) []byte {
 	end := append([]byte(nil), prefix...)
 	for i := len(end) - 1; i >= 0; i-- {
-		if end[i]++; end[i] != 0 {
+		end[i]++
+		if end[i] != 0 {
 			return end[:i+1]
 		}
 	}

@@ -114,7 +114,7 @@ func (m *model) expire(op *wire.Expire, actor string) (gone int64) {
 
 func (m *model) kept(man *wire.Manifest) bool {
 	for k, other := range m.manifests {
-		if k[0] == man.Repo && (k[1] == man.Subject || k[1] != man.Digest && names(other, man.Digest)) {
+		if k[0] == man.Repo && (k[1] == man.Subject || (k[1] != man.Digest && names(other, man.Digest))) {
 			return true
 		}
 	}
@@ -205,7 +205,7 @@ func (m *model) agreeStale(t *rapid.T, s *State) {
 	}
 	for at := range m.manifests {
 		stale, err := s.StaleManifest(at[0], digest.Digest(at[1]))
-		if err != nil || !stale && later.manifests[at] == nil {
+		if err != nil || (!stale && later.manifests[at] == nil) {
 			t.Fatalf("clients are told that %v is there, and then it expires: %v", at, err)
 		}
 	}

@@ -57,14 +57,14 @@ func (m *model) isOutdated(r *wire.RepoDeletion) (isOutdated bool) {
 	for _, tag := range r.Tags {
 		isRemoved[tag.Tag], isOutdated = true, isOutdated || m.tagTime(r.Repo, tag.Tag) != tag.Set
 		for _, other := range m.tagsOn([2]string{r.Repo, tag.Digest}) {
-			isOutdated = isOutdated || tag.ImageSet != 0 && m.tagTime(r.Repo, other) > tag.ImageSet
+			isOutdated = isOutdated || (tag.ImageSet != 0 && m.tagTime(r.Repo, other) > tag.ImageSet)
 		}
 	}
 	for _, d := range r.Manifests {
 		at := [2]string{r.Repo, d}
 		isOutdated = isOutdated || m.manifests[at] == nil || slices.ContainsFunc(m.tagsOn(at), func(tag string) bool { return !isRemoved[tag] })
 		for k, parent := range m.manifests {
-			isOutdated = isOutdated || k[0] == r.Repo && names(parent, d) && !slices.Contains(r.Manifests, k[1])
+			isOutdated = isOutdated || (k[0] == r.Repo && names(parent, d) && !slices.Contains(r.Manifests, k[1]))
 		}
 	}
 	return isOutdated

@@ -48,7 +48,7 @@ func (m *model) change(op *wire.Settings) *oci.Error {
 		default:
 			retention = p.UntaggedAfter
 		}
-		if !isValid || goals.replicas < 1 || goals.replicas > MaxReplicas || goals.surviveZone && goals.replicas == 1 {
+		if !isValid || goals.replicas < 1 || goals.replicas > MaxReplicas || (goals.surviveZone && goals.replicas == 1) {
 			return oci.ErrDenied
 		}
 	}

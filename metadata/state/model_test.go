@@ -171,7 +171,7 @@ func (m *model) link(op *wire.Link) (*oci.Error, int64) {
 	if m.late(op.NamedBy) {
 		return oci.ErrOverdue, 0
 	}
-	if op.Mount && (len(repos) == 0 || m.lost[op.Digest] || op.From != "" && !slices.Contains(repos, op.From)) {
+	if op.Mount && (len(repos) == 0 || m.lost[op.Digest] || (op.From != "" && !slices.Contains(repos, op.From))) {
 		return oci.ErrBlobUnknown, 0
 	}
 	old, exists := m.links[[2]string{op.Repo, op.Digest}]
@@ -273,7 +273,7 @@ func (m *model) member(op *wire.Member) *oci.Error {
 		}
 		for id, o := range m.members {
 			same := id == op.Id
-			if same && (o.Removed || string(o.Key) != string(op.Key)) || !same && !o.Removed && o.Name == op.Name {
+			if (same && (o.Removed || string(o.Key) != string(op.Key))) || (!same && !o.Removed && o.Name == op.Name) {
 				return oci.ErrDenied
 			}
 		}
@@ -363,7 +363,7 @@ func (m *model) agreeTagged(t *rapid.T, s *State) {
 			if _, inline := m.bodies[k]; !inline && m.lost[d] && !ok && err == nil {
 				continue // its bytes are nowhere
 			}
-			if ok != (d != "") || err != nil || string(got.Digest) != d || string(got.Body) != m.bodies[k] || ok && got.MediaType != m.manifests[k].MediaType {
+			if ok != (d != "") || err != nil || string(got.Digest) != d || string(got.Body) != m.bodies[k] || (ok && got.MediaType != m.manifests[k].MediaType) {
 				t.Fatalf("tag %s of %s: %+v %v %v, want %v", tag, repo, got, ok, err, d)
 			}
 		}
@@ -549,7 +549,7 @@ func TestModel(t *testing.T) {
 			m.index = l.Index
 			err, size := m.apply(c)
 			got := one.ApplyBatch([]Entry{l})[0]
-			if (got.Err == nil) != (err == nil) || err != nil && !got.Err.Is(err) || got.Size != size {
+			if (got.Err == nil) != (err == nil) || (err != nil && !got.Err.Is(err)) || got.Size != size {
 				rt.Fatalf("%v: got %v %d, want %v %d", c, got.Err, got.Size, err, size)
 			}
 			m.agreeTagged(rt, one.State)

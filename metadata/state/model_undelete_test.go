@@ -53,7 +53,8 @@ func (m *model) keepBlob(at [2]string, actor string) {
 		return
 	}
 	m.tell(BlobDeleted, actor, at[0], "", at[1])
-	if delete(m.unlinked, at); !m.lost[at[1]] && m.links[at].kind != LinkProvisional {
+	delete(m.unlinked, at)
+	if !m.lost[at[1]] && m.links[at].kind != LinkProvisional {
 		m.unlinked[at] = linkRecord{size: m.links[at].size, lastUsed: m.now}
 	}
 }
@@ -140,7 +141,8 @@ func (m *model) undelete(op *wire.Undelete, actor string) *oci.Error {
 	}
 	for _, d := range op.Blobs {
 		at := [2]string{op.Repo, d}
-		if m.link(&wire.Link{Repo: op.Repo, Digest: d, Size: m.unlinked[at].size}); !op.OnlyLinks {
+		m.link(&wire.Link{Repo: op.Repo, Digest: d, Size: m.unlinked[at].size})
+		if !op.OnlyLinks {
 			delete(m.unlinked, at)
 		}
 	}
@@ -201,7 +203,8 @@ func (m *model) agreeDeleted(t *rapid.T, s *State) {
 			}
 			for _, tag := range tags {
 				at := [2]string{repo, tag.Name}
-				if got[at] = tag.Deleted.UnixNano(); tag.Digest != digest.Digest(m.deletedTags[at].digest) {
+				got[at] = tag.Deleted.UnixNano()
+				if tag.Digest != digest.Digest(m.deletedTags[at].digest) {
 					t.Fatalf("deleted tag %v: %+v, want %+v", at, tag, m.deletedTags[at])
 				}
 			}
@@ -217,7 +220,7 @@ func (m *model) agreeDeleted(t *rapid.T, s *State) {
 func drawUndelete(t *rapid.T, m *model, repo string) *wire.Undelete {
 	isDrawn := func(isDeleted bool) bool {
 		n := rapid.IntRange(0, 15).Draw(t, "named")
-		return isDeleted && n < 12 || n == 7
+		return (isDeleted && n < 12) || n == 7
 	}
 	op := &wire.Undelete{Repo: repo, OnlyLinks: rapid.IntRange(0, 7).Draw(t, "only links") == 3}
 	for _, name := range modelManifests {

@@ -96,7 +96,8 @@ func (s *State) resolveTag(repo, tag string) (d digest.Digest, ok bool, err erro
 	}
 	defer s.mu.RUnlock()
 	ok, err = get(db, repoKey(repo, kindTag, tag), func(v []byte) error {
-		if d = formatDigest(v); d == "" {
+		d = formatDigest(v)
+		if d == "" {
 			return ErrRecord
 		}
 		return nil
@@ -257,7 +258,8 @@ func (s *State) Tags(repo string, p Page) (items []string, more bool, err error)
 // artifactType filters the list. A filtered scan can be long, so it stops when ctx ends.
 func (s *State) Referrers(ctx context.Context, repo string, subject digest.Digest, artifactType string, p Page) (items []v1.Descriptor, more bool, err error) {
 	id, ok := parseDigest(string(subject))
-	last, lastOK := rawDigest(""), true
+	last := rawDigest("")
+	lastOK := true
 	if p.Last != "" {
 		last, lastOK = parseDigest(p.Last)
 	}
@@ -357,7 +359,8 @@ func (s *State) Repositories(ctx context.Context, p Page, visible func(repo stri
 		if visible != nil && !visible(string(repo)) {
 			continue
 		}
-		if more = len(items) == n; !more {
+		more = len(items) == n
+		if !more {
 			items = append(items, string(repo))
 		}
 	}

@@ -49,7 +49,8 @@ func (s *State) Incomplete(from []byte, keys int) (p amendmentScan, err error) {
 	}
 	defer s.mu.RUnlock()
 	err = walkRepos(db, from, string(kindManifest), func(e repoEntry) (bool, error) {
-		if keys--; keys < 0 {
+		keys--
+		if keys < 0 {
 			p.Next = bytes.Clone(e.key)
 			return false, nil
 		}

@@ -44,7 +44,9 @@ func (s *State) AuditTrail(ctx context.Context, q AuditQuery) (entries []AuditEn
 	if err != nil {
 		return nil, false, fmt.Errorf("read audit trail: %w", err)
 	}
-	from, n, size := prefixEnd(prefix), pageLimit(Page{N: q.N}), int64(0)
+	from := prefixEnd(prefix)
+	n := pageLimit(Page{N: q.N})
+	size := int64(0)
 	if q.Before > 0 {
 		from = auditEntryKey(q.Before)
 	}
@@ -58,7 +60,8 @@ func (s *State) AuditTrail(ctx context.Context, q AuditQuery) (entries []AuditEn
 		if !q.Match(e) {
 			continue
 		}
-		if more = len(entries) == n || size >= maxAuditPageBytes; !more {
+		more = len(entries) == n || size >= maxAuditPageBytes
+		if !more {
 			e.Details = bytes.Clone(e.Details)
 			entries, size = append(entries, e), size+e.size()
 		}

@@ -175,7 +175,8 @@ func (v *TagView) SumDeleted() (size int64, latest time.Time, err error) {
 			if isLinked, err := get(v.snapshot, repoKey(string(repo), kindLink, string(b.digest)), nil); err != nil {
 				return false, err
 			} else if !isLinked && !isCounted[b.digest] {
-				size, isCounted[b.digest] = size+b.size, true
+				size += b.size
+				isCounted[b.digest] = true
 			}
 		}
 		return true, nil

@@ -113,7 +113,8 @@ func (v *TagView) Relations(repo string, d digest.Digest) (r Relations, err erro
 // ExclusiveSizes returns for each of the manifests its own size, plus that of the blobs that no
 // manifest outside the list references in repo. A shared blob counts for the first manifest that has it.
 func (v *TagView) ExclusiveSizes(repo string, manifests []digest.Digest) (sizes []int64, err error) {
-	ids, isListed := make([]rawDigest, len(manifests)), map[rawDigest]bool{}
+	ids := make([]rawDigest, len(manifests))
+	isListed := map[rawDigest]bool{}
 	for i, d := range manifests {
 		ids[i], _ = parseDigest(string(d))
 		isListed[ids[i]] = true

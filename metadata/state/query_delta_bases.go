@@ -172,7 +172,8 @@ func (k *baseSearch) searchRelatedImages(p manifestLocation) error {
 	// The layer may come from the base image, so also search earlier versions of that image.
 	base := im
 	if at := strings.LastIndexByte(im.baseImage, ':'); at > strings.LastIndexByte(im.baseImage, '/') {
-		base.repo, base.tags = im.baseImage[:at], []string{im.baseImage[at+1:]}
+		base.repo = im.baseImage[:at]
+		base.tags = []string{im.baseImage[at+1:]}
 		return k.collectFromLists(im, base, k.earlierVersionImages, k.adjacentTagImages)
 	}
 	return nil
@@ -315,7 +316,8 @@ func (k *baseSearch) addCandidateLayers(im targetImage, doc manifestJSON) {
 			shared++
 		}
 	}
-	first, best := len(k.candidates), rankUnusable
+	first := len(k.candidates)
+	best := rankUnusable
 	for i, l := range doc.Layers {
 		if rank := im.rankLayer(l, i, len(doc.Layers)); rank < rankUnusable && !has(l.Digest) && l.Digest != k.layer {
 			k.candidates = append(k.candidates, baseCandidate{digest: l.Digest, size: l.Size, rank: rank, sharedLayers: shared, image: k.images})
@@ -355,7 +357,8 @@ func (im targetImage) rankLayer(l v1.Descriptor, index, layerCount int) int {
 		return 0
 	}
 	size := im.layers[im.layerIndex].Size
-	larger, smaller := max(l.Size, size), min(l.Size, size)
+	larger := max(l.Size, size)
+	smaller := min(l.Size, size)
 	switch samePosition := index == im.layerIndex || layerCount-index == len(im.layers)-im.layerIndex; {
 	case samePosition && larger <= 4*smaller:
 		return 0
@@ -393,7 +396,8 @@ func (k *baseSearch) bestCandidates(n int) []digest.Digest {
 	taken := map[digest.Digest]bool{}
 	for _, c := range k.candidates {
 		if len(best) < n && !taken[c.digest] {
-			best, taken[c.digest] = append(best, c), true
+			best = append(best, c)
+			taken[c.digest] = true
 		}
 	}
 	slices.SortStableFunc(best, byImage)

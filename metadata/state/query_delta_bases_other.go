@@ -78,7 +78,9 @@ func (k *baseSearch) collectAllKinds(n int) (found DeltaBases, err error) {
 			}
 		}
 	}
-	k.candidates, k.images, k.readBudget = nil, 0, n/2
+	k.candidates = nil
+	k.images = 0
+	k.readBudget = n / 2
 	for _, layer := range shared[:min(len(shared), maxSharedLayers)] {
 		if err := k.collectFromImagesWith(im, layer); err != nil {
 			return found, err

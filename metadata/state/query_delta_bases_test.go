@@ -210,7 +210,8 @@ func TestDeltaBases(t *testing.T) {
 			for _, name := range []string{"base", "old", "top"} {
 				got = strings.ReplaceAll(got, digest.FromString(name).String(), name)
 			}
-			if got = strings.NewReplacer("[", "", "]", "").Replace(got); got != tt.want {
+			got = strings.NewReplacer("[", "", "]", "").Replace(got)
+			if got != tt.want {
 				t.Errorf("found %q, want %q", got, tt.want)
 			}
 		})
@@ -268,7 +269,7 @@ func TestRelativesReadsLittle(t *testing.T) {
 		}
 		all, err := k.collectAllKinds(16)
 		must(t, err)
-		if reads.manifests > 32 || tt.want != "" && len(all.Foreign) == 0 {
+		if reads.manifests > 32 || (tt.want != "" && len(all.Foreign) == 0) {
 			t.Errorf("%s: %d manifests read for %d layers of other repositories", tt.layer, reads.manifests, len(all.Foreign))
 		}
 	}

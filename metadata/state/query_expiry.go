@@ -132,7 +132,8 @@ func (s *idleSearch) addExpiredLinks(c *digestCursor, repos []string) error {
 			s.Next = linkIndexKey(rawDigest(c.digest()), repo)
 			return nil
 		}
-		if s.Keys++; c.seekKind(kindManifest, repo+"\x00") {
+		s.Keys++
+		if c.seekKind(kindManifest, repo+"\x00") {
 			continue
 		}
 		d := rawDigest(c.digest())
@@ -155,12 +156,15 @@ func expiryCandidate(r pebble.Reader, e repoEntry, a Ages) (c Candidate, ok bool
 			ok, err = isLinkExpired(r, e.repo, e.digest, l, a.Links)
 		}
 		c.Size = l.size
-		since, c.Kind, c.Why = l.lastUsed, CandidateLink, "no manifest of the repository names it"
+		since = l.lastUsed
+		c.Kind = CandidateLink
+		c.Why = "no manifest of the repository names it"
 	} else {
 		if since, err = decodeTime(e.value); err == nil {
 			_, ok, err = isManifestExpired(r, e.repo, e.digest, since, a.Untagged)
 		}
-		c.Kind, c.Why = CandidateManifest, "no tag, no other manifest and no subject keeps it"
+		c.Kind = CandidateManifest
+		c.Why = "no tag, no other manifest and no subject keeps it"
 	}
 	if !ok || err != nil {
 		return Candidate{}, false, err

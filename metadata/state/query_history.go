@@ -70,7 +70,8 @@ func (s *State) TagDetails(repo string, p Page) (items []TagDetails, more bool, 
 		from = append(append(bytes.Clone(prefix), p.Last...), 0)
 	}
 	for ok := it.SeekGE(from); ok && err == nil; ok = it.Next() {
-		if more = len(items) == n; more {
+		more = len(items) == n
+		if more {
 			break
 		}
 		var d []byte
@@ -159,10 +160,13 @@ func summarizeRepo(ctx context.Context, it *pebble.Iterator, repo string, since 
 			s.AttachmentTags++
 			at -= math.MaxInt64 // ranks it below every other tag, and keeps the order among attachments
 		}
-		if at > newest || at == newest && bytes.Compare(rest[n:], key[rawDigestLen(key):]) > 0 {
-			newest, key, value = at, append(key[:0], rest...), append(value[:0], v...)
+		if at > newest || (at == newest && bytes.Compare(rest[n:], key[rawDigestLen(key):]) > 0) {
+			newest = at
+			key = append(key[:0], rest...)
+			value = append(value[:0], v...)
 		}
-		if s.Tags++; s.Tags%1000 == 0 && ctx.Err() != nil {
+		s.Tags++
+		if s.Tags%1000 == 0 && ctx.Err() != nil {
 			return s, context.Cause(ctx)
 		}
 	}
@@ -206,7 +210,8 @@ func (s *State) History(ctx context.Context, before uint64, n int, match func(re
 		if match != nil && !match(one.repo, one.tags) {
 			continue
 		}
-		if more = len(items) == n; !more {
+		more = len(items) == n
+		if !more {
 			one.tags = one.tags[:min(len(one.tags), maxTagsPerChange)]
 			items = append(items, one.toNameChange(number))
 		}

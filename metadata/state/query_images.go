@@ -133,7 +133,8 @@ func visitImageTags(r pebble.Reader, repo string, d rawDigest, withDigests bool,
 		queue = queue[1:]
 		next := Further
 		if withDigests {
-			if next = visit(repo, formatDigest([]byte(m)).String()); next != Further {
+			next = visit(repo, formatDigest([]byte(m)).String())
+			if next != Further {
 				return next, nil
 			}
 		}

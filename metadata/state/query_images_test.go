@@ -52,7 +52,8 @@ func TestHomes(t *testing.T) {
 	} {
 		homes := map[string][]string{}
 		err := r.Homes([]digest.Digest{digest.FromString(row.blob)}, func(i int, repo, tag string) Look {
-			if homes[repo] = append(homes[repo], tag); i != 0 {
+			homes[repo] = append(homes[repo], tag)
+			if i != 0 {
 				t.Errorf("index %d", i)
 			}
 			return Further
@@ -132,7 +133,8 @@ func TestHomesLetGo(t *testing.T) {
 	closed := make(chan error, 1)
 	seen := 0
 	err := r.Homes([]digest.Digest{digest.FromString("base"), digest.FromString("one")}, func(i int, _, _ string) Look {
-		if seen = i; i == 0 {
+		seen = i
+		if i == 0 {
 			go func() { closed <- r.Close() }()
 			for r.mu.TryRLock() { // until close waits
 				r.mu.RUnlock()
@@ -197,7 +199,8 @@ func TestParts(t *testing.T) {
 		})
 		must(t, err)
 		slices.Sort(got)
-		if got = slices.Compact(got); !whole || strings.Join(got, " ") != row.want {
+		got = slices.Compact(got)
+		if !whole || strings.Join(got, " ") != row.want {
 			t.Errorf("%s of %s: %v, want %s", row.manifest, row.repo, got, row.want)
 		}
 	}

@@ -56,7 +56,8 @@ func (s *State) NewestTags(ctx context.Context, repo string, after TagDetails, n
 		if !match(tag) {
 			continue
 		}
-		if total++; total%1000 == 0 && ctx.Err() != nil {
+		total++
+		if total%1000 == 0 && ctx.Err() != nil {
 			err = context.Cause(ctx)
 			break
 		}
@@ -65,13 +66,14 @@ func (s *State) NewestTags(ctx context.Context, repo string, after TagDetails, n
 			at, err = decodeTime(value)
 		}
 		one := TagDetails{Name: tag, Set: fromLogTime(at)}
-		if err != nil || one.Set.Before(oldest) || after.Name != "" && compareNewestFirst(after, one) >= 0 {
+		if err != nil || one.Set.Before(oldest) || (after.Name != "" && compareNewestFirst(after, one) >= 0) {
 			continue
 		}
 		if one, err = decodeTagDetails(tag, bytes.Clone(rest[:size]), value, since); err != nil {
 			break
 		}
-		if items = append(items, one); len(items) >= 2*n+1 {
+		items = append(items, one)
+		if len(items) >= 2*n+1 {
 			sortAndTruncate()
 		}
 	}

@@ -152,12 +152,14 @@ func (v *TagView) SelectAttachments(repo string, d digest.Digest, selects func(t
 				}
 			}
 			if isSelected {
-				all, next = append(all, a), append(next, m)
+				all = append(all, a)
+				next = append(next, m)
 			}
 		}
 		for _, m := range next {
 			if !seen[m] {
-				seen[m], queue = true, append(queue, m)
+				seen[m] = true
+				queue = append(queue, m)
 			}
 		}
 		if len(seen) > maxImageManifests {
@@ -171,9 +173,11 @@ func (v *TagView) SelectAttachments(repo string, d digest.Digest, selects func(t
 // content: entries of its indexes, and non-distributable layers. It omits the layers of manifests that are
 // stored as blobs, and the platforms in those and in nested indexes.
 func (v *TagView) AbsentParts(repo string, d digest.Digest) (children, layers []digest.Digest, platforms []v1.Platform, err error) {
-	root, seen := d, map[digest.Digest]bool{}
+	root := d
+	seen := map[digest.Digest]bool{}
 	for queue := []digest.Digest{d}; len(queue) > 0 && len(seen) <= maxImageManifests; queue = queue[1:] {
-		if d = queue[0]; seen[d] {
+		d = queue[0]
+		if seen[d] {
 			continue
 		}
 		seen[d] = true

@@ -222,7 +222,8 @@ func (g *repoGraph) attach(subject, m *graphManifest) bool {
 	if subject == nil || m == nil || subject == m {
 		return false
 	}
-	subject.attachments, m.isPart = append(subject.attachments, m), true
+	subject.attachments = append(subject.attachments, m)
+	m.isPart = true
 	return true
 }
 
@@ -251,7 +252,8 @@ func (m *graphManifest) references() []rawDigest {
 func (g *repoGraph) countNewImageBytes(root *graphManifest) (bytes int64) {
 	for stack := []*graphManifest{root}; len(stack) > 0; {
 		m := stack[len(stack)-1]
-		if stack = stack[:len(stack)-1]; m.isCounted {
+		stack = stack[:len(stack)-1]
+		if m.isCounted {
 			continue
 		}
 		m.isCounted, bytes = true, bytes+m.size

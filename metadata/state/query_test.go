@@ -106,7 +106,7 @@ func pages(t *rapid.T, want []string, read func(Page) ([]string, bool, error)) {
 				p.Last = got[len(got)-1]
 			}
 			items, again, err := read(p)
-			if err != nil || n > 0 && len(items) > n || again && len(items) == 0 {
+			if err != nil || (n > 0 && len(items) > n) || (again && len(items) == 0) {
 				t.Fatalf("page %+v: %v %v %v", p, items, again, err)
 			}
 			got, more = append(got, items...), again

@@ -71,11 +71,13 @@ func readWant(r pebble.Reader, c *digestCursor, withSize bool) (w Want, isWanted
 		size = l.size
 		return err
 	}
-	if isWanted = c.seekKind(kindLink, ""); isWanted && withSize {
+	isWanted = c.seekKind(kindLink, "")
+	if isWanted && withSize {
 		isWanted, err = get(r, repoKey(string(c.rest()), kindLink, string(c.digest())), decodeSize)
 	}
 	if err == nil && c.seekKind(kindBodyBlob, "") {
-		if isWanted = true; withSize {
+		isWanted = true
+		if withSize {
 			v, readErr := c.it.ValueAndErr()
 			err = cmp.Or(readErr, decodeSize(v))
 		}

@@ -44,7 +44,8 @@ func TestWanted(t *testing.T) {
 			if len(page) > size {
 				t.Fatalf("a page of %d", len(page))
 			}
-			if got = append(got, page...); len(page) == 0 {
+			got = append(got, page...)
+			if len(page) == 0 {
 				break
 			}
 		}

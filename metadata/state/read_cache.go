@@ -59,7 +59,8 @@ func (h *readCache) put(repo, reference string, r cachedRead, generation uint64)
 		return
 	}
 	if h.repos == nil || h.size > readCacheBytes {
-		h.repos, h.size = map[string]map[string]cachedRead{}, 0
+		h.repos = map[string]map[string]cachedRead{}
+		h.size = 0
 	}
 	if h.repos[repo] == nil {
 		h.repos[strings.Clone(repo)] = map[string]cachedRead{} // a copy does not keep the request's URL alive

@@ -38,7 +38,8 @@ type recordReader struct {
 func (f *recordReader) readUint() uint64 {
 	v, n := binary.Uvarint(f.b)
 	if n <= 0 {
-		f.malformed, f.b = true, nil
+		f.malformed = true
+		f.b = nil
 		return 0
 	}
 	f.b = f.b[n:]
@@ -52,7 +53,8 @@ func (f *recordReader) readBool() bool { return f.readUint() != 0 }
 func (f *recordReader) readBytes() []byte {
 	n := f.readUint()
 	if n > uint64(len(f.b)) {
-		f.malformed, f.b = true, nil
+		f.malformed = true
+		f.b = nil
 		return nil
 	}
 	v := f.b[:n]
@@ -67,7 +69,8 @@ func (f *recordReader) readDigests() (all []rawDigest) {
 	for len(f.b) > 0 {
 		n := rawDigestLen(f.b)
 		if n == 0 {
-			f.malformed, f.b = true, nil
+			f.malformed = true
+			f.b = nil
 			return nil
 		}
 		all = append(all, rawDigest(f.b[:n]))

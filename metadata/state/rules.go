@@ -11,7 +11,7 @@ import (
 
 // applyLink links a blob into a repository, or refreshes the last use of an existing link.
 func (t *tx) applyLink(op *wire.Link) (decision, error) {
-	if !isValidName(op.Repo, maxRepoLen) || op.Mount && op.From != "" && !isValidName(op.From, maxRepoLen) {
+	if !isValidName(op.Repo, maxRepoLen) || (op.Mount && op.From != "" && !isValidName(op.From, maxRepoLen)) {
 		return decision{verdict: badName}, nil
 	}
 	d, ok := parseDigest(op.Digest)
@@ -72,7 +72,8 @@ func (t *tx) knownBlobSize(d rawDigest, repo, from string) (size int64, known bo
 	}
 	prefix := linkIndexKey(d, "")
 	err = scanPrefix(t.batch, prefix, func(other, _ []byte) (bool, error) {
-		repo, known = string(other), true
+		repo = string(other)
+		known = true
 		return false, nil
 	})
 	if err != nil || !known {
@@ -143,7 +144,7 @@ func (t *tx) deleteKeys(keys ...[]byte) error {
 
 // applyMember adds, updates or removes a member. With op.Cluster set, it also creates the mesh.
 func (t *tx) applyMember(op *wire.Member) (decision, error) {
-	if !isValidName(op.Id, maxIDLen) || op.Name == "" && !op.Removed || op.Removed && op.Cluster != nil {
+	if !isValidName(op.Id, maxIDLen) || (op.Name == "" && !op.Removed) || (op.Removed && op.Cluster != nil) {
 		return decision{verdict: badRequest}, nil
 	}
 	// Level 0 is reserved for a mesh without members. See State.Level.

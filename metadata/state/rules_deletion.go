@@ -58,9 +58,12 @@ func (t *tx) applyDeletion(op *wire.Deletion) (decision, error) {
 
 // parseDeletion validates op without reading the state.
 func parseDeletion(op *wire.Deletion) (repos []repoDeletion, v verdict) {
-	seen, deleted, kept := map[string]bool{}, 0, 0
+	seen := map[string]bool{}
+	deleted := 0
+	kept := 0
 	for _, one := range op.Repos {
-		deleted, kept = deleted+len(one.Tags)+len(one.Manifests), kept+len(one.Kept)
+		deleted = deleted + len(one.Tags) + len(one.Manifests)
+		kept += len(one.Kept)
 		if !isValidName(one.Repo, maxRepoLen) {
 			return nil, badName
 		}
@@ -113,7 +116,8 @@ func parseRepoDeletion(op *wire.RepoDeletion) (r repoDeletion, v verdict) {
 		if !ok || r.isDeleted[d] {
 			return r, badDigest
 		}
-		r.manifests, r.isDeleted[d] = append(r.manifests, d), true
+		r.manifests = append(r.manifests, d)
+		r.isDeleted[d] = true
 	}
 	return r, accepted
 }
@@ -150,7 +154,8 @@ func (r repoDeletion) areTagsUnchanged(db pebble.Reader, it *pebble.Iterator, hi
 // scanTags reads the tags of manifest d once, and sets keepsTags. It reports whether each tag to delete has
 // the expected time, and no tag of d was set after an ImageSet.
 func (image *imageTagDeletion) scanTags(it *pebble.Iterator, repo string, d rawDigest, historyStart int64) (isUnchanged bool, err error) {
-	matched, latest := 0, int64(0)
+	matched := 0
+	latest := int64(0)
 	err = rescanPrefix(it, repoKey(repo, kindManifestTag, string(d)), func(name, stamp []byte) (bool, error) {
 		at, err := decodeStampTime(stamp, historyStart)
 		latest = max(latest, at)

@@ -129,8 +129,9 @@ func (t *tx) trimHistory() error {
 			first, end = number, number
 		}
 		f := recordReader{b: v}
-		at, left := f.readInt(), t.lastChange-number+1
-		if left <= minHistory || left <= maxHistory && at >= t.progress.now-historyTTL || end-first == 2*historyTrimBatch {
+		at := f.readInt()
+		left := t.lastChange - number + 1
+		if left <= minHistory || (left <= maxHistory && at >= t.progress.now-historyTTL) || end-first == 2*historyTrimBatch {
 			return false, f.err()
 		}
 		end = number + 1

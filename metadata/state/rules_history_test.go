@@ -216,7 +216,8 @@ func TestHistoryIsBounded(t *testing.T) {
 	if oldest, last, err := r.HistoryAfter(0, 1); err != nil || last != newest || len(oldest) != 1 || oldest[0].Number+maxHistory+historyTrimBatch <= newest {
 		t.Errorf("read forwards, the history is %+v to %d, %v", oldest, last, err)
 	}
-	if r.restart(); r.lastChange != newest {
+	r.restart()
+	if r.lastChange != newest {
 		t.Errorf("after a restart the newest change is %d, not %d", r.lastChange, newest)
 	}
 }

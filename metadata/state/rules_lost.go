@@ -40,7 +40,8 @@ func (t *tx) applyLost(op *wire.Lost) (decision, error) {
 func (t *tx) blobLastUsed(d rawDigest) (used int64, wanted bool, err error) {
 	err = scanPrefix(t.batch, linkIndexKey(d, ""), func(repo, _ []byte) (bool, error) {
 		l, ok, err := t.getLink(string(repo), d)
-		used, wanted = max(used, l.lastUsed), wanted || ok
+		used = max(used, l.lastUsed)
+		wanted = wanted || ok
 		return true, err
 	})
 	if err != nil {
@@ -48,7 +49,8 @@ func (t *tx) blobLastUsed(d rawDigest) (used int64, wanted bool, err error) {
 	}
 	err = scanPrefix(t.batch, bodyBlobKey(d, ""), func(_, v []byte) (bool, error) {
 		l, err := decodeLink(v)
-		used, wanted = max(used, l.lastUsed), true
+		used = max(used, l.lastUsed)
+		wanted = true
 		return true, err
 	})
 	return used, wanted, err

@@ -143,7 +143,8 @@ func (t *tx) mergeExistingManifest(repo string, d rawDigest, m *manifestRecord) 
 			return err
 		}
 		if !m.inline && prev.inline {
-			m.inline, m.body = true, slices.Clone(prev.body)
+			m.inline = true
+			m.body = slices.Clone(prev.body)
 		}
 		old, err = decodeManifestRefs(prev.refs)
 		return err

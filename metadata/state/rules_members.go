@@ -9,7 +9,7 @@ import (
 // applyMemberConfig updates a member's Out, Draining, NoVote and Domain. It rejects a change that would
 // leave no member owning blobs.
 func (t *tx) applyMemberConfig(op *wire.Standing) (decision, error) {
-	if !isValidName(op.Id, maxIDLen) || op.GetDomain() != "" && !isValidName(op.GetDomain(), maxIDLen) {
+	if !isValidName(op.Id, maxIDLen) || (op.GetDomain() != "" && !isValidName(op.GetDomain(), maxIDLen)) {
 		return decision{verdict: badRequest}, nil
 	}
 	var m *Member
@@ -53,7 +53,9 @@ func (t *tx) applyMemberConfig(op *wire.Standing) (decision, error) {
 // one drain allows the removal. Otherwise even the last owner may be removed, because it may be dead: members
 // that are out own blobs again when they return, and members without weight never owned any.
 func (t *tx) checkRemovable(id string) (verdict, error) {
-	owned, hasOtherOwner, hasDraining := false, false, false
+	owned := false
+	hasOtherOwner := false
+	hasDraining := false
 	err := t.eachMember(func(m Member) error {
 		switch {
 		case m.ID == id:

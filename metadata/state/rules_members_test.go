@@ -66,7 +66,7 @@ func TestMemberRules(t *testing.T) {
 				r.must(command(0, op))
 			}
 			got := r.do(command(0, row.ops[len(row.ops)-1]))[0].Err
-			if (got == nil) != (row.says == "") || got != nil && !strings.Contains(got.Error(), row.says) {
+			if (got == nil) != (row.says == "") || (got != nil && !strings.Contains(got.Error(), row.says)) {
 				t.Errorf("got %v, want %q", got, row.says)
 			}
 			if got := membersOf(r); got != row.want {

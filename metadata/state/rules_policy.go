@@ -24,7 +24,8 @@ func (t *tx) applyPolicy(op *wire.Policy) (decision, error) {
 }
 
 func (t *tx) setCluster(c Cluster) error {
-	t.cluster, t.membersChanged = c, true
+	t.cluster = c
+	t.membersChanged = true
 	return t.batch.Set([]byte{keyCluster}, encodeCluster(c), nil)
 }
 

@@ -49,7 +49,7 @@ func TestZoneSettingRules(t *testing.T) {
 				r.must(command(0, op))
 			}
 			err := r.do(command(0, row.ops[len(row.ops)-1]))[0].Err
-			if (err == nil) != (row.says == "") || err != nil && !strings.Contains(err.Error(), row.says) {
+			if (err == nil) != (row.says == "") || (err != nil && !strings.Contains(err.Error(), row.says)) {
 				t.Errorf("got %v, want %q", err, row.says)
 			}
 			r.restart()

@@ -55,10 +55,11 @@ func (t *tx) buildPromotionPushes(op *wire.Promote) (copies []*wire.Manifest, _ 
 		if m == nil || err != nil {
 			return nil, decision{verdict: manifestUnknown}, err
 		}
-		if size += m.Size; size > MaxPromotedBytes {
+		size += m.Size
+		if size > MaxPromotedBytes {
 			return nil, decision{verdict: entryTooLarge}, nil
 		}
-		if lost, err := isLost(t.batch, d); err != nil || lost && m.Body == nil {
+		if lost, err := isLost(t.batch, d); err != nil || (lost && m.Body == nil) {
 			return nil, decision{verdict: blobsMissing, missing: []rawDigest{d}}, err
 		}
 		m.Repo = op.To
@@ -69,7 +70,8 @@ func (t *tx) buildPromotionPushes(op *wire.Promote) (copies []*wire.Manifest, _ 
 			if outcome, err := t.checkPromotedTag(op.To, tag, d); err != nil || outcome.verdict != accepted {
 				return nil, outcome, err
 			}
-			seenTags[tag.Name], m.Tags = true, append(m.Tags, tag.Name)
+			seenTags[tag.Name] = true
+			m.Tags = append(m.Tags, tag.Name)
 		}
 		copies = append(copies, m)
 	}
@@ -113,7 +115,8 @@ func decodeAsPush(d rawDigest, record []byte) (*wire.Manifest, error) {
 // addReferrerFields copies into op what an encoded referrerRecord has beyond the manifest's record.
 func addReferrerFields(op *wire.Manifest, record []byte) error {
 	r, err := decodeReferrer(record)
-	op.ArtifactType, op.Annotations = r.artifactType, r.annotations
+	op.ArtifactType = r.artifactType
+	op.Annotations = r.annotations
 	return err
 }
 

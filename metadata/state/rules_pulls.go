@@ -66,11 +66,13 @@ func (t *tx) recordPull(repo string, d rawDigest, at int64) error {
 	if exists, err := get(t.batch, repoKey(repo, kindManifest, string(d)), nil); !exists || err != nil {
 		return err
 	}
-	pulled, isListed := []rawDigest{d}, map[rawDigest]bool{d: true}
+	pulled := []rawDigest{d}
+	isListed := map[rawDigest]bool{d: true}
 	for i := 0; i < len(pulled); i++ {
 		if err := scanPrefix(t.batch, referenceKey(pulled[i], repo, ""), func(key, _ []byte) (bool, error) {
 			if index := rawDigest(key); !isListed[index] && len(pulled) <= maxIndexesPerPull {
-				pulled, isListed[index] = append(pulled, index), true
+				pulled = append(pulled, index)
+				isListed[index] = true
 			}
 			return len(pulled) <= maxIndexesPerPull, nil
 		}); err != nil {
@@ -91,7 +93,8 @@ func (t *tx) recordCopy(repo string, d rawDigest) error {
 // advanceUse moves the times of a manifest forward to those of u.
 func (t *tx) advanceUse(repo string, d rawDigest, u useRecord) error {
 	old, err := getUse(t.batch, repo, d)
-	if u = (useRecord{max(old.pulled, u.pulled), max(old.copied, u.copied)}); u == old || err != nil {
+	u = (useRecord{max(old.pulled, u.pulled), max(old.copied, u.copied)})
+	if u == old || err != nil {
 		return err
 	}
 	return t.batch.Set(useKey(repo, d), u.encode(), nil)

@@ -67,7 +67,8 @@ func (t *tx) applySettingChanges(changes []*wire.Setting) (decision, error) {
 			return decision{}, err
 		}
 	}
-	t.settingsUsage, t.settingsChanged = usage, true
+	t.settingsUsage = usage
+	t.settingsChanged = true
 	return decision{}, nil
 }
 

@@ -114,7 +114,7 @@ func TestSettingBytes(t *testing.T) {
 	refused := func(when string, want bool, all ...*wire.Setting) {
 		t.Helper()
 		got := r.do(command(0, changes(all...)))[0].Err
-		if (got != nil) != want || want && !got.Is(oci.ErrDenied) {
+		if (got != nil) != want || (want && !got.Is(oci.ErrDenied)) {
 			t.Errorf("%s: %v", when, got)
 		}
 	}

@@ -157,7 +157,8 @@ func (t *tx) keepDeletedManifest(repo string, d rawDigest, tags []string) error 
 		if err != nil {
 			return err
 		}
-		if record.manifest = slices.Clone(v); !m.inline {
+		record.manifest = slices.Clone(v)
+		if !m.inline {
 			record.blobs = append(record.blobs, heldBlob{d, m.size})
 		}
 		refs, err = decodeManifestRefs(m.refs)
@@ -325,7 +326,8 @@ func (t *tx) checkUndelete(op *wire.Undelete) (u undeletion, _ decision, _ error
 				return u, decision{verdict: blobsMissing, missing: []rawDigest{b.digest}}, err
 			}
 		}
-		u.digests, u.manifests[d] = append(u.digests, d), record
+		u.digests = append(u.digests, d)
+		u.manifests[d] = record
 	}
 	for _, tag := range op.Tags {
 		record, ok, err := getDeletedTag(t.batch, op.Repo, tag.Tag)

@@ -129,7 +129,8 @@ func (s *State) buildDB(name string, d *streamDecoder) (*pebble.DB, memState, er
 // data durable.
 func (s *State) writeDB(dir string, d *streamDecoder) (err error) {
 	o := s.pebbleOptions()
-	o.DisableWAL, o.ErrorIfExists = true, true
+	o.DisableWAL = true
+	o.ErrorIfExists = true
 	db, err := pebble.Open(dir, o)
 	if err != nil {
 		return err
@@ -170,7 +171,8 @@ func (s *State) swapDB(name string, db *pebble.DB, l memState) error {
 	}
 	old, oldName := s.db, s.dbName
 	s.readCache.beginWrite(nil)
-	s.db, s.dbName = db, name
+	s.db = db
+	s.dbName = name
 	s.readCache.endWrite()
 	s.space.reset()
 	s.notifyBlobs(nil)

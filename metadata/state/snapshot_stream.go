@@ -62,7 +62,8 @@ func decodeHeader(b []byte) (streamHeader, error) {
 func streamHeaderOf(r pebble.Reader) (h streamHeader, err error) {
 	_, err = get(r, []byte{keyProgress}, func(v []byte) error {
 		p, err := decodeProgress(v)
-		h.index, h.term = p.index, p.term
+		h.index = p.index
+		h.term = p.term
 		return err
 	})
 	if err != nil {
@@ -70,7 +71,8 @@ func streamHeaderOf(r pebble.Reader) (h streamHeader, err error) {
 	}
 	_, err = get(r, []byte{keyCluster}, func(v []byte) error {
 		c, err := decodeCluster(v)
-		h.cluster, h.epoch = c.ID, c.Epoch
+		h.cluster = c.ID
+		h.epoch = c.Epoch
 		return err
 	})
 	return h, err

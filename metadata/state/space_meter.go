@@ -82,7 +82,8 @@ func (m *Meter) Includes(d digest.Digest) (bool, error) {
 func (m *Meter) scanAndSubscribe(ctx context.Context) error {
 	t := &m.state.space
 	return m.state.viewBetweenCommits(func() {
-		if m.bytes.Store(0); !m.isClosed {
+		m.bytes.Store(0)
+		if !m.isClosed {
 			t.meters, t.shared = append(t.meters, m), sharedBlobs{} // removals were not followed for all repositories
 		}
 	}, func(r pebble.Reader) error {
@@ -184,7 +185,8 @@ func (x *referenceIndex) findHolder(d rawDigest, match func(repo string) bool) (
 	}
 	for ; found; found = x.it.SeekGE(prefixEnd(referenceKey(d, repo, ""))) {
 		name, _, _ := bytes.Cut(x.it.Key()[len(prefix):], []byte{0})
-		if repo = string(name); !match(repo) {
+		repo = string(name)
+		if !match(repo) {
 			continue
 		}
 		if size, err := storedSize(x.r, repo, d); size > 0 || err != nil {
@@ -323,7 +325,8 @@ func (c meteredChanges) addToMeters(before, after pebble.Reader, shared sharedBl
 	refs := referenceIndex{r: before}
 	defer func() { err = errors.Join(err, refs.close()) }()
 	// A batch can change a digest in several repositories of a meter, so these changes are combined.
-	changed, isUsed := map[meteredDigest][]holding{}, map[rawDigest]bool{}
+	changed := map[meteredDigest][]holding{}
+	isUsed := map[rawDigest]bool{}
 	for repo, changes := range c {
 		for d, change := range changes.digests {
 			if shared.recordAndCheckShared(repoDigest{repo, d}, change) {
@@ -368,7 +371,8 @@ func combineHoldings(holdings []holding) int64 {
 	slices.SortFunc(holdings, func(a, b holding) int { return strings.Compare(a.repo, b.repo) })
 	var before, after int64
 	for _, h := range holdings {
-		before, after = cmp.Or(before, h.before), cmp.Or(after, h.after)
+		before = cmp.Or(before, h.before)
+		after = cmp.Or(after, h.after)
 	}
 	return after - before
 }
@@ -377,7 +381,8 @@ func combineHoldings(holdings []holding) int64 {
 // stored and referenced, and every manifest references itself. wasUsed is false only if no repository
 // referenced d before. Then, as for most uploads and new manifests, one seek suffices.
 func (c digestChange) measure(before *referenceIndex, after pebble.Reader, repo string, d rawDigest, added newManifestSizes) (h holding, wasUsed bool, err error) {
-	h.repo, wasUsed = repo, true
+	h.repo = repo
+	wasUsed = true
 	if c.lastRemoved == "" { // among removals, this seek would step over many deleted keys
 		_, wasUsed, err = before.seekFirst(d)
 	}
@@ -389,7 +394,7 @@ func (c digestChange) measure(before *referenceIndex, after pebble.Reader, repo 
 	if err == nil && c.lastRemoved != "" {
 		isReferenced, err = c.hasReference(after, repo, d)
 	}
-	if err != nil || wasReferenced == isReferenced && !c.writesRecord {
+	if err != nil || (wasReferenced == isReferenced && !c.writesRecord) {
 		return h, wasUsed, err
 	}
 	if wasReferenced {

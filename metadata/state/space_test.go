@@ -215,7 +215,7 @@ func TestSpaceAndPromotionModel(t *testing.T) {
 				continue
 			}
 			for j, got := range r.ApplyBatch(batch) {
-				if want := wantErrs[j]; (got.Err == nil) != (want == nil) || want != nil && !got.Err.Is(want) {
+				if want := wantErrs[j]; (got.Err == nil) != (want == nil) || (want != nil && !got.Err.Is(want)) {
 					rt.Fatalf("entry %d: got %v, want %v", batch[j].Index, got.Err, want)
 				}
 			}

@@ -89,7 +89,8 @@ func (t *spaceTracker) resetLocked() {
 	for _, m := range t.meters {
 		m.isCounted.Store(false)
 	}
-	t.slots, t.meters = nil, nil
+	t.slots = nil
+	t.meters = nil
 }
 
 // commit commits the indexed batch b to db, and updates the cache and the meters.
@@ -113,7 +114,7 @@ func (t *spaceTracker) accountForBatch(db *pebble.DB, b *pebble.Batch, added new
 			return false
 		case !ok:
 			return changes.addToMeters(db, b, t.shared, added) == nil
-		case len(key) == 0 || key[0] != keyRepo && key[0] != keyDigest:
+		case len(key) == 0 || (key[0] != keyRepo && key[0] != keyDigest):
 			continue
 		case kind == pebble.InternalKeyKindRangeDelete:
 			return false

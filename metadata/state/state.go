@@ -192,7 +192,8 @@ func (s *State) open() error {
 	if err != nil {
 		return errors.Join(err, db.Close())
 	}
-	s.db, s.dbName = db, name
+	s.db = db
+	s.dbName = name
 	s.setMemState(l)
 	s.removeStaleDBs()
 	return nil
@@ -281,7 +282,10 @@ func (s *State) AlwaysAlone() bool {
 
 // setMemState installs and publishes l. Call it from Raft's FSM goroutine, or before Raft starts.
 func (s *State) setMemState(l memState) {
-	s.progress, s.receipts, s.settingsUsage, s.lastChange = l.progress, l.receipts, l.settings, l.lastChange
+	s.progress = l.progress
+	s.receipts = l.receipts
+	s.settingsUsage = l.settings
+	s.lastChange = l.lastChange
 	s.settingsVersion.Store(l.progress.index)
 	s.roster.Store(l.roster)
 	s.publishProgress()

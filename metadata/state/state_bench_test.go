@@ -226,7 +226,8 @@ func BenchmarkLists(b *testing.B) {
 		c := command(0, imageOf(fmt.Sprintf("team%d/app%d", i%10, i%repos), fmt.Sprint("image", i), []string{fmt.Sprint("v", i/repos)}))
 		c.Actor = "robot-ci"
 		c.Now += int64(i) * 1e7
-		if logs = append(logs, entry(b, uint64(i)+2, c)); len(logs) == 1000 {
+		logs = append(logs, entry(b, uint64(i)+2, c))
+		if len(logs) == 1000 {
 			r.ApplyBatch(logs)
 			logs = logs[:0]
 		}

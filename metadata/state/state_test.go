@@ -323,7 +323,7 @@ func founded(m *wire.Member, sparse bool) *wire.Member {
 
 func sameError(t testing.TB, what string, got, want *oci.Error) {
 	t.Helper()
-	if (got == nil) != (want == nil) || got != nil && !got.Is(want) {
+	if (got == nil) != (want == nil) || (got != nil && !got.Is(want)) {
 		t.Fatalf("%s: got %v, want %v", what, got, want)
 	}
 }

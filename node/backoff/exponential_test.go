@@ -13,7 +13,8 @@ func TestExponential(t *testing.T) {
 	} {
 		var last time.Duration
 		for i, want := range delays {
-			if last = e.Next(last); last != want {
+			last = e.Next(last)
+			if last != want {
 				t.Errorf("%+v: delay %d is %d, want %d", e, i, last, want)
 			}
 		}

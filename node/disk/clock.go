@@ -49,7 +49,8 @@ func (c *useClock) now() time.Time {
 		}
 	}
 	// The step past known makes a new use differ from the one before it, which Remove relies on.
-	c.base, c.baseAt = known.Add(time.Millisecond), time.Now()
+	c.base = known.Add(time.Millisecond)
+	c.baseAt = time.Now()
 	return c.base
 }
 

@@ -17,7 +17,8 @@ func TestUseTimeWithClockBehind(t *testing.T) {
 	wantUsedAfter := func(earliest time.Time) {
 		t.Helper()
 		info, err := s.statDurable(d)
-		if must(t, err); !info.ModTime().After(earliest) {
+		must(t, err)
+		if !info.ModTime().After(earliest) {
 			t.Errorf("last used at %v, want after %v", info.ModTime(), earliest)
 		}
 	}

@@ -133,7 +133,8 @@ func (l *digestLocks) lock(d digest.Digest) (unlock func()) {
 		k.Unlock()
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if k.refs--; k.refs == 0 {
+		k.refs--
+		if k.refs == 0 {
 			delete(l.inUse, d)
 		}
 	}

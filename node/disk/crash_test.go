@@ -68,7 +68,8 @@ func crash() {
 	step := 0
 	b, d := content(crashSize)
 	s, err := Open(Config{Dir: os.Getenv(crashDir), sys: osHooks{beforeStep: func(name string) {
-		if step++; step == deadly {
+		step++
+		if step == deadly {
 			self, _ := os.FindProcess(os.Getpid())
 			_ = self.Kill()
 			select {} // until it is dead

@@ -348,7 +348,8 @@ func (l *evictionLoop) reclaimInodes() {
 // callEvictor asks the Evictor to meet goal, and returns the bytes freed. It skips the call if a recent
 // eviction for the same reason freed nothing and another is pointless (see shouldSkipEviction).
 func (l *evictionLoop) callEvictor(ctx context.Context, reason evictionReason, goal EvictionGoal) int64 {
-	written, began := l.store.stats.snapshot().BytesWritten, time.Now()
+	written := l.store.stats.snapshot().BytesWritten
+	began := time.Now()
 	if l.futile[reason].shouldSkipEviction(reason, goal, written) {
 		return 0
 	}
@@ -366,7 +367,8 @@ func (l *evictionLoop) callEvictor(ctx context.Context, reason evictionReason, g
 // goal is pointless. This limits futile evictions to about a tenth of the time. written is the current
 // Stats.BytesWritten.
 func (f futileEviction) shouldSkipEviction(reason evictionReason, goal EvictionGoal, written int64) bool {
-	age, pause := time.Since(f.at), 10*min(f.took, evictionTimeout)
+	age := time.Since(f.at)
+	pause := 10 * min(f.took, evictionTimeout)
 	needed := int64(1)
 	if goal.IsAllOrNothing {
 		needed = max(goal.Bytes, 1)
@@ -375,7 +377,7 @@ func (f futileEviction) shouldSkipEviction(reason evictionReason, goal EvictionG
 	if reason == forWrite {
 		return isTooSmall && age < max(pause, roomCheckInterval)
 	}
-	return age < pause || isTooSmall && age < futileRetryInterval
+	return age < pause || (isTooSmall && age < futileRetryInterval)
 }
 
 // awaitSpaceReleased waits briefly for the space of evicted blobs to become free, and returns false if it

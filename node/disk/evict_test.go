@@ -76,14 +76,16 @@ func (c *card) evict(_ context.Context, goal EvictionGoal) (freed, evictable int
 	defer c.mu.Unlock()
 	c.evictions.Add(1)
 	each := mib * c.scale
-	if evictable = int64(len(c.cached)) * each; goal.IsAllOrNothing && evictable < goal.Bytes {
+	evictable = int64(len(c.cached)) * each
+	if goal.IsAllOrNothing && evictable < goal.Bytes {
 		return 0, evictable, nil
 	}
 	for ; len(c.cached) > 0 && (freed < goal.Bytes || freed/each < goal.Files); c.cached = c.cached[1:] {
 		if _, err := c.Remove(c.cached[0], time.Now().AddDate(100, 0, 0)); err != nil {
 			return freed, 0, err
 		}
-		if freed += each; c.keepsSpace.Load() {
+		freed += each
+		if c.keepsSpace.Load() {
 			c.other.Add(each)
 		}
 	}

@@ -277,7 +277,10 @@ func (s *Store) download(ctx context.Context, f *fill, src Sender) error {
 			// is still downloading may have fewer bytes, or the file may stem from a damaged copy.
 			_ = w.file.Close()
 			h.Reset()
-			w.file, w.size, w.writebackOffset, f.resumed = nil, 0, 0, nil
+			w.file = nil
+			w.size = 0
+			w.writebackOffset = 0
+			f.resumed = nil
 			continue
 		}
 		if body := (*bodyError)(nil); err != nil && !errors.As(err, &body) {
@@ -291,7 +294,8 @@ func (s *Store) download(ctx context.Context, f *fill, src Sender) error {
 		}
 		s.stats.update(func(s *Stats) { s.SourcesReplaced++ })
 		s.log.DebugContext(ctx, "source of a fill replaced", "digest", f.digest, "request", oci.RequestID(ctx), "offset", w.size, "error", err)
-		if emptyAttempts++; w.size > off {
+		emptyAttempts++
+		if w.size > off {
 			emptyAttempts = 0
 		}
 		if emptyAttempts == maxEmptyAttempts {

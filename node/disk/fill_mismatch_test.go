@@ -27,7 +27,8 @@ func (s *told) Next(ctx context.Context, off int64) (io.ReadCloser, int64, error
 }
 
 func (s *told) Lied() {
-	if s.lied++; s.open > 0 {
+	s.lied++
+	if s.open > 0 {
 		s.lied = -1
 	}
 }

@@ -71,7 +71,8 @@ func readRangeTable(f io.ReaderAt, blobSize int64) (present oci.RangeSet) {
 		return nil
 	}
 	for ; len(table) >= rangeEntrySize; table = table[rangeEntrySize:] {
-		start, end := binary.BigEndian.Uint64(table), binary.BigEndian.Uint64(table[8:])
+		start := binary.BigEndian.Uint64(table)
+		end := binary.BigEndian.Uint64(table[8:])
 		if start > end || end > uint64(blobSize) {
 			return nil
 		}

@@ -71,7 +71,8 @@ func newFill(d digest.Digest, cancel context.CancelFunc, stats *counters) *fill 
 
 func (f *fill) setFile(file *os.File, size int64) {
 	f.mu.Lock()
-	f.file, f.size = file, size
+	f.file = file
+	f.size = size
 	f.mu.Unlock()
 	if size > 0 { // readers of an empty blob wait here for verification, as there are no bytes to hold back
 		close(f.ready)
@@ -113,7 +114,8 @@ func (f *fill) publishAll() {
 func (f *fill) finish(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.ended, f.err = true, err
+	f.ended = true
+	f.err = err
 	if f.size == 0 {
 		close(f.ready)
 	}
@@ -140,7 +142,8 @@ func (f *fill) unref() {
 
 // unrefLocked drops one reference, and closes the file with the last. The caller holds f.mu.
 func (f *fill) unrefLocked() {
-	if f.refs--; f.refs == 0 && f.file != nil {
+	f.refs--
+	if f.refs == 0 && f.file != nil {
 		_ = f.file.Close()
 	}
 }
@@ -191,7 +194,8 @@ func (s *Store) Follow(ctx context.Context, d digest.Digest, ahead int64) (io.Re
 		}
 	}
 	f.mu.Lock()
-	size, usable := f.size, f.err == nil && f.received > ahead
+	size := f.size
+	usable := f.err == nil && f.received > ahead
 	f.mu.Unlock()
 	if !usable || ctx.Err() != nil {
 		_ = r.Close()

@@ -256,7 +256,7 @@ func TestSeek(t *testing.T) {
 		{0, io.SeekCurrent, 1007}, // errors moved nothing
 	} {
 		at, err := r.Seek(tt.off, tt.whence)
-		if tt.want < 0 && err == nil || tt.want >= 0 && (err != nil || at != tt.want) {
+		if (tt.want < 0 && err == nil) || (tt.want >= 0 && (err != nil || at != tt.want)) {
 			t.Errorf("Seek(%d, %d) = %d, %v; want %d", tt.off, tt.whence, at, err, tt.want)
 		}
 	}

@@ -120,11 +120,13 @@ func (s *Store) openPartial(ctx context.Context, path string, blobSize int64, w 
 
 // adoptPartial makes the resumed file, which is open in w, that of f.
 func (f *fill) adoptPartial(w *hashingWriter) {
-	if f.isSparse = f.resumed.isSparse; f.isSparse {
+	f.isSparse = f.resumed.isSparse
+	if f.isSparse {
 		f.checkpoints, w.checkpoints = w.checkpoints, checkpointSchedule{}
 	}
 	f.mu.Lock()
-	f.present, f.received = f.resumed.present, w.size
+	f.present = f.resumed.present
+	f.received = w.size
 	f.presentBytes.Store(f.present.Len())
 	f.mu.Unlock()
 	f.setFile(w.file, f.resumed.blobSize)
@@ -240,7 +242,8 @@ func (s *Store) sweepPartials(now time.Time) {
 func (s *Store) removeIdlePartials(n int64) bool {
 	list := s.listRemovablePartials()
 	for i, p := range list {
-		if n -= p.Size(); n <= 0 {
+		n -= p.Size()
+		if n <= 0 {
 			for _, p := range list[:i+1] {
 				s.removePartial(p)
 			}

@@ -106,7 +106,8 @@ func (s *Store) journalPath(d digest.Digest) string {
 func (s *Store) closeSideFiles(f *fill, err error) {
 	f.mu.Lock()
 	files := f.sideFiles
-	f.sideFiles, f.areSideFilesClosed = nil, true
+	f.sideFiles = nil
+	f.areSideFilesClosed = true
 	f.mu.Unlock()
 	keepsJournal := err != nil && !errors.Is(err, oci.ErrDiskFull) && !f.hasLyingSource
 	for _, side := range files {
@@ -145,7 +146,8 @@ func (f *sideFile) load() {
 	}
 	f.file.Store(file)
 	var validLength int64
-	in, block := bufio.NewReaderSize(file, 16*blockSize), make([]byte, blockSize)
+	in := bufio.NewReaderSize(file, 16*blockSize)
+	block := make([]byte, blockSize)
 	for {
 		n, _ := io.ReadFull(in, block) // after a read error, the checksum does not match
 		n -= crc32.Size
@@ -170,7 +172,8 @@ func (f *sideFile) Size() int64 { return f.size.Load() }
 
 // ReadAt implements io.ReaderAt.
 func (f *sideFile) ReadAt(p []byte, off int64) (n int, err error) {
-	size, file := f.size.Load(), f.file.Load()
+	size := f.size.Load()
+	file := f.file.Load()
 	for n < len(p) && err == nil {
 		if off < 0 || off >= size || file == nil {
 			return n, io.EOF
@@ -178,7 +181,8 @@ func (f *sideFile) ReadAt(p []byte, off int64) (n int, err error) {
 		want := min(int64(len(p)-n), size-off, sidePayloadSize-off%sidePayloadSize)
 		var got int
 		got, err = file.ReadAt(p[n:n+int(want)], sideFileOffset(off))
-		n, off = n+got, off+int64(got)
+		n += got
+		off += int64(got)
 	}
 	return n, noEOF(err)
 }
@@ -197,9 +201,11 @@ func (f *sideFile) Append(ctx context.Context, p []byte) error {
 
 // appendBlocks writes p with its checksums. The caller holds f.mu.
 func (f *sideFile) appendBlocks(ctx context.Context, p []byte) error {
-	s, size := f.store, f.size.Load()
+	s := f.store
+	size := f.size.Load()
 	newSize := size + int64(len(p))
-	step, isStepDue := max(minSideStep, newSize/sideStepDivisor), newSize >= f.nextStep
+	step := max(minSideStep, newSize/sideStepDivisor)
+	isStepDue := newSize >= f.nextStep
 	if isStepDue {
 		if err := s.ensureWritable(ctx, int64(len(p))+step+f.bytesNeededForBlob()); err != nil {
 			return err
@@ -208,12 +214,14 @@ func (f *sideFile) appendBlocks(ctx context.Context, p []byte) error {
 	if err := f.createIfMissing(); err != nil {
 		return err
 	}
-	blocks, sum := slices.Grow(f.buf[:0], len(p)+(len(p)/sidePayloadSize+2)*crc32.Size), f.lastSum
+	blocks := slices.Grow(f.buf[:0], len(p)+(len(p)/sidePayloadSize+2)*crc32.Size)
+	sum := f.lastSum
 	f.buf = blocks
 	for used := int(size % sidePayloadSize); len(p) > 0; used = 0 {
 		n := min(len(p), sidePayloadSize-used)
 		sum = crc32.Update(sum, crc32.IEEETable, p[:n])
-		blocks, p = binary.BigEndian.AppendUint32(append(blocks, p[:n]...), sum), p[n:]
+		blocks = binary.BigEndian.AppendUint32(append(blocks, p[:n]...), sum)
+		p = p[n:]
 		if used+n == sidePayloadSize {
 			sum = 0
 		}
@@ -277,7 +285,9 @@ func (f *sideFile) Clear() {
 // remove deletes the file, and makes f empty. The caller holds f.mu.
 func (f *sideFile) remove() {
 	f.size.Store(0)
-	f.lastSum, f.nextStep, f.err = 0, 0, nil
+	f.lastSum = 0
+	f.nextStep = 0
+	f.err = nil
 	if file := f.file.Swap(nil); file != nil {
 		_ = file.Close()
 		_ = os.Remove(f.path)

@@ -50,7 +50,8 @@ func (c sparseCopy) Present() oci.RangeSet { return c.fill.copyPresent() }
 func (c sparseCopy) ReadPresent(p []byte, off int64) (int, error) {
 	f := c.fill
 	f.mu.Lock()
-	n, file := min(int64(len(p)), f.present.RunAt(off)), f.file
+	n := min(int64(len(p)), f.present.RunAt(off))
+	file := f.file
 	f.mu.Unlock()
 	if n == 0 {
 		return 0, nil

@@ -22,7 +22,8 @@ type pipedLink struct {
 }
 
 func (l *pipedLink) Next(context.Context, int64) (body io.ReadCloser, size int64, err error) {
-	if body, l.body = l.body, nil; body == nil {
+	body, l.body = l.body, nil
+	if body == nil {
 		return nil, 0, oci.ErrUnavailable
 	}
 	return body, int64(len(l.blob)), nil

@@ -175,7 +175,8 @@ func TestFillFails(t *testing.T) {
 		{"first source errs", func(context.Context, int64) (io.ReadCloser, int64, error) { return nil, 0, oci.ErrBlobUnknown }, oci.ErrBlobUnknown, 0},
 		{"second source errs", (&sources{t: t, blob: b, next: []func([]byte) io.ReadCloser{dies(100)}}).open, errDied, 100},
 		{"source errs with EOF", func(context.Context, int64) (io.ReadCloser, int64, error) {
-			if second++; second == 1 {
+			second++
+			if second == 1 {
 				return io.NopCloser(failing(b[:100], errDied)), size, nil
 			}
 			return nil, 0, io.EOF

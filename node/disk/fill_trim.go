@@ -50,7 +50,8 @@ func countTrailingZeros(f io.ReaderAt, size int64) (zeros int64, err error) {
 			return 0, err
 		}
 		data := bytes.TrimRight(chunk, "\x00")
-		if zeros += int64(len(chunk) - len(data)); len(data) > 0 {
+		zeros += int64(len(chunk) - len(data))
+		if len(data) > 0 {
 			break
 		}
 	}

@@ -62,8 +62,12 @@ func (s *Store) FindByFingerprint(ctx context.Context, fingerprint uint64) (foun
 func (x *fingerprintIndex) ensureScanned() <-chan struct{} {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.blobs == nil || x.isPartial && !x.builtAt.IsZero() && time.Since(x.builtAt) > 24*time.Hour {
-		x.blobs, x.count, x.built, x.isPartial, x.builtAt = map[uint64][]digest.Digest{}, 0, make(chan struct{}), false, time.Time{}
+	if x.blobs == nil || (x.isPartial && !x.builtAt.IsZero() && time.Since(x.builtAt) > 24*time.Hour) {
+		x.blobs = map[uint64][]digest.Digest{}
+		x.count = 0
+		x.built = make(chan struct{})
+		x.isPartial = false
+		x.builtAt = time.Time{}
 		x.wanted <- struct{}{}
 	}
 	return x.built
@@ -84,7 +88,8 @@ func (s *Store) runFingerprintScans(ctx context.Context) {
 			return true
 		})
 		x.mu.Lock()
-		x.isPartial, x.builtAt = x.isPartial || err != nil, time.Now()
+		x.isPartial = x.isPartial || err != nil
+		x.builtAt = time.Now()
 		close(x.built)
 		x.mu.Unlock()
 	}

@@ -155,7 +155,8 @@ func TestFullRecovers(t *testing.T) {
 		{"others gave it back", func(_ *testing.T, _ *Store, m *small, _ digest.Digest) { m.limit = 40 * mib }},
 		{"a blob was removed", func(t *testing.T, s *Store, _ *small, old digest.Digest) {
 			removed, err := s.Remove(old, time.Now().Add(time.Hour))
-			if must(t, err); !removed {
+			must(t, err)
+			if !removed {
 				t.Error("not removed")
 			}
 		}},

@@ -110,7 +110,8 @@ func (s *Store) trimQuarantine() {
 		}
 	}
 	slices.SortFunc(files, func(a, b fs.FileInfo) int { return b.ModTime().Compare(a.ModTime()) })
-	kept, bytes := int64(0), int64(0)
+	kept := int64(0)
+	bytes := int64(0)
 	for i, info := range files {
 		bytes += info.Size()
 		if i > 0 && (i >= maxQuarantined || bytes > maxQuarantinedBytes) && os.Remove(s.quarantineDir+info.Name()) == nil {

@@ -112,7 +112,8 @@ func TestQuarantineFails(t *testing.T) {
 			syncs := 0
 			return osHooks{syncDir: func(folder string) error {
 				if folder == filepath.Dir(path) {
-					if syncs++; syncs == 2 { // the first is of the commit
+					syncs++
+					if syncs == 2 { // the first is of the commit
 						return errDisk
 					}
 				}

@@ -18,7 +18,7 @@ func readOnlyError() error {
 // checkReadOnly returns an error if the file system is read-only. Ext4 may refuse writes after an
 // error without changing its mount flags, so a refused write counts too, until one succeeds.
 func (s *Store) checkReadOnly() error {
-	if s.sys.isMountedReadOnly(s.cfg.Dir) || s.sawReadOnly.Load() && errors.Is(s.probeCreate(), ErrReadOnly) {
+	if s.sys.isMountedReadOnly(s.cfg.Dir) || (s.sawReadOnly.Load() && errors.Is(s.probeCreate(), ErrReadOnly)) {
 		return readOnlyError()
 	}
 	return nil

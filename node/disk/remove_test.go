@@ -120,7 +120,8 @@ func TestUseIsMarked(t *testing.T) {
 				s.lastUsed(t, d, time.Now().Add(-47*time.Hour))
 			}
 			size, err := s.Finish(t.Context(), u, 0, nil, d)
-			if must(t, err); size != int64(len(b)) {
+			must(t, err)
+			if size != int64(len(b)) {
 				t.Errorf("%d bytes", size)
 			}
 		}, true},
@@ -136,7 +137,8 @@ func TestUseIsMarked(t *testing.T) {
 			cutoff := time.Now().Add(-time.Millisecond)
 			tt.use(t, s)
 			removed, err := s.Remove(d, cutoff)
-			if must(t, err); removed == tt.marks {
+			must(t, err)
+			if removed == tt.marks {
 				t.Errorf("removed: %v", removed)
 			}
 		})
@@ -193,11 +195,13 @@ func TestRemoveUnderReaders(t *testing.T) {
 	_, err = io.CopyN(io.Discard, r, 1000)
 	must(t, err)
 	removed, err := s.Remove(d, time.Now().Add(time.Hour))
-	if must(t, err); !removed {
+	must(t, err)
+	if !removed {
 		t.Fatal("not removed")
 	}
 	rest, err := io.ReadAll(r)
-	if must(t, err); !bytes.Equal(rest, b[1000:]) {
+	must(t, err)
+	if !bytes.Equal(rest, b[1000:]) {
 		t.Error("the reader got other bytes")
 	}
 	_, _, err = s.Open(t.Context(), d)
@@ -234,7 +238,7 @@ func TestRemoveRaces(t *testing.T) {
 				wg.Go(func() { removed, err = s.Remove(d, cutoff) })
 				wg.Wait()
 				must(t, err)
-				if held != s.Has(d) || !held && !removed {
+				if held != s.Has(d) || (!held && !removed) {
 					t.Fatalf("told held: %v, removed: %v, held: %v", held, removed, s.Has(d))
 				}
 				if removed {
@@ -254,7 +258,8 @@ func TestRemoveFails(t *testing.T) {
 	errDisk := errors.New("input/output error")
 	_ = s.markFailed(errDisk)
 	removed, err := s.Remove(d, time.Now().Add(time.Hour))
-	if wantErr(t, err, errDisk); removed {
+	wantErr(t, err, errDisk)
+	if removed {
 		t.Error("removed from a failed disk")
 	}
 	wantBlob(t, s, d, b)

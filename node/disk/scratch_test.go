@@ -63,7 +63,8 @@ func TestScratchRefused(t *testing.T) {
 			_, err := s.Scratch(t.Context(), tt.r, tt.most)
 			wantErr(t, err, tt.want)
 			wantFiles(t, s, 0)
-			if least = 40*mib - s.Stats().BytesWritten; least < s.cfg.Reserve {
+			least = 40*mib - s.Stats().BytesWritten
+			if least < s.cfg.Reserve {
 				t.Errorf("%d bytes into the reserve", s.cfg.Reserve-least)
 			}
 			if s.budget.inFlight != 0 {

@@ -57,7 +57,8 @@ func (s *Store) Check(ctx context.Context, d digest.Digest) error {
 // place.
 func (s *Store) Scrub(ctx context.Context) error {
 	c := s.newScrubber(rate.Limit(s.cfg.ScrubRate))
-	c.cursor, c.cursorSavedAt = s.loadScrubCursor(), time.Now()
+	c.cursor = s.loadScrubCursor()
+	c.cursorSavedAt = time.Now()
 	err := c.scrubAll(ctx)
 	if err == nil {
 		c.cursor = ""

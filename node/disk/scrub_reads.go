@@ -39,10 +39,12 @@ func (c *readCounter) add(d digest.Digest) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.byDigest == nil || len(c.byDigest) > maxCountedBlobs || time.Since(c.windowStart) >= readCountWindow {
-		c.byDigest, c.windowStart = map[digest.Digest]readCount{}, time.Now()
+		c.byDigest = map[digest.Digest]readCount{}
+		c.windowStart = time.Now()
 	}
 	count := c.byDigest[d]
-	if count.reads++; count.reads >= max(2, 4*count.checkedAt) {
+	count.reads++
+	if count.reads >= max(2, 4*count.checkedAt) {
 		select {
 		case c.due <- d:
 			count.checkedAt = count.reads

@@ -119,7 +119,8 @@ func TestScrubFindsDamage(t *testing.T) {
 				var told []digest.Digest
 				var s *Store
 				s = newStore(t, Config{ScrubRate: fast, Bad: func(d digest.Digest) {
-					if told = append(told, d); s.Has(d) {
+					told = append(told, d)
+					if s.Has(d) {
 						t.Error("told before it was gone")
 					}
 				}})
@@ -145,7 +146,8 @@ func TestScrubFindsDamage(t *testing.T) {
 					t.Errorf("counted %+v", st)
 				}
 				kept, err := os.ReadFile(filepath.Join(s.cfg.Dir, "quarantine", "sha256-"+d.Encoded()))
-				if must(t, err); !bytes.Equal(kept, damaged) {
+				must(t, err)
+				if !bytes.Equal(kept, damaged) {
 					t.Error("quarantine keeps other bytes")
 				}
 				_, err = readFill(t, s, d, bodyOf(b))
@@ -359,7 +361,8 @@ func TestScrubRaces(t *testing.T) {
 		{"stored anew", func(t *testing.T, s *Store) { must(t, s.Put(t.Context(), d, -1, bytes.NewReader(b))) }, true},
 		{"removed", func(t *testing.T, s *Store) {
 			removed, err := s.Remove(d, time.Now().Add(time.Hour))
-			if must(t, err); !removed {
+			must(t, err)
+			if !removed {
 				t.Error("not removed")
 			}
 		}, false},

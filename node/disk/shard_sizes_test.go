@@ -71,7 +71,8 @@ func TestShardIsMeasuredOnce(t *testing.T) {
 	calls, modified := 0, time.Now()
 	for range 4 {
 		_, _ = sizes.get("dir", modified, func() (int64, error) {
-			if calls++; calls == 1 {
+			calls++
+			if calls == 1 {
 				sizes.forget(filepath.Join("dir", "blob")) // a change during the measurement
 			}
 			return 1, nil

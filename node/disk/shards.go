@@ -16,7 +16,7 @@ import (
 // is read-only, or short of space or inodes.
 func (s *Store) MakeShards(ctx context.Context) error {
 	const shards = 256
-	if r, err := s.measureRoom(); err == nil && (r.inodes < 4*shards || r.aboveReserve < shards*blockSize) || s.checkReadOnly() != nil {
+	if r, err := s.measureRoom(); (err == nil && (r.inodes < 4*shards || r.aboveReserve < shards*blockSize)) || s.checkReadOnly() != nil {
 		return nil
 	}
 	s.shardsInUse.RLock()

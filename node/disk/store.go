@@ -169,7 +169,8 @@ func Open(cfg Config) (*Store, error) {
 	s.cfg.SessionWait = orDefault(cfg.SessionWait, 3*time.Second)
 	s.cfg.ScrubRate = orDefault(cfg.ScrubRate, 8<<20)
 	s.cfg.PartialTTL = orDefault(cfg.PartialTTL, s.cfg.UploadTTL)
-	s.openedAt, s.clock.earliest = time.Now(), cfg.EarliestTime
+	s.openedAt = time.Now()
+	s.clock.earliest = cfg.EarliestTime
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
@@ -177,9 +178,12 @@ func Open(cfg Config) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open store: %w", err)
 	}
-	s.cfg.Dir, s.cfg.Reserve = dir, max(cfg.Reserve, 0)
+	s.cfg.Dir = dir
+	s.cfg.Reserve = max(cfg.Reserve, 0)
 	sep := string(filepath.Separator)
-	s.blobsDir, s.uploadsDir, s.fillsDir = dir+sep+"blobs"+sep, dir+sep+"uploads"+sep, dir+sep+"fills"+sep
+	s.blobsDir = dir + sep + "blobs" + sep
+	s.uploadsDir = dir + sep + "uploads" + sep
+	s.fillsDir = dir + sep + "fills" + sep
 	s.quarantineDir = dir + sep + "quarantine" + sep
 	s.dirs.syncDir, s.dirs.stats = s.sys.syncDir, &s.stats
 	s.fills.byDigest = map[digest.Digest]*fill{}

@@ -126,7 +126,8 @@ func (u *uploadTable) add(up *upload, limit int) error {
 func (u *uploadTable) addOpenCount(up *upload, n int) {
 	owner := oci.UploadOwner(up.repo)
 	u.openCount += n
-	if u.openByOwner[owner] += n; u.openByOwner[owner] == 0 {
+	u.openByOwner[owner] += n
+	if u.openByOwner[owner] == 0 {
 		delete(u.openByOwner, owner)
 	}
 }
@@ -183,7 +184,8 @@ func (s *Store) releaseUpload(up *upload) {
 	s.uploads.mu.Lock()
 	defer s.uploads.mu.Unlock()
 	close(up.busy)
-	up.busy, up.lastUsed = nil, time.Now()
+	up.busy = nil
+	up.lastUsed = time.Now()
 }
 
 // deleteUpload unregisters the session and removes its files. A caller that acquired the session
@@ -232,7 +234,8 @@ func (s *Store) openUploadWriter(ctx context.Context, up *upload, off int64) (*h
 	if up.finishedAs != "" {
 		return nil, oci.ErrUploadUnknown
 	}
-	size, growth := up.size.Load(), oci.ChunkLength(ctx)
+	size := up.size.Load()
+	growth := oci.ChunkLength(ctx)
 	if off >= 0 && (off < up.acknowledged || off > size) {
 		return nil, oci.ErrUploadOutOfOrder
 	}
@@ -410,7 +413,9 @@ func (s *Store) markFinished(up *upload, d digest.Digest) {
 func (s *Store) closeUpload(up *upload, finishedAs digest.Digest, movedTo string) {
 	var oldest *upload
 	s.uploads.mu.Lock()
-	up.hash, up.finishedAs, up.movedTo = nil, finishedAs, movedTo
+	up.hash = nil
+	up.finishedAs = finishedAs
+	up.movedTo = movedTo
 	s.uploads.addOpenCount(up, -1)
 	s.uploads.finishedIDs = append(s.uploads.finishedIDs, up.id)
 	if len(s.uploads.finishedIDs) > s.cfg.MaxUploads {

@@ -81,7 +81,8 @@ func (s *Store) saveUploadState(up *upload) error {
 // loadUploads restores the sessions of the previous process, and removes data files that have no
 // session.
 func (s *Store) loadUploads() error {
-	s.uploads.byID, s.uploads.openByOwner = map[string]*upload{}, map[string]int{}
+	s.uploads.byID = map[string]*upload{}
+	s.uploads.openByOwner = map[string]int{}
 	s.bootID = s.sys.bootID()
 	entries, err := os.ReadDir(s.uploadsDir)
 	if err != nil {
@@ -95,7 +96,8 @@ func (s *Store) loadUploads() error {
 			continue
 		}
 		if hasData := i > 0 && entries[i-1].Name() == id; !hasData { // entries is sorted
-			if withoutData++; withoutData > maxEagerUploads {
+			withoutData++
+			if withoutData > maxEagerUploads {
 				s.deferred.ids[id] = true
 				continue
 			}
@@ -228,7 +230,8 @@ func (s *Store) Sweep(now time.Time) (expired int) {
 	}
 	// A file that is still being written has a recent modification time, because of SourceSilence
 	// and the deadlines of Put's callers.
-	fillsDeadline, isFull := deadline, errors.Is(s.Full(), oci.ErrDiskFull)
+	fillsDeadline := deadline
+	isFull := errors.Is(s.Full(), oci.ErrDiskFull)
 	if isFull {
 		fillsDeadline = now.Add(-min(emptyUploadTTL, s.cfg.UploadTTL))
 	}
@@ -265,7 +268,7 @@ func (u *uploadTable) acquireExpired(deadline, emptyDeadline time.Time) (expired
 	defer u.mu.Unlock()
 	for _, up := range u.byID {
 		empty := up.size.Load() == 0 && !up.isClosed()
-		if up.busy == nil && (up.lastUsed.Before(deadline) || empty && up.lastUsed.Before(emptyDeadline)) {
+		if up.busy == nil && (up.lastUsed.Before(deadline) || (empty && up.lastUsed.Before(emptyDeadline))) {
 			up.busy = make(chan struct{})
 			expired = append(expired, up)
 		}

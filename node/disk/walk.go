@@ -150,7 +150,9 @@ func readShard(dir string, alg digest.Algorithm) ([]digest.Digest, error) {
 	if err != nil {
 		return nil, ignoreNotExist(err)
 	}
-	ds, shard, nameLen := make([]digest.Digest, 0, len(files)), filepath.Base(dir), 2*alg.Size()
+	ds := make([]digest.Digest, 0, len(files))
+	shard := filepath.Base(dir)
+	nameLen := 2 * alg.Size()
 	for _, file := range files {
 		if name := file.Name(); file.Type().IsRegular() && len(name) == nameLen && name[:2] == shard && isHex(name) {
 			ds = append(ds, digest.Digest(string(alg)+":"+name))

@@ -63,7 +63,7 @@ func (w *watchdog) run(ctx context.Context, ticks <-chan time.Time, onHang func(
 	var slow string
 	var probeDone chan struct{} // non-nil while a probe runs; closed when it returns
 	waited := 0
-	for waited < hungTicks || waited < stalledTicks && w.toleratesStalls != nil && w.toleratesStalls() {
+	for waited < hungTicks || (waited < stalledTicks && w.toleratesStalls != nil && w.toleratesStalls()) {
 		w.isStalled.Store(waited >= hungTicks)
 		select {
 		case <-ctx.Done():
@@ -88,7 +88,8 @@ func (w *watchdog) ageOperations() (slow string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for op := range w.pending {
-		if op.ticks++; op.ticks >= hungTicks {
+		op.ticks++
+		if op.ticks >= hungTicks {
 			slow = op.name
 		}
 	}
@@ -115,7 +116,9 @@ func (w *watchdog) startProbe() (done chan struct{}) {
 
 // instrument returns hooks whose syncs and renames are tracked by the watchdog.
 func (w *watchdog) instrument(hooks osHooks) osHooks {
-	syncFile, syncFolder, rename := hooks.syncFile, hooks.syncDir, hooks.rename
+	syncFile := hooks.syncFile
+	syncFolder := hooks.syncDir
+	rename := hooks.rename
 	hooks.syncFile = func(f *os.File) error {
 		defer w.track("sync a file")()
 		return syncFile(f)

@@ -100,7 +100,7 @@ func testHungDisk(t *testing.T, step string, busy bool, b []byte, d digest.Diges
 	s := newStore(t, Config{Fatal: func(err error) { fatal <- err }, sys: osHooks{
 		syncFile: func(f *os.File) error {
 			probe := strings.HasPrefix(filepath.Base(f.Name()), "probe-")
-			wait(step == "sync file" && !probe || probe && !busy)
+			wait((step == "sync file" && !probe) || (probe && !busy))
 			return nil
 		},
 		rename: func(root, from, to string) error { wait(step == "rename"); return rename(root, from, to) },
@@ -145,14 +145,17 @@ func TestToleratedStall(t *testing.T) {
 			synctest.Wait()
 		}
 		defer w.track("test")()
-		if pass(hungTicks + stalledTicks - 1); hung != nil || !w.isStalled.Load() {
+		pass(hungTicks + stalledTicks - 1)
+		if hung != nil || !w.isStalled.Load() {
 			t.Errorf("during the stall: stalled %v, %v", w.isStalled.Load(), hung)
 		}
 		answered <- struct{}{}
-		if pass(0); w.isStalled.Load() {
+		pass(0)
+		if w.isStalled.Load() {
 			t.Error("writes are still refused after the stall")
 		}
-		if pass(hungTicks + stalledTicks); hung == nil {
+		pass(hungTicks + stalledTicks)
+		if hung == nil {
 			t.Error("a disk that never answers is tolerated")
 		}
 		close(answered)

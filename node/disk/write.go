@@ -121,7 +121,9 @@ func (s *Store) copyToFile(ctx context.Context, w *hashingWriter, r io.Reader) e
 		} else if n == smallBufferSize {
 			if big, releaseBig, ok := s.buffers.tryGetLarge(); ok {
 				release()
-				buf, spare, release = big[:largeChunkSize], big[largeChunkSize:], releaseBig
+				buf = big[:largeChunkSize]
+				spare = big[largeChunkSize:]
+				release = releaseBig
 			}
 		}
 	}
@@ -184,7 +186,8 @@ func (s *Store) writeChunk(ctx context.Context, w *hashingWriter, p []byte) erro
 
 // advance moves the end of w past n bytes that are in its file.
 func (w *hashingWriter) advance(n int) {
-	if w.size += int64(n); w.size-w.writebackOffset >= writebackSize {
+	w.size += int64(n)
+	if w.size-w.writebackOffset >= writebackSize {
 		startWriteback(w.file, w.writebackOffset, w.size-w.writebackOffset)
 		w.writebackOffset = w.size
 	}

@@ -35,11 +35,13 @@ func (c *checkpointSchedule) isDue(now time.Time, size int64) bool {
 	if c.step == 0 {
 		return false
 	}
-	elapsed, grown := now.Sub(c.at), size-c.size
-	if elapsed < minCheckpointInterval || elapsed < maxCheckpointInterval && grown < c.step {
+	elapsed := now.Sub(c.at)
+	grown := size - c.size
+	if elapsed < minCheckpointInterval || (elapsed < maxCheckpointInterval && grown < c.step) {
 		return false
 	}
-	c.at, c.size = now, size
+	c.at = now
+	c.size = size
 	return float64(grown) < fastDownloadRate*elapsed.Seconds()
 }
 
@@ -65,7 +67,8 @@ func (w *hashingWriter) waitForBackgroundSync() error {
 		return nil
 	}
 	err := <-w.checkpointDone
-	if w.checkpointDone = nil; err != nil {
+	w.checkpointDone = nil
+	if err != nil {
 		_ = os.Remove(w.file.Name())
 		return asDiskError(err)
 	}

@@ -29,7 +29,8 @@ func TestCheckpointSchedule(t *testing.T) {
 		{"a fast download", time.Second, fastDownloadRate, false},
 		{"a download that has slowed down", time.Second, fastDownloadRate - 1, true},
 	} {
-		if now, size = now.Add(row.after), size+row.bytes; schedule.isDue(now, size) != row.want {
+		now, size = now.Add(row.after), size+row.bytes
+		if schedule.isDue(now, size) != row.want {
 			t.Errorf("%s: want %t", row.name, row.want)
 		}
 	}

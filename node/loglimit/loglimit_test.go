@@ -26,7 +26,8 @@ func TestLimit(t *testing.T) {
 				t.Errorf("message %d, %s: %v, want %v", i, row.message, got, row.want)
 			}
 		}
-		if time.Sleep(time.Second); !l.Allow("c") || len(l.lastLogged) != 1 {
+		time.Sleep(time.Second)
+		if !l.Allow("c") || len(l.lastLogged) != 1 {
 			t.Errorf("it remembers %v", l.lastLogged)
 		}
 	})

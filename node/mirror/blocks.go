@@ -70,7 +70,8 @@ func (m *Mirror) deferBlockCheck(u *upstreamConfig, manifest reference, confirme
 // tag need name a blocked image, so without this check it could still be pulled by its digest. The copy is served if
 // there is no answer.
 func (m *Mirror) learnUpstreamBlock(ctx context.Context, u *upstreamConfig, q lookupRequest) {
-	manifest, wholeUpstream := reference{q.Repo, q.Reference}, reference{repo: u.Folder}
+	manifest := reference{q.Repo, q.Reference}
+	wholeUpstream := reference{repo: u.Folder}
 	_, isChecked := m.blockChecks.get(manifest)
 	if _, isFailing := m.blockChecks.get(wholeUpstream); isChecked || isFailing || !m.mayBlock(u) {
 		return

@@ -110,7 +110,8 @@ func (m *Mirror) FollowCentre(ctx context.Context, c Centre) error {
 	if err != nil {
 		return err
 	}
-	spec, old := admin.Upstream{Host: upstreams.Wildcard}, set.ByFolder(upstreams.Wildcard)
+	spec := admin.Upstream{Host: upstreams.Wildcard}
+	old := set.ByFolder(upstreams.Wildcard)
 	if old != nil && !old.Removed {
 		if !old.IsCentre() && strings.TrimRight(old.URL, "/") != c.URL {
 			return oci.ErrConflict.Because("the upstream * is %s, but a site needs it for its centre: run flotilla upstream remove '*'", old.Host)

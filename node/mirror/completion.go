@@ -50,7 +50,7 @@ func (m *Mirror) reportPull(ctx context.Context, u *upstreamConfig, req fetchReq
 		_, ok := m.reportedPulls.get(reportKey(event))
 		return ok
 	}
-	if image == "" || download == nil && isReported(pulledLayer) {
+	if image == "" || (download == nil && isReported(pulledLayer)) {
 		return
 	}
 	m.pullReports.tryStart(ctx, m, reference{req.Repo, image.String() + " " + req.Digest.String()}, func(ctx context.Context) {
@@ -181,12 +181,14 @@ func (o *upstreamClient) completeImage(ctx context.Context, q lookupRequest, d d
 func (o *upstreamClient) fetchMissingBlobs(ctx context.Context, repo, name string, image cachedImage) error {
 	left := int64(maxCompletionBytes)
 	for _, b := range image.missing {
-		if left -= b.Size; left < 0 {
+		left -= b.Size
+		if left < 0 {
 			return nil
 		}
 	}
 	for _, b := range image.Blobs {
-		req, state := fetchRequest{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: causeCompletion}, newProgress()
+		req := fetchRequest{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: causeCompletion}
+		state := newProgress()
 		if slices.ContainsFunc(image.missing, func(missing oci.Descriptor) bool { return missing.Digest == b.Digest }) {
 			release, err := acquireSlot(ctx, o.m.copyLimitsFor(repo).downloads)
 			if err != nil {
@@ -194,7 +196,8 @@ func (o *upstreamClient) fetchMissingBlobs(ctx context.Context, repo, name strin
 			}
 			// Not requestFetch: a client that joined that job would not lift the throttle at the fetcher.
 			_, err = o.m.fetchOnAnyNode(ctx, o.u, req, state)
-			if release(); err != nil {
+			release()
+			if err != nil {
 				return err
 			}
 		}

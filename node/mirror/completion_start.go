@@ -54,5 +54,5 @@ func (m *Mirror) recordStartedPull(repo string, image digest.Digest, event pullE
 func (m *Mirror) isBeingPulled(repo string, image cachedImage) bool {
 	_, hasLayerPull := m.startedPulls.get(startedPull{repo, image.Digest, pulledLayer})
 	_, hasConfigPull := m.startedPulls.get(startedPull{repo, image.Digest, pulledConfig})
-	return hasLayerPull || hasConfigPull && len(image.missing) == 1 && image.missing[0].Digest == image.Blobs[0].Digest
+	return hasLayerPull || (hasConfigPull && len(image.missing) == 1 && image.missing[0].Digest == image.Blobs[0].Digest)
 }

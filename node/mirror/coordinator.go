@@ -291,7 +291,8 @@ func (o *upstreamClient) lookupTag(ctx context.Context, q lookupRequest) (lookup
 	}
 	isAboutToMove := o.isAboutToMove(ctx, pendingMove{key, last.digest}, q.Have)
 	if !isAboutToMove && (last.digest != q.Have || last.at.Before(q.Confirmed)) {
-		last.digest, last.at = q.Have, q.Confirmed
+		last.digest = q.Have
+		last.at = q.Confirmed
 	}
 	return lookupResult{Digest: last.digest, Warning: staleWarning(o.u, err, last.at), Confirmed: last.at, Good: o.staleResultTTL()}, nil
 }
@@ -346,7 +347,9 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 		}
 	}
 	// A lagging tag is checked again soon: if the upstream fails, clients need the old, complete image.
-	f.Digest, f.Confirmed, f.Good = head.Digest, now, o.u.CheckAfter
+	f.Digest = head.Digest
+	f.Confirmed = now
+	f.Good = o.u.CheckAfter
 	switch lag {
 	case lagUntilCopied, lagUntilQuorum:
 		f.Good = min(f.Good, o.m.Pause)
@@ -404,7 +407,7 @@ func (o *upstreamClient) cachedFailure(ctx context.Context, key reference) error
 
 // cacheFailure caches err if it is a 404, or a failure that affects only this key. It returns err.
 func (o *upstreamClient) cacheFailure(ctx context.Context, key reference, err error) error {
-	if errors.Is(err, oci.ErrUnavailable) && !upstream.IsSilent(err) || isNarrowRefusal(err) {
+	if (errors.Is(err, oci.ErrUnavailable) && !upstream.IsSilent(err)) || isNarrowRefusal(err) {
 		o.failures.put(o.scopedKey(ctx, key), err, o.m.Pause)
 	}
 	if oci.IsManifestUnknown(err) || errors.Is(err, oci.ErrBlobUnknown) {
@@ -438,7 +441,8 @@ func (o *upstreamClient) loadManifest(ctx context.Context, q lookupRequest, d di
 		return parsed, nil, false, err
 	}
 	parsed, body, err = o.m.readManifestOrMemory(ctx, q.Repo, d)
-	if fetched = err != nil; fetched {
+	fetched = err != nil
+	if fetched {
 		parsed, body, err = o.registry.Manifest(ctx, q.Name, d.String())
 		o.recordResult(err)
 	}
@@ -504,7 +508,8 @@ func (o *upstreamClient) lookupBlob(ctx context.Context, q lookupRequest, d dige
 		}
 		f.Digest = d
 		f.Size, err = o.registry.HeadBlob(ctx, q.Name, d)
-		if o.recordResult(err); err == nil && f.Size < 0 {
+		o.recordResult(err)
+		if err == nil && f.Size < 0 {
 			err = oci.ErrUnavailable.Because("%s does not say how large the blob is", o.u.Host)
 		}
 		return f, o.cacheFailure(ctx, key, err)
@@ -518,7 +523,8 @@ func (o *upstreamClient) lookupBlob(ctx context.Context, q lookupRequest, d dige
 // storeManifest stores an upstream's manifest in the mesh. All of its blobs are marked optional, so
 // that they need not be present and get no links.
 func (m *Mirror) storeManifest(ctx context.Context, p metadata.Put) error {
-	p.Manifest.Optional, p.Manifest.Blobs = slices.Concat(p.Manifest.Blobs, p.Manifest.Optional), nil
+	p.Manifest.Optional = slices.Concat(p.Manifest.Blobs, p.Manifest.Optional)
+	p.Manifest.Blobs = nil
 	store := func() error { return nil }
 	if body := p.Body; len(body) > m.Catalog.InlineLimit() {
 		p.Body, store = nil, func() error { return m.blobs.Put(ctx, p.Manifest.Digest, p.Manifest.Size, bytes.NewReader(body)) }

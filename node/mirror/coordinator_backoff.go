@@ -31,11 +31,13 @@ func (o *upstreamClient) updateBackoff(err error, isDown, isOnlySlow bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	now := time.Now()
-	o.lastErr, o.lastResultAt = err, now
+	o.lastErr = err
+	o.lastResultAt = now
 	o.isOnlySlow = isOnlySlow && (o.isOnlySlow || now.After(o.backoffUntil))
 	switch {
 	case !isDown:
-		o.backoff, o.backoffUntil = 0, time.Time{}
+		o.backoff = 0
+		o.backoffUntil = time.Time{}
 	case now.After(o.backoffUntil):
 		o.backoff = backoff.Exponential{First: o.m.Pause, Max: maxBackoff}.Next(o.backoff)
 		o.backoffUntil = now.Add(o.backoff)

@@ -73,7 +73,8 @@ func (o *upstreamClient) lookupList(ctx context.Context, q lookupRequest) (looku
 				f.Tags = append(f.Tags, tag)
 			}
 		}
-		if o.recordResult(err); err == nil {
+		o.recordResult(err)
+		if err == nil {
 			o.lists.putSized(o.scopedKey(ctx, key), cachedList{f, time.Now()}, estimateListBytes(f), max(lastListTTL, o.u.CheckAfter))
 		} else if !isUnavailable(err) && !isRateLimited(err) { // the repository is gone or forbidden
 			o.lists.remove(o.scopedKey(ctx, key))
@@ -142,7 +143,8 @@ func readAllPages[T any](page func(metadata.Page) (metadata.List[T], error), key
 		if err != nil {
 			return nil, err
 		}
-		if all = append(all, l.Items...); !l.More || len(l.Items) == 0 {
+		all = append(all, l.Items...)
+		if !l.More || len(l.Items) == 0 {
 			return all, nil
 		}
 	}

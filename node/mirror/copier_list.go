@@ -34,7 +34,8 @@ type ListedDiff struct {
 // It first restricts c to platforms and to permanent links. An image for none of the platforms gives
 // ErrManifestUnknown.
 func (c *copier) diffListed(ctx context.Context, root digest.Digest, platforms []v1.Platform) (ListedDiff, error) {
-	c.filter.Platforms, c.isPermanent = platforms, true
+	c.filter.Platforms = platforms
+	c.isPermanent = true
 	diff, err := c.diffImage(ctx, root)
 	if errors.Is(err, errOtherPlatforms) {
 		err = oci.ErrManifestUnknown.Because("%v", err)
@@ -44,7 +45,8 @@ func (c *copier) diffListed(ctx context.Context, root digest.Digest, platforms [
 		Unlinked: diff.Unlinked, Foreign: diff.parts.Missing(oci.PartForeignLayer), HasImage: !diff.LacksImages,
 	}
 	if config, isSingle := findRootConfig(diff.parts); err == nil && isSingle && len(platforms) > 0 {
-		if listed.IsPlatformUnknown = config.State != oci.PartPresent; !listed.IsPlatformUnknown {
+		listed.IsPlatformUnknown = config.State != oci.PartPresent
+		if !listed.IsPlatformUnknown {
 			err = checkPlatform(c.mirror.readConfigPlatform(ctx, config.Descriptor), platforms)
 		}
 	}

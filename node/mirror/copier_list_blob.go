@@ -127,7 +127,7 @@ func (m *Mirror) checkSiteLimits(j *fetchJob) (*rate.Limiter, error) {
 	if j.list != nil {
 		return j.list.limiter, j.checkListAllows()
 	}
-	if m.SiteLimits == nil || j.Cause != "" && j.Cause != causeCompletion { // the site's own pins and syncs have their own
+	if m.SiteLimits == nil || (j.Cause != "" && j.Cause != causeCompletion) { // the site's own pins and syncs have their own
 		return nil, nil
 	}
 	if u := m.upstreams.Current().Lookup(j.Repo); u == nil || !u.IsCentre() {

@@ -154,7 +154,8 @@ func (s *copySession) callMetadata(ctx context.Context, op func() error) error {
 // waitForBackoff waits while the registry has asked for a pause, or has just failed to answer.
 func (s *copySession) waitForBackoff(ctx context.Context) error {
 	for {
-		left, why := time.Until(s.client.registry.Budget().Until), s.u.Host+" asks to wait"
+		left := time.Until(s.client.registry.Budget().Until)
+		why := s.u.Host + " asks to wait"
 		if err := s.client.backoffError(); left <= 0 && err != nil {
 			left, why = s.client.staleResultTTL(), SummarizeError(err)
 		}
@@ -176,7 +177,8 @@ func (s *copySession) abortIfTooManyUnanswered(err error) {
 		s.unanswered = 0
 		return
 	}
-	if s.unanswered++; s.unanswered >= maxUnansweredRequests {
+	s.unanswered++
+	if s.unanswered >= maxUnansweredRequests {
 		s.abort(err)
 	}
 }
@@ -184,7 +186,8 @@ func (s *copySession) abortIfTooManyUnanswered(err error) {
 // waitWithReason sleeps for d, during which currentWait returns why.
 func (s *copySession) waitWithReason(ctx context.Context, d time.Duration, why string) error {
 	s.mu.Lock()
-	s.waiting, s.waitReason = s.waiting+1, why
+	s.waiting++
+	s.waitReason = why
 	s.mu.Unlock()
 	defer func() {
 		s.mu.Lock()

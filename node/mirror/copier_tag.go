@@ -87,7 +87,8 @@ func (c *tagCopier) listTags(ctx context.Context, retries retryPolicy) (tags []s
 		}
 		return nil
 	})
-	if c.hasNoTagList = err != nil; c.hasNoTagList {
+	c.hasNoTagList = err != nil
+	if c.hasNoTagList {
 		tags = nil
 	}
 	c.upstreamTags = slices.Sorted(slices.Values(tags))
@@ -106,7 +107,8 @@ func (c *tagCopier) copyTag(ctx context.Context, tag string) (moved bool, err er
 	const attempts = 3
 	for range attempts {
 		movedNow, err := c.tryCopyTag(ctx, tag)
-		if moved = moved || movedNow; !errors.Is(err, errOvertaken) {
+		moved = moved || movedNow
+		if !errors.Is(err, errOvertaken) {
 			return moved, err
 		}
 	}
@@ -124,10 +126,12 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 	if err != nil {
 		return false, err
 	}
-	to, resolvedAt := from, time.Time{}
+	to := from
+	resolvedAt := time.Time{}
 	if from == "" || !c.m.Immutable(c.repo, tag) {
 		to, resolvedAt, err = c.resolveAtUpstream(ctx, tag)
-		if c.client.trackBlock(ctx, c.repo, to, err); err != nil {
+		c.client.trackBlock(ctx, c.repo, to, err)
+		if err != nil {
 			return false, err
 		}
 	}
@@ -137,7 +141,7 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 		defer c.client.moves.attempts.Delete(attempt)
 	}
 	// A tag that is named after its own image is also found as that image's attachment, while its copy runs.
-	if oci.SubjectOfTag(tag, to) != "" || isAttachmentTag(tag) && !c.rule.selectsTag(tag) {
+	if oci.SubjectOfTag(tag, to) != "" || (isAttachmentTag(tag) && !c.rule.selectsTag(tag)) {
 		_, err = c.copyImage(ctx, to)
 	} else if err = c.copyWithAttachments(ctx, to); err == nil {
 		err = c.checkPlatformsKept(ctx, from, to)
@@ -183,7 +187,8 @@ func (c *tagCopier) listLinksToMakePermanent(ctx context.Context, d digest.Diges
 		return nil, nil
 	}
 	synced := c.m.newLocalCopier(c.repo)
-	synced.filter.Platforms, synced.isPermanent = c.rule.syncPlatforms, true
+	synced.filter.Platforms = c.rule.syncPlatforms
+	synced.isPermanent = true
 	roots := []digest.Digest{d}
 	for referrer := range c.copiedReferrers.Range {
 		roots = append(roots, referrer.(digest.Digest))

@@ -55,7 +55,8 @@ func (m *Mirror) restrictBases(u *upstreamConfig, target string, request http.He
 		if owner := upstreams.Lookup(repo); owner == nil || owner.Host != u.Host {
 			return metadata.Elsewhere
 		}
-		allowed, hasForeign = append(allowed, candidates[i]), hasForeign || repo != target
+		allowed = append(allowed, candidates[i])
+		hasForeign = hasForeign || repo != target
 		return metadata.Enough
 	})
 	if err != nil || len(allowed) == 0 {

@@ -46,7 +46,7 @@ func (m *Mirror) EvictionRanks(ds []digest.Digest) ([]mesh.EvictionRank, error) 
 		switch {
 		case f.hasLiveTag:
 			ranks[i] = mesh.RankTagged
-		case f.hasDeletedTag || f.isNamed && !f.isOnline:
+		case f.hasDeletedTag || (f.isNamed && !f.isOnline):
 			ranks[i] = mesh.RankIrreplaceable
 		default:
 			ranks[i], untagged = mesh.RankUntagged, append(untagged, ds[i])

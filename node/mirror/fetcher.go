@@ -134,7 +134,7 @@ type fetchJob struct {
 // recordInterest notes who has asked for the job. For a reader of ranges, the mesh decides; see SetAwaited.
 func (j *fetchJob) recordInterest(req fetchRequest) {
 	switch {
-	case req.Cause == "" && (!req.Partial || j.Partial && !j.hasStarted.Load()):
+	case req.Cause == "" && (!req.Partial || (j.Partial && !j.hasStarted.Load())):
 		j.hasClient.Store(true)
 	case req.Cause != "" && req.Cause != causeCompletion:
 		j.isRequired.Store(true)
@@ -204,7 +204,8 @@ func (w *jobGroup) add(j *fetchJob) (remove func()) {
 // removeLocked removes a job from the group. The caller holds the lock.
 func (w *jobGroup) removeLocked(j *fetchJob) {
 	left := slices.DeleteFunc(slices.Clone(w.byDigest[j.Digest]), func(o *fetchJob) bool { return o == j })
-	if w.byDigest[j.Digest] = left; len(left) == 0 {
+	w.byDigest[j.Digest] = left
+	if len(left) == 0 {
 		delete(w.byDigest, j.Digest)
 	}
 }
@@ -267,7 +268,7 @@ func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetc
 	isUnknown, hasOldFetcher := false, false
 	err = m.tryNodes(ctx, u, func() []string { return m.rankFetchers(u, req.Digest) }, func(id string) (isFinal bool, err error) {
 		// A Hold request reports no progress, so any failed node may have a part of the blob.
-		req.Resume = state.hasStarted.Load() || req.Hold && failures > 0
+		req.Resume = state.hasStarted.Load() || (req.Hold && failures > 0)
 		err = m.fetchOnNode(ctx, id, req, state.markStarted)
 		isUnknown = errors.Is(err, oci.ErrBlobUnknown) && !state.hasStarted.Load()
 		hasOldFetcher = hasOldFetcher || errors.Is(err, errNoVerifyPath)
@@ -277,7 +278,7 @@ func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetc
 		if isNodeVerdict(err) {
 			verdicts++
 		}
-		return isUnknown || isAbandoned(err) && state.hasStarted.Load(), err
+		return isUnknown || (isAbandoned(err) && state.hasStarted.Load()), err
 	})
 	if err != nil && hasOldFetcher && verdicts == 0 {
 		err = errFetchersTooOld
@@ -417,7 +418,8 @@ func (m *Mirror) openUpstreamBlob(ctx context.Context, j *fetchJob, off int64, d
 	if j.isOnlyForList() && !j.list.limits.PrefersDeltas && m.areBasesTooSmall(ctx, j, offer) {
 		offer = nil
 	}
-	stats, cause := m.statsFor(u.Host), j.statsCause()
+	stats := m.statsFor(u.Host)
+	cause := j.statsCause()
 	var size int64
 	var header http.Header
 	body, err := o.openUnlessSilent(upstream.WithRateLimitRetries(ctx, rateLimitWindow), func(ctx context.Context) (body io.ReadCloser, err error) {

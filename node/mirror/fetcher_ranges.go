@@ -37,7 +37,8 @@ func (m *Mirror) fetchRange(ctx context.Context, d digest.Digest, r oci.ByteRang
 	if err != nil {
 		return nil, err
 	}
-	stats, cause := m.statsFor(o.u.Host), j.statsCause()
+	stats := m.statsFor(o.u.Host)
+	cause := j.statsCause()
 	if isAwaited {
 		cause = CausePull
 	}

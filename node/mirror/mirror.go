@@ -209,7 +209,8 @@ type reference struct{ repo, name string }
 func New(cfg Config) *Mirror {
 	m := &Mirror{Config: cfg, backgroundLimiter: newBackgroundLimiter(cfg.Rate)}
 	m.Pause, m.Withdrawn = cmp.Or(m.Pause, defaultBackoff), cmp.Or(m.Withdrawn, defaultGracePeriod)
-	m.Loose, m.untaggedBlobs.maxEntries = cmp.Or(m.Loose, defaultMaxUntagged), maxUntaggedBlobs
+	m.Loose = cmp.Or(m.Loose, defaultMaxUntagged)
+	m.untaggedBlobs.maxEntries = maxUntaggedBlobs
 	m.Failover = cmp.Or(m.Failover, defaultFailover)
 	m.openSettings()
 	m.privateRepos, m.deletedTags = newMarkSet("upstream-private/", "private repositories"), newMarkSet("upstream-deleted/", "deleted tags")
@@ -253,7 +254,8 @@ func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (
 	default:
 		f, err = m.askForManifest(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: ref.String()})
 		if isUnavailable(err) && m.canServeManifest(repo, ref.Digest) {
-			f, err = lookupResult{Digest: ref.Digest}, nil
+			f = lookupResult{Digest: ref.Digest}
+			err = nil
 		}
 	}
 	if err != nil {
@@ -291,7 +293,7 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 		return last.lookupResult, nil
 	}
 	stored, err := m.Catalog.Manifest(ctx, q.Repo, oci.Reference{Tag: q.Reference})
-	if !u.IsOnline() || err == nil && (isListed || m.Immutable(q.Repo, q.Reference)) {
+	if !u.IsOnline() || (err == nil && (isListed || m.Immutable(q.Repo, q.Reference))) {
 		return lookupResult{Digest: stored.Digest}, err
 	}
 	q.IsCutOff = stored.Degraded || isUnavailable(err)
@@ -309,7 +311,8 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 		q.Have, q.Confirmed = last.Digest, last.Confirmed // the tag was passed through
 	}
 	if q.Have != "" && errors.Is(err, oci.ErrUnavailable) {
-		f, err = lookupResult{Digest: q.Have, Warning: staleWarning(u, err, q.Confirmed), Confirmed: q.Confirmed, Good: m.Pause}, nil
+		f = lookupResult{Digest: q.Have, Warning: staleWarning(u, err, q.Confirmed), Confirmed: q.Confirmed, Good: m.Pause}
+		err = nil
 	}
 	if err != nil {
 		return lookupResult{Digest: f.Digest}, err // a digest shows that the upstream has the tag
@@ -321,7 +324,8 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 		return f, nil // the cached answer would outlive the tag's removal
 	}
 	cached := f
-	cached.Fetched, cached.Manifest = false, nil
+	cached.Fetched = false
+	cached.Manifest = nil
 	m.tagCache.put(key, cachedTag{cached, time.Now().Add(f.Good)}, confirmationTTL)
 	return f, nil
 }
@@ -450,7 +454,9 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 		return nil, 0, err
 	}
 	var j *fetchJob
-	req, wasReadable, fetched := fetchRequest{Repo: repo, Name: name, Digest: d}, false, false
+	req := fetchRequest{Repo: repo, Name: name, Digest: d}
+	wasReadable := false
+	fetched := false
 	if u.IsOnline() && !m.Held(d) {
 		if err = oci.CheckPassed(ctx, m.Catalog.Cluster().ID); err == nil {
 			req.Size, req.Loose = m.expectedBlobSize(ctx, repo, d)
@@ -460,7 +466,8 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 			}
 			awaitAnnouncement := m.announcePull(ctx, u, req)
 			j, err = m.requestFetch(ctx, u, req)
-			if wasReadable, fetched = err == nil, j.hasStarted.Load(); wasReadable {
+			wasReadable, fetched = err == nil, j.hasStarted.Load()
+			if wasReadable {
 				m.lastFetches.put(d, req, servedManifestTTL)
 			}
 			if wasReadable && fetched {
@@ -533,13 +540,15 @@ func (m *Mirror) Mirrored(ds []digest.Digest) (only, again []bool, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	only, again = make([]bool, len(ds)), make([]bool, len(ds))
+	only = make([]bool, len(ds))
+	again = make([]bool, len(ds))
 	err = m.Catalog.Homes(ds, func(i int, repo, _ string) metadata.Look {
 		u := all.Lookup(repo)
-		if only[i] = u != nil; !only[i] {
+		only[i] = u != nil
+		if !only[i] {
 			return metadata.Enough
 		}
-		again[i] = again[i] || u.IsOnline() && u.Allows(u.RemoteName(repo))
+		again[i] = again[i] || (u.IsOnline() && u.Allows(u.RemoteName(repo)))
 		return metadata.Elsewhere
 	})
 	return only, again, err

@@ -112,7 +112,7 @@ func (o *upstreamClient) addManifestToResult(ctx context.Context, q lookupReques
 	switch {
 	case isUnstored && !q.AcceptsManifest:
 		return lookupResult{}, oci.ErrUnavailable.Because("the mesh cannot store the manifest now")
-	case isUnstored || q.IsCutOff && f.Digest != q.Have:
+	case isUnstored || (q.IsCutOff && f.Digest != q.Have):
 		parsed, body, err := o.m.readManifestOrMemory(ctx, q.Repo, f.Digest)
 		if err != nil {
 			return lookupResult{}, oci.ErrUnavailable.Because("the coordinator cannot read the manifest").Wrap(err)
@@ -162,8 +162,10 @@ func (o *upstreamClient) storePassedThrough(ctx context.Context, q lookupRequest
 	if err := o.m.Catalog.Sync(ctx); err != nil {
 		return err
 	}
-	key, d := reference{q.Repo, q.Reference}, digest.Digest(q.Reference)
-	from, isTag := digest.Digest(""), d.Validate() != nil
+	key := reference{q.Repo, q.Reference}
+	d := digest.Digest(q.Reference)
+	from := digest.Digest("")
+	isTag := d.Validate() != nil
 	if isTag {
 		var err error
 		if from, err = o.m.storedTagDigest(ctx, key); err != nil { // before the upstream's answer, as moveTag requires
@@ -206,7 +208,7 @@ func (m *Mirror) mustStream(u *upstreamConfig, j *fetchJob, openErr error) bool 
 	}
 	select {
 	case <-j.done:
-		return errors.Is(j.err, oci.ErrDiskFull) || j.err == nil && errors.Is(openErr, oci.ErrBlobUnknown)
+		return errors.Is(j.err, oci.ErrDiskFull) || (j.err == nil && errors.Is(openErr, oci.ErrBlobUnknown))
 	default:
 		return false
 	}

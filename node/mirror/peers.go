@@ -120,15 +120,16 @@ func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q lookup
 		return lookupResult{}, err
 	}
 	var result lookupResult
-	began, isAnswered := time.Now(), false
+	began := time.Now()
+	isAnswered := false
 	err := m.tryNodes(ctx, u, func() []string { return m.rankCoordinatorsByHealth(u) }, func(id string) (isFinal bool, err error) {
 		f, err := m.lookupOnNode(ctx, id, q)
 		switch {
 		case errors.Is(err, errNoEgress):
 		case f.Silent > 0:
 			m.unhealthyNodes.put(reference{u.Folder, id}, struct{}{}, max(f.Silent, noEgressTTL))
-			isFinal = err == nil || q.Have != "" || q.Cause == "" && time.Since(began) >= m.Failover ||
-				q.IsAttachment && (f.Digest != "" || time.Since(began) >= staleTimeout)
+			isFinal = err == nil || q.Have != "" || (q.Cause == "" && time.Since(began) >= m.Failover) ||
+				(q.IsAttachment && (f.Digest != "" || time.Since(began) >= staleTimeout))
 		case err == nil || isNodeVerdict(err):
 			isFinal, isAnswered = true, true
 		case ctx.Err() == nil:
@@ -223,7 +224,7 @@ func (m *Mirror) lookupLocally(ctx context.Context, q lookupRequest) (lookupResu
 	f, err := o.lookupUnlessSilent(ctx, q)
 	f.IsDenied, f.IsNoMesh = errors.Is(err, oci.ErrDenied), !o.registry.MayBeMesh()
 	err = m.exposeDenialIfRepoUnknown(ctx, q, err)
-	if f.Warning != "" && o.slowOrBackoffError() != nil || errors.Is(err, oci.ErrUnavailable) && o.backoffError() != nil {
+	if (f.Warning != "" && o.slowOrBackoffError() != nil) || (errors.Is(err, oci.ErrUnavailable) && o.backoffError() != nil) {
 		f.Silent = o.staleResultTTL()
 	}
 	return f, err
@@ -431,7 +432,8 @@ func streamProgress(w http.ResponseWriter, r *http.Request, j *fetchJob) {
 			return
 		case <-readable:
 			readable = nil
-			if line = lineHeartbeat; j.hasStarted.Load() { // otherwise the job has ended, which the next line reports
+			line = lineHeartbeat
+			if j.hasStarted.Load() { // otherwise the job has ended, which the next line reports
 				line = lineStarted
 			}
 		case <-tick.C:

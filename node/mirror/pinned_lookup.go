@@ -119,7 +119,8 @@ func (m *Mirror) lookupForPin(ctx context.Context, q lookupRequest) (lookupResul
 	if err != nil {
 		return lookupResult{}, err
 	}
-	q.Name, q.Cause = name, CauseKeep
+	q.Name = name
+	q.Cause = CauseKeep
 	f, err := m.askCoordinator(ctx, u, q)
 	switch {
 	case err != nil && f.IsDenied:
@@ -166,8 +167,9 @@ func (m *Mirror) listMatchingUpstreamRepos(ctx context.Context, q lookupRequest)
 	// A mesh's mirrored names begin with a host, which has a dot, or an underscore before its port. A
 	// pattern that begins with a wildcard names no host, and asks only for what that mesh has.
 	first, _, _ := strings.Cut(u.RemoteName(q.Repo), "/")
-	if isCachedOnly || !isKnown && strings.ContainsAny(first, "._") || strings.Contains(first, "*") && o.registry.IsMesh(ctx) {
-		f.Warning, f.IsPartial = cachedOnlyReason(u), isCachedOnly
+	if isCachedOnly || (!isKnown && strings.ContainsAny(first, "._")) || (strings.Contains(first, "*") && o.registry.IsMesh(ctx)) {
+		f.Warning = cachedOnlyReason(u)
+		f.IsPartial = isCachedOnly
 	}
 	return f, nil
 }
@@ -175,7 +177,7 @@ func (m *Mirror) listMatchingUpstreamRepos(ctx context.Context, q lookupRequest)
 // checkPullBudget returns an error if q would download a manifest for a pin from the part of the
 // registry's pull limit that is reserved for clients.
 func (o *upstreamClient) checkPullBudget(ctx context.Context, q lookupRequest) error {
-	if kind := q.kind(); q.Cause != CauseKeep || kind != kindTag && kind != kindManifest || q.Have != "" || !o.isPullBudgetReserved() {
+	if kind := q.kind(); q.Cause != CauseKeep || (kind != kindTag && kind != kindManifest) || q.Have != "" || !o.isPullBudgetReserved() {
 		return nil
 	}
 	if isTag := !strings.Contains(q.Reference, ":"); isTag { // a stored tag costs only a HEAD, unless it has moved
@@ -225,5 +227,5 @@ func (p *syncPlan) coversPlatforms(platforms []v1.Platform) bool {
 	isLeftOut := func(needed v1.Platform) bool {
 		return !slices.ContainsFunc(p.platforms, func(copied v1.Platform) bool { return oci.PlatformFits(copied, &needed) })
 	}
-	return len(p.platforms) == 0 || len(platforms) > 0 && !slices.ContainsFunc(platforms, isLeftOut)
+	return len(p.platforms) == 0 || (len(platforms) > 0 && !slices.ContainsFunc(platforms, isLeftOut))
 }

@@ -52,7 +52,7 @@ const confirmedBlobTTL = time.Hour
 // did not download.
 func (m *Mirror) authorizeBlob(ctx context.Context, u *upstreamConfig, req fetchRequest, isStored bool) error {
 	need, err := m.requiredProof(u, req.Repo, req.Digest)
-	if err != nil || need == proofNone || !isStored && (need == proofDownload || need == proofUnclaimed) {
+	if err != nil || need == proofNone || (!isStored && (need == proofDownload || need == proofUnclaimed)) {
 		return err
 	}
 	if need == proofHead && m.isHeadWaived(req) {
@@ -165,7 +165,7 @@ func (m *Mirror) requiredProof(u *upstreamConfig, repo string, d digest.Digest) 
 	restricted := slices.DeleteFunc(slices.Concat(naming, recorded), func(other string) bool { return other == repo || m.isPublic(other) })
 	// A link in a sibling shows nothing: the blob may have been pushed while the upstream was offline.
 	isFromUpstream := slices.ContainsFunc(recorded, isSibling) ||
-		len(linking) == 0 && !slices.ContainsFunc(restricted, func(other string) bool { return !isSibling(other) })
+		(len(linking) == 0 && !slices.ContainsFunc(restricted, func(other string) bool { return !isSibling(other) }))
 	_, isConfirmed := m.confirmedBlobs.get(reference{repo, d.String()})
 	switch {
 	case len(naming)+len(linking) == 0 && !isConfirmed:
@@ -176,7 +176,7 @@ func (m *Mirror) requiredProof(u *upstreamConfig, repo string, d digest.Digest) 
 		return proofNone, nil
 	case !isFromUpstream || !slices.Contains(naming, repo):
 		return proofBytes, nil
-	case isConfirmed || !u.IsOnline() || !hasAccount(u) && u.ClientCert == "":
+	case isConfirmed || !u.IsOnline() || (!hasAccount(u) && u.ClientCert == ""):
 		return proofNone, nil
 	}
 	return proofHead, nil

@@ -65,7 +65,8 @@ func (m *Mirror) pollRecorders(ctx context.Context, u *upstreamConfig, d digest.
 // pollRecorder copies the provenance record of d from the node id. It waits at most pollTimeout, or not at
 // all if that node was recently slow; the request continues in the background.
 func (m *Mirror) pollRecorder(ctx context.Context, id string, d digest.Digest) error {
-	key, timeout := reference{id, d.String()}, pollTimeout
+	key := reference{id, d.String()}
+	timeout := pollTimeout
 	if _, isSlow := m.polls.slowNodes.get(id); isSlow {
 		timeout = 0
 	}

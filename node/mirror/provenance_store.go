@@ -152,7 +152,7 @@ func (s *provenanceStore) prune(ctx context.Context, minAge time.Duration, isInU
 			continue
 		}
 		d := digest.Digest(strings.Replace(file.Name(), "-", ":", 1))
-		if isRecord := d.Validate() == nil; isRecord && isInUse(d) || !isRecord && time.Since(info.ModTime()) < time.Minute {
+		if isRecord := d.Validate() == nil; (isRecord && isInUse(d)) || (!isRecord && time.Since(info.ModTime()) < time.Minute) {
 			continue // a young temporary file belongs to a running flush
 		}
 		if err := os.Remove(filepath.Join(s.dir, file.Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -23,7 +23,8 @@ func (m *Mirror) verifyOnAnyNode(ctx context.Context, u *upstreamConfig, req fet
 	if req.isForClient() {
 		jobs = &m.clientProofs
 	}
-	req.Hold, req.verifyOnly = false, true
+	req.Hold = false
+	req.verifyOnly = true
 	return jobs.startOrJoin(ctx, m, req, func(ctx context.Context, _ *fetchJob) error {
 		_, err := m.fetchOnAnyNode(ctx, u, req, newProgress())
 		if err == nil {
@@ -43,7 +44,8 @@ func (m *Mirror) verifyBlob(ctx context.Context, j *fetchJob) error {
 	verifier := j.Digest.Verifier()
 	for offset := int64(0); ; {
 		n, size, err := m.copyFromUpstream(ctx, verifier, j, offset)
-		if offset += n; err != nil && n == 0 {
+		offset += n
+		if err != nil && n == 0 {
 			return err
 		}
 		if offset >= size || n == 0 {

@@ -182,7 +182,8 @@ func (r release) unlinkUnrequired(ctx context.Context, g *repoGraph, candidates 
 			}
 			version = now
 		}
-		if isDeferred = isDeferred || keptForMoves[blob]; !unrequired[blob] || keptForMoves[blob] {
+		isDeferred = isDeferred || keptForMoves[blob]
+		if !unrequired[blob] || keptForMoves[blob] {
 			continue
 		}
 		if err := r.m.links.ReleaseLink(ctx, r.repo, blob); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {

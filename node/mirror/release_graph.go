@@ -145,7 +145,8 @@ func (g *repoGraph) unrequiredBlobs(ctx context.Context, candidates digestSet, i
 				continue
 			}
 			c := g.m.newLocalCopier(g.repo)
-			c.filter.Platforms, c.isPermanent = s.platforms, true
+			c.filter.Platforms = s.platforms
+			c.isPermanent = true
 			diff, err := c.diffImage(ctx, d)
 			if err != nil && !errors.Is(err, errOtherPlatforms) {
 				return nil, err

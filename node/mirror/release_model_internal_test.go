@@ -121,7 +121,8 @@ func (k *keepModel) compareRelease(m *Mirror, repo string, all []digest.Digest) 
 	gone := k.listUnneeded(repo, all, nil)
 	for _, d := range all {
 		stored, err := k.catalog.ManifestHere(repo, d)
-		if k.must(err); stored.MediaType == oci.TypeImage && released[configOf(d)] != gone[d] {
+		k.must(err)
+		if stored.MediaType == oci.TypeImage && released[configOf(d)] != gone[d] {
 			k.Errorf("%s@%s: released: %t, but the graph deletes it: %t", repo, d, !gone[d], gone[d])
 		}
 	}

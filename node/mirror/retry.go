@@ -35,7 +35,7 @@ func (p retryPolicy) do(ctx context.Context, op func() error) error {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
 		case p.isFree != nil && p.isFree(err):
-		case attempt == p.attempts || p.isRetryable != nil && !p.isRetryable(err):
+		case attempt == p.attempts || (p.isRetryable != nil && !p.isRetryable(err)):
 			return err
 		default:
 			attempt++
@@ -64,7 +64,8 @@ func (m *Mirror) retryAndLog(ctx context.Context, message string, op func() erro
 	attempt := 0
 	_ = retryPolicy{attempts: longRetryAttempts, firstDelay: m.Pause}.do(ctx, func() error { // the error is logged
 		err := op()
-		if attempt++; err != nil && ctx.Err() == nil {
+		attempt++
+		if err != nil && ctx.Err() == nil {
 			m.Log.With(attrs...).Info(message, "error", err, "retrying", attempt < longRetryAttempts)
 		}
 		return err

@@ -41,7 +41,8 @@ func (r refusal) withResult(err error, now time.Time, gap time.Duration) refusal
 	case !isAccountRefusal(err):
 		r.last = time.Time{}
 	case r.last.IsZero():
-		r.count, r.last = r.count+1, now
+		r.count++
+		r.last = now
 	case now.Sub(r.last) >= gap:
 		r.count, r.duration, r.last = r.count+1, r.duration+now.Sub(r.last), now
 	}
@@ -102,13 +103,16 @@ func (m *Mirror) checkNotRevoked(ctx context.Context, u *upstreamConfig, q looku
 		f, err := m.askCoordinator(ctx, u, q)
 		switch {
 		case errors.Is(err, oci.ErrDenied):
-			state.err, state.refusedFor = err, m.Withdrawn
+			state.err = err
+			state.refusedFor = m.Withdrawn
 		case err != nil:
 			return // other errors say nothing about the account
 		case f.Denied.IsZero():
-			state.err, state.refusedFor = nil, 0
+			state.err = nil
+			state.refusedFor = 0
 		default:
-			state.err, state.refusedFor = nil, f.RefusedFor
+			state.err = nil
+			state.refusedFor = f.RefusedFor
 		}
 		schedule()
 	})
@@ -149,7 +153,8 @@ func (o *upstreamClient) lookupAccess(ctx context.Context, q lookupRequest) (loo
 	}
 	f := lookupResult{Digest: q.Have}
 	if r, isRefused := o.refusals.get(q.Repo); isRefused {
-		f.Denied, f.RefusedFor = time.Now().Add(-r.duration), r.duration
+		f.Denied = time.Now().Add(-r.duration)
+		f.RefusedFor = r.duration
 	}
 	return f, nil
 }

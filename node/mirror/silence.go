@@ -66,7 +66,9 @@ func pingOnNewConnection(cfg upstream.Config) func(context.Context) error {
 func (d *silenceDetector) recordAnswer() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.answeredAt, d.failure, d.isTimeout = time.Now(), nil, false
+	d.answeredAt = time.Now()
+	d.failure = nil
+	d.isTimeout = false
 }
 
 // checkAnswering returns the failure of the last probe if that was a timeout.
@@ -85,10 +87,14 @@ func (d *silenceDetector) recordProbe(began time.Time, err error) (isDown bool) 
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !upstream.IsSilent(err) || d.answeredAt.After(began) {
-		d.probedAt, d.failure, d.isTimeout = time.Now(), nil, false
+		d.probedAt = time.Now()
+		d.failure = nil
+		d.isTimeout = false
 		return false
 	}
-	if d.failure, d.isTimeout = err, time.Since(began) >= staleTimeout; d.isTimeout {
+	d.failure = err
+	d.isTimeout = time.Since(began) >= staleTimeout
+	if d.isTimeout {
 		for cancel := range d.waiters {
 			(*cancel)(err)
 		}
@@ -129,7 +135,8 @@ func (o *upstreamClient) openUnlessSilent(ctx context.Context, open func(context
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := o.watchForSilence(cancel)
 	body, err := open(ctx)
-	if stop(); err != nil {
+	stop()
+	if err != nil {
 		err = preferSilence(ctx, err)
 		cancel(nil)
 		return nil, err
@@ -175,7 +182,8 @@ func (o *upstreamClient) startProbing(asksPeers bool) {
 func (o *upstreamClient) probeUntilAnswered(ctx context.Context, asksPeers bool) {
 	delays := backoff.Exponential{First: o.m.Pause, Max: maxProbePauses * o.m.Pause}
 	for delay := delays.First; ; delay, asksPeers = delays.Next(delay), false {
-		began, wasSilent := time.Now(), o.silence.checkAnswering() != nil
+		began := time.Now()
+		wasSilent := o.silence.checkAnswering() != nil
 		err := o.probe(ctx, asksPeers)
 		if ctx.Err() != nil {
 			return

@@ -101,7 +101,8 @@ func (t *upstreamStats) countReceived(cause string, n int64, isFirst bool) {
 	}
 	t.count.Received[cause] += n
 	if day := time.Now().UTC().Format(time.DateOnly); day != t.day {
-		t.day, t.bytesToday = day, 0
+		t.day = day
+		t.bytesToday = 0
 	}
 	t.bytesToday += n
 }
@@ -158,12 +159,15 @@ func (o *upstreamClient) statusReport() (r upstreamReport) {
 	budget := o.registry.Budget()
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	r.At, r.Reachable = o.lastResultAt, !errors.Is(o.lastErr, oci.ErrUnavailable) && !upstream.IsRefusedLogin(o.lastErr)
+	r.At = o.lastResultAt
+	r.Reachable = !errors.Is(o.lastErr, oci.ErrUnavailable) && !upstream.IsRefusedLogin(o.lastErr)
 	var known *oci.Error
 	switch {
 	case o.lastResultAt.IsZero():
 	case r.Reachable && o.isLoginRefused():
-		r.Answer, r.Reachable, r.IsLoginRefused = o.u.Host+" refuses the password; public images are fetched without it", false, true
+		r.Answer = o.u.Host + " refuses the password; public images are fetched without it"
+		r.Reachable = false
+		r.IsLoginRefused = true
 	case o.lastErr == nil:
 		r.Answer = "ok"
 	case errors.As(o.lastErr, &known):
@@ -185,7 +189,8 @@ func (o *upstreamClient) recordBackgroundResult(err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if now := time.Now(); now.After(o.backoffUntil) { // during a back-off, lastErr is its cause
-		o.lastErr, o.lastResultAt = err, now
+		o.lastErr = err
+		o.lastResultAt = now
 	}
 }
 
@@ -226,8 +231,11 @@ func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []a
 		for _, reports := range nodeReports {
 			r := reports[u.Folder]
 			s.BytesToday += r.Today
-			if r.IsLoginRefused || !isLoginRefused && r.At.After(s.At) {
-				s.At, s.Answer, s.Reachable, isLoginRefused = r.At, r.Answer, r.Reachable, r.IsLoginRefused
+			if r.IsLoginRefused || (!isLoginRefused && r.At.After(s.At)) {
+				s.At = r.At
+				s.Answer = r.Answer
+				s.Reachable = r.Reachable
+				isLoginRefused = r.IsLoginRefused
 			}
 			if r.PullsLeft != nil && (s.PullsLeft == nil || *r.PullsLeft < *s.PullsLeft) {
 				s.PullsLeft = r.PullsLeft
@@ -237,9 +245,11 @@ func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []a
 		switch i := slices.IndexFunc(nodes, isCoordinator); {
 		case !u.IsOnline():
 		case s.Coordinator == "":
-			s.Reachable, s.Answer = false, "no node that is up may contact it: check its zones, and --outside of the nodes"
+			s.Reachable = false
+			s.Answer = "no node that is up may contact it: check its zones, and --outside of the nodes"
 		case s.At.IsZero() && i >= 0 && nodeReports[i] == nil:
-			s.Reachable, s.Answer = false, "unknown, because the node that asks it does not respond"
+			s.Reachable = false
+			s.Answer = "unknown, because the node that asks it does not respond"
 		}
 		list = append(list, s)
 	}

@@ -56,7 +56,7 @@ func compileTagFilter(s admin.Sync) (f tagFilter, err error) {
 // depend on the repository's other tags, which selectTags applies. Attachment tags pass like others, because
 // an upstream's list does not tell whether their images are in the same repository.
 func (f tagFilter) matches(tag string) bool {
-	if !f.included.MatchesTag(tag) || f.excluded != nil && f.excluded.MatchesTag(tag) {
+	if !f.included.MatchesTag(tag) || (f.excluded != nil && f.excluded.MatchesTag(tag)) {
 		return false
 	}
 	if !f.mustBeVersion(tag) {
@@ -110,7 +110,8 @@ func (f tagFilter) selectTags(tags []string) []string {
 		}
 	}
 	slices.SortFunc(versions, (*semver.Version).Compare)
-	if versions = slices.CompactFunc(versions, (*semver.Version).Equal); f.newest == 0 || len(versions) <= f.newest {
+	versions = slices.CompactFunc(versions, (*semver.Version).Equal)
+	if f.newest == 0 || len(versions) <= f.newest {
 		return selected
 	}
 	oldest := versions[len(versions)-f.newest]

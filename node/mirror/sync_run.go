@@ -121,7 +121,8 @@ func (r *syncRun) liveStatus() api.SyncStatus {
 	s.Failures = slices.Clone(s.Failures)
 	s.State = api.SyncRunning
 	if isWaiting {
-		s.State, s.Why = api.SyncWaiting, why
+		s.State = api.SyncWaiting
+		s.Why = why
 	}
 	return s
 }
@@ -129,7 +130,10 @@ func (r *syncRun) liveStatus() api.SyncStatus {
 // finalOutcome returns the outcome to store. runErr is the result of execute.
 func (r *syncRun) finalOutcome(runErr error) syncOutcome {
 	s := r.liveStatus()
-	s.State, s.Why, s.Ended, s.Succeeded = api.SyncCurrent, "", time.Now(), r.plan.last.Succeeded
+	s.State = api.SyncCurrent
+	s.Why = ""
+	s.Ended = time.Now()
+	s.Succeeded = r.plan.last.Succeeded
 	failed := 0
 	s.Failures = slices.DeleteFunc(s.Failures, func(f api.SyncFailure) bool {
 		if !f.Skipped {
@@ -151,7 +155,7 @@ func (r *syncRun) finalOutcome(runErr error) syncOutcome {
 	r.statusMu.Lock()
 	defer r.statusMu.Unlock()
 	o := syncOutcome{Of: r.plan.revision, UpstreamRevision: r.u.Revision, SyncStatus: s, Early: runErr != nil || r.retrySoon, Losses: r.plan.last.Losses}
-	o.IsProven = !o.Early || r.plan.last.Of == r.plan.revision && r.plan.last.IsProven
+	o.IsProven = !o.Early || (r.plan.last.Of == r.plan.revision && r.plan.last.IsProven)
 	return o
 }
 
@@ -167,7 +171,7 @@ func (r *syncRun) recordFailure(repo, tag string, err error) {
 		r.status.Skipped++
 	}
 	// Each kind has its own limit, so that many old tags cannot hide a failure that has a remedy.
-	if failure.Skipped && r.status.Skipped <= maxListedSkipped || !failure.Skipped && r.status.Failed-r.status.Skipped <= maxLiveFailures {
+	if (failure.Skipped && r.status.Skipped <= maxListedSkipped) || (!failure.Skipped && r.status.Failed-r.status.Skipped <= maxLiveFailures) {
 		r.status.Failures = append(r.status.Failures, failure)
 	}
 }
@@ -178,7 +182,8 @@ func (r *syncRun) execute(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	r.statusMu.Lock()
-	if r.cancel = cancel; r.endCause != nil {
+	r.cancel = cancel
+	if r.endCause != nil {
 		cancel(r.endCause)
 	}
 	r.statusMu.Unlock()
@@ -198,7 +203,8 @@ func (r *syncRun) execute(ctx context.Context) error {
 		if err != nil && ctx.Err() == nil {
 			r.recordFailure(c.repo, "", err)
 		}
-		if unlisted++; !isUnavailable(err) {
+		unlisted++
+		if !isUnavailable(err) {
 			unlisted = 0
 		} else if unlisted >= maxUnansweredRequests {
 			cancel(err)
@@ -356,9 +362,11 @@ func (r *syncRun) startRepositoryCopy(ctx context.Context, c *repoCopier, worker
 func (r *syncRun) findTags(ctx context.Context, c *repoCopier) ([]string, error) {
 	named := slices.DeleteFunc(slices.Clone(r.plan.Tags), func(pattern string) bool { return oci.CheckTag(pattern) != nil })
 	needsList := len(named) == 0 || len(named) < len(r.plan.Tags)
-	listCtx, retries := ctx, upstreamRetries()
+	listCtx := ctx
+	retries := upstreamRetries()
 	if !needsList { // the list only saves requests for signatures, which is not worth a wait
-		listCtx, retries = upstream.WithRateLimitRetries(ctx, 0), retryPolicy{attempts: 1}
+		listCtx = upstream.WithRateLimitRetries(ctx, 0)
+		retries = retryPolicy{attempts: 1}
 	}
 	tags, listErr := c.listTags(listCtx, retries)
 	isUnknown := errors.Is(listErr, oci.ErrNameUnknown)
@@ -378,7 +386,8 @@ func (r *syncRun) findTags(ctx context.Context, c *repoCopier) ([]string, error)
 			return nil, cmp.Or(err, context.Cause(ctx))
 		default: // the copy reports any other failure, with the tag
 			i, _ := slices.BinarySearch(c.upstreamTags, tag)
-			tags, c.upstreamTags = append(tags, tag), slices.Insert(c.upstreamTags, i, tag)
+			tags = append(tags, tag)
+			c.upstreamTags = slices.Insert(c.upstreamTags, i, tag)
 		}
 	}
 	switch {
@@ -426,7 +435,8 @@ func (r *syncRun) pruneRemovedTags(ctx context.Context, c *repoCopier) error {
 			return err
 		}
 		for _, tag := range page.Items {
-			if last = tag; c.upstreamHasTag(tag) || !r.plan.copiesTag(tag) {
+			last = tag
+			if c.upstreamHasTag(tag) || !r.plan.copiesTag(tag) {
 				continue
 			}
 			isAbsent := sync.OnceValue(func() bool { return errors.Is(r.headManifest(ctx, c.upstreamRepo, tag), oci.ErrManifestUnknown) })
@@ -434,7 +444,7 @@ func (r *syncRun) pruneRemovedTags(ctx context.Context, c *repoCopier) error {
 				continue
 			}
 			r.updateStatus(func(s *api.SyncStatus) { s.Removed++ })
-			if !r.plan.Prune || len(c.upstreamTags) == 0 || r.m.Immutable(c.repo, tag) || r.m.IsRunning != nil && r.m.IsRunning(c.repo, tag) || !isAbsent() {
+			if !r.plan.Prune || len(c.upstreamTags) == 0 || r.m.Immutable(c.repo, tag) || (r.m.IsRunning != nil && r.m.IsRunning(c.repo, tag)) || !isAbsent() {
 				continue
 			}
 			if err := r.catchUpAndStopIfChanged(ctx); err != nil {

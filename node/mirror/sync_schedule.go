@@ -72,7 +72,7 @@ func (m *Mirror) StartSyncs(ctx context.Context) {
 	runs := m.syncs.snapshotRuns()
 	hasWork := len(runs) > 0
 	for _, p := range plans {
-		hasWork = hasWork || p.isDue() && p.hours.contains(time.Now())
+		hasWork = hasWork || (p.isDue() && p.hours.contains(time.Now()))
 	}
 	if err == nil && !hasWork {
 		return
@@ -153,7 +153,8 @@ func (m *Mirror) startSyncRun(ctx context.Context, p *syncPlan, u *upstreamConfi
 	if err != nil {
 		return err
 	}
-	s, r := &m.syncs, newSyncRun(p, u, client)
+	s := &m.syncs
+	r := newSyncRun(p, u, client)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old := s.runs[p.key]
@@ -231,7 +232,8 @@ func (m *Mirror) storeOutcome(ctx context.Context, r *syncRun, runErr error) (is
 		}
 		for _, row := range stored {
 			if row.ID == r.plan.key && row.Value.Losses != o.Losses {
-				o.Losses, o.IsOvertaken = row.Value.Losses, true
+				o.Losses = row.Value.Losses
+				o.IsOvertaken = true
 				o.markLoss()
 			}
 		}
@@ -374,11 +376,15 @@ func (m *Mirror) SyncStatus(ctx context.Context) (status api.SyncsStatus, err er
 		s := p.storedStatus(now)
 		s.Next = p.hours.nextOpenTime(p.nextRunTime())
 		if live, isRunning := running[p.key]; isRunning {
-			live.Succeeded, live.Added, live.Overdue = s.Succeeded, s.Added, s.Overdue
+			live.Succeeded = s.Succeeded
+			live.Added = s.Added
+			live.Overdue = s.Overdue
 			s = live
 		} else if p.isDue() && !p.hours.contains(now) {
-			if s.Next = p.hours.nextOpenTime(now); s.State == api.SyncDue {
-				s.State, s.Why = api.SyncWaiting, "its hours are "+p.Hours+" UTC"
+			s.Next = p.hours.nextOpenTime(now)
+			if s.State == api.SyncDue {
+				s.State = api.SyncWaiting
+				s.Why = "its hours are " + p.Hours + " UTC"
 			}
 		} else if p.isDue() {
 			s.State, s.Why = api.SyncDue, m.whySyncCannotStart(p)

@@ -69,9 +69,11 @@ type syncOutcome struct {
 // markLoss withdraws what o says about the sync's images.
 func (o *syncOutcome) markLoss() {
 	if o.State == api.SyncCurrent {
-		o.State, o.Why = api.SyncBehind, "something in its repositories has been lost or deleted since its last run"
+		o.State = api.SyncBehind
+		o.Why = "something in its repositories has been lost or deleted since its last run"
 	}
-	o.Early, o.IsProven = true, false
+	o.Early = true
+	o.IsProven = false
 }
 
 func syncKey(repo string) string {
@@ -146,7 +148,8 @@ func (m *Mirror) loadSyncPlans(from settings.Reader) ([]*syncPlan, error) {
 		p, err := compileSync(row.Value.Sync)
 		if err == nil {
 			p.revision, p.added, p.last = row.Revision, row.Value.Added, outcomes[p.key]
-			u, ran := p.upstreamIn(set), p.last.UpstreamRevision
+			u := p.upstreamIn(set)
+			ran := p.last.UpstreamRevision
 			p.isUpstreamChanged = u != nil && u.IsOnline() && ran != 0 && ran != u.Revision
 		}
 		return p, err

@@ -59,11 +59,13 @@ func (m *Mirror) planMove(ctx context.Context, repo string, from, to digest.Dige
 	if next.images[0].Digest == to { // not an index, so there is no other platform
 		return movePlan{}, nil
 	}
-	if filter.Platforms = m.listPlatforms(ctx, served); len(filter.Platforms) == 0 {
+	filter.Platforms = m.listPlatforms(ctx, served)
+	if len(filter.Platforms) == 0 {
 		return movePlan{}, nil
 	}
 	next, err = m.inspectCache(ctx, repo, to, filter)
-	if next.images = slices.DeleteFunc(next.images, isComplete); err != nil || len(next.images)+len(next.missingManifests) == 0 {
+	next.images = slices.DeleteFunc(next.images, isComplete)
+	if err != nil || len(next.images)+len(next.missingManifests) == 0 {
 		return movePlan{}, err
 	}
 	return movePlan{lacking: &next}, nil
@@ -184,7 +186,9 @@ func (o *upstreamClient) fetchMissingManifestsOrBlobs(ctx context.Context, q loo
 		if o.isPullBudgetReserved() {
 			return false, oci.ErrTooManyRequests.Because("the remaining pulls at %s are for clients", o.u.Host)
 		}
-		q.Reference, tried[d], isDone = d.String(), true, false
+		q.Reference = d.String()
+		tried[d] = true
+		isDone = false
 		if _, err := o.fetchManifestOnce(ctx, q, d, true, false); err != nil && !oci.IsManifestUnknown(err) { // an index may name an absent image
 			return false, err
 		}

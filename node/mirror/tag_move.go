@@ -60,7 +60,8 @@ func (o *upstreamClient) moveTag(ctx context.Context, tag reference, from digest
 	if err := o.m.checkUnblocked(tag.repo, put.Manifest.Digest); err != nil {
 		return err
 	}
-	put.Repo, put.Tags = tag.repo, []string{tag.name}
+	put.Repo = tag.repo
+	put.Tags = []string{tag.name}
 	return o.m.storeManifest(ctx, put)
 }
 
@@ -139,12 +140,13 @@ func (m *Mirror) copyRuleForMove(ctx context.Context, tag reference, from digest
 	rule, allPlatforms := &copyRule{selectsTag: func(name string) bool { return name == tag.name }}, false
 	for _, s := range syncs {
 		if s.copiesTag(tag.name) {
-			rule.isSync, allPlatforms = true, allPlatforms || len(s.platforms) == 0
+			rule.isSync = true
+			allPlatforms = allPlatforms || len(s.platforms) == 0
 			rule.platforms = append(rule.platforms, s.platforms...)
 		}
 	}
 	pinned, err := m.pinnedTag(tag)
-	if err != nil || !rule.isSync && !pinned.IsPinned {
+	if err != nil || (!rule.isSync && !pinned.IsPinned) {
 		return nil, err
 	}
 	complete, _, err := m.splitByCompleteness(ctx, tag.repo, from)
@@ -157,11 +159,13 @@ func (m *Mirror) copyRuleForMove(ctx context.Context, tag reference, from digest
 			rule.platforms = append(rule.platforms, *image.Platform)
 		}
 	}
-	if rule.platforms = append(rule.platforms, pinned.Platforms...); pinned.NeedsAllPlatforms {
+	rule.platforms = append(rule.platforms, pinned.Platforms...)
+	if pinned.NeedsAllPlatforms {
 		rule.platforms = nil
 	}
 	if allPlatforms {
-		rule.platforms, rule.syncPlatforms = nil, nil
+		rule.platforms = nil
+		rule.syncPlatforms = nil
 	}
 	return rule, nil
 }

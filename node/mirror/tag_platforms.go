@@ -99,7 +99,7 @@ func (c *tagCopier) checkPlatformsKept(ctx context.Context, from, to digest.Dige
 			continue
 		}
 		samePlatform := func(other v1.Descriptor) bool { return p != nil && other.Platform != nil && fits(*other.Platform) }
-		if len(complete) == 0 || slices.ContainsFunc(served, samePlatform) && !slices.ContainsFunc(complete, samePlatform) {
+		if len(complete) == 0 || (slices.ContainsFunc(served, samePlatform) && !slices.ContainsFunc(complete, samePlatform)) {
 			return oci.ErrManifestUnknown.Because("%s does not have the image %s, which the index names", c.u.Host, image.Digest)
 		}
 	}

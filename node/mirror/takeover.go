@@ -216,7 +216,8 @@ func (m *Mirror) adoptRepositories(ctx context.Context, u *upstreamConfig) (inco
 		if current := m.upstreams.Current().ByFolder(u.Folder); current != nil && current.Adopted {
 			return incomplete, nil // another node was faster
 		}
-		if incomplete += n; err != nil {
+		incomplete += n
+		if err != nil {
 			failure = fmt.Errorf("%s: %w", repo, err) // one lost holder must not keep the others from their copies
 		}
 	}
@@ -244,8 +245,10 @@ func (m *Mirror) adoptRepository(ctx context.Context, u *upstreamConfig, repo st
 	var failure error // of a blob that may exist; the remaining ones are not tried
 	adopt := func(b oci.Descriptor) error {
 		if failure == nil && !isAbsent[b.Digest] {
-			if failure = m.promoteCachedBlob(ctx, u, repo, b); errors.Is(failure, oci.ErrBlobUnknown) {
-				isAbsent[b.Digest], failure = true, nil
+			failure = m.promoteCachedBlob(ctx, u, repo, b)
+			if errors.Is(failure, oci.ErrBlobUnknown) {
+				isAbsent[b.Digest] = true
+				failure = nil
 			}
 		}
 		return cmp.Or(failure, absentUnless(!isAbsent[b.Digest]))

@@ -60,7 +60,8 @@ func (o *upstreamClient) checkUntaggedLimit(ctx context.Context, repo string, d 
 // recountUntagged counts the untagged manifests from the metadata. The running count drifts, because
 // tags move and retention deletes manifests.
 func (o *upstreamClient) recountUntagged(ctx context.Context) {
-	all, n := o.m.upstreams.Current(), 0
+	all := o.m.upstreams.Current()
+	n := 0
 	err := o.m.Catalog.Images(ctx, func(repo string) bool {
 		u := all.Lookup(repo)
 		return u != nil && u.Folder == o.u.Folder
@@ -74,8 +75,10 @@ func (o *upstreamClient) recountUntagged(ctx context.Context) {
 	})
 	o.untagged.mu.Lock()
 	defer o.untagged.mu.Unlock()
-	if o.untagged.isCounting = false; err == nil && ctx.Err() == nil {
-		o.untagged.n, o.untagged.countedAt = n, time.Now()
+	o.untagged.isCounting = false
+	if err == nil && ctx.Err() == nil {
+		o.untagged.n = n
+		o.untagged.countedAt = time.Now()
 	}
 }
 

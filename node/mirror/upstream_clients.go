@@ -55,12 +55,15 @@ func (m *Mirror) newClient(u *upstreamConfig, list ListLimits) (o *upstreamClien
 	if u.URL != "" { // an upstream with a URL may be another mesh
 		cfg.Mesh = m.Catalog.Cluster().ID
 	}
-	if o.anonymousConfig = cfg; hasAccount(u) {
+	o.anonymousConfig = cfg
+	if hasAccount(u) {
 		if o.anonymous, err = upstream.New(cfg); err != nil {
 			return nil, err
 		}
 	}
-	cfg.Tokens, cfg.Anonymous, cfg.Username = coordinatorTokens{o}, o.anonymous, u.Username
+	cfg.Tokens = coordinatorTokens{o}
+	cfg.Anonymous = o.anonymous
+	cfg.Username = u.Username
 	if cfg.Password, err = m.upstreams.Password(u); err != nil {
 		return nil, err
 	}

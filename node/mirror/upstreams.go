@@ -140,7 +140,9 @@ func (m *Mirror) Upstreams(ctx context.Context) ([]admin.UpstreamStatus, error) 
 		u := set.ByFolder(upstreams.FolderOf(s.Host))
 		s.Adopting, s.NeedsLogin = u.IsAdopting(), m.upstreams.Health(u).NeedsLogin
 		if known, ok := errors.AsType[*oci.Error](m.upstreams.CheckSecrets(u)); ok {
-			s.PasswordUnreadable, s.Reachable, s.Answer = true, false, known.Message
+			s.PasswordUnreadable = true
+			s.Reachable = false
+			s.Answer = known.Message
 		}
 	}
 	return statuses, nil

@@ -40,8 +40,10 @@ func (b *recordBatch) add(p []byte) (full []byte, isAdded bool) {
 	if b.records == nil {
 		return nil, false
 	}
-	if b.records = append(b.records, p...); len(b.records)+maxRecordSize > batchSize {
-		full, b.records = b.records, b.records[:0]
+	b.records = append(b.records, p...)
+	if len(b.records)+maxRecordSize > batchSize {
+		full = b.records
+		b.records = b.records[:0]
 	}
 	return full, true
 }

@@ -146,7 +146,7 @@ func servePeer(t *testing.T, of *Trust) (addr string) {
 	}
 	port := NewPort(ln, of, func(_ context.Context, conn net.Conn) { _ = conn.Close() }, slog.New(slog.DiscardHandler))
 	srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if who, err := of.PeerOf(*r.TLS); err != nil || !who.Member && r.URL.Path == "/members" {
+		if who, err := of.PeerOf(*r.TLS); err != nil || (!who.Member && r.URL.Path == "/members") {
 			w.WriteHeader(http.StatusForbidden)
 		}
 	})}

@@ -24,7 +24,7 @@ func ValidID(s string) bool {
 			if c != '-' {
 				return false
 			}
-		case !('0' <= c && c <= '9' || 'a' <= c && c <= 'f'):
+		case !(('0' <= c && c <= '9') || ('a' <= c && c <= 'f')):
 			return false
 		}
 	}

@@ -104,7 +104,8 @@ func (p *Port) adjustHandshakeCount(host string, n int) bool {
 	if n > 0 && p.handshakes[host] >= maxHandshakesPerHost {
 		return false
 	}
-	if p.handshakes[host] += n; p.handshakes[host] == 0 {
+	p.handshakes[host] += n
+	if p.handshakes[host] == 0 {
 		delete(p.handshakes, host)
 	}
 	return true

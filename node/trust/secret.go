@@ -47,7 +47,8 @@ func ReadSecrets(file string, create bool) ([][]byte, error) {
 func parseSecrets(text string) ([][]byte, error) {
 	var secrets [][]byte
 	for i, line := range strings.Split(text, "\n") {
-		if line = strings.TrimSpace(line); line == "" {
+		line = strings.TrimSpace(line)
+		if line == "" {
 			continue
 		}
 		secret, err := base64.StdEncoding.DecodeString(line)

@@ -112,7 +112,9 @@ func deriveKeys(secret []byte) (r derivedKeys, err error) {
 	}
 	r.caKey = ed25519.NewKeyFromSeed(seed)
 	template := certTemplate("flotilla mesh")
-	template.IsCA, template.BasicConstraintsValid, template.KeyUsage = true, true, x509.KeyUsageCertSign
+	template.IsCA = true
+	template.BasicConstraintsValid = true
+	template.KeyUsage = x509.KeyUsageCertSign
 	der, err := x509.CreateCertificate(rand.Reader, template, template, r.caKey.Public(), r.caKey)
 	if err != nil {
 		return r, fmt.Errorf("make authority: %w", err)
@@ -293,7 +295,8 @@ func (t *Trust) pinnedKey(id string) (key ed25519.PublicKey, known bool) {
 	if id == t.id {
 		return t.Public(), true
 	}
-	if key, known = t.pinned[id]; !known {
+	key, known = t.pinned[id]
+	if !known {
 		key, known = t.provisional[id]
 	}
 	return key, known
@@ -368,7 +371,8 @@ func (t *Trust) Handshake(ctx context.Context, newConn func(net.Conn, *tls.Confi
 		if err == nil && cs.NegotiatedProtocol == ProtoCall { // calls are accepted from any node
 			_, reason = t.PeerOf(cs)
 		}
-		if later, isLater = errors.AsType[laterEpochError](reason); isLater {
+		later, isLater = errors.AsType[laterEpochError](reason)
+		if isLater {
 			return nil
 		}
 		return err

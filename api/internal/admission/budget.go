@@ -64,11 +64,13 @@ func (b *Budget) capWeight(w Weight) Weight {
 
 // tryCharge adds w to what client holds, unless that would be more than remains free. The caller holds b.mu.
 func (b *Budget) tryCharge(client Client, w Weight) bool {
-	held, free := b.held[client].plus(w), b.free.minus(w)
-	if held.Bytes > free.Bytes || w.Files > 0 && held.Files > free.Files {
+	held := b.held[client].plus(w)
+	free := b.free.minus(w)
+	if held.Bytes > free.Bytes || (w.Files > 0 && held.Files > free.Files) {
 		return false
 	}
-	b.held[client], b.free = held, free
+	b.held[client] = held
+	b.free = free
 	return true
 }
 
@@ -120,11 +122,12 @@ func (l *Lease) resize(bytes int64, isOptional bool) bool {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if l.weight == (Weight{}) || isOptional && b.total.Bytes-b.free.Bytes > b.total.Bytes/16 {
+	if l.weight == (Weight{}) || (isOptional && b.total.Bytes-b.free.Bytes > b.total.Bytes/16) {
 		return false
 	}
 	resized := l.weight.plus(Weight{Bytes: bytes})
-	before, after := b.capWeight(l.weight), b.capWeight(resized)
+	before := b.capWeight(l.weight)
+	after := b.capWeight(resized)
 	if !after.exceeds(before) {
 		b.refund(l.client, before.minus(after))
 	} else if !b.tryCharge(l.client, after.minus(before)) {

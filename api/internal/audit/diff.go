@@ -42,8 +42,9 @@ func Diff(edits []metadata.Edit) (diff []admin.AuditChange, omitted int) {
 // compareRecords returns one change for a setting that is added or removed, and otherwise one for each field that differs.
 // The first access policy is split into fields too, because they have different ranks.
 func compareRecords(e metadata.Edit) []admin.AuditChange {
-	c, t := comparison{key: e.Key}, treatmentOfSetting(e.Key)
-	if e.Before != nil && e.After != nil || e.Key == policyKey {
+	c := comparison{key: e.Key}
+	t := treatmentOfSetting(e.Key)
+	if (e.Before != nil && e.After != nil) || e.Key == policyKey {
 		c.compare("", e.Before, e.After, t)
 	}
 	if len(c.changes) == 0 && (e.Before == nil || e.After == nil) {
@@ -64,7 +65,8 @@ func (c *comparison) add(field string, before, after json.RawMessage, t treatmen
 
 // compare adds the differences between two values of a field. It compares the stored values, so it also notices a changed secret.
 func (c *comparison) compare(field string, before, after json.RawMessage, t treatment) {
-	if before, after = omitNull(before), omitNull(after); bytes.Equal(before, after) {
+	before, after = omitNull(before), omitNull(after)
+	if bytes.Equal(before, after) {
 		return
 	}
 	oldFields, wasObject := decodeObject(before)
@@ -81,7 +83,7 @@ func (c *comparison) compare(field string, before, after json.RawMessage, t trea
 	oldItems, wasList := splitItems(before)
 	newItems, isList := splitItems(after)
 	longest := max(len(oldItems), len(newItems))
-	if wasList && isList && longest <= maxComparedItems && (t == showFields || t == showText && longest > maxWholeListItems) {
+	if wasList && isList && longest <= maxComparedItems && (t == showFields || (t == showText && longest > maxWholeListItems)) {
 		c.compareItems(field, oldItems, newItems, t)
 	} else {
 		c.add(field, before, after, t)
@@ -134,7 +136,8 @@ func mergeEqualChanges(diff []admin.AuditChange) (merged []admin.AuditChange) {
 		if at, ok := positions[id]; ok && c.Field != "" && merged[at].Key != c.Key {
 			merged[at].OtherKeys = append(merged[at].OtherKeys, c.Key)
 		} else {
-			positions[id], merged = len(merged), append(merged, c)
+			positions[id] = len(merged)
+			merged = append(merged, c)
 		}
 	}
 	return merged
@@ -148,7 +151,8 @@ func cutToSize(diff []admin.AuditChange) (kept []admin.AuditChange, omitted int)
 			c.Before, c.After = admin.Truncate(c.Before, maxBulkValueSize), admin.Truncate(c.After, maxBulkValueSize)
 		}
 		if encoded, _ := json.Marshal(c); len(encoded) < room { // texts always encode
-			kept, room = append(kept, c), room-len(encoded)-1
+			kept = append(kept, c)
+			room = room - len(encoded) - 1
 		} else {
 			omitted += 1 + len(c.OtherKeys)
 		}

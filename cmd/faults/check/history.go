@@ -142,7 +142,8 @@ func register() porcupine.Model {
 func shortest(ops []Op, limit time.Duration) []Op {
 	ops = slices.Clone(ops)
 	slices.SortFunc(ops, func(a, b Op) int { return cmp.Compare(a.Return, b.Return) })
-	good, bad := 0, len(ops)
+	good := 0
+	bad := len(ops)
 	for bad-good > 1 {
 		half := (good + bad) / 2
 		if linearizable(prefix(ops, half), limit) == porcupine.Illegal {

@@ -41,7 +41,8 @@ func run(args []string) error {
 	switch mode {
 	case "-run":
 		cmd := exec.Command(args[1], args[2:]...)
-		cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+		cmd.Stdout = os.Stdout
+		cmd.Stderr = os.Stderr
 		return rig.RunWithWallClock(cmd, ahead)
 	case "-wall":
 		shift = rig.SetWallClock

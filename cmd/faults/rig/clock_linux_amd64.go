@@ -202,7 +202,7 @@ func away(pid int, begin, end uint64) (bool, error) {
 			return false, nil
 		}
 		pc, err := strconv.ParseUint(words[len(words)-1], 0, 64)
-		if err != nil || pc >= begin && pc < end {
+		if err != nil || (pc >= begin && pc < end) {
 			return false, err
 		}
 	}

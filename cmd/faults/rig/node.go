@@ -94,7 +94,8 @@ func (n *Node) start(flags []string) error {
 	defer log.Close()
 	args := append([]string{"--net=/run/netns/" + n.namespace(), n.binary, "serve"}, flags...)
 	p := &process{cmd: exec.Command("nsenter", args...), over: make(chan struct{})}
-	p.cmd.Stdout, p.cmd.Stderr = log, log
+	p.cmd.Stdout = log
+	p.cmd.Stderr = log
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // a Ctrl-C is for us alone
 	if err := p.cmd.Start(); err != nil {
 		return err

@@ -47,7 +47,9 @@ func New(ctx context.Context, cfg Config) (*Rig, error) {
 	_, none := Lacks()[Disks]
 	r := &Rig{cfg: cfg, disks: !none}
 	for i := 1; i <= cfg.Nodes; i++ {
-		zone, domain, weight := "", "", 16
+		zone := ""
+		domain := ""
+		weight := 16
 		if cfg.Zone != nil {
 			zone = cfg.Zone(i)
 		}
@@ -142,7 +144,8 @@ func command(ctx context.Context, stdin, name string, args ...string) error {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Stdin = strings.NewReader(stdin)
 	var said bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &said, &said
+	cmd.Stdout = &said
+	cmd.Stderr = &said
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("%s %s: %w: %s", name, strings.Join(args, " "), err, strings.TrimSpace(said.String()))
 	}

@@ -67,9 +67,16 @@ func Defaults() Settings {
 // QuickDefaults returns the settings of a run with Options.Quick.
 func QuickDefaults() Settings {
 	o := Defaults()
-	o.Rounds, o.Duration, o.Requests = 3, 250*time.Millisecond, 2000
-	o.Size, o.Chunk, o.Parts, o.PartSize = 16*mib, 2*mib, 8, 2*mib
-	o.Tags, o.Page, o.LayerSize = 500, 100, 512*kib
+	o.Rounds = 3
+	o.Duration = 250 * time.Millisecond
+	o.Requests = 2000
+	o.Size = 16 * mib
+	o.Chunk = 2 * mib
+	o.Parts = 8
+	o.PartSize = 2 * mib
+	o.Tags = 500
+	o.Page = 100
+	o.LayerSize = 512 * kib
 	return o
 }
 

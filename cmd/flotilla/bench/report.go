@@ -81,7 +81,8 @@ func (r *Result) summarize(u unit, baseline []Sample) {
 	var values, p50, p99 []float64
 	for _, s := range r.Samples {
 		values = append(values, s.Value)
-		p50, p99 = append(p50, s.P50), append(p99, s.P99)
+		p50 = append(p50, s.P50)
+		p99 = append(p99, s.P99)
 	}
 	r.Median, r.Spread = median(values), spreadPercent(values)
 	r.P50, r.P99 = median(p50), median(p99)
@@ -102,9 +103,11 @@ func (s *Server) summarize(u unit, samples []Sample) {
 		s.PeakBytes = max(s.PeakBytes, sample.PeakBytes)
 	}
 	if u != rate && bytes > 0 {
-		s.CPU, s.CPUUnit = cpu/(float64(bytes)/float64(gib)), "s/GiB"
+		s.CPU = cpu / (float64(bytes) / float64(gib))
+		s.CPUUnit = "s/GiB"
 	} else {
-		s.CPU, s.CPUUnit = cpu*1e6/float64(max(ops, 1)), "µs/op"
+		s.CPU = cpu * 1e6 / float64(max(ops, 1))
+		s.CPUUnit = "µs/op"
 	}
 }
 
@@ -122,7 +125,7 @@ func (r *Report) writeTable(out io.Writer) error {
 	processes, sinceStart := false, false
 	for _, res := range r.Results {
 		processes = processes || res.Server != nil
-		sinceStart = sinceStart || res.Server != nil && res.Server.PeakSinceStart
+		sinceStart = sinceStart || (res.Server != nil && res.Server.PeakSinceStart)
 	}
 	if processes {
 		head = append(head, "SERVER CPU", "PEAK MEMORY")

@@ -69,7 +69,7 @@ func TestAllWorkloads(t *testing.T) {
 			if w := Workloads()[i/2]; r.Workload != w.Name || r.Unit != w.Unit || r.Target != report.Targets[i%2].Name {
 				t.Errorf("result %d is %s in %s on %s", i, r.Workload, r.Unit, r.Target)
 			}
-			if r.Failed != "" || len(r.Samples) != 2 || r.Median <= 0 || r.Ratio <= 0 || i%2 == 0 && r.Ratio != 1 {
+			if r.Failed != "" || len(r.Samples) != 2 || r.Median <= 0 || r.Ratio <= 0 || (i%2 == 0 && r.Ratio != 1) {
 				t.Errorf("%s on %s: %+v", r.Workload, r.Target, r)
 			}
 			for _, s := range r.Samples {
@@ -77,7 +77,7 @@ func TestAllWorkloads(t *testing.T) {
 				if n, ok := wantOps[r.Workload]; ok {
 					ops = n
 				}
-				if n, ok := wantBytes[r.Workload]; s.Operations != ops || ok && s.Bytes != n {
+				if n, ok := wantBytes[r.Workload]; s.Operations != ops || (ok && s.Bytes != n) {
 					t.Errorf("%s: %d operations, want %d; %d bytes, want %d", r.Workload, s.Operations, ops, s.Bytes, n)
 				}
 			}
@@ -282,7 +282,7 @@ func TestDeletesRefused(t *testing.T) {
 			if got.Tags != test.remains.Tags || got.Manifests != test.remains.Manifests || got.Blobs != test.remains.Blobs || got.Uploads != 0 {
 				t.Errorf("remains %+v, want %+v", got, test.remains)
 			}
-			if got.isEmpty() != (len(report.Notes) == 0) || !got.isEmpty() && !strings.Contains(report.Notes[0], "405 Method Not Allowed: deletes are off") {
+			if got.isEmpty() != (len(report.Notes) == 0) || (!got.isEmpty() && !strings.Contains(report.Notes[0], "405 Method Not Allowed: deletes are off")) {
 				t.Errorf("notes %q", report.Notes)
 			}
 			for kind, n := range test.deletes {

@@ -56,7 +56,7 @@ func parseTarget(text string) (*target, error) {
 			// The error of url.Parse would show a password.
 			return nil, errors.New("a registry's URL cannot be parsed; use the form http://host:5000")
 		}
-		if u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.RawQuery != "" || u.Fragment != "" {
+		if (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.RawQuery != "" || u.Fragment != "" {
 			return nil, fmt.Errorf("%s: not a registry's URL such as http://host:5000 or https://user:password@host/project", u.Redacted())
 		}
 		space := strings.Trim(u.Path, "/")

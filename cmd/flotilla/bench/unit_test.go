@@ -85,7 +85,8 @@ func TestServerSummary(t *testing.T) {
 		rate:       {CPU: 375_000, CPUUnit: "µs/op", PeakBytes: 5},
 	} {
 		var got Server
-		if got.summarize(u, samples); got != want {
+		got.summarize(u, samples)
+		if got != want {
 			t.Errorf("%s: %+v, want %+v", u, got, want)
 		}
 	}
@@ -160,7 +161,7 @@ func TestCheck(t *testing.T) {
 		{"range too large", Options{Targets: one, Settings: Settings{Range: gib}}, "part size"},
 	} {
 		err := test.options.Check()
-		if (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
+		if (err == nil) != (test.want == "") || (err != nil && !strings.Contains(err.Error(), test.want)) {
 			t.Errorf("%s: %v", test.name, err)
 		}
 	}

@@ -132,7 +132,8 @@ func (b *balancer) rewrite(r *httputil.ProxyRequest) {
 }
 
 func (b *balancer) shares() string {
-	n, each := b.requests.Load(), uint64(len(b.backends))
+	n := b.requests.Load()
+	each := uint64(len(b.backends))
 	counts := make([]string, each)
 	for i := range each {
 		counts[i] = fmt.Sprint((n + each - 1 - i) / each)

@@ -96,7 +96,8 @@ func buildManifest(valueSize int) []byte {
 func (c *crowd) runClient(ctx context.Context, client *http.Client, onAnswer func()) error {
 	method, pause := http.MethodGet, time.Hour // the admitted downloads keep the node full
 	if c.manifest != nil {
-		method, pause = http.MethodPut, 5*time.Second
+		method = http.MethodPut
+		pause = 5 * time.Second
 	}
 	for {
 		req, err := http.NewRequestWithContext(ctx, method, c.url, bytes.NewReader(c.manifest))

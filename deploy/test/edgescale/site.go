@@ -161,7 +161,8 @@ func (s *site) acceptList(body []byte) error {
 func (s *site) call(ctx context.Context, method, path string, content any, wait time.Duration) (body []byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, wait+responseTimeout)
 	defer cancel()
-	if s.retryAfter = 0; content != nil {
+	s.retryAfter = 0
+	if content != nil {
 		if body, err = json.Marshal(content); err != nil {
 			return nil, err
 		}

@@ -178,7 +178,9 @@ func usedTicks(nodes []node) (sum int64, err error) {
 
 // printHashCPU prints the CPU seconds that SHA-256 takes for one GiB.
 func printHashCPU() error {
-	self, piece, h := []node{{pid: "self"}}, make([]byte, pieceSize), sha256.New()
+	self := []node{{pid: "self"}}
+	piece := make([]byte, pieceSize)
+	h := sha256.New()
 	before, err := usedTicks(self)
 	if err != nil {
 		return err

@@ -32,7 +32,8 @@ func recipe(path string) (string, error) {
 		return "", err
 	}
 	var layout bytes.Buffer
-	want, made := sha256.New(), sha256.New()
+	want := sha256.New()
+	made := sha256.New()
 	again := found.NewWriter(made, &layout)
 	// The writer reads the layout that belongs to a piece of text before Split adds more.
 	if err := found.Split(io.TeeReader(file, want), again, &layout); errors.Is(err, recode.ErrUnknown) {

@@ -124,7 +124,8 @@ func (d drawer) drawTag() step {
 
 func (d drawer) drawPromotion() step {
 	s := d.drawTag()
-	if s.to = "pos/pay"; s.repo == s.to {
+	s.to = "pos/pay"
+	if s.repo == s.to {
 		s.to = "pos/till"
 	}
 	return d.noteImage(s.to, s)
@@ -133,7 +134,8 @@ func (d drawer) drawPromotion() step {
 func (d drawer) drawRelease() step {
 	s := d.drawTag()
 	d.need(s.repo != mirroredRepo)
-	if s.tag, s.how = "", pick(d.t, "push", "tag", "tag-batch", "promote"); s.how == "promote" {
+	s.tag, s.how = "", pick(d.t, "push", "tag", "tag-batch", "promote")
+	if s.how == "promote" {
 		s.to = "pos/released"
 	}
 	return s
@@ -142,11 +144,13 @@ func (d drawer) drawRelease() step {
 // drawRollback follows damage. Since the damaged tag rarely has an earlier image, it adds a bad release that has one.
 func (d drawer) drawRollback() step {
 	last := d.last("lose-file", "delete", "rollback")
-	if d.need(last.at == "centre" || last.how == "layer"); *d.isPossible {
+	d.need(last.at == "centre" || last.how == "layer")
+	if *d.isPossible {
 		for _, image := range []string{"index-good", "index-bad"} {
 			d.steps = append(d.steps, step{action: "push", repo: "pos/till", tag: "stable", image: image, at: "a1"})
 		}
-		if last.image = "index-bad"; last.action == "delete" {
+		last.image = "index-bad"
+		if last.action == "delete" {
 			last.repo, last.tag, last.at = "pos/till", "", "a1"
 		}
 		d.steps = append(d.steps, last)
@@ -192,7 +196,8 @@ func (d drawer) drawPin() step {
 }
 
 func (d drawer) drawUnpin() (s step) {
-	if d.need(len(d.pins) > 0); len(d.pins) > 0 {
+	d.need(len(d.pins) > 0)
+	if len(d.pins) > 0 {
 		s, d.pins = d.pins[0], d.pins[1:]
 	}
 	return s
@@ -215,7 +220,8 @@ func (d drawer) drawSyncEdit() step {
 func (d drawer) drawReplay() step { return step{at: d.pickNode(), how: pick(d.t, "", "half")} }
 
 func (d drawer) drawUpstream() step {
-	if d.need(d.last("take-over") == step{}); d.isUpstreamOffline() {
+	d.need(d.last("take-over") == step{})
+	if d.isUpstreamOffline() {
 		return step{how: "online"}
 	}
 	return step{how: "offline"}

@@ -62,7 +62,8 @@ func (d drawer) need(condition bool) { *d.isPossible = *d.isPossible && conditio
 // drawBelow draws evenly. rapid's integers prefer small values.
 func drawBelow(t *rapid.T, n int) (value int) {
 	for range 12 {
-		if value *= 2; rapid.Bool().Draw(t, "bit") {
+		value *= 2
+		if rapid.Bool().Draw(t, "bit") {
 			value++
 		}
 	}
@@ -96,7 +97,8 @@ func (p *plan) addStep(t *rapid.T, name string) bool {
 		return false
 	}
 	s := a.draw(drawer{p, t, &isPossible})
-	if s.action = name; !isPossible || len(p.steps) > 0 && s == p.steps[len(p.steps)-1] {
+	s.action = name
+	if !isPossible || (len(p.steps) > 0 && s == p.steps[len(p.steps)-1]) {
 		return false
 	}
 	p.steps = append(p.steps, s)
@@ -160,7 +162,8 @@ func generateScript(seed int) script {
 // listSeeds returns count seeds from first on, with a seed for rollouts after every third.
 func listSeeds(first, count int) (seeds []int) {
 	for i := range count {
-		if seeds = append(seeds, first+i); i%3 == 2 && first < firstRolloutSeed {
+		seeds = append(seeds, first+i)
+		if i%3 == 2 && first < firstRolloutSeed {
 			seeds = append(seeds, firstRolloutSeed+(first+i-2)/3)
 		}
 	}

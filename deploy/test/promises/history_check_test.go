@@ -86,7 +86,8 @@ func (h *history) observe(ctx context.Context, c claim) error {
 	}
 	for _, e := range h.listImages() {
 		e.noteListing(list, isTagged[e.Digest], now)
-		if h.images[e.label] = e; !e.isStored && !e.isReleased {
+		h.images[e.label] = e
+		if !e.isStored && !e.isReleased {
 			return &violation{c, fmt.Errorf("the image %s is gone despite its reason: %s", e.label, h.findImageReason(e, now, surely))}
 		}
 	}
@@ -105,7 +106,7 @@ func (e *imageEntry) noteListing(list listing, isTagged bool, now time.Time) {
 			loose = cmp.Or(loose, s.Digest)
 		}
 	}
-	if isTagged || e.isStored && e.loose == "" {
+	if isTagged || (e.isStored && e.loose == "") {
 		e.maybeAt = now
 	}
 	if isTagged {
@@ -216,7 +217,8 @@ func (h *history) awaitHousekeeping(ctx context.Context, step time.Duration, fin
 		var broken error
 		left := poll(ctx, delay, func() error {
 			h.release(h.now())
-			if broken = h.observe(ctx, claimStays); broken != nil {
+			broken = h.observe(ctx, claimStays)
+			if broken != nil {
 				return nil
 			}
 			return findLeft()

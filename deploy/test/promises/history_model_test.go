@@ -243,7 +243,7 @@ func (l *ledger) findImageReason(e imageEntry, now time.Time, b bound) reason {
 		return reasonZonePin
 	case e.isRunning:
 		return reasonRunning
-	case e.isServed || b == possibly && l.mayBeServed(e):
+	case e.isServed || (b == possibly && l.mayBeServed(e)):
 		return reasonServed
 	}
 	return ""
@@ -290,7 +290,8 @@ func (l *ledger) noteTag(n name, label string, now time.Time) {
 func (l *ledger) removeTag(n name, now time.Time, isWithImage bool) {
 	l.noteUntagging(n, now)
 	t := l.tags[n]
-	if delete(l.tags, n); !t.isReleased {
+	delete(l.tags, n)
+	if !t.isReleased {
 		t.removed, t.isWithImage = now, isWithImage
 		l.removed[n] = t
 	}

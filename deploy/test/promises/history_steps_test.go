@@ -30,7 +30,8 @@ func choose[T any](h *history, among ...T) T { return among[h.random.IntN(len(am
 
 // chooseWhere returns one of the values that fit.
 func chooseWhere[T any](h *history, among []T, fits func(T) bool) (chosen T, _ error) {
-	if among = slices.DeleteFunc(among, func(v T) bool { return !fits(v) }); len(among) == 0 {
+	among = slices.DeleteFunc(among, func(v T) bool { return !fits(v) })
+	if len(among) == 0 {
 		return chosen, errNoChoice
 	}
 	return choose(h, among...), nil
@@ -46,7 +47,8 @@ func (h *history) chooseKeptImage() (imageEntry, error) {
 func (h *history) pushNew(ctx context.Context, n name, kind string, isSigned bool) (imageEntry, error) {
 	h.pushes++
 	e := imageEntry{label: fmt.Sprintf("%s-%03d", kind, h.pushes), repo: n.repo, untagged: h.now()}
-	if e.image = buildImage(e.label); isSigned {
+	e.image = buildImage(e.label)
+	if isSigned {
 		byTag, tag := buildSignature(e.image, false)
 		referrer, _ := buildSignature(e.lastPlatform(), true)
 		e.signatures = []signature{{byTag, tag}, {referrer, ""}}
@@ -263,7 +265,8 @@ func (h *history) visitShop(ctx context.Context) error {
 	})
 	h.lastVisit = began
 	for label, e := range h.images {
-		if e.isServed = isListed(site, e); e.isServed { // the shop's downloads may count as pulls
+		e.isServed = isListed(site, e)
+		if e.isServed { // the shop's downloads may count as pulls
 			e.maybeUsed = h.now()
 		}
 		h.images[label] = e
@@ -285,7 +288,8 @@ func (h *history) remove(ctx context.Context, what admin.DeletionTarget) error {
 	return require(ctx, func() error {
 		request := admin.DeletionRequest{Targets: []admin.DeletionTarget{what}}
 		preview, err := h.operator().Delete(ctx, request)
-		if request.Plan = preview.Plan; err != nil {
+		request.Plan = preview.Plan
+		if err != nil {
 			return err
 		}
 		return errorOf(h.operator().Delete(ctx, request))

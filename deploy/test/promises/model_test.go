@@ -112,7 +112,8 @@ func (w *world) recordTag(ctx context.Context, action string, n name, i image, a
 	if isRefusal(answer) || n.tag == "" {
 		return answer
 	}
-	if delete(w.confirmed, n); answer != nil || w.hasRetention && n.tag == expiringTag {
+	delete(w.confirmed, n)
+	if answer != nil || (w.hasRetention && n.tag == expiringTag) {
 		return answer
 	}
 	c := confirmedTag{target{name: n, digest: i.Digest}, i, w.isGoalZone && !w.mayBeOut}
@@ -194,7 +195,7 @@ type selection struct {
 // matchPattern knows the patterns that the scripts use: a name, or a prefix with stars.
 func matchPattern(pattern, text string) bool {
 	prefix, _, hasStar := strings.Cut(pattern, "*")
-	return pattern == "" || pattern == text || hasStar && strings.HasPrefix(text, prefix)
+	return pattern == "" || pattern == text || (hasStar && strings.HasPrefix(text, prefix))
 }
 
 // signedBy returns the digest that a tag such as sha256-HEX.sig is named after.

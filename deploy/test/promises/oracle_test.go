@@ -135,7 +135,7 @@ func (c registryClient) pull(ctx context.Context, t target) error {
 	}
 	for _, child := range m.Manifests {
 		architecture := cmp.Or(child.Platform, &v1.Platform{}).Architecture
-		if t.platform != "" && architecture != t.platform || slices.Contains(t.sparse, child.Digest) {
+		if (t.platform != "" && architecture != t.platform) || slices.Contains(t.sparse, child.Digest) {
 			continue
 		}
 		if err := c.pull(ctx, target{name: name{repo: t.repo}, digest: child.Digest}); err != nil {

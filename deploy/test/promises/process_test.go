@@ -130,7 +130,8 @@ func (m *machine) setFrozen(isFrozen bool) {
 		return
 	}
 	sig := syscall.SIGCONT
-	if m.isFrozen = isFrozen; isFrozen {
+	m.isFrozen = isFrozen
+	if isFrozen {
 		sig = syscall.SIGSTOP
 	}
 	_ = m.process.Process.Signal(sig) // checkRunning reports a process that has ended

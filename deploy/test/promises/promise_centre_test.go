@@ -141,7 +141,7 @@ func (w *world) checkSync(ctx context.Context, s step) error {
 			selected := selection{platform: cmp.Or(one.Platforms...)}
 			for n, d := range w.published.tags {
 				i := w.published.manifests[manifestName{n.repo, d}]
-				hasPlatform := len(i.children) > 0 || i.Platform != nil && selected.platform != "linux/arm64"
+				hasPlatform := len(i.children) > 0 || (i.Platform != nil && selected.platform != "linux/arm64")
 				if hasPlatform && matchPattern(cmp.Or(one.TagPatterns...), n.tag) {
 					targets = append(targets, w.published.expandImage(n, d, selected)...)
 				}

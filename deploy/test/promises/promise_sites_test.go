@@ -102,7 +102,7 @@ func (w *world) checkEdgeStatus(ctx context.Context, _ step) error {
 		switch err = cmp.Or(centreErr, err); {
 		case err != nil:
 			return nil, err
-		case status.Report.Complete != hash || status.Report.IncompleteCount > 0 || hash != site.List && !w.isCut["shop"]:
+		case status.Report.Complete != hash || status.Report.IncompleteCount > 0 || (hash != site.List && !w.isCut["shop"]):
 			return nil, fmt.Errorf("%w: %s: %s", errNoClaim, status.State, status.Problem)
 		case hash == site.List:
 			targets = v.selectForSite(site.Pins)
@@ -149,7 +149,8 @@ func (w *world) carryBundle(ctx context.Context, s step) error {
 		}
 		request.Site, pins = site.Name, site.Pins
 	}
-	if request.Deltas = s.how == "deltas"; request.Deltas || s.how == "incremental" {
+	request.Deltas = s.how == "deltas"
+	if request.Deltas || s.how == "incremental" {
 		request.Have = w.shipBlobs
 	}
 	v, err := w.readInventory(ctx)

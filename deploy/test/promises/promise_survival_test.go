@@ -36,7 +36,7 @@ func (w *world) losePlace(ctx context.Context, s step) error {
 	var targets []target
 	for _, c := range w.confirmed {
 		// A lost file was a first loss. After it, only the counts of the status promise anything.
-		if f.hasCopiesElsewhere || f.pushesSurvive && !w.hasLostCopy(c.image) && (f.claim == claimSurvivesNode || c.isInTwoZones) {
+		if f.hasCopiesElsewhere || (f.pushesSurvive && !w.hasLostCopy(c.image) && (f.claim == claimSurvivesNode || c.isInTwoZones)) {
 			targets = append(targets, c.target)
 		}
 	}

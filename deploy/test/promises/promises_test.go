@@ -55,11 +55,13 @@ func (s *search) runSeed(ctx context.Context, seed int) {
 	switch {
 	case o.violation != nil:
 		s.t.Errorf("seed %d: %v\n%s", seed, o.violation, o.trace)
-		if s.failures[seed] = o; len(s.failures) == s.maxFailures {
+		s.failures[seed] = o
+		if len(s.failures) == s.maxFailures {
 			s.stop()
 		}
 	case o.stuck == nil:
-		if s.passed++; os.Getenv("PROMISE_KEEP") != "" {
+		s.passed++
+		if os.Getenv("PROMISE_KEEP") != "" {
 			s.t.Logf("seed %d passed\n%s", seed, o.trace)
 		}
 	case ctx.Err() == nil:
@@ -98,7 +100,7 @@ func TestRandomScripts(t *testing.T) {
 	s := &search{t: t, maxFailures: readNumber(t, "PROMISE_FAILURES", 1), stop: stop, tally: tally{}, failures: map[int]outcome{}}
 	worlds := newPool(t)
 	for _, seed := range listSeeds(first, seeds) {
-		if ctx.Err() != nil || limit > 0 && time.Since(began) >= limit {
+		if ctx.Err() != nil || (limit > 0 && time.Since(began) >= limit) {
 			break
 		}
 		worlds.start(func() { s.runSeed(ctx, seed) })

@@ -90,7 +90,8 @@ func (w *world) runStep(ctx context.Context, s step) error {
 	for _, m := range w.allMachines() {
 		err = cmp.Or(m.checkRunning(), err)
 	}
-	if w.tally.add(s.action, 1, 0); err == nil {
+	w.tally.add(s.action, 1, 0)
+	if err == nil {
 		w.tally.add(s.action, 0, 1)
 	}
 	return err

@@ -114,7 +114,7 @@ func (w *world) checkBlocks(ctx context.Context, _ step) error {
 		places := w.upOutside("")
 		for name, m := range map[string]*machine{"shop": w.shop, "ship": w.ship} {
 			isNamed := slices.ContainsFunc(list.Unconfirmed, func(site admin.LackingSite) bool { return site.Name == name })
-			if b.sites[m] || !isNamed && errorOf(w.operator().Site(ctx, name)) == nil {
+			if b.sites[m] || (!isNamed && errorOf(w.operator().Site(ctx, name)) == nil) {
 				b.sites[m], places = true, append(places, m)
 			}
 		}

@@ -160,7 +160,8 @@ func (w *world) deletePart(ctx context.Context, s step) error {
 // undeleteBlob finds the last deleted blob in the history, brings it back, and downloads it.
 func (w *world) undeleteBlob(ctx context.Context, s step) error {
 	repo, i := w.deletedBlob.repo, buildImage(w.deletedBlob.image)
-	if w.deletedBlob = (step{}); repo == "" || w.hasLostCopy(i) {
+	w.deletedBlob = (step{})
+	if repo == "" || w.hasLostCopy(i) {
 		return errNoClaim
 	}
 	if err := w.healCentre(ctx); err != nil {

@@ -60,7 +60,8 @@ func (c registryClient) sendChunk(ctx context.Context, method, url string, body 
 	if err != nil {
 		return "", err
 	}
-	if req.ContentLength = size; size > 0 {
+	req.ContentLength = size
+	if size > 0 {
 		req.Header.Set("Content-Range", fmt.Sprintf("0-%d", size-1))
 	}
 	if c.account != "" {

@@ -23,7 +23,8 @@ func (d drawer) drawMove() step {
 func (w *world) awaitShopsTrust(ctx context.Context) (isConfirmed bool, err error) {
 	err = poll(ctx, reactionTimeout, func() error {
 		trust, err := w.operator().SiteTrust(ctx, admin.SiteSelector{Site: "shop"})
-		if isConfirmed = trust.Counts[admin.TrustConfirmed] == 1; err == nil && trust.Counts[admin.TrustRequested] == 1 && !w.isCut["shop"] {
+		isConfirmed = trust.Counts[admin.TrustConfirmed] == 1
+		if err == nil && trust.Counts[admin.TrustRequested] == 1 && !w.isCut["shop"] {
 			return errNoClaim
 		}
 		return err

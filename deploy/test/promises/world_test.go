@@ -68,7 +68,8 @@ func newWorld(dir string, patience time.Duration) (w *world, err error) {
 	w.receiver = startReceiver()
 	for i, name := range []string{"a1", "a2", "b1", "c1"} {
 		m := w.newMachine(name, "centre", i)
-		if m.Zone = name[:1]; i > 0 {
+		m.Zone = name[:1]
+		if i > 0 {
 			m.Join = []string{w.centre[0].gossipAddr()}
 		}
 		w.centre = append(w.centre, m)
@@ -174,7 +175,8 @@ func errorOf[T any](_ T, err error) error { return err }
 func (w *world) bringUp(ctx context.Context, machines ...*machine) error {
 	var ready []func() error
 	for _, m := range machines {
-		if m.setFrozen(false); m.process == nil {
+		m.setFrozen(false)
+		if m.process == nil {
 			if err := m.start(w.ahead); err != nil {
 				return fmt.Errorf("%w: %v", errStuck, err)
 			}
@@ -200,12 +202,12 @@ func (w *world) checkSettled(ctx context.Context, m *machine) error {
 		return err
 	}
 	isWhole := len(w.upOutside("")) == len(w.centre)
-	if len(status.Members) != len(w.centre) || status.Copies.Unknown != "" || isWhole && status.VotesMoving {
+	if len(status.Members) != len(w.centre) || status.Copies.Unknown != "" || (isWhole && status.VotesMoving) {
 		return fmt.Errorf("%s: %s; %s; %s", m.Name, status.Health, status.Votes.Summary, status.Copies.Unknown)
 	}
 	w.isGoalZone = status.Cluster.Survive == admin.SurviveZone
 	for i, member := range status.Members {
-		if isUp := w.centre[i].isUp(); isUp != (member.State == "up") || isUp && member.Standing != "in" {
+		if isUp := w.centre[i].isUp(); isUp != (member.State == "up") || (isUp && member.Standing != "in") {
 			return fmt.Errorf("%s sees %s as %s and %s", m.Name, member.Name, member.State, member.Standing)
 		}
 	}

@@ -79,7 +79,8 @@ func (p *puller) readRange(ctx context.Context, path string, r byteRange, plan r
 		return errors.New(resp.Status)
 	}
 	const blockSize = 64 << 10
-	got, want := make([]byte, blockSize), make([]byte, blockSize)
+	got := make([]byte, blockSize)
+	want := make([]byte, blockSize)
 	for at := r.offset; at < end; at += blockSize {
 		n := min(blockSize, end-at)
 		if _, err := io.ReadFull(resp.Body, got[:n]); err != nil {

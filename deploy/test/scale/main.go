@@ -58,7 +58,7 @@ func run(ctx context.Context) error {
 	var sizes []int
 	for text := range strings.SplitSeq(*images, ",") {
 		n, err := strconv.Atoi(text)
-		if err != nil || n < 1 || len(sizes) > 0 && n <= sizes[len(sizes)-1] {
+		if err != nil || n < 1 || (len(sizes) > 0 && n <= sizes[len(sizes)-1]) {
 			return fmt.Errorf("-images %q: must be positive numbers in ascending order", *images)
 		}
 		sizes = append(sizes, n)

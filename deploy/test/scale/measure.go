@@ -156,7 +156,8 @@ func (m *measurement) measureIdle(ctx context.Context) error {
 	if err := m.node.waitUntilQuiet(ctx, "it scrubs", func() bool { return m.node.metric(ctx, "scrubbed_bytes_total") > 0 }); err != nil {
 		return err
 	}
-	began, before := time.Now(), m.node.cpuTime()
+	began := time.Now()
+	before := m.node.cpuTime()
 	err := m.node.waitUntil(ctx, "the idle time is over", idleWindow, func() bool { return true })
 	m.idleShare = (m.node.cpuTime() - before).Seconds() / time.Since(began).Seconds()
 	return err
@@ -171,7 +172,8 @@ func measureInTurns(all []*measurement, sample func(*measurement) (time.Duration
 			if err != nil {
 				return fmt.Errorf("%d images: %w", m.images, err)
 			}
-			samples[i], sum = append(samples[i], cpu), sum+cpu
+			samples[i] = append(samples[i], cpu)
+			sum += cpu
 		}
 	}
 	for i, m := range all {
@@ -184,7 +186,8 @@ func measureInTurns(all []*measurement, sample func(*measurement) (time.Duration
 
 // measureNodeCPU returns the mean CPU time that the node needs for work, which is done count times.
 func (m *measurement) measureNodeCPU(count int, work func() error) (time.Duration, error) {
-	began, before := time.Now(), m.node.cpuTime()
+	began := time.Now()
+	before := m.node.cpuTime()
 	for range count {
 		if err := work(); err != nil {
 			return 0, err
@@ -254,7 +257,8 @@ func (m *measurement) measureFill(ctx context.Context, copies int) (err error) {
 	if err := second.start(ctx, "--join", m.node.gossip, "--secret-file", m.node.secretFile); err != nil {
 		return err
 	}
-	served, before := time.Now(), second.cpuTime()
+	served := time.Now()
+	before := second.cpuTime()
 	hasCopied := func(n int) func() bool {
 		return func() bool { m.copies = second.metric(ctx, "repaired_total"); return m.copies >= n }
 	}

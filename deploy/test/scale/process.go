@@ -55,12 +55,14 @@ func (p *process) start(ctx context.Context, flags ...string) error {
 	cmd := exec.Command(p.binary, append([]string{
 		"serve", "--name", p.name, "--data", p.data, "--listen", p.public, "--peer-listen", p.peer, "--gossip-listen", p.gossip, "--advertise", "127.0.0.1",
 	}, flags...)...)
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	if err := cmd.Start(); err != nil {
 		return err
 	}
 	exited := make(chan struct{})
-	p.cmd, p.exited = cmd, exited
+	p.cmd = cmd
+	p.exited = exited
 	go func() {
 		_ = cmd.Wait() // waitUntil reports an early end
 		close(exited)

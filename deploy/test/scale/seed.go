@@ -47,7 +47,8 @@ func (s *seed) backupFile() string { return filepath.Join(s.dir, "backup.tar") }
 
 // writeSeed writes the blobs and the metadata of so many tagged images, pushed three days ago.
 func writeSeed(ctx context.Context, dir string, images int) (*seed, error) {
-	s, now := &seed{dir: dir, images: images}, time.Now()
+	s := &seed{dir: dir, images: images}
+	now := time.Now()
 	for shard := range 256 {
 		if err := os.MkdirAll(filepath.Join(s.blobsDir(), "sha256", fmt.Sprintf("%02x", shard)), 0o700); err != nil {
 			return nil, err
@@ -100,7 +101,8 @@ func (s *seed) addImage(repo, tag string, pushed time.Time) error {
 		descriptors = append(descriptors, fmt.Sprintf(`{"mediaType":"application/vnd.oci.image.%s","digest":"sha256:%s","size":%d}`, mediaType, hexDigest(d), blobSize))
 	}
 	body := fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"config":%s,"layers":[%s]}`, manifestType, descriptors[0], strings.Join(descriptors[1:], ","))
-	d, prefix := rawDigest(body), "\x10"+repo+"\x00"
+	d := rawDigest(body)
+	prefix := "\x10" + repo + "\x00"
 	slices.Sort(blobs)
 	references := withLength("") + strings.Join(blobs, "") // no subject
 	s.add(prefix+"m"+d, number(int64(len(body)))+withLength(manifestType)+withLength(references)+"\x01"+body)

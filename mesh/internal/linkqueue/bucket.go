@@ -126,7 +126,7 @@ func (b *Bucket) nextToGrant() int {
 	best := 0
 	for i, c := range b.waiting {
 		first := b.waiting[best]
-		if better := c.priority < first.priority && !fair; better || (fair || c.priority == first.priority) && c.since.Before(first.since) {
+		if better := c.priority < first.priority && !fair; better || ((fair || c.priority == first.priority) && c.since.Before(first.since)) {
 			best = i
 		}
 	}

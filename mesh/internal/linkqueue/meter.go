@@ -37,7 +37,8 @@ func (m *Meter) Add(n int, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.slideWindow(now) {
-		m.began, m.second = now, 0
+		m.began = now
+		m.second = 0
 	}
 	m.bytes[m.second%meterSeconds] += int64(n)
 }

@@ -49,7 +49,8 @@ func TestLinkTurns(t *testing.T) {
 		if k.concurrency != 2*minLinkConcurrency || k.inFlight != 0 {
 			t.Errorf("%d at once, %d under way", k.concurrency, k.inFlight)
 		}
-		if k.Release(true, time.Minute); k.concurrency != minLinkConcurrency {
+		k.Release(true, time.Minute)
+		if k.concurrency != minLinkConcurrency {
 			t.Errorf("%d at once on a slow link", k.concurrency)
 		}
 	})

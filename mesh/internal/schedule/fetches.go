@@ -57,9 +57,11 @@ func (f *Fetch) Finish() { f.hasEnded.Store(true) }
 // measure credits the source with the new bytes, and reports whether the fetch is over. A complete one lasts until
 // present shows its bytes, or they would be fetched again.
 func (f *Fetch) measure(present oci.RangeSet) (isOver bool) {
-	hasEnded, received := f.hasEnded.Load(), f.received.Load()
+	hasEnded := f.hasEnded.Load()
+	received := f.received.Load()
 	f.source.bytes += float64(received - f.measured)
-	if f.measured = received; !hasEnded || present.RunAt(f.Start) < received {
+	f.measured = received
+	if !hasEnded || present.RunAt(f.Start) < received {
 		return false
 	}
 	f.source.fetches--
@@ -112,7 +114,7 @@ func (p *planner) cancelUnwanted() {
 		isRead := slices.ContainsFunc(p.wants[LongRead], f.overlaps) || slices.ContainsFunc(p.wants[ShortRead], f.overlaps)
 		isLong := f.secondsTo(f.End, p.now) > 2*p.pieceTime().Seconds()
 		if f.Priority == Background {
-			return isRead || isLong && !p.isBackgroundDue()
+			return isRead || (isLong && !p.isBackgroundDue())
 		}
 		return !isRead && isLong && p.now.Sub(f.startedAt) > p.QuietDelay
 	})
@@ -240,7 +242,8 @@ func (p *planner) fetchInBackground() {
 func (p *planner) firstUnclaimed() (gap oci.ByteRange) {
 	for _, want := range p.wants[LongRead] {
 		want.Start = max(want.Start, p.state.Offset)
-		if gap = p.claimed.FirstGap(want); gap.Len() > 0 {
+		gap = p.claimed.FirstGap(want)
+		if gap.Len() > 0 {
 			break
 		}
 	}

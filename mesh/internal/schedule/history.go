@@ -95,13 +95,15 @@ func (l *Link) Count(n int) { l.received.Add(int64(n)) }
 func (l *Link) recordGain(now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.capacity, l.triedAt = 0, now
+	l.capacity = 0
+	l.triedAt = now
 }
 
 func (l *Link) recordCapacity(rate float64, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.capacity, l.triedAt = max(rate, 1), now
+	l.capacity = max(rate, 1)
+	l.triedAt = now
 }
 
 // needsSplit reports whether one connection has lately been too slow for the link.

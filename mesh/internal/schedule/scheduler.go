@@ -131,7 +131,9 @@ func (s *Scheduler) SetRoute(route Route) {
 	if !route.IsRemote { // within a zone, a late response shows a slow source and not a long link
 		route.Latency = min(route.Latency, minLongLatency)
 	}
-	s.route, s.sources, s.trial = route, nil, trial{}
+	s.route = route
+	s.sources = nil
+	s.trial = trial{}
 	for _, id := range slices.Concat([]string{route.Source}, route.Holders) {
 		s.sources = append(s.sources, &source{id: id})
 	}
@@ -190,7 +192,8 @@ func newPlanner(s *Scheduler, state State) *planner {
 
 func (p *planner) addWant(w Want) {
 	w.End = min(w.End, p.Size)
-	if w.Start += p.state.Present.RunAt(w.Start); w.Len() > 0 {
+	w.Start += p.state.Present.RunAt(w.Start)
+	if w.Len() > 0 {
 		p.wants[w.Priority] = append(p.wants[w.Priority], w.ByteRange)
 	}
 }
@@ -206,7 +209,7 @@ func (p *planner) isBackgroundDue() bool {
 func (p *planner) planStream() {
 	hasLongRead := p.isWanted(LongRead) || p.now.Sub(p.longReadAt) < p.QuietDelay
 	hasBulkWork := p.isWanted(LongRead) || p.isBackgroundDue()
-	p.plan.IsStreamAwaited = hasLongRead || p.isWanted(ShortRead) && !p.hasSource()
+	p.plan.IsStreamAwaited = hasLongRead || (p.isWanted(ShortRead) && !p.hasSource())
 	runs := false
 	switch p.state.Stream {
 	case NoStream:
@@ -217,14 +220,16 @@ func (p *planner) planStream() {
 		p.planResumption()
 		runs = runs || p.plan.ResumesStream
 	case OpeningStream:
-		runs, p.awaitsDelta = true, p.state.MayUseDelta
+		runs = true
+		p.awaitsDelta = p.state.MayUseDelta
 	case DeltaStream:
-		runs, p.awaitsDelta = hasLongRead || p.isWanted(Background), true
+		runs = hasLongRead || p.isWanted(Background)
+		p.awaitsDelta = true
 	case PlainStream:
 		// A stream from a source without ranges would have to start over, so it outlasts the pauses of a reader.
 		isIrreplaceable := !p.hasSource() && (p.isWanted(Background) || p.now.Sub(p.awaitedAt) < p.QuietDelay)
 		isRead := slices.ContainsFunc(p.wants[LongRead], func(r oci.ByteRange) bool { return r.Start <= p.state.Offset && p.state.Offset < r.End })
-		runs = isIrreplaceable || (isRead || p.isBackgroundDue()) && p.trial.phase != split
+		runs = isIrreplaceable || ((isRead || p.isBackgroundDue()) && p.trial.phase != split)
 	}
 	if runs {
 		p.plan.StreamEnd = p.Size

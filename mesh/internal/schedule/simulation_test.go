@@ -89,7 +89,8 @@ func (s *simulation) run(t *testing.T, limit time.Duration) time.Duration {
 		}
 		if now := epoch.Add(elapsed); isDue || elapsed%StepInterval == 0 {
 			plan := scheduler.Step(now, state)
-			if s.apply(t, now, plan); plan.ResumesStream {
+			s.apply(t, now, plan)
+			if plan.ResumesStream {
 				s.resumptions++
 				s.connections = slices.Insert(s.connections, 0, &connection{nil, "0", state.Offset, s.size, now.Add(s.latency)})
 				scheduler.SetRoute(route)
@@ -114,7 +115,8 @@ func (s *simulation) describe() State {
 		for len(ranges) > 0 && s.present.RunAt(ranges[0].Start) >= ranges[0].Len() {
 			ranges = ranges[1:]
 		}
-		if s.readers[i] = ranges; len(ranges) > 0 {
+		s.readers[i] = ranges
+		if len(ranges) > 0 {
 			state.Wants = append(state.Wants, Want{ranges[0], ClassifyRead(ranges[0].Len(), s.size)})
 		}
 	}
@@ -138,7 +140,8 @@ func (s *simulation) apply(t *testing.T, now time.Time, plan Plan) {
 			t.Fatalf("fetches %v, and has %v", f.ByteRange, s.present)
 		}
 		readyAt := now.Add(s.latency)
-		if s.requests++; s.requests == 1 && s.isFirstFetchSilent {
+		s.requests++
+		if s.requests == 1 && s.isFirstFetchSilent {
 			readyAt = now.Add(time.Hour)
 		}
 		s.connections = append(s.connections, &connection{f, f.Source, f.Start, f.End, readyAt})
@@ -151,7 +154,7 @@ func (s *simulation) apply(t *testing.T, now time.Time, plan Plan) {
 // transfer moves the bytes of one tick, and reports whether a connection has ended.
 func (s *simulation) transfer(elapsed time.Duration) bool {
 	active := slices.DeleteFunc(slices.Clone(s.connections), func(c *connection) bool {
-		return epoch.Add(elapsed).Before(c.readyAt) || c.fetch != nil && elapsed < s.silentUntil
+		return epoch.Add(elapsed).Before(c.readyAt) || (c.fetch != nil && elapsed < s.silentUntil)
 	})
 	perSource, rates, total := map[string]float64{}, make([]float64, len(active)), 0.0
 	for _, c := range active {
@@ -168,7 +171,8 @@ func (s *simulation) transfer(elapsed time.Duration) bool {
 		n := max(0, min(c.end-c.off, 1+int64(rates[i]*min(1, cmp.Or(s.receiver, 1e12)/total)*tick.Seconds())))
 		s.present.Add(oci.ByteRange{Start: c.off, End: c.off + n})
 		s.history.Link("").Count(int(n))
-		if c.off, s.sent[c.source] = c.off+n, s.sent[c.source]+n; c.fetch != nil {
+		c.off, s.sent[c.source] = c.off+n, s.sent[c.source]+n
+		if c.fetch != nil {
 			c.fetch.Advance(int(n))
 		}
 	}
@@ -209,7 +213,8 @@ func TestThroughput(t *testing.T) {
 				s.whole, s.readers = Background, splitIntoReaders(row.size, parts)
 			}
 			factor := s.run(t, time.Hour).Seconds() * row.rate / float64(row.size)
-			if t.Logf("%s, %d parts: %.2f times, %d requests", name, parts, factor, s.requests); factor > row.factor || s.totalSent() != row.size {
+			t.Logf("%s, %d parts: %.2f times, %d requests", name, parts, factor, s.requests)
+			if factor > row.factor || s.totalSent() != row.size {
 				t.Errorf("%s, %d parts: %.2f times the floor, and the holders sent %v", name, parts, factor, s.sent)
 			}
 		}
@@ -220,7 +225,8 @@ func TestFailedTrialIsNotRepeated(t *testing.T) {
 	history := new(History)
 	for i := range 2 {
 		s := simulation{network: network{holders: []float64{100 * mbit, 100 * mbit}, receiver: 100 * mbit}, size: 256 * mib, whole: LongRead, history: history}
-		if s.run(t, time.Hour); (s.requests == 0) != (i == 1) || s.sent["1"] > 8*mib {
+		s.run(t, time.Hour)
+		if (s.requests == 0) != (i == 1) || s.sent["1"] > 8*mib {
 			t.Errorf("download %d: %d requests, %v", i, s.requests, s.sent)
 		}
 	}
@@ -243,7 +249,8 @@ func TestFailedTrialLeavesNoLastingGap(t *testing.T) {
 func TestNoTrialRightAfterChangeOfSource(t *testing.T) {
 	link := network{holders: []float64{100 * mbit}, receiver: 20 * mbit, latency: 40 * time.Millisecond, isReferredInTrial: true}
 	s := simulation{network: link, size: 64 * mib, whole: LongRead}
-	if s.run(t, retrialDelay); s.resumptions != 1 || s.requests > longLinkConnections || len(s.present) != 1 {
+	s.run(t, retrialDelay)
+	if s.resumptions != 1 || s.requests > longLinkConnections || len(s.present) != 1 {
 		t.Errorf("%d new streams, %d requests, and the copy has %v", s.resumptions, s.requests, s.present)
 	}
 }
@@ -308,7 +315,8 @@ func TestShortReadsComeBeforeTheRest(t *testing.T) {
 
 func TestLongReadsWaitForDelta(t *testing.T) {
 	s := simulation{network: network{holders: []float64{mbit}, isDeltaStalled: true}, size: 64 * mib, whole: Background, readers: splitIntoReaders(64*mib, 8)}
-	if s.run(t, 10*time.Second); s.totalSent() != 4*8*keepAliveSize {
+	s.run(t, 10*time.Second)
+	if s.totalSent() != 4*8*keepAliveSize {
 		t.Errorf("the copy has %v", s.present)
 	}
 }
@@ -321,7 +329,8 @@ func TestRandomDownloads(t *testing.T) {
 		s := simulation{size: 2*mib + r.Int64N(16*mib), whole: Priority(r.IntN(3))}
 		s.latency, s.failsAfter = time.Duration(r.IntN(2)*r.IntN(200))*time.Millisecond, map[string]time.Duration{}
 		for i := range 1 + r.IntN(4) {
-			if s.holders = append(s.holders, float64(int(4)<<r.IntN(7))*mbit); r.IntN(2) == 0 {
+			s.holders = append(s.holders, float64(int(4)<<r.IntN(7))*mbit)
+			if r.IntN(2) == 0 {
 				s.failsAfter[fmt.Sprint(i)] = time.Duration(r.IntN(1000)) * time.Millisecond
 			}
 		}
@@ -330,7 +339,8 @@ func TestRandomDownloads(t *testing.T) {
 		for range r.IntN(1 << r.IntN(8)) {
 			start := r.Int64N(s.size)
 			read := oci.ByteRange{Start: start, End: min(s.size, start+1+r.Int64N(1<<r.IntN(24)))}
-			if s.readers = append(s.readers, []oci.ByteRange{read}); ClassifyRead(read.Len(), s.size) == ShortRead {
+			s.readers = append(s.readers, []oci.ByteRange{read})
+			if ClassifyRead(read.Len(), s.size) == ShortRead {
 				shortBytes += read.Len()
 			}
 		}

@@ -35,8 +35,11 @@ func (src *source) connectionRate() float64 { return src.bytes / max(src.connect
 
 // measure adds what has arrived since the last Step to the rates of the sources, and forgets ended fetches.
 func (s *Scheduler) measure(now time.Time, state State) {
-	elapsed, streamed := now.Sub(s.now), max(0, state.Offset-s.offset)
-	if s.now, s.offset = now, state.Offset; streamed > 0 || state.Stream == NoStream {
+	elapsed := now.Sub(s.now)
+	streamed := max(0, state.Offset-s.offset)
+	s.now = now
+	s.offset = state.Offset
+	if streamed > 0 || state.Stream == NoStream {
 		s.streamMovedAt = now
 	}
 	for i, src := range s.sources {

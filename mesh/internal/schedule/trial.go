@@ -72,7 +72,7 @@ func (p *planner) canSplit() bool {
 		hasOtherHolder = hasOtherHolder || !src.hasFailed
 	}
 	isPlain := !p.awaitsDelta && p.state.Stream != OpeningStream
-	return p.route.MaySplit && isPlain && p.isWanted(LongRead) && (hasOtherHolder || p.isLinkLong() && p.hasSource())
+	return p.route.MaySplit && isPlain && p.isWanted(LongRead) && (hasOtherHolder || (p.isLinkLong() && p.hasSource()))
 }
 
 // areOtherHoldersSilent reports whether no further holder in this zone has sent a byte. A busy node or a cold disk
@@ -83,19 +83,23 @@ func (s *Scheduler) areOtherHoldersSilent() bool {
 
 // updateTrial moves the trial to its next phase when that is due.
 func (s *Scheduler) updateTrial(p *planner) {
-	t, link := &s.trial, s.History.Link(s.route.Zone)
-	elapsed, received := s.now.Sub(t.since), link.received.Load()
+	t := &s.trial
+	link := s.History.Link(s.route.Zone)
+	elapsed := s.now.Sub(t.since)
+	received := link.received.Load()
 	rate := float64(received-t.received) / max(elapsed.Seconds(), 1e-6)
 	switch {
 	case t.phase == split && p.canSplit():
 		return
 	case !p.canSplit() || p.state.IsThrottled || t.since.IsZero():
 		t.phase = measuring
-	case t.phase == measuring && !t.hasRun && (s.wasSourceSlow() || s.isLinkLong() && link.needsSplit(s.now) && p.backlog() >= minRemoteBacklog/4):
+	case t.phase == measuring && !t.hasRun && (s.wasSourceSlow() || (s.isLinkLong() && link.needsSplit(s.now) && p.backlog() >= minRemoteBacklog/4)):
 		p.startTrial(0) // with a base of 0, any byte confirms the history
 	case t.phase == warmingUp && s.areOtherHoldersSilent() && elapsed < firstByteTimeout:
 		for _, src := range s.sources[1:] { // or the wait would mark them as slow
-			src.usedFor, src.seconds, src.connectionSeconds = 0, 0, 0
+			src.usedFor = 0
+			src.seconds = 0
+			src.connectionSeconds = 0
 		}
 		return
 	case t.phase == warmingUp && elapsed >= warmUpRoundTrips*s.route.Latency+StepInterval:
@@ -107,20 +111,26 @@ func (s *Scheduler) updateTrial(p *planner) {
 			p.startTrial(rate)
 		}
 	case rate > minGain*t.baseRate:
-		if t.phase, p.plan.StreamEnd = split, 0; t.baseRate > 0 && s.isLinkLong() {
+		t.phase = split
+		p.plan.StreamEnd = 0
+		if t.baseRate > 0 && s.isLinkLong() {
 			link.recordGain(s.now)
 		}
 	default:
-		if t.phase, t.notBefore = measuring, s.now.Add(retrialDelay); !s.areOtherHoldersSilent() {
+		t.phase, t.notBefore = measuring, s.now.Add(retrialDelay)
+		if !s.areOtherHoldersSilent() {
 			link.recordCapacity(max(rate, t.baseRate), s.now)
 		}
 	}
-	t.since, t.received = s.now, received
+	t.since = s.now
+	t.received = received
 }
 
 // startTrial begins a trial that must beat baseRate.
 func (p *planner) startTrial(baseRate float64) {
-	p.trial.phase, p.trial.hasRun, p.trial.baseRate = warmingUp, true, baseRate
+	p.trial.phase = warmingUp
+	p.trial.hasRun = true
+	p.trial.baseRate = baseRate
 	p.planInterruption()
 }
 
@@ -130,7 +140,7 @@ func (p *planner) isTrialWorthwhile(linkRate float64) bool {
 	backlog := p.backlog()
 	isStalled := linkRate == 0 || p.now.Sub(p.streamMovedAt) > p.sampleTime()
 	isTooEarly := p.now.Before(p.trial.notBefore) || p.now.Before(p.interruption.nextAt)
-	if isTooEarly || p.route.IsRemote && (isStalled || p.isWanted(ShortRead) || backlog < minRemoteBacklog) {
+	if isTooEarly || (p.route.IsRemote && (isStalled || p.isWanted(ShortRead) || backlog < minRemoteBacklog)) {
 		return false
 	}
 	return float64(backlog) > 3*p.sampleTime().Seconds()*p.sources[0].rate()

@@ -68,6 +68,7 @@ func (p *planner) cancelStragglers() {
 // planResumption asks for a new stream once the copy has all that a failed trial put in the way, and nothing beyond.
 func (p *planner) planResumption() {
 	if p.isStreamInterrupted() && p.claimed.Len() == p.state.Present.RunAt(0) {
-		p.plan.ResumesStream, p.interruption.isResuming = true, true
+		p.plan.ResumesStream = true
+		p.interruption.isResuming = true
 	}
 }

@@ -30,7 +30,8 @@ func ClientCertificate(expires time.Time) (certificate, key string) {
 // also returns the server's own certificate as PEM.
 func StartMutualTLS(h http.Handler, policy tls.ClientAuthType, clientCertificate string) (s *httptest.Server, ca string) {
 	s = httptest.NewUnstartedServer(h)
-	s.EnableHTTP2, s.Config.ErrorLog = true, log.New(io.Discard, "", 0)
+	s.EnableHTTP2 = true
+	s.Config.ErrorLog = log.New(io.Discard, "", 0)
 	s.TLS = &tls.Config{ClientAuth: policy, ClientCAs: x509.NewCertPool()}
 	s.TLS.ClientCAs.AppendCertsFromPEM([]byte(clientCertificate))
 	s.StartTLS()

@@ -77,7 +77,9 @@ func (s *Server) Image(name, architecture string, sizes []int, tags ...string) o
 	m := v1.Manifest{MediaType: oci.TypeImage}
 	m.SchemaVersion = 2
 	var config v1.Image
-	config.OS, config.Architecture, config.RootFS.Type = "linux", architecture, "layers"
+	config.OS = "linux"
+	config.Architecture = architecture
+	config.RootFS.Type = "layers"
 	for i, size := range sizes {
 		packed, plain := buildLayer(name+" "+architecture+" "+strconv.Itoa(i), size)
 		m.Layers = append(m.Layers, s.Blob(name, v1.MediaTypeImageLayerGzip, packed))

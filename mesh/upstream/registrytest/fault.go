@@ -45,7 +45,8 @@ type Fault struct {
 func (s *Server) Break(f Fault) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.fault, s.faultHits = f, 0
+	s.fault = f
+	s.faultHits = 0
 }
 
 // nextFault returns the fault for the next response of the given kind, and counts it against Times.
@@ -53,7 +54,7 @@ func (s *Server) nextFault(kind string) Fault {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := s.fault
-	if len(f.On) > 0 && !slices.Contains(f.On, kind) || f.Times > 0 && s.faultHits == f.Times {
+	if (len(f.On) > 0 && !slices.Contains(f.On, kind)) || (f.Times > 0 && s.faultHits == f.Times) {
 		return Fault{}
 	}
 	s.faultHits++
@@ -191,7 +192,9 @@ func (o *blobWriter) Write(p []byte) (n int, err error) {
 		var wrote int
 		wrote, err = o.ResponseWriter.Write(p[:piece])
 		o.count(wrote - piece)
-		o.sent, n, p = o.sent+wrote, n+wrote, p[piece:]
+		o.sent += wrote
+		n += wrote
+		p = p[piece:]
 		if o.fault.Cut > 0 && o.sent == o.fault.Cut {
 			_ = http.NewResponseController(o.ResponseWriter).Flush()
 			panic(http.ErrAbortHandler)

@@ -85,7 +85,8 @@ func (s *Server) servePage(w http.ResponseWriter, q *http.Request, tags []string
 		start = slices.Index(tags, string(last)) + 1
 	} else if last := q.FormValue("last"); last != "" {
 		i, found := slices.BinarySearch(tags, last)
-		if start = i; found {
+		start = i
+		if found {
 			start++
 		}
 	}
@@ -112,7 +113,8 @@ func (s *Server) nextPageLink(q *http.Request, n int, last string) string {
 
 func (s *Server) serveReferrers(w http.ResponseWriter, name string, subject digest.Digest) {
 	list := v1.Index{MediaType: oci.TypeIndex, Manifests: s.listReferrers(name, subject)}
-	if list.SchemaVersion = 2; list.Manifests == nil {
+	list.SchemaVersion = 2
+	if list.Manifests == nil {
 		list.Manifests = []oci.Descriptor{}
 	}
 	w.Header().Set("Content-Type", oci.TypeIndex)

@@ -52,14 +52,16 @@ func (s *Server) refuseIfBlocked(w http.ResponseWriter, name, reference string) 
 func (s *Server) LimitPages(burst int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.pageBurst, s.pagesInBurst = burst, 0
+	s.pageBurst = burst
+	s.pagesInBurst = 0
 }
 
 // isPageLimited counts a request for a page, and reports whether it exceeds the burst.
 func (s *Server) isPageLimited() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.pagesInBurst++; s.pageBurst == 0 || s.pagesInBurst <= s.pageBurst {
+	s.pagesInBurst++
+	if s.pageBurst == 0 || s.pagesInBurst <= s.pageBurst {
 		return false
 	}
 	s.pagesInBurst = 0

@@ -73,7 +73,8 @@ func StartAt(system System, ip string) (*Server, error) {
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
-	s.URL, s.secondHostURL = "http://"+api, "http://"+strings.Replace(other, "127.0.0.1", "localhost", 1)
+	s.URL = "http://" + api
+	s.secondHostURL = "http://" + strings.Replace(other, "127.0.0.1", "localhost", 1)
 	return s, nil
 }
 
@@ -149,11 +150,13 @@ func (s *Server) servePing(w http.ResponseWriter, q *http.Request) {
 // serveRepository handles /v2/NAME/KIND/REFERENCE.
 func (s *Server) serveRepository(w http.ResponseWriter, q *http.Request) {
 	parts := strings.Split(strings.TrimPrefix(q.URL.Path, s.quirks.apiPath+"/v2/"), "/")
-	if len(parts) < 3 || q.Method != http.MethodGet && q.Method != http.MethodHead {
+	if len(parts) < 3 || (q.Method != http.MethodGet && q.Method != http.MethodHead) {
 		writeError(w, http.StatusNotFound, "UNSUPPORTED", "not here")
 		return
 	}
-	name, kind, reference := strings.Join(parts[:len(parts)-2], "/"), parts[len(parts)-2], parts[len(parts)-1]
+	name := strings.Join(parts[:len(parts)-2], "/")
+	kind := parts[len(parts)-2]
+	reference := parts[len(parts)-1]
 	defer s.trackRequest(q, kind)()
 	f := s.nextFault(kind)
 	if f.intercept(w, q, kind == "blobs" && s.quirks.storage == storageInline) || !s.authorize(w, q, name, f) {
@@ -164,7 +167,7 @@ func (s *Server) serveRepository(w http.ResponseWriter, q *http.Request) {
 		s.writeChallenge(w, q, name, f)
 	case kind == "referrers" && s.quirks.referrersStatus == http.StatusFound:
 		http.Redirect(w, q, s.secondHostURL+webPagePath, http.StatusFound)
-	case (kind == "tags" || kind == "blobs" && q.Method == http.MethodHead) && s.refuseUnlessPull(w):
+	case (kind == "tags" || (kind == "blobs" && q.Method == http.MethodHead)) && s.refuseUnlessPull(w):
 	case s.refuseIfBlocked(w, name, reference):
 	case !s.hasRepository(name):
 		writeError(w, http.StatusNotFound, "NAME_UNKNOWN", "repository name not known to registry")
@@ -256,7 +259,8 @@ func (s *Server) Pulls(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.quirks.pullLimit > 0 {
-		s.quirks.pullLimit, s.pulls = n, map[string]int{}
+		s.quirks.pullLimit = n
+		s.pulls = map[string]int{}
 	}
 }
 
@@ -305,7 +309,8 @@ func (s *Server) serveStorage(w http.ResponseWriter, q *http.Request) {
 	if f.intercept(w, q, true) {
 		return
 	}
-	name, d := q.FormValue("repository"), strings.TrimPrefix(q.URL.Path, storagePath)
+	name := q.FormValue("repository")
+	d := strings.TrimPrefix(q.URL.Path, storagePath)
 	if q.Header.Get("Authorization") != "" {
 		s.recordStray("credentials at the storage")
 		http.Error(w, "only one way to log in is allowed", http.StatusBadRequest)

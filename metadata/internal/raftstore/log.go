@@ -321,7 +321,7 @@ func (s *Log) RunWatchdog(ctx context.Context, ticks <-chan time.Time) {
 		case <-ticks:
 		}
 		what, age := s.agePendingWrites(1)
-		if age >= StalledTicks || age >= HungTicks && (s.ToleratesStall == nil || !s.ToleratesStall()) {
+		if age >= StalledTicks || (age >= HungTicks && (s.ToleratesStall == nil || !s.ToleratesStall())) {
 			s.fatal(fmt.Errorf("%s: %w for %d s", what, ErrHung, age))
 			return
 		}
@@ -340,7 +340,8 @@ func (s *Log) agePendingWrites(elapsed int) (what string, age int) {
 	s.watchdogMu.Lock()
 	defer s.watchdogMu.Unlock()
 	for w := range s.pendingWrites {
-		if s.pendingWrites[w] += elapsed; s.pendingWrites[w] > age {
+		s.pendingWrites[w] += elapsed
+		if s.pendingWrites[w] > age {
 			what, age = *w, s.pendingWrites[w]
 		}
 	}
@@ -354,7 +355,9 @@ func (s *Log) cacheEntryInfo(logs []*raft.Log) {
 	defer s.mu.Unlock()
 	for _, l := range logs {
 		if n := uint64(len(s.infos)); n == 0 || l.Index != s.first+n { // first append, or a gap after a snapshot restore
-			s.infos, s.first, s.hasPrevCommand = nil, l.Index, false
+			s.infos = nil
+			s.first = l.Index
+			s.hasPrevCommand = false
 		}
 		m := entryInfo{term: l.Term, appendedAt: l.AppendedAt.UnixNano(), size: uint32(len(l.Data))}
 		if n := len(s.infos); n > 0 {
@@ -382,10 +385,13 @@ func (s *Log) evictEntryInfo(lo, hi uint64) {
 	case lo > s.first: // the tail was truncated
 		s.infos = s.infos[:lo-s.first]
 	case hi >= s.first+n-1: // all cached entries were deleted
-		s.infos, s.first, s.hasPrevCommand = nil, 0, false
+		s.infos = nil
+		s.first = 0
+		s.hasPrevCommand = false
 	default: // the head was compacted
 		if c := s.infos[hi-s.first].lastCommand; c != 0 {
-			s.prevCommand, s.hasPrevCommand = c, true
+			s.prevCommand = c
+			s.hasPrevCommand = true
 		}
 		s.infos = append([]entryInfo(nil), s.infos[hi+1-s.first:]...)
 		s.first = hi + 1
@@ -432,7 +438,9 @@ func (s *Log) LastCommandUpTo(index uint64) (uint64, bool) {
 		return m.lastCommand, true
 	}
 	s.mu.Lock()
-	below, base, known := s.first-1, s.prevCommand, s.hasPrevCommand
+	below := s.first - 1
+	base := s.prevCommand
+	known := s.hasPrevCommand
 	s.mu.Unlock()
 	if known {
 		return base, true
@@ -441,7 +449,8 @@ func (s *Log) LastCommandUpTo(index uint64) (uint64, bool) {
 	if known {
 		s.mu.Lock()
 		if s.first == below+1 {
-			s.prevCommand, s.hasPrevCommand = base, true
+			s.prevCommand = base
+			s.hasPrevCommand = true
 		}
 		s.mu.Unlock()
 	}
@@ -486,7 +495,8 @@ func (s *Log) CountNewestWithin(limit int) (n uint64, all bool) {
 			}
 			size = len(l.Data)
 		}
-		if limit -= size; limit < 0 {
+		limit -= size
+		if limit < 0 {
 			return n, false
 		}
 		n++

@@ -43,7 +43,8 @@ func (m *readOnlyMetaStore) Load(dir string) (segments types.PersistentState, er
 	defer db.Close()
 	m.stable = make(map[string][]byte)
 	err = db.View(func(tx *bbolt.Tx) error {
-		meta, stable := tx.Bucket([]byte(metadb.MetaBucket)), tx.Bucket([]byte(metadb.StableBucket))
+		meta := tx.Bucket([]byte(metadb.MetaBucket))
+		stable := tx.Bucket([]byte(metadb.StableBucket))
 		if meta == nil || stable == nil {
 			return types.ErrCorrupt
 		}

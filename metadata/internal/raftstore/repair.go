@@ -38,7 +38,8 @@ func CheckAndRepair(s *state.State, logs *Log, snaps *Snapshots) error {
 		return fmt.Errorf("read raft log: %w", err)
 	}
 	// A snapshot may contain commands beyond its index.
-	have, last := s.Last(), max(end, newest.Index, newest.Applied)
+	have := s.Last()
+	last := max(end, newest.Index, newest.Applied)
 	endTerm := logs.TermAt(end)
 	switch term := logs.TermAt(have.Index); {
 	case term != 0 && term != have.Term:
@@ -77,14 +78,17 @@ func DeleteAllLogEntries(logs *Log, end uint64) error {
 // replaced by a snapshot. If an unapplied entry is corrupt, it returns state.Unfit, because only other voters
 // can supply that entry.
 func repairLog(s *state.State, logs *Log, snaps *Snapshots, newest SnapshotMeta, first, end uint64) error {
-	have, conf, confIndex := s.Last(), newest.Configuration, newest.ConfigurationIndex
+	have := s.Last()
+	conf := newest.Configuration
+	confIndex := newest.ConfigurationIndex
 	var damaged uint64
 	for i := max(first, 1); i <= end; i++ {
 		var l raft.Log
 		switch err := logs.GetLog(i, &l); {
 		case err == nil:
 			if l.Type == raft.LogConfiguration && i > newest.Index && i <= have.Index {
-				conf, confIndex = raft.DecodeConfiguration(l.Data), i
+				conf = raft.DecodeConfiguration(l.Data)
+				confIndex = i
 			}
 		case i > newest.Index && !errors.Is(err, ErrDamagedEntry):
 			return fmt.Errorf("read raft log: %w; %s", err, AdviceRejoinAsNew)

@@ -39,7 +39,8 @@ func (k *snapshotSink) writeCheckpoint(s *state.State, applied uint64) error {
 	if err := s.MakeCheckpoint(filepath.Join(k.dir, checkpointDir), applied); err != nil {
 		return err
 	}
-	k.hasCheckpoint, k.meta.Applied = true, applied
+	k.hasCheckpoint = true
+	k.meta.Applied = applied
 	return nil
 }
 
@@ -50,7 +51,8 @@ func (k *snapshotSink) Write(p []byte) (int, error) {
 		if err != nil {
 			return 0, fmt.Errorf("receive snapshot: %w", err)
 		}
-		k.file, k.buf = f, bufio.NewWriterSize(f, 64<<10)
+		k.file = f
+		k.buf = bufio.NewWriterSize(f, 64<<10)
 	}
 	n, err := k.buf.Write(p)
 	k.meta.Size += int64(n)

@@ -323,7 +323,8 @@ func (t *Snapshots) checkpointAndStream(name string) (io.ReadCloser, int64, erro
 // be held.
 func (t *Snapshots) releaseCheckpointLocked(id string) error {
 	c := t.opened[id]
-	if c.readers--; c.readers > 0 {
+	c.readers--
+	if c.readers > 0 {
 		return nil
 	}
 	delete(t.opened, id)

@@ -213,7 +213,8 @@ func (a *Applier) poll(ctx context.Context) {
 	document, err := readDocument(a.cfg.Path)
 	// The beginning of a file that is still being written may be a valid document with fewer entries.
 	isStable := bytes.Equal(document, a.polled)
-	if a.polled = document; !isStable {
+	a.polled = document
+	if !isStable {
 		return
 	}
 	if err != nil {
@@ -222,7 +223,9 @@ func (a *Applier) poll(ctx context.Context) {
 		return
 	}
 	if !bytes.Equal(document, a.document) {
-		a.document, a.compared, a.nextAttempt = document, "", time.Time{}
+		a.document = document
+		a.compared = ""
+		a.nextAttempt = time.Time{}
 	}
 	if time.Now().Before(a.nextAttempt) {
 		return
@@ -232,7 +235,8 @@ func (a *Applier) poll(ctx context.Context) {
 		if err = a.cfg.Check(document); err == nil {
 			err = a.reconcile(ctx)
 		}
-		if a.compared = mesh; err != nil {
+		a.compared = mesh
+		if err != nil {
 			a.compared = ""
 		}
 		if ctx.Err() == nil {
@@ -282,7 +286,8 @@ func (a *Applier) publishResult(err error) {
 	if !IsTemporary(err) {
 		a.isWaiting.Store(false)
 	}
-	status, text := a.Status(), ""
+	status := a.Status()
+	text := ""
 	switch {
 	case err == nil, errors.Is(err, errNotCompared):
 		status.Failure = ""
@@ -290,7 +295,8 @@ func (a *Applier) publishResult(err error) {
 		status.Failure = "--apply " + a.cfg.Path + ": " + oneLine(err)
 	default:
 		status = Status{Failure: "the file of --apply is not applied, and the mesh keeps its configuration: " + a.redactError(err)}
-		if text = oneLine(err); text != a.lastError {
+		text = oneLine(err)
+		if text != a.lastError {
 			a.cfg.Log.Warn("could not apply the configuration file", "file", a.cfg.Path, "error", text)
 		}
 	}

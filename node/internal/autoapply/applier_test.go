@@ -174,7 +174,8 @@ func TestOrderOfVersions(t *testing.T) {
 				backup = m.records[key]
 			case step == "r":
 				m.version++
-				if m.records[key] = backup; backup.Key == "" {
+				m.records[key] = backup
+				if backup.Key == "" {
 					delete(m.records, key)
 				}
 			case step[0] == 's':
@@ -222,7 +223,8 @@ func TestOvertaken(t *testing.T) {
 		saveValue(t, fast, "B")
 		settle(t, a)
 	}
-	if settle(t, m.start(t, slow, false)); m.values != "AB" {
+	settle(t, m.start(t, slow, false))
+	if m.values != "AB" {
 		t.Errorf("the mesh had %s", m.values)
 	}
 }
@@ -248,18 +250,21 @@ func TestJoinDuringUpgrade(t *testing.T) {
 	saveValue(t, dir, "A")
 	m.noLeader, m.refusal = true, oci.ErrUnsupported.Because("a member is too old")
 	a := m.start(t, dir, true)
-	if settle(t, a); a.CheckOpen() == nil {
+	settle(t, a)
+	if a.CheckOpen() == nil {
 		t.Error("open before the mesh has answered")
 	}
 	m.noLeader = false
-	if settle(t, a); a.CheckOpen() != nil || !strings.Contains(a.Status().Failure, "not applied") {
+	settle(t, a)
+	if a.CheckOpen() != nil || !strings.Contains(a.Status().Failure, "not applied") {
 		t.Errorf("after the refusal: %v, %+v", a.CheckOpen(), a.Status())
 	}
 	m.refusal = nil
 	settle(t, a)
 	m.noLeader = true
 	a = m.start(t, dir, false)
-	if settle(t, a); m.values != "A" || a.Status() != (Status{}) {
+	settle(t, a)
+	if m.values != "A" || a.Status() != (Status{}) {
 		t.Errorf("the mesh had %s: %+v", m.values, a.Status())
 	}
 }
@@ -273,11 +278,13 @@ func TestDeferredSettings(t *testing.T) {
 	a := m.start(t, dir, false)
 	settle(t, a)
 	_, _ = m.Change(t.Context(), "", settings.Change{Key: "value", Value: []byte("M")})
-	if settle(t, a); m.values != "AM" || !strings.Contains(a.Status().Failure, "too few zones") || a.Status().Difference == "" {
+	settle(t, a)
+	if m.values != "AM" || !strings.Contains(a.Status().Failure, "too few zones") || a.Status().Difference == "" {
 		t.Errorf("without the zones, the mesh had %s: %+v", m.values, a.Status())
 	}
 	m.hasZones = true
-	if settle(t, a); m.values != "AM" || m.records[deferredField].Value == nil || a.Status().Failure != "" {
+	settle(t, a)
+	if m.values != "AM" || m.records[deferredField].Value == nil || a.Status().Failure != "" {
 		t.Errorf("with the zones, the mesh had %s: %+v", m.values, a.Status())
 	}
 }
@@ -289,7 +296,8 @@ func TestJoinWithInvalidFile(t *testing.T) {
 	saveValue(t, dir, "{passwordFrom: {env: hunter2}}")
 	m.noLeader = true
 	a := m.start(t, dir, true)
-	if settle(t, a); a.CheckOpen() == nil {
+	settle(t, a)
+	if a.CheckOpen() == nil {
 		t.Error("open before the mesh has answered")
 	}
 	m.noLeader = false
@@ -319,7 +327,8 @@ func TestRestAfterFullDisk(t *testing.T) {
 	saveValue(t, dir, "A")
 	m.refusal = oci.ErrDiskFull
 	a := m.start(t, dir, false)
-	if a.poll(t.Context()); a.nextAttempt.IsZero() {
+	a.poll(t.Context())
+	if a.nextAttempt.IsZero() {
 		t.Error("the next poll stages the document again")
 	}
 }

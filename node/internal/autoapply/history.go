@@ -70,7 +70,8 @@ func (a *Applier) loadHistory(from settings.Reader) (h history, err error) {
 		if stored.key, _, err = a.cfg.Unseal(keyPurpose, stored.SealedKey); err == nil {
 			return stored, nil
 		}
-		h.revision, h.unreadable = stored.revision, &stored
+		h.revision = stored.revision
+		h.unreadable = &stored
 		if rows, err = setAsideTable().Rows(from); err != nil {
 			return h, err
 		}
@@ -80,7 +81,8 @@ func (a *Applier) loadHistory(from settings.Reader) (h history, err error) {
 		if earlier.key, _, err = a.cfg.Unseal(keyPurpose, earlier.SealedKey); err == nil {
 			// The mesh has been configured since, so the file is due again if it is the version that was current.
 			earlier.Versions = earlier.Versions[:max(0, len(earlier.Versions)-1)]
-			earlier.revision, earlier.unreadable = h.revision, h.unreadable
+			earlier.revision = h.revision
+			earlier.unreadable = h.unreadable
 			return earlier, nil
 		}
 	}
@@ -102,7 +104,8 @@ func (h history) isCurrent(version string) bool {
 
 // withCurrent returns the history after version has been applied.
 func (h history) withCurrent(version string, isPartial bool) history {
-	if h.IsPartial = isPartial; !h.isCurrent(version) {
+	h.IsPartial = isPartial
+	if !h.isCurrent(version) {
 		others := slices.DeleteFunc(slices.Clone(h.Versions), func(v string) bool { return v == version })
 		h.Versions = append(others[max(0, len(others)+1-maxVersions):], version)
 		h.Sequence++

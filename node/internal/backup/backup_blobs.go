@@ -126,7 +126,8 @@ func (w *archiveWriter) writeBlobs(ctx context.Context) error {
 	for blob, err := range allBlobs(withLastCopies{w.listBlobs(ctx), w.lastCopies}) {
 		progress.SetDigest(ctx, blob.Digest)
 		whyMissing, isUnheld := unheld[blob.Digest]
-		switch position++; {
+		position++
+		switch {
 		case err != nil:
 		case position < len(w.isKnown) && w.isKnown[position]:
 		case blob.Lost:
@@ -197,7 +198,8 @@ func (w *archiveWriter) reportMissing(ctx context.Context, d digest.Digest, caus
 	if !w.isBestEffort || ctx.Err() != nil {
 		return fmt.Errorf("%s: %w", d, cause)
 	}
-	if w.report.MissingTotal++; len(w.report.Missing) == admin.MaxMissingBlobs {
+	w.report.MissingTotal++
+	if len(w.report.Missing) == admin.MaxMissingBlobs {
 		return nil
 	}
 	w.cfg.Log.Warn("a blob is missing from the backup", "digest", d, "error", cause)

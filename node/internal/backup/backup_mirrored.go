@@ -71,7 +71,8 @@ func listLastCopies(ctx context.Context, visitUnlinked func(func(metadata.Want) 
 		return cmp.Or(err, ctx.Err())
 	}
 	err = visitUnlinked(func(blob metadata.Want) error {
-		if batch = append(batch, blob); len(batch) < batchSize {
+		batch = append(batch, blob)
+		if len(batch) < batchSize {
 			return nil
 		}
 		progress.SetDigest(ctx, blob.Digest)

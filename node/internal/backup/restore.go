@@ -105,7 +105,8 @@ func (a *Archiver) restoreMetadata(ctx context.Context, entry *lastEntryReader, 
 		}
 		return err
 	}
-	if restored.Opened = !wasOpen && a.cfg.IsOpen(); restored.Opened {
+	restored.Opened = !wasOpen && a.cfg.IsOpen()
+	if restored.Opened {
 		a.cfg.Log.Warn("the restored backup held no accounts: every client that reaches the public port can pull, push and delete")
 	}
 	if a.cfg.CountSites != nil {
@@ -162,7 +163,8 @@ type lastEntryReader struct {
 // Read implements io.Reader.
 func (l *lastEntryReader) Read(p []byte) (int, error) {
 	n, err := l.archive.Read(p)
-	if l.remaining -= int64(n); n > 0 && l.remaining == 0 {
+	l.remaining -= int64(n)
+	if n > 0 && l.remaining == 0 {
 		if _, end := l.archive.Next(); end != io.EOF {
 			n, err = 0, oci.ErrUnsupported.Because("the metadata is not the last entry of the archive, or the archive ends early").Wrap(end)
 		} else {

@@ -76,7 +76,8 @@ func (s *Service) AddBlock(ctx context.Context, actor string, request admin.NewB
 	if err != nil {
 		return done, err
 	}
-	if done.Everywhere = result.Everywhere; partsErr != nil {
+	done.Everywhere = result.Everywhere
+	if partsErr != nil {
 		done.Warnings = []string{fmt.Sprintf("%s@%s cannot be read here: check the name, and if it is an index, block its platforms too", b.Repository, b.Digest)}
 	}
 	done.Warnings = append(done.Warnings, s.describeEffectOnSites()...)
@@ -172,7 +173,8 @@ func findWithParents(view *metadata.TagView, repo string, manifests []digest.Dig
 		if err != nil {
 			return nil, err
 		}
-		found[queue[0]], queue = true, append(queue, relations.Parents...)
+		found[queue[0]] = true
+		queue = append(queue, relations.Parents...)
 	}
 	return found, nil
 }
@@ -217,7 +219,8 @@ func (s *Service) RemoveBlock(ctx context.Context, actor string, d digest.Digest
 		}
 		done.Warnings = append(done.Warnings, text)
 	}
-	if done.Everywhere = result.Everywhere; done.Block.Digest == "" && err == nil {
+	done.Everywhere = result.Everywhere
+	if done.Block.Digest == "" && err == nil {
 		err = oci.ErrNotFound.Because("%s is not blocked", d)
 	}
 	return done, err

@@ -55,7 +55,8 @@ func (r *registry) checkBlobs(_ context.Context, ds []digest.Digest) (map[digest
 	uses, err := r.catalog.BlobUses(ds)
 	found := map[digest.Digest]census.Availability{}
 	for i, use := range uses {
-		if found[ds[i]] = r.damage[ds[i]]; !use.IsWanted {
+		found[ds[i]] = r.damage[ds[i]]
+		if !use.IsWanted {
 			found[ds[i]] = census.Unwanted
 		}
 	}

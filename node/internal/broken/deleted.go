@@ -98,7 +98,7 @@ func (s *Service) breaksTag(ctx context.Context, part deletedPart) bool {
 		return err != nil
 	}
 	tagged, err := s.findTagged(repo, parents)
-	if err != nil || len(tagged) == 0 && len(parents) == maxParents {
+	if err != nil || (len(tagged) == 0 && len(parents) == maxParents) {
 		return true
 	}
 	return slices.ContainsFunc(tagged, func(d digest.Digest) bool {
@@ -120,7 +120,8 @@ func (s *Service) findTagged(repo string, queue []digest.Digest) (tagged []diges
 			if err != nil && !oci.IsManifestUnknown(err) {
 				return err
 			}
-			if queue = append(queue, relations.Parents...); len(relations.Tags) > 0 {
+			queue = append(queue, relations.Parents...)
+			if len(relations.Tags) > 0 {
 				tagged = append(tagged, queue[0])
 			}
 		}

@@ -43,7 +43,8 @@ func (s *Service) ListBroken(ctx context.Context, matches func(repo string) bool
 		return list, err
 	}
 	images = slices.DeleteFunc(images, func(i *image) bool { return !i.isBroken() })
-	if list.Next = next; len(images) > maxPageBroken {
+	list.Next = next
+	if len(images) > maxPageBroken {
 		images = images[:maxPageBroken]
 		list.Next = images[maxPageBroken-1].cursor()
 	}
@@ -78,7 +79,9 @@ func (s *Service) readPage(ctx context.Context, matches func(repo string) bool, 
 	if after != "" && (oci.CheckName(repo) != nil || digest.Digest(last).Validate() != nil) {
 		return nil, "", oci.ErrUnsupported.Because("after must be the value of next from the previous page")
 	}
-	manifests, parts, began := 0, 0, time.Now()
+	manifests := 0
+	parts := 0
+	began := time.Now()
 	var readErr error
 	err = s.Catalog.ImagesAfter(ctx, repo, digest.Digest(last), matches, func(repo string, d digest.Digest, tags []string) bool {
 		i := &image{repo: repo, digest: d, tags: tags}
@@ -88,9 +91,11 @@ func (s *Service) readPage(ctx context.Context, matches func(repo string) bool, 
 		}
 		if readErr == nil && len(parents) <= 1 {
 			readErr = s.loadImageParts(ctx, i)
-			images, parts = append(images, i), parts+len(i.parts.Parts)
+			images = append(images, i)
+			parts += len(i.parts.Parts)
 		}
-		if manifests++; manifests == maxPageManifests || parts >= maxPageParts || time.Since(began) > maxPageTime {
+		manifests++
+		if manifests == maxPageManifests || parts >= maxPageParts || time.Since(began) > maxPageTime {
 			next = i.cursor()
 		}
 		return readErr == nil && next == ""
@@ -169,7 +174,8 @@ func (s *Service) checkNextEarlierImages(ctx context.Context, searches map[tagNa
 	candidate := func(move metadata.NameChange) *image {
 		i := &image{repo: move.Repository, digest: move.Before}
 		if byCursor[i.cursor()] == nil {
-			byCursor[i.cursor()], images = i, append(images, i)
+			byCursor[i.cursor()] = i
+			images = append(images, i)
 		}
 		return byCursor[i.cursor()]
 	}

@@ -19,7 +19,7 @@ func (s *Service) FindRollbacks(ctx context.Context, tags []admin.BrokenImage, a
 	}
 	stricter := *s
 	stricter.IsBlocked = func(repo string, d digest.Digest) bool {
-		return slices.Contains(avoid, d) || s.IsBlocked != nil && s.IsBlocked(repo, d)
+		return slices.Contains(avoid, d) || (s.IsBlocked != nil && s.IsBlocked(repo, d))
 	}
 	return stricter.findLastComplete(ctx, tags)
 }

@@ -172,7 +172,8 @@ func (e *exportSource) ListReferrers(ctx context.Context, repo string, subject d
 	for page := (metadata.Page{N: -1}); ; {
 		list, err := e.cfg.Catalog.Referrers(ctx, repo, subject, "", page)
 		for _, referrer := range list.Items {
-			referrers, page.Last = append(referrers, referrer.Digest), referrer.Digest.String()
+			referrers = append(referrers, referrer.Digest)
+			page.Last = referrer.Digest.String()
 		}
 		if err != nil || !list.More || len(referrers) > oci.MaxWalkManifests { // the caller refuses so many
 			return referrers, err

@@ -225,7 +225,7 @@ func (r *importRun) checkSiteName() error {
 func (s *Service) recordSiteName(ctx context.Context, actor, name string) error {
 	_, err := settings.Update(ctx, s.cfg.Settings, actor, func(p *settings.Plan) error {
 		rows, err := s.siteNames().Rows(p)
-		if err != nil || len(rows) > 0 && rows[0].Value == name {
+		if err != nil || (len(rows) > 0 && rows[0].Value == name) {
 			return err
 		}
 		return s.siteNames().Put(p, "name", name)

@@ -33,7 +33,8 @@ type tagBench struct {
 func (b *tagBench) HasLiveCopy(context.Context, digest.Digest) bool { return !b.areHoldersDown }
 
 func (b *tagBench) ConfirmInTwoZones(_ context.Context, list func() ([]digest.Digest, error)) (err error) {
-	if b.duringWait(); b.isZoneDown {
+	b.duringWait()
+	if b.isZoneDown {
 		return oci.ErrUnavailable.Because("no second zone")
 	}
 	b.confirmed, err = list()

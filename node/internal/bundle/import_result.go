@@ -64,7 +64,8 @@ func (r *importRun) describePreview(ctx context.Context, preview edge.ApplyResul
 			result.Switched = append(result.Switched, name.String())
 		} else {
 			result.Incomplete = append(result.Incomplete, admin.UnchangedTag{Name: name.String(), Reason: reason})
-			result.Missing, result.Removed = append(result.Missing, r.plan.missing[name]...), nil
+			result.Missing = append(result.Missing, r.plan.missing[name]...)
+			result.Removed = nil
 		}
 	}
 	slices.Sort(result.Missing)
@@ -74,7 +75,8 @@ func (r *importRun) describePreview(ctx context.Context, preview edge.ApplyResul
 
 // findBlockedTags returns the tags among names that cannot switch to their new image, each with the reason.
 func (r *importRun) findBlockedTags(names []sitelist.Name) (map[sitelist.Name]string, error) {
-	obstacles, blockedGroups := map[sitelist.Name]string{}, map[string]sitelist.Name{}
+	obstacles := map[sitelist.Name]string{}
+	blockedGroups := map[string]sitelist.Name{}
 	for _, name := range names {
 		current, err := r.cfg.Catalog.TagHere(name.Repo, name.Tag)
 		switch {

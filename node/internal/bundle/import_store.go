@@ -31,7 +31,8 @@ type blobPlan struct {
 // planBlobs fills r.plan. An older bundle supplies only blobs that the mesh's manifests are waiting for.
 func (r *importRun) planBlobs(ctx context.Context, isOlder bool) error {
 	r.plan = blobPlan{reposOf: map[digest.Digest][]string{}, missing: map[sitelist.Name][]digest.Digest{}}
-	isIncluded, isHeld := map[digest.Digest]bool{}, map[digest.Digest]bool{}
+	isIncluded := map[digest.Digest]bool{}
+	isHeld := map[digest.Digest]bool{}
 	supplied := r.bundle.SuppliedBlobs()
 	for _, blob := range supplied {
 		isIncluded[blob.Digest] = true
@@ -43,7 +44,8 @@ func (r *importRun) planBlobs(ctx context.Context, isOlder bool) error {
 			return err
 		}
 		for i, blob := range slices.Concat(content.Blobs, content.Optional) {
-			d, isRequired := blob.Digest, i < len(content.Blobs)
+			d := blob.Digest
+			isRequired := i < len(content.Blobs)
 			if _, isKnown := isHeld[d]; !isKnown {
 				if isHeld[d], err = r.holdsBlob(ctx, d); err != nil {
 					return err
@@ -91,9 +93,11 @@ func (s *Service) holdsBlob(ctx context.Context, d digest.Digest) (bool, error) 
 // the temporary files of the largest rebuild.
 func (r *importRun) lackingBytes() int64 {
 	share, _ := r.cfg.Storage()
-	stored, temporary := format.SumSizes(r.plan.needed), int64(0)
+	stored := format.SumSizes(r.plan.needed)
+	temporary := int64(0)
 	for _, delta := range r.plan.deltas {
-		stored, temporary = stored-delta.File.Size+delta.Target.Size, max(temporary, delta.File.Size+delta.BaseBytes)
+		stored = stored - delta.File.Size + delta.Target.Size
+		temporary = max(temporary, delta.File.Size+delta.BaseBytes)
 	}
 	want := int64(share*float64(stored)) + temporary
 	room, err := r.cfg.Disk.Room()
@@ -124,7 +128,8 @@ func (r *importRun) makeRoom(ctx context.Context, isOlder bool) error {
 			return err
 		}
 	}
-	if lacking = r.lackingBytes(); lacking > 0 && !hasCache {
+	lacking = r.lackingBytes()
+	if lacking > 0 && !hasCache {
 		return oci.ErrDiskFull.Because("the bundle needs %s more than the node's disk takes: free space, or export fewer tags", r.cfg.FormatSize(lacking))
 	}
 	return nil
@@ -197,7 +202,8 @@ func (r *importRun) storeManifests(ctx context.Context) error {
 // linked all the blobs.
 func (r *importRun) storeManifest(ctx context.Context, repo string, m format.Manifest) error {
 	put := metadata.Put{Repo: repo, Manifest: m.Manifest}
-	put.Manifest.Optional, put.Manifest.Blobs = slices.Concat(m.Blobs, m.Optional), nil
+	put.Manifest.Optional = slices.Concat(m.Blobs, m.Optional)
+	put.Manifest.Blobs = nil
 	if len(m.Body) <= r.cfg.Catalog.InlineLimit() {
 		put.Body = m.Body
 		return r.cfg.Catalog.PutManifest(ctx, put)

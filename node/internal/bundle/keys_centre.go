@@ -65,17 +65,20 @@ func (s *Service) replaceCentreKeys(ctx context.Context, identity sitelist.Ident
 		if err := cmp.Or(knownErr, err); err != nil {
 			return err
 		}
-		next, patterns := centreKeys{Retired: mergeRetired(known.Retired, identity.RetiredKeys), Allow: known.Allow}, known.Allow
+		next := centreKeys{Retired: mergeRetired(known.Retired, identity.RetiredKeys), Allow: known.Allow}
+		patterns := known.Allow
 		for _, row := range trusted {
-			if slices.Contains(next.Retired, row.ID) || slices.Contains(known.Current, row.ID) && !slices.Contains(identity.BundleKeys, row.Value.Public) {
+			if slices.Contains(next.Retired, row.ID) || (slices.Contains(known.Current, row.ID) && !slices.Contains(identity.BundleKeys, row.Value.Public)) {
 				patterns = row.Value.Allow
 				if err := s.trustedKeys().Delete(p, row.ID); err != nil {
 					return err
 				}
 			}
 		}
-		if refusal = nil; enrolledFor != nil {
-			next.Allow, patterns = enrolledFor, enrolledFor
+		refusal = nil
+		if enrolledFor != nil {
+			next.Allow = enrolledFor
+			patterns = enrolledFor
 		}
 		for _, key := range identity.BundleKeys {
 			public, err := format.ParsePublicKey(key)
@@ -90,7 +93,8 @@ func (s *Service) replaceCentreKeys(ctx context.Context, identity sitelist.Ident
 			default:
 				err = s.trustedKeys().Put(p, public.ID(), trustedKey{Public: key, Allow: patterns})
 			}
-			if refusal = cmp.Or(refusal, err); err == nil {
+			refusal = cmp.Or(refusal, err)
+			if err == nil {
 				next.Current = append(next.Current, public.ID())
 			}
 		}

@@ -51,7 +51,8 @@ func Open(t testing.TB, cfg metadata.Config) (catalog *metadata.Catalog, raftAdd
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg.Listener, cfg.Log = ln, slog.New(slog.DiscardHandler)
+	cfg.Listener = ln
+	cfg.Log = slog.New(slog.DiscardHandler)
 	cfg.OnMembers = func([]metadata.Member, metadata.Cluster) {}
 	cfg.Fatal = func(err error) { t.Errorf("fatal: %v", err) }
 	if cfg.Dial == nil {

@@ -96,7 +96,8 @@ func (c *Census) OnBlobs(ds []digest.Digest) {
 	c.inbox.Lock()
 	defer c.inbox.Unlock()
 	if ds == nil || len(c.inbox.pending)+len(ds) > maxPending {
-		c.inbox.pending, c.inbox.needsScan = nil, true
+		c.inbox.pending = nil
+		c.inbox.needsScan = true
 		return
 	}
 	c.inbox.pending = append(c.inbox.pending, ds...)
@@ -128,8 +129,12 @@ func (c *Census) takeInbox() (pending, damaged []digest.Digest, needsScan bool) 
 	in := &c.inbox
 	in.Lock()
 	defer in.Unlock()
-	pending, damaged, needsScan = in.pending, in.damaged, in.needsScan
-	in.pending, in.damaged, in.needsScan = nil, nil, false
+	pending = in.pending
+	damaged = in.damaged
+	needsScan = in.needsScan
+	in.pending = nil
+	in.damaged = nil
+	in.needsScan = false
 	return pending, damaged, needsScan
 }
 

@@ -66,25 +66,29 @@ func TestDeadZone(t *testing.T) {
 	m.kill("a1")
 	m.kill("a2")
 	s, problem := m.status("b1")
-	if wantZones(t, "before gossip notices", s, "a:? b:?"); !strings.Contains(problem, "no answer from a1, a2") || s.Members[0].SoleCopies != nil {
+	wantZones(t, "before gossip notices", s, "a:? b:?")
+	if !strings.Contains(problem, "no answer from a1, a2") || s.Members[0].SoleCopies != nil {
 		t.Fatalf("before gossip notices: %q, %+v", problem, s.Members[0])
 	}
 
 	m.setDown("a1", true)
 	m.setDown("a2", true)
 	s, problem = m.status("b1")
-	if wantZones(t, "down", s, "a:1 b:0"); problem == "" || s.Copies.Unavailable != 1 || s.Copies.Lost != 0 || *s.Members[0].SoleCopies != 1 {
+	wantZones(t, "down", s, "a:1 b:0")
+	if problem == "" || s.Copies.Unavailable != 1 || s.Copies.Lost != 0 || *s.Members[0].SoleCopies != 1 {
 		t.Fatalf("down: %q, %+v", problem, s.Copies)
 	}
 
 	m.changeNodes(func() { m.nodes = m.nodes[2:] })
-	if s, problem = m.status("b1"); problem == "" || s.Copies.Unavailable != 0 || s.Copies.Lost != 1 || s.ZoneStatus != nil {
+	s, problem = m.status("b1")
+	if problem == "" || s.Copies.Unavailable != 0 || s.Copies.Lost != 1 || s.ZoneStatus != nil {
 		t.Fatalf("removed: %q, %+v", problem, s)
 	}
 
 	m.replicate(d)
 	m.commit(d, metadata.BlobUse{IsWanted: true, LinkedAt: time.Now()})
-	if s, problem = m.status("b1"); problem != "" || s.Copies.Lost+s.Copies.Short != 0 {
+	s, problem = m.status("b1")
+	if problem != "" || s.Copies.Lost+s.Copies.Short != 0 {
 		t.Fatalf("pushed again: %q, %+v", problem, s.Copies)
 	}
 }
@@ -102,10 +106,11 @@ func TestUnknownIsNotZero(t *testing.T) {
 		m := newTestMesh(t, "a1 a2 b1", 3, maxEntries).startAll()
 		cause(m)
 		s, problem := m.status("a1")
-		if wantZones(t, why, s, "a:? b:?"); !strings.HasPrefix(s.Copies.Unknown, why) || problem != "" {
+		wantZones(t, why, s, "a:? b:?")
+		if !strings.HasPrefix(s.Copies.Unknown, why) || problem != "" {
 			t.Errorf("%s: %q, %q", why, s.Copies.Unknown, problem)
 		}
-		if lag := s.ZoneStatus[1].LogLag; (lag != nil) != (m.lags["b1"] > 0) || lag != nil && *lag != 7 {
+		if lag := s.ZoneStatus[1].LogLag; (lag != nil) != (m.lags["b1"] > 0) || (lag != nil && *lag != 7) {
 			t.Errorf("%s: the lag of zone b is %v", why, lag)
 		}
 	}
@@ -203,7 +208,7 @@ func compareWithDisks(m *testMesh) error {
 		}
 	}
 	c := s.Copies
-	if c.Short < short || c.Unavailable < noCopy || noCopy > 0 && problem == "" || m.limit == maxEntries && (c.Short != short || c.Unavailable != noCopy || c.Lost != 0) {
+	if c.Short < short || c.Unavailable < noCopy || (noCopy > 0 && problem == "") || (m.limit == maxEntries && (c.Short != short || c.Unavailable != noCopy || c.Lost != 0)) {
 		return fmt.Errorf("%+v and %q, but %d are short and %d have no live copy", c, problem, short, noCopy)
 	}
 	for _, z := range s.ZoneStatus {
@@ -256,11 +261,13 @@ func TestBacklog(t *testing.T) {
 	if len(w.ledger.entries) > 0 {
 		t.Errorf("%d entries remain", len(w.ledger.entries))
 	}
-	if run(awaitedOverflowScanInterval); w.Current().OneZone != 0 {
+	run(awaitedOverflowScanInterval)
+	if w.Current().OneZone != 0 {
 		t.Errorf("%d blobs are still counted", w.Current().OneZone)
 	}
 	m.asked = 0
-	if run(time.Hour); m.asked > 0 {
+	run(time.Hour)
+	if m.asked > 0 {
 		t.Errorf("a healthy mesh asks about %d blobs", m.asked)
 	}
 }

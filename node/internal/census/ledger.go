@@ -22,7 +22,7 @@ type Tally struct {
 }
 
 func (t Tally) plus(o Tally) Tally {
-	if t.Blobs == 0 || o.Blobs > 0 && o.Since.Before(t.Since) {
+	if t.Blobs == 0 || (o.Blobs > 0 && o.Since.Before(t.Since)) {
 		t.Since = o.Since
 	}
 	t.Blobs += o.Blobs
@@ -59,12 +59,14 @@ func (c *Counts) add(o Counts) {
 
 func (c *Counts) addShort(t Tally) {
 	t = t.plus(Tally{c.Short, c.ShortSince})
-	c.Short, c.ShortSince = t.Blobs, t.Since
+	c.Short = t.Blobs
+	c.ShortSince = t.Since
 }
 
 func (c *Counts) addOneZone(t Tally) {
 	t = t.plus(Tally{c.OneZone, c.OneZoneSince})
-	c.OneZone, c.OneZoneSince = t.Blobs, t.Since
+	c.OneZone = t.Blobs
+	c.OneZoneSince = t.Since
 }
 
 func (c *Counts) addEntry(e entry) {
@@ -192,7 +194,8 @@ func (l *ledger) recordRisk(d digest.Digest, r risk, since, now time.Time, fromS
 	}
 	room := l.limit / 2 // blobs that will stay as they are leave room for those that will change
 	if r.isAwaited {
-		e.due, room = now.Add(min(max(now.Sub(e.since)/4, minRecheckDelay), maxRecheckDelay)), l.limit
+		e.due = now.Add(min(max(now.Sub(e.since)/4, minRecheckDelay), maxRecheckDelay))
+		room = l.limit
 	}
 	if len(l.entries) < room {
 		l.entries[d] = e

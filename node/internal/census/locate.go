@@ -33,7 +33,8 @@ func newTopology(r *ring.Ring) *topology {
 	nodes := r.Nodes()
 	slices.SortFunc(nodes, func(a, b ring.Node) int { return strings.Compare(a.ID, b.ID) })
 	t := &topology{Ring: r, isMultiZone: spansZones(nodes), isMultiNode: len(nodes) > 1}
-	view, roster := sha256.New(), sha256.New()
+	view := sha256.New()
+	roster := sha256.New()
 	fmt.Fprintln(view, r.Fingerprint(), t.isMultiZone, t.isMultiNode)
 	for _, n := range nodes {
 		fmt.Fprintln(roster, n.ID, n.Zone, n.Down)
@@ -195,7 +196,8 @@ func (l *locator) queryHolders(ctx context.Context, locations []location, choose
 			slices.Sort(held)
 			mu.Lock()
 			defer mu.Unlock()
-			if l.failures[n.ID]++; err == nil {
+			l.failures[n.ID]++
+			if err == nil {
 				delete(l.failures, n.ID)
 			}
 			if n.Zone != self.Zone {
@@ -278,7 +280,8 @@ func (c *Census) Check(ctx context.Context, ds []digest.Digest) (map[digest.Dige
 		}
 		for i := range locations {
 			d := locations[i].digest
-			if found[d] = l.topology.availability(&locations[i], uses[i]); found[d] == Lost && !uses[i].IsLost {
+			found[d] = l.topology.availability(&locations[i], uses[i])
+			if found[d] == Lost && !uses[i].IsLost {
 				c.OnDamaged(d) // the status must not stay ok until the next reconcile pass
 			}
 		}

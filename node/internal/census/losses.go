@@ -37,7 +37,8 @@ func (q *lossQueue) add(ds ...digest.Digest) {
 func (q *lossQueue) takeAll() (ds []digest.Digest) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	ds, q.blobs = q.blobs, nil
+	ds = q.blobs
+	q.blobs = nil
 	return ds
 }
 

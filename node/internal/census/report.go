@@ -54,7 +54,8 @@ func (c *Census) awaitReport(ctx context.Context, index uint64) Report {
 	self, _ := c.cfg.Members.Ring().Node(c.cfg.ID)
 	isCurrent := self.Weight > 0 && c.cfg.IsReady() && c.cfg.Catalog.WaitApplied(ctx, index) == nil && c.awaitChecks(ctx)
 	r := c.Current()
-	if r.Applied = applied; !isCurrent {
+	r.Applied = applied
+	if !isCurrent {
 		r.View = ""
 	}
 	return r
@@ -70,7 +71,8 @@ func (c *Census) awaitChecks(ctx context.Context) bool {
 	signal(c.wake)
 	for {
 		c.mu.Lock()
-		isDone, stepped := c.served >= request && c.view != "", c.stepped
+		isDone := c.served >= request && c.view != ""
+		stepped := c.stepped
 		c.mu.Unlock()
 		if isDone {
 			return true

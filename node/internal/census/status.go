@@ -13,9 +13,13 @@ import (
 // results of the last reconcile passes, which remain as a lower bound if the counts are unknown.
 func (sum Summary) Fill(s *admin.Status) {
 	c := &s.Copies
-	c.Unknown, c.Unavailable = sum.whyUnknown(s.Members), sum.Unavailable
+	c.Unknown = sum.whyUnknown(s.Members)
+	c.Unavailable = sum.Unavailable
 	if c.Unknown == "" {
-		c.Short, c.OneZone, c.Lost, c.Recent = sum.Short, sum.OneZone, sum.Lost, true
+		c.Short = sum.Short
+		c.OneZone = sum.OneZone
+		c.Lost = sum.Lost
+		c.Recent = true
 	} else {
 		c.Short, c.OneZone, c.Lost = max(c.Short, sum.Short), max(c.OneZone, sum.OneZone), max(c.Lost, sum.Lost)
 	}
@@ -34,9 +38,12 @@ func (sum Summary) Fill(s *admin.Status) {
 
 // describeZones returns the status of each zone, or nil if the mesh has only one.
 func (sum Summary) describeZones(s *admin.Status) (zones []admin.ZoneStatus) {
-	members, up, zonesWithDown := map[string]int{}, map[string]int{}, map[string]bool{}
+	members := map[string]int{}
+	up := map[string]int{}
+	zonesWithDown := map[string]bool{}
 	for _, m := range s.Members {
-		if members[m.Zone]++; m.State == "up" {
+		members[m.Zone]++
+		if m.State == "up" {
 			up[m.Zone]++
 		} else {
 			zonesWithDown[m.Zone] = true
@@ -50,7 +57,8 @@ func (sum Summary) describeZones(s *admin.Status) (zones []admin.ZoneStatus) {
 		// If members of several zones are down, nobody knows which of them has the unavailable blobs.
 		isAmbiguous := sum.Unavailable > 0 && zonesWithDown[name] && len(zonesWithDown) > 1
 		if only := sum.OnlyInZone[name]; s.Copies.Unknown == "" && !isAmbiguous {
-			z.OnlyHere, z.OnlyHereSince = &only.Blobs, only.Since
+			z.OnlyHere = &only.Blobs
+			z.OnlyHereSince = only.Since
 		}
 		if lag, isKnown := sum.logLags[name]; isKnown && sum.hasIndex {
 			z.LogLag = &lag

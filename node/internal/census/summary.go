@@ -55,7 +55,7 @@ func (c *Census) Summarize(ctx context.Context) Summary {
 	cache.mu.Lock()
 	defer cache.mu.Unlock()
 	r := c.cfg.Members.Ring()
-	isRecent := cache.began.After(called) || time.Since(cache.ended) < summaryTTL && cache.ring == r
+	isRecent := cache.began.After(called) || (time.Since(cache.ended) < summaryTTL && cache.ring == r)
 	if !isRecent || cache.index < index {
 		// The latest index lets this collection also serve the requests that wait for mu.
 		cache.began, cache.index, cache.ring = time.Now(), c.cfg.Catalog.Applied(), r
@@ -78,7 +78,8 @@ func (c *Census) syncCatalog(ctx context.Context) bool {
 func (c *Census) collectReports(ctx context.Context, t *topology, index uint64) Summary {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	reports, errs := make([]Report, len(t.live)), make([]error, len(t.live))
+	reports := make([]Report, len(t.live))
+	errs := make([]error, len(t.live))
 	var wg sync.WaitGroup
 	for i, n := range t.live {
 		wg.Go(func() {
@@ -99,7 +100,8 @@ func (c *Census) collectReports(ctx context.Context, t *topology, index uint64) 
 			s.addReport(n.ID, reports[i], errs[i], t.view)
 		}
 	}
-	owners, missing := 0, len(s.silent)
+	owners := 0
+	missing := len(s.silent)
 	for _, n := range t.Nodes() {
 		if n.Weight > 0 {
 			owners++

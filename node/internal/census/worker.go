@@ -78,7 +78,8 @@ func (c *Census) Run(ctx context.Context) {
 // scan. It reports whether it should be called again at once.
 func (w *worker) checkNextBlobs(ctx context.Context, now time.Time) (hasMore bool) {
 	w.mu.Lock()
-	request, isRequested := w.requested, w.requested > w.served
+	request := w.requested
+	isRequested := w.requested > w.served
 	w.mu.Unlock()
 	pending, damaged, needsScan := w.takeInbox() // after reading request, so it has what that request must see
 	r := w.cfg.Members.Ring()
@@ -98,7 +99,9 @@ func (w *worker) checkNextBlobs(ctx context.Context, now time.Time) (hasMore boo
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !isReady || err != nil { // events were dropped
-		w.view, w.scan, hasMore = "", nil, false
+		w.view = ""
+		w.scan = nil
+		hasMore = false
 	}
 	w.served = request
 	close(w.stepped)
@@ -115,14 +118,14 @@ func (w *worker) startScanIfNeeded(r *ring.Ring, needsScan bool, now time.Time) 
 		if old != nil && old.Fingerprint() != r.Fingerprint() {
 			w.ownersMoved = now
 		}
-		needsScan = needsScan || old == nil || old.view != w.topology.view || old.roster != w.topology.roster && w.ledger.dependsOnRoster()
+		needsScan = needsScan || old == nil || old.view != w.topology.view || (old.roster != w.topology.roster && w.ledger.dependsOnRoster())
 	}
 	interval := overflowScanInterval
 	if w.ledger.overflow.isAwaited {
 		interval = min(max(awaitedOverflowScanInterval, scanPauseFactor*w.scanTook), overflowScanInterval)
 	}
 	switch {
-	case needsScan || w.view == "" && w.scan == nil:
+	case needsScan || (w.view == "" && w.scan == nil):
 		w.view = ""
 	case w.scan != nil:
 		w.scan.locator.topology = w.topology
@@ -167,7 +170,8 @@ func (w *worker) scanBatch(ctx context.Context, now time.Time) error {
 			return err
 		}
 		for _, blob := range page {
-			if w.scan.after = blob.Digest; w.topology.reporter(blob.Digest) == w.cfg.ID {
+			w.scan.after = blob.Digest
+			if w.topology.reporter(blob.Digest) == w.cfg.ID {
 				blobs = append(blobs, blob)
 			}
 		}

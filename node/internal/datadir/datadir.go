@@ -212,7 +212,7 @@ func (f *Dir) IsShadowed() bool {
 		return false
 	}
 	there, err := os.Stat(f.Path("lock"))
-	return errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(ours, there)
+	return errors.Is(err, fs.ErrNotExist) || (err == nil && !os.SameFile(ours, there))
 }
 
 // SavePendingRejoin records that this node must rejoin its mesh in another epoch, without using the metadata
@@ -233,7 +233,7 @@ func (f *Dir) SavePendingRejoin(found metadata.Recovered, isLossAccepted bool) e
 func (f *Dir) PromiseFounder(id string) (bool, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.state.MeshID() != "" || f.state.Promised != "" && f.state.Promised != id {
+	if f.state.MeshID() != "" || (f.state.Promised != "" && f.state.Promised != id) {
 		return false, nil
 	}
 	return true, f.saveIfChanged(State{ID: f.state.ID, Promised: id})

@@ -63,7 +63,8 @@ func (f *Dir) checkStillMember() error {
 // have changed since. The plan is kept until node.json has the new epoch, so that a restart completes a
 // recovery that has already changed the metadata.
 func (f *Dir) recoverAsPlanned(records *failover.Records, isFresh bool, log *slog.Logger) error {
-	plan, state := records.Plan(), f.CurrentState()
+	plan := records.Plan()
+	state := f.CurrentState()
 	if plan == nil {
 		return nil
 	}
@@ -107,7 +108,8 @@ func (f *Dir) prepareRejoinIfFenced(log *slog.Logger) error {
 	if !errors.Is(f.checkNotFenced(), ErrFenced) {
 		return nil
 	}
-	state, dir := f.CurrentState(), f.Path(CatalogDir)
+	state := f.CurrentState()
+	dir := f.Path(CatalogDir)
 	if state.Cluster != "" {
 		found, err := metadata.Recover(metadata.RecoverConfig{Dir: dir, ID: state.ID, DryRun: true, Log: log})
 		if err != nil {

@@ -20,7 +20,8 @@ func splitIntoBatches(steps []step) (batches [][]step) {
 	for len(rest) > BatchSize {
 		groupStart, _ := slices.BinarySearchFunc(rest[:BatchSize], rest[BatchSize], compareGroups)
 		end := cmp.Or(groupStart, BatchSize)
-		batches, rest = append(batches, rest[:end]), rest[end:]
+		batches = append(batches, rest[:end])
+		rest = rest[end:]
 	}
 	return append(batches, rest)
 }

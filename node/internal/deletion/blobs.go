@@ -15,7 +15,8 @@ func (p Protection) FindNeededBlobs(view *metadata.TagView, blobs []digest.Diges
 		repo   string
 		digest digest.Digest
 	}
-	keepers, answers := map[string]*Keeper{}, map[image]bool{}
+	keepers := map[string]*Keeper{}
+	answers := map[image]bool{}
 	mustStay := func(repo string, d digest.Digest) (_ bool, err error) {
 		if answer, isKnown := answers[image{repo, d}]; isKnown {
 			return answer, nil

@@ -109,7 +109,8 @@ func (f *fixture) want(manifests string, tags ...string) {
 		return err != nil
 	})
 	list, _ := f.Tags(f.Context(), f.repo, metadata.Page{N: -1}) // a repository that is gone has none
-	if slices.Sort(tags); strings.Join(left, " ") != manifests || !slices.Equal(list.Items, tags) {
+	slices.Sort(tags)
+	if strings.Join(left, " ") != manifests || !slices.Equal(list.Items, tags) {
 		f.Fatalf("left are %v and the tags %v, want %s and %v", left, list.Items, manifests, tags)
 	}
 }
@@ -153,7 +154,8 @@ func deleteWithAttachments(f *fixture) {
 	}
 	f.want("shared other shared-sig both-att named fixed-sig", "2", "report", cosignTag("shared", ".sig"), cosignTag("other", ".att"), cosignTag("index", ".sig"))
 	history, err := f.HistoryHere(f.Context(), 7, nil)
-	if f.must(err); !slices.ContainsFunc(history, func(c metadata.NameChange) bool {
+	f.must(err)
+	if !slices.ContainsFunc(history, func(c metadata.NameChange) bool {
 		return c.Kind == metadata.ManifestDeleted && c.By == "ann" && slices.Equal(c.Tags, []string{"1"})
 	}) {
 		f.Errorf("the history is %+v", history)
@@ -275,7 +277,8 @@ func refuseAfterChanges(f *fixture) {
 			f.push("pr", "pr-1", "pr-2")
 			request, _, err := f.preview(admin.DeletionTarget{Tag: "pr-*"}, image("index"))
 			f.must(err)
-			if f.beforeCommit = change; !isLate {
+			f.beforeCommit = change
+			if !isLate {
 				f.beforeCommit = nil
 				change()
 			}
@@ -305,7 +308,8 @@ func deleteInBatches(f *fixture) {
 	}
 	f.push("image", tags...)
 	request, preview, err := f.preview(image("image"))
-	if f.must(err); preview.Transactions != 21 || preview.Results[0].TagCount != len(tags) {
+	f.must(err)
+	if preview.Transactions != 21 || preview.Results[0].TagCount != len(tags) {
 		f.Fatalf("%d transactions for %d tags", preview.Transactions, preview.Results[0].TagCount)
 	}
 	_, err = f.send(request)
@@ -337,7 +341,8 @@ func TestRepeatingAStoppedDeletionLeavesNothingBehind(t *testing.T) {
 	left := preview.Transactions
 	var stopBeforeLast func()
 	stopBeforeLast = func() {
-		if left--; left > 0 {
+		left--
+		if left > 0 {
 			f.beforeCommit = stopBeforeLast
 			return
 		}

@@ -52,7 +52,7 @@ func (g *graph) addManifest(d digest.Digest, target int) *manifest {
 
 func (g *graph) isDeleted(d digest.Digest) bool {
 	m := g.manifests[d]
-	return g.isGone[d] || m != nil && !m.isKept
+	return g.isGone[d] || (m != nil && !m.isKept)
 }
 
 // dependents returns the children and the attachments of m.
@@ -101,7 +101,7 @@ func (g *graph) expandAndMarkKept(ctx context.Context) (err error) {
 
 // isNeeded reports whether m has a tag, an index or a subject that stays.
 func (g *graph) isNeeded(m *manifest) bool {
-	return m.Subject != "" && !g.isDeleted(m.Subject) ||
+	return (m.Subject != "" && !g.isDeleted(m.Subject)) ||
 		slices.ContainsFunc(m.Parents, func(parent digest.Digest) bool { return !g.isDeleted(parent) }) ||
 		slices.ContainsFunc(m.Tags, func(tag metadata.TagDetails) bool { return !g.ignoredTags[tag.Name] && !g.goesWithImage(tag.Name) })
 }

@@ -104,7 +104,8 @@ type repositoryPin struct {
 
 // NewKeeper returns the Keeper of repo. Only its FindTagReason outlasts the view.
 func (p Protection) NewKeeper(view *metadata.TagView, repo string) (*Keeper, error) {
-	k, name := &Keeper{protection: p, view: view, repo: repo}, oci.Components(repo)
+	k := &Keeper{protection: p, view: view, repo: repo}
+	name := oci.Components(repo)
 	for _, pin := range p.Pins {
 		if !pin.SelectsRepository(name) {
 			continue
@@ -175,10 +176,12 @@ func (k *Keeper) IsPartOf(d, image digest.Digest) (isPart bool, _ error) {
 func (k *Keeper) visitOwners(d digest.Digest, visit func(d digest.Digest, m metadata.Relations, ownTags []metadata.TagDetails) error) (isWhole bool, _ error) {
 	isSeen := map[digest.Digest]bool{"": true} // "" stands for no subject
 	for queue := []digest.Digest{d}; len(queue) > 0; queue = queue[1:] {
-		if d = queue[0]; isSeen[d] {
+		d = queue[0]
+		if isSeen[d] {
 			continue
 		}
-		if isSeen[d] = true; len(isSeen) > maxImagesPerSearch {
+		isSeen[d] = true
+		if len(isSeen) > maxImagesPerSearch {
 			return false, nil
 		}
 		m, err := k.view.Relations(k.repo, d)
@@ -222,12 +225,13 @@ func (k *Keeper) findOwnReasons(d digest.Digest, m metadata.Relations, ownTags [
 	for _, tag := range ownTags {
 		add(k.findPin(c, func(pin repositoryPin) bool { return pin.selectsTag(tag.Name) }))
 		add(k.findRunning(tag.Name))
-		if names = append(names, tag.Name); tag.Set.After(since) {
+		names = append(names, tag.Name)
+		if tag.Set.After(since) {
 			since = tag.Set
 		}
 	}
 	add(k.findPin(c, func(pin repositoryPin) bool {
-		return pin.HoldsUntagged || pin.HoldsDigest != nil && pin.HoldsDigest(k.repo, d)
+		return pin.HoldsUntagged || (pin.HoldsDigest != nil && pin.HoldsDigest(k.repo, d))
 	}))
 	add(k.findRunning(d.String()))
 	if k.protection.IsAtSite != nil && k.protection.IsAtSite(k.repo, d, m.UntaggedSince) {
@@ -237,7 +241,8 @@ func (k *Keeper) findOwnReasons(d digest.Digest, m metadata.Relations, ownTags [
 		add(Finding{Reason: Tagged, Detail: abbreviateTags(names)})
 	}
 	use, err := k.findUse(d, since, c)
-	if add(use); err != nil || m.Subject != "" {
+	add(use)
+	if err != nil || m.Subject != "" {
 		return own, err
 	}
 	elsewhere, err := k.findSubjectElsewhere(d)

@@ -95,9 +95,11 @@ func (p Protection) hasListed(repo string) bool { return p.HasListed != nil && p
 // checkSteps returns ErrDenied if a step removes a protected tag, or any part of a listed image.
 func (p Protection) checkSteps(view *metadata.TagView, steps []step) error {
 	for _, s := range steps {
-		name, part := s.repo+"@"+s.manifest.String(), s.manifest
+		name := s.repo + "@" + s.manifest.String()
+		part := s.manifest
 		if s.manifest == "" {
-			name, part = s.repo+":"+s.tag.Name, oci.AttachedTo(s.tag.Name)
+			name = s.repo + ":" + s.tag.Name
+			part = oci.AttachedTo(s.tag.Name)
 			if reason := p.FindTagReason(s.repo, s.tag.Name); reason == Listed {
 				return oci.ErrDenied.Because("%s is %s; %s", name, reason, p.ListedAdvice)
 			} else if reason != "" {

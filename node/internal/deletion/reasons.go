@@ -26,12 +26,14 @@ func describeUse(view *metadata.TagView, p Protection, c Criteria, steps []step)
 			}
 			isDescribed = map[digest.Digest]bool{}
 		}
-		name, image := s.repo+":"+s.tag.Name, s.tag.Digest
+		name := s.repo + ":" + s.tag.Name
+		image := s.tag.Digest
 		var findings []Finding
 		if s.manifest == "" {
 			findings = append(findings, k.FindTagReason(s.tag.Name, c))
 		} else {
-			name, image = s.repo+"@"+admin.ShortDigest(s.manifest), s.manifest
+			name = s.repo + "@" + admin.ShortDigest(s.manifest)
+			image = s.manifest
 		}
 		if !isDescribed[image] {
 			ofImage, err := k.FindReasons(image, c)
@@ -40,7 +42,7 @@ func describeUse(view *metadata.TagView, p Protection, c Criteria, steps []step)
 			}
 			isDescribed[image] = true
 			findings = append(findings, slices.DeleteFunc(ofImage, func(f Finding) bool {
-				return f.Of != "" || f.Reason != Pulled && f.Reason != AtSite && (f.Reason != Running || s.manifest == "" && findings[0].Reason == Running) && (f.Reason != Pinned || s.manifest == "")
+				return f.Of != "" || (f.Reason != Pulled && f.Reason != AtSite && (f.Reason != Running || (s.manifest == "" && findings[0].Reason == Running)) && (f.Reason != Pinned || s.manifest == ""))
 			})...)
 		}
 		for _, f := range findings {

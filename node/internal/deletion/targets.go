@@ -125,7 +125,8 @@ func (p *repoPlan) selectTags(target int, pattern string) error {
 	}
 	for _, tag := range tags {
 		if !isPattern || !p.isSelected[tag.Name] { // many overlapping patterns must not multiply the memory
-			p.selectedTags, p.isSelected[tag.Name] = append(p.selectedTags, selectedTag{tag, target}), true
+			p.selectedTags = append(p.selectedTags, selectedTag{tag, target})
+			p.isSelected[tag.Name] = true
 		}
 	}
 	return nil
@@ -134,7 +135,8 @@ func (p *repoPlan) selectTags(target int, pattern string) error {
 // selectUntagged returns the untagged images that are old enough, and counts the others.
 func (p *repoPlan) selectUntagged(ctx context.Context, olderThan string, now time.Time) (images []digest.Digest, recent int, err error) {
 	age := pushGrace
-	p.recentAfter, p.hadTag = time.Time{}, nil
+	p.recentAfter = time.Time{}
+	p.hadTag = nil
 	if olderThan != "" {
 		age, err = settings.ParseDuration(olderThan)
 	} else {

@@ -95,7 +95,8 @@ func newUndeletePlan(view *metadata.TagView, repo string, keep time.Duration) (p
 	}
 	for _, m := range p.manifests {
 		if p.isDeleted(m.Subject) {
-			p.referrers[m.Subject], p.isPart[m.Digest] = append(p.referrers[m.Subject], m), true
+			p.referrers[m.Subject] = append(p.referrers[m.Subject], m)
+			p.isPart[m.Digest] = true
 		}
 		for _, ref := range m.References {
 			p.isPart[ref] = p.isDeleted(ref)
@@ -104,7 +105,8 @@ func newUndeletePlan(view *metadata.TagView, repo string, keep time.Duration) (p
 	for _, tag := range p.tags {
 		p.tagsOf[tag.Digest] = append(p.tagsOf[tag.Digest], tag)
 		if subject := oci.SubjectOfTag(tag.Name, tag.Digest); p.isDeleted(subject) {
-			p.tagsOf[subject], p.isPart[tag.Digest] = append(p.tagsOf[subject], tag), true
+			p.tagsOf[subject] = append(p.tagsOf[subject], tag)
+			p.isPart[tag.Digest] = true
 		}
 	}
 	return p, nil
@@ -186,7 +188,8 @@ func (p *undeletePlan) listBlobs() []digest.Digest {
 
 // addBlob adds a deleted blob as a result of its own, unless the transaction is full.
 func (p *undeletePlan) addBlob(d digest.Digest) {
-	if p.result.More = p.result.More || p.countNames() == metadata.MaxDeletedAtOnce; !p.result.More {
+	p.result.More = p.result.More || p.countNames() == metadata.MaxDeletedAtOnce
+	if !p.result.More {
 		p.result.Images = append(p.result.Images, admin.UndeletedImage{Digest: d, Blob: true, Deleted: p.blobs[d], Until: p.blobs[d].Add(p.keep)})
 		p.takeBlobs(d)
 	}
@@ -239,7 +242,8 @@ func (p *undeletePlan) addImage(root digest.Digest, named *metadata.DeletedTag) 
 	before := p.plan
 	image := admin.UndeletedImage{Digest: root}
 	addTag := func(tag metadata.DeletedTag) {
-		p.plan.Tags, p.hasTag[tag.Name] = append(p.plan.Tags, tag.TagDetails), true
+		p.plan.Tags = append(p.plan.Tags, tag.TagDetails)
+		p.hasTag[tag.Name] = true
 		if tag.Digest == root {
 			image.Tags = append(image.Tags, tag.Name)
 		}
@@ -255,7 +259,8 @@ func (p *undeletePlan) addImage(root digest.Digest, named *metadata.DeletedTag) 
 		if !isDeleted || p.hasManifest[m.Digest] {
 			continue
 		}
-		p.plan.Manifests, p.hasManifest[m.Digest] = append(p.plan.Manifests, m.Digest), true
+		p.plan.Manifests = append(p.plan.Manifests, m.Digest)
+		p.hasManifest[m.Digest] = true
 		switch {
 		case m.Digest == root:
 			image.Deleted, image.Until = m.Deleted, m.Deleted.Add(p.keep)
@@ -268,7 +273,8 @@ func (p *undeletePlan) addImage(root digest.Digest, named *metadata.DeletedTag) 
 		queue = append(queue, m.References...)
 		for _, referrer := range p.referrers[m.Digest] {
 			if !referrer.Deleted.Before(earliest) {
-				queue, isAttached[referrer.Digest] = append(queue, referrer.Digest), true
+				queue = append(queue, referrer.Digest)
+				isAttached[referrer.Digest] = true
 			}
 		}
 		for _, tag := range p.tagsOf[m.Digest] {
@@ -276,7 +282,8 @@ func (p *undeletePlan) addImage(root digest.Digest, named *metadata.DeletedTag) 
 				return err
 			} else if canReturn && !p.hasTag[tag.Name] && !tag.Deleted.Before(earliest) {
 				addTag(tag)
-				queue, isAttached[tag.Digest] = append(queue, tag.Digest), isAttached[tag.Digest] || tag.Digest != m.Digest
+				queue = append(queue, tag.Digest)
+				isAttached[tag.Digest] = isAttached[tag.Digest] || tag.Digest != m.Digest
 			}
 		}
 	}
@@ -284,7 +291,9 @@ func (p *undeletePlan) addImage(root digest.Digest, named *metadata.DeletedTag) 
 		p.result.Images = append(p.result.Images, image)
 		return nil
 	}
-	if p.plan, p.result.More = before, true; len(p.result.Images) == 0 {
+	p.plan = before
+	p.result.More = true
+	if len(p.result.Images) == 0 {
 		return oci.ErrTooManyTags.Because("%s has more than %d tags, platforms and attachments; name its platforms one by one", admin.ShortDigest(root), metadata.MaxDeletedAtOnce)
 	}
 	return nil

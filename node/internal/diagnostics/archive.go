@@ -70,7 +70,8 @@ func (c *Collector) WriteArchive(ctx context.Context, w io.Writer, cpuProfile ti
 	defer fetching.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	answers, slots := make(chan nodeFiles, len(members)), make(chan struct{}, maxConcurrentNodes)
+	answers := make(chan nodeFiles, len(members))
+	slots := make(chan struct{}, maxConcurrentNodes)
 	for _, m := range members {
 		fetching.Go(func() {
 			select {

@@ -145,7 +145,7 @@ func appendAttr(line []byte, group string, a slog.Attr) []byte {
 	return longer
 }
 
-func needsQuotes(r rune) bool { return r <= ' ' || r > '~' && r != 'µ' || r == '"' || r == '=' }
+func needsQuotes(r rune) bool { return r <= ' ' || (r > '~' && r != 'µ') || r == '"' || r == '=' }
 
 // shortenValue cuts between words, because redactCredentials would not recognise half of a URL.
 func shortenValue(text string) string {

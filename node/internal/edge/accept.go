@@ -56,7 +56,7 @@ func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagRe
 	if !opts.AllowOlder && list.Centre == s.List.Centre && list.Hash == s.List.Hash {
 		list.Index = max(list.Index, s.List.Index) // a bundle is not outdated by a later poll of the same list
 	}
-	if !opts.AllowOlder && (list.Centre == s.List.Centre && list.Index < s.List.Index || list.Centre == s.Centre && list.Index < s.Index) {
+	if !opts.AllowOlder && ((list.Centre == s.List.Centre && list.Index < s.List.Index) || (list.Centre == s.Centre && list.Index < s.Index)) {
 		return true, nil
 	}
 	if err := l.recordSwitchedTags(readTag, now); err != nil {

@@ -35,7 +35,8 @@ func TestAFailingImageHoldsBackOnlyItsGroup(t *testing.T) {
 	}
 
 	m.blobs.Store(digest.FromString("lost"), nil)
-	if result = m.apply(next...); fmt.Sprint(result.Switched, result.Removed, result.Incomplete) != "[a:v b:v] [c:old] []" {
+	result = m.apply(next...)
+	if fmt.Sprint(result.Switched, result.Removed, result.Incomplete) != "[a:v b:v] [c:old] []" {
 		t.Fatalf("result: %+v", result)
 	}
 	a, _ := m.catalog.TagHere("a", "v")
@@ -45,7 +46,8 @@ func TestAFailingImageHoldsBackOnlyItsGroup(t *testing.T) {
 	}
 
 	m.apply(append(inGroup(a2.as("a:fixed"), b2.as("b:v")), c2.as("c:v"))...)
-	if result = m.apply(append(inGroup(a1.as("a:fixed"), b1.as("b:v")), c2.as("c:v"))...); !strings.Contains(result.Incomplete[0].Message, "immutable") {
+	result = m.apply(append(inGroup(a1.as("a:fixed"), b1.as("b:v")), c2.as("c:v"))...)
+	if !strings.Contains(result.Incomplete[0].Message, "immutable") {
 		t.Fatalf("result: %+v", result)
 	}
 	m.expectTag("b:v", b2)

@@ -80,7 +80,7 @@ func isUnanswered(err error) bool {
 	_, isUnsent := errors.AsType[connectError](err)
 	_, isNotJSON := errors.AsType[*json.SyntaxError](err)
 	failure, hasStatus := errors.AsType[*statusError](err)
-	return isUnsent || isNotJSON || errors.Is(err, errCut) || hasStatus && failure.message == ""
+	return isUnsent || isNotJSON || errors.Is(err, errCut) || (hasStatus && failure.message == "")
 }
 
 // call sends one request, and passes a response of status 200 to read. It returns nil for 204. Redirects

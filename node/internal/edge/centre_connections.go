@@ -39,7 +39,8 @@ type centreConnections struct {
 func newCentreConnections(ca []byte) *centreConnections {
 	c := &centreConnections{tls: &tls.Config{MinVersion: tls.VersionTLS12, ClientSessionCache: tls.NewLRUClientSessionCache(4)}}
 	if len(ca) > 0 {
-		if c.tls.RootCAs, _ = x509.SystemCertPool(); c.tls.RootCAs == nil {
+		c.tls.RootCAs, _ = x509.SystemCertPool()
+		if c.tls.RootCAs == nil {
 			c.tls.RootCAs = x509.NewCertPool()
 		}
 		c.tls.RootCAs.AppendCertsFromPEM(ca)

@@ -19,7 +19,8 @@ func TestTheCopierBorrowsThePollsConnection(t *testing.T) {
 	for _, isHTTP2 := range []bool{false, true} {
 		var last atomic.Pointer[http.Request]
 		server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if last.Store(r); r.FormValue("wait") != "" {
+			last.Store(r)
+			if r.FormValue("wait") != "" {
 				w.WriteHeader(http.StatusNoContent)
 			}
 		}))

@@ -72,8 +72,10 @@ func (p *poller) recordAnswer(ctx context.Context, received *sitelist.Directives
 		return nil
 	}
 	return updateCentreRecord(ctx, p.cfg.Settings, func(r *centreRecord) {
-		if r.recordHost(p.route.URL); received != nil {
-			r.Offered, r.Directives = received.Identity, received.Hash
+		r.recordHost(p.route.URL)
+		if received != nil {
+			r.Offered = received.Identity
+			r.Directives = received.Hash
 		}
 	})
 }
@@ -86,15 +88,17 @@ func (f *follower) runMoves(ctx context.Context) {
 	for delay := time.Duration(0); sleep(ctx, delay, nil); delay = f.cfg.Second {
 		record, err := f.loadCentre()
 		f.mu.Lock()
-		as, isCutOff := f.as, f.pollErr != nil
+		as := f.as
+		isCutOff := f.pollErr != nil
 		f.mu.Unlock()
 		// An address from a bundle counts only while the centre cannot be asked.
-		if err != nil || as.name == "" || record.Directives == "" && !isCutOff {
+		if err != nil || as.name == "" || (record.Directives == "" && !isCutOff) {
 			continue
 		}
 		next := identityState{hash: record.Offered.Hash()}
 		if next.hash != last.hash || isCutOff != wasCutOff {
-			probes, wasCutOff = probeSchedule{}, isCutOff
+			probes = probeSchedule{}
+			wasCutOff = isCutOff
 		}
 		if next == last || time.Now().Before(probes.due) {
 			continue
@@ -113,7 +117,8 @@ func (f *follower) runMoves(ctx context.Context) {
 			next.problem, probes.due = sitelist.Report{Message: err.Error()}.Trim().Message, time.Now().Add(f.scale(probes.retries.next(limit)))
 		}
 		f.mu.Lock()
-		f.identity, last = next, next
+		f.identity = next
+		last = next
 		f.mu.Unlock()
 		signal(f.wakeReport)
 	}
@@ -129,7 +134,8 @@ func (f *follower) adoptKeys(ctx context.Context, offered sitelist.Identity) err
 // adoptAddress stores the offered address if the centre answers there, and reports whether it differs from f's.
 func (f *follower) adoptAddress(ctx context.Context, as credentials, offered address) (hasMoved bool, err error) {
 	next := offered.or(f.route.address)
-	if hasMoved = next != f.route.address; hasMoved {
+	hasMoved = next != f.route.address
+	if hasMoved {
 		if err := f.checkSameCentre(ctx, as, next); err != nil {
 			return false, fmt.Errorf("the new URL or authority is not used: %w", err)
 		}

@@ -73,8 +73,10 @@ func updateCentreRecord(ctx context.Context, store settings.Store, change func(*
 			return err
 		}
 		after := before
-		after.Flags, after.Hosts = maps.Clone(before.Flags), slices.Clone(before.Hosts)
-		if change(&after); reflect.DeepEqual(before, after) {
+		after.Flags = maps.Clone(before.Flags)
+		after.Hosts = slices.Clone(before.Hosts)
+		change(&after)
+		if reflect.DeepEqual(before, after) {
 			return nil
 		}
 		return centreTable().Put(p, "centre", after)
@@ -87,7 +89,7 @@ func updateCentreRecord(ctx context.Context, store settings.Store, change func(*
 func (r centreRecord) adoptedDespite(nodeID string, flags address) address {
 	adopted := r.Adopted
 	seen, wasSeen := r.Flags[nodeID]
-	if wasSeen && seen.URL != flags.URL && adopted.URL != flags.URL || adopted.isDowngradeOf(flags) {
+	if (wasSeen && seen.URL != flags.URL && adopted.URL != flags.URL) || adopted.isDowngradeOf(flags) {
 		adopted.URL = ""
 	}
 	if wasSeen && seen.CA != digest.FromString(flags.CA) && adopted.CA != flags.CA {
@@ -101,7 +103,8 @@ func (r *centreRecord) recordFlags(nodeID string, flags address, alive []string)
 	if seen, wasSeen := r.Flags[nodeID]; wasSeen && seen.URL != flags.URL {
 		r.forgetOffer()
 	}
-	if r.Adopted = r.adoptedDespite(nodeID, flags); r.Flags == nil {
+	r.Adopted = r.adoptedDespite(nodeID, flags)
+	if r.Flags == nil {
 		r.Flags = map[string]seenFlags{}
 	}
 	if len(r.Flags) >= maxRecordedFlags {
@@ -112,7 +115,8 @@ func (r *centreRecord) recordFlags(nodeID string, flags address, alive []string)
 
 // forgetOffer keeps a former centre's offer from being used after the site may have turned to another.
 func (r *centreRecord) forgetOffer() {
-	r.Offered, r.Directives = sitelist.Identity{Names: r.Offered.Names}, ""
+	r.Offered = sitelist.Identity{Names: r.Offered.Names}
+	r.Directives = ""
 }
 
 func (r *centreRecord) recordHost(url string) {
@@ -126,8 +130,11 @@ func (r *centreRecord) recordHost(url string) {
 func OfferIdentity(ctx context.Context, store settings.Store, identity sitelist.Identity, isKeyFromCentre bool) error {
 	return updateCentreRecord(ctx, store, func(r *centreRecord) {
 		before := r.Offered.Hash()
-		if r.Offered.Names = identity.Names; isKeyFromCentre {
-			r.Offered.Revision, r.Offered.URL, r.Offered.CA = identity.Revision, identity.URL, identity.CA
+		r.Offered.Names = identity.Names
+		if isKeyFromCentre {
+			r.Offered.Revision = identity.Revision
+			r.Offered.URL = identity.URL
+			r.Offered.CA = identity.CA
 		}
 		if r.Offered.Hash() != before {
 			r.Directives = ""
@@ -149,7 +156,7 @@ func (s *Site) confirmIdentity(identity sitelist.Identity) string {
 	record, err := s.loadCentre()
 	hasCentre, _ := s.cfg.Mirror.HasCentre()
 	offered := address{identity.URL, identity.CA}
-	if err != nil || !slices.Equal(record.Offered.Names, identity.Names) || hasCentre && offered.or(record.Adopted) != record.Adopted {
+	if err != nil || !slices.Equal(record.Offered.Names, identity.Names) || (hasCentre && offered.or(record.Adopted) != record.Adopted) {
 		return ""
 	}
 	return identity.Hash()

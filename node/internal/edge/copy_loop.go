@@ -78,11 +78,12 @@ func (f *follower) runCopies(ctx context.Context) {
 	c := &copyLoop{follower: f, done: make(chan error, 1)}
 	defer c.closeCopier()
 	defer c.interruptPass()
-	tick, upkeep := time.NewTicker(f.cfg.Second), time.NewTicker(f.scale(upkeepInterval))
+	tick := time.NewTicker(f.cfg.Second)
+	upkeep := time.NewTicker(f.scale(upkeepInterval))
 	defer tick.Stop()
 	defer upkeep.Stop()
 	for {
-		if next := c.readConditions(); next.hash != "" && (next != c.conditions || c.cancel == nil && c.isPassDue()) {
+		if next := c.readConditions(); next.hash != "" && (next != c.conditions || (c.cancel == nil && c.isPassDue())) {
 			c.startPass(ctx, next)
 		}
 		select {
@@ -119,7 +120,9 @@ func (c *copyLoop) readConditions() conditions {
 // because the stored list may be outdated and this machine's clock wrong.
 func (f *follower) checkMayCopy() error {
 	f.mu.Lock()
-	hasContact, isRevoked, schedule := !f.lastContact.IsZero(), f.isRevoked, f.schedule
+	hasContact := !f.lastContact.IsZero()
+	isRevoked := f.isRevoked
+	schedule := f.schedule
 	f.mu.Unlock()
 	switch _, isOffline := f.cfg.Mirror.HasCentre(); {
 	case isOffline:
@@ -164,7 +167,7 @@ func (c *copyLoop) isPassDue() bool {
 	isBack := c.reconnects != c.seenReconnects && hasReason(c.outcome, sitelist.ReasonError)
 	c.mu.Unlock()
 	view := c.cfg.Applier.cfg.Ledger.loadOrLast()
-	return isBack || !time.Now().Before(c.due) || view.revision != c.seenRevision || c.neededRoom > 0 && c.cfg.Disk().Room >= c.neededRoom
+	return isBack || !time.Now().Before(c.due) || view.revision != c.seenRevision || (c.neededRoom > 0 && c.cfg.Disk().Room >= c.neededRoom)
 }
 
 // hasChangedTag reports whether a client has moved or removed a tag that the last pass left complete.
@@ -231,7 +234,10 @@ func (c *copyLoop) interruptPass() {
 	}
 	c.mu.Lock()
 	if p := c.running; p != nil { // the errors of the cancellation are no reasons to report
-		c.outcome, c.outcomeErr, c.outcomeHash, c.running = p.snapshot(), nil, p.list.Hash, nil
+		c.outcome = p.snapshot()
+		c.outcomeErr = nil
+		c.outcomeHash = p.list.Hash
+		c.running = nil
 	}
 	c.mu.Unlock()
 	c.cancel()
@@ -278,12 +284,16 @@ func (c *copyLoop) finishPass(ctx context.Context, err error) {
 	c.mu.Unlock()
 	var outcome ApplyResult
 	hash, isRoomMade := c.conditions.hash, false
-	if c.neededRoom = 0; p != nil {
+	c.neededRoom = 0
+	if p != nil {
 		outcome, hash, isRoomMade = p.snapshot(), p.list.Hash, c.makeRoomFor(ctx, p)
 	}
 	c.logFailure(outcome, err)
 	c.mu.Lock()
-	c.running, c.outcome, c.outcomeErr, c.outcomeHash = nil, outcome, err, hash
+	c.running = nil
+	c.outcome = outcome
+	c.outcomeErr = err
+	c.outcomeHash = hash
 	c.mu.Unlock()
 	delay := recheckInterval
 	switch {
@@ -331,7 +341,8 @@ func (c *copyLoop) makeRoomFor(ctx context.Context, p *pass) bool {
 
 // pruneIfDiskFull deletes images that the lists have dropped, if other writes lack disk space.
 func (c *copyLoop) pruneIfDiskFull(ctx context.Context) {
-	lacking, view := c.cfg.Disk().Lacking, c.cfg.Applier.cfg.Ledger.loadOrLast()
+	lacking := c.cfg.Disk().Lacking
+	view := c.cfg.Applier.cfg.Ledger.loadOrLast()
 	if lacking <= 0 || c.cancel != nil || view == nil || len(view.Dropped)+len(view.leaving) == 0 {
 		return
 	}

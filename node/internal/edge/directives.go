@@ -30,7 +30,7 @@ func (l *ledger) acceptWithDirectives(list sitelist.List, opts ApplyOptions, rea
 	}
 	isSameCentre := list.Centre == before.List.Centre && !list.Lineage.DivergesFrom(before.List.Lineage)
 	isBehind := isSameCentre && list.Index < before.DirectivesIndex
-	if isSameCentre && list.Directives == nil || isBehind && opts.Offline && !opts.AllowOlder {
+	if (isSameCentre && list.Directives == nil) || (isBehind && opts.Offline && !opts.AllowOlder) {
 		list.Directives = before.List.Directives
 	}
 	if isOlder, err = l.acceptList(list, opts, readTag, now); isOlder || err != nil {
@@ -43,8 +43,10 @@ func (l *ledger) acceptWithDirectives(list sitelist.List, opts ApplyOptions, rea
 	if !isBehind {
 		s.DirectivesIndex = list.Index
 	}
-	absent, lost := removeListed(slices.Concat(before.KeptBlocks, before.List.Directed().Blocks), list), before.LostBlocks
-	if s.KeptBlocks = nil; !isSameCentre {
+	absent := removeListed(slices.Concat(before.KeptBlocks, before.List.Directed().Blocks), list)
+	lost := before.LostBlocks
+	s.KeptBlocks = nil
+	if !isSameCentre {
 		lost = slices.Concat(lost, absent)
 	} else if isBehind || s.Hold == holdCentre {
 		s.KeptBlocks = absent

@@ -41,7 +41,8 @@ type peerState struct {
 // ServePeer handles PeerPath.
 func (s *Site) ServePeer(w http.ResponseWriter, _ *http.Request) {
 	s.mu.Lock()
-	state, f := peerState{CanPoll: s.canPoll, Term: s.term}, s.follower
+	state := peerState{CanPoll: s.canPoll, Term: s.term}
+	f := s.follower
 	s.mu.Unlock()
 	state.IsCutOff = f != nil && f.isCutOff()
 	state.Received = s.cfg.Mirror.ReceivedFromCentre()
@@ -111,14 +112,16 @@ func (s *Site) Run(ctx context.Context) {
 			stop = s.startFollower(ctx, f)
 		case !isPoller && f != nil:
 			stop()
-			f, stop = nil, func() {}
+			f = nil
+			stop = func() {}
 		}
 		if f != nil {
 			for id, state := range peers {
 				f.usage.observe(id, state.Received)
 			}
 		}
-		if delay = s.scale(electionInterval); lastWritable.IsZero() {
+		delay = s.scale(electionInterval)
+		if lastWritable.IsZero() {
 			delay /= 20 // the node is starting
 		}
 	}
@@ -142,7 +145,8 @@ func (s *Site) relieveCutOffPoller(ctx context.Context, via route, peers map[str
 	var hasCutOff, hasConnected bool
 	for _, state := range peers {
 		highest = max(highest, state.Term)
-		hasCutOff, hasConnected = hasCutOff || state.IsCutOff, hasConnected || state.Status != nil && !state.IsCutOff
+		hasCutOff = hasCutOff || state.IsCutOff
+		hasConnected = hasConnected || (state.Status != nil && !state.IsCutOff)
 	}
 	if !hasCutOff || hasConnected {
 		*probes = probeSchedule{}
@@ -166,7 +170,7 @@ func (s *Site) hasPrecedingPoller(peers map[string]peerState) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for id, state := range peers {
-		if state.CanPoll && (state.Term > s.term || state.Term == s.term && id < s.cfg.NodeID) {
+		if state.CanPoll && (state.Term > s.term || (state.Term == s.term && id < s.cfg.NodeID)) {
 			return true
 		}
 	}

@@ -66,7 +66,8 @@ func (s *Site) prepareSecret(ctx context.Context) (record enrolment, secret stri
 				return nil
 			}
 		}
-		record, secret = enrolment{AskedName: s.cfg.Name}, sitelist.NewSecret()
+		record = enrolment{AskedName: s.cfg.Name}
+		secret = sitelist.NewSecret()
 		if record.Sealed, err = s.cfg.Seal(secretUse, secret); err != nil {
 			return err
 		}
@@ -114,7 +115,8 @@ func (p *poller) obtainCredentials(ctx context.Context, wasRefused bool) (creden
 // chooseNextSecret returns the same new secret for each attempt with a token, so that a lost answer does no harm.
 func (p *poller) chooseNextSecret(token string) string {
 	if p.nextToken != token {
-		p.nextToken, p.nextSecret = token, sitelist.NewSecret()
+		p.nextToken = token
+		p.nextSecret = sitelist.NewSecret()
 	}
 	return p.nextSecret
 }

@@ -21,7 +21,8 @@ func indexFollowed(l *ledger) followedContent {
 	for key, t := range l.Tags {
 		name := parseName(key)
 		if _, isListed := own.List.Find(name); isListed || t.Scope == "" {
-			c.repos[name.Repo], c.images[imageRef{name.Repo, t.Current.Digest}] = true, true
+			c.repos[name.Repo] = true
+			c.images[imageRef{name.Repo, t.Current.Digest}] = true
 		}
 	}
 	return c

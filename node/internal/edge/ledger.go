@@ -155,7 +155,8 @@ func (l *ledger) setWanted(scopeName string, image sitelist.Image, now time.Time
 		l.Tags[key] = &ownedTag{}
 	}
 	t := l.Tags[key]
-	t.GraceBegan, t.IsWithdrawn = time.Time{}, false
+	t.GraceBegan = time.Time{}
+	t.IsWithdrawn = false
 	if t.Wanted != image.Digest {
 		l.dropImage(image.Repo, t.Wanted, now)
 		t.Ready = version{}
@@ -163,7 +164,9 @@ func (l *ledger) setWanted(scopeName string, image sitelist.Image, now time.Time
 			t.Ready.Digest = image.Digest
 		}
 	}
-	if t.Scope, t.Wanted = scopeName, image.Digest; t.Current.Digest == image.Digest {
+	t.Scope = scopeName
+	t.Wanted = image.Digest
+	if t.Current.Digest == image.Digest {
 		t.Wanted = ""
 	}
 }
@@ -176,7 +179,8 @@ func (l *ledger) wasDroppedAfterServing(image imageRef) bool {
 func (l *ledger) recordCopy(e *entry, served digest.Digest, now time.Time) {
 	copied := version{Digest: e.Digest}
 	if e.deferredBy == nil {
-		copied.Copied, copied.copyCounts = describeParts(e.Image), e.counts
+		copied.Copied = describeParts(e.Image)
+		copied.copyCounts = e.counts
 	}
 	switch t := l.Tags[e.Name().String()]; {
 	case t == nil:
@@ -203,8 +207,10 @@ func (l *ledger) setCurrent(name sitelist.Name, v version, now time.Time) {
 		}
 		t.Previous = t.Current
 	}
-	if t.Current = v; t.Wanted == v.Digest {
-		t.Wanted, t.Ready = "", version{}
+	t.Current = v
+	if t.Wanted == v.Digest {
+		t.Wanted = ""
+		t.Ready = version{}
 	}
 }
 
@@ -225,7 +231,8 @@ func (l *ledger) dropImage(repo string, d digest.Digest, now time.Time) {
 }
 
 func (l *ledger) dropServedImage(repo string, d digest.Digest, now time.Time) {
-	if l.dropImage(repo, d, now); d != "" {
+	l.dropImage(repo, d, now)
+	if d != "" {
 		l.Dropped[len(l.Dropped)-1].WasServed = true
 	}
 }

@@ -168,7 +168,8 @@ func (p *pass) copyAndSwitchAll(ctx context.Context) {
 func (p *pass) finishCopy(e *entry, err error) (isGroupComplete bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if e.err, e.isCopied = err, err == nil; e.isCopied {
+	e.err, e.isCopied = err, err == nil
+	if e.isCopied {
 		e.group.pending--
 	}
 	return e.group.pending == 0
@@ -351,7 +352,7 @@ func (p *pass) snapshot() ApplyResult {
 	for _, e := range p.entries {
 		t := p.ledger.Tags[e.Name().String()]
 		isUnchanged := t != nil && t.Current.wasCompleteFor(e.Image)
-		if e.isDone || isUnchanged && (e.err == nil || e.group == nil) && len(e.missing) == 0 {
+		if e.isDone || (isUnchanged && (e.err == nil || e.group == nil) && len(e.missing) == 0) {
 			continue
 		}
 		maps.Copy(missing, e.missing)

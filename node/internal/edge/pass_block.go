@@ -22,7 +22,8 @@ func (s *LedgerStore) ListBlocks() (all []admin.Block, err error) {
 		return nil, err
 	}
 	for _, name := range slices.Sorted(maps.Keys(view.Scopes)) {
-		origin, source := admin.Block{From: "centre"}, view.Scopes[name]
+		origin := admin.Block{From: "centre"}
+		source := view.Scopes[name]
 		if name != "" {
 			origin, source = admin.Block{From: "bundle", OnlyIn: source.BlockedIn}, view.findNewestOfSameLog(source)
 		}

@@ -133,7 +133,7 @@ func (c *entryCopy) startImageCopy(ctx context.Context, image sitelist.Image) ([
 	platforms := image.ParsePlatforms()
 	diff, err := c.applier.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, platforms)
 	// A child that was absent at the centre before is not requested again.
-	hasAllManifests := err == nil && (len(diff.Absent) == 0 || c.isIntact && checkNoRequiredChildMissing(image, diff) == nil)
+	hasAllManifests := err == nil && (len(diff.Absent) == 0 || (c.isIntact && checkNoRequiredChildMissing(image, diff) == nil))
 	switch {
 	case c.opts.Offline, mirror.IsOtherPlatform(err), hasAllManifests && (len(diff.Unlinked) == 0 || c.checkUnblocked() != nil):
 	case c.checkUnblocked() != nil:
@@ -199,7 +199,7 @@ func (c *entryCopy) selectForeignLayers(image sitelist.Image, diff mirror.Listed
 func checkNoRequiredChildMissing(image sitelist.Image, diff mirror.ListedDiff) error {
 	for _, child := range diff.Absent {
 		isAttestation := child.Platform != nil && child.Platform.OS == "unknown"
-		if !diff.HasImage || len(image.Platforms) > 0 && !isAttestation {
+		if !diff.HasImage || (len(image.Platforms) > 0 && !isAttestation) {
 			return oci.ErrManifestUnknown.Because("the image for %s, which the index names, is missing", cmp.Or(oci.PlatformName(child.Platform), child.Digest.String()))
 		}
 	}
@@ -223,9 +223,11 @@ func (c *entryCopy) copyBlobs(ctx context.Context, required, foreign []oci.Descr
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			if i >= len(required) && errors.Is(err, oci.ErrBlobUnknown) {
-				c.entry.counts.AbsentLayers, err = c.entry.counts.AbsentLayers+1, nil
+				c.entry.counts.AbsentLayers++
+				err = nil
 			}
-			if c.blobErr = cmp.Or(c.blobErr, err); err == nil {
+			c.blobErr = cmp.Or(c.blobErr, err)
+			if err == nil {
 				delete(c.entry.missing, b.Digest)
 			}
 		})
@@ -251,9 +253,10 @@ func (c *entryCopy) startAttachmentCopies(ctx context.Context, subject digest.Di
 		if err != nil {
 			return nil, err
 		}
-		attached, c.entry.attachments = append(attached, manifests...), append(c.entry.attachments, image)
+		attached = append(attached, manifests...)
+		c.entry.attachments = append(c.entry.attachments, image)
 	}
-	if c.entry.Referrers == "" || c.isIntact || len(c.entry.Attachments) > 0 && len(c.entry.Selected) == 0 {
+	if c.entry.Referrers == "" || c.isIntact || (len(c.entry.Attachments) > 0 && len(c.entry.Selected) == 0) {
 		return attached, nil
 	}
 	if err := c.checkUnblocked(); err != nil {

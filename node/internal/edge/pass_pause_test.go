@@ -40,7 +40,8 @@ func TestAPauseMovesAndRemovesNoTag(t *testing.T) {
 	m.expectTag("app:v", v1)
 
 	result, err := m.Apply(t.Context(), m.newList(next...), ApplyOptions{}) // may not ask the centre
-	if m.must(err); fmt.Sprint(result.Switched, result.Removed, result.Incomplete) != "[app:grouped app:v] [app:old] []" {
+	m.must(err)
+	if fmt.Sprint(result.Switched, result.Removed, result.Incomplete) != "[app:grouped app:v] [app:old] []" {
 		t.Fatalf("after the resume: %+v", result)
 	}
 }

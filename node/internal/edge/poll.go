@@ -66,14 +66,19 @@ type waitTuner struct {
 }
 
 func (t *waitTuner) recordCut() {
-	if t.cuts, t.full = t.cuts+1, 0; t.cuts == cutsPerHalving {
-		t.wait, t.cuts = max(minWait, t.wait/2), 0
+	t.cuts++
+	t.full = 0
+	if t.cuts == cutsPerHalving {
+		t.wait = max(minWait, t.wait/2)
+		t.cuts = 0
 	}
 }
 
 func (t *waitTuner) recordFullWait() {
-	if t.cuts, t.full = 0, t.full+1; t.full == waitsPerDoubling {
-		t.wait, t.full = min(sitelist.DefaultWait, 2*t.wait), 0
+	t.cuts, t.full = 0, t.full+1
+	if t.full == waitsPerDoubling {
+		t.wait = min(sitelist.DefaultWait, 2*t.wait)
+		t.full = 0
 	}
 }
 
@@ -222,7 +227,7 @@ func (p *poller) recordFailure(ctx context.Context, err error) time.Duration {
 	}
 	p.mu.Lock()
 	isRevoked := p.as.name != "" && isRefusal(err)
-	if p.pollErr == nil || isRevoked && !p.isRevoked {
+	if p.pollErr == nil || (isRevoked && !p.isRevoked) {
 		p.cfg.Log.Warn("the site cannot follow its centre, and keeps serving the images that it has", "error", err)
 	}
 	p.pollErr, p.isRevoked = err, p.isRevoked || isRevoked

@@ -38,11 +38,14 @@ func (s *LedgerStore) ProtectFromClient(p deletion.Protection, hasCentre, isAdmi
 		isFollowed := hasCentre && name == ""
 		return !isFollowed && (isAdmin || s.IsPolled)
 	})
-	tags, images, repos := map[sitelist.Name]bool{}, map[imageRef]bool{}, map[string]bool{}
+	tags := map[sitelist.Name]bool{}
+	images := map[imageRef]bool{}
+	repos := map[string]bool{}
 	for key, t := range view.Tags {
 		// A tag that has left its list is still served during a hold, and until its replacement is complete.
-		if name := parseName(key); isOnAnyList(binding, name) || binding[t.Scope] != nil && !isAttachment(name, t.Current.Digest) {
-			tags[name], repos[name.Repo] = true, true
+		if name := parseName(key); isOnAnyList(binding, name) || (binding[t.Scope] != nil && !isAttachment(name, t.Current.Digest)) {
+			tags[name] = true
+			repos[name.Repo] = true
 			images[imageRef{name.Repo, t.Current.Digest}], images[imageRef{name.Repo, t.Wanted}] = true, true
 		}
 	}

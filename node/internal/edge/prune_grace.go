@@ -59,7 +59,9 @@ func (l *ledger) beginGrace(names []sitelist.Name, now time.Time) {
 	for _, name := range names {
 		if t := l.Tags[name.String()]; t != nil && t.GraceBegan.IsZero() {
 			l.dropImage(name.Repo, t.Wanted, now)
-			t.GraceBegan, t.Wanted, t.Ready = now.UTC().Truncate(time.Second), "", version{}
+			t.GraceBegan = now.UTC().Truncate(time.Second)
+			t.Wanted = ""
+			t.Ready = version{}
 		}
 	}
 }
@@ -146,7 +148,8 @@ func (l *ledger) listYieldingTags(spared map[imageRef]bool) []sitelist.Name {
 func (a *Applier) measureTags(l *ledger, names []sitelist.Name, plan *deletionPlan) (sizes map[sitelist.Name]int64, total int64, err error) {
 	sizes = map[sitelist.Name]int64{}
 	err = a.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
-		manifests, owners := map[string][]digest.Digest{}, map[imageRef]sitelist.Name{}
+		manifests := map[string][]digest.Digest{}
+		owners := map[imageRef]sitelist.Name{}
 		for _, name := range slices.Backward(names) {
 			for queue := []digest.Digest{l.Tags[name.String()].Current.Digest}; len(queue) > 0; queue = queue[1:] {
 				relations, err := view.Relations(name.Repo, queue[0])

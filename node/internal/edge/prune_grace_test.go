@@ -37,7 +37,8 @@ func TestAnUnlistedTagStaysForItsGracePeriodUnlessWithdrawn(t *testing.T) {
 	m.expectTag("app:v1", testImage{})
 	m.expectTag("app:v2", newImage("v2"))
 	var report sitelist.Report
-	if m.addLeaving(&report); report.LeavingCount != 1 || report.Leaving[0].Tag != "v2" || !report.Leaving[0].Until.After(m.now()) {
+	m.addLeaving(&report)
+	if report.LeavingCount != 1 || report.Leaving[0].Tag != "v2" || !report.Leaving[0].Until.After(m.now()) {
 		t.Errorf("reported: %+v", report)
 	}
 }

@@ -132,7 +132,7 @@ func (a *Applier) makeRoom(ctx context.Context, bytes int64, opts roomOptions) (
 	if err == nil && plan.bytes < bytes-garbage && len(previous) > 0 {
 		plan, err = a.planDeletionToFree(ctx, l, dropped, bytes-garbage)
 	}
-	if err != nil || len(plan.roots) == 0 || opts.mustSuffice && plan.bytes < bytes-garbage {
+	if err != nil || len(plan.roots) == 0 || (opts.mustSuffice && plan.bytes < bytes-garbage) {
 		return garbage > 0, err
 	}
 	if err := plan.execute(ctx); err != nil {
@@ -256,7 +256,8 @@ func (p *deletionPlan) addImage(ctx context.Context, image imageRef) error {
 		return err
 	}
 	for _, m := range unneeded {
-		p.manifests, p.planned[repo][m.Digest] = append(p.manifests, taggedManifest{imageRef{repo, m.Digest}, m.Tags}), true
+		p.manifests = append(p.manifests, taggedManifest{imageRef{repo, m.Digest}, m.Tags})
+		p.planned[repo][m.Digest] = true
 		parsed, _, err := metadata.NewLoader(p.applier.cfg.Catalog, repo, p.applier.cfg.ReadManifest)(ctx, m.Digest)
 		if err != nil && !isAbsent(err) {
 			return err

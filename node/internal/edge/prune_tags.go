@@ -47,7 +47,7 @@ func (p *pass) removeUnlistedTags(ctx context.Context) (forgotten []sitelist.Nam
 			incompleteRepos[e.Repo] = true
 		}
 	}
-	if p.isFrozen || p.opts.Offline && len(incompleteRepos) > 0 {
+	if p.isFrozen || (p.opts.Offline && len(incompleteRepos) > 0) {
 		return nil, nil
 	}
 	running, err := p.applier.loadRunning()

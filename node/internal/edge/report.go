@@ -45,22 +45,29 @@ func summarizeOutcome(outcome ApplyResult, err error) (sitelist.Reason, string) 
 func (f *follower) buildReport() (report sitelist.Report, isKnown bool) {
 	stored := f.storedScope()
 	f.mu.Lock()
-	outcome, err, hash, pollErr := f.outcome, f.outcomeErr, f.outcomeHash, f.pollErr
+	outcome := f.outcome
+	err := f.outcomeErr
+	hash := f.outcomeHash
+	pollErr := f.pollErr
 	identity := f.identity
 	if p := f.running; p != nil && (f.retryBegan.IsZero() || time.Since(f.retryBegan) > f.scale(retrySettleTime)) {
-		outcome, err, hash = p.snapshot(), nil, p.list.Hash
+		outcome = p.snapshot()
+		err = nil
+		hash = p.list.Hash
 	}
 	f.mu.Unlock()
 	report = sitelist.Report{Instance: f.instance, Node: f.cfg.NodeID, Version: f.cfg.Version, Current: hash, BytesToday: f.usedToday(), Disk: f.cfg.Disk().Disk}
 	report.Paused = stored.List.Settings.IsPaused()
 	report.Selective = true
-	report.Identity, report.IdentityProblem = identity.hash, identity.problem
+	report.Identity = identity.hash
+	report.IdentityProblem = identity.problem
 	report.Uptime = time.Since(f.started).Truncate(time.Second)
 	report.Reason, report.Message = summarizeOutcome(outcome, err)
 	if _, isUnusable := errors.AsType[unusableListError](pollErr); isUnusable && report.Reason == "" {
-		report.Reason, report.Message = sitelist.ReasonError, pollErr.Error()
+		report.Reason = sitelist.ReasonError
+		report.Message = pollErr.Error()
 	}
-	if stored.Complete != hash || len(outcome.Incomplete) == 0 && outcome.Held == "" && !outcome.IsStaged {
+	if stored.Complete != hash || (len(outcome.Incomplete) == 0 && outcome.Held == "" && !outcome.IsStaged) {
 		report.Complete = stored.Complete
 	}
 	const maxListed = 200 // more than fit into a report
@@ -109,7 +116,8 @@ func (f *follower) runReports(ctx context.Context) {
 		link := f.linkState
 		f.mu.Unlock()
 		_, isUnusable := errors.AsType[unusableListError](link.pollErr)
-		if delay = f.cfg.Second; link.lastContact.IsZero() || link.pollErr != nil && !isUnusable {
+		delay = f.cfg.Second
+		if link.lastContact.IsZero() || (link.pollErr != nil && !isUnusable) {
 			continue
 		}
 		index := f.storedScope().List.Index
@@ -124,7 +132,7 @@ func (f *follower) runReports(ctx context.Context) {
 		} else if changedAt.IsZero() {
 			changedAt = time.Now()
 		}
-		isSettled := key == sent || key.isFinal() || key.directives != sent.directives && sent.directives != "" || time.Since(changedAt) >= f.scale(progressDelay)
+		isSettled := key == sent || key.isFinal() || (key.directives != sent.directives && sent.directives != "") || time.Since(changedAt) >= f.scale(progressDelay)
 		if !isKnown || !isSettled || time.Since(sentAt) < f.scale(f.reportInterval(key, sent)) {
 			continue
 		}
@@ -133,7 +141,10 @@ func (f *follower) runReports(ctx context.Context) {
 			sleep(ctx, f.scale(retries.next(maxRetryDelay)), nil)
 			continue
 		}
-		sent, sentAt, changedAt, retries = key, time.Now(), time.Time{}, retryDelays{}
+		sent = key
+		sentAt = time.Now()
+		changedAt = time.Time{}
+		retries = retryDelays{}
 	}
 }
 

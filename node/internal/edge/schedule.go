@@ -41,7 +41,8 @@ func (c *centreClock) set(date time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if local := c.local(); c.date.IsZero() || date.Sub(c.date.Add(local.Sub(c.dateSeen))).Abs() > clockTolerance {
-		c.date, c.dateSeen = date, local
+		c.date = date
+		c.dateSeen = local
 	}
 }
 

@@ -114,11 +114,13 @@ func (s *testSite) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path == sitelist.EnrolPath {
 		var request sitelist.EnrolRequest
 		_ = json.NewDecoder(r.Body).Decode(&request)
-		if s.enrolments = append(s.enrolments, request); s.removedAt == s.list.Centre {
+		s.enrolments = append(s.enrolments, request)
+		if s.removedAt == s.list.Centre {
 			refuse(http.StatusForbidden)
 			return
 		}
-		if s.secretHash = request.SecretHash; len(s.enrolments) == 1 {
+		s.secretHash = request.SecretHash
+		if len(s.enrolments) == 1 {
 			panic(http.ErrAbortHandler) // the first answer is lost
 		}
 		_ = json.NewEncoder(w).Encode(sitelist.EnrolResponse{Name: request.Name, Centre: s.list.Centre})
@@ -191,7 +193,8 @@ func (s *testSite) publish(image testImage, change func(*sitelist.List)) {
 	s.images.Store(image.Digest, image)
 	s.locked(func() {
 		list := s.newList(image.as("app:v"))
-		if list.Centre, list.Settings = s.list.Centre, s.list.Settings; change != nil {
+		list.Centre, list.Settings = s.list.Centre, s.list.Settings
+		if change != nil {
 			change(&list)
 		}
 		list.Hash = list.ComputeHash()
@@ -388,7 +391,8 @@ func TestWindowsFollowSummerTimeAndSpreadTheirStarts(t *testing.T) {
 				if s.checkOpen(time.Date(2030, 3, day, 0, minute, 0, 0, time.UTC), 0) != nil {
 					continue
 				}
-				if open++; open == 1 && day == 30 {
+				open++
+				if open == 1 && day == 30 {
 					firstMinutes[minute] = true
 				}
 			}
@@ -407,7 +411,8 @@ func TestRetriesAreJitteredAndBounded(t *testing.T) {
 	seen := map[time.Duration]bool{}
 	for range 100 {
 		delay := b.next(maxRetryDelay)
-		if seen[delay] = true; delay < firstRetryDelay/2 || delay > maxRetryDelay {
+		seen[delay] = true
+		if delay < firstRetryDelay/2 || delay > maxRetryDelay {
 			t.Fatalf("a delay of %s", delay)
 		}
 	}

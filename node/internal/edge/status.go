@@ -27,7 +27,9 @@ func (s *Site) LocalStatus() (status admin.EdgeStatus, isPoller bool) {
 	link := f.linkState
 	f.mu.Unlock()
 	status = s.describeLedger()
-	status.Centre, status.Name, status.Poller = f.route.URL, link.as.name, s.cfg.NodeName
+	status.Centre = f.route.URL
+	status.Name = link.as.name
+	status.Poller = s.cfg.NodeName
 	status.LastContact, status.Wait, status.ClockAhead = link.lastContact, link.wait, s.clock.localAhead()
 	var isKnown bool
 	status.Report, isKnown = f.buildReport()
@@ -38,7 +40,8 @@ func (s *Site) LocalStatus() (status admin.EdgeStatus, isPoller bool) {
 // describeLedger returns the part of the status that every node knows.
 func (s *Site) describeLedger() (status admin.EdgeStatus) {
 	list := s.storedScope().List
-	status.Settings, status.Tags = list.Settings, len(list.Images)
+	status.Settings = list.Settings
+	status.Tags = len(list.Images)
 	if view := s.cfg.Applier.cfg.Ledger.loadOrLast(); view != nil {
 		status.DroppedImages = len(view.Dropped)
 		for _, t := range view.Tags {
@@ -90,7 +93,7 @@ func (s *Site) findStatus(ctx context.Context, isThorough bool) (admin.EdgeStatu
 		return status, nil
 	}
 	record, err := loadEnrolment(s.cfg.Settings)
-	if err != nil || s.cfg.URL == "" && record.Sealed == nil {
+	if err != nil || (s.cfg.URL == "" && record.Sealed == nil) {
 		return admin.EdgeStatus{}, cmp.Or(err, error(errNoSite))
 	}
 	for _, state := range s.fetchPeerStates(ctx) {
@@ -99,7 +102,9 @@ func (s *Site) findStatus(ctx context.Context, isThorough bool) (admin.EdgeStatu
 		}
 	}
 	status := s.describeLedger()
-	status.Centre, status.Name, status.State = s.cfg.URL, record.Name, admin.EdgeDisconnected
+	status.Centre = s.cfg.URL
+	status.Name = record.Name
+	status.State = admin.EdgeDisconnected
 	status.Problem = "no node follows the centre: that takes one with --edge-of, a quorum and a writable disk"
 	if s.cfg.URL != "" {
 		status.Problem = "no node follows the centre: this one is starting, or lacks a quorum or a writable disk"
@@ -113,7 +118,7 @@ func (s *Site) Warnings(ctx context.Context) (lines []string) {
 	if err != nil && status.ByBundles {
 		return []string{"it is not known whether the imported bundles are complete; see flotilla edge status"}
 	}
-	if hasCentre, _ := s.cfg.Mirror.HasCentre(); err != nil || status.Centre == "" && !hasCentre && !status.ByBundles { // no site, or no longer one
+	if hasCentre, _ := s.cfg.Mirror.HasCentre(); err != nil || (status.Centre == "" && !hasCentre && !status.ByBundles) { // no site, or no longer one
 		return nil
 	}
 	if status.Problem != "" && status.State != admin.EdgeWaiting {

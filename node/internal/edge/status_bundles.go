@@ -49,13 +49,15 @@ func (a *Applier) inspectList(ctx context.Context, scopeName string, isThorough 
 	})
 	outcome.IsStaged = report.Paused && (hasLeftovers || len(report.Incomplete) > 0)
 	var unfinished error
-	if scopeName == "" && (hasLeftovers && !report.Paused || p.ledger.isOverridden(scopeName)) {
+	if scopeName == "" && ((hasLeftovers && !report.Paused) || p.ledger.isOverridden(scopeName)) {
 		unfinished = errUnfinished
 	}
-	if report.Reason, report.Message = summarizeOutcome(outcome, unfinished); stored.Hold != "" {
+	report.Reason, report.Message = summarizeOutcome(outcome, unfinished)
+	if stored.Hold != "" {
 		report.Reason, report.Message = sitelist.ReasonHeld, stored.Hold.describe()+": check the bundle, then import it with --allow-older"
 	}
-	if report.IncompleteCount = len(report.Incomplete); report.Reason == "" && report.IncompleteCount == 0 {
+	report.IncompleteCount = len(report.Incomplete)
+	if report.Reason == "" && report.IncompleteCount == 0 {
 		report.Complete = p.list.Hash
 	} else if !wasComplete {
 		report.Complete = stored.Complete
@@ -66,7 +68,7 @@ func (a *Applier) inspectList(ctx context.Context, scopeName string, isThorough 
 // inspectEntry returns why the mesh does not serve an entry with its attachments, or nil.
 func (p *pass) inspectEntry(ctx context.Context, e *entry, wasListComplete bool) error {
 	served, err := p.applier.readTag(e.Name())
-	if err != nil || e.err != nil && served != e.Digest {
+	if err != nil || (e.err != nil && served != e.Digest) {
 		return cmp.Or(err, e.err)
 	}
 	_, wasCopied := p.copied[newCopyKey(e.Image)]
@@ -147,15 +149,18 @@ func (s *Site) BundleStatus(ctx context.Context, isThorough bool) (admin.EdgeSta
 	status.Name, status.Report = s.cfg.ReadBundleSite(), s.completeReport(status.Report)
 	switch report := status.Report; {
 	case report.Reason == sitelist.ReasonHeld:
-		status.State, status.Problem = admin.EdgeHeld, report.Message
+		status.State = admin.EdgeHeld
+		status.Problem = report.Message
 	case report.Reason == sitelist.ReasonBlocked:
-		status.State, status.Problem = admin.EdgeFailing, report.Message+": import a bundle in which that tag has moved or gone"
+		status.State = admin.EdgeFailing
+		status.Problem = report.Message + ": import a bundle in which that tag has moved or gone"
 	case report.Reason == sitelist.ReasonStaged:
 		status.State = admin.EdgeStaged
 	case report.Reason == "" && report.IncompleteCount == 0:
 		status.State = admin.EdgeComplete
 	default:
-		status.State, status.Problem = admin.EdgeFailing, report.Message+": "+adviceForImport
+		status.State = admin.EdgeFailing
+		status.Problem = report.Message + ": " + adviceForImport
 	}
 	return status, nil
 }
@@ -163,7 +168,8 @@ func (s *Site) BundleStatus(ctx context.Context, isThorough bool) (admin.EdgeSta
 // mergeReports adds what is wrong with a further list to the report on the first.
 func mergeReports(first, further sitelist.Report) sitelist.Report {
 	if further.Reason != "" && (first.Reason == "" || first.Reason == sitelist.ReasonStaged) {
-		first.Reason, first.Message = further.Reason, further.Message
+		first.Reason = further.Reason
+		first.Message = further.Message
 	}
 	first.Incomplete = append(first.Incomplete, further.Incomplete...)
 	first.IncompleteCount += further.IncompleteCount

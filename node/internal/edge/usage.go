@@ -57,7 +57,8 @@ func (m *usageMeter) accrueDailyTotal(day string) int64 {
 	if m.today.Day != day {
 		m.today = dailyUsage{Day: day}
 	}
-	m.today.Bytes, m.unassigned = m.today.Bytes+m.unassigned, 0
+	m.today.Bytes += m.unassigned
+	m.unassigned = 0
 	return m.today.Bytes
 }
 

@@ -135,5 +135,5 @@ func (v survey) isMember(id string) bool {
 
 // isRepresented reports whether one of nodes is m, or has taken m's name in m's zone.
 func isRepresented(m metadata.Member, nodes []nodeState) bool {
-	return slices.ContainsFunc(nodes, func(n nodeState) bool { return n.ID == m.ID || n.Name == m.Name && n.Zone == m.Zone })
+	return slices.ContainsFunc(nodes, func(n nodeState) bool { return n.ID == m.ID || (n.Name == m.Name && n.Zone == m.Zone) })
 }

@@ -173,7 +173,7 @@ func (s *Service) tryToRecover(ctx context.Context, voters []string) (err error)
 // that an ordinary outage causes no traffic between zones.
 func (s *Service) peersToAsk(hasRequest bool) []gossip.Peer {
 	return slices.DeleteFunc(s.cfg.Peers(), func(p gossip.Peer) bool {
-		return p.ID == s.cfg.ID || !hasRequest && p.Zone != s.cfg.Zone
+		return p.ID == s.cfg.ID || (!hasRequest && p.Zone != s.cfg.Zone)
 	})
 }
 
@@ -196,7 +196,8 @@ func (s *Service) checkSettled(v survey) error {
 		ids = append(ids, n.ID)
 	}
 	if !slices.Equal(ids, s.candidateAmong) {
-		s.candidateAmong, s.candidateSince = ids, time.Now()
+		s.candidateAmong = ids
+		s.candidateSince = time.Now()
 	}
 	delay := s.cfg.SettleDelay
 	if !v.isComplete() {

@@ -47,7 +47,7 @@ func TestCheckSelfShouldRecover(t *testing.T) {
 		{"a leader elsewhere", []nodeState{survivor("b0", 2, 9), {ID: "b1", Name: "b1", HasLeader: true}}, "b1 has a leader"},
 	} {
 		err := survey{self: row.nodes[0], nodes: row.nodes, members: members, voters: []string{"a0", "a1", "a2"}}.checkSelfShouldRecover()
-		if (err == nil) != (row.want == "") || err != nil && !strings.Contains(err.Error(), row.want) {
+		if (err == nil) != (row.want == "") || (err != nil && !strings.Contains(err.Error(), row.want)) {
 			t.Errorf("%s: %v, want %q", row.name, err, row.want)
 		}
 	}

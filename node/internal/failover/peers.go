@@ -67,14 +67,16 @@ func (s *Service) servePromise(r *http.Request, caller string) (answer promiseRe
 // fetchStates asks peers for their states in parallel, and returns those that arrived. The error
 // names a silent node that belongs to this mesh: it may have a newer log, or be of a later epoch.
 func (s *Service) fetchStates(ctx context.Context, peers []gossip.Peer) (states []nodeState, silent error) {
-	all, errs := make([]nodeState, len(peers)), make([]error, len(peers))
+	all := make([]nodeState, len(peers))
+	errs := make([]error, len(peers))
 	var requests sync.WaitGroup
 	for i, p := range peers {
 		requests.Go(func() { errs[i] = s.callMember(ctx, http.MethodGet, p.ID, nil, &all[i]) })
 	}
 	requests.Wait()
 	for i, p := range peers {
-		switch all[i].ID = p.ID; {
+		all[i].ID = p.ID
+		switch {
 		case errs[i] == nil:
 			states = append(states, all[i])
 		case p.Cluster != "":

@@ -47,7 +47,8 @@ func (c *Centre) SurveyBlocks(ctx context.Context, own []admin.Block) (admin.Blo
 	sitesByCount := make([]int, len(own)+1)
 	for _, v := range found.sites {
 		n := ranks.countConfirmed(v)
-		if sitesByCount[n]++; n < len(own) {
+		sitesByCount[n]++
+		if n < len(own) {
 			list.Unconfirmed = append(list.Unconfirmed, v.describeUnconfirmed(n, len(own)))
 		}
 	}

@@ -114,7 +114,8 @@ func (c *Centre) Connect(cfg Config) {
 		cfg.Now = time.Now
 	}
 	c.cfg = cfg
-	c.directory.catalog, c.directory.log = cfg.Catalog, cfg.Log
+	c.directory.catalog = cfg.Catalog
+	c.directory.log = cfg.Log
 }
 
 // Run does the Centre's background work until ctx ends.

@@ -54,7 +54,8 @@ func TestDirectivesReachOnlySitesThatLackThem(t *testing.T) {
 		t.Fatalf("unchanged directives: got %+v, and have %+v", got.Directives, s.list.Directives)
 	}
 	m.setTestBlock("a", nil)
-	if s.apply(s.pollWithDirectives("5m")); s.list.Directed().Hash != sitelist.NoDirectives {
+	s.apply(s.pollWithDirectives("5m"))
+	if s.list.Directed().Hash != sitelist.NoDirectives {
 		t.Fatalf("after the removal: %+v", s.list.Directives)
 	}
 }

@@ -174,7 +174,8 @@ func (d *directory) loadChanged() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.changedMu.Lock()
-	changed, changes := d.changedKeys, d.changes.Load()
+	changed := d.changedKeys
+	changes := d.changes.Load()
 	d.changedKeys = map[string]bool{}
 	d.changedMu.Unlock()
 
@@ -239,13 +240,15 @@ func (r *records) put(record metadata.Setting) (err error) {
 		s.siteRecord, err = decode[siteRecord](record.Value)
 		s.allow = parseRights(s.Allow)
 		r.delete(record.Key)
-		if r.sites[name] = s; s.TokenName == "" {
+		r.sites[name] = s
+		if s.TokenName == "" {
 			r.siteByToken[s.TokenHash] = name
 		}
 	case tokenPrefix:
 		var token tokenRecord
 		token, err = decode[tokenRecord](record.Value)
-		token.Name, token.revision = name, record.Revision
+		token.Name = name
+		token.revision = record.Revision
 		r.tokens[name] = token
 	case runPrefix:
 		r.setRun(name, record.Revision)
@@ -259,7 +262,8 @@ func (r *records) put(record metadata.Setting) (err error) {
 		var sent sentLists
 		sent, err = decode[sentLists](record.Value)
 		sent.revision = record.Revision
-		if r.sent[name] = sent; r.sites[name] != nil {
+		r.sent[name] = sent
+		if r.sites[name] != nil {
 			r.sites[name].lists.keep(sent.Hashes)
 		}
 	}

@@ -99,8 +99,10 @@ func (c *Centre) enrolBatch(ctx context.Context, batch []*enrolment) {
 		hasSuccess = false
 		for _, e := range batch {
 			var s *site
-			if s, e.err = plan.enrol(e.request); e.err == nil {
-				e.response, hasSuccess = sitelist.EnrolResponse{Name: s.name, Allow: s.Allow}, true
+			s, e.err = plan.enrol(e.request)
+			if e.err == nil {
+				e.response = sitelist.EnrolResponse{Name: s.name, Allow: s.Allow}
+				hasSuccess = true
 			}
 		}
 		return plan.listChanges(), nil
@@ -110,13 +112,16 @@ func (c *Centre) enrolBatch(ctx context.Context, batch []*enrolment) {
 	var responseErr error
 	if err == nil && hasSuccess {
 		_ = c.recordOwnNames(ctx) // saves the site a second list; runNames retries
-		if centre, responseErr = c.centreID(); responseErr == nil && c.cfg.SigningKeys != nil {
+		centre, responseErr = c.centreID()
+		if responseErr == nil && c.cfg.SigningKeys != nil {
 			keys, responseErr = c.cfg.SigningKeys(ctx)
 		}
 	}
 	for _, e := range batch {
-		e.response.Centre, e.response.SigningKeys = centre, keys
-		if e.err = cmp.Or(err, e.err, responseErr); e.err != nil {
+		e.response.Centre = centre
+		e.response.SigningKeys = keys
+		e.err = cmp.Or(err, e.err, responseErr)
+		if e.err != nil {
 			e.response = sitelist.EnrolResponse{}
 		}
 		close(e.done)
@@ -194,7 +199,8 @@ func (p *enrolmentPlan) stageClaim(s *site, request sitelist.EnrolRequest) {
 		return
 	}
 	record := s.siteRecord
-	record.Claimed, record.Claimant = p.now, request.SecretHash
+	record.Claimed = p.now
+	record.Claimant = request.SecretHash
 	p.sites[s.name] = &site{siteRecord: record, name: s.name, revision: s.revision}
 }
 

@@ -49,12 +49,14 @@ func TestEnrolment(t *testing.T) {
 	m.want(m.enrol(0, reusable.Token, "shop-1", first), 200, "")
 	m.want(m.enrol(0, reusable.Token, "shop-2", first), 200, "")
 	shop := &testSite{m: m, name: "shop-1", secret: first}
-	if shop.update(); shop.list.Settings.Window != window {
+	shop.update()
+	if shop.list.Settings.Window != window {
 		t.Errorf("the settings are %+v", shop.list.Settings)
 	}
 
 	removed, err := m.admin.RemoveSite(ctx, "shop-2")
-	if m.must(err); !strings.Contains(fmt.Sprint(removed.Warnings), "edge token remove shops") {
+	m.must(err)
+	if !strings.Contains(fmt.Sprint(removed.Warnings), "edge token remove shops") {
 		t.Errorf("warnings: %v", removed.Warnings)
 	}
 	m.want(m.enrol(0, reusable.Token, "shop-2", first), 403, "was removed")
@@ -109,7 +111,8 @@ func TestEnrolmentsShareEntriesAndNeverExceedTheUses(t *testing.T) {
 	for query := (admin.SiteQuery{SiteSelector: admin.SiteSelector{Labels: []string{"ring=2"}}, Limit: 250}); ; {
 		page, err := m.admin.Sites(t.Context(), query)
 		m.must(err)
-		if listed, query.After = listed+len(page.Sites), page.Next; page.Next == "" {
+		listed, query.After = listed+len(page.Sites), page.Next
+		if page.Next == "" {
 			break
 		}
 	}
@@ -157,11 +160,13 @@ func TestBackupHasSitesAndResumeNamesTheCentre(t *testing.T) {
 	}
 	_, err = restored.admin.ResumeSites(t.Context(), admin.SiteSelector{Site: "*"})
 	m.must(err)
-	if shop.update(); !shop.list.IsContentResumed() {
+	shop.update()
+	if !shop.list.IsContentResumed() {
 		t.Errorf("not resumed: %+v", shop.list)
 	}
 	restored.push("pos/till", "v2", "next", "")
-	if shop.update(); !shop.list.IsCentreResumed() || shop.list.IsContentResumed() {
+	shop.update()
+	if !shop.list.IsCentreResumed() || shop.list.IsContentResumed() {
 		t.Errorf("after a further change: %+v", shop.list)
 	}
 }

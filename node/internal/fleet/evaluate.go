@@ -125,7 +125,8 @@ func (c *Centre) publishEvaluation(ctx context.Context, last *publication) {
 	next.settingsChanges = c.settingsChanges.Load()
 	next.tagChanges = c.tagChanges.Load()
 	e, err := c.evaluatePins(ctx)
-	if next.err = err; err != nil {
+	next.err = err
+	if err != nil {
 		if last.err == nil && ctx.Err() == nil {
 			c.cfg.Log.Warn("could not evaluate the pins for sites; retrying", "error", err)
 		}

@@ -39,7 +39,9 @@ type withdrawals struct {
 // catchUp reads the changes after the cursor from this node's replica. The caller holds mu.
 func (w *withdrawals) catchUp(catalog Catalog) error {
 	if w.byName == nil {
-		w.byName, w.byRights, w.byList = map[string]withdrawal{}, map[string][]string{}, map[string][]string{}
+		w.byName = map[string]withdrawal{}
+		w.byRights = map[string][]string{}
+		w.byList = map[string][]string{}
 	}
 	for {
 		changes, _, err := catalog.HistoryAfter(w.cursor, historyPageSize)
@@ -166,7 +168,7 @@ func (c *Centre) claimGraceUpdate(s *site, list siteList) bool {
 		return false
 	}
 	grace, _ := c.buildGrace(s, list.content) // the next poll tries again
-	if grace == nil || len(grace.Withdrawn) == 0 && grace.Period == *report.Grace {
+	if grace == nil || (len(grace.Withdrawn) == 0 && grace.Period == *report.Grace) {
 		return false
 	}
 	occasion := known.Reported

@@ -51,7 +51,8 @@ func (c *Centre) EditTrust(ctx context.Context, actor string, edit admin.SiteTru
 		if err != nil {
 			return err
 		}
-		if identity.Revision++; edit.Names != nil {
+		identity.Revision++
+		if edit.Names != nil {
 			identity.Names = c.appendOwnNames(edit.Names)
 		}
 		if edit.URL != nil {
@@ -146,7 +147,8 @@ func (c *Centre) DescribeTrust(ctx context.Context, sites admin.SiteSelector) (a
 	trust := admin.SiteTrust{Identity: found.evaluation.directives.Identity, Counts: map[string]int{}, Unconfirmed: []admin.UnconfirmedTrust{}, Silent: found.silent}
 	for _, v := range found.sites {
 		state, why := v.trust()
-		if trust.Counts[state]++; state != admin.TrustConfirmed {
+		trust.Counts[state]++
+		if state != admin.TrustConfirmed {
 			trust.Unconfirmed = append(trust.Unconfirmed, admin.UnconfirmedTrust{Site: v.site.name, State: state, Why: why})
 		}
 	}
@@ -174,7 +176,8 @@ func (c *Centre) ListKnownTrust() (map[string]string, error) {
 // explainTrust reads the identity itself, because the evaluation in the views may be from before a key was replaced.
 func (c *Centre) explainTrust(views []siteView) (map[string]string, error) {
 	directives, err := c.readDirectives(c.cfg.Settings)
-	hash, reasons := directives.Identity.Hash(), map[string]string{}
+	hash := directives.Identity.Hash()
+	reasons := map[string]string{}
 	for _, v := range views {
 		v.identityHash = hash
 		_, reasons[v.site.name] = v.trust()

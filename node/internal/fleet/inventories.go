@@ -30,9 +30,10 @@ func (o observation) isFromInventory() bool { return !o.Inventory.Created.IsZero
 // its Raft index falls with a restore, so either one counts as progress.
 func (o observation) precedes(known observation) bool {
 	if !known.isFromInventory() {
-		return o.Inventory.Created.Before(known.Reported) || !known.Reported.IsZero() && o.SentCount < known.SentCount
+		return o.Inventory.Created.Before(known.Reported) || (!known.Reported.IsZero() && o.SentCount < known.SentCount)
 	}
-	byClock, byIndex := o.Inventory.Created.Compare(known.Inventory.Created), 0
+	byClock := o.Inventory.Created.Compare(known.Inventory.Created)
+	byIndex := 0
 	if o.Report.Instance == known.Report.Instance {
 		byIndex = cmp.Compare(o.Inventory.Applied, known.Inventory.Applied)
 	}
@@ -58,9 +59,11 @@ func (c *Centre) RecordInventory(ctx context.Context, actor, name string, invent
 		if s == nil {
 			return nil, errNoSuchSite(name)
 		}
-		now, known := c.cfg.Now().UTC(), r.summaryOf(s).merge(found.sites[0].known)
+		now := c.cfg.Now().UTC()
+		known := r.summaryOf(s).merge(found.sites[0].known)
 		next := observeInventory(inventory, serialPrefix(centre, s), r.sent[name], now)
-		if next.Centre = centre; next.precedes(known) {
+		next.Centre = centre
+		if next.precedes(known) {
 			return nil, oci.ErrDenied.Because("the centre has a later report of %s, from %s UTC", name, known.Reported.Format(time.DateTime))
 		}
 		if !next.Reported.After(known.Reported) {
@@ -100,7 +103,8 @@ func observeInventory(inventory admin.Inventory, prefix string, sent sentLists, 
 		o.Reported = o.Inventory.Created
 	}
 	if receipt := inventory.Receipt; receipt != nil {
-		o.Report, o.Inventory.Applied = receipt.Report.Trim(), receipt.Applied
+		o.Report = receipt.Report.Trim()
+		o.Inventory.Applied = receipt.Applied
 		o.Report.Incomplete = o.Report.Incomplete[:min(len(o.Report.Incomplete), maxInventoryItems)]
 		o.IsItemized = isItemized(o.Report)
 		text, isOurs := strings.CutPrefix(receipt.Serial, prefix)

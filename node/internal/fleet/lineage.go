@@ -64,6 +64,7 @@ func (s sentLists) addBranch(centre string) string {
 // addOrigin gives a list its lineage and the branch of its site, if any. Call it after recordSent.
 func (c *Centre) addOrigin(list *sitelist.List, siteName string) error {
 	return c.directory.read(func(r *records) {
-		list.Centre, list.Lineage = r.sent[siteName].addBranch(list.Centre), r.lineage[max(0, len(r.lineage)-sitelist.MaxRuns):]
+		list.Centre = r.sent[siteName].addBranch(list.Centre)
+		list.Lineage = r.lineage[max(0, len(r.lineage)-sitelist.MaxRuns):]
 	})
 }

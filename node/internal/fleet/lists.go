@@ -94,7 +94,9 @@ func (e *evaluation) listFor(s *site) siteList {
 			}
 		}
 	}
-	h.latest, h.evaluation, h.revision = list, e, s.revision
+	h.latest = list
+	h.evaluation = e
+	h.revision = s.revision
 	return list
 }
 
@@ -121,7 +123,7 @@ func (e *evaluation) pinsFor(s *site) (pins []*pinResult) {
 
 // listUnmatchedPins returns the pins that select no tag, or name an image that the centre lacks.
 func (e *evaluation) listUnmatchedPins() []*pinResult {
-	return slices.DeleteFunc(slices.Clone(e.pins), func(p *pinResult) bool { return p.err != nil || len(p.repos) > 0 && len(p.absent) == 0 })
+	return slices.DeleteFunc(slices.Clone(e.pins), func(p *pinResult) bool { return p.err != nil || (len(p.repos) > 0 && len(p.absent) == 0) })
 }
 
 // describeUnmatchedPins returns a line for each of the unmatched pins that is for site s.
@@ -190,13 +192,15 @@ func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
 					if earlier.Tag == sitelist.DigestTag(earlier.Digest) {
 						continue
 					}
-					earlier, isRepeated = sitelist.Image{}, false
+					earlier = sitelist.Image{}
+					isRepeated = false
 				}
 				if isRepeated {
 					image = mergeAttachments(earlier, image)
 				}
 				if oci.SubjectOfTag(image.Tag, image.Digest) == "" {
-					image.Platforms, image.Group = p.Platforms, earlier.Group
+					image.Platforms = p.Platforms
+					image.Group = earlier.Group
 					if isRepeated {
 						image.Platforms = mergePlatforms(earlier.Platforms, p.Platforms)
 					}
@@ -213,13 +217,16 @@ func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
 	}
 	requireNamedPlatforms(byName, pins)
 	images := make([]sitelist.Image, 0, len(byName))
-	groupSizes, referrers := map[string]int{}, 0
+	groupSizes := map[string]int{}
+	referrers := 0
 	for _, image := range byName {
-		if referrers += len(image.Selected); referrers > maxSelectedReferrers {
+		referrers += len(image.Selected)
+		if referrers > maxSelectedReferrers {
 			return &content{err: fmt.Errorf("the pins select more than %d attachments by their kind", maxSelectedReferrers)}
 		}
 		image.Group = groups.find(image.Group)
-		if groupSizes[image.Group]++; image.Group != "" && groupSizes[image.Group] > sitelist.MaxGroupSize {
+		groupSizes[image.Group]++
+		if image.Group != "" && groupSizes[image.Group] > sitelist.MaxGroupSize {
 			return &content{err: fmt.Errorf("overlapping pins make more than %d tags switch together", sitelist.MaxGroupSize)}
 		}
 		images = append(images, image)
@@ -232,14 +239,15 @@ func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
 func mergeAttachments(earlier, image sitelist.Image) sitelist.Image {
 	if len(earlier.Attachments)+len(image.Attachments) == 0 || earlier.Referrers == image.Referrers {
 		// A tag that only follows an image has no hash, and the hash for all platforms covers most.
-		if image.Referrers == "" || earlier.Referrers != "" && len(earlier.Platforms) == 0 {
+		if image.Referrers == "" || (earlier.Referrers != "" && len(earlier.Platforms) == 0) {
 			image.Referrers = earlier.Referrers
 		}
 		return image
 	}
 	image.Referrers = digest.FromString(earlier.Referrers + " " + image.Referrers).Encoded()[:16]
 	if len(earlier.Attachments) == 0 || len(image.Attachments) == 0 {
-		image.Attachments, image.Selected = nil, nil
+		image.Attachments = nil
+		image.Selected = nil
 	} else {
 		image.Attachments = sortedSet(slices.Concat(earlier.Attachments, image.Attachments))
 		image.Selected = sortedSet(slices.Concat(earlier.Selected, image.Selected))
@@ -279,7 +287,8 @@ func (m groupMerger) find(group string) string {
 }
 
 func (m groupMerger) merge(a, b string) string {
-	if a, b = m.find(a), m.find(b); a != b {
+	a, b = m.find(a), m.find(b)
+	if a != b {
 		m[max(a, b)] = min(a, b)
 	}
 	return min(a, b)

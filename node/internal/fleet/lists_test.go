@@ -57,10 +57,12 @@ func TestPollsFollowTheirOwnList(t *testing.T) {
 		t.Errorf("hashes of referrers: %q, %q; manifests: %v", a, b, signed.Manifests)
 	}
 	signature := oci.ReferrersTag(image) + ".sig"
-	if diff = change(func() { m.push("pos/till", signature, "signature", "") }); len(diff.Images) != 2 || diff.Images[0].Tag != signature || diff.Images[0].Group != "" {
+	diff = change(func() { m.push("pos/till", signature, "signature", "") })
+	if len(diff.Images) != 2 || diff.Images[0].Tag != signature || diff.Images[0].Group != "" {
 		t.Errorf("after a signature by tag: %+v", diff)
 	}
-	if diff = change(func() { m.want(m.send(0, "DELETE", "/v2/pos/till/manifests/stable", root, ""), 202, "") }); len(diff.Removed) != 2 {
+	diff = change(func() { m.want(m.send(0, "DELETE", "/v2/pos/till/manifests/stable", root, ""), 202, "") })
+	if len(diff.Removed) != 2 {
 		t.Errorf("after a deletion: %+v", diff)
 	}
 	rate := int64(4096)
@@ -70,10 +72,12 @@ func TestPollsFollowTheirOwnList(t *testing.T) {
 			m.must(err)
 		}
 	}
-	if diff = change(edit(admin.SiteEdit{Rate: &rate})); len(diff.Images) != 0 || diff.Settings.Rate != rate {
+	diff = change(edit(admin.SiteEdit{Rate: &rate}))
+	if len(diff.Images) != 0 || diff.Settings.Rate != rate {
 		t.Errorf("after a new rate: %+v", diff)
 	}
-	if change(edit(admin.SiteEdit{SetLabels: []string{"ring=2"}})); len(shop.list.Images) != 0 {
+	change(edit(admin.SiteEdit{SetLabels: []string{"ring=2"}}))
+	if len(shop.list.Images) != 0 {
 		t.Errorf("after a new label: %+v", shop.list)
 	}
 	if got := twin.update(); got != "pos/menu:stable" {
@@ -150,7 +154,8 @@ func TestPinsSelectAndMerge(t *testing.T) {
 	m.must(err)
 	byPatterns, err := m.nodes[1].ListForPins(t.Context(), []admin.SitePin{{Repo: "pos/**", Tag: "v1"}, {Repo: "pos/**", Tag: "v3"}})
 	m.must(err)
-	if m.must(byPatterns.Check()); byName.Hash != shop.list.Hash || len(byPatterns.Images) != 2 {
+	m.must(byPatterns.Check())
+	if byName.Hash != shop.list.Hash || len(byPatterns.Images) != 2 {
 		t.Errorf("%+v and %+v", byName, byPatterns)
 	}
 

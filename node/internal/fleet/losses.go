@@ -71,9 +71,11 @@ func (c *Centre) evaluateProposedPins(ctx context.Context, current *evaluation, 
 }
 
 func (c *Centre) listProposedPins(ctx context.Context, proposal admin.SiteProposal) (pins []admin.SitePin, err error) {
-	kind, plan := pinKind{c}, settings.NewPlan(c.cfg.Settings)
+	kind := pinKind{c}
+	plan := settings.NewPlan(c.cfg.Settings)
 	if proposal.Pins != nil {
-		if pins = slices.Clone(*proposal.Pins); len(pins) > maxPins {
+		pins = slices.Clone(*proposal.Pins)
+		if len(pins) > maxPins {
 			return nil, oci.ErrUnsupported.Because("a centre has at most %d pins for sites", maxPins)
 		}
 		for i := 0; i < len(pins) && err == nil; i++ {
@@ -103,7 +105,8 @@ func (c *Centre) editProposedSites(ctx context.Context, proposal admin.SitePropo
 	if proposal.Edit == nil {
 		return nil, nil
 	}
-	edit, edited := *proposal.Edit, map[string]*site{}
+	edit := *proposal.Edit
+	edited := map[string]*site{}
 	selected, err := c.syncAndSelect(ctx, proposal.Sites)
 	if err := cmp.Or(c.checkEdit(edit), err); err != nil {
 		return nil, err
@@ -184,7 +187,8 @@ func (t *lossTally) addSite(v siteView, after *content, shortening, grace time.D
 	if group.TagCount > 0 && (v.site.Settings.IsPaused() || v.known.Report.Reason == sitelist.ReasonHeld || !v.isOnline) {
 		t.delayed++
 	}
-	if group.SiteCount++; len(group.Sites) < maxNamedLosses {
+	group.SiteCount++
+	if len(group.Sites) < maxNamedLosses {
 		group.Sites = append(group.Sites, v.site.name)
 	}
 }

@@ -94,7 +94,8 @@ func TestASiteWithAForgottenListGetsABranchOfItsOwn(t *testing.T) {
 		_, err := m.nodes[0].ListForSite(t.Context(), shop.name)
 		m.must(err)
 	}
-	if shop.update(); shop.list.Centre != trunk {
+	shop.update()
+	if shop.list.Centre != trunk {
 		t.Fatalf("lost bundles have led to %s", shop.list.Centre)
 	}
 	pollAfterForgottenList := func(tag string) {
@@ -103,14 +104,16 @@ func TestASiteWithAForgottenListGetsABranchOfItsOwn(t *testing.T) {
 	}
 	pollAfterForgottenList("first")
 	entries := m.entries.Load()
-	if pollAfterForgottenList("second"); shop.list.Centre == trunk || m.entries.Load() != entries {
+	pollAfterForgottenList("second")
+	if shop.list.Centre == trunk || m.entries.Load() != entries {
 		t.Fatalf("the centre is %s, after %d further entries", shop.list.Centre, m.entries.Load()-entries)
 	}
 	other := m.addSite("shop-2", "**")
 	_, err := m.admin.ResumeSites(t.Context(), admin.SiteSelector{Site: "*"})
 	m.must(err)
 	shop.update()
-	if other.update(); !shop.list.IsCentreResumed() || other.list.Centre != trunk {
+	other.update()
+	if !shop.list.IsCentreResumed() || other.list.Centre != trunk {
 		t.Errorf("after the resume: %+v and %+v", shop.list, other.list)
 	}
 }
@@ -121,7 +124,8 @@ func TestTheLineageCoversChangesThatLeaveTheHashAsItIs(t *testing.T) {
 	before := shop.list
 	m.pin(admin.SitePin{Site: "other", Repo: "**"})
 	shop.list = sitelist.List{}
-	if shop.update(); shop.list.Hash != before.Hash || before.Lineage.DescendsFrom(shop.list.Lineage) || !shop.list.Lineage.DescendsFrom(before.Lineage) {
+	shop.update()
+	if shop.list.Hash != before.Hash || before.Lineage.DescendsFrom(shop.list.Lineage) || !shop.list.Lineage.DescendsFrom(before.Lineage) {
 		t.Errorf("%+v follows %+v", shop.list, before)
 	}
 }

@@ -27,7 +27,8 @@ func (c *Centre) collectManifests(ctx context.Context, diff sitelist.List, base 
 			continue
 		}
 		for v, err := range oci.Walk(ctx, image.Digest, metadata.NewLoader(c.cfg.Catalog, image.Repo, nil), oci.WalkFilter{Platforms: image.ParsePlatforms()}) {
-			if size += len(v.Body); err != nil || size > sitelist.MaxManifestBytes || len(manifests) == sitelist.MaxManifests {
+			size += len(v.Body)
+			if err != nil || size > sitelist.MaxManifestBytes || len(manifests) == sitelist.MaxManifests {
 				return manifests
 			}
 			if v.State == oci.VisitLoaded {
@@ -42,10 +43,12 @@ func (c *Centre) collectManifests(ctx context.Context, diff sitelist.List, base 
 // the first maxPlatformChecks tags, and skips manifests that this replica cannot read.
 func (c *Centre) findImageWithoutPlatforms(ctx context.Context, pin *pinResult) (name sitelist.Name, isFound bool) {
 	const maxPlatformChecks = 1000
-	filter, checked := oci.WalkFilter{Platforms: sitelist.Image{Platforms: pin.Platforms}.ParsePlatforms()}, 0
+	filter := oci.WalkFilter{Platforms: sitelist.Image{Platforms: pin.Platforms}.ParsePlatforms()}
+	checked := 0
 	for _, repo := range pin.repos {
 		for _, image := range repo.images {
-			if checked++; checked > maxPlatformChecks || len(filter.Platforms) == 0 {
+			checked++
+			if checked > maxPlatformChecks || len(filter.Platforms) == 0 {
 				return name, false
 			}
 			for root := range oci.Walk(ctx, image.Digest, metadata.NewLoader(c.cfg.Catalog, repo.name, nil), filter) {

@@ -26,7 +26,7 @@ func keepNewest(tags []metadata.TagDetails, n int) []metadata.TagDetails {
 	var number string
 	for i, tag := range tags {
 		parts := versionGrammar.FindStringSubmatch(tag.Name)
-		if parts != nil && (number == "" && i < n || number != "" && oci.CompareTags(parts[1], number) > 0) {
+		if parts != nil && ((number == "" && i < n) || (number != "" && oci.CompareTags(parts[1], number) > 0)) {
 			highest, number = i, parts[1]
 		}
 	}

@@ -194,7 +194,8 @@ func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.S
 			deniedByRights[rights] = denied
 		}
 		if denied >= 0 {
-			excluded, example = excluded+1, fmt.Sprintf("%s may not pull %s", s.name, result.repos[denied].name)
+			excluded++
+			example = fmt.Sprintf("%s may not pull %s", s.name, result.repos[denied].name)
 		}
 	}
 	if excluded > 0 {

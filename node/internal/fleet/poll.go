@@ -36,7 +36,8 @@ func (c *Centre) AwaitListOrDirectives(ctx context.Context, name, have, directiv
 		return nil, cmp.Or(err, error(errRevoked))
 	}
 	defer c.recordPoll(first)()
-	start, timeout := time.Now(), time.NewTimer(wait)
+	start := time.Now()
+	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
 	for {
 		s, e, list, isDue, err := c.currentListForPoll(ctx, first, have, directives, start)
@@ -82,7 +83,7 @@ func (c *Centre) currentListForPoll(ctx context.Context, polling *site, have, di
 		list = e.listFor(s)
 		sent, err := c.findSent(s.name)
 		isDue = have == "" || list.hash != have || sent.endsWithOther(have) || e.hasOtherDirectives(directives)
-		isGraceDue = isGraceDue || !isDue && c.claimGraceUpdate(s, list)
+		isGraceDue = isGraceDue || (!isDue && c.claimGraceUpdate(s, list))
 		isDue = isDue || isGraceDue
 		switch {
 		case err != nil:
@@ -201,8 +202,9 @@ func (c *Centre) encodeList(ctx context.Context, e *evaluation, s *site, list, b
 		return nil, err
 	}
 	const minEncodings = 4 // however large they are
-	if shared.encoded == nil || shared.encodedBytes >= maxEncodedBytes && len(shared.encoded) >= minEncodings {
-		shared.encoded, shared.encodedBytes = map[encodingKey][]byte{}, 0
+	if shared.encoded == nil || (shared.encodedBytes >= maxEncodedBytes && len(shared.encoded) >= minEncodings) {
+		shared.encoded = map[encodingKey][]byte{}
+		shared.encodedBytes = 0
 	}
 	shared.encodedBytes += encoded.Cap()
 	shared.encoded[key] = encoded.Bytes()

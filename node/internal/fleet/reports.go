@@ -66,8 +66,13 @@ func (o observation) merge(other observation) observation {
 		o.Cloned = other.Cloned
 	}
 	if !other.Reported.IsZero() && !other.Reported.Before(o.Reported) {
-		o.Reported, o.Report, o.IsItemized, o.FormerInstances = other.Reported, other.Report, other.IsItemized, other.FormerInstances
-		o.SentCount, o.Inventory, o.Centre = other.SentCount, other.Inventory, other.Centre
+		o.Reported = other.Reported
+		o.Report = other.Report
+		o.IsItemized = other.IsItemized
+		o.FormerInstances = other.FormerInstances
+		o.SentCount = other.SentCount
+		o.Inventory = other.Inventory
+		o.Centre = other.Centre
 	}
 	return o
 }
@@ -81,14 +86,18 @@ func (o observation) detectClone(other observation) (at time.Time, isFound bool)
 	if later.Reported.Before(earlier.Reported) {
 		earlier, later = later, earlier
 	}
-	a, b, gap := earlier.Report, later.Report, later.Reported.Sub(earlier.Reported)
+	a := earlier.Report
+	b := later.Report
+	gap := later.Reported.Sub(earlier.Reported)
 	return later.Reported, a.Instance != b.Instance && a.Node == b.Node && gap < cloneTTL && b.Uptime-gap >= minCloneOverlap
 }
 
 // withoutImages returns o without the names of incomplete, leaving and running images.
 func (o observation) withoutImages() observation {
 	o.IsItemized = o.IsItemized && len(o.Report.Incomplete) == 0
-	o.Report.Incomplete, o.Report.Leaving, o.Report.RunningProblems = nil, nil, nil
+	o.Report.Incomplete = nil
+	o.Report.Leaving = nil
+	o.Report.RunningProblems = nil
 	return o
 }
 
@@ -165,8 +174,10 @@ func (c *Centre) RecordReport(name string, report sitelist.Report) error {
 	var summary observation
 	var sentCount int
 	err := c.directory.read(func(r *records) {
-		if s = r.sites[name]; s != nil {
-			summary, sentCount = r.summaryOf(s), r.sent[name].Count
+		s = r.sites[name]
+		if s != nil {
+			summary = r.summaryOf(s)
+			sentCount = r.sent[name].Count
 		}
 	})
 	if s == nil || !s.isEnrolled() {
@@ -180,7 +191,8 @@ func (c *Centre) RecordReport(name string, report sitelist.Report) error {
 	defer c.contactsMu.Unlock()
 	heard := c.touchContact(s)
 	before := summary.merge(*heard) // the summary tells of clones that report to other nodes
-	heard.FormerInstances, heard.Cloned = before.FormerInstances, before.Cloned
+	heard.FormerInstances = before.FormerInstances
+	heard.Cloned = before.Cloned
 	_, isClone := before.detectClone(observation{Reported: heard.LastContact, Report: report})
 	if previous := before.Report.Instance; previous != "" && previous != report.Instance && before.Report.Node == report.Node {
 		if isClone || slices.Contains(before.FormerInstances, report.Instance) {
@@ -192,7 +204,10 @@ func (c *Centre) RecordReport(name string, report sitelist.Report) error {
 		former := slices.DeleteFunc(slices.Clone(before.FormerInstances), func(id string) bool { return id == previous })
 		heard.FormerInstances = append(former[max(0, len(former)+1-maxFormerInstances):], previous)
 	}
-	heard.Reported, heard.Report, heard.SentCount, heard.Centre = heard.LastContact, report, sentCount, centre
+	heard.Reported = heard.LastContact
+	heard.Report = report
+	heard.SentCount = sentCount
+	heard.Centre = centre
 	if !heard.Reported.After(before.Reported) { // the node that stored the summary may have a clock that is ahead
 		heard.Reported = before.Reported.Add(time.Millisecond)
 	}

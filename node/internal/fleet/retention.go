@@ -36,7 +36,8 @@ func (c *Centre) SiteImages(ctx context.Context) (func(repo string, d digest.Dig
 		return nil, err
 	}
 	views, err := c.viewSites(e, admin.SiteSelector{Site: "*"})
-	contents, unknownSince := map[*content]bool{}, map[*pinResult]time.Time{}
+	contents := map[*content]bool{}
+	unknownSince := map[*pinResult]time.Time{}
 	for _, v := range views {
 		for _, hash := range []string{v.known.Report.Complete, v.known.Report.Current} {
 			if list := v.site.lists.find(hash); list.content != nil {
@@ -87,7 +88,7 @@ func ProtectPinned(protection deletion.Protection, from settings.Reader) (deleti
 		protection.Basis = append(protection.Basis, fmt.Sprint("site pin ", p.id, " ", p.Newest))
 		protection.Pins = append(protection.Pins, deletion.Pin{
 			Holder: "sites " + p.Selector().String(), SelectsRepository: p.selector.SelectsRepository, SelectTags: p.selectTagsOf,
-			NamesTags: p.Tag != "" && p.Tag != "*" || p.Newest > 0,
+			NamesTags: (p.Tag != "" && p.Tag != "*") || p.Newest > 0,
 		})
 	}
 	return protection, err

@@ -22,7 +22,8 @@ func TestSiteImages(t *testing.T) {
 	wantKept := func(repo string, d digest.Digest, untaggedSince time.Time, want bool) {
 		t.Helper()
 		isAtSite, err := centre.SiteImages(t.Context())
-		if m.must(err); isAtSite(repo, d, untaggedSince) != want {
+		m.must(err)
+		if isAtSite(repo, d, untaggedSince) != want {
 			t.Fatalf("%s@%s is kept: %v", repo, d, !want)
 		}
 	}

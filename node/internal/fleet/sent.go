@@ -86,7 +86,7 @@ func (d dispatch) applyTo(sent sentLists) sentLists {
 	if needsBranch {
 		sent.Branches = slices.Concat(sent.Branches[max(0, len(sent.Branches)+1-maxBranches):], []string{d.run})
 	}
-	if needsBranch || sent.Centre != d.centre && !slices.Contains(sent.Hashes, d.have) {
+	if needsBranch || (sent.Centre != d.centre && !slices.Contains(sent.Hashes, d.have)) {
 		sent = sent.withList(d.have)
 	}
 	sent.Centre = d.centre

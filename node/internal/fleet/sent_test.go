@@ -48,7 +48,8 @@ func (m *testMesh) crash() {
 func (m *testMesh) wantCompleteAt(repo, ref string, sites int) admin.ImageAtSites {
 	m.Helper()
 	got, err := m.admin.WhereAtSites(m.Context(), repo, ref, admin.SiteSelector{Site: "*"})
-	if m.must(err); got.Complete != sites {
+	m.must(err)
+	if got.Complete != sites {
 		m.Fatalf("%+v, want it complete at %d", got, sites)
 	}
 	return got
@@ -91,7 +92,8 @@ func TestAnOldReportDoesNotConfirmARollback(t *testing.T) {
 			entries := m.entries.Load()
 			m.want(shop.poll(0, "0"), 204, "")
 			shop.list = sitelist.List{}
-			if shop.update(); m.entries.Load() != entries {
+			shop.update()
+			if m.entries.Load() != entries {
 				t.Error("a poll for an unchanged list wrote to the log")
 			}
 		})

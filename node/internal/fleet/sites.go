@@ -167,7 +167,8 @@ func (c *Centre) ResumeSites(ctx context.Context, actor string, sites admin.Site
 		return admin.SitesChanged{}, err
 	}
 	return c.changeProfiles(ctx, actor, sites, func(s *site) (admin.SiteProfile, error) {
-		list, profile := e.listFor(s), s.SiteProfile
+		list := e.listFor(s)
+		profile := s.SiteProfile
 		if list.content.err != nil {
 			return profile, oci.ErrDenied.Because("the site %s has no list to resume: %v", s.name, list.content.err)
 		}

@@ -60,7 +60,9 @@ func (c *Centre) viewSites(e *evaluation, selector admin.SiteSelector) (views []
 	identityHash := e.directives.Identity.Hash()
 	for i := range views {
 		views[i].identityHash = identityHash
-		views[i].list, views[i].unmatched, views[i].awaited = e.listFor(views[i].site), unmatched, awaited
+		views[i].list = e.listFor(views[i].site)
+		views[i].unmatched = unmatched
+		views[i].awaited = awaited
 	}
 	return views, err
 }
@@ -162,7 +164,8 @@ func (v siteView) judgeReport() (state, why string) {
 	case sitelist.ReasonHeld:
 		return admin.SiteHeld, cmp.Or(report.Message, why)
 	case sitelist.ReasonWindow, sitelist.ReasonBudget:
-		if why = cmp.Or(report.Message, why); !v.isReportCurrent() { // the list may have new limits
+		why = cmp.Or(report.Message, why)
+		if !v.isReportCurrent() { // the list may have new limits
 			why = outdated + "; before: " + why
 		}
 		return admin.SiteWaiting, why
@@ -189,10 +192,12 @@ func (v siteView) describe() admin.Site {
 	if n := s.Report.LeavingCount; n > 0 {
 		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; tags that it still keeps beside its list: %d", s.Why, n), "; ")
 	}
-	if s.Pause = v.pause(); s.Pause != "" {
+	s.Pause = v.pause()
+	if s.Pause != "" {
 		s.Why = strings.TrimSuffix(describePause(s.Pause)+"; "+s.Why, "; ")
 	}
-	if s.ByInventory = v.known.isFromInventory(); s.ByInventory {
+	s.ByInventory = v.known.isFromInventory()
+	if s.ByInventory {
 		s.Why = strings.TrimPrefix(s.Why+"; by its inventory of "+s.Reported.Format(time.DateOnly), "; ")
 	}
 	if v.ignoresAttachmentKinds() {
@@ -270,7 +275,8 @@ func (c *Centre) CountStates() (states, pauses map[string]int) {
 	if err != nil || len(views) == 0 {
 		return nil, nil
 	}
-	states, pauses = map[string]int{}, map[string]int{}
+	states = map[string]int{}
+	pauses = map[string]int{}
 	for _, v := range views {
 		state, _ := v.state()
 		if (p.err != nil || p.tagChanges == 0) && state != admin.SitePending { // the current lists are not known

@@ -21,7 +21,8 @@ func TestUnknownIsNotComplete(t *testing.T) {
 	wantAt := func(repo string, complete, unlisted int) {
 		t.Helper()
 		got, err := m.admin.WhereAtSites(t.Context(), repo, "stable", admin.SiteSelector{Site: "shop-*"})
-		if m.must(err); got.Complete != complete || got.Unlisted != unlisted || len(got.Lacking) != 1-complete {
+		m.must(err)
+		if got.Complete != complete || got.Unlisted != unlisted || len(got.Lacking) != 1-complete {
 			t.Fatalf("%+v, want %d complete and %d unlisted", got, complete, unlisted)
 		}
 	}
@@ -170,7 +171,8 @@ func TestTheNewestReportCountsAlthoughItRepeatsTheSummary(t *testing.T) {
 	m.skew.Store(int64(time.Second))
 	shop.report(1, failure)
 	list, err := m.nodes[0].ListSites(t.Context(), admin.SiteQuery{SiteSelector: admin.SiteSelector{Site: "*"}})
-	if m.must(err); list.Counts[admin.SiteFailing] != 1 {
+	m.must(err)
+	if list.Counts[admin.SiteFailing] != 1 {
 		t.Errorf("states %v, want one failing site", list.Counts)
 	}
 }

@@ -56,14 +56,15 @@ func (c *Centre) storeSummaries(ctx context.Context, minAge time.Duration) int {
 				next.IsOffline = false
 			}
 			age := now.Sub(stored.Stored)
-			isChanged := !next.hasSameState(stored) || next.IsOffline != stored.IsOffline || next.IsOffline && hasNewContact ||
+			isChanged := !next.hasSameState(stored) || next.IsOffline != stored.IsOffline || (next.IsOffline && hasNewContact) ||
 				s.isClaimedSince(stored.LastContact) != s.isClaimedSince(next.LastContact)
 			isFirstReport := stored.Reported.IsZero() && !next.Reported.IsZero()
 			// A site that polls at intervals does not turn to another node when this one stops.
 			isLastChance := minAge == 0 && s.Settings.Every > 0
 			hasNewBlocks := !hasSameBlocks(next.Report, stored.Report) // the other nodes warn until they know
-			if isFirstReport || hasNewBlocks || isChanged && age >= minAge || hasNewContact && (age >= maxSummaryAge || isLastChance) {
-				if changes = append(changes, newSummaryChange(s, next, now)); len(changes) == maxSummariesPerEntry {
+			if isFirstReport || hasNewBlocks || (isChanged && age >= minAge) || (hasNewContact && (age >= maxSummaryAge || isLastChance)) {
+				changes = append(changes, newSummaryChange(s, next, now))
+				if len(changes) == maxSummariesPerEntry {
 					return
 				}
 			}
@@ -79,9 +80,11 @@ func newSummaryChange(s *site, summary observation, now time.Time) metadata.Site
 	if s.isEnrolled() { // nodes keep those in memory, but not what an inventory says
 		summary = summary.withoutImages()
 	}
-	summary.Generation, summary.Stored = s.generation(), now
+	summary.Generation = s.generation()
+	summary.Stored = now
 	change := putRecord(summaryPrefix+s.name, summary, 0)
-	change.If, change.Requires = nil, sitePrefix+s.name
+	change.If = nil
+	change.Requires = sitePrefix + s.name
 	return change
 }
 
@@ -122,7 +125,8 @@ func (c *Centre) markOfflineSites(ctx context.Context) int {
 				continue
 			}
 			summary.IsOffline = true
-			if changes = append(changes, newSummaryChange(s, summary, now)); len(changes) == maxSummariesPerEntry {
+			changes = append(changes, newSummaryChange(s, summary, now))
+			if len(changes) == maxSummariesPerEntry {
 				return
 			}
 		}

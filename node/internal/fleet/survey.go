@@ -57,7 +57,8 @@ func (c *Centre) SurveyHandler(writeError func(http.ResponseWriter, error)) http
 }
 
 func (c *Centre) collectLocalObservations(request surveyRequest) (surveyResponse, error) {
-	response, now := surveyResponse{Heard: map[string]observation{}}, c.cfg.Now()
+	response := surveyResponse{Heard: map[string]observation{}}
+	now := c.cfg.Now()
 	isForOneSite := !strings.Contains(request.Sites.Site, "*")
 	err := c.directory.read(func(r *records) {
 		for _, s := range r.selectSites(request.Sites) {

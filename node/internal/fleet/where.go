@@ -64,7 +64,8 @@ func (v siteView) addIfLingering(result *admin.ImageAtSites, image imageSearch) 
 	if !isReported && !v.mayServe(image) {
 		return
 	}
-	if result.Lingering++; len(result.LingeringAt) < maxLackingSites {
+	result.Lingering++
+	if len(result.LingeringAt) < maxLackingSites {
 		state, _ := v.state()
 		result.LingeringAt = append(result.LingeringAt, admin.LingeringSite{Name: v.site.name, State: state, Served: isReported, Reported: v.known.Reported})
 	}

@@ -35,7 +35,8 @@ func BuildReport(ctx context.Context, sources []Source) (r Report) {
 		}
 		for _, message := range messages {
 			w := New(source.Code, mesh.OneLine(message)).Warning
-			if r.Warnings = append(r.Warnings, w); w.Scope == node {
+			r.Warnings = append(r.Warnings, w)
+			if w.Scope == node {
 				r.Troubles = append(r.Troubles, w.Message)
 			}
 		}
@@ -59,7 +60,8 @@ func (r Report) appendTo(all []Warning, member string) []Warning {
 		}
 		if sent.Scope == wholeMesh {
 			// One witness is enough, and two may word the same condition differently.
-			if w.Scope = wholeMesh; !slices.ContainsFunc(earlier, func(e Warning) bool { return e.Code == w.Code }) {
+			w.Scope = wholeMesh
+			if !slices.ContainsFunc(earlier, func(e Warning) bool { return e.Code == w.Code }) {
 				all = append(all, w)
 			}
 			continue

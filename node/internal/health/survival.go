@@ -22,7 +22,7 @@ func RefineFaultTolerance(votes admin.VotesStatus, members []admin.MemberStatus,
 	hasLeader := false
 	for _, m := range members {
 		zones[m.Zone] = true
-		hasLeader = hasLeader || m.Role == "leader" && m.State == "up"
+		hasLeader = hasLeader || (m.Role == "leader" && m.State == "up")
 		if !isVoter(m) && slices.Contains(t.NeededNodes, m.Name) {
 			neededNonVoters = append(neededNonVoters, m.Name)
 		}

@@ -73,12 +73,14 @@ func FromStatus(code Code, find func(admin.Status) []string) Source {
 // Collect returns all warnings for the status s, in the order of Kinds: those in found, those of this
 // node's sources, and those that the other members report.
 func Collect(ctx context.Context, s admin.Status, found []Warning, sources []Source, reportOf func(memberID string) Report) []Warning {
-	all, isOwn := slices.Clone(found), map[string]bool{}
+	all := slices.Clone(found)
+	isOwn := map[string]bool{}
 	for _, source := range sources {
 		for _, message := range source.find(ctx, s) {
 			w := New(source.Code, message)
 			if w.Scope == node {
-				w.Node, isOwn[message] = s.Node.Name, true
+				w.Node = s.Node.Name
+				isOwn[message] = true
 			}
 			all = append(all, w)
 		}

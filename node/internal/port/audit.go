@@ -119,11 +119,13 @@ func (w *AuditWriter) reopen() error {
 	f, err := openAuditFile(w.path)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.reopenErr = err; err != nil {
+	w.reopenErr = err
+	if err != nil {
 		return err
 	}
 	old := w.out
-	w.out, w.hasPartialLine = f, false
+	w.out = f
+	w.hasPartialLine = false
 	return closeFile(old)
 }
 

@@ -187,9 +187,11 @@ func (k *CertReloader) newTLSConfig() *tls.Config {
 func (k *CertReloader) configForClient(hello *tls.ClientHelloInfo) (config *tls.Config, _ error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.refresh(false); k.clientCAs != nil {
+	k.refresh(false)
+	if k.clientCAs != nil {
 		config = k.newTLSConfig()
-		config.ClientCAs, config.ClientAuth = k.clientCAs, tls.VerifyClientCertIfGiven
+		config.ClientCAs = k.clientCAs
+		config.ClientAuth = tls.VerifyClientCertIfGiven
 		config.VerifyConnection = func(state tls.ConnectionState) error { return k.admitClient(hello.Conn, state.VerifiedChains) }
 	}
 	return config, nil

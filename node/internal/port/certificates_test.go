@@ -94,7 +94,8 @@ func TestClientAuthoritiesAreReloaded(t *testing.T) {
 	beginLongRequest := func(c *http.Client, major int) io.Reader {
 		resp, err := c.Get(url + "/long")
 		must(err)
-		if t.Cleanup(func() { _ = resp.Body.Close() }); resp.StatusCode != http.StatusOK || resp.ProtoMajor != major {
+		t.Cleanup(func() { _ = resp.Body.Close() })
+		if resp.StatusCode != http.StatusOK || resp.ProtoMajor != major {
 			t.Fatalf("%s %s", resp.Proto, resp.Status)
 		}
 		return resp.Body
@@ -106,7 +107,8 @@ func TestClientAuthoritiesAreReloaded(t *testing.T) {
 	}
 
 	save("ca.crt", "CERTIFICATE")
-	if certs.Reload(); len(certs.Problems()) != 1 || !isAccepted(newClient(leaving, true)) {
+	certs.Reload()
+	if len(certs.Problems()) != 1 || !isAccepted(newClient(leaving, true)) {
 		t.Errorf("with an empty file, the authorities must stay, with a warning: %q", certs.Problems())
 	}
 	save("ca.crt", "CERTIFICATE", staying.Leaf.Raw, coming.Leaf.Raw)

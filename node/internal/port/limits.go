@@ -130,12 +130,13 @@ func (c *ConnLimiter) acceptConn(conn net.Conn) {
 		}
 		c.mu.Lock()
 		// Unused connections usually make room soon, by a refusal or an eviction.
-		isOverdue := time.Since(began) >= firstRequestDelay || time.Since(began) >= nextRequestDelay && c.unused.Len() == 0
+		isOverdue := time.Since(began) >= firstRequestDelay || (time.Since(began) >= nextRequestDelay && c.unused.Len() == 0)
 		hasRoom := len(c.open) < c.maxConns() || c.evictUnused() || c.evictFirst(&c.idle, isOverdue)
 		if hasRoom {
 			c.open[conn] = c.unused.PushBack(idleConn{conn, time.Now().Add(delay)})
 		}
-		count, areAllBusy := len(c.open), c.unused.Len()+c.idle.Len() == 0
+		count := len(c.open)
+		areAllBusy := c.unused.Len()+c.idle.Len() == 0
 		c.mu.Unlock()
 		switch {
 		case hasRoom:

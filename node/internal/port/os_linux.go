@@ -29,7 +29,8 @@ func readActivity(conn net.Conn) (a connActivity) {
 	controlSocket(conn, func(fd uintptr) {
 		a.unreadBytes, _ = unix.IoctlGetInt(int(fd), unix.SIOCINQ)
 		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
-			a.sinceSent, a.receivedBytes = time.Duration(info.Last_data_sent)*time.Millisecond, info.Bytes_received
+			a.sinceSent = time.Duration(info.Last_data_sent) * time.Millisecond
+			a.receivedBytes = info.Bytes_received
 		}
 	})
 	return a

@@ -44,7 +44,8 @@ func (s *Service) FetchAt(ctx context.Context, repo string, ref oci.Reference, p
 	if err != nil {
 		return err
 	}
-	ring, blobsByNode := s.cfg.Members.Ring(), map[string][]digest.Digest{}
+	ring := s.cfg.Members.Ring()
+	blobsByNode := map[string][]digest.Digest{}
 	for _, d := range missing {
 		for _, node := range ring.Head(d, zone) {
 			if !node.Down && !node.Leaves {
@@ -76,7 +77,8 @@ func (s *Service) listMissingBlobs(ctx context.Context, repo string, ref oci.Ref
 	if s.cfg.Mirror.Wants(repo) {
 		var f *manifestFetcher
 		var root digest.Digest
-		if f, root, fetchErr = s.fetchManifests(ctx, repo, ref, platform, upstreamTimeout); root != "" {
+		f, root, fetchErr = s.fetchManifests(ctx, repo, ref, platform, upstreamTimeout)
+		if root != "" {
 			refs[0] = oci.Reference{Digest: root}
 		}
 		for _, d := range f.moving { // the mesh's tags do not lead to these yet

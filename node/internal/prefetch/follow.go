@@ -99,7 +99,7 @@ func (f *follower) checkUpstreamIfDue(ctx context.Context, t task, _ bool) error
 	stored, err := f.storedTags(ctx, p)
 	schedule, isDue := f.scheduleOf(rule)
 	last := set.outcomes[rule.rowID()]
-	if err != nil || stored == nil || !isDue && (last.NeedsSync || stored.fingerprint() == schedule.fingerprint) {
+	if err != nil || stored == nil || (!isDue && (last.NeedsSync || stored.fingerprint() == schedule.fingerprint)) {
 		return err
 	}
 	if schedule.checked == nil && !last.IsIncomplete && stored.fingerprint() == last.Fingerprint {
@@ -123,7 +123,7 @@ func (f *follower) checkUpstreamIfDue(ctx context.Context, t task, _ bool) error
 	}
 	schedule.fingerprint = stored.fingerprint()
 	// Without any tag, the pin was probably added just before its image is pushed.
-	isSettled := errors.Is(checkErr, errTooManyTags) || outcome.Failure == "" && outcome.Fingerprint == schedule.fingerprint && len(stored) > 0
+	isSettled := errors.Is(checkErr, errTooManyTags) || (outcome.Failure == "" && outcome.Fingerprint == schedule.fingerprint && len(stored) > 0)
 	f.reschedule(rule, schedule, &check, stored, isSettled)
 	return nil
 }
@@ -135,7 +135,8 @@ func (f *follower) reschedule(rule followRule, s followSchedule, check *upstream
 	if isSettled {
 		s.backoff = 0
 	}
-	s.due, s.cursor = time.Now().Add(cmp.Or(s.backoff, interval)), check.cursor
+	s.due = time.Now().Add(cmp.Or(s.backoff, interval))
+	s.cursor = check.cursor
 	s.checked = check.verified
 	for d := range stored.images() {
 		if check.checked[d] {

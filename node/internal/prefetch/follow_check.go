@@ -53,8 +53,10 @@ type upstreamCheck struct {
 // run checks the pin's tags against the upstream, and fetches their manifests. A failure of one tag does not
 // stop the others. If several fail, it prefers to return the first failure that makes the pin incomplete.
 func (c *upstreamCheck) run(ctx context.Context) error {
-	c.fetchers, c.budget = map[string]*manifestFetcher{}, recheckBudget
-	c.current, c.verified = taggedImages{}, map[digest.Digest]bool{}
+	c.fetchers = map[string]*manifestFetcher{}
+	c.budget = recheckBudget
+	c.current = taggedImages{}
+	c.verified = map[digest.Digest]bool{}
 	listed, err := c.listTags(ctx)
 	if err != nil {
 		return err
@@ -85,7 +87,8 @@ func (c *upstreamCheck) run(ctx context.Context) error {
 		}
 	}
 	if incomplete == nil && unknown == nil { // otherwise the signatures of a missing image would look stray
-		if unknown = c.fetchStrayTags(ctx); isKnownMissing(unknown) {
+		unknown = c.fetchStrayTags(ctx)
+		if isKnownMissing(unknown) {
 			incomplete = unknown
 		}
 	}
@@ -160,7 +163,8 @@ func (c *upstreamCheck) listTags(ctx context.Context) (listed map[repoTag]bool, 
 // fetchTagManifests fetches the manifests of the image that tag names at the upstream, or of the image that
 // it names in the mesh if the upstream lacks the tag.
 func (c *upstreamCheck) fetchTagManifests(ctx context.Context, tag repoTag, isListed bool) error {
-	f, d := c.fetcherFor(tag.repo), c.stored[tag]
+	f := c.fetcherFor(tag.repo)
+	d := c.stored[tag]
 	if isListed {
 		ref := oci.Reference{Tag: tag.name}
 		if isDigest(tag.name) {

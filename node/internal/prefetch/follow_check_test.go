@@ -182,7 +182,8 @@ func TestCheckFetchesWhatBelongsToThePin(t *testing.T) {
 		f.put(signatureTag(amd.Digest), "")
 		f.put(signatureTag(f.put("nightly", "arm64").Digest), "")
 		status := f.check()
-		if slices.Sort(want); status != (followStatus{}) || !slices.Equal(slices.Sorted(maps.Keys(f.stored)), want) {
+		slices.Sort(want)
+		if status != (followStatus{}) || !slices.Equal(slices.Sorted(maps.Keys(f.stored)), want) {
 			t.Errorf("tag %s: %+v; %d manifests are stored, want %d", tag, status, len(f.stored), len(want))
 		}
 	}
@@ -249,7 +250,8 @@ func TestStatusAfterCheck(t *testing.T) {
 			t.Errorf("%s: %+v", name, got)
 		}
 		clear(f.failures)
-		if f.isLagging = false; name != "a sparse index" && f.check() != (followStatus{}) {
+		f.isLagging = false
+		if name != "a sparse index" && f.check() != (followStatus{}) {
 			t.Errorf("%s, after it has ended: %+v", name, f.status())
 		}
 	}
@@ -271,7 +273,8 @@ func TestCheckIsBounded(t *testing.T) {
 		t.Errorf("%+v after %d lookups, want at most %d", status, f.lookups, limit)
 	}
 	signature := f.put(signatureTag(images[150]), "").Digest
-	if f.check(); !f.stored[signature] {
+	f.check()
+	if !f.stored[signature] {
 		t.Error("a new signature tag was not fetched")
 	}
 	var referrers []digest.Digest
@@ -285,7 +288,8 @@ func TestCheckIsBounded(t *testing.T) {
 		t.Errorf("the referrer of image %d was not fetched", i)
 	}
 	f.failures["referrers"] = oci.ErrUnavailable
-	if f.check(); f.lookups > 1+3*maxFailedLookups {
+	f.check()
+	if f.lookups > 1+3*maxFailedLookups {
 		t.Errorf("%d lookups in an outage", f.lookups)
 	}
 }
@@ -303,10 +307,12 @@ func TestPinThatCannotBeFollowed(t *testing.T) {
 	if got := f.check(); f.lookups != 1 || !strings.HasSuffix(got.why, "flotilla sync add 'app' --tag 'v*' --platform linux/arm64") {
 		t.Errorf("too many tags: %+v after %d lookups", got, f.lookups)
 	}
-	if f.sync = &(admin.SyncStatus{}); !strings.Contains(f.status().why, "has not copied all images") {
+	f.sync = &(admin.SyncStatus{})
+	if !strings.Contains(f.status().why, "has not copied all images") {
 		t.Errorf("a sync that has not run: %+v", f.status())
 	}
-	if f.sync.State = admin.SyncCurrent; f.status() != (followStatus{}) {
+	f.sync.State = admin.SyncCurrent
+	if f.status() != (followStatus{}) {
 		t.Errorf("a current sync: %+v", f.status())
 	}
 	if got := newFollowedPin(t, admin.Pin{Repo: "apps/*"}).check(); !strings.Contains(got.why, "once all members run version 0.3.0") {

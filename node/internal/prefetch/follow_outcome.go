@@ -63,10 +63,12 @@ func (o followOutcome) withCheckResult(check *upstreamCheck, err error) followOu
 	}
 	next := followOutcome{Fingerprint: check.current.fingerprint(), Caveat: cmp.Or(check.repos.Caveat, check.strayCaveat)}
 	if check.repos.IsPartial {
-		next.Failure, next.IsIncomplete = check.repos.Caveat, true
+		next.Failure = check.repos.Caveat
+		next.IsIncomplete = true
 	}
 	if len(check.current) > 0 && check.matches == 0 {
-		next.Failure, next.IsIncomplete = "the upstream has no image for "+check.pin.Platform, true
+		next.Failure = "the upstream has no image for " + check.pin.Platform
+		next.IsIncomplete = true
 	}
 	return next
 }
@@ -138,7 +140,8 @@ func (s *Service) storedTagsOfPins(ctx context.Context, pins []pin) (map[followR
 	for _, p := range pins {
 		if isOnline := s.cfg.Mirror.OnlineRepos(p.resolvedRepo); p.namesUpstream && isOnline != nil && stored[p.followRule()] == nil {
 			stored[p.followRule()] = taggedImages{}
-			following, isFromUpstream = append(following, p), append(isFromUpstream, isOnline)
+			following = append(following, p)
+			isFromUpstream = append(isFromUpstream, isOnline)
 		}
 	}
 	if len(following) == 0 {
@@ -147,7 +150,8 @@ func (s *Service) storedTagsOfPins(ctx context.Context, pins []pin) (map[followR
 	pinsOf := func(repo string) []int {
 		return slices.DeleteFunc(pinsOfRepo(following, repo), func(i int) bool { return !isFromUpstream[i](repo) })
 	}
-	lastRepo, candidates := "", []int(nil)
+	lastRepo := ""
+	candidates := []int(nil)
 	err := s.cfg.Catalog.Images(ctx, func(repo string) bool { return len(pinsOf(repo)) > 0 }, func(repo string, d digest.Digest, tags []string) bool {
 		if repo != lastRepo {
 			lastRepo, candidates = repo, pinsOf(repo)
@@ -186,7 +190,8 @@ func (s *Service) assessOutcome(p pin, o followOutcome, stored taggedImages) fol
 // fingerprintContents returns a hash of the tags and manifests in this replica that a pin covers,
 // including those of platforms and signatures.
 func (s *Service) fingerprintContents(ctx context.Context, p pin) (string, error) {
-	pins, contents := []pin{p}, taggedImages{}
+	pins := []pin{p}
+	contents := taggedImages{}
 	required, err := s.requiredImages(ctx, pins)
 	if err != nil {
 		return "", err

@@ -30,12 +30,13 @@ func (c *upstreamCheck) fetchStrayTags(ctx context.Context) error {
 		return nil
 	}
 	for _, tag := range slices.SortedFunc(maps.Keys(strays), repoTag.compare) {
-		f, budget := c.fetcherFor(tag.repo), &c.budget
+		f := c.fetcherFor(tag.repo)
+		budget := &c.budget
 		d, err := f.resolveAndStore(ctx, oci.Reference{Tag: tag.name})
 		if oci.IsManifestUnknown(err) {
 			continue
 		}
-		isNew := strays[tag] == "" || err == nil && !c.checked[d]
+		isNew := strays[tag] == "" || (err == nil && !c.checked[d])
 		if isNew {
 			budget = nil
 		}

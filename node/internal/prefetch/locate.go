@@ -112,7 +112,9 @@ var errTooManyManifests = errors.New("the image has too many manifests")
 // addImage adds root and everything that it references to the list, and then their attachments. A nil
 // platform selects all platforms. It fails only if root cannot be read or ctx ends.
 func (l *partList) addImage(ctx context.Context, root metadata.Manifest, platform *v1.Platform) error {
-	l.listed, l.stored, l.maxManifests = map[digest.Digest]bool{}, map[digest.Digest]admin.ImagePart{}, MaxImageManifests
+	l.listed = map[digest.Digest]bool{}
+	l.stored = map[digest.Digest]admin.ImagePart{}
+	l.maxManifests = MaxImageManifests
 	var filter oci.WalkFilter
 	if platform != nil {
 		filter.Platforms = []v1.Platform{*platform}
@@ -195,7 +197,8 @@ func (l *partList) recordAndLoadManifest(ctx context.Context, d digest.Digest) (
 		part.State = admin.PartPlaced
 	}
 	l.stored[d] = part
-	if l.manifestBytes += m.Size; len(l.stored) > l.maxManifests || l.manifestBytes > maxManifestBytes {
+	l.manifestBytes += m.Size
+	if len(l.stored) > l.maxManifests || l.manifestBytes > maxManifestBytes {
 		return oci.Manifest{}, nil, errTooManyManifests
 	}
 	return l.cfg.newLoader(l.repo)(ctx, d)
@@ -273,7 +276,8 @@ func manifestKind(mediaType string) string {
 // fillHolders adds to location the current names of the members that hold each part, and the
 // totals for each zone.
 func (l *Locator) fillHolders(location *admin.Whereabouts, held mesh.Whereabouts) {
-	names, zones := l.cfg.memberNames(), map[string]*admin.ZoneParts{}
+	names := l.cfg.memberNames()
+	zones := map[string]*admin.ZoneParts{}
 	for _, name := range names {
 		zones[name.Zone] = &admin.ZoneParts{Zone: name.Zone}
 	}
@@ -310,7 +314,8 @@ func (l *Locator) fillHolders(location *admin.Whereabouts, held mesh.Whereabouts
 		slices.Sort(p.Lacking)
 		for zone, z := range zones {
 			z.Of++
-			if slices.Sort(p.Holders[zone]); len(p.Holders[zone]) > 0 {
+			slices.Sort(p.Holders[zone])
+			if len(p.Holders[zone]) > 0 {
 				z.Blobs++
 			} else {
 				z.Missing += p.Size

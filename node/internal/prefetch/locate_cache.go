@@ -68,13 +68,14 @@ func (l *Locator) locateAll(ctx context.Context, lists map[api.ImageID]*partList
 	if err != nil {
 		return nil
 	}
-	locations, isIncomplete := map[api.ImageID]admin.Whereabouts{}, map[string]bool{}
+	locations := map[api.ImageID]admin.Whereabouts{}
+	isIncomplete := map[string]bool{}
 	for image, list := range lists {
 		location := admin.Whereabouts{Repository: image.Repository, Digest: image.Digest, Parts: list.parts, More: list.isTruncated}
 		l.fillHolders(&location, held)
 		locations[image] = location
 		for _, z := range location.Zones {
-			isIncomplete[z.Zone] = isIncomplete[z.Zone] || z.Blobs < z.Of && !z.Unsure
+			isIncomplete[z.Zone] = isIncomplete[z.Zone] || (z.Blobs < z.Of && !z.Unsure)
 		}
 	}
 	received := l.queryReceivedBytes(ctx, l.liveMembersIn(isIncomplete))
@@ -94,7 +95,8 @@ func (c *locationCache) reserveQuery(images []api.ImageID, listParts func(api.Im
 	if now.Before(c.nextQuery) {
 		return nil
 	}
-	lists, blobs := map[api.ImageID]*partList{}, 0
+	lists := map[api.ImageID]*partList{}
+	blobs := 0
 	for _, wantCached := range []bool{false, true} {
 		for _, image := range images {
 			entry, isCached := c.entries[image]

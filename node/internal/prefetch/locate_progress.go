@@ -42,7 +42,8 @@ func (l *Locator) liveMembersIn(zones map[string]bool) (ids []string) {
 
 // queryReceivedBytes asks members for their downloads in progress.
 func (l *Locator) queryReceivedBytes(ctx context.Context, ids []string) receivedBytes {
-	received, names := receivedBytes{}, l.cfg.memberNames()
+	received := receivedBytes{}
+	names := l.cfg.memberNames()
 	for _, t := range l.cfg.Blobs.TransfersTo(ctx, ids) {
 		key := zoneBlob{names[t.To].Zone, t.Digest}
 		received[key] = max(received[key], t.Received)
@@ -65,7 +66,8 @@ func (l *Locator) AddProgress(ctx context.Context, location *admin.Whereabouts, 
 	for _, z := range location.Zones {
 		isIncomplete[z.Zone] = z.Blobs < z.Of && (onlyZone == "" || z.Zone == onlyZone)
 	}
-	live, names := l.liveMembersIn(isIncomplete), l.cfg.memberNames()
+	live := l.liveMembersIn(isIncomplete)
+	names := l.cfg.memberNames()
 	// Members that did not answer for the location would only cause a second timeout.
 	responsive := slices.DeleteFunc(slices.Clone(live), func(id string) bool { return slices.Contains(location.Silent, names[id]) })
 	var failuresByMember map[string][]mesh.Failure

@@ -31,7 +31,8 @@ func (l *Locator) WhereInZone(ctx context.Context, repo string, ref oci.Referenc
 		return location, err
 	}
 	diff, err := l.cfg.Mirror.Diff(ctx, repo, location.Digest)
-	isLinked, timeout := err == nil && diff.IsComplete(), upstreamTimeout
+	isLinked := err == nil && diff.IsComplete()
+	timeout := upstreamTimeout
 	if isLinked {
 		timeout = linkedUpstreamTimeout
 	}

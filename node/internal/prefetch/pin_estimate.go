@@ -107,7 +107,9 @@ func (c *pinCheck) estimateTimeLeft(ctx context.Context) error {
 	}
 	links := map[string]zoneLink{}
 	for id, report := range reports {
-		backlog, link, health := c.backlogs[id], links[c.zoneOf[id]], report.health
+		backlog := c.backlogs[id]
+		link := links[c.zoneOf[id]]
+		health := report.health
 		if err := c.attributeFailures(id, report.failures, backlog.pins); err != nil {
 			return err
 		}

@@ -52,7 +52,8 @@ func (c *pinCheck) findIncompleteImages(ctx context.Context) error {
 func (c *pinCheck) explainLackingPart(ctx context.Context, p pin, image coveredImage) string {
 	ctx, cancel := context.WithTimeout(ctx, imageCheckTimeout)
 	defer cancel()
-	isMirrored, name := c.cfg.isMirrored(image.repo), image.repo+"@"+image.digest.String()
+	isMirrored := c.cfg.isMirrored(image.repo)
+	name := image.repo + "@" + image.digest.String()
 	at := slices.IndexFunc(image.tags, func(tag string) bool { return p.coversTag(tag) && oci.SubjectOfTag(tag, image.digest) == "" })
 	if at >= 0 && !isDigest(p.Tag) {
 		name = image.repo + ":" + image.tags[at]
@@ -93,7 +94,8 @@ func (c *pinCheck) listMissingAttachedBlobs(ctx context.Context, repo string, su
 		attached, err := c.cfg.Catalog.Attachments(repo, subject)
 		for _, d := range attached {
 			found, failed := c.checkLinks(ctx, repo, d, oci.WalkFilter{})
-			if missing = append(missing, found.MissingBlobs()...); !oci.IsManifestUnknown(failed) {
+			missing = append(missing, found.MissingBlobs()...)
+			if !oci.IsManifestUnknown(failed) {
 				err = cmp.Or(err, failed)
 			}
 		}

@@ -54,7 +54,8 @@ func expandPin(stored admin.Pin, resolve settings.PatternResolver) (pins []pin, 
 		if err != nil {
 			return nil, err
 		}
-		p.List, p.namesUpstream = stored.List, isMirrored
+		p.List = stored.List
+		p.namesUpstream = isMirrored
 		pins = append(pins, p)
 	}
 	return pins, nil
@@ -185,7 +186,9 @@ const maxCachedRepos = 1000
 // most maxPerBlob pins of each blob.
 func (s *Service) forEachCoveringPin(pins []pin, blobs []digest.Digest, maxPerBlob int, found func(blobIndex, pinIndex int)) error {
 	pinsByRepo := map[string][]int{}
-	current, matches, hasMatched := -1, 0, make([]bool, len(pins))
+	current := -1
+	matches := 0
+	hasMatched := make([]bool, len(pins))
 	return s.cfg.Catalog.HomesWithDigests(blobs, func(blob int, repo, tag string) metadata.Look {
 		if blob != current {
 			current, matches = blob, 0
@@ -206,7 +209,8 @@ func (s *Service) forEachCoveringPin(pins []pin, blobs []digest.Digest, maxPerBl
 			case pins[i].coversTag(tag):
 				hasMatched[i] = true
 				found(blob, i)
-				if matches++; matches == maxPerBlob {
+				matches++
+				if matches == maxPerBlob {
 					return metadata.Enough
 				}
 			default:

@@ -46,7 +46,8 @@ func (s *Service) SetStatusExpiry(expiry time.Time) {
 // serves all requests that arrived before it began, and is cached for as long as it took. Any
 // change of the metadata ends that, because a pipeline asks right after its push.
 func (s *Service) PinStatus(ctx context.Context) (status admin.PinsStatus, err error) {
-	cache, requestedAt := &s.status, time.Now()
+	cache := &s.status
+	requestedAt := time.Now()
 	select {
 	case cache.lock <- struct{}{}:
 		defer func() { <-cache.lock }()
@@ -77,7 +78,8 @@ func (s *Service) PinStatus(ctx context.Context) (status admin.PinsStatus, err e
 	if err != nil {
 		return status, err
 	}
-	status.At, status.Degraded = at, isStale
+	status.At = at
+	status.Degraded = isStale
 	cache.status, cache.applied, cache.expiry = status, applied, time.Now().Add(max(time.Since(began), minStatusTTL))
 	return status, nil
 }
@@ -187,7 +189,8 @@ func (c *pinCheck) countImages(ctx context.Context) error {
 	if len(c.pins) == 0 {
 		return nil
 	}
-	lastRepo, candidates := "", []int(nil)
+	lastRepo := ""
+	candidates := []int(nil)
 	err := c.cfg.Catalog.Images(ctx, func(repo string) bool {
 		return len(pinsOfRepo(c.pins, repo)) > 0
 	}, func(repo string, d digest.Digest, tags []string) bool {
@@ -268,7 +271,8 @@ func (c *pinCheck) countBlobPage(ctx context.Context, page []metadata.Want) erro
 	pinsOfBlob := make([][]int, len(page))
 	var pinned []digest.Digest
 	err := c.service.forEachCoveringPin(c.pins, blobs, len(c.pins), func(blob, pinIndex int) {
-		if pinsOfBlob[blob] = append(pinsOfBlob[blob], pinIndex); len(pinsOfBlob[blob]) == 1 {
+		pinsOfBlob[blob] = append(pinsOfBlob[blob], pinIndex)
+		if len(pinsOfBlob[blob]) == 1 {
 			pinned = append(pinned, blobs[blob])
 		}
 	})
@@ -324,7 +328,8 @@ func (c *pinCheck) countUnlinkedBlobs(ctx context.Context) error {
 // countBlob adds a blob to the totals of a pin. Unless the pin's zone has all its copies, it also
 // counts as missing, and joins the backlog of the first keeper that lacks it.
 func (c *pinCheck) countBlob(blob metadata.Want, pinIndex int, holders []string) {
-	p, size := &c.status[pinIndex], max(blob.Size, 0)
+	p := &c.status[pinIndex]
+	size := max(blob.Size, 0)
 	p.Blobs++
 	p.Bytes += size
 	copies := c.pins[pinIndex].copies()
@@ -341,7 +346,8 @@ func (c *pinCheck) countBlob(blob metadata.Want, pinIndex int, holders []string)
 			c.backlogs[keeper.ID] = &keeperBacklog{pins: map[int]bool{}}
 		}
 		backlog := c.backlogs[keeper.ID]
-		if backlog.pins[pinIndex] = true; backlog.lastBlob != blob.Digest {
+		backlog.pins[pinIndex] = true
+		if backlog.lastBlob != blob.Digest {
 			backlog.lastBlob, backlog.bytes = blob.Digest, backlog.bytes+size
 		}
 	}
@@ -355,7 +361,8 @@ func (c *pinCheck) result() admin.PinsStatus {
 		slices.SortFunc(failures, func(a, b admin.PinFailure) int { return cmp.Compare(a.Node, b.Node) })
 		result.Failures = append(result.Failures, failures...)
 		p.Why = c.whyIncomplete(i)
-		if p.Holds = p.Why == ""; p.Holds {
+		p.Holds = p.Why == ""
+		if p.Holds {
 			p.Warning = c.upstreams[i].warning
 		}
 		if len(failures) > 0 {
@@ -374,7 +381,9 @@ func (c *pinCheck) result() admin.PinsStatus {
 // whyIncomplete returns why a pin's zone does not hold all its images, or "" if it does.
 func (c *pinCheck) whyIncomplete(pinIndex int) string {
 	p, failures := c.status[pinIndex], c.failures[pinIndex]
-	members, live, unresponsive := 0, 0, 0
+	members := 0
+	live := 0
+	unresponsive := 0
 	for id, zone := range c.zoneOf {
 		if zone != p.Zone {
 			continue

@@ -63,7 +63,8 @@ func (s *Service) IncompletePins(ctx context.Context) (pins []admin.Pin, isKnown
 // summarizePins handles a taskSummary: it recomputes the cached list of incomplete pins. A pin does not count
 // as incomplete merely because its zone is down, since the status already names the members that are down.
 func (s *Service) summarizePins(ctx context.Context, _ task, _ bool) error {
-	began, applied := time.Now(), s.cfg.Catalog.Applied()
+	began := time.Now()
+	applied := s.cfg.Catalog.Applied()
 	set, err := s.currentPins()
 	if err != nil {
 		return err
@@ -81,7 +82,9 @@ func (s *Service) summarizePins(ctx context.Context, _ task, _ bool) error {
 	c := &s.summary
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.incomplete, c.isKnown, c.applied = incomplete, true, applied
+	c.incomplete = incomplete
+	c.isKnown = true
+	c.applied = applied
 	c.expiry = time.Now().Add(min(summaryTTLFactor*time.Since(began), maxSummaryTTL))
 	close(c.updated)
 	c.updated = make(chan struct{})
@@ -98,7 +101,8 @@ func (s *Service) Warnings(ctx context.Context) []string {
 	case len(pins) == 0:
 		return nil
 	}
-	subject, zones := "1 pin is", "zone "+pins[0].Zone
+	subject := "1 pin is"
+	zones := "zone " + pins[0].Zone
 	if len(pins) > 1 {
 		subject = fmt.Sprintf("%d pins are", len(pins))
 	}

@@ -106,7 +106,8 @@ func (s *Service) addRunningPins(set *pinSet, from settings.Reader) error {
 		if err != nil {
 			continue // a later version has stored it
 		}
-		if set.withSites = append(set.withSites, p); p.Zone == s.cfg.Zone {
+		set.withSites = append(set.withSites, p)
+		if p.Zone == s.cfg.Zone {
 			set.own = append(set.own, p)
 		}
 	}
@@ -266,7 +267,8 @@ func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.Pin) erro
 // which has no effect, or matches no image.
 func (k pinKind) warnIfLocalPinIsIneffective(ctx context.Context, plan *settings.Plan, p admin.Pin, resolve settings.PatternResolver) error {
 	unmatched, err := expandPin(p, resolve)
-	if unmatched = slices.DeleteFunc(unmatched, func(p pin) bool { return p.namesUpstream }); len(unmatched) == 0 {
+	unmatched = slices.DeleteFunc(unmatched, func(p pin) bool { return p.namesUpstream })
+	if len(unmatched) == 0 {
 		return err
 	}
 	if p.Platform != "" {
@@ -275,7 +277,8 @@ func (k pinKind) warnIfLocalPinIsIneffective(ctx context.Context, plan *settings
 	err = k.s.cfg.Catalog.Images(ctx, func(repo string) bool {
 		return len(pinsOfRepo(unmatched, repo)) > 0
 	}, func(repo string, d digest.Digest, tags []string) bool {
-		name, references := oci.Components(repo), withDigest(tags, d)
+		name := oci.Components(repo)
+		references := withDigest(tags, d)
 		unmatched = slices.DeleteFunc(unmatched, func(p pin) bool { return p.repos.Match(name) && p.coversTags(references) })
 		return len(unmatched) > 0
 	})

@@ -115,7 +115,8 @@ func (q *queue) pushAfterLocked(t task, delay time.Duration, isBackoff bool) {
 		q.mu.Lock()
 		defer q.mu.Unlock()
 		if e.timer == timer { // otherwise add has made the task ready already
-			e.timer, e.isRetry = nil, isBackoff
+			e.timer = nil
+			e.isRetry = isBackoff
 			q.pushLocked(t)
 		}
 	})
@@ -159,7 +160,8 @@ func (q *queue) pop(kind taskKind) (t task, isRetry, ok bool) {
 	if len(q.ready[kind]) == 0 {
 		return t, false, false
 	}
-	t, q.ready[kind] = q.ready[kind][0], q.ready[kind][1:]
+	t = q.ready[kind][0]
+	q.ready[kind] = q.ready[kind][1:]
 	if len(q.ready[kind]) > 0 {
 		q.wakeWorker(kind)
 	}
@@ -174,7 +176,8 @@ func (q *queue) finish(t task, err error, firstDelay time.Duration) {
 	defer q.mu.Unlock()
 	e := q.entries[t]
 	againAfter := e.againAfter
-	e.isRunning, e.againAfter = false, 0
+	e.isRunning = false
+	e.againAfter = 0
 	switch {
 	case e.runAgain:
 		e.runAgain = false

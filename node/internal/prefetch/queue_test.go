@@ -16,7 +16,8 @@ func TestQueueBackoff(t *testing.T) {
 		q, image, began := newQueue(), task{kind: taskImage, repo: "app"}, time.Now()
 		var runs []string
 		go q.serve(t.Context(), taskImage, 2*time.Minute, func(_ context.Context, _ task, isRetry bool) error {
-			if runs = append(runs, fmt.Sprint(time.Since(began).Minutes(), isRetry)); len(runs) < 6 {
+			runs = append(runs, fmt.Sprint(time.Since(began).Minutes(), isRetry))
+			if len(runs) < 6 {
 				return errNotYet
 			}
 			return nil

@@ -54,7 +54,9 @@ func newManifestFetcher(cfg *Config, repo string) *manifestFetcher {
 func (f *manifestFetcher) listTags(ctx context.Context) ([]string, error) {
 	if !f.isListed {
 		tags, err := f.cfg.Mirror.UpstreamTags(ctx, f.repo)
-		f.isListed, f.tags, f.listErr = true, slices.Sorted(slices.Values(tags)), err
+		f.isListed = true
+		f.tags = slices.Sorted(slices.Values(tags))
+		f.listErr = err
 	}
 	return f.tags, f.listErr
 }
@@ -146,7 +148,8 @@ func (f *manifestFetcher) fetchAttachments(ctx context.Context, subjects []diges
 			if seen[d] {
 				continue
 			}
-			if seen[d] = true; len(seen) > maxAttachments {
+			seen[d] = true
+			if len(seen) > maxAttachments {
 				return nil, missingError{fmt.Errorf("more than %d artifacts are attached to the image", maxAttachments)}
 			}
 			manifests, _, err := f.fetchTree(ctx, d, nil)

@@ -58,7 +58,8 @@ func (s *Service) OnNamed(repo string, d digest.Digest) {
 // addFollowTasks enqueues a task for each followed pin that matches repo, so that the follower checks whether
 // the repository's tags have changed.
 func (s *Service) addFollowTasks(set *pinSet, repo string) {
-	name, delay := oci.Components(repo), time.Duration(s.repoTaskDelay.Load())
+	name := oci.Components(repo)
+	delay := time.Duration(s.repoTaskDelay.Load())
 	for rule, p := range set.followed {
 		if delay > 0 && p.repos.Match(name) {
 			s.queue.addAfter(rule.task(), delay, maxRepoEvents) // if it is dropped, the next check is still due
@@ -131,7 +132,8 @@ func (s *Service) Run(ctx context.Context) {
 	for range parallelBlobFetches {
 		start(taskBlob, "", w.fetchRequestedBlob) // it logs its own failures
 	}
-	scans, leaderChecks := time.NewTicker(scanInterval), time.NewTicker(s.retryDelay())
+	scans := time.NewTicker(scanInterval)
+	leaderChecks := time.NewTicker(s.retryDelay())
 	defer scans.Stop()
 	defer leaderChecks.Stop()
 	for isScanDue := true; ; {

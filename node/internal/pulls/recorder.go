@@ -104,7 +104,9 @@ func Open(cfg Config) *Recorder {
 	if err == nil {
 		err = json.Unmarshal(content, &left)
 	}
-	if r.hasFile, r.isIncomplete = true, left.IsIncomplete || err != nil; err != nil {
+	r.hasFile = true
+	r.isIncomplete = left.IsIncomplete || err != nil
+	if err != nil {
 		cfg.Log.Warn("could not read the pulls that were not recorded before the restart; all images count as pulled today", "error", err)
 	}
 	for _, p := range left.Pulls {
@@ -215,7 +217,8 @@ func (r *Recorder) forget(committed backlog, changes uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.changes == changes {
-		r.pending, r.isIncomplete = map[image]time.Time{}, false
+		r.pending = map[image]time.Time{}
+		r.isIncomplete = false
 		return
 	}
 	times := make(map[image]time.Time, len(committed.Pulls))
@@ -229,7 +232,7 @@ func (r *Recorder) forget(committed backlog, changes uint64) {
 // save writes the backlog to Config.File, unless that has it already. The caller holds r.flushing.
 func (r *Recorder) save() {
 	b, changes := r.readBacklog()
-	if b.isEmpty() || r.hasFile && changes == r.savedChanges {
+	if b.isEmpty() || (r.hasFile && changes == r.savedChanges) {
 		return
 	}
 	content, err := json.Marshal(b)
@@ -240,5 +243,6 @@ func (r *Recorder) save() {
 		r.cfg.Log.Debug("could not save the pulls that are not recorded yet", "error", err)
 		return
 	}
-	r.hasFile, r.savedChanges = true, changes
+	r.hasFile = true
+	r.savedChanges = changes
 }

@@ -85,7 +85,8 @@ func (s *Service) assignMeters(quotas, previous []*quota) {
 		unused[q.Name()] = q.meter
 	}
 	for _, q := range quotas {
-		if q.meter = unused[q.Name()]; q.meter == nil {
+		q.meter = unused[q.Name()]
+		if q.meter == nil {
 			q.meter = s.cfg.Catalog.NewMeter(q.covers)
 		}
 		delete(unused, q.Name())

@@ -136,7 +136,8 @@ func TestSharedBlobCountsOnce(t *testing.T) {
 	wantUsed := func(atLeast, atMost int64) {
 		t.Helper()
 		list, err := f.AllQuotas(t.Context())
-		if f.want(err, nil); list[0].UsedBytes < atLeast || list[0].UsedBytes > atMost {
+		f.want(err, nil)
+		if list[0].UsedBytes < atLeast || list[0].UsedBytes > atMost {
 			t.Fatalf("got %+v, want %d to %d bytes", list, atLeast, atMost)
 		}
 	}

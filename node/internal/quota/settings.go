@@ -82,7 +82,8 @@ func toEntry(q admin.Quota) admin.QuotaEntry {
 		if n%1024 != 0 {
 			break
 		}
-		n, unit = n/1024, larger
+		n = n / 1024
+		unit = larger
 	}
 	return admin.QuotaEntry{Repositories: q.Repositories, Bytes: strconv.FormatInt(n, 10) + unit}
 }

@@ -44,7 +44,8 @@ func (s *Service) listUsage(ctx context.Context, isWanted func(*quota) bool) (li
 // measureUsage returns the current usage of q. Refusals, commands and web pages all take their figures from
 // it.
 func (s *Service) measureUsage(ctx context.Context, q *quota) (u admin.QuotaUsage, err error) {
-	u.Quota, u.CoversMirrors = q.Quota, upstreams.MayMatchMirrored(s.cfg.Settings, q.Repositories)
+	u.Quota = q.Quota
+	u.CoversMirrors = upstreams.MayMatchMirrored(s.cfg.Settings, q.Repositories)
 	err = s.cfg.Catalog.EachSpace(ctx, q.covers, func(_ string, space metadata.Space) { u.UntaggedBytes += space.UntaggedBytes })
 	if err == nil {
 		u.UsedBytes, err = q.meter.Bytes(ctx)

@@ -107,7 +107,8 @@ func (m *Monitor) track(raw net.Conn, l *link, relay string) net.Conn {
 // response. It returns the connections that should be closed, so that their users reconnect on a better
 // route. The caller holds m.mu.
 func (m *Monitor) flagStalledAndListObsolete() (obsolete []*conn) {
-	now, timing := m.uptime(), m.cfg.Timing
+	now := m.uptime()
+	timing := m.cfg.Timing
 	isOlder := func(at int64, age time.Duration) bool { return now-at > int64(age) }
 	for c := range m.conns {
 		l := c.link

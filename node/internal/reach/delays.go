@@ -69,13 +69,15 @@ type delaySeries struct {
 // advance records the outcome of one interval.
 func (s *delaySeries) advance(sample time.Duration, hasSample bool) {
 	if !hasSample {
-		if s.missed++; s.missed >= delayTTLSamples {
+		s.missed++
+		if s.missed >= delayTTLSamples {
 			*s = delaySeries{}
 		}
 		return
 	}
 	copy(s.window[1:], s.window[:])
-	s.window[0], s.missed = delayOfSteps(countSteps(sample)), 0
+	s.window[0] = delayOfSteps(countSteps(sample))
+	s.missed = 0
 	sorted := slices.Sorted(slices.Values(s.window[:]))
 	s.sustained = min(max(s.sustained, sorted[delayWindow/4]), sorted[delayWindow-1-delayWindow/4])
 }
@@ -92,7 +94,8 @@ func (d *delayMeter) observe(kind DelayKind, delay time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.hasSample[kind] || delay < d.shortest[kind] {
-		d.shortest[kind], d.hasSample[kind] = delay, true
+		d.shortest[kind] = delay
+		d.hasSample[kind] = true
 	}
 }
 
@@ -164,7 +167,8 @@ func (m *Monitor) sampleLinkDelay(ctx context.Context) {
 		if o.Zone != self.Zone {
 			delay -= m.distanceTo(o.ID)
 		}
-		if delays = append(delays, delay); delay < minDelayStep { // a second probe could not change the result
+		delays = append(delays, delay)
+		if delay < minDelayStep { // a second probe could not change the result
 			break
 		}
 	}
@@ -192,7 +196,8 @@ func (m *Monitor) recordRoundTrip(id string, took time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if l := m.links[id]; l != nil && (took < l.distance || time.Since(l.distanceAt) > distanceTTL) {
-		l.distance, l.distanceAt = took, time.Now()
+		l.distance = took
+		l.distanceAt = time.Now()
 	}
 }
 

@@ -188,7 +188,8 @@ func (m *Monitor) runTick(ctx context.Context, mesh Mesh, maxReportSize int) str
 	if at < 0 { // this node has not joined yet
 		return ""
 	}
-	self, now := mesh.Members[at], time.Now()
+	self := mesh.Members[at]
+	now := time.Now()
 	m.mu.Lock()
 	m.updateLinks(self, mesh.Members)
 	m.confirmBrokenLinks(mesh, now)
@@ -222,7 +223,8 @@ func (m *Monitor) updateLinks(self Member, members []Member) {
 		case l == nil:
 			l = new(link)
 		case !o.IsUp && !l.isConfirmed: // the member is dead, rather than its link broken
-			l.brokenSince, l.relay = time.Time{}, ""
+			l.brokenSince = time.Time{}
+			l.relay = ""
 		case o.IsUp && !l.member.IsUp && l.isBroken():
 			l.isSuspect = true
 		}
@@ -231,7 +233,8 @@ func (m *Monitor) updateLinks(self Member, members []Member) {
 	m.links = links
 	for _, l := range links {
 		if via := links[l.relay]; l.relay != "" && (via == nil || via.isBroken() || !via.member.IsUp) {
-			l.relay, l.nextSearch = "", time.Time{}
+			l.relay = ""
+			l.nextSearch = time.Time{}
 		}
 	}
 }

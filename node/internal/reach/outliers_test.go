@@ -13,7 +13,8 @@ func viewWithDelays(kind DelayKind, millis ...int) View {
 	var members []Member
 	for i, ms := range millis {
 		var delays Delays
-		if delays[kind] = time.Duration(max(ms, 0)) * time.Millisecond; ms == -2 {
+		delays[kind] = time.Duration(max(ms, 0)) * time.Millisecond
+		if ms == -2 {
 			delays[kind] = time.Second
 		}
 		members = append(members, Member{ID: fmt.Sprint(i), IsUp: ms != -2, ReportsDelays: ms != -1, Report: appendDelays("", delays, 100)})
@@ -45,7 +46,8 @@ func TestFindOutliers(t *testing.T) {
 		for kind := range delayKinds {
 			got := ""
 			for _, o := range findOutliers(viewWithDelays(kind, c.millis...), nil, time.Now(), 0) {
-				if got += o.ID; o.Kind != kind || !strings.Contains(o.Describe("x"), kind.String()) {
+				got += o.ID
+				if o.Kind != kind || !strings.Contains(o.Describe("x"), kind.String()) {
 					t.Errorf("%s, %v: %s", c.name, kind, o.Describe("x"))
 				}
 			}

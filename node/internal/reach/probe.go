@@ -36,12 +36,16 @@ func (m *Monitor) probeLink(ctx context.Context, l *link, id string, wasBroken b
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.activeProbes--
-	l.isProbing, l.isSuspect, l.probedAt = false, false, time.Now()
+	l.isProbing = false
+	l.isSuspect = false
+	l.probedAt = time.Now()
 	switch {
 	case err == nil:
 		m.markWorking(l)
 	case !wasBroken:
-		l.brokenSince, l.searchDelay, l.nextSearch = l.probedAt, 0, time.Time{}
+		l.brokenSince = l.probedAt
+		l.searchDelay = 0
+		l.nextSearch = time.Time{}
 	}
 }
 
@@ -67,7 +71,9 @@ func (m *Monitor) markWorking(l *link) {
 	if l.isConfirmed {
 		m.cfg.Log.Info("the peer port of a member can be reached again", "member", l.member.ID)
 	}
-	l.brokenSince, l.isConfirmed, l.relay = time.Time{}, false, ""
+	l.brokenSince = time.Time{}
+	l.isConfirmed = false
+	l.relay = ""
 	for _, o := range m.links {
 		o.isSuspect = o.isSuspect || o.isBroken()
 	}
@@ -77,20 +83,21 @@ func (m *Monitor) markWorking(l *link) {
 // and of those that decide who should lead.
 func (m *Monitor) suspectZoneAndVoters(zone string) {
 	for _, l := range m.links {
-		l.isSuspect = l.isSuspect || !l.isBroken() && (l.member.Zone == zone || l.member.IsVoter)
+		l.isSuspect = l.isSuspect || (!l.isBroken() && (l.member.Zone == zone || l.member.IsVoter))
 	}
 }
 
 // confirmBrokenLinks marks a broken link as confirmed if its member shows a sign of life. After a new
 // confirmation, it schedules a probe of one member in every zone.
 func (m *Monitor) confirmBrokenLinks(mesh Mesh, now time.Time) {
-	view, hasNew := m.View(), false
+	view := m.View()
+	hasNew := false
 	for id, l := range m.links {
 		if !l.isBroken() || l.isConfirmed || !l.member.IsUp {
 			continue
 		}
 		age := now.Sub(l.brokenSince)
-		l.isConfirmed = l.relay != "" || id == mesh.Leader && mesh.LeaderSilence < age || view.IsBehind(id) || age > m.cfg.Timing.Confirm ||
+		l.isConfirmed = l.relay != "" || (id == mesh.Leader && mesh.LeaderSilence < age) || view.IsBehind(id) || age > m.cfg.Timing.Confirm ||
 			slices.ContainsFunc(mesh.Members, func(o Member) bool { return o.ID != m.cfg.ID && view.IsBroken(o.ID, id) })
 		if l.isConfirmed {
 			hasNew = true
@@ -112,7 +119,7 @@ func (m *Monitor) suspectReportedLinks(self Member, old, view View) {
 		if old.byID[from].report.hasSameLinks(view.byID[from].report) {
 			continue
 		}
-		if view.IsBroken(from, self.ID) != author.isBroken() || view.IsBehind(from) && self.IsVoter {
+		if view.IsBroken(from, self.ID) != author.isBroken() || (view.IsBehind(from) && self.IsVoter) {
 			author.isSuspect = true
 		}
 		for to, l := range m.links {

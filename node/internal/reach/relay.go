@@ -192,7 +192,8 @@ func (m *Monitor) searchRelay(ctx context.Context, l *link, id string, candidate
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			if l.isBroken() && l.relay == "" {
-				l.relay, l.searchDelay = relay, 0
+				l.relay = relay
+				l.searchDelay = 0
 				m.cfg.Log.Info("connections to a member go through another one", "member", id, "relay", relay)
 			}
 		})

@@ -89,7 +89,7 @@ func appendDelays(encoded string, delays Delays, maxBytes int) string {
 // broken zones plus the remaining broken members; or the reached zones. If no form fits, it omits links,
 // dropping links to voters last.
 func encodeReport(broken, reached []Member, isBehind bool, maxBytes int) string {
-	if len(broken) == 0 && !isBehind || maxBytes < 1 {
+	if (len(broken) == 0 && !isBehind) || maxBytes < 1 {
 		return ""
 	}
 	flags := flagsBase
@@ -105,7 +105,8 @@ func encodeReport(broken, reached []Member, isBehind bool, maxBytes int) string 
 		k := keysOf(m)
 		members = append(members, k.member)
 		if slices.Contains(reachedZones, k.zone) {
-			zonesAndMembers, hasPartialZone = append(zonesAndMembers, k.member), true
+			zonesAndMembers = append(zonesAndMembers, k.member)
+			hasPartialZone = true
 		} else {
 			zonesAndMembers = appendUnique(zonesAndMembers, k.zone)
 		}
@@ -115,7 +116,8 @@ func encodeReport(broken, reached []Member, isBehind bool, maxBytes int) string 
 	switch {
 	case len(members) <= maxKeys:
 	case len(zonesAndMembers) > maxKeys && len(reachedZones) <= maxKeys && !hasPartialZone:
-		keys, flags = reachedZones, flags+flagInverse
+		keys = reachedZones
+		flags += flagInverse
 	default:
 		keys = zonesAndMembers[:min(len(zonesAndMembers), maxKeys)]
 	}

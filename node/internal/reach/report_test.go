@@ -89,7 +89,8 @@ func TestStatusNamesLinksAndIsBounded(t *testing.T) {
 	members = manyMembers(1, 3)
 	members[1].Report = encodeReport(members[2:], members[:2], false, 100)
 	members[2].Report = encodeReport(members[1:2], []Member{members[0], members[2]}, false, 100)
-	if _, warnings = statusOf(members); len(warnings) != 1 || warnings[0].Problem != "z0-1, z0-2 cannot connect to each other" {
+	_, warnings = statusOf(members)
+	if len(warnings) != 1 || warnings[0].Problem != "z0-1, z0-2 cannot connect to each other" {
 		t.Errorf("got %q", warnings)
 	}
 

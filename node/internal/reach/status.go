@@ -42,7 +42,8 @@ func (v View) AddToStatus(s *admin.Status) (warnings []Warning) {
 	slices.SortFunc(links, func(a, b admin.BrokenLink) int {
 		return cmp.Or(cmp.Compare(a.From.Zone, b.From.Zone), cmp.Compare(a.To.Zone, b.To.Zone), cmp.Compare(a.From.Name, b.From.Name), cmp.Compare(a.To.Name, b.To.Name))
 	})
-	s.BrokenLinks, s.BrokenLinksTotal = links[:min(len(links), admin.MaxBrokenLinks)], len(links)
+	s.BrokenLinks = links[:min(len(links), admin.MaxBrokenLinks)]
+	s.BrokenLinksTotal = len(links)
 	warnings = describeLinks(links)
 	if len(behind) > 0 {
 		problem := "the leader's log does not reach " + listNames(behind)
@@ -57,7 +58,8 @@ func describeLinks(links []admin.BrokenLink) (warnings []Warning) {
 		fromZone, toZone := links[0].From.Zone, links[0].To.Zone
 		var from, to []string
 		for ; len(links) > 0 && links[0].From.Zone == fromZone && links[0].To.Zone == toZone; links = links[1:] {
-			from, to = append(from, links[0].From.Name), append(to, links[0].To.Name)
+			from = append(from, links[0].From.Name)
+			to = append(to, links[0].To.Name)
 		}
 		problem := fmt.Sprintf("%s cannot connect to %s", listNames(from), listNames(to))
 		if fromZone != toZone {

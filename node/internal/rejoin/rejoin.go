@@ -94,7 +94,8 @@ func (s *Service) Check(ctx context.Context) {
 		s.trustMembersOfUnknownLeader(ctx, raft.Voters)
 		return
 	}
-	s.backoff, s.nextAttempt = 0, time.Time{}
+	s.backoff = 0
+	s.nextAttempt = time.Time{}
 	if s.isBehind.Load() && s.cfg.Catalog.Sync(ctx) == nil {
 		s.isBehind.Store(false)
 		s.cfg.Log.Info("this node has caught up with the new leader")
@@ -204,7 +205,8 @@ func (s *Service) fetchUntilFirstSuccess(ctx context.Context, ids []string) []fe
 	for i, id := range ids {
 		requests.Go(func() {
 			r := &results[i]
-			if r.roster, r.err = s.fetchRoster(ctx, id); r.err == nil {
+			r.roster, r.err = s.fetchRoster(ctx, id)
+			if r.err == nil {
 				cancel() // one answer is enough
 			}
 		})

@@ -29,7 +29,8 @@ type ruleImages map[*rule][]*metadata.TagDetails
 func groupImages(rules ruleList, tags []metadata.TagDetails) ruleImages {
 	latest := ruleImages{}
 	for i := range tags {
-		tag, r := &tags[i], rules.forTag(tags[i].Name)
+		tag := &tags[i]
+		r := rules.forTag(tags[i].Name)
 		if r == nil || r.Newest == 0 {
 			continue
 		}
@@ -58,7 +59,8 @@ const extraIndexReads = 64
 func (all ruleImages) readPlatforms(view *metadata.TagView, repo string) (map[digest.Digest][]digest.Digest, error) {
 	platforms := map[digest.Digest][]digest.Digest{}
 	for r, images := range all {
-		isPlatform, left := map[digest.Digest]bool{}, r.Newest+extraIndexReads
+		isPlatform := map[digest.Digest]bool{}
+		left := r.Newest + extraIndexReads
 		for i := 0; i < len(images) && left > 0; i++ {
 			m, err := view.Relations(repo, images[i].Digest)
 			if err != nil {
@@ -99,7 +101,8 @@ func newRanking(images []*metadata.TagDetails, n int, platforms map[digest.Diges
 		if indexTime, isPlatform := indexTimes[tag.Digest]; isPlatform {
 			r.times[tag.Digest] = latest(indexTime, tag.Set)
 		} else if len(r.newest) < n || tag.Set.Equal(r.newest[n-1].Set) {
-			r.newest, r.times[tag.Digest] = append(r.newest, *tag), tag.Set
+			r.newest = append(r.newest, *tag)
+			r.times[tag.Digest] = tag.Set
 		}
 	}
 	return r
@@ -228,7 +231,8 @@ func (j judge) decideByAge(tag metadata.TagDetails, v *verdict) {
 	}
 	if used := deletion.LastUse(j.uses.Of(tag.Digest), tag.Set, j.day); !used.IsZero() && !r.ignores(admin.IgnorePulls) {
 		if until := used.Add(r.keepAfterPull(j.day)); until.After(v.until) {
-			v.until, v.isPulled = until, true
+			v.until = until
+			v.isPulled = true
 		}
 	}
 	v.protectedAs = j.keeper.FindTagReason(tag.Name, deletion.Criteria{IgnoresRepositoryPins: r.ignores(admin.IgnoreRepositoryPins)})

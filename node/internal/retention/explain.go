@@ -123,7 +123,8 @@ func (j untaggedJudge) explainImage(d digest.Digest, tagJudge judge, now time.Ti
 	if err != nil {
 		return e, err
 	}
-	e.LastPull, e.Reasons = use.Pulled, []string{}
+	e.LastPull = use.Pulled
+	e.Reasons = []string{}
 	goes := j.keep > 0 && len(m.Parents) == 0 && m.Subject == ""
 	for _, f := range findings {
 		e.Reasons = append(e.Reasons, f.String())
@@ -170,7 +171,8 @@ func (v verdict) explain(tag metadata.TagDetails) string {
 	case isAmongNewest:
 		text = fmt.Sprintf("%snewest of %d", formatOrdinal(v.rank), v.rule.Newest)
 	case isRecent:
-		if text = "kept until " + v.until.UTC().Format("2006-01-02 15:04 UTC"); v.isPulled {
+		text = "kept until " + v.until.UTC().Format("2006-01-02 15:04 UTC")
+		if v.isPulled {
 			text += " for its use"
 		}
 	case isLastImage:

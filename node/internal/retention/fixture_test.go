@@ -365,7 +365,8 @@ func (m *testMesh) wantTags(repo, want string) {
 	for _, tag := range m.tags(repo) {
 		names = append(names, tag.Name)
 	}
-	if slices.Sort(names); strings.Join(names, " ") != want {
+	slices.Sort(names)
+	if strings.Join(names, " ") != want {
 		m.Fatalf("%s has the tags %q, want %q", repo, names, want)
 	}
 }

@@ -167,10 +167,12 @@ func (s *Service) computeNextProgress(ctx context.Context, current *snapshot, no
 		next.Basis = current.basis
 	}
 	next.Held, next.Announced = judgeForecast(f, next, tolerated)
-	next.IsActive, next.Unreachable = next.Held == 0 && !now.Before(next.Starts), ""
+	next.IsActive = next.Held == 0 && !now.Before(next.Starts)
+	next.Unreachable = ""
 	if next.IsActive && f.needsPulls && current.recordsBasis {
 		unreachable, err := s.cfg.CollectPulls(ctx)
-		if next.Unreachable = strings.Join(unreachable, " "); err != nil {
+		next.Unreachable = strings.Join(unreachable, " ")
+		if err != nil {
 			return next, nil, err
 		}
 	}
@@ -180,7 +182,7 @@ func (s *Service) computeNextProgress(ctx context.Context, current *snapshot, no
 // judgeForecast returns progressRecord.Held and progressRecord.Announced.
 func judgeForecast(f *forecast, p progressRecord, toleratedTags int) (held int, announced admin.LargeDeletion) {
 	large := f.findLargeDeletion()
-	if large != nil && p.allows(large.Tags+large.Images, f.now) || p.allows(f.dueTags+f.dueImages, f.now) && large == nil {
+	if (large != nil && p.allows(large.Tags+large.Images, f.now)) || (p.allows(f.dueTags+f.dueImages, f.now) && large == nil) {
 		return 0, announced
 	}
 	if unconfirmed := f.overdueTags - p.Confirmed; unconfirmed > toleratedTags && exceedsTenth(unconfirmed, f.allTags) {
@@ -190,7 +192,7 @@ func judgeForecast(f *forecast, p progressRecord, toleratedTags int) (held int, 
 	if large == nil || isConfirmed(large.Tags+large.Images) {
 		return held, announced
 	}
-	if held > 0 || !isConfirmed(f.dueTags+f.dueImages) && (f.isLarge(f.dayLoss) || f.isLarge(f.overdueImages)) {
+	if held > 0 || (!isConfirmed(f.dueTags+f.dueImages) && (f.isLarge(f.dayLoss) || f.isLarge(f.overdueImages))) {
 		held = large.Tags + large.Images
 	}
 	return held, *large

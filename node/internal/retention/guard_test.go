@@ -147,7 +147,8 @@ func TestDeletionsWaitAfterAProtectionEnds(t *testing.T) {
 				}
 				wantCount := func(want int) {
 					t.Helper()
-					if m.pass(); len(m.tags("app")) != want {
+					m.pass()
+					if len(m.tags("app")) != want {
 						t.Fatalf("%d tags are left, want %d", len(m.tags("app")), want)
 					}
 				}

@@ -33,14 +33,16 @@ func (s *Service) DateMigratedTags(ctx context.Context, repo string, copiedBy ti
 	built := map[digest.Digest]time.Time{}
 	var copied time.Time
 	for _, tag := range tags {
-		if copied = latest(copied, tag.Set); built == nil || !built[tag.Digest].IsZero() {
+		copied = latest(copied, tag.Set)
+		if built == nil || !built[tag.Digest].IsZero() {
 			continue
 		}
 		at, err := s.cfg.BuildTime(ctx, repo, tag.Digest)
 		if err != nil {
 			return err
 		}
-		if built[tag.Digest] = at; at.Year() < firstBuildYear || at.After(copiedBy) {
+		built[tag.Digest] = at
+		if at.Year() < firstBuildYear || at.After(copiedBy) {
 			built = nil
 		}
 	}

@@ -100,7 +100,7 @@ func (m *model) ruleOf(repo, tag string) int {
 
 // keeps reports whether the rules keep a tag at the time now.
 func (m *model) keeps(repo, tag string, now time.Time) bool {
-	return m.keepsAtAnyAge(repo, tag) || now.Before(m.endOf(repo, tag)) || !m.isDisturbed && m.isOnLastImage(repo, tag)
+	return m.keepsAtAnyAge(repo, tag) || now.Before(m.endOf(repo, tag)) || (!m.isDisturbed && m.isOnLastImage(repo, tag))
 }
 
 // endOfDay returns the midnight after t.
@@ -154,7 +154,7 @@ func (m *model) keepsAtAnyAge(repo, tag string) bool {
 	if kind == "bulk" && r.ignore != "repositoryPins" {
 		return true
 	}
-	if r.newest == 0 && r.keepFor == 0 || strings.HasPrefix(repo, "up.example/") && !r.mirrored {
+	if (r.newest == 0 && r.keepFor == 0) || (strings.HasPrefix(repo, "up.example/") && !r.mirrored) {
 		return true
 	}
 	imageTimes := map[digest.Digest]time.Time{}
@@ -167,7 +167,8 @@ func (m *model) keepsAtAnyAge(repo, tag string) bool {
 	for d, at := range imageTimes {
 		if index := m.repos[repo].manifests[d]; index != nil {
 			for _, child := range index.Children {
-				if isPlatform[child.Digest] = true; child.Digest == tags[tag].digest && at.After(own) {
+				isPlatform[child.Digest] = true
+				if child.Digest == tags[tag].digest && at.After(own) {
 					own = at
 				}
 			}
@@ -290,7 +291,7 @@ func (m *model) reconcileManifests(n *testNode, repo string, r *modelRepo) {
 		m.counts["expired manifests"]++
 		delete(r.manifests, d)
 		for other, attached := range r.manifests { // these need no retention of their own
-			if attached.Subject != nil && attached.Subject.Digest == d || other == r.tags[oci.ReferrersTag(d)+".sig"].digest {
+			if (attached.Subject != nil && attached.Subject.Digest == d) || other == r.tags[oci.ReferrersTag(d)+".sig"].digest {
 				attached.lastNeeded = time.Time{}
 			}
 		}

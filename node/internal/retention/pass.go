@@ -29,10 +29,11 @@ func (s *Service) RunIfDue(ctx context.Context) {
 	current, err := s.currentSnapshot()
 	if err == nil {
 		isUnchanged := current.latestRevision == s.schedule.revision && current.basis == s.schedule.basis
-		if current.isIdle() && current.isAtRest() || isUnchanged && time.Now().Before(s.schedule.next) {
+		if (current.isIdle() && current.isAtRest()) || (isUnchanged && time.Now().Before(s.schedule.next)) {
 			return
 		}
-		s.schedule.revision, s.schedule.basis = current.latestRevision, current.basis
+		s.schedule.revision = current.latestRevision
+		s.schedule.basis = current.basis
 		s.schedule.next = time.Now().Add(s.cfg.passInterval())
 		if wait := current.progress.Starts.Sub(s.cfg.Now()); wait > 0 && wait < s.cfg.passInterval() {
 			s.schedule.next = time.Now().Add(wait)
@@ -115,7 +116,8 @@ func (s *Service) removeDueTags(ctx context.Context, current *snapshot, mark met
 	}
 	s.lastPass.Store(s.cfg.Now().Unix())
 	next := current.progress
-	next.IsSettled, next.Confirmed = true, 0
+	next.IsSettled = true
+	next.Confirmed = 0
 	return s.storeProgress(ctx, current, next)
 }
 
@@ -133,7 +135,8 @@ func (s *Service) removeFromRepository(ctx context.Context, mark metadata.Settin
 		}
 		d := metadata.Deletion{Repo: r.repo}
 		if len(r.due[rule]) > 0 && rule.Newest > 0 { // the tags are due only while these images are newer than theirs
-			d.Kept, d.ImageTimes = r.rankings[rule].newest[:rule.Newest], imageTimes
+			d.Kept = r.rankings[rule].newest[:rule.Newest]
+			d.ImageTimes = imageTimes
 		} else if r.survivor.Name != "" { // or they may be the last
 			d.Kept = []metadata.TagDetails{r.survivor}
 		}

@@ -80,7 +80,8 @@ func (m *testMesh) wantNames(repo, want string) {
 			names = append(names, tag.Name)
 		}
 	}
-	if slices.SortFunc(names, oci.CompareTags); strings.Join(names, " ") != want {
+	slices.SortFunc(names, oci.CompareTags)
+	if strings.Join(names, " ") != want {
 		m.Fatalf("on %s, %s has the tags %q, want %q", m.now().UTC().Format(time.DateOnly), repo, names, want)
 	}
 }
@@ -307,7 +308,8 @@ func TestExplainImage(t *testing.T) {
 		{"ci", ignored, "[]", "2030-01-08"},
 	} {
 		got, err := m.leader().service.ExplainImage(t.Context(), want.repo, want.image)
-		if m.must(err); fmt.Sprint(got.Reasons) != want.reasons || got.Goes.Format(time.DateOnly) != want.goes {
+		m.must(err)
+		if fmt.Sprint(got.Reasons) != want.reasons || got.Goes.Format(time.DateOnly) != want.goes {
 			t.Errorf("got %v and %v, want %s and %s", got.Reasons, got.Goes, want.reasons, want.goes)
 		}
 	}

@@ -27,7 +27,8 @@ func (m *testMesh) wantText(got any, wants ...string) {
 func (m *testMesh) wantState(want string) admin.RetentionStatus {
 	m.Helper()
 	status, err := m.leader().service.RetentionStatus(m.Context())
-	if m.must(err); status.State != want {
+	m.must(err)
+	if status.State != want {
 		m.Fatalf("the state is %s, want %s", status.State, want)
 	}
 	return status
@@ -135,7 +136,7 @@ func TestChangeOfRules(t *testing.T) {
 	history, err := m.leader().HistoryHere(t.Context(), 2, nil)
 	m.must(err)
 	for _, change := range history {
-		if change.By != "retention" || change.Kind != metadata.TagRemoved || change.Tags[0] == "pr-1" && change.Before != shared {
+		if change.By != "retention" || change.Kind != metadata.TagRemoved || (change.Tags[0] == "pr-1" && change.Before != shared) {
 			t.Errorf("the history has %+v", change)
 		}
 	}

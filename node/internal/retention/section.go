@@ -65,7 +65,8 @@ func normalizeRules(p *settings.Plan, given []admin.RetentionRule, stored ruleLi
 	if err != nil {
 		return nil, err
 	}
-	rules, storedLines := slices.Clone(given), stored.describe()
+	rules := slices.Clone(given)
+	storedLines := stored.describe()
 	for i := range rules {
 		r := &rules[i]
 		r.For, r.Untagged = normalizeDuration(r.For), normalizeDuration(r.Untagged)
@@ -98,7 +99,8 @@ func (s *Service) stageRules(ctx context.Context, p *settings.Plan, src *setting
 	if err != nil {
 		return nil, err
 	}
-	if lines = rules.describe(); slices.Equal(lines, stored.describe()) {
+	lines = rules.describe()
+	if slices.Equal(lines, stored.describe()) {
 		return lines, nil
 	}
 	if s.cfg.FeatureLevel() < admin.LevelZones {
@@ -162,7 +164,7 @@ func (s *Service) reviewLiftedProtections(ctx context.Context, p *settings.Plan)
 		return err
 	}
 	planned, err := s.newPolicy(p, rules, s.cfg.PlannedKeepUntagged(p))
-	if err != nil || len(rules) == 0 && planned.basis.KeepUntagged == 0 || !planned.basis.lifts(current.basis) && !planned.basis.shortens(current.basis) {
+	if err != nil || (len(rules) == 0 && planned.basis.KeepUntagged == 0) || (!planned.basis.lifts(current.basis) && !planned.basis.shortens(current.basis)) {
 		return err
 	}
 	status, err := s.preview(ctx, planned, s.cfg.Now())
@@ -204,7 +206,8 @@ func (s *Service) describeRoleOfPulls(r *rule) string {
 
 // warnOfUnmatchedPatterns names the patterns of r that match no repository, or no tag in its repositories.
 func (s *Service) warnOfUnmatchedPatterns(p *settings.Plan, r *rule) error {
-	repos, tags := slices.Clone(r.Repositories), slices.Clone(r.Tags)
+	repos := slices.Clone(r.Repositories)
+	tags := slices.Clone(r.Tags)
 	if err := s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
 		return view.EachRepository(func(repo string) error {
 			name := oci.Components(repo)

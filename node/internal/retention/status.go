@@ -75,7 +75,8 @@ func (s *Service) preview(ctx context.Context, p policy, overdueAt time.Time) (s
 			for _, tag := range r.due[rule] {
 				one := admin.DueTag{Repository: r.repo, Tag: tag.Name, Rule: rule.number}
 				one.Pinned = r.keeper.FindTagReason(tag.Name, deletion.Criteria{}).Reason == deletion.Pinned
-				if status.Due++; one.Pinned {
+				status.Due++
+				if one.Pinned {
 					status.Pinned++
 				}
 				if len(listed[one.Pinned]) < admin.MaxListedNames {
@@ -137,7 +138,8 @@ func (s *Service) ConfirmRetention(ctx context.Context, actor string, given admi
 			return errOvertaken
 		}
 		next := latest.progress
-		next.Confirmed, next.Held = status.Due, 0
+		next.Confirmed = status.Due
+		next.Held = 0
 		if confirmsLarge {
 			next.Allowed, next.AllowedUntil = status.NumberToConfirm(), s.cfg.Now().Add((daysPerWeek+1)*s.cfg.LinkAge).UTC()
 			next.Announced = admin.LargeDeletion{}

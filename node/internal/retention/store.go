@@ -124,7 +124,7 @@ type snapshot struct {
 // currentSnapshot returns the snapshot of this node's replica.
 func (s *Service) currentSnapshot() (*snapshot, error) {
 	current, err := s.snapshot.Get(s.cfg.Settings.Version, func() (*snapshot, error) { return s.loadSnapshot(s.cfg.Settings) })
-	if err != nil || current.basis.KeepUntagged == s.readKeepUntagged() && current.recordsBasis == s.hasLifecycleLevel() {
+	if err != nil || (current.basis.KeepUntagged == s.readKeepUntagged() && current.recordsBasis == s.hasLifecycleLevel()) {
 		return current, err
 	}
 	return s.withClusterState(*current), nil // these two change without the settings
@@ -183,7 +183,7 @@ func (s *Service) loadRules(from settings.Reader) (stored settings.Row[rulesReco
 // hasProgress reports whether the leader keeps a progressRecord. From level 8 on, keepUntagged is the
 // implicit last rule.
 func (c *snapshot) hasProgress() bool {
-	return c.rulesRevision != 0 || c.latestRevision != 0 || c.recordsBasis && c.basis.KeepUntagged > 0
+	return c.rulesRevision != 0 || c.latestRevision != 0 || (c.recordsBasis && c.basis.KeepUntagged > 0)
 }
 
 // isIdle reports whether the guard has nothing to judge.

@@ -49,7 +49,8 @@ func (s *Service) surveyRepository(p policy, repo string, now time.Time) (r repo
 			continue
 		}
 		v := r.decide(tag)
-		if r.counted++; v.rule != nil {
+		r.counted++
+		if v.rule != nil {
 			r.decided[v.rule]++
 		}
 		if v.protectedAs.Reason == deletion.Pinned && !now.Before(v.until) {

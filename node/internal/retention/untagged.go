@@ -26,8 +26,8 @@ func (p policy) findUntaggedPeriod(repo string) (keep time.Duration, r *rule) {
 		if len(r.Tags) > 0 {
 			continue
 		}
-		isExempt := func() bool { return !r.Mirrored && p.protection.IsMirrored(repo) || p.protection.HasListed(repo) }
-		if r.Untagged == forever || r.Untagged != "" && !isExempt() {
+		isExempt := func() bool { return (!r.Mirrored && p.protection.IsMirrored(repo)) || p.protection.HasListed(repo) }
+		if r.Untagged == forever || (r.Untagged != "" && !isExempt()) {
 			return r.keepUntagged, r
 		}
 		return p.basis.KeepUntagged, r
@@ -267,7 +267,8 @@ func (s *Service) loadExpiryRules(ctx context.Context) (rules metadata.ExpiryRul
 		return rules, err
 	}
 	p := current.policy
-	if rules.Shortest = p.findShortestUntagged(); rules.Shortest == 0 {
+	rules.Shortest = p.findShortestUntagged()
+	if rules.Shortest == 0 {
 		return rules, nil
 	}
 	if p.protection.IsAtSite, err = s.cfg.SiteImages(ctx); err != nil {
@@ -289,7 +290,8 @@ func (s *Service) loadExpiryRules(ctx context.Context) (rules metadata.ExpiryRul
 			next, guardErr := judgeAgain()
 			_, r := p.findUntaggedPeriod(m.Repo)
 			mustStay, err = s.mustStay(p, m.Repo, m.Digest, grace)
-			mustStay, err = mustStay || !next.IsActive || next.Unreachable != "" && !r.ignores(admin.IgnorePulls), errors.Join(err, guardErr)
+			mustStay = mustStay || !next.IsActive || (next.Unreachable != "" && !r.ignores(admin.IgnorePulls))
+			err = errors.Join(err, guardErr)
 		}
 		if err != nil && ctx.Err() == nil {
 			s.cfg.Log.Debug("an untagged image does not expire now", "repository", m.Repo, "digest", m.Digest, "error", err)

@@ -39,13 +39,13 @@ func keptAtLevel7(rules []modelRule, repo string, tags []metadata.TagDetails, ta
 			newer++
 		}
 	}
-	return r.newest == 0 && r.keepFor == 0 || strings.HasPrefix(repo, "up.example/") && !r.mirrored || newer < r.newest || now.Before(tag.Set.Add(r.keepFor))
+	return (r.newest == 0 && r.keepFor == 0) || (strings.HasPrefix(repo, "up.example/") && !r.mirrored) || newer < r.newest || now.Before(tag.Set.Add(r.keepFor))
 }
 
 // untaggedPeriodAtLevel7 returns how long those releases keep the untagged images of repo; 0 is forever.
 func untaggedPeriodAtLevel7(rules []modelRule, repo string, setting time.Duration) time.Duration {
 	i := slices.IndexFunc(rules, func(r modelRule) bool { return r.matchesRepo(repo) && r.tag == "" })
-	if i < 0 || rules[i].untagged == 0 || strings.HasPrefix(repo, "up.example/") && !rules[i].mirrored {
+	if i < 0 || rules[i].untagged == 0 || (strings.HasPrefix(repo, "up.example/") && !rules[i].mirrored) {
 		return setting
 	}
 	return rules[i].untagged
@@ -89,7 +89,8 @@ func TestUpgradeDeletesNothingThatWasKept(t *testing.T) {
 			m.must(err)
 			m.must(service.surveyMesh(t.Context(), p, now, func(r repoSurvey) error {
 				for _, tag := range r.listDue() {
-					if due++; keptAtLevel7(rules, r.repo, r.tags, tag, now) {
+					due++
+					if keptAtLevel7(rules, r.repo, r.tags, tag, now) {
 						return fmt.Errorf("%s:%s is due under the rules %+v", r.repo, tag.Name, rules)
 					}
 				}

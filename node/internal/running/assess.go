@@ -60,7 +60,8 @@ func (s *Service) assess(ctx context.Context) (list admin.MachineList, _ error) 
 		for _, i := range slices.SortedFunc(maps.Keys(one.variants), image.compare) {
 			one.Cause = cmp.Or(one.Cause, causes[i])
 		}
-		if one.Held = one.Cause == ""; one.Held {
+		one.Held = one.Cause == ""
+		if one.Held {
 			list.Summary.Held++
 		}
 		list.Images = append(list.Images, one.RunningImageStatus)
@@ -84,10 +85,12 @@ func compareFalseFirst(a, b bool) int {
 
 // listMachines returns a list without images. The newest report of each cluster says how many machines that has.
 func listMachines(reports []*report, now time.Time) (list admin.MachineList) {
-	newest, reporting := map[machineID]*report{}, map[machineID]int{}
+	newest := map[machineID]*report{}
+	reporting := map[machineID]int{}
 	for _, r := range reports {
 		cluster := machineID{Account: r.Account, Cluster: r.Cluster}
-		if reporting[cluster]++; r.Expected > 0 && (newest[cluster] == nil || r.received.After(newest[cluster].received)) {
+		reporting[cluster]++
+		if r.Expected > 0 && (newest[cluster] == nil || r.received.After(newest[cluster].received)) {
 			newest[cluster] = r
 		}
 		switch r.Verdict {
@@ -135,7 +138,8 @@ func countImages(reports []*report) map[imageKey]*countedImage {
 	for _, r := range reports {
 		for _, one := range r.images {
 			key := imageKey{repo: one.Repo, tag: one.Tag}
-			if key.digest = cmp.Or(one.Digest, digestOfTag[key]); one.Refusal != "" {
+			key.digest = cmp.Or(one.Digest, digestOfTag[key])
+			if one.Refusal != "" {
 				key = imageKey{name: one.Name, account: r.Account}
 			}
 			counted := images[key]
@@ -157,11 +161,13 @@ func countImages(reports []*report) map[imageKey]*countedImage {
 
 // findCauses returns why each variant of images is not held, or "" if it is.
 func (s *Service) findCauses(ctx context.Context, images map[imageKey]*countedImage, u *union, failures map[image]string) (map[image]string, error) {
-	causes, blobsOf := map[image]string{}, map[image][]digest.Digest{}
+	causes := map[image]string{}
+	blobsOf := map[image][]digest.Digest{}
 	var blobs []digest.Digest
 	for _, counted := range images {
 		for i := range counted.variants {
-			if causes[i] = s.explainUnpinned(u, i); causes[i] == "" {
+			causes[i] = s.explainUnpinned(u, i)
+			if causes[i] == "" {
 				blobsOf[i], causes[i] = s.listLinkedBlobs(ctx, i, failures[i])
 				blobs = append(blobs, blobsOf[i]...)
 			}

@@ -79,7 +79,8 @@ func (t *fetchTable) listDue(u *union, upstreams map[string]uint64, now time.Tim
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.states == nil || !maps.Equal(upstreams, t.upstreams) {
-		t.states, t.upstreams = map[image]fetchState{}, upstreams
+		t.states = map[image]fetchState{}
+		t.upstreams = upstreams
 	}
 	maps.DeleteFunc(t.states, func(i image, _ fetchState) bool { _, exists := u.entries[i]; return !exists })
 	for i, e := range u.entries {
@@ -110,7 +111,8 @@ func (s *Service) fetchImage(ctx context.Context, i image, mayAsk bool) (result 
 		parts, err := s.checkLinks(ctx, i, ref)
 		if mayAsk && (oci.IsManifestUnknown(err) || len(parts.MissingImages()) > 0) {
 			err = s.fetchReference(ctx, i, ref)
-			if parts, _ = s.checkLinks(ctx, i, ref); err == nil && len(parts.MissingImages()) > 0 {
+			parts, _ = s.checkLinks(ctx, i, ref)
+			if err == nil && len(parts.MissingImages()) > 0 {
 				err = oci.ErrManifestUnknown
 			}
 			result.err = cmp.Or(result.err, err)
@@ -124,7 +126,8 @@ func (s *Service) fetchImage(ctx context.Context, i image, mayAsk bool) (result 
 
 // recordFetch stores the state of i, and when to look at it again.
 func (s *Service) recordFetch(i image, result fetchResult) {
-	state, recheckDelay := fetchState{blobs: result.blobs}, recheckIntervals*s.cfg.Interval
+	state := fetchState{blobs: result.blobs}
+	recheckDelay := recheckIntervals * s.cfg.Interval
 	retries := backoff.Exponential{First: s.cfg.Interval, Max: recheckDelay}
 	if oci.IsManifestUnknown(result.err) || errors.Is(result.err, oci.ErrDenied) { // it lasts, and a site's link must be idle
 		retries.Max = max(recheckDelay, s.cfg.Day)
@@ -173,7 +176,8 @@ func (s *Service) admitEntries(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	limit, states := cmp.Or(s.cfg.Capacity(), math.MaxInt64)/100*capacityPercent, s.fetches.copyStates()
+	limit := cmp.Or(s.cfg.Capacity(), math.MaxInt64) / 100 * capacityPercent
+	states := s.fetches.copyStates()
 	isMeasured := func(e entry) bool { return !states[e.image].due.IsZero() }
 	entries := slices.Collect(maps.Values(u.entries))
 	isAllMeasured := !slices.ContainsFunc(entries, func(e entry) bool { return !isMeasured(e) })
@@ -207,12 +211,15 @@ func (s *Service) admitEntries(ctx context.Context) error {
 
 // findExcess admits entries in their order, and returns those whose further blobs would exceed limit bytes.
 func findExcess(entries []entry, states map[image]fetchState, limit int64) map[image]bool {
-	isExcess, isAdmitted := map[image]bool{}, map[digest.Digest]bool{}
+	isExcess := map[image]bool{}
+	isAdmitted := map[digest.Digest]bool{}
 	for _, e := range entries {
-		left, added := limit, map[digest.Digest]bool{}
+		left := limit
+		added := map[digest.Digest]bool{}
 		for _, b := range states[e.image].blobs {
 			if left >= 0 && !isAdmitted[b.Digest] && !added[b.Digest] {
-				left, added[b.Digest] = left-max(b.Size, 0), true
+				left -= max(b.Size, 0)
+				added[b.Digest] = true
 			}
 		}
 		if left < 0 {

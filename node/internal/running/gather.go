@@ -46,12 +46,14 @@ func (s *Service) ServePeer(w http.ResponseWriter, _ *http.Request) {
 }
 
 func (s *Service) buildMemberView() (view memberView) {
-	now, indexes := s.cfg.Now(), map[reportedImage]int{}
+	now := s.cfg.Now()
+	indexes := map[reportedImage]int{}
 	for _, r := range s.reports.listCurrent(now) {
 		m := machineView{machineState: r.machineState, Age: now.Sub(r.received)}
 		for _, one := range r.images {
 			if _, isListed := indexes[one]; !isListed {
-				indexes[one], view.Images = len(view.Images), append(view.Images, one)
+				indexes[one] = len(view.Images)
+				view.Images = append(view.Images, one)
 			}
 			m.Images = append(m.Images, indexes[one])
 		}
@@ -77,7 +79,8 @@ type meshView struct {
 func (s *Service) gatherReports(ctx context.Context) meshView {
 	ctx, cancel := context.WithTimeout(ctx, gatherTimeout)
 	defer cancel()
-	all, alive := meshView{reports: map[machineID]*report{}, failures: map[image]string{}}, s.cfg.Alive()
+	all := meshView{reports: map[machineID]*report{}, failures: map[image]string{}}
+	alive := s.cfg.Alive()
 	all.merge(s.buildMemberView(), s.cfg.Now())
 	var mu sync.Mutex
 	var asking errgroup.Group

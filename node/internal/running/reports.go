@@ -111,7 +111,8 @@ func (s *Service) resolveImages(all []admin.RunningImage, resolve func(host, nam
 	resolved := make([]reportedImage, len(all))
 	for n, one := range all {
 		i, err := s.resolveImage(one, resolve)
-		if resolved[n].Name = toPrintable(one.Name); err != nil {
+		resolved[n].Name = toPrintable(one.Name)
+		if err != nil {
 			resolved[n].Refusal = toPrintable(mirror.SummarizeError(err))
 		} else {
 			resolved[n].image = i
@@ -142,7 +143,9 @@ func (t *reportTable) put(r *report) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.latest == nil {
-		t.latest, t.unstored, t.usage = map[machineID]*report{}, map[machineID]*report{}, map[string]accountUsage{}
+		t.latest = map[machineID]*report{}
+		t.unstored = map[machineID]*report{}
+		t.usage = map[string]accountUsage{}
 	}
 	usage := t.usage[r.Account]
 	if last := t.latest[r.machineID]; last != nil {
@@ -150,10 +153,13 @@ func (t *reportTable) put(r *report) error {
 	} else {
 		usage.machines++
 	}
-	if usage.images += len(r.images); usage.machines > maxMachinesPerAccount || usage.images > maxImagesPerAccount {
+	usage.images += len(r.images)
+	if usage.machines > maxMachinesPerAccount || usage.images > maxImagesPerAccount {
 		return oci.ErrTooManyRequests.Because("an account reports at most %d machines, with %d images in all; give each cluster its own", maxMachinesPerAccount, maxImagesPerAccount)
 	}
-	t.latest[r.machineID], t.unstored[r.machineID], t.usage[r.Account] = r, r, usage
+	t.latest[r.machineID] = r
+	t.unstored[r.machineID] = r
+	t.usage[r.Account] = usage
 	return nil
 }
 

@@ -80,7 +80,8 @@ func TestEntryEndsAWeekAfterItsLastReport(t *testing.T) {
 	for range keepDays {
 		f.pass(day)
 	}
-	if f.expectEntries(0); f.isInUse() {
+	f.expectEntries(0)
+	if f.isInUse() {
 		t.Error("a mesh without reports still has a status of them")
 	}
 }
@@ -148,7 +149,8 @@ func TestAccountCannotDisplaceAnother(t *testing.T) {
 		t.Errorf("one machine too many: %v", err)
 	}
 	f.report("m0", "app")
-	if f.pass(reportTTL); f.tryReport("greedy", "further") != nil {
+	f.pass(reportTTL)
+	if f.tryReport("greedy", "further") != nil {
 		t.Error("machines that no longer report still count")
 	}
 }

@@ -52,7 +52,8 @@ func (s *Service) Run(ctx context.Context) {
 		default:
 		}
 		close(s.status.updated)
-		s.status.last, s.status.updated = next, make(chan struct{})
+		s.status.last = next
+		s.status.updated = make(chan struct{})
 		s.status.mu.Unlock()
 	}
 }

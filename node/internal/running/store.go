@@ -20,7 +20,8 @@ const (
 // StoreReports adds this node's new reports to the union. On the leader it also counts the days, and removes old
 // entries. Call it periodically, from one goroutine.
 func (s *Service) StoreReports(ctx context.Context) {
-	reports, now := s.reports.listUnstored(), s.cfg.Now()
+	reports := s.reports.listUnstored()
+	now := s.cfg.Now()
 	if s.cfg.FeatureLevel() < metadata.LevelLifecycle {
 		s.reports.markStored(reports, now) // the agents repeat them
 		return
@@ -33,7 +34,8 @@ func (s *Service) StoreReports(ctx context.Context) {
 			}
 		}
 	}
-	images, date := slices.SortedFunc(maps.Keys(reported), image.compare), now.UTC().Truncate(s.cfg.Day)
+	images := slices.SortedFunc(maps.Keys(reported), image.compare)
+	date := now.UTC().Truncate(s.cfg.Day)
 	// The wait lets the agents report after a start, and slows down clocks that keep leaping.
 	mayCountDay := s.cfg.IsLeader() && now.Sub(s.lastNewDay) >= s.cfg.Day/24
 	var refused int
@@ -65,7 +67,8 @@ func (u *union) countDay(date time.Time) bool {
 		return false
 	}
 	isNewDay := date.After(u.calendar.Date)
-	if u.calendar.Date = date; isNewDay {
+	u.calendar.Date = date
+	if isNewDay {
 		u.calendar.Day++
 	}
 	return isNewDay

@@ -184,7 +184,8 @@ func ReadPins(from settings.Reader) (pins []admin.Pin, _ error) {
 		for _, ref := range i.listReferences() {
 			pin := admin.Pin{Zone: i.Zone, Repo: i.Repo, Tag: ref.String(), Platform: i.Platform, Copies: wantedCopies}
 			if u.entries[i].Admission == admitted && !isListed[pin] {
-				pins, isListed[pin] = append(pins, pin), true
+				pins = append(pins, pin)
+				isListed[pin] = true
 			}
 		}
 	}

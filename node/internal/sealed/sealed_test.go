@@ -128,7 +128,8 @@ func (m *testMesh) expect(want string) {
 	m.must(err)
 	var got []string
 	for _, item := range status.Open {
-		if got = append(got, item.ID+"="+item.State); item.Why == "" || item.Action == "" {
+		got = append(got, item.ID+"="+item.State)
+		if item.Why == "" || item.Action == "" {
 			m.t.Errorf("no reason or no action: %+v", item)
 		}
 	}

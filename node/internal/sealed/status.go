@@ -63,7 +63,7 @@ func (s *Service) loadValues() (valueFindings, error) {
 			return found, err
 		}
 		for _, k := range s.cfg.Sealer.kinds {
-			if k.List == nil || k.Purpose == "" && found.stolen.record == nil {
+			if k.List == nil || (k.Purpose == "" && found.stolen.record == nil) {
 				continue
 			}
 			secrets, err := k.List(s.cfg.Settings)

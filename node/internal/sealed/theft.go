@@ -224,7 +224,8 @@ func (s *Service) UpdateExposure(ctx context.Context) error {
 		if isExposed == stolen.record.IsExposed {
 			return nil
 		}
-		if stolen.record.IsExposed = isExposed; !isExposed {
+		stolen.record.IsExposed = isExposed
+		if !isExposed {
 			if _, err := s.addValues(p, stolen); err != nil {
 				return err
 			}
@@ -259,7 +260,8 @@ func (s *Service) Accept(ctx context.Context, actor string, ids []string) (admin
 		}
 	}
 	return s.editTheft(ctx, actor, status.Theft.Declared, func(t *admin.Theft) error {
-		if t.Accepted = slices.Compact(slices.Sorted(slices.Values(slices.Concat(t.Accepted, ids)))); len(t.Accepted) > maxAccepted {
+		t.Accepted = slices.Compact(slices.Sorted(slices.Values(slices.Concat(t.Accepted, ids))))
+		if len(t.Accepted) > maxAccepted {
 			return oci.ErrDenied.Because("at most %d IDs can be accepted; name a whole kind instead", maxAccepted)
 		}
 		return nil

@@ -118,7 +118,8 @@ func parseEnvelope(content []byte, isInBundle bool) (e dsse.Envelope, ok bool) {
 	} else {
 		err = json.Unmarshal(content, &bundle.DSSEEnvelope)
 	}
-	e.PayloadType, e.Payload = bundle.DSSEEnvelope.PayloadType, bundle.DSSEEnvelope.Payload
+	e.PayloadType = bundle.DSSEEnvelope.PayloadType
+	e.Payload = bundle.DSSEEnvelope.Payload
 	for _, s := range bundle.DSSEEnvelope.Signatures {
 		if s.Sig != "" {
 			e.Signatures = append(e.Signatures, dsse.Signature{Sig: s.Sig})
@@ -145,7 +146,8 @@ func parseStatement(payload []byte, image digest.Digest) (predicateType string, 
 	}
 	_ = json.Unmarshal(statement.Predicate, &predicate) // it may be absent, or of any shape
 	made, err := time.Parse(time.RFC3339, cmp.Or(predicate.Metadata.ScanFinishedOn, predicate.Timestamp))
-	if made = made.UTC(); err != nil || made.Year() < 1 || made.Year() > 9999 { // JSON cannot encode other years
+	made = made.UTC()
+	if err != nil || made.Year() < 1 || made.Year() > 9999 { // JSON cannot encode other years
 		made = time.Time{}
 	}
 	return statement.PredicateType, made

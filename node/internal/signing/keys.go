@@ -87,13 +87,15 @@ func (s *signer) Public() crypto.PublicKey { return s.keys[0] }
 // isSignedWith tries each scheme that is in use for the kind of key. No format names it, and it depends on cosign's
 // version and on the service that holds the private key.
 func isSignedWith(key crypto.PublicKey, message, signature []byte) bool {
-	sum256, sum384, sum512 := sha256.Sum256(message), sha512.Sum384(message), sha512.Sum512(message)
+	sum256 := sha256.Sum256(message)
+	sum384 := sha512.Sum384(message)
+	sum512 := sha512.Sum512(message)
 	switch key := key.(type) {
 	case *ecdsa.PublicKey:
 		bits := key.Params().BitSize
 		return ecdsa.VerifyASN1(key, sum256[:], signature) ||
-			bits == 384 && ecdsa.VerifyASN1(key, sum384[:], signature) ||
-			bits == 521 && ecdsa.VerifyASN1(key, sum512[:], signature)
+			(bits == 384 && ecdsa.VerifyASN1(key, sum384[:], signature)) ||
+			(bits == 521 && ecdsa.VerifyASN1(key, sum512[:], signature))
 	case *rsa.PublicKey:
 		for hash, sum := range map[crypto.Hash][]byte{crypto.SHA256: sum256[:], crypto.SHA384: sum384[:], crypto.SHA512: sum512[:]} {
 			if rsa.VerifyPKCS1v15(key, hash, sum, signature) == nil || rsa.VerifyPSS(key, hash, sum, signature, nil) == nil {

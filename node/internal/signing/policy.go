@@ -57,7 +57,7 @@ func (n need) matches(c claim) bool {
 
 func (n need) isMetBy(c claim, now time.Time) bool {
 	age := now.Sub(c.time)
-	return n.matches(c) && (n.maxAge == 0 || !c.time.IsZero() && age <= n.maxAge && age >= -maxClockSkew)
+	return n.matches(c) && (n.maxAge == 0 || (!c.time.IsZero() && age <= n.maxAge && age >= -maxClockSkew))
 }
 
 // rule is an admin.Requirement in its compiled form.
@@ -75,7 +75,7 @@ func compileRule(spec admin.Requirement) (r rule, err error) {
 	if r.selector, err = oci.NewSelector(spec.Repositories, spec.Tags); err != nil {
 		return r, oci.ErrUnsupported.Because("%v", err)
 	}
-	if spec.SignedBy == "" && len(spec.Attested) == 0 || len(spec.Attested) > maxAttestations {
+	if (spec.SignedBy == "" && len(spec.Attested) == 0) || len(spec.Attested) > maxAttestations {
 		return r, oci.ErrUnsupported.Because("a rule needs signedBy, or 1 to %d entries in attested, or both", maxAttestations)
 	}
 	if spec.SignedBy != "" {

@@ -61,7 +61,8 @@ func (s *search) run(ctx context.Context, signers []*signer, isEnough func(claim
 	case <-ctx.Done():
 		return
 	}
-	files, remaining := s.listFiles(ctx), s.limits.maxBytes
+	files := s.listFiles(ctx)
+	remaining := s.limits.maxBytes
 	slices.SortStableFunc(files, func(a, b signedFile) int { return cmp.Compare(a.size, b.size) })
 	for i, f := range files {
 		if i == s.limits.maxFiles || f.size > min(remaining, s.limits.maxFileSize) {
@@ -69,13 +70,15 @@ func (s *search) run(ctx context.Context, signers []*signer, isEnough func(claim
 			return
 		}
 		content, err := s.readBlob(ctx, f.digest)
-		if remaining -= int64(len(content)); err != nil {
+		remaining -= int64(len(content))
+		if err != nil {
 			s.noteFailure(err)
 			continue
 		}
 		s.filesRead++
 		for _, c := range f.verify(ctx, content, s.image, signers) {
-			if s.claims = append(s.claims, c); isEnough(c) {
+			s.claims = append(s.claims, c)
+			if isEnough(c) {
 				return
 			}
 		}
@@ -120,7 +123,8 @@ func (s *search) listAttachments() []digest.Digest {
 func (s *search) listFiles(ctx context.Context) (files []signedFile) {
 	remaining := s.limits.maxBytes
 	for i, d := range s.listAttachments() {
-		if s.isTruncated = i == s.limits.maxFiles || remaining <= 0; s.isTruncated || ctx.Err() != nil {
+		s.isTruncated = i == s.limits.maxFiles || remaining <= 0
+		if s.isTruncated || ctx.Err() != nil {
 			break
 		}
 		load := metadata.NewLoader(s.cfg.Catalog, s.repo, s.readBlob)
@@ -129,7 +133,8 @@ func (s *search) listFiles(ctx context.Context) (files []signedFile) {
 			load = s.pending.loadAdded
 		}
 		_, body, err := load(ctx, d)
-		if remaining -= int64(len(body)); !oci.IsManifestUnknown(err) {
+		remaining -= int64(len(body))
+		if !oci.IsManifestUnknown(err) {
 			s.noteFailure(err)
 		}
 		for _, f := range listSignedFiles(body) {

@@ -91,7 +91,8 @@ func (v *Verifier) CheckTags(ctx context.Context, tags []metadata.TagTarget, add
 
 // checkTag returns nil if the image of t meets all rules that select t.
 func (v *Verifier) checkTag(ctx context.Context, p policy, t metadata.TagTarget, pending transaction) error {
-	unmet, now := p.listNeeds(t), v.cfg.Now()
+	unmet := p.listNeeds(t)
+	now := v.cfg.Now()
 	s := search{cfg: v.cfg, limits: v.tagLimits, pending: pending, repo: t.Repo, image: t.Digest}
 	s.run(ctx, p.selectSigners(unmet...), func(c claim) bool {
 		unmet = slices.DeleteFunc(unmet, func(n need) bool { return n.isMetBy(c, now) })
@@ -119,7 +120,8 @@ func (v *Verifier) hasNamedBefore(ctx context.Context, t metadata.TagTarget) (bo
 	for before := uint64(0); ; {
 		page, err := v.cfg.Catalog.History(ctx, before, -1, func(repo string, tags []string) bool { return repo == t.Repo && slices.Contains(tags, t.Tag) })
 		for _, change := range page.Items {
-			if before = change.Number; change.Before == t.Digest {
+			before = change.Number
+			if change.Before == t.Digest {
 				return true, nil
 			}
 		}

@@ -63,7 +63,8 @@ func (s *Sampler) Refresh(ctx context.Context) {
 	s.sampledAt = time.Now()
 	sample := new(Sample)
 	if err := s.catalog.EachSpace(ctx, nil, sample.add); err != nil {
-		if sample = nil; ctx.Err() == nil {
+		sample = nil
+		if ctx.Err() == nil {
 			s.log.Warn("cannot measure the space of the repositories", "error", err)
 		}
 	}

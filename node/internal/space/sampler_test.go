@@ -31,7 +31,8 @@ func TestSamplesOnlyOnDemandAndKeepsTheLargest(t *testing.T) {
 	if got.Repositories != 100 || got.Total.Bytes != 4950 || got.Total.UntaggedImages != 100 || len(got.Largest) != maxLargest || got.Largest[0].Repository != "r99" {
 		t.Errorf("got %+v", got)
 	}
-	if s.Refresh(t.Context()); s.Latest() != got {
+	s.Refresh(t.Context())
+	if s.Latest() != got {
 		t.Error("sampled again within the interval")
 	}
 }

@@ -18,7 +18,7 @@ func GoalWarnings(s admin.Status) []string {
 	const unmet = "the goal to survive the loss of a zone is not met: "
 	owning := zonesOf(s, isOwner)
 	liveOwning := zonesOf(s, func(m admin.MemberStatus) bool { return isOwner(m) && isUp(m) })
-	liveStoring := zonesOf(s, func(m admin.MemberStatus) bool { return isUp(m) && (isOwner(m) || m.Weight == 0 && !m.NoVote) })
+	liveStoring := zonesOf(s, func(m admin.MemberStatus) bool { return isUp(m) && (isOwner(m) || (m.Weight == 0 && !m.NoVote)) })
 	switch {
 	case len(owning) < 2:
 		return []string{unmet + "only one zone owns blobs, so pushes are confirmed without a second one; start nodes in another zone, or run flotilla settings set survive node"}

@@ -37,7 +37,8 @@ func parseMesh(text string, replicas int, survivesZone bool) (members []admin.Me
 		}
 		members, nodes = append(members, m), append(nodes, ring.Node{ID: name, Zone: m.Zone, Weight: m.Weight, IsWitness: m.Weight == 0})
 	}
-	if r = ring.New(nodes, replicas); survivesZone {
+	r = ring.New(nodes, replicas)
+	if survivesZone {
 		r = r.WithZoneSurvival()
 	}
 	return members, r
@@ -98,7 +99,8 @@ func TestAnyNodesHoldsForEverySubset(t *testing.T) {
 			}
 			remains, votes := map[string]bool{}, 0
 			for i, m := range members {
-				if remains[m.ID] = m.State == "up" && lost&(1<<i) == 0; remains[m.ID] && isVoter(m) {
+				remains[m.ID] = m.State == "up" && lost&(1<<i) == 0
+				if remains[m.ID] && isVoter(m) {
 					votes++
 				}
 			}

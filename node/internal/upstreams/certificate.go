@@ -38,14 +38,16 @@ func normalizeClientCertificate(u *admin.Upstream) error {
 	if err != nil {
 		return invalid("the client certificate of %s %v", u.Host, err)
 	}
-	if u.ClientCert = string(chain); u.ClientKey == "" {
+	u.ClientCert = string(chain)
+	if u.ClientKey == "" {
 		return nil
 	}
 	key, err := textfile.PrivateKey([]byte(u.ClientKey))
 	if err != nil {
 		return invalid("the client key of %s %v", u.Host, err)
 	}
-	if u.ClientKey = string(key); !isKeyPair(u.ClientCert, u.ClientKey) {
+	u.ClientKey = string(key)
+	if !isKeyPair(u.ClientCert, u.ClientKey) {
 		return invalid("the client key of %s does not belong to the first certificate of its client certificate", u.Host)
 	}
 	return nil

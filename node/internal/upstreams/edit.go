@@ -34,7 +34,8 @@ func (s *Store) Edit(ctx context.Context, actor, host string, edit admin.Upstrea
 			return next, err
 		}
 		removesPassword := len(old.Sealed) > 0 && edit.Password != nil && *edit.Password == ""
-		if removal = ""; removesPassword {
+		removal = ""
+		if removesPassword {
 			removal = "- upstream: " + next.Host + ", with a password\n"
 		}
 		return next, s.carryOverSecrets(p, old, next, removesPassword)
@@ -66,7 +67,8 @@ func (s *Store) carryOverSecrets(p *settings.Plan, old *Upstream, next admin.Ups
 	}
 	return s.edit(p, next.Host, func(_ *Upstream, r *record) error {
 		if isSameServer {
-			r.URL, r.Username = next.URL, next.Username
+			r.URL = next.URL
+			r.Username = next.Username
 		}
 		if removesPassword {
 			r.Sealed = nil

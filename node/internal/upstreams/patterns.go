@@ -38,7 +38,7 @@ func MayMatchMirrored(from settings.Reader, patterns []string) bool {
 		}
 		first, _, hasFolder := strings.Cut(pattern, "/")
 		for folder, u := range set.byFolder {
-			if !u.Adopted && (first == "**" || hasFolder && oci.MatchTag(first, folder)) {
+			if !u.Adopted && (first == "**" || (hasFolder && oci.MatchTag(first, folder))) {
 				return true
 			}
 		}
@@ -61,7 +61,8 @@ func newFilterResolver(folder string) settings.PatternResolver {
 // ResolvePattern returns a pattern of mirrored repositories in the mesh's names.
 func (s Set) ResolvePattern(pattern string) (string, error) {
 	host, rest, hasFolder := strings.Cut(pattern, "/")
-	named, wildcard := s.ByFolder(FolderOf(host)), s.ByFolder(Wildcard)
+	named := s.ByFolder(FolderOf(host))
+	wildcard := s.ByFolder(Wildcard)
 	repo, isMirrored := s.Resolve("", pattern)
 	switch spansHosts := strings.Contains(host, "*"); {
 	case spansHosts && wildcard == nil:

@@ -19,7 +19,8 @@ func normalizePrefix(u *admin.Upstream) error {
 		if u.Prefix != "" && u.Prefix != inURL {
 			return invalid("the URL has the prefix %.80q after /v2/, and the prefix is %.80q: give only one", inURL, u.Prefix)
 		}
-		u.URL, u.Prefix = origin, inURL
+		u.URL = origin
+		u.Prefix = inURL
 	}
 	switch {
 	case u.Prefix == "":

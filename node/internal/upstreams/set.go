@@ -166,10 +166,12 @@ func (s Set) selectCentreNames(names []string, isFromBundle bool) []string {
 // Locate returns the upstream of a mirrored repository and the repository's name there. The error
 // is ErrNameUnknown if it is not mirrored, and ErrDenied if the upstream's patterns exclude it.
 func (s Set) Locate(repo string) (u *Upstream, name string, err error) {
-	if u = s.Lookup(repo); u == nil {
+	u = s.Lookup(repo)
+	if u == nil {
 		return nil, "", oci.ErrNameUnknown
 	}
-	if name = u.RemoteName(repo); !u.TakenOver && !u.Allows(name) {
+	name = u.RemoteName(repo)
+	if !u.TakenOver && !u.Allows(name) {
 		return nil, "", oci.ErrDenied.Because("the settings of the upstream %s do not let it mirror %s", u.Host, name)
 	}
 	return u, name, nil
@@ -181,11 +183,12 @@ func (s Set) Resolve(host, name string) (repo string, isMirrored bool) {
 	first, rest, hasFolder := strings.Cut(name, "/")
 	folder := FolderOf(first)
 	switch {
-	case host == "" && (!hasFolder || folder == first && folder != dockerHub && s.byFolder[Wildcard] == nil):
+	case host == "" && (!hasFolder || (folder == first && folder != dockerHub && s.byFolder[Wildcard] == nil)):
 		// The name needs no rewriting. Every registry request gets here several times.
 		return name, s.Lookup(name) != nil
 	case host != "" && (!hasFolder || folder != FolderOf(host)):
-		folder, rest = FolderOf(host), name
+		folder = FolderOf(host)
+		rest = name
 	}
 	repo = folder + "/" + rest
 	if folder == dockerHub && !strings.Contains(rest, "/") {

@@ -154,7 +154,8 @@ func (s *Store) Normalize(p *settings.Plan, u admin.Upstream) (admin.Upstream, e
 		return u, err
 	}
 	set, err := s.LoadFrom(p)
-	old, resolve := set.byFolder[FolderOf(u.Host)], newFilterResolver(FolderOf(u.Host))
+	old := set.byFolder[FolderOf(u.Host)]
+	resolve := newFilterResolver(FolderOf(u.Host))
 	u.Allow = resolve.ResolveRule(p, u.Allow, old != nil && slices.Equal(old.Allow, u.Allow))
 	u.Deny = resolve.ResolveRule(p, u.Deny, old != nil && slices.Equal(old.Deny, u.Deny))
 	if u.Password != "" || u.ClientKey != "" {
@@ -185,7 +186,7 @@ func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) 
 	}
 	folder := FolderOf(spec.Host)
 	old := set.byFolder[folder]
-	if spec.TakenOver || old != nil && old.TakenOver {
+	if spec.TakenOver || (old != nil && old.TakenOver) {
 		return s.putTakenOver(ctx, p, set, spec)
 	}
 	if old == nil && folder != Wildcard {
@@ -202,7 +203,8 @@ func (s *Store) Put(ctx context.Context, p *settings.Plan, spec admin.Upstream) 
 		warnOfWiderAccess(p, old, spec)
 	}
 	next := record{Upstream: spec}
-	next.Password, next.ClientKey = "", ""
+	next.Password = ""
+	next.ClientKey = ""
 	if next.SealedKey, err = s.sealClientKey(p, spec, old); err != nil {
 		return err
 	}

@@ -88,10 +88,12 @@ func (s *Store) putTakenOver(ctx context.Context, p *settings.Plan, set Set, spe
 	if err := s.CheckNewFields("a take-over"); err != nil {
 		return err
 	}
-	next, old := record{Upstream: spec}, set.byFolder[folder]
+	next := record{Upstream: spec}
+	old := set.byFolder[folder]
 	switch {
 	case old != nil && old.Adopted:
-		next.Adopted, next.exceptions = true, old.exceptions
+		next.Adopted = true
+		next.exceptions = old.exceptions
 		return s.table.Put(p, folder, next)
 	case old == nil && set.byFolder[Wildcard] == nil: // nothing under its names was ever mirrored
 		next.Adopted = true
@@ -142,7 +144,8 @@ func (s *Store) UndoTakeOver(p *settings.Plan, host string) error {
 		if !u.TakenOver {
 			return oci.ErrConflict.Because("%s was not taken over", u.Host)
 		}
-		r.TakenOver, r.Adopted = false, false
+		r.TakenOver = false
+		r.Adopted = false
 		p.Warnf("%s is an offline upstream again, without its credentials; to mirror it, point its DNS name back at it, and run %s --offline=false with them", u.Host, u.setCommand())
 		return nil
 	})

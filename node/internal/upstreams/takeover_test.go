@@ -78,7 +78,7 @@ func TestTakenOverName(t *testing.T) {
 		{"", "team/app", ""},
 		{"", "old.example", ""},
 	} {
-		if repo, ok := set.TakenOverName(tc.host, tc.name); repo != tc.want || ok != (tc.want != "") || ok && set.Lookup(repo) != nil {
+		if repo, ok := set.TakenOverName(tc.host, tc.name); repo != tc.want || ok != (tc.want != "") || (ok && set.Lookup(repo) != nil) {
 			t.Errorf("%+v: %q, %t", tc, repo, ok)
 		}
 	}

@@ -61,10 +61,10 @@ func validate(u admin.Upstream) error {
 		}
 	} else if strings.Contains(u.Host, "@") { // not quoted, because it may contain a password
 		return invalid("the host must not contain a user or password: give these separately")
-	} else if !hostPattern.MatchString(u.Host) || !strings.ContainsAny(u.Host, ".:") && u.Host != "localhost" {
+	} else if !hostPattern.MatchString(u.Host) || (!strings.ContainsAny(u.Host, ".:") && u.Host != "localhost") {
 		return invalid("%.80q is not the host of a registry, such as docker.io or registry.example:5000", u.Host)
 	}
-	if at, err := url.Parse(u.URL); err != nil || u.URL != "" && (at.Host == "" || at.Scheme != "https" && at.Scheme != "http" || at.User != nil) {
+	if at, err := url.Parse(u.URL); err != nil || (u.URL != "" && (at.Host == "" || (at.Scheme != "https" && at.Scheme != "http") || at.User != nil)) {
 		return invalid("the URL must begin with https:// or http://, and contain no password")
 	}
 	switch {

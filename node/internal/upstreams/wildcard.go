@@ -153,7 +153,8 @@ func (s *Store) putWildcard(ctx context.Context, p *settings.Plan, current Set, 
 		return err
 	})
 	pending := next
-	pending.Offline, pending.Pending = true, true
+	pending.Offline = true
+	pending.Pending = true
 	return stage(ctx, p, pending)
 }
 

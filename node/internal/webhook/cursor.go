@@ -23,7 +23,7 @@ type startMark struct {
 // precedes reports whether change was made after the mark.
 func (m startMark) precedes(change metadata.NameChange) bool {
 	at := change.Time.UnixNano()
-	return at > m.LogTime || at == m.LogTime && change.Number > m.Number
+	return at > m.LogTime || (at == m.LogTime && change.Number > m.Number)
 }
 
 // cursor is the replicated progress of a webhook. The zero value is that of a new webhook.
@@ -69,11 +69,16 @@ func (s *store) loadCursor(h *hook) (c cursor, revision uint64, err error) {
 		return c, 0, fmt.Errorf("read the cursor of the webhook %s: %w", h.Name, err)
 	}
 	if c.Edits < h.Rewind.Edits && c.Done >= h.Rewind.Done {
-		c.Done, c.Offset = h.Rewind.Done, 0
+		c.Done = h.Rewind.Done
+		c.Offset = 0
 	}
 	if c.Edits != h.Edits {
-		c.Edits, c.Error, c.FailingSince, c.IsDisabled = h.Edits, "", time.Time{}, false
-		c.RefusedSince, c.EventRefusal = time.Time{}, 0
+		c.Edits = h.Edits
+		c.Error = ""
+		c.FailingSince = time.Time{}
+		c.IsDisabled = false
+		c.RefusedSince = time.Time{}
+		c.EventRefusal = 0
 	}
 	return c, stored.Revision, nil
 }

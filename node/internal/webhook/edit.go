@@ -20,7 +20,8 @@ func (s *Service) Edit(ctx context.Context, actor, name string, edit admin.Webho
 			return admin.Webhook{}, err
 		}
 		next, err := normalize(edit.Apply(old.Webhook), s.cfg.IsValidZone)
-		switch removal = ""; {
+		removal = ""
+		switch {
 		case err != nil:
 			return next, err
 		case next.URL == "":
@@ -28,7 +29,8 @@ func (s *Service) Edit(ctx context.Context, actor, name string, edit admin.Webho
 		case old.SealedSecret == nil || next.Secret != "":
 		case edit.Secret != nil:
 			unsigned := old.record
-			unsigned.SealedSecret, removal = nil, "- webhook "+name+": secret\n"
+			unsigned.SealedSecret = nil
+			removal = "- webhook " + name + ": secret\n"
 			return next, s.store.table.Put(p, name, unsigned)
 		case originOf(next.URL) != originOf(old.URL):
 			return next, oci.ErrUnsupported.Because("the stored secret of the webhook %s is not used for another server: give it again with --secret-stdin, or remove it with --no-secret", name)

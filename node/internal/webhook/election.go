@@ -96,7 +96,9 @@ func (s *Service) Run(ctx context.Context) {
 			senderCtx, cancel := context.WithCancel(sendCtx)
 			result := make(chan error, 1)
 			one := slots[h.ID]
-			one.revision, one.cancel, one.result = h.revision, cancel, result
+			one.revision = h.revision
+			one.cancel = cancel
+			one.result = result
 			tasks.Go(func() {
 				defer cancel()
 				result <- s.runSender(senderCtx, ctx, h)
@@ -147,7 +149,8 @@ func (s *Service) freeSlotIfSenderEnded(one *slot, h *hook) {
 	select {
 	case err := <-one.result:
 		s.cfg.Log.Debug("the sender of a webhook has ended", "webhook", h.Name, "error", err)
-		one.result, one.isTakingOver = nil, false
+		one.result = nil
+		one.isTakingOver = false
 		if errors.Is(err, errCursorLost) && h.Zone != "" { // two nodes that take each other for dead must not displace each other at once
 			one.notBefore = time.Now().Add(5 * s.cfg.Timing.LeaseTTL)
 		}
@@ -168,7 +171,10 @@ func (s *Service) isSender(ctx context.Context, view meshView, one *slot, h *hoo
 		return false
 	}
 	if revision != one.watchedRevision || one.checkedAt.IsZero() {
-		one.watchedRevision, one.checkedAt, one.wasPending, one.isTakingOver = revision, time.Now(), false, false
+		one.watchedRevision = revision
+		one.checkedAt = time.Now()
+		one.wasPending = false
+		one.isTakingOver = false
 	}
 	if view.chooseSender(h, c) == s.cfg.ID {
 		return true

@@ -109,7 +109,8 @@ func (h *hook) skipTrimmed(c *cursor, next metadata.NameChange) (missed int64) {
 	if from := max(c.Done, h.Start.Number) + 1; h.Start.precedes(next) && next.Number > from {
 		missed = int64(next.Number - from)
 	}
-	c.Done, c.Offset = next.Number-1, 0
+	c.Done = next.Number - 1
+	c.Offset = 0
 	return missed
 }
 
@@ -130,7 +131,8 @@ func (s *store) countPending(ctx context.Context, h *hook, c cursor, limit int) 
 				first = events[0]
 			}
 			count += len(events)
-			c.Done, c.Offset = change.Number, 0
+			c.Done = change.Number
+			c.Offset = 0
 		}
 	}
 	return limit, first, nil

@@ -146,7 +146,8 @@ func (n *testNode) Status() metadata.Status {
 }
 
 func (n *testNode) reachLeader() error {
-	if n.remote.Add(1); n.isCutOff.Load() {
+	n.remote.Add(1)
+	if n.isCutOff.Load() {
 		return oci.ErrUnavailable
 	}
 	return nil

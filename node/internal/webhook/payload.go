@@ -117,7 +117,8 @@ func (s *Service) describeEvent(h *hook, e event) eventData {
 	if e.kind == admin.EventTagged {
 		data.PreviousDigest = c.Before
 		if m, err := s.cfg.Catalog.ManifestHere(c.Repository, c.Digest); err == nil {
-			data.MediaType, data.Size = m.MediaType, m.Size
+			data.MediaType = m.MediaType
+			data.Size = m.Size
 		}
 	}
 	return data
@@ -136,18 +137,25 @@ func newCloudEvent(e event, data eventData, source string) cloudEvent {
 
 func newDistributionEvent(e event, data eventData) distributionEvent {
 	d := distributionEvent{ID: e.id(), Timestamp: e.change.Time.UTC(), PreviousDigest: data.PreviousDigest, Copy: data.Copy, Sequence: data.Sequence}
-	d.Request.Host, d.Source.Addr, d.Actor.Name = data.Registry, data.Registry, data.Account
-	d.Target.Repository, d.Target.Tag, d.Target.Digest = data.Repository, data.Tag, data.Digest
+	d.Request.Host = data.Registry
+	d.Source.Addr = data.Registry
+	d.Actor.Name = data.Account
+	d.Target.Repository = data.Repository
+	d.Target.Tag = data.Tag
+	d.Target.Digest = data.Digest
 	switch e.kind {
 	case admin.EventTagged:
-		d.Action, d.Request.Method = "push", http.MethodPut
+		d.Action = "push"
+		d.Request.Method = http.MethodPut
 		d.Target.MediaType, d.Target.Size, d.Target.Length = data.MediaType, data.Size, data.Size
 		d.Target.URL = "https://" + data.Registry + "/v2/" + data.Repository + "/manifests/" + data.Digest.String()
 	case admin.EventUntagged: // in this format, a deletion with a digest means that the manifest is gone
-		d.Action, d.Request.Method = "delete", http.MethodDelete
+		d.Action = "delete"
+		d.Request.Method = http.MethodDelete
 		d.Target.Digest, d.PreviousDigest = "", data.Digest
 	case admin.EventDeleted:
-		d.Action, d.Request.Method = "delete", http.MethodDelete
+		d.Action = "delete"
+		d.Request.Method = http.MethodDelete
 	default:
 		d.Action = e.kind
 	}

@@ -49,7 +49,8 @@ func (s *Service) Test(ctx context.Context, actor, name string) (result admin.We
 		}
 	}
 	result.Node = view.nameOf(node)
-	if result.Resumed = result.Delivered && c.Error != ""; result.Resumed {
+	result.Resumed = result.Delivered && c.Error != ""
+	if result.Resumed {
 		err = s.store.resume(ctx, actor, name)
 	}
 	return result, err

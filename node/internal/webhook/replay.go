@@ -37,7 +37,8 @@ func (s *Service) Replay(ctx context.Context, actor, name string, replay admin.W
 		replayed, err = s.store.stageReplay(ctx, p, name, replay)
 		return err
 	})
-	replayed.Everywhere, replayed.Warnings = result.Everywhere, result.Warnings
+	replayed.Everywhere = result.Everywhere
+	replayed.Warnings = result.Warnings
 	return replayed, err
 }
 

@@ -58,7 +58,7 @@ func (s *store) unseal(h *hook) (target, secret string, err error) {
 func (s *store) omitUnchangedSecrets(w admin.Webhook, old *hook) admin.Webhook {
 	isEqual := func(a, b string) bool { return subtle.ConstantTimeCompare([]byte(a), []byte(b)) == 1 }
 	target, secret, err := s.unseal(old)
-	if w.URL == "" || err == nil && isEqual(w.URL, target) {
+	if w.URL == "" || (err == nil && isEqual(w.URL, target)) {
 		w.URL = old.URL
 	}
 	if w.URL == old.URL && err == nil && isEqual(w.Secret, secret) {
@@ -97,7 +97,8 @@ func (s *store) setAndSeal(p *settings.Plan, r *record, w admin.Webhook, keepsSe
 		r.SealedSecret, err = s.cfg.Seal(secretSealContext(w.Name), w.Secret)
 	}
 	r.Webhook = w
-	r.URL, r.Secret = redactURL(w.URL), ""
+	r.URL = redactURL(w.URL)
+	r.Secret = ""
 	return err
 }
 

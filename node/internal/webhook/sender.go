@@ -65,7 +65,8 @@ func (s *Service) runSender(ctx, lifetime context.Context, h *hook) (err error) 
 	if d.committed, d.revision, err = s.store.loadCursor(h); err != nil {
 		return err
 	}
-	if d.cursor = d.committed; d.cursor.IsDisabled {
+	d.cursor = d.committed
+	if d.cursor.IsDisabled {
 		return errDisabled
 	}
 	if d.endpoint, err = s.openEndpoint(h); err != nil {
@@ -136,7 +137,8 @@ func (d *sender) deliverChanges(ctx context.Context, changes []metadata.NameChan
 		events, unlisted := d.hook.eventsOf(change, offset)
 		offset = 0
 		for _, e := range events {
-			if batch = append(batch, e); len(batch) < d.hook.Batch && change.Number > d.splitUntil {
+			batch = append(batch, e)
+			if len(batch) < d.hook.Batch && change.Number > d.splitUntil {
 				continue
 			}
 			if pause, err := d.deliverBatch(ctx, batch); pause > 0 || err != nil {
@@ -154,7 +156,8 @@ func (d *sender) deliverChanges(ctx context.Context, changes []metadata.NameChan
 			batch = batch[:0]
 		}
 		d.countMissed(int64(unlisted))
-		d.cursor.Done, d.cursor.Offset = change.Number, 0
+		d.cursor.Done = change.Number
+		d.cursor.Offset = 0
 	}
 	return 0, nil
 }
@@ -180,7 +183,8 @@ func (d *sender) deliverBatch(ctx context.Context, batch []event) (pause time.Du
 		}
 	}
 	last := batch[len(batch)-1]
-	d.cursor.Done, d.cursor.Offset = last.change.Number-1, last.index+1
+	d.cursor.Done = last.change.Number - 1
+	d.cursor.Offset = last.index + 1
 	return 0, nil
 }
 
@@ -193,8 +197,13 @@ func (d *sender) recordDelivery(events int) {
 		c.EventRefusal = d.skipStatus
 	}
 	c.Delivered += int64(events)
-	c.LastDelivered, c.FailingSince, c.Error, c.Unreported = time.Now().UTC(), time.Time{}, "", 0
-	c.RefusedSince, d.retryDelay, d.skipStatus = time.Time{}, 0, 0
+	c.LastDelivered = time.Now().UTC()
+	c.FailingSince = time.Time{}
+	c.Error = ""
+	c.Unreported = 0
+	c.RefusedSince = time.Time{}
+	d.retryDelay = 0
+	d.skipStatus = 0
 }
 
 // recordFailure records a failed request, and decides whether to retry batch after pause, skip the event, or
@@ -206,7 +215,8 @@ func (d *sender) recordFailure(batch []event, o outcome) (pause time.Duration, e
 		c.FailingSince = time.Now().UTC()
 		d.log.Warn("a webhook is failing", "url", d.hook.URL, "error", o.failure)
 	}
-	c.Failures, c.Error = c.Failures+1, o.failure
+	c.Failures++
+	c.Error = o.failure
 	d.skipStatus = 0
 	if o.status == http.StatusGone {
 		d.log.Warn("a webhook is disabled, because its receiver answered 410", "url", d.hook.URL)
@@ -214,7 +224,8 @@ func (d *sender) recordFailure(batch []event, o outcome) (pause time.Duration, e
 		return 0, errDisabled
 	}
 	if id := e.id(); id != d.refusedID {
-		d.refusedID, d.refusals = id, 0
+		d.refusedID = id
+		d.refusals = 0
 	}
 	if isRefused := !d.waitsForRollout(o) && o.isRefusal(); isRefused && len(batch) > 1 {
 		d.splitUntil = batch[len(batch)-1].change.Number
@@ -224,7 +235,8 @@ func (d *sender) recordFailure(batch []event, o outcome) (pause time.Duration, e
 	if d.refusals == maxRefusals {
 		d.log.Warn("a webhook skips an event", "id", d.refusedID, "repository", e.change.Repository, "tag", e.tag, "error", o.failure)
 		c.Skipped, c.Unreported, c.LastLoss = c.Skipped+1, c.Unreported+1, time.Now().UTC()
-		if d.retryDelay = 0; o.mayBeRollout() {
+		d.retryDelay = 0
+		if o.mayBeRollout() {
 			d.skipStatus = o.status
 		}
 		return 0, nil
@@ -343,7 +355,7 @@ func (d *sender) needsFinalCommit() bool {
 	hooks, _ := d.store.load() // an error counts as no edit
 	h := findHook(hooks, d.hook.Name)
 	isEdited := h != nil && h.ID == d.hook.ID && h.revision != d.hook.revision
-	return d.hasNews() || isEdited && d.cursor.Done > d.committed.Done
+	return d.hasNews() || (isEdited && d.cursor.Done > d.committed.Done)
 }
 
 func (d *sender) commitIfDue(ctx context.Context) error {
@@ -356,7 +368,8 @@ func (d *sender) commitIfDue(ctx context.Context) error {
 // commit replicates the cursor with this node as its owner. If another node owned it, commit returns only
 // when that node's lease has expired.
 func (d *sender) commit(ctx context.Context) error {
-	formerOwner, began := d.committed.Owner, time.Now()
+	formerOwner := d.committed.Owner
+	began := time.Now()
 	d.cursor.Owner = d.cfg.ID
 	value, err := json.Marshal(d.cursor)
 	if err != nil {
@@ -375,7 +388,10 @@ func (d *sender) commit(ctx context.Context) error {
 	if !bytes.Equal(stored.Value, value) {
 		return errCursorLost
 	}
-	d.committed, d.revision, d.committedAt, d.confirmedAt = d.cursor, stored.Revision, time.Now(), began
+	d.committed = d.cursor
+	d.revision = stored.Revision
+	d.committedAt = time.Now()
+	d.confirmedAt = began
 	if formerOwner != "" && formerOwner != d.cfg.ID && !backoff.Sleep(ctx, d.cfg.Timing.LeaseTTL) {
 		return ctx.Err()
 	}

@@ -333,10 +333,12 @@ func TestIdleWebhookCausesNoTraffic(t *testing.T) {
 		m.must(err)
 		m.must(d.commitIfDue(t.Context()))
 	}
-	if passChanges(maxUncommittedChanges - 1); a.remote.Load() != 0 {
+	passChanges(maxUncommittedChanges - 1)
+	if a.remote.Load() != 0 {
 		t.Errorf("%d calls of the leader", a.remote.Load())
 	}
-	if passChanges(1); a.remote.Load() != 1 {
+	passChanges(1)
+	if a.remote.Load() != 1 {
 		t.Errorf("%d calls of the leader, want one commit", a.remote.Load())
 	}
 }
@@ -400,7 +402,8 @@ func TestRestoredMeshContinues(t *testing.T) {
 	m.start("a")
 	restore(old, m)
 	m.push("app", "one", "new")
-	if r.expect("tagged app:sent", "tagged app:pending", "tagged app:new"); len(r.all()) != 3 {
+	r.expect("tagged app:sent", "tagged app:pending", "tagged app:new")
+	if len(r.all()) != 3 {
 		t.Errorf("%d requests", len(r.all()))
 	}
 }

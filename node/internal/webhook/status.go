@@ -70,7 +70,8 @@ func (s *Service) assess(h *hook, c cursor, status admin.WebhookStatus) (state, 
 	case c.Error != "":
 		return admin.WebhookFailing, c.Error
 	}
-	if state = admin.WebhookCurrent; status.Pending > 0 {
+	state = admin.WebhookCurrent
+	if status.Pending > 0 {
 		state = admin.WebhookSending
 	}
 	switch age := time.Since(status.OldestPending); {

@@ -91,7 +91,7 @@ func checkURL(text string) error {
 	switch {
 	case len(text) > maxURLSize:
 		return oci.ErrUnsupported.Because("the URL has more than %d bytes", maxURLSize)
-	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || strings.ContainsFunc(text, unicode.IsSpace):
+	case err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Hostname() == "" || strings.ContainsFunc(text, unicode.IsSpace):
 		return oci.ErrUnsupported.Because("the URL must have the form https://HOST/PATH or http://HOST/PATH, with spaces and special characters percent-encoded")
 	case u.Fragment != "":
 		return oci.ErrUnsupported.Because("the part of a URL after # is never sent: write %%23 for that character")

@@ -40,7 +40,8 @@ type Summary struct {
 func (s Summary) IsComplete() bool { return s.MissingTotal == 0 }
 
 func (s *Summary) addMissing(d digest.Digest, reason string) {
-	if s.MissingTotal++; len(s.Missing) < admin.MaxMissingBlobs {
+	s.MissingTotal++
+	if len(s.Missing) < admin.MaxMissingBlobs {
 		s.Missing = append(s.Missing, admin.MissingBlob{Digest: d, Reason: reason})
 	}
 }
@@ -72,7 +73,8 @@ func Inspect(r io.Reader) (s Summary, err error) {
 	err = s.readEntries(r, func(d digest.Digest, _ int64, content io.Reader) error {
 		if d != "" {
 			err := copyVerified(io.Discard, content, d)
-			if isIntact[d] = err == nil; err != nil {
+			isIntact[d] = err == nil
+			if err != nil {
 				damaged = append(damaged, admin.MissingBlob{Digest: d})
 			}
 			return err
@@ -134,7 +136,8 @@ func (s *Summary) readEntries(r io.Reader, visit entryVisitor) error {
 				return fmt.Errorf("not a backup: the entry %.200q is not a blob", header.Name)
 			}
 			if err = visit(d, header.Size, entries); errors.Is(err, errDamaged) {
-				damaged, err = append(damaged, d), nil
+				damaged = append(damaged, d)
+				err = nil
 			} else {
 				s.Blobs, s.Bytes = s.Blobs+1, s.Bytes+header.Size
 			}

@@ -93,7 +93,8 @@ func (d *testDirectory) wantBlobs(want string) {
 		got = append(got, string(must(os.ReadFile(blobPath(d.path, blob)))))
 		return nil
 	}))
-	if slices.Sort(got); strings.Join(got, " ") != want {
+	slices.Sort(got)
+	if strings.Join(got, " ") != want {
 		d.t.Errorf("the directory has the blobs %q, want %q", got, want)
 	}
 }

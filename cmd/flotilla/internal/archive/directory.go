@@ -245,7 +245,8 @@ func (d *Directory) verifyAndWriteInfo(staged string, received Summary, isMetada
 	}
 	for _, blob := range received.lastCopies { // of the others, the mesh had no copy either
 		if _, err := os.Stat(blobPath(d.path, blob)); isMissing[blob] || !errors.Is(err, fs.ErrNotExist) {
-			info.LastCopies, blobs = append(info.LastCopies, blob), append(blobs, state.BackupBlob{Digest: blob})
+			info.LastCopies = append(info.LastCopies, blob)
+			blobs = append(blobs, state.BackupBlob{Digest: blob})
 		}
 	}
 	for _, blob := range blobs {
@@ -268,7 +269,8 @@ func (d *Directory) commitSnapshot(staged string, now time.Time) (name string, e
 	if err != nil {
 		return "", err
 	}
-	if name = now.UTC().Format(snapshotNameLayout); len(names) > 0 && name <= names[len(names)-1] {
+	name = now.UTC().Format(snapshotNameLayout)
+	if len(names) > 0 && name <= names[len(names)-1] {
 		newest, _ := time.Parse(snapshotNameLayout, names[len(names)-1]) // listSnapshots has checked it
 		name = newest.Add(time.Second).Format(snapshotNameLayout)
 	}

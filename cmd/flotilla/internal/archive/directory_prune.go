@@ -36,10 +36,12 @@ func (d *Directory) Prune(keep int) (pruned Pruned, err error) {
 	}
 	isNeeded := map[digest.Digest]bool{}
 	var replaced []string
-	newer, newerWithBlobs, hasWhole := 0, 0, false
+	newer := 0
+	newerWithBlobs := 0
+	hasWhole := false
 	for _, name := range slices.Backward(names) {
 		s := &Snapshot{Name: name, directory: d.path}
-		if info, err := readInfo(s.dir()); newerWithBlobs >= keep && hasWhole || err == nil && info.MetadataOnly && newer >= keep {
+		if info, err := readInfo(s.dir()); (newerWithBlobs >= keep && hasWhole) || (err == nil && info.MetadataOnly && newer >= keep) {
 			replaced = append(replaced, name)
 			continue
 		}
@@ -57,7 +59,8 @@ func (d *Directory) Prune(keep int) (pruned Pruned, err error) {
 		if !s.Summary.IsComplete() || s.Summary.Stale {
 			continue
 		}
-		if newer++; hasBlobs {
+		newer++
+		if hasBlobs {
 			newerWithBlobs, hasWhole = newerWithBlobs+1, hasWhole || s.isWhole()
 		}
 	}
@@ -99,7 +102,8 @@ func (d *Directory) RemoveDamaged(ctx context.Context, onProgress func(blobs, by
 	var blobs, bytes int64
 	err = d.walkBlobs(func(blob digest.Digest, size int64) error {
 		onProgress(blobs, bytes)
-		blobs, bytes = blobs+1, bytes+size
+		blobs++
+		bytes += size
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}

@@ -19,7 +19,8 @@ type Gaps struct {
 }
 
 func (g *Gaps) add(image string) {
-	if g.ImagesTotal++; len(g.Images) < admin.MaxMissingBlobs {
+	g.ImagesTotal++
+	if len(g.Images) < admin.MaxMissingBlobs {
 		g.Images = append(g.Images, image)
 	}
 }
@@ -49,7 +50,8 @@ func findGaps(metadata io.Reader, lacks lacksFunc, missing []admin.MissingBlob) 
 }
 
 func (g *Gaps) addRepository(repo string, r state.BackupRepository, lacks lacksFunc) {
-	isIncomplete, isNamed := map[digest.Digest]bool{}, map[digest.Digest]bool{}
+	isIncomplete := map[digest.Digest]bool{}
+	isNamed := map[digest.Digest]bool{}
 	var check func(d digest.Digest) bool
 	check = func(d digest.Digest) bool {
 		if result, isChecked := isIncomplete[d]; isChecked {
@@ -67,7 +69,8 @@ func (g *Gaps) addRepository(repo string, r state.BackupRepository, lacks lacksF
 		return result
 	}
 	for _, tag := range slices.Sorted(maps.Keys(r.Tags)) {
-		if isNamed[r.Tags[tag]] = true; check(r.Tags[tag]) {
+		isNamed[r.Tags[tag]] = true
+		if check(r.Tags[tag]) {
 			g.add(repo + ":" + tag)
 		}
 	}

@@ -66,7 +66,7 @@ var errLacksPart = errors.New("a part of the image is missing")
 func (r *RepositoryRestore) restoreContent(ctx context.Context, d digest.Digest) (err error) {
 	_, isBlob := r.backup.Blobs[d]
 	_, isManifest := r.backup.Manifests[d]
-	if _, isTried := r.isRestored[d]; isTried || !isBlob && !isManifest {
+	if _, isTried := r.isRestored[d]; isTried || (!isBlob && !isManifest) {
 		return nil
 	}
 	r.isRestored[d] = false // ends a cycle, which only a forged backup can have
@@ -123,7 +123,7 @@ func (r *RepositoryRestore) restoreManifest(ctx context.Context, d digest.Digest
 			return err
 		}
 		isRestored, isTried := r.isRestored[part]
-		lacksPart = lacksPart || isTried && !isRestored
+		lacksPart = lacksPart || (isTried && !isRestored)
 	}
 	if lacksPart {
 		return errLacksPart
@@ -183,14 +183,17 @@ func (r *RepositoryRestore) restoreTag(ctx context.Context, tag *TagRestore) err
 	if err != nil {
 		return err
 	}
-	m.Tag, m.Overwrite = tag.Tag, tag.Action == TagMove
+	m.Tag = tag.Tag
+	m.Overwrite = tag.Action == TagMove
 	m.TagSet = time.Unix(0, max(r.backup.TagTimes[tag.Tag], undatedTagTime))
 	err = r.mesh.RestoreManifest(ctx, r.Repository, m)
 	if client.StatusCode(err) == http.StatusConflict { // it was pushed, or became immutable, after the plan was made
-		tag.Action, err = TagKeep, nil
+		tag.Action = TagKeep
+		err = nil
 	} else if client.StatusCode(err) == http.StatusForbidden {
 		r.Failed = append(r.Failed, admin.MissingBlob{Digest: tag.Digest, Reason: err.Error()})
-		tag.Action, err = TagRefused, nil
+		tag.Action = TagRefused
+		err = nil
 	}
 	return err
 }

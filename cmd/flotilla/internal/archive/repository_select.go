@@ -47,7 +47,8 @@ func (s Selection) read(source Source) (map[string]state.BackupRepository, error
 	}
 	defer stream.Close()
 	found := map[string]state.BackupRepository{}
-	unmatchedRepos, unmatchedTags := slices.Clone(s.repos), slices.Clone(s.tags)
+	unmatchedRepos := slices.Clone(s.repos)
+	unmatchedTags := slices.Clone(s.tags)
 	include := func(repo string) bool { return s.selector.SelectsRepository(oci.Components(repo)) }
 	err = state.VisitBackupRepositories(stream, include, func(repo string, r state.BackupRepository) {
 		unmatchedRepos = slices.DeleteFunc(unmatchedRepos, func(text string) bool {
@@ -55,7 +56,8 @@ func (s Selection) read(source Source) (map[string]state.BackupRepository, error
 			return pattern.Match(oci.Components(repo))
 		})
 		if len(s.tags) > 0 {
-			if r = s.narrowToTags(r); len(r.Tags) == 0 {
+			r = s.narrowToTags(r)
+			if len(r.Tags) == 0 {
 				return
 			}
 		}
@@ -86,14 +88,16 @@ func (s Selection) read(source Source) (map[string]state.BackupRepository, error
 // these, such as signatures.
 func (s Selection) narrowToTags(r state.BackupRepository) state.BackupRepository {
 	isSelected := map[string]bool{}
-	referrers, attachedTags := map[digest.Digest][]digest.Digest{}, map[string][]string{}
+	referrers := map[digest.Digest][]digest.Digest{}
+	attachedTags := map[string][]string{}
 	for d, m := range r.Manifests {
 		referrers[m.Subject] = append(referrers[m.Subject], d)
 	}
 	var queue []digest.Digest
 	for tag, d := range r.Tags {
 		if s.selector.SelectsTag(tag, d) {
-			isSelected[tag], queue = true, append(queue, d)
+			isSelected[tag] = true
+			queue = append(queue, d)
 		} else if subject := oci.SubjectOfTag(tag, d); subject != "" {
 			key := oci.ReferrersTag(subject) // as short as the digest in a tag
 			attachedTags[key] = append(attachedTags[key], tag)

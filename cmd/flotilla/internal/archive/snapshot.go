@@ -84,7 +84,8 @@ func OpenSnapshot(path, name string) (*Snapshot, error) {
 	}
 	at := len(names) - 1
 	if name != "" {
-		if at = slices.Index(names, name); at < 0 {
+		at = slices.Index(names, name)
+		if at < 0 {
 			return nil, fmt.Errorf("%s has no snapshot %q; it has %s", path, name, strings.Join(names, ", "))
 		}
 	}
@@ -158,7 +159,8 @@ func (s *Snapshot) scanBlobsAndSummarize() error {
 	for _, d := range info.LastCopies {
 		blobs = append(blobs, state.BackupBlob{Digest: d})
 	}
-	s.info, s.absent = info, map[digest.Digest]bool{}
+	s.info = info
+	s.absent = map[digest.Digest]bool{}
 	sizes, err := s.statBlobs(blobs)
 	if err != nil {
 		return err
@@ -192,7 +194,8 @@ const reasonAbsent = "it is not in the directory, or has the wrong size"
 // statBlobs returns the sizes of the files of blobs. It omits a file whose size differs from that in the metadata,
 // as after an interrupted copy of the directory.
 func (s *Snapshot) statBlobs(blobs []state.BackupBlob) (map[digest.Digest]int64, error) {
-	sizes, total := map[digest.Digest]int64{}, int64(0)
+	sizes := map[digest.Digest]int64{}
+	total := int64(0)
 	for _, blob := range blobs {
 		if file, err := os.Stat(blobPath(s.directory, blob.Digest)); err == nil {
 			sizes[blob.Digest], total = file.Size(), total+file.Size()

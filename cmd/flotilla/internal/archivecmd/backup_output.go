@@ -50,7 +50,8 @@ func printGaps(out io.Writer, gaps archive.Gaps) {
 func reportDamage(out io.Writer, damaged []archive.DamagedSnapshot) error {
 	var names []string
 	for _, s := range damaged {
-		if names = append(names, s.Snapshot); s.Unreadable != "" {
+		names = append(names, s.Snapshot)
+		if s.Unreadable != "" {
 			fmt.Fprintf(out, "snapshot %s cannot be restored: %s\n", s.Snapshot, s.Unreadable)
 			continue
 		}

@@ -32,14 +32,16 @@ func newProgressReader(archive io.Reader, verb string, totalBytes int64) *progre
 func (t *progressReader) Read(p []byte) (int, error) {
 	n, err := t.Reader.Read(p)
 	t.bytes += int64(n)
-	if t.bar.Due() || t.totalBytes > 0 && t.bytes == t.totalBytes && n > 0 {
+	if t.bar.Due() || (t.totalBytes > 0 && t.bytes == t.totalBytes && n > 0) {
 		t.drawBar()
 	}
 	return n, err
 }
 
 func (t *progressReader) drawBar() {
-	done, total, text := t.bytes, t.totalBytes, t.verb+" "+cli.FormatSize(t.bytes)
+	done := t.bytes
+	total := t.totalBytes
+	text := t.verb + " " + cli.FormatSize(t.bytes)
 	switch {
 	case t.totalBytes > 0:
 		text += " of " + cli.FormatSize(t.totalBytes)

@@ -94,7 +94,8 @@ func (f closerFunc) Close() error {
 // closeOnInterrupt arranges for file to be closed when ctx ends or when in.close is called, whichever comes
 // first.
 func (in *archiveInput) closeOnInterrupt(ctx context.Context, file io.Closer) {
-	stop, closeEarlier := context.AfterFunc(ctx, func() { _ = file.Close() }), in.close
+	stop := context.AfterFunc(ctx, func() { _ = file.Close() })
+	closeEarlier := in.close
 	in.close = func() {
 		if stop() {
 			_ = file.Close()

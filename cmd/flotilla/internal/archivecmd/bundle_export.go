@@ -126,8 +126,9 @@ func (o *exportOptions) checkFlags(c *cobra.Command, target string) (err error) 
 	if err := o.scope.Check(); err != nil && (!hasNames || len(patterns) > 0) {
 		return cli.NewUsageError(err)
 	}
-	if o.maxFileBytes = bundle.MaxFAT32File; o.maxFile != "" {
-		if o.maxFileBytes, err = node.ParseSize(o.maxFile); err != nil || o.maxFileBytes != 0 && o.maxFileBytes < minMaxFile {
+	o.maxFileBytes = bundle.MaxFAT32File
+	if o.maxFile != "" {
+		if o.maxFileBytes, err = node.ParseSize(o.maxFile); err != nil || (o.maxFileBytes != 0 && o.maxFileBytes < minMaxFile) {
 			return cli.NewUsageError(fmt.Errorf("--max-file %q: must be a size of at least 1MiB, or 0", o.maxFile))
 		}
 	}
@@ -161,10 +162,11 @@ func (o *exportOptions) export(c *cobra.Command, target string) (err error) {
 	if err != nil {
 		return explainFailedExport(err)
 	}
-	if b.Scope.List != req.List || len(o.attachments) > 0 && !slices.ContainsFunc(b.List.Images, func(i sitelist.Image) bool { return len(i.Attachments) > 0 }) {
+	if b.Scope.List != req.List || (len(o.attachments) > 0 && !slices.ContainsFunc(b.List.Images, func(i sitelist.Image) bool { return len(i.Attachments) > 0 })) {
 		return errors.New("the node runs an earlier release, which cannot select named images or attachments: upgrade it")
 	}
-	if cli.PrintWarnings(c, b.Omissions); o.isStrict && len(b.Omissions) > 0 {
+	cli.PrintWarnings(c, b.Omissions)
+	if o.isStrict && len(b.Omissions) > 0 {
 		return errors.New("the bundle would be incomplete, so nothing was written; to export the rest, omit --strict")
 	}
 	if o.hasDeltas && len(b.Deltas) == 0 && len(b.Blobs) > 0 {

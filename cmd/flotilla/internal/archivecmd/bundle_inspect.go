@@ -147,7 +147,8 @@ func verifyBlobs(b *bundle.Bundle, archive bundle.Archive, skips func(digest.Dig
 }
 
 func printInspection(out io.Writer, s bundleSummary, isKeyChecked bool) error {
-	target, signer := "the site "+s.Scope.Site, "; add --key to check whose it is"
+	target := "the site " + s.Scope.Site
+	signer := "; add --key to check whose it is"
 	if repos := s.Scope.Repos; s.Scope.List != "" && len(repos) > 0 {
 		target = strings.Join(append(slices.Clip(repos[:len(repos)-1]), "the list "+cli.QuoteIfUnprintable(s.Scope.List)), ", ")
 	} else if s.Scope.Site == "" {

@@ -23,7 +23,7 @@ import (
 // that an unset shell variable cannot turn the command into a full restore.
 func (o *restoreOptions) parseSelection() (err error) {
 	for _, repo := range o.repos {
-		if _, err := oci.ParsePattern(repo); err != nil || !strings.Contains(repo, "*") && oci.CheckName(repo) != nil {
+		if _, err := oci.ParsePattern(repo); err != nil || (!strings.Contains(repo, "*") && oci.CheckName(repo) != nil) {
 			return cli.NewUsageError(fmt.Errorf("--repo %q: must be the name of one repository, such as team/app, or a pattern, such as 'team/**'; give tags with --tag", repo))
 		}
 	}
@@ -125,7 +125,8 @@ func (o *restoreOptions) restoreRepositories(c *cobra.Command, name string, plan
 		return printTagActions(out, result.Tags, true)
 	})
 	for _, plan := range plans {
-		if printMissing(c.ErrOrStderr(), plan.Failed, len(plan.Failed)); len(plan.Failed) > 0 {
+		printMissing(c.ErrOrStderr(), plan.Failed, len(plan.Failed))
+		if len(plan.Failed) > 0 {
 			err = errors.Join(err, fmt.Errorf("%s is incomplete: images with missing content were skipped, or tags were refused; restore them from another backup, or push them again", plan.Repository))
 		}
 	}
@@ -133,7 +134,8 @@ func (o *restoreOptions) restoreRepositories(c *cobra.Command, name string, plan
 }
 
 func applyWithProgress(c *cobra.Command, plan *archive.RepositoryRestore) error {
-	bar, total := progress.On(os.Stderr), plan.Manifests+plan.Blobs
+	bar := progress.On(os.Stderr)
+	total := plan.Manifests + plan.Blobs
 	defer bar.End()
 	return plan.Apply(c.Context(), func(done int) {
 		if bar.Due() {
@@ -180,12 +182,14 @@ func printTagActions(out io.Writer, tags []archive.TagRestore, isDone bool) erro
 		archive.TagSkip:      "skipped; its image is incomplete",
 		archive.TagRefused:   "refused; its image is restored without it",
 	}
-	w, listed := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0), 0
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	listed := 0
 	for _, tag := range tags {
 		if tag.Action == archive.TagUnchanged {
 			continue
 		}
-		if listed++; listed == 1 {
+		listed++
+		if listed == 1 {
 			fmt.Fprintln(w, "TAG\tIN THE BACKUP\tIN THE MESH\tRESULT")
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", cli.QuoteIfUnprintable(tag.Tag), cli.ShortDigest(tag.Digest), cli.ShortDigest(tag.Current), outcomes[tag.Action])

@@ -26,7 +26,8 @@ func MemoryLimit(root fs.FS) (limit int64, ok bool) {
 		// proc(5): the fourth field is the mounted directory of the hierarchy, and the fifth its mount
 		// point. After the dash come the type, the source and the options.
 		before, after, _ := strings.Cut(line, " - ")
-		mount, kind := strings.Fields(before), strings.Fields(after)
+		mount := strings.Fields(before)
+		kind := strings.Fields(after)
 		if len(mount) < 5 || len(kind) < 3 {
 			continue
 		}
@@ -36,7 +37,8 @@ func MemoryLimit(root fs.FS) (limit int64, ok bool) {
 		case kind[0] == "cgroup2":
 			files = []string{"memory.max", "memory.high"}
 		case kind[0] == "cgroup" && hasItem(kind[2], "memory"):
-			controller, files = "memory", []string{"memory.limit_in_bytes"}
+			controller = "memory"
+			files = []string{"memory.limit_in_bytes"}
 		default:
 			continue
 		}

@@ -32,7 +32,7 @@ func TestMemoryLimit(t *testing.T) {
 		for file, text := range row.files {
 			root["sys/fs/cgroup/"+file] = &fstest.MapFile{Data: []byte(text)}
 		}
-		if got, ok := MemoryLimit(root); ok != (row.want > 0) || ok && got != row.want {
+		if got, ok := MemoryLimit(root); ok != (row.want > 0) || (ok && got != row.want) {
 			t.Errorf("%s: %d, %t; want %d", name, got, ok, row.want)
 		}
 	}

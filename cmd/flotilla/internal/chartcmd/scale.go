@@ -50,7 +50,8 @@ before an upgrade that may shrink the StatefulSet.`,
 			}
 			s.pods = headlessService{statefulSet: args[0], dns: net.DefaultResolver}
 			s.memberName = regexp.MustCompile(`^` + regexp.QuoteMeta(args[0]) + `-(0|[1-9][0-9]{0,8})(\..+)?$`)
-			s.out, s.left = cli.MessageWriter(c, asJSON), []string{}
+			s.out = cli.MessageWriter(c, asJSON)
+			s.left = []string{}
 			if err := s.run(c.Context()); err != nil {
 				return err
 			}
@@ -105,7 +106,8 @@ func (s *scaleDown) run(ctx context.Context) error {
 	for lastProgress := time.Now(); ; {
 		status, err := s.selectServerAndFetchStatus(ctx)
 		if err == nil {
-			if s.updateSurplus(status); len(s.surplus) == 0 {
+			s.updateSurplus(status)
+			if len(s.surplus) == 0 {
 				fmt.Fprintf(s.out, "no member is beyond the first %d\n", s.nodes)
 				return nil
 			}
@@ -194,7 +196,7 @@ func (s *scaleDown) updateSurplus(status admin.Status) {
 			s.downSince[m.ID] = time.Now()
 		}
 		isNew := s.surplus != nil && !slices.ContainsFunc(s.surplus, func(old admin.MemberStatus) bool { return old.ID == m.ID })
-		isStopped := m.State == "down" && (time.Since(s.downSince[m.ID]) >= s.timeout/4 || m.SoleCopies != nil && *m.SoleCopies > 0)
+		isStopped := m.State == "down" && (time.Since(s.downSince[m.ID]) >= s.timeout/4 || (m.SoleCopies != nil && *m.SoleCopies > 0))
 		if isNew || isStopped {
 			s.mustStay[m.ID] = true
 		}
@@ -224,7 +226,8 @@ func (s *scaleDown) ordinalOf(m admin.MemberStatus) int {
 // because a partitioned node may not know them all.
 func (s *scaleDown) selectServerAndFetchStatus(ctx context.Context) (best admin.Status, err error) {
 	servers, err := s.listServers(ctx)
-	statuses, errs := make([]admin.Status, len(servers)), make([]error, len(servers))
+	statuses := make([]admin.Status, len(servers))
+	errs := make([]error, len(servers))
 	var requests sync.WaitGroup
 	for i := range servers {
 		requests.Go(func() { statuses[i], errs[i] = fetchMemberStatus(ctx, &servers[i]) })
@@ -241,7 +244,7 @@ func (s *scaleDown) selectServerAndFetchStatus(ctx context.Context) (best admin.
 			continue
 		}
 		s.suffixes[name[2]] = true
-		if s.server == nil || best.Leader == "" && (status.Leader != "" || len(status.Members) > len(best.Members)) {
+		if s.server == nil || (best.Leader == "" && (status.Leader != "" || len(status.Members) > len(best.Members))) {
 			best, s.server = status, servers[i].Client()
 		}
 	}

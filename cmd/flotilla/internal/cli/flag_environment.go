@@ -17,7 +17,7 @@ func SetFlagsFromEnv(f *pflag.FlagSet, names []string) error {
 	f.VisitAll(func(flag *pflag.Flag) {
 		name := EnvVarName(flag.Name)
 		value, set := os.LookupEnv(name)
-		if !set || IsFlagGiven(flag) || names != nil && !slices.Contains(names, flag.Name) {
+		if !set || IsFlagGiven(flag) || (names != nil && !slices.Contains(names, flag.Name)) {
 			return
 		}
 		value = trimQuotes(strings.TrimSpace(value))

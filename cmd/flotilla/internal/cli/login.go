@@ -91,7 +91,8 @@ func serverOrigin(server string) string {
 // in somewhere.
 func (r *Remote) applySavedLogin(isFlagSet func(flag string) bool) error {
 	all, err := readLogins()
-	if r.hasSecret = isFlagSet("secret-file") || isReadable(r.SecretFile); r.hasSecret {
+	r.hasSecret = isFlagSet("secret-file") || isReadable(r.SecretFile)
+	if r.hasSecret {
 		if err == nil && all.Server != "" && serverOrigin(all.Server) != serverOrigin(r.Server) && !isFlagSet("server") && !isFlagSet("secret-file") {
 			r.warnings.print(fmt.Sprintf("using the node on this machine, because %s exists; your login to %s is not used", r.SecretFile, serverOrigin(all.Server)))
 		}
@@ -122,7 +123,10 @@ func (r *Remote) SwitchServer(host string, keepsSecret bool) {
 	if r.login != nil && r.login.Plaintext {
 		r.plaintext = false
 	}
-	if r.Server, r.login, r.NeedsTLSProbe = host, nil, false; keepsSecret {
+	r.Server = host
+	r.login = nil
+	r.NeedsTLSProbe = false
+	if keepsSecret {
 		return
 	}
 	r.SecretFile = ""
@@ -178,7 +182,8 @@ that only you can read, until you run flotilla logout.`,
 			if err := r.checkPasswordEncoding(); err != nil {
 				return err
 			}
-			if r.Server = r.serverWithDefaultTLS(); !strings.Contains(r.Server, "://") && RequiresTLS(c.Context(), serverOrigin(r.Server)) {
+			r.Server = r.serverWithDefaultTLS()
+			if !strings.Contains(r.Server, "://") && RequiresTLS(c.Context(), serverOrigin(r.Server)) {
 				r.Server = "https://" + r.Server
 			}
 			server := serverOrigin(r.Server)
@@ -197,7 +202,8 @@ that only you can read, until you run flotilla logout.`,
 				return err
 			}
 			secret := r.SecretFile
-			r.Server, r.SecretFile = server, ""
+			r.Server = server
+			r.SecretFile = ""
 			r.login = &savedLogin{Account: account, Password: password, Plaintext: r.plaintext}
 			if r.CA != "" {
 				if r.login.CA, err = filepath.Abs(r.CA); err != nil {

@@ -69,7 +69,8 @@ func ReportChange[T ChangeResponse](c *cobra.Command, asJSON bool, done T, text 
 // WarnAndCheckPropagation prints the warnings of a committed change. It returns an error unless every live node
 // has applied the change.
 func WarnAndCheckPropagation(c *cobra.Command, warnings []string, everywhere bool) error {
-	if PrintWarnings(c, warnings); !everywhere {
+	PrintWarnings(c, warnings)
+	if !everywhere {
 		return errors.New("done, but not yet applied on every node")
 	}
 	return nil

@@ -81,7 +81,7 @@ func (cache jsonFieldTypes) fieldsOf(t reflect.Type) map[string]reflect.Type {
 // their order. It also works for the responses of earlier releases. Map keys, such as an image's labels, are
 // data and get no alias.
 func (cache jsonFieldTypes) appendStandardAliases(encoded []byte, t reflect.Type) ([]byte, error) {
-	if t == nil || t.Kind() == reflect.Interface || encoded[0] != '{' && encoded[0] != '[' {
+	if t == nil || t.Kind() == reflect.Interface || (encoded[0] != '{' && encoded[0] != '[') {
 		return encoded, nil
 	}
 	if t.Kind() == reflect.Pointer {

@@ -97,7 +97,8 @@ func (r *Remote) ClientConfig() client.Config {
 	switch hasAccount := err == nil && u.User != nil; {
 	case hasAccount && !r.hasSecret:
 	case r.login != nil:
-		config.Account, config.Password = r.login.Account, r.login.Password
+		config.Account = r.login.Account
+		config.Password = r.login.Password
 	case r.SecretFile != "":
 		config.Token = func() (string, error) { return node.OperatorToken(r.SecretFile, time.Now()) }
 	}
@@ -112,7 +113,8 @@ func (r *Remote) Do(req *http.Request) (*http.Response, error) {
 		// The certificate is for the name that clients use, so it is not verified. That is
 		// safe: the port receives nothing that plain HTTP would not have sent to it.
 		if RequiresTLS(req.Context(), r.Server) {
-			r.Server, r.Insecure = "https"+strings.TrimPrefix(r.Server, "http"), true
+			r.Server = "https" + strings.TrimPrefix(r.Server, "http")
+			r.Insecure = true
 		}
 	}
 	if strings.HasPrefix(r.Server, "https://") { // req may have been built before the probe

@@ -44,7 +44,7 @@ func TestTokenInPlainText(t *testing.T) {
 		config, sent := r.ClientConfig(), new(recorder)
 		config.HTTPClient = sent
 		err := client.New(config).CollectGarbage(t.Context())
-		if row.signed && err != nil || !row.signed && (!errors.As(err, new(UsageError)) || !strings.Contains(err.Error(), "--plaintext")) {
+		if (row.signed && err != nil) || (!row.signed && (!errors.As(err, new(UsageError)) || !strings.Contains(err.Error(), "--plaintext"))) {
 			t.Errorf("%s: error %v", row.url, err)
 		}
 		if signed := sent.authorization != ""; signed != row.signed {

@@ -17,7 +17,8 @@ import (
 func Execute(ctx context.Context, c *cobra.Command, args ...string) error {
 	c.SetArgs(args)
 	c.SetOut(new(bytes.Buffer))
-	c.SilenceErrors, c.SilenceUsage = true, true
+	c.SilenceErrors = true
+	c.SilenceUsage = true
 	return c.ExecuteContext(ctx)
 }
 

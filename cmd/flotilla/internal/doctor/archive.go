@@ -72,7 +72,8 @@ func (d *doctor) openDiagnostics(ctx context.Context, cpuProfile time.Duration) 
 func repackArchive(w io.Writer, from io.Reader, r report) (summary admin.DiagnosticsSummary, _ error) {
 	const folder = "flotilla-doctor/"
 	z := gzip.NewWriter(w)
-	in, out := tar.NewReader(from), tar.NewWriter(z)
+	in := tar.NewReader(from)
+	out := tar.NewWriter(z)
 	add := func(name string, size int64, content io.Reader) error {
 		err := out.WriteHeader(&tar.Header{Name: folder + name, Mode: 0o600, Size: size, ModTime: time.Now().Truncate(time.Second)})
 		if err == nil {

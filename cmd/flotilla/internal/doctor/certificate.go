@@ -43,7 +43,8 @@ func (d *doctor) loadCertificates() error {
 			}
 		}
 	}
-	if d.flagRoots = d.runtimeRoots.Clone(); d.caFile == "" {
+	d.flagRoots = d.runtimeRoots.Clone()
+	if d.caFile == "" {
 		return nil
 	}
 	pem, err := textfile.ReadCertificates(d.caFile)
@@ -62,7 +63,8 @@ func (d *doctor) checkCertificate(context.Context) (found []finding) {
 		return one(unknown("not verified; to check it, name the registry as clients do, without --insecure-tls"))
 	}
 	chain := d.ping.TLS.PeerCertificates
-	leaf, host := chain[0], d.server.Hostname()
+	leaf := chain[0]
+	host := d.server.Hostname()
 	if leaf.VerifyHostname(host) != nil {
 		found = append(found, fault("certificate-name", "the certificate is not for %s, but %s", host, describeNames(leaf)).
 			withRemedy("use one of its names, or issue a certificate that has %s as a subject alternative name", host))
@@ -86,7 +88,8 @@ func describeNames(c *x509.Certificate) string {
 
 // judgeChain checks the authority and the period of validity.
 func (d *doctor) judgeChain(chain []*x509.Certificate) finding {
-	leaf, issuer := chain[0], fmt.Sprintf("%.200s", chain[len(chain)-1].Issuer)
+	leaf := chain[0]
+	issuer := fmt.Sprintf("%.200s", chain[len(chain)-1].Issuer)
 	trustRemedy := fmt.Sprintf("save the authority's certificate as /etc/docker/certs.d/%s/ca.crt, or in /etc/containers/certs.d for podman, or add it to the system's", d.server.Host)
 	err := verifyChain(chain, d.flagRoots, d.now())
 	if err == nil {

@@ -96,7 +96,8 @@ func (cmd *command) run(c *cobra.Command, args []string) error {
 	if err := d.loadCertificates(); err != nil {
 		return cli.NewUsageError(err)
 	}
-	if d.runChecks(c.Context()); c.Context().Err() != nil {
+	d.runChecks(c.Context())
+	if c.Context().Err() != nil {
 		return context.Cause(c.Context())
 	}
 	r := report{Server: d.server.String(), Image: d.imageName(), Version: cmd.version, Findings: d.findings}
@@ -131,7 +132,8 @@ var hostAlone = regexp.MustCompile(`^(localhost|[\w-]+(\.[\w-]+)+|\[[0-9A-Fa-f:]
 
 // buildOptions checks the command line, and decides which registry is meant and which credentials belong to it.
 func (cmd *command) buildOptions(ctx context.Context, args []string) (o options, err error) {
-	o.platform, o.timeout = cmp.Or(cmd.platform, "linux/"+runtime.GOARCH), cmd.timeout
+	o.platform = cmp.Or(cmd.platform, "linux/"+runtime.GOARCH)
+	o.timeout = cmd.timeout
 	switch _, isPlatform := oci.ParsePlatform(o.platform); {
 	case !isPlatform:
 		return o, fmt.Errorf("--platform %.80q: must be like linux/arm64 or linux/arm/v7", o.platform)
@@ -151,32 +153,39 @@ func (cmd *command) buildOptions(ctx context.Context, args []string) (o options,
 		ctx, cancel := context.WithTimeout(ctx, cmd.timeout)
 		defer cancel()
 		if cli.RequiresTLS(ctx, cmd.Server) {
-			cmd.Server, cmd.Insecure = strings.Replace(cmd.Server, "http", "https", 1), true
+			cmd.Server = strings.Replace(cmd.Server, "http", "https", 1)
+			cmd.Insecure = true
 		}
 	}
 	o.isSchemeGuessed = !strings.Contains(cmd.Server, "://")
 	config := cmd.ClientConfig()
 	u, err := url.Parse(config.Server)
-	if err != nil || u.Hostname() == "" || u.Scheme != "http" && u.Scheme != "https" || client.CheckPasswordEncoding(config.Server) != nil {
+	if err != nil || u.Hostname() == "" || (u.Scheme != "http" && u.Scheme != "https") || client.CheckPasswordEncoding(config.Server) != nil {
 		return o, errors.New("the server must be HOST:PORT, or a URL such as https://registry.example")
 	}
-	if o.server = (url.URL{Scheme: u.Scheme, Host: u.Host, Path: strings.TrimSuffix(u.Path, "/")}); o.isSchemeGuessed {
+	o.server = (url.URL{Scheme: u.Scheme, Host: u.Host, Path: strings.TrimSuffix(u.Path, "/")})
+	if o.isSchemeGuessed {
 		o.server.Scheme = "https"
 	}
 	if password, ok := u.User.Password(); ok {
-		config.Account, config.Password = u.User.Username(), password
+		config.Account = u.User.Username()
+		config.Password = password
 	}
 	if config.Account != "" {
 		o.ownLogin = &login{program: "flotilla", account: config.Account, password: config.Password}
 	}
-	o.registryHost, o.caFile, o.skipsVerify, o.allowsPlaintext, o.operatorToken = u.Host, cmd.CA, cmd.Insecure, config.AllowPlaintext, config.Token
+	o.registryHost = u.Host
+	o.caFile = cmd.CA
+	o.skipsVerify = cmd.Insecure
+	o.allowsPlaintext = config.AllowPlaintext
+	o.operatorToken = config.Token
 	return o, nil
 }
 
 // applyImageHost returns image without the host of its registry, and makes that host the server unless --server names one.
 func (cmd *command) applyImageHost(image string) string {
 	host, rest, _ := strings.Cut(image, "/")
-	if !strings.Contains(image, "/") || !strings.ContainsAny(host, ".:") && host != "localhost" {
+	if !strings.Contains(image, "/") || (!strings.ContainsAny(host, ".:") && host != "localhost") {
 		return image
 	}
 	switch configured, err := url.Parse(cli.WithScheme(cmd.Server)); {

@@ -63,7 +63,7 @@ func (d *doctor) findLogins(ctx context.Context) (logins []login, problems []fin
 		}
 		var config dockerConfig
 		text, err := os.ReadFile(file.path)
-		if errors.Is(err, fs.ErrNotExist) || err == nil && len(bytes.TrimSpace(text)) == 0 {
+		if errors.Is(err, fs.ErrNotExist) || (err == nil && len(bytes.TrimSpace(text)) == 0) {
 			continue
 		}
 		if err == nil && json.Unmarshal(text, &config) != nil {
@@ -106,9 +106,11 @@ func (c dockerConfig) findLogin(host, repo string) (l login) {
 	for _, key := range slices.Sorted(maps.Keys(c.Auths)) {
 		if prefix := trimLoginKey(key) + "/"; len(prefix) > longest && strings.HasPrefix(host+"/"+repo+"/", prefix) {
 			pair, _ := base64.StdEncoding.DecodeString(c.Auths[key].Auth)
-			longest, l = len(prefix), login{refreshToken: c.Auths[key].IdentityToken}
+			longest = len(prefix)
+			l = login{refreshToken: c.Auths[key].IdentityToken}
 			if account, password, ok := strings.Cut(string(pair), ":"); ok {
-				l.account, l.password = account, password
+				l.account = account
+				l.password = password
 			}
 		}
 	}
@@ -136,7 +138,8 @@ func (d *doctor) askHelper(ctx context.Context, name string) (login, error) {
 	ctx, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "docker-credential-"+name, "get")
-	cmd.Stdin, cmd.WaitDelay = strings.NewReader(d.registryHost), time.Second
+	cmd.Stdin = strings.NewReader(d.registryHost)
+	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()
 	var answer struct{ Username, Secret string }
 	switch {

@@ -100,7 +100,7 @@ func (d *doctor) checkLogin(ctx context.Context) []finding {
 		}
 		logins = append(logins, *d.ownLogin)
 	}
-	if len(logins) > 0 && (!d.maySendCredentials(&d.server) || c.realm != nil && !d.maySendCredentials(c.realm)) {
+	if len(logins) > 0 && (!d.maySendCredentials(&d.server) || (c.realm != nil && !d.maySendCredentials(c.realm))) {
 		return append(found, unknown("%s is not sent over plain HTTP without --plaintext", logins[0]))
 	}
 	if len(logins) == 0 {
@@ -108,7 +108,8 @@ func (d *doctor) checkLogin(ctx context.Context) []finding {
 	}
 	for _, l := range logins {
 		s, f := d.tryLogin(ctx, c, l)
-		if found = append(found, f); f.Result == resultOK && d.session.program == "" {
+		found = append(found, f)
+		if f.Result == resultOK && d.session.program == "" {
 			d.session = s
 		} else if f.Cause == "realm" {
 			break
@@ -133,7 +134,7 @@ func (d *doctor) tryLogin(ctx context.Context, c challenge, l login) (session, f
 		}
 		_ = json.Unmarshal(resp.body, &answer)
 		token := cmp.Or(answer.Token, answer.AccessToken)
-		switch isRefused := resp.StatusCode == http.StatusUnauthorized || resp.StatusCode != http.StatusOK && resp.registryError() != ""; {
+		switch isRefused := resp.StatusCode == http.StatusUnauthorized || (resp.StatusCode != http.StatusOK && resp.registryError() != ""); {
 		case isRefused:
 			return s, d.explainRefusal(ctx, l, resp)
 		case token == "":

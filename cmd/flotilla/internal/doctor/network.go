@@ -65,7 +65,8 @@ func (d *doctor) checkConnection(ctx context.Context) []finding {
 	for i, address := range d.addresses {
 		wg.Go(func() {
 			var conn net.Conn
-			if conn, errs[i] = (&net.Dialer{Timeout: d.timeout}).DialContext(ctx, "tcp", net.JoinHostPort(address, port)); errs[i] == nil {
+			conn, errs[i] = (&net.Dialer{Timeout: d.timeout}).DialContext(ctx, "tcp", net.JoinHostPort(address, port))
+			if errs[i] == nil {
 				_ = conn.Close()
 			}
 		})
@@ -105,7 +106,10 @@ func (d *doctor) checkOtherAddresses(ctx context.Context) (found []finding) {
 	var wg sync.WaitGroup
 	for _, address := range d.addresses[1:] {
 		other := *d
-		other.addresses, other.isSchemeGuessed, other.findings, other.onFinding = []string{address}, false, nil, func(finding) {}
+		other.addresses = []string{address}
+		other.isSchemeGuessed = false
+		other.findings = nil
+		other.onFinding = func(finding) {}
 		others = append(others, &other)
 		wg.Go(func() { other.runStages(ctx, other.listServerStages()) })
 	}

@@ -46,7 +46,8 @@ func (d *doctor) checkBodyLimit(ctx context.Context) []finding {
 // announceUpload begins to send a chunk. It names no upload, so a node refuses it at once.
 func (d *doctor) announceUpload(ctx context.Context, size int64) (response, error) {
 	req := d.newRequest(http.MethodPatch, "/v2/doctor/blobs/uploads/")
-	req.Body, req.ContentLength = io.NopCloser(slowZeros{}), size
+	req.Body = io.NopCloser(slowZeros{})
+	req.ContentLength = size
 	req.Header.Set("Content-Type", "application/octet-stream")
 	return d.send(ctx, d.client, req)
 }

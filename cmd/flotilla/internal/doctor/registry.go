@@ -14,7 +14,7 @@ import (
 func (d *doctor) checkRegistry(context.Context) []finding {
 	ping, host := d.ping, d.server.Host
 	isPage := strings.Contains(ping.Header.Get("Content-Type"), "html")
-	isExpected := ping.StatusCode == http.StatusOK && !isPage || ping.StatusCode == http.StatusUnauthorized
+	isExpected := (ping.StatusCode == http.StatusOK && !isPage) || ping.StatusCode == http.StatusUnauthorized
 	to, _ := ping.Location()
 	switch {
 	case ping.isFromNode(), isExpected, ping.registryError() != "":
@@ -51,7 +51,8 @@ func (d *doctor) checkMesh(ctx context.Context) (found []finding) {
 		if w.Node != "" {
 			f.Message = w.Node + ": " + f.Message
 		}
-		found, isHealthExplained = append(found, f), isHealthExplained || w.Message == status.Health
+		found = append(found, f)
+		isHealthExplained = isHealthExplained || w.Message == status.Health
 	}
 	if len(status.Warnings) == 0 { // earlier releases have no codes
 		for _, note := range status.Notes {

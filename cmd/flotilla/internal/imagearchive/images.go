@@ -87,7 +87,8 @@ func Read(ctx context.Context, archive bundle.Archive, naming Naming) (*Contents
 }
 
 func (c *Contents) addImage(image Image) error {
-	if c.parts += len(image.manifests) + len(image.blobs); c.parts > maxParts || len(c.Images) == maxImages {
+	c.parts += len(image.manifests) + len(image.blobs)
+	if c.parts > maxParts || len(c.Images) == maxImages {
 		return fmt.Errorf("the archive has more than %d images, or more than %d manifests and layers", maxImages, maxParts)
 	}
 	c.Images = append(c.Images, image)

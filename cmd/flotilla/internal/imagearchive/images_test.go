@@ -103,7 +103,8 @@ func (r *memoryRegistry) PushManifest(_ context.Context, repo, tag, mediaType st
 	if err != nil || slices.ContainsFunc(m.Blobs, func(b oci.Descriptor) bool { return !r.has[repo+"@"+b.Digest.String()] }) {
 		return errors.Join(errRefused, err)
 	}
-	if r.has[repo+"@"+d.String()] = true; tag != "" {
+	r.has[repo+"@"+d.String()] = true
+	if tag != "" {
 		r.tags = append(r.tags, repo+":"+tag)
 	}
 	return nil
@@ -293,7 +294,7 @@ func TestNames(t *testing.T) {
 }
 
 func checkPush(t *testing.T, archive []byte) {
-	if _, registry, err := push(bytes.NewReader(archive), Naming{}); errors.Is(err, errRefused) || err != nil && len(registry.tags) > 0 {
+	if _, registry, err := push(bytes.NewReader(archive), Naming{}); errors.Is(err, errRefused) || (err != nil && len(registry.tags) > 0) {
 		t.Errorf("set %v, and failed: %v", registry.tags, err)
 	}
 }

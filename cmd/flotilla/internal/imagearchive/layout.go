@@ -67,7 +67,8 @@ func (c *Contents) readLayout(ctx context.Context, indexBody []byte, naming Nami
 		if _, err := oci.ParseDigest(entry.Digest.String()); err != nil {
 			return nil, fmt.Errorf("%w: %s: %v", bundle.ErrDamaged, bundle.IndexFile, err)
 		}
-		r.sizes[entry.Digest], r.mediaTypes[entry.Digest] = entry.Size, entry.MediaType
+		r.sizes[entry.Digest] = entry.Size
+		r.mediaTypes[entry.Digest] = entry.MediaType
 		if repo, tag := nameOf(entry); repo == "" && tag == "" {
 			unnamed = append(unnamed, entry.Digest)
 		} else if err := r.addNamed(ctx, entry.Digest, naming, repo, tag); err != nil {
@@ -112,7 +113,8 @@ func (r *layoutReader) addNamed(ctx context.Context, d digest.Digest, naming Nam
 // addUnnamed adds the index entries that have no name. A referrer is added to the repositories of its
 // subject, and a child of another image needs no name. All other entries are named by naming.
 func (r *layoutReader) addUnnamed(ctx context.Context, unnamed []digest.Digest, naming Naming) error {
-	referrers, isChild := map[digest.Digest][]digest.Digest{}, map[digest.Digest]bool{}
+	referrers := map[digest.Digest][]digest.Digest{}
+	isChild := map[digest.Digest]bool{}
 	for _, d := range unnamed {
 		if len(r.reposOf[d]) > 0 {
 			continue
@@ -175,7 +177,7 @@ func (r *layoutReader) addImageTree(ctx context.Context, image Image) error {
 			return fmt.Errorf("%s is incomplete: the archive lacks its blob %s", image.Name(), missing)
 		case missing == "" && v.State == oci.VisitLoaded:
 			image.manifests, image.blobs = append(image.manifests, bundle.Manifest{Manifest: v.Manifest, Body: v.Body}), append(image.blobs, blobs...)
-			hasImage = hasImage || v.IsImage() && !isAttestation
+			hasImage = hasImage || (v.IsImage() && !isAttestation)
 		case !isAttestation:
 			image.Omitted = append(image.Omitted, cmp.Or(oci.PlatformName(v.Platform), v.Digest.String()))
 		}
@@ -231,7 +233,8 @@ func (r *layoutReader) loadManifest(_ context.Context, d digest.Digest) (oci.Man
 	if err != nil {
 		return oci.Manifest{}, nil, err
 	}
-	if r.manifestBytes += int64(len(body)); r.manifestBytes > bundle.MaxManifestBytes {
+	r.manifestBytes += int64(len(body))
+	if r.manifestBytes > bundle.MaxManifestBytes {
 		return oci.Manifest{}, nil, fmt.Errorf("the manifests of the archive take more than %d MiB", bundle.MaxManifestBytes>>20)
 	}
 	m, err := oci.ParseManifest(r.mediaTypes[d], d, body)
@@ -239,7 +242,8 @@ func (r *layoutReader) loadManifest(_ context.Context, d digest.Digest) (oci.Man
 		return oci.Manifest{}, nil, fmt.Errorf("%s: %w", d, err)
 	}
 	for _, child := range m.Children {
-		r.sizes[child.Digest], r.mediaTypes[child.Digest] = child.Size, child.MediaType
+		r.sizes[child.Digest] = child.Size
+		r.mediaTypes[child.Digest] = child.MediaType
 	}
 	r.manifests[d] = bundle.Manifest{Manifest: m, Body: body}
 	return m, body, nil

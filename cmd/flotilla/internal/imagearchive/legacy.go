@@ -57,7 +57,8 @@ func (c *Contents) readLegacy(body []byte, hasLayers map[digest.Digest]bool, nam
 	for _, image := range listed {
 		switch isWhole, isInLayout := hasLayers[digestInName(image.Config)]; {
 		case !isInLayout:
-			images, c.HasNewDigests = append(images, image), true
+			images = append(images, image)
+			c.HasNewDigests = true
 		case !isWhole && len(image.Layers) > 0:
 			return fmt.Errorf("%w: a manifest lacks its layers, as those of early builds of Docker 25 do; save the image with another version", bundle.ErrDamaged)
 		}
@@ -178,7 +179,8 @@ func (r *legacyReader) addLegacyImage(legacy legacyImage, naming Naming) error {
 	blobs := []blob{config}
 	for _, name := range legacy.Layers {
 		layer := r.layers[name]
-		blobs, manifest.Layers = append(blobs, layer.blob), append(manifest.Layers, oci.Descriptor{MediaType: layer.MediaType, Digest: layer.Digest, Size: layer.Size})
+		blobs = append(blobs, layer.blob)
+		manifest.Layers = append(manifest.Layers, oci.Descriptor{MediaType: layer.MediaType, Digest: layer.Digest, Size: layer.Size})
 	}
 	body, err := json.Marshal(manifest)
 	if err != nil {

@@ -28,7 +28,8 @@ func (n Naming) resolve(repo, tag string) (string, string, error) {
 	if repo != "" {
 		repo = n.localRepository(repo)
 	}
-	if repo = cmp.Or(n.Repo, repo); repo == "" {
+	repo = cmp.Or(n.Repo, repo)
+	if repo == "" {
 		return "", "", errNoRepository
 	}
 	if err := oci.CheckName(repo); err != nil {
@@ -47,10 +48,11 @@ func (n Naming) resolve(repo, tag string) (string, string, error) {
 // map to the same name: docker writes nginx where containerd writes docker.io/library/nginx.
 func (n Naming) localRepository(repo string) string {
 	host, path, found := strings.Cut(repo, "/")
-	if !found || host != "localhost" && !strings.ContainsAny(host, ".:") {
+	if !found || (host != "localhost" && !strings.ContainsAny(host, ".:")) {
 		host, path = dockerHub, repo
 	}
-	if host = strings.ToLower(host); host == "index."+dockerHub {
+	host = strings.ToLower(host)
+	if host == "index."+dockerHub {
 		host = dockerHub
 	}
 	if official, ok := strings.CutPrefix(path, "library/"); host == dockerHub && ok && !strings.Contains(official, "/") {

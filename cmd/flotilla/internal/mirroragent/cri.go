@@ -93,7 +93,7 @@ func (s criSocket) call(ctx context.Context, method string, request protoMessage
 	// A response without a message has its trailers in the header.
 	trailer := func(name string) string { return cmp.Or(resp.Trailer.Get(name), resp.Header.Get(name)) }
 	switch status := trailer("Grpc-Status"); {
-	case status == "" || status == "0" && len(body) < grpcHeaderSize:
+	case status == "" || (status == "0" && len(body) < grpcHeaderSize):
 		return nil, errors.New("the response is not gRPC, or too large")
 	case status != "0":
 		message, _ := url.PathUnescape(trailer("Grpc-Message"))

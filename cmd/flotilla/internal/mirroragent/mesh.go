@@ -64,7 +64,9 @@ func (a *Agent) fetchPlan(ctx context.Context) (plan, error) {
 
 // addRegistries adds the mesh's name and upstreams. A host in only loses its fallback if the mesh serves it.
 func (p *plan) addRegistries(list admin.RegistryList, only []string) {
-	if p.Name, p.NameIsCentre = list.Name, list.NameIsCentre; p.Name != "" {
+	p.Name = list.Name
+	p.NameIsCentre = list.NameIsCentre
+	if p.Name != "" {
 		p.Registries = []string{p.Name}
 	}
 	for _, registry := range list.Upstreams {
@@ -117,7 +119,8 @@ func (a *Agent) readConnectionSettings(ctx context.Context) (s runtimeconfig.Set
 		}
 		server.Host = net.JoinHostPort(a.clusterIP, cmp.Or(server.Port(), map[string]string{"http": "80", "https": "443"}[server.Scheme]))
 	}
-	s.Nodes, s.SkipVerify = []*url.URL{&server}, a.cfg.SkipVerify
+	s.Nodes = []*url.URL{&server}
+	s.SkipVerify = a.cfg.SkipVerify
 	if a.cfg.CAFile != "" {
 		certificates, err := textfile.ReadCertificates(a.cfg.CAFile)
 		if err != nil {

@@ -80,7 +80,8 @@ func (a *Agent) refreshPods(ctx context.Context) error {
 	defer cancel()
 	pods, err := a.cfg.Kubernetes.ListPods(ctx, a.cfg.Machine)
 	if err == nil {
-		a.reporter.pods, a.reporter.hasPods = listPodImages(pods), true
+		a.reporter.pods = listPodImages(pods)
+		a.reporter.hasPods = true
 	}
 	return err
 }
@@ -101,14 +102,16 @@ func (a *Agent) sendReportIfDue(ctx context.Context) error {
 		return err
 	}
 	sent := report
-	report.Cluster, report.Expected = r.cluster, r.expected
+	report.Cluster = r.cluster
+	report.Expected = r.expected
 	err := mesh.ReportMachine(ctx, report)
 	if client.StatusCode(err) == http.StatusNotFound {
 		err = fmt.Errorf("%w; the node may run an earlier release", err)
 	} else if err != nil {
 		return err
 	}
-	r.sent, r.sentAt = sent, time.Now()
+	r.sent = sent
+	r.sentAt = time.Now()
 	return err
 }
 
@@ -119,14 +122,17 @@ func (a *Agent) listImages(ctx context.Context) []admin.RunningImage {
 		images = append(images, admin.RunningImage{Name: name})
 	}
 	for i := range images {
-		images[i].Name, images[i].Platform = admin.Truncate(images[i].Name, maxImageNameSize), runtime.GOOS+"/"+runtime.GOARCH
+		images[i].Name = admin.Truncate(images[i].Name, maxImageNameSize)
+		images[i].Platform = runtime.GOOS + "/" + runtime.GOARCH
 	}
 	slices.SortFunc(images, func(a, b admin.RunningImage) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Digest, b.Digest))
 	})
 	var err error
-	if images = slices.Compact(images); len(images) > admin.MaxReportedImages {
-		images, err = images[:admin.MaxReportedImages], fmt.Errorf("a report has at most %d", admin.MaxReportedImages)
+	images = slices.Compact(images)
+	if len(images) > admin.MaxReportedImages {
+		images = images[:admin.MaxReportedImages]
+		err = fmt.Errorf("a report has at most %d", admin.MaxReportedImages)
 	}
 	a.logIfNew(ctx, "some images of this machine are not reported", err)
 	return images
@@ -138,7 +144,8 @@ func (a *Agent) refreshCluster(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	r, k := &a.reporter, a.cfg.Kubernetes
-	if r.cluster = cmp.Or(r.cluster, a.cfg.Cluster); r.cluster == "" {
+	r.cluster = cmp.Or(r.cluster, a.cfg.Cluster)
+	if r.cluster == "" {
 		namespace, err := k.Get(ctx, "/api/v1/namespaces/"+k.Namespace)
 		if err == nil && namespace.StatusCode != http.StatusOK && namespace.StatusCode != http.StatusForbidden { // the role need not allow this
 			err = namespace.Refusal()

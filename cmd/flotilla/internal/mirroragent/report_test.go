@@ -80,7 +80,8 @@ func TestReportHasThePodsImagesAlsoWhileTheAPIIsDown(t *testing.T) {
 	if countReports(true) != 0 || countReports(false) != 1 || countReports(false) != 1 {
 		t.Fatalf("%d reports; want none before the first list, and none without a change", len(reports))
 	}
-	if a.reporter.sentAt = (time.Time{}); countReports(true) != 2 {
+	a.reporter.sentAt = (time.Time{})
+	if countReports(true) != 2 {
 		t.Fatal("no report while the API is down")
 	}
 	want := admin.MachineReport{Cluster: "u1", Machine: "m1", Expected: 3, Images: []admin.RunningImage{

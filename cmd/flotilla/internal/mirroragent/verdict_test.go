@@ -187,7 +187,8 @@ func TestProbesFollowChanges(t *testing.T) {
 		if err := change(); err != nil {
 			t.Fatal(err)
 		}
-		if expectVerdict(t, a, admin.MachineUsesMesh, ""); runtime.takeProbed() != allProbes {
+		expectVerdict(t, a, admin.MachineUsesMesh, "")
+		if runtime.takeProbed() != allProbes {
 			t.Errorf("%s did not repeat the probes", name)
 		}
 	}
@@ -203,7 +204,8 @@ func TestMachineWithoutAccount(t *testing.T) {
 	list.Denied = true
 	a := newAgent(t, oneDir, &fakeRuntime{name: "containerd"}, list)
 	a.cfg.Username = ""
-	if expectVerdict(t, a, admin.MachineUsesMesh, ""); !strings.Contains(fmt.Sprint(a.warnings), "without a login") {
+	expectVerdict(t, a, admin.MachineUsesMesh, "")
+	if !strings.Contains(fmt.Sprint(a.warnings), "without a login") {
 		t.Errorf("the warnings are %q", a.warnings)
 	}
 }

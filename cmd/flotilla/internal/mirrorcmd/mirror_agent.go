@@ -138,7 +138,8 @@ func (m *mirrorAgent) completeConfig(c *cobra.Command) (err error) {
 			cfg.Kubernetes.TokenFiles = append(cfg.Kubernetes.TokenFiles, m.tokenFile)
 		}
 	}
-	if cfg.Containerd.Owner = "this machine"; cfg.DaemonSet != "" {
+	cfg.Containerd.Owner = "this machine"
+	if cfg.DaemonSet != "" {
 		cfg.Containerd.Owner = cfg.Kubernetes.Namespace + "/" + cfg.DaemonSet
 	}
 	cfg.Log, err = m.log.NewLogger(c.ErrOrStderr())

@@ -164,7 +164,8 @@ func printChangedFiles(out io.Writer, files []runtimeconfig.Change) error {
 // buildSetup collects the registries, nodes and CA from the flags, and asks the mesh for whatever the flags
 // leave out.
 func (m *mirrorConfig) buildSetup(c *cobra.Command, runtime runtimeconfig.Runtime) (s runtimeconfig.Setup, err error) {
-	s.Only, s.Referrers = m.only, m.referrers
+	s.Only = m.only
+	s.Referrers = m.referrers
 	if err := m.addLogin(c, &s); err != nil {
 		return s, err
 	}
@@ -215,7 +216,8 @@ func (m *mirrorConfig) addLogin(c *cobra.Command, s *runtimeconfig.Setup) (err e
 // addRegistries sets the registries to mirror, and marks the registries that the mesh has taken over. If both
 // --registry and --node are given, it contacts the mesh only if --server is given too.
 func (m *mirrorConfig) addRegistries(c *cobra.Command, s *runtimeconfig.Setup) error {
-	s.Registries, s.TakenOver = slices.Concat(m.registries, m.takenOver), slices.Clone(m.takenOver)
+	s.Registries = slices.Concat(m.registries, m.takenOver)
+	s.TakenOver = slices.Clone(m.takenOver)
 	if slices.Contains(m.takenOver, "*") {
 		return cli.NewUsageError(errors.New(`--taken-over needs the hosts of registries, not "*"`))
 	}
@@ -261,7 +263,8 @@ func (m *mirrorConfig) addRegistries(c *cobra.Command, s *runtimeconfig.Setup) e
 func (m *mirrorConfig) addRegistryName(ctx context.Context, s *runtimeconfig.Setup) {
 	ours, _ := m.Identify(ctx) // the request for the upstreams has reported a server that fails
 	if name := ours.RegistryName; name != "" && (len(m.registries) == 0 || slices.Contains(m.registries, name) || slices.Contains(m.registries, "*")) {
-		s.Registries, s.Name = append(s.Registries, name), name
+		s.Registries = append(s.Registries, name)
+		s.Name = name
 		list, _ := m.Client().Registries(ctx) // without an answer, the name has no fallback
 		s.NameIsCentre = list.NameIsCentre
 	}
@@ -278,9 +281,11 @@ func readRuntimeCompatibleCAFile(file string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("%s %w", file, err)
 	}
-	decoded, asWritten := x509.NewCertPool(), x509.NewCertPool()
+	decoded := x509.NewCertPool()
+	asWritten := x509.NewCertPool()
 	decoded.AppendCertsFromPEM(all)
-	if asWritten.AppendCertsFromPEM(raw); !asWritten.Equal(decoded) {
+	asWritten.AppendCertsFromPEM(raw)
+	if !asWritten.Equal(decoded) {
 		return "", fmt.Errorf("clients cannot read %s: save it as PEM in UTF-8, without a byte-order mark or indentation", file)
 	}
 	return string(all), nil

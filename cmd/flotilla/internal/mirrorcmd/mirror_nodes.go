@@ -85,7 +85,9 @@ func isAddressOfMember(ctx context.Context, host string, members []admin.MemberS
 	}
 	serverIPs := resolve(host)
 	isServerLocal := slices.ContainsFunc(serverIPs, isLocal)
-	isSameMachine := func(ip net.IP) bool { return slices.ContainsFunc(serverIPs, ip.Equal) || isServerLocal && isLocal(ip) }
+	isSameMachine := func(ip net.IP) bool {
+		return slices.ContainsFunc(serverIPs, ip.Equal) || (isServerLocal && isLocal(ip))
+	}
 	return slices.ContainsFunc(members, func(m admin.MemberStatus) bool {
 		memberHost, _, _ := net.SplitHostPort(m.Address)
 		return strings.EqualFold(memberHost, host) || slices.ContainsFunc(resolve(memberHost), isSameMachine)
@@ -118,7 +120,7 @@ func parseNodeURL(text string) (*url.URL, error) {
 	if err != nil {
 		return nil, err
 	}
-	if u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "" {
+	if (u.Scheme != "http" && u.Scheme != "https") || u.Hostname() == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "" {
 		return nil, fmt.Errorf("%q is not the URL of a node, such as https://a.example:5000", u.Redacted())
 	}
 	return nodeURL(u.Scheme, u.Hostname(), u.Port()), nil
@@ -153,7 +155,7 @@ func selectMirrorNodes(server *url.URL, s admin.Status, forOtherMachine bool) []
 		switch {
 		case !ok:
 		case m.ID == s.Node.ID:
-			if forOtherMachine && (server.Hostname() == "localhost" || ip != nil && ip.IsLoopback()) {
+			if forOtherMachine && (server.Hostname() == "localhost" || (ip != nil && ip.IsLoopback())) {
 				near[0] = u
 			}
 		case m.State == "up" && m.Standing == "in" && len(near) < maxMirrorNodes &&
@@ -178,7 +180,7 @@ func useCertificateHostNames(ctx context.Context, nodes []*url.URL, s admin.Stat
 		}
 		var names []string
 		for _, m := range s.Members {
-			if host, _, _ := net.SplitHostPort(m.Address); host == node.Hostname() || i == 0 && m.ID == s.Node.ID {
+			if host, _, _ := net.SplitHostPort(m.Address); host == node.Hostname() || (i == 0 && m.ID == s.Node.ID) {
 				names = append(names, m.Name+"."+domain, m.Name)
 			}
 		}

@@ -40,7 +40,8 @@ func diagnoseContainerd(root, file string) (Diagnosis, error) {
 	if err != nil {
 		return Diagnosis{}, err
 	}
-	main, defaultDir := containerdConfig{file: file}, path.Join(path.Dir(file), "certs.d")
+	main := containerdConfig{file: file}
+	defaultDir := path.Join(path.Dir(file), "certs.d")
 	if toml.Unmarshal(text, &main.tree) != nil {
 		return Diagnosis{HostsDir: defaultDir, Problem: main.describeProblem("cannot be read", defaultDir)}, nil
 	}
@@ -53,7 +54,7 @@ func diagnoseContainerd(root, file string) (Diagnosis, error) {
 	for _, imported := range imports {
 		_, registry := imported.findRegistrySettings()
 		switch {
-		case registry["config_path"] != nil || registry["mirrors"] != nil && d.Problem != "":
+		case registry["config_path"] != nil || (registry["mirrors"] != nil && d.Problem != ""):
 			d = imported.diagnoseConfigPath(defaultDir)
 		case d.Problem == "" && main.version < 3 && lookupTree(imported.tree, "plugins", main.section()) != nil:
 			d.Problem = imported.describeProblem("is missing, and in containerd 1 that file replaces the whole section", d.HostsDir)
@@ -146,7 +147,8 @@ func (c containerdConfig) diagnoseConfigPath(defaultDir string) Diagnosis {
 	value, _ := registry["config_path"].(string)
 	mirrors, _ := registry["mirrors"].(map[string]any)
 	dirs := filepath.SplitList(value)
-	d, why := Diagnosis{HostsDir: defaultDir}, ""
+	d := Diagnosis{HostsDir: defaultDir}
+	why := ""
 	if len(dirs) > 0 && path.IsAbs(dirs[0]) && !slices.Contains(dirs, defaultDir) {
 		d.HostsDir = dirs[0]
 	}
@@ -155,13 +157,14 @@ func (c containerdConfig) diagnoseConfigPath(defaultDir string) Diagnosis {
 		why = "lists two directories, of which containerd 2 may read neither"
 	case len(dirs) == 0 || !path.IsAbs(dirs[0]):
 		why = "is not set to a directory"
-	case section != c.section() || c.version < 2 && section != criSectionV1:
+	case section != c.section() || (c.version < 2 && section != criSectionV1):
 		why = "is in a section that containerd 1 ignores"
 	default:
 		return d
 	}
 	d.Problem = c.describeProblem(why, d.HostsDir)
-	if d.IsFatal = len(mirrors) > 0; d.IsFatal {
+	d.IsFatal = len(mirrors) > 0
+	if d.IsFatal {
 		d.Problem += "\ncontainerd refuses that beside registry.mirrors, so first move those to hosts.toml files; " +
 			"GKE rewrites config.toml, so there use registryHosts in the node pool's containerd configuration"
 	}

@@ -53,7 +53,8 @@ func addFragment(old []byte, f Fragment) ([]byte, error) {
 	if err := read(old, &before); err != nil {
 		return nil, fmt.Errorf("cannot be read: %w", err)
 	}
-	place, text := tomlInsertOffset(old), f.text
+	place := tomlInsertOffset(old)
+	text := f.text
 	if filepath.Ext(f.file) == ".yaml" {
 		var err error
 		if place, text, err = yamlInsertion(old, f); err != nil {
@@ -179,12 +180,15 @@ func removeFragments(b []byte) (rest []byte, found bool, err error) {
 	inside, end := false, "" // end is the line ending of the current block
 	for line := range bytes.Lines(b) {
 		text := bytes.TrimSpace(line)
-		begins, ends := bytes.HasPrefix(text, []byte(beginMarker)), bytes.HasPrefix(text, []byte(endMarker))
+		begins := bytes.HasPrefix(text, []byte(beginMarker))
+		ends := bytes.HasPrefix(text, []byte(endMarker))
 		switch {
 		case begins && inside, ends && !inside:
 			return nil, false, fmt.Errorf("has the marker %q without its matching begin or end marker", text)
 		case begins:
-			inside, found, end = true, true, "\n"
+			inside = true
+			found = true
+			end = "\n"
 			if bytes.HasSuffix(line, []byte("\r\n")) {
 				end = "\r\n"
 			}

@@ -61,7 +61,7 @@ func renderHostsFiles(dir string, s Setup) (all []Fragment) {
 // does no harm if the only node is also the server.
 func (s Setup) needsDottedKeys(registry string) bool {
 	suitsAllVersions := len(s.Nodes) == 1 && !s.hasFallback(registry)
-	return s.hasIPv6Node() && (s.ContainerdMajor == 1 || s.ContainerdMajor == 0 && suitsAllVersions)
+	return s.hasIPv6Node() && (s.ContainerdMajor == 1 || (s.ContainerdMajor == 0 && suitsAllVersions))
 }
 
 // hostEntry returns the quoted address of a node in a registry's hosts.toml, and its settings.
@@ -72,7 +72,8 @@ func (s Setup) hostEntry(registry string, node *url.URL) (address, settings stri
 		// Without a list a host has every capability that this containerd knows, including push.
 		// The path names the registry, because containerd 1 does not name it in a push.
 		if folder := s.meshPath(registry); folder != "" {
-			address, settings = address+"/v2"+folder, "override_path = true\n"
+			address = address + "/v2" + folder
+			settings = "override_path = true\n"
 		}
 	case s.Referrers:
 		settings = `capabilities = ["pull", "resolve", "referrers"]` + "\n"

@@ -47,7 +47,8 @@ type inspection struct {
 // fewer if some are blocked, and more if "*" would hide the settings of some.
 func (r Runtime) Inspect(root string, s Setup) (Setup, Findings) {
 	in := &inspection{Setup: s, root: root}
-	in.Registries, in.inherited = slices.Clone(s.Registries), map[string]inheritedSettings{}
+	in.Registries = slices.Clone(s.Registries)
+	in.inherited = map[string]inheritedSettings{}
 	if r.inspect != nil {
 		r.inspect(in)
 	}

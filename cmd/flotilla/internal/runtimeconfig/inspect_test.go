@@ -120,7 +120,7 @@ func TestExistingSettings(t *testing.T) {
 			}
 			for run := range 2 { // the second run must not take the first one's fragments for settings of others
 				text, found := configure(t, row.client, root, s)
-				if !strings.Contains(text, row.has) || row.lacks != "" && strings.Contains(text, row.lacks) || !says(found.Conflicts, row.conflict) || !says(found.Warnings, row.warning) {
+				if !strings.Contains(text, row.has) || (row.lacks != "" && strings.Contains(text, row.lacks)) || !says(found.Conflicts, row.conflict) || !says(found.Warnings, row.warning) {
 					t.Errorf("run %d: %q\n%s", run, found, text)
 				}
 			}

@@ -85,7 +85,7 @@ func planChanges(root string, runtime Runtime, fragments []Fragment) ([]Change, 
 		if err != nil {
 			return nil, fmt.Errorf("%s %w; nothing was changed", file, err)
 		}
-		if !bytes.Equal(old, content) || isSecret && isReadableByOthers(file) {
+		if !bytes.Equal(old, content) || (isSecret && isReadableByOthers(file)) {
 			changes = append(changes, Change{Path: file, content: content, isSecret: isSecret, Removed: had && len(content) == 0})
 		}
 	}
@@ -163,7 +163,8 @@ func (c Change) apply() error {
 		}
 		return nil
 	}
-	path, mode := c.Path, fs.FileMode(0o644)
+	path := c.Path
+	mode := fs.FileMode(0o644)
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target
 	}

@@ -63,7 +63,8 @@ func (k k3sFlavor) inspect(in *inspection) {
 	var old struct{ Mirrors, Configs map[string]any }
 	file := in.path(k.registriesFile())
 	in.readForeignSettings(file, yaml.Unmarshal, &old)
-	mirrors, hasAll := slices.Sorted(maps.Keys(old.Mirrors)), slices.Contains(in.Registries, "*")
+	mirrors := slices.Sorted(maps.Keys(old.Mirrors))
+	hasAll := slices.Contains(in.Registries, "*")
 	for _, host := range slices.Sorted(maps.Keys(old.Configs)) {
 		isNode := slices.ContainsFunc(in.Nodes, func(node *url.URL) bool { return node.Host == host })
 		switch isListed := slices.Contains(in.Registries, host); {

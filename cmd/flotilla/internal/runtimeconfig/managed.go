@@ -45,7 +45,8 @@ func (m Managed) Apply(s Setup) (changes []Change, warnings []string, err error)
 	}
 	var errs []error
 	wanted := map[string]bool{}
-	if s.CAFile = ""; s.CAPEM != "" {
+	s.CAFile = ""
+	if s.CAPEM != "" {
 		s.CAFile = path.Join(dir, managedCAFile)
 		wanted[s.CAFile] = true
 		// containerd fails every pull of a registry whose hosts.toml names a missing file.
@@ -81,7 +82,7 @@ func (m Managed) Restore(ofAnyOwner bool) ([]Change, error) {
 		return nil, err
 	}
 	j, err := m.openJournal(dir)
-	if err != nil || j.Owner != m.Owner && !ofAnyOwner {
+	if err != nil || (j.Owner != m.Owner && !ofAnyOwner) {
 		return nil, err
 	}
 	err = j.restoreExcept(nil)

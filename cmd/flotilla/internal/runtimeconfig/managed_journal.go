@@ -153,7 +153,7 @@ func (j *journal) restoreExcept(keep map[string]bool) error {
 		files = slices.Concat(files[:i], files[i+1:], files[i:i+1])
 	}
 	for _, file := range files {
-		if keep[file] || len(errs) > 0 && path.Base(file) == managedCAFile {
+		if keep[file] || (len(errs) > 0 && path.Base(file) == managedCAFile) {
 			continue
 		}
 		if err := j.restoreFile(file); err != nil {
@@ -177,7 +177,8 @@ func (j *journal) restoreExcept(keep map[string]bool) error {
 // restoreFile removes the managed fragment from a file. It keeps any edits that others made after the
 // fragment was installed.
 func (j *journal) restoreFile(file string) error {
-	original, change := j.Files[file], Change{Path: j.path(file)}
+	original := j.Files[file]
+	change := Change{Path: j.path(file)}
 	current, err := readFileIfExists(change.Path)
 	if err != nil || !hasManagedFragment(current) {
 		return err

@@ -92,7 +92,8 @@ func (in *inspection) readPodmanEntries(file string) map[string]inheritedSetting
 	}
 	entries := map[string]inheritedSettings{}
 	for _, entry := range slices.Backward(conf.Registry) { // within a file, the first entry of a prefix counts
-		entry.Location, entry.file = strings.TrimRight(entry.Location, "/"), file
+		entry.Location = strings.TrimRight(entry.Location, "/")
+		entry.file = file
 		entry.Prefix = cmp.Or(strings.TrimRight(entry.Prefix, "/"), entry.Location)
 		entries[entry.Prefix] = entry
 	}

@@ -50,7 +50,8 @@ func parseAuthFile(text []byte) (f authFile, err error) {
 func (f authFile) encode() []byte {
 	fields := map[string]json.RawMessage{}
 	maps.Copy(fields, f.fields)
-	if fields["auths"] = encodeJSON(f.logins); len(fields) == 1 && len(f.logins) == 0 {
+	fields["auths"] = encodeJSON(f.logins)
+	if len(fields) == 1 && len(f.logins) == 0 {
 		return nil
 	}
 	return encodeJSON(fields)

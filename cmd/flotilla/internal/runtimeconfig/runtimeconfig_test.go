@@ -147,7 +147,7 @@ func TestAddFragment(t *testing.T) {
 				t.Fatal(err)
 			}
 			before, after, _ := strings.Cut(row.want, "|")
-			if !bytes.HasPrefix(got, []byte(before+beginMarker)) && !bytes.HasPrefix(got, []byte(before+"  "+beginMarker)) || !bytes.HasSuffix(got, []byte(after)) {
+			if (!bytes.HasPrefix(got, []byte(before+beginMarker)) && !bytes.HasPrefix(got, []byte(before+"  "+beginMarker))) || !bytes.HasSuffix(got, []byte(after)) {
 				t.Errorf("got %q, want it around %q", got, row.want)
 			}
 			if rest, found, err := removeFragments(got); err != nil || !found || string(rest) != row.old {

@@ -160,7 +160,7 @@ func readConfigFile(path string) (*yaml.Node, error) {
 	text := textfile.YAML(b)
 	dec := yaml.NewDecoder(strings.NewReader(text))
 	var doc, more yaml.Node
-	if err := dec.Decode(&doc); errors.Is(err, io.EOF) || err == nil && len(doc.Content) == 0 {
+	if err := dec.Decode(&doc); errors.Is(err, io.EOF) || (err == nil && len(doc.Content) == 0) {
 		return nil, nil
 	} else if err != nil {
 		return nil, textfile.ExplainYAML(text, err)

@@ -34,7 +34,8 @@ func makeFlagsLenient(f *pflag.FlagSet) {
 
 // Set implements pflag.Value.
 func (s *lenientValue) Set(text string) error {
-	if s.text = strings.TrimSpace(text); s.text == "" {
+	s.text = strings.TrimSpace(text)
+	if s.text == "" {
 		s.text = s.defaultText
 	}
 	err := s.Value.Set(toFlagSyntax(s.Type(), s.text))

@@ -27,7 +27,8 @@ func searchPath() []string {
 // LoadUnit reads an installed unit, such as "flotilla.service". It needs no running systemd. The
 // result is empty if there is no such unit.
 func LoadUnit(name string) Unit {
-	main, dropIns := "", map[string]string{}
+	main := ""
+	dropIns := map[string]string{}
 	for _, dir := range slices.Backward(searchPath()) {
 		if _, err := os.Stat(filepath.Join(dir, name)); err == nil {
 			main = filepath.Join(dir, name)
@@ -57,11 +58,13 @@ func (u Unit) mergeDirectivesFromFile(path string) {
 	unquote := strings.NewReplacer(`"`, "", `'`, "")
 	section := ""
 	for line := range strings.Lines(strings.ReplaceAll(string(text), "\\\n", " ")) {
-		if line = strings.TrimSpace(line); strings.HasPrefix(line, "[") {
+		line = strings.TrimSpace(line)
+		if strings.HasPrefix(line, "[") {
 			section = line
 		}
 		key, value, ok := strings.Cut(line, "=")
-		if key = strings.TrimSpace(key); !ok || section != "[Service]" {
+		key = strings.TrimSpace(key)
+		if !ok || section != "[Service]" {
 			continue
 		}
 		words := word.FindAllString(value, -1)
@@ -113,7 +116,8 @@ func (u Unit) IsHidden(path string) (directive string, isHidden bool) {
 	isOn := func(directive string) bool {
 		return slices.Contains([]string{"yes", "true", "on", "1", "tmpfs"}, u.Value(directive))
 	}
-	switch path = resolveLinks(path); {
+	path = resolveLinks(path)
+	switch {
 	case isOn("ProtectHome") && IsWithin(path, "/home", "/root", "/run/user"):
 		return "ProtectHome", true
 	case isOn("PrivateTmp") && IsWithin(path, "/tmp", "/var/tmp"):
