@@ -205,7 +205,7 @@ far-node: ## check that nodes 150 and 600 ms from the leader keep up with the lo
 	@go test -run '^$$' -bench BenchmarkFarNode -benchtime 1x ./metadata
 
 delta-bounds: ## check the memory of a delta for a layer of 1 GiB with several bases or nested archives, and the cost of 60 random deltas
-	@FLOTILLA_LAYER_MIB=1024 FLOTILLA_DELTA_SEEDS=60 go test -count=1 -timeout 1h -v -run 'TestMemoryOf(Deltas|NestedArchives)|TestDeltaNeverCostsMore' ./mesh ./mesh/recode
+	@FLOTILLA_LAYER_MIB=1024 FLOTILLA_DELTA_SEEDS=60 go test -count=1 -timeout 1h -v -run 'TestMemoryOf(Deltas|NestedArchives)|TestDeltaNeverCostsMore' ./mesh ./mesh/internal/deltas ./mesh/recode
 
 scale: ## measure gc, the periodic pass and a new node with 20,000 and 200,000 images, also of the commit BASE (SCALE_IMAGES, SCALE_COPIES)
 	@deploy/test/scale.sh $(BASE)

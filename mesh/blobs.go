@@ -16,97 +16,13 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
-	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
-
-// Local is this node's blob store. disk.Store implements it.
-type Local interface {
-	Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
-	Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error
-	Start(ctx context.Context, repo string, alg digest.Algorithm) (string, error)
-	Append(ctx context.Context, u oci.Upload, off int64, r io.Reader) (int64, error)
-	Size(ctx context.Context, u oci.Upload) (int64, error)
-	Finish(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error)
-	Cancel(ctx context.Context, u oci.Upload) error
-
-	// Fill joins the running download of d, or starts one from src. Whenever a body fails, src is
-	// called again with the offset reached. The download outlives ctx and its readers.
-	Fill(ctx context.Context, d digest.Digest, src func(ctx context.Context, off int64) (io.ReadCloser, int64, error)) (io.ReadSeekCloser, int64, error)
-	// Obtain is like Fill, but waits for the download. It returns nil once d is stored durably.
-	Obtain(ctx context.Context, d digest.Digest, src func(ctx context.Context, off int64) (io.ReadCloser, int64, error)) error
-	// Follow opens the growing copy of d if that has more than ahead bytes now. A negative ahead
-	// also accepts a copy without any bytes, once its size is known.
-	Follow(ctx context.Context, d digest.Digest, ahead int64) (io.ReadSeekCloser, int64, bool)
-	// Touch marks d as used if it is stored durably.
-	Touch(d digest.Digest) (size int64, held bool)
-	// Full returns an error while the disk accepts no writes.
-	Full() error
-	// Has reports whether d is stored durably. It does not mark d as used.
-	Has(d digest.Digest) bool
-	// Walk calls fn for each durable blob whose digest sorts after the given one, in digest order,
-	// until fn returns false. used is the time of the blob's last use.
-	Walk(ctx context.Context, after digest.Digest, fn func(d digest.Digest, size int64, used time.Time) bool) error
-	// Remove deletes d unless it was used at or after cutoff. The check and the deletion are atomic
-	// with respect to Touch and to commits, which also mark a blob as used.
-	Remove(d digest.Digest, cutoff time.Time) (removed bool, err error)
-}
-
-// downloader is a Local that downloads from a Sender, and so can use the Sender's methods besides
-// Next. disk.Store implements it.
-type downloader interface {
-	Local
-	FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error)
-	ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error
-}
-
-// basicDownloader adapts a Local that lacks FillFrom and ObtainFrom. It uses only Sender.Next.
-type basicDownloader struct{ Local }
-
-func (b basicDownloader) FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error) {
-	return b.Fill(ctx, d, from.Next)
-}
-
-func (b basicDownloader) ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error {
-	return b.Obtain(ctx, d, from.Next)
-}
-
-// newDownloader returns l if it implements downloader, and otherwise wraps it in an adapter.
-func newDownloader(l Local) downloader {
-	if d, ok := l.(downloader); ok {
-		return d
-	}
-	return basicDownloader{l}
-}
-
-// Sender supplies the bytes of a download. Package disk declares the same interface, so that neither
-// package imports the other.
-type Sender = interface {
-	// Next returns the blob's bytes from offset off, and the size of the whole blob. It gives up
-	// when ctx ends. When the returned body fails, ends early or stalls, Next is called again with
-	// the offset reached, and should switch to another source. An error from Next ends the download.
-	Next(ctx context.Context, off int64) (body io.ReadCloser, size int64, err error)
-	// Held reports whether the current body is stalled through no fault of its source, for example
-	// by a rate limit. It is called while a Read is blocked.
-	Held() bool
-	// Lied is called once, after the last body is closed, if the complete blob does not match its
-	// digest. The caller does not know which source sent the wrong bytes.
-	Lied()
-	// Resumes reports whether the first body may start in the middle of the blob, where an earlier
-	// download stopped.
-	Resumes() bool
-	// Stored is called once the blob is stored durably.
-	Stored(size int64)
-}
-
-// Membership is the part of Members that Blobs uses.
-type Membership interface {
-	Ring() *ring.Ring
-	Down(id string) bool
-	// Changed returns a channel that is closed at the next change of Ring.
-	Changed() <-chan struct{}
-}
 
 // BlobsConfig holds the dependencies and settings of Blobs.
 type BlobsConfig struct {
@@ -123,7 +39,7 @@ type BlobsConfig struct {
 	IsUnreachable func(id string) bool
 	Patience      Patience // zero fields take their defaults
 	// ZoneRate limits the bytes per second that all nodes of this zone together receive from each
-	// other zone; 0 means no limit. The setting of the zone's limiter node applies, see linkLimits.
+	// other zone; 0 means no limit. The setting of the zone's limiter node applies, see package link.
 	ZoneRate int64
 	Outside  Outside // nil if nothing is mirrored
 	// Relatives and Scratch enable deltas. Receiving deltas requires both; sending them requires
@@ -143,37 +59,6 @@ type BlobsConfig struct {
 	Settle     time.Duration // how long after startup a pass deletes nothing; 0 means 10 minutes
 }
 
-// Patience holds the timeouts after which Blobs gives up on a peer and tries another.
-type Patience struct {
-	Answer  time.Duration // wait for a peer's response header, including dialling; default 4 s
-	Gateway time.Duration // wait for a gateway's response header, as it may have to ask others; default 10 s
-	Stall   time.Duration // how long a peer may send or accept no bytes; default 10 s
-	Link    time.Duration // like Stall, for a peer in another zone that gossip sees as up; default 30 s
-	Durable time.Duration // wait for a peer to store a whole blob durably; default 2 min
-	Persist time.Duration // how long a response that has started may make no progress; default 5 min
-	Repair  time.Duration // time that one reconcile pass may spend on repairs; default 10 min
-	Delta   time.Duration // time to compute a delta, on top of a share of the blob's transfer time; default 2 s
-	Pause   time.Duration // first back-off before sources are retried, doubling up to 16 times; default 250 ms
-}
-
-func (p Patience) withDefaults() Patience {
-	set := func(d *time.Duration, def time.Duration) {
-		if *d <= 0 {
-			*d = def
-		}
-	}
-	set(&p.Answer, 4*time.Second)
-	set(&p.Gateway, 10*time.Second)
-	set(&p.Stall, 10*time.Second)
-	set(&p.Link, 3*p.Stall)
-	set(&p.Durable, 2*time.Minute)
-	set(&p.Persist, 5*time.Minute)
-	set(&p.Repair, 10*time.Minute)
-	set(&p.Delta, 2*time.Second)
-	set(&p.Pause, 250*time.Millisecond)
-	return p
-}
-
 // maxPlacements limits the blobs that this node replicates within its zone at once. Further pushes
 // wait for a free slot.
 const maxPlacements = 64
@@ -181,76 +66,56 @@ const maxPlacements = 64
 // Blobs is the blob store of the whole mesh. It satisfies the same interfaces as one node's
 // disk.Store, and is safe for concurrent use.
 type Blobs struct {
-	id, zone       string
-	local          downloader
-	members        Membership
-	client         *http.Client
-	upstreams      Outside
-	timeouts       Patience
-	log            *slog.Logger
-	stats          statsCounters
-	traffic        trafficCounters
-	linkLimits     linkLimits
-	placementSlots chan struct{}        // semaphore: one token per blob being replicated within this zone
-	linkQueues     *linkqueue.Queues    // copies waiting to be sent to other zones
-	isUnreachable  func(id string) bool // may be nil
-	lastAsked      sync.Map             // node ID -> time of the last request to it; at most one entry per member
-	unresponsive   sync.Map             // node ID -> time of its last unanswered request; at most one entry per member
-	silentZones    silentZones
-	suspects       suspectList
-	recentPushes   recentPushes
+	self        *peers.Self
+	peers       *peers.Client
+	links       *link.Links
+	silentZones *link.SilentZones
+	deltas      *deltas.Service
+	reconciler  *reconcile.Reconciler
+
+	local        store
+	upstreams    upstreamSource
+	names        Names
+	has          capabilities
+	alwaysDeltas bool // see BlobsConfig.AlwaysDeltas
+	started      time.Time
+	buffers      sync.Pool // of *[peers.CopyBufferSize]byte
+
+	chains        chainRegistry
+	demands       demandTable
+	inbound       inboundTransfers
+	history       schedule.History
+	rangeSlots    map[schedule.Priority]chan struct{} // semaphores, see maxRangeFetches
+	suspects      suspectList
+	verifiedSizes verifiedSizes
+
+	placementSlots chan struct{}     // semaphore: one token per blob being replicated within this zone
+	linkQueues     *linkqueue.Queues // copies waiting to be sent to other zones
 	stagedUploads  stagedUploads
 	stagedCopies   stagedCopies
-	verifiedSizes  verifiedSizes
-	tasks          taskGroup
-	chains         chainRegistry
-	inbound        inboundTransfers
-	demands        demandTable
-	history        schedule.History
-	rangeSlots     map[schedule.Priority]chan struct{} // semaphores, see maxRangeFetches
-
-	relatives    Relatives
-	recentLayers recentLayers
-	scratch      NewScratch
-	alwaysDeltas bool // see BlobsConfig.AlwaysDeltas
-	deltas       deltaCache
-	rebuilds     rebuildPool
-	lostDeltas   lostDeltas
-	deltaSavings trafficCounters // bytes that deltas kept off the links
-	deltaResults deltaCounters
-
-	buffers *sync.Pool
-
-	names         Names
-	started       time.Time
-	repairSends   sync.Map      // digest being sent at the repair rate -> *atomic.Bool, set when a client waits for it
-	repairLimiter *rate.Limiter // shared by all repairs of this node
-	reconciler    *reconciler
+	repairSends    sync.Map      // digest being sent at the repair rate -> *atomic.Bool, set when a client waits for it
+	repairLimiter  *rate.Limiter // shared by all repairs of this node
 }
 
 // NewBlobs returns this node's view of the mesh's blob store. The caller must Close it.
 func NewBlobs(cfg BlobsConfig) *Blobs {
+	cfg.RepairRate = cmp.Or(cfg.RepairRate, 64<<20)
 	b := &Blobs{
-		id: cfg.ID, zone: cfg.Zone, local: newDownloader(cfg.Local), members: cfg.Members, client: cfg.Client, upstreams: cfg.Outside,
-		timeouts: cfg.Patience.withDefaults(), log: cfg.Log, isUnreachable: cfg.IsUnreachable,
-		placementSlots: make(chan struct{}, maxPlacements), linkQueues: linkqueue.New(maxPlacements, cfg.Log),
-		verifiedSizes: newVerifiedSizes(),
-		chains:        newChainRegistry(cfg.ID),
-		linkLimits:    newLinkLimits(cfg.ZoneRate),
-		rangeSlots:    newRangeSlots(),
-
-		relatives: cfg.Relatives, scratch: meterScratch(cfg.Scratch), alwaysDeltas: cfg.AlwaysDeltas, deltas: newDeltaCache(), rebuilds: newRebuildPool(),
-
-		buffers: &sync.Pool{New: func() any { return new([copyBufferSize]byte) }},
-
-		names: cfg.Names, started: time.Now(),
-		repairLimiter: newRepairLimiter(cmp.Or(cfg.RepairRate, 64<<20)),
+		local:          completeStore(cfg.Local),
+		upstreams:      completeUpstreams(cfg.Outside),
+		names:          cfg.Names,
+		has:            detectCapabilities(cfg),
+		alwaysDeltas:   cfg.AlwaysDeltas,
+		started:        time.Now(),
+		buffers:        sync.Pool{New: func() any { return new([peers.CopyBufferSize]byte) }},
+		chains:         newChainRegistry(cfg.ID),
+		rangeSlots:     newRangeSlots(),
+		verifiedSizes:  newVerifiedSizes(),
+		placementSlots: make(chan struct{}, maxPlacements),
+		linkQueues:     linkqueue.New(maxPlacements, cfg.Log),
+		repairLimiter:  newRepairLimiter(cfg.RepairRate),
 	}
-	b.reconciler = newReconciler(b, cfg)
-	b.tasks.start(context.Background(), b.reconciler.watchMembership)
-	if store, ok := b.local.(evictingStore); ok && b.names != nil {
-		b.tasks.start(context.Background(), store.AttachEvictor(b.reconciler.evictForRoom))
-	}
+	b.openLayers(cfg)
 	return b
 }
 
@@ -258,8 +123,8 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 // replicated remain on this disk. Downloads end when the Store is closed, and peer requests when the
 // peer server is.
 func (b *Blobs) Close() {
-	b.tasks.close()
-	b.deltas.close()
+	b.self.Tasks.Close()
+	b.deltas.Close()
 }
 
 // Open returns the blob d: either the local file, or a copy that grows while it is downloaded from
@@ -281,11 +146,11 @@ func (b *Blobs) Close() {
 //     f. the upstream, if this node is assigned to fetch d (openUpstream).
 //  4. If the blob does not fit even after eviction, the same sources without a local copy (openProxied).
 //
-// Bytes from another zone are subject to the zone's rate limit (crossZoneBody). If ctx announces a partial
+// Bytes from another zone are subject to the zone's rate limit (package link). If ctx announces a partial
 // read (oci.WithPartialRead), only those ranges are fetched at once, and the rest in the background.
 func (b *Blobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	if read, isPartial := oci.PartialReadOf(ctx, d); isPartial {
-		b.noteRangeRead(d, read.Size)
+		b.reconciler.NoteRangeRead(d, read.Size)
 	}
 	f, size, err := b.local.Open(ctx, d)
 	if err == nil || !errors.Is(err, oci.ErrBlobUnknown) {
@@ -328,7 +193,7 @@ func (b *Blobs) downloadForClient(ctx context.Context, d digest.Digest, want *de
 // Put stores the blob d on this node and replicates it to its owners. After ErrUnavailable the local
 // copy remains, so a retry is cheap.
 func (b *Blobs) Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error {
-	b.recentPushes.add(d)
+	b.reconciler.NotePush(d)
 	key := rand.Text()
 	if err := b.local.Put(ctx, d, size, b.withStaging(ctx, key, d, r)); err != nil {
 		b.stagedUploads.abort(key)
@@ -340,7 +205,7 @@ func (b *Blobs) Put(ctx context.Context, d digest.Digest, size int64, r io.Reade
 // Renew marks d, which Put stored earlier, as used on this node and on its owners, and sends it to
 // owners that lack it. It returns ErrOverdue if the local copy is gone.
 func (b *Blobs) Renew(ctx context.Context, d digest.Digest) error {
-	b.recentPushes.add(d)
+	b.reconciler.NotePush(d)
 	if _, held := b.local.Touch(d); !held {
 		return oci.ErrOverdue
 	}

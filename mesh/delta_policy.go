@@ -1,18 +1,24 @@
 package mesh
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"io"
+	"net/http"
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/mesh/recode"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
 // A download minimises either bytes or time. It minimises bytes on every link if they are metered, and on
 // every link but a LAN while it runs in the background. Otherwise it takes a delta only where that is faster.
+
+// minFloorBlobSize is the size of the smallest blob for which a link's floor is measured. The delta of a
+// smaller one takes little time even where it is needless.
+const minFloorBlobSize = 2 << 20
 
 // deltaPreferrer is an Outside that can have single downloads behave as with AlwaysDeltas, such as
 // those of a site with a budget.
@@ -35,78 +41,77 @@ type fetchSizer interface {
 // refreshLinkAssumptions asks the upstreams whether this download is metered, so that every byte counts, and
 // how large its blob is.
 func (dl *download) refreshLinkAssumptions() {
-	preferrer, ok := dl.b.upstreams.(deltaPreferrer)
-	dl.isMetered = ok && preferrer.PrefersDeltas(dl.digest)
-	if sizer, ok := dl.b.upstreams.(fetchSizer); ok {
-		dl.delta.expectedSize = cmp.Or(dl.delta.expectedSize, sizer.ExpectedSize(dl.digest))
-	}
+	dl.isMetered = dl.b.upstreams.PrefersDeltas(dl.digest)
+	dl.delta.expectedSize = cmp.Or(dl.delta.expectedSize, dl.b.upstreams.ExpectedSize(dl.digest))
 }
 
-// countsEveryByte reports whether the download wants the smallest delta on any link, whoever waits.
-func (dl *download) countsEveryByte() bool { return dl.b.alwaysDeltas || dl.isMetered }
+// CountsEveryByte reports whether the download wants the smallest delta on any link, whoever waits.
+func (dl *download) CountsEveryByte() bool { return dl.b.alwaysDeltas || dl.isMetered }
 
-// hasTimeToSpare reports whether nothing waits for the download. An owner's repair has no time to spare,
+// HasTimeToSpare reports whether nothing waits for the download. An owner's repair has no time to spare,
 // because the blob lacks a durable copy until it ends, and a drain may wait for it.
-func (dl *download) hasTimeToSpare() bool {
+func (dl *download) HasTimeToSpare() bool {
 	if dl.isImport {
-		fetcher, ok := dl.b.upstreams.(slowLinkAssumer)
-		return ok && fetcher.AssumesSlowLink(dl.digest)
+		return dl.b.upstreams.AssumesSlowLink(dl.digest)
 	}
-	return dl.currentCause().priority() > 0 && !containsNode(dl.b.members.Ring().Owners(dl.digest), dl.b.id)
+	return link.IsBackground(dl.CurrentCause()) && !peers.ContainsNode(dl.b.self.Members.Ring().Owners(dl.digest), dl.b.self.ID)
 }
 
-// waitsForDelta reports whether the download waits for its delta for as long as the sender makes
-// progress, even if the whole blob would arrive sooner. It does if it minimises bytes, or if a part of
-// the delta has already crossed the link.
-func (dl *download) waitsForDelta() bool {
-	return dl.countsEveryByte() || dl.hasTimeToSpare() || dl.delta.partial.length() > 0
-}
-
-// classifyLink returns the class of the link to zone for this download, and the speed with which a delta must
+// Classify returns the class of the link to zone for this download, and the speed with which a delta must
 // keep up. That is 0 if it is unknown, or if the download minimises bytes.
-func (dl *download) classifyLink(zone string) (linkClass, int64) {
+func (dl *download) classifyLink(zone string) (link.Class, int64) {
 	switch {
-	case dl.countsEveryByte():
-		return slowLink, 0
-	case !dl.hasTimeToSpare():
-		return dl.b.classifyLink(zone, dl.b.rebuilds.breakEvenLinkRate(dl.delta.kind))
+	case dl.CountsEveryByte():
+		return link.Slow, 0
+	case !dl.HasTimeToSpare():
+		return dl.b.links.Classify(zone, dl.b.deltas.BreakEvenRate(dl.delta.Kind()))
 	}
-	link, _ := dl.b.classifyLink(zone, lanRate)
-	if link == fastLink || (link == unknownLink && dl.b.linkLimits.forZone(zone).speed.floor.lookup(resampleInterval) >= lanRate) {
-		return fastLink, 0
+	class, _ := dl.b.links.Classify(zone, link.LANRate)
+	if class == link.Fast || (class == link.Unknown && dl.b.links.Floor(zone).Lookup(link.ResampleInterval) >= link.LANRate) {
+		return link.Fast, 0
 	}
-	return slowLink, 0
+	return link.Slow, 0
 }
 
 // dependsOnBlobKind reports whether the link to zone may be too fast for the delta of a compressed blob, and
 // yet slow enough for that of a raw one.
 func (dl *download) dependsOnBlobKind(zone string) bool {
-	if dl.countsEveryByte() || dl.hasTimeToSpare() {
+	if dl.CountsEveryByte() || dl.HasTimeToSpare() {
 		return false
 	}
-	compressed, _ := dl.b.classifyLink(zone, dl.b.rebuilds.breakEvenLinkRate(compressedBlob))
-	raw, _ := dl.b.classifyLink(zone, dl.b.rebuilds.breakEvenLinkRate(rawBlob))
-	return compressed != slowLink && raw != fastLink
+	compressed, _ := dl.b.links.Classify(zone, dl.b.deltas.BreakEvenRate(deltas.CompressedBlob))
+	raw, _ := dl.b.links.Classify(zone, dl.b.deltas.BreakEvenRate(deltas.RawBlob))
+	return compressed != link.Slow && raw != link.Fast
 }
 
-// detectBlobKind returns the kind of a stored blob by its first bytes, since media types are unreliable. An
-// unreadable blob counts as compressed.
-func (b *Blobs) detectBlobKind(ctx context.Context, blob deltaBase) blobKind {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	const magicSize = 4
-	f, err := b.openBasePrefix(ctx, blob, magicSize)
+// refreshLinkFloor measures the link to sender with ranges of the blob, if a background download knows nothing
+// else about its speed.
+func (dl *download) refreshLinkFloor(ctx context.Context, zone, sender string) {
+	switch class, _ := dl.b.links.Classify(zone, link.LANRate); {
+	case class != link.Unknown, dl.CountsEveryByte(), !dl.HasTimeToSpare():
+	case max(dl.size, dl.delta.expectedSize) < minFloorBlobSize, dl.delta.HasSaved():
+	case sender == "", sender == peers.UpstreamID && !dl.b.upstreams.GivesDeltas(ctx, dl.digest):
+	default:
+		dl.b.links.Floor(zone).Refresh(ctx, func(ctx context.Context, n int64) error {
+			return dl.discardPrefix(ctx, zone, sender, n)
+		})
+	}
+}
+
+// discardPrefix fetches the first n bytes of the blob from sender, and only counts them.
+func (dl *download) discardPrefix(ctx context.Context, zone, sender string, n int64) (err error) {
+	var body io.ReadCloser
+	q := blobRequest{node: sender, digest: dl.digest, end: n, isRepair: true, cause: dl.CurrentCause(), durableOnly: true}
+	if sender == peers.UpstreamID {
+		body, err = dl.b.fetchUpstreamRange(ctx, q)
+	} else {
+		body, _, err = dl.b.requestBlob(ctx, http.MethodGet, q)
+	}
 	if err != nil {
-		return compressedBlob
+		return err
 	}
-	defer f.Close()
-	var magic [magicSize]byte
-	if _, err := io.ReadFull(f, magic[:]); err != nil {
-		return compressedBlob
-	}
-	recipe, err := recode.RecogniseExpanded(bytes.NewReader(magic[:]), magicSize, recode.ExpandNone)
-	if err != nil {
-		return compressedBlob
-	}
-	return kindOfRecipe(recipe)
+	defer body.Close()
+	received, err := io.CopyN(io.Discard, body, n)
+	dl.b.links.CountReceived(zone, q.cause, received)
+	return err
 }

@@ -2,11 +2,16 @@ package mesh
 
 import (
 	"context"
+	"io"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peerstest"
 )
 
 const megabit = 125_000 // bytes
@@ -19,71 +24,113 @@ func newBackgroundDownload(b *Blobs) *download {
 
 // pinningNode returns a node that owns no blobs.
 func pinningNode(t *testing.T) *Blobs {
-	b := receiverAmong(t, 0, fixed{{ID: "here", Zone: "a"}, {ID: "far", Zone: "b", Weight: 1}})
+	b := newLoneBlobs(t, peerstest.Members{{ID: "here", Zone: "a"}, {ID: "far", Zone: "b", Weight: 1}})
 	return b
 }
 
 // TestFloorTellsLANFromOtherLinks measures simulated links, whose shaper lets a burst pass.
 func TestFloorTellsLANFromOtherLinks(t *testing.T) {
 	t.Parallel()
-	for name, link := range map[string]struct {
+	for name, row := range map[string]struct {
 		rate, burst int64
 		roundTrip   time.Duration
-		want        linkClass
+		want        link.Class
 		maxBytes    int64
 	}{
-		"10 Mbit/s":              {10 * megabit, 16 << 10, 20 * time.Millisecond, slowLink, 65 << 10},
-		"50 Mbit/s":              {50 * megabit, 16 << 10, 0, slowLink, 65 << 10},
-		"50 Mbit/s, large burst": {50 * megabit, 256 << 10, 0, slowLink, 449 << 10},
-		"satellite":              {2 * megabit, 0, 600 * time.Millisecond, slowLink, 1},
-		"LAN":                    {1000 * megabit, 0, time.Millisecond, fastLink, 1 << 20},
+		"10 Mbit/s":              {10 * megabit, 16 << 10, 20 * time.Millisecond, link.Slow, 65 << 10},
+		"50 Mbit/s":              {50 * megabit, 16 << 10, 0, link.Slow, 65 << 10},
+		"50 Mbit/s, large burst": {50 * megabit, 256 << 10, 0, link.Slow, 449 << 10},
+		"satellite":              {2 * megabit, 0, 600 * time.Millisecond, link.Slow, 1},
+		"LAN":                    {1000 * megabit, 0, time.Millisecond, link.Fast, 1 << 20},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			b, sent := pinningNode(t), int64(0)
 			for range 2 { // the second download reuses the measurement
-				b.linkLimits.forZone("b").speed.floor.refresh(t.Context(), func(_ context.Context, n int64) error {
+				b.links.Floor("b").Refresh(t.Context(), func(_ context.Context, n int64) error {
 					sent += n
-					time.Sleep(link.roundTrip + time.Duration(min(n, max(0, sent-link.burst)))*time.Second/time.Duration(link.rate))
+					time.Sleep(row.roundTrip + time.Duration(min(n, max(0, sent-row.burst)))*time.Second/time.Duration(row.rate))
 					return nil
 				})
 			}
-			if got, _ := newBackgroundDownload(b).classifyLink("b"); got != link.want || sent > link.maxBytes {
+			if got, _ := newBackgroundDownload(b).classifyLink("b"); got != row.want || sent > row.maxBytes {
 				t.Errorf("%s: class %d after %d bytes", name, got, sent)
 			}
 		})
 	}
 }
 
-// TestClientEndsPatience: a background delta may take any time. Its budget begins when a client starts to wait.
-func TestClientEndsPatience(t *testing.T) {
-	t.Parallel()
-	const rate = 50 * megabit
-	b := pinningNode(t)
-	b.linkLimits.forZone("b").speed.floor.last.Store(&floorMeasurement{rate, time.Now()})
-	r := &rebuildReader{dl: newBackgroundDownload(b), node: "far", size: 20 * rate, format: deltaFormat2, inbox: &deltaInbox{}, waits: true, beganInBackground: true}
-	if waited := waitForSender(r, senderAdvanced); waited < time.Hour {
-		t.Fatalf("gave up after %v without a client", waited)
-	}
-	r.computeStart = time.Now().Add(-time.Hour)
-	if _, err := (baseObserver{r}).Write(nil); err != nil {
-		t.Fatalf("gave up on the base without a client: %v", err)
-	}
-	r.dl.clientWaiting.Store(true)
-	if waited := waitForSender(r, senderAdvanced); waited < 20*time.Second || waited > 25*time.Second {
-		t.Errorf("the client waited %v for a layer that takes 20 s", waited)
-	}
-	if _, err := (baseObserver{r}).Write(nil); err == nil {
-		t.Error("the base is still being decompressed")
-	}
-	if b.rebuilds.needsFastFormat(megabit) {
-		t.Error("the abandoned delta counts against those of clients")
-	}
-}
-
 func TestOwnersRepairHasNoTimeToSpare(t *testing.T) {
 	t.Parallel()
-	b := receiverAmong(t, 0, fixed{{ID: "here", Zone: "a", Weight: 1}})
-	if newBackgroundDownload(b).waitsForDelta() {
+	b := newLoneBlobs(t, peerstest.Members{{ID: "here", Zone: "a", Weight: 1}})
+	if newBackgroundDownload(b).delta.WaitsForDelta() {
 		t.Error("a missing durable copy waits for the smallest delta")
 	}
 }
+
+// TestSlowerMidway: where a quick link becomes slower while a layer crosses, the download asks for
+// a delta for the rest.
+func TestSlowerMidway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLoneBlobs(t, peerstest.TwoZones())
+		b.links.Speed("b").RecordCapacity(100<<20, time.Now())
+		dl := b.newDownload(digest.FromString("a layer"), false)
+		dl.size = 100 << 20
+		slow := &steadyBody{left: 100 << 20, delay: 40 * time.Millisecond}
+		line := b.links.LimitResponseBody(t.Context(), slow, "far", dl.size, dl.CurrentCause, func() {})
+		body := dl.decodeRemoteBody(t.Context(), line, deltas.Response{Result: deltas.ResultFastLink}, blobRequest{node: "far"})
+		began, buf := time.Now(), make([]byte, 10_000)
+		var err error
+		for err == nil && time.Since(began) < time.Minute {
+			_, err = body.Read(buf)
+		}
+		if took := time.Since(began); err != errSlowLink || took < 10*time.Second || took > 20*time.Second {
+			t.Errorf("%v after %v", err, took)
+		}
+		if err := body.Close(); err != nil {
+			t.Error(err)
+		}
+		b.Close()
+	})
+}
+
+// TestQuickAgain: a link that was thin a while ago is tried with a sample, and is no longer taken
+// for thin once that came quickly.
+func TestQuickAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLoneBlobs(t, peerstest.TwoZones())
+		pace := b.links.Speed("b")
+		pace.RecordCapacity(250_000, time.Now())
+		ask := func() (*download, blobRequest, string) {
+			dl, q := b.newDownload(digest.FromString("a layer"), false), blobRequest{node: "far"}
+			dl.size = 100 << 20
+			dl.delta.basesLoaded, dl.delta.bases = true, []deltas.Base{{Digest: digest.FromString("its base")}}
+			return dl, q, dl.prepareDeltaRequest(t.Context(), "b", &q)
+		}
+		if _, q, how := ask(); how != "" || !q.delta.OffersBases() {
+			t.Errorf("right after: %q", how)
+		}
+		time.Sleep(link.ResampleInterval)
+		b.alwaysDeltas = true
+		if _, q, how := ask(); how != "" || q.end != 0 {
+			t.Errorf("where deltas are always taken: %q, up to %d", how, q.end)
+		}
+		b.alwaysDeltas = false
+		dl, q, how := ask()
+		if how != deltas.ResultProbing || q.end != link.SpeedSampleSize {
+			t.Fatalf("later: %q, up to %d", how, q.end)
+		}
+		q.end = link.SpeedSampleSize
+		body := dl.decodeRemoteBody(t.Context(), &steadyBody{left: link.SpeedSampleSize}, deltas.Response{Result: how}, q)
+		if _, err := io.Copy(io.Discard, body); err != nil {
+			t.Fatal(err)
+		}
+		if class, _ := b.links.Classify("b", link.FastRate); class != link.Unknown {
+			t.Errorf("after a quick sample the link is %v", class)
+		}
+		b.Close()
+	})
+}
+
+type noRelatives struct{}
+
+func (noRelatives) Relatives(digest.Digest, string, int) ([]digest.Digest, error) { return nil, nil }

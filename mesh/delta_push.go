@@ -5,9 +5,10 @@ import (
 	"io"
 	"net/http"
 	"strconv"
-	"time"
 
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 )
 
 // deltaOfferHeader on a PUT says that the sender can provide a delta instead of the blob. Its value
@@ -19,12 +20,12 @@ const deltaOfferHeader = "Flotilla-Delta-Offer"
 // offers the blob as a delta. It should if this zone has a base for the delta. After a long idle period the
 // link's speed is unknown, and the download measures it first.
 func (dl *download) acceptsDeltaOffer(r *http.Request) bool {
-	zone, cause, other := dl.b.remoteZoneAndCause(r)
+	zone, cause, other := dl.b.links.RemoteZoneAndCause(r)
 	repo, err := strconv.Unquote(r.Header.Get(deltaOfferHeader))
-	if !other || err != nil || dl.b.isUnresponsive(peer.Caller(r.Context())) {
+	if !other || err != nil || dl.b.peers.IsUnresponsive(peer.Caller(r.Context())) {
 		return false
 	}
-	dl.isPush, dl.isLowPriority = cause == CausePush, r.Header.Get(lowPriorityHeader) != ""
+	dl.isPush, dl.isLowPriority = cause == CausePush, r.Header.Get(link.LowPriorityHeader) != ""
 	dl.delta.repo = repo
 	bases, _, _ := dl.deltaBases(r.Context(), zone, "", 0)
 	return len(bases) > 0
@@ -33,17 +34,17 @@ func (dl *download) acceptsDeltaOffer(r *http.Request) bool {
 // noDeltaReason returns why the PUT r carries the whole blob instead of a delta. It returns "" if
 // the sender is in this zone.
 func (dl *download) noDeltaReason(ctx context.Context, r *http.Request) string {
-	zone, _, other := dl.b.remoteZoneAndCause(r)
+	zone, _, other := dl.b.links.RemoteZoneAndCause(r)
 	if !other {
 		return ""
 	}
 	repo, err := strconv.Unquote(r.Header.Get(deltaOfferHeader))
 	dl.delta.repo = repo
 	switch bases, _, why := dl.deltaBases(ctx, zone, "", 0); {
-	case err != nil && (len(bases) > 0 || why == deltaNoBase): // the sender offered no delta, and without its repository bases may be missed
-		return deltaUnsupported
+	case err != nil && (len(bases) > 0 || why == deltas.ResultNoBase): // the sender offered no delta, and without its repository bases may be missed
+		return deltas.ResultUnsupported
 	case len(bases) > 0:
-		return deltaBroken // there is a base, but this node could not pull from the sender
+		return deltas.ResultBroken // there is a base, but this node could not pull from the sender
 	default:
 		return why
 	}
@@ -65,7 +66,7 @@ func (f *pullFromOfferer) Next(ctx context.Context, off int64) (io.ReadCloser, i
 	}
 	if !f.tried[f.offerer] { // true at the start, and again after a speed probe
 		if body, err := f.openFromNode(ctx, blobRequest{node: f.offerer, off: off}); err == nil {
-			f.b.recentLayers.add(recentLayer{f.digest, f.size, time.Now()})
+			f.b.deltas.NoteLayer(f.digest, f.size)
 			return f.throttleInBackground(ctx, body), f.size, nil
 		}
 	}

@@ -4,14 +4,27 @@
 // Start with [Blobs.Open] for a pull, [Blobs.Put] for a push, and [Blobs.Reconcile] for
 // background work.
 //
-//	blobs.go               Blobs, its configuration and dependencies; Open, Put, Renew
+// This package has the downloads, pushes and uploads. The rest is in four layers, each of which imports only
+// those before it:
+//
+//	internal/peers      requests to members; timeouts, tasks and counters
+//	internal/link       rate limits, priority, speed and silence of the links between zones
+//	internal/deltas     layers as differences from other layers
+//	internal/reconcile  repair, eviction, garbage collection and pins
+//
+// # Files
+//
+//	blobs.go               Blobs, its configuration; Open, Put, Renew
+//	dependencies.go        the interfaces to the disk, the pins and the upstreams
+//	layers.go              constructs the layers, and answers their callbacks
+//	forward.go             the methods of Blobs that a layer carries out
 //	gossip_aliases.go      aliases for the names of package gossip
-//	task_group.go          background goroutines that Close stops
 //	size_check.go          verifies copies whose size differs from the metadata's
 //	uploads.go             chunked uploads, forwarded to the node that holds them
 //	uploads_move.go        moves an empty upload to the node that gets its bytes, or has room
 //	uploads_spill.go       moves an upload to an owner before it evicts the cache
-//	compat.go              deprecated names that a release exported
+//	compat.go              exported names of the layers, and deprecated ones
+//	compat_adapters.go     completes dependencies that have only the methods of an exported interface
 //
 //	download.go            tries one source after another; proves a miss
 //	download_chain.go      reads from a neighbour; reports progress to the zone head
@@ -30,32 +43,7 @@
 //
 //	delta_request.go       decides whether a download requests a delta
 //	delta_policy.go        whether a download minimises bytes or time, and which links are slow for it
-//	delta_bases.go         finds the layers that a zone can offer as bases
-//	delta_recent.go        the layers that a zone fetched lately, as bases of last resort
-//	delta_select.go        chooses among the offered bases, by content
-//	delta_join.go          decompresses and verifies the parts of layers that form a base
-//	delta_gate.go          keeps a delta from costing more than its blob
-//	delta_checkpoint.go    limits the cost of a delta for a receiver that has the start of the blob
-//	delta_headers.go       HTTP headers and results of a delta transfer
-//	delta_format.go        negotiates the format of a delta, and names its bases
-//	delta_encoding.go      the compressions and the codec that each format uses
-//	delta_wire.go          the record format of a delta's body
-//	delta_send.go          encodes a delta and sends it
-//	delta_cache.go         deltas that are being encoded or were encoded recently
-//	delta_spool.go         temporary files for a delta that is still growing
-//	delta_wait.go          keep-alives that report the sender's progress; deferred deltas
-//	delta_resume.go        how two nodes agree on the byte at which a delta resumes
-//	delta_lost.go          gives up on a delta whose sender keeps crashing
-//	delta_journal.go       the received part of a delta, on disk
-//	delta_inbox.go         moves a delta from the link to the journal, and on to the decoder
-//	delta_receive.go       rebuilds the blob from a delta that arrives over a link
-//	delta_decode.go        turns the records of a delta into verified pieces of its blob
-//	delta_file.go          encodes and rebuilds deltas for bundles
-//	delta_budget.go        abandons a rebuild that is slower than the link
-//	delta_rebuild_pool.go  limits concurrent rebuilds, and tracks their speed
 //	delta_push.go          pulls a delta instead of accepting a pushed copy
-//	delta_public.go        serves deltas to other meshes on the public port
-//	delta_stats.go         counts the outcomes
 //
 //	replicate_send.go      sends the copies of a pushed blob to its owners
 //	replicate_confirm.go   waits for the copies that confirm a push, and adds any that it needs
@@ -67,45 +55,17 @@
 //	replicate_stage_compare.go  keeps content that another zone has out of its stream
 //	replicate_stage_send.go     sends one such stream
 //	replicate_stage_receive.go  keeps such a stream until the digest is known, and passes it on
-//	recent_pushes.go       blobs that a push may be about to reference
 //
 //	peer_server.go         routes of the peer API; serves blobs and forwarded uploads
 //	peer_request.go        requests a blob from a member
-//	peer_holdings.go       asks a member which blobs it holds, or to confirm its copies
-//	peer_call.go           small requests to members
-//	peer_body.go           request and response bodies with timeouts; error responses
-//
-//	link_traffic.go        counts the bytes between zones, by cause
-//	link_limit.go          a zone-wide rate limit for each incoming link, on the buckets of internal/linkqueue
-//	link_priority.go       puts client traffic before background traffic
-//	link_silence.go        remembers zones that do not answer; opens connections ahead of a transfer
-//	link_floor.go          tells a LAN from other links, for background copies
-//	link_speed.go          measures a link, to decide whether deltas save time
-//
-//	reconciler.go          the state that lasts between passes
-//	reconcile.go           Reconcile: one pass over all blobs
-//	reconcile_scan.go      iterates over local and required blobs in digest order
-//	reconcile_decide.go    the decision table: keep, fetch, send or drop
-//	reconcile_queue.go     the most urgent repairs, in bounded memory
-//	reconcile_schedule.go  when repairs start: during the scan, after it, or in a resumed scan
-//	reconcile_repair.go    fetches or sends missing copies
-//	reconcile_evict.go     orders and evicts surplus copies
-//	reconcile_room.go      evicts at once when the disk runs out of room
-//	reconcile_clock.go     corrects times of use that a wrong clock left
-//	reconcile_garbage.go   lists or purges unreferenced copies
-//	reconcile_trigger.go   events that make a pass due
-//	pinned.go              blobs that this node keeps for its zone's pins
-//	pinned_missing.go      pinned blobs that this node still lacks
 //
 //	status_health.go       the findings of the last pass, for a node and for the mesh
-//	status_failures.go     why downloads to this node failed
 //	status_locations.go    which nodes hold a blob
 //	status_transfers.go    running transfers
-//	stats.go               counters for metrics
 //
-// Only this package knows how blobs move between nodes. It knows nothing of files ([Local] is the
+// Only this package and its layers know how blobs move between nodes. They know nothing of files ([Local] is the
 // disk), Raft ([Names] and [Pins] say which blobs are required) or certificates (the HTTP client
-// that it is given authenticates the peer).
+// that they are given authenticates the peer).
 //
 // # Roles of a node
 //
@@ -141,10 +101,6 @@
 // owners are not known yet, or are in another zone that the quorum needs, the stream goes to one entry
 // node, which confirms the push and then relays the blob to the owners in its zone.
 //
-// Reconcile is the single pass behind repair, rebalancing, eviction and garbage collection. Owners
-// fetch the blobs that they lack. A surplus copy is deleted only after every owner has confirmed its
-// own copy.
-//
 // # The chain
 //
 // Nodes of a zone that want the same blob at the same time form a chain. Each reads the growing copy
@@ -172,29 +128,6 @@
 //
 // A range has no digest of its own: clients verify what they put together, or use the digests in a layer's table of
 // contents. The store withholds the byte that arrives last until the blob is verified.
-//
-// # Deltas
-//
-// A new version of a layer crosses a slow link as a delta between the uncompressed layers. Only the
-// download that crosses the link is involved. It offers layers that its zone holds as bases,
-// and the sender responds with a delta from the parts that resemble the blob, or with the blob. The
-// receiver rebuilds the blob's exact bytes, which the store writes, verifies and lets other nodes
-// follow like any other body.
-//
-//	sender     blob = tar + layout;  tar - base = delta     (recode.Split, delta.NewWriter)
-//	receiver   base + delta = tar;   tar + layout = blob    (delta.NewReader, recode.NewWriter)
-//
-// Each piece of the blob has a checksum, and no reader gets a piece that was rebuilt wrongly. After
-// any failure, the rest of the blob crosses the link unchanged. The checksums come from the sender,
-// so they do not protect against a dishonest one; the blob's digest does, as always.
-//
-// The receiver saves a delta in the download's journal. After an interruption it sends the length and
-// hash of what it has. Encoding is deterministic, so any sender can make the delta again, compare the
-// hash, and send only the rest. The receiver then rebuilds the blob from its start, and skips the
-// bytes that the store has.
-//
-// Both sides read the base from a durable copy in their own zone, and give up if that stalls. So
-// reading a base never makes one download wait for another.
 //
 // # Why downloads cannot deadlock
 //
@@ -229,5 +162,5 @@
 // # Extending it
 //
 // A new source of blobs needs its place in openFromMembers, and in missError, which decides whether a
-// miss is proved. The upstream comes last. link_traffic.go counts the bytes.
+// miss is proved. The upstream comes last. Package link counts the bytes.
 package mesh

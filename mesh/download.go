@@ -15,13 +15,11 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 )
-
-// maxConcurrentRequests limits how many members are queried at once, for example about a blob that
-// they probably lack.
-const maxConcurrentRequests = 8
 
 // download is the Sender that finds sources for one blob, one after another, while the store writes
 // the blob to disk. The goroutine that writes the blob owns it; only the atomic fields, position
@@ -70,15 +68,23 @@ type download struct {
 
 // newDownload returns a download of d that has not started. The store starts it by calling Next.
 func (b *Blobs) newDownload(d digest.Digest, usesZoneHead bool) *download {
-	return &download{
+	dl := &download{
 		b: b, digest: d, usesZoneHead: usesZoneHead, size: -1, maxOffset: -1, storesCopy: true, position: chainPosition{placeKnown: make(chan struct{})},
 		tried: map[string]bool{}, denied: map[string]bool{}, contributors: map[string]bool{},
 	}
+	dl.delta.Receiver = b.deltas.NewReceiver(d, dl)
+	return dl
 }
+
+// AllowRetry lets the current round ask node again.
+func (dl *download) AllowRetry(node string) { delete(dl.tried, node) }
+
+// NoteProgress restarts the download's deadline at its next search for a source.
+func (dl *download) NoteProgress() { dl.maxOffset = -1 }
 
 // Resumes implements Sender. A download resumes a partial file if its bytes may have come from an
 // upstream or another zone, so that they do not cross the link again.
-func (dl *download) Resumes() bool { return dl.isImport || dl.b.hasOtherZones() }
+func (dl *download) Resumes() bool { return dl.isImport || dl.b.self.HasOtherZones() }
 
 // Next implements Sender. It opens the next source that has more than off bytes.
 func (dl *download) Next(ctx context.Context, off int64) (io.ReadCloser, int64, error) {
@@ -97,10 +103,9 @@ func (dl *download) openStream(ctx context.Context, off int64) (io.ReadCloser, i
 	dl.lastOffset = off
 	isFirst := dl.size < 0
 	if dl.storesCopy && dl.fetcher.Load() == nil {
-		_, isSparse := dl.b.local.(sparseStore)
 		_, isPartial := oci.PartialReadOf(ctx, dl.digest)
 		dl.requestEnd = 0
-		if isFirst && isSparse && isPartial {
+		if isFirst && dl.b.has.sparseCopies && isPartial {
 			dl.startsPartial = true
 			dl.requestEnd = off + 1
 		}
@@ -116,7 +121,7 @@ func (dl *download) openStream(ctx context.Context, off int64) (io.ReadCloser, i
 		return nil, 0, err
 	}
 	if dl.storesCopy {
-		dl.b.recentLayers.add(recentLayer{dl.digest, size, time.Now()})
+		dl.b.deltas.NoteLayer(dl.digest, size)
 	}
 	return dl.throttleInBackground(ctx, body), size, nil
 }
@@ -137,9 +142,9 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 		return nil, 0, dl.missError(ctx)
 	}
 	if off > dl.maxOffset {
-		dl.maxOffset, dl.deadline = off, time.Now().Add(dl.b.timeouts.Persist)
+		dl.maxOffset, dl.deadline = off, time.Now().Add(dl.b.self.Timeouts.Persist)
 	}
-	pauses := backoff.Exponential{First: dl.b.timeouts.Pause, Max: 16 * dl.b.timeouts.Pause}
+	pauses := backoff.Exponential{First: dl.b.self.Timeouts.Pause, Max: 16 * dl.b.self.Timeouts.Pause}
 	for pause, began := pauses.First, time.Now(); ; pause = pauses.Next(pause) {
 		if err := dl.fetcher.Load().checkNotEnded(); err != nil {
 			return nil, 0, err
@@ -166,7 +171,7 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 			return nil, 0, err
 		}
 		// A lazy puller retries or turns elsewhere, but only after an error.
-		if time.Now().After(dl.deadline) || (time.Since(began) > dl.b.timeouts.Stall && dl.b.demands.summarize(dl.digest).hasOnlyShortReads()) {
+		if time.Now().After(dl.deadline) || (time.Since(began) > dl.b.self.Timeouts.Stall && dl.b.demands.summarize(dl.digest).hasOnlyShortReads()) {
 			return nil, 0, oci.ErrUnavailable.Because("no source for the rest of the blob")
 		}
 		select {
@@ -198,10 +203,10 @@ func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadClos
 			return body, nil
 		}
 	}
-	r := dl.b.members.Ring()
+	r := dl.b.self.Members.Ring()
 	var likely, others, down, suspected []string
 	gateway := ""
-	for _, s := range r.Sources(dl.digest, dl.b.id, dl.b.zone) {
+	for _, s := range r.Sources(dl.digest, dl.b.self.ID, dl.b.self.Zone) {
 		if dl.tried[s.ID] {
 			continue
 		}
@@ -211,7 +216,7 @@ func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadClos
 		switch {
 		case !suspects[s.ID].IsZero():
 			suspected = append(suspected, s.ID)
-		case s.Down || dl.b.isUnresponsive(s.ID) || dl.b.isInSilentZone(s.ID):
+		case s.Down || dl.b.peers.IsUnresponsive(s.ID) || dl.b.silentZones.HasNode(s.ID):
 			down = append(down, s.ID)
 		case len(likely) <= 2*r.Replicas():
 			likely = append(likely, s.ID)
@@ -220,7 +225,7 @@ func (dl *download) openFromMembers(ctx context.Context, off int64) (io.ReadClos
 		}
 	}
 	for _, id := range likely {
-		if dl.b.isInSilentZone(id) { // found out during this round
+		if dl.b.silentZones.HasNode(id) { // found out during this round
 			down = append(down, id)
 			continue
 		}
@@ -248,22 +253,22 @@ func (dl *download) missError(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return oci.ErrUnavailable.Wrap(context.Cause(ctx))
 	}
-	nodes := dl.b.members.Ring().Nodes()
+	nodes := dl.b.self.Members.Ring().Nodes()
 	silent := 0
 	for _, n := range nodes {
-		if n.ID != dl.b.id && !dl.denied[n.ID] {
+		if n.ID != dl.b.self.ID && !dl.denied[n.ID] {
 			silent++
 		}
 	}
 	switch {
 	case len(nodes) == 0:
-		dl.b.stats.update(func(s *Stats) { s.MissUnavailable++ })
+		dl.b.self.Stats.Update(func(s *Stats) { s.MissUnavailable++ })
 		return oci.ErrUnavailable.Because("the members of the mesh are not known yet")
 	case silent > 0:
-		dl.b.stats.update(func(s *Stats) { s.MissUnavailable++ })
+		dl.b.self.Stats.Update(func(s *Stats) { s.MissUnavailable++ })
 		return oci.ErrUnavailable.Because("%d nodes that may hold the blob cannot be asked", silent)
 	}
-	dl.b.stats.update(func(s *Stats) { s.MissUnknown++ })
+	dl.b.self.Stats.Update(func(s *Stats) { s.MissUnknown++ })
 	return oci.ErrBlobUnknown
 }
 
@@ -272,10 +277,10 @@ func (dl *download) missError(ctx context.Context) error {
 func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadCloser, error) {
 	id := q.node
 	dl.tried[id] = true
-	q.digest, q.cause = dl.digest, dl.currentCause()
+	q.digest, q.cause = dl.digest, dl.CurrentCause()
 	q.isRepair = dl.isInBackground()
-	zone, isRemote := dl.b.remoteZoneOf(id)
-	cause := dl.currentCause
+	zone, isRemote := dl.b.self.RemoteZoneOf(id)
+	cause := dl.CurrentCause
 	if dl.requestEnd > 0 {
 		// No node waits for a reader without a copy, so it may wait for any range.
 		q.end = dl.requestEnd
@@ -293,9 +298,9 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 			return body, nil
 		}
 	}
-	var resp deltaResponse
+	var resp deltas.Response
 	if isRemote && dl.requestEnd == 0 {
-		resp.result = dl.prepareDeltaRequest(ctx, zone, &q)
+		resp.Result = dl.prepareDeltaRequest(ctx, zone, &q)
 		q.deltaResponse = &resp
 	}
 	var info sourceInfo
@@ -309,7 +314,7 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 	}
 	if err == nil {
 		if q.mayFill {
-			dl.b.stats.update(func(s *Stats) { s.GatewayServed++ })
+			dl.b.self.Stats.Update(func(s *Stats) { s.GatewayServed++ })
 		}
 		if dl.size < 0 {
 			dl.size = size
@@ -317,20 +322,20 @@ func (dl *download) openFromNode(ctx context.Context, q blobRequest) (io.ReadClo
 		}
 		// While the body is throttled, the zone head must still hear that the download is alive.
 		idle := func() { dl.reportProgressAsync(false) }
-		stream := dl.b.limitResponseBody(ctx, body, id, q.lastByte(size)+1-q.off, cause, idle)
+		stream := dl.b.links.LimitResponseBody(ctx, body, id, q.lastByte(size)+1-q.off, cause, idle)
 		if isRemote {
 			stream = dl.decodeRemoteBody(ctx, stream, resp, q)
 		}
 		src := dl.trackSource(dl.scheduleStream(ctx, stream, q, info, resp), id)
 		if isRemote && q.end == 0 {
-			dl.setReferralsEnabled(resp.base == "")
+			dl.setReferralsEnabled(!resp.IsDelta())
 		}
 		if q.isRepair && dl.clientWaiting.Load() {
 			dl.announcePriority() // a client started to wait during the request
 		}
 		return src, nil
 	}
-	if end := dl.requestEnd; end > 0 && ctx.Err() == nil && !errors.Is(err, oci.ErrBlobUnknown) && !dl.b.isUnresponsive(id) {
+	if end := dl.requestEnd; end > 0 && ctx.Err() == nil && !errors.Is(err, oci.ErrBlobUnknown) && !dl.b.peers.IsUnresponsive(id) {
 		// The node has answered, and may be too old for a range with an end.
 		dl.requestEnd = 0
 		body, err := dl.openFromNode(ctx, blobRequest{node: id, off: q.off, mayFill: q.mayFill, place: q.place})
@@ -350,7 +355,7 @@ func (dl *download) recordSourceError(ctx context.Context, id string, err error)
 		dl.denied[id] = true
 		return
 	}
-	dl.b.log.Debug("source does not serve a blob", "node", id, "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
+	dl.b.self.Log.Debug("source does not serve a blob", "node", id, "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
 }
 
 // openFromAny probes the nodes in ids, and opens the blob at the first that has it. If that fails,
@@ -380,13 +385,13 @@ func (dl *download) openFromAny(ctx context.Context, ids []string, off int64) (i
 func (dl *download) findHolder(ctx context.Context, ids []string, off int64) (winner string, ok bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if dl.size < 0 && !slices.ContainsFunc(ids, func(id string) bool { return !dl.b.members.Down(id) }) {
+	if dl.size < 0 && !slices.ContainsFunc(ids, func(id string) bool { return !dl.b.self.Members.Down(id) }) {
 		defer time.AfterFunc(downProbeTimeout, cancel).Stop()
 	}
 	var mu sync.Mutex
 	var asking errgroup.Group
-	asking.SetLimit(maxConcurrentRequests)
-	cause := dl.currentCause()
+	asking.SetLimit(peers.MaxConcurrentRequests)
+	cause := dl.CurrentCause()
 	for _, id := range ids {
 		asking.Go(func() error {
 			if ctx.Err() != nil {
@@ -412,4 +417,11 @@ func (dl *download) findHolder(ctx context.Context, ids []string, off int64) (wi
 	}
 	_ = asking.Wait() // the goroutines return no errors
 	return winner, ok
+}
+
+// Stored implements Sender.
+func (dl *download) Stored(size int64) {
+	if !dl.isRepair && !dl.isPush {
+		dl.b.reconciler.RecordCacheGrowth(size)
+	}
 }

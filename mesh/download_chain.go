@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
 	"github.com/flotilla-registry/flotilla/mesh/line"
 )
@@ -89,14 +90,14 @@ type chainPosition struct {
 
 // localZoneHead returns the node that assigns neighbours in this zone's chain for d.
 func (b *Blobs) localZoneHead(d digest.Digest) string {
-	return cmp.Or(b.zoneHead(b.zone, d), b.id)
+	return cmp.Or(b.zoneHead(b.self.Zone, d), b.self.ID)
 }
 
 // zoneHead returns the first live, responsive node among a zone's head candidates for d, or "" if
 // there is none.
 func (b *Blobs) zoneHead(zone string, d digest.Digest) string {
-	for _, n := range b.members.Ring().Head(d, zone) {
-		if n.ID == b.id || (!n.Down && !b.isUnresponsive(n.ID)) {
+	for _, n := range b.self.Members.Ring().Head(d, zone) {
+		if n.ID == b.self.ID || (!n.Down && !b.peers.IsUnresponsive(n.ID)) {
 			return n.ID
 		}
 	}
@@ -105,7 +106,7 @@ func (b *Blobs) zoneHead(zone string, d digest.Digest) string {
 
 // localProgress returns a progress report for the zone head's ledger that says how much of d this node has.
 func (b *Blobs) localProgress(d digest.Digest) line.Step {
-	s := line.Step{Node: b.id}
+	s := line.Step{Node: b.self.ID}
 	if b.local.Has(d) {
 		s.Done = true
 		return s
@@ -129,7 +130,7 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 	dl.register(ctx, off)
 	suspects := dl.b.suspects.forBlob(dl.digest)
 	for range maxNeighbourAttempts {
-		head := dl.b.id
+		head := dl.b.self.ID
 		if dl.usesZoneHead {
 			head = dl.b.localZoneHead(dl.digest)
 		}
@@ -138,7 +139,7 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 			clear(dl.tried) // the previous sources did not fail, so they may be asked again
 		} else {
 			t, err := dl.requestNeighbour(ctx, head, off)
-			if err != nil && dl.b.isUnresponsive(head) {
+			if err != nil && dl.b.peers.IsUnresponsive(head) {
 				continue // the next candidate becomes the head
 			}
 			if t.Wait {
@@ -146,11 +147,11 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 			}
 			node = t.From
 		}
-		if node == "" || node == dl.b.id {
+		if node == "" || node == dl.b.self.ID {
 			break
 		}
 		isBehind := false
-		if suspects[node].IsZero() && dl.b.isUsableSource(node, dl.b.zone) {
+		if suspects[node].IsZero() && dl.b.isUsableSource(node, dl.b.self.Zone) {
 			body, err := dl.openFromNode(ctx, blobRequest{node: node, off: off, mayFill: node == head && off == 0, place: dl.position.place})
 			if err == nil {
 				return body, nil
@@ -173,8 +174,8 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 // isUsableSource reports whether node, which a zone head suggested, is another live and responsive
 // member of zone. The head may be wrong, or have an outdated view.
 func (b *Blobs) isUsableSource(node, zone string) bool {
-	n, known := b.members.Ring().Node(node)
-	return known && n.Zone == zone && n.ID != b.id && !n.Down && !b.isUnresponsive(node)
+	n, known := b.self.Members.Ring().Node(node)
+	return known && n.Zone == zone && n.ID != b.self.ID && !n.Down && !b.peers.IsUnresponsive(node)
 }
 
 // publish adds the download to the chainRegistry, so that requests from other nodes can find it.
@@ -228,14 +229,14 @@ func (dl *download) takeNextNeighbour() string {
 // requestNeighbour asks the zone head which node to read from, and records the answer.
 func (dl *download) requestNeighbour(ctx context.Context, head string, off int64) (line.Turn, error) {
 	dl.position.mu.Lock()
-	s := line.Step{Node: dl.b.id, Place: dl.position.place, At: off, Left: dl.position.failedNeighbour, Early: dl.position.neighbourBehind, Ask: true}
+	s := line.Step{Node: dl.b.self.ID, Place: dl.position.place, At: off, Left: dl.position.failedNeighbour, Early: dl.position.neighbourBehind, Ask: true}
 	dl.position.mu.Unlock()
 	for node := range dl.b.suspects.forBlob(dl.digest) {
 		s.Doubts = append(s.Doubts, node)
 	}
 	t, err := dl.b.sendProgressReport(ctx, head, dl.digest, s)
 	if err != nil {
-		dl.b.log.Debug("the zone head does not answer", "node", head, "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
+		dl.b.self.Log.Debug("the zone head does not answer", "node", head, "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
 		return line.Turn{}, err
 	}
 	dl.position.assign(t.Place, t.From)
@@ -290,11 +291,11 @@ func (p *chainPosition) isBefore(ctx context.Context, place int64) bool {
 // sendProgressReport sends the progress report s to the zone head, which may be this node, and returns the
 // head's instructions.
 func (b *Blobs) sendProgressReport(ctx context.Context, head string, d digest.Digest, s line.Step) (line.Turn, error) {
-	if head == b.id {
+	if head == b.self.ID {
 		return b.chains.ledger.Step(d, s, b.localProgress(d), time.Now()), nil
 	}
 	var t line.Turn
-	if err := b.callPeerJSON(ctx, b.timeouts.Answer, head, "/blobs/"+d.String()+"/line", s, &t); err != nil {
+	if err := b.peers.CallJSON(ctx, b.self.Timeouts.Answer, head, "/blobs/"+d.String()+"/line", s, &t); err != nil {
 		return line.Turn{}, err
 	}
 	return t, nil
@@ -308,21 +309,21 @@ func (b *Blobs) serveProgressReport(w http.ResponseWriter, r *http.Request) erro
 		return err
 	}
 	var s line.Step
-	if err := json.NewDecoder(io.LimitReader(r.Body, maxMessageSize)).Decode(&s); err != nil {
+	if err := json.NewDecoder(io.LimitReader(r.Body, peers.MaxMessageSize)).Decode(&s); err != nil {
 		return oci.ErrUnsupported.Because("the report of a download cannot be parsed")
 	}
 	s.Node = peer.Caller(r.Context())
-	n, known := b.members.Ring().Node(s.Node)
+	n, known := b.self.Members.Ring().Node(s.Node)
 	switch {
-	case !known || s.Node == b.id || s.At < 0:
+	case !known || s.Node == b.self.ID || s.At < 0:
 		return oci.ErrUnsupported.Because("the report of a download is not from another member")
-	case n.Zone != b.zone:
-		return b.writeJSON(w, b.chains.ledger.Refer(d, s, time.Now()))
+	case n.Zone != b.self.Zone:
+		return peers.WriteJSON(w, b.chains.ledger.Refer(d, s, time.Now()))
 	}
-	if _, known := b.members.Ring().Node(s.From); !known {
+	if _, known := b.self.Members.Ring().Node(s.From); !known {
 		s.From = ""
 	}
-	return b.writeJSON(w, b.chains.ledger.Step(d, s, b.localProgress(d), time.Now()))
+	return peers.WriteJSON(w, b.chains.ledger.Step(d, s, b.localProgress(d), time.Now()))
 }
 
 // openGrowingCopy opens the local copy that is still being downloaded, if it has more bytes than the
@@ -374,10 +375,10 @@ func (dl *download) reportProgressAsync(done bool) {
 	}
 	p.isReporting = true
 	p.lastReport = now
-	step := line.Step{Node: dl.b.id, Place: p.place, At: p.offset.Load(), From: p.neighbour, Done: done, Idle: p.stream.isIdleButAlive()}
+	step := line.Step{Node: dl.b.self.ID, Place: p.place, At: p.offset.Load(), From: p.neighbour, Done: done, Idle: p.stream.isIdleButAlive()}
 	source := p.source
 	referralDue := p.referral.tryStartRequest(now)
-	dl.b.tasks.start(oci.WithRequestID(context.Background(), p.requestID), func(ctx context.Context) {
+	dl.b.self.Tasks.Start(oci.WithRequestID(context.Background(), p.requestID), func(ctx context.Context) {
 		t := dl.reportToZoneHead(ctx, step)
 		neighbour, referred := t.From, ""
 		if neighbour == "" && referralDue {
@@ -392,14 +393,14 @@ func (dl *download) reportProgressAsync(done bool) {
 		switch {
 		case p.stream == nil:
 			return
-		case neighbour != p.neighbour && dl.b.isUsableSource(neighbour, dl.b.zone):
+		case neighbour != p.neighbour && dl.b.isUsableSource(neighbour, dl.b.self.Zone):
 			p.nextNeighbour = neighbour
 		case referred != "" && source == p.source:
 			p.referral.node = referred
 		default:
 			return
 		}
-		_ = p.stream.sourceBody.Close() // the store then calls Next, which opens the new source
+		_ = p.stream.Body.Close() // the store then calls Next, which opens the new source
 	})
 }
 
@@ -414,7 +415,7 @@ func (dl *download) reportToZoneHead(ctx context.Context, step line.Step) line.T
 		t, err = dl.b.sendProgressReport(ctx, head, dl.digest, step)
 	}
 	if err != nil {
-		dl.b.log.Debug("the zone head does not answer", "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
+		dl.b.self.Log.Debug("the zone head does not answer", "digest", dl.digest, "error", err, "request", oci.RequestID(ctx))
 	}
 	return t
 }
@@ -422,7 +423,7 @@ func (dl *download) reportToZoneHead(ctx context.Context, step line.Step) line.T
 // measureSourceSpeed fetches a small range from node, for at most a second, and returns the speed in
 // bytes per second. It returns 0 on failure.
 func (dl *download) measureSourceSpeed(ctx context.Context, node string, off int64) float64 {
-	if !dl.b.isUsableSource(node, dl.b.zone) || dl.currentCause() != CausePull {
+	if !dl.b.isUsableSource(node, dl.b.self.Zone) || dl.CurrentCause() != CausePull {
 		return 0
 	}
 	ctx, cancel := context.WithTimeout(ctx, 4*line.StepEvery)

@@ -9,8 +9,10 @@ import (
 	"sync/atomic"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
 // A download has a client's priority only while a client waits for its stream. Otherwise it is background work: it
@@ -38,9 +40,9 @@ func (dl *download) isInBackground() bool {
 	return (dl.isRepair || dl.wasDemoted.Load()) && !dl.clientWaiting.Load()
 }
 
-// currentCause returns the cause under which the download's cross-zone bytes are counted and
+// CurrentCause returns the cause under which the download's cross-zone bytes are counted and
 // prioritised. It is CausePull while a client waits.
-func (dl *download) currentCause() Cause {
+func (dl *download) CurrentCause() Cause {
 	switch {
 	case dl.isPush && (!dl.isLowPriority || !dl.clientWaiting.Load()):
 		return CausePush
@@ -57,24 +59,16 @@ func (dl *download) backgroundCause() Cause {
 	return CauseRepair
 }
 
-// backgroundPolicy asks the upstreams about an import, see backgroundFetcher.
+// backgroundPolicy asks the upstreams about an import, see backgroundFetcher. Without a policy, every import is required.
 func (dl *download) backgroundPolicy() (isRequired, isAllowed bool) {
-	if upstreams, ok := dl.b.upstreams.(backgroundFetcher); ok {
-		return upstreams.BackgroundPolicy(dl.digest)
-	}
-	return dl.isImport, true
-}
-
-// fitsCache reports whether a cached copy of that size could stay.
-func (b *Blobs) fitsCache(size int64) bool {
-	return b.reconciler.cacheSize <= 0 || size <= b.reconciler.cacheSize
+	isRequired, isAllowed = dl.b.upstreams.BackgroundPolicy(dl.digest)
+	return isRequired || (dl.isImport && !dl.b.has.backgroundPolicy), isAllowed
 }
 
 // refuseIfItWouldEvict returns ErrDiskFull if the blob could not stay in the cache, and others would have to make
 // room for it. Its clients are then served without a copy.
 func (dl *download) refuseIfItWouldEvict(missing int64) error {
-	store, ok := dl.b.local.(sparseStore)
-	if !ok || dl.b.fitsCache(dl.size) || store.Fits(missing) || dl.b.demands.summarize(dl.digest).mustStore {
+	if dl.b.reconciler.FitsCache(dl.size) || dl.b.local.Fits(missing) || dl.b.demands.summarize(dl.digest).mustStore {
 		return nil
 	}
 	if isRequired, _ := dl.backgroundPolicy(); isRequired {
@@ -119,7 +113,7 @@ func (dl *download) announcePriority() {
 	if source == "" {
 		return // the next request carries its own priority
 	}
-	dl.b.tasks.start(oci.WithRequestID(context.Background(), request), func(ctx context.Context) {
+	dl.b.self.Tasks.Start(oci.WithRequestID(context.Background(), request), func(ctx context.Context) {
 		dl.announcing.Lock()
 		defer dl.announcing.Unlock()
 		q := blobRequest{node: source, digest: dl.digest}
@@ -127,7 +121,7 @@ func (dl *download) announcePriority() {
 			q.isRepair, q.cause = true, dl.backgroundCause()
 		}
 		if _, _, err := dl.b.requestBlob(ctx, http.MethodHead, q); err != nil {
-			dl.b.log.Debug("could not change the priority of a download at its source", "node", source, "digest", dl.digest, "error", err, "request", request)
+			dl.b.self.Log.Debug("could not change the priority of a download at its source", "node", source, "digest", dl.digest, "error", err, "request", request)
 		}
 	})
 }
@@ -148,4 +142,31 @@ func (b backgroundBody) Read(p []byte) (int, error) {
 		return b.throttled.Read(p)
 	}
 	return b.ReadCloser.Read(p)
+}
+
+// newRepairLimiter returns the limiter, in bytes per second, that all repairs of a node share. Its
+// burst is the largest single read, and is small enough that the wait after a read does not look
+// like a stall.
+func newRepairLimiter(perSecond int64) *rate.Limiter {
+	return rate.NewLimiter(rate.Limit(perSecond), int(max(4<<10, min(peers.CopyBufferSize, perSecond/8))))
+}
+
+// throttledReader reads at the repair rate until a client waits for the same blob.
+type throttledReader struct {
+	ctx           context.Context
+	r             io.Reader
+	limiter       *rate.Limiter
+	clientWaiting *atomic.Bool
+}
+
+// Read implements io.Reader.
+func (p throttledReader) Read(b []byte) (int, error) {
+	if p.clientWaiting.Load() {
+		return p.r.Read(b)
+	}
+	n, err := p.r.Read(b[:min(len(b), p.limiter.Burst())])
+	if waitErr := p.limiter.WaitN(p.ctx, n); err == nil {
+		err = waitErr
+	}
+	return n, err
 }

@@ -20,7 +20,7 @@ import (
 func (b *Blobs) openProxied(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	f, size, err := b.newDownload(d, true).openProxyReader(ctx)
 	if err == nil {
-		b.stats.update(func(s *Stats) { s.PassedThrough++ })
+		b.self.Stats.Update(func(s *Stats) { s.PassedThrough++ })
 	}
 	return f, size, err
 }
@@ -55,7 +55,7 @@ func (dl *download) openProxyReader(ctx context.Context) (io.ReadSeekCloser, int
 		dl.Lied()
 		return oci.ErrUnavailable.Because("the content could not be verified").Wrap(oci.ErrDigestInvalid)
 	}
-	return &proxyReader{open: open, verify: check, sum: d.Algorithm().Hash(), body: body, size: size, idleTimeout: b.timeouts.Stall}, size, nil
+	return &proxyReader{open: open, verify: check, sum: d.Algorithm().Hash(), body: body, size: size, idleTimeout: b.self.Timeouts.Stall}, size, nil
 }
 
 // proxyReader reads a blob that is stored on other nodes. Like a file, it has one reader at a time,

@@ -11,6 +11,8 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
 )
 
@@ -43,7 +45,7 @@ func (f *rangeFetcher) runFetch(ctx context.Context, fetch *schedule.Fetch, rout
 	defer f.wake()
 	defer fetch.Finish()
 	// A request to a growing copy may wait for a fetch there. If it held a slot, two nodes could block each other.
-	if slots := b.rangeSlots[fetch.Priority]; route.MaySplit || route.Source == upstreamID {
+	if slots := b.rangeSlots[fetch.Priority]; route.MaySplit || route.Source == peers.UpstreamID {
 		select {
 		case slots <- struct{}{}:
 			defer func() { <-slots }()
@@ -52,7 +54,7 @@ func (f *rangeFetcher) runFetch(ctx context.Context, fetch *schedule.Fetch, rout
 		}
 	}
 	if err := f.copyRange(ctx, fetch, route); err != nil && ctx.Err() == nil {
-		b.log.Debug("a source does not send a part of a blob", "node", fetch.Source, "digest", f.dl.digest, "offset", fetch.Start, "error", err)
+		b.self.Log.Debug("a source does not send a part of a blob", "node", fetch.Source, "digest", f.dl.digest, "offset", fetch.Start, "error", err)
 	}
 }
 
@@ -66,12 +68,12 @@ func (f *rangeFetcher) copyRange(ctx context.Context, fetch *schedule.Fetch, rou
 	}
 	defer body.Close()
 	var reads atomic.Int64
-	b.tasks.start(ctx, func(context.Context) { f.cancelIfSilent(ctx, cancel, fetch, body, &reads) })
+	b.self.Tasks.Start(ctx, func(context.Context) { f.cancelIfSilent(ctx, cancel, fetch, body, &reads) })
 	var from io.Reader = body
 	if fetch.Priority == schedule.Background {
 		from = throttledReader{ctx, body, b.repairLimiter, new(atomic.Bool)}
 	}
-	link := b.history.Link(route.Zone)
+	meter := b.history.Link(route.Zone)
 	buf := make([]byte, min(rangeBufferSize, fetch.Len()))
 	for off := fetch.Start; off < fetch.End; {
 		n, err := from.Read(buf[:min(int64(len(buf)), fetch.End-off)])
@@ -82,7 +84,7 @@ func (f *rangeFetcher) copyRange(ctx context.Context, fetch *schedule.Fetch, rou
 			if err := f.copy.WriteAt(ctx, buf[:n], off); err != nil {
 				return err
 			}
-			link.Count(n)
+			meter.Count(n)
 			fetch.Advance(n)
 			signalChange(f.progressed)
 		}
@@ -105,13 +107,13 @@ func (f *rangeFetcher) recordSender(node string) {
 
 // cancelIfSilent watches a fetch until ctx ends, and cancels it once reads has stood still for too long. The limits
 // are those of a stream, see isSilenceExpected.
-func (f *rangeFetcher) cancelIfSilent(ctx context.Context, cancel func(), fetch *schedule.Fetch, body sourceBody, reads *atomic.Int64) {
+func (f *rangeFetcher) cancelIfSilent(ctx context.Context, cancel func(), fetch *schedule.Fetch, body link.Body, reads *atomic.Int64) {
 	b := f.dl.b
-	timeout := b.timeouts.Stall
-	if _, isRemote := b.remoteZoneOf(fetch.Source); isRemote {
-		timeout = b.timeouts.Link
+	timeout := b.self.Timeouts.Stall
+	if _, isRemote := b.self.RemoteZoneOf(fetch.Source); isRemote {
+		timeout = b.self.Timeouts.Link
 	} else if fetch.Priority == schedule.Background {
-		timeout = b.timeouts.Persist
+		timeout = b.self.Timeouts.Persist
 	}
 	tick := time.NewTicker(2 * schedule.StepInterval)
 	defer tick.Stop()
@@ -120,7 +122,7 @@ func (f *rangeFetcher) cancelIfSilent(ctx context.Context, cancel func(), fetch 
 		case <-ctx.Done():
 		case <-tick.C:
 		}
-		_, isHeld := body.linkState()
+		_, isHeld := body.LinkState()
 		if isHeld {
 			f.isThrottled.Store(true)
 		}
@@ -128,14 +130,14 @@ func (f *rangeFetcher) cancelIfSilent(ctx context.Context, cancel func(), fetch 
 		case n > seen || isHeld:
 			seen = n
 			since = time.Now()
-		case silence > timeout, silence > b.timeouts.Answer && fetch.Source != upstreamID && b.members.Down(fetch.Source):
+		case silence > timeout, silence > b.self.Timeouts.Answer && fetch.Source != peers.UpstreamID && b.self.Members.Down(fetch.Source):
 			cancel()
 		}
 	}
 }
 
 // openRange sends the request of a fetch. Only the source that the download chose may answer from a growing copy.
-func (f *rangeFetcher) openRange(ctx context.Context, fetch *schedule.Fetch, route schedule.Route) (sourceBody, error) {
+func (f *rangeFetcher) openRange(ctx context.Context, fetch *schedule.Fetch, route schedule.Route) (link.Body, error) {
 	b := f.dl.b
 	isChosen := fetch.Source == route.Source
 	q := blobRequest{
@@ -145,10 +147,10 @@ func (f *rangeFetcher) openRange(ctx context.Context, fetch *schedule.Fetch, rou
 	if fetch.Priority == schedule.Background {
 		q.isRepair, q.cause = true, f.dl.backgroundCause()
 	}
-	if f.dl.currentCause() == CausePush {
+	if f.dl.CurrentCause() == CausePush {
 		q.cause = CausePush
 	}
-	if q.node == upstreamID {
+	if q.node == peers.UpstreamID {
 		return b.requestUpstreamRange(ctx, q)
 	}
 	body, size, err := b.requestBlob(ctx, http.MethodGet, q)
@@ -159,27 +161,24 @@ func (f *rangeFetcher) openRange(ctx context.Context, fetch *schedule.Fetch, rou
 		_ = body.Close()
 		return nil, fmt.Errorf("it has %d bytes there and %d elsewhere", size, f.size)
 	}
-	return b.limitResponseBody(ctx, body, q.node, fetch.Len(), func() Cause { return q.cause }, func() {}), nil
+	return b.links.LimitResponseBody(ctx, body, q.node, fetch.Len(), func() Cause { return q.cause }, func() {}), nil
 }
 
 // fetchUpstreamRange requests the bytes from q.off to q.end from the upstream.
 func (b *Blobs) fetchUpstreamRange(ctx context.Context, q blobRequest) (io.ReadCloser, error) {
-	if upstreams, ok := b.upstreams.(backgroundFetcher); ok && q.isRepair {
-		return upstreams.FetchRangeInBackground(ctx, q.digest, q.off, q.end)
+	if q.isRepair {
+		return b.upstreams.FetchRangeInBackground(ctx, q.digest, q.off, q.end)
 	}
-	if upstreams, ok := b.upstreams.(upstreamRangeFetcher); ok {
-		return upstreams.FetchRange(ctx, q.digest, q.off, q.end)
-	}
-	return nil, errNoSource
+	return b.upstreams.FetchRange(ctx, q.digest, q.off, q.end)
 }
 
 // requestUpstreamRange is fetchUpstreamRange within the zone's rate limit.
-func (b *Blobs) requestUpstreamRange(ctx context.Context, q blobRequest) (sourceBody, error) {
+func (b *Blobs) requestUpstreamRange(ctx context.Context, q blobRequest) (link.Body, error) {
 	body, err := b.fetchUpstreamRange(ctx, q)
 	if err != nil {
 		return nil, err
 	}
-	return b.limitUpstreamBody(ctx, body, q.end-q.off, func() Cause { return q.cause }), nil
+	return b.links.LimitUpstreamBody(ctx, body, q.end-q.off, func() Cause { return q.cause }), nil
 }
 
 // openAheadForPeer opens the growing copy of a blob for a node that requests a range which the copy may lack. It
@@ -188,7 +187,7 @@ func (b *Blobs) openAheadForPeer(ctx context.Context, q blobRequest) (io.ReadSee
 	if !q.mayBeAhead {
 		return nil, 0, false
 	}
-	if f := b.demands.summarize(q.digest).fetcher; f != nil && (f.isFedBy(peer.Caller(ctx)) || (f.isSeekingSource() && !f.isFedBy(upstreamID))) {
+	if f := b.demands.summarize(q.digest).fetcher; f != nil && (f.isFedBy(peer.Caller(ctx)) || (f.isSeekingSource() && !f.isFedBy(peers.UpstreamID))) {
 		return nil, 0, false
 	}
 	return b.local.Follow(ctx, q.digest, -1)

@@ -56,24 +56,23 @@ type rangeFetcher struct {
 }
 
 // quietDelay is how long a download waits for a client's next request before it counts as background work.
-func (p Patience) quietDelay() time.Duration { return min(p.Stall/5, 2*time.Second) }
+func quietDelay(p Patience) time.Duration { return min(p.Stall/5, 2*time.Second) }
 
 // abandonDelay is how long a download that may not continue in the background waits for a reader.
-func (p Patience) abandonDelay() time.Duration { return p.Persist / 5 }
+func abandonDelay(p Patience) time.Duration { return p.Persist / 5 }
 
 // newRangeFetcher returns the fetcher for dl, which has found its first source. It returns nil if the blob is small,
 // or is not being stored in a sparse file.
 func newRangeFetcher(ctx context.Context, dl *download, route schedule.Route) *rangeFetcher {
 	b := dl.b
-	store, ok := b.local.(sparseStore)
-	if !ok || !dl.storesCopy || dl.size <= smallBlobSize {
+	if !dl.storesCopy || dl.size <= smallBlobSize {
 		return nil
 	}
-	file, err := store.SparseCopy(dl.digest)
+	file, err := b.local.SparseCopy(dl.digest)
 	if err != nil {
 		return nil
 	}
-	cfg := schedule.Config{Size: dl.size, History: &b.history, QuietDelay: b.timeouts.quietDelay(), KeepAliveInterval: b.timeouts.Stall / 4}
+	cfg := schedule.Config{Size: dl.size, History: &b.history, QuietDelay: quietDelay(b.self.Timeouts), KeepAliveInterval: b.self.Timeouts.Stall / 4}
 	f := &rangeFetcher{
 		dl: dl, size: dl.size, createdAt: time.Now(), copy: file, planDue: make(chan struct{}, 1), progressed: make(chan struct{}, 1),
 		scheduler: schedule.New(cfg, time.Now(), route), senders: map[string]bool{}, usedAt: time.Now(),
@@ -86,7 +85,7 @@ func newRangeFetcher(ctx context.Context, dl *download, route schedule.Route) *r
 		b.demands.update(dl.digest, func(all *blobDemands) {
 			all.fetcher, all.hadClient = f, all.hadClient || dl.isForClient || dl.startsPartial
 		})
-		b.tasks.start(ctx, f.run)
+		b.self.Tasks.Start(ctx, f.run)
 	})
 	return f
 }
@@ -154,14 +153,14 @@ func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
 	stream, route := f.stream, f.route
 	state.Offset = state.Present.RunAt(0)
 	if stream != nil {
-		_, isHeld := stream.linkState()
+		_, isHeld := stream.LinkState()
 		state.Offset, state.IsThrottled = stream.off.Load(), state.IsThrottled || isHeld
 	}
 	plan := f.scheduler.Step(now, state)
 	if demands.hasClient || demands.whole != schedule.Unwanted || len(demands.wants) > 0 {
 		f.usedAt = now
 	}
-	if min(now.Sub(f.usedAt), now.Sub(demands.clientLeftAt)) > dl.b.timeouts.abandonDelay() && f.endErr == nil {
+	if min(now.Sub(f.usedAt), now.Sub(demands.clientLeftAt)) > abandonDelay(dl.b.self.Timeouts) && f.endErr == nil {
 		f.endErr = errAbandoned
 	}
 	if f.endErr != nil {
@@ -190,16 +189,14 @@ func (f *rangeFetcher) readDemands(now time.Time) demandSummary {
 	case !isAllowed && demands.hadClient: // without readers, the stream ends with the upstream's own error
 		demands.whole = schedule.Unwanted
 		demands.wants = slices.DeleteFunc(demands.wants, func(w schedule.Want) bool { return w.Priority == schedule.Background })
-	case isRequired, b.fitsCache(f.size), !demands.hadClient && now.Sub(f.createdAt) < b.timeouts.quietDelay(): // the first reader may be on its way
+	case isRequired, b.reconciler.FitsCache(f.size), !demands.hadClient && now.Sub(f.createdAt) < quietDelay(b.self.Timeouts): // the first reader may be on its way
 		demands.whole = schedule.Background
 	}
 	return demands
 }
 
 func (f *rangeFetcher) setStreamPriority(isAwaited bool) {
-	if upstreams, ok := f.dl.b.upstreams.(backgroundFetcher); ok {
-		upstreams.SetAwaited(f.dl.digest, isAwaited)
-	}
+	f.dl.b.upstreams.SetAwaited(f.dl.digest, isAwaited)
 	if isAwaited {
 		f.dl.promote()
 	} else {

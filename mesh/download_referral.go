@@ -46,16 +46,16 @@ func (r *referral) tryStartRequest(now time.Time) bool {
 // requestReferral asks the head of source's zone for a better source there. It returns "" if the
 // download should keep its source.
 func (dl *download) requestReferral(ctx context.Context, source string, off int64) string {
-	zone, other := dl.b.remoteZoneOf(source)
+	zone, other := dl.b.self.RemoteZoneOf(source)
 	head := dl.b.zoneHead(zone, dl.digest)
 	if !other || head == "" {
 		return ""
 	}
-	t, err := dl.b.sendProgressReport(ctx, head, dl.digest, line.Step{Node: dl.b.id, At: off, From: source})
+	t, err := dl.b.sendProgressReport(ctx, head, dl.digest, line.Step{Node: dl.b.self.ID, At: off, From: source})
 	if err != nil || !dl.b.isUsableSource(t.From, zone) {
 		return ""
 	}
-	cause := dl.currentCause()
+	cause := dl.CurrentCause()
 	q := blobRequest{node: t.From, digest: dl.digest, off: off, isRepair: cause != CausePull, cause: cause}
 	// The HEAD request proves that the node serves the blob, and opens a connection, which shortens
 	// the pause during the switch.

@@ -1,13 +1,16 @@
 package mesh
 
 import (
+	"context"
 	"io"
 	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/line"
 )
 
@@ -15,24 +18,10 @@ import (
 // is alive.
 const heartbeatInterval = 2 * line.StepEvery
 
-// sourceBody is a blob body from another node or an upstream. Its extra method makes the compiler
-// check that each wrapper passes the link state on.
-type sourceBody interface {
-	io.ReadCloser
-	// linkState reports whether the body comes from another zone, and whether it is being held back,
-	// for example by a rate limit.
-	linkState() (crosses, held bool)
-}
-
-// sameZoneBody is a body from a node in this zone. It is never throttled.
-type sameZoneBody struct{ io.ReadCloser }
-
-func (sameZoneBody) linkState() (crosses, held bool) { return false, false }
-
 // sourceStream is the part of a download that comes from one source. It tracks the progress and
 // reports it to the zone head.
 type sourceStream struct {
-	sourceBody
+	link.Body
 	dl       *download
 	node     string
 	size     int64        // size of the whole blob
@@ -45,11 +34,11 @@ type sourceStream struct {
 
 // trackSource wraps body, which node sends, in a sourceStream and makes it the download's current
 // stream.
-func (dl *download) trackSource(body sourceBody, node string) *sourceStream {
-	_, isRemote := dl.b.remoteZoneOf(node)
+func (dl *download) trackSource(body link.Body, node string) *sourceStream {
+	_, isRemote := dl.b.self.RemoteZoneOf(node)
 	dl.position.mu.Lock()
 	defer dl.position.mu.Unlock()
-	src := &sourceStream{sourceBody: body, dl: dl, node: node, size: dl.size, isRemote: isRemote}
+	src := &sourceStream{Body: body, dl: dl, node: node, size: dl.size, isRemote: isRemote}
 	dl.position.stream = src
 	dl.position.source = node
 	src.lastRead.Store(int64(time.Since(dl.b.started)))
@@ -69,22 +58,22 @@ func (src *sourceStream) heartbeat() {
 		src.heartbeatTimer.Reset(heartbeatInterval)
 	}
 	p.mu.Unlock()
-	if crosses, _ := src.linkState(); current && src.idleTime() >= heartbeatInterval && (!crosses || src.isIdleButAlive()) {
+	if crosses, _ := src.LinkState(); current && src.idleTime() >= heartbeatInterval && (!crosses || src.isIdleButAlive()) {
 		src.dl.reportProgressAsync(false)
 	}
 	if current && src.isStalled() {
 		// The store then calls Next, which opens another source.
-		src.dl.abandonIfZoneIsSilent(src.node, src.isStalled, func() { _ = src.sourceBody.Close() })
+		src.dl.abandonIfZoneIsSilent(src.node, src.isStalled, func() { _ = src.Body.Close() })
 	}
 }
 
-// isStalled reports whether the stream is open, and has delivered nothing for silenceProbeDelay.
+// isStalled reports whether the stream is open, and has delivered nothing for link.SilenceProbeDelay.
 func (src *sourceStream) isStalled() bool {
 	p := &src.dl.position
 	p.mu.Lock()
 	isCurrent := p.stream == src
 	p.mu.Unlock()
-	return isCurrent && src.idleTime() >= silenceProbeDelay
+	return isCurrent && src.idleTime() >= link.SilenceProbeDelay
 }
 
 // idleTime returns how long ago the last bytes arrived.
@@ -98,12 +87,12 @@ func (src *sourceStream) isIdleButAlive() bool {
 	if src == nil || src.idleTime() < heartbeatInterval {
 		return false
 	}
-	_, held := src.linkState()
+	_, held := src.LinkState()
 	return held
 }
 
 func (src *sourceStream) Read(p []byte) (int, error) {
-	n, err := src.sourceBody.Read(p)
+	n, err := src.Body.Read(p)
 	if n > 0 {
 		now := time.Now()
 		src.lastRead.Store(int64(now.Sub(src.dl.b.started)))
@@ -130,7 +119,7 @@ func (src *sourceStream) Close() error {
 		src.dl.reportProgressAsync(true)
 	}
 	src.dl.unregister()
-	return src.sourceBody.Close()
+	return src.Body.Close()
 }
 
 // Held implements Sender for the current stream.
@@ -148,7 +137,7 @@ type sharedLinkWatcher interface {
 }
 
 // isSilenceExpected reports whether the download should keep waiting for a source that sends
-// nothing. It should if the body is throttled (see crossZoneBody), or if a sharedLinkWatcher says so.
+// nothing. It should if the body is throttled (see package link), or if a sharedLinkWatcher says so.
 // Otherwise, unless the source is down, it waits:
 //
 //   - for a source in another zone, up to Patience.Link: the link may be slow, and another source
@@ -159,20 +148,41 @@ type sharedLinkWatcher interface {
 //     asking elsewhere would send the blob over a link again.
 func (src *sourceStream) isSilenceExpected() bool {
 	b := src.dl.b
-	crosses, held := src.linkState()
-	if watcher, ok := b.upstreams.(sharedLinkWatcher); held || (ok && src.node == upstreamID && watcher.IsLinkAlive(src.dl.digest)) {
+	crosses, held := src.LinkState()
+	if held || (src.node == peers.UpstreamID && b.upstreams.IsLinkAlive(src.dl.digest)) {
 		return true
 	}
 	silent := src.idleTime()
-	timeout := b.timeouts.Persist
+	timeout := b.self.Timeouts.Persist
 	switch {
 	case crosses:
-		timeout = b.timeouts.Link
-	case src.dl.currentCause() == CausePull:
+		timeout = b.self.Timeouts.Link
+	case src.dl.CurrentCause() == CausePull:
 		src.dl.position.mu.Lock()
 		silent = time.Since(src.dl.position.lastToldToStay)
-		timeout = b.timeouts.Answer
+		timeout = b.self.Timeouts.Answer
 		src.dl.position.mu.Unlock()
 	}
-	return silent < timeout && !b.members.Down(src.node)
+	return silent < timeout && !b.self.Members.Down(src.node)
+}
+
+// idleTimeoutReader is a response body that cancels its request if a Read blocks for longer than
+// timeout.
+type idleTimeoutReader struct {
+	io.ReadCloser
+	timeout time.Duration
+	cancel  context.CancelFunc // cancels the request's context
+}
+
+// Read implements io.Reader.
+func (r idleTimeoutReader) Read(p []byte) (int, error) {
+	timer := time.AfterFunc(r.timeout, r.cancel)
+	defer timer.Stop()
+	return r.ReadCloser.Read(p)
+}
+
+// Close implements io.Closer.
+func (r idleTimeoutReader) Close() error {
+	defer r.cancel()
+	return r.ReadCloser.Close()
 }

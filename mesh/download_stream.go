@@ -8,6 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
 )
 
@@ -29,20 +32,20 @@ type sourceInfo struct {
 
 // describeRoute returns the route of a download that has chosen node. While any node is a suspect, all bytes come from
 // one, so that another mismatch names it.
-func (dl *download) describeRoute(node string, info sourceInfo, resp deltaResponse) schedule.Route {
+func (dl *download) describeRoute(node string, info sourceInfo, resp deltas.Response) schedule.Route {
 	b := dl.b
 	if dl.isImport {
-		node = upstreamID // a member with a partial copy is waiting for this node
+		node = peers.UpstreamID // a member with a partial copy is waiting for this node
 	}
 	route := schedule.Route{Source: node, Latency: info.latency, RefusesRanges: info.refusesRanges}
-	route.Zone, route.IsRemote = b.remoteZoneOf(node)
-	route.IsLimited = route.IsRemote && b.linkLimits.forZone(route.Zone).isLimited()
+	route.Zone, route.IsRemote = b.self.RemoteZoneOf(node)
+	route.IsLimited = route.IsRemote && b.links.IsLimited(route.Zone)
 	if len(b.suspects.forBlob(dl.digest)) > 0 {
 		return route
 	}
-	route.MaySplit = info.isComplete && resp.result != deltaProbing
-	r := b.members.Ring()
-	for _, s := range r.Sources(dl.digest, b.id, b.zone) {
+	route.MaySplit = info.isComplete && resp.Result != deltas.ResultProbing
+	r := b.self.Members.Ring()
+	for _, s := range r.Sources(dl.digest, b.self.ID, b.self.Zone) {
 		if len(route.Holders) < r.Replicas() && s.ID != node && !dl.denied[s.ID] && b.isUsableSource(s.ID, route.Zone) {
 			route.Holders = append(route.Holders, s.ID)
 		}
@@ -52,7 +55,7 @@ func (dl *download) describeRoute(node string, info sourceInfo, resp deltaRespon
 
 // scheduleStream makes body, the response to q, the stream of the download's plan. It returns body unchanged if the
 // download needs no plan.
-func (dl *download) scheduleStream(ctx context.Context, body sourceBody, q blobRequest, info sourceInfo, resp deltaResponse) sourceBody {
+func (dl *download) scheduleStream(ctx context.Context, body link.Body, q blobRequest, info sourceInfo, resp deltas.Response) link.Body {
 	if dl.size <= smallBlobSize || !dl.storesCopy {
 		return body
 	}
@@ -65,11 +68,11 @@ func (dl *download) scheduleStream(ctx context.Context, body sourceBody, q blobR
 		}
 		dl.fetcher.Store(f)
 	}
-	dl.noDeltaResult = resp.result
-	if resp.result == deltaProbing {
-		dl.noDeltaResult = deltaFastLink // on a slow link, a delta would have replaced this stream
+	dl.noDeltaResult = resp.Result
+	if resp.Result == deltas.ResultProbing {
+		dl.noDeltaResult = deltas.ResultFastLink // on a slow link, a delta would have replaced this stream
 	}
-	s := &limitedStream{sourceBody: body, fetcher: f, link: dl.b.history.Link(route.Zone)}
+	s := &limitedStream{Body: body, fetcher: f, link: dl.b.history.Link(route.Zone)}
 	s.off.Store(q.off)
 	s.end.Store(dl.size)
 	f.mu.Lock()
@@ -83,7 +86,7 @@ func (dl *download) scheduleStream(ctx context.Context, body sourceBody, q blobR
 	case q.partial != schedule.Unwanted:
 		f.kind = schedule.OpeningStream
 		s.end.Store(q.end)
-	case resp.base != "":
+	case resp.IsDelta():
 		f.kind = schedule.DeltaStream
 		f.stream = s
 		f.mayUseDelta = true
@@ -103,7 +106,7 @@ var errStreamEnd = errors.New("the next bytes are fetched as ranges")
 
 // limitedStream is a stream that ends where the plan says.
 type limitedStream struct {
-	sourceBody
+	link.Body
 	fetcher   *rangeFetcher
 	link      *schedule.Link
 	off, end  atomic.Int64
@@ -114,7 +117,7 @@ type limitedStream struct {
 func (s *limitedStream) setEnd(end int64) {
 	s.end.Store(end)
 	if off := s.off.Load(); end <= off && off < s.fetcher.size && !s.isStopped.Swap(true) {
-		_ = s.sourceBody.Close()
+		_ = s.Body.Close()
 	}
 }
 
@@ -122,7 +125,7 @@ func (s *limitedStream) setEnd(end int64) {
 func (s *limitedStream) Read(p []byte) (n int, err error) {
 	s.fetcher.start()
 	if left := s.end.Load() - s.off.Load(); left > 0 {
-		n, err = s.sourceBody.Read(p[:min(int64(len(p)), left)])
+		n, err = s.Body.Read(p[:min(int64(len(p)), left)])
 		s.link.Count(n)
 	}
 	if off := s.off.Add(int64(n)); off >= s.end.Load() && off < s.fetcher.size {
@@ -175,7 +178,7 @@ func (dl *download) continueWithRanges(ctx context.Context, off int64) (io.ReadC
 
 // hasDeltaBase reports whether a stream from off could be a delta. If not, no plan asks for that again.
 func (dl *download) hasDeltaBase(ctx context.Context, route schedule.Route, off int64) bool {
-	if route.Source != upstreamID || dl.b.upstreams.GivesDeltas(ctx, dl.digest) {
+	if route.Source != peers.UpstreamID || dl.b.upstreams.GivesDeltas(ctx, dl.digest) {
 		dl.refreshLinkAssumptions()
 		bases, _, reason := dl.deltaBases(ctx, route.Zone, route.Source, off)
 		dl.noDeltaResult = reason
@@ -214,8 +217,8 @@ type presentBody struct {
 	isClosed atomic.Bool
 }
 
-// linkState implements sourceBody. The body is always held, because each fetch has its own timeout.
-func (*presentBody) linkState() (crosses, held bool) { return true, true }
+// LinkState implements link.Body. The body is always held, because each fetch has its own timeout.
+func (*presentBody) LinkState() (crosses, held bool) { return true, true }
 
 // Read implements io.Reader.
 func (b *presentBody) Read(p []byte) (int, error) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
 const (
@@ -81,7 +82,7 @@ func (l *suspectList) forBlob(d digest.Digest) map[string]time.Time {
 // markSuspect makes node the last source to try for d. It logs a warning if the suspicion is new.
 func (b *Blobs) markSuspect(node string, d digest.Digest, reason string) {
 	if b.suspects.add(suspectKey{node, d}, time.Now()) {
-		b.log.Warn("a node may have sent wrong bytes of a blob; it is asked last for this blob", "node", node, "digest", d, "why", reason)
+		b.self.Log.Warn("a node may have sent wrong bytes of a blob; it is asked last for this blob", "node", node, "digest", d, "why", reason)
 	}
 }
 
@@ -102,8 +103,8 @@ func (dl *download) Lied() {
 	}
 	for id := range dl.contributors {
 		dl.b.markSuspect(id, dl.digest, why)
-		if isShared && id != upstreamID {
-			dl.b.tasks.start(context.Background(), func(ctx context.Context) { dl.b.requestCheck(ctx, id, dl.digest, noSize) })
+		if isShared && id != peers.UpstreamID {
+			dl.b.self.Tasks.Start(context.Background(), func(ctx context.Context) { dl.b.requestCheck(ctx, id, dl.digest, noSize) })
 		}
 	}
 }
@@ -118,9 +119,9 @@ func (b *Blobs) announceMismatch(d digest.Digest) {
 	var readers []string
 	b.demands.update(d, func(all *blobDemands) { readers = slices.Collect(maps.Keys(all.peers)) })
 	for _, node := range readers {
-		b.tasks.start(context.Background(), func(ctx context.Context) {
-			if _, err := b.callPeer(ctx, b.timeouts.Link, peer.Request{Node: node, Path: "/blobs/" + d.String() + "/mismatch"}); err != nil {
-				b.log.Debug("a member was not told of wrong bytes", "node", node, "digest", d, "error", err)
+		b.self.Tasks.Start(context.Background(), func(ctx context.Context) {
+			if _, err := b.peers.Call(ctx, b.self.Timeouts.Link, peer.Request{Node: node, Path: "/blobs/" + d.String() + "/mismatch"}); err != nil {
+				b.self.Log.Debug("a member was not told of wrong bytes", "node", node, "digest", d, "error", err)
 			}
 		})
 	}

@@ -19,8 +19,8 @@ func (b *Blobs) OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekC
 		return f, size, err
 	}
 	dl := b.newDownload(d, false)
-	for _, n := range b.members.Ring().Nodes() {
-		if b.members.Down(n.ID) {
+	for _, n := range b.self.Members.Ring().Nodes() {
+		if b.self.Members.Down(n.ID) {
 			dl.tried[n.ID] = true
 		}
 	}

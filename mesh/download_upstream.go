@@ -11,6 +11,9 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
 	"github.com/flotilla-registry/flotilla/mesh/line"
 )
@@ -41,14 +44,6 @@ type Outside interface {
 	// A download that has started retries after an error, unless the error has a method Final().
 	Fetch(ctx context.Context, d digest.Digest, off int64, ask http.Header) (body io.ReadCloser, size int64, told http.Header, err error)
 }
-
-// probeTimeout limits optional waits on the path of a download, such as asking other members whether
-// they hold a blob before fetching it from an upstream.
-const probeTimeout = time.Second
-
-// upstreamID stands for an upstream wherever a node ID or a zone name is expected, as in transfers
-// and traffic counters.
-const upstreamID = "outside"
 
 // Import downloads d from its upstream to this node, unless another live member has a copy. It calls
 // grows as soon as other nodes can follow the growing copy, and returns nil once a complete copy is
@@ -85,22 +80,22 @@ func (b *Blobs) Import(ctx context.Context, d digest.Digest, resume bool, grows 
 
 // Adopt stores d on this node and replicates it to its owners, as if it had been pushed here.
 func (b *Blobs) Adopt(ctx context.Context, d digest.Digest) error {
-	if err := b.reconciler.downloadAtRepairRate(ctx, d, CauseRepair); err != nil {
+	if err := (repairCopier{b}).Download(ctx, d, CauseRepair); err != nil {
 		return fmt.Errorf("copy blob: %w", asOCIError(err))
 	}
 	return b.replicate(ctx, d, "")
 }
 
-// isHeldByOtherMember reports whether another member confirms within probeTimeout that it holds d.
+// isHeldByOtherMember reports whether another member confirms within peers.ProbeTimeout that it holds d.
 func (b *Blobs) isHeldByOtherMember(ctx context.Context, d digest.Digest) bool {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, peers.ProbeTimeout)
 	defer cancel()
 	found := make(chan struct{}, 1)
-	b.forEachLiveNode(b.members.Ring().Nodes(), func(_ int, node string) {
-		if node == b.id || ctx.Err() != nil {
+	b.peers.ForEachLiveNode(b.self.Members.Ring().Nodes(), func(_ int, node string) {
+		if node == b.self.ID || ctx.Err() != nil {
 			return
 		}
-		if held, err := b.requestHoldings(ctx, node, []digest.Digest{d}, ""); err == nil && held[0] {
+		if held, err := b.peers.RequestHoldings(ctx, node, []digest.Digest{d}, ""); err == nil && held[0] {
 			select {
 			case found <- struct{}{}:
 			default:
@@ -120,7 +115,7 @@ func (dl *download) openSourceOnce(ctx context.Context, off int64) (io.ReadClose
 		find = dl.resumeFromPeer
 	}
 	body, err := find(ctx, off)
-	if err == nil || dl.b.upstreams == nil {
+	if err == nil || !dl.b.has.upstreams {
 		return body, err
 	}
 	return dl.openUpstream(ctx, off)
@@ -133,12 +128,12 @@ func (dl *download) resumeFromPeer(ctx context.Context, off int64) (io.ReadClose
 		return nil, errNoSource
 	}
 	var ids []string
-	for _, n := range dl.b.members.Ring().Nodes() {
-		if n.ID != dl.b.id && !n.Down && !dl.b.isUnresponsive(n.ID) {
+	for _, n := range dl.b.self.Members.Ring().Nodes() {
+		if n.ID != dl.b.self.ID && !n.Down && !dl.b.peers.IsUnresponsive(n.ID) {
 			ids = append(ids, n.ID)
 		}
 	}
-	asking, cancel := context.WithTimeout(ctx, probeTimeout)
+	asking, cancel := context.WithTimeout(ctx, peers.ProbeTimeout)
 	id, ok := dl.findHolder(asking, ids, off)
 	cancel()
 	if !ok {
@@ -153,7 +148,7 @@ func (dl *download) resumeFromPeer(ctx context.Context, off int64) (io.ReadClose
 	}
 	// At the end of its partial copy the other node waits for this one, which must then fetch the
 	// rest from the upstream. So a short silence ends the body.
-	return idleTimeoutReader{body, probeTimeout, stop}, nil
+	return idleTimeoutReader{body, peers.ProbeTimeout, stop}, nil
 }
 
 // openUpstream requests the bytes from offset off from the upstream. An upstream that is a mesh may
@@ -166,29 +161,28 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 		}
 		info.refusesRanges = true // if the stream works; otherwise its error is the one to report
 	}
-	q := blobRequest{node: upstreamID, off: off}
+	q := blobRequest{node: peers.UpstreamID, off: off}
 	reqHeader := http.Header{}
-	var resp deltaResponse
+	var resp deltas.Response
 	dl.refreshLinkAssumptions()
-	result := dl.prepareDeltaRequest(ctx, upstreamID, &q)
+	result := dl.prepareDeltaRequest(ctx, peers.UpstreamID, &q)
 	q.end = 0 // a registry may not support ranges, so the link is measured on the full body, not a sample
-	if len(q.bases) > 0 && !dl.b.upstreams.GivesDeltas(ctx, dl.digest) {
-		q.bases = nil
+	if q.delta.OffersBases() && !dl.b.upstreams.GivesDeltas(ctx, dl.digest) {
+		q.delta = deltas.Request{}
 	}
-	q.setDeltaHeaders(reqHeader)
+	q.delta.SetHeaders(reqHeader)
 	traced, latency := traceLatency(ctx)
 	body, size, respHeader, err := dl.b.upstreams.Fetch(traced, dl.digest, off, reqHeader)
 	if err == nil && result != "" && dl.b.upstreams.GivesDeltas(ctx, dl.digest) { // known only now, from the upstream's response
-		resp.result = result
+		resp.Result = result
 	}
-	if err == nil && len(q.bases) > 0 {
+	if err == nil && q.delta.OffersBases() {
 		var parseErr error
-		resp, parseErr = parseDeltaResponse(respHeader, respHeader.Get("IM") != "", q.bases)
+		resp, parseErr = q.delta.ParseResponse(respHeader, respHeader.Get("IM") != "")
 		if parseErr != nil {
 			_ = body.Close()
-			dl.b.log.Warn("a registry outside sent a delta that was not asked for; asking for the layer itself", "digest", dl.digest, "error", parseErr)
-			dl.delta.disabledReason = deltaBroken
-			dl.recordDeltaResult(upstreamID, deltaBroken)
+			dl.b.self.Log.Warn("a registry outside sent a delta that was not asked for; asking for the layer itself", "digest", dl.digest, "error", parseErr)
+			dl.delta.Disable(peers.UpstreamID, deltas.ResultBroken)
 			return dl.openUpstream(ctx, off) // deltas are now disabled, so this recurses only once
 		}
 	}
@@ -202,7 +196,7 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 		return nil, err
 	}
 	dl.size, dl.requestEnd, info.latency = size, 0, latency()
-	stream := dl.decodeRemoteBody(ctx, dl.b.limitUpstreamBody(ctx, body, size-off, dl.currentCause), resp, q)
+	stream := dl.decodeRemoteBody(ctx, dl.b.links.LimitUpstreamBody(ctx, body, size-off, dl.CurrentCause), resp, q)
 	return dl.trackUpstream(ctx, stream, q, info, resp), nil
 }
 
@@ -215,38 +209,25 @@ func (dl *download) openUpstreamRange(ctx context.Context, off int64) (io.ReadCl
 	if size < dl.requestEnd {
 		return nil, errNoSource
 	}
-	q := blobRequest{node: upstreamID, digest: dl.digest, off: off, end: dl.requestEnd, partial: schedule.ShortRead, cause: dl.currentCause(), isRepair: dl.isInBackground()}
+	q := blobRequest{node: peers.UpstreamID, digest: dl.digest, off: off, end: dl.requestEnd, partial: schedule.ShortRead, cause: dl.CurrentCause(), isRepair: dl.isInBackground()}
 	traced, latency := traceLatency(ctx)
 	body, err := dl.b.requestUpstreamRange(traced, q)
 	if err != nil {
 		return nil, err
 	}
 	dl.size = size
-	return dl.trackUpstream(ctx, body, q, sourceInfo{latency: latency()}, deltaResponse{}), nil
+	return dl.trackUpstream(ctx, body, q, sourceInfo{latency: latency()}, deltas.Response{}), nil
 }
 
 // trackUpstream makes an upstream's body the download's stream. Only another mesh is asked over several connections,
 // because public registries count requests.
-func (dl *download) trackUpstream(ctx context.Context, body sourceBody, q blobRequest, info sourceInfo, resp deltaResponse) io.ReadCloser {
+func (dl *download) trackUpstream(ctx context.Context, body link.Body, q blobRequest, info sourceInfo, resp deltas.Response) io.ReadCloser {
 	if dl.storesCopy {
 		dl.joinChainAsOrigin(ctx, q.off)
 		info.isComplete = dl.size > smallBlobSize && dl.b.upstreams.GivesDeltas(ctx, dl.digest)
 	}
 	defer dl.position.forgetSource()
-	return dl.trackSource(dl.scheduleStream(ctx, body, q, info, resp), upstreamID)
-}
-
-// upstreamBody is a body from an upstream. The zone's rate limit applies to it, but it does not get
-// the longer stall timeout of a node in another zone.
-type upstreamBody struct{ *crossZoneBody }
-
-func (o upstreamBody) linkState() (crosses, held bool) { return false, o.isThrottled.Load() }
-
-// limitUpstreamBody applies the zone's rate limit to an upstream's body, which has remaining bytes
-// left.
-func (b *Blobs) limitUpstreamBody(ctx context.Context, body io.ReadCloser, remaining int64, cause func() Cause) sourceBody {
-	ctx, cancel := context.WithCancel(ctx)
-	return upstreamBody{&crossZoneBody{body: body, b: b, ctx: ctx, cancel: cancel, from: upstreamID, cause: cause, remaining: remaining, onThrottled: func() {}}}
+	return dl.trackSource(dl.scheduleStream(ctx, body, q, info, resp), peers.UpstreamID)
 }
 
 // joinChainAsOrigin registers a download that has its own source and needs no neighbour. If this
@@ -255,8 +236,8 @@ func (b *Blobs) limitUpstreamBody(ctx context.Context, body io.ReadCloser, remai
 func (dl *download) joinChainAsOrigin(ctx context.Context, off int64) {
 	dl.register(ctx, off)
 	place := dl.position.place
-	if place == 0 && dl.b.localZoneHead(dl.digest) == dl.b.id {
-		s := line.Step{Node: dl.b.id, At: off}
+	if place == 0 && dl.b.localZoneHead(dl.digest) == dl.b.self.ID {
+		s := line.Step{Node: dl.b.self.ID, At: off}
 		place = dl.b.chains.ledger.Step(dl.digest, s, s, time.Now()).Place
 	}
 	dl.position.assign(place, "")

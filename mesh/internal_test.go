@@ -1,27 +1,20 @@
 package mesh
 
 import (
+	"context"
+	"io"
+	"log/slog"
 	"net/http"
 	"net/url"
 	"path"
-	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peerstest"
 )
-
-func FuzzParseRange(f *testing.F) {
-	for _, s := range []string{"", "bytes=0-", "bytes=17-", "bytes=-1", "bytes=1-2", "bytes=2-1", "bytes=3-9223372036854775807", "bytes=99999999999999999999-", "x"} {
-		f.Add(s)
-	}
-	f.Fuzz(func(t *testing.T, s string) {
-		off, end, err := parseRange(s)
-		if err == nil && (off < 0 || end < 0 || (end > 0 && end <= off) || (off > 0 && !strings.HasPrefix(s, "bytes="))) {
-			t.Fatalf("%q is from %d to %d", s, off, end)
-		}
-	})
-}
 
 func FuzzBlobSize(f *testing.F) {
 	f.Add(206, "bytes 5-9/10", int64(5), int64(5), int64(0))
@@ -41,13 +34,6 @@ func FuzzBlobSize(f *testing.F) {
 	})
 }
 
-type oneMember struct{ id string }
-
-func (m oneMember) Ring() *ring.Ring { return ring.New([]ring.Node{{ID: m.id}}, 1) }
-func (oneMember) Down(string) bool   { return false }
-
-func (oneMember) Changed() <-chan struct{} { return nil }
-
 // FuzzUploadID: what a client writes as an id never becomes a host or a path
 // but those of a member's uploads.
 func FuzzUploadID(f *testing.F) {
@@ -55,7 +41,7 @@ func FuzzUploadID(f *testing.F) {
 	for _, s := range []string{"", ".", "..", "a." + member, "../../x." + member, "a.b." + member, member, "a." + member + "/", "%2e." + member, "a.localhost"} {
 		f.Add(s)
 	}
-	b := &Blobs{id: "here", members: oneMember{member}}
+	b := &Blobs{self: &peers.Self{ID: "here", Members: peerstest.Members{{ID: member}}}}
 	f.Fuzz(func(t *testing.T, id string) {
 		h, err := b.findUploadHome(oci.Upload{ID: id})
 		if err != nil {
@@ -64,6 +50,54 @@ func FuzzUploadID(f *testing.F) {
 		u, err := url.Parse("https://" + h.node + "/uploads/" + url.PathEscape(h.ID))
 		if err != nil || (!h.isLocal && u.Host != member) || path.Dir(path.Clean(u.Path)) != "/uploads" {
 			t.Fatalf("%q leads to %v, %v", id, u, err)
+		}
+	})
+}
+
+// newLoneBlobs returns the member "here" of zone a, which can reach neither a disk nor another node.
+func newLoneBlobs(t *testing.T, members peerstest.Members) *Blobs {
+	b := NewBlobs(BlobsConfig{
+		ID: "here", Zone: "a", Members: members, Log: slog.New(slog.DiscardHandler), Relatives: noRelatives{},
+		Scratch: func(context.Context, io.Reader, int64) (Scratch, error) { return nil, io.EOF },
+	})
+	t.Cleanup(b.Close)
+	return b
+}
+
+// steadyBody is a link.Body that fills each Read after a delay.
+type steadyBody struct {
+	left  int
+	delay time.Duration
+}
+
+func (s *steadyBody) Read(p []byte) (int, error) {
+	if s.left == 0 {
+		return 0, io.EOF
+	}
+	time.Sleep(s.delay)
+	n := min(len(p), s.left)
+	s.left -= n
+	return n, nil
+}
+
+func (*steadyBody) Close() error                    { return nil }
+func (*steadyBody) LinkState() (crosses, held bool) { return false, false }
+
+func TestTransferReportsBytesAndRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLoneBlobs(t, peerstest.TwoZones())
+		dl := newBackgroundDownload(b)
+		dl.size = 10_000
+		body := dl.trackSource(&steadyBody{left: 10_000}, "near")
+		defer body.Close()
+		for range 5 {
+			if _, err := io.ReadFull(body, make([]byte, 1000)); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+		}
+		if list := (repairCopier{b}).Transfers(); len(list) != 1 || list[0].Rate != 1000 || list[0].Received != 5000 {
+			t.Errorf("transfers %+v", list)
 		}
 	})
 }

@@ -9,13 +9,14 @@ import (
 	"net/http/httptrace"
 	"net/textproto"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
 )
 
@@ -42,9 +43,6 @@ const aheadHeader = "Flotilla-Ahead"
 // Its value is "short" or "long", see schedule.Priority.
 const partialHeader = "Flotilla-Partial"
 
-// unresponsiveTTL is how long a node that did not answer is tried last.
-const unresponsiveTTL = 5 * time.Second
-
 // blobRequest is a GET or HEAD request for a blob, from one node to another.
 type blobRequest struct {
 	node        string
@@ -61,13 +59,8 @@ type blobRequest struct {
 	partial    schedule.Priority // see partialHeader; Unwanted for a stream
 	sourceInfo *sourceInfo       // receives what the response reveals about the node; may be nil
 
-	bases         []digest.Digest // layers that the requester can apply a delta to
-	format        deltaFormat     // the delta format that the requester prefers; at the sender, the negotiated one
-	minDeltaSize  int64           // send a delta only if at least this many bytes of the blob remain
-	resumeAt      deltaOffset     // how much of an interrupted delta the requester has
-	resumePrefix  deltaPrefix     // the same for a sender that has another encoding of the delta
-	waitsForDelta bool            // the requester would rather wait for a busy sender than get the blob
-	deltaResponse *deltaResponse  // receives the response's delta headers; required if bases is set
+	delta         deltas.Request   // the zero value asks for the blob itself
+	deltaResponse *deltas.Response // receives the response's delta headers; required if delta offers bases
 }
 
 // requestBlob sends q, and returns the body and the size of the whole blob. With HEAD it only checks
@@ -76,30 +69,18 @@ type blobRequest struct {
 // cannot serve now.
 func (b *Blobs) requestBlob(ctx context.Context, method string, q blobRequest) (io.ReadCloser, int64, error) {
 	body, size, err := b.requestBlobWithTimeout(ctx, method, q)
-	b.lastAsked.Store(q.node, time.Now())
 	switch {
 	case err == nil:
-		b.stats.update(func(s *Stats) { s.FetchServed++ })
+		b.self.Stats.Update(func(s *Stats) { s.FetchServed++ })
 	case errors.Is(err, oci.ErrBlobUnknown):
-		b.stats.update(func(s *Stats) { s.FetchDenied++ })
+		b.self.Stats.Update(func(s *Stats) { s.FetchDenied++ })
 	case ctx.Err() == nil:
-		b.stats.update(func(s *Stats) { s.FetchFailed++ })
+		b.self.Stats.Update(func(s *Stats) { s.FetchFailed++ })
 		if answered := (*oci.Error)(nil); !errors.As(err, &answered) {
-			b.unresponsive.Store(q.node, time.Now())
+			b.peers.MarkUnresponsive(q.node)
 		}
 	}
 	return body, size, err
-}
-
-// isUnresponsive reports whether node failed to answer within the last unresponsiveTTL. Gossip takes
-// longer to mark a node as down, and meanwhile each blob of an image would wait for its own timeout.
-// A node to which the direct link is broken also counts, because a relay costs two links.
-func (b *Blobs) isUnresponsive(node string) bool {
-	if b.isUnreachable != nil && b.isUnreachable(node) {
-		return true
-	}
-	at, ok := b.unresponsive.Load(node)
-	return ok && time.Since(at.(time.Time)) < unresponsiveTTL
 }
 
 // mayBlock reports whether the receiver may have to ask other nodes before it can respond. It sends
@@ -124,21 +105,21 @@ func (q blobRequest) lastByte(size int64) int64 {
 // the timeout, up to Patience.Gateway in total.
 func (b *Blobs) requestBlobWithTimeout(ctx context.Context, method string, q blobRequest) (io.ReadCloser, int64, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	wait := b.timeouts.Answer
-	if _, other := b.remoteZoneOf(q.node); other {
+	wait := b.self.Timeouts.Answer
+	if _, other := b.self.RemoteZoneOf(q.node); other {
 		wait *= 2 // on a busy link the handshake alone may take seconds
 	}
-	timer := time.AfterFunc(wait, func() { cancel(errNoAnswer) })
-	deadline := time.Now().Add(b.timeouts.Gateway)
+	timer := time.AfterFunc(wait, func() { cancel(peers.ErrNoAnswer) })
+	deadline := time.Now().Add(b.self.Timeouts.Gateway)
 	alive := func(int, textproto.MIMEHeader) error {
-		timer.Reset(min(b.timeouts.Answer, time.Until(deadline)))
+		timer.Reset(min(b.self.Timeouts.Answer, time.Until(deadline)))
 		return nil
 	}
 	traced, latency := traceLatency(ctx)
 	resp, err := b.sendBlobRequest(httptrace.WithClientTrace(traced, &httptrace.ClientTrace{Got1xxResponse: alive}), method, q)
 	if !timer.Stop() && err == nil { // the timeout fired just as the response arrived
 		_ = resp.Body.Close()
-		err = errNoAnswer
+		err = peers.ErrNoAnswer
 	}
 	var size int64
 	if err == nil {
@@ -156,7 +137,7 @@ func (b *Blobs) requestBlobWithTimeout(ctx context.Context, method string, q blo
 	if q.sourceInfo != nil {
 		*q.sourceInfo = sourceInfo{isComplete: resp.Header.Get(durableOnlyHeader) != "", latency: latency()}
 	}
-	return &incomingBody{ReadCloser: resp.Body, cancel: cancel, stats: &b.stats}, size, nil
+	return &incomingBody{ReadCloser: resp.Body, cancel: cancel, stats: &b.self.Stats}, size, nil
 }
 
 // traceLatency returns a context for HTTP requests, and a function that returns how long the last of them waited for
@@ -198,7 +179,7 @@ func (b *Blobs) sendBlobRequest(ctx context.Context, method string, q blobReques
 		req.Header.Set(repairHeader, string(q.cause))
 	}
 	if q.cause != "" {
-		b.setCauseHeader(req.Header, q.node, q.cause)
+		b.links.SetCauseHeader(req.Header, q.node, q.cause)
 	}
 	if q.place > 0 {
 		req.Header.Set(chainPlaceHeader, strconv.FormatInt(q.place, 10))
@@ -215,24 +196,24 @@ func (b *Blobs) sendBlobRequest(ctx context.Context, method string, q blobReques
 	case schedule.LongRead, schedule.Background:
 		req.Header.Set(partialHeader, "long")
 	}
-	q.setDeltaHeaders(req.Header)
-	resp, err := b.client.Do(req)
+	q.delta.SetHeaders(req.Header)
+	resp, err := b.peers.Do(req)
 	if err != nil {
 		return nil, err
 	}
-	if len(q.bases) > 0 {
-		*q.deltaResponse, err = parseDeltaResponse(resp.Header, resp.StatusCode == http.StatusIMUsed, q.bases)
+	if q.delta.OffersBases() {
+		*q.deltaResponse, err = q.delta.ParseResponse(resp.Header, resp.StatusCode == http.StatusIMUsed)
 		if err != nil {
 			_ = resp.Body.Close()
 			return nil, err
 		}
 	}
-	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusPartialContent && (len(q.bases) == 0 || q.deltaResponse.base == "") {
+	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusPartialContent && (!q.delta.OffersBases() || !q.deltaResponse.IsDelta()) {
 		defer resp.Body.Close()
-		if method == http.MethodHead && resp.StatusCode == http.StatusNotFound && resp.Header.Get(deniedHeader) != "" {
+		if method == http.MethodHead && resp.StatusCode == http.StatusNotFound && resp.Header.Get(peers.DeniedHeader) != "" {
 			return nil, oci.ErrBlobUnknown
 		}
-		return nil, decodePeerError(resp)
+		return nil, peers.DecodeError(resp)
 	}
 	return resp, nil
 }
@@ -242,17 +223,15 @@ func parseBlobRequest(r *http.Request) (q blobRequest, err error) {
 	if q.digest, err = oci.ParseDigest(r.PathValue("digest")); err != nil {
 		return q, err
 	}
-	if q.off, q.end, err = parseRange(r.Header.Get("Range")); err != nil {
+	if q.off, q.end, err = peers.ParseRange(r.Header.Get("Range")); err != nil {
 		return q, err
 	}
 	if q.place, err = parseChainPlace(r.Header.Get(chainPlaceHeader)); err != nil {
 		return q, err
 	}
-	if q.bases, q.minDeltaSize, err = parseDeltaRequest(r); err != nil {
+	if q.delta, err = deltas.ParseRequest(r, q.digest, q.off); err != nil {
 		return q, err
 	}
-	q.format = negotiateDeltaFormat(r.Header)
-	q.parseResumeHeaders(r.Header)
 	q.mayFill = r.Method == http.MethodGet && r.Header.Get(mayFillHeader) != ""
 	q.durableOnly = r.Header.Get(durableOnlyHeader) != ""
 	q.mayBeAhead = r.Header.Get(aheadHeader) != ""
@@ -289,24 +268,60 @@ func parseRepairHeader(r *http.Request) (repair bool, cause Cause) {
 	return true, CauseRepair
 }
 
-// parseRange parses the two forms of Range header that nodes use, "bytes=N-" and "bytes=N-M". The
-// returned end is exclusive, and 0 for an open range.
-func parseRange(s string) (off, end int64, err error) {
-	if s == "" {
-		return 0, 0, nil
+// parseBlobSize returns the size of the whole blob from the response to q. It fails if the response
+// covers another range than requested.
+func parseBlobSize(resp *http.Response, q blobRequest) (int64, error) {
+	if resp.StatusCode == http.StatusIMUsed {
+		size, err := strconv.ParseInt(resp.Header.Get(oci.SizeHeader), 10, 64)
+		if err != nil || size <= q.off {
+			return 0, fmt.Errorf("the answer is a delta to a blob of %.40q bytes", resp.Header.Get(oci.SizeHeader))
+		}
+		return size, nil
 	}
-	digits, ok := strings.CutPrefix(s, "bytes=")
-	from, last, both := strings.Cut(digits, "-")
-	first, err := strconv.ParseUint(from, 10, 63)
-	if !ok || !both || err != nil {
-		return 0, 0, oci.ErrUnsupported.Because("range %.40q", s)
+	if q.off == 0 && q.end == 0 {
+		if resp.StatusCode != http.StatusOK || resp.ContentLength < 0 {
+			return 0, errors.New("the answer does not say how large the blob is")
+		}
+		return resp.ContentLength, nil
 	}
-	if last == "" {
-		return int64(first), 0, nil
+	var from, to, size int64
+	got := resp.Header.Get("Content-Range")
+	if _, err := fmt.Sscanf(got, "bytes %d-%d/%d", &from, &to, &size); err != nil || from != q.off || to != q.lastByte(size) || (size <= q.off && q.off > 0) {
+		return 0, fmt.Errorf("the answer serves %q instead of the bytes from %d on", got, q.off)
 	}
-	final, err := strconv.ParseUint(last, 10, 62)
-	if err != nil || final < first {
-		return 0, 0, oci.ErrUnsupported.Because("range %.40q", s)
+	return size, nil
+}
+
+// incomingBody is the body of a peer's blob response. It counts the bytes received.
+type incomingBody struct {
+	io.ReadCloser
+	cancel context.CancelCauseFunc
+	stats  *peers.Counters
+}
+
+func (i *incomingBody) Read(p []byte) (int, error) {
+	n, err := i.ReadCloser.Read(p)
+	i.stats.Update(func(s *Stats) { s.BytesFromPeers += int64(n) })
+	return n, err
+}
+
+// Close implements io.Closer. It unblocks a pending Read.
+func (i *incomingBody) Close() error {
+	i.cancel(nil)
+	return i.ReadCloser.Close()
+}
+
+// repositoryHintHeader carries oci.RequestRepository to a node that may download the blob for the
+// requester.
+const repositoryHintHeader = "Flotilla-Repository"
+
+func setRepositoryHint(ctx context.Context, h http.Header) {
+	if repo := oci.RequestRepository(ctx); repo != "" {
+		h.Set(repositoryHintHeader, repo)
 	}
-	return int64(first), int64(final) + 1, nil
+}
+
+// withRepositoryHint returns the context of r, with the repository of setRepositoryHint.
+func withRepositoryHint(r *http.Request) context.Context {
+	return oci.WithRequestRepository(r.Context(), r.Header.Get(repositoryHintHeader))
 }

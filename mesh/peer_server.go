@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
 )
 
@@ -24,20 +25,20 @@ func (b *Blobs) PeerHandler() http.Handler {
 	for pattern, serve := range map[string]func(http.ResponseWriter, *http.Request) error{
 		"GET /blobs/{digest}":           b.serveBlob, // also matches HEAD
 		"PUT /blobs/{digest}":           b.servePutCopy,
-		"POST /blobs/holdings":          b.serveHoldings,
+		"POST /blobs/holdings":          b.reconciler.ServeHoldings,
 		"GET /blobs/fingerprints":       b.serveFingerprint,
-		"GET /blobs/recent":             b.serveRecentLayers,
+		"GET /blobs/recent":             b.deltas.ServeRecentLayers,
 		"POST /blobs/{digest}/line":     b.serveProgressReport,
 		"POST /blobs/{digest}/check":    b.serveSizeCheck,
 		"POST /blobs/{digest}/mismatch": b.serveMismatchNotice,
 		"PATCH /blobs/staged/{id}":      b.serveStageStream,
 		"POST /blobs/staged/stop":       b.serveStageStop,
-		"POST /blobs/wake":              b.reconciler.serveWake,
-		"POST /blobs/silence":           b.serveSilentZoneNotice,
-		"POST /blobs/allowance":         b.serveAllowance,
+		"POST /blobs/wake":              b.reconciler.ServeWake,
+		"POST /blobs/silence":           b.silentZones.ServeNotice,
+		"POST /blobs/allowance":         b.links.ServeAllowance,
 		"GET /blobs/health":             b.serveHealth,
 		"GET /blobs/transfers":          b.serveTransfers,
-		"GET /blobs/garbage":            b.serveGarbage,
+		"GET /blobs/garbage":            b.reconciler.ServeGarbage,
 		"POST /uploads/{$}":             b.serveUploadStart,
 		"POST /uploads/{id}/move":       b.serveUploadHandover,
 		"PATCH /uploads/{id}":           b.uploadHandler(b.appendLocalUpload),
@@ -47,7 +48,7 @@ func (b *Blobs) PeerHandler() http.Handler {
 	} {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			if err := serve(w, r); err != nil {
-				writePeerError(w, err)
+				peers.WriteError(w, err)
 			}
 		})
 	}
@@ -62,7 +63,7 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	if f := b.demands.summarize(q.digest).fetcher; f != nil && q.partial != schedule.Unwanted && f.isFedBy(upstreamID) {
+	if f := b.demands.summarize(q.digest).fetcher; f != nil && q.partial != schedule.Unwanted && f.isFedBy(peers.UpstreamID) {
 		q.mayBeAhead = true // an upstream waits for no member, so even a probe may wait for it
 	}
 	want := b.applyPeerPriority(r, q)
@@ -74,12 +75,12 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	stopKeepAlive()
 	if err != nil {
 		if q.needsStream() && q.off > 0 { // it will ask again, once this copy has passed its own
-			b.demands.update(q.digest, func(all *blobDemands) { all.awaitedUntil = time.Now().Add(b.timeouts.quietDelay()) })
+			b.demands.update(q.digest, func(all *blobDemands) { all.awaitedUntil = time.Now().Add(quietDelay(b.self.Timeouts)) })
 		}
 		return err
 	}
 	if q.partial != schedule.Unwanted {
-		b.noteRangeRead(q.digest, size)
+		b.reconciler.NoteRangeRead(q.digest, size)
 	}
 	if _, isGrowing := f.(growingCopy); !isGrowing {
 		w.Header().Set(durableOnlyHeader, "1")
@@ -96,19 +97,8 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	if q.off >= size && q.off > 0 {
 		return oci.ErrSizeInvalid.Because("the blob has only %d bytes", size)
 	}
-	if len(q.bases) > 0 && b.scratch != nil {
-		m, result := b.openDelta(r.Context(), q, size)
-		if m != nil {
-			defer b.deltas.release(m)
-			sent := b.sendDelta(w, r, b.blobResponseWriter(w, r), q, m, result, size)
-			b.stats.update(func(s *Stats) { s.BytesToPeers += sent })
-			return nil
-		}
-		if result == deltaBusy && q.waitsForDelta && b.local.Has(q.digest) { // waiting for a growing copy could form a cycle
-			b.deferDelta(w, r, b.blobResponseWriter(w, r), q, size, b.openDelta)
-			return nil
-		}
-		w.Header().Set(deltaResultHeader, result)
+	if b.deltas.ServePeer(w, r, q.delta, size) {
+		return nil
 	}
 	if _, err := f.Seek(q.off, io.SeekStart); err != nil {
 		return err
@@ -126,10 +116,10 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 		return nil
 	}
 	_ = http.NewResponseController(w).Flush() // the requester learns the size even if no byte is here yet
-	sent, err := b.copyBuffered(b.blobResponseWriter(w, r), f, length)
-	b.stats.update(func(s *Stats) { s.BytesToPeers += sent })
+	sent, err := b.copyBuffered(b.links.BlobResponseWriter(w, r), f, length)
+	b.self.Stats.Update(func(s *Stats) { s.BytesToPeers += sent })
 	if err != nil {
-		b.log.Debug("a peer did not get all of a blob", "digest", q.digest, "offset", q.off, "sent", sent, "error", err, "request", oci.RequestID(r.Context()))
+		b.self.Log.Debug("a peer did not get all of a blob", "digest", q.digest, "offset", q.off, "sent", sent, "error", err, "request", oci.RequestID(r.Context()))
 	}
 	return nil // the header is already sent, so the short body signals the error
 }
@@ -164,7 +154,7 @@ func (b *Blobs) startKeepAlive(w http.ResponseWriter, q blobRequest) (stop func(
 	over := make(chan struct{})
 	var telling sync.WaitGroup
 	telling.Go(func() {
-		tick := time.NewTicker(b.timeouts.Answer / 2)
+		tick := time.NewTicker(b.self.Timeouts.Answer / 2)
 		defer tick.Stop()
 		for {
 			select {
@@ -200,11 +190,11 @@ func (b *Blobs) openForPeer(ctx context.Context, q blobRequest) (io.ReadSeekClos
 	if !q.mayFill || q.off > 0 {
 		return nil, 0, err
 	}
-	b.stats.update(func(s *Stats) { s.GatewayFills++ })
+	b.self.Stats.Update(func(s *Stats) { s.GatewayFills++ })
 	if f, size, err = b.downloadAsZoneHead(ctx, q); err == nil {
 		return f, size, nil
 	}
-	b.log.Debug("no copy for a node of this zone", "digest", q.digest, "error", err, "request", oci.RequestID(ctx))
+	b.self.Log.Debug("no copy for a node of this zone", "digest", q.digest, "error", err, "request", oci.RequestID(ctx))
 	// The requester goes on to search the other nodes itself. From this node it needs only a clear
 	// answer to whether the blob is here.
 	return b.local.Open(ctx, q.digest)
@@ -212,7 +202,7 @@ func (b *Blobs) openForPeer(ctx context.Context, q blobRequest) (io.ReadSeekClos
 
 // copyBuffered copies exactly n bytes from f to w through a large pooled buffer.
 func (b *Blobs) copyBuffered(w io.Writer, f io.Reader, n int64) (int64, error) {
-	buf := b.buffers.Get().(*[copyBufferSize]byte)
+	buf := b.buffers.Get().(*[peers.CopyBufferSize]byte)
 	defer b.buffers.Put(buf)
 	sent, err := io.CopyBuffer(w, struct{ io.Reader }{io.LimitReader(f, n)}, buf[:])
 	if err == nil && sent < n {
@@ -221,35 +211,16 @@ func (b *Blobs) copyBuffered(w io.Writer, f io.Reader, n int64) (int64, error) {
 	return sent, err
 }
 
-// deadlineWriter writes a response, and fails if the receiver accepts no bytes within timeout. A
-// write smaller than the copy buffer means that no more bytes are available yet, so it is flushed.
-// Otherwise the receiver of a slowly growing copy would consider this node dead.
-type deadlineWriter struct {
-	w       io.Writer
-	control *http.ResponseController
-	timeout time.Duration
-}
-
-func (d deadlineWriter) Write(p []byte) (int, error) {
-	_ = d.control.SetWriteDeadline(time.Now().Add(d.timeout)) // fails only if the transport has no deadlines
-	n, err := d.w.Write(p)
-	if err == nil && n < copyBufferSize {
-		_ = d.control.SetWriteDeadline(time.Now().Add(d.timeout)) // the wrapped writer may have changed the deadline
-		err = d.control.Flush()
-	}
-	return n, err
-}
-
 // uploadHandler turns an operation on a local upload into a handler for forwarded requests.
 func (b *Blobs) uploadHandler(do func(r *http.Request, u oci.Upload) (int64, error)) func(http.ResponseWriter, *http.Request) error {
 	return func(w http.ResponseWriter, r *http.Request) error {
-		r.Body = b.limitRequestBody(w, r, io.NopCloser(r.Body), func() Cause { return CausePush })
+		r.Body = b.links.LimitRequestBody(w, r, io.NopCloser(r.Body), func() Cause { return CausePush })
 		size, err := do(r, oci.Upload{Repo: r.URL.Query().Get("repo"), ID: r.PathValue("id")})
 		_ = r.Body.Close() // ends the keep-alives, in case the body is still being forwarded to a new home
 		if err != nil {
 			return err
 		}
-		return b.writeJSON(w, uploadSizeResponse{Size: size})
+		return peers.WriteJSON(w, uploadSizeResponse{Size: size})
 	}
 }
 
@@ -260,7 +231,7 @@ func (b *Blobs) serveUploadStart(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	return b.writeJSON(w, uploadStartResponse{ID: id})
+	return peers.WriteJSON(w, uploadStartResponse{ID: id})
 }
 
 func (b *Blobs) appendLocalUpload(r *http.Request, u oci.Upload) (int64, error) {

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
 // told receives the status lines that are written to it, as long as there is room.
@@ -34,7 +36,7 @@ func TestStayAlive(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				b := &Blobs{timeouts: Patience{Answer: 4 * time.Second}}
+				b := &Blobs{self: &peers.Self{Timeouts: Patience{Answer: 4 * time.Second}}}
 				statuses := make(told, 10)
 				quiet := b.startKeepAlive(statuses, row.q)
 				<-time.After(5 * time.Second)

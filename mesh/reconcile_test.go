@@ -5,15 +5,19 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -390,4 +394,38 @@ func BenchmarkPass(b *testing.B) {
 		b.Fatalf("health %+v", h)
 	}
 	b.ReportMetric(float64(b.Elapsed().Microseconds())/float64(b.N)/n, "µs/blob")
+}
+
+// endlessNames lists blobs without end, so a scan goes on until it is cancelled.
+type endlessNames struct {
+	*metadata
+	listed *atomic.Int64
+}
+
+func (n endlessNames) Wanted(_ digest.Digest, limit int) (page []mesh.Wanted, _ error) {
+	time.Sleep(100 * time.Millisecond) // spares the CPU
+	for range limit {
+		page = append(page, mesh.Wanted{Digest: digest.Digest(fmt.Sprintf("sha256:%064x", n.listed.Add(1)))})
+	}
+	return page, nil
+}
+
+// TestQueuedGarbageListReportsProgress: a request that waits for another one's scan hears that it advances.
+func TestQueuedGarbageListReportsProgress(t *testing.T) {
+	t.Parallel()
+	names := endlessNames{newMetadata(), new(atomic.Int64)}
+	node := newCluster(t, option{config: func(cfg *mesh.BlobsConfig) { cfg.Names = names }}, "a").nodes[0]
+	var requests sync.WaitGroup
+	defer requests.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	requests.Go(func() { _, _ = node.blobs.Garbage(ctx, 1) })
+	until(t, "the first scan runs", func() bool { return names.listed.Load() > 0 })
+	var heard logBuffer
+	r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil)
+	r.Header.Set(progress.RequestHeader, "1")
+	_, r, finish := progress.Serve(teeWriter{httptest.NewRecorder(), &heard}, r)
+	defer finish(false)
+	requests.Go(func() { _, _ = node.blobs.Garbage(r.Context(), 1) })
+	until(t, "the second request reports progress", func() bool { return strings.Contains(heard.String(), `"progress"`) })
 }

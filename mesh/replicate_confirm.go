@@ -9,7 +9,9 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 )
@@ -30,11 +32,11 @@ func (b *Blobs) replicate(ctx context.Context, d digest.Digest, repo string) err
 // may already have delivered the start of the blob during the upload. If the quorum spans zones, a failed
 // attempt is retried until Patience.Stall has passed.
 func (b *Blobs) replicateStaged(ctx context.Context, d digest.Digest, repo string, staged stagedUpload) error {
-	defer b.recentPushes.add(d) // the push will reference the blob next
-	deadline := time.Now().Add(b.timeouts.Stall)
-	pauses := backoff.Exponential{First: b.timeouts.Pause, Max: 8 * b.timeouts.Pause}
+	defer b.reconciler.NotePush(d) // the push will reference the blob next
+	deadline := time.Now().Add(b.self.Timeouts.Stall)
+	pauses := backoff.Exponential{First: b.self.Timeouts.Pause, Max: 8 * b.self.Timeouts.Pause}
 	for pause := pauses.First; ; pause = pauses.Next(pause) {
-		r := b.members.Ring()
+		r := b.self.Members.Ring()
 		if len(r.Nodes()) == 0 {
 			return oci.ErrUnavailable.Because("the members of the mesh are not known yet")
 		}
@@ -44,7 +46,7 @@ func (b *Blobs) replicateStaged(ctx context.Context, d digest.Digest, repo strin
 			return err
 		}
 		if c.quorum.Zones < 2 || time.Now().After(deadline) {
-			b.stats.update(func(s *Stats) { s.PlaceShort++ })
+			b.self.Stats.Update(func(s *Stats) { s.PlaceShort++ })
 			return err
 		}
 		select {
@@ -73,23 +75,23 @@ type confirmation struct {
 // newConfirmation plans the replication of d, which is durable on this node, for a push.
 func (b *Blobs) newConfirmation(r *ring.Ring, d digest.Digest, repo string, staged stagedUpload) *confirmation {
 	others := func(nodes []ring.Node) []ring.Node {
-		return slices.DeleteFunc(slices.Clone(nodes), func(n ring.Node) bool { return n.ID == b.id || n.Down })
+		return slices.DeleteFunc(slices.Clone(nodes), func(n ring.Node) bool { return n.ID == b.self.ID || n.Down })
 	}
 	live := slices.DeleteFunc(r.Rank(d), func(n ring.Node) bool { return n.Down })
 	targets := slices.Clone(live[:min(r.Replicas(), len(live))])
-	if spare, ok := r.Spare(d); ok && !containsNode(targets, spare.ID) {
+	if spare, ok := r.Spare(d); ok && !peers.ContainsNode(targets, spare.ID) {
 		targets = append(targets, spare)
 	}
-	fallbacks := slices.DeleteFunc(others(live), func(n ring.Node) bool { return containsNode(targets, n.ID) })
+	fallbacks := slices.DeleteFunc(others(live), func(n ring.Node) bool { return peers.ContainsNode(targets, n.ID) })
 	entries := staged.entryNodes(others(live))
 	c := &confirmation{
 		placement: b.newPlacement(d, others(targets), fallbacks, entries...),
 		quorum:    r.WriteQuorum(), candidates: others(slices.Concat(live, r.StandIns())),
 	}
-	c.self, _ = r.Node(b.id)
+	c.self, _ = r.Node(b.self.ID)
 	c.repo, c.staged, c.needsTwoZones = repo, staged, c.quorum.Zones > 1
 	for _, lane := range c.lanes[:len(entries)] {
-		if lane[0].Zone == b.zone {
+		if lane[0].Zone == b.self.Zone {
 			c.entryLane = lane
 		}
 	}
@@ -135,7 +137,7 @@ func (c *confirmation) startAndWait(ctx context.Context) error {
 			return oci.ErrUnavailable.Wrap(context.Cause(ctx))
 		case <-c.changed:
 		case <-tick.C:
-			if time.Since(began) >= silenceProbeDelay {
+			if time.Since(began) >= link.SilenceProbeDelay {
 				c.probeAwaitedZones(ctx)
 			}
 		}
@@ -151,9 +153,9 @@ func (c *confirmation) startAndWait(ctx context.Context) error {
 func (c *confirmation) claimNodesAndCheckQuorum() (claimed []ring.Node, isDone bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	isLocal := func(n ring.Node) bool { return n.Zone == c.b.zone }
+	isLocal := func(n ring.Node) bool { return n.Zone == c.b.self.Zone }
 	isTimely := func(n ring.Node) bool { return isLocal(n) && !(c.isEntryOverdue.Load() && n.ID == c.entryLane[0].ID) }
-	isAudible := func(n ring.Node) bool { return !c.b.silentZones.has(n.Zone) }
+	isAudible := func(n ring.Node) bool { return !c.b.silentZones.Has(n.Zone) }
 	claim := func(scope func(ring.Node) bool, missing func([]ring.Node) int) {
 		expected := c.expectedHolders(scope)
 		for _, n := range c.candidates {
@@ -235,8 +237,8 @@ func (c *confirmation) probeAwaitedZones(ctx context.Context) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, n := range c.receivers() {
-		if n.Zone != c.b.zone {
-			c.b.probeZoneAsync(ctx, n)
+		if n.Zone != c.b.self.Zone {
+			c.b.silentZones.ProbeAsync(ctx, n)
 		}
 	}
 }

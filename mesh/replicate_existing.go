@@ -10,6 +10,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -22,16 +25,16 @@ import (
 //
 // When the copies exist, this takes one round trip to the nearest other zone.
 func (b *Blobs) ConfirmInTwoZones(ctx context.Context, list func() ([]digest.Digest, error)) error {
-	if b.members.Ring().WriteQuorum().Zones < 2 {
+	if b.self.Members.Ring().WriteQuorum().Zones < 2 {
 		return nil
 	}
 	ds, err := list()
 	if err != nil {
 		return err
 	}
-	for batch := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(ds))), maxHoldingsDigests) {
+	for batch := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(ds))), peers.MaxHoldingsDigests) {
 		copying, copyCtx := errgroup.WithContext(ctx)
-		copying.SetLimit(maxConcurrentRepairs)
+		copying.SetLimit(reconcile.MaxConcurrentRepairs)
 		for _, d := range b.blobsWithoutQuorum(ctx, batch) {
 			copying.Go(func() error { return b.fetchAndReplicate(copyCtx, d) })
 		}
@@ -46,8 +49,8 @@ func (b *Blobs) ConfirmInTwoZones(ctx context.Context, list func() ([]digest.Dig
 // the owners first. Only for a blob that they cannot confirm does it ask the lower ranks, one of which may
 // be the entry node of its upload.
 func (b *Blobs) blobsWithoutQuorum(ctx context.Context, ds []digest.Digest) []digest.Digest {
-	r := b.members.Ring()
-	self, _ := r.Node(b.id)
+	r := b.self.Members.Ring()
+	self, _ := r.Node(b.self.ID)
 	holders := map[digest.Digest][]ring.Node{}
 	for _, d := range ds {
 		if b.local.Has(d) {
@@ -61,7 +64,7 @@ func (b *Blobs) blobsWithoutQuorum(ctx context.Context, ds []digest.Digest) []di
 		byNode := map[ring.Node][]digest.Digest{}
 		for _, d := range unconfirmed {
 			for _, n := range listNodes(d) {
-				if n.ID != b.id && !n.Down && !b.silentZones.has(n.Zone) {
+				if n.ID != b.self.ID && !n.Down && !b.silentZones.Has(n.Zone) {
 					byNode[n] = append(byNode[n], d)
 				}
 			}
@@ -103,10 +106,10 @@ func (b *Blobs) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
 	if b.local.Has(d) {
 		return true
 	}
-	r := b.members.Ring()
-	hasLocalOwner := slices.ContainsFunc(r.Owners(d), func(n ring.Node) bool { return n.Zone == b.zone })
+	r := b.self.Members.Ring()
+	hasLocalOwner := slices.ContainsFunc(r.Owners(d), func(n ring.Node) bool { return n.Zone == b.self.Zone })
 	isFailing := func(n ring.Node) bool {
-		return (n.Zone != b.zone && n.Weight > 0 && b.silentZones.has(n.Zone)) || (n.Down && (n.Weight > 0 || n.Out || n.Leaves))
+		return (n.Zone != b.self.Zone && n.Weight > 0 && b.silentZones.Has(n.Zone)) || (n.Down && (n.Weight > 0 || n.Out || n.Leaves))
 	}
 	if !hasLocalOwner && !slices.ContainsFunc(r.Nodes(), isFailing) {
 		return true
@@ -118,16 +121,16 @@ func (b *Blobs) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
 // neither the link nor silence, so it may cost a request to another zone. It is for callers that are about
 // to call an image complete.
 func (b *Blobs) HasProvenCopy(ctx context.Context, d digest.Digest) bool {
-	return b.local.Has(d) || b.searchForCopy(ctx, b.members.Ring(), d, false)
+	return b.local.Has(d) || b.searchForCopy(ctx, b.self.Members.Ring(), d, false)
 }
 
 // searchForCopy asks the other nodes for d. The owners come first, those in this zone before all, so that
 // a member that stays down does not make every HEAD ask the whole mesh.
 func (b *Blobs) searchForCopy(ctx context.Context, r *ring.Ring, d digest.Digest, isSilenceEnough bool) bool {
-	localOwners := slices.DeleteFunc(r.Owners(d), func(n ring.Node) bool { return n.Zone != b.zone })
+	localOwners := slices.DeleteFunc(r.Owners(d), func(n ring.Node) bool { return n.Zone != b.self.Zone })
 	var asked []ring.Node
 	for _, group := range [][]ring.Node{localOwners, r.Owners(d), r.Nodes()} {
-		group = slices.DeleteFunc(group, func(n ring.Node) bool { return containsNode(asked, n.ID) })
+		group = slices.DeleteFunc(group, func(n ring.Node) bool { return peers.ContainsNode(asked, n.ID) })
 		if isHeld, unanswered := b.askPeersForCopy(ctx, group, d); isHeld || (isSilenceEnough && unanswered > 0) {
 			return true
 		}
@@ -136,7 +139,7 @@ func (b *Blobs) searchForCopy(ctx context.Context, r *ring.Ring, d digest.Digest
 	return false
 }
 
-// isHeldByAny reports whether another live node among nodes says within silenceTimeout that it holds
+// isHeldByAny reports whether another live node among nodes says within link.SilenceTimeout that it holds
 // d.
 func (b *Blobs) isHeldByAny(ctx context.Context, nodes []ring.Node, d digest.Digest) bool {
 	isHeld, _ := b.askPeersForCopy(ctx, nodes, d)
@@ -148,7 +151,7 @@ func (b *Blobs) isHeldByAny(ctx context.Context, nodes []ring.Node, d digest.Dig
 func (b *Blobs) askPeersForCopy(ctx context.Context, nodes []ring.Node, d digest.Digest) (isHeld bool, unanswered int) {
 	byNode := map[ring.Node][]digest.Digest{}
 	for _, n := range nodes {
-		if n.ID != b.id && !n.Down {
+		if n.ID != b.self.ID && !n.Down {
 			byNode[n] = []digest.Digest{d}
 		}
 	}
@@ -163,7 +166,7 @@ func (b *Blobs) askPeersForCopy(ctx context.Context, nodes []ring.Node, d digest
 
 // askForHoldings asks each node which of its listed blobs it holds, and passes the answers to
 // onAnswer in the caller's goroutine. It returns when onAnswer returns true, all nodes have answered
-// or failed, silenceTimeout has passed, or ctx has ended.
+// or failed, link.SilenceTimeout has passed, or ctx has ended.
 //
 // Requests that are under way then finish in the background, because cancelling one would close a
 // connection that the next push needs.
@@ -172,7 +175,7 @@ func (b *Blobs) askForHoldings(ctx context.Context, byNode map[ring.Node][]diges
 		node ring.Node
 		held []digest.Digest
 	}
-	waiting, cancel := context.WithTimeout(ctx, silenceTimeout)
+	waiting, cancel := context.WithTimeout(ctx, link.SilenceTimeout)
 	defer cancel()
 	answers := make(chan answer, len(byNode))
 	askAll := func(ctx context.Context) {
@@ -189,13 +192,13 @@ func (b *Blobs) askForHoldings(ctx context.Context, byNode map[ring.Node][]diges
 			asking.Go(func() {
 				defer func() { <-slots }()
 				if held, err := b.HeldBy(ctx, n.ID, ds); err == nil {
-					b.silentZones.remove(n.Zone)
+					b.silentZones.Remove(n.Zone)
 					answers <- answer{n, held}
 				}
 			})
 		}
 	}
-	if len(byNode) == 0 || !b.tasks.start(ctx, askAll) {
+	if len(byNode) == 0 || !b.self.Tasks.Start(ctx, askAll) {
 		return
 	}
 	for {

@@ -13,6 +13,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/line"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -51,7 +53,7 @@ func (b *Blobs) servePutCopy(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	if repair, _ := parseRepairHeader(r); !repair {
-		b.recentPushes.add(d)
+		b.reconciler.NotePush(d)
 	}
 	status := http.StatusOK
 	switch _, held := b.local.Touch(d); {
@@ -86,7 +88,7 @@ func (b *Blobs) servePutCopy(w http.ResponseWriter, r *http.Request) error {
 
 // refuseIfDraining returns an error if this node is draining.
 func (b *Blobs) refuseIfDraining() error {
-	if self, _ := b.members.Ring().Node(b.id); self.Leaves {
+	if self, _ := b.self.Members.Ring().Node(b.self.ID); self.Leaves {
 		return oci.ErrUnavailable.Because("this node is being drained")
 	}
 	return nil
@@ -98,8 +100,8 @@ func (b *Blobs) refuseIfDraining() error {
 func (b *Blobs) relayCopy(r *http.Request, answer http.Header, d digest.Digest) {
 	named := splitIDs(r.Header.Get(relayHeader))
 	var targets, fallbacks []ring.Node
-	for _, n := range b.members.Ring().Rank(d) {
-		if n.Zone == b.zone && n.ID != b.id && !n.Down {
+	for _, n := range b.self.Members.Ring().Rank(d) {
+		if n.Zone == b.self.Zone && n.ID != b.self.ID && !n.Down {
 			if slices.Contains(named, n.ID) {
 				targets = append(targets, n)
 			} else {
@@ -140,7 +142,7 @@ func (b *Blobs) answerEmptyOffer(r *http.Request, d digest.Digest) error {
 		}
 		from = &pullFromOfferer{download: dl, offerer: peer.Caller(r.Context())}
 	}
-	if !dl.isRepair && r.Header.Get(lowPriorityHeader) == "" {
+	if !dl.isRepair && r.Header.Get(link.LowPriorityHeader) == "" {
 		b.unthrottle(d)
 	}
 	ctx, cancel := context.WithTimeoutCause(r.Context(), runningDownloadWait, errDownloadRunning)
@@ -165,20 +167,20 @@ func (b *Blobs) receiveCopy(w http.ResponseWriter, r *http.Request, d digest.Dig
 	}
 	dl := b.newDownload(d, true)
 	dl.isRepair, dl.cause = parseRepairHeader(r)
-	requestBody := newCopyRequestBody(w, r, b.timeouts.Stall)
+	requestBody := newCopyRequestBody(w, r, b.self.Timeouts.Stall)
 	defer requestBody.finish(w)
-	body := b.limitRequestBody(w, r, requestBody, func() Cause {
-		if !dl.isRepair && (r.Header.Get(lowPriorityHeader) == "" || !dl.clientWaiting.Load()) {
+	body := b.links.LimitRequestBody(w, r, requestBody, func() Cause {
+		if !dl.isRepair && (r.Header.Get(link.LowPriorityHeader) == "" || !dl.clientWaiting.Load()) {
 			return CausePush
 		}
-		return dl.currentCause() // CausePull, once a client waits for a low-priority copy
+		return dl.CurrentCause() // CausePull, once a client waits for a low-priority copy
 	})
 	defer body.Close()
-	from, known := b.members.Ring().Node(peer.Caller(r.Context()))
+	from, known := b.self.Members.Ring().Node(peer.Caller(r.Context()))
 	if !known || r.Header.Get(senderHeader) == "" || r.ContentLength <= tinyBlobSize { // an older sender, or a blob too small to follow
 		return b.local.Put(r.Context(), d, r.ContentLength, body)
 	}
-	if !dl.isRepair && r.Header.Get(lowPriorityHeader) == "" {
+	if !dl.isRepair && r.Header.Get(link.LowPriorityHeader) == "" {
 		b.unthrottle(d) // the push waits, so a repair download of d must not stay throttled
 	}
 	ctx, cancel := context.WithCancelCause(r.Context())
@@ -220,19 +222,19 @@ func (p *pushedDownload) Next(ctx context.Context, off int64) (io.ReadCloser, in
 // useBodyAsSource makes the body of a PUT from the given node the download's first source. If this node is
 // the zone head, the download gets a place in the chain, where other nodes find it. Otherwise other nodes can
 // read only the bytes that have already arrived.
-func (dl *download) useBodyAsSource(ctx context.Context, from ring.Node, body sourceBody) io.ReadCloser {
+func (dl *download) useBodyAsSource(ctx context.Context, from ring.Node, body link.Body) io.ReadCloser {
 	dl.register(ctx, 0)
 	var t line.Turn
 	neighbour := "" // only a node in this zone is a neighbour
-	if from.Zone == dl.b.zone {
+	if from.Zone == dl.b.self.Zone {
 		neighbour = from.ID
 	} else {
-		dl.b.recentLayers.add(recentLayer{dl.digest, dl.size, time.Now()})
+		dl.b.deltas.NoteLayer(dl.digest, dl.size)
 	}
-	if dl.b.localZoneHead(dl.digest) == dl.b.id {
-		s := line.Step{Node: dl.b.id, From: neighbour}
+	if dl.b.localZoneHead(dl.digest) == dl.b.self.ID {
+		s := line.Step{Node: dl.b.self.ID, From: neighbour}
 		t = dl.b.chains.ledger.Step(dl.digest, s, s, time.Now())
 	}
 	dl.position.assign(t.Place, neighbour)
-	return dl.trackSource(dl.scheduleStream(ctx, body, blobRequest{node: from.ID}, sourceInfo{}, deltaResponse{}), from.ID)
+	return dl.trackSource(dl.scheduleStream(ctx, body, blobRequest{node: from.ID}, sourceInfo{}, deltas.Response{}), from.ID)
 }

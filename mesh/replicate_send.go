@@ -17,7 +17,10 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -91,14 +94,14 @@ func (b *Blobs) newPlacement(d digest.Digest, targets, fallbacks []ring.Node, en
 	p.changed = make(chan struct{}, 1)
 	p.transfers = map[string]*copyTransfer{}
 	laneByZone := map[string]int{}
-	others := slices.DeleteFunc(slices.Clone(targets), func(n ring.Node) bool { return containsNode(entries, n.ID) })
+	others := slices.DeleteFunc(slices.Clone(targets), func(n ring.Node) bool { return peers.ContainsNode(entries, n.ID) })
 	for _, n := range slices.Concat(entries, others) {
-		p.transferTo(n).isWanted = containsNode(targets, n.ID)
+		p.transferTo(n).isWanted = peers.ContainsNode(targets, n.ID)
 		if i, begun := laneByZone[n.Zone]; begun {
 			p.lanes[i] = append(p.lanes[i], n)
 			continue
 		}
-		if n.Zone != b.zone || containsNode(entries, n.ID) {
+		if n.Zone != b.self.Zone || peers.ContainsNode(entries, n.ID) {
 			laneByZone[n.Zone] = len(p.lanes)
 		}
 		p.lanes = append(p.lanes, []ring.Node{n})
@@ -126,7 +129,7 @@ func (p *placement) isUntried(n ring.Node) bool {
 func (p *placement) markSending(n ring.Node) copyState {
 	t := p.transferTo(n)
 	t.state = copySending
-	if p.b.isUnresponsive(n.ID) {
+	if p.b.peers.IsUnresponsive(n.ID) {
 		t.state = copySlow
 	}
 	return t.state
@@ -155,7 +158,7 @@ func (p *placement) receivers() (nodes []ring.Node) {
 // countLocalLanes returns how many lanes start in this zone.
 func (p *placement) countLocalLanes() (n int) {
 	for _, nodes := range p.lanes {
-		if nodes[0].Zone == p.b.zone {
+		if nodes[0].Zone == p.b.self.Zone {
 			n++
 		}
 	}
@@ -169,7 +172,7 @@ func (p *placement) start(ctx context.Context) {
 	p.activeLocalLanes.Store(int64(p.countLocalLanes()))
 	p.activeLanes.Add(int64(len(p.lanes)))
 	for _, nodes := range p.lanes {
-		p.startLane(ctx, nodes, nodes[0].Zone == p.b.zone)
+		p.startLane(ctx, nodes, nodes[0].Zone == p.b.self.Zone)
 	}
 }
 
@@ -180,7 +183,7 @@ func (p *placement) startLane(ctx context.Context, nodes []ring.Node, isLocal bo
 		p.runLane(ctx, nodes)
 		p.finishLane(ctx, isLocal)
 	}
-	if !p.b.tasks.start(ctx, send) {
+	if !p.b.self.Tasks.Start(ctx, send) {
 		p.advanceLane(nodes[:1], nil, context.Canceled, false)
 		p.finishLane(ctx, isLocal)
 	}
@@ -203,7 +206,7 @@ func (p *placement) finishLane(ctx context.Context, isLocal bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.busyZones) == 0 { // the link queue has already logged its refusal
-		p.b.log.Warn("blob is under-replicated", "digest", p.digest,
+		p.b.self.Log.Warn("blob is under-replicated", "digest", p.digest,
 			"placed", made, "wanted", p.wanted, "request", oci.RequestID(ctx))
 	}
 }
@@ -217,11 +220,11 @@ func (p *placement) runLane(ctx context.Context, lane []ring.Node) {
 		relayed, err := p.sendToNode(ctx, n, p.relayTargets(lane))
 		switch {
 		case err == nil:
-			p.b.silentZones.remove(n.Zone)
-			p.b.stats.update(func(s *Stats) { s.CopiesPlaced++ })
+			p.b.silentZones.Remove(n.Zone)
+			p.b.self.Stats.Update(func(s *Stats) { s.CopiesPlaced++ })
 		case !errors.Is(err, linkqueue.ErrBusy):
-			p.b.stats.update(func(s *Stats) { s.CopiesFailed++ })
-			p.b.log.Debug("a copy could not be placed", "node", n.ID, "digest", p.digest, "error", err, "request", oci.RequestID(ctx))
+			p.b.self.Stats.Update(func(s *Stats) { s.CopiesFailed++ })
+			p.b.self.Log.Debug("a copy could not be placed", "node", n.ID, "digest", p.digest, "error", err, "request", oci.RequestID(ctx))
 		}
 		lane = p.advanceLane(lane, relayed, err, ctx.Err() == nil)
 	}
@@ -287,14 +290,14 @@ func (p *placement) advanceLane(lane []ring.Node, relayed []string, err error, m
 func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.Node) (relayed []string, err error) {
 	o := copyOffer{cause: p.cause, repo: p.repo, limiter: p.limiter, relayTo: relayTo, onSlow: func() { p.markSlow(n) }}
 	// A stream to another zone is not cut, because its bytes in flight would cross the link twice.
-	if s := p.staged.streamTo(n.ID); s != nil && (n.Zone == p.b.zone || s.waitForDelivery(ctx)) {
+	if s := p.staged.streamTo(n.ID); s != nil && (n.Zone == p.b.self.Zone || s.waitForDelivery(ctx)) {
 		o.stagedID = s.chain.id
 	}
-	if n.Zone == p.b.zone || o.stagedID != "" {
+	if n.Zone == p.b.self.Zone || o.stagedID != "" {
 		relayed, _, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
 		return relayed, err
 	}
-	queue, err := p.b.linkQueues.Acquire(ctx, n.Zone, &linkqueue.Copy{IsAwaited: p.isPushWaitingForRemote, IsRepair: p.limiter != nil}, p.b.timeouts.Durable)
+	queue, err := p.b.linkQueues.Acquire(ctx, n.Zone, &linkqueue.Copy{IsAwaited: p.isPushWaitingForRemote, IsRepair: p.limiter != nil}, p.b.self.Timeouts.Durable)
 	if err != nil {
 		return nil, err
 	}
@@ -335,7 +338,7 @@ func (b *Blobs) sendCopy(ctx context.Context, node string, d digest.Digest, offe
 	progress := int64(-1)
 	deadline := time.Time{}
 	retried := false
-	encoded := b.deltas.progress.read()
+	hasEncoderAdvanced := b.deltas.WatchEncoding(d)
 	for {
 		resp, err := b.offerCopyOnce(ctx, node, d, offer)
 		if errors.Is(err, errConnectionBroke) && !retried {
@@ -350,18 +353,18 @@ func (b *Blobs) sendCopy(ctx context.Context, node string, d digest.Digest, offe
 		}
 		at, _ := strconv.ParseInt(resp.Header.Get(progressHeader), 10, 64) // a missing header counts as no progress
 		if at > progress {
-			progress, deadline = at, time.Now().Add(b.timeouts.Durable)
+			progress, deadline = at, time.Now().Add(b.self.Timeouts.Durable)
 		}
-		if now := b.deltas.progress.read(); now != encoded && b.deltas.isPending(d) { // the node waits for this one's queue
-			encoded, deadline = now, time.Now().Add(b.timeouts.Durable)
+		if hasEncoderAdvanced() { // the node waits for this one's queue
+			deadline = time.Now().Add(b.self.Timeouts.Durable)
 		}
 		if time.Now().After(deadline) {
-			return nil, false, fmt.Errorf("wait for a download there: %w", errNoAnswer)
+			return nil, false, fmt.Errorf("wait for a download there: %w", peers.ErrNoAnswer)
 		}
 		select {
 		case <-ctx.Done():
 			return nil, false, context.Cause(ctx)
-		case <-time.After(b.timeouts.Pause):
+		case <-time.After(b.self.Timeouts.Pause):
 		}
 	}
 }
@@ -394,7 +397,7 @@ func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest,
 		offer.stagedID = ""
 		return b.offerCopyOnce(ctx, node, d, offer)
 	}
-	offer.offersDelta = b.scratch != nil && size >= minDeltaBlobSize
+	offer.offersDelta = b.deltas.CanSend() && size >= deltas.MinBlobSize
 	if offer.savesRoundTrips && size <= tinyBlobSize && !offer.offersDelta {
 		return b.putCopy(ctx, node, d, offer, f, size)
 	}
@@ -421,23 +424,23 @@ func (b *Blobs) putCopy(ctx context.Context, node string, d digest.Digest, offer
 		defer b.repairSends.CompareAndDelete(d, clientWaiting)
 		r = throttledReader{ctx, r, offer.limiter, clientWaiting.(*atomic.Bool)}
 	}
-	body := newOutgoingBody(r, sendTimeouts{
-		stall: b.timeouts.Stall, answer: b.timeouts.Durable,
-		isPeerDown: func() bool { return b.members.Down(node) }, onSlow: offer.onSlow,
+	body := peers.NewOutgoingBody(r, peers.SendTimeouts{
+		Stall: b.self.Timeouts.Stall, Answer: b.self.Timeouts.Durable,
+		IsPeerDown: func() bool { return b.self.Members.Down(node) }, OnSlow: offer.onSlow,
 	}, cancel)
-	body.counter = b.setCauseHeader(req.Header, node, offer.cause)
+	body.Counter = b.links.SetCauseHeader(req.Header, node, offer.cause)
 	idle := time.AfterFunc(slowReceiverDelay, func() {
-		if !body.hasStarted() {
+		if !body.HasStarted() {
 			offer.onSlow()
 		}
 	})
 	defer func() {
 		idle.Stop()
-		sent, _ := body.finish()
-		b.stats.update(func(s *Stats) { s.BytesToPeers += sent })
+		sent, _ := body.Finish()
+		b.self.Stats.Update(func(s *Stats) { s.BytesToPeers += sent })
 	}()
-	resp, err := b.doWithBody(req, body, size, size > tinyBlobSize && !offer.savesRoundTrips)
-	if err != nil && body.hasStarted() && ctx.Err() == nil {
+	resp, err := b.peers.DoWithBody(req, body, size, size > tinyBlobSize && !offer.savesRoundTrips)
+	if err != nil && body.HasStarted() && ctx.Err() == nil {
 		return nil, fmt.Errorf("%w: %w", errConnectionBroke, err)
 	}
 	if err != nil {
@@ -446,12 +449,12 @@ func (b *Blobs) putCopy(ctx context.Context, node string, d digest.Digest, offer
 	defer resp.Body.Close()
 	switch resp.StatusCode {
 	case http.StatusOK:
-		b.stats.update(func(s *Stats) { s.CopiesHeld++ })
+		b.self.Stats.Update(func(s *Stats) { s.CopiesHeld++ })
 		return resp, nil
 	case http.StatusCreated, http.StatusAccepted:
 		return resp, nil
 	}
-	return nil, decodePeerError(resp)
+	return nil, peers.DecodeError(resp)
 }
 
 // newOfferRequest returns the PUT request for an offer, without a body.
@@ -460,7 +463,7 @@ func (b *Blobs) newOfferRequest(ctx context.Context, node string, d digest.Diges
 	if err != nil {
 		return nil, err
 	}
-	req.Header.Set(senderHeader, b.id)
+	req.Header.Set(senderHeader, b.self.ID)
 	if len(offer.relayTo) > 0 {
 		req.Header.Set(relayHeader, joinIDs(offer.relayTo))
 	}
@@ -471,7 +474,7 @@ func (b *Blobs) newOfferRequest(ctx context.Context, node string, d digest.Diges
 		req.Header.Set(stagedHeader, offer.stagedID)
 	}
 	if offer.isLowPriority {
-		req.Header.Set(lowPriorityHeader, "1")
+		req.Header.Set(link.LowPriorityHeader, "1")
 	}
 	if offer.offersDelta {
 		req.Header.Set(deltaOfferHeader, strconv.Quote(offer.repo))

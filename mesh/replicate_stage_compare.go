@@ -14,6 +14,9 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
 // An upload is streamed to another zone only while its content is new there. Otherwise it crosses after its end: as a
@@ -28,8 +31,6 @@ const (
 
 	// An upload is compared when it has firstComparedSize bytes, and again whenever it has doubled.
 	firstComparedSize = 4 << 20
-	// An upload is new if at least minNewShare of it is in none of the layers.
-	minNewShare = 0.75
 )
 
 // fingerprintStore is a Local that finds blobs by their first minStagedSize bytes. disk.Store implements it.
@@ -46,11 +47,11 @@ type fingerprintMatches struct {
 
 // offerComparison adds the headers by which the receiver of s finds similar layers.
 func (b *Blobs) offerComparison(h http.Header, s *stageStream) {
-	if b.scratch != nil {
+	if b.deltas.CanSend() {
 		h.Set(deltaOfferHeader, strconv.Quote(s.chain.repo))
 	}
-	if store, ok := b.local.(fingerprintStore); ok && s.chain.digest == "" {
-		if fingerprint, err := store.Fingerprint(s.file); err == nil {
+	if s.chain.digest == "" {
+		if fingerprint, err := b.local.Fingerprint(s.file); err == nil {
 			h.Set(fingerprintHeader, strconv.FormatUint(fingerprint, 10))
 		}
 	}
@@ -59,11 +60,11 @@ func (b *Blobs) offerComparison(h http.Header, s *stageStream) {
 // declinesRemoteStream reports whether r is a stream from another zone whose content this zone may have. It sets
 // similarLayersHeader in response if a comparison can settle that.
 func (b *Blobs) declinesRemoteStream(response http.Header, r *http.Request, chain stageChain) bool {
-	zone, _, isRemote := b.remoteZoneAndCause(r)
+	zone, _, isRemote := b.links.RemoteZoneAndCause(r)
 	if !isRemote {
 		return false
 	}
-	if chain.digest != "" && len(b.locateInZone(r.Context(), []digest.Digest{chain.digest})) > 0 {
+	if chain.digest != "" && len(b.deltas.LocateInZone(r.Context(), []digest.Digest{chain.digest})) > 0 {
 		return true
 	}
 	var similar []string
@@ -77,29 +78,25 @@ func (b *Blobs) declinesRemoteStream(response http.Header, r *http.Request, chai
 		}
 	}
 	for _, base := range b.findBasesForStream(r, zone, chain) {
-		similar = append(similar, base.digest.String())
+		similar = append(similar, base.Digest.String())
 	}
 	if len(similar) > 0 && !b.alwaysDeltas {
-		response.Set(similarLayersHeader, strings.Join(similar[:min(len(similar), maxBases)], ","))
+		response.Set(similarLayersHeader, strings.Join(similar[:min(len(similar), deltas.MaxBases)], ","))
 	}
 	return len(similar) > 0
 }
 
 // findBasesForStream returns this zone's layers of the stream's repository, unless the link is too fast for a delta.
-func (b *Blobs) findBasesForStream(r *http.Request, zone string, chain stageChain) []deltaBase {
+func (b *Blobs) findBasesForStream(r *http.Request, zone string, chain stageChain) []deltas.Base {
 	repo, err := strconv.Unquote(r.Header.Get(deltaOfferHeader))
-	if err != nil || b.relatives == nil || b.scratch == nil {
+	if err != nil || !b.deltas.CanReceive() {
 		return nil
 	}
-	if link, _ := b.classifyLink(zone, b.rebuilds.breakEvenLinkRate(compressedBlob)); link == fastLink {
+	if class, _ := b.links.Classify(zone, b.deltas.BreakEvenRate(deltas.CompressedBlob)); class == link.Fast {
 		return nil
 	}
 	// No image has the blob yet, so any unknown digest finds the same layers.
-	earlier, err := b.relatives.Relatives(cmp.Or(chain.digest, digest.FromString(chain.id)), repo, maxRelatives)
-	if err != nil {
-		return nil
-	}
-	return b.locateInZone(r.Context(), earlier)
+	return b.deltas.FindEarlierInZone(r.Context(), cmp.Or(chain.digest, digest.FromString(chain.id)), repo)
 }
 
 // findFingerprintInZone asks the live nodes of this zone. The result is incomplete if one cannot tell, as an older one.
@@ -109,9 +106,9 @@ func (b *Blobs) findFingerprintInZone(ctx context.Context, fingerprint string) f
 		return all
 	}
 	var mu sync.Mutex
-	b.forEachLiveNode(b.zonePeers(), func(_ int, node string) {
+	b.peers.ForEachLiveNode(b.peers.ZonePeers(), func(_ int, node string) {
 		var matches fingerprintMatches
-		err := b.callPeerJSON(ctx, b.timeouts.Answer, node, "/blobs/fingerprints?value="+fingerprint, nil, &matches)
+		err := b.peers.CallJSON(ctx, b.self.Timeouts.Answer, node, "/blobs/fingerprints?value="+fingerprint, nil, &matches)
 		mu.Lock()
 		defer mu.Unlock()
 		all.Digests, all.IsComplete = append(all.Digests, matches.Digests...), all.IsComplete && matches.IsComplete && err == nil
@@ -122,26 +119,25 @@ func (b *Blobs) findFingerprintInZone(ctx context.Context, fingerprint string) f
 }
 
 func (b *Blobs) findLocalFingerprint(ctx context.Context, text string) fingerprintMatches {
-	store, ok := b.local.(fingerprintStore)
 	fingerprint, err := strconv.ParseUint(text, 10, 64)
-	if !ok || err != nil {
+	if err != nil {
 		return fingerprintMatches{}
 	}
-	ctx, cancel := context.WithTimeout(ctx, b.timeouts.Answer/2)
+	ctx, cancel := context.WithTimeout(ctx, b.self.Timeouts.Answer/2)
 	defer cancel()
-	found, isComplete := store.FindByFingerprint(ctx, fingerprint)
-	return fingerprintMatches{found[:min(len(found), maxBases)], isComplete}
+	found, isComplete := b.local.FindByFingerprint(ctx, fingerprint)
+	return fingerprintMatches{found[:min(len(found), deltas.MaxBases)], isComplete}
 }
 
 // serveFingerprint answers GET /blobs/fingerprints.
 func (b *Blobs) serveFingerprint(w http.ResponseWriter, r *http.Request) error {
-	return b.writeJSON(w, b.findLocalFingerprint(r.Context(), r.URL.Query().Get("value")))
+	return peers.WriteJSON(w, b.findLocalFingerprint(r.Context(), r.URL.Query().Get("value")))
 }
 
 // parseSimilarLayers returns the valid digests in similarLayersHeader.
 func parseSimilarLayers(h http.Header) (similar []digest.Digest) {
 	for text := range strings.SplitSeq(h.Get(similarLayersHeader), ",") {
-		if d, err := oci.ParseDigest(text); err == nil && len(similar) < maxBases {
+		if d, err := oci.ParseDigest(text); err == nil && len(similar) < deltas.MaxBases {
 			similar = append(similar, d)
 		}
 	}
@@ -153,8 +149,8 @@ func parseSimilarLayers(h http.Header) (similar []digest.Digest) {
 func (b *Blobs) streamWhileNew(ctx context.Context, s *stageStream, nodes []string, similar []digest.Digest) {
 	s.isCompared.Store(true)
 	signalChange(s.progressed)
-	bases := b.locateInZone(ctx, similar)
-	if len(bases) < len(similar) || !s.awaitSize(ctx, firstComparedSize, b.timeouts.Link) || !b.isUploadNew(ctx, s, firstComparedSize, bases) {
+	bases := b.deltas.LocateInZone(ctx, similar)
+	if len(bases) < len(similar) || !s.awaitSize(ctx, firstComparedSize, b.self.Timeouts.Link) || !b.deltas.IsUploadNew(ctx, s.file, firstComparedSize, bases) {
 		s.isDeclined.Store(true)
 		return
 	}
@@ -163,8 +159,8 @@ func (b *Blobs) streamWhileNew(ctx context.Context, s *stageStream, nodes []stri
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	comparing.Go(func() {
-		for size := int64(2 * firstComparedSize); s.awaitSize(ctx, size, b.timeouts.Link); size *= 2 {
-			if !b.isUploadNew(ctx, s, size, bases) && ctx.Err() == nil && !s.hasEnded.Load() {
+		for size := int64(2 * firstComparedSize); s.awaitSize(ctx, size, b.self.Timeouts.Link); size *= 2 {
+			if !b.deltas.IsUploadNew(ctx, s.file, size, bases) && ctx.Err() == nil && !s.hasEnded.Load() {
 				s.isDeclined.Store(true)
 				cancel()
 			}
@@ -185,19 +181,4 @@ func (s *stageStream) awaitSize(ctx context.Context, size int64, idleTimeout tim
 		}
 	}
 	return ctx.Err() == nil
-}
-
-// isUploadNew compares the first size bytes of s with bases. It takes as much memory and CPU as the start of a delta,
-// so it shares the slot of the encoder.
-func (b *Blobs) isUploadNew(ctx context.Context, s *stageStream, size int64, bases []deltaBase) bool {
-	select {
-	case b.deltas.encodeSlot <- struct{}{}:
-		defer func() { <-b.deltas.encodeSlot }()
-	case <-ctx.Done():
-		return false
-	}
-	// Decompression fails where the bytes end. The sample has what came before.
-	sample, cost, _ := b.sampleTarget(ctx, io.NewSectionReader(s.file, 0, size), size, deltaFormat2)
-	err := b.probeCandidates(ctx, sample, cost, deltaFormat2, bases, minNewShare)
-	return err == nil && ctx.Err() == nil && cost.bytes >= size/2 && sample.Missing() >= minNewShare
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -18,7 +19,7 @@ const maxEntryCandidates = 3
 // Other zones are included only if the write quorum spans zones. Otherwise their links are too scarce for
 // an upload that may still fail, or that the zone may have already.
 func (b *Blobs) planStageChains(d digest.Digest, repo string) (chains []stageChain) {
-	r := b.members.Ring()
+	r := b.self.Members.Ring()
 	base := stageChain{id: rand.Text(), algorithm: digest.SHA256, digest: d, repo: repo}
 	rankLive := func(d digest.Digest) []ring.Node {
 		return slices.DeleteFunc(r.Rank(d), func(n ring.Node) bool { return n.Down })
@@ -31,7 +32,7 @@ func (b *Blobs) planStageChains(d digest.Digest, repo string) (chains []stageCha
 		live, base.algorithm = rankLive(d), d.Algorithm()
 	case len(live) > r.Replicas():
 		// All uploads of this node use one entry node, so none competes with the relayed copies of the last.
-		live = rankLive(digest.FromString(b.id))
+		live = rankLive(digest.FromString(b.self.ID))
 		areOwnersKnown = false
 	}
 	owners := live[:min(r.Replicas(), len(live))]
@@ -43,23 +44,23 @@ func (b *Blobs) planStageChains(d digest.Digest, repo string) (chains []stageCha
 		}
 		chain.nodes = splitIDs(joinIDs(nodes))
 		if len(nodes) > 0 {
-			chain.isRemote = nodes[0].Zone != b.zone
+			chain.isRemote = nodes[0].Zone != b.self.Zone
 			chains = append(chains, chain)
 		}
 	}
 
-	self, _ := r.Node(b.id)
+	self, _ := r.Node(b.self.ID)
 	quorum := r.WriteQuorum()
 	holders := []ring.Node{self}
 	for _, n := range owners {
-		if quorum.Zones > 1 && !b.silentZones.has(n.Zone) && !slices.ContainsFunc(holders, func(h ring.Node) bool { return h.Zone == n.Zone }) {
+		if quorum.Zones > 1 && !b.silentZones.Has(n.Zone) && !slices.ContainsFunc(holders, func(h ring.Node) bool { return h.Zone == n.Zone }) {
 			holders = append(holders, n)
 			add(b.filterStageReceivers(live, n.Zone), true)
 		}
 	}
 	var confirming []ring.Node // any one of these completes the quorum
 	if quorum.Missing(holders) > 0 {
-		confirming = b.filterStageReceivers(live, b.zone)
+		confirming = b.filterStageReceivers(live, b.self.Zone)
 		if apart := slices.DeleteFunc(slices.Clone(confirming), self.SharesDomain); len(apart) > 0 {
 			confirming = apart
 		}
@@ -68,8 +69,8 @@ func (b *Blobs) planStageChains(d digest.Digest, repo string) (chains []stageCha
 		add(confirming, true)
 		return chains
 	}
-	local := b.filterStageReceivers(owners, b.zone)
-	if quorum.Zones < 2 && len(confirming) > 0 && !containsNode(local, confirming[0].ID) {
+	local := b.filterStageReceivers(owners, b.self.Zone)
+	if quorum.Zones < 2 && len(confirming) > 0 && !peers.ContainsNode(local, confirming[0].ID) {
 		local = append(local, confirming[0]) // the confirmation picks the same node
 	}
 	add(local, false)
@@ -79,6 +80,6 @@ func (b *Blobs) planStageChains(d digest.Digest, repo string) (chains []stageCha
 // filterStageReceivers returns those of nodes in zone that can be expected to accept a stream.
 func (b *Blobs) filterStageReceivers(nodes []ring.Node, zone string) []ring.Node {
 	return slices.DeleteFunc(slices.Clone(nodes), func(n ring.Node) bool {
-		return n.ID == b.id || n.Zone != zone || n.Leaves || b.isUnresponsive(n.ID)
+		return n.ID == b.self.ID || n.Zone != zone || n.Leaves || b.peers.IsUnresponsive(n.ID)
 	})
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
 const (
@@ -176,11 +177,11 @@ func (b *Blobs) endStagedCopy(ctx context.Context, id string, c *stagedCopy) {
 		case <-c.taken:
 			return
 		case <-ctx.Done():
-		case <-time.After(b.timeouts.Link):
+		case <-time.After(b.self.Timeouts.Link):
 		}
 		discard()
 	}
-	if !b.tasks.start(ctx, expire) {
+	if !b.self.Tasks.Start(ctx, expire) {
 		discard()
 	}
 }
@@ -192,24 +193,23 @@ func (b *Blobs) serveStageStream(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	store, ok := b.local.(stagingStore)
-	if !ok || (chain.digest != "" && (b.local.Has(chain.digest) || b.chains.lookup(chain.digest) != nil)) || b.declinesRemoteStream(w.Header(), r, chain) {
+	if (chain.digest != "" && (b.local.Has(chain.digest) || b.chains.lookup(chain.digest) != nil)) || b.declinesRemoteStream(w.Header(), r, chain) {
 		return oci.ErrUnsupported.Because("this node needs no staged copy")
 	}
 	if err := b.refuseIfDraining(); err != nil {
 		return err
 	}
-	blob, err := b.stagedCopies.create(r.Context(), store, chain.algorithm)
+	blob, err := b.stagedCopies.create(r.Context(), b.local, chain.algorithm)
 	if err != nil {
 		return err
 	}
 	// The sender gives up first, after Patience.Link without bytes from its client.
-	c := newStagedCopy(newCopyRequestBody(w, r, b.timeouts.Link+b.timeouts.Stall))
+	c := newStagedCopy(newCopyRequestBody(w, r, b.self.Timeouts.Link+b.self.Timeouts.Stall))
 	if b.stagedCopies.getOrAdd(chain.id, c) != c {
 		b.stagedCopies.discard(blob)
 		return oci.ErrUnsupported.Because("the upload has ended, or is staged here already")
 	}
-	limited := b.limitRequestBody(w, r, c.body, func() Cause { return CausePush })
+	limited := b.links.LimitRequestBody(w, r, c.body, func() Cause { return CausePush })
 	c.limited = limited
 	err = b.receiveStagedCopy(r.Context(), chain, c, blob)
 	_ = limited.Close()
@@ -255,10 +255,10 @@ func (b *Blobs) receiveStagedCopy(ctx context.Context, chain stageChain, c *stag
 // parseStageChain decodes the request of sendStageStream. The chain's nodes are those that follow this one.
 func (b *Blobs) parseStageChain(r *http.Request) (chain stageChain, err error) {
 	query := r.URL.Query()
-	members := b.members.Ring()
+	members := b.self.Members.Ring()
 	isOutsider := func(id string) bool {
 		n, isMember := members.Node(id)
-		return !isMember || n.Zone != b.zone || id == b.id
+		return !isMember || n.Zone != b.self.Zone || id == b.self.ID
 	}
 	if _, isMember := members.Node(peer.Caller(r.Context())); !isMember {
 		return chain, oci.ErrUnsupported.Because("only a member can stage a copy")
@@ -274,7 +274,7 @@ func (b *Blobs) parseStageChain(r *http.Request) (chain stageChain, err error) {
 // stream has not arrived yet, it adds an empty entry, so that this node refuses the stream later.
 func (b *Blobs) serveStageStop(w http.ResponseWriter, r *http.Request) error {
 	var req stageStopRequest
-	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxMessageSize)).Decode(&req); err != nil {
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, peers.MaxMessageSize)).Decode(&req); err != nil {
 		return oci.ErrUnsupported.Because("the request to stop a staged copy cannot be parsed")
 	}
 	empty := newStagedCopy(nil)
@@ -289,7 +289,7 @@ func (b *Blobs) serveStageStop(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	return b.writeJSON(w, uploadSizeResponse{Size: size})
+	return peers.WriteJSON(w, uploadSizeResponse{Size: size})
 }
 
 // commitStagedCopy appends the body of the PUT r to blob, which may be nil, and stores it as d.
@@ -299,9 +299,9 @@ func (b *Blobs) commitStagedCopy(w http.ResponseWriter, r *http.Request, blob st
 	}
 	staged := blob.Size()
 	if r.ContentLength != 0 {
-		body := newCopyRequestBody(w, r, b.timeouts.Stall)
+		body := newCopyRequestBody(w, r, b.self.Timeouts.Stall)
 		defer body.finish(w)
-		limited := b.limitRequestBody(w, r, body, func() Cause { return CausePush })
+		limited := b.links.LimitRequestBody(w, r, body, func() Cause { return CausePush })
 		defer limited.Close()
 		if err := blob.Append(r.Context(), limited); err != nil {
 			return err
@@ -310,9 +310,9 @@ func (b *Blobs) commitStagedCopy(w http.ResponseWriter, r *http.Request, blob st
 	if err := blob.Commit(d); err != nil {
 		return err
 	}
-	if _, _, isRemote := b.remoteZoneAndCause(r); isRemote {
-		b.recentLayers.add(recentLayer{d, blob.Size(), time.Now()})
+	if _, _, isRemote := b.links.RemoteZoneAndCause(r); isRemote {
+		b.deltas.NoteLayer(d, blob.Size())
 	}
-	b.stats.update(func(s *Stats) { s.BytesStaged += staged })
+	b.self.Stats.Update(func(s *Stats) { s.BytesStaged += staged })
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
 const (
@@ -22,8 +23,6 @@ const (
 	// maxStagedUploads limits the uploads that a node streams at once, and the copies that it stages. So
 	// many transfers already overlap with each other.
 	maxStagedUploads = 16
-	// stageChunkSize lets a chunk of the stream, with its framing, fill exactly four TLS records.
-	stageChunkSize = 64<<10 - 8
 )
 
 var errUploadIdle = errors.New("the upload has paused")
@@ -141,7 +140,7 @@ func (r *stageStreamReader) Read(p []byte) (int, error) {
 	for s := r.stream; ; {
 		hasEnded := s.hasEnded.Load() // before the size, which is final once this is set
 		if available := s.size.Load() - r.off; available > 0 {
-			n, err := s.file.ReadAt(p[:min(int64(len(p)), available, stageChunkSize)], r.off)
+			n, err := s.file.ReadAt(p[:min(int64(len(p)), available, peers.ChunkSize)], r.off)
 			r.off += int64(n)
 			s.sent.Store(r.off)
 			signalChange(s.progressed)
@@ -191,7 +190,7 @@ func (b *Blobs) startStageStream(ctx context.Context, chain stageChain, open fun
 			}
 		}
 	}
-	if !b.tasks.start(ctx, send) {
+	if !b.self.Tasks.Start(ctx, send) {
 		abort()
 		_ = file.Close()
 		return nil
@@ -210,25 +209,25 @@ func (b *Blobs) sendStageStream(ctx context.Context, s *stageStream, nodes []str
 	if err != nil {
 		return false, nil
 	}
-	body := newOutgoingBody(&stageStreamReader{stream: s, receiver: nodes[0], idleTimeout: b.timeouts.Link, aborted: ctx.Done()}, sendTimeouts{
-		stall: b.timeouts.Stall, answer: b.timeouts.Link, isPeerDown: func() bool { return b.members.Down(nodes[0]) },
+	body := peers.NewOutgoingBody(&stageStreamReader{stream: s, receiver: nodes[0], idleTimeout: b.self.Timeouts.Link, aborted: ctx.Done()}, peers.SendTimeouts{
+		Stall: b.self.Timeouts.Stall, Answer: b.self.Timeouts.Link, IsPeerDown: func() bool { return b.self.Members.Down(nodes[0]) },
 	}, cancel)
-	body.counter = b.setCauseHeader(req.Header, nodes[0], CausePush)
+	body.Counter = b.links.SetCauseHeader(req.Header, nodes[0], CausePush)
 	if s.chain.isRemote && !s.isCompared.Load() {
 		b.offerComparison(req.Header, s)
 	}
-	if resp, err := b.doWithBody(req, body, -1, true); err == nil {
+	if resp, err := b.peers.DoWithBody(req, body, -1, true); err == nil {
 		if resp.StatusCode == http.StatusOK {
 			s.isDelivered.Store(true)
-		} else if s.chain.isRemote && errors.Is(decodePeerError(resp), oci.ErrUnsupported) {
+		} else if s.chain.isRemote && errors.Is(peers.DecodeError(resp), oci.ErrUnsupported) {
 			similar = parseSimilarLayers(resp.Header)
 			s.isDeclined.Store(len(similar) == 0)
 		}
 		_ = resp.Body.Close()
 	}
-	sent, _ := body.finish()
-	b.stats.update(func(s *Stats) { s.BytesToPeers += sent })
-	return body.hasStarted(), similar
+	sent, _ := body.Finish()
+	b.self.Stats.Update(func(s *Stats) { s.BytesToPeers += sent })
+	return body.HasStarted(), similar
 }
 
 // errNothingStaged means that a copy must be offered in the ordinary way.
@@ -240,11 +239,11 @@ var errNothingStaged = errors.New("the node has no usable staged copy")
 func (b *Blobs) completeStagedCopy(ctx context.Context, node string, d digest.Digest, offer copyOffer, f io.ReadSeeker, size int64) (*http.Response, error) {
 	var staged uploadSizeResponse
 	slow := time.AfterFunc(slowReceiverDelay, offer.onSlow)
-	timeout := b.timeouts.Answer
-	if _, isRemote := b.remoteZoneOf(node); isRemote { // giving up would send the blob over the link again
-		timeout = b.timeouts.Link
+	timeout := b.self.Timeouts.Answer
+	if _, isRemote := b.self.RemoteZoneOf(node); isRemote { // giving up would send the blob over the link again
+		timeout = b.self.Timeouts.Link
 	}
-	err := b.callPeerJSON(ctx, timeout, node, "/blobs/staged/stop", stageStopRequest{ID: offer.stagedID}, &staged)
+	err := b.peers.CallJSON(ctx, timeout, node, "/blobs/staged/stop", stageStopRequest{ID: offer.stagedID}, &staged)
 	slow.Stop()
 	if err != nil || staged.Size <= 0 || staged.Size > size {
 		return nil, errNothingStaged

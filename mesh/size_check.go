@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
 // maxVerifiedSizes limits the entries of verifiedSizes.
@@ -52,7 +53,7 @@ func (b *Blobs) OpenSized(ctx context.Context, d digest.Digest, want int64, open
 // hasSuspectMember reports whether a member has recently sent wrong bytes of d.
 func (b *Blobs) hasSuspectMember(d digest.Digest) bool {
 	suspects := b.suspects.forBlob(d)
-	delete(suspects, upstreamID)
+	delete(suspects, peers.UpstreamID)
 	return len(suspects) > 0
 }
 
@@ -79,7 +80,7 @@ func (b *Blobs) verifyLocalSize(ctx context.Context, d digest.Digest, want int64
 	if known, ok := b.verifiedSizes.byDigest[d]; !held || size == want || (ok && size == known && want != noSize) {
 		return size, held
 	}
-	if disk, ok := b.local.(blobVerifier); !ok || disk.Check(ctx, d) != nil {
+	if b.local.Check(ctx, d) != nil {
 		return 0, false
 	}
 	size, held = b.local.Touch(d)
@@ -96,8 +97,8 @@ func (b *Blobs) verifyLocalSize(ctx context.Context, d digest.Digest, want int64
 // Otherwise a member would keep serving a truncated copy, and no node would fetch the blob from the upstream.
 // Older versions lack the endpoint, and find the damage in their next scrub.
 func (b *Blobs) requestSizeChecks(ctx context.Context, d digest.Digest, want int64) {
-	b.forEachLiveNode(b.members.Ring().Nodes(), func(_ int, node string) {
-		if node != b.id && !b.isUnresponsive(node) {
+	b.peers.ForEachLiveNode(b.self.Members.Ring().Nodes(), func(_ int, node string) {
+		if node != b.self.ID && !b.peers.IsUnresponsive(node) {
 			b.requestCheck(ctx, node, d, want)
 		}
 	})
@@ -109,12 +110,12 @@ const noSize = -1
 // requestCheck asks node to verify its copy of d, unless that has want bytes.
 func (b *Blobs) requestCheck(ctx context.Context, node string, d digest.Digest, want int64) {
 	path := "/blobs/" + d.String() + "/check?size=" + strconv.FormatInt(want, 10)
-	timeout := b.timeouts.Link
+	timeout := b.self.Timeouts.Link
 	if want == noSize { // no client waits, and a large blob takes minutes
-		timeout = b.timeouts.Repair
+		timeout = b.self.Timeouts.Repair
 	}
-	if _, err := b.callPeer(ctx, timeout, peer.Request{Node: node, Path: path}); err != nil {
-		b.log.Debug("a member did not check its copy of a blob", "node", node, "digest", d, "error", err)
+	if _, err := b.peers.Call(ctx, timeout, peer.Request{Node: node, Path: path}); err != nil {
+		b.self.Log.Debug("a member did not check its copy of a blob", "node", node, "digest", d, "error", err)
 	}
 }
 
@@ -132,4 +133,9 @@ func (b *Blobs) serveSizeCheck(w http.ResponseWriter, r *http.Request) error {
 	b.verifyLocalSize(r.Context(), d, want)
 	w.WriteHeader(http.StatusNoContent)
 	return nil
+}
+
+// blobVerifier is a Local that can verify a stored blob, and quarantines it if it is damaged.
+type blobVerifier interface {
+	Check(ctx context.Context, d digest.Digest) error
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -22,25 +23,25 @@ type Whereabouts struct {
 }
 
 // Where asks all live members, including this one, which of ds they hold. That costs one request per
-// member for every maxHoldingsDigests blobs, so the caller must limit ds and how often it calls. It
+// member for every peers.MaxHoldingsDigests blobs, so the caller must limit ds and how often it calls. It
 // fails if no members are known, a digest is invalid or ctx ends. A member that does not answer is
 // not an error.
 func (b *Blobs) Where(ctx context.Context, ds []digest.Digest) (Whereabouts, error) {
-	nodes := b.members.Ring().Nodes()
+	nodes := b.self.Members.Ring().Nodes()
 	if len(nodes) == 0 {
 		return Whereabouts{}, oci.ErrUnavailable.Because("the members of the mesh are not known yet")
 	}
 	slices.SortFunc(nodes, func(a, b ring.Node) int { return cmp.Compare(a.ID, b.ID) })
 	ds = slices.Compact(slices.Sorted(slices.Values(ds)))
-	if _, err := packDigests(ds); err != nil { // an invalid digest would otherwise make every member appear silent
+	if _, err := peers.PackDigests(ds); err != nil { // an invalid digest would otherwise make every member appear silent
 		return Whereabouts{}, err
 	}
 	held := make([][]digest.Digest, len(nodes))
 	answered := make([]bool, len(nodes))
-	b.forEachLiveNode(nodes, func(i int, node string) {
+	b.peers.ForEachLiveNode(nodes, func(i int, node string) {
 		var err error
 		if held[i], err = b.HeldBy(ctx, node, ds); err != nil {
-			b.log.Debug("a member does not say what it holds", "node", node, "error", err, "request", oci.RequestID(ctx))
+			b.self.Log.Debug("a member does not say what it holds", "node", node, "error", err, "request", oci.RequestID(ctx))
 		}
 		answered[i] = err == nil
 	})
@@ -63,7 +64,7 @@ func (b *Blobs) Where(ctx context.Context, ds []digest.Digest) (Whereabouts, err
 // the result may be partial.
 func (b *Blobs) HeldBy(ctx context.Context, node string, ds []digest.Digest) ([]digest.Digest, error) {
 	var held []digest.Digest
-	for part := range slices.Chunk(ds, maxHoldingsDigests) {
+	for part := range slices.Chunk(ds, peers.MaxHoldingsDigests) {
 		yes, err := b.holdingsOfNode(ctx, node, part)
 		if err != nil {
 			return held, err
@@ -79,8 +80,8 @@ func (b *Blobs) HeldBy(ctx context.Context, node string, ds []digest.Digest) ([]
 
 // holdingsOfNode reports, for each of ds, whether node holds the blob. node may be this node or a peer.
 func (b *Blobs) holdingsOfNode(ctx context.Context, node string, ds []digest.Digest) ([]bool, error) {
-	if node != b.id {
-		return b.requestHoldings(ctx, node, ds, "")
+	if node != b.self.ID {
+		return b.peers.RequestHoldings(ctx, node, ds, "")
 	}
 	held := make([]bool, len(ds))
 	for i, d := range ds {

@@ -8,23 +8,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/opencontainers/go-digest"
-
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
-
-// Transfer is a running download of a blob from one node to another.
-type Transfer struct {
-	Digest   digest.Digest `json:"digest"`
-	From     string        `json:"from"`     // ID of the sending node
-	To       string        `json:"to"`       // ID of the receiving node
-	Received int64         `json:"received"` // bytes so far, including those from earlier sources
-	Size     int64         `json:"size"`
-	Rate     int64         `json:"rate,omitempty"` // current bytes per second from this source
-	Repair   bool          `json:"repair"`         // false if the download began for a client, on this node or another in its zone
-}
 
 // Transfers is a truncated list of running transfers, most remaining bytes first, with their total
 // number.
@@ -80,7 +68,7 @@ func (b *Blobs) Transfers() []Transfer {
 			received = max(received, f.received.Load())
 		}
 		list = append(list, Transfer{
-			Digest: src.dl.digest, From: src.node, To: b.id, Repair: src.dl.isRepair,
+			Digest: src.dl.digest, From: src.node, To: b.self.ID, Repair: src.dl.isRepair,
 			Received: min(received, src.size), Size: src.size, Rate: src.meter.Rate(time.Now()),
 		})
 	}
@@ -99,7 +87,7 @@ func truncateTransfers(list []Transfer) Transfers {
 
 // TransfersTo returns the transfers to the given members, up to MaxTransfers for each.
 func (b *Blobs) TransfersTo(ctx context.Context, ids []string) (list []Transfer) {
-	nodes := slices.DeleteFunc(b.members.Ring().Nodes(), func(n ring.Node) bool { return !slices.Contains(ids, n.ID) })
+	nodes := slices.DeleteFunc(b.self.Members.Ring().Nodes(), func(n ring.Node) bool { return !slices.Contains(ids, n.ID) })
 	for _, t := range b.collectTransfers(ctx, nodes) {
 		list = append(list, t.List...)
 	}
@@ -109,20 +97,20 @@ func (b *Blobs) TransfersTo(ctx context.Context, ids []string) (list []Transfer)
 // collectTransfers asks each of nodes for its incoming transfers. The entry of a node that is down
 // or does not answer is empty.
 func (b *Blobs) collectTransfers(ctx context.Context, nodes []ring.Node) []Transfers {
-	r := b.members.Ring()
+	r := b.self.Members.Ring()
 	all := make([]Transfers, len(nodes))
-	b.forEachLiveNode(nodes, func(i int, node string) {
-		if node == b.id {
+	b.peers.ForEachLiveNode(nodes, func(i int, node string) {
+		if node == b.self.ID {
 			all[i] = truncateTransfers(b.Transfers())
 			return
 		}
 		var theirs Transfers
-		if b.callPeerJSON(ctx, statusTimeout, node, "/blobs/transfers", nil, &theirs) != nil {
+		if b.peers.CallJSON(ctx, statusTimeout, node, "/blobs/transfers", nil, &theirs) != nil {
 			return
 		}
 		for _, t := range theirs.List[:min(len(theirs.List), MaxTransfers)] {
 			_, known := r.Node(t.From)
-			if _, err := oci.ParseDigest(t.Digest.String()); err == nil && (known || t.From == upstreamID) {
+			if _, err := oci.ParseDigest(t.Digest.String()); err == nil && (known || t.From == peers.UpstreamID) {
 				t.To = node // a member can report only its own transfers
 				all[i].List = append(all[i].List, t)
 			}
@@ -136,7 +124,7 @@ func (b *Blobs) collectTransfers(ctx context.Context, nodes []ring.Node) []Trans
 func (b *Blobs) MeshTransfers(ctx context.Context) Transfers {
 	sum := []Transfer{}
 	total := 0
-	for _, t := range b.collectTransfers(ctx, b.members.Ring().Nodes()) {
+	for _, t := range b.collectTransfers(ctx, b.self.Members.Ring().Nodes()) {
 		sum = append(sum, t.List...)
 		total += t.Total
 	}
@@ -145,5 +133,5 @@ func (b *Blobs) MeshTransfers(ctx context.Context) Transfers {
 }
 
 func (b *Blobs) serveTransfers(w http.ResponseWriter, _ *http.Request) error {
-	return b.writeJSON(w, truncateTransfers(b.Transfers()))
+	return peers.WriteJSON(w, truncateTransfers(b.Transfers()))
 }

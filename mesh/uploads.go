@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
 // uploadSizeResponse is the home node's response to a forwarded upload request.
@@ -32,11 +33,11 @@ type uploadStartResponse struct {
 // upload's ID names the home; no other node keeps any state about the upload. See AdoptUpload for how
 // the home can change.
 func (b *Blobs) Start(ctx context.Context, repo string, alg digest.Algorithm) (string, error) {
-	r := b.members.Ring()
-	b.warmUpLinks(ctx, r)
-	if self, _ := r.Node(b.id); self.Leaves {
+	r := b.self.Members.Ring()
+	b.peers.WarmUpLinks(ctx, r)
+	if self, _ := r.Node(b.self.ID); self.Leaves {
 		for _, n := range r.Rank(digest.FromString(repo)) {
-			if n.ID == b.id || n.Leaves || n.Down || n.Zone != b.zone {
+			if n.ID == b.self.ID || n.Leaves || n.Down || n.Zone != b.self.Zone {
 				continue
 			}
 			if id, err := b.startRemoteUpload(ctx, n.ID, repo, alg); err == nil {
@@ -54,13 +55,13 @@ func (b *Blobs) startLocalUpload(ctx context.Context, repo string, alg digest.Al
 	if err != nil {
 		return "", err
 	}
-	return id + "." + b.id, nil
+	return id + "." + b.self.ID, nil
 }
 
 func (b *Blobs) startRemoteUpload(ctx context.Context, node, repo string, alg digest.Algorithm) (string, error) {
 	query := url.Values{"repo": {repo}, "algorithm": {alg.String()}}
 	setChunkLength(ctx, query)
-	body, err := b.callPeer(ctx, b.timeouts.Answer, peer.Request{Node: node, Path: "/uploads/?" + query.Encode()})
+	body, err := b.peers.Call(ctx, b.self.Timeouts.Answer, peer.Request{Node: node, Path: "/uploads/?" + query.Encode()})
 	if err != nil {
 		return "", err
 	}
@@ -166,7 +167,7 @@ func (b *Blobs) finishAtHome(ctx context.Context, u oci.Upload, off int64, r io.
 
 // finishOnDisk completes the local upload u, and replicates it as the blob d. It follows the upload if it has moved.
 func (b *Blobs) finishOnDisk(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error) {
-	b.recentPushes.add(d)
+	b.reconciler.NotePush(d)
 	size, err := b.local.Finish(ctx, u, off, b.withStaging(oci.WithRequestRepository(ctx, u.Repo), u.ID, d, r), d)
 	if moved, ok := followMove(u, err); ok {
 		return b.Finish(ctx, moved, off, r, d)
@@ -209,15 +210,15 @@ func (b *Blobs) findUploadHome(u oci.Upload) (uploadHome, error) {
 		return uploadHome{}, oci.ErrUploadUnknown
 	}
 	h := uploadHome{Upload: oci.Upload{Repo: u.Repo, ID: u.ID[:i]}, node: u.ID[i+1:]}
-	h.isLocal = h.node == b.id
+	h.isLocal = h.node == b.self.ID
 	if h.isLocal {
 		return h, nil
 	}
 	// The ID comes from the client, so it may become a URL's host only if it names a member.
-	if _, member := b.members.Ring().Node(h.node); !member {
+	if _, member := b.self.Members.Ring().Node(h.node); !member {
 		return uploadHome{}, oci.ErrUploadUnknown
 	}
-	if b.members.Down(h.node) {
+	if b.self.Members.Down(h.node) {
 		return uploadHome{}, oci.ErrUploadUnknown.Because("the node that held it is down")
 	}
 	return h, nil
@@ -226,7 +227,7 @@ func (b *Blobs) findUploadHome(u oci.Upload) (uploadHome, error) {
 // forwardUpload sends an upload request to the upload's home, and returns the upload's size from the
 // response. body may be nil.
 func (b *Blobs) forwardUpload(ctx context.Context, method string, h uploadHome, query url.Values, body io.Reader) (int64, error) {
-	b.stats.update(func(s *Stats) { s.UploadsForwarded++ })
+	b.self.Stats.Update(func(s *Stats) { s.UploadsForwarded++ })
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	if query == nil {
@@ -239,7 +240,7 @@ func (b *Blobs) forwardUpload(ctx context.Context, method string, h uploadHome, 
 	if err != nil {
 		return 0, oci.ErrUploadUnknown.Wrap(err)
 	}
-	size, stall, answer := int64(0), b.timeouts.Answer, time.Nanosecond // without a body, time out at the first check after stall
+	size, stall, answer := int64(0), b.self.Timeouts.Answer, time.Nanosecond // without a body, time out at the first check after stall
 	if method == http.MethodPut {
 		// The home responds only after replicating the blob, so there is no timeout as long as the
 		// home is up.
@@ -247,13 +248,13 @@ func (b *Blobs) forwardUpload(ctx context.Context, method string, h uploadHome, 
 	}
 	if body != nil {
 		size = -1
-		stall = b.timeouts.Stall
+		stall = b.self.Timeouts.Stall
 		answer = 0
 	}
-	out := newOutgoingBody(body, sendTimeouts{stall: stall, answer: answer, isPeerDown: func() bool { return b.members.Down(h.node) }}, cancel)
-	out.counter = b.setCauseHeader(req.Header, h.node, CausePush)
-	resp, err := b.doWithBody(req, out, size, true)
-	_, bodyErr := out.finish()
+	out := peers.NewOutgoingBody(body, peers.SendTimeouts{Stall: stall, Answer: answer, IsPeerDown: func() bool { return b.self.Members.Down(h.node) }}, cancel)
+	out.Counter = b.links.SetCauseHeader(req.Header, h.node, CausePush)
+	resp, err := b.peers.DoWithBody(req, out, size, true)
+	_, bodyErr := out.Finish()
 	if err != nil {
 		return 0, b.forwardingError(h, err, bodyErr)
 	}
@@ -291,10 +292,10 @@ func (b *Blobs) forwardingError(h uploadHome, err, bodyErr error) error {
 func readUploadSize(resp *http.Response) (int64, error) {
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return 0, decodePeerError(resp)
+		return 0, peers.DecodeError(resp)
 	}
 	var p uploadSizeResponse
-	if err := json.NewDecoder(io.LimitReader(resp.Body, maxMessageSize)).Decode(&p); err != nil {
+	if err := json.NewDecoder(io.LimitReader(resp.Body, peers.MaxMessageSize)).Decode(&p); err != nil {
 		return 0, oci.ErrUnavailable.Wrap(err)
 	}
 	return p.Size, nil

@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
 // uploadMover is a Local whose empty uploads can move to another node. disk.Store implements it.
@@ -43,16 +44,16 @@ func followMove(u oci.Upload, err error) (moved oci.Upload, ok bool) {
 // names the new one: the old home forwards its requests, also for nodes of older versions.
 func (b *Blobs) AdoptUpload(ctx context.Context, u oci.Upload) oci.Upload {
 	home, err := b.findUploadHome(u)
-	if err != nil || home.isLocal || b.isUnresponsive(home.node) || b.refuseIfDraining() != nil {
+	if err != nil || home.isLocal || b.peers.IsUnresponsive(home.node) || b.refuseIfDraining() != nil {
 		return u
 	}
 	localID, err := b.local.Start(ctx, u.Repo, digest.SHA256)
 	if err != nil {
 		return u // the home may have the room that this node lacks
 	}
-	own := localID + "." + b.id
+	own := localID + "." + b.self.ID
 	query := url.Values{"repo": {u.Repo}, "to": {own}}
-	body, err := b.callPeer(ctx, b.timeouts.Answer, peer.Request{Node: home.node, Path: "/uploads/" + url.PathEscape(home.ID) + "/move?" + query.Encode()})
+	body, err := b.peers.Call(ctx, b.self.Timeouts.Answer, peer.Request{Node: home.node, Path: "/uploads/" + url.PathEscape(home.ID) + "/move?" + query.Encode()})
 	var moved uploadStartResponse
 	switch {
 	case err == nil && json.Unmarshal(body, &moved) == nil && moved.ID != "":
@@ -61,7 +62,7 @@ func (b *Blobs) AdoptUpload(ctx context.Context, u oci.Upload) oci.Upload {
 		return u // the home may have recorded the move, so the new upload stays until it expires
 	}
 	if u.ID == own {
-		b.stats.update(func(s *Stats) { s.UploadsAdopted++ })
+		b.self.Stats.Update(func(s *Stats) { s.UploadsAdopted++ })
 	} else {
 		_ = b.local.Cancel(context.WithoutCancel(ctx), oci.Upload{Repo: u.Repo, ID: localID}) // otherwise it expires
 	}
@@ -73,8 +74,7 @@ func (b *Blobs) AdoptUpload(ctx context.Context, u oci.Upload) oci.Upload {
 // to can move, so the chunk is still unread. The caller sends it on without its length, which rules out a
 // second move.
 func (b *Blobs) moveIfTooLarge(ctx context.Context, u oci.Upload, d digest.Digest, refusal error) (moved oci.Upload, ok bool) {
-	mover, ok := b.local.(uploadMover)
-	if !ok || !errors.Is(refusal, oci.ErrDiskFull) || oci.ChunkLength(ctx) < 0 {
+	if !errors.Is(refusal, oci.ErrDiskFull) || oci.ChunkLength(ctx) < 0 {
 		return oci.Upload{}, false
 	}
 	if size, err := b.local.Size(ctx, u); err != nil || size > 0 {
@@ -85,7 +85,7 @@ func (b *Blobs) moveIfTooLarge(ctx context.Context, u oci.Upload, d digest.Diges
 		if err != nil {
 			continue
 		}
-		recorded, err := mover.MoveUpload(u, id)
+		recorded, err := b.local.MoveUpload(u, id)
 		if recorded != id {
 			_ = b.Cancel(ctx, oci.Upload{Repo: u.Repo, ID: id}) // otherwise it expires
 		}
@@ -97,10 +97,10 @@ func (b *Blobs) moveIfTooLarge(ctx context.Context, u oci.Upload, d digest.Diges
 // listOtherLiveOwners returns the IDs of d's owners that can take an upload from this node, its own zone first.
 func (b *Blobs) listOtherLiveOwners(d digest.Digest) []string {
 	var near, far []string
-	for _, n := range b.members.Ring().Owners(d) {
+	for _, n := range b.self.Members.Ring().Owners(d) {
 		switch {
-		case n.ID == b.id || n.Down || n.Leaves:
-		case n.Zone == b.zone:
+		case n.ID == b.self.ID || n.Down || n.Leaves:
+		case n.Zone == b.self.Zone:
 			near = append(near, n.ID)
 		default:
 			far = append(far, n.ID)
@@ -118,13 +118,9 @@ func (b *Blobs) serveUploadHandover(w http.ResponseWriter, r *http.Request) erro
 	if next, err := b.findUploadHome(to); err != nil || next.isLocal || next.node != peer.Caller(r.Context()) || len(to.ID) > maxUploadIDLength {
 		return oci.ErrUploadInvalid.Because("an upload can move only to the live member that asks for it")
 	}
-	mover, ok := b.local.(uploadMover)
-	if !ok {
-		return oci.ErrUnsupported.Because("this node's uploads cannot move")
-	}
-	id, err := mover.MoveUpload(oci.Upload{Repo: to.Repo, ID: r.PathValue("id")}, to.ID)
+	id, err := b.local.MoveUpload(oci.Upload{Repo: to.Repo, ID: r.PathValue("id")}, to.ID)
 	if err != nil {
 		return err
 	}
-	return b.writeJSON(w, uploadStartResponse{ID: id})
+	return peers.WriteJSON(w, uploadStartResponse{ID: id})
 }

@@ -33,7 +33,6 @@ type spillingStore interface {
 // spillGuard is the body of a request, and fails before it reads bytes that should spill.
 type spillGuard struct {
 	b            *Blobs
-	store        spillingStore
 	upload       oci.Upload
 	body         io.Reader
 	start, size  int64 // of the upload, before the request and with the bytes read since
@@ -43,27 +42,26 @@ type spillGuard struct {
 
 // newSpillGuard returns the guard for a body that continues the local upload u at off, or nil if it cannot spill.
 func (b *Blobs) newSpillGuard(ctx context.Context, u oci.Upload, off int64, body io.Reader) *spillGuard {
-	store, ok := b.local.(spillingStore)
-	if self, _ := b.members.Ring().Node(b.id); !ok || body == nil || self.Weight > 0 {
+	if self, _ := b.self.Members.Ring().Node(b.self.ID); body == nil || self.Weight > 0 {
 		return nil
 	}
 	size, err := b.local.Size(ctx, u)
 	if err != nil || (off >= 0 && off != size) {
 		return nil
 	}
-	return &spillGuard{b: b, store: store, upload: u, body: body, start: size, size: size, checkedUntil: size + 1} // an empty body never spills
+	return &spillGuard{b: b, upload: u, body: body, start: size, size: size, checkedUntil: size + 1} // an empty body never spills
 }
 
 // mustSpill reports whether the next n bytes should go to one of g.owners, which it sets.
 func (g *spillGuard) mustSpill(n int64) bool {
 	buffered := min(g.size-g.start, spillCheckSize) // the most bytes that were read, and are not on the disk yet
-	spare, total, err := g.store.SpareRoom()
+	spare, total, err := g.b.local.SpareRoom()
 	g.checkedUntil = g.size + n
 	if err != nil || spare-buffered >= n {
 		return false
 	}
 	g.owners = slices.DeleteFunc(g.b.listOtherLiveOwners(digest.FromString(g.upload.ID)), func(node string) bool {
-		_, isRemote := g.b.remoteZoneOf(node)
+		_, isRemote := g.b.self.RemoteZoneOf(node)
 		return isRemote && n <= total/remoteSpillDivisor-g.size
 	})
 	return len(g.owners) > 0
@@ -110,7 +108,7 @@ func (b *Blobs) writeOrSpill(ctx context.Context, u oci.Upload, off int64, r io.
 			return size, err
 		}
 	}
-	written, to, err := g.store.SpillUpload(ctx, u, g.start, func(acknowledged io.Reader) (string, error) { return g.sendToOwner(ctx, acknowledged) })
+	written, to, err := b.local.SpillUpload(ctx, u, g.start, func(acknowledged io.Reader) (string, error) { return g.sendToOwner(ctx, acknowledged) })
 	if err != nil {
 		return atHome(ctx, u, g.size, r)
 	}

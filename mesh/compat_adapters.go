@@ -1,0 +1,223 @@
+package mesh
+
+import (
+	"context"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
+	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
+)
+
+// The released interfaces Local, Outside, Names, Pins and Relatives cannot gain methods. NewBlobs looks for the later
+// methods once, and these adapters stand in for those that an implementation lacks.
+
+// capabilities records what no adapter can stand in for.
+type capabilities struct {
+	upstreams        bool                   // BlobsConfig.Outside is set
+	backgroundPolicy bool                   // it is a backgroundFetcher
+	sparseCopies     bool                   // BlobsConfig.Local is a sparseStore
+	wideBaseSearch   bool                   // BlobsConfig.Relatives also finds bases that are not earlier versions
+	lister           reconcile.DigestLister // BlobsConfig.Local, or nil
+	evictor          evictingStore          // BlobsConfig.Local, or nil
+}
+
+func detectCapabilities(cfg BlobsConfig) capabilities {
+	has := capabilities{upstreams: cfg.Outside != nil}
+	_, has.backgroundPolicy = cfg.Outside.(backgroundFetcher)
+	_, has.sparseCopies = cfg.Local.(sparseStore)
+	_, has.wideBaseSearch = cfg.Relatives.(deltas.Index)
+	has.lister, _ = cfg.Local.(reconcile.DigestLister)
+	has.evictor, _ = cfg.Local.(evictingStore)
+	return has
+}
+
+// resolve returns dependency if it implements the interface T, and otherwise fallback.
+func resolve[T any](dependency any, fallback T) T {
+	if own, ok := dependency.(T); ok {
+		return own
+	}
+	return fallback
+}
+
+func completeStore(l Local) store {
+	basic := basicStore{l}
+	return struct {
+		Local
+		downloader
+		sparseStore
+		stagingStore
+		fingerprintStore
+		uploadMover
+		spillingStore
+		blobVerifier
+		deltas.JournalStore
+		reconcile.UseClock
+	}{
+		l,
+		resolve[downloader](l, basic),
+		resolve[sparseStore](l, basic),
+		resolve[stagingStore](l, basic),
+		resolve[fingerprintStore](l, basic),
+		resolve[uploadMover](l, basic),
+		resolve[spillingStore](l, basic),
+		resolve[blobVerifier](l, basic),
+		resolve[deltas.JournalStore](l, basic),
+		resolve[reconcile.UseClock](l, basic),
+	}
+}
+
+// basicStore adapts a Local that has no further methods. Its downloads use only Sender.Next.
+type basicStore struct{ Local }
+
+var errBasicStore = oci.ErrUnsupported.Because("this node's blob store lacks the operation")
+
+func (s basicStore) FillFrom(ctx context.Context, d digest.Digest, from Sender) (io.ReadSeekCloser, int64, error) {
+	return s.Fill(ctx, d, from.Next)
+}
+
+func (s basicStore) ObtainFrom(ctx context.Context, d digest.Digest, from Sender) error {
+	return s.Obtain(ctx, d, from.Next)
+}
+
+// Backdate marks d as used now, which is the earliest time that a Local can set.
+func (s basicStore) Backdate(d digest.Digest, _ time.Duration) (time.Time, bool) {
+	s.Touch(d)
+	return time.Time{}, false
+}
+
+func (basicStore) Now() time.Time                                { return time.Now() }
+func (basicStore) Fits(int64) bool                               { return true }
+func (basicStore) SparseCopy(digest.Digest) (sparseCopy, error)  { return nil, errBasicStore }
+func (basicStore) Journal(digest.Digest) (deltas.Journal, error) { return nil, errBasicStore }
+func (basicStore) Check(context.Context, digest.Digest) error    { return errBasicStore }
+func (basicStore) Fingerprint(io.ReaderAt) (uint64, error)       { return 0, errBasicStore }
+func (basicStore) MoveUpload(oci.Upload, string) (string, error) { return "", errBasicStore }
+func (basicStore) SpareRoom() (spare, total int64, err error)    { return 0, 0, errBasicStore }
+
+func (basicStore) Stage(context.Context, digest.Algorithm) (stagedBlob, error) {
+	return nil, errBasicStore
+}
+
+func (basicStore) FindByFingerprint(context.Context, uint64) (found []digest.Digest, isComplete bool) {
+	return nil, false
+}
+
+func (basicStore) SpillUpload(context.Context, oci.Upload, int64, func(io.Reader) (string, error)) (io.ReadCloser, string, error) {
+	return nil, "", errBasicStore
+}
+
+// completeUpstreams accepts a nil o. The methods of Outside itself must then not be called.
+func completeUpstreams(o Outside) upstreamSource {
+	basic := basicUpstreams{resolve[upstreamRangeFetcher](o, noRanges{})}
+	return struct {
+		Outside
+		upstreamRangeFetcher
+		backgroundFetcher
+		sharedLinkWatcher
+		deltaPreferrer
+		slowLinkAssumer
+		fetchSizer
+		EvictionRanker
+	}{
+		o,
+		resolve[upstreamRangeFetcher](o, basic),
+		resolve[backgroundFetcher](o, basic),
+		resolve[sharedLinkWatcher](o, basic),
+		resolve[deltaPreferrer](o, basic),
+		resolve[slowLinkAssumer](o, basic),
+		resolve[fetchSizer](o, basic),
+		resolve[EvictionRanker](o, basic),
+	}
+}
+
+// noRanges stands in for upstreams that send only whole blobs.
+type noRanges struct{}
+
+func (noRanges) FetchRange(context.Context, digest.Digest, int64, int64) (io.ReadCloser, error) {
+	return nil, errNoSource
+}
+
+// basicUpstreams stands in for upstreams that treat all blobs alike.
+type basicUpstreams struct{ upstreamRangeFetcher }
+
+func (basicUpstreams) SetAwaited(digest.Digest, bool)              {}
+func (basicUpstreams) BackgroundPolicy(digest.Digest) (bool, bool) { return false, true }
+func (basicUpstreams) IsLinkAlive(digest.Digest) bool              { return false }
+func (basicUpstreams) PrefersDeltas(digest.Digest) bool            { return false }
+func (basicUpstreams) AssumesSlowLink(digest.Digest) bool          { return false }
+func (basicUpstreams) ExpectedSize(digest.Digest) int64            { return 0 }
+
+func (u basicUpstreams) FetchRangeInBackground(ctx context.Context, d digest.Digest, off, end int64) (io.ReadCloser, error) {
+	return u.FetchRange(ctx, d, off, end)
+}
+
+func (basicUpstreams) EvictionRanks(ds []digest.Digest) ([]EvictionRank, error) {
+	return slices.Repeat([]EvictionRank{RankTagged}, len(ds)), nil
+}
+
+func completeNames(n Names) reconcile.Catalog {
+	if n == nil {
+		return nil
+	}
+	basic := basicNames{}
+	return struct {
+		Names
+		reconcile.SizeReader
+		reconcile.UnappliedLog
+	}{
+		n,
+		resolve[reconcile.SizeReader](n, basic),
+		resolve[reconcile.UnappliedLog](n, basic),
+	}
+}
+
+// basicNames stands in for metadata whose Wanted has the sizes, and whose reads show its whole log.
+type basicNames struct{}
+
+func (basicNames) Sizes([]digest.Digest) ([]int64, error)          { return nil, nil }
+func (basicNames) UnappliedBlobs() (map[digest.Digest]bool, error) { return nil, nil }
+
+func completePins(p Pins) PinCopies {
+	if p == nil {
+		return nil
+	}
+	return resolve[PinCopies](p, singleCopyPins{p})
+}
+
+// singleCopyPins adapts a Pins whose pins all ask for one copy.
+type singleCopyPins struct{ Pins }
+
+func (p singleCopyPins) PinnedCopies(ds []digest.Digest) ([]int, error) {
+	pinned, err := p.Pinned(ds)
+	copies := make([]int, len(pinned))
+	for i, isPinned := range pinned {
+		if isPinned {
+			copies[i] = 1
+		}
+	}
+	return copies, err
+}
+
+func completeRelatives(r Relatives) deltas.Index {
+	if r == nil {
+		return nil
+	}
+	return resolve[deltas.Index](r, earlierVersions(r.Relatives))
+}
+
+// earlierVersions adapts a Relatives that finds no other bases.
+type earlierVersions func(d digest.Digest, repo string, n int) ([]digest.Digest, error)
+
+func (find earlierVersions) Relatives(d digest.Digest, repo string, n int) ([]digest.Digest, error) {
+	return find(d, repo, n)
+}
+
+func (find earlierVersions) DeltaBases(d digest.Digest, repo string, n int) (deltas.Candidates, error) {
+	earlier, err := find(d, repo, n)
+	return deltas.Candidates{Earlier: earlier}, err
+}

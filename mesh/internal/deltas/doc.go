@@ -1,0 +1,61 @@
+// Package deltas sends and receives layers as differences from other layers. It builds on packages peers and link,
+// and reaches the blobs of other nodes through a [Transport].
+//
+// A node has one [Service]. As a sender, it answers a [Request] with [Service.ServePeer] or [Service.ServeClient]. A
+// [Download] that wants a delta finds bases with [Service.FindBasesInZone], offers them with [Receiver.NewRequest], and
+// reads the blob from [Receiver.Rebuild]. Package mesh decides whether a download wants one.
+//
+//	service.go         Service, its configuration and dependencies
+//	headers.go         HTTP headers and results of a delta transfer
+//	format.go          negotiates the format of a delta, and names its bases
+//	encoding.go        the compressions and the codec that each format uses
+//	wire.go            the record format of a delta's body
+//	resume.go          how two nodes agree on the byte at which a delta resumes
+//	file.go            encodes and rebuilds deltas for bundles
+//	stats.go           counts the outcomes
+//
+//	bases.go           finds the layers that a zone can offer as bases
+//	recent.go          the layers that a zone fetched lately, as bases of last resort
+//	select.go          chooses among the offered bases, by content
+//	join.go            decompresses and verifies the parts of layers that form a base
+//
+//	serve.go           answers the requests of members, and of other meshes on the public port
+//	send.go            encodes a delta and sends it
+//	gate.go            keeps a delta from costing more than its blob
+//	checkpoint.go      limits the cost of a delta for a receiver that has the start of the blob
+//	cache.go           deltas that are being encoded or were encoded recently
+//	spool.go           temporary files for a delta that is still growing
+//	wait.go            keep-alives that report the sender's progress; deferred deltas
+//
+//	receiver.go        what a download keeps from one delta to the next
+//	rebuild.go         rebuilds the blob from a delta that arrives over a link
+//	journal.go         the received part of a delta, on disk
+//	inbox.go           moves a delta from the link to the journal, and on to the decoder
+//	decode.go          turns the records of a delta into verified pieces of its blob
+//	budget.go          abandons a rebuild that is slower than the link
+//	rebuild_pool.go    limits concurrent rebuilds, and tracks their speed
+//	lost.go            gives up on a delta whose sender keeps crashing
+//
+// # A transfer
+//
+// A new version of a layer crosses a slow link as a delta between the uncompressed layers. Only the
+// download that crosses the link is involved. It offers layers that its zone holds as bases,
+// and the sender responds with a delta from the parts that resemble the blob, or with the blob. The
+// receiver rebuilds the blob's exact bytes, which the store writes, verifies and lets other nodes
+// follow like any other body.
+//
+//	sender     blob = tar + layout;  tar - base = delta     (recode.Split, delta.NewWriter)
+//	receiver   base + delta = tar;   tar + layout = blob    (delta.NewReader, recode.NewWriter)
+//
+// Each piece of the blob has a checksum, and no reader gets a piece that was rebuilt wrongly. After
+// any failure, the rest of the blob crosses the link unchanged. The checksums come from the sender,
+// so they do not protect against a dishonest one; the blob's digest does, as always.
+//
+// The receiver saves a delta in the download's journal. After an interruption it sends the length and
+// hash of what it has. Encoding is deterministic, so any sender can make the delta again, compare the
+// hash, and send only the rest. The receiver then rebuilds the blob from its start, and skips the
+// bytes that the store has.
+//
+// Both sides read the base from a durable copy in their own zone, and give up if that stalls. So
+// reading a base never makes one download wait for another.
+package deltas

@@ -1,0 +1,209 @@
+package deltas
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// A delta file holds the records of a complete delta in deltaFormat2, for a receiver without a link.
+
+// DeltaFile is the result of EncodeDelta.
+type DeltaFile struct {
+	Content   Scratch         // the caller closes it
+	Bases     []digest.Digest // the blobs that OpenDelta needs
+	BaseBytes int64           // the temporary disk space that OpenDelta needs for them
+}
+
+var errDeltasDisabled = oci.ErrUnsupported.Because("this node runs with --deltas never: use another node, or a bundle without deltas")
+
+// EncodeDelta returns the smallest delta for a blob of repo, from bases that the receiver has. It returns nil if
+// no delta is shorter than the blob. The receiver cannot fall back to the blob, so each delta has been rebuilt once.
+func (s *Service) EncodeDelta(ctx context.Context, repo string, blob oci.Descriptor, receiverHas map[digest.Digest]bool) (*DeltaFile, error) {
+	if s.scratch == nil || s.relatives == nil {
+		return nil, errDeltasDisabled
+	}
+	if blob.Size < MinBlobSize {
+		return nil, nil
+	}
+	q := Request{digest: blob.Digest, format: deltaFormat2, bases: s.findSharedBases(ctx, repo, blob.Digest, receiverHas)}
+	if len(q.bases) == 0 {
+		return nil, context.Cause(ctx)
+	}
+	file, err := s.writeDeltaFile(ctx, q, blob.Size)
+	if err != nil {
+		s.self.Log.Info("a blob is exported whole, not as a delta", "digest", blob.Digest, "error", err)
+		return nil, context.Cause(ctx)
+	}
+	return file, nil
+}
+
+// findSharedBases returns up to MaxBases layers that may resemble d, and that both the receiver and this mesh have.
+func (s *Service) findSharedBases(ctx context.Context, repo string, d digest.Digest, receiverHas map[digest.Digest]bool) (bases []digest.Digest) {
+	c := s.FindCandidates(d, repo)
+	var shared []Base
+	for _, base := range slices.Concat(c.Earlier, c.Nearby, c.Foreign) {
+		if receiverHas[base] && s.transport.HasLiveCopy(ctx, base) {
+			shared = append(shared, Base{Digest: base})
+		}
+	}
+	for _, from := range rankBases(d, c, nil, shared) {
+		bases = append(bases, from.Digest)
+	}
+	return bases
+}
+
+// fetchIntoZone returns the blobs in ds with a holder in this zone. It downloads those that only other zones have.
+func (s *Service) fetchIntoZone(ctx context.Context, ds []digest.Digest) ([]Base, error) {
+	located := s.LocateInZone(ctx, ds)
+	for _, d := range ds {
+		if slices.ContainsFunc(located, func(from Base) bool { return from.Digest == d }) {
+			continue
+		}
+		if err := s.transport.Obtain(ctx, d); err != nil {
+			return nil, fmt.Errorf("fetch the base %s: %w", d, err)
+		}
+		located = append(located, Base{d, s.self.ID})
+	}
+	return located, nil
+}
+
+// writeDeltaFile encodes the delta for q, copies it out of the cache, and verifies it.
+func (s *Service) writeDeltaFile(ctx context.Context, q Request, size int64) (*DeltaFile, error) {
+	if _, err := s.fetchIntoZone(ctx, q.bases[:min(len(q.bases), LeadingBases)]); err != nil {
+		return nil, err
+	}
+	m, err := s.awaitCompleteDelta(ctx, q, size)
+	if err != nil {
+		return nil, err
+	}
+	defer s.cache.release(m)
+	rebuilt, err := s.openDeltaRecords(ctx, &spoolReader{spool: m.spool}, size, s.LocateInZone(ctx, q.bases))
+	if err != nil {
+		return nil, err
+	}
+	defer rebuilt.Close()
+	if got, err := q.digest.Algorithm().FromReader(rebuilt); err != nil {
+		return nil, err
+	} else if got != q.digest {
+		return nil, fmt.Errorf("its delta yields %s", got)
+	}
+	file := &DeltaFile{BaseBytes: rebuilt.base.Size()}
+	for _, part := range rebuilt.joined.parts {
+		file.Bases = append(file.Bases, part.Digest)
+	}
+	file.Content, err = s.scratch(ctx, &spoolReader{spool: m.spool}, size-1) // a longer delta saves nothing
+	return file, err
+}
+
+// awaitCompleteDelta returns the delta for q once it is encoded. The caller must release it.
+func (s *Service) awaitCompleteDelta(ctx context.Context, q Request, size int64) (_ *cachedDelta, err error) {
+	for s.cache.isQueueFullFor(q.digest) {
+		select {
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		case <-time.After(deltaKeepAliveInterval):
+		}
+	}
+	if err := s.transport.Obtain(ctx, q.digest); err != nil {
+		return nil, err
+	}
+	m, result := s.openDelta(ctx, q, size)
+	if m == nil {
+		return nil, errors.New(result)
+	}
+	for err == nil || errors.Is(err, errNoDataYet) {
+		_, err = m.spool.readAt(ctx, make([]byte, 1), m.spool.length(), deltaKeepAliveInterval)
+	}
+	if failure := s.cache.failureOf(m); failure != "" {
+		err = errors.New(failure)
+	}
+	if err != io.EOF {
+		s.cache.release(m)
+		return nil, err
+	}
+	return m, nil
+}
+
+// OpenDelta returns the blob of the given size that a delta from EncodeDelta yields. It first reads all of
+// content, so that a reader which verifies it fails before anything is decoded. The caller must verify the
+// blob's digest, and close it.
+func (s *Service) OpenDelta(ctx context.Context, content io.Reader, size int64, bases []digest.Digest) (io.ReadCloser, error) {
+	if s.scratch == nil {
+		return nil, errDeltasDisabled
+	}
+	from, err := s.fetchIntoZone(ctx, bases)
+	if err != nil {
+		return nil, err
+	}
+	file, err := s.scratch(ctx, content, size)
+	if err != nil {
+		return nil, err
+	}
+	rebuilt, err := s.openDeltaRecords(ctx, io.NewSectionReader(file, 0, file.Size()), size, from)
+	if err != nil {
+		_ = file.Close()
+		return nil, err
+	}
+	rebuilt.file = file
+	return rebuilt, nil
+}
+
+// deltaFileReader reads the blob that a delta file yields. It holds a rebuild slot until Close, which must be
+// called once, and not during a Read.
+type deltaFileReader struct {
+	deltaDecoder
+	ctx  context.Context // of the export or import
+	pool *rebuildPool
+	file Scratch // holds the records; nil if the reader does not own them
+	err  error
+}
+
+// openDeltaRecords waits for a rebuild slot, and prepares the base of the delta in records.
+func (s *Service) openDeltaRecords(ctx context.Context, records io.Reader, size int64, from []Base) (*deltaFileReader, error) {
+	r := &deltaFileReader{deltaDecoder: deltaDecoder{records: newRecordReader(records)}, ctx: ctx, pool: &s.rebuilds}
+	if err := r.readHead(deltaFormat2, from); err != nil {
+		return nil, err
+	}
+	select {
+	case r.pool.slots <- struct{}{}:
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+	if err := r.open(ctx, s, deltaFormat2, size, 0, io.Discard); err != nil {
+		_ = r.Close()
+		return nil, err
+	}
+	return r, nil
+}
+
+// Read implements io.Reader.
+func (r *deltaFileReader) Read(p []byte) (int, error) {
+	for len(r.ready) == 0 && r.err == nil {
+		r.err = context.Cause(r.ctx)
+		if r.err == nil {
+			r.err = r.decodeChunk()
+		}
+	}
+	if len(r.ready) == 0 {
+		return 0, r.err
+	}
+	return r.takeVerified(p), nil
+}
+
+// Close implements io.Closer.
+func (r *deltaFileReader) Close() error {
+	r.release(r.pool)
+	<-r.pool.slots
+	if r.file != nil {
+		return r.file.Close()
+	}
+	return nil
+}

@@ -1,0 +1,129 @@
+package deltas
+
+import (
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// deltaFormat is the version of a delta's records and of their content. A receiver offers the format
+// that it prefers, and a sender that does not know it uses deltaFormat1. The bytes and the meaning of a
+// released format never change.
+type deltaFormat int
+
+const (
+	deltaFormat1 deltaFormat = iota // the zero value, which every node knows
+	deltaFormat2
+	// deltaFormat2Fast trades bytes for CPU time: it leaves archives closed, and uses the codec of
+	// deltaFormat1. Its headers, records and bases are those of deltaFormat2.
+	deltaFormat2Fast
+)
+
+// deltaFormatNames holds each format's name in the headers of RFC 3229.
+var deltaFormatNames = []string{deltaFormat1: "flotilla-delta-1", deltaFormat2: "flotilla-delta-2", deltaFormat2Fast: "flotilla-delta-2-fast"}
+
+// newerFormatsHeader lists the formats that the receiver accepts besides deltaFormat1. They cannot be
+// in A-IM, because a node that knows only deltaFormat1 compares that header's whole value.
+const newerFormatsHeader = "Flotilla-A-IM"
+
+func (f deltaFormat) String() string { return deltaFormatNames[f] }
+
+// offerDeltaFormats adds the headers that offer preferred and deltaFormat1 to a request.
+func offerDeltaFormats(h http.Header, preferred deltaFormat) {
+	h.Set("A-IM", deltaFormat1.String())
+	h.Set(newerFormatsHeader, preferred.String())
+}
+
+// negotiateDeltaFormat returns the first of the requester's formats that this node supports. h is the header
+// of a delta request, whose A-IM field always offers deltaFormat1.
+func negotiateDeltaFormat(h http.Header) deltaFormat {
+	for _, value := range h.Values(newerFormatsHeader) {
+		for name := range strings.SplitSeq(value, ",") {
+			if format, isKnown := parseDeltaFormat(strings.TrimSpace(name)); isKnown {
+				return format
+			}
+		}
+	}
+	return deltaFormat1
+}
+
+// parseDeltaFormat returns the format with the given name, and whether it is known.
+func parseDeltaFormat(name string) (deltaFormat, bool) {
+	if i := slices.Index(deltaFormatNames, name); i >= 0 {
+		return deltaFormat(i), true
+	}
+	return deltaFormat1, false
+}
+
+// startupFactor returns the multiple of the usual computing time that a delta of format f may take for its
+// first pieces, because of the work that comes before its first byte.
+func (f deltaFormat) startupFactor() int64 {
+	switch f {
+	case deltaFormat1:
+		return 1
+	case deltaFormat2Fast: // the sender also reads the layer and the candidates, to select the bases
+		return 2
+	}
+	return 4 // every read of a layer or a base compresses its archives again
+}
+
+// maxJoinedBases returns how many layers may form the base of one delta.
+func (f deltaFormat) maxJoinedBases() int {
+	if f == deltaFormat1 {
+		return 1
+	}
+	return MaxBases
+}
+
+// baseList names the layers from which the base of a delta is made. In deltaFormat2 these are the
+// candidates, and the record recBases says which parts of them the sender chose. A baseList is the
+// value of the Delta-Base header: quoted digests, separated by commas. As a string, it can be
+// compared and stored.
+type baseList string
+
+func newBaseList(bases []Base) baseList {
+	quoted := make([]string, len(bases))
+	for i, from := range bases {
+		quoted[i] = strconv.Quote(from.Digest.String())
+	}
+	return baseList(strings.Join(quoted, ","))
+}
+
+// digests returns the layers of l in order. It does not validate them.
+func (l baseList) digests() (ds []digest.Digest) {
+	for quoted := range strings.SplitSeq(string(l), ",") {
+		ds = append(ds, digest.Digest(strings.Trim(quoted, `" `)))
+	}
+	return ds
+}
+
+// isSubsetOf reports whether each layer of l is one of offered, and none occurs twice.
+func (l baseList) isSubsetOf(offered []digest.Digest) bool {
+	unused := map[digest.Digest]bool{}
+	for _, d := range offered {
+		unused[d] = true
+	}
+	for _, d := range l.digests() {
+		if !unused[d] {
+			return false
+		}
+		delete(unused, d)
+	}
+	return true
+}
+
+// selectFrom returns the bases in located whose digests are in l, in the order of l.
+func (l baseList) selectFrom(located []Base) (bases []Base) {
+	for _, d := range l.digests() {
+		for _, from := range located {
+			if from.Digest == d {
+				bases = append(bases, from)
+				break
+			}
+		}
+	}
+	return bases
+}

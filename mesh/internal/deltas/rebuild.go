@@ -1,0 +1,291 @@
+package deltas
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+)
+
+const (
+	// maxRebuilds limits the blobs that a node rebuilds from deltas at once. Each takes up to 32 MiB
+	// of memory.
+	maxRebuilds = 4
+	// rebuildSlotTimeout is how long a rebuild waits for a free slot, unless its download waits for
+	// the delta.
+	rebuildSlotTimeout = 5 * time.Second
+	// maxEmptyAttempts is how many consecutive deltas may break off without new bytes before the
+	// blob itself is requested.
+	maxEmptyAttempts = 2
+	// maxEmptyAttemptsWhenWaiting replaces it for a download that waits for the delta. It allows for a
+	// load balancer whose nodes each defer the delta once.
+	maxEmptyAttemptsWhenWaiting = 16
+	// maxDeltaRestarts is how often a download's delta may restart before the next interruption
+	// ends it. Each restart saves new bytes, so the limits on empty attempts never apply.
+	maxDeltaRestarts = 3
+	// maxUnreadBytes limits the rebuilt bytes that wait for the reader, besides one piece. A layout can
+	// supply any number of bytes within a single write to the compressor.
+	maxUnreadBytes = 24 << 20
+)
+
+// rebuildReader rebuilds a blob from a delta. It returns the blob's own bytes from an offset, and
+// only pieces whose checksum matches.
+//
+// The store reads it like any other body. While it is computing or throttled, it does not count as
+// stalled. If it fails, the store requests the rest from the offset reached.
+type rebuildReader struct {
+	rx     *Receiver
+	ctx    context.Context // context of the transfer
+	body   link.Body       // the delta, as it comes over the link
+	from   []Base
+	format deltaFormat
+	node   string // the sender
+	id     string // the sender's name for its encoding; "" if it defers the delta
+	result string // the sender's delta result
+	size   int64  // size of the whole blob
+	off    int64  // offset of the first byte to return
+	inbox  *deltaInbox
+	waits  bool // the delta is not abandoned for being slower than the link, see Receiver.WaitsForDelta
+	// beganInBackground limits waits to the time until a client needs the blob.
+	beganInBackground bool
+
+	isComputing atomic.Bool
+	closed      atomic.Bool
+
+	reading sync.Mutex // held by Read and while releasing resources; guards the fields below
+	hasSlot bool
+	deltaDecoder
+	err error
+
+	linkBroke      bool          // reading body failed
+	senderAdvanced bool          // a keep-alive has reported progress
+	uncountedTime  time.Duration // time waiting for the sender that is not counted as computeTime
+	saved          int64         // bytes already added to Service.deltaSavings
+	computeTime    time.Duration // time spent computing, here and at the sender
+	patientTime    time.Duration // the part of computeTime during which nobody waited for the blob
+	waitTime       time.Duration // time spent waiting for the sender since its last bytes
+	startupTime    time.Duration // computeTime until the first piece was verified
+	lastVerified   int64         // value of verified at the last progress
+	lastProgressAt time.Duration // value of computeTime at the last progress
+	computeStart   time.Time     // start of the interval not yet added to computeTime
+}
+
+// Rebuild returns a reader of the blob's bytes from offset off, rebuilt from the delta in
+// body and the part of it that was saved before. bases are those that the request offered.
+func (rx *Receiver) Rebuild(ctx context.Context, body link.Body, node string, resp Response, bases []Base, off, size int64) link.Body {
+	r := &rebuildReader{rx: rx, ctx: ctx, body: body, node: node, id: resp.offset.id, result: resp.Result, size: size, off: off, waits: rx.WaitsForDelta()}
+	r.beganInBackground = !rx.download.CountsEveryByte() && rx.download.HasTimeToSpare()
+	r.from = resp.base.selectFrom(bases)
+	r.format = resp.format
+	r.inbox = newDeltaInbox(body, &rx.partial, r.waits)
+	rx.startReceiving(ctx, r.inbox, node, resp, off, size)
+	return r
+}
+
+// LinkState implements link.Body. The body also counts as held while this node is computing, or has
+// recently heard from a live sender.
+func (r *rebuildReader) LinkState() (crosses, held bool) {
+	crosses, held = r.body.LinkState()
+	down := r.node != peers.UpstreamID && r.rx.service.self.Members.Down(r.node)
+	return crosses, held || r.isComputing.Load() || (r.inbox.silence() < r.rx.service.self.Timeouts.Stall && !down)
+}
+
+// Read implements io.Reader.
+func (r *rebuildReader) Read(p []byte) (int, error) {
+	r.reading.Lock()
+	r.computeStart = time.Now()
+	defer func() {
+		r.computeTime += time.Since(r.computeStart)
+		r.reading.Unlock()
+		if r.closed.Load() {
+			r.releaseUnlessReading()
+		}
+	}()
+	r.isComputing.Store(true)
+	defer r.isComputing.Store(false)
+	for len(r.ready) == 0 && r.err == nil {
+		r.err = r.rebuildNextChunk()
+		if r.err != nil {
+			r.finishAndRecordOutcome()
+		}
+	}
+	if len(r.ready) == 0 {
+		return 0, r.err
+	}
+	return r.takeVerified(p), nil
+}
+
+// rebuildNextChunk decodes and compresses the next chunk of the blob. It returns io.EOF when the
+// blob is complete.
+func (r *rebuildReader) rebuildNextChunk() error {
+	if r.uncompressed == nil {
+		if err := r.openDecoder(); err != nil {
+			return err
+		}
+	}
+	err := r.decodeChunk()
+	if err == nil || err == io.EOF {
+		r.recordProgress()
+	}
+	if err == nil && !r.hasExcessBytes() {
+		err = r.checkBudget()
+	}
+	return err
+}
+
+// openDecoder acquires a rebuild slot, reads the recipe, decompresses the base, and sets up the
+// decoder and the compressor.
+func (r *rebuildReader) openDecoder() error {
+	if !r.waits { // a download that waits takes no slot while its sender defers the delta
+		if err := r.acquireSlot(); err != nil {
+			return err
+		}
+	}
+	r.records = newRecordReader(timedInboxReader{r})
+	if err := r.readHead(r.format, r.from); err != nil {
+		return err
+	}
+	if kind := kindOfRecipe(r.recipe); kind == CompressedBlob && r.rx.kind == RawBlob { // the earlier version has misled
+		if !r.isPatient() && r.linkRate() >= r.rx.service.rebuilds.breakEvenLinkRate(kind) {
+			return noDeltaError{ResultFastLink, errors.New("the link is faster than the blob's compression")}
+		}
+		r.rx.kind = kind
+	}
+	if err := r.acquireSlot(); err != nil {
+		return err
+	}
+	if err := r.open(r.ctx, r.rx.service, r.format, r.size, r.off, baseObserver{r}); err != nil {
+		return err
+	}
+	r.lastProgressAt = r.computeTime + time.Since(r.computeStart)
+	return nil
+}
+
+// acquireSlot waits for a rebuild slot, unless r has one.
+func (r *rebuildReader) acquireSlot() error {
+	for !r.hasSlot {
+		select {
+		case r.rx.service.rebuilds.slots <- struct{}{}:
+			r.hasSlot = true
+		case <-time.After(rebuildSlotTimeout):
+			if !r.isPatient() {
+				return noDeltaError{ResultBusy, errors.New("other deltas are being applied")}
+			}
+		case <-r.inbox.closed:
+			r.linkBroke = true
+			return fs.ErrClosed
+		case <-r.ctx.Done():
+			return context.Cause(r.ctx)
+		}
+	}
+	return nil
+}
+
+// finishAndRecordOutcome releases the resources after r.err is set, and counts the result. After a broken
+// link the delta can resume; any other failure disables deltas for this download.
+func (r *rebuildReader) finishAndRecordOutcome() {
+	r.releaseResources()
+	rx, result := r.rx, r.result
+	var declined noDeltaError
+	var stopped deltaAbortedError
+	isInterrupted := r.linkBroke || r.closed.Load() || r.ctx.Err() != nil || errors.Is(r.err, io.ErrUnexpectedEOF) || errors.Is(r.err, errDeltaDeferred)
+	if r.err != io.EOF {
+		r.inbox.close()
+		_ = r.body.Close()
+		rx.partial.awaitReceiver()
+	}
+	switch {
+	case r.err == io.EOF: // the store deletes the saved delta once the blob's digest is verified
+		if !r.beganInBackground { // opening archives is so slow that it would rule out deltas for clients
+			rx.service.rebuilds.recordSpeed(kindOfRecipe(r.recipe), r.format, r.verified, r.computeTime-r.startupTime) // the startup time includes the sender's work
+		}
+		rx.RecordResult(r.node, result)
+		return
+	case errors.As(r.err, &declined):
+		result = declined.reason
+	case errors.As(r.err, &stopped):
+		result = sanitizeDeltaResult(stopped.reason)
+	case errors.Is(r.err, oci.ErrDiskFull):
+		result = ResultDiskFull
+	case isInterrupted:
+		if r.shouldRetryAfterInterruption() {
+			return
+		}
+		result = ResultBroken
+	default:
+		result = ResultBroken
+		rx.service.self.Log.Warn("a layer could not be made from a delta; the rest crosses the link as it is",
+			"digest", rx.digest, "base", newBaseList(r.from), "node", r.node, "offset", r.verified, "error", r.err)
+	}
+	rx.service.self.Log.Debug("a delta ends early", "digest", rx.digest, "base", newBaseList(r.from), "node", r.node, "offset", r.verified, "why", result, "error", r.err)
+	rx.disabledReason = result
+	if !isInterrupted { // otherwise a later download can still resume the delta
+		rx.partial.discard()
+	}
+	if !r.linkBroke {
+		rx.download.AllowRetry(r.node) // the same node can serve the rest as plain bytes
+	}
+	rx.RecordResult(r.node, result)
+}
+
+// shouldRetryAfterInterruption counts an interrupted attempt, and reports whether the download should request
+// the delta again.
+func (r *rebuildReader) shouldRetryAfterInterruption() bool {
+	rx, limit := r.rx, maxEmptyAttempts
+	if r.inbox.hasSavedBytes() || (r.waits && r.senderAdvanced) {
+		rx.emptyAttempts = 0
+		rx.download.NoteProgress()
+	}
+	if r.inbox.hasSavedBytes() {
+		rx.service.lostDeltas.forget(rx.digest)
+	} else {
+		rx.service.lostDeltas.add(rx.digest, r.id)
+	}
+	if rx.WaitsForDelta() {
+		limit = maxEmptyAttemptsWhenWaiting
+	}
+	if errors.Is(r.err, errDeltaDeferred) {
+		rx.download.AllowRetry(r.node)
+	}
+	rx.emptyAttempts++
+	return rx.emptyAttempts < limit && rx.partial.restarts < maxDeltaRestarts && !rx.service.lostDeltas.isAtLimit(rx.digest)
+}
+
+// Close implements io.Closer. It does not wait for a pending Read, which returns soon and releases
+// the resources itself.
+func (r *rebuildReader) Close() error {
+	r.closed.Store(true)
+	r.inbox.close()
+	err := r.body.Close()
+	r.releaseUnlessReading()
+	return err
+}
+
+// releaseUnlessReading releases r's resources unless a Read is running. In that case, Read releases them when
+// it returns.
+func (r *rebuildReader) releaseUnlessReading() {
+	if r.reading.TryLock() {
+		r.releaseResources()
+		r.reading.Unlock()
+	}
+}
+
+// releaseResources frees the decoder, the base file and the rebuild slot. The caller holds
+// r.reading.
+func (r *rebuildReader) releaseResources() {
+	r.release(&r.rx.service.rebuilds)
+	if r.hasSlot {
+		<-r.rx.service.rebuilds.slots
+		r.hasSlot = false
+	}
+	if r.err == nil {
+		r.err = fs.ErrClosed
+	}
+}

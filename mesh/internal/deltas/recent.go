@@ -1,0 +1,111 @@
+package deltas
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+const (
+	// maxRecentLayers is how many layers a node remembers.
+	maxRecentLayers = 64
+	// maxRecentLayerScan limits the stored blobs that a node examines once after its start, to find
+	// the layers that it used last.
+	maxRecentLayerScan = 10_000
+)
+
+// recentLayer is a layer that a node fetched or used lately.
+type recentLayer struct {
+	Digest digest.Digest `json:"digest"`
+	Size   int64         `json:"size"`
+	Used   time.Time     `json:"used"`
+}
+
+// recentLayers lists a node's latest layers. They are the delta bases of last resort, for a layer of
+// which the metadata knows no earlier version. A listed layer may be gone. The zero value is ready to
+// use.
+type recentLayers struct {
+	scanOnce sync.Once
+
+	mu     sync.Mutex
+	layers []recentLayer // newest first
+}
+
+func (r *recentLayers) add(l recentLayer) {
+	if l.Size < MinBlobSize {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.layers = slices.DeleteFunc(r.layers, func(old recentLayer) bool { return old.Digest == l.Digest })
+	at, _ := slices.BinarySearchFunc(r.layers, l, newestFirst)
+	r.layers = slices.Insert(r.layers, at, l)
+	r.layers = r.layers[:min(len(r.layers), maxRecentLayers)]
+}
+
+func newestFirst(a, b recentLayer) int { return b.Used.Compare(a.Used) }
+
+// list returns a copy of the recent layers, newest first. The first call scans local to add the layers that
+// were stored before the node started.
+func (r *recentLayers) list(ctx context.Context, local Store) []recentLayer {
+	r.scanOnce.Do(func() {
+		left := maxRecentLayerScan
+		_ = local.Walk(context.WithoutCancel(ctx), "", func(d digest.Digest, size int64, used time.Time) bool { // an incomplete list is still useful
+			r.add(recentLayer{d, size, used})
+			left--
+			return left > 0
+		})
+	})
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.layers)
+}
+
+// ServeRecentLayers answers GET /blobs/recent.
+func (s *Service) ServeRecentLayers(w http.ResponseWriter, r *http.Request) error {
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(s.recentLayers.list(r.Context(), s.local)) // a write error means that the peer has gone
+	return nil
+}
+
+// recentLayersInZone returns up to maxRecentLayers layers that this zone fetched recently, newest first. If
+// size is not 0, layers of about that size come before all others.
+func (s *Service) recentLayersInZone(ctx context.Context, size int64) (ds []digest.Digest) {
+	all := s.recentLayers.list(ctx, s.local)
+	var mu sync.Mutex
+	s.forEachZonePeer(ctx, func(ctx context.Context, node string) {
+		var layers []recentLayer
+		if s.peers.CallJSON(ctx, s.self.Timeouts.Answer, node, "/blobs/recent", nil, &layers) != nil {
+			return // older nodes lack the route
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		all = append(all, layers[:min(len(layers), maxRecentLayers)]...)
+	})
+	sizeClass := func(l recentLayer) int {
+		if larger, smaller := max(l.Size, size), min(l.Size, size); larger <= smaller+smaller/4 {
+			return 0
+		}
+		return 1
+	}
+	slices.SortFunc(all, func(x, y recentLayer) int { return cmp.Or(sizeClass(x)-sizeClass(y), newestFirst(x, y)) })
+	for _, l := range all {
+		if _, err := oci.ParseDigest(string(l.Digest)); err == nil && len(ds) < maxRecentLayers && !slices.Contains(ds, l.Digest) {
+			ds = append(ds, l.Digest)
+		}
+	}
+	return ds
+}
+
+// NoteLayer records that this node has fetched a layer, which may become a base.
+func (s *Service) NoteLayer(d digest.Digest, size int64) {
+	s.recentLayers.add(recentLayer{d, size, time.Now()})
+}

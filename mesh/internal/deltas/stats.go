@@ -1,0 +1,55 @@
+package deltas
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+)
+
+// DeltaResult counts the layers sent from one zone to another with the same outcome: as a delta, or
+// whole for one reason.
+type DeltaResult struct {
+	From   string `json:"from"`
+	To     string `json:"to"`
+	Result string `json:"result"` // "made", "reused", or the reason for no delta, such as "no_base"
+	Layers int64  `json:"layers"`
+}
+
+func (r DeltaResult) compare(o DeltaResult) int {
+	return cmp.Or(cmp.Compare(r.From, o.From), cmp.Compare(r.To, o.To), cmp.Compare(r.Result, o.Result))
+}
+
+// deltaCounters counts delta outcomes on the receiving node. The zero value is ready to use.
+type deltaCounters struct {
+	mu     sync.Mutex
+	layers map[DeltaResult]int64 // keyed by zones and result; the keys' Layers are 0
+}
+
+func (c *deltaCounters) add(r DeltaResult) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.layers == nil {
+		c.layers = map[DeltaResult]int64{}
+	}
+	c.layers[r]++
+}
+
+// Results returns the sorted outcomes for the layers that this node received from other zones, and
+// the bytes that deltas saved on each route.
+func (s *Service) Results() (list []DeltaResult, saved []link.Traffic) {
+	s.deltaResults.mu.Lock()
+	for r, n := range s.deltaResults.layers {
+		r.Layers = n
+		list = append(list, r)
+	}
+	s.deltaResults.mu.Unlock()
+	slices.SortFunc(list, DeltaResult.compare)
+	return list, s.deltaSavings.List()
+}
+
+// AddResults merges two lists, and adds up the layers of equal results.
+func AddResults(a, b []DeltaResult) []DeltaResult {
+	return link.MergeSums(a, b, DeltaResult.compare, func(sum *DeltaResult, r DeltaResult) { sum.Layers += r.Layers })
+}

@@ -1,0 +1,176 @@
+package deltas
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// senderStatus is the payload of a keep-alive in deltaFormat2. In deltaFormat1 the payload is empty,
+// which counts as no progress.
+type senderStatus byte
+
+const (
+	senderAdvanced senderStatus = 1 << iota // the sender has made progress since its last keep-alive
+	senderQueued                            // that progress is on work that comes before this delta
+)
+
+// errDeltaDeferred means that the sender asks the receiver to repeat its request for a delta.
+var errDeltaDeferred = errors.New("the sender has deferred the delta")
+
+// progressMeter shows whether work advances. The zero value is ready to use.
+type progressMeter struct {
+	steps   atomic.Int64
+	running atomic.Int32 // calls of during that have not returned
+}
+
+// read returns a counter that has changed since the previous call if there was progress in between.
+func (m *progressMeter) read() int64 {
+	if m.running.Load() > 0 {
+		return m.steps.Add(1)
+	}
+	return m.steps.Load()
+}
+
+// during counts the whole run of compute as progress. compute must be sure to end.
+func (m *progressMeter) during(compute func()) {
+	m.running.Add(1)
+	defer m.running.Add(-1)
+	compute()
+}
+
+type progressMeterKey struct{}
+
+// withProgressMeter returns a context in which readers from meterProgress advance m.
+func withProgressMeter(ctx context.Context, m *progressMeter) context.Context {
+	return context.WithValue(ctx, progressMeterKey{}, m)
+}
+
+// meterProgress returns a reader of r that advances the progressMeter of ctx, if there is one.
+func meterProgress(ctx context.Context, r io.Reader) io.Reader {
+	if m, ok := ctx.Value(progressMeterKey{}).(*progressMeter); ok {
+		return meteredReader{r, m}
+	}
+	return r
+}
+
+// meterScratch returns a NewScratch whose writes count as progress, or nil if write is nil.
+func meterScratch(write NewScratch) NewScratch {
+	if write == nil {
+		return nil
+	}
+	return func(ctx context.Context, r io.Reader, most int64) (Scratch, error) {
+		return write(ctx, meterProgress(ctx, r), most)
+	}
+}
+
+type meteredReader struct {
+	r     io.Reader
+	meter *progressMeter
+}
+
+func (r meteredReader) Read(p []byte) (int, error) {
+	n, err := r.r.Read(p)
+	r.meter.steps.Add(int64(n))
+	return n, err
+}
+
+// keepAliveWriter writes the keep-alives of one response. They keep the connection open through
+// proxies, and let the receiver tell a sender that works from one that hangs.
+type keepAliveWriter struct {
+	records      recordWriter
+	format       deltaFormat
+	readProgress func() int64
+	lastProgress int64
+	hasAdvanced  bool // the response itself has made progress since the last keep-alive
+	lastSent     time.Time
+}
+
+func newKeepAliveWriter(out io.Writer, format deltaFormat, readProgress func() int64) *keepAliveWriter {
+	return &keepAliveWriter{records: recordWriter{w: out}, format: format, readProgress: readProgress, lastProgress: readProgress(), lastSent: time.Now()}
+}
+
+// send writes a keep-alive.
+func (w *keepAliveWriter) send(isQueued bool) error {
+	w.lastSent = time.Now()
+	if w.format == deltaFormat1 {
+		return w.records.writeRecord(recKeepAlive, nil)
+	}
+	var status senderStatus
+	progress := w.readProgress()
+	if w.hasAdvanced || progress != w.lastProgress {
+		status = senderAdvanced
+	}
+	if isQueued {
+		status |= senderQueued
+	}
+	w.lastProgress = progress
+	w.hasAdvanced = false
+	return w.records.writeRecord(recKeepAlive, []byte{byte(status)})
+}
+
+// sendIfDue notes whether the response has advanced, and writes a keep-alive if the last one is old
+// enough.
+func (w *keepAliveWriter) sendIfDue(isQueued, hasAdvanced bool) error {
+	w.hasAdvanced = w.hasAdvanced || hasAdvanced
+	if time.Since(w.lastSent) < deltaKeepAliveInterval {
+		return nil
+	}
+	return w.send(isQueued)
+}
+
+// deferDelta answers a requester that is willing to wait for a delta which this node cannot start yet,
+// because its queue is full or it is still fetching the blob. The response body is only a preamble. The
+// response stays open until open has started the delta or ruled it out, so that the requester's next request
+// gets a final answer.
+func (s *Service) deferDelta(w http.ResponseWriter, r *http.Request, out io.Writer, q Request, size int64, open func(context.Context, Request, int64) (*cachedDelta, string)) {
+	// The receiver accepts a delta only with a base that it offered.
+	base := newBaseList([]Base{{Digest: q.bases[0]}})
+	writeDeltaHeader(w, Response{base: base, format: q.format, Result: ResultBusy, hasPreamble: true}, size)
+	ctx, cancel := context.WithCancel(r.Context())
+	var opening sync.WaitGroup
+	defer opening.Wait()
+	defer cancel()
+	opening.Go(func() {
+		defer cancel()
+		s.awaitDeltaStart(ctx, q, size, open)
+	})
+	keepAlives := newKeepAliveWriter(out, q.format, func() int64 { return s.cache.progress.read() + s.transport.ReceivedBytes(q.digest) })
+	for {
+		select {
+		case <-ctx.Done():
+			_ = keepAlives.records.writeRecord(recDeferred, nil) // without it, the receiver retries after a pause
+			return
+		case <-time.After(deltaKeepAliveInterval):
+			if keepAlives.send(true) != nil {
+				return
+			}
+		}
+	}
+}
+
+// awaitDeltaStart calls open whenever the queue has room, until the result is not ResultBusy or ctx
+// ends.
+func (s *Service) awaitDeltaStart(ctx context.Context, q Request, size int64, open func(context.Context, Request, int64) (*cachedDelta, string)) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(deltaKeepAliveInterval):
+		}
+		if s.cache.isQueueFullFor(q.digest) {
+			continue
+		}
+		m, result := open(ctx, q, size)
+		if m != nil {
+			s.cache.release(m)
+		}
+		if result != ResultBusy {
+			return
+		}
+	}
+}

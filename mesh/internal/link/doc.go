@@ -1,0 +1,18 @@
+// Package link is this node's end of the links between zones. It builds on package peers, and calls nothing above it.
+//
+// [Links] wraps each body from another zone or an upstream in a [Body], which counts its bytes, keeps the zone's rate
+// limit, puts clients first and measures the link. [SilentZones] knows which zones do not answer.
+//
+// For each pair of zones, one node of the receiving zone is the limiter. It holds the token bucket from which all
+// nodes of the zone get their allowances, so the limit applies to their sum, and the limiter's setting is the one
+// that counts. A node that cannot reach the limiter uses an equal share of the rate.
+//
+//	links.go           Links, and the state of one incoming link
+//	body.go            bodies that cross a link
+//	traffic.go         counts the bytes between zones, by cause
+//	limit.go           a zone-wide rate limit for each incoming link, on the buckets of internal/linkqueue
+//	priority.go        puts client traffic before background traffic
+//	speed.go           measures a link, to decide whether deltas save time
+//	floor.go           tells a LAN from other links, for background copies
+//	silence.go         remembers zones that do not answer
+package link

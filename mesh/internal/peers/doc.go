@@ -1,0 +1,15 @@
+// Package peers is the lowest layer of package mesh: it talks to the other members. It calls nothing above it.
+//
+// [Self] is this node as all layers share it: identity, membership, timeouts, background tasks and counters. [Client]
+// sends requests, and remembers who did not answer.
+//
+//	self.go            Self and Membership; in which zone a node is
+//	timeouts.go        how long a node waits for a peer
+//	task_group.go      background goroutines that Close stops
+//	stats.go           counters for metrics
+//	client.go          Client; unresponsive members; opens connections ahead of a transfer
+//	call.go            small requests to members
+//	holdings.go        asks a member which blobs it holds, or to confirm its copies
+//	body.go            request bodies with timeouts
+//	response.go        ranges, errors and write deadlines for handlers
+package peers

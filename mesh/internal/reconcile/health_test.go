@@ -1,0 +1,97 @@
+package reconcile
+
+import (
+	"errors"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+	"unicode/utf8"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// TestEstimateOnSlowLink: while no copy is done, the time to go grows.
+func TestEstimateOnSlowLink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newFakeMesh(t, 1, "a").nodes[0]
+		p := &pass{Reconciler: n.Reconciler, repairStart: time.Now(), initialBytesToMove: 10_000, health: Health{BytesToMove: 10_000}}
+		n.report.setRepairingPass(p)
+		time.Sleep(time.Second)
+		p.updateHealth(func(h *Health) { h.BytesToMove -= 1000 })
+		if h := n.Health(); h.Pace != 1000 || h.TimeToGo != 9*time.Second {
+			t.Errorf("%d bytes a second, %v to go", h.Pace, h.TimeToGo)
+		}
+		time.Sleep(9 * time.Second)
+		if h := n.Health(); h.Pace != 100 || h.TimeToGo != 90*time.Second {
+			t.Errorf("after nine seconds without a copy: %d bytes a second, %v to go", h.Pace, h.TimeToGo)
+		}
+	})
+}
+
+// TestPartsThatArrived: what is here of a blob that is being copied is not missing, and
+// counts for the pace.
+func TestPartsThatArrived(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newFakeMesh(t, 1, "a").nodes[0]
+		d := digest.FromString("x")
+		p := &pass{Reconciler: n.Reconciler, repairStart: time.Now(), initialBytesToMove: 20_000, health: Health{BytesToMove: 20_000}, incoming: map[digest.Digest]repairTask{d: {digest: d}}}
+		n.report.setRepairingPass(p)
+		time.Sleep(5 * time.Second)
+		n.transfers = []Transfer{{Digest: d, Received: 5000, Size: 10_000}}
+		if h := n.Health(); h.BytesToMove != 15_000 || h.Pace != 1000 || h.TimeToGo != 15*time.Second {
+			t.Errorf("%d bytes to move at %d a second, %v to go", h.BytesToMove, h.Pace, h.TimeToGo)
+		}
+	})
+}
+
+// TestFailures: a node remembers a bounded number of failures, the latest, in one line each,
+// until a copy is made or not wanted any more.
+func TestFailures(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var f failureLog
+		of := func(i int) digest.Digest { return digest.FromString(strconv.Itoa(i)) }
+		for i := range maxFailures + 8 {
+			f.recordResult(of(i), 0, oci.ErrDiskFull.Wrap(errors.New("/a/path")))
+			time.Sleep(time.Second)
+		}
+		f.recordResult(of(20), 0, errors.New("\x1b[2J"+strings.Repeat("é", maxReasonLen)))
+		list := f.sorted()
+		if len(list) != maxFailures || list[0].Digest != of(20) || list[1].Why != "not enough free disk space above the reserve for metadata" || list[len(list)-1].Digest != of(8) {
+			t.Errorf("%d failures: %+v", len(list), list)
+		}
+		if why := list[0].Why; !utf8.ValidString(why) || len(why) > maxReasonLen+3 || strings.ContainsRune(why, 0x1b) {
+			t.Errorf("reason %q", why)
+		}
+		f.recordResult(of(20), 0, nil)
+		f.retainOnly(map[digest.Digest]repairTask{of(20): {digest: of(20)}, of(30): {digest: of(30)}})
+		if list := f.sorted(); len(list) != 1 || list[0].Digest != of(30) {
+			t.Errorf("left: %+v", list)
+		}
+	})
+}
+
+// TestRetryWithRoom: blobs that did not fit are tried again once all of them do, but not again
+// and again.
+func TestRetryWithRoom(t *testing.T) {
+	n := newFakeMesh(t, 1, "a").nodes[0]
+	<-n.Due() // for the first membership
+	n.failures.recordResult(digest.FromString("elsewhere"), 1000, oci.ErrUnavailable)
+	for _, step := range []struct {
+		free         int64
+		due, failing int
+	}{{150, 0, 3}, {200, 1, 1}, {200, 0, 3}} {
+		n.failures.recordResult(digest.FromString("a"), 100, oci.ErrDiskFull)
+		n.failures.recordResult(digest.FromString("b"), 100, oci.ErrDiskFull)
+		n.RetryWithRoom(func(bytes int64) bool { return bytes <= step.free })
+		if len(n.passDue) != step.due || len(n.ListFailures()) != step.failing {
+			t.Fatalf("%+v: %d passes are due, failures: %v", step, len(n.passDue), n.ListFailures())
+		}
+		for range step.due {
+			<-n.passDue
+		}
+	}
+}

@@ -1,0 +1,64 @@
+package reconcile
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+)
+
+// Reconciler keeps this node's copies in line with the metadata: it runs the passes, decides when one is
+// due, keeps pinned blobs, and remembers the findings. It holds what lasts from one pass to the
+// next. It is safe for concurrent use.
+type Reconciler struct {
+	self      *peers.Self
+	peers     *peers.Client
+	local     Store
+	lister    DigestLister // may be nil
+	copier    Copier
+	names     Catalog // may be nil
+	pins      Pins    // may be nil
+	upstreams Mirror  // may be nil
+
+	cacheSize          int64
+	storeAsksForRoom   bool
+	repairRate         int64
+	grace, settleDelay time.Duration
+	rangeReadTTL       time.Duration
+	started            time.Time
+
+	recentPushes    recentPushes
+	passSlot        chan struct{} // semaphore: one reconcile pass at a time
+	garbageListSlot chan struct{} // semaphore: one call of Garbage at a time
+	garbageBatches  atomic.Int64  // batches that calls of Garbage have scanned
+	passDue         chan struct{}
+	cacheGrowth     atomic.Int64              // bytes downloaded since cache growth last triggered a pass
+	lastNudge       atomic.Pointer[time.Time] // when another member last triggered a pass
+	lastRoomWake    atomic.Pointer[time.Time] // when EvictForRoom last triggered a pass
+	searchRetries   atomic.Int64              // consecutive passes with an incomplete search, since a member last joined or returned
+	repairCursors   repairCursors             // guarded by passSlot
+	report          healthReport
+	failures        failureLog
+	missingPins     missingPins
+
+	rangeReads sync.Map // digest -> time.Time, see NoteRangeRead; each pass removes the old entries
+}
+
+// New returns a Reconciler that watches the membership until the tasks of cfg.Self are closed. The caller
+// runs the passes.
+func New(cfg Config) *Reconciler {
+	rc := &Reconciler{
+		self: cfg.Self, peers: cfg.Peers, local: cfg.Store, lister: cfg.Lister, copier: cfg.Copier,
+		names: cfg.Catalog, pins: cfg.Pins, upstreams: cfg.Mirror,
+		cacheSize: cfg.CacheSize, storeAsksForRoom: cfg.StoreAsksForRoom, repairRate: cfg.RepairRate,
+		rangeReadTTL: cfg.RangeReadTTL, started: time.Now(),
+		grace:       cmp.Or(cfg.Grace, 24*time.Hour),
+		settleDelay: cmp.Or(cfg.Settle, 10*time.Minute),
+		passSlot:    make(chan struct{}, 1), garbageListSlot: make(chan struct{}, 1), passDue: make(chan struct{}, 1),
+	}
+	rc.self.Tasks.Start(context.Background(), rc.watchMembership)
+	return rc
+}

@@ -1,0 +1,178 @@
+package reconcile
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/mesh/internal/link"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+)
+
+// repairTask is a blob that lacks a copy, either on this node or on some owners.
+type repairTask struct {
+	digest  digest.Digest
+	size    int64
+	copies  int        // number of known copies, including this node's
+	targets []string   // owners to send a copy to; empty if this node needs the copy
+	lost    bool       // the metadata records the blob as lost
+	cause   link.Cause // cause under which cross-zone bytes are counted
+	forPin  bool       // this node needs the copy because its zone pins the blob
+
+	isUnreferenced bool // nothing references the blob yet, but a push may be about to
+}
+
+// bytesToMove returns how many bytes the repair transfers. It returns 0 if the size is unknown or no
+// copy exists.
+func (r repairTask) bytesToMove() int64 {
+	if r.copies == 0 {
+		return 0
+	}
+	return max(r.size, 0) * int64(max(1, len(r.targets)))
+}
+
+// planRepairs returns the repairs that v needs, given the action that was decided for it.
+func (p *pass) planRepairs(v *blobState, action reconcileAction) (tasks []repairTask) {
+	switch action {
+	case actionFetch:
+		tasks = append(tasks, repairTask{digest: v.digest, size: v.size, copies: len(v.holders), lost: v.lost, cause: p.repairCause(v), forPin: v.isOwnedOnlyForPin})
+	case actionSend:
+		to := v.ownersWithoutCopy()
+		if v.refState.isMirrorOnly() {
+			to = to[:1]
+		}
+		tasks = append(tasks, repairTask{digest: v.digest, size: v.size, copies: 1 + len(v.holders), targets: to, cause: p.repairCause(v), isUnreferenced: v.refState == refNone})
+	}
+	if v.held && v.lost { // the blob is here, so the record that it is lost must be cleared
+		tasks = append(tasks, repairTask{digest: v.digest, copies: 1 + len(v.holders), lost: true})
+	}
+	return tasks
+}
+
+// shouldAskFormerOwners reports whether the pass needs to know if v's former owners still hold it,
+// to tell repair from rebalancing. That matters only if this node will fetch v and the mesh has
+// several zones.
+func (p *pass) shouldAskFormerOwners(v *blobState) bool {
+	return v.refState == refWanted && v.isOwner && !v.held && len(v.holders) > 0 && countZones(p.ring.Nodes()) > 1
+}
+
+// formerOwners returns the live nodes that rank just below v's owners. They owned v before a node
+// joined.
+func (p *pass) formerOwners(v *blobState) []ring.Node {
+	others := slices.DeleteFunc(p.ring.Rank(v.digest), func(n ring.Node) bool { return n.Down || peers.ContainsNode(v.owners, n.ID) })
+	return others[:min(p.ring.Replicas(), len(others))]
+}
+
+// repairCause returns CauseRepair if v has too few copies anywhere in the mesh, lacks a copy in a
+// second zone, or is missing for a pin. Otherwise it returns CauseRebalance.
+func (p *pass) repairCause(v *blobState) link.Cause {
+	holders := slices.DeleteFunc(p.ring.Nodes(), func(n ring.Node) bool {
+		return n.Leaves || (!slices.Contains(v.holders, n.ID) && !(v.held && n.ID == p.self.ID))
+	})
+	pinned := !v.held && !peers.ContainsNode(v.owners[:v.ringOwners], p.self.ID)
+	if pinned || len(holders) < v.ringOwners || countZones(holders) < min(2, countZones(v.owners)) {
+		return link.CauseRepair
+	}
+	return link.CauseRebalance
+}
+
+// repairBlob makes the missing copies of one blob and updates the health figures. It skips a blob
+// that has lost its references since the scan.
+func (p *pass) repairBlob(ctx context.Context, r repairTask) {
+	if ctx.Err() != nil {
+		return
+	}
+	named, err := p.names.Referenced([]digest.Digest{r.digest})
+	if err != nil || (!named[0] && !r.isUnreferenced) {
+		p.updateRepairFigures(func(*Health) { delete(p.incoming, r.digest) })
+		return
+	}
+	if len(r.targets) > 0 {
+		err = p.sendMissingCopies(ctx, r)
+	} else {
+		err = p.fetchMissingCopy(ctx, r)
+	}
+	if err != nil && context.Cause(ctx) == errRepairTimeUp {
+		p.Wake()
+		return
+	}
+	if len(r.targets) == 0 {
+		p.failures.recordResult(r.digest, r.size, err)
+	}
+	p.updateRepairFigures(func(h *Health) {
+		if err == nil || len(p.incoming) > maxQueuedRepairs { // an early failure stays, so that its reason is retained
+			delete(p.incoming, r.digest)
+		}
+		if !r.forPin {
+			h.ShortBytes -= r.bytesToMove()
+		}
+		if err != nil {
+			h.Failed++
+			return
+		}
+		h.Repaired++
+		h.BytesToMove -= r.bytesToMove()
+		if r.forPin {
+			h.Unkept--
+		}
+	})
+	if err != nil {
+		p.self.Stats.Update(func(s *peers.Stats) { s.RepairFailed++ })
+		p.self.Log.Debug("copies of a blob are still missing", "digest", r.digest, "error", err)
+		return
+	}
+	p.self.Stats.Update(func(s *peers.Stats) { s.Repaired++ })
+}
+
+// sendMissingCopies sends the local copy to the owners that lack one, crossing each link only once.
+func (p *pass) sendMissingCopies(ctx context.Context, r repairTask) error {
+	var to []ring.Node
+	for _, id := range r.targets {
+		if n, known := p.self.Members.Ring().Node(id); known {
+			to = append(to, n)
+		}
+	}
+	if made := p.copier.Send(ctx, r.digest, to, r.cause); made < len(r.targets) {
+		return oci.ErrUnavailable.Because("only %d of %d missing copies were written", made, len(r.targets))
+	}
+	return nil
+}
+
+// fetchMissingCopy downloads a blob to this node, and clears the record that it is lost. If no copy
+// was known and the search proves that none exists, it records the blob as lost.
+func (p *pass) fetchMissingCopy(ctx context.Context, r repairTask) error {
+	if !p.local.Has(r.digest) {
+		err := p.local.Full()
+		if err == nil {
+			err = p.copier.Download(ctx, r.digest, r.cause)
+		}
+		if errors.Is(err, oci.ErrBlobUnknown) && r.copies == 0 {
+			err = errors.Join(err, p.recordLost(ctx, r.digest))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if r.lost {
+		p.self.Log.Info("a lost blob is found", "digest", r.digest)
+		return p.names.Found(ctx, r.digest)
+	}
+	return nil
+}
+
+// recordLost records d as lost after every member denied having it. It does nothing unless the
+// metadata was current, no member is down, and the membership is unchanged. The metadata ignores the
+// record if d was pushed since the pass began.
+func (p *pass) recordLost(ctx context.Context, d digest.Digest) error {
+	r := p.self.Members.Ring()
+	down := slices.ContainsFunc(r.Nodes(), func(n ring.Node) bool { return n.Down })
+	if !p.synced || down || r.Fingerprint() != p.membership {
+		return nil
+	}
+	p.self.Log.Error("no member holds a blob that the metadata names", "digest", d)
+	return p.names.Lost(ctx, d, p.logTime)
+}
