@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -47,7 +48,7 @@ func Found(t testing.TB, changes ...func(*Mesh)) *metadata.Catalog {
 // no other member, and needs neither Client nor Alive.
 func Open(t testing.TB, cfg metadata.Config) (catalog *metadata.Catalog, raftAddr string) {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := simnet.Of(t).Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}

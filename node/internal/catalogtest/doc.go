@@ -1,3 +1,3 @@
 // Package catalogtest opens a real metadata.Catalog for a test, with Raft on a temporary directory and
-// a loopback socket.
+// the test's network.
 package catalogtest

@@ -1,0 +1,160 @@
+package simnet
+
+import (
+	"os"
+	"regexp"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+const (
+	// lingerTimeout is the simulated time after a test in which goroutines that wait for a timer can end.
+	lingerTimeout = 10 * time.Minute
+	// A test fails when maxStalledChecks checks in a row, stallCheckInterval apart on the wall clock, find its clock stopped.
+	stallCheckInterval = 5 * time.Second
+	maxStalledChecks   = 3
+)
+
+// networks maps each running test to its *Network, so that fixtures need only the testing.TB.
+var networks sync.Map
+
+// Of returns the network of t, as the host "" sees it. Outside Run, that is a network of sockets.
+func Of(t testing.TB) *Network {
+	if network, ok := networks.Load(t); ok {
+		return network.(*Network)
+	}
+	return register(t, newFabric(t, false))
+}
+
+func register(t testing.TB, f *fabric) *Network {
+	network, wasRegistered := networks.LoadOrStore(t, f.addHost(""))
+	if !wasRegistered {
+		t.Cleanup(func() {
+			f.close()
+			networks.Delete(t)
+		})
+	}
+	return network.(*Network)
+}
+
+// Run runs test in simulated time, or on sockets if FLOTILLA_TEST_SOCKETS is 1.
+func Run(t *testing.T, test func(*testing.T)) {
+	t.Helper()
+	if os.Getenv("FLOTILLA_TEST_SOCKETS") == "1" {
+		Of(t) // registers the first cleanup, which runs last
+		test(t)
+		return
+	}
+	b := &bubble{done: make(chan struct{})}
+	go b.run(t, test)
+	if stacks := b.waitUnlessStalled(); stacks != "" {
+		t.Fatalf("the simulated clock has stopped, because these goroutines wait for a mutex or a real socket:\n\n%s", stacks)
+	}
+	if b.isSkipped {
+		t.SkipNow()
+	}
+}
+
+// bubble is one call of synctest.Test, as the goroutine outside it sees it.
+type bubble struct {
+	label     atomic.Pointer[string] // ends the first line of each of its stacks
+	fabric    atomic.Pointer[fabric]
+	isSkipped bool // valid once done is closed
+	done      chan struct{}
+}
+
+var (
+	bubbleLabel = regexp.MustCompile(`synctest bubble \d+\]`)
+	stalledWait = regexp.MustCompile(`\[(sync\.(RW)?Mutex|IO wait)`)
+)
+
+func (b *bubble) run(t *testing.T, test func(*testing.T)) {
+	defer close(b.done)
+	defer func() {
+		if deadlock := recover(); deadlock != nil { // a panic of the test itself is in another goroutine
+			t.Errorf("%v:\n\n%s", deadlock, strings.Join(b.listStacks(), "\n\n"))
+		}
+	}()
+	today := time.Now().Round(0)
+	synctest.Test(t, func(t *testing.T) {
+		label := bubbleLabel.FindString(dumpStacks(false))
+		b.label.Store(&label)
+		time.Sleep(time.Until(today))
+		t.Cleanup(func() {
+			b.isSkipped = t.Skipped()
+			time.Sleep(lingerTimeout)
+		})
+		b.fabric.Store(register(t, newFabric(t, true)).fabric)
+		test(t)
+	})
+}
+
+// waitUnlessStalled returns "" when the test has ended, or the stacks of the goroutines that stop its clock.
+func (b *bubble) waitUnlessStalled() string {
+	var lastWrites int64
+	stalledChecks := 0
+	for {
+		select {
+		case <-b.done:
+			return ""
+		case <-time.After(stallCheckInterval):
+		}
+		f := b.fabric.Load()
+		if f == nil {
+			continue
+		}
+		writes := f.writes.Load()
+		stacks := ""
+		if writes == lastWrites { // a dump stops all goroutines, so a test that is sending is spared it
+			stacks = selectStalled(b.listStacks())
+		}
+		lastWrites = writes
+		if stacks == "" {
+			stalledChecks = 0
+			continue
+		}
+		stalledChecks++
+		if stalledChecks == maxStalledChecks {
+			return stacks
+		}
+	}
+}
+
+// selectStalled returns the stacks that stop the clock, or "" if any goroutine is still working, however slowly.
+func selectStalled(stacks []string) string {
+	var stalled []string
+	for _, stack := range stacks {
+		header, _, _ := strings.Cut(stack, "\n")
+		switch {
+		case strings.Contains(header, "(durable)"):
+		case stalledWait.MatchString(header):
+			stalled = append(stalled, stack)
+		default:
+			return ""
+		}
+	}
+	return strings.Join(stalled, "\n\n")
+}
+
+func (b *bubble) listStacks() (stacks []string) {
+	for stack := range strings.SplitSeq(dumpStacks(true), "\n\n") {
+		if strings.Contains(stack, *b.label.Load()) {
+			stacks = append(stacks, stack)
+		}
+	}
+	return stacks
+}
+
+func dumpStacks(all bool) string {
+	for size := 4 << 10; ; size *= 16 {
+		buf := make([]byte, size)
+		if n := runtime.Stack(buf, all); n < size {
+			return string(buf[:n])
+		}
+	}
+}

@@ -1,0 +1,139 @@
+package simnet
+
+import (
+	"bytes"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"syscall"
+	"time"
+)
+
+// window is the most bytes that are written and not yet read.
+const window = 1 << 20
+
+// stream is one direction of a connection.
+type stream struct {
+	link *link
+
+	mu             sync.Mutex
+	changed        sync.Cond
+	data           bytes.Buffer
+	segments       []segment // divide data
+	readDeadline   time.Time
+	writeDeadline  time.Time
+	isReaderClosed bool
+	isWriterClosed bool
+	isBroken       bool // bytes were sent to a closed reader; as in TCP, only later writes fail
+	isReset        bool
+}
+
+// segment is a run of bytes that arrive together.
+type segment struct {
+	size    int
+	arrival time.Time
+}
+
+func newStream(l *link) *stream {
+	s := &stream{link: l}
+	s.changed.L = &s.mu
+	return s
+}
+
+// update calls change with the lock held, and wakes the reader and the writer.
+func (s *stream) update(change func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change()
+	s.changed.Broadcast()
+}
+
+// wait releases the lock until the stream changes, or until deadline unless that is zero.
+func (s *stream) wait(deadline time.Time) {
+	if !deadline.IsZero() {
+		timer := time.AfterFunc(time.Until(deadline), func() { s.update(func() {}) })
+		defer timer.Stop()
+	}
+	s.changed.Wait()
+}
+
+func hasPassed(t time.Time) bool { return !t.IsZero() && !time.Now().Before(t) }
+
+func (s *stream) read(p []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for {
+		wakeAt := s.readDeadline
+		switch {
+		case s.isReaderClosed:
+			return 0, net.ErrClosed
+		case hasPassed(s.readDeadline):
+			return 0, os.ErrDeadlineExceeded
+		case s.isReset:
+			return 0, os.NewSyscallError("read", syscall.ECONNRESET)
+		case s.link.isHeld.Load():
+		case len(s.segments) == 0 && s.isWriterClosed:
+			return 0, io.EOF
+		case len(s.segments) == 0:
+		case hasPassed(s.segments[0].arrival):
+			return s.readSegment(p), nil
+		case wakeAt.IsZero() || s.segments[0].arrival.Before(wakeAt):
+			wakeAt = s.segments[0].arrival
+		}
+		s.wait(wakeAt)
+	}
+}
+
+func (s *stream) readSegment(p []byte) int {
+	first := &s.segments[0]
+	n, _ := s.data.Read(p[:min(len(p), first.size)])
+	first.size -= n
+	if first.size == 0 {
+		s.segments = s.segments[1:]
+	}
+	s.changed.Broadcast()
+	return n
+}
+
+func (s *stream) write(p []byte, latency time.Duration) (written int, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for {
+		switch {
+		case s.isWriterClosed:
+			return written, net.ErrClosed
+		case hasPassed(s.writeDeadline):
+			return written, os.ErrDeadlineExceeded
+		case s.isReset, s.isBroken:
+			return written, os.NewSyscallError("write", syscall.EPIPE)
+		case s.isReaderClosed && !s.link.isHeld.Load():
+			s.isBroken = true
+			return len(p), nil
+		}
+		delay := time.Duration(s.link.delay.Load())
+		n := min(len(p)-written, window-s.data.Len())
+		if n > 0 {
+			s.appendSegment(p[written:written+n], time.Now().Add(delay+latency))
+			written += n
+		}
+		if written == len(p) {
+			return written, nil
+		}
+		if delay == 0 { // TLS and HTTP/2 hold a mutex while they write, so a full window must drain without the clock
+			s.segments = []segment{{s.data.Len(), time.Now()}}
+			s.changed.Broadcast()
+		}
+		s.wait(s.writeDeadline)
+	}
+}
+
+func (s *stream) appendSegment(p []byte, arrival time.Time) {
+	s.data.Write(p)
+	if last := len(s.segments) - 1; last >= 0 && !arrival.After(s.segments[last].arrival) {
+		s.segments[last].size += len(p)
+		return
+	}
+	s.segments = append(s.segments, segment{len(p), arrival})
+	s.changed.Broadcast()
+}
