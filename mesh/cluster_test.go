@@ -4,9 +4,13 @@ import (
 	"bytes"
 	"context"
 	"crypto/ed25519"
+	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/binary"
+	"errors"
 	"fmt"
+	"hash"
 	"io"
 	"log/slog"
 	"math/big"
@@ -26,6 +30,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/disk"
@@ -51,7 +56,7 @@ func (l *logBuffer) String() string {
 	return l.b.String()
 }
 
-// cluster is several Blobs over TLS on loopback, each with a disk of its own,
+// cluster is several Blobs over TLS on the test's network, each with a disk of its own,
 // and a list of members that the test controls.
 type cluster struct {
 	t         testing.TB
@@ -73,12 +78,13 @@ type cluster struct {
 // peer is one node. Its wire can be tampered with: that is what a test does
 // instead of breaking machines.
 type peer struct {
-	id    string
-	dir   string // of store
-	store *disk.Store
-	blobs *mesh.Blobs
-	srv   *httptest.Server
-	log   *logBuffer
+	id      string
+	dir     string // of store
+	store   *disk.Store
+	blobs   *mesh.Blobs
+	handler http.Handler // of blobs
+	srv     *httptest.Server
+	log     *logBuffer
 
 	mu     sync.Mutex
 	seen   []string // "METHOD path status" of each answer
@@ -102,6 +108,14 @@ type option struct {
 // shortLink is the usual patience of tests, but for sources in other zones that send nothing:
 // these are replaced within seconds.
 var shortLink = mesh.Patience{Answer: 3 * time.Second, Persist: 20 * time.Second, Pause: 10 * time.Millisecond, Link: 2 * time.Second}
+
+// simulateCase runs a parallel subtest in simulated time.
+func simulateCase(t *testing.T, name string, test func(*testing.T)) {
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		simnet.Run(t, test)
+	})
+}
 
 // newCluster starts a node per zone named; a zone "-x" is x with weight 0.
 func newCluster(t testing.TB, opt option, zones ...string) *cluster {
@@ -146,7 +160,8 @@ func newCluster(t testing.TB, opt option, zones ...string) *cluster {
 			opt.config(&blobs)
 		}
 		p.blobs = mesh.NewBlobs(blobs)
-		p.srv = httptest.NewUnstartedServer(p)
+		p.srv = simnet.Of(t).Host(p.id).NewServer(p)
+		p.handler = p.blobs.PeerHandler()
 		p.srv.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelError)
 		p.srv.TLS = &tls.Config{Certificates: []tls.Certificate{certificate}, CurvePreferences: []tls.CurveID{tls.X25519}}
 		p.srv.StartTLS()
@@ -156,8 +171,6 @@ func newCluster(t testing.TB, opt option, zones ...string) *cluster {
 				t.Error(err)
 			}
 			client.CloseIdleConnections()
-			p.srv.CloseClientConnections()
-			p.srv.Close()
 		})
 	}
 	t.Cleanup(func() { close(c.over) }) // runs before the others
@@ -250,6 +263,7 @@ func (c *cluster) peer(id string) *peer {
 
 // client reaches nodes by UUID, as the own one of the node with this id does.
 func (c *cluster) client(id string) *http.Client {
+	network := simnet.Of(c.t).Host(id)
 	transport := &http.Transport{ExpectContinueTimeout: 5 * time.Second, MaxIdleConnsPerHost: 8}
 	transport.DialTLSContext = func(ctx context.Context, _, hostport string) (net.Conn, error) {
 		to, _, err := net.SplitHostPort(hostport)
@@ -265,14 +279,20 @@ func (c *cluster) client(id string) *http.Client {
 		if p.killed.Load() {
 			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 		}
+		raw, err := network.DialContext(ctx, "tcp", p.srv.Listener.Addr().String())
+		if err != nil {
+			return nil, err
+		}
 		roots := x509.NewCertPool()
 		roots.AddCert(p.srv.Certificate())
-		d := tls.Dialer{Config: &tls.Config{RootCAs: roots, ServerName: "example.com", CurvePreferences: p.srv.TLS.CurvePreferences}}
-		conn, err := d.DialContext(ctx, "tcp", p.srv.Listener.Addr().String())
-		if err == nil && c.zone(id) != c.zone(to) {
-			conn = &thinLine{conn, &c.overLines}
+		conn := tls.Client(raw, &tls.Config{RootCAs: roots, ServerName: "example.com", CurvePreferences: p.srv.TLS.CurvePreferences})
+		if err := conn.HandshakeContext(ctx); err != nil {
+			return nil, errors.Join(err, raw.Close())
 		}
-		return conn, err
+		if c.zone(id) != c.zone(to) {
+			return &thinLine{conn, &c.overLines}, nil
+		}
+		return conn, nil
 	}
 	return &http.Client{Transport: tagging{transport, id}}
 }
@@ -327,10 +347,10 @@ func (p *peer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		p.seen = append(p.seen, fmt.Sprint(r.Method, " ", r.URL.Path, " ", status))
 	}}
 	if tamper != nil {
-		tamper(rec, r, p.blobs.PeerHandler())
+		tamper(rec, r, p.handler)
 		return
 	}
-	p.blobs.PeerHandler().ServeHTTP(rec, r)
+	p.handler.ServeHTTP(rec, r)
 }
 
 type recorder struct {
@@ -407,9 +427,17 @@ func bytesOf(seed uint64, n int) []byte {
 func contentFor(t *testing.T, n int, fits func(digest.Digest) bool) ([]byte, digest.Digest) {
 	t.Helper()
 	b := bytesOf(1, n)
-	for i := range 100000 {
-		copy(b, fmt.Sprintf("%08d", i))
-		if d := digest.FromBytes(b); fits(d) {
+	const counterLen = 8 // only the end varies, so the rest is hashed once
+	prefix := sha256.New()
+	prefix.Write(b[:n-counterLen])
+	for i := range uint64(100000) {
+		binary.BigEndian.PutUint64(b[n-counterLen:], i)
+		sum, err := prefix.(hash.Cloner).Clone()
+		if err != nil {
+			t.Fatal(err)
+		}
+		sum.Write(b[n-counterLen:])
+		if d := digest.NewDigest(digest.SHA256, sum); fits(d) {
 			return b, d
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
@@ -31,8 +32,7 @@ func TestSlowMachineDeclines(t *testing.T) {
 	t.Parallel()
 	u := newUpgrade(t, 3<<20)
 	for zone, takes := range map[string]time.Duration{"hub": time.Hour, "ship": 2 * time.Second} {
-		t.Run(zone, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, zone, func(t *testing.T) {
 			_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
 				cfg.Patience.Delta = time.Millisecond
 				if cfg.Zone == zone {
@@ -51,19 +51,21 @@ func TestSlowMachineDeclines(t *testing.T) {
 // the layer, but has rebuilt nothing from it.
 func TestAbandonedDeltaKeepsItsBound(t *testing.T) {
 	t.Parallel()
-	old := bytesOf(1, 2_000_000)
-	u := upgrade{old, append(bytesOf(2, 200_000), old...)}
-	_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
-		cfg.Patience.Delta = time.Millisecond
-		if cfg.Zone == "ship" {
-			cfg.Scratch = slowly(cfg.Scratch, 2*time.Second)
+	simnet.Run(t, func(t *testing.T) {
+		old := bytesOf(1, 2_000_000)
+		u := upgrade{old, append(bytesOf(2, 200_000), old...)}
+		_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
+			cfg.Patience.Delta = time.Millisecond
+			if cfg.Zone == "ship" {
+				cfg.Scratch = slowly(cfg.Scratch, 2*time.Second)
+			}
+		}})
+		ship.mustRead(t, u.v2)
+		until(t, "the layer is stored", func() bool { return ship.holds(u.d2()) })
+		if crossed, _ := ship.came(); crossed*100 > int64(len(u.v2))*102 {
+			t.Errorf("%d bytes crossed for a layer of %d: %s", crossed, len(u.v2), ship.results())
 		}
-	}})
-	ship.mustRead(t, u.v2)
-	until(t, "the layer is stored", func() bool { return ship.holds(u.d2()) })
-	if crossed, _ := ship.came(); crossed*100 > int64(len(u.v2))*102 {
-		t.Errorf("%d bytes crossed for a layer of %d: %s", crossed, len(u.v2), ship.results())
-	}
+	})
 }
 
 // layers returns so many versions of one, whose texts have so many bytes.
@@ -82,83 +84,89 @@ func layers(t *testing.T, n, size int) (all [][]byte) {
 // TestBusyReceiver: a node makes four layers of differences at once. A fifth crosses as it is.
 func TestBusyReceiver(t *testing.T) {
 	t.Parallel()
-	all := layers(t, 6, 5<<19)
-	old := digest.FromBytes(all[5])
-	known := &versions{bases: map[digest.Digest][]digest.Digest{}}
-	for _, b := range all[:5] {
-		known.bases[digest.FromBytes(b)] = []digest.Digest{old}
-	}
-	c := upgrading(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) { cfg.Relatives = known }}, "hub", "-ship")
-	hub, ship := c.nodes[0], c.nodes[1]
-	ship.hold(t, all[5])
-	for _, b := range all {
-		hub.hold(t, b)
-	}
-	come := make(chan struct{})
-	hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter { return &gated{w, 0, come} }))
-	read := make(chan error, 5)
-	for _, b := range all[:5] {
-		go func() {
-			got, err := ship.read(t.Context(), digest.FromBytes(b))
-			if err == nil && string(got) != string(b) {
-				err = io.ErrUnexpectedEOF
+	simnet.Run(t, func(t *testing.T) {
+		all := layers(t, 6, 5<<19)
+		old := digest.FromBytes(all[5])
+		known := &versions{bases: map[digest.Digest][]digest.Digest{}}
+		for _, b := range all[:5] {
+			known.bases[digest.FromBytes(b)] = []digest.Digest{old}
+		}
+		c := upgrading(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) { cfg.Relatives = known }}, "hub", "-ship")
+		hub, ship := c.nodes[0], c.nodes[1]
+		ship.hold(t, all[5])
+		for _, b := range all {
+			hub.hold(t, b)
+		}
+		come := make(chan struct{})
+		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter { return &gated{w, 0, come} }))
+		read := make(chan error, 5)
+		for _, b := range all[:5] {
+			go func() {
+				got, err := ship.read(t.Context(), digest.FromBytes(b))
+				if err == nil && string(got) != string(b) {
+					err = io.ErrUnexpectedEOF
+				}
+				read <- err
+			}()
+		}
+		for i := range 5 {
+			if err := <-read; err != nil {
+				t.Error(err)
 			}
-			read <- err
-		}()
-	}
-	for i := range 5 {
-		if err := <-read; err != nil {
-			t.Error(err)
+			if i > 0 {
+				continue
+			}
+			if got := ship.results(); got != "busy 1" {
+				t.Errorf("results once the first layer is there: %s", got)
+			}
+			close(come)
 		}
-		if i > 0 {
-			continue
+		if got := ship.results(); got != "made 4, busy 1" && got != "busy 1, made 4" {
+			t.Errorf("results: %s", got)
 		}
-		if got := ship.results(); got != "busy 1" {
-			t.Errorf("results once the first layer is there: %s", got)
-		}
-		close(come)
-	}
-	if got := ship.results(); got != "made 4, busy 1" && got != "busy 1, made 4" {
-		t.Errorf("results: %s", got)
-	}
+	})
 }
 
 // TestBusySender: 16 differences may wait for the one that is being made. Who asks for another
 // one gets the layer.
 func TestBusySender(t *testing.T) {
 	t.Parallel()
-	all := layers(t, 5, 600<<10)
-	c := upgrading(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) { cfg.Scratch = slowly(cfg.Scratch, time.Hour) }}, "hub", "-ship")
-	hub, ship := c.nodes[0], c.nodes[1]
-	for _, b := range all {
-		hub.hold(t, b)
-	}
-	for i := range 18 {
-		blob, base := all[i%5], all[(i%5+i/5+1)%5]
-		resp := c.askDelta(ship, hub, digest.FromBytes(blob), digest.FromBytes(base))
-		_ = resp.Body.Close()
-		want, status := "made", http.StatusIMUsed
-		if i == 17 {
-			want, status = "busy", http.StatusOK
+	simnet.Run(t, func(t *testing.T) {
+		all := layers(t, 5, 600<<10)
+		c := upgrading(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) { cfg.Scratch = slowly(cfg.Scratch, time.Hour) }}, "hub", "-ship")
+		hub, ship := c.nodes[0], c.nodes[1]
+		for _, b := range all {
+			hub.hold(t, b)
 		}
-		if got := resp.Header.Get("Flotilla-Delta"); got != want || resp.StatusCode != status {
-			t.Fatalf("request %d: %s, %q", i+1, resp.Status, got)
+		for i := range 18 {
+			blob, base := all[i%5], all[(i%5+i/5+1)%5]
+			resp := c.askDelta(ship, hub, digest.FromBytes(blob), digest.FromBytes(base))
+			_ = resp.Body.Close()
+			want, status := "made", http.StatusIMUsed
+			if i == 17 {
+				want, status = "busy", http.StatusOK
+			}
+			if got := resp.Header.Get("Flotilla-Delta"); got != want || resp.StatusCode != status {
+				t.Fatalf("request %d: %s, %q", i+1, resp.Status, got)
+			}
 		}
-	}
+	})
 }
 
 // TestDeltaExpansionLimit: the sender gives up on a layer that expands to more than 20 times its
 // size, although its base is within the limit. The layer then crosses whole.
 func TestDeltaExpansionLimit(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("compresses large layers")
 	}
-	t.Parallel()
-	text := textOf(100, 3<<20)
-	u := upgrade{packed(t, text), packed(t, append(text, bytes.Repeat([]byte{1}, 40<<20)...))}
-	_, ship := hubAndShip(t, u, option{})
-	ship.mustRead(t, u.v2)
-	if got := ship.results(); got != "not_worth_it 1" {
-		t.Errorf("results: %s", got)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		text := textOf(100, 3<<20)
+		u := upgrade{packed(t, text), packed(t, append(text, bytes.Repeat([]byte{1}, 40<<20)...))}
+		_, ship := hubAndShip(t, u, option{})
+		ship.mustRead(t, u.v2)
+		if got := ship.results(); got != "not_worth_it 1" {
+			t.Errorf("results: %s", got)
+		}
+	})
 }

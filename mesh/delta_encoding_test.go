@@ -14,6 +14,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
@@ -68,74 +69,76 @@ func zstdOf(t *testing.T, option zstd.EOption, parts ...[]byte) []byte {
 // TestEncodingsOfLayers sends each kind of layer that only the second format handles, between the same
 // two nodes.
 func TestEncodingsOfLayers(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("compresses large layers")
 	}
-	t.Parallel()
-	both := func(layer func(version int) []byte) upgrade { return upgrade{layer(1), layer(2)} }
-	model := func(seed uint64, version int) []byte {
-		return slices.Concat(bytesOf(1, version*100), bytesOf(seed, 300_000))
-	}
-	usual, wide := zstd.WithEncoderLevel(zstd.SpeedDefault), zstd.WithWindowSize(32<<20)
-	rows := []struct {
-		name      string
-		u         upgrade
-		isFormat1 bool
-		want      string
-	}{
-		{name: "model in a tar", u: both(func(v int) []byte { return tarOf(t, model(20, v)) }), want: "made"},
-		{name: "model", u: both(func(v int) []byte { return model(21, v) }), want: "made"},
-		{name: "jar", u: both(func(v int) []byte { return jarOf(t, editedFiles(1, v)...) }), want: "made"},
-		{name: "jar in a jar in a layer", want: "made",
-			u: both(func(v int) []byte { return packed(t, tarOf(t, jarOf(t, jarOf(t, editedFiles(2, v)...)))) })},
-		{name: "zstd", u: both(func(v int) []byte { return zstdOf(t, usual, editedFiles(3, v)...) }), want: "made"},
-		{name: "base with a large window", want: "made",
-			u: upgrade{zstdOf(t, wide, append([][]byte{make([]byte, 13<<20)}, editedFiles(4, 1)...)...), tarOf(t, slices.Concat(editedFiles(4, 2)...))}},
-		{name: "zstd with a large window", u: both(func(v int) []byte { return zstdOf(t, wide, editedFiles(5, v)...) }), want: "unknown_encoder"},
-		{name: "model in format 1", u: both(func(v int) []byte { return model(22, v) }), isFormat1: true, want: "unknown_encoder"},
-		{name: "base with a large window in format 1", isFormat1: true, want: "unreadable_base",
-			u: upgrade{zstdOf(t, wide, editedFiles(6, 1)...), tarOf(t, slices.Concat(editedFiles(6, 2)...))}},
-	}
-	known := &versions{bases: map[digest.Digest][]digest.Digest{}}
-	for _, row := range rows {
-		known.bases[row.u.d2()] = []digest.Digest{row.u.d1()}
-	}
-	c := upgrading(t, rows[0].u, option{config: func(cfg *mesh.BlobsConfig) { cfg.Relatives, cfg.AlwaysDeltas = known, true }}, "hub", "-ship")
-	hub, ship := c.nodes[0], c.nodes[1]
-	count := func(result string) (layers int64) {
-		list, _ := ship.blobs.Deltas()
-		for _, r := range list {
-			if r.Result == result {
-				layers += r.Layers
+	simnet.Run(t, func(t *testing.T) {
+		both := func(layer func(version int) []byte) upgrade { return upgrade{layer(1), layer(2)} }
+		model := func(seed uint64, version int) []byte {
+			return slices.Concat(bytesOf(1, version*100), bytesOf(seed, 300_000))
+		}
+		usual, wide := zstd.WithEncoderLevel(zstd.SpeedDefault), zstd.WithWindowSize(32<<20)
+		rows := []struct {
+			name      string
+			u         upgrade
+			isFormat1 bool
+			want      string
+		}{
+			{name: "model in a tar", u: both(func(v int) []byte { return tarOf(t, model(20, v)) }), want: "made"},
+			{name: "model", u: both(func(v int) []byte { return model(21, v) }), want: "made"},
+			{name: "jar", u: both(func(v int) []byte { return jarOf(t, editedFiles(1, v)...) }), want: "made"},
+			{name: "jar in a jar in a layer", want: "made",
+				u: both(func(v int) []byte { return packed(t, tarOf(t, jarOf(t, jarOf(t, editedFiles(2, v)...)))) })},
+			{name: "zstd", u: both(func(v int) []byte { return zstdOf(t, usual, editedFiles(3, v)...) }), want: "made"},
+			{name: "base with a large window", want: "made",
+				u: upgrade{zstdOf(t, wide, append([][]byte{make([]byte, 13<<20)}, editedFiles(4, 1)...)...), tarOf(t, slices.Concat(editedFiles(4, 2)...))}},
+			{name: "zstd with a large window", u: both(func(v int) []byte { return zstdOf(t, wide, editedFiles(5, v)...) }), want: "unknown_encoder"},
+			{name: "model in format 1", u: both(func(v int) []byte { return model(22, v) }), isFormat1: true, want: "unknown_encoder"},
+			{name: "base with a large window in format 1", isFormat1: true, want: "unreadable_base",
+				u: upgrade{zstdOf(t, wide, editedFiles(6, 1)...), tarOf(t, slices.Concat(editedFiles(6, 2)...))}},
+		}
+		known := &versions{bases: map[digest.Digest][]digest.Digest{}}
+		for _, row := range rows {
+			known.bases[row.u.d2()] = []digest.Digest{row.u.d1()}
+		}
+		c := upgrading(t, rows[0].u, option{config: func(cfg *mesh.BlobsConfig) { cfg.Relatives, cfg.AlwaysDeltas = known, true }}, "hub", "-ship")
+		hub, ship := c.nodes[0], c.nodes[1]
+		count := func(result string) (layers int64) {
+			list, _ := ship.blobs.Deltas()
+			for _, r := range list {
+				if r.Result == result {
+					layers += r.Layers
+				}
+			}
+			return layers
+		}
+		crossed := map[string]int64{}
+		for _, row := range rows {
+			hub.hold(t, row.u.v1)
+			hub.hold(t, row.u.v2)
+			ship.hold(t, row.u.v1)
+			hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if row.isFormat1 {
+					r.Header.Del("Flotilla-A-IM")
+				}
+				next.ServeHTTP(w, r)
+			})
+			before, _ := ship.came()
+			counted := count(row.want)
+			ship.mustRead(t, row.u.v2)
+			until(t, "the layer is stored", func() bool { return ship.holds(row.u.d2()) })
+			after, _ := ship.came()
+			crossed[row.name] = after - before
+			if count(row.want) != counted+1 || (row.want == "made" && after-before > int64(len(row.u.v2))/20) {
+				t.Errorf("%s: %d of %d bytes crossed, want %s: %s", row.name, after-before, len(row.u.v2), row.want, ship.results())
 			}
 		}
-		return layers
-	}
-	crossed := map[string]int64{}
-	for _, row := range rows {
-		hub.hold(t, row.u.v1)
-		hub.hold(t, row.u.v2)
-		ship.hold(t, row.u.v1)
-		hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if row.isFormat1 {
-				r.Header.Del("Flotilla-A-IM")
-			}
-			next.ServeHTTP(w, r)
-		})
-		before, _ := ship.came()
-		counted := count(row.want)
-		ship.mustRead(t, row.u.v2)
-		until(t, "the layer is stored", func() bool { return ship.holds(row.u.d2()) })
-		after, _ := ship.came()
-		crossed[row.name] = after - before
-		if count(row.want) != counted+1 || (row.want == "made" && after-before > int64(len(row.u.v2))/20) {
-			t.Errorf("%s: %d of %d bytes crossed, want %s: %s", row.name, after-before, len(row.u.v2), row.want, ship.results())
+		// Keep-alive records add a few bytes on a busy machine.
+		if bare, inTar := crossed["model"], crossed["model in a tar"]; bare > inTar*11/10+200 {
+			t.Errorf("%d bytes crossed for a model, and %d for it in a tar", bare, inTar)
 		}
-	}
-	// Keep-alive records add a few bytes on a busy machine.
-	if bare, inTar := crossed["model"], crossed["model in a tar"]; bare > inTar*11/10+200 {
-		t.Errorf("%d bytes crossed for a model, and %d for it in a tar", bare, inTar)
-	}
+	})
 }
 
 // TestLinkSpeedDecidesWhetherArchivesOpen upgrades a jar in which a quarter of the entries change by one
@@ -153,8 +156,7 @@ func TestLinkSpeedDecidesWhetherArchivesOpen(t *testing.T) {
 		"faster link":         {513 << 10, false, 10, 30},
 		"faster link, always": {513 << 10, true, 0, 2},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, name, func(t *testing.T) {
 			_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.AlwaysDeltas = row.linkRate, row.isAlways }})
 			ship.mustRead(t, u.v2)
 			until(t, "the layer is stored", func() bool { return ship.holds(u.d2()) })

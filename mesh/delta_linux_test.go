@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
@@ -40,22 +41,24 @@ func (f *lostFile) Close() error {
 func TestUnreadableText(t *testing.T) {
 	t.Parallel()
 	u := newUpgrade(t, 3<<20)
-	path := filepath.Join(t.TempDir(), "text")
-	_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
-		if cfg.Zone != "hub" {
-			return
-		}
-		cfg.Scratch = func(_ context.Context, r io.Reader, _ int64) (mesh.Scratch, error) {
-			f, err := os.Create(path)
-			if err != nil {
-				return nil, err
+	simnet.Run(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "text")
+		_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
+			if cfg.Zone != "hub" {
+				return
 			}
-			n, err := io.Copy(f, r)
-			return &lostFile{File: f, size: n}, err
+			cfg.Scratch = func(_ context.Context, r io.Reader, _ int64) (mesh.Scratch, error) {
+				f, err := os.Create(path)
+				if err != nil {
+					return nil, err
+				}
+				n, err := io.Copy(f, r)
+				return &lostFile{File: f, size: n}, err
+			}
+		}})
+		ship.mustRead(t, u.v2)
+		if got := ship.results(); got != "broken 1" {
+			t.Errorf("results: %s", got)
 		}
-	}})
-	ship.mustRead(t, u.v2)
-	if got := ship.results(); got != "broken 1" {
-		t.Errorf("results: %s", got)
-	}
+	})
 }

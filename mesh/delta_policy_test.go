@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
@@ -21,33 +22,35 @@ func limitedTo(rate int64) option {
 func TestBackgroundCopiesAskForSmallestDelta(t *testing.T) {
 	t.Parallel()
 	u := newUpgrade(t, 3<<20)
-	c := upgrading(t, u, limitedTo(fiftyMegabits), "hub", "-ship", "-ship")
-	hub, ships := c.nodes[0], c.nodes[1:]
-	hub.hold(t, u.v1)
-	hub.hold(t, u.v2)
-	ships[0].hold(t, u.v1)
-	var asksForSmallest atomic.Bool
-	hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if r.Header.Get("Flotilla-A-IM") == "flotilla-delta-2" && r.Header.Get("Flotilla-Delta-Wait") != "" {
-			asksForSmallest.Store(true)
-		}
-		next.ServeHTTP(w, r)
-	})
-	var fetching sync.WaitGroup
-	for _, ship := range ships {
-		fetching.Go(func() {
-			if err := ship.blobs.Fetch(t.Context(), u.d2()); err != nil {
-				t.Error(err)
+	simnet.Run(t, func(t *testing.T) {
+		c := upgrading(t, u, limitedTo(fiftyMegabits), "hub", "-ship", "-ship")
+		hub, ships := c.nodes[0], c.nodes[1:]
+		hub.hold(t, u.v1)
+		hub.hold(t, u.v2)
+		ships[0].hold(t, u.v1)
+		var asksForSmallest atomic.Bool
+		hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if r.Header.Get("Flotilla-A-IM") == "flotilla-delta-2" && r.Header.Get("Flotilla-Delta-Wait") != "" {
+				asksForSmallest.Store(true)
 			}
+			next.ServeHTTP(w, r)
 		})
-	}
-	fetching.Wait()
-	for _, ship := range ships {
-		ship.mustRead(t, u.v2)
-		if received, _ := ship.came(); received > int64(len(u.v2))/20 || !asksForSmallest.Load() {
-			t.Errorf("%d bytes crossed for a layer of %d: %s; smallest: %t", received, len(u.v2), ship.results(), asksForSmallest.Load())
+		var fetching sync.WaitGroup
+		for _, ship := range ships {
+			fetching.Go(func() {
+				if err := ship.blobs.Fetch(t.Context(), u.d2()); err != nil {
+					t.Error(err)
+				}
+			})
 		}
-	}
+		fetching.Wait()
+		for _, ship := range ships {
+			ship.mustRead(t, u.v2)
+			if received, _ := ship.came(); received > int64(len(u.v2))/20 || !asksForSmallest.Load() {
+				t.Errorf("%d bytes crossed for a layer of %d: %s; smallest: %t", received, len(u.v2), ship.results(), asksForSmallest.Load())
+			}
+		}
+	})
 }
 
 // TestPullWeighsKindOfBlob: at 50 Mbit/s, only a blob that needs no compression is faster as a delta.
@@ -62,8 +65,7 @@ func TestPullWeighsKindOfBlob(t *testing.T) {
 		"raw":                  {upgrade{weights, model}, "made 1"},
 		"compressed after raw": {upgrade{weights, packed(t, model)}, "fast 1"},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, name, func(t *testing.T) {
 			_, ship := hubAndShip(t, row.u, limitedTo(fiftyMegabits))
 			ship.mustRead(t, row.u.v2)
 			if got := ship.results(); got != row.want {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -20,6 +19,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
@@ -92,8 +92,7 @@ func TestDeltaResumesAfterCrash(t *testing.T) {
 		{name: "torn write", tear: 3000, most: newResumeText*110/100 - before},
 		{name: "released sender", isReleased: true, most: newResumeText*102/100 - before},
 	} {
-		t.Run(row.name, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, row.name, func(t *testing.T) {
 			first := upgrading(t, u, option{silence: time.Minute, config: func(cfg *mesh.BlobsConfig) {
 				cfg.ZoneRate, cfg.AlwaysDeltas = row.linkRate, row.linkRate == 0
 			}}, "hub", "-ship")
@@ -160,13 +159,14 @@ func TestDeltaResumesAfterCrash(t *testing.T) {
 
 // balancer is an upstream mesh behind a load balancer, which passes each request to the next node.
 type balancer struct {
+	client *http.Client
 	url    string
 	budget atomic.Int64 // bytes that may still cross; at 0, downloads are cancelled
 }
 
 func newBalancer(t *testing.T, size int, nodes func() []*peer) *balancer {
 	var requests atomic.Int64
-	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	srv := simnet.Of(t).StartServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		p := nodes()[int(requests.Add(1))%len(nodes())]
 		d := digest.Digest(r.URL.Query().Get("digest"))
 		if p.blobs.ServeDelta(w, r, d, int64(size), func(digest.Digest) bool { return true }) {
@@ -180,11 +180,7 @@ func newBalancer(t *testing.T, size int, nodes func() []*peer) *balancer {
 		defer f.Close()
 		http.ServeContent(w, r, "blob", time.Time{}, f)
 	}))
-	t.Cleanup(func() {
-		srv.CloseClientConnections()
-		srv.Close()
-	})
-	b := &balancer{url: srv.URL + "/?size=" + strconv.Itoa(size) + "&digest="}
+	b := &balancer{client: simnet.Of(t).Client(), url: srv.URL + "/?size=" + strconv.Itoa(size) + "&digest="}
 	b.budget.Store(1 << 40)
 	return b
 }
@@ -218,7 +214,7 @@ func (b *balancer) Fetch(ctx context.Context, d digest.Digest, off int64, ask ht
 	if r.Header.Get("Range") == "" {
 		r.Header.Set("Range", "bytes="+strconv.FormatInt(off, 10)+"-")
 	}
-	resp, err := http.DefaultClient.Do(r)
+	resp, err := b.client.Do(r)
 	if err != nil {
 		return nil, 0, nil, err
 	}
@@ -247,25 +243,27 @@ func TestDeltaResumesAcrossWindows(t *testing.T) {
 	t.Parallel()
 	const week = 7 * 24 * time.Hour
 	u := resumableUpgrade(t)
-	centre := upgrading(t, u, option{}, "hub", "hub", "hub")
-	centre.nodes[0].hold(t, u.v1)
-	centre.nodes[0].hold(t, u.v2)
-	centre.nodes[1].hold(t, u.v2)
-	upstream := newBalancer(t, len(u.v2), func() []*peer { return centre.nodes })
-	site := upgrading(t, u, option{
-		config: func(cfg *mesh.BlobsConfig) { alwaysDeltas(cfg); cfg.Outside = upstream },
-		disk:   func(_ int, cfg *disk.Config) { cfg.PartialTTL = 4 * week },
-	}, "site").nodes[0]
-	site.hold(t, u.v1)
-	for window := range 4 {
-		upstream.budget.Store(newResumeText * 102 / 100 / 4)
-		err := site.blobs.Import(t.Context(), u.d2(), false, func() {})
-		if isLast := window == 3; isLast != (err == nil) {
-			t.Fatalf("window %d: %v", window+1, err)
+	simnet.Run(t, func(t *testing.T) {
+		centre := upgrading(t, u, option{}, "hub", "hub", "hub")
+		centre.nodes[0].hold(t, u.v1)
+		centre.nodes[0].hold(t, u.v2)
+		centre.nodes[1].hold(t, u.v2)
+		upstream := newBalancer(t, len(u.v2), func() []*peer { return centre.nodes })
+		site := upgrading(t, u, option{
+			config: func(cfg *mesh.BlobsConfig) { alwaysDeltas(cfg); cfg.Outside = upstream },
+			disk:   func(_ int, cfg *disk.Config) { cfg.PartialTTL = 4 * week },
+		}, "site").nodes[0]
+		site.hold(t, u.v1)
+		for window := range 4 {
+			upstream.budget.Store(newResumeText * 102 / 100 / 4)
+			err := site.blobs.Import(t.Context(), u.d2(), false, func() {})
+			if isLast := window == 3; isLast != (err == nil) {
+				t.Fatalf("window %d: %v", window+1, err)
+			}
+			site.store.Sweep(time.Now().Add(week))
 		}
-		site.store.Sweep(time.Now().Add(week))
-	}
-	site.mustRead(t, u.v2)
+		site.mustRead(t, u.v2)
+	})
 }
 
 // TestDeltaRestartsIfItDiffers: a sender whose encoding differs from the saved bytes sends its own from
@@ -273,18 +271,20 @@ func TestDeltaResumesAcrossWindows(t *testing.T) {
 func TestDeltaRestartsIfItDiffers(t *testing.T) {
 	t.Parallel()
 	u := resumableUpgrade(t)
-	hub, ship := hubAndShip(t, u, option{config: alwaysDeltas})
-	var requests atomic.Int64
-	hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
-		if requests.Add(1) == 1 {
-			return &cutAfter{&flipping{w, 20_000}, 30_000}
+	simnet.Run(t, func(t *testing.T) {
+		hub, ship := hubAndShip(t, u, option{config: alwaysDeltas})
+		var requests atomic.Int64
+		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
+			if requests.Add(1) == 1 {
+				return &cutAfter{&flipping{w, 20_000}, 30_000}
+			}
+			return w
+		}))
+		ship.mustRead(t, u.v2)
+		if received, _ := ship.came(); received > newResumeText*102/100+30_000 || ship.results() != "reused 1" {
+			t.Errorf("%d bytes crossed: %s", received, ship.results())
 		}
-		return w
-	}))
-	ship.mustRead(t, u.v2)
-	if received, _ := ship.came(); received > newResumeText*102/100+30_000 || ship.results() != "reused 1" {
-		t.Errorf("%d bytes crossed: %s", received, ship.results())
-	}
+	})
 }
 
 // flipping changes the byte at one offset of a body.
@@ -313,57 +313,63 @@ func (withoutJournal) Journal(digest.Digest) (disk.SideFile, error) { return nil
 func TestDeltaWithoutJournal(t *testing.T) {
 	t.Parallel()
 	u := resumableUpgrade(t)
-	_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
-		alwaysDeltas(cfg)
-		cfg.Local = withoutJournal{cfg.Local.(*disk.Store)}
-	}})
-	ship.mustRead(t, u.v2)
-	if received, _ := ship.came(); received > newResumeText*102/100 {
-		t.Errorf("%d bytes crossed: %s", received, ship.results())
-	}
+	simnet.Run(t, func(t *testing.T) {
+		_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
+			alwaysDeltas(cfg)
+			cfg.Local = withoutJournal{cfg.Local.(*disk.Store)}
+		}})
+		ship.mustRead(t, u.v2)
+		if received, _ := ship.came(); received > newResumeText*102/100 {
+			t.Errorf("%d bytes crossed: %s", received, ship.results())
+		}
+	})
 }
 
 // TestSenderWithoutRoomEndsDelta: a sender that cannot store the delta cannot store its last record
 // either. The receiver still learns why the delta ends, and does not ask for it again.
 func TestSenderWithoutRoomEndsDelta(t *testing.T) {
 	t.Parallel()
-	old := bytesOf(1, 300_000)
-	u := upgrade{old, slices.Concat(old, bytesOf(2, 1_100_000))}
-	var parts atomic.Int32
-	_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
-		alwaysDeltas(cfg)
-		write := cfg.Scratch
-		cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
-			if most == 1<<20 && parts.Add(1)%2 == 0 { // the first part of each encoding has the records that are held back
-				return nil, oci.ErrDiskFull
+	simnet.Run(t, func(t *testing.T) {
+		old := bytesOf(1, 300_000)
+		u := upgrade{old, slices.Concat(old, bytesOf(2, 1_100_000))}
+		var parts atomic.Int32
+		_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
+			alwaysDeltas(cfg)
+			write := cfg.Scratch
+			cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
+				if most == 1<<20 && parts.Add(1)%2 == 0 { // the first part of each encoding has the records that are held back
+					return nil, oci.ErrDiskFull
+				}
+				return write(ctx, r, most)
 			}
-			return write(ctx, r, most)
+		}})
+		ship.mustRead(t, u.v2)
+		if got := ship.results(); got != "disk_full 1" || parts.Load() != 2 {
+			t.Errorf("results after %d parts: %s", parts.Load(), got)
 		}
-	}})
-	ship.mustRead(t, u.v2)
-	if got := ship.results(); got != "disk_full 1" || parts.Load() != 2 {
-		t.Errorf("results after %d parts: %s", parts.Load(), got)
-	}
+	})
 }
 
 // TestDeltaThatAlwaysRestarts: if a delta restarts after each break, the whole layer is sent.
 func TestDeltaThatAlwaysRestarts(t *testing.T) {
 	t.Parallel()
 	u := resumableUpgrade(t)
-	hub, ship := hubAndShip(t, u, option{config: alwaysDeltas})
-	var attempts atomic.Int32
-	hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if r.Header.Get("A-IM") != "" && attempts.Add(1) < 20 {
-			asReleasedNode(r)
-			r.Header.Del("Flotilla-Delta-Mark")
-			w = &cutAfter{w, newResumeText / 2}
+	simnet.Run(t, func(t *testing.T) {
+		hub, ship := hubAndShip(t, u, option{config: alwaysDeltas})
+		var attempts atomic.Int32
+		hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if r.Header.Get("A-IM") != "" && attempts.Add(1) < 20 {
+				asReleasedNode(r)
+				r.Header.Del("Flotilla-Delta-Mark")
+				w = &cutAfter{w, newResumeText / 2}
+			}
+			next.ServeHTTP(w, r)
+		})
+		ship.mustRead(t, u.v2)
+		if got := ship.results(); got != "broken 1" {
+			t.Errorf("results after %d attempts: %s", attempts.Load(), got)
 		}
-		next.ServeHTTP(w, r)
 	})
-	ship.mustRead(t, u.v2)
-	if got := ship.results(); got != "broken 1" {
-		t.Errorf("results after %d attempts: %s", attempts.Load(), got)
-	}
 }
 
 // TestSenderThatAlwaysCrashes: a sender that reports progress and then loses its work each time is
@@ -372,91 +378,95 @@ func TestSenderThatAlwaysCrashes(t *testing.T) {
 	t.Parallel()
 	const breaks = 8
 	u := resumableUpgrade(t)
-	for want, losesWork := range map[string]bool{"broken 1": true, "made 1": false} {
-		hub, ship := hubAndShip(t, u, option{config: alwaysDeltas})
-		var attempts atomic.Int32
-		hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if r.Header.Get("A-IM") == "" || attempts.Add(1) > breaks {
-				next.ServeHTTP(w, r)
-				return
+	simnet.Run(t, func(t *testing.T) {
+		for want, losesWork := range map[string]bool{"broken 1": true, "made 1": false} {
+			hub, ship := hubAndShip(t, u, option{config: alwaysDeltas})
+			var attempts atomic.Int32
+			hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if r.Header.Get("A-IM") == "" || attempts.Add(1) > breaks {
+					next.ServeHTTP(w, r)
+					return
+				}
+				id := "A"
+				if losesWork {
+					id = strings.Repeat(id, int(attempts.Load()))
+				}
+				for name, value := range map[string]string{
+					"IM": "flotilla-delta-2", "Delta-Base": strconv.Quote(u.d1().String()), oci.SizeHeader: strconv.Itoa(len(u.v2)),
+					"Flotilla-Delta": "made", "Flotilla-Delta-Mark": id + " 0",
+				} {
+					w.Header().Set(name, value)
+				}
+				w.WriteHeader(http.StatusIMUsed)
+				_, _ = (&cutAfter{w, 5}).Write([]byte{5, 0, 0, 1, 1}) // a keep-alive that reports progress
+			})
+			ship.mustRead(t, u.v2)
+			if got := ship.results(); got != want {
+				t.Errorf("results after %d attempts: %s, want %s", attempts.Load(), got, want)
 			}
-			id := "A"
-			if losesWork {
-				id = strings.Repeat(id, int(attempts.Load()))
-			}
-			for name, value := range map[string]string{
-				"IM": "flotilla-delta-2", "Delta-Base": strconv.Quote(u.d1().String()), oci.SizeHeader: strconv.Itoa(len(u.v2)),
-				"Flotilla-Delta": "made", "Flotilla-Delta-Mark": id + " 0",
-			} {
-				w.Header().Set(name, value)
-			}
-			w.WriteHeader(http.StatusIMUsed)
-			_, _ = (&cutAfter{w, 5}).Write([]byte{5, 0, 0, 1, 1}) // a keep-alive that reports progress
-		})
-		ship.mustRead(t, u.v2)
-		if got := ship.results(); got != want {
-			t.Errorf("results after %d attempts: %s, want %s", attempts.Load(), got, want)
 		}
-	}
+	})
 }
 
 // TestWaitingForFullQueue: a member with --deltas=always and a site with a budget wait for a sender
 // whose queue is full. Both hear at once, and then each second, whether it makes progress.
 func TestWaitingForFullQueue(t *testing.T) {
 	t.Parallel()
-	all := layers(t, 6, 600<<10)
-	u := upgrade{all[0], all[5]}
-	var isHeld atomic.Bool
-	isHeld.Store(true)
-	c := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) {
-		alwaysDeltas(cfg)
-		write := cfg.Scratch
-		cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
-			if cfg.Zone != "hub" || (!isHeld.Load() && ctx.Value(queuedKey{}) == nil) {
-				return write(ctx, r, most)
+	simnet.Run(t, func(t *testing.T) {
+		all := layers(t, 6, 600<<10)
+		u := upgrade{all[0], all[5]}
+		var isHeld atomic.Bool
+		isHeld.Store(true)
+		c := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) {
+			alwaysDeltas(cfg)
+			write := cfg.Scratch
+			cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
+				if cfg.Zone != "hub" || (!isHeld.Load() && ctx.Value(queuedKey{}) == nil) {
+					return write(ctx, r, most)
+				}
+				for isHeld.Load() && ctx.Err() == nil { // an encoding that crawls
+					_, _ = io.CopyN(io.Discard, r, 100)
+					time.Sleep(50 * time.Millisecond)
+				}
+				return nil, errors.New("this delta only fills the queue")
 			}
-			for isHeld.Load() && ctx.Err() == nil { // an encoding that crawls
-				_, _ = io.CopyN(io.Discard, r, 100)
-				time.Sleep(50 * time.Millisecond)
+		}}, "hub", "-ship")
+		hub, ship := c.nodes[0], c.nodes[1]
+		for _, b := range all {
+			hub.hold(t, b)
+		}
+		hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), queuedKey{}, true)))
+		})
+		for i := range 17 {
+			_ = c.askDelta(ship, hub, digest.FromBytes(all[i%5]), digest.FromBytes(all[(i%5+i/5+1)%5])).Body.Close()
+		}
+		var heard logBuffer
+		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter { return teeWriter{w, &heard} }))
+		upstream := newBalancer(t, len(u.v2), func() []*peer { return []*peer{hub} })
+		site := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.Outside = 0, meteredBalancer{upstream} }}, "site").nodes[0]
+		site.hold(t, u.v1)
+		ship.hold(t, u.v1)
+		var pulls sync.WaitGroup
+		pulls.Go(func() {
+			if err := site.blobs.Import(t.Context(), u.d2(), false, func() {}); err != nil {
+				t.Error(err)
 			}
-			return nil, errors.New("this delta only fills the queue")
-		}
-	}}, "hub", "-ship")
-	hub, ship := c.nodes[0], c.nodes[1]
-	for _, b := range all {
-		hub.hold(t, b)
-	}
-	hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), queuedKey{}, true)))
-	})
-	for i := range 17 {
-		_ = c.askDelta(ship, hub, digest.FromBytes(all[i%5]), digest.FromBytes(all[(i%5+i/5+1)%5])).Body.Close()
-	}
-	var heard logBuffer
-	hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter { return teeWriter{w, &heard} }))
-	upstream := newBalancer(t, len(u.v2), func() []*peer { return []*peer{hub} })
-	site := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.Outside = 0, meteredBalancer{upstream} }}, "site").nodes[0]
-	site.hold(t, u.v1)
-	ship.hold(t, u.v1)
-	var pulls sync.WaitGroup
-	pulls.Go(func() {
-		if err := site.blobs.Import(t.Context(), u.d2(), false, func() {}); err != nil {
-			t.Error(err)
+		})
+		shipPull := pullAll(t, []*peer{ship}, u.v2)
+		until(t, "both hear of a moving queue", func() bool {
+			received, _ := site.came()
+			return received > 0 && bytes.Contains([]byte(heard.String()), []byte{5, 0, 0, 1, 3})
+		})
+		isHeld.Store(false)
+		pulls.Wait()
+		shipPull.Wait()
+		for _, p := range []*peer{ship, site} {
+			if received, _ := p.came(); received > int64(len(u.v2))/20 {
+				t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), p.results())
+			}
 		}
 	})
-	shipPull := pullAll(t, []*peer{ship}, u.v2)
-	until(t, "both hear of a moving queue", func() bool {
-		received, _ := site.came()
-		return received > 0 && bytes.Contains([]byte(heard.String()), []byte{5, 0, 0, 1, 3})
-	})
-	isHeld.Store(false)
-	pulls.Wait()
-	shipPull.Wait()
-	for _, p := range []*peer{ship, site} {
-		if received, _ := p.came(); received > int64(len(u.v2))/20 {
-			t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), p.results())
-		}
-	}
 }
 
 // queuedKey marks the requests that only fill the sender's queue.
@@ -479,38 +489,39 @@ func (w teeWriter) Write(p []byte) (int, error) {
 func TestPushWaitsForItsDelta(t *testing.T) {
 	t.Parallel()
 	u := resumableUpgrade(t)
-	var offers atomic.Int64
-	c := upgrading(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
-		alwaysDeltas(cfg)
-		if write := cfg.Scratch; cfg.Zone == "hub" {
-			cfg.Patience.Durable = 5 * time.Second // each offer takes a second
-			cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
-				var start bytes.Buffer
-				for offers.Load() < 8 && ctx.Err() == nil { // an encoding that crawls
-					_, _ = io.CopyN(&start, r, 100)
-					time.Sleep(50 * time.Millisecond)
+	simnet.Run(t, func(t *testing.T) {
+		var offers atomic.Int64
+		c := upgrading(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+			alwaysDeltas(cfg)
+			if write := cfg.Scratch; cfg.Zone == "hub" {
+				cfg.Patience.Durable = 5 * time.Second // each offer takes a second
+				cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
+					var start bytes.Buffer
+					for offers.Load() < 8 && ctx.Err() == nil { // an encoding that crawls
+						_, _ = io.CopyN(&start, r, 100)
+						time.Sleep(50 * time.Millisecond)
+					}
+					return write(ctx, io.MultiReader(&start, r), most)
 				}
-				return write(ctx, io.MultiReader(&start, r), most)
 			}
+		}}, "hub", "ship")
+		hub, ship := c.nodes[0], c.nodes[1]
+		hub.hold(t, u.v1)
+		ship.hold(t, u.v1)
+		ship.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if r.Method == http.MethodPut {
+				offers.Add(1)
+			}
+			next.ServeHTTP(w, r)
+		})
+		if err := hub.blobs.Put(t.Context(), u.d2(), int64(len(u.v2)), bytes.NewReader(u.v2)); err != nil {
+			t.Fatalf("after %d offers: %v", offers.Load(), err)
 		}
-	}}, "hub", "ship")
-	hub, ship := c.nodes[0], c.nodes[1]
-	hub.hold(t, u.v1)
-	ship.hold(t, u.v1)
-	ship.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if r.Method == http.MethodPut {
-			offers.Add(1)
+		until(t, "the other zone has its copy", func() bool { return ship.holds(u.d2()) })
+		if received, _ := ship.came(); received > newResumeText*102/100 {
+			t.Errorf("%d bytes crossed: %s", received, ship.results())
 		}
-		next.ServeHTTP(w, r)
 	})
-	// On a loaded machine, the short timeout may still end the push while the other zone rebuilds.
-	if err := hub.blobs.Put(t.Context(), u.d2(), int64(len(u.v2)), bytes.NewReader(u.v2)); err != nil && offers.Load() < 8 {
-		t.Fatalf("after %d offers: %v", offers.Load(), err)
-	}
-	until(t, "the other zone has its copy", func() bool { return ship.holds(u.d2()) })
-	if received, _ := ship.came(); received > newResumeText*102/100 {
-		t.Errorf("%d bytes crossed: %s", received, ship.results())
-	}
 }
 
 // unmeasuredBalancer is a balancer behind a link that is assumed to be slow.
@@ -522,18 +533,20 @@ func (unmeasuredBalancer) AssumesSlowLink(digest.Digest) bool { return true }
 func TestAssumedSlowLinkIsNotMeasured(t *testing.T) {
 	t.Parallel()
 	u := resumableUpgrade(t)
-	hub := upgrading(t, u, option{}, "hub").nodes[0]
-	hub.hold(t, u.v1)
-	hub.hold(t, u.v2)
-	upstream := newBalancer(t, len(u.v2), func() []*peer { return []*peer{hub} })
-	site := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.Outside = 0, unmeasuredBalancer{upstream} }}, "site").nodes[0]
-	site.hold(t, u.v1)
-	if err := site.blobs.Import(t.Context(), u.d2(), false, func() {}); err != nil {
-		t.Fatal(err)
-	}
-	if received, _ := site.came(); received > newResumeText*102/100 {
-		t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), site.results())
-	}
+	simnet.Run(t, func(t *testing.T) {
+		hub := upgrading(t, u, option{}, "hub").nodes[0]
+		hub.hold(t, u.v1)
+		hub.hold(t, u.v2)
+		upstream := newBalancer(t, len(u.v2), func() []*peer { return []*peer{hub} })
+		site := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.Outside = 0, unmeasuredBalancer{upstream} }}, "site").nodes[0]
+		site.hold(t, u.v1)
+		if err := site.blobs.Import(t.Context(), u.d2(), false, func() {}); err != nil {
+			t.Fatal(err)
+		}
+		if received, _ := site.came(); received > newResumeText*102/100 {
+			t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), site.results())
+		}
+	})
 }
 
 // sharedLink is an upstream whose body is silent until the download has twice asked whether the link is alive.
@@ -567,9 +580,11 @@ func (l *sharedLink) Fetch(ctx context.Context, _ digest.Digest, off int64, _ ht
 
 func TestDownloadWaitsForItsTurnOnASharedLink(t *testing.T) {
 	t.Parallel()
-	link := &sharedLink{balancer: newBalancer(t, 1, func() []*peer { return nil }), content: bytesOf(1, 1000), resumed: make(chan struct{})}
-	site := newCluster(t, option{silence: 10 * time.Millisecond, config: func(cfg *mesh.BlobsConfig) { cfg.Outside = link }}, "site").nodes[0]
-	if err := site.blobs.Import(t.Context(), digest.FromBytes(link.content), false, func() {}); err != nil || link.fetches.Load() != 1 {
-		t.Errorf("after %d requests: %v", link.fetches.Load(), err)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		link := &sharedLink{balancer: newBalancer(t, 1, func() []*peer { return nil }), content: bytesOf(1, 1000), resumed: make(chan struct{})}
+		site := newCluster(t, option{silence: 10 * time.Millisecond, config: func(cfg *mesh.BlobsConfig) { cfg.Outside = link }}, "site").nodes[0]
+		if err := site.blobs.Import(t.Context(), digest.FromBytes(link.content), false, func() {}); err != nil || link.fetches.Load() != 1 {
+			t.Errorf("after %d requests: %v", link.fetches.Load(), err)
+		}
+	})
 }

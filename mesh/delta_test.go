@@ -21,6 +21,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/line"
 	"github.com/flotilla-registry/flotilla/node/disk"
@@ -174,16 +175,18 @@ func (p *peer) results() string {
 func TestUpgradeCrossesAsDifference(t *testing.T) {
 	t.Parallel()
 	u := newUpgrade(t, 3<<20)
-	_, ship := hubAndShip(t, u, option{})
-	ship.mustRead(t, u.v2)
-	until(t, "it is stored", func() bool { return ship.holds(u.d2()) })
-	received, saved := ship.came()
-	if whole := int64(len(u.v2)); received > whole/20 || received+saved != whole {
-		t.Errorf("%d bytes crossed for a layer of %d, and %d were saved", received, whole, saved)
-	}
-	if got := ship.results(); got != "made 1" {
-		t.Errorf("results: %s", got)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		_, ship := hubAndShip(t, u, option{})
+		ship.mustRead(t, u.v2)
+		until(t, "it is stored", func() bool { return ship.holds(u.d2()) })
+		received, saved := ship.came()
+		if whole := int64(len(u.v2)); received > whole/20 || received+saved != whole {
+			t.Errorf("%d bytes crossed for a layer of %d, and %d were saved", received, whole, saved)
+		}
+		if got := ship.results(); got != "made 1" {
+			t.Errorf("results: %s", got)
+		}
+	})
 }
 
 // TestBaseIsFound: the earlier version need not be the one that the metadata calls likeliest.
@@ -199,7 +202,7 @@ func TestBaseIsFound(t *testing.T) {
 		"another layer of the image": {digest.FromBytes(unrelated)},
 		"many versions behind":       skipped,
 	} {
-		t.Run(name, func(t *testing.T) {
+		simulateCase(t, name, func(t *testing.T) {
 			known := &versions{bases: map[digest.Digest][]digest.Digest{u.d2(): append(likelier, u.d1())}}
 			hub, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.Relatives = known }})
 			hub.hold(t, unrelated)
@@ -239,8 +242,7 @@ func TestWholeLayers(t *testing.T) {
 			}
 		}, want: "disk_full 1"},
 	} {
-		t.Run(row.name, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, row.name, func(t *testing.T) {
 			c := upgrading(t, row.u, option{config: row.cfg}, "hub", "-ship")
 			hub, ship := c.nodes[0], c.nodes[1]
 			hub.hold(t, row.u.v2)
@@ -273,17 +275,19 @@ func TestWholeLayers(t *testing.T) {
 func TestAlwaysDeltas(t *testing.T) {
 	t.Parallel()
 	u := newUpgrade(t, 3<<20)
-	for _, always := range []bool{false, true} {
-		_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.AlwaysDeltas = 0, always }})
-		if !always {
-			ship.blobs.RecordFastLink("hub")
+	simnet.Run(t, func(t *testing.T) {
+		for _, always := range []bool{false, true} {
+			_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.AlwaysDeltas = 0, always }})
+			if !always {
+				ship.blobs.RecordFastLink("hub")
+			}
+			ship.mustRead(t, u.v2)
+			received, _ := ship.came()
+			if short := received < int64(len(u.v2))/20; short != always {
+				t.Errorf("always %v: %d bytes crossed for a layer of %d, %s", always, received, len(u.v2), ship.results())
+			}
 		}
-		ship.mustRead(t, u.v2)
-		received, _ := ship.came()
-		if short := received < int64(len(u.v2))/20; short != always {
-			t.Errorf("always %v: %d bytes crossed for a layer of %d, %s", always, received, len(u.v2), ship.results())
-		}
-	}
+	})
 }
 
 // TestUpgradeCrossesOnce: three nodes of a zone want the new version at once, and none of
@@ -291,57 +295,61 @@ func TestAlwaysDeltas(t *testing.T) {
 func TestUpgradeCrossesOnce(t *testing.T) {
 	t.Parallel()
 	u := newUpgrade(t, 3<<20)
-	c := upgrading(t, u, option{}, "hub", "-hub", "-ship", "-ship", "-ship", "-ship")
-	c.nodes[0].hold(t, u.v2)
-	c.nodes[1].hold(t, u.v1) // the base lies at a neighbour of the sender
-	c.nodes[5].hold(t, u.v1) // and at one that does not ask
-	var asking sync.WaitGroup
-	for _, p := range c.nodes[2:5] {
-		asking.Go(func() {
-			if got, err := p.read(t.Context(), u.d2()); err != nil || !bytes.Equal(got, u.v2) {
-				t.Errorf("node %s: %d bytes, %v", p.id, len(got), err)
-			}
-		})
-	}
-	asking.Wait()
-	received := int64(0)
-	for _, p := range c.nodes[2:] {
-		n, _ := p.came()
-		received += n
-	}
-	if received > int64(len(u.v2))/20 {
-		t.Errorf("%d bytes crossed for a layer of %d", received, len(u.v2))
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c := upgrading(t, u, option{}, "hub", "-hub", "-ship", "-ship", "-ship", "-ship")
+		c.nodes[0].hold(t, u.v2)
+		c.nodes[1].hold(t, u.v1) // the base lies at a neighbour of the sender
+		c.nodes[5].hold(t, u.v1) // and at one that does not ask
+		var asking sync.WaitGroup
+		for _, p := range c.nodes[2:5] {
+			asking.Go(func() {
+				if got, err := p.read(t.Context(), u.d2()); err != nil || !bytes.Equal(got, u.v2) {
+					t.Errorf("node %s: %d bytes, %v", p.id, len(got), err)
+				}
+			})
+		}
+		asking.Wait()
+		received := int64(0)
+		for _, p := range c.nodes[2:] {
+			n, _ := p.came()
+			received += n
+		}
+		if received > int64(len(u.v2))/20 {
+			t.Errorf("%d bytes crossed for a layer of %d", received, len(u.v2))
+		}
+	})
 }
 
 // TestManyZonesOneDelta: ten zones ask for the same upgrade, and it is computed once.
 func TestManyZonesOneDelta(t *testing.T) {
 	t.Parallel()
 	u := newUpgrade(t, 3<<20)
-	zones := []string{"hub"}
-	for i := range 10 {
-		zones = append(zones, fmt.Sprintf("-ship%d", i))
-	}
-	c := upgrading(t, u, option{}, zones...)
-	c.nodes[0].hold(t, u.v1)
-	c.nodes[0].hold(t, u.v2)
-	var asking sync.WaitGroup
-	for _, p := range c.nodes[1:] {
-		p.hold(t, u.v1)
-		asking.Go(func() {
-			if got, err := p.read(t.Context(), u.d2()); err != nil || !bytes.Equal(got, u.v2) {
-				t.Errorf("node %s: %d bytes, %v", p.id, len(got), err)
-			}
-		})
-	}
-	asking.Wait()
-	results := map[string]int{}
-	for _, p := range c.nodes[1:] {
-		results[p.results()]++
-	}
-	if results["made 1"] != 1 || results["reused 1"] != 9 {
-		t.Errorf("results %v", results)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		zones := []string{"hub"}
+		for i := range 10 {
+			zones = append(zones, fmt.Sprintf("-ship%d", i))
+		}
+		c := upgrading(t, u, option{}, zones...)
+		c.nodes[0].hold(t, u.v1)
+		c.nodes[0].hold(t, u.v2)
+		var asking sync.WaitGroup
+		for _, p := range c.nodes[1:] {
+			p.hold(t, u.v1)
+			asking.Go(func() {
+				if got, err := p.read(t.Context(), u.d2()); err != nil || !bytes.Equal(got, u.v2) {
+					t.Errorf("node %s: %d bytes, %v", p.id, len(got), err)
+				}
+			})
+		}
+		asking.Wait()
+		results := map[string]int{}
+		for _, p := range c.nodes[1:] {
+			results[p.results()]++
+		}
+		if results["made 1"] != 1 || results["reused 1"] != 9 {
+			t.Errorf("results %v", results)
+		}
+	})
 }
 
 // deltaOnly applies a change to answers that are deltas.
@@ -359,89 +367,93 @@ func deltaOnly(change func(w http.ResponseWriter) http.ResponseWriter) func(http
 func TestGrowingUpgrade(t *testing.T) {
 	t.Parallel()
 	u := newUpgrade(t, 10<<20)
-	c := upgrading(t, u, option{}, "hub", "-ship", "-ship")
-	hub := c.nodes[0]
-	hub.hold(t, u.v1)
-	hub.hold(t, u.v2)
-	c.nodes[1].hold(t, u.v1)
-	rest := make(chan struct{})
-	hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
-		return &gated{w, freshText * 3 / 2, rest} // the first frame, and some of the next
-	}))
-	var files []io.ReadCloser
-	for _, p := range c.nodes[1:] {
-		f, _, err := p.blobs.Open(t.Context(), u.d2())
-		if err != nil {
-			t.Fatal(err)
+	simnet.Run(t, func(t *testing.T) {
+		c := upgrading(t, u, option{}, "hub", "-ship", "-ship")
+		hub := c.nodes[0]
+		hub.hold(t, u.v1)
+		hub.hold(t, u.v2)
+		c.nodes[1].hold(t, u.v1)
+		rest := make(chan struct{})
+		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
+			return &gated{w, freshText * 3 / 2, rest} // the first frame, and some of the next
+		}))
+		var files []io.ReadCloser
+		for _, p := range c.nodes[1:] {
+			f, _, err := p.blobs.Open(t.Context(), u.d2())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer f.Close()
+			begin := make([]byte, 1<<20)
+			if _, err := io.ReadFull(f, begin); err != nil || !bytes.Equal(begin, u.v2[:len(begin)]) {
+				t.Fatalf("node %s: the first bytes are others, %v", p.id, err)
+			}
+			files = append(files, f)
 		}
-		defer f.Close()
-		begin := make([]byte, 1<<20)
-		if _, err := io.ReadFull(f, begin); err != nil || !bytes.Equal(begin, u.v2[:len(begin)]) {
-			t.Fatalf("node %s: the first bytes are others, %v", p.id, err)
+		close(rest)
+		for _, f := range files {
+			if b, err := io.ReadAll(f); err != nil || !bytes.Equal(b, u.v2[1<<20:]) {
+				t.Errorf("the last %d bytes are others, %v", len(b), err)
+			}
 		}
-		files = append(files, f)
-	}
-	close(rest)
-	for _, f := range files {
-		if b, err := io.ReadAll(f); err != nil || !bytes.Equal(b, u.v2[1<<20:]) {
-			t.Errorf("the last %d bytes are others, %v", len(b), err)
-		}
-	}
+	})
 }
 
 // TestSlowDelta: the sender computes for longer than a source may be silent. The other nodes of
 // the zone wait for the one that gets the difference, and none begins a crossing of its own.
-// It runs alone, because the first frame must be encoded and rebuilt within a time limit.
 func TestSlowDelta(t *testing.T) {
+	t.Parallel()
 	u := newUpgrade(t, 10<<20)
-	c := upgrading(t, u, option{silence: 3 * time.Second}, "hub", "-ship", "-ship", "-ship", "-ship")
-	hub, ships := c.nodes[0], c.nodes[1:]
-	hub.hold(t, u.v1)
-	hub.hold(t, u.v2)
-	rest := make(chan struct{})
-	open := sync.OnceFunc(func() { close(rest) })
-	defer open()
-	var deltas atomic.Int64
-	hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
-		deltas.Add(1)
-		return &gated{w, freshText * 3 / 2, rest} // the first frame, and some of the next
-	}))
-	// The zone head may move a node to a better neighbour, which also counts as a replaced source.
-	var steps, moves atomic.Int64
-	for _, p := range ships {
-		p.hold(t, u.v1)
-		p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if !strings.HasSuffix(r.URL.Path, "/line") {
-				next.ServeHTTP(w, r)
-				return
-			}
-			steps.Add(1)
-			if serveChainStep(w, r, next) {
-				moves.Add(1)
-			}
-		})
-	}
-	pulls := pullAll(t, ships, u.v2)
-	until(t, "the others follow its copy", func() bool {
-		following := 0
+	simnet.Run(t, func(t *testing.T) {
+		c := upgrading(t, u, option{silence: 3 * time.Second}, "hub", "-ship", "-ship", "-ship", "-ship")
+		hub, ships := c.nodes[0], c.nodes[1:]
+		hub.hold(t, u.v1)
+		hub.hold(t, u.v2)
+		rest := make(chan struct{})
+		open := sync.OnceFunc(func() { close(rest) })
+		defer open()
+		var deltas atomic.Int64
+		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
+			deltas.Add(1)
+			return &gated{w, freshText * 3 / 2, rest} // the first frame, and some of the next
+		}))
+		// The zone head may move a node to a better neighbour, which also counts as a replaced source.
+		var steps, moves atomic.Int64
 		for _, p := range ships {
-			if p.blobs.Stats().BytesFromPeers >= 1<<20 {
-				following++
-			}
+			p.hold(t, u.v1)
+			p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if !strings.HasSuffix(r.URL.Path, "/line") {
+					next.ServeHTTP(w, r)
+					return
+				}
+				steps.Add(1)
+				if serveChainStep(w, r, next) {
+					moves.Add(1)
+				}
+			})
 		}
-		return following == len(ships)-1
+		pulls := pullAll(t, ships, u.v2)
+		until(t, "the others follow its copy", func() bool {
+			following := 0
+			for _, p := range ships {
+				if p.blobs.Stats().BytesFromPeers >= 1<<20 {
+					following++
+				}
+			}
+			return following == len(ships)-1
+		})
+		before := steps.Load()
+		until(t, "each says for 4 s that it waits", func() bool { return steps.Load() >= before+8*int64(len(ships)-1) })
+		open()
+		pulls.Wait()
+		replaced := int64(0)
+		for _, p := range ships {
+			replaced += p.store.Stats().SourcesReplaced
+		}
+		if n := deltas.Load(); n != 1 || replaced > moves.Load() {
+			t.Errorf("%d deltas were asked for, and %d sources replaced, %d of them by the zone head", n, replaced, moves.Load())
+		}
 	})
-	before := steps.Load()
-	until(t, "each says for 4 s that it waits", func() bool { return steps.Load() >= before+8*int64(len(ships)-1) })
-	open()
-	pulls.Wait()
-	replaced := int64(0)
-	for _, p := range ships {
-		replaced += p.store.Stats().SourcesReplaced
-	}
-	if n := deltas.Load(); n != 1 || replaced > moves.Load() {
-		t.Errorf("%d deltas were asked for, and %d sources replaced, %d of them by the zone head", n, replaced, moves.Load())
-	}
 }
 
 // serveChainStep has next answer a report to the zone head. It reports whether the answer moves a node
@@ -497,8 +509,7 @@ func TestDeltaFails(t *testing.T) {
 		{name: "the base is damaged at the receiver", want: "broken 1", before: func(_, ship *peer) { flipOne(ship) }, gone: 2},
 		{name: "the base is damaged at the sender", want: "broken 1", before: func(hub, _ *peer) { flipOne(hub) }, gone: 1},
 	} {
-		t.Run(row.name, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, row.name, func(t *testing.T) {
 			u := short
 			if strings.Contains(row.name, "breaks") {
 				u = long // some of it is there before
@@ -552,26 +563,28 @@ func (s *spoiled) Write(p []byte) (int, error) {
 func TestSenderDies(t *testing.T) {
 	t.Parallel()
 	u := newUpgrade(t, 10<<20)
-	c := upgrading(t, u, option{replicas: 2}, "hub", "hub", "-ship")
-	ship := c.nodes[2]
-	ship.hold(t, u.v1)
-	var dead atomic.Pointer[peer]
-	for _, p := range c.nodes[:2] {
-		p.hold(t, u.v1)
-		p.hold(t, u.v2)
-		p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if r.Method == http.MethodGet && r.Header.Get("A-IM") != "" && dead.CompareAndSwap(nil, p) {
-				w = &cutAfter{w, freshText * 3 / 2}
-			} else if dead.Load() == p {
-				panic(http.ErrAbortHandler)
-			}
-			next.ServeHTTP(w, r)
-		})
-	}
-	ship.mustRead(t, u.v2)
-	if received, _ := ship.came(); received > int64(len(u.v2))/2 {
-		t.Errorf("%d bytes crossed for a layer of %d", received, len(u.v2))
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c := upgrading(t, u, option{replicas: 2}, "hub", "hub", "-ship")
+		ship := c.nodes[2]
+		ship.hold(t, u.v1)
+		var dead atomic.Pointer[peer]
+		for _, p := range c.nodes[:2] {
+			p.hold(t, u.v1)
+			p.hold(t, u.v2)
+			p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if r.Method == http.MethodGet && r.Header.Get("A-IM") != "" && dead.CompareAndSwap(nil, p) {
+					w = &cutAfter{w, freshText * 3 / 2}
+				} else if dead.Load() == p {
+					panic(http.ErrAbortHandler)
+				}
+				next.ServeHTTP(w, r)
+			})
+		}
+		ship.mustRead(t, u.v2)
+		if received, _ := ship.came(); received > int64(len(u.v2))/2 {
+			t.Errorf("%d bytes crossed for a layer of %d", received, len(u.v2))
+		}
+	})
 }
 
 // TestDeltaResumesAtItsSender: after a break it does not begin anew at another node that has
@@ -579,24 +592,26 @@ func TestSenderDies(t *testing.T) {
 func TestDeltaResumesAtItsSender(t *testing.T) {
 	t.Parallel()
 	u := newUpgrade(t, 10<<20)
-	c := upgrading(t, u, option{replicas: 2}, "hub", "hub", "-ship")
-	ship := c.nodes[2]
-	ship.hold(t, u.v1)
-	var broke atomic.Bool
-	for _, p := range c.nodes[:2] {
-		p.hold(t, u.v1)
-		p.hold(t, u.v2)
-		p.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
-			if broke.CompareAndSwap(false, true) {
-				return &cutAfter{w, freshText * 3 / 2}
-			}
-			return w
-		}))
-	}
-	ship.mustRead(t, u.v2)
-	if got := ship.results(); got != "reused 1" {
-		t.Errorf("results: %s", got)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c := upgrading(t, u, option{replicas: 2}, "hub", "hub", "-ship")
+		ship := c.nodes[2]
+		ship.hold(t, u.v1)
+		var broke atomic.Bool
+		for _, p := range c.nodes[:2] {
+			p.hold(t, u.v1)
+			p.hold(t, u.v2)
+			p.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
+				if broke.CompareAndSwap(false, true) {
+					return &cutAfter{w, freshText * 3 / 2}
+				}
+				return w
+			}))
+		}
+		ship.mustRead(t, u.v2)
+		if got := ship.results(); got != "reused 1" {
+			t.Errorf("results: %s", got)
+		}
+	})
 }
 
 // TestLyingDelta: a node sends a difference that makes another layer, with seals that fit. No
@@ -605,25 +620,27 @@ func TestLyingDelta(t *testing.T) {
 	t.Parallel()
 	u := newUpgrade(t, 3<<20)
 	wrong := newUpgrade(t, 3<<20+2)
-	c := upgrading(t, u, option{}, "hub", "-ship")
-	hub, ship := c.nodes[0], c.nodes[1]
-	for _, b := range [][]byte{u.v1, u.v2, wrong.v2} {
-		hub.hold(t, b)
-	}
-	ship.hold(t, u.v1)
-	hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if r.Method == http.MethodGet && r.Header.Get("A-IM") != "" {
-			r.URL.Path = "/blobs/" + wrong.d2().String()
+	simnet.Run(t, func(t *testing.T) {
+		c := upgrading(t, u, option{}, "hub", "-ship")
+		hub, ship := c.nodes[0], c.nodes[1]
+		for _, b := range [][]byte{u.v1, u.v2, wrong.v2} {
+			hub.hold(t, b)
 		}
-		next.ServeHTTP(w, r)
+		ship.hold(t, u.v1)
+		hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if r.Method == http.MethodGet && r.Header.Get("A-IM") != "" {
+				r.URL.Path = "/blobs/" + wrong.d2().String()
+			}
+			next.ServeHTTP(w, r)
+		})
+		if got, err := ship.read(t.Context(), u.d2()); err == nil || len(got) >= len(wrong.v2) {
+			t.Fatalf("read %d bytes of another layer, %v", len(got), err)
+		}
+		ship.mustRead(t, u.v2)
+		if !warned(ship.log.String(), hub.id, u.d2()) {
+			t.Errorf("no warning that names node and digest:\n%s", ship.log)
+		}
 	})
-	if got, err := ship.read(t.Context(), u.d2()); err == nil || len(got) >= len(wrong.v2) {
-		t.Fatalf("read %d bytes of another layer, %v", len(got), err)
-	}
-	ship.mustRead(t, u.v2)
-	if !warned(ship.log.String(), hub.id, u.d2()) {
-		t.Errorf("no warning that names node and digest:\n%s", ship.log)
-	}
 }
 
 // trickle sends a body as a thin link would: some bytes at each tick.
@@ -653,15 +670,10 @@ func (s *trickle) Write(p []byte) (int, error) {
 	return done, nil
 }
 
-// runOnMeasuredLink runs transfer as a subtest, and compares the results of its receiver with want. A node that waits
-// for the CPU during its sample rightly measures loopback as slow, so a case that needs a fast link gets five tries.
+// runOnMeasuredLink runs transfer as a subtest, and compares the results of its receiver with want.
 func runOnMeasuredLink(t *testing.T, name, want string, transfer func(*testing.T) (receiver *peer)) {
-	t.Run(name, func(t *testing.T) {
-		got := transfer(t).results()
-		for try := 1; try < 5 && want == "fast 1" && got != want; try++ {
-			got = transfer(t).results()
-		}
-		if got != want {
+	simulateCase(t, name, func(t *testing.T) {
+		if got := transfer(t).results(); got != want {
 			t.Errorf("results: %q, want %q", got, want)
 		}
 	})
@@ -669,8 +681,8 @@ func runOnMeasuredLink(t *testing.T, name, want string, transfer func(*testing.T
 
 // TestUnknownLink: nothing is known of a link. The layer begins to cross as it is; once the
 // link turns out to be thin, the difference does the rest.
-// It runs alone, because the nodes must measure loopback as a fast link.
 func TestUnknownLink(t *testing.T) {
+	t.Parallel()
 	u := newUpgrade(t, 3<<20)
 	for _, row := range []struct {
 		name string
@@ -700,8 +712,8 @@ func TestUnknownLink(t *testing.T) {
 
 // TestPushCrossesAsDifference: the copies that a push makes in other zones come as a
 // difference too, or the receiver counts why they do not.
-// It runs alone, because the nodes must measure loopback as a fast link.
 func TestPushCrossesAsDifference(t *testing.T) {
+	t.Parallel()
 	u := newUpgrade(t, 3<<20)
 	for _, row := range []struct {
 		name, want string

@@ -19,6 +19,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
@@ -54,52 +55,54 @@ func (p *peer) readRange(ctx context.Context, d digest.Digest, content []byte, r
 func TestEndFirst(t *testing.T) {
 	t.Parallel()
 	const size, end = 4 << 20, 100
-	for _, wrong := range []bool{false, true} {
-		c := newCluster(t, option{replicas: 1, silence: time.Minute}, "-a", "b")
-		reader, holder := c.nodes[0], c.nodes[1]
-		content := bytesOf(1, size)
-		d := digest.FromBytes(content)
-		holder.hold(t, content)
-		open := make(chan struct{})
-		holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			asked := r.Header.Get("Range")
-			switch {
-			case r.Method != http.MethodGet:
-			case asked == "":
-				w = &gated{w, size / 2, open}
-			case wrong && !strings.HasSuffix(asked, "-"):
-				w = zeros{w}
+	simnet.Run(t, func(t *testing.T) {
+		for _, wrong := range []bool{false, true} {
+			c := newCluster(t, option{replicas: 1, silence: time.Minute}, "-a", "b")
+			reader, holder := c.nodes[0], c.nodes[1]
+			content := bytesOf(1, size)
+			d := digest.FromBytes(content)
+			holder.hold(t, content)
+			open := make(chan struct{})
+			holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				asked := r.Header.Get("Range")
+				switch {
+				case r.Method != http.MethodGet:
+				case asked == "":
+					w = &gated{w, size / 2, open}
+				case wrong && !strings.HasSuffix(asked, "-"):
+					w = zeros{w}
+				}
+				next.ServeHTTP(w, r)
+			})
+			f, _, err := reader.blobs.Open(t.Context(), d)
+			if err != nil {
+				t.Fatal(err)
 			}
-			next.ServeHTTP(w, r)
-		})
-		f, _, err := reader.blobs.Open(t.Context(), d)
-		if err != nil {
-			t.Fatal(err)
+			until(t, "half of it is here", func() bool { return reader.store.Stats().BytesWritten >= size/2 })
+			if _, err := f.Seek(-end, io.SeekEnd); err != nil {
+				t.Fatal(err)
+			}
+			got, err := io.ReadAll(io.LimitReader(f, end))
+			if err != nil || bytes.Equal(got, content[size-end:]) == wrong {
+				t.Errorf("%d bytes, %v", len(got), err)
+			}
+			if n, _ := c.between("b", "a", mesh.CausePull); n > size*3/4 {
+				t.Errorf("%d bytes came for the last %d", n, end)
+			}
+			close(open)
+			if _, err := f.Seek(0, io.SeekStart); err != nil {
+				t.Fatal(err)
+			}
+			if got, err = io.ReadAll(f); (err != nil) != wrong || bytes.Equal(got, content) == wrong || (wrong && len(got) == size) {
+				t.Errorf("%d bytes of the whole, %v", len(got), err)
+			}
+			_ = f.Close()
+			if isNamed := strings.Contains(reader.log.String(), "it sent wrong bytes"); isNamed != wrong {
+				t.Errorf("the log is %s", reader.log)
+			}
+			reader.mustRead(t, content)
 		}
-		until(t, "half of it is here", func() bool { return reader.store.Stats().BytesWritten >= size/2 })
-		if _, err := f.Seek(-end, io.SeekEnd); err != nil {
-			t.Fatal(err)
-		}
-		got, err := io.ReadAll(io.LimitReader(f, end))
-		if err != nil || bytes.Equal(got, content[size-end:]) == wrong {
-			t.Errorf("%d bytes, %v", len(got), err)
-		}
-		if n, _ := c.between("b", "a", mesh.CausePull); n > size*3/4 {
-			t.Errorf("%d bytes came for the last %d", n, end)
-		}
-		close(open)
-		if _, err := f.Seek(0, io.SeekStart); err != nil {
-			t.Fatal(err)
-		}
-		if got, err = io.ReadAll(f); (err != nil) != wrong || bytes.Equal(got, content) == wrong || (wrong && len(got) == size) {
-			t.Errorf("%d bytes of the whole, %v", len(got), err)
-		}
-		_ = f.Close()
-		if isNamed := strings.Contains(reader.log.String(), "it sent wrong bytes"); isNamed != wrong {
-			t.Errorf("the log is %s", reader.log)
-		}
-		reader.mustRead(t, content)
-	}
+	})
 }
 
 // FetchRange makes the balancer an upstream that serves ranges.
@@ -113,8 +116,7 @@ func (b *balancer) FetchRange(ctx context.Context, d digest.Digest, off, end int
 func forEachPlace(t *testing.T, opt option, content []byte, test func(t *testing.T, reader *peer, sent *atomic.Int64)) {
 	d := digest.FromBytes(content)
 	for _, name := range []string{"same zone", "zone", "chain", "upstream"} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, name, func(t *testing.T) {
 			c := newCluster(t, opt, "b", "-a", "-a", "-b")
 			holder, reader, sent := c.nodes[0], c.nodes[1], new(atomic.Int64)
 			holder.hold(t, content)
@@ -207,214 +209,232 @@ func TestLazyReads(t *testing.T) {
 // A reader that joins a download at the moment when it ends for lack of readers gets its bytes from a new one.
 func TestReaderOutlivesAbandonedDownload(t *testing.T) {
 	t.Parallel()
-	content := bytesOf(1, 4<<20)
-	d := digest.FromBytes(content)
-	c := newCluster(t, option{patience: noTimeouts, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "b", "-a")
-	c.nodes[0].hold(t, content)
-	reader := c.nodes[1]
-	f, err := reader.openRanges(t.Context(), d, len(content), span(1<<20, 1000))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	until(t, "the download runs", func() bool { return reader.blobs.AbandonDownload(d) })
-	until(t, "the download ends", func() bool { return !reader.blobs.AbandonDownload(d) })
-	if _, err := f.Seek(-1000, io.SeekEnd); err != nil {
-		t.Fatal(err)
-	}
-	if got, err := io.ReadAll(io.LimitReader(f, 1000)); err != nil || !bytes.Equal(got, content[len(content)-1000:]) {
-		t.Errorf("%d bytes, %v", len(got), err)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		content := bytesOf(1, 4<<20)
+		d := digest.FromBytes(content)
+		c := newCluster(t, option{patience: noTimeouts, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "b", "-a")
+		c.nodes[0].hold(t, content)
+		reader := c.nodes[1]
+		f, err := reader.openRanges(t.Context(), d, len(content), span(1<<20, 1000))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		until(t, "the download runs", func() bool { return reader.blobs.AbandonDownload(d) })
+		until(t, "the download ends", func() bool { return !reader.blobs.AbandonDownload(d) })
+		if _, err := f.Seek(-1000, io.SeekEnd); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := io.ReadAll(io.LimitReader(f, 1000)); err != nil || !bytes.Equal(got, content[len(content)-1000:]) {
+			t.Errorf("%d bytes, %v", len(got), err)
+		}
+	})
 }
 
 // A reader of the whole blob outlives its download too, unless it has had bytes that the new one does not confirm.
 func TestWholeReaderOutlivesAbandonedDownload(t *testing.T) {
 	t.Parallel()
 	const size = 4 << 20
-	content := bytesOf(1, size)
-	d := digest.FromBytes(content)
-	for _, wasWrong := range []bool{false, true} {
-		c := newCluster(t, option{patience: noTimeouts, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "b", "-a")
-		holder, reader := c.nodes[0], c.nodes[1]
-		holder.hold(t, content)
-		open := make(chan struct{})
-		var gets atomic.Int64
-		holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if r.Method == http.MethodGet && gets.Add(1) == 1 {
-				w = (&gated{w, size / 2, open})
-				if wasWrong {
-					w = zeros{w}
+	simnet.Run(t, func(t *testing.T) {
+		content := bytesOf(1, size)
+		d := digest.FromBytes(content)
+		for _, wasWrong := range []bool{false, true} {
+			c := newCluster(t, option{patience: noTimeouts, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "b", "-a")
+			holder, reader := c.nodes[0], c.nodes[1]
+			holder.hold(t, content)
+			open := make(chan struct{})
+			var gets atomic.Int64
+			holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if r.Method == http.MethodGet && gets.Add(1) == 1 {
+					w = (&gated{w, size / 2, open})
+					if wasWrong {
+						w = zeros{w}
+					}
 				}
+				next.ServeHTTP(w, r)
+			})
+			f, _, err := reader.blobs.Open(t.Context(), d)
+			if err != nil {
+				t.Fatal(err)
 			}
-			next.ServeHTTP(w, r)
-		})
-		f, _, err := reader.blobs.Open(t.Context(), d)
-		if err != nil {
-			t.Fatal(err)
+			defer f.Close()
+			start := make([]byte, 1000)
+			if _, err := io.ReadFull(f, start); err != nil {
+				t.Fatal(err)
+			}
+			until(t, "the download runs", func() bool { return reader.blobs.AbandonDownload(d) })
+			until(t, "the download ends", func() bool { return !reader.blobs.AbandonDownload(d) })
+			close(open)
+			rest, err := io.ReadAll(f)
+			if wasWrong != (err != nil) || (err == nil && !bytes.Equal(append(start, rest...), content)) {
+				t.Errorf("after wrong bytes: %t: %d more bytes, %v", wasWrong, len(rest), err)
+			}
 		}
-		defer f.Close()
-		start := make([]byte, 1000)
-		if _, err := io.ReadFull(f, start); err != nil {
-			t.Fatal(err)
-		}
-		until(t, "the download runs", func() bool { return reader.blobs.AbandonDownload(d) })
-		until(t, "the download ends", func() bool { return !reader.blobs.AbandonDownload(d) })
-		close(open)
-		rest, err := io.ReadAll(f)
-		if wasWrong != (err != nil) || (err == nil && !bytes.Equal(append(start, rest...), content)) {
-			t.Errorf("after wrong bytes: %t: %d more bytes, %v", wasWrong, len(rest), err)
-		}
-	}
+	})
 }
 
 // TestLazyReadsWithoutRoom: a node whose disk is full passes on exactly the ranges.
 func TestLazyReadsWithoutRoom(t *testing.T) {
 	t.Parallel()
-	content := bytesOf(1, 4<<20)
-	c := newCluster(t, option{full: []int{1}}, "b", "-a")
-	c.nodes[0].hold(t, content)
-	for _, r := range []oci.ByteRange{span(len(content)-51, 51), span(0, 4096), span(1<<20, 5000)} {
-		if err := c.nodes[1].readRange(t.Context(), digest.FromBytes(content), content, r); err != nil {
-			t.Fatal(err)
+	simnet.Run(t, func(t *testing.T) {
+		content := bytesOf(1, 4<<20)
+		c := newCluster(t, option{full: []int{1}}, "b", "-a")
+		c.nodes[0].hold(t, content)
+		for _, r := range []oci.ByteRange{span(len(content)-51, 51), span(0, 4096), span(1<<20, 5000)} {
+			if err := c.nodes[1].readRange(t.Context(), digest.FromBytes(content), content, r); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	if sent := c.nodes[0].blobs.Stats().BytesToPeers; sent > 10_000 {
-		t.Errorf("%d bytes were sent", sent)
-	}
+		if sent := c.nodes[0].blobs.Stats().BytesToPeers; sent > 10_000 {
+			t.Errorf("%d bytes were sent", sent)
+		}
+	})
 }
 
 // TestLazyReadsOutliveTheirSource: reads go on after the zone head has died, and then the holder that came next.
 func TestLazyReadsOutliveTheirSource(t *testing.T) {
 	t.Parallel()
-	content := bytesOf(1, 4<<20)
-	d := digest.FromBytes(content)
-	c := newCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "b", "c", "-a", "-a")
-	c.nodes[0].hold(t, content)
-	c.nodes[1].hold(t, content)
-	zone := c.Ring().Head(d, "a")
-	reader := c.peer(zone[1].ID)
-	for i, victim := range []*peer{c.peer(zone[0].ID), c.peer(c.Ring().Rank(d)[0].ID), nil} {
-		if err := reader.readRange(t.Context(), d, content, span((3-i)<<20, 1000)); err != nil {
-			t.Fatal(err)
+	simnet.Run(t, func(t *testing.T) {
+		content := bytesOf(1, 4<<20)
+		d := digest.FromBytes(content)
+		c := newCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "b", "c", "-a", "-a")
+		c.nodes[0].hold(t, content)
+		c.nodes[1].hold(t, content)
+		zone := c.Ring().Head(d, "a")
+		reader := c.peer(zone[1].ID)
+		for i, victim := range []*peer{c.peer(zone[0].ID), c.peer(c.Ring().Rank(d)[0].ID), nil} {
+			if err := reader.readRange(t.Context(), d, content, span((3-i)<<20, 1000)); err != nil {
+				t.Fatal(err)
+			}
+			if victim != nil {
+				victim.kill()
+			}
 		}
-		if victim != nil {
-			victim.kill()
+		if got := reader.blobs.Stats().BytesFromPeers; got > 4000 {
+			t.Errorf("%d bytes came for 3000", got)
 		}
-	}
-	if got := reader.blobs.Stats().BytesFromPeers; got > 4000 {
-		t.Errorf("%d bytes came for 3000", got)
-	}
+	})
 }
 
 // TestMismatchWithdrawsRanges: once the zone head has found its copy wrong, a follower serves neither the range that it
 // has from there nor an unverified one.
 func TestMismatchWithdrawsRanges(t *testing.T) {
 	t.Parallel()
-	content := bytesOf(1, 2<<20)
-	d, part := digest.FromBytes(content), span(1<<20, 1000)
-	c := newCluster(t, option{patience: mesh.Patience{Pause: 10 * time.Millisecond}, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "b", "-a", "-a")
-	zone := c.Ring().Head(d, "a")
-	holder, head, follower := c.nodes[0], c.peer(zone[0].ID), c.peer(zone[1].ID)
-	holder.hold(t, content)
-	holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if r.Method == http.MethodGet {
-			w = zeros{w}
+	simnet.Run(t, func(t *testing.T) {
+		content := bytesOf(1, 2<<20)
+		d, part := digest.FromBytes(content), span(1<<20, 1000)
+		c := newCluster(t, option{patience: mesh.Patience{Pause: 10 * time.Millisecond}, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "b", "-a", "-a")
+		zone := c.Ring().Head(d, "a")
+		holder, head, follower := c.nodes[0], c.peer(zone[0].ID), c.peer(zone[1].ID)
+		holder.hold(t, content)
+		holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if r.Method == http.MethodGet {
+				w = zeros{w}
+			}
+			next.ServeHTTP(w, r)
+		})
+		if err := follower.readRange(t.Context(), d, make([]byte, len(content)), part); err != nil {
+			t.Fatal(err)
 		}
-		next.ServeHTTP(w, r)
+		if _, err := head.read(t.Context(), d); err == nil {
+			t.Fatal("the head has served a wrong blob")
+		}
+		until(t, "the follower's download ends", func() bool { return follower.store.Stats().FillsFailed > 0 })
+		if _, err := follower.openRanges(t.Context(), d, len(content), part); !errors.Is(err, oci.ErrUnavailable) {
+			t.Errorf("a range of a wrong blob: %v", err)
+		}
+		holder.setTamper(nil)
+		if err := follower.readRange(t.Context(), d, content, part); err != nil {
+			t.Error(err)
+		}
 	})
-	if err := follower.readRange(t.Context(), d, make([]byte, len(content)), part); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := head.read(t.Context(), d); err == nil {
-		t.Fatal("the head has served a wrong blob")
-	}
-	until(t, "the follower's download ends", func() bool { return follower.store.Stats().FillsFailed > 0 })
-	if _, err := follower.openRanges(t.Context(), d, len(content), part); !errors.Is(err, oci.ErrUnavailable) {
-		t.Errorf("a range of a wrong blob: %v", err)
-	}
-	holder.setTamper(nil)
-	if err := follower.readRange(t.Context(), d, content, part); err != nil {
-		t.Error(err)
-	}
 }
 
 // TestShortReadFailsWithoutSource: it does not wait for the link as long as a whole pull does.
 func TestShortReadFailsWithoutSource(t *testing.T) {
 	t.Parallel()
-	content := bytesOf(1, 2<<20)
-	d, patience := digest.FromBytes(content), mesh.Patience{Stall: time.Second, Link: time.Hour, Persist: time.Hour, Pause: 10 * time.Millisecond}
-	c := newCluster(t, option{patience: patience, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "b", "-a")
-	c.nodes[0].hold(t, content)
-	for i, want := range []error{nil, oci.ErrUnavailable} {
-		if err := c.nodes[1].readRange(t.Context(), d, content, span(i<<20, 1000)); !errors.Is(err, want) {
-			t.Errorf("read %d: %v", i, err)
+	simnet.Run(t, func(t *testing.T) {
+		content := bytesOf(1, 2<<20)
+		d, patience := digest.FromBytes(content), mesh.Patience{Stall: time.Second, Link: time.Hour, Persist: time.Hour, Pause: 10 * time.Millisecond}
+		c := newCluster(t, option{patience: patience, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "b", "-a")
+		c.nodes[0].hold(t, content)
+		for i, want := range []error{nil, oci.ErrUnavailable} {
+			if err := c.nodes[1].readRange(t.Context(), d, content, span(i<<20, 1000)); !errors.Is(err, want) {
+				t.Errorf("read %d: %v", i, err)
+			}
+			c.nodes[0].kill()
 		}
-		c.nodes[0].kill()
-	}
+	})
 }
 
 // TestSourceWithoutRanges: a source that fails every request for a range is read as a stream.
 func TestSourceWithoutRanges(t *testing.T) {
 	t.Parallel()
-	content := bytesOf(1, 2<<20)
-	for _, refused := range []string{"Flotilla-Ahead", "Flotilla-Partial"} { // the second includes probes
-		c := newCluster(t, option{}, "b", "-a")
-		c.nodes[0].hold(t, content)
-		c.nodes[0].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if r.Header.Get(refused) != "" {
-				http.Error(w, "range", http.StatusBadRequest)
-				return
+	simnet.Run(t, func(t *testing.T) {
+		content := bytesOf(1, 2<<20)
+		for _, refused := range []string{"Flotilla-Ahead", "Flotilla-Partial"} { // the second includes probes
+			c := newCluster(t, option{}, "b", "-a")
+			c.nodes[0].hold(t, content)
+			c.nodes[0].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if r.Header.Get(refused) != "" {
+					http.Error(w, "range", http.StatusBadRequest)
+					return
+				}
+				next.ServeHTTP(w, r)
+			})
+			if err := c.nodes[1].readRange(t.Context(), digest.FromBytes(content), content, span(len(content)-51, 51)); err != nil {
+				t.Errorf("without %s: %v", refused, err)
 			}
-			next.ServeHTTP(w, r)
-		})
-		if err := c.nodes[1].readRange(t.Context(), digest.FromBytes(content), content, span(len(content)-51, 51)); err != nil {
-			t.Errorf("without %s: %v", refused, err)
 		}
-	}
+	})
 }
 
 // TestClientLeaves: once its client has left, a download is background work all along the chain, until the next comes.
 func TestClientLeaves(t *testing.T) {
 	t.Parallel()
-	content := bytesOf(1, 8<<20)
-	d := digest.FromBytes(content)
-	c := newCluster(t, option{config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate, cfg.Patience.Stall = 32<<10, 3*time.Second }}, "b", "-a", "-a")
-	c.nodes[0].hold(t, content)
-	var isFast atomic.Bool
-	c.nodes[0].setTamper(trickleUnless(&isFast))
-	reader := c.peer(c.Ring().Head(d, "a")[1].ID)
-	f, _, err := reader.blobs.Open(t.Context(), d)
-	if err != nil {
-		t.Fatal(err)
-	}
-	_ = f.Close()
-	until(t, "the bytes cross as background work", func() bool {
-		n, _ := c.between("b", "a", mesh.CauseRepair)
-		return n > 0
+	simnet.Run(t, func(t *testing.T) {
+		content := bytesOf(1, 8<<20)
+		d := digest.FromBytes(content)
+		c := newCluster(t, option{config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate, cfg.Patience.Stall = 32<<10, 3*time.Second }}, "b", "-a", "-a")
+		c.nodes[0].hold(t, content)
+		var isFast atomic.Bool
+		c.nodes[0].setTamper(trickleUnless(&isFast))
+		reader := c.peer(c.Ring().Head(d, "a")[1].ID)
+		f, _, err := reader.blobs.Open(t.Context(), d)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = f.Close()
+		until(t, "the bytes cross as background work", func() bool {
+			n, _ := c.between("b", "a", mesh.CauseRepair)
+			return n > 0
+		})
+		isFast.Store(true)
+		if f, _, err = reader.blobs.Open(t.Context(), d); err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		until(t, "the blob is stored, which takes minutes at the repair rate", func() bool { return reader.holds(d) })
 	})
-	isFast.Store(true)
-	if f, _, err = reader.blobs.Open(t.Context(), d); err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	until(t, "the blob is stored, which takes minutes at the repair rate", func() bool { return reader.holds(d) })
 }
 
 // TestSlowHolder: the other holders take over from a slow one, which is then reported.
 func TestSlowHolder(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, option{replicas: 3}, "a", "a", "a", "-a")
-	slow, reader := c.nodes[0], c.nodes[3]
-	slow.setTamper(trickleUnless(new(atomic.Bool)))
-	size := 2 << 20
-	until(t, "the holder is reported", func() bool {
-		size++
-		content, _ := contentFor(t, size, func(d digest.Digest) bool { return c.Ring().Head(d, "a")[0].ID == slow.id })
-		for _, p := range c.nodes[:3] {
-			p.hold(t, content)
-		}
-		reader.mustRead(t, content) // the slow holder alone would need 40 s
-		return slices.Contains(reader.blobs.SlowHolders(), slow.id)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 3}, "a", "a", "a", "-a")
+		slow, reader := c.nodes[0], c.nodes[3]
+		slow.setTamper(trickleUnless(new(atomic.Bool)))
+		size := 2 << 20
+		until(t, "the holder is reported", func() bool {
+			size++
+			content, _ := contentFor(t, size, func(d digest.Digest) bool { return c.Ring().Head(d, "a")[0].ID == slow.id })
+			for _, p := range c.nodes[:3] {
+				p.hold(t, content)
+			}
+			reader.mustRead(t, content) // the slow holder alone would need 40 s
+			return slices.Contains(reader.blobs.SlowHolders(), slow.id)
+		})
 	})
 }
 
@@ -423,8 +443,7 @@ func TestSlowHolder(t *testing.T) {
 func TestStreamResumesAfterTrial(t *testing.T) {
 	t.Parallel()
 	for name, zoneRate := range map[string]int64{"no limit": 0, "limit": 64 << 20} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, name, func(t *testing.T) {
 			c := newCluster(t, rated(zoneRate, 2), "a", "a", "-b")
 			link := time.NewTicker(time.Millisecond)
 			defer link.Stop()
@@ -465,22 +484,24 @@ func TestStreamResumesAfterTrial(t *testing.T) {
 // the intact holder keeps its own.
 func TestDamagedHolderAmongSeveral(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, option{replicas: 2}, "a", "a", "-a")
-	slow, damaged, reader := c.nodes[0], c.nodes[1], c.nodes[2]
-	content, d := contentFor(t, 2<<20, func(d digest.Digest) bool { return c.Ring().Head(d, "a")[0].ID == slow.id })
-	slow.hold(t, content)
-	damaged.hold(t, content)
-	if err := os.WriteFile(filepath.Join(damaged.dir, "blobs", "sha256", d.Encoded()[:2], d.Encoded()), bytesOf(2, len(content)), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	var isFast atomic.Bool
-	slow.setTamper(trickleUnless(&isFast))
-	if got, err := reader.read(t.Context(), d); err == nil || len(got) == len(content) {
-		t.Fatalf("%d bytes of a wrong blob, %v", len(got), err)
-	}
-	until(t, "the damaged copy is gone", func() bool { return !damaged.holds(d) })
-	isFast.Store(true)
-	reader.mustRead(t, content)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 2}, "a", "a", "-a")
+		slow, damaged, reader := c.nodes[0], c.nodes[1], c.nodes[2]
+		content, d := contentFor(t, 2<<20, func(d digest.Digest) bool { return c.Ring().Head(d, "a")[0].ID == slow.id })
+		slow.hold(t, content)
+		damaged.hold(t, content)
+		if err := os.WriteFile(filepath.Join(damaged.dir, "blobs", "sha256", d.Encoded()[:2], d.Encoded()), bytesOf(2, len(content)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		var isFast atomic.Bool
+		slow.setTamper(trickleUnless(&isFast))
+		if got, err := reader.read(t.Context(), d); err == nil || len(got) == len(content) {
+			t.Fatalf("%d bytes of a wrong blob, %v", len(got), err)
+		}
+		until(t, "the damaged copy is gone", func() bool { return !damaged.holds(d) })
+		isFast.Store(true)
+		reader.mustRead(t, content)
+	})
 }
 
 // TestShortParallelRanges: many short ranges all get their first byte
@@ -489,8 +510,7 @@ func TestShortParallelRanges(t *testing.T) {
 	t.Parallel()
 	const parts, start = 32, 2 << 20
 	for _, partSize := range []int{64 << 10, 100_000, 256 << 10} {
-		t.Run(fmt.Sprint(partSize), func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, fmt.Sprint(partSize), func(t *testing.T) {
 			s := newStalledDownload(t, start+parts*partSize, noTimeouts)
 			var received [parts]*atomic.Int64
 			for i := range parts {
@@ -514,21 +534,23 @@ func TestShortParallelRanges(t *testing.T) {
 func TestScatteredRanges(t *testing.T) {
 	t.Parallel()
 	const size, partSize = 8 << 20, 64 << 10
-	s := newStalledDownload(t, size, noTimeouts)
-	s.releaseRanges()
-	off := size
-	for _, step := range []int{partSize, 2 * partSize} {
-		for range 32 {
-			off -= step
-			s.startRead(t, off, partSize)
-			s.reads.Wait()
+	simnet.Run(t, func(t *testing.T) {
+		s := newStalledDownload(t, size, noTimeouts)
+		s.releaseRanges()
+		off := size
+		for _, step := range []int{partSize, 2 * partSize} {
+			for range 32 {
+				off -= step
+				s.startRead(t, off, partSize)
+				s.reads.Wait()
+			}
 		}
-	}
-	s.releaseDownload()
-	until(t, "the blob is stored", func() bool { return s.reader.holds(s.digest) })
-	if crossed, _ := s.reader.came(); crossed > size*102/100 {
-		t.Errorf("%d bytes crossed for a blob of %d", crossed, size)
-	}
+		s.releaseDownload()
+		until(t, "the blob is stored", func() bool { return s.reader.holds(s.digest) })
+		if crossed, _ := s.reader.came(); crossed > size*102/100 {
+			t.Errorf("%d bytes crossed for a blob of %d", crossed, size)
+		}
+	})
 }
 
 // stalledDownload is a blob behind a link. Its download and each fetch of a range stop after their first
@@ -600,8 +622,7 @@ func TestParallelRangesBehindDelta(t *testing.T) {
 	old := bytesOf(1, size)
 	u := upgrade{old, slices.Concat(old[:partSize/2], bytesOf(2, partSize/2), old[partSize:])}
 	for _, name := range []string{"zone", "chain"} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, name, func(t *testing.T) {
 			c := upgrading(t, u, option{silence: time.Minute, config: func(cfg *mesh.BlobsConfig) {
 				cfg.ZoneRate, cfg.AlwaysDeltas, cfg.Patience.Stall, cfg.Patience.Link = 0, true, 4*time.Second, time.Hour
 			}}, "hub", "-ship", "-ship")

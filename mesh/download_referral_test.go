@@ -8,64 +8,68 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // TestReferral: a node of another zone gets little from an owner that also feeds a chain in its own
 // zone, so it continues from the end of that chain.
 func TestReferral(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, option{replicas: 1, silence: time.Minute}, "a", "-a", "-a", "b")
-	content := bytesOf(17, 8<<20)
-	d := digest.FromBytes(content)
-	owner, middle, last, far := c.nodes[0], c.nodes[1], c.nodes[2], c.nodes[3]
-	owner.hold(t, content)
-	// The chain gets three quarters of the blob at once and the rest after the referral, so that
-	// it has its lead and still exists, however slowly the test runs.
-	var near, over atomic.Int64 // drops
-	nearTicks := make(chan time.Time, len(content)/drop*3/4)
-	for range cap(nearTicks) {
-		nearTicks <- time.Time{}
-	}
-	finishChain := sync.OnceFunc(func() { close(nearTicks) })
-	defer finishChain()
-	owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		switch {
-		case r.Method != http.MethodGet:
-		case r.Header.Get("X-Caller") == far.id:
-			drip := time.NewTicker(250 * time.Millisecond)
-			defer drip.Stop()
-			w = &dripping{w, r.Context(), drip.C, &over}
-		default:
-			w = &dripping{w, r.Context(), nearTicks, &near}
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 1, silence: time.Minute}, "a", "-a", "-a", "b")
+		content := bytesOf(17, 8<<20)
+		d := digest.FromBytes(content)
+		owner, middle, last, far := c.nodes[0], c.nodes[1], c.nodes[2], c.nodes[3]
+		owner.hold(t, content)
+		// The chain gets three quarters of the blob at once and the rest after the referral, so that
+		// it has its lead and still exists, however slowly the test runs.
+		var near, over atomic.Int64 // drops
+		nearTicks := make(chan time.Time, len(content)/drop*3/4)
+		for range cap(nearTicks) {
+			nearTicks <- time.Time{}
 		}
-		next.ServeHTTP(w, r)
-	})
-	watchGets := func(source, caller *peer) func() bool {
-		var isAsked atomic.Bool
-		source.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if r.Method == http.MethodGet && r.Header.Get("X-Caller") == caller.id {
-				isAsked.Store(true)
+		finishChain := sync.OnceFunc(func() { close(nearTicks) })
+		defer finishChain()
+		owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			switch {
+			case r.Method != http.MethodGet:
+			case r.Header.Get("X-Caller") == far.id:
+				drip := time.NewTicker(250 * time.Millisecond)
+				defer drip.Stop()
+				w = &dripping{w, r.Context(), drip.C, &over}
+			default:
+				w = &dripping{w, r.Context(), nearTicks, &near}
 			}
 			next.ServeHTTP(w, r)
 		})
-		return isAsked.Load
-	}
-	hasJoined, isReferred := watchGets(middle, last), watchGets(last, far)
+		watchGets := func(source, caller *peer) func() bool {
+			var isAsked atomic.Bool
+			source.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if r.Method == http.MethodGet && r.Header.Get("X-Caller") == caller.id {
+					isAsked.Store(true)
+				}
+				next.ServeHTTP(w, r)
+			})
+			return isAsked.Load
+		}
+		hasJoined, isReferred := watchGets(middle, last), watchGets(last, far)
 
-	first := pullAll(t, []*peer{middle}, content)
-	until(t, "the first takes from the owner", func() bool { return near.Load() > 0 })
-	second := pullAll(t, []*peer{last}, content)
-	until(t, "the second takes from the first", hasJoined)
-	third := pullAll(t, []*peer{far}, content)
-	until(t, "the other zone takes from the end of the chain", isReferred)
-	finishChain()
-	first.Wait()
-	second.Wait()
-	third.Wait()
-	if got := over.Load() * drop; got > int64(len(content))/2 {
-		t.Errorf("the owner sent %d bytes of %d to the other zone", got, len(content))
-	}
-	until(t, "the end of the chain has sent a range", func() bool {
-		return last.answers(http.MethodGet, d, http.StatusPartialContent) > 0
+		first := pullAll(t, []*peer{middle}, content)
+		until(t, "the first takes from the owner", func() bool { return near.Load() > 0 })
+		second := pullAll(t, []*peer{last}, content)
+		until(t, "the second takes from the first", hasJoined)
+		third := pullAll(t, []*peer{far}, content)
+		until(t, "the other zone takes from the end of the chain", isReferred)
+		finishChain()
+		first.Wait()
+		second.Wait()
+		third.Wait()
+		if got := over.Load() * drop; got > int64(len(content))/2 {
+			t.Errorf("the owner sent %d bytes of %d to the other zone", got, len(content))
+		}
+		until(t, "the end of the chain has sent a range", func() bool {
+			return last.answers(http.MethodGet, d, http.StatusPartialContent) > 0
+		})
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -21,8 +22,7 @@ import (
 func TestPullLeavesVanishedZone(t *testing.T) {
 	t.Parallel()
 	for name, sent := range map[string]int{"before the response": 0, "in the middle of the body": 50_000} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, name, func(t *testing.T) {
 			c := newCluster(t, option{replicas: 2, patience: noTimeouts, silence: time.Hour}, "-a", "-a", "b", "c")
 			vanished, other := c.nodes[2], c.nodes[3]
 			layerFor := func(head *peer, size int) []byte {
@@ -62,34 +62,36 @@ func TestPullLeavesVanishedZone(t *testing.T) {
 // last for blobs by the whole zone, but is still asked for a blob that only it holds.
 func TestCheckZoneOf(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, option{replicas: 2, patience: noTimeouts, silence: time.Hour}, "-a", "-a", "b", "c")
-	neighbour, vanished, other := c.nodes[1], c.nodes[2], c.nodes[3]
-	vanished.setTamper(func(http.ResponseWriter, *http.Request, http.Handler) { <-c.over })
-	c.nodes[0].blobs.CheckZoneOf(vanished.id)
-	until(t, "the zone is told", func() bool {
-		neighbour.mu.Lock()
-		defer neighbour.mu.Unlock()
-		return slices.Contains(neighbour.seen, "POST /blobs/silence 204")
-	})
-	vanished.setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
-		if r.Method == http.MethodGet {
-			t.Error("the silent zone was asked first")
-		}
-		panic(http.ErrAbortHandler)
-	})
-	for i, head := range c.nodes[:2] {
-		content, _ := contentFor(t, 1000+i, func(d digest.Digest) bool {
-			return c.Ring().Rank(d)[0].ID == vanished.id && c.Ring().Head(d, "a")[0].ID == head.id
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 2, patience: noTimeouts, silence: time.Hour}, "-a", "-a", "b", "c")
+		neighbour, vanished, other := c.nodes[1], c.nodes[2], c.nodes[3]
+		vanished.setTamper(func(http.ResponseWriter, *http.Request, http.Handler) { <-c.over })
+		c.nodes[0].blobs.CheckZoneOf(vanished.id)
+		until(t, "the zone is told", func() bool {
+			neighbour.mu.Lock()
+			defer neighbour.mu.Unlock()
+			return slices.Contains(neighbour.seen, "POST /blobs/silence 204")
 		})
-		vanished.hold(t, content)
-		other.hold(t, content)
-		c.nodes[0].mustRead(t, content)
-	}
+		vanished.setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
+			if r.Method == http.MethodGet {
+				t.Error("the silent zone was asked first")
+			}
+			panic(http.ErrAbortHandler)
+		})
+		for i, head := range c.nodes[:2] {
+			content, _ := contentFor(t, 1000+i, func(d digest.Digest) bool {
+				return c.Ring().Rank(d)[0].ID == vanished.id && c.Ring().Head(d, "a")[0].ID == head.id
+			})
+			vanished.hold(t, content)
+			other.hold(t, content)
+			c.nodes[0].mustRead(t, content)
+		}
 
-	vanished.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) { next.ServeHTTP(w, r) })
-	only := []byte("only in the silent zone")
-	vanished.hold(t, only)
-	c.nodes[0].mustRead(t, only)
+		vanished.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) { next.ServeHTTP(w, r) })
+		only := []byte("only in the silent zone")
+		vanished.hold(t, only)
+		c.nodes[0].mustRead(t, only)
+	})
 }
 
 // TestStrandedDownload covers a blob that had partly crossed the link when its only holder died.
@@ -115,8 +117,7 @@ func TestStrandedDownload(t *testing.T) {
 		c.setDown(holder, true)
 		return c, content, f
 	}
-	t.Run("new pulls fail, and a push repairs", func(t *testing.T) {
-		t.Parallel()
+	simulateCase(t, "new pulls fail, and a push repairs", func(t *testing.T) {
 		c, content, running := begin(t, noTimeouts)
 		open := func(p *peer) error {
 			f, _, err := p.blobs.Open(t.Context(), digest.FromBytes(content))
@@ -138,8 +139,7 @@ func TestStrandedDownload(t *testing.T) {
 		c.nodes[0].mustRead(t, content)
 	})
 	for name, isRemoved := range map[string]bool{"the running pull ends": false, "the running pull ends after a removal": true} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, name, func(t *testing.T) {
 			patience := mesh.Patience{Answer: time.Second, Link: 200 * time.Millisecond, Persist: time.Hour, Pause: 10 * time.Millisecond}
 			if isRemoved {
 				patience.Link = time.Hour

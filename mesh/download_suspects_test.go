@@ -15,6 +15,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
@@ -72,7 +73,7 @@ func TestDamagedCopy(t *testing.T) {
 			{"at the gateway", []string{"a", "a", "b"}, nil, 1},
 			{"with a full disk", []string{"a", "b", "b"}, []int{0}, 0},
 		} {
-			t.Run(harm.name+" "+row.name, func(t *testing.T) {
+			simulateCase(t, harm.name+" "+row.name, func(t *testing.T) {
 				c := newCluster(t, option{replicas: 2, full: row.full}, row.zones...)
 				reader := c.nodes[0]
 				n := len(c.nodes)
@@ -114,46 +115,52 @@ func warned(log, node string, d digest.Digest) bool {
 // TestDoubtIsNoProof: who sent wrong bytes once is asked last, not never, and
 // its denial counts as any.
 func TestDoubtIsNoProof(t *testing.T) {
-	c := newCluster(t, option{replicas: 1}, "a", "b")
-	content := bytesOf(3, 100_000)
-	d := digest.FromBytes(content)
-	c.nodes[1].hold(t, content)
-	c.nodes[1].damage(t, d, flip(7))
-	if _, err := c.nodes[0].read(t.Context(), d); err == nil {
-		t.Fatal("read a damaged copy")
-	}
-	c.nodes[1].damage(t, d, func(f *os.File) error { return os.Remove(f.Name()) })
-	if _, err := c.nodes[0].read(t.Context(), d); !errors.Is(err, oci.ErrBlobUnknown) {
-		t.Fatalf("error %v", err)
-	}
-	c.nodes[1].hold(t, content)
-	c.nodes[0].mustRead(t, content)
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 1}, "a", "b")
+		content := bytesOf(3, 100_000)
+		d := digest.FromBytes(content)
+		c.nodes[1].hold(t, content)
+		c.nodes[1].damage(t, d, flip(7))
+		if _, err := c.nodes[0].read(t.Context(), d); err == nil {
+			t.Fatal("read a damaged copy")
+		}
+		c.nodes[1].damage(t, d, func(f *os.File) error { return os.Remove(f.Name()) })
+		if _, err := c.nodes[0].read(t.Context(), d); !errors.Is(err, oci.ErrBlobUnknown) {
+			t.Fatalf("error %v", err)
+		}
+		c.nodes[1].hold(t, content)
+		c.nodes[0].mustRead(t, content)
+	})
 }
 
 // TestContradictedSize: a source with a wrong size dies in the middle. Nobody
 // can go on with what it began, which is found out soon, not after all
 // patience; the next pull asks the other first.
 func TestContradictedSize(t *testing.T) {
-	c := newCluster(t, option{replicas: 2, patience: mesh.Patience{Answer: 3 * time.Second, Persist: time.Hour, Pause: time.Millisecond}}, "a", "b", "b")
-	content := bytesOf(3, 200_000)
-	d := digest.FromBytes(content)
-	order := c.Ring().Sources(d, c.nodes[0].id, "a")
-	bad := c.peer(order[0].ID)
-	for _, s := range order {
-		c.peer(s.ID).hold(t, content)
-	}
-	bad.damage(t, d, truncate(100_000))
-	var asked atomic.Bool
-	bad.setTamper(exceptPings(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if asked.CompareAndSwap(false, true) {
-			next.ServeHTTP(&cutAfter{w, 50_000}, r)
-			return
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 2, patience: mesh.Patience{Answer: 3 * time.Second, Persist: time.Hour, Pause: time.Millisecond}}, "a", "b", "b")
+		content := bytesOf(3, 200_000)
+		d := digest.FromBytes(content)
+		order := c.Ring().Sources(d, c.nodes[0].id, "a")
+		bad := c.peer(order[0].ID)
+		for _, s := range order {
+			c.peer(s.ID).hold(t, content)
 		}
-		http.Error(w, "in trouble", http.StatusInternalServerError)
-	}))
-	if got, err := c.nodes[0].read(t.Context(), d); err == nil || !bytes.Equal(got, content[:len(got)]) {
-		t.Fatalf("%d bytes, error %v", len(got), err)
-	}
-	bad.setTamper(nil)
-	c.nodes[0].mustRead(t, content)
+		bad.damage(t, d, truncate(100_000))
+		var asked atomic.Bool
+		bad.setTamper(exceptPings(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if asked.CompareAndSwap(false, true) {
+				next.ServeHTTP(&cutAfter{w, 50_000}, r)
+				return
+			}
+			http.Error(w, "in trouble", http.StatusInternalServerError)
+		}))
+		if got, err := c.nodes[0].read(t.Context(), d); err == nil || !bytes.Equal(got, content[:len(got)]) {
+			t.Fatalf("%d bytes, error %v", len(got), err)
+		}
+		bad.setTamper(nil)
+		c.nodes[0].mustRead(t, content)
+	})
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -73,34 +74,36 @@ func (p *peer) wishes() *atomic.Int64 {
 func TestZoneRate(t *testing.T) {
 	t.Parallel()
 	const rate, size, blobs = 256 << 10, 64 << 10, 12
-	c := newCluster(t, rated(rate, 1), "-a", "-a", "-a", "b")
-	peers := c.limiterOf("b", "a")
-	first, second, third := peers[0].wishes(), peers[1].wishes(), peers[2].wishes()
-	var pulls sync.WaitGroup
-	for i := range uint64(blobs) {
-		c.nodes[3].hold(t, bytesOf(i, size))
-	}
-	began := time.Now()
-	for i := range uint64(blobs) {
-		pulls.Go(func() {
-			if _, err := c.nodes[i%3].read(t.Context(), digest.FromBytes(bytesOf(i, size))); err != nil {
-				t.Error(err)
-			}
-		})
-	}
-	pulls.Wait()
-	took := time.Since(began)
-	received, sent := c.between("b", "a", mesh.CausePull)
-	if received < blobs*size || sent < received {
-		t.Errorf("%d bytes received, %d sent, of %d", received, sent, blobs*size)
-	}
-	// Beyond the rate there are one grant, and a piece of each body.
-	if most := int64(took.Seconds()*rate) + (1+blobs)*rate/16; received > most {
-		t.Errorf("%d bytes in %v, want at most %d", received, took, most)
-	}
-	if first.Load() == 0 || second.Load()+third.Load() != 0 {
-		t.Errorf("the limiter was asked %d times, the others %d", first.Load(), second.Load()+third.Load())
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, rated(rate, 1), "-a", "-a", "-a", "b")
+		peers := c.limiterOf("b", "a")
+		first, second, third := peers[0].wishes(), peers[1].wishes(), peers[2].wishes()
+		var pulls sync.WaitGroup
+		for i := range uint64(blobs) {
+			c.nodes[3].hold(t, bytesOf(i, size))
+		}
+		began := time.Now()
+		for i := range uint64(blobs) {
+			pulls.Go(func() {
+				if _, err := c.nodes[i%3].read(t.Context(), digest.FromBytes(bytesOf(i, size))); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		pulls.Wait()
+		took := time.Since(began)
+		received, sent := c.between("b", "a", mesh.CausePull)
+		if received < blobs*size || sent < received {
+			t.Errorf("%d bytes received, %d sent, of %d", received, sent, blobs*size)
+		}
+		// Beyond the rate there are one grant, and a piece of each body.
+		if most := int64(took.Seconds()*rate) + (1+blobs)*rate/16; received > most {
+			t.Errorf("%d bytes in %v, want at most %d", received, took, most)
+		}
+		if first.Load() == 0 || second.Load()+third.Load() != 0 {
+			t.Errorf("the limiter was asked %d times, the others %d", first.Load(), second.Load()+third.Load())
+		}
+	})
 }
 
 // TestZoneRateOfLimiter: a node without a rate, and one with another, keep to
@@ -115,8 +118,7 @@ func TestZoneRateOfLimiter(t *testing.T) {
 		{"the limiter's is lower", 256 << 10, 1 << 30},
 		{"the limiter has none", 0, 1},
 	} {
-		t.Run(row.name, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, row.name, func(t *testing.T) {
 			opt := rated(0, 1)
 			first := ring.New([]ring.Node{{ID: uuid(0), Zone: "a"}, {ID: uuid(1), Zone: "a"}}, 1).Gateway(digest.FromString("b a"), "a")[0].ID
 			opt.config = func(cfg *mesh.BlobsConfig) {
@@ -156,8 +158,7 @@ func TestZoneRateLimiterLost(t *testing.T) {
 		{"it makes no sense", func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { _, _ = w.Write([]byte(`{"bytes":-1}`)) }, 2},
 		{"gossip sees it down", nil, 1},
 	} {
-		t.Run(row.name, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, row.name, func(t *testing.T) {
 			c := newCluster(t, rated(rate, 1), "-a", "-a", "b")
 			peers := c.limiterOf("b", "a")
 			limiter, other := peers[0], peers[1]
@@ -190,24 +191,27 @@ func TestZoneRateLimiterLost(t *testing.T) {
 
 // TestNoRateInsideZone: what stays in a zone asks nobody and counts nowhere.
 func TestNoRateInsideZone(t *testing.T) {
-	c := newCluster(t, rated(1, 1), "a", "a", "a", "-b")
-	asked := make([]*atomic.Int64, len(c.nodes))
-	for i, p := range c.nodes {
-		asked[i] = p.wishes()
-	}
-	content := bytesOf(1, 1<<20)
-	c.nodes[0].hold(t, content)
-	for _, p := range c.nodes[1:3] {
-		p.mustRead(t, content)
-	}
-	if err := c.nodes[1].push(t.Context(), bytesOf(2, 1<<20)); err != nil {
-		t.Fatal(err)
-	}
-	for i, p := range c.nodes {
-		if in, out := p.blobs.Traffic(); len(in)+len(out) != 0 || asked[i].Load() != 0 {
-			t.Errorf("node %s: received %v, sent %v, was asked for an allowance %d times", p.id, in, out, asked[i].Load())
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, rated(1, 1), "a", "a", "a", "-b")
+		asked := make([]*atomic.Int64, len(c.nodes))
+		for i, p := range c.nodes {
+			asked[i] = p.wishes()
 		}
-	}
+		content := bytesOf(1, 1<<20)
+		c.nodes[0].hold(t, content)
+		for _, p := range c.nodes[1:3] {
+			p.mustRead(t, content)
+		}
+		if err := c.nodes[1].push(t.Context(), bytesOf(2, 1<<20)); err != nil {
+			t.Fatal(err)
+		}
+		for i, p := range c.nodes {
+			if in, out := p.blobs.Traffic(); len(in)+len(out) != 0 || asked[i].Load() != 0 {
+				t.Errorf("node %s: received %v, sent %v, was asked for an allowance %d times", p.id, in, out, asked[i].Load())
+			}
+		}
+	})
 }
 
 // TestZoneRateOfPush: the copies of a push keep to the rate, and so does what is
@@ -215,115 +219,121 @@ func TestNoRateInsideZone(t *testing.T) {
 func TestZoneRateOfPush(t *testing.T) {
 	t.Parallel()
 	const rate = 256 << 10
-	c := newCluster(t, rated(rate, 2), "a", "b")
-	content := bytesOf(1, rate)
-	began := time.Now()
-	if err := c.nodes[1].push(t.Context(), content); err != nil {
-		t.Fatal(err)
-	}
-	if took := time.Since(began); took < 800*time.Millisecond {
-		t.Errorf("a second's bytes took %v", took)
-	}
-	if received, sent := c.between("b", "a", mesh.CausePush); received != rate || sent != rate {
-		t.Errorf("%d bytes received, %d sent, want %d", received, sent, rate)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, rated(rate, 2), "a", "b")
+		content := bytesOf(1, rate)
+		began := time.Now()
+		if err := c.nodes[1].push(t.Context(), content); err != nil {
+			t.Fatal(err)
+		}
+		if took := time.Since(began); took < 800*time.Millisecond {
+			t.Errorf("a second's bytes took %v", took)
+		}
+		if received, sent := c.between("b", "a", mesh.CausePush); received != rate || sent != rate {
+			t.Errorf("%d bytes received, %d sent, want %d", received, sent, rate)
+		}
 
-	c = newCluster(t, rated(rate, 1), "a", "b")
-	u := start(t, c.nodes[0])
-	began = time.Now()
-	if _, err := c.nodes[1].blobs.Append(t.Context(), u, 0, bytes.NewReader(content)); err != nil {
-		t.Fatal(err)
-	}
-	if took := time.Since(began); took < 800*time.Millisecond {
-		t.Errorf("a second's bytes of an upload took %v", took)
-	}
-	if received, sent := c.between("b", "a", mesh.CausePush); received != rate || sent != rate {
-		t.Errorf("of an upload %d bytes received, %d sent, want %d", received, sent, rate)
-	}
+		c = newCluster(t, rated(rate, 1), "a", "b")
+		u := start(t, c.nodes[0])
+		began = time.Now()
+		if _, err := c.nodes[1].blobs.Append(t.Context(), u, 0, bytes.NewReader(content)); err != nil {
+			t.Fatal(err)
+		}
+		if took := time.Since(began); took < 800*time.Millisecond {
+			t.Errorf("a second's bytes of an upload took %v", took)
+		}
+		if received, sent := c.between("b", "a", mesh.CausePush); received != rate || sent != rate {
+			t.Errorf("of an upload %d bytes received, %d sent, want %d", received, sent, rate)
+		}
+	})
 }
 
 // TestPushHeldBackIsAlive: the sender of a body that is held back hears that
 // its receiver has not gone.
 func TestPushHeldBackIsAlive(t *testing.T) {
 	t.Parallel()
-	opt := rated(64<<10, 1)
-	opt.patience.Stall = 4 * time.Second // it hears four times as often
-	c := newCluster(t, opt, "a", "b")
-	content := bytesOf(1, 192<<10) // three seconds
-	d := digest.FromBytes(content)
-	var alive atomic.Int64
-	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{Got1xxResponse: func(code int, _ textproto.MIMEHeader) error {
-		if code == http.StatusProcessing {
-			alive.Add(1)
+	simnet.Run(t, func(t *testing.T) {
+		opt := rated(64<<10, 1)
+		opt.patience.Stall = 4 * time.Second // it hears four times as often
+		c := newCluster(t, opt, "a", "b")
+		content := bytesOf(1, 192<<10) // three seconds
+		d := digest.FromBytes(content)
+		var alive atomic.Int64
+		ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{Got1xxResponse: func(code int, _ textproto.MIMEHeader) error {
+			if code == http.StatusProcessing {
+				alive.Add(1)
+			}
+			return nil
+		}})
+		req, err := http.NewRequestWithContext(ctx, http.MethodPut, "https://"+c.nodes[0].id+"/blobs/"+d.String(), bytes.NewReader(content))
+		if err != nil {
+			t.Fatal(err)
 		}
-		return nil
-	}})
-	req, err := http.NewRequestWithContext(ctx, http.MethodPut, "https://"+c.nodes[0].id+"/blobs/"+d.String(), bytes.NewReader(content))
-	if err != nil {
-		t.Fatal(err)
-	}
-	req.Header.Set("Flotilla-Cause", "push")
-	client := c.client(c.nodes[1].id)
-	defer client.CloseIdleConnections()
-	resp, err := client.Do(req)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusCreated || alive.Load() == 0 || !c.nodes[0].holds(d) {
-		t.Errorf("status %d, alive said %d times", resp.StatusCode, alive.Load())
-	}
+		req.Header.Set("Flotilla-Cause", "push")
+		client := c.client(c.nodes[1].id)
+		defer client.CloseIdleConnections()
+		resp, err := client.Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		if resp.StatusCode != http.StatusCreated || alive.Load() == 0 || !c.nodes[0].holds(d) {
+			t.Errorf("status %d, alive said %d times", resp.StatusCode, alive.Load())
+		}
+	})
 }
 
 // TestCopyOfRepairHurries: a copy that a repair sends is a pull's once a client
 // waits for it.
 func TestCopyOfRepairHurries(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, rated(256<<10, 1), "a", "b")
-	content := bytesOf(1, 256<<10)
-	d := digest.FromBytes(content)
-	body, rest := io.Pipe()
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPut, "https://"+c.nodes[0].id+"/blobs/"+d.String(), body)
-	if err != nil {
-		t.Fatal(err)
-	}
-	req.ContentLength = int64(len(content))
-	req.Header.Set("Flotilla-Node", c.nodes[1].id)
-	req.Header.Set("Flotilla-Repair", "repair")
-	req.Header.Set("Flotilla-Cause", "repair")
-	client := c.client(c.nodes[1].id)
-	defer client.CloseIdleConnections()
-	var sending sync.WaitGroup
-	sending.Go(func() {
-		resp, err := client.Do(req)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, rated(256<<10, 1), "a", "b")
+		content := bytesOf(1, 256<<10)
+		d := digest.FromBytes(content)
+		body, rest := io.Pipe()
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPut, "https://"+c.nodes[0].id+"/blobs/"+d.String(), body)
 		if err != nil {
-			t.Error(err)
-			return
+			t.Fatal(err)
 		}
-		defer resp.Body.Close()
-		if resp.StatusCode != http.StatusCreated {
-			t.Errorf("status %d", resp.StatusCode)
+		req.ContentLength = int64(len(content))
+		req.Header.Set("Flotilla-Node", c.nodes[1].id)
+		req.Header.Set("Flotilla-Repair", "repair")
+		req.Header.Set("Flotilla-Cause", "repair")
+		client := c.client(c.nodes[1].id)
+		defer client.CloseIdleConnections()
+		var sending sync.WaitGroup
+		sending.Go(func() {
+			resp, err := client.Do(req)
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			defer resp.Body.Close()
+			if resp.StatusCode != http.StatusCreated {
+				t.Errorf("status %d", resp.StatusCode)
+			}
+		})
+		if _, err := rest.Write(content[:64<<10]); err != nil {
+			t.Fatal(err)
+		}
+		until(t, "it has begun", func() bool { n, _ := c.between("b", "a", mesh.CauseRepair); return n > 0 })
+		f, _, err := c.nodes[0].blobs.Open(t.Context(), d)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		if _, err := rest.Write(content[64<<10:]); err != nil {
+			t.Fatal(err)
+		}
+		_ = rest.Close()
+		sending.Wait()
+		repair, _ := c.between("b", "a", mesh.CauseRepair)
+		pull, _ := c.between("b", "a", mesh.CausePull)
+		if repair+pull != int64(len(content)) || pull < 128<<10 {
+			t.Errorf("%d bytes came as a repair's and %d as a pull's", repair, pull)
 		}
 	})
-	if _, err := rest.Write(content[:64<<10]); err != nil {
-		t.Fatal(err)
-	}
-	until(t, "it has begun", func() bool { n, _ := c.between("b", "a", mesh.CauseRepair); return n > 0 })
-	f, _, err := c.nodes[0].blobs.Open(t.Context(), d)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	if _, err := rest.Write(content[64<<10:]); err != nil {
-		t.Fatal(err)
-	}
-	_ = rest.Close()
-	sending.Wait()
-	repair, _ := c.between("b", "a", mesh.CauseRepair)
-	pull, _ := c.between("b", "a", mesh.CausePull)
-	if repair+pull != int64(len(content)) || pull < 128<<10 {
-		t.Errorf("%d bytes came as a repair's and %d as a pull's", repair, pull)
-	}
 }
 
 // TestPullPassesRepair: pulls that come after a repair are done before it; and a
@@ -354,7 +364,7 @@ func TestPullPassesRepair(t *testing.T) {
 		until(t, "the repair has begun", func() bool { n, _ := c.between("b", "a", mesh.CauseRepair); return n >= piece/2 })
 		return c, repaired, open, pass
 	}
-	t.Run("pulls come later", func(t *testing.T) {
+	simulateCase(t, "pulls come later", func(t *testing.T) {
 		c, _, open, pass := setup(t)
 		var pulls sync.WaitGroup
 		var pulled atomic.Int64
@@ -376,7 +386,7 @@ func TestPullPassesRepair(t *testing.T) {
 		}
 		pulls.Wait()
 	})
-	t.Run("a client waits for the repair", func(t *testing.T) {
+	simulateCase(t, "a client waits for the repair", func(t *testing.T) {
 		c, repaired, open, pass := setup(t)
 		f, _, err := c.nodes[0].blobs.Open(t.Context(), digest.FromBytes(repaired))
 		if err != nil {
@@ -424,7 +434,7 @@ func TestCausesOfRepair(t *testing.T) {
 			})
 		}},
 	} {
-		t.Run(row.name, func(t *testing.T) {
+		simulateCase(t, row.name, func(t *testing.T) {
 			c, names := healing(t, option{replicas: 2}, "a", "b", "-c")
 			blobs := c.spread(t, names, 20)
 			row.spoil(t, c, blobs)
@@ -455,59 +465,65 @@ func TestCausesOfRepair(t *testing.T) {
 // TestRateLimiterNodeHearsOfClients: what comes from another zone for the clients of one node
 // holds back what comes to others.
 func TestRateLimiterNodeHearsOfClients(t *testing.T) {
-	c := newCluster(t, rated(0, 1), "-a", "-a", "b")
-	peers := c.limiterOf("b", "a")
-	var heard, asked atomic.Bool
-	peers[0].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if r.URL.Path == "/blobs/allowance" {
-			body, _ := io.ReadAll(r.Body)
-			heard.Store(heard.Load() || bytes.Contains(body, []byte(`"came":`)))
-			asked.Store(asked.Load() || bytes.Contains(body, []byte(`"yields":true`)))
-			r.Body = io.NopCloser(bytes.NewReader(body))
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, rated(0, 1), "-a", "-a", "b")
+		peers := c.limiterOf("b", "a")
+		var heard, asked atomic.Bool
+		peers[0].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if r.URL.Path == "/blobs/allowance" {
+				body, _ := io.ReadAll(r.Body)
+				heard.Store(heard.Load() || bytes.Contains(body, []byte(`"came":`)))
+				asked.Store(asked.Load() || bytes.Contains(body, []byte(`"yields":true`)))
+				r.Body = io.NopCloser(bytes.NewReader(body))
+			}
+			next.ServeHTTP(w, r)
+		})
+		content, _ := contentFor(t, 1<<20, func(d digest.Digest) bool { return c.Ring().Head(d, "a")[0].ID == peers[1].id })
+		c.nodes[2].hold(t, content)
+		peers[1].mustRead(t, content)
+		until(t, "the limiter hears of it", heard.Load)
+		if asked.Load() {
+			t.Error("what a client waits for gives way")
 		}
-		next.ServeHTTP(w, r)
 	})
-	content, _ := contentFor(t, 1<<20, func(d digest.Digest) bool { return c.Ring().Head(d, "a")[0].ID == peers[1].id })
-	c.nodes[2].hold(t, content)
-	peers[1].mustRead(t, content)
-	until(t, "the limiter hears of it", heard.Load)
-	if asked.Load() {
-		t.Error("what a client waits for gives way")
-	}
 }
 
 // TestAwaitedCopyGivesNoWay: a copy that gives way goes on once a client waits for it.
 func TestAwaitedCopyGivesNoWay(t *testing.T) {
-	c := newCluster(t, rated(0, 3), "a", "a", "b", "b")
-	peers := c.limiterOf("b", "a")
-	var asked atomic.Int64
-	var free atomic.Bool
-	peers[0].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if r.URL.Path != "/blobs/allowance" || free.Load() {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, rated(0, 3), "a", "a", "b", "b")
+		peers := c.limiterOf("b", "a")
+		var asked atomic.Int64
+		var free atomic.Bool
+		peers[0].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if r.URL.Path != "/blobs/allowance" || free.Load() {
+				next.ServeHTTP(w, r)
+				return
+			}
+			body, _ := io.ReadAll(r.Body)
+			if bytes.Contains(body, []byte(`"yields":true`)) {
+				asked.Add(1)
+				time.Sleep(10 * time.Millisecond)
+				_, _ = io.WriteString(w, `{"bytes":0,"rate":0,"busy":true}`)
+				return
+			}
+			r.Body = io.NopCloser(bytes.NewReader(body))
 			next.ServeHTTP(w, r)
-			return
+		})
+		content, _ := contentFor(t, 1<<20, func(d digest.Digest) bool {
+			return !slices.ContainsFunc(c.Ring().Rank(d)[:3], func(n ring.Node) bool { return n.ID == peers[0].id })
+		})
+		if err := c.nodes[2].push(t.Context(), content); err != nil {
+			t.Fatal(err)
 		}
-		body, _ := io.ReadAll(r.Body)
-		if bytes.Contains(body, []byte(`"yields":true`)) {
-			asked.Add(1)
-			time.Sleep(10 * time.Millisecond)
-			_, _ = io.WriteString(w, `{"bytes":0,"rate":0,"busy":true}`)
-			return
+		until(t, "the copy is held back", func() bool { return asked.Load() > 2 })
+		late := time.AfterFunc(10*time.Second, func() { free.Store(true) }) // else the read would have no end
+		defer late.Stop()
+		peers[1].mustRead(t, content)
+		if free.Load() {
+			t.Error("the client waited until no other did")
 		}
-		r.Body = io.NopCloser(bytes.NewReader(body))
-		next.ServeHTTP(w, r)
 	})
-	content, _ := contentFor(t, 1<<20, func(d digest.Digest) bool {
-		return !slices.ContainsFunc(c.Ring().Rank(d)[:3], func(n ring.Node) bool { return n.ID == peers[0].id })
-	})
-	if err := c.nodes[2].push(t.Context(), content); err != nil {
-		t.Fatal(err)
-	}
-	until(t, "the copy is held back", func() bool { return asked.Load() > 2 })
-	late := time.AfterFunc(10*time.Second, func() { free.Store(true) }) // else the read would have no end
-	defer late.Stop()
-	peers[1].mustRead(t, content)
-	if free.Load() {
-		t.Error("the client waited until no other did")
-	}
 }

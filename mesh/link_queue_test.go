@@ -10,6 +10,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
@@ -19,88 +20,96 @@ import (
 func TestBurstOverThinLink(t *testing.T) {
 	t.Parallel()
 	const pushes, size = 150, 100_000
-	c := newCluster(t, option{replicas: 3, patience: mesh.Patience{Answer: time.Minute, Stall: time.Minute}}, "a", "a", "b")
-	site := c.nodes[2]
-	var now, most atomic.Int64
-	open := make(chan struct{})
-	site.setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		for n := now.Add(1); ; {
-			if seen := most.Load(); n <= seen || most.CompareAndSwap(seen, n) {
-				break
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 3, patience: mesh.Patience{Answer: time.Minute, Stall: time.Minute}}, "a", "a", "b")
+		site := c.nodes[2]
+		var now, most atomic.Int64
+		open := make(chan struct{})
+		site.setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			for n := now.Add(1); ; {
+				if seen := most.Load(); n <= seen || most.CompareAndSwap(seen, n) {
+					break
+				}
+			}
+			defer now.Add(-1)
+			select {
+			case <-open:
+			case <-c.over:
+			}
+			next.ServeHTTP(w, r)
+		}))
+		var pushed []digest.Digest
+		for i := range uint64(pushes) {
+			content := bytesOf(i, size)
+			pushed = append(pushed, digest.FromBytes(content))
+			if err := c.nodes[0].push(t.Context(), content); err != nil {
+				t.Fatal(err)
 			}
 		}
-		defer now.Add(-1)
-		select {
-		case <-open:
-		case <-c.over:
+		until(t, "the link is full", func() bool { return now.Load() == 4 })
+		if n := most.Load(); n != 4 {
+			t.Errorf("%d copies at once", n)
 		}
-		next.ServeHTTP(w, r)
-	}))
-	var pushed []digest.Digest
-	for i := range uint64(pushes) {
-		content := bytesOf(i, size)
-		pushed = append(pushed, digest.FromBytes(content))
-		if err := c.nodes[0].push(t.Context(), content); err != nil {
-			t.Fatal(err)
+		// To each of the others: a copy of each push at once in the zone, at most.
+		if n := c.dials.Load(); n > 20 {
+			t.Errorf("%d connections", n)
 		}
-	}
-	until(t, "the link is full", func() bool { return now.Load() == 4 })
-	if n := most.Load(); n != 4 {
-		t.Errorf("%d copies at once", n)
-	}
-	// To each of the others: a copy of each push at once in the zone, at most.
-	if n := c.dials.Load(); n > 20 {
-		t.Errorf("%d connections", n)
-	}
-	close(open)
-	until(t, "the site has all copies", func() bool {
-		for _, d := range pushed {
-			if !site.holds(d) {
-				return false
+		close(open)
+		until(t, "the site has all copies", func() bool {
+			for _, d := range pushed {
+				if !site.holds(d) {
+					return false
+				}
 			}
-		}
-		return true
+			return true
+		})
 	})
 }
 
 // TestOfferKeepsConnection: who has a blob says so without ending the connection.
 func TestOfferKeepsConnection(t *testing.T) {
-	c := newCluster(t, option{replicas: 2}, "a", "a")
-	content := bytesOf(1, 1<<20-1) // a larger upload is also streamed, on a connection of its own
-	c.nodes[1].hold(t, content)
-	for range 50 {
-		if err := c.nodes[0].push(t.Context(), content); err != nil {
-			t.Fatal(err)
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 2}, "a", "a")
+		content := bytesOf(1, 1<<20-1) // a larger upload is also streamed, on a connection of its own
+		c.nodes[1].hold(t, content)
+		for range 50 {
+			if err := c.nodes[0].push(t.Context(), content); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	if n := c.dials.Load(); n != 1 {
-		t.Errorf("%d connections", n)
-	}
+		if n := c.dials.Load(); n != 1 {
+			t.Errorf("%d connections", n)
+		}
+	})
 }
 
 // TestOfferToEarlierVersion: a node of an earlier version takes the question whether
 // it wants a blob for an empty one, and then the blob.
 func TestOfferToEarlierVersion(t *testing.T) {
-	c := newCluster(t, option{replicas: 2}, "a", "a")
-	old := c.nodes[1]
-	old.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		d := digest.Digest(strings.TrimPrefix(r.URL.Path, "/blobs/"))
-		if _, held := old.store.Touch(d); r.Method != http.MethodPut || r.ContentLength != 0 || held {
-			next.ServeHTTP(w, r)
-			return
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 2}, "a", "a")
+		old := c.nodes[1]
+		old.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			d := digest.Digest(strings.TrimPrefix(r.URL.Path, "/blobs/"))
+			if _, held := old.store.Touch(d); r.Method != http.MethodPut || r.ContentLength != 0 || held {
+				next.ServeHTTP(w, r)
+				return
+			}
+			err := old.store.Put(r.Context(), d, r.ContentLength, r.Body)
+			w.WriteHeader(http.StatusBadRequest)
+			_, _ = w.Write(oci.EncodeError(err))
+		})
+		content := bytesOf(1, 200_000)
+		for range 2 {
+			if err := c.nodes[0].push(t.Context(), content); err != nil {
+				t.Fatal(err)
+			}
 		}
-		err := old.store.Put(r.Context(), d, r.ContentLength, r.Body)
-		w.WriteHeader(http.StatusBadRequest)
-		_, _ = w.Write(oci.EncodeError(err))
+		d := digest.FromBytes(content)
+		if made, held := old.answers("PUT", d, 201), old.answers("PUT", d, 200); made != 1 || held != 1 {
+			t.Errorf("made %d times, held %d times", made, held)
+		}
 	})
-	content := bytesOf(1, 200_000)
-	for range 2 {
-		if err := c.nodes[0].push(t.Context(), content); err != nil {
-			t.Fatal(err)
-		}
-	}
-	d := digest.FromBytes(content)
-	if made, held := old.answers("PUT", d, 201), old.answers("PUT", d, 200); made != 1 || held != 1 {
-		t.Errorf("made %d times, held %d times", made, held)
-	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -75,65 +76,69 @@ func (c *cluster) keeper(d digest.Digest) (keeper *peer, others []*peer) {
 // the cache is full; the others of the zone give theirs up, and what is pinned
 // no more goes.
 func TestPinnedStays(t *testing.T) {
-	c, names, pins := pinned(t, "a", "a", "-b", "-b")
-	blobs := c.spread(t, names, 6)
-	pins.set(blobs[:3]...)
-	for i, d := range blobs {
-		for _, p := range c.nodes[2:] {
-			p.hold(t, bytesOf(uint64(i), 1000+100*i))
-			p.age(t, d, time.Hour)
-		}
-	}
-	lost := blobs[0]
-	first, _ := c.keeper(lost)
-	first.lose(t, lost)
-	pass := func() {
-		for range 2 { // a copy made in the first is vouched for in the second
-			for _, p := range c.nodes {
-				p.reconcile(t)
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names, pins := pinned(t, "a", "a", "-b", "-b")
+		blobs := c.spread(t, names, 6)
+		pins.set(blobs[:3]...)
+		for i, d := range blobs {
+			for _, p := range c.nodes[2:] {
+				p.hold(t, bytesOf(uint64(i), 1000+100*i))
+				p.age(t, d, time.Hour)
 			}
 		}
-	}
-	missing := 0
-	names.looked = func([]digest.Digest) { // before the copy is made
-		missing = max(missing, int(first.blobs.Health().Unkept))
-	}
-	first.reconcile(t)
-	names.looked = nil
-	if missing != 1 {
-		t.Errorf("%d pinned blobs were missing at the keeper", missing)
-	}
-	if h := first.blobs.Health(); h.Unkept != 0 || h.Repaired != 1 {
-		t.Errorf("health of a keeper that lacked a blob: %+v", h)
-	}
-	pass()
-	for i, d := range blobs {
-		keeper, others := c.keeper(d)
-		if got := keeper.holds(d); got != (i < 3) {
-			t.Errorf("the keeper holds blob %d: %v", i, got)
-		}
-		for _, p := range others {
-			if p.holds(d) {
-				t.Errorf("blob %d is held by more than the keeper", i)
+		lost := blobs[0]
+		first, _ := c.keeper(lost)
+		first.lose(t, lost)
+		pass := func() {
+			for range 2 { // a copy made in the first is vouched for in the second
+				for _, p := range c.nodes {
+					p.reconcile(t)
+				}
 			}
 		}
-	}
-	sum, _ := c.nodes[0].blobs.MeshHealth(t.Context())
-	if sum.Unkept != 0 || sum.Short != 0 || sum.Blobs != int64(len(blobs)) {
-		t.Errorf("health at rest: %+v", sum)
-	}
-	pins.set(blobs[2])
-	pass()
-	for i, d := range blobs {
-		if keeper, _ := c.keeper(d); keeper.holds(d) != (i == 2) {
-			t.Errorf("with one pin left the keeper holds blob %d: %v", i, keeper.holds(d))
+		missing := 0
+		names.looked = func([]digest.Digest) { // before the copy is made
+			missing = max(missing, int(first.blobs.Health().Unkept))
 		}
-	}
+		first.reconcile(t)
+		names.looked = nil
+		if missing != 1 {
+			t.Errorf("%d pinned blobs were missing at the keeper", missing)
+		}
+		if h := first.blobs.Health(); h.Unkept != 0 || h.Repaired != 1 {
+			t.Errorf("health of a keeper that lacked a blob: %+v", h)
+		}
+		pass()
+		for i, d := range blobs {
+			keeper, others := c.keeper(d)
+			if got := keeper.holds(d); got != (i < 3) {
+				t.Errorf("the keeper holds blob %d: %v", i, got)
+			}
+			for _, p := range others {
+				if p.holds(d) {
+					t.Errorf("blob %d is held by more than the keeper", i)
+				}
+			}
+		}
+		sum, _ := c.nodes[0].blobs.MeshHealth(t.Context())
+		if sum.Unkept != 0 || sum.Short != 0 || sum.Blobs != int64(len(blobs)) {
+			t.Errorf("health at rest: %+v", sum)
+		}
+		pins.set(blobs[2])
+		pass()
+		for i, d := range blobs {
+			if keeper, _ := c.keeper(d); keeper.holds(d) != (i == 2) {
+				t.Errorf("with one pin left the keeper holds blob %d: %v", i, keeper.holds(d))
+			}
+		}
+	})
 }
 
 // TestKeeperVouches: in the zone that pins a blob, nobody gives up a copy before
 // the keeper has one; elsewhere nobody waits for that.
 func TestKeeperVouches(t *testing.T) {
+	t.Parallel()
 	for _, row := range []struct {
 		name         string
 		spoil        func(c *cluster, pins *pinning, keeper *peer, d digest.Digest)
@@ -144,7 +149,7 @@ func TestKeeperVouches(t *testing.T) {
 		{"the keeper is down", func(c *cluster, _ *pinning, keeper *peer, _ digest.Digest) { c.setDown(keeper, true) }, false, true},
 		{"nobody pins it", func(c *cluster, pins *pinning, keeper *peer, d digest.Digest) { pins.set(); keeper.lose(c.t, d) }, true, true},
 	} {
-		t.Run(row.name, func(t *testing.T) {
+		simulateCase(t, row.name, func(t *testing.T) {
 			c, names, pins := pinned(t, "a", "a", "-a", "-b", "-b")
 			content := bytesOf(1, 1000)
 			d := digest.FromBytes(content)
@@ -171,6 +176,7 @@ func TestKeeperVouches(t *testing.T) {
 // TestKeeperLeaves: a keeper that is drained is to be missed until the next one
 // has its copy, and one that is put out is replaced.
 func TestKeeperLeaves(t *testing.T) {
+	t.Parallel()
 	for _, row := range []struct {
 		name  string
 		leave func(n *ring.Node)
@@ -178,7 +184,7 @@ func TestKeeperLeaves(t *testing.T) {
 		{"it is drained", func(n *ring.Node) { n.Leaves = true }},
 		{"it is put out", func(n *ring.Node) { n.Out, n.Down = true, true }},
 	} {
-		t.Run(row.name, func(t *testing.T) {
+		simulateCase(t, row.name, func(t *testing.T) {
 			c, names, pins := pinned(t, "a", "a", "-b", "-b")
 			d := c.spread(t, names, 1)[0]
 			pins.set(d)
@@ -219,84 +225,93 @@ func TestKeeperLeaves(t *testing.T) {
 // TestKeep: what was named just now comes to the keeper, and to nobody who need
 // not have it.
 func TestKeep(t *testing.T) {
-	c, names, pins := pinned(t, "a", "a", "-b", "-b")
-	blobs := c.spread(t, names, 8)
-	pins.set(blobs[:4]...)
-	for _, p := range c.nodes {
-		if err := p.blobs.Keep(t.Context(), blobs); err != nil {
-			t.Error(err)
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names, pins := pinned(t, "a", "a", "-b", "-b")
+		blobs := c.spread(t, names, 8)
+		pins.set(blobs[:4]...)
+		for _, p := range c.nodes {
+			if err := p.blobs.Keep(t.Context(), blobs); err != nil {
+				t.Error(err)
+			}
 		}
-	}
-	for i, d := range blobs {
-		keeper, others := c.keeper(d)
-		if keeper.holds(d) != (i < 4) || others[0].holds(d) {
-			t.Errorf("blob %d is held by its keeper: %v, and by the other: %v", i, keeper.holds(d), others[0].holds(d))
+		for i, d := range blobs {
+			keeper, others := c.keeper(d)
+			if keeper.holds(d) != (i < 4) || others[0].holds(d) {
+				t.Errorf("blob %d is held by its keeper: %v, and by the other: %v", i, keeper.holds(d), others[0].holds(d))
+			}
 		}
-	}
-	// One that cannot be had is an error, and no hindrance to the others.
-	gone, late := digest.FromString("gone"), bytesOf(99, 100)
-	names.want(gone, 1)
-	d := digest.FromBytes(late)
-	names.want(d, len(late))
-	c.nodes[0].hold(t, late)
-	pins.set(gone, d)
-	failed := 0
-	for _, p := range c.nodes {
-		if err := p.blobs.Keep(t.Context(), []digest.Digest{gone, d}); err != nil {
-			failed++
+		// One that cannot be had is an error, and no hindrance to the others.
+		gone, late := digest.FromString("gone"), bytesOf(99, 100)
+		names.want(gone, 1)
+		d := digest.FromBytes(late)
+		names.want(d, len(late))
+		c.nodes[0].hold(t, late)
+		pins.set(gone, d)
+		failed := 0
+		for _, p := range c.nodes {
+			if err := p.blobs.Keep(t.Context(), []digest.Digest{gone, d}); err != nil {
+				failed++
+			}
 		}
-	}
-	if keeper, _ := c.keeper(d); failed != 1 || !keeper.holds(d) {
-		t.Errorf("%d failed, the other blob is held: %v", failed, keeper.holds(d))
-	}
+		if keeper, _ := c.keeper(d); failed != 1 || !keeper.holds(d) {
+			t.Errorf("%d failed, the other blob is held: %v", failed, keeper.holds(d))
+		}
+	})
 }
 
 // TestPinsUnknown: while a node cannot tell what is pinned it gives up nothing
 // and vouches for nothing.
 func TestPinsUnknown(t *testing.T) {
-	c, names, pins := pinned(t, "a", "a", "-b", "-b")
-	content := bytesOf(1, 1000)
-	d := digest.FromBytes(content)
-	names.want(d, len(content))
-	for _, p := range c.nodes {
-		p.hold(t, content)
-		p.age(t, d, time.Hour)
-	}
-	pins.mu.Lock()
-	pins.broken = true
-	pins.mu.Unlock()
-	for _, p := range c.nodes[2:] {
-		if err := p.blobs.Reconcile(t.Context()); err == nil {
-			t.Error("a pass without pins came to an end")
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names, pins := pinned(t, "a", "a", "-b", "-b")
+		content := bytesOf(1, 1000)
+		d := digest.FromBytes(content)
+		names.want(d, len(content))
+		for _, p := range c.nodes {
+			p.hold(t, content)
+			p.age(t, d, time.Hour)
 		}
-		if !p.holds(d) {
-			t.Error("a copy went")
+		pins.mu.Lock()
+		pins.broken = true
+		pins.mu.Unlock()
+		for _, p := range c.nodes[2:] {
+			if err := p.blobs.Reconcile(t.Context()); err == nil {
+				t.Error("a pass without pins came to an end")
+			}
+			if !p.holds(d) {
+				t.Error("a copy went")
+			}
+			if err := p.blobs.Keep(t.Context(), []digest.Digest{d}); err == nil {
+				t.Error("Keep went on")
+			}
 		}
-		if err := p.blobs.Keep(t.Context(), []digest.Digest{d}); err == nil {
-			t.Error("Keep went on")
-		}
-	}
+	})
 }
 
 // TestManyPinnedAreMissing: their number holds while the next pass counts them again,
 // though the node remembers only some of them.
 func TestManyPinnedAreMissing(t *testing.T) {
-	c, names, pins := pinned(t, "a", "a", "-b")
-	blobs := c.spread(t, names, 300)
-	for _, d := range blobs {
-		c.nodes[0].lose(t, d)
-		c.nodes[1].lose(t, d)
-	}
-	pins.set(blobs...)
-	keeper := c.nodes[2]
-	keeper.reconcile(t)
-	keeper.hold(t, bytesOf(1000, 10)) // the pass asks what names it, before it counts
-	var seen []int64
-	names.looked = func([]digest.Digest) { seen = append(seen, keeper.blobs.Health().Unkept) }
-	keeper.reconcile(t)
-	if len(seen) == 0 || slices.Min(seen) != 300 {
-		t.Errorf("of 300 blobs, %v were missing during the pass", seen)
-	}
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names, pins := pinned(t, "a", "a", "-b")
+		blobs := c.spread(t, names, 300)
+		for _, d := range blobs {
+			c.nodes[0].lose(t, d)
+			c.nodes[1].lose(t, d)
+		}
+		pins.set(blobs...)
+		keeper := c.nodes[2]
+		keeper.reconcile(t)
+		keeper.hold(t, bytesOf(1000, 10)) // the pass asks what names it, before it counts
+		var seen []int64
+		names.looked = func([]digest.Digest) { seen = append(seen, keeper.blobs.Health().Unkept) }
+		keeper.reconcile(t)
+		if len(seen) == 0 || slices.Min(seen) != 300 {
+			t.Errorf("of 300 blobs, %v were missing during the pass", seen)
+		}
+	})
 }
 
 // twoCopies is a Pins that asks for two copies of every blob.
@@ -310,27 +325,30 @@ func (twoCopies) PinnedCopies(ds []digest.Digest) ([]int, error) {
 // TestTwoKeepers: with two copies, two nodes of the zone fetch a blob and never evict it, whether or
 // not one of them owns it. The third gives up its copy.
 func TestTwoKeepers(t *testing.T) {
-	for _, zones := range [][]string{{"a", "a", "-b", "-b", "-b"}, {"a", "b", "-b", "-b"}} {
-		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
-			cfg.CacheSize = 1
-			if cfg.Zone == "b" {
-				cfg.Pins = twoCopies{}
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		for _, zones := range [][]string{{"a", "a", "-b", "-b", "-b"}, {"a", "b", "-b", "-b"}} {
+			c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+				cfg.CacheSize = 1
+				if cfg.Zone == "b" {
+					cfg.Pins = twoCopies{}
+				}
+			}}, zones...)
+			d := c.spread(t, names, 1)[0]
+			inZone := c.Ring().Keepers(d, "b", 3)
+			third := c.peer(inZone[2].ID)
+			third.hold(t, bytesOf(0, 1000))
+			third.age(t, d, time.Hour)
+			for range 2 { // a copy made in the first pass is confirmed in the second
+				for _, p := range c.nodes {
+					p.reconcile(t)
+				}
 			}
-		}}, zones...)
-		d := c.spread(t, names, 1)[0]
-		inZone := c.Ring().Keepers(d, "b", 3)
-		third := c.peer(inZone[2].ID)
-		third.hold(t, bytesOf(0, 1000))
-		third.age(t, d, time.Hour)
-		for range 2 { // a copy made in the first pass is confirmed in the second
-			for _, p := range c.nodes {
-				p.reconcile(t)
+			for i, n := range inZone {
+				if p := c.peer(n.ID); p.holds(d) != (i < 2) || p.blobs.Health().Unkept != 0 {
+					t.Errorf("zones %v: node %d of the zone holds the blob: %t; %+v", zones, i, p.holds(d), p.blobs.Health())
+				}
 			}
 		}
-		for i, n := range inZone {
-			if p := c.peer(n.ID); p.holds(d) != (i < 2) || p.blobs.Health().Unkept != 0 {
-				t.Errorf("zones %v: node %d of the zone holds the blob: %t; %+v", zones, i, p.holds(d), p.blobs.Health())
-			}
-		}
-	}
+	})
 }

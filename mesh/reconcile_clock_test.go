@@ -11,6 +11,7 @@ import (
 // TestWrongDate: a copy that a wrong clock dated ahead gets the time of now, so
 // that it goes as others do; but not by a clock that is behind the log's.
 func TestWrongDate(t *testing.T) {
+	t.Parallel()
 	const ahead = 30 * 24 * time.Hour
 	for _, row := range []struct {
 		name  string
@@ -20,7 +21,7 @@ func TestWrongDate(t *testing.T) {
 		{"the clock is right now", 0, true},
 		{"the clock is behind", ahead, false},
 	} {
-		t.Run(row.name, func(t *testing.T) {
+		simulateCase(t, row.name, func(t *testing.T) {
 			c, names := healing(t, option{}, "a")
 			names.clock = names.clock.Add(row.log)
 			p, content := c.nodes[0], bytesOf(1, 1000)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -18,6 +19,7 @@ import (
 // TestSurplusWaitsForOwners: a copy that need not be here goes only once every
 // owner vouches for its own, and only where it is in the way.
 func TestSurplusWaitsForOwners(t *testing.T) {
+	t.Parallel()
 	for _, row := range []struct {
 		name  string
 		spoil func(c *cluster, names *metadata, owner *peer, content []byte)
@@ -63,7 +65,7 @@ func TestSurplusWaitsForOwners(t *testing.T) {
 			})
 		}, false},
 	} {
-		t.Run(row.name, func(t *testing.T) {
+		simulateCase(t, row.name, func(t *testing.T) {
 			c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 100 }}, "-a", "a", "a", "-a")
 			content := bytesOf(1, 1000)
 			d := digest.FromBytes(content)
@@ -97,64 +99,71 @@ func TestSurplusWaitsForOwners(t *testing.T) {
 // TestEvictionOrder: the least recently used copies go, and no more of them
 // than needed; an owner's never.
 func TestEvictionOrder(t *testing.T) {
-	c, names := healing(t, option{replicas: 1, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 2500 }}, "-a", "a")
-	cache, owner := c.nodes[0], c.nodes[1]
-	var blobs []digest.Digest
-	for i := range uint64(5) {
-		content := bytesOf(i, 1000)
-		d := digest.FromBytes(content)
-		blobs = append(blobs, d)
-		names.want(d, 1000)
-		for _, p := range c.nodes {
-			p.hold(t, content)
-			p.age(t, d, time.Duration(1+(i*2)%5)*time.Hour) // 1, 3, 5, 2, 4
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 1, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 2500 }}, "-a", "a")
+		cache, owner := c.nodes[0], c.nodes[1]
+		var blobs []digest.Digest
+		for i := range uint64(5) {
+			content := bytesOf(i, 1000)
+			d := digest.FromBytes(content)
+			blobs = append(blobs, d)
+			names.want(d, 1000)
+			for _, p := range c.nodes {
+				p.hold(t, content)
+				p.age(t, d, time.Duration(1+(i*2)%5)*time.Hour) // 1, 3, 5, 2, 4
+			}
 		}
-	}
-	cache.reconcile(t)
-	owner.reconcile(t)
-	var left []int
-	for i, d := range blobs {
-		if cache.holds(d) {
-			left = append(left, i)
+		cache.reconcile(t)
+		owner.reconcile(t)
+		var left []int
+		for i, d := range blobs {
+			if cache.holds(d) {
+				left = append(left, i)
+			}
+			if !owner.holds(d) {
+				t.Error("the owner gave up its copy")
+			}
 		}
-		if !owner.holds(d) {
-			t.Error("the owner gave up its copy")
+		if !slices.Equal(left, []int{0, 3}) {
+			t.Errorf("blobs %v are left, want the two used last", left)
 		}
-	}
-	if !slices.Equal(left, []int{0, 3}) {
-		t.Errorf("blobs %v are left, want the two used last", left)
-	}
-	if h := cache.blobs.Health(); h.Evicted != 3 || h.CacheBlobs != 2 || h.CacheBytes != 2000 || h.HeldBytes != 2000 {
-		t.Errorf("health %+v", h)
-	}
-	if s := cache.blobs.Stats(); s.Evicted != 3 || s.EvictedBytes != 3000 || s.Dropped != 0 {
-		t.Errorf("stats %+v", s)
-	}
+		if h := cache.blobs.Health(); h.Evicted != 3 || h.CacheBlobs != 2 || h.CacheBytes != 2000 || h.HeldBytes != 2000 {
+			t.Errorf("health %+v", h)
+		}
+		if s := cache.blobs.Stats(); s.Evicted != 3 || s.EvictedBytes != 3000 || s.Dropped != 0 {
+			t.Errorf("stats %+v", s)
+		}
+	})
 }
 
 // TestFullDiskEvicts: without a ceiling copies stay until space runs out.
 func TestFullDiskEvicts(t *testing.T) {
-	c, names := healing(t, option{replicas: 1, disk: roomForThree}, "-a", "a")
-	site, owner := c.nodes[0], c.nodes[1]
-	var blobs []digest.Digest
-	for i := range 4 {
-		content := bytesOf(uint64(i), cachedSize)
-		blobs = append(blobs, digest.FromBytes(content))
-		names.want(blobs[i], cachedSize)
-		owner.hold(t, content)
-		site.hold(t, content)
-		site.age(t, blobs[i], time.Duration(10-i)*time.Hour)
-		site.reconcile(t)
-		if gone := !site.holds(blobs[0]); gone != (i == 3) {
-			t.Errorf("with %d blobs: the first went: %v", i+1, gone)
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 1, disk: roomForThree}, "-a", "a")
+		site, owner := c.nodes[0], c.nodes[1]
+		var blobs []digest.Digest
+		for i := range 4 {
+			content := bytesOf(uint64(i), cachedSize)
+			blobs = append(blobs, digest.FromBytes(content))
+			names.want(blobs[i], cachedSize)
+			owner.hold(t, content)
+			site.hold(t, content)
+			site.age(t, blobs[i], time.Duration(10-i)*time.Hour)
+			site.reconcile(t)
+			if gone := !site.holds(blobs[0]); gone != (i == 3) {
+				t.Errorf("with %d blobs: the first went: %v", i+1, gone)
+			}
 		}
-	}
-	wantHeld(t, site, blobs, 1, 2, 3)
+		wantHeld(t, site, blobs, 1, 2, 3)
+	})
 }
 
 // TestGarbage: bytes go when nothing names them, nobody used them for the
 // grace, and nothing speaks for doubt.
 func TestGarbage(t *testing.T) {
+	t.Parallel()
 	const old = 25 * time.Hour
 	for _, row := range []struct {
 		name   string
@@ -181,7 +190,7 @@ func TestGarbage(t *testing.T) {
 			}
 		}, 0, false},
 	} {
-		t.Run(row.name, func(t *testing.T) {
+		simulateCase(t, row.name, func(t *testing.T) {
 			c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
 				if row.settle > 0 {
 					cfg.Settle = row.settle
@@ -208,101 +217,107 @@ func TestGarbage(t *testing.T) {
 // TestRehearsal: the list of garbage is what a pass then drops, here and asked
 // of another node, and makes nothing go.
 func TestRehearsal(t *testing.T) {
-	c, names := healing(t, option{replicas: 1}, "a", "a")
-	p := c.nodes[0]
-	var old []digest.Digest
-	for i := range uint64(6) {
-		content := bytesOf(i, 1000)
-		d := digest.FromBytes(content)
-		p.hold(t, content)
-		if i%2 == 0 {
-			p.age(t, d, 30*time.Hour)
-			old = append(old, d)
-		}
-	}
-	kept := digest.FromString("named")
-	p.hold(t, []byte("named"))
-	p.age(t, kept, 30*time.Hour)
-	names.want(kept, 5)
-	slices.Sort(old)
-	for _, asker := range c.nodes {
-		for _, n := range []int{2, 10} {
-			list, err := asker.blobs.GarbageOf(t.Context(), p.id, n)
-			if err != nil {
-				t.Fatal(err)
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 1}, "a", "a")
+		p := c.nodes[0]
+		var old []digest.Digest
+		for i := range uint64(6) {
+			content := bytesOf(i, 1000)
+			d := digest.FromBytes(content)
+			p.hold(t, content)
+			if i%2 == 0 {
+				p.age(t, d, 30*time.Hour)
+				old = append(old, d)
 			}
-			var got []digest.Digest
-			for _, x := range list {
-				got = append(got, x.Digest)
-				if x.Size != 1000 || time.Since(x.Used) < 29*time.Hour || x.Why == "" {
-					t.Errorf("candidate %+v", x)
+		}
+		kept := digest.FromString("named")
+		p.hold(t, []byte("named"))
+		p.age(t, kept, 30*time.Hour)
+		names.want(kept, 5)
+		slices.Sort(old)
+		for _, asker := range c.nodes {
+			for _, n := range []int{2, 10} {
+				list, err := asker.blobs.GarbageOf(t.Context(), p.id, n)
+				if err != nil {
+					t.Fatal(err)
+				}
+				var got []digest.Digest
+				for _, x := range list {
+					got = append(got, x.Digest)
+					if x.Size != 1000 || time.Since(x.Used) < 29*time.Hour || x.Why == "" {
+						t.Errorf("candidate %+v", x)
+					}
+				}
+				if want := old[:min(n, len(old))]; !slices.Equal(got, want) {
+					t.Errorf("asked for %d: %v, want %v", n, got, want)
 				}
 			}
-			if want := old[:min(n, len(old))]; !slices.Equal(got, want) {
-				t.Errorf("asked for %d: %v, want %v", n, got, want)
+		}
+		for _, d := range old {
+			if !p.holds(d) {
+				t.Error("a rehearsal dropped something")
 			}
 		}
-	}
-	for _, d := range old {
-		if !p.holds(d) {
-			t.Error("a rehearsal dropped something")
+		names.behind = true
+		if _, err := p.blobs.Garbage(t.Context(), 10); err == nil {
+			t.Error("a list that may be wrong was given")
 		}
-	}
-	names.behind = true
-	if _, err := p.blobs.Garbage(t.Context(), 10); err == nil {
-		t.Error("a list that may be wrong was given")
-	}
-	names.behind = false
-	p.reconcile(t)
-	for _, d := range old {
-		if p.holds(d) {
-			t.Error("what was listed stays")
+		names.behind = false
+		p.reconcile(t)
+		for _, d := range old {
+			if p.holds(d) {
+				t.Error("what was listed stays")
+			}
 		}
-	}
+	})
 }
 
 // TestConfirmations: whoever asks under another membership, or one who does
 // not own the blob, hears no; and only a yes marks the copy used.
 func TestConfirmations(t *testing.T) {
-	c, _ := healing(t, option{replicas: 1}, "a", "-a")
-	content := bytesOf(1, 1000)
-	d := digest.FromBytes(content)
-	client := c.client("")
-	defer client.CloseIdleConnections()
-	sum, err := hex.DecodeString(d.Encoded())
-	if err != nil {
-		t.Fatal(err)
-	}
-	question := append([]byte{1}, sum...)
-	for _, row := range []struct {
-		name   string
-		to     int
-		query  string
-		yes    bool
-		marked bool
-	}{
-		{"the owner, asked what it has", 0, "", true, false},
-		{"the owner", 0, "?under=" + c.Ring().Fingerprint(), true, true},
-		{"the owner, under another membership", 0, "?under=ffff", false, false},
-		{"another, asked what it has", 1, "", true, false},
-		{"another", 1, "?under=" + c.Ring().Fingerprint(), false, false},
-	} {
-		p := c.nodes[row.to]
-		p.hold(t, content)
-		p.age(t, d, time.Hour)
-		resp, err := client.Post("https://"+p.id+"/blobs/holdings"+row.query, "", bytes.NewReader(question))
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, _ := healing(t, option{replicas: 1}, "a", "-a")
+		content := bytesOf(1, 1000)
+		d := digest.FromBytes(content)
+		client := c.client("")
+		defer client.CloseIdleConnections()
+		sum, err := hex.DecodeString(d.Encoded())
 		if err != nil {
 			t.Fatal(err)
 		}
-		answer := make([]byte, 2)
-		n, _ := resp.Body.Read(answer)
-		_ = resp.Body.Close()
-		info, err := os.Stat(p.file(d))
-		if err != nil {
-			t.Fatal(err)
+		question := append([]byte{1}, sum...)
+		for _, row := range []struct {
+			name   string
+			to     int
+			query  string
+			yes    bool
+			marked bool
+		}{
+			{"the owner, asked what it has", 0, "", true, false},
+			{"the owner", 0, "?under=" + c.Ring().Fingerprint(), true, true},
+			{"the owner, under another membership", 0, "?under=ffff", false, false},
+			{"another, asked what it has", 1, "", true, false},
+			{"another", 1, "?under=" + c.Ring().Fingerprint(), false, false},
+		} {
+			p := c.nodes[row.to]
+			p.hold(t, content)
+			p.age(t, d, time.Hour)
+			resp, err := client.Post("https://"+p.id+"/blobs/holdings"+row.query, "", bytes.NewReader(question))
+			if err != nil {
+				t.Fatal(err)
+			}
+			answer := make([]byte, 2)
+			n, _ := resp.Body.Read(answer)
+			_ = resp.Body.Close()
+			info, err := os.Stat(p.file(d))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if n != 1 || (answer[0] == 1) != row.yes || (time.Since(info.ModTime()) < time.Minute) != row.marked {
+				t.Errorf("%s: answer %v, used %v ago", row.name, answer[:n], time.Since(info.ModTime()))
+			}
 		}
-		if n != 1 || (answer[0] == 1) != row.yes || (time.Since(info.ModTime()) < time.Minute) != row.marked {
-			t.Errorf("%s: answer %v, used %v ago", row.name, answer[:n], time.Since(info.ModTime()))
-		}
-	}
+	})
 }

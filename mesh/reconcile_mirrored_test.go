@@ -11,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
@@ -35,50 +36,56 @@ func (mirrors) Fetch(context.Context, digest.Digest, int64, http.Header) (io.Rea
 // TestPushOfMirroredBlob: mirrored blobs make room however lately they were used, but not
 // while a push has placed one and its name is not known yet.
 func TestPushOfMirroredBlob(t *testing.T) {
-	c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
-		cfg.CacheSize, cfg.Outside = 1, mirrors{asked: true}
-	}}, "a", "a")
-	mirrored, pushed := bytesOf(1, 1000), bytesOf(2, 1000)
-	for _, content := range [][]byte{mirrored, pushed} {
-		names.refer(digest.FromBytes(content))
-		for _, p := range c.nodes {
-			p.hold(t, content)
-			p.age(t, digest.FromBytes(content), time.Hour)
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+			cfg.CacheSize, cfg.Outside = 1, mirrors{asked: true}
+		}}, "a", "a")
+		mirrored, pushed := bytesOf(1, 1000), bytesOf(2, 1000)
+		for _, content := range [][]byte{mirrored, pushed} {
+			names.refer(digest.FromBytes(content))
+			for _, p := range c.nodes {
+				p.hold(t, content)
+				p.age(t, digest.FromBytes(content), time.Hour)
+			}
 		}
-	}
-	d := digest.FromBytes(pushed)
-	if err := c.nodes[0].blobs.Put(t.Context(), d, 1000, bytes.NewReader(pushed)); err != nil {
-		t.Fatal(err)
-	}
-	for i, p := range c.nodes {
-		p.reconcile(t)
-		if p.holds(digest.FromBytes(mirrored)) {
-			t.Errorf("node %d has not given up what is only mirrored", i)
+		d := digest.FromBytes(pushed)
+		if err := c.nodes[0].blobs.Put(t.Context(), d, 1000, bytes.NewReader(pushed)); err != nil {
+			t.Fatal(err)
 		}
-		if !p.holds(d) {
-			t.Errorf("node %d has given up what a push relies on", i)
+		for i, p := range c.nodes {
+			p.reconcile(t)
+			if p.holds(digest.FromBytes(mirrored)) {
+				t.Errorf("node %d has not given up what is only mirrored", i)
+			}
+			if !p.holds(d) {
+				t.Errorf("node %d has given up what a push relies on", i)
+			}
 		}
-	}
+	})
 }
 
 // TestOrphansKeepOneCopy: what no upstream is asked for any more cannot be had again.
 func TestOrphansKeepOneCopy(t *testing.T) {
-	c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
-		cfg.CacheSize, cfg.Outside = 1, mirrors{}
-	}}, "a", "a")
-	content := bytesOf(1, 1000)
-	d := digest.FromBytes(content)
-	names.refer(d)
-	for _, p := range c.nodes {
-		p.hold(t, content)
-		p.age(t, d, time.Hour)
-	}
-	for range 2 {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+			cfg.CacheSize, cfg.Outside = 1, mirrors{}
+		}}, "a", "a")
+		content := bytesOf(1, 1000)
+		d := digest.FromBytes(content)
+		names.refer(d)
 		for _, p := range c.nodes {
-			p.reconcile(t)
+			p.hold(t, content)
+			p.age(t, d, time.Hour)
 		}
-	}
-	if n := len(c.holders(d)); n != 1 {
-		t.Errorf("%d copies are left, want one", n)
-	}
+		for range 2 {
+			for _, p := range c.nodes {
+				p.reconcile(t)
+			}
+		}
+		if n := len(c.holders(d)); n != 1 {
+			t.Errorf("%d copies are left, want one", n)
+		}
+	})
 }

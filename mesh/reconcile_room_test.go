@@ -11,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
@@ -100,7 +101,7 @@ func TestWriteEvicts(t *testing.T) {
 		{name: "but not one in use", ages: []time.Duration{time.Hour, 4 * day, day}, ranks: map[int]mesh.EvictionRank{0: mesh.RankUntagged}, held: []int{0, 2}},
 		{name: "blobs that a wrong clock dated ahead before the one in use", ages: []time.Duration{-decade, time.Minute, -decade}, size: 2 * cachedSize, held: []int{1}},
 	} {
-		t.Run(row.name, func(t *testing.T) {
+		simulateCase(t, row.name, func(t *testing.T) {
 			upstreams := rankedMirrors{mirrors{asked: true}, map[digest.Digest]mesh.EvictionRank{}}
 			for i, rank := range row.ranks {
 				upstreams.ranks[digest.FromBytes(cachedContent(i))] = rank
@@ -140,7 +141,7 @@ func TestWriteKeepsUnconfirmedCopies(t *testing.T) {
 		"the owner lacks it": func(c *cluster, d digest.Digest) { c.nodes[1].lose(c.t, d) },
 		"the owner is down":  func(c *cluster, _ digest.Digest) { c.setDown(c.nodes[1], true) },
 	} {
-		t.Run(name, func(t *testing.T) {
+		simulateCase(t, name, func(t *testing.T) {
 			c, names := healing(t, option{disk: roomForThree}, "-a", "a")
 			blobs := cacheMirrored(t, c.nodes[0], names, time.Hour, time.Hour, time.Hour)
 			for i, d := range blobs {
@@ -161,53 +162,59 @@ func TestWriteKeepsUnconfirmedCopies(t *testing.T) {
 func TestRoomIsKeptAhead(t *testing.T) {
 	t.Parallel()
 	const n = 30
-	c, names := healing(t, option{
-		disk:   func(_ int, cfg *disk.Config) { cfg.Capacity = n*cachedSize + cachedSize/4 },
-		config: func(cfg *mesh.BlobsConfig) { cfg.Outside = mirrors{asked: true} },
-	}, "a")
-	p := c.nodes[0]
-	blobs := cacheMirrored(t, p, names, slices.Repeat([]time.Duration{time.Hour}, n)...)
-	until(t, "a further blob fits", func() bool { return p.store.Fits(cachedSize) })
-	if held := slices.DeleteFunc(blobs, func(d digest.Digest) bool { return !p.holds(d) }); len(held) < n-n/10 {
-		t.Errorf("only %d of %d blobs are left", len(held), n)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{
+			disk:   func(_ int, cfg *disk.Config) { cfg.Capacity = n*cachedSize + cachedSize/4 },
+			config: func(cfg *mesh.BlobsConfig) { cfg.Outside = mirrors{asked: true} },
+		}, "a")
+		p := c.nodes[0]
+		blobs := cacheMirrored(t, p, names, slices.Repeat([]time.Duration{time.Hour}, n)...)
+		until(t, "a further blob fits", func() bool { return p.store.Fits(cachedSize) })
+		if held := slices.DeleteFunc(blobs, func(d digest.Digest) bool { return !p.holds(d) }); len(held) < n-n/10 {
+			t.Errorf("only %d of %d blobs are left", len(held), n)
+		}
+	})
 }
 
 // A blob that is pulled while the clock is decades behind the log outlasts those used long ago.
 func TestClockBehindKeepsBlobInUse(t *testing.T) {
 	t.Parallel()
-	logTime := time.Now().AddDate(50, 0, 0)
-	c, names := healing(t, option{
-		disk: func(i int, cfg *disk.Config) {
-			roomForThree(i, cfg)
-			cfg.EarliestTime = func() time.Time { return logTime }
-		},
-		config: func(cfg *mesh.BlobsConfig) { cfg.Outside = mirrors{asked: true} },
-	}, "a")
-	p := c.nodes[0]
-	names.clock = logTime
-	blobs := cacheMirrored(t, p, names, 0, 0, 0)
-	for i, d := range blobs {
-		if err := os.Chtimes(p.file(d), time.Time{}, logTime.AddDate(0, 0, i-90)); err != nil {
-			t.Fatal(err)
+	simnet.Run(t, func(t *testing.T) {
+		logTime := time.Now().AddDate(50, 0, 0)
+		c, names := healing(t, option{
+			disk: func(i int, cfg *disk.Config) {
+				roomForThree(i, cfg)
+				cfg.EarliestTime = func() time.Time { return logTime }
+			},
+			config: func(cfg *mesh.BlobsConfig) { cfg.Outside = mirrors{asked: true} },
+		}, "a")
+		p := c.nodes[0]
+		names.clock = logTime
+		blobs := cacheMirrored(t, p, names, 0, 0, 0)
+		for i, d := range blobs {
+			if err := os.Chtimes(p.file(d), time.Time{}, logTime.AddDate(0, 0, i-90)); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	p.mustRead(t, cachedContent(0))
-	p.hold(t, cachedContent(9))
-	wantHeld(t, p, blobs, 0, 2)
+		p.mustRead(t, cachedContent(0))
+		p.hold(t, cachedContent(9))
+		wantHeld(t, p, blobs, 0, 2)
+	})
 }
 
 // Below the floor the whole cache goes, except a blob whose client is about to open it.
 func TestFloorSparesFreshBlob(t *testing.T) {
 	t.Parallel()
-	c, names := healing(t, option{
-		disk:   func(_ int, cfg *disk.Config) { cfg.MinFree = 1 << 60 },
-		config: func(cfg *mesh.BlobsConfig) { cfg.Outside = mirrors{asked: true} },
-	}, "a")
-	p := c.nodes[0]
-	blobs := cacheMirrored(t, p, names, 0, time.Hour)
-	until(t, "the old blob is evicted", func() bool { return !p.holds(blobs[1]) })
-	wantHeld(t, p, blobs, 0)
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{
+			disk:   func(_ int, cfg *disk.Config) { cfg.MinFree = 1 << 60 },
+			config: func(cfg *mesh.BlobsConfig) { cfg.Outside = mirrors{asked: true} },
+		}, "a")
+		p := c.nodes[0]
+		blobs := cacheMirrored(t, p, names, 0, time.Hour)
+		until(t, "the old blob is evicted", func() bool { return !p.holds(blobs[1]) })
+		wantHeld(t, p, blobs, 0)
+	})
 }
 
 // TestOversizedBlobEvictsNothing: a blob that is larger than the cache is served, and costs no other copy, neither for
@@ -215,7 +222,7 @@ func TestFloorSparesFreshBlob(t *testing.T) {
 func TestOversizedBlobEvictsNothing(t *testing.T) {
 	t.Parallel()
 	for name, limitDisk := range map[string]func(int, *disk.Config){"large disk": nil, "small disk": roomForThree} {
-		t.Run(name, func(t *testing.T) {
+		simulateCase(t, name, func(t *testing.T) {
 			c, names := healing(t, option{replicas: 1, disk: limitDisk, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 2 * cachedSize }}, "-a", "a")
 			reader, owner := c.nodes[0], c.nodes[1]
 			var blobs []digest.Digest

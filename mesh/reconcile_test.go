@@ -18,6 +18,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -63,7 +64,7 @@ func TestRepair(t *testing.T) {
 			c.set(c.nodes[0], func(n *ring.Node) { n.Weight = 20 })
 		}},
 	} {
-		t.Run(row.name, func(t *testing.T) {
+		simulateCase(t, row.name, func(t *testing.T) {
 			c, names := healing(t, option{replicas: 2}, "a", "b", "a", "-b")
 			blobs := c.spread(t, names, n)
 			row.spoil(t, c, blobs)
@@ -96,181 +97,199 @@ func TestRepair(t *testing.T) {
 // the same end.
 func TestAllAtOnce(t *testing.T) {
 	t.Parallel()
-	c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "a", "a", "a", "-a", "-a")
-	blobs := c.spread(t, names, 40)
-	c.set(c.nodes[3], func(n *ring.Node) { n.Weight = 1 })
-	c.set(c.nodes[0], func(n *ring.Node) { n.Weight = 0 })
-	for range 3 {
-		var passes sync.WaitGroup
-		for _, p := range c.nodes {
-			passes.Go(func() { p.reconcile(t) })
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "a", "a", "a", "-a", "-a")
+		blobs := c.spread(t, names, 40)
+		c.set(c.nodes[3], func(n *ring.Node) { n.Weight = 1 })
+		c.set(c.nodes[0], func(n *ring.Node) { n.Weight = 0 })
+		for range 3 {
+			var passes sync.WaitGroup
+			for _, p := range c.nodes {
+				passes.Go(func() { p.reconcile(t) })
+			}
+			passes.Wait()
 		}
-		passes.Wait()
-	}
-	c.settled(t, blobs, false)
+		c.settled(t, blobs, false)
+	})
 }
 
 // TestLostAndFound: a blob is recorded as lost once every member denies having
 // it, none being down, and as found once somebody has it again.
 func TestLostAndFound(t *testing.T) {
-	c, names := healing(t, option{replicas: 2}, "a", "a", "-b", "-b")
-	content, d := contentFor(t, 1000, func(d digest.Digest) bool { return c.Ring().Owners(d)[0].ID == uuid(0) })
-	names.want(d, len(content))
-	first, second, far := c.nodes[0], c.nodes[1], c.nodes[3]
-	pass := func() {
-		for _, p := range c.nodes[:3] {
-			p.reconcile(t)
-		}
-	}
-	for _, row := range []struct {
-		name        string
-		spoil, heal func()
-	}{
-		{"one is down", func() { c.setDown(far, true) }, func() { c.setDown(far, false) }},
-		{"one does not answer", func() {
-			far.setTamper(func(http.ResponseWriter, *http.Request, http.Handler) { panic(http.ErrAbortHandler) })
-		}, func() { far.setTamper(nil) }},
-		{"one is in trouble", func() {
-			far.setTamper(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { http.Error(w, "broken", 500) })
-		}, func() { far.setTamper(nil) }},
-		{"the metadata may be behind", func() { names.behind = true }, func() { names.behind = false }},
-		{"one has a copy that it does not vouch for", func() {
-			far.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-				if r.Method == http.MethodPost {
-					_, _ = w.Write([]byte{0})
-					return
-				}
-				next.ServeHTTP(w, r)
-			})
-			far.hold(t, content)
-		}, func() {
-			far.setTamper(nil)
-			for _, p := range c.nodes {
-				if p.holds(d) {
-					p.lose(t, d)
-				}
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 2}, "a", "a", "-b", "-b")
+		content, d := contentFor(t, 1000, func(d digest.Digest) bool { return c.Ring().Owners(d)[0].ID == uuid(0) })
+		names.want(d, len(content))
+		first, second, far := c.nodes[0], c.nodes[1], c.nodes[3]
+		pass := func() {
+			for _, p := range c.nodes[:3] {
+				p.reconcile(t)
 			}
-		}},
-		{"it is pushed meanwhile", func() {
-			second.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-				next.ServeHTTP(w, r)
-				names.want(d, len(content))
-			})
-		}, func() { second.setTamper(nil) }},
-	} {
-		row.spoil()
-		pass()
-		if tried := names.gaveUp > 0; names.isLost(d) || tried != (row.name == "it is pushed meanwhile") {
-			t.Fatalf("%s: lost %v, %d tries to record it", row.name, names.isLost(d), names.gaveUp)
 		}
-		row.heal()
-		until(t, "nobody is avoided", func() bool {
-			_, err := first.read(t.Context(), digest.FromString("no such"))
-			return err != nil && len(c.holders(d)) == 0
-		})
-	}
-	until(t, "it is lost", func() bool { pass(); return names.isLost(d) })
-	pass()
-	if h := first.blobs.Health(); h.Lost != 1 || h.Short != 0 || h.BytesToMove != 0 {
-		t.Errorf("health %+v", h)
-	}
-	far.hold(t, content)
-	pass()
-	if names.isLost(d) {
-		t.Error("still lost")
-	}
-	c.settled(t, []digest.Digest{d}, true)
+		for _, row := range []struct {
+			name        string
+			spoil, heal func()
+		}{
+			{"one is down", func() { c.setDown(far, true) }, func() { c.setDown(far, false) }},
+			{"one does not answer", func() {
+				far.setTamper(func(http.ResponseWriter, *http.Request, http.Handler) { panic(http.ErrAbortHandler) })
+			}, func() { far.setTamper(nil) }},
+			{"one is in trouble", func() {
+				far.setTamper(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { http.Error(w, "broken", 500) })
+			}, func() { far.setTamper(nil) }},
+			{"the metadata may be behind", func() { names.behind = true }, func() { names.behind = false }},
+			{"one has a copy that it does not vouch for", func() {
+				far.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					if r.Method == http.MethodPost {
+						_, _ = w.Write([]byte{0})
+						return
+					}
+					next.ServeHTTP(w, r)
+				})
+				far.hold(t, content)
+			}, func() {
+				far.setTamper(nil)
+				for _, p := range c.nodes {
+					if p.holds(d) {
+						p.lose(t, d)
+					}
+				}
+			}},
+			{"it is pushed meanwhile", func() {
+				second.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					next.ServeHTTP(w, r)
+					names.want(d, len(content))
+				})
+			}, func() { second.setTamper(nil) }},
+		} {
+			row.spoil()
+			pass()
+			if tried := names.gaveUp > 0; names.isLost(d) || tried != (row.name == "it is pushed meanwhile") {
+				t.Fatalf("%s: lost %v, %d tries to record it", row.name, names.isLost(d), names.gaveUp)
+			}
+			row.heal()
+			until(t, "nobody is avoided", func() bool {
+				_, err := first.read(t.Context(), digest.FromString("no such"))
+				return err != nil && len(c.holders(d)) == 0
+			})
+		}
+		until(t, "it is lost", func() bool { pass(); return names.isLost(d) })
+		pass()
+		if h := first.blobs.Health(); h.Lost != 1 || h.Short != 0 || h.BytesToMove != 0 {
+			t.Errorf("health %+v", h)
+		}
+		far.hold(t, content)
+		pass()
+		if names.isLost(d) {
+			t.Error("still lost")
+		}
+		c.settled(t, []digest.Digest{d}, true)
+	})
 }
 
 // TestFoundWhereItIs: a copy that comes back where it should be is found.
 func TestFoundWhereItIs(t *testing.T) {
-	c, names := healing(t, option{replicas: 1}, "a")
-	content := bytesOf(1, 1000)
-	d := digest.FromBytes(content)
-	names.want(d, len(content))
-	c.nodes[0].reconcile(t)
-	if !names.isLost(d) {
-		t.Fatal("a mesh of one knows that it has nothing")
-	}
-	c.nodes[0].hold(t, content)
-	c.nodes[0].reconcile(t)
-	if names.isLost(d) {
-		t.Error("still lost")
-	}
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 1}, "a")
+		content := bytesOf(1, 1000)
+		d := digest.FromBytes(content)
+		names.want(d, len(content))
+		c.nodes[0].reconcile(t)
+		if !names.isLost(d) {
+			t.Fatal("a mesh of one knows that it has nothing")
+		}
+		c.nodes[0].hold(t, content)
+		c.nodes[0].reconcile(t)
+		if names.isLost(d) {
+			t.Error("still lost")
+		}
+	})
 }
 
 // A member that has just joined refuses requests for a moment. It may have the only copy of a blob, so
 // the pass that its arrival triggers must not be the last.
 func TestUnansweredSearchIsRetried(t *testing.T) {
 	t.Parallel()
-	c, names := healing(t, option{replicas: 1}, "a", "-b")
-	owner, holder := c.nodes[0], c.nodes[1]
-	content := bytesOf(1, 1000)
-	d := digest.FromBytes(content)
-	names.want(d, len(content))
-	until(t, "it is lost", func() bool { owner.reconcile(t); return names.isLost(d) })
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 1}, "a", "-b")
+		owner, holder := c.nodes[0], c.nodes[1]
+		content := bytesOf(1, 1000)
+		d := digest.FromBytes(content)
+		names.want(d, len(content))
+		until(t, "it is lost", func() bool { owner.reconcile(t); return names.isLost(d) })
 
-	holder.hold(t, content)
-	holder.setTamper(func(http.ResponseWriter, *http.Request, http.Handler) { panic(http.ErrAbortHandler) })
-	<-owner.blobs.Due() // the start
-	owner.reconcile(t)
-	holder.setTamper(nil)
-	until(t, "another pass is due", func() bool { return due(owner) })
-	owner.reconcile(t)
-	if names.isLost(d) || !owner.holds(d) {
-		t.Errorf("lost: %v, held by its owner: %v", names.isLost(d), owner.holds(d))
-	}
+		holder.hold(t, content)
+		holder.setTamper(func(http.ResponseWriter, *http.Request, http.Handler) { panic(http.ErrAbortHandler) })
+		<-owner.blobs.Due() // the start
+		owner.reconcile(t)
+		holder.setTamper(nil)
+		until(t, "another pass is due", func() bool { return due(owner) })
+		owner.reconcile(t)
+		if names.isLost(d) || !owner.holds(d) {
+			t.Errorf("lost: %v, held by its owner: %v", names.isLost(d), owner.holds(d))
+		}
+	})
 }
 
 // TestSend: what the owners cannot know of is sent to them, by one holder.
 func TestSend(t *testing.T) {
-	c, names := healing(t, option{replicas: 2}, "a", "a", "-a", "-a")
-	content := bytesOf(1, 1000)
-	d := digest.FromBytes(content)
-	names.refer(d)
-	c.nodes[2].hold(t, content)
-	c.nodes[3].hold(t, content)
-	for _, p := range []*peer{c.nodes[0], c.nodes[3], c.nodes[1]} {
-		p.reconcile(t)
-		if n := len(c.holders(d)); n != 2 {
-			t.Fatalf("%d copies after the pass of node %s", n, p.id)
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 2}, "a", "a", "-a", "-a")
+		content := bytesOf(1, 1000)
+		d := digest.FromBytes(content)
+		names.refer(d)
+		c.nodes[2].hold(t, content)
+		c.nodes[3].hold(t, content)
+		for _, p := range []*peer{c.nodes[0], c.nodes[3], c.nodes[1]} {
+			p.reconcile(t)
+			if n := len(c.holders(d)); n != 2 {
+				t.Fatalf("%d copies after the pass of node %s", n, p.id)
+			}
 		}
-	}
-	c.nodes[2].reconcile(t)
-	c.settled(t, []digest.Digest{d}, true)
-	c.nodes[0].lose(t, d)
-	c.nodes[2].reconcile(t)
-	if c.nodes[0].holds(d) {
-		t.Error("an owner holds it and ranks before")
-	}
-	c.nodes[1].reconcile(t)
-	c.settled(t, []digest.Digest{d}, true)
+		c.nodes[2].reconcile(t)
+		c.settled(t, []digest.Digest{d}, true)
+		c.nodes[0].lose(t, d)
+		c.nodes[2].reconcile(t)
+		if c.nodes[0].holds(d) {
+			t.Error("an owner holds it and ranks before")
+		}
+		c.nodes[1].reconcile(t)
+		c.settled(t, []digest.Digest{d}, true)
+	})
 }
 
 // TestStopped: a pass ends with its context, wherever it is.
 func TestStopped(t *testing.T) {
-	c, names := healing(t, option{replicas: 2}, "a", "a")
-	p := c.nodes[0]
-	for i := range uint64(3) {
-		p.hold(t, bytesOf(i, 1000))
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	names.looked = func([]digest.Digest) { cancel() }
-	if err := p.blobs.Reconcile(ctx); !errors.Is(err, context.Canceled) {
-		t.Errorf("error %v", err)
-	}
-	if h := p.blobs.Health(); !h.At.IsZero() {
-		t.Errorf("half a look counts as one: %+v", h)
-	}
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 2}, "a", "a")
+		p := c.nodes[0]
+		for i := range uint64(3) {
+			p.hold(t, bytesOf(i, 1000))
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		names.looked = func([]digest.Digest) { cancel() }
+		if err := p.blobs.Reconcile(ctx); !errors.Is(err, context.Canceled) {
+			t.Errorf("error %v", err)
+		}
+		if h := p.blobs.Health(); !h.At.IsZero() {
+			t.Errorf("half a look counts as one: %+v", h)
+		}
+	})
 }
 
 // TestRepairLeavesTheLine: repairs keep to their rate, in the middle of a blob
 // too; a client that wants the same blob does not.
 func TestRepairLeavesTheLine(t *testing.T) {
 	t.Parallel()
-	for _, reader := range []int{0, 2} {
-		repairInTheWay(t, reader)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		for _, reader := range []int{0, 2} {
+			repairInTheWay(t, reader)
+		}
+	})
 }
 
 func repairInTheWay(t *testing.T, reader int) {
@@ -310,57 +329,65 @@ func repairInTheWay(t *testing.T, reader int) {
 func TestLongRepair(t *testing.T) {
 	t.Parallel()
 	const rate = 100_000
-	patience := mesh.Patience{Repair: time.Second}
-	c, names := healing(t, option{replicas: 2, patience: patience, config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate }}, "a", "a")
-	p, content := c.nodes[0], bytesOf(1, 100*rate)
-	c.nodes[1].hold(t, content)
-	names.want(digest.FromBytes(content), len(content))
-	<-p.blobs.Due() // the start
-	p.reconcile(t)
-	if h := p.blobs.Health(); h.Failed != 0 || h.Repaired != 0 || h.BytesToMove != int64(len(content)) {
-		t.Errorf("health %+v", h)
-	}
-	if !due(p) {
-		t.Error("no pass is due")
-	}
-	before := p.store.Stats().BytesWritten
-	until(t, "more of it comes", func() bool { return p.store.Stats().BytesWritten > before })
+	simnet.Run(t, func(t *testing.T) {
+		patience := mesh.Patience{Repair: time.Second}
+		c, names := healing(t, option{replicas: 2, patience: patience, config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate }}, "a", "a")
+		p, content := c.nodes[0], bytesOf(1, 100*rate)
+		c.nodes[1].hold(t, content)
+		names.want(digest.FromBytes(content), len(content))
+		<-p.blobs.Due() // the start
+		p.reconcile(t)
+		if h := p.blobs.Health(); h.Failed != 0 || h.Repaired != 0 || h.BytesToMove != int64(len(content)) {
+			t.Errorf("health %+v", h)
+		}
+		if !due(p) {
+			t.Error("no pass is due")
+		}
+		before := p.store.Stats().BytesWritten
+		until(t, "more of it comes", func() bool { return p.store.Stats().BytesWritten > before })
+	})
 }
 
 // TestRepairNeedsSpace: what does not fit stays missing here, is counted, and
 // keeps nothing else from being repaired elsewhere.
 func TestRepairNeedsSpace(t *testing.T) {
-	c, names := healing(t, option{replicas: 2, full: []int{0}}, "a", "a")
-	for i := range uint64(3) {
-		content := bytesOf(i, 1000)
-		c.nodes[1].hold(t, content)
-		names.want(digest.FromBytes(content), len(content))
-	}
-	c.nodes[0].reconcile(t)
-	if h := c.nodes[0].blobs.Health(); h.Failed != 3 || h.Repaired != 0 || h.BytesToMove != 3000 {
-		t.Errorf("health %+v", h)
-	}
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 2, full: []int{0}}, "a", "a")
+		for i := range uint64(3) {
+			content := bytesOf(i, 1000)
+			c.nodes[1].hold(t, content)
+			names.want(digest.FromBytes(content), len(content))
+		}
+		c.nodes[0].reconcile(t)
+		if h := c.nodes[0].blobs.Health(); h.Failed != 3 || h.Repaired != 0 || h.BytesToMove != 3000 {
+			t.Errorf("health %+v", h)
+		}
+	})
 }
 
 // TestNamesGoMeanwhile: what nothing names any more when its turn comes is not
 // fetched, and not lost.
 func TestNamesGoMeanwhile(t *testing.T) {
-	c, names := healing(t, option{replicas: 2}, "a", "a")
-	p, content := c.nodes[0], bytesOf(1, 1000)
-	nowhere := digest.FromString("nowhere")
-	d := digest.FromBytes(content)
-	c.nodes[1].hold(t, content)
-	names.want(d, len(content))
-	names.want(nowhere, 7)
-	c.nodes[1].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		names.unname(d)
-		names.unname(nowhere)
-		next.ServeHTTP(w, r)
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 2}, "a", "a")
+		p, content := c.nodes[0], bytesOf(1, 1000)
+		nowhere := digest.FromString("nowhere")
+		d := digest.FromBytes(content)
+		c.nodes[1].hold(t, content)
+		names.want(d, len(content))
+		names.want(nowhere, 7)
+		c.nodes[1].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			names.unname(d)
+			names.unname(nowhere)
+			next.ServeHTTP(w, r)
+		})
+		p.reconcile(t)
+		if p.holds(d) || names.isLost(nowhere) || c.nodes[1].answers("GET", nowhere, 404) != 0 {
+			t.Error("a pass acts on names that are gone")
+		}
 	})
-	p.reconcile(t)
-	if p.holds(d) || names.isLost(nowhere) || c.nodes[1].answers("GET", nowhere, 404) != 0 {
-		t.Error("a pass acts on names that are gone")
-	}
 }
 
 // BenchmarkPass is a pass over 100,000 blobs that are where they should be, at
@@ -413,19 +440,21 @@ func (n endlessNames) Wanted(_ digest.Digest, limit int) (page []mesh.Wanted, _ 
 // TestQueuedGarbageListReportsProgress: a request that waits for another one's scan hears that it advances.
 func TestQueuedGarbageListReportsProgress(t *testing.T) {
 	t.Parallel()
-	names := endlessNames{newMetadata(), new(atomic.Int64)}
-	node := newCluster(t, option{config: func(cfg *mesh.BlobsConfig) { cfg.Names = names }}, "a").nodes[0]
-	var requests sync.WaitGroup
-	defer requests.Wait()
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	requests.Go(func() { _, _ = node.blobs.Garbage(ctx, 1) })
-	until(t, "the first scan runs", func() bool { return names.listed.Load() > 0 })
-	var heard logBuffer
-	r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil)
-	r.Header.Set(progress.RequestHeader, "1")
-	_, r, finish := progress.Serve(teeWriter{httptest.NewRecorder(), &heard}, r)
-	defer finish(false)
-	requests.Go(func() { _, _ = node.blobs.Garbage(r.Context(), 1) })
-	until(t, "the second request reports progress", func() bool { return strings.Contains(heard.String(), `"progress"`) })
+	simnet.Run(t, func(t *testing.T) {
+		names := endlessNames{newMetadata(), new(atomic.Int64)}
+		node := newCluster(t, option{config: func(cfg *mesh.BlobsConfig) { cfg.Names = names }}, "a").nodes[0]
+		var requests sync.WaitGroup
+		defer requests.Wait()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		requests.Go(func() { _, _ = node.blobs.Garbage(ctx, 1) })
+		until(t, "the first scan runs", func() bool { return names.listed.Load() > 0 })
+		var heard logBuffer
+		r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil)
+		r.Header.Set(progress.RequestHeader, "1")
+		_, r, finish := progress.Serve(teeWriter{httptest.NewRecorder(), &heard}, r)
+		defer finish(false)
+		requests.Go(func() { _, _ = node.blobs.Garbage(r.Context(), 1) })
+		until(t, "the second request reports progress", func() bool { return strings.Contains(heard.String(), `"progress"`) })
+	})
 }

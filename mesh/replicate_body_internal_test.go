@@ -3,10 +3,11 @@ package mesh
 import (
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // afterEOFReader calls afterEOF when its reader has ended, before the caller learns of that.
@@ -26,30 +27,31 @@ func (r afterEOFReader) Read(p []byte) (int, error) {
 // A copy that is stopped just as its last byte arrives must not fail the sender's next request, and a
 // copy that ends normally must keep its connection.
 func TestRequestAfterCopy(t *testing.T) {
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Context().Err() != nil {
-			w.WriteHeader(http.StatusServiceUnavailable)
-			return
+	simnet.Run(t, func(t *testing.T) {
+		server := simnet.Of(t).StartServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.Context().Err() != nil {
+				w.WriteHeader(http.StatusServiceUnavailable)
+				return
+			}
+			body := newCopyRequestBody(w, r, time.Minute)
+			defer body.finish(w)
+			if r.URL.Path == "/stopped" {
+				body.r = afterEOFReader{body.r, func() {
+					_ = body.Close()
+					<-r.Context().Done()
+				}}
+			}
+			_, _ = io.Copy(io.Discard, body)
+		}))
+		for _, path := range []string{"/stopped", "/complete"} {
+			resp, err := simnet.Of(t).Client().Post(server.URL+path, "", strings.NewReader("layer"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			resp.Body.Close()
+			if resp.StatusCode != http.StatusOK || (path == "/complete" && resp.Close) {
+				t.Errorf("%s: status %d, connection closed: %v", path, resp.StatusCode, resp.Close)
+			}
 		}
-		body := newCopyRequestBody(w, r, time.Minute)
-		defer body.finish(w)
-		if r.URL.Path == "/stopped" {
-			body.r = afterEOFReader{body.r, func() {
-				_ = body.Close()
-				<-r.Context().Done()
-			}}
-		}
-		_, _ = io.Copy(io.Discard, body)
-	}))
-	defer server.Close()
-	for _, path := range []string{"/stopped", "/complete"} {
-		resp, err := server.Client().Post(server.URL+path, "", strings.NewReader("layer"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		resp.Body.Close()
-		if resp.StatusCode != http.StatusOK || (path == "/complete" && resp.Close) {
-			t.Errorf("%s: status %d, connection closed: %v", path, resp.StatusCode, resp.Close)
-		}
-	}
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -53,47 +54,51 @@ func (c *cluster) zonesWith(d digest.Digest) string {
 
 func TestPushWaitsForSecondZone(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, option{replicas: 3}, "a", "a", "b", "-w")
-	c.surviveZone()
-	var isAnswered atomic.Bool
-	content := bytesOf(1, 200_000)
-	d := digest.FromBytes(content)
-	c.nodes[2].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		until(t, "the local copy is placed", func() bool { return c.nodes[0].blobs.Stats().CopiesPlaced > 0 })
-		if r.Header.Get("Flotilla-Gives-Way") != "" || r.Header.Get("Expect") != "" || isAnswered.Load() {
-			t.Errorf("the push was answered first (%v), or its copy is sent with %v", isAnswered.Load(), r.Header)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 3}, "a", "a", "b", "-w")
+		c.surviveZone()
+		var isAnswered atomic.Bool
+		content := bytesOf(1, 200_000)
+		d := digest.FromBytes(content)
+		c.nodes[2].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			until(t, "the local copy is placed", func() bool { return c.nodes[0].blobs.Stats().CopiesPlaced > 0 })
+			if r.Header.Get("Flotilla-Gives-Way") != "" || r.Header.Get("Expect") != "" || isAnswered.Load() {
+				t.Errorf("the push was answered first (%v), or its copy is sent with %v", isAnswered.Load(), r.Header)
+			}
+			next.ServeHTTP(w, r)
+		}))
+		err := c.nodes[0].push(t.Context(), content)
+		isAnswered.Store(true)
+		if err != nil || !c.nodes[2].holds(d) {
+			t.Fatalf("answered with %v while zones %q hold the blob", err, c.zonesWith(d))
 		}
-		next.ServeHTTP(w, r)
-	}))
-	err := c.nodes[0].push(t.Context(), content)
-	isAnswered.Store(true)
-	if err != nil || !c.nodes[2].holds(d) {
-		t.Fatalf("answered with %v while zones %q hold the blob", err, c.zonesWith(d))
-	}
+	})
 }
 
 // TestOnlyRaftLowersTheGoal checks that a push fails while the other zone is down, succeeds if that
 // zone returns in time, and needs only local copies once the zone is recorded as out.
 func TestOnlyRaftLowersTheGoal(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, option{replicas: 3, patience: mesh.Patience{Stall: 3 * time.Second, Pause: 50 * time.Millisecond}}, "a", "a", "b", "-s")
-	c.surviveZone()
-	pusher, far := c.nodes[0], c.nodes[2]
-	c.setDown(far, true)
-	if err := pusher.push(t.Context(), bytesOf(1, 1000)); !errors.Is(err, oci.ErrUnavailable) || !strings.Contains(err.Error(), "two zones") {
-		t.Fatalf("push while the other zone is down: %v", err)
-	}
-	content, result := bytesOf(2, 1000), make(chan error)
-	go func() { result <- pusher.push(t.Context(), content) }()
-	until(t, "the push waits", func() bool { return c.nodes[1].holds(digest.FromBytes(content)) })
-	c.setDown(far, false)
-	if err := <-result; err != nil || !far.holds(digest.FromBytes(content)) {
-		t.Fatalf("push while the other zone returns: %v", err)
-	}
-	c.set(far, func(n *ring.Node) { n.Down, n.Out, n.Weight = true, true, 0 })
-	if err := pusher.push(t.Context(), bytesOf(3, 1000)); err != nil {
-		t.Fatalf("push while the other zone is out: %v", err)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 3, patience: mesh.Patience{Stall: 3 * time.Second, Pause: 50 * time.Millisecond}}, "a", "a", "b", "-s")
+		c.surviveZone()
+		pusher, far := c.nodes[0], c.nodes[2]
+		c.setDown(far, true)
+		if err := pusher.push(t.Context(), bytesOf(1, 1000)); !errors.Is(err, oci.ErrUnavailable) || !strings.Contains(err.Error(), "two zones") {
+			t.Fatalf("push while the other zone is down: %v", err)
+		}
+		content, result := bytesOf(2, 1000), make(chan error)
+		go func() { result <- pusher.push(t.Context(), content) }()
+		until(t, "the push waits", func() bool { return c.nodes[1].holds(digest.FromBytes(content)) })
+		c.setDown(far, false)
+		if err := <-result; err != nil || !far.holds(digest.FromBytes(content)) {
+			t.Fatalf("push while the other zone returns: %v", err)
+		}
+		c.set(far, func(n *ring.Node) { n.Down, n.Out, n.Weight = true, true, 0 })
+		if err := pusher.push(t.Context(), bytesOf(3, 1000)); err != nil {
+			t.Fatalf("push while the other zone is out: %v", err)
+		}
+	})
 }
 
 func TestPushAvoidsVanishedZone(t *testing.T) {
@@ -110,8 +115,7 @@ func TestPushAvoidsVanishedZone(t *testing.T) {
 		{"a third zone that owns nothing of the blob", true, 2, []string{"a", "b", "b", "b", "c"}, map[string]int{"a": 1, "b": 1}, "ac"},
 		{"a witness stands in", true, 3, []string{"a", "a", "b", "b", "-w"}, map[string]int{"b": 1}, "aw"},
 	} {
-		t.Run(row.name, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, row.name, func(t *testing.T) {
 			c := newCluster(t, option{replicas: row.replicas, patience: noTimeouts}, row.zones...)
 			if row.survivesZone {
 				c.surviveZone()
@@ -134,113 +138,121 @@ func TestPushAvoidsVanishedZone(t *testing.T) {
 // TestCopiesSpanTwoDomains covers a blob whose owners share a machine, without the goal.
 func TestCopiesSpanTwoDomains(t *testing.T) {
 	t.Parallel()
-	c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "a", "a", "a")
-	c.set(c.nodes[0], func(n *ring.Node) { n.Domain = "x" })
-	c.set(c.nodes[1], func(n *ring.Node) { n.Domain = "x" })
-	spare := c.nodes[2]
-	content, d := contentFor(t, 1000, func(d digest.Digest) bool { return !slices.Contains(c.owners(d), spare.id) })
-	spare.setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		until(t, "the other owner has its copy", func() bool { return c.nodes[0].blobs.Stats().CopiesPlaced > 0 })
-		next.ServeHTTP(w, r)
-	}))
-	if err := c.nodes[0].push(t.Context(), content); err != nil || !spare.holds(d) {
-		t.Fatalf("answered with %v while %v hold the blob", err, c.holders(d))
-	}
-	names.want(d, len(content))
-	spare.reconcile(t)
-	if !spare.holds(d) {
-		t.Error("the only copy in a second domain was evicted")
-	}
-	spare.kill()
-	if err := c.nodes[0].push(t.Context(), bytesOf(2, 1000)); err != nil {
-		t.Errorf("push with one domain left: %v", err)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "a", "a", "a")
+		c.set(c.nodes[0], func(n *ring.Node) { n.Domain = "x" })
+		c.set(c.nodes[1], func(n *ring.Node) { n.Domain = "x" })
+		spare := c.nodes[2]
+		content, d := contentFor(t, 1000, func(d digest.Digest) bool { return !slices.Contains(c.owners(d), spare.id) })
+		spare.setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			until(t, "the other owner has its copy", func() bool { return c.nodes[0].blobs.Stats().CopiesPlaced > 0 })
+			next.ServeHTTP(w, r)
+		}))
+		if err := c.nodes[0].push(t.Context(), content); err != nil || !spare.holds(d) {
+			t.Fatalf("answered with %v while %v hold the blob", err, c.holders(d))
+		}
+		names.want(d, len(content))
+		spare.reconcile(t)
+		if !spare.holds(d) {
+			t.Error("the only copy in a second domain was evicted")
+		}
+		spare.kill()
+		if err := c.nodes[0].push(t.Context(), bytesOf(2, 1000)); err != nil {
+			t.Errorf("push with one domain left: %v", err)
+		}
+	})
 }
 
 func TestReturningZoneKeepsItsCopies(t *testing.T) {
 	t.Parallel()
-	c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "a", "a", "b")
-	c.surviveZone()
-	content, far := bytesOf(1, 1000), c.nodes[2]
-	for _, p := range c.nodes {
-		p.hold(t, content)
-	}
-	names.want(digest.FromBytes(content), len(content))
-	c.set(far, func(n *ring.Node) { n.Out, n.Weight = true, 0 })
-	far.reconcile(t)
-	if !far.holds(digest.FromBytes(content)) {
-		t.Error("the only copy in a second zone was evicted")
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "a", "a", "b")
+		c.surviveZone()
+		content, far := bytesOf(1, 1000), c.nodes[2]
+		for _, p := range c.nodes {
+			p.hold(t, content)
+		}
+		names.want(digest.FromBytes(content), len(content))
+		c.set(far, func(n *ring.Node) { n.Out, n.Weight = true, 0 })
+		far.reconcile(t)
+		if !far.holds(digest.FromBytes(content)) {
+			t.Error("the only copy in a second zone was evicted")
+		}
+	})
 }
 
 func TestConfirmInTwoZones(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, option{replicas: 2}, "a", "a", "b")
-	pusher, far := c.nodes[0], c.nodes[2]
-	confirm := func(ds ...digest.Digest) error {
-		return pusher.blobs.ConfirmInTwoZones(t.Context(), func() ([]digest.Digest, error) { return ds, nil })
-	}
-	var ds []digest.Digest
-	for i, p := range c.nodes {
-		content := bytesOf(uint64(i), 100_000)
-		p.hold(t, content)
-		ds = append(ds, digest.FromBytes(content))
-	}
-	if err := confirm(ds...); err != nil || far.requests() > 0 {
-		t.Fatalf("without the goal: %v, and %d requests to the other zone", err, far.requests())
-	}
-	c.surviveZone()
-	if err := confirm(ds...); err != nil {
-		t.Fatal(err)
-	}
-	for _, d := range ds {
-		if zones := c.zonesWith(d); zones != "ab" {
-			t.Errorf("confirmed while zones %q hold %s", zones, d)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 2}, "a", "a", "b")
+		pusher, far := c.nodes[0], c.nodes[2]
+		confirm := func(ds ...digest.Digest) error {
+			return pusher.blobs.ConfirmInTwoZones(t.Context(), func() ([]digest.Digest, error) { return ds, nil })
 		}
-	}
-	placed := pusher.blobs.Stats().BytesToPeers
-	asked := func() int {
-		far.mu.Lock()
-		defer far.mu.Unlock()
-		return len(far.ids)
-	}
-	before := asked()
-	if err := confirm(ds...); err != nil || asked() != before+1 {
-		t.Errorf("with all copies in place: %v, %d requests to the other zone, %d bytes sent", err, asked()-before, pusher.blobs.Stats().BytesToPeers-placed)
-	}
-	if err := confirm(digest.FromString("lost")); !errors.Is(err, oci.ErrManifestBlobUnknown) {
-		t.Errorf("a blob that no node holds: %v", err)
-	}
+		var ds []digest.Digest
+		for i, p := range c.nodes {
+			content := bytesOf(uint64(i), 100_000)
+			p.hold(t, content)
+			ds = append(ds, digest.FromBytes(content))
+		}
+		if err := confirm(ds...); err != nil || far.requests() > 0 {
+			t.Fatalf("without the goal: %v, and %d requests to the other zone", err, far.requests())
+		}
+		c.surviveZone()
+		if err := confirm(ds...); err != nil {
+			t.Fatal(err)
+		}
+		for _, d := range ds {
+			if zones := c.zonesWith(d); zones != "ab" {
+				t.Errorf("confirmed while zones %q hold %s", zones, d)
+			}
+		}
+		placed := pusher.blobs.Stats().BytesToPeers
+		asked := func() int {
+			far.mu.Lock()
+			defer far.mu.Unlock()
+			return len(far.ids)
+		}
+		before := asked()
+		if err := confirm(ds...); err != nil || asked() != before+1 {
+			t.Errorf("with all copies in place: %v, %d requests to the other zone, %d bytes sent", err, asked()-before, pusher.blobs.Stats().BytesToPeers-placed)
+		}
+		if err := confirm(digest.FromString("lost")); !errors.Is(err, oci.ErrManifestBlobUnknown) {
+			t.Errorf("a blob that no node holds: %v", err)
+		}
+	})
 }
 
 func TestHasLiveCopy(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, option{replicas: 2}, "a", "b", "b", "-s")
-	holder, site := c.nodes[1], c.nodes[3]
-	content, d := contentFor(t, 1000, func(d digest.Digest) bool { return !slices.Contains(c.owners(d), holder.id) })
-	holder.hold(t, content)
-	if !site.blobs.HasLiveCopy(t.Context(), d) || c.overLines.Load() > 0 {
-		t.Errorf("in a healthy mesh, a site denies the blob or sent %d bytes", c.overLines.Load())
-	}
-	if !c.nodes[0].blobs.HasLiveCopy(t.Context(), d) {
-		t.Error("the copy of a node that is no owner was not found")
-	}
-	if !site.blobs.HasProvenCopy(t.Context(), d) {
-		t.Error("a site finds no proof of a copy in another zone")
-	}
-	holder.kill()
-	if !c.nodes[0].blobs.HasLiveCopy(t.Context(), d) {
-		t.Error("the blob is denied although its holder has not answered, and is not known to be down")
-	}
-	for _, p := range []*peer{c.nodes[0], site} {
-		if p.blobs.HasProvenCopy(t.Context(), d) {
-			t.Errorf("node %s takes a link or silence for a proof", p.id)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 2}, "a", "b", "b", "-s")
+		holder, site := c.nodes[1], c.nodes[3]
+		content, d := contentFor(t, 1000, func(d digest.Digest) bool { return !slices.Contains(c.owners(d), holder.id) })
+		holder.hold(t, content)
+		if !site.blobs.HasLiveCopy(t.Context(), d) || c.overLines.Load() > 0 {
+			t.Errorf("in a healthy mesh, a site denies the blob or sent %d bytes", c.overLines.Load())
 		}
-	}
-	c.setDown(holder, true)
-	for _, p := range []*peer{c.nodes[0], site} {
-		if p.blobs.HasLiveCopy(t.Context(), d) {
-			t.Errorf("node %s claims a blob whose holder is down", p.id)
+		if !c.nodes[0].blobs.HasLiveCopy(t.Context(), d) {
+			t.Error("the copy of a node that is no owner was not found")
 		}
-	}
+		if !site.blobs.HasProvenCopy(t.Context(), d) {
+			t.Error("a site finds no proof of a copy in another zone")
+		}
+		holder.kill()
+		if !c.nodes[0].blobs.HasLiveCopy(t.Context(), d) {
+			t.Error("the blob is denied although its holder has not answered, and is not known to be down")
+		}
+		for _, p := range []*peer{c.nodes[0], site} {
+			if p.blobs.HasProvenCopy(t.Context(), d) {
+				t.Errorf("node %s takes a link or silence for a proof", p.id)
+			}
+		}
+		c.setDown(holder, true)
+		for _, p := range []*peer{c.nodes[0], site} {
+			if p.blobs.HasLiveCopy(t.Context(), d) {
+				t.Errorf("node %s claims a blob whose holder is down", p.id)
+			}
+		}
+	})
 }

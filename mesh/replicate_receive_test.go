@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -80,7 +81,7 @@ func TestOneCopyPerZone(t *testing.T) {
 			})
 		}, 2},
 	} {
-		t.Run(row.name, func(t *testing.T) {
+		simulateCase(t, row.name, func(t *testing.T) {
 			c := newCluster(t, option{replicas: 3}, row.zones...)
 			content, d := c.zoned(t, size, row.owners)
 			owners := c.Ring().Owners(d)
@@ -104,62 +105,70 @@ func TestOneCopyPerZone(t *testing.T) {
 // TestPassOnInsideOnly: nobody sends a copy to another zone because a request
 // says so, nor to whom it does not know.
 func TestPassOnInsideOnly(t *testing.T) {
-	c := newCluster(t, option{replicas: 1}, "a", "b", "b")
-	content := bytesOf(1, 1000)
-	d := digest.FromBytes(content)
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPut, "https://"+uuid(1)+"/blobs/"+d.String(), bytes.NewReader(content))
-	if err != nil {
-		t.Fatal(err)
-	}
-	req.Header.Set("Flotilla-Pass-On", strings.Join([]string{uuid(0), uuid(1), uuid(9), "x/y", uuid(2)}, ","))
-	resp, err := c.client(uuid(0)).Do(req)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer resp.Body.Close()
-	if got := resp.Header.Get("Flotilla-Pass-On"); resp.StatusCode != http.StatusCreated || got != uuid(2) {
-		t.Errorf("answer %d, passed on to %q", resp.StatusCode, got)
-	}
-	until(t, "it is passed on", func() bool { return c.nodes[2].holds(d) })
-	if n := c.nodes[0].requests(); n > 0 {
-		t.Errorf("the node of the other zone got %d requests", n)
-	}
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 1}, "a", "b", "b")
+		content := bytesOf(1, 1000)
+		d := digest.FromBytes(content)
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPut, "https://"+uuid(1)+"/blobs/"+d.String(), bytes.NewReader(content))
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.Header.Set("Flotilla-Pass-On", strings.Join([]string{uuid(0), uuid(1), uuid(9), "x/y", uuid(2)}, ","))
+		resp, err := c.client(uuid(0)).Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		if got := resp.Header.Get("Flotilla-Pass-On"); resp.StatusCode != http.StatusCreated || got != uuid(2) {
+			t.Errorf("answer %d, passed on to %q", resp.StatusCode, got)
+		}
+		until(t, "it is passed on", func() bool { return c.nodes[2].holds(d) })
+		if n := c.nodes[0].requests(); n > 0 {
+			t.Errorf("the node of the other zone got %d requests", n)
+		}
+	})
 }
 
 // TestSlowFirst: a push does not wait for the one node of another zone that is
 // to pass its copy on, where that takes its time.
 func TestSlowFirst(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, option{replicas: 3, patience: mesh.Patience{Durable: 20e9, Stall: 20e9}}, "-a", "b", "b", "b")
-	content := bytesOf(3, 1<<20)
-	d := digest.FromBytes(content)
-	first := c.peer(c.Ring().Owners(d)[0].ID)
-	first.setTamper(changing(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
-		select {
-		case <-r.Context().Done():
-		case <-c.over:
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 3, patience: mesh.Patience{Durable: 20e9, Stall: 20e9}}, "-a", "b", "b", "b")
+		content := bytesOf(3, 1<<20)
+		d := digest.FromBytes(content)
+		first := c.peer(c.Ring().Owners(d)[0].ID)
+		first.setTamper(changing(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
+			select {
+			case <-r.Context().Done():
+			case <-c.over:
+			}
+		}))
+		if err := c.nodes[0].push(t.Context(), content); err != nil {
+			t.Fatal(err)
 		}
-	}))
-	if err := c.nodes[0].push(t.Context(), content); err != nil {
-		t.Fatal(err)
-	}
-	if first.holds(d) || len(c.holders(d)) < 2 {
-		t.Errorf("acknowledged while %v hold it", c.holders(d))
-	}
+		if first.holds(d) || len(c.holders(d)) < 2 {
+			t.Errorf("acknowledged while %v hold it", c.holders(d))
+		}
+	})
 }
 
 // TestLeaverPushes: a node that leaves, alone in its zone, needs two copies
 // elsewhere, and gets them before it says so.
 func TestLeaverPushes(t *testing.T) {
-	c := newCluster(t, option{replicas: 2}, "-a", "b", "b")
-	c.set(c.nodes[0], func(n *ring.Node) { n.Leaves = true })
-	content := bytesOf(2, 100_000)
-	if err := c.nodes[0].push(t.Context(), content); err != nil {
-		t.Fatal(err)
-	}
-	if d := digest.FromBytes(content); !c.nodes[1].holds(d) || !c.nodes[2].holds(d) {
-		t.Errorf("acknowledged while %v hold it", c.holders(d))
-	}
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 2}, "-a", "b", "b")
+		c.set(c.nodes[0], func(n *ring.Node) { n.Leaves = true })
+		content := bytesOf(2, 100_000)
+		if err := c.nodes[0].push(t.Context(), content); err != nil {
+			t.Fatal(err)
+		}
+		if d := digest.FromBytes(content); !c.nodes[1].holds(d) || !c.nodes[2].holds(d) {
+			t.Errorf("acknowledged while %v hold it", c.holders(d))
+		}
+	})
 }
 
 // gatedBody passes n bytes on, tells of it, and waits for open before the rest.
@@ -187,81 +196,90 @@ func (g *gatedBody) Read(p []byte) (int, error) {
 // TestFollowCopy: who wants a blob whose copy is on its way into the zone follows
 // that copy.
 func TestFollowCopy(t *testing.T) {
+	t.Parallel()
 	const size = 2 << 20
-	c := newCluster(t, option{replicas: 2}, "a", "b", "-b", "-b")
-	content := bytesOf(3, size)
-	d := digest.FromBytes(content)
-	half, open := make(chan struct{}), make(chan struct{})
-	c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		r.Body = &gatedBody{r.Body, size / 2, half, open}
-		next.ServeHTTP(w, r)
-	}))
-	pushed := make(chan error, 1)
-	go func() { pushed <- c.nodes[0].push(t.Context(), content) }()
-	<-half
-	pulls := pullAll(t, c.nodes[2:], content)
-	until(t, "both follow", func() bool {
-		return c.nodes[2].store.Stats().FillsStarted+c.nodes[3].store.Stats().FillsStarted == 2 && c.nodes[1].store.Stats().Followers > 0
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 2}, "a", "b", "-b", "-b")
+		content := bytesOf(3, size)
+		d := digest.FromBytes(content)
+		half, open := make(chan struct{}), make(chan struct{})
+		c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			r.Body = &gatedBody{r.Body, size / 2, half, open}
+			next.ServeHTTP(w, r)
+		}))
+		pushed := make(chan error, 1)
+		go func() { pushed <- c.nodes[0].push(t.Context(), content) }()
+		<-half
+		pulls := pullAll(t, c.nodes[2:], content)
+		until(t, "both follow", func() bool {
+			return c.nodes[2].store.Stats().FillsStarted+c.nodes[3].store.Stats().FillsStarted == 2 && c.nodes[1].store.Stats().Followers > 0
+		})
+		close(open)
+		pulls.Wait()
+		if err := <-pushed; err != nil {
+			t.Error(err)
+		}
+		if !c.nodes[1].holds(d) {
+			t.Error("acknowledged, and not held")
+		}
+		c.once(t, size, 1)
 	})
-	close(open)
-	pulls.Wait()
-	if err := <-pushed; err != nil {
-		t.Error(err)
-	}
-	if !c.nodes[1].holds(d) {
-		t.Error("acknowledged, and not held")
-	}
-	c.once(t, size, 1)
 }
 
 // TestCutCopy: a copy whose sender is cut off is completed from whoever has the
 // rest, and the sender learns of it.
 func TestCutCopy(t *testing.T) {
+	t.Parallel()
 	const size = 2 << 20
-	c := newCluster(t, option{replicas: 2}, "a", "b")
-	content := bytesOf(3, size)
-	d := digest.FromBytes(content)
-	var cut atomic.Bool
-	c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if cut.CompareAndSwap(false, true) {
-			r.Body = struct {
-				io.Reader
-				io.Closer
-			}{io.MultiReader(io.LimitReader(r.Body, size/2), broken{}), r.Body}
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 2}, "a", "b")
+		content := bytesOf(3, size)
+		d := digest.FromBytes(content)
+		var cut atomic.Bool
+		c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if cut.CompareAndSwap(false, true) {
+				r.Body = struct {
+					io.Reader
+					io.Closer
+				}{io.MultiReader(io.LimitReader(r.Body, size/2), broken{}), r.Body}
+			}
+			next.ServeHTTP(w, r)
+		}))
+		if err := c.nodes[0].push(t.Context(), content); err != nil {
+			t.Fatal(err)
 		}
-		next.ServeHTTP(w, r)
-	}))
-	if err := c.nodes[0].push(t.Context(), content); err != nil {
-		t.Fatal(err)
-	}
-	if !c.nodes[1].holds(d) {
-		t.Error("acknowledged, and not held")
-	}
-	if n := c.nodes[0].answers("GET", d, 206); n != 1 {
-		t.Errorf("the rest was asked for %d times", n)
-	}
+		if !c.nodes[1].holds(d) {
+			t.Error("acknowledged, and not held")
+		}
+		if n := c.nodes[0].answers("GET", d, 206); n != 1 {
+			t.Errorf("the rest was asked for %d times", n)
+		}
+	})
 }
 
 // TestBrokenConnection: the connection ends under a copy, and the receiver is
 // there: it is offered once more.
 func TestBrokenConnection(t *testing.T) {
+	t.Parallel()
 	const size = 2 << 20
-	c := newCluster(t, option{replicas: 2}, "a", "b")
-	content := bytesOf(3, size)
-	var cut atomic.Bool
-	c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if cut.CompareAndSwap(false, true) {
-			_, _ = io.CopyN(io.Discard, r.Body, size/2)
-			panic(http.ErrAbortHandler)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 2}, "a", "b")
+		content := bytesOf(3, size)
+		var cut atomic.Bool
+		c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if cut.CompareAndSwap(false, true) {
+				_, _ = io.CopyN(io.Discard, r.Body, size/2)
+				panic(http.ErrAbortHandler)
+			}
+			next.ServeHTTP(w, r)
+		}))
+		if err := c.nodes[0].push(t.Context(), content); err != nil {
+			t.Fatal(err)
 		}
-		next.ServeHTTP(w, r)
-	}))
-	if err := c.nodes[0].push(t.Context(), content); err != nil {
-		t.Fatal(err)
-	}
-	if !c.nodes[1].holds(digest.FromBytes(content)) {
-		t.Error("acknowledged, and not held")
-	}
+		if !c.nodes[1].holds(digest.FromBytes(content)) {
+			t.Error("acknowledged, and not held")
+		}
+	})
 }
 
 type broken struct{}
@@ -273,7 +291,7 @@ func (broken) Read([]byte) (int, error) { return 0, errors.New("cut") }
 func TestCopyJoinsDownload(t *testing.T) {
 	t.Parallel()
 	for name, zones := range map[string][]string{"one owner there": {"a", "b"}, "two owners there": {"a", "b", "b"}} {
-		t.Run(name, func(t *testing.T) {
+		simulateCase(t, name, func(t *testing.T) {
 			joinsDownload(t, newCluster(t, option{replicas: len(zones), silence: 20e9}, zones...))
 		})
 	}
@@ -318,137 +336,152 @@ func joinsDownload(t *testing.T, c *cluster) {
 
 // TestWrongCopy: wrong bytes are refused, and nothing of them stays.
 func TestWrongCopy(t *testing.T) {
+	t.Parallel()
 	const size = 1 << 20
-	c := newCluster(t, option{replicas: 2, patience: mesh.Patience{Persist: 1e9}}, "a", "b")
-	content := bytesOf(3, size)
-	d := digest.FromBytes(content)
-	c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		body := r.Body
-		r.Body = struct {
-			io.Reader
-			io.Closer
-		}{io.MultiReader(strings.NewReader("x"), io.LimitReader(body, size-1)), body}
-		next.ServeHTTP(w, r)
-	}))
-	if err := c.nodes[0].push(t.Context(), content); err == nil {
-		t.Error("acknowledged")
-	}
-	if c.nodes[1].holds(d) {
-		t.Error("held")
-	}
-	if !strings.Contains(c.nodes[1].log.String(), "asked last") {
-		t.Error("nothing was said of the sender")
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 2, patience: mesh.Patience{Persist: 1e9}}, "a", "b")
+		content := bytesOf(3, size)
+		d := digest.FromBytes(content)
+		c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			body := r.Body
+			r.Body = struct {
+				io.Reader
+				io.Closer
+			}{io.MultiReader(strings.NewReader("x"), io.LimitReader(body, size-1)), body}
+			next.ServeHTTP(w, r)
+		}))
+		if err := c.nodes[0].push(t.Context(), content); err == nil {
+			t.Error("acknowledged")
+		}
+		if c.nodes[1].holds(d) {
+			t.Error("held")
+		}
+		if !strings.Contains(c.nodes[1].log.String(), "asked last") {
+			t.Error("nothing was said of the sender")
+		}
+	})
 }
 
 // TestPushHurriesRepair: a push that is to have a copy where a repair brings the
 // blob already does not keep to the pace of repairs.
 func TestPushHurriesRepair(t *testing.T) {
+	t.Parallel()
 	const rate, size = 100_000, 40 * 100_000
-	c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate }}, "a", "a")
-	content := bytesOf(4, size)
-	c.nodes[0].hold(t, content)
-	names.want(digest.FromBytes(content), size)
-	done := make(chan error, 1)
-	go func() { done <- c.nodes[1].blobs.Reconcile(t.Context()) }()
-	until(t, "it is being repaired", func() bool { return c.nodes[1].store.Stats().BytesWritten > 0 })
-	begun := time.Now()
-	if err := c.nodes[0].push(t.Context(), content); err != nil {
-		t.Fatal(err)
-	}
-	if took := time.Since(begun); took > size/rate/2*time.Second {
-		t.Errorf("a push waited %v for a repair", took)
-	}
-	if err := <-done; err != nil {
-		t.Error(err)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate }}, "a", "a")
+		content := bytesOf(4, size)
+		c.nodes[0].hold(t, content)
+		names.want(digest.FromBytes(content), size)
+		done := make(chan error, 1)
+		go func() { done <- c.nodes[1].blobs.Reconcile(t.Context()) }()
+		until(t, "it is being repaired", func() bool { return c.nodes[1].store.Stats().BytesWritten > 0 })
+		begun := time.Now()
+		if err := c.nodes[0].push(t.Context(), content); err != nil {
+			t.Fatal(err)
+		}
+		if took := time.Since(begun); took > size/rate/2*time.Second {
+			t.Errorf("a push waited %v for a repair", took)
+		}
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // TestSenderSpeaksForItself: whoever sends wrong bytes is doubted, and not whom it
 // names.
 func TestSenderSpeaksForItself(t *testing.T) {
+	t.Parallel()
 	const size = 1 << 20
-	c := newCluster(t, option{replicas: 1, patience: mesh.Patience{Persist: 1e9}}, "a", "a", "a")
-	content := bytesOf(5, size)
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPut, "https://"+uuid(1)+"/blobs/"+digest.FromBytes(content).String(), bytes.NewReader(make([]byte, size)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	req.Header.Set("Flotilla-Node", uuid(2))
-	resp, err := c.client(uuid(0)).Do(req)
-	if err != nil {
-		t.Fatal(err)
-	}
-	_ = resp.Body.Close()
-	if resp.StatusCode/100 == 2 {
-		t.Errorf("wrong bytes: %d", resp.StatusCode)
-	}
-	if said := c.nodes[1].log.String(); !strings.Contains(said, "asked last") || strings.Contains(said, uuid(2)) {
-		t.Errorf("it was said: %s", said)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 1, patience: mesh.Patience{Persist: 1e9}}, "a", "a", "a")
+		content := bytesOf(5, size)
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPut, "https://"+uuid(1)+"/blobs/"+digest.FromBytes(content).String(), bytes.NewReader(make([]byte, size)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.Header.Set("Flotilla-Node", uuid(2))
+		resp, err := c.client(uuid(0)).Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = resp.Body.Close()
+		if resp.StatusCode/100 == 2 {
+			t.Errorf("wrong bytes: %d", resp.StatusCode)
+		}
+		if said := c.nodes[1].log.String(); !strings.Contains(said, "asked last") || strings.Contains(said, uuid(2)) {
+			t.Errorf("it was said: %s", said)
+		}
+	})
 }
 
 // TestClientBehindSentRepair: a copy that a repair sends from another zone has a
 // client's right of way from when one waits for it.
 func TestClientBehindSentRepair(t *testing.T) {
+	t.Parallel()
 	const size = 1 << 20
-	c := newCluster(t, rated(1<<30, 1), "-a", "b")
-	content := bytesOf(6, size)
-	d := digest.FromBytes(content)
-	half, open := make(chan struct{}), make(chan struct{})
-	c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		r.Body = &gatedBody{r.Body, size / 2, half, open}
-		next.ServeHTTP(w, r)
-	}))
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPut, "https://"+uuid(1)+"/blobs/"+d.String(), bytes.NewReader(content))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for name, value := range map[string]string{"Node": uuid(0), "Repair": "repair", "Zone": "a", "Cause": "repair"} {
-		req.Header.Set("Flotilla-"+name, value)
-	}
-	sent := make(chan error, 1)
-	go func() {
-		resp, err := c.client(uuid(0)).Do(req)
-		if err == nil {
-			err = resp.Body.Close()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, rated(1<<30, 1), "-a", "b")
+		content := bytesOf(6, size)
+		d := digest.FromBytes(content)
+		half, open := make(chan struct{}), make(chan struct{})
+		c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			r.Body = &gatedBody{r.Body, size / 2, half, open}
+			next.ServeHTTP(w, r)
+		}))
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPut, "https://"+uuid(1)+"/blobs/"+d.String(), bytes.NewReader(content))
+		if err != nil {
+			t.Fatal(err)
 		}
-		sent <- err
-	}()
-	<-half
-	f, _, err := c.nodes[1].blobs.Open(t.Context(), d)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	close(open)
-	if err := <-sent; err != nil {
-		t.Error(err)
-	}
-	if n, _ := c.between("a", "b", mesh.CausePull); n == 0 {
-		t.Error("nothing came with a client's right of way")
-	}
-	if n, _ := c.between("a", "b", mesh.CauseRepair); n < size/2 {
-		t.Errorf("%d bytes came as a repair, before anybody waited", n)
-	}
+		for name, value := range map[string]string{"Node": uuid(0), "Repair": "repair", "Zone": "a", "Cause": "repair"} {
+			req.Header.Set("Flotilla-"+name, value)
+		}
+		sent := make(chan error, 1)
+		go func() {
+			resp, err := c.client(uuid(0)).Do(req)
+			if err == nil {
+				err = resp.Body.Close()
+			}
+			sent <- err
+		}()
+		<-half
+		f, _, err := c.nodes[1].blobs.Open(t.Context(), d)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		close(open)
+		if err := <-sent; err != nil {
+			t.Error(err)
+		}
+		if n, _ := c.between("a", "b", mesh.CausePull); n == 0 {
+			t.Error("nothing came with a client's right of way")
+		}
+		if n, _ := c.between("a", "b", mesh.CauseRepair); n < size/2 {
+			t.Errorf("%d bytes came as a repair, before anybody waited", n)
+		}
+	})
 }
 
 // TestLeavesMeanwhile: the copy of a node that begins to leave while it receives
 // it is not counted.
 func TestLeavesMeanwhile(t *testing.T) {
+	t.Parallel()
 	const size = 1 << 20
-	c := newCluster(t, option{replicas: 2}, "a", "b")
-	half, open := make(chan struct{}), make(chan struct{})
-	c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		r.Body = &gatedBody{r.Body, size / 2, half, open}
-		next.ServeHTTP(w, r)
-	}))
-	pushed := make(chan error, 1)
-	go func() { pushed <- c.nodes[0].push(t.Context(), bytesOf(7, size)) }()
-	<-half
-	c.set(c.nodes[1], func(n *ring.Node) { n.Leaves, n.Weight = true, 0 })
-	close(open)
-	if err := <-pushed; err == nil {
-		t.Error("acknowledged, with one copy and another that leaves")
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 2}, "a", "b")
+		half, open := make(chan struct{}), make(chan struct{})
+		c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			r.Body = &gatedBody{r.Body, size / 2, half, open}
+			next.ServeHTTP(w, r)
+		}))
+		pushed := make(chan error, 1)
+		go func() { pushed <- c.nodes[0].push(t.Context(), bytesOf(7, size)) }()
+		<-half
+		c.set(c.nodes[1], func(n *ring.Node) { n.Leaves, n.Weight = true, 0 })
+		close(open)
+		if err := <-pushed; err == nil {
+			t.Error("acknowledged, with one copy and another that leaves")
+		}
+	})
 }

@@ -9,34 +9,37 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
 // A client uploads a blob again, without naming it first. Whichever node of the other zone has it, it does not cross.
 func TestKnownUploadIsNotStaged(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, option{replicas: 3, patience: noTimeouts}, "a", "b", "b")
-	c.surviveZone()
-	home := c.nodes[0]
-	var answers atomic.Int64
-	for _, p := range c.nodes[1:] {
-		p.tamperWithStaging(t, http.MethodPatch, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			next.ServeHTTP(w, r)
-			answers.Add(1)
-		})
-	}
-	for i, holder := range c.nodes[1:] { // the first blob is found by a scan, and the second is indexed as it is stored
-		content := bytesOf(uint64(i), 5<<20)
-		holder.hold(t, content)
-		if i == 1 {
-			home.hold(t, content)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 3, patience: noTimeouts}, "a", "b", "b")
+		c.surviveZone()
+		home := c.nodes[0]
+		var answers atomic.Int64
+		for _, p := range c.nodes[1:] {
+			p.tamperWithStaging(t, http.MethodPatch, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				next.ServeHTTP(w, r)
+				answers.Add(1)
+			})
 		}
-		wantSize(t, 5<<20)(home.blobs.Append(t.Context(), start(t, home), 0, bytes.NewReader(content)))
-		until(t, "the refusal", func() bool { return answers.Load() > int64(i) })
-	}
-	if crossed := c.overLines.Load(); crossed > 64<<10 {
-		t.Errorf("%d bytes crossed the link", crossed)
-	}
+		for i, holder := range c.nodes[1:] { // the first blob is found by a scan, and the second is indexed as it is stored
+			content := bytesOf(uint64(i), 5<<20)
+			holder.hold(t, content)
+			if i == 1 {
+				home.hold(t, content)
+			}
+			wantSize(t, 5<<20)(home.blobs.Append(t.Context(), start(t, home), 0, bytes.NewReader(content)))
+			until(t, "the refusal", func() bool { return answers.Load() > int64(i) })
+		}
+		if crossed := c.overLines.Load(); crossed > 64<<10 {
+			t.Errorf("%d bytes crossed the link", crossed)
+		}
+	})
 }
 
 // In a repository with earlier layers, an upload crosses while it arrives for as long as its content is new.
@@ -47,7 +50,7 @@ func TestNewLayerIsStagedDespiteBases(t *testing.T) {
 		"all new":      {packed(t, fresh), nil},
 		"new at first": {fresh, old},
 	} {
-		t.Run(name, func(t *testing.T) {
+		simulateCase(t, name, func(t *testing.T) {
 			c := upgrading(t, upgrade{}, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
 				cfg.Relatives, cfg.ZoneRate = &pushing{repo: "library/app", base: digest.FromBytes(old)}, 0
 			}}, "a", "b")

@@ -8,10 +8,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -73,7 +73,7 @@ func TestEntryNode(t *testing.T) {
 		return s, entry, owners
 	}
 
-	t.Run("it confirms the push, and the owners follow", func(t *testing.T) {
+	simulateCase(t, "it confirms the push, and the owners follow", func(t *testing.T) {
 		s, entry, owners := begin(t, func(*cluster) {})
 		release := holdCopies(t, owners...)
 		s.confirm()
@@ -86,14 +86,14 @@ func TestEntryNode(t *testing.T) {
 		s.awaitCopies(owners)
 	})
 
-	t.Run("it hangs", func(t *testing.T) {
+	simulateCase(t, "it hangs", func(t *testing.T) {
 		s, entry, owners := begin(t, func(*cluster) {})
 		holdCopies(t, entry)
 		s.confirm()
 		s.awaitCopies(owners)
 	})
 
-	t.Run("it is late, but alone in its failure domain", func(t *testing.T) {
+	simulateCase(t, "it is late, but alone in its failure domain", func(t *testing.T) {
 		s, entry, owners := begin(t, func(c *cluster) {
 			for _, p := range c.nodes[:3] {
 				c.set(p, func(n *ring.Node) { n.Domain = "rack" })
@@ -105,23 +105,24 @@ func TestEntryNode(t *testing.T) {
 			}
 			next.ServeHTTP(w, r)
 		})
-		// A node that is silent for three seconds is not waited for, which a busy machine may cause.
-		began := time.Now()
 		s.confirm()
-		if !entry.holds(s.digest) && time.Since(began) < 3*time.Second {
+		if !entry.holds(s.digest) {
 			t.Error("the push was confirmed in one failure domain")
 		}
 		s.awaitCopies([]*peer{entry})
 	})
 
-	t.Run("it dies", func(t *testing.T) {
+	simulateCase(t, "it dies", func(t *testing.T) {
 		s, entry, owners := begin(t, func(*cluster) {})
 		entry.kill()
 		s.finish(firstPartSize, owners...)
 	})
 
-	_, first, _ := begin(t, func(*cluster) {})
-	usual := first.id
+	var usual string
+	simnet.Run(t, func(t *testing.T) {
+		_, first, _ := begin(t, func(*cluster) {})
+		usual = first.id
+	})
 	for name, prepare := range map[string]func(*cluster){
 		"it refuses": func(c *cluster) {
 			c.peer(usual).tamperWithStaging(t, "", func(w http.ResponseWriter, r *http.Request, _ http.Handler) { http.NotFound(w, r) })
@@ -132,7 +133,7 @@ func TestEntryNode(t *testing.T) {
 			}
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
+		simulateCase(t, name, func(t *testing.T) {
 			s, entry, owners := begin(t, prepare)
 			s.finish(firstPartSize, append(owners, entry)...)
 			if entry.id == usual {
@@ -144,45 +145,49 @@ func TestEntryNode(t *testing.T) {
 
 func TestUploadIsStagedInSecondZone(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, option{replicas: 2, patience: patientStaging}, "a", "a", "b", "b")
-	c.surviveZone()
-	s := startStagedUpload(t, c)
-	entry, owners := s.awaitEntryNode()
-	release := holdCopies(t, owners...)
-	s.confirm()
-	if c.zonesWith(s.digest) != "ab" || entry.blobs.Stats().BytesStaged != stagedBlobSize {
-		t.Errorf("zones %q hold the blob, with %d staged bytes", c.zonesWith(s.digest), entry.blobs.Stats().BytesStaged)
-	}
-	// The manifest need not wait for the owners either.
-	if err := c.nodes[0].blobs.ConfirmInTwoZones(t.Context(), func() ([]digest.Digest, error) { return []digest.Digest{s.digest}, nil }); err != nil {
-		t.Error(err)
-	}
-	release()
-	s.awaitCopies(owners)
-	if c.overLines.Load() > stagedBlobSize*11/10 {
-		t.Errorf("%d bytes crossed the link for a blob of %d", c.overLines.Load(), stagedBlobSize)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 2, patience: patientStaging}, "a", "a", "b", "b")
+		c.surviveZone()
+		s := startStagedUpload(t, c)
+		entry, owners := s.awaitEntryNode()
+		release := holdCopies(t, owners...)
+		s.confirm()
+		if c.zonesWith(s.digest) != "ab" || entry.blobs.Stats().BytesStaged != stagedBlobSize {
+			t.Errorf("zones %q hold the blob, with %d staged bytes", c.zonesWith(s.digest), entry.blobs.Stats().BytesStaged)
+		}
+		// The manifest need not wait for the owners either.
+		if err := c.nodes[0].blobs.ConfirmInTwoZones(t.Context(), func() ([]digest.Digest, error) { return []digest.Digest{s.digest}, nil }); err != nil {
+			t.Error(err)
+		}
+		release()
+		s.awaitCopies(owners)
+		if c.overLines.Load() > stagedBlobSize*11/10 {
+			t.Errorf("%d bytes crossed the link for a blob of %d", c.overLines.Load(), stagedBlobSize)
+		}
+	})
 }
 
 func TestZoneWithEarlierVersionDeclinesStaging(t *testing.T) {
 	t.Parallel()
 	u := newUpgrade(t, 3<<20)
-	c := upgrading(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.Relatives = &pushing{repo: "library/app", base: u.d1()} }}, "a", "b")
-	c.surviveZone()
-	home, other := c.nodes[0], c.nodes[1]
-	home.hold(t, u.v1)
-	other.hold(t, u.v1)
-	var isAnswered atomic.Bool
-	other.tamperWithStaging(t, http.MethodPatch, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		next.ServeHTTP(w, r)
-		isAnswered.Store(true)
+	simnet.Run(t, func(t *testing.T) {
+		c := upgrading(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.Relatives = &pushing{repo: "library/app", base: u.d1()} }}, "a", "b")
+		c.surviveZone()
+		home, other := c.nodes[0], c.nodes[1]
+		home.hold(t, u.v1)
+		other.hold(t, u.v1)
+		var isAnswered atomic.Bool
+		other.tamperWithStaging(t, http.MethodPatch, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			next.ServeHTTP(w, r)
+			isAnswered.Store(true)
+		})
+		upload := start(t, home)
+		if _, err := home.blobs.Append(t.Context(), upload, 0, bytes.NewReader(u.v2)); err != nil {
+			t.Fatal(err)
+		}
+		until(t, "the refusal", isAnswered.Load)
+		if _, err := home.blobs.Finish(t.Context(), upload, -1, nil, u.d2()); err != nil || !other.holds(u.d2()) || c.overLines.Load() > int64(len(u.v2)/2) {
+			t.Errorf("%d bytes crossed the link for a layer of %d: %v", c.overLines.Load(), len(u.v2), err)
+		}
 	})
-	upload := start(t, home)
-	if _, err := home.blobs.Append(t.Context(), upload, 0, bytes.NewReader(u.v2)); err != nil {
-		t.Fatal(err)
-	}
-	until(t, "the refusal", isAnswered.Load)
-	if _, err := home.blobs.Finish(t.Context(), upload, -1, nil, u.d2()); err != nil || !other.holds(u.d2()) || c.overLines.Load() > int64(len(u.v2)/2) {
-		t.Errorf("%d bytes crossed the link for a layer of %d: %v", c.overLines.Load(), len(u.v2), err)
-	}
 }

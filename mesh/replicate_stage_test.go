@@ -15,6 +15,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
@@ -96,11 +97,16 @@ func (p *peer) tamperWithStaging(t *testing.T, method string, f func(w http.Resp
 // patientStaging keeps staged copies from expiring on a slow machine.
 var patientStaging = mesh.Patience{Answer: time.Minute, Stall: time.Minute, Pause: 10 * time.Millisecond}
 
-func TestStagedCopies(t *testing.T) {
-	c := newCluster(t, option{replicas: 3, patience: patientStaging}, "a", "a", "a")
-	home, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
+func newStagingCluster(t *testing.T) *cluster {
+	return newCluster(t, option{replicas: 3, patience: patientStaging}, "a", "a", "a")
+}
 
-	t.Run("they travel in a chain, and count only with the digest", func(t *testing.T) {
+func TestStagedCopies(t *testing.T) {
+	t.Parallel()
+
+	simulateCase(t, "they travel in a chain, and count only with the digest", func(t *testing.T) {
+		c := newStagingCluster(t)
+		second, third := c.nodes[1], c.nodes[2]
 		s := startStagedUpload(t, c, second, third)
 		if _, err := second.read(t.Context(), digest.FromBytes(s.content[:firstPartSize])); !errors.Is(err, oci.ErrBlobUnknown) {
 			t.Errorf("staged bytes can be read: %v", err)
@@ -117,7 +123,9 @@ func TestStagedCopies(t *testing.T) {
 		})
 	})
 
-	t.Run("a wrong digest", func(t *testing.T) {
+	simulateCase(t, "a wrong digest", func(t *testing.T) {
+		c := newStagingCluster(t)
+		home, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
 		s := startStagedUpload(t, c, second, third)
 		if _, err := home.blobs.Finish(t.Context(), s.u, -1, nil, s.digest); !errors.Is(err, oci.ErrDigestInvalid) {
 			t.Fatal(err)
@@ -128,7 +136,9 @@ func TestStagedCopies(t *testing.T) {
 		}
 	})
 
-	t.Run("cancel", func(t *testing.T) {
+	simulateCase(t, "cancel", func(t *testing.T) {
+		c := newStagingCluster(t)
+		second, third := c.nodes[1], c.nodes[2]
 		s := startStagedUpload(t, c, second, third)
 		if err := third.blobs.Cancel(t.Context(), s.u); err != nil {
 			t.Fatal(err)
@@ -136,7 +146,9 @@ func TestStagedCopies(t *testing.T) {
 		s.awaitDiscarded()
 	})
 
-	t.Run("a single request that breaks", func(t *testing.T) {
+	simulateCase(t, "a single request that breaks", func(t *testing.T) {
+		c := newStagingCluster(t)
+		home, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
 		content := bytesOf(2, stagedBlobSize)
 		r, w := io.Pipe()
 		result := make(chan error, 1)
@@ -150,7 +162,9 @@ func TestStagedCopies(t *testing.T) {
 		stagedUpload{t: t, c: c}.awaitDiscarded()
 	})
 
-	t.Run("the client resumes", func(t *testing.T) {
+	simulateCase(t, "the client resumes", func(t *testing.T) {
+		c := newStagingCluster(t)
+		home, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
 		s := startStagedUpload(t, c, second, third)
 		before := second.blobs.Stats().BytesStaged
 		broken := io.MultiReader(bytes.NewReader(s.content[firstPartSize:firstPartSize+1000]), iotest.ErrReader(io.ErrUnexpectedEOF))
@@ -161,7 +175,9 @@ func TestStagedCopies(t *testing.T) {
 		until(t, "the copy to use its staged bytes", func() bool { return second.blobs.Stats().BytesStaged >= before+firstPartSize })
 	})
 
-	t.Run("another algorithm", func(t *testing.T) {
+	simulateCase(t, "another algorithm", func(t *testing.T) {
+		c := newStagingCluster(t)
+		home, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
 		s := startStagedUpload(t, c, second, third)
 		s.digest = digest.SHA512.FromBytes(s.content)
 		if _, err := home.blobs.Finish(t.Context(), s.u, -1, bytes.NewReader(s.content[firstPartSize:]), s.digest); err != nil {
@@ -171,12 +187,16 @@ func TestStagedCopies(t *testing.T) {
 		s.awaitDiscarded()
 	})
 
-	t.Run("an older node", func(t *testing.T) {
+	simulateCase(t, "an older node", func(t *testing.T) {
+		c := newStagingCluster(t)
+		second, third := c.nodes[1], c.nodes[2]
 		second.tamperWithStaging(t, "", func(w http.ResponseWriter, r *http.Request, _ http.Handler) { http.NotFound(w, r) })
 		startStagedUpload(t, c, third).finish(firstPartSize, second, third)
 	})
 
-	t.Run("the streams are damaged", func(t *testing.T) {
+	simulateCase(t, "the streams are damaged", func(t *testing.T) {
+		c := newStagingCluster(t)
+		second, third := c.nodes[1], c.nodes[2]
 		for _, p := range []*peer{second, third} {
 			p.tamperWithStaging(t, http.MethodPatch, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				_, _ = io.ReadFull(r.Body, make([]byte, 1))
@@ -188,7 +208,9 @@ func TestStagedCopies(t *testing.T) {
 	})
 
 	// The push would take a minute if it waited for the streams.
-	t.Run("the streams hang", func(t *testing.T) {
+	simulateCase(t, "the streams hang", func(t *testing.T) {
+		c := newStagingCluster(t)
+		second, third := c.nodes[1], c.nodes[2]
 		release := make(chan struct{})
 		defer close(release)
 		for _, p := range []*peer{second, third} {
@@ -201,7 +223,9 @@ func TestStagedCopies(t *testing.T) {
 		}
 	})
 
-	t.Run("a stream stalls halfway", func(t *testing.T) {
+	simulateCase(t, "a stream stalls halfway", func(t *testing.T) {
+		c := newStagingCluster(t)
+		home, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
 		for _, p := range []*peer{second, third} {
 			p.tamperWithStaging(t, http.MethodPatch, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				if r.Header.Get("X-Caller") != home.id {
@@ -213,7 +237,9 @@ func TestStagedCopies(t *testing.T) {
 		startStagedUpload(t, c, second, third).finish(firstPartSize, second, third)
 	})
 
-	t.Run("a node dies", func(t *testing.T) {
+	simulateCase(t, "a node dies", func(t *testing.T) {
+		c := newStagingCluster(t)
+		second, third := c.nodes[1], c.nodes[2]
 		s := startStagedUpload(t, c, second, third)
 		second.kill()
 		s.finish(firstPartSize, third)
@@ -241,25 +267,31 @@ func (b *stallingBody) Read(p []byte) (int, error) {
 
 // Nothing is staged in another zone, and a node whose disk fills up leaves the push to the others.
 func TestStagingSparesLinksAndFullDisks(t *testing.T) {
-	c := newCluster(t, option{replicas: 4, patience: patientStaging, disk: func(node int, cfg *disk.Config) {
-		if node == 2 {
-			cfg.Capacity = 1400 << 10
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, option{replicas: 4, patience: patientStaging, disk: func(node int, cfg *disk.Config) {
+			if node == 2 {
+				cfg.Capacity = 1400 << 10
+			}
+		}}, "a", "a", "a", "b")
+		s := startStagedUpload(t, c, c.nodes[1], c.nodes[2])
+		if n := c.overLines.Load(); n > 0 {
+			t.Errorf("%d bytes crossed the link during the upload", n)
 		}
-	}}, "a", "a", "a", "b")
-	s := startStagedUpload(t, c, c.nodes[1], c.nodes[2])
-	if n := c.overLines.Load(); n > 0 {
-		t.Errorf("%d bytes crossed the link during the upload", n)
-	}
-	s.finish(firstPartSize, c.nodes[1], c.nodes[3])
+		s.finish(firstPartSize, c.nodes[1], c.nodes[3])
+	})
 }
 
 // The streams of an upload that pauses end, and the upload can still be finished.
 func TestStagingEndsWhenUploadPauses(t *testing.T) {
-	patience := patientStaging
-	patience.Link = 100 * time.Millisecond
-	c := newCluster(t, option{replicas: 2, patience: patience}, "a", "a")
-	s := startStagedUpload(t, c)
-	until(t, "the end of the stream", func() bool { return c.nodes[0].blobs.Stats().BytesToPeers > 0 })
-	s.awaitDiscarded()
-	s.finish(firstPartSize, c.nodes[1])
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		patience := patientStaging
+		patience.Link = 100 * time.Millisecond
+		c := newCluster(t, option{replicas: 2, patience: patience}, "a", "a")
+		s := startStagedUpload(t, c)
+		until(t, "the end of the stream", func() bool { return c.nodes[0].blobs.Stats().BytesToPeers > 0 })
+		s.awaitDiscarded()
+		s.finish(firstPartSize, c.nodes[1])
+	})
 }

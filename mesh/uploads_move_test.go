@@ -13,13 +13,18 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
+func newAdoptionCluster(t *testing.T) *cluster {
+	return newCluster(t, option{replicas: 1, full: []int{3}}, "a", "a", "a", "-a")
+}
+
 func TestAdoptUpload(t *testing.T) {
-	c := newCluster(t, option{replicas: 1, full: []int{3}}, "a", "a", "a", "-a")
-	home, entry, third, full := c.nodes[0], c.nodes[1], c.nodes[2], c.nodes[3]
+	t.Parallel()
 	content := bytesOf(1, 100_000)
 	d := digest.FromBytes(content)
 
-	t.Run("both IDs work at every node", func(t *testing.T) {
+	simulateCase(t, "both IDs work at every node", func(t *testing.T) {
+		c := newAdoptionCluster(t)
+		home, entry, third := c.nodes[0], c.nodes[1], c.nodes[2]
 		old := start(t, home)
 		u := entry.blobs.AdoptUpload(t.Context(), old)
 		wantSize(t, 1000)(entry.blobs.Append(t.Context(), u, 0, bytes.NewReader(content[:1000])))
@@ -45,7 +50,9 @@ func TestAdoptUpload(t *testing.T) {
 		}
 	})
 
-	t.Run("cancel", func(t *testing.T) {
+	simulateCase(t, "cancel", func(t *testing.T) {
+		c := newAdoptionCluster(t)
+		home, entry, third := c.nodes[0], c.nodes[1], c.nodes[2]
 		old := start(t, home)
 		u := entry.blobs.AdoptUpload(t.Context(), old)
 		if err := third.blobs.Cancel(t.Context(), old); err != nil {
@@ -58,20 +65,21 @@ func TestAdoptUpload(t *testing.T) {
 		}
 	})
 
-	t.Run("either home goes down", func(t *testing.T) {
+	simulateCase(t, "either home goes down", func(t *testing.T) {
+		c := newAdoptionCluster(t)
+		home, entry, third := c.nodes[0], c.nodes[1], c.nodes[2]
 		old := start(t, home)
 		u := entry.blobs.AdoptUpload(t.Context(), old)
 		c.setDown(home, true)
 		wantSize(t, 0)(third.blobs.Size(t.Context(), u))
 		c.setDown(home, false)
 		c.setDown(entry, true)
-		defer c.setDown(entry, false)
 		if _, err := third.blobs.Size(t.Context(), old); !errors.Is(err, oci.ErrUploadUnknown) {
 			t.Errorf("the client is not told to start again: %v", err)
 		}
 	})
 
-	onMove := func(f func(w http.ResponseWriter, r *http.Request, next http.Handler)) {
+	onMove := func(home *peer, f func(w http.ResponseWriter, r *http.Request, next http.Handler)) {
 		home.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if strings.HasSuffix(r.URL.Path, "/move") {
 				f(w, r, next)
@@ -82,39 +90,41 @@ func TestAdoptUpload(t *testing.T) {
 	}
 	for _, tc := range []struct {
 		name    string
-		at      *peer
-		prepare func(t *testing.T, u oci.Upload)
+		at      int // the node that tries to adopt the upload
+		prepare func(t *testing.T, c *cluster, u oci.Upload)
 	}{
-		{"it was written to", entry, func(t *testing.T, u oci.Upload) {
-			wantSize(t, 0)(home.blobs.Append(t.Context(), u, 0, strings.NewReader("")))
+		{"it was written to", 1, func(t *testing.T, c *cluster, u oci.Upload) {
+			wantSize(t, 0)(c.nodes[0].blobs.Append(t.Context(), u, 0, strings.NewReader("")))
 		}},
-		{"this disk is full", full, func(*testing.T, oci.Upload) {}},
-		{"this node drains", entry, func(t *testing.T, _ oci.Upload) {
-			c.set(entry, func(n *ring.Node) { n.Leaves, n.Weight = true, 0 })
-			t.Cleanup(func() { c.set(entry, func(n *ring.Node) { n.Leaves, n.Weight = false, 1 }) })
+		{"this disk is full", 3, func(*testing.T, *cluster, oci.Upload) {}},
+		{"this node drains", 1, func(_ *testing.T, c *cluster, _ oci.Upload) {
+			c.set(c.nodes[1], func(n *ring.Node) { n.Leaves, n.Weight = true, 0 })
 		}},
-		{"the home is older", entry, func(*testing.T, oci.Upload) {
-			onMove(func(w http.ResponseWriter, r *http.Request, _ http.Handler) { http.NotFound(w, r) })
+		{"the home is older", 1, func(_ *testing.T, c *cluster, _ oci.Upload) {
+			onMove(c.nodes[0], func(w http.ResponseWriter, r *http.Request, _ http.Handler) { http.NotFound(w, r) })
 		}},
-		{"the answer is lost", third, func(*testing.T, oci.Upload) {
-			onMove(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		{"the answer is lost", 2, func(_ *testing.T, c *cluster, _ oci.Upload) {
+			onMove(c.nodes[0], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				next.ServeHTTP(w, r)
 				panic(http.ErrAbortHandler)
 			})
 		}},
 	} {
-		t.Run("the ID stays if "+tc.name, func(t *testing.T) {
-			defer home.setTamper(nil)
+		simulateCase(t, "the ID stays if "+tc.name, func(t *testing.T) {
+			c := newAdoptionCluster(t)
+			home := c.nodes[0]
 			u := start(t, home)
-			tc.prepare(t, u)
-			if got := tc.at.blobs.AdoptUpload(t.Context(), u); got != u {
+			tc.prepare(t, c, u)
+			if got := c.nodes[tc.at].blobs.AdoptUpload(t.Context(), u); got != u {
 				t.Fatalf("it moved to %s", got.ID)
 			}
-			wantSize(t, 100_000)(tc.at.blobs.Finish(t.Context(), u, 0, bytes.NewReader(content), d))
+			wantSize(t, 100_000)(c.nodes[tc.at].blobs.Finish(t.Context(), u, 0, bytes.NewReader(content), d))
 		})
 	}
 
-	t.Run("not into another repository", func(t *testing.T) {
+	simulateCase(t, "not into another repository", func(t *testing.T) {
+		c := newAdoptionCluster(t)
+		home, entry := c.nodes[0], c.nodes[1]
 		u := oci.Upload{Repo: "library/other", ID: start(t, home).ID}
 		if got := entry.blobs.AdoptUpload(t.Context(), u); got != u {
 			t.Errorf("it moved to %s", got.ID)

@@ -43,7 +43,7 @@ func TestUploadOfUnknownSizeSpills(t *testing.T) {
 		},
 	} {
 		for _, zone := range []string{"a", "b"} {
-			t.Run(name+", to zone "+zone, func(t *testing.T) {
+			simulateCase(t, name+", to zone "+zone, func(t *testing.T) {
 				c := newCluster(t, option{patience: noTimeouts, disk: func(node int, cfg *disk.Config) {
 					cfg.SessionWait = noTimeouts.Answer
 					if node == 0 {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"io"
 	"slices"
+	"sync"
 	"testing"
 	"testing/iotest"
 
@@ -13,17 +14,32 @@ import (
 
 // memoryJournal is a Journal with room for limit bytes.
 type memoryJournal struct {
+	mu    sync.Mutex
 	data  []byte
 	limit int
 }
 
 func (j *memoryJournal) ReadAt(p []byte, off int64) (int, error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
 	return bytes.NewReader(j.data).ReadAt(p, off)
 }
-func (j *memoryJournal) Size() int64 { return int64(len(j.data)) }
-func (j *memoryJournal) Clear()      { j.data = nil }
+
+func (j *memoryJournal) Size() int64 {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return int64(len(j.data))
+}
+
+func (j *memoryJournal) Clear() {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.data = nil
+}
 
 func (j *memoryJournal) Append(_ context.Context, p []byte) error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
 	if len(j.data)+len(p) > j.limit {
 		return oci.ErrDiskFull
 	}

@@ -1,7 +1,18 @@
 package deltas
 
 import (
+	"bytes"
+	"context"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"slices"
 	"testing"
+	"testing/synctest"
+
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peerstest"
@@ -36,3 +47,107 @@ func (d *fakeDownload) HasTimeToSpare() bool     { return d.isInBackground }
 func (d *fakeDownload) CurrentCause() link.Cause { return link.CausePull }
 func (d *fakeDownload) AllowRetry(node string)   { d.retries = append(d.retries, node) }
 func (d *fakeDownload) NoteProgress()            { d.hasProgressed = true }
+
+// memoryStore is a Store with one journal. It is also an Index, which offers all its blobs as bases.
+type memoryStore struct {
+	Store
+	Index
+	blobs   map[digest.Digest][]byte
+	journal memoryJournal
+}
+
+// newMemoryService returns a Service whose disk has the given blobs.
+func newMemoryService(t *testing.T, blobs ...[]byte) *Service {
+	store := &memoryStore{blobs: map[digest.Digest][]byte{}, journal: memoryJournal{limit: 1 << 20}}
+	for _, blob := range blobs {
+		store.blobs[digest.FromBytes(blob)] = blob
+	}
+	return newTestService(t, peerstest.TwoZones(), nil, Config{Store: store, Index: store, Scratch: memoryScratch})
+}
+
+func (s *memoryStore) Has(d digest.Digest) bool               { return s.blobs[d] != nil }
+func (s *memoryStore) Journal(digest.Digest) (Journal, error) { return &s.journal, nil }
+
+func (s *memoryStore) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	return bytesScratch{Reader: bytes.NewReader(s.blobs[d])}, int64(len(s.blobs[d])), nil
+}
+
+func (s *memoryStore) DeltaBases(digest.Digest, string, int) (Candidates, error) {
+	return Candidates{Earlier: slices.Collect(maps.Keys(s.blobs))}, nil
+}
+
+// transferDelta has rx request a delta of blob from sender. The link passes on what tamper makes of the body.
+func transferDelta(t *testing.T, sender *Service, rx *Receiver, blob []byte, tamper func([]byte) []byte) (rebuilt []byte, err error) {
+	t.Helper()
+	size := int64(len(blob))
+	rx.LoadSaved()
+	bases := rx.service.FindBasesInZone(t.Context(), rx.digest, rx.service.FindCandidates(rx.digest, ""), "")
+	request := rx.NewRequest([]digest.Digest{bases[0].Digest}, 0, 0)
+	r := httptest.NewRequest(http.MethodGet, "/", nil)
+	request.SetHeaders(r.Header)
+
+	w := httptest.NewRecorder()
+	if q, err := ParseRequest(r, rx.digest, 0); err != nil || !sender.ServePeer(w, r, q, size) {
+		t.Fatalf("no delta: %v, %v", w.Header(), err)
+	}
+	resp, err := request.ParseResponse(w.Header(), w.Code == http.StatusIMUsed)
+	if err != nil {
+		t.Fatal(err)
+	}
+	wire := io.NopCloser(bytes.NewReader(tamper(w.Body.Bytes())))
+	body := rx.service.links.LimitResponseBody(t.Context(), wire, "far", -1, rx.download.CurrentCause, func() {})
+	body = rx.Rebuild(t.Context(), body, "far", resp, bases, 0, size)
+	defer body.Close()
+	return io.ReadAll(body)
+}
+
+// addedBytes is by how much the blob of newVersions is longer than its base.
+const addedBytes = 40_000
+
+func newVersions() (base, blob []byte) {
+	blob = make([]byte, MinBlobSize+addedBytes)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(blob)
+	return blob[:MinBlobSize], blob
+}
+
+func TestInterruptedDeltaResumesAtAnotherSender(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		base, blob := newVersions()
+		s := newMemoryService(t, base)
+		download := &fakeDownload{isMetered: true}
+		rx := s.NewReceiver(digest.FromBytes(blob), download)
+		_, err := transferDelta(t, newMemoryService(t, base, blob), rx, blob, func(body []byte) []byte { return body[:addedBytes*3/4] })
+		if err == nil || rx.SavedSender() != "far" || !download.hasProgressed {
+			t.Fatalf("after %v: saved from %q, progress: %t", err, rx.SavedSender(), download.hasProgressed)
+		}
+
+		rx = s.NewReceiver(rx.digest, download) // a later download has only the journal
+		got, err := transferDelta(t, newMemoryService(t, base, blob), rx, blob, func(body []byte) []byte {
+			if len(body) > addedBytes/3 {
+				t.Errorf("%d bytes were sent for the last quarter of %d", len(body), addedBytes)
+			}
+			return body
+		})
+		if results, _ := s.Results(); err != nil || !bytes.Equal(got, blob) || len(results) != 1 || results[0].Result != ResultMade {
+			t.Errorf("%d of %d bytes, %v: %v", len(got), len(blob), err, results)
+		}
+	})
+}
+
+func TestDamagedDeltaFallsBackToBlob(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		base, blob := newVersions()
+		download := &fakeDownload{}
+		rx := newMemoryService(t, base).NewReceiver(digest.FromBytes(blob), download)
+		got, err := transferDelta(t, newMemoryService(t, base, blob), rx, blob, func(body []byte) []byte {
+			body[len(body)/2]++
+			return body
+		})
+		if err == nil || len(got) > 0 {
+			t.Errorf("%d bytes were rebuilt: %v", len(got), err)
+		}
+		if rx.DisabledReason() != ResultBroken || rx.HasSaved() || !slices.Equal(download.retries, []string{"far"}) {
+			t.Errorf("result %q, saved: %t, nodes to ask again: %v", rx.DisabledReason(), rx.HasSaved(), download.retries)
+		}
+	})
+}
