@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // Catalog is this node's replica of the metadata, and its Raft server. Open one per process. It is
@@ -68,8 +69,8 @@ type Catalog struct {
 	electionDelay *electionDelay
 	reloadMu      sync.Mutex // serializes reloadRaftConfig
 
-	reconfigureMu sync.Mutex       // held while the Raft configuration changes or a backup is restored
-	resignMu      sync.Mutex       // serializes serveResign, whose decisions depend on each other
+	reconfigureMu lock.Mutex       // held while the Raft configuration changes or a backup is restored
+	resignMu      lock.Mutex       // serializes serveResign, whose decisions depend on each other
 	demotions     pendingDemotions // members that must give up their vote
 	auditFailures atomic.Int64     // see AuditStats.Failures
 	restoring     atomic.Bool      // a backup is being restored, so proposals are rejected
@@ -87,7 +88,7 @@ type Catalog struct {
 	servesAlone  atomic.Bool // see ServesAlone
 
 	expiry struct {
-		sync.Mutex        // held during an expiry pass
+		lock.Mutex        // held during an expiry pass
 		next       []byte // key at which the next pass resumes; nil for the beginning
 	}
 

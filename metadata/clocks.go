@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // Log time comes from the clocks of successive leaders, and all ages are measured in it. This file
@@ -32,7 +33,7 @@ const (
 
 // clockState is what a leader remembers about checking its clock against the voters'.
 type clockState struct {
-	sync.Mutex                 // held while commandTimestamp queries the voters
+	lock.Mutex                 // held while commandTimestamp queries the voters
 	distrustUntil time.Time    // most voters disagreed, and are not asked again before this time
 	lastStall     logTimeStall // the last time that log time was held back
 

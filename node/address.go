@@ -9,15 +9,6 @@ import (
 	"time"
 )
 
-// hostNetwork looks up the machine's addresses and routes. Tests replace its functions.
-type hostNetwork struct {
-	// localAddrFor returns the source address of packets to target. It returns nil if there is no
-	// route or target is on loopback.
-	localAddrFor func(ctx context.Context, target string) net.IP
-	// localAddrs returns the addresses of all interfaces.
-	localAddrs func() []net.IP
-}
-
 // configuredAdvertiseHost returns the host that the operator set with --advertise or bound the peer
 // port to, or "" if there is none.
 func (c Config) configuredAdvertiseHost() string {
@@ -38,13 +29,13 @@ func (c Config) chooseAdvertiseHost(ctx context.Context) (host string, guess boo
 	if host := c.configuredAdvertiseHost(); host != "" {
 		return host, false
 	}
-	if ip := net.ParseIP(c.addressChange.to); ip != nil && slices.ContainsFunc(c.network.localAddrs(), ip.Equal) {
+	if ip := net.ParseIP(c.addressChange.to); ip != nil && slices.ContainsFunc(c.network.Stack().LocalIPs(), ip.Equal) {
 		return c.addressChange.to, c.addressChange.isGuess
 	}
 	if host := c.localHostFromRoutes(ctx, nil); host != "" {
 		return host, false
 	}
-	return cmp.Or(firstGlobalUnicast(c.network.localAddrs(), nil), "127.0.0.1"), true
+	return cmp.Or(firstGlobalUnicast(c.network.Stack().LocalIPs(), nil), "127.0.0.1"), true
 }
 
 // firstGlobalUnicast returns the first address in own that other machines could use and that is not
@@ -72,38 +63,11 @@ func (c Config) localHostFromRoutes(ctx context.Context, memberAddrs []string) s
 	targets = append(targets, "192.0.2.1:9", "[2001:db8::1]:9") // documentation addresses (RFC 5737, RFC 3849), used only to look up the default route
 	targets = append(targets, memberAddrs...)
 	for _, target := range targets {
-		if ip := c.network.localAddrFor(ctx, target); ip != nil {
+		if ip := c.network.Stack().SourceIP(ctx, target); ip != nil {
 			return ip.String()
 		}
 	}
 	return ""
-}
-
-// interfaceAddrs returns the IP addresses of this machine's network interfaces.
-func interfaceAddrs() (ips []net.IP) {
-	addrs, _ := net.InterfaceAddrs()
-	for _, a := range addrs {
-		if n, ok := a.(*net.IPNet); ok {
-			ips = append(ips, n.IP)
-		}
-	}
-	return ips
-}
-
-// localAddrForTarget returns the source address that this machine would use to reach target, or nil if there
-// is no route or the address is a loopback address. It sends no packet to target.
-func localAddrForTarget(ctx context.Context, target string) net.IP {
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
-	defer cancel()
-	conn, err := (&net.Dialer{}).DialContext(ctx, "udp", target)
-	if err != nil {
-		return nil
-	}
-	defer conn.Close()
-	if ip := conn.LocalAddr().(*net.UDPAddr).IP; !ip.IsLoopback() {
-		return ip
-	}
-	return nil
 }
 
 // addressChangedError stops a node whose machine has a new address. Gossip and the member record
@@ -129,14 +93,14 @@ func (n *Node) watchAddress(ctx context.Context) {
 	if n.cfg.configuredAdvertiseHost() != "" {
 		return
 	}
-	before := n.cfg.network.localAddrs()
+	before := n.cfg.network.Stack().LocalIPs()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(n.cfg.timing().addressCheckInterval):
 		}
-		current := n.cfg.network.localAddrs()
+		current := n.cfg.network.Stack().LocalIPs()
 		hasChosen := slices.ContainsFunc(current, chosen.Equal)
 		if hasChosen {
 			before = current

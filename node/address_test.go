@@ -12,8 +12,10 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/network"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -21,90 +23,95 @@ import (
 // has one address after another, is reached by the others at each of them.
 func TestAddressChanges(t *testing.T) {
 	t.Parallel()
-	if runtime.GOOS != "linux" {
-		t.Skip("only Linux has all of 127.0.0.0/8")
-	}
-	c := newCluster(t, 1)
-	var has atomic.Pointer[net.IP] // the address of the machine, nil before it has a network
-	cfg := c.config(1)
-	cfg.PeerListen, cfg.GossipListen = "0.0.0.0:0", "0.0.0.0:0"
-	cfg.network = hostNetwork{
-		localAddrFor: func(context.Context, string) net.IP {
-			if ip := has.Load(); ip != nil {
-				return *ip
-			}
-			return nil
-		},
-		localAddrs: func() []net.IP {
-			if ip := has.Load(); ip != nil {
-				return []net.IP{*ip}
-			}
-			return nil
-		},
-	}
-	ctx, stop := context.WithCancel(t.Context())
-	end := make(chan error, 1)
-	go func() { end <- Run(ctx, cfg) }()
-	reached := func(want string) {
-		t.Helper()
-		c.await("a member at "+want, func() error {
-			members := c.nodes[0].catalog.Members()
-			i := slices.IndexFunc(members, func(m metadata.Member) bool { return m.Name == cfg.Name })
-			if i < 0 {
-				return errors.New("it is no member")
-			}
-			if host, _, _ := net.SplitHostPort(members[i].Address); host != want {
-				return fmt.Errorf("it is at %s", host)
-			}
-			if !slices.Contains(c.nodes[0].members.Alive(), members[i].ID) {
-				return errors.New("it seems down")
-			}
-			_, err := c.nodes[0].fetchHello(t.Context(), members[i].ID)
-			return err
+	simnet.Run(t, func(t *testing.T) {
+		if runtime.GOOS != "linux" {
+			t.Skip("only Linux has all of 127.0.0.0/8")
+		}
+		c := newCluster(t, 1)
+		var has atomic.Pointer[net.IP] // the address of the machine, nil before it has a network
+		cfg := c.config(1)
+		cfg.PeerListen, cfg.GossipListen = "0.0.0.0:0", "0.0.0.0:0"
+		cfg.network = network.New(routedStack{
+			Stack: cfg.network.Stack(),
+			localAddrFor: func(context.Context, string) net.IP {
+				if ip := has.Load(); ip != nil {
+					return *ip
+				}
+				return nil
+			},
+			localAddrs: func() []net.IP {
+				if ip := has.Load(); ip != nil {
+					return []net.IP{*ip}
+				}
+				return nil
+			},
 		})
-	}
-	reached("127.0.0.1")
-	for _, host := range []string{"127.0.0.2", "127.0.0.3"} {
-		ip := net.ParseIP(host)
-		has.Store(&ip)
-		reached(host)
-	}
-	stop()
-	if err := c.ended("the end of the node that moved", end); err != nil {
-		t.Error(err)
-	}
+		ctx, stop := context.WithCancel(t.Context())
+		end := make(chan error, 1)
+		go func() { end <- Run(ctx, cfg) }()
+		reached := func(want string) {
+			t.Helper()
+			c.await("a member at "+want, func() error {
+				members := c.nodes[0].catalog.Members()
+				i := slices.IndexFunc(members, func(m metadata.Member) bool { return m.Name == cfg.Name })
+				if i < 0 {
+					return errors.New("it is no member")
+				}
+				if host, _, _ := net.SplitHostPort(members[i].Address); host != want {
+					return fmt.Errorf("it is at %s", host)
+				}
+				if !slices.Contains(c.nodes[0].members.Alive(), members[i].ID) {
+					return errors.New("it seems down")
+				}
+				_, err := c.nodes[0].fetchHello(t.Context(), members[i].ID)
+				return err
+			})
+		}
+		reached("127.0.0.1")
+		for _, host := range []string{"127.0.0.2", "127.0.0.3"} {
+			ip := net.ParseIP(host)
+			has.Store(&ip)
+			reached(host)
+		}
+		stop()
+		if err := c.ended("the end of the node that moved", end); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // TestAddressChangesWithoutRoute: on a network without a gateway the node takes the machine's
 // new address, and not an old one that is left meanwhile.
 func TestAddressChangesWithoutRoute(t *testing.T) {
 	t.Parallel()
-	old, bridge, next := net.ParseIP("192.0.2.1"), net.ParseIP("198.51.100.1"), net.ParseIP("203.0.113.1")
-	looks := [][]net.IP{{old}, {old, bridge}, {bridge}, {bridge, next}}
-	member := newCluster(t, 1).nodes[0]
-	n := &Node{trust: member.trust, catalog: member.catalog, peerAddr: "192.0.2.1:5001", fatal: make(chan error, 1)}
-	n.cfg = Config{Quick: true, PeerListen: "0.0.0.0:5001", network: hostNetwork{
-		localAddrFor: func(context.Context, string) net.IP { return nil },
-		localAddrs: func() []net.IP {
-			now := looks[0]
-			looks = looks[min(1, len(looks)-1):]
-			return now
-		},
-	}}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	n.watchAddress(ctx)
-	if len(n.fatal) == 0 || !errors.As(<-n.fatal, &n.cfg.addressChange) {
-		t.Fatal("the node stays at its old address")
-	}
-	if host, guess := n.cfg.chooseAdvertiseHost(ctx); host != next.String() || !guess {
-		t.Errorf("it starts again at %s; a guess, which a route may correct: %v", host, guess)
-	}
-	n.peerAddr, n.isAddrGuessed, looks = "203.0.113.1:5001", true, [][]net.IP{{bridge, next, old}}
-	n.watchAddress(ctx)
-	if len(n.fatal) == 0 || !errors.As(<-n.fatal, &n.cfg.addressChange) || n.cfg.addressChange.to != old.String() {
-		t.Errorf("the old address is back, and the node is at %s", n.cfg.addressChange.to)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		old, bridge, next := net.ParseIP("192.0.2.1"), net.ParseIP("198.51.100.1"), net.ParseIP("203.0.113.1")
+		looks := [][]net.IP{{old}, {old, bridge}, {bridge}, {bridge, next}}
+		member := newCluster(t, 1).nodes[0]
+		n := &Node{trust: member.trust, catalog: member.catalog, peerAddr: "192.0.2.1:5001", fatal: make(chan error, 1)}
+		n.cfg = Config{Quick: true, PeerListen: "0.0.0.0:5001", network: network.New(routedStack{
+			localAddrFor: func(context.Context, string) net.IP { return nil },
+			localAddrs: func() []net.IP {
+				now := looks[0]
+				looks = looks[min(1, len(looks)-1):]
+				return now
+			},
+		})}
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		defer cancel()
+		n.watchAddress(ctx)
+		if len(n.fatal) == 0 || !errors.As(<-n.fatal, &n.cfg.addressChange) {
+			t.Fatal("the node stays at its old address")
+		}
+		if host, guess := n.cfg.chooseAdvertiseHost(ctx); host != next.String() || !guess {
+			t.Errorf("it starts again at %s; a guess, which a route may correct: %v", host, guess)
+		}
+		n.peerAddr, n.isAddrGuessed, looks = "203.0.113.1:5001", true, [][]net.IP{{bridge, next, old}}
+		n.watchAddress(ctx)
+		if len(n.fatal) == 0 || !errors.As(<-n.fatal, &n.cfg.addressChange) || n.cfg.addressChange.to != old.String() {
+			t.Errorf("the old address is back, and the node is at %s", n.cfg.addressChange.to)
+		}
+	})
 }
 
 func TestCheckLoopback(t *testing.T) {
@@ -133,23 +140,40 @@ func TestCheckLoopback(t *testing.T) {
 // behind NAT, says which one is to be started with --advertise.
 func TestAddressInCommon(t *testing.T) {
 	t.Parallel()
-	n := newCluster(t, 1).nodes[0]
-	other := mesh.Peer{ID: trust.NewID(), Name: "v1", Addr: n.peerPort.Addr().String(), Cluster: n.clusterID()}
-	n.addrHints.Store(other.ID, other.Addr)
-	if err := n.requestAdmission(t.Context(), other); err == nil || !strings.Contains(err.Error(), "start v1 with --advertise") {
-		t.Errorf("asking a node at the own address: %v", err)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		n := newCluster(t, 1).nodes[0]
+		other := mesh.Peer{ID: trust.NewID(), Name: "v1", Addr: n.peerPort.Addr().String(), Cluster: n.clusterID()}
+		n.addrHints.Store(other.ID, other.Addr)
+		if err := n.requestAdmission(t.Context(), other); err == nil || !strings.Contains(err.Error(), "start v1 with --advertise") {
+			t.Errorf("asking a node at the own address: %v", err)
+		}
+	})
 }
 
 // TestAdvertise: an IPv6 address may have the brackets of a URL, and what cannot be
 // advertised is blamed on its own flag.
 func TestAdvertise(t *testing.T) {
 	t.Parallel()
-	c := newClusterOn(t, "::1", 1, func(cfg *Config) { cfg.Advertise = "[::1]" })
-	if host, _, err := net.SplitHostPort(c.nodes[0].peerAddr); err != nil || host != "::1" {
-		t.Errorf("others are told %q: %v", c.nodes[0].peerAddr, err)
-	}
-	bad := c.config(0)
-	bad.Data, bad.Advertise = filepath.Join(c.dir, "bad"), "fe80::1%lo"
-	c.mustEnd(bad, "--advertise fe80::1%lo: ")
+	simnet.Run(t, func(t *testing.T) {
+		c := newClusterOn(t, "::1", 1, func(cfg *Config) { cfg.Advertise = "[::1]" })
+		if host, _, err := net.SplitHostPort(c.nodes[0].peerAddr); err != nil || host != "::1" {
+			t.Errorf("others are told %q: %v", c.nodes[0].peerAddr, err)
+		}
+		bad := c.config(0)
+		bad.Data, bad.Advertise = filepath.Join(c.dir, "bad"), "fe80::1%lo"
+		c.mustEnd(bad, "--advertise fe80::1%lo: ")
+	})
+}
+
+// routedStack is a network whose addresses and routes the test sets.
+type routedStack struct {
+	network.Stack
+	localAddrFor func(ctx context.Context, target string) net.IP
+	localAddrs   func() []net.IP
+}
+
+func (s routedStack) LocalIPs() []net.IP { return s.localAddrs() }
+
+func (s routedStack) SourceIP(ctx context.Context, target string) net.IP {
+	return s.localAddrFor(ctx, target)
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
@@ -38,9 +39,11 @@ func TestBytes(t *testing.T) {
 		testBytes(t, func() byteStore { return s })
 	})
 	t.Run("a mesh of three", func(t *testing.T) {
-		c := newCluster(t, 3)
-		turn := 0
-		testBytes(t, func() byteStore { turn++; return c.nodes[turn%3].blobs })
+		simnet.Run(t, func(t *testing.T) {
+			c := newCluster(t, 3)
+			turn := 0
+			testBytes(t, func() byteStore { turn++; return c.nodes[turn%3].blobs })
+		})
 	})
 }
 
@@ -251,6 +254,6 @@ func testBytes(t *testing.T, next func() byteStore) {
 			}
 		}},
 	} {
-		t.Run(row.name, row.run)
+		runRow(t, row.name, row.run)
 	}
 }

@@ -20,17 +20,16 @@ import (
 	"github.com/opencontainers/go-digest"
 	"github.com/opencontainers/image-spec/specs-go"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
-// patience bounds every wait for a condition. It is long, since the machines
-// that run tests are busy.
+// patience bounds every wait for a condition. It is long enough for sockets on a busy machine.
 const patience = 60 * time.Second
 
-// testClient has a transport of its own. Closing any httptest.Server closes the idle connections of the
-// default one, which can fail a request of a parallel test.
-var testClient = &http.Client{Transport: &http.Transport{}}
-
-// cluster is a mesh of real nodes in this process: real sockets, real disks.
+// cluster is a mesh of real nodes in this process, with real disks. Each node is a host of the test's network,
+// named as the node is.
 type cluster struct {
 	t     *testing.T
 	dir   string
@@ -97,12 +96,11 @@ func (c *cluster) config(i int) Config {
 		Weight:       1,
 		passwordCost: 4, // the lowest of bcrypt
 		Quick:        true,
+		network:      network.New(simnet.Of(c.t).Host(fmt.Sprintf("n%d", i))),
+		adjustTiming: toleratePauses,
 		Drain:        time.Second,
 		Log:          testLog(c.t).With("node", i),
 	}
-	// Beside other tests, nodes can wait for the CPU for seconds. They would take each other for dead,
-	// and the leader would lose its lease.
-	cfg.toleratesPauses = true
 	// On a busy machine, the first scrub would start in the middle of a test. It would add to the bytes
 	// that are checked, and quarantine the blobs that the test has damaged.
 	cfg.scrubDelay = time.Hour
@@ -117,7 +115,26 @@ func (c *cluster) config(i int) Config {
 
 // steady is for tests that keep the CPU busy, and in which no node fails. A node that seems down,
 // if only for a moment, has another one do its work again, or has clients told to ask again.
-func steady(cfg *Config) { cfg.toleratesSlowNodes = true }
+func steady(cfg *Config) {
+	cfg.adjustTiming = func(t *timing) {
+		if cfg.Quick {
+			toleratePauses(t)
+			t.gossip.Probe = time.Minute
+			t.gossip.ProbeWait = time.Minute / 2
+			t.gossip.PushPull = 5 * time.Second
+		}
+		t.catalog.Election = 5 * time.Second
+		t.catalog.Proof = 30 * time.Second
+	}
+}
+
+// toleratePauses lengthens the failure detection of Quick to seconds. On sockets, nodes can wait that long for the CPU.
+func toleratePauses(t *timing) {
+	if t.gossip == quickTiming().gossip {
+		t.gossip.Suspicion = 25
+		t.catalog.Election = 0
+	}
+}
 
 // testLog shows what the nodes say where FLOTILLA_TEST_LOG is set.
 func testLog(t *testing.T) *slog.Logger {
@@ -269,7 +286,7 @@ func (c *cluster) try(i int, method, path string, body []byte, header ...string)
 	for k := 0; k+1 < len(header); k += 2 {
 		req.Header.Set(header[k], header[k+1])
 	}
-	resp, err := testClient.Do(req)
+	resp, err := simnet.Of(c.t).Client().Do(req)
 	if err != nil {
 		return answer{}, err
 	}

@@ -2,7 +2,6 @@ package node
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -19,6 +18,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Config holds the settings of a node. Unless noted otherwise, a zero field selects the value in
@@ -118,7 +118,7 @@ type Config struct {
 	EdgeCA string
 
 	sizes         parsedSizes         // the sizes and rates, parsed
-	network       hostNetwork         // the zero value selects the real network
+	network       network.Network     // the zero value selects the real network
 	addressChange addressChangedError // set when Run restarts the node with a new address
 	isRecoveryDue bool                // set when Run restarts the node that was chosen to recover the mesh
 	aloneTimeout  time.Duration       // metadata.Timing.Alone, for tests
@@ -129,10 +129,7 @@ type Config struct {
 
 	trustedProxies []netip.Prefix // TrustedProxies, parsed
 
-	dialPeer func(ctx context.Context, id, addr string) (net.Conn, error) // replaces TCP to peer ports, for tests that break links
-
-	toleratesPauses    bool // lengthens the failure detection of Quick to seconds, for tests on a busy CPU
-	toleratesSlowNodes bool // lengthens it to minutes, for tests in which no node fails
+	adjustTiming func(*timing) // for tests; may be nil
 }
 
 // parsedSizes holds the sizes of a Config as numbers. Rates are in bytes per second.
@@ -256,9 +253,6 @@ func (c Config) withDefaults() (Config, error) {
 	c.OutAfter = cmp.Or(c.OutAfter, d.OutAfter)
 	c.TagReads = cmp.Or(c.TagReads, d.TagReads)
 	c.Drain = cmp.Or(c.Drain, d.Drain)
-	if c.network.localAddrs == nil {
-		c.network = hostNetwork{localAddrFor: localAddrForTarget, localAddrs: interfaceAddrs}
-	}
 	if c.Log == nil {
 		c.Log = slog.New(slog.DiscardHandler)
 	}
@@ -271,14 +265,14 @@ func (c Config) withDefaults() (Config, error) {
 func (c *Config) parseTrustedProxies() (err error) {
 	c.trustedProxies = nil
 	for _, text := range trimEntries(c.TrustedProxies) {
-		network, _ := netip.ParsePrefix(text)
+		prefix, _ := netip.ParsePrefix(text)
 		if addr, notAddr := netip.ParseAddr(text); notAddr == nil {
-			network = netip.PrefixFrom(addr.Unmap(), addr.Unmap().BitLen())
+			prefix = netip.PrefixFrom(addr.Unmap(), addr.Unmap().BitLen())
 		}
-		if !network.IsValid() {
+		if !prefix.IsValid() {
 			err = errors.Join(err, fmt.Errorf("--trusted-proxies %q: must be an IP address, or a network such as 10.0.0.0/8", text))
 		}
-		c.trustedProxies = append(c.trustedProxies, network)
+		c.trustedProxies = append(c.trustedProxies, prefix)
 	}
 	return err
 }

@@ -80,9 +80,9 @@ func (c Config) CheckFiles() error {
 	check("zone", checkZoneSpelling(c.Zone, readKnownZones(c.Data)))
 	check("secret-file", c.checkSecretFile(state))
 	for _, l := range c.listenFlags() {
-		check(l.flag, checkCanListenOnHost(l.addr))
+		check(l.flag, c.checkCanListenOnHost(l.addr))
 	}
-	check("advertise", checkHostResolves(c.Advertise))
+	check("advertise", c.checkHostResolves(c.Advertise))
 	return errors.Join(errs...)
 }
 
@@ -150,12 +150,12 @@ func inspectDataDir(dir string, isManaged bool) (datadir.State, error) {
 
 // checkCanListenOnHost returns an error if this machine cannot listen on the host of addr. It does not test the
 // port, which the running node may be using.
-func checkCanListenOnHost(addr string) error {
+func (c Config) checkCanListenOnHost(addr string) error {
 	host, _, _ := net.SplitHostPort(addr)
 	if host == "" {
 		return nil
 	}
-	ln, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
+	ln, err := c.network.Stack().Listen("tcp", net.JoinHostPort(host, "0"))
 	if err != nil {
 		return fmt.Errorf("this machine cannot listen on %s: %w", host, errors.Unwrap(err))
 	}
@@ -165,12 +165,12 @@ func checkCanListenOnHost(addr string) error {
 // resolveTimeout limits the DNS lookup of checkHostResolves.
 const resolveTimeout = 10 * time.Second
 
-func checkHostResolves(host string) error {
+func (c Config) checkHostResolves(host string) error {
 	if host == "" {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
-	_, err := net.DefaultResolver.LookupHost(ctx, host)
+	_, err := c.network.Stack().LookupNetIP(ctx, "ip", host)
 	return err
 }

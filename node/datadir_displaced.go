@@ -26,6 +26,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
+	"github.com/flotilla-registry/flotilla/node/network"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -112,7 +113,7 @@ func (n *Node) membersToProbe(round int, remoteProbes *backoff.Schedule) (target
 func (n *Node) probeMemberAddress(ctx context.Context, m metadata.Member) (name string) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	tcp, err := new(net.Dialer).DialContext(ctx, "tcp", m.Address)
+	tcp, err := n.cfg.network.Dial(ctx, network.Peer, m.Address)
 	if err != nil {
 		n.markForProbe(m.ID)
 		return ""
@@ -154,7 +155,9 @@ func (n *Node) handshakeForProbe(ctx context.Context, tcp net.Conn) (conn *tls.C
 
 // isMemberAtItsAddress reports whether m itself answers at its address, whichever secret it uses.
 func (n *Node) isMemberAtItsAddress(ctx context.Context, m metadata.Member) bool {
-	tcp, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", m.Address)
+	dialCtx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	tcp, err := n.cfg.network.Dial(dialCtx, network.Peer, m.Address)
 	if err != nil {
 		return false
 	}

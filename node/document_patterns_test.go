@@ -3,12 +3,12 @@ package node
 import (
 	"errors"
 	"net/http"
-	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 const (
@@ -28,7 +28,7 @@ teams: [{name: hub, folder: docker.io}]
 )
 
 func newShortNameRules(t *testing.T) string {
-	receiver := httptest.NewServer(http.NotFoundHandler())
+	receiver := simnet.Of(t).StartServer(http.NotFoundHandler())
 	t.Cleanup(receiver.Close)
 	return strings.Replace(shortNameTemplate, "RECEIVER", receiver.URL, 1)
 }
@@ -80,74 +80,82 @@ func (c *cluster) applyUnchanged(document string) (warnings string) {
 
 func TestNewRulesUnderstandShortNames(t *testing.T) {
 	t.Parallel()
-	c, shortNameRules := newCluster(t, 1), newShortNameRules(t)
-	c.applyDocument(shortNameRules + offlineHub)
-	if stored := c.getDocument("?all="); strings.Count(stored, "docker.io/library/alpine") != 6 {
-		t.Errorf("the document is %s", stored)
-	}
-	c.applyUnchanged(shortNameRules + offlineHub)
-	img := newImage(100)
-	c.push(0, "docker.io/alpine", "3", img)
-	if err := c.tryPush(0, "docker.io/alpine", "3", newImage(100)); err == nil {
-		t.Error("the immutable tag was overwritten")
-	}
-	c.addAnnAndCI()
-	c.do(0, http.StatusForbidden, http.MethodPost, "/v2/docker.io/alpine/blobs/uploads/", nil, "Authorization", ciLogin)
-	c.do(0, http.StatusAccepted, http.MethodPost, "/v2/docker.io/busybox/blobs/uploads/", nil, "Authorization", ciLogin)
-	c.pull(0, "docker.io/alpine", "3", img)
-	c.grantByCommands("docker.io/alpine")
-	c.awaitPatternWarnings()
+	simnet.Run(t, func(t *testing.T) {
+		c, shortNameRules := newCluster(t, 1), newShortNameRules(t)
+		c.applyDocument(shortNameRules + offlineHub)
+		if stored := c.getDocument("?all="); strings.Count(stored, "docker.io/library/alpine") != 6 {
+			t.Errorf("the document is %s", stored)
+		}
+		c.applyUnchanged(shortNameRules + offlineHub)
+		img := newImage(100)
+		c.push(0, "docker.io/alpine", "3", img)
+		if err := c.tryPush(0, "docker.io/alpine", "3", newImage(100)); err == nil {
+			t.Error("the immutable tag was overwritten")
+		}
+		c.addAnnAndCI()
+		c.do(0, http.StatusForbidden, http.MethodPost, "/v2/docker.io/alpine/blobs/uploads/", nil, "Authorization", ciLogin)
+		c.do(0, http.StatusAccepted, http.MethodPost, "/v2/docker.io/busybox/blobs/uploads/", nil, "Authorization", ciLogin)
+		c.pull(0, "docker.io/alpine", "3", img)
+		c.grantByCommands("docker.io/alpine")
+		c.awaitPatternWarnings()
 
-	const others = "upstreams: [{host: docker.io, offline: true, deny: [nginx]}]\nteams: [{name: hub, folder: index.docker.io}]"
-	if changes := c.applyDocument(others).Changes; !strings.Contains(changes, "library/nginx") || strings.Contains(changes, "team") {
-		t.Errorf("the changes are %s", changes)
-	}
-	c.applyUnchanged(others)
+		const others = "upstreams: [{host: docker.io, offline: true, deny: [nginx]}]\nteams: [{name: hub, folder: index.docker.io}]"
+		if changes := c.applyDocument(others).Changes; !strings.Contains(changes, "library/nginx") || strings.Contains(changes, "team") {
+			t.Errorf("the changes are %s", changes)
+		}
+		c.applyUnchanged(others)
+	})
 }
 
 func TestStoredRulesKeepTheirMeaning(t *testing.T) {
 	t.Parallel()
-	c, shortNameRules := newCluster(t, 1), newShortNameRules(t)
-	c.addAnnAndCI()
-	c.applyDocument(shortNameRules)
-	c.grantByCommands("docker.io/alpine")
-	c.awaitPatternWarnings()
-	c.applyDocument(offlineHub)
-	if warnings := c.applyUnchanged(shortNameRules + offlineHub); !strings.Contains(warnings, "write docker.io/library/alpine") {
-		t.Errorf("the warnings are %s", warnings)
-	}
-	c.awaitPatternWarnings("the access policy", "teams", "quotas", "retention rules", "webhooks", "the rights of sites")
-	if changes := c.applyDocument(strings.Replace(shortNameRules, `["3"]`, `["4"]`, 1)).Changes; strings.Count(changes, "library/") != 1 {
-		t.Errorf("editing one rule changes:\n%s", changes)
-	}
-	c.applyDocument(strings.ReplaceAll(shortNameRules, "/alpine", "/library/alpine"))
-	c.awaitPatternWarnings("teams", "the rights of sites")
+	simnet.Run(t, func(t *testing.T) {
+		c, shortNameRules := newCluster(t, 1), newShortNameRules(t)
+		c.addAnnAndCI()
+		c.applyDocument(shortNameRules)
+		c.grantByCommands("docker.io/alpine")
+		c.awaitPatternWarnings()
+		c.applyDocument(offlineHub)
+		if warnings := c.applyUnchanged(shortNameRules + offlineHub); !strings.Contains(warnings, "write docker.io/library/alpine") {
+			t.Errorf("the warnings are %s", warnings)
+		}
+		c.awaitPatternWarnings("the access policy", "teams", "quotas", "retention rules", "webhooks", "the rights of sites")
+		if changes := c.applyDocument(strings.Replace(shortNameRules, `["3"]`, `["4"]`, 1)).Changes; strings.Count(changes, "library/") != 1 {
+			t.Errorf("editing one rule changes:\n%s", changes)
+		}
+		c.applyDocument(strings.ReplaceAll(shortNameRules, "/alpine", "/library/alpine"))
+		c.awaitPatternWarnings("teams", "the rights of sites")
+	})
 }
 
 func TestRuleForOneUpstreamNeverCoversAllRepositories(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	centre := httptest.NewServer(http.NotFoundHandler())
-	defer centre.Close()
-	host := strings.ReplaceAll(centre.Listener.Addr().String(), ":", "_")
-	applied := c.applyDocument(`
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		centre := simnet.Of(t).StartServer(http.NotFoundHandler())
+		defer centre.Close()
+		host := strings.ReplaceAll(centre.Listener.Addr().String(), ":", "_")
+		applied := c.applyDocument(`
 upstreams: [{host: "*", url: "` + centre.URL + `", offline: true, deny: ["local/**"]}]
 anonymous: {pull: ["` + host + `/**", "` + host + `/app"]}`)
-	if !strings.Contains(applied.Changes, "pull "+host+"/**") || !strings.Contains(applied.Changes, "pull app") {
-		t.Errorf("%+v", applied)
-	}
-	c.awaitPatternWarnings("the access policy")
+		if !strings.Contains(applied.Changes, "pull "+host+"/**") || !strings.Contains(applied.Changes, "pull app") {
+			t.Errorf("%+v", applied)
+		}
+		c.awaitPatternWarnings("the access policy")
+	})
 }
 
 func TestDocumentTakesTheDurationsOfFlags(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	const document = "settings: {keepUntagged: 1d12h}\nretention: [{repositories: [app], for: 1.5d, untagged: 7d}]"
-	c.applyDocument(document)
-	c.applyUnchanged(document)
-	for _, want := range []string{"keepUntagged: 36h", "for: 36h", "untagged: 7d"} { // forms that older members read
-		if stored := c.getDocument("?all="); !strings.Contains(stored, want) {
-			t.Errorf("no %q in %s", want, stored)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		const document = "settings: {keepUntagged: 1d12h}\nretention: [{repositories: [app], for: 1.5d, untagged: 7d}]"
+		c.applyDocument(document)
+		c.applyUnchanged(document)
+		for _, want := range []string{"keepUntagged: 36h", "for: 36h", "untagged: 7d"} { // forms that older members read
+			if stored := c.getDocument("?all="); !strings.Contains(stored, want) {
+				t.Errorf("no %q in %s", want, stored)
+			}
 		}
-	}
+	})
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
@@ -56,55 +57,57 @@ func (c *cluster) awaitWritable(nodes ...int) {
 // The old side stays fenced without its link, and its blobs restore a lost image.
 func TestFenceAndReturnWithBlobs(t *testing.T) {
 	t.Parallel()
-	const a, b = 0, 1
-	c := newTwoZones(t, 2)
-	img := newImage(1000)
-	c.push(a, "app", "v1", img)
-	c.pull(b, "app", "v1", img)
-	c.nodes[a].crash()
-	c.nodes[b].Stop()
-	if err := os.RemoveAll(filepath.Join(c.cfgs[b].Data, "blobs")); err != nil { // as if the copies had not crossed the link
-		t.Fatal(err)
-	}
-	c.mustRecover(b, "n1")
-	c.restart(b)
-	isLost := func() bool {
-		_, err := c.nodes[b].catalog.Blob(t.Context(), "app", img.layer())
-		return errors.Is(err, oci.ErrBlobUnknown)
-	}
-	c.heal("the layer to be marked as lost", []int{b}, func() error {
-		if !isLost() {
-			return errors.New("it is not")
+	simnet.Run(t, func(t *testing.T) {
+		const a, b = 0, 1
+		c := newTwoZones(t, 2)
+		img := newImage(1000)
+		c.push(a, "app", "v1", img)
+		c.pull(b, "app", "v1", img)
+		c.nodes[a].crash()
+		c.nodes[b].Stop()
+		if err := os.RemoveAll(filepath.Join(c.cfgs[b].Data, "blobs")); err != nil { // as if the copies had not crossed the link
+			t.Fatal(err)
 		}
-		return nil
-	})
-
-	c.cfgs[a].Join = []string{c.nodes[b].GossipAddr()}
-	c.mustEnd(c.cfgs[a], "everything but mesh.secret and blobs/")
-	c.nodes[b].Stop()
-	if n, err := Start(t.Context(), c.cfgs[a]); err == nil {
-		n.Stop()
-		t.Fatal("the old side starts while it cannot reach the recovered mesh")
-	}
-	if _, err := Recover(Recovery{Data: c.cfgs[a].Data, Voters: []string{"n0"}, Yes: true}); err == nil {
-		t.Fatal("the old side was recovered into a second mesh")
-	}
-
-	// An operator who deletes the fence gets the old side back.
-	if err := os.Remove(filepath.Join(c.cfgs[a].Data, datadir.FenceFile)); err != nil {
-		t.Fatal(err)
-	}
-	c.restart(a)
-	c.awaitWritable(a)
-	c.nodes[a].Stop()
-
-	c.restart(b)
-	c.returnAsNew(a, b)
-	c.await("the lost image, without a command", func() error {
-		if isLost() || !c.nodes[b].disk.Has(img.layer()) {
-			return errors.New("its layer is still lost")
+		c.mustRecover(b, "n1")
+		c.restart(b)
+		isLost := func() bool {
+			_, err := c.nodes[b].catalog.Blob(t.Context(), "app", img.layer())
+			return errors.Is(err, oci.ErrBlobUnknown)
 		}
-		return c.tryPull(b, "app", "v1", img)
+		c.heal("the layer to be marked as lost", []int{b}, func() error {
+			if !isLost() {
+				return errors.New("it is not")
+			}
+			return nil
+		})
+
+		c.cfgs[a].Join = []string{c.nodes[b].GossipAddr()}
+		c.mustEnd(c.cfgs[a], "everything but mesh.secret and blobs/")
+		c.nodes[b].Stop()
+		if n, err := Start(t.Context(), c.cfgs[a]); err == nil {
+			n.Stop()
+			t.Fatal("the old side starts while it cannot reach the recovered mesh")
+		}
+		if _, err := Recover(Recovery{Data: c.cfgs[a].Data, Voters: []string{"n0"}, Yes: true}); err == nil {
+			t.Fatal("the old side was recovered into a second mesh")
+		}
+
+		// An operator who deletes the fence gets the old side back.
+		if err := os.Remove(filepath.Join(c.cfgs[a].Data, datadir.FenceFile)); err != nil {
+			t.Fatal(err)
+		}
+		c.restart(a)
+		c.awaitWritable(a)
+		c.nodes[a].Stop()
+
+		c.restart(b)
+		c.returnAsNew(a, b)
+		c.await("the lost image, without a command", func() error {
+			if isLost() || !c.nodes[b].disk.Has(img.layer()) {
+				return errors.New("its layer is still lost")
+			}
+			return c.tryPull(b, "app", "v1", img)
+		})
 	})
 }
 
@@ -112,55 +115,57 @@ func TestFenceAndReturnWithBlobs(t *testing.T) {
 // wrong survivor first.
 func TestFailoverAndFailback(t *testing.T) {
 	t.Parallel()
-	const a, behind, ahead = 0, 1, 2
-	c := newTwoZones(t, 3)
-	c.operate(a, http.StatusAccepted, http.MethodPut, "settings/survive?value=zone")
-	before, last := newImage(1000), newImage(1001)
-	c.push(a, "app", "before", before)
-	c.pull(behind, "app", "before", before)
-	c.nodes[behind].Stop()
-	c.push(a, "app", "last", last)
-	c.nodes[a].crash()
+	simnet.Run(t, func(t *testing.T) {
+		const a, behind, ahead = 0, 1, 2
+		c := newTwoZones(t, 3)
+		c.operate(a, http.StatusAccepted, http.MethodPut, "settings/survive?value=zone")
+		before, last := newImage(1000), newImage(1001)
+		c.push(a, "app", "before", before)
+		c.pull(behind, "app", "before", before)
+		c.nodes[behind].Stop()
+		c.push(a, "app", "last", last)
+		c.nodes[a].crash()
 
-	c.nodes[ahead].Stop()
-	c.mustRecover(behind, "n1", "n2")
-	aside := c.mustRecover(ahead, "n1", "n2").Aside
-	c.restart(behind)
-	c.cfgs[ahead].Join = []string{c.nodes[behind].GossipAddr()}
-	c.mustEnd(c.cfgs[ahead], "repeat flotilla recover with n2 first")
+		c.nodes[ahead].Stop()
+		c.mustRecover(behind, "n1", "n2")
+		aside := c.mustRecover(ahead, "n1", "n2").Aside
+		c.restart(behind)
+		c.cfgs[ahead].Join = []string{c.nodes[behind].GossipAddr()}
+		c.mustEnd(c.cfgs[ahead], "repeat flotilla recover with n2 first")
 
-	c.nodes[behind].Stop()
-	dir := filepath.Join(c.cfgs[ahead].Data, datadir.CatalogDir)
-	if err := errors.Join(os.RemoveAll(dir), os.Rename(aside, dir)); err != nil {
-		t.Fatal(err)
-	}
-	c.mustRecover(ahead, "n2", "n1")
-	c.mustRecover(behind, "n2", "n1")
-	c.restart(ahead)
-	c.cfgs[behind].Join = []string{c.nodes[ahead].GossipAddr()}
-	c.restart(behind)
-	c.awaitWritable(behind, ahead)
-	c.await("both survivors to be up", func() error {
-		if len(c.nodes[behind].members.Alive()) != 2 {
-			return errors.New("one is down")
+		c.nodes[behind].Stop()
+		dir := filepath.Join(c.cfgs[ahead].Data, datadir.CatalogDir)
+		if err := errors.Join(os.RemoveAll(dir), os.Rename(aside, dir)); err != nil {
+			t.Fatal(err)
 		}
-		return nil
-	})
-	c.pull(behind, "app", "before", before)
-	c.pull(behind, "app", "last", last)
-	after := newImage(1002)
-	c.push(behind, "app", "after", after)
+		c.mustRecover(ahead, "n2", "n1")
+		c.mustRecover(behind, "n2", "n1")
+		c.restart(ahead)
+		c.cfgs[behind].Join = []string{c.nodes[ahead].GossipAddr()}
+		c.restart(behind)
+		c.awaitWritable(behind, ahead)
+		c.await("both survivors to be up", func() error {
+			if len(c.nodes[behind].members.Alive()) != 2 {
+				return errors.New("one is down")
+			}
+			return nil
+		})
+		c.pull(behind, "app", "before", before)
+		c.pull(behind, "app", "last", last)
+		after := newImage(1002)
+		c.push(behind, "app", "after", after)
 
-	c.returnAsNew(a, ahead)
-	c.operate(ahead, http.StatusAccepted, http.MethodPut, "settings/main-zone?value=a")
-	c.await("zone a to lead again", func() error {
-		if s := c.nodes[a].catalog.Status(); s.State != "leader" {
-			return fmt.Errorf("it is %s", s.State)
-		}
-		return nil
+		c.returnAsNew(a, ahead)
+		c.operate(ahead, http.StatusAccepted, http.MethodPut, "settings/main-zone?value=a")
+		c.await("zone a to lead again", func() error {
+			if s := c.nodes[a].catalog.Status(); s.State != "leader" {
+				return fmt.Errorf("it is %s", s.State)
+			}
+			return nil
+		})
+		c.pull(a, "app", "after", after)
+		c.push(a, "app", "back", newImage(1003))
 	})
-	c.pull(a, "app", "after", after)
-	c.push(a, "app", "back", newImage(1003))
 }
 
 func TestRecoveryKeptChanges(t *testing.T) {

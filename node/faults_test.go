@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -26,40 +27,44 @@ import (
 // no longer has. It is not let back in with its vote.
 func TestLostLogOfAVoter(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	lost := c.others(c.leader(0, 1, 2))[0]
-	c.nodes[lost].crash()
-	if err := os.RemoveAll(filepath.Join(c.cfgs[lost].Data, "raft")); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	err := Run(ctx, c.cfgs[lost])
-	if !errors.Is(err, oci.ErrDenied) || !strings.Contains(err.Error(), "has lost its metadata") {
-		t.Fatalf("error %v, want one that says what was lost", err)
-	}
-	c.nodes[lost].stopOnce = func() {}
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		lost := c.others(c.leader(0, 1, 2))[0]
+		c.nodes[lost].crash()
+		if err := os.RemoveAll(filepath.Join(c.cfgs[lost].Data, "raft")); err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		defer cancel()
+		err := Run(ctx, c.cfgs[lost])
+		if !errors.Is(err, oci.ErrDenied) || !strings.Contains(err.Error(), "has lost its metadata") {
+			t.Fatalf("error %v, want one that says what was lost", err)
+		}
+		c.nodes[lost].stopOnce = func() {}
+	})
 }
 
 // TestLostState: the state is not synced with each write, so a power cut may
 // take all of it; the log on the same disk brings it back.
 func TestLostState(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	img := newImage(100)
-	c.push(0, "app", "v1", img)
-	c.nodes[0].crash()
-	if err := os.RemoveAll(filepath.Join(c.cfgs[0].Data, "raft", "state")); err != nil {
-		t.Fatal(err)
-	}
-	c.restart(0)
-	c.pull(0, "app", "v1", img)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		img := newImage(100)
+		c.push(0, "app", "v1", img)
+		c.nodes[0].crash()
+		if err := os.RemoveAll(filepath.Join(c.cfgs[0].Data, "raft", "state")); err != nil {
+			t.Fatal(err)
+		}
+		c.restart(0)
+		c.pull(0, "app", "v1", img)
+	})
 }
 
 // freePort returns an address on host whose port is free now.
 func freePort(t *testing.T, host string) string {
 	t.Helper()
-	ln, err := net.Listen("tcp", host+":0")
+	ln, err := simnet.Of(t).Listen("tcp", host+":0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -88,7 +93,8 @@ func expectants(t *testing.T, names ...string) []*Node {
 			n, err := Start(t.Context(), Config{
 				Name: name, Data: filepath.Join(dir, fmt.Sprint(i)), SecretFile: secret,
 				Listen: host + ":0", PeerListen: host + ":0", GossipListen: seeds[i],
-				Expect: names, Join: seeds, Weight: 1, Quick: true, Drain: time.Second, Log: testLog(t), toleratesPauses: true,
+				Expect: names, Join: seeds, Weight: 1, Quick: true, Drain: time.Second, Log: testLog(t),
+				network: networkOf(t), adjustTiming: toleratePauses,
 			})
 			if err != nil {
 				t.Error(err)
@@ -112,44 +118,48 @@ func expectants(t *testing.T, names ...string) []*Node {
 // TestExpect starts three nodes at once: they end in one mesh.
 func TestExpect(t *testing.T) {
 	t.Parallel()
-	c := &cluster{t: t, nodes: expectants(t, "a", "b", "c")}
-	for i, n := range c.nodes {
-		c.await(fmt.Sprintf("node %d ready", i), n.Ready)
-		if got, want := n.clusterID(), c.nodes[0].clusterID(); got != want {
-			t.Errorf("%s belongs to mesh %s, %s to %s", n.cfg.Name, got, c.nodes[0].cfg.Name, want)
+	simnet.Run(t, func(t *testing.T) {
+		c := &cluster{t: t, nodes: expectants(t, "a", "b", "c")}
+		for i, n := range c.nodes {
+			c.await(fmt.Sprintf("node %d ready", i), n.Ready)
+			if got, want := n.clusterID(), c.nodes[0].clusterID(); got != want {
+				t.Errorf("%s belongs to mesh %s, %s to %s", n.cfg.Name, got, c.nodes[0].cfg.Name, want)
+			}
 		}
-	}
-	c.awaitVoters(3)
+		c.awaitVoters(3)
+	})
 }
 
 // TestExpectOneFounder: two nodes of the lowest name cannot both found, since
 // each of the others promises one of them alone.
 func TestExpectOneFounder(t *testing.T) {
 	t.Parallel()
-	nodes := expectants(t, "a", "b", "a")
-	c := &cluster{t: t, nodes: nodes}
-	c.await("one of them to say what is wrong, or a mesh", func() error {
-		for _, n := range nodes {
-			if why := n.joinErr.Load(); n.clusterID() != "" || (why != nil && strings.Contains((*why).Error(), "two nodes are called a")) {
-				return nil
+	simnet.Run(t, func(t *testing.T) {
+		nodes := expectants(t, "a", "b", "a")
+		c := &cluster{t: t, nodes: nodes}
+		c.await("one of them to say what is wrong, or a mesh", func() error {
+			for _, n := range nodes {
+				if why := n.joinErr.Load(); n.clusterID() != "" || (why != nil && strings.Contains((*why).Error(), "two nodes are called a")) {
+					return nil
+				}
+			}
+			return errors.New("nothing yet")
+		})
+		if a, b := nodes[0].clusterID(), nodes[2].clusterID(); a != "" && b != "" && a != b {
+			t.Errorf("two meshes, %s and %s", a, b)
+		}
+		given := 0
+		for _, who := range []string{nodes[0].id(), nodes[2].id()} {
+			if ok, err := nodes[1].dataDir.PromiseFounder(who); err != nil {
+				t.Fatal(err)
+			} else if ok {
+				given++
 			}
 		}
-		return errors.New("nothing yet")
-	})
-	if a, b := nodes[0].clusterID(), nodes[2].clusterID(); a != "" && b != "" && a != b {
-		t.Errorf("two meshes, %s and %s", a, b)
-	}
-	given := 0
-	for _, who := range []string{nodes[0].id(), nodes[2].id()} {
-		if ok, err := nodes[1].dataDir.PromiseFounder(who); err != nil {
-			t.Fatal(err)
-		} else if ok {
-			given++
+		if given > 1 {
+			t.Error("one node promises two others to let them found")
 		}
-	}
-	if given > 1 {
-		t.Error("one node promises two others to let them found")
-	}
+	})
 }
 
 // TestPromiseIsDurable: a promise that could not be written is not given, however
@@ -185,35 +195,39 @@ func TestPromiseIsDurable(t *testing.T) {
 // before the mesh has its first entry.
 func TestJoinWhileFounding(t *testing.T) {
 	t.Parallel()
-	c := &cluster{t: t, dir: t.TempDir(), host: pickLoopbackHost()}
-	cfg := c.config(0)
-	cfg.Expect, cfg.GossipListen = []string{cfg.Name, "later"}, freePort(t, c.host)
-	cfg.Join = []string{cfg.GossipListen} // it meets itself alone
-	cfg.SecretFile = filepath.Join(c.dir, "secret")
-	if _, err := trust.ReadSecrets(cfg.SecretFile, true); err != nil {
-		t.Fatal(err)
-	}
-	n := c.start(cfg)
-	defer n.Stop()
-	if err := n.trust.Enter(metadata.Cluster{ID: trust.NewID(), Epoch: 1}); err != nil {
-		t.Fatal(err)
-	}
-	_, err := n.admitMember(httptest.NewRequest(http.MethodPost, joinPath, nil))
-	if !errors.Is(err, oci.ErrUnavailable) || !strings.Contains(err.Error(), "not part of a mesh yet") {
-		t.Errorf("error %v, want one that has the other try again", err)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c := &cluster{t: t, dir: t.TempDir(), host: pickLoopbackHost()}
+		cfg := c.config(0)
+		cfg.Expect, cfg.GossipListen = []string{cfg.Name, "later"}, freePort(t, c.host)
+		cfg.Join = []string{cfg.GossipListen} // it meets itself alone
+		cfg.SecretFile = filepath.Join(c.dir, "secret")
+		if _, err := trust.ReadSecrets(cfg.SecretFile, true); err != nil {
+			t.Fatal(err)
+		}
+		n := c.start(cfg)
+		defer n.Stop()
+		if err := n.trust.Enter(metadata.Cluster{ID: trust.NewID(), Epoch: 1}); err != nil {
+			t.Fatal(err)
+		}
+		_, err := n.admitMember(httptest.NewRequest(http.MethodPost, joinPath, nil))
+		if !errors.Is(err, oci.ErrUnavailable) || !strings.Contains(err.Error(), "not part of a mesh yet") {
+			t.Errorf("error %v, want one that has the other try again", err)
+		}
+	})
 }
 
 // TestEnterOutlastsItsAttempt: that the news of a mesh takes until the attempt to
 // join it is over does not undo the joining.
 func TestEnterOutlastsItsAttempt(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 2)
-	late, cancel := context.WithDeadline(t.Context(), time.Now())
-	defer cancel()
-	if err := c.nodes[1].recordMeshMembership(late, c.nodes[1].catalog.Cluster(), false); err != nil {
-		t.Errorf("error %v", err)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 2)
+		late, cancel := context.WithDeadline(t.Context(), time.Now())
+		defer cancel()
+		if err := c.nodes[1].recordMeshMembership(late, c.nodes[1].catalog.Cluster(), false); err != nil {
+			t.Errorf("error %v", err)
+		}
+	})
 }
 
 // TestDiskFull gives one node a small disk. Pushes are refused before the part
@@ -221,35 +235,37 @@ func TestEnterOutlastsItsAttempt(t *testing.T) {
 // is used.
 func TestDiskFull(t *testing.T) {
 	t.Parallel()
-	small := filepath.Join(t.TempDir(), "small")
-	if err := os.Mkdir(small, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	mount(t, small, 96<<20)
-	c := newCluster(t, 1, func(cfg *Config) { cfg.Data = filepath.Join(small, "data") })
-	kept := newImage(1 << 20)
-	c.push(0, "app", "kept", kept)
-	for i, size := 0, 4<<20; c.nodes[0].disk.Full() == nil; i++ {
-		if err := c.tryPush(0, "app", fmt.Sprint("fill", i), newImage(size)); err != nil && !strings.Contains(err.Error(), "507") {
-			t.Fatalf("error %v, want 507", err)
-		} else if err != nil {
-			size = max(size/2, 1<<10) // does not fit any more
+	simnet.Run(t, func(t *testing.T) {
+		small := filepath.Join(t.TempDir(), "small")
+		if err := os.Mkdir(small, 0o700); err != nil {
+			t.Fatal(err)
 		}
-	}
-	c.do(0, http.StatusInsufficientStorage, http.MethodPut, "/v2/app/manifests/none", kept.manifest, "Content-Type", "application/vnd.oci.image.manifest.v1+json")
-	if _, err := c.nodes[0].Restore(t.Context(), http.NoBody); err == nil || !strings.Contains(err.Error(), "disk is full") {
-		t.Errorf("a restore: %v", err)
-	}
-	c.do(0, http.StatusServiceUnavailable, http.MethodGet, "/readyz?write", nil)
-	c.do(0, http.StatusOK, http.MethodGet, "/readyz", nil)
-	free, total, err := c.nodes[0].disk.Free()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if free < total/5 {
-		t.Errorf("%d of %d bytes free: the reserve was used up", free, total)
-	}
-	c.pull(0, "app", "kept", kept)
+		mount(t, small, 96<<20)
+		c := newCluster(t, 1, func(cfg *Config) { cfg.Data = filepath.Join(small, "data") })
+		kept := newImage(1 << 20)
+		c.push(0, "app", "kept", kept)
+		for i, size := 0, 4<<20; c.nodes[0].disk.Full() == nil; i++ {
+			if err := c.tryPush(0, "app", fmt.Sprint("fill", i), newImage(size)); err != nil && !strings.Contains(err.Error(), "507") {
+				t.Fatalf("error %v, want 507", err)
+			} else if err != nil {
+				size = max(size/2, 1<<10) // does not fit any more
+			}
+		}
+		c.do(0, http.StatusInsufficientStorage, http.MethodPut, "/v2/app/manifests/none", kept.manifest, "Content-Type", "application/vnd.oci.image.manifest.v1+json")
+		if _, err := c.nodes[0].Restore(t.Context(), http.NoBody); err == nil || !strings.Contains(err.Error(), "disk is full") {
+			t.Errorf("a restore: %v", err)
+		}
+		c.do(0, http.StatusServiceUnavailable, http.MethodGet, "/readyz?write", nil)
+		c.do(0, http.StatusOK, http.MethodGet, "/readyz", nil)
+		free, total, err := c.nodes[0].disk.Free()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if free < total/5 {
+			t.Errorf("%d of %d bytes free: the reserve was used up", free, total)
+		}
+		c.pull(0, "app", "kept", kept)
+	})
 }
 
 // TestStopWithFailingDisk: a stop that a disk holds up ends all the same once the

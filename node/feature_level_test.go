@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -14,39 +15,41 @@ import (
 // hold is refused for a member and for a new node.
 func TestFeatureLevelHold(t *testing.T) {
 	t.Parallel()
-	const held = metadata.FeatureLevel - 1
-	c := newCluster(t, 1, func(cfg *Config) { cfg.FeatureLevel = held })
-	c.add()
-	c.await("the hold in the other node's status", func() error {
-		if notes := c.nodes[1].Status(t.Context()).Notes; !slices.ContainsFunc(notes, func(note string) bool {
-			return strings.Contains(note, "is held at") && strings.Contains(note, "by n0,")
-		}) {
-			return errors.New(strings.Join(notes, "; "))
+	simnet.Run(t, func(t *testing.T) {
+		const held = metadata.FeatureLevel - 1
+		c := newCluster(t, 1, func(cfg *Config) { cfg.FeatureLevel = held })
+		c.add()
+		c.await("the hold in the other node's status", func() error {
+			if notes := c.nodes[1].Status(t.Context()).Notes; !slices.ContainsFunc(notes, func(note string) bool {
+				return strings.Contains(note, "is held at") && strings.Contains(note, "by n0,")
+			}) {
+				return errors.New(strings.Join(notes, "; "))
+			}
+			return nil
+		})
+		if level := api.MeshLevel(c.nodes[1].catalog); level != held {
+			t.Errorf("the mesh has level %d, want %d", level, held)
 		}
-		return nil
-	})
-	if level := api.MeshLevel(c.nodes[1].catalog); level != held {
-		t.Errorf("the mesh has level %d, want %d", level, held)
-	}
 
-	c.nodes[0].Stop()
-	c.cfgs[0].FeatureLevel = 0
-	c.restart(0)
-	c.await("the level to rise", func() error {
-		if api.MeshLevel(c.nodes[1].catalog) != metadata.FeatureLevel {
-			return errors.New("it is still held")
-		}
-		return nil
-	})
+		c.nodes[0].Stop()
+		c.cfgs[0].FeatureLevel = 0
+		c.restart(0)
+		c.await("the level to rise", func() error {
+			if api.MeshLevel(c.nodes[1].catalog) != metadata.FeatureLevel {
+				return errors.New("it is still held")
+			}
+			return nil
+		})
 
-	c.nodes[1].Stop()
-	for _, cfg := range []Config{c.cfgs[1], c.config(2)} {
-		cfg.FeatureLevel = held
-		c.nodes = append(c.nodes, c.start(cfg))
-		if err := c.ended(cfg.Name, c.ending(len(c.nodes)-1)); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "already uses a higher level") {
-			t.Errorf("%s: %v", cfg.Name, err)
+		c.nodes[1].Stop()
+		for _, cfg := range []Config{c.cfgs[1], c.config(2)} {
+			cfg.FeatureLevel = held
+			c.nodes = append(c.nodes, c.start(cfg))
+			if err := c.ended(cfg.Name, c.ending(len(c.nodes)-1)); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "already uses a higher level") {
+				t.Errorf("%s: %v", cfg.Name, err)
+			}
 		}
-	}
+	})
 }
 
 func TestAnnouncedLevel(t *testing.T) {

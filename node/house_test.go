@@ -42,7 +42,7 @@ var (
 		"api/internal/audit":     {"api/admin", "api/settings", "metadata"},
 
 		"api/idp":         {},
-		"api/idp/idptest": {},
+		"api/idp/idptest": {"deploy/test/simnet"},
 
 		"cmd/flotilla": {
 			"api", "api/admin", "api/auth", "api/client", "api/oci", "api/settings", "api/sitelist", "api/textfile", "node", "node/durable",
@@ -149,6 +149,8 @@ var (
 		"node/internal/tolerance":   {"api/admin", "mesh/ring"},
 		"node/internal/upstreams":   {"api/admin", "api/oci", "api/settings", "api/sitelist", "api/textfile", "metadata", "node/internal/sealed"},
 		"node/internal/autoapply":   {"api/oci", "api/settings", "node/durable", "node/internal/sealed"},
+		"node/lock":                 {},
+		"node/network":              {},
 		"node/loglimit":             {},
 		"node/mirror": {
 			"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "mesh/upstream", "metadata",
@@ -210,6 +212,9 @@ func packages(t *testing.T) []listed {
 	}
 }
 
+// isForAll reports whether the package stands in for a part of the standard library, so that any other may import it.
+func isForAll(pkg string) bool { return pkg == "node/lock" || pkg == "node/network" }
+
 func TestImportsPointOneWay(t *testing.T) {
 	seen := map[string]bool{}
 	for _, p := range packages(t) {
@@ -221,7 +226,7 @@ func TestImportsPointOneWay(t *testing.T) {
 		}
 		seen[name] = true
 		for _, imp := range p.Imports {
-			if local, ok := strings.CutPrefix(imp, module+"/"); ok && !slices.Contains(allowed, local) {
+			if local, ok := strings.CutPrefix(imp, module+"/"); ok && !slices.Contains(allowed, local) && !isForAll(local) {
 				t.Errorf("%s imports %s: the table forbids it", name, local)
 			}
 			for lib, home := range homes {

@@ -12,6 +12,7 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
 
@@ -21,67 +22,73 @@ import (
 // also of a blob that is not here yet.
 func TestMirrorRanges(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	s := c.outside(0, registrytest.Plain)
-	for i, row := range []struct {
-		span     string
-		from, to int
-	}{{"bytes=-100", 1<<20 - 100, 1 << 20}, {"bytes=1000-1999", 1000, 2000}, {"bytes=0-0", 0, 1}} {
-		body := slices.Repeat([]byte{byte(i), 1, 2, 3}, 1<<18)
-		body[row.from] = 7
-		blob := s.Blob("app", "application/octet-stream", body)
-		a := c.do(0, http.StatusPartialContent, http.MethodGet, asNamed(s.Host, "app")("/blobs/"+blob.Digest.String()), nil, "Range", row.span)
-		if want := fmt.Sprintf("bytes %d-%d/%d", row.from, row.to-1, len(body)); a.header.Get("Content-Range") != want || !slices.Equal(a.body, body[row.from:row.to]) {
-			t.Errorf("%s: Content-Range %q and %d bytes, want %q", row.span, a.header.Get("Content-Range"), len(a.body), want)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		s := c.outside(0, registrytest.Plain)
+		for i, row := range []struct {
+			span     string
+			from, to int
+		}{{"bytes=-100", 1<<20 - 100, 1 << 20}, {"bytes=1000-1999", 1000, 2000}, {"bytes=0-0", 0, 1}} {
+			body := slices.Repeat([]byte{byte(i), 1, 2, 3}, 1<<18)
+			body[row.from] = 7
+			blob := s.Blob("app", "application/octet-stream", body)
+			a := c.do(0, http.StatusPartialContent, http.MethodGet, asNamed(s.Host, "app")("/blobs/"+blob.Digest.String()), nil, "Range", row.span)
+			if want := fmt.Sprintf("bytes %d-%d/%d", row.from, row.to-1, len(body)); a.header.Get("Content-Range") != want || !slices.Equal(a.body, body[row.from:row.to]) {
+				t.Errorf("%s: Content-Range %q and %d bytes, want %q", row.span, a.header.Get("Content-Range"), len(a.body), want)
+			}
 		}
-	}
+	})
 }
 
 // TestMirrorLostFile: a layer that two images share, and whose only copy has gone from the disk, is
 // fetched again for either.
 func TestMirrorLostFile(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	s := c.outside(0, registrytest.Plain)
-	shared := s.Blob("one", v1.MediaTypeImageLayerGzip, []byte("shared"))
-	s.Blob("two", v1.MediaTypeImageLayerGzip, []byte("shared"))
-	images := map[string]digest.Digest{"one": artifact(s, "one", v1.MediaTypeImageConfig, shared, "v").Digest, "two": artifact(s, "two", v1.MediaTypeImageConfig, shared, "v").Digest}
-	for name, d := range images {
-		if err := c.pullMirrored(0, asNamed(s.Host, name), "v", d); err != nil {
-			t.Fatal(err)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		s := c.outside(0, registrytest.Plain)
+		shared := s.Blob("one", v1.MediaTypeImageLayerGzip, []byte("shared"))
+		s.Blob("two", v1.MediaTypeImageLayerGzip, []byte("shared"))
+		images := map[string]digest.Digest{"one": artifact(s, "one", v1.MediaTypeImageConfig, shared, "v").Digest, "two": artifact(s, "two", v1.MediaTypeImageConfig, shared, "v").Digest}
+		for name, d := range images {
+			if err := c.pullMirrored(0, asNamed(s.Host, name), "v", d); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	for name, d := range images {
-		c.nodes[0].Stop()
-		if err := os.Remove(c.blobFile(0, shared.Digest)); err != nil {
-			t.Fatal(err)
+		for name, d := range images {
+			c.nodes[0].Stop()
+			if err := os.Remove(c.blobFile(0, shared.Digest)); err != nil {
+				t.Fatal(err)
+			}
+			c.restart(0)
+			c.await("the image "+name+" again", func() error { return c.pullMirrored(0, asNamed(s.Host, name), "v", d) })
 		}
-		c.restart(0)
-		c.await("the image "+name+" again", func() error { return c.pullMirrored(0, asNamed(s.Host, name), "v", d) })
-	}
+	})
 }
 
 // TestPinOutlivesOutage: the layers of a pinned image cannot be had when it is named. They come once
 // the upstream sends them, though neither the pin nor the image changes.
 func TestPinOutlivesOutage(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	s := c.outside(0, registrytest.Plain)
-	s.Image("app", "amd64", []int{1000}, "v")
-	s.Break(registrytest.Fault{Status: http.StatusInternalServerError, On: []string{"blobs"}})
-	c.pin(0, Pin{Zone: c.nodes[0].cfg.Zone, Repo: s.Host + "/app", Tag: "v"})
-	c.await("more requests than one for each blob", func() error {
-		if n := s.Counts().Requests["GET blobs"]; n <= 2 {
-			return fmt.Errorf("%d", n)
-		}
-		return nil
-	})
-	s.Break(registrytest.Fault{})
-	c.await("the image", func() error {
-		if got := c.pinStatus(0); !got.Holds || got.Images != 1 {
-			return fmt.Errorf("%+v", got)
-		}
-		return nil
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		s := c.outside(0, registrytest.Plain)
+		s.Image("app", "amd64", []int{1000}, "v")
+		s.Break(registrytest.Fault{Status: http.StatusInternalServerError, On: []string{"blobs"}})
+		c.pin(0, Pin{Zone: c.nodes[0].cfg.Zone, Repo: s.Host + "/app", Tag: "v"})
+		c.await("more requests than one for each blob", func() error {
+			if n := s.Counts().Requests["GET blobs"]; n <= 2 {
+				return fmt.Errorf("%d", n)
+			}
+			return nil
+		})
+		s.Break(registrytest.Fault{})
+		c.await("the image", func() error {
+			if got := c.pinStatus(0); !got.Holds || got.Images != 1 {
+				return fmt.Errorf("%+v", got)
+			}
+			return nil
+		})
 	})
 }
 
@@ -89,24 +96,26 @@ func TestPinOutlivesOutage(t *testing.T) {
 // so, and look elsewhere; a sync copies the rest.
 func TestMirrorForeignLayers(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	s := c.outside(0, registrytest.Plain)
-	foreign := oci.Descriptor{MediaType: "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip", Digest: digest.FromString("base"), Size: 4, URLs: []string{"https://vendor.example/base"}}
-	m := v1.Manifest{MediaType: oci.TypeDockerImage, Layers: []oci.Descriptor{foreign, s.Blob("app", v1.MediaTypeImageLayerGzip, []byte("own"))}}
-	m.SchemaVersion = 2
-	m.Config = s.Blob("app", v1.MediaTypeImageConfig, []byte("{}"))
-	body, err := json.Marshal(m)
-	if err != nil {
-		t.Fatal(err)
-	}
-	image := s.Manifest("app", m.MediaType, body, "v")
-	c.sync(0, Sync{Repo: s.Host + "/app"})
-	if got := c.synced(0, s.Host+"/app"); got.State != SyncCurrent || got.Moved != 1 {
-		t.Errorf("status %+v", got)
-	}
-	path := asNamed(s.Host, "app")
-	if err := c.pullMirrored(0, path, "v", image.Digest); err != nil {
-		t.Error(err)
-	}
-	c.do(0, http.StatusNotFound, http.MethodGet, path("/blobs/"+foreign.Digest.String()), nil)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		s := c.outside(0, registrytest.Plain)
+		foreign := oci.Descriptor{MediaType: "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip", Digest: digest.FromString("base"), Size: 4, URLs: []string{"https://vendor.example/base"}}
+		m := v1.Manifest{MediaType: oci.TypeDockerImage, Layers: []oci.Descriptor{foreign, s.Blob("app", v1.MediaTypeImageLayerGzip, []byte("own"))}}
+		m.SchemaVersion = 2
+		m.Config = s.Blob("app", v1.MediaTypeImageConfig, []byte("{}"))
+		body, err := json.Marshal(m)
+		if err != nil {
+			t.Fatal(err)
+		}
+		image := s.Manifest("app", m.MediaType, body, "v")
+		c.sync(0, Sync{Repo: s.Host + "/app"})
+		if got := c.synced(0, s.Host+"/app"); got.State != SyncCurrent || got.Moved != 1 {
+			t.Errorf("status %+v", got)
+		}
+		path := asNamed(s.Host, "app")
+		if err := c.pullMirrored(0, path, "v", image.Digest); err != nil {
+			t.Error(err)
+		}
+		c.do(0, http.StatusNotFound, http.MethodGet, path("/blobs/"+foreign.Digest.String()), nil)
+	})
 }

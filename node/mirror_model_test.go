@@ -17,6 +17,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -32,18 +33,20 @@ func TestMirrorModel(t *testing.T) {
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			m := newMirrorModel(t, seed)
-			for range 10 {
-				if m.rand.IntN(4) == 0 { // only at rest, so that the model knows what the sync copied
-					m.toggleSync()
+			simnet.Run(t, func(t *testing.T) {
+				m := newMirrorModel(t, seed)
+				for range 10 {
+					if m.rand.IntN(4) == 0 { // only at rest, so that the model knows what the sync copied
+						m.toggleSync()
+						m.settleAndCheck()
+					}
+					for range 2 + m.rand.IntN(7) {
+						m.step()
+					}
 					m.settleAndCheck()
 				}
-				for range 2 + m.rand.IntN(7) {
-					m.step()
-				}
-				m.settleAndCheck()
-			}
-			t.Logf("at rest, %d links were required and found", m.foundLinks)
+				t.Logf("at rest, %d links were required and found", m.foundLinks)
+			})
 		})
 	}
 }

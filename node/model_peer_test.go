@@ -21,10 +21,12 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // modelPeer is a member of the model: a real disk, a real replica of the
@@ -43,10 +45,10 @@ type modelPeer struct {
 	lines   net.Listener // raft
 	web     net.Listener // everything else between members
 	lag     lateness
-	away    atomic.Bool  // no other member reaches it, nor it them
-	clients sync.RWMutex // held while no client may use it
+	away    atomic.Bool // no other member reaches it, nor it them
+	clients lock.Mutex  // held while no client may use it
 
-	pass   sync.Mutex // held during a pass
+	pass   lock.Mutex // held during a pass
 	dimmed bool       // its log is late until the end of the pass; by pass
 	now    modelPass  // what the running pass is; by m.mu
 
@@ -100,7 +102,7 @@ func (p *modelPeer) start() {
 		Dir: filepath.Join(p.dir, "catalog"), ID: p.id,
 		Listener: lateListener{p.lines, p}, Client: client,
 		Dial: func(ctx context.Context, id string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", m.peer(id).lines.Addr().String())
+			return simnet.Of(p.m.t).DialContext(ctx, "tcp", m.peer(id).lines.Addr().String())
 		},
 		Alive:     func() []string { return m.ids },
 		OnMembers: func([]metadata.Member, metadata.Cluster) {},
@@ -167,7 +169,7 @@ func (p *modelPeer) Ready() error                       { return p.catalog.Ready
 func (p *modelPeer) Writable(ctx context.Context) error { return p.catalog.Writable(ctx) }
 
 func (p *modelPeer) listen() net.Listener {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := simnet.Of(p.m.t).Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		p.m.t.Fatal(err)
 	}
@@ -256,7 +258,7 @@ func (p *modelPeer) transport() http.RoundTripper {
 			if err != nil {
 				return nil, err
 			}
-			return new(net.Dialer).DialContext(ctx, network, p.m.peer(id).web.Addr().String())
+			return simnet.Of(p.m.t).DialContext(ctx, network, p.m.peer(id).web.Addr().String())
 		},
 		ExpectContinueTimeout: 5 * time.Second, MaxIdleConnsPerHost: 16,
 	}, p}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // model is a mesh that clients use, and that things happen to, while every
@@ -53,7 +54,7 @@ type model struct {
 		rnd   *rand.Rand
 	}
 
-	upsetting sync.Mutex // held during upset
+	upsetting lock.Mutex // held during upset
 	delaying  sync.Mutex // held during delay
 
 	mu       sync.Mutex

@@ -10,12 +10,15 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // peerFirewall blocks the peer port between zones. Gossip is not affected.
 type peerFirewall struct {
 	mu      sync.Mutex
-	zones   map[string]string // by member ID
+	zones   map[string]string // by the address of the peer port
 	blocked []string          // links such as "a>b"
 	conns   map[net.Conn]string
 }
@@ -25,8 +28,8 @@ func newFirewalledCluster(t *testing.T, zones string, voters int) (*cluster, *pe
 	f := &peerFirewall{zones: map[string]string{}, conns: map[net.Conn]string{}}
 	place := func(zone string) func(*Config) {
 		return func(cfg *Config) {
-			cfg.Zone, cfg.toleratesPauses = zone, true
-			cfg.dialPeer = func(ctx context.Context, id, addr string) (net.Conn, error) { return f.dial(ctx, zone, id, addr) }
+			cfg.Zone = zone
+			cfg.network = network.New(firewalledStack{cfg.network.Stack(), f, zone})
 		}
 	}
 	c := newCluster(t, 1, place(zones[:1]))
@@ -38,19 +41,27 @@ func newFirewalledCluster(t *testing.T, zones string, voters int) (*cluster, *pe
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, n := range c.nodes {
-		f.zones[n.id()] = n.cfg.Zone
+		f.zones[n.peerAddr] = n.cfg.Zone
 	}
 	return c, f
 }
 
-func (f *peerFirewall) dial(ctx context.Context, fromZone, id, addr string) (net.Conn, error) {
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+// firewalledStack is the network of a node in zone.
+type firewalledStack struct {
+	network.Stack
+	firewall *peerFirewall
+	zone     string
+}
+
+func (s firewalledStack) DialWith(ctx context.Context, dialer *net.Dialer, protocol, addr string) (net.Conn, error) {
+	f := s.firewall
+	conn, err := s.Stack.DialWith(ctx, dialer, protocol, addr)
 	if err != nil {
 		return nil, err
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.conns[conn] = fromZone + ">" + id
+	f.conns[conn] = s.zone + ">" + addr
 	if f.isBlocked(conn) {
 		return nil, errors.Join(errors.New("rejected by the firewall"), conn.Close())
 	}
@@ -58,8 +69,8 @@ func (f *peerFirewall) dial(ctx context.Context, fromZone, id, addr string) (net
 }
 
 func (f *peerFirewall) isBlocked(conn net.Conn) bool {
-	fromZone, id, _ := strings.Cut(f.conns[conn], ">")
-	return slices.Contains(f.blocked, fromZone+">"+f.zones[id])
+	fromZone, addr, _ := strings.Cut(f.conns[conn], ">")
+	return slices.Contains(f.blocked, fromZone+">"+f.zones[addr])
 }
 
 // block replaces the rules, and closes the connections that they forbid.
@@ -107,57 +118,61 @@ func (c *cluster) exchangeImages(repo string, nodes ...int) {
 
 func TestBrokenLinkOfATriangle(t *testing.T) {
 	t.Parallel()
-	c, firewall := newFirewalledCluster(t, "abc", 3)
-	zone := func(i int) string { return c.nodes[i].cfg.Zone }
-	awaitLeader := func(isWanted func(int) bool) {
-		t.Helper()
-		c.await("another leader", func() error {
-			if leader := c.leader(0, 1, 2); !isWanted(leader) {
-				return fmt.Errorf("node %d leads", leader)
-			}
-			return nil
-		})
-	}
-	old := c.leader(0, 1, 2)
-	cutOff, bridge := c.others(old)[0], c.others(old)[1]
-	links := []string{zone(old) + ">" + zone(cutOff), zone(cutOff) + ">" + zone(old)}
-	firewall.block(links...)
-	c.awaitBrokenLinks(links...)
-	awaitLeader(func(i int) bool { return i == bridge })
-	c.exchangeImages("triangle", 0, 1, 2)
-	if v := c.nodes[bridge].Status(t.Context()).Votes; v.SurvivesZone(zone(bridge)) || v.Survives.AnyNodes > 0 || strings.Contains(v.Summary, "any one") {
-		t.Errorf("the status promises too much: %+v", v)
-	}
-	metric := fmt.Sprintf("flotilla_members_unreachable{to_zone=%q} 1", zone(old))
-	if body := c.do(cutOff, http.StatusOK, http.MethodGet, "/metrics", nil).body; !strings.Contains(string(body), metric) {
-		t.Errorf("the metrics lack %s", metric)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c, firewall := newFirewalledCluster(t, "abc", 3)
+		zone := func(i int) string { return c.nodes[i].cfg.Zone }
+		awaitLeader := func(isWanted func(int) bool) {
+			t.Helper()
+			c.await("another leader", func() error {
+				if leader := c.leader(0, 1, 2); !isWanted(leader) {
+					return fmt.Errorf("node %d leads", leader)
+				}
+				return nil
+			})
+		}
+		old := c.leader(0, 1, 2)
+		cutOff, bridge := c.others(old)[0], c.others(old)[1]
+		links := []string{zone(old) + ">" + zone(cutOff), zone(cutOff) + ">" + zone(old)}
+		firewall.block(links...)
+		c.awaitBrokenLinks(links...)
+		awaitLeader(func(i int) bool { return i == bridge })
+		c.exchangeImages("triangle", 0, 1, 2)
+		if v := c.nodes[bridge].Status(t.Context()).Votes; v.SurvivesZone(zone(bridge)) || v.Survives.AnyNodes > 0 || strings.Contains(v.Summary, "any one") {
+			t.Errorf("the status promises too much: %+v", v)
+		}
+		metric := fmt.Sprintf("flotilla_members_unreachable{to_zone=%q} 1", zone(old))
+		if body := c.do(cutOff, http.StatusOK, http.MethodGet, "/metrics", nil).body; !strings.Contains(string(body), metric) {
+			t.Errorf("the metrics lack %s", metric)
+		}
 
-	// No relay helps if nobody can connect to the leader.
-	links = []string{zone(old) + ">" + zone(bridge), zone(cutOff) + ">" + zone(bridge)}
-	firewall.block(links...)
-	c.awaitBrokenLinks(links...)
-	awaitLeader(func(i int) bool { return i != bridge })
-	c.exchangeImages("one-way", old, cutOff)
+		// No relay helps if nobody can connect to the leader.
+		links = []string{zone(old) + ">" + zone(bridge), zone(cutOff) + ">" + zone(bridge)}
+		firewall.block(links...)
+		c.awaitBrokenLinks(links...)
+		awaitLeader(func(i int) bool { return i != bridge })
+		c.exchangeImages("one-way", old, cutOff)
 
-	firewall.block()
-	c.awaitBrokenLinks()
+		firewall.block()
+		c.awaitBrokenLinks()
+	})
 }
 
 // TestZoneWithoutLinkToTheVoters: all votes are in a, which b cannot reach, and c reaches both.
 func TestZoneWithoutLinkToTheVoters(t *testing.T) {
 	t.Parallel()
-	c, firewall := newFirewalledCluster(t, "aaabc", 3)
-	firewall.block("a>b", "b>a")
-	c.awaitBrokenLinks("a>b", "b>a")
-	c.exchangeImages("relayed", 0, 3, 4)
+	simnet.Run(t, func(t *testing.T) {
+		c, firewall := newFirewalledCluster(t, "aaabc", 3)
+		firewall.block("a>b", "b>a")
+		c.awaitBrokenLinks("a>b", "b>a")
+		c.exchangeImages("relayed", 0, 3, 4)
 
-	// Without a relay, the status says who is behind.
-	firewall.block("a>b", "b>a", "c>b", "b>c")
-	c.await("b is behind", func() error {
-		if s := c.nodes[0].Status(t.Context()); !s.Members[3].Behind || s.Health == "ok" {
-			return fmt.Errorf("health %q, notes %q", s.Health, s.Notes)
-		}
-		return nil
+		// Without a relay, the status says who is behind.
+		firewall.block("a>b", "b>a", "c>b", "b>c")
+		c.await("b is behind", func() error {
+			if s := c.nodes[0].Status(t.Context()); !s.Members[3].Behind || s.Health == "ok" {
+				return fmt.Errorf("health %q, notes %q", s.Health, s.Notes)
+			}
+			return nil
+		})
 	})
 }

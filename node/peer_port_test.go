@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
@@ -53,7 +54,7 @@ func getOver(t *testing.T, conn net.Conn, path string) int {
 // servePeer serves the peer port of a node that is no more than its trust.
 func servePeer(t *testing.T, of *trust.Trust) (addr string) {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := simnet.Of(t).Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}

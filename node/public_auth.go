@@ -69,6 +69,7 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 
 		RequestKeys: n.requestIssuerKeys,
 		CheckHost:   upstream.CheckHost,
+		Network:     n.cfg.network,
 		Cost:        n.cfg.passwordCost,
 		Sealer:      n.sealer,
 

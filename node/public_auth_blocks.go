@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // blockRevisionPath is the peer route that returns a member's auth.Authority.BlockRevision.
@@ -25,7 +26,7 @@ type blockConfirmations struct {
 	listOthers    func() (members []metadata.Member, aliveIDs []string)
 	fetchRevision func(ctx context.Context, id string) (uint64, error)
 
-	mu        sync.Mutex
+	mu        lock.Mutex
 	confirmed map[string]uint64 // the highest revision that each member has reported, by ID
 }
 

@@ -29,6 +29,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/idp/idptest"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 const withdrawalSecret = "0123456789abcdef-secret"
@@ -103,7 +104,7 @@ func (m *loginMesh) newClient(name string) *http.Client {
 		m.must(err)
 		config.Certificates = []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}
 	}
-	client := &http.Client{Transport: &http.Transport{TLSClientConfig: config}, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	client := &http.Client{Transport: &http.Transport{DialContext: simnet.Of(m.t).DialContext, TLSClientConfig: config}, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	m.t.Cleanup(client.CloseIdleConnections)
 	return client
 }
@@ -280,93 +281,95 @@ tokenServer: {realm: "https://auth.example/auth", service: registry, issuer: %[4
 // that it should, on all nodes, although they have cached the logins, and after a restart.
 func TestEveryCredentialAgainstEveryWithdrawal(t *testing.T) {
 	t.Parallel()
-	ctx := t.Context()
-	var m *loginMesh
-	block := func(o auth.Manager, name string) error {
-		_, err := o.Block(ctx, admin.NewBlockedName{Name: name}, false)
-		return err
-	}
-	const allNames = "user robot sso file machine subject"
-	rows := []struct {
-		id, names string // withdraw is called with the names of these kinds
-		withdraw  func(o auth.Manager, name string) error
-		ended     string
-	}{
-		// This row affects all accounts, so it comes before the other sets exist.
-		{"revoke-all", "user", func(auth.Manager, string) error {
-			_, err := m.nodes[0].auth.ReplaceKeys(ctx, "test")
+	simnet.Run(t, func(t *testing.T) {
+		ctx := t.Context()
+		var m *loginMesh
+		block := func(o auth.Manager, name string) error {
+			_, err := o.Block(ctx, admin.NewBlockedName{Name: name}, false)
 			return err
-		}, meshTokens},
-		{"block", allNames, block, allCredentials},
-		{"unblock", allNames, func(o auth.Manager, name string) error {
-			if err := block(o, name); err != nil {
+		}
+		const allNames = "user robot sso file machine subject"
+		rows := []struct {
+			id, names string // withdraw is called with the names of these kinds
+			withdraw  func(o auth.Manager, name string) error
+			ended     string
+		}{
+			// This row affects all accounts, so it comes before the other sets exist.
+			{"revoke-all", "user", func(auth.Manager, string) error {
+				_, err := m.nodes[0].auth.ReplaceKeys(ctx, "test")
 				return err
-			}
-			_, err := o.Unblock(ctx, name)
-			return err
-		}, ""},
-		{"remove", "user robot sso", func(o auth.Manager, name string) error {
-			_, err := o.Remove(ctx, name, false)
-			return err
-		}, allAccounts},
-		{"rotate", "user robot", func(o auth.Manager, name string) error {
-			in := admin.NewSecret{}
-			if strings.HasPrefix(name, "user") {
-				in.Password = "another password"
-			}
-			_, err := o.Rotate(ctx, name, in)
-			return err
-		}, userLogins + robotSecrets + workloadGrants},
-		{"revoke-old", "robot", func(o auth.Manager, name string) error {
-			_, err := o.EndOldSecrets(ctx, name)
-			return err
-		}, "robot-old-secret"},
-		{"revoke", "sso", func(_ auth.Manager, name string) error {
-			_, err := m.nodes[0].auth.RevokeAllPasswords(ctx, "test", name)
-			return err
-		}, ssoLogins},
-	}
-	var ids []string
-	for _, row := range rows {
-		ids = append(ids, row.id)
-	}
-	m, document := newLoginMesh(t, ids)
-	m.apply(document)
-	var sets []*credentialSet
-	for _, row := range rows {
-		s := m.newCredentialSet(row.id)
-		m.check("before", s)
-		for _, kind := range strings.Fields(row.names) {
-			m.change(func(o auth.Manager) error { return row.withdraw(o, s.nameOf(kind)) })
+			}, meshTokens},
+			{"block", allNames, block, allCredentials},
+			{"unblock", allNames, func(o auth.Manager, name string) error {
+				if err := block(o, name); err != nil {
+					return err
+				}
+				_, err := o.Unblock(ctx, name)
+				return err
+			}, ""},
+			{"remove", "user robot sso", func(o auth.Manager, name string) error {
+				_, err := o.Remove(ctx, name, false)
+				return err
+			}, allAccounts},
+			{"rotate", "user robot", func(o auth.Manager, name string) error {
+				in := admin.NewSecret{}
+				if strings.HasPrefix(name, "user") {
+					in.Password = "another password"
+				}
+				_, err := o.Rotate(ctx, name, in)
+				return err
+			}, userLogins + robotSecrets + workloadGrants},
+			{"revoke-old", "robot", func(o auth.Manager, name string) error {
+				_, err := o.EndOldSecrets(ctx, name)
+				return err
+			}, "robot-old-secret"},
+			{"revoke", "sso", func(_ auth.Manager, name string) error {
+				_, err := m.nodes[0].auth.RevokeAllPasswords(ctx, "test", name)
+				return err
+			}, ssoLogins},
 		}
-		s.ended, sets = row.ended, append(sets, s)
-		m.check("after", s)
-	}
+		var ids []string
+		for _, row := range rows {
+			ids = append(ids, row.id)
+		}
+		m, document := newLoginMesh(t, ids)
+		m.apply(document)
+		var sets []*credentialSet
+		for _, row := range rows {
+			s := m.newCredentialSet(row.id)
+			m.check("before", s)
+			for _, kind := range strings.Fields(row.names) {
+				m.change(func(o auth.Manager) error { return row.withdraw(o, s.nameOf(kind)) })
+			}
+			s.ended, sets = row.ended, append(sets, s)
+			m.check("after", s)
+		}
 
-	// A member that is down misses a block. The command and the status name it until it is back.
-	absent := m.others(0, m.leader(0, 1, 2))[0]
-	m.nodes[absent].crash()
-	var done admin.NameBlocked
-	m.await("a block", func() (err error) {
-		done, err = m.nodes[0].auth.OperatorManager().Block(ctx, admin.NewBlockedName{Name: "user-unblock"}, false)
-		return err
-	})
-	sets[slices.Index(ids, "unblock")].ended = userLogins + "user-certificate"
-	isNamed := func() bool {
-		_, status := m.send(m.client, 0, "/flotilla/v1/status", nil, func(r *http.Request) { r.SetBasicAuth("root", withdrawalSecret) })
-		return strings.Contains(string(status), `"blocked-names"`)
-	}
-	if !slices.Contains(done.Unconfirmed, m.cfgs[absent].Name) || !isNamed() {
-		t.Errorf("the command names %q, and the status warns: %t", done.Unconfirmed, isNamed())
-	}
-	m.restart(absent)
-	m.await("the confirmation", func() error {
-		if isNamed() {
-			return errors.New("the status still warns")
+		// A member that is down misses a block. The command and the status name it until it is back.
+		absent := m.others(0, m.leader(0, 1, 2))[0]
+		m.nodes[absent].crash()
+		var done admin.NameBlocked
+		m.await("a block", func() (err error) {
+			done, err = m.nodes[0].auth.OperatorManager().Block(ctx, admin.NewBlockedName{Name: "user-unblock"}, false)
+			return err
+		})
+		sets[slices.Index(ids, "unblock")].ended = userLogins + "user-certificate"
+		isNamed := func() bool {
+			_, status := m.send(m.client, 0, "/flotilla/v1/status", nil, func(r *http.Request) { r.SetBasicAuth("root", withdrawalSecret) })
+			return strings.Contains(string(status), `"blocked-names"`)
 		}
-		return nil
+		if !slices.Contains(done.Unconfirmed, m.cfgs[absent].Name) || !isNamed() {
+			t.Errorf("the command names %q, and the status warns: %t", done.Unconfirmed, isNamed())
+		}
+		m.restart(absent)
+		m.await("the confirmation", func() error {
+			if isNamed() {
+				return errors.New("the status still warns")
+			}
+			return nil
+		})
+		for _, s := range sets {
+			m.check("after a restart and", s)
+		}
 	})
-	for _, s := range sets {
-		m.check("after a restart and", s)
-	}
 }

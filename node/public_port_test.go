@@ -21,6 +21,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
 )
 
@@ -61,72 +62,76 @@ func writePairUntil(t *testing.T, dir string, serial int64, end time.Time) (cert
 // TestTLSOnThePublicPort serves over TLS and takes up a renewed certificate.
 func TestTLSOnThePublicPort(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	cert, key := writePair(t, dir, 1)
-	c := newCluster(t, 1, func(cfg *Config) { cfg.TLSCert, cfg.TLSKey = cert, key })
-	serial := func() (int64, error) {
-		client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}}
-		resp, err := client.Get("https://" + c.nodes[0].Addr() + "/v2/")
-		if err != nil {
-			return 0, err
-		}
-		defer resp.Body.Close()
-		return resp.TLS.PeerCertificates[0].SerialNumber.Int64(), nil
-	}
-	is := func(want int64) func() error {
-		return func() error {
-			got, err := serial()
-			if err == nil && got != want {
-				err = x509.CertificateInvalidError{}
+	simnet.Run(t, func(t *testing.T) {
+		dir := t.TempDir()
+		cert, key := writePair(t, dir, 1)
+		c := newCluster(t, 1, func(cfg *Config) { cfg.TLSCert, cfg.TLSKey = cert, key })
+		serial := func() (int64, error) {
+			client := &http.Client{Transport: &http.Transport{DialContext: simnet.Of(t).DialContext, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}}
+			resp, err := client.Get("https://" + c.nodes[0].Addr() + "/v2/")
+			if err != nil {
+				return 0, err
 			}
-			return err
+			defer resp.Body.Close()
+			return resp.TLS.PeerCertificates[0].SerialNumber.Int64(), nil
 		}
-	}
-	c.await("the first certificate", is(1))
-	writePair(t, dir, 2)
-	c.await("the renewed certificate", is(2))
+		is := func(want int64) func() error {
+			return func() error {
+				got, err := serial()
+				if err == nil && got != want {
+					err = x509.CertificateInvalidError{}
+				}
+				return err
+			}
+		}
+		c.await("the first certificate", is(1))
+		writePair(t, dir, 2)
+		c.await("the renewed certificate", is(2))
+	})
 }
 
 // TestHTTP2Window: by HTTP/2 a client may send several MiB in each round trip, on
 // one request and on all of a connection.
 func TestHTTP2Window(t *testing.T) {
 	t.Parallel()
-	cert, key := writePair(t, t.TempDir(), 1)
-	c := newCluster(t, 1, func(cfg *Config) { cfg.TLSCert, cfg.TLSKey = cert, key })
-	conn, err := tls.Dial("tcp", c.nodes[0].Addr(), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	const noSettings = "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
-	if _, err := io.WriteString(conn, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"+noSettings); err != nil {
-		t.Fatal(err)
-	}
-	// RFC 9113, sections 4.1, 6.5 and 6.9. A connection begins with 65,535.
-	ofStream, ofConnection := uint32(0), uint32(65535)
-	for ofStream == 0 || ofConnection == 65535 {
-		frame := make([]byte, 9)
-		if _, err := io.ReadFull(conn, frame); err != nil {
+	simnet.Run(t, func(t *testing.T) {
+		cert, key := writePair(t, t.TempDir(), 1)
+		c := newCluster(t, 1, func(cfg *Config) { cfg.TLSCert, cfg.TLSKey = cert, key })
+		conn, err := dialTLS(t, c.nodes[0].Addr(), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}})
+		if err != nil {
 			t.Fatal(err)
 		}
-		payload := make([]byte, int(frame[0])<<16|int(frame[1])<<8|int(frame[2]))
-		if _, err := io.ReadFull(conn, payload); err != nil {
+		defer conn.Close()
+		const noSettings = "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
+		if _, err := io.WriteString(conn, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"+noSettings); err != nil {
 			t.Fatal(err)
 		}
-		switch frame[3] {
-		case 4: // SETTINGS
-			for ; len(payload) >= 6; payload = payload[6:] {
-				if binary.BigEndian.Uint16(payload) == 4 { // SETTINGS_INITIAL_WINDOW_SIZE
-					ofStream = binary.BigEndian.Uint32(payload[2:])
-				}
+		// RFC 9113, sections 4.1, 6.5 and 6.9. A connection begins with 65,535.
+		ofStream, ofConnection := uint32(0), uint32(65535)
+		for ofStream == 0 || ofConnection == 65535 {
+			frame := make([]byte, 9)
+			if _, err := io.ReadFull(conn, frame); err != nil {
+				t.Fatal(err)
 			}
-		case 8: // WINDOW_UPDATE
-			ofConnection += binary.BigEndian.Uint32(payload)
+			payload := make([]byte, int(frame[0])<<16|int(frame[1])<<8|int(frame[2]))
+			if _, err := io.ReadFull(conn, payload); err != nil {
+				t.Fatal(err)
+			}
+			switch frame[3] {
+			case 4: // SETTINGS
+				for ; len(payload) >= 6; payload = payload[6:] {
+					if binary.BigEndian.Uint16(payload) == 4 { // SETTINGS_INITIAL_WINDOW_SIZE
+						ofStream = binary.BigEndian.Uint32(payload[2:])
+					}
+				}
+			case 8: // WINDOW_UPDATE
+				ofConnection += binary.BigEndian.Uint32(payload)
+			}
 		}
-	}
-	if ofStream != port.HTTP2ReceiveWindow || ofConnection != port.HTTP2ReceiveWindow {
-		t.Errorf("%d on a request, %d on a connection; want %d", ofStream, ofConnection, port.HTTP2ReceiveWindow)
-	}
+		if ofStream != port.HTTP2ReceiveWindow || ofConnection != port.HTTP2ReceiveWindow {
+			t.Errorf("%d on a request, %d on a connection; want %d", ofStream, ofConnection, port.HTTP2ReceiveWindow)
+		}
+	})
 }
 
 // TestFullPublicPort: strangers cannot take more connections than there may be,
@@ -140,68 +145,70 @@ func TestFullPublicPort(t *testing.T) {
 		tls  bool
 	}{{"plain", false}, {"TLS", true}} {
 		t.Run(row.name, func(t *testing.T) {
-			ln, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				t.Fatal(err)
-			}
-			busy, release := make(chan struct{}), make(chan struct{})
-			srv := port.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-				if r.URL.Path == "/busy" {
-					busy <- struct{}{}
-					<-release
-				}
-			}), slog.New(slog.DiscardHandler))
-			clients, idle := port.NewConnLimiter(most*port.FilesPerClient, port.DetectMemory(), func() int64 { return 0 }), make(chan struct{}, 100)
-			srv.ConnState = func(conn net.Conn, state http.ConnState) {
-				clients.TrackConnState(conn, state)
-				if state == http.StateIdle {
-					idle <- struct{}{}
-				}
-			}
-			var serving sync.WaitGroup
-			serving.Go(func() {
-				if row.tls {
-					cert, key := writePair(t, dir, 1)
-					_ = srv.ServeTLS(ln, cert, key)
-				} else {
-					_ = srv.Serve(ln)
-				}
-			})
-			defer serving.Wait()
-			defer srv.Close()
-			dial := func() net.Conn {
-				t.Helper()
-				conn, err := net.Dial("tcp", ln.Addr().String())
+			simnet.Run(t, func(t *testing.T) {
+				ln, err := simnet.Of(t).Listen("tcp", "127.0.0.1:0")
 				if err != nil {
 					t.Fatal(err)
 				}
-				t.Cleanup(func() { _ = conn.Close() })
-				if row.tls {
-					return tls.Client(conn, &tls.Config{InsecureSkipVerify: true})
+				busy, release := make(chan struct{}), make(chan struct{})
+				srv := port.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+					if r.URL.Path == "/busy" {
+						busy <- struct{}{}
+						<-release
+					}
+				}), slog.New(slog.DiscardHandler))
+				clients, idle := port.NewConnLimiter(most*port.FilesPerClient, port.DetectMemory(), func() int64 { return 0 }), make(chan struct{}, 100)
+				srv.ConnState = func(conn net.Conn, state http.ConnState) {
+					clients.TrackConnState(conn, state)
+					if state == http.StateIdle {
+						idle <- struct{}{}
+					}
 				}
-				return conn
-			}
+				var serving sync.WaitGroup
+				serving.Go(func() {
+					if row.tls {
+						cert, key := writePair(t, dir, 1)
+						_ = srv.ServeTLS(ln, cert, key)
+					} else {
+						_ = srv.Serve(ln)
+					}
+				})
+				defer serving.Wait()
+				defer srv.Close()
+				dial := func() net.Conn {
+					t.Helper()
+					conn, err := simnet.Of(t).DialContext(t.Context(), "tcp", ln.Addr().String())
+					if err != nil {
+						t.Fatal(err)
+					}
+					t.Cleanup(func() { _ = conn.Close() })
+					if row.tls {
+						return tls.Client(conn, &tls.Config{InsecureSkipVerify: true})
+					}
+					return conn
+				}
 
-			var open []net.Conn
-			for range most + 1 {
-				open = append(open, dial())
-				getOver(t, open[len(open)-1], "/")
-				<-idle
-			}
-			ends(t, "the connection that waited longest", open[0])
+				var open []net.Conn
+				for range most + 1 {
+					open = append(open, dial())
+					getOver(t, open[len(open)-1], "/")
+					<-idle
+				}
+				ends(t, "the connection that waited longest", open[0])
 
-			var asking sync.WaitGroup
-			for _, conn := range open[1:] {
-				asking.Go(func() { getOver(t, conn, "/busy") })
-				<-busy
-			}
-			ends(t, "a connection beyond those at work", dial())
-			close(release)
-			asking.Wait()
-			for range most {
-				<-idle
-			}
-			getOver(t, dial(), "/")
+				var asking sync.WaitGroup
+				for _, conn := range open[1:] {
+					asking.Go(func() { getOver(t, conn, "/busy") })
+					<-busy
+				}
+				ends(t, "a connection beyond those at work", dial())
+				close(release)
+				asking.Wait()
+				for range most {
+					<-idle
+				}
+				getOver(t, dial(), "/")
+			})
 		})
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
@@ -47,77 +48,79 @@ func (c *cluster) mustRecover(i int, voters ...string) Recovered {
 // epoch, and the others, should they be back, have no part in it.
 func TestRecover(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	images := c.pushMany(3, 10<<10, 0, 1, 2)
-	c.heal("all copies", c.others(), c.placed(c.others(), images, false))
-	for i := range c.cfgs { // so that they find each other
-		c.cfgs[i].GossipListen = c.nodes[i].GossipAddr()
-	}
-	for i := range c.nodes {
-		c.nodes[i].Stop()
-	}
-
-	look := Recovery{Data: c.cfgs[0].Data, Voters: []string{"n0"}}
-	before := contents(t, look.Data)
-	seen, err := Recover(look)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !seen.First || seen.Name != "n0" || seen.Epoch != 1 || seen.Index == 0 || seen.Written.IsZero() ||
-		!slices.Equal(seen.Kept, []string{"n0"}) || len(seen.Buried) != 2 {
-		t.Errorf("a look shows %+v", seen)
-	}
-	if !maps.Equal(contents(t, look.Data), before) {
-		t.Error("looking changed the folder")
-	}
-	for _, row := range []struct {
-		name   string
-		voters []string
-		want   string
-	}{
-		{"nobody", nil, "name the members"},
-		{"a stranger", []string{"n0", "n9"}, "no member called n9"},
-		{"only others", []string{"n1"}, "this node, n0, is not among those that stay"},
-	} {
-		if _, err := Recover(Recovery{Data: look.Data, Voters: row.voters, Yes: true}); err == nil || !strings.Contains(err.Error(), row.want) {
-			t.Errorf("%s stays: %v, want %q", row.name, err, row.want)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		images := c.pushMany(3, 10<<10, 0, 1, 2)
+		c.heal("all copies", c.others(), c.placed(c.others(), images, false))
+		for i := range c.cfgs { // so that they find each other
+			c.cfgs[i].GossipListen = c.nodes[i].GossipAddr()
 		}
-	}
-	if !maps.Equal(contents(t, look.Data), before) {
-		t.Error("a refused recovery changed the folder")
-	}
-
-	if out := c.mustRecover(0, "n0"); out.Epoch.Recoveries() != 1 {
-		t.Errorf("epoch %s, want one after the first recovery", out.Epoch)
-	}
-	c.restart(0)
-	c.await("writes", func() error { return c.nodes[0].Writable(t.Context()) })
-	after := newImage(1000)
-	c.push(0, "app", "after", after)
-	c.pullMany(images, 0)
-
-	// The two are a majority of the epoch before.
-	ends := map[int]<-chan error{}
-	for _, i := range []int{1, 2} {
-		c.nodes[i] = c.start(c.cfgs[i])
-		ends[i] = c.ending(i)
-	}
-	for i, end := range ends {
-		err := c.ended("the end of an old member", end)
-		if err == nil || !strings.Contains(err.Error(), "recovered without") || strings.Contains(err.Error(), "\n") {
-			t.Errorf("node %d of the old epoch ends with %v", i, err)
+		for i := range c.nodes {
+			c.nodes[i].Stop()
 		}
-	}
-	if s := c.nodes[0].catalog.Status(); s.State != "leader" || len(s.Voters) != 1 || len(c.nodes[0].catalog.Members()) != 1 {
-		t.Errorf("the recovered node has let others in: %+v", s)
-	}
-	c.push(0, "app", "later", after)
 
-	c.cfgs[1].Data += "-new"
-	c.cfgs[1].Join = []string{c.nodes[0].GossipAddr()}
-	c.restart(1)
-	c.pull(1, "app", "later", after)
-	c.pullMany(images, 1)
+		look := Recovery{Data: c.cfgs[0].Data, Voters: []string{"n0"}}
+		before := contents(t, look.Data)
+		seen, err := Recover(look)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !seen.First || seen.Name != "n0" || seen.Epoch != 1 || seen.Index == 0 || seen.Written.IsZero() ||
+			!slices.Equal(seen.Kept, []string{"n0"}) || len(seen.Buried) != 2 {
+			t.Errorf("a look shows %+v", seen)
+		}
+		if !maps.Equal(contents(t, look.Data), before) {
+			t.Error("looking changed the folder")
+		}
+		for _, row := range []struct {
+			name   string
+			voters []string
+			want   string
+		}{
+			{"nobody", nil, "name the members"},
+			{"a stranger", []string{"n0", "n9"}, "no member called n9"},
+			{"only others", []string{"n1"}, "this node, n0, is not among those that stay"},
+		} {
+			if _, err := Recover(Recovery{Data: look.Data, Voters: row.voters, Yes: true}); err == nil || !strings.Contains(err.Error(), row.want) {
+				t.Errorf("%s stays: %v, want %q", row.name, err, row.want)
+			}
+		}
+		if !maps.Equal(contents(t, look.Data), before) {
+			t.Error("a refused recovery changed the folder")
+		}
+
+		if out := c.mustRecover(0, "n0"); out.Epoch.Recoveries() != 1 {
+			t.Errorf("epoch %s, want one after the first recovery", out.Epoch)
+		}
+		c.restart(0)
+		c.await("writes", func() error { return c.nodes[0].Writable(t.Context()) })
+		after := newImage(1000)
+		c.push(0, "app", "after", after)
+		c.pullMany(images, 0)
+
+		// The two are a majority of the epoch before.
+		ends := map[int]<-chan error{}
+		for _, i := range []int{1, 2} {
+			c.nodes[i] = c.start(c.cfgs[i])
+			ends[i] = c.ending(i)
+		}
+		for i, end := range ends {
+			err := c.ended("the end of an old member", end)
+			if err == nil || !strings.Contains(err.Error(), "recovered without") || strings.Contains(err.Error(), "\n") {
+				t.Errorf("node %d of the old epoch ends with %v", i, err)
+			}
+		}
+		if s := c.nodes[0].catalog.Status(); s.State != "leader" || len(s.Voters) != 1 || len(c.nodes[0].catalog.Members()) != 1 {
+			t.Errorf("the recovered node has let others in: %+v", s)
+		}
+		c.push(0, "app", "later", after)
+
+		c.cfgs[1].Data += "-new"
+		c.cfgs[1].Join = []string{c.nodes[0].GossipAddr()}
+		c.restart(1)
+		c.pull(1, "app", "later", after)
+		c.pullMany(images, 1)
+	})
 }
 
 // TestRecoverTwo: of five nodes two are left. The first one's metadata counts;
@@ -125,115 +128,119 @@ func TestRecover(t *testing.T) {
 // there are enough members. Each step may be repeated.
 func TestRecoverTwo(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 5, func(cfg *Config) { cfg.Replicas = 2 })
-	const first, second = 0, 1
-	images := map[string]image{}
-	for lacking := 0; lacking < 2; {
-		repo, img := fmt.Sprintf("app%d", len(images)), newImage(10<<10)
-		c.push(2, repo, "v1", img)
-		c.pull(second, repo, "v1", img)
-		images[repo] = img
-		if !slices.Contains(c.owners(first, img.layer()), first) {
-			lacking++ // at the first survivor
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 5, func(cfg *Config) { cfg.Replicas = 2 })
+		const first, second = 0, 1
+		images := map[string]image{}
+		for lacking := 0; lacking < 2; {
+			repo, img := fmt.Sprintf("app%d", len(images)), newImage(10<<10)
+			c.push(2, repo, "v1", img)
+			c.pull(second, repo, "v1", img)
+			images[repo] = img
+			if !slices.Contains(c.owners(first, img.layer()), first) {
+				lacking++ // at the first survivor
+			}
 		}
-	}
-	id := c.nodes[second].id()
-	for i := range c.nodes {
-		c.nodes[i].Stop()
-	}
-	voters := []string{c.cfgs[first].Name, c.cfgs[second].Name}
-
-	old, err := os.ReadFile(filepath.Join(c.cfgs[first].Data, "node.json"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	done := c.mustRecover(first, voters...)
-	if done.Epoch.Recoveries() != 1 || !slices.Equal(done.Kept, voters) || len(done.Buried) != 3 {
-		t.Errorf("recovered: %+v", done)
-	}
-	// As if that had been interrupted before its last step.
-	if err := os.WriteFile(filepath.Join(c.cfgs[first].Data, "node.json"), old, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	c.mustEnd(c.cfgs[first], "epoch")
-	if out := c.mustRecover(first, voters...); out.Epoch != done.Epoch || !slices.Equal(out.Kept, voters) {
-		t.Errorf("repeated: %+v", out)
-	}
-	half := filepath.Join(c.cfgs[first].Data, datadir.CatalogDir, "recovering")
-	if err := os.WriteFile(half, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	c.mustEnd(c.cfgs[first], "begun and not finished: repeat it")
-	epoch := c.mustRecover(first, voters...).Epoch
-	c.restart(first)
-	c.await("writes", func() error { return c.nodes[first].Writable(t.Context()) })
-
-	c.cfgs[second].Join = []string{c.nodes[first].GossipAddr()}
-	c.mustEnd(c.cfgs[second], "recovered without")
-	out := c.mustRecover(second, voters...)
-	if out.First || out.Aside == "" {
-		t.Errorf("the second survivor: %+v", out)
-	}
-	if again := c.mustRecover(second, voters...); !reflect.DeepEqual(again, out) {
-		t.Errorf("repeated: %+v, not %+v", again, out)
-	}
-	if _, err := Recover(Recovery{Data: c.cfgs[second].Data, Voters: voters[1:], Yes: true}); err == nil || !strings.Contains(err.Error(), "was set aside") {
-		t.Errorf("to count after all: %v", err)
-	}
-	if _, err := os.Stat(out.Aside); err != nil {
-		t.Errorf("what was set aside: %v", err)
-	}
-	c.restart(second)
-	c.nodes, c.cfgs = c.nodes[:2], c.cfgs[:2]
-	if got := c.nodes[second].id(); got != id {
-		t.Errorf("the second survivor was %s and is %s", id, got)
-	}
-	c.pullMany(images, first)
-	c.add(func(cfg *Config) { cfg.Data += "-new" })
-	c.awaitVoters(3)
-	for i, n := range c.nodes {
-		if got := n.catalog.Cluster().Epoch; got != epoch {
-			t.Errorf("node %d is of epoch %d, want %d", i, got, epoch)
+		id := c.nodes[second].id()
+		for i := range c.nodes {
+			c.nodes[i].Stop()
 		}
-	}
-	c.heal("all copies", c.others(), c.placed(c.others(), images, false))
-	img := newImage(1000)
-	c.push(second, "app", "after", img)
-	c.pull(2, "app", "after", img)
+		voters := []string{c.cfgs[first].Name, c.cfgs[second].Name}
+
+		old, err := os.ReadFile(filepath.Join(c.cfgs[first].Data, "node.json"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		done := c.mustRecover(first, voters...)
+		if done.Epoch.Recoveries() != 1 || !slices.Equal(done.Kept, voters) || len(done.Buried) != 3 {
+			t.Errorf("recovered: %+v", done)
+		}
+		// As if that had been interrupted before its last step.
+		if err := os.WriteFile(filepath.Join(c.cfgs[first].Data, "node.json"), old, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		c.mustEnd(c.cfgs[first], "epoch")
+		if out := c.mustRecover(first, voters...); out.Epoch != done.Epoch || !slices.Equal(out.Kept, voters) {
+			t.Errorf("repeated: %+v", out)
+		}
+		half := filepath.Join(c.cfgs[first].Data, datadir.CatalogDir, "recovering")
+		if err := os.WriteFile(half, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		c.mustEnd(c.cfgs[first], "begun and not finished: repeat it")
+		epoch := c.mustRecover(first, voters...).Epoch
+		c.restart(first)
+		c.await("writes", func() error { return c.nodes[first].Writable(t.Context()) })
+
+		c.cfgs[second].Join = []string{c.nodes[first].GossipAddr()}
+		c.mustEnd(c.cfgs[second], "recovered without")
+		out := c.mustRecover(second, voters...)
+		if out.First || out.Aside == "" {
+			t.Errorf("the second survivor: %+v", out)
+		}
+		if again := c.mustRecover(second, voters...); !reflect.DeepEqual(again, out) {
+			t.Errorf("repeated: %+v, not %+v", again, out)
+		}
+		if _, err := Recover(Recovery{Data: c.cfgs[second].Data, Voters: voters[1:], Yes: true}); err == nil || !strings.Contains(err.Error(), "was set aside") {
+			t.Errorf("to count after all: %v", err)
+		}
+		if _, err := os.Stat(out.Aside); err != nil {
+			t.Errorf("what was set aside: %v", err)
+		}
+		c.restart(second)
+		c.nodes, c.cfgs = c.nodes[:2], c.cfgs[:2]
+		if got := c.nodes[second].id(); got != id {
+			t.Errorf("the second survivor was %s and is %s", id, got)
+		}
+		c.pullMany(images, first)
+		c.add(func(cfg *Config) { cfg.Data += "-new" })
+		c.awaitVoters(3)
+		for i, n := range c.nodes {
+			if got := n.catalog.Cluster().Epoch; got != epoch {
+				t.Errorf("node %d is of epoch %d, want %d", i, got, epoch)
+			}
+		}
+		c.heal("all copies", c.others(), c.placed(c.others(), images, false))
+		img := newImage(1000)
+		c.push(second, "app", "after", img)
+		c.pull(2, "app", "after", img)
+	})
 }
 
 // TestRecoverRefusesOlderEpoch: after two recoveries, the operator puts back the metadata that the
 // first one set aside.
 func TestRecoverRefusesOlderEpoch(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	c.nodes[0].Stop()
-	dir := filepath.Join(c.cfgs[0].Data, datadir.CatalogDir)
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	mustRefuse := func(advice string) {
-		t.Helper()
-		for _, yes := range []bool{false, true} {
-			if _, err := Recover(Recovery{Data: c.cfgs[0].Data, Voters: []string{"n0"}, Yes: yes}); err == nil || !strings.Contains(err.Error(), advice) {
-				t.Errorf("yes=%t: %v, want %q", yes, err, advice)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		c.nodes[0].Stop()
+		dir := filepath.Join(c.cfgs[0].Data, datadir.CatalogDir)
+		must := func(err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
 			}
 		}
-	}
-	must(os.CopyFS(dir+".aside-1", os.DirFS(dir)))
-	c.mustRecover(0, "n0")
-	must(os.Rename(dir, dir+".elsewhere"))
-	must(os.Rename(dir+".aside-1", dir))
-	mustRefuse("leave this node out of --voters")
-	must(os.Rename(dir+".elsewhere", dir+".aside-2"))
-	mustRefuse("replace it by " + dir + ".aside-2")
+		mustRefuse := func(advice string) {
+			t.Helper()
+			for _, yes := range []bool{false, true} {
+				if _, err := Recover(Recovery{Data: c.cfgs[0].Data, Voters: []string{"n0"}, Yes: yes}); err == nil || !strings.Contains(err.Error(), advice) {
+					t.Errorf("yes=%t: %v, want %q", yes, err, advice)
+				}
+			}
+		}
+		must(os.CopyFS(dir+".aside-1", os.DirFS(dir)))
+		c.mustRecover(0, "n0")
+		must(os.Rename(dir, dir+".elsewhere"))
+		must(os.Rename(dir+".aside-1", dir))
+		mustRefuse("leave this node out of --voters")
+		must(os.Rename(dir+".elsewhere", dir+".aside-2"))
+		mustRefuse("replace it by " + dir + ".aside-2")
 
-	must(os.RemoveAll(dir))
-	must(os.Rename(dir+".aside-2", dir))
-	if out := c.mustRecover(0, "n0"); out.Epoch.Recoveries() != 2 {
-		t.Errorf("epoch %s, want one after the second recovery", out.Epoch)
-	}
+		must(os.RemoveAll(dir))
+		must(os.Rename(dir+".aside-2", dir))
+		if out := c.mustRecover(0, "n0"); out.Epoch.Recoveries() != 2 {
+			t.Errorf("epoch %s, want one after the second recovery", out.Epoch)
+		}
+	})
 }

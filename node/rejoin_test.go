@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -32,43 +33,45 @@ func TestSiteReturnsToNewLeader(t *testing.T) {
 	for _, way := range []string{"a known member", "its join address", "the leader's invitation"} {
 		t.Run("through "+way, func(t *testing.T) {
 			t.Parallel()
-			c := newCluster(t, 1, func(cfg *Config) { cfg.Zone, cfg.Replicas = "centre", 1 })
-			c.add(asSite)
-			if way == "a known member" {
+			simnet.Run(t, func(t *testing.T) {
+				c := newCluster(t, 1, func(cfg *Config) { cfg.Zone, cfg.Replicas = "centre", 1 })
 				c.add(asSite)
-			}
-			c.await("the site to know all members", func() error {
-				members := c.nodes[centre].catalog.Members()
-				if len(c.nodes[site].catalog.Members()) != len(members) || slices.ContainsFunc(members, func(m metadata.Member) bool { return m.Zone == "site" && !m.NoVote }) {
-					return errors.New("not yet")
+				if way == "a known member" {
+					c.add(asSite)
 				}
-				return nil
-			})
-			c.nodes[site].Stop()
-			c.await("the site to be down", func() error {
-				if slices.Contains(c.nodes[centre].members.Alive(), c.nodes[site].id()) {
-					return errors.New("it is up")
-				}
-				return nil
-			})
-			leader := c.replaceCentre(centre)
-			img := newImage(1000)
-			c.push(leader, "app", "new", img)
+				c.await("the site to know all members", func() error {
+					members := c.nodes[centre].catalog.Members()
+					if len(c.nodes[site].catalog.Members()) != len(members) || slices.ContainsFunc(members, func(m metadata.Member) bool { return m.Zone == "site" && !m.NoVote }) {
+						return errors.New("not yet")
+					}
+					return nil
+				})
+				c.nodes[site].Stop()
+				c.await("the site to be down", func() error {
+					if slices.Contains(c.nodes[centre].members.Alive(), c.nodes[site].id()) {
+						return errors.New("it is up")
+					}
+					return nil
+				})
+				leader := c.replaceCentre(centre)
+				img := newImage(1000)
+				c.push(leader, "app", "new", img)
 
-			switch way {
-			case "its join address":
-				c.cfgs[site].Join = []string{c.nodes[leader].GossipAddr()}
-			case "the leader's invitation":
-				c.cfgs[site].PeerListen = c.nodes[site].peerAddr
-			}
-			c.restart(site)
-			c.pull(site, "app", "new", img) // being ready means having caught up
-			c.push(site, "app", "from-site", img)
-			c.await("status", func() error {
-				if s := c.nodes[site].Status(t.Context()); s.Health != "ok" || s.Leader != c.nodes[leader].id() {
-					return fmt.Errorf("health %q, leader %q", s.Health, s.Leader)
+				switch way {
+				case "its join address":
+					c.cfgs[site].Join = []string{c.nodes[leader].GossipAddr()}
+				case "the leader's invitation":
+					c.cfgs[site].PeerListen = c.nodes[site].peerAddr
 				}
-				return nil
+				c.restart(site)
+				c.pull(site, "app", "new", img) // being ready means having caught up
+				c.push(site, "app", "from-site", img)
+				c.await("status", func() error {
+					if s := c.nodes[site].Status(t.Context()); s.Health != "ok" || s.Leader != c.nodes[leader].id() {
+						return fmt.Errorf("health %q, leader %q", s.Health, s.Leader)
+					}
+					return nil
+				})
 			})
 		})
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -21,62 +22,64 @@ import (
 // open ends, what it opens is refused, and gossip alone lets nobody in.
 func TestRemovedNodeIsShutOut(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 4)
-	lead := c.leader(c.others()...)
-	stolen := c.others(lead)[0]
-	rest := c.others(stolen)
-	as, id := c.nodes[stolen].trust, c.nodes[stolen].id()
-	d := &trust.Dialer{Trust: as, Resolve: func(id string) (string, bool) {
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 4)
+		lead := c.leader(c.others()...)
+		stolen := c.others(lead)[0]
+		rest := c.others(stolen)
+		as, id := c.nodes[stolen].trust, c.nodes[stolen].id()
+		d := &trust.Dialer{Network: networkOf(t), Trust: as, Resolve: func(id string) (string, bool) {
+			for _, i := range rest {
+				if c.nodes[i].id() == id {
+					return c.nodes[i].peerPort.Addr().String(), true
+				}
+			}
+			return "", false
+		}}
+		const blob = "/blobs/sha256:0"
+		open := map[string]net.Conn{}
 		for _, i := range rest {
-			if c.nodes[i].id() == id {
-				return c.nodes[i].peerPort.Addr().String(), true
-			}
-		}
-		return "", false
-	}}
-	const blob = "/blobs/sha256:0"
-	open := map[string]net.Conn{}
-	for _, i := range rest {
-		for _, proto := range []string{trust.ProtoHTTP, trust.ProtoRaft} {
-			conn, err := d.Dial(t.Context(), c.nodes[i].id(), proto, true)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer conn.Close()
-			open[fmt.Sprintf("%s with %s", proto, c.cfgs[i].Name)] = conn
-			if proto == trust.ProtoHTTP {
-				if got := getOver(t, conn, blob); got == http.StatusForbidden {
-					t.Fatal("a member is refused")
+			for _, proto := range []string{trust.ProtoHTTP, trust.ProtoRaft} {
+				conn, err := d.Dial(t.Context(), c.nodes[i].id(), proto, true)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer conn.Close()
+				open[fmt.Sprintf("%s with %s", proto, c.cfgs[i].Name)] = conn
+				if proto == trust.ProtoHTTP {
+					if got := getOver(t, conn, blob); got == http.StatusForbidden {
+						t.Fatal("a member is refused")
+					}
 				}
 			}
 		}
-	}
 
-	end := c.ending(stolen)
-	c.operate(lead, http.StatusAccepted, http.MethodDelete, "members/"+c.cfgs[stolen].Name)
-	if err := c.ended("the end of the removed node", end); !errors.Is(err, ErrRemoved) {
-		t.Errorf("the removed node ends with %v", err)
-	}
-	for what, conn := range open {
-		ends(t, what, conn)
-	}
-	gossip := outsider(t, id, as.GossipKeys())
-	if _, err := gossip.Join(t.Context(), []string{c.nodes[lead].GossipAddr()}); err != nil {
-		t.Fatalf("gossip, which knows no members: %v", err)
-	}
-	for _, i := range rest {
-		n := c.nodes[i]
-		c.await("gossip of the removed node at "+n.cfg.Name, func() error {
-			if !slices.ContainsFunc(n.members.Peers(), func(p mesh.Peer) bool { return p.ID == id && p.Gossip == gossip.Address() }) {
-				return errors.New("it is not heard of")
-			}
-			return nil
-		})
-		if slices.Contains(n.members.Alive(), id) || slices.Contains(ringIDs(n), id) || len(n.catalog.Members()) != len(rest) {
-			t.Errorf("gossip made it a member at %s again", n.cfg.Name)
+		end := c.ending(stolen)
+		c.operate(lead, http.StatusAccepted, http.MethodDelete, "members/"+c.cfgs[stolen].Name)
+		if err := c.ended("the end of the removed node", end); !errors.Is(err, ErrRemoved) {
+			t.Errorf("the removed node ends with %v", err)
 		}
-		c.refusesRemoved(d, n)
-	}
+		for what, conn := range open {
+			ends(t, what, conn)
+		}
+		gossip := outsider(t, id, as.GossipKeys())
+		if _, err := gossip.Join(t.Context(), []string{c.nodes[lead].GossipAddr()}); err != nil {
+			t.Fatalf("gossip, which knows no members: %v", err)
+		}
+		for _, i := range rest {
+			n := c.nodes[i]
+			c.await("gossip of the removed node at "+n.cfg.Name, func() error {
+				if !slices.ContainsFunc(n.members.Peers(), func(p mesh.Peer) bool { return p.ID == id && p.Gossip == gossip.Address() }) {
+					return errors.New("it is not heard of")
+				}
+				return nil
+			})
+			if slices.Contains(n.members.Alive(), id) || slices.Contains(ringIDs(n), id) || len(n.catalog.Members()) != len(rest) {
+				t.Errorf("gossip made it a member at %s again", n.cfg.Name)
+			}
+			c.refusesRemoved(d, n)
+		}
+	})
 }
 
 // refusesRemoved holds that n grants the node behind d, which is none of its
@@ -125,14 +128,16 @@ func ringIDs(n *Node) (ids []string) {
 // TestRefusedByMembers: what members refuse this node is no verdict on its client.
 func TestRefusedByMembers(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	lead := c.leader(c.others()...)
-	here := c.others(lead)[0]
-	others := slices.DeleteFunc(c.nodes[here].catalog.Members(), func(m metadata.Member) bool { return m.ID == c.nodes[here].id() })
-	for _, i := range c.others(here) {
-		c.nodes[i].trust.SetMembers(others)
-	}
-	const index = "application/vnd.oci.image.index.v1+json"
-	c.do(here, http.StatusServiceUnavailable, http.MethodPut, "/v2/app/manifests/v1",
-		fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"manifests":[]}`, index), "Content-Type", index)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		lead := c.leader(c.others()...)
+		here := c.others(lead)[0]
+		others := slices.DeleteFunc(c.nodes[here].catalog.Members(), func(m metadata.Member) bool { return m.ID == c.nodes[here].id() })
+		for _, i := range c.others(here) {
+			c.nodes[i].trust.SetMembers(others)
+		}
+		const index = "application/vnd.oci.image.index.v1+json"
+		c.do(here, http.StatusServiceUnavailable, http.MethodPut, "/v2/app/manifests/v1",
+			fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,"manifests":[]}`, index), "Content-Type", index)
+	})
 }

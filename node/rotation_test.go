@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -57,85 +58,89 @@ func (c *cluster) pushingOn(nodes func() []*Node) (stop func() (map[string]image
 // secret opens nothing.
 func TestSecretChanges(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	all := c.others()
-	file := func(i int) string { return filepath.Join(c.dir, fmt.Sprintf("secret%d", i)) }
-	before, after := base64.StdEncoding.EncodeToString(secretOf(t, c)), secretLine(2, 32)
-	for i := range c.cfgs {
-		c.cfgs[i].SecretFile = file(i)
-	}
-	images := map[string]image{"old": newImage(100 << 10)}
-	c.push(0, "old", "v1", images["old"])
-	c.heal("a copy at each", all, c.placed(all, images, false))
-
-	var mu sync.Mutex // guards up
-	up := slices.Clone(c.nodes)
-	stopPushing := c.pushingOn(func() []*Node {
-		mu.Lock()
-		defer mu.Unlock()
-		return slices.Clone(up)
-	})
-	for _, lines := range [][]string{{before, after}, {after, before}, {after}} {
-		for i := range c.nodes {
-			if err := os.WriteFile(file(i), []byte(strings.Join(lines, "\n")), 0o600); err != nil {
-				t.Fatal(err)
-			}
-			rest := c.others(i)
-			mu.Lock()
-			up = []*Node{c.nodes[rest[0]], c.nodes[rest[1]]}
-			mu.Unlock()
-			stopPulling := c.pulling(images, rest...)
-			c.nodes[i].Stop()
-			c.restart(i)
-			c.awaitTogether()
-			if rounds, err := stopPulling(); err != nil || rounds == 0 {
-				t.Errorf("pulls while node %d restarted with %d secrets: %d rounds, %v", i, len(lines), rounds, err)
-			}
-			c.pullMany(images, i)
-			token, err := OperatorToken(file(i), time.Now())
-			if err != nil {
-				t.Fatal(err)
-			}
-			for _, j := range all {
-				c.do(j, http.StatusOK, http.MethodGet, "/flotilla/v1/gc", nil, "Authorization", "Bearer "+token)
-			}
-			mu.Lock()
-			up = slices.Clone(c.nodes)
-			mu.Unlock()
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		all := c.others()
+		file := func(i int) string { return filepath.Join(c.dir, fmt.Sprintf("secret%d", i)) }
+		before, after := base64.StdEncoding.EncodeToString(secretOf(t, c)), secretLine(2, 32)
+		for i := range c.cfgs {
+			c.cfgs[i].SecretFile = file(i)
 		}
-	}
-	pushed, err := stopPushing()
-	if err != nil || len(pushed) == 0 {
-		t.Fatalf("%d images pushed, %v", len(pushed), err)
-	}
-	c.pullMany(pushed, all...)
-	c.heal("the copies of what was pushed", all, c.placed(all, pushed, false))
-	c.opensNothing(before)
+		images := map[string]image{"old": newImage(100 << 10)}
+		c.push(0, "old", "v1", images["old"])
+		c.heal("a copy at each", all, c.placed(all, images, false))
+
+		var mu sync.Mutex // guards up
+		up := slices.Clone(c.nodes)
+		stopPushing := c.pushingOn(func() []*Node {
+			mu.Lock()
+			defer mu.Unlock()
+			return slices.Clone(up)
+		})
+		for _, lines := range [][]string{{before, after}, {after, before}, {after}} {
+			for i := range c.nodes {
+				if err := os.WriteFile(file(i), []byte(strings.Join(lines, "\n")), 0o600); err != nil {
+					t.Fatal(err)
+				}
+				rest := c.others(i)
+				mu.Lock()
+				up = []*Node{c.nodes[rest[0]], c.nodes[rest[1]]}
+				mu.Unlock()
+				stopPulling := c.pulling(images, rest...)
+				c.nodes[i].Stop()
+				c.restart(i)
+				c.awaitTogether()
+				if rounds, err := stopPulling(); err != nil || rounds == 0 {
+					t.Errorf("pulls while node %d restarted with %d secrets: %d rounds, %v", i, len(lines), rounds, err)
+				}
+				c.pullMany(images, i)
+				token, err := OperatorToken(file(i), time.Now())
+				if err != nil {
+					t.Fatal(err)
+				}
+				for _, j := range all {
+					c.do(j, http.StatusOK, http.MethodGet, "/flotilla/v1/gc", nil, "Authorization", "Bearer "+token)
+				}
+				mu.Lock()
+				up = slices.Clone(c.nodes)
+				mu.Unlock()
+			}
+		}
+		pushed, err := stopPushing()
+		if err != nil || len(pushed) == 0 {
+			t.Fatalf("%d images pushed, %v", len(pushed), err)
+		}
+		c.pullMany(pushed, all...)
+		c.heal("the copies of what was pushed", all, c.placed(all, pushed, false))
+		c.opensNothing(before)
+	})
 }
 
 // TestSecretChangesAtOnce: nodes that all start with another secret are the mesh
 // that they were; it is the way to shut a thief out without waiting.
 func TestSecretChangesAtOnce(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	before := base64.StdEncoding.EncodeToString(secretOf(t, c))
-	img := newImage(20 << 10)
-	c.push(0, "app", "v1", img)
-	for _, n := range c.nodes {
-		n.Stop()
-	}
-	if err := os.WriteFile(filepath.Join(c.dir, "n0", "mesh.secret"), []byte(secretLine(2, 32)), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for i := range c.cfgs {
-		if i > 0 {
-			c.cfgs[i].Join = []string{c.nodes[0].GossipAddr()}
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		before := base64.StdEncoding.EncodeToString(secretOf(t, c))
+		img := newImage(20 << 10)
+		c.push(0, "app", "v1", img)
+		for _, n := range c.nodes {
+			n.Stop()
 		}
-		c.nodes[i] = c.start(c.cfgs[i])
-	}
-	c.awaitTogether()
-	c.pullMany(map[string]image{"app": img}, c.others()...)
-	c.opensNothing(before)
+		if err := os.WriteFile(filepath.Join(c.dir, "n0", "mesh.secret"), []byte(secretLine(2, 32)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		for i := range c.cfgs {
+			if i > 0 {
+				c.cfgs[i].Join = []string{c.nodes[0].GossipAddr()}
+			}
+			c.nodes[i] = c.start(c.cfgs[i])
+		}
+		c.awaitTogether()
+		c.pullMany(map[string]image{"app": img}, c.others()...)
+		c.opensNothing(before)
+	})
 }
 
 // awaitTogether waits until every node sees every other in gossip, three voters
@@ -172,7 +177,7 @@ func (c *cluster) opensNothing(old string) {
 	gossip := outsider(c.t, as.ID(), as.GossipKeys())
 	for i, n := range c.nodes {
 		c.do(i, http.StatusUnauthorized, http.MethodGet, "/flotilla/v1/gc", nil, "Authorization", "Bearer "+token)
-		d := &trust.Dialer{Trust: as, Resolve: func(string) (string, bool) { return n.peerPort.Addr().String(), true }}
+		d := &trust.Dialer{Network: networkOf(c.t), Trust: as, Resolve: func(string) (string, bool) { return n.peerPort.Addr().String(), true }}
 		if raftStream(c.t, d, n.id()) {
 			c.t.Errorf("%s takes a raft stream", n.cfg.Name)
 		}
@@ -191,7 +196,8 @@ func (c *cluster) opensNothing(old string) {
 func outsider(t *testing.T, id string, keys [][]byte) *mesh.Members {
 	t.Helper()
 	m, err := mesh.Start(t.Context(), mesh.Config{
-		ID: id, Meta: mesh.Meta{Name: "outsider", Zone: "default", Peer: "127.0.0.1:1"}, Bind: "127.0.0.1:0", Keys: keys,
+		Network: networkOf(t),
+		ID:      id, Meta: mesh.Meta{Name: "outsider", Zone: "default", Peer: "127.0.0.1:1"}, Bind: "127.0.0.1:0", Keys: keys,
 		StatePath: filepath.Join(t.TempDir(), "peers.json"), Timing: mesh.Fast(), Log: testLog(t),
 	})
 	if err != nil {

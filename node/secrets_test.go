@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/sealed"
 )
@@ -91,91 +92,97 @@ func (c *cluster) readSecretLine() string {
 
 func TestEveryStoredSecretSurvivesAWrongSecretAndARotation(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1, func(cfg *Config) { cfg.PublicURL = "https://registry.example" })
-	certFile, keyFile := writePair(t, t.TempDir(), 1)
-	cert, _ := os.ReadFile(certFile)
-	key, _ := os.ReadFile(keyFile)
-	c.operate(0, http.StatusOK, http.MethodPost, "bundles/key")
-	c.operate(0, http.StatusOK, http.MethodPut, "policy", fmt.Appendf(nil, `{
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 1, func(cfg *Config) { cfg.PublicURL = "https://registry.example" })
+		certFile, keyFile := writePair(t, t.TempDir(), 1)
+		cert, _ := os.ReadFile(certFile)
+		key, _ := os.ReadFile(keyFile)
+		c.operate(0, http.StatusOK, http.MethodPost, "bundles/key")
+		c.operate(0, http.StatusOK, http.MethodPut, "policy", fmt.Appendf(nil, `{
 		"upstreams": [{"host": "a.example:5000", "offline": true, "username": "ann", "password": "p", "clientCert": %q, "clientKey": %q}],
 		"webhooks": [{"name": "ci", "url": "http://127.0.0.1:1/path", "secret": "s"}],
 		"login": {"issuer": "https://127.0.0.1:1", "client": "flotilla", "secret": "s"}}`, cert, key)...)
-	before, after := c.readSecretLine(), secretLine(2, 32)
+		before, after := c.readSecretLine(), secretLine(2, 32)
 
-	c.restartWithSecrets(after)
-	c.awaitOpenSecrets("upstream-password/a.example:5000=unreadable", "upstream-key/a.example:5000=unreadable", "bundle-key=unreadable",
-		"webhook-url/ci=unreadable", "webhook-secret/ci=unreadable", "login-secret=unreadable")
-	c.noted(0, "bundle-key, webhook-url (1)", true)
-	c.restartWithSecrets(after, before)
-	c.noted(0, "two secrets are accepted: mesh-secret (at n0)", true)
-	c.restartWithSecrets(after)
-	c.awaitOpenSecrets()
+		c.restartWithSecrets(after)
+		c.awaitOpenSecrets("upstream-password/a.example:5000=unreadable", "upstream-key/a.example:5000=unreadable", "bundle-key=unreadable",
+			"webhook-url/ci=unreadable", "webhook-secret/ci=unreadable", "login-secret=unreadable")
+		c.noted(0, "bundle-key, webhook-url (1)", true)
+		c.restartWithSecrets(after, before)
+		c.noted(0, "two secrets are accepted: mesh-secret (at n0)", true)
+		c.restartWithSecrets(after)
+		c.awaitOpenSecrets()
+	})
 }
 
 func TestSiteKeepsItsCredentialUntilItHasANewOne(t *testing.T) {
 	t.Parallel()
-	h := newHeadOffice(t)
-	h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"**","tag":"stable"}`)
-	shop := h.newShop(1)
-	h.deliver()
-	tryCredential := func() func(status int) {
-		stored, err := edge.SecretKinds()[0].List(api.Settings(shop.nodes[0].catalog))
-		if err != nil {
-			t.Fatal(err)
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"**","tag":"stable"}`)
+		shop := h.newShop(1)
+		h.deliver()
+		tryCredential := func() func(status int) {
+			stored, err := edge.SecretKinds()[0].List(api.Settings(shop.nodes[0].catalog))
+			if err != nil {
+				t.Fatal(err)
+			}
+			secret, _, _ := shop.nodes[0].sealer.Unseal(stored[0].Purpose, stored[0].Value)
+			r := http.Request{Header: http.Header{}}
+			r.SetBasicAuth(sitelist.Credentials("shop-1", secret))
+			return func(status int) {
+				t.Helper()
+				h.do(0, status, http.MethodGet, "/v2/pos/till/manifests/stable", nil, "Authorization", r.Header.Get("Authorization"))
+			}
 		}
-		secret, _, _ := shop.nodes[0].sealer.Unseal(stored[0].Purpose, stored[0].Value)
-		r := http.Request{Header: http.Header{}}
-		r.SetBasicAuth(sitelist.Credentials("shop-1", secret))
-		return func(status int) {
-			t.Helper()
-			h.do(0, status, http.MethodGet, "/v2/pos/till/manifests/stable", nil, "Authorization", r.Header.Get("Authorization"))
-		}
-	}
-	replaceToken := func() { h.issueToken(shop.cfgs[0].EdgeTokenFile, "sites", `{"name":"shop-1","replace":true}`) }
-	first, second, stolen := shop.readSecretLine(), secretLine(2, 32), tryCredential()
+		replaceToken := func() { h.issueToken(shop.cfgs[0].EdgeTokenFile, "sites", `{"name":"shop-1","replace":true}`) }
+		first, second, stolen := shop.readSecretLine(), secretLine(2, 32), tryCredential()
 
-	shop.restartWithSecrets(second)
-	shop.awaitOpenSecrets("centre-password/*=unreadable", "site-credential=unreadable")
-	shop.await("the reason", func() error {
-		if body := shop.operate(0, http.StatusOK, http.MethodGet, "edge/status").body; !strings.Contains(string(body), "encrypted with another secret") {
-			return fmt.Errorf("%s", body)
-		}
-		return nil
+		shop.restartWithSecrets(second)
+		shop.awaitOpenSecrets("centre-password/*=unreadable", "site-credential=unreadable")
+		shop.await("the reason", func() error {
+			if body := shop.operate(0, http.StatusOK, http.MethodGet, "edge/status").body; !strings.Contains(string(body), "encrypted with another secret") {
+				return fmt.Errorf("%s", body)
+			}
+			return nil
+		})
+		shop.restartWithSecrets(first)
+		h.deliver()
+
+		shop.operate(0, http.StatusOK, http.MethodPost, "secrets/theft")
+		shop.restartWithSecrets(second, first)
+		shop.restartWithSecrets(second)
+		shop.awaitOpenSecrets("centre-password/*=stolen", "site-credential=stolen")
+		stolen(http.StatusOK)
+		replaceToken()
+		shop.awaitOpenSecrets()
+		stolen(http.StatusUnauthorized)
+
+		shop.restartWithSecrets(secretLine(3, 32)) // the second is lost for good
+		replaceToken()
+		h.deliver()
+		tryCredential()(http.StatusOK)
 	})
-	shop.restartWithSecrets(first)
-	h.deliver()
-
-	shop.operate(0, http.StatusOK, http.MethodPost, "secrets/theft")
-	shop.restartWithSecrets(second, first)
-	shop.restartWithSecrets(second)
-	shop.awaitOpenSecrets("centre-password/*=stolen", "site-credential=stolen")
-	stolen(http.StatusOK)
-	replaceToken()
-	shop.awaitOpenSecrets()
-	stolen(http.StatusUnauthorized)
-
-	shop.restartWithSecrets(secretLine(3, 32)) // the second is lost for good
-	replaceToken()
-	h.deliver()
-	tryCredential()(http.StatusOK)
 }
 
 func TestAStolenTLSKeyIsOpenUntilItIsReloaded(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	c := newCluster(t, 1, func(cfg *Config) { cfg.TLSCert, cfg.TLSKey = writePairUntil(t, dir, 1, time.Now().Add(time.Hour)) })
-	n := c.nodes[0]
-	if _, err := n.secrets.DeclareTheft(t.Context(), "ann"); err != nil {
-		t.Fatal(err)
-	}
-	c.awaitOpenSecrets("mesh-secret/n0=stolen", "tls-key/n0=stolen", "tls-certificate=stolen")
-	writePair(t, dir, 2)
-	n.Reload()
-	if n.publicCertificate().SerialNumber.Int64() != 2 {
-		t.Error("Reload has not read the certificate")
-	}
-	c.awaitOpenSecrets("mesh-secret/n0=stolen", "tls-certificate=stolen")
-	if warnings, _ := json.Marshal(n.Status(t.Context()).Warnings); !strings.Contains(string(warnings), "secrets-stolen") {
-		t.Errorf("warnings: %s", warnings)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		dir := t.TempDir()
+		c := newCluster(t, 1, func(cfg *Config) { cfg.TLSCert, cfg.TLSKey = writePairUntil(t, dir, 1, time.Now().Add(time.Hour)) })
+		n := c.nodes[0]
+		if _, err := n.secrets.DeclareTheft(t.Context(), "ann"); err != nil {
+			t.Fatal(err)
+		}
+		c.awaitOpenSecrets("mesh-secret/n0=stolen", "tls-key/n0=stolen", "tls-certificate=stolen")
+		writePair(t, dir, 2)
+		n.Reload()
+		if n.publicCertificate().SerialNumber.Int64() != 2 {
+			t.Error("Reload has not read the certificate")
+		}
+		c.awaitOpenSecrets("mesh-secret/n0=stolen", "tls-certificate=stolen")
+		if warnings, _ := json.Marshal(n.Status(t.Context()).Warnings); !strings.Contains(string(warnings), "secrets-stolen") {
+			t.Errorf("warnings: %s", warnings)
+		}
+	})
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // listedRelease is pos/pay:stable, an index of one platform, with a signature tag and a referrer.
@@ -67,60 +68,64 @@ func (r listedRelease) expectUndeletable(site *cluster, advice string, header ..
 
 func TestNobodyDeletesListedImagesUntilTheSiteStopsFollowing(t *testing.T) {
 	t.Parallel()
-	h := newHeadOffice(t)
-	previous := h.publishListedRelease()
-	h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable"}`)
-	shop := h.newShop(1)
-	h.awaitShop(admin.SiteComplete, "", previous.index)
-	r := h.publishListedRelease()
-	h.awaitShop(admin.SiteComplete, "", r.index)
-	h.nodes[0].Stop()
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		previous := h.publishListedRelease()
+		h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable"}`)
+		shop := h.newShop(1)
+		h.awaitShop(admin.SiteComplete, "", previous.index)
+		r := h.publishListedRelease()
+		h.awaitShop(admin.SiteComplete, "", r.index)
+		h.nodes[0].Stop()
 
-	r.expectUndeletable(shop, "remove its pin at the centre")
-	r.expectUndeletable(shop, "remove its pin at the centre", "Authorization", "Bearer "+shop.token(time.Now()))
-	shop.do(0, http.StatusAccepted, http.MethodDelete, "/v2/pos/pay/manifests/"+previous.index.digest.String(), nil)
+		r.expectUndeletable(shop, "remove its pin at the centre")
+		r.expectUndeletable(shop, "remove its pin at the centre", "Authorization", "Bearer "+shop.token(time.Now()))
+		shop.do(0, http.StatusAccepted, http.MethodDelete, "/v2/pos/pay/manifests/"+previous.index.digest.String(), nil)
 
-	shop.nodes[0].Stop()
-	cfg := &shop.cfgs[0]
-	cfg.EdgeOf, cfg.EdgeTokenFile, cfg.EdgeName, cfg.EdgeCA = "", "", "", ""
-	shop.restart(0)
-	(&headOffice{cluster: shop}).administer(http.MethodDelete, "upstreams?host=*", "")
-	shop.do(0, http.StatusAccepted, http.MethodDelete, "/v2/pos/pay/manifests/stable", nil)
-	if status := shop.awaitEdgeState(0, admin.EdgeDisconnected); status.Report.Complete != "" || status.Poller != "" {
-		t.Errorf("the former site still reports on its list: %+v", status)
-	}
+		shop.nodes[0].Stop()
+		cfg := &shop.cfgs[0]
+		cfg.EdgeOf, cfg.EdgeTokenFile, cfg.EdgeName, cfg.EdgeCA = "", "", "", ""
+		shop.restart(0)
+		(&headOffice{cluster: shop}).administer(http.MethodDelete, "upstreams?host=*", "")
+		shop.do(0, http.StatusAccepted, http.MethodDelete, "/v2/pos/pay/manifests/stable", nil)
+		if status := shop.awaitEdgeState(0, admin.EdgeDisconnected); status.Report.Complete != "" || status.Poller != "" {
+			t.Errorf("the former site still reports on its list: %+v", status)
+		}
+	})
 }
 
 func TestOnlyAdministratorsDeleteWhatABundleBrought(t *testing.T) {
 	t.Parallel()
-	h, ship := newHeadOffice(t), &headOffice{cluster: newCluster(t, 1)}
-	r := h.publishListedRelease()
-	var key admin.BundleKey
-	if err := json.Unmarshal(h.administer(http.MethodPost, "bundles/key", ""), &key); err != nil {
-		t.Fatal(err)
-	}
-	ship.administer(http.MethodPut, "bundles/trust", fmt.Sprintf(`{"key":%q,"allow":["**"]}`, key.Key))
-	bundle := string(h.administer(http.MethodPost, "bundles/export", `{"repos":["pos/**"]}`))
-	ship.administer(http.MethodPost, "bundles/import", bundle)
+	simnet.Run(t, func(t *testing.T) {
+		h, ship := newHeadOffice(t), &headOffice{cluster: newCluster(t, 1)}
+		r := h.publishListedRelease()
+		var key admin.BundleKey
+		if err := json.Unmarshal(h.administer(http.MethodPost, "bundles/key", ""), &key); err != nil {
+			t.Fatal(err)
+		}
+		ship.administer(http.MethodPut, "bundles/trust", fmt.Sprintf(`{"key":%q,"allow":["**"]}`, key.Key))
+		bundle := string(h.administer(http.MethodPost, "bundles/export", `{"repos":["pos/**"]}`))
+		ship.administer(http.MethodPost, "bundles/import", bundle)
 
-	r.expectUndeletable(ship.cluster, "as an administrator")
-	r.expectUndeletable(ship.cluster, "as an administrator", "Authorization", "Bearer "+h.token(time.Now().Add(-24*time.Hour)))
-	own := newImage(100)
-	ship.push(0, "pos/pay", "own", own)
-	ship.do(0, http.StatusAccepted, http.MethodDelete, "/v2/pos/pay/manifests/"+own.digest.String(), nil)
+		r.expectUndeletable(ship.cluster, "as an administrator")
+		r.expectUndeletable(ship.cluster, "as an administrator", "Authorization", "Bearer "+h.token(time.Now().Add(-24*time.Hour)))
+		own := newImage(100)
+		ship.push(0, "pos/pay", "own", own)
+		ship.do(0, http.StatusAccepted, http.MethodDelete, "/v2/pos/pay/manifests/"+own.digest.String(), nil)
 
-	const request = `{"targets":[{"repository":"pos/pay","all":true}],"plan":%q}`
-	var preview admin.Deletion
-	if err := json.Unmarshal(ship.administer(http.MethodPost, "deletions", fmt.Sprintf(request, "")), &preview); err != nil {
-		t.Fatal(err)
-	}
-	ship.do(0, http.StatusForbidden, http.MethodPost, "/flotilla/v1/deletions", fmt.Appendf(nil, request, preview.Plan))
-	ship.administer(http.MethodPost, "deletions", fmt.Sprintf(request, preview.Plan))
-	ship.do(0, http.StatusNotFound, http.MethodGet, "/v2/pos/pay/manifests/stable", nil)
+		const request = `{"targets":[{"repository":"pos/pay","all":true}],"plan":%q}`
+		var preview admin.Deletion
+		if err := json.Unmarshal(ship.administer(http.MethodPost, "deletions", fmt.Sprintf(request, "")), &preview); err != nil {
+			t.Fatal(err)
+		}
+		ship.do(0, http.StatusForbidden, http.MethodPost, "/flotilla/v1/deletions", fmt.Appendf(nil, request, preview.Plan))
+		ship.administer(http.MethodPost, "deletions", fmt.Sprintf(request, preview.Plan))
+		ship.do(0, http.StatusNotFound, http.MethodGet, "/v2/pos/pay/manifests/stable", nil)
 
-	if result := ship.administer(http.MethodPost, "bundles/import?dry-run", bundle); !strings.Contains(string(result), "stable") {
-		t.Errorf("the deleted tag counts as present: %s", result)
-	}
-	ship.administer(http.MethodPost, "bundles/import", bundle)
-	r.expectUndeletable(ship.cluster, "as an administrator")
+		if result := ship.administer(http.MethodPost, "bundles/import?dry-run", bundle); !strings.Contains(string(result), "stable") {
+			t.Errorf("the deleted tag counts as present: %s", result)
+		}
+		ship.administer(http.MethodPost, "bundles/import", bundle)
+		r.expectUndeletable(ship.cluster, "as an administrator")
+	})
 }

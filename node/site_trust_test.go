@@ -18,6 +18,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // newSelfSigned returns the TLS settings of a door, and the authority that verifies them.
@@ -84,183 +85,197 @@ func (c *cluster) importBundle(status int, bundle string) {
 
 func TestANewURLRenamesNoImage(t *testing.T) {
 	t.Parallel()
-	h := newHeadOffice(t, func(cfg *Config) { cfg.RegistryName = "registry.example" })
-	img := newImage(100)
-	h.publish("pos/till", "stable", img)
-	ship, enrol := h.newShip()
-	ship.importBundle(http.StatusOK, h.exportForShop())
-	ship.expectText(http.StatusOK, "/v2/pos/till/manifests/stable?ns=registry.example", string(img.manifest))
-	ship.expectText(http.StatusNotFound, "/v2/pos/till/manifests/stable?ns=other.example", "does not mirror")
-	ship.expectText(http.StatusOK, "/flotilla/v1/registries", `"name":"registry.example"`)
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t, func(cfg *Config) { cfg.RegistryName = "registry.example" })
+		img := newImage(100)
+		h.publish("pos/till", "stable", img)
+		ship, enrol := h.newShip()
+		ship.importBundle(http.StatusOK, h.exportForShop())
+		ship.expectText(http.StatusOK, "/v2/pos/till/manifests/stable?ns=registry.example", string(img.manifest))
+		ship.expectText(http.StatusNotFound, "/v2/pos/till/manifests/stable?ns=other.example", "does not mirror")
+		ship.expectText(http.StatusOK, "/flotilla/v1/registries", `"name":"registry.example"`)
 
-	h.administer(http.MethodPatch, "site-trust", `{"names":["alias.example"]}`)
-	enrol()
-	h.awaitTrust(admin.TrustConfirmed, "")
-	first := sitelist.NameOfURL(ship.cfgs[0].EdgeOf)
-	ship.restartAsSiteOf(strings.Replace(ship.cfgs[0].EdgeOf, "127.0.0.1", "localhost", 1))
-	img = h.deliver()
-	h.nodes[0].Stop()
-	for _, name := range []string{"registry.example", "alias.example", first, sitelist.NameOfURL(h.proxy.URL)} {
-		ship.expectText(http.StatusOK, "/v2/pos/till/manifests/stable?ns="+name, string(img.manifest))
-	}
-	ship.pull(0, "registry.example/pos/till", "stable", img)
+		h.administer(http.MethodPatch, "site-trust", `{"names":["alias.example"]}`)
+		enrol()
+		h.awaitTrust(admin.TrustConfirmed, "")
+		first := sitelist.NameOfURL(ship.cfgs[0].EdgeOf)
+		ship.restartAsSiteOf(strings.Replace(ship.cfgs[0].EdgeOf, "127.0.0.1", "localhost", 1))
+		img = h.deliver()
+		h.nodes[0].Stop()
+		for _, name := range []string{"registry.example", "alias.example", first, sitelist.NameOfURL(h.proxy.URL)} {
+			ship.expectText(http.StatusOK, "/v2/pos/till/manifests/stable?ns="+name, string(img.manifest))
+		}
+		ship.pull(0, "registry.example/pos/till", "stable", img)
 
-	ship.nodes[0].Stop()
-	ship.cfgs[0].RegistryName = "registry.example"
-	ship.restart(0)
-	ship.expectText(http.StatusOK, "/flotilla/v1/registries", `"nameIsCentre":true`)
+		ship.nodes[0].Stop()
+		ship.cfgs[0].RegistryName = "registry.example"
+		ship.restart(0)
+		ship.expectText(http.StatusOK, "/flotilla/v1/registries", `"nameIsCentre":true`)
+	})
 }
 
 func TestSiteTakesANewURLOnlyOnceItsCentreAnswersThere(t *testing.T) {
 	t.Parallel()
-	h := newHeadOffice(t)
-	shop, old := h.newShopBehindDoor()
-	h.do(0, http.StatusForbidden, http.MethodPatch, "/flotilla/v1/site-trust", []byte(`{}`), "Authorization", ciLogin)
-	for _, edit := range []string{`{"url":"registry.example"}`, `{"url":"https://a:b@127.0.0.1"}`, `{"ca":"text"}`, `{"names":["pos"]}`} {
-		h.operate(0, http.StatusBadRequest, http.MethodPatch, "site-trust", []byte(edit)...)
-	}
-	stranger, dead, next := newHeadOffice(t).openDoor(), h.openDoor(), h.openDoor()
-	dead.shut("/")
-	next.shut("/v2/")
-	for url, why := range map[string]string{
-		stranger.URL: "not this site's centre", dead.URL: "502", next.URL: "/v2/", h.target.Load().String(): "from https to http",
-	} {
-		h.offer("url", url)
-		h.awaitTrust(admin.TrustFailing, why)
-	}
-	if n := stranger.logins.Load() + dead.logins.Load(); n > 0 {
-		t.Errorf("the site sent its secret %d times to a wrong URL", n)
-	}
-	h.noted(0, "have not confirmed the centre's URL", true)
-	h.expectText(http.StatusOK, "/metrics", `flotilla_sites_trust{state="failing"} 1`)
-	shop.restartAsSiteOf(old.URL)
-	h.deliver()
-	h.offer("url", "")
-	h.awaitTrust(admin.TrustConfirmed, "")
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		shop, old := h.newShopBehindDoor()
+		h.do(0, http.StatusForbidden, http.MethodPatch, "/flotilla/v1/site-trust", []byte(`{}`), "Authorization", ciLogin)
+		for _, edit := range []string{`{"url":"registry.example"}`, `{"url":"https://a:b@127.0.0.1"}`, `{"ca":"text"}`, `{"names":["pos"]}`} {
+			h.operate(0, http.StatusBadRequest, http.MethodPatch, "site-trust", []byte(edit)...)
+		}
+		stranger, dead, next := newHeadOffice(t).openDoor(), h.openDoor(), h.openDoor()
+		dead.shut("/")
+		next.shut("/v2/")
+		for url, why := range map[string]string{
+			stranger.URL: "not this site's centre", dead.URL: "502", next.URL: "/v2/", h.target.Load().String(): "from https to http",
+		} {
+			h.offer("url", url)
+			h.awaitTrust(admin.TrustFailing, why)
+		}
+		if n := stranger.logins.Load() + dead.logins.Load(); n > 0 {
+			t.Errorf("the site sent its secret %d times to a wrong URL", n)
+		}
+		h.noted(0, "have not confirmed the centre's URL", true)
+		h.expectText(http.StatusOK, "/metrics", `flotilla_sites_trust{state="failing"} 1`)
+		shop.restartAsSiteOf(old.URL)
+		h.deliver()
+		h.offer("url", "")
+		h.awaitTrust(admin.TrustConfirmed, "")
 
-	t.Log("the move outlasts its offer, and a restart with the old flag")
-	next.shutPrefix.Store(nil)
-	h.offer("url", next.URL+"/")
-	h.awaitTrust(admin.TrustConfirmed, "")
-	old.shut("/")
-	h.offer("url", "")
-	h.awaitTrust(admin.TrustConfirmed, "")
-	logins := old.logins.Load()
-	shop.restartAsSiteOf(old.URL)
-	h.deliver()
-	if status := shop.awaitEdgeState(0, admin.EdgeComplete); status.Centre != next.URL || old.logins.Load() != logins {
-		t.Errorf("the site follows %s, and sent %d requests to the old URL", status.Centre, old.logins.Load()-logins)
-	}
+		t.Log("the move outlasts its offer, and a restart with the old flag")
+		next.shutPrefix.Store(nil)
+		h.offer("url", next.URL+"/")
+		h.awaitTrust(admin.TrustConfirmed, "")
+		old.shut("/")
+		h.offer("url", "")
+		h.awaitTrust(admin.TrustConfirmed, "")
+		logins := old.logins.Load()
+		shop.restartAsSiteOf(old.URL)
+		h.deliver()
+		if status := shop.awaitEdgeState(0, admin.EdgeComplete); status.Centre != next.URL || old.logins.Load() != logins {
+			t.Errorf("the site follows %s, and sent %d requests to the old URL", status.Centre, old.logins.Load()-logins)
+		}
 
-	t.Log("a changed flag prevails")
-	next.shut("/")
-	shop.restartAsSiteOf(h.proxy.URL)
-	h.deliver()
+		t.Log("a changed flag prevails")
+		next.shut("/")
+		shop.restartAsSiteOf(h.proxy.URL)
+		h.deliver()
+	})
 }
 
 func TestSiteTakesNewAuthorities(t *testing.T) {
 	t.Parallel()
-	h := newHeadOffice(t)
-	shop, d := h.newShopBehindDoor()
-	present := func(certificate *tls.Config) {
-		d.tls.Store(certificate)
-		d.CloseClientConnections()
-	}
-	second, secondCA := newSelfSigned(t)
-	h.offer("ca", secondCA)
-	h.awaitTrust(admin.TrustFailing, "another authority")
-	h.deliver()
-	present(second)
-	h.awaitTrust(admin.TrustConfirmed, "")
-	shop.restartAsSiteOf(d.URL)
-	h.deliver()
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		shop, d := h.newShopBehindDoor()
+		present := func(certificate *tls.Config) {
+			d.tls.Store(certificate)
+			d.CloseClientConnections()
+		}
+		second, secondCA := newSelfSigned(t)
+		h.offer("ca", secondCA)
+		h.awaitTrust(admin.TrustFailing, "another authority")
+		h.deliver()
+		present(second)
+		h.awaitTrust(admin.TrustConfirmed, "")
+		shop.restartAsSiteOf(d.URL)
+		h.deliver()
 
-	t.Log("the replaced authority is refused")
-	present(nil)
-	shop.noted(0, "unknown authority", true)
+		t.Log("the replaced authority is refused")
+		present(nil)
+		shop.noted(0, "unknown authority", true)
 
-	t.Log("a new file needs no restart, and may hold several authorities")
-	third, thirdCA := newSelfSigned(t)
-	present(third)
-	if err := os.WriteFile(shop.cfgs[0].EdgeCA, []byte(secondCA+thirdCA), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	h.deliver()
-	present(second)
-	h.deliver()
+		t.Log("a new file needs no restart, and may hold several authorities")
+		third, thirdCA := newSelfSigned(t)
+		present(third)
+		if err := os.WriteFile(shop.cfgs[0].EdgeCA, []byte(secondCA+thirdCA), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		h.deliver()
+		present(second)
+		h.deliver()
+	})
 }
 
 func TestSiteRefusesAReplacedKey(t *testing.T) {
 	t.Parallel()
-	h := newHeadOffice(t)
-	shop, d := h.newShopBehindDoor()
-	ship := &headOffice{cluster: newCluster(t, 1)}
-	ship.trustKeyOf(h)
-	h.awaitTrust(admin.TrustConfirmed, "")
-	withOldKey := h.exportForShop()
-	shop.importBundle(http.StatusOK, withOldKey)
-	ship.importBundle(http.StatusOK, withOldKey)
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		shop, d := h.newShopBehindDoor()
+		ship := &headOffice{cluster: newCluster(t, 1)}
+		ship.trustKeyOf(h)
+		h.awaitTrust(admin.TrustConfirmed, "")
+		withOldKey := h.exportForShop()
+		shop.importBundle(http.StatusOK, withOldKey)
+		ship.importBundle(http.StatusOK, withOldKey)
 
-	d.shut("/")
-	h.administer(http.MethodPost, "bundles/key?replace=true", "")
-	h.awaitTrust(admin.TrustRequested, "shop-1")
-	h.noted(0, "or bundle key: 1", true)
-	d.shutPrefix.Store(nil)
-	h.awaitTrust(admin.TrustConfirmed, "")
-	shop.importBundle(http.StatusForbidden, withOldKey)
-	withNewKey := h.exportForShop()
-	shop.importBundle(http.StatusOK, withNewKey)
+		d.shut("/")
+		h.administer(http.MethodPost, "bundles/key?replace=true", "")
+		h.awaitTrust(admin.TrustRequested, "shop-1")
+		h.noted(0, "or bundle key: 1", true)
+		d.shutPrefix.Store(nil)
+		h.awaitTrust(admin.TrustConfirmed, "")
+		shop.importBundle(http.StatusForbidden, withOldKey)
+		withNewKey := h.exportForShop()
+		shop.importBundle(http.StatusOK, withNewKey)
 
-	ship.importBundle(http.StatusForbidden, withNewKey)
-	ship.trustKeyOf(h)
-	ship.importBundle(http.StatusOK, withNewKey)
-	ship.importBundle(http.StatusForbidden, withOldKey)
+		ship.importBundle(http.StatusForbidden, withNewKey)
+		ship.trustKeyOf(h)
+		ship.importBundle(http.StatusOK, withNewKey)
+		ship.importBundle(http.StatusForbidden, withOldKey)
+	})
 }
 
 func TestEnrolledShipTakesANewFolderAndURLFromItsBundle(t *testing.T) {
 	t.Parallel()
-	h, menu := newHeadOffice(t), newImage(100)
-	ship, d := h.newShopBehindDoor()
-	d.shut("/")
-	h.allowAllPushes()
-	h.publish("menu/board", "stable", menu)
-	h.administer(http.MethodPatch, "sites?site=shop-1", `{"allow":["pos/**","menu/**"]}`)
-	h.offer("url", h.openDoor().URL)
-	ship.importBundle(http.StatusForbidden, string(h.administer(http.MethodPost, "bundles/export", `{"repos":["menu/**"]}`)))
-	ship.importBundle(http.StatusOK, h.exportForShop())
-	ship.pull(0, "menu/board", "stable", menu)
-	h.awaitTrust(admin.TrustConfirmed, "")
+	simnet.Run(t, func(t *testing.T) {
+		h, menu := newHeadOffice(t), newImage(100)
+		ship, d := h.newShopBehindDoor()
+		d.shut("/")
+		h.allowAllPushes()
+		h.publish("menu/board", "stable", menu)
+		h.administer(http.MethodPatch, "sites?site=shop-1", `{"allow":["pos/**","menu/**"]}`)
+		h.offer("url", h.openDoor().URL)
+		ship.importBundle(http.StatusForbidden, string(h.administer(http.MethodPost, "bundles/export", `{"repos":["menu/**"]}`)))
+		ship.importBundle(http.StatusOK, h.exportForShop())
+		ship.pull(0, "menu/board", "stable", menu)
+		h.awaitTrust(admin.TrustConfirmed, "")
+	})
 }
 
 func TestAKeyTrustedByHandMovesNoURL(t *testing.T) {
 	t.Parallel()
-	h := newHeadOffice(t)
-	shop, d := h.newShopBehindDoor()
-	h.awaitTrust(admin.TrustConfirmed, "")
-	d.shut("/")
-	(&headOffice{cluster: shop}).trustKeyOf(h)
-	h.administer(http.MethodPatch, "site-trust", fmt.Sprintf(`{"names":["alias.example"],"url":%q}`, h.proxy.URL+"/elsewhere"))
-	shop.importBundle(http.StatusOK, h.exportForShop())
-	stored, err := shop.nodes[0].catalog.Settings("edge-centre/")
-	if err != nil || len(stored) != 1 {
-		t.Fatal(stored, err)
-	}
-	if text := string(stored[0].Value); !strings.Contains(text, "alias.example") || strings.Contains(text, "elsewhere") {
-		t.Errorf("the site has stored %s", text)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		shop, d := h.newShopBehindDoor()
+		h.awaitTrust(admin.TrustConfirmed, "")
+		d.shut("/")
+		(&headOffice{cluster: shop}).trustKeyOf(h)
+		h.administer(http.MethodPatch, "site-trust", fmt.Sprintf(`{"names":["alias.example"],"url":%q}`, h.proxy.URL+"/elsewhere"))
+		shop.importBundle(http.StatusOK, h.exportForShop())
+		stored, err := shop.nodes[0].catalog.Settings("edge-centre/")
+		if err != nil || len(stored) != 1 {
+			t.Fatal(stored, err)
+		}
+		if text := string(stored[0].Value); !strings.Contains(text, "alias.example") || strings.Contains(text, "elsewhere") {
+			t.Errorf("the site has stored %s", text)
+		}
+	})
 }
 
 func TestShipConfirmsANewKeyWithItsInventory(t *testing.T) {
 	t.Parallel()
-	h := newHeadOffice(t)
-	h.publish("pos/till", "stable", newImage(100))
-	ship, _ := h.newShip()
-	for range 2 {
-		h.administer(http.MethodPost, "bundles/key?replace=true", "")
-		h.awaitTrust(admin.TrustRequested, "shop-1")
-		ship.trustKeyOf(h)
-		ship.importBundle(http.StatusOK, h.exportForShop())
-		h.administer(http.MethodPost, "site-inventory?site=shop-1", string(ship.administer(http.MethodGet, "bundles/inventory", "")))
-		h.awaitTrust(admin.TrustConfirmed, "")
-	}
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		h.publish("pos/till", "stable", newImage(100))
+		ship, _ := h.newShip()
+		for range 2 {
+			h.administer(http.MethodPost, "bundles/key?replace=true", "")
+			h.awaitTrust(admin.TrustRequested, "shop-1")
+			ship.trustKeyOf(h)
+			ship.importBundle(http.StatusOK, h.exportForShop())
+			h.administer(http.MethodPost, "site-inventory?site=shop-1", string(ship.administer(http.MethodGet, "bundles/inventory", "")))
+			h.awaitTrust(admin.TrustConfirmed, "")
+		}
+	})
 }

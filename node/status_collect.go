@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // snapshotTTL is how long a meshSnapshot is reused, so that the load on the members does not grow
@@ -16,7 +17,7 @@ const snapshotTTL = time.Second
 // snapshotCache holds the latest meshSnapshot. mu is held during a refresh, so concurrent requests
 // wait and share the result; package mesh limits how long that takes.
 type snapshotCache struct {
-	mu          sync.Mutex
+	mu          lock.Mutex
 	collectedAt time.Time
 	last        meshSnapshot
 }

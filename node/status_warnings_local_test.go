@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
@@ -53,53 +54,57 @@ func TestFullDiskIsLogged(t *testing.T) {
 // metrics have its end; both follow a renewal.
 func TestCertificateExpires(t *testing.T) {
 	t.Parallel()
-	dir, soon := t.TempDir(), time.Now().Add(13*24*time.Hour)
-	cert, key := writePairUntil(t, dir, 1, soon)
-	c := newCluster(t, 1, func(cfg *Config) { cfg.TLSCert, cfg.TLSKey = cert, key })
-	n := c.nodes[0]
-	shows := func(end time.Time) func() error {
-		return func() error {
-			families, err := n.metrics.registry.Gather()
-			for _, f := range families {
-				if f.GetName() == "flotilla_tls_certificate_expiry_timestamp_seconds" && f.Metric[0].Gauge.GetValue() == float64(end.Unix()) {
-					return err
+	simnet.Run(t, func(t *testing.T) {
+		dir, soon := t.TempDir(), time.Now().Add(13*24*time.Hour)
+		cert, key := writePairUntil(t, dir, 1, soon)
+		c := newCluster(t, 1, func(cfg *Config) { cfg.TLSCert, cfg.TLSKey = cert, key })
+		n := c.nodes[0]
+		shows := func(end time.Time) func() error {
+			return func() error {
+				families, err := n.metrics.registry.Gather()
+				for _, f := range families {
+					if f.GetName() == "flotilla_tls_certificate_expiry_timestamp_seconds" && f.Metric[0].Gauge.GetValue() == float64(end.Unix()) {
+						return err
+					}
 				}
+				return errors.Join(err, errors.New("the metrics do not show it"))
 			}
-			return errors.Join(err, errors.New("the metrics do not show it"))
 		}
-	}
-	c.noted(0, "the certificate of the public port expires at "+soon.UTC().Format(time.DateTime), true)
-	c.await("its end", shows(soon))
-	past := time.Now().Add(-time.Hour)
-	writePairUntil(t, dir, 2, past)
-	c.noted(0, "the certificate of the public port expired at ", true)
-	later := time.Now().Add(15 * 24 * time.Hour)
-	writePairUntil(t, dir, 3, later)
-	c.noted(0, "the certificate of the public port", false)
-	c.await("its new end", shows(later))
+		c.noted(0, "the certificate of the public port expires at "+soon.UTC().Format(time.DateTime), true)
+		c.await("its end", shows(soon))
+		past := time.Now().Add(-time.Hour)
+		writePairUntil(t, dir, 2, past)
+		c.noted(0, "the certificate of the public port expired at ", true)
+		later := time.Now().Add(15 * 24 * time.Hour)
+		writePairUntil(t, dir, 3, later)
+		c.noted(0, "the certificate of the public port", false)
+		c.await("its new end", shows(later))
+	})
 }
 
 // TestAllMachinesMoved: nodes that all have new addresses find no other, say what
 // to do, and that helps.
 func TestAllMachinesMoved(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	for _, n := range c.nodes {
-		n.Stop()
-	}
-	for i := range c.nodes {
-		c.nodes[i] = c.start(c.cfgs[i]) // on other ports
-	}
-	for i := range c.nodes {
-		c.noted(i, "restart this node with --join", true)
-	}
-	for _, i := range []int{1, 2} {
-		c.nodes[i].Stop()
-		c.cfgs[i].Join = []string{c.nodes[0].GossipAddr()}
-		c.nodes[i] = c.start(c.cfgs[i])
-	}
-	for i, n := range c.nodes {
-		c.await("the mesh", n.Ready)
-		c.noted(i, "restart this node with --join", false)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		for _, n := range c.nodes {
+			n.Stop()
+		}
+		for i := range c.nodes {
+			c.nodes[i] = c.start(c.cfgs[i]) // on other ports
+		}
+		for i := range c.nodes {
+			c.noted(i, "restart this node with --join", true)
+		}
+		for _, i := range []int{1, 2} {
+			c.nodes[i].Stop()
+			c.cfgs[i].Join = []string{c.nodes[0].GossipAddr()}
+			c.nodes[i] = c.start(c.cfgs[i])
+		}
+		for i, n := range c.nodes {
+			c.await("the mesh", n.Ready)
+			c.noted(i, "restart this node with --join", false)
+		}
+	})
 }

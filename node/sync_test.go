@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 )
 
@@ -98,55 +99,57 @@ func (c *cluster) mustPull(s *registrytest.Server, name, tag string, want digest
 // one moves, the next run brings what is new. All is served while the upstream is down.
 func TestSync(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	s := c.outside(0, registrytest.Plain)
-	first, other := s.Image("app", "amd64", []int{1 << 20, 1000}, "3.1", "3"), s.Image("app", "arm64", []int{500}, "2.0")
-	repo := s.Host + "/app"
-	c.sync(1, Sync{Repo: repo, Tags: []string{"3", "3.*"}})
-	if got := c.synced(2, repo); got.State != SyncCurrent || got.Tags != 2 || got.Moved != 2 || got.Failed != 0 || got.Succeeded.IsZero() {
-		t.Errorf("status %+v", got)
-	}
-	for d := range s.Counts().Sent {
-		c.await("as many copies as of pushed blobs", func() error {
-			if n := len(c.holders(d, c.others())); n < c.nodes[0].catalog.Cluster().Replicas {
-				return fmt.Errorf("%d", n)
-			}
-			return nil
-		})
-	}
-	once(t, s)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		s := c.outside(0, registrytest.Plain)
+		first, other := s.Image("app", "amd64", []int{1 << 20, 1000}, "3.1", "3"), s.Image("app", "arm64", []int{500}, "2.0")
+		repo := s.Host + "/app"
+		c.sync(1, Sync{Repo: repo, Tags: []string{"3", "3.*"}})
+		if got := c.synced(2, repo); got.State != SyncCurrent || got.Tags != 2 || got.Moved != 2 || got.Failed != 0 || got.Succeeded.IsZero() {
+			t.Errorf("status %+v", got)
+		}
+		for d := range s.Counts().Sent {
+			c.await("as many copies as of pushed blobs", func() error {
+				if n := len(c.holders(d, c.others())); n < c.nodes[0].catalog.Cluster().Replicas {
+					return fmt.Errorf("%d", n)
+				}
+				return nil
+			})
+		}
+		once(t, s)
 
-	second := s.Image("app", "amd64", []int{1 << 20, 2000}, "3")
-	s.Reset()
-	if got := c.again(0, repo); got.State != SyncCurrent || got.Moved != 1 || got.TagsDone != 2 {
-		t.Errorf("status %+v", got)
-	}
-	once(t, s)
-	s.Reset()
-	if got := c.again(0, repo); got.Moved != 0 || len(s.Counts().Pulls) != 0 || len(s.Counts().Sent) != 0 {
-		t.Errorf("status %+v, counts %+v", got, s.Counts())
-	}
+		second := s.Image("app", "amd64", []int{1 << 20, 2000}, "3")
+		s.Reset()
+		if got := c.again(0, repo); got.State != SyncCurrent || got.Moved != 1 || got.TagsDone != 2 {
+			t.Errorf("status %+v", got)
+		}
+		once(t, s)
+		s.Reset()
+		if got := c.again(0, repo); got.Moved != 0 || len(s.Counts().Pulls) != 0 || len(s.Counts().Sent) != 0 {
+			t.Errorf("status %+v, counts %+v", got, s.Counts())
+		}
 
-	s.Break(registrytest.Fault{Down: true})
-	c.mustPull(s, "app", "3.1", first.Digest)
-	c.mustPull(s, "app", "3", second.Digest)
-	if err := c.pullMirrored(0, asNamed(s.Host, "app"), "2.0", other.Digest); err == nil {
-		t.Error("a tag was copied that does not match")
-	}
-	metrics := string(c.do(1, http.StatusOK, http.MethodGet, "/metrics", nil).body)
-	if !strings.Contains(metrics, `flotilla_sync_last_success_timestamp_seconds{sync="`+repo+`"}`) || !strings.Contains(metrics, `flotilla_sync_failed_tags{sync="`+repo+`"} 0`) {
-		t.Error("metrics lack the sync")
-	}
-	bytes := int64(0)
-	for _, n := range c.nodes {
-		for _, count := range n.mirror.Counts() {
-			bytes += count.Received["sync"]
-			if count.Received["pull"] > 0 {
-				t.Errorf("counted as pulls: %+v", count)
+		s.Break(registrytest.Fault{Down: true})
+		c.mustPull(s, "app", "3.1", first.Digest)
+		c.mustPull(s, "app", "3", second.Digest)
+		if err := c.pullMirrored(0, asNamed(s.Host, "app"), "2.0", other.Digest); err == nil {
+			t.Error("a tag was copied that does not match")
+		}
+		metrics := string(c.do(1, http.StatusOK, http.MethodGet, "/metrics", nil).body)
+		if !strings.Contains(metrics, `flotilla_sync_last_success_timestamp_seconds{sync="`+repo+`"}`) || !strings.Contains(metrics, `flotilla_sync_failed_tags{sync="`+repo+`"} 0`) {
+			t.Error("metrics lack the sync")
+		}
+		bytes := int64(0)
+		for _, n := range c.nodes {
+			for _, count := range n.mirror.Counts() {
+				bytes += count.Received["sync"]
+				if count.Received["pull"] > 0 {
+					t.Errorf("counted as pulls: %+v", count)
+				}
 			}
 		}
-	}
-	if bytes < 1<<20 {
-		t.Errorf("%d bytes counted for syncs", bytes)
-	}
+		if bytes < 1<<20 {
+			t.Errorf("%d bytes counted for syncs", bytes)
+		}
+	})
 }

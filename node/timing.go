@@ -57,21 +57,11 @@ func (c Config) timing() timing {
 	switch {
 	case c.Quick:
 		t = quickTiming()
-		if c.toleratesPauses {
-			t.gossip.Suspicion = 25
-			t.catalog.Election = 0
-		}
-		if c.toleratesSlowNodes {
-			t.gossip.Probe = time.Minute
-			t.gossip.ProbeWait = time.Minute / 2
-			t.gossip.PushPull = 5 * time.Second
-		}
 	case c.Zone != defaultZone: // a named zone implies that there are other zones
 		t.gossip = mesh.WAN()
 	}
-	if c.toleratesSlowNodes {
-		t.catalog.Election = 5 * time.Second
-		t.catalog.Proof = 30 * time.Second
+	if c.adjustTiming != nil {
+		c.adjustTiming(&t)
 	}
 	t.catalog.LinkAge = c.Unused
 	t.catalog.Alone = c.aloneTimeout

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -54,52 +55,54 @@ func secretOf(t *testing.T, c *cluster) []byte {
 // TestPeerPortKnowsWhoAsks tries the peer port of a member as everybody who
 // may turn up there.
 func TestPeerPortKnowsWhoAsks(t *testing.T) {
-	c := newCluster(t, 3)
-	secret, mine := secretOf(t, c), c.nodes[0].catalog.Cluster()
-	member := c.nodes[1].id()
-	other := metadata.Cluster{ID: trust.NewID(), Epoch: mine.Epoch}
-	older := metadata.Cluster{ID: mine.ID, Epoch: mine.Epoch + 1}
-	wrong := make([]byte, 32)
-	for _, row := range []struct {
-		name        string
-		as          *trust.Trust
-		hello, raft bool
-		members     int // status of a request that is for members; 0: no connection
-	}{
-		{"a member", c.nodes[1].trust, true, true, http.StatusOK},
-		{"a new node with the secret", stranger(t, secret, trust.NewID(), metadata.Cluster{}), true, false, http.StatusForbidden},
-		{"a new node that claims this mesh", stranger(t, secret, trust.NewID(), mine), true, false, http.StatusForbidden},
-		{"a node without the secret", stranger(t, wrong, trust.NewID(), mine), false, false, 0},
-		{"a holder of the secret posing as a member", stranger(t, secret, member, mine), false, false, 0},
-		{"a holder of the secret posing as a member that has not entered", stranger(t, secret, member, metadata.Cluster{}), false, false, 0},
-		{"a holder of the secret posing as this node", stranger(t, secret, c.nodes[0].id(), mine), false, false, 0},
-		{"a node of another mesh with the same secret", stranger(t, secret, trust.NewID(), other), false, false, 0},
-		{"a node of another epoch", stranger(t, secret, trust.NewID(), older), false, false, 0},
-	} {
-		t.Run(row.name, func(t *testing.T) {
-			d := &trust.Dialer{Trust: row.as, Resolve: func(string) (string, bool) { return c.nodes[0].peerPort.Addr().String(), true }}
-			client := d.Client(false)
-			defer client.CloseIdleConnections()
-			get := func(path string) int {
-				resp, err := client.Get("https://" + c.nodes[0].id() + path)
-				if err != nil {
-					return 0
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		secret, mine := secretOf(t, c), c.nodes[0].catalog.Cluster()
+		member := c.nodes[1].id()
+		other := metadata.Cluster{ID: trust.NewID(), Epoch: mine.Epoch}
+		older := metadata.Cluster{ID: mine.ID, Epoch: mine.Epoch + 1}
+		wrong := make([]byte, 32)
+		for _, row := range []struct {
+			name        string
+			as          *trust.Trust
+			hello, raft bool
+			members     int // status of a request that is for members; 0: no connection
+		}{
+			{"a member", c.nodes[1].trust, true, true, http.StatusOK},
+			{"a new node with the secret", stranger(t, secret, trust.NewID(), metadata.Cluster{}), true, false, http.StatusForbidden},
+			{"a new node that claims this mesh", stranger(t, secret, trust.NewID(), mine), true, false, http.StatusForbidden},
+			{"a node without the secret", stranger(t, wrong, trust.NewID(), mine), false, false, 0},
+			{"a holder of the secret posing as a member", stranger(t, secret, member, mine), false, false, 0},
+			{"a holder of the secret posing as a member that has not entered", stranger(t, secret, member, metadata.Cluster{}), false, false, 0},
+			{"a holder of the secret posing as this node", stranger(t, secret, c.nodes[0].id(), mine), false, false, 0},
+			{"a node of another mesh with the same secret", stranger(t, secret, trust.NewID(), other), false, false, 0},
+			{"a node of another epoch", stranger(t, secret, trust.NewID(), older), false, false, 0},
+		} {
+			runRow(t, row.name, func(t *testing.T) {
+				d := &trust.Dialer{Network: networkOf(t), Trust: row.as, Resolve: func(string) (string, bool) { return c.nodes[0].peerPort.Addr().String(), true }}
+				client := d.Client(false)
+				defer client.CloseIdleConnections()
+				get := func(path string) int {
+					resp, err := client.Get("https://" + c.nodes[0].id() + path)
+					if err != nil {
+						return 0
+					}
+					defer resp.Body.Close()
+					_, _ = io.Copy(io.Discard, resp.Body)
+					return resp.StatusCode
 				}
-				defer resp.Body.Close()
-				_, _ = io.Copy(io.Discard, resp.Body)
-				return resp.StatusCode
-			}
-			if got := get(helloPath) == http.StatusOK; got != row.hello {
-				t.Errorf("hello answered: %v, want %v", got, row.hello)
-			}
-			if got := get("/blobs/sha256:0"); (row.members == http.StatusOK && (got == 0 || got == http.StatusForbidden)) || (row.members != http.StatusOK && got != row.members) {
-				t.Errorf("request for members: %d, want %d", got, row.members)
-			}
-			if got := raftStream(t, d, c.nodes[0].id()); got != row.raft {
-				t.Errorf("raft stream stays open: %v, want %v", got, row.raft)
-			}
-		})
-	}
+				if got := get(helloPath) == http.StatusOK; got != row.hello {
+					t.Errorf("hello answered: %v, want %v", got, row.hello)
+				}
+				if got := get("/blobs/sha256:0"); (row.members == http.StatusOK && (got == 0 || got == http.StatusForbidden)) || (row.members != http.StatusOK && got != row.members) {
+					t.Errorf("request for members: %d, want %d", got, row.members)
+				}
+				if got := raftStream(t, d, c.nodes[0].id()); got != row.raft {
+					t.Errorf("raft stream stays open: %v, want %v", got, row.raft)
+				}
+			})
+		}
+	})
 }
 
 // raftStream reports whether the node takes a raft stream from d. In TLS 1.3 a
@@ -120,50 +123,52 @@ func raftStream(t *testing.T, d *trust.Dialer, id string) bool {
 
 func TestJoinRefused(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	secret := filepath.Join(t.TempDir(), "secret")
-	write := func(b string) string {
-		if err := os.WriteFile(secret, []byte(b), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return secret
-	}
-	wrong := base64.StdEncoding.EncodeToString(make([]byte, 32))
-	foreign := newCluster(t, 1)
-	for _, row := range []struct {
-		name   string
-		change func(*Config)
-		want   string
-	}{
-		{"another secret", func(c *Config) { c.SecretFile = write(wrong) }, "secret"},
-		{"a short secret", func(c *Config) { c.SecretFile = write("c2hvcnQ=") }, "at least 32"},
-		{"a secret that is not base64", func(c *Config) { c.SecretFile = write("not base64!") }, "base64"},
-		{"no secret", func(c *Config) { c.SecretFile = filepath.Join(t.TempDir(), "none") }, "does not exist"},
-		{"a name that is taken", func(c *Config) { c.Name = "n0" }, "name"},
-		{"a data folder of another mesh", func(cfg *Config) {
-			foreign.nodes[0].Stop()
-			cfg.Data = foreign.cfgs[0].Data
-		}, "belongs to mesh"},
-		{"a data folder in use", func(cfg *Config) { cfg.Data = c.cfgs[0].Data }, "another flotilla process"},
-		{"a port in use", func(cfg *Config) { cfg.Listen = c.nodes[0].Addr() }, "in use"},
-		{"a peer port in use", func(cfg *Config) { cfg.PeerListen = c.nodes[0].peerPort.Addr().String() }, "in use"},
-		{"a gossip port in use", func(cfg *Config) { cfg.GossipListen = c.nodes[0].GossipAddr() }, "--gossip-listen"},
-	} {
-		t.Run(row.name, func(t *testing.T) {
-			cfg := c.config(1)
-			cfg.Data = t.TempDir()
-			row.change(&cfg)
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
-			defer cancel()
-			err := Run(ctx, cfg)
-			if err == nil || !strings.Contains(err.Error(), row.want) {
-				t.Fatalf("error %v, want one that says %q", err, row.want)
+	simnet.Run(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		secret := filepath.Join(t.TempDir(), "secret")
+		write := func(b string) string {
+			if err := os.WriteFile(secret, []byte(b), 0o600); err != nil {
+				t.Fatal(err)
 			}
-		})
-	}
-	if got := len(c.nodes[0].catalog.Members()); got != 1 {
-		t.Errorf("%d members after refusals, want 1", got)
-	}
+			return secret
+		}
+		wrong := base64.StdEncoding.EncodeToString(make([]byte, 32))
+		foreign := newCluster(t, 1)
+		for _, row := range []struct {
+			name   string
+			change func(*Config)
+			want   string
+		}{
+			{"another secret", func(c *Config) { c.SecretFile = write(wrong) }, "secret"},
+			{"a short secret", func(c *Config) { c.SecretFile = write("c2hvcnQ=") }, "at least 32"},
+			{"a secret that is not base64", func(c *Config) { c.SecretFile = write("not base64!") }, "base64"},
+			{"no secret", func(c *Config) { c.SecretFile = filepath.Join(t.TempDir(), "none") }, "does not exist"},
+			{"a name that is taken", func(c *Config) { c.Name = "n0" }, "name"},
+			{"a data folder of another mesh", func(cfg *Config) {
+				foreign.nodes[0].Stop()
+				cfg.Data = foreign.cfgs[0].Data
+			}, "belongs to mesh"},
+			{"a data folder in use", func(cfg *Config) { cfg.Data = c.cfgs[0].Data }, "another flotilla process"},
+			{"a port in use", func(cfg *Config) { cfg.Listen = c.nodes[0].Addr() }, "in use"},
+			{"a peer port in use", func(cfg *Config) { cfg.PeerListen = c.nodes[0].peerPort.Addr().String() }, "in use"},
+			{"a gossip port in use", func(cfg *Config) { cfg.GossipListen = c.nodes[0].GossipAddr() }, "--gossip-listen"},
+		} {
+			runRow(t, row.name, func(t *testing.T) {
+				cfg := c.config(1)
+				cfg.Data = t.TempDir()
+				row.change(&cfg)
+				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				defer cancel()
+				err := Run(ctx, cfg)
+				if err == nil || !strings.Contains(err.Error(), row.want) {
+					t.Fatalf("error %v, want one that says %q", err, row.want)
+				}
+			})
+		}
+		if got := len(c.nodes[0].catalog.Members()); got != 1 {
+			t.Errorf("%d members after refusals, want 1", got)
+		}
+	})
 }
 
 func TestErrorsOfTheDoor(t *testing.T) {

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -27,6 +26,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -124,128 +124,132 @@ func (f *faultyReceiver) receive(name string, r webhookRequest) (fault string) {
 // 10,000 pushes.
 func TestWebhookEventsSurviveFaults(t *testing.T) {
 	t.Parallel()
-	pushes, err := strconv.Atoi(cmp.Or(os.Getenv("FLOTILLA_WEBHOOK_PUSHES"), "40"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	receiver := &faultyReceiver{accepted: map[string][]webhookRequest{}, newest: map[string]uint64{}, attempts: map[string]int{}, faults: map[string]int{}}
-	server := httptest.NewServer(receiver)
-	t.Cleanup(server.Close)
-	c := newCluster(t, 3)
-	record := webhookRecord{Secret: "the secret of the receiver", Registry: "registry.example"}
-	for _, hook := range faultedWebhooks() {
-		hook.URL, hook.Secret, hook.Registry = server.URL+"/"+hook.Name, record.Secret, record.Registry
-		hook.Events = []string{admin.EventTagged, admin.EventUntagged, admin.EventDeleted}
-		c.await("a webhook", func() error { _, err := c.webhookClient(0).AddWebhook(t.Context(), hook); return err })
-	}
-	base := newImage(64)
-	c.await("the first push", func() error { return c.tryPush(0, "app", "base", base) })
-
-	crashes := 1 + pushes/1000
-	for round := range crashes {
-		c.pushWhileLeaderCrashes(receiver, base, round*pushes/crashes, (round+1)*pushes/crashes)
-	}
-	for _, ref := range []string{"v0", variantOf(base, 1).digest.String()} {
-		c.await("a deletion", func() error { return c.tryManifest(0, http.MethodDelete, ref, nil, http.StatusNotFound) })
-	}
-
-	record.Expected = c.readChanges(0)
-	pushed := map[webhookChange]bool{}
-	for _, change := range record.Expected {
-		pushed[change] = true
-	}
-	for i := range pushes {
-		if want := (webhookChange{admin.EventTagged, "app", fmt.Sprint("v", i), variantOf(base, i).digest.String()}); !pushed[want] {
-			t.Fatalf("the history lacks %v", want)
-		}
-	}
-	c.awaitAllEvents(receiver, uint64(len(record.Expected)))
-	c.checkWebhookReports(server.URL)
-
-	receiver.mu.Lock()
-	defer receiver.mu.Unlock()
-	t.Logf("%d events, %d crashes of the leader, requests %v, faults %v", len(record.Expected), crashes, receiver.attempts, receiver.faults)
-	if len(receiver.disorder) > 0 || len(receiver.faults) != 4 {
-		t.Errorf("faults %v; out of order: %q", receiver.faults, receiver.disorder)
-	}
-	if path := os.Getenv("FLOTILLA_WEBHOOK_RECORD"); path != "" {
-		record.Requests = receiver.accepted
-		text, err := json.Marshal(record)
-		if err := errors.Join(err, os.WriteFile(path, text, 0o600)); err != nil {
+	simnet.Run(t, func(t *testing.T) {
+		pushes, err := strconv.Atoi(cmp.Or(os.Getenv("FLOTILLA_WEBHOOK_PUSHES"), "40"))
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
+		receiver := &faultyReceiver{accepted: map[string][]webhookRequest{}, newest: map[string]uint64{}, attempts: map[string]int{}, faults: map[string]int{}}
+		server := simnet.Of(t).StartServer(receiver)
+		t.Cleanup(server.Close)
+		c := newCluster(t, 3)
+		record := webhookRecord{Secret: "the secret of the receiver", Registry: "registry.example"}
+		for _, hook := range faultedWebhooks() {
+			hook.URL, hook.Secret, hook.Registry = server.URL+"/"+hook.Name, record.Secret, record.Registry
+			hook.Events = []string{admin.EventTagged, admin.EventUntagged, admin.EventDeleted}
+			c.await("a webhook", func() error { _, err := c.webhookClient(0).AddWebhook(t.Context(), hook); return err })
+		}
+		base := newImage(64)
+		c.await("the first push", func() error { return c.tryPush(0, "app", "base", base) })
+
+		crashes := 1 + pushes/1000
+		for round := range crashes {
+			c.pushWhileLeaderCrashes(receiver, base, round*pushes/crashes, (round+1)*pushes/crashes)
+		}
+		for _, ref := range []string{"v0", variantOf(base, 1).digest.String()} {
+			c.await("a deletion", func() error { return c.tryManifest(0, http.MethodDelete, ref, nil, http.StatusNotFound) })
+		}
+
+		record.Expected = c.readChanges(0)
+		pushed := map[webhookChange]bool{}
+		for _, change := range record.Expected {
+			pushed[change] = true
+		}
+		for i := range pushes {
+			if want := (webhookChange{admin.EventTagged, "app", fmt.Sprint("v", i), variantOf(base, i).digest.String()}); !pushed[want] {
+				t.Fatalf("the history lacks %v", want)
+			}
+		}
+		c.awaitAllEvents(receiver, uint64(len(record.Expected)))
+		c.checkWebhookReports(server.URL)
+
+		receiver.mu.Lock()
+		defer receiver.mu.Unlock()
+		t.Logf("%d events, %d crashes of the leader, requests %v, faults %v", len(record.Expected), crashes, receiver.attempts, receiver.faults)
+		if len(receiver.disorder) > 0 || len(receiver.faults) != 4 {
+			t.Errorf("faults %v; out of order: %q", receiver.faults, receiver.disorder)
+		}
+		if path := os.Getenv("FLOTILLA_WEBHOOK_RECORD"); path != "" {
+			record.Requests = receiver.accepted
+			text, err := json.Marshal(record)
+			if err := errors.Join(err, os.WriteFile(path, text, 0o600)); err != nil {
+				t.Fatal(err)
+			}
+		}
+	})
 }
 
 // TestRetentionSendsEventsAndLiftsQuota: each tag that a pass removes has an event. So has the expiry of its
 // image, which makes room in the quota.
 func TestRetentionSendsEventsAndLiftsQuota(t *testing.T) {
 	t.Parallel()
-	var mu sync.Mutex
-	var ids, events []string
-	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		var e struct {
-			ID, Type, Subject string
-			Data              struct{ Account string }
+	simnet.Run(t, func(t *testing.T) {
+		var mu sync.Mutex
+		var ids, events []string
+		server := simnet.Of(t).StartServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			var e struct {
+				ID, Type, Subject string
+				Data              struct{ Account string }
+			}
+			if json.NewDecoder(r.Body).Decode(&e) != nil {
+				panic(http.ErrAbortHandler)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			if !slices.Contains(ids, e.ID) {
+				ids, events = append(ids, e.ID), append(events, strings.TrimSpace(fmt.Sprintln(strings.TrimPrefix(e.Type, "flotilla.image."), e.Subject, e.Data.Account)))
+			}
+		}))
+		t.Cleanup(server.Close)
+		c := newCluster(t, 1, func(cfg *Config) { cfg.Unused = 2 * time.Second })
+		n := c.nodes[0]
+		apply := func(document string) {
+			c.await("the settings", func() error {
+				_, _, err := api.Document(n.catalog, n.auth, n.featureSections()).Apply(t.Context(), []byte(document), settings.ApplyOptions{IsUnattended: true})
+				return err
+			})
 		}
-		if json.NewDecoder(r.Body).Decode(&e) != nil {
-			panic(http.ErrAbortHandler)
+		newIndex := func(letter string) string { // of 1 KiB, and needs no blob
+			return fmt.Sprintf(`{"schemaVersion":2,"manifests":[],"annotations":{"a":%q}}`, strings.Repeat(letter, 1000))
 		}
-		mu.Lock()
-		defer mu.Unlock()
-		if !slices.Contains(ids, e.ID) {
-			ids, events = append(ids, e.ID), append(events, strings.TrimSpace(fmt.Sprintln(strings.TrimPrefix(e.Type, "flotilla.image."), e.Subject, e.Data.Account)))
-		}
-	}))
-	t.Cleanup(server.Close)
-	c := newCluster(t, 1, func(cfg *Config) { cfg.Unused = 2 * time.Second })
-	n := c.nodes[0]
-	apply := func(document string) {
-		c.await("the settings", func() error {
-			_, _, err := api.Document(n.catalog, n.auth, n.featureSections()).Apply(t.Context(), []byte(document), settings.ApplyOptions{IsUnattended: true})
+		push := func(repo, tag, letter string, want int) error {
+			a, err := c.try(0, http.MethodPut, "/v2/"+repo+"/manifests/"+tag, []byte(newIndex(letter)), "Content-Type", oci.TypeIndex)
+			if err == nil && a.status != want {
+				err = fmt.Errorf("%d %s", a.status, a.body)
+			}
 			return err
-		})
-	}
-	newIndex := func(letter string) string { // of 1 KiB, and needs no blob
-		return fmt.Sprintf(`{"schemaVersion":2,"manifests":[],"annotations":{"a":%q}}`, strings.Repeat(letter, 1000))
-	}
-	push := func(repo, tag, letter string, want int) error {
-		a, err := c.try(0, http.MethodPut, "/v2/"+repo+"/manifests/"+tag, []byte(newIndex(letter)), "Content-Type", oci.TypeIndex)
-		if err == nil && a.status != want {
-			err = fmt.Errorf("%d %s", a.status, a.body)
 		}
-		return err
-	}
-	apply(fmt.Sprintf(`
+		apply(fmt.Sprintf(`
 quotas: [{repositories: ["**"], bytes: 3KiB}]
 webhooks: [{name: all, url: %q, events: [tagged, untagged, deleted]}]`, server.URL))
-	for _, tag := range []string{"a1", "a2", "b1"} {
-		c.await(tag, func() error { return push("app", tag, tag[:1], http.StatusCreated) })
-	}
-	c.await("a refusal", func() error { return push("next", "c1", "c", http.StatusForbidden) })
-
-	apply(`retention: [{repositories: [app], newest: 1, untagged: 2s}]`)
-	c.await("the confirmation", func() error {
-		_, err := n.retention.ConfirmRetention(t.Context(), "ann", admin.RetentionConfirmation{Tags: 2})
-		return err
-	})
-	c.await("room in the quota", func() error {
-		return cmp.Or(c.webhookClient(0).CollectGarbage(t.Context()), push("next", "c1", "c", http.StatusCreated))
-	})
-	want := []string{"tagged app:a1", "tagged app:a2", "tagged app:b1", "untagged app:a1 retention", "untagged app:a2 retention",
-		"deleted app@" + digest.FromString(newIndex("a")).String() + " retention", "tagged next:c1"}
-	c.await("the events", func() error {
-		mu.Lock()
-		defer mu.Unlock()
-		if !slices.Equal(events, want) {
-			return fmt.Errorf("got %q, want %q", events, want)
+		for _, tag := range []string{"a1", "a2", "b1"} {
+			c.await(tag, func() error { return push("app", tag, tag[:1], http.StatusCreated) })
 		}
-		return nil
+		c.await("a refusal", func() error { return push("next", "c1", "c", http.StatusForbidden) })
+
+		apply(`retention: [{repositories: [app], newest: 1, untagged: 2s}]`)
+		c.await("the confirmation", func() error {
+			_, err := n.retention.ConfirmRetention(t.Context(), "ann", admin.RetentionConfirmation{Tags: 2})
+			return err
+		})
+		c.await("room in the quota", func() error {
+			return cmp.Or(c.webhookClient(0).CollectGarbage(t.Context()), push("next", "c1", "c", http.StatusCreated))
+		})
+		want := []string{"tagged app:a1", "tagged app:a2", "tagged app:b1", "untagged app:a1 retention", "untagged app:a2 retention",
+			"deleted app@" + digest.FromString(newIndex("a")).String() + " retention", "tagged next:c1"}
+		c.await("the events", func() error {
+			mu.Lock()
+			defer mu.Unlock()
+			if !slices.Equal(events, want) {
+				return fmt.Errorf("got %q, want %q", events, want)
+			}
+			return nil
+		})
 	})
 }
 
 func (c *cluster) webhookClient(i int) *client.Client {
-	return client.New(client.Config{Server: c.url(i, ""), Token: func() (string, error) {
+	return client.New(client.Config{HTTPClient: simnet.Of(c.t).Client(), Server: c.url(i, ""), Token: func() (string, error) {
 		return OperatorToken(filepath.Join(c.dir, "n0", "mesh.secret"), time.Now())
 	}})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/reach"
+	"github.com/flotilla-registry/flotilla/node/network"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -27,17 +28,13 @@ func (n *Node) linksFeature() feature {
 // openLinkMonitor returns the monitor through which n.dialer opens its connections. The monitor
 // reaches relays with a dialer of its own, so that a tunnel never runs inside another.
 func (n *Node) openLinkMonitor() *reach.Monitor {
-	dialTCP := n.cfg.dialPeer
-	if dialTCP == nil {
-		dialTCP = func(ctx context.Context, _, addr string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", addr)
-		}
-	}
-	direct := &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Connect: dialTCP}
+	direct := &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Network: n.cfg.network}
 	return reach.New(reach.Config{
 		ID:      n.id(),
 		Resolve: n.resolvePeerAddr,
-		DialTCP: dialTCP,
+		DialTCP: func(ctx context.Context, _, addr string) (net.Conn, error) {
+			return n.cfg.network.Dial(ctx, network.Peer, addr)
+		},
 		DialHTTP: func(ctx context.Context, id string) (net.Conn, error) {
 			return direct.Dial(ctx, id, trust.ProtoHTTP, true)
 		},

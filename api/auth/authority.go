@@ -19,6 +19,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // These are the settings keys that this package owns.
@@ -77,6 +78,9 @@ type Config struct {
 	// ExpiryMark is the last result of MarkExpiredAccounts before this start, or zero.
 	ExpiryMark ExpiryMark
 	Log        *slog.Logger
+
+	// Network opens the connections to identity providers. The zero value is the machine's network.
+	Network network.Network
 }
 
 // Authority authenticates and authorizes requests on one node. It is safe for concurrent use.
@@ -115,6 +119,7 @@ type Authority struct {
 
 	mismatchLog rate.Sometimes // limits the log lines about claims that do not match
 	requestKeys func(ctx context.Context, issuer string) error
+	network     network.Network
 	checkHost   func(host string) error // may be nil
 	keyRequests issuerPacers            // this node's requests to the leader
 	keyFetches  issuerPacers            // the leader's requests to issuers
@@ -172,7 +177,8 @@ func New(cfg Config) (*Authority, error) {
 
 		logins:      newLoginCache(),
 		mismatchLog: rate.Sometimes{First: 10, Interval: 10 * time.Second},
-		requestKeys: cfg.RequestKeys, checkHost: cfg.CheckHost, keyRequests: newIssuerPacers(), keyFetches: newIssuerPacers(),
+		requestKeys: cfg.RequestKeys, checkHost: cfg.CheckHost, network: cfg.Network,
+		keyRequests: newIssuerPacers(), keyFetches: newIssuerPacers(),
 
 		untrustedTokenRates: newClientRateLimiter(),
 	}

@@ -125,7 +125,7 @@ func (a *Authority) currentCodeFlow() (*idp.CodeFlow, *loginSettings, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	client, err := idp.NewClient(idp.ClientOptions{CA: l.CA, CheckHost: a.checkHost})
+	client, err := idp.NewClient(idp.ClientOptions{CA: l.CA, CheckHost: a.checkHost, Network: a.network})
 	if err != nil {
 		return nil, nil, err
 	}

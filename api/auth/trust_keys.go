@@ -122,7 +122,7 @@ func (a *Authority) refreshKeysIfDue(ctx context.Context, issuer *trustedIssuer,
 func (a *Authority) fetchIssuerKeys(ctx context.Context, issuer *trustedIssuer) (idp.KeySet, error) {
 	ctx, cancel := context.WithTimeout(ctx, keyFetchTimeout)
 	defer cancel()
-	client, err := idp.NewClient(idp.ClientOptions{CA: issuer.ca, CheckHost: a.checkHost})
+	client, err := idp.NewClient(idp.ClientOptions{CA: issuer.ca, CheckHost: a.checkHost, Network: a.network})
 	if err != nil {
 		return idp.KeySet{}, err
 	}

@@ -5,12 +5,12 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
-	"syscall"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // These constants limit one request to a provider.
@@ -27,6 +27,9 @@ type ClientOptions struct {
 	CA string // certificates in PEM to trust in addition to the system's
 	// CheckHost, if set, can refuse the host of each URL, and each IP address before it is dialled.
 	CheckHost func(host string) error
+
+	// Network opens the connections. The zero value is the machine's network.
+	Network network.Network
 }
 
 // NewClient returns an HTTP client for a provider. It limits the time and size of responses, and
@@ -47,16 +50,9 @@ func NewClient(opts ClientOptions) (*http.Client, error) {
 	if checkHost == nil {
 		checkHost = func(string) error { return nil }
 	}
-	dialer := net.Dialer{Timeout: requestTimeout, Control: func(_, address string, _ syscall.RawConn) error {
-		ip, _, err := net.SplitHostPort(address)
-		if err != nil {
-			return err
-		}
-		return checkHost(ip)
-	}}
 	transport := &http.Transport{
-		Proxy: http.ProxyFromEnvironment, DialContext: dialer.DialContext, DisableKeepAlives: true,
-		TLSClientConfig: tlsConfig, TLSHandshakeTimeout: requestTimeout, MaxResponseHeaderBytes: maxHeaderSize,
+		Proxy: http.ProxyFromEnvironment, DialContext: opts.Network.Dialer(network.External, checkHost), DisableKeepAlives: true,
+		TLSClientConfig: tlsConfig, TLSHandshakeTimeout: network.External.Timeout(), MaxResponseHeaderBytes: maxHeaderSize,
 	}
 	return &http.Client{Transport: boundedTransport{transport, checkHost}, Timeout: requestTimeout, CheckRedirect: checkRedirect}, nil
 }

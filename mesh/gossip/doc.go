@@ -2,7 +2,8 @@
 // memberlist's implementation of SWIM.
 //
 //	members.go     Members: combines liveness with the roster into the ring
-//	memberlist.go  memberlist's configuration, transport and delegates
+//	memberlist.go  memberlist's configuration and delegates
+//	transport.go   memberlist's packets and streams on the node's network
 //	join.go        joins, rejoins after a partition, and the file of known members
 //	meta.go        the metadata that a node announces
 //	report.go      a short text that a node publishes with its metadata

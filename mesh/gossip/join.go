@@ -36,7 +36,7 @@ func (m *Members) Join(ctx context.Context, addrs []string) (int, error) {
 	var targets []netip.AddrPort
 	var failures []error
 	for _, addr := range addrs {
-		found, err := resolveHostPort(ctx, addr)
+		found, err := resolveHostPort(ctx, m.transport.network, addr)
 		if err != nil {
 			failures = append(failures, fmt.Errorf("join %s: %w: %w", addr, ErrNoSuchHost, err))
 		}

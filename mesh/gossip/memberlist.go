@@ -9,11 +9,11 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
-	"syscall"
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // ErrAdvertise is returned by Start if Config.Advertise is not a usable address.
@@ -26,7 +26,7 @@ const packetLabel = "flotilla/1"
 // startGossip opens the sockets and starts memberlist. ctx bounds DNS lookups, and lifetime bounds
 // all later dials.
 func (m *Members) startGossip(ctx, lifetime context.Context, cfg Config) error {
-	bind, err := resolveHostPort(ctx, cfg.Bind)
+	bind, err := resolveHostPort(ctx, cfg.Network, cfg.Bind)
 	if err != nil {
 		return fmt.Errorf("listen for gossip: %w", err)
 	}
@@ -35,13 +35,10 @@ func (m *Members) startGossip(ctx, lifetime context.Context, cfg Config) error {
 		host = "" // a wildcard bind that also works without IPv6
 	}
 	logger := newMemberlistLogger(m)
-	tcp, err := listenTCPAndUDP(&memberlist.NetTransportConfig{
-		BindAddrs: []string{host}, BindPort: int(bind[0].Port()), Logger: logger.Logger,
-	})
+	m.transport, err = startTransport(lifetime, cfg.Network, host, int(bind[0].Port()), logger.Logger)
 	if err != nil {
 		return fmt.Errorf("listen for gossip on %s: %w", cfg.Bind, err)
 	}
-	m.transport = newTransport(tcp, lifetime)
 	err = m.createMemberlist(ctx, cfg, bind[0].Addr(), logger)
 	if err != nil {
 		_ = m.transport.Shutdown()
@@ -49,21 +46,8 @@ func (m *Members) startGossip(ctx, lifetime context.Context, cfg Config) error {
 	return err
 }
 
-// listenTCPAndUDP opens a TCP and a UDP socket on the same port. For port 0, the kernel chooses a port that
-// is only known to be free for TCP, so the function retries if that port is in use for UDP.
-func listenTCPAndUDP(cfg *memberlist.NetTransportConfig) (*memberlist.NetTransport, error) {
-	const maxAttempts = 10
-	for attempt := 1; ; attempt++ {
-		t, err := memberlist.NewNetTransport(cfg)
-		// memberlist does not wrap the cause, so only its text is left.
-		if err == nil || cfg.BindPort != 0 || attempt == maxAttempts || !strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) {
-			return t, err
-		}
-	}
-}
-
 func (m *Members) createMemberlist(ctx context.Context, cfg Config, bind netip.Addr, logger *memberlistLogger) error {
-	advertise, err := advertiseAddr(ctx, cfg.Advertise, netip.AddrPortFrom(bind, uint16(m.transport.GetAutoBindPort())))
+	advertise, err := advertiseAddr(ctx, cfg.Network, cfg.Advertise, netip.AddrPortFrom(bind, uint16(portOf(m.transport.tcp))))
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrAdvertise, err)
 	}
@@ -73,7 +57,7 @@ func (m *Members) createMemberlist(ctx context.Context, cfg Config, bind netip.A
 	conf.Name = cfg.ID
 	conf.Transport = m.transport
 	conf.Logger = logger.Logger
-	conf.BindAddr, conf.BindPort = bind.String(), m.transport.GetAutoBindPort()
+	conf.BindAddr, conf.BindPort = bind.String(), portOf(m.transport.tcp)
 	conf.AdvertiseAddr, conf.AdvertisePort = advertise.Addr().String(), int(advertise.Port())
 	conf.Label = packetLabel
 	if conf.Keyring, err = newKeyring(cfg.Keys); err != nil {
@@ -110,7 +94,7 @@ func newKeyring(keys [][]byte) (*memberlist.Keyring, error) {
 
 // resolveHostPort returns all addresses of hostport. The host may be an IP address, a DNS name, or
 // empty for the wildcard address.
-func resolveHostPort(ctx context.Context, hostport string) ([]netip.AddrPort, error) {
+func resolveHostPort(ctx context.Context, on network.Network, hostport string) ([]netip.AddrPort, error) {
 	host, service, err := net.SplitHostPort(hostport)
 	if err != nil {
 		return nil, err
@@ -125,7 +109,7 @@ func resolveHostPort(ctx context.Context, hostport string) ([]netip.AddrPort, er
 	if strings.Contains(host, "%") { // the lookup would drop the IPv6 zone and yield a different address
 		return nil, fmt.Errorf("%s: link-local addresses with a zone do not work here", host)
 	}
-	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	ips, err := on.Stack().LookupNetIP(ctx, "ip", host)
 	if err != nil {
 		return nil, err
 	}
@@ -138,7 +122,7 @@ func resolveHostPort(ctx context.Context, hostport string) ([]netip.AddrPort, er
 
 // advertiseAddr returns the address to announce: host if it is set, and otherwise the bound address.
 // The port defaults to the bound one.
-func advertiseAddr(ctx context.Context, host string, bound netip.AddrPort) (netip.AddrPort, error) {
+func advertiseAddr(ctx context.Context, on network.Network, host string, bound netip.AddrPort) (netip.AddrPort, error) {
 	if host == "" {
 		if bound.Addr().IsUnspecified() {
 			return bound, errors.New("listening on every address: the one that other nodes reach must be given")
@@ -148,98 +132,11 @@ func advertiseAddr(ctx context.Context, host string, bound netip.AddrPort) (neti
 	if _, _, err := net.SplitHostPort(host); err != nil {
 		host = net.JoinHostPort(host, strconv.Itoa(int(bound.Port())))
 	}
-	addrs, err := resolveHostPort(ctx, host)
+	addrs, err := resolveHostPort(ctx, on, host)
 	if err != nil {
 		return bound, err
 	}
 	return addrs[0], nil
-}
-
-// transport extends memberlist's NetTransport in two ways. Shutdown also closes dialled connections,
-// and the last dial error of each address is kept, because memberlist returns errors only as text.
-type transport struct {
-	*memberlist.NetTransport
-	dial func(addr string, timeout time.Duration) (net.Conn, error)
-
-	mu         sync.Mutex
-	conns      map[net.Conn]struct{}
-	dialErrors map[string]error // last dial error by address; at most maxDialErrors entries
-}
-
-// maxDialErrors bounds transport.dialErrors, which would otherwise grow as members change addresses.
-const maxDialErrors = 1024
-
-func newTransport(t *memberlist.NetTransport, lifetime context.Context) *transport {
-	return &transport{
-		NetTransport: t, conns: map[net.Conn]struct{}{}, dialErrors: map[string]error{},
-		dial: func(addr string, timeout time.Duration) (net.Conn, error) {
-			dialer := net.Dialer{Timeout: timeout}
-			return dialer.DialContext(lifetime, "tcp", addr)
-		},
-	}
-}
-
-// DialAddressTimeout implements memberlist.NodeAwareTransport.
-func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	conn, err := t.dial(a.Addr, timeout)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if err != nil {
-		if len(t.dialErrors) >= maxDialErrors {
-			clear(t.dialErrors)
-		}
-		t.dialErrors[a.Addr] = err
-		return nil, err
-	}
-	delete(t.dialErrors, a.Addr)
-	t.conns[conn] = struct{}{}
-	return &trackedConn{Conn: conn, t: t}, nil
-}
-
-// dialError returns the error of the last dial to addr, or nil if it succeeded.
-func (t *transport) dialError(addr string) error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.dialErrors[addr]
-}
-
-// Shutdown implements memberlist.Transport. It drains the packet and stream channels, because the
-// listeners block on them if memberlist failed to start and nothing else reads them.
-func (t *transport) Shutdown() error {
-	done := make(chan struct{})
-	var draining sync.WaitGroup
-	draining.Go(func() {
-		for {
-			select {
-			case <-t.PacketCh():
-			case conn := <-t.StreamCh():
-				_ = conn.Close()
-			case <-done:
-				return
-			}
-		}
-	})
-	defer draining.Wait()
-	defer close(done)
-	t.mu.Lock()
-	for conn := range t.conns {
-		_ = conn.Close()
-	}
-	t.mu.Unlock()
-	return t.NetTransport.Shutdown()
-}
-
-// trackedConn is a dialled connection that transport.Shutdown closes if it is still open.
-type trackedConn struct {
-	net.Conn
-	t *transport
-}
-
-func (c *trackedConn) Close() error {
-	c.t.mu.Lock()
-	delete(c.t.conns, c.Conn)
-	c.t.mu.Unlock()
-	return c.Conn.Close()
 }
 
 // delegate implements memberlist's delegate interfaces. Most methods run with memberlist's lock

@@ -6,7 +6,7 @@ import (
 	"net"
 	"testing"
 
-	"github.com/hashicorp/memberlist"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // TestAnyPortIsFreeForUDP takes about one in 60 ephemeral ports for UDP, so that the kernel almost
@@ -24,7 +24,7 @@ func TestAnyPortIsFreeForUDP(t *testing.T) {
 		t.Cleanup(func() { _ = taken.Close() })
 	}
 	for range 500 {
-		sockets, err := listenTCPAndUDP(&memberlist.NetTransportConfig{BindAddrs: []string{host}, Logger: log.New(io.Discard, "", 0)})
+		sockets, err := startTransport(t.Context(), network.Network{}, host, 0, log.New(io.Discard, "", 0))
 		if err != nil {
 			t.Fatal(err)
 		}

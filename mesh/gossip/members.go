@@ -15,7 +15,9 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/node/lock"
 	"github.com/flotilla-registry/flotilla/node/loglimit"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Config holds the settings for Start.
@@ -29,6 +31,9 @@ type Config struct {
 	StatePath string   // file that remembers known members across restarts; created if missing
 	Timing    Timing   // the zero value means LAN()
 	Log       *slog.Logger
+
+	// Network opens the sockets. The zero value is the machine's network.
+	Network network.Network
 }
 
 // Timing holds the intervals and timeouts of failure detection and gossip.
@@ -128,7 +133,7 @@ type Members struct {
 	changed       chan struct{}
 	closed        bool
 
-	lifecycleMu sync.Mutex // serializes UpdateMeta, PublishReport, Leave and Close
+	lifecycleMu lock.Mutex // serializes UpdateMeta, PublishReport, Leave and Close
 	cancel      context.CancelFunc
 	tasks       sync.WaitGroup
 	dirty       chan struct{} // signals that the state file may be out of date

@@ -4,6 +4,8 @@ import (
 	"context"
 	"net/http"
 	"sync/atomic"
+
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // meshDetector records whether the registry's last response came from a flotilla mesh. The zero
@@ -45,7 +47,7 @@ func (r *Registry) IsMesh(ctx context.Context) bool {
 	}
 	u := *r.base
 	u.Path += "/v2/"
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	ctx, cancel := context.WithTimeout(ctx, network.External.Timeout())
 	defer cancel()
 	for try := 0; try < maxMeshProbes && !r.detector.isKnown.Load(); try++ {
 		resp, err := r.sendWithRedirects(ctx, request{method: http.MethodGet, url: &u}, "")

@@ -15,6 +15,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Config names a registry and the account to use there.
@@ -68,6 +69,9 @@ type Config struct {
 	// Anonymous is optional. It is a client of the same registry without an account, which repeats the
 	// requests for which IsAccountFailure holds. The caller closes it.
 	Anonymous *Registry
+
+	// Network opens the connections. The zero value is the machine's network.
+	Network network.Network
 }
 
 // Registry is a client of one registry. It is safe for concurrent use and stores nothing on disk. It
@@ -132,7 +136,7 @@ func newRegistry(cfg Config, proxy proxyFunc) (*Registry, error) {
 	if cfg.Helper != "" && !validHelperName.MatchString(cfg.Helper) {
 		return nil, fmt.Errorf("upstream %s: %q cannot be the name of a credential helper", cfg.Host, cfg.Helper)
 	}
-	net, err := newGuardedTransport(base, cfg.CA, proxy)
+	net, err := newGuardedTransport(cfg.Network, base, cfg.CA, proxy)
 	if err != nil {
 		return nil, fmt.Errorf("upstream %s: %w", cfg.Host, err)
 	}

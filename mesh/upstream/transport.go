@@ -13,13 +13,13 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Timeouts of one request. The timeout for a stalled body is set by whoever reads it.
 const (
-	connectTimeout        = 10 * time.Second
 	responseHeaderTimeout = 30 * time.Second
 	// blobHeaderTimeout is longer because a virus scanner or a caching proxy reads a whole blob
 	// before it responds.
@@ -53,7 +53,7 @@ type guardedTransport struct {
 	registryClass atomic.Int32 // the addressClass of the registry's address at the last connection
 }
 
-func newGuardedTransport(registryURL *url.URL, ca []byte, proxy proxyFunc) (*guardedTransport, error) {
+func newGuardedTransport(on network.Network, registryURL *url.URL, ca []byte, proxy proxyFunc) (*guardedTransport, error) {
 	n := &guardedTransport{registryURL: registryURL, proxy: proxy}
 	config, err := NewTLSConfig(ca)
 	if err != nil {
@@ -63,9 +63,9 @@ func newGuardedTransport(registryURL *url.URL, ca []byte, proxy proxyFunc) (*gua
 	if ip, err := netip.ParseAddr(registryURL.Hostname()); err == nil {
 		n.registryClass.Store(int32(classifyIP(ip)))
 	}
-	dialer := &net.Dialer{Timeout: connectTimeout}
+	dial := on.Dialer(network.External, nil)
 	n.direct = newTransport(config, func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := dialer.DialContext(ctx, network, address)
+		conn, err := dial(ctx, network, address)
 		if err == nil {
 			n.registryClass.Store(int32(classifyHostPort(conn.RemoteAddr().String())))
 		}
@@ -75,8 +75,8 @@ func newGuardedTransport(registryURL *url.URL, ca []byte, proxy proxyFunc) (*gua
 	n.unshared.ForceAttemptHTTP2 = false
 	n.unshared.MaxIdleConnsPerHost = maxRanges
 	n.unshared.MaxIdleConns = maxRanges
-	n.guarded = newTransport(config, (&net.Dialer{Timeout: connectTimeout, Control: n.checkDialAddress}).DialContext)
-	n.proxied = newTransport(config, dialer.DialContext)
+	n.guarded = newTransport(config, on.Dialer(network.External, n.checkDialAddress))
+	n.proxied = newTransport(config, dial)
 	n.proxied.Proxy = proxy
 	return n, nil
 }
@@ -106,7 +106,7 @@ func newTransport(config *tls.Config, dial dialFunc) *http.Transport {
 		TLSClientConfig:        config.Clone(),
 		ForceAttemptHTTP2:      true,
 		DisableCompression:     true, // transparent decompression would hide the length and change the bytes
-		TLSHandshakeTimeout:    connectTimeout,
+		TLSHandshakeTimeout:    network.External.Timeout(),
 		HTTP2:                  &http.HTTP2Config{SendPingTimeout: pingAfter, PingTimeout: pingTimeout},
 		ExpectContinueTimeout:  time.Second,
 		IdleConnTimeout:        90 * time.Second,
@@ -233,10 +233,9 @@ const (
 
 var errLocalAddress = errors.New("the registry leads to an address that is for this machine only")
 
-// checkDialAddress is the dialer's Control function. It runs after name resolution, so no DNS name
-// can lead to a forbidden address.
-func (n *guardedTransport) checkDialAddress(_, address string, _ syscall.RawConn) error {
-	if !n.allowsClass(classifyHostPort(address)) {
+// checkDialAddress refuses a resolved address to which the registry may not refer.
+func (n *guardedTransport) checkDialAddress(ip string) error {
+	if !n.allowsClass(classifyHostPort(net.JoinHostPort(ip, "0"))) {
 		return errLocalAddress
 	}
 	return nil

@@ -125,7 +125,8 @@ func TestControl(t *testing.T) {
 		var n guardedTransport
 		n.registryClass.Store(int32(own))
 		for to, address := range addresses {
-			if err := n.checkDialAddress("tcp", address, nil); (err == nil) != (to == classRoutable || to == own) {
+			ip, _, _ := net.SplitHostPort(address)
+			if err := n.checkDialAddress(ip); (err == nil) != (to == classRoutable || to == own) {
 				t.Errorf("from reach %d to %s: %v", own, address, err)
 			}
 		}

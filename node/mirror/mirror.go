@@ -22,6 +22,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Catalog is the metadata that the mirror reads and writes. metadata.Catalog implements it.
@@ -140,6 +141,9 @@ type Config struct {
 	// Rate limits background downloads from upstreams, in bytes per second. The default is no limit.
 	Rate int64
 	Log  *slog.Logger
+
+	// Network opens the connections to upstreams. The zero value is the machine's network.
+	Network network.Network
 }
 
 // Mirror is this node's part of the pull-through cache. It implements api.Mirror and mesh.Outside.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // A tag in the metadata names the image that clients get when the upstream is down. A
@@ -22,7 +23,7 @@ var errOvertaken = errors.New("the tag moved while its image was copied")
 
 // tagMoveState serializes the pulls and syncs that move the same tag at one coordinator.
 type tagMoveState struct {
-	tagLocks  [64]sync.Mutex // striped by hash; held from reading a tag until it is written
+	tagLocks  [64]lock.Mutex // striped by hash; held from reading a tag until it is written
 	confirmMu sync.Mutex     // held from reading a cached upstream answer until it is replaced
 	copying   sync.Map       // set of the pendingMoves that have a background copy
 	attempts  sync.Map       // set of the *pendingMoves for which provisional links are being made now

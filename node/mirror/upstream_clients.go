@@ -44,7 +44,7 @@ func (m *Mirror) clientFor(u *upstreamConfig) (*upstreamClient, error) {
 func (m *Mirror) newClient(u *upstreamConfig, list ListLimits) (o *upstreamClient, err error) {
 	o = &upstreamClient{m: m, u: u}
 	o.lists.maxEntries = maxCachedLists
-	cfg := upstream.Config{Host: u.Host, URL: u.URL, Prefix: u.Prefix, CA: []byte(u.CA), Version: m.Version}
+	cfg := upstream.Config{Host: u.Host, URL: u.URL, Prefix: u.Prefix, CA: []byte(u.CA), Version: m.Version, Network: m.Network}
 	cfg.ReceiveWindow, cfg.Borrowed, cfg.IsCurrentMesh = receiveWindowFor(list.Rate), list.Borrowed, u.IsCentre()
 	key, err := m.upstreams.ClientKey(u)
 	if err != nil {

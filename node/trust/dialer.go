@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // RequestHeader carries the ID of the client request that caused a request between nodes.
@@ -27,6 +28,9 @@ type Dialer struct {
 	// Connect, if set, opens the connection over which Dial runs TLS, in place of a direct TCP
 	// connection. The handshake verifies the other end, whichever route Connect takes.
 	Connect func(ctx context.Context, id, addr string) (net.Conn, error)
+
+	// Network opens the direct connections. The zero value is the machine's network.
+	Network network.Network
 }
 
 // Dial connects to the node with this id and verifies its identity. If strict is set, the node must
@@ -36,7 +40,7 @@ func (d *Dialer) Dial(ctx context.Context, id, proto string, strict bool) (net.C
 	if !ok {
 		return nil, fmt.Errorf("dial node %s: no address known", id)
 	}
-	connect := dialTCP
+	connect := d.dialTCP
 	if d.Connect != nil {
 		connect = func(ctx context.Context, addr string) (net.Conn, error) { return d.Connect(ctx, id, addr) }
 	}
@@ -62,11 +66,11 @@ func (d *Dialer) Dial(ctx context.Context, id, proto string, strict bool) (net.C
 // DialAddr connects to whichever node listens at addr. check can reject that node during the
 // handshake.
 func (d *Dialer) DialAddr(ctx context.Context, addr, proto string, check func(Identity, string) error) (net.Conn, error) {
-	return d.dialWith(ctx, dialTCP, addr, proto, check)
+	return d.dialWith(ctx, d.dialTCP, addr, proto, check)
 }
 
-func dialTCP(ctx context.Context, addr string) (net.Conn, error) {
-	return (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", addr)
+func (d *Dialer) dialTCP(ctx context.Context, addr string) (net.Conn, error) {
+	return d.Network.Dial(ctx, network.Peer, addr)
 }
 
 // dialWith opens a connection to addr with connect, and performs the handshake.

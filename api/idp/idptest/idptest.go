@@ -22,6 +22,8 @@ import (
 
 	"github.com/go-jose/go-jose/v4"
 	"golang.org/x/oauth2"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // These are the credentials of the provider's only client.
@@ -71,7 +73,7 @@ func New(t testing.TB, now func() time.Time) *Provider {
 	mux.HandleFunc("GET /authorize", p.serveAuthorize)
 	mux.HandleFunc("POST /token", p.serveToken)
 	mux.HandleFunc("GET /userinfo", p.serveUserInfo)
-	p.server = httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	p.server = simnet.Of(t).NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if p.isDown.Load() {
 			http.Error(w, "down for maintenance", http.StatusServiceUnavailable)
 			return
@@ -81,7 +83,7 @@ func New(t testing.TB, now func() time.Time) *Provider {
 	p.URL = "https://" + p.server.Listener.Addr().String()
 	p.server.Config.ErrorLog = log.New(io.Discard, "", 0)
 	p.server.StartTLS()
-	t.Cleanup(p.server.Close)
+	p.server.Client().Transport.(*http.Transport).DialContext = simnet.Of(t).DialContext
 	p.CA = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: p.server.Certificate().Raw}))
 	return p
 }

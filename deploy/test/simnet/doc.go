@@ -22,7 +22,7 @@
 //   - Call t.Run and t.Parallel outside Run.
 //   - Open no real socket, and share no channel or HTTP client with another test.
 //   - A goroutine that waits for a sync.Mutex stops the clock, so the holder must not wait for the network or a timer. Run
-//     then fails the test, and prints the goroutines. Use a semaphore.Weighted or a channel.
+//     then fails the test, and prints the goroutines. Use a lock.Mutex.
 //   - A loop must sleep or use the network. Computing takes no time, so two readings of the clock can be equal.
 //   - The clock starts at today's date, but the kernel dates files by the wall clock.
 //   - Every goroutine must end with the test. Run closes the connections that are left.

@@ -82,6 +82,12 @@ func (n *Network) LookupNetIP(_ context.Context, _, host string) ([]netip.Addr, 
 	return []netip.Addr{ip}, nil
 }
 
+// LocalIPs returns nothing, because a host has only loopback.
+func (n *Network) LocalIPs() []net.IP { return nil }
+
+// SourceIP returns nil, because a host has no route beyond loopback.
+func (n *Network) SourceIP(context.Context, string) net.IP { return nil }
+
 func resolveHost(host string) (netip.Addr, error) {
 	switch host {
 	case "":

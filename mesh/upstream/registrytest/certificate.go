@@ -30,12 +30,17 @@ func ClientCertificate(expires time.Time) (certificate, key string) {
 // also returns the server's own certificate as PEM.
 func StartMutualTLS(h http.Handler, policy tls.ClientAuthType, clientCertificate string) (s *httptest.Server, ca string) {
 	s = httptest.NewUnstartedServer(h)
+	return s, ServeMutualTLS(s, policy, clientCertificate)
+}
+
+// ServeMutualTLS is StartMutualTLS for a server that the caller has created and not started.
+func ServeMutualTLS(s *httptest.Server, policy tls.ClientAuthType, clientCertificate string) (ca string) {
 	s.EnableHTTP2 = true
 	s.Config.ErrorLog = log.New(io.Discard, "", 0)
 	s.TLS = &tls.Config{ClientAuth: policy, ClientCAs: x509.NewCertPool()}
 	s.TLS.ClientCAs.AppendCertsFromPEM([]byte(clientCertificate))
 	s.StartTLS()
-	return s, encodePEM("CERTIFICATE", s.Certificate().Raw)
+	return encodePEM("CERTIFICATE", s.Certificate().Raw)
 }
 
 func encodePEM(kind string, der []byte) string {

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Server is one fake registry with its token server and blob storage. Its methods may be called
@@ -30,6 +31,7 @@ type Server struct {
 	URL  string // base address of the API, without /v2/
 
 	quirks        quirks
+	network       network.Network
 	ip            string // listen address
 	secondHostURL string // base address of the second host, for tokens and storage
 	servers       []*http.Server
@@ -59,8 +61,13 @@ func Start(system System) (*Server, error) { return StartAt(system, "127.0.0.1")
 // StartAt is like Start, but listens on another IPv4 address of this machine, for clients in their
 // own network namespaces. The system's second host then differs only in its port.
 func StartAt(system System, ip string) (*Server, error) {
+	return StartOn(network.Network{}, system, ip)
+}
+
+// StartOn is like StartAt, on the given network.
+func StartOn(on network.Network, system System, ip string) (*Server, error) {
 	s := &Server{
-		Host: string(system), quirks: quirksOf(system), ip: ip,
+		Host: string(system), quirks: quirksOf(system), network: on, ip: ip,
 		repositories: map[string]*repository{}, tokens: map[string]issuedToken{}, pulls: map[string]int{}, counts: newCounts(),
 		link: rate.NewLimiter(rate.Inf, linkBurst), manifestRate: rate.NewLimiter(rate.Inf, 1),
 	}
@@ -79,7 +86,7 @@ func StartAt(system System, ip string) (*Server, error) {
 }
 
 func (s *Server) listen(h http.HandlerFunc) (address string, err error) {
-	l, err := net.Listen("tcp4", net.JoinHostPort(s.ip, "0"))
+	l, err := s.network.Stack().Listen("tcp4", net.JoinHostPort(s.ip, "0"))
 	if err != nil {
 		return "", fmt.Errorf("fake registry: %w", err)
 	}

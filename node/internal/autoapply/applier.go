@@ -12,12 +12,12 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 const (
@@ -63,7 +63,7 @@ type Applier struct {
 	isWaiting atomic.Bool // clients are refused
 	status    atomic.Pointer[Status]
 
-	mu          sync.Mutex // guards the fields below, and serializes the attempts
+	mu          lock.Mutex // guards the fields below, and serializes the attempts
 	polled      []byte     // the document at the last poll
 	document    []byte     // the last document that stayed the same for two polls
 	seen        seenVersion

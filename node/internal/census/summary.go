@@ -8,6 +8,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 const (
@@ -37,7 +38,7 @@ type Summary struct {
 // summaryCache holds the latest Summary. mu is held during a collection, so that the load on the
 // members does not grow with the number of status requests.
 type summaryCache struct {
-	mu           sync.Mutex
+	mu           lock.Mutex
 	began, ended time.Time
 	index        uint64
 	ring         *ring.Ring

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -15,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/lock"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -78,7 +78,7 @@ type Applier struct {
 	cfg ApplierConfig
 	// deleting is held exclusively while images are deleted, and shared from the last check of an image
 	// until its tag is set.
-	deleting sync.RWMutex
+	deleting lock.Mutex
 }
 
 // NewApplier returns an Applier.

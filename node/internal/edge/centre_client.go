@@ -18,10 +18,10 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 const (
-	connectTimeout = 20 * time.Second
 	// responseTimeout is how long the centre has for its headers, beyond the wait of a poll.
 	responseTimeout = 20 * time.Second
 	// bodyTimeout lets the largest list cross a link of 16 kbit/s.
@@ -36,8 +36,8 @@ type centreClient struct {
 	clock       *centreClock
 }
 
-func newCentreClient(baseURL string, ca []byte, clock *centreClock) *centreClient {
-	return &centreClient{url: strings.TrimRight(baseURL, "/"), connections: newCentreConnections(ca), clock: clock}
+func newCentreClient(on network.Network, baseURL string, ca []byte, clock *centreClock) *centreClient {
+	return &centreClient{url: strings.TrimRight(baseURL, "/"), connections: newCentreConnections(on, ca), clock: clock}
 }
 
 // credentials identify an enrolled site. The zero value sends none.

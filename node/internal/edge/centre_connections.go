@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // lentSilenceTimeout closes a lent connection on which nothing arrives. It stands in for the pings
@@ -30,14 +31,16 @@ var errNoLentConnection = errors.New("no connection of a poll is free")
 // The connection that has brought a new list is lent to the copier, which so saves the two round trips
 // of the handshakes. The next poll opens another, so that it never waits behind the bytes of a blob.
 type centreConnections struct {
-	tls   *tls.Config
-	bytes atomic.Int64 // sent and received; the copier counts what it receives itself
-	own   atomic.Pointer[connectionPool]
-	lent  atomic.Pointer[connectionPool] // nil if there is none
+	network network.Network
+	tls     *tls.Config
+	bytes   atomic.Int64 // sent and received; the copier counts what it receives itself
+	own     atomic.Pointer[connectionPool]
+	lent    atomic.Pointer[connectionPool] // nil if there is none
 }
 
-func newCentreConnections(ca []byte) *centreConnections {
-	c := &centreConnections{tls: &tls.Config{MinVersion: tls.VersionTLS12, ClientSessionCache: tls.NewLRUClientSessionCache(4)}}
+func newCentreConnections(on network.Network, ca []byte) *centreConnections {
+	c := &centreConnections{network: on}
+	c.tls = &tls.Config{MinVersion: tls.VersionTLS12, ClientSessionCache: tls.NewLRUClientSessionCache(4)}
 	if len(ca) > 0 {
 		c.tls.RootCAs, _ = x509.SystemCertPool()
 		if c.tls.RootCAs == nil {
@@ -50,10 +53,10 @@ func newCentreConnections(ca []byte) *centreConnections {
 }
 
 func (c *centreConnections) newPool() *connectionPool {
-	p := &connectionPool{bytes: &c.bytes, open: map[*pooledConn]bool{}}
+	p := &connectionPool{network: c.network, bytes: &c.bytes, open: map[*pooledConn]bool{}}
 	p.transport = &http.Transport{
-		Proxy: http.ProxyFromEnvironment, TLSClientConfig: c.tls.Clone(), ForceAttemptHTTP2: true, TLSHandshakeTimeout: connectTimeout,
-		IdleConnTimeout: 30 * time.Second, MaxResponseHeaderBytes: 64 << 10, DialContext: p.dial,
+		Proxy: http.ProxyFromEnvironment, TLSClientConfig: c.tls.Clone(), ForceAttemptHTTP2: true,
+		TLSHandshakeTimeout: network.Centre.Timeout(), IdleConnTimeout: 30 * time.Second, MaxResponseHeaderBytes: 64 << 10, DialContext: p.dial,
 		HTTP2: &http.HTTP2Config{MaxEncoderHeaderTableSize: sitelist.HeaderTableSize},
 	}
 	return p
@@ -93,6 +96,7 @@ func (c *centreConnections) close() {
 
 // connectionPool is a transport with its connections. Once it is lent, it opens no more.
 type connectionPool struct {
+	network   network.Network
 	transport *http.Transport
 	bytes     *atomic.Int64 // counts both directions until the pool is lent
 	isLent    atomic.Bool
@@ -101,11 +105,11 @@ type connectionPool struct {
 	open map[*pooledConn]bool
 }
 
-func (p *connectionPool) dial(ctx context.Context, network, address string) (net.Conn, error) {
+func (p *connectionPool) dial(ctx context.Context, _, address string) (net.Conn, error) {
 	if p.isLent.Load() {
 		return nil, errNoLentConnection
 	}
-	raw, err := (&net.Dialer{Timeout: connectTimeout, KeepAlive: -1}).DialContext(ctx, network, address)
+	raw, err := p.network.Dial(ctx, network.Centre, address)
 	if err != nil {
 		return nil, err
 	}

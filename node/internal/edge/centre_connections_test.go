@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 func TestTheCopierBorrowsThePollsConnection(t *testing.T) {
@@ -28,7 +29,7 @@ func TestTheCopierBorrowsThePollsConnection(t *testing.T) {
 		server.StartTLS()
 		defer server.Close()
 		ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
-		centre := newCentreClient(server.URL, ca, &centreClock{local: time.Now})
+		centre := newCentreClient(network.Network{}, server.URL, ca, &centreClock{local: time.Now})
 		defer centre.connections.close()
 		copier, err := upstream.New(upstream.Config{URL: server.URL, CA: ca, Borrowed: centre.connections})
 		if err != nil {

@@ -154,7 +154,7 @@ func (f *follower) checkSameCentre(ctx context.Context, as credentials, next add
 	if next.isDowngradeOf(f.route.address) {
 		return errors.New("a site does not move from https to http")
 	}
-	centre := newCentreClient(next.URL, []byte(next.CA), &centreClock{local: f.cfg.Now})
+	centre := newCentreClient(f.cfg.Network, next.URL, []byte(next.CA), &centreClock{local: f.cfg.Now})
 	defer func() {
 		centre.connections.close()
 		f.centre.connections.bytes.Add(centre.connections.bytes.Load())

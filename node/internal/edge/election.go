@@ -155,7 +155,7 @@ func (s *Site) relieveCutOffPoller(ctx context.Context, via route, peers map[str
 	if time.Now().Before(probes.due) {
 		return
 	}
-	centre := newCentreClient(via.URL, []byte(via.CA), s.clock)
+	centre := newCentreClient(s.cfg.Network, via.URL, []byte(via.CA), s.clock)
 	defer centre.connections.close()
 	if _, err := centre.identify(ctx); err != nil {
 		probes.due = time.Now().Add(s.scale(probes.retries.next(maxRetryDelay)))

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/mirror"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // actor is the account under which the history shows the changes of a site's poller.
@@ -81,6 +82,9 @@ type SiteConfig struct {
 	Now func() time.Time
 	// Second is the unit of all intervals and back-offs. The default is a second; tests shorten it.
 	Second time.Duration
+
+	// Network opens the connections to the centre. The zero value is the machine's network.
+	Network network.Network
 }
 
 // Site follows a centre. Of the nodes that are configured to, one at a time is the poller.
@@ -142,7 +146,7 @@ func (f *follower) follow(ctx context.Context) {
 
 func (s *Site) newFollower(via route) *follower {
 	f := &follower{Site: s, route: via, wakeCopy: make(chan struct{}, 1), wakeReport: make(chan struct{}, 1)}
-	f.centre = newCentreClient(via.URL, []byte(via.CA), s.clock)
+	f.centre = newCentreClient(s.cfg.Network, via.URL, []byte(via.CA), s.clock)
 	f.usage = newUsageMeter(s.cfg.Settings)
 	f.usage.observe(s.cfg.NodeID, f.receivedHere())
 	f.wait = sitelist.DefaultWait

@@ -26,6 +26,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/mirror"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 const (
@@ -367,11 +368,11 @@ func TestAClockThatFailsTLSIsNamed(t *testing.T) {
 	server.StartTLS()
 	defer server.Close()
 	wrong := func() time.Time { return time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC) }
-	c := newCentreClient(server.URL, nil, &centreClock{local: wrong})
+	c := newCentreClient(network.Network{}, server.URL, nil, &centreClock{local: wrong})
 	if _, err := c.poll(t.Context(), credentials{}, "", "", 0); !strings.Contains(fmt.Sprint(err), "--edge-ca") {
 		t.Errorf("an unknown authority: %v", err)
 	}
-	c = newCentreClient(server.URL, nil, &centreClock{local: wrong})
+	c = newCentreClient(network.Network{}, server.URL, nil, &centreClock{local: wrong})
 	config := &tls.Config{RootCAs: x509.NewCertPool(), Time: wrong}
 	config.RootCAs.AddCert(server.Certificate())
 	c.connections.own.Load().transport.TLSClientConfig = config

@@ -84,6 +84,7 @@ type Centre struct {
 
 	syncSlots    chan struct{} // semaphore; see maxSyncingPolls
 	syncs        singleflight.Group
+	syncsStarted atomic.Uint64
 	waitingPolls atomic.Int64
 	hasLeader    atomic.Bool   // as of the last check
 	stopping     chan struct{} // closed by Stop

@@ -36,7 +36,7 @@ func (c *Centre) AwaitListOrDirectives(ctx context.Context, name, have, directiv
 		return nil, cmp.Or(err, error(errRevoked))
 	}
 	defer c.recordPoll(first)()
-	start := time.Now()
+	start := c.countSyncs()
 	timeout := time.NewTimer(wait)
 	defer timeout.Stop()
 	for {
@@ -73,7 +73,7 @@ func (c *Centre) AwaitListOrDirectives(ctx context.Context, name, have, directiv
 // that seems due, this node first catches up with the leader, because the site may have received its list from a
 // node that is ahead. The list that the site has is due again if another has left since, which may still arrive
 // in a bundle: the new index outdates that.
-func (c *Centre) currentListForPoll(ctx context.Context, polling *site, have, directives string, pollStart time.Time) (s *site, e *evaluation, list siteList, isDue bool, err error) {
+func (c *Centre) currentListForPoll(ctx context.Context, polling *site, have, directives string, pollStart syncCount) (s *site, e *evaluation, list siteList, isDue bool, err error) {
 	e = c.published.Load().evaluation
 	isGraceDue := false
 	for isSynced := false; ; isSynced = true {
@@ -108,7 +108,7 @@ const sharedSyncTimeout = time.Minute
 
 // syncWithConcurrencyLimit returns an up-to-date evaluation through shareSync, admitting at most
 // maxSyncingPolls callers at a time.
-func (c *Centre) syncWithConcurrencyLimit(ctx context.Context, pollStart time.Time) (*evaluation, error) {
+func (c *Centre) syncWithConcurrencyLimit(ctx context.Context, pollStart syncCount) (*evaluation, error) {
 	select {
 	case c.syncSlots <- struct{}{}:
 		defer func() { <-c.syncSlots }()
@@ -120,10 +120,15 @@ func (c *Centre) syncWithConcurrencyLimit(ctx context.Context, pollStart time.Ti
 	}
 }
 
-// sharedSync is the result of a call of syncEvaluation, and the time at which the call began.
+// syncCount is the number of shared syncs that have begun. It orders polls and syncs, which a coarse clock cannot.
+type syncCount uint64
+
+func (c *Centre) countSyncs() syncCount { return syncCount(c.syncsStarted.Load()) }
+
+// sharedSync is the result of a call of syncEvaluation, and the number of that call.
 type sharedSync struct {
 	evaluation *evaluation
-	start      time.Time
+	number     syncCount
 }
 
 // shareSync joins the running call of syncEvaluation, or starts one. A call that began before the poll is
@@ -131,18 +136,18 @@ type sharedSync struct {
 //
 // The call belongs to no poll, so that a site that disconnects does not fail the others. At most one runs.
 // It ends at the latest after sharedSyncTimeout, or when the Centre has stopped and the catalog closes.
-func (c *Centre) shareSync(ctx context.Context, pollStart time.Time) (*evaluation, error) {
+func (c *Centre) shareSync(ctx context.Context, pollStart syncCount) (*evaluation, error) {
 	for {
 		results := c.syncs.DoChan("", func() (any, error) {
-			start := time.Now()
+			number := syncCount(c.syncsStarted.Add(1))
 			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), sharedSyncTimeout)
 			defer cancel()
 			e, err := c.syncEvaluation(ctx)
-			return sharedSync{e, start}, err
+			return sharedSync{e, number}, err
 		})
 		select {
 		case result := <-results:
-			if shared := result.Val.(sharedSync); result.Err != nil || shared.start.After(pollStart) {
+			if shared := result.Val.(sharedSync); result.Err != nil || shared.number > pollStart {
 				return shared.evaluation, result.Err
 			}
 		case <-c.stopping:

@@ -39,16 +39,8 @@ func newSyncScene(t *testing.T) syncScene {
 	return s
 }
 
-// readClock returns a time that is later than all earlier events, and earlier than all later ones. The
-// bubble's clock moves only during a sleep, which takes no real time.
-func (syncScene) readClock() time.Time {
-	time.Sleep(time.Millisecond)
-	defer time.Sleep(time.Millisecond)
-	return time.Now()
-}
-
 // startPoll returns once the poll waits for a sync.
-func (s syncScene) startPoll(ctx context.Context, pollStart time.Time) <-chan error {
+func (s syncScene) startPoll(ctx context.Context, pollStart syncCount) <-chan error {
 	result := make(chan error, 1)
 	go func() {
 		e, err := s.centre.syncWithConcurrencyLimit(ctx, pollStart)
@@ -85,15 +77,15 @@ func (s syncScene) wantResult(want error, polls ...<-chan error) {
 
 func TestShareSync(t *testing.T) {
 	t.Parallel()
-	for name, row := range map[string]func(s syncScene, start time.Time){
-		"concurrent polls share one sync": func(s syncScene, start time.Time) {
+	for name, row := range map[string]func(s syncScene, start syncCount){
+		"concurrent polls share one sync": func(s syncScene, start syncCount) {
 			first, second := s.startPoll(s.Context(), start), s.startPoll(s.Context(), start)
 			s.finishSync(nil)
 			s.wantResult(nil, first, second)
 		},
-		"later polls share the next sync": func(s syncScene, start time.Time) {
+		"later polls share the next sync": func(s syncScene, start syncCount) {
 			early := s.startPoll(s.Context(), start)
-			late, later := s.startPoll(s.Context(), s.readClock()), s.startPoll(s.Context(), s.readClock())
+			late, later := s.startPoll(s.Context(), s.centre.countSyncs()), s.startPoll(s.Context(), s.centre.countSyncs())
 			s.finishSync(nil)
 			s.wantResult(nil, early)
 			if len(late)+len(later) > 0 {
@@ -102,7 +94,7 @@ func TestShareSync(t *testing.T) {
 			s.finishSync(nil)
 			s.wantResult(nil, late, later)
 		},
-		"cancelled polls leave, and the others stay": func(s syncScene, start time.Time) {
+		"cancelled polls leave, and the others stay": func(s syncScene, start syncCount) {
 			ctx, cancel := context.WithCancel(s.Context())
 			starter, joiner, other := s.startPoll(ctx, start), s.startPoll(ctx, start), s.startPoll(s.Context(), start)
 			cancel()
@@ -110,7 +102,7 @@ func TestShareSync(t *testing.T) {
 			s.finishSync(nil)
 			s.wantResult(nil, other)
 		},
-		"a failure is shared, but not cached": func(s syncScene, start time.Time) {
+		"a failure is shared, but not cached": func(s syncScene, start syncCount) {
 			errNoLeader := errors.New("no leader")
 			first, second := s.startPoll(s.Context(), start), s.startPoll(s.Context(), start)
 			s.finishSync(errNoLeader)
@@ -119,13 +111,13 @@ func TestShareSync(t *testing.T) {
 			s.finishSync(nil)
 			s.wantResult(nil, next)
 		},
-		"a sync that hangs times out": func(s syncScene, start time.Time) {
+		"a sync that hangs times out": func(s syncScene, start syncCount) {
 			poll := s.startPoll(s.Context(), start)
 			<-s.catalog.calls
 			time.Sleep(sharedSyncTimeout)
 			s.wantResult(context.DeadlineExceeded, poll)
 		},
-		"polls end when the node stops": func(s syncScene, start time.Time) {
+		"polls end when the node stops": func(s syncScene, start syncCount) {
 			poll := s.startPoll(s.Context(), start)
 			close(s.centre.stopping)
 			s.wantResult(errStopping, poll)
@@ -135,7 +127,7 @@ func TestShareSync(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newSyncScene(t)
-				row(s, s.readClock())
+				row(s, s.centre.countSyncs())
 				synctest.Wait()
 				if syncs, slots := len(s.catalog.calls), len(s.centre.syncSlots); syncs > 0 || slots > 0 {
 					t.Errorf("%d needless syncs, %d slots still taken", syncs, slots)

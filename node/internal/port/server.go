@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Limits that protect the HTTP servers from slow or idle connections. Package api sets rolling
@@ -47,8 +48,8 @@ func receiveWindowFor(memoryLimit int64) int {
 }
 
 // Listen opens a TCP listener on addr. Its errors name the flag that the operator must change.
-func Listen(flag, addr string) (net.Listener, error) {
-	ln, err := net.Listen("tcp", addr)
+func Listen(on network.Network, flag, addr string) (net.Listener, error) {
+	ln, err := on.Stack().Listen("tcp", addr)
 	if err == nil {
 		return ln, nil
 	}

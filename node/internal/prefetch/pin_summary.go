@@ -4,10 +4,10 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 const (
@@ -24,7 +24,7 @@ const (
 
 // summaryCache holds the last result of summarize.
 type summaryCache struct {
-	mu         sync.Mutex
+	mu         lock.Mutex
 	incomplete []admin.Pin
 	isKnown    bool
 	applied    uint64 // Raft index of the metadata that incomplete describes

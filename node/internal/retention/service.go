@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -13,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // Catalog is the part of metadata.Catalog that a Service uses.
@@ -72,7 +72,7 @@ type Service struct {
 	lastUntagged   atomic.Pointer[cachedLastImages]
 
 	schedule struct {
-		sync.Mutex
+		lock.Mutex
 		next     time.Time
 		revision uint64 // snapshot.latestRevision before the last pass
 		basis    basis  // of the policy in the last pass

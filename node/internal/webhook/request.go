@@ -9,36 +9,20 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"strings"
-	"syscall"
 	"time"
 	"unicode"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 const (
 	maxResponseSize = 64 << 10 // of the header, and of the body that is read so that the connection can be reused
 	maxErrorLength  = 300      // in characters
 )
-
-// dialFunc connects to address. It calls check with each IP address that the name resolves to, and does
-// not connect to those that check refuses.
-type dialFunc func(ctx context.Context, network, address string, check func(ip string) error) (net.Conn, error)
-
-func dialChecked(ctx context.Context, network, address string, check func(ip string) error) (net.Conn, error) {
-	dialer := net.Dialer{Control: func(_, resolved string, _ syscall.RawConn) error {
-		ip, _, err := net.SplitHostPort(resolved)
-		if err != nil {
-			return err
-		}
-		return check(ip)
-	}}
-	return dialer.DialContext(ctx, network, address)
-}
 
 // endpoint sends requests to the receiver of one webhook. It uses no http.Client, which would follow
 // redirects and quote the URL in its errors.
@@ -60,14 +44,10 @@ func (s *Service) openEndpoint(h *hook) (*endpoint, error) {
 	}
 	timeout := s.cfg.Timing.RequestTimeout
 	return &endpoint{url: target, secret: secret, secretHeader: h.SecretHeader, timeout: timeout, transport: &http.Transport{
-		Proxy: http.ProxyFromEnvironment,
-		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-			ctx, cancel := context.WithTimeout(ctx, timeout) // the transport lets a dial outlive its request
-			defer cancel()
-			return s.dial(ctx, network, address, upstream.CheckHost)
-		},
+		Proxy:                  http.ProxyFromEnvironment,
+		DialContext:            s.cfg.Network.Dialer(network.External, upstream.CheckHost),
 		TLSClientConfig:        tlsConfig,
-		TLSHandshakeTimeout:    timeout,
+		TLSHandshakeTimeout:    network.External.Timeout(),
 		DisableCompression:     true,
 		IdleConnTimeout:        90 * time.Second,
 		MaxResponseHeaderBytes: maxResponseSize,

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 func openTestEndpoint(t *testing.T, s *Service, w admin.Webhook) *endpoint {
@@ -33,13 +34,7 @@ func TestLocalAddressesAreRefused(t *testing.T) {
 		"169.254.169.254": true, "169.254.1.1": true, "fe80::1%eth0": true, "::ffff:169.254.1.1": true, "64:ff9b::a9fe:101": true, "fd00:ec2::254": true,
 		"10.1.2.3": false, "127.0.0.1": false, "2001:db8::1": false,
 	} {
-		s := New(Config{})
-		s.dial = func(_ context.Context, _, _ string, check func(string) error) (net.Conn, error) {
-			if err := check(ip); err != nil {
-				return nil, err
-			}
-			return nil, errors.New("would connect")
-		}
+		s := New(Config{Network: network.New(resolvingStack{ip: ip})})
 		got := openTestEndpoint(t, s, admin.Webhook{URL: "http://receiver.invalid/"}).post(t.Context(), nil, cloudEventsMediaType)
 		if strings.Contains(got.failure, "link-local") != isRefused || strings.Contains(got.failure, "would connect") == isRefused {
 			t.Errorf("%s: %s", ip, got.failure)
@@ -47,13 +42,17 @@ func TestLocalAddressesAreRefused(t *testing.T) {
 	}
 }
 
-func TestDialerObeysItsCheck(t *testing.T) {
-	server := httptest.NewServer(http.NotFoundHandler())
-	defer server.Close()
-	_, err := dialChecked(t.Context(), "tcp", server.Listener.Addr().String(), func(ip string) error { return fmt.Errorf("refused %s", ip) })
-	if err == nil || !strings.Contains(err.Error(), "refused 127.0.0.1") {
-		t.Errorf("error %v", err)
+// resolvingStack resolves every name to ip, and never connects.
+type resolvingStack struct {
+	network.Stack
+	ip string
+}
+
+func (s resolvingStack) DialWith(_ context.Context, dialer *net.Dialer, _, _ string) (net.Conn, error) {
+	if err := dialer.Control("tcp", net.JoinHostPort(s.ip, "80"), nil); err != nil {
+		return nil, err
 	}
+	return nil, errors.New("would connect")
 }
 
 // TestFailuresKeepTheURLSecret, also if the receiver repeats it.

@@ -13,6 +13,8 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/lock"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Catalog is the part of metadata.Catalog that webhooks use.
@@ -46,6 +48,9 @@ type Config struct {
 	RegistryName, PublicAddress string
 	Timing                      Timing
 	Log                         *slog.Logger
+
+	// Network opens the connections to receivers. The zero value is the machine's network.
+	Network network.Network
 }
 
 // Timing holds the intervals and timeouts of a Service. A zero field selects its default. All nodes must
@@ -77,18 +82,17 @@ func (t Timing) withDefaults() Timing {
 type Service struct {
 	cfg    Config
 	store  *store
-	dial   dialFunc
 	recent statusCache
 
 	stopOnce sync.Once
 	stopping chan struct{} // closed by Stop
-	running  sync.Mutex    // held by Run, so that Stop can wait for it
+	running  lock.Mutex    // held by Run, so that Stop can wait for it
 }
 
 // New returns a Service. It sends nothing until Run is called.
 func New(cfg Config) *Service {
 	cfg.Timing = cfg.Timing.withDefaults()
-	return &Service{cfg: cfg, store: newStore(cfg), dial: dialChecked, stopping: make(chan struct{})}
+	return &Service{cfg: cfg, store: newStore(cfg), stopping: make(chan struct{})}
 }
 
 // List implements api.Webhooks.

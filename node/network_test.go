@@ -1,0 +1,42 @@
+package node
+
+import (
+	"crypto/tls"
+	"errors"
+	"net/http/httputil"
+	"net/url"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/network"
+)
+
+// runRow runs one row of a table whose rows share a mesh. A test in simulated time can have no subtests.
+func runRow(t *testing.T, name string, row func(*testing.T)) {
+	t.Helper()
+	t.Log("row:", name)
+	row(t)
+}
+
+// networkOf returns the test's network, for a component that is not part of a node.
+func networkOf(t testing.TB) network.Network { return network.New(simnet.Of(t)) }
+
+// dialTLS is tls.Dial on the test's network.
+func dialTLS(t *testing.T, address string, config *tls.Config) (*tls.Conn, error) {
+	raw, err := simnet.Of(t).DialContext(t.Context(), "tcp", address)
+	if err != nil {
+		return nil, err
+	}
+	conn := tls.Client(raw, config)
+	if err := conn.HandshakeContext(t.Context()); err != nil {
+		return nil, errors.Join(err, raw.Close())
+	}
+	return conn, nil
+}
+
+// newProxy returns a reverse proxy to target on the test's network.
+func newProxy(t *testing.T, target *url.URL) *httputil.ReverseProxy {
+	proxy := httputil.NewSingleHostReverseProxy(target)
+	proxy.Transport = simnet.Of(t).NewTransport()
+	return proxy
+}
