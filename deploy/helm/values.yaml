@@ -5,7 +5,7 @@
 # Host name under which pods use the mesh's own images: with registry.internal, registry.internal/team/app. It needs no DNS entry.
 name: ""
 
-# k3s, rke2 or openshift; see "Platforms" in docs/guides/operate/kubernetes.md. The first two are detected from the cluster's version.
+# k3s, rke2 or openshift; see "Platforms" in docs/reference/helm-chart.md. The first two are detected from the cluster's version.
 platform: ""
 
 # The sections of the configuration document (docs/reference/configuration.md). A section that is set replaces what the mesh has, including
@@ -109,7 +109,7 @@ join: [] # gossip addresses (host:5002) of members outside this release; with th
 zoneInNames: null # name the nodes POD.ZONE; default: true for a release that is installed with join
 hostNetwork: false # use the machine's address and its ports 5000 to 5002, so that another cluster can reach the nodes
 
-# Recovers a mesh that has lost most of its voters. Each new ID acts once. Read docs/guides/operate/kubernetes.md first.
+# Recovers a mesh that has lost most of its voters. Each new ID acts once. Read docs/reference/helm-chart.md first.
 recover: ""
 
 # TLS secret (tls.crt, tls.key) for the public port, reloaded when it changes. Commands in a pod then need --insecure-tls,

@@ -93,7 +93,7 @@ reportImages, the installer may lack the right to list them, and a refused looku
     {{- else if contains "-gke." ($info.kubeletVersion | default "") -}}
       {{- $advice = "belongs to GKE, whose containerd reads no hosts.toml by default: set machines.enabled=false, or true if you have set config_path" -}}
     {{- end -}}
-    {{- if $advice }}{{ fail (printf "the machine %s %s; see \"Platforms\" in docs/guides/operate/kubernetes.md" .metadata.name $advice) }}{{ end -}}
+    {{- if $advice }}{{ fail (printf "the machine %s %s; see \"Platforms\" in docs/reference/helm-chart.md" .metadata.name $advice) }}{{ end -}}
   {{- end -}}
 {{- end -}}
 {{- end -}}
