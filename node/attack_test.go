@@ -111,7 +111,7 @@ func TestPeerCertificateOfAnotherNode(t *testing.T) {
 			{"one that names a member, made by itself", [][]byte{signed(&x509.Certificate{Subject: pkix.Name{CommonName: "flotilla mesh"}}, own, member.id())}, own, false},
 			{"none", nil, nil, false},
 		} {
-			runRow(t, row.name, func(t *testing.T) {
+			simnet.RunRow(t, row.name, func(t *testing.T) {
 				conf := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{trust.ProtoHTTP}}
 				if row.chain != nil {
 					conf.Certificates = []tls.Certificate{{Certificate: row.chain, PrivateKey: row.key}}

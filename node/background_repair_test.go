@@ -172,7 +172,7 @@ func TestRepair(t *testing.T) {
 				c.restart(i)
 			}},
 		} {
-			runRow(t, row.name, func(t *testing.T) {
+			simnet.RunRow(t, row.name, func(t *testing.T) {
 				i := c.owners(0, d)[0]
 				row.take(t, i)
 				c.await("all copies again", c.placed(all, images, false))

@@ -97,7 +97,7 @@ func TestRestoreOrder(t *testing.T) {
 			{"a blob follows", true, false},
 			{"the archive ends", false, true},
 		} {
-			runRow(t, row.name, func(t *testing.T) {
+			simnet.RunRow(t, row.name, func(t *testing.T) {
 				var made bytes.Buffer
 				w := tar.NewWriter(&made)
 				add := func(name string, b []byte) {

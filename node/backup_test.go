@@ -65,7 +65,7 @@ func TestBackupRestore(t *testing.T) {
 			{"the metadata is cut off", archive[:len(archive)-1024-1024]},
 			{"a byte of the metadata is another", flipped},
 		} {
-			runRow(t, row.name, func(t *testing.T) {
+			simnet.RunRow(t, row.name, func(t *testing.T) {
 				a, err := to.try(follower, http.MethodPost, "/flotilla/v1/restore", row.archive, "Authorization", "Bearer "+to.token(time.Now()))
 				if err != nil || a.status/100 != 4 || len(a.body) == 0 {
 					t.Errorf("%d %s, %v, want a refusal", a.status, a.body, err)

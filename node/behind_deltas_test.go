@@ -58,8 +58,7 @@ func (c *cluster) has(i int, repo, tag string, img image) {
 func (c *cluster) throughProxy(ask func(*http.Request), answer func(resp *http.Response, n int32)) string {
 	home := &url.URL{Scheme: "http", Host: c.nodes[0].Addr()}
 	var deltas atomic.Int32
-	proxy := simnet.Of(c.t).StartServer(&httputil.ReverseProxy{
-		Transport: simnet.Of(c.t).NewTransport(),
+	proxy := simnet.Of(c.t).StartServer(simnet.Of(c.t).Relay(&httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.SetURL(home)
 			r.Out.Host = r.In.Host
@@ -77,8 +76,7 @@ func (c *cluster) throughProxy(ask func(*http.Request), answer func(resp *http.R
 			}
 			return nil
 		},
-		FlushInterval: -1,
-	})
+	}))
 	c.t.Cleanup(proxy.Close)
 	return proxy.URL
 }

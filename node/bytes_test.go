@@ -254,6 +254,6 @@ func testBytes(t *testing.T, next func() byteStore) {
 			}
 		}},
 	} {
-		runRow(t, row.name, row.run)
+		simnet.RunRow(t, row.name, row.run)
 	}
 }

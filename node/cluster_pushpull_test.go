@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
@@ -276,7 +277,7 @@ func TestRollingRestart(t *testing.T) {
 						case <-stop:
 							errs <- nil
 							return
-						default:
+						case <-time.After(clientPause):
 						}
 						if err := c.tryPull(j, "app", "kept", kept); err != nil {
 							errs <- fmt.Errorf("pull through node %d while %d restarts: %w", j, i, err)

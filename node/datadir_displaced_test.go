@@ -9,10 +9,10 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
@@ -241,7 +241,7 @@ func TestStrangerStopsNoMesh(t *testing.T) {
 					t.Errorf("clients were refused for a moment: %v", *why)
 					return
 				}
-				runtime.Gosched()
+				time.Sleep(20 * time.Microsecond)
 			}
 		})
 		c.hears(0, displacementNotice{Mesh: trust.NewID(), Name: "n0"})

@@ -82,6 +82,7 @@ func (c *cluster) pulling(images map[string]image, nodes ...int) (stop func() (r
 						r.err = fmt.Errorf("pull %s through node %d: %w", repo, i, err)
 					}
 				}
+				time.Sleep(clientPause)
 			}
 		}
 		results <- r
@@ -108,6 +109,7 @@ func (c *cluster) pushing(i int) (acknowledged func() map[string]image) {
 			if c.tryPush(i, repo, "v1", img) == nil {
 				acked[repo] = img
 			}
+			time.Sleep(clientPause)
 		}
 	}()
 	return func() map[string]image {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httputil"
 	"net/url"
 	"strings"
 	"sync"
@@ -188,7 +189,7 @@ func trickleBlobs(t *testing.T, registryURL, repo string, hold <-chan struct{}) 
 	if err != nil {
 		t.Fatal(err)
 	}
-	proxy := newProxy(t, target)
+	proxy := httputil.NewSingleHostReverseProxy(target)
 	proxy.FlushInterval = -1
 	proxy.ModifyResponse = func(r *http.Response) error {
 		if strings.HasPrefix(r.Request.URL.Path, "/v2/"+repo+"/blobs/") {
@@ -196,7 +197,7 @@ func trickleBlobs(t *testing.T, registryURL, repo string, hold <-chan struct{}) 
 		}
 		return nil
 	}
-	server := simnet.Of(t).StartServer(proxy)
+	server := simnet.Of(t).StartServer(simnet.Of(t).Relay(proxy))
 	t.Cleanup(server.Close)
 	return server.URL
 }

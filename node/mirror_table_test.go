@@ -256,7 +256,7 @@ func TestMirrorTable(t *testing.T) {
 				}
 			},
 		} {
-			runRow(t, name, func(t *testing.T) {
+			simnet.RunRow(t, name, func(t *testing.T) {
 				host := strings.NewReplacer(":", "", ",", "", " ", "-").Replace(name) + ".example"
 				row(c.scene(t, host))
 			})
@@ -293,7 +293,7 @@ func TestMirrorBytes(t *testing.T) {
 			"corrupt":         {Fault: registrytest.Fault{Corrupt: true}, fails: true},
 			"without lengths": {Fault: registrytest.Fault{NoLength: true}, most: 1},
 		} {
-			runRow(t, name, func(t *testing.T) {
+			simnet.RunRow(t, name, func(t *testing.T) {
 				s := &scene{cluster: c, t: t, host: strings.NewReplacer(",", "", " ", "-").Replace(name) + ".example"}
 				s.outer = c.outside(0, registrytest.Plain, func(u *Upstream) { u.Host = s.host })
 				image := s.outer.Image("app", "amd64", []int{size + own(s.host)}, "v")

@@ -36,7 +36,6 @@ func TestUpstreamSettingsAndStatus(t *testing.T) {
 		target, _ := url.Parse(cache.URL)
 		certificate, key := registrytest.ClientCertificate(time.Now().AddDate(0, 0, 3))
 		proxy := newProxy(t, target)
-		proxy.Transport = &http.Transport{DialContext: simnet.Of(t).DialContext, DisableKeepAlives: true}
 		front := simnet.Of(t).NewServer(proxy)
 		ca := registrytest.ServeMutualTLS(front, tls.RequireAndVerifyClientCert, certificate)
 		t.Cleanup(front.Close)

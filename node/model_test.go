@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/lock"
@@ -145,6 +146,7 @@ func newModel(t *testing.T) *model {
 			t.Fatal(err)
 		}
 	}
+	simnet.Of(t).Delay("", "", time.Millisecond) // paces the actors, whose own work takes no simulated time
 	m.clock.next, m.clock.rnd = make(chan struct{}), m.random(0)
 	for i := range modelBlobs {
 		content := make([]byte, 500<<(i%8))

@@ -3,20 +3,15 @@ package node
 import (
 	"crypto/tls"
 	"errors"
+	"net/http"
 	"net/http/httputil"
 	"net/url"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
-
-// runRow runs one row of a table whose rows share a mesh. A test in simulated time can have no subtests.
-func runRow(t *testing.T, name string, row func(*testing.T)) {
-	t.Helper()
-	t.Log("row:", name)
-	row(t)
-}
 
 // networkOf returns the test's network, for a component that is not part of a node.
 func networkOf(t testing.TB) network.Network { return network.New(simnet.Of(t)) }
@@ -35,8 +30,10 @@ func dialTLS(t *testing.T, address string, config *tls.Config) (*tls.Conn, error
 }
 
 // newProxy returns a reverse proxy to target on the test's network.
-func newProxy(t *testing.T, target *url.URL) *httputil.ReverseProxy {
-	proxy := httputil.NewSingleHostReverseProxy(target)
-	proxy.Transport = simnet.Of(t).NewTransport()
-	return proxy
+func newProxy(t *testing.T, target *url.URL) http.Handler {
+	return simnet.Of(t).Relay(httputil.NewSingleHostReverseProxy(target))
 }
+
+// clientPause separates the rounds of a client that works throughout a test. Without it, a simulated second would have
+// thousands of rounds.
+const clientPause = 20 * time.Millisecond

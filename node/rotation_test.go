@@ -32,6 +32,7 @@ func (c *cluster) pushingOn(nodes func() []*Node) (stop func() (map[string]image
 			repo, img := fmt.Sprintf("new%d", k), newImage(20<<10)
 			var err error
 			for end := time.Now().Add(patience); time.Now().Before(end); {
+				time.Sleep(5 * clientPause)
 				up := nodes()
 				at := &cluster{t: c.t, nodes: up}
 				if err = at.tryPush(k%len(up), repo, "v1", img); err == nil {

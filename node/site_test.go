@@ -73,7 +73,7 @@ func (c meteredConn) Write(p []byte) (int, error) {
 
 func newHeadOffice(t *testing.T, change ...func(*Config)) *headOffice {
 	h, silent := &headOffice{}, log.New(io.Discard, "", 0)
-	h.proxy = simnet.Of(t).NewServer(&httputil.ReverseProxy{Transport: simnet.Of(t).NewTransport(), ErrorLog: silent, Rewrite: func(r *httputil.ProxyRequest) {
+	h.proxy = simnet.Of(t).NewServer(simnet.Of(t).Relay(&httputil.ReverseProxy{ErrorLog: silent, Rewrite: func(r *httputil.ProxyRequest) {
 		r.SetURL(h.target.Load())
 		if r.In.URL.Path == sitelist.ListPath {
 			h.polls.Add(1)
@@ -86,7 +86,7 @@ func newHeadOffice(t *testing.T, change ...func(*Config)) *headOffice {
 				context.AfterFunc(r.In.Context(), func() { h.sending.Add(-1) })
 			}
 		}
-	}})
+	}}))
 	h.proxy.Listener, h.proxy.EnableHTTP2, h.proxy.Config.ErrorLog = meteredListener{h.proxy.Listener, &h.bytes}, true, silent
 	h.proxy.StartTLS()
 	t.Cleanup(h.proxy.Close)

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/opencontainers/go-digest"
@@ -182,7 +183,7 @@ func TestSyncTable(t *testing.T) {
 				offline(s, "2", two.Digest)
 			},
 		} {
-			runRow(t, name, func(t *testing.T) {
+			simnet.RunRow(t, name, func(t *testing.T) {
 				host := strings.ReplaceAll(name, " ", "-") + ".example"
 				s := &scene{t: t, repo: host + "/app"}
 				s.Server = c.outside(0, registrytest.Plain, func(u *Upstream) { u.Host = host })

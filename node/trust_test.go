@@ -78,7 +78,7 @@ func TestPeerPortKnowsWhoAsks(t *testing.T) {
 			{"a node of another mesh with the same secret", stranger(t, secret, trust.NewID(), other), false, false, 0},
 			{"a node of another epoch", stranger(t, secret, trust.NewID(), older), false, false, 0},
 		} {
-			runRow(t, row.name, func(t *testing.T) {
+			simnet.RunRow(t, row.name, func(t *testing.T) {
 				d := &trust.Dialer{Network: networkOf(t), Trust: row.as, Resolve: func(string) (string, bool) { return c.nodes[0].peerPort.Addr().String(), true }}
 				client := d.Client(false)
 				defer client.CloseIdleConnections()
@@ -153,7 +153,7 @@ func TestJoinRefused(t *testing.T) {
 			{"a peer port in use", func(cfg *Config) { cfg.PeerListen = c.nodes[0].peerPort.Addr().String() }, "in use"},
 			{"a gossip port in use", func(cfg *Config) { cfg.GossipListen = c.nodes[0].GossipAddr() }, "--gossip-listen"},
 		} {
-			runRow(t, row.name, func(t *testing.T) {
+			simnet.RunRow(t, row.name, func(t *testing.T) {
 				cfg := c.config(1)
 				cfg.Data = t.TempDir()
 				row.change(&cfg)

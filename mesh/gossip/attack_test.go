@@ -7,6 +7,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"net"
+	"net/netip"
 	"runtime"
 	"slices"
 	"sync"
@@ -15,11 +16,13 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/gossip"
 )
 
 // relay passes UDP and TCP on to a gossip port and keeps all that goes to it.
 type relay struct {
+	t            *testing.T
 	addr, target string
 
 	mu      sync.Mutex
@@ -39,16 +42,16 @@ func pickLoopbackHost() string {
 // newRelay listens on a free port, and passes on to one that is free now.
 func newRelay(t *testing.T) *relay {
 	t.Helper()
-	spare, err := net.Listen("tcp", pickLoopbackHost()+":0")
+	spare, err := simnet.Of(t).Listen("tcp", pickLoopbackHost()+":0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &relay{target: spare.Addr().String()}
+	r := &relay{t: t, target: spare.Addr().String()}
 	_ = spare.Close()
 	var udp net.PacketConn
 	for range 10 { // a port may be free for TCP alone
 		r.addr = listen(t, r.stream)
-		if udp, err = net.ListenPacket("udp", r.addr); err == nil {
+		if udp, err = simnet.Of(t).ListenPacket("udp", r.addr); err == nil {
 			break
 		}
 	}
@@ -79,7 +82,7 @@ func newRelay(t *testing.T) *relay {
 
 func (r *relay) stream(c net.Conn) {
 	defer c.Close()
-	up, err := net.Dial("tcp", r.target)
+	up, err := simnet.Of(r.t).DialContext(r.t.Context(), "tcp", r.target)
 	if err != nil {
 		return
 	}
@@ -91,9 +94,11 @@ func (r *relay) stream(c net.Conn) {
 	var back sync.WaitGroup
 	back.Go(func() { _, _ = io.Copy(c, up); _ = c.Close() })
 	_, _ = io.Copy(io.MultiWriter(up, guarded{r, kept}), c)
-	_ = up.(*net.TCPConn).CloseWrite()
+	_ = up.(halfCloser).CloseWrite()
 	back.Wait()
 }
+
+type halfCloser interface{ CloseWrite() error }
 
 // guarded writes under the relay's lock.
 type guarded struct {
@@ -124,21 +129,21 @@ func recorded(relays ...*relay) (packets, streams [][]byte) {
 // stream was answered or refused.
 func inject(t *testing.T, addr string, packets, streams [][]byte) {
 	t.Helper()
-	udp, err := net.Dial("udp", addr)
+	udp, err := simnet.Of(t).ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer udp.Close()
 	for _, p := range packets {
-		_, _ = udp.Write(p)
+		_, _ = udp.WriteTo(p, net.UDPAddrFromAddrPort(netip.MustParseAddrPort(addr)))
 	}
 	for _, s := range streams {
-		c, err := net.Dial("tcp", addr)
+		c, err := simnet.Of(t).DialContext(t.Context(), "tcp", addr)
 		if err != nil {
 			t.Fatal(err)
 		}
 		_, _ = c.Write(s)
-		_ = c.(*net.TCPConn).CloseWrite()
+		_ = c.(halfCloser).CloseWrite()
 		_ = c.SetReadDeadline(time.Now().Add(20 * time.Second))
 		_, _ = io.Copy(io.Discard, c)
 		_ = c.Close()
@@ -148,60 +153,62 @@ func inject(t *testing.T, addr string, packets, streams [][]byte) {
 // TestReplayedGossip: what was said once, said again by somebody who cannot read
 // it, brings nobody back who left and puts nobody out who is here.
 func TestReplayedGossip(t *testing.T) {
-	relays := []*relay{newRelay(t), newRelay(t), newRelay(t)}
-	start := func(i int) *gossip.Members {
-		cfg := memberConfig(t, i)
-		cfg.Bind, cfg.Advertise = relays[i].target, relays[i].addr
-		cfg.Timing = gossip.LAN() // nobody seems down because the machine is busy
-		cfg.Timing.Gossip = 20 * time.Millisecond
-		m := startMember(t, cfg)
-		m.SetRoster(roster(3), 3)
-		return m
-	}
-	leave := func(m *gossip.Members) {
-		if err := m.Leave(t.Context()); err != nil {
-			t.Fatal(err)
+	simnet.Run(t, func(t *testing.T) {
+		relays := []*relay{newRelay(t), newRelay(t), newRelay(t)}
+		start := func(i int) *gossip.Members {
+			cfg := memberConfig(t, i)
+			cfg.Bind, cfg.Advertise = relays[i].target, relays[i].addr
+			cfg.Timing = gossip.LAN() // nobody seems down because the machine is busy
+			cfg.Timing.Gossip = 20 * time.Millisecond
+			m := startMember(t, cfg)
+			m.SetRoster(roster(3), 3)
+			return m
 		}
-		closeMember(t, m)
-	}
-	a, b, c := start(0), start(1), start(2)
-	join(t, b, a)
-	join(t, c, b)
-	for i, m := range []*gossip.Members{a, b, c} {
-		eventually(t, m, "all three", func() bool { return sees(m, (i+1)%3, (i+2)%3) })
-	}
-	leave(c) // its goodbye, and then it is back
-	eventually(t, a, "node 2 down", func() bool { return sees(a, 1) })
-	c = start(2)
-	join(t, c, a)
-	eventually(t, a, "node 2 up again", func() bool { return sees(a, 1, 2) })
-	leave(b) // for good
-	for _, m := range []*gossip.Members{a, c} {
-		eventually(t, m, "node 1 down", func() bool { return !slices.Contains(m.Alive(), uuid(1)) && len(m.Alive()) == 2 })
-	}
-
-	packets, streams := recorded(relays...)
-	if len(packets) == 0 || len(streams) == 0 {
-		t.Fatalf("%d packets and %d streams went through the relays", len(packets), len(streams))
-	}
-	seen, stop := watch(a, c)
-	for range 3 {
-		inject(t, relays[0].target, packets, streams)
-		inject(t, relays[2].target, packets, streams)
-	}
-	hear(t, a, c, 2)
-	hear(t, c, a, 0)
-	stop()
-	for _, alive := range seen() {
-		if slices.Contains(alive, uuid(1)) || len(alive) != 2 {
-			t.Errorf("alive after the replay: %v, want node 0 and node 2 throughout", alive)
+		leave := func(m *gossip.Members) {
+			if err := m.Leave(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			closeMember(t, m)
 		}
-	}
+		a, b, c := start(0), start(1), start(2)
+		join(t, b, a)
+		join(t, c, b)
+		for i, m := range []*gossip.Members{a, b, c} {
+			eventually(t, m, "all three", func() bool { return sees(m, (i+1)%3, (i+2)%3) })
+		}
+		leave(c) // its goodbye, and then it is back
+		eventually(t, a, "node 2 down", func() bool { return sees(a, 1) })
+		c = start(2)
+		join(t, c, a)
+		eventually(t, a, "node 2 up again", func() bool { return sees(a, 1, 2) })
+		leave(b) // for good
+		for _, m := range []*gossip.Members{a, c} {
+			eventually(t, m, "node 1 down", func() bool { return !slices.Contains(m.Alive(), uuid(1)) && len(m.Alive()) == 2 })
+		}
 
-	// The same bytes do mean something to who has not heard them yet.
-	fresh := startMember(t, memberConfig(t, 7))
-	inject(t, fresh.Address(), packets, streams)
-	eventually(t, fresh, "what was replayed", func() bool { return len(fresh.Peers()) > 1 })
+		packets, streams := recorded(relays...)
+		if len(packets) == 0 || len(streams) == 0 {
+			t.Fatalf("%d packets and %d streams went through the relays", len(packets), len(streams))
+		}
+		seen, stop := watch(a, c)
+		for range 3 {
+			inject(t, relays[0].target, packets, streams)
+			inject(t, relays[2].target, packets, streams)
+		}
+		hear(t, a, c, 2)
+		hear(t, c, a, 0)
+		stop()
+		for _, alive := range seen() {
+			if slices.Contains(alive, uuid(1)) || len(alive) != 2 {
+				t.Errorf("alive after the replay: %v, want node 0 and node 2 throughout", alive)
+			}
+		}
+
+		// The same bytes do mean something to who has not heard them yet.
+		fresh := startMember(t, memberConfig(t, 7))
+		inject(t, fresh.Address(), packets, streams)
+		eventually(t, fresh, "what was replayed", func() bool { return len(fresh.Peers()) > 1 })
+	})
 }
 
 // hear returns once m has heard news of node i, which take the same way as all

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh/gossip"
 )
 
@@ -32,7 +33,7 @@ func TestJoinFails(t *testing.T) {
 	mine.Meta.Cluster, theirs.Meta.Cluster = uuid(103), uuid(104)
 	inMine, inTheirs := startMember(t, mine), startMember(t, theirs)
 
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
+	closed, err := simnet.Of(t).Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,25 +79,29 @@ func TestJoinFails(t *testing.T) {
 // TestJoinsItselfElsewhere: the same node under an address it does not know as
 // its own.
 func TestJoinsItselfElsewhere(t *testing.T) {
-	cfg := memberConfig(t, 0)
-	cfg.Bind, cfg.Advertise = ":0", "127.0.0.1"
-	m := startMember(t, cfg)
-	_, port, _ := net.SplitHostPort(m.Address())
-	if n, err := m.Join(t.Context(), []string{"[::1]:" + port}); n != 0 || !errors.Is(err, gossip.ErrOnlySelf) {
-		t.Fatalf("joined %d, %v", n, err)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		cfg := memberConfig(t, 0)
+		cfg.Bind, cfg.Advertise = ":0", "127.0.0.1"
+		m := startMember(t, cfg)
+		_, port, _ := net.SplitHostPort(m.Address())
+		if n, err := m.Join(t.Context(), []string{"[::1]:" + port}); n != 0 || !errors.Is(err, gossip.ErrOnlySelf) {
+			t.Fatalf("joined %d, %v", n, err)
+		}
+	})
 }
 
 func TestJoinEndsWithItsContext(t *testing.T) {
-	cfg := memberConfig(t, 0)
-	cfg.Timing.Stream = time.Minute
-	never := silent(t)
-	m := startMember(t, cfg) // closed before never: that ends the attempt, a minute early
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	if _, err := m.Join(ctx, []string{never}); !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf("error %v", err)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		cfg := memberConfig(t, 0)
+		cfg.Timing.Stream = time.Minute
+		never := silent(t)
+		m := startMember(t, cfg) // closed before never: that ends the attempt, a minute early
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		if _, err := m.Join(ctx, []string{never}); !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatalf("error %v", err)
+		}
+	})
 }
 
 func labelled(t *testing.T, label string) string {
@@ -112,7 +117,7 @@ func labelled(t *testing.T, label string) string {
 }
 
 func listen(t *testing.T, serve func(net.Conn)) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := simnet.Of(t).Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -135,7 +140,7 @@ func listen(t *testing.T, serve func(net.Conn)) string {
 func speaker(t *testing.T, say string) string {
 	return listen(t, func(c net.Conn) {
 		_, _ = io.WriteString(c, say)
-		_ = c.(*net.TCPConn).CloseWrite()
+		_ = c.(halfCloser).CloseWrite()
 		_, _ = io.Copy(io.Discard, c)
 		_ = c.Close()
 	})
@@ -147,39 +152,41 @@ func silent(t *testing.T) string {
 
 // TestBlockedUDP: the port that a node advertises passes TCP on, and no UDP.
 func TestBlockedUDP(t *testing.T) {
-	var said logBuffer
-	a := memberConfig(t, 0)
-	a.Log = slog.New(slog.NewTextHandler(&said, nil))
-	open := startMember(t, a)
+	simnet.Run(t, func(t *testing.T) {
+		var said logBuffer
+		a := memberConfig(t, 0)
+		a.Log = slog.New(slog.NewTextHandler(&said, nil))
+		open := startMember(t, a)
 
-	spare := startMember(t, memberConfig(t, 9))
-	target := spare.Address()
-	closeMember(t, spare)
-	b := memberConfig(t, 1)
-	b.Bind, b.Advertise = target, listen(t, func(c net.Conn) {
-		up, err := net.Dial("tcp", target)
-		if err != nil {
+		spare := startMember(t, memberConfig(t, 9))
+		target := spare.Address()
+		closeMember(t, spare)
+		b := memberConfig(t, 1)
+		b.Bind, b.Advertise = target, listen(t, func(c net.Conn) {
+			up, err := simnet.Of(t).DialContext(t.Context(), "tcp", target)
+			if err != nil {
+				_ = c.Close()
+				return
+			}
+			var wg sync.WaitGroup
+			wg.Go(func() { _, _ = io.Copy(up, c); _ = up.(halfCloser).CloseWrite() })
+			wg.Go(func() { _, _ = io.Copy(c, up); _ = c.(halfCloser).CloseWrite() })
+			wg.Wait()
+			_ = up.Close()
 			_ = c.Close()
-			return
+		})
+		blocked := startMember(t, b)
+		if blocked.Address() != b.Advertise {
+			t.Fatalf("advertises %s, not %s", blocked.Address(), b.Advertise)
 		}
-		var wg sync.WaitGroup
-		wg.Go(func() { _, _ = io.Copy(up, c); _ = up.(*net.TCPConn).CloseWrite() })
-		wg.Go(func() { _, _ = io.Copy(c, up); _ = c.(*net.TCPConn).CloseWrite() })
-		wg.Wait()
-		_ = up.Close()
-		_ = c.Close()
+		join(t, blocked, open)
+		eventually(t, open, "the warning", func() bool {
+			return strings.Contains(said.String(), "UDP between node0 and node1 seems blocked")
+		})
+		if !sees(open, 1) {
+			t.Error("TCP works, so the node is not down")
+		}
 	})
-	blocked := startMember(t, b)
-	if blocked.Address() != b.Advertise {
-		t.Fatalf("advertises %s, not %s", blocked.Address(), b.Advertise)
-	}
-	join(t, blocked, open)
-	eventually(t, open, "the warning", func() bool {
-		return strings.Contains(said.String(), "UDP between node0 and node1 seems blocked")
-	})
-	if !sees(open, 1) {
-		t.Error("TCP works, so the node is not down")
-	}
 }
 
 // TestFailedStartUnderGossip: a start that fails ends, though other members send to
@@ -193,7 +200,7 @@ func TestFailedStartUnderGossip(t *testing.T) {
 	defer talking.Wait()
 	defer close(stop)
 	talking.Go(func() {
-		c, err := net.Dial("udp", port)
+		c, err := net.Dial("udp", port) // this loop never waits, so it cannot run in simnet
 		if err != nil {
 			t.Error(err)
 			return

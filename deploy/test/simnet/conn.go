@@ -73,6 +73,12 @@ func (c *conn) Close() error {
 	return nil
 }
 
+// CloseWrite ends only this side's stream, as net.TCPConn does.
+func (c *conn) CloseWrite() error {
+	c.out.update(func() { c.out.isWriterClosed = true })
+	return nil
+}
+
 func (c *conn) reset() {
 	c.in.update(func() { c.in.isReset = true })
 	c.out.update(func() { c.out.isReset = true })

@@ -111,10 +111,10 @@ func (n *Network) connectSocket(ctx context.Context, l *link, to netip.AddrPort)
 		_ = socket.Close()
 	}()
 	go func() {
-		_, err := io.Copy(socket, far)
-		if err == nil || l.isCut.Load() { // after a failed write, the socket may still hold an answer
-			_ = socket.Close()
-		}
+		_, _ = io.Copy(socket, far)
+		_ = socket.(*net.TCPConn).CloseWrite()
+		near.in.awaitReaderClosed() // until then, the socket may deliver an answer
+		_ = socket.Close()
 	}()
 	return near, nil
 }

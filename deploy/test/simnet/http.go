@@ -3,6 +3,7 @@ package simnet
 import (
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
 )
 
 // Client returns the host's HTTP client, which all callers share.
@@ -33,4 +34,38 @@ func (n *Network) StartServer(handler http.Handler) *httptest.Server {
 	server := n.NewServer(handler)
 	server.Start()
 	return server
+}
+
+// Relay returns a handler that runs proxy at this host, and passes on each write at once. A ReverseProxy that flushes by
+// itself holds a mutex while it writes, which stops the clock if the client is slow.
+func (n *Network) Relay(proxy *httputil.ReverseProxy) http.Handler {
+	if proxy.Transport == nil {
+		proxy.Transport = n.NewTransport()
+	}
+	modify := proxy.ModifyResponse
+	proxy.ModifyResponse = func(resp *http.Response) (err error) {
+		if modify != nil {
+			err = modify(resp)
+		}
+		resp.ContentLength = max(resp.ContentLength, 0) // an unknown length turns flushing on; the header is not affected
+		return err
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { proxy.ServeHTTP(flushingWriter{w}, r) })
+}
+
+type flushingWriter struct{ http.ResponseWriter }
+
+func (w flushingWriter) WriteHeader(status int) {
+	w.ResponseWriter.WriteHeader(status)
+	if status >= http.StatusOK {
+		_ = http.NewResponseController(w.ResponseWriter).Flush()
+	}
+}
+
+func (w flushingWriter) Write(p []byte) (int, error) {
+	n, err := w.ResponseWriter.Write(p)
+	if err != nil {
+		return n, err
+	}
+	return n, http.NewResponseController(w.ResponseWriter).Flush()
 }

@@ -42,7 +42,7 @@ func (c linkedPacketConn) WriteTo(p []byte, addr net.Addr) (int, error) {
 	}
 	target := c.host.findBinding("udp", to)
 	l := c.host.findLink(c.host.name, target.host)
-	if target.socket == nil || l.isCut.Load() || l.isHeld.Load() {
+	if !to.Addr().IsLoopback() || l.isCut.Load() || l.isHeld.Load() {
 		return len(p), nil
 	}
 	p = bytes.Clone(p)

@@ -60,6 +60,13 @@ func Run(t *testing.T, test func(*testing.T)) {
 	}
 }
 
+// RunRow runs one row of a table whose rows share a fixture. A test in simulated time can have no subtests.
+func RunRow(t *testing.T, name string, row func(*testing.T)) {
+	t.Helper()
+	t.Log("row:", name)
+	row(t)
+}
+
 // bubble is one call of synctest.Test, as the goroutine outside it sees it.
 type bubble struct {
 	label     atomic.Pointer[string] // ends the first line of each of its stacks

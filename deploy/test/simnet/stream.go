@@ -58,6 +58,14 @@ func (s *stream) wait(deadline time.Time) {
 	s.changed.Wait()
 }
 
+func (s *stream) awaitReaderClosed() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for !s.isReaderClosed && !s.isReset {
+		s.changed.Wait()
+	}
+}
+
 func hasPassed(t time.Time) bool { return !t.IsZero() && !time.Now().Before(t) }
 
 func (s *stream) read(p []byte) (int, error) {
