@@ -128,7 +128,7 @@ var (
 		"node/internal/catalogtest": {"metadata"},
 		"node/internal/prefetch":    {"api/progress", "api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror", "node/backoff", "node/internal/deletion"},
 		"node/internal/port":        {"api/oci", "api/textfile", "node/durable"},
-		"node/internal/edge":        {"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/mirror", "api/auth", "node/internal/deletion", "node/backoff", "node/internal/sealed"},
+		"node/internal/edge":        {"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/backoff", "node/internal/sealed"},
 		"node/internal/fleet":       {"api/admin", "api/auth", "api/inspect", "api/oci", "api/peer", "api/settings", "api/sitelist", "api/textfile", "metadata", "node/backoff", "node/internal/deletion"},
 		"node/internal/webhook":     {"api/admin", "api/oci", "api/peer", "api/settings", "mesh/upstream", "metadata", "node/backoff", "node/internal/upstreams", "node/internal/sealed"},
 		"node/internal/survival":    {"api/admin"},
@@ -151,7 +151,7 @@ var (
 		"node/loglimit":             {},
 		"node/mirror": {
 			"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "mesh/upstream", "metadata",
-			"node/backoff", "node/durable", "node/internal/upstreams", "api/sitelist",
+			"node/backoff", "node/durable", "node/internal/upstreams", "api/sitelist", "node/internal/deletion",
 		},
 		"node/trust": {"api/oci", "api/textfile", "metadata", "node/durable", "node/loglimit"},
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/bundle"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/internal/diagnostics"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
@@ -93,6 +94,7 @@ type Node struct {
 
 	// Site lists, from a centre or from bundles.
 	siteLedger *edge.LedgerStore
+	protection *deletion.Source
 	siteLists  *edge.Applier
 	bundles    *bundle.Service
 	site       *edge.Site
@@ -251,6 +253,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 		return err
 	}
 	n.openedCatalog.Store(n.catalog)
+	n.protection = deletion.NewSource(n.catalog, api.Settings(n.catalog), n.loadProtection)
 	n.siteLedger = edge.NewLedgerStore(api.Settings(n.catalog))
 	n.blocks = n.openBlocks()
 	n.mirror = n.openMirror()
@@ -262,7 +265,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.mirror.Use(n.blobs)
 	n.machines = n.openMachines()
 	n.verifier = n.openVerifier()
-	n.siteLists = n.openSiteListApplier()
+	n.siteLists = edge.NewApplier(n.siteListConfig())
 	n.bundles = n.openBundles()
 	if n.site, err = n.openSite(); err != nil {
 		return err

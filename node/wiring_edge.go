@@ -33,10 +33,10 @@ func (n *Node) edgeFeature() feature {
 	}
 }
 
-// openSiteListApplier returns the component that applies site lists. Every mesh has one, even if it is not a
+// siteListConfig connects the component that applies site lists. Every mesh has one, even if it is not a
 // site, because bundles use it too.
-func (n *Node) openSiteListApplier() *edge.Applier {
-	return edge.NewApplier(edge.ApplierConfig{
+func (n *Node) siteListConfig() edge.ApplierConfig {
+	return edge.ApplierConfig{
 		Catalog:      signing.CheckedCatalog{Catalog: n.catalog, Verifier: n.verifier},
 		Ledger:       n.siteLedger,
 		Blocks:       n.blocks,
@@ -52,10 +52,10 @@ func (n *Node) openSiteListApplier() *edge.Applier {
 		},
 		CollectPulls:    func(ctx context.Context) ([]string, error) { return n.pulls.Collect(ctx) },
 		CheckFromCentre: n.mirror.CheckFromCentre,
-		LoadRunning:     n.loadRunningProtection,
+		Protection:      n.protection,
 		Now:             time.Now,
 		Log:             n.log,
-	})
+	}
 }
 
 // openSite returns the component that follows a centre when this mesh is a site. Without --edge-of, it only

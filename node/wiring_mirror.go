@@ -88,7 +88,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		DateTags:         n.retention.DateMigratedTags,
 		HasRetention:     n.retention.HasRules,
 		FindNeeded:       n.findNeededBlobs,
-		IsRunning:        n.mayBeRunning,
+		Protection:       n.protection,
 		Touch:            func(d digest.Digest) { n.disk.Touch(d) },
 		RuntimePullDelay: n.cfg.runtimePullDelay,
 		ProvenanceDir:    n.dataDir.Path("provenance"),

@@ -52,10 +52,12 @@ func (c Config) checkRetentionRules(rules []admin.RetentionRule, src *settings.S
 }
 
 func (n *Node) newDeleter() *deletion.Deleter {
-	d := deletion.New(n.catalog, func(isAdmin bool) (p deletion.Protection, err error) {
-		if p.IsImmutable, err = auth.ImmutableTags(api.Settings(n.catalog)); err != nil {
+	d := deletion.New(n.catalog, func(isAdmin bool) (deletion.Protection, error) {
+		p, err := n.protection.Load()
+		if err != nil {
 			return p, err
 		}
+		p.IsSynced = nil // a person may delete a tag that the next run brings back
 		hasCentre, _ := n.mirror.HasCentre()
 		return n.siteLedger.ProtectFromClient(p, hasCentre, isAdmin)
 	})
@@ -99,7 +101,8 @@ func (n *Node) retentionConfig() retention.Config {
 	}
 }
 
-// loadProtection returns all that the settings in from protect against the mesh's own housekeeping.
+// loadProtection returns all that the settings in from protect against the mesh's own housekeeping. Nothing else
+// builds a Protection, so a new reason reaches every deleter.
 func (n *Node) loadProtection(from settings.Reader) (p deletion.Protection, err error) {
 	if p.IsImmutable, err = auth.ImmutableTags(from); err != nil {
 		return p, err

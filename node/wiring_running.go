@@ -9,7 +9,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/running"
 )
@@ -82,17 +81,6 @@ func (n *Node) estimateCapacity() int64 {
 	}
 	copies := min(max(n.catalog.Cluster().Replicas, 2), owners)
 	return bytesPerWeight * weight / int64(max(copies, 1))
-}
-
-// loadRunningProtection implements edge.ApplierConfig.LoadRunning.
-func (n *Node) loadRunningProtection() (deletion.Protection, error) {
-	return running.Protect(deletion.Protection{}, api.Settings(n.catalog))
-}
-
-// mayBeRunning implements mirror.Config.IsRunning. In doubt, a tag stays.
-func (n *Node) mayBeRunning(repo, tag string) bool {
-	p, err := n.loadRunningProtection()
-	return err != nil || (p.IsRunning != nil && p.IsRunning(repo, tag))
 }
 
 // addRunningToReport implements edge.SiteConfig.AddRunning.

@@ -106,12 +106,14 @@ type SyncStatus struct {
 
 	// Failures describes the first few of the failures counted in Failed.
 	Failures []SyncFailure `json:"failures,omitempty"`
+	// Kept has the first few tags counted in Removed that stay in spite of Prune, each with its reason.
+	Kept []SyncFailure `json:"kept,omitempty"`
 }
 
 // IsBehind reports whether the mesh may lack images of the sync, so that an operator should look.
 func (s SyncStatus) IsBehind() bool { return s.State == SyncBehind || s.Overdue }
 
-// SyncFailure explains why a tag was not copied. If Tag is empty, the whole repository failed.
+// SyncFailure explains why a tag was not copied, or not pruned. If Tag is empty, the whole repository failed.
 type SyncFailure struct {
 	Repo string `json:"repo"`
 	Tag  string `json:"tag,omitempty"`

@@ -35,9 +35,11 @@ func (g Grace) Withdraws(name Name, d digest.Digest) bool {
 type LeavingTag struct {
 	Name
 	Digest digest.Digest `json:"digest"`
-	// Until is the end of the grace period. It is zero if the tag only waits for a resume or for its replacement.
+	// Until is the end of the grace period. It is zero if the tag only waits for a resume or for its replacement, or is Kept.
 	Until     time.Time `json:"until,omitzero"`
 	Withdrawn bool      `json:"withdrawn,omitempty"`
+	// Kept is set if the site keeps the tag beyond its grace period, because it pins, syncs or runs it.
+	Kept bool `json:"kept,omitempty"`
 }
 
 func (t LeavingTag) isMalformed() bool { return t.check() != nil || t.Digest.Validate() != nil }

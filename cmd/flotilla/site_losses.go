@@ -89,7 +89,9 @@ func printSiteLosses(out io.Writer, losses admin.SiteLosses, isConfirmed bool) {
 func describeLeavingTags(report sitelist.Report) (lines []string) {
 	for _, tag := range report.Leaving {
 		until := "; it waits for a resume, or for the listed tags of its repository"
-		if !tag.Until.IsZero() {
+		if tag.Kept {
+			until = "; it stays while the site pins, syncs or runs it"
+		} else if !tag.Until.IsZero() {
 			until = " until " + formatTimestamp(tag.Until)
 		}
 		lines = append(lines, tag.String()+" is "+cli.ShortDigest(tag.Digest)+until)

@@ -291,4 +291,7 @@ func printSyncNotes(out io.Writer, s admin.SyncStatus) {
 	if left := s.Removed - s.Pruned; left > 0 {
 		fmt.Fprintf(out, "%s: %s only here: the upstream has removed them\n", s.Repo, cli.Pluralize(left, "tag"))
 	}
+	for _, kept := range s.Kept {
+		fmt.Fprintf(out, "%s:%s: not pruned, because it is %s\n", kept.Repo, kept.Tag, kept.Why)
+	}
 }

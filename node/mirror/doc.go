@@ -51,7 +51,8 @@
 //	tag_attachment.go     signature tags that the mesh lacks while the upstream fails
 //	tag_platforms.go      which platforms of an index are complete
 //	sync_schedule.go      which node runs a sync, when, and its status
-//	sync_run.go           one run of a sync: repositories, tags and pruning
+//	sync_run.go           one run of a sync: repositories and tags
+//	sync_prune.go         tags that the upstream has removed, and why some stay
 //	refusal.go            which of an upstream's refusals reach clients as 403
 //	blocks.go             images that this mesh or an upstream has blocked
 //	sync_filter.go        which tags a sync selects: patterns, ranges of versions, and the newest

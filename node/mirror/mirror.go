@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
@@ -114,7 +115,9 @@ type Config struct {
 	HasRetention func() bool
 	// FindNeeded reports for each blob whether its image must stay although it has no tag. It is optional.
 	FindNeeded func(blobs []digest.Digest) ([]bool, error)
-	// IsRunning reports whether a machine runs a tag, which a sync then does not prune. It is optional.
+	// Protection says which tags a sync must not prune. It is optional.
+	Protection *deletion.Source
+	// IsRunning reports whether a machine runs a tag. Without Protection, a sync spares these and immutable tags. It is optional.
 	IsRunning func(repo, tag string) bool
 	// Touch marks this node's copy of a blob as used, if it has one. It is optional; without it, a runtime's
 	// request for a manifest is no pull.

@@ -18,10 +18,12 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	format "github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -96,7 +98,8 @@ func newTestMesh(t *testing.T, capacity int64) *testMesh {
 		BuildReceipt: func(context.Context) (admin.Receipt, error) { return admin.Receipt{}, nil },
 		Storage:      func() (float64, bool) { return 1, false }, FormatSize: func(n int64) string { return fmt.Sprint(n) },
 		Applier: edge.NewApplier(edge.ApplierConfig{
-			Catalog: m.catalog, Ledger: edge.NewLedgerStore(api.Settings(m.catalog)), Mesh: local.MeshCopier(), ReadManifest: m.readBlob,
+			Protection: protectNothing(m.catalog),
+			Catalog:    m.catalog, Ledger: edge.NewLedgerStore(api.Settings(m.catalog)), Mesh: local.MeshCopier(), ReadManifest: m.readBlob,
 			Immutable: isImmutable, Purge: m.purge, Now: func() time.Time { return time.Now().Add(m.elapsed) }, Log: log,
 		}),
 	})
@@ -260,4 +263,8 @@ func (m *testMesh) expectComplete(repo string, want format.Manifest) {
 			m.t.Fatalf("%s lacks %s: %v", repo, blob.Digest, err)
 		}
 	}
+}
+
+func protectNothing(c *metadata.Catalog) *deletion.Source {
+	return deletion.NewSource(c, api.Settings(c), func(settings.Reader) (deletion.Protection, error) { return deletion.Protection{}, nil })
 }

@@ -65,8 +65,9 @@ func newTagBench(t *testing.T) *tagBench {
 	t.Cleanup(local.Close)
 	verifier := signing.New(signing.Config{Catalog: site.catalog, Settings: site.cfg.Settings, Now: time.Now, Log: site.cfg.Log})
 	site.cfg.Applier = edge.NewApplier(edge.ApplierConfig{
-		Catalog: signing.CheckedCatalog{Catalog: site.catalog, Verifier: verifier},
-		Ledger:  edge.NewLedgerStore(site.cfg.Settings), Mesh: local.MeshCopier(), Purge: site.purge, Now: time.Now, Log: site.cfg.Log,
+		Protection: protectNothing(site.catalog),
+		Catalog:    signing.CheckedCatalog{Catalog: site.catalog, Verifier: verifier},
+		Ledger:     edge.NewLedgerStore(site.cfg.Settings), Mesh: local.MeshCopier(), Purge: site.purge, Now: time.Now, Log: site.cfg.Log,
 		Immutable: func(_, _ string) bool { return b.isImmutable }, CheckFromCentre: b.checkFromCentre, Blocks: b,
 		Confirm: func(ctx context.Context, repo string, d digest.Digest, filter oci.WalkFilter) error {
 			return api.ConfirmImage(ctx, site.catalog, b, repo, d, filter)

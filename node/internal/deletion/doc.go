@@ -1,4 +1,4 @@
-// Package deletion decides what must stay and what goes with an image, for flotilla rm, retention and a
+// Package deletion decides what must stay and what goes with an image, for flotilla rm, retention, syncs and a
 // site's pruning. It also carries out flotilla rm: it previews and deletes tags, images with their platforms
 // and attachments, the untagged images of a repository, or all of it. And it plans how to undo that.
 //
@@ -6,6 +6,7 @@
 //	targets.go     what each target of a request selects
 //	protection.go  Protection: what the settings protect
 //	keeper.go      Keeper: the one answer to why a tag or an image must stay
+//	source.go      Source: a node's one Protection, and what syncs and site lists ask its Keeper
 //	blobs.go       which cached blobs are parts of images that must stay
 //	reasons.go     what a preview says of pins and pulls
 //	undelete.go    which deleted images and tags return together

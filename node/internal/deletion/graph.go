@@ -19,6 +19,7 @@ type graph struct {
 	view       *metadata.TagView
 	repo       string
 	protection Protection
+	keeper     *Keeper // nil if a person deletes, whom pins and running images do not stop
 
 	manifests    map[digest.Digest]*manifest
 	discovered   []digest.Digest          // the keys of manifests, in a repeatable order
@@ -92,11 +93,16 @@ func (g *graph) expandAndMarkKept(ctx context.Context) (err error) {
 		if m == nil || m.isRoot || m.isKept {
 			continue
 		}
-		if g.isNeeded(m) || g.mayAwaitIndex(d) || g.protection.findImageReason(g.repo, d) != "" {
+		if g.isNeeded(m) || g.mayAwaitIndex(d) || g.isProtected(d) {
 			m.isKept, queue = true, append(queue, m.dependents()...)
 		}
 	}
 	return nil
+}
+
+// isProtected reports whether the manifest d stays whatever its tags are.
+func (g *graph) isProtected(d digest.Digest) bool {
+	return g.protection.findImageReason(g.repo, d) != "" || (g.keeper != nil && g.keeper.holdsDigest(d))
 }
 
 // isNeeded reports whether m has a tag, an index or a subject that stays.
@@ -211,6 +217,10 @@ func ListUnneeded(ctx context.Context, view *metadata.TagView, repo string, prot
 	}
 	g := newGraph(view, repo, protection)
 	g.isGone = isGone
+	g.keeper, err = protection.NewKeeper(view, repo)
+	if err != nil {
+		return nil, err
+	}
 	g.addManifest(image, 0)
 	if err := g.expandAndMarkKept(ctx); err != nil {
 		return nil, err

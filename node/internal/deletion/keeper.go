@@ -67,6 +67,9 @@ func (f Finding) String() string {
 // IsUse reports whether the reason is a pull, or that one cannot be ruled out.
 func (f Finding) IsUse() bool { return f.Reason == Pulled || f.Reason == MaybePulled }
 
+// IsBinding reports whether the reason holds also when a disk is full, or the image's origin drops its tags.
+func (f Finding) IsBinding() bool { return f.Reason != Tagged && !f.IsUse() }
+
 // Criteria says which of the weaker reasons count.
 type Criteria struct {
 	// UsedAfter is the time after which a pull is a reason. With the zero time, none is.
@@ -141,6 +144,12 @@ func (k *Keeper) findPin(c Criteria, selects func(repositoryPin) bool) Finding {
 		}
 	}
 	return Finding{}
+}
+
+// holdsDigest reports whether a pin or a machine names the manifest d by its digest.
+func (k *Keeper) holdsDigest(d digest.Digest) bool {
+	isPinned := slices.ContainsFunc(k.pins, func(pin repositoryPin) bool { return pin.HoldsDigest != nil && pin.HoldsDigest(k.repo, d) })
+	return isPinned || k.findRunning(d.String()).Reason != ""
 }
 
 // FindReasons returns why the manifest d must stay: its own reasons, and then those of the images of which it is

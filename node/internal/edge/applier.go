@@ -64,8 +64,8 @@ type ApplierConfig struct {
 	Confirm func(ctx context.Context, repo string, d digest.Digest, filter oci.WalkFilter) error
 	// Purge deletes the blobs that nothing names on all members at once, and returns the bytes freed.
 	Purge func(context.Context) int64
-	// LoadRunning returns the protection of the images that machines run. It is optional.
-	LoadRunning func() (deletion.Protection, error)
+	// Protection says which tags and images stay although no list has them any more.
+	Protection *deletion.Source
 	// CollectPulls has all members record their pulls, and returns those that did not. It is optional.
 	CollectPulls func(context.Context) (unreachable []string, err error)
 	Now          func() time.Time
@@ -199,14 +199,19 @@ func (a *Applier) preview(ctx context.Context, list sitelist.List, opts ApplyOpt
 			result.Switched = append(result.Switched, image.Name())
 		}
 	}
-	running, err := a.loadRunning()
-	if err != nil {
-		return result, err
-	}
 	for _, name := range l.listUnlisted(opts.Scope) {
-		if isOurs, err := a.isRemovable(l, name); err != nil {
+		if l.isKeptByPause(opts.Scope, name) || l.isKeptByGrace(name, a.cfg.Now()) || isAttachment(name, l.Tags[name.String()].Current.Digest) {
+			continue
+		}
+		isOurs, err := a.isRemovable(l, name)
+		if err != nil {
 			return result, err
-		} else if isOurs && !l.isKeptByPause(opts.Scope, name) && !l.isKeptByGrace(name, a.cfg.Now()) && !running.keepsTag(l, name) && !isAttachment(name, l.Tags[name.String()].Current.Digest) {
+		}
+		keptFor, err := a.findTagReason(l, name)
+		if err != nil {
+			return result, err
+		}
+		if isOurs && keptFor == "" {
 			result.Removed = append(result.Removed, name)
 		}
 	}

@@ -17,7 +17,6 @@
 //	pass_block.go    the blocks that lists bring, and tags of blocked images
 //	prune_tags.go    removes the tags that the list has dropped
 //	prune_grace.go   keeps them for a grace period, unless they are withdrawn or room is needed
-//	prune_running.go  tags and images that stay because a machine runs them
 //	prune_images.go  deletes old images, after a week or for room
 //	protection.go    what clients and retention may not delete
 //	followed.go      which repositories and images the site answers for by itself

@@ -16,10 +16,13 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -48,9 +51,15 @@ func newTestMesh(t *testing.T) *testMesh {
 	t.Cleanup(local.Close)
 	m.Applier = NewApplier(ApplierConfig{
 		Catalog: m.catalog, Ledger: NewLedgerStore(api.Settings(m.catalog)), Mesh: local.MeshCopier(), Purge: m.purge, Now: m.now, Log: log,
-		Immutable: func(_, tag string) bool { return tag == "fixed" },
+		Protection: deletion.NewSource(m.catalog, api.Settings(m.catalog), protectImmutable),
+		Immutable:  func(_, tag string) bool { return tag == "fixed" },
 	})
 	return m
+}
+
+func protectImmutable(from settings.Reader) (p deletion.Protection, err error) {
+	p.IsImmutable, err = auth.ImmutableTags(from)
+	return p, err
 }
 
 func (m *testMesh) must(err error) {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
 // ledger is the stored record of what site lists have brought into this mesh. An image is entered
@@ -60,6 +61,14 @@ type ownedTag struct {
 	// GraceBegan is when a pass first kept the unlisted tag only for its grace period.
 	GraceBegan  time.Time `json:"graceBegan,omitzero"`
 	IsWithdrawn bool      `json:"withdrawn,omitempty"` // see sitelist.Grace.Withdrawn
+	// KeptFor is why the last pass kept the unlisted tag beyond its grace period.
+	KeptFor deletion.Reason `json:"keptFor,omitempty"`
+}
+
+// followsList reports whether only a list may move or remove the tag, which may be nil. A tag that stays for one of the
+// site's own pins or syncs follows its upstream again, as they require.
+func (t *ownedTag) followsList() bool {
+	return t != nil && t.KeptFor != deletion.Pinned && t.KeptFor != deletion.Synced
 }
 
 // hasHad reports whether the image d has been complete here, with what was attached to it then.
@@ -157,6 +166,7 @@ func (l *ledger) setWanted(scopeName string, image sitelist.Image, now time.Time
 	t := l.Tags[key]
 	t.GraceBegan = time.Time{}
 	t.IsWithdrawn = false
+	t.KeptFor = ""
 	if t.Wanted != image.Digest {
 		l.dropImage(image.Repo, t.Wanted, now)
 		t.Ready = version{}

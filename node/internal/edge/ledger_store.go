@@ -49,10 +49,10 @@ type ledgerView struct {
 // NewLedgerStore returns the store of a mesh's ledger.
 func NewLedgerStore(store settings.Store) *LedgerStore { return &LedgerStore{store: store} }
 
-// HasTag reports whether a list names the tag, or has set it and not removed it yet.
+// HasTag reports whether a list names the tag, or has set it and still manages it.
 func (s *LedgerStore) HasTag(repo, tag string) bool {
 	view := s.loadOrLast()
-	return view != nil && view.Tags[repo+":"+tag] != nil
+	return view != nil && view.Tags[repo+":"+tag].followsList()
 }
 
 // HasRepository reports whether HasTag holds for any tag of repo, or an image that a list has dropped is still there.

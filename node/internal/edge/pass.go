@@ -48,7 +48,7 @@ type pass struct {
 	// attachmentTags holds the allowed entries such as sha256-HEX.sig, by their subject.
 	attachmentTags map[imageRef][]sitelist.Image
 	copied         map[copyKey]copyCounts // see ledger.listCopied
-	graced         []sitelist.Name        // unlisted tags that only their grace period, or a machine that runs them, keeps
+	kept           []keptTag
 
 	mu              sync.Mutex // guards the fields below, and the mutable ones of entries and groups
 	switched        []sitelist.Name
@@ -326,7 +326,7 @@ func (p *pass) recordInLedger(ctx context.Context, forgotten []sitelist.Name, is
 		if !p.isFor(l) {
 			return nil
 		}
-		l.beginGrace(p.graced, p.now())
+		l.recordKept(p.kept, p.now())
 		for _, name := range forgotten {
 			l.forgetTag(name, p.now())
 		}

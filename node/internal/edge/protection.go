@@ -20,7 +20,7 @@ func (s *LedgerStore) ProtectFromRetention(p deletion.Protection) (deletion.Prot
 	if err != nil {
 		return p, err
 	}
-	p.IsListed = func(repo, tag string) bool { return view.Tags[repo+":"+tag] != nil }
+	p.IsListed = func(repo, tag string) bool { return view.Tags[repo+":"+tag].followsList() }
 	p.HasListed = func(repo string) bool { return view.repos[repo] }
 	return p, nil
 }

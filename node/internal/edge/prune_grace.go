@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
 func gracePeriod(list sitelist.List) time.Duration {
@@ -54,11 +55,22 @@ func (l *ledger) isInGrace(name sitelist.Name, now time.Time) bool {
 	return !l.Tags[name.String()].GraceBegan.IsZero() && l.isKeptByGrace(name, now)
 }
 
-// beginGrace starts the grace period of those tags that have none yet.
-func (l *ledger) beginGrace(names []sitelist.Name, now time.Time) {
-	for _, name := range names {
-		if t := l.Tags[name.String()]; t != nil && t.GraceBegan.IsZero() {
-			l.dropImage(name.Repo, t.Wanted, now)
+// keptTag is an unlisted tag that a pass has left in place.
+type keptTag struct {
+	sitelist.Name
+	reason deletion.Reason // "" during its grace period
+}
+
+// recordKept records why the tags stay, and starts the grace period of those that have none yet.
+func (l *ledger) recordKept(tags []keptTag, now time.Time) {
+	for _, kept := range tags {
+		t := l.Tags[kept.String()]
+		if t == nil {
+			continue
+		}
+		t.KeptFor = kept.reason
+		if t.GraceBegan.IsZero() {
+			l.dropImage(kept.Repo, t.Wanted, now)
 			t.GraceBegan = now.UTC().Truncate(time.Second)
 			t.Wanted = ""
 			t.Ready = version{}
@@ -76,8 +88,8 @@ func (a *Applier) addLeaving(report *sitelist.Report) {
 	*report.Grace, report.LeavingCount = gracePeriod(view.Scopes[""].List), len(view.leaving)
 	for _, name := range view.leaving[:min(len(view.leaving), sitelist.MaxLeaving)] {
 		t := view.Tags[name.String()]
-		tag := sitelist.LeavingTag{Name: name, Digest: t.Current.Digest, Withdrawn: t.IsWithdrawn}
-		if !t.GraceBegan.IsZero() && !t.IsWithdrawn {
+		tag := sitelist.LeavingTag{Name: name, Digest: t.Current.Digest, Withdrawn: t.IsWithdrawn, Kept: t.KeptFor != "" && !t.IsWithdrawn}
+		if !t.GraceBegan.IsZero() && !t.IsWithdrawn && !tag.Kept {
 			tag.Until = t.GraceBegan.Add(*report.Grace)
 		}
 		report.Leaving = append(report.Leaving, tag)
@@ -91,15 +103,9 @@ func (a *Applier) endGraceForRoom(ctx context.Context, bytes int64, opts roomOpt
 	if err != nil {
 		return err
 	}
-	running, err := a.loadRunning()
-	if err != nil {
+	names, err := a.omitProtectedTags(l, l.listYieldingTags(opts.spared))
+	if err != nil || len(names) == 0 {
 		return err
-	}
-	names := slices.DeleteFunc(l.listYieldingTags(opts.spared), func(name sitelist.Name) bool {
-		return running.keepsTag(l, name) || running.has(name.Repo, l.Tags[name.String()].Current.Digest.String())
-	})
-	if len(names) == 0 {
-		return nil
 	}
 	dropped, err := a.listDroppedByNeed(l, opts.spared)
 	if err != nil {
@@ -124,6 +130,21 @@ func (a *Applier) endGraceForRoom(ctx context.Context, bytes int64, opts roomOpt
 		lacking -= sizes[names[i]]
 	}
 	return nil
+}
+
+// omitProtectedTags returns the tags that are withdrawn, or whose images may go with them.
+func (a *Applier) omitProtectedTags(l *ledger, names []sitelist.Name) (rest []sitelist.Name, _ error) {
+	for _, name := range names {
+		t := l.Tags[name.String()]
+		mustStay, err := a.mustImageStay(imageRef{name.Repo, t.Current.Digest})
+		if err != nil {
+			return nil, err
+		}
+		if t.IsWithdrawn || !mustStay {
+			rest = append(rest, name)
+		}
+	}
+	return rest, nil
 }
 
 // listYieldingTags returns, oldest first, the tags in their grace period whose images no other tag needs.

@@ -9,7 +9,6 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
@@ -81,17 +80,15 @@ func (a *Applier) isProvenUnused(image imageRef, now time.Time, arePullsKnown fu
 }
 
 // isInUse reports whether a client here has pulled the image within droppedTTL, or may have.
-func (a *Applier) isInUse(image imageRef, now time.Time) (isInUse bool, err error) {
-	err = a.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
-		keeper, err := deletion.Protection{}.NewKeeper(view, image.Repo)
-		if err != nil {
-			return err
-		}
-		reasons, err := keeper.FindReasons(image.Digest, deletion.Criteria{UsedAfter: now.Add(-droppedTTL), Day: 24 * time.Hour})
-		isInUse = slices.ContainsFunc(reasons, deletion.Finding.IsUse)
-		return err
-	})
-	return isInUse, err
+func (a *Applier) isInUse(image imageRef, now time.Time) (bool, error) {
+	reasons, err := a.cfg.Protection.FindImageReasons(image.Repo, image.Digest, deletion.Listed, now.Add(-droppedTTL))
+	return slices.ContainsFunc(reasons, deletion.Finding.IsUse), err
+}
+
+// mustImageStay reports whether something other than a list keeps the image, even if the disk is full.
+func (a *Applier) mustImageStay(image imageRef) (bool, error) {
+	reasons, err := a.cfg.Protection.FindImageReasons(image.Repo, image.Digest, deletion.Listed, time.Time{})
+	return slices.ContainsFunc(reasons, deletion.Finding.IsBinding), err
 }
 
 // MakeRoom frees about the given bytes at once, and reports whether it freed any. It deletes dropped
@@ -196,7 +193,6 @@ func (a *Applier) planDeletionToFree(ctx context.Context, l *ledger, candidates 
 type deletionPlan struct {
 	applier    *Applier
 	protection deletion.Protection
-	running    runningImages
 	protected  map[imageRef]bool                 // images that the ledger keeps
 	roots      map[imageRef]bool                 // images that leave the ledger, even if something else keeps them
 	manifests  []taggedManifest                  // each before its children and attachments
@@ -212,11 +208,7 @@ type taggedManifest struct {
 }
 
 func (a *Applier) newDeletionPlan(l *ledger) (*deletionPlan, error) {
-	isImmutable, err := auth.ImmutableTags(a.cfg.Ledger.store) // ApplierConfig.Immutable may call the Catalog
-	if err != nil {
-		return nil, err
-	}
-	running, err := a.loadRunning()
+	protection, err := a.cfg.Protection.Load()
 	if err != nil {
 		return nil, err
 	}
@@ -224,23 +216,24 @@ func (a *Applier) newDeletionPlan(l *ledger) (*deletionPlan, error) {
 	for _, image := range l.Dropped {
 		protected[image.imageRef] = true
 	}
+	// What the lists keep is the plan's own decision, and changes with each image that it adds.
+	protection.IsListed = func(repo, tag string) bool { return isOnAnyList(l.Scopes, sitelist.Name{Repo: repo, Tag: tag}) }
+	protection.IsListedImage = func(repo string, d digest.Digest) bool { return protected[imageRef{repo, d}] }
 	return &deletionPlan{
-		applier: a, running: running, protected: protected, roots: map[imageRef]bool{}, planned: map[string]map[digest.Digest]bool{}, blobs: map[imageRef]bool{},
-		protection: deletion.Protection{
-			IsImmutable: isImmutable,
-			IsListed:    func(repo, tag string) bool { return isOnAnyList(l.Scopes, sitelist.Name{Repo: repo, Tag: tag}) },
-			IsListedImage: func(repo string, d digest.Digest) bool {
-				return protected[imageRef{repo, d}] || running.has(repo, d.String())
-			},
-		},
+		applier:    a,
+		protection: protection,
+		protected:  protected,
+		roots:      map[imageRef]bool{},
+		planned:    map[string]map[digest.Digest]bool{},
+		blobs:      map[imageRef]bool{},
 	}, nil
 }
 
-// addImage adds a dropped or previous image, with the manifests and blobs that only it needs. One that a machine runs
-// stays in the ledger, so that it goes later.
+// addImage adds a dropped or previous image, with the manifests and blobs that only it needs. One that must stay
+// remains in the ledger, so that it goes when its reason ends.
 func (p *deletionPlan) addImage(ctx context.Context, image imageRef) error {
 	repo := image.Repo
-	if isRunning, err := p.running.keepsImage(p.applier.cfg.Catalog, image); isRunning || err != nil {
+	if mustStay, err := p.applier.mustImageStay(image); mustStay || err != nil {
 		return err
 	}
 	delete(p.protected, image)

@@ -5,9 +5,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
 func TestPruningKeepsImmutableSignatureTags(t *testing.T) {
@@ -102,4 +105,19 @@ func TestMakeRoomTakesUnusedImagesFirst(t *testing.T) {
 	m.must(err)
 	m.expectStored("app", true, pulled)
 	m.expectStored("app", false, unused)
+}
+
+func TestPruningKeepsAPlatformThatIsPinnedByDigest(t *testing.T) {
+	m := newTestMesh(t)
+	old := newIndex("old")
+	m.cfg.Protection = deletion.NewSource(m.catalog, api.Settings(m.catalog), func(settings.Reader) (deletion.Protection, error) {
+		return deletion.Protection{}.WithPinnedImages("pin", "zone a", []admin.ImageName{{Repo: "app", Digest: old.children[0].Digest}}), nil
+	})
+	m.place("app", old, newImage("new"))
+	m.apply(old.as("app:v1"))
+	m.apply(newImage("new").as("app:v2"))
+	_, err := m.MakeRoom(t.Context(), 10*layerSize)
+	m.must(err)
+	m.expectStored("app", true, old.children[0])
+	m.expectStored("app", false, old.children[1])
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
 // listUnlisted is listDroppedTags, but returns none during a hold.
@@ -36,6 +37,15 @@ func (a *Applier) isRemovable(l *ledger, name sitelist.Name) (bool, error) {
 	return d != "" && (d == t.Current.Digest || d == t.Wanted) && !a.cfg.Immutable(name.Repo, name.Tag), err
 }
 
+// findTagReason returns why a tag stays although it has left its list, or "". A withdrawal overrides these reasons.
+func (a *Applier) findTagReason(l *ledger, name sitelist.Name) (deletion.Reason, error) {
+	if l.Tags[name.String()].IsWithdrawn {
+		return "", nil
+	}
+	found, err := a.cfg.Protection.FindTagReason(name.Repo, name.Tag, deletion.Listed)
+	return found.Reason, err
+}
+
 // removeUnlistedTags deletes the tags that the list has dropped, and returns the tags that the ledger should
 // forget. A tag stays while another tag of its repository is incomplete, because that tag may be its
 // replacement. An import that leaves any tag incomplete removes nothing, because an earlier bundle may have
@@ -50,10 +60,6 @@ func (p *pass) removeUnlistedTags(ctx context.Context) (forgotten []sitelist.Nam
 	if p.isFrozen || (p.opts.Offline && len(incompleteRepos) > 0) {
 		return nil, nil
 	}
-	running, err := p.applier.loadRunning()
-	if err != nil {
-		return nil, err
-	}
 	for _, name := range p.ledger.listUnlisted(p.opts.Scope) {
 		if incompleteRepos[name.Repo] || p.isAttachedToKeptImage(name) || p.ledger.isKeptByPause(p.opts.Scope, name) {
 			continue
@@ -61,8 +67,17 @@ func (p *pass) removeUnlistedTags(ctx context.Context) (forgotten []sitelist.Nam
 		if p.isClockUnknown && p.ledger.isKeptByGrace(name, time.Time{}) { // the period neither begins nor ends
 			continue
 		}
-		if p.ledger.isKeptByGrace(name, p.now()) || running.keepsTag(p.ledger, name) {
-			p.graced = append(p.graced, name)
+		if p.ledger.isKeptByGrace(name, p.now()) {
+			p.kept = append(p.kept, keptTag{Name: name})
+			continue
+		}
+		keptFor, err := p.applier.findTagReason(p.ledger, name)
+		if err != nil {
+			return forgotten, err
+		}
+		// An immutable tag never goes, so the ledger need not remember it. removeTag leaves it in place.
+		if keptFor != "" && keptFor != deletion.Immutable {
+			p.kept = append(p.kept, keptTag{name, keptFor})
 			continue
 		}
 		if err := p.removeTag(ctx, name); err != nil {

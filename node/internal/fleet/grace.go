@@ -27,7 +27,8 @@ type withdrawal struct {
 	number uint64 // in the history
 }
 
-// withdrawals follows the deletions in the history. Those of retention are routine, and do not count.
+// withdrawals follows the deletions in the history. Those of retention and of syncs, which share one actor,
+// are routine, and do not count.
 type withdrawals struct {
 	mu     sync.Mutex
 	cursor uint64

@@ -1,0 +1,100 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+)
+
+// maxListedKept limits SyncStatus.Kept.
+const maxListedKept = 20
+
+// pruneRemovedTags calls pruneTag for the sync's tags that the upstream no longer lists.
+func (r *syncRun) pruneRemovedTags(ctx context.Context, c *repoCopier) error {
+	for last, more := "", true; more && ctx.Err() == nil; {
+		page, err := r.m.Catalog.Tags(ctx, c.repo, metadata.Page{Last: last, N: metadataPageSize})
+		if errors.Is(err, oci.ErrNameUnknown) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		for _, tag := range page.Items {
+			last = tag
+			if c.upstreamHasTag(tag) || !r.plan.copiesTag(tag) {
+				continue
+			}
+			if err := r.pruneTag(ctx, c, tag); err != nil {
+				return err
+			}
+		}
+		more = page.More && len(page.Items) > 0
+	}
+	return nil
+}
+
+// pruneTag counts a tag that the upstream does not list, and deletes it if the sync has Prune set and nothing keeps it.
+// Lists can be incomplete, so a HEAD request must confirm the removal. An empty list is treated as an error of the
+// registry, and deletes nothing.
+func (r *syncRun) pruneTag(ctx context.Context, c *repoCopier, tag string) error {
+	isAbsent := sync.OnceValue(func() bool { return errors.Is(r.headManifest(ctx, c.upstreamRepo, tag), oci.ErrManifestUnknown) })
+	if c.hasNoTagList && !isAbsent() {
+		return nil
+	}
+	r.updateStatus(func(s *api.SyncStatus) { s.Removed++ })
+	if !r.plan.Prune || len(c.upstreamTags) == 0 {
+		return nil
+	}
+	// The first check spares a kept tag the request. The second sees a pin that was added during it.
+	if isKept, err := r.keepIfProtected(c, tag); err != nil || isKept || !isAbsent() {
+		return err
+	}
+	if err := r.catchUpAndStopIfChanged(ctx); err != nil {
+		return err
+	}
+	if isKept, err := r.keepIfProtected(c, tag); err != nil || isKept {
+		return err
+	}
+	// Under any other actor, a centre of any version takes the deletion for a withdrawal, which gets no grace at sites.
+	if _, err := r.m.Catalog.DeleteTag(metadata.WithActor(ctx, metadata.RetentionActor), c.repo, tag); err != nil {
+		return err
+	}
+	r.updateStatus(func(s *api.SyncStatus) { s.Pruned++ })
+	return nil
+}
+
+// keepIfProtected reports whether a tag must stay, and then adds its reason to the status.
+func (r *syncRun) keepIfProtected(c *repoCopier, tag string) (isKept bool, _ error) {
+	found, err := c.findReasonToKeep(tag)
+	if err != nil || found.Reason == "" {
+		return false, err
+	}
+	r.updateStatus(func(s *api.SyncStatus) {
+		if len(s.Kept) < maxListedKept {
+			s.Kept = append(s.Kept, api.SyncFailure{Repo: c.repo, Tag: tag, Why: found.String()})
+		}
+	})
+	return true, nil
+}
+
+// findReasonToKeep returns why a tag stays although the upstream has removed it, or the zero Finding.
+func (c *repoCopier) findReasonToKeep(tag string) (deletion.Finding, error) {
+	switch {
+	case c.m.Protection != nil:
+		found, err := c.m.Protection.FindTagReason(c.repo, tag, deletion.Synced)
+		if err != nil || found.Reason != "" || !isAttachmentTag(tag) {
+			return found, err
+		}
+		return c.m.Protection.FindAttachmentReason(c.repo, oci.AttachedTo(tag), deletion.Synced, c.upstreamHasTag)
+	case c.m.Immutable(c.repo, tag):
+		return deletion.Finding{Reason: deletion.Immutable}, nil
+	case c.m.IsRunning != nil && c.m.IsRunning(c.repo, tag):
+		return deletion.Finding{Reason: deletion.Running}, nil
+	}
+	return deletion.Finding{}, nil
+}
