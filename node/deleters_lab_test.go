@@ -133,8 +133,12 @@ func (l *deletionLab) hasLayers(s specimen) bool {
 // isGone reports whether the deleter has taken its target from s.
 func (l *deletionLab) isGone(s specimen) bool {
 	switch l.deleter.target {
-	case targetTag:
-		return !l.hasTag(s, "v1")
+	case targetTag: // by the history, because a pin may have fetched the tag again
+		changes, _, err := l.node.catalog.HistoryAfter(0, 1000)
+		l.must(err)
+		return slices.ContainsFunc(changes, func(c metadata.NameChange) bool {
+			return c.Repository == s.repo && c.Kind != metadata.TagSet && slices.Contains(c.Tags, "v1")
+		})
 	case targetImage:
 		_, err := l.node.catalog.ManifestHere(s.repo, s.index.Digest)
 		return err != nil

@@ -13,7 +13,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
-	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
@@ -161,7 +160,6 @@ func listAutomaticDeleters() []automaticDeleter {
 					withdrawal.Withdrawn = append(withdrawal.Withdrawn, s.repo+":v1")
 				}
 				slices.Sort(withdrawal.Withdrawn)
-				l.upstream.Break(registrytest.Fault{Down: true}) // or the pins would fetch the tags again
 				l.applyList("", &withdrawal)
 			},
 		},
