@@ -59,12 +59,12 @@ func (l *logBuffer) String() string {
 // cluster is several Blobs over TLS on the test's network, each with a disk of its own,
 // and a list of members that the test controls.
 type cluster struct {
-	t         testing.TB
-	nodes     []*peer
-	over      chan struct{} // closed at the end of the test
-	looks     atomic.Int64  // calls of Down
-	overLines atomic.Int64  // bytes between zones, either way
-	dials     atomic.Int64  // connections opened
+	t              testing.TB
+	nodes          []*peer
+	over           chan struct{} // closed at the end of the test
+	downChecks     atomic.Int64  // calls of Down
+	crossZoneBytes atomic.Int64  // bytes between zones, either way
+	dials          atomic.Int64  // connections opened
 
 	mu       sync.Mutex
 	members  []ring.Node
@@ -86,12 +86,12 @@ type peer struct {
 	srv     *httptest.Server
 	log     *logBuffer
 
-	mu     sync.Mutex
-	seen   []string // "METHOD path status" of each answer
-	ids    []string // request ids seen
-	tamper func(w http.ResponseWriter, r *http.Request, next http.Handler)
-	lost   atomic.Bool // dialling it never ends
-	killed atomic.Bool // dialling it is refused, even once a node of another test has its port
+	mu          sync.Mutex
+	responses   []string // "METHOD path status" of each answer
+	ids         []string // request ids seen
+	tamper      func(w http.ResponseWriter, r *http.Request, next http.Handler)
+	isBlackHole atomic.Bool // dialling it never ends
+	killed      atomic.Bool // dialling it is refused, even once a node of another test has its port
 }
 
 // option changes a cluster before it starts.
@@ -150,7 +150,7 @@ func newCluster(t testing.TB, opt option, zones ...string) *cluster {
 		}
 		client := c.client(p.id)
 		if opt.expect > 0 {
-			client.Transport.(tagging).ExpectContinueTimeout = opt.expect
+			client.Transport.(callerTransport).ExpectContinueTimeout = opt.expect
 		}
 		blobs := mesh.BlobsConfig{
 			ID: p.id, Zone: c.members[i].Zone, Local: p.store, Members: c, Client: client,
@@ -202,7 +202,7 @@ func (c *cluster) Ring() *ring.Ring {
 }
 
 func (c *cluster) Down(id string) bool {
-	c.looks.Add(1)
+	c.downChecks.Add(1)
 	n, ok := c.Ring().Node(id)
 	return !ok || n.Down
 }
@@ -215,9 +215,9 @@ func (c *cluster) Changed() <-chan struct{} {
 	return c.changed
 }
 
-// seen returns once every node has looked at the members as they are now: it
+// awaitMembershipSeen returns once every node has looked at the members as they are now: it
 // looks again only after it has.
-func (c *cluster) seen() {
+func (c *cluster) awaitMembershipSeen() {
 	for range 3 {
 		c.mu.Lock()
 		before := c.waits
@@ -271,7 +271,7 @@ func (c *cluster) client(id string) *http.Client {
 			return nil, err
 		}
 		p := c.peer(to)
-		if p.lost.Load() {
+		if p.isBlackHole.Load() {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
@@ -290,11 +290,11 @@ func (c *cluster) client(id string) *http.Client {
 			return nil, errors.Join(err, raw.Close())
 		}
 		if c.zone(id) != c.zone(to) {
-			return &thinLine{conn, &c.overLines}, nil
+			return &countingConn{conn, &c.crossZoneBytes}, nil
 		}
 		return conn, nil
 	}
-	return &http.Client{Transport: tagging{transport, id}}
+	return &http.Client{Transport: callerTransport{transport, id}}
 }
 
 func (c *cluster) zone(id string) string {
@@ -302,31 +302,31 @@ func (c *cluster) zone(id string) string {
 	return n.Zone
 }
 
-// thinLine is a connection between two zones, whose bytes are counted.
-type thinLine struct {
+// countingConn is a connection between two zones, whose bytes are counted.
+type countingConn struct {
 	net.Conn
 	crossed *atomic.Int64
 }
 
-func (l *thinLine) Read(p []byte) (int, error) {
+func (l *countingConn) Read(p []byte) (int, error) {
 	n, err := l.Conn.Read(p)
 	l.crossed.Add(int64(n))
 	return n, err
 }
 
-func (l *thinLine) Write(p []byte) (int, error) {
+func (l *countingConn) Write(p []byte) (int, error) {
 	n, err := l.Conn.Write(p)
 	l.crossed.Add(int64(n))
 	return n, err
 }
 
-// tagging says who sends a request, where a node's certificate does.
-type tagging struct {
+// callerTransport says who sends a request, where a node's certificate does.
+type callerTransport struct {
 	*http.Transport
 	id string
 }
 
-func (t tagging) RoundTrip(r *http.Request) (*http.Response, error) {
+func (t callerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.Header.Set("X-Request-Id", oci.RequestID(r.Context()))
 	r.Header.Set("X-Caller", t.id)
@@ -344,7 +344,7 @@ func (p *peer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	rec := &recorder{ResponseWriter: w, status: http.StatusOK, note: func(status int) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.seen = append(p.seen, fmt.Sprint(r.Method, " ", r.URL.Path, " ", status))
+		p.responses = append(p.responses, fmt.Sprint(r.Method, " ", r.URL.Path, " ", status))
 	}}
 	if tamper != nil {
 		tamper(rec, r, p.handler)
@@ -384,12 +384,12 @@ func exceptPings(f func(http.ResponseWriter, *http.Request, http.Handler)) func(
 	}
 }
 
-// answers counts the requests for d that p answered so.
-func (p *peer) answers(method string, d digest.Digest, status int) int {
+// countResponses counts the requests for d that p answered so.
+func (p *peer) countResponses(method string, d digest.Digest, status int) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := 0
-	for _, s := range p.seen {
+	for _, s := range p.responses {
 		if s == fmt.Sprint(method, " /blobs/", d, " ", status) {
 			n++
 		}
@@ -507,16 +507,16 @@ func (c *cutAfter) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// gated passes n bytes of a body on and then waits for open.
-type gated struct {
+// gatedWriter passes n bytes of a body on and then waits for open.
+type gatedWriter struct {
 	http.ResponseWriter
 	left int
 	open <-chan struct{}
 }
 
-func (g *gated) Unwrap() http.ResponseWriter { return g.ResponseWriter }
+func (g *gatedWriter) Unwrap() http.ResponseWriter { return g.ResponseWriter }
 
-func (g *gated) Write(p []byte) (int, error) {
+func (g *gatedWriter) Write(p []byte) (int, error) {
 	done := 0
 	if g.left > 0 {
 		n, err := g.ResponseWriter.Write(p[:min(g.left, len(p))])

@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
-// slowly is a disk that needs so long before it takes the text of a base.
-func slowly(write mesh.NewScratch, d time.Duration) mesh.NewScratch {
+// delayScratch is a disk that needs so long before it takes the text of a base.
+func delayScratch(write mesh.NewScratch, d time.Duration) mesh.NewScratch {
 	return func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
 		select {
 		case <-time.After(d):
@@ -30,17 +30,17 @@ func slowly(write mesh.NewScratch, d time.Duration) mesh.NewScratch {
 // layer, that crosses as it is.
 func TestSlowMachineDeclines(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
+	u := newUpgrade(t, shortText)
 	for zone, takes := range map[string]time.Duration{"hub": time.Hour, "ship": 2 * time.Second} {
 		simulateCase(t, zone, func(t *testing.T) {
 			_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
 				cfg.Patience.Delta = time.Millisecond
 				if cfg.Zone == zone {
-					cfg.Scratch = slowly(cfg.Scratch, takes)
+					cfg.Scratch = delayScratch(cfg.Scratch, takes)
 				}
 			}})
 			ship.mustRead(t, u.v2)
-			if got := ship.results(); got != "busy 1" {
+			if got := ship.deltaResults(); got != "busy 1" {
 				t.Errorf("results: %s", got)
 			}
 		})
@@ -57,13 +57,13 @@ func TestAbandonedDeltaKeepsItsBound(t *testing.T) {
 		_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
 			cfg.Patience.Delta = time.Millisecond
 			if cfg.Zone == "ship" {
-				cfg.Scratch = slowly(cfg.Scratch, 2*time.Second)
+				cfg.Scratch = delayScratch(cfg.Scratch, 2*time.Second)
 			}
 		}})
 		ship.mustRead(t, u.v2)
 		until(t, "the layer is stored", func() bool { return ship.holds(u.d2()) })
-		if crossed, _ := ship.came(); crossed*100 > int64(len(u.v2))*102 {
-			t.Errorf("%d bytes crossed for a layer of %d: %s", crossed, len(u.v2), ship.results())
+		if crossed, _ := ship.receivedAndSaved(); crossed*100 > int64(len(u.v2))*102 {
+			t.Errorf("%d bytes crossed for a layer of %d: %s", crossed, len(u.v2), ship.deltaResults())
 		}
 	})
 }
@@ -76,7 +76,7 @@ func layers(t *testing.T, n, size int) (all [][]byte) {
 	text := textOf(100, size)
 	for i := range n {
 		copy(text[size/2:], bytesOf(uint64(i), 1000))
-		all = append(all, packed(t, text))
+		all = append(all, gzipOf(t, text))
 	}
 	return all
 }
@@ -85,20 +85,20 @@ func layers(t *testing.T, n, size int) (all [][]byte) {
 func TestBusyReceiver(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		all := layers(t, 6, 5<<19)
+		all := layers(t, 6, shortText)
 		old := digest.FromBytes(all[5])
-		known := &versions{bases: map[digest.Digest][]digest.Digest{}}
+		known := &fakeRelatives{bases: map[digest.Digest][]digest.Digest{}}
 		for _, b := range all[:5] {
 			known.bases[digest.FromBytes(b)] = []digest.Digest{old}
 		}
-		c := upgrading(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) { cfg.Relatives = known }}, "hub", "-ship")
+		c := newDeltaCluster(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) { cfg.Relatives = known }}, "hub", "-ship")
 		hub, ship := c.nodes[0], c.nodes[1]
 		ship.hold(t, all[5])
 		for _, b := range all {
 			hub.hold(t, b)
 		}
 		come := make(chan struct{})
-		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter { return &gated{w, 0, come} }))
+		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter { return &gatedWriter{w, 0, come} }))
 		read := make(chan error, 5)
 		for _, b := range all[:5] {
 			go func() {
@@ -116,12 +116,12 @@ func TestBusyReceiver(t *testing.T) {
 			if i > 0 {
 				continue
 			}
-			if got := ship.results(); got != "busy 1" {
+			if got := ship.deltaResults(); got != "busy 1" {
 				t.Errorf("results once the first layer is there: %s", got)
 			}
 			close(come)
 		}
-		if got := ship.results(); got != "made 4, busy 1" && got != "busy 1, made 4" {
+		if got := ship.deltaResults(); got != "made 4, busy 1" && got != "busy 1, made 4" {
 			t.Errorf("results: %s", got)
 		}
 	})
@@ -133,7 +133,7 @@ func TestBusySender(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		all := layers(t, 5, 600<<10)
-		c := upgrading(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) { cfg.Scratch = slowly(cfg.Scratch, time.Hour) }}, "hub", "-ship")
+		c := newDeltaCluster(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) { cfg.Scratch = delayScratch(cfg.Scratch, time.Hour) }}, "hub", "-ship")
 		hub, ship := c.nodes[0], c.nodes[1]
 		for _, b := range all {
 			hub.hold(t, b)
@@ -161,11 +161,11 @@ func TestDeltaExpansionLimit(t *testing.T) {
 		t.Skip("compresses large layers")
 	}
 	simnet.Run(t, func(t *testing.T) {
-		text := textOf(100, 3<<20)
-		u := upgrade{packed(t, text), packed(t, append(text, bytes.Repeat([]byte{1}, 40<<20)...))}
-		_, ship := hubAndShip(t, u, option{})
+		text := textOf(100, 600<<10)
+		u := upgrade{gzipOf(t, text), gzipOf(t, append(text, bytes.Repeat([]byte{1}, 8<<20)...))}
+		_, ship := hubAndShip(t, u, option{config: alwaysDeltas})
 		ship.mustRead(t, u.v2)
-		if got := ship.results(); got != "not_worth_it 1" {
+		if got := ship.deltaResults(); got != "not_worth_it 1" {
 			t.Errorf("results: %s", got)
 		}
 	})

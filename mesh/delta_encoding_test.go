@@ -89,7 +89,7 @@ func TestEncodingsOfLayers(t *testing.T) {
 			{name: "model", u: both(func(v int) []byte { return model(21, v) }), want: "made"},
 			{name: "jar", u: both(func(v int) []byte { return jarOf(t, editedFiles(1, v)...) }), want: "made"},
 			{name: "jar in a jar in a layer", want: "made",
-				u: both(func(v int) []byte { return packed(t, tarOf(t, jarOf(t, jarOf(t, editedFiles(2, v)...)))) })},
+				u: both(func(v int) []byte { return gzipOf(t, tarOf(t, jarOf(t, jarOf(t, editedFiles(2, v)...)))) })},
 			{name: "zstd", u: both(func(v int) []byte { return zstdOf(t, usual, editedFiles(3, v)...) }), want: "made"},
 			{name: "base with a large window", want: "made",
 				u: upgrade{zstdOf(t, wide, append([][]byte{make([]byte, 13<<20)}, editedFiles(4, 1)...)...), tarOf(t, slices.Concat(editedFiles(4, 2)...))}},
@@ -98,11 +98,11 @@ func TestEncodingsOfLayers(t *testing.T) {
 			{name: "base with a large window in format 1", isFormat1: true, want: "unreadable_base",
 				u: upgrade{zstdOf(t, wide, editedFiles(6, 1)...), tarOf(t, slices.Concat(editedFiles(6, 2)...))}},
 		}
-		known := &versions{bases: map[digest.Digest][]digest.Digest{}}
+		known := &fakeRelatives{bases: map[digest.Digest][]digest.Digest{}}
 		for _, row := range rows {
 			known.bases[row.u.d2()] = []digest.Digest{row.u.d1()}
 		}
-		c := upgrading(t, rows[0].u, option{config: func(cfg *mesh.BlobsConfig) { cfg.Relatives, cfg.AlwaysDeltas = known, true }}, "hub", "-ship")
+		c := newDeltaCluster(t, rows[0].u, option{config: func(cfg *mesh.BlobsConfig) { cfg.Relatives, cfg.AlwaysDeltas = known, true }}, "hub", "-ship")
 		hub, ship := c.nodes[0], c.nodes[1]
 		count := func(result string) (layers int64) {
 			list, _ := ship.blobs.Deltas()
@@ -124,14 +124,14 @@ func TestEncodingsOfLayers(t *testing.T) {
 				}
 				next.ServeHTTP(w, r)
 			})
-			before, _ := ship.came()
+			before, _ := ship.receivedAndSaved()
 			counted := count(row.want)
 			ship.mustRead(t, row.u.v2)
 			until(t, "the layer is stored", func() bool { return ship.holds(row.u.d2()) })
-			after, _ := ship.came()
+			after, _ := ship.receivedAndSaved()
 			crossed[row.name] = after - before
 			if count(row.want) != counted+1 || (row.want == "made" && after-before > int64(len(row.u.v2))/20) {
-				t.Errorf("%s: %d of %d bytes crossed, want %s: %s", row.name, after-before, len(row.u.v2), row.want, ship.results())
+				t.Errorf("%s: %d of %d bytes crossed, want %s: %s", row.name, after-before, len(row.u.v2), row.want, ship.deltaResults())
 			}
 		}
 		// Keep-alive records add a few bytes on a busy machine.
@@ -160,9 +160,9 @@ func TestLinkSpeedDecidesWhetherArchivesOpen(t *testing.T) {
 			_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.AlwaysDeltas = row.linkRate, row.isAlways }})
 			ship.mustRead(t, u.v2)
 			until(t, "the layer is stored", func() bool { return ship.holds(u.d2()) })
-			crossed, _ := ship.came()
+			crossed, _ := ship.receivedAndSaved()
 			if percent := 100 * crossed / int64(len(u.v2)); percent < row.minPercent || percent > row.maxPercent {
-				t.Errorf("%d %% of the layer crossed, want %d to %d: %s", percent, row.minPercent, row.maxPercent, ship.results())
+				t.Errorf("%d %% of the layer crossed, want %d to %d: %s", percent, row.minPercent, row.maxPercent, ship.deltaResults())
 			}
 		})
 	}

@@ -40,7 +40,7 @@ func (f *lostFile) Close() error {
 // and not the process.
 func TestUnreadableText(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
+	u := newUpgrade(t, shortText)
 	simnet.Run(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "text")
 		_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
@@ -57,7 +57,7 @@ func TestUnreadableText(t *testing.T) {
 			}
 		}})
 		ship.mustRead(t, u.v2)
-		if got := ship.results(); got != "broken 1" {
+		if got := ship.deltaResults(); got != "broken 1" {
 			t.Errorf("results: %s", got)
 		}
 	})

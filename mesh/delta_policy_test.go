@@ -21,9 +21,9 @@ func limitedTo(rate int64) option {
 // Neither takes the other for a client.
 func TestBackgroundCopiesAskForSmallestDelta(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
+	u := newUpgrade(t, shortText)
 	simnet.Run(t, func(t *testing.T) {
-		c := upgrading(t, u, limitedTo(fiftyMegabits), "hub", "-ship", "-ship")
+		c := newDeltaCluster(t, u, limitedTo(fiftyMegabits), "hub", "-ship", "-ship")
 		hub, ships := c.nodes[0], c.nodes[1:]
 		hub.hold(t, u.v1)
 		hub.hold(t, u.v2)
@@ -46,8 +46,8 @@ func TestBackgroundCopiesAskForSmallestDelta(t *testing.T) {
 		fetching.Wait()
 		for _, ship := range ships {
 			ship.mustRead(t, u.v2)
-			if received, _ := ship.came(); received > int64(len(u.v2))/20 || !asksForSmallest.Load() {
-				t.Errorf("%d bytes crossed for a layer of %d: %s; smallest: %t", received, len(u.v2), ship.results(), asksForSmallest.Load())
+			if received, _ := ship.receivedAndSaved(); received > int64(len(u.v2))/20 || !asksForSmallest.Load() {
+				t.Errorf("%d bytes crossed for a layer of %d: %s; smallest: %t", received, len(u.v2), ship.deltaResults(), asksForSmallest.Load())
 			}
 		}
 	})
@@ -63,12 +63,12 @@ func TestPullWeighsKindOfBlob(t *testing.T) {
 		want string
 	}{
 		"raw":                  {upgrade{weights, model}, "made 1"},
-		"compressed after raw": {upgrade{weights, packed(t, model)}, "fast 1"},
+		"compressed after raw": {upgrade{weights, gzipOf(t, model)}, "fast 1"},
 	} {
 		simulateCase(t, name, func(t *testing.T) {
 			_, ship := hubAndShip(t, row.u, limitedTo(fiftyMegabits))
 			ship.mustRead(t, row.u.v2)
-			if got := ship.results(); got != row.want {
+			if got := ship.deltaResults(); got != row.want {
 				t.Errorf("results: %q, want %q", got, row.want)
 			}
 		})

@@ -31,7 +31,7 @@ const newResumeText = 200_000
 func resumableUpgrade(t testing.TB) upgrade {
 	made, _ := upgrades.LoadOrStore("resumable", sync.OnceValue(func() upgrade {
 		old := textOf(77, 800_000)
-		return upgrade{packed(t, old), packed(t, slices.Concat(old, bytesOf(78, newResumeText)))}
+		return upgrade{gzipOf(t, old), gzipOf(t, slices.Concat(old, bytesOf(78, newResumeText)))}
 	}))
 	return made.(func() upgrade)()
 }
@@ -93,7 +93,7 @@ func TestDeltaResumesAfterCrash(t *testing.T) {
 		{name: "released sender", isReleased: true, most: newResumeText*102/100 - before},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
-			first := upgrading(t, u, option{silence: time.Minute, config: func(cfg *mesh.BlobsConfig) {
+			first := newDeltaCluster(t, u, option{silence: time.Minute, config: func(cfg *mesh.BlobsConfig) {
 				cfg.ZoneRate, cfg.AlwaysDeltas = row.linkRate, row.linkRate == 0
 			}}, "hub", "-ship")
 			hub, ship := first.nodes[0], first.nodes[1]
@@ -105,7 +105,7 @@ func TestDeltaResumesAfterCrash(t *testing.T) {
 					asReleasedNode(r)
 				}
 				if r.Method == http.MethodGet {
-					w = &gated{w, before, first.over}
+					w = &gatedWriter{w, before, first.over}
 				}
 				next.ServeHTTP(w, r)
 			})
@@ -115,7 +115,7 @@ func TestDeltaResumesAfterCrash(t *testing.T) {
 			}
 			defer f.Close()
 			until(t, "the bytes are saved", func() bool {
-				received, _ := ship.came()
+				received, _ := ship.receivedAndSaved()
 				return received >= before && journalSize(ship) >= before-100
 			})
 			dir, journal := diskAfterCrash(t, ship)
@@ -133,7 +133,7 @@ func TestDeltaResumesAfterCrash(t *testing.T) {
 			if row.isPush {
 				opt.replicas, zone = 2, "ship"
 			}
-			second := upgrading(t, u, opt, "hub", zone)
+			second := newDeltaCluster(t, u, opt, "hub", zone)
 			newHub, ship := second.nodes[0], second.nodes[1]
 			newHub.hold(t, u.v1)
 			ship.hold(t, u.v1)
@@ -150,8 +150,8 @@ func TestDeltaResumesAfterCrash(t *testing.T) {
 				t.Fatal(err)
 			}
 			until(t, "the layer is stored, and the journal gone", func() bool { return ship.holds(u.d2()) && journalSize(ship) == 0 })
-			if received, _ := ship.came(); received > row.most {
-				t.Errorf("%d bytes crossed after the crash, want at most %d: %s", received, row.most, ship.results())
+			if received, _ := ship.receivedAndSaved(); received > row.most {
+				t.Errorf("%d bytes crossed after the crash, want at most %d: %s", received, row.most, ship.deltaResults())
 			}
 		})
 	}
@@ -244,12 +244,12 @@ func TestDeltaResumesAcrossWindows(t *testing.T) {
 	const week = 7 * 24 * time.Hour
 	u := resumableUpgrade(t)
 	simnet.Run(t, func(t *testing.T) {
-		centre := upgrading(t, u, option{}, "hub", "hub", "hub")
+		centre := newDeltaCluster(t, u, option{}, "hub", "hub", "hub")
 		centre.nodes[0].hold(t, u.v1)
 		centre.nodes[0].hold(t, u.v2)
 		centre.nodes[1].hold(t, u.v2)
 		upstream := newBalancer(t, len(u.v2), func() []*peer { return centre.nodes })
-		site := upgrading(t, u, option{
+		site := newDeltaCluster(t, u, option{
 			config: func(cfg *mesh.BlobsConfig) { alwaysDeltas(cfg); cfg.Outside = upstream },
 			disk:   func(_ int, cfg *disk.Config) { cfg.PartialTTL = 4 * week },
 		}, "site").nodes[0]
@@ -276,26 +276,26 @@ func TestDeltaRestartsIfItDiffers(t *testing.T) {
 		var requests atomic.Int64
 		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
 			if requests.Add(1) == 1 {
-				return &cutAfter{&flipping{w, 20_000}, 30_000}
+				return &cutAfter{&byteFlipper{w, 20_000}, 30_000}
 			}
 			return w
 		}))
 		ship.mustRead(t, u.v2)
-		if received, _ := ship.came(); received > newResumeText*102/100+30_000 || ship.results() != "reused 1" {
-			t.Errorf("%d bytes crossed: %s", received, ship.results())
+		if received, _ := ship.receivedAndSaved(); received > newResumeText*102/100+30_000 || ship.deltaResults() != "reused 1" {
+			t.Errorf("%d bytes crossed: %s", received, ship.deltaResults())
 		}
 	})
 }
 
-// flipping changes the byte at one offset of a body.
-type flipping struct {
+// byteFlipper changes the byte at one offset of a body.
+type byteFlipper struct {
 	http.ResponseWriter
 	at int
 }
 
-func (f *flipping) Unwrap() http.ResponseWriter { return f.ResponseWriter }
+func (f *byteFlipper) Unwrap() http.ResponseWriter { return f.ResponseWriter }
 
-func (f *flipping) Write(p []byte) (int, error) {
+func (f *byteFlipper) Write(p []byte) (int, error) {
 	p = slices.Clone(p)
 	if f.at >= 0 && f.at < len(p) {
 		p[f.at]++
@@ -319,8 +319,8 @@ func TestDeltaWithoutJournal(t *testing.T) {
 			cfg.Local = withoutJournal{cfg.Local.(*disk.Store)}
 		}})
 		ship.mustRead(t, u.v2)
-		if received, _ := ship.came(); received > newResumeText*102/100 {
-			t.Errorf("%d bytes crossed: %s", received, ship.results())
+		if received, _ := ship.receivedAndSaved(); received > newResumeText*102/100 {
+			t.Errorf("%d bytes crossed: %s", received, ship.deltaResults())
 		}
 	})
 }
@@ -344,7 +344,7 @@ func TestSenderWithoutRoomEndsDelta(t *testing.T) {
 			}
 		}})
 		ship.mustRead(t, u.v2)
-		if got := ship.results(); got != "disk_full 1" || parts.Load() != 2 {
+		if got := ship.deltaResults(); got != "disk_full 1" || parts.Load() != 2 {
 			t.Errorf("results after %d parts: %s", parts.Load(), got)
 		}
 	})
@@ -366,7 +366,7 @@ func TestDeltaThatAlwaysRestarts(t *testing.T) {
 			next.ServeHTTP(w, r)
 		})
 		ship.mustRead(t, u.v2)
-		if got := ship.results(); got != "broken 1" {
+		if got := ship.deltaResults(); got != "broken 1" {
 			t.Errorf("results after %d attempts: %s", attempts.Load(), got)
 		}
 	})
@@ -401,7 +401,7 @@ func TestSenderThatAlwaysCrashes(t *testing.T) {
 				_, _ = (&cutAfter{w, 5}).Write([]byte{5, 0, 0, 1, 1}) // a keep-alive that reports progress
 			})
 			ship.mustRead(t, u.v2)
-			if got := ship.results(); got != want {
+			if got := ship.deltaResults(); got != want {
 				t.Errorf("results after %d attempts: %s, want %s", attempts.Load(), got, want)
 			}
 		}
@@ -417,7 +417,7 @@ func TestWaitingForFullQueue(t *testing.T) {
 		u := upgrade{all[0], all[5]}
 		var isHeld atomic.Bool
 		isHeld.Store(true)
-		c := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) {
+		c := newDeltaCluster(t, u, option{config: func(cfg *mesh.BlobsConfig) {
 			alwaysDeltas(cfg)
 			write := cfg.Scratch
 			cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
@@ -444,7 +444,7 @@ func TestWaitingForFullQueue(t *testing.T) {
 		var heard logBuffer
 		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter { return teeWriter{w, &heard} }))
 		upstream := newBalancer(t, len(u.v2), func() []*peer { return []*peer{hub} })
-		site := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.Outside = 0, meteredBalancer{upstream} }}, "site").nodes[0]
+		site := newDeltaCluster(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.Outside = 0, meteredBalancer{upstream} }}, "site").nodes[0]
 		site.hold(t, u.v1)
 		ship.hold(t, u.v1)
 		var pulls sync.WaitGroup
@@ -455,15 +455,15 @@ func TestWaitingForFullQueue(t *testing.T) {
 		})
 		shipPull := pullAll(t, []*peer{ship}, u.v2)
 		until(t, "both hear of a moving queue", func() bool {
-			received, _ := site.came()
+			received, _ := site.receivedAndSaved()
 			return received > 0 && bytes.Contains([]byte(heard.String()), []byte{5, 0, 0, 1, 3})
 		})
 		isHeld.Store(false)
 		pulls.Wait()
 		shipPull.Wait()
 		for _, p := range []*peer{ship, site} {
-			if received, _ := p.came(); received > int64(len(u.v2))/20 {
-				t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), p.results())
+			if received, _ := p.receivedAndSaved(); received > int64(len(u.v2))/20 {
+				t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), p.deltaResults())
 			}
 		}
 	})
@@ -491,7 +491,7 @@ func TestPushWaitsForItsDelta(t *testing.T) {
 	u := resumableUpgrade(t)
 	simnet.Run(t, func(t *testing.T) {
 		var offers atomic.Int64
-		c := upgrading(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+		c := newDeltaCluster(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
 			alwaysDeltas(cfg)
 			if write := cfg.Scratch; cfg.Zone == "hub" {
 				cfg.Patience.Durable = 5 * time.Second // each offer takes a second
@@ -518,8 +518,8 @@ func TestPushWaitsForItsDelta(t *testing.T) {
 			t.Fatalf("after %d offers: %v", offers.Load(), err)
 		}
 		until(t, "the other zone has its copy", func() bool { return ship.holds(u.d2()) })
-		if received, _ := ship.came(); received > newResumeText*102/100 {
-			t.Errorf("%d bytes crossed: %s", received, ship.results())
+		if received, _ := ship.receivedAndSaved(); received > newResumeText*102/100 {
+			t.Errorf("%d bytes crossed: %s", received, ship.deltaResults())
 		}
 	})
 }
@@ -534,17 +534,17 @@ func TestAssumedSlowLinkIsNotMeasured(t *testing.T) {
 	t.Parallel()
 	u := resumableUpgrade(t)
 	simnet.Run(t, func(t *testing.T) {
-		hub := upgrading(t, u, option{}, "hub").nodes[0]
+		hub := newDeltaCluster(t, u, option{}, "hub").nodes[0]
 		hub.hold(t, u.v1)
 		hub.hold(t, u.v2)
 		upstream := newBalancer(t, len(u.v2), func() []*peer { return []*peer{hub} })
-		site := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.Outside = 0, unmeasuredBalancer{upstream} }}, "site").nodes[0]
+		site := newDeltaCluster(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.Outside = 0, unmeasuredBalancer{upstream} }}, "site").nodes[0]
 		site.hold(t, u.v1)
 		if err := site.blobs.Import(t.Context(), u.d2(), false, func() {}); err != nil {
 			t.Fatal(err)
 		}
-		if received, _ := site.came(); received > newResumeText*102/100 {
-			t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), site.results())
+		if received, _ := site.receivedAndSaved(); received > newResumeText*102/100 {
+			t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), site.deltaResults())
 		}
 	})
 }

@@ -61,9 +61,9 @@ func TestShapesOfUpgrades(t *testing.T) {
 	t.Parallel()
 	const kib = 1 << 10
 	simnet.Run(t, func(t *testing.T) {
-		known := &versions{bases: map[digest.Digest][]digest.Digest{}}
+		known := &fakeRelatives{bases: map[digest.Digest][]digest.Digest{}}
 		var scratchBytes atomic.Int64
-		c := upgrading(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) {
+		c := newDeltaCluster(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) {
 			cfg.Relatives, cfg.ZoneRate, cfg.AlwaysDeltas = known, 0, true
 			if write := cfg.Scratch; cfg.Zone == "ship" {
 				cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
@@ -94,12 +94,12 @@ func TestShapesOfUpgrades(t *testing.T) {
 		} {
 			var old [][]byte
 			for _, text := range row.old {
-				layer := packed(t, text)
+				layer := gzipOf(t, text)
 				hub.hold(t, layer)
 				ship.hold(t, layer)
 				old = append(old, layer)
 			}
-			layer := packed(t, row.renewed)
+			layer := gzipOf(t, row.renewed)
 			hub.hold(t, layer)
 			known.mu.Lock()
 			known.bases[digest.FromBytes(layer)] = digestsOf(old)
@@ -110,11 +110,11 @@ func TestShapesOfUpgrades(t *testing.T) {
 				}
 				next.ServeHTTP(w, r)
 			})
-			before, _ := ship.came()
+			before, _ := ship.receivedAndSaved()
 			scratchBytes.Store(0)
 			ship.mustRead(t, layer)
-			if after, _ := ship.came(); after-before > row.most || scratchBytes.Load() > row.mostScratch {
-				t.Errorf("%s: %d bytes crossed for a layer of %d, with a base of %d: %s", row.name, after-before, len(layer), scratchBytes.Load(), ship.results())
+			if after, _ := ship.receivedAndSaved(); after-before > row.most || scratchBytes.Load() > row.mostScratch {
+				t.Errorf("%s: %d bytes crossed for a layer of %d, with a base of %d: %s", row.name, after-before, len(layer), scratchBytes.Load(), ship.deltaResults())
 			}
 		}
 	})
@@ -122,7 +122,7 @@ func TestShapesOfUpgrades(t *testing.T) {
 
 // noRelatives is metadata that relates no layer to any other.
 type noRelatives struct {
-	versions
+	fakeRelatives
 	sizes map[digest.Digest]int64
 }
 
@@ -143,7 +143,7 @@ func TestSmallBlobsSkipBaseSearch(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		small, large := bytesOf(1, 1000), bytesOf(2, 300<<10)
 		sizes := map[digest.Digest]int64{digest.FromBytes(small): int64(len(small)), digest.FromBytes(large): int64(len(large))}
-		c := upgrading(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) {
+		c := newDeltaCluster(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) {
 			cfg.Relatives, cfg.ZoneRate, cfg.AlwaysDeltas = &noRelatives{sizes: sizes}, 0, true
 		}}, "hub", "-ship", "-ship")
 		hub, ships := c.nodes[0], c.nodes[1:]
@@ -171,26 +171,26 @@ func TestSmallBlobsSkipBaseSearch(t *testing.T) {
 func TestRecentLayersAsBases(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c := upgrading(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) {
+		c := newDeltaCluster(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) {
 			cfg.Relatives, cfg.ZoneRate, cfg.AlwaysDeltas = &noRelatives{}, 0, true
 		}}, "hub", "-ship", "-ship")
 		hub, ships := c.nodes[0], c.nodes[1:]
 		stored, fetched := fileOf(1, 400<<10), fileOf(2, 400<<10)
-		hub.hold(t, packed(t, stored))
-		ships[1].hold(t, packed(t, stored))
+		hub.hold(t, gzipOf(t, stored))
+		ships[1].hold(t, gzipOf(t, stored))
 		var before int64
 		for i, row := range []struct {
 			text    []byte
 			percent int64
 		}{{fetched, 101}, {stored[1:], 1}, {fetched[1:], 1}} {
-			layer := packed(t, row.text)
+			layer := gzipOf(t, row.text)
 			hub.hold(t, layer)
 			ships[0].mustRead(t, layer)
 			until(t, "it is stored", func() bool { return ships[0].holds(digest.FromBytes(layer)) })
-			first, _ := ships[0].came()
-			second, _ := ships[1].came()
+			first, _ := ships[0].receivedAndSaved()
+			second, _ := ships[1].receivedAndSaved()
 			if crossed := first + second - before; crossed*100 > row.percent*int64(len(layer)) {
-				t.Errorf("layer %d: %d of %d bytes crossed: %s; %s", i, crossed, len(layer), ships[0].results(), ships[1].results())
+				t.Errorf("layer %d: %d of %d bytes crossed: %s; %s", i, crossed, len(layer), ships[0].deltaResults(), ships[1].deltaResults())
 			}
 			before = first + second
 		}
@@ -202,7 +202,7 @@ func TestRecentLayersAsBases(t *testing.T) {
 func TestPushedCopiesAreRecentLayers(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c := upgrading(t, upgrade{}, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+		c := newDeltaCluster(t, upgrade{}, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
 			cfg.Relatives, cfg.ZoneRate, cfg.AlwaysDeltas = &noRelatives{}, 0, true
 		}}, "hub", "ship")
 		hub, ship := c.nodes[0], c.nodes[1]
@@ -214,8 +214,8 @@ func TestPushedCopiesAreRecentLayers(t *testing.T) {
 			}
 			until(t, "the other zone has its copy", func() bool { return ship.holds(d) })
 		}
-		if received, _ := ship.came(); received > int64(len(a)+len(b))*11/10 {
-			t.Errorf("%d bytes crossed: %s", received, ship.results())
+		if received, _ := ship.receivedAndSaved(); received > int64(len(a)+len(b))*11/10 {
+			t.Errorf("%d bytes crossed: %s", received, ship.deltaResults())
 		}
 	})
 }
@@ -227,7 +227,7 @@ func TestOffersShareADelta(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		var basesWritten atomic.Int32
-		c := upgrading(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) {
+		c := newDeltaCluster(t, upgrade{}, option{config: func(cfg *mesh.BlobsConfig) {
 			write := cfg.Scratch
 			cfg.Scratch = func(ctx context.Context, r io.Reader, most int64) (mesh.Scratch, error) {
 				if most > 1<<20 { // not a part of a spool
@@ -238,7 +238,7 @@ func TestOffersShareADelta(t *testing.T) {
 		}}, "hub", "-ship")
 		hub, ship := c.nodes[0], c.nodes[1]
 		a, b := fileOf(1, 300<<10), fileOf(2, 400<<10)
-		layers := [][]byte{packed(t, slices.Concat(a, b)), packed(t, a), packed(t, b), packed(t, fileOf(3, 200<<10))}
+		layers := [][]byte{gzipOf(t, slices.Concat(a, b)), gzipOf(t, a), gzipOf(t, b), gzipOf(t, fileOf(3, 200<<10))}
 		for _, layer := range layers {
 			hub.hold(t, layer)
 		}

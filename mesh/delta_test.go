@@ -27,13 +27,13 @@ import (
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
 
-// versions is the layers that the metadata would call earlier ones of others.
-type versions struct {
+// fakeRelatives is the layers that the metadata would call earlier ones of others.
+type fakeRelatives struct {
 	mu    sync.Mutex
 	bases map[digest.Digest][]digest.Digest
 }
 
-func (v *versions) Relatives(d digest.Digest, _ string, n int) ([]digest.Digest, error) {
+func (v *fakeRelatives) Relatives(d digest.Digest, _ string, n int) ([]digest.Digest, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.bases[d][:min(n, len(v.bases[d]))], nil
@@ -48,6 +48,11 @@ func (u upgrade) d2() digest.Digest { return digest.FromBytes(u.v2) }
 // upgrades has what newUpgrade returned, by the length of the texts: to compress them takes
 // longer than most tests.
 var upgrades sync.Map
+
+const (
+	shortText = 2 << 20         // its layer has two pieces, and takes over a second at thinRate
+	longText  = 8<<20 + 100_000 // its delta has three frames
+)
 
 // newUpgrade returns two layers whose texts have so many bytes and differ in few places. They
 // are the same for all tests.
@@ -82,15 +87,21 @@ func makeUpgrade(t testing.TB, text int) upgrade {
 		copy(renewed[at:], bytesOf(uint64(at>>20), freshText))
 	}
 	renewed = slices.Insert(renewed, len(renewed)/3, bytesOf(78, 1000)...)
-	return upgrade{packed(t, old), packed(t, renewed)}
+	return upgrade{gzipOf(t, old), gzipOf(t, renewed)}
 }
 
 // freshText is how many bytes are new in each frame of a long text.
 const freshText = 200_000
 
-func packed(t testing.TB, text []byte) []byte {
+// gzipOf compresses at the level that takes the least CPU to recognise and to repeat.
+func gzipOf(t testing.TB, text []byte) []byte { return gzipAtLevel(t, gzip.BestSpeed, text) }
+
+func gzipAtLevel(t testing.TB, level int, text []byte) []byte {
 	var b bytes.Buffer
-	z := gzip.NewWriter(&b)
+	z, err := gzip.NewWriterLevel(&b, level)
+	if err != nil {
+		t.Fatal(err)
+	}
 	if _, err := z.Write(text); err != nil {
 		t.Fatal(err)
 	}
@@ -103,10 +114,10 @@ func packed(t testing.TB, text []byte) []byte {
 // thinRate is that of a link on which deltas pay.
 const thinRate = 1 << 20
 
-// upgrading is a cluster whose nodes take and give deltas, and know that u.v1 is an earlier
+// newDeltaCluster is a cluster whose nodes take and give deltas, and know that u.v1 is an earlier
 // version of u.v2.
-func upgrading(t testing.TB, u upgrade, opt option, zones ...string) *cluster {
-	known := &versions{bases: map[digest.Digest][]digest.Digest{u.d2(): {u.d1()}}}
+func newDeltaCluster(t testing.TB, u upgrade, opt option, zones ...string) *cluster {
+	known := &fakeRelatives{bases: map[digest.Digest][]digest.Digest{u.d2(): {u.d1()}}}
 	opt.patience = mesh.Patience{Answer: 20 * time.Second, Persist: time.Minute, Pause: 10 * time.Millisecond, Delta: time.Minute}
 	more := opt.config
 	opt.config = func(cfg *mesh.BlobsConfig) {
@@ -121,7 +132,7 @@ func upgrading(t testing.TB, u upgrade, opt option, zones ...string) *cluster {
 // hubAndShip returns two nodes of such a cluster: a hub with both versions of u, and a ship with the
 // old one.
 func hubAndShip(t testing.TB, u upgrade, opt option) (hub, ship *peer) {
-	c := upgrading(t, u, opt, "hub", "-ship")
+	c := newDeltaCluster(t, u, opt, "hub", "-ship")
 	hub, ship = c.nodes[0], c.nodes[1]
 	hub.hold(t, u.v1)
 	hub.hold(t, u.v2)
@@ -147,8 +158,8 @@ func (c *cluster) askDelta(p, other *peer, d, base digest.Digest) *http.Response
 	return resp
 }
 
-// came returns how many bytes of blobs came to p from other zones, and how many deltas saved.
-func (p *peer) came() (received, saved int64) {
+// receivedAndSaved returns how many bytes of blobs came to p from other zones, and how many deltas saved.
+func (p *peer) receivedAndSaved() (received, saved int64) {
 	list, _ := p.blobs.Traffic()
 	for _, r := range list {
 		received += r.Bytes
@@ -160,8 +171,8 @@ func (p *peer) came() (received, saved int64) {
 	return received, saved
 }
 
-// results returns how layers crossed to p, as "made 1, no_base 2".
-func (p *peer) results() string {
+// deltaResults returns how layers crossed to p, as "made 1, no_base 2".
+func (p *peer) deltaResults() string {
 	list, _ := p.blobs.Deltas()
 	var all []string
 	for _, r := range list {
@@ -174,16 +185,16 @@ func (p *peer) results() string {
 // to a zone that has the old one, and the zone has the very same bytes.
 func TestUpgradeCrossesAsDifference(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
+	u := newUpgrade(t, shortText)
 	simnet.Run(t, func(t *testing.T) {
 		_, ship := hubAndShip(t, u, option{})
 		ship.mustRead(t, u.v2)
 		until(t, "it is stored", func() bool { return ship.holds(u.d2()) })
-		received, saved := ship.came()
+		received, saved := ship.receivedAndSaved()
 		if whole := int64(len(u.v2)); received > whole/20 || received+saved != whole {
 			t.Errorf("%d bytes crossed for a layer of %d, and %d were saved", received, whole, saved)
 		}
-		if got := ship.results(); got != "made 1" {
+		if got := ship.deltaResults(); got != "made 1" {
 			t.Errorf("results: %s", got)
 		}
 	})
@@ -192,8 +203,8 @@ func TestUpgradeCrossesAsDifference(t *testing.T) {
 // TestBaseIsFound: the earlier version need not be the one that the metadata calls likeliest.
 func TestBaseIsFound(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
-	unrelated := packed(t, textOf(9, 400<<10))
+	u := newUpgrade(t, shortText)
+	unrelated := gzipOf(t, textOf(9, 400<<10))
 	var skipped []digest.Digest
 	for i := range 50 {
 		skipped = append(skipped, digest.FromString(fmt.Sprint("version ", i)))
@@ -203,13 +214,13 @@ func TestBaseIsFound(t *testing.T) {
 		"many versions behind":       skipped,
 	} {
 		simulateCase(t, name, func(t *testing.T) {
-			known := &versions{bases: map[digest.Digest][]digest.Digest{u.d2(): append(likelier, u.d1())}}
+			known := &fakeRelatives{bases: map[digest.Digest][]digest.Digest{u.d2(): append(likelier, u.d1())}}
 			hub, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.Relatives = known }})
 			hub.hold(t, unrelated)
 			ship.hold(t, unrelated)
 			ship.mustRead(t, u.v2)
-			if received, _ := ship.came(); received > int64(len(u.v2))/20 {
-				t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), ship.results())
+			if received, _ := ship.receivedAndSaved(); received > int64(len(u.v2))/20 {
+				t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), ship.deltaResults())
 			}
 		})
 	}
@@ -219,7 +230,7 @@ func TestBaseIsFound(t *testing.T) {
 // the node can say why.
 func TestWholeLayers(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
+	u := newUpgrade(t, shortText)
 	small := newUpgrade(t, 100<<10)
 	for _, row := range []struct {
 		name  string
@@ -243,7 +254,7 @@ func TestWholeLayers(t *testing.T) {
 		}, want: "disk_full 1"},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
-			c := upgrading(t, row.u, option{config: row.cfg}, "hub", "-ship")
+			c := newDeltaCluster(t, row.u, option{config: row.cfg}, "hub", "-ship")
 			hub, ship := c.nodes[0], c.nodes[1]
 			hub.hold(t, row.u.v2)
 			if row.there {
@@ -260,10 +271,10 @@ func TestWholeLayers(t *testing.T) {
 				})
 			}
 			ship.mustRead(t, row.u.v2)
-			if received, saved := ship.came(); received < int64(len(row.u.v2)) || saved > 0 {
+			if received, saved := ship.receivedAndSaved(); received < int64(len(row.u.v2)) || saved > 0 {
 				t.Errorf("%d bytes crossed, %d saved, of a layer of %d", received, saved, len(row.u.v2))
 			}
-			if got := ship.results(); got != row.want {
+			if got := ship.deltaResults(); got != row.want {
 				t.Errorf("results: %q, want %q", got, row.want)
 			}
 		})
@@ -274,7 +285,7 @@ func TestWholeLayers(t *testing.T) {
 // too, and nothing of the layer is sent to find out how quick that is.
 func TestAlwaysDeltas(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
+	u := newUpgrade(t, shortText)
 	simnet.Run(t, func(t *testing.T) {
 		for _, always := range []bool{false, true} {
 			_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.AlwaysDeltas = 0, always }})
@@ -282,9 +293,9 @@ func TestAlwaysDeltas(t *testing.T) {
 				ship.blobs.RecordFastLink("hub")
 			}
 			ship.mustRead(t, u.v2)
-			received, _ := ship.came()
+			received, _ := ship.receivedAndSaved()
 			if short := received < int64(len(u.v2))/20; short != always {
-				t.Errorf("always %v: %d bytes crossed for a layer of %d, %s", always, received, len(u.v2), ship.results())
+				t.Errorf("always %v: %d bytes crossed for a layer of %d, %s", always, received, len(u.v2), ship.deltaResults())
 			}
 		}
 	})
@@ -294,9 +305,9 @@ func TestAlwaysDeltas(t *testing.T) {
 // them has all that it takes: one difference crosses.
 func TestUpgradeCrossesOnce(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
+	u := newUpgrade(t, shortText)
 	simnet.Run(t, func(t *testing.T) {
-		c := upgrading(t, u, option{}, "hub", "-hub", "-ship", "-ship", "-ship", "-ship")
+		c := newDeltaCluster(t, u, option{}, "hub", "-hub", "-ship", "-ship", "-ship", "-ship")
 		c.nodes[0].hold(t, u.v2)
 		c.nodes[1].hold(t, u.v1) // the base lies at a neighbour of the sender
 		c.nodes[5].hold(t, u.v1) // and at one that does not ask
@@ -311,7 +322,7 @@ func TestUpgradeCrossesOnce(t *testing.T) {
 		asking.Wait()
 		received := int64(0)
 		for _, p := range c.nodes[2:] {
-			n, _ := p.came()
+			n, _ := p.receivedAndSaved()
 			received += n
 		}
 		if received > int64(len(u.v2))/20 {
@@ -323,13 +334,13 @@ func TestUpgradeCrossesOnce(t *testing.T) {
 // TestManyZonesOneDelta: ten zones ask for the same upgrade, and it is computed once.
 func TestManyZonesOneDelta(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
+	u := newUpgrade(t, shortText)
 	simnet.Run(t, func(t *testing.T) {
 		zones := []string{"hub"}
 		for i := range 10 {
 			zones = append(zones, fmt.Sprintf("-ship%d", i))
 		}
-		c := upgrading(t, u, option{}, zones...)
+		c := newDeltaCluster(t, u, option{}, zones...)
 		c.nodes[0].hold(t, u.v1)
 		c.nodes[0].hold(t, u.v2)
 		var asking sync.WaitGroup
@@ -344,7 +355,7 @@ func TestManyZonesOneDelta(t *testing.T) {
 		asking.Wait()
 		results := map[string]int{}
 		for _, p := range c.nodes[1:] {
-			results[p.results()]++
+			results[p.deltaResults()]++
 		}
 		if results["made 1"] != 1 || results["reused 1"] != 9 {
 			t.Errorf("results %v", results)
@@ -366,16 +377,16 @@ func deltaOnly(change func(w http.ResponseWriter) http.ResponseWriter) func(http
 // the difference still comes.
 func TestGrowingUpgrade(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 10<<20)
+	u := newUpgrade(t, longText)
 	simnet.Run(t, func(t *testing.T) {
-		c := upgrading(t, u, option{}, "hub", "-ship", "-ship")
+		c := newDeltaCluster(t, u, option{}, "hub", "-ship", "-ship")
 		hub := c.nodes[0]
 		hub.hold(t, u.v1)
 		hub.hold(t, u.v2)
 		c.nodes[1].hold(t, u.v1)
 		rest := make(chan struct{})
 		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
-			return &gated{w, freshText * 3 / 2, rest} // the first frame, and some of the next
+			return &gatedWriter{w, freshText * 3 / 2, rest} // the first frame, and some of the next
 		}))
 		var files []io.ReadCloser
 		for _, p := range c.nodes[1:] {
@@ -403,9 +414,9 @@ func TestGrowingUpgrade(t *testing.T) {
 // the zone wait for the one that gets the difference, and none begins a crossing of its own.
 func TestSlowDelta(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 10<<20)
+	u := newUpgrade(t, longText)
 	simnet.Run(t, func(t *testing.T) {
-		c := upgrading(t, u, option{silence: 3 * time.Second}, "hub", "-ship", "-ship", "-ship", "-ship")
+		c := newDeltaCluster(t, u, option{silence: 3 * time.Second}, "hub", "-ship", "-ship", "-ship", "-ship")
 		hub, ships := c.nodes[0], c.nodes[1:]
 		hub.hold(t, u.v1)
 		hub.hold(t, u.v2)
@@ -415,7 +426,7 @@ func TestSlowDelta(t *testing.T) {
 		var deltas atomic.Int64
 		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
 			deltas.Add(1)
-			return &gated{w, freshText * 3 / 2, rest} // the first frame, and some of the next
+			return &gatedWriter{w, freshText * 3 / 2, rest} // the first frame, and some of the next
 		}))
 		// The zone head may move a node to a better neighbour, which also counts as a replaced source.
 		var steps, moves atomic.Int64
@@ -475,7 +486,7 @@ func serveChainStep(w http.ResponseWriter, r *http.Request, next http.Handler) (
 // bytes, of that or of the layer itself.
 func TestDeltaFails(t *testing.T) {
 	t.Parallel()
-	long, short := newUpgrade(t, 10<<20), newUpgrade(t, 3<<20)
+	long, short := newUpgrade(t, longText), newUpgrade(t, shortText)
 	half := freshText * 3 / 2
 	flipOne := func(p *peer) { p.damage(t, short.d1(), flip(int64(len(short.v1)/2))) }
 	for _, row := range []struct {
@@ -498,13 +509,13 @@ func TestDeltaFails(t *testing.T) {
 			return &cutAfter{w, 1}
 		}},
 		{name: "another encoder makes other bytes", want: "broken 1", tamper: func(w http.ResponseWriter, _ int32) http.ResponseWriter {
-			return &spoiled{ResponseWriter: w, kind: 1}
+			return &recordCorrupter{ResponseWriter: w, kind: 1}
 		}},
 		{name: "a seal does not fit", want: "broken 1", tamper: func(w http.ResponseWriter, _ int32) http.ResponseWriter {
-			return &spoiled{ResponseWriter: w, kind: 2}
+			return &recordCorrupter{ResponseWriter: w, kind: 2}
 		}},
 		{name: "a frame is damaged", want: "broken 1", tamper: func(w http.ResponseWriter, _ int32) http.ResponseWriter {
-			return &spoiled{ResponseWriter: w, kind: 4}
+			return &recordCorrupter{ResponseWriter: w, kind: 4}
 		}},
 		{name: "the base is damaged at the receiver", want: "broken 1", before: func(_, ship *peer) { flipOne(ship) }, gone: 2},
 		{name: "the base is damaged at the sender", want: "broken 1", before: func(hub, _ *peer) { flipOne(hub) }, gone: 1},
@@ -523,10 +534,10 @@ func TestDeltaFails(t *testing.T) {
 				hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter { return row.tamper(w, n.Add(1)) }))
 			}
 			ship.mustRead(t, u.v2)
-			if got := ship.results(); got != row.want {
+			if got := ship.deltaResults(); got != row.want {
 				t.Errorf("results: %q, want %q", got, row.want)
 			}
-			if received, _ := ship.came(); row.want == "reused 1" && received > freshText*7/2 {
+			if received, _ := ship.receivedAndSaved(); row.want == "reused 1" && received > freshText*7/2 {
 				t.Errorf("%d bytes crossed for a difference of some %d", received, 3*freshText)
 			}
 			if row.gone > 0 {
@@ -536,16 +547,16 @@ func TestDeltaFails(t *testing.T) {
 	}
 }
 
-// spoiled changes a byte of the first record of one kind.
-type spoiled struct {
+// recordCorrupter changes a byte of the first record of one kind.
+type recordCorrupter struct {
 	http.ResponseWriter
 	kind byte
 	done bool
 }
 
-func (s *spoiled) Unwrap() http.ResponseWriter { return s.ResponseWriter }
+func (s *recordCorrupter) Unwrap() http.ResponseWriter { return s.ResponseWriter }
 
-func (s *spoiled) Write(p []byte) (int, error) {
+func (s *recordCorrupter) Write(p []byte) (int, error) {
 	p = slices.Clone(p)
 	for at := 0; !s.done && at+4 < len(p); {
 		n := int(p[at+1])<<16 | int(p[at+2])<<8 | int(p[at+3])
@@ -562,9 +573,9 @@ func (s *spoiled) Write(p []byte) (int, error) {
 // TestSenderDies: another node of its zone goes on.
 func TestSenderDies(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 10<<20)
+	u := newUpgrade(t, longText)
 	simnet.Run(t, func(t *testing.T) {
-		c := upgrading(t, u, option{replicas: 2}, "hub", "hub", "-ship")
+		c := newDeltaCluster(t, u, option{replicas: 2}, "hub", "hub", "-ship")
 		ship := c.nodes[2]
 		ship.hold(t, u.v1)
 		var dead atomic.Pointer[peer]
@@ -581,7 +592,7 @@ func TestSenderDies(t *testing.T) {
 			})
 		}
 		ship.mustRead(t, u.v2)
-		if received, _ := ship.came(); received > int64(len(u.v2))/2 {
+		if received, _ := ship.receivedAndSaved(); received > int64(len(u.v2))/2 {
 			t.Errorf("%d bytes crossed for a layer of %d", received, len(u.v2))
 		}
 	})
@@ -591,9 +602,9 @@ func TestSenderDies(t *testing.T) {
 // the layer.
 func TestDeltaResumesAtItsSender(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 10<<20)
+	u := newUpgrade(t, longText)
 	simnet.Run(t, func(t *testing.T) {
-		c := upgrading(t, u, option{replicas: 2}, "hub", "hub", "-ship")
+		c := newDeltaCluster(t, u, option{replicas: 2}, "hub", "hub", "-ship")
 		ship := c.nodes[2]
 		ship.hold(t, u.v1)
 		var broke atomic.Bool
@@ -608,7 +619,7 @@ func TestDeltaResumesAtItsSender(t *testing.T) {
 			}))
 		}
 		ship.mustRead(t, u.v2)
-		if got := ship.results(); got != "reused 1" {
+		if got := ship.deltaResults(); got != "reused 1" {
 			t.Errorf("results: %s", got)
 		}
 	})
@@ -618,10 +629,10 @@ func TestDeltaResumesAtItsSender(t *testing.T) {
 // client gets all of that, and the next one the right bytes.
 func TestLyingDelta(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
-	wrong := newUpgrade(t, 3<<20+2)
+	u := newUpgrade(t, shortText)
+	wrong := newUpgrade(t, shortText+2)
 	simnet.Run(t, func(t *testing.T) {
-		c := upgrading(t, u, option{}, "hub", "-ship")
+		c := newDeltaCluster(t, u, option{}, "hub", "-ship")
 		hub, ship := c.nodes[0], c.nodes[1]
 		for _, b := range [][]byte{u.v1, u.v2, wrong.v2} {
 			hub.hold(t, b)
@@ -637,7 +648,7 @@ func TestLyingDelta(t *testing.T) {
 			t.Fatalf("read %d bytes of another layer, %v", len(got), err)
 		}
 		ship.mustRead(t, u.v2)
-		if !warned(ship.log.String(), hub.id, u.d2()) {
+		if !hasWarning(ship.log.String(), hub.id, u.d2()) {
 			t.Errorf("no warning that names node and digest:\n%s", ship.log)
 		}
 	})
@@ -673,7 +684,7 @@ func (s *trickle) Write(p []byte) (int, error) {
 // runOnMeasuredLink runs transfer as a subtest, and compares the results of its receiver with want.
 func runOnMeasuredLink(t *testing.T, name, want string, transfer func(*testing.T) (receiver *peer)) {
 	simulateCase(t, name, func(t *testing.T) {
-		if got := transfer(t).results(); got != want {
+		if got := transfer(t).deltaResults(); got != want {
 			t.Errorf("results: %q, want %q", got, want)
 		}
 	})
@@ -683,7 +694,7 @@ func runOnMeasuredLink(t *testing.T, name, want string, transfer func(*testing.T
 // link turns out to be thin, the difference does the rest.
 func TestUnknownLink(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
+	u := newUpgrade(t, shortText)
 	for _, row := range []struct {
 		name string
 		thin bool
@@ -702,7 +713,7 @@ func TestUnknownLink(t *testing.T) {
 				})
 			}
 			ship.mustRead(t, u.v2)
-			if received, _ := ship.came(); row.thin && received > int64(len(u.v2))/10 {
+			if received, _ := ship.receivedAndSaved(); row.thin && received > int64(len(u.v2))/10 {
 				t.Errorf("%d bytes crossed for a layer of %d", received, len(u.v2))
 			}
 			return ship
@@ -714,7 +725,7 @@ func TestUnknownLink(t *testing.T) {
 // difference too, or the receiver counts why they do not.
 func TestPushCrossesAsDifference(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
+	u := newUpgrade(t, shortText)
 	for _, row := range []struct {
 		name, want string
 		rate       int64 // 0: nothing is known of the link
@@ -731,8 +742,8 @@ func TestPushCrossesAsDifference(t *testing.T) {
 		{name: "a sender that serves nothing", rate: thinRate, oneWay: true, want: "broken 1"},
 	} {
 		runOnMeasuredLink(t, row.name, row.want, func(t *testing.T) *peer {
-			known := &pushing{repo: "team/app", base: u.d1()}
-			c := upgrading(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+			known := &pushRelatives{repo: "team/app", base: u.d1()}
+			c := newDeltaCluster(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
 				cfg.Relatives, cfg.ZoneRate = known, row.rate
 				if row.never && cfg.Zone == "hub" {
 					cfg.Scratch = nil
@@ -779,13 +790,13 @@ func TestPushCrossesAsDifference(t *testing.T) {
 	}
 }
 
-// pushing knows the earlier version of a blob that nothing names, by where it is pushed.
-type pushing struct {
+// pushRelatives knows the earlier version of a blob that nothing names, by where it is pushed.
+type pushRelatives struct {
 	repo string
 	base digest.Digest
 }
 
-func (p *pushing) Relatives(_ digest.Digest, repo string, _ int) ([]digest.Digest, error) {
+func (p *pushRelatives) Relatives(_ digest.Digest, repo string, _ int) ([]digest.Digest, error) {
 	if repo != p.repo {
 		return nil, nil
 	}

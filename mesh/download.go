@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
 	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // download is the Sender that finds sources for one blob, one after another, while the store writes
@@ -35,7 +36,7 @@ type download struct {
 
 	clientWaiting atomic.Bool // a client waits for the stream
 	wasDemoted    atomic.Bool // the stream is background work unless clientWaiting is set, as that of a repair is
-	announcing    sync.Mutex  // keeps the requests of announcePriority in order
+	announcing    lock.Mutex  // keeps the requests of announcePriority in order
 	isProbing     atomic.Bool // abandonIfZoneIsSilent is checking the current source
 	isStranded    atomic.Bool // no node that is up has the rest of the blob, see recordFailedRound
 	strandedAt    time.Time   // when isStranded was set

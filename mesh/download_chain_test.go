@@ -34,10 +34,10 @@ func pullAll(t *testing.T, peers []*peer, content []byte) *sync.WaitGroup {
 }
 
 // holdBytesUntil holds back the bytes that p sends until as many steps were
-// said to it: so all ask at the same moment.
+// reported to it: so all ask at the same moment.
 func (p *peer) holdBytesUntil(steps int64) {
 	named := make(chan struct{})
-	var said atomic.Int64
+	var reports atomic.Int64
 	p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		step := strings.HasSuffix(r.URL.Path, "/line")
 		if !step {
@@ -48,7 +48,7 @@ func (p *peer) holdBytesUntil(steps int64) {
 			}
 		}
 		next.ServeHTTP(w, r)
-		if step && said.Add(1) == steps {
+		if step && reports.Add(1) == steps {
 			close(named)
 		}
 	})
@@ -61,9 +61,9 @@ func (p *peer) requests() int {
 	return len(p.ids)
 }
 
-// TestLine: all nodes want a blob at the same moment. Each sends it once at
+// TestChain: all nodes want a blob at the same moment. Each sends it once at
 // most, the one that has it included. It is too small for trials.
-func TestLine(t *testing.T) {
+func TestChain(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, option{replicas: 1, silence: time.Minute}, "a", "-a", "-a", "-a", "-a", "-a")
@@ -85,9 +85,9 @@ func TestLine(t *testing.T) {
 	})
 }
 
-// TestSlowHeadOfLine: who asked first gets its bytes slowly. The others do not
+// TestSlowHeadOfChain: who asked first gets its bytes slowly. The others do not
 // wait for it: they soon take from its source past it.
-func TestSlowHeadOfLine(t *testing.T) {
+func TestSlowHeadOfChain(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, option{replicas: 1, silence: time.Minute}, "a", "-a", "-a", "-a")
@@ -99,7 +99,7 @@ func TestSlowHeadOfLine(t *testing.T) {
 			if r.Method == http.MethodGet && r.Header.Get("X-Caller") == slow.id {
 				drip := time.NewTicker(250 * time.Millisecond)
 				defer drip.Stop()
-				w = &dripping{w, r.Context(), drip.C, &drops}
+				w = &pacedWriter{w, r.Context(), drip.C, &drops}
 			}
 			next.ServeHTTP(w, r)
 		})
@@ -116,8 +116,8 @@ func TestSlowHeadOfLine(t *testing.T) {
 	})
 }
 
-// dripping sends a little at each tick.
-type dripping struct {
+// pacedWriter sends a little at each tick.
+type pacedWriter struct {
 	http.ResponseWriter
 	ctx   context.Context
 	tick  <-chan time.Time
@@ -126,9 +126,9 @@ type dripping struct {
 
 const drop = 64 << 10
 
-func (d *dripping) Unwrap() http.ResponseWriter { return d.ResponseWriter }
+func (d *pacedWriter) Unwrap() http.ResponseWriter { return d.ResponseWriter }
 
-func (d *dripping) Write(p []byte) (n int, err error) {
+func (d *pacedWriter) Write(p []byte) (n int, err error) {
 	for n < len(p) && err == nil {
 		select {
 		case <-d.tick:
@@ -210,7 +210,7 @@ func TestLostHead(t *testing.T) {
 			owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				if r.Method == http.MethodGet && first.CompareAndSwap(0, 1) {
 					close(stuck)
-					next.ServeHTTP(&gated{w, half, dead}, r)
+					next.ServeHTTP(&gatedWriter{w, half, dead}, r)
 					return
 				}
 				if r.Method == http.MethodGet && r.Header.Get("Range") == "" {
@@ -245,9 +245,9 @@ func TestLostHead(t *testing.T) {
 	})
 }
 
-// TestCutLine: the line to the zone is cut in the middle of a pull and comes
+// TestCutLink: the line to the zone is cut in the middle of a pull and comes
 // back. One node goes on where the zone had got to, and the others wait for it.
-func TestCutLine(t *testing.T) {
+func TestCutLink(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, option{replicas: 1, silence: 300 * time.Millisecond, patience: shortLink}, "b", "-a", "-a", "-a", "-a")
@@ -265,7 +265,7 @@ func TestCutLine(t *testing.T) {
 			case r.Method != http.MethodGet || back.Load():
 				next.ServeHTTP(w, r)
 			case first.CompareAndSwap(0, 1):
-				next.ServeHTTP(&gated{w, half, over}, r)
+				next.ServeHTTP(&gatedWriter{w, half, over}, r)
 			default:
 				refused.Add(1)
 				panic(http.ErrAbortHandler)
@@ -324,21 +324,21 @@ func TestStrangeHead(t *testing.T) {
 	}
 }
 
-// finished returns a function that reports whether p was told that a download of d is done.
-func (p *peer) finished() func(d digest.Digest) bool {
-	var told sync.Map
+// watchDoneReports returns a function that reports whether p was told that a download of d is done.
+func (p *peer) watchDoneReports() func(d digest.Digest) bool {
+	var isReported sync.Map
 	p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		var said bytes.Buffer
+		var report bytes.Buffer
 		if strings.HasSuffix(r.URL.Path, "/line") {
-			r.Body = io.NopCloser(io.TeeReader(r.Body, &said))
+			r.Body = io.NopCloser(io.TeeReader(r.Body, &report))
 		}
 		next.ServeHTTP(w, r)
-		if strings.Contains(said.String(), `"done":true`) {
-			told.Store(r.URL.Path, true)
+		if strings.Contains(report.String(), `"done":true`) {
+			isReported.Store(r.URL.Path, true)
 		}
 	})
 	return func(d digest.Digest) bool {
-		_, ok := told.Load("/blobs/" + d.String() + "/line")
+		_, ok := isReported.Load("/blobs/" + d.String() + "/line")
 		return ok
 	}
 }
@@ -351,9 +351,9 @@ func TestGoneNeighbour(t *testing.T) {
 		owner, gone := c.nodes[0], c.nodes[1]
 		content := bytesOf(16, 2<<20)
 		owner.hold(t, content)
-		told := owner.finished()
+		isReported := owner.watchDoneReports()
 		gone.mustRead(t, content)
-		until(t, "the head knows that it has finished", func() bool { return told(digest.FromBytes(content)) })
+		until(t, "the head knows that it has finished", func() bool { return isReported(digest.FromBytes(content)) })
 		c.setDown(gone, true)
 		c.nodes[2].mustRead(t, content)
 		if n := gone.requests(); n > 0 {
@@ -372,11 +372,11 @@ func TestSmallBlob(t *testing.T) {
 		small, large := bytesOf(17, 1000), bytesOf(18, 2<<20)
 		owner.hold(t, small)
 		owner.hold(t, large)
-		told := owner.finished()
+		isReported := owner.watchDoneReports()
 		first.mustRead(t, small)
 		first.mustRead(t, large)
-		until(t, "the head knows of the large one", func() bool { return told(digest.FromBytes(large)) })
-		if told(digest.FromBytes(small)) {
+		until(t, "the head knows of the large one", func() bool { return isReported(digest.FromBytes(large)) })
+		if isReported(digest.FromBytes(small)) {
 			t.Error("the head was told of the small one's end")
 		}
 		c.nodes[2].mustRead(t, small)
@@ -410,7 +410,7 @@ func TestSpeaksForItself(t *testing.T) {
 			t.Errorf("a step: status %d", status)
 		}
 		if _, from := say(asker.id, `{"node":"`+asker.id+`","at":1,"ask":true}`); from != liar.id {
-			t.Errorf("named %q, want %s, who alone said something", from, liar.id)
+			t.Errorf("named %q, want %s, who alone has reported", from, liar.id)
 		}
 	})
 }

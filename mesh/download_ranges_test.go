@@ -68,9 +68,9 @@ func TestEndFirst(t *testing.T) {
 				switch {
 				case r.Method != http.MethodGet:
 				case asked == "":
-					w = &gated{w, size / 2, open}
+					w = &gatedWriter{w, size / 2, open}
 				case wrong && !strings.HasSuffix(asked, "-"):
-					w = zeros{w}
+					w = zeroWriter{w}
 				}
 				next.ServeHTTP(w, r)
 			})
@@ -86,7 +86,7 @@ func TestEndFirst(t *testing.T) {
 			if err != nil || bytes.Equal(got, content[size-end:]) == wrong {
 				t.Errorf("%d bytes, %v", len(got), err)
 			}
-			if n, _ := c.between("b", "a", mesh.CausePull); n > size*3/4 {
+			if n, _ := c.trafficBetween("b", "a", mesh.CausePull); n > size*3/4 {
 				t.Errorf("%d bytes came for the last %d", n, end)
 			}
 			close(open)
@@ -122,7 +122,7 @@ func forEachPlace(t *testing.T, opt option, content []byte, test func(t *testing
 			holder.hold(t, content)
 			holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				if r.Method == http.MethodGet {
-					w = counted{w, sent}
+					w = countingWriter{w, sent}
 				}
 				next.ServeHTTP(w, r)
 			})
@@ -246,9 +246,9 @@ func TestWholeReaderOutlivesAbandonedDownload(t *testing.T) {
 			var gets atomic.Int64
 			holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				if r.Method == http.MethodGet && gets.Add(1) == 1 {
-					w = (&gated{w, size / 2, open})
+					w = (&gatedWriter{w, size / 2, open})
 					if wasWrong {
-						w = zeros{w}
+						w = zeroWriter{w}
 					}
 				}
 				next.ServeHTTP(w, r)
@@ -329,7 +329,7 @@ func TestMismatchWithdrawsRanges(t *testing.T) {
 		holder.hold(t, content)
 		holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if r.Method == http.MethodGet {
-				w = zeros{w}
+				w = zeroWriter{w}
 			}
 			next.ServeHTTP(w, r)
 		})
@@ -406,7 +406,7 @@ func TestClientLeaves(t *testing.T) {
 		}
 		_ = f.Close()
 		until(t, "the bytes cross as background work", func() bool {
-			n, _ := c.between("b", "a", mesh.CauseRepair)
+			n, _ := c.trafficBetween("b", "a", mesh.CauseRepair)
 			return n > 0
 		})
 		isFast.Store(true)
@@ -444,7 +444,7 @@ func TestStreamResumesAfterTrial(t *testing.T) {
 	t.Parallel()
 	for name, zoneRate := range map[string]int64{"no limit": 0, "limit": 64 << 20} {
 		simulateCase(t, name, func(t *testing.T) {
-			c := newCluster(t, rated(zoneRate, 2), "a", "a", "-b")
+			c := newCluster(t, withZoneRate(zoneRate, 2), "a", "a", "-b")
 			link := time.NewTicker(time.Millisecond)
 			defer link.Stop()
 			var hasTrial, isResumed atomic.Bool
@@ -523,7 +523,7 @@ func TestShortParallelRanges(t *testing.T) {
 			}
 			s.releaseDownload()
 			until(t, "the blob is stored", func() bool { return s.reader.holds(s.digest) })
-			if crossed, _ := s.reader.came(); crossed > int64(len(s.content))*102/100 {
+			if crossed, _ := s.reader.receivedAndSaved(); crossed > int64(len(s.content))*102/100 {
 				t.Errorf("%d bytes crossed for a blob of %d", crossed, len(s.content))
 			}
 		})
@@ -547,7 +547,7 @@ func TestScatteredRanges(t *testing.T) {
 		}
 		s.releaseDownload()
 		until(t, "the blob is stored", func() bool { return s.reader.holds(s.digest) })
-		if crossed, _ := s.reader.came(); crossed > size*102/100 {
+		if crossed, _ := s.reader.receivedAndSaved(); crossed > size*102/100 {
 			t.Errorf("%d bytes crossed for a blob of %d", crossed, size)
 		}
 	})
@@ -574,9 +574,9 @@ func newStalledDownload(t *testing.T, size int, patience mesh.Patience) *stalled
 		switch {
 		case r.Method != http.MethodGet:
 		case r.Header.Get("Range") == "":
-			w = &gated{w, 100_000, download.Done()}
+			w = &gatedWriter{w, 100_000, download.Done()}
 		default:
-			w = &gated{w, 1000, ranges.Done()}
+			w = &gatedWriter{w, 1000, ranges.Done()}
 		}
 		next.ServeHTTP(w, r)
 	})
@@ -623,7 +623,7 @@ func TestParallelRangesBehindDelta(t *testing.T) {
 	u := upgrade{old, slices.Concat(old[:partSize/2], bytesOf(2, partSize/2), old[partSize:])}
 	for _, name := range []string{"zone", "chain"} {
 		simulateCase(t, name, func(t *testing.T) {
-			c := upgrading(t, u, option{silence: time.Minute, config: func(cfg *mesh.BlobsConfig) {
+			c := newDeltaCluster(t, u, option{silence: time.Minute, config: func(cfg *mesh.BlobsConfig) {
 				cfg.ZoneRate, cfg.AlwaysDeltas, cfg.Patience.Stall, cfg.Patience.Link = 0, true, 4*time.Second, time.Hour
 			}}, "hub", "-ship", "-ship")
 			hub, ships := c.nodes[0], c.nodes[1:]
@@ -640,7 +640,7 @@ func TestParallelRangesBehindDelta(t *testing.T) {
 				if n, _ := fmt.Sscanf(r.Header.Get("Range"), "bytes=%d-%d", &first, &last); n == 2 {
 					rangeBytes.Add(last + 1 - first)
 				} else if r.Method == http.MethodGet {
-					w = &gated{w, 300_000, open}
+					w = &gatedWriter{w, 300_000, open}
 				}
 				next.ServeHTTP(w, r)
 			})
@@ -700,15 +700,15 @@ func (c countedUpstream) FetchRange(ctx context.Context, d digest.Digest, off, e
 	return c.balancer.FetchRange(ctx, d, off, end)
 }
 
-// counted adds the bytes of a response to sent.
-type counted struct {
+// countingWriter adds the bytes of a response to sent.
+type countingWriter struct {
 	http.ResponseWriter
 	sent *atomic.Int64
 }
 
-func (c counted) Unwrap() http.ResponseWriter { return c.ResponseWriter }
+func (c countingWriter) Unwrap() http.ResponseWriter { return c.ResponseWriter }
 
-func (c counted) Write(p []byte) (int, error) {
+func (c countingWriter) Write(p []byte) (int, error) {
 	c.sent.Add(int64(len(p)))
 	return c.ResponseWriter.Write(p)
 }
@@ -741,9 +741,9 @@ func (w trickled) Write(p []byte) (done int, err error) {
 	return done + n, err
 }
 
-// zeros sends other bytes.
-type zeros struct{ http.ResponseWriter }
+// zeroWriter sends other bytes.
+type zeroWriter struct{ http.ResponseWriter }
 
-func (z zeros) Unwrap() http.ResponseWriter { return z.ResponseWriter }
+func (z zeroWriter) Unwrap() http.ResponseWriter { return z.ResponseWriter }
 
-func (z zeros) Write(p []byte) (int, error) { return z.ResponseWriter.Write(make([]byte, len(p))) }
+func (z zeroWriter) Write(p []byte) (int, error) { return z.ResponseWriter.Write(make([]byte, len(p))) }

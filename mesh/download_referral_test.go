@@ -37,9 +37,9 @@ func TestReferral(t *testing.T) {
 			case r.Header.Get("X-Caller") == far.id:
 				drip := time.NewTicker(250 * time.Millisecond)
 				defer drip.Stop()
-				w = &dripping{w, r.Context(), drip.C, &over}
+				w = &pacedWriter{w, r.Context(), drip.C, &over}
 			default:
-				w = &dripping{w, r.Context(), nearTicks, &near}
+				w = &pacedWriter{w, r.Context(), nearTicks, &near}
 			}
 			next.ServeHTTP(w, r)
 		})
@@ -69,7 +69,7 @@ func TestReferral(t *testing.T) {
 			t.Errorf("the owner sent %d bytes of %d to the other zone", got, len(content))
 		}
 		until(t, "the end of the chain has sent a range", func() bool {
-			return last.answers(http.MethodGet, d, http.StatusPartialContent) > 0
+			return last.countResponses(http.MethodGet, d, http.StatusPartialContent) > 0
 		})
 	})
 }

@@ -35,7 +35,7 @@ func TestPullLeavesVanishedZone(t *testing.T) {
 			}
 			vanished.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				if r.Method == http.MethodGet && sent > 0 {
-					next.ServeHTTP(&gated{w, sent, c.over}, r)
+					next.ServeHTTP(&gatedWriter{w, sent, c.over}, r)
 				}
 				<-c.over
 			})
@@ -44,7 +44,7 @@ func TestPullLeavesVanishedZone(t *testing.T) {
 			until(t, "the zone is told", func() bool {
 				neighbour.mu.Lock()
 				defer neighbour.mu.Unlock()
-				return slices.Contains(neighbour.seen, "POST /blobs/silence 204")
+				return slices.Contains(neighbour.responses, "POST /blobs/silence 204")
 			})
 			vanished.setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
 				if r.Method == http.MethodGet {
@@ -70,7 +70,7 @@ func TestCheckZoneOf(t *testing.T) {
 		until(t, "the zone is told", func() bool {
 			neighbour.mu.Lock()
 			defer neighbour.mu.Unlock()
-			return slices.Contains(neighbour.seen, "POST /blobs/silence 204")
+			return slices.Contains(neighbour.responses, "POST /blobs/silence 204")
 		})
 		vanished.setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
 			if r.Method == http.MethodGet {
@@ -103,7 +103,7 @@ func TestStrandedDownload(t *testing.T) {
 		content, d := contentFor(t, 300_000, func(d digest.Digest) bool { return c.Ring().Head(d, "a")[0].ID == uuid(0) })
 		holder.hold(t, content)
 		holder.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			next.ServeHTTP(&gated{w, 100_000, c.over}, r)
+			next.ServeHTTP(&gatedWriter{w, 100_000, c.over}, r)
 		})
 		f, _, err := c.nodes[0].blobs.Open(t.Context(), d)
 		if err != nil {

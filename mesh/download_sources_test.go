@@ -110,7 +110,7 @@ func TestSilentSource(t *testing.T) {
 			p.hold(t, content)
 			p.setTamper(exceptPings(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				if first.CompareAndSwap(false, true) {
-					next.ServeHTTP(&gated{w, 50_000, never}, r)
+					next.ServeHTTP(&gatedWriter{w, 50_000, never}, r)
 					return
 				}
 				next.ServeHTTP(w, r)
@@ -159,7 +159,7 @@ func TestOffsets(t *testing.T) {
 		source.hold(t, content)
 		rest := make(chan struct{})
 		source.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			next.ServeHTTP(&gated{w, 100_000, rest}, r)
+			next.ServeHTTP(&gatedWriter{w, 100_000, rest}, r)
 		})
 		reader, _, err := grows.blobs.Open(t.Context(), d)
 		if err != nil {

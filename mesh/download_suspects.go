@@ -29,8 +29,9 @@ const (
 // hide the good ones. It affects only the order of sources: a suspect is still asked if no other
 // node serves the blob. The zero value is ready to use.
 type suspectList struct {
-	mu    sync.Mutex
-	since map[suspectKey]time.Time
+	mu     sync.Mutex
+	since  map[suspectKey]time.Time
+	newest time.Time // of all entries; no two have the same time, because it orders the sources
 }
 
 type suspectKey struct {
@@ -42,6 +43,10 @@ type suspectKey struct {
 func (l *suspectList) add(key suspectKey, now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if !now.After(l.newest) {
+		now = l.newest.Add(time.Nanosecond)
+	}
+	l.newest = now
 	at, known := l.since[key]
 	if l.since == nil {
 		l.since = map[suspectKey]time.Time{}

@@ -9,7 +9,7 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-func TestDistrustIsBounded(t *testing.T) {
+func TestSuspectListIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b suspectList
 		d := digest.FromString("a")

@@ -95,7 +95,7 @@ func TestDamagedCopy(t *testing.T) {
 					t.Fatalf("read %d bytes from the damaged copy", len(got))
 				}
 				reader.mustRead(t, content)
-				if log := reader.log.String(); !warned(log, first.id, d) {
+				if log := reader.log.String(); !hasWarning(log, first.id, d) {
 					t.Errorf("no warning that names node and digest:\n%s", log)
 				}
 			})
@@ -103,7 +103,7 @@ func TestDamagedCopy(t *testing.T) {
 	}
 }
 
-func warned(log, node string, d digest.Digest) bool {
+func hasWarning(log, node string, d digest.Digest) bool {
 	for line := range strings.Lines(log) {
 		if strings.Contains(line, "level=WARN") && strings.Contains(line, node) && strings.Contains(line, d.String()) {
 			return true
@@ -112,9 +112,9 @@ func warned(log, node string, d digest.Digest) bool {
 	return false
 }
 
-// TestDoubtIsNoProof: who sent wrong bytes once is asked last, not never, and
+// TestSuspectIsStillAsked: who sent wrong bytes once is asked last, not never, and
 // its denial counts as any.
-func TestDoubtIsNoProof(t *testing.T) {
+func TestSuspectIsStillAsked(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, option{replicas: 1}, "a", "b")

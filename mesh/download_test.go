@@ -50,14 +50,14 @@ func TestEmptyBlob(t *testing.T) {
 	})
 }
 
-// TestProofOfAbsence: 404 is said only when every member denied.
+// TestProofOfAbsence: 404 is returned only when every member denied.
 func TestProofOfAbsence(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
-		name  string
-		zones []string
-		spoil func(c *cluster)
-		want  error
+		name   string
+		zones  []string
+		inject func(c *cluster)
+		want   error
 	}{
 		{"alone", []string{"a"}, func(*cluster) {}, oci.ErrBlobUnknown},
 		{"all deny", []string{"a", "a", "b", "-b", "b", "b", "b", "b", "b"}, func(*cluster) {}, oci.ErrBlobUnknown},
@@ -75,7 +75,7 @@ func TestProofOfAbsence(t *testing.T) {
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
 			c := newCluster(t, option{replicas: 2}, row.zones...)
-			row.spoil(c)
+			row.inject(c)
 			for i := range 5 { // various gateways and owners
 				_, err := c.nodes[0].read(t.Context(), digest.FromString(fmt.Sprint(i)))
 				if !errors.Is(err, row.want) {
@@ -93,7 +93,7 @@ func TestBlackHole(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, option{replicas: 2, patience: mesh.Patience{Answer: 300 * time.Millisecond}}, "a", "b", "b", "b")
 		lost := c.nodes[1]
-		lost.lost.Store(true)
+		lost.isBlackHole.Store(true)
 		for i := range 5 {
 			content, _ := contentFor(t, 1000+i, func(d digest.Digest) bool { return c.Ring().Rank(d)[0].ID == lost.id })
 			c.nodes[3].hold(t, content)
@@ -140,7 +140,7 @@ func TestGatewayFetchesOnce(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		if n := owner.answers("GET", d, 200); n != 1 {
+		if n := owner.countResponses("GET", d, 200); n != 1 {
 			t.Errorf("the owner sent the blob %d times, want once", n)
 		}
 		if got := owner.blobs.Stats().BytesToPeers; got != int64(len(content)) {
@@ -237,7 +237,7 @@ func TestCrossesOnceAfterBreak(t *testing.T) {
 		}
 		owner.setTamper(nil)
 		ship.mustRead(t, content)
-		if received, _ := ship.came(); received > int64(len(content))+100<<10 {
+		if received, _ := ship.receivedAndSaved(); received > int64(len(content))+100<<10 {
 			t.Errorf("%d bytes crossed for a blob of %d", received, len(content))
 		}
 	})

@@ -19,9 +19,9 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// rated is a cluster with a rate between its zones. No answer of a limiter is
+// withZoneRate is a cluster with a rate between its zones. No answer of a limiter is
 // late, however busy the machine is.
-func rated(rate int64, replicas int) option {
+func withZoneRate(rate int64, replicas int) option {
 	return option{
 		replicas: replicas,
 		patience: mesh.Patience{Answer: 40 * time.Second, Pause: 10 * time.Millisecond},
@@ -29,9 +29,9 @@ func rated(rate int64, replicas int) option {
 	}
 }
 
-// between returns what all nodes received from zone from in zone to, and what
+// trafficBetween returns what all nodes received from zone from in zone to, and what
 // they sent there, for cause.
-func (c *cluster) between(from, to string, cause mesh.Cause) (received, sent int64) {
+func (c *cluster) trafficBetween(from, to string, cause mesh.Cause) (received, sent int64) {
 	count := func(list []mesh.Traffic) (n int64) {
 		for _, t := range list {
 			if t.From == from && t.To == to && t.Cause == cause {
@@ -57,8 +57,8 @@ func (c *cluster) limiterOf(from, to string) (peers []*peer) {
 	return peers
 }
 
-// wishes counts what p is asked to allow from now on.
-func (p *peer) wishes() *atomic.Int64 {
+// countAllowanceRequests counts what p is asked to allow from now on.
+func (p *peer) countAllowanceRequests() *atomic.Int64 {
 	n := new(atomic.Int64)
 	p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if r.URL.Path == "/blobs/allowance" {
@@ -75,9 +75,9 @@ func TestZoneRate(t *testing.T) {
 	t.Parallel()
 	const rate, size, blobs = 256 << 10, 64 << 10, 12
 	simnet.Run(t, func(t *testing.T) {
-		c := newCluster(t, rated(rate, 1), "-a", "-a", "-a", "b")
+		c := newCluster(t, withZoneRate(rate, 1), "-a", "-a", "-a", "b")
 		peers := c.limiterOf("b", "a")
-		first, second, third := peers[0].wishes(), peers[1].wishes(), peers[2].wishes()
+		first, second, third := peers[0].countAllowanceRequests(), peers[1].countAllowanceRequests(), peers[2].countAllowanceRequests()
 		var pulls sync.WaitGroup
 		for i := range uint64(blobs) {
 			c.nodes[3].hold(t, bytesOf(i, size))
@@ -92,7 +92,7 @@ func TestZoneRate(t *testing.T) {
 		}
 		pulls.Wait()
 		took := time.Since(began)
-		received, sent := c.between("b", "a", mesh.CausePull)
+		received, sent := c.trafficBetween("b", "a", mesh.CausePull)
 		if received < blobs*size || sent < received {
 			t.Errorf("%d bytes received, %d sent, of %d", received, sent, blobs*size)
 		}
@@ -119,7 +119,7 @@ func TestZoneRateOfLimiter(t *testing.T) {
 		{"the limiter has none", 0, 1},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
-			opt := rated(0, 1)
+			opt := withZoneRate(0, 1)
 			first := ring.New([]ring.Node{{ID: uuid(0), Zone: "a"}, {ID: uuid(1), Zone: "a"}}, 1).Gateway(digest.FromString("b a"), "a")[0].ID
 			opt.config = func(cfg *mesh.BlobsConfig) {
 				cfg.ZoneRate = row.other
@@ -159,14 +159,14 @@ func TestZoneRateLimiterLost(t *testing.T) {
 		{"gossip sees it down", nil, 1},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
-			c := newCluster(t, rated(rate, 1), "-a", "-a", "b")
+			c := newCluster(t, withZoneRate(rate, 1), "-a", "-a", "b")
 			peers := c.limiterOf("b", "a")
 			limiter, other := peers[0], peers[1]
 			content, _ := contentFor(t, rate, func(d digest.Digest) bool { return c.Ring().Head(d, "a")[0].ID == other.id })
 			c.nodes[2].hold(t, content)
 			asked := new(atomic.Int64)
 			if row.tamper == nil {
-				asked = limiter.wishes()
+				asked = limiter.countAllowanceRequests()
 				c.setDown(limiter, true)
 			} else {
 				limiter.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -193,10 +193,10 @@ func TestZoneRateLimiterLost(t *testing.T) {
 func TestNoRateInsideZone(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c := newCluster(t, rated(1, 1), "a", "a", "a", "-b")
+		c := newCluster(t, withZoneRate(1, 1), "a", "a", "a", "-b")
 		asked := make([]*atomic.Int64, len(c.nodes))
 		for i, p := range c.nodes {
-			asked[i] = p.wishes()
+			asked[i] = p.countAllowanceRequests()
 		}
 		content := bytesOf(1, 1<<20)
 		c.nodes[0].hold(t, content)
@@ -220,7 +220,7 @@ func TestZoneRateOfPush(t *testing.T) {
 	t.Parallel()
 	const rate = 256 << 10
 	simnet.Run(t, func(t *testing.T) {
-		c := newCluster(t, rated(rate, 2), "a", "b")
+		c := newCluster(t, withZoneRate(rate, 2), "a", "b")
 		content := bytesOf(1, rate)
 		began := time.Now()
 		if err := c.nodes[1].push(t.Context(), content); err != nil {
@@ -229,12 +229,12 @@ func TestZoneRateOfPush(t *testing.T) {
 		if took := time.Since(began); took < 800*time.Millisecond {
 			t.Errorf("a second's bytes took %v", took)
 		}
-		if received, sent := c.between("b", "a", mesh.CausePush); received != rate || sent != rate {
+		if received, sent := c.trafficBetween("b", "a", mesh.CausePush); received != rate || sent != rate {
 			t.Errorf("%d bytes received, %d sent, want %d", received, sent, rate)
 		}
 
-		c = newCluster(t, rated(rate, 1), "a", "b")
-		u := start(t, c.nodes[0])
+		c = newCluster(t, withZoneRate(rate, 1), "a", "b")
+		u := startUpload(t, c.nodes[0])
 		began = time.Now()
 		if _, err := c.nodes[1].blobs.Append(t.Context(), u, 0, bytes.NewReader(content)); err != nil {
 			t.Fatal(err)
@@ -242,7 +242,7 @@ func TestZoneRateOfPush(t *testing.T) {
 		if took := time.Since(began); took < 800*time.Millisecond {
 			t.Errorf("a second's bytes of an upload took %v", took)
 		}
-		if received, sent := c.between("b", "a", mesh.CausePush); received != rate || sent != rate {
+		if received, sent := c.trafficBetween("b", "a", mesh.CausePush); received != rate || sent != rate {
 			t.Errorf("of an upload %d bytes received, %d sent, want %d", received, sent, rate)
 		}
 	})
@@ -253,7 +253,7 @@ func TestZoneRateOfPush(t *testing.T) {
 func TestPushHeldBackIsAlive(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		opt := rated(64<<10, 1)
+		opt := withZoneRate(64<<10, 1)
 		opt.patience.Stall = 4 * time.Second // it hears four times as often
 		c := newCluster(t, opt, "a", "b")
 		content := bytesOf(1, 192<<10) // three seconds
@@ -278,7 +278,7 @@ func TestPushHeldBackIsAlive(t *testing.T) {
 		}
 		defer resp.Body.Close()
 		if resp.StatusCode != http.StatusCreated || alive.Load() == 0 || !c.nodes[0].holds(d) {
-			t.Errorf("status %d, alive said %d times", resp.StatusCode, alive.Load())
+			t.Errorf("status %d, %d keep-alives", resp.StatusCode, alive.Load())
 		}
 	})
 }
@@ -288,7 +288,7 @@ func TestPushHeldBackIsAlive(t *testing.T) {
 func TestCopyOfRepairHurries(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c := newCluster(t, rated(256<<10, 1), "a", "b")
+		c := newCluster(t, withZoneRate(256<<10, 1), "a", "b")
 		content := bytesOf(1, 256<<10)
 		d := digest.FromBytes(content)
 		body, rest := io.Pipe()
@@ -317,7 +317,7 @@ func TestCopyOfRepairHurries(t *testing.T) {
 		if _, err := rest.Write(content[:64<<10]); err != nil {
 			t.Fatal(err)
 		}
-		until(t, "it has begun", func() bool { n, _ := c.between("b", "a", mesh.CauseRepair); return n > 0 })
+		until(t, "it has begun", func() bool { n, _ := c.trafficBetween("b", "a", mesh.CauseRepair); return n > 0 })
 		f, _, err := c.nodes[0].blobs.Open(t.Context(), d)
 		if err != nil {
 			t.Fatal(err)
@@ -328,8 +328,8 @@ func TestCopyOfRepairHurries(t *testing.T) {
 		}
 		_ = rest.Close()
 		sending.Wait()
-		repair, _ := c.between("b", "a", mesh.CauseRepair)
-		pull, _ := c.between("b", "a", mesh.CausePull)
+		repair, _ := c.trafficBetween("b", "a", mesh.CauseRepair)
+		pull, _ := c.trafficBetween("b", "a", mesh.CausePull)
 		if repair+pull != int64(len(content)) || pull < 128<<10 {
 			t.Errorf("%d bytes came as a repair's and %d as a pull's", repair, pull)
 		}
@@ -342,9 +342,9 @@ func TestPullPassesRepair(t *testing.T) {
 	t.Parallel()
 	const piece = 64 << 10
 	setup := func(t *testing.T) (c *cluster, repaired []byte, open, pass chan struct{}) {
-		opt := rated(256<<10, 2)
+		opt := withZoneRate(256<<10, 2)
 		opt.silence = time.Minute
-		c, names := healing(t, opt, "a", "b")
+		c, names := newReconcilingCluster(t, opt, "a", "b")
 		repaired = bytesOf(1, 2*piece)
 		d := digest.FromBytes(repaired)
 		names.want(d, len(repaired))
@@ -353,7 +353,7 @@ func TestPullPassesRepair(t *testing.T) {
 		// The repair comes no further than its first bytes until it may.
 		c.nodes[1].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if r.Header.Get("Flotilla-Cause") == "repair" {
-				w = &gated{w, piece / 2, open}
+				w = &gatedWriter{w, piece / 2, open}
 			}
 			next.ServeHTTP(w, r)
 		})
@@ -361,7 +361,7 @@ func TestPullPassesRepair(t *testing.T) {
 			defer close(pass)
 			c.nodes[0].reconcile(t)
 		}()
-		until(t, "the repair has begun", func() bool { n, _ := c.between("b", "a", mesh.CauseRepair); return n >= piece/2 })
+		until(t, "the repair has begun", func() bool { n, _ := c.trafficBetween("b", "a", mesh.CauseRepair); return n >= piece/2 })
 		return c, repaired, open, pass
 	}
 	simulateCase(t, "pulls come later", func(t *testing.T) {
@@ -378,7 +378,7 @@ func TestPullPassesRepair(t *testing.T) {
 				pulled.Add(1)
 			})
 		}
-		until(t, "all pulls have begun", func() bool { n, _ := c.between("b", "a", mesh.CausePull); return n >= 2*piece })
+		until(t, "all pulls have begun", func() bool { n, _ := c.trafficBetween("b", "a", mesh.CausePull); return n >= 2*piece })
 		close(open)
 		<-pass
 		if pulled.Load() != 4 {
@@ -395,7 +395,7 @@ func TestPullPassesRepair(t *testing.T) {
 		defer f.Close()
 		close(open)
 		<-pass
-		if n, _ := c.between("b", "a", mesh.CausePull); n == 0 {
+		if n, _ := c.trafficBetween("b", "a", mesh.CausePull); n == 0 {
 			t.Error("nothing came in as a pull")
 		}
 	})
@@ -406,10 +406,10 @@ func TestPullPassesRepair(t *testing.T) {
 func TestCausesOfRepair(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
-		name  string
-		to    string
-		cause mesh.Cause
-		spoil func(t *testing.T, c *cluster, blobs []digest.Digest)
+		name   string
+		to     string
+		cause  mesh.Cause
+		inject func(t *testing.T, c *cluster, blobs []digest.Digest)
 	}{
 		{"a node joins", "c", mesh.CauseRebalance, func(_ *testing.T, c *cluster, _ []digest.Digest) {
 			c.set(c.nodes[2], func(n *ring.Node) { n.Weight = 5 })
@@ -435,13 +435,13 @@ func TestCausesOfRepair(t *testing.T) {
 		}},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
-			c, names := healing(t, option{replicas: 2}, "a", "b", "-c")
+			c, names := newReconcilingCluster(t, option{replicas: 2}, "a", "b", "-c")
 			blobs := c.spread(t, names, 20)
-			row.spoil(t, c, blobs)
+			row.inject(t, c, blobs)
 			for _, p := range c.nodes {
 				p.reconcile(t)
 			}
-			c.settled(t, blobs, true)
+			c.wantPlacement(t, blobs, true)
 			for _, p := range c.nodes {
 				in, _ := p.blobs.Traffic()
 				for _, tr := range in {
@@ -452,7 +452,7 @@ func TestCausesOfRepair(t *testing.T) {
 			}
 			var moved int64
 			for _, from := range []string{"a", "b", "c"} {
-				n, _ := c.between(from, row.to, row.cause)
+				n, _ := c.trafficBetween(from, row.to, row.cause)
 				moved += n
 			}
 			if moved == 0 {
@@ -467,7 +467,7 @@ func TestCausesOfRepair(t *testing.T) {
 func TestRateLimiterNodeHearsOfClients(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c := newCluster(t, rated(0, 1), "-a", "-a", "b")
+		c := newCluster(t, withZoneRate(0, 1), "-a", "-a", "b")
 		peers := c.limiterOf("b", "a")
 		var heard, asked atomic.Bool
 		peers[0].setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -493,7 +493,7 @@ func TestRateLimiterNodeHearsOfClients(t *testing.T) {
 func TestAwaitedCopyGivesNoWay(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c := newCluster(t, rated(0, 3), "a", "a", "b", "b")
+		c := newCluster(t, withZoneRate(0, 3), "a", "a", "b", "b")
 		peers := c.limiterOf("b", "a")
 		var asked atomic.Int64
 		var free atomic.Bool

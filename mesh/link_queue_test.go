@@ -25,7 +25,7 @@ func TestBurstOverThinLink(t *testing.T) {
 		site := c.nodes[2]
 		var now, most atomic.Int64
 		open := make(chan struct{})
-		site.setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		site.setTamper(onCopyBody(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			for n := now.Add(1); ; {
 				if seen := most.Load(); n <= seen || most.CompareAndSwap(seen, n) {
 					break
@@ -108,7 +108,7 @@ func TestOfferToEarlierVersion(t *testing.T) {
 			}
 		}
 		d := digest.FromBytes(content)
-		if made, held := old.answers("PUT", d, 201), old.answers("PUT", d, 200); made != 1 || held != 1 {
+		if made, held := old.countResponses("PUT", d, 201), old.countResponses("PUT", d, 200); made != 1 || held != 1 {
 			t.Errorf("made %d times, held %d times", made, held)
 		}
 	})

@@ -19,8 +19,8 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
-// anonymous returns how much memory this process has beside files.
-func anonymous(t *testing.T) (n int64) {
+// readAnonymousRSS returns how much memory this process has beside files.
+func readAnonymousRSS(t *testing.T) (n int64) {
 	status, err := os.ReadFile("/proc/self/status")
 	if err != nil {
 		t.Fatal(err)
@@ -32,15 +32,15 @@ func anonymous(t *testing.T) (n int64) {
 	return n << 10
 }
 
-// growth returns by how much this process grows while f runs. The collector rests meanwhile, so
+// measureGrowth returns by how much this process grows while f runs. The collector rests meanwhile, so
 // that it does not matter when it would have come: all counts that f ever asks for and touches.
-func growth(t *testing.T, f func()) int64 {
+func measureGrowth(t *testing.T, f func()) int64 {
 	debug.FreeOSMemory()
 	debug.FreeOSMemory() // what only a finalizer kept
 	defer debug.SetGCPercent(debug.SetGCPercent(-1))
-	before := anonymous(t)
+	before := readAnonymousRSS(t)
 	f()
-	return anonymous(t) - before
+	return readAnonymousRSS(t) - before
 }
 
 // largeUpgrade returns three layers, and a fourth that is a new version of them, squashed. They are
@@ -63,7 +63,7 @@ func largeUpgrade(t *testing.T) (parts [][]byte, squashed []byte) {
 	if _, err := z.Write(old[11<<20:]); err != nil || z.Close() != nil {
 		t.Fatal(err)
 	}
-	return [][]byte{packed(t, old[:2<<20]), packed(t, old[2<<20:11<<20]), rest.Bytes()}, packed(t, renewed)
+	return [][]byte{gzipOf(t, old[:2<<20]), gzipOf(t, old[2<<20:11<<20]), rest.Bytes()}, gzipAtLevel(t, gzip.DefaultCompression, renewed)
 }
 
 // TestMemoryOfDeltas: a node grows by no more than it may while it sends a difference, or makes a
@@ -78,8 +78,8 @@ func TestMemoryOfDeltas(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // each has buffers of its own
 	parts, squashed := largeUpgrade(t)
 	u, bases := upgrade{parts[1], squashed}, digestsOf(parts)
-	known := &versions{bases: map[digest.Digest][]digest.Digest{u.d2(): bases}}
-	c := upgrading(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.Relatives, cfg.AlwaysDeltas = known, true }}, "hub", "-ship")
+	known := &fakeRelatives{bases: map[digest.Digest][]digest.Digest{u.d2(): bases}}
+	c := newDeltaCluster(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.Relatives, cfg.AlwaysDeltas = known, true }}, "hub", "-ship")
 	hub, ship := c.nodes[0], c.nodes[1]
 	hub.hold(t, squashed)
 	for _, part := range parts {
@@ -97,25 +97,25 @@ func TestMemoryOfDeltas(t *testing.T) {
 		}
 	}
 	var sender, again int64
-	sender = growth(t, func() {
+	sender = measureGrowth(t, func() {
 		send(u.d2(), bases...)
-		again = -anonymous(t)
+		again = -readAnonymousRSS(t)
 		send(u.d1(), u.d2())
-		again += anonymous(t)
+		again += readAnonymousRSS(t)
 	}) - again
 
 	// The difference is there now.
-	receiver := growth(t, func() {
+	receiver := measureGrowth(t, func() {
 		f, _, err := ship.blobs.Open(t.Context(), u.d2())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer f.Close()
-		if n, err := io.Copy(&expecting{u.v2}, f); err != nil || n != int64(len(u.v2)) {
+		if n, err := io.Copy(&comparingWriter{u.v2}, f); err != nil || n != int64(len(u.v2)) {
 			t.Fatalf("%d of %d bytes: %v", n, len(u.v2), err)
 		}
 	})
-	if got := ship.results(); got != "reused 1" {
+	if got := ship.deltaResults(); got != "reused 1" {
 		t.Errorf("results: %s", got)
 	}
 	const mib = 1 << 20
@@ -126,10 +126,10 @@ func TestMemoryOfDeltas(t *testing.T) {
 	}
 }
 
-// expecting is a writer that takes certain bytes alone.
-type expecting struct{ rest []byte }
+// comparingWriter is a writer that takes certain bytes alone.
+type comparingWriter struct{ rest []byte }
 
-func (e *expecting) Write(p []byte) (int, error) {
+func (e *comparingWriter) Write(p []byte) (int, error) {
 	if !bytes.HasPrefix(e.rest, p) {
 		return 0, io.ErrShortWrite
 	}

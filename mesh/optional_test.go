@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
-	realmetadata "github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -19,7 +19,7 @@ var (
 	_ mesh.EvictingStore     = (*disk.Store)(nil)
 	_ reconcile.DigestLister = (*disk.Store)(nil)
 	_ mesh.UpstreamSource    = (*mirror.Mirror)(nil)
-	_ deltas.Index           = (*realmetadata.Catalog)(nil)
+	_ deltas.Index           = (*metadata.Catalog)(nil)
 	_ reconcile.SizeReader   = optionalsOfNames(nil)
 	_ reconcile.UnappliedLog = optionalsOfNames(nil)
 	_ mesh.GrowingCopy       = optionalsOfFillReader(nil)

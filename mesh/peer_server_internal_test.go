@@ -9,21 +9,21 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 )
 
-// told receives the status lines that are written to it, as long as there is room.
-type told chan int
+// statusRecorder receives the status lines that are written to it, as long as there is room.
+type statusRecorder chan int
 
-func (told) Header() http.Header         { return http.Header{} }
-func (told) Write(p []byte) (int, error) { return len(p), nil }
-func (c told) WriteHeader(status int) {
+func (statusRecorder) Header() http.Header         { return http.Header{} }
+func (statusRecorder) Write(p []byte) (int, error) { return len(p), nil }
+func (c statusRecorder) WriteHeader(status int) {
 	select {
 	case c <- status:
 	default:
 	}
 }
 
-// TestStayAlive: who may wait is told again and again that this node is alive,
+// TestKeepAlive: who may wait is told again and again that this node is alive,
 // and nothing after that is over. Nobody else is told.
-func TestStayAlive(t *testing.T) {
+func TestKeepAlive(t *testing.T) {
 	for _, row := range []struct {
 		name string
 		q    blobRequest
@@ -37,7 +37,7 @@ func TestStayAlive(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				b := &Blobs{self: &peers.Self{Timeouts: Patience{Answer: 4 * time.Second}}}
-				statuses := make(told, 10)
+				statuses := make(statusRecorder, 10)
 				quiet := b.startKeepAlive(statuses, row.q)
 				<-time.After(5 * time.Second)
 				quiet()

@@ -14,21 +14,21 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// pinning is the Pins of the nodes of one zone.
-type pinning struct {
+// fakePins is the Pins of the nodes of one zone.
+type fakePins struct {
 	mu     sync.Mutex
 	blobs  []digest.Digest
 	broken bool
 }
 
-func (p *pinning) set(blobs ...digest.Digest) {
+func (p *fakePins) set(blobs ...digest.Digest) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.blobs = blobs
 }
 
 // Pinned implements mesh.Pins.
-func (p *pinning) Pinned(ds []digest.Digest) ([]bool, error) {
+func (p *fakePins) Pinned(ds []digest.Digest) ([]bool, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.broken {
@@ -44,11 +44,11 @@ func (p *pinning) Pinned(ds []digest.Digest) ([]bool, error) {
 	return pinned, nil
 }
 
-// pinned is a healing cluster whose zone "b" has pins, and whose caches may hold
+// newPinningCluster is a healing cluster whose zone "b" has pins, and whose caches may hold
 // next to nothing.
-func pinned(t *testing.T, zones ...string) (*cluster, *metadata, *pinning) {
-	pins := &pinning{}
-	c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+func newPinningCluster(t *testing.T, zones ...string) (*cluster, *fakeNames, *fakePins) {
+	pins := &fakePins{}
+	c, names := newReconcilingCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
 		cfg.CacheSize = 1
 		if cfg.Zone == "b" {
 			cfg.Pins = pins
@@ -78,7 +78,7 @@ func (c *cluster) keeper(d digest.Digest) (keeper *peer, others []*peer) {
 func TestPinnedStays(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names, pins := pinned(t, "a", "a", "-b", "-b")
+		c, names, pins := newPinningCluster(t, "a", "a", "-b", "-b")
 		blobs := c.spread(t, names, 6)
 		pins.set(blobs[:3]...)
 		for i, d := range blobs {
@@ -91,18 +91,18 @@ func TestPinnedStays(t *testing.T) {
 		first, _ := c.keeper(lost)
 		first.lose(t, lost)
 		pass := func() {
-			for range 2 { // a copy made in the first is vouched for in the second
+			for range 2 { // a copy made in the first is confirmed in the second
 				for _, p := range c.nodes {
 					p.reconcile(t)
 				}
 			}
 		}
 		missing := 0
-		names.looked = func([]digest.Digest) { // before the copy is made
+		names.onLookup = func([]digest.Digest) { // before the copy is made
 			missing = max(missing, int(first.blobs.Health().Unkept))
 		}
 		first.reconcile(t)
-		names.looked = nil
+		names.onLookup = nil
 		if missing != 1 {
 			t.Errorf("%d pinned blobs were missing at the keeper", missing)
 		}
@@ -135,22 +135,22 @@ func TestPinnedStays(t *testing.T) {
 	})
 }
 
-// TestKeeperVouches: in the zone that pins a blob, nobody gives up a copy before
+// TestKeeperConfirms: in the zone that pins a blob, nobody gives up a copy before
 // the keeper has one; elsewhere nobody waits for that.
-func TestKeeperVouches(t *testing.T) {
+func TestKeeperConfirms(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
-		name         string
-		spoil        func(c *cluster, pins *pinning, keeper *peer, d digest.Digest)
-		goes, abroad bool
+		name              string
+		inject            func(c *cluster, pins *fakePins, keeper *peer, d digest.Digest)
+		goes, inOtherZone bool
 	}{
-		{"the keeper holds it", func(*cluster, *pinning, *peer, digest.Digest) {}, true, true},
-		{"the keeper lacks it", func(c *cluster, _ *pinning, keeper *peer, d digest.Digest) { keeper.lose(c.t, d) }, false, true},
-		{"the keeper is down", func(c *cluster, _ *pinning, keeper *peer, _ digest.Digest) { c.setDown(keeper, true) }, false, true},
-		{"nobody pins it", func(c *cluster, pins *pinning, keeper *peer, d digest.Digest) { pins.set(); keeper.lose(c.t, d) }, true, true},
+		{"the keeper holds it", func(*cluster, *fakePins, *peer, digest.Digest) {}, true, true},
+		{"the keeper lacks it", func(c *cluster, _ *fakePins, keeper *peer, d digest.Digest) { keeper.lose(c.t, d) }, false, true},
+		{"the keeper is down", func(c *cluster, _ *fakePins, keeper *peer, _ digest.Digest) { c.setDown(keeper, true) }, false, true},
+		{"nobody pins it", func(c *cluster, pins *fakePins, keeper *peer, d digest.Digest) { pins.set(); keeper.lose(c.t, d) }, true, true},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
-			c, names, pins := pinned(t, "a", "a", "-a", "-b", "-b")
+			c, names, pins := newPinningCluster(t, "a", "a", "-a", "-b", "-b")
 			content := bytesOf(1, 1000)
 			d := digest.FromBytes(content)
 			names.want(d, len(content))
@@ -160,14 +160,14 @@ func TestKeeperVouches(t *testing.T) {
 				p.hold(t, content)
 				p.age(t, d, time.Hour)
 			}
-			row.spoil(c, pins, keeper, d)
+			row.inject(c, pins, keeper, d)
 			others[0].reconcile(t)
 			c.nodes[2].reconcile(t)
 			if got := !others[0].holds(d); got != row.goes {
 				t.Errorf("it went in the zone: %v, want %v", got, row.goes)
 			}
-			if got := !c.nodes[2].holds(d); got != row.abroad {
-				t.Errorf("it went elsewhere: %v, want %v", got, row.abroad)
+			if got := !c.nodes[2].holds(d); got != row.inOtherZone {
+				t.Errorf("it went elsewhere: %v, want %v", got, row.inOtherZone)
 			}
 		})
 	}
@@ -185,7 +185,7 @@ func TestKeeperLeaves(t *testing.T) {
 		{"it is put out", func(n *ring.Node) { n.Out, n.Down = true, true }},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
-			c, names, pins := pinned(t, "a", "a", "-b", "-b")
+			c, names, pins := newPinningCluster(t, "a", "a", "-b", "-b")
 			d := c.spread(t, names, 1)[0]
 			pins.set(d)
 			was, others := c.keeper(d)
@@ -197,15 +197,15 @@ func TestKeeperLeaves(t *testing.T) {
 			if h := was.blobs.Health(); h.OnlyHere != 1 {
 				t.Errorf("what a keeper would be missed for: %+v", h)
 			}
-			c.seen()
+			c.awaitMembershipSeen()
 			for _, p := range c.nodes {
-				for due(p) {
+				for isPassDue(p) {
 				}
 			}
 			c.set(was, row.leave)
-			c.seen()
+			c.awaitMembershipSeen()
 			next := others[0]
-			until(t, "the next of the zone has work to do", func() bool { return due(next) })
+			until(t, "the next of the zone has work to do", func() bool { return isPassDue(next) })
 			was.reconcile(t)
 			if h := was.blobs.Health(); h.OnlyHere != 1 || !was.holds(d) {
 				t.Errorf("before the next one has its copy: %+v", h)
@@ -227,7 +227,7 @@ func TestKeeperLeaves(t *testing.T) {
 func TestKeep(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names, pins := pinned(t, "a", "a", "-b", "-b")
+		c, names, pins := newPinningCluster(t, "a", "a", "-b", "-b")
 		blobs := c.spread(t, names, 8)
 		pins.set(blobs[:4]...)
 		for _, p := range c.nodes {
@@ -261,11 +261,11 @@ func TestKeep(t *testing.T) {
 }
 
 // TestPinsUnknown: while a node cannot tell what is pinned it gives up nothing
-// and vouches for nothing.
+// and confirms nothing.
 func TestPinsUnknown(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names, pins := pinned(t, "a", "a", "-b", "-b")
+		c, names, pins := newPinningCluster(t, "a", "a", "-b", "-b")
 		content := bytesOf(1, 1000)
 		d := digest.FromBytes(content)
 		names.want(d, len(content))
@@ -295,7 +295,7 @@ func TestPinsUnknown(t *testing.T) {
 func TestManyPinnedAreMissing(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names, pins := pinned(t, "a", "a", "-b")
+		c, names, pins := newPinningCluster(t, "a", "a", "-b")
 		blobs := c.spread(t, names, 300)
 		for _, d := range blobs {
 			c.nodes[0].lose(t, d)
@@ -306,7 +306,7 @@ func TestManyPinnedAreMissing(t *testing.T) {
 		keeper.reconcile(t)
 		keeper.hold(t, bytesOf(1000, 10)) // the pass asks what names it, before it counts
 		var seen []int64
-		names.looked = func([]digest.Digest) { seen = append(seen, keeper.blobs.Health().Unkept) }
+		names.onLookup = func([]digest.Digest) { seen = append(seen, keeper.blobs.Health().Unkept) }
 		keeper.reconcile(t)
 		if len(seen) == 0 || slices.Min(seen) != 300 {
 			t.Errorf("of 300 blobs, %v were missing during the pass", seen)
@@ -328,7 +328,7 @@ func TestTwoKeepers(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		for _, zones := range [][]string{{"a", "a", "-b", "-b", "-b"}, {"a", "b", "-b", "-b"}} {
-			c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+			c, names := newReconcilingCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
 				cfg.CacheSize = 1
 				if cfg.Zone == "b" {
 					cfg.Pins = twoCopies{}

@@ -22,7 +22,7 @@ func TestWrongDate(t *testing.T) {
 		{"the clock is behind", ahead, false},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
-			c, names := healing(t, option{}, "a")
+			c, names := newReconcilingCluster(t, option{}, "a")
 			names.clock = names.clock.Add(row.log)
 			p, content := c.nodes[0], bytesOf(1, 1000)
 			d := digest.FromBytes(content)

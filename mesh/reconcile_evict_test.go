@@ -17,30 +17,30 @@ import (
 )
 
 // TestSurplusWaitsForOwners: a copy that need not be here goes only once every
-// owner vouches for its own, and only where it is in the way.
+// owner confirms its own, and only where it is in the way.
 func TestSurplusWaitsForOwners(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
-		name  string
-		spoil func(c *cluster, names *metadata, owner *peer, content []byte)
-		goes  bool
+		name   string
+		inject func(c *cluster, names *fakeNames, owner *peer, content []byte)
+		goes   bool
 	}{
-		{"all owners hold it", func(*cluster, *metadata, *peer, []byte) {}, true},
-		{"an owner lacks it", func(c *cluster, _ *metadata, owner *peer, content []byte) {
+		{"all owners hold it", func(*cluster, *fakeNames, *peer, []byte) {}, true},
+		{"an owner lacks it", func(c *cluster, _ *fakeNames, owner *peer, content []byte) {
 			owner.lose(c.t, digest.FromBytes(content))
 		}, false},
-		{"an owner is down", func(c *cluster, _ *metadata, owner *peer, _ []byte) { c.setDown(owner, true) }, false},
-		{"an owner does not answer", func(_ *cluster, _ *metadata, owner *peer, _ []byte) { owner.kill() }, false},
-		{"an owner is of another release", func(_ *cluster, _ *metadata, owner *peer, _ []byte) {
+		{"an owner is down", func(c *cluster, _ *fakeNames, owner *peer, _ []byte) { c.setDown(owner, true) }, false},
+		{"an owner does not answer", func(_ *cluster, _ *fakeNames, owner *peer, _ []byte) { owner.kill() }, false},
+		{"an owner is of another release", func(_ *cluster, _ *fakeNames, owner *peer, _ []byte) {
 			owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) { http.NotFound(w, r) })
 		}, false},
-		{"an owner answers nonsense", func(_ *cluster, _ *metadata, owner *peer, _ []byte) {
+		{"an owner answers nonsense", func(_ *cluster, _ *fakeNames, owner *peer, _ []byte) {
 			owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				_, _ = w.Write(bytes.Repeat([]byte{0xff}, 1000))
 			})
 		}, false},
-		{"the metadata may be behind", func(_ *cluster, names *metadata, _ *peer, _ []byte) { names.behind = true }, false},
-		{"it is used meanwhile", func(c *cluster, _ *metadata, owner *peer, content []byte) {
+		{"the metadata may be behind", func(_ *cluster, names *fakeNames, _ *peer, _ []byte) { names.isStale = true }, false},
+		{"it is used meanwhile", func(c *cluster, _ *fakeNames, owner *peer, content []byte) {
 			owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				next.ServeHTTP(w, r)
 				if r.URL.Query().Has("under") {
@@ -48,7 +48,7 @@ func TestSurplusWaitsForOwners(t *testing.T) {
 				}
 			})
 		}, false},
-		{"the membership changes on the way", func(c *cluster, _ *metadata, owner *peer, _ []byte) {
+		{"the membership changes on the way", func(c *cluster, _ *fakeNames, owner *peer, _ []byte) {
 			owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				if r.URL.Query().Has("under") {
 					c.set(c.nodes[3], func(n *ring.Node) { n.Weight = 5 })
@@ -56,7 +56,7 @@ func TestSurplusWaitsForOwners(t *testing.T) {
 				next.ServeHTTP(w, r)
 			})
 		}, false},
-		{"the membership changes behind the answer", func(c *cluster, _ *metadata, owner *peer, _ []byte) {
+		{"the membership changes behind the answer", func(c *cluster, _ *fakeNames, owner *peer, _ []byte) {
 			owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				next.ServeHTTP(w, r)
 				if r.URL.Query().Has("under") {
@@ -66,7 +66,7 @@ func TestSurplusWaitsForOwners(t *testing.T) {
 		}, false},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
-			c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 100 }}, "-a", "a", "a", "-a")
+			c, names := newReconcilingCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 100 }}, "-a", "a", "a", "-a")
 			content := bytesOf(1, 1000)
 			d := digest.FromBytes(content)
 			names.want(d, len(content))
@@ -75,14 +75,14 @@ func TestSurplusWaitsForOwners(t *testing.T) {
 				p.age(t, d, time.Hour)
 			}
 			before := c.Ring().Fingerprint()
-			row.spoil(c, names, c.nodes[2], content)
-			for due(c.nodes[0]) {
+			row.inject(c, names, c.nodes[2], content)
+			for isPassDue(c.nodes[0]) {
 			}
 			c.nodes[0].reconcile(t)
 			if got := !c.nodes[0].holds(d); got != row.goes {
 				t.Fatalf("went: %v, want %v", got, row.goes)
 			}
-			if moved := c.Ring().Fingerprint() != before; moved && !due(c.nodes[0]) {
+			if moved := c.Ring().Fingerprint() != before; moved && !isPassDue(c.nodes[0]) {
 				t.Error("no new pass is due")
 			}
 			info, err := os.Stat(c.nodes[1].file(d))
@@ -90,7 +90,7 @@ func TestSurplusWaitsForOwners(t *testing.T) {
 				t.Fatal(err)
 			}
 			if row.goes && time.Since(info.ModTime()) > time.Minute {
-				t.Error("who vouched for its copy did not mark it used")
+				t.Error("who confirmed its copy did not mark it used")
 			}
 		})
 	}
@@ -101,7 +101,7 @@ func TestSurplusWaitsForOwners(t *testing.T) {
 func TestEvictionOrder(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 1, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 2500 }}, "-a", "a")
+		c, names := newReconcilingCluster(t, option{replicas: 1, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 2500 }}, "-a", "a")
 		cache, owner := c.nodes[0], c.nodes[1]
 		var blobs []digest.Digest
 		for i := range uint64(5) {
@@ -141,7 +141,7 @@ func TestEvictionOrder(t *testing.T) {
 func TestFullDiskEvicts(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 1, disk: roomForThree}, "-a", "a")
+		c, names := newReconcilingCluster(t, option{replicas: 1, disk: roomForThree}, "-a", "a")
 		site, owner := c.nodes[0], c.nodes[1]
 		var blobs []digest.Digest
 		for i := range 4 {
@@ -168,22 +168,22 @@ func TestGarbage(t *testing.T) {
 	for _, row := range []struct {
 		name   string
 		age    time.Duration
-		spoil  func(c *cluster, names *metadata, d digest.Digest)
+		inject func(c *cluster, names *fakeNames, d digest.Digest)
 		settle time.Duration
 		goes   bool
 	}{
 		{"old", old, nil, 0, true},
 		{"young", 23 * time.Hour, nil, 0, false},
-		{"referenced", old, func(_ *cluster, n *metadata, d digest.Digest) { n.refer(d) }, 0, false},
-		{"wanted", old, func(_ *cluster, n *metadata, d digest.Digest) { n.want(d, 1000) }, 0, false},
-		{"the metadata may be behind", old, func(_ *cluster, n *metadata, _ digest.Digest) { n.behind = true }, 0, false},
+		{"referenced", old, func(_ *cluster, n *fakeNames, d digest.Digest) { n.refer(d) }, 0, false},
+		{"wanted", old, func(_ *cluster, n *fakeNames, d digest.Digest) { n.want(d, 1000) }, 0, false},
+		{"the metadata may be behind", old, func(_ *cluster, n *fakeNames, _ digest.Digest) { n.isStale = true }, 0, false},
 		{"just after the start", old, nil, time.Hour, false},
-		{"young by the log's time", old, func(_ *cluster, n *metadata, _ digest.Digest) { n.clock = n.clock.Add(-2 * time.Hour) }, 0, false},
-		{"old by the log's time too", old, func(_ *cluster, n *metadata, _ digest.Digest) { n.clock = n.clock.Add(-30 * time.Minute) }, 0, true},
-		{"old by the log's time alone", 23 * time.Hour, func(_ *cluster, n *metadata, _ digest.Digest) { n.clock = n.clock.Add(48 * time.Hour) }, 0, false},
-		{"members are down", old, func(c *cluster, _ *metadata, _ digest.Digest) { c.setDown(c.nodes[1], true) }, 0, true},
-		{"offered again under the pass", old, func(c *cluster, n *metadata, d digest.Digest) {
-			n.looked = func(ds []digest.Digest) {
+		{"young by the log's time", old, func(_ *cluster, n *fakeNames, _ digest.Digest) { n.clock = n.clock.Add(-2 * time.Hour) }, 0, false},
+		{"old by the log's time too", old, func(_ *cluster, n *fakeNames, _ digest.Digest) { n.clock = n.clock.Add(-30 * time.Minute) }, 0, true},
+		{"old by the log's time alone", 23 * time.Hour, func(_ *cluster, n *fakeNames, _ digest.Digest) { n.clock = n.clock.Add(48 * time.Hour) }, 0, false},
+		{"members are down", old, func(c *cluster, _ *fakeNames, _ digest.Digest) { c.setDown(c.nodes[1], true) }, 0, true},
+		{"offered again under the pass", old, func(c *cluster, n *fakeNames, d digest.Digest) {
+			n.onLookup = func(ds []digest.Digest) {
 				if slices.Contains(ds, d) {
 					c.nodes[0].store.Touch(d)
 				}
@@ -191,7 +191,7 @@ func TestGarbage(t *testing.T) {
 		}, 0, false},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
-			c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+			c, names := newReconcilingCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
 				if row.settle > 0 {
 					cfg.Settle = row.settle
 				}
@@ -200,8 +200,8 @@ func TestGarbage(t *testing.T) {
 			d := digest.FromBytes(content)
 			p.hold(t, content)
 			p.age(t, d, row.age)
-			if row.spoil != nil {
-				row.spoil(c, names, d)
+			if row.inject != nil {
+				row.inject(c, names, d)
 			}
 			p.reconcile(t)
 			if gone := !p.holds(d); gone != row.goes {
@@ -214,12 +214,12 @@ func TestGarbage(t *testing.T) {
 	}
 }
 
-// TestRehearsal: the list of garbage is what a pass then drops, here and asked
+// TestGarbageList: the list of garbage is what a pass then drops, here and asked
 // of another node, and makes nothing go.
-func TestRehearsal(t *testing.T) {
+func TestGarbageList(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 1}, "a", "a")
+		c, names := newReconcilingCluster(t, option{replicas: 1}, "a", "a")
 		p := c.nodes[0]
 		var old []digest.Digest
 		for i := range uint64(6) {
@@ -259,11 +259,11 @@ func TestRehearsal(t *testing.T) {
 				t.Error("a rehearsal dropped something")
 			}
 		}
-		names.behind = true
+		names.isStale = true
 		if _, err := p.blobs.Garbage(t.Context(), 10); err == nil {
 			t.Error("a list that may be wrong was given")
 		}
-		names.behind = false
+		names.isStale = false
 		p.reconcile(t)
 		for _, d := range old {
 			if p.holds(d) {
@@ -278,7 +278,7 @@ func TestRehearsal(t *testing.T) {
 func TestConfirmations(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, _ := healing(t, option{replicas: 1}, "a", "-a")
+		c, _ := newReconcilingCluster(t, option{replicas: 1}, "a", "-a")
 		content := bytesOf(1, 1000)
 		d := digest.FromBytes(content)
 		client := c.client("")

@@ -16,20 +16,20 @@ import (
 )
 
 // mirrors is an Outside in which all that is named, and not wanted, is mirrored.
-type mirrors struct{ asked bool }
+type fakeUpstreams struct{ isRefetchable bool }
 
-func (m mirrors) Mirrored(ds []digest.Digest) (only, again []bool, err error) {
+func (m fakeUpstreams) Mirrored(ds []digest.Digest) (only, again []bool, err error) {
 	for range ds {
-		only, again = append(only, true), append(again, m.asked)
+		only, again = append(only, true), append(again, m.isRefetchable)
 	}
 	return only, again, nil
 }
 
-func (mirrors) IsLoose(digest.Digest) bool { return false }
+func (fakeUpstreams) IsLoose(digest.Digest) bool { return false }
 
-func (mirrors) GivesDeltas(context.Context, digest.Digest) bool { return false }
+func (fakeUpstreams) GivesDeltas(context.Context, digest.Digest) bool { return false }
 
-func (mirrors) Fetch(context.Context, digest.Digest, int64, http.Header) (io.ReadCloser, int64, http.Header, error) {
+func (fakeUpstreams) Fetch(context.Context, digest.Digest, int64, http.Header) (io.ReadCloser, int64, http.Header, error) {
 	return nil, 0, nil, oci.ErrBlobUnknown
 }
 
@@ -38,8 +38,8 @@ func (mirrors) Fetch(context.Context, digest.Digest, int64, http.Header) (io.Rea
 func TestPushOfMirroredBlob(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
-			cfg.CacheSize, cfg.Outside = 1, mirrors{asked: true}
+		c, names := newReconcilingCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+			cfg.CacheSize, cfg.Outside = 1, fakeUpstreams{isRefetchable: true}
 		}}, "a", "a")
 		mirrored, pushed := bytesOf(1, 1000), bytesOf(2, 1000)
 		for _, content := range [][]byte{mirrored, pushed} {
@@ -69,8 +69,8 @@ func TestPushOfMirroredBlob(t *testing.T) {
 func TestOrphansKeepOneCopy(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
-			cfg.CacheSize, cfg.Outside = 1, mirrors{}
+		c, names := newReconcilingCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+			cfg.CacheSize, cfg.Outside = 1, fakeUpstreams{}
 		}}, "a", "a")
 		content := bytesOf(1, 1000)
 		d := digest.FromBytes(content)

@@ -25,13 +25,13 @@ func roomForThree(node int, cfg *disk.Config) {
 	}
 }
 
-// rankedMirrors is an Outside whose blobs a tag leads to, except those in ranks.
-type rankedMirrors struct {
-	mirrors
+// rankedUpstreams is an Outside whose blobs a tag leads to, except those in ranks.
+type rankedUpstreams struct {
+	fakeUpstreams
 	ranks map[digest.Digest]mesh.EvictionRank
 }
 
-func (m rankedMirrors) EvictionRanks(ds []digest.Digest) (ranks []mesh.EvictionRank, err error) {
+func (m rankedUpstreams) EvictionRanks(ds []digest.Digest) (ranks []mesh.EvictionRank, err error) {
 	for _, d := range ds {
 		rank, ok := m.ranks[d]
 		if !ok {
@@ -45,7 +45,7 @@ func (m rankedMirrors) EvictionRanks(ds []digest.Digest) (ranks []mesh.EvictionR
 func cachedContent(i int) []byte { return bytesOf(uint64(i), cachedSize) }
 
 // cacheMirrored stores a mirrored blob on p for each age.
-func cacheMirrored(t *testing.T, p *peer, names *metadata, ages ...time.Duration) (blobs []digest.Digest) {
+func cacheMirrored(t *testing.T, p *peer, names *fakeNames, ages ...time.Duration) (blobs []digest.Digest) {
 	t.Helper()
 	for i, age := range ages {
 		d := digest.FromBytes(cachedContent(i))
@@ -102,11 +102,11 @@ func TestWriteEvicts(t *testing.T) {
 		{name: "blobs that a wrong clock dated ahead before the one in use", ages: []time.Duration{-decade, time.Minute, -decade}, size: 2 * cachedSize, held: []int{1}},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
-			upstreams := rankedMirrors{mirrors{asked: true}, map[digest.Digest]mesh.EvictionRank{}}
+			upstreams := rankedUpstreams{fakeUpstreams{isRefetchable: true}, map[digest.Digest]mesh.EvictionRank{}}
 			for i, rank := range row.ranks {
 				upstreams.ranks[digest.FromBytes(cachedContent(i))] = rank
 			}
-			c, names := healing(t, option{disk: roomForThree, config: func(cfg *mesh.BlobsConfig) {
+			c, names := newReconcilingCluster(t, option{disk: roomForThree, config: func(cfg *mesh.BlobsConfig) {
 				cfg.Outside, cfg.Settle = upstreams, max(row.settle, cfg.Settle)
 			}}, "a")
 			if row.ages == nil {
@@ -122,7 +122,7 @@ func TestWriteEvicts(t *testing.T) {
 				unapplied[blobs[i]] = true
 			}
 			names.mu.Lock()
-			names.behind, names.unapplied = row.noLeader, unapplied
+			names.isStale, names.unapplied = row.noLeader, unapplied
 			names.mu.Unlock()
 			content := bytesOf(9, max(row.size, cachedSize))
 			err := p.blobs.Put(t.Context(), digest.FromBytes(content), int64(len(content)), bytes.NewReader(content))
@@ -137,17 +137,17 @@ func TestWriteEvicts(t *testing.T) {
 // A copy of a pushed blob makes room only if its owner confirms another.
 func TestWriteKeepsUnconfirmedCopies(t *testing.T) {
 	t.Parallel()
-	for name, spoil := range map[string]func(c *cluster, d digest.Digest){
+	for name, inject := range map[string]func(c *cluster, d digest.Digest){
 		"the owner lacks it": func(c *cluster, d digest.Digest) { c.nodes[1].lose(c.t, d) },
 		"the owner is down":  func(c *cluster, _ digest.Digest) { c.setDown(c.nodes[1], true) },
 	} {
 		simulateCase(t, name, func(t *testing.T) {
-			c, names := healing(t, option{disk: roomForThree}, "-a", "a")
+			c, names := newReconcilingCluster(t, option{disk: roomForThree}, "-a", "a")
 			blobs := cacheMirrored(t, c.nodes[0], names, time.Hour, time.Hour, time.Hour)
 			for i, d := range blobs {
 				names.want(d, cachedSize)
 				c.nodes[1].hold(t, cachedContent(i))
-				spoil(c, d)
+				inject(c, d)
 			}
 			content := cachedContent(9)
 			if err := c.nodes[0].store.Put(t.Context(), digest.FromBytes(content), cachedSize, bytes.NewReader(content)); !errors.Is(err, oci.ErrDiskFull) {
@@ -163,9 +163,9 @@ func TestRoomIsKeptAhead(t *testing.T) {
 	t.Parallel()
 	const n = 30
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{
+		c, names := newReconcilingCluster(t, option{
 			disk:   func(_ int, cfg *disk.Config) { cfg.Capacity = n*cachedSize + cachedSize/4 },
-			config: func(cfg *mesh.BlobsConfig) { cfg.Outside = mirrors{asked: true} },
+			config: func(cfg *mesh.BlobsConfig) { cfg.Outside = fakeUpstreams{isRefetchable: true} },
 		}, "a")
 		p := c.nodes[0]
 		blobs := cacheMirrored(t, p, names, slices.Repeat([]time.Duration{time.Hour}, n)...)
@@ -181,12 +181,12 @@ func TestClockBehindKeepsBlobInUse(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		logTime := time.Now().AddDate(50, 0, 0)
-		c, names := healing(t, option{
+		c, names := newReconcilingCluster(t, option{
 			disk: func(i int, cfg *disk.Config) {
 				roomForThree(i, cfg)
 				cfg.EarliestTime = func() time.Time { return logTime }
 			},
-			config: func(cfg *mesh.BlobsConfig) { cfg.Outside = mirrors{asked: true} },
+			config: func(cfg *mesh.BlobsConfig) { cfg.Outside = fakeUpstreams{isRefetchable: true} },
 		}, "a")
 		p := c.nodes[0]
 		names.clock = logTime
@@ -206,9 +206,9 @@ func TestClockBehindKeepsBlobInUse(t *testing.T) {
 func TestFloorSparesFreshBlob(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{
+		c, names := newReconcilingCluster(t, option{
 			disk:   func(_ int, cfg *disk.Config) { cfg.MinFree = 1 << 60 },
-			config: func(cfg *mesh.BlobsConfig) { cfg.Outside = mirrors{asked: true} },
+			config: func(cfg *mesh.BlobsConfig) { cfg.Outside = fakeUpstreams{isRefetchable: true} },
 		}, "a")
 		p := c.nodes[0]
 		blobs := cacheMirrored(t, p, names, 0, time.Hour)
@@ -223,7 +223,7 @@ func TestOversizedBlobEvictsNothing(t *testing.T) {
 	t.Parallel()
 	for name, limitDisk := range map[string]func(int, *disk.Config){"large disk": nil, "small disk": roomForThree} {
 		simulateCase(t, name, func(t *testing.T) {
-			c, names := healing(t, option{replicas: 1, disk: limitDisk, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 2 * cachedSize }}, "-a", "a")
+			c, names := newReconcilingCluster(t, option{replicas: 1, disk: limitDisk, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 2 * cachedSize }}, "-a", "a")
 			reader, owner := c.nodes[0], c.nodes[1]
 			var blobs []digest.Digest
 			for i, size := range []int{cachedSize, cachedSize, 3 * cachedSize} {

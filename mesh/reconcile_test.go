@@ -29,8 +29,8 @@ func TestRepair(t *testing.T) {
 	t.Parallel()
 	const n = 20
 	for _, row := range []struct {
-		name  string
-		spoil func(t *testing.T, c *cluster, blobs []digest.Digest)
+		name   string
+		inject func(t *testing.T, c *cluster, blobs []digest.Digest)
 	}{
 		{"nothing is missing", func(*testing.T, *cluster, []digest.Digest) {}},
 		{"a node is lost", func(t *testing.T, c *cluster, _ []digest.Digest) {
@@ -65,13 +65,13 @@ func TestRepair(t *testing.T) {
 		}},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
-			c, names := healing(t, option{replicas: 2}, "a", "b", "a", "-b")
+			c, names := newReconcilingCluster(t, option{replicas: 2}, "a", "b", "a", "-b")
 			blobs := c.spread(t, names, n)
-			row.spoil(t, c, blobs)
+			row.inject(t, c, blobs)
 			for _, p := range c.nodes {
 				p.reconcile(t)
 			}
-			c.settled(t, blobs, true)
+			c.wantPlacement(t, blobs, true)
 			var wrote int64
 			for _, p := range c.nodes {
 				if h := p.blobs.Health(); h.Failed != 0 || h.BytesToMove != 0 || h.TimeToGo != 0 {
@@ -98,7 +98,7 @@ func TestRepair(t *testing.T) {
 func TestAllAtOnce(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "a", "a", "a", "-a", "-a")
+		c, names := newReconcilingCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "a", "a", "a", "-a", "-a")
 		blobs := c.spread(t, names, 40)
 		c.set(c.nodes[3], func(n *ring.Node) { n.Weight = 1 })
 		c.set(c.nodes[0], func(n *ring.Node) { n.Weight = 0 })
@@ -109,7 +109,7 @@ func TestAllAtOnce(t *testing.T) {
 			}
 			passes.Wait()
 		}
-		c.settled(t, blobs, false)
+		c.wantPlacement(t, blobs, false)
 	})
 }
 
@@ -118,7 +118,7 @@ func TestAllAtOnce(t *testing.T) {
 func TestLostAndFound(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 2}, "a", "a", "-b", "-b")
+		c, names := newReconcilingCluster(t, option{replicas: 2}, "a", "a", "-b", "-b")
 		content, d := contentFor(t, 1000, func(d digest.Digest) bool { return c.Ring().Owners(d)[0].ID == uuid(0) })
 		names.want(d, len(content))
 		first, second, far := c.nodes[0], c.nodes[1], c.nodes[3]
@@ -128,8 +128,8 @@ func TestLostAndFound(t *testing.T) {
 			}
 		}
 		for _, row := range []struct {
-			name        string
-			spoil, heal func()
+			name         string
+			inject, heal func()
 		}{
 			{"one is down", func() { c.setDown(far, true) }, func() { c.setDown(far, false) }},
 			{"one does not answer", func() {
@@ -138,8 +138,8 @@ func TestLostAndFound(t *testing.T) {
 			{"one is in trouble", func() {
 				far.setTamper(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { http.Error(w, "broken", 500) })
 			}, func() { far.setTamper(nil) }},
-			{"the metadata may be behind", func() { names.behind = true }, func() { names.behind = false }},
-			{"one has a copy that it does not vouch for", func() {
+			{"the metadata may be behind", func() { names.isStale = true }, func() { names.isStale = false }},
+			{"one has a copy that it does not confirm", func() {
 				far.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 					if r.Method == http.MethodPost {
 						_, _ = w.Write([]byte{0})
@@ -163,10 +163,10 @@ func TestLostAndFound(t *testing.T) {
 				})
 			}, func() { second.setTamper(nil) }},
 		} {
-			row.spoil()
+			row.inject()
 			pass()
-			if tried := names.gaveUp > 0; names.isLost(d) || tried != (row.name == "it is pushed meanwhile") {
-				t.Fatalf("%s: lost %v, %d tries to record it", row.name, names.isLost(d), names.gaveUp)
+			if tried := names.lostCalls > 0; names.isLost(d) || tried != (row.name == "it is pushed meanwhile") {
+				t.Fatalf("%s: lost %v, %d tries to record it", row.name, names.isLost(d), names.lostCalls)
 			}
 			row.heal()
 			until(t, "nobody is avoided", func() bool {
@@ -184,7 +184,7 @@ func TestLostAndFound(t *testing.T) {
 		if names.isLost(d) {
 			t.Error("still lost")
 		}
-		c.settled(t, []digest.Digest{d}, true)
+		c.wantPlacement(t, []digest.Digest{d}, true)
 	})
 }
 
@@ -192,7 +192,7 @@ func TestLostAndFound(t *testing.T) {
 func TestFoundWhereItIs(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 1}, "a")
+		c, names := newReconcilingCluster(t, option{replicas: 1}, "a")
 		content := bytesOf(1, 1000)
 		d := digest.FromBytes(content)
 		names.want(d, len(content))
@@ -213,7 +213,7 @@ func TestFoundWhereItIs(t *testing.T) {
 func TestUnansweredSearchIsRetried(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 1}, "a", "-b")
+		c, names := newReconcilingCluster(t, option{replicas: 1}, "a", "-b")
 		owner, holder := c.nodes[0], c.nodes[1]
 		content := bytesOf(1, 1000)
 		d := digest.FromBytes(content)
@@ -225,7 +225,7 @@ func TestUnansweredSearchIsRetried(t *testing.T) {
 		<-owner.blobs.Due() // the start
 		owner.reconcile(t)
 		holder.setTamper(nil)
-		until(t, "another pass is due", func() bool { return due(owner) })
+		until(t, "another pass is due", func() bool { return isPassDue(owner) })
 		owner.reconcile(t)
 		if names.isLost(d) || !owner.holds(d) {
 			t.Errorf("lost: %v, held by its owner: %v", names.isLost(d), owner.holds(d))
@@ -237,7 +237,7 @@ func TestUnansweredSearchIsRetried(t *testing.T) {
 func TestSend(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 2}, "a", "a", "-a", "-a")
+		c, names := newReconcilingCluster(t, option{replicas: 2}, "a", "a", "-a", "-a")
 		content := bytesOf(1, 1000)
 		d := digest.FromBytes(content)
 		names.refer(d)
@@ -250,14 +250,14 @@ func TestSend(t *testing.T) {
 			}
 		}
 		c.nodes[2].reconcile(t)
-		c.settled(t, []digest.Digest{d}, true)
+		c.wantPlacement(t, []digest.Digest{d}, true)
 		c.nodes[0].lose(t, d)
 		c.nodes[2].reconcile(t)
 		if c.nodes[0].holds(d) {
 			t.Error("an owner holds it and ranks before")
 		}
 		c.nodes[1].reconcile(t)
-		c.settled(t, []digest.Digest{d}, true)
+		c.wantPlacement(t, []digest.Digest{d}, true)
 	})
 }
 
@@ -265,13 +265,13 @@ func TestSend(t *testing.T) {
 func TestStopped(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 2}, "a", "a")
+		c, names := newReconcilingCluster(t, option{replicas: 2}, "a", "a")
 		p := c.nodes[0]
 		for i := range uint64(3) {
 			p.hold(t, bytesOf(i, 1000))
 		}
 		ctx, cancel := context.WithCancel(t.Context())
-		names.looked = func([]digest.Digest) { cancel() }
+		names.onLookup = func([]digest.Digest) { cancel() }
 		if err := p.blobs.Reconcile(ctx); !errors.Is(err, context.Canceled) {
 			t.Errorf("error %v", err)
 		}
@@ -281,9 +281,9 @@ func TestStopped(t *testing.T) {
 	})
 }
 
-// TestRepairLeavesTheLine: repairs keep to their rate, in the middle of a blob
+// TestRepairKeepsItsRate: repairs keep to their rate, in the middle of a blob
 // too; a client that wants the same blob does not.
-func TestRepairLeavesTheLine(t *testing.T) {
+func TestRepairKeepsItsRate(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		for _, reader := range []int{0, 2} {
@@ -294,7 +294,7 @@ func TestRepairLeavesTheLine(t *testing.T) {
 
 func repairInTheWay(t *testing.T, reader int) {
 	const rate = 100_000
-	c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate }}, "a", "a", "-a")
+	c, names := newReconcilingCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate }}, "a", "a", "-a")
 	p, content := c.nodes[0], bytesOf(1, 40*rate)
 	c.nodes[1].hold(t, content)
 	names.want(digest.FromBytes(content), len(content))
@@ -331,7 +331,7 @@ func TestLongRepair(t *testing.T) {
 	const rate = 100_000
 	simnet.Run(t, func(t *testing.T) {
 		patience := mesh.Patience{Repair: time.Second}
-		c, names := healing(t, option{replicas: 2, patience: patience, config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate }}, "a", "a")
+		c, names := newReconcilingCluster(t, option{replicas: 2, patience: patience, config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate }}, "a", "a")
 		p, content := c.nodes[0], bytesOf(1, 100*rate)
 		c.nodes[1].hold(t, content)
 		names.want(digest.FromBytes(content), len(content))
@@ -340,7 +340,7 @@ func TestLongRepair(t *testing.T) {
 		if h := p.blobs.Health(); h.Failed != 0 || h.Repaired != 0 || h.BytesToMove != int64(len(content)) {
 			t.Errorf("health %+v", h)
 		}
-		if !due(p) {
+		if !isPassDue(p) {
 			t.Error("no pass is due")
 		}
 		before := p.store.Stats().BytesWritten
@@ -353,7 +353,7 @@ func TestLongRepair(t *testing.T) {
 func TestRepairNeedsSpace(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 2, full: []int{0}}, "a", "a")
+		c, names := newReconcilingCluster(t, option{replicas: 2, full: []int{0}}, "a", "a")
 		for i := range uint64(3) {
 			content := bytesOf(i, 1000)
 			c.nodes[1].hold(t, content)
@@ -371,7 +371,7 @@ func TestRepairNeedsSpace(t *testing.T) {
 func TestNamesGoMeanwhile(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 2}, "a", "a")
+		c, names := newReconcilingCluster(t, option{replicas: 2}, "a", "a")
 		p, content := c.nodes[0], bytesOf(1, 1000)
 		nowhere := digest.FromString("nowhere")
 		d := digest.FromBytes(content)
@@ -384,7 +384,7 @@ func TestNamesGoMeanwhile(t *testing.T) {
 			next.ServeHTTP(w, r)
 		})
 		p.reconcile(t)
-		if p.holds(d) || names.isLost(nowhere) || c.nodes[1].answers("GET", nowhere, 404) != 0 {
+		if p.holds(d) || names.isLost(nowhere) || c.nodes[1].countResponses("GET", nowhere, 404) != 0 {
 			t.Error("a pass acts on names that are gone")
 		}
 	})
@@ -395,7 +395,7 @@ func TestNamesGoMeanwhile(t *testing.T) {
 // nothing to do.
 func BenchmarkPass(b *testing.B) {
 	const n = 100_000
-	c, names := healing(b, option{replicas: 3}, "a", "a", "a")
+	c, names := newReconcilingCluster(b, option{replicas: 3}, "a", "a", "a")
 	names.wanted = make(map[digest.Digest]mesh.Wanted, n)
 	for i := range n {
 		d := digest.FromString(fmt.Sprint(i))
@@ -425,7 +425,7 @@ func BenchmarkPass(b *testing.B) {
 
 // endlessNames lists blobs without end, so a scan goes on until it is cancelled.
 type endlessNames struct {
-	*metadata
+	*fakeNames
 	listed *atomic.Int64
 }
 
@@ -441,7 +441,7 @@ func (n endlessNames) Wanted(_ digest.Digest, limit int) (page []mesh.Wanted, _ 
 func TestQueuedGarbageListReportsProgress(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		names := endlessNames{newMetadata(), new(atomic.Int64)}
+		names := endlessNames{newFakeNames(), new(atomic.Int64)}
 		node := newCluster(t, option{config: func(cfg *mesh.BlobsConfig) { cfg.Names = names }}, "a").nodes[0]
 		var requests sync.WaitGroup
 		defer requests.Wait()

@@ -60,7 +60,7 @@ func TestPushWaitsForSecondZone(t *testing.T) {
 		var isAnswered atomic.Bool
 		content := bytesOf(1, 200_000)
 		d := digest.FromBytes(content)
-		c.nodes[2].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		c.nodes[2].setTamper(onCopyBody(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			until(t, "the local copy is placed", func() bool { return c.nodes[0].blobs.Stats().CopiesPlaced > 0 })
 			if r.Header.Get("Flotilla-Gives-Way") != "" || r.Header.Get("Expect") != "" || isAnswered.Load() {
 				t.Errorf("the push was answered first (%v), or its copy is sent with %v", isAnswered.Load(), r.Header)
@@ -139,12 +139,12 @@ func TestPushAvoidsVanishedZone(t *testing.T) {
 func TestCopiesSpanTwoDomains(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "a", "a", "a")
+		c, names := newReconcilingCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "a", "a", "a")
 		c.set(c.nodes[0], func(n *ring.Node) { n.Domain = "x" })
 		c.set(c.nodes[1], func(n *ring.Node) { n.Domain = "x" })
 		spare := c.nodes[2]
 		content, d := contentFor(t, 1000, func(d digest.Digest) bool { return !slices.Contains(c.owners(d), spare.id) })
-		spare.setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		spare.setTamper(onCopyBody(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			until(t, "the other owner has its copy", func() bool { return c.nodes[0].blobs.Stats().CopiesPlaced > 0 })
 			next.ServeHTTP(w, r)
 		}))
@@ -166,7 +166,7 @@ func TestCopiesSpanTwoDomains(t *testing.T) {
 func TestReturningZoneKeepsItsCopies(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "a", "a", "b")
+		c, names := newReconcilingCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 1 }}, "a", "a", "b")
 		c.surviveZone()
 		content, far := bytesOf(1, 1000), c.nodes[2]
 		for _, p := range c.nodes {
@@ -223,6 +223,63 @@ func TestConfirmInTwoZones(t *testing.T) {
 	})
 }
 
+// TestEachConditionOfConfirmation gives a blob two copies that fail at most one condition of the write quorum. No
+// node accepts a further copy at first, so ConfirmInTwoZones can succeed only by counting these.
+func TestEachConditionOfConfirmation(t *testing.T) {
+	t.Parallel()
+	const a1, a2, b1, b2, site, witness = 0, 1, 2, 3, 4, 5 // a1 and b1 own the blob
+	drain := func(n *ring.Node) { n.Leaves = true }
+	for name, row := range map[string]struct {
+		via      int
+		holders  [2]int
+		change   func(*ring.Node) // of the second holder; may be nil
+		isSilent bool             // the second holder does not say what it holds
+		isQuorum bool
+	}{
+		"both owners":                        {via: a1, holders: [2]int{a1, b1}, isQuorum: true},
+		"both owners, asked by a third node": {via: a2, holders: [2]int{a1, b1}, isQuorum: true},
+		"two zones, but no owner":            {via: a1, holders: [2]int{a2, b2}, isQuorum: true},
+		"a witness is the second zone":       {via: witness, holders: [2]int{a1, witness}, isQuorum: true},
+		"both in this zone":                  {via: a1, holders: [2]int{a1, a2}},
+		"both in the other zone":             {via: a1, holders: [2]int{b1, b2}},
+		"the second zone has no weight":      {via: site, holders: [2]int{a1, site}},
+		"a holder drains":                    {via: a1, holders: [2]int{a1, b1}, change: drain},
+		"this node drains":                   {via: a1, holders: [2]int{b1, a1}, change: drain},
+		"a holder is down":                   {via: a1, holders: [2]int{a1, b1}, change: func(n *ring.Node) { n.Down = true }},
+		"a holder is silent":                 {via: a1, holders: [2]int{a1, b1}, isSilent: true},
+	} {
+		simulateCase(t, name, func(t *testing.T) {
+			c := newCluster(t, option{replicas: 2, patience: mesh.Patience{Stall: time.Second}}, "a", "a", "b", "b", "-s", "-w")
+			c.surviveZone()
+			content, d := contentFor(t, 1000, func(d digest.Digest) bool { return slices.Equal(c.owners(d), []string{uuid(a1), uuid(b1)}) })
+			second := c.nodes[row.holders[1]]
+			c.nodes[row.holders[0]].hold(t, content)
+			second.hold(t, content)
+			if row.change != nil {
+				c.set(second, row.change)
+			}
+			var acceptsCopies atomic.Bool
+			for _, p := range c.nodes {
+				p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+					if (row.isSilent && p == second) || (r.Method == http.MethodPut && !acceptsCopies.Load()) {
+						w.WriteHeader(http.StatusServiceUnavailable)
+						return
+					}
+					next.ServeHTTP(w, r)
+				})
+			}
+			list := func() ([]digest.Digest, error) { return []digest.Digest{d}, nil }
+			if err := c.nodes[row.via].blobs.ConfirmInTwoZones(t.Context(), list); (err == nil) != row.isQuorum {
+				t.Fatalf("with only these copies: %v", err)
+			}
+			acceptsCopies.Store(true)
+			if err := c.nodes[row.via].blobs.ConfirmInTwoZones(t.Context(), list); err != nil || (len(c.holders(d)) == 2) != row.isQuorum {
+				t.Errorf("once copies are accepted: %v, held by %v", err, c.holders(d))
+			}
+		})
+	}
+}
+
 func TestHasLiveCopy(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
@@ -230,8 +287,8 @@ func TestHasLiveCopy(t *testing.T) {
 		holder, site := c.nodes[1], c.nodes[3]
 		content, d := contentFor(t, 1000, func(d digest.Digest) bool { return !slices.Contains(c.owners(d), holder.id) })
 		holder.hold(t, content)
-		if !site.blobs.HasLiveCopy(t.Context(), d) || c.overLines.Load() > 0 {
-			t.Errorf("in a healthy mesh, a site denies the blob or sent %d bytes", c.overLines.Load())
+		if !site.blobs.HasLiveCopy(t.Context(), d) || c.crossZoneBytes.Load() > 0 {
+			t.Errorf("in a healthy mesh, a site denies the blob or sent %d bytes", c.crossZoneBytes.Load())
 		}
 		if !c.nodes[0].blobs.HasLiveCopy(t.Context(), d) {
 			t.Error("the copy of a node that is no owner was not found")

@@ -18,17 +18,17 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-// once checks that the bytes of a blob of size crossed the lines between zones
+// wantCrossings checks that the bytes of a blob of size crossed the lines between zones
 // so many times, and next to nothing besides.
-func (c *cluster) once(t *testing.T, size, times int) {
+func (c *cluster) wantCrossings(t *testing.T, size, times int) {
 	t.Helper()
-	if n := c.overLines.Load(); n < int64(size*times) || n > int64(size*times)+int64(size)/16 {
+	if n := c.crossZoneBytes.Load(); n < int64(size*times) || n > int64(size*times)+int64(size)/16 {
 		t.Errorf("%d bytes crossed the lines, which is %.3f times the blob; want %d", n, float64(n)/float64(size), times)
 	}
 }
 
-// zoned returns content of n bytes with so many owners in each zone.
-func (c *cluster) zoned(t *testing.T, n int, want map[string]int) ([]byte, digest.Digest) {
+// contentWithOwners returns content of n bytes with so many owners in each zone.
+func (c *cluster) contentWithOwners(t *testing.T, n int, want map[string]int) ([]byte, digest.Digest) {
 	t.Helper()
 	return contentFor(t, n, func(d digest.Digest) bool {
 		got := map[string]int{}
@@ -44,9 +44,9 @@ func (c *cluster) zoned(t *testing.T, n int, want map[string]int) ([]byte, diges
 	})
 }
 
-// changing returns a tamper that changes the PUTs of blobs, but for those that ask
+// onCopyBody returns a tamper that changes the PUTs of blobs, but for those that ask
 // whether one is wanted.
-func changing(f func(w http.ResponseWriter, r *http.Request, next http.Handler)) func(http.ResponseWriter, *http.Request, http.Handler) {
+func onCopyBody(f func(w http.ResponseWriter, r *http.Request, next http.Handler)) func(http.ResponseWriter, *http.Request, http.Handler) {
 	return func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if r.Method == http.MethodPut && r.ContentLength != 0 {
 			f(w, r, next)
@@ -65,7 +65,7 @@ func TestOneCopyPerZone(t *testing.T) {
 		name   string
 		zones  []string
 		owners map[string]int
-		spoil  func(c *cluster, first *peer)
+		inject func(c *cluster, first *peer)
 		times  int
 	}{
 		{"two zones", []string{"a", "a", "b", "b", "b"}, map[string]int{"a": 1, "b": 2}, func(*cluster, *peer) {}, 1},
@@ -83,10 +83,10 @@ func TestOneCopyPerZone(t *testing.T) {
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
 			c := newCluster(t, option{replicas: 3}, row.zones...)
-			content, d := c.zoned(t, size, row.owners)
+			content, d := c.contentWithOwners(t, size, row.owners)
 			owners := c.Ring().Owners(d)
 			first := c.peer(owners[slices.IndexFunc(owners, func(n ring.Node) bool { return n.Zone == "b" })].ID)
-			row.spoil(c, first)
+			row.inject(c, first)
 			if err := c.nodes[0].push(t.Context(), content); err != nil {
 				t.Fatal(err)
 			}
@@ -97,7 +97,7 @@ func TestOneCopyPerZone(t *testing.T) {
 				}
 				return copies["a"] > 0 && copies["b"] >= row.owners["b"] && copies["c"] >= row.owners["c"]
 			})
-			c.once(t, size, row.times)
+			c.wantCrossings(t, size, row.times)
 		})
 	}
 }
@@ -139,7 +139,7 @@ func TestSlowFirst(t *testing.T) {
 		content := bytesOf(3, 1<<20)
 		d := digest.FromBytes(content)
 		first := c.peer(c.Ring().Owners(d)[0].ID)
-		first.setTamper(changing(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
+		first.setTamper(onCopyBody(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
 			select {
 			case <-r.Context().Done():
 			case <-c.over:
@@ -203,7 +203,7 @@ func TestFollowCopy(t *testing.T) {
 		content := bytesOf(3, size)
 		d := digest.FromBytes(content)
 		half, open := make(chan struct{}), make(chan struct{})
-		c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		c.nodes[1].setTamper(onCopyBody(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			r.Body = &gatedBody{r.Body, size / 2, half, open}
 			next.ServeHTTP(w, r)
 		}))
@@ -222,7 +222,7 @@ func TestFollowCopy(t *testing.T) {
 		if !c.nodes[1].holds(d) {
 			t.Error("acknowledged, and not held")
 		}
-		c.once(t, size, 1)
+		c.wantCrossings(t, size, 1)
 	})
 }
 
@@ -236,12 +236,12 @@ func TestCutCopy(t *testing.T) {
 		content := bytesOf(3, size)
 		d := digest.FromBytes(content)
 		var cut atomic.Bool
-		c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		c.nodes[1].setTamper(onCopyBody(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if cut.CompareAndSwap(false, true) {
 				r.Body = struct {
 					io.Reader
 					io.Closer
-				}{io.MultiReader(io.LimitReader(r.Body, size/2), broken{}), r.Body}
+				}{io.MultiReader(io.LimitReader(r.Body, size/2), failingReader{}), r.Body}
 			}
 			next.ServeHTTP(w, r)
 		}))
@@ -251,7 +251,7 @@ func TestCutCopy(t *testing.T) {
 		if !c.nodes[1].holds(d) {
 			t.Error("acknowledged, and not held")
 		}
-		if n := c.nodes[0].answers("GET", d, 206); n != 1 {
+		if n := c.nodes[0].countResponses("GET", d, 206); n != 1 {
 			t.Errorf("the rest was asked for %d times", n)
 		}
 	})
@@ -266,7 +266,7 @@ func TestBrokenConnection(t *testing.T) {
 		c := newCluster(t, option{replicas: 2}, "a", "b")
 		content := bytesOf(3, size)
 		var cut atomic.Bool
-		c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		c.nodes[1].setTamper(onCopyBody(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			if cut.CompareAndSwap(false, true) {
 				_, _ = io.CopyN(io.Discard, r.Body, size/2)
 				panic(http.ErrAbortHandler)
@@ -282,9 +282,9 @@ func TestBrokenConnection(t *testing.T) {
 	})
 }
 
-type broken struct{}
+type failingReader struct{}
 
-func (broken) Read([]byte) (int, error) { return 0, errors.New("cut") }
+func (failingReader) Read([]byte) (int, error) { return 0, errors.New("cut") }
 
 // TestCopyJoinsDownload: a copy that is offered while the blob comes from
 // elsewhere is not sent too, and counts once it is durable.
@@ -301,14 +301,14 @@ func joinsDownload(t *testing.T, c *cluster) {
 	const size = 2 << 20
 	owner, taker := c.nodes[0], c.nodes[1]
 	content, d := contentFor(t, size, func(d digest.Digest) bool { // the push turns to the taker first
-		abroad := slices.DeleteFunc(c.Ring().Owners(d), func(n ring.Node) bool { return n.ID == owner.id })
-		return abroad[0].ID == taker.id
+		inOtherZone := slices.DeleteFunc(c.Ring().Owners(d), func(n ring.Node) bool { return n.ID == owner.id })
+		return inOtherZone[0].ID == taker.id
 	})
 	owner.hold(t, content)
 	open := make(chan struct{})
 	owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if r.Method == http.MethodGet {
-			w = &gated{w, size / 2, open}
+			w = &gatedWriter{w, size / 2, open}
 		}
 		next.ServeHTTP(w, r)
 	})
@@ -316,7 +316,7 @@ func joinsDownload(t *testing.T, c *cluster) {
 	until(t, "half of it is there", func() bool { return taker.store.Stats().BytesWritten == size/2 })
 	pushed := make(chan error, 1)
 	go func() { pushed <- owner.push(t.Context(), content) }()
-	until(t, "the copy is declined", func() bool { return taker.answers("PUT", d, 202) > 0 })
+	until(t, "the copy is declined", func() bool { return taker.countResponses("PUT", d, 202) > 0 })
 	select {
 	case err := <-pushed:
 		t.Fatalf("acknowledged before there were two copies: %v", err)
@@ -328,10 +328,10 @@ func joinsDownload(t *testing.T, c *cluster) {
 		t.Error(err)
 	}
 	// The last offer comes when all is there, or waits for the end.
-	if held, made := taker.answers("PUT", d, 200), taker.answers("PUT", d, 201); held+made != 1 {
-		t.Errorf("held was said %d times, made %d times", held, made)
+	if held, made := taker.countResponses("PUT", d, 200), taker.countResponses("PUT", d, 201); held+made != 1 {
+		t.Errorf("held was answered %d times, made %d times", held, made)
 	}
-	c.once(t, size, 1)
+	c.wantCrossings(t, size, 1)
 }
 
 // TestWrongCopy: wrong bytes are refused, and nothing of them stays.
@@ -342,7 +342,7 @@ func TestWrongCopy(t *testing.T) {
 		c := newCluster(t, option{replicas: 2, patience: mesh.Patience{Persist: 1e9}}, "a", "b")
 		content := bytesOf(3, size)
 		d := digest.FromBytes(content)
-		c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		c.nodes[1].setTamper(onCopyBody(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			body := r.Body
 			r.Body = struct {
 				io.Reader
@@ -357,7 +357,7 @@ func TestWrongCopy(t *testing.T) {
 			t.Error("held")
 		}
 		if !strings.Contains(c.nodes[1].log.String(), "asked last") {
-			t.Error("nothing was said of the sender")
+			t.Error("the log does not name the sender")
 		}
 	})
 }
@@ -368,7 +368,7 @@ func TestPushHurriesRepair(t *testing.T) {
 	t.Parallel()
 	const rate, size = 100_000, 40 * 100_000
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate }}, "a", "a")
+		c, names := newReconcilingCluster(t, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate }}, "a", "a")
 		content := bytesOf(4, size)
 		c.nodes[0].hold(t, content)
 		names.want(digest.FromBytes(content), size)
@@ -409,8 +409,8 @@ func TestSenderSpeaksForItself(t *testing.T) {
 		if resp.StatusCode/100 == 2 {
 			t.Errorf("wrong bytes: %d", resp.StatusCode)
 		}
-		if said := c.nodes[1].log.String(); !strings.Contains(said, "asked last") || strings.Contains(said, uuid(2)) {
-			t.Errorf("it was said: %s", said)
+		if log := c.nodes[1].log.String(); !strings.Contains(log, "asked last") || strings.Contains(log, uuid(2)) {
+			t.Errorf("the log is: %s", log)
 		}
 	})
 }
@@ -421,11 +421,11 @@ func TestClientBehindSentRepair(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 20
 	simnet.Run(t, func(t *testing.T) {
-		c := newCluster(t, rated(1<<30, 1), "-a", "b")
+		c := newCluster(t, withZoneRate(1<<30, 1), "-a", "b")
 		content := bytesOf(6, size)
 		d := digest.FromBytes(content)
 		half, open := make(chan struct{}), make(chan struct{})
-		c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		c.nodes[1].setTamper(onCopyBody(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			r.Body = &gatedBody{r.Body, size / 2, half, open}
 			next.ServeHTTP(w, r)
 		}))
@@ -454,10 +454,10 @@ func TestClientBehindSentRepair(t *testing.T) {
 		if err := <-sent; err != nil {
 			t.Error(err)
 		}
-		if n, _ := c.between("a", "b", mesh.CausePull); n == 0 {
+		if n, _ := c.trafficBetween("a", "b", mesh.CausePull); n == 0 {
 			t.Error("nothing came with a client's right of way")
 		}
-		if n, _ := c.between("a", "b", mesh.CauseRepair); n < size/2 {
+		if n, _ := c.trafficBetween("a", "b", mesh.CauseRepair); n < size/2 {
 			t.Errorf("%d bytes came as a repair, before anybody waited", n)
 		}
 	})
@@ -471,7 +471,7 @@ func TestLeavesMeanwhile(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, option{replicas: 2}, "a", "b")
 		half, open := make(chan struct{}), make(chan struct{})
-		c.nodes[1].setTamper(changing(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		c.nodes[1].setTamper(onCopyBody(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			r.Body = &gatedBody{r.Body, size / 2, half, open}
 			next.ServeHTTP(w, r)
 		}))

@@ -92,12 +92,12 @@ func TestPlaceAgain(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		until(t, "both others said so", func() bool { return c.nodes[0].blobs.Stats().CopiesPlaced == 2*times })
+		until(t, "both others have confirmed", func() bool { return c.nodes[0].blobs.Stats().CopiesPlaced == 2*times })
 		if s := c.nodes[0].blobs.Stats(); s.BytesToPeers != 0 || s.CopiesHeld != 2*times {
 			t.Errorf("stats %+v", s)
 		}
 		for _, p := range c.nodes[1:] {
-			if p.answers("PUT", d, 200) != times {
+			if p.countResponses("PUT", d, 200) != times {
 				t.Errorf("node %s took it again", p.id)
 			}
 		}
@@ -109,8 +109,8 @@ func TestPlaceAgain(t *testing.T) {
 func TestPlaceReplacesOwners(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
-		name  string
-		spoil func(c *cluster, p *peer)
+		name   string
+		inject func(c *cluster, p *peer)
 	}{
 		{"seen down", func(c *cluster, p *peer) { c.setDown(p, true) }},
 		{"dead", func(_ *cluster, p *peer) { p.kill() }},
@@ -123,7 +123,7 @@ func TestPlaceReplacesOwners(t *testing.T) {
 				<-c.over // the server does not notice that the sender left
 			})
 		}},
-		{"does not answer", func(c *cluster, p *peer) { p.lost.Store(true) }},
+		{"does not answer", func(c *cluster, p *peer) { p.isBlackHole.Store(true) }},
 		{"goes down with all bytes", func(c *cluster, p *peer) {
 			p.setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
 				_, _ = io.Copy(io.Discard, r.Body)
@@ -146,7 +146,7 @@ func TestPlaceReplacesOwners(t *testing.T) {
 				size = 10 << 20 // more than fits into the kernel's buffers
 			}
 			content, d := contentFor(t, size, func(d digest.Digest) bool { return slices.Contains(c.owners(d), bad.id) })
-			row.spoil(c, bad)
+			row.inject(c, bad)
 			if err := c.nodes[0].push(t.Context(), content); err != nil {
 				t.Fatal(err)
 			}
@@ -182,15 +182,15 @@ func TestTooFewCopies(t *testing.T) {
 		content := bytesOf(1, 100_000)
 		d := digest.FromBytes(content)
 		for _, row := range []struct {
-			name        string
-			spoil, heal func()
+			name         string
+			inject, heal func()
 		}{
 			{"seen down", func() { c.setDown(other, true) }, func() { c.setDown(other, false) }},
 			{"in trouble", func() {
 				other.setTamper(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { http.Error(w, "broken", 500) })
 			}, func() { other.setTamper(nil) }},
 		} {
-			row.spoil()
+			row.inject()
 			if err := c.nodes[0].push(t.Context(), content); !errors.Is(err, oci.ErrUnavailable) {
 				t.Fatalf("%s: error %v", row.name, err)
 			}
@@ -298,7 +298,7 @@ func TestCloseEndsPlacing(t *testing.T) {
 			t.Errorf("stats %+v", s)
 		}
 		if !strings.Contains(c.nodes[0].log.String(), "under-replicated") {
-			t.Errorf("nothing was said of the missing copy:\n%s", c.nodes[0].log.String())
+			t.Errorf("the log does not name the missing copy:\n%s", c.nodes[0].log.String())
 		}
 		if err := c.nodes[0].push(t.Context(), bytesOf(2, 1000)); !errors.Is(err, oci.ErrUnavailable) {
 			t.Errorf("pushed after Close: %v", err)

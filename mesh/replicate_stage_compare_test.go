@@ -33,10 +33,10 @@ func TestKnownUploadIsNotStaged(t *testing.T) {
 			if i == 1 {
 				home.hold(t, content)
 			}
-			wantSize(t, 5<<20)(home.blobs.Append(t.Context(), start(t, home), 0, bytes.NewReader(content)))
+			wantSize(t, 5<<20)(home.blobs.Append(t.Context(), startUpload(t, home), 0, bytes.NewReader(content)))
 			until(t, "the refusal", func() bool { return answers.Load() > int64(i) })
 		}
-		if crossed := c.overLines.Load(); crossed > 64<<10 {
+		if crossed := c.crossZoneBytes.Load(); crossed > 64<<10 {
 			t.Errorf("%d bytes crossed the link", crossed)
 		}
 	})
@@ -47,18 +47,18 @@ func TestNewLayerIsStagedDespiteBases(t *testing.T) {
 	t.Parallel()
 	old, fresh := bytesOf(1, 4<<20), bytesOf(2, 5<<20)
 	for name, row := range map[string]struct{ start, rest []byte }{
-		"all new":      {packed(t, fresh), nil},
+		"all new":      {gzipOf(t, fresh), nil},
 		"new at first": {fresh, old},
 	} {
 		simulateCase(t, name, func(t *testing.T) {
-			c := upgrading(t, upgrade{}, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
-				cfg.Relatives, cfg.ZoneRate = &pushing{repo: "library/app", base: digest.FromBytes(old)}, 0
+			c := newDeltaCluster(t, upgrade{}, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+				cfg.Relatives, cfg.ZoneRate = &pushRelatives{repo: "library/app", base: digest.FromBytes(old)}, 0
 			}}, "a", "b")
 			c.surviveZone()
 			home, other := c.nodes[0], c.nodes[1]
 			home.hold(t, old)
 			other.hold(t, old)
-			u, content := start(t, home), slices.Concat(row.start, row.rest)
+			u, content := startUpload(t, home), slices.Concat(row.start, row.rest)
 			wantSize(t, int64(len(row.start)))(home.blobs.Append(t.Context(), u, -1, bytes.NewReader(row.start)))
 			until(t, "the staged bytes", func() bool { return other.stagedBytes() >= 3<<20 })
 			if row.rest != nil {

@@ -161,17 +161,17 @@ func TestUploadIsStagedInSecondZone(t *testing.T) {
 		}
 		release()
 		s.awaitCopies(owners)
-		if c.overLines.Load() > stagedBlobSize*11/10 {
-			t.Errorf("%d bytes crossed the link for a blob of %d", c.overLines.Load(), stagedBlobSize)
+		if c.crossZoneBytes.Load() > stagedBlobSize*11/10 {
+			t.Errorf("%d bytes crossed the link for a blob of %d", c.crossZoneBytes.Load(), stagedBlobSize)
 		}
 	})
 }
 
 func TestZoneWithEarlierVersionDeclinesStaging(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
+	u := newUpgrade(t, shortText)
 	simnet.Run(t, func(t *testing.T) {
-		c := upgrading(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.Relatives = &pushing{repo: "library/app", base: u.d1()} }}, "a", "b")
+		c := newDeltaCluster(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) { cfg.Relatives = &pushRelatives{repo: "library/app", base: u.d1()} }}, "a", "b")
 		c.surviveZone()
 		home, other := c.nodes[0], c.nodes[1]
 		home.hold(t, u.v1)
@@ -181,13 +181,13 @@ func TestZoneWithEarlierVersionDeclinesStaging(t *testing.T) {
 			next.ServeHTTP(w, r)
 			isAnswered.Store(true)
 		})
-		upload := start(t, home)
+		upload := startUpload(t, home)
 		if _, err := home.blobs.Append(t.Context(), upload, 0, bytes.NewReader(u.v2)); err != nil {
 			t.Fatal(err)
 		}
 		until(t, "the refusal", isAnswered.Load)
-		if _, err := home.blobs.Finish(t.Context(), upload, -1, nil, u.d2()); err != nil || !other.holds(u.d2()) || c.overLines.Load() > int64(len(u.v2)/2) {
-			t.Errorf("%d bytes crossed the link for a layer of %d: %v", c.overLines.Load(), len(u.v2), err)
+		if _, err := home.blobs.Finish(t.Context(), upload, -1, nil, u.d2()); err != nil || !other.holds(u.d2()) || c.crossZoneBytes.Load() > int64(len(u.v2)/2) {
+			t.Errorf("%d bytes crossed the link for a layer of %d: %v", c.crossZoneBytes.Load(), len(u.v2), err)
 		}
 	})
 }

@@ -52,7 +52,7 @@ func startStagedUpload(t *testing.T, c *cluster, receivers ...*peer) stagedUploa
 	t.Helper()
 	content := bytesOf(1, stagedBlobSize)
 	copy(content, t.Name())
-	s := stagedUpload{t, c, start(t, c.nodes[0]), content, digest.FromBytes(content)}
+	s := stagedUpload{t, c, startUpload(t, c.nodes[0]), content, digest.FromBytes(content)}
 	if _, err := c.nodes[0].blobs.Append(t.Context(), s.u, 0, bytes.NewReader(content[:firstPartSize])); err != nil {
 		t.Fatal(err)
 	}
@@ -275,7 +275,7 @@ func TestStagingSparesLinksAndFullDisks(t *testing.T) {
 			}
 		}}, "a", "a", "a", "b")
 		s := startStagedUpload(t, c, c.nodes[1], c.nodes[2])
-		if n := c.overLines.Load(); n > 0 {
+		if n := c.crossZoneBytes.Load(); n > 0 {
 			t.Errorf("%d bytes crossed the link during the upload", n)
 		}
 		s.finish(firstPartSize, c.nodes[1], c.nodes[3])

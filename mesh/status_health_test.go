@@ -22,7 +22,7 @@ import (
 func TestHealth(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 2}, "a", "a", "b", "b")
+		c, names := newReconcilingCluster(t, option{replicas: 2}, "a", "a", "b", "b")
 		blobs := c.spread(t, names, 40)
 		owner := func(i, rank int) *peer { return c.peer(c.Ring().Owners(blobs[i])[rank].ID) }
 		owner(0, 1).lose(t, blobs[0])
@@ -85,7 +85,7 @@ func TestHealth(t *testing.T) {
 func TestOneZone(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 3}, "a", "a", "b")
+		c, names := newReconcilingCluster(t, option{replicas: 3}, "a", "a", "b")
 		blobs := c.spread(t, names, 3)
 		c.nodes[2].lose(t, blobs[1])
 		c.setDown(c.nodes[2], true)
@@ -103,7 +103,7 @@ func TestOneZone(t *testing.T) {
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 2}, "a", "a", "a")
+		c, names := newReconcilingCluster(t, option{replicas: 2}, "a", "a", "a")
 		blobs := c.spread(t, names, 30)
 		p := c.nodes[0]
 		mine := int64(0)
@@ -125,9 +125,9 @@ func TestDrain(t *testing.T) {
 		c.nodes[1].reconcile(t)
 		c.nodes[2].reconcile(t)
 		check(0)
-		c.setDown(c.nodes[1], true) // nobody vouches for what it has
+		c.setDown(c.nodes[1], true) // nobody confirms what it has
 		check(mine)
-		c.settled(t, blobs, true)
+		c.wantPlacement(t, blobs, true)
 	})
 }
 
@@ -137,7 +137,7 @@ func TestDrain(t *testing.T) {
 func TestLeavingNode(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 1}, "a", "a")
+		c, names := newReconcilingCluster(t, option{replicas: 1}, "a", "a")
 		p, other := c.nodes[0], c.nodes[1]
 		placed, shared := bytesOf(1, 1000), bytesOf(2, 1000)
 		p.hold(t, placed)
@@ -153,12 +153,12 @@ func TestLeavingNode(t *testing.T) {
 		}
 		other.age(t, digest.FromBytes(shared), time.Hour)
 		check(true, 1)
-		// What the other had decided to drop before, it keeps: it vouched for it.
+		// What the other had decided to drop before, it keeps: it confirmed it.
 		if removed, err := other.store.Remove(digest.FromBytes(shared), time.Now().Add(-time.Minute)); removed || err != nil {
 			t.Errorf("the copy that the leaving node relies on was dropped: %v, %v", removed, err)
 		}
 		names.mu.Lock()
-		names.behind = true
+		names.isStale = true
 		names.mu.Unlock()
 		if !other.holds(digest.FromBytes(placed)) {
 			t.Error("the blob of a push was not sent to its owner")
@@ -175,10 +175,10 @@ func TestLeavingNode(t *testing.T) {
 			if err := other.blobs.Put(t.Context(), d, int64(len(content)), bytes.NewReader(content)); err != nil && !errors.Is(err, oci.ErrUnavailable) {
 				t.Error(err)
 			}
-			if p.answers(http.MethodPut, d, http.StatusOK)+p.answers(http.MethodPut, d, http.StatusCreated) > 0 {
-				t.Errorf("a node that is to leave vouches for %s", d)
+			if p.countResponses(http.MethodPut, d, http.StatusOK)+p.countResponses(http.MethodPut, d, http.StatusCreated) > 0 {
+				t.Errorf("a node that is to leave confirms %s", d)
 			}
-			until(t, "the offer to be refused", func() bool { return p.answers(http.MethodPut, d, http.StatusServiceUnavailable) > 0 })
+			until(t, "the offer to be refused", func() bool { return p.countResponses(http.MethodPut, d, http.StatusServiceUnavailable) > 0 })
 		}
 	})
 }
@@ -188,7 +188,7 @@ func TestLeavingNode(t *testing.T) {
 func TestDue(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, _ := healing(t, option{replicas: 2}, "a", "a", "a")
+		c, _ := newReconcilingCluster(t, option{replicas: 2}, "a", "a", "a")
 		p, other := c.nodes[0], c.nodes[1]
 		wait := func(why string) {
 			t.Helper()
@@ -202,8 +202,8 @@ func TestDue(t *testing.T) {
 		c.set(other, func(n *ring.Node) { n.Weight = 7 })
 		wait("a weight changed")
 		c.setDown(other, true)
-		c.seen()
-		if due(p) {
+		c.awaitMembershipSeen()
+		if isPassDue(p) {
 			t.Error("due since a member went down")
 		}
 		c.setDown(other, false)
@@ -215,7 +215,7 @@ func TestDue(t *testing.T) {
 		}
 		_ = p.push(t.Context(), bytesOf(1, 1000)) // too few copies
 		wait("a push came out short")
-		if due(p) {
+		if isPassDue(p) {
 			t.Error("due twice for one reason")
 		}
 	})
@@ -226,7 +226,7 @@ func TestDue(t *testing.T) {
 func TestNudge(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 2}, "a", "a")
+		c, names := newReconcilingCluster(t, option{replicas: 2}, "a", "a")
 		blobs := c.spread(t, names, 4)
 		p := c.nodes[1]
 		for _, d := range blobs {
@@ -235,7 +235,7 @@ func TestNudge(t *testing.T) {
 		<-p.blobs.Due() // the start
 		for i := range 2 {
 			c.nodes[0].reconcile(t)
-			if got := due(p); got != (i == 0) {
+			if got := isPassDue(p); got != (i == 0) {
 				t.Errorf("pass %d: due %v", i, got)
 			}
 		}

@@ -29,7 +29,7 @@ func TestWhere(t *testing.T) {
 	}
 	for _, row := range []struct {
 		name   string
-		spoil  func(*cluster, *peer) // the last node, which holds both
+		inject func(*cluster, *peer) // the last node, which holds both
 		silent bool
 	}{
 		{"all answer", func(*cluster, *peer) {}, false},
@@ -49,7 +49,7 @@ func TestWhere(t *testing.T) {
 			}
 			last := c.nodes[2]
 			last.hold(t, rare)
-			row.spoil(c, last)
+			row.inject(c, last)
 			ds := []digest.Digest{digest.FromBytes(rare), nowhere, digest.FromBytes(common), nowhere}
 			got, err := c.nodes[0].blobs.Where(t.Context(), ds)
 			if err != nil {
@@ -71,7 +71,7 @@ func TestWhere(t *testing.T) {
 }
 
 // TestWhereManyBlobs: no question is longer than a member takes, and whoever
-// breaks off keeps what it said.
+// breaks off keeps its earlier answers.
 func TestWhereManyBlobs(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

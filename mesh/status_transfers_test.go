@@ -18,7 +18,7 @@ import (
 func (p *peer) serveGated(size int, open <-chan struct{}) {
 	p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if r.Method == http.MethodGet && strings.HasPrefix(r.URL.Path, "/blobs/sha256:") {
-			w = &gated{ResponseWriter: w, left: size / 2, open: open}
+			w = &gatedWriter{ResponseWriter: w, left: size / 2, open: open}
 		}
 		next.ServeHTTP(w, r)
 	})
@@ -31,7 +31,7 @@ func TestTransfers(t *testing.T) {
 	const size = 400_000
 	simnet.Run(t, func(t *testing.T) {
 		for _, repair := range []bool{false, true} {
-			c, names := healing(t, option{replicas: 2, silence: time.Minute}, "a", "b", "c")
+			c, names := newReconcilingCluster(t, option{replicas: 2, silence: time.Minute}, "a", "b", "c")
 			content, d := contentFor(t, size, func(d digest.Digest) bool {
 				return slices.Equal(c.owners(d), []string{uuid(0), uuid(1)})
 			})

@@ -25,7 +25,7 @@ func TestAdoptUpload(t *testing.T) {
 	simulateCase(t, "both IDs work at every node", func(t *testing.T) {
 		c := newAdoptionCluster(t)
 		home, entry, third := c.nodes[0], c.nodes[1], c.nodes[2]
-		old := start(t, home)
+		old := startUpload(t, home)
 		u := entry.blobs.AdoptUpload(t.Context(), old)
 		wantSize(t, 1000)(entry.blobs.Append(t.Context(), u, 0, bytes.NewReader(content[:1000])))
 		if s := entry.blobs.Stats(); s.UploadsAdopted != 1 || s.UploadsForwarded != 0 || home.store.Stats().BytesWritten != 0 {
@@ -53,7 +53,7 @@ func TestAdoptUpload(t *testing.T) {
 	simulateCase(t, "cancel", func(t *testing.T) {
 		c := newAdoptionCluster(t)
 		home, entry, third := c.nodes[0], c.nodes[1], c.nodes[2]
-		old := start(t, home)
+		old := startUpload(t, home)
 		u := entry.blobs.AdoptUpload(t.Context(), old)
 		if err := third.blobs.Cancel(t.Context(), old); err != nil {
 			t.Fatal(err)
@@ -68,7 +68,7 @@ func TestAdoptUpload(t *testing.T) {
 	simulateCase(t, "either home goes down", func(t *testing.T) {
 		c := newAdoptionCluster(t)
 		home, entry, third := c.nodes[0], c.nodes[1], c.nodes[2]
-		old := start(t, home)
+		old := startUpload(t, home)
 		u := entry.blobs.AdoptUpload(t.Context(), old)
 		c.setDown(home, true)
 		wantSize(t, 0)(third.blobs.Size(t.Context(), u))
@@ -113,7 +113,7 @@ func TestAdoptUpload(t *testing.T) {
 		simulateCase(t, "the ID stays if "+tc.name, func(t *testing.T) {
 			c := newAdoptionCluster(t)
 			home := c.nodes[0]
-			u := start(t, home)
+			u := startUpload(t, home)
 			tc.prepare(t, c, u)
 			if got := c.nodes[tc.at].blobs.AdoptUpload(t.Context(), u); got != u {
 				t.Fatalf("it moved to %s", got.ID)
@@ -125,7 +125,7 @@ func TestAdoptUpload(t *testing.T) {
 	simulateCase(t, "not into another repository", func(t *testing.T) {
 		c := newAdoptionCluster(t)
 		home, entry := c.nodes[0], c.nodes[1]
-		u := oci.Upload{Repo: "library/other", ID: start(t, home).ID}
+		u := oci.Upload{Repo: "library/other", ID: startUpload(t, home).ID}
 		if got := entry.blobs.AdoptUpload(t.Context(), u); got != u {
 			t.Errorf("it moved to %s", got.ID)
 		}

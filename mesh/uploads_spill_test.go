@@ -56,7 +56,7 @@ func TestUploadOfUnknownSizeSpills(t *testing.T) {
 					evictions.Add(1)
 					return 0, 0, nil
 				})(t.Context())
-				u := start(t, small)
+				u := startUpload(t, small)
 				wantSize(t, size)(small.blobs.Finish(t.Context(), u, -1, send(t, small, u), d))
 				if !owner.holds(d) || evictions.Load() > 0 || !small.store.Fits(5<<20) {
 					t.Errorf("stored at the owner: %t; %d evictions; room returned: %t", owner.holds(d), evictions.Load(), small.store.Fits(5<<20))

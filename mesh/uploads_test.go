@@ -22,7 +22,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
-func start(t *testing.T, p *peer) oci.Upload {
+func startUpload(t *testing.T, p *peer) oci.Upload {
 	t.Helper()
 	id, err := p.blobs.Start(t.Context(), "library/app", digest.SHA256)
 	if err != nil {
@@ -39,7 +39,7 @@ func TestUploadOverThreeNodes(t *testing.T) {
 		a, b, e := c.nodes[0], c.nodes[1], c.nodes[2]
 		content := bytesOf(1, 300_000)
 		d := digest.FromBytes(content)
-		u := start(t, a)
+		u := startUpload(t, a)
 		if !strings.HasSuffix(u.ID, "."+a.id) {
 			t.Fatalf("id %q does not name its home", u.ID)
 		}
@@ -88,7 +88,7 @@ func TestUploadAtDrainedNode(t *testing.T) {
 		c := newCluster(t, option{replicas: 2}, "a", "a", "a")
 		leaving := c.nodes[0]
 		c.set(leaving, func(n *ring.Node) { n.Leaves, n.Weight = true, 0 })
-		u := start(t, leaving)
+		u := startUpload(t, leaving)
 		if strings.HasSuffix(u.ID, "."+leaving.id) {
 			t.Fatal("the upload lives at the node that leaves")
 		}
@@ -109,7 +109,7 @@ func TestFinishWithoutBody(t *testing.T) {
 		c := newCluster(t, option{replicas: 1}, "a", "a")
 		content := bytesOf(1, 1000)
 		for _, r := range []io.Reader{nil, http.NoBody, strings.NewReader("")} {
-			u := start(t, c.nodes[0])
+			u := startUpload(t, c.nodes[0])
 			if _, err := c.nodes[1].blobs.Append(t.Context(), u, 0, bytes.NewReader(content)); err != nil {
 				t.Fatal(err)
 			}
@@ -126,7 +126,7 @@ func TestUploadErrorsCross(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, option{replicas: 1}, "a", "a")
 		home, entry := c.nodes[0], c.nodes[1].blobs
-		u := start(t, home)
+		u := startUpload(t, home)
 		local, _, _ := strings.Cut(u.ID, ".")
 		d := digest.FromString("x")
 		for _, row := range []struct {
@@ -162,7 +162,7 @@ func TestUploadErrorsCross(t *testing.T) {
 		if _, err := entry.Size(t.Context(), u); !errors.Is(err, oci.ErrUploadUnknown) {
 			t.Errorf("after a mismatch: %v", err)
 		}
-		u = start(t, home)
+		u = startUpload(t, home)
 		if err := entry.Cancel(t.Context(), u); err != nil {
 			t.Error(err)
 		}
@@ -179,7 +179,7 @@ func TestClientVanishes(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, option{replicas: 1}, "a", "a")
 		home, entry := c.nodes[0], c.nodes[1]
-		u := start(t, home)
+		u := startUpload(t, home)
 		content := bytesOf(1, 200_000)
 		d := digest.FromBytes(content)
 
@@ -187,7 +187,7 @@ func TestClientVanishes(t *testing.T) {
 		if _, err := entry.blobs.Append(t.Context(), u, 0, broken); !errors.Is(err, oci.ErrUploadInvalid) {
 			t.Fatalf("error %v", err)
 		}
-		size := settled(t, entry, u)
+		size := awaitIdleUpload(t, entry, u)
 		if size > 100_000 {
 			t.Fatalf("%d bytes of 100,000", size)
 		}
@@ -207,16 +207,16 @@ func TestClientVanishes(t *testing.T) {
 		if err := <-result; !errors.Is(err, oci.ErrUploadInvalid) {
 			t.Fatalf("error %v", err)
 		}
-		size = settled(t, entry, u)
+		size = awaitIdleUpload(t, entry, u)
 		if got, err := entry.blobs.Finish(t.Context(), u, size, bytes.NewReader(content[size:]), d); err != nil || got != 200_000 {
 			t.Fatalf("size %d, %v", got, err)
 		}
 	})
 }
 
-// settled returns the size of u once the home has noticed that the last
+// awaitIdleUpload returns the size of u once the home has noticed that the last
 // request ended.
-func settled(t *testing.T, p *peer, u oci.Upload) (size int64) {
+func awaitIdleUpload(t *testing.T, p *peer, u oci.Upload) (size int64) {
 	t.Helper()
 	until(t, "the session is free", func() bool {
 		var err error
@@ -230,13 +230,13 @@ func settled(t *testing.T, p *peer, u oci.Upload) (size int64) {
 func TestHomeDies(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
-		name  string
-		spoil func(c *cluster, home *peer)
-		want  error
+		name   string
+		inject func(c *cluster, home *peer)
+		want   error
 	}{
 		{"seen down", func(c *cluster, home *peer) { c.setDown(home, true) }, oci.ErrUploadUnknown},
 		{"not reached", func(_ *cluster, home *peer) { home.kill() }, oci.ErrUnavailable},
-		{"does not answer", func(_ *cluster, home *peer) { home.lost.Store(true) }, oci.ErrUnavailable},
+		{"does not answer", func(_ *cluster, home *peer) { home.isBlackHole.Store(true) }, oci.ErrUnavailable},
 		{"dies on the way", func(_ *cluster, home *peer) {
 			home.setTamper(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) {
 				_, _ = io.ReadFull(r.Body, make([]byte, 10))
@@ -253,8 +253,8 @@ func TestHomeDies(t *testing.T) {
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
 			c := newCluster(t, option{replicas: 1, patience: mesh.Patience{Answer: 300 * time.Millisecond, Stall: 300 * time.Millisecond}}, "a", "a")
-			u := start(t, c.nodes[0])
-			row.spoil(c, c.nodes[0])
+			u := startUpload(t, c.nodes[0])
+			row.inject(c, c.nodes[0])
 			entry := c.nodes[1].blobs
 			if _, err := entry.Append(t.Context(), u, -1, bytes.NewReader(bytesOf(1, 1<<20))); !errors.Is(err, row.want) {
 				t.Errorf("append: %v", err)
@@ -278,7 +278,7 @@ func TestFinishRetriesPlacing(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, option{replicas: 2}, "a", "a", "-a")
 		home, owner, entry := c.nodes[0], c.nodes[1], c.nodes[2]
-		u := start(t, home)
+		u := startUpload(t, home)
 		content := bytesOf(1, 1000)
 		d := digest.FromBytes(content)
 		c.setDown(owner, true)
@@ -303,12 +303,12 @@ func TestSlowHomeIsWaitedFor(t *testing.T) {
 		c := newCluster(t, option{replicas: 1, patience: mesh.Patience{Answer: 300 * time.Millisecond, Stall: 400 * time.Millisecond}}, "a", "a")
 		home, entry := c.nodes[0], c.nodes[1]
 		for _, body := range []io.Reader{nil, strings.NewReader("")} {
-			u := start(t, home)
+			u := startUpload(t, home)
 			home.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 				if r.Method == http.MethodPut {
 					_, _ = io.Copy(io.Discard, r.Body)
-					before := c.looks.Load()
-					until(t, "the entry node looks for the home several times", func() bool { return c.looks.Load() > before+5 })
+					before := c.downChecks.Load()
+					until(t, "the entry node looks for the home several times", func() bool { return c.downChecks.Load() > before+5 })
 				}
 				next.ServeHTTP(w, r)
 			})
@@ -326,7 +326,7 @@ func TestKeptConnectionsBreak(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, option{replicas: 2}, "a", "a")
 		home, entry := c.nodes[0], c.nodes[1]
-		u := start(t, home)
+		u := startUpload(t, home)
 		content := bytesOf(1, 1000)
 		for i := range 20 {
 			if size, err := entry.blobs.Append(t.Context(), u, -1, bytes.NewReader(content[50*i:50*i+50])); err != nil || size != int64(50*i+50) {
@@ -348,7 +348,7 @@ func TestKeptConnectionsBreak(t *testing.T) {
 func TestHalfSentIsNotRepeated(t *testing.T) {
 	c := newCluster(t, option{replicas: 1, expect: 10 * time.Millisecond}, "a", "a")
 	home, entry := c.nodes[0], c.nodes[1]
-	u := start(t, home)
+	u := startUpload(t, home)
 	if _, err := entry.blobs.Size(t.Context(), u); err != nil { // opens the connection
 		t.Fatal(err)
 	}
@@ -376,7 +376,7 @@ func TestRefusedByHome(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, option{}, "a", "a")
-		u := start(t, c.nodes[0])
+		u := startUpload(t, c.nodes[0])
 		c.nodes[0].setTamper(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 			w.WriteHeader(http.StatusForbidden)
 			_, _ = w.Write(oci.EncodeError(oci.ErrDenied.Because("it is not a member of this mesh")))

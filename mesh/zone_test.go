@@ -22,13 +22,13 @@ func TestRepairsCrossOnce(t *testing.T) {
 	const size = 2 << 20
 	for _, row := range []struct {
 		name string
-		want func(names *metadata, d digest.Digest)
+		want func(names *fakeNames, d digest.Digest)
 	}{
-		{"fetched", func(names *metadata, d digest.Digest) { names.want(d, size) }},
-		{"sent", func(names *metadata, d digest.Digest) { names.refer(d) }},
+		{"fetched", func(names *fakeNames, d digest.Digest) { names.want(d, size) }},
+		{"sent", func(names *fakeNames, d digest.Digest) { names.refer(d) }},
 	} {
 		simulateCase(t, row.name, func(t *testing.T) {
-			c, names := healing(t, option{replicas: 3, silence: time.Minute}, "-a", "b", "b", "b")
+			c, names := newReconcilingCluster(t, option{replicas: 3, silence: time.Minute}, "-a", "b", "b", "b")
 			content := bytesOf(4, size)
 			d := digest.FromBytes(content)
 			c.nodes[0].hold(t, content)
@@ -61,18 +61,18 @@ func TestRepairsCrossOnce(t *testing.T) {
 			close(asked)
 			passes.Wait()
 			until(t, "all owners hold it", func() bool { return len(c.holders(d)) == 4 })
-			c.once(t, size, 1)
+			c.wantCrossings(t, size, 1)
 		})
 	}
 }
 
-// TestHurryUpTheLine: a client behind several repairs, each of which takes from
+// TestClientUnthrottlesChain: a client behind several repairs, each of which takes from
 // the one before, waits for none of them.
-func TestHurryUpTheLine(t *testing.T) {
+func TestClientUnthrottlesChain(t *testing.T) {
 	t.Parallel()
 	const rate, size = 100_000, 40 * 100_000
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 4, config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate }}, "-a", "b", "b", "b", "-b")
+		c, names := newReconcilingCluster(t, option{replicas: 4, config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate }}, "-a", "b", "b", "b", "-b")
 		content := bytesOf(5, size)
 		d := digest.FromBytes(content)
 		c.nodes[0].hold(t, content)
@@ -99,17 +99,17 @@ func TestHurryUpTheLine(t *testing.T) {
 			t.Errorf("a client waited %v for repairs", took)
 		}
 		passes.Wait()
-		c.once(t, size, 1)
+		c.wantCrossings(t, size, 1)
 	})
 }
 
-// TestHurrySentCopy: a client that follows a copy which a repair sends does not
+// TestClientUnthrottlesSentCopy: a client that follows a copy which a repair sends does not
 // keep to the pace of repairs.
-func TestHurrySentCopy(t *testing.T) {
+func TestClientUnthrottlesSentCopy(t *testing.T) {
 	t.Parallel()
 	const rate, size = 100_000, 40 * 100_000
 	simnet.Run(t, func(t *testing.T) {
-		c, names := healing(t, option{replicas: 1, config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate }}, "-a", "b", "-b")
+		c, names := newReconcilingCluster(t, option{replicas: 1, config: func(cfg *mesh.BlobsConfig) { cfg.RepairRate = rate }}, "-a", "b", "-b")
 		content := bytesOf(6, size)
 		c.nodes[0].hold(t, content)
 		names.refer(digest.FromBytes(content))
@@ -124,7 +124,7 @@ func TestHurrySentCopy(t *testing.T) {
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
-		c.once(t, size, 1)
+		c.wantCrossings(t, size, 1)
 	})
 }
 
@@ -134,9 +134,9 @@ func TestStarvedRepairCrossesOnce(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 20
 	simnet.Run(t, func(t *testing.T) {
-		opt := rated(size, 4)
+		opt := withZoneRate(size, 4)
 		opt.silence = 300 * time.Millisecond
-		c, names := healing(t, opt, "a", "b", "b", "b")
+		c, names := newReconcilingCluster(t, opt, "a", "b", "b", "b")
 		inZone := c.limiterOf("a", "b")
 		limiter, first, second := inZone[0], inZone[1], inZone[2]
 		content, d := contentFor(t, size, func(d digest.Digest) bool { return c.Ring().Head(d, "b")[0].ID == first.id })
@@ -185,7 +185,7 @@ func TestStarvedRepairCrossesOnce(t *testing.T) {
 		if n := strays.Load(); n > 0 {
 			t.Errorf("who followed asked outside the zone %d times", n)
 		}
-		c.once(t, size, 1)
+		c.wantCrossings(t, size, 1)
 	})
 }
 
@@ -219,6 +219,6 @@ func TestRangesCrossOnce(t *testing.T) {
 		}
 		readers.Wait()
 		until(t, "all hold it", func() bool { return len(c.holders(d)) == 4 })
-		c.once(t, size, 1)
+		c.wantCrossings(t, size, 1)
 	})
 }

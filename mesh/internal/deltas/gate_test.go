@@ -177,7 +177,7 @@ func TestGateCountsOnlyRebuildableBytes(t *testing.T) {
 				t.Errorf("the gate never counted on %d bytes: %v", row.want, log.lengths)
 			}
 			for rebuildable, length := range log.lengths {
-				if got, _ := unpack(log.records[:length], content, size); int64(len(got)) < rebuildable { // a cut delta fails
+				if got, _ := decodeLayer(log.records[:length], content, size); int64(len(got)) < rebuildable { // a cut delta fails
 					t.Errorf("the gate counts on %d bytes, and the receiver has %d", rebuildable, len(got))
 				}
 			}

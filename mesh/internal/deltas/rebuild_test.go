@@ -18,13 +18,16 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/recode"
 )
 
-// sources is the texts of two versions of a layer: the source code of this module, and the
+// readSourceVersions is the texts of two versions of a layer: source code of this module, and the
 // same with a word changed in most files.
-func sources(t testing.TB) (old, renewed []byte) {
+func readSourceVersions(t testing.TB) (old, renewed []byte) {
 	tree := os.DirFS("../../..")
 	err := fs.WalkDir(tree, ".", func(path string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() || !strings.HasSuffix(path, ".go") {
 			return err
+		}
+		if len(old) > delta.FrameSize+minPieceSize/2 { // enough for two frames and two pieces
+			return fs.SkipAll
 		}
 		b, err := fs.ReadFile(tree, path)
 		old = append(old, b...)
@@ -37,8 +40,8 @@ func sources(t testing.TB) (old, renewed []byte) {
 	return old, renewed
 }
 
-// sealed makes a layer of a text and packs it as a delta from a base.
-func sealed(t testing.TB, level int, base, text []byte) (layer, records []byte) {
+// encodeLayer makes a layer of a text and packs it as a delta from a base.
+func encodeLayer(t testing.TB, level int, base, text []byte) (layer, records []byte) {
 	var z, out bytes.Buffer
 	w, _ := gzip.NewWriterLevel(&z, level) // the level is valid
 	_, err := w.Write(text)
@@ -59,8 +62,8 @@ func sealed(t testing.TB, level int, base, text []byte) (layer, records []byte) 
 	return layer, out.Bytes()
 }
 
-// unpack makes a layer of the records.
-func unpack(records, base []byte, size int64) ([]byte, error) {
+// decodeLayer makes a layer of the records.
+func decodeLayer(records, base []byte, size int64) ([]byte, error) {
 	u := newRecordReader(bytes.NewReader(records))
 	word, err := u.readRecipe()
 	if err != nil {
@@ -83,16 +86,16 @@ func TestPackedLayer(t *testing.T) {
 		t.Skip("compresses large layers")
 	}
 	t.Parallel()
-	base, text := sources(t)
-	layer, records := sealed(t, gzip.BestSpeed, base, text) // each round compresses the text again
-	got, err := unpack(records, base, int64(len(layer)))
+	base, text := readSourceVersions(t)
+	layer, records := encodeLayer(t, gzip.BestSpeed, base, text) // each round compresses the text again
+	got, err := decodeLayer(records, base, int64(len(layer)))
 	if err != nil || !bytes.Equal(got, layer) {
 		t.Fatalf("%d bytes of %d came back, %v", len(got), len(layer), err)
 	}
 	for i := range 20 {
 		bad := bytes.Clone(records)
 		bad[len(bad)*i/20]++
-		if got, err := unpack(bad, base, int64(len(layer))); !bytes.HasPrefix(layer, got) || (err == nil && len(got) < len(layer)) {
+		if got, err := decodeLayer(bad, base, int64(len(layer))); !bytes.HasPrefix(layer, got) || (err == nil && len(got) < len(layer)) {
 			t.Errorf("byte %d changed: %d bytes, of which some are wrong, %v", len(bad)*i/20, len(got), err)
 		}
 	}
@@ -101,24 +104,24 @@ func TestPackedLayer(t *testing.T) {
 // BenchmarkRebuild says how many bytes a second of a layer are made from a delta: on links
 // that carry half of that, deltas do not pay.
 func BenchmarkRebuild(b *testing.B) {
-	base, text := sources(b)
-	layer, records := sealed(b, gzip.DefaultCompression, base, text)
+	base, text := readSourceVersions(b)
+	layer, records := encodeLayer(b, gzip.DefaultCompression, base, text)
 	b.SetBytes(int64(len(layer)))
 	for b.Loop() {
-		if _, err := unpack(records, base, int64(len(layer))); err != nil {
+		if _, err := decodeLayer(records, base, int64(len(layer))); err != nil {
 			b.Fatal(err)
 		}
 	}
 	b.ReportMetric(float64(len(records))/float64(len(layer)), "sent/layer")
 }
 
-// late is a line that has nothing for a while, and then all at once.
-type late struct {
+// delayedBody is a line that has nothing for a while, and then all at once.
+type delayedBody struct {
 	link.Body
 	after time.Duration
 }
 
-func (l late) Read(p []byte) (int, error) {
+func (l delayedBody) Read(p []byte) (int, error) {
 	time.Sleep(l.after)
 	return l.Body.Read(p)
 }
@@ -150,7 +153,7 @@ func TestComputingAtOnce(t *testing.T) {
 			line := s.links.LimitResponseBody(t.Context(), io.NopCloser(bytes.NewReader(records.Bytes())), "far", -1, new(fakeDownload).CurrentCause, func() {})
 			link.DescribeBody(line, true, false)
 			r := &rebuildReader{rx: s.NewReceiver("", &fakeDownload{}), node: "far", size: 1 << 20, computeStart: time.Now()}
-			r.body = late{line, row.silent}
+			r.body = delayedBody{line, row.silent}
 			r.inbox = newDeltaInbox(r.body, &r.rx.partial, false)
 			r.rx.startReceiving(t.Context(), r.inbox, r.node, Response{}, 0, r.size)
 			r.records = newRecordReader(timedInboxReader{r})
@@ -159,7 +162,7 @@ func TestComputingAtOnce(t *testing.T) {
 				t.Errorf("%s: %v of computing, %v", row.name, r.computeTime, err)
 			}
 			if _, best := s.links.Classify("b", 1); best != 0 {
-				t.Errorf("%s: the link is said to carry %d bytes a second", row.name, best)
+				t.Errorf("%s: the link is measured at %d bytes a second", row.name, best)
 			}
 			if err := line.Close(); err != nil {
 				t.Error(err)
@@ -168,9 +171,9 @@ func TestComputingAtOnce(t *testing.T) {
 	})
 }
 
-// TestWorthBelow: a node that was too slow for a delta takes them over slower links only, until it
+// TestBreakEvenRate: a node that was too slow for a delta takes them over slower links only, until it
 // has applied one quickly or an hour has passed.
-func TestWorthBelow(t *testing.T) {
+func TestBreakEvenRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRebuildPool()
 		want := func(when string, rate int64) {
@@ -280,8 +283,8 @@ func waitForSender(r *rebuildReader, status senderStatus) (waited time.Duration)
 	return waited
 }
 
-// FuzzUnpacker: whatever comes over a link, no more of it is kept than there may be.
-func FuzzUnpacker(f *testing.F) {
+// FuzzRecordReader: whatever comes over a link, no more of it is kept than there may be.
+func FuzzRecordReader(f *testing.F) {
 	f.Add([]byte{recRecipe, 0, 0, 1, 'x', recKeepAlive, 0, 0, 0, recDelta, 0, 0, 2, 1, 2, recEnd, 0, 0, 0})
 	f.Add([]byte{recLayout, 0, 0, 9, 1})
 	f.Add([]byte{recEnd, 0, 0, 4, 'b', 'u', 's', 'y'})

@@ -3,9 +3,10 @@ package link
 import (
 	"context"
 	"errors"
-	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 const (
@@ -27,7 +28,7 @@ const (
 // ArrivalLog cannot: at these speeds, a reader that is a few milliseconds late finds the whole sample in its
 // buffer. The zero value is ready to use.
 type Floor struct {
-	measuring sync.Mutex // concurrent measurements would share the link
+	measuring lock.Mutex // concurrent measurements would share the link
 	last      atomic.Pointer[floorMeasurement]
 }
 

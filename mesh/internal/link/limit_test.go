@@ -26,15 +26,15 @@ func newLimiter(t *testing.T, rate int64) *Links {
 	return New(Config{Self: self, Peers: client, Rate: rate})
 }
 
-// claims returns how many wait for bytes from zone b.
-func (links *Links) claims() int {
+// countWaiters returns how many wait for bytes from zone b.
+func (links *Links) countWaiters() int {
 	return links.forZone("b").zoneBucket.Waiting()
 }
 
-func always(c Cause) func() Cause { return func() Cause { return c } }
+func constantCause(c Cause) func() Cause { return func() Cause { return c } }
 
-// from returns n bytes as node sends them.
-func (links *Links) from(node string, n int, why func() Cause) Body {
+// openBody returns n bytes as node sends them.
+func (links *Links) openBody(node string, n int, why func() Cause) Body {
 	return links.LimitResponseBody(context.Background(), io.NopCloser(bytes.NewReader(make([]byte, n))), node, int64(n), why, func() {})
 }
 
@@ -64,7 +64,7 @@ func TestCrossing(t *testing.T) {
 				var reading sync.WaitGroup
 				for range row.bodies {
 					reading.Go(func() {
-						body := links.from(row.node, row.size, always(CausePull))
+						body := links.openBody(row.node, row.size, constantCause(CausePull))
 						defer body.Close()
 						if n, err := io.Copy(io.Discard, body); n != int64(row.size) || err != nil {
 							t.Errorf("%d bytes, %v", n, err)
@@ -103,12 +103,12 @@ func TestCrossingRises(t *testing.T) {
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
 				for range 3 { // pulls that have no end
-					body := links.LimitResponseBody(ctx, io.NopCloser(endless{}), "far", -1, always(CausePull), func() {})
+					body := links.LimitResponseBody(ctx, io.NopCloser(endlessReader{}), "far", -1, constantCause(CausePull), func() {})
 					go func() { _, _ = io.Copy(io.Discard, body) }()
 				}
 				synctest.Wait()
 				began := time.Now()
-				body := links.from("far", 64<<10, func() Cause {
+				body := links.openBody("far", 64<<10, func() Cause {
 					if row.rises && time.Since(began) >= time.Second {
 						return CausePull
 					}
@@ -132,7 +132,7 @@ func TestCrossingRises(t *testing.T) {
 func TestCrossingCloses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		links := newLimiter(t, 64<<10)
-		body := links.from("far", 1<<20, always(CausePull))
+		body := links.openBody("far", 1<<20, constantCause(CausePull))
 		held := func() bool { _, held := body.LinkState(); return held }
 		for range 2 { // the first grant is there
 			if _, err := body.Read(make([]byte, linkqueue.MinGrant)); err != nil {
@@ -148,12 +148,12 @@ func TestCrossingCloses(t *testing.T) {
 			read <- err
 		}()
 		synctest.Wait()
-		if !held() || links.claims() != 1 {
-			t.Errorf("held back: %v, %d claims; want one", held(), links.claims())
+		if !held() || links.countWaiters() != 1 {
+			t.Errorf("held back: %v, %d claims; want one", held(), links.countWaiters())
 		}
 		_ = body.Close()
-		if err := <-read; err == nil || held() || links.claims() != 0 {
-			t.Errorf("after Close: %v, held back: %v, %d claims", err, held(), links.claims())
+		if err := <-read; err == nil || held() || links.countWaiters() != 0 {
+			t.Errorf("after Close: %v, held back: %v, %d claims", err, held(), links.countWaiters())
 		}
 	})
 }
@@ -162,9 +162,9 @@ func TestCrossingCloses(t *testing.T) {
 func TestAllowance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		links := newLimiter(t, 1) // one grant, and then none for an hour
-		ask := asker(links, "near")
+		ask := newAllowanceClient(links, "near")
 		for _, other := range []string{"", "far", "unknown"} {
-			if status, answer := asker(links, other)(t.Context(), `{"from":"b","cause":"pull","bytes":1}`); status != http.StatusBadRequest {
+			if status, answer := newAllowanceClient(links, other)(t.Context(), `{"from":"b","cause":"pull","bytes":1}`); status != http.StatusBadRequest {
 				t.Errorf("asked by node %q: %d %s", other, status, answer)
 			}
 		}
@@ -206,26 +206,26 @@ func TestAllowance(t *testing.T) {
 func TestAllowanceCancelled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		links := newLimiter(t, 1)
-		ask := asker(links, "near")
+		ask := newAllowanceClient(links, "near")
 		ctx, cancel := context.WithCancel(t.Context())
 		var asking sync.WaitGroup
 		for range 10 {
 			asking.Go(func() { _, _ = ask(ctx, `{"from":"b","cause":"repair","bytes":4096}`) })
 		}
 		synctest.Wait()
-		if n := links.claims(); n != 9 { // one has a grant
+		if n := links.countWaiters(); n != 9 { // one has a grant
 			t.Errorf("%d requests wait", n)
 		}
 		cancel()
 		asking.Wait()
-		if links.claims() != 0 || len(links.requestSlots) != 0 {
-			t.Errorf("%d requests wait, and %d have a slot", links.claims(), len(links.requestSlots))
+		if links.countWaiters() != 0 || len(links.requestSlots) != 0 {
+			t.Errorf("%d requests wait, and %d have a slot", links.countWaiters(), len(links.requestSlots))
 		}
 	})
 }
 
-// asker returns what asks links for an allowance as node.
-func asker(links *Links, node string) func(ctx context.Context, body string) (status int, answer string) {
+// newAllowanceClient returns what asks links for an allowance as node.
+func newAllowanceClient(links *Links, node string) func(ctx context.Context, body string) (status int, answer string) {
 	client := peerstest.NewClient(node, links.ServeAllowance)
 	return func(ctx context.Context, body string) (int, string) {
 		req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://here/blobs/allowance", strings.NewReader(body))

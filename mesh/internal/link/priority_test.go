@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// endless has bytes at any time.
-type endless struct{}
+// endlessReader has bytes at any time.
+type endlessReader struct{}
 
-func (endless) Read(p []byte) (int, error) { return len(p), nil }
+func (endlessReader) Read(p []byte) (int, error) { return len(p), nil }
 
 // TestGiveWay: while bytes come for clients, repairs get an eighth as many, whatever
 // the link carries; and all of it once clients have theirs.
@@ -24,7 +24,7 @@ func TestGiveWay(t *testing.T) {
 		link.recordClientBytes(1)
 		var got atomic.Int64
 		ctx, cancel := context.WithCancel(t.Context())
-		repair := links.LimitResponseBody(ctx, io.NopCloser(endless{}), "far", -1, always(CauseRepair), func() {})
+		repair := links.LimitResponseBody(ctx, io.NopCloser(endlessReader{}), "far", -1, constantCause(CauseRepair), func() {})
 		go func() {
 			for ctx.Err() == nil && got.Load() < 10<<20 {
 				n, _ := repair.Read(make([]byte, 8<<10))
@@ -53,7 +53,7 @@ func TestGiveWay(t *testing.T) {
 func TestGiveWayInZone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		links := newLimiter(t, 0)
-		ask := asker(links, "near")
+		ask := newAllowanceClient(links, "near")
 		for _, row := range []struct{ name, body, want string }{
 			{"no clients", `{"from":"b","cause":"push","bytes":1048576,"yields":true}`, `{"bytes":65536,"rate":0}`},
 			{"a report", `{"from":"b","cause":"pull","bytes":1,"came":80000}`, `{"bytes":0,"rate":0,"busy":true}`},

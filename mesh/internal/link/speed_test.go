@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// TestPace: the best second counts, and for an hour.
-func TestPace(t *testing.T) {
+// TestPeakRate: the best second counts, and for an hour.
+func TestPeakRate(t *testing.T) {
 	var p Speed
 	begin := time.Now()
 	at := func(s float64) time.Time { return begin.Add(time.Duration(s * float64(time.Second))) }
@@ -56,9 +56,9 @@ func TestSlowerLink(t *testing.T) {
 	}
 }
 
-// TestFlow: a thin link is told from a quick one whose ends are far apart, though the first bytes
+// TestArrivalLog: a thin link is told from a quick one whose ends are far apart, though the first bytes
 // take as long on both.
-func TestFlow(t *testing.T) {
+func TestArrivalLog(t *testing.T) {
 	begin := time.Now()
 	for _, row := range []struct {
 		name  string

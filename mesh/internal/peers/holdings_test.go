@@ -9,7 +9,7 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-func FuzzQuestion(f *testing.F) {
+func FuzzHoldingsRequest(f *testing.F) {
 	good, err := PackDigests([]digest.Digest{digest.FromString("a"), digest.SHA512.FromString("b"), digest.FromString("c")})
 	if err != nil {
 		f.Fatal(err)
@@ -35,7 +35,7 @@ func FuzzQuestion(f *testing.F) {
 	})
 }
 
-func TestQuestionsAreBounded(t *testing.T) {
+func TestHoldingsRequestsAreBounded(t *testing.T) {
 	d := digest.FromString("a")
 	question, err := PackDigests(slices.Repeat([]digest.Digest{d}, MaxHoldingsDigests))
 	if err != nil {

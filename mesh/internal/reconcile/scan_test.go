@@ -30,8 +30,8 @@ func TestShortlist(t *testing.T) {
 	}
 }
 
-// TestUnion merges letters: what is held in upper case, what is wanted in lower.
-func TestUnion(t *testing.T) {
+// TestMergeByDigest merges letters: what is held in upper case, what is wanted in lower.
+func TestMergeByDigest(t *testing.T) {
 	broken := errors.New("broken")
 	of := func(names string, n refState) iter.Seq2[blobState, error] {
 		return func(yield func(blobState, error) bool) {

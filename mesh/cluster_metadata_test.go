@@ -16,42 +16,42 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
-// metadata is the Names of a whole cluster: what a replica of the real one
+// fakeNames is the Names of a whole cluster: what a replica of the real one
 // answers, kept in a map.
-type metadata struct {
-	mu     sync.Mutex
-	clock  time.Time // of the log
-	wanted map[digest.Digest]mesh.Wanted
-	named  map[digest.Digest]time.Time // log time when each was named
-	order  []digest.Digest             // wanted, sorted; nil after a change
-	behind bool                        // cannot be proven current
-	gaveUp int                         // calls of Lost
-	looked func([]digest.Digest)       // called after each look at what is referenced
+type fakeNames struct {
+	mu        sync.Mutex
+	clock     time.Time // of the log
+	wanted    map[digest.Digest]mesh.Wanted
+	named     map[digest.Digest]time.Time // log time when each was named
+	order     []digest.Digest             // wanted, sorted; nil after a change
+	isStale   bool                        // cannot be proven current
+	lostCalls int                         // calls of Lost
+	onLookup  func([]digest.Digest)       // called after each look at what is referenced
 
 	unapplied map[digest.Digest]bool // referenced by log entries that reads do not show
 }
 
-func newMetadata() *metadata {
-	return &metadata{clock: time.Now(), wanted: map[digest.Digest]mesh.Wanted{}, named: map[digest.Digest]time.Time{}}
+func newFakeNames() *fakeNames {
+	return &fakeNames{clock: time.Now(), wanted: map[digest.Digest]mesh.Wanted{}, named: map[digest.Digest]time.Time{}}
 }
 
 // want names d as a push does; refer as the manifest of a push that came
 // before its blobs.
-func (c *metadata) want(d digest.Digest, size int) {
+func (c *fakeNames) want(d digest.Digest, size int) {
 	c.refer(d)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.wanted[d], c.order = mesh.Wanted{Digest: d, Size: int64(size)}, nil
 }
 
-func (c *metadata) refer(d digest.Digest) {
+func (c *fakeNames) refer(d digest.Digest) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.clock = c.clock.Add(time.Second)
 	c.named[d] = c.clock
 }
 
-func (c *metadata) unname(d digest.Digest) {
+func (c *fakeNames) unname(d digest.Digest) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.wanted, d)
@@ -59,23 +59,23 @@ func (c *metadata) unname(d digest.Digest) {
 	delete(c.named, d)
 }
 
-func (c *metadata) isLost(d digest.Digest) bool {
+func (c *fakeNames) isLost(d digest.Digest) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.wanted[d].Lost
 }
 
-func (c *metadata) Sync(context.Context) (time.Time, error) {
+func (c *fakeNames) Sync(context.Context) (time.Time, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.behind {
+	if c.isStale {
 		return time.Time{}, errors.New("no leader")
 	}
 	c.clock = c.clock.Add(time.Second)
 	return c.clock, nil
 }
 
-func (c *metadata) Wanted(after digest.Digest, n int) ([]mesh.Wanted, error) {
+func (c *fakeNames) Wanted(after digest.Digest, n int) ([]mesh.Wanted, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.order) != len(c.wanted) {
@@ -92,13 +92,13 @@ func (c *metadata) Wanted(after digest.Digest, n int) ([]mesh.Wanted, error) {
 	return page, nil
 }
 
-func (c *metadata) Referenced(ds []digest.Digest) ([]bool, error) {
+func (c *fakeNames) Referenced(ds []digest.Digest) ([]bool, error) {
 	c.mu.Lock()
 	named := make([]bool, len(ds))
 	for i, d := range ds {
 		_, named[i] = c.named[d]
 	}
-	looked := c.looked
+	looked := c.onLookup
 	c.mu.Unlock()
 	if looked != nil {
 		looked(ds)
@@ -106,16 +106,16 @@ func (c *metadata) Referenced(ds []digest.Digest) ([]bool, error) {
 	return named, nil
 }
 
-func (c *metadata) UnappliedBlobs() (map[digest.Digest]bool, error) {
+func (c *fakeNames) UnappliedBlobs() (map[digest.Digest]bool, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.unapplied, nil
 }
 
-func (c *metadata) Lost(_ context.Context, d digest.Digest, since time.Time) error {
+func (c *fakeNames) Lost(_ context.Context, d digest.Digest, since time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.gaveUp++
+	c.lostCalls++
 	w, wanted := c.wanted[d]
 	if !wanted || !c.named[d].Before(since) {
 		return errors.New("named since")
@@ -125,7 +125,7 @@ func (c *metadata) Lost(_ context.Context, d digest.Digest, since time.Time) err
 	return nil
 }
 
-func (c *metadata) Found(_ context.Context, d digest.Digest) error {
+func (c *fakeNames) Found(_ context.Context, d digest.Digest) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	w := c.wanted[d]
@@ -134,16 +134,18 @@ func (c *metadata) Found(_ context.Context, d digest.Digest) error {
 	return nil
 }
 
-// healing is a cluster whose nodes run passes over one metadata.
-func healing(t testing.TB, opt option, zones ...string) (*cluster, *metadata) {
-	names, config := newMetadata(), opt.config
+// newReconcilingCluster is a cluster whose nodes run passes over one metadata.
+func newReconcilingCluster(t testing.TB, opt option, zones ...string) (*cluster, *fakeNames) {
+	names, config := newFakeNames(), opt.config
 	opt.config = func(cfg *mesh.BlobsConfig) {
 		cfg.Names, cfg.Settle = names, time.Nanosecond
 		if config != nil {
 			config(cfg)
 		}
 	}
-	return newCluster(t, opt, zones...), names
+	c := newCluster(t, opt, zones...)
+	time.Sleep(time.Nanosecond) // the nodes settle
+	return c, names
 }
 
 func (p *peer) reconcile(t *testing.T) {
@@ -173,9 +175,9 @@ func (p *peer) lose(t testing.TB, d digest.Digest) {
 	}
 }
 
-// settled checks that exactly the owners hold each blob, and others at most
+// wantPlacement checks that exactly the owners hold each blob, and others at most
 // where surplus is allowed.
-func (c *cluster) settled(t *testing.T, blobs []digest.Digest, surplus bool) {
+func (c *cluster) wantPlacement(t *testing.T, blobs []digest.Digest, surplus bool) {
 	t.Helper()
 	for _, d := range blobs {
 		owners, holders := c.owners(d), c.holders(d)
@@ -192,7 +194,7 @@ func (c *cluster) settled(t *testing.T, blobs []digest.Digest, surplus bool) {
 }
 
 // spread names n blobs and puts each at its owners.
-func (c *cluster) spread(t *testing.T, names *metadata, n int) (blobs []digest.Digest) {
+func (c *cluster) spread(t *testing.T, names *fakeNames, n int) (blobs []digest.Digest) {
 	t.Helper()
 	for i := range n {
 		content := bytesOf(uint64(i), 1000+100*i)
@@ -206,7 +208,7 @@ func (c *cluster) spread(t *testing.T, names *metadata, n int) (blobs []digest.D
 	return blobs
 }
 
-func due(p *peer) bool {
+func isPassDue(p *peer) bool {
 	select {
 	case <-p.blobs.Due():
 		return true
