@@ -4,55 +4,21 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
-	"slices"
 	"strconv"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // defaultSections is the number of sections that GET returns unless the request asks for all: the
 // access policy and the upstreams. Released clients reject a document with any other field.
 const defaultSections = 2
 
-// Document returns the configuration document of a mesh. featureSections is Admin.Sections.
-func Document(c *metadata.Catalog, a *auth.Authority, featureSections []settings.Section) settings.Document {
-	sections := listSections(a, featureSections, meshSection{c})
-	return settings.Document{Store: documentStore{Settings(c), c}, Sections: sections}
-}
-
-// earlyFeatureSections is how many sections of features precede those of package auth. Further ones go last, because
-// the revision in an exported document lists the sections by position.
-const earlyFeatureSections = 7
-
-// listSections returns all sections in the order in which they are staged.
-func listSections(a *auth.Authority, featureSections []settings.Section, mesh settings.Section) []settings.Section {
-	early := min(len(featureSections), earlyFeatureSections)
-	return slices.Concat(
-		[]settings.Section{a.PolicySection()},
-		featureSections[:early],
-		[]settings.Section{a.TrustSection(), a.LoginSection()},
-		a.AccountSections(),
-		[]settings.Section{mesh, a.TeamSection(), a.TokenServerSection()},
-		featureSections[early:],
-	)
-}
-
 func (s *server) document() settings.Document { return Document(s.Catalog, s.Auth, s.Admin.Sections) }
 
 func (s *server) meshLevel() uint32 { return MeshLevel(s.Catalog) }
-
-// MeshLevel returns the highest feature level that all members support.
-func MeshLevel(c *metadata.Catalog) uint32 {
-	level := uint32(metadata.FeatureLevel)
-	for _, m := range c.Members() {
-		level = min(level, m.Level)
-	}
-	return level
-}
 
 // getPolicy handles GET /flotilla/v1/policy. The response is the configuration document in YAML,
 // below a comment with its revision. With ?all= it has every section.

@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/api/internal/admission"
+	"github.com/flotilla-registry/flotilla/api/internal/document"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/openapi"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -160,7 +161,7 @@ type server struct {
 	crossOrigin      http.CrossOriginProtection // rejects unsafe cross-origin requests from browsers
 	pages            *web.Pages
 	inspector        *inspect.Inspector
-	housekeeping     settings.Cache[housekeepingSettings]
+	housekeeping     settings.Cache[document.Housekeeping]
 	operations       map[string]openapi.Operation // by formatRoute
 
 	sitePolls, siteDownloads *siteLimiter

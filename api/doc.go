@@ -7,6 +7,7 @@
 // Every request passes through these files, in this order:
 //
 //	api.go              the server, its configuration and the interfaces that it depends on
+//	dependencies.go     the further methods that handlers use, resolved once
 //	routes.go           the route table, and the wrapper for request IDs, logging and errors
 //	client_address.go   the client's address behind a trusted proxy
 //	deadlines.go        idle timeouts and byte counts for request and response bodies
@@ -45,10 +46,8 @@
 //	admin_bundles.go    export and import of bundles, and their keys
 //	admin_accounts.go   accounts and tokens
 //	admin_teams.go      teams, and the access check
-//	admin_document.go   the configuration document: its sections and routes
-//	document_settings.go its section with the settings of the mesh
-//	document_housekeeping.go  its settings keepDeleted, ignorePullsBy and machineAccounts
-//	document_schema*.go  its JSON Schema and its checks without a mesh, with one function for each section
+//	admin_document.go   the routes of the configuration document
+//	document.go         the entrance to internal/document, for other packages
 //	admin_images.go     lists of images and tags, the history, and retagging
 //	admin_inspect.go    the description of an image, and downloads of its files
 //	admin_where.go      locating and prefetching an image
@@ -78,8 +77,8 @@
 //	admin_registries.go the hosts for which clients use the mesh, and the probe that proves it
 //	admin_takeover.go   taking an upstream over, and setting it offline
 //	admin_zones.go      the survival goal and the main zone
-//	settings.go         the metadata as a store for package settings
 //	compat.go           released names and configurations that moved to other packages
+//	compat_adapters.go  fallbacks for dependencies that have only the exported methods
 //
 // The web pages, which package web renders:
 //

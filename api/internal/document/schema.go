@@ -1,4 +1,4 @@
-package api
+package document
 
 import (
 	"context"
@@ -93,9 +93,9 @@ func checkEntries[T any](src *settings.Source, field string, entries []T, check 
 	return nil
 }
 
-// CheckDocumentWith returns the mistakes that show without a mesh in a document from settings.Load:
+// Check returns the mistakes that show without a mesh in a document from settings.Load:
 // those of syntax, names and types, those in the access policy and the accounts, and what checks find.
-func CheckDocumentWith(text []byte, checks EntryChecks) error {
+func Check(text []byte, checks EntryChecks) error {
 	d := describeDocument(checks)
 	src, err := settings.Parse(text)
 	if err != nil {
@@ -107,10 +107,10 @@ func CheckDocumentWith(text []byte, checks EntryChecks) error {
 	return d.check(src)
 }
 
-// CheckDocumentForNewMesh returns the error with which a mesh without any settings would refuse text. a
-// and featureSections must stand for such a mesh. The section "settings" is left to CheckDocumentWith,
+// CheckForNewMesh returns the error with which a mesh without any settings would refuse text. a
+// and featureSections must stand for such a mesh. The section "settings" is left to Check,
 // because it depends on the members that will join.
-func CheckDocumentForNewMesh(ctx context.Context, text []byte, a *auth.Authority, featureSections []settings.Section) error {
+func CheckForNewMesh(ctx context.Context, text []byte, a *auth.Authority, featureSections []settings.Section) error {
 	sections := listSections(a, featureSections, ignoredMeshSection{})
 	_, _, err := settings.Document{Store: settings.EmptyStore{}, Sections: sections}.Apply(ctx, text, settings.ApplyOptions{DryRun: true})
 	return err
@@ -132,8 +132,8 @@ func (ignoredMeshSection) NewDraft() settings.Draft {
 	}
 }
 
-// DocumentSchema returns the JSON Schema of the configuration document.
-func DocumentSchema() ([]byte, error) {
+// Schema returns the JSON Schema of the configuration document.
+func Schema() ([]byte, error) {
 	d := describeDocument(EntryChecks{})
 	return settings.Schema("flotilla configuration document", d.fields, d.docs)
 }

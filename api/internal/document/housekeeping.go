@@ -1,4 +1,4 @@
-package api
+package document
 
 import (
 	"cmp"
@@ -23,20 +23,21 @@ const (
 	defaultMachineAccount = "machines"
 )
 
-// housekeepingSettings are the fields of the section "settings" that are not in the cluster record. The zero
+// Housekeeping has the fields of the section "settings" that are not in the cluster record. The zero
 // value is the default.
-type housekeepingSettings struct {
+type Housekeeping struct {
 	KeepDeleted   time.Duration `json:"keepDeleted,omitempty"`
 	IgnorePullsBy []string      `json:"ignorePullsBy,omitempty"` // sorted
 	// MachineAccounts is sorted. It is nil for the default, and empty for none.
 	MachineAccounts []string `json:"machineAccounts,omitzero"`
 }
 
-func housekeepingTable() settings.Table[housekeepingSettings] {
-	return settings.Table[housekeepingSettings]{Prefix: "housekeeping/", Noun: "settings of housekeeping", Max: 1}
+func housekeepingTable() settings.Table[Housekeeping] {
+	return settings.Table[Housekeeping]{Prefix: "housekeeping/", Noun: "settings of housekeeping", Max: 1}
 }
 
-func loadHousekeeping(from settings.Reader) (h housekeepingSettings, err error) {
+// LoadHousekeeping returns the stored settings, or their defaults.
+func LoadHousekeeping(from settings.Reader) (h Housekeeping, err error) {
 	rows, err := housekeepingTable().Rows(from)
 	if len(rows) > 0 {
 		h = rows[0].Value
@@ -44,25 +45,16 @@ func loadHousekeeping(from settings.Reader) (h housekeepingSettings, err error) 
 	return h, err
 }
 
-func (s *server) currentHousekeeping() (housekeepingSettings, error) {
-	return s.housekeeping.Get(s.Catalog.SettingsVersion, func() (housekeepingSettings, error) { return loadHousekeeping(Settings(s.Catalog)) })
-}
-
-func (h housekeepingSettings) listMachineAccounts() []string {
+// ListMachineAccounts returns the accounts that may report what machines run.
+func (h Housekeeping) ListMachineAccounts() []string {
 	if h.MachineAccounts == nil {
 		return []string{defaultMachineAccount}
 	}
 	return h.MachineAccounts
 }
 
-// KeepDeleted returns the setting keepDeleted, or 0 if it has its default.
-func KeepDeleted(from settings.Reader) (time.Duration, error) {
-	h, err := loadHousekeeping(from)
-	return h.KeepDeleted, err
-}
-
 // addTo returns m with those settings of h that do not have their default.
-func (h housekeepingSettings) addTo(m admin.MeshSettings) admin.MeshSettings {
+func (h Housekeeping) addTo(m admin.MeshSettings) admin.MeshSettings {
 	if h.KeepDeleted != 0 {
 		m.KeepDeleted = settings.FormatDuration(h.KeepDeleted)
 	}
@@ -76,7 +68,7 @@ func (h housekeepingSettings) addTo(m admin.MeshSettings) admin.MeshSettings {
 }
 
 // overlay returns h with the settings that the document gives. linkAge is metadata.Timing.LinkAge, or 0 for its default.
-func (h housekeepingSettings) overlay(given admin.MeshSettings, src *settings.Source, linkAge time.Duration) (housekeepingSettings, error) {
+func (h Housekeeping) overlay(given admin.MeshSettings, src *settings.Source, linkAge time.Duration) (Housekeeping, error) {
 	var problems []settings.Problem
 	if day := cmp.Or(linkAge, metadata.DefaultLinkAge); src.Has("settings.keepDeleted") {
 		keep, err := settings.ParseDuration(given.KeepDeleted)
@@ -113,9 +105,9 @@ func checkAccountList(path string, names []string) []settings.Problem {
 	return nil
 }
 
-// stageHousekeeping stages the housekeepingSettings of a document, and returns them as they will be.
-func (s meshSection) stageHousekeeping(p *settings.Plan, given admin.MeshSettings, src *settings.Source) (wanted housekeepingSettings, _ error) {
-	stored, err := loadHousekeeping(p)
+// stageHousekeeping stages the Housekeeping of a document, and returns them as they will be.
+func (s meshSection) stageHousekeeping(p *settings.Plan, given admin.MeshSettings, src *settings.Source) (wanted Housekeeping, _ error) {
+	stored, err := LoadHousekeeping(p)
 	if err != nil {
 		return wanted, err
 	}
@@ -124,7 +116,7 @@ func (s meshSection) stageHousekeeping(p *settings.Plan, given admin.MeshSetting
 	}
 	switch {
 	case wanted.KeepDeleted == stored.KeepDeleted && slices.Equal(wanted.IgnorePullsBy, stored.IgnorePullsBy) &&
-		slices.Equal(wanted.listMachineAccounts(), stored.listMachineAccounts()):
+		slices.Equal(wanted.ListMachineAccounts(), stored.ListMachineAccounts()):
 		return wanted, nil
 	case MeshLevel(s.catalog) < metadata.LevelLifecycle:
 		return wanted, src.Locate("settings", oci.ErrUnsupported.Because("keepDeleted, ignorePullsBy and machineAccounts need all members to run %s", oci.DescribeLevel(metadata.LevelLifecycle)))

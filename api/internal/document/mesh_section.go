@@ -1,11 +1,10 @@
-package api
+package document
 
 import (
 	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -15,31 +14,8 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// clusterChangeKey carries a metadata.ClusterChange through a plan. The mesh's settings are fields of
-// the cluster record, so documentStore takes this key out, and it is never stored.
-const clusterChangeKey = "cluster"
-
 // keepForever is the value of keepUntagged that turns the retention off.
 const keepForever = "forever"
-
-// documentStore commits the section "settings" in the same Raft entry as the other sections.
-type documentStore struct {
-	settings.Store
-	catalog *metadata.Catalog
-}
-
-// Change implements settings.Store.
-func (s documentStore) Change(ctx context.Context, actor string, changes ...settings.Change) (everywhere bool, err error) {
-	i := slices.IndexFunc(changes, func(c settings.Change) bool { return c.Key == clusterChangeKey })
-	if i < 0 {
-		return s.Store.Change(ctx, actor, changes...)
-	}
-	var cc metadata.ClusterChange
-	if err := json.Unmarshal(changes[i].Value, &cc); err != nil {
-		return false, fmt.Errorf("decode the mesh's settings: %w", err)
-	}
-	return s.catalog.ChangeWithCluster(ctx, actor, cc, toCatalogChanges(slices.Concat(changes[:i], changes[i+1:]))...)
-}
 
 // meshSection is the section "settings". Unlike the others it is not replaced as a whole: a document
 // that names only the main zone must not reset the number of copies.
@@ -47,7 +23,7 @@ type meshSection struct{ catalog *metadata.Catalog }
 
 // Export implements settings.Section.
 func (s meshSection) Export(p *settings.Plan) (settings.Content, error) {
-	stored, err := loadHousekeeping(p)
+	stored, err := LoadHousekeeping(p)
 	if err != nil {
 		return settings.Content{}, err
 	}
@@ -109,7 +85,7 @@ func checkMeshSettings(given admin.MeshSettings, src *settings.Source, checks En
 	if err != nil {
 		return err
 	}
-	if _, err := (housekeepingSettings{}).overlay(given, src, checks.LinkAge); err != nil {
+	if _, err := (Housekeeping{}).overlay(given, src, checks.LinkAge); err != nil {
 		return err
 	}
 	if c.MainZone != "" && checks.IsValidZone != nil && !checks.IsValidZone(c.MainZone) {

@@ -1,4 +1,4 @@
-package api
+package document
 
 import (
 	"github.com/flotilla-registry/flotilla/api/admin"

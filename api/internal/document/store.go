@@ -1,14 +1,14 @@
-package api
+package document
 
 import (
 	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
-
-// Settings returns the settings that the catalog replicates.
-func Settings(c *metadata.Catalog) settings.Store { return SettingsOf(c) }
 
 // SettingsCatalog is the part of metadata.Catalog that stores settings.
 type SettingsCatalog interface {
@@ -18,8 +18,8 @@ type SettingsCatalog interface {
 	Sync(ctx context.Context) error
 }
 
-// SettingsOf is Settings for any implementation of SettingsCatalog.
-func SettingsOf(c SettingsCatalog) settings.Store { return catalogStore{c} }
+// NewStore returns the settings that the catalog replicates.
+func NewStore(c SettingsCatalog) settings.Store { return catalogStore{c} }
 
 // catalogStore adapts the catalog to package settings, which does not depend on Raft.
 type catalogStore struct{ SettingsCatalog }
@@ -48,4 +48,27 @@ func toCatalogChanges(changes []settings.Change) []metadata.Change {
 		converted[i] = metadata.Change(change)
 	}
 	return converted
+}
+
+// clusterChangeKey carries a metadata.ClusterChange through a plan. The mesh's settings are fields of
+// the cluster record, so clusterStore takes this key out, and it is never stored.
+const clusterChangeKey = "cluster"
+
+// clusterStore commits the section "settings" in the same Raft entry as the other sections.
+type clusterStore struct {
+	settings.Store
+	catalog *metadata.Catalog
+}
+
+// Change implements settings.Store.
+func (s clusterStore) Change(ctx context.Context, actor string, changes ...settings.Change) (everywhere bool, err error) {
+	i := slices.IndexFunc(changes, func(c settings.Change) bool { return c.Key == clusterChangeKey })
+	if i < 0 {
+		return s.Store.Change(ctx, actor, changes...)
+	}
+	var cc metadata.ClusterChange
+	if err := json.Unmarshal(changes[i].Value, &cc); err != nil {
+		return false, fmt.Errorf("decode the mesh's settings: %w", err)
+	}
+	return s.catalog.ChangeWithCluster(ctx, actor, cc, toCatalogChanges(slices.Concat(changes[:i], changes[i+1:]))...)
 }

@@ -1,11 +1,11 @@
-package api
+package document
 
 import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
 
-// These schemas are not in the packages of their features, because DocumentSchema must return all of them,
+// These schemas are not in the packages of their features, because Schema must return all of them,
 // and package api cannot import those packages.
 
 func describeUpstreamSection(check func(admin.Upstream) error) sectionSchema {
