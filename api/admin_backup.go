@@ -1,55 +1,36 @@
 package api
 
 import (
-	"context"
 	"errors"
-	"io"
 	"net/http"
 	"time"
 
 	"github.com/gorilla/mux"
-	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/progress"
 )
 
-// bestEffortArchive is an optional interface of Archive, for meshes and backups that lack something.
-type bestEffortArchive interface {
-	// BackupBestEffort is like Backup, but continues after a blob that cannot be read, and with
-	// allowsStale needs no leader. known has a line "DIGEST SIZE" for each blob to omit, in the order
-	// of the digests.
-	BackupBestEffort(ctx context.Context, w io.Writer, blobs, allowsStale bool, known io.Reader) error
-	// RestoreBestEffort is like Restore, but accepts an incomplete archive and skips damaged blobs.
-	RestoreBestEffort(ctx context.Context, r io.Reader) (any, error)
-}
-
-// uncachedOpener is an optional interface of Blobs that reads a blob without storing a copy.
-// mesh.Blobs implements it.
-type uncachedOpener interface {
-	OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error)
-}
-
 // streamBackup handles POST /flotilla/v1/backup?blobs=&best-effort=. A failure after the first byte
 // aborts the connection. The truncated archive is recognisable because it lacks its last entry, the
 // metadata.
 func (s *server) streamBackup(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Content-Type", "application/x-tar")
-	if archive, ok := s.Admin.Archive.(bestEffortArchive); ok && isSwitchOn(r, "best-effort") {
+	if isSwitchOn(r, "best-effort") {
 		// A node without a leader may still accept an administrator who has been removed, and a backup
 		// holds password hashes and token keys.
 		allowsStale := requestStateFrom(r).isOperator || s.Auth.Open()
-		return archive.BackupBestEffort(r.Context(), w, isSwitchOn(r, "blobs"), allowsStale, r.Body)
+		return s.archive.BackupBestEffort(r.Context(), w, isSwitchOn(r, "blobs"), allowsStale, r.Body)
 	}
-	return s.Admin.Backup(r.Context(), w, isSwitchOn(r, "blobs"))
+	return s.archive.Backup(r.Context(), w, isSwitchOn(r, "blobs"))
 }
 
 // restoreBackup handles POST /flotilla/v1/restore?best-effort=.
 func (s *server) restoreBackup(w http.ResponseWriter, r *http.Request) error {
-	restore := s.Admin.Restore
-	if archive, ok := s.Admin.Archive.(bestEffortArchive); ok && isSwitchOn(r, "best-effort") {
-		restore = archive.RestoreBestEffort
+	restore := s.archive.Restore
+	if isSwitchOn(r, "best-effort") {
+		restore = s.archive.RestoreBestEffort
 	}
 	summary, err := restore(r.Context(), r.Body)
 	if err != nil {
@@ -71,7 +52,7 @@ const maxRestoreStepTime = 6 * time.Hour
 func (s *server) requireRestorableRepository(h handler) handler {
 	return s.requireAdmin(func(w http.ResponseWriter, r *http.Request) error {
 		if repo := mux.Vars(r)["name"]; s.isMirrored(repo) {
-			if err := s.Mirror.Pushes(repo); err != nil {
+			if err := s.mirror.Pushes(repo); err != nil {
 				return oci.ErrDenied.Because("%s is mirrored, so its upstream decides what it holds: get the images from there, or run flotilla upstream offline before a restore or an import", repo).Wrap(err)
 			}
 		}
@@ -116,11 +97,7 @@ func (s *server) relinkBlob(w http.ResponseWriter, r *http.Request) error {
 	}
 	ctx := r.Context()
 	repo := mux.Vars(r)["name"]
-	open := s.Blobs.Open
-	if blobs, ok := s.Blobs.(uncachedOpener); ok {
-		open = blobs.OpenUncached
-	}
-	content, size, err := open(ctx, d)
+	content, size, err := s.blobs.OpenUncached(ctx, d)
 	if err != nil {
 		return err
 	}

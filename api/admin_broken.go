@@ -24,18 +24,11 @@ type BrokenImages interface {
 	RollBack(ctx context.Context, r admin.Rollback) error
 }
 
-// deletionObserver is a BrokenImages that keeps track of the images that a client's DELETE breaks.
-type deletionObserver interface {
-	OnDeleted(ctx context.Context, repo string, d digest.Digest) error
-}
-
-// reportDeleted tells the observer that a client has deleted the blob or manifest d. The deletion is
+// reportDeleted records that a client has deleted the blob or manifest d. The deletion is
 // committed, so an error is only logged.
 func (s *server) reportDeleted(ctx context.Context, repo string, d digest.Digest) {
-	if observer, ok := s.Admin.Broken.(deletionObserver); ok {
-		if err := observer.OnDeleted(context.WithoutCancel(ctx), repo, d); err != nil {
-			s.Log.Warn("could not record that a deletion breaks a tagged image", "repository", repo, "digest", d, "error", err)
-		}
+	if err := s.broken.OnDeleted(context.WithoutCancel(ctx), repo, d); err != nil {
+		s.Log.Warn("could not record that a deletion breaks a tagged image", "repository", repo, "digest", d, "error", err)
 	}
 }
 
@@ -48,7 +41,7 @@ func (s *server) listBrokenImages(w http.ResponseWriter, r *http.Request) error 
 	if err != nil {
 		return err
 	}
-	list, err := s.Admin.Broken.ListBroken(r.Context(), matches, r.URL.Query().Get("after"))
+	list, err := s.broken.ListBroken(r.Context(), matches, r.URL.Query().Get("after"))
 	if err != nil {
 		return err
 	}
@@ -84,7 +77,7 @@ func (s *server) rollBackTag(w http.ResponseWriter, r *http.Request) error {
 			images: []publishedImage{{repo: move.Repository, digest: move.To}},
 			// RollBack refuses an immutable tag by itself, since a rollback always moves its tag.
 			commit: func(ctx context.Context, _ time.Time, _ tagPredicate) error {
-				return s.Admin.Broken.RollBack(ctx, move)
+				return s.broken.RollBack(ctx, move)
 			},
 		}, nil
 	})

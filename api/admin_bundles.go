@@ -95,23 +95,14 @@ func (s *server) getInventory(w http.ResponseWriter, r *http.Request) error {
 	return writeJSON(w, http.StatusOK, inventory)
 }
 
-// inventoryRecorder is an optional part of a Fleet.
-type inventoryRecorder interface {
-	RecordInventory(ctx context.Context, actor, site string, inventory admin.Inventory) (admin.SitesChanged, error)
-}
-
 // recordSiteInventory handles POST /flotilla/v1/site-inventory?site=.
 func (s *server) recordSiteInventory(r *http.Request) (any, error) {
-	fleet, ok := s.Fleet.(inventoryRecorder)
-	if !ok {
-		return nil, oci.ErrUnsupported.Because("this node cannot record inventories")
-	}
 	var inventory admin.Inventory
 	if err := decodeJSONBody(r, &inventory); err != nil {
 		return nil, err
 	}
 	site := r.URL.Query().Get("site")
-	return fleet.RecordInventory(r.Context(), auditSiteChange(r, "inventory of site "+site, nil), site, inventory)
+	return s.fleet.RecordInventory(r.Context(), auditSiteChange(r, "inventory of site "+site, nil), site, inventory)
 }
 
 // ensureSigningKey handles POST /flotilla/v1/bundles/key?replace=.

@@ -142,16 +142,15 @@ func (i imageStore) BlobSize(ctx context.Context, repo string, d digest.Digest, 
 // Blobs.Open downloads a blob to its end, so it is not used where only a manifest states the size.
 func (i imageStore) Open(ctx context.Context, repo string, d digest.Digest, localOnly bool) (content io.ReadCloser, err error) {
 	_, unlinked := i.s.Catalog.BlobHere(repo, d)
-	uncached, hasUncached := i.s.Blobs.(uncachedOpener)
 	switch {
 	case localOnly && i.s.OpenLocal == nil:
 		err = oci.ErrBlobUnknown
 	case localOnly:
 		content, _, err = i.s.OpenLocal(ctx, d)
-	case unlinked != nil && hasUncached && i.s.isMirrored(repo):
-		content, _, err = uncached.OpenUncached(ctx, d)
+	case unlinked != nil && i.s.isMirrored(repo):
+		content, _, err = i.s.blobs.OpenUncached(ctx, d)
 	default:
-		content, _, err = i.s.Blobs.Open(ctx, d)
+		content, _, err = i.s.blobs.Open(ctx, d)
 	}
 	return content, err
 }

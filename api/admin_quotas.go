@@ -27,13 +27,6 @@ type Quotas interface {
 	CheckManifests(ctx context.Context, repo string, manifests []oci.Manifest, areAttachments bool) error
 }
 
-// quotaReserver is an optional interface of Quotas.
-type quotaReserver interface {
-	// Reserve keeps other requests from taking the room for the manifests while commit runs. If they may have
-	// taken it already, it calls check first.
-	Reserve(ctx context.Context, repo string, manifests []oci.Manifest, check, commit func() error) error
-}
-
 // noQuotas is the Quotas of a registry that supports none.
 type noQuotas struct{}
 
@@ -56,7 +49,7 @@ func (s *server) listQuotas(w http.ResponseWriter, r *http.Request) error {
 	if err := s.Catalog.Sync(r.Context()); err != nil {
 		return err
 	}
-	all, err := s.Admin.Quotas.AllQuotas(r.Context())
+	all, err := s.quotas.AllQuotas(r.Context())
 	if err != nil {
 		return err
 	}
@@ -70,7 +63,7 @@ func (s *server) setQuota(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	state := requestStateFrom(r)
-	result, err := s.Admin.Quotas.SetQuota(r.Context(), state.accountName, q)
+	result, err := s.quotas.SetQuota(r.Context(), state.accountName, q)
 	if err != nil {
 		return err
 	}
@@ -82,7 +75,7 @@ func (s *server) setQuota(w http.ResponseWriter, r *http.Request) error {
 func (s *server) removeQuota(w http.ResponseWriter, r *http.Request) error {
 	q := admin.Quota{Repositories: r.URL.Query()["repo"]}
 	state := requestStateFrom(r)
-	result, err := s.Admin.Quotas.RemoveQuota(r.Context(), state.accountName, q.Repositories)
+	result, err := s.quotas.RemoveQuota(r.Context(), state.accountName, q.Repositories)
 	if err != nil {
 		return err
 	}

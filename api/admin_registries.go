@@ -14,21 +14,12 @@ import (
 // probePath is the route of a probe. The form of the tag keeps it apart from a real repository of that name.
 const probePath = "/v2/" + admin.ProbeRepository + "/manifests/" + admin.ProbeTagPrefix + "{nonce:[A-Z2-7]{26}}"
 
-// registryLister is an optional interface of Mirror.
-type registryLister interface {
-	// Registries returns the upstreams that have not been removed, sorted by host. It reads only
-	// local state, because every machine of a cluster polls it, also while there is no quorum.
-	Registries() ([]admin.Registry, error)
-}
-
 // listRegistries handles GET /flotilla/v1/registries. An anonymous client sees only the upstreams that need
 // no login.
-func (s *server) listRegistries(w http.ResponseWriter, r *http.Request) (err error) {
-	var all []admin.Registry
-	if lister, ok := s.Mirror.(registryLister); ok {
-		if all, err = lister.Registries(); err != nil {
-			return err
-		}
+func (s *server) listRegistries(w http.ResponseWriter, r *http.Request) error {
+	all, err := s.mirror.Registries()
+	if err != nil {
+		return err
 	}
 	list := admin.RegistryList{Name: s.nameForRuntimes(), Upstreams: []admin.Registry{}}
 	principal := requestStateFrom(r).principal
@@ -51,13 +42,13 @@ func (s *server) isHostOfFollowedCentre(host string) bool {
 	if !s.isCentreName(host) {
 		return false
 	}
-	hasCentre, _ := s.Mirror.(centreNamer).HasCentre()
+	hasCentre, _ := s.mirror.HasCentre()
 	return hasCentre
 }
 
 // folderOfUpstream returns the first component of an upstream's repositories, or "" for the wildcard upstream.
 func (s *server) folderOfUpstream(host string) string {
-	if prefix, isTakenOver := s.takenOverName(host, ""); isTakenOver || host == "*" {
+	if prefix, isTakenOver := s.mirror.TakenOverName(host, ""); isTakenOver || host == "*" {
 		folder, _, _ := strings.Cut(prefix, "/")
 		return folder
 	}

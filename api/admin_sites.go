@@ -40,11 +40,6 @@ type Fleet interface {
 	RemovePin(ctx context.Context, actor string, pin admin.SitePin) (admin.PinChange, error)
 }
 
-// sitePauser is an optional part of a Fleet.
-type sitePauser interface {
-	PauseSites(ctx context.Context, actor string, sites admin.SiteSelector) (admin.SitesChanged, error)
-}
-
 // errNoAccountsForSites keeps anybody from believing that a site's rights are limited while every
 // client may do everything.
 var errNoAccountsForSites = oci.ErrDenied.Because("this mesh has no accounts, so anyone may pull and push everything: add one with flotilla user add before you add sites")
@@ -91,7 +86,7 @@ func (s *server) addSite(r *http.Request) (any, error) {
 	if s.Auth.Open() {
 		return nil, errNoAccountsForSites
 	}
-	return s.Fleet.AddSite(r.Context(), auditSiteChange(r, "site "+site.Name, site), site)
+	return s.fleet.AddSite(r.Context(), auditSiteChange(r, "site "+site.Name, site), site)
 }
 
 // editSites handles PATCH /flotilla/v1/sites?site=&label=.
@@ -101,29 +96,25 @@ func (s *server) editSites(r *http.Request) (any, error) {
 		return nil, err
 	}
 	sites := parseSiteSelector(r)
-	return s.Fleet.EditSites(r.Context(), auditSiteChange(r, "sites "+sites.String(), edit), sites, edit)
+	return s.fleet.EditSites(r.Context(), auditSiteChange(r, "sites "+sites.String(), edit), sites, edit)
 }
 
 // pauseSites handles POST /flotilla/v1/site-pause?site=&label=.
 func (s *server) pauseSites(r *http.Request) (any, error) {
-	fleet, ok := s.Fleet.(sitePauser)
-	if !ok {
-		return nil, oci.ErrUnsupported.Because("this node cannot pause sites")
-	}
 	sites := parseSiteSelector(r)
-	return fleet.PauseSites(r.Context(), auditSiteChange(r, "pause sites "+sites.String(), nil), sites)
+	return s.fleet.PauseSites(r.Context(), auditSiteChange(r, "pause sites "+sites.String(), nil), sites)
 }
 
 // resumeSites handles POST /flotilla/v1/site-resume?site=&label=.
 func (s *server) resumeSites(r *http.Request) (any, error) {
 	sites := parseSiteSelector(r)
-	return s.Fleet.ResumeSites(r.Context(), auditSiteChange(r, "resume sites "+sites.String(), nil), sites)
+	return s.fleet.ResumeSites(r.Context(), auditSiteChange(r, "resume sites "+sites.String(), nil), sites)
 }
 
 // removeSite handles DELETE /flotilla/v1/sites/NAME.
 func (s *server) removeSite(r *http.Request) (any, error) {
 	name := mux.Vars(r)["site"]
-	return s.Fleet.RemoveSite(r.Context(), auditSiteChange(r, "site "+name, nil), name)
+	return s.fleet.RemoveSite(r.Context(), auditSiteChange(r, "site "+name, nil), name)
 }
 
 // listSites handles GET /flotilla/v1/sites?site=&label=&state=&after=&n=.
@@ -133,12 +124,12 @@ func (s *server) listSites(r *http.Request) (any, error) {
 	if err != nil || limit < 0 {
 		return nil, oci.ErrUnsupported.Because("n must be a number, 0 or more")
 	}
-	return s.Fleet.ListSites(r.Context(), admin.SiteQuery{SiteSelector: parseSiteSelector(r), States: query["state"], After: query.Get("after"), Limit: limit})
+	return s.fleet.ListSites(r.Context(), admin.SiteQuery{SiteSelector: parseSiteSelector(r), States: query["state"], After: query.Get("after"), Limit: limit})
 }
 
 // describeSite handles GET /flotilla/v1/sites/NAME.
 func (s *server) describeSite(r *http.Request) (any, error) {
-	return s.Fleet.DescribeSite(r.Context(), mux.Vars(r)["site"])
+	return s.fleet.DescribeSite(r.Context(), mux.Vars(r)["site"])
 }
 
 // locateImageAtSites handles GET /flotilla/v1/site-where?repo=&ref=&site=&label=. A pipeline gets only the
@@ -148,7 +139,7 @@ func (s *server) locateImageAtSites(w http.ResponseWriter, r *http.Request) erro
 	if err != nil {
 		return err
 	}
-	found, err := s.Fleet.LocateImage(r.Context(), mux.Vars(r)["name"], ref, parseSiteSelector(r))
+	found, err := s.fleet.LocateImage(r.Context(), mux.Vars(r)["name"], ref, parseSiteSelector(r))
 	if err != nil {
 		return err
 	}
@@ -168,15 +159,15 @@ func (s *server) addSiteToken(r *http.Request) (any, error) {
 	if s.Auth.Open() {
 		return nil, errNoAccountsForSites
 	}
-	return s.Fleet.AddToken(r.Context(), auditSiteChange(r, "site token "+token.Name, token), token)
+	return s.fleet.AddToken(r.Context(), auditSiteChange(r, "site token "+token.Name, token), token)
 }
 
-func (s *server) listSiteTokens(r *http.Request) (any, error) { return s.Fleet.ListTokens(r.Context()) }
+func (s *server) listSiteTokens(r *http.Request) (any, error) { return s.fleet.ListTokens(r.Context()) }
 
 // removeSiteToken handles DELETE /flotilla/v1/site-tokens/NAME.
 func (s *server) removeSiteToken(r *http.Request) (any, error) {
 	name := mux.Vars(r)["token"]
-	return s.Fleet.RemoveToken(r.Context(), auditSiteChange(r, "site token "+name, nil), name)
+	return s.fleet.RemoveToken(r.Context(), auditSiteChange(r, "site token "+name, nil), name)
 }
 
 // addSitePin handles POST /flotilla/v1/site-pins.
@@ -185,14 +176,14 @@ func (s *server) addSitePin(r *http.Request) (any, error) {
 	if err := decodeJSONBody(r, &pin); err != nil {
 		return nil, err
 	}
-	return s.Fleet.AddPin(r.Context(), auditSiteChange(r, "site pin "+pin.String(), pin), pin)
+	return s.fleet.AddPin(r.Context(), auditSiteChange(r, "site pin "+pin.String(), pin), pin)
 }
 
-func (s *server) listSitePins(r *http.Request) (any, error) { return s.Fleet.ListPins(r.Context()) }
+func (s *server) listSitePins(r *http.Request) (any, error) { return s.fleet.ListPins(r.Context()) }
 
 // removeSitePin handles DELETE /flotilla/v1/site-pins?site=&label=&repo=&tag=&list=.
 func (s *server) removeSitePin(r *http.Request) (any, error) {
 	query := r.URL.Query()
 	pin := admin.SitePin{Site: query.Get("site"), Labels: query["label"], Repo: query.Get("repo"), Tag: query.Get("tag"), List: query.Get("list")}
-	return s.Fleet.RemovePin(r.Context(), auditSiteChange(r, "site pin "+pin.String(), nil), pin)
+	return s.fleet.RemovePin(r.Context(), auditSiteChange(r, "site pin "+pin.String(), nil), pin)
 }

@@ -57,7 +57,7 @@ func (s *server) listStorageUsage(w http.ResponseWriter, r *http.Request) error 
 // quota may name other repositories, so it is shown only to clients whose pushes it limits.
 func (s *server) listVisibleQuotas(r *http.Request, repos []string) ([]admin.QuotaUsage, error) {
 	state := requestStateFrom(r)
-	return s.Admin.Quotas.QuotasOf(r.Context(), slices.DeleteFunc(slices.Clone(repos), func(repo string) bool {
+	return s.quotas.QuotasOf(r.Context(), slices.DeleteFunc(slices.Clone(repos), func(repo string) bool {
 		return !state.isOperator && s.Auth.Allow(state.principal, repo, auth.Push) != nil
 	}))
 }

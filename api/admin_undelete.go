@@ -124,7 +124,7 @@ func (s *server) dropRefusedTags(ctx context.Context, p publication, plan *metad
 // describeUndeletion returns the publication that carries out plan.
 func (s *server) describeUndeletion(r *http.Request, plan metadata.Undeletion) (p publication, _ error) {
 	if len(plan.Blobs) > 0 { // a blob returns as an upload would
-		if err := s.Admin.Quotas.CheckUpload(r.Context(), plan.Repo); err != nil {
+		if err := s.quotas.CheckUpload(r.Context(), plan.Repo); err != nil {
 			return p, err
 		}
 	}
@@ -136,7 +136,7 @@ func (s *server) describeUndeletion(r *http.Request, plan metadata.Undeletion) (
 	}
 	charge := quotaCharge{repo: plan.Repo}
 	isPublished := map[digest.Digest]bool{}
-	load := metadata.NewLoader(deletedManifests{s.Catalog}, plan.Repo, s.limitManifestReads(r)(metadata.NewBodyReader(s.Blobs.Open)))
+	load := metadata.NewLoader(deletedManifests{s.Catalog}, plan.Repo, s.limitManifestReads(r)(metadata.NewBodyReader(s.blobs.Open)))
 	for _, d := range plan.Manifests {
 		m, body, err := load(r.Context(), d)
 		if err != nil {

@@ -58,16 +58,16 @@ func (s *server) locateImage(ctx context.Context, repo string, ref oci.Reference
 	if s.Sites == nil {
 		return s.Where(ctx, repo, ref)
 	}
-	if locator, ok := s.Sites.(ZoneLocator); ok && zone != "" {
-		found, err = locator.WhereInZone(ctx, repo, ref, platform, zone)
+	if zone != "" {
+		found, err = s.sites.WhereInZone(ctx, repo, ref, platform, zone)
 	} else {
-		found, err = s.Sites.WhereFor(ctx, repo, ref, platform)
+		found, err = s.sites.WhereFor(ctx, repo, ref, platform)
 	}
 	if err == nil && zone != "" { // a pipeline would take "complete" for a go-ahead
 		err = s.checkImageUnblocked(ctx, repo, found.Digest)
 	}
 	if err == nil {
-		s.Sites.AddProgress(ctx, &found, zone)
+		s.sites.AddProgress(ctx, &found, zone)
 	}
 	return found, err
 }
@@ -96,5 +96,5 @@ func (s *server) prefetchImage(w http.ResponseWriter, r *http.Request) error {
 	if s.Sites == nil {
 		return oci.ErrUnsupported
 	}
-	return writeAccepted(w, s.Sites.FetchAt(r.Context(), mux.Vars(r)["name"], ref, platform, r.URL.Query().Get("zone")))
+	return writeAccepted(w, s.sites.FetchAt(r.Context(), mux.Vars(r)["name"], ref, platform, r.URL.Query().Get("zone")))
 }

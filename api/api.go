@@ -154,6 +154,7 @@ type Served struct {
 // server is the state shared by all handlers.
 type server struct {
 	Config
+	dependencies
 	budget           *admission.Budget          // for all requests but probes
 	monitoringBudget *admission.Budget          // for status and metrics while budget is used up
 	parseSlots       chan struct{}              // semaphore for large manifests being parsed
@@ -201,6 +202,7 @@ func New(cfg Config) (http.Handler, error) {
 		}),
 		monitoringBudget: admission.NewBudget(admission.Weight{Bytes: monitoringReserve * baseWeight, Files: monitoringReserve * filesPerRequest}),
 	}
+	s.dependencies = resolveDependencies(cfg)
 	s.operations = openapi.Operations()
 	s.sitePolls = newSiteLimiter(cmp.Or(cfg.MaxSitePolls, defaultMaxSitePolls), maxPollsPerSite)
 	s.siteDownloads = newSiteLimiter(cmp.Or(cfg.MaxSiteDownloads, defaultMaxSiteDownloads), maxDownloadsPerSite)

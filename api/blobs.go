@@ -26,12 +26,12 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	repo, open := mux.Vars(r)["name"], s.Blobs.Open
+	repo, open := mux.Vars(r)["name"], s.blobs.Open
 	var link metadata.Blob
 	if s.isMirrored(repo) { // a mirrored repository has the blobs that its manifests refer to, even without links
-		link.Size, err = s.Mirror.Blob(r.Context(), repo, d)
+		link.Size, err = s.mirror.Blob(r.Context(), repo, d)
 		open = func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-			return s.Mirror.Open(ctx, repo, d)
+			return s.mirror.Open(ctx, repo, d)
 		}
 	} else {
 		link, err = s.Catalog.Blob(r.Context(), repo, d)
@@ -45,13 +45,13 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 			return oci.ErrBlobUnknown
 		}
 		if s.needsLinkForPush(repo, d) { // a pushing client will skip the upload, so verify that the content exists
-			content, size, err := openWithSizeCheck(r.Context(), s.Blobs, d, link.Size, s.Blobs.Open)
+			content, size, err := s.blobs.OpenSized(r.Context(), d, link.Size, s.blobs.Open)
 			if err != nil {
 				return err
 			}
 			_ = content.Close()
 			link.Size = size
-		} else if !s.isMirrored(repo) || s.Mirror.Pushes(repo) == nil {
+		} else if !s.isMirrored(repo) || s.mirror.Pushes(repo) == nil {
 			if err := s.requireLiveCopy(r.Context(), d); err != nil {
 				return err
 			}
@@ -60,12 +60,12 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	}
 	// A delta bypasses Mirror.Open and its check of the blob's origin. So a mirrored blob gets no
 	// bases unless it passes the check for a base itself.
-	allowsDelta := sync.OnceValue(func() bool { return !s.isMirrored(repo) || s.Mirror.HasHere(r.Context(), repo, d) })
+	allowsDelta := sync.OnceValue(func() bool { return !s.isMirrored(repo) || s.mirror.HasHere(r.Context(), repo, d) })
 	readable := func(base digest.Digest) bool { return allowsDelta() && s.mayUseAsDeltaBase(r, repo, base) }
 	if s.Deltas != nil && s.Deltas(w, r, d, link.Size, readable) {
 		return nil
 	}
-	content, _, err := openWithSizeCheck(oci.WithRequestRepository(announceRanges(r, d, link.Size), repo), s.Blobs, d, link.Size, open)
+	content, _, err := s.blobs.OpenSized(oci.WithRequestRepository(announceRanges(r, d, link.Size), repo), d, link.Size, open)
 	if err != nil {
 		return err
 	}
@@ -80,22 +80,6 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 
 // openBlobFunc opens a blob and returns its content and size.
 type openBlobFunc = func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error)
-
-// sizeCheckingOpener is an optional interface of Blobs that replaces a stored copy of the wrong
-// size. mesh.Blobs implements it.
-type sizeCheckingOpener interface {
-	OpenSized(ctx context.Context, d digest.Digest, want int64, open openBlobFunc) (io.ReadSeekCloser, int64, error)
-}
-
-// openWithSizeCheck opens a blob and, if the store supports it, checks its size against wantSize
-// from the metadata. Without the check, a truncated file would produce a response that looks
-// complete.
-func openWithSizeCheck(ctx context.Context, store Blobs, d digest.Digest, wantSize int64, open openBlobFunc) (io.ReadSeekCloser, int64, error) {
-	if blobs, ok := store.(sizeCheckingOpener); ok {
-		return blobs.OpenSized(ctx, d, wantSize, open)
-	}
-	return open(ctx, d)
-}
 
 // mayUseAsDeltaBase reports whether the sender of r, who may pull from repo, could also pull the blob base
 // with the same credentials. Only then does a delta against base reveal nothing new. A base that fails this
@@ -115,7 +99,7 @@ func (s *server) mayUseAsDeltaBase(r *http.Request, repo string, base digest.Dig
 // localMetadataHasBlob reports whether this node's metadata shows the blob in repo.
 func (s *server) localMetadataHasBlob(ctx context.Context, repo string, d digest.Digest) bool {
 	if s.isMirrored(repo) {
-		return s.Mirror.HasHere(ctx, repo, d)
+		return s.mirror.HasHere(ctx, repo, d)
 	}
 	_, err := s.Catalog.BlobHere(repo, d)
 	return err == nil
@@ -128,7 +112,7 @@ func (s *server) deleteBlob(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	repo := mux.Vars(r)["name"]
-	if err := s.checkUnlisted(r, repo, oci.Reference{Digest: d}); err != nil {
+	if err := s.deleter.CheckUnlisted(r.Context(), repo, oci.Reference{Digest: d}, s.isFromAdmin(r)); err != nil {
 		return err
 	}
 	if err := s.checkNoImmutableParent(r.Context(), repo, d); err != nil {

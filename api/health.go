@@ -20,12 +20,6 @@ func (s *server) getLiveness(w http.ResponseWriter, _ *http.Request) error {
 	return writeJSON(w, http.StatusOK, map[string]string{"status": "ok"})
 }
 
-// stockChecker is an optional interface of the Site of Config.Admin.
-type stockChecker interface {
-	// CheckStocked returns nil if this mesh is a site that holds its images.
-	CheckStocked() (isSite bool, err error)
-}
-
 // getReadiness handles GET /readyz. It checks whether reads can be served, and with ?write also
 // writes. A site says whether it holds its images, but fails for that only with ?site: an empty site must be
 // reachable for an import, and its installation must end without a link.
@@ -46,8 +40,8 @@ func (s *server) getReadiness(w http.ResponseWriter, r *http.Request) error {
 			err = werr
 		}
 	}
-	if site, ok := s.Admin.Site.(stockChecker); ok {
-		switch isSite, lack := site.CheckStocked(); {
+	if s.stock != nil {
+		switch isSite, lack := s.stock.CheckStocked(); {
 		case lack == nil:
 			checks["site"] = "ok"
 		case isSwitchOn(r, "site"):

@@ -14,26 +14,12 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-// siteListGuard is a Deleter that keeps clients from deleting what a site list needs.
-type siteListGuard interface {
-	DeleteAsAdmin(ctx context.Context, request admin.DeletionRequest) (admin.Deletion, error)
-	CheckUnlisted(ctx context.Context, repo string, ref oci.Reference, isAdmin bool) error
-}
-
-// checkUnlisted returns ErrDenied if a site list keeps the sender from deleting a tag, manifest or blob.
-func (s *server) checkUnlisted(r *http.Request, repo string, ref oci.Reference) error {
-	if guard, ok := s.Admin.Deleter.(siteListGuard); ok {
-		return guard.CheckUnlisted(r.Context(), repo, ref, s.isFromAdmin(r))
-	}
-	return nil
-}
-
 // deleteAsSender previews or carries out a deletion with the rights of the sender.
 func (s *server) deleteAsSender(r *http.Request, request admin.DeletionRequest) (admin.Deletion, error) {
-	if guard, ok := s.Admin.Deleter.(siteListGuard); ok && s.isFromAdmin(r) {
-		return guard.DeleteAsAdmin(contextWithActor(r), request)
+	if s.isFromAdmin(r) {
+		return s.deleter.DeleteAsAdmin(contextWithActor(r), request)
 	}
-	return s.Admin.Deleter.Delete(contextWithActor(r), request)
+	return s.deleter.Delete(contextWithActor(r), request)
 }
 
 // isFromAdmin reports whether the sender is an administrator, or has the mesh's secret. It verifies the

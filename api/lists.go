@@ -72,17 +72,12 @@ func (s *server) listRepositories(w http.ResponseWriter, r *http.Request) error 
 	}{emptyIfNil(repos.Items)})
 }
 
-// patternClassifier is a Mirror that knows where the repositories of a pattern come from.
-type patternClassifier interface {
-	ClassifyPattern(pattern string) (isMirrored, isSynced bool)
-}
-
 // setCachedOnlyHeader tells a downstream mesh whether the catalog may lack repositories that match pattern,
 // because they are mirrored and not synced. A sync's name is private, so it is taken into account only if the
 // sender may list the whole pattern.
 func (s *server) setCachedOnlyHeader(w http.ResponseWriter, pattern string, isVisible func(repo string) bool) {
-	if classifier, ok := s.Mirror.(patternClassifier); ok {
-		isMirrored, isSynced := classifier.ClassifyPattern(pattern)
+	if s.canClassifyPatterns {
+		isMirrored, isSynced := s.mirror.ClassifyPattern(pattern)
 		sampleRepo := strings.NewReplacer("**", "any/name", "*", "any").Replace(pattern)
 		w.Header().Set(oci.CachedOnlyHeader, strconv.FormatBool(isMirrored && (!isSynced || !isVisible(sampleRepo))))
 	}

@@ -54,11 +54,9 @@ func (s *server) sendManifest(w http.ResponseWriter, r *http.Request, isUse bool
 		if err != nil {
 			return err
 		}
-		if unstored, ok := s.Mirror.(unstoredManifests); ok {
-			if mediaType, body, ok := unstored.UnstoredManifest(repo, d); ok {
-				w.Header().Set("Content-Type", mediaType)
-				return serveBytes(w, r, d, body)
-			}
+		if mediaType, body, ok := s.mirror.UnstoredManifest(repo, d); ok {
+			w.Header().Set("Content-Type", mediaType)
+			return serveBytes(w, r, d, body)
 		}
 		ref = oci.Reference{Digest: d}
 	}
@@ -81,18 +79,12 @@ func (s *server) sendManifest(w http.ResponseWriter, r *http.Request, isUse bool
 	case r.Method == http.MethodHead:
 		return serveHeadFromSize(w, r, m.Digest, m.Size)
 	}
-	content, _, err := openWithSizeCheck(r.Context(), s.Blobs, m.Digest, m.Size, s.Blobs.Open)
+	content, _, err := s.blobs.OpenSized(r.Context(), m.Digest, m.Size, s.blobs.Open)
 	if err != nil {
 		return err
 	}
 	defer content.Close()
 	return serveContent(w, r, m.Digest, content)
-}
-
-// attachmentResolver is a Mirror that presumes a signature's tag absent while the upstream fails. It
-// then returns a warning with the error.
-type attachmentResolver interface {
-	Attachment(ctx context.Context, repo, tag string) (d digest.Digest, warning string, err error)
 }
 
 // resolveMirrored returns the digest of a mirrored manifest, and adds the mirror's warning to w.
@@ -101,10 +93,10 @@ func (s *server) resolveMirrored(w http.ResponseWriter, r *http.Request, repo st
 	// It sends oci.PassedHeader only to an upstream that has a URL.
 	isFromMesh := len(oci.Passed(r.Context())) > 0 || strings.HasPrefix(r.UserAgent(), "flotilla/")
 	var warning string
-	if resolver, ok := s.Mirror.(attachmentResolver); ok && !isFromMesh && oci.AttachedTo(ref.Tag) != "" {
-		d, warning, err = resolver.Attachment(r.Context(), repo, ref.Tag)
+	if !isFromMesh && oci.AttachedTo(ref.Tag) != "" {
+		d, warning, err = s.mirror.Attachment(r.Context(), repo, ref.Tag)
 	} else {
-		d, warning, err = s.Mirror.Manifest(r.Context(), repo, ref)
+		d, warning, err = s.mirror.Manifest(r.Context(), repo, ref)
 	}
 	if warning != "" {
 		addWarningHeader(w, warning)
@@ -188,7 +180,7 @@ func (s *server) deleteManifest(w http.ResponseWriter, r *http.Request) error {
 // deleteReference deletes a tag, or a manifest with all its tags. The caller must have authorized
 // the request.
 func (s *server) deleteReference(r *http.Request, repo string, ref oci.Reference) (everywhere bool, err error) {
-	if err := s.checkUnlisted(r, repo, ref); err != nil {
+	if err := s.deleter.CheckUnlisted(r.Context(), repo, ref, s.isFromAdmin(r)); err != nil {
 		return false, err
 	}
 	previous := s.lookupPreviousTarget(r, repo, ref)
@@ -285,13 +277,13 @@ func (s *server) limitManifestReads(r *http.Request) func(metadata.BodyReader) m
 
 // newBodyReader returns a reader for the manifests of repo that are stored as blobs. It replaces a copy of
 // the wrong size.
-func newBodyReader(catalog *metadata.Catalog, blobs Blobs, repo string) metadata.BodyReader {
+func newBodyReader(catalog *metadata.Catalog, blobs fullBlobs, repo string) metadata.BodyReader {
 	return metadata.NewBodyReader(func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 		stored, err := catalog.ManifestHere(repo, d)
 		if err != nil {
 			return nil, 0, err
 		}
-		content, size, err := openWithSizeCheck(ctx, blobs, d, stored.Size, blobs.Open)
+		content, size, err := blobs.OpenSized(ctx, d, stored.Size, blobs.Open)
 		if errors.Is(err, oci.ErrBlobUnknown) {
 			err = oci.ErrManifestBlobUnknown.Because("no node holds the manifest %s: push it again", d)
 		}

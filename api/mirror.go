@@ -49,35 +49,17 @@ type Mirror interface {
 	Open(ctx context.Context, repo string, d digest.Digest) (io.ReadSeekCloser, int64, error)
 }
 
-// unstoredManifests is an optional interface of Mirror. It supplies a manifest that Mirror.Manifest has
-// resolved but could not store, as when the mesh has no quorum.
-type unstoredManifests interface {
-	UnstoredManifest(repo string, d digest.Digest) (mediaType string, body []byte, ok bool)
-}
-
-// cacheTracker is an optional interface of Mirror, for the blobs that it only caches.
-type cacheTracker interface {
-	// NoteRuntimePull counts a container runtime's request for a manifest as a pull of the image. It must not block.
-	NoteRuntimePull(ctx context.Context, repo string, d digest.Digest)
-	// FindUncached returns which of the images need their upstream for every platform.
-	FindUncached(ctx context.Context, images []ImageID) map[ImageID]bool
-}
-
 // noteIfRuntimePull recognizes a container runtime by the ns parameter. Tools that only look at manifests send none.
 func (s *server) noteIfRuntimePull(r *http.Request, repo string, d digest.Digest) {
-	if cache, ok := s.Mirror.(cacheTracker); ok && namespaceParam(r) != "" && s.isMirrored(repo) {
-		cache.NoteRuntimePull(r.Context(), repo, d)
+	if namespaceParam(r) != "" && s.isMirrored(repo) {
+		s.mirror.NoteRuntimePull(r.Context(), repo, d)
 	}
 }
 
 // markUncached sets Uncached in the descriptions of mirrored images.
 func (s *server) markUncached(ctx context.Context, infos map[ImageID][]*admin.TagInfo) {
-	cache, ok := s.Mirror.(cacheTracker)
-	if !ok {
-		return
-	}
 	mirrored := slices.DeleteFunc(slices.Collect(maps.Keys(infos)), func(image ImageID) bool { return !s.isMirrored(image.Repository) })
-	for image, isUncached := range cache.FindUncached(ctx, mirrored) {
+	for image, isUncached := range s.mirror.FindUncached(ctx, mirrored) {
 		for _, info := range infos[image] {
 			info.Uncached = isUncached
 		}
@@ -92,14 +74,14 @@ func (noMirror) Resolve(string, string) (string, bool) { return "", false }
 
 // isMirrored reports whether an upstream serves repo, which must already be resolved.
 func (s *server) isMirrored(repo string) bool {
-	_, ok := s.Mirror.Resolve("", repo)
+	_, ok := s.mirror.Resolve("", repo)
 	return ok
 }
 
 // needsLinkForPush reports whether repo is a mirrored repository that accepts pushes, and lacks a
 // fresh link to d that a pushed manifest could rely on.
 func (s *server) needsLinkForPush(repo string, d digest.Digest) bool {
-	if !s.isMirrored(repo) || s.Mirror.Pushes(repo) != nil {
+	if !s.isMirrored(repo) || s.mirror.Pushes(repo) != nil {
 		return false
 	}
 	link, err := s.Catalog.BlobHere(repo, d)
@@ -109,7 +91,7 @@ func (s *server) needsLinkForPush(repo string, d digest.Digest) bool {
 // acceptsTagOn reports whether mirroring lets a client point a tag at the stored manifest d, as the
 // undo of a deletion does. That needs a repository that accepts pushes, and links all blobs of d.
 func (s *server) acceptsTagOn(ctx context.Context, repo string, d digest.Digest) bool {
-	return !s.isMirrored(repo) || (s.Mirror.Pushes(repo) == nil && len(s.Mirror.Missing(ctx, repo, d)) == 0)
+	return !s.isMirrored(repo) || (s.mirror.Pushes(repo) == nil && len(s.mirror.Missing(ctx, repo, d)) == 0)
 }
 
 // linkSkippedUploads links the parts of a pushed manifest that repo has only as cached upstream content. The
@@ -125,7 +107,7 @@ func (s *server) linkSkippedUploads(r *http.Request, repo string, m oci.Manifest
 		}
 	}
 	for _, child := range m.Children {
-		for _, b := range s.Mirror.Missing(r.Context(), repo, child.Digest) {
+		for _, b := range s.mirror.Missing(r.Context(), repo, child.Digest) {
 			switch err := s.linkCachedBlob(r, repo, b.Digest); {
 			case errors.Is(err, oci.ErrBlobUnknown):
 				return oci.ErrManifestBlobUnknown.Because("the mesh has the manifest %s of this index, but not its layers: push that image under a tag first", child.Digest)
@@ -144,7 +126,7 @@ func (s *server) linkCachedImages(r *http.Request, images []publishedImage) erro
 		if !s.isMirrored(image.repo) {
 			continue
 		}
-		for _, b := range s.Mirror.Missing(r.Context(), image.repo, image.digest) {
+		for _, b := range s.mirror.Missing(r.Context(), image.repo, image.digest) {
 			if err := s.linkCachedBlob(r, image.repo, b.Digest); err != nil && !errors.Is(err, oci.ErrBlobUnknown) {
 				return err
 			}
@@ -159,11 +141,11 @@ func (s *server) linkCachedBlob(r *http.Request, repo string, d digest.Digest) e
 		return nil
 	}
 	ctx := r.Context()
-	size, err := s.Mirror.Blob(ctx, repo, d) // the blob must belong to repo: knowing a digest grants no access
+	size, err := s.mirror.Blob(ctx, repo, d) // the blob must belong to repo: knowing a digest grants no access
 	if err != nil {
 		return err
 	}
-	content, size, err := openWithSizeCheck(ctx, s.Blobs, d, size, s.Blobs.Open)
+	content, size, err := s.blobs.OpenSized(ctx, d, size, s.blobs.Open)
 	if err != nil {
 		return err
 	}
@@ -190,7 +172,7 @@ func paginate[T any](all []T, p metadata.Page, key func(T) string) (l metadata.L
 // listMirroredTags returns one page of the tags of a mirrored repository, and passes any warning from the
 // mirror on in a response header.
 func (s *server) listMirroredTags(w http.ResponseWriter, r *http.Request, repo string, p metadata.Page) (l metadata.List[string], err error) {
-	all, warning, err := s.Mirror.Tags(r.Context(), repo)
+	all, warning, err := s.mirror.Tags(r.Context(), repo)
 	if err != nil {
 		return l, err
 	}
@@ -204,7 +186,7 @@ func (s *server) listMirroredTags(w http.ResponseWriter, r *http.Request, repo s
 // and filtered by artifactType unless that is empty. It passes any warning from the mirror on in a response
 // header.
 func (s *server) listMirroredReferrers(w http.ResponseWriter, r *http.Request, repo string, subject digest.Digest, artifactType string, p metadata.Page) (l metadata.List[v1.Descriptor], err error) {
-	list, warning, err := s.Mirror.Referrers(r.Context(), repo, subject)
+	list, warning, err := s.mirror.Referrers(r.Context(), repo, subject)
 	if err != nil {
 		return l, err
 	}
@@ -237,7 +219,7 @@ func (s *server) moveHostIntoRepoName(u *url.URL) (*url.URL, bool) {
 	if !found || !looksLikeHost || strings.Contains(host, "/") || (rest != "" && rest[0] != '/') {
 		return nil, false
 	}
-	if _, isTakenOver := s.takenOverName("", host+"/any"); !isTakenOver && !s.isMirrored(host+"/any") {
+	if _, isTakenOver := s.mirror.TakenOverName("", host+"/any"); !isTakenOver && !s.isMirrored(host+"/any") {
 		return nil, false
 	}
 	moved := *u
@@ -261,19 +243,13 @@ func (s *server) isPublicMirrorRead(r *http.Request, act auth.Action) bool {
 	return act&^(auth.Pull|auth.List) == 0 && s.isMirrored(repo) && s.Auth.Allow(auth.Principal{}, repo, act) == nil
 }
 
-// lossObserver is a Mirror whose syncs must learn that their repositories have lost content.
-type lossObserver interface {
-	OnLoss(ctx context.Context, repos []string) error
-}
-
 // markSyncsBehind tells the syncs of repos that a client has deleted something there. Otherwise they would stay
 // current, and allow a take-over. The deletion is committed, so an error is only logged.
 func (s *server) markSyncsBehind(ctx context.Context, repos ...string) {
-	observer, ok := s.Mirror.(lossObserver)
-	if !ok || !slices.ContainsFunc(repos, s.isMirrored) {
+	if !slices.ContainsFunc(repos, s.isMirrored) {
 		return
 	}
-	if err := observer.OnLoss(context.WithoutCancel(ctx), repos); err != nil {
+	if err := s.mirror.OnLoss(context.WithoutCancel(ctx), repos); err != nil {
 		s.Log.Warn("could not mark the syncs as behind after a deletion", "error", err)
 	}
 }

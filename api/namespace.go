@@ -27,7 +27,7 @@ func (s *server) resolveRepository(w http.ResponseWriter, r *http.Request, name 
 		setNamespaceHeader(w, r, registry)
 		return repo, oci.CheckName(repo) // the host may make it too long
 	}
-	repo, mirrored := s.Mirror.Resolve(registry, name)
+	repo, mirrored := s.mirror.Resolve(registry, name)
 	if !mirrored {
 		repo = name
 	}
@@ -38,7 +38,7 @@ func (s *server) resolveRepository(w http.ResponseWriter, r *http.Request, name 
 	switch err := s.checkHostIsSelf(r, registry); {
 	case err == nil:
 		repo = name
-		if own, ok := s.Mirror.Resolve("", name); ok {
+		if own, ok := s.mirror.Resolve("", name); ok {
 			repo = own
 		}
 	case !mirrored:
@@ -84,23 +84,16 @@ func (s *server) isRegistryName(host string) bool {
 	return s.RegistryName != "" && strings.EqualFold(host, s.RegistryName)
 }
 
-// centreNamer is an optional interface of Mirror.
-type centreNamer interface {
-	CentreNames() []string
-	HasCentre() (has, isOffline bool)
-}
-
 func (s *server) isCentreName(host string) bool {
-	site, ok := s.Mirror.(centreNamer)
-	return ok && slices.ContainsFunc(site.CentreNames(), func(name string) bool { return auth.SameHost("https", host, name) })
+	return slices.ContainsFunc(s.mirror.CentreNames(), func(name string) bool { return auth.SameHost("https", host, name) })
 }
 
 // nameForRuntimes returns the host by which container runtimes pull the mesh's own repositories, or "". A site with
 // only bundles stands in for its centre. An enrolled site mirrors all hosts, so runtimes can fall back to the centre.
 func (s *server) nameForRuntimes() string {
-	if site, ok := s.Mirror.(centreNamer); ok && s.RegistryName == "" {
-		hasCentre, _ := site.HasCentre()
-		if names := site.CentreNames(); !hasCentre && len(names) > 0 {
+	if s.RegistryName == "" {
+		hasCentre, _ := s.mirror.HasCentre()
+		if names := s.mirror.CentreNames(); !hasCentre && len(names) > 0 {
 			return names[0]
 		}
 	}

@@ -10,20 +10,6 @@ import (
 // change of DNS, or as they name an upstream. Each spelling is mapped to the one repository before
 // access is checked, so the policy, the history and the audit log know only that name.
 
-// takenOverNames is an optional interface of Mirror.
-type takenOverNames interface {
-	// TakenOverName returns the local name of the repository name of the registry host, if that
-	// registry was taken over. The name may begin with the host, and must if host is empty.
-	TakenOverName(host, name string) (repo string, ok bool)
-}
-
-func (s *server) takenOverName(host, name string) (repo string, ok bool) {
-	if names, ok := s.Mirror.(takenOverNames); ok {
-		return names.TakenOverName(host, name)
-	}
-	return "", false
-}
-
 // takenOverHost returns the host that r is addressed to if the mesh has taken that registry over, and
 // otherwise "". The ns parameter takes precedence over the Host header. The header counts only in the
 // registry API, because the admin API and the web pages use local names.
@@ -35,7 +21,7 @@ func (s *server) takenOverHost(r *http.Request) string {
 	if host == "" && strings.HasPrefix(r.URL.Path, "/v2/") {
 		host = r.Host
 	}
-	if _, ok := s.takenOverName(host, ""); !ok {
+	if _, ok := s.mirror.TakenOverName(host, ""); !ok {
 		return ""
 	}
 	return host
@@ -48,11 +34,11 @@ func (s *server) resolveTakenOver(r *http.Request, name string) (repo string, ok
 	if host == "" && namespaceParam(r) != "" {
 		return "", false
 	}
-	if repo, ok = s.takenOverName(host, name); !ok {
+	if repo, ok = s.mirror.TakenOverName(host, name); !ok {
 		return "", false
 	}
 	// The names of the wildcard upstream have no prefix, so one may begin with the host of another upstream.
-	if normalized, isMirrored := s.Mirror.Resolve("", repo); isMirrored {
+	if normalized, isMirrored := s.mirror.Resolve("", repo); isMirrored {
 		return normalized, true
 	}
 	return repo, true
@@ -61,7 +47,7 @@ func (s *server) resolveTakenOver(r *http.Request, name string) (repo string, ok
 // takenOverPrefix returns what the local names begin with of the registry that r is addressed to. It
 // is empty unless that was taken over. Lists show names without it.
 func (s *server) takenOverPrefix(r *http.Request) string {
-	prefix, _ := s.takenOverName(s.takenOverHost(r), "")
+	prefix, _ := s.mirror.TakenOverName(s.takenOverHost(r), "")
 	return prefix
 }
 
@@ -70,7 +56,7 @@ func (s *server) takenOverPrefix(r *http.Request) string {
 // repository.
 func (s *server) appendNamespaceIfNeeded(r *http.Request, path string) string {
 	if registry := namespaceParam(r); registry != "" {
-		if _, ok := s.takenOverName(r.Host, ""); ok {
+		if _, ok := s.mirror.TakenOverName(r.Host, ""); ok {
 			separator := "?"
 			if strings.Contains(path, "?") {
 				separator = "&"

@@ -66,7 +66,7 @@ func TestNamespace(t *testing.T) {
 
 // takenOverWildcard is a mirror of Docker Hub's alpine, in a mesh that has taken over old.example as
 // its wildcard upstream.
-type takenOverWildcard struct{ api.Mirror }
+type takenOverWildcard struct{ api.BasicMirror }
 
 func (takenOverWildcard) TakenOverName(host, name string) (string, bool) {
 	return name, host == "old.example"

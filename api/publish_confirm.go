@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
 
 	"github.com/opencontainers/go-digest"
@@ -37,7 +38,7 @@ type publishedImage struct {
 // imageConfirmer decides whether images are fit for a tag.
 type imageConfirmer struct {
 	catalog *metadata.Catalog
-	blobs   Blobs
+	blobs   fullBlobs
 	// limitRead wraps each read of a manifest that is stored as a blob.
 	limitRead func(metadata.BodyReader) metadata.BodyReader
 }
@@ -45,7 +46,11 @@ type imageConfirmer struct {
 // ConfirmImage returns nil once the selected platforms of a stored image are as complete and as durable as a
 // push requires. It is for tags that a node sets without a request.
 func ConfirmImage(ctx context.Context, catalog *metadata.Catalog, blobs Blobs, repo string, d digest.Digest, filter oci.WalkFilter) error {
-	c := imageConfirmer{catalog: catalog, blobs: blobs, limitRead: func(read metadata.BodyReader) metadata.BodyReader { return read }}
+	c := imageConfirmer{
+		catalog:   catalog,
+		blobs:     resolve[fullBlobs](slog.New(slog.DiscardHandler), blobs, adaptBlobs(blobs)),
+		limitRead: func(read metadata.BodyReader) metadata.BodyReader { return read },
+	}
 	_, err := c.confirm(ctx, []publishedImage{{repo: repo, digest: d, filter: filter}})
 	return err
 }
@@ -76,15 +81,11 @@ func (c imageConfirmer) confirm(ctx context.Context, images []publishedImage) (l
 	if lacksBlobs && !c.catalog.Cluster().AllowSparse {
 		return true, parts.errAbsent
 	}
-	copies, ok := c.blobs.(copyChecker)
-	if !ok {
-		return lacksBlobs, nil
-	}
 	progress.BeginWait(ctx, "confirming the copies", maxRestoreStepTime)
-	if err := requireLiveCopies(ctx, copies, parts.needed); err != nil {
+	if err := requireLiveCopies(ctx, c.blobs, parts.needed); err != nil {
 		return lacksBlobs, err
 	}
-	return lacksBlobs, copies.ConfirmInTwoZones(ctx, func() ([]digest.Digest, error) {
+	return lacksBlobs, c.blobs.ConfirmInTwoZones(ctx, func() ([]digest.Digest, error) {
 		return slices.Concat(parts.needed, parts.foreign), parts.errTruncated
 	})
 }

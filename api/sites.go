@@ -36,18 +36,6 @@ type SiteServer interface {
 	WatchSite(site string) <-chan struct{}
 }
 
-// directingServer is a SiteServer that also ends a poll if the hash of its directives differs from the site's.
-type directingServer interface {
-	AwaitListOrDirectives(ctx context.Context, site, have, directives string, wait time.Duration) ([]byte, error)
-}
-
-func (s *server) awaitSiteList(ctx context.Context, site, have, directives string, wait time.Duration) ([]byte, error) {
-	if fleet, ok := s.Fleet.(directingServer); ok {
-		return fleet.AwaitListOrDirectives(ctx, site, have, directives, wait)
-	}
-	return s.Fleet.AwaitList(ctx, site, have, wait)
-}
-
 // These are the names of the routes that sites call. A request of SiteListRoute is meant to take long,
 // so its duration says nothing about the node.
 const (
@@ -167,7 +155,7 @@ func (s *server) enrolSite(w http.ResponseWriter, r *http.Request) error {
 	if s.Auth.Open() {
 		return oci.ErrUnavailable.Because("this mesh has no accounts, so it serves no sites").After(time.Minute)
 	}
-	response, err := s.Fleet.Enrol(r.Context(), request)
+	response, err := s.fleet.Enrol(r.Context(), request)
 	if err != nil {
 		return err
 	}
@@ -208,7 +196,7 @@ func (s *server) pollSiteList(w http.ResponseWriter, r *http.Request, site strin
 	}
 	defer s.sitePolls.release(site)
 	disableKeepAlive(r.Context())
-	compressed, err := s.awaitSiteList(r.Context(), site, have, directives, min(wait, sitelist.MaxWait))
+	compressed, err := s.fleet.AwaitListOrDirectives(r.Context(), site, have, directives, min(wait, sitelist.MaxWait))
 	if err := cmp.Or(s.Auth.Enter(requestStateFrom(r).principal), err); err != nil { // the site may have been revoked meanwhile
 		return s.addAuthChallenge(w, r, err)
 	}
@@ -258,7 +246,7 @@ func (s *server) putSiteReport(w http.ResponseWriter, r *http.Request, site stri
 	if err := s.Auth.Enter(requestStateFrom(r).principal); err != nil { // the body may have taken a while
 		return s.addAuthChallenge(w, r, err)
 	}
-	if err := s.Fleet.RecordReport(site, report.Trim()); err != nil {
+	if err := s.fleet.RecordReport(site, report.Trim()); err != nil {
 		return s.addAuthChallenge(w, r, err)
 	}
 	writeBareNoContent(w)
@@ -283,7 +271,7 @@ func (s *server) limitAndRecheckSiteDownload(h handler) handler {
 		go func() {
 			defer close(watcherDone)
 			for ctx.Err() == nil {
-				changed := s.Fleet.WatchSite(site)
+				changed := s.fleet.WatchSite(site)
 				if s.Auth.Allow(principal, repo, auth.Pull) != nil {
 					if writer, ok := w.(*deadlineWriter); ok {
 						writer.abort()

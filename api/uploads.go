@@ -40,13 +40,13 @@ func (s *server) startUpload(w http.ResponseWriter, r *http.Request) error {
 			alg = d.Algorithm() // the client will upload the blob that it tried to mount
 		}
 	}
-	if err := s.Admin.Quotas.CheckUpload(r.Context(), repo); err != nil {
+	if err := s.quotas.CheckUpload(r.Context(), repo); err != nil {
 		return err
 	}
 	if q.Has("digest") && !q.Has("mount") {
 		return s.uploadMonolithicBlob(w, r, repo)
 	}
-	id, err := s.Uploads.Start(r.Context(), bindUploadToAccount(r, repo), alg)
+	id, err := s.uploads.Start(r.Context(), bindUploadToAccount(r, repo), alg)
 	if err != nil {
 		return err
 	}
@@ -87,8 +87,8 @@ func (s *server) uploadMonolithicBlob(w http.ResponseWriter, r *http.Request, re
 	}
 	body := &countingReader{r: r.Body}
 	err = s.storeAndCommit(r, pushSteps{
-		store: func() error { return s.Blobs.Put(r.Context(), d, r.ContentLength, body) },
-		renew: func() error { return s.Blobs.Renew(r.Context(), d) },
+		store: func() error { return s.blobs.Put(r.Context(), d, r.ContentLength, body) },
+		renew: func() error { return s.blobs.Renew(r.Context(), d) },
 		commit: func(placed time.Time) error {
 			size := r.ContentLength
 			if size < 0 {
@@ -97,9 +97,9 @@ func (s *server) uploadMonolithicBlob(w http.ResponseWriter, r *http.Request, re
 			return s.Catalog.LinkBlob(r.Context(), repo, d, size, placed)
 		},
 	})
-	if _, canMove := s.Uploads.(uploadAdopter); canMove && errors.Is(err, oci.ErrDiskFull) && body.n == 0 && r.ContentLength > 0 {
+	if s.canMoveUploads && errors.Is(err, oci.ErrDiskFull) && body.n == 0 && r.ContentLength > 0 {
 		u := oci.Upload{Repo: bindUploadToAccount(r, repo)} // a session can move to a node that has room
-		if u.ID, err = s.Uploads.Start(r.Context(), u.Repo, d.Algorithm()); err == nil {
+		if u.ID, err = s.uploads.Start(r.Context(), u.Repo, d.Algorithm()); err == nil {
 			return s.commitUpload(w, r, u, 0, body, d)
 		}
 	}
@@ -121,7 +121,7 @@ func (s *server) appendUpload(w http.ResponseWriter, r *http.Request) error {
 	if err == nil {
 		var size int64
 		u = s.moveUploadHereIfLarge(r, u, off)
-		if size, err = s.Uploads.Append(contextWithChunkLength(r), u, off, body); err == nil {
+		if size, err = s.uploads.Append(contextWithChunkLength(r), u, off, body); err == nil {
 			s.setUploadHeaders(w, r, u.ID, size)
 			w.WriteHeader(http.StatusAccepted)
 			return nil
@@ -154,13 +154,13 @@ func (s *server) commitUpload(w http.ResponseWriter, r *http.Request, u oci.Uplo
 	size := int64(0)
 	err := s.storeAndCommit(r, pushSteps{
 		store: func() (err error) {
-			if size, err = s.Uploads.Finish(contextWithChunkLength(r), u, off, body, d); err != nil {
+			if size, err = s.uploads.Finish(contextWithChunkLength(r), u, off, body, d); err != nil {
 				return s.addRangeIfOutOfOrder(w, r, u, err)
 			}
 			return nil
 		},
 		renew: func() error {
-			_, err := s.Uploads.Finish(r.Context(), u, -1, http.NoBody, d)
+			_, err := s.uploads.Finish(r.Context(), u, -1, http.NoBody, d)
 			return err
 		},
 		commit: func(placed time.Time) error { return s.Catalog.LinkBlob(r.Context(), repo, d, size, placed) },
@@ -175,21 +175,14 @@ func (s *server) commitUpload(w http.ResponseWriter, r *http.Request, u oci.Uplo
 // minAdoptedBodySize is the size of a body below which forwarding it costs less than moving its upload.
 const minAdoptedBodySize = 256 << 10
 
-// uploadAdopter is an optional interface of Uploads that moves an empty upload to this node, under a new
-// ID. mesh.Blobs implements it.
-type uploadAdopter interface {
-	AdoptUpload(ctx context.Context, u oci.Upload) oci.Upload
-}
-
 // moveUploadHereIfLarge returns the upload session that should receive r's body at offset off. If the body
 // may be the start of the blob, and is large or of unknown size, this node tries to take the session over.
 // Otherwise the result is u.
 func (s *server) moveUploadHereIfLarge(r *http.Request, u oci.Upload, off int64) oci.Upload {
-	adopter, ok := s.Uploads.(uploadAdopter)
-	if !ok || off > 0 || (r.ContentLength >= 0 && r.ContentLength < minAdoptedBodySize) {
+	if off > 0 || (r.ContentLength >= 0 && r.ContentLength < minAdoptedBodySize) {
 		return u
 	}
-	return adopter.AdoptUpload(contextWithChunkLength(r), u)
+	return s.uploads.AdoptUpload(contextWithChunkLength(r), u)
 }
 
 // getUpload handles GET of an upload (end-13), and reports how many bytes were received.
@@ -198,7 +191,7 @@ func (s *server) getUpload(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	size, err := s.Uploads.Size(r.Context(), u)
+	size, err := s.uploads.Size(r.Context(), u)
 	if err != nil {
 		return err
 	}
@@ -213,7 +206,7 @@ func (s *server) cancelUpload(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	if err := s.Uploads.Cancel(r.Context(), u); err != nil {
+	if err := s.uploads.Cancel(r.Context(), u); err != nil {
 		return err
 	}
 	w.WriteHeader(http.StatusNoContent)
@@ -224,7 +217,7 @@ func (s *server) cancelUpload(w http.ResponseWriter, r *http.Request) error {
 // knows where to resume. It returns err unchanged.
 func (s *server) addRangeIfOutOfOrder(w http.ResponseWriter, r *http.Request, u oci.Upload, err error) error {
 	if errors.Is(err, oci.ErrUploadOutOfOrder) {
-		if size, err := s.Uploads.Size(r.Context(), u); err == nil {
+		if size, err := s.uploads.Size(r.Context(), u); err == nil {
 			s.setUploadHeaders(w, r, u.ID, size)
 		}
 	}
