@@ -269,7 +269,7 @@ func (s *server) handlePrefetchForm(w http.ResponseWriter, r *http.Request) erro
 	if s.Sites == nil {
 		return oci.ErrUnsupported
 	}
-	if err := s.Sites.FetchAt(r.Context(), repo, ref, nil, zone); err != nil {
+	if err := s.sites.FetchAt(r.Context(), repo, ref, nil, zone); err != nil {
 		return err
 	}
 	separator := ":"
