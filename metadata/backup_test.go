@@ -305,7 +305,7 @@ type silent struct{ closed chan struct{} }
 
 func (s silent) Accept() (net.Conn, error) { <-s.closed; return nil, net.ErrClosed }
 func (s silent) Close() error              { close(s.closed); return nil }
-func (s silent) Addr() net.Addr            { return memberAddr("") }
+func (s silent) Addr() net.Addr            { return new(net.TCPAddr) }
 
 // A write under way when a backup is to be restored keeps it out, or comes
 // after it; it is not lost.

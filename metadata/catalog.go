@@ -18,6 +18,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/backoff"
@@ -30,20 +31,20 @@ type Catalog struct {
 	limits limits
 	log    *slog.Logger
 
-	// Tasks and callers use raft, which uses logs, state and streams. Close stops them in that
+	// Tasks and callers use raft, which uses logs, state and trans. Close stops them in that
 	// order.
-	state   *state.State
-	logs    *raftstore.Log
-	snaps   *raftstore.Snapshots
-	streams *streamLayer
-	trans   *transport
-	raft    *raft.Raft
-	tasks   *taskGroup
+	state    *state.State
+	logs     *raftstore.Log
+	snaps    *raftstore.Snapshots
+	logCache *raft.LogCache
+	trans    *raftnet.Transport
+	raft     *raft.Raft
+	tasks    *taskGroup
 
 	commitMark *os.File // written by Raft's FSM goroutine; see raft_commit_mark.go
 
 	futures        sync.WaitGroup // goroutines that wait on Raft futures
-	leaderWatchers leaderWatchers
+	leaderWatchers raftnet.LeaderWatchers
 	dials          backoff.Schedule // by member ID; see dial
 
 	pendingProposals atomic.Int64  // proposals that Raft has not finished yet
@@ -65,7 +66,6 @@ type Catalog struct {
 	failed         chan error         // capacity 1; receives the failure of a store, for Open
 
 	voteDurations voteDurations
-	electionDelay *electionDelay
 	reloadMu      sync.Mutex // serializes reloadRaftConfig
 
 	reconfigureMu sync.Mutex       // held while the Raft configuration changes or a backup is restored

@@ -51,24 +51,19 @@
 //	voters.go              reconciles the Raft configuration with the members
 //	voters_plan.go         chooses the voters and their zones
 //	voters_reach.go        moves leadership to the voter that the most members reach, and away from a slow one
-//	election_delay.go      lets voters in the preferred zones campaign first
-//	election_timeout.go    lengthens elections on slow disks
+//	election_timeout.go    lengthens elections on slow disks, and says who campaigns first
 //	members_ownership.go   draining, and marking members as out after a long outage
 //	voters_resign.go       a stopping node offers its vote to another member
 //	members_remove.go      removal of a member
 //
 //	raft_commit_mark.go    replays committed entries after a crash, without a leader
 //	raft_upkeep.go         limits the size of the log, and syncs the state
-//	raft_transport.go      outbound RPCs, retried when a member returns
-//	raft_batch.go          sizes each request to the member's link
-//	raft_heartbeats.go     throttles heartbeats between zones
+//	raft_server.go         what Raft's transport asks of the catalog
 //	raft_inbound.go        checks inbound RPCs for diverged logs
-//	raft_conns.go          Raft connections and their deadlines
-//	raft_logger.go         adapts the node's logger to hclog
 //
-// Only this package knows Raft: elections, voters and linearizable reads, and in
-// internal/raftstore the log and snapshots. Package state decides the effect of an entry, and
-// package wire defines the commands.
+// Only this package knows Raft: elections, voters and linearizable reads; in internal/raftstore the
+// log and snapshots; and in internal/raftnet the transport. Package state decides the effect of an
+// entry, and package wire defines the commands.
 //
 // # Adding a Raft operation with a feature level
 //

@@ -1,6 +1,7 @@
 package metadata
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -53,7 +54,7 @@ func (c *Catalog) updateVoteDurations(change func(*voteDurations)) {
 func (c *Catalog) applyElectionTimeout() {
 	err := c.reloadRaftConfig(func(conf *raft.ReloadableConfig) {
 		conf.ElectionTimeout = c.voteDurations.electionTimeout(c.cfg.Timing.Election)
-		c.electionDelay.roundTimeout.Store(int64(conf.ElectionTimeout))
+		c.trans.SetRoundTimeout(conf.ElectionTimeout)
 	})
 	if err != nil {
 		c.log.Warn("could not adapt the election timeout to the disk", "error", err)
@@ -101,4 +102,22 @@ func (c *Catalog) reloadRaftConfig(change func(*raft.ReloadableConfig)) error {
 		return nil
 	}
 	return r.ReloadConfig(conf)
+}
+
+// hasBetterLeaderCandidate reports whether a live voter has a better leadRank than this node.
+func (c *Catalog) hasBetterLeaderCandidate() bool {
+	if c.startedRaft.Load() == nil {
+		return false
+	}
+	members := c.state.Members()
+	alive := c.cfg.Alive()
+	voters, _ := c.votersAndNonVoters()
+	e := newVoterPlan(c.state.Cluster(), members, voters)
+	var self Member // outside every zone, until this node has learned of its own membership
+	if at := slices.IndexFunc(members, func(m Member) bool { return m.ID == c.cfg.ID }); at >= 0 {
+		self = members[at]
+	}
+	return slices.ContainsFunc(members, func(m Member) bool {
+		return e.leadRank(m) < e.leadRank(self) && slices.Contains(voters, m.ID) && slices.Contains(alive, m.ID)
+	})
 }

@@ -69,18 +69,3 @@ func TestElectionTimeoutRecovers(t *testing.T) {
 		t.Errorf("after a fast append: %v", got)
 	}
 }
-
-// Long rounds must not restart the delay each time, or a voter outside the preferred zones would never
-// campaign.
-func TestElectionDelayWithLongRounds(t *testing.T) {
-	d := &electionDelay{electionTimeout: time.Second, hasPreferredVoter: func() bool { return true }}
-	d.roundTimeout.Store(int64(10 * time.Second))
-	if !d.shouldWait(2) {
-		t.Error("the first round is not skipped")
-	}
-	d.firstAttempt = d.firstAttempt.Add(-20 * time.Second)
-	d.lastAttempt = d.firstAttempt
-	if d.shouldWait(2) {
-		t.Error("the second round is skipped too")
-	}
-}

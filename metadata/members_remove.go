@@ -124,7 +124,7 @@ func (c *Catalog) removeRaftServer(ctx context.Context, id string) error {
 		return c.raft.RemoveServer(raft.ServerID(id), 0, enqueueTimeout)
 	})
 	if err == nil {
-		c.streams.closeInboundAndRemoved(func(to string) bool { return to == id })
+		c.trans.Disconnect(func(to string) bool { return to == id })
 	}
 	return err
 }
@@ -143,5 +143,5 @@ func (c *Catalog) disconnectRemovedMembers(members []Member) {
 		return
 	}
 	leads := c.raft.State() == raft.Leader
-	c.streams.closeInboundAndRemoved(func(to string) bool { return slices.Contains(gone, to) && !leads })
+	c.trans.Disconnect(func(to string) bool { return slices.Contains(gone, to) && !leads })
 }

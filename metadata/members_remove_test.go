@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net"
 	"runtime"
 	"slices"
 	"testing"
@@ -289,41 +287,4 @@ func TestStandingNeedsLevel(t *testing.T) {
 		}
 		return nil
 	})
-}
-
-// Streams to who is gone end, and so do all that are served, since whose they
-// are was proved only once.
-func TestCutStreams(t *testing.T) {
-	t.Parallel()
-	var far []net.Conn
-	s := newStreamLayer("me", listen(t), func(string, time.Duration) (net.Conn, error) {
-		near, f := net.Pipe()
-		far = append(far, f)
-		return near, nil
-	})
-	defer s.wait()
-	defer s.Close()
-	caller, err := net.Dial("tcp", s.listener.Addr().String())
-	must(t, err)
-	defer caller.Close()
-	served, err := s.Accept()
-	must(t, err)
-	defer served.Close()
-	for _, id := range []string{"gone", "here"} {
-		c, err := s.Dial("", time.Second)
-		must(t, err)
-		defer c.Close()
-		c.(*raftConn).to = id
-	}
-	s.closeInboundAndRemoved(func(id string) bool { return id == "gone" })
-	if _, err := caller.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-		t.Errorf("a served stream: %v", err)
-	}
-	if _, err := far[0].Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-		t.Errorf("a stream to who is gone: %v", err)
-	}
-	must(t, far[1].SetReadDeadline(time.Now()))
-	if _, err := far[1].Read(make([]byte, 1)); errors.Is(err, io.EOF) {
-		t.Error("a stream to who is here has ended")
-	}
 }

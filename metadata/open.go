@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 )
 
@@ -30,9 +31,6 @@ func (l limits) forLog() raftstore.Limits {
 }
 
 var errClosed = oci.ErrUnavailable.Because("this node is stopping")
-
-// rpcTimeout is the base timeout of a Raft RPC. Sending data extends it (raft_conns.go).
-const rpcTimeout = 10 * time.Second
 
 // Open opens the metadata in cfg.Dir and starts the Raft server, without waiting for a leader. With
 // an empty directory, the node belongs to no mesh until Found creates one or a leader replicates its
@@ -68,13 +66,15 @@ func open(cfg Config, b limits) (*Catalog, error) {
 		standingCheckDue: make(chan struct{}, 1), failed: make(chan error, 1), raftShutdown: make(chan struct{}),
 	}
 	c.readOnly.begun = make(chan struct{})
-	c.electionDelay = &electionDelay{electionTimeout: cfg.Timing.Election, hasPreferredVoter: func() bool { return c.startedRaft.Load() != nil && c.hasBetterLeaderCandidate() }}
 	c.readIndexCalls = callBatcher[readIndex]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.requestReadIndex, mayOverlap: c.isRoundCheap}
 	c.leaderChecks = callBatcher[uint64]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.leaderReadIndex, mayOverlap: func() bool { return true }}
 	c.queryStreams.open = map[string]*queryStream{}
 	c.queryStreams.nextTryAt = map[string]time.Time{}
 	c.termQueries.of = make(map[string]*callBatcher[uint64])
-	c.streams = newStreamLayer(cfg.ID, cfg.Listener, c.dial)
+	c.trans = raftnet.New(raftnet.Config{
+		ID: cfg.ID, Listener: cfg.Listener, Dial: c.dial, ElectionTimeout: cfg.Timing.Election, Log: c.log,
+		Server: raftServer{c}, Leaders: &c.leaderWatchers, ReadOnly: c.readOnly.begun,
+	})
 	if err := c.startOrGiveUp(); err != nil {
 		return nil, fmt.Errorf("open metadata: %w", err)
 	}
@@ -109,7 +109,7 @@ func (c *Catalog) startOrGiveUp() error {
 		return err
 	case <-time.After(stuckTimeout):
 		close(abandoned)
-		c.streams.Close()
+		c.trans.Close()
 		return failure
 	}
 }
@@ -142,58 +142,33 @@ func (c *Catalog) start() error {
 	return nil
 }
 
-func (c *Catalog) raftConfig(log raftLogger) *raft.Config {
+func (c *Catalog) raftConfig() *raft.Config {
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(c.cfg.ID)
 	conf.HeartbeatTimeout = c.cfg.Timing.Election
 	conf.ElectionTimeout = c.cfg.Timing.Election
 	conf.LeaderLeaseTimeout = c.cfg.Timing.Election // the maximum that Raft allows; reads do not rely on the lease
 	conf.CommitTimeout = c.cfg.Timing.Commit        // can be long because barriers announce commits; see announceCommitsLoop
-	conf.MaxAppendEntries = raftBatchEntries
+	conf.MaxAppendEntries = raftnet.RaftBatchEntries
 	conf.BatchApplyCh = true
 	conf.TrailingLogs = c.limits.trailingLogs
 	conf.SnapshotThreshold = c.limits.snapshotThreshold
 	conf.SnapshotInterval = 120 * time.Second
 	conf.ShutdownOnRemove = false
 	conf.NoLegacyTelemetry = true
-	conf.Logger = log
+	conf.Logger = raftnet.NewLogger(c.log)
 	return conf
 }
 
 func (c *Catalog) startRaft(stores raftStores) error {
-	log := newRaftLogger(c.log)
-	conf := c.raftConfig(log)
+	conf := c.raftConfig()
 	conf.NoSnapshotRestoreOnStart = true // openStores has already restored it if needed
-	c.trans = &transport{
-		NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-			Logger: log, Stream: c.streams, MaxPool: 3, Timeout: rpcTimeout, MsgpackUseNewTimeFormat: true,
-			// Disable pipelining: a pipelined send carries at most MaxAppendEntries, and leaves the
-			// rest, and retries, until CommitTimeout.
-			MaxRPCsInFlight: 1,
-		}),
-		self: c.cfg.ID, heartbeats: newHeartbeatThrottle(c.cfg.Timing.Election),
-		leaderWatchers: &c.leaderWatchers, sendBarrier: c.sendBarrierAsync, done: c.streams.done,
-		heartbeatSignals: make(map[raft.ServerID]chan struct{}), removed: make(map[raft.ServerID]bool),
-		failedHeartbeats: make(map[raft.ServerID]time.Time), abortStalledCalls: c.streams.abortStalledCalls,
-		inbox: make(chan raft.RPC), isEligibleLeader: c.isEligibleLeader,
-		attachPrevEntryTime: func(a *raft.AppendEntriesRequest) { attachPrevEntryTime(c.logs, a) },
-		electionDelay:       c.electionDelay, isReadOnly: c.IsReadOnly, onVoteReply: c.observeVoteReply,
-	}
-	c.trans.isLeaderInTerm = func(term uint64) bool {
-		r := c.startedRaft.Load() // nil until the observer that notifies leaderWatchers is registered
-		if r == nil {
-			return false
-		}
-		// Use the leader ID rather than State, which changes only after the watchers are notified.
-		_, leader := r.LeaderWithID()
-		return string(leader) == c.cfg.ID && r.CurrentTerm() == term
-	}
 	// Cache recent entries, which each replication and the FSM read again.
 	cached, err := raft.NewLogCache(64, stores.logs)
 	if err != nil {
 		return fmt.Errorf("cache raft log: %w", err)
 	}
-	c.trans.readEntry = func(index uint64) (*raft.Log, bool) { return c.readAppendedEntry(cached, index) }
+	c.logCache = cached
 	if c.raft, err = raft.NewRaft(conf, markingFSM{raftstore.FSM{State: c.state}, c.commitMark}, cached, stores.stable, stores.snaps, c.trans); err != nil {
 		return fmt.Errorf("start raft: %w", err)
 	}
@@ -204,7 +179,7 @@ func (c *Catalog) startRaft(stores raftStores) error {
 	c.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		switch data := o.Data.(type) {
 		case raft.LeaderObservation:
-			c.leaderWatchers.notify(string(data.LeaderID))
+			c.leaderWatchers.Notify(string(data.LeaderID))
 			c.logLeaderChange(string(data.LeaderID))
 			wake(c.reconcileDue)
 			if data.LeaderID != "" {
@@ -217,13 +192,13 @@ func (c *Catalog) startRaft(stores raftStores) error {
 		case raft.ResumedHeartbeatObservation:
 			c.sendBarrierAsync() // tell the returning member the commit index
 		case raft.PeerObservation:
-			c.trans.onPeerChange(data.Peer.ID, data.Removed)
+			c.trans.OnPeerChange(data.Peer.ID, data.Removed)
 		}
 		return false
 	}))
 	c.startedRaft.Store(c.raft)
 	c.applyElectionTimeout() // NewRaft has stored the term, which measured the disk
-	c.streams.loops.Go(c.filterInboundRPCs)
+	c.trans.Start(c.interceptRPC)
 	return nil
 }
 
@@ -354,7 +329,11 @@ func (c *Catalog) resetTermIfLogEmpty() error {
 func (c *Catalog) publishMembers() {
 	roster := c.state.Shown()
 	members := slices.Clone(roster.Members)
-	c.trans.heartbeats.updateZones(c.cfg.ID, members)
+	zones := make(map[string]string, len(members))
+	for _, m := range members {
+		zones[m.ID] = m.Zone
+	}
+	c.trans.SetZones(zones)
 	c.cfg.OnMembers(members, roster.Cluster)
 	c.disconnectRemovedMembers(members)
 	c.dials.Retain(c.lastMemberIDs)
@@ -387,13 +366,13 @@ func (c *Catalog) close() error {
 	if c.raft != nil {
 		c.awaitRaftFutures()
 		shut := c.shutDownRaft()
-		c.closeTransport() // RPCs in flight would delay the shutdown by up to rpcTimeout
+		c.trans.Close() // RPCs in flight would delay the shutdown until they time out
 		if err := shut.Error(); err != nil {
 			c.log.Warn("Raft reported an error at shutdown", "error", err)
 		}
 	}
-	c.closeTransport()
-	c.streams.wait()
+	c.trans.Close()
+	c.trans.Wait()
 	var errs []error
 	if c.commitMark != nil {
 		errs = append(errs, c.commitMark.Close())
@@ -408,12 +387,4 @@ func (c *Catalog) close() error {
 		return fmt.Errorf("close metadata: %w", err)
 	}
 	return nil
-}
-
-func (c *Catalog) closeTransport() {
-	if c.trans != nil {
-		c.trans.Close()
-		c.trans.CloseStreams()
-	}
-	c.streams.Close()
 }

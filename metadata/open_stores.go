@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/durable"
@@ -87,7 +88,7 @@ func (c *Catalog) raftDir() string { return filepath.Join(c.cfg.Dir, "raft") }
 // openStores opens the log, the state and the snapshots, and checks that they are consistent.
 func (c *Catalog) openStores(fatal func(error)) (*raftstore.Snapshots, error) {
 	var err error
-	if c.logs, err = raftstore.OpenLog(c.raftDir(), newRaftLogger(c.log), c.limits.forLog(), fatal); err != nil {
+	if c.logs, err = raftstore.OpenLog(c.raftDir(), raftnet.NewLogger(c.log), c.limits.forLog(), fatal); err != nil {
 		return nil, err
 	}
 	if c.cfg.wrapLog != nil {

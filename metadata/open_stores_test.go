@@ -6,15 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
@@ -106,7 +104,7 @@ func TestLogEmptiedByOlderSnapshot(t *testing.T) {
 	if err := reopen(t, n, dir); err == nil {
 		t.Fatal("a node that lost its log started")
 	}
-	logs, err := raftstore.OpenLog(filepath.Join(dir, "raft"), newRaftLogger(testLog()), n.limits.forLog(), func(err error) { t.Error(err) })
+	logs, err := raftstore.OpenLog(filepath.Join(dir, "raft"), raftnet.NewLogger(testLog()), n.limits.forLog(), func(err error) { t.Error(err) })
 	must(t, err)
 	logs.Applied = func() uint64 { return have }
 	must(t, logs.SetUint64([]byte(raftstore.TermKey), meta.Term)) // as Raft does before it appends
@@ -211,34 +209,11 @@ func TestFounderInterrupted(t *testing.T) {
 	m := newMesh(t)
 	n := m.make("z")
 	must(t, os.MkdirAll(filepath.Join(n.dir, "raft"), 0o700))
-	logs, err := raftstore.OpenLog(filepath.Join(n.dir, "raft"), newRaftLogger(testLog()), m.bounds.forLog(), func(err error) { t.Error(err) })
+	logs, err := raftstore.OpenLog(filepath.Join(n.dir, "raft"), raftnet.NewLogger(testLog()), m.bounds.forLog(), func(err error) { t.Error(err) })
 	must(t, err)
 	must(t, logs.SetUint64([]byte(raftstore.TermKey), 1))
 	must(t, logs.Close())
 	n.epoch = 1
 	n.start(&Cluster{ID: m.id, Epoch: 1, Replicas: 3})
 	must(t, n.push("r", "x", 1))
-}
-
-// A sender that vanishes in the middle of a call holds nobody up for longer than
-// a call may take.
-func TestServedStreamGoesSilent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		near, far := net.Pipe()
-		defer far.Close()
-		st := &raftConn{Conn: near, inbound: true}
-		go func() {
-			time.Sleep(time.Hour) // between calls
-			_, _ = far.Write([]byte("x"))
-		}()
-		b := make([]byte, 8)
-		if n, err := st.Read(b); n != 1 || err != nil {
-			t.Fatalf("%d %v", n, err)
-		}
-		began := time.Now()
-		if _, err := st.Read(b); !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(began) != rpcTimeout {
-			t.Errorf("after %v: %v", time.Since(began), err)
-		}
-		_ = near.Close()
-	})
 }

@@ -91,7 +91,7 @@ func (c *Catalog) write(ctx context.Context, cmd *wire.Command) (proposalResult,
 // result.
 func (c *Catalog) proposeWithRetry(ctx context.Context, cmd *wire.Command) (proposalResult, error) {
 	leaderChanged := make(chan struct{}, 1)
-	defer c.leaderWatchers.add(func(string) { wake(leaderChanged) })()
+	defer c.leaderWatchers.Add(func(string) { wake(leaderChanged) })()
 	hint, maybeAppended := "", false
 	pauses := backoff.Exponential{First: 10 * time.Millisecond, Max: 500 * time.Millisecond}
 	for pause := pauses.First; ; pause = pauses.Next(pause) {
@@ -155,7 +155,7 @@ func (c *Catalog) proposeTo(ctx context.Context, leader string, cmd *wire.Comman
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	// A suspended leader keeps its connections open, so cancel when a new leader is known.
-	defer c.leaderWatchers.add(func(now string) {
+	defer c.leaderWatchers.Add(func(now string) {
 		if now != "" && now != leader {
 			cancel()
 		}

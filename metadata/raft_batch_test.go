@@ -6,10 +6,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
-	"github.com/hashicorp/raft"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 )
 
 // delayedConn delivers what is written to it after a delay, without limiting the bandwidth.
@@ -64,99 +63,6 @@ func (c *delayedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// testEntrySize is the size of a small manifest's entry, in bytes.
-const testEntrySize = 600
-
-// sendBacklog replicates an endless log from index first on, in one request. It returns how many
-// entries the request carried.
-func (t *transport) sendBacklog(first uint64) (int, error) {
-	data := make([]byte, testEntrySize)
-	t.readEntry = func(index uint64) (*raft.Log, bool) { return &raft.Log{Index: index, Data: data}, true }
-	args := &raft.AppendEntriesRequest{Term: 1, PrevLogEntry: first}
-	for i := range uint64(raftBatchEntries) {
-		args.Entries = append(args.Entries, &raft.Log{Index: first + i, Data: data})
-	}
-	err := t.AppendEntries("there", "there", args, new(raft.AppendEntriesResponse))
-	for i, l := range args.Entries {
-		if l.Index != first+uint64(i) {
-			return 0, fmt.Errorf("entry %d of the request has index %d, want %d", i, l.Index, first+uint64(i))
-		}
-	}
-	return len(args.Entries), err
-}
-
-// Batches follow the link: a long one reaches its rate, and a thin one gets Raft's own batches. The
-// clock is simulated, so the rates do not depend on the machine.
-func TestBatchesFitTheLink(t *testing.T) {
-	for _, tc := range []struct {
-		name        string
-		roundTrip   time.Duration
-		bytesPerSec int
-		minRate     float64 // entries per second
-		maxEntries  int     // per request
-		maxDuration time.Duration
-	}{
-		{"150 ms, 50 Mbit", 150 * time.Millisecond, 50e6 / 8, 2000, maxBatchBytes / testEntrySize, targetBatchDuration},
-		{"600 ms, 10 Mbit", 600 * time.Millisecond, 10e6 / 8, 500, maxBatchBytes / testEntrySize, targetBatchDuration},
-		{"600 ms, 1 Mbit", 600 * time.Millisecond, 1e6 / 8, 100, 400, targetBatchDuration + 100*time.Millisecond},
-		{"600 ms, 128 kbit", 600 * time.Millisecond, thinRate, 15, raftBatchEntries, 4 * time.Second},
-	} {
-		t.Run(tc.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				tr, port := thinLine(t)
-				port.rate, port.roundTrip = tc.bytesPerSec, tc.roundTrip
-				began, sent := time.Now(), 0
-				for time.Since(began) < 10*time.Second {
-					callBegan := time.Now()
-					n, err := tr.sendBacklog(uint64(sent + 1))
-					must(t, err)
-					if took := time.Since(callBegan); n > tc.maxEntries || took > tc.maxDuration {
-						t.Errorf("a request of %d entries took %v", n, took)
-					}
-					sent += n
-				}
-				rate := float64(sent) / time.Since(began).Seconds()
-				t.Logf("%.0f entries/s", rate)
-				if rate < tc.minRate {
-					t.Errorf("%.0f entries/s, want %.0f", rate, tc.minRate)
-				}
-			})
-		})
-	}
-}
-
-func TestBatchesShrink(t *testing.T) {
-	for name, change := range map[string]func(*transport, *thinPort){
-		"the link became thin": func(tr *transport, _ *thinPort) {
-			tr.budgets.recordSuccess("there", maxBatchBytes, maxBatchBytes/thinRate*time.Second)
-		},
-		"a request failed": func(tr *transport, port *thinPort) {
-			port.cuts.Add(1)
-			time.AfterFunc(time.Hour, func() { _ = tr.send() }) // the heartbeat that triggers the retry
-		},
-		"leadership was lost":    func(tr *transport, _ *thinPort) { tr.isLeaderInTerm = func(uint64) bool { return false } },
-		"the member was removed": func(tr *transport, _ *thinPort) { tr.onPeerChange("there", true) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				tr, port := thinLine(t)
-				port.rate = 1 << 30
-				for range 2 {
-					_, err := tr.sendBacklog(1)
-					must(t, err)
-				}
-				if budget := tr.budgets.get("there"); budget != maxBatchBytes {
-					t.Fatalf("the budget of a fast link is %d", budget)
-				}
-				change(tr, port)
-				if n, err := tr.sendBacklog(1); err != nil || n != raftBatchEntries {
-					t.Errorf("the request had %d entries: %v", n, err)
-				}
-			})
-		})
-	}
-}
-
 // newFarMesh returns a leader, and a non-voter in another zone that is roundTrip away.
 func newFarMesh(t testing.TB, roundTrip time.Duration, timing Timing) (m *testMesh, leader, far *testNode) {
 	m = newMesh(t)
@@ -191,7 +97,7 @@ func TestFarNodeCatchesUp(t *testing.T) {
 	must(t, far.pull("app", "latest", 0))
 	perTrip := backlog / (far.appends.Load() - appends)
 	t.Logf("%d entries per round trip, %.0f entries/s", perTrip, backlog/time.Since(began).Seconds())
-	if perTrip <= 2*raftBatchEntries {
+	if perTrip <= 2*raftnet.RaftBatchEntries {
 		t.Errorf("%d entries per round trip", perTrip)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/opencontainers/go-digest"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
@@ -77,7 +78,7 @@ func replayLog(s *state.State, logs *raftstore.Log, index uint64) error {
 	}
 	for next := max(first, s.Applied()+1); next <= index; {
 		var batch []state.Entry
-		for ; next <= index && len(batch) < raftBatchEntries; next++ {
+		for ; next <= index && len(batch) < raftnet.RaftBatchEntries; next++ {
 			var l raft.Log
 			if err := logs.GetLog(next, &l); err != nil {
 				return fmt.Errorf("read raft log: %w", err)

@@ -4,9 +4,6 @@ package metadata
 
 import (
 	"encoding/binary"
-	"errors"
-	"fmt"
-	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -22,37 +19,9 @@ import (
 // Entries are therefore also compared by the time at which their leader appended them, which Raft
 // stores and sends with each entry.
 
-// filterInboundRPCs passes inbound RPCs to Raft, except those that interceptRPC answers. It runs
-// until the stream layer is closed.
-func (c *Catalog) filterInboundRPCs() {
-	in := c.trans.NetworkTransport.Consumer()
-	for {
-		select {
-		case rpc := <-in:
-			if c.interceptRPC(rpc) {
-				continue
-			}
-			select {
-			case c.trans.inbox <- rpc:
-			case <-c.readOnly.begun:
-				rpc.Respond(nil, errMemberReadOnly)
-			case <-c.streams.done:
-				return
-			}
-		case <-c.streams.done:
-			return
-		}
-	}
-}
-
-// interceptRPC answers an RPC that Raft must not see, and reports whether it did: any RPC to a
-// read-only replica, a vote request from a candidate that a resync rules out, a pre-vote request
-// during an election, or entries from a diverged log.
+// interceptRPC answers an RPC that Raft must not see, and reports whether it did: a vote request from a
+// candidate that a resync rules out, a pre-vote request during an election, or entries from a diverged log.
 func (c *Catalog) interceptRPC(rpc raft.RPC) bool {
-	if c.IsReadOnly() {
-		rpc.Respond(nil, errMemberReadOnly)
-		return true
-	}
 	term := c.raft.CurrentTerm()
 	switch a := rpc.Command.(type) {
 	case *raft.RequestVoteRequest:
@@ -180,36 +149,4 @@ func (c *Catalog) checkSnapshotCoversApplied(end state.Position) error {
 		return err
 	}
 	return state.Overwritten(leader, "the leader's snapshot ends at entry %d of term %d, and entry %d of term %d was applied", end.Index, end.Term, dispatched, term)
-}
-
-// Consumer implements raft.Transport.
-func (t *transport) Consumer() <-chan raft.RPC { return t.inbox }
-
-var errResyncing = errors.New("this node has not yet fetched the metadata that it discarded")
-
-// RequestVote implements raft.Transport. During a resync, it does not campaign until the log has
-// caught up.
-func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	if end := (state.Position{Term: args.LastLogTerm, Index: args.LastLogIndex}); !t.isEligibleLeader(end) {
-		return fmt.Errorf("ask for a vote: %w", errResyncing)
-	}
-	began := time.Now()
-	err := t.NetworkTransport.RequestVote(id, target, args, resp)
-	if err == nil {
-		t.onVoteReply(time.Since(began))
-	}
-	return err
-}
-
-// RequestPreVote implements raft.WithPreVote. It applies the same check as RequestVote, and
-// electionDelay.
-func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	if end := (state.Position{Term: args.LastLogTerm, Index: args.LastLogIndex}); !t.isEligibleLeader(end) {
-		return fmt.Errorf("ask for a vote: %w", errResyncing)
-	}
-	if t.electionDelay.shouldWait(args.Term) {
-		resp.Term = args.Term // answer as if the vote was refused
-		return nil
-	}
-	return t.NetworkTransport.RequestPreVote(id, target, args, resp)
 }

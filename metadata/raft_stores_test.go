@@ -16,6 +16,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 )
 
@@ -153,7 +154,7 @@ func (l hangingLog) StoreLogs(logs []*raft.Log) error {
 
 // openTestLog opens an empty log that no node uses.
 func openTestLog(t *testing.T, fatal func(error)) *raftstore.Log {
-	s, err := raftstore.OpenLog(t.TempDir(), newRaftLogger(testLog()), raftstore.Limits{MaxLogBytes: 16 << 20, SegmentSize: 1 << 20}, fatal)
+	s, err := raftstore.OpenLog(t.TempDir(), raftnet.NewLogger(testLog()), raftstore.Limits{MaxLogBytes: 16 << 20, SegmentSize: 1 << 20}, fatal)
 	must(t, err)
 	t.Cleanup(func() { s.Close() })
 	return s

@@ -98,7 +98,7 @@ func staleReadTimeout(limit, least, lastRoundTime time.Duration) time.Duration {
 // responseTimeout returns the time limit for a response from any of the members. It is longer if one
 // is in another zone.
 func (c *Catalog) responseTimeout(ids ...string) time.Duration {
-	if slices.ContainsFunc(ids, c.trans.heartbeats.isRemote) {
+	if slices.ContainsFunc(ids, c.trans.IsRemote) {
 		return c.cfg.Timing.Far
 	}
 	return c.cfg.Timing.Proof
@@ -166,7 +166,7 @@ func (c *Catalog) catchUpWithRetry(ctx context.Context) error {
 		return nil
 	}
 	leaderChanged := make(chan struct{}, 1)
-	defer c.leaderWatchers.add(func(string) { wake(leaderChanged) })()
+	defer c.leaderWatchers.Add(func(string) { wake(leaderChanged) })()
 	pauses := backoff.Exponential{First: 5 * time.Millisecond, Max: 100 * time.Millisecond}
 	for pause := pauses.First; err != nil; pause = pauses.Next(pause) {
 		select {
@@ -254,7 +254,7 @@ func (c *Catalog) requestReadIndex(ctx context.Context) (readIndex, error) {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer c.leaderWatchers.add(func(now string) {
+	defer c.leaderWatchers.Add(func(now string) {
 		if now != "" && now != leader {
 			cancel()
 		}

@@ -253,7 +253,7 @@ func (c *Catalog) upgradeToQueryStream(ctx context.Context, id string) (conn io.
 // a handshake, and closes the streams to other members.
 func (c *Catalog) keepLeaderStreamOpenLoop(ctx context.Context) {
 	changed := make(chan struct{}, 1)
-	defer c.leaderWatchers.add(func(string) { wake(changed) })()
+	defer c.leaderWatchers.Add(func(string) { wake(changed) })()
 	for {
 		select {
 		case <-ctx.Done():

@@ -174,7 +174,7 @@ func TestWaitsForLostLeader(t *testing.T) {
 func TestLeaseOverSatellite(t *testing.T) {
 	const roundTrip = 600 * time.Millisecond
 	c := &Catalog{cfg: Config{ID: "a", Timing: Timing{}.withDefaults()}, limits: defaultLimits()}
-	conf := c.raftConfig(raftLogger{})
+	conf := c.raftConfig()
 	if err := raft.ValidateConfig(conf); err != nil {
 		t.Error(err)
 	}

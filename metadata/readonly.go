@@ -13,6 +13,7 @@ import (
 	wal "github.com/hashicorp/raft-wal"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/backoff"
@@ -32,10 +33,6 @@ const (
 	// return from some failed writes.
 	stuckTimeout = 3 * time.Second
 )
-
-// errMemberReadOnly is the response of a read-only replica to every Raft RPC. Its text is part of the
-// protocol: the leader recognizes it.
-var errMemberReadOnly = errors.New("the member cannot write to its disk")
 
 // readOnlyState records whether the replica is read-only.
 type readOnlyState struct {
@@ -180,7 +177,7 @@ func (c *Catalog) openReadOnlyStores(cause error) (stores raftStores, err error)
 		return stores, fmt.Errorf("the disk takes no writes, and holds no complete metadata: %w", errors.Join(cause, err))
 	}
 	c.readOnly.begin(cause)
-	if c.logs, err = raftstore.OpenReadOnlyLog(c.raftDir(), newRaftLogger(c.log), c.limits.forLog(), c.onStoreFailure); err != nil {
+	if c.logs, err = raftstore.OpenReadOnlyLog(c.raftDir(), raftnet.NewLogger(c.log), c.limits.forLog(), c.onStoreFailure); err != nil {
 		return stores, errors.Join(cause, err)
 	}
 	if c.state, err = state.OpenInMemory(c.stateConfig(c.onStoreFailure)); err != nil {
@@ -240,34 +237,9 @@ func (c *Catalog) newMemoryStores(voters []string) (raftStores, error) {
 		memory.StoreLog(&raft.Log{Index: 1, Term: term, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(conf)}))
 }
 
-// SetHeartbeatHandler implements raft.Transport. Heartbeats bypass filterInboundRPCs, so a read-only
-// replica refuses them here.
-func (t *transport) SetHeartbeatHandler(handle func(raft.RPC)) {
-	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
-		if t.isReadOnly() {
-			rpc.Respond(nil, errMemberReadOnly)
-			return
-		}
-		handle(rpc)
-	})
-}
-
-// noteReadOnlyMember records whether member id is read-only, given the result of a heartbeat to it.
-func (t *transport) noteReadOnlyMember(id raft.ServerID, err error) {
-	switch {
-	case err == nil:
-		t.readOnlyMembers.Delete(string(id))
-	case err.Error() == errMemberReadOnly.Error():
-		t.readOnlyMembers.Store(string(id), true)
-	}
-}
-
 // writableMembers returns the live members, except those that refused this node's last heartbeat because they
 // are read-only. The leader treats read-only members as down, and moves their votes and blobs to other
 // members.
 func (c *Catalog) writableMembers() []string {
-	return slices.DeleteFunc(slices.Clone(c.cfg.Alive()), func(id string) bool {
-		_, isReadOnly := c.trans.readOnlyMembers.Load(id)
-		return isReadOnly
-	})
+	return slices.DeleteFunc(slices.Clone(c.cfg.Alive()), c.trans.IsMemberReadOnly)
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 )
 
@@ -138,7 +139,7 @@ func TestDiskTurnsReadOnly(t *testing.T) {
 		"pre-vote":  network.RequestPreVote(id, addr, &raft.RequestPreVoteRequest{RPCHeader: header, Term: term, LastLogTerm: term}, new(raft.RequestPreVoteResponse)),
 		"heartbeat": network.AppendEntries(id, addr, &raft.AppendEntriesRequest{RPCHeader: header, Term: term}, new(raft.AppendEntriesResponse)),
 	} {
-		if err == nil || err.Error() != errMemberReadOnly.Error() {
+		if err == nil || err.Error() != raftnet.ErrReadOnly.Error() {
 			t.Errorf("%s: %v", what, err)
 		}
 	}

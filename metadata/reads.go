@@ -228,7 +228,7 @@ func (c *Catalog) catchUpForTagRead(ctx context.Context) (Freshness, error) {
 	ctx, cancel := c.tasks.withShutdown(ctx)
 	defer cancel()
 	if report := c.cfg.OnSlowTagRead; report != nil {
-		leader := c.leaderWatchers.lastLeader()
+		leader := c.leaderWatchers.LastLeader()
 		defer time.AfterFunc(slowTagReadDelay, func() { report(leader) }).Stop()
 	}
 	err := c.catchUpOrFailFast(ctx, c.tagReadTimeout())

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
@@ -208,7 +209,7 @@ func (r *recovery) openStores() (err error) {
 	if r.state, err = open(state.Config{Dir: filepath.Join(r.cfg.Dir, "state"), Log: r.log, Fatal: fatal}); err != nil {
 		return err
 	}
-	if r.logs, err = raftstore.OpenLog(filepath.Join(r.cfg.Dir, "raft"), newRaftLogger(r.log), defaultLimits().forLog(), fatal); err != nil {
+	if r.logs, err = raftstore.OpenLog(filepath.Join(r.cfg.Dir, "raft"), raftnet.NewLogger(r.log), defaultLimits().forLog(), fatal); err != nil {
 		return err
 	}
 	dir := filepath.Join(r.cfg.Dir, "snapshots")

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/durable"
@@ -151,7 +152,7 @@ func (c *Catalog) discardMetadata(fatal func(error)) error {
 	if err := durable.SyncFolder(c.cfg.Dir); err != nil {
 		return err
 	}
-	logs, err := raftstore.OpenLog(c.raftDir(), newRaftLogger(c.log), c.limits.forLog(), fatal)
+	logs, err := raftstore.OpenLog(c.raftDir(), raftnet.NewLogger(c.log), c.limits.forLog(), fatal)
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
@@ -135,7 +136,7 @@ func TestOverwrittenInOneTerm(t *testing.T) {
 	m := grow(t, 3, 3)
 	ahead := putBack(t, m, func(*testNode) {}, func(ahead, old *testNode) {
 		logs := func(n *testNode) *raftstore.Log {
-			s, err := raftstore.OpenLog(filepath.Join(n.dir, "raft"), newRaftLogger(testLog()), m.bounds.forLog(), func(err error) { t.Error(err) })
+			s, err := raftstore.OpenLog(filepath.Join(n.dir, "raft"), raftnet.NewLogger(testLog()), m.bounds.forLog(), func(err error) { t.Error(err) })
 			must(t, err)
 			return s
 		}

@@ -3,7 +3,6 @@ package metadata
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
@@ -198,49 +197,6 @@ func (r *callBatcher[T]) loop(ctx context.Context) {
 		}
 	}
 	r.running--
-}
-
-// leaderWatchers holds callbacks for leader changes. They run on Raft's main goroutine, so they must
-// not block.
-type leaderWatchers struct {
-	mu     sync.Mutex
-	lastID int
-	all    map[int]func(leader string)
-	latest atomic.Value // string: the last leader that was known
-}
-
-// lastLeader returns the current leader or, during an election, the previous one. It returns "" if
-// there has been none.
-func (w *leaderWatchers) lastLeader() string {
-	id, _ := w.latest.Load().(string)
-	return id
-}
-
-func (w *leaderWatchers) add(f func(leader string)) (remove func()) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.all == nil {
-		w.all = make(map[int]func(string))
-	}
-	w.lastID++
-	n := w.lastID
-	w.all[n] = f
-	return func() {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		delete(w.all, n)
-	}
-}
-
-func (w *leaderWatchers) notify(leader string) {
-	if leader != "" {
-		w.latest.Store(leader)
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, f := range w.all {
-		f(leader)
-	}
 }
 
 // wake signals c, a channel of capacity 1, without blocking.

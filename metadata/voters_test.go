@@ -1,7 +1,6 @@
 package metadata
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -367,33 +366,6 @@ func TestNoVote(t *testing.T) {
 		return nil
 	})
 	must(t, founder.push("r", "x", 1))
-}
-
-// A voter far away lets others stand first, for one round, and only while there
-// are others.
-func TestDeference(t *testing.T) {
-	t.Parallel()
-	owed := true
-	d := &electionDelay{electionTimeout: 50 * time.Millisecond, hasPreferredVoter: func() bool { return owed }}
-	for range 2 {
-		if !d.shouldWait(7) {
-			t.Error("it stands at once")
-		}
-	}
-	owed = false
-	if d.shouldWait(7) {
-		t.Error("it waits for nobody")
-	}
-	owed = true
-	eventually(t, "it stands in the next round", func() error {
-		if d.shouldWait(7) {
-			return errors.New("it still waits")
-		}
-		return nil
-	})
-	if !d.shouldWait(8) {
-		t.Error("it stands at once in the next term")
-	}
 }
 
 // Members become voters although each of their answers takes longer than the interval between the leader's passes.

@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
@@ -183,20 +181,4 @@ func TestZoneSettingsNameOldMembers(t *testing.T) {
 	old.level = FeatureLevel
 	must(t, old.Join(t.Context(), old.member()))
 	must(t, n.SetSurviveZone(t.Context(), "", true))
-}
-
-// TestAcksOfAnotherTerm: a later leader may have replaced the entries that a member acknowledged.
-func TestAcksOfAnotherTerm(t *testing.T) {
-	var acks logAcks
-	ended, cancel := context.WithCancel(t.Context())
-	cancel()
-	acks.record("b", &raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 8, Entries: make([]*raft.Log, 2)})
-	if !acks.awaitAny(ended, []string{"b"}, 1, 10) || acks.awaitAny(ended, []string{"b"}, 1, 11) || acks.awaitAny(ended, []string{"b"}, 3, 10) {
-		t.Error("want entry 10 of term 1, and neither a later entry nor a later term")
-	}
-	acks.record("c", &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 10})
-	acks.record("b", &raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 10})
-	if acks.awaitAny(ended, []string{"b"}, 3, 10) {
-		t.Error("an acknowledgement of term 1 counts in term 3")
-	}
 }

@@ -1,4 +1,4 @@
-package metadata
+package raftnet
 
 import (
 	"bytes"
@@ -17,7 +17,7 @@ func TestRaftLog(t *testing.T) {
 		return a
 	}
 	logger := func(level slog.Level) hclog.Logger {
-		return newRaftLogger(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: level, ReplaceAttr: plain})))
+		return NewLogger(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: level, ReplaceAttr: plain})))
 	}
 	log := logger(slog.LevelInfo)
 	log.Warn("raft's own affair")

@@ -1,4 +1,4 @@
-package metadata
+package raftnet
 
 import (
 	"net"
@@ -22,7 +22,7 @@ type streamLayer struct {
 
 	accepted chan acceptResult
 	done     chan struct{}
-	loops    sync.WaitGroup // acceptLoop and Catalog.filterInboundRPCs
+	loops    sync.WaitGroup // acceptLoop and Transport.filterInboundRPCs
 	handlers sync.WaitGroup // Raft's handler goroutines, one per inbound connection
 
 	mu     sync.Mutex
@@ -101,7 +101,7 @@ func (s *streamLayer) Accept() (net.Conn, error) {
 	}
 }
 
-// Dial implements raft.StreamLayer. A connection to this node itself, which electSelf needs, uses an
+// Dial implements raft.StreamLayer. A connection to this node itself, by which a sole voter elects itself, uses an
 // in-memory pipe, because the peer port may not be served yet.
 func (s *streamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	if string(address) != s.id {

@@ -1,4 +1,4 @@
-package metadata
+package raftnet
 
 import (
 	"errors"
@@ -11,9 +11,9 @@ import (
 
 // Between zones a heartbeat that is due shortly after another was answered is
 // not sent; whatever is in doubt is.
-func TestHeartbeatsOverLines(t *testing.T) {
+func TestHeartbeatsBetweenZones(t *testing.T) {
 	const election = 1500 * time.Millisecond
-	members := []Member{{ID: "me", Zone: "ship"}, {ID: "mate", Zone: "ship"}, {ID: "far", Zone: "shore"}}
+	zones := map[string]string{"me": "ship", "mate": "ship", "far": "shore"}
 	for _, tc := range []struct {
 		name string
 		do   func(s *heartbeatThrottle)
@@ -31,17 +31,20 @@ func TestHeartbeatsOverLines(t *testing.T) {
 		{"in this zone", func(s *heartbeatThrottle) { s.recordResult("mate", 3, nil) }, "mate", false},
 		{"moved to this zone", func(s *heartbeatThrottle) {
 			s.recordResult("far", 3, nil)
-			s.updateZones("me", []Member{{ID: "me", Zone: "shore"}, {ID: "far", Zone: "shore"}})
+			s.updateZones("me", map[string]string{"me": "shore", "far": "shore"})
 		}, "far", false},
-		{"not a member any more", func(s *heartbeatThrottle) { s.recordResult("far", 3, nil); s.updateZones("me", members[:2]) }, "far", false},
+		{"not a member any more", func(s *heartbeatThrottle) {
+			s.recordResult("far", 3, nil)
+			s.updateZones("me", map[string]string{"me": "ship", "mate": "ship"})
+		}, "far", false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newHeartbeatThrottle(election)
-				s.updateZones("me", members)
+				s.updateZones("me", zones)
 				tc.do(s)
 				if got := s.canSkip(tc.to, 3); got != tc.want {
-					t.Errorf("spared: %v, want %v", got, tc.want)
+					t.Errorf("skipped: %v, want %v", got, tc.want)
 				}
 			})
 		})

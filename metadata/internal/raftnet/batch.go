@@ -1,4 +1,4 @@
-package metadata
+package raftnet
 
 import (
 	"sync"
@@ -12,8 +12,8 @@ import (
 // whose link has proved fast enough. A larger MaxAppendEntries would make Raft read that many entries
 // for every request, whatever their size, and would burden thin links too.
 const (
-	// raftBatchEntries is Raft's MaxAppendEntries.
-	raftBatchEntries = 64
+	// RaftBatchEntries is Raft's MaxAppendEntries.
+	RaftBatchEntries = 64
 	// maxBatchEntries limits an extended batch, which the member stores and queues before it responds.
 	maxBatchEntries = 4096
 	// maxBatchBytes limits an AppendEntries request with more than one entry, because an unstable link
@@ -82,13 +82,13 @@ func (b *batchBudgets) reset(id raft.ServerID) {
 
 // extendBatch returns Raft's batch for member id, followed by as many later entries as the member's
 // budget allows. term is the term of the request.
-func (t *transport) extendBatch(id raft.ServerID, term uint64, batch []*raft.Log) []*raft.Log {
-	if len(batch) < raftBatchEntries || t.isRemoved(id) {
+func (t *Transport) extendBatch(id raft.ServerID, term uint64, batch []*raft.Log) []*raft.Log {
+	if len(batch) < RaftBatchEntries || t.isRemoved(id) {
 		return batch
 	}
 	extended := batch
 	for room := t.budgets.get(id) - encodedSize(batch...); room > 0 && len(extended) < maxBatchEntries; {
-		next, ok := t.readEntry(extended[len(extended)-1].Index + 1)
+		next, ok := t.cfg.Server.ReadEntry(extended[len(extended)-1].Index + 1)
 		if !ok {
 			break
 		}
@@ -97,18 +97,8 @@ func (t *transport) extendBatch(id raft.ServerID, term uint64, batch []*raft.Log
 			extended = append(extended, next)
 		}
 	}
-	if !t.isLeaderInTerm(term) { // another leader may have replaced entries while they were read
+	if !t.cfg.Server.IsLeaderInTerm(term) { // another leader may have replaced entries while they were read
 		return batch
 	}
 	return extended
-}
-
-// readAppendedEntry returns the entry at index from logs, if Raft has finished appending it.
-func (c *Catalog) readAppendedEntry(logs raft.LogStore, index uint64) (*raft.Log, bool) {
-	r := c.startedRaft.Load()
-	if r == nil || index > r.LastIndex() {
-		return nil, false
-	}
-	l := new(raft.Log)
-	return l, logs.GetLog(index, l) == nil
 }

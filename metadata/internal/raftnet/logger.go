@@ -1,4 +1,4 @@
-package metadata
+package raftnet
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 
 // raftLogger adapts the node's logger to hclog.Logger, which Raft and raft-wal require. Raft's
 // messages are meant for its developers, and it reports a dead member on every attempt. So its
-// errors become rate-limited warnings, and everything else is logged at debug level. This package
+// errors become rate-limited warnings, and everything else is logged at debug level. Package metadata
 // logs leader changes itself.
 type raftLogger struct {
 	log   *slog.Logger
@@ -29,7 +29,8 @@ type raftLogger struct {
 // are constants, so the limiter tracks only a few.
 const errorLogInterval = 15 * time.Second
 
-func newRaftLogger(log *slog.Logger) raftLogger {
+// NewLogger returns a logger for Raft and raft-wal that writes to log.
+func NewLogger(log *slog.Logger) hclog.Logger {
 	return raftLogger{log: log, limit: loglimit.New(errorLogInterval)}
 }
 

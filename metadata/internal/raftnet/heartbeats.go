@@ -1,4 +1,4 @@
-package metadata
+package raftnet
 
 import (
 	"sync"
@@ -35,11 +35,7 @@ func newHeartbeatThrottle(election time.Duration) *heartbeatThrottle {
 }
 
 // updateZones recomputes which members are in a different zone than self.
-func (s *heartbeatThrottle) updateZones(self string, members []Member) {
-	zones := make(map[string]string, len(members))
-	for _, m := range members {
-		zones[m.ID] = m.Zone
-	}
+func (s *heartbeatThrottle) updateZones(self string, zones map[string]string) {
 	remote := map[raft.ServerID]bool{}
 	if own, member := zones[self]; member {
 		for id, zone := range zones {

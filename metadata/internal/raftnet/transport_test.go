@@ -1,0 +1,225 @@
+package raftnet
+
+import (
+	"log/slog"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// A failed RPC waits for a heartbeat only while this node leads the RPC's term. No watcher hears of a
+// change that came before the RPC ended.
+func TestWaitForHeartbeat(t *testing.T) {
+	for _, tc := range []struct {
+		name string
+		term uint64 // that this node leads; 0: none
+		then func(*Transport)
+		want bool
+	}{
+		{"leads, and a heartbeat gets through", 7, func(tr *Transport) { tr.onHeartbeatSuccess("peer") }, true},
+		{"leads, and the other is removed", 7, func(tr *Transport) { tr.OnPeerChange("peer", true) }, false},
+		{"leads, until another does", 7, func(tr *Transport) { tr.cfg.Leaders.Notify("other") }, false},
+		{"lost it meanwhile", 0, func(*Transport) {}, false},
+		{"lost it meanwhile, and leads again", 8, func(*Transport) {}, false},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				tr, _ := newThinLink(t)
+				tr.cfg.Server = fakeServer{term: tc.term}
+				result := make(chan bool, 1)
+				go func() { result <- tr.waitForHeartbeat("peer", 7, tr.nextHeartbeat("peer")) }()
+				synctest.Wait()
+				tc.then(tr)
+				synctest.Wait()
+				if len(result) == 0 {
+					t.Fatal("the RPC still waits")
+				}
+				if got := <-result; got != tc.want {
+					t.Errorf("got %v", got)
+				}
+			})
+		})
+	}
+}
+
+func TestNoWaitForRemovedMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr, _ := newThinLink(t)
+		tr.OnPeerChange("peer", true)
+		if tr.waitForHeartbeat("peer", 1, make(chan struct{})) {
+			t.Error("a heartbeat reached a removed member")
+		}
+		tr.OnPeerChange("peer", false)
+		if tr.isRemoved("peer") {
+			t.Error("a member that returned counts as removed")
+		}
+	})
+}
+
+func TestReadOnlyMemberRefuses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr, port := newThinLink(t)
+		must(t, tr.send())
+		if tr.IsMemberReadOnly("there") {
+			t.Error("a member that accepts heartbeats counts as read-only")
+		}
+		close(port.readOnly)
+		if err := tr.send(); err == nil || !tr.IsMemberReadOnly("there") {
+			t.Errorf("the leader has not noticed the read-only member: %v", err)
+		}
+	})
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// fakeServer leads one term, and has an endless log.
+type fakeServer struct {
+	Server
+	term uint64
+}
+
+func (s fakeServer) IsLeaderInTerm(term uint64) bool        { return term == s.term }
+func (fakeServer) PrepareAppend(*raft.AppendEntriesRequest) {}
+func (fakeServer) HasPreferredVoter() bool                  { return true }
+
+func (fakeServer) ReadEntry(index uint64) (*raft.Log, bool) {
+	return &raft.Log{Index: index, Data: make([]byte, testEntrySize)}, true
+}
+
+// thinPort is a listener whose connections carry rate bytes a second each.
+type thinPort struct {
+	closed    chan struct{}
+	readOnly  chan struct{} // Config.ReadOnly of the member that listens
+	rate      int
+	roundTrip time.Duration // delay of each response
+	calls     chan net.Conn
+	cut       atomic.Bool
+	cuts      atomic.Int32 // a connection from before the last carries nothing any more
+}
+
+const thinRate = 16 << 10
+
+func newThinPort() *thinPort {
+	return &thinPort{closed: make(chan struct{}), readOnly: make(chan struct{}), rate: thinRate, calls: make(chan net.Conn)}
+}
+
+func (p *thinPort) Addr() net.Addr { return memberAddr("") }
+
+func (p *thinPort) Close() error {
+	close(p.closed)
+	return nil
+}
+
+func (p *thinPort) dial(string, time.Duration) (net.Conn, error) {
+	if p.cut.Load() {
+		return nil, net.ErrClosed
+	}
+	near, far := net.Pipe()
+	p.calls <- far
+	return near, nil
+}
+
+func (p *thinPort) Accept() (net.Conn, error) {
+	select {
+	case c := <-p.calls:
+		return &thinConn{c, p, p.cuts.Load()}, nil
+	case <-p.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+type thinConn struct {
+	net.Conn
+	port *thinPort
+	cuts int32
+}
+
+func (c *thinConn) Read(b []byte) (int, error) {
+	if c.port.cuts.Load() != c.cuts {
+		<-c.port.closed
+		return 0, net.ErrClosed
+	}
+	n, err := c.Conn.Read(b[:min(len(b), 4<<10)])
+	time.Sleep(time.Duration(n) * time.Second / time.Duration(c.port.rate))
+	return n, err
+}
+
+func (c *thinConn) Write(b []byte) (int, error) {
+	time.Sleep(c.port.roundTrip)
+	return c.Conn.Write(b)
+}
+
+// newThinLink returns the transport of a leader, and the port of the member "there", which accepts all entries.
+func newThinLink(t *testing.T) (*Transport, *thinPort) {
+	port := newThinPort()
+	open := func(id string, own *thinPort) *Transport {
+		tr := New(Config{
+			ID: id, Listener: own, Dial: port.dial, ElectionTimeout: time.Second, Log: slog.New(slog.DiscardHandler),
+			Server: fakeServer{term: 1}, Leaders: new(LeaderWatchers), ReadOnly: own.readOnly,
+		})
+		t.Cleanup(func() {
+			must(t, tr.Close())
+			tr.Wait()
+		})
+		return tr
+	}
+	open("there", port).Start(func(rpc raft.RPC) bool {
+		rpc.Respond(&raft.AppendEntriesResponse{Success: true}, nil)
+		return true
+	})
+	return open("here", newThinPort()), port
+}
+
+func (t *Transport) send(entries ...*raft.Log) error {
+	args := &raft.AppendEntriesRequest{Term: 1, Entries: entries}
+	if len(entries) > 0 {
+		args.PrevLogEntry = 1
+	}
+	return t.AppendEntries("there", "there", args, new(raft.AppendEntriesResponse))
+}
+
+// An entry of megabytes gets over any link that moves.
+func TestThinLink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr, _ := newThinLink(t)
+		must(t, tr.send(&raft.Log{Data: make([]byte, 4<<20)}))
+	})
+}
+
+// That a link is cut is noticed soon by heartbeats, and by an entry of megabytes
+// as soon as they get through again.
+func TestCutLink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const cutAt, backAt, whole = 200 * time.Second, 260 * time.Second, (4 << 20) / thinRate * time.Second
+		tr, port := newThinLink(t)
+		began := time.Now()
+		sent := make(chan error, 1)
+		go func() { sent <- tr.send(&raft.Log{Data: make([]byte, 4<<20)}) }()
+		time.AfterFunc(cutAt, func() { port.cut.Store(true); port.cuts.Add(1) })
+		time.AfterFunc(backAt, func() { port.cut.Store(false) })
+		for {
+			beat := time.Now()
+			if err := tr.send(); time.Since(beat) > rpcTimeout+time.Second {
+				t.Errorf("a heartbeat took %v (%v)", time.Since(beat), err)
+			}
+			select {
+			case err := <-sent:
+				must(t, err)
+				if took := time.Since(began); took > backAt+whole+5*time.Second {
+					t.Errorf("it took %v", took)
+				}
+				return
+			case <-time.After(time.Second):
+			}
+		}
+	})
+}

@@ -1,0 +1,43 @@
+package metadata
+
+import (
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/flotilla-registry/flotilla/metadata/state"
+)
+
+// raftServer implements raftnet.Server. Raft may use its transport before Catalog.startedRaft is set.
+type raftServer struct{ c *Catalog }
+
+func (s raftServer) IsLeaderInTerm(term uint64) bool {
+	r := s.c.startedRaft.Load() // nil until the observer that notifies leaderWatchers is registered
+	if r == nil {
+		return false
+	}
+	// Use the leader ID rather than State, which changes only after the watchers are notified.
+	_, leader := r.LeaderWithID()
+	return string(leader) == s.c.cfg.ID && r.CurrentTerm() == term
+}
+
+func (s raftServer) ReadEntry(index uint64) (*raft.Log, bool) {
+	r := s.c.startedRaft.Load()
+	if r == nil || index > r.LastIndex() {
+		return nil, false
+	}
+	l := new(raft.Log)
+	return l, s.c.logCache.GetLog(index, l) == nil
+}
+
+func (s raftServer) PrepareAppend(a *raft.AppendEntriesRequest) { attachPrevEntryTime(s.c.logs, a) }
+
+func (s raftServer) SendBarrier() { s.c.sendBarrierAsync() }
+
+func (s raftServer) MayCampaign(term, index uint64) bool {
+	return s.c.isEligibleLeader(state.Position{Term: term, Index: index})
+}
+
+func (s raftServer) HasPreferredVoter() bool { return s.c.hasBetterLeaderCandidate() }
+
+func (s raftServer) ObserveVoteReply(took time.Duration) { s.c.observeVoteReply(took) }
