@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
@@ -199,22 +200,13 @@ func (c *Catalog) Clocks(ctx context.Context, ids []string) map[string]time.Dura
 		return nil
 	}
 	defer leave()
-	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timing.Proof)
-	defer cancel()
 	voters, _ := c.votersAndNonVoters()
-	var mu sync.Mutex
+	asked := slices.Compact(slices.Sorted(slices.Values(slices.Concat(voters, ids))))
+	answers, _ := peer.Gather(ctx, asked, nil, c.cfg.Timing.Proof, c.measureClockOffset)
 	ahead := map[string]time.Duration{} // offsets from this node's clock
-	var wg sync.WaitGroup
-	for _, id := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(voters, ids)))) {
-		wg.Go(func() {
-			if offset, err := c.measureClockOffset(ctx, id); err == nil {
-				mu.Lock()
-				defer mu.Unlock()
-				ahead[id] = offset
-			}
-		})
+	for _, a := range answers {
+		ahead[a.Member] = a.Value
 	}
-	wg.Wait()
 	var voterOffsets []time.Duration
 	for _, id := range voters {
 		if offset, ok := ahead[id]; ok {

@@ -5,13 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
@@ -202,23 +201,14 @@ func (c *Catalog) awaitAppliedByLiveMembers(ctx context.Context, index uint64) b
 		return false
 	}
 	defer leave()
-	ctx, cancel := context.WithTimeout(ctx, propagationTimeout)
-	defer cancel()
-	var lacking atomic.Int32
-	var wg sync.WaitGroup
 	alive := c.cfg.Alive()
-	for _, m := range c.state.Members() {
-		if m.ID == c.cfg.ID || !slices.Contains(alive, m.ID) {
-			continue
-		}
-		wg.Go(func() {
-			if !c.hasApplied(ctx, m.ID, index) {
-				lacking.Add(1)
-			}
-		})
-	}
-	wg.Wait()
-	return lacking.Load() == 0
+	others := slices.DeleteFunc(slices.Clone(c.state.Members()), func(m Member) bool {
+		return m.ID == c.cfg.ID || !slices.Contains(alive, m.ID)
+	})
+	answers, _ := peer.Gather(ctx, others, nil, propagationTimeout, func(ctx context.Context, m Member) (bool, error) {
+		return c.hasApplied(ctx, m.ID, index), nil
+	})
+	return !slices.ContainsFunc(answers, func(a peer.Answer[Member, bool]) bool { return !a.Value })
 }
 
 // Join adds a member or updates its announced details, such as its address. Any member may call it

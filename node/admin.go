@@ -4,10 +4,10 @@ import (
 	"context"
 	"net/http"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -106,22 +106,20 @@ func (n *Node) Garbage(ctx context.Context, limit int) (g Garbage, err error) {
 	return g, nil
 }
 
+// collectTimeout is how long a member may take to confirm that it starts garbage collection.
+const collectTimeout = 10 * time.Second
+
 // Collect implements api.Collector. It triggers garbage collection on every member that is up. A
 // member that misses the request collects on its own within minutes.
 func (n *Node) Collect(ctx context.Context) error {
 	n.startLocalCollection()
-	var wg sync.WaitGroup
-	for _, id := range n.members.Alive() {
-		if id == n.id() {
-			continue
-		}
-		wg.Go(func() {
-			if err := callMember(ctx, n.memberClient, http.MethodPost, id, collectPath, nil, nil); err != nil {
-				n.log.Info("a member did not start garbage collection", "member", id, "error", err)
-			}
-		})
+	others := slices.DeleteFunc(slices.Clone(n.members.Alive()), func(id string) bool { return id == n.id() })
+	silent := peer.Broadcast(ctx, others, nil, collectTimeout, func(ctx context.Context, id string) error {
+		return callMember(ctx, n.memberClient, http.MethodPost, id, collectPath, nil, nil)
+	})
+	for _, s := range silent {
+		n.log.Info("a member did not start garbage collection", "member", s.Member, "error", s.Err)
 	}
-	wg.Wait()
 	return nil
 }
 

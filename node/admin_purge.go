@@ -5,11 +5,12 @@ import (
 	"encoding/json"
 	"net/http"
 	"slices"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // purgePath is the peer route that makes a member delete all unreferenced blobs, however recent they
@@ -48,23 +49,18 @@ func (n *Node) purgeBlobsOnAllMembers(ctx context.Context) (bytes int64, unfinis
 		defer cancel()
 	}
 	progress.Begin(ctx, "deleting unused blobs")
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	for _, m := range n.catalog.Members() {
-		wg.Go(func() {
-			freed, err := n.purgeBlobsOnMember(ctx, m.ID)
-			mu.Lock()
-			defer mu.Unlock()
-			bytes += freed
-			if err != nil {
-				n.log.Info("a member did not delete all unused blobs", "member", m.ID, "error", err)
-				unfinished = append(unfinished, m.Name)
-			}
-		})
+	var total atomic.Int64 // a member that fails may have freed some bytes too
+	silent := peer.Broadcast(ctx, n.catalog.Members(), nil, 0, func(ctx context.Context, m metadata.Member) error {
+		freed, err := n.purgeBlobsOnMember(ctx, m.ID)
+		total.Add(freed)
+		return err
+	})
+	for _, s := range silent {
+		n.log.Info("a member did not delete all unused blobs", "member", s.Member.ID, "error", s.Err)
+		unfinished = append(unfinished, s.Member.Name)
 	}
-	wg.Wait()
 	slices.Sort(unfinished)
-	return bytes, unfinished
+	return total.Load(), unfinished
 }
 
 // purgeBlobsOnMember deletes the unreferenced blobs and idle uploads of the member id, which may be this node, and

@@ -19,10 +19,10 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
@@ -65,11 +65,10 @@ func machineFingerprint(name string) string {
 func (n *Node) probeMissingMembers(ctx context.Context) {
 	var remoteProbes backoff.Schedule
 	for round := 0; ; round++ {
-		var probes sync.WaitGroup
-		for _, m := range n.membersToProbe(round, &remoteProbes) {
-			probes.Go(func() { n.recordAddressTakeover(m, n.probeMemberAddress(ctx, m)) })
-		}
-		probes.Wait()
+		peer.Broadcast(ctx, n.membersToProbe(round, &remoteProbes), nil, 0, func(ctx context.Context, m metadata.Member) error {
+			n.recordAddressTakeover(m, n.probeMemberAddress(ctx, m))
+			return nil
+		})
 		select {
 		case <-ctx.Done():
 			return

@@ -7,8 +7,6 @@ import (
 	"net"
 	"net/http"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -136,27 +134,17 @@ func (n *Node) contactSeeds(ctx context.Context) error {
 // isRejectedByMembers reports whether at least one other member is running and none accepts this
 // node.
 func (n *Node) isRejectedByMembers(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
-	defer cancel()
-	var accepted, refused atomic.Bool
-	var wg sync.WaitGroup
-	for _, m := range n.catalog.Members() {
-		if m.ID == n.id() {
-			continue
+	others := slices.DeleteFunc(slices.Clone(n.catalog.Members()), func(m metadata.Member) bool { return m.ID == n.id() })
+	answers, _ := peer.Gather(ctx, others, nil, joinTimeout, func(ctx context.Context, m metadata.Member) (isAccepted bool, _ error) {
+		if !n.isMemberAtItsAddress(ctx, m) {
+			return false, peer.ErrNoResponse
 		}
-		wg.Go(func() {
-			if !n.isMemberAtItsAddress(ctx, m) {
-				return
-			}
-			if _, err := n.fetchHello(ctx, m.ID); err == nil {
-				accepted.Store(true)
-			} else if ctx.Err() == nil {
-				refused.Store(true)
-			}
-		})
-	}
-	wg.Wait()
-	return refused.Load() && !accepted.Load()
+		if _, err := n.fetchHello(ctx, m.ID); err != nil {
+			return false, ctx.Err() // a refusal is an answer, but a timeout is not
+		}
+		return true, nil
+	})
+	return len(answers) > 0 && !slices.ContainsFunc(answers, func(a peer.Answer[metadata.Member, bool]) bool { return a.Value })
 }
 
 // bootstrapWithExpected implements --expect. It joins the mesh of any expected node that has one. It
@@ -185,19 +173,19 @@ func (n *Node) bootstrapWithExpected(ctx context.Context) error {
 // fails, even if others answer, because that one may be the only way to an existing mesh. failures holds
 // the error that was last logged for each seed.
 func (n *Node) joinSeeds(ctx context.Context, seeds []string, failures map[string]string) error {
-	errs := make([]error, len(seeds))
-	var wg sync.WaitGroup
-	for i, seed := range seeds {
-		wg.Go(func() { _, errs[i] = n.members.Join(ctx, []string{seed}) })
-	}
-	wg.Wait()
-	for i, err := range errs {
-		if err != nil && !errors.Is(err, mesh.ErrOnlySelf) && !errors.Is(err, context.Canceled) && failures[seeds[i]] != err.Error() {
-			failures[seeds[i]] = err.Error()
-			n.log.Warn("cannot reach a seed address", "seed", seeds[i], "reason", err)
+	silent := peer.Broadcast(ctx, seeds, nil, 0, func(ctx context.Context, seed string) error {
+		_, err := n.members.Join(ctx, []string{seed})
+		return err
+	})
+	var errs []error
+	for _, s := range silent {
+		errs = append(errs, s.Err)
+		if !errors.Is(s.Err, mesh.ErrOnlySelf) && !errors.Is(s.Err, context.Canceled) && failures[s.Member] != s.Err.Error() {
+			failures[s.Member] = s.Err.Error()
+			n.log.Warn("cannot reach a seed address", "seed", s.Member, "reason", s.Err)
 		}
 	}
-	if slices.Contains(errs, nil) {
+	if len(silent) < len(seeds) {
 		return nil
 	}
 	return errors.Join(errs...)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
@@ -44,26 +45,24 @@ func (n *Node) newBlockConfirmations() *blockConfirmations {
 
 // listUnconfirmed returns the sorted names of the members that may admit a blocked name.
 func (c *blockConfirmations) listUnconfirmed(ctx context.Context) (names []string) {
-	ctx, cancel := context.WithTimeout(ctx, selfReportTimeout)
-	defer cancel()
 	wanted := c.ownRevision()
 	members, aliveIDs := c.listOthers()
-	revisions := make([]uint64, len(members))
-	var wg sync.WaitGroup
 	c.mu.Lock()
-	for i, m := range members {
-		if c.confirmed[m.ID] < wanted && slices.Contains(aliveIDs, m.ID) {
-			wg.Go(func() { revisions[i], _ = c.fetchRevision(ctx, m.ID) }) // a member that fails stays unconfirmed
-		}
-	}
+	pending := slices.DeleteFunc(slices.Clone(members), func(m metadata.Member) bool { return c.confirmed[m.ID] >= wanted })
 	c.mu.Unlock()
-	wg.Wait()
+	isDown := func(m metadata.Member) bool { return !slices.Contains(aliveIDs, m.ID) }
+	answers, _ := peer.Gather(ctx, pending, isDown, selfReportTimeout, func(ctx context.Context, m metadata.Member) (uint64, error) {
+		return c.fetchRevision(ctx, m.ID)
+	})
+	confirmed := map[string]uint64{} // forgets removed members
+	for _, a := range answers {
+		confirmed[a.Member.ID] = a.Value
+	}
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	confirmed := map[string]uint64{} // forgets removed members
-	for i, m := range members {
-		confirmed[m.ID] = max(c.confirmed[m.ID], revisions[i])
+	for _, m := range members {
+		confirmed[m.ID] = max(confirmed[m.ID], c.confirmed[m.ID])
 		if confirmed[m.ID] < wanted {
 			names = append(names, m.Name)
 		}

@@ -4,9 +4,10 @@ import (
 	"context"
 	"encoding/json"
 	"net/http"
-	"sync"
+	"slices"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/sealed"
@@ -16,7 +17,7 @@ import (
 // it.
 const selfReportPath = "/node/about"
 
-// selfReportTimeout limits the wait for the reports of all members.
+// selfReportTimeout limits the wait for the report of one member.
 const selfReportTimeout = 2 * time.Second
 
 // selfReport is a member's description of itself, which other nodes show in their status.
@@ -52,27 +53,17 @@ func (n *Node) serveSelfReport(w http.ResponseWriter, r *http.Request) {
 // fetchSelfReports fetches the reports of the members ids in parallel and returns them by ID,
 // together with this node's. Members that do not answer are omitted.
 func (n *Node) fetchSelfReports(ctx context.Context, ids []string) map[string]selfReport {
-	ctx, cancel := context.WithTimeout(ctx, selfReportTimeout)
-	defer cancel()
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	reports := map[string]selfReport{n.id(): n.buildSelfReport(ctx)}
-	for _, id := range ids {
-		if id == n.id() {
-			continue
-		}
-		wg.Go(func() {
-			a, err := n.fetchSelfReport(ctx, id)
-			if err != nil {
-				n.log.Debug("a member does not answer about itself", "member", id, "error", err)
-				return
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			reports[id] = a
-		})
+	if !slices.Contains(ids, n.id()) {
+		ids = append(slices.Clip(ids), n.id())
 	}
-	wg.Wait()
+	answers, silent := peer.Gather(ctx, ids, nil, selfReportTimeout, n.fetchSelfReport)
+	for _, s := range silent {
+		n.log.Debug("a member does not answer about itself", "member", s.Member, "error", s.Err)
+	}
+	reports := map[string]selfReport{}
+	for _, a := range answers {
+		reports[a.Member] = a.Value
+	}
 	return reports
 }
 

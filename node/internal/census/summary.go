@@ -76,28 +76,23 @@ func (c *Census) syncCatalog(ctx context.Context) bool {
 // collectReports sums the reports of all live members. A member that owns no blobs contributes only its
 // position in the log.
 func (c *Census) collectReports(ctx context.Context, t *topology, index uint64) Summary {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	reports := make([]Report, len(t.live))
-	errs := make([]error, len(t.live))
-	var wg sync.WaitGroup
-	for i, n := range t.live {
-		wg.Go(func() {
-			if n.ID == c.cfg.ID {
-				reports[i] = c.awaitReport(ctx, index)
-				return
-			}
-			errs[i] = peer.Call(ctx, c.cfg.Client, peer.Request{Node: n.ID, Path: Path, JSON: reportRequest{Index: index}, Idempotent: true}, &reports[i])
-		})
-	}
-	wg.Wait()
-	s := Summary{Counts: newCounts(), logLags: map[string]uint64{}}
-	for i, n := range t.live {
-		if errs[i] == nil {
-			s.addLogLag(n.Zone, index-min(index, reports[i].Applied))
+	answers, silent := peer.Gather(ctx, t.live, nil, callTimeout, func(ctx context.Context, n ring.Node) (r Report, err error) {
+		if n.ID == c.cfg.ID {
+			return c.awaitReport(ctx, index), nil
 		}
-		if n.Weight > 0 {
-			s.addReport(n.ID, reports[i], errs[i], t.view)
+		err = peer.Call(ctx, c.cfg.Client, peer.Request{Node: n.ID, Path: Path, JSON: reportRequest{Index: index}, Idempotent: true}, &r)
+		return r, err
+	})
+	s := Summary{Counts: newCounts(), logLags: map[string]uint64{}}
+	for _, a := range answers {
+		s.addLogLag(a.Member.Zone, index-min(index, a.Value.Applied))
+		if a.Member.Weight > 0 {
+			s.addReport(a.Member.ID, a.Value, nil, t.view)
+		}
+	}
+	for _, failure := range silent {
+		if failure.Member.Weight > 0 {
+			s.addReport(failure.Member.ID, Report{}, failure.Err, t.view)
 		}
 	}
 	owners := 0

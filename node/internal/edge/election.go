@@ -54,25 +54,15 @@ func (s *Site) ServePeer(w http.ResponseWriter, _ *http.Request) {
 
 // fetchPeerStates returns the states of the other live members that answer.
 func (s *Site) fetchPeerStates(ctx context.Context) map[string]peerState {
-	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
-	defer cancel()
+	others := slices.DeleteFunc(slices.Clone(s.cfg.Alive()), func(id string) bool { return id == s.cfg.NodeID })
+	answers, _ := peer.Gather(ctx, others, nil, peerTimeout, func(ctx context.Context, id string) (state peerState, err error) {
+		err = peer.Call(ctx, s.cfg.Peers, peer.Request{Method: http.MethodGet, Node: id, Path: PeerPath}, &state)
+		return state, err
+	})
 	states := map[string]peerState{}
-	var mu sync.Mutex
-	var calls sync.WaitGroup
-	for _, id := range s.cfg.Alive() {
-		if id == s.cfg.NodeID {
-			continue
-		}
-		calls.Go(func() {
-			var state peerState
-			if peer.Call(ctx, s.cfg.Peers, peer.Request{Method: http.MethodGet, Node: id, Path: PeerPath}, &state) == nil {
-				mu.Lock()
-				defer mu.Unlock()
-				states[id] = state
-			}
-		})
+	for _, a := range answers {
+		states[a.Member] = a.Value
 	}
-	calls.Wait()
 	return states
 }
 

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"sync"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -67,20 +66,17 @@ func (s *Service) servePromise(r *http.Request, caller string) (answer promiseRe
 // fetchStates asks peers for their states in parallel, and returns those that arrived. The error
 // names a silent node that belongs to this mesh: it may have a newer log, or be of a later epoch.
 func (s *Service) fetchStates(ctx context.Context, peers []gossip.Peer) (states []nodeState, silent error) {
-	all := make([]nodeState, len(peers))
-	errs := make([]error, len(peers))
-	var requests sync.WaitGroup
-	for i, p := range peers {
-		requests.Go(func() { errs[i] = s.callMember(ctx, http.MethodGet, p.ID, nil, &all[i]) })
+	answers, failures := peer.Gather(ctx, peers, nil, requestTimeout, func(ctx context.Context, p gossip.Peer) (state nodeState, err error) {
+		err = s.callMember(ctx, http.MethodGet, p.ID, nil, &state)
+		state.ID = p.ID
+		return state, err
+	})
+	for _, a := range answers {
+		states = append(states, a.Value)
 	}
-	requests.Wait()
-	for i, p := range peers {
-		all[i].ID = p.ID
-		switch {
-		case errs[i] == nil:
-			states = append(states, all[i])
-		case p.Cluster != "":
-			silent = fmt.Errorf("%s is running, but does not report its log: %w", p.Name, errs[i])
+	for _, f := range failures {
+		if f.Member.Cluster != "" {
+			silent = fmt.Errorf("%s is running, but does not report its log: %w", f.Member.Name, f.Err)
 		}
 	}
 	return states, silent

@@ -2,10 +2,13 @@ package fleet
 
 import (
 	"context"
+	"errors"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 )
@@ -107,7 +110,8 @@ func (c *Centre) markOfflineSites(ctx context.Context) int {
 	}
 	everySite := admin.SiteSelector{Site: "*"}
 	answers, silent := c.surveyMembers(ctx, surveyRequest{Sites: everySite, WantsNamesOnly: true})
-	if len(silent) > 0 { // it may hear sites that no other node does
+	// A silent member may hear sites that no other node does. One that is down may stay so, and must not hide offline sites.
+	if slices.ContainsFunc(silent, func(s peer.Silent[metadata.Member]) bool { return !errors.Is(s.Err, peer.ErrDown) }) {
 		return 0
 	}
 	online := map[string]bool{}

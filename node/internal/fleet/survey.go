@@ -7,13 +7,13 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // SurveyPath is the peer route that returns what a node has heard from sites.
@@ -88,32 +88,22 @@ func (c *Centre) collectLocalObservations(request surveyRequest) (surveyResponse
 	return response, err
 }
 
-// surveyMembers sends a survey to the other members that are up. silent names those that did not answer.
-func (c *Centre) surveyMembers(ctx context.Context, request surveyRequest) (answers []surveyResponse, silent []string) {
-	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
-	defer cancel()
-	var mu sync.Mutex
-	var wg sync.WaitGroup
+// surveyMembers sends a survey to the other members.
+func (c *Centre) surveyMembers(ctx context.Context, request surveyRequest) ([]surveyResponse, []peer.Silent[metadata.Member]) {
+	others := slices.DeleteFunc(slices.Clone(c.cfg.Catalog.Members()), func(m metadata.Member) bool { return m.ID == c.cfg.ID })
 	alive := c.cfg.Alive()
-	for _, m := range c.cfg.Catalog.Members() {
-		if m.ID == c.cfg.ID || !slices.Contains(alive, m.ID) {
-			continue
-		}
-		wg.Go(func() {
-			var answer surveyResponse
-			err := peer.Call(ctx, c.cfg.Client, peer.Request{Node: m.ID, Path: SurveyPath, JSON: request, MaxResponse: maxSurveyResponse, Idempotent: true}, &answer)
-			mu.Lock()
-			defer mu.Unlock()
-			if err != nil {
-				silent = append(silent, m.Name)
-				return
-			}
-			answers = append(answers, answer)
-		})
+	isDown := func(m metadata.Member) bool { return !slices.Contains(alive, m.ID) }
+	answers, silent := peer.Gather(ctx, others, isDown, surveyTimeout, func(ctx context.Context, m metadata.Member) (surveyResponse, error) {
+		var response surveyResponse
+		call := peer.Request{Node: m.ID, Path: SurveyPath, JSON: request, MaxResponse: maxSurveyResponse, Idempotent: true}
+		err := peer.Call(ctx, c.cfg.Client, call, &response)
+		return response, err
+	})
+	var responses []surveyResponse
+	for _, a := range answers {
+		responses = append(responses, a.Value)
 	}
-	wg.Wait()
-	slices.Sort(silent)
-	return answers, silent
+	return responses, silent
 }
 
 // survey is the state of some sites, from all that the mesh knows.
@@ -133,7 +123,12 @@ func (c *Centre) surveySites(ctx context.Context, request surveyRequest) (result
 	}
 	var answers []surveyResponse
 	if c.CountSites() > 0 { // without sites, members may be of a version that lacks the route
-		answers, result.silent = c.surveyMembers(ctx, request)
+		var silent []peer.Silent[metadata.Member]
+		answers, silent = c.surveyMembers(ctx, request)
+		for _, s := range silent {
+			result.silent = append(result.silent, s.Member.Name)
+		}
+		slices.Sort(result.silent)
 	}
 	if result.sites, err = c.viewSites(result.evaluation, request.Sites); err != nil {
 		return result, err

@@ -3,6 +3,7 @@ package prefetch
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -66,28 +68,27 @@ type keeperReport struct {
 // queryKeepers fetches a report from each node that still lacks pinned blobs, and omits nodes that
 // do not respond. It asks all at once, because each may be behind its own slow link.
 func (c *pinCheck) queryKeepers(ctx context.Context) map[string]keeperReport {
-	var mu sync.Mutex
-	var queries sync.WaitGroup
+	answers, _ := peer.Gather(ctx, slices.Collect(maps.Keys(c.backlogs)), nil, 0, c.queryKeeper)
 	reports := map[string]keeperReport{}
-	for id := range c.backlogs {
-		queries.Go(func() {
-			health, err := c.cfg.Blobs.HealthOf(ctx, id)
-			if err != nil {
-				return
-			}
-			report := keeperReport{health, c.cfg.CopyFailures(ctx, []string{id})[id]}
-			if health.Unkept == 0 && health.BytesToMove == 0 && health.Inflow == 0 {
-				ctx, cancel := context.WithTimeout(ctx, nudgeTimeout)
-				defer cancel()
-				c.cfg.Blobs.Nudge(ctx, id) // the keeper has not noticed the gap, as after a file was deleted
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			reports[id] = report
-		})
+	for _, a := range answers {
+		reports[a.Member] = a.Value
 	}
-	queries.Wait()
 	return reports
+}
+
+// queryKeeper makes up to three requests, each with its own timeout.
+func (c *pinCheck) queryKeeper(ctx context.Context, id string) (keeperReport, error) {
+	health, err := c.cfg.Blobs.HealthOf(ctx, id)
+	if err != nil {
+		return keeperReport{}, err
+	}
+	report := keeperReport{health, c.cfg.CopyFailures(ctx, []string{id})[id]}
+	if health.Unkept == 0 && health.BytesToMove == 0 && health.Inflow == 0 {
+		ctx, cancel := context.WithTimeout(ctx, nudgeTimeout)
+		defer cancel()
+		c.cfg.Blobs.Nudge(ctx, id) // the keeper has not noticed the gap, as after a file was deleted
+	}
+	return report, nil
 }
 
 const nudgeTimeout = 2 * time.Second

@@ -4,18 +4,13 @@ import (
 	"context"
 	"net/http"
 	"slices"
-	"sync"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // FlushPath is the peer route that makes a member commit its pulls.
 const FlushPath = "/node/pulls/flush"
-
-// maxParallelFlushes limits the members that Collect asks at once.
-const maxParallelFlushes = 32
 
 // FlushHandler returns the handler of FlushPath.
 func (r *Recorder) FlushHandler(writeError func(http.ResponseWriter, error)) http.HandlerFunc {
@@ -30,30 +25,17 @@ func (r *Recorder) FlushHandler(writeError func(http.ResponseWriter, error)) htt
 // of the members that did not. Gossip is not asked, because a member that seems down may be serving a zone
 // that is cut off.
 func (r *Recorder) Collect(ctx context.Context) (unreachable []string, err error) {
-	var mu sync.Mutex
-	var flushes errgroup.Group
-	flushes.SetLimit(maxParallelFlushes)
-	for _, m := range r.cfg.Catalog.Members() {
-		flushes.Go(func() error {
-			if err := r.flushMember(ctx, m.ID); err != nil {
-				r.cfg.Log.Debug("a member has not recorded its pulls", "member", m.ID, "error", err)
-				mu.Lock()
-				defer mu.Unlock()
-				unreachable = append(unreachable, m.Name)
-			}
-			return nil
-		})
+	for _, s := range peer.Broadcast(ctx, r.cfg.Catalog.Members(), nil, commitTimeout, r.flushMember) {
+		r.cfg.Log.Debug("a member has not recorded its pulls", "member", s.Member.ID, "error", s.Err)
+		unreachable = append(unreachable, s.Member.Name)
 	}
-	_ = flushes.Wait() // the goroutines return no errors
 	slices.Sort(unreachable)
 	return unreachable, r.cfg.Catalog.Sync(ctx)
 }
 
-func (r *Recorder) flushMember(ctx context.Context, id string) error {
-	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
-	defer cancel()
-	if id == r.cfg.ID {
+func (r *Recorder) flushMember(ctx context.Context, m metadata.Member) error {
+	if m.ID == r.cfg.ID {
 		return r.Flush(ctx)
 	}
-	return peer.Call(ctx, r.cfg.Client, peer.Request{Node: id, Path: FlushPath}, nil)
+	return peer.Call(ctx, r.cfg.Client, peer.Request{Node: m.ID, Path: FlushPath}, nil)
 }

@@ -3,8 +3,9 @@ package rejoin
 import (
 	"context"
 	"math/rand/v2"
-	"sync"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/peer"
 )
 
 // maxInvitations is how many members one Check of the leader contacts.
@@ -21,19 +22,15 @@ func (s *Service) inviteUnseenMembers(ctx context.Context) {
 		}
 	}
 	rand.Shuffle(len(unseen), func(i, j int) { unseen[i], unseen[j] = unseen[j], unseen[i] })
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	var invitations sync.WaitGroup
-	for _, id := range s.invitations.Due(unseen, maxInvitations, time.Now()) {
-		invitations.Go(func() {
-			addr, err := s.cfg.FetchGossipAddr(ctx, id)
-			if err == nil && addr != "" { // older versions do not tell the address
-				_, err = s.cfg.Gossip.Join(ctx, []string{addr})
-			}
-			if err != nil {
-				s.cfg.Log.Debug("a member that gossip has not found does not answer", "member", id, "error", err)
-			}
-		})
+	due := s.invitations.Due(unseen, maxInvitations, time.Now())
+	silent := peer.Broadcast(ctx, due, nil, requestTimeout, func(ctx context.Context, id string) error {
+		addr, err := s.cfg.FetchGossipAddr(ctx, id)
+		if err == nil && addr != "" { // older versions do not tell the address
+			_, err = s.cfg.Gossip.Join(ctx, []string{addr})
+		}
+		return err
+	})
+	for _, failure := range silent {
+		s.cfg.Log.Debug("a member that gossip has not found does not answer", "member", failure.Member, "error", failure.Err)
 	}
-	invitations.Wait()
 }

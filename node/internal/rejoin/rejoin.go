@@ -6,7 +6,6 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -165,54 +164,40 @@ func (s *Service) listSources(known []metadata.Member, voters []string) (from so
 // unknown node if most known voters are up but cannot supply a roster, because the mesh may merely have lost
 // its quorum. A voter without a leader answers 503, and a voter of an older version answers 404.
 func (s *Service) fetchFromBestSource(ctx context.Context, from sources, voters []string) (roster, error) {
-	results := s.fetchUntilFirstSuccess(ctx, slices.Concat(from.voters, from.nonVoters))
+	answers, silent := s.fetchUntilFirstSuccess(ctx, slices.Concat(from.voters, from.nonVoters))
+	if len(answers) > 0 {
+		return answers[0].Value, nil
+	}
 	unanswered := 0
 	if slices.Contains(voters, s.cfg.ID) {
 		unanswered++
 	}
-	for i, r := range results {
-		if r.err == nil {
-			return r.roster, nil
-		}
-		if status := peer.StatusCode(r.err); i < len(from.voters) && (status == http.StatusServiceUnavailable || status == http.StatusNotFound) {
+	for _, voter := range silent[:len(from.voters)] {
+		if status := peer.StatusCode(voter.Err); status == http.StatusServiceUnavailable || status == http.StatusNotFound {
 			unanswered++
 		}
 	}
-	err := error(oci.ErrUnavailable.Because("most voters have no leader either, or run an older version"))
-	if unanswered > len(voters)/2 {
-		return roster{}, err
+	if unanswered > len(voters)/2 || len(from.unknown) == 0 {
+		return roster{}, oci.ErrUnavailable.Because("most voters have no leader either, or run an older version")
 	}
-	for _, r := range s.fetchUntilFirstSuccess(ctx, from.unknown) {
-		if err = r.err; err == nil {
-			return r.roster, nil
-		}
+	answers, silent = s.fetchUntilFirstSuccess(ctx, from.unknown)
+	if len(answers) > 0 {
+		return answers[0].Value, nil
 	}
-	return roster{}, err
+	return roster{}, silent[len(silent)-1].Err
 }
 
-type fetchResult struct {
-	roster roster
-	err    error
-}
-
-// fetchUntilFirstSuccess asks the nodes for the roster in parallel, and returns their results in the order of
-// ids. The first success cancels the other requests.
-func (s *Service) fetchUntilFirstSuccess(ctx context.Context, ids []string) []fetchResult {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+// fetchUntilFirstSuccess asks the nodes for the roster in parallel. The first success cancels the other requests.
+func (s *Service) fetchUntilFirstSuccess(ctx context.Context, ids []string) ([]peer.Answer[string, roster], []peer.Silent[string]) {
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	results := make([]fetchResult, len(ids))
-	var requests sync.WaitGroup
-	for i, id := range ids {
-		requests.Go(func() {
-			r := &results[i]
-			r.roster, r.err = s.fetchRoster(ctx, id)
-			if r.err == nil {
-				cancel() // one answer is enough
-			}
-		})
-	}
-	requests.Wait()
-	return results
+	return peer.Gather(ctx, ids, nil, requestTimeout, func(ctx context.Context, id string) (roster, error) {
+		r, err := s.fetchRoster(ctx, id)
+		if err == nil {
+			cancel()
+		}
+		return r, err
+	})
 }
 
 func hasMember(members []metadata.Member, id string) bool {

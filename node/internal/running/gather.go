@@ -5,21 +5,18 @@ import (
 	"encoding/json"
 	"net/http"
 	"slices"
-	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // PeerPath is the peer route that returns a member's memberView.
 const PeerPath = "/node/machines"
 
 const (
-	gatherTimeout      = 2 * time.Second
-	maxParallelGathers = 32
-	maxMemberViewSize  = 64 << 20
+	gatherTimeout     = 2 * time.Second
+	maxMemberViewSize = 64 << 20
 )
 
 // memberView is what only one member knows. It has each image once, because most machines run the same ones.
@@ -77,35 +74,26 @@ type meshView struct {
 }
 
 func (s *Service) gatherReports(ctx context.Context) meshView {
-	ctx, cancel := context.WithTimeout(ctx, gatherTimeout)
-	defer cancel()
 	all := meshView{reports: map[machineID]*report{}, failures: map[image]string{}}
-	alive := s.cfg.Alive()
 	all.merge(s.buildMemberView(), s.cfg.Now())
-	var mu sync.Mutex
-	var asking errgroup.Group
-	asking.SetLimit(maxParallelGathers)
-	for _, m := range s.cfg.Catalog.Members() {
-		if m.ID == s.cfg.ID {
-			continue
-		}
-		asking.Go(func() error {
-			var view memberView
-			request := peer.Request{Method: http.MethodGet, Node: m.ID, Path: PeerPath, MaxResponse: maxMemberViewSize}
-			isAnswered := slices.Contains(alive, m.ID) && peer.Call(ctx, s.cfg.Client, request, &view) == nil
-			mu.Lock()
-			defer mu.Unlock()
-			if isAnswered {
-				all.merge(view, s.cfg.Now())
-			} else {
-				all.silent = append(all.silent, m.Name)
-			}
-			return nil
-		})
+	others := slices.DeleteFunc(slices.Clone(s.cfg.Catalog.Members()), func(m metadata.Member) bool { return m.ID == s.cfg.ID })
+	alive := s.cfg.Alive()
+	isDown := func(m metadata.Member) bool { return !slices.Contains(alive, m.ID) }
+	answers, silent := peer.Gather(ctx, others, isDown, gatherTimeout, s.fetchMemberView)
+	for _, a := range answers {
+		all.merge(a.Value, s.cfg.Now())
 	}
-	_ = asking.Wait() // the goroutines return no errors
+	for _, failure := range silent {
+		all.silent = append(all.silent, failure.Member.Name)
+	}
 	slices.Sort(all.silent)
 	return all
+}
+
+func (s *Service) fetchMemberView(ctx context.Context, m metadata.Member) (view memberView, err error) {
+	request := peer.Request{Method: http.MethodGet, Node: m.ID, Path: PeerPath, MaxResponse: maxMemberViewSize}
+	err = peer.Call(ctx, s.cfg.Client, request, &view)
+	return view, err
 }
 
 func (v *meshView) merge(view memberView, now time.Time) {
