@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
 // TestBackupWhileNamesGo: a blob that nothing names any more is left out of a
@@ -155,15 +156,11 @@ func TestOneLookForAll(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	n := c.nodes[0]
-	n.snapshots.mu.Lock()
-	n.snapshots.collectedAt, n.snapshots.last = time.Now().Add(time.Hour), meshSnapshot{copies: CopiesStatus{Blobs: 77}}
-	n.snapshots.mu.Unlock()
+	n.snapshots.Store(cached.Entry[meshSnapshot]{Value: meshSnapshot{copies: CopiesStatus{Blobs: 77}}, Expiry: time.Now().Add(time.Hour)})
 	if got := n.Status(t.Context()).Copies.Blobs; got != 77 {
 		t.Errorf("%d blobs: the last look is not used", got)
 	}
-	n.snapshots.mu.Lock()
-	n.snapshots.collectedAt = time.Now().Add(-snapshotTTL)
-	n.snapshots.mu.Unlock()
+	n.snapshots.SetExpiry(time.Now())
 	if got := n.Status(t.Context()).Copies.Blobs; got == 77 {
 		t.Error("the last look is used without end")
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/bundle"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/diagnostics"
@@ -147,7 +148,7 @@ type Node struct {
 	notices      chan displacementNotice // queue of processDisplacementNotices
 
 	// Data for the status.
-	snapshots  snapshotCache
+	snapshots  cached.Value[meshSnapshot]
 	lastUp     lastUpTimes
 	clockAhead atomic.Int64 // nanoseconds by which this clock was last ahead of most voters' clocks
 

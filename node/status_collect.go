@@ -7,19 +7,12 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
 // snapshotTTL is how long a meshSnapshot is reused, so that the load on the members does not grow
 // with the number of status requests.
 const snapshotTTL = time.Second
-
-// snapshotCache holds the latest meshSnapshot. mu is held during a refresh, so concurrent requests
-// wait and share the result; package mesh limits how long that takes.
-type snapshotCache struct {
-	mu          sync.Mutex
-	collectedAt time.Time
-	last        meshSnapshot
-}
 
 // meshSnapshot is the part of the status that is collected from all members.
 type meshSnapshot struct {
@@ -44,21 +37,18 @@ type repairBacklog struct {
 const shortNoteDelay = time.Minute
 
 func (n *Node) cachedMeshSnapshot(ctx context.Context) meshSnapshot {
-	cache := &n.snapshots
-	cache.mu.Lock()
-	defer cache.mu.Unlock()
-	if cache.collectedAt.IsZero() || time.Since(cache.collectedAt) >= snapshotTTL {
-		// Other requests share the snapshot, so this request must not cancel its collection.
-		ctx := context.WithoutCancel(ctx)
+	ctx = context.WithoutCancel(ctx) // other requests share the snapshot; so Get cannot fail either
+	snapshot, _ := n.snapshots.Get(ctx, 0, func() (cached.Entry[meshSnapshot], error) {
+		var s meshSnapshot
 		var wg sync.WaitGroup
-		wg.Go(func() { cache.last.copies, cache.last.backlog, cache.last.zones = n.collectReplicationStatus(ctx) })
-		wg.Go(func() { cache.last.clockSkews = n.catalog.Clocks(ctx, n.members.Alive()) })
-		wg.Go(func() { cache.last.reports = n.fetchSelfReports(ctx, n.members.Alive()) })
-		wg.Go(func() { cache.last.transfers, cache.last.transferCount = n.collectTransfers(ctx) })
+		wg.Go(func() { s.copies, s.backlog, s.zones = n.collectReplicationStatus(ctx) })
+		wg.Go(func() { s.clockSkews = n.catalog.Clocks(ctx, n.members.Alive()) })
+		wg.Go(func() { s.reports = n.fetchSelfReports(ctx, n.members.Alive()) })
+		wg.Go(func() { s.transfers, s.transferCount = n.collectTransfers(ctx) })
 		wg.Wait()
-		cache.collectedAt = time.Now()
-	}
-	return cache.last
+		return cached.Entry[meshSnapshot]{Value: s, Expiry: time.Now().Add(snapshotTTL)}, nil
+	})
+	return snapshot
 }
 
 func (n *Node) collectReplicationStatus(ctx context.Context) (CopiesStatus, repairBacklog, []ZoneTraffic) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
 // Catalog is the part of metadata.Catalog that a Census reads.
@@ -78,7 +79,7 @@ type Census struct {
 	served    uint64        // number of the latest request whose checks are in ledger
 	stepped   chan struct{} // closed and replaced after each step of the worker
 
-	summaries summaryCache
+	summaries cached.Value[Summary]
 	losses    lossQueue
 }
 

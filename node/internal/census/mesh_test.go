@@ -154,7 +154,7 @@ func (m *testMesh) status(at string) (s admin.Status, problem string) {
 
 // freshStatus is status without the summary that may have been cached for a second.
 func (m *testMesh) freshStatus(at string) (admin.Status, string) {
-	m.running[at].summaries.ended = time.Time{}
+	m.running[at].summaries.SetExpiry(time.Time{})
 	return m.status(at)
 }
 

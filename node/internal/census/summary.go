@@ -3,11 +3,11 @@ package census
 import (
 	"context"
 	"net/http"
-	"sync"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
 const (
@@ -20,6 +20,7 @@ const (
 // Summary is the sum of all members' reports. It is shared, and must not be modified.
 type Summary struct {
 	Counts
+	ring     *ring.Ring        // the members that were asked
 	hasIndex bool              // the leader confirmed which log entries the reports had to cover
 	logLags  map[string]uint64 // entries that the most current member has yet to apply, by zone
 
@@ -34,37 +35,22 @@ type Summary struct {
 	mayLackAllCopies bool
 }
 
-// summaryCache holds the latest Summary. mu is held during a collection, so that the load on the
-// members does not grow with the number of status requests.
-type summaryCache struct {
-	mu           sync.Mutex
-	began, ended time.Time
-	index        uint64
-	ring         *ring.Ring
-	last         Summary
-}
-
 // Summarize returns the counts of the mesh. Unless the result says that they are unknown, they
 // cover every push that was confirmed before the call. It takes a few seconds if members fail.
 func (c *Census) Summarize(ctx context.Context) Summary {
-	ctx = context.WithoutCancel(ctx) // other requests share the result
-	called := time.Now()
+	ctx = context.WithoutCancel(ctx) // other requests share the result; so GetIf cannot fail either
 	hasIndex := c.cfg.HasLeader() && c.syncCatalog(ctx)
 	index := c.cfg.Catalog.Applied()
-	cache := &c.summaries
-	cache.mu.Lock()
-	defer cache.mu.Unlock()
-	r := c.cfg.Members.Ring()
-	isRecent := cache.began.After(called) || (time.Since(cache.ended) < summaryTTL && cache.ring == r)
-	if !isRecent || cache.index < index {
-		// The latest index lets this collection also serve the requests that wait for mu.
-		cache.began, cache.index, cache.ring = time.Now(), c.cfg.Catalog.Applied(), r
-		cache.last = c.collectReports(ctx, newTopology(r), cache.index)
-		cache.ended = time.Now()
-	}
-	s := cache.last
-	s.hasIndex = hasIndex
-	return s
+	isFresh := func(e cached.Entry[Summary]) bool { return e.IsFresh(index) && e.Value.ring == c.cfg.Members.Ring() }
+	summary, _ := c.summaries.GetIf(ctx, isFresh, func() (cached.Entry[Summary], error) {
+		latest := c.cfg.Catalog.Applied() // so that this collection also serves the requests that wait
+		r := c.cfg.Members.Ring()
+		s := c.collectReports(ctx, newTopology(r), latest)
+		s.ring = r
+		return cached.Entry[Summary]{Value: s, Index: latest, Expiry: time.Now().Add(summaryTTL)}, nil
+	})
+	summary.hasIndex = hasIndex
+	return summary
 }
 
 func (c *Census) syncCatalog(ctx context.Context) bool {

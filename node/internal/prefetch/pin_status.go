@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/progress"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
 const (
@@ -22,21 +23,10 @@ const (
 	minStatusTTL = time.Second
 )
 
-// statusCache holds the last status of the pins.
-type statusCache struct {
-	lock chan struct{} // capacity 1; a mutex that a request can stop waiting for
-
-	status  admin.PinsStatus
-	applied uint64 // Raft index of the metadata that status describes
-	expiry  time.Time
-}
-
 // SetStatusExpiry overrides when the cached result of PinStatus expires. It lets tests avoid
 // waiting for time to pass.
 func (s *Service) SetStatusExpiry(expiry time.Time) {
-	s.status.lock <- struct{}{}
-	s.status.expiry = expiry
-	<-s.status.lock
+	s.status.SetExpiry(expiry)
 }
 
 // PinStatus implements api.Pinner. If the leader cannot be reached it answers from this replica,
@@ -46,42 +36,24 @@ func (s *Service) SetStatusExpiry(expiry time.Time) {
 // serves all requests that arrived before it began, and is cached for as long as it took. Any
 // change of the metadata ends that, because a pipeline asks right after its push.
 func (s *Service) PinStatus(ctx context.Context) (status admin.PinsStatus, err error) {
-	cache := &s.status
-	requestedAt := time.Now()
-	select {
-	case cache.lock <- struct{}{}:
-		defer func() { <-cache.lock }()
-	case <-ctx.Done():
-		return status, oci.ErrUnavailable.Wrap(context.Cause(ctx))
-	}
-	if cache.status.At.After(requestedAt) {
-		return cache.status, nil
-	}
-	at := time.Now()
 	isStale := s.cfg.Catalog.Sync(ctx) != nil
-	applied := s.cfg.Catalog.Applied()
-	if ctx.Err() != nil {
-		return status, oci.ErrUnavailable.Wrap(context.Cause(ctx))
-	}
-	set, err := s.currentPins()
-	if err != nil {
-		return status, err
-	}
-	began := time.Now()
-	if applied == cache.applied && began.Before(cache.expiry) {
-		return cache.status, nil
-	}
-	status, err = s.computePinsStatus(ctx, set)
+	status, err = s.status.Get(ctx, s.cfg.Catalog.Applied(), func() (e cached.Entry[admin.PinsStatus], _ error) {
+		began := time.Now()
+		e.Index = s.cfg.Catalog.Applied()
+		set, err := s.currentPins()
+		if err != nil {
+			return e, err
+		}
+		e.Value, err = s.computePinsStatus(ctx, set)
+		e.Value.At = began
+		e.Expiry = time.Now().Add(max(time.Since(began), minStatusTTL))
+		return e, cmp.Or(err, ctx.Err()) // a cancelled check takes members for silent
+	})
 	if ctx.Err() != nil {
 		return admin.PinsStatus{}, oci.ErrUnavailable.Wrap(context.Cause(ctx))
 	}
-	if err != nil {
-		return status, err
-	}
-	status.At = at
 	status.Degraded = isStale
-	cache.status, cache.applied, cache.expiry = status, applied, time.Now().Add(max(time.Since(began), minStatusTTL))
-	return status, nil
+	return status, err
 }
 
 // pinCheck is the state of one check of all pins. An int identifies a pin by its index in pins.

@@ -4,10 +4,10 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
 const (
@@ -22,16 +22,6 @@ const (
 	idleSummaryTTL = time.Minute
 )
 
-// summaryCache holds the last result of summarize.
-type summaryCache struct {
-	mu         sync.Mutex
-	incomplete []admin.Pin
-	isKnown    bool
-	applied    uint64 // Raft index of the metadata that incomplete describes
-	expiry     time.Time
-	updated    chan struct{} // closed and replaced by each summary
-}
-
 // IncompletePins returns the pins that this replica's metadata shows to be incomplete. Unlike
 // PinStatus it asks no member, so it omits those whose linked blobs are still on their way to the
 // zone; see mesh.Health.Unkept. isKnown is false until the first summary has ended.
@@ -39,14 +29,11 @@ func (s *Service) IncompletePins(ctx context.Context) (pins []admin.Pin, isKnown
 	if set, err := s.currentPins(); err != nil || len(set.all) == 0 {
 		return nil, err == nil
 	}
-	c := &s.summary
-	applied := s.cfg.Catalog.Applied()
-	c.mu.Lock()
-	expiry, updated := c.expiry, c.updated
-	if applied == c.applied {
+	last, updated := s.summary.Peek()
+	expiry := last.Expiry
+	if last.Index == s.cfg.Catalog.Applied() {
 		expiry = expiry.Add(idleSummaryTTL)
 	}
-	c.mu.Unlock()
 	if !time.Now().Before(expiry) {
 		s.queue.add(task{kind: taskSummary})
 		select {
@@ -54,10 +41,9 @@ func (s *Service) IncompletePins(ctx context.Context) (pins []admin.Pin, isKnown
 		case <-time.After(summaryTimeout):
 		case <-ctx.Done():
 		}
+		last, _ = s.summary.Peek()
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.incomplete, c.isKnown
+	return last.Value, !last.Expiry.IsZero()
 }
 
 // summarizePins handles a taskSummary: it recomputes the cached list of incomplete pins. A pin does not count
@@ -79,15 +65,8 @@ func (s *Service) summarizePins(ctx context.Context, _ task, _ bool) error {
 			incomplete = append(incomplete, p.Pin)
 		}
 	}
-	c := &s.summary
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.incomplete = incomplete
-	c.isKnown = true
-	c.applied = applied
-	c.expiry = time.Now().Add(min(summaryTTLFactor*time.Since(began), maxSummaryTTL))
-	close(c.updated)
-	c.updated = make(chan struct{})
+	ttl := min(summaryTTLFactor*time.Since(began), maxSummaryTTL)
+	s.summary.Store(cached.Entry[[]admin.Pin]{Value: incomplete, Index: applied, Expiry: time.Now().Add(ttl)})
 	return nil
 }
 

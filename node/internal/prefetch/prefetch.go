@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -142,8 +143,8 @@ type Service struct {
 	cfg          Config
 	pins         settings.Cache[*pinSet]
 	queue        *queue
-	status       statusCache
-	summary      summaryCache
+	status       cached.Value[admin.PinsStatus]
+	summary      cached.Value[[]admin.Pin] // the incomplete pins
 	linkFailures linkFailures
 
 	droppedEvents atomic.Bool  // the queue had no room for an image since the last scan
@@ -153,7 +154,7 @@ type Service struct {
 // New returns a Service that only accepts OnNamed and OnLinkChange until Connect is called. The
 // catalog, the mirror and the blobs all call the Service, so it must exist before they do.
 func New() *Service {
-	return &Service{queue: newQueue(), status: statusCache{lock: make(chan struct{}, 1)}, summary: summaryCache{updated: make(chan struct{})}}
+	return &Service{queue: newQueue()}
 }
 
 // Connect gives the Service the other parts of its node. Call it once, before the node serves requests.

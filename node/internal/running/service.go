@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
 // Catalog is the part of metadata.Catalog that this package reads.
@@ -62,11 +63,12 @@ type Config struct {
 
 // Service is one node's part in keeping the running images. It implements api.Machines.
 type Service struct {
-	cfg     Config
-	union   settings.Cache[*union]
-	reports reportTable
-	fetches fetchTable
-	status  statusCache
+	cfg          Config
+	union        settings.Cache[*union]
+	reports      reportTable
+	fetches      fetchTable
+	status       cached.Value[assessment] // one asks all members, so it is made only on demand
+	statusWanted chan struct{}            // capacity 1; makes Run assess
 
 	lastNewDay time.Time // when this process started, or last counted a day; only StoreReports uses it
 
@@ -75,7 +77,7 @@ type Service struct {
 
 // New returns a Service, and starts nothing.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, lastNewDay: cfg.Now(), status: statusCache{wanted: make(chan struct{}, 1), updated: make(chan struct{})}}
+	return &Service{cfg: cfg, lastNewDay: cfg.Now(), statusWanted: make(chan struct{}, 1)}
 }
 
 // CountRefusals returns how often this node has refused a report, and an image for which the union had no room.

@@ -2,12 +2,12 @@ package running
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
 const (
@@ -25,20 +25,11 @@ type assessment struct {
 	began time.Time
 }
 
-// statusCache holds the last assessment. One asks all members, so it is made only on demand.
-type statusCache struct {
-	wanted chan struct{} // capacity 1; makes Run assess
-
-	mu      sync.Mutex
-	last    assessment
-	updated chan struct{} // closed and replaced by each assessment
-}
-
 // Run makes the assessments that other methods ask for, until ctx ends.
 func (s *Service) Run(ctx context.Context) {
 	for {
 		select {
-		case <-s.status.wanted:
+		case <-s.statusWanted:
 		case <-ctx.Done():
 			return
 		}
@@ -46,15 +37,11 @@ func (s *Service) Run(ctx context.Context) {
 		limited, cancel := context.WithTimeout(ctx, assessTimeout)
 		next.list, next.err = s.assess(limited)
 		cancel()
-		s.status.mu.Lock()
 		select {
-		case <-s.status.wanted: // a caller that needs a newer one asks again
+		case <-s.statusWanted: // a caller that needs a newer one asks again
 		default:
 		}
-		close(s.status.updated)
-		s.status.last = next
-		s.status.updated = make(chan struct{})
-		s.status.mu.Unlock()
+		s.status.Store(cached.Entry[assessment]{Value: next})
 	}
 }
 
@@ -70,16 +57,15 @@ func (s *Service) requestAssessment(since time.Time) (last assessment, updated <
 	if !s.isInUse() {
 		return assessment{began: time.Now()}, nil
 	}
-	s.status.mu.Lock()
-	defer s.status.mu.Unlock()
-	if !s.status.last.began.Before(since) {
-		return s.status.last, nil
+	entry, updated := s.status.Peek()
+	if !entry.Value.began.Before(since) {
+		return entry.Value, nil
 	}
 	select {
-	case s.status.wanted <- struct{}{}:
+	case s.statusWanted <- struct{}{}:
 	default:
 	}
-	return s.status.last, s.status.updated
+	return entry.Value, updated
 }
 
 // awaitAssessment returns an assessment that began at most maxAge ago, or the last one when ctx ends.

@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
 // Catalog is the part of metadata.Catalog that webhooks use.
@@ -78,7 +79,7 @@ type Service struct {
 	cfg    Config
 	store  *store
 	dial   dialFunc
-	recent statusCache
+	recent cached.Value[[]admin.WebhookStatus]
 
 	stopOnce sync.Once
 	stopping chan struct{} // closed by Stop

@@ -3,10 +3,10 @@ package webhook
 import (
 	"context"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
@@ -93,23 +93,16 @@ func describeNoSender(h *hook) string {
 	return fmt.Sprintf("events wait until a node of zone %s is reachable", h.Zone)
 }
 
-// statusCache holds the result of RecentStatus. mu is held during a refresh, so concurrent callers share it.
-type statusCache struct {
-	mu       sync.Mutex
-	loadedAt time.Time
-	statuses []admin.WebhookStatus
-}
-
 // RecentStatus returns the status from this node's replica, at most a second old, or nil if that cannot be
 // read. Callers must not modify the result.
 func (s *Service) RecentStatus(ctx context.Context) []admin.WebhookStatus {
-	s.recent.mu.Lock()
-	defer s.recent.mu.Unlock()
-	if time.Since(s.recent.loadedAt) >= statusTTL {
-		s.recent.statuses, _ = s.localStatus(context.WithoutCancel(ctx)) // other callers share the result
-		s.recent.loadedAt = time.Now()
-	}
-	return s.recent.statuses
+	ctx = context.WithoutCancel(ctx) // other callers share the result; so Get cannot fail either
+	statuses, _ := s.recent.Get(ctx, 0, func() (e cached.Entry[[]admin.WebhookStatus], _ error) {
+		e.Value, _ = s.localStatus(ctx)
+		e.Expiry = time.Now().Add(statusTTL)
+		return e, nil
+	})
+	return statuses
 }
 
 // Warnings returns a line for each webhook with a problem. A receiver may fail for a minute without one,
