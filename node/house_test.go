@@ -43,7 +43,7 @@ var (
 		"api/internal/audit":     {"api/admin", "api/settings", "metadata"},
 
 		"api/idp":         {},
-		"api/idp/idptest": {},
+		"api/idp/idptest": {"deploy/test/simnet"},
 
 		"cmd/flotilla": {
 			"api", "api/admin", "api/auth", "api/client", "api/oci", "api/settings", "api/sitelist", "api/textfile", "node", "node/durable",
@@ -87,8 +87,13 @@ var (
 		"deploy/test/edgescale": {"api/sitelist"},
 		"deploy/test/scale":     {"api/admin", "api/client", "node/trust"},
 
-		"mesh":                       {"api/progress", "api/oci", "api/peer", "mesh/delta", "mesh/gossip", "mesh/line", "mesh/recode", "mesh/ring", "mesh/internal/linkqueue", "mesh/internal/schedule", "node/backoff"},
+		"mesh":                       {"api/oci", "api/peer", "mesh/gossip", "mesh/line", "mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas", "mesh/internal/reconcile", "mesh/internal/linkqueue", "mesh/internal/schedule", "node/backoff"},
 		"mesh/arith":                 {},
+		"mesh/internal/peers":        {"api/oci", "api/peer", "mesh/ring"},
+		"mesh/internal/peerstest":    {"api/peer", "mesh/ring", "mesh/internal/peers"},
+		"mesh/internal/link":         {"api/oci", "api/peer", "mesh/ring", "mesh/internal/peers", "mesh/internal/linkqueue"},
+		"mesh/internal/deltas":       {"api/oci", "mesh/delta", "mesh/recode", "mesh/internal/peers", "mesh/internal/link"},
+		"mesh/internal/reconcile":    {"api/oci", "api/peer", "api/progress", "mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas"},
 		"mesh/internal/linkqueue":    {},
 		"mesh/internal/schedule":     {"api/oci"},
 		"mesh/delta":                 {"mesh/arith"},
@@ -132,7 +137,7 @@ var (
 		"node/internal/catalogtest": {"deploy/test/simnet", "metadata"},
 		"node/internal/prefetch":    {"node/internal/cached", "api/progress", "api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror", "node/backoff", "node/internal/deletion"},
 		"node/internal/port":        {"api/oci", "api/textfile", "node/durable"},
-		"node/internal/edge":        {"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/mirror", "api/auth", "node/internal/deletion", "node/backoff", "node/internal/sealed"},
+		"node/internal/edge":        {"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/backoff", "node/internal/sealed"},
 		"node/internal/fleet":       {"api/admin", "api/auth", "api/inspect", "api/oci", "api/peer", "api/settings", "api/sitelist", "api/textfile", "metadata", "node/backoff", "node/internal/deletion"},
 		"node/internal/webhook":     {"node/internal/cached", "api/admin", "api/oci", "api/peer", "api/settings", "mesh/upstream", "metadata", "node/backoff", "node/internal/upstreams", "node/internal/sealed"},
 		"node/internal/survival":    {"api/admin"},
@@ -152,10 +157,12 @@ var (
 		"node/internal/tolerance":   {"api/admin", "mesh/ring"},
 		"node/internal/upstreams":   {"api/admin", "api/oci", "api/settings", "api/sitelist", "api/textfile", "metadata", "node/internal/sealed"},
 		"node/internal/autoapply":   {"api/oci", "api/settings", "node/durable", "node/internal/sealed"},
+		"node/lock":                 {},
+		"node/network":              {},
 		"node/loglimit":             {},
 		"node/mirror": {
 			"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "mesh/upstream", "metadata",
-			"node/backoff", "node/durable", "node/internal/upstreams", "api/sitelist",
+			"node/backoff", "node/durable", "node/internal/upstreams", "api/sitelist", "node/internal/deletion",
 		},
 		"node/trust": {"api/oci", "api/textfile", "metadata", "node/durable", "node/loglimit"},
 	}
@@ -213,6 +220,9 @@ func packages(t *testing.T) []listed {
 	}
 }
 
+// isForAll reports whether the package stands in for a part of the standard library, so that any other may import it.
+func isForAll(pkg string) bool { return pkg == "node/lock" || pkg == "node/network" }
+
 func TestImportsPointOneWay(t *testing.T) {
 	seen := map[string]bool{}
 	for _, p := range packages(t) {
@@ -224,7 +234,7 @@ func TestImportsPointOneWay(t *testing.T) {
 		}
 		seen[name] = true
 		for _, imp := range p.Imports {
-			if local, ok := strings.CutPrefix(imp, module+"/"); ok && !slices.Contains(allowed, local) {
+			if local, ok := strings.CutPrefix(imp, module+"/"); ok && !slices.Contains(allowed, local) && !isForAll(local) {
 				t.Errorf("%s imports %s: the table forbids it", name, local)
 			}
 			for lib, home := range homes {

@@ -21,7 +21,9 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Catalog is the metadata that the mirror reads and writes. metadata.Catalog implements it.
@@ -114,7 +116,9 @@ type Config struct {
 	HasRetention func() bool
 	// FindNeeded reports for each blob whether its image must stay although it has no tag. It is optional.
 	FindNeeded func(blobs []digest.Digest) ([]bool, error)
-	// IsRunning reports whether a machine runs a tag, which a sync then does not prune. It is optional.
+	// Protection says which tags a sync must not prune. It is optional.
+	Protection *deletion.Source
+	// IsRunning reports whether a machine runs a tag. Without Protection, a sync spares these and immutable tags. It is optional.
 	IsRunning func(repo, tag string) bool
 	// Touch marks this node's copy of a blob as used, if it has one. It is optional; without it, a runtime's
 	// request for a manifest is no pull.
@@ -140,6 +144,9 @@ type Config struct {
 	// Rate limits background downloads from upstreams, in bytes per second. The default is no limit.
 	Rate int64
 	Log  *slog.Logger
+
+	// Network opens the connections to upstreams. The zero value is the machine's network.
+	Network network.Network
 }
 
 // Mirror is this node's part of the pull-through cache. It implements api.Mirror and mesh.Outside.
