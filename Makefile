@@ -24,7 +24,7 @@ build: ## build flotilla into bin/
 test-quick: ## run the tests that need no mesh, before each commit
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh -short
 
-test: ## run every test (RACE=1: with the race detector, which needs a C compiler)
+test: ## run every test (RACE=1: with the race detector, which needs a C compiler; FLOTILLA_TEST_SOCKETS=1: not in simulated time)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh
 
 lint: ## check format and common mistakes in all Go modules, shell scripts and patches
@@ -49,8 +49,8 @@ tidy: ## check that go.mod and go.sum of every module are tidy
 	@for m in $(MODULES); do go -C "$$m" mod tidy -diff; done
 	@echo "tidy: $(words $(MODULES)) modules are tidy"
 
-test-race: ## run every test with the race detector, with time for a slow machine
-	@RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/unit.sh
+test-race: ## run every test with the race detector, on sockets and the wall clock
+	@FLOTILLA_TEST_SOCKETS=1 RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/unit.sh
 
 test-tools: ## run the tests of the packager and of the tools in .tools
 	@for m in $(filter-out .,$(MODULES)); do go -C "$$m" test ./...; done
@@ -69,7 +69,7 @@ cross: ## build for the other platforms
 	done
 	@echo "cross: $(words $(PLATFORMS)) platforms built"
 
-repeat: ## run "make test" ten times, five of them beside a busy CPU (REPEAT_RUNS)
+repeat: ## run "make test" ten times, five of them beside busy processes (REPEAT_RUNS, REPEAT_IDLE_RUNS)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh all
 
 repeat-short: ## run every test that takes at most 0.1 s a hundred times (REPEAT_COUNT, REPEAT_LIMIT, REPEAT_PACKAGES)

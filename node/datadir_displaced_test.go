@@ -127,7 +127,7 @@ func TestFounderWithoutDiskComesFirst(t *testing.T) {
 		empty.Found = true
 		c.nodes[0] = c.start(empty)
 		c.await("the second mesh", c.nodes[0].Ready)
-		c.hears(0, displacementNotice{Mesh: trust.NewID(), Name: "n0", Machine: machineFingerprint("n0")})
+		c.sendNotice(0, displacementNotice{Mesh: trust.NewID(), Name: "n0", Machine: machineFingerprint("n0")})
 		c.push(0, "other", "v2", newImage(1000))
 	})
 }
@@ -193,8 +193,8 @@ func TestSurvivorOutlivesItsSeed(t *testing.T) {
 	})
 }
 
-// hears calls node i as a stranger without a secret, until it has heard.
-func (c *cluster) hears(i int, said displacementNotice) {
+// sendNotice calls node i as a stranger without a secret, until it has heard.
+func (c *cluster) sendNotice(i int, notice displacementNotice) {
 	c.t.Helper()
 	key := make([]byte, 32)
 	stranger, err := trust.New([][]byte{key}, trust.NewID(), c.nodes[i].dataDir.Key)
@@ -207,7 +207,7 @@ func (c *cluster) hears(i int, said displacementNotice) {
 		if err != nil {
 			c.t.Fatal(err)
 		}
-		if err := json.NewEncoder(conn).Encode(said); err != nil {
+		if err := json.NewEncoder(conn).Encode(notice); err != nil {
 			c.t.Fatal(err)
 		}
 		var answer helloResponse
@@ -230,7 +230,7 @@ func TestStrangerStopsNoMesh(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		c.hears(0, displacementNotice{Mesh: trust.NewID(), Name: "n7"})
+		c.sendNotice(0, displacementNotice{Mesh: trust.NewID(), Name: "n7"})
 		img := newImage(1000)
 		c.push(0, "app", "v1", img)
 		calls, over := context.WithCancel(t.Context())
@@ -244,8 +244,8 @@ func TestStrangerStopsNoMesh(t *testing.T) {
 				time.Sleep(20 * time.Microsecond)
 			}
 		})
-		c.hears(0, displacementNotice{Mesh: trust.NewID(), Name: "n0"})
-		c.hears(0, displacementNotice{Mesh: trust.NewID(), Name: "n0", Machine: "guessed"})
+		c.sendNotice(0, displacementNotice{Mesh: trust.NewID(), Name: "n0"})
+		c.sendNotice(0, displacementNotice{Mesh: trust.NewID(), Name: "n0", Machine: "guessed"})
 		over()
 		watching.Wait()
 		c.pull(0, "app", "v1", img)

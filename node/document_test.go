@@ -52,8 +52,8 @@ func TestUpstreamsInDocument(t *testing.T) {
 		if !strings.Contains(first, "host: docker.io") || !strings.Contains(first, "username: ann") {
 			t.Errorf("the document is %s", first)
 		}
-		if said := put(http.StatusOK, first, "If-Match", tag); !strings.Contains(said, `"changes":""`) {
-			t.Errorf("what was printed changes %s", said)
+		if output := put(http.StatusOK, first, "If-Match", tag); !strings.Contains(output, `"changes":""`) {
+			t.Errorf("what was printed changes %s", output)
 		}
 
 		old := `anonymous: {pull: ["public/**"]}`
@@ -61,13 +61,13 @@ func TestUpstreamsInDocument(t *testing.T) {
 		if now, _ := get(); !strings.Contains(now, "host: docker.io") || !strings.Contains(now, "public/**") {
 			t.Errorf("the document is %s", now)
 		}
-		said := put(http.StatusOK, old+`
+		output := put(http.StatusOK, old+`
 upstreams:
   - {host: docker.io, username: ann, allow: ["library/*"]}
   - {host: ghcr.io, checkAfter: 5m}
 `)
-		if !strings.Contains(said, "+ upstream: ghcr.io, checkAfter 5m0s") || strings.Contains(said, "public") {
-			t.Errorf("the changes are %s", said)
+		if !strings.Contains(output, "+ upstream: ghcr.io, checkAfter 5m0s") || strings.Contains(output, "public") {
+			t.Errorf("the changes are %s", output)
 		}
 		if sealed() != was {
 			t.Error("the password has changed")
@@ -140,8 +140,8 @@ func TestExpectLoginSilencesAdvice(t *testing.T) {
 		applied := newCluster(t, 1).applyDocument(`
 accounts: [{name: ann, admin: true, password: a long password}]
 upstreams: [{host: a.example}, {host: b.example, expectLogin: true}]`)
-		if said := strings.Join(applied.Warnings, "\n"); !strings.Contains(said, "may pull a.example/**") || strings.Contains(said, "b.example") {
-			t.Errorf("the warnings are %q", said)
+		if output := strings.Join(applied.Warnings, "\n"); !strings.Contains(output, "may pull a.example/**") || strings.Contains(output, "b.example") {
+			t.Errorf("the warnings are %q", output)
 		}
 	})
 }
@@ -264,8 +264,8 @@ func TestSectionsWithoutValueWarn(t *testing.T) {
 		c := newCluster(t, 1)
 		c.applyDocument("retention: [{repositories: [app], tags: [pr-*], newest: 3}]\nquotas: [{repositories: [app], bytes: 1GiB}]")
 		applied := c.applyDocument("retention:\n#  - {repositories: [app]}\nquotas:\npins:\nlogin:\nsettings:\n")
-		said := strings.Join(applied.Warnings, "\n")
-		if applied.Changes != "" || len(applied.Warnings) != 2 || !strings.Contains(said, "write retention: []") || !strings.Contains(said, "write quotas: []") {
+		output := strings.Join(applied.Warnings, "\n")
+		if applied.Changes != "" || len(applied.Warnings) != 2 || !strings.Contains(output, "write retention: []") || !strings.Contains(output, "write quotas: []") {
 			t.Errorf("changes %q with warnings %q", applied.Changes, applied.Warnings)
 		}
 		if changes := c.applyDocument("retention: []").Changes; !strings.HasPrefix(changes, "- ") {

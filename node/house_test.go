@@ -251,6 +251,29 @@ func TestImportsPointOneWay(t *testing.T) {
 	}
 }
 
+// directNetworkUse finds the ways around a node's network.
+var directNetworkUse = regexp.MustCompile(
+	`\b(net\.(Listen(Packet|TCP|UDP)?\(|ListenConfig|Dial|Lookup|DefaultResolver|InterfaceAddrs)|tls\.(Dial|Listen)|http\.Default[CT])`)
+
+// TestOneNetwork: a connection that bypasses package network has no common timeout, and tests cannot cut it.
+func TestOneNetwork(t *testing.T) {
+	exempt := regexp.MustCompile(`^(cmd/|deploy/|api/client$|node/network$)|test$`)
+	for _, p := range packages(t) {
+		if exempt.MatchString(strings.TrimPrefix(p.ImportPath, module+"/")) {
+			continue
+		}
+		for _, name := range p.GoFiles {
+			source, err := os.ReadFile(filepath.Join(p.Dir, name))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if use := directNetworkUse.Find(source); use != nil {
+				t.Errorf("%s/%s uses %s in place of the node's network", p.ImportPath, name, use)
+			}
+		}
+	}
+}
+
 // TestPinnedCore holds the versions that are known to build together and to
 // have the fixes that data safety rests on.
 func TestPinnedCore(t *testing.T) {

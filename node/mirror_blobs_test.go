@@ -204,8 +204,8 @@ func TestPushOfMirroredPlatforms(t *testing.T) {
 			c.awaitCopies(d, 2)
 		}
 
-		if said := pushIndex(named, http.StatusBadRequest); !strings.Contains(said, named.digest.String()) {
-			t.Errorf("the answer does not name the image: %s", said)
+		if output := pushIndex(named, http.StatusBadRequest); !strings.Contains(output, named.digest.String()) {
+			t.Errorf("the answer does not name the image: %s", output)
 		}
 		c.push(1, repo, "one", named) // as the answer advises
 		pushIndex(named, http.StatusCreated)

@@ -97,7 +97,7 @@ func (c *modelClient) push() {
 				return
 			}
 		}
-		c.m.dawdle(1)
+		c.m.pauseAtRandom(1)
 		switch c.putManifest(t, img) {
 		case http.StatusCreated:
 			return
@@ -149,7 +149,7 @@ func (c *modelClient) manifest(blobs []digest.Digest) []byte {
 func (c *modelClient) offer(repo string, d digest.Digest) bool {
 	p := c.m.anyPeer(c.rnd)
 	if c.rnd.IntN(10) < 7 && p.ask(http.MethodHead, "/v2/"+repo+"/blobs/"+d.String(), nil).status == http.StatusOK {
-		c.m.dawdle(4)
+		c.m.pauseAtRandom(4)
 		return true
 	}
 	if c.rnd.IntN(3) == 0 && c.mount(p, repo, d) {

@@ -67,14 +67,14 @@ func (m *model) tellAll() {
 	}
 }
 
-// upset is called when p is about to remove d. It makes p own nearly
+// changeOwners is called when p is about to remove d. It makes p own nearly
 // everything; others hear of it, and act on it to the end. Or an owner of d,
 // whose copy p may rely on, hands over to p and leaves the mesh.
-func (m *model) upset(p *modelPeer, d digest.Digest) {
-	if !m.upsetting.TryLock() {
+func (m *model) changeOwners(p *modelPeer, d digest.Digest) {
+	if !m.changingOwners.TryLock() {
 		return
 	}
-	defer m.upsetting.Unlock()
+	defer m.changingOwners.Unlock()
 	var leaver *modelPeer
 	if owners := p.Ring().Owners(d); len(owners) > 0 && m.number(4) == 0 {
 		leaver = m.peer(owners[m.number(len(owners))].ID)
@@ -83,13 +83,13 @@ func (m *model) upset(p *modelPeer, d digest.Digest) {
 		}
 	}
 	all := m.number(4) > 0
-	if !m.favour(p) {
+	if !m.shiftWeightTo(p) {
 		if leaver != nil {
 			m.weigh(leaver, 1)
 		}
 		return
 	}
-	m.upsets.Add(1)
+	m.ownerChanges.Add(1)
 	m.hurry(1)
 	defer m.hurry(-1)
 	if leaver != nil {
@@ -119,18 +119,19 @@ func (m *model) churn(rnd *rand.Rand) {
 	defer m.churning.Store(false)
 	end := time.Now().Add(1500 * time.Millisecond)
 	for m.failed.Load() == 0 && time.Now().Before(end) {
-		m.favour(m.peers[rnd.IntN(len(m.peers))])
+		m.shiftWeightTo(m.peers[rnd.IntN(len(m.peers))])
 		m.tellAll()
 		var passes sync.WaitGroup
 		for _, p := range m.peers {
 			passes.Go(func() { p.reconcile(context.Background()) })
 		}
 		passes.Wait()
+		time.Sleep(clientPause)
 	}
 }
 
-// favour gives p nearly all the weight, unless it has it or is to own nothing.
-func (m *model) favour(p *modelPeer) bool {
+// shiftWeightTo gives p nearly all the weight, unless it has it or is to own nothing.
+func (m *model) shiftWeightTo(p *modelPeer) bool {
 	changed := m.change(func(r *modelRoster) bool {
 		i := r.index(p)
 		if i < 0 || r.nodes[i].Weight == 0 || r.nodes[i].Weight == 100 {

@@ -282,7 +282,7 @@ func (t peerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	resp, err := t.Transport.RoundTrip(r)
 	if r.URL.Path == "/blobs/holdings" {
-		t.p.m.dawdle(4) // the asker acts on the answer later
+		t.p.m.pauseAtRandom(4) // the asker acts on the answer later
 	}
 	return resp, err
 }

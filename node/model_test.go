@@ -24,9 +24,9 @@ import (
 // member collects garbage, repairs and evicts; and it knows what must be true
 // all the while. Disks, metadata, raft, HTTP and the passes are the real
 // ones. What the model adds is who is a member, lines that break, damage, and
-// time that passes where nobody thinks of it: see dawdle.
+// time that passes where nobody thinks of it: see pauseAtRandom.
 //
-// Ages are real time, only short, and a push may well take longer than what
+// Ages are short, and a push may well take longer than what
 // nothing names is kept: see slowBlobs.
 type model struct {
 	t     *testing.T
@@ -35,17 +35,17 @@ type model struct {
 	grace time.Duration // of bytes
 	// linkAge is longer than a push may take from its bytes to their name, but
 	// not longer than one may take as a whole.
-	linkAge  time.Duration
-	zones    []string
-	ids      []string
-	peers    []*modelPeer
-	contents map[digest.Digest][]byte
-	order    []digest.Digest // of contents
-	failed   atomic.Int64
-	lostEver atomic.Int64
-	upsets   atomic.Int64
-	overdue  atomic.Int64 // names that were refused, as their bytes might have gone
-	churning atomic.Bool  // see churn
+	linkAge      time.Duration
+	zones        []string
+	ids          []string
+	peers        []*modelPeer
+	contents     map[digest.Digest][]byte
+	order        []digest.Digest // of contents
+	failed       atomic.Int64
+	lostEver     atomic.Int64
+	ownerChanges atomic.Int64
+	overdue      atomic.Int64 // names that were refused, as their bytes might have gone
+	churning     atomic.Bool  // see churn
 
 	clock struct {
 		sync.Mutex
@@ -55,8 +55,8 @@ type model struct {
 		rnd   *rand.Rand
 	}
 
-	upsetting lock.Mutex // held during upset
-	delaying  sync.Mutex // held during delay
+	changingOwners lock.Mutex // held during changeOwners
+	delaying       sync.Mutex // held during delay
 
 	mu       sync.Mutex
 	episode  int
@@ -81,7 +81,7 @@ const (
 // run, though not the order in which goroutines come to make them;
 // FLOTILLA_MODEL_FOR is how long it goes on at least: a slow machine needs more
 // episodes until all that the model is about has happened.
-// The test is not parallel, because its actors keep every core busy.
+// The test is not parallel, because on sockets its actors keep every core busy.
 func TestModel(t *testing.T) {
 	m := newModel(t)
 	t.Logf("FLOTILLA_MODEL_SEED=%d", m.seed)
@@ -93,23 +93,23 @@ func TestModel(t *testing.T) {
 		}
 		end = time.Now().Add(d)
 	}
-	for m.failed.Load() == 0 && (time.Now().Before(end) || (m.yetToCome() != "" && time.Now().Before(end.Add(patience)))) {
+	for m.failed.Load() == 0 && (time.Now().Before(end) || (m.findUncovered() != "" && time.Now().Before(end.Add(patience)))) {
 		m.play()
 	}
 	if m.failed.Load() == 0 {
 		m.await("an empty mesh", m.empty)
 	}
-	t.Logf("%d episodes, %d steps, %+v, lost %d, %d memberships, %d upset removals, %d names overdue",
-		m.episode, m.clock.steps, m.did(), m.lostEver.Load(), len(m.rosters), m.upsets.Load(), m.overdue.Load())
-	if missing := m.yetToCome(); m.failed.Load() == 0 && missing != "" {
+	t.Logf("%d episodes, %d steps, %+v, lost %d, %d memberships, %d removals under changing owners, %d names overdue",
+		m.episode, m.clock.steps, m.countPasses(), m.lostEver.Load(), len(m.rosters), m.ownerChanges.Load(), m.overdue.Load())
+	if missing := m.findUncovered(); m.failed.Load() == 0 && missing != "" {
 		t.Errorf("the model did not come to what it is about: %s", missing)
 	}
 }
 
-// modelDeeds is how many copies the members' passes dropped, evicted and made.
-type modelDeeds struct{ dropped, evicted, repaired int64 }
+// passCounts is how many copies the members' passes dropped, evicted and made.
+type passCounts struct{ dropped, evicted, repaired int64 }
 
-func (m *model) did() (sum modelDeeds) {
+func (m *model) countPasses() (sum passCounts) {
 	for _, p := range m.peers {
 		s := p.blobs.Stats()
 		sum.dropped, sum.evicted, sum.repaired = sum.dropped+s.Dropped, sum.evicted+s.Evicted, sum.repaired+s.Repaired
@@ -117,12 +117,12 @@ func (m *model) did() (sum modelDeeds) {
 	return sum
 }
 
-// yetToCome names something that the model is about and that has not happened
+// findUncovered names something that the model is about and that has not happened
 // so far, "" if all has.
-func (m *model) yetToCome() string {
-	did := m.did()
+func (m *model) findUncovered() string {
+	did := m.countPasses()
 	switch {
-	case m.upsets.Load() == 0:
+	case m.ownerChanges.Load() == 0:
 		return "no membership changed under a removal"
 	case did.dropped == 0:
 		return "nothing was dropped"
@@ -146,7 +146,7 @@ func newModel(t *testing.T) *model {
 			t.Fatal(err)
 		}
 	}
-	simnet.Of(t).Delay("", "", time.Millisecond) // paces the actors, whose own work takes no simulated time
+	simnet.Of(t).Delay("", "", 300*time.Microsecond) // paces the actors, whose own work takes no simulated time
 	m.clock.next, m.clock.rnd = make(chan struct{}), m.random(0)
 	for i := range modelBlobs {
 		content := make([]byte, 500<<(i%8))

@@ -13,9 +13,9 @@ func (m *model) step() {
 	m.clock.next = make(chan struct{})
 }
 
-// dawdle lets, one time in odds, some things be done by others, or a good part
+// pauseAtRandom lets, one time in odds, some things be done by others, or a good part
 // of the grace pass.
-func (m *model) dawdle(odds int) {
+func (m *model) pauseAtRandom(odds int) {
 	if m.chance(odds) {
 		m.clock.Lock()
 		n := 1 << m.clock.rnd.IntN(9)
@@ -43,6 +43,7 @@ func (m *model) wait(n int) {
 	m.clock.Lock()
 	steps := m.clock.steps + n
 	m.clock.Unlock()
+	time.Sleep(time.Millisecond) // a loop around wait must let the simulated clock move
 	limit := time.After(m.grace * 7 / 10)
 	for {
 		m.clock.Lock()

@@ -54,9 +54,9 @@ func (w watchedDisk) Remove(d digest.Digest, cutoff time.Time) (bool, error) {
 	surplus := w.p.now.named[d]
 	m.mu.Unlock()
 	if surplus && (m.chance(2) || (m.churning.Load() && m.number(2) == 0)) {
-		m.upset(w.p, d)
+		m.changeOwners(w.p, d)
 	}
-	m.dawdle(4)
+	m.pauseAtRandom(4)
 	m.mu.Lock()
 	mark, pass := w.p.marks[d], w.p.now
 	m.mu.Unlock()
@@ -86,7 +86,7 @@ func (w watchedNames) Sync(ctx context.Context) (time.Time, error) {
 		w.p.dimmed = true // what is named from now on this pass does not see
 		w.p.m.wait(1000)
 	}
-	w.p.m.dawdle(4)
+	w.p.m.pauseAtRandom(4)
 	return at, err
 }
 
@@ -97,7 +97,7 @@ func (w watchedNames) Wanted(after digest.Digest, n int) ([]mesh.Wanted, error) 
 		w.p.now.named[v.Digest] = true
 	}
 	w.p.m.mu.Unlock()
-	w.p.m.dawdle(4)
+	w.p.m.pauseAtRandom(4)
 	return list, err
 }
 
@@ -112,7 +112,7 @@ func (w watchedNames) Referenced(ds []digest.Digest) ([]bool, error) {
 		}
 		w.p.m.mu.Unlock()
 	}
-	w.p.m.dawdle(4)
+	w.p.m.pauseAtRandom(4)
 	return list, err
 }
 
@@ -136,7 +136,7 @@ type slowBlobs struct {
 
 func (s slowBlobs) Put(ctx context.Context, d digest.Digest, size int64, r io.Reader) error {
 	err := s.Blobs.Put(ctx, d, size, r)
-	s.p.m.dawdle(2)
+	s.p.m.pauseAtRandom(2)
 	s.p.m.sleep(16)
 	return err
 }
@@ -151,7 +151,7 @@ func (s slowBlobs) Renew(ctx context.Context, d digest.Digest) error {
 
 func (s slowBlobs) Finish(ctx context.Context, u oci.Upload, off int64, r io.Reader, d digest.Digest) (int64, error) {
 	size, err := s.Blobs.Finish(ctx, u, off, r, d)
-	s.p.m.dawdle(2)
+	s.p.m.pauseAtRandom(2)
 	s.p.m.sleep(16)
 	return size, err
 }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Looks for flaky tests.
 #
-#   repeat.sh all     runs "make test" REPEAT_RUNS times (10), the second half beside a busy loop on every core
+#   repeat.sh all     runs "make test" REPEAT_RUNS times (10), after REPEAT_IDLE_RUNS (half) beside two busy loops for each core
 #   repeat.sh short   runs every short test REPEAT_COUNT times (100), in the packages REPEAT_PACKAGES (./...)
 #
 # A test is short if it passes within REPEAT_LIMIT seconds (0.1), its subtests included. A first run
@@ -15,9 +15,9 @@ unset FLOTILLA_STOP_DELAY # lib.sh sets it for nodes, but the tests of the setti
 repeat_all() {
   local runs=${REPEAT_RUNS:-10} run core load=idle
   for ((run = 1; run <= runs; run++)); do
-    if ((run == runs / 2 + 1)); then
+    if ((run == ${REPEAT_IDLE_RUNS:-$((runs / 2))} + 1)); then
       load=busy
-      for ((core = 0; core < $(getconf _NPROCESSORS_ONLN); core++)); do spawn "busy$core" bash -c 'while :; do :; done'; done
+      for ((core = 0; core < 2 * $(getconf _NPROCESSORS_ONLN); core++)); do spawn "busy$core" bash -c 'while :; do :; done'; done
     fi
     # -count=1 bypasses the cache of test results.
     if GOFLAGS="$(go env GOFLAGS) -count=1" deploy/test/unit.sh >"$work/output" 2>&1; then

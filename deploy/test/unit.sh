@@ -2,13 +2,18 @@
 # Runs every test. The two packages that start many whole nodes run one after the other, or they would starve each other, and
 # beside all others. RACE=1 adds the race detector, which needs a C compiler and several times the CPU; RACE_NODE=0 exempts those
 # two from it. GOTEST_TIMEOUT bounds each package, and TEST_PARALLEL is the number of its tests that run at once.
+# FLOTILLA_TEST_SOCKETS=1 runs the tests that use deploy/test/simnet on sockets and the wall clock.
 #
 #   unit.sh [FLAG...]    the flags go to "go test", such as -short
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-# Tests with a mesh wait most of the time, so many more run at once than there are cores.
-flags=() with='' parallel=12 packages_at_once=3
+# With the flags of "make build", the tests share their compiled packages with the programs that they build.
+GOFLAGS="$(go env GOFLAGS) -trimpath"
+export GOFLAGS CGO_ENABLED=0
+
+# Tests wait for the disk or for processes, so more run at once than there are cores.
+flags=() with='' parallel=8 packages_at_once=3
 # These never run with the race detector: it changes the use of memory, and brings the largest transaction near its timeout.
 unraced='^(TestMemoryOfDeltas|TestUndeleteInSeveralTransactions)'
 if [[ ${RACE:-} == 1 ]]; then
@@ -24,7 +29,7 @@ if [[ ${RACE:-} == 1 ]]; then
 fi
 echo "test: compiling every package$with"
 # Unlike "go build" this links no programs, which the build cache would not keep.
-tested=$(go list -export "${flags[@]}" -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
+tested=$(GOGC=400 go list -export "${flags[@]}" -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
 with_nodes=(./node ./deploy/test/promises)
 mapfile -t rest < <(grep -vE '/(node|promises)$' <<<"$tested")
 echo "test: running ${with_nodes[*]}, and beside them ${#rest[@]} others$with"

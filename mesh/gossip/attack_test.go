@@ -254,7 +254,7 @@ func TestGossipFromOutside(t *testing.T) {
 		t.Skip("starts members")
 	}
 	otherKey := bytes.Repeat([]byte{8}, 32)
-	said := map[string]*relay{}
+	logged := map[string]*relay{}
 	for name, row := range map[string]struct {
 		label string
 		key   []byte
@@ -265,9 +265,9 @@ func TestGossipFromOutside(t *testing.T) {
 		"another label":    {"flotilla/2", testKey},
 		"no label, no key": {"", nil},
 	} {
-		said[name] = talk(t, row.label, row.key)
+		logged[name] = talk(t, row.label, row.key)
 	}
-	packets, streams := recorded(said["a member"])
+	packets, streams := recorded(logged["a member"])
 	good := slices.Concat(packets, streams)
 	bent := make([][]byte, len(good))
 	for i, p := range good {
@@ -286,7 +286,7 @@ func TestGossipFromOutside(t *testing.T) {
 		"a member":                   {packets, streams},
 		"a member's packets, as TCP": {nil, packets},
 	}
-	for name, r := range said {
+	for name, r := range logged {
 		if name != "a member" {
 			p, s := recorded(r)
 			rows[name] = sent{p, s}

@@ -153,9 +153,9 @@ func silent(t *testing.T) string {
 // TestBlockedUDP: the port that a node advertises passes TCP on, and no UDP.
 func TestBlockedUDP(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
-		var said logBuffer
+		var logged logBuffer
 		a := memberConfig(t, 0)
-		a.Log = slog.New(slog.NewTextHandler(&said, nil))
+		a.Log = slog.New(slog.NewTextHandler(&logged, nil))
 		open := startMember(t, a)
 
 		spare := startMember(t, memberConfig(t, 9))
@@ -181,7 +181,7 @@ func TestBlockedUDP(t *testing.T) {
 		}
 		join(t, blocked, open)
 		eventually(t, open, "the warning", func() bool {
-			return strings.Contains(said.String(), "UDP between node0 and node1 seems blocked")
+			return strings.Contains(logged.String(), "UDP between node0 and node1 seems blocked")
 		})
 		if !sees(open, 1) {
 			t.Error("TCP works, so the node is not down")

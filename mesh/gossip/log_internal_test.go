@@ -14,8 +14,8 @@ import (
 // TestShortCut: a probe or two that only TCP survived are no sign that UDP is
 // blocked, however often the network is cut for a moment.
 func TestShortCut(t *testing.T) {
-	var said bytes.Buffer
-	l := newMemberlistLogger(&Members{log: slog.New(slog.NewTextHandler(&said, nil)), logLimit: loglimit.New(logRepeatInterval)})
+	var logged bytes.Buffer
+	l := newMemberlistLogger(&Members{log: slog.New(slog.NewTextHandler(&logged, nil)), logLimit: loglimit.New(logRepeatInterval)})
 	lost := func(times int) {
 		for range times {
 			l.Print("[WARN] memberlist: Was able to connect to x over TCP but UDP probes failed, network may be misconfigured")
@@ -25,22 +25,22 @@ func TestShortCut(t *testing.T) {
 		lost(blockedUDPThreshold - 1)
 		l.NotifyPingComplete(&memberlist.Node{Name: "x"}, 0, nil)
 	}
-	if said.Len() > 0 {
-		t.Errorf("said %s", said.String())
+	if logged.Len() > 0 {
+		t.Errorf("logged %s", logged.String())
 	}
 	lost(blockedUDPThreshold)
-	if !strings.Contains(said.String(), "seems blocked") {
-		t.Errorf("said %q where UDP is blocked", said.String())
+	if !strings.Contains(logged.String(), "seems blocked") {
+		t.Errorf("logged %q where UDP is blocked", logged.String())
 	}
 }
 
 // TestFailedProbe: a thin link that is full loses a probe now and then.
 func TestFailedProbe(t *testing.T) {
-	var said bytes.Buffer
-	l := newMemberlistLogger(&Members{log: slog.New(slog.NewTextHandler(&said, nil)), logLimit: loglimit.New(logRepeatInterval)})
+	var logged bytes.Buffer
+	l := newMemberlistLogger(&Members{log: slog.New(slog.NewTextHandler(&logged, nil)), logLimit: loglimit.New(logRepeatInterval)})
 	l.Print("[ERR] memberlist: Failed fallback TCP ping: timeout 2s: read tcp 10.0.0.1:36922->10.0.0.2:5002: i/o timeout")
-	if said.Len() > 0 {
-		t.Errorf("said %s", said.String())
+	if logged.Len() > 0 {
+		t.Errorf("logged %s", logged.String())
 	}
 }
 

@@ -230,9 +230,9 @@ func TestOwnsNothing(t *testing.T) {
 
 func TestOtherMeshIsNotAlive(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
-		var said logBuffer
+		var logged logBuffer
 		a := memberConfig(t, 0)
-		a.Meta.Cluster, a.Log = uuid(100), slog.New(slog.NewTextHandler(&said, nil))
+		a.Meta.Cluster, a.Log = uuid(100), slog.New(slog.NewTextHandler(&logged, nil))
 		mine := startMember(t, a)
 		mine.SetRoster(roster(2), 2)
 		newcomer := startMember(t, memberConfig(t, 1))
@@ -255,8 +255,8 @@ func TestOtherMeshIsNotAlive(t *testing.T) {
 			t.Fatal(err)
 		}
 		eventually(t, mine, "it join ours", func() bool { return sees(mine, 1) && !mine.Down(uuid(1)) })
-		if n := strings.Count(said.String(), "another mesh"); n != 1 {
-			t.Errorf("%d lines about another mesh, want one:\n%s", n, said.String())
+		if n := strings.Count(logged.String(), "another mesh"); n != 1 {
+			t.Errorf("%d lines about another mesh, want one:\n%s", n, logged.String())
 		}
 	})
 }
@@ -264,14 +264,14 @@ func TestOtherMeshIsNotAlive(t *testing.T) {
 // TestRestartAtNewAddress: killed, and back elsewhere before anyone noticed.
 func TestRestartAtNewAddress(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
-		var said logBuffer
+		var logged logBuffer
 		patient := func(i int) gossip.Config { // what heals is the notice of the claim, not the clock
 			cfg := memberConfig(t, i)
 			cfg.Timing.Rejoin, cfg.Timing.PushPull = time.Hour, time.Hour
 			return cfg
 		}
 		watched := patient(0)
-		watched.Log = slog.New(slog.NewTextHandler(&said, nil))
+		watched.Log = slog.New(slog.NewTextHandler(&logged, nil))
 		a, c := startMember(t, watched), startMember(t, patient(2))
 		cfg := patient(1)
 		b := startMember(t, cfg)
@@ -283,7 +283,7 @@ func TestRestartAtNewAddress(t *testing.T) {
 		}
 		old := b.Address()
 		closeMember(t, b)
-		ups := func() int { return strings.Count(said.String(), `msg="node is up" node=node1`) }
+		ups := func() int { return strings.Count(logged.String(), `msg="node is up" node=node1`) }
 		before := ups()
 
 		cfg.Meta.Peer = "127.0.0.1:7001"
