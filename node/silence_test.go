@@ -1,7 +1,7 @@
 package node
 
 import (
-	"errors"
+	"fmt"
 	"testing"
 	"time"
 
@@ -45,8 +45,8 @@ func TestLeaderLosesItsLinks(t *testing.T) {
 				after := newImage(20 << 10)
 				c.await("a push at the majority", func() error { return c.tryPush(rest[0], "app", "stable", after) })
 				c.await("a warning at the majority", func() error {
-					if c.nodes[rest[1]].Status(t.Context()).Health == "ok" {
-						return errors.New("its health is ok")
+					if s := c.nodes[rest[1]].Status(t.Context()); s.Members[old].State != "down" || len(s.Notes) == 0 {
+						return fmt.Errorf("the old leader is %s, notes %q", s.Members[old].State, s.Notes)
 					}
 					return nil
 				})
