@@ -204,9 +204,9 @@ func (a *Applier) preview(ctx context.Context, list sitelist.List, opts ApplyOpt
 			continue
 		}
 		isOurs, err := a.isRemovable(l, name)
-	if err != nil {
-		return result, err
-	}
+		if err != nil {
+			return result, err
+		}
 		keptFor, err := a.findTagReason(l, name)
 		if err != nil {
 			return result, err
