@@ -57,7 +57,7 @@ func (dl *download) HasTimeToSpare() bool {
 	return link.IsBackground(dl.CurrentCause()) && !peers.ContainsNode(dl.b.self.Members.Ring().Owners(dl.digest), dl.b.self.ID)
 }
 
-// Classify returns the class of the link to zone for this download, and the speed with which a delta must
+// classifyLink returns the class of the link to zone for this download, and the speed with which a delta must
 // keep up. That is 0 if it is unknown, or if the download minimises bytes.
 func (dl *download) classifyLink(zone string) (link.Class, int64) {
 	switch {
@@ -67,7 +67,8 @@ func (dl *download) classifyLink(zone string) (link.Class, int64) {
 		return dl.b.links.Classify(zone, dl.b.deltas.BreakEvenRate(dl.delta.Kind()))
 	}
 	class, _ := dl.b.links.Classify(zone, link.LANRate)
-	if class == link.Fast || (class == link.Unknown && dl.b.links.Floor(zone).Lookup(link.ResampleInterval) >= link.LANRate) {
+	floor, _ := dl.b.links.Speed(zone).Floor(link.ResampleInterval)
+	if class == link.Fast || (class == link.Unknown && floor >= link.LANRate) {
 		return link.Fast, 0
 	}
 	return link.Slow, 0
@@ -92,7 +93,7 @@ func (dl *download) refreshLinkFloor(ctx context.Context, zone, sender string) {
 	case max(dl.size, dl.delta.expectedSize) < minFloorBlobSize, dl.delta.HasSaved():
 	case sender == "", sender == peers.UpstreamID && !dl.b.upstreams.GivesDeltas(ctx, dl.digest):
 	default:
-		dl.b.links.Floor(zone).Refresh(ctx, func(ctx context.Context, n int64) error {
+		dl.b.links.Speed(zone).RefreshFloor(ctx, func(ctx context.Context, n int64) error {
 			return dl.discardPrefix(ctx, zone, sender, n)
 		})
 	}

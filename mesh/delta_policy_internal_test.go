@@ -46,7 +46,7 @@ func TestFloorTellsLANFromOtherLinks(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			b, sent := pinningNode(t), int64(0)
 			for range 2 { // the second download reuses the measurement
-				b.links.Floor("b").Refresh(t.Context(), func(_ context.Context, n int64) error {
+				b.links.Speed("b").RefreshFloor(t.Context(), func(_ context.Context, n int64) error {
 					sent += n
 					time.Sleep(row.roundTrip + time.Duration(min(n, max(0, sent-row.burst)))*time.Second/time.Duration(row.rate))
 					return nil

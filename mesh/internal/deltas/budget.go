@@ -68,7 +68,7 @@ func (r *rebuildReader) linkRate() int64 {
 	zone, _ := r.rx.service.self.RemoteZoneOf(r.node)
 	_, rate := r.rx.service.links.Classify(zone, r.rx.service.rebuilds.breakEvenLinkRate(r.rx.kind))
 	if rate == 0 && r.beganInBackground {
-		return r.rx.service.links.Floor(zone).Lookup(link.SpeedTTL)
+		rate, _ = r.rx.service.links.Speed(zone).Floor(link.SpeedTTL)
 	}
 	return rate
 }

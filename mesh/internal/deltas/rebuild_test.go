@@ -308,7 +308,7 @@ func TestClientEndsPatience(t *testing.T) {
 		const megabit = 125_000 // bytes
 		const rate = 50 * megabit
 		s := newLoneService(t)
-		s.links.Floor("b").Refresh(t.Context(), func(_ context.Context, n int64) error {
+		s.links.Speed("b").RefreshFloor(t.Context(), func(_ context.Context, n int64) error {
 			time.Sleep(time.Duration(n-1) * time.Second / rate)
 			return nil
 		})

@@ -12,7 +12,7 @@
 //	traffic.go         counts the bytes between zones, by cause
 //	limit.go           a zone-wide rate limit for each incoming link, on the buckets of internal/linkqueue
 //	priority.go        puts client traffic before background traffic
-//	speed.go           measures a link, to decide whether deltas save time
-//	floor.go           tells a LAN from other links, for background copies
+//	speed.go           the record of a link's speed, which decides whether deltas save time
+//	speed_probe.go     measures a link that no transfer has filled
 //	silence.go         remembers zones that do not answer
 package link

@@ -46,9 +46,6 @@ func (l *Links) IsLimited(from string) bool { return l.forZone(from).isLimited()
 // Speed returns the measured speed of the link from a zone.
 func (l *Links) Speed(from string) *Speed { return &l.forZone(from).speed }
 
-// Floor returns the speed that the link from a zone has at least.
-func (l *Links) Floor(from string) *Floor { return &l.forZone(from).speed.floor }
-
 // inboundLink is the state of the link from one other zone into this one.
 type inboundLink struct {
 	zoneBucket *linkqueue.Bucket // the bucket for the whole zone, used while this node is the limiter; nil without a limit

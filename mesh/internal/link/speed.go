@@ -3,6 +3,8 @@ package link
 import (
 	"sync"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // A delta is faster only if the link is the bottleneck, because rebuilding the layer also takes
@@ -29,8 +31,10 @@ const (
 	ResampleInterval = 5 * time.Minute
 )
 
-// Speed estimates a link's capacity from the transfers on it. The zero value is ready to use.
+// Speed is what transfers and probes have shown of a link's speed. The zero value is ready to use.
 type Speed struct {
+	measuring lock.Mutex // held by RefreshFloor, because concurrent measurements would share the link
+
 	mu          sync.Mutex
 	secondStart time.Time // start of the second being counted
 	bytes       int64     // bytes received in that second
@@ -41,8 +45,8 @@ type Speed struct {
 	slowSeconds int       // consecutive saturated seconds below peak
 	slowPeak    int64     // most bytes received in one of those seconds
 	sampledAt   time.Time // when a sample last measured the link
-
-	floor Floor // has its own lock
+	floor       int64     // bytes per second that doubling ranges reached; too rough to count as peak
+	floorAt     time.Time // when floor was measured
 }
 
 // recordBytes counts n received bytes. saturated means that the transfer has run long enough to fill
@@ -88,7 +92,7 @@ func (s *Speed) finishSecond(now time.Time, saturated bool) {
 	}
 }
 
-// PeakRate returns the most bytes received in one second. isCapacity is true if the link was recently
+// peakRate returns the most bytes received in one second. isCapacity is true if the link was recently
 // saturated, so that the peak is the link's capacity.
 func (s *Speed) peakRate(now time.Time) (peak int64, isCapacity bool) {
 	s.mu.Lock()
@@ -128,69 +132,14 @@ func (s *Speed) RecordCapacity(rate int64, now time.Time) {
 	s.sampledAt = now
 }
 
-const (
-	// SpeedSampleSize is how many bytes of a layer are fetched to find out whether the link is slow.
-	SpeedSampleSize = 48 << 10
-	// sampleBurstSize is the burst that even a slow link lets through at once, and about what a new
-	// sender has in flight on a long link.
-	sampleBurstSize = 16 << 10
-	// SampleReadSize is the read size for a sample, and so the resolution of its timing.
-	SampleReadSize = 4 << 10
-	// minRecordGap is less than a slow link needs for a TLS record. A record becomes readable all at once, so
-	// timing that starts within one would count its rest as free, and could triple the speed.
-	minRecordGap = time.Millisecond
-)
-
-// ArrivalLog records when the bytes of a sample arrived. A slow link delivers them evenly. A fast
-// link with high latency delivers bursts, between which the sender waits for acknowledgements. So
-// the fastest burst shows the capacity, and the total time does not.
-type ArrivalLog struct {
-	arrivals []arrival
-	total    int64
-}
-
-type arrival struct {
-	at    time.Time
-	total int64 // bytes received up to that time
-}
-
-// Record notes that n bytes have arrived.
-func (l *ArrivalLog) Record(n int, now time.Time) {
-	l.total += int64(n)
-	if n > 0 && l.total >= sampleBurstSize {
-		l.arrivals = append(l.arrivals, arrival{now, l.total})
+// Floor returns the bytes per second that RefreshFloor has found within maxAge.
+func (s *Speed) Floor(maxAge time.Duration) (rate int64, isKnown bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(s.floorAt) >= maxAge {
+		return 0, false
 	}
-}
-
-// endsRecord reports whether arrival i is the last one, or a pause follows it.
-func (l *ArrivalLog) endsRecord(i int) bool {
-	return i == len(l.arrivals)-1 || l.arrivals[i+1].at.Sub(l.arrivals[i].at) >= minRecordGap
-}
-
-// PeakRate returns the bytes per second of the fastest stretch of at least sampleBurstSize bytes. known is
-// false if the sample was too short.
-func (l *ArrivalLog) PeakRate() (best int64, known bool) {
-	from, lastGap := 0, -1
-	for i, s := range l.arrivals {
-		if !l.endsRecord(i) {
-			continue
-		}
-		for s.total-l.arrivals[from].total >= sampleBurstSize {
-			took := max(s.at.Sub(l.arrivals[from].at), time.Microsecond)
-			n := s.total - l.arrivals[from].total
-			startsWithinRecord := from <= lastGap && !l.endsRecord(from)
-			if startsWithinRecord { // such a stretch can only show that the link is fast
-				n = sampleBurstSize
-			}
-			if rate := int64(float64(n) / took.Seconds()); rate >= FastRate || !startsWithinRecord {
-				best = max(best, rate)
-				known = true
-			}
-			from++
-		}
-		lastGap = i
-	}
-	return best, known
+	return s.floor, true
 }
 
 // Class says whether a link is slow enough for deltas.

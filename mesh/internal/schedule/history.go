@@ -80,7 +80,8 @@ func (h *History) recordHolder(id string, rate float64, isSlow bool, now time.Ti
 	}
 }
 
-// Link is what a node knows of the way from one zone, which may be its own.
+// Link is what a node knows of the way from one zone, which may be its own. Its capacity is not a link.Speed: that is
+// the best that transfers have reached, and does not say whether more connections would reach more.
 type Link struct {
 	received atomic.Int64
 
