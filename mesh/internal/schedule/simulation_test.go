@@ -264,6 +264,21 @@ func TestSilentTrialIsGivenUp(t *testing.T) {
 	}
 }
 
+// A silent fetch is given up even if a change of the source has ended its trial. The fetch that replaces it stays.
+func TestStragglersAreReplacedOnce(t *testing.T) {
+	for name, link := range map[string]network{
+		"change of the source": {isFirstFetchSilent: true, isReferredInTrial: true},
+		"stalled link":         {silentUntil: 10 * time.Second},
+	} {
+		link.holders = []float64{20 * mbit}
+		link.latency = 40 * time.Millisecond
+		s := simulation{network: link, size: 32 * mib, whole: LongRead}
+		if took := s.run(t, time.Minute); took > link.silentUntil+14*time.Second || s.requests > 2*longLinkConnections {
+			t.Errorf("%s: %v, %d requests", name, took, s.requests)
+		}
+	}
+}
+
 // Each end of a stream loses the bytes in its buffers. The fetches of a throttled trial would end one again and again.
 func TestThrottledTrialsEndFewStreams(t *testing.T) {
 	for isLimited, most := range map[bool]int{true: 0, false: 3} { // one in each retrialDelay

@@ -13,6 +13,9 @@ import (
 //
 // The ended stream loses the bytes in its buffers. So trials interrupt it at most once in retrialDelay, and never under a
 // rate limit, which keeps the buffers full.
+//
+// Ranges cannot replace the new stream. One at a time, they take 5 % longer on a long link. Even if they overlap, only a
+// stream follows a referral, and makes way for a delta when the link slows down.
 
 // interruption is the state of the fetches that trials have put in the stream's way. It outlasts a change of the route.
 type interruption struct {
@@ -52,7 +55,8 @@ func (p *planner) isStreamInterrupted() bool {
 	return p.interruption.firstByte > 0 && p.trial.phase == measuring && p.state.Stream == NoStream && isAwaited
 }
 
-// cancelStragglers cancels the slow or silent fetches of a failed trial, for which the link would stand idle.
+// cancelStragglers cancels the slow or silent fetches of a failed trial, for which the link would stand idle. Unlike
+// cancelOvertaken, it spares their replacements, which a stalled link would have it cancel again and again.
 func (p *planner) cancelStragglers() {
 	if !p.isStreamInterrupted() || p.interruption.streamRate == 0 {
 		return
