@@ -36,7 +36,7 @@ func TestBuildOf(t *testing.T) {
 			t.Errorf("%s: version %q, in full %q", row.name, b.version, b.fullVersion())
 		}
 		// Helm orders charts with this library. The last release called itself the first of these, and its chart the second.
-		for _, earlier := range []string{"v0.0.0-20261228114602-878880970829", "0.1.0", "0.3.0"} {
+		for _, earlier := range []string{"v0.0.0-20261228114602-878880970829", "0.1.0", "0.3.0", "0.4.0"} {
 			if v := semver.MustParse(b.version); !v.GreaterThan(semver.MustParse(earlier)) || v.GreaterThan(semver.MustParse(release)) {
 				t.Errorf("%s is not between %s and %s", v, earlier, release)
 			}

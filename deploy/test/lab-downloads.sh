@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154,SC2034 # sourced by lab.sh, whose variables it shares
 # The runs of lab.sh in which one client reads at a node that lacks the blob. Every byte is verified. "downloads" names all runs.
 #
-# LAB_BASE (8788809) is the commit or the binary whose figures are printed alongside; empty, there is none. LAB_CASES chooses
+# LAB_BASE (the last release) is the commit or the binary whose figures are printed alongside; empty, there is none. LAB_CASES chooses
 # cases, such as "site ollama". The cases of a run and both builds are measured at the same time, since links bound them.
 
 # Run, its cases, MiB of a layer, goal, and what the figure is. download_RUN CASE prints the measured value and its divisor.
@@ -248,7 +248,7 @@ format_figure() {
 
 # downloads_measure [RUN...]: plays the runs named, else all, and adds them to $played and $missed.
 downloads_measure() {
-  local run cases mib bytes goal meaning case chosen labs round figure verdict='' has_header=0 base=${LAB_BASE-8788809}
+  local run cases mib bytes goal meaning case chosen labs round figure verdict='' has_header=0 base=${LAB_BASE-${releases[-1]}}
   while read -r run cases mib goal meaning <&3; do
     [[ -n $run ]] || continue
     (($# == 0)) || [[ " $* " == *" $run "* || " $* " == *" downloads "* ]] || continue

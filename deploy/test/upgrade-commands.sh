@@ -4,12 +4,13 @@
 # replay_commands RELEASE FILE: runs the lines that $release knows with $flotilla, expects the exit codes of RELEASE, and writes
 # the path and the type of every JSON field to FILE.
 replay_commands() {
-  local codes line want got section='' count=0 wrong=0 args=()
+  local codes line want got section='' count=0 wrong=0 other_digest args=()
   local -x FLOTILLA_SERVER=http://${public[1]} XDG_CONFIG_HOME=$2.home
   mkdir "$2.home" && cd "$2.home" || return
   push_unlisted 1 team/app v1 >/dev/null
   push_unlisted 1 team/app v2 >/dev/null
-  push_unlisted 1 team/other v1 >/dev/null
+  other_digest=$(push_unlisted 1 team/other v1 | jq -r .digest)
+  say team/app:v1 >images.txt
   say 'rules: [{who: [ann], repositories: ["team/**"], allow: [pull]}]' >policy.yaml
   while read -r codes line; do
     case $codes in

@@ -21,9 +21,11 @@ at_site() { "${site_build[$1]}" "${@:2}" --server "127.0.0.1:${site_port[$1]}" -
 
 # prepare_centre pins pos/** for all sites, and lets the offline site trust the centre's bundles.
 prepare_centre() {
+  local grace=()
+  if has_level_8; then grace=(--grace 0); fi # else the sites keep a removed tag for a week
   say 'a secret of root' | manage user add root --admin --password-stdin
-  manage edge token add all --names '*' --uses 2 --allow 'pos/**' >"$work/sites.token"
-  manage edge add offline --allow 'pos/**'
+  manage edge token add all --names '*' --uses 2 --allow 'pos/**' "${grace[@]}" >"$work/sites.token"
+  manage edge add offline --allow 'pos/**' "${grace[@]}"
   manage pin add --site '*' --repo 'pos/**'
   at_site offline bundle trust "$(manage bundle key | grep -o 'ed25519:[^ ]*')" --allow 'pos/**'
   say "the release has a token, a pin for sites and a key for bundles" >"$work/summary"
@@ -62,6 +64,43 @@ pause_released_site() {
   say "a released site ignores its pause, and the centre shows that" >"$work/summary"
 }
 
+# stage_version N SITE OTHER...: the site confirms a pause, and downloads the version that the other sites switch to.
+stage_version() {
+  manage edge pause "$2"
+  await 60 has_confirmed_pause "$2" || has_confirmed_pause "$2"
+  deliver_version "$1" "${@:3}"
+  is_staged "$1" "$2"
+  say "the paused site $2 has downloaded version $1, and serves the previous one" >"$work/summary"
+}
+has_confirmed_pause() { equal "$(manage edge show "$1" --json | jq -r .pause)" confirmed; }
+
+# is_staged N SITE: the site is ready to switch to this version, and has not done so.
+is_staged() { manage where pos/till:stable --site "$2" --staged --wait 1m && has_only_version "$2" "v$(($1 - 1))"; }
+
+# resume_site N SITE: the site is still paused, and switches to this version when the centre resumes it.
+resume_site() {
+  await 60 has_confirmed_pause "$2" || has_confirmed_pause "$2"
+  is_staged "$1" "$2"
+  manage edge resume "$2"
+  manage where pos/till:stable --site "$2" --wait 1m
+  await 30 has_only_version "$2" "v$1" || has_only_version "$2" "v$1"
+  say "the site $2 stayed paused until the centre resumed it" >"$work/summary"
+}
+
+# block_image SITE...: the centre blocks pos/till:stable. These sites refuse it, and so does the offline site after a bundle.
+block_image() {
+  local name blocked
+  blocked=$(digest 1 pos/till stable)
+  manage block add "pos/till@$blocked" --reason 'corrupts receipts'
+  manage bundle export "$work/blocks.tar" --site offline
+  at_site offline bundle import "$work/blocks.tar"
+  for name in offline "$@"; do
+    await 60 send 403 "http://127.0.0.1:${site_port[$name]}/v2/pos/till/manifests/$blocked" || { cat "$sent" && return 1; }
+    grep -F 'corrupts receipts' "$sent"
+  done
+  say "a block took effect by bundle, and at: $*" >"$work/summary"
+}
+
 # sites_serve SITE...: they serve the latest version bit by bit. The centre must be down, or they would fetch what they lack.
 sites_serve() {
   local name reference asking=()
@@ -74,9 +113,9 @@ sites_serve() {
 
 # check_sites pairs the builds in both directions. Every process that changes its build keeps its data.
 check_sites() {
-  local nodes=(1) flotilla=$released asking=() name level
+  local nodes=(1) flotilla=$released asking=() name level version=2
   mesh_start
-  level=$(release_level)
+  level=$(mesh_level)
   site_start offline "$released"
   try centre prepare_centre
   asking=(-u 'root:a secret of root')
@@ -92,13 +131,30 @@ check_sites() {
   end node1
   try old-centre-down sites_serve linked offline
 
+  if has_level_8; then # the release pauses and stages, and both ends are upgraded before the site resumes
+    restart 1
+    site_start linked "$released"
+    try released-pause stage_version $((++version)) linked
+    site_start linked "$today"
+  fi
   flotilla=$today
   restart 1
+  if has_level_8; then try upgraded-pause resume_site "$version" linked; fi
   site_start late "$released"
   site_start offline "$released"
-  try new-centre deliver_version 3 linked late
-  try old-site-paused pause_released_site
-  mesh_stop
+  try new-centre deliver_version $((++version)) linked late
+  if has_level_8; then
+    try old-site-paused stage_version $((++version)) late linked
+    try old-site-resumed resume_site "$version" late
+  else
+    try old-site-paused pause_released_site
+  fi
+  end node1
   try new-centre-down sites_serve linked late offline
+  if has_level_8; then
+    restart 1
+    try sites-blocked block_image linked late
+  fi
+  mesh_stop
   for name in "${!site_port[@]}"; do end "$name"; done
 }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Upgrades a mesh of three real processes, node by node, from the released build to the build of this tree, while clients push
 # and pull. The mesh holds everything that the release can hold; nothing of it may be lost or change, and logins, uploads and
-# commands of either build go on working. Retention, quotas, webhooks, promotion, the new forms of rm and the new ways to log in are
+# commands of either build go on working. Features that the release lacks, such as retention or new ways to log in, are
 # refused until the last node is upgraded, and then work. Then a backup that the release made is restored into a new mesh. What the
 # release offered (commands, flags, metrics, JSON fields) must still be there. Last, a mesh is upgraded with its feature level
 # held, and goes back to the release with everything that was pushed meanwhile.
@@ -14,6 +14,8 @@ set -euo pipefail
 source "$(dirname "$0")/lib.sh"
 # shellcheck source=deploy/test/upgrade-commands.sh
 source "$root/deploy/test/upgrade-commands.sh"
+# shellcheck source=deploy/test/upgrade-lifecycle.sh
+source "$root/deploy/test/upgrade-lifecycle.sh"
 # shellcheck source=deploy/test/upgrade-sites.sh
 source "$root/deploy/test/upgrade-sites.sh"
 
@@ -126,6 +128,11 @@ RULES
     manage quota set 'team/**' 1GiB
     manage team add shop --admin ann
   fi
+  if has_level_8; then
+    say 'a secret of leaver' | manage user add leaver --password-stdin
+    send 200 -u 'leaver:a secret of leaver' "http://${public[1]}/v2/"
+    manage user block leaver --reason 'left in March'
+  fi
 }
 
 # accounts: an administrator, who asks for the check from then on; a user, a robot with an end, and a guest whom the htpasswd
@@ -164,6 +171,9 @@ has_mirror() { grep -qx ' upstream' "$work/offers.released"; }
 
 # has_level_7: the release has sites, bundles, retention, quotas, webhooks and teams.
 has_level_7() { grep -qx ' edge' "$work/offers.released"; }
+
+# has_level_8: the release has undelete, blocks, signers, paused sites and the audit trail.
+has_level_8() { grep -qx ' undelete' "$work/offers.released"; }
 
 # add_upstream mirrors a fake registry with a password, and syncs its image "synced". The images "node1" to "node3" stay
 # uncached until that node is upgraded.
@@ -315,6 +325,7 @@ logins() {
     send 200 -u "builder:$(<"$work/builder.secret")" "$url/v2/team/index/tags/list"
     send 401 -u 'ann:another secret' "$url/v2/team/index/tags/list"
     send 401 "$url/v2/team/index/tags/list"
+    if has_level_8; then send 401 -u 'leaver:a secret of leaver' "$url/v2/"; fi
     send 200 "$url/v2/public/app/manifests/v1"
     send 403 "${asking[@]}" -X PUT --data-binary "@$work/moving" -H "Content-Type: $image.manifest.v1+json" "$url/v2/release/app/manifests/v1"
     send 200 --data-urlencode "refresh_token@$work/refresh" \
@@ -399,11 +410,14 @@ replicas_agree() {
   [[ $hashes == '{'*'}' && $hashes != *$'\n'* ]] || { say "the replicas are at: $hashes" && return 1; }
 }
 
-# refused COMMAND...: the command fails, and names the upgrade as the cause.
-refused() {
-  if manage "$@" >"$work/refusal" 2>&1; then say "$* was accepted: $(<"$work/refusal")" && return 1; fi
-  grep -E 'feature level 7|run this release|run version 0\.[234]|earlier release' "$work/refusal" || { say "$*: $(<"$work/refusal")" && return 1; }
+# fails_with PATTERN COMMAND...: the command fails with a message that matches.
+fails_with() {
+  if manage "${@:2}" >"$work/refusal" 2>&1; then say "${*:2} was accepted: $(<"$work/refusal")" && return 1; fi
+  grep -E "$1" "$work/refusal" || { say "${*:2}: $(<"$work/refusal")" && return 1; }
 }
+
+# refused COMMAND...: the command fails, and names the upgrade as the cause.
+refused() { fails_with 'feature level 7|run this release|run version 0\.[234]|earlier release' "$@"; }
 
 # policies_refused NODE: while node 3 runs the release, neither it nor this upgraded node starts what the release cannot apply.
 policies_refused() {
@@ -628,20 +642,24 @@ one_repository() {
   equal "$(jq '.manifests | length' "$work/list")" 2
 }
 
-# release_level: the feature level of the running release. The first one does not report it.
-release_level() { manage status --json | jq '[.members[].level // 4] | max'; }
+# mesh_level: the feature level of the running nodes. The first release does not report it.
+mesh_level() { manage status --json | jq '[.members[].level // 4] | max'; }
 
 # held: all nodes are upgraded and hold the level. They refuse what it lacks, take pushes and a pin, and make a backup.
 held() {
-  await 20 all_hold || { manage status && return 1; }
-  manage status | grep "the feature level is held at $FLOTILLA_FEATURE_LEVEL"
+  if ((FLOTILLA_FEATURE_LEVEL < today_level)); then
+    await 20 all_hold || { manage status && return 1; }
+    manage status | grep "the feature level is held at $FLOTILLA_FEATURE_LEVEL"
+  else # both builds have the same level, so the flag holds nothing back
+    manage status --json | jq -e 'any(.members[]; .levelHeld) | not'
+  fi
   if ! has_level_7 && manage settings set main-zone default; then return 1; fi
-  refused settings set keep-deleted 7d
+  has_level_8 || refused settings set keep-deleted 7d
   one_repository
   manage pin add --zone default --repo 'held/**'
   push 1 held/app v1
   push 2 held/app v1
-  refused undelete --all held/app
+  has_level_8 || refused undelete --all held/app
   push 3 held/app large '' ',"annotations":{"note":"'"$(head -c 300000 /dev/zero | tr '\0' x)"'"}'
   manage backup --with-blobs - >"$work/held.tar"
   say "at level $FLOTILLA_FEATURE_LEVEL, the mesh takes pushes and each repository of the release's backup" >"$work/summary"
@@ -727,6 +745,7 @@ restart 2
 free_port && upstreams=127.0.0.1:$port
 if has_mirror; then spawn upstreams "$fake_registry" -listen "$upstreams" -only harbor.example -layers 30000 cached synced node1 node2 node3; fi
 try fill fill
+if has_level_8; then try fill-lifecycle fill_lifecycle node1 node2 node3 restored; fi
 told 1 >"$work/told"
 manage backup --with-blobs "$work/backup.tar" >"$work/backup.out"
 await 20 manage pin status || die "the pins do not hold; $(manage pin status)"
@@ -744,6 +763,7 @@ for node in "${nodes[@]}"; do
   restart "$node"
   try "node$node-upgraded" mixed "$node"
   if has_mirror; then try "node$node-mirrors" mirrors "$node"; fi
+  if has_level_8; then try "node$node-lifecycle" lifecycle_holds "node$node" "$node"; fi
   touch "$work/paused" # replicas can be compared only at the same log entry
   if ((node < 3)) && has_level_7; then
     try "node$node-policies" policies_shared "$node"
@@ -775,19 +795,23 @@ mesh_start --replicas 2
 manage restore "$work/backup.tar" --yes >"$work/restore.out"
 asking=(-u 'root:a secret of root')
 try restored same "${nodes[@]}"
+if has_level_8; then try restored-lifecycle lifecycle_holds restored 2; fi
+today_level=$(mesh_level)
 mesh_stop
 
 flotilla=$released asking=()
 mesh_start --replicas 2
-FLOTILLA_FEATURE_LEVEL=$(release_level)
+FLOTILLA_FEATURE_LEVEL=$(mesh_level)
 export FLOTILLA_FEATURE_LEVEL FLOTILLA_STOP_DELAY=0s FLOTILLA_FAILURE_DOMAIN=rack # level 7 would store the domain
 flotilla=$today
 for node in "${nodes[@]}"; do restart "$node"; done
+if has_level_8; then try held-lifecycle fill_lifecycle undone held-backup; fi
 try held held
 cp "$work/pushed" "$work/pushed.held"
 flotilla=$released
 for node in "${nodes[@]}"; do restart "$node"; done
 try undone undone
+if has_level_8; then try undone-lifecycle lifecycle_holds undone 2; fi
 mesh_stop
 
 nodes=(1)
@@ -795,5 +819,6 @@ mv "$work/pushed.held" "$work/pushed"
 mesh_start
 manage restore "$work/held.tar" --yes >"$work/restore.out"
 try held-backup undone
+if has_level_8; then try held-backup-lifecycle lifecycle_holds held-backup 1; fi
 mesh_stop
 report_total
