@@ -9,6 +9,10 @@ MODULES        := . deploy/package .tools .tools/lazyreader
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/test/guides/* deploy/flotilla-credential-provider deploy/package/scripts/*.sh
 RELEASE_CHECKS ?= vuln test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 web sso monitoring packages installs stories guides agent kube kill webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
 
+# With the settings of "make build" and "make test", these targets reuse their compiled packages.
+lint reference test-tools: export CGO_ENABLED = 0
+lint reference test-tools: export GOFLAGS := $(shell go env GOFLAGS) -trimpath
+
 ##@ Every day
 .PHONY: help run build test-quick test lint clean
 
@@ -53,7 +57,7 @@ test-race: ## run every test with the race detector, with time for a slow machin
 	@RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/unit.sh
 
 test-tools: ## run the tests of the packager and of the tools in .tools
-	@for m in $(filter-out .,$(MODULES)); do go -C "$$m" test ./...; done
+	@for m in $(filter-out .,$(MODULES)); do go -C "$$m" test -vet=off ./...; done
 	@echo "test-tools: $(filter-out .,$(MODULES)) passed"
 
 fuzz: ## run every fuzz target for ten seconds (FUZZ_TIME, FUZZ_MATCH, FUZZ_COUNT)
@@ -62,9 +66,10 @@ fuzz: ## run every fuzz target for ten seconds (FUZZ_TIME, FUZZ_MATCH, FUZZ_COUN
 vuln: ## look for known vulnerabilities in what the programs call
 	@deploy/test/vuln.sh
 
+# The linker drops the debug information, so the compiler need not write it.
 cross: ## build for the other platforms
 	@for p in $(PLATFORMS); do \
-	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -ldflags='-s -w' -o ".cache/cross/$${p/\//-}/" ./cmd/flotilla; \
+	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -gcflags=all=-dwarf=false -ldflags='-s -w' -o ".cache/cross/$${p/\//-}/" ./cmd/flotilla; \
 	  echo "built $$p"; \
 	done
 	@echo "cross: $(words $(PLATFORMS)) platforms built"

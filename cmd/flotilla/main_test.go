@@ -47,7 +47,8 @@ func TestMain(m *testing.M) {
 }
 
 var buildOnce = sync.OnceValue(func() error {
-	compile := exec.Command("go", "build", "-ldflags=-s -w", "-o", program, ".")
+	// Without cgo and with -trimpath, the build reuses the packages that "make test" and "make build" have compiled.
+	compile := exec.Command("go", "build", "-trimpath", "-ldflags=-s -w", "-o", program, ".")
 	compile.Env = append(os.Environ(), "CGO_ENABLED=0") // as released, also when the race detector needs cgo for the tests
 	if out, err := compile.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build: %w\n%s", err, out)

@@ -15,8 +15,8 @@ is_accepted() {
     [[ $2 == *': old is comparable, new is not' && " ${incomparable[$1]:-} " == *" ${2%%:*} "* ]]
 }
 
-export CGO_ENABLED=0 GOFLAGS='-trimpath -buildvcs=false' # as in build_commit, to share the build cache with "make upgrade"
-go build -C "$root/.tools" -o "$work/apicheck" ./apicheck
+export CGO_ENABLED=0 GOFLAGS='-trimpath -buildvcs=false' # as in go_build, to share the build cache with "make upgrade"
+go_build "$root/.tools" -o "$work/apicheck" ./apicheck
 breaks=0
 for release in "${releases[@]}"; do
   export_commit "$release" "$work/$release"

@@ -163,7 +163,7 @@ prepare() { install "$1" && { [[ $1 != docker ]] || engine; }; }
 isolate
 need curl
 need jq
-if [[ -z ${FLOTILLA:-} ]]; then build_all; else (cd "$root" && go build -o bin/ ./deploy/test/packer); fi
+if [[ -z ${FLOTILLA:-} ]]; then build_all; else go_build "$root" -o bin/ ./deploy/test/packer; fi
 mesh_start --replicas 3
 for name in "${clients[@]}"; do
   if prepare "$name" >"$work/$name.out" 2>&1; then

@@ -217,7 +217,7 @@ stop_centre() {
 }
 
 [[ -n ${FLOTILLA:-} ]] || build_all
-CGO_ENABLED=0 go build -C "$root" -trimpath -o "$work/" ./deploy/test/edgescale
+go_build "$root" -o "$work/" ./deploy/test/edgescale
 authority centre
 certificate centre node serverAuth IP:127.0.0.1
 scheme=https asking=(--cacert "$work/centre.crt") every=(--tls-cert "$work/node.crt" --tls-key "$work/node.key")

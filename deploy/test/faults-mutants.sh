@@ -7,7 +7,7 @@ source "$(dirname "$0")/lib.sh"
 
 need git
 faults_tools
-go build -C "$root" -trimpath -o "$work/faults" ./cmd/faults
+go_build "$root" -o "$work/faults" ./cmd/faults
 
 # field NAME PATCH: a line "NAME: value" before the patch itself.
 field() { sed -n "/^diff /q; s/^$1: //p" "$2"; }
@@ -31,7 +31,7 @@ check() {
     promises) (cd "$tree" && env PROMISE_SHRINK_MINUTES=0 "${how[@]:1}" make promises) ;; # stops at what it finds
     test) (cd "$tree" && go test -count=1 "${how[@]:1}") ;;
     faults)
-      (cd "$tree" && CGO_ENABLED=0 go build -trimpath -o "$work/flotilla" ./cmd/flotilla) || return
+      go_build "$tree" -o "$work/flotilla" ./cmd/flotilla || return
       [[ $1 != *upgrade* ]] || { build_older "$tree" "$work/older" && how+=(-old "$work/older"); } || return
       rm -rf "$work/run" && mkdir "$work/run"
       "$work/faults" -dir "$work/run" -flotilla "$work/flotilla" -seed 1 "${how[@]:1}"

@@ -17,8 +17,8 @@ count=$((count < total ? count : total))
 first=$(($(git rev-list --count HEAD) * count % total))
 
 # fuzz PACKAGE NAME: runs one target, and sets $output.
-# Minimising a new input would take up the whole of a short run.
-fuzz() { output=$(go test -run '^$' -fuzz "^$2\$" -fuzztime "${FUZZ_TIME:-10s}" -fuzzminimizetime 0s "./$1" 2>&1); }
+# Minimising a new input would take up the whole of a short run. "make lint" runs vet.
+fuzz() { output=$(go test -vet=off -run '^$' -fuzz "^$2\$" -fuzztime "${FUZZ_TIME:-10s}" -fuzzminimizetime 0s "./$1" 2>&1); }
 
 # is_deadline_race: the go command reported the end of -fuzztime as a failure, without a failing input.
 is_deadline_race() { [[ $output == *'context deadline exceeded'* && $output != *testdata/fuzz/* ]]; }

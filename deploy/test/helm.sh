@@ -8,7 +8,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 if [[ -n ${HELM:-} ]]; then helm() { "$HELM" "$@"; }; else install_tool helm; fi # HELM names another version's binary
 chart=$root/deploy/helm
 helm lint --strict --quiet "$chart" || die "helm lint"
-(cd "$root/.tools" && go build -o "$work/kubecheck" ./kubecheck)
+go_build "$root/.tools" -o "$work/kubecheck" ./kubecheck
 [[ -n ${FLOTILLA:-} ]] || build_all
 
 # check NAME COMMAND...: counts whether the command succeeds.

@@ -46,7 +46,7 @@ lazy_measure() {
   local place places labs=() figures verdict=''
   [[ " $* " == *" lazy "* ]] || return 0
   [[ -c /dev/fuse ]] || die "INCOMPLETE: nothing was read: this machine has no FUSE"
-  CGO_ENABLED=0 go build -C "$root/.tools/lazyreader" -trimpath -o "$root/bin/" .
+  go_build "$root/.tools/lazyreader" -o "$root/bin/" .
   unpack_old_registry
   make_lazy_layer
   read -ra places <<<"${LAB_CASES:-zone site mirror}"

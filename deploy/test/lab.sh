@@ -163,7 +163,7 @@ need curl
 if [[ -z ${FLOTILLA:-} ]]; then
   build_all
 elif [[ ! $* =~ ^((upload[a-z]+|slow(leader|link|process)|[a-z]+put) ?)+$ ]]; then # these runs need only curl
-  (cd "$root" && go build -o bin/ ./deploy/test/puller ./deploy/test/packer ./cmd/faults/leap)
+  go_build "$root" -o bin/ ./deploy/test/puller ./deploy/test/packer ./cmd/faults/leap
 fi
 played=0 missed=0
 while read -r name n rate mib layer_count gap fault sites thin must; do

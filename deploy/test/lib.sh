@@ -90,12 +90,16 @@ build_alone() {
   local module=$work/module.$1 go=(env CGO_ENABLED=0 GOFLAGS=-buildvcs=false go -C "$work/module.$1")
   [[ ! -x $(tool "$1") ]] || return 0
   mkdir "$module"
-  "${go[@]}" mod init alone && "${go[@]}" get "${!1}" && "${go[@]}" build -ldflags='-s -w' -o "$(tool "$1")" "${!1%@*}"
+  "${go[@]}" mod init alone && "${go[@]}" get "${!1}" && "${go[@]}" build -trimpath -ldflags='-s -w' -o "$(tool "$1")" "${!1%@*}"
 }
+
+# go_build MODULE ARGUMENTS...: "go build" in that folder. The build cache shares compiled packages only between builds and
+# tests that agree on cgo and -trimpath.
+go_build() { CGO_ENABLED=0 go build -C "$1" -trimpath "${@:2}"; }
 
 # build_all builds flotilla, and the programs for these checks, from this tree.
 build_all() {
-  CGO_ENABLED=0 go build -C "$root" -trimpath -buildvcs=auto -o bin/ ./cmd/... ./deploy/test/{balancer,packer,puller,upstreams}
+  go_build "$root" -buildvcs=auto -o bin/ ./cmd/... ./deploy/test/{balancer,packer,puller,upstreams}
 }
 
 # export_commit COMMIT FOLDER: writes the files of a commit into a new folder.
@@ -105,10 +109,15 @@ export_commit() {
   git -C "$root" archive "$1" | tar -x -C "$2"
 }
 
-# build_commit COMMIT FILE [FLAGS...]: builds the flotilla of a commit. The flags go to "go build".
+# build_commit COMMIT FILE [FLAGS...]: builds the flotilla of a commit. The flags go to "go build". The program stays in the
+# cache folder, so that "go build" need not link it for the next check.
 build_commit() {
+  local program
   export_commit "$1" "$work/source"
-  CGO_ENABLED=0 go build -C "$work/source" -trimpath -buildvcs=false "${@:3}" -o "$2" ./cmd/flotilla
+  program=$cache/commits/$(git -C "$root" rev-parse "$1^{commit}")
+  go_build "$work/source" -buildvcs=false "${@:3}" -o "$program" ./cmd/flotilla
+  mkdir -p "$(dirname "$2")"
+  cp "$program" "$2"
   rm -rf "$work/source"
 }
 
@@ -119,7 +128,7 @@ build_older() {
   level=$(sed -n 's/^const LevelSettings = //p' "$source")
   sed "s/^const FeatureLevel = .*/const FeatureLevel = $((level - 1))/" "$source" >"$2.go"
   printf '{"Replace":{"%s":"%s"}}' "$source" "$2.go" >"$2.json"
-  CGO_ENABLED=0 go build -C "$1" -trimpath -overlay "$2.json" -o "$2" ./cmd/flotilla
+  go_build "$1" -ldflags=-w -overlay "$2.json" -o "$2" ./cmd/flotilla
 }
 
 # edit_for_overlay FILE SED-SCRIPT: writes an edited copy of a source file, and prints its entry for go's -overlay.
@@ -132,7 +141,7 @@ edit_for_overlay() {
 
 # build_balanced builds what a check of a balanced mesh runs.
 build_balanced() {
-  if [[ -z ${FLOTILLA:-} ]]; then build_all; else (cd "$root" && go build -o bin/ ./deploy/test/balancer); fi
+  if [[ -z ${FLOTILLA:-} ]]; then build_all; else go_build "$root" -o bin/ ./deploy/test/balancer; fi
 }
 
 # free_port sets $port to the next port that nobody answers at, below the range that the system hands out itself.

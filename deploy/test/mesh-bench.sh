@@ -193,7 +193,7 @@ need curl
 need jq
 [[ -n ${FLOTILLA:-} ]] || build_all
 [[ -n ${BASE_FLOTILLA:-} ]] || build_commit "$base" "${binary[base]}"
-CGO_ENABLED=0 go build -C "$root" -trimpath -o bin/ ./deploy/test/meshbench
+go_build "$root" -o bin/ ./deploy/test/meshbench
 [[ " $* " != *" reads "* ]] || install_tool registry
 say "| work | $base | this build | target | | $base; this build |"
 say "| --- | ---: | ---: | --- | --- | --- |"

@@ -131,7 +131,7 @@ overload() {
 
 for command in curl jq openssl; do need "$command" || die "$command does not install"; done
 [[ -n ${FLOTILLA:-} ]] || build_all
-[[ -n ${CROWD:-} ]] || go build -C "$root" -o "$crowd" ./deploy/test/crowd
+[[ -n ${CROWD:-} ]] || go_build "$root" -o "$crowd" ./deploy/test/crowd
 program=$flotilla password=$(openssl rand -hex 16)
 if parent=$(find_parent_group) && [[ -w $parent ]]; then groups=$parent/flotilla-overload-$$-; fi
 authority ca

@@ -17,8 +17,8 @@ if (($# == 1)); then
   build_commit "$label" "$work/flotilla-$label"
   builds+=("$label=$work/flotilla-$label")
 fi
-[[ -n ${FLOTILLA:-} ]] || CGO_ENABLED=0 go build -C "$root" -trimpath -o bin/ ./cmd/flotilla
-CGO_ENABLED=0 go build -C "$root" -trimpath -o "$work/scale" ./deploy/test/scale
+[[ -n ${FLOTILLA:-} ]] || go_build "$root" -o bin/ ./cmd/flotilla
+go_build "$root" -o "$work/scale" ./deploy/test/scale
 
 "$work/scale" -dir "$work/data" -images "${SCALE_IMAGES:-20000,200000}" -copies "${SCALE_COPIES:-60000}" "${builds[@]}" "this=$flotilla" &
 pid[scale]=$! # so that cleanup ends it, and it ends its nodes

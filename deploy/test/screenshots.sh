@@ -11,7 +11,7 @@ packages=${PACKAGES:-$root/bin/packages}
 for name in chromium pngquant skopeo jq; do need "$name"; done
 [[ -n ${COSIGN:-} ]] || install cosign || die "cosign does not install"
 [[ -n ${FLOTILLA:-} ]] || build_all
-(cd "$root/.tools" && go build -o "$work/webcheck" ./webcheck)
+go_build "$root/.tools" -o "$work/webcheck" ./webcheck
 isolate
 
 # Chromium uses node 1, so its pages show a host name. skopeo uses node 2, because that name does not resolve.

@@ -15,7 +15,7 @@ if [[ ${1:-} != apart ]]; then
   install docker
   [[ -d $library/node_modules/oidc-provider ]] || npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$library" "$oidc_provider"
   build_balanced
-  (cd "$root/.tools" && go build -o "$root/bin/" ./webcheck)
+  go_build "$root/.tools" -o "$root/bin/" ./webcheck
   trap - EXIT
   rmdir "$work"
   exec unshare --net --mount "$0" apart

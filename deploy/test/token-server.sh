@@ -17,7 +17,7 @@ if [[ -z ${TOKEN_SERVER_INSIDE:-} ]]; then
   for name in skopeo docker "${tools[@]}"; do install "$name" || die "$name does not install"; done
   unpack_old_registry
   build_balanced
-  CGO_ENABLED=0 go build -C "$root/.tools" -o "$tokenserver" ./tokenserver
+  go_build "$root/.tools" -o "$tokenserver" ./tokenserver
   TOKEN_SERVER_INSIDE=1 unshare --net --mount --pid --fork --mount-proc "$0" # whatever a failed check leaves running ends with it
   exit
 fi

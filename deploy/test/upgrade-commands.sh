@@ -5,7 +5,7 @@
 # the path and the type of every JSON field to FILE.
 replay_commands() {
   local codes line want got section='' count=0 wrong=0 other_digest args=()
-  local -x FLOTILLA_SERVER=http://${public[1]} XDG_CONFIG_HOME=$2.home
+  local -x FLOTILLA_SERVER=http://${public[1]} XDG_CONFIG_HOME=$2.home HOME=$2.home
   mkdir "$2.home" && cd "$2.home" || return
   push_unlisted 1 team/app v1 >/dev/null
   push_unlisted 1 team/app v2 >/dev/null

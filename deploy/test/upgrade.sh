@@ -683,7 +683,7 @@ build_hasty() {
     edit_for_overlay node/wiring_retention.go 's/n.cfg.timing().retentionInterval/1e9/' # one second
   } >"$1.edits"
   jq -s '{Replace: add}' "$1.edits" >"$1.json"
-  CGO_ENABLED=0 go build -C "$root" -trimpath -overlay "$1.json" -o "$1" ./cmd/flotilla
+  go_build "$root" -ldflags=-w -overlay "$1.json" -o "$1" ./cmd/flotilla
 }
 
 # upgrade_each_release runs this script again for each release, with the binaries that all runs share. The runs mostly
@@ -716,11 +716,11 @@ report_total() {
 
 [[ -z ${RELEASES:-} ]] || read -ra releases <<<"$RELEASES"
 for command in curl jq git openssl; do need "$command"; done
-[[ -n ${FLOTILLA:-} ]] || CGO_ENABLED=0 go build -C "$root" -trimpath -buildvcs=auto -o bin/ ./cmd/flotilla
-hasty=${UPGRADE_HASTY:-$work/hasty} fake_registry=${UPGRADE_UPSTREAMS:-$work/upstreams}
+[[ -n ${FLOTILLA:-} ]] || go_build "$root" -buildvcs=auto -o bin/ ./cmd/flotilla
+hasty=${UPGRADE_HASTY:-$work/hasty} fake_registry=${UPGRADE_UPSTREAMS:-$root/bin/upstreams}
 if has_part mesh; then
   [[ -e $hasty ]] || build_hasty "$hasty"
-  [[ -e $fake_registry ]] || CGO_ENABLED=0 go build -C "$root" -trimpath -o "$fake_registry" ./deploy/test/upstreams
+  [[ -n ${UPGRADE_UPSTREAMS:-} ]] || go_build "$root" -buildvcs=auto -o "$fake_registry" ./deploy/test/upstreams
 fi
 if [[ -z ${RELEASED:-} ]]; then
   upgrade_each_release

@@ -6,11 +6,11 @@ set -euo pipefail
 source "$(dirname "$0")/lib.sh"
 
 database=https://vuln.go.dev
-install_tool govulncheck
 cd "$root"
 if ! curl -sf --max-time 20 -o /dev/null "$database/index/db.json"; then
   say "vuln: SKIPPED: nothing was checked, because $database cannot be reached"
   exit 0
 fi
+install_tool govulncheck
 govulncheck ./... || die "vulnerabilities were found, or the check itself failed"
 say "vuln: nothing known"

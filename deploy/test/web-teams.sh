@@ -11,7 +11,7 @@ if [[ -z ${WEBCHECK:-} ]]; then
   ((EUID == 0)) || die "run as root: the check makes a network of its own, and Chromium is installed here"
   for command in chromium curl ip/iproute2; do need "${command%/*}" "${command#*/}"; done
   build_balanced
-  (cd "$root/.tools" && go build -o "$work/webcheck" ./webcheck)
+  go_build "$root/.tools" -o "$work/webcheck" ./webcheck
   WEBCHECK=$work/webcheck unshare --net "$0"
   exit
 fi

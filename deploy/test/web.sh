@@ -13,7 +13,7 @@ if [[ -z ${WEBCHECK:-} ]]; then
   for command in cosign oras helm; do install_tool "$command"; done
   for command in buildkitd buildctl; do build_alone "$command"; done
   [[ -n ${FLOTILLA:-} ]] || build_all
-  (cd "$root/.tools" && go build -o "$work/webcheck" ./webcheck)
+  go_build "$root/.tools" -o "$work/webcheck" ./webcheck
   WEBCHECK=$work/webcheck unshare --net --mount "$0"
   exit
 fi

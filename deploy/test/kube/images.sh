@@ -81,7 +81,7 @@ write_flotilla_image() {
 build_hasty_image() {
   hasty_image=$work/hasty
   edit_for_overlay node/internal/retention/service.go 's|return c.LinkAge / 24 }|return 12 * time.Second }|' | jq '{Replace: .}' >"$work/hasty.json"
-  CGO_ENABLED=0 go build -C "$root" -trimpath -ldflags='-s -w' -overlay "$work/hasty.json" -o "$work/hasty.files/flotilla" ./cmd/flotilla
+  go_build "$root" -ldflags='-s -w' -overlay "$work/hasty.json" -o "$work/hasty.files/flotilla" ./cmd/flotilla
   write_flotilla_image "$hasty_image" "$work/hasty.files"
 }
 
