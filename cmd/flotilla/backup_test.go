@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"os"
@@ -120,7 +121,12 @@ func TestRecover(t *testing.T) {
 	d := startDev(t, build(t), 3)
 	blob := []byte("what is left")
 	url := push(t, d.addrs[0], blob)
-	d.want(t, 0, "ok", 0, "status")
+	await(t, "the mesh to be ok", func() error {
+		if out, code := d.run(0, "status"); code != 0 || !strings.Contains(out, "ok") {
+			return fmt.Errorf("exit code %d:\n%s", code, out)
+		}
+		return nil
+	})
 	if err := d.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}

@@ -25,8 +25,8 @@ import (
 	"time"
 )
 
-// patience bounds every wait for a condition.
-const patience = 60 * time.Second
+// patience bounds every wait for a condition. Only a test that fails waits this long.
+const patience = 5 * time.Minute
 
 // program is where buildOnce puts the program, in a folder that lasts as long as the
 // tests.
@@ -371,14 +371,15 @@ func TestSilentConnections(t *testing.T) {
 			c.Close()
 		}
 	}()
-	for range silent {
-		c, err := net.Dial("tcp", p.addr)
-		if err != nil {
-			t.Fatalf("connection %d: %v", len(conns), err)
-		}
-		conns = append(conns, c)
-	}
 	await(t, "the server to hold them all", func() error {
+		conns = slices.DeleteFunc(conns, closeIfEnded) // on a slow machine, the first time out before the last are open
+		for len(conns) < silent {
+			c, err := net.Dial("tcp", p.addr)
+			if err != nil {
+				t.Fatalf("connection %d: %v", len(conns), err)
+			}
+			conns = append(conns, c)
+		}
 		if got := figure(t, p.addr, "process_open_fds"); got < float64(silent) {
 			return fmt.Errorf("%v descriptors", got)
 		}
@@ -400,6 +401,19 @@ func TestSilentConnections(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// closeIfEnded closes a silent connection that the server has ended, and reports whether it did. It does not block.
+func closeIfEnded(c net.Conn) bool {
+	raw, err := c.(*net.TCPConn).SyscallConn()
+	if err == nil {
+		_ = raw.Control(func(fd uintptr) { _, err = syscall.Read(int(fd), make([]byte, 1)) })
+	}
+	if errors.Is(err, syscall.EAGAIN) {
+		return false
+	}
+	_ = c.Close()
+	return true
 }
 
 // push uploads one blob and returns its address.

@@ -45,8 +45,9 @@ func TestScale(t *testing.T) {
 
 	var nodes []*node.Node
 	for i, name := range []string{"set-0", "set-1.a", "set-2", "set-3"} {
+		// With Quick, a slow node would count as down, and its return would end the command.
 		cfg := node.Config{
-			Name: name, Data: filepath.Join(dir, name), SecretFile: secret, Weight: 1, Quick: true, Managed: true, Drain: time.Second,
+			Name: name, Data: filepath.Join(dir, name), SecretFile: secret, Weight: 1, Managed: true, Drain: time.Second,
 			Listen: "127.0.0.1:0", PeerListen: "127.0.0.1:0", GossipListen: "127.0.0.1:0",
 			NoVote: i > 0, // so that a stop cannot cost the quorum
 		}

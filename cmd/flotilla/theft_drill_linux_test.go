@@ -197,7 +197,7 @@ func TestTheftDrill(t *testing.T) {
 	n1.run(theft[1])
 	n1.awaitOpen("upstream-password/a.example", "webhook-secret/ci", "password/ann")
 	n1.expectRefusal(theft[2], "to do: run flotilla user rotate")
-	n2.run(`curl -fsS "$FLOTILLA_SERVER/metrics" | grep 'flotilla_secrets_open{state="stolen"} 3'`)
+	n2.awaitSuccess(`curl -fsS "$FLOTILLA_SERVER/metrics" | grep 'flotilla_secrets_open{state="stolen"} 3'`)
 
 	// The thief runs the copy as a mesh of its own. ann's password is unchanged so far, so only the keys can refuse her tokens.
 	n1.run("flotilla recover --data copy --voters n3 --yes")

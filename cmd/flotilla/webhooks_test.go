@@ -41,7 +41,7 @@ func (l *eventLog) ServeHTTP(_ http.ResponseWriter, r *http.Request) {
 func (l *eventLog) expect(t *testing.T, want ...string) {
 	t.Helper()
 	var got []string
-	for deadline := time.Now().Add(2 * time.Minute); len(got) < len(want) && time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(patience); len(got) < len(want) && time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		l.mu.Lock()
 		got = slices.Clone(l.events[l.checked:])
 		l.mu.Unlock()

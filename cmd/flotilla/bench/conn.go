@@ -37,9 +37,12 @@ const (
 type session struct {
 	base  *url.URL
 	tls   *tls.Config
+	dial  dialFunc
 	conns map[string]*bufferedConn // keyed by scheme and host
 	buf   []byte
 }
+
+type dialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
 type bufferedConn struct {
 	net.Conn
@@ -80,7 +83,8 @@ func (e *statusError) Error() string {
 }
 
 func newSession(base *url.URL, conf *tls.Config) *session {
-	return &session{base: base, tls: conf, conns: map[string]*bufferedConn{}, buf: make([]byte, bodyBuffer)}
+	dialer := net.Dialer{Timeout: dialTimeout}
+	return &session{base: base, tls: conf, dial: dialer.DialContext, conns: map[string]*bufferedConn{}, buf: make([]byte, bodyBuffer)}
 }
 
 // do sends a request and reads the whole response. Any status other than the expected one is an
@@ -233,8 +237,7 @@ func (s *session) connFor(ctx context.Context, u *url.URL) (*bufferedConn, error
 	if port == "" {
 		port = u.Scheme
 	}
-	d := net.Dialer{Timeout: dialTimeout}
-	conn, err := d.DialContext(ctx, "tcp", net.JoinHostPort(u.Hostname(), port))
+	conn, err := s.dial(ctx, "tcp", net.JoinHostPort(u.Hostname(), port))
 	if err != nil {
 		return nil, err
 	}

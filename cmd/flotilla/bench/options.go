@@ -31,6 +31,8 @@ type Options struct {
 
 	JSON     bool     // write the Report as JSON instead of a table
 	Progress *os.File // gets a progress bar if it is a terminal; may be nil
+
+	dial dialFunc // nil opens sockets; tests in simulated time give their network
 }
 
 // Settings are the counts, sizes and durations of a run.

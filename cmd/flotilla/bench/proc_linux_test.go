@@ -35,7 +35,7 @@ func TestProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Burn at least two jiffies, however busy the machine is.
-	for deadline := time.Now().Add(20 * time.Second); ; {
+	for deadline := time.Now().Add(5 * time.Minute); ; {
 		now, err := cpuTime(self)
 		if err != nil || time.Now().After(deadline) {
 			t.Fatalf("no CPU time seen: %v, error %v", now, err)

@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // skipIfShort skips a test that runs workloads for seconds.
@@ -27,9 +29,18 @@ func testTime() time.Time { return time.Unix(1_700_000_000, 0) }
 // tiny measures everything with next to nothing.
 func tiny(targets ...string) Options {
 	return Options{Targets: targets, Settings: Settings{
-		Rounds: 2, Duration: time.Minute, Requests: 20, Workers: 3, Size: 100_000, Chunk: 30_000, Parts: 4,
-		PartSize: 40_000, Range: 1000, Tags: 25, Page: 10, Layers: 3, LayerSize: 5000, Transfers: 2, Limit: time.Minute,
+		Rounds: 2, Duration: time.Hour, Requests: 20, Workers: 3, Size: 100_000, Chunk: 30_000, Parts: 4,
+		PartSize: 40_000, Range: 1000, Tags: 25, Page: 10, Layers: 3, LayerSize: 5000, Transfers: 2, Limit: time.Hour,
 	}}
+}
+
+// newSimulatedRegistry starts a registry inside simnet.Run, and returns the tiny options that reach it.
+func newSimulatedRegistry(t *testing.T) (*registry, Options) {
+	r := emptyRegistry()
+	r.Server = simnet.Of(t).StartServer(r)
+	o := tiny(r.URL)
+	o.dial = simnet.Of(t).DialContext
+	return r, o
 }
 
 // measureJSON runs o and returns the report.
@@ -208,47 +219,48 @@ func TestInterrupt(t *testing.T) {
 		{"pull", "GET", "/blobs/"},
 	} {
 		t.Run(test.workload, func(t *testing.T) {
-			ctx, cancel := context.WithCancel(t.Context())
-			defer cancel()
-			r := newRegistry(t)
-			var n atomic.Int64
-			r.saw = func(q *http.Request) {
-				if q.Method == test.method && strings.Contains(q.URL.Path, test.part) && n.Add(1) == 6 {
-					cancel()
+			simnet.Run(t, func(t *testing.T) {
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				r, o := newSimulatedRegistry(t)
+				var n atomic.Int64
+				r.saw = func(q *http.Request) {
+					if q.Method == test.method && strings.Contains(q.URL.Path, test.part) && n.Add(1) == 6 {
+						cancel()
+					}
 				}
-			}
-			o := tiny(r.URL)
-			o.Rounds, o.Workloads = 9, []string{test.workload}
-			report, err := measureJSON(t, ctx, o)
-			if !errors.Is(err, context.Canceled) || len(report.Results) != 1 || report.Results[0].Failed == "" {
-				t.Errorf("error %v, report %+v", err, report)
-			}
-			if left := r.left(); left != nothingLeft {
-				t.Errorf("left behind: %s", left)
-			}
+				o.Rounds, o.Workloads = 9, []string{test.workload}
+				report, err := measureJSON(t, ctx, o)
+				if !errors.Is(err, context.Canceled) || len(report.Results) != 1 || report.Results[0].Failed == "" {
+					t.Errorf("error %v, report %+v", err, report)
+				}
+				if left := r.left(); left != nothingLeft {
+					t.Errorf("left behind: %s", left)
+				}
+			})
 		})
 	}
 }
 
 func TestLimit(t *testing.T) {
-	skipIfShort(t)
-	r := newRegistry(t)
-	release := make(chan struct{})
-	defer close(release)
-	r.saw = func(q *http.Request) {
-		if q.Method == http.MethodHead {
-			<-release
+	simnet.Run(t, func(t *testing.T) {
+		r, o := newSimulatedRegistry(t)
+		release := make(chan struct{})
+		defer close(release)
+		r.saw = func(q *http.Request) {
+			if q.Method == http.MethodHead {
+				<-release
+			}
 		}
-	}
-	o := tiny(r.URL)
-	o.Limit, o.Workloads = 300*time.Millisecond, []string{"blob-head"}
-	report, err := measureJSON(t, t.Context(), o)
-	if err == nil || !strings.Contains(report.Results[0].Failed, "timed out after 300ms") {
-		t.Errorf("error %v, report %+v", err, report.Results)
-	}
-	if left := r.left(); left != nothingLeft {
-		t.Errorf("left behind: %s", left)
-	}
+		o.Limit, o.Workloads = 300*time.Millisecond, []string{"blob-head"}
+		report, err := measureJSON(t, t.Context(), o)
+		if err == nil || !strings.Contains(report.Results[0].Failed, "timed out after 300ms") {
+			t.Errorf("error %v, report %+v", err, report.Results)
+		}
+		if left := r.left(); left != nothingLeft {
+			t.Errorf("left behind: %s", left)
+		}
+	})
 }
 
 func TestDeletesRefused(t *testing.T) {

@@ -104,7 +104,11 @@ func newTargetState(o *Options, t *target, prefix string, c *blobGenerator) *tar
 	// startTLS sets ServerName for each connection.
 	conf := &tls.Config{InsecureSkipVerify: o.InsecureTLS, NextProtos: []string{"http/1.1"}}
 	for i := range max(o.Workers, o.Transfers) {
-		st.sessions = append(st.sessions, newSession(t.baseURLs[i%len(t.baseURLs)], conf))
+		s := newSession(t.baseURLs[i%len(t.baseURLs)], conf)
+		if o.dial != nil {
+			s.dial = o.dial
+		}
+		st.sessions = append(st.sessions, s)
 	}
 	return st
 }

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
@@ -120,7 +121,7 @@ func TestNodesMatchTheirCertificates(t *testing.T) {
 		{[]string{other}, "127.0.0.1", covered, ""},
 	} {
 		s := admin.Status{Members: []admin.MemberStatus{{ID: "2", Name: row.member, Address: "localhost:5001"}}}
-		got, warnings := useCertificateHostNames(t.Context(), nodeURLs(t, row.nodes...), s)
+		got, warnings := useCertificateHostNames(t.Context(), nodeURLs(t, row.nodes...), s, time.Hour)
 		if fmt.Sprint(got) != "["+row.want+"]" || !strings.Contains(fmt.Sprint(warnings), row.warning) || (len(warnings) == 0) != (row.warning == "") {
 			t.Errorf("%+v: %v, %q", row, got, warnings)
 		}

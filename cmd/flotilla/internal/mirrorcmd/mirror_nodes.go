@@ -58,7 +58,7 @@ func (m *mirrorConfig) findNodes(c *cobra.Command, forOtherMachine bool) (nodes 
 	nodes = selectMirrorNodes(server, status, forOtherMachine)
 	if server.Scheme == "https" {
 		var warnings []string
-		nodes, warnings = useCertificateHostNames(c.Context(), nodes, status)
+		nodes, warnings = useCertificateHostNames(c.Context(), nodes, status, certificateProbeTimeout)
 		cli.PrintWarnings(c, warnings)
 	}
 	if len(nodes) > 1 {
@@ -169,11 +169,13 @@ func selectMirrorNodes(server *url.URL, s admin.Status, forOtherMachine bool) []
 // useCertificateHostNames rewrites the nodes' URLs to use host names that their certificates cover. Members
 // are known by their peer addresses, whereas certificates are often issued for host names. A node for which
 // no covered name is found is dropped, unless it is the first node. A node that is unreachable from here
-// keeps its URL.
-func useCertificateHostNames(ctx context.Context, nodes []*url.URL, s admin.Status) (usable []*url.URL, warnings []string) {
+// within the timeout keeps its URL.
+func useCertificateHostNames(
+	ctx context.Context, nodes []*url.URL, s admin.Status, timeout time.Duration,
+) (usable []*url.URL, warnings []string) {
 	_, domain, _ := strings.Cut(nodes[0].Hostname(), ".")
 	for i, node := range nodes {
-		certificate := fetchCertificate(ctx, node)
+		certificate := fetchCertificate(ctx, node, timeout)
 		if certificate == nil || certificate.VerifyHostname(node.Hostname()) == nil {
 			usable = append(usable, node)
 			continue
@@ -185,7 +187,8 @@ func useCertificateHostNames(ctx context.Context, nodes []*url.URL, s admin.Stat
 			}
 		}
 		found := slices.IndexFunc(names, func(name string) bool {
-			return certificate.VerifyHostname(name) == nil && certificate.Equal(fetchCertificate(ctx, nodeURL("https", name, node.Port())))
+			return certificate.VerifyHostname(name) == nil &&
+				certificate.Equal(fetchCertificate(ctx, nodeURL("https", name, node.Port()), timeout))
 		})
 		switch {
 		case found >= 0:
@@ -205,8 +208,8 @@ func useCertificateHostNames(ctx context.Context, nodes []*url.URL, s admin.Stat
 
 // fetchCertificate returns the certificate that a node presents, or nil if it cannot be reached. The
 // certificate is not verified, and nothing is sent over the connection.
-func fetchCertificate(ctx context.Context, node *url.URL) (leaf *x509.Certificate) {
-	ctx, cancel := context.WithTimeout(ctx, certificateProbeTimeout)
+func fetchCertificate(ctx context.Context, node *url.URL, timeout time.Duration) (leaf *x509.Certificate) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	dialer := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(state tls.ConnectionState) error {
 		leaf = state.PeerCertificates[0]
