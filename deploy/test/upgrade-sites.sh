@@ -74,8 +74,12 @@ stage_version() {
 }
 has_confirmed_pause() { equal "$(manage edge show "$1" --json | jq -r .pause)" confirmed; }
 
-# is_staged N SITE: the site is ready to switch to this version, and has not done so.
-is_staged() { manage where pos/till:stable --site "$2" --staged --wait 1m && has_only_version "$2" "v$(($1 - 1))"; }
+# is_staged N SITE: the site is ready to switch to this version, and its tag stable still names the previous one.
+is_staged() {
+  manage where pos/till:stable --site "$2" --staged --wait 1m || return
+  at_site "$2" tags pos/till --json |
+    jq -e --arg previous "v$(($1 - 1))" 'INDEX(.tags[]; .tag) | .stable.digest != null and .stable.digest == .[$previous].digest'
+}
 
 # resume_site N SITE: the site is still paused, and switches to this version when the centre resumes it.
 resume_site() {

@@ -676,11 +676,11 @@ undone() {
 }
 
 # build_hasty FILE: builds this tree with seconds for the day after which links that nothing uses are dropped, and for the waits
-# of retention.
+# of retention. The edits are in package node, so that the packages below it need not be compiled again.
 build_hasty() {
   {
-    edit_for_overlay metadata/state/query.go 's/^\tLinkAge = 24 \* time.Hour/\tLinkAge = 6 * time.Second/'
-    edit_for_overlay node/wiring_retention.go 's/n.cfg.timing().retentionInterval/1e9/' # one second
+    edit_for_overlay node/timing.go 's/LinkAge = c.Unused/LinkAge = 6 * time.Second/'
+    edit_for_overlay node/wiring_retention.go 's/n.cfg.timing().retentionInterval/1e9/; s/\(n.cfg\|c\).Unused/6e9/' # nanoseconds
   } >"$1.edits"
   jq -s '{Replace: add}' "$1.edits" >"$1.json"
   go_build "$root" -ldflags=-w -overlay "$1.json" -o "$1" ./cmd/flotilla
