@@ -97,7 +97,7 @@ block_image() {
   blocked=$(digest 1 pos/till stable)
   manage block add "pos/till@$blocked" --reason 'corrupts receipts'
   manage bundle export "$work/blocks.tar" --site offline
-  at_site offline bundle import "$work/blocks.tar"
+  if at_site offline bundle import "$work/blocks.tar"; then say "the import accepted the tags of a blocked image" && return 1; fi
   for name in offline "$@"; do
     await 60 send 403 "http://127.0.0.1:${site_port[$name]}/v2/pos/till/manifests/$blocked" || { cat "$sent" && return 1; }
     grep -F 'corrupts receipts' "$sent"
