@@ -258,8 +258,8 @@ told() {
   } | tr -s ' '
 }
 
-# hide_last_use: the check's own logins change that column of a list of accounts, which is the last but one.
-hide_last_use() { sed -E 's/ [0-9]{4}-[0-9]{2}-[0-9]{2}( +-)$/ -\1/'; }
+# hide_last_use: the check's own logins change that column of a list of accounts, the only one with a day and no time.
+hide_last_use() { sed -E 's/ [0-9]{4}-[0-9]{2}-[0-9]{2} / - /'; }
 
 # same NODE...: the nodes serve and say what they did as the release.
 same() {
@@ -461,6 +461,8 @@ policies_shared() {
 
 # policies_work: the upgraded mesh does all that it refused, with the images that the release took.
 policies_work() {
+  local due=0                    # reaching level 8 counts as a pull of every image
+  if has_level_8; then due=1; fi # the release has recorded pulls, and none of aging/app:old2
   # Any URL that answers a POST with 2xx can receive events, so the start of an upload does.
   manage webhook add upgrade --url "http://root:a%20secret%20of%20root@${public[2]}/v2/events/blobs/uploads/" --repo aging/copy
   manage tag aging/app:old1 aging/copy:v1
@@ -483,7 +485,7 @@ policies_work() {
 
   push_unlisted 1 aging/app new
   manage apply -f "$work/retention.yaml"
-  manage retention status --json | jq -e '.state == "waiting" and .due == 0' # the upgrade counts as a pull
+  manage retention status --json | jq -e --argjson due "$due" '.state == "waiting" and .due == $due'
   has_tags aging/app new old1 old2
   await 30 replicas_agree || replicas_agree
   say "promotion, a webhook, a quota and rm work, and retention waits for its hour" >"$work/summary"
@@ -805,7 +807,11 @@ FLOTILLA_FEATURE_LEVEL=$(mesh_level)
 export FLOTILLA_FEATURE_LEVEL FLOTILLA_STOP_DELAY=0s FLOTILLA_FAILURE_DOMAIN=rack # level 7 would store the domain
 flotilla=$today
 for node in "${nodes[@]}"; do restart "$node"; done
-if has_level_8; then try held-lifecycle fill_lifecycle undone held-backup; fi
+if has_level_8; then
+  accounts >"$work/accounts.out" 2>&1 || die "no accounts; $(tail -n 5 "$work/accounts.out")" # sites need them
+  asking=(-u 'root:a secret of root')
+  try held-lifecycle fill_lifecycle undone held-backup
+fi
 try held held
 cp "$work/pushed" "$work/pushed.held"
 flotilla=$released
@@ -814,10 +820,11 @@ try undone undone
 if has_level_8; then try undone-lifecycle lifecycle_holds undone 2; fi
 mesh_stop
 
-nodes=(1)
+nodes=(1) asking=()
 mv "$work/pushed.held" "$work/pushed"
 mesh_start
 manage restore "$work/held.tar" --yes >"$work/restore.out"
+if has_level_8; then asking=(-u 'root:a secret of root'); fi
 try held-backup undone
 if has_level_8; then try held-backup-lifecycle lifecycle_holds held-backup 1; fi
 mesh_stop
