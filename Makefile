@@ -28,7 +28,7 @@ build: ## build flotilla into bin/
 test-quick: ## run the tests that need no mesh, before each commit
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh -short
 
-test: ## run every test (RACE=1: with the race detector, which needs a C compiler)
+test: ## run every test (RACE=1: with the race detector, which needs a C compiler; FLOTILLA_TEST_SOCKETS=1: not in simulated time)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh
 
 lint: ## check format and common mistakes in all Go modules, shell scripts and patches
@@ -53,8 +53,8 @@ tidy: ## check that go.mod and go.sum of every module are tidy
 	@for m in $(MODULES); do go -C "$$m" mod tidy -diff; done
 	@echo "tidy: $(words $(MODULES)) modules are tidy"
 
-test-race: ## run every test with the race detector, with time for a slow machine
-	@RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/unit.sh
+test-race: ## run every test with the race detector, on sockets and the wall clock
+	@FLOTILLA_TEST_SOCKETS=1 RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/unit.sh
 
 test-tools: ## run the tests of the packager and of the tools in .tools
 	@for m in $(filter-out .,$(MODULES)); do go -C "$$m" test -vet=off ./...; done
@@ -74,7 +74,7 @@ cross: ## build for the other platforms
 	done
 	@echo "cross: $(words $(PLATFORMS)) platforms built"
 
-repeat: ## run "make test" ten times, five of them beside a busy CPU (REPEAT_RUNS)
+repeat: ## run "make test" ten times, five of them beside busy processes (REPEAT_RUNS, REPEAT_IDLE_RUNS)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh all
 
 repeat-short: ## run every test that takes at most 0.1 s a hundred times (REPEAT_COUNT, REPEAT_LIMIT, REPEAT_PACKAGES)
@@ -210,7 +210,7 @@ far-node: ## check that nodes 150 and 600 ms from the leader keep up with the lo
 	@go test -run '^$$' -bench BenchmarkFarNode -benchtime 1x ./metadata
 
 delta-bounds: ## check the memory of a delta for a layer of 1 GiB with several bases or nested archives, and the cost of 60 random deltas
-	@FLOTILLA_LAYER_MIB=1024 FLOTILLA_DELTA_SEEDS=60 go test -count=1 -timeout 1h -v -run 'TestMemoryOf(Deltas|NestedArchives)|TestDeltaNeverCostsMore' ./mesh ./mesh/recode
+	@FLOTILLA_LAYER_MIB=1024 FLOTILLA_DELTA_SEEDS=60 go test -count=1 -timeout 1h -v -run 'TestMemoryOf(Deltas|NestedArchives)|TestDeltaNeverCostsMore' ./mesh ./mesh/internal/deltas ./mesh/recode
 
 scale: ## measure gc, the periodic pass and a new node with 20,000 and 200,000 images, also of the commit BASE (SCALE_IMAGES, SCALE_COPIES)
 	@deploy/test/scale.sh $(BASE)

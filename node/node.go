@@ -22,8 +22,10 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/bundle"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/internal/diagnostics"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
@@ -93,6 +95,7 @@ type Node struct {
 
 	// Site lists, from a centre or from bundles.
 	siteLedger *edge.LedgerStore
+	protection *deletion.Source
 	siteLists  *edge.Applier
 	bundles    *bundle.Service
 	site       *edge.Site
@@ -147,7 +150,7 @@ type Node struct {
 	notices      chan displacementNotice // queue of processDisplacementNotices
 
 	// Data for the status.
-	snapshots  snapshotCache
+	snapshots  cached.Value[meshSnapshot]
 	lastUp     lastUpTimes
 	clockAhead atomic.Int64 // nanoseconds by which this clock was last ahead of most voters' clocks
 
@@ -251,6 +254,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 		return err
 	}
 	n.openedCatalog.Store(n.catalog)
+	n.protection = deletion.NewSource(n.catalog, api.Settings(n.catalog), n.loadProtection)
 	n.siteLedger = edge.NewLedgerStore(api.Settings(n.catalog))
 	n.blocks = n.openBlocks()
 	n.mirror = n.openMirror()
@@ -262,7 +266,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.mirror.Use(n.blobs)
 	n.machines = n.openMachines()
 	n.verifier = n.openVerifier()
-	n.siteLists = n.openSiteListApplier()
+	n.siteLists = edge.NewApplier(n.siteListConfig())
 	n.bundles = n.openBundles()
 	if n.site, err = n.openSite(); err != nil {
 		return err
