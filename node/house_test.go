@@ -162,8 +162,17 @@ var (
 		"node/loglimit":             {},
 		"node/mirror": {
 			"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "mesh/upstream", "metadata",
-			"node/backoff", "node/durable", "node/internal/upstreams", "api/sitelist", "node/internal/deletion",
+			"node/backoff", "node/internal/upstreams", "node/internal/deletion",
+			"node/mirror/internal/provenance", "node/mirror/internal/syncs", "node/mirror/internal/work",
 		},
+		"node/mirror/internal/provenance": {
+			"api/oci", "api/peer", "mesh/ring", "metadata", "node/durable", "node/internal/upstreams", "node/mirror/internal/work",
+		},
+		"node/mirror/internal/syncs": {
+			"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "mesh/ring", "node/internal/upstreams", "node/mirror/internal/work",
+		},
+		"node/mirror/internal/work": {"api/oci"},
+
 		"node/trust": {"api/oci", "api/textfile", "metadata", "node/durable", "node/loglimit"},
 	}
 	homes = map[string][]string{
@@ -183,7 +192,7 @@ var (
 		"github.com/pelletier/go-toml":        {"cmd/flotilla/internal/runtimeconfig"},
 		"golang.org/x/crypto":                 {"api/auth"},
 		"github.com/prometheus/client_golang": {"node"},
-		"github.com/Masterminds/semver":       {"node/mirror"},
+		"github.com/Masterminds/semver":       {"node/mirror/internal/syncs"},
 		"github.com/secure-systems-lab":       {"node/internal/signing"},
 		"github.com/spf13/cobra":              {"cmd/flotilla", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/clitest", "cmd/flotilla/internal/archivecmd", "cmd/flotilla/internal/chartcmd", "cmd/flotilla/internal/mirrorcmd", "cmd/flotilla/internal/servecmd", "cmd/flotilla/internal/doctor"},
 		"github.com/anishathalye/porcupine":   {"cmd/faults/check"},

@@ -50,7 +50,7 @@ func (o *upstreamClient) trackBlock(ctx context.Context, repo string, d digest.D
 
 // mayBlock reports whether u may be a mesh that can block images without telling this one in a site list.
 func (m *Mirror) mayBlock(u *upstreamConfig) bool {
-	revision, isPlain := m.plainUpstreams.get(u.Folder)
+	revision, isPlain := m.plainUpstreams.Get(u.Folder)
 	return m.Blocks != nil && u.IsOnline() && !u.IsCentre() && (!isPlain || revision != u.Revision)
 }
 
@@ -63,7 +63,7 @@ func (m *Mirror) deferBlockCheck(u *upstreamConfig, manifest reference, confirme
 	if !confirmed.IsZero() {
 		ttl = min(ttl, ttl-time.Since(confirmed))
 	}
-	m.blockChecks.put(manifest, struct{}{}, ttl)
+	m.blockChecks.Put(manifest, struct{}{}, ttl)
 }
 
 // learnUpstreamBlock has the coordinator check the cached manifest q.Have as it checks a tag, and store its block. No
@@ -72,8 +72,8 @@ func (m *Mirror) deferBlockCheck(u *upstreamConfig, manifest reference, confirme
 func (m *Mirror) learnUpstreamBlock(ctx context.Context, u *upstreamConfig, q lookupRequest) {
 	manifest := reference{q.Repo, q.Reference}
 	wholeUpstream := reference{repo: u.Folder}
-	_, isChecked := m.blockChecks.get(manifest)
-	if _, isFailing := m.blockChecks.get(wholeUpstream); isChecked || isFailing || !m.mayBlock(u) {
+	_, isChecked := m.blockChecks.Get(manifest)
+	if _, isFailing := m.blockChecks.Get(wholeUpstream); isChecked || isFailing || !m.mayBlock(u) {
 		return
 	}
 	short, cancel := context.WithTimeout(ctx, 2*staleTimeout)
@@ -82,7 +82,7 @@ func (m *Mirror) learnUpstreamBlock(ctx context.Context, u *upstreamConfig, q lo
 	if _, err := m.askCoordinator(short, u, q); err == nil {
 		m.deferBlockCheck(u, manifest, time.Time{})
 	} else if ctx.Err() == nil {
-		m.blockChecks.put(wholeUpstream, struct{}{}, maxProbePauses*m.Pause)
+		m.blockChecks.Put(wholeUpstream, struct{}{}, maxProbePauses*m.Pause)
 	}
 }
 
@@ -91,7 +91,7 @@ func (o *upstreamClient) lookupBlock(ctx context.Context, q lookupRequest) (look
 	if o.registry.MayBeMesh() {
 		_, _ = o.lookupWithStaleTimeout(ctx, func(ctx context.Context) (lookupResult, error) { // trackBlock gets the result
 			key := o.scopedKey(ctx, reference{q.Repo, "block " + q.Reference})
-			return o.lookups.do(ctx, o.m, key, func(ctx context.Context) (lookupResult, error) {
+			return o.shareLookup(ctx, key, func(ctx context.Context) (lookupResult, error) {
 				head, err := o.registry.Head(ctx, q.Name, q.Reference)
 				o.recordResult(err)
 				o.trackBlock(ctx, q.Repo, head.Digest, err)

@@ -9,6 +9,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // A client pulls only the layers that it lacks, so another client could not start the image in an
@@ -47,13 +48,13 @@ func (m *Mirror) reportPull(ctx context.Context, u *upstreamConfig, req fetchReq
 	image := m.guessPulledImage(req.Repo, req.Digest)
 	reportKey := func(event pullEvent) reference { return reference{req.Repo, image.String() + " " + string(event)} }
 	isReported := func(event pullEvent) bool {
-		_, ok := m.reportedPulls.get(reportKey(event))
+		_, ok := m.reportedPulls.Get(reportKey(event))
 		return ok
 	}
 	if image == "" || (download == nil && isReported(pulledLayer)) {
 		return
 	}
-	m.pullReports.tryStart(ctx, m, reference{req.Repo, image.String() + " " + req.Digest.String()}, func(ctx context.Context) {
+	m.pullReports.TryStart(ctx, m.background, reference{req.Repo, image.String() + " " + req.Digest.String()}, func(ctx context.Context) {
 		event := m.classifyPull(ctx, req, image)
 		if event == "" {
 			return
@@ -68,10 +69,10 @@ func (m *Mirror) reportPull(ctx context.Context, u *upstreamConfig, req fetchReq
 		if isReported(event) {
 			return
 		}
-		m.reportedPulls.put(reportKey(event), struct{}{}, pullReportPauses*m.Pause)
+		m.reportedPulls.Put(reportKey(event), struct{}{}, pullReportPauses*m.Pause)
 		// A coordinator of an earlier version ignores Pulled, and finds that it has the manifest.
 		if _, err := m.askCoordinator(ctx, u, lookupRequest{Repo: req.Repo, Name: req.Name, Reference: image.String(), Pulled: event}); err != nil {
-			m.reportedPulls.remove(reportKey(event))
+			m.reportedPulls.Remove(reportKey(event))
 		}
 	})
 }
@@ -100,7 +101,7 @@ func (m *Mirror) guessPulledImage(repo string, d digest.Digest) (image digest.Di
 	}
 	var latest time.Time
 	for _, c := range candidates {
-		if at, _ := m.servedManifests.get(reference{repo, c.String()}); at.After(latest) {
+		if at, _ := m.servedManifests.Get(reference{repo, c.String()}); at.After(latest) {
 			image, latest = c, at
 		}
 	}
@@ -116,11 +117,11 @@ func (o *upstreamClient) completePulledImageAsync(ctx context.Context, q lookupR
 		return
 	}
 	key := reference{q.Repo, q.Reference + " " + string(q.Pulled)}
-	if _, isDone := o.completedImages.get(key); isDone {
+	if _, isDone := o.completedImages.Get(key); isDone {
 		return
 	}
 	o.m.recordStartedPull(q.Repo, image, q.Pulled) // nothing was announced if the reporter had the blob
-	o.completions.tryStart(ctx, o.m, key, func(ctx context.Context) {
+	o.completions.TryStart(ctx, o.m.background, key, func(ctx context.Context) {
 		err := o.retryCompletion(ctx, func() error {
 			err := o.completeImage(ctx, q, image)
 			if err != nil || q.Pulled == pulledLayer {
@@ -132,9 +133,9 @@ func (o *upstreamClient) completePulledImageAsync(ctx context.Context, q lookupR
 			o.logIncomplete(ctx, q.Repo, image, err)
 			return
 		}
-		o.completedImages.put(key, struct{}{}, pullReportPauses*o.m.Pause)
+		o.completedImages.Put(key, struct{}{}, pullReportPauses*o.m.Pause)
 		for _, root := range o.m.listManifestAndAncestors(q.Repo, image) {
-			tags, _ := o.laggingTags.get(reference{q.Repo, root.String()})
+			tags, _ := o.laggingTags.Get(reference{q.Repo, root.String()})
 			for _, tag := range tags {
 				o.catchUpTag(ctx, pendingMove{reference{q.Repo, tag}, root}, q.Name)
 			}
@@ -148,13 +149,11 @@ func (o *upstreamClient) retryCompletion(ctx context.Context, op func() error) e
 	mayPass := func(err error) bool { return isUnavailable(err) || isRateLimited(err) }
 	return retryPolicy{attempts: completionAttempts, firstDelay: o.m.Pause, isRetryable: mayPass}.do(ctx, func() error {
 		if u := o.m.upstreams.Current().ByFolder(o.u.Folder); u == nil || u.Revision != o.u.Revision {
-			return errUpstreamChanged
+			return upstreams.ErrChanged
 		}
 		return op()
 	})
 }
-
-var errUpstreamChanged = errors.New("the settings of the upstream have changed")
 
 func (o *upstreamClient) logIncomplete(ctx context.Context, repo string, image digest.Digest, err error) {
 	if ctx.Err() == nil {
@@ -207,7 +206,7 @@ func (o *upstreamClient) fetchMissingBlobs(ctx context.Context, repo, name strin
 		if err := o.m.authorizeBlob(ctx, o.u, req, true); err != nil {
 			return err
 		}
-		o.m.recordIfNoProofNeeded(ctx, repo, b.Digest, false)
+		o.m.provenance.RecordIfAuthorized(ctx, repo, b.Digest, false)
 	}
 	o.addCacheCopies(ctx, repo, image.Blobs)
 	return nil

@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
 )
 
 // lookupRequest is a request to an upstream's coordinator. Its fields select a lookupKind; see kind.
@@ -173,28 +174,28 @@ type upstreamClient struct {
 	anonymousConfig upstream.Config
 
 	// lookups lets concurrent identical lookups share one request.
-	lookups       flightGroup[lookupResult]
-	confirmedTags ttlCache[reference, confirmation]
-	lists         ttlCache[reference, cachedList]
+	lookups       work.Flights[reference, lookupResult]
+	confirmedTags work.Cache[reference, confirmation]
+	lists         work.Cache[reference, cachedList]
 	// failures caches 404s, and failures that affect a single key.
-	failures ttlCache[reference, error]
+	failures work.Cache[reference, error]
 	untagged untaggedCount
 	moves    tagMoveState
 
-	seenAttachments ttlCache[reference, digest.Digest] // attachment tags that the upstream has
+	seenAttachments work.Cache[reference, digest.Digest] // attachment tags that the upstream has
 
-	refusalsMu     sync.Mutex                   // held from reading a refusal until it is replaced
-	refusals       ttlCache[string, refusal]    // by repository; private ones only
-	accessChecks   ttlCache[string, struct{}]   // repositories whose access was checked recently
-	visibilities   ttlCache[string, visibility] // by repository
-	loggedRefusals ttlCache[string, struct{}]   // messages of the narrow refusals that were logged recently
+	refusalsMu     sync.Mutex                     // held from reading a refusal until it is replaced
+	refusals       work.Cache[string, refusal]    // by repository; private ones only
+	accessChecks   work.Cache[string, struct{}]   // repositories whose access was checked recently
+	visibilities   work.Cache[string, visibility] // by repository
+	loggedRefusals work.Cache[string, struct{}]   // messages of the narrow refusals that were logged recently
 
-	completions     taskSet                         // background downloads for pulled images and lagging tags
-	completedImages ttlCache[reference, struct{}]   // reports of pulls that were handled recently
-	failingImages   ttlCache[reference, struct{}]   // manifests of which a part could not be downloaded
-	laggingTags     ttlCache[reference, []string]   // cached tags, by the manifest that they will move to
-	plannedMoves    ttlCache[pendingMove, struct{}] // moves that were recently found to be too early
-	deferredStores  taskSet                         // manifests and tags that wait for a quorum
+	completions     work.Tasks[reference]             // background downloads for pulled images and lagging tags
+	completedImages work.Cache[reference, struct{}]   // reports of pulls that were handled recently
+	failingImages   work.Cache[reference, struct{}]   // manifests of which a part could not be downloaded
+	laggingTags     work.Cache[reference, []string]   // cached tags, by the manifest that they will move to
+	plannedMoves    work.Cache[pendingMove, struct{}] // moves that were recently found to be too early
+	deferredStores  work.Tasks[reference]             // manifests and tags that wait for a quorum
 
 	silence silenceDetector
 
@@ -269,12 +270,12 @@ func (o *upstreamClient) dispatchLookup(ctx context.Context, q lookupRequest) (l
 // On any failure except a revoked account it then returns that copy with a warning.
 func (o *upstreamClient) lookupTag(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	key := reference{q.Repo, q.Reference}
-	last, _ := o.confirmedTags.get(key)
+	last, _ := o.confirmedTags.Get(key)
 	if left := last.ttl - time.Since(last.at); left > 0 && o.m.canServeManifest(q.Repo, last.digest) {
 		return lookupResult{Digest: last.digest, Confirmed: last.at, Good: left}, nil
 	}
 	refresh := func(ctx context.Context) (lookupResult, error) {
-		return o.lookups.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (lookupResult, error) { return o.refreshTag(ctx, q) })
+		return o.shareLookup(ctx, o.scopedKey(ctx, key), func(ctx context.Context) (lookupResult, error) { return o.refreshTag(ctx, q) })
 	}
 	if q.IsAttachment && q.Have == "" {
 		return o.resolveUncachedAttachmentTag(ctx, key, refresh)
@@ -396,10 +397,17 @@ func (o *upstreamClient) scopedKey(ctx context.Context, key reference) reference
 	return key
 }
 
+// shareLookup runs f for at most lookupTimeout, once for all concurrent callers with the same key.
+func (o *upstreamClient) shareLookup(
+	ctx context.Context, key reference, f func(context.Context) (lookupResult, error),
+) (lookupResult, error) {
+	return o.lookups.Do(ctx, o.m.background, key, lookupTimeout, f)
+}
+
 // cachedFailure returns the cached failure for key, or the back-off error. If it returns nil, the
 // upstream may be asked.
 func (o *upstreamClient) cachedFailure(ctx context.Context, key reference) error {
-	if err, known := o.failures.get(o.scopedKey(ctx, key)); known {
+	if err, known := o.failures.Get(o.scopedKey(ctx, key)); known {
 		return err
 	}
 	return o.backoffError()
@@ -408,10 +416,10 @@ func (o *upstreamClient) cachedFailure(ctx context.Context, key reference) error
 // cacheFailure caches err if it is a 404, or a failure that affects only this key. It returns err.
 func (o *upstreamClient) cacheFailure(ctx context.Context, key reference, err error) error {
 	if (errors.Is(err, oci.ErrUnavailable) && !upstream.IsSilent(err)) || isNarrowRefusal(err) {
-		o.failures.put(o.scopedKey(ctx, key), err, o.m.Pause)
+		o.failures.Put(o.scopedKey(ctx, key), err, o.m.Pause)
 	}
 	if oci.IsManifestUnknown(err) || errors.Is(err, oci.ErrBlobUnknown) {
-		o.failures.put(o.scopedKey(ctx, key), err, o.notFoundTTL(key))
+		o.failures.Put(o.scopedKey(ctx, key), err, o.notFoundTTL(key))
 	}
 	return err
 }
@@ -478,7 +486,7 @@ func (o *upstreamClient) ensureManifestCached(ctx context.Context, q lookupReque
 // If the mesh cannot write metadata, the manifest is served from memory and stored later.
 func (o *upstreamClient) fetchManifestOnce(ctx context.Context, q lookupRequest, d digest.Digest, hasQuorum, isUntagged bool) (lookupResult, error) {
 	key := reference{q.Repo, q.Reference}
-	return o.lookups.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f lookupResult, err error) {
+	return o.shareLookup(ctx, o.scopedKey(ctx, key), func(ctx context.Context) (f lookupResult, err error) {
 		if err := o.cachedFailure(ctx, key); err != nil && !o.m.canServeManifest(q.Repo, d) {
 			return f, err
 		}
@@ -502,7 +510,7 @@ func (o *upstreamClient) fetchManifestOnce(ctx context.Context, q lookupRequest,
 // lookupBlob asks the upstream with HEAD whether the repository has a blob, and for its size.
 func (o *upstreamClient) lookupBlob(ctx context.Context, q lookupRequest, d digest.Digest) (lookupResult, error) {
 	key := reference{q.Repo, "blob " + q.Reference}
-	f, err := o.lookups.do(ctx, o.m, o.scopedKey(ctx, key), func(ctx context.Context) (f lookupResult, err error) {
+	f, err := o.shareLookup(ctx, o.scopedKey(ctx, key), func(ctx context.Context) (f lookupResult, err error) {
 		if err := o.cachedFailure(ctx, key); err != nil {
 			return f, err
 		}

@@ -23,7 +23,7 @@ const (
 	listReferrers = "referrers"
 
 	metadataPageSize = 10_000 // entries per read of a list in the metadata
-	maxCachedLists   = 100    // per upstream; maxCacheBytes bounds their size
+	maxCachedLists   = 100    // per upstream; work.MaxCacheBytes bounds their size
 
 	// lastListTTL is how long the last complete list is kept, for when the upstream is slow or fails.
 	lastListTTL = 24 * time.Hour
@@ -44,7 +44,7 @@ type cachedList struct {
 // lookupList fetches a list of tags or referrers, as the coordinator.
 func (o *upstreamClient) lookupList(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	key := reference{q.Repo, q.List + " " + q.Reference}
-	last, hasLast := o.lists.get(o.scopedKey(ctx, key))
+	last, hasLast := o.lists.Get(o.scopedKey(ctx, key))
 	if hasLast && time.Since(last.at) < o.u.CheckAfter {
 		return last.lookupResult, nil
 	}
@@ -57,7 +57,7 @@ func (o *upstreamClient) lookupList(ctx context.Context, q lookupRequest) (looku
 		ctx, stop = o.cancelWhenIdle(ctx)
 		defer stop()
 	}
-	f, err := o.lookups.doWithTimeout(ctx, o.m, o.scopedKey(ctx, key), listTimeout, func(ctx context.Context) (f lookupResult, err error) {
+	f, err := o.lookups.Do(ctx, o.m.background, o.scopedKey(ctx, key), listTimeout, func(ctx context.Context) (f lookupResult, err error) {
 		if err := o.cachedFailure(ctx, key); err != nil {
 			return f, err
 		}
@@ -75,9 +75,9 @@ func (o *upstreamClient) lookupList(ctx context.Context, q lookupRequest) (looku
 		}
 		o.recordResult(err)
 		if err == nil {
-			o.lists.putSized(o.scopedKey(ctx, key), cachedList{f, time.Now()}, estimateListBytes(f), max(lastListTTL, o.u.CheckAfter))
+			o.lists.PutSized(o.scopedKey(ctx, key), cachedList{f, time.Now()}, estimateListBytes(f), max(lastListTTL, o.u.CheckAfter))
 		} else if !isUnavailable(err) && !isRateLimited(err) { // the repository is gone or forbidden
-			o.lists.remove(o.scopedKey(ctx, key))
+			o.lists.Remove(o.scopedKey(ctx, key))
 		}
 		return f, o.cacheFailure(ctx, key, err)
 	})

@@ -131,7 +131,7 @@ func (m *Mirror) NewListCopier(limits ListLimits) (*ListCopier, error) {
 	client.storage.Close()
 	client.storage = client.registry // one connection and one token for manifests and blobs
 	c := &ListCopier{session: newCopySession(client, u), limits: limits, limiter: m.limiterForCentre(limits.Rate)}
-	c.lifetime, c.cancel = context.WithCancelCause(m.lifetime)
+	c.lifetime, c.cancel = context.WithCancelCause(m.background.Context())
 	c.session.limits = &copyLimits{
 		requests: make(chan struct{}, maxListDownloads), pulls: make(chan struct{}, 1), blobs: make(chan struct{}, downloadConcurrencyFor(limits.Rate)),
 	}

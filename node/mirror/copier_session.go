@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // copyLimits limits all background copies from one upstream at one node, so that they neither
@@ -30,6 +31,25 @@ func newCopyLimits() *copyLimits {
 		requests: make(chan struct{}, 2), pulls: make(chan struct{}, 1), images: make(chan struct{}, 6),
 		blobs: make(chan struct{}, 8), downloads: make(chan struct{}, 2),
 	}
+}
+
+// limitsByUpstream holds the copyLimits of each upstream. The zero value is ready to use.
+type limitsByUpstream struct {
+	mu     sync.Mutex
+	limits map[string]*copyLimits // by the upstream's folder
+}
+
+// limitsFor returns the limits that all background copies from one upstream share on this node.
+func (s *limitsByUpstream) limitsFor(folder string) *copyLimits {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.limits == nil {
+		s.limits = map[string]*copyLimits{}
+	}
+	if s.limits[folder] == nil {
+		s.limits[folder] = newCopyLimits()
+	}
+	return s.limits[folder]
 }
 
 // acquireSlot waits for a slot of the semaphore, and returns the function that frees it.
@@ -78,16 +98,16 @@ type copySession struct {
 }
 
 func newCopySession(client *upstreamClient, u *upstreamConfig) *copySession {
-	s := &copySession{m: client.m, u: u, client: client, limits: client.m.syncs.limitsFor(u.Folder), abort: func(error) {}}
+	s := &copySession{m: client.m, u: u, client: client, limits: client.m.copyLimits.limitsFor(u.Folder), abort: func(error) {}}
 	s.checkCurrent = s.checkStillOnline
 	return s
 }
 
-// checkStillOnline returns errUpstreamChanged once the upstream is offline or removed. Clients may
+// checkStillOnline returns upstreams.ErrChanged once the upstream is offline or removed. Clients may
 // then push, and a copy that went on would replace their tags.
 func (s *copySession) checkStillOnline() error {
 	if u := s.m.upstreams.Current().ByFolder(s.u.Folder); u == nil || !u.IsOnline() {
-		return errUpstreamChanged
+		return upstreams.ErrChanged
 	}
 	return nil
 }
@@ -183,7 +203,7 @@ func (s *copySession) abortIfTooManyUnanswered(err error) {
 	}
 }
 
-// waitWithReason sleeps for d, during which currentWait returns why.
+// waitWithReason sleeps for d, during which CurrentWait returns why.
 func (s *copySession) waitWithReason(ctx context.Context, d time.Duration, why string) error {
 	s.mu.Lock()
 	s.waiting++
@@ -197,8 +217,8 @@ func (s *copySession) waitWithReason(ctx context.Context, d time.Duration, why s
 	return sleep(ctx, d)
 }
 
-// currentWait reports whether any goroutine of the session is waiting, and why.
-func (s *copySession) currentWait() (why string, isWaiting bool) {
+// CurrentWait reports whether any goroutine of the session is waiting, and why.
+func (s *copySession) CurrentWait() (why string, isWaiting bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.waiting == 0 && time.Now().Before(s.client.registry.Budget().Until) { // the client waits between the pages of a list

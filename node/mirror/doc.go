@@ -3,7 +3,7 @@
 // stores which registries are mirrored, and package mesh/upstream is the registry client.
 //
 // Begin with mirror.go, where a pull arrives. Follow a tag to coordinator.go, and a blob
-// to fetcher.go. For syncs, begin with sync_schedule.go.
+// to fetcher.go. For syncs, begin with internal/syncs.
 //
 //	upstreams.go          the admin API of upstreams, status warnings, and lookups of names
 //	mirror.go             Config, Mirror, and pulls of manifests and blobs
@@ -21,7 +21,7 @@
 //	passthrough.go        serving what the mesh cannot store, without a quorum or with full disks
 //	eviction.go           which cached blobs are evicted last
 //	throttle.go           background downloads yield to clients
-//	provenance*.go        which repositories may use a blob that the mesh has
+//	provenance*.go        connects package provenance, and verifies blobs at their upstream
 //	delta_bases.go        which delta bases an upstream may be offered
 //	peers.go              choosing the coordinator and fetcher, and requests to them
 //	silence.go            probes of an upstream that does not answer, so that no client waits for it twice
@@ -30,10 +30,8 @@
 //	revocation_private.go which repositories are private at their upstream
 //	marks.go              stored sets of repositories and tags
 //	upstream_clients.go   this node's registry client for each upstream
-//	sync_settings.go      adding and removing syncs
 //	untagged.go           limits on content that is pulled by digest alone
 //	stats.go              statistics and the status of upstreams
-//	syncs.go              validating a sync, and its stored form and outcome
 //	copier.go             compares an image with what is linked, and copies the rest
 //	copier_tag.go         copies a tag from the upstream, with its signatures
 //	copier_list.go        copies the images of a site list, from the centre or from what the mesh has
@@ -50,18 +48,17 @@
 //	tag_cached.go         a cached tag moves once its new image has been pulled
 //	tag_attachment.go     signature tags that the mesh lacks while the upstream fails
 //	tag_platforms.go      which platforms of an index are complete
-//	sync_schedule.go      which node runs a sync, when, and its status
+//	syncs.go              the admin API of syncs, which package syncs implements
+//	sync_mesh.go          connects its scheduler to the other nodes and to the copier
 //	sync_run.go           one run of a sync: repositories and tags
 //	sync_prune.go         tags that the upstream has removed, and why some stay
 //	refusal.go            which of an upstream's refusals reach clients as 403
 //	blocks.go             images that this mesh or an upstream has blocked
-//	sync_filter.go        which tags a sync selects: patterns, ranges of versions, and the newest
-//	sync_hours.go         the hours in which a sync may run
-//	sync_status.go        which syncs are behind, for the status and the metrics
 //	takeover.go           the end of a migration: an upstream's repositories become the mesh's own
 //	retry.go              retries with exponential back-off
-//	singleflight.go       sharing one lookup among concurrent callers; background goroutines
-//	ttlcache.go           a bounded cache with expiry
+//
+// Three parts are packages of their own: internal/syncs stores and schedules syncs, internal/provenance decides which
+// repository may use a blob, and internal/work has the caches and owns the goroutines.
 //
 // # Which node contacts an upstream
 //
@@ -103,7 +100,5 @@
 //
 // # Extending it
 //
-// A new field of admin.Sync needs a check in syncs.go or sync_filter.go, and a line for diffs in
-// sync_settings.go. Background work starts once for each key through taskSet, and moves to the next node
-// through tryNodes.
+// Background work starts once for each key through work.Tasks, and moves to the next node through tryNodes.
 package mirror

@@ -7,6 +7,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // maxNodeFailures is how many nodes may fail one request before tryNodes gives up.
@@ -18,10 +19,10 @@ const maxNodeFailures = 3
 // during a long download.
 //
 // If all attempts fail, the result is the last error that a node reported, since that names the
-// cause. It is errNoNodeReachable only if no node could be reached.
+// cause. It is upstreams.ErrNoNodeReachable only if no node could be reached.
 func (m *Mirror) tryNodes(ctx context.Context, u *upstreamConfig, candidates func() []string, try func(id string) (isFinal bool, err error)) error {
 	var tried []string
-	var lastErr error = errNoNodeReachable
+	var lastErr error = upstreams.ErrNoNodeReachable
 	for failures := 0; failures < maxNodeFailures && ctx.Err() == nil; {
 		ids := candidates()
 		i := slices.IndexFunc(ids, func(id string) bool { return !slices.Contains(tried, id) })
@@ -33,7 +34,7 @@ func (m *Mirror) tryNodes(ctx context.Context, u *upstreamConfig, candidates fun
 		if err == nil || isFinal {
 			return err
 		}
-		if errors.Is(err, errNoEgress) {
+		if errors.Is(err, upstreams.ErrNoEgress) {
 			continue
 		}
 		failures++

@@ -15,6 +15,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
 )
 
 // fetchRequest asks a node to download a blob from an upstream.
@@ -171,7 +173,7 @@ func (w *jobGroup) startOrJoin(ctx context.Context, m *Mirror, req fetchRequest,
 		w.byDigest = map[digest.Digest][]*fetchJob{}
 	}
 	w.byDigest[req.Digest] = append(w.byDigest[req.Digest], j)
-	isStarted := m.goBackground(ctx, func(ctx context.Context) {
+	isStarted := m.background.Go(ctx, func(ctx context.Context) {
 		err := run(ctx, j)
 		w.mu.Lock()
 		w.removeLocked(j)
@@ -180,7 +182,7 @@ func (w *jobGroup) startOrJoin(ctx context.Context, m *Mirror, req fetchRequest,
 	})
 	if !isStarted {
 		w.removeLocked(j)
-		j.finish(errStopping)
+		j.finish(work.ErrStopping)
 	}
 	return j
 }
@@ -243,10 +245,10 @@ func (j *fetchJob) failureForClients(err error) error {
 // opened in the mesh. If that fetcher fails, the next one continues the download.
 func (m *Mirror) requestFetch(ctx context.Context, u *upstreamConfig, req fetchRequest) (*fetchJob, error) {
 	j := m.requestedFetches.startOrJoin(ctx, m, req, func(ctx context.Context, j *fetchJob) error {
-		m.abandonedBlobs.remove(req.Digest)
+		m.abandonedBlobs.Remove(req.Digest)
 		allGaveUp, err := m.fetchOnAnyNode(ctx, u, req, j.progress)
 		if allGaveUp {
-			m.abandonedBlobs.put(req.Digest, struct{}{}, maxNotFoundTTL)
+			m.abandonedBlobs.Put(req.Digest, struct{}{}, maxNotFoundTTL)
 		}
 		if err == nil {
 			m.recordDownload(ctx, j)
@@ -255,7 +257,7 @@ func (m *Mirror) requestFetch(ctx context.Context, u *upstreamConfig, req fetchR
 	})
 	if req.isForClient() && !j.isForClient() && !j.hasClient.Swap(true) {
 		// The fetcher learns of the client when this request joins its job. j reports the result.
-		m.goBackground(ctx, func(ctx context.Context) { _, _ = m.fetchOnAnyNode(ctx, u, req, newProgress()) })
+		m.background.Go(ctx, func(ctx context.Context) { _, _ = m.fetchOnAnyNode(ctx, u, req, newProgress()) })
 	}
 	return j, j.waitReadable(ctx)
 }
@@ -272,7 +274,7 @@ func (m *Mirror) fetchOnAnyNode(ctx context.Context, u *upstreamConfig, req fetc
 		err = m.fetchOnNode(ctx, id, req, state.markStarted)
 		isUnknown = errors.Is(err, oci.ErrBlobUnknown) && !state.hasStarted.Load()
 		hasOldFetcher = hasOldFetcher || errors.Is(err, errNoVerifyPath)
-		if err != nil && !errors.Is(err, errNoEgress) {
+		if err != nil && !errors.Is(err, upstreams.ErrNoEgress) {
 			failures++
 		}
 		if isNodeVerdict(err) {
@@ -302,7 +304,7 @@ func (m *Mirror) startLocalFetch(ctx context.Context, req fetchRequest) *fetchJo
 		return m.replications.startOrJoin(ctx, m, req, m.fetchAndReplicate)
 	}
 	if req.Loose {
-		m.untaggedBlobs.put(req.Digest, struct{}{}, untaggedBlobTTL)
+		m.untaggedBlobs.Put(req.Digest, struct{}{}, untaggedBlobTTL)
 	}
 	j := m.localFetches.startOrJoin(ctx, m, req, m.importBlob)
 	j.recordInterest(req)
@@ -347,7 +349,7 @@ var errNotFetcher = oci.ErrUnavailable.Because("this node does not fetch the blo
 func (m *Mirror) Fetch(ctx context.Context, d digest.Digest, off int64, deltaHeader http.Header) (io.ReadCloser, int64, http.Header, error) {
 	var tried []*fetchJob
 	var failed error = errNotFetcher
-	if _, isGivenUp := m.abandonedBlobs.get(d); isGivenUp && m.requestedFetches.leastTried(d, nil) == nil { // no fetcher will supply the rest
+	if _, isGivenUp := m.abandonedBlobs.Get(d); isGivenUp && m.requestedFetches.leastTried(d, nil) == nil { // no fetcher will supply the rest
 		failed = finalError{oci.ErrUnavailable.Because("the download of the blob failed: try again")}
 	}
 	for {

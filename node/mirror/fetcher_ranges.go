@@ -61,14 +61,14 @@ func findRangeJob(jobs []*fetchJob) *fetchJob {
 // fetchAgain has d fetched once more in the background, for a download that has lost its source although the fetch
 // has succeeded: the fetcher has died or evicted its copy.
 func (m *Mirror) fetchAgain(ctx context.Context, d digest.Digest) {
-	req, ok := m.lastFetches.get(d)
+	req, ok := m.lastFetches.Get(d)
 	if !ok || len(m.requestedFetches.list(d)) > 0 {
 		return
 	}
-	m.lastFetches.remove(d)
+	m.lastFetches.Remove(d)
 	req.Partial = true
 	if u, _, err := m.upstreamFor(req.Repo); err == nil && u.IsOnline() {
-		m.goBackground(ctx, func(ctx context.Context) { _, _ = m.requestFetch(ctx, u, req) }) // Fetch reports a failure
+		m.background.Go(ctx, func(ctx context.Context) { _, _ = m.requestFetch(ctx, u, req) }) // Fetch reports a failure
 	}
 }
 

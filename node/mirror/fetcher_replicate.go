@@ -16,7 +16,7 @@ func (m *Mirror) replicateBlob(ctx context.Context, u *upstreamConfig, req fetch
 // copyLimitsFor returns the limits that background copies from repo's upstream share on this node.
 func (m *Mirror) copyLimitsFor(repo string) *copyLimits {
 	if u := m.upstreams.Current().Lookup(repo); u != nil {
-		return m.syncs.limitsFor(u.Folder)
+		return m.copyLimits.limitsFor(u.Folder)
 	}
 	return newCopyLimits() // the upstream has just been removed
 }

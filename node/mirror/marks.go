@@ -9,6 +9,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
 )
 
 // maxMarks is the capacity of a markSet. Settings of all kinds share 10,000 rows.
@@ -17,9 +18,10 @@ const maxMarks = 2000
 // markSet is a set of repositories or tags, stored as settings, so that all nodes know it and it
 // outlasts restarts. A full set drops its oldest entry.
 type markSet struct {
-	table settings.Table[mark]
-	cache settings.Cache[map[reference]bool]
-	added ttlCache[reference, struct{}] // the entries that this node has recently added
+	table  settings.Table[mark]
+	cache  settings.Cache[map[reference]bool]
+	added  work.Cache[reference, struct{}] // the entries that this node has recently added
+	writes work.Tasks[reference]
 }
 
 // mark is a stored entry of a markSet.
@@ -59,12 +61,12 @@ func (s *markSet) set(ctx context.Context, m *Mirror, key reference, isMarked bo
 	// An entry that a full set has dropped is not added again soon. Each addition would drop another,
 	// and the writes would never end.
 	if isMarked {
-		if _, wasAdded := s.added.get(key); wasAdded && len(marked) >= maxMarks {
+		if _, wasAdded := s.added.Get(key); wasAdded && len(marked) >= maxMarks {
 			return
 		}
-		s.added.put(key, struct{}{}, 24*time.Hour)
+		s.added.Put(key, struct{}{}, 24*time.Hour)
 	}
-	m.markWrites.tryStart(ctx, m, reference{s.table.Prefix + key.repo, key.name}, func(ctx context.Context) {
+	s.writes.TryStart(ctx, m.background, key, func(ctx context.Context) {
 		m.retryAndLog(ctx, "a fact about an upstream cannot be stored", func() error {
 			_, err := settings.Update(ctx, m.settings, "", func(p *settings.Plan) error { return s.stage(p, key, isMarked) })
 			return err

@@ -8,7 +8,6 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -23,6 +22,9 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/provenance"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
@@ -157,55 +159,48 @@ type Mirror struct {
 	unguarded         Catalog // links blobs without the checks of provenance.go
 	settings          settings.Store
 	upstreams         *upstreams.Store
-	syncCache         settings.Cache[[]*syncPlan]
+	syncs             *syncs.Store
+	scheduler         *syncs.Scheduler
 	clients           clientPool
 	requestedFetches  jobGroup // downloads that this node has requested from a fetcher
 	localFetches      jobGroup // downloads that this node runs as the fetcher
 	replications      jobGroup // Hold requests that this node runs
 	meshCopies        jobGroup // FromMesh requests that this node runs
 	streamedBlobs     jobGroup // downloads that this node passes to a client without storing them
-	syncs             syncScheduler
+	copyLimits        limitsByUpstream
 	backgroundLimiter *rate.Limiter                // limits background downloads; nil for no limit
 	centreLimiter     atomic.Pointer[rate.Limiter] // see limiterForCentre
 
-	tagCache       ttlCache[reference, cachedTag] // the coordinator's last result for each tag
-	blobSizes      ttlCache[reference, int64]     // sizes that the upstream reported for blobs that no stored manifest names
-	noEgressNodes  ttlCache[string, struct{}]     // IDs of nodes that may not contact upstreams
-	unhealthyNodes ttlCache[reference, struct{}]  // pairs of upstream folder and node ID; these nodes are tried last as coordinator
-	plainUpstreams ttlCache[string, uint64]       // by folder, the revisions of the upstreams that are no mesh
-	blockChecks    ttlCache[reference, struct{}]  // manifests, or whole upstream folders, that need no check for a block yet
-	accessStates   ttlCache[string, accessState]  // by repository, for upstreams with an account
+	tagCache       work.Cache[reference, cachedTag] // the coordinator's last result for each tag
+	blobSizes      work.Cache[reference, int64]     // sizes that the upstream reported for blobs that no stored manifest names
+	noEgressNodes  work.Cache[string, struct{}]     // IDs of nodes that may not contact upstreams
+	unhealthyNodes work.Cache[reference, struct{}]  // pairs of upstream folder and node ID; these nodes are tried last as coordinator
+	plainUpstreams work.Cache[string, uint64]       // by folder, the revisions of the upstreams that are no mesh
+	blockChecks    work.Cache[reference, struct{}]  // manifests, or whole upstream folders, that need no check for a block yet
+	accessStates   work.Cache[string, accessState]  // by repository, for upstreams with an account
 
 	privateRepos *markSet // repositories that only the upstream's account may read
 	deletedTags  *markSet // tags that the mesh has and the upstream no longer supplies
-	markWrites   taskSet
 
-	servedManifests            ttlCache[reference, time.Time]  // when this node last served each manifest
-	reportedPulls              ttlCache[reference, struct{}]   // pulls that the coordinator was told of recently
-	startedPulls               ttlCache[startedPull, struct{}] // pulls that this node was told of as the coordinator
-	pullReports                taskSet
-	localTouches, runtimePulls taskSet
-	unstoredManifests          ttlCache[reference, rawManifest] // see passthrough.go
+	servedManifests            work.Cache[reference, time.Time]  // when this node last served each manifest
+	reportedPulls              work.Cache[reference, struct{}]   // pulls that the coordinator was told of recently
+	startedPulls               work.Cache[startedPull, struct{}] // pulls that this node was told of as the coordinator
+	pullReports                work.Tasks[reference]
+	localTouches, runtimePulls work.Tasks[reference]
+	unstoredManifests          work.Cache[reference, rawManifest] // see passthrough.go
 
-	untaggedBlobs  ttlCache[digest.Digest, struct{}]     // downloaded blobs that no manifest names
-	abandonedBlobs ttlCache[digest.Digest, struct{}]     // blobs on which every fetcher has given up
-	lastFetches    ttlCache[digest.Digest, fetchRequest] // what clients of this node last had fetched; see fetchAgain
+	untaggedBlobs  work.Cache[digest.Digest, struct{}]     // downloaded blobs that no manifest names
+	abandonedBlobs work.Cache[digest.Digest, struct{}]     // blobs on which every fetcher has given up
+	lastFetches    work.Cache[digest.Digest, fetchRequest] // what clients of this node last had fetched; see fetchAgain
 
-	provenance       provenanceStore
-	confirmedBlobs   ttlCache[reference, struct{}] // blobs whose proofHead or proofDownload is met
-	waivedHeads      ttlCache[reference, struct{}] // blobs whose proofHead is waived during an outage
-	polls            recordPolls
+	provenance       *provenance.Guard
 	clientProofs     jobGroup // verifications that this node's clients wait for
 	backgroundProofs jobGroup // verifications that this node's pins and syncs wait for
 	verifications    jobGroup // verifications that this node runs
 
 	stats statsByHost
 
-	mu sync.Mutex // orders the start of background goroutines before Close
-	// lifetime ends when Close is called.
-	lifetime context.Context
-	cancel   context.CancelFunc
-	running  sync.WaitGroup
+	background *work.Group
 }
 
 // reference is a repository with a tag, a digest or another name within it. It serves as a cache
@@ -214,16 +209,16 @@ type reference struct{ repo, name string }
 
 // New returns a Mirror, and starts no goroutine. Call Use before any other method.
 func New(cfg Config) *Mirror {
-	m := &Mirror{Config: cfg, backgroundLimiter: newBackgroundLimiter(cfg.Rate)}
+	m := &Mirror{Config: cfg, background: work.NewGroup(), backgroundLimiter: newBackgroundLimiter(cfg.Rate)}
 	m.Pause, m.Withdrawn = cmp.Or(m.Pause, defaultBackoff), cmp.Or(m.Withdrawn, defaultGracePeriod)
 	m.Loose = cmp.Or(m.Loose, defaultMaxUntagged)
-	m.untaggedBlobs.maxEntries = maxUntaggedBlobs
+	m.untaggedBlobs.MaxEntries = maxUntaggedBlobs
 	m.Failover = cmp.Or(m.Failover, defaultFailover)
 	m.openSettings()
 	m.privateRepos, m.deletedTags = newMarkSet("upstream-private/", "private repositories"), newMarkSet("upstream-deleted/", "deleted tags")
 	m.Catalog, m.unguarded, m.links = guardedCatalog{cfg.Catalog, m}, cfg.Catalog, newLinkCatalog(cfg.Catalog)
-	m.provenance.dir = cfg.ProvenanceDir
-	m.lifetime, m.cancel = context.WithCancel(context.Background())
+	m.scheduler = newSyncScheduler(m)
+	m.provenance = newProvenanceGuard(m)
 	return m
 }
 
@@ -233,10 +228,7 @@ func (m *Mirror) Use(b Blobs) { m.blobs = b }
 
 // Close stops all background work and waits for it.
 func (m *Mirror) Close() {
-	m.mu.Lock()
-	m.cancel()
-	m.mu.Unlock()
-	m.running.Wait()
+	m.background.Close()
 	m.clients.close()
 }
 
@@ -277,7 +269,7 @@ func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (
 
 // recordServed notes that a client gets the manifest f.Digest.
 func (m *Mirror) recordServed(u *upstreamConfig, repo string, f lookupResult) {
-	m.servedManifests.put(reference{repo, f.Digest.String()}, time.Now(), servedManifestTTL)
+	m.servedManifests.Put(reference{repo, f.Digest.String()}, time.Now(), servedManifestTTL)
 	m.statsFor(u.Host).countServed(f.Fetched, f.Warning != "")
 }
 
@@ -293,9 +285,9 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 	key := reference{q.Repo, q.Reference}
 	isListed := m.isListed(u, key)
 	if !u.IsOnline() || isListed {
-		m.tagCache.remove(key) // a client or a site list may have set the tag since
+		m.tagCache.Remove(key) // a client or a site list may have set the tag since
 	}
-	last, _ := m.tagCache.get(key)
+	last, _ := m.tagCache.Get(key)
 	if time.Now().Before(last.expires) && m.canServeManifest(q.Repo, last.Digest) {
 		return last.lookupResult, nil
 	}
@@ -333,7 +325,7 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 	cached := f
 	cached.Fetched = false
 	cached.Manifest = nil
-	m.tagCache.put(key, cachedTag{cached, time.Now().Add(f.Good)}, confirmationTTL)
+	m.tagCache.Put(key, cachedTag{cached, time.Now().Add(f.Good)}, confirmationTTL)
 	return f, nil
 }
 
@@ -350,7 +342,7 @@ const blobSizeTTL = time.Hour
 
 // Blob implements api.Mirror. Knowing a digest must not give access to a blob, so the bytes being in
 // the mesh is never enough. A manifest of the repository must name the blob, or the upstream must
-// confirm it. A blob of a restricted repository needs more; see provenance.go.
+// confirm it. A blob of a restricted repository needs more; see package provenance.
 func (m *Mirror) Blob(ctx context.Context, repo string, d digest.Digest) (int64, error) {
 	u, name, err := m.upstreamFor(repo)
 	if err != nil {
@@ -374,7 +366,7 @@ func (m *Mirror) claimedBlobSize(ctx context.Context, u *upstreamConfig, repo, n
 		}
 	}
 	if size < 0 || err != nil {
-		if cachedSize, ok := m.blobSizes.get(reference{repo, d.String()}); ok {
+		if cachedSize, ok := m.blobSizes.Get(reference{repo, d.String()}); ok {
 			size, err = cachedSize, nil
 		}
 	}
@@ -391,7 +383,7 @@ func (m *Mirror) claimedBlobSize(ctx context.Context, u *upstreamConfig, repo, n
 	if err != nil {
 		return 0, err
 	}
-	m.blobSizes.put(reference{repo, d.String()}, f.Size, blobSizeTTL)
+	m.blobSizes.Put(reference{repo, d.String()}, f.Size, blobSizeTTL)
 	return f.Size, nil
 }
 
@@ -401,14 +393,7 @@ func (m *Mirror) HasHere(ctx context.Context, repo string, d digest.Digest) bool
 		return false
 	}
 	u, _, err := m.upstreamFor(repo)
-	if err != nil {
-		return false
-	}
-	need, err := m.requiredProof(u, repo, d)
-	if err == nil && need != proofNone {
-		need, err = m.requiredProofAfterPoll(ctx, u, repo, d, need)
-	}
-	return err == nil && need == proofNone
+	return err == nil && m.provenance.IsAuthorized(ctx, u, repo, d)
 }
 
 // blobSizeFromMetadata returns the size of the blob d according to this node's metadata, or -1 if repo
@@ -469,19 +454,19 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 			req.Size, req.Loose = m.expectedBlobSize(ctx, repo, d)
 			_, req.Partial = oci.PartialReadOf(ctx, d)
 			if req.Loose {
-				m.untaggedBlobs.put(d, struct{}{}, untaggedBlobTTL)
+				m.untaggedBlobs.Put(d, struct{}{}, untaggedBlobTTL)
 			}
 			awaitAnnouncement := m.announcePull(ctx, u, req)
 			j, err = m.requestFetch(ctx, u, req)
 			wasReadable, fetched = err == nil, j.hasStarted.Load()
 			if wasReadable {
-				m.lastFetches.put(d, req, servedManifestTTL)
+				m.lastFetches.Put(d, req, servedManifestTTL)
 			}
 			if wasReadable && fetched {
 				awaitAnnouncement()
 			}
 			if fetched && req.Loose {
-				m.confirmBlob(repo, d)
+				m.provenance.Confirm(repo, d)
 			}
 		}
 	}
@@ -499,7 +484,7 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 			return nil, 0, err
 		}
 		if m.Held(d) {
-			m.recordIfNoProofNeeded(ctx, repo, d, fetched)
+			m.provenance.RecordIfAuthorized(ctx, repo, d, fetched)
 		}
 		m.statsFor(u.Host).countServed(fetched, false)
 		return f, size, nil
@@ -522,7 +507,7 @@ func (m *Mirror) expectedBlobSize(ctx context.Context, repo string, d digest.Dig
 	if size, err := m.blobSizeFromMetadata(ctx, repo, d); err != nil || size >= 0 {
 		return max(0, size), false
 	}
-	size, _ = m.blobSizes.get(reference{repo, d.String()})
+	size, _ = m.blobSizes.Get(reference{repo, d.String()})
 	return size, true
 }
 

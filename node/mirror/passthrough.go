@@ -33,9 +33,9 @@ func cannotWrite(err error) bool { return isUnavailable(err) || errors.Is(err, o
 // UnstoredManifest returns a manifest that Manifest has resolved, if this replica lacks it.
 func (m *Mirror) UnstoredManifest(repo string, d digest.Digest) (mediaType string, body []byte, ok bool) {
 	key := reference{repo, d.String()}
-	raw, ok := m.unstoredManifests.get(key)
+	raw, ok := m.unstoredManifests.Get(key)
 	if ok && m.hasManifest(repo, d) {
-		m.unstoredManifests.remove(key)
+		m.unstoredManifests.Remove(key)
 		return "", nil, false
 	}
 	return raw.MediaType, raw.Body, ok
@@ -43,15 +43,15 @@ func (m *Mirror) UnstoredManifest(repo string, d digest.Digest) (mediaType strin
 
 // canServeManifest reports whether this node has the manifest d, in its replica or in memory.
 func (m *Mirror) canServeManifest(repo string, d digest.Digest) bool {
-	_, isInMemory := m.unstoredManifests.get(reference{repo, d.String()})
+	_, isInMemory := m.unstoredManifests.Get(reference{repo, d.String()})
 	return isInMemory || m.hasManifest(repo, d)
 }
 
 // keepInMemory keeps a manifest that this replica lacks, and the sizes of its blobs.
 func (m *Mirror) keepInMemory(repo string, parsed oci.Manifest, body []byte) {
-	m.unstoredManifests.putSized(reference{repo, parsed.Digest.String()}, rawManifest{parsed.MediaType, body}, len(body), unstoredManifestTTL)
+	m.unstoredManifests.PutSized(reference{repo, parsed.Digest.String()}, rawManifest{parsed.MediaType, body}, len(body), unstoredManifestTTL)
 	for _, b := range parsed.Blobs {
-		m.blobSizes.put(reference{repo, b.Digest.String()}, b.Size, unstoredManifestTTL)
+		m.blobSizes.Put(reference{repo, b.Digest.String()}, b.Size, unstoredManifestTTL)
 	}
 }
 
@@ -67,7 +67,7 @@ func (o *upstreamClient) storeOrKeepInMemory(ctx context.Context, repo string, p
 
 // readManifestOrMemory is readManifest, but also finds a manifest that is only in memory.
 func (m *Mirror) readManifestOrMemory(ctx context.Context, repo string, d digest.Digest) (oci.Manifest, []byte, error) {
-	raw, isInMemory := m.unstoredManifests.get(reference{repo, d.String()})
+	raw, isInMemory := m.unstoredManifests.Get(reference{repo, d.String()})
 	if !isInMemory {
 		return m.readManifest(ctx, repo, d)
 	}
@@ -150,7 +150,7 @@ func (o *upstreamClient) loadIntoMemory(ctx context.Context, q lookupRequest, d 
 // storeLater stores the tag or manifest that was served from memory for q. It retries in the background until
 // the mesh can write metadata again.
 func (o *upstreamClient) storeLater(ctx context.Context, q lookupRequest) {
-	o.deferredStores.tryStart(ctx, o.m, reference{q.Repo, q.Reference}, func(ctx context.Context) {
+	o.deferredStores.TryStart(ctx, o.m.background, reference{q.Repo, q.Reference}, func(ctx context.Context) {
 		// A failure is not logged: the status reports its cause, and the next pull tries again.
 		_ = retryPolicy{attempts: longRetryAttempts, firstDelay: o.m.Pause, isRetryable: cannotWrite}.do(ctx, func() error { return o.storePassedThrough(ctx, q) })
 	})
@@ -171,7 +171,7 @@ func (o *upstreamClient) storePassedThrough(ctx context.Context, q lookupRequest
 		if from, err = o.m.storedTagDigest(ctx, key); err != nil { // before the upstream's answer, as moveTag requires
 			return err
 		}
-		last, _ := o.confirmedTags.get(key)
+		last, _ := o.confirmedTags.Get(key)
 		d = last.digest
 	}
 	if !o.isCurrentFor(q.Repo) || !o.m.canServeManifest(q.Repo, d) || d == from {

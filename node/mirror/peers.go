@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 // The mirror's paths on the peer port. All take POST with a JSON body.
@@ -35,12 +36,8 @@ const (
 )
 
 var (
-	// errNoNodeReachable means that no node that may contact the upstream could be reached.
-	errNoNodeReachable = oci.ErrUnavailable.Because("no node of the mesh that may ask the upstream can be reached")
-	// errNoEgress means that a node may not contact upstreams (--outside=false). It is skipped.
-	errNoEgress = errors.New("the node may not ask registries outside")
 	// errNoVerifyPath means that a node's version cannot verify blobs. It is skipped too.
-	errNoVerifyPath = fmt.Errorf("%w to verify a blob", errNoEgress)
+	errNoVerifyPath = fmt.Errorf("%w to verify a blob", upstreams.ErrNoEgress)
 	// errFetchersTooOld means that every reachable fetcher returned errNoVerifyPath.
 	errFetchersTooOld = oci.ErrUnavailable.Because("the blob must be verified at the upstream, but the reachable nodes with outside access run an earlier version: upgrade them")
 )
@@ -67,7 +64,7 @@ func sortByRendezvous(key string, nodes []ring.Node) {
 func (m *Mirror) eligibleNodes(u *upstreamConfig, nodes []ring.Node) (ids []string) {
 	var leaving []string
 	for _, n := range nodes {
-		_, hasNoEgress := m.noEgressNodes.get(n.ID)
+		_, hasNoEgress := m.noEgressNodes.Get(n.ID)
 		switch {
 		case n.Down && n.ID != m.ID, hasNoEgress, len(u.Zones) > 0 && !slices.Contains(u.Zones, n.Zone):
 		case n.Leaves:
@@ -102,7 +99,7 @@ func (m *Mirror) rankCoordinatorsByHealth(u *upstreamConfig) []string {
 	ids := m.rankCoordinators(u)
 	var last []string
 	ids = slices.DeleteFunc(ids, func(id string) bool {
-		_, isUnhealthy := m.unhealthyNodes.get(reference{u.Folder, id})
+		_, isUnhealthy := m.unhealthyNodes.Get(reference{u.Folder, id})
 		if isUnhealthy {
 			last = append(last, id)
 		}
@@ -125,15 +122,15 @@ func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q lookup
 	err := m.tryNodes(ctx, u, func() []string { return m.rankCoordinatorsByHealth(u) }, func(id string) (isFinal bool, err error) {
 		f, err := m.lookupOnNode(ctx, id, q)
 		switch {
-		case errors.Is(err, errNoEgress):
+		case errors.Is(err, upstreams.ErrNoEgress):
 		case f.Silent > 0:
-			m.unhealthyNodes.put(reference{u.Folder, id}, struct{}{}, max(f.Silent, noEgressTTL))
+			m.unhealthyNodes.Put(reference{u.Folder, id}, struct{}{}, max(f.Silent, noEgressTTL))
 			isFinal = err == nil || q.Have != "" || (q.Cause == "" && time.Since(began) >= m.Failover) ||
 				(q.IsAttachment && (f.Digest != "" || time.Since(began) >= staleTimeout))
 		case err == nil || isNodeVerdict(err):
 			isFinal, isAnswered = true, true
 		case ctx.Err() == nil:
-			m.unhealthyNodes.put(reference{u.Folder, id}, struct{}{}, 2*peerIdleTimeout)
+			m.unhealthyNodes.Put(reference{u.Folder, id}, struct{}{}, 2*peerIdleTimeout)
 		}
 		if isFinal {
 			result = f
@@ -141,13 +138,13 @@ func (m *Mirror) askCoordinator(ctx context.Context, u *upstreamConfig, q lookup
 		return isFinal, err
 	})
 	if result.IsNoMesh {
-		m.plainUpstreams.put(u.Folder, u.Revision, confirmationTTL)
+		m.plainUpstreams.Put(u.Folder, u.Revision, confirmationTTL)
 	}
 	if err != nil && !isAnswered {
 		result.Silent = max(result.Silent, m.Pause)
 	}
 	if err != nil && !isNodeVerdict(err) {
-		err = errNoNodeReachable // callers fall back to their copy on oci.ErrUnavailable
+		err = upstreams.ErrNoNodeReachable // callers fall back to their copy on oci.ErrUnavailable
 	}
 	return result, err
 }
@@ -210,8 +207,8 @@ func (m *Mirror) lookupLocally(ctx context.Context, q lookupRequest) (lookupResu
 		return lookupResult{}, err
 	}
 	if !m.Outside {
-		m.noEgressNodes.put(m.ID, struct{}{}, noEgressTTL)
-		return lookupResult{}, errNoEgress
+		m.noEgressNodes.Put(m.ID, struct{}{}, noEgressTTL)
+		return lookupResult{}, upstreams.ErrNoEgress
 	}
 	q.Name = name
 	o, err := m.clientFor(u)
@@ -231,15 +228,15 @@ func (m *Mirror) lookupLocally(ctx context.Context, q lookupRequest) (lookupResu
 }
 
 // postToPeer sends request as JSON to the member id, and returns the response body. It returns
-// errNoEgress if that member may not contact upstreams.
+// upstreams.ErrNoEgress if that member may not contact upstreams.
 func (m *Mirror) postToPeer(ctx context.Context, id, path string, request any) (io.ReadCloser, error) {
 	body, err := peer.Open(ctx, m.Client, peer.Request{Node: id, Path: path, JSON: request, MaxResponse: maxPeerResponse})
 	switch status := peer.StatusCode(err); {
 	case status == http.StatusNotFound && path == verifyPath: // an earlier version, which can still fetch
 		return nil, errNoVerifyPath
 	case status == http.StatusMisdirectedRequest, status == http.StatusNotFound: // 404: a version that does not mirror
-		m.noEgressNodes.put(id, struct{}{}, noEgressTTL)
-		return nil, errNoEgress
+		m.noEgressNodes.Put(id, struct{}{}, noEgressTTL)
+		return nil, upstreams.ErrNoEgress
 	}
 	return body, err
 }
@@ -261,8 +258,8 @@ const (
 func (m *Mirror) fetchOnNode(ctx context.Context, id string, req fetchRequest, onStarted func()) error {
 	if id == m.ID {
 		if !m.Outside && !req.FromMesh {
-			m.noEgressNodes.put(m.ID, struct{}{}, noEgressTTL)
-			return errNoEgress
+			m.noEgressNodes.Put(m.ID, struct{}{}, noEgressTTL)
+			return upstreams.ErrNoEgress
 		}
 		j := m.startLocalFetch(ctx, req)
 		select {

@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
-	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
@@ -104,9 +102,7 @@ func (m *Mirror) ClassifyPattern(pattern string) (isMirrored, isSynced bool) {
 	if _, err := oci.ParsePattern(pattern); err != nil || m.OnlineRepos(pattern) == nil {
 		return false, false
 	}
-	plans, _ := m.syncPlans() // after an error, no sync is found
-	set := m.upstreams.Current()
-	return true, slices.ContainsFunc(plans, func(p *syncPlan) bool { return p.coversRepoPattern(set, pattern) && !p.last.Succeeded.IsZero() })
+	return true, m.syncs.HasCopied(pattern)
 }
 
 // cachedOnlyReason explains that the upstream mesh u lists only a part of the repositories of a pattern.
@@ -135,7 +131,7 @@ func (m *Mirror) lookupForPin(ctx context.Context, q lookupRequest) (lookupResul
 // Their local names are returned in the result's Tags field.
 func (m *Mirror) listMatchingUpstreamRepos(ctx context.Context, q lookupRequest) (f lookupResult, err error) {
 	if !m.Outside {
-		return f, errNoEgress
+		return f, upstreams.ErrNoEgress
 	}
 	set := m.upstreams.Current()
 	u := set.Lookup(q.Repo)
@@ -186,46 +182,4 @@ func (o *upstreamClient) checkPullBudget(ctx context.Context, q lookupRequest) e
 		}
 	}
 	return oci.ErrUnavailable.Because("%s allows few more pulls: the last tenth is for clients", o.u.Host)
-}
-
-// CoveringSync returns the last run of a sync that selects the repositories, tags and platforms of a
-// pin. No platforms stands for all. The run has no State if there has been none since the sync last changed.
-func (m *Mirror) CoveringSync(repoPattern, tagPattern string, platforms []v1.Platform) (last admin.SyncStatus, found bool) {
-	plans, _ := m.syncPlans() // after an error, no sync is found
-	set := m.upstreams.Current()
-	for _, p := range plans {
-		if p.coversRepoPattern(set, repoPattern) && p.coversTagPattern(tagPattern) && p.coversPlatforms(platforms) {
-			if p.last.Of == p.revision {
-				last = p.last.SyncStatus
-			}
-			last.Sync = p.Sync
-			return last, true
-		}
-	}
-	return last, false
-}
-
-// coversRepoPattern reports whether the sync is certain to select every repository that matches pattern.
-func (p *syncPlan) coversRepoPattern(set upstreams.Set, pattern string) bool {
-	// A wildcard of pattern is matched as text, which only a wildcard of the sync can do.
-	// oci.Components would refuse it.
-	hasRepos := p.repos.Match(strings.Split(pattern, "/")) && (!strings.Contains(pattern, "**") || strings.Contains(p.Repo, "**"))
-	return hasRepos && p.upstreamIn(set) == upstreamOfPattern(set, pattern)
-}
-
-// coversTagPattern reports whether the sync is certain to select every tag that matches pattern.
-func (p *syncPlan) coversTagPattern(pattern string) bool {
-	if len(p.ExcludeTags) > 0 || p.tags.versions != nil {
-		return false
-	}
-	return len(p.Tags) == 0 || slices.ContainsFunc(p.Tags, func(tags string) bool { return oci.MatchTag(tags, cmp.Or(pattern, "*")) })
-}
-
-// coversPlatforms reports whether the sync copies every platform in platforms. An empty list means all
-// platforms.
-func (p *syncPlan) coversPlatforms(platforms []v1.Platform) bool {
-	isLeftOut := func(needed v1.Platform) bool {
-		return !slices.ContainsFunc(p.platforms, func(copied v1.Platform) bool { return oci.PlatformFits(copied, &needed) })
-	}
-	return len(p.platforms) == 0 || (len(platforms) > 0 && !slices.ContainsFunc(platforms, isLeftOut))
 }

@@ -28,7 +28,7 @@ func (m *Mirror) verifyOnAnyNode(ctx context.Context, u *upstreamConfig, req fet
 	return jobs.startOrJoin(ctx, m, req, func(ctx context.Context, _ *fetchJob) error {
 		_, err := m.fetchOnAnyNode(ctx, u, req, newProgress())
 		if err == nil {
-			m.recordProvenance(ctx, req.Digest, req.Repo)
+			m.provenance.Record(ctx, req.Digest, req.Repo)
 		}
 		return err
 	}).waitReadable(ctx)
@@ -55,7 +55,7 @@ func (m *Mirror) verifyBlob(ctx context.Context, j *fetchJob) error {
 	if !verifier.Verified() {
 		return oci.ErrUnavailable.Because("the upstream of %s sent other bytes than those of %s", j.Repo, j.Digest)
 	}
-	m.recordProvenance(ctx, j.Digest, j.Repo)
+	m.provenance.Record(ctx, j.Digest, j.Repo)
 	return nil
 }
 

@@ -13,7 +13,7 @@ import (
 // refusedLoginError returns an error with the remedy if err means that u refuses the mesh's password,
 // and otherwise nil.
 func refusedLoginError(u *upstreamConfig, err error) error {
-	if !hasAccount(u) || !upstream.IsRefusedLogin(err) {
+	if !u.HasAccount() || !upstream.IsRefusedLogin(err) {
 		return nil
 	}
 	return oci.ErrDenied.Because("%s refuses the mesh's account: if its password has expired, set a new one with flotilla upstream set", u.Host)
@@ -54,8 +54,8 @@ func (o *upstreamClient) logNarrowRefusal(err error) {
 		return
 	}
 	summary := SummarizeError(err)
-	if _, isLogged := o.loggedRefusals.get(summary); !isLogged {
-		o.loggedRefusals.put(summary, struct{}{}, refusalLogInterval)
+	if _, isLogged := o.loggedRefusals.Get(summary); !isLogged {
+		o.loggedRefusals.Put(summary, struct{}{}, refusalLogInterval)
 		o.m.Log.Warn("an upstream refuses an image or an operation", "upstream", o.u.Host, "error", err)
 	}
 }

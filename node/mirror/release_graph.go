@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
 )
 
 // digestSet is a set of manifests or of blobs.
@@ -37,7 +38,7 @@ type repoGraph struct {
 	// dependents lists for each manifest its children, its referrers, and the manifests with
 	// its attachment tags. They are held and released with it.
 	dependents map[digest.Digest][]digest.Digest
-	syncs      []*syncPlan
+	syncs      []*syncs.Plan
 	links      map[digest.Digest]metadata.LinkKind // of the blobs that the manifests name, if linked
 }
 
@@ -48,7 +49,7 @@ type graphManifest struct {
 
 func (m *Mirror) loadRepoGraph(ctx context.Context, repo string) (g *repoGraph, err error) {
 	g = &repoGraph{m: m, repo: repo, manifests: map[digest.Digest]*graphManifest{}, dependents: map[digest.Digest][]digest.Digest{}}
-	if g.syncs, err = m.syncsOfRepo(repo); err != nil {
+	if g.syncs, err = m.syncs.ListOfRepo(repo); err != nil {
 		return nil, err
 	}
 	manifests, err := m.links.ManifestsOf(ctx, repo)
@@ -141,11 +142,11 @@ func (g *repoGraph) unrequiredBlobs(ctx context.Context, candidates digestSet, i
 	}
 	for _, s := range g.syncs {
 		for d, node := range g.manifests {
-			if len(unrequired) == 0 || !slices.ContainsFunc(node.tags, s.matchesTag) {
+			if len(unrequired) == 0 || !slices.ContainsFunc(node.tags, s.MatchesTag) {
 				continue
 			}
 			c := g.m.newLocalCopier(g.repo)
-			c.filter.Platforms = s.platforms
+			c.filter.Platforms = s.ParsedPlatforms()
 			c.isPermanent = true
 			diff, err := c.diffImage(ctx, d)
 			if err != nil && !errors.Is(err, errOtherPlatforms) {

@@ -61,11 +61,9 @@ type accessState struct {
 	nextCheck  time.Time     // when the next check is due
 }
 
-func hasAccount(u *upstreamConfig) bool { return u.Username != "" || u.Helper != "" }
-
 // isRevocable reports whether refusals by u withdraw its copies. A site keeps serving those of its
 // centre: withdrawing them would stop no thief, and would stop every site after a restore of the centre.
-func isRevocable(u *upstreamConfig) bool { return hasAccount(u) && !u.IsCentre() }
+func isRevocable(u *upstreamConfig) bool { return u.HasAccount() && !u.IsCentre() }
 
 // accessCheckInterval returns the time between the access checks of a repository. It is short while
 // copies are refused, so that restored access is noticed soon.
@@ -83,7 +81,7 @@ func (m *Mirror) checkNotRevoked(ctx context.Context, u *upstreamConfig, q looku
 	if !u.IsOnline() || !isRevocable(u) {
 		return nil
 	}
-	state, _ := m.accessStates.get(q.Repo)
+	state, _ := m.accessStates.Get(q.Repo)
 	if state.revision != u.Revision {
 		state = accessState{revision: u.Revision}
 	}
@@ -96,10 +94,10 @@ func (m *Mirror) checkNotRevoked(ctx context.Context, u *upstreamConfig, q looku
 	}
 	schedule := func() {
 		state.nextCheck = time.Now().Add(m.accessCheckInterval(state.err != nil))
-		m.accessStates.put(q.Repo, state, refusalTTL)
+		m.accessStates.Put(q.Repo, state, refusalTTL)
 	}
 	schedule() // keeps concurrent requests from starting a check too
-	m.goBackground(ctx, func(ctx context.Context) {
+	m.background.Go(ctx, func(ctx context.Context) {
 		f, err := m.askCoordinator(ctx, u, q)
 		switch {
 		case errors.Is(err, oci.ErrDenied):
@@ -121,18 +119,18 @@ func (m *Mirror) checkNotRevoked(ctx context.Context, u *upstreamConfig, q looku
 
 // restoreAccess lifts this node's refusal of repo, one of whose tags the upstream has just confirmed.
 func (m *Mirror) restoreAccess(repo string) {
-	if state, _ := m.accessStates.get(repo); state.refusedFor > 0 {
-		m.accessStates.remove(repo)
+	if state, _ := m.accessStates.Get(repo); state.refusedFor > 0 {
+		m.accessStates.Remove(repo)
 	}
 }
 
 // lookupAccess checks, as the coordinator, whether the account may still read a repository. It sends
 // a HEAD for content that the mesh has, which does not count as a pull.
 func (o *upstreamClient) lookupAccess(ctx context.Context, q lookupRequest) (lookupResult, error) {
-	if _, isChecked := o.accessChecks.get(q.Repo); !isChecked {
+	if _, isChecked := o.accessChecks.Get(q.Repo); !isChecked {
 		o.inheritRefusal(q)
 		_, _ = o.withStaleTimeoutIfCached(ctx, q, func(ctx context.Context) (lookupResult, error) { // trackRefusal gets the result
-			return o.lookups.do(ctx, o.m, reference{q.Repo, "check access"}, func(ctx context.Context) (f lookupResult, err error) {
+			return o.shareLookup(ctx, reference{q.Repo, "check access"}, func(ctx context.Context) (f lookupResult, err error) {
 				if q.Blob {
 					_, err = o.registry.HeadBlob(ctx, q.Name, q.Have)
 				} else {
@@ -146,13 +144,13 @@ func (o *upstreamClient) lookupAccess(ctx context.Context, q lookupRequest) (loo
 				return f, err
 			})
 		})
-		o.accessChecks.put(q.Repo, struct{}{}, o.m.accessCheckInterval(o.isRevoked(q.Repo))/2)
+		o.accessChecks.Put(q.Repo, struct{}{}, o.m.accessCheckInterval(o.isRevoked(q.Repo))/2)
 	}
 	if o.isRevoked(q.Repo) {
 		return lookupResult{}, o.revokedError()
 	}
 	f := lookupResult{Digest: q.Have}
-	if r, isRefused := o.refusals.get(q.Repo); isRefused {
+	if r, isRefused := o.refusals.Get(q.Repo); isRefused {
 		f.Denied = time.Now().Add(-r.duration)
 		f.RefusedFor = r.duration
 	}
@@ -164,8 +162,8 @@ func (o *upstreamClient) lookupAccess(ctx context.Context, q lookupRequest) (loo
 func (o *upstreamClient) inheritRefusal(q lookupRequest) {
 	o.refusalsMu.Lock()
 	defer o.refusalsMu.Unlock()
-	if _, isKnown := o.refusals.get(q.Repo); !isKnown && !q.Denied.IsZero() && o.isPrivate(q.Repo) {
-		o.refusals.put(q.Repo, refusal{count: minRefusals - 1, duration: time.Since(q.Denied)}, refusalTTL)
+	if _, isKnown := o.refusals.Get(q.Repo); !isKnown && !q.Denied.IsZero() && o.isPrivate(q.Repo) {
+		o.refusals.Put(q.Repo, refusal{count: minRefusals - 1, duration: time.Since(q.Denied)}, refusalTTL)
 	}
 }
 
@@ -177,22 +175,22 @@ func (o *upstreamClient) trackRefusal(repo string, err error) {
 	}
 	o.refusalsMu.Lock()
 	defer o.refusalsMu.Unlock()
-	old, _ := o.refusals.get(repo)
+	old, _ := o.refusals.Get(repo)
 	r := old.withResult(err, time.Now(), o.m.Pause)
 	if r.count == 0 || !o.isPrivate(repo) {
-		o.refusals.remove(repo)
+		o.refusals.Remove(repo)
 		return
 	}
 	if old.count == 0 {
 		o.m.Log.Warn("an upstream refuses the mesh's account a private repository; if that lasts, its copies are refused too",
 			"repository", repo, "after", o.m.Withdrawn, "error", err)
 	}
-	o.refusals.put(repo, r, refusalTTL)
+	o.refusals.Put(repo, r, refusalTTL)
 }
 
 // isRevoked reports whether the upstream has refused repo for longer than the grace period.
 func (o *upstreamClient) isRevoked(repo string) bool {
-	r, _ := o.refusals.get(repo)
+	r, _ := o.refusals.Get(repo)
 	return r.exceedsGracePeriod(o.m.Withdrawn)
 }
 
@@ -226,7 +224,7 @@ func (m *Mirror) AccountStates() (states []AccountState) {
 		s := AccountState{Host: u.Host, GraceLeft: m.Withdrawn}
 		if o := m.clients.current(u); o != nil {
 			s.IsLoginRefused = o.isLoginRefused()
-			for _, r := range o.refusals.values() {
+			for _, r := range o.refusals.Values() {
 				s.RefusedRepositories, s.GraceLeft = s.RefusedRepositories+1, max(0, min(s.GraceLeft, m.Withdrawn-r.duration))
 			}
 		}

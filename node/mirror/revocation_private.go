@@ -30,7 +30,7 @@ const (
 
 // isPrivate reports whether the mesh has seen that only its account may read repo.
 func (o *upstreamClient) isPrivate(repo string) bool {
-	if v, _ := o.visibilities.get(repo); v != visibilityUnknown {
+	if v, _ := o.visibilities.Get(repo); v != visibilityUnknown {
 		return v == visibilityPrivate
 	}
 	return o.m.privateRepos.has(o.m, reference{repo: repo})
@@ -39,18 +39,18 @@ func (o *upstreamClient) isPrivate(repo string) bool {
 // learnVisibility finds out whether repo, which has the manifest d, is private, unless that is known.
 // It waits for the result for at most wait, and the probe continues in the background.
 func (o *upstreamClient) learnVisibility(ctx context.Context, repo, name string, d digest.Digest, wait time.Duration) {
-	if _, isProbed := o.visibilities.get(repo); isProbed || !isRevocable(o.u) {
+	if _, isProbed := o.visibilities.Get(repo); isProbed || !isRevocable(o.u) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	_, _ = o.lookups.do(ctx, o.m, reference{repo, "is private"}, func(ctx context.Context) (f lookupResult, err error) { // fails only if the wait ends
+	_, _ = o.shareLookup(ctx, reference{repo, "is private"}, func(ctx context.Context) (f lookupResult, err error) { // fails only if the wait ends
 		v := o.probeVisibility(ctx, name, d)
 		if v == visibilityUnknown {
-			o.visibilities.put(repo, v, visibilityRetryDelay)
+			o.visibilities.Put(repo, v, visibilityRetryDelay)
 			return f, nil
 		}
-		o.visibilities.put(repo, v, visibilityTTL)
+		o.visibilities.Put(repo, v, visibilityTTL)
 		o.m.privateRepos.set(ctx, o.m, reference{repo: repo}, v == visibilityPrivate)
 		return f, nil
 	})

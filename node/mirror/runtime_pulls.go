@@ -30,12 +30,12 @@ func (m *Mirror) NoteRuntimePull(ctx context.Context, repo string, d digest.Dige
 		return
 	}
 	key := reference{repo, d.String()}
-	m.localTouches.tryStart(ctx, m, key, func(ctx context.Context) {
+	m.localTouches.TryStart(ctx, m.background, key, func(ctx context.Context) {
 		for _, blob := range m.listUnlinkedBlobs(ctx, repo, d) {
 			m.Touch(blob)
 		}
 	})
-	m.runtimePulls.tryStart(ctx, m, key, func(ctx context.Context) {
+	m.runtimePulls.TryStart(ctx, m.background, key, func(ctx context.Context) {
 		if !backoff.Sleep(ctx, cmp.Or(m.RuntimePullDelay, 2*m.Pause)) {
 			return
 		}

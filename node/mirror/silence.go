@@ -171,7 +171,7 @@ func (o *upstreamClient) startProbing(asksPeers bool) {
 	if d.ping == nil || d.isProbing || time.Since(d.probedAt) < o.m.Pause {
 		return
 	}
-	d.isProbing = o.m.goBackground(context.Background(), func(ctx context.Context) {
+	d.isProbing = o.m.background.Go(context.Background(), func(ctx context.Context) {
 		o.probeUntilAnswered(ctx, asksPeers)
 		d.mu.Lock()
 		defer d.mu.Unlock()

@@ -15,7 +15,7 @@ import (
 const maxListedKept = 20
 
 // pruneRemovedTags calls pruneTag for the sync's tags that the upstream no longer lists.
-func (r *syncRun) pruneRemovedTags(ctx context.Context, c *repoCopier) error {
+func (r *syncCopier) pruneRemovedTags(ctx context.Context, c *repoCopier) error {
 	for last, more := "", true; more && ctx.Err() == nil; {
 		page, err := r.m.Catalog.Tags(ctx, c.repo, metadata.Page{Last: last, N: metadataPageSize})
 		if errors.Is(err, oci.ErrNameUnknown) {
@@ -26,7 +26,7 @@ func (r *syncRun) pruneRemovedTags(ctx context.Context, c *repoCopier) error {
 		}
 		for _, tag := range page.Items {
 			last = tag
-			if c.upstreamHasTag(tag) || !r.plan.copiesTag(tag) {
+			if c.upstreamHasTag(tag) || !r.plan.CopiesTag(tag) {
 				continue
 			}
 			if err := r.pruneTag(ctx, c, tag); err != nil {
@@ -41,12 +41,12 @@ func (r *syncRun) pruneRemovedTags(ctx context.Context, c *repoCopier) error {
 // pruneTag counts a tag that the upstream does not list, and deletes it if the sync has Prune set and nothing keeps it.
 // Lists can be incomplete, so a HEAD request must confirm the removal. An empty list is treated as an error of the
 // registry, and deletes nothing.
-func (r *syncRun) pruneTag(ctx context.Context, c *repoCopier, tag string) error {
+func (r *syncCopier) pruneTag(ctx context.Context, c *repoCopier, tag string) error {
 	isAbsent := sync.OnceValue(func() bool { return errors.Is(r.headManifest(ctx, c.upstreamRepo, tag), oci.ErrManifestUnknown) })
 	if c.hasNoTagList && !isAbsent() {
 		return nil
 	}
-	r.updateStatus(func(s *api.SyncStatus) { s.Removed++ })
+	r.run.UpdateStatus(func(s *api.SyncStatus) { s.Removed++ })
 	if !r.plan.Prune || len(c.upstreamTags) == 0 {
 		return nil
 	}
@@ -64,17 +64,17 @@ func (r *syncRun) pruneTag(ctx context.Context, c *repoCopier, tag string) error
 	if _, err := r.m.Catalog.DeleteTag(metadata.WithActor(ctx, metadata.RetentionActor), c.repo, tag); err != nil {
 		return err
 	}
-	r.updateStatus(func(s *api.SyncStatus) { s.Pruned++ })
+	r.run.UpdateStatus(func(s *api.SyncStatus) { s.Pruned++ })
 	return nil
 }
 
 // keepIfProtected reports whether a tag must stay, and then adds its reason to the status.
-func (r *syncRun) keepIfProtected(c *repoCopier, tag string) (isKept bool, _ error) {
+func (r *syncCopier) keepIfProtected(c *repoCopier, tag string) (isKept bool, _ error) {
 	found, err := c.findReasonToKeep(tag)
 	if err != nil || found.Reason == "" {
 		return false, err
 	}
-	r.updateStatus(func(s *api.SyncStatus) {
+	r.run.UpdateStatus(func(s *api.SyncStatus) {
 		if len(s.Kept) < maxListedKept {
 			s.Kept = append(s.Kept, api.SyncFailure{Repo: c.repo, Tag: tag, Why: found.String()})
 		}

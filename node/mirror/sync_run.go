@@ -4,12 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -17,181 +15,47 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
 )
 
-const (
-	maxLiveFailures   = 100 // failed tags that the status of a running sync lists
-	maxStoredFailures = 20  // failed tags that the stored outcome of a run lists
-	maxListedSkipped  = 100 // skipped tags that both list in addition
-)
-
-// errRunStopped marks a run that was cancelled on purpose. Its outcome is not stored.
-var errRunStopped = errors.New("stopped")
-
-// syncRun is one run of a sync, at the coordinator of its upstream.
-type syncRun struct {
+// syncCopier copies the repositories and tags for one run of a sync. It implements syncs.Copier.
+type syncCopier struct {
 	*copySession
-	plan *syncPlan
-	// isScheduled is false for a run that an operator started outside the sync's hours. Their end does
-	// not stop it.
-	isScheduled bool
-
-	checkedVersion atomic.Uint64 // settings version at which the sync was last found unchanged
-
-	statusMu  sync.Mutex              // guards the fields below
-	cancel    context.CancelCauseFunc // nil until execute has begun
-	endCause  error                   // of the first call of cancelWith
-	status    api.SyncStatus
-	retrySoon bool // a tag failed for a temporary reason
+	run  *syncs.Run
+	plan *syncs.Plan
 }
 
-func newSyncRun(p *syncPlan, u *upstreamConfig, client *upstreamClient) *syncRun {
-	r := &syncRun{copySession: newCopySession(client, u), plan: p, isScheduled: p.hours.contains(time.Now())}
-	r.status = api.SyncStatus{Sync: p.Sync, Node: r.m.ID, Began: time.Now()}
-	r.abort, r.checkCurrent = r.abortIfSilent, r.stopIfChanged
+func newSyncCopier(run *syncs.Run, client *upstreamClient) *syncCopier {
+	r := &syncCopier{copySession: newCopySession(client, run.Upstream), run: run, plan: run.Plan}
+	r.abort = r.abortIfSilent
+	r.checkCurrent = run.StopIfChanged
 	return r
 }
 
 // abortIfSilent ends the run if err shows that the whole upstream is down. Errors for single images
 // do not, however many follow each other: every run would end there, before the later tags.
-func (r *syncRun) abortIfSilent(err error) {
+func (r *syncCopier) abortIfSilent(err error) {
 	if upstream.IsSilent(err) {
-		r.cancelWith(err)
+		r.run.Abort(err)
 	}
-}
-
-// stop cancels the run without an outcome. why is only logged.
-func (r *syncRun) stop(why error) { r.cancelWith(fmt.Errorf("%w: %w", errRunStopped, why)) }
-
-func (r *syncRun) cancelWith(cause error) {
-	r.statusMu.Lock()
-	defer r.statusMu.Unlock()
-	if r.endCause == nil {
-		r.endCause = cause
-	}
-	if r.cancel != nil {
-		r.cancel(cause)
-	}
-}
-
-// stopIfChanged stops the run and returns errSyncChanged if this replica knows that the sync was
-// removed or changed, or that its upstream is no longer online.
-func (r *syncRun) stopIfChanged() error {
-	version := r.m.Catalog.SettingsVersion()
-	if version == r.checkedVersion.Load() {
-		return nil
-	}
-	if err := r.checkStillOnline(); err != nil {
-		r.stop(err)
-		return errSyncChanged
-	}
-	plans, err := r.m.syncPlans()
-	if err != nil {
-		return err
-	}
-	if !slices.ContainsFunc(plans, func(p *syncPlan) bool { return p.key == r.plan.key && p.revision == r.plan.revision }) {
-		r.stop(errSyncChanged)
-		return errSyncChanged
-	}
-	r.checkedVersion.Store(version)
-	return nil
 }
 
 // catchUpAndStopIfChanged waits until this replica has caught up with the leader, and then stops the run if
 // the sync was changed or removed. Call it before a write that a removed sync must not make.
-func (r *syncRun) catchUpAndStopIfChanged(ctx context.Context) error {
+func (r *syncCopier) catchUpAndStopIfChanged(ctx context.Context) error {
 	if err := r.m.Catalog.Sync(ctx); err != nil {
 		return err
 	}
-	return r.stopIfChanged()
+	return r.run.StopIfChanged()
 }
 
-func (r *syncRun) updateStatus(change func(*api.SyncStatus)) {
-	r.statusMu.Lock()
-	defer r.statusMu.Unlock()
-	change(&r.status)
-}
-
-// liveStatus returns a snapshot of the running sync's status.
-func (r *syncRun) liveStatus() api.SyncStatus {
-	why, isWaiting := r.currentWait()
-	r.statusMu.Lock()
-	defer r.statusMu.Unlock()
-	s := r.status
-	s.Failures = slices.Clone(s.Failures)
-	s.State = api.SyncRunning
-	if isWaiting {
-		s.State = api.SyncWaiting
-		s.Why = why
-	}
-	return s
-}
-
-// finalOutcome returns the outcome to store. runErr is the result of execute.
-func (r *syncRun) finalOutcome(runErr error) syncOutcome {
-	s := r.liveStatus()
-	s.State = api.SyncCurrent
-	s.Why = ""
-	s.Ended = time.Now()
-	s.Succeeded = r.plan.last.Succeeded
-	failed := 0
-	s.Failures = slices.DeleteFunc(s.Failures, func(f api.SyncFailure) bool {
-		if !f.Skipped {
-			failed++
-		}
-		return !f.Skipped && failed > maxStoredFailures
-	})
-	switch {
-	case runErr != nil:
-		s.State, s.Why = api.SyncBehind, SummarizeError(runErr)
-	case s.Failed > 0:
-		s.State = api.SyncBehind
-	default:
-		s.Succeeded = s.Ended
-		if s.Tags == 0 {
-			s.Why = "no tag at the upstream matches"
-		}
-	}
-	r.statusMu.Lock()
-	defer r.statusMu.Unlock()
-	o := syncOutcome{Of: r.plan.revision, UpstreamRevision: r.u.Revision, SyncStatus: s, Early: runErr != nil || r.retrySoon, Losses: r.plan.last.Losses}
-	o.IsProven = !o.Early || (r.plan.last.Of == r.plan.revision && r.plan.last.IsProven)
-	return o
-}
-
-// recordFailure adds a failed tag to the status, or with an empty tag, a failed repository.
-func (r *syncRun) recordFailure(repo, tag string, err error) {
-	r.statusMu.Lock()
-	defer r.statusMu.Unlock()
-	r.retrySoon = r.retrySoon || isUnavailable(err)
-	r.status.Failed++
-	failure := api.SyncFailure{Repo: repo, Tag: tag, Why: SummarizeError(err)}
-	failure.Skipped = errors.Is(err, oci.ErrManifestInvalid) || errors.Is(err, oci.ErrManifestTooLarge)
-	if failure.Skipped {
-		r.status.Skipped++
-	}
-	// Each kind has its own limit, so that many old tags cannot hide a failure that has a remedy.
-	if (failure.Skipped && r.status.Skipped <= maxListedSkipped) || (!failure.Skipped && r.status.Failed-r.status.Skipped <= maxLiveFailures) {
-		r.status.Failures = append(r.status.Failures, failure)
-	}
-}
-
-// execute copies everything that the sync selects. A tag that fails is recorded, and the others
-// continue. An error means that the run ended before it had tried every tag.
-func (r *syncRun) execute(ctx context.Context) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	r.statusMu.Lock()
-	r.cancel = cancel
-	if r.endCause != nil {
-		cancel(r.endCause)
-	}
-	r.statusMu.Unlock()
+// Copy implements syncs.Copier.
+func (r *syncCopier) Copy(ctx context.Context) error {
 	names, err := r.listRepositories(ctx)
 	if err != nil {
 		return err
 	}
-	r.updateStatus(func(s *api.SyncStatus) { s.Repositories = len(names) })
+	r.run.UpdateStatus(func(s *api.SyncStatus) { s.Repositories = len(names) })
 	var workers sync.WaitGroup
 	unlisted := 0 // repositories in a row whose tags the upstream failed to list
 	for _, name := range names {
@@ -201,13 +65,13 @@ func (r *syncRun) execute(ctx context.Context) error {
 		c := r.newRepoCopier(name)
 		err := r.startRepositoryCopy(ctx, c, &workers)
 		if err != nil && ctx.Err() == nil {
-			r.recordFailure(c.repo, "", err)
+			r.run.RecordFailure(c.repo, "", err)
 		}
 		unlisted++
 		if !isUnavailable(err) {
 			unlisted = 0
 		} else if unlisted >= maxUnansweredRequests {
-			cancel(err)
+			r.run.Abort(err)
 		}
 	}
 	workers.Wait()
@@ -221,14 +85,14 @@ type repoCopier struct {
 	hasMissingPart atomic.Bool     // the upstream lacked a manifest, so an index may be incomplete
 }
 
-func (r *syncRun) newRepoCopier(name string) *repoCopier {
+func (r *syncCopier) newRepoCopier(name string) *repoCopier {
 	c := &repoCopier{selected: map[string]bool{}}
 	isSelected := func(tag string) bool { return c.selected[tag] }
 	c.tagCopier = newTagCopier(r.copySession, name, copyRule{
-		platforms: r.plan.platforms, isSync: true, isRun: true, isFirstRun: r.plan.last.Of == 0, selectsTag: isSelected,
+		platforms: r.plan.ParsedPlatforms(), isSync: true, isRun: true, isFirstRun: !r.plan.HasRun(), selectsTag: isSelected,
 	})
-	c.trustsLinks = r.plan.last.Of == r.plan.revision && r.plan.last.IsProven
-	c.onBlobCopied = func(size int64) { r.updateStatus(func(s *api.SyncStatus) { s.Bytes += size }) }
+	c.trustsLinks = r.plan.IsProven()
+	c.onBlobCopied = func(size int64) { r.run.UpdateStatus(func(s *api.SyncStatus) { s.Bytes += size }) }
 	load := c.loadManifest
 	c.loadManifest = func(ctx context.Context, d digest.Digest) (oci.Manifest, []byte, error) {
 		parsed, body, err := load(ctx, d)
@@ -243,7 +107,7 @@ func (r *syncRun) newRepoCopier(name string) *repoCopier {
 // checkAllPlatforms returns an error if the upstream lacks the image for a platform that both the sync and
 // tag's index name. The tag still serves the other platforms, but the sync is not current. A sync that names
 // no platforms asks only for what the upstream has, so it counts such a tag as partial instead.
-func (r *syncRun) checkAllPlatforms(ctx context.Context, c *repoCopier, tag string) error {
+func (r *syncCopier) checkAllPlatforms(ctx context.Context, c *repoCopier, tag string) error {
 	if !c.hasMissingPart.Load() || isAttachmentTag(tag) {
 		return nil
 	}
@@ -256,9 +120,9 @@ func (r *syncRun) checkAllPlatforms(ctx context.Context, c *repoCopier, tag stri
 	if err != nil || len(absent) == 0 {
 		return err
 	}
-	if len(r.plan.platforms) == 0 {
+	if len(r.plan.ParsedPlatforms()) == 0 {
 		r.m.Log.Info("the upstream lacks an image of an index", "repository", c.repo, "tag", tag, "digest", absent[0].Digest)
-		r.updateStatus(func(s *api.SyncStatus) { s.Partial++ })
+		r.run.UpdateStatus(func(s *api.SyncStatus) { s.Partial++ })
 		return nil
 	}
 	return oci.ErrManifestUnknown.Because("%s does not have the image for %s, which the index names; the others were copied",
@@ -267,18 +131,18 @@ func (r *syncRun) checkAllPlatforms(ctx context.Context, c *repoCopier, tag stri
 
 // listRepositories returns the upstream's names of the repositories that the sync selects. If the
 // registry has no catalog, it falls back to the repositories that the mesh already has.
-func (r *syncRun) listRepositories(ctx context.Context) (names []string, err error) {
-	if r.plan.isSingleRepo() {
+func (r *syncCopier) listRepositories(ctx context.Context) (names []string, err error) {
+	if r.plan.IsSingleRepo() {
 		return []string{r.u.RemoteName(r.plan.Repo)}, nil
 	}
 	set := r.m.upstreams.Current()
 	isSelected := func(name string) bool {
-		return r.plan.coversRepo(set, r.u.LocalName(name)) && r.u.Allows(name)
+		return r.plan.CoversRepo(set, r.u.LocalName(name)) && r.u.Allows(name)
 	}
 	isCachedOnly := false
 	err = r.callUpstream(ctx, func() (err error) {
 		shadowed := 0
-		defer r.updateStatus(func(s *api.SyncStatus) { s.Shadowed = shadowed })
+		defer r.run.UpdateStatus(func(s *api.SyncStatus) { s.Shadowed = shadowed })
 		names = nil
 		for name, err := range r.client.registry.Repositories(ctx) {
 			if err != nil {
@@ -286,7 +150,7 @@ func (r *syncRun) listRepositories(ctx context.Context) (names []string, err err
 			}
 			if isSelected(name) {
 				names = append(names, name)
-			} else if repo := r.u.LocalName(name); r.u.Allows(name) && r.plan.repos.Match(oci.Components(repo)) {
+			} else if repo := r.u.LocalName(name); r.u.Allows(name) && r.plan.MatchesName(repo) {
 				shadowed++ // the name belongs to the mesh or to another upstream
 			}
 		}
@@ -294,18 +158,18 @@ func (r *syncRun) listRepositories(ctx context.Context) (names []string, err err
 		return err
 	})
 	if err == nil && isCachedOnly {
-		r.recordFailure(r.plan.Repo, "", oci.ErrNotFound.Because("%s", cachedOnlyReason(r.u)))
+		r.run.RecordFailure(r.plan.Repo, "", oci.ErrNotFound.Because("%s", cachedOnlyReason(r.u)))
 	}
 	if !errors.Is(err, oci.ErrNotFound) && !errors.Is(err, oci.ErrDenied) {
 		return names, err
 	}
-	r.recordFailure(r.plan.Repo, "", cmp.Or(refusedLoginError(r.u, err),
+	r.run.RecordFailure(r.plan.Repo, "", cmp.Or(refusedLoginError(r.u, err),
 		error(oci.ErrNotFound.Because("%s does not list its repositories to this mesh: only those are copied that clients have pulled from; add a sync for each of the others", r.u.Host))))
 	return r.listLocalRepositories(ctx, isSelected)
 }
 
 // listLocalRepositories returns the upstream's names of the selected repositories that the mesh has.
-func (r *syncRun) listLocalRepositories(ctx context.Context, isSelected func(name string) bool) (names []string, err error) {
+func (r *syncCopier) listLocalRepositories(ctx context.Context, isSelected func(name string) bool) (names []string, err error) {
 	for last, more := "", true; more; {
 		page, err := r.m.Catalog.Repositories(ctx, metadata.Page{Last: last, N: metadataPageSize}, func(repo string) bool {
 			name, isMirrored := strings.CutPrefix(repo, r.u.LocalName(""))
@@ -326,16 +190,16 @@ func (r *syncRun) listLocalRepositories(ctx context.Context, isSelected func(nam
 // startRepositoryCopy starts copying the selected tags of a repository in the background, and prunes removed
 // tags afterwards. workers tracks that work. Tags are copied in the registry's order, which tends to put the
 // newest ones together.
-func (r *syncRun) startRepositoryCopy(ctx context.Context, c *repoCopier, workers *sync.WaitGroup) error {
+func (r *syncCopier) startRepositoryCopy(ctx context.Context, c *repoCopier, workers *sync.WaitGroup) error {
 	tags, err := r.findTags(ctx, c)
 	if err != nil {
 		return err
 	}
-	tags = r.plan.tags.selectTags(tags)
+	tags = r.plan.SelectTags(tags)
 	for _, tag := range tags {
 		c.selected[tag] = true
 	}
-	r.updateStatus(func(s *api.SyncStatus) { s.Tags += len(tags) })
+	r.run.UpdateStatus(func(s *api.SyncStatus) { s.Tags += len(tags) })
 	var copies sync.WaitGroup
 	for _, tag := range tags {
 		release, err := acquireSlot(ctx, r.limits.images)
@@ -350,16 +214,16 @@ func (r *syncRun) startRepositoryCopy(ctx context.Context, c *repoCopier, worker
 	workers.Go(func() {
 		copies.Wait()
 		if err := r.pruneRemovedTags(ctx, c); err != nil && ctx.Err() == nil {
-			r.recordFailure(c.repo, "", err)
+			r.run.RecordFailure(c.repo, "", err)
 		}
-		r.updateStatus(func(s *api.SyncStatus) { s.RepositoriesDone++ })
+		r.run.UpdateStatus(func(s *api.SyncStatus) { s.RepositoriesDone++ })
 	})
 	return nil
 }
 
 // findTags returns the upstream's tags of a repository. Tags that the sync names in full need no list, which
 // the account may not be allowed to read, and which a cache may fill only with what it has served.
-func (r *syncRun) findTags(ctx context.Context, c *repoCopier) ([]string, error) {
+func (r *syncCopier) findTags(ctx context.Context, c *repoCopier) ([]string, error) {
 	named := slices.DeleteFunc(slices.Clone(r.plan.Tags), func(pattern string) bool { return oci.CheckTag(pattern) != nil })
 	needsList := len(named) == 0 || len(named) < len(r.plan.Tags)
 	listCtx := ctx
@@ -371,13 +235,13 @@ func (r *syncRun) findTags(ctx context.Context, c *repoCopier) ([]string, error)
 	tags, listErr := c.listTags(listCtx, retries)
 	isUnknown := errors.Is(listErr, oci.ErrNameUnknown)
 	switch {
-	case !r.plan.isSingleRepo() && (listErr == nil || isUnknown): // some registries list repositories whose last tag was deleted
+	case !r.plan.IsSingleRepo() && (listErr == nil || isUnknown): // some registries list repositories whose last tag was deleted
 		return tags, nil
 	case isAccountRefusal(listErr), needsList && listErr != nil && (len(named) == 0 || isUnavailable(listErr)):
 		return nil, listErr
 	}
 	for _, tag := range named {
-		if c.upstreamHasTag(tag) || !r.plan.matchesTag(tag) {
+		if c.upstreamHasTag(tag) || !r.plan.MatchesTag(tag) {
 			continue
 		}
 		switch err := r.headManifest(ctx, c.upstreamRepo, tag); {
@@ -394,13 +258,13 @@ func (r *syncRun) findTags(ctx context.Context, c *repoCopier) ([]string, error)
 	case isUnknown && len(tags) == 0:
 		return nil, listErr
 	case needsList && listErr != nil:
-		r.recordFailure(c.repo, "", listErr)
+		r.run.RecordFailure(c.repo, "", listErr)
 	}
 	return tags, nil
 }
 
 // copyAndCountTag copies one tag, and adds the result to the status.
-func (r *syncRun) copyAndCountTag(ctx context.Context, c *repoCopier, tag string) {
+func (r *syncCopier) copyAndCountTag(ctx context.Context, c *repoCopier, tag string) {
 	moved, err := c.copyTag(ctx, tag)
 	if err == nil {
 		err = r.checkAllPlatforms(ctx, c, tag)
@@ -409,12 +273,12 @@ func (r *syncRun) copyAndCountTag(ctx context.Context, c *repoCopier, tag string
 	case ctx.Err() != nil:
 		return
 	case errors.Is(err, errOtherPlatforms):
-		r.updateStatus(func(s *api.SyncStatus) { s.OtherPlatforms++ })
+		r.run.UpdateStatus(func(s *api.SyncStatus) { s.OtherPlatforms++ })
 	case err != nil:
 		r.m.Log.Info("a tag could not be copied", "repository", c.repo, "tag", tag, "error", err)
-		r.recordFailure(c.repo, tag, err)
+		r.run.RecordFailure(c.repo, tag, err)
 	}
-	r.updateStatus(func(s *api.SyncStatus) {
+	r.run.UpdateStatus(func(s *api.SyncStatus) {
 		s.TagsDone++
 		if moved {
 			s.Moved++

@@ -54,9 +54,9 @@ func (o *upstreamClient) trackAttachment(key reference, d digest.Digest, err err
 	switch {
 	case !isAttachmentTag(key.name):
 	case err == nil:
-		o.seenAttachments.put(key, d, seenAttachmentTTL)
+		o.seenAttachments.Put(key, d, seenAttachmentTTL)
 	case oci.IsManifestUnknown(err):
-		o.seenAttachments.remove(key)
+		o.seenAttachments.Remove(key)
 	}
 }
 
@@ -65,7 +65,7 @@ func (o *upstreamClient) trackAttachment(key reference, d digest.Digest, err err
 // known digest even with an error.
 func (o *upstreamClient) resolveUncachedAttachmentTag(ctx context.Context, key reference, refresh func(context.Context) (lookupResult, error)) (lookupResult, error) {
 	f, err := o.lookupWithStaleTimeout(ctx, refresh)
-	seen, isSeen := o.seenAttachments.get(key)
+	seen, isSeen := o.seenAttachments.Get(key)
 	if err != nil && isSeen {
 		f, err = refresh(ctx)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
 )
 
 // A tag that is only cached lags like a synced one (tag_move.go), but nothing is copied until a client
@@ -99,16 +100,16 @@ func (m *Mirror) planMoveForClient(ctx context.Context, repo string, from, to di
 
 // isOnlyCached reports whether neither a sync nor a pin follows a tag. Those must not wait for a pull.
 func (m *Mirror) isOnlyCached(tag reference) bool {
-	syncs, syncErr := m.syncsOfRepo(tag.repo)
+	plans, syncErr := m.syncs.ListOfRepo(tag.repo)
 	pinned, pinErr := m.pinnedTag(tag)
-	return syncErr == nil && pinErr == nil && !pinned.IsPinned && !slices.ContainsFunc(syncs, func(s *syncPlan) bool { return s.copiesTag(tag.name) })
+	return syncErr == nil && pinErr == nil && !pinned.IsPinned && !slices.ContainsFunc(plans, func(s *syncs.Plan) bool { return s.CopiesTag(tag.name) })
 }
 
 // deferCachedMove reports whether a cached tag must keep the image from for now. If so, the completion
 // of the new image moves it. The mesh must have the manifest pending.to.
 func (o *upstreamClient) deferCachedMove(ctx context.Context, pending pendingMove, from digest.Digest) bool {
 	o.addLaggingTag(pending) // before the plan, so that no completion in between is missed
-	_, isRecent := o.plannedMoves.get(pending)
+	_, isRecent := o.plannedMoves.Get(pending)
 	return isRecent || !o.m.planMoveForClient(ctx, pending.tag.repo, from, pending.to).isReady()
 }
 
@@ -116,11 +117,11 @@ func (o *upstreamClient) deferCachedMove(ctx context.Context, pending pendingMov
 // The image may already be cached, because it was pulled under another tag or before this node became the
 // coordinator.
 func (o *upstreamClient) startCatchUp(ctx context.Context, pending pendingMove, name string) {
-	if _, isRecent := o.plannedMoves.get(pending); isRecent {
+	if _, isRecent := o.plannedMoves.Get(pending); isRecent {
 		return
 	}
-	o.plannedMoves.put(pending, struct{}{}, o.m.Pause)
-	o.completions.tryStart(ctx, o.m, reference{pending.tag.repo, pending.tag.name + " " + pending.to.String()}, func(ctx context.Context) {
+	o.plannedMoves.Put(pending, struct{}{}, o.m.Pause)
+	o.completions.TryStart(ctx, o.m.background, reference{pending.tag.repo, pending.tag.name + " " + pending.to.String()}, func(ctx context.Context) {
 		o.catchUpTag(ctx, pending, name)
 	})
 }
@@ -128,7 +129,7 @@ func (o *upstreamClient) startCatchUp(ctx context.Context, pending pendingMove, 
 // isAboutToMove reports whether the new image of a lagging cached tag has become complete, so that only
 // the write is missing.
 func (o *upstreamClient) isAboutToMove(ctx context.Context, pending pendingMove, from digest.Digest) bool {
-	tags, _ := o.laggingTags.get(reference{pending.tag.repo, pending.to.String()})
+	tags, _ := o.laggingTags.Get(reference{pending.tag.repo, pending.to.String()})
 	return from != pending.to && slices.Contains(tags, pending.tag.name) && o.m.planMoveForClient(ctx, pending.tag.repo, from, pending.to).isReady()
 }
 
@@ -136,8 +137,8 @@ func (o *upstreamClient) addLaggingTag(pending pendingMove) {
 	o.moves.confirmMu.Lock()
 	defer o.moves.confirmMu.Unlock()
 	key := reference{pending.tag.repo, pending.to.String()}
-	if tags, _ := o.laggingTags.get(key); !slices.Contains(tags, pending.tag.name) && len(tags) < maxLaggingTags {
-		o.laggingTags.put(key, append(slices.Clip(tags), pending.tag.name), confirmationTTL)
+	if tags, _ := o.laggingTags.Get(key); !slices.Contains(tags, pending.tag.name) && len(tags) < maxLaggingTags {
+		o.laggingTags.Put(key, append(slices.Clip(tags), pending.tag.name), confirmationTTL)
 	}
 }
 
@@ -204,9 +205,9 @@ func (o *upstreamClient) fetchMissingManifestsOrBlobs(ctx context.Context, q loo
 func (o *upstreamClient) setImageFailing(repo string, d digest.Digest, isFailing bool) {
 	for _, root := range o.m.listManifestAndAncestors(repo, d) {
 		if key := (reference{repo, root.String()}); isFailing {
-			o.failingImages.put(key, struct{}{}, pullReportPauses*o.m.Pause)
+			o.failingImages.Put(key, struct{}{}, pullReportPauses*o.m.Pause)
 		} else {
-			o.failingImages.remove(key)
+			o.failingImages.Remove(key)
 		}
 	}
 }
@@ -214,7 +215,7 @@ func (o *upstreamClient) setImageFailing(repo string, d digest.Digest, isFailing
 // checkDownloadable returns an error if a pull of a lagging tag's new image would fail, although the
 // upstream resolves the tag. Docker Hub does so when the pull limit is reached.
 func (o *upstreamClient) checkDownloadable(ctx context.Context, repo string, to digest.Digest) error {
-	_, isFailing := o.failingImages.get(reference{repo, to.String()})
+	_, isFailing := o.failingImages.Get(reference{repo, to.String()})
 	if b := o.registry.Budget(); !isFailing && !b.Told.IsZero() && b.Remaining == 0 && time.Since(b.Told) < staleTimeout {
 		diff, err := o.m.Diff(ctx, repo, to)
 		isFailing = err == nil && diff.LacksImages

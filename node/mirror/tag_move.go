@@ -71,10 +71,10 @@ func (o *upstreamClient) moveTag(ctx context.Context, tag reference, from digest
 func (o *upstreamClient) cacheTagAnswer(tag reference, answer confirmation) digest.Digest {
 	o.moves.confirmMu.Lock()
 	defer o.moves.confirmMu.Unlock()
-	if last, _ := o.confirmedTags.get(tag); last.at.After(answer.at) {
+	if last, _ := o.confirmedTags.Get(tag); last.at.After(answer.at) {
 		return last.digest
 	}
-	o.confirmedTags.put(tag, answer, confirmationTTL)
+	o.confirmedTags.Put(tag, answer, confirmationTTL)
 	return answer.digest
 }
 
@@ -134,16 +134,16 @@ func (m *Mirror) copyRuleForMove(ctx context.Context, tag reference, from digest
 	if from == "" {
 		return nil, nil
 	}
-	syncs, err := m.syncsOfRepo(tag.repo)
+	plans, err := m.syncs.ListOfRepo(tag.repo)
 	if err != nil {
 		return nil, err
 	}
 	rule, allPlatforms := &copyRule{selectsTag: func(name string) bool { return name == tag.name }}, false
-	for _, s := range syncs {
-		if s.copiesTag(tag.name) {
+	for _, s := range plans {
+		if s.CopiesTag(tag.name) {
 			rule.isSync = true
-			allPlatforms = allPlatforms || len(s.platforms) == 0
-			rule.platforms = append(rule.platforms, s.platforms...)
+			allPlatforms = allPlatforms || len(s.ParsedPlatforms()) == 0
+			rule.platforms = append(rule.platforms, s.ParsedPlatforms()...)
 		}
 	}
 	pinned, err := m.pinnedTag(tag)
@@ -171,16 +171,6 @@ func (m *Mirror) copyRuleForMove(ctx context.Context, tag reference, from digest
 	return rule, nil
 }
 
-// syncsOfRepo returns the syncs that select repo.
-func (m *Mirror) syncsOfRepo(repo string) ([]*syncPlan, error) {
-	plans, err := m.syncPlans()
-	set := m.upstreams.Current()
-	return slices.DeleteFunc(slices.Clone(plans), func(p *syncPlan) bool { return !p.coversRepo(set, repo) }), err
-}
-
-// copiesTag reports whether the sync may copy a tag: for its own sake, or as an attachment.
-func (p *syncPlan) copiesTag(tag string) bool { return p.matchesTag(tag) || isAttachmentTag(tag) }
-
 // startPendingMove copies the new image of a lagging tag in the background, and then moves the tag. It
 // gives up after about an hour; the next pull or sync starts it again.
 func (o *upstreamClient) startPendingMove(ctx context.Context, q lookupRequest, to digest.Digest) {
@@ -188,7 +178,7 @@ func (o *upstreamClient) startPendingMove(ctx context.Context, q lookupRequest, 
 	if _, isRunning := o.moves.copying.LoadOrStore(pending, nil); isRunning {
 		return
 	}
-	o.m.goBackground(ctx, func(ctx context.Context) {
+	o.m.background.Go(ctx, func(ctx context.Context) {
 		defer o.moves.copying.Delete(pending)
 		o.m.retryAndLog(ctx, "a tag keeps its old image until the new one is complete",
 			func() error { return o.copyPendingMove(ctx, pending, q.Name) }, "repository", q.Repo, "tag", q.Reference)
@@ -212,7 +202,7 @@ func (o *upstreamClient) listMovingImages(repo string) (images []digest.Digest) 
 
 // isObsolete reports whether the upstream has since named another image for the tag.
 func (o *upstreamClient) isObsolete(pending pendingMove) bool {
-	last, isConfirmed := o.confirmedTags.get(pending.tag)
+	last, isConfirmed := o.confirmedTags.Get(pending.tag)
 	return isConfirmed && last.digest != pending.to
 }
 

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -15,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
 )
 
 // adoptionWait is how long the request for a take-over waits for the adoption of the repositories.
@@ -40,23 +40,14 @@ func (m *Mirror) UndoTakeOver(ctx context.Context, actor, host string) (admin.Up
 
 // TakeOver implements api.UpstreamSwitch.
 func (m *Mirror) TakeOver(ctx context.Context, actor, host string, isForced bool) (admin.UpstreamChange, error) {
-	running := m.collectRunStatuses(ctx)
+	running := m.scheduler.CollectRuns(ctx)
 	result, err := settings.Update(ctx, m.settings, actor, func(p *settings.Plan) error {
 		u, err := m.upstreams.Find(p, host)
 		if err != nil {
 			return err
 		}
-		plans, err := m.deleteSyncsOf(p, u)
-		if err != nil {
+		if err := m.syncs.FinishMigration(p, u, running, isForced); err != nil {
 			return err
-		}
-		if err := checkUpstreamFullyCopied(u, plans, running); err != nil && !isForced {
-			return err
-		}
-		for _, plan := range plans {
-			if began := plan.last.Began; !began.IsZero() {
-				p.Warnf("the sync %s was removed; what was pushed to %s after %s may be missing", plan.Repo, u.Host, began.UTC().Format(time.RFC3339))
-			}
 		}
 		if u.IsOnline() && len(u.Allow)+len(u.Deny) > 0 {
 			p.Warnf("the repositories of %s that --allow or --deny exclude were not copied", u.Host)
@@ -72,72 +63,6 @@ func (m *Mirror) TakeOver(ctx context.Context, actor, host string, isForced bool
 	return admin.UpstreamChange(result), err
 }
 
-// checkUpstreamFullyCopied returns ErrConflict unless the syncs of u show that the mesh has its images. An
-// upstream that is not online needs no sync, because the mesh already works without it.
-func checkUpstreamFullyCopied(u *upstreamConfig, plans []*syncPlan, running map[string]admin.SyncStatus) error {
-	if len(plans) == 0 && u.IsOnline() {
-		return oci.ErrConflict.Because("no sync has copied the images of %s: run flotilla sync add --all, or use --force to keep only what the mesh has", u.Host)
-	}
-	for _, p := range plans {
-		// A run stores its outcome before it leaves the running ones.
-		if live, isRunning := running[p.key]; isRunning && !live.Began.Equal(p.last.Began) {
-			return oci.ErrConflict.Because("the sync %s is running: wait until flotilla sync status says current", p.Repo)
-		}
-		if p.last.Of != p.revision || p.last.State != admin.SyncCurrent {
-			return oci.ErrConflict.Because("the sync %s has not copied everything: see flotilla sync status, or use --force to give up the rest", p.Repo)
-		}
-		if p.last.Shadowed > 0 {
-			return oci.ErrConflict.Because("the sync %s left out repositories whose names the mesh already uses, for its own or for another upstream: copy them by hand, then use --force", p.Repo)
-		}
-	}
-	return checkSyncCoversUpstream(u, plans)
-}
-
-// checkSyncCoversUpstream returns ErrConflict if u has syncs, but no single sync has copied all of u's
-// repositories, tags and platforms.
-func checkSyncCoversUpstream(u *upstreamConfig, plans []*syncPlan) error {
-	const maxListed = 10
-	var copied []string
-	for _, p := range plans {
-		if p.Repo == u.LocalName("**") && p.coversTagPattern("*") && p.coversPlatforms(nil) {
-			if p.last.Tags == 0 {
-				return oci.ErrConflict.Because("the sync %s found no tag: check that the account may list the repositories of %s, or use --force", p.Repo, u.Host)
-			}
-			return nil
-		}
-		copied = append(copied, p.Repo+describeSelection(p.Sync))
-	}
-	if len(copied) == 0 {
-		return nil
-	}
-	if more := len(copied) - maxListed; more > 0 {
-		copied = append(copied[:maxListed], fmt.Sprintf("and %d more", more))
-	}
-	return oci.ErrConflict.Because("the syncs have copied only a part of %s (%s): run flotilla sync add --all without filters, or use --force to give up all other repositories, tags and platforms",
-		u.Host, strings.Join(copied, "; "))
-}
-
-// deleteSyncsOf stages the removal of the syncs of u, and returns them.
-func (m *Mirror) deleteSyncsOf(p *settings.Plan, u *upstreamConfig) (deleted []*syncPlan, err error) {
-	set, err := m.upstreams.LoadFrom(p)
-	if err != nil {
-		return nil, err
-	}
-	plans, err := m.loadSyncPlans(p)
-	if err != nil {
-		return nil, err
-	}
-	for _, plan := range plans {
-		if owner := plan.upstreamIn(set); owner != nil && owner.Folder == u.Folder {
-			if err := m.deleteSync(p, plan); err != nil {
-				return nil, err
-			}
-			deleted = append(deleted, plan)
-		}
-	}
-	return deleted, nil
-}
-
 // startAdoptionAndWait starts adopting the repositories of host in the background, waits at most adoptionWait
 // for that to finish, and returns notes for the operator.
 func (m *Mirror) startAdoptionAndWait(ctx context.Context, host string) (notes []string) {
@@ -148,7 +73,7 @@ func (m *Mirror) startAdoptionAndWait(ctx context.Context, host string) (notes [
 		return nil
 	}
 	done := make(chan []string, 1)
-	m.goBackground(ctx, func(ctx context.Context) { done <- m.adoptAndReport(ctx, u) })
+	m.background.Go(ctx, func(ctx context.Context) { done <- m.adoptAndReport(ctx, u) })
 	select {
 	case notes = <-done:
 		return notes
@@ -211,7 +136,7 @@ func (m *Mirror) adoptRepositories(ctx context.Context, u *upstreamConfig) (inco
 	for repo := range images {
 		n, err := m.adoptRepository(ctx, u, repo, images[repo])
 		if err == nil && m.DateTags != nil {
-			err = m.DateTags(ctx, repo, began, compareVersions)
+			err = m.DateTags(ctx, repo, began, syncs.CompareVersions)
 		}
 		if current := m.upstreams.Current().ByFolder(u.Folder); current != nil && current.Adopted {
 			return incomplete, nil // another node was faster
@@ -225,7 +150,7 @@ func (m *Mirror) adoptRepositories(ctx context.Context, u *upstreamConfig) (inco
 		return incomplete, failure
 	}
 	_, err = settings.Update(ctx, m.settings, "", func(p *settings.Plan) error {
-		if _, err := m.deleteSyncsOf(p, u); err != nil {
+		if _, err := m.syncs.DeleteAllOf(p, u); err != nil {
 			return err
 		}
 		return m.upstreams.MarkAdopted(p, u)

@@ -43,7 +43,7 @@ func (m *Mirror) clientFor(u *upstreamConfig) (*upstreamClient, error) {
 // newClient returns a client for u. list is zero unless the client is a ListCopier's.
 func (m *Mirror) newClient(u *upstreamConfig, list ListLimits) (o *upstreamClient, err error) {
 	o = &upstreamClient{m: m, u: u}
-	o.lists.maxEntries = maxCachedLists
+	o.lists.MaxEntries = maxCachedLists
 	cfg := upstream.Config{Host: u.Host, URL: u.URL, Prefix: u.Prefix, CA: []byte(u.CA), Version: m.Version, Network: m.Network}
 	cfg.ReceiveWindow, cfg.Borrowed, cfg.IsCurrentMesh = receiveWindowFor(list.Rate), list.Borrowed, u.IsCentre()
 	key, err := m.upstreams.ClientKey(u)
@@ -56,7 +56,7 @@ func (m *Mirror) newClient(u *upstreamConfig, list ListLimits) (o *upstreamClien
 		cfg.Mesh = m.Catalog.Cluster().ID
 	}
 	o.anonymousConfig = cfg
-	if hasAccount(u) {
+	if u.HasAccount() {
 		if o.anonymous, err = upstream.New(cfg); err != nil {
 			return nil, err
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
 )
 
 type upstreamConfig = upstreams.Upstream
@@ -25,16 +26,19 @@ func (m *Mirror) openSettings() {
 		IsFromCentre: func(repo string) bool { return m.SiteList != nil && m.SiteList.HasRepository(repo) },
 		SiteList:     followed,
 	})
+	m.syncs = syncs.NewStore(m.settings, m.upstreams, m.RunSync, m.Log)
 }
 
 // NewForDryRun returns a Mirror of a mesh without repositories, of which only Sections and
 // PatternResolver work. It uses only the levels and the Log of cfg.
 func NewForDryRun(cfg Config) *Mirror {
-	return &Mirror{Config: cfg, settings: settings.EmptyStore{}, upstreams: upstreams.New(upstreams.Config{
+	m := &Mirror{Config: cfg, settings: settings.EmptyStore{}, upstreams: upstreams.New(upstreams.Config{
 		Settings: settings.EmptyStore{}, Catalog: noRepositories{}, CheckLevel: cfg.CheckUpstreamLevel, MeshLevel: cfg.MeshLevel, Log: cfg.Log,
 		Seal:   func(_, text string) ([]byte, error) { return []byte(text), nil }, // nothing is stored
 		Unseal: func(_ string, sealed []byte) (string, bool, error) { return string(sealed), true, nil },
 	})}
+	m.syncs = syncs.NewStore(m.settings, m.upstreams, nil, m.Log) // a dry run commits nothing
+	return m
 }
 
 type noRepositories struct{}
@@ -46,7 +50,7 @@ func (noRepositories) Repositories(context.Context, metadata.Page, func(string) 
 
 // Sections returns the mirror's sections of the configuration document: upstreams, then syncs.
 func (m *Mirror) Sections() []settings.Section {
-	return []settings.Section{settings.ListSection("upstreams", m.upstreams), settings.ListSection("syncs", syncKind{m})}
+	return []settings.Section{settings.ListSection("upstreams", m.upstreams), m.syncs.Section()}
 }
 
 // UpstreamRevisions returns the revision of each upstream's settings, by folder.

@@ -2,6 +2,7 @@ package upstreams
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -11,6 +12,15 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+var (
+	// ErrNoNodeReachable means that no node that may contact the upstream could be reached.
+	ErrNoNodeReachable = oci.ErrUnavailable.Because("no node of the mesh that may ask the upstream can be reached")
+	// ErrNoEgress means that a node may not contact upstreams (--outside=false). It is skipped.
+	ErrNoEgress = errors.New("the node may not ask registries outside")
+	// ErrChanged ends work that began under other settings of its upstream.
+	ErrChanged = errors.New("the settings of the upstream have changed")
 )
 
 // dockerHub is the host that image references use for Docker Hub.
@@ -56,6 +66,9 @@ func compileUpstream(row settings.Row[record]) (u *Upstream, err error) {
 	u.allow, u.deny, err = parseFilters(u.Upstream)
 	return u, err
 }
+
+// HasAccount reports whether the mesh logs in at the upstream.
+func (u *Upstream) HasAccount() bool { return u.Username != "" || u.Helper != "" }
 
 // IsOnline reports whether the mesh may contact the registry.
 func (u *Upstream) IsOnline() bool { return !u.Offline && !u.Removed }

@@ -1,4 +1,4 @@
-package mirror
+package syncs
 
 import (
 	"cmp"
@@ -118,8 +118,8 @@ func (f tagFilter) selectTags(tags []string) []string {
 	return slices.DeleteFunc(selected, func(tag string) bool { return f.mustBeVersion(tag) && f.parseVersion(tag).LessThan(oldest) })
 }
 
-// compareVersions puts a pre-release before its release, and names such as latest after all versions.
-func compareVersions(a, b string) int {
+// CompareVersions puts a pre-release before its release, and names such as latest after all versions.
+func CompareVersions(a, b string) int {
 	x, errA := semver.NewVersion(a)
 	y, errB := semver.NewVersion(b)
 	switch {

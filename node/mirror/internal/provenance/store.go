@@ -1,4 +1,4 @@
-package mirror
+package provenance
 
 import (
 	"context"
@@ -14,23 +14,24 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
 )
 
 const (
-	maxRecordedRepos   = 1000 // for one blob; the oldest are dropped
-	provenanceCacheTTL = time.Hour
-	unsavedRecordTTL   = 30 * 24 * time.Hour
-	pruneInterval      = 24 * time.Hour
+	maxRecordedRepos = 1000 // for one blob; the oldest are dropped
+	recordCacheTTL   = time.Hour
+	unsavedRecordTTL = 30 * 24 * time.Hour
+	pruneInterval    = 24 * time.Hour
 )
 
-// provenanceStore lists, for each blob, the mirrored repositories for which the mesh obtained it
+// store lists, for each blob, the mirrored repositories for which the mesh obtained it
 // legitimately. It keeps one file for each blob, with one repository on each line. The records
 // are not in Raft, because every pulled layer would cost a log entry. A lost record costs at
 // most one download.
-type provenanceStore struct {
+type store struct {
 	dir     string // "" keeps records in the cache only
-	cache   ttlCache[digest.Digest, []string]
-	unsaved ttlCache[digest.Digest, []string] // records that are newer than their files
+	cache   work.Cache[digest.Digest, []string]
+	unsaved work.Cache[digest.Digest, []string] // records that are newer than their files
 
 	mu       sync.Mutex // serialises changes to both caches, and guards prunedAt
 	prunedAt time.Time
@@ -38,13 +39,13 @@ type provenanceStore struct {
 	writeMu sync.Mutex // orders file writes; separate from mu so that readers never wait for fsync
 }
 
-func (s *provenanceStore) path(d digest.Digest) string {
+func (s *store) path(d digest.Digest) string {
 	return filepath.Join(s.dir, d.Algorithm().String()+"-"+d.Encoded())
 }
 
 // repos returns the repositories recorded for d. The caller must not change the slice.
-func (s *provenanceStore) repos(d digest.Digest) []string {
-	if repos, ok := s.cache.get(d); ok {
+func (s *store) repos(d digest.Digest) []string {
+	if repos, ok := s.cache.Get(d); ok {
 		return repos
 	}
 	s.mu.Lock()
@@ -52,11 +53,11 @@ func (s *provenanceStore) repos(d digest.Digest) []string {
 	return s.loadLocked(d)
 }
 
-func (s *provenanceStore) loadLocked(d digest.Digest) []string {
-	if repos, ok := s.unsaved.get(d); ok {
+func (s *store) loadLocked(d digest.Digest) []string {
+	if repos, ok := s.unsaved.Get(d); ok {
 		return repos
 	}
-	if repos, ok := s.cache.get(d); ok || s.dir == "" || d.Validate() != nil {
+	if repos, ok := s.cache.Get(d); ok || s.dir == "" || d.Validate() != nil {
 		return repos
 	}
 	data, err := os.ReadFile(s.path(d))
@@ -64,13 +65,13 @@ func (s *provenanceStore) loadLocked(d digest.Digest) []string {
 		return nil // an unreadable record proves nothing
 	}
 	repos := strings.Fields(string(data))
-	s.cache.putSized(d, repos, len(data), provenanceCacheTTL)
+	s.cache.PutSized(d, repos, len(data), recordCacheTTL)
 	return repos
 }
 
 // add records repos for d. If the file cannot be written, the record stays in memory, and the
 // next add for d tries again.
-func (s *provenanceStore) add(d digest.Digest, repos []string) error {
+func (s *store) add(d digest.Digest, repos []string) error {
 	if err := d.Validate(); err != nil {
 		return err
 	}
@@ -85,9 +86,9 @@ func (s *provenanceStore) add(d digest.Digest, repos []string) error {
 	if len(all) > len(old) {
 		all = all[max(0, len(all)-maxRecordedRepos):]
 		size := len(strings.Join(all, "\n"))
-		s.cache.putSized(d, all, size, provenanceCacheTTL)
+		s.cache.PutSized(d, all, size, recordCacheTTL)
 		if s.dir != "" {
-			s.unsaved.putSized(d, all, size, unsavedRecordTTL)
+			s.unsaved.PutSized(d, all, size, unsavedRecordTTL)
 		}
 	}
 	s.mu.Unlock()
@@ -98,16 +99,16 @@ func (s *provenanceStore) add(d digest.Digest, repos []string) error {
 }
 
 // isUnsaved reports whether the record of d has yet to be written to its file.
-func (s *provenanceStore) isUnsaved(d digest.Digest) bool {
-	_, ok := s.unsaved.get(d)
+func (s *store) isUnsaved(d digest.Digest) bool {
+	_, ok := s.unsaved.Get(d)
 	return ok
 }
 
 // flush writes the unsaved record of d to its file.
-func (s *provenanceStore) flush(d digest.Digest) error {
+func (s *store) flush(d digest.Digest) error {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
-	repos, ok := s.unsaved.get(d)
+	repos, ok := s.unsaved.Get(d)
 	if !ok {
 		return nil // a concurrent flush has written it
 	}
@@ -119,14 +120,14 @@ func (s *provenanceStore) flush(d digest.Digest) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if latest, _ := s.unsaved.get(d); slices.Equal(latest, repos) {
-		s.unsaved.remove(d)
+	if latest, _ := s.unsaved.Get(d); slices.Equal(latest, repos) {
+		s.unsaved.Remove(d)
 	}
 	return nil
 }
 
 // claimPrune reports whether a prune is due, and if so starts the next interval.
-func (s *provenanceStore) claimPrune() bool {
+func (s *store) claimPrune() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.dir == "" || time.Since(s.prunedAt) < pruneInterval {
@@ -138,7 +139,7 @@ func (s *provenanceStore) claimPrune() bool {
 
 // prune deletes the files older than minAge whose blobs are not in use, and temporary files
 // that a crash left behind.
-func (s *provenanceStore) prune(ctx context.Context, minAge time.Duration, isInUse func(digest.Digest) bool) error {
+func (s *store) prune(ctx context.Context, minAge time.Duration, isInUse func(digest.Digest) bool) error {
 	files, err := os.ReadDir(s.dir)
 	if err != nil {
 		return err
@@ -158,41 +159,44 @@ func (s *provenanceStore) prune(ctx context.Context, minAge time.Duration, isInU
 		if err := os.Remove(filepath.Join(s.dir, file.Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		s.cache.remove(d)
+		s.cache.Remove(d)
 	}
 	return nil
 }
 
-// recordProvenance records repos for d on this node. Only writes make the store grow, so they
+// ListRecorded returns the repositories that this node has recorded for d. The caller must not change the slice.
+func (g *Guard) ListRecorded(d digest.Digest) []string { return g.records.repos(d) }
+
+// Record records repos for d on this node. Only writes make the store grow, so they
 // also start its pruning.
-func (m *Mirror) recordProvenance(ctx context.Context, d digest.Digest, repos ...string) {
-	if err := m.provenance.add(d, repos); err != nil {
-		m.Log.Warn("the origin of a mirrored blob cannot be recorded", "digest", d, "error", err)
+func (g *Guard) Record(ctx context.Context, d digest.Digest, repos ...string) {
+	if err := g.records.add(d, repos); err != nil {
+		g.cfg.Log.Warn("the origin of a mirrored blob cannot be recorded", "digest", d, "error", err)
 		return
 	}
-	if !m.provenance.claimPrune() {
+	if !g.records.claimPrune() {
 		return
 	}
-	m.goBackground(ctx, func(ctx context.Context) {
-		err := m.provenance.prune(ctx, untaggedBlobTTL, func(d digest.Digest) bool {
-			naming, linking, err := m.reposUsingBlob(d)
+	g.cfg.Background.Go(ctx, func(ctx context.Context) {
+		err := g.records.prune(ctx, g.cfg.UnusedRecordTTL, func(d digest.Digest) bool {
+			naming, linking, err := g.reposUsingBlob(d)
 			return err != nil || len(naming)+len(linking) > 0
 		})
 		if err != nil {
-			m.Log.Warn("old records of mirrored blobs cannot be deleted", "error", err)
+			g.cfg.Log.Warn("old records of mirrored blobs cannot be deleted", "error", err)
 		}
 	})
 }
 
-// DropUnheldProvenance deletes the records of the blobs that this node does not hold. It is for a disk
+// DropUnheld deletes the records of the blobs that this node does not hold. It is for a disk
 // that is out of inodes: a record otherwise outlives its evicted blob for as long as a manifest names
 // the blob. A record with a restricted repository stays, because it guards the copies on other nodes.
-func (m *Mirror) DropUnheldProvenance() {
-	isRestricted := func(repo string) bool { return !m.isPublic(repo) }
+func (g *Guard) DropUnheld() {
+	isRestricted := func(repo string) bool { return !g.isPublic(repo) }
 	isNeeded := func(d digest.Digest) bool {
-		return m.Held(d) || slices.ContainsFunc(m.provenance.repos(d), isRestricted)
+		return g.cfg.IsHeld(d) || slices.ContainsFunc(g.records.repos(d), isRestricted)
 	}
-	if err := m.provenance.prune(context.Background(), 0, isNeeded); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		m.Log.Warn("the records of evicted blobs cannot be deleted", "error", err)
+	if err := g.records.prune(context.Background(), 0, isNeeded); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		g.cfg.Log.Warn("the records of evicted blobs cannot be deleted", "error", err)
 	}
 }

@@ -1,16 +1,17 @@
-package mirror
+package syncs
 
 import (
 	"errors"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
-	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
 func TestSelectTags(t *testing.T) {
@@ -71,18 +72,18 @@ func TestDailyWindow(t *testing.T) {
 }
 
 func TestSyncIsBehind(t *testing.T) {
-	ended := func(revision uint64, state string) syncOutcome {
-		return syncOutcome{Of: revision, SyncStatus: admin.SyncStatus{State: state, Ended: atHour(1)}}
+	ended := func(revision uint64, state string) outcome {
+		return outcome{Of: revision, SyncStatus: admin.SyncStatus{State: state, Ended: atHour(1)}}
 	}
 	for name, tc := range map[string]struct {
 		hours string
-		last  syncOutcome
+		last  outcome
 		now   float64
 		want  bool
 	}{
-		"just added":            {"", syncOutcome{}, 0.5, false},
-		"added in the future":   {"", syncOutcome{}, -1, true},
-		"never ended":           {"", syncOutcome{}, 1.5, true},
+		"just added":            {"", outcome{}, 0.5, false},
+		"added in the future":   {"", outcome{}, -1, true},
+		"never ended":           {"", outcome{}, 1.5, true},
 		"waits for its hours":   {"22:00-06:00", ended(2, admin.SyncCurrent), 22.5, false},
 		"missed its hours":      {"22:00-06:00", ended(2, admin.SyncCurrent), 31, true},
 		"current":               {"", ended(2, admin.SyncCurrent), 7.5, false},
@@ -103,25 +104,9 @@ func TestSyncIsBehind(t *testing.T) {
 	}
 }
 
-// siteCatalog has the settings of a mesh that mirrors docker.io, and has a wildcard upstream.
-type siteCatalog struct{ Catalog }
-
-func (siteCatalog) SettingsVersion() uint64 { return 1 }
-
-func (siteCatalog) Settings(prefix string) ([]metadata.Setting, error) {
-	if prefix != "upstream/" {
-		return nil, nil
-	}
-	return []metadata.Setting{
-		{Key: prefix + "*", Value: []byte(`{"host":"*","url":"https://hq.example","deny":["local/**"]}`)},
-		{Key: prefix + "docker.io", Value: []byte(`{"host":"docker.io"}`)},
-	}, nil
-}
-
 func TestSyncPatterns(t *testing.T) {
-	m := New(Config{Catalog: siteCatalog{}})
-	defer m.Close()
-	set := m.upstreams.Current()
+	st := newTestStore(newMemorySettings(), 7)
+	set := st.upstreams.Current()
 	for pattern, want := range map[string]string{
 		"**": "**", "*": "*", "app": "app", "app-*": "app-*", "*/app": "*/app", "apps/**": "apps/**", "hq.example/**": "**", "hq.example/app": "app",
 		"docker.io/**": "docker.io/**", "docker.io/alpine": "docker.io/library/alpine", "docker.io": "", "hq.example": "", "apps/": "", "local/app": "",
@@ -135,20 +120,98 @@ func TestSyncPatterns(t *testing.T) {
 		t.Fatal(err)
 	}
 	for repo, want := range map[string]bool{"app": true, "apps/till": true, "docker.io/library/alpine": false, "local/app": false} {
-		if all.coversRepo(set, repo) != want {
+		if all.CoversRepo(set, repo) != want {
 			t.Errorf("** covers %s: %t", repo, !want)
 		}
 	}
 }
 
 func TestNewSyncFieldsWaitForFeatureLevel(t *testing.T) {
-	m := New(Config{Catalog: siteCatalog{}, MeshLevel: func() uint32 { return 6 }})
-	defer m.Close()
+	st := newTestStore(newMemorySettings(), 6)
 	for i, s := range []admin.Sync{
 		{Repo: "app"}, {Repo: "**"}, {Repo: "app", ExcludeTags: []string{"a"}}, {Repo: "app", Semver: "1.x"}, {Repo: "app", Newest: 1}, {Repo: "app", Hours: "01:00-02:00"},
 	} {
-		if err := (syncKind{m}).Put(t.Context(), settings.NewPlan(m.settings), s); errors.Is(err, oci.ErrUnsupported) != (i > 0) {
+		if err := (syncKind{st}).Put(t.Context(), settings.NewPlan(st.settings), s); errors.Is(err, oci.ErrUnsupported) != (i > 0) {
 			t.Errorf("%+v: %v", s, err)
+		}
+	}
+}
+
+func TestSyncIsDueAfterWrongClock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		now := time.Now()
+		for _, row := range []struct {
+			name  string
+			ended time.Time
+			isDue bool
+		}{
+			{"just now", now, false},
+			{"on a node whose clock is seconds ahead", now.Add(30 * time.Second), false},
+			{"a day ahead", now.Add(24 * time.Hour), true},
+			{"ten years ahead", now.AddDate(10, 0, 0), true},
+			{"in 1970", time.Unix(60, 0), true},
+		} {
+			for _, wasAborted := range []bool{false, true} {
+				var p Plan
+				p.Every, p.last.Ended, p.last.Early = time.Hour, row.ended, wasAborted
+				if p.isDue() != row.isDue {
+					t.Errorf("last run %s, aborted %v: next run at %v", row.name, wasAborted, p.nextRunTime())
+				}
+			}
+		}
+	})
+}
+
+func TestCoveringSync(t *testing.T) {
+	t.Parallel()
+	const repo = "docker.io/library/app"
+	for _, row := range []struct {
+		sync          admin.Sync
+		tag, platform string // of the pin
+		isCovered     bool
+	}{
+		{admin.Sync{}, "", "", true},
+		{admin.Sync{}, "v*", "linux/arm64", true},
+		{admin.Sync{Platforms: []string{"linux/amd64", "linux/arm"}}, "", "linux/arm/v7", true},
+		{admin.Sync{Platforms: []string{"linux/amd64"}}, "", "linux/arm64", false},
+		{admin.Sync{Platforms: []string{"linux/amd64"}}, "", "", false},
+		{admin.Sync{Platforms: []string{"linux/arm/v7"}}, "", "linux/arm", false},
+		{admin.Sync{Tags: []string{"v*"}}, "v1.*", "", true},
+		{admin.Sync{Tags: []string{"v1.*"}}, "v*", "", false},
+		{admin.Sync{Tags: []string{"v*"}}, "", "", false},
+		{admin.Sync{ExcludeTags: []string{"*-rc*"}}, "v*", "", false},
+		{admin.Sync{Semver: "1.x"}, "v*", "", false},
+		{admin.Sync{Newest: 3}, "v*", "", false},
+	} {
+		row.sync.Repo = repo
+		platforms, err := admin.Pin{Platform: row.platform}.Platforms()
+		if err != nil {
+			t.Fatal(err)
+		}
+		st := newTestStore(newMemorySettings(), 7)
+		mustAdd(t, st, row.sync)
+		if _, found := st.FindCovering(repo, row.tag, platforms); found != row.isCovered {
+			t.Errorf("%+v: found is %v", row, found)
+		}
+	}
+}
+
+func TestSyncCoversRepoPattern(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		sync, pin string
+		isCovered bool
+	}{
+		{"r.example/**", "r.example/**", true},
+		{"r.example/**", "r.example/team/*", true},
+		{"r.example/team/*", "r.example/team/app-*", true},
+		{"r.example/team/*", "r.example/team/**", false},
+		{"r.example/team/app-*", "r.example/team/*", false},
+		{"r.example/team/app", "r.example/team/*", false},
+	} {
+		plan, err := compileSync(admin.Sync{Repo: row.sync})
+		if err != nil || plan.coversRepoPattern(upstreams.Set{}, row.pin) != row.isCovered {
+			t.Errorf("%+v: %v", row, err)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package mirror
+package syncs
 
 import (
 	"context"
@@ -13,9 +13,9 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
-// AddSync implements api.Syncer.
-func (m *Mirror) AddSync(ctx context.Context, actor string, s admin.Sync) (admin.SyncChange, error) {
-	result, err := settings.Replace(ctx, m.settings, actor, syncKind{m}, s, adviseOnReplacedSync)
+// Add stores a sync, in place of one with the same pattern.
+func (st *Store) Add(ctx context.Context, actor string, s admin.Sync) (admin.SyncChange, error) {
+	result, err := settings.Replace(ctx, st.settings, actor, syncKind{st}, s, adviseOnReplacedSync)
 	return admin.SyncChange(result), err
 }
 
@@ -29,10 +29,10 @@ func adviseOnReplacedSync(old, next admin.Sync) string {
 	return "to keep the earlier tags too, run flotilla sync set '" + next.Repo + "' --tag '" + strings.Join(both, "' --tag '") + "'"
 }
 
-// EditSync implements api.MirrorEditor.
-func (m *Mirror) EditSync(ctx context.Context, actor, repo string, edit admin.SyncEdit) (admin.Applied, error) {
-	kind := syncKind{m}
-	changes, result, err := settings.Edit(ctx, m.settings, actor, kind, func(p *settings.Plan) (admin.Sync, error) {
+// Edit changes the fields of a sync that edit names.
+func (st *Store) Edit(ctx context.Context, actor, repo string, edit admin.SyncEdit) (admin.Applied, error) {
+	kind := syncKind{st}
+	changes, result, err := settings.Edit(ctx, st.settings, actor, kind, func(p *settings.Plan) (admin.Sync, error) {
 		old, err := kind.findPlan(p, repo)
 		if err != nil {
 			return admin.Sync{}, err
@@ -65,14 +65,14 @@ func warnOfWiderSync(p *settings.Plan, old, next admin.Sync) {
 	}
 }
 
-// RemoveSync implements api.Syncer. The images that the sync copied stay, and keep their copies.
-func (m *Mirror) RemoveSync(ctx context.Context, actor, repo string) (admin.SyncChange, error) {
-	result, err := settings.Delete(ctx, m.settings, actor, syncKind{m}, admin.Sync{Repo: repo})
+// Remove deletes a sync. The images that the sync copied stay, and keep their copies.
+func (st *Store) Remove(ctx context.Context, actor, repo string) (admin.SyncChange, error) {
+	result, err := settings.Delete(ctx, st.settings, actor, syncKind{st}, admin.Sync{Repo: repo})
 	return admin.SyncChange(result), err
 }
 
-// CheckSync returns the mistakes in a sync that show without the mesh's upstreams.
-func CheckSync(s admin.Sync) error {
+// Check returns the mistakes in a sync that show without the mesh's upstreams.
+func Check(s admin.Sync) error {
 	host, rest, hasFolder := strings.Cut(s.Repo, "/")
 	if hasFolder {
 		s.Repo = upstreams.FolderOf(host) + "/" + rest
@@ -81,12 +81,15 @@ func CheckSync(s admin.Sync) error {
 	return err
 }
 
+// Section returns the syncs' section of the configuration document.
+func (st *Store) Section() settings.Section { return settings.ListSection("syncs", syncKind{st}) }
+
 // syncKind validates and stages syncs. It implements settings.Kind.
-type syncKind struct{ m *Mirror }
+type syncKind struct{ store *Store }
 
 // List implements settings.Kind.
 func (k syncKind) List(p *settings.Plan) (syncs []admin.Sync, err error) {
-	plans, err := k.m.loadSyncPlans(p)
+	plans, err := k.store.loadPlans(p)
 	for _, plan := range plans {
 		syncs = append(syncs, plan.Sync)
 	}
@@ -96,7 +99,7 @@ func (k syncKind) List(p *settings.Plan) (syncs []admin.Sync, err error) {
 // Normalize implements settings.Kind. A stored sync keeps its pattern even if its upstream was
 // removed, so that an exported document can be applied again.
 func (k syncKind) Normalize(p *settings.Plan, s admin.Sync) (admin.Sync, error) {
-	set, err := k.m.upstreams.LoadFrom(p)
+	set, err := k.store.upstreams.LoadFrom(p)
 	if err != nil {
 		return s, err
 	}
@@ -138,7 +141,7 @@ func describeSelection(s admin.Sync) (text string) {
 
 // Put implements settings.Kind. The sync starts after the commit, if its hours allow that.
 func (k syncKind) Put(_ context.Context, p *settings.Plan, s admin.Sync) error {
-	set, err := k.m.upstreams.LoadFrom(p)
+	set, err := k.store.upstreams.LoadFrom(p)
 	if err != nil {
 		return err
 	}
@@ -147,7 +150,7 @@ func (k syncKind) Put(_ context.Context, p *settings.Plan, s admin.Sync) error {
 		return err
 	}
 	if s.NeedsLevel7() {
-		if err := k.m.upstreams.CheckNewFields("tag filters, hours, and patterns that begin with a wildcard"); err != nil {
+		if err := k.store.upstreams.CheckNewFields("tag filters, hours, and patterns that begin with a wildcard"); err != nil {
 			return err
 		}
 	}
@@ -158,7 +161,7 @@ func (k syncKind) Put(_ context.Context, p *settings.Plan, s admin.Sync) error {
 	if u.TakenOver {
 		return upstreams.TakenOverError(u)
 	}
-	if plan.isSingleRepo() {
+	if plan.IsSingleRepo() {
 		if err := oci.CheckName(s.Repo); err != nil {
 			return err
 		}
@@ -175,15 +178,15 @@ func (k syncKind) Put(_ context.Context, p *settings.Plan, s admin.Sync) error {
 	record := syncRecord{Sync: s, Added: time.Now()}
 	if !plan.hours.contains(record.Added) {
 		p.Warnf("the sync runs from %s UTC; flotilla sync run starts it now", strings.Replace(s.Hours, "-", " to ", 1))
-		return k.m.syncTable().Put(p, plan.key, record)
+		return k.store.syncTable().Put(p, plan.key, record)
 	}
 	p.AfterCommit(func(ctx context.Context, _ *settings.Result) error {
-		if err := k.m.RunSync(ctx, s.Repo); err != nil {
-			k.m.Log.Info("a new sync begins later", "repositories", s.Repo, "error", err, "request", oci.RequestID(ctx))
+		if err := k.store.start(ctx, s.Repo); err != nil {
+			k.store.log.Info("a new sync begins later", "repositories", s.Repo, "error", err, "request", oci.RequestID(ctx))
 		}
 		return nil
 	})
-	return k.m.syncTable().Put(p, plan.key, record)
+	return k.store.syncTable().Put(p, plan.key, record)
 }
 
 // Delete implements settings.Kind; it uses only the Repo.
@@ -192,23 +195,23 @@ func (k syncKind) Delete(_ context.Context, p *settings.Plan, s admin.Sync) erro
 	if err != nil {
 		return err
 	}
-	return k.m.deleteSync(p, plan)
+	return k.store.deleteSync(p, plan)
 }
 
 // deleteSync stages the removal of a sync and its outcome.
-func (m *Mirror) deleteSync(p *settings.Plan, plan *syncPlan) error {
+func (st *Store) deleteSync(p *settings.Plan, plan *Plan) error {
 	// The outcome goes unconditionally: a run may store its first one at this moment.
 	p.Stage(settings.Change{Key: syncedPrefix + plan.key})
-	return m.syncTable().Delete(p, plan.key)
+	return st.syncTable().Delete(p, plan.key)
 }
 
 // findPlan returns the stored sync of a repository pattern, in any spelling, or ErrNotFound.
-func (k syncKind) findPlan(from settings.Reader, pattern string) (*syncPlan, error) {
-	set, err := k.m.upstreams.LoadFrom(from)
+func (k syncKind) findPlan(from settings.Reader, pattern string) (*Plan, error) {
+	set, err := k.store.upstreams.LoadFrom(from)
 	if err != nil {
 		return nil, err
 	}
-	plans, err := k.m.loadSyncPlans(from)
+	plans, err := k.store.loadPlans(from)
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,246 @@
+package provenance
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
+)
+
+func TestStorePrunesUnusedBlobs(t *testing.T) {
+	t.Parallel()
+	used, unused := digest.FromString("used"), digest.FromString("unused")
+	records := &store{dir: t.TempDir()}
+	for _, d := range []digest.Digest{used, unused} {
+		for _, repo := range []string{"a", "b", "a"} {
+			if err := records.add(d, []string{repo}); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	for _, minAge := range []time.Duration{time.Hour, -time.Hour} {
+		if err := records.prune(t.Context(), minAge, func(d digest.Digest) bool { return d == used }); err != nil {
+			t.Fatal(err)
+		}
+		reopened := &store{dir: records.dir}
+		if !slices.Equal(reopened.repos(used), []string{"a", "b"}) || (reopened.repos(unused) != nil) != (minAge > 0) {
+			t.Errorf("minimum age %s: used %q, unused %q", minAge, reopened.repos(used), reopened.repos(unused))
+		}
+	}
+}
+
+func TestStoreRetriesFailedWrite(t *testing.T) {
+	t.Parallel()
+	d := digest.FromString("layer")
+	records := &store{dir: filepath.Join(t.TempDir(), "provenance")}
+	if err := os.WriteFile(records.dir, nil, 0o600); err != nil { // blocks the directory
+		t.Fatal(err)
+	}
+	if records.add(d, []string{"a"}) == nil {
+		t.Fatal("the write did not fail")
+	}
+	if err := os.Remove(records.dir); err != nil {
+		t.Fatal(err)
+	}
+	if err := records.add(d, []string{"a"}); err != nil {
+		t.Fatal(err)
+	}
+	if got := (&store{dir: records.dir}).repos(d); !slices.Equal(got, []string{"a"}) {
+		t.Errorf("after a restart the record is %q", got)
+	}
+}
+
+func TestDropUnheldKeepsGuards(t *testing.T) {
+	t.Parallel()
+	g := New(Config{
+		Dir:      t.TempDir(),
+		IsHeld:   func(d digest.Digest) bool { return d == digest.FromString("public/held") },
+		IsPublic: func(repo string) bool { return strings.HasPrefix(repo, "public/") },
+	})
+	isKept := map[string]bool{"public/held": true, "public/a public/b": false, "public/a hr/pay": true, "hr/pay": true}
+	for repos := range isKept {
+		d := digest.FromString(repos)
+		if err := g.records.add(d, strings.Fields(repos)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	g.DropUnheld()
+	for repos, want := range isKept {
+		if _, err := os.Stat(g.records.path(digest.FromString(repos))); (err == nil) != want {
+			t.Errorf("the record of %s: %v, want it kept: %v", repos, err, want)
+		}
+	}
+}
+
+// TestCredentialsNeedHeadProof: with any kind of credentials, the mesh may have read a blob in a
+// repository that is not open to everyone.
+func TestCredentialsNeedHeadProof(t *testing.T) {
+	t.Parallel()
+	g := newGuard(t, &fakeMesh{naming: []string{appRepo, siblingRepo}})
+	for name, row := range map[string]struct {
+		spec admin.Upstream
+		want proof
+	}{
+		"anonymous":            {admin.Upstream{}, proofNone},
+		"a password":           {admin.Upstream{Username: "mesh"}, proofHead},
+		"a helper":             {admin.Upstream{Helper: "ecr-login"}, proofHead},
+		"a client certificate": {admin.Upstream{ClientCert: "PEM"}, proofHead},
+		"offline":              {admin.Upstream{ClientCert: "PEM", Offline: true}, proofNone},
+	} {
+		u := &upstreams.Upstream{Folder: "registry.example"}
+		u.Upstream = row.spec
+		if got, err := g.requiredProof(u, "registry.example/app", digest.FromString("layer")); got != row.want || err != nil {
+			t.Errorf("%s: proof %d, %v; want %d", name, got, err, row.want)
+		}
+	}
+}
+
+const (
+	appRepo     = "registry.example/app"
+	siblingRepo = "registry.example/secret"
+)
+
+// fakeMesh mirrors registry.example with an account. It is the Catalog, the Peers and the Prover for one blob.
+type fakeMesh struct {
+	settings.EmptyStore
+	naming, linking  []string
+	peerRecord       []string
+	peerDelay        time.Duration
+	isUpstreamSilent bool
+	requests         string // to the upstream
+}
+
+func newGuard(t *testing.T, f *fakeMesh) *Guard {
+	background := work.NewGroup()
+	t.Cleanup(background.Close)
+	return New(Config{
+		ID: "self", Catalog: f, Peers: f, WaiverTTL: time.Minute, Background: background,
+		Upstreams: upstreams.New(upstreams.Config{Settings: f}).Current,
+		Linking:   func(digest.Digest, string, int) ([]string, error) { return f.linking, nil },
+		IsPublic:  func(repo string) bool { return repo == "public" },
+		IsHeld:    func(digest.Digest) bool { return true },
+	})
+}
+
+func (*fakeMesh) List(prefix string) ([]settings.Record, error) {
+	return []settings.Record{{Key: prefix + "registry.example", Value: []byte(`{"host":"registry.example","username":"mesh"}`)}}, nil
+}
+
+func (*fakeMesh) BlobHere(string, digest.Digest) (metadata.Blob, error) {
+	return metadata.Blob{}, oci.ErrBlobUnknown
+}
+
+func (f *fakeMesh) Homes(_ []digest.Digest, see func(int, string, string) metadata.Look) error {
+	for _, repo := range f.naming {
+		see(0, repo, "")
+	}
+	return nil
+}
+
+func (*fakeMesh) ListMembers() []ring.Node { return []ring.Node{{ID: "self"}, {ID: "peer"}} }
+
+func (*fakeMesh) ListLikelyFetchers(*upstreams.Upstream, digest.Digest) []string {
+	return []string{"peer"}
+}
+
+func (f *fakeMesh) FetchRecord(context.Context, string, digest.Digest) ([]string, error) {
+	time.Sleep(f.peerDelay)
+	return f.peerRecord, nil
+}
+
+func (f *fakeMesh) Head(context.Context) (bool, error) { return f.isUpstreamSilent, f.request("HEAD") }
+
+func (f *fakeMesh) Verify(context.Context) error { return f.request("GET") }
+
+func (f *fakeMesh) request(method string) error {
+	f.requests = strings.TrimSpace(f.requests + " " + method)
+	if f.isUpstreamSilent {
+		return oci.ErrUnavailable
+	}
+	return nil
+}
+
+func (f *fakeMesh) claimBlob(ctx context.Context, g *Guard, isForClient bool) error {
+	u := g.cfg.Upstreams().Lookup(appRepo)
+	return g.Authorize(ctx, Claim{Upstream: u, Repo: appRepo, Digest: digest.FromString("layer"), IsForClient: isForClient, IsStored: true}, f)
+}
+
+func TestProofDependsOnWhoElseHasTheBlob(t *testing.T) {
+	own := []string{appRepo}
+	for name, row := range map[string]struct {
+		mesh fakeMesh
+		want string
+	}{
+		"nobody else":                    {fakeMesh{naming: own}, ""},
+		"left over from a deleted image": {fakeMesh{}, "GET"},
+		"a restricted repository":        {fakeMesh{naming: own, linking: []string{"hr/pay"}}, "GET"},
+		"a public one too":               {fakeMesh{naming: own, linking: []string{"hr/pay", "public"}}, ""},
+		"one of the same upstream":       {fakeMesh{naming: []string{appRepo, siblingRepo}}, "HEAD"},
+		"a peer fetched it for this one": {fakeMesh{naming: own, linking: []string{"hr/pay"}, peerRecord: own}, ""},
+		"a peer fetched it for another":  {fakeMesh{naming: own, peerRecord: []string{"other.example/pay"}}, "GET"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := &row.mesh
+			if err := f.claimBlob(t.Context(), newGuard(t, f), true); err != nil || f.requests != row.want {
+				t.Errorf("%s: requests %q, want %q: %v", name, f.requests, row.want, err)
+			}
+			f.isUpstreamSilent = true
+			if err := f.claimBlob(t.Context(), newGuard(t, f), false); (err == nil) != (row.want == "") {
+				t.Errorf("%s, without the upstream: %v", name, err)
+			}
+		})
+	}
+}
+
+func TestOutageWaivesAHeadBrieflyAndOnlyForClients(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeMesh{naming: []string{appRepo, siblingRepo}, isUpstreamSilent: true}
+		g := newGuard(t, f)
+		for _, want := range []string{"HEAD", "HEAD", "HEAD HEAD"} {
+			if err := f.claimBlob(t.Context(), g, true); err != nil || f.requests != want {
+				t.Errorf("requests %q, want %q: %v", f.requests, want, err)
+			}
+			time.Sleep(g.cfg.WaiverTTL / 2)
+		}
+		if f.claimBlob(t.Context(), g, false) == nil {
+			t.Error("a pin has used a client's waiver")
+		}
+	})
+}
+
+// TestPollSkipsSlowNode: an unresponsive node delays only the first pull, and its late answer counts.
+func TestPollSkipsSlowNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeMesh{peerRecord: []string{"hr/pay"}, peerDelay: requestTimeout / 2}
+		g := newGuard(t, f)
+		d := digest.FromString("layer")
+		began := time.Now()
+		for range 20 {
+			if g.pollRecorder(t.Context(), "peer", d) == nil {
+				t.Error("the poll counts as answered")
+			}
+			synctest.Wait()
+		}
+		if took := time.Since(began); took != pollTimeout {
+			t.Errorf("the polls took %s", took)
+		}
+		time.Sleep(f.peerDelay)
+		if got := g.ListRecorded(d); !slices.Equal(got, f.peerRecord) {
+			t.Errorf("record %q", got)
+		}
+	})
+}
