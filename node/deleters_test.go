@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
@@ -198,7 +199,7 @@ func TestDeletersAgainstReasons(t *testing.T) {
 	for _, deleter := range listAutomaticDeleters() {
 		t.Run(deleter.name, func(t *testing.T) {
 			t.Parallel()
-			checkDeleter(t, deleter)
+			simnet.Run(t, func(t *testing.T) { checkDeleter(t, deleter) })
 		})
 	}
 }

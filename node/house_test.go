@@ -162,7 +162,7 @@ var (
 		"node/loglimit":             {},
 		"node/mirror": {
 			"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "mesh/upstream", "metadata",
-			"node/backoff", "node/internal/upstreams", "node/internal/deletion",
+			"node/backoff", "node/internal/upstreams", "api/sitelist", "node/internal/deletion",
 			"node/mirror/internal/provenance", "node/mirror/internal/syncs", "node/mirror/internal/work",
 		},
 		"node/mirror/internal/provenance": {

@@ -3,13 +3,11 @@ package provenance
 import (
 	"context"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
-	"golang.org/x/sync/errgroup"
 
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
@@ -46,20 +44,12 @@ type recordPolls struct {
 // whether all of them answered. Because ordinary pulls call it, it waits at most pollTimeout, and does not
 // wait at all for a node that recently exceeded that timeout. A late answer still applies to later pulls.
 func (g *Guard) pollRecorders(ctx context.Context, u *upstreams.Upstream, d digest.Digest) (isComplete bool) {
-	var requests sync.WaitGroup
-	var hasFailed atomic.Bool
-	for _, id := range g.cfg.Peers.ListLikelyFetchers(u, d) {
-		if _, hasAnswered := g.polls.answered.Get(pollKey{id, d}); hasAnswered || id == g.cfg.ID {
-			continue
-		}
-		requests.Go(func() {
-			if g.pollRecorder(ctx, id, d) != nil {
-				hasFailed.Store(true)
-			}
-		})
-	}
-	requests.Wait()
-	return !hasFailed.Load()
+	unasked := slices.DeleteFunc(g.cfg.Peers.ListLikelyFetchers(u, d), func(id string) bool {
+		_, hasAnswered := g.polls.answered.Get(pollKey{id, d})
+		return hasAnswered || id == g.cfg.ID
+	})
+	silent := peer.Broadcast(ctx, unasked, nil, 0, func(ctx context.Context, id string) error { return g.pollRecorder(ctx, id, d) })
+	return len(silent) == 0
 }
 
 // pollRecorder copies the provenance record of d from the node id. It waits at most pollTimeout, or not at
@@ -102,23 +92,11 @@ func (g *Guard) isAnyNodeDown() bool {
 	return slices.ContainsFunc(g.cfg.Peers.ListMembers(), func(n ring.Node) bool { return n.Down && !n.Out })
 }
 
-// copyRecords adds the given nodes' records of d to this node's. Nodes that do not respond in
-// time, and those of earlier versions, add nothing.
+// copyRecords adds the given nodes' records of d to this node's. Nodes that do not respond in time, and those of earlier
+// versions, add nothing, which only makes a proof necessary.
 func (g *Guard) copyRecords(ctx context.Context, d digest.Digest, nodes []string) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	var requests errgroup.Group
-	requests.SetLimit(16)
-	for _, id := range nodes {
-		if id == g.cfg.ID {
-			continue
-		}
-		requests.Go(func() error {
-			_ = g.copyRecordFromNode(ctx, id, d) // a missing record only makes a proof necessary
-			return nil
-		})
-	}
-	_ = requests.Wait() // always nil
+	others := slices.DeleteFunc(nodes, func(id string) bool { return id == g.cfg.ID })
+	peer.Broadcast(ctx, others, nil, requestTimeout, func(ctx context.Context, id string) error { return g.copyRecordFromNode(ctx, id, d) })
 }
 
 // liveNodes returns the IDs of the members that gossip does not see as down.

@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"sync"
+	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
@@ -124,30 +124,17 @@ func (s *Scheduler) whySyncCannotStart(p *Plan) string {
 	return ""
 }
 
-// CollectRuns returns the live status of the syncs running on any node that responds in time,
-// by key.
+// CollectRuns returns the live status of the syncs running on any node that responds in time, by key. For the runs of
+// the others, the status shows the last stored outcome.
 func (s *Scheduler) CollectRuns(ctx context.Context) map[string]admin.SyncStatus {
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
-	defer cancel()
-	all := s.localRunStatuses()
-	var mu sync.Mutex
-	var queries errgroup.Group
-	queries.SetLimit(8)
-	for _, n := range s.cfg.Mesh.ListMembers() {
-		if n.ID == s.cfg.ID || n.Down {
-			continue
-		}
-		queries.Go(func() error {
-			remote, err := s.cfg.Mesh.AskPeer(ctx, n.ID, "")
-			if err != nil {
-				return nil // the status then shows the last stored outcome
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			maps.Copy(all, remote)
-			return nil
-		})
+	askForRuns := func(ctx context.Context, n ring.Node) (map[string]admin.SyncStatus, error) {
+		return s.cfg.Mesh.AskPeer(ctx, n.ID, "")
 	}
-	_ = queries.Wait() // the goroutines return no errors
+	all := s.localRunStatuses()
+	others := slices.DeleteFunc(s.cfg.Mesh.ListMembers(), func(n ring.Node) bool { return n.ID == s.cfg.ID || n.Down })
+	answers, _ := peer.Gather(ctx, others, nil, statusTimeout, askForRuns)
+	for _, answer := range answers {
+		maps.Copy(all, answer.Value)
+	}
 	return all
 }
