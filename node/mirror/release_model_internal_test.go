@@ -16,6 +16,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
@@ -132,37 +133,39 @@ func (k *keepModel) compareRelease(m *Mirror, repo string, all []digest.Digest) 
 // deletion graph. Each repository is named after its seed.
 func TestExpiryAndReleaseAgreeWithTheDeletionGraph(t *testing.T) {
 	t.Parallel()
-	seeds := uint64(100)
-	if testing.Short() {
-		seeds = 15
-	}
-	var elapsed atomic.Int64
-	k := &keepModel{T: t, held: digestSet{}}
-	k.catalog = catalogtest.Found(t, func(m *catalogtest.Mesh) {
-		m.Config.Untagged, m.Config.Now = k, func() time.Time { return time.Now().Add(time.Duration(elapsed.Load())) }
-	})
-	m := New(Config{Catalog: k.catalog, Log: slog.New(slog.DiscardHandler)})
-	defer m.Close()
-	manifests, gone := map[string][]digest.Digest{}, digestSet{}
-	for seed := range seeds {
-		repo := fmt.Sprint("seed-", seed)
-		manifests[repo] = k.fill(repo, rand.New(rand.NewPCG(seed, 0)))
-		k.compareRelease(m, repo, manifests[repo])
-		maps.Copy(gone, k.listUnneeded(repo, manifests[repo], k.held))
-	}
-	if len(gone) < len(k.held)/5 || len(gone) > len(k.held)*4/5 {
-		t.Fatalf("%d of %d manifests go, which tests little", len(gone), len(k.held))
-	}
-	for range 24 { // a pass frees one level of the graph
-		elapsed.Add(int64(48 * time.Hour))
-		_, err := k.catalog.Expire(t.Context())
-		k.must(err)
-	}
-	for repo, all := range manifests {
-		for _, d := range all {
-			if _, err := k.catalog.ManifestHere(repo, d); (err != nil) != gone[d] {
-				t.Errorf("%s@%s after expiry: %v, but the graph deletes it: %t", repo, d, err, gone[d])
+	simnet.Run(t, func(t *testing.T) {
+		seeds := uint64(100)
+		if testing.Short() {
+			seeds = 15
+		}
+		var elapsed atomic.Int64
+		k := &keepModel{T: t, held: digestSet{}}
+		k.catalog = catalogtest.Found(t, func(m *catalogtest.Mesh) {
+			m.Config.Untagged, m.Config.Now = k, func() time.Time { return time.Now().Add(time.Duration(elapsed.Load())) }
+		})
+		m := New(Config{Catalog: k.catalog, Log: slog.New(slog.DiscardHandler)})
+		defer m.Close()
+		manifests, gone := map[string][]digest.Digest{}, digestSet{}
+		for seed := range seeds {
+			repo := fmt.Sprint("seed-", seed)
+			manifests[repo] = k.fill(repo, rand.New(rand.NewPCG(seed, 0)))
+			k.compareRelease(m, repo, manifests[repo])
+			maps.Copy(gone, k.listUnneeded(repo, manifests[repo], k.held))
+		}
+		if len(gone) < len(k.held)/5 || len(gone) > len(k.held)*4/5 {
+			t.Fatalf("%d of %d manifests go, which tests little", len(gone), len(k.held))
+		}
+		for range 24 { // a pass frees one level of the graph
+			elapsed.Add(int64(48 * time.Hour))
+			_, err := k.catalog.Expire(t.Context())
+			k.must(err)
+		}
+		for repo, all := range manifests {
+			for _, d := range all {
+				if _, err := k.catalog.ManifestHere(repo, d); (err != nil) != gone[d] {
+					t.Errorf("%s@%s after expiry: %v, but the graph deletes it: %t", repo, d, err, gone[d])
+				}
 			}
 		}
-	}
+	})
 }

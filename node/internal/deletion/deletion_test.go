@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
@@ -124,13 +125,15 @@ func (f *fixture) wantError(err error, text string) {
 
 func TestDelete(t *testing.T) {
 	t.Parallel()
-	catalog := openCatalog(t, false)
 	for repo, run := range map[string]func(*fixture){
 		"attachments": deleteWithAttachments, "pattern": deletePattern, "untagged": deleteUntagged, "repository": deleteRepository,
 		"refusals": refuseTargets, "races": refuseAfterChanges, "batches": deleteInBatches,
 		"running-push": keepPlatformOfRunningPush, "own-digest": keepImageTaggedWithOwnDigest, "overlap": selectOverlappingPatterns,
 	} {
-		t.Run(repo, func(t *testing.T) { run(&fixture{T: t, Catalog: catalog, repo: repo}) })
+		t.Run(repo, func(t *testing.T) {
+			t.Parallel()
+			simnet.Run(t, func(t *testing.T) { run(&fixture{T: t, Catalog: openCatalog(t, false), repo: repo}) })
+		})
 	}
 }
 
@@ -237,14 +240,16 @@ func deleteRepository(f *fixture) {
 
 func TestRepositoryOfASparseMeshStaysListed(t *testing.T) {
 	t.Parallel()
-	f := &fixture{T: t, Catalog: openCatalog(t, true), repo: "app"}
-	f.push("image", "1")
-	if r := f.remove(admin.DeletionTarget{All: true}); !r.StaysListed || r.Images != 1 {
-		t.Errorf("got %+v", r)
-	}
-	if tags, err := f.Tags(t.Context(), f.repo, metadata.Page{N: 10}); err != nil || len(tags.Items) > 0 {
-		t.Errorf("got the tags %v and the error %v, want an empty repository", tags.Items, err)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		f := &fixture{T: t, Catalog: openCatalog(t, true), repo: "app"}
+		f.push("image", "1")
+		if r := f.remove(admin.DeletionTarget{All: true}); !r.StaysListed || r.Images != 1 {
+			t.Errorf("got %+v", r)
+		}
+		if tags, err := f.Tags(t.Context(), f.repo, metadata.Page{N: 10}); err != nil || len(tags.Items) > 0 {
+			t.Errorf("got the tags %v and the error %v, want an empty repository", tags.Items, err)
+		}
+	})
 }
 
 func refuseTargets(f *fixture) {
@@ -322,37 +327,39 @@ func deleteInBatches(f *fixture) {
 
 func TestRepeatingAStoppedDeletionLeavesNothingBehind(t *testing.T) {
 	t.Parallel()
-	f := &fixture{T: t, Catalog: openCatalog(t, false), repo: "app"}
-	var tags []string
-	for i := range metadata.MaxDeletedAtOnce - 2 { // leaves room for two more steps in a batch
-		tags = append(tags, fmt.Sprint("pr-", i))
-	}
-	f.push("kept", append(tags, "latest")...)
-	f.push("shared")
-	f.push("att", cosignTag("a", ".att"), cosignTag("b", ".att"))
-	for _, name := range []string{"a", "b"} {
-		f.push(name + "-amd")
-		f.push(name, "child="+name+"-amd", "child=shared")
-		f.push(name+"-sig", cosignTag(name, ".sig"))
-	}
-	untagged := admin.DeletionTarget{Untagged: true, OlderThan: "0"}
-	request, preview, err := f.preview(admin.DeletionTarget{Tag: "pr-*"}, untagged)
-	f.must(err)
-	left := preview.Transactions
-	var stopBeforeLast func()
-	stopBeforeLast = func() {
-		left--
-		if left > 0 {
-			f.beforeCommit = stopBeforeLast
-			return
+	simnet.Run(t, func(t *testing.T) {
+		f := &fixture{T: t, Catalog: openCatalog(t, false), repo: "app"}
+		var tags []string
+		for i := range metadata.MaxDeletedAtOnce - 2 { // leaves room for two more steps in a batch
+			tags = append(tags, fmt.Sprint("pr-", i))
 		}
-		f.immutable = []string{cosignTag("a", ".sig")}
-		f.changeSetting()
-	}
-	f.beforeCommit, request.InBatches = stopBeforeLast, true
-	_, err = f.send(request)
-	f.wantError(err, "repeat it for the rest")
-	f.immutable = nil
-	f.remove(untagged)
-	f.want("kept", "latest")
+		f.push("kept", append(tags, "latest")...)
+		f.push("shared")
+		f.push("att", cosignTag("a", ".att"), cosignTag("b", ".att"))
+		for _, name := range []string{"a", "b"} {
+			f.push(name + "-amd")
+			f.push(name, "child="+name+"-amd", "child=shared")
+			f.push(name+"-sig", cosignTag(name, ".sig"))
+		}
+		untagged := admin.DeletionTarget{Untagged: true, OlderThan: "0"}
+		request, preview, err := f.preview(admin.DeletionTarget{Tag: "pr-*"}, untagged)
+		f.must(err)
+		left := preview.Transactions
+		var stopBeforeLast func()
+		stopBeforeLast = func() {
+			left--
+			if left > 0 {
+				f.beforeCommit = stopBeforeLast
+				return
+			}
+			f.immutable = []string{cosignTag("a", ".sig")}
+			f.changeSetting()
+		}
+		f.beforeCommit, request.InBatches = stopBeforeLast, true
+		_, err = f.send(request)
+		f.wantError(err, "repeat it for the rest")
+		f.immutable = nil
+		f.remove(untagged)
+		f.want("kept", "latest")
+	})
 }

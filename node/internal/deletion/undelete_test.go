@@ -9,6 +9,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
@@ -34,76 +35,88 @@ func (f *fixture) undelete(q admin.UndeleteQuery) admin.Undeletion {
 }
 
 func TestUndeleteLeavesWhatWasWithdrawnEarlier(t *testing.T) {
-	f, advance := newFixtureWithClock(t)
-	f.push("image", "old", "prod")
-	f.push("withdrawn", "subject=image")
-	f.push("signature", "subject=image")
-	f.remove(image("withdrawn"), admin.DeletionTarget{Tag: "old"})
-	advance(2 * togetherWithin)
-	f.remove(image("signature")) // clients delete attachments first
-	f.remove(image("image"))
-	f.undelete(admin.UndeleteQuery{Reference: "prod"})
-	f.want("image signature", "prod")
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		f, advance := newFixtureWithClock(t)
+		f.push("image", "old", "prod")
+		f.push("withdrawn", "subject=image")
+		f.push("signature", "subject=image")
+		f.remove(image("withdrawn"), admin.DeletionTarget{Tag: "old"})
+		advance(2 * togetherWithin)
+		f.remove(image("signature")) // clients delete attachments first
+		f.remove(image("image"))
+		f.undelete(admin.UndeleteQuery{Reference: "prod"})
+		f.want("image signature", "prod")
+	})
 }
 
 func TestUndeleteSince(t *testing.T) {
-	f, advance := newFixtureWithClock(t)
-	f.push("early", "v1")
-	f.push("late", "v2")
-	f.push("stored", "v3")
-	f.remove(image("early"))
-	since := advance(time.Hour)
-	advance(time.Hour)
-	f.remove(image("late"), admin.DeletionTarget{Tag: "v3"})
-	for _, pattern := range []string{"", "v*"} {
-		f.undelete(admin.UndeleteQuery{Reference: pattern, Since: since})
-		f.want("late stored", "v2", "v3")
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		f, advance := newFixtureWithClock(t)
+		f.push("early", "v1")
+		f.push("late", "v2")
+		f.push("stored", "v3")
+		f.remove(image("early"))
+		since := advance(time.Hour)
+		advance(time.Hour)
 		f.remove(image("late"), admin.DeletionTarget{Tag: "v3"})
-	}
-	f.undelete(admin.UndeleteQuery{})
-	f.want("early late stored", "v1", "v2", "v3")
+		for _, pattern := range []string{"", "v*"} {
+			f.undelete(admin.UndeleteQuery{Reference: pattern, Since: since})
+			f.want("late stored", "v2", "v3")
+			f.remove(image("late"), admin.DeletionTarget{Tag: "v3"})
+		}
+		f.undelete(admin.UndeleteQuery{})
+		f.want("early late stored", "v1", "v2", "v3")
+	})
 }
 
 // TestUndeleteCountsAsUse: otherwise the rule that has deleted an image would delete it again at once.
 func TestUndeleteCountsAsUse(t *testing.T) {
-	f, advance := newFixtureWithClock(t)
-	d := digest.FromString("image")
-	f.push("image", "v1")
-	pulled := f.LogTime()
-	f.must(f.RecordPulls(f.Context(), []metadata.Pull{{Repo: f.repo, Digest: d, At: pulled}}, false))
-	f.remove(image("image"))
-	returned := advance(time.Hour)
-	f.undelete(admin.UndeleteQuery{Reference: d.String()})
-	f.must(f.ViewTags(func(view *metadata.TagView) error {
-		use, err := view.Use(f.repo, d)
-		if !use.Pulled.Equal(pulled) || use.KnownSince.Before(returned) {
-			t.Errorf("%+v, want a pull at %v and a copy at %v", use, pulled, returned)
-		}
-		return err
-	}))
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		f, advance := newFixtureWithClock(t)
+		d := digest.FromString("image")
+		f.push("image", "v1")
+		pulled := f.LogTime()
+		f.must(f.RecordPulls(f.Context(), []metadata.Pull{{Repo: f.repo, Digest: d, At: pulled}}, false))
+		f.remove(image("image"))
+		returned := advance(time.Hour)
+		f.undelete(admin.UndeleteQuery{Reference: d.String()})
+		f.must(f.ViewTags(func(view *metadata.TagView) error {
+			use, err := view.Use(f.repo, d)
+			if !use.Pulled.Equal(pulled) || use.KnownSince.Before(returned) {
+				t.Errorf("%+v, want a pull at %v and a copy at %v", use, pulled, returned)
+			}
+			return err
+		}))
+	})
 }
 
 func TestUndeleteInSeveralTransactions(t *testing.T) {
-	f, _ := newFixtureWithClock(t)
-	const images, tagsEach = metadata.MaxDeletedAtOnce / 100, 100
-	for i := range images {
-		var tags []string
-		for j := range tagsEach {
-			tags = append(tags, fmt.Sprint("t", i, "-", j))
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		f, _ := newFixtureWithClock(t)
+		const images, tagsEach = metadata.MaxDeletedAtOnce / 100, 100
+		for i := range images {
+			var tags []string
+			for j := range tagsEach {
+				tags = append(tags, fmt.Sprint("t", i, "-", j))
+			}
+			f.push(fmt.Sprint(i), tags...)
+			_, err := f.DeleteManifest(f.Context(), f.repo, digest.FromString(fmt.Sprint(i)))
+			f.must(err)
 		}
-		f.push(fmt.Sprint(i), tags...)
-		_, err := f.DeleteManifest(f.Context(), f.repo, digest.FromString(fmt.Sprint(i)))
-		f.must(err)
-	}
-	first, second := f.undelete(admin.UndeleteQuery{}), f.undelete(admin.UndeleteQuery{})
-	if !first.More || second.More || len(first.Images)+len(second.Images) != images {
-		t.Errorf("%d images, then %d", len(first.Images), len(second.Images))
-	}
-	f.must(f.ViewTags(func(view *metadata.TagView) error {
-		tags, err := view.TagsByImage(f.repo)
-		if len(tags) != images*tagsEach {
-			t.Errorf("%d tags have returned", len(tags))
+		first, second := f.undelete(admin.UndeleteQuery{}), f.undelete(admin.UndeleteQuery{})
+		if !first.More || second.More || len(first.Images)+len(second.Images) != images {
+			t.Errorf("%d images, then %d", len(first.Images), len(second.Images))
 		}
-		return err
-	}))
+		f.must(f.ViewTags(func(view *metadata.TagView) error {
+			tags, err := view.TagsByImage(f.repo)
+			if len(tags) != images*tagsEach {
+				t.Errorf("%d tags have returned", len(tags))
+			}
+			return err
+		}))
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 func withBlocks(list sitelist.List, reasons ...string) sitelist.List {
@@ -30,26 +31,32 @@ func (m *testMesh) expectBlocks(want string) {
 }
 
 func TestARestoredCentreOnlyAddsBlocks(t *testing.T) {
-	m := newTestMesh(t)
-	m.applyList(withBlocks(m.newList(), "a"), ApplyOptions{})
-	m.apply() // from a node that knows no directives
-	restored := withBlocks(m.newList(), "b")
-	restored.Centre = "centre/2"
-	for _, opts := range []ApplyOptions{{}, {AllowOlder: true}, {}} {
-		m.applyList(restored, opts)
-		m.expectBlocks("a[]b[]")
-	}
-	lifting := withBlocks(m.newList())
-	lifting.Centre, lifting.Directives.Lifted = restored.Centre, []string{sitelist.Block{Digest: digest.FromString("a")}.ID()}
-	m.applyList(lifting, ApplyOptions{})
-	m.expectBlocks("")
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.applyList(withBlocks(m.newList(), "a"), ApplyOptions{})
+		m.apply() // from a node that knows no directives
+		restored := withBlocks(m.newList(), "b")
+		restored.Centre = "centre/2"
+		for _, opts := range []ApplyOptions{{}, {AllowOlder: true}, {}} {
+			m.applyList(restored, opts)
+			m.expectBlocks("a[]b[]")
+		}
+		lifting := withBlocks(m.newList())
+		lifting.Centre, lifting.Directives.Lifted = restored.Centre, []string{sitelist.Block{Digest: digest.FromString("a")}.ID()}
+		m.applyList(lifting, ApplyOptions{})
+		m.expectBlocks("")
+	})
 }
 
 func TestBundlesForPatternsBlockOnlyInTheirRepositories(t *testing.T) {
-	m, v1 := newTestMesh(t), newImage("v1")
-	m.applyList(withBlocks(m.newList(), "own"), ApplyOptions{})
-	m.applyList(withBlocks(m.newList(v1.as("app:v1")), "a"), ApplyOptions{Scope: "app:v1"})
-	m.expectBlocks("own[]a[app]")
-	m.applyList(withBlocks(m.newList(v1.as("app:v2"))), ApplyOptions{Scope: "app:v2"})
-	m.expectBlocks("own[]")
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m, v1 := newTestMesh(t), newImage("v1")
+		m.applyList(withBlocks(m.newList(), "own"), ApplyOptions{})
+		m.applyList(withBlocks(m.newList(v1.as("app:v1")), "a"), ApplyOptions{Scope: "app:v1"})
+		m.expectBlocks("own[]a[app]")
+		m.applyList(withBlocks(m.newList(v1.as("app:v2"))), ApplyOptions{Scope: "app:v2"})
+		m.expectBlocks("own[]")
+	})
 }

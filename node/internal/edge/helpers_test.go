@@ -43,7 +43,6 @@ type testMesh struct {
 }
 
 func newTestMesh(t *testing.T) *testMesh {
-	t.Parallel()
 	m := &testMesh{t: t, catalog: catalogtest.Found(t)}
 	log := slog.New(slog.DiscardHandler)
 	local := mirror.New(mirror.Config{Catalog: m.catalog, Log: log})

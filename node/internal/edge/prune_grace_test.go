@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 func (m *testMesh) applyWithGrace(image sitelist.Image, withdrawn ...string) {
@@ -24,36 +25,42 @@ func (m *testMesh) releaseInTurn(tags ...string) {
 }
 
 func TestAnUnlistedTagStaysForItsGracePeriodUnlessWithdrawn(t *testing.T) {
-	m := newTestMesh(t)
-	m.releaseInTurn("v1", "v2", "v3", "v4", "v5")
-	m.applyWithGrace(newImage("v5").as("app:v5"), "app:v3", "app:v5", "app@"+newImage("v4").Digest.String())
-	m.expectTag("app:v3", testImage{})
-	m.expectTag("app:v4", testImage{})
-	m.advance(6 * 24 * time.Hour)
-	m.releaseInTurn("v2", "v5") // the period of v2 begins again
-	m.expectTag("app:v1", newImage("v1"))
-	m.advance(24 * time.Hour)
-	m.releaseInTurn("v5")
-	m.expectTag("app:v1", testImage{})
-	m.expectTag("app:v2", newImage("v2"))
-	var report sitelist.Report
-	m.addLeaving(&report)
-	if report.LeavingCount != 1 || report.Leaving[0].Tag != "v2" || !report.Leaving[0].Until.After(m.now()) {
-		t.Errorf("reported: %+v", report)
-	}
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.releaseInTurn("v1", "v2", "v3", "v4", "v5")
+		m.applyWithGrace(newImage("v5").as("app:v5"), "app:v3", "app:v5", "app@"+newImage("v4").Digest.String())
+		m.expectTag("app:v3", testImage{})
+		m.expectTag("app:v4", testImage{})
+		m.advance(6 * 24 * time.Hour)
+		m.releaseInTurn("v2", "v5") // the period of v2 begins again
+		m.expectTag("app:v1", newImage("v1"))
+		m.advance(24 * time.Hour)
+		m.releaseInTurn("v5")
+		m.expectTag("app:v1", testImage{})
+		m.expectTag("app:v2", newImage("v2"))
+		var report sitelist.Report
+		m.addLeaving(&report)
+		if report.LeavingCount != 1 || report.Leaving[0].Tag != "v2" || !report.Leaving[0].Until.After(m.now()) {
+			t.Errorf("reported: %+v", report)
+		}
+	})
 }
 
 func TestAGracePeriodGivesWayOnlyIfThatMakesRoom(t *testing.T) {
-	m := newTestMesh(t)
-	m.releaseInTurn("v1", "v2", "v3")
-	m.applyWithGrace(newImage("absent").as("app:v4")) // v3 waits for its replacement
-	if isFreed, err := m.MakeRoom(t.Context(), 3*layerSize); isFreed || err != nil {
-		t.Fatalf("freed: %t, %v", isFreed, err)
-	}
-	m.expectTag("app:v1", newImage("v1"))
-	_, err := m.MakeRoom(t.Context(), layerSize)
-	m.must(err)
-	m.expectStored("app", false, newImage("v1"))
-	m.expectTag("app:v2", newImage("v2"))
-	m.expectTag("app:v3", newImage("v3"))
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.releaseInTurn("v1", "v2", "v3")
+		m.applyWithGrace(newImage("absent").as("app:v4")) // v3 waits for its replacement
+		if isFreed, err := m.MakeRoom(t.Context(), 3*layerSize); isFreed || err != nil {
+			t.Fatalf("freed: %t, %v", isFreed, err)
+		}
+		m.expectTag("app:v1", newImage("v1"))
+		_, err := m.MakeRoom(t.Context(), layerSize)
+		m.must(err)
+		m.expectStored("app", false, newImage("v1"))
+		m.expectTag("app:v2", newImage("v2"))
+		m.expectTag("app:v3", newImage("v3"))
+	})
 }

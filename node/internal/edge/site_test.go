@@ -25,6 +25,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
@@ -60,7 +61,7 @@ type testSite struct {
 func newTestSite(t *testing.T) *testSite {
 	s := &testSite{testMesh: newTestMesh(t)}
 	s.list = s.newList()
-	s.server = httptest.NewUnstartedServer(s)
+	s.server = simnet.Of(t).NewServer(s)
 	s.server.EnableHTTP2, s.server.Config.ErrorLog = true, log.New(io.Discard, "", 0)
 	s.server.StartTLS()
 	t.Cleanup(s.server.Close)
@@ -70,7 +71,8 @@ func newTestSite(t *testing.T) *testSite {
 
 func (s *testSite) start() {
 	s.site = NewSite(SiteConfig{
-		URL: s.server.URL, Name: "shop-1", CA: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.server.Certificate().Raw}),
+		Network: network.New(simnet.Of(s.t)),
+		URL:     s.server.URL, Name: "shop-1", CA: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.server.Certificate().Raw}),
 		ReadToken: func() (string, error) { return "token", nil },
 		NodeID:    testNodeID, NodeName: "n1", MeshID: func() string { return "site" }, Alive: func() []string { return nil },
 		CheckWritable: s.catalog.Writable, Settings: api.Settings(s.catalog),
@@ -239,146 +241,161 @@ func (s *testSite) awaitReport(reason sitelist.Reason) {
 }
 
 func TestAListedTagThatAClientRemovesReturns(t *testing.T) {
-	s := newTestSite(t)
-	image := newImage("v1")
-	s.publish(image, nil)
-	s.start()
-	s.awaitReport("")
-	began := time.Now()
-	if _, err := s.catalog.DeleteTag(t.Context(), "app", "v"); err != nil {
-		t.Fatal(err)
-	}
-	s.await("the tag", func() bool {
-		d, _ := s.readTag(sitelist.Name{Repo: "app", Tag: "v"})
-		return d == image.Digest
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		s := newTestSite(t)
+		image := newImage("v1")
+		s.publish(image, nil)
+		s.start()
+		s.awaitReport("")
+		began := time.Now()
+		if _, err := s.catalog.DeleteTag(t.Context(), "app", "v"); err != nil {
+			t.Fatal(err)
+		}
+		s.await("the tag", func() bool {
+			d, _ := s.readTag(sitelist.Name{Repo: "app", Tag: "v"})
+			return d == image.Digest
+		})
+		if hour := recheckInterval / time.Second * testSecond; time.Since(began) > hour*9/10 {
+			t.Error("the tag returned only with the hourly pass")
+		}
 	})
-	if hour := recheckInterval / time.Second * testSecond; time.Since(began) > hour*9/10 {
-		t.Error("the tag returned only with the hourly pass")
-	}
 }
 
 func TestRevocationAndRestoreOfTheCentre(t *testing.T) {
-	s := newTestSite(t)
-	v1, v2 := newImage("v1"), newImage("v2")
-	s.publish(v2, nil)
-	s.start()
-	s.awaitReport("")
-	s.locked(func() {
-		if len(s.enrolments) != 2 || s.enrolments[0] != s.enrolments[1] {
-			t.Errorf("after a lost answer, the site sent %+v", s.enrolments)
-		}
-		s.secretHash, s.removedAt = "", s.list.Centre
-	})
-	s.awaitState(admin.EdgeRevoked, "flotilla edge add shop-1")
-	s.await("further enrolments", func() (isTrue bool) {
-		s.locked(func() { isTrue = len(s.enrolments) > 3 })
-		return isTrue
-	})
-	s.awaitState(admin.EdgeRevoked, "")
-	s.expectTag("app:v", v2)
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		s := newTestSite(t)
+		v1, v2 := newImage("v1"), newImage("v2")
+		s.publish(v2, nil)
+		s.start()
+		s.awaitReport("")
+		s.locked(func() {
+			if len(s.enrolments) != 2 || s.enrolments[0] != s.enrolments[1] {
+				t.Errorf("after a lost answer, the site sent %+v", s.enrolments)
+			}
+			s.secretHash, s.removedAt = "", s.list.Centre
+		})
+		s.awaitState(admin.EdgeRevoked, "flotilla edge add shop-1")
+		s.await("further enrolments", func() (isTrue bool) {
+			s.locked(func() { isTrue = len(s.enrolments) > 3 })
+			return isTrue
+		})
+		s.awaitState(admin.EdgeRevoked, "")
+		s.expectTag("app:v", v2)
 
-	s.publish(v1, func(l *sitelist.List) { l.Centre, l.Index = "centre/2", 1 })
-	s.awaitReport(sitelist.ReasonHeld)
-	s.stop()
-	s.start()
-	s.awaitState(admin.EdgeHeld, "flotilla edge resume")
-	s.expectTag("app:v", v2)
-	s.publish(v1, func(l *sitelist.List) { l.Settings.Resume.Centre = l.Centre })
-	s.awaitReport("")
-	s.expectTag("app:v", v1)
+		s.publish(v1, func(l *sitelist.List) { l.Centre, l.Index = "centre/2", 1 })
+		s.awaitReport(sitelist.ReasonHeld)
+		s.stop()
+		s.start()
+		s.awaitState(admin.EdgeHeld, "flotilla edge resume")
+		s.expectTag("app:v", v2)
+		s.publish(v1, func(l *sitelist.List) { l.Settings.Resume.Centre = l.Centre })
+		s.awaitReport("")
+		s.expectTag("app:v", v1)
 
-	s.publish(v2, func(l *sitelist.List) { l.Index = 1 })
-	s.awaitState(admin.EdgeFailing, "list number 1")
-	s.expectTag("app:v", v1)
-	s.publish(newImage("v3"), func(l *sitelist.List) { l.Images[0].Digest = digest.FromString("absent") })
-	s.awaitReport(sitelist.ReasonMissingAtCentre)
-	s.expectTag("app:v", v1)
+		s.publish(v2, func(l *sitelist.List) { l.Index = 1 })
+		s.awaitState(admin.EdgeFailing, "list number 1")
+		s.expectTag("app:v", v1)
+		s.publish(newImage("v3"), func(l *sitelist.List) { l.Images[0].Digest = digest.FromString("absent") })
+		s.awaitReport(sitelist.ReasonMissingAtCentre)
+		s.expectTag("app:v", v1)
+	})
 }
 
 func TestWindowsAndBudgetsUseTheCentresClock(t *testing.T) {
-	s := newTestSite(t)
-	v1, v2 := newImage("v1"), newImage("v2", "a", "b")
-	s.localAhead.Store(int64(34 * time.Hour)) // by which the window would be open
-	s.publish(v1, func(l *sitelist.List) {
-		l.Settings = sitelist.Settings{Window: "22:00-06:00", TimeZone: "Europe/Berlin", Budget: 2 * blobCost}
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		s := newTestSite(t)
+		v1, v2 := newImage("v1"), newImage("v2", "a", "b")
+		s.localAhead.Store(int64(34 * time.Hour)) // by which the window would be open
+		s.publish(v1, func(l *sitelist.List) {
+			l.Settings = sitelist.Settings{Window: "22:00-06:00", TimeZone: "Europe/Berlin", Budget: 2 * blobCost}
+		})
+		s.start()
+		s.awaitReport(sitelist.ReasonWindow)
+		if warnings := s.site.Warnings(t.Context()); s.received.Load() > 0 || len(warnings) != 1 || !strings.Contains(warnings[0], "34h") {
+			t.Fatalf("received %d bytes; warnings %q", s.received.Load(), warnings)
+		}
+		s.advance(9*time.Hour + startSpread)
+		s.awaitReport("")
+
+		s.publish(v2, nil)
+		s.awaitReport(sitelist.ReasonBudget)
+		s.stop()
+		s.start()
+		if status := s.awaitState(admin.EdgeWaiting, "budget"); s.received.Load() != 2*blobCost || status.Report.MissingBytes != 2*layerSize {
+			t.Fatalf("after a restart: received %d bytes; status %+v", s.received.Load(), status)
+		}
+		s.expectTag("app:v", v1)
+		s.advance(2 * time.Hour)
+		s.awaitReport("")
+		s.expectTag("app:v", v2)
+
+		s.advance(12 * time.Hour)
+		s.publish(v1, nil) // a rollback needs no bytes, and so no window
+		s.awaitReport("")
+		s.expectTag("app:v", v1)
+
+		s.isOffline.Store(true) // clients may now push, and their tags must stay
+		s.publish(v2, nil)
+		s.awaitState(admin.EdgeFailing, "offline")
+		s.expectTag("app:v", v1)
 	})
-	s.start()
-	s.awaitReport(sitelist.ReasonWindow)
-	if warnings := s.site.Warnings(t.Context()); s.received.Load() > 0 || len(warnings) != 1 || !strings.Contains(warnings[0], "34h") {
-		t.Fatalf("received %d bytes; warnings %q", s.received.Load(), warnings)
-	}
-	s.advance(9*time.Hour + startSpread)
-	s.awaitReport("")
-
-	s.publish(v2, nil)
-	s.awaitReport(sitelist.ReasonBudget)
-	s.stop()
-	s.start()
-	if status := s.awaitState(admin.EdgeWaiting, "budget"); s.received.Load() != 2*blobCost || status.Report.MissingBytes != 2*layerSize {
-		t.Fatalf("after a restart: received %d bytes; status %+v", s.received.Load(), status)
-	}
-	s.expectTag("app:v", v1)
-	s.advance(2 * time.Hour)
-	s.awaitReport("")
-	s.expectTag("app:v", v2)
-
-	s.advance(12 * time.Hour)
-	s.publish(v1, nil) // a rollback needs no bytes, and so no window
-	s.awaitReport("")
-	s.expectTag("app:v", v1)
-
-	s.isOffline.Store(true) // clients may now push, and their tags must stay
-	s.publish(v2, nil)
-	s.awaitState(admin.EdgeFailing, "offline")
-	s.expectTag("app:v", v1)
 }
 
 func TestPollsAdaptToWhatIsInTheWay(t *testing.T) {
-	s := newTestSite(t)
-	s.start()
-	s.awaitReport("")
-	answer := func(status int, body string, maxWait time.Duration) {
-		s.locked(func() {
-			s.waits = nil
-			s.intercept = func(w http.ResponseWriter, r *http.Request) bool {
-				if wait, _ := time.ParseDuration(r.FormValue(sitelist.WaitParameter)); wait <= maxWait {
-					return false
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		s := newTestSite(t)
+		s.start()
+		s.awaitReport("")
+		answer := func(status int, body string, maxWait time.Duration) {
+			s.locked(func() {
+				s.waits = nil
+				s.intercept = func(w http.ResponseWriter, r *http.Request) bool {
+					if wait, _ := time.ParseDuration(r.FormValue(sitelist.WaitParameter)); wait <= maxWait {
+						return false
+					}
+					http.Error(w, body, status)
+					return true
 				}
-				http.Error(w, body, status)
-				return true
-			}
+			})
+		}
+		answer(http.StatusGatewayTimeout, "", 20*testSecond)
+		s.await("a quarter of the wait", func() (isTrue bool) {
+			s.locked(func() { isTrue = slices.Contains(s.waits, s.site.scale(sitelist.DefaultWait/4)) })
+			return isTrue
 		})
-	}
-	answer(http.StatusGatewayTimeout, "", 20*testSecond)
-	s.await("a quarter of the wait", func() (isTrue bool) {
-		s.locked(func() { isTrue = slices.Contains(s.waits, s.site.scale(sitelist.DefaultWait/4)) })
-		return isTrue
+		answer(http.StatusUnauthorized, "log in to the proxy", -1)
+		s.awaitState(admin.EdgeDisconnected, "status 401")
+		answer(http.StatusOK, "<html>welcome to our network", -1)
+		s.awaitState(admin.EdgeFailing, "not valid JSON")
+		answer(0, "", time.Hour)
+		s.awaitState(admin.EdgeComplete, "")
 	})
-	answer(http.StatusUnauthorized, "log in to the proxy", -1)
-	s.awaitState(admin.EdgeDisconnected, "status 401")
-	answer(http.StatusOK, "<html>welcome to our network", -1)
-	s.awaitState(admin.EdgeFailing, "not valid JSON")
-	answer(0, "", time.Hour)
-	s.awaitState(admin.EdgeComplete, "")
 }
 
 func TestAClockThatFailsTLSIsNamed(t *testing.T) {
-	server := httptest.NewUnstartedServer(http.NotFoundHandler())
-	server.Config.ErrorLog = log.New(io.Discard, "", 0)
-	server.StartTLS()
-	defer server.Close()
-	wrong := func() time.Time { return time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC) }
-	c := newCentreClient(network.Network{}, server.URL, nil, &centreClock{local: wrong})
-	if _, err := c.poll(t.Context(), credentials{}, "", "", 0); !strings.Contains(fmt.Sprint(err), "--edge-ca") {
-		t.Errorf("an unknown authority: %v", err)
-	}
-	c = newCentreClient(network.Network{}, server.URL, nil, &centreClock{local: wrong})
-	config := &tls.Config{RootCAs: x509.NewCertPool(), Time: wrong}
-	config.RootCAs.AddCert(server.Certificate())
-	c.connections.own.Load().transport.TLSClientConfig = config
-	if _, err := c.poll(t.Context(), credentials{}, "", "", 0); !strings.Contains(fmt.Sprint(err), "clock shows 2100-01-01") {
-		t.Errorf("a wrong clock: %v", err)
-	}
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		server := simnet.Of(t).NewServer(http.NotFoundHandler())
+		server.Config.ErrorLog = log.New(io.Discard, "", 0)
+		server.StartTLS()
+		defer server.Close()
+		wrong := func() time.Time { return time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC) }
+		c := newCentreClient(network.New(simnet.Of(t)), server.URL, nil, &centreClock{local: wrong})
+		if _, err := c.poll(t.Context(), credentials{}, "", "", 0); !strings.Contains(fmt.Sprint(err), "--edge-ca") {
+			t.Errorf("an unknown authority: %v", err)
+		}
+		c = newCentreClient(network.New(simnet.Of(t)), server.URL, nil, &centreClock{local: wrong})
+		config := &tls.Config{RootCAs: x509.NewCertPool(), Time: wrong}
+		config.RootCAs.AddCert(server.Certificate())
+		c.connections.own.Load().transport.TLSClientConfig = config
+		if _, err := c.poll(t.Context(), credentials{}, "", "", 0); !strings.Contains(fmt.Sprint(err), "clock shows 2100-01-01") {
+			t.Errorf("a wrong clock: %v", err)
+		}
+	})
 }
 
 func TestWindowsFollowSummerTimeAndSpreadTheirStarts(t *testing.T) {

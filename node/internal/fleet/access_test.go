@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 const formType = "application/x-www-form-urlencoded"
@@ -71,11 +72,9 @@ func TestSiteCredential(t *testing.T) {
 	m.pin(admin.SitePin{Site: "*", Repo: "**"})
 	credentials := shop.allCredentials()
 	run := func(name string, check func(get func(method, path string, headers ...string) reply)) {
-		t.Run(name, func(sub *testing.T) {
-			m.T = sub
-			defer func() { m.T = t }()
+		simnet.RunRow(t, name, func(t *testing.T) {
 			for kind, authorization := range credentials {
-				sub.Log("with the", kind)
+				t.Log("with the", kind)
 				check(func(method, path string, headers ...string) reply {
 					got := m.send(1, method, path, authorization, "", headers...)
 					got.body = method + " " + path + ": " + got.body
@@ -181,39 +180,42 @@ func TestSiteCredential(t *testing.T) {
 }
 
 func TestLimitsAndRevocationOfWaitingRequests(t *testing.T) {
-	m := newTestMesh(t, 8) // six polls and one download
-	content := strings.Repeat("large", 5<<20)
-	blobPath := "/v2/pos/till/blobs/" + m.pushBlob("pos/till", content).String()
-	shop, other := m.addSite("shop-1", "pos/**"), m.addSite("shop-2", "pos/**")
-	shop.update()
-	other.update()
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 8) // six polls and one download
+		content := strings.Repeat("large", 5<<20)
+		blobPath := "/v2/pos/till/blobs/" + m.pushBlob("pos/till", content).String()
+		shop, other := m.addSite("shop-1", "pos/**"), m.addSite("shop-2", "pos/**")
+		shop.update()
+		other.update()
 
-	request, err := http.NewRequestWithContext(t.Context(), "GET", m.nodes[1].url+blobPath, nil)
-	m.must(err)
-	request.Header.Set("Authorization", shop.credentials())
-	download, err := http.DefaultClient.Do(request)
-	m.must(err)
-	defer download.Body.Close()
-	revoked := shop.startPoll(1)
-	stopped := []<-chan reply{other.startPoll(1), other.startPoll(1), other.startPoll(1), other.startPoll(1), other.startPoll(1)}
+		request, err := http.NewRequestWithContext(t.Context(), "GET", m.nodes[1].url+blobPath, nil)
+		m.must(err)
+		request.Header.Set("Authorization", shop.credentials())
+		download, err := m.client.Do(request)
+		m.must(err)
+		defer download.Body.Close()
+		revoked := shop.startPoll(1)
+		stopped := []<-chan reply{other.startPoll(1), other.startPoll(1), other.startPoll(1), other.startPoll(1), other.startPoll(1)}
 
-	m.want(other.poll(1, "5m"), 429, "6 polls")
-	m.want(m.send(1, "GET", blobPath, other.credentials(), ""), 429, "1 downloads")
-	m.want(m.send(1, "GET", blobPath, basic("root", rootPassword), "", "Range", "bytes=0-4"), 206, "large")
+		m.want(other.poll(1, "5m"), 429, "6 polls")
+		m.want(m.send(1, "GET", blobPath, other.credentials(), ""), 429, "1 downloads")
+		m.want(m.send(1, "GET", blobPath, basic("root", rootPassword), "", "Range", "bytes=0-4"), 206, "large")
 
-	_, err = m.admin.RemoveSite(t.Context(), shop.name)
-	m.must(err)
-	m.want(<-revoked, 401, "revoked")
-	m.await("the end of the download, which nobody reads", func() bool {
-		return m.send(1, "GET", blobPath, other.credentials(), "", "Range", "bytes=0-4").status == 206
+		_, err = m.admin.RemoveSite(t.Context(), shop.name)
+		m.must(err)
+		m.want(<-revoked, 401, "revoked")
+		m.await("the end of the download, which nobody reads", func() bool {
+			return m.send(1, "GET", blobPath, other.credentials(), "", "Range", "bytes=0-4").status == 206
+		})
+		if n, err := io.Copy(io.Discard, download.Body); err == nil {
+			t.Errorf("the revoked site got all %d bytes", n)
+		}
+
+		m.nodes[1].Stop(t.Context())
+		for _, answer := range stopped {
+			m.want(<-answer, 204, "")
+		}
+		m.want(other.poll(1, "5m"), 503, "stopping")
 	})
-	if n, err := io.Copy(io.Discard, download.Body); err == nil {
-		t.Errorf("the revoked site got all %d bytes", n)
-	}
-
-	m.nodes[1].Stop(t.Context())
-	for _, answer := range stopped {
-		m.want(<-answer, 204, "")
-	}
-	m.want(other.poll(1, "5m"), 503, "stopping")
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -35,59 +36,65 @@ func (s *testSite) pollWithDirectives(wait string) reply {
 
 func TestDirectivesReachOnlySitesThatLackThem(t *testing.T) {
 	t.Parallel()
-	m := newTestMesh(t, 64)
-	s, old := m.addSite("new", "**"), m.addSite("old", "**")
-	s.update()
-	old.update()
-	m.want(s.pollWithDirectives("0"), 204, "")
-	answer := make(chan reply, 1)
-	go func() { answer <- s.pollWithDirectives("5m") }()
-	m.await("the poll", func() bool { return m.nodes[0].WaitingPolls() > 0 })
-	m.setTestBlock("a", []byte("bad"))
-	if got := s.apply(<-answer); len(got.Directed().Blocks) != 1 || got.Hash != old.list.Hash {
-		t.Fatalf("got %+v", got)
-	}
-	m.want(s.pollWithDirectives("0"), 204, "")
-	m.want(old.poll(0, "0"), 204, "")
-	s.list.Hash = ""
-	if got := s.apply(s.pollWithDirectives("0")); got.Directives != nil || len(s.list.Directed().Blocks) != 1 {
-		t.Fatalf("unchanged directives: got %+v, and have %+v", got.Directives, s.list.Directives)
-	}
-	m.setTestBlock("a", nil)
-	s.apply(s.pollWithDirectives("5m"))
-	if s.list.Directed().Hash != sitelist.NoDirectives {
-		t.Fatalf("after the removal: %+v", s.list.Directives)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 64)
+		s, old := m.addSite("new", "**"), m.addSite("old", "**")
+		s.update()
+		old.update()
+		m.want(s.pollWithDirectives("0"), 204, "")
+		answer := make(chan reply, 1)
+		go func() { answer <- s.pollWithDirectives("5m") }()
+		m.await("the poll", func() bool { return m.nodes[0].WaitingPolls() > 0 })
+		m.setTestBlock("a", []byte("bad"))
+		if got := s.apply(<-answer); len(got.Directed().Blocks) != 1 || got.Hash != old.list.Hash {
+			t.Fatalf("got %+v", got)
+		}
+		m.want(s.pollWithDirectives("0"), 204, "")
+		m.want(old.poll(0, "0"), 204, "")
+		s.list.Hash = ""
+		if got := s.apply(s.pollWithDirectives("0")); got.Directives != nil || len(s.list.Directed().Blocks) != 1 {
+			t.Fatalf("unchanged directives: got %+v, and have %+v", got.Directives, s.list.Directives)
+		}
+		m.setTestBlock("a", nil)
+		s.apply(s.pollWithDirectives("5m"))
+		if s.list.Directed().Hash != sitelist.NoDirectives {
+			t.Fatalf("after the removal: %+v", s.list.Directives)
+		}
+	})
 }
 
 func TestAReportConfirmsOnlyTheBlocksThatTheSiteHad(t *testing.T) {
 	t.Parallel()
-	m := newTestMesh(t, 64)
-	s, old := m.addSite("new", "**"), m.addSite("old", "**")
-	m.setTestBlock("a", []byte("bad"))
-	m.setTestBlock("b", []byte("bad"))
-	s.apply(s.pollWithDirectives("0"))
-	s.report(1, sitelist.Report{}.WithDirectives(s.list))
-	old.update()
-	old.reportComplete(0)
-	m.setTestBlock("b", nil)
-	m.setTestBlock("b", []byte("bad"))
-	e, err := m.nodes[0].syncEvaluation(t.Context())
-	m.must(err)
-	list, err := m.nodes[0].SurveyBlocks(t.Context(), []admin.Block{{Block: e.directives.Blocks[0]}, {Block: e.directives.Blocks[1]}})
-	m.must(err)
-	if list.Blocks[0].Sites.Confirmed != 1 || list.Blocks[1].Sites.Confirmed != 0 || len(list.Unconfirmed) != 2 || !strings.Contains(list.Unconfirmed[1].Why, "upgrade") {
-		t.Fatalf("%+v", list)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 64)
+		s, old := m.addSite("new", "**"), m.addSite("old", "**")
+		m.setTestBlock("a", []byte("bad"))
+		m.setTestBlock("b", []byte("bad"))
+		s.apply(s.pollWithDirectives("0"))
+		s.report(1, sitelist.Report{}.WithDirectives(s.list))
+		old.update()
+		old.reportComplete(0)
+		m.setTestBlock("b", nil)
+		m.setTestBlock("b", []byte("bad"))
+		e, err := m.nodes[0].syncEvaluation(t.Context())
+		m.must(err)
+		list, err := m.nodes[0].SurveyBlocks(t.Context(), []admin.Block{{Block: e.directives.Blocks[0]}, {Block: e.directives.Blocks[1]}})
+		m.must(err)
+		if list.Blocks[0].Sites.Confirmed != 1 || list.Blocks[1].Sites.Confirmed != 0 || len(list.Unconfirmed) != 2 || !strings.Contains(list.Unconfirmed[1].Why, "upgrade") {
+			t.Fatalf("%+v", list)
+		}
+	})
 }
 
 func TestANewBlockAdvancesTheLineage(t *testing.T) {
 	t.Parallel()
-	m := newTestMesh(t, 64)
-	s := m.addSite("shop", "**")
-	before := s.apply(s.pollWithDirectives("0"))
-	m.setTestBlock("a", []byte("bad"))
-	if after := s.apply(s.pollWithDirectives("5m")); before.Lineage.DescendsFrom(after.Lineage) {
-		t.Fatal("a snapshot of the running centre from before the block would lift it unnoticed")
-	}
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 64)
+		s := m.addSite("shop", "**")
+		before := s.apply(s.pollWithDirectives("0"))
+		m.setTestBlock("a", []byte("bad"))
+		if after := s.apply(s.pollWithDirectives("5m")); before.Lineage.DescendsFrom(after.Lineage) {
+			t.Fatal("a snapshot of the running centre from before the block would lift it unnoticed")
+		}
+	})
 }

@@ -12,113 +12,118 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 func TestEnrolment(t *testing.T) {
 	t.Parallel()
-	m := newTestMesh(t, 0)
-	ctx, rights := t.Context(), admin.SiteEdit{Allow: []string{"pos/**"}, SetLabels: []string{"ring=1"}}
-	first, second := sitelist.NewSecret(), sitelist.NewSecret()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 0)
+		ctx, rights := t.Context(), admin.SiteEdit{Allow: []string{"pos/**"}, SetLabels: []string{"ring=1"}}
+		first, second := sitelist.NewSecret(), sitelist.NewSecret()
 
-	token, err := m.admin.AddSite(ctx, admin.NewSite{Name: "ship", SiteEdit: rights})
-	m.must(err)
-	ship := &testSite{m: m, name: "ship", secret: first}
-	ship.wantState(admin.SitePending)
-	m.want(m.enrol(0, "mistyped", "ship", first), 403, "does not know this token")
-	m.want(m.enrol(0, token.Token, "", first), 200, `"name":"ship"`)
-	m.want(m.enrol(1, token.Token, "", first), 200, `"name":"ship"`) // the first answer was lost
-	m.want(m.enrol(0, token.Token, "", second), 409, "--replace")
-	ship.update()
+		token, err := m.admin.AddSite(ctx, admin.NewSite{Name: "ship", SiteEdit: rights})
+		m.must(err)
+		ship := &testSite{m: m, name: "ship", secret: first}
+		ship.wantState(admin.SitePending)
+		m.want(m.enrol(0, "mistyped", "ship", first), 403, "does not know this token")
+		m.want(m.enrol(0, token.Token, "", first), 200, `"name":"ship"`)
+		m.want(m.enrol(1, token.Token, "", first), 200, `"name":"ship"`) // the first answer was lost
+		m.want(m.enrol(0, token.Token, "", second), 409, "--replace")
+		ship.update()
 
-	if _, err := m.admin.AddSite(ctx, admin.NewSite{Name: "ship", SiteEdit: rights}); client.StatusCode(err) != 409 {
-		t.Errorf("adding a site twice: %v", err)
-	}
-	replacement, err := m.admin.AddSite(ctx, admin.NewSite{Name: "ship", Replace: true})
-	m.must(err)
-	m.want(ship.poll(0, "0"), 401, "revoked")
-	m.want(m.enrol(0, token.Token, "ship", first), 403, "")
-	m.want(m.enrol(0, replacement.Token, "", second), 200, `"allow":["pos/**"]`)
-
-	window := "22:00-06:00"
-	rights.Window = &window
-	reusable, err := m.admin.AddSiteToken(ctx, admin.NewSiteToken{Name: "shops", Names: "sh*", Uses: 3, SiteEdit: rights})
-	m.must(err)
-	m.want(m.enrol(0, reusable.Token, "office", first), 403, "is for sites named sh*")
-	m.want(m.enrol(0, reusable.Token, "Shop 1", first), 400, "invalid site name")
-	m.want(m.enrol(0, reusable.Token, "ship", first), 409, "another machine")
-	m.want(m.enrol(0, reusable.Token, "shop-1", first), 200, "")
-	m.want(m.enrol(0, reusable.Token, "shop-2", first), 200, "")
-	shop := &testSite{m: m, name: "shop-1", secret: first}
-	shop.update()
-	if shop.list.Settings.Window != window {
-		t.Errorf("the settings are %+v", shop.list.Settings)
-	}
-
-	removed, err := m.admin.RemoveSite(ctx, "shop-2")
-	m.must(err)
-	if !strings.Contains(fmt.Sprint(removed.Warnings), "edge token remove shops") {
-		t.Errorf("warnings: %v", removed.Warnings)
-	}
-	m.want(m.enrol(0, reusable.Token, "shop-2", first), 403, "was removed")
-
-	late, err := m.admin.AddSite(ctx, admin.NewSite{Name: "late", SiteEdit: rights})
-	m.must(err)
-	m.skew.Store(int64(defaultTokenTTL + time.Minute))
-	m.want(m.enrol(0, late.Token, "", first), 403, "expired")
-	m.want(m.enrol(0, reusable.Token, "shop-3", first), 403, "expired")
-	_, err = m.admin.RemoveSiteToken(ctx, "shops")
-	m.must(err)
-	m.want(m.enrol(0, reusable.Token, "shop-1", first), 200, "")
-	m.want(shop.poll(0, "0"), 204, "")
-
-	badZone, slow := "Mars/Olympus", int64(1)
-	for what, edit := range map[string]admin.SiteEdit{
-		"time zone": {TimeZone: &badZone}, "part of the day": {Window: &badZone}, "rate": {Rate: &slow},
-		"label": {SetLabels: []string{"ring"}}, "pattern": {Allow: []string{"POS"}},
-	} {
-		if _, err := m.admin.EditSites(ctx, admin.SiteSelector{Site: "*"}, edit); client.StatusCode(err) != 400 || !strings.Contains(err.Error(), what) {
-			t.Errorf("an invalid %s: %v", what, err)
+		if _, err := m.admin.AddSite(ctx, admin.NewSite{Name: "ship", SiteEdit: rights}); client.StatusCode(err) != 409 {
+			t.Errorf("adding a site twice: %v", err)
 		}
-	}
+		replacement, err := m.admin.AddSite(ctx, admin.NewSite{Name: "ship", Replace: true})
+		m.must(err)
+		m.want(ship.poll(0, "0"), 401, "revoked")
+		m.want(m.enrol(0, token.Token, "ship", first), 403, "")
+		m.want(m.enrol(0, replacement.Token, "", second), 200, `"allow":["pos/**"]`)
+
+		window := "22:00-06:00"
+		rights.Window = &window
+		reusable, err := m.admin.AddSiteToken(ctx, admin.NewSiteToken{Name: "shops", Names: "sh*", Uses: 3, SiteEdit: rights})
+		m.must(err)
+		m.want(m.enrol(0, reusable.Token, "office", first), 403, "is for sites named sh*")
+		m.want(m.enrol(0, reusable.Token, "Shop 1", first), 400, "invalid site name")
+		m.want(m.enrol(0, reusable.Token, "ship", first), 409, "another machine")
+		m.want(m.enrol(0, reusable.Token, "shop-1", first), 200, "")
+		m.want(m.enrol(0, reusable.Token, "shop-2", first), 200, "")
+		shop := &testSite{m: m, name: "shop-1", secret: first}
+		shop.update()
+		if shop.list.Settings.Window != window {
+			t.Errorf("the settings are %+v", shop.list.Settings)
+		}
+
+		removed, err := m.admin.RemoveSite(ctx, "shop-2")
+		m.must(err)
+		if !strings.Contains(fmt.Sprint(removed.Warnings), "edge token remove shops") {
+			t.Errorf("warnings: %v", removed.Warnings)
+		}
+		m.want(m.enrol(0, reusable.Token, "shop-2", first), 403, "was removed")
+
+		late, err := m.admin.AddSite(ctx, admin.NewSite{Name: "late", SiteEdit: rights})
+		m.must(err)
+		m.skew.Store(int64(defaultTokenTTL + time.Minute))
+		m.want(m.enrol(0, late.Token, "", first), 403, "expired")
+		m.want(m.enrol(0, reusable.Token, "shop-3", first), 403, "expired")
+		_, err = m.admin.RemoveSiteToken(ctx, "shops")
+		m.must(err)
+		m.want(m.enrol(0, reusable.Token, "shop-1", first), 200, "")
+		m.want(shop.poll(0, "0"), 204, "")
+
+		badZone, slow := "Mars/Olympus", int64(1)
+		for what, edit := range map[string]admin.SiteEdit{
+			"time zone": {TimeZone: &badZone}, "part of the day": {Window: &badZone}, "rate": {Rate: &slow},
+			"label": {SetLabels: []string{"ring"}}, "pattern": {Allow: []string{"POS"}},
+		} {
+			if _, err := m.admin.EditSites(ctx, admin.SiteSelector{Site: "*"}, edit); client.StatusCode(err) != 400 || !strings.Contains(err.Error(), what) {
+				t.Errorf("an invalid %s: %v", what, err)
+			}
+		}
+	})
 }
 
 func TestEnrolmentsShareEntriesAndNeverExceedTheUses(t *testing.T) {
 	t.Parallel()
-	const uses = 600
-	m := newTestMesh(t, 0)
-	token, err := m.admin.AddSiteToken(t.Context(), admin.NewSiteToken{Name: "all", Names: "*", Uses: uses, SiteEdit: admin.SiteEdit{Allow: []string{"**"}}})
-	m.must(err)
-	var enrolled atomic.Int64
-	var wg sync.WaitGroup
-	for i := range uses + 50 {
-		wg.Go(func() {
-			request := sitelist.EnrolRequest{Token: token.Token, Name: fmt.Sprintf("s%03d", i), MeshID: "m", SecretHash: sitelist.HashSecret("secret")}
-			if _, err := m.nodes[i%2].Enrol(t.Context(), request); err == nil {
-				enrolled.Add(1)
-			} else if !strings.Contains(err.Error(), "its limit") {
-				t.Error(err)
-			}
-		})
-	}
-	wg.Wait()
-	if enrolled.Load() != uses || m.nodes[0].CountSites() != uses || m.entries.Load() > uses/4 {
-		t.Errorf("%d enrolled and %d stored, in %d entries", enrolled.Load(), m.nodes[0].CountSites(), m.entries.Load())
-	}
-
-	changed, err := m.admin.EditSites(t.Context(), admin.SiteSelector{Site: "s*"}, admin.SiteEdit{SetLabels: []string{"ring=2"}})
-	m.must(err)
-	listed := 0
-	for query := (admin.SiteQuery{SiteSelector: admin.SiteSelector{Labels: []string{"ring=2"}}, Limit: 250}); ; {
-		page, err := m.admin.Sites(t.Context(), query)
+	simnet.Run(t, func(t *testing.T) {
+		const uses = 600
+		m := newTestMesh(t, 0)
+		token, err := m.admin.AddSiteToken(t.Context(), admin.NewSiteToken{Name: "all", Names: "*", Uses: uses, SiteEdit: admin.SiteEdit{Allow: []string{"**"}}})
 		m.must(err)
-		listed, query.After = listed+len(page.Sites), page.Next
-		if page.Next == "" {
-			break
+		var enrolled atomic.Int64
+		var wg sync.WaitGroup
+		for i := range uses + 50 {
+			wg.Go(func() {
+				request := sitelist.EnrolRequest{Token: token.Token, Name: fmt.Sprintf("s%03d", i), MeshID: "m", SecretHash: sitelist.HashSecret("secret")}
+				if _, err := m.nodes[i%2].Enrol(t.Context(), request); err == nil {
+					enrolled.Add(1)
+				} else if !strings.Contains(err.Error(), "its limit") {
+					t.Error(err)
+				}
+			})
 		}
-	}
-	if changed.Sites != uses || listed != uses {
-		t.Errorf("%d changed, %d listed", changed.Sites, listed)
-	}
+		wg.Wait()
+		if enrolled.Load() != uses || m.nodes[0].CountSites() != uses || m.entries.Load() > uses/4 {
+			t.Errorf("%d enrolled and %d stored, in %d entries", enrolled.Load(), m.nodes[0].CountSites(), m.entries.Load())
+		}
+
+		changed, err := m.admin.EditSites(t.Context(), admin.SiteSelector{Site: "s*"}, admin.SiteEdit{SetLabels: []string{"ring=2"}})
+		m.must(err)
+		listed := 0
+		for query := (admin.SiteQuery{SiteSelector: admin.SiteSelector{Labels: []string{"ring=2"}}, Limit: 250}); ; {
+			page, err := m.admin.Sites(t.Context(), query)
+			m.must(err)
+			listed, query.After = listed+len(page.Sites), page.Next
+			if page.Next == "" {
+				break
+			}
+		}
+		if changed.Sites != uses || listed != uses {
+			t.Errorf("%d changed, %d listed", changed.Sites, listed)
+		}
+	})
 }
 
 func TestABurstOfEnrolmentsAgesUntilItPauses(t *testing.T) {
@@ -138,35 +143,37 @@ func TestABurstOfEnrolmentsAgesUntilItPauses(t *testing.T) {
 
 func TestBackupHasSitesAndResumeNamesTheCentre(t *testing.T) {
 	t.Parallel()
-	m := newTestMesh(t, 0)
-	m.push("pos/till", "v1", "till", "")
-	shop := m.addSite("shop-1", "pos/**")
-	m.pin(admin.SitePin{Site: "*", Repo: "pos/**"})
-	shop.update()
-	backup, err := m.catalog.Backup(t.Context())
-	m.must(err)
-	var stream bytes.Buffer
-	_, err = stream.ReadFrom(backup)
-	m.must(err)
-	m.must(backup.Close())
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 0)
+		m.push("pos/till", "v1", "till", "")
+		shop := m.addSite("shop-1", "pos/**")
+		m.pin(admin.SitePin{Site: "*", Repo: "pos/**"})
+		shop.update()
+		backup, err := m.catalog.Backup(t.Context())
+		m.must(err)
+		var stream bytes.Buffer
+		_, err = stream.ReadFrom(backup)
+		m.must(err)
+		m.must(backup.Close())
 
-	restored := newTestMesh(t, 0)
-	dropped := restored.addSite("other", "**")
-	restored.must(restored.catalog.Restore(t.Context(), &stream, restored.catalog.LogTime()))
-	restored.want(dropped.poll(0, "0"), 401, "")
-	shop.m, shop.list = restored, sitelist.List{}
-	if got := shop.update(); got != "pos/till:v1" || shop.list.IsCentreResumed() {
-		t.Errorf("the list is %+v", shop.list)
-	}
-	_, err = restored.admin.ResumeSites(t.Context(), admin.SiteSelector{Site: "*"})
-	m.must(err)
-	shop.update()
-	if !shop.list.IsContentResumed() {
-		t.Errorf("not resumed: %+v", shop.list)
-	}
-	restored.push("pos/till", "v2", "next", "")
-	shop.update()
-	if !shop.list.IsCentreResumed() || shop.list.IsContentResumed() {
-		t.Errorf("after a further change: %+v", shop.list)
-	}
+		restored := newTestMesh(t, 0)
+		dropped := restored.addSite("other", "**")
+		restored.must(restored.catalog.Restore(t.Context(), &stream, restored.catalog.LogTime()))
+		restored.want(dropped.poll(0, "0"), 401, "")
+		shop.m, shop.list = restored, sitelist.List{}
+		if got := shop.update(); got != "pos/till:v1" || shop.list.IsCentreResumed() {
+			t.Errorf("the list is %+v", shop.list)
+		}
+		_, err = restored.admin.ResumeSites(t.Context(), admin.SiteSelector{Site: "*"})
+		m.must(err)
+		shop.update()
+		if !shop.list.IsContentResumed() {
+			t.Errorf("not resumed: %+v", shop.list)
+		}
+		restored.push("pos/till", "v2", "next", "")
+		shop.update()
+		if !shop.list.IsCentreResumed() || shop.list.IsContentResumed() {
+			t.Errorf("after a further change: %+v", shop.list)
+		}
+	})
 }

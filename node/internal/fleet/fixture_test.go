@@ -9,7 +9,6 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
-	"net/http/httptest"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -27,6 +26,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
@@ -44,6 +44,7 @@ type testMesh struct {
 	catalog *metadata.Catalog
 	nodes   [2]*testNode
 	admin   *client.Client
+	client  *http.Client
 	audit   syncBuffer
 	skew    atomic.Int64 // added to the clocks of the Centres
 	entries atomic.Int64 // with site records
@@ -88,7 +89,7 @@ func (m *testMesh) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	r = r.Clone(r.Context())
 	r.URL.Scheme, r.URL.Host, _ = strings.Cut(to.peerURL, "://")
-	return http.DefaultTransport.RoundTrip(r)
+	return m.client.Transport.RoundTrip(r)
 }
 
 // unusedAdmin stands for the operations that a site must never reach. Calling one panics.
@@ -118,7 +119,7 @@ func (privateMirror) Resolve(host, name string) (string, bool) {
 func (privateMirror) Pushes(string) error { return oci.ErrDenied }
 
 func newTestMesh(t *testing.T, maxClients int) *testMesh {
-	m := &testMesh{T: t, nodes: [2]*testNode{{Centre: New()}, {Centre: New()}}}
+	m := &testMesh{T: t, client: simnet.Of(t).Client(), nodes: [2]*testNode{{Centre: New()}, {Centre: New()}}}
 	m.openCatalog()
 	store, err := disk.Open(disk.Config{Dir: filepath.Join(t.TempDir(), "blobs")})
 	m.must(err)
@@ -128,7 +129,7 @@ func newTestMesh(t *testing.T, maxClients int) *testMesh {
 	}
 	_, _, err = m.nodes[0].auth.AddUser(t.Context(), "test", "root", rootPassword, true)
 	m.must(err)
-	m.admin = client.New(client.Config{Server: m.nodes[0].url, Account: "root", Password: rootPassword})
+	m.admin = client.New(client.Config{Server: m.nodes[0].url, Account: "root", Password: rootPassword, HTTPClient: m.client})
 	return m
 }
 
@@ -184,10 +185,10 @@ func (m *testMesh) startNode(n *testNode, id string, store *disk.Store, maxClien
 		Audit: slog.New(slog.NewJSONHandler(&m.audit, nil)), Observe: func(api.Served) {}, Log: log,
 	})
 	m.must(err)
-	public := httptest.NewUnstartedServer(handler)
+	public := simnet.Of(m.T).NewServer(handler)
 	public.Config.ConnContext = api.WithConn
 	public.Start()
-	peers := httptest.NewServer(n.SurveyHandler(func(w http.ResponseWriter, err error) { http.Error(w, err.Error(), http.StatusServiceUnavailable) }))
+	peers := simnet.Of(m.T).StartServer(n.SurveyHandler(func(w http.ResponseWriter, err error) { http.Error(w, err.Error(), http.StatusServiceUnavailable) }))
 	n.url, n.peerURL = public.URL, peers.URL
 	var wg sync.WaitGroup
 	wg.Go(func() { n.Run(m.Context()) })
@@ -232,7 +233,7 @@ func (m *testMesh) send(node int, method, path, authorization, body string, head
 	for i := 0; i < len(headers); i += 2 {
 		r.Header.Set(headers[i], headers[i+1])
 	}
-	response, err := http.DefaultTransport.RoundTrip(r)
+	response, err := m.client.Transport.RoundTrip(r)
 	if err != nil {
 		return reply{body: err.Error()}
 	}

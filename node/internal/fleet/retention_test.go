@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
@@ -17,73 +18,77 @@ import (
 // has forgotten the site's list.
 func TestSiteImages(t *testing.T) {
 	t.Parallel()
-	m := newTestMesh(t, 0)
-	centre := m.nodes[0]
-	wantKept := func(repo string, d digest.Digest, untaggedSince time.Time, want bool) {
-		t.Helper()
-		isAtSite, err := centre.SiteImages(t.Context())
-		m.must(err)
-		if isAtSite(repo, d, untaggedSince) != want {
-			t.Fatalf("%s@%s is kept: %v", repo, d, !want)
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 0)
+		centre := m.nodes[0]
+		wantKept := func(repo string, d digest.Digest, untaggedSince time.Time, want bool) {
+			t.Helper()
+			isAtSite, err := centre.SiteImages(t.Context())
+			m.must(err)
+			if isAtSite(repo, d, untaggedSince) != want {
+				t.Fatalf("%s@%s is kept: %v", repo, d, !want)
+			}
 		}
-	}
-	first := m.push("app", "latest", "first", "")
-	m.pin(admin.SitePin{Site: "*", Repo: "app"})
-	shop := m.addSite("shop", "**")
-	shop.update()
-	shop.reportComplete(0)
-	second := m.push("app", "latest", "second", "")
-	wantKept("app", first, time.Now(), true)
-	shop.update()
-	shop.reportComplete(0)
-	wantKept("app", first, time.Now(), false)
+		first := m.push("app", "latest", "first", "")
+		m.pin(admin.SitePin{Site: "*", Repo: "app"})
+		shop := m.addSite("shop", "**")
+		shop.update()
+		shop.reportComplete(0)
+		second := m.push("app", "latest", "second", "")
+		wantKept("app", first, time.Now(), true)
+		shop.update()
+		shop.reportComplete(0)
+		wantKept("app", first, time.Now(), false)
 
-	m.push("app", "latest", "third", "")
-	_, err := centre.syncEvaluation(t.Context())
-	m.must(err)
-	stored, err := centre.findSite("shop")
-	m.must(err)
-	stored.lists.mu.Lock()
-	stored.lists.recent = nil // as after a restart
-	stored.lists.mu.Unlock()
-	wantKept("app", second, time.Now(), true)
-	wantKept("other", second, time.Now(), false)
-	wantKept("app", first, time.Now().Add(-2*maxListLag), false)
+		m.push("app", "latest", "third", "")
+		_, err := centre.syncEvaluation(t.Context())
+		m.must(err)
+		stored, err := centre.findSite("shop")
+		m.must(err)
+		stored.lists.mu.Lock()
+		stored.lists.recent = nil // as after a restart
+		stored.lists.mu.Unlock()
+		wantKept("app", second, time.Now(), true)
+		wantKept("other", second, time.Now(), false)
+		wantKept("app", first, time.Now().Add(-2*maxListLag), false)
+	})
 }
 
 func TestPinsProtectTheTagsOfTheirLists(t *testing.T) {
 	t.Parallel()
-	m := newTestMesh(t, 0)
-	for _, repo := range []string{"pos", "menu", "base", "tools", "other"} {
-		m.push(repo, "old", repo+" old", "")
-		m.push(repo, "stable", repo+" stable", "")
-	}
-	for _, p := range []admin.SitePin{{Repo: "pos", Tag: "stable"}, {Repo: "menu", Newest: 1}, {Repo: "base"}, {Repo: "tools", Tag: "*"}} {
-		p.Site = "shop-*"
-		m.pin(p)
-	}
-	protection, err := ProtectPinned(deletion.Protection{}, api.Settings(m.catalog))
-	m.must(err)
-	for ignoresRepositoryPins, want := range map[bool]string{
-		false: "[pos:stable menu:stable base:old base:stable tools:old tools:stable]", true: "[pos:stable menu:stable]",
-	} {
-		var pinned []string
-		m.must(m.catalog.ViewTags(func(view *metadata.TagView) error {
-			for _, repo := range []string{"pos", "menu", "base", "tools", "other"} {
-				keeper, err := protection.NewKeeper(view, repo)
-				if err != nil {
-					return err
-				}
-				for _, tag := range []string{"old", "stable"} {
-					if keeper.FindTagReason(tag, deletion.Criteria{IgnoresRepositoryPins: ignoresRepositoryPins}).Reason == deletion.Pinned {
-						pinned = append(pinned, repo+":"+tag)
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, 0)
+		for _, repo := range []string{"pos", "menu", "base", "tools", "other"} {
+			m.push(repo, "old", repo+" old", "")
+			m.push(repo, "stable", repo+" stable", "")
+		}
+		for _, p := range []admin.SitePin{{Repo: "pos", Tag: "stable"}, {Repo: "menu", Newest: 1}, {Repo: "base"}, {Repo: "tools", Tag: "*"}} {
+			p.Site = "shop-*"
+			m.pin(p)
+		}
+		protection, err := ProtectPinned(deletion.Protection{}, api.Settings(m.catalog))
+		m.must(err)
+		for ignoresRepositoryPins, want := range map[bool]string{
+			false: "[pos:stable menu:stable base:old base:stable tools:old tools:stable]", true: "[pos:stable menu:stable]",
+		} {
+			var pinned []string
+			m.must(m.catalog.ViewTags(func(view *metadata.TagView) error {
+				for _, repo := range []string{"pos", "menu", "base", "tools", "other"} {
+					keeper, err := protection.NewKeeper(view, repo)
+					if err != nil {
+						return err
+					}
+					for _, tag := range []string{"old", "stable"} {
+						if keeper.FindTagReason(tag, deletion.Criteria{IgnoresRepositoryPins: ignoresRepositoryPins}).Reason == deletion.Pinned {
+							pinned = append(pinned, repo+":"+tag)
+						}
 					}
 				}
+				return nil
+			}))
+			if fmt.Sprint(pinned) != want {
+				t.Errorf("the pins protect %v, want %s", pinned, want)
 			}
-			return nil
-		}))
-		if fmt.Sprint(pinned) != want {
-			t.Errorf("the pins protect %v, want %s", pinned, want)
 		}
-	}
+	})
 }
