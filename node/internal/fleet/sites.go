@@ -149,6 +149,12 @@ func (c *Centre) EditSites(ctx context.Context, actor string, sites admin.SiteSe
 	edit.Allow = allow
 	result, err := c.changeProfiles(ctx, actor, sites, func(s *site) (admin.SiteProfile, error) { return applyEdit(s.SiteProfile, edit) })
 	result.Warnings = append(result.Warnings, warnings...)
+	if err == nil {
+		// The change is committed, so a failed read costs only the warnings.
+		_ = c.directory.read(func(r *records) {
+			result.Warnings = append(result.Warnings, r.describeTokensWithout(edit, sites, c.cfg.Now())...)
+		})
+	}
 	return result, err
 }
 

@@ -3,6 +3,8 @@ package fleet
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -46,6 +48,58 @@ func (r *records) isCoveredByToken(name, except string, now time.Time) bool {
 		}
 	}
 	return false
+}
+
+// describeTokensWithout returns a warning for each usable token that would enrol a selected site with other limits than
+// those of edit.
+func (r *records) describeTokensWithout(edit admin.SiteEdit, sites admin.SiteSelector, now time.Time) (warnings []string) {
+	for _, name := range slices.Sorted(maps.Keys(r.tokens)) {
+		token := r.tokens[name]
+		if flags := listOtherLimits(token.SiteProfile, edit); len(flags) > 0 && token.checkUsable(now) == nil && token.mayEnrol(sites) {
+			warnings = append(warnings, fmt.Sprintf("sites that enrol later with the token %s do not get this %s: "+
+				"replace it with flotilla edge token remove and add, or repeat this command after they have enrolled",
+				name, strings.Join(flags, ", ")))
+		}
+	}
+	return warnings
+}
+
+// listOtherLimits returns the flags of the limits that edit would change in p.
+func listOtherLimits(p admin.SiteProfile, edit admin.SiteEdit) (flags []string) {
+	for flag, isOther := range map[string]bool{
+		"--window":    differsIfGiven(p.Settings.Window, edit.Window),
+		"--time-zone": differsIfGiven(p.Settings.TimeZone, edit.TimeZone),
+		"--rate":      differsIfGiven(p.Settings.Rate, edit.Rate),
+		"--budget":    differsIfGiven(p.Settings.Budget, edit.Budget),
+		"--every":     differsIfGiven(p.Settings.Every, edit.Every),
+		"--grace":     differsIfGiven(siteRecord{SiteProfile: p}.gracePeriod(), edit.Grace),
+	} {
+		if isOther {
+			flags = append(flags, flag)
+		}
+	}
+	slices.Sort(flags)
+	return flags
+}
+
+func differsIfGiven[T comparable](current T, value *T) bool { return value != nil && *value != current }
+
+// mayEnrol reports whether the token could enrol a further site that sites selects. A selector without a wildcard names
+// a site that exists.
+func (t tokenRecord) mayEnrol(sites admin.SiteSelector) bool {
+	lacksLabel := slices.ContainsFunc(sites.Labels, func(label string) bool { return !slices.Contains(t.Labels, label) })
+	if lacksLabel || !strings.Contains(sites.Site, "*") {
+		return false
+	}
+	if !strings.Contains(t.Names, "*") {
+		return t.Used == 0 && oci.MatchTag(sites.Site, t.Names)
+	}
+	// Two patterns with wildcards share a name if their beginnings and their ends agree.
+	x := strings.Split(t.Names, "*")
+	y := strings.Split(sites.Site, "*")
+	beginAlike := strings.HasPrefix(x[0], y[0]) || strings.HasPrefix(y[0], x[0])
+	endAlike := strings.HasSuffix(x[len(x)-1], y[len(y)-1]) || strings.HasSuffix(y[len(y)-1], x[len(x)-1])
+	return beginAlike && endAlike
 }
 
 // AddToken implements api.Fleet.
