@@ -48,7 +48,6 @@ type pass struct {
 	// attachmentTags holds the allowed entries such as sha256-HEX.sig, by their subject.
 	attachmentTags map[imageRef][]sitelist.Image
 	copied         map[copyKey]copyCounts // see ledger.listCopied
-	kept           []keptTag
 
 	mu              sync.Mutex // guards the fields below, and the mutable ones of entries and groups
 	switched        []sitelist.Name
@@ -115,15 +114,21 @@ func (a *Applier) newPass(opts ApplyOptions, from source) (*pass, error) {
 // run copies the images, switches their tags, records the outcome, and prunes unlisted tags and expired
 // images. A failing image blocks only its own group.
 func (p *pass) run(ctx context.Context) error {
-	p.copyAndSwitchAll(ctx)
+	copyDone := make(chan struct{})
+	go func() {
+		defer close(copyDone)
+		p.copyAndSwitchAll(ctx)
+	}()
+	p.removeTagsDuringCopy(ctx, copyDone)
+	<-copyDone
 	if ctx.Err() != nil {
 		recordCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recordTimeout)
 		defer cancel()
-		return errors.Join(context.Cause(ctx), p.recordInLedger(recordCtx, nil, false))
+		return errors.Join(context.Cause(ctx), p.recordInLedger(recordCtx, removal{}, false))
 	}
 	p.noteIfStaged()
-	forgotten, removeErr := p.removeUnlistedTags(ctx)
-	if err := errors.Join(removeErr, p.recordInLedger(ctx, forgotten, removeErr == nil)); err != nil || p.isClockUnknown {
+	unlisted, removeErr := p.removeUnlistedTags(ctx)
+	if err := errors.Join(removeErr, p.recordInLedger(ctx, unlisted, removeErr == nil)); err != nil || p.isClockUnknown {
 		return err
 	}
 	return p.applier.deleteExpired(ctx, p.now())
@@ -307,9 +312,9 @@ func (p *pass) isFor(l *ledger) bool {
 
 func (p *pass) hold() hold { return p.ledger.Scopes[p.opts.Scope].Hold }
 
-// recordInLedger writes the switched and the forgotten tags to the ledger. isFinished is true if the pass has
+// recordInLedger writes the switched and the unlisted tags to the ledger. isFinished is true if the pass has
 // run to its end.
-func (p *pass) recordInLedger(ctx context.Context, forgotten []sitelist.Name, isFinished bool) error {
+func (p *pass) recordInLedger(ctx context.Context, unlisted removal, isFinished bool) error {
 	hasAllEntries := len(p.entries) == len(p.list.Images) // see splitAllowedAndHeld
 	isComplete := isFinished && hasAllEntries && !p.isStaged && p.hold() == "" && !slices.ContainsFunc(p.entries, func(e *entry) bool { return !e.isDone })
 	return p.applier.cfg.Ledger.update(ctx, func(l *ledger) error {
@@ -326,10 +331,7 @@ func (p *pass) recordInLedger(ctx context.Context, forgotten []sitelist.Name, is
 		if !p.isFor(l) {
 			return nil
 		}
-		l.recordKept(p.kept, p.now())
-		for _, name := range forgotten {
-			l.forgetTag(name, p.now())
-		}
+		l.recordRemoval(unlisted, p.now())
 		if s := l.Scopes[p.opts.Scope]; isComplete && s.Losses == p.ledger.Scopes[p.opts.Scope].Losses {
 			s.Complete = p.list.Hash
 		} else if isFinished && s.Complete == p.list.Hash {

@@ -46,11 +46,26 @@ func (a *Applier) findTagReason(l *ledger, name sitelist.Name) (deletion.Reason,
 	return found.Reason, err
 }
 
-// removeUnlistedTags deletes the tags that the list has dropped, and returns the tags that the ledger should
-// forget. A tag stays while another tag of its repository is incomplete, because that tag may be its
-// replacement. An import that leaves any tag incomplete removes nothing, because an earlier bundle may have
-// been lost.
-func (p *pass) removeUnlistedTags(ctx context.Context) (forgotten []sitelist.Name, err error) {
+// earlyRemovalInterval is how often a pass that is still copying looks for unlisted tags that wait for no image.
+const earlyRemovalInterval = time.Second
+
+// removal is what a pass has done with unlisted tags, for the ledger.
+type removal struct {
+	kept      []keptTag
+	forgotten []sitelist.Name
+}
+
+func (l *ledger) recordRemoval(r removal, now time.Time) {
+	l.recordKept(r.kept, now)
+	for _, name := range r.forgotten {
+		l.forgetTag(name, now)
+	}
+}
+
+// removeUnlistedTags deletes the tags that the list has dropped, once all entries have been tried. A tag stays while
+// another tag of its repository is incomplete, because that tag may be its replacement. An import that leaves any tag
+// incomplete removes nothing, because an earlier bundle may have been lost.
+func (p *pass) removeUnlistedTags(ctx context.Context) (removal, error) {
 	incompleteRepos := map[string]bool{}
 	for _, e := range p.entries {
 		if !e.isDone {
@@ -58,34 +73,94 @@ func (p *pass) removeUnlistedTags(ctx context.Context) (forgotten []sitelist.Nam
 		}
 	}
 	if p.isFrozen || (p.opts.Offline && len(incompleteRepos) > 0) {
-		return nil, nil
+		return removal{}, nil
 	}
-	for _, name := range p.ledger.listUnlisted(p.opts.Scope) {
-		if incompleteRepos[name.Repo] || p.isAttachedToKeptImage(name) || p.ledger.isKeptByPause(p.opts.Scope, name) {
+	return p.removeOrKeep(ctx, slices.DeleteFunc(p.ledger.listUnlisted(p.opts.Scope), func(name sitelist.Name) bool {
+		return incompleteRepos[name.Repo] || p.isAttachedToKeptImage(name)
+	}))
+}
+
+// removeTagsDuringCopy removes the unlisted tags of each repository as soon as its own images are complete, because
+// the download for another may take hours. It returns when copyDone is closed, at the latest.
+// Attachment tags, and what fails here, are left to removeUnlistedTags.
+func (p *pass) removeTagsDuringCopy(ctx context.Context, copyDone <-chan struct{}) {
+	if p.isFrozen || p.opts.Offline || p.hold() != "" {
+		return
+	}
+	for waiting := p.ledger.listLeaving(p.opts.Scope); len(waiting) > 0; {
+		select {
+		case <-copyDone:
+			return
+		case <-time.After(earlyRemovalInterval):
+		}
+		var ready []sitelist.Name
+		ready, waiting = p.splitByCompleteRepo(waiting)
+		if err := p.removeAndRecord(ctx, ready); err != nil {
+			p.applier.cfg.Log.Debug("unlisted tags stay until the copy ends", "error", err)
+		}
+	}
+}
+
+// splitByCompleteRepo separates the names whose repositories have all listed images now from the others.
+func (p *pass) splitByCompleteRepo(names []sitelist.Name) (ready, waiting []sitelist.Name) {
+	incompleteRepos := map[string]bool{}
+	for _, tag := range p.snapshot().Incomplete {
+		if oci.SubjectOfTag(tag.Tag, tag.Digest) == "" { // an attachment comes with its image, but its entry is checked last
+			incompleteRepos[tag.Repo] = true
+		}
+	}
+	for _, name := range names {
+		if incompleteRepos[name.Repo] {
+			waiting = append(waiting, name)
+		} else {
+			ready = append(ready, name)
+		}
+	}
+	return ready, waiting
+}
+
+// removeAndRecord calls removeOrKeep, and writes the result to the ledger, from which the site reports.
+func (p *pass) removeAndRecord(ctx context.Context, names []sitelist.Name) error {
+	done, err := p.removeOrKeep(ctx, names)
+	if err != nil || len(done.kept)+len(done.forgotten) == 0 {
+		return err
+	}
+	return p.applier.cfg.Ledger.update(ctx, func(l *ledger) error {
+		if p.isFor(l) {
+			l.recordRemoval(done, p.now())
+		}
+		return nil
+	})
+}
+
+// removeOrKeep deletes those of the unlisted tags that no pause, grace period or protection keeps.
+func (p *pass) removeOrKeep(ctx context.Context, names []sitelist.Name) (done removal, _ error) {
+	for _, name := range names {
+		if p.ledger.isKeptByPause(p.opts.Scope, name) {
 			continue
 		}
 		if p.isClockUnknown && p.ledger.isKeptByGrace(name, time.Time{}) { // the period neither begins nor ends
 			continue
 		}
 		if p.ledger.isKeptByGrace(name, p.now()) {
-			p.kept = append(p.kept, keptTag{Name: name})
+			done.kept = append(done.kept, keptTag{Name: name})
 			continue
 		}
 		keptFor, err := p.applier.findTagReason(p.ledger, name)
 		if err != nil {
-			return forgotten, err
+			return done, err
 		}
 		// An immutable tag never goes, so the ledger need not remember it. removeTag leaves it in place.
 		if keptFor != "" && keptFor != deletion.Immutable {
-			p.kept = append(p.kept, keptTag{name, keptFor})
+			done.kept = append(done.kept, keptTag{name, keptFor})
 			continue
 		}
 		if err := p.removeTag(ctx, name); err != nil {
-			return forgotten, err
+			return done, err
 		}
-		forgotten = append(forgotten, name)
+		done.forgotten = append(done.forgotten, name)
 	}
-	return forgotten, nil
+	return done, nil
 }
 
 // isAttachedToKeptImage reports whether a tag such as sha256-HEX.sig belongs to an image that the mesh
