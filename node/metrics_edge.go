@@ -27,7 +27,7 @@ func (n *Node) collectEdgeMetrics(out scrape) {
 	}
 	out.gauge("edge_listed_tags", "Tags on this site's list.", float64(s.Tags))
 	out.gauge("edge_incomplete_tags", "Tags on this site's list that do not name their listed image yet, or whose image is incomplete.", float64(s.Report.IncompleteCount))
-	out.gauge("edge_missing_bytes", "Size of the blobs that this site lacks, of the listed images whose manifests it has.", float64(s.Report.MissingBytes))
+	out.gauge("edge_missing_bytes", "Bytes that have yet to arrive at this site, of the listed images whose manifests it has.", float64(s.Report.MissingBytes))
 	out.gauge("edge_today_bytes", "Bytes that this site has exchanged with its centre since midnight in its time zone.", float64(s.Report.BytesToday))
 	out.gauge("edge_budget_bytes", "This site's daily budget, or 0 without one.", float64(s.Settings.Budget))
 	out.gauge("edge_leaving_tags", "Tags that this site still serves although its list has dropped them, as in their grace period.", float64(s.Report.LeavingCount))

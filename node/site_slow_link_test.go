@@ -1,6 +1,8 @@
 package node
 
 import (
+	"encoding/json"
+	"fmt"
 	"net/http"
 	"testing"
 
@@ -43,6 +45,33 @@ func TestADeletedTagWaitsOnlyForItsOwnRepository(t *testing.T) {
 		shop.do(0, http.StatusOK, http.MethodGet, "/v2/pos/menu/manifests/old", nil)
 		if shop.nodes[0].disk.Has(menu.layer()) {
 			t.Error("the tag went only after the download")
+		}
+	})
+}
+
+func TestASiteReportsTheProgressOfALayer(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		h, shop, _ := newSlowShop(t)
+		checkPartlyMissing := func(r sitelist.Report) error {
+			if r.MissingBytes < slowLayerSize/4 || r.MissingBytes > slowLayerSize*7/8 || r.Incomplete[0].MissingBytes != r.MissingBytes {
+				return fmt.Errorf("the report is %+v", r)
+			}
+			return nil
+		}
+		h.await("the centre to see progress", func() error {
+			var site admin.SiteDetails
+			if err := json.Unmarshal(h.administer(http.MethodGet, "sites/shop-1", ""), &site); err != nil {
+				return err
+			}
+			return checkPartlyMissing(site.Report)
+		})
+		h.closeWindow()
+		shop.awaitEdgeState(0, admin.EdgeWaiting)
+		shop.nodes[0].Stop()
+		shop.restart(0)
+		if err := checkPartlyMissing(shop.awaitEdgeState(0, admin.EdgeWaiting).Report); err != nil {
+			t.Errorf("of an interrupted download, %v", err)
 		}
 	})
 }

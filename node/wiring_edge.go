@@ -102,6 +102,7 @@ func (n *Node) openSite() (*edge.Site, error) {
 		Disk: func() edge.Disk { return describeSiteDisk(n.disk) },
 		Log:  n.log,
 
+		PartialSizes:   n.disk.PartialSizes,
 		ReadBundleSite: n.bundles.ReadSiteName,
 		AddRunning:     n.addRunningToReport,
 		Second:         n.cfg.timing().siteSecond,

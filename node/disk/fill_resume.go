@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"slices"
 	"strconv"
@@ -190,6 +191,26 @@ type idlePartial struct {
 
 // Size returns the bytes that removing p would free.
 func (p idlePartial) Size() int64 { return sizeWithoutHoles(p.FileInfo) }
+
+// PartialSizes returns how many bytes have arrived of each blob whose download is running or can be resumed. For an
+// interrupted download with holes, the figure may be a few blocks too high.
+func (s *Store) PartialSizes() map[digest.Digest]int64 {
+	sizes := map[digest.Digest]int64{}
+	for _, p := range s.listIdlePartials() {
+		if !strings.HasSuffix(p.Name(), journalSuffix) {
+			sizes[p.digest] = p.Size()
+		}
+	}
+	s.fills.mu.Lock()
+	running := maps.Clone(s.fills.byDigest)
+	s.fills.mu.Unlock()
+	for d, f := range running {
+		f.mu.Lock()
+		sizes[d] = max(f.received, f.presentBytes.Load())
+		f.mu.Unlock()
+	}
+	return sizes
+}
 
 // listIdlePartials returns the idle partial files, oldest first.
 func (s *Store) listIdlePartials() (list []idlePartial) {

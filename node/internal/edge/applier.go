@@ -122,6 +122,8 @@ type ApplyResult struct {
 type IncompleteTag struct {
 	sitelist.IncompleteImage
 	Message string // the cause, for people
+
+	missing []oci.Descriptor // the blobs behind MissingBytes
 }
 
 // errSuperseded ends a pass whose list is no longer the newest.

@@ -367,7 +367,9 @@ func (p *pass) snapshot() ApplyResult {
 // describeWhyIncomplete returns why the entry is not done. The caller holds the pass's lock.
 func (e *entry) describeWhyIncomplete() IncompleteTag {
 	if e.err != nil || !e.isCopied {
-		return describeIncomplete(e.Image, e.missingBytes(), e.err)
+		tag := describeIncomplete(e.Image, e.missingBytes(), e.err)
+		tag.missing = slices.Collect(maps.Values(e.missing))
+		return tag
 	}
 	tag := describeIncomplete(e.Image, 0, nil)
 	if i := slices.IndexFunc(e.group.entries, func(other *entry) bool { return !other.isCopied }); i >= 0 {

@@ -46,5 +46,8 @@ func classifyFailure(err error) (sitelist.Reason, string) {
 
 func describeIncomplete(image sitelist.Image, missingBytes int64, err error) IncompleteTag {
 	reason, message := classifyFailure(err)
-	return IncompleteTag{sitelist.IncompleteImage{Repo: image.Repo, Tag: image.Tag, Digest: image.Digest, MissingBytes: missingBytes, Reason: reason}, message}
+	return IncompleteTag{
+		IncompleteImage: sitelist.IncompleteImage{Repo: image.Repo, Tag: image.Tag, Digest: image.Digest, MissingBytes: missingBytes, Reason: reason},
+		Message:         message,
+	}
 }

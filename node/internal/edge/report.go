@@ -6,6 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
@@ -70,20 +73,34 @@ func (f *follower) buildReport() (report sitelist.Report, isKnown bool) {
 	if stored.Complete != hash || (len(outcome.Incomplete) == 0 && outcome.Held == "" && !outcome.IsStaged) {
 		report.Complete = stored.Complete
 	}
-	const maxListed = 200 // more than fit into a report
-	for _, tag := range outcome.Incomplete[:min(len(outcome.Incomplete), maxListed)] {
-		tag.Served, _ = f.cfg.Applier.readTag(sitelist.Name{Repo: tag.Repo, Tag: tag.Tag}) // "" stands for unknown
-		report.Incomplete = append(report.Incomplete, tag.IncompleteImage)
-	}
-	report.IncompleteCount = len(outcome.Incomplete)
-	for _, b := range outcome.MissingBlobs {
-		report.MissingBytes += b.Size
-	}
+	f.addIncomplete(&report, outcome)
 	f.cfg.Applier.addLeaving(&report)
 	if f.cfg.AddRunning != nil {
 		f.cfg.AddRunning(&report)
 	}
 	return report.WithDirectives(stored.List, stored.LostBlocks...).Trim(), hash == stored.List.Hash
+}
+
+// addIncomplete adds the incomplete tags of outcome to a report, with the bytes that have yet to arrive.
+func (f *follower) addIncomplete(report *sitelist.Report, outcome ApplyResult) {
+	var arrived map[digest.Digest]int64
+	if f.cfg.PartialSizes != nil && len(outcome.MissingBlobs) > 0 {
+		arrived = f.cfg.PartialSizes()
+	}
+	sumRemaining := func(blobs []oci.Descriptor) (bytes int64) {
+		for _, b := range blobs {
+			bytes += max(b.Size-arrived[b.Digest], 0)
+		}
+		return bytes
+	}
+	const maxListed = 200 // more than fit into a report
+	for _, tag := range outcome.Incomplete[:min(len(outcome.Incomplete), maxListed)] {
+		tag.Served, _ = f.cfg.Applier.readTag(sitelist.Name{Repo: tag.Repo, Tag: tag.Tag}) // "" stands for unknown
+		tag.MissingBytes = sumRemaining(tag.missing)
+		report.Incomplete = append(report.Incomplete, tag.IncompleteImage)
+	}
+	report.IncompleteCount = len(outcome.Incomplete)
+	report.MissingBytes = sumRemaining(outcome.MissingBlobs)
 }
 
 // reportKey holds what makes a report worth sending before its interval.

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/mirror"
@@ -83,6 +85,8 @@ type SiteConfig struct {
 	// Second is the unit of all intervals and back-offs. The default is a second; tests shorten it.
 	Second time.Duration
 
+	// PartialSizes returns the bytes that have arrived of unfinished downloads. It is optional.
+	PartialSizes func() map[digest.Digest]int64
 	// Network opens the connections to the centre. The zero value is the machine's network.
 	Network network.Network
 }
