@@ -26,6 +26,25 @@ const (
 	pullFailed   pullEvent = "failed" // the mesh could not get a blob of the image
 )
 
+// imagePull is what a client has done with one image of a repository.
+type imagePull struct {
+	repo  string
+	image digest.Digest
+	event pullEvent
+}
+
+// pullMessage is one of the two messages about a pull that a node sends to the coordinator.
+type pullMessage struct {
+	imagePull
+	isAnnouncement bool // otherwise it is the report after the download
+}
+
+// blobPull is a client's request for one blob of an image.
+type blobPull struct {
+	repo        string
+	image, blob digest.Digest
+}
+
 // causeCompletion is the cause of a download that completes a pulled image. It yields to clients, and
 // the statistics count it as CausePull.
 const causeCompletion = "completion"
@@ -46,7 +65,7 @@ const (
 // that the client's blob gets the bandwidth first.
 func (m *Mirror) reportPull(ctx context.Context, u *upstreamConfig, req fetchRequest, download *fetchJob) {
 	image := m.guessPulledImage(req.Repo, req.Digest)
-	reportKey := func(event pullEvent) reference { return reference{req.Repo, image.String() + " " + string(event)} }
+	reportKey := func(event pullEvent) pullMessage { return pullMessage{imagePull: imagePull{req.Repo, image, event}} }
 	isReported := func(event pullEvent) bool {
 		_, ok := m.reportedPulls.Get(reportKey(event))
 		return ok
@@ -54,7 +73,7 @@ func (m *Mirror) reportPull(ctx context.Context, u *upstreamConfig, req fetchReq
 	if image == "" || (download == nil && isReported(pulledLayer)) {
 		return
 	}
-	m.pullReports.TryStart(ctx, m.background, reference{req.Repo, image.String() + " " + req.Digest.String()}, func(ctx context.Context) {
+	m.pullReports.TryStart(ctx, m.background, blobPull{req.Repo, image, req.Digest}, func(ctx context.Context) {
 		event := m.classifyPull(ctx, req, image)
 		if event == "" {
 			return
@@ -116,7 +135,7 @@ func (o *upstreamClient) completePulledImageAsync(ctx context.Context, q lookupR
 		o.setImageFailing(q.Repo, image, true)
 		return
 	}
-	key := reference{q.Repo, q.Reference + " " + string(q.Pulled)}
+	key := imagePull{q.Repo, image, q.Pulled}
 	if _, isDone := o.completedImages.Get(key); isDone {
 		return
 	}

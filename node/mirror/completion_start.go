@@ -14,25 +14,18 @@ import (
 // announcementTimeout is the longest that a client waits for the coordinator to hear of its pull.
 const announcementTimeout = 500 * time.Millisecond
 
-// startedPull is a request for the config or a layer of an image.
-type startedPull struct {
-	repo  string
-	image digest.Digest
-	event pullEvent
-}
-
 // announcePull tells the coordinator, in the background, that a client has requested a blob that this node lacks. The
 // caller calls wait before it sends a blob from the upstream, so that no pull ends before it is known.
 func (m *Mirror) announcePull(ctx context.Context, u *upstreamConfig, req fetchRequest) (wait func()) {
 	image := m.guessPulledImage(req.Repo, req.Digest)
 	event := m.classifyPull(ctx, req, image)
-	key := reference{req.Repo, image.String() + " started " + string(event)}
+	key := pullMessage{imagePull: imagePull{req.Repo, image, event}, isAnnouncement: true}
 	if _, isRecent := m.reportedPulls.Get(key); isRecent || event == "" {
 		return func() {}
 	}
 	m.reportedPulls.Put(key, struct{}{}, pullReportPauses*m.Pause)
 	waiting, endWait := context.WithTimeout(ctx, announcementTimeout)
-	isStarted := m.pullReports.TryStart(ctx, m.background, key, func(ctx context.Context) {
+	isStarted := m.announcements.TryStart(ctx, m.background, key.imagePull, func(ctx context.Context) {
 		defer endWait()
 		// A coordinator of an earlier version ignores Started, and finds that it has the manifest. A failure is not
 		// retried before the key expires, because each attempt delays a client.
@@ -46,13 +39,13 @@ func (m *Mirror) announcePull(ctx context.Context, u *upstreamConfig, req fetchR
 
 // recordStartedPull notes a pull at the coordinator. The note outlasts a pull that fails, which only delays a tag's move.
 func (m *Mirror) recordStartedPull(repo string, image digest.Digest, event pullEvent) {
-	m.startedPulls.Put(startedPull{repo, image, event}, struct{}{}, servedManifestTTL)
+	m.startedPulls.Put(imagePull{repo, image, event}, struct{}{}, servedManifestTTL)
 }
 
 // isBeingPulled reports whether a pull that has started will complete an image. That of a layer does, because the
 // coordinator fetches the other blobs.
 func (m *Mirror) isBeingPulled(repo string, image cachedImage) bool {
-	_, hasLayerPull := m.startedPulls.Get(startedPull{repo, image.Digest, pulledLayer})
-	_, hasConfigPull := m.startedPulls.Get(startedPull{repo, image.Digest, pulledConfig})
+	_, hasLayerPull := m.startedPulls.Get(imagePull{repo, image.Digest, pulledLayer})
+	_, hasConfigPull := m.startedPulls.Get(imagePull{repo, image.Digest, pulledConfig})
 	return hasLayerPull || (hasConfigPull && len(image.missing) == 1 && image.missing[0].Digest == image.Blobs[0].Digest)
 }

@@ -190,8 +190,9 @@ type upstreamClient struct {
 	visibilities   work.Cache[string, visibility] // by repository
 	loggedRefusals work.Cache[string, struct{}]   // messages of the narrow refusals that were logged recently
 
-	completions     work.Tasks[reference]             // background downloads for pulled images and lagging tags
-	completedImages work.Cache[reference, struct{}]   // reports of pulls that were handled recently
+	completions     work.Tasks[imagePull]             // background downloads for pulled images
+	catchUps        work.Tasks[pendingMove]           // background downloads for lagging tags
+	completedImages work.Cache[imagePull, struct{}]   // reports of pulls that were handled recently
 	failingImages   work.Cache[reference, struct{}]   // manifests of which a part could not be downloaded
 	laggingTags     work.Cache[reference, []string]   // cached tags, by the manifest that they will move to
 	plannedMoves    work.Cache[pendingMove, struct{}] // moves that were recently found to be too early

@@ -183,9 +183,10 @@ type Mirror struct {
 	deletedTags  *markSet // tags that the mesh has and the upstream no longer supplies
 
 	servedManifests            work.Cache[reference, time.Time]  // when this node last served each manifest
-	reportedPulls              work.Cache[reference, struct{}]   // pulls that the coordinator was told of recently
-	startedPulls               work.Cache[startedPull, struct{}] // pulls that this node was told of as the coordinator
-	pullReports                work.Tasks[reference]
+	reportedPulls              work.Cache[pullMessage, struct{}] // pulls that the coordinator was told of recently
+	startedPulls               work.Cache[imagePull, struct{}]   // pulls that this node was told of as the coordinator
+	announcements              work.Tasks[imagePull]
+	pullReports                work.Tasks[blobPull]
 	localTouches, runtimePulls work.Tasks[reference]
 	unstoredManifests          work.Cache[reference, rawManifest] // see passthrough.go
 

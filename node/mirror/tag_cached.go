@@ -121,7 +121,7 @@ func (o *upstreamClient) startCatchUp(ctx context.Context, pending pendingMove, 
 		return
 	}
 	o.plannedMoves.Put(pending, struct{}{}, o.m.Pause)
-	o.completions.TryStart(ctx, o.m.background, reference{pending.tag.repo, pending.tag.name + " " + pending.to.String()}, func(ctx context.Context) {
+	o.catchUps.TryStart(ctx, o.m.background, pending, func(ctx context.Context) {
 		o.catchUpTag(ctx, pending, name)
 	})
 }
