@@ -78,9 +78,10 @@ repeat-short: ## run every test that takes at most 0.1 s a hundred times (REPEAT
 ##@ Promises under faults
 .PHONY: promises upgrade kill webhooks small-machines overload faults faults-zones faults-outage faults-status faults-mutants lab lazy edge
 
-promises: ## use all features together in random order, and check every claim by pulling (PROMISE_SEEDS, PROMISE_HISTORIES, PROMISE_SEED, PROMISE_MINUTES)
-	@PROMISE_SEEDS=$${PROMISE_SEEDS:-200} PROMISE_HISTORIES=$${PROMISE_HISTORIES:-$(if $(PROMISE_MINUTES),1,12)} \
-		go test -count=1 -timeout 0 -failfast -v -run '^TestRandom(Histories|Scripts)$$' ./deploy/test/promises
+promises: ## use all features together, in directed and random order, and check every claim by pulling (PROMISE_SEEDS, PROMISE_HISTORIES, PROMISE_FIRST, PROMISE_SEED)
+	@PROMISE_DIRECTED=$${PROMISE_DIRECTED:-$(if $(PROMISE_SEED),0,1)} PROMISE_SEEDS=$${PROMISE_SEEDS:-200} \
+		PROMISE_HISTORIES=$${PROMISE_HISTORIES:-$(if $(PROMISE_MINUTES),1,12)} \
+		go test -count=1 -timeout 0 -failfast -v -run '^Test(DirectedScripts|RandomHistories|RandomScripts)$$' ./deploy/test/promises
 
 upgrade: ## upgrade a mesh of each released build to this one, with clients at work, and compare all that it held (RELEASES)
 	@deploy/test/upgrade.sh

@@ -10,7 +10,7 @@ import (
 type action struct {
 	// run returns nil if the action took effect, a *violation, errStuck, or any other error if it was refused.
 	run func(*world, context.Context, step) error
-	// draw chooses the arguments. It may call drawer.need.
+	// draw chooses the arguments. It may call drawer.need. Without it, only directed scripts have the action.
 	draw func(drawer) step
 	// topics are those in whose scripts the action occurs; none means all.
 	topics topic
@@ -98,4 +98,40 @@ var actions = map[string]action{
 	"check-edge-status": {(*world).checkEdgeStatus, drawer.drawShopCheck, shop, 2, "lose-file delete push"},
 	"check-where-site":  {(*world).checkWhereSite, drawer.drawShopCheck, shop, 1, ""},
 	"bundle":            {(*world).carryBundle, drawer.drawBundle, ship, 4, "lose-file push"},
+
+	"unpublish":       {(*world).unpublishImage, drawer.drawUnpublish, rollouts | mirroring, 1, "pull sync backup"},
+	"withdraw":        {(*world).withdrawCredentials, drawVariant(withdrawals...), rollouts, 1, "restart backup check-withdrawn"},
+	"check-withdrawn": {(*world).checkWithdrawn, drawer.drawNode, rollouts, 1, ""},
+
+	"hold":              {run: (*world).holdTransfers},
+	"await-held":        {run: (*world).awaitHeldTransfer},
+	"flow":              {run: (*world).releaseTransfers},
+	"crash":             {run: (*world).crashAfterAnswer},
+	"check-dispensable": {run: (*world).checkDispensable},
+	"check-copies":      {run: (*world).checkCopies},
+	"drain":             {run: (*world).drainNode},
+	"replace-node":      {run: (*world).replaceNode},
+
+	"mount":        {run: (*world).pushWithMounts},
+	"move-back":    {run: (*world).moveTagBack},
+	"undelete-tag": {run: (*world).undeleteTag},
+	"restore-tag":  {run: (*world).restoreTag},
+
+	"configure":     {run: (*world).applyDocument},
+	"end-grace":     {run: (*world).endGrace},
+	"run-sync":      {run: (*world).runSync},
+	"run":           {run: (*world).runImage},
+	"evict":         {run: (*world).evictCaches},
+	"serves":        {run: (*world).expectImage},
+	"gone":          {run: (*world).checkGone},
+	"check-monitor": {run: (*world).checkMonitor},
+	"check-staged":  {run: (*world).checkStaged},
+
+	"rot":           {run: (*world).rotFile},
+	"stop-holders":  {run: (*world).stopHolders},
+	"check-restore": {run: (*world).checkRestore},
+	"block-image":   {run: (*world).blockImage},
+	"refuses":       {run: (*world).expectBlocked},
+	"import-first":  {run: (*world).importFirstBundle},
+	"distrust":      {run: (*world).distrustKey},
 }

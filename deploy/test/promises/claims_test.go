@@ -47,10 +47,31 @@ const (
 	claimEdit         claim = "set keeps the rest"
 	claimReplay       claim = "webhook replayed"
 	claimSigned       claim = "signature required"
+	claimConfirmed    claim = "tag confirmed"
+	claimCopies       claim = "two copies"
+	claimDrained      claim = "node drained"
+	claimHeld         claim = "running image held"
+	claimMonitor      claim = "metric or probe"
+	claimMigrated     claim = "migration finished"
+	claimWithdrawn    claim = "credential withdrawn"
 )
 
-// allClaims must each be checked in a long run.
-var allClaims = []claim{
+// allClaims must each be checked by the directed scripts.
+var allClaims = slices.Concat(drawnClaims, []claim{
+	claimConfirmed, claimCopies, claimDrained, claimHeld, claimMonitor, claimMigrated, claimWithdrawn, claimStays, claimRestore,
+})
+
+// statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is
+// false. The other claims hold at all times.
+var statements = []claim{
+	claimConfirmed, claimSurvivesNode, claimSurvivesZone, claimDrained,
+	claimHealthy, claimNotBroken, claimPin, claimWhereZone, claimSync, claimHeld, claimMonitor,
+	claimStaged, claimEdgeStatus, claimEdgeList, claimWhereSite, claimImport, claimInventory,
+	claimRestore, claimMigrated, claimRecall, claimBlocked, claimNameBlocked, claimTrust, claimSigned, claimWithdrawn,
+}
+
+// drawnClaims must each be checked in a long run of random scripts.
+var drawnClaims = []claim{
 	claimBlocked, claimUnblocked, claimNameBlocked,
 	claimSurvivesNode, claimSurvivesZone, claimHealthy, claimNotBroken, claimPin, claimWhereZone, claimSync, claimTrust,
 	claimStaged, claimRecall, claimGrace, claimSnapshot,
@@ -67,6 +88,15 @@ func (v *violation) Error() string { return fmt.Sprintf("BROKEN PROMISE (%s): %v
 
 var errNoClaim = errors.New("nothing is claimed")
 
+// denial is errNoClaim for a claim that flotilla has been asked for.
+type denial struct {
+	claim claim
+	why   string
+}
+
+func (d *denial) Error() string { return fmt.Sprintf("denied (%s): %s", d.claim, d.why) }
+func (d *denial) Unwrap() error { return errNoClaim }
+
 // check describes how to test a claim.
 type check struct {
 	claim claim
@@ -80,6 +110,9 @@ type check struct {
 // verify waits for a claim, cuts the links, and pulls all that was claimed.
 func (w *world) verify(ctx context.Context, c check) error {
 	before, targets, err := w.awaitClaim(ctx, c)
+	if errors.Is(err, errNoClaim) {
+		return &denial{c.claim, err.Error()}
+	}
 	if err != nil {
 		return err
 	}
@@ -89,6 +122,7 @@ func (w *world) verify(ctx context.Context, c check) error {
 	if c.cut != nil {
 		undo = c.cut()
 	}
+	defer w.endHold(true)()
 	verdict := w.pullTargets(ctx, c.claim, c.at, targets)
 	if err := undo(); err != nil || verdict == nil {
 		return err
@@ -112,9 +146,13 @@ func (v *violation) Unwrap() error { return v.cause }
 
 // awaitClaim returns the first claim that appears, with the inventory from just before it.
 func (w *world) awaitClaim(ctx context.Context, c check) (v inventory, targets []target, err error) {
+	timeout := claimTimeout
+	if w.expectsDenial {
+		timeout = denialPeriod
+	}
 	for {
 		var isEarly bool
-		err = poll(ctx, claimTimeout, func() (err error) {
+		err = poll(ctx, timeout, func() (err error) {
 			if _, err = c.read(v); err != nil { // spares the requests for the inventory
 				return err
 			}

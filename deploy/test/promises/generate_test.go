@@ -15,7 +15,9 @@ import (
 const scriptLength = 25
 
 // finalActions end every script, as far as its topics and its steps allow them.
-const finalActions = "heal resume check-blocks check-pins check-edge-list bundle lose check-broken check-status check-sync check-where undelete restore check-names check-where-site check-status"
+const finalActions = "heal resume check-blocks check-pins check-edge-list bundle lose " +
+	"check-broken check-status check-sync check-where undelete restore " +
+	"check-names check-withdrawn check-where-site check-status"
 
 // topic is a set of parts of the product. Each script keeps to a few topics, actions and kinds of images, since a
 // script with all of them would rarely use the same image twice ("swarm testing").
@@ -77,7 +79,7 @@ func (p *plan) has(t topic) bool { return p.topics&t != 0 }
 // allows reports whether the script's topics admit the action.
 func (p *plan) allows(a action) bool {
 	others := a.topics &^ rollouts
-	return (others == 0 || p.has(others)) && (a.topics == others || p.has(rollouts))
+	return a.draw != nil && (others == 0 || p.has(others)) && (a.topics == others || p.has(rollouts))
 }
 
 // last returns the latest step of one of the actions, or the zero step.

@@ -253,9 +253,9 @@ func (h *history) listGoneImages() []imageEntry {
 }
 
 // readSettings returns the configuration document without its comments and revisions.
-func (h *history) readSettings(ctx context.Context) (settings string, _ error) {
+func (w *world) readSettings(ctx context.Context) (settings string, _ error) {
 	err := require(ctx, func() error {
-		document, err := h.operator().Policy(ctx, true)
+		document, err := w.operator().Policy(ctx, true)
 		settings = strings.Join(slices.DeleteFunc(strings.Split(string(document), "\n"), func(line string) bool {
 			return strings.HasPrefix(line, "#") || strings.HasPrefix(line, "revision")
 		}), "\n")

@@ -266,6 +266,7 @@ func TestRandomHistories(t *testing.T) {
 	if seeds == 0 {
 		t.Skip("run make promises")
 	}
+	t.Parallel()
 	if os.Getenv("PROMISE_SEED") != "" {
 		first, seeds = readNumber(t, "PROMISE_SEED", 0), 1
 	}

@@ -35,6 +35,8 @@ type image struct {
 	blobs    []blob
 	children []image
 	subject  digest.Digest // set for a referrer
+
+	hasLargeSignatures bool
 }
 
 func newBlob(mediaType string, body []byte) blob {
@@ -54,7 +56,8 @@ func buildLayer(seed string, size int) blob {
 
 // buildImage returns the image of a name such as "index-3". The kinds are "plain", "medium", "large" and "foreign" (with a
 // non-distributable layer) for amd64, and "index" for amd64 and arm64. All images share their first layer.
-// The top layers of the kind "similar" differ only in their first bytes.
+// The top layers of the kind "similar" differ only in their first bytes. In the kinds "largeconfig", "largemanifest" and
+// "largeindex" (for the arm64 layer), a hold stops only that part.
 func buildImage(name string) image {
 	kind, _, _ := strings.Cut(name, "-")
 	top := buildLayer(name, 600)
@@ -67,8 +70,18 @@ func buildImage(name string) image {
 		top = buildLayer(name, largeSize)
 	case "foreign":
 		top.MediaType = foreignLayerType
-	case "index":
-		children := []image{buildPlatform(name, "amd64", top), buildPlatform(name, "arm64", buildLayer(name+" arm64", 600))}
+	case "largeconfig":
+		name += strings.Repeat(" ", largeSize)
+	case "largemanifest":
+		small := buildPlatform(name, "amd64", top)
+		padded := v1.Manifest{Annotations: map[string]string{"padding": strings.Repeat(" ", largeSize)}}
+		return buildManifest(padded, small.blobs[0], small.blobs[1:]...)
+	case "index", "largeindex":
+		size := 600
+		if kind == "largeindex" {
+			size = largeSize
+		}
+		children := []image{buildPlatform(name, "amd64", top), buildPlatform(name, "arm64", buildLayer(name+" arm64", size))}
 		index := v1.Index{MediaType: v1.MediaTypeImageIndex, Manifests: []v1.Descriptor{children[0].Descriptor, children[1].Descriptor}}
 		index.SchemaVersion = 2
 		return image{blob: encodeBlob(index.MediaType, index), children: children}
@@ -94,6 +107,9 @@ func buildManifest(m v1.Manifest, config blob, layers ...blob) image {
 // buildSignature returns a referrer of subject, or a signature with its cosign tag.
 func buildSignature(subject image, isReferrer bool) (signature image, tag string) {
 	payload := newBlob("application/vnd.dev.cosign.simplesigning.v1+json", fmt.Append(nil, subject.Digest, isReferrer))
+	if subject.hasLargeSignatures {
+		payload = newBlob(payload.MediaType, buildLayer(string(payload.body), largeSize).body)
+	}
 	if !isReferrer {
 		return buildManifest(v1.Manifest{}, encodeBlob(v1.MediaTypeImageConfig, v1.Image{}), payload), digestTag(subject.Digest) + ".sig"
 	}
@@ -111,6 +127,15 @@ func (i image) lastPlatform() image {
 		return i.children[len(i.children)-1]
 	}
 	return i
+}
+
+// listBlobs returns the configs and layers of all platforms.
+func (i image) listBlobs() []blob {
+	blobs := slices.Clone(i.blobs)
+	for _, child := range i.children {
+		blobs = append(blobs, child.listBlobs()...)
+	}
+	return blobs
 }
 
 // topLayer returns a layer that no other image has.

@@ -9,13 +9,16 @@ import (
 	"math/rand/v2"
 	"net"
 	"sync"
+	"sync/atomic"
 )
 
-// link relays the shop's connections to a node of the centre, like a load balancer.
+// link relays connections to one target: the shop's to a node of the centre, or those to the upstream or a peer port.
 type link struct {
 	listener  net.Listener
 	entrances []net.Listener // further addresses of the same link
 	running   sync.WaitGroup
+
+	requestHold, responseHold atomic.Pointer[hold] // nil while all bytes pass
 
 	mu      sync.Mutex
 	target  string          // address of the node; "" while the link is cut
@@ -26,17 +29,29 @@ type link struct {
 // openLink listens on a loopback address that no other world has. The world's nodes use fixed ports of that
 // address, so that a stopped node's ports stay free.
 func openLink() (l *link, host string, err error) {
-	l = &link{}
 	for range 10 {
 		host = fmt.Sprintf("127.%d.%d.%d", 64+rand.N(64), rand.N(256), 1+rand.N(254))
-		if l.listener, err = net.Listen("tcp", fmt.Sprintf("%s:%d", host, firstPort)); err == nil {
-			l.current, l.cancel = context.WithCancel(context.Background())
-			l.running.Go(func() { l.acceptConnections(l.listener) })
+		l, err = listenAsLink(fmt.Sprintf("%s:%d", host, firstPort))
+		if err == nil {
 			return l, host, nil
 		}
 	}
 	return nil, "", err
 }
+
+// listenAsLink returns a link that is cut until it gets a target.
+func listenAsLink(addr string) (*link, error) {
+	listener, err := net.Listen("tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	l := &link{listener: listener}
+	l.current, l.cancel = context.WithCancel(context.Background())
+	l.running.Go(func() { l.acceptConnections(listener) })
+	return l, nil
+}
+
+func (l *link) url() string { return "http://" + l.listener.Addr().String() }
 
 // addEntrance returns another URL of the link.
 func (l *link) addEntrance(host string) (string, error) {
@@ -76,9 +91,9 @@ func (l *link) relay(near net.Conn) {
 	defer context.AfterFunc(ctx, closeBoth)()
 	l.running.Go(func() {
 		defer closeBoth()
-		_, _ = io.Copy(far, near)
+		_, _ = io.Copy(heldWriter{far, &l.requestHold}, near)
 	})
-	_, _ = io.Copy(near, far)
+	_, _ = io.Copy(heldWriter{near, &l.responseHold}, far)
 }
 
 // setTarget closes the connections to any other target.

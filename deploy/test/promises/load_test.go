@@ -44,7 +44,7 @@ func newPool(t *testing.T) *pool {
 // start waits for room, and runs f in the background. Four worlds always have room.
 func (p *pool) start(f func()) {
 	for p.running.Load() >= int64(p.limit) || (p.running.Load() >= 4 && isMachineBusy()) {
-		time.Sleep(time.Second)
+		time.Sleep(50 * time.Millisecond)
 	}
 	p.running.Add(1)
 	p.done.Go(func() {

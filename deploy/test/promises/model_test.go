@@ -27,6 +27,8 @@ type model struct {
 	sent      map[string]map[digest.Digest]image
 	published inventory // what the upstream has, under the centre's names
 	damages   []damage
+	// lostAtUpstream is a layer that the upstream lacks, until an image with it is published again.
+	lostAtUpstream digest.Digest
 	// deletedBlob is the last step that deleted a blob at the centre, for as long as that can be undone.
 	deletedBlob step
 
@@ -37,16 +39,19 @@ type model struct {
 	hasRetention bool
 	hadOutage    bool // the upstream has been cut off or offline at some time
 
-	blocked, backedUpBlocks     []blockedImage
-	blockedNames, backedUpNames []blockedName
+	blocked, backedUpBlocks      []blockedImage
+	blockedNames, backedUpNames  []blockedName
+	withdrawn, backedUpWithdrawn []credential
+	namesMade                    int
 
 	backedUpAudit []admin.AuditEntry // the newest entry before the backup, if there was one
 
-	backup    []byte
-	backedUp  map[name]confirmedTag
-	shopLists map[string][]target // what each list of the shop stands for, by its hash
-	imported  []target            // what the last import called complete
-	shipBlobs []digest.Digest     // the ship's inventory after that import
+	backup      []byte
+	backedUp    map[name]confirmedTag
+	shopLists   map[string][]target // what each list of the shop stands for, by its hash
+	imported    []target            // what the last import called complete
+	shipBlobs   []digest.Digest     // the ship's inventory after that import
+	firstBundle []byte
 }
 
 // confirmedTag is a tag that the centre has confirmed, and whose image no step has deleted since.
@@ -79,6 +84,13 @@ func (m *model) noteSent(repo string, i image) {
 
 func (m *model) forgetTags(matches func(confirmedTag) bool) {
 	maps.DeleteFunc(m.confirmed, func(_ name, c confirmedTag) bool { return matches(c) })
+}
+
+func (m *model) listConfirmed() (targets []target) {
+	for _, c := range m.confirmed {
+		targets = append(targets, c.target)
+	}
+	return targets
 }
 
 // hasLostCopy reports whether a step has ever destroyed a file of the image at the centre.

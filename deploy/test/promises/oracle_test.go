@@ -24,6 +24,7 @@ type registryClient struct {
 	url               string
 	account, password string // empty at a mesh without accounts
 	logsInToPull      bool
+	token             string // a bearer token in place of the account
 }
 
 // statusError is a response that is not a success.
@@ -45,6 +46,9 @@ func (c registryClient) send(ctx context.Context, method, path string, content b
 	}
 	if c.account != "" && (method != http.MethodGet || c.logsInToPull) { // anyone may pull, and the first login at a node is costly
 		req.SetBasicAuth(c.account, c.password)
+	}
+	if c.token != "" {
+		req.Header.Set("Authorization", "Bearer "+c.token)
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {

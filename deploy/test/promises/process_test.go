@@ -44,14 +44,20 @@ type nodeSettings struct {
 	Name, Zone            string
 	Data, SecretFile      string
 	Host                  string
-	Port                  int // the public port; the peer and gossip ports follow it
+	PeerHost              string // where the peer port listens, if a link has its address at Host
+	Port                  int    // the public port; the peer and gossip ports follow it
 	Weight                int64
+	Replicas              int
+	ZoneRate              int
+	CacheSize             string
 	Join                  []string
 	EdgeOf, EdgeTokenFile string
 }
 
 func (s nodeSettings) publicAddr() string { return fmt.Sprintf("%s:%d", s.Host, s.Port) }
-func (s nodeSettings) peerAddr() string   { return fmt.Sprintf("%s:%d", s.Host, s.Port+1) }
+func (s nodeSettings) peerAddr() string {
+	return fmt.Sprintf("%s:%d", cmp.Or(s.PeerHost, s.Host), s.Port+1)
+}
 func (s nodeSettings) gossipAddr() string { return fmt.Sprintf("%s:%d", s.Host, s.Port+2) }
 
 // serveNode runs a node until SIGTERM. The settings arrive on standard input once the clocks are set.
@@ -66,7 +72,8 @@ func serveNode() error {
 		Name: s.Name, Zone: s.Zone, Data: s.Data, SecretFile: s.SecretFile, Weight: s.Weight, Join: s.Join,
 		Listen: s.publicAddr(), PeerListen: s.peerAddr(), GossipListen: s.gossipAddr(), Advertise: s.Host,
 		EdgeOf: s.EdgeOf, EdgeTokenFile: s.EdgeTokenFile,
-		Replicas: 2, ZoneRate: strconv.Itoa(zoneRate), ScrubRate: "1GiB", Drain: time.Second, Quick: true,
+		Replicas: s.Replicas, ZoneRate: strconv.Itoa(s.ZoneRate), CacheSize: s.CacheSize, ScrubRate: "1GiB",
+		Drain: time.Second, Quick: true,
 		Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	})
 }
@@ -80,6 +87,7 @@ type machine struct {
 	process  *exec.Cmd     // nil while the node is stopped
 	exited   chan struct{} // closed when process has ended
 	isFrozen bool
+	mayExit  bool // the node has been told to drain
 }
 
 func (m *machine) isUp() bool      { return m.process != nil && !m.isFrozen }
@@ -161,7 +169,7 @@ func (m *machine) dumpGoroutines() string {
 
 // checkRunning returns a violation if the node has ended by itself.
 func (m *machine) checkRunning() error {
-	if m.process == nil {
+	if m.process == nil || m.mayExit {
 		return nil
 	}
 	select {

@@ -5,6 +5,7 @@ package promises
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -23,15 +24,12 @@ func (w *world) checkStatus(ctx context.Context, s step) error {
 		if m == w.ship {
 			return w.imported, nil
 		}
-		for _, c := range w.confirmed {
-			targets = append(targets, c.target)
-		}
-		return targets, nil
+		return w.listConfirmed(), nil
 	}})
 }
 
 // checkBroken pulls the tags that "flotilla broken" does not list. Of a mirrored repository it takes only the
-// confirmed ones, because a cache may lack any layer.
+// confirmed ones, because a cache may lack any layer. A step with a tag asks only for that one.
 func (w *world) checkBroken(ctx context.Context, s step) error {
 	m := w.nodeAt(s.at)
 	return w.verify(ctx, check{claim: claimNotBroken, at: m, read: func(v inventory) (targets []target, _ error) {
@@ -40,6 +38,9 @@ func (w *world) checkBroken(ctx context.Context, s step) error {
 			return nil, cmp.Or(err, errNoClaim)
 		}
 		for n, d := range v.tags {
+			if s.tag != "" && n != s.tagName() {
+				continue
+			}
 			isListed := slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return n == name{b.Repository, b.Tag} })
 			if _, isConfirmed := w.confirmed[n]; !isListed && (n.repo != mirroredRepo || isConfirmed) {
 				targets = append(targets, v.expandImage(n, d, selection{})[0])
@@ -126,14 +127,17 @@ func isCompleteIn(found admin.Whereabouts, zone string) bool {
 }
 
 // checkSync pulls all that a "current" sync selects at the upstream. That is a claim about its last run, so it
-// starts another if the tags may have changed since.
+// starts another if the tags may have changed since. With how=ended, a run in progress is no answer.
 func (w *world) checkSync(ctx context.Context, s step) error {
 	m := w.nodeAt(s.at)
 	return w.verify(ctx, check{claim: claimSync, at: m, read: func(inventory) (targets []target, _ error) {
 		status, err := m.admin.SyncStatus(ctx)
 		for _, one := range status.Syncs {
 			if one.State != admin.SyncRunning && one.Began.Before(w.mirrorChanged) {
-				return nil, cmp.Or(m.admin.RunSync(ctx, mirroredRepo), errNoClaim)
+				return nil, cmp.Or(m.admin.RunSync(ctx, one.Repo), errors.New("the run has not begun"))
+			}
+			if s.how == "ended" && one.State != admin.SyncCurrent && one.State != admin.SyncBehind {
+				return nil, errors.New("the run has not ended")
 			}
 			if one.State != admin.SyncCurrent {
 				return nil, fmt.Errorf("%w: %s: %s", errNoClaim, one.State, one.Why)

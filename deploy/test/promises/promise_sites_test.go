@@ -64,7 +64,7 @@ func (w *world) checkEdgeList(ctx context.Context, _ step) error {
 		if err != nil || site.Images == 0 {
 			return nil, err
 		}
-		if !site.Complete {
+		if !site.Complete && site.State != admin.SiteComplete {
 			return nil, fmt.Errorf("%w: %s: %s", errNoClaim, site.State, site.Why)
 		}
 		targets := v.selectForSite(site.Pins)
@@ -162,9 +162,12 @@ func (w *world) carryBundle(ctx context.Context, s step) error {
 		return err
 	}
 	w.imported = nil
+	if w.firstBundle == nil {
+		w.firstBundle = archive
+	}
 	result, err := w.ship.admin.ImportBundle(ctx, bytes.NewReader(archive), admin.ImportOptions{AllowOlder: true})
 	if err != nil || len(result.Incomplete) > 0 || result.Held != "" || result.Older {
-		return cmp.Or(err, fmt.Errorf("%w: %v %s", errNoClaim, result.Incomplete, result.Held))
+		return cmp.Or[error](err, &denial{claimImport, fmt.Sprint(result.Incomplete, result.Held)})
 	}
 	targets := v.selectForSite(pins)
 	if err := w.pullTargets(ctx, claimImport, w.ship, targets); err != nil {

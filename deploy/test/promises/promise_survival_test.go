@@ -23,6 +23,25 @@ func (w *world) losePlace(ctx context.Context, s step) error {
 	if err != nil {
 		return err
 	}
+	f := readForecast(status, s.at)
+	var targets []target
+	for _, c := range w.confirmed {
+		// A lost file was a first loss. After it, only the counts of the status promise anything.
+		if f.hasCopiesElsewhere || (f.pushesSurvive && !w.hasLostCopy(c.image) && (f.claim == claimSurvivesNode || c.isInTwoZones)) {
+			targets = append(targets, c.target)
+		}
+	}
+	if err := w.pullWithout(ctx, s, f.claim, targets); err != nil && !errors.Is(err, errNoClaim) {
+		return err
+	}
+	if !f.pushesSurvive || status.VotesMoving {
+		return w.healCentre(ctx)
+	}
+	return w.settle(ctx)
+}
+
+// pullWithout kills the step's place (how=cut: cuts it off), and pulls the targets at another node. Held bytes are lost.
+func (w *world) pullWithout(ctx context.Context, s step, c claim, targets []target) error {
 	for _, m := range w.machinesAt(s.at) {
 		m.setFrozen(true)
 	}
@@ -32,21 +51,8 @@ func (w *world) losePlace(ctx context.Context, s step) error {
 		}
 	}
 	defer w.setCut("upstream", true)()
-	f := readForecast(status, s.at)
-	var targets []target
-	for _, c := range w.confirmed {
-		// A lost file was a first loss. After it, only the counts of the status promise anything.
-		if f.hasCopiesElsewhere || (f.pushesSurvive && !w.hasLostCopy(c.image) && (f.claim == claimSurvivesNode || c.isInTwoZones)) {
-			targets = append(targets, c.target)
-		}
-	}
-	if err := w.pullTargets(ctx, f.claim, survivor, targets); err != nil && !errors.Is(err, errNoClaim) {
-		return err
-	}
-	if !f.pushesSurvive || status.VotesMoving {
-		return w.healCentre(ctx)
-	}
-	return w.settle(ctx)
+	defer w.endHold(true)()
+	return w.pullTargets(ctx, c, w.upOutside(s.at)[0], targets)
 }
 
 // forecast is what the status says about the loss of a place.

@@ -7,7 +7,6 @@ import (
 	"context"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -46,12 +45,10 @@ type search struct {
 }
 
 func (s *search) runSeed(ctx context.Context, seed int) {
-	o := runScript(ctx, generateScript(seed), pullPatience)
+	o := runScript(ctx, generateScript(seed), runOptions{patience: pullPatience})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for name, c := range o.tally {
-		s.tally.add(name, c.all, c.done)
-	}
+	s.tally.merge(o.tally)
 	switch {
 	case o.violation != nil:
 		s.t.Errorf("seed %d: %v\n%s", seed, o.violation, o.trace)
@@ -75,8 +72,8 @@ func (s *search) checkCoverage() {
 	if s.passed == 0 || s.stuck > 1+s.passed/20 {
 		s.t.Error("too few seeds have a verdict: the machine is too busy, or the mesh does not recover")
 	}
-	names := slices.Sorted(maps.Keys(actions))
-	for _, c := range allClaims {
+	names := slices.Sorted(maps.Keys(listDrawnActions()))
+	for _, c := range drawnClaims {
 		names = append(names, string(c))
 	}
 	for _, name := range names {
@@ -94,10 +91,12 @@ func TestRandomScripts(t *testing.T) {
 	if seeds == 0 {
 		t.Skip("run make promises")
 	}
+	t.Parallel() // beside the histories, and after the directed scripts
 	began, limit, shrinkTimeout := time.Now(), readMinutes(t, "PROMISE_MINUTES", 0), readMinutes(t, "PROMISE_SHRINK_MINUTES", 5)
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	s := &search{t: t, maxFailures: readNumber(t, "PROMISE_FAILURES", 1), stop: stop, tally: tally{}, failures: map[int]outcome{}}
+	t.Logf("seeds: %v", listSeeds(first, seeds))
 	worlds := newPool(t)
 	for _, seed := range listSeeds(first, seeds) {
 		if ctx.Err() != nil || (limit > 0 && time.Since(began) >= limit) {
@@ -117,50 +116,16 @@ func TestRandomScripts(t *testing.T) {
 	}
 }
 
-func TestSavedScripts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts meshes")
-	}
-	files, err := filepath.Glob("testdata/*.txt")
-	if err != nil || len(files) == 0 {
-		t.Fatalf("no scripts: %v", err)
-	}
-	worlds := newPool(t)
-	for _, file := range files {
-		worlds.start(func() {
-			t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) { replayFile(t, file) })
-		})
-	}
-	worlds.done.Wait()
-}
-
-func replayFile(t *testing.T, file string) {
-	text, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	steps, err := parseScript(string(text))
-	if err != nil {
-		t.Fatal(err)
-	}
-	o := runScript(t.Context(), steps, pullPatience)
-	if o.stuck != nil {
-		t.Logf("trying again: %v", o.stuck)
-		o = runScript(t.Context(), steps, pullPatience)
-	}
-	if o.violation != nil {
-		o = shrinkFailure(t.Context(), o, readMinutes(t, "PROMISE_SHRINK_MINUTES", 0))
-		t.Error(o.violation)
-	}
-	if o.stuck != nil {
-		t.Error(o.stuck)
-	}
-	t.Log("\n" + o.trace)
+// listDrawnActions returns the actions that random scripts have.
+func listDrawnActions() map[string]action {
+	drawn := maps.Clone(actions)
+	maps.DeleteFunc(drawn, func(_ string, a action) bool { return a.draw == nil })
+	return drawn
 }
 
 func TestSeedsRepeatAndScriptsParse(t *testing.T) {
 	t.Parallel()
-	unused := maps.Clone(actions)
+	unused := listDrawnActions()
 	for _, seed := range listSeeds(0, longRun) {
 		parsed, err := parseScript(generateScript(seed).String())
 		if err != nil || !slices.Equal(parsed, generateScript(seed)) {

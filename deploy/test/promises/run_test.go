@@ -21,13 +21,24 @@ const (
 )
 
 // count is, for an action, its steps and those that took effect. For a claim, it is the pulls and the checks.
-type count struct{ all, done int }
+type count struct {
+	all, done int
+	denied    int // how often a claim was asked for while it was known to be false
+}
 
 // tally counts actions and claims by their names.
 type tally map[string]count
 
 func (t tally) add(name string, all, done int) {
-	t[name] = count{t[name].all + all, t[name].done + done}
+	t[name] = count{t[name].all + all, t[name].done + done, t[name].denied}
+}
+
+func (t tally) addDenial(c claim) { t.merge(tally{string(c): {denied: 1}}) }
+
+func (t tally) merge(other tally) {
+	for name, c := range other {
+		t[name] = count{t[name].all + c.all, t[name].done + c.done, t[name].denied + c.denied}
+	}
 }
 
 func (t tally) String() string {
@@ -36,7 +47,8 @@ func (t tally) String() string {
 		fmt.Fprintf(&text, "action %-21s %5d of %5d took effect\n", name, t[name].done, t[name].all)
 	}
 	for _, c := range allClaims {
-		fmt.Fprintf(&text, "claim  %-21s %5d checks, with %5d pulls\n", c, t[string(c)].done, t[string(c)].all)
+		n := t[string(c)]
+		fmt.Fprintf(&text, "claim  %-21s %5d checks, with %5d pulls; denied %d times while false\n", c, n.done, n.all, n.denied)
 	}
 	return text.String()
 }
@@ -50,8 +62,15 @@ type outcome struct {
 	tally     tally
 }
 
+// runOptions says how a script runs.
+type runOptions struct {
+	patience   time.Duration // see pullPatience
+	isDirected bool          // each step must have the outcome that it wants
+	isSingle   bool          // the centre is only a1
+}
+
 // runScript runs the steps in a new world, up to the first violation.
-func runScript(ctx context.Context, steps script, patience time.Duration) (o outcome) {
+func runScript(ctx context.Context, steps script, options runOptions) (o outcome) {
 	keepIn := os.Getenv("PROMISE_KEEP")
 	dir, err := os.MkdirTemp(keepIn, "promises")
 	if err != nil {
@@ -62,15 +81,24 @@ func runScript(ctx context.Context, steps script, patience time.Duration) (o out
 	} else {
 		o.trace = "# data and logs: " + dir + "\n"
 	}
-	w, err := newWorld(dir, patience)
+	w, err := newWorld(dir, options.patience)
 	if err != nil {
 		return outcome{stuck: err}
 	}
 	defer w.close()
+	if options.isSingle {
+		w.centre = w.centre[:1]
+		w.centre[0].ZoneRate = 0
+		w.shop.ZoneRate = 0
+	}
+	runStep := w.runStep
+	if options.isDirected {
+		runStep = w.runDirectedStep
+	}
 	o.tally, o.stuck = w.tally, w.start(ctx, steps)
 	for i := 0; i < len(steps) && o.stuck == nil && o.violation == nil; i++ {
 		began := time.Now()
-		err := w.runStep(ctx, steps[i])
+		err := runStep(ctx, steps[i])
 		o.steps = steps[:i+1]
 		o.trace += fmt.Sprintf("%s  # %.1f s: %.300s\n", steps[i], time.Since(began).Seconds(), strings.ReplaceAll(cmp.Or(err, errors.New("ok")).Error(), "\n", "; "))
 		if errors.Is(err, errStuck) || ctx.Err() != nil {
@@ -84,7 +112,7 @@ func runScript(ctx context.Context, steps script, patience time.Duration) (o out
 
 func (w *world) runStep(ctx context.Context, s step) error {
 	err := actions[s.action].run(w, ctx, s)
-	if s.repo == mirroredRepo {
+	if s.repo == mirroredRepo && s.action != "check-monitor" {
 		w.mirrorChanged = w.now()
 	}
 	for _, m := range w.allMachines() {
@@ -102,9 +130,11 @@ func shrinkFailure(ctx context.Context, failed outcome, timeout time.Duration) o
 	isSame := func(o outcome) bool { return o.violation != nil && o.violation.claim == failed.violation.claim }
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	short := shrinkScript(limited, failed.steps, func(steps script) bool { return isSame(runScript(limited, steps, shrinkPatience)) })
+	short := shrinkScript(limited, failed.steps, func(steps script) bool {
+		return isSame(runScript(limited, steps, runOptions{patience: shrinkPatience}))
+	})
 	for try := 0; try < 3 && len(short) < len(failed.steps); try++ {
-		if o := runScript(ctx, short, pullPatience); isSame(o) {
+		if o := runScript(ctx, short, runOptions{patience: pullPatience}); isSame(o) {
 			return o
 		}
 	}

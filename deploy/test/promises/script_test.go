@@ -19,6 +19,7 @@ type step struct {
 	to       string // a second repository
 	at       string // a node, a zone, "centre", "shop", "ship" or "upstream"
 	how      string // a variant of the action
+	want     string // the outcome that a directed script requires; see wantDenial
 }
 
 type argument struct {
@@ -27,7 +28,10 @@ type argument struct {
 }
 
 func (s *step) arguments() []argument {
-	return []argument{{"repo", &s.repo}, {"tag", &s.tag}, {"image", &s.image}, {"platform", &s.platform}, {"to", &s.to}, {"at", &s.at}, {"how", &s.how}}
+	return []argument{
+		{"repo", &s.repo}, {"tag", &s.tag}, {"image", &s.image}, {"platform", &s.platform},
+		{"to", &s.to}, {"at", &s.at}, {"how", &s.how}, {"want", &s.want},
+	}
 }
 
 func (s step) String() string {
@@ -73,6 +77,9 @@ func parseScript(text string) (steps script, _ error) {
 				return nil, fmt.Errorf("invalid argument %q in %q", word, line)
 			}
 			*s.arguments()[i].value = value
+		}
+		if !slices.Contains([]string{"", wantDenial, wantRefusal, wantAny}, s.want) {
+			return nil, fmt.Errorf("unknown outcome in %q", line)
 		}
 		steps = append(steps, s)
 	}

@@ -25,7 +25,11 @@ func (s step) sitePin() admin.SitePin {
 	return admin.SitePin{Site: s.at, Repo: s.repo, Tag: s.tag, Platforms: strings.Fields(s.apiPlatform()), Together: s.how == "together"}
 }
 
+// zonePin returns the pin of a pattern, or that of the step's image by its digest if how says "digest".
 func (s step) zonePin() admin.Pin {
+	if s.how == "digest" {
+		s.tag = s.target().digest.String()
+	}
 	return admin.Pin{Zone: s.at, Repo: s.repo, Tag: s.tag, Platform: s.apiPlatform()}
 }
 
@@ -78,7 +82,7 @@ func (w *world) collectGarbage(ctx context.Context, s step) error {
 		return err
 	}
 	w.deletedBlob = step{}
-	ctx, cancel := context.WithTimeout(ctx, claimTimeout) // it would wait for frozen members
+	ctx, cancel := context.WithTimeout(ctx, w.stretchTimeout(claimTimeout)) // it would wait for frozen members
 	defer cancel()
 	return errorOf(w.nodeAt(s.at).admin.PurgeDeleted(ctx))
 }
@@ -96,8 +100,15 @@ func (w *world) setGoal(ctx context.Context, s step) error {
 	return cmp.Or(w.settle(ctx), err)
 }
 
+// addSync syncs the mirrored repository, or the step's pattern. how is "prune", or "exclude" to leave out the tag.
 func (w *world) addSync(ctx context.Context, s step) error {
-	return errorOf(w.operator().AddSync(ctx, admin.Sync{Repo: mirroredRepo, Tags: strings.Fields(s.tag), Platforms: strings.Fields(s.apiPlatform()), Prune: s.how == "prune"}))
+	added := admin.Sync{Repo: cmp.Or(s.repo, mirroredRepo), Platforms: strings.Fields(s.apiPlatform()), Prune: s.how == "prune"}
+	if s.how == "exclude" {
+		added.ExcludeTags = []string{s.tag}
+	} else {
+		added.Tags = strings.Fields(s.tag)
+	}
+	return errorOf(w.operator().AddSync(ctx, added))
 }
 
 // setUpstream sets the upstream "offline" or "online".
@@ -110,11 +121,6 @@ func (w *world) setUpstream(ctx context.Context, s step) error {
 	return err
 }
 
-func (w *world) takeOver(ctx context.Context, s step) error {
-	w.hadOutage = true
-	return errorOf(w.operator().TakeOver(ctx, upstreamHost, s.how == "force"))
-}
-
 func readArchive(stream io.ReadCloser, err error) ([]byte, error) {
 	if err != nil {
 		return nil, err
@@ -123,13 +129,21 @@ func readArchive(stream io.ReadCloser, err error) ([]byte, error) {
 	return io.ReadAll(stream)
 }
 
-func (w *world) backUp(ctx context.Context, _ step) error {
+// backUp takes a backup with blobs. With how=incremental, that goes on after a blob that it cannot read, and must say so.
+func (w *world) backUp(ctx context.Context, s step) error {
 	trail, err := w.operator().Audit(ctx, client.AuditQuery{Limit: 1})
-	if err != nil {
+	if err != nil && !w.expectsDenial { // such a backup may have no leader
 		return err
 	}
-	archive, err := readArchive(w.operator().Backup(ctx, true))
+	var archive []byte
+	if s.how == "incremental" {
+		archive, err = w.takeIncrement(ctx)
+		err = cmp.Or(err, checkCalledComplete(archive))
+	} else {
+		archive, err = readArchive(w.operator().Backup(ctx, true))
+	}
 	if err == nil {
+		w.backedUpWithdrawn = slices.Clone(w.withdrawn)
 		w.backedUpAudit = trail.Entries
 		w.backup, w.backedUp = archive, maps.Clone(w.confirmed)
 		w.backedUpBlocks = copyWithoutSites(w.blocked)
@@ -174,6 +188,7 @@ func (w *world) restoreBackup(ctx context.Context, _ step) error {
 	w.deletedBlob = step{}
 	w.blocked = copyWithoutSites(w.backedUpBlocks)
 	w.blockedNames = slices.Clone(w.backedUpNames)
+	w.withdrawn = slices.Clone(w.backedUpWithdrawn)
 	clear(w.confirmed)
 	for n, c := range w.backedUp {
 		c.isInTwoZones = false

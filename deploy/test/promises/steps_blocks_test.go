@@ -78,7 +78,15 @@ func (w *world) blockRelease(ctx context.Context, s step) (err error) {
 	if s.how != "cut" {
 		err = w.awaitAtShop(ctx, s, isAtShop)
 	}
-	return cmp.Or(w.checkBlocks(ctx, s), err)
+	err = cmp.Or(w.checkBlocks(ctx, s), err)
+	if err != nil {
+		return err
+	}
+	if s.how == "cut" { // checkBlocks has passed, so the centre names the shop
+		w.tally.addDenial(claimBlocked)
+		return nil
+	}
+	return w.expectAtShop(ctx, claimRecall, s, good)
 }
 
 // carryBlocks imports a bundle for the ship, which must enforce all blocks from then on.

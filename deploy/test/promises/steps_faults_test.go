@@ -58,18 +58,22 @@ func (w *world) passDays(ctx context.Context, s step) error {
 	w.deletedBlob = step{}
 	w.forgetLooseSignatures()
 	for range 2 {
-		w.ahead += time.Duration(days) * 12 * time.Hour
-		for _, m := range w.allMachines() {
-			if err := m.setClocks(w.ahead); err != nil {
-				return fmt.Errorf("%w: %v", errStuck, err)
-			}
-		}
-		w.http.CloseIdleConnections() // the nodes are closing them
-		if err := w.settle(ctx); err != nil {
+		if err := w.advanceClocks(ctx, time.Duration(days)*day/2); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (w *world) advanceClocks(ctx context.Context, by time.Duration) error {
+	w.ahead += by
+	for _, m := range w.allMachines() {
+		if err := m.setClocks(w.ahead); err != nil {
+			return fmt.Errorf("%w: %v", errStuck, err)
+		}
+	}
+	w.http.CloseIdleConnections() // the nodes are closing them
+	return w.settle(ctx)
 }
 
 // loseFile destroys all copies of an image's top layer at a place, and lets the nodes see that. With how=corrupt a

@@ -40,19 +40,23 @@ func (w *world) pushImage(ctx context.Context, s step) error {
 	return w.storeImage(ctx, s.at, s.tagName(), buildImage(s.image))
 }
 
-// signImage signs an image, or with a platform its arm64 child. how is "tag" or "referrer".
+// signImage signs an image, or with a platform its arm64 child. how is "tag" or "referrer", or either after "large-".
 func (w *world) signImage(ctx context.Context, s step) error {
 	subject := buildImage(s.image)
 	if s.platform != "" {
 		subject = subject.lastPlatform()
 	}
-	signature, tag := buildSignature(subject, s.how == "referrer")
+	subject.hasLargeSignatures = strings.HasPrefix(s.how, "large-")
+	signature, tag := buildSignature(subject, strings.HasSuffix(s.how, "referrer"))
 	return w.storeImage(ctx, s.at, name{s.repo, tag}, signature)
 }
 
 func (w *world) storeImage(ctx context.Context, place string, n name, i image) error {
 	w.noteSent(n.repo, i)
 	if place == "upstream" {
+		if i.contains(w.lostAtUpstream) {
+			w.lostAtUpstream = ""
+		}
 		w.publishImage(n.tag, i)
 		return nil
 	}
@@ -64,7 +68,9 @@ func (w *world) publishImage(tag string, i image) {
 		w.publishImage("", child)
 	}
 	for _, b := range i.blobs {
-		w.upstream.Blob(upstreamRepo, b.MediaType, b.body)
+		if b.Digest != w.lostAtUpstream {
+			w.upstream.Blob(upstreamRepo, b.MediaType, b.body)
+		}
 	}
 	described := w.upstream.Manifest(upstreamRepo, i.MediaType, i.body, strings.Fields(tag)...)
 	if i.subject != "" { // the fake answers the referrers API from this tag
@@ -83,7 +89,7 @@ func (w *world) pullImage(ctx context.Context, s step) error {
 	if t.tag == "" {
 		t.digest = buildImage(s.image).Digest
 	}
-	ctx, cancel := context.WithTimeout(ctx, claimTimeout)
+	ctx, cancel := context.WithTimeout(ctx, w.stretchTimeout(claimTimeout))
 	defer cancel()
 	err := w.nodeAt(s.at).registry.pull(ctx, t)
 	if errors.Is(err, errWrongBytes) {

@@ -32,7 +32,7 @@ func (w *world) dropRelease(ctx context.Context, s step) error {
 	if err := cmp.Or(err, w.removePin(ctx, s), w.resumeShop(ctx, s)); err != nil {
 		return err
 	}
-	if err := poll(ctx, reactionTimeout, func() error {
+	if err := poll(ctx, w.stretchTimeout(reactionTimeout), func() error {
 		site, err := w.operator().Site(ctx, "shop")
 		if err == nil && site.Outdated {
 			err = fmt.Errorf("%w: %s: %s", errNoClaim, site.State, site.Why)

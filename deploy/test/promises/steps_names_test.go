@@ -26,7 +26,7 @@ func (d drawer) drawAfterNameBlock() step {
 // blockName adds a robot, logs in with it, and blocks its name. Every node of the centre must then refuse
 // it, or be named as unconfirmed.
 func (w *world) blockName(ctx context.Context, _ step) error {
-	made, err := w.operator().AddAccount(ctx, admin.NewAccount{Name: fmt.Sprint("leaver", len(w.blockedNames)), Kind: admin.RobotAccount})
+	made, err := w.operator().AddAccount(ctx, admin.NewAccount{Name: w.makeName("leaver"), Kind: admin.RobotAccount})
 	if err != nil {
 		return err
 	}
@@ -44,6 +44,9 @@ func (w *world) blockName(ctx context.Context, _ step) error {
 	for _, m := range w.centre {
 		switch {
 		case slices.Contains(done.Unconfirmed, m.Name):
+			if !m.isUp() {
+				w.tally.addDenial(claimNameBlocked)
+			}
 		case m.isUp() && b.logInAt(ctx, m) == nil:
 			return &violation{claimNameBlocked, fmt.Errorf("%s admits %s, but is not named as unconfirmed", m.Name, b.name)}
 		case !m.isUp():

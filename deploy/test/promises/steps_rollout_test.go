@@ -29,7 +29,7 @@ func (w *world) pushRelease(ctx context.Context, s step, i image) error {
 
 // awaitAtShop waits until "flotilla where --site" says of the step's tag what isWanted accepts.
 func (w *world) awaitAtShop(ctx context.Context, s step, isWanted func(admin.ImageAtSites) bool) error {
-	return poll(ctx, reactionTimeout, func() error {
+	return poll(ctx, w.stretchTimeout(reactionTimeout), func() error {
 		found, err := w.operator().WhereAtSites(ctx, s.repo, s.tag, admin.SiteSelector{Site: "shop"})
 		if err == nil && !isWanted(found) {
 			err = fmt.Errorf("%w: %v", errNoClaim, found.Lacking)
@@ -77,7 +77,8 @@ func (w *world) resumeShop(ctx context.Context, _ step) error {
 }
 
 // recallRelease releases an image, cuts the link as soon as the shop serves it, and moves the tag back. Whether or
-// not the shop's report got through, the centre must name the shop, and must not confirm the rollback.
+// not the shop's report got through, the centre must name the shop, and must not confirm the rollback. Once it
+// does, the shop must serve the good image.
 func (w *world) recallRelease(ctx context.Context, s step) error {
 	good, err := w.deliverBaseline(ctx, s)
 	if err != nil {
@@ -87,7 +88,7 @@ func (w *world) recallRelease(ctx context.Context, s step) error {
 	if err := w.pushRelease(ctx, s, bad); err != nil {
 		return err
 	}
-	if err := poll(ctx, reactionTimeout, func() error {
+	if err := poll(ctx, w.stretchTimeout(reactionTimeout), func() error {
 		return errorOf(w.shop.registry.fetch(ctx, "/v2/"+s.repo+"/manifests/", s.tag, bad.Digest))
 	}); err != nil {
 		return err
@@ -106,6 +107,10 @@ func (w *world) recallRelease(ctx context.Context, s step) error {
 	if ofTag.Complete > 0 || !isNamed {
 		return &violation{claimRecall, fmt.Errorf("the shop serves the bad image, but the centre says %+v and %+v", ofTag, ofBad)}
 	}
-	w.tally.add(string(claimRecall), 1, 1)
-	return nil
+	w.tally.addDenial(claimRecall)
+	w.setCut("shop", false)
+	if err := w.awaitAtShop(ctx, s, func(found admin.ImageAtSites) bool { return found.Complete == 1 }); err != nil {
+		return err
+	}
+	return w.expectAtShop(ctx, claimRecall, s, good)
 }

@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -63,7 +62,7 @@ func (w *world) checkInventory(ctx context.Context, held admin.Inventory) error 
 	}
 	site, err := w.operator().Site(ctx, "ship")
 	if err != nil || !site.Complete {
-		return cmp.Or(err, fmt.Errorf("%w: %s: %s", errNoClaim, site.State, site.Why))
+		return cmp.Or[error](err, &denial{claimInventory, site.State + ": " + site.Why})
 	}
 	if err := w.pullTargets(ctx, claimInventory, w.ship, v.selectForSite(site.Pins)); err != nil {
 		return w.confirmViolation(ctx, v, err)

@@ -46,7 +46,7 @@ func (w *world) signWithKey(ctx context.Context, s step, key ed25519.PrivateKey)
 // was replaced, and must not fail for lack of a signature once the new key has signed it.
 func (w *world) releaseImage(ctx context.Context, s step) error {
 	s.action, s.tag = s.how, signedTag
-	setTag := map[string]func(context.Context, step) error{"push": w.pushImage, "tag": w.setTag, "tag-batch": w.setTagBatch, "promote": w.promoteImage}[s.how]
+	setTag := tagSetterByName[s.how]
 	lacksSignature := func(err error) bool { return isRefusal(err) && strings.Contains(err.Error(), "needs a signature") }
 	replaced, err := replaceSigner(ctx, w.nodeAt(s.at).admin)
 	if err = cmp.Or(err, w.signWithKey(ctx, s, replaced)); err != nil {
@@ -56,15 +56,16 @@ func (w *world) releaseImage(ctx context.Context, s step) error {
 	if err != nil {
 		return err
 	}
-	if err := setTag(ctx, s); err == nil {
+	if err := setTag(w, ctx, s); err == nil {
 		return &violation{claimSigned, errors.New("the signature of a replaced key was accepted")}
 	} else if !lacksSignature(err) {
 		return err
 	}
+	w.tally.addDenial(claimSigned)
 	if err := w.signWithKey(ctx, s, current); err != nil {
 		return err
 	}
-	if err = setTag(ctx, s); lacksSignature(err) {
+	if err = setTag(w, ctx, s); lacksSignature(err) {
 		return &violation{claimSigned, err}
 	}
 	w.tally.add(string(claimSigned), 1, 1)

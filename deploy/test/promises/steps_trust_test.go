@@ -4,6 +4,7 @@ package promises
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,7 +22,7 @@ func (d drawer) drawMove() step {
 
 // awaitShopsTrust waits until the shop has tried the centre's current identity, and reports whether it confirms it.
 func (w *world) awaitShopsTrust(ctx context.Context) (isConfirmed bool, err error) {
-	err = poll(ctx, reactionTimeout, func() error {
+	err = poll(ctx, w.stretchTimeout(reactionTimeout), func() error {
 		trust, err := w.operator().SiteTrust(ctx, admin.SiteSelector{Site: "shop"})
 		isConfirmed = trust.Counts[admin.TrustConfirmed] == 1
 		if err == nil && trust.Counts[admin.TrustRequested] == 1 && !w.isCut["shop"] {
@@ -55,7 +56,7 @@ func (w *world) moveCentre(ctx context.Context, s step) error {
 		return err
 	}
 	var status admin.EdgeStatus
-	if err := poll(ctx, reactionTimeout, func() (err error) {
+	if err := poll(ctx, w.stretchTimeout(reactionTimeout), func() (err error) {
 		if status, err = w.shop.admin.EdgeStatus(ctx); err == nil && status.Poller == "" {
 			err = errNoClaim
 		}
@@ -93,7 +94,7 @@ func (w *world) replaceBundleKey(ctx context.Context, s step) error {
 		return err
 	}
 	if isConfirmed, err := w.awaitShopsTrust(ctx); !isConfirmed {
-		return errors.Join(errNoClaim, err)
+		return cmp.Or[error](err, &denial{claimTrust, "the shop has not confirmed the key"})
 	}
 	switch _, err := w.shop.admin.ImportBundle(ctx, bytes.NewReader(old), admin.ImportOptions{DryRun: true}); {
 	case err == nil:

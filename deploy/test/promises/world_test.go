@@ -46,8 +46,15 @@ type world struct {
 	shop     *machine   // the connected site; it runs only if the script uses it
 	ship     *machine   // the site that gets bundles; likewise
 	upstream *registrytest.Server
-	link     *link
 	receiver *receiver
+
+	link         *link // of the shop
+	upstreamLink *link
+	peerLinks    map[*machine]*link // empty unless the script holds transfers between nodes
+	hold         *hold              // nil while all bytes pass
+
+	isPatient     bool // the running step must take effect, so it waits as long as that takes
+	expectsDenial bool // the running step asks for a claim that is false
 
 	isCut map[string]bool // the links of "shop" and "upstream"
 	ahead time.Duration   // of the nodes' clocks
@@ -56,13 +63,20 @@ type world struct {
 }
 
 func newWorld(dir string, patience time.Duration) (w *world, err error) {
-	w = &world{dir: dir, patience: patience, tally: tally{}, isCut: map[string]bool{}, model: newModel()}
+	w = &world{dir: dir, patience: patience, tally: tally{}, isCut: map[string]bool{}, peerLinks: map[*machine]*link{}, model: newModel()}
 	w.http = &http.Client{Transport: &http.Transport{}, Timeout: settleTimeout}
-	if w.link, w.host, err = openLink(); err != nil {
+	w.link, w.host, err = openLink()
+	if err != nil {
 		return nil, err
 	}
-	if w.upstream, err = registrytest.StartAt(registrytest.Plain, w.host); err != nil {
+	w.upstreamLink, err = listenAsLink(w.host + ":0")
+	if err != nil {
 		w.link.close()
+		return nil, err
+	}
+	if err := w.startUpstream(); err != nil {
+		w.link.close()
+		w.upstreamLink.close()
 		return nil, err
 	}
 	w.receiver = startReceiver()
@@ -82,7 +96,7 @@ func newWorld(dir string, patience time.Duration) (w *world, err error) {
 func (w *world) newMachine(name, mesh string, number int) *machine {
 	m := &machine{nodeSettings: nodeSettings{
 		Name: name, Data: filepath.Join(w.dir, name), SecretFile: filepath.Join(w.dir, mesh+".secret"),
-		Host: w.host, Port: firstPort + 10*(number+1), Weight: 1,
+		Host: w.host, Port: firstPort + 10*(number+1), Weight: 1, Replicas: 2, ZoneRate: zoneRate,
 	}}
 	m.registry = registryClient{http: w.http, url: "http://" + m.publicAddr()}
 	m.admin = client.New(client.Config{
@@ -96,7 +110,10 @@ func (w *world) close() {
 	for _, m := range w.allMachines() {
 		m.stop(syscall.SIGKILL)
 	}
-	w.link.close()
+	w.endHold(true)
+	for _, l := range w.allLinks() {
+		l.close()
+	}
 	w.receiver.Close()
 	_ = w.upstream.Close()
 }
@@ -230,15 +247,23 @@ func (w *world) foundCentre(ctx context.Context) error {
 	if err := w.bringUp(ctx, w.centre[0]); err != nil {
 		return err
 	}
+	if len(w.centre) == 1 {
+		return w.settle(ctx)
+	}
 	return w.healCentre(ctx)
 }
 
 // start starts the centre, and the sites that the script uses.
 func (w *world) start(ctx context.Context, steps script) error {
+	if slices.ContainsFunc(steps, func(s step) bool { return s.action == "hold" && s.at != "shop" && s.at != "upstream" }) {
+		if err := w.relayPeerPorts(); err != nil {
+			return err
+		}
+	}
 	err := w.foundCentre(ctx)
 	if err == nil {
 		err = require(ctx, func() error { return w.addRobot(ctx) }, func() error {
-			document := fmt.Appendf(nil, `{anonymous: {pull: ["**"]}, upstreams: [{host: %s, url: %q, checkAfter: 1s}]}`, upstreamHost, w.upstream.URL)
+			document := fmt.Appendf(nil, `{anonymous: {pull: ["**"]}, upstreams: [{host: %s, url: %q, checkAfter: 1s}]}`, upstreamHost, w.upstreamLink.url())
 			return errorOf(w.operator().ApplyDocument(ctx, document, client.ApplyOptions{}))
 		})
 	}
@@ -273,7 +298,7 @@ func (w *world) addSite(ctx context.Context, m *machine) (tokenFile string, err 
 }
 
 func (w *world) startShop(ctx context.Context) (err error) {
-	w.shop.EdgeOf = "http://" + w.link.listener.Addr().String()
+	w.shop.EdgeOf = w.link.url()
 	if w.shop.EdgeTokenFile, err = w.addSite(ctx, w.shop); err != nil {
 		return err
 	}

@@ -1,0 +1,69 @@
+//go:build linux && amd64
+
+package promises
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+// blockImage is "flotilla block add", and with how=rollback it moves the tags to the images that the centre offers.
+func (w *world) blockImage(ctx context.Context, s step) error {
+	bad := buildImage(s.image)
+	change, err := w.operator().AddBlock(ctx, admin.NewBlock{Repository: s.repo, Digest: bad.Digest, Reason: "it is bad"})
+	if err != nil {
+		return err
+	}
+	w.blocked = append(w.blocked, blockedImage{bad, s.repo, map[*machine]bool{}})
+	w.forgetTags(func(c confirmedTag) bool { return c.digest == bad.Digest })
+	for _, b := range change.Tags {
+		if s.how == "rollback" && b.CanRollBack() {
+			err = cmp.Or(err, w.operator().RollBack(ctx, admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete}))
+		}
+	}
+	return err
+}
+
+// expectBlocked asks a place for a tag whose image is blocked, as containerd and docker do.
+func (w *world) expectBlocked(ctx context.Context, s step) error {
+	return w.expect(ctx, claimBlocked, func() error {
+		for _, method := range []string{http.MethodHead, http.MethodGet} {
+			_, err := w.nodeAt(s.at).registry.send(ctx, method, "/v2/"+s.repo+"/manifests/"+s.tag, blob{})
+			if statusOf(err) != http.StatusForbidden {
+				return fmt.Errorf("%s of %s is not refused: %v", method, s.target(), err)
+			}
+		}
+		return nil
+	})
+}
+
+// importFirstBundle gives the ship its first bundle again, which must undo nothing that later ones have brought.
+func (w *world) importFirstBundle(ctx context.Context, _ step) error {
+	return errorOf(w.ship.admin.ImportBundle(ctx, bytes.NewReader(w.firstBundle), admin.ImportOptions{}))
+}
+
+// distrustKey makes the ship refuse the centre's bundles.
+func (w *world) distrustKey(ctx context.Context, _ step) error {
+	key, err := w.operator().SigningKey(ctx, false)
+	if err != nil {
+		return err
+	}
+	return w.ship.admin.DistrustKey(ctx, key.Key)
+}
+
+// checkStaged pulls the step's image by digest, if the centre says that the paused shop is ready to switch to it.
+func (w *world) checkStaged(ctx context.Context, s step) error {
+	return w.verify(ctx, check{claim: claimStaged, at: w.shop, read: func(v inventory) ([]target, error) {
+		found, whereErr := w.operator().WhereAtSites(ctx, s.repo, s.tag, admin.SiteSelector{Site: "shop"})
+		site, siteErr := w.operator().Site(ctx, "shop")
+		if found.Staged == 0 && site.State != admin.SiteStaged {
+			return nil, cmp.Or(whereErr, siteErr, errNoClaim)
+		}
+		return v.expandImage(name{repo: s.repo}, s.target().digest, selection{}), nil
+	}})
+}

@@ -1,0 +1,28 @@
+package durable
+
+import (
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+)
+
+// Linux refuses to sync a pipe or a folder of /proc, so that error proves that the call has reached the kernel.
+func TestSyncsReachTheKernel(t *testing.T) {
+	if err := SyncFolder("/proc/self"); !errors.Is(err, syscall.EINVAL) {
+		t.Errorf("SyncFolder returned %v, and not the error of fsync", err)
+	}
+	path := filepath.Join(t.TempDir(), "pipe")
+	if err := syscall.Mkfifo(path, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	pipe, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := WriteAndRename(pipe, path+".new", func(io.Writer) error { return nil }); !errors.Is(err, syscall.EINVAL) {
+		t.Errorf("WriteAndRename returned %v, and not the error of fsync", err)
+	}
+}
