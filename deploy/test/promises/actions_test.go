@@ -127,6 +127,8 @@ var actions = map[string]action{
 	"check-monitor": {run: (*world).checkMonitor},
 	"check-staged":  {run: (*world).checkStaged},
 
+	"command":       {run: (*world).checkCommand},
+	"restore-repo":  {run: (*world).restoreRepository},
 	"rot":           {run: (*world).rotFile},
 	"stop-holders":  {run: (*world).stopHolders},
 	"check-restore": {run: (*world).checkRestore},

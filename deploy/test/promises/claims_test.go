@@ -54,18 +54,19 @@ const (
 	claimMonitor      claim = "metric or probe"
 	claimMigrated     claim = "migration finished"
 	claimWithdrawn    claim = "credential withdrawn"
+	claimExitCode     claim = "exit code"
 )
 
 // allClaims must each be checked by the directed scripts.
 var allClaims = slices.Concat(drawnClaims, []claim{
-	claimConfirmed, claimCopies, claimDrained, claimHeld, claimMonitor, claimMigrated, claimWithdrawn, claimStays, claimRestore,
+	claimConfirmed, claimCopies, claimDrained, claimHeld, claimMonitor, claimExitCode, claimMigrated, claimWithdrawn, claimStays, claimRestore,
 })
 
 // statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is
 // false. The other claims hold at all times.
 var statements = []claim{
 	claimConfirmed, claimSurvivesNode, claimSurvivesZone, claimDrained,
-	claimHealthy, claimNotBroken, claimPin, claimWhereZone, claimSync, claimHeld, claimMonitor,
+	claimHealthy, claimNotBroken, claimPin, claimWhereZone, claimSync, claimHeld, claimMonitor, claimExitCode,
 	claimStaged, claimEdgeStatus, claimEdgeList, claimWhereSite, claimImport, claimInventory,
 	claimRestore, claimMigrated, claimRecall, claimBlocked, claimNameBlocked, claimTrust, claimSigned, claimWithdrawn,
 }

@@ -96,13 +96,13 @@ func readScript(t *testing.T, file string) script {
 }
 
 // runScriptFiles runs each file as a subtest. It returns the sum of their counts, and whether -run has selected all.
-func runScriptFiles(t *testing.T, files []string) (sum tally, hasRunAll bool) {
+func runScriptFiles(t *testing.T, program string, files []string) (sum tally, hasRunAll bool) {
 	tallies := make(chan tally, len(files))
 	worlds := newPool(t)
 	for _, file := range files {
 		worlds.start(func() {
 			t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
-				options := runOptions{patience: pullPatience, isDirected: true, isSingle: filepath.Dir(file) == singleFolder}
+				options := runOptions{patience: pullPatience, isDirected: true, isSingle: filepath.Dir(file) == singleFolder, program: program}
 				o := runScript(t.Context(), readScript(t, file), options)
 				tallies <- o.tally
 				if o.violation != nil {
@@ -137,13 +137,13 @@ func TestDirectedScripts(t *testing.T) {
 	case "0":
 		t.Skip("only random seeds were asked for")
 	case "":
-		runScriptFiles(t, []string{
+		runScriptFiles(t, "", []string{
 			singleFolder + "/held-at-shop.txt", singleFolder + "/eviction.txt",
 			singleFolder + "/backup-of-mirror.txt", singleFolder + "/block-and-unblock.txt",
 		})
 		return
 	}
-	sum, hasRunAll := runScriptFiles(t, listScriptFiles(t))
+	sum, hasRunAll := runScriptFiles(t, buildProgram(t), listScriptFiles(t))
 	if !hasRunAll || t.Failed() {
 		return
 	}

@@ -1,4 +1,4 @@
-// Package promises tests all features of flotilla together, through the public API only. It runs random scripts
+// Package promises tests all features of flotilla together, through the public API only. It runs scripts
 // against real nodes, and checks by pulling that
 //
 //  1. a confirmed tag, however it was set, can be pulled after any loss that the status calls survivable;
@@ -6,14 +6,36 @@
 //     seen is never "ok";
 //  3. nothing automatic removes what is tagged, immutable, pinned, running, served at a site or lately pulled, nor a
 //     platform or a signature of such an image; a deletion can be undone; and what nothing keeps goes, with its bytes;
-//  4. a backup restores every image and setting;
+//  4. a backup restores every image and setting, and a finished migration has every image;
 //  5. what is withdrawn stays withdrawn, and the centre names each site that has not confirmed a block.
 //
-// Scripts check promises 1, 2 and 5, and histories check 3 and 4. Scripts also compare ranged reads byte by byte, undo
-// the deletion of blobs, and check that "set" keeps the other fields and that a webhook's replay has every event.
+// Directed scripts check all five, random scripts 1, 2 and 5, and histories 3 and 4. Scripts also compare ranged reads
+// byte by byte, and check that "set" keeps the other fields and that a webhook's replay has every event.
 //
 // Each script gets its own world: a centre (nodes a1, a2, b1 and c1 in zones a, b and c, with slow links), an upstream,
 // the connected site "shop", and the site "ship", which gets bundles. That needs Linux on amd64, but not root.
+//
+// # Directed scripts
+//
+// The scripts in testdata are witnesses: in each case one missing part, one reason to stay or one withdrawal decides
+// alone. Those in testdata/single have a centre of one node. A step is repeated until it takes effect, unless it ends in
+//
+//	want=no       flotilla must deny the claim
+//	want=refusal  flotilla must refuse the request
+//	want=any      only a broken promise fails, as in a random script
+//
+// "hold" stops large blobs on some links until "flow", so a claim stays false however slow the machine is:
+//
+//	push repo=pos/till tag=stable image=largeindex-1
+//	hold at=shop
+//	pin repo=pos/till at=shop
+//	await-held
+//	check-edge-list at=shop want=no
+//	flow
+//	check-edge-list at=shop
+//
+// Together they must make every action take effect, check every claim while it is true, and ask for each of statements
+// while it is false. "go test" runs only four of them.
 //
 // # Histories
 //
@@ -27,17 +49,23 @@
 //
 // # Running
 //
-// "make promises" runs random scripts, and shrinks one that fails. Save the result in testdata, where "go test"
-// replays it. A seed fixes the steps, but neither their timing nor the placement of blobs.
+// "make promises" runs the directed scripts, and then histories and random scripts. It shrinks a random script that
+// fails; save the result in testdata, with the outcome that each step should have. A seed fixes the steps, but neither
+// their timing nor the placement of blobs. CI derives its first seed from the commit. To run one directed script:
 //
+//	PROMISE_DIRECTED=1 go test -run TestDirectedScripts/drain ./deploy/test/promises
+//
+// The variables are:
+//
+//	PROMISE_DIRECTED        0 leaves out the directed scripts (1; with PROMISE_SEED 0)
 //	PROMISE_SEEDS           number of seeds (200); a seed for rollouts follows every third
-//	PROMISE_HISTORIES       number of histories, which run first (12; with PROMISE_MINUTES 1)
+//	PROMISE_HISTORIES       number of histories (12; with PROMISE_MINUTES 1)
 //	PROMISE_FIRST           the first seed (1); those for rollouts begin at 1000001
 //	PROMISE_SEED            run only this seed
 //	PROMISE_MINUTES         start no seed after this time
 //	PROMISE_PARALLEL        most worlds at a time (six for each CPU; fewer while the machine is busy)
 //	PROMISE_FAILURES        stop after so many failed seeds (1; 0 never stops)
-//	PROMISE_SHRINK_MINUTES  time for shrinking each failure (5; for testdata 0)
+//	PROMISE_SHRINK_MINUTES  time for shrinking each failure (5)
 //	PROMISE_KEEP            a folder that keeps the nodes' data and logs; all scripts are printed then
 //
 // To see that random scripts find faults, plant those in cmd/faults/mutants:
@@ -47,20 +75,22 @@
 // # Adding an action
 //
 // Write a method of world that carries out a step, and one of drawer that chooses its arguments. Add both to the table
-// actions. The step must work, or return an error, after any other steps, because shrinking removes some. If it sets a
+// actions, and use it in a directed script. One that needs a prepared world has no drawer.
+// The step must work, or return an error, after any other steps, because shrinking removes some. If it sets a
 // tag, pass the answer to recordTag. If it may delete one, call forgetTags. A new action changes the scripts of the
 // seeds, so run the mutants again, unless its topics include rollouts.
 //
 // # Adding a promise
 //
 // Add a claim to allClaims, and an action that passes a check to verify. The check turns flotilla's statement into
-// targets. Derive them from what the user asked for, such as a pin's patterns, and never with flotilla's own code. A
-// refused request, or a claim that does not appear in time, is no violation, so a busy machine causes no failure.
-// Instead, a long run fails if an action never took effect, or a claim was never checked.
+// targets. Derive them from what the user asked for, such as a pin's patterns, and never with flotilla's own code. In a
+// random script, a refused request or a claim that does not appear in time is no violation. If flotilla can deny the
+// claim, add it to statements, and give each condition for it a directed case.
 //
 // # Files
 //
 //	promises_test.go          the tests, and their environment
+//	directed_test.go          directed scripts, and what they must cover
 //	run_test.go               runs one script, and counts
 //	load_test.go              how many worlds run at a time
 //	script_test.go            steps, their text, and shrinking
@@ -81,10 +111,18 @@
 //	steps_rollout_test.go     pauses and rollbacks at the shop
 //	steps_blocks_test.go      blocks, and promise 5
 //	steps_names_test.go       blocked names, and promise 5
+//	steps_recall_test.go      recalls, staged releases and old bundles
+//	steps_credentials_test.go withdrawn passwords, tokens and sites
+//	steps_crash_test.go       a loss right after an answer; drained and replaced nodes
+//	steps_keeping_test.go     eviction, running images, and what must stay
+//	steps_upstream_test.go    an upstream that loses content, and its take-over
+//	steps_backup_test.go      incremental and incomplete backups, and promise 4
+//	steps_commands_test.go    exit codes of the real command
 //	claims_test.go            how any claim is checked
 //	promise_survival_test.go  promise 1
 //	promise_centre_test.go    promise 2 at the centre and in its zones
 //	promise_sites_test.go     promise 2 at the shop and the ship
+//	promise_monitors_test.go  promise 2 in metrics and probes
 //	history_test.go           promises 3 and 4: the days of a history, and the table of its steps
 //	history_steps_test.go     the steps of a history
 //	history_model_test.go     the ledger: why a tag or an image must stay
@@ -94,5 +132,6 @@
 //	images_test.go            images and signatures
 //	world_test.go             starts the meshes, and waits until they have settled
 //	process_test.go           a node as a process
-//	link_test.go              the shop's link
+//	link_test.go              links to the centre, the upstream and peer ports
+//	hold_test.go              stops large blobs on links
 package promises

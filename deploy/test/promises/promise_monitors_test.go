@@ -34,7 +34,7 @@ func (w *world) checkMonitor(ctx context.Context, s step) error {
 		speaker = w.nodeAt("centre")
 	}
 	read := func(inventory) ([]target, error) {
-		body, err := speaker.registry.send(ctx, http.MethodGet, monitors[s.how].path, blob{})
+		body, err := speaker.registry.at(speaker).send(ctx, http.MethodGet, monitors[s.how].path, blob{})
 		if statusOf(err) == http.StatusServiceUnavailable {
 			return nil, fmt.Errorf("%w: %v", errNoClaim, err)
 		}

@@ -54,8 +54,9 @@ func (w *world) checkCentreInformed(ctx context.Context) error {
 	return nil
 }
 
-// checkEdgeList pulls all that is pinned for the shop, if the centre calls the shop complete.
-func (w *world) checkEdgeList(ctx context.Context, _ step) error {
+// checkEdgeList pulls all that is pinned for the shop, if the centre calls the shop complete. With how=state, only
+// the state counts: a shop that has its whole list may still wait for an image that the centre lacks.
+func (w *world) checkEdgeList(ctx context.Context, s step) error {
 	return w.verify(ctx, check{claim: claimEdgeList, at: w.shop, read: func(v inventory) ([]target, error) {
 		if err := w.checkCentreInformed(ctx); err != nil {
 			return nil, err
@@ -64,7 +65,7 @@ func (w *world) checkEdgeList(ctx context.Context, _ step) error {
 		if err != nil || site.Images == 0 {
 			return nil, err
 		}
-		if !site.Complete && site.State != admin.SiteComplete {
+		if site.State != admin.SiteComplete && (!site.Complete || s.how == "state") {
 			return nil, fmt.Errorf("%w: %s: %s", errNoClaim, site.State, site.Why)
 		}
 		targets := v.selectForSite(site.Pins)

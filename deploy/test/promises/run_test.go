@@ -67,6 +67,7 @@ type runOptions struct {
 	patience   time.Duration // see pullPatience
 	isDirected bool          // each step must have the outcome that it wants
 	isSingle   bool          // the centre is only a1
+	program    string        // see world
 }
 
 // runScript runs the steps in a new world, up to the first violation.
@@ -86,6 +87,7 @@ func runScript(ctx context.Context, steps script, options runOptions) (o outcome
 		return outcome{stuck: err}
 	}
 	defer w.close()
+	w.program = options.program
 	if options.isSingle {
 		w.centre = w.centre[:1]
 		w.centre[0].ZoneRate = 0

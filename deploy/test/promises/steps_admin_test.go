@@ -130,16 +130,20 @@ func readArchive(stream io.ReadCloser, err error) ([]byte, error) {
 }
 
 // backUp takes a backup with blobs. With how=incremental, that goes on after a blob that it cannot read, and must say so.
+// how=directory leaves that to the command.
 func (w *world) backUp(ctx context.Context, s step) error {
 	trail, err := w.operator().Audit(ctx, client.AuditQuery{Limit: 1})
 	if err != nil && !w.expectsDenial { // such a backup may have no leader
 		return err
 	}
 	var archive []byte
-	if s.how == "incremental" {
+	switch s.how {
+	case "directory":
+		err = w.runCommand(ctx, w.nodeAt("centre"), commands["backup"])
+	case "incremental":
 		archive, err = w.takeIncrement(ctx)
 		err = cmp.Or(err, checkCalledComplete(archive))
-	} else {
+	default:
 		archive, err = readArchive(w.operator().Backup(ctx, true))
 	}
 	if err == nil {
@@ -167,8 +171,8 @@ func (w *world) checkRestoredAuditTrail(ctx context.Context) error {
 }
 
 // restoreBackup replaces the centre by a new mesh, in which zone c owns blobs too, and restores the last backup.
-func (w *world) restoreBackup(ctx context.Context, _ step) error {
-	if w.backup == nil {
+func (w *world) restoreBackup(ctx context.Context, s step) error {
+	if w.backup == nil && s.how != "directory" {
 		return errors.New("there is no backup")
 	}
 	defer w.setCut("shop", true)()
@@ -182,7 +186,12 @@ func (w *world) restoreBackup(ctx context.Context, _ step) error {
 	if err := w.foundCentre(ctx); err != nil {
 		return err
 	}
-	if err := require(ctx, func() error { return errorOf(w.operator().Restore(ctx, bytes.NewReader(w.backup))) }); err != nil {
+	if err := require(ctx, func() error {
+		if s.how == "directory" {
+			return w.runCommand(ctx, w.nodeAt("centre"), "restore --yes backups")
+		}
+		return errorOf(w.operator().Restore(ctx, bytes.NewReader(w.backup)))
+	}); err != nil {
 		return err
 	}
 	w.deletedBlob = step{}

@@ -62,7 +62,8 @@ func (w *world) expectImage(ctx context.Context, s step) error {
 }
 
 // checkGone returns an error while a place has a tag, or an image if the step names none. A script uses it on something
-// that has no reason to stay, to know that the deleter has run. With how=later, each attempt lets an hour pass.
+// that has no reason to stay, to know that the deleter has run. With how=later, each attempt confirms what the guard
+// holds, and lets an hour pass.
 func (w *world) checkGone(ctx context.Context, s step) error {
 	m := w.nodeAt(s.at)
 	err := poll(ctx, time.Second, func() error {
@@ -73,6 +74,9 @@ func (w *world) checkGone(ctx context.Context, s step) error {
 		return cmp.Or(err, fmt.Errorf("%s still has %s", m.Name, s.target()))
 	})
 	if err != nil && s.how == "later" {
+		if status, err := m.admin.RetentionStatus(ctx); err == nil && status.State == admin.RetentionHeld {
+			_, _ = m.admin.ConfirmRetention(ctx, status.NumberToConfirm()) // the next attempt repeats it
+		}
 		return cmp.Or(w.advanceClocks(ctx, nudge), err)
 	}
 	return err

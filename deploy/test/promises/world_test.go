@@ -40,6 +40,7 @@ type world struct {
 	dir, host string
 	http      *http.Client
 	tally     tally
+	program   string        // the command flotilla; only for the directed scripts of "make promises"
 	patience  time.Duration // for how long a failed pull is repeated
 
 	centre   []*machine // a1 and a2 in zone a, b1 in zone b, and c1 in zone c
