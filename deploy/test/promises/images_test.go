@@ -56,8 +56,8 @@ func buildLayer(seed string, size int) blob {
 
 // buildImage returns the image of a name such as "index-3". The kinds are "plain", "medium", "large" and "foreign" (with a
 // non-distributable layer) for amd64, and "index" for amd64 and arm64. All images share their first layer.
-// The top layers of the kind "similar" differ only in their first bytes. In the kinds "largeconfig", "largemanifest" and
-// "largeindex" (for the arm64 layer), a hold stops only that part.
+// The top layers of the kind "similar" differ only in their first bytes. In the kinds "largeconfig", "largemanifest",
+// "largeforeign" and "largeindex" (for the arm64 layer), a hold stops only that part.
 func buildImage(name string) image {
 	kind, _, _ := strings.Cut(name, "-")
 	top := buildLayer(name, 600)
@@ -70,6 +70,8 @@ func buildImage(name string) image {
 		top = buildLayer(name, largeSize)
 	case "foreign":
 		top.MediaType = foreignLayerType
+	case "largeforeign":
+		top = newBlob(foreignLayerType, buildLayer(name, largeSize).body)
 	case "largeconfig":
 		name += strings.Repeat(" ", largeSize)
 	case "largemanifest":

@@ -15,7 +15,6 @@ import (
 // commands have an exit code that claims something. IMAGE and ZONE stand for the step's arguments.
 var commands = map[string]string{
 	"status":     "status",
-	"broken":     "broken",
 	"pins":       "pin status",
 	"syncs":      "sync status",
 	"machines":   "machines",

@@ -22,6 +22,7 @@ var documents = map[string]string{
 	"two-weeks":    `{retention: [{repositories: ["**"], tags: ["TAG"], for: 14d}], settings: {keepUntagged: 14d}}`,
 	"keep-deleted": `{settings: {keepDeleted: 10d}}`,
 	"own-pin":      `{pins: [{zone: default, repo: "REPO", tag: "TAG"}]}`,
+	"two-copies":   `{pins: [{zone: a, repo: "REPO", tag: "TAG", copies: 2}]}`,
 	"no-syncs":     `{syncs: []}`,
 	"no-upstream":  `{upstreams: []}`,
 	"unusual": `{teams: [{name: tills, folder: tills, admins: [ci]}], settings: {copies: 4, survive: zone, mainZone: b,
@@ -58,7 +59,12 @@ func (w *world) expectImage(ctx context.Context, s step) error {
 			target{name: name{s.repo, tag}, digest: byTag.Digest},
 			target{name: name{repo: s.repo}, digest: referrer.Digest, subject: referrer.subject})
 	}
-	return w.pullTargets(ctx, claimStays, w.nodeAt(s.at), targets)
+	m := w.nodeAt(s.at)
+	if err := w.pullTargets(ctx, claimStays, m, targets); err != nil || s.tag == "" {
+		return err
+	}
+	// A mirror goes on answering for a deleted tag from its memory for a moment.
+	return w.expect(ctx, claimStays, func() error { return errorOf(m.admin.Outline(ctx, s.repo, s.tag)) })
 }
 
 // checkGone returns an error while a place has a tag, or an image if the step names none. A script uses it on something
@@ -71,7 +77,7 @@ func (w *world) checkGone(ctx context.Context, s step) error {
 		if statusOf(err) == http.StatusNotFound {
 			return nil
 		}
-		return cmp.Or(err, fmt.Errorf("%s still has %s", m.Name, s.target()))
+		return cmp.Or[error](err, &denial{claimGoes, fmt.Sprint(m.Name, " still has ", s.target())})
 	})
 	if err != nil && s.how == "later" {
 		if status, err := m.admin.RetentionStatus(ctx); err == nil && status.State == admin.RetentionHeld {

@@ -13,14 +13,18 @@ import (
 )
 
 // blockImage is "flotilla block add", and with how=rollback it moves the tags to the images that the centre offers.
+// With a platform, it blocks only the arm64 child.
 func (w *world) blockImage(ctx context.Context, s step) error {
 	bad := buildImage(s.image)
+	if s.platform != "" {
+		bad = bad.lastPlatform()
+	}
 	change, err := w.operator().AddBlock(ctx, admin.NewBlock{Repository: s.repo, Digest: bad.Digest, Reason: "it is bad"})
 	if err != nil {
 		return err
 	}
 	w.blocked = append(w.blocked, blockedImage{bad, s.repo, map[*machine]bool{}})
-	w.forgetTags(func(c confirmedTag) bool { return c.digest == bad.Digest })
+	w.forgetTags(func(c confirmedTag) bool { return c.image.contains(bad.Digest) })
 	for _, b := range change.Tags {
 		if s.how == "rollback" && b.CanRollBack() {
 			err = cmp.Or(err, w.operator().RollBack(ctx, admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete}))
