@@ -129,6 +129,7 @@ var actions = map[string]action{
 
 	"command":       {run: (*world).checkCommand},
 	"restore-repo":  {run: (*world).restoreRepository},
+	"in-backup":     {run: (*world).expectInBackup},
 	"rot":           {run: (*world).rotFile},
 	"stop-holders":  {run: (*world).stopHolders},
 	"check-restore": {run: (*world).checkRestore},

@@ -82,6 +82,18 @@ func checkCalledComplete(archive []byte) error {
 	return nil
 }
 
+// expectInBackup pulls a tag that the upstream has deleted. The mesh notes the deletion in the background, and its
+// backups must have the image from then on.
+func (w *world) expectInBackup(ctx context.Context, s step) error {
+	return w.expect(ctx, claimRestore, func() error {
+		err := cmp.Or(w.pullImage(ctx, s), w.backUp(ctx, s))
+		if err == nil && !bytes.Contains(w.backup, buildImage(s.image).topLayer().body) {
+			return fmt.Errorf("the backup lacks a layer of %s", s.target())
+		}
+		return err
+	})
+}
+
 // stopHolders kills the nodes that have the top layer of an image, until the next heal.
 func (w *world) stopHolders(_ context.Context, s step) error {
 	for _, m := range w.listHolders(buildImage(s.image).topLayer()) {

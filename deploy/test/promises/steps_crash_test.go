@@ -101,6 +101,9 @@ func (w *world) checkDispensable(ctx context.Context, s step) error {
 		if err == nil && !f.hasCopiesElsewhere {
 			return &denial{f.claim, "blobs may be only there; the health is " + status.Health}
 		}
+		if err == nil && w.hasFreshDamage(w.centre[0]) {
+			return errors.New("the status may not know of the lost file yet")
+		}
 		return err
 	}); err != nil {
 		return err

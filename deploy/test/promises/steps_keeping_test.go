@@ -72,7 +72,11 @@ func (w *world) expectImage(ctx context.Context, s step) error {
 // holds, and lets an hour pass.
 func (w *world) checkGone(ctx context.Context, s step) error {
 	m := w.nodeAt(s.at)
-	err := poll(ctx, time.Second, func() error {
+	timeout := time.Second
+	if len(w.centre) > 1 {
+		timeout = claimTimeout // a leap causes an election, and the new leader needs time for a pass
+	}
+	err := poll(ctx, timeout, func() error {
 		_, err := m.admin.Outline(ctx, s.repo, cmp.Or(s.tag, s.target().digest.String()))
 		if statusOf(err) == http.StatusNotFound {
 			return nil
