@@ -59,7 +59,8 @@ const (
 
 // allClaims must each be checked by the directed scripts.
 var allClaims = slices.Concat(drawnClaims, []claim{
-	claimConfirmed, claimCopies, claimDrained, claimHeld, claimMonitor, claimExitCode, claimMigrated, claimWithdrawn, claimStays, claimRestore,
+	claimConfirmed, claimCopies, claimDrained, claimHeld, claimMonitor, claimExitCode,
+	claimMigrated, claimWithdrawn, claimStays, claimRestore,
 })
 
 // statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is

@@ -102,7 +102,8 @@ func runScriptFiles(t *testing.T, program string, files []string) (sum tally, ha
 	for _, file := range files {
 		worlds.start(func() {
 			t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
-				options := runOptions{patience: pullPatience, isDirected: true, isSingle: filepath.Dir(file) == singleFolder, program: program}
+				isSingle := filepath.Dir(file) == singleFolder
+				options := runOptions{patience: pullPatience, isDirected: true, isSingle: isSingle, program: program}
 				o := runScript(t.Context(), readScript(t, file), options)
 				tallies <- o.tally
 				if o.violation != nil {

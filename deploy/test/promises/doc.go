@@ -76,9 +76,10 @@
 //
 // Write a method of world that carries out a step, and one of drawer that chooses its arguments. Add both to the table
 // actions, and use it in a directed script. One that needs a prepared world has no drawer.
-// The step must work, or return an error, after any other steps, because shrinking removes some. If it sets a
-// tag, pass the answer to recordTag. If it may delete one, call forgetTags. A new action changes the scripts of the
-// seeds, so run the mutants again, unless its topics include rollouts.
+//
+// The step must work, or return an error, after any other steps, because shrinking removes some. If it sets a tag, pass
+// the answer to recordTag, and list it in tagSetterByName. If it may delete one, call forgetTags. A new drawer changes
+// the scripts of the seeds, so run the mutants again, unless its topics include rollouts.
 //
 // # Adding a promise
 //

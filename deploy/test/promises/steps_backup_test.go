@@ -148,7 +148,8 @@ func (w *world) checkRestore(ctx context.Context, s step) error {
 			return cmp.Or(err, fmt.Errorf("the settings are\n%s\ninstead of\n%s", got, settings))
 		}
 		if got, err := w.readInventory(ctx); !got.equal(content) {
-			return cmp.Or(err, fmt.Errorf("there are %d of %d manifests, and the tags %v", len(got.manifests), len(content.manifests), got.tags))
+			return cmp.Or(err, fmt.Errorf("there are %d of %d manifests, and the tags %v",
+				len(got.manifests), len(content.manifests), got.tags))
 		}
 		return w.checkRestoredAuditTrail(ctx)
 	}); err != nil {

@@ -27,7 +27,8 @@ func (w *world) blockImage(ctx context.Context, s step) error {
 	w.forgetTags(func(c confirmedTag) bool { return c.image.contains(bad.Digest) })
 	for _, b := range change.Tags {
 		if s.how == "rollback" && b.CanRollBack() {
-			err = cmp.Or(err, w.operator().RollBack(ctx, admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete}))
+			move := admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete}
+			err = cmp.Or(err, w.operator().RollBack(ctx, move))
 		}
 	}
 	return err

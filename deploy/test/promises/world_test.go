@@ -264,7 +264,8 @@ func (w *world) start(ctx context.Context, steps script) error {
 	err := w.foundCentre(ctx)
 	if err == nil {
 		err = require(ctx, func() error { return w.addRobot(ctx) }, func() error {
-			document := fmt.Appendf(nil, `{anonymous: {pull: ["**"]}, upstreams: [{host: %s, url: %q, checkAfter: 1s}]}`, upstreamHost, w.upstreamLink.url())
+			document := fmt.Appendf(nil, `{anonymous: {pull: ["**"]}, upstreams: [{host: %s, url: %q, checkAfter: 1s}]}`,
+				upstreamHost, w.upstreamLink.url())
 			return errorOf(w.operator().ApplyDocument(ctx, document, client.ApplyOptions{}))
 		})
 	}
