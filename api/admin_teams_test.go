@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -120,126 +121,132 @@ func forgetRoutesOfEveryAccount(t *testing.T, n *node, answered map[string]reply
 
 func TestRefusesFolderAdministratorWhoReachesOutsideTheFolder(t *testing.T) {
 	t.Parallel()
-	n, audit := teamsNode(t)
-	const robot = "shop+deploy" // a mesh rule names it, and allows it everything
-	n.do(t, "POST", adminAPI+"/accounts", as(carol), newRobotBody(robot)).want(t, 201, nil)
-	n.do(t, "POST", adminAPI+"/accounts", as(carol), newRobotBody("shop+x-deploy")).want(t, 201, nil)
-	setRules := func(rule string) reply {
-		return n.do(t, "PUT", adminAPI+"/teams/shop/rules", as(carol), `{"rules":[`+rule+`]}`)
-	}
-	setRules(`{"who":["*"],"repositories":["shop/**"],"allow":["pull","push","delete","list"]}`).want(t, 200, nil)
-
-	t.Run("every admin route", func(t *testing.T) {
-		for sender, want := range map[string][]string{carol: {"GET /accounts", "GET /teams"}, robot: nil, "shop+x-deploy": nil} {
-			answered := callEveryRoute(t, n, sender)
-			forgetRoutesOfEveryAccount(t, n, answered)
-			if got := slices.Sorted(maps.Keys(answered)); !slices.Equal(got, want) {
-				t.Errorf("%s is not refused at %q, want %q", sender, got, want)
-			}
-			for route, got := range answered {
-				if regexp.MustCompile(`bank|mesh-robot|root|alice`).MatchString(got.body) || !strings.Contains(got.body, robot) {
-					t.Errorf("%s: %s", route, got.body)
-				}
-			}
-		}
-	})
-	t.Run("rules", func(t *testing.T) {
-		for _, pattern := range []string{"**", "*/**", "shop*/**", "shop*", "shopping/**", "bank/**", "shop/../bank", "**/shop/**", "docker.io/shop/**"} {
-			if got := setRules(fmt.Sprintf(`{"who":["carol"],"repositories":["shop/a",%q],"allow":["pull"]}`, pattern)); got.status != 400 && pattern != "shop/../bank" {
-				t.Errorf("%s: %d %s", pattern, got.status, got.body)
-			}
-			n.do(t, "GET", "/v2/bank/vault/manifests/latest", as(carol), nil).refused(t, 403, "DENIED")
-		}
-		for _, action := range []string{"admin", "audit"} {
-			setRules(`{"who":["carol"],"repositories":["shop/**"],"allow":["`+action+`"]}`).refused(t, 400, "UNSUPPORTED")
+	simnet.Run(t, func(t *testing.T) {
+		n, audit := teamsNode(t)
+		const robot = "shop+deploy" // a mesh rule names it, and allows it everything
+		n.do(t, "POST", adminAPI+"/accounts", as(carol), newRobotBody(robot)).want(t, 201, nil)
+		n.do(t, "POST", adminAPI+"/accounts", as(carol), newRobotBody("shop+x-deploy")).want(t, 201, nil)
+		setRules := func(rule string) reply {
+			return n.do(t, "PUT", adminAPI+"/teams/shop/rules", as(carol), `{"rules":[`+rule+`]}`)
 		}
 		setRules(`{"who":["*"],"repositories":["shop/**"],"allow":["pull","push","delete","list"]}`).want(t, 200, nil)
-	})
-	t.Run("roles of its own robots", func(t *testing.T) {
-		n.do(t, "POST", adminAPI+"/accounts", as(carol), `{"name":"shop+root","kind":"robot","admin":true}`).refused(t, 400, "UNSUPPORTED")
-		n.do(t, "POST", adminAPI+"/accounts", as(carol), `{"name":"shop+eve","kind":"user","password":"long enough"}`).refused(t, 400, "UNSUPPORTED")
-		for sender, status := range map[string]int{carol: 403, root: 400} {
-			n.do(t, "PUT", adminAPI+"/accounts/"+robot+"/admin", as(sender), nil).want(t, status, nil)
-			n.do(t, "PUT", adminAPI+"/accounts/"+robot+"/groups", as(sender), `{"groups":["admins"]}`).want(t, status, nil)
+
+		simnet.RunRow(t, "every admin route", func(t *testing.T) {
+			for sender, want := range map[string][]string{carol: {"GET /accounts", "GET /teams"}, robot: nil, "shop+x-deploy": nil} {
+				answered := callEveryRoute(t, n, sender)
+				forgetRoutesOfEveryAccount(t, n, answered)
+				if got := slices.Sorted(maps.Keys(answered)); !slices.Equal(got, want) {
+					t.Errorf("%s is not refused at %q, want %q", sender, got, want)
+				}
+				for route, got := range answered {
+					if regexp.MustCompile(`bank|mesh-robot|root|alice`).MatchString(got.body) || !strings.Contains(got.body, robot) {
+						t.Errorf("%s: %s", route, got.body)
+					}
+				}
+			}
+		})
+		simnet.RunRow(t, "rules", func(t *testing.T) {
+			for _, pattern := range []string{"**", "*/**", "shop*/**", "shop*", "shopping/**", "bank/**", "shop/../bank", "**/shop/**", "docker.io/shop/**"} {
+				if got := setRules(fmt.Sprintf(`{"who":["carol"],"repositories":["shop/a",%q],"allow":["pull"]}`, pattern)); got.status != 400 && pattern != "shop/../bank" {
+					t.Errorf("%s: %d %s", pattern, got.status, got.body)
+				}
+				n.do(t, "GET", "/v2/bank/vault/manifests/latest", as(carol), nil).refused(t, 403, "DENIED")
+			}
+			for _, action := range []string{"admin", "audit"} {
+				setRules(`{"who":["carol"],"repositories":["shop/**"],"allow":["`+action+`"]}`).refused(t, 400, "UNSUPPORTED")
+			}
+			setRules(`{"who":["*"],"repositories":["shop/**"],"allow":["pull","push","delete","list"]}`).want(t, 200, nil)
+		})
+		simnet.RunRow(t, "roles of its own robots", func(t *testing.T) {
+			n.do(t, "POST", adminAPI+"/accounts", as(carol), `{"name":"shop+root","kind":"robot","admin":true}`).refused(t, 400, "UNSUPPORTED")
+			n.do(t, "POST", adminAPI+"/accounts", as(carol), `{"name":"shop+eve","kind":"user","password":"long enough"}`).refused(t, 400, "UNSUPPORTED")
+			for sender, status := range map[string]int{carol: 403, root: 400} {
+				n.do(t, "PUT", adminAPI+"/accounts/"+robot+"/admin", as(sender), nil).want(t, status, nil)
+				n.do(t, "PUT", adminAPI+"/accounts/"+robot+"/groups", as(sender), `{"groups":["admins"]}`).want(t, status, nil)
+			}
+			n.do(t, "GET", adminAPI+"/teams", n.token(t, carol, "repository:shop/app:*"), nil).want(t, 403, nil)
+		})
+		simnet.RunRow(t, "images", func(t *testing.T) {
+			_, layer := n.stock(t, "bank/vault", "latest")
+			n.stock(t, "shop/app", "v1")
+			for _, sender := range []string{carol, robot} {
+				n.do(t, "GET", "/v2/shop/app/manifests/v1", as(sender), nil).want(t, 200, nil)
+				n.do(t, "DELETE", "/v2/shop/app/manifests/v1", as(sender), nil).refused(t, 403, "DENIED") // immutable
+				n.do(t, "GET", "/v2/bank/vault/manifests/latest", as(sender), nil).refused(t, 403, "DENIED")
+				n.do(t, "PUT", "/v2/shopping/manifests/x", with(sender, oci.TypeImage), "{}").refused(t, 403, "DENIED")
+				for _, body := range []string{
+					`{"from":"bank/vault","image":"latest","repository":"shop/copy","tag":"x"}`,
+					`{"from":"shop/app","image":"v1","repository":"bank/vault","tag":"x"}`,
+				} {
+					n.do(t, "POST", adminAPI+"/tags/promote", as(sender), body).refused(t, 403, "DENIED")
+				}
+				for _, from := range []string{"&from=bank/vault", ""} {
+					n.do(t, "POST", "/v2/shop/app/blobs/uploads/?mount="+layer.String()+from, as(sender), nil).want(t, 202, nil)
+				}
+				n.do(t, "GET", "/v2/shop/app/blobs/"+layer.String(), as(sender), nil).want(t, 404, nil)
+				if got := n.do(t, "GET", "/v2/_catalog", as(sender), nil).body; strings.Contains(got, "bank") || !strings.Contains(got, "shop/app") {
+					t.Errorf("%s lists %s", sender, got)
+				}
+			}
+		})
+		if want := `"team":"shop","changes":"+ rule: who [*]`; !strings.Contains(audit.String(), want) {
+			t.Errorf("the audit log lacks %s", want)
 		}
-		n.do(t, "GET", adminAPI+"/teams", n.token(t, carol, "repository:shop/app:*"), nil).want(t, 403, nil)
 	})
-	t.Run("images", func(t *testing.T) {
-		_, layer := n.stock(t, "bank/vault", "latest")
-		n.stock(t, "shop/app", "v1")
-		for _, sender := range []string{carol, robot} {
-			n.do(t, "GET", "/v2/shop/app/manifests/v1", as(sender), nil).want(t, 200, nil)
-			n.do(t, "DELETE", "/v2/shop/app/manifests/v1", as(sender), nil).refused(t, 403, "DENIED") // immutable
-			n.do(t, "GET", "/v2/bank/vault/manifests/latest", as(sender), nil).refused(t, 403, "DENIED")
-			n.do(t, "PUT", "/v2/shopping/manifests/x", with(sender, oci.TypeImage), "{}").refused(t, 403, "DENIED")
-			for _, body := range []string{
-				`{"from":"bank/vault","image":"latest","repository":"shop/copy","tag":"x"}`,
-				`{"from":"shop/app","image":"v1","repository":"bank/vault","tag":"x"}`,
-			} {
-				n.do(t, "POST", adminAPI+"/tags/promote", as(sender), body).refused(t, 403, "DENIED")
-			}
-			for _, from := range []string{"&from=bank/vault", ""} {
-				n.do(t, "POST", "/v2/shop/app/blobs/uploads/?mount="+layer.String()+from, as(sender), nil).want(t, 202, nil)
-			}
-			n.do(t, "GET", "/v2/shop/app/blobs/"+layer.String(), as(sender), nil).want(t, 404, nil)
-			if got := n.do(t, "GET", "/v2/_catalog", as(sender), nil).body; strings.Contains(got, "bank") || !strings.Contains(got, "shop/app") {
-				t.Errorf("%s lists %s", sender, got)
-			}
-		}
-	})
-	if want := `"team":"shop","changes":"+ rule: who [*]`; !strings.Contains(audit.String(), want) {
-		t.Errorf("the audit log lacks %s", want)
-	}
 }
 
 func TestAuditorReadsEverythingButSecretsAndChangesNothing(t *testing.T) {
 	t.Parallel()
-	n, _ := teamsNode(t)
-	answered := callEveryRoute(t, n, bob)
-	for _, route := range listAdminRoutes(t) {
-		got, isAnswered := answered[route]
-		isContent := slices.Contains([]string{"GET /inspect", "GET /inspect/file", "GET /where", "GET /restore/tags", "GET /verify"}, route)
-		if isRead := strings.HasPrefix(route, "GET "); (isRead && isAnswered == isContent) || (!isRead && got.status/100 == 2) {
-			t.Errorf("%s: %d %s", route, got.status, got.body)
+	simnet.Run(t, func(t *testing.T) {
+		n, _ := teamsNode(t)
+		answered := callEveryRoute(t, n, bob)
+		for _, route := range listAdminRoutes(t) {
+			got, isAnswered := answered[route]
+			isContent := slices.Contains([]string{"GET /inspect", "GET /inspect/file", "GET /where", "GET /restore/tags", "GET /verify"}, route)
+			if isRead := strings.HasPrefix(route, "GET "); (isRead && isAnswered == isContent) || (!isRead && got.status/100 == 2) {
+				t.Errorf("%s: %d %s", route, got.status, got.body)
+			}
+			if regexp.MustCompile(`\$2a\$|deploybank|robotmesh|rootroot|flr_`).MatchString(got.body) {
+				t.Errorf("%s shows a secret: %s", route, got.body)
+			}
 		}
-		if regexp.MustCompile(`\$2a\$|deploybank|robotmesh|rootroot|flr_`).MatchString(got.body) {
-			t.Errorf("%s shows a secret: %s", route, got.body)
+		for route, want := range map[string]string{
+			"GET /status": "digest", "GET /policy": "mesh-robot", "GET /accounts": "bank+deploy", "GET /teams": "shop",
+			"GET /history": "bank/vault", "GET /images": "bank/vault", "GET /access": "administers the team bank",
+		} {
+			if !strings.Contains(answered[route].body, want) {
+				t.Errorf("%s lacks %s: %s", route, want, answered[route].body)
+			}
 		}
-	}
-	for route, want := range map[string]string{
-		"GET /status": "digest", "GET /policy": "mesh-robot", "GET /accounts": "bank+deploy", "GET /teams": "shop",
-		"GET /history": "bank/vault", "GET /images": "bank/vault", "GET /access": "administers the team bank",
-	} {
-		if !strings.Contains(answered[route].body, want) {
-			t.Errorf("%s lacks %s: %s", route, want, answered[route].body)
+		forgetRoutesOfEveryAccount(t, n, answered)
+		for route := range answered {
+			if !strings.HasPrefix(route, "GET ") {
+				t.Errorf("%s is not refused: %s", route, answered[route].body)
+			}
 		}
-	}
-	forgetRoutesOfEveryAccount(t, n, answered)
-	for route := range answered {
-		if !strings.HasPrefix(route, "GET ") {
-			t.Errorf("%s is not refused: %s", route, answered[route].body)
-		}
-	}
-	n.do(t, "GET", "/v2/bank/vault/manifests/latest", as(bob), nil).refused(t, 403, "DENIED")
+		n.do(t, "GET", "/v2/bank/vault/manifests/latest", as(bob), nil).refused(t, 403, "DENIED")
+	})
 }
 
 func TestRotationAndOwnPasswordOverHTTP(t *testing.T) {
 	t.Parallel()
-	n, audit := teamsNode(t)
-	const path = adminAPI + "/accounts/bank%2Bdeploy/secrets"
-	var made admin.MadeAccount
-	if err := json.Unmarshal([]byte(n.do(t, "POST", path, as(alice), `{"keepOld":86400000000000}`).want(t, 200, nil).body), &made); err != nil || made.Account.OldSecretExpires.IsZero() {
-		t.Fatalf("%+v, %v", made, err)
-	}
-	n.do(t, "GET", "/v2/", as("bank+deploy"), nil).want(t, 200, nil)
-	n.do(t, "DELETE", path+"/old", as(alice), nil).want(t, 200, nil)
-	n.do(t, "GET", "/v2/", as("bank+deploy"), nil).want(t, 401, nil)
+	simnet.Run(t, func(t *testing.T) {
+		n, audit := teamsNode(t)
+		const path = adminAPI + "/accounts/bank%2Bdeploy/secrets"
+		var made admin.MadeAccount
+		if err := json.Unmarshal([]byte(n.do(t, "POST", path, as(alice), `{"keepOld":86400000000000}`).want(t, 200, nil).body), &made); err != nil || made.Account.OldSecretExpires.IsZero() {
+			t.Fatalf("%+v, %v", made, err)
+		}
+		n.do(t, "GET", "/v2/", as("bank+deploy"), nil).want(t, 200, nil)
+		n.do(t, "DELETE", path+"/old", as(alice), nil).want(t, 200, nil)
+		n.do(t, "GET", "/v2/", as("bank+deploy"), nil).want(t, 401, nil)
 
-	n.do(t, "POST", adminAPI+"/password", as(carol), `{"old":"carolcarolcarol","new":"a new password"}`).want(t, 200, nil)
-	n.do(t, "GET", "/v2/", as(carol), nil).want(t, 401, nil)
-	if text := audit.String() + n.log.String(); strings.Contains(text, made.Secret) || strings.Contains(text, "a new password") {
-		t.Error("a log has a secret")
-	}
+		n.do(t, "POST", adminAPI+"/password", as(carol), `{"old":"carolcarolcarol","new":"a new password"}`).want(t, 200, nil)
+		n.do(t, "GET", "/v2/", as(carol), nil).want(t, 401, nil)
+		if text := audit.String() + n.log.String(); strings.Contains(text, made.Secret) || strings.Contains(text, "a new password") {
+			t.Error("a log has a secret")
+		}
+	})
 }
 
 func TestNameOfRetentionIsReserved(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -104,123 +105,127 @@ func (o operated) PinStatus(context.Context) (api.PinsStatus, error) {
 // token for it.
 func TestAdmin(t *testing.T) {
 	t.Parallel()
-	var did []string
-	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
-		o := operated{did: &did}
-		cfg.Admin = api.Admin{Members: o, Collector: o, Archive: o, Checker: o, Pinner: o, Dropper: o, Tuner: o, ZoneTuner: o, Check: func(token string) error {
-			if token != "1.good" {
-				return oci.ErrUnauthorized
-			}
-			return nil
-		}}
-	})
-	for _, row := range []struct {
-		method, path, body string
-		status             int
-		did                string
-	}{
-		{"PUT", "members/n2/drain", "", http.StatusAccepted, "drain n2 true"},
-		{"DELETE", "members/n2/drain", "", http.StatusAccepted, "drain n2 false"},
-		{"PUT", "members/nobody/drain", "", http.StatusNotFound, ""},
-		{"DELETE", "members/n2", "", http.StatusAccepted, "remove n2"},
-		{"GET", "gc", "", http.StatusOK, "garbage 10000"},
-		{"GET", "gc?n=7", "", http.StatusOK, "garbage 7"},
-		{"GET", "gc?n=99999999", "", http.StatusOK, "garbage 10000"},
-		{"GET", "gc?n=-1", "", http.StatusBadRequest, ""},
-		{"POST", "gc", "", http.StatusAccepted, "collect"},
-		{"POST", "gc?deleted=", "", http.StatusAccepted, "drop unneeded"},
-		{"PUT", "settings/copies?value=3", "", http.StatusAccepted, "copies 3"},
-		{"PUT", "settings/copies?value=x", "", http.StatusBadRequest, ""},
-		{"PUT", "settings/survive?value=zone", "", http.StatusAccepted, "survive zone true"},
-		{"PUT", "settings/survive?value=node", "", http.StatusAccepted, "survive zone false"},
-		{"PUT", "settings/survive?value=region", "", http.StatusBadRequest, ""},
-		{"PUT", "settings/main-zone?value=b", "", http.StatusAccepted, `main zone "b"`},
-		{"PUT", "settings/main-zone", "", http.StatusBadRequest, ""},
-		{"PUT", "settings/main-zone?value=%ff", "", http.StatusBadRequest, ""},
-		{"DELETE", "settings/main-zone", "", http.StatusAccepted, `main zone ""`},
-		{"PUT", "gc/untagged?after=24h", "", http.StatusAccepted, "keep 24h0m0s"},
-		{"PUT", "gc/untagged?after=0", "", http.StatusAccepted, "keep 0s"},
-		{"PUT", "gc/untagged?after=-1h", "", http.StatusBadRequest, ""},
-		{"PUT", "gc/untagged", "", http.StatusBadRequest, ""},
-		{"POST", "scrub", "", http.StatusAccepted, "scrub"},
-		{"GET", "statehash", "", http.StatusOK, "hash"},
-		{"POST", "backup", "", http.StatusOK, "backup false"},
-		{"POST", "backup?blobs", "", http.StatusOK, "backup true"},
-		{"POST", "restore", "archive", http.StatusOK, "restore archive"},
-		{"GET", "backup", "", http.StatusMethodNotAllowed, ""},
-		{"POST", "pins", `{"zone": "z", "repo": "a/**"}`, http.StatusCreated, "operator pins z a/**"},
-		{"POST", "pins", "pin it", http.StatusBadRequest, ""},
-		{"DELETE", "pins?zone=z&repo=a/**&tag=v*", "", http.StatusOK, "operator unpins z a/**:v*"},
-		{"DELETE", "pins?zone=nowhere&repo=a", "", http.StatusNotFound, ""},
-	} {
-		t.Run(row.method+" "+row.path, func(t *testing.T) {
-			ask := func(token string) *http.Response {
-				t.Helper()
-				req, err := http.NewRequestWithContext(t.Context(), row.method, n.url+"/flotilla/v1/"+row.path, strings.NewReader(row.body))
-				if err != nil {
-					t.Fatal(err)
+	simnet.Run(t, func(t *testing.T) {
+		var did []string
+		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
+			o := operated{did: &did}
+			cfg.Admin = api.Admin{Members: o, Collector: o, Archive: o, Checker: o, Pinner: o, Dropper: o, Tuner: o, ZoneTuner: o, Check: func(token string) error {
+				if token != "1.good" {
+					return oci.ErrUnauthorized
 				}
-				if token != "" {
-					req.Header.Set("Authorization", token)
+				return nil
+			}}
+		})
+		for _, row := range []struct {
+			method, path, body string
+			status             int
+			did                string
+		}{
+			{"PUT", "members/n2/drain", "", http.StatusAccepted, "drain n2 true"},
+			{"DELETE", "members/n2/drain", "", http.StatusAccepted, "drain n2 false"},
+			{"PUT", "members/nobody/drain", "", http.StatusNotFound, ""},
+			{"DELETE", "members/n2", "", http.StatusAccepted, "remove n2"},
+			{"GET", "gc", "", http.StatusOK, "garbage 10000"},
+			{"GET", "gc?n=7", "", http.StatusOK, "garbage 7"},
+			{"GET", "gc?n=99999999", "", http.StatusOK, "garbage 10000"},
+			{"GET", "gc?n=-1", "", http.StatusBadRequest, ""},
+			{"POST", "gc", "", http.StatusAccepted, "collect"},
+			{"POST", "gc?deleted=", "", http.StatusAccepted, "drop unneeded"},
+			{"PUT", "settings/copies?value=3", "", http.StatusAccepted, "copies 3"},
+			{"PUT", "settings/copies?value=x", "", http.StatusBadRequest, ""},
+			{"PUT", "settings/survive?value=zone", "", http.StatusAccepted, "survive zone true"},
+			{"PUT", "settings/survive?value=node", "", http.StatusAccepted, "survive zone false"},
+			{"PUT", "settings/survive?value=region", "", http.StatusBadRequest, ""},
+			{"PUT", "settings/main-zone?value=b", "", http.StatusAccepted, `main zone "b"`},
+			{"PUT", "settings/main-zone", "", http.StatusBadRequest, ""},
+			{"PUT", "settings/main-zone?value=%ff", "", http.StatusBadRequest, ""},
+			{"DELETE", "settings/main-zone", "", http.StatusAccepted, `main zone ""`},
+			{"PUT", "gc/untagged?after=24h", "", http.StatusAccepted, "keep 24h0m0s"},
+			{"PUT", "gc/untagged?after=0", "", http.StatusAccepted, "keep 0s"},
+			{"PUT", "gc/untagged?after=-1h", "", http.StatusBadRequest, ""},
+			{"PUT", "gc/untagged", "", http.StatusBadRequest, ""},
+			{"POST", "scrub", "", http.StatusAccepted, "scrub"},
+			{"GET", "statehash", "", http.StatusOK, "hash"},
+			{"POST", "backup", "", http.StatusOK, "backup false"},
+			{"POST", "backup?blobs", "", http.StatusOK, "backup true"},
+			{"POST", "restore", "archive", http.StatusOK, "restore archive"},
+			{"GET", "backup", "", http.StatusMethodNotAllowed, ""},
+			{"POST", "pins", `{"zone": "z", "repo": "a/**"}`, http.StatusCreated, "operator pins z a/**"},
+			{"POST", "pins", "pin it", http.StatusBadRequest, ""},
+			{"DELETE", "pins?zone=z&repo=a/**&tag=v*", "", http.StatusOK, "operator unpins z a/**:v*"},
+			{"DELETE", "pins?zone=nowhere&repo=a", "", http.StatusNotFound, ""},
+		} {
+			simnet.RunRow(t, row.method+" "+row.path, func(t *testing.T) {
+				ask := func(token string) *http.Response {
+					t.Helper()
+					req, err := http.NewRequestWithContext(t.Context(), row.method, n.url+"/flotilla/v1/"+row.path, strings.NewReader(row.body))
+					if err != nil {
+						t.Fatal(err)
+					}
+					if token != "" {
+						req.Header.Set("Authorization", token)
+					}
+					resp, err := n.client.Do(req)
+					if err != nil {
+						t.Fatal(err)
+					}
+					defer resp.Body.Close()
+					if _, err := io.Copy(io.Discard, resp.Body); err != nil {
+						t.Fatal(err)
+					}
+					return resp
 				}
-				resp, err := n.client.Do(req)
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer resp.Body.Close()
-				if _, err := io.Copy(io.Discard, resp.Body); err != nil {
-					t.Fatal(err)
-				}
-				return resp
-			}
-			did = nil
-			if row.status != http.StatusMethodNotAllowed {
-				for _, token := range []string{"", "Bearer 1.bad", "Basic good", "good"} {
-					if resp := ask(token); resp.StatusCode != http.StatusUnauthorized || resp.Header.Get("WWW-Authenticate") == "" {
-						t.Errorf("with %q: %s", token, resp.Status)
+				did = nil
+				if row.status != http.StatusMethodNotAllowed {
+					for _, token := range []string{"", "Bearer 1.bad", "Basic good", "good"} {
+						if resp := ask(token); resp.StatusCode != http.StatusUnauthorized || resp.Header.Get("WWW-Authenticate") == "" {
+							t.Errorf("with %q: %s", token, resp.Status)
+						}
 					}
 				}
-			}
-			if did != nil {
-				t.Errorf("without a token: %q", did)
-			}
-			if resp := ask("Bearer 1.good"); resp.StatusCode != row.status {
-				t.Errorf("%s, want %d", resp.Status, row.status)
-			}
-			if got := strings.Join(did, ";"); got != row.did {
-				t.Errorf("did %q, want %q", got, row.did)
-			}
-		})
-	}
-	// What tells of all repositories is for administrators once there are
-	// accounts, see TestWhoMayDoWhat, and for everybody until then.
-	for path, want := range map[string]string{"pins": "pins", "pins/status": "pin status"} {
-		did = nil
-		n.do(t, "GET", "/flotilla/v1/"+path, nil, nil).want(t, 200, nil)
-		if len(did) != 1 || did[0] != want {
-			t.Errorf("%s did %q", path, did)
+				if did != nil {
+					t.Errorf("without a token: %q", did)
+				}
+				if resp := ask("Bearer 1.good"); resp.StatusCode != row.status {
+					t.Errorf("%s, want %d", resp.Status, row.status)
+				}
+				if got := strings.Join(did, ";"); got != row.did {
+					t.Errorf("did %q, want %q", got, row.did)
+				}
+			})
 		}
-	}
+		// What tells of all repositories is for administrators once there are
+		// accounts, see TestWhoMayDoWhat, and for everybody until then.
+		for path, want := range map[string]string{"pins": "pins", "pins/status": "pin status"} {
+			did = nil
+			n.do(t, "GET", "/flotilla/v1/"+path, nil, nil).want(t, 200, nil)
+			if len(did) != 1 || did[0] != want {
+				t.Errorf("%s did %q", path, did)
+			}
+		}
+	})
 }
 
 // TestBackupFailsMidway: what has come does not look like all there is.
 func TestBackupFailsMidway(t *testing.T) {
 	t.Parallel()
-	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
-		o := operated{fails: true}
-		cfg.Admin = api.Admin{Members: o, Collector: o, Archive: o, Checker: o, Pinner: o, Check: func(string) error { return nil }}
+	simnet.Run(t, func(t *testing.T) {
+		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
+			o := operated{fails: true}
+			cfg.Admin = api.Admin{Members: o, Collector: o, Archive: o, Checker: o, Pinner: o, Check: func(string) error { return nil }}
+		})
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, n.url+"/flotilla/v1/backup", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.Header.Set("Authorization", "Bearer 1.good")
+		resp, err := n.client.Do(req)
+		if err != nil {
+			return // cut off before the header was out
+		}
+		defer resp.Body.Close()
+		if b, err := io.ReadAll(resp.Body); err == nil {
+			t.Errorf("%s, and the body %q ends well", resp.Status, b)
+		}
 	})
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, n.url+"/flotilla/v1/backup", nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	req.Header.Set("Authorization", "Bearer 1.good")
-	resp, err := n.client.Do(req)
-	if err != nil {
-		return // cut off before the header was out
-	}
-	defer resp.Body.Close()
-	if b, err := io.ReadAll(resp.Body); err == nil {
-		t.Errorf("%s, and the body %q ends well", resp.Status, b)
-	}
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -57,51 +58,59 @@ func (n *node) stallDownloads(t *testing.T, account, address, path string, most 
 
 func TestAccountsShareTheMemory(t *testing.T) {
 	t.Parallel()
-	n, _ := guardedWithMemory(t, 4<<20)
-	_, blob := n.stock(t, "team-a/app", "v1")
-	path := "/v2/team-a/app/blobs/" + blob.String()
-	if got := len(n.stallDownloads(t, alice, "127.0.0.1:1", path, 100)); got != 32 {
-		t.Errorf("one account holds %d of 64 requests, want half", got)
-	}
-	if got := len(n.stallDownloads(t, alice, "192.0.2.1:1", path, 1)); got > 0 {
-		t.Error("the account has another share at another address")
-	}
-	n.do(t, "GET", path, as(root), nil).want(t, 200, nil)
-	n.do(t, "GET", "/flotilla/v1/status", as(alice), nil).want(t, 200, nil)
+	simnet.Run(t, func(t *testing.T) {
+		n, _ := guardedWithMemory(t, 4<<20)
+		_, blob := n.stock(t, "team-a/app", "v1")
+		path := "/v2/team-a/app/blobs/" + blob.String()
+		if got := len(n.stallDownloads(t, alice, "127.0.0.1:1", path, 100)); got != 32 {
+			t.Errorf("one account holds %d of 64 requests, want half", got)
+		}
+		if got := len(n.stallDownloads(t, alice, "192.0.2.1:1", path, 1)); got > 0 {
+			t.Error("the account has another share at another address")
+		}
+		n.do(t, "GET", path, as(root), nil).want(t, 200, nil)
+		n.do(t, "GET", "/flotilla/v1/status", as(alice), nil).want(t, 200, nil)
+	})
 }
 
 // Requests for the status stay in the share of their address, as all do until their sender is known.
 func TestAccountPassesABusyAddress(t *testing.T) {
 	t.Parallel()
-	n, _ := guardedWithMemory(t, 1<<20)
-	_, blob := n.stock(t, "team-a/app", "v1")
-	n.stallDownloads(t, bob, "192.0.2.1:1", "/flotilla/v1/status", 100)
-	if got := len(n.stallDownloads(t, alice, "192.0.2.1:1", "/v2/team-a/app/blobs/"+blob.String(), 100)); got != 4 {
-		t.Errorf("the account holds %d requests, want half of the 8 that were free", got)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		n, _ := guardedWithMemory(t, 1<<20)
+		_, blob := n.stock(t, "team-a/app", "v1")
+		n.stallDownloads(t, bob, "192.0.2.1:1", "/flotilla/v1/status", 100)
+		if got := len(n.stallDownloads(t, alice, "192.0.2.1:1", "/v2/team-a/app/blobs/"+blob.String(), 100)); got != 4 {
+			t.Errorf("the account holds %d requests, want half of the 8 that were free", got)
+		}
+	})
 }
 
 func TestFullNodeAnswersProbes(t *testing.T) {
 	t.Parallel()
-	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.RequestFiles = 64 })
-	path := "/v2/app/blobs/" + n.pushBlob(t, "app", "content").String()
-	for i := range 8 {
-		if got := len(n.stallDownloads(t, "", fmt.Sprintf("[2001:db8:%d::1]:1", i), path, 100)); got > 8 || (i < 3 && got == 0) {
-			t.Errorf("address %d holds %d of 16 requests", i, got)
+	simnet.Run(t, func(t *testing.T) {
+		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.RequestFiles = 64 })
+		path := "/v2/app/blobs/" + n.pushBlob(t, "app", "content").String()
+		for i := range 8 {
+			if got := len(n.stallDownloads(t, "", fmt.Sprintf("[2001:db8:%d::1]:1", i), path, 100)); got > 8 || (i < 3 && got == 0) {
+				t.Errorf("address %d holds %d of 16 requests", i, got)
+			}
 		}
-	}
-	n.do(t, "GET", path, nil, nil).refused(t, 429, "TOOMANYREQUESTS")
-	for _, path := range []string{"/healthz", "/readyz", "/readyz?write", "/metrics", "/flotilla/v1/status"} {
-		n.do(t, "GET", path, nil, nil).want(t, 200, nil)
-	}
+		n.do(t, "GET", path, nil, nil).refused(t, 429, "TOOMANYREQUESTS")
+		for _, path := range []string{"/healthz", "/readyz", "/readyz?write", "/metrics", "/flotilla/v1/status"} {
+			n.do(t, "GET", path, nil, nil).want(t, 200, nil)
+		}
+	})
 }
 
 func TestCrowdIsAdmittedWithSmallBuffers(t *testing.T) {
 	t.Parallel()
-	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.RequestMemory = 32 << 20 })
-	path := "/v2/app/blobs/" + n.pushBlob(t, "app", strings.Repeat("x", 4<<20+1)).String()
-	buffers := n.stallDownloads(t, "", "192.0.2.1:1", path, 200)
-	if len(buffers) != 200 || buffers[0] != 128<<10 || buffers[20] != 16<<10 {
-		t.Errorf("%d of 200 readers were admitted, with buffers of %v", len(buffers), buffers)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.RequestMemory = 32 << 20 })
+		path := "/v2/app/blobs/" + n.pushBlob(t, "app", strings.Repeat("x", 4<<20+1)).String()
+		buffers := n.stallDownloads(t, "", "192.0.2.1:1", path, 200)
+		if len(buffers) != 200 || buffers[0] != 128<<10 || buffers[20] != 16<<10 {
+			t.Errorf("%d of 200 readers were admitted, with buffers of %v", len(buffers), buffers)
+		}
+	})
 }

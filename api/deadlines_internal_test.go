@@ -12,6 +12,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // fileCatcher notes what its ReadFrom is handed.
@@ -155,23 +157,25 @@ func TestResponseWithoutSendfile(t *testing.T) {
 // TestSlowSourceIsFlushed: the few bytes that a blob has so far reach the client before the next ones exist.
 func TestSlowSourceIsFlushed(t *testing.T) {
 	t.Parallel()
-	source, arriving := io.Pipe()
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Content-Length", "1000")
-		_, _ = io.CopyN(newDeadlineWriter(w, r, time.Minute), source, 1000)
-	}))
-	defer server.Close()
-	defer arriving.Close()
-	go arriving.Write([]byte("first"))
-	client := http.Client{Timeout: time.Minute}
-	resp, err := client.Get(server.URL)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer resp.Body.Close()
-	if got, err := io.ReadAll(io.LimitReader(resp.Body, 5)); string(got) != "first" {
-		t.Errorf("received %q, %v", got, err)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		source, arriving := io.Pipe()
+		server := simnet.Of(t).StartServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Content-Length", "1000")
+			_, _ = io.CopyN(newDeadlineWriter(w, r, time.Minute), source, 1000)
+		}))
+		defer server.Close()
+		defer arriving.Close()
+		go arriving.Write([]byte("first"))
+		client := http.Client{Timeout: time.Minute, Transport: simnet.Of(t).NewTransport()}
+		resp, err := client.Get(server.URL)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		if got, err := io.ReadAll(io.LimitReader(resp.Body, 5)); string(got) != "first" {
+			t.Errorf("received %q, %v", got, err)
+		}
+	})
 }
 
 // TestResponseController: what wraps a ResponseWriter must not hide it.

@@ -8,6 +8,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // pushIndex stores an index of one child in team-a/app, under tag or else by digest, and returns its body.
@@ -23,60 +24,66 @@ func pushIndex(t *testing.T, n *node, tag, childType, child, note string) string
 
 func TestImmutableTagProtectsItsContent(t *testing.T) {
 	t.Parallel()
-	for tag, status := range map[string]int{"v1": 403, "v1-rc1": 202} {
-		n, _ := guarded(t)
-		image, layer := n.stock(t, "team-a/app", "latest")
-		child := n.do(t, "GET", "/v2/team-a/app/manifests/latest", as(alice), nil).body
-		inner := pushIndex(t, n, "", oci.TypeImage, child, "inner")
-		pushIndex(t, n, tag, oci.TypeIndex, inner, "outer")
-		n.do(t, "DELETE", "/v2/team-a/app/manifests/latest", as(alice), nil).want(t, 202, nil)
-		for _, path := range []string{
-			"/v2/team-a/app/blobs/" + layer.String(),
-			"/v2/team-a/app/manifests/" + image.String(),
-			"/flotilla/v1/tags?repo=team-a/app&ref=" + digest.FromString(inner).String(),
-		} {
-			n.do(t, "DELETE", path, as(alice), nil).want(t, status, nil)
+	simnet.Run(t, func(t *testing.T) {
+		for tag, status := range map[string]int{"v1": 403, "v1-rc1": 202} {
+			n, _ := guarded(t)
+			image, layer := n.stock(t, "team-a/app", "latest")
+			child := n.do(t, "GET", "/v2/team-a/app/manifests/latest", as(alice), nil).body
+			inner := pushIndex(t, n, "", oci.TypeImage, child, "inner")
+			pushIndex(t, n, tag, oci.TypeIndex, inner, "outer")
+			n.do(t, "DELETE", "/v2/team-a/app/manifests/latest", as(alice), nil).want(t, 202, nil)
+			for _, path := range []string{
+				"/v2/team-a/app/blobs/" + layer.String(),
+				"/v2/team-a/app/manifests/" + image.String(),
+				"/flotilla/v1/tags?repo=team-a/app&ref=" + digest.FromString(inner).String(),
+			} {
+				n.do(t, "DELETE", path, as(alice), nil).want(t, status, nil)
+			}
 		}
-	}
+	})
 }
 
 // The metadata lists a limited number of parents, which must not hide an immutable one.
 func TestImmutableParentAmongMany(t *testing.T) {
 	t.Parallel()
-	n, _ := guarded(t)
-	image, _ := n.stock(t, "team-a/app", "latest")
-	child := n.do(t, "GET", "/v2/team-a/app/manifests/latest", as(alice), nil).body
-	var last digest.Digest
-	for i := range 110 {
-		last = max(last, digest.FromString(pushIndex(t, n, "", oci.TypeImage, child, fmt.Sprint(i))))
-	}
-	n.do(t, "PUT", "/flotilla/v1/tags?repo=team-a/app&tag=v1&ref="+last.String(), as(alice), nil).want(t, 200, nil)
-	n.do(t, "DELETE", "/v2/team-a/app/manifests/"+image.String(), as(alice), nil).refused(t, 403, "DENIED")
+	simnet.Run(t, func(t *testing.T) {
+		n, _ := guarded(t)
+		image, _ := n.stock(t, "team-a/app", "latest")
+		child := n.do(t, "GET", "/v2/team-a/app/manifests/latest", as(alice), nil).body
+		var last digest.Digest
+		for i := range 110 {
+			last = max(last, digest.FromString(pushIndex(t, n, "", oci.TypeImage, child, fmt.Sprint(i))))
+		}
+		n.do(t, "PUT", "/flotilla/v1/tags?repo=team-a/app&tag=v1&ref="+last.String(), as(alice), nil).want(t, 200, nil)
+		n.do(t, "DELETE", "/v2/team-a/app/manifests/"+image.String(), as(alice), nil).refused(t, 403, "DENIED")
+	})
 }
 
 func TestImmutableTagProtectsItsSignatures(t *testing.T) {
 	t.Parallel()
-	for tag, status := range map[string]int{"v1": 403, "v1-rc1": 202} {
-		n, _ := guarded(t)
-		platform, _ := n.stock(t, "team-a/app", "latest")
-		child := n.do(t, "GET", "/v2/team-a/app/manifests/latest", as(alice), nil).body
-		index := pushIndex(t, n, tag, oci.TypeImage, child, "signed")
-		attach := func(ref, moreFields string) string {
-			body := fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"manifests":[],%s}`, oci.TypeIndex, moreFields)
-			d := digest.FromString(body).String()
-			n.do(t, "PUT", "/v2/team-a/app/manifests/"+cmp.Or(ref, d), with(alice, oci.TypeIndex), body).want(t, 201, nil)
-			return d
-		}
-		ofIndex, ofPlatform := oci.AttachmentTags(digest.FromString(index))[0], oci.AttachmentTags(platform)[0]
-		replaced := attach(ofIndex, `"annotations":{"signatures":"1"}`)
-		current := attach(ofIndex, `"annotations":{"signatures":"2"}`)
-		attach(ofPlatform, `"annotations":{"signatures":"3"}`)
-		referrer := attach("", `"subject":`+descriptor(oci.TypeIndex, index))
+	simnet.Run(t, func(t *testing.T) {
+		for tag, status := range map[string]int{"v1": 403, "v1-rc1": 202} {
+			n, _ := guarded(t)
+			platform, _ := n.stock(t, "team-a/app", "latest")
+			child := n.do(t, "GET", "/v2/team-a/app/manifests/latest", as(alice), nil).body
+			index := pushIndex(t, n, tag, oci.TypeImage, child, "signed")
+			attach := func(ref, moreFields string) string {
+				body := fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"manifests":[],%s}`, oci.TypeIndex, moreFields)
+				d := digest.FromString(body).String()
+				n.do(t, "PUT", "/v2/team-a/app/manifests/"+cmp.Or(ref, d), with(alice, oci.TypeIndex), body).want(t, 201, nil)
+				return d
+			}
+			ofIndex, ofPlatform := oci.AttachmentTags(digest.FromString(index))[0], oci.AttachmentTags(platform)[0]
+			replaced := attach(ofIndex, `"annotations":{"signatures":"1"}`)
+			current := attach(ofIndex, `"annotations":{"signatures":"2"}`)
+			attach(ofPlatform, `"annotations":{"signatures":"3"}`)
+			referrer := attach("", `"subject":`+descriptor(oci.TypeIndex, index))
 
-		n.do(t, "DELETE", "/v2/team-a/app/manifests/"+replaced, as(alice), nil).want(t, 202, nil)
-		for _, ref := range []string{current, ofPlatform, referrer} {
-			n.do(t, "DELETE", "/v2/team-a/app/manifests/"+ref, as(alice), nil).want(t, status, nil)
+			n.do(t, "DELETE", "/v2/team-a/app/manifests/"+replaced, as(alice), nil).want(t, 202, nil)
+			for _, ref := range []string{current, ofPlatform, referrer} {
+				n.do(t, "DELETE", "/v2/team-a/app/manifests/"+ref, as(alice), nil).want(t, status, nil)
+			}
+			n.do(t, "DELETE", "/v2/team-a/app/manifests/"+oci.AttachmentTags(platform)[1], as(alice), nil).want(t, 404, nil)
 		}
-		n.do(t, "DELETE", "/v2/team-a/app/manifests/"+oci.AttachmentTags(platform)[1], as(alice), nil).want(t, 404, nil)
-	}
+	})
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -15,53 +16,55 @@ import (
 // this mesh that has the same name, nor the bytes in it.
 func TestNamespace(t *testing.T) {
 	t.Parallel()
-	n := newNode(t, nil)
-	d := n.pushImage(t, "library/app", "app", "v1")
-	blob := n.pushBlob(t, "library/app", "layer")
-	named := n.named(t, "https://registry.example")
-	paths := []string{
-		"/manifests/v1", "/manifests/" + d.String(), "/blobs/" + blob.String(), "/tags/list", "/referrers/" + d.String(),
-	}
-	for name, row := range map[string]struct {
-		h    http.Handler
-		host string
-		ns   string
-		own  bool
-	}{
-		"another registry":              {n.handler, "mesh.lan:5000", "docker.io", false},
-		"another one at the same port":  {n.handler, "mesh.lan:5000", "registry.lan:5000", false},
-		"no host":                       {n.handler, "mesh.lan:5000", "<script>", false},
-		"the host asked":                {n.handler, "mesh.lan:5000", "mesh.lan:5000", true},
-		"the host asked, standard port": {n.handler, "mesh.lan", "mesh.lan:80", true},
-		"the host asked, another port":  {n.handler, "mesh.lan:5000", "mesh.lan:5001", false},
-		"the public URL":                {named, "mesh.lan:5000", "registry.example", true},
-		"the public URL, written out":   {named, "mesh.lan:5000", "Registry.example:443", true},
-		"beside a public URL":           {named, "mesh.lan:5000", "registry.example.com", false},
-		"a member, which is called n1":  {n.handler, "n2.lan:5000", "n1.lan:5000", true},
-		"its name in another domain":    {n.handler, "n2.lan:5000", "n1.example:5000", false},
-		"its name at another port":      {n.handler, "n2.lan:5000", "n1.lan", false},
-		"a member by its address":       {n.handler, "127.0.0.2:5000", "127.0.0.1:5000", true},
-		"a member by its name alone":    {n.handler, "n2:5000", "n1:5000", true},
-		"none":                          {n.handler, "mesh.lan:5000", "", true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			for _, path := range paths {
-				for _, method := range []string{"GET", "HEAD"} {
-					r := ask(row.h, method, "http://"+row.host+"/v2/library/app"+path+"?ns="+url.QueryEscape(row.ns), nil, "")
-					if row.own {
-						r.want(t, 200, head{"OCI-Namespace": row.ns})
-						continue
-					}
-					r.want(t, 404, head{"OCI-Namespace": "", "WWW-Authenticate": ""})
-					if method == "GET" && !strings.Contains(r.body, "NAME_UNKNOWN") {
-						t.Errorf("%s: %s", path, r.body)
+	simnet.Run(t, func(t *testing.T) {
+		n := newNode(t, nil)
+		d := n.pushImage(t, "library/app", "app", "v1")
+		blob := n.pushBlob(t, "library/app", "layer")
+		named := n.named(t, "https://registry.example")
+		paths := []string{
+			"/manifests/v1", "/manifests/" + d.String(), "/blobs/" + blob.String(), "/tags/list", "/referrers/" + d.String(),
+		}
+		for name, row := range map[string]struct {
+			h    http.Handler
+			host string
+			ns   string
+			own  bool
+		}{
+			"another registry":              {n.handler, "mesh.lan:5000", "docker.io", false},
+			"another one at the same port":  {n.handler, "mesh.lan:5000", "registry.lan:5000", false},
+			"no host":                       {n.handler, "mesh.lan:5000", "<script>", false},
+			"the host asked":                {n.handler, "mesh.lan:5000", "mesh.lan:5000", true},
+			"the host asked, standard port": {n.handler, "mesh.lan", "mesh.lan:80", true},
+			"the host asked, another port":  {n.handler, "mesh.lan:5000", "mesh.lan:5001", false},
+			"the public URL":                {named, "mesh.lan:5000", "registry.example", true},
+			"the public URL, written out":   {named, "mesh.lan:5000", "Registry.example:443", true},
+			"beside a public URL":           {named, "mesh.lan:5000", "registry.example.com", false},
+			"a member, which is called n1":  {n.handler, "n2.lan:5000", "n1.lan:5000", true},
+			"its name in another domain":    {n.handler, "n2.lan:5000", "n1.example:5000", false},
+			"its name at another port":      {n.handler, "n2.lan:5000", "n1.lan", false},
+			"a member by its address":       {n.handler, "127.0.0.2:5000", "127.0.0.1:5000", true},
+			"a member by its name alone":    {n.handler, "n2:5000", "n1:5000", true},
+			"none":                          {n.handler, "mesh.lan:5000", "", true},
+		} {
+			simnet.RunRow(t, name, func(t *testing.T) {
+				for _, path := range paths {
+					for _, method := range []string{"GET", "HEAD"} {
+						r := ask(row.h, method, "http://"+row.host+"/v2/library/app"+path+"?ns="+url.QueryEscape(row.ns), nil, "")
+						if row.own {
+							r.want(t, 200, head{"OCI-Namespace": row.ns})
+							continue
+						}
+						r.want(t, 404, head{"OCI-Namespace": "", "WWW-Authenticate": ""})
+						if method == "GET" && !strings.Contains(r.body, "NAME_UNKNOWN") {
+							t.Errorf("%s: %s", path, r.body)
+						}
 					}
 				}
-			}
-		})
-	}
-	ask(n.handler, "POST", "http://mesh.lan/v2/library/app/blobs/uploads/?ns=docker.io", nil, "").refused(t, 404, "NAME_UNKNOWN")
-	ask(n.handler, "GET", "http://mesh.lan/token?ns=docker.io", nil, "").want(t, 200, nil)
+			})
+		}
+		ask(n.handler, "POST", "http://mesh.lan/v2/library/app/blobs/uploads/?ns=docker.io", nil, "").refused(t, 404, "NAME_UNKNOWN")
+		ask(n.handler, "GET", "http://mesh.lan/token?ns=docker.io", nil, "").want(t, 200, nil)
+	})
 }
 
 // takenOverWildcard is a mirror of Docker Hub's alpine, in a mesh that has taken over old.example as
@@ -86,14 +89,16 @@ func (takenOverWildcard) Pushes(repo string) error {
 // TestTakenOverHostNormalizesNames: a mirrored repository has one name, whichever host a client uses.
 func TestTakenOverHostNormalizesNames(t *testing.T) {
 	t.Parallel()
-	n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.Mirror = takenOverWildcard{} })
-	for _, target := range []string{
-		"http://old.example/v2/docker.io/alpine/blobs/uploads/",
-		"http://mesh.lan/v2/index.docker.io/library/alpine/blobs/uploads/?ns=old.example",
-	} {
-		if r := ask(n.handler, "POST", target, nil, ""); !strings.Contains(r.body, `"docker.io/library/alpine is mirrored`) {
-			t.Errorf("%s: %s", target, r.body)
+	simnet.Run(t, func(t *testing.T) {
+		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.Mirror = takenOverWildcard{} })
+		for _, target := range []string{
+			"http://old.example/v2/docker.io/alpine/blobs/uploads/",
+			"http://mesh.lan/v2/index.docker.io/library/alpine/blobs/uploads/?ns=old.example",
+		} {
+			if r := ask(n.handler, "POST", target, nil, ""); !strings.Contains(r.body, `"docker.io/library/alpine is mirrored`) {
+				t.Errorf("%s: %s", target, r.body)
+			}
 		}
-	}
-	ask(n.handler, "POST", "http://old.example/v2/team/app/blobs/uploads/", nil, "").want(t, 202, nil)
+		ask(n.handler, "POST", "http://old.example/v2/team/app/blobs/uploads/", nil, "").want(t, 202, nil)
+	})
 }

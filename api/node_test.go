@@ -11,7 +11,6 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -24,14 +23,16 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 const selfID = "0b6e2a9c-3f1d-4c57-9a8e-6d2f4b7c1e50"
 
 // node is a whole registry on one disk: real bytes, a real catalogue of a mesh
-// of one, a real socket.
+// of one, the test's network.
 type node struct {
 	cfg     api.Config
 	url     string
@@ -97,6 +98,7 @@ func newNodeOfLevel(t testing.TB, level uint32, change func(*api.Config, *metada
 	if n.auth, err = auth.New(auth.Config{
 		Settings: api.Settings(n.catalog), Mesh: func() string { return n.catalog.Cluster().ID }, Cost: 4, Now: n.now, Log: cfg.Log,
 		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
+		Network:      network.New(simnet.Of(t)),
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -105,8 +107,8 @@ func newNodeOfLevel(t testing.TB, level uint32, change func(*api.Config, *metada
 	if n.handler, err = api.New(cfg); err != nil {
 		t.Fatal(err)
 	}
-	server := httptest.NewServer(n.handler)
-	n.url, n.client = server.URL, server.Client()
+	server := simnet.Of(t).StartServer(n.handler)
+	n.url, n.client = server.URL, &http.Client{Transport: simnet.Of(t).NewTransport()}
 	n.client.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	t.Cleanup(func() {
 		server.Close()
@@ -157,7 +159,7 @@ func (noSettings) Change(context.Context, string, ...auth.Change) (bool, error) 
 // newCatalog founds a mesh of one.
 func newCatalog(t testing.TB, dir string, cluster metadata.Cluster, level uint32, now func() time.Time) *metadata.Catalog {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := simnet.Of(t).Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}

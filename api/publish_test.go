@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -191,28 +192,30 @@ func TestEveryWayToSetATagPassesEveryCheck(t *testing.T) {
 		for _, check := range checks {
 			t.Run(way.name+"/"+check.name, func(t *testing.T) {
 				t.Parallel()
-				b := newTagBench(t)
-				if strings.HasPrefix(way.name, "undelete") {
-					b.deleteProd(t, way.isCharged)
-				}
-				check.arrange(t, b)
-				fill := strings.NewReplacer("INDEX", b.index, "FROM", b.from.String(), "TO", b.to.String()).Replace
-				method, path, _ := strings.Cut(way.request, " ")
-				header := as(check.sender)
-				if strings.HasSuffix(way.name, "on a page") {
-					header["Accept"] = "text/html"
-				}
-				b.confirmed = nil
-				got := ask(b.handler, method, "http://mesh.lan"+fill(path), header, fill(way.body))
-				tag, err := b.catalog.TagHere("full/app", "prod")
-				isRight := tag.Digest == b.from && slices.Contains(check.refusals, got.status)
-				createsImmutableTag := b.from == "" && strings.HasPrefix(check.name, "immutable")
-				if check.refusals == nil || createsImmutableTag || (b.isOverQuota && !way.isCharged) {
-					isRight = tag.Digest == b.to && got.status < 400 && slices.Contains(b.confirmed, layer)
-				}
-				if err != nil || !isRight {
-					t.Errorf("got %d %.300s; moved: %t (%v); confirmed %v", got.status, got.body, tag.Digest == b.to, err, b.confirmed)
-				}
+				simnet.Run(t, func(t *testing.T) {
+					b := newTagBench(t)
+					if strings.HasPrefix(way.name, "undelete") {
+						b.deleteProd(t, way.isCharged)
+					}
+					check.arrange(t, b)
+					fill := strings.NewReplacer("INDEX", b.index, "FROM", b.from.String(), "TO", b.to.String()).Replace
+					method, path, _ := strings.Cut(way.request, " ")
+					header := as(check.sender)
+					if strings.HasSuffix(way.name, "on a page") {
+						header["Accept"] = "text/html"
+					}
+					b.confirmed = nil
+					got := ask(b.handler, method, "http://mesh.lan"+fill(path), header, fill(way.body))
+					tag, err := b.catalog.TagHere("full/app", "prod")
+					isRight := tag.Digest == b.from && slices.Contains(check.refusals, got.status)
+					createsImmutableTag := b.from == "" && strings.HasPrefix(check.name, "immutable")
+					if check.refusals == nil || createsImmutableTag || (b.isOverQuota && !way.isCharged) {
+						isRight = tag.Digest == b.to && got.status < 400 && slices.Contains(b.confirmed, layer)
+					}
+					if err != nil || !isRight {
+						t.Errorf("got %d %.300s; moved: %t (%v); confirmed %v", got.status, got.body, tag.Digest == b.to, err, b.confirmed)
+					}
+				})
 			})
 		}
 	}

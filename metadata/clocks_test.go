@@ -5,86 +5,94 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // TestClocks: every member learns whose clock is wrong, that one included.
 func TestClocks(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 4, 3)
-	ids := []string{"nobody"}
-	for _, n := range m.nodes {
-		ids = append(ids, n.id)
-	}
-	for _, row := range []struct {
-		name  string
-		wrong int // of nodes
-		by    time.Duration
-	}{
-		{"all agree", 0, 0},
-		{"one is ahead", 0, 90 * time.Second},
-		{"one is behind", 2, -24 * time.Hour},
-		{"the last to join", 3, 48 * time.Hour},
-	} {
-		t.Run(row.name, func(t *testing.T) {
-			m.nodes[row.wrong].skew.Add(int64(row.by))
-			defer m.nodes[row.wrong].skew.Add(-int64(row.by))
-			for _, n := range m.nodes {
-				got := n.Clocks(context.Background(), ids)
-				if len(got) != len(m.nodes) {
-					t.Errorf("%s knows %v", n.id, got)
-				}
-				for i, o := range m.nodes {
-					want := time.Duration(0)
-					if i == row.wrong {
-						want = row.by
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 4, 3)
+		ids := []string{"nobody"}
+		for _, n := range m.nodes {
+			ids = append(ids, n.id)
+		}
+		for _, row := range []struct {
+			name  string
+			wrong int // of nodes
+			by    time.Duration
+		}{
+			{"all agree", 0, 0},
+			{"one is ahead", 0, 90 * time.Second},
+			{"one is behind", 2, -24 * time.Hour},
+			{"the last to join", 3, 48 * time.Hour},
+		} {
+			simnet.RunRow(t, row.name, func(t *testing.T) {
+				m.nodes[row.wrong].skew.Add(int64(row.by))
+				defer m.nodes[row.wrong].skew.Add(-int64(row.by))
+				for _, n := range m.nodes {
+					got := n.Clocks(context.Background(), ids)
+					if len(got) != len(m.nodes) {
+						t.Errorf("%s knows %v", n.id, got)
 					}
-					if off := got[o.id] - want; off.Abs() > 10*time.Second {
-						t.Errorf("%s says that %s is %v ahead, want %v", n.id, o.id, got[o.id], want)
+					for i, o := range m.nodes {
+						want := time.Duration(0)
+						if i == row.wrong {
+							want = row.by
+						}
+						if off := got[o.id] - want; off.Abs() > 10*time.Second {
+							t.Errorf("%s says that %s is %v ahead, want %v", n.id, o.id, got[o.id], want)
+						}
 					}
 				}
-			}
-		})
-	}
-	n := m.nodes[0]
-	m.part([]*testNode{n}, m.nodes[1:], true)
-	if got := n.Clocks(context.Background(), ids); len(got) > 1 {
-		t.Errorf("alone it knows %v", got)
-	}
-	if got := n.Clocks(context.Background(), slices.Clone(ids[:1])); len(got) > 0 {
-		t.Errorf("of nobody it knows %v", got)
-	}
+			})
+		}
+		n := m.nodes[0]
+		m.part([]*testNode{n}, m.nodes[1:], true)
+		if got := n.Clocks(context.Background(), ids); len(got) > 1 {
+			t.Errorf("alone it knows %v", got)
+		}
+		if got := n.Clocks(context.Background(), slices.Clone(ids[:1])); len(got) > 0 {
+			t.Errorf("of nobody it knows %v", got)
+		}
+	})
 }
 
 // A lone node that boots years ahead takes writes, but log time follows only a clock that stays there.
 func TestBootYearsAhead(t *testing.T) {
 	t.Parallel()
-	n := newMesh(t).add("z")
-	n.skew.Store(int64(10 * maxClockLeap))
-	must(t, n.push("app", "v1", 1))
-	if ahead := time.Until(n.LogTime()); ahead > time.Hour || n.verifyClock(t.Context()) == nil {
-		t.Fatalf("the clock is trusted, or log time is %v ahead", ahead)
-	}
-	earlier := time.Now().Add(-leapDelay)
-	n.clock.leapSeenAt.Store(&earlier)
-	must(t, n.verifyClock(t.Context()))
-	must(t, n.push("app", "v2", 2))
-	if ahead := time.Until(n.LogTime()); ahead < 9*maxClockLeap {
-		t.Errorf("after an hour, log time is only %v ahead", ahead)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		n := newMesh(t).add("z")
+		n.skew.Store(int64(10 * maxClockLeap))
+		must(t, n.push("app", "v1", 1))
+		if ahead := time.Until(n.LogTime()); ahead > time.Hour || n.verifyClock(t.Context()) == nil {
+			t.Fatalf("the clock is trusted, or log time is %v ahead", ahead)
+		}
+		earlier := time.Now().Add(-leapDelay)
+		n.clock.leapSeenAt.Store(&earlier)
+		must(t, n.verifyClock(t.Context()))
+		must(t, n.push("app", "v2", 2))
+		if ahead := time.Until(n.LogTime()); ahead < 9*maxClockLeap {
+			t.Errorf("after an hour, log time is only %v ahead", ahead)
+		}
+	})
 }
 
 // The first write after a pause has the voters check the leader's clock. Its client may be gone by then.
 func TestCanceledWriteDoesNotStallLogTime(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 3, 3)
-	for _, n := range m.nodes {
-		n.skew.Store(int64(2 * time.Hour))
-	}
-	canceled, cancel := context.WithCancel(t.Context())
-	cancel()
-	if ahead := time.Until(m.leader().commandTimestamp(canceled)); ahead < time.Hour {
-		t.Errorf("the command is dated %v ahead, but all clocks are 2 h ahead", ahead)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 3, 3)
+		for _, n := range m.nodes {
+			n.skew.Store(int64(2 * time.Hour))
+		}
+		canceled, cancel := context.WithCancel(t.Context())
+		cancel()
+		if ahead := time.Until(m.leader().commandTimestamp(canceled)); ahead < time.Hour {
+			t.Errorf("the command is dated %v ahead, but all clocks are 2 h ahead", ahead)
+		}
+	})
 }
 
 // Voters that did not answer are asked again before log time lags by more than it does on an idle mesh.

@@ -3,6 +3,8 @@ package metadata
 import (
 	"testing"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // After a power cut, the voters need longer to store a vote than two election timeouts last. A
@@ -18,21 +20,23 @@ func TestElectionWithSlowSyncs(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			t.Parallel()
-			m := grow(t, 3, 3)
-			must(t, m.leader().push("app", "v1", 1))
-			for _, n := range m.nodes {
-				must(t, n.pull("app", "v1", 1))
-			}
-			for _, n := range m.nodes {
-				n.stop()
-			}
-			for i, n := range m.nodes[:row.returning] {
-				if i < row.slow {
-					n.logFaults.stableDelay.Store(int64(quick.Election * 3 / 4))
+			simnet.Run(t, func(t *testing.T) {
+				m := grow(t, 3, 3)
+				must(t, m.leader().push("app", "v1", 1))
+				for _, n := range m.nodes {
+					must(t, n.pull("app", "v1", 1))
 				}
-				n.start(nil)
-			}
-			must(t, m.nodes[0].push("app", "v2", 2))
+				for _, n := range m.nodes {
+					n.stop()
+				}
+				for i, n := range m.nodes[:row.returning] {
+					if i < row.slow {
+						n.logFaults.stableDelay.Store(int64(quick.Election * 3 / 4))
+					}
+					n.start(nil)
+				}
+				must(t, m.nodes[0].push("app", "v2", 2))
+			})
 		})
 	}
 }
@@ -59,13 +63,15 @@ func TestElectionTimeout(t *testing.T) {
 // One stalled write does not slow down the next failover.
 func TestElectionTimeoutRecovers(t *testing.T) {
 	t.Parallel()
-	n := newMesh(t).add("z")
-	n.observeStableWrite(time.Minute)
-	if got := n.raft.ReloadableConfig(); got.ElectionTimeout != maxElectionStretch*quick.Election || got.HeartbeatTimeout != quick.Election {
-		t.Errorf("after a stall: %+v", got)
-	}
-	n.observeAppend(time.Millisecond)
-	if got := n.raft.ReloadableConfig().ElectionTimeout; got != quick.Election {
-		t.Errorf("after a fast append: %v", got)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		n := newMesh(t).add("z")
+		n.observeStableWrite(time.Minute)
+		if got := n.raft.ReloadableConfig(); got.ElectionTimeout != maxElectionStretch*quick.Election || got.HeartbeatTimeout != quick.Election {
+			t.Errorf("after a stall: %+v", got)
+		}
+		n.observeAppend(time.Millisecond)
+		if got := n.raft.ReloadableConfig().ElectionTimeout; got != quick.Election {
+			t.Errorf("after a fast append: %v", got)
+		}
+	})
 }

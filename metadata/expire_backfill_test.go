@@ -11,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -60,36 +61,38 @@ func (n *testNode) keepsBases(t testing.TB, names ...string) {
 // it, and comes with the image, as all others do.
 func TestOptionalLayers(t *testing.T) {
 	t.Parallel()
-	ctx := context.Background()
-	n := newMesh(t).add("z")
-	n.pushWindows(t, "app", false, false)
-	must(t, n.link("r", "idle"))
-	n.skew.Add(int64(25 * time.Hour))
-	expire(t, n, Expired{Links: 1})
-	n.keepsBases(t, "app")
+	simnet.Run(t, func(t *testing.T) {
+		ctx := context.Background()
+		n := newMesh(t).add("z")
+		n.pushWindows(t, "app", false, false)
+		must(t, n.link("r", "idle"))
+		n.skew.Add(int64(25 * time.Hour))
+		expire(t, n, Expired{Links: 1})
+		n.keepsBases(t, "app")
 
-	m, _ := windows(t, "app")
-	base := digest.FromString("app base")
-	comes := map[digest.Digest]bool{}
-	_, err := n.Parts("r", m.Digest, func(blobs []digest.Digest) error {
-		for _, d := range blobs {
-			comes[d] = true
+		m, _ := windows(t, "app")
+		base := digest.FromString("app base")
+		comes := map[digest.Digest]bool{}
+		_, err := n.Parts("r", m.Digest, func(blobs []digest.Digest) error {
+			for _, d := range blobs {
+				comes[d] = true
+			}
+			return nil
+		})
+		if err != nil || len(comes) != 3 || !comes[base] {
+			t.Errorf("with the image come %v, %v", comes, err)
 		}
-		return nil
-	})
-	if err != nil || len(comes) != 3 || !comes[base] {
-		t.Errorf("with the image come %v, %v", comes, err)
-	}
-	tags := ""
-	must(t, n.Homes([]digest.Digest{base}, func(_ int, _, tag string) Look { tags += tag; return Further }))
-	if tags != "app" {
-		t.Errorf("the layer belongs to %q", tags)
-	}
+		tags := ""
+		must(t, n.Homes([]digest.Digest{base}, func(_ int, _, tag string) Look { tags += tag; return Further }))
+		if tags != "app" {
+			t.Errorf("the layer belongs to %q", tags)
+		}
 
-	_, err = n.DeleteManifest(ctx, "r", m.Digest)
-	must(t, err)
-	n.skew.Add(int64(25 * time.Hour))
-	expire(t, n, Expired{Links: 3})
+		_, err = n.DeleteManifest(ctx, "r", m.Digest)
+		must(t, err)
+		n.skew.Add(int64(25 * time.Hour))
+		expire(t, n, Expired{Links: 3})
+	})
 }
 
 // TestUpgradeKeepsOptionalLayers: images that were pushed to an earlier version
@@ -97,45 +100,47 @@ func TestOptionalLayers(t *testing.T) {
 // and so do those of a backup that it made.
 func TestUpgradeKeepsOptionalLayers(t *testing.T) {
 	t.Parallel()
-	ctx := context.Background()
-	m := newMesh(t)
-	for range 3 {
-		m.addLevel("z", state.LevelOptional-1)
-	}
-	m.settle(3)
-	n := m.leader()
-	n.pushWindows(t, "small", true, false)
-	n.pushWindows(t, "large", true, true)
-	must(t, n.link("r", "idle"))
-	old := backup(t, n)
-	m.advance(25 * time.Hour)
-	expire(t, m.leader(), Expired{}) // a member of the earlier version remains
+	simnet.Run(t, func(t *testing.T) {
+		ctx := context.Background()
+		m := newMesh(t)
+		for range 3 {
+			m.addLevel("z", state.LevelOptional-1)
+		}
+		m.settle(3)
+		n := m.leader()
+		n.pushWindows(t, "small", true, false)
+		n.pushWindows(t, "large", true, true)
+		must(t, n.link("r", "idle"))
+		old := backup(t, n)
+		m.advance(25 * time.Hour)
+		expire(t, m.leader(), Expired{}) // a member of the earlier version remains
 
-	for _, o := range m.nodes {
-		o.level = FeatureLevel
-		must(t, o.Join(ctx, o.member()))
-	}
-	must(t, m.leader().Sync(ctx))
-	missing, _ := m.large.LoadAndDelete(func() digest.Digest { m, _ := windows(t, "large"); return m.Digest }())
-	if _, err := m.leader().Expire(ctx); !errors.Is(err, oci.ErrBlobUnknown) {
-		t.Errorf("a manifest cannot be read: %v", err)
-	}
-	m.large.Store(digest.FromBytes(missing.([]byte)), missing)
-	expire(t, m.leader(), Expired{Links: 1})
-	made := m.leader().Status().Proposals
-	expire(t, m.leader(), Expired{})
-	if again := m.leader().Status().Proposals - made; again > 0 {
-		t.Errorf("%d entries are made by a pass that has nothing to do", again)
-	}
-	m.leader().keepsBases(t, "small", "large")
-	m.sameState()
+		for _, o := range m.nodes {
+			o.level = FeatureLevel
+			must(t, o.Join(ctx, o.member()))
+		}
+		must(t, m.leader().Sync(ctx))
+		missing, _ := m.large.LoadAndDelete(func() digest.Digest { m, _ := windows(t, "large"); return m.Digest }())
+		if _, err := m.leader().Expire(ctx); !errors.Is(err, oci.ErrBlobUnknown) {
+			t.Errorf("a manifest cannot be read: %v", err)
+		}
+		m.large.Store(digest.FromBytes(missing.([]byte)), missing)
+		expire(t, m.leader(), Expired{Links: 1})
+		made := m.leader().Status().Proposals
+		expire(t, m.leader(), Expired{})
+		if again := m.leader().Status().Proposals - made; again > 0 {
+			t.Errorf("%d entries are made by a pass that has nothing to do", again)
+		}
+		m.leader().keepsBases(t, "small", "large")
+		m.sameState()
 
-	to := another(t, 3, 3)
-	to.large.Store(digest.FromBytes(missing.([]byte)), missing)
-	must(t, to.leader().Restore(ctx, bytes.NewReader(old), time.Now()))
-	to.settle(3)
-	to.advance(25 * time.Hour)
-	expire(t, to.leader(), Expired{Links: 1})
-	to.leader().keepsBases(t, "small", "large")
-	to.sameState()
+		to := another(t, 3, 3)
+		to.large.Store(digest.FromBytes(missing.([]byte)), missing)
+		must(t, to.leader().Restore(ctx, bytes.NewReader(old), time.Now()))
+		to.settle(3)
+		to.advance(25 * time.Hour)
+		expire(t, to.leader(), Expired{Links: 1})
+		to.leader().keepsBases(t, "small", "large")
+		to.sameState()
+	})
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -57,52 +58,54 @@ func TestRemove(t *testing.T) {
 		{"the founder of two", 2, 1, 1, false, (*testMesh).leader},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			m := grow(t, tc.nodes, tc.voters)
-			n := tc.which(m)
-			if tc.dead {
-				n.stop()
-			}
-			others := slices.DeleteFunc(m.running(), func(o *testNode) bool { return o == n })
-			pushed := make([]int, len(others))
-			stop := meanwhile(t, len(others), func(w int) bool {
-				if err := others[w].push("r", others[w].id, pushed[w]+1); err != nil {
-					t.Errorf("at %s: %v", others[w].id, err)
-					return false
+			simnet.Run(t, func(t *testing.T) {
+				m := grow(t, tc.nodes, tc.voters)
+				n := tc.which(m)
+				if tc.dead {
+					n.stop()
 				}
-				pushed[w]++
-				return true
-			})
-			must(t, others[0].Remove(context.Background(), n.id))
-			m.removed(t, n)
-			if !tc.dead {
-				eventually(t, "the removed node to hear of it", func() error {
-					if isMember(n.Members(), n.id) {
-						return errors.New("it takes itself for a member")
+				others := slices.DeleteFunc(m.running(), func(o *testNode) bool { return o == n })
+				pushed := make([]int, len(others))
+				stop := meanwhile(t, len(others), func(w int) bool {
+					if err := others[w].push("r", others[w].id, pushed[w]+1); err != nil {
+						t.Errorf("at %s: %v", others[w].id, err)
+						return false
+					}
+					pushed[w]++
+					return true
+				})
+				must(t, others[0].Remove(context.Background(), n.id))
+				m.removed(t, n)
+				if !tc.dead {
+					eventually(t, "the removed node to hear of it", func() error {
+						if isMember(n.Members(), n.id) {
+							return errors.New("it takes itself for a member")
+						}
+						return nil
+					})
+					eventually(t, "the removed node to be alone", func() error {
+						if leader := n.Status().Leader; leader != "" {
+							return fmt.Errorf("%s leads it", leader)
+						}
+						return nil
+					})
+				}
+				eventually(t, "raft to let go of it", func() error {
+					if got := replications(); got != len(others)-1 {
+						return fmt.Errorf("the leader replicates to %d", got)
 					}
 					return nil
 				})
-				eventually(t, "the removed node to be alone", func() error {
-					if leader := n.Status().Leader; leader != "" {
-						return fmt.Errorf("%s leads it", leader)
+				stop()
+				m.drop(n)
+				m.settle(tc.after)
+				for w, o := range others {
+					for _, reader := range others {
+						must(t, reader.pull("r", o.id, pushed[w]))
 					}
-					return nil
-				})
-			}
-			eventually(t, "raft to let go of it", func() error {
-				if got := replications(); got != len(others)-1 {
-					return fmt.Errorf("the leader replicates to %d", got)
 				}
-				return nil
+				m.equal(t)
 			})
-			stop()
-			m.drop(n)
-			m.settle(tc.after)
-			for w, o := range others {
-				for _, reader := range others {
-					must(t, reader.pull("r", o.id, pushed[w]))
-				}
-			}
-			m.equal(t)
 		})
 	}
 }
@@ -125,166 +128,178 @@ func votingFollower(m *testMesh) *testNode {
 // even to take back what it did.
 func TestRemoveWhileAnotherDies(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 3, 3)
-	leader := m.leader()
-	var others []*testNode
-	for _, n := range m.nodes {
-		if n != leader {
-			others = append(others, n)
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 3, 3)
+		leader := m.leader()
+		var others []*testNode
+		for _, n := range m.nodes {
+			if n != leader {
+				others = append(others, n)
+			}
 		}
-	}
-	m.mu.Lock()
-	m.ghost = others[0].id
-	m.mu.Unlock()
-	others[0].stop()
-	removed := make(chan error, 1)
-	go func() { removed <- leader.Remove(context.Background(), others[1].id) }()
-	eventually(t, "the leader to be asked", func() error {
-		if len(leader.demotions.excludeFrom(leader.Members(), time.Now())) == 3 {
-			return errors.New("nobody is leaving")
+		m.mu.Lock()
+		m.ghost = others[0].id
+		m.mu.Unlock()
+		others[0].stop()
+		removed := make(chan error, 1)
+		go func() { removed <- leader.Remove(context.Background(), others[1].id) }()
+		eventually(t, "the leader to be asked", func() error {
+			if len(leader.demotions.excludeFrom(leader.Members(), time.Now())) == 3 {
+				return errors.New("nobody is leaving")
+			}
+			return nil
+		})
+		for i := range 100 {
+			must(t, leader.push("r", "x", i))
 		}
-		return nil
+		m.mu.Lock()
+		m.ghost = ""
+		m.mu.Unlock()
+		must(t, <-removed)
+		m.removed(t, others[1])
+		m.drop(others[1])
+		others[0].start(nil)
+		m.settle(1)
+		m.equal(t)
 	})
-	for i := range 100 {
-		must(t, leader.push("r", "x", i))
-	}
-	m.mu.Lock()
-	m.ghost = ""
-	m.mu.Unlock()
-	must(t, <-removed)
-	m.removed(t, others[1])
-	m.drop(others[1])
-	others[0].start(nil)
-	m.settle(1)
-	m.equal(t)
 }
 
 func TestRemoveRefused(t *testing.T) {
 	t.Parallel()
-	n := newMesh(t).add("z")
-	for _, id := range []string{n.id, "00000000-0000-4000-8000-000000000099"} {
-		if err := n.Remove(context.Background(), id); !errors.Is(err, oci.ErrDenied) {
-			t.Errorf("%s: %v", id, err)
+	simnet.Run(t, func(t *testing.T) {
+		n := newMesh(t).add("z")
+		for _, id := range []string{n.id, "00000000-0000-4000-8000-000000000099"} {
+			if err := n.Remove(context.Background(), id); !errors.Is(err, oci.ErrDenied) {
+				t.Errorf("%s: %v", id, err)
+			}
 		}
-	}
-	must(t, n.push("r", "x", 1))
+		must(t, n.push("r", "x", 1))
+	})
 }
 
 // Replaced hardware comes under the old name, with another id.
 func TestNameAfterRemoval(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 4, 3)
-	old := votingFollower(m)
-	must(t, m.leader().push("r", "x", 1))
-	old.stop()
-	must(t, m.leader().Remove(context.Background(), old.id))
-	m.removed(t, old)
-	m.drop(old)
-	n := m.make("z")
-	n.name = old.member().Name
-	n.start(nil)
-	n.join()
-	m.settle(3)
-	must(t, n.pull("r", "x", 1))
-	m.equal(t)
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 4, 3)
+		old := votingFollower(m)
+		must(t, m.leader().push("r", "x", 1))
+		old.stop()
+		must(t, m.leader().Remove(context.Background(), old.id))
+		m.removed(t, old)
+		m.drop(old)
+		n := m.make("z")
+		n.name = old.member().Name
+		n.start(nil)
+		n.join()
+		m.settle(3)
+		must(t, n.pull("r", "x", 1))
+		m.equal(t)
+	})
 }
 
 // What a member holds is kept from the ring while it is away, and only then.
 func TestOutAndIn(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	m.out = 100 * time.Millisecond
-	for range 4 {
-		m.add("z")
-	}
-	m.settle(3)
-	gone := votingFollower(m)
-	standing := func(want bool) func() error {
-		return func() error {
-			for _, n := range m.running() {
-				for _, o := range n.Members() {
-					if o.Out != (want && o.ID == gone.id) {
-						return fmt.Errorf("%s takes %s for out: %v", n.id, o.ID, o.Out)
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.out = 100 * time.Millisecond
+		for range 4 {
+			m.add("z")
+		}
+		m.settle(3)
+		gone := votingFollower(m)
+		standing := func(want bool) func() error {
+			return func() error {
+				for _, n := range m.running() {
+					for _, o := range n.Members() {
+						if o.Out != (want && o.ID == gone.id) {
+							return fmt.Errorf("%s takes %s for out: %v", n.id, o.ID, o.Out)
+						}
 					}
 				}
+				return nil
 			}
-			return nil
 		}
-	}
-	gone.stop()
-	eventually(t, "it to be put out", standing(true))
-	// A new leader has not seen it, and does not take that for its return.
-	leader := m.leader()
-	must(t, leader.StepDown(context.Background()))
-	must(t, m.leader().push("r", "x", 1))
-	must(t, standing(true)())
-	gone.start(nil)
-	eventually(t, "it to be taken in", standing(false))
-	m.equal(t)
+		gone.stop()
+		eventually(t, "it to be put out", standing(true))
+		// A new leader has not seen it, and does not take that for its return.
+		leader := m.leader()
+		must(t, leader.StepDown(context.Background()))
+		must(t, m.leader().push("r", "x", 1))
+		must(t, standing(true)())
+		gone.start(nil)
+		eventually(t, "it to be taken in", standing(false))
+		m.equal(t)
+	})
 }
 
 func TestDrain(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 3, 3)
-	n := m.follower()
-	draining := func() (all []string) {
-		for _, o := range n.Members() {
-			if o.Draining {
-				all = append(all, o.ID)
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 3, 3)
+		n := m.follower()
+		draining := func() (all []string) {
+			for _, o := range n.Members() {
+				if o.Draining {
+					all = append(all, o.ID)
+				}
 			}
+			return all
 		}
-		return all
-	}
-	must(t, n.Drain(context.Background(), n.id, true))
-	must(t, n.Join(context.Background(), n.member())) // as after a restart
-	if got := draining(); !slices.Equal(got, []string{n.id}) {
-		t.Errorf("draining %v", got)
-	}
-	if got := n.Status().Voters; len(got) != 3 {
-		t.Errorf("voters %v: who drains keeps its vote", got)
-	}
-	must(t, n.Drain(context.Background(), m.leader().id, true))
-	last := slices.IndexFunc(n.Members(), func(o Member) bool { return !o.Draining })
-	if err := n.Drain(context.Background(), n.Members()[last].ID, true); !errors.Is(err, oci.ErrDenied) {
-		t.Errorf("the last owner: %v", err)
-	}
-	if err := n.Drain(context.Background(), "nobody", true); !errors.Is(err, oci.ErrDenied) {
-		t.Errorf("a stranger: %v", err)
-	}
-	must(t, n.Drain(context.Background(), n.id, false))
-	must(t, n.Drain(context.Background(), m.leader().id, false))
-	if got := draining(); got != nil {
-		t.Errorf("draining %v", got)
-	}
+		must(t, n.Drain(context.Background(), n.id, true))
+		must(t, n.Join(context.Background(), n.member())) // as after a restart
+		if got := draining(); !slices.Equal(got, []string{n.id}) {
+			t.Errorf("draining %v", got)
+		}
+		if got := n.Status().Voters; len(got) != 3 {
+			t.Errorf("voters %v: who drains keeps its vote", got)
+		}
+		must(t, n.Drain(context.Background(), m.leader().id, true))
+		last := slices.IndexFunc(n.Members(), func(o Member) bool { return !o.Draining })
+		if err := n.Drain(context.Background(), n.Members()[last].ID, true); !errors.Is(err, oci.ErrDenied) {
+			t.Errorf("the last owner: %v", err)
+		}
+		if err := n.Drain(context.Background(), "nobody", true); !errors.Is(err, oci.ErrDenied) {
+			t.Errorf("a stranger: %v", err)
+		}
+		must(t, n.Drain(context.Background(), n.id, false))
+		must(t, n.Drain(context.Background(), m.leader().id, false))
+		if got := draining(); got != nil {
+			t.Errorf("draining %v", got)
+		}
+	})
 }
 
 // While a member of an earlier version is there, nothing is proposed that it
 // does not know.
 func TestStandingNeedsLevel(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	m.out = 50 * time.Millisecond
-	m.addLevel("z", state.LevelHealing-1)
-	for range 4 {
-		m.add("z")
-	}
-	m.settle(3)
-	n, gone := m.nodes[1], m.nodes[4]
-	if err := n.Drain(context.Background(), n.id, true); !errors.Is(err, oci.ErrUnsupported) {
-		t.Errorf("drain: %v", err)
-	}
-	gone.stop()
-	old := m.nodes[0]
-	must(t, n.Remove(context.Background(), old.id))
-	m.removed(t, old)
-	m.drop(old)
-	eventually(t, "the one that is gone to be put out", func() error {
-		for _, o := range n.Members() {
-			if o.Out == (o.ID == gone.id) {
-				continue
-			}
-			return fmt.Errorf("%s out: %v", o.ID, o.Out)
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.out = 50 * time.Millisecond
+		m.addLevel("z", state.LevelHealing-1)
+		for range 4 {
+			m.add("z")
 		}
-		return nil
+		m.settle(3)
+		n, gone := m.nodes[1], m.nodes[4]
+		if err := n.Drain(context.Background(), n.id, true); !errors.Is(err, oci.ErrUnsupported) {
+			t.Errorf("drain: %v", err)
+		}
+		gone.stop()
+		old := m.nodes[0]
+		must(t, n.Remove(context.Background(), old.id))
+		m.removed(t, old)
+		m.drop(old)
+		eventually(t, "the one that is gone to be put out", func() error {
+			for _, o := range n.Members() {
+				if o.Out == (o.ID == gone.id) {
+					continue
+				}
+				return fmt.Errorf("%s out: %v", o.ID, o.Out)
+			}
+			return nil
+		})
 	})
 }

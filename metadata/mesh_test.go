@@ -22,11 +22,11 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
-// quick is a mesh's patience in tests. Two busy cores under the race detector must
-// hold the leader's lease, which is Election.
+// quick is the Timing of a testMesh.
 var quick = Timing{
 	Election: 600 * time.Millisecond,
 	Commit:   time.Hour,       // nothing may wait for it
@@ -39,10 +39,10 @@ var quick = Timing{
 // patience is how long a test waits for what must come.
 const patience = 30 * time.Second
 
-// testMesh is members in one process: real raft, real sockets, and a switch
-// between any two of them.
+// testMesh runs members with real Raft and disks in one process. The link between any two can be cut.
 type testMesh struct {
 	t         testing.TB
+	network   *simnet.Network // has a host for each zone
 	id        string
 	bounds    limits
 	reads     TagReads
@@ -106,7 +106,7 @@ func newMesh(t testing.TB) *testMesh {
 		t.Skip("starts a mesh")
 	}
 	m := &testMesh{
-		t: t, timing: quick, id: "11111111-0000-4000-8000-000000000000",
+		t: t, network: simnet.Of(t), timing: quick, id: "11111111-0000-4000-8000-000000000000",
 		bounds: limits{trailingLogs: 20480, snapshotThreshold: 8192, maxLogBytes: 256 << 20, segmentSize: 1 << 20, expireKeysPerPass: 1000},
 		cut:    make(map[[2]string]bool), conns: make(map[net.Conn]line),
 	}
@@ -291,12 +291,14 @@ func (m *testMesh) dial(ctx context.Context, from, to string, web bool) (net.Con
 		addr = n.http
 	}
 	m.mu.Unlock()
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr.String())
+	zone := n.zone
+	if o := m.node(from); o != nil && o.zone != n.zone {
+		zone = o.zone
+		m.network.Delay(o.zone, n.zone, m.roundTrip/2)
+	}
+	conn, err := m.network.Host(zone).DialContext(ctx, "tcp", addr.String())
 	if err != nil {
 		return nil, err
-	}
-	if o := m.node(from); o != nil && o.zone != n.zone {
-		conn = newDelayedConn(conn, m.roundTrip)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -332,8 +334,8 @@ func (n *testNode) member() Member {
 	}
 }
 
-func listen(t testing.TB) net.Listener {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+func listen(t testing.TB, zone string) net.Listener {
+	l, err := simnet.Of(t).Host(zone).Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -343,7 +345,7 @@ func listen(t testing.TB) net.Listener {
 func (n *testNode) start(found *Cluster) {
 	t, m := n.mesh.t, n.mesh
 	t.Helper()
-	streams, web := listen(t), listen(t)
+	streams, web := listen(t, n.zone), listen(t, n.zone)
 	m.mu.Lock() // other nodes dial this one while it restarts
 	n.lines, n.http, n.fatal = streams.Addr(), web.Addr(), make(chan error, 1)
 	m.mu.Unlock()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
@@ -56,7 +57,7 @@ func receive(t testing.TB, dir string, meta *raft.SnapshotMeta, b []byte, restor
 func reopen(t testing.TB, like *testNode, dir string) error {
 	t.Helper()
 	cfg := like.cfg
-	cfg.Dir, cfg.Listener, cfg.ID = dir, listen(t), "00000000-0000-4000-8000-000000000009"
+	cfg.Dir, cfg.Listener, cfg.ID = dir, listen(t, "z"), "00000000-0000-4000-8000-000000000009"
 	c, err := open(cfg, like.limits)
 	if err != nil {
 		return err
@@ -68,56 +69,60 @@ func reopen(t testing.TB, like *testNode, dir string) error {
 // raft's Snapshot and Persist.
 func TestSnapshotAheadOfItsIndex(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	n := m.add("z")
-	for i := range 20 {
-		must(t, n.push("r", "x", i))
-	}
-	meta, b := latest(t, n)
-	meta.Index -= 3
-	dir := t.TempDir()
-	receive(t, dir, meta, b, true)
-	must(t, reopen(t, n, dir))
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		n := m.add("z")
+		for i := range 20 {
+			must(t, n.push("r", "x", i))
+		}
+		meta, b := latest(t, n)
+		meta.Index -= 3
+		dir := t.TempDir()
+		receive(t, dir, meta, b, true)
+		must(t, reopen(t, n, dir))
+	})
 }
 
 // Raft empties its log after a snapshot that the state was ahead of: the state
 // stays as it is, and the node must still start.
 func TestLogEmptiedByOlderSnapshot(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	n := m.add("z")
-	for i := range 10 {
-		must(t, n.push("r", "x", i))
-	}
-	meta, older := latest(t, n)
-	for i := range 10 {
-		must(t, n.push("r", "y", i))
-	}
-	_, newer := latest(t, n)
-	dir := t.TempDir()
-	receive(t, dir, meta, older, false)
-	s, err := state.Open(state.Config{Dir: filepath.Join(dir, "state"), Log: testLog(), Fatal: func(err error) { t.Error(err) }})
-	must(t, err)
-	must(t, s.Restore(bytes.NewReader(newer))) // in place of the log that led there
-	have := s.Applied()
-	must(t, s.Close())
-	if err := reopen(t, n, dir); err == nil {
-		t.Fatal("a node that lost its log started")
-	}
-	logs, err := raftstore.OpenLog(filepath.Join(dir, "raft"), raftnet.NewLogger(testLog()), n.limits.forLog(), func(err error) { t.Error(err) })
-	must(t, err)
-	logs.Applied = func() uint64 { return have }
-	must(t, logs.SetUint64([]byte(raftstore.TermKey), meta.Term)) // as Raft does before it appends
-	for i := range have {
-		must(t, logs.StoreLog(&raft.Log{Index: i + 1, Term: 1, Data: []byte{0}}))
-	}
-	must(t, logs.DeleteRange(1, have-1)) // keeps one
-	if n, err := logs.AppliedWhenEmptied(); n != 0 || err != nil {
-		t.Errorf("it was not emptied, but noted %d %v", n, err)
-	}
-	must(t, logs.DeleteRange(have, have))
-	must(t, logs.Close())
-	must(t, reopen(t, n, dir))
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		n := m.add("z")
+		for i := range 10 {
+			must(t, n.push("r", "x", i))
+		}
+		meta, older := latest(t, n)
+		for i := range 10 {
+			must(t, n.push("r", "y", i))
+		}
+		_, newer := latest(t, n)
+		dir := t.TempDir()
+		receive(t, dir, meta, older, false)
+		s, err := state.Open(state.Config{Dir: filepath.Join(dir, "state"), Log: testLog(), Fatal: func(err error) { t.Error(err) }})
+		must(t, err)
+		must(t, s.Restore(bytes.NewReader(newer))) // in place of the log that led there
+		have := s.Applied()
+		must(t, s.Close())
+		if err := reopen(t, n, dir); err == nil {
+			t.Fatal("a node that lost its log started")
+		}
+		logs, err := raftstore.OpenLog(filepath.Join(dir, "raft"), raftnet.NewLogger(testLog()), n.limits.forLog(), func(err error) { t.Error(err) })
+		must(t, err)
+		logs.Applied = func() uint64 { return have }
+		must(t, logs.SetUint64([]byte(raftstore.TermKey), meta.Term)) // as Raft does before it appends
+		for i := range have {
+			must(t, logs.StoreLog(&raft.Log{Index: i + 1, Term: 1, Data: []byte{0}}))
+		}
+		must(t, logs.DeleteRange(1, have-1)) // keeps one
+		if n, err := logs.AppliedWhenEmptied(); n != 0 || err != nil {
+			t.Errorf("it was not emptied, but noted %d %v", n, err)
+		}
+		must(t, logs.DeleteRange(have, have))
+		must(t, logs.Close())
+		must(t, reopen(t, n, dir))
+	})
 }
 
 // A crash after a snapshot was received and before raft has emptied its log
@@ -126,35 +131,37 @@ func TestGapAfterSnapshot(t *testing.T) {
 	t.Parallel()
 	for _, restored := range []bool{false, true} {
 		t.Run(fmt.Sprint("restored ", restored), func(t *testing.T) {
-			m := newMesh(t)
-			m.bounds.trailingLogs = 4
-			for range 4 {
-				m.add("z")
-			}
-			m.settle(3)
-			leader := m.leader()
-			n := m.node(leader.Status().Replicas[0])
-			must(t, leader.push("r", "x", 1))
-			must(t, n.pull("r", "x", 1))
-			n.stop()
-			for i := range 50 {
-				must(t, leader.push("r", "x", i))
-			}
-			meta, b := latest(t, leader)
-			receive(t, n.dir, meta, b, restored)
-			n.start(nil)
-			if last, err := n.logs.LastIndex(); err != nil || (last != 0 && last < meta.Index) {
-				t.Fatalf("the log ends at %d, the snapshot at %d (%v)", last, meta.Index, err)
-			}
-			for i := range 20 {
-				must(t, leader.push("r", "x", 100+i))
-			}
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
-			defer cancel()
-			if err := n.state.WaitApplied(ctx, leader.state.Applied()); err != nil {
-				t.Errorf("applied %d of %d: %v", n.state.Applied(), leader.state.Applied(), err)
-			}
-			m.equal(t)
+			simnet.Run(t, func(t *testing.T) {
+				m := newMesh(t)
+				m.bounds.trailingLogs = 4
+				for range 4 {
+					m.add("z")
+				}
+				m.settle(3)
+				leader := m.leader()
+				n := m.node(leader.Status().Replicas[0])
+				must(t, leader.push("r", "x", 1))
+				must(t, n.pull("r", "x", 1))
+				n.stop()
+				for i := range 50 {
+					must(t, leader.push("r", "x", i))
+				}
+				meta, b := latest(t, leader)
+				receive(t, n.dir, meta, b, restored)
+				n.start(nil)
+				if last, err := n.logs.LastIndex(); err != nil || (last != 0 && last < meta.Index) {
+					t.Fatalf("the log ends at %d, the snapshot at %d (%v)", last, meta.Index, err)
+				}
+				for i := range 20 {
+					must(t, leader.push("r", "x", 100+i))
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				defer cancel()
+				if err := n.state.WaitApplied(ctx, leader.state.Applied()); err != nil {
+					t.Errorf("applied %d of %d: %v", n.state.Applied(), leader.state.Applied(), err)
+				}
+				m.equal(t)
+			})
 		})
 	}
 }
@@ -164,35 +171,37 @@ func TestGapAfterSnapshot(t *testing.T) {
 // on from its index, and the state skip what is pushed then.
 func TestDamagedSnapshotReceived(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	n := m.add("z")
-	for i := range 20 {
-		must(t, n.push("r", fmt.Sprint(i), i))
-	}
-	latest(t, n)
-	for i := range 20 {
-		must(t, n.push("r", fmt.Sprint(i), 100+i))
-	}
-	n.stop()
-	before := t.TempDir()
-	copyDir(t, before, n.dir)
-	n.start(nil)
-	must(t, n.push("r", "x", 1))
-	meta, b := latest(t, n)
-	n.stop()
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		n := m.add("z")
+		for i := range 20 {
+			must(t, n.push("r", fmt.Sprint(i), i))
+		}
+		latest(t, n)
+		for i := range 20 {
+			must(t, n.push("r", fmt.Sprint(i), 100+i))
+		}
+		n.stop()
+		before := t.TempDir()
+		copyDir(t, before, n.dir)
+		n.start(nil)
+		must(t, n.push("r", "x", 1))
+		meta, b := latest(t, n)
+		n.stop()
 
-	n.dir = before
-	receive(t, n.dir, meta, b, false)
-	file := filepath.Join(n.dir, "snapshots", newestFolder(t, n.dir), "stream")
-	b[len(b)/2] ^= 1
-	must(t, os.WriteFile(file, b, 0o600))
-	n.start(nil)
-	must(t, n.pull("r", "19", 119))
-	for i := range 5 {
-		tag := fmt.Sprint("new", i)
-		must(t, n.push("r", tag, i))
-		must(t, n.pull("r", tag, i))
-	}
+		n.dir = before
+		receive(t, n.dir, meta, b, false)
+		file := filepath.Join(n.dir, "snapshots", newestFolder(t, n.dir), "stream")
+		b[len(b)/2] ^= 1
+		must(t, os.WriteFile(file, b, 0o600))
+		n.start(nil)
+		must(t, n.pull("r", "19", 119))
+		for i := range 5 {
+			tag := fmt.Sprint("new", i)
+			must(t, n.push("r", tag, i))
+			must(t, n.pull("r", tag, i))
+		}
+	})
 }
 
 func newestFolder(t testing.TB, dir string) string {
@@ -206,14 +215,16 @@ func newestFolder(t testing.TB, dir string) string {
 // A power cut between raft's two writes leaves a founder with a term and no entry.
 func TestFounderInterrupted(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	n := m.make("z")
-	must(t, os.MkdirAll(filepath.Join(n.dir, "raft"), 0o700))
-	logs, err := raftstore.OpenLog(filepath.Join(n.dir, "raft"), raftnet.NewLogger(testLog()), m.bounds.forLog(), func(err error) { t.Error(err) })
-	must(t, err)
-	must(t, logs.SetUint64([]byte(raftstore.TermKey), 1))
-	must(t, logs.Close())
-	n.epoch = 1
-	n.start(&Cluster{ID: m.id, Epoch: 1, Replicas: 3})
-	must(t, n.push("r", "x", 1))
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		n := m.make("z")
+		must(t, os.MkdirAll(filepath.Join(n.dir, "raft"), 0o700))
+		logs, err := raftstore.OpenLog(filepath.Join(n.dir, "raft"), raftnet.NewLogger(testLog()), m.bounds.forLog(), func(err error) { t.Error(err) })
+		must(t, err)
+		must(t, logs.SetUint64([]byte(raftstore.TermKey), 1))
+		must(t, logs.Close())
+		n.epoch = 1
+		n.start(&Cluster{ID: m.id, Epoch: 1, Replicas: 3})
+		must(t, n.push("r", "x", 1))
+	})
 }

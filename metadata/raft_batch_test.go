@@ -2,66 +2,14 @@ package metadata
 
 import (
 	"fmt"
-	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 )
-
-// delayedConn delivers what is written to it after a delay, without limiting the bandwidth.
-// Responses are not delayed, so the delay is the whole round trip.
-type delayedConn struct {
-	net.Conn
-	delay  time.Duration
-	queue  chan delayedWrite
-	closed chan struct{}
-	once   sync.Once
-}
-
-type delayedWrite struct {
-	data []byte
-	due  time.Time
-}
-
-func newDelayedConn(conn net.Conn, delay time.Duration) net.Conn {
-	if delay == 0 {
-		return conn
-	}
-	c := &delayedConn{Conn: conn, delay: delay, queue: make(chan delayedWrite, 1024), closed: make(chan struct{})}
-	go c.deliver()
-	return c
-}
-
-func (c *delayedConn) deliver() {
-	for {
-		select {
-		case w := <-c.queue:
-			time.Sleep(time.Until(w.due))
-			if _, err := c.Conn.Write(w.data); err != nil {
-				c.Close()
-			}
-		case <-c.closed:
-			return
-		}
-	}
-}
-
-func (c *delayedConn) Write(p []byte) (int, error) {
-	select {
-	case c.queue <- delayedWrite{append([]byte(nil), p...), time.Now().Add(c.delay)}:
-		return len(p), nil
-	case <-c.closed:
-		return 0, net.ErrClosed
-	}
-}
-
-func (c *delayedConn) Close() error {
-	c.once.Do(func() { close(c.closed) })
-	return c.Conn.Close()
-}
 
 // newFarMesh returns a leader, and a non-voter in another zone that is roundTrip away.
 func newFarMesh(t testing.TB, roundTrip time.Duration, timing Timing) (m *testMesh, leader, far *testNode) {
@@ -74,32 +22,34 @@ func newFarMesh(t testing.TB, roundTrip time.Duration, timing Timing) (m *testMe
 
 // A far node gets a backlog in few round trips, and then serves the newest tag.
 func TestFarNodeCatchesUp(t *testing.T) {
-	const backlog, roundTrip = 2048, 150 * time.Millisecond
-	timing := quick
-	timing.Election, timing.Proof = 2*time.Second, patience
-	m, leader, far := newFarMesh(t, roundTrip, timing)
-	m.part([]*testNode{leader}, []*testNode{far}, true)
-	var pushed atomic.Int64
-	var pushers sync.WaitGroup
-	for range 64 {
-		pushers.Go(func() {
-			for i := pushed.Add(1); i <= backlog; i = pushed.Add(1) {
-				if err := leader.push("app", "", int(i)); err != nil {
-					t.Error(err)
+	simnet.Run(t, func(t *testing.T) {
+		const backlog, roundTrip = 2048, 150 * time.Millisecond
+		timing := quick
+		timing.Election, timing.Proof = 2*time.Second, patience
+		m, leader, far := newFarMesh(t, roundTrip, timing)
+		m.part([]*testNode{leader}, []*testNode{far}, true)
+		var pushed atomic.Int64
+		var pushers sync.WaitGroup
+		for range 64 {
+			pushers.Go(func() {
+				for i := pushed.Add(1); i <= backlog; i = pushed.Add(1) {
+					if err := leader.push("app", "", int(i)); err != nil {
+						t.Error(err)
+					}
 				}
-			}
-		})
-	}
-	pushers.Wait()
-	must(t, leader.push("app", "latest", 0))
-	appends, began := far.appends.Load(), time.Now()
-	m.part([]*testNode{leader}, []*testNode{far}, false)
-	must(t, far.pull("app", "latest", 0))
-	perTrip := backlog / (far.appends.Load() - appends)
-	t.Logf("%d entries per round trip, %.0f entries/s", perTrip, backlog/time.Since(began).Seconds())
-	if perTrip <= 2*raftnet.RaftBatchEntries {
-		t.Errorf("%d entries per round trip", perTrip)
-	}
+			})
+		}
+		pushers.Wait()
+		must(t, leader.push("app", "latest", 0))
+		appends, began := far.appends.Load(), time.Now()
+		m.part([]*testNode{leader}, []*testNode{far}, false)
+		must(t, far.pull("app", "latest", 0))
+		perTrip := backlog / (far.appends.Load() - appends)
+		t.Logf("%d entries per round trip, %.0f entries/s", perTrip, backlog/time.Since(began).Seconds())
+		if perTrip <= 2*raftnet.RaftBatchEntries {
+			t.Errorf("%d entries per round trip", perTrip)
+		}
+	})
 }
 
 // BenchmarkFarNode pushes at a fixed rate for 20 s, while a client reads the newest tag at a far node.

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
@@ -21,41 +22,43 @@ import (
 // committed.
 func TestRestartWithoutLeaderKeepsServedTags(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	leader, site := m.add("centre"), m.add("site")
-	m.settle(1)
-	must(t, leader.push("app", "v1", 1))
-	must(t, site.pull("app", "v1", 1))
-	killed := filepath.Join(t.TempDir(), "killed")
-	must(t, os.CopyFS(killed, os.DirFS(site.dir))) // the files of a running process are what kill -9 leaves
-	must(t, leader.push("app", "v2", 2))
-	must(t, site.pull("app", "v2", 2))
-	var second raft.Log
-	must(t, site.logs.GetLog(site.Applied(), &second))
-	leader.stop()
-	site.stop()
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		leader, site := m.add("centre"), m.add("site")
+		m.settle(1)
+		must(t, leader.push("app", "v1", 1))
+		must(t, site.pull("app", "v1", 1))
+		killed := filepath.Join(t.TempDir(), "killed")
+		must(t, os.CopyFS(killed, os.DirFS(site.dir))) // the files of a running process are what kill -9 leaves
+		must(t, leader.push("app", "v2", 2))
+		must(t, site.pull("app", "v2", 2))
+		var second raft.Log
+		must(t, site.logs.GetLog(site.Applied(), &second))
+		leader.stop()
+		site.stop()
 
-	// The log also has v2, but the node had not heard of its commit.
-	must(t, removeAll(killed, "raft"))
-	must(t, os.CopyFS(filepath.Join(killed, "raft"), os.DirFS(filepath.Join(site.dir, "raft"))))
-	site.dir, m.reads = killed, Local
-	site.start(nil)
-	if _, err := site.Manifest(context.Background(), "app", oci.Reference{Tag: "v1"}); err != nil {
-		t.Errorf("the tag that was served: %v", err)
-	}
-	if _, err := site.localManifestByTag("app", "v2"); err == nil {
-		t.Error("an entry was applied that is not known as committed")
-	}
+		// The log also has v2, but the node had not heard of its commit.
+		must(t, removeAll(killed, "raft"))
+		must(t, os.CopyFS(filepath.Join(killed, "raft"), os.DirFS(filepath.Join(site.dir, "raft"))))
+		site.dir, m.reads = killed, Local
+		site.start(nil)
+		if _, err := site.Manifest(context.Background(), "app", oci.Reference{Tag: "v1"}); err != nil {
+			t.Errorf("the tag that was served: %v", err)
+		}
+		if _, err := site.localManifestByTag("app", "v2"); err == nil {
+			t.Error("an entry was applied that is not known as committed")
+		}
 
-	site.stop()
-	foreign := binary.BigEndian.AppendUint64(nil, second.Index)
-	foreign = binary.BigEndian.AppendUint64(foreign, second.Term)
-	foreign = binary.BigEndian.AppendUint64(foreign, uint64(second.AppendedAt.UnixNano())+1)
-	must(t, os.WriteFile(filepath.Join(killed, commitMarkFile), foreign, 0o600))
-	site.start(nil)
-	if _, err := site.localManifestByTag("app", "v2"); err == nil {
-		t.Error("the mark of another log was followed")
-	}
+		site.stop()
+		foreign := binary.BigEndian.AppendUint64(nil, second.Index)
+		foreign = binary.BigEndian.AppendUint64(foreign, second.Term)
+		foreign = binary.BigEndian.AppendUint64(foreign, uint64(second.AppendedAt.UnixNano())+1)
+		must(t, os.WriteFile(filepath.Join(killed, commitMarkFile), foreign, 0o600))
+		site.start(nil)
+		if _, err := site.localManifestByTag("app", "v2"); err == nil {
+			t.Error("the mark of another log was followed")
+		}
+	})
 }
 
 func TestBlobsOfUnappliedEntries(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -35,79 +36,87 @@ func damageLog(t *testing.T, dir, text string) {
 // The only voter repairs its log from its state, and a new member gets what was pushed.
 func TestDamagedEntryIsNotReplicated(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	n := m.add("z")
-	must(t, n.push("r", "precious", 1))
-	must(t, n.push("r", "later", 2))
-	n.stop()
-	damageLog(t, n.dir, "precious")
-	n.start(nil)
-	other := m.add("z")
-	if m.mended(t) > 0 {
-		t.Error("the repaired node ended")
-	}
-	must(t, other.pull("r", "precious", 1))
-	must(t, other.pull("r", "later", 2))
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		n := m.add("z")
+		must(t, n.push("r", "precious", 1))
+		must(t, n.push("r", "later", 2))
+		n.stop()
+		damageLog(t, n.dir, "precious")
+		n.start(nil)
+		other := m.add("z")
+		if m.mended(t) > 0 {
+			t.Error("the repaired node ended")
+		}
+		must(t, other.pull("r", "precious", 1))
+		must(t, other.pull("r", "later", 2))
+	})
 }
 
 // A running node that reads a damaged entry ends, and repairs it at its next start.
 func TestDamagedEntryWhileRunning(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 3, 3)
-	leader, away := m.leader(), m.follower()
-	away.stop()
-	must(t, leader.push("r", "precious", 1))
-	must(t, leader.push("r", "later", 2))
-	damageLog(t, leader.dir, "precious")
-	for i := range leader.raft.LastIndex() { // as for a follower that is far behind
-		_ = leader.logs.GetLog(i+1, new(raft.Log))
-	}
-	away.start(nil)
-	if m.mended(t) == 0 {
-		t.Error("the node went on")
-	}
-	must(t, away.pull("r", "precious", 1))
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 3, 3)
+		leader, away := m.leader(), m.follower()
+		away.stop()
+		must(t, leader.push("r", "precious", 1))
+		must(t, leader.push("r", "later", 2))
+		damageLog(t, leader.dir, "precious")
+		for i := range leader.raft.LastIndex() { // as for a follower that is far behind
+			_ = leader.logs.GetLog(i+1, new(raft.Log))
+		}
+		away.start(nil)
+		if m.mended(t) == 0 {
+			t.Error("the node went on")
+		}
+		must(t, away.pull("r", "precious", 1))
+	})
 }
 
 // An entry that the state does not have yet comes from the leader again.
 func TestDamagedEntryNotApplied(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 3, 3)
-	n := m.follower()
-	n.stop()
-	older, current := t.TempDir(), filepath.Join(n.dir, "state")
-	copyDir(t, older, current)
-	n.start(nil)
-	must(t, m.leader().push("r", "precious", 1))
-	must(t, m.leader().push("r", "later", 2))
-	m.mended(t)
-	n.stop()
-	must(t, os.RemoveAll(current))
-	copyDir(t, current, older)
-	damageLog(t, n.dir, "precious")
-	n.start(nil)
-	m.mended(t)
-	must(t, n.pull("r", "precious", 1))
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 3, 3)
+		n := m.follower()
+		n.stop()
+		older, current := t.TempDir(), filepath.Join(n.dir, "state")
+		copyDir(t, older, current)
+		n.start(nil)
+		must(t, m.leader().push("r", "precious", 1))
+		must(t, m.leader().push("r", "later", 2))
+		m.mended(t)
+		n.stop()
+		must(t, os.RemoveAll(current))
+		copyDir(t, current, older)
+		damageLog(t, n.dir, "precious")
+		n.start(nil)
+		m.mended(t)
+		must(t, n.pull("r", "precious", 1))
+	})
 }
 
 // The files of an idle node soon hold all that it has applied.
 func TestStateFollowsLog(t *testing.T) {
 	t.Parallel()
-	n := newMesh(t).add("z")
-	must(t, n.push("r", "x", 1))
-	want := n.state.Applied()
-	eventually(t, "the entry in the state's files", func() error {
-		crashed := t.TempDir()
-		copyDir(t, crashed, filepath.Join(n.dir, "state"))
-		s, err := state.OpenReadOnly(state.Config{Dir: crashed, Log: testLog()})
-		if err != nil {
-			return err
-		}
-		defer s.Close()
-		if s.Applied() < want {
-			return fmt.Errorf("they end at %d of %d", s.Applied(), want)
-		}
-		return nil
+	simnet.Run(t, func(t *testing.T) {
+		n := newMesh(t).add("z")
+		must(t, n.push("r", "x", 1))
+		want := n.state.Applied()
+		eventually(t, "the entry in the state's files", func() error {
+			crashed := t.TempDir()
+			copyDir(t, crashed, filepath.Join(n.dir, "state"))
+			s, err := state.OpenReadOnly(state.Config{Dir: crashed, Log: testLog()})
+			if err != nil {
+				return err
+			}
+			defer s.Close()
+			if s.Applied() < want {
+				return fmt.Errorf("they end at %d of %d", s.Applied(), want)
+			}
+			return nil
+		})
 	})
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 )
@@ -53,72 +54,76 @@ func (l faultyLog) SetUint64(key []byte, val uint64) error {
 // Entries bound the log, and so do their bytes.
 func TestLogBoundedByBytes(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	m.bounds.maxLogBytes, m.bounds.segmentSize = 1<<20, 128<<10
-	n := m.add("z")
-	for i := range 40 {
-		body := bytes.Repeat([]byte{byte(i)}, 100_000)
-		img := oci.Manifest{MediaType: oci.TypeIndex, Digest: digest.FromBytes(body), Size: int64(len(body))}
-		must(t, n.PutManifest(context.Background(), Put{Repo: "r", Manifest: img, Body: body}))
-		must(t, n.push("r", fmt.Sprint(i), i))
-	}
-	eventually(t, "a short log", func() error {
-		if _, all := n.logs.CountNewestWithin(m.bounds.maxLogBytes + m.bounds.maxLogBytes/8); !all {
-			return errors.New("it is too long")
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.bounds.maxLogBytes, m.bounds.segmentSize = 1<<20, 128<<10
+		n := m.add("z")
+		for i := range 40 {
+			body := bytes.Repeat([]byte{byte(i)}, 100_000)
+			img := oci.Manifest{MediaType: oci.TypeIndex, Digest: digest.FromBytes(body), Size: int64(len(body))}
+			must(t, n.PutManifest(context.Background(), Put{Repo: "r", Manifest: img, Body: body}))
+			must(t, n.push("r", fmt.Sprint(i), i))
 		}
-		return nil
+		eventually(t, "a short log", func() error {
+			if _, all := n.logs.CountNewestWithin(m.bounds.maxLogBytes + m.bounds.maxLogBytes/8); !all {
+				return errors.New("it is too long")
+			}
+			return nil
+		})
+		if first, err := n.logs.FirstIndex(); err != nil || first < 2 {
+			t.Errorf("the log starts at %d (%v)", first, err)
+		}
+		before, err := n.hash()
+		must(t, err)
+		n.stop()
+		n.start(nil)
+		for i := range 40 {
+			must(t, n.pull("r", fmt.Sprint(i), i))
+		}
+		after, err := n.hash()
+		must(t, err)
+		if string(before) != string(after) {
+			t.Error("the state changed over a restart from snapshot and log")
+		}
 	})
-	if first, err := n.logs.FirstIndex(); err != nil || first < 2 {
-		t.Errorf("the log starts at %d (%v)", first, err)
-	}
-	before, err := n.hash()
-	must(t, err)
-	n.stop()
-	n.start(nil)
-	for i := range 40 {
-		must(t, n.pull("r", fmt.Sprint(i), i))
-	}
-	after, err := n.hash()
-	must(t, err)
-	if string(before) != string(after) {
-		t.Error("the state changed over a restart from snapshot and log")
-	}
 }
 
 // A member that lost everything, or came too late for the log, gets a snapshot.
 func TestSnapshotToFollower(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	m.bounds.trailingLogs, m.bounds.segmentSize = 4, 4<<10 // a truncated entry is readable until its file goes
-	for range 3 {
-		m.add("z")
-	}
-	m.settle(3)
-	leader, n := m.leader(), m.follower()
-	n.stop()
-	must(t, os.RemoveAll(n.dir))
-	for i := range 50 {
-		must(t, leader.push("r", fmt.Sprint(i), i))
-	}
-	must(t, leader.push("r", "after", 1000))
-	for _, o := range m.running() { // whoever leads when it comes back
-		must(t, o.Writable(context.Background()))
-		must(t, o.raft.Snapshot().Error())
-	}
-	n.start(nil)
-	eventually(t, "the state to come", func() error { return n.pull("r", "after", 1000) })
-	for i := range 50 {
-		must(t, n.pull("r", fmt.Sprint(i), i))
-	}
-	if first, err := n.logs.FirstIndex(); err != nil || (first != 0 && first < 40) {
-		t.Errorf("it got the log from %d on (%v)", first, err)
-	}
-	must(t, n.push("r", "after", 1001))
-	m.equal(t)
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.bounds.trailingLogs, m.bounds.segmentSize = 4, 4<<10 // a truncated entry is readable until its file goes
+		for range 3 {
+			m.add("z")
+		}
+		m.settle(3)
+		leader, n := m.leader(), m.follower()
+		n.stop()
+		must(t, os.RemoveAll(n.dir))
+		for i := range 50 {
+			must(t, leader.push("r", fmt.Sprint(i), i))
+		}
+		must(t, leader.push("r", "after", 1000))
+		for _, o := range m.running() { // whoever leads when it comes back
+			must(t, o.Writable(context.Background()))
+			must(t, o.raft.Snapshot().Error())
+		}
+		n.start(nil)
+		eventually(t, "the state to come", func() error { return n.pull("r", "after", 1000) })
+		for i := range 50 {
+			must(t, n.pull("r", fmt.Sprint(i), i))
+		}
+		if first, err := n.logs.FirstIndex(); err != nil || (first != 0 && first < 40) {
+			t.Errorf("it got the log from %d on (%v)", first, err)
+		}
+		must(t, n.push("r", "after", 1001))
+		m.equal(t)
 
-	late := m.add("z")
-	eventually(t, "the newcomer", func() error { return late.pull("r", "after", 1001) })
-	m.equal(t)
+		late := m.add("z")
+		eventually(t, "the newcomer", func() error { return late.pull("r", "after", 1001) })
+		m.equal(t)
+	})
 }
 
 // copyDir copies a folder that may be in use: an open database deletes old files at
@@ -164,32 +169,34 @@ func openTestLog(t *testing.T, fatal func(error)) *raftstore.Log {
 // wait much longer.
 func TestStalledWriteWithoutVote(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 4, 3)
-	for _, n := range append(m.running(), newMesh(t).add("z")) {
-		voters := n.Status().Voters
-		died := make(chan error, 1)
-		s := openTestLog(t, func(err error) { died <- err })
-		disk := hangingLog{s.WAL, make(chan struct{}), make(chan struct{})}
-		s.WAL, s.ToleratesStall = disk, n.logs.ToleratesStall
-		stored := make(chan error)
-		go func() { stored <- s.StoreLog(&raft.Log{Index: 1, Term: 1}) }()
-		<-disk.begun
-		ticks := make(chan time.Time, 2*raftstore.StalledTicks)
-		for range cap(ticks) {
-			ticks <- time.Time{}
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 4, 3)
+		for _, n := range append(m.running(), newMesh(t).add("z")) {
+			voters := n.Status().Voters
+			died := make(chan error, 1)
+			s := openTestLog(t, func(err error) { died <- err })
+			disk := hangingLog{s.WAL, make(chan struct{}), make(chan struct{})}
+			s.WAL, s.ToleratesStall = disk, n.logs.ToleratesStall
+			stored := make(chan error)
+			go func() { stored <- s.StoreLog(&raft.Log{Index: 1, Term: 1}) }()
+			<-disk.begun
+			ticks := make(chan time.Time, 2*raftstore.StalledTicks)
+			for range cap(ticks) {
+				ticks <- time.Time{}
+			}
+			s.RunWatchdog(t.Context(), ticks)
+			want := raftstore.StalledTicks
+			if len(voters) > 1 && contains(voters, n.id) {
+				want = raftstore.HungTicks
+			}
+			if age := cap(ticks) - len(ticks); age != want || !errors.Is(<-died, raftstore.ErrHung) {
+				t.Errorf("%s, with the voters %v, ended after %d ticks, want %d", n.id, voters, age, want)
+			}
+			if err := (&Catalog{cfg: n.cfg, logs: s}).CheckDisk(); !errors.Is(err, oci.ErrUnavailable) {
+				t.Errorf("the stall is reported as %v", err)
+			}
+			close(disk.resume)
+			must(t, <-stored)
 		}
-		s.RunWatchdog(t.Context(), ticks)
-		want := raftstore.StalledTicks
-		if len(voters) > 1 && contains(voters, n.id) {
-			want = raftstore.HungTicks
-		}
-		if age := cap(ticks) - len(ticks); age != want || !errors.Is(<-died, raftstore.ErrHung) {
-			t.Errorf("%s, with the voters %v, ended after %d ticks, want %d", n.id, voters, age, want)
-		}
-		if err := (&Catalog{cfg: n.cfg, logs: s}).CheckDisk(); !errors.Is(err, oci.ErrUnavailable) {
-			t.Errorf("the stall is reported as %v", err)
-		}
-		close(disk.resume)
-		must(t, <-stored)
-	}
+	})
 }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // Whoever comes while a round runs shares the next one, never that one.
@@ -73,99 +75,107 @@ func TestRounds(t *testing.T) {
 // One round serves every read that waits for it.
 func TestRoundsAreShared(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 3, 3)
-	n := m.follower()
-	must(t, n.push("r", "x", 1))
-	before := n.Status().ReadRounds
-	const readers, each = 32, 20
-	var wg sync.WaitGroup
-	for range readers {
-		wg.Go(func() {
-			for range each {
-				if err := n.pull("r", "x", 1); err != nil {
-					t.Error(err)
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 3, 3)
+		n := m.follower()
+		must(t, n.push("r", "x", 1))
+		before := n.Status().ReadRounds
+		const readers, each = 32, 20
+		var wg sync.WaitGroup
+		for range readers {
+			wg.Go(func() {
+				for range each {
+					if err := n.pull("r", "x", 1); err != nil {
+						t.Error(err)
+					}
 				}
-			}
-		})
-	}
-	wg.Wait()
-	if rounds := n.Status().ReadRounds - before; rounds >= readers*each/2 {
-		t.Errorf("%d rounds for %d reads", rounds, readers*each)
-	}
+			})
+		}
+		wg.Wait()
+		if rounds := n.Status().ReadRounds - before; rounds >= readers*each/2 {
+			t.Errorf("%d rounds for %d reads", rounds, readers*each)
+		}
+	})
 }
 
 // What a leader counts: voters that say its term after it asked.
 func TestAskVoters(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 3, 3)
-	leader := m.leader()
-	ctx := context.Background()
-	voters, _ := leader.votersAndNonVoters()
-	term := leader.raft.CurrentTerm()
-	for _, tc := range []struct {
-		name   string
-		term   uint64
-		voters []string
-		ok     bool
-	}{
-		{"all of three", term, voters, true},
-		{"an earlier term", term - 1, voters, false},
-		{"a term that nobody knows yet", term + 1, voters, false},
-		{"alone", term, []string{leader.id}, true},
-		{"not a voter itself", term, []string{"x", "y", "z"}, false},
-		{"itself and one of three", term, []string{leader.id, m.follower().id, "x"}, true},
-		{"itself alone of three", term, []string{leader.id, "x", "y"}, false},
-		{"itself and one of five", term, []string{leader.id, m.follower().id, "x", "y", "z"}, false},
-	} {
-		t.Run(tc.name, func(t *testing.T) {
-			if err := leader.confirmTermWithQuorum(ctx, tc.term, tc.voters); (err == nil) != tc.ok {
-				t.Errorf("%v", err)
-			}
-		})
-	}
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 3, 3)
+		leader := m.leader()
+		ctx := context.Background()
+		voters, _ := leader.votersAndNonVoters()
+		term := leader.raft.CurrentTerm()
+		for _, tc := range []struct {
+			name   string
+			term   uint64
+			voters []string
+			ok     bool
+		}{
+			{"all of three", term, voters, true},
+			{"an earlier term", term - 1, voters, false},
+			{"a term that nobody knows yet", term + 1, voters, false},
+			{"alone", term, []string{leader.id}, true},
+			{"not a voter itself", term, []string{"x", "y", "z"}, false},
+			{"itself and one of three", term, []string{leader.id, m.follower().id, "x"}, true},
+			{"itself alone of three", term, []string{leader.id, "x", "y"}, false},
+			{"itself and one of five", term, []string{leader.id, m.follower().id, "x", "y", "z"}, false},
+		} {
+			simnet.RunRow(t, tc.name, func(t *testing.T) {
+				if err := leader.confirmTermWithQuorum(ctx, tc.term, tc.voters); (err == nil) != tc.ok {
+					t.Errorf("%v", err)
+				}
+			})
+		}
+	})
 }
 
 // A read by tag over a link on which a new connection takes longer than a proof
 // in one zone may is fresh all the same.
 func TestFreshOverSatellite(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	m.timing.Proof, m.timing.Far = 200*time.Millisecond, patience
-	for range 3 {
-		m.add("hq")
-	}
-	ship := m.add("ship")
-	m.settle(3)
-	must(t, m.leader().push("r", "x", 1))
-	eventually(t, "the name on the ship", func() error { return ship.pull("r", "x", 1) })
-	m.mu.Lock()
-	m.lag = 2 * m.timing.Proof
-	m.mu.Unlock()
-	ship.dropQueryStreams()
-	ship.cfg.Client.CloseIdleConnections()
-	must(t, ship.pull("r", "x", 1))
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.timing.Proof, m.timing.Far = 200*time.Millisecond, patience
+		for range 3 {
+			m.add("hq")
+		}
+		ship := m.add("ship")
+		m.settle(3)
+		must(t, m.leader().push("r", "x", 1))
+		eventually(t, "the name on the ship", func() error { return ship.pull("r", "x", 1) })
+		m.mu.Lock()
+		m.lag = 2 * m.timing.Proof
+		m.mu.Unlock()
+		ship.dropQueryStreams()
+		ship.cfg.Client.CloseIdleConnections()
+		must(t, ship.pull("r", "x", 1))
+	})
 }
 
 // TestWaitsForLostLeader checks that a slow read of a tag names the leader that was lost, and that a
 // write with an unknown outcome does not hold up a node that is stopping.
 func TestWaitsForLostLeader(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 3, 3)
-	must(t, m.leader().push("r", "x", 1))
-	follower, leader := m.follower(), m.leader()
-	must(t, follower.pull("r", "x", 1))
-	leader.isStopping.Store(true)
-	m.part(m.running(), m.running(), true)
-	began := time.Now()
-	if err := leader.push("r", "y", 2); err == nil || time.Since(began) > patience {
-		t.Errorf("the write ended after %v with %v", time.Since(began), err)
-	}
-	eventually(t, "the report of a slow read", func() error {
-		_ = follower.pull("r", "x", 1) // only its wait matters
-		if follower.awaitedLeader.Load() != leader.id {
-			return errors.New("the lost leader was not reported")
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 3, 3)
+		must(t, m.leader().push("r", "x", 1))
+		follower, leader := m.follower(), m.leader()
+		must(t, follower.pull("r", "x", 1))
+		leader.isStopping.Store(true)
+		m.part(m.running(), m.running(), true)
+		began := time.Now()
+		if err := leader.push("r", "y", 2); err == nil || time.Since(began) > patience {
+			t.Errorf("the write ended after %v with %v", time.Since(began), err)
 		}
-		return nil
+		eventually(t, "the report of a slow read", func() error {
+			_ = follower.pull("r", "x", 1) // only its wait matters
+			if follower.awaitedLeader.Load() != leader.id {
+				return errors.New("the lost leader was not reported")
+			}
+			return nil
+		})
 	})
 }
 

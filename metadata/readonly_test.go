@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 )
@@ -63,92 +64,96 @@ func (n *testNode) wantReadOnly(t *testing.T, reason string, tags ...string) {
 // pebble's WAL, and from the Raft log. It changes no file.
 func TestOpenOnReadOnlyDisk(t *testing.T) {
 	t.Parallel()
-	for _, isAlone := range []bool{true, false} {
-		m := newMesh(t)
-		leader := m.add("centre")
-		n := leader
-		if !isAlone {
-			n = m.add("site")
-		}
-		m.settle(1)
-		for i, tag := range []string{"table", "wal", "log"} {
-			must(t, m.leader().push("app", tag, i))
-			must(t, n.pull("app", tag, i))
-			switch tag {
-			case "table":
-				eventually(t, "the marker", func() error { _, err := os.Stat(filepath.Join(n.dir, caughtUpFile)); return err })
-				n.stop()
-				n.start(nil)
-				eventually(t, "the restart", n.Ready)
-			case "wal":
-				must(t, n.state.Sync())
-				must(t, os.CopyFS(filepath.Join(n.dir, "old-state"), os.DirFS(filepath.Join(n.dir, "state"))))
+	simnet.Run(t, func(t *testing.T) {
+		for _, isAlone := range []bool{true, false} {
+			m := newMesh(t)
+			leader := m.add("centre")
+			n := leader
+			if !isAlone {
+				n = m.add("site")
 			}
+			m.settle(1)
+			for i, tag := range []string{"table", "wal", "log"} {
+				must(t, m.leader().push("app", tag, i))
+				must(t, n.pull("app", tag, i))
+				switch tag {
+				case "table":
+					eventually(t, "the marker", func() error { _, err := os.Stat(filepath.Join(n.dir, caughtUpFile)); return err })
+					n.stop()
+					n.start(nil)
+					eventually(t, "the restart", n.Ready)
+				case "wal":
+					must(t, n.state.Sync())
+					must(t, os.CopyFS(filepath.Join(n.dir, "old-state"), os.DirFS(filepath.Join(n.dir, "state"))))
+				}
+			}
+			n.stop()
+			must(t, removeAll(n.dir, "state"))
+			must(t, os.Rename(filepath.Join(n.dir, "old-state"), filepath.Join(n.dir, "state")))
+			if isAlone { // a power cut also loses the mark
+				must(t, removeAll(n.dir, commitMarkFile))
+			}
+			before := listFiles(t, n.dir)
+			n.isDiskReadOnly.Store(true)
+			n.start(nil)
+			n.wantReadOnly(t, "read-only", "table", "wal", "log")
+			if s := n.Status(); !slices.Equal(s.Voters, []string{leader.id}) || s.Leader != "" || s.Term == 0 {
+				t.Errorf("status %+v", s)
+			}
+			n.stop()
+			if after := listFiles(t, n.dir); !maps.Equal(before, after) {
+				t.Errorf("the files were %v, and are %v", before, after)
+			}
+			n.isDiskReadOnly.Store(false)
+			n.start(nil)
+			eventually(t, "a writable start", n.Ready)
+			must(t, n.push("app", "new", 3))
 		}
-		n.stop()
-		must(t, removeAll(n.dir, "state"))
-		must(t, os.Rename(filepath.Join(n.dir, "old-state"), filepath.Join(n.dir, "state")))
-		if isAlone { // a power cut also loses the mark
-			must(t, removeAll(n.dir, commitMarkFile))
-		}
-		before := listFiles(t, n.dir)
-		n.isDiskReadOnly.Store(true)
-		n.start(nil)
-		n.wantReadOnly(t, "read-only", "table", "wal", "log")
-		if s := n.Status(); !slices.Equal(s.Voters, []string{leader.id}) || s.Leader != "" || s.Term == 0 {
-			t.Errorf("status %+v", s)
-		}
-		n.stop()
-		if after := listFiles(t, n.dir); !maps.Equal(before, after) {
-			t.Errorf("the files were %v, and are %v", before, after)
-		}
-		n.isDiskReadOnly.Store(false)
-		n.start(nil)
-		eventually(t, "a writable start", n.Ready)
-		must(t, n.push("app", "new", 3))
-	}
+	})
 }
 
 // A leader whose disk turns read-only serves on, but takes no part in Raft, and loses its vote.
 func TestDiskTurnsReadOnly(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 4, 3)
-	n := m.leader()
-	must(t, n.push("app", "v1", 1))
-	n.logFaults.appendErrno.Store(uint64(syscall.EROFS))
-	if n.push("app", "refused", 2) == nil {
-		t.Error("a push was confirmed")
-	}
-	n.wantReadOnly(t, "read-only", "v1")
-	n.logFaults.appendErrno.Store(0)
-	appends := n.appends.Load()
-	eventually(t, "the vote to move", func() error {
-		if voters := m.leader().Status().Voters; len(voters) != 3 || contains(voters, n.id) {
-			return fmt.Errorf("voters %v", voters)
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 4, 3)
+		n := m.leader()
+		must(t, n.push("app", "v1", 1))
+		n.logFaults.appendErrno.Store(uint64(syscall.EROFS))
+		if n.push("app", "refused", 2) == nil {
+			t.Error("a push was confirmed")
 		}
-		return nil
-	})
-	leader := m.leader()
-	must(t, leader.push("app", "v2", 2))
+		n.wantReadOnly(t, "read-only", "v1")
+		n.logFaults.appendErrno.Store(0)
+		appends := n.appends.Load()
+		eventually(t, "the vote to move", func() error {
+			if voters := m.leader().Status().Voters; len(voters) != 3 || contains(voters, n.id) {
+				return fmt.Errorf("voters %v", voters)
+			}
+			return nil
+		})
+		leader := m.leader()
+		must(t, leader.push("app", "v2", 2))
 
-	id, addr, term := raft.ServerID(n.id), raft.ServerAddress(n.id), leader.Status().Term+1
-	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.id), Addr: []byte(leader.id)}
-	network := leader.trans.NetworkTransport
-	for what, err := range map[string]error{
-		"vote":      network.RequestVote(id, addr, &raft.RequestVoteRequest{RPCHeader: header, Term: term, LastLogTerm: term}, new(raft.RequestVoteResponse)),
-		"pre-vote":  network.RequestPreVote(id, addr, &raft.RequestPreVoteRequest{RPCHeader: header, Term: term, LastLogTerm: term}, new(raft.RequestPreVoteResponse)),
-		"heartbeat": network.AppendEntries(id, addr, &raft.AppendEntriesRequest{RPCHeader: header, Term: term}, new(raft.AppendEntriesResponse)),
-	} {
-		if err == nil || err.Error() != raftnet.ErrReadOnly.Error() {
-			t.Errorf("%s: %v", what, err)
+		id, addr, term := raft.ServerID(n.id), raft.ServerAddress(n.id), leader.Status().Term+1
+		header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.id), Addr: []byte(leader.id)}
+		network := leader.trans.NetworkTransport
+		for what, err := range map[string]error{
+			"vote":      network.RequestVote(id, addr, &raft.RequestVoteRequest{RPCHeader: header, Term: term, LastLogTerm: term}, new(raft.RequestVoteResponse)),
+			"pre-vote":  network.RequestPreVote(id, addr, &raft.RequestPreVoteRequest{RPCHeader: header, Term: term, LastLogTerm: term}, new(raft.RequestPreVoteResponse)),
+			"heartbeat": network.AppendEntries(id, addr, &raft.AppendEntriesRequest{RPCHeader: header, Term: term}, new(raft.AppendEntriesResponse)),
+		} {
+			if err == nil || err.Error() != raftnet.ErrReadOnly.Error() {
+				t.Errorf("%s: %v", what, err)
+			}
 		}
-	}
-	if leader.hasApplied(t.Context(), n.id, 1) || leader.checkQuorumReachable(t.Context(), []string{leader.id, n.id}) == nil || n.appends.Load() != appends {
-		t.Error("the read-only member counts as one that stores entries")
-	}
-	n.stop()
-	n.start(nil)
-	eventually(t, "the return", func() error { return n.pull("app", "v2", 2) })
+		if leader.hasApplied(t.Context(), n.id, 1) || leader.checkQuorumReachable(t.Context(), []string{leader.id, n.id}) == nil || n.appends.Load() != appends {
+			t.Error("the read-only member counts as one that stores entries")
+		}
+		n.stop()
+		n.start(nil)
+		eventually(t, "the return", func() error { return n.pull("app", "v2", 2) })
+	})
 }
 
 // Which failures leave a node serving, and which end it.
@@ -167,15 +172,17 @@ func TestStoreFailures(t *testing.T) {
 		{"a hung disk", raftstore.ErrHung, false, ""},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			n := newMesh(t).add("z")
-			must(t, n.push("app", "v1", 1))
-			n.isDiskReadOnly.Store(row.isReadOnly)
-			n.state.Fatal(row.err)
-			if row.reason != "" {
-				n.wantReadOnly(t, row.reason, "v1")
-			} else if len(n.fatal) == 0 || n.IsReadOnly() {
-				t.Error("the node goes on")
-			}
+			simnet.Run(t, func(t *testing.T) {
+				n := newMesh(t).add("z")
+				must(t, n.push("app", "v1", 1))
+				n.isDiskReadOnly.Store(row.isReadOnly)
+				n.state.Fatal(row.err)
+				if row.reason != "" {
+					n.wantReadOnly(t, row.reason, "v1")
+				} else if len(n.fatal) == 0 || n.IsReadOnly() {
+					t.Error("the node goes on")
+				}
+			})
 		})
 	}
 }
@@ -187,7 +194,7 @@ func TestOpenReturnsFromStuckWrite(t *testing.T) {
 	const dirVariable = "METADATA_STUCK_DIR"
 	if dir := os.Getenv(dirVariable); dir != "" {
 		_, err := Open(Config{
-			Dir: dir, ID: "a", Listener: listen(t), Fatal: func(error) {},
+			Dir: dir, ID: "a", Listener: listen(t, "z"), Fatal: func(error) {},
 			wrapLog: func(s raftstore.WAL) raftstore.WAL { return brokenLog{s} },
 		})
 		fmt.Println(err)

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -47,7 +48,7 @@ func (n *testNode) restartAt(epoch Epoch) {
 func (n *testNode) opens(t *testing.T, dir string, epoch Epoch) error {
 	t.Helper()
 	cfg := n.cfg
-	cfg.Dir, cfg.Listener, cfg.Epoch, cfg.OnMembers = dir, listen(t), epoch, func([]Member, Cluster) {}
+	cfg.Dir, cfg.Listener, cfg.Epoch, cfg.OnMembers = dir, listen(t, "z"), epoch, func([]Member, Cluster) {}
 	c, err := open(cfg, n.mesh.bounds)
 	if err != nil {
 		return err
@@ -60,61 +61,63 @@ func (n *testNode) opens(t *testing.T, dir string, epoch Epoch) error {
 // it gets into this one. One that gives up its past comes back.
 func TestRecover(t *testing.T) {
 	t.Parallel()
-	m, one, others := wrecked(t)
-	kept, buried := others[0], others[1]
-	got, err := Recover(RecoverConfig{Dir: one.dir, ID: one.id, Keep: []string{kept.id}, Log: testLog()})
-	must(t, err)
-	if got.Cluster.ID != m.id || got.Cluster.Epoch.Recoveries() != 1 || len(got.Voters) != 3 || len(got.Kept) != 2 || len(got.Buried) != 1 || got.Buried[0].ID != buried.id {
-		t.Errorf("recovered %+v", got)
-	}
-	if err := one.opens(t, one.dir, 1); err == nil {
-		t.Error("a node of the old epoch opened the new one's catalogue")
-	}
-	one.restartAt(got.Cluster.Epoch)
-	for i := range 5 {
-		must(t, one.pull("r", fmt.Sprint(i), i))
-	}
-	must(t, one.push("r", "new", 100))
-	if s := one.Status(); !slices.Equal(s.Voters, []string{one.id}) {
-		t.Errorf("voters %v", s.Voters)
-	}
-
-	for _, n := range others {
-		if err := n.opens(t, n.dir, got.Cluster.Epoch); err == nil {
-			t.Error("a node of the new epoch opened the old one's catalogue")
+	simnet.Run(t, func(t *testing.T) {
+		m, one, others := wrecked(t)
+		kept, buried := others[0], others[1]
+		got, err := Recover(RecoverConfig{Dir: one.dir, ID: one.id, Keep: []string{kept.id}, Log: testLog()})
+		must(t, err)
+		if got.Cluster.ID != m.id || got.Cluster.Epoch.Recoveries() != 1 || len(got.Voters) != 3 || len(got.Kept) != 2 || len(got.Buried) != 1 || got.Buried[0].ID != buried.id {
+			t.Errorf("recovered %+v", got)
 		}
-		n.restartAt(1)
-	}
-	eventually(t, "the old majority to take a write", func() error { return kept.push("r", "old", 200) })
-	must(t, one.push("r", "new", 101))
-	must(t, one.pull("r", "new", 101))
-	if _, err := one.Manifest(context.Background(), "r", oci.Reference{Tag: "old"}); !errors.Is(err, oci.ErrManifestUnknown) {
-		t.Errorf("what the old majority agreed on: %v", err)
-	}
-	if _, err := kept.Manifest(context.Background(), "r", oci.Reference{Tag: "new"}); !errors.Is(err, oci.ErrManifestUnknown) {
-		t.Errorf("at the old majority: %v", err)
-	}
-	_, past := latest(t, kept)
-	if err := one.state.Restore(readCloser{bytes.NewReader(past)}); err == nil || !strings.Contains(err.Error(), "not of this mesh") {
-		t.Errorf("a snapshot of the old epoch: %v", err)
-	}
+		if err := one.opens(t, one.dir, 1); err == nil {
+			t.Error("a node of the old epoch opened the new one's catalogue")
+		}
+		one.restartAt(got.Cluster.Epoch)
+		for i := range 5 {
+			must(t, one.pull("r", fmt.Sprint(i), i))
+		}
+		must(t, one.push("r", "new", 100))
+		if s := one.Status(); !slices.Equal(s.Voters, []string{one.id}) {
+			t.Errorf("voters %v", s.Voters)
+		}
 
-	m.drop(buried)
-	kept.stop()
-	to, err := SetAside(kept.dir)
-	must(t, err)
-	defer os.RemoveAll(to)
-	kept.restartAt(0)
-	kept.join()
-	m.settle(1)
-	must(t, kept.pull("r", "new", 101))
-	must(t, kept.push("r", "newer", 102))
-	if err := one.Join(context.Background(), buried.member()); !errors.Is(err, oci.ErrDenied) {
-		t.Errorf("the buried joined: %v", err)
-	}
-	m.add("z")
-	m.settle(3)
-	m.goesOn(t)
+		for _, n := range others {
+			if err := n.opens(t, n.dir, got.Cluster.Epoch); err == nil {
+				t.Error("a node of the new epoch opened the old one's catalogue")
+			}
+			n.restartAt(1)
+		}
+		eventually(t, "the old majority to take a write", func() error { return kept.push("r", "old", 200) })
+		must(t, one.push("r", "new", 101))
+		must(t, one.pull("r", "new", 101))
+		if _, err := one.Manifest(context.Background(), "r", oci.Reference{Tag: "old"}); !errors.Is(err, oci.ErrManifestUnknown) {
+			t.Errorf("what the old majority agreed on: %v", err)
+		}
+		if _, err := kept.Manifest(context.Background(), "r", oci.Reference{Tag: "new"}); !errors.Is(err, oci.ErrManifestUnknown) {
+			t.Errorf("at the old majority: %v", err)
+		}
+		_, past := latest(t, kept)
+		if err := one.state.Restore(readCloser{bytes.NewReader(past)}); err == nil || !strings.Contains(err.Error(), "not of this mesh") {
+			t.Errorf("a snapshot of the old epoch: %v", err)
+		}
+
+		m.drop(buried)
+		kept.stop()
+		to, err := SetAside(kept.dir)
+		must(t, err)
+		defer os.RemoveAll(to)
+		kept.restartAt(0)
+		kept.join()
+		m.settle(1)
+		must(t, kept.pull("r", "new", 101))
+		must(t, kept.push("r", "newer", 102))
+		if err := one.Join(context.Background(), buried.member()); !errors.Is(err, oci.ErrDenied) {
+			t.Errorf("the buried joined: %v", err)
+		}
+		m.add("z")
+		m.settle(3)
+		m.goesOn(t)
+	})
 }
 
 type readCloser struct{ *bytes.Reader }
@@ -124,17 +127,19 @@ func (readCloser) Close() error { return nil }
 // A dry run says what recovery would begin with, and leaves every byte as it is.
 func TestRecoverDryRun(t *testing.T) {
 	t.Parallel()
-	_, one, others := wrecked(t)
-	before := hashFolder(t, one.dir)
-	cfg := RecoverConfig{Dir: one.dir, ID: one.id, DryRun: true, Keep: []string{others[0].id}}
-	got, err := Recover(cfg)
-	must(t, err)
-	if hashFolder(t, one.dir) != before {
-		t.Error("the folder has changed")
-	}
-	if got.Cluster.Epoch != 1 || got.Index < 8 || got.Term == 0 || len(got.Voters) != 3 || len(got.Kept) != 2 || len(got.Buried) != 1 || time.Since(got.LogTime) > time.Hour {
-		t.Errorf("found %+v", got)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		_, one, others := wrecked(t)
+		before := hashFolder(t, one.dir)
+		cfg := RecoverConfig{Dir: one.dir, ID: one.id, DryRun: true, Keep: []string{others[0].id}}
+		got, err := Recover(cfg)
+		must(t, err)
+		if hashFolder(t, one.dir) != before {
+			t.Error("the folder has changed")
+		}
+		if got.Cluster.Epoch != 1 || got.Index < 8 || got.Term == 0 || len(got.Voters) != 3 || len(got.Kept) != 2 || len(got.Buried) != 1 || time.Since(got.LogTime) > time.Hour {
+			t.Errorf("found %+v", got)
+		}
+	})
 }
 
 // hashFolder returns a hash of the names and bytes of all files under dir.
@@ -156,136 +161,144 @@ func hashFolder(t *testing.T, dir string) string {
 // not start with, and that recovery makes whole when it is repeated.
 func TestRecoverCrash(t *testing.T) {
 	t.Parallel()
-	m, one, _ := wrecked(t)
-	images := map[string]string{} // step to copy of the folder
-	_, err := Recover(RecoverConfig{Dir: one.dir, ID: one.id, onStep: func(step string) {
-		images[step] = t.TempDir()
-		copyDir(t, images[step], one.dir)
-	}})
-	must(t, err)
-	for _, step := range []string{"begun", "applied", "appended", "decided", "snapshot", "emptied"} {
-		t.Run(step, func(t *testing.T) {
-			if images[step] == "" {
-				t.Fatal("no such step")
-			}
-			for _, epoch := range []Epoch{0, 1, 2} {
-				if err := one.opens(t, images[step], epoch); err == nil || !strings.Contains(err.Error(), "repeat it") {
-					t.Fatalf("opened as of epoch %s: %v", epoch, err)
+	simnet.Run(t, func(t *testing.T) {
+		m, one, _ := wrecked(t)
+		images := map[string]string{} // step to copy of the folder
+		_, err := Recover(RecoverConfig{Dir: one.dir, ID: one.id, onStep: func(step string) {
+			images[step] = t.TempDir()
+			copyDir(t, images[step], one.dir)
+		}})
+		must(t, err)
+		for _, step := range []string{"begun", "applied", "appended", "decided", "snapshot", "emptied"} {
+			simnet.RunRow(t, step, func(t *testing.T) {
+				if images[step] == "" {
+					t.Fatal("no such step")
 				}
-			}
-			var got Recovered
-			for range 2 { // the second begins one epoch more
-				var err error
-				got, err = Recover(RecoverConfig{Dir: images[step], ID: one.id})
-				must(t, err)
-			}
-			one.dir = images[step]
-			one.restartAt(got.Cluster.Epoch)
-			defer one.stop()
-			for i := range 5 {
-				must(t, one.pull("r", fmt.Sprint(i), i))
-			}
-			must(t, one.push("r", "new", 100))
-			if s := one.Status(); len(s.Voters) != 1 || len(one.Members()) != 1 || got.Cluster.Epoch.Recoveries() < 2 {
-				t.Errorf("%+v of %d members, epoch %s", s, len(one.Members()), got.Cluster.Epoch)
-			}
-			blank := m.add("z")
-			defer m.drop(blank)
-			eventually(t, "a newcomer", func() error { return blank.pull("r", "new", 100) })
-			m.equal(t)
-		})
-	}
+				for _, epoch := range []Epoch{0, 1, 2} {
+					if err := one.opens(t, images[step], epoch); err == nil || !strings.Contains(err.Error(), "repeat it") {
+						t.Fatalf("opened as of epoch %s: %v", epoch, err)
+					}
+				}
+				var got Recovered
+				for range 2 { // the second begins one epoch more
+					var err error
+					got, err = Recover(RecoverConfig{Dir: images[step], ID: one.id})
+					must(t, err)
+				}
+				one.dir = images[step]
+				one.restartAt(got.Cluster.Epoch)
+				defer one.stop()
+				for i := range 5 {
+					must(t, one.pull("r", fmt.Sprint(i), i))
+				}
+				must(t, one.push("r", "new", 100))
+				if s := one.Status(); len(s.Voters) != 1 || len(one.Members()) != 1 || got.Cluster.Epoch.Recoveries() < 2 {
+					t.Errorf("%+v of %d members, epoch %s", s, len(one.Members()), got.Cluster.Epoch)
+				}
+				blank := m.add("z")
+				defer m.drop(blank)
+				eventually(t, "a newcomer", func() error { return blank.pull("r", "new", 100) })
+				m.equal(t)
+			})
+		}
+	})
 }
 
 // All of the log counts, also what the state has not got to.
 func TestRecoverReplays(t *testing.T) {
 	t.Parallel()
-	_, one, _ := wrecked(t)
-	dir := filepath.Join(one.dir, "state")
-	empty := t.TempDir()
-	s, err := state.Open(state.Config{Dir: empty, Log: testLog(), Fatal: func(error) {}})
-	must(t, err)
-	must(t, s.Close())
-	must(t, os.RemoveAll(dir))
-	copyDir(t, dir, empty)
-	got, err := Recover(RecoverConfig{Dir: one.dir, ID: one.id, DryRun: true})
-	must(t, err)
-	if len(got.Buried) != 2 || got.Cluster.Epoch != 1 {
-		t.Errorf("a dry run found %+v", got)
-	}
-	got, err = Recover(RecoverConfig{Dir: one.dir, ID: one.id})
-	must(t, err)
-	one.restartAt(got.Cluster.Epoch)
-	for i := range 5 {
-		must(t, one.pull("r", fmt.Sprint(i), i))
-	}
+	simnet.Run(t, func(t *testing.T) {
+		_, one, _ := wrecked(t)
+		dir := filepath.Join(one.dir, "state")
+		empty := t.TempDir()
+		s, err := state.Open(state.Config{Dir: empty, Log: testLog(), Fatal: func(error) {}})
+		must(t, err)
+		must(t, s.Close())
+		must(t, os.RemoveAll(dir))
+		copyDir(t, dir, empty)
+		got, err := Recover(RecoverConfig{Dir: one.dir, ID: one.id, DryRun: true})
+		must(t, err)
+		if len(got.Buried) != 2 || got.Cluster.Epoch != 1 {
+			t.Errorf("a dry run found %+v", got)
+		}
+		got, err = Recover(RecoverConfig{Dir: one.dir, ID: one.id})
+		must(t, err)
+		one.restartAt(got.Cluster.Epoch)
+		for i := range 5 {
+			must(t, one.pull("r", fmt.Sprint(i), i))
+		}
+	})
 }
 
 // A snapshot that came and was not taken in yet counts too.
 func TestRecoverWithSnapshot(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	m.bounds.trailingLogs = 4
-	for range 4 {
-		m.add("z")
-	}
-	m.settle(3)
-	leader := m.leader()
-	n := m.node(leader.Status().Replicas[0])
-	must(t, leader.push("r", "x", 1))
-	must(t, n.pull("r", "x", 1))
-	n.stop()
-	gone := m.add("z")
-	for i := range 50 {
-		must(t, leader.push("r", "x", i))
-	}
-	meta, b := latest(t, leader)
-	receive(t, n.dir, meta, b, false)
-	for _, o := range m.nodes {
-		o.stop()
-	}
-	dry, err := Recover(RecoverConfig{Dir: n.dir, ID: n.id, Keep: []string{gone.id}, DryRun: true})
-	must(t, err)
-	got, err := Recover(RecoverConfig{Dir: n.dir, ID: n.id, Keep: []string{gone.id}})
-	must(t, err)
-	if len(got.Kept) != 2 || len(got.Buried) != 3 || dry.Index != got.Index || dry.Index != meta.Index || len(dry.Kept) != 2 {
-		t.Errorf("found %+v, made %+v", dry, got)
-	}
-	n.restartAt(got.Cluster.Epoch)
-	must(t, n.pull("r", "x", 49))
-	must(t, n.push("r", "x", 50))
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.bounds.trailingLogs = 4
+		for range 4 {
+			m.add("z")
+		}
+		m.settle(3)
+		leader := m.leader()
+		n := m.node(leader.Status().Replicas[0])
+		must(t, leader.push("r", "x", 1))
+		must(t, n.pull("r", "x", 1))
+		n.stop()
+		gone := m.add("z")
+		for i := range 50 {
+			must(t, leader.push("r", "x", i))
+		}
+		meta, b := latest(t, leader)
+		receive(t, n.dir, meta, b, false)
+		for _, o := range m.nodes {
+			o.stop()
+		}
+		dry, err := Recover(RecoverConfig{Dir: n.dir, ID: n.id, Keep: []string{gone.id}, DryRun: true})
+		must(t, err)
+		got, err := Recover(RecoverConfig{Dir: n.dir, ID: n.id, Keep: []string{gone.id}})
+		must(t, err)
+		if len(got.Kept) != 2 || len(got.Buried) != 3 || dry.Index != got.Index || dry.Index != meta.Index || len(dry.Kept) != 2 {
+			t.Errorf("found %+v, made %+v", dry, got)
+		}
+		n.restartAt(got.Cluster.Epoch)
+		must(t, n.pull("r", "x", 49))
+		must(t, n.push("r", "x", 50))
+	})
 }
 
 func TestRecoverRefused(t *testing.T) {
 	t.Parallel()
-	_, one, others := wrecked(t)
-	blank := t.TempDir()
-	for _, tc := range []struct {
-		name string
-		cfg  RecoverConfig
-	}{
-		{"no folder", RecoverConfig{Dir: filepath.Join(blank, "none"), ID: one.id}},
-		{"a blank folder", RecoverConfig{Dir: blank, ID: one.id}},
-		{"another node's", RecoverConfig{Dir: one.dir, ID: "nobody"}},
-		{"with a stranger", RecoverConfig{Dir: one.dir, ID: one.id, Keep: []string{others[0].id, "nobody"}}},
-	} {
-		t.Run(tc.name, func(t *testing.T) {
-			for _, dry := range []bool{true, false} {
-				tc.cfg.DryRun = dry
-				if _, err := Recover(tc.cfg); err == nil {
-					t.Errorf("recovered; dry run: %v", dry)
+	simnet.Run(t, func(t *testing.T) {
+		_, one, others := wrecked(t)
+		blank := t.TempDir()
+		for _, tc := range []struct {
+			name string
+			cfg  RecoverConfig
+		}{
+			{"no folder", RecoverConfig{Dir: filepath.Join(blank, "none"), ID: one.id}},
+			{"a blank folder", RecoverConfig{Dir: blank, ID: one.id}},
+			{"another node's", RecoverConfig{Dir: one.dir, ID: "nobody"}},
+			{"with a stranger", RecoverConfig{Dir: one.dir, ID: one.id, Keep: []string{others[0].id, "nobody"}}},
+		} {
+			simnet.RunRow(t, tc.name, func(t *testing.T) {
+				for _, dry := range []bool{true, false} {
+					tc.cfg.DryRun = dry
+					if _, err := Recover(tc.cfg); err == nil {
+						t.Errorf("recovered; dry run: %v", dry)
+					}
 				}
-			}
-			if left, err := os.ReadDir(blank); len(left) > 0 || err != nil {
-				t.Errorf("left behind: %v %v", left, err)
-			}
-		})
-	}
-	one.restartAt(1) // as if nobody had tried
-	for _, n := range others {
-		n.restartAt(1)
-	}
-	one.mesh.settle(3)
+				if left, err := os.ReadDir(blank); len(left) > 0 || err != nil {
+					t.Errorf("left behind: %v %v", left, err)
+				}
+			})
+		}
+		one.restartAt(1) // as if nobody had tried
+		for _, n := range others {
+			n.restartAt(1)
+		}
+		one.mesh.settle(3)
+	})
 }
 
 func TestSetAside(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
@@ -95,36 +96,38 @@ func TestOverwritten(t *testing.T) {
 	t.Parallel()
 	for _, compacted := range []string{"nobody", "the member", "the others", "all"} {
 		t.Run(compacted+" compacted", func(t *testing.T) {
-			m := newMesh(t)
-			if compacted != "nobody" {
-				m.bounds.trailingLogs = 1
-			}
-			for range 3 {
-				m.add("z")
-			}
-			m.settle(3)
-			if compacted == "the others" || compacted == "all" {
-				must(t, m.leader().push("r", "sunday", 0))
-				for _, n := range m.nodes[1:] {
-					must(t, n.pull("r", "sunday", 0))
-					must(t, n.raft.Snapshot().Error())
+			simnet.Run(t, func(t *testing.T) {
+				m := newMesh(t)
+				if compacted != "nobody" {
+					m.bounds.trailingLogs = 1
 				}
-			}
-			ahead := putBack(t, m, func(ahead *testNode) {
-				if compacted == "the member" || compacted == "all" {
-					must(t, ahead.raft.Snapshot().Error())
+				for range 3 {
+					m.add("z")
 				}
-			}, func(ahead, old *testNode) {})
-			ahead.start(nil)
-			if m.mended(t) == 0 {
-				t.Error("no member has ended")
-			}
-			for _, n := range m.running() {
-				must(t, n.pull("r", "wednesday", 2))
-				if err := n.pull("r", "tuesday9", 19); !errors.Is(err, oci.ErrManifestUnknown) {
-					t.Errorf("%s: what the others have forgotten is %v", n.id, err)
+				m.settle(3)
+				if compacted == "the others" || compacted == "all" {
+					must(t, m.leader().push("r", "sunday", 0))
+					for _, n := range m.nodes[1:] {
+						must(t, n.pull("r", "sunday", 0))
+						must(t, n.raft.Snapshot().Error())
+					}
 				}
-			}
+				ahead := putBack(t, m, func(ahead *testNode) {
+					if compacted == "the member" || compacted == "all" {
+						must(t, ahead.raft.Snapshot().Error())
+					}
+				}, func(ahead, old *testNode) {})
+				ahead.start(nil)
+				if m.mended(t) == 0 {
+					t.Error("no member has ended")
+				}
+				for _, n := range m.running() {
+					must(t, n.pull("r", "wednesday", 2))
+					if err := n.pull("r", "tuesday9", 19); !errors.Is(err, oci.ErrManifestUnknown) {
+						t.Errorf("%s: what the others have forgotten is %v", n.id, err)
+					}
+				}
+			})
 		})
 	}
 }
@@ -133,136 +136,144 @@ func TestOverwritten(t *testing.T) {
 // entries for those that it has.
 func TestOverwrittenInOneTerm(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 3, 3)
-	ahead := putBack(t, m, func(*testNode) {}, func(ahead, old *testNode) {
-		logs := func(n *testNode) *raftstore.Log {
-			s, err := raftstore.OpenLog(filepath.Join(n.dir, "raft"), raftnet.NewLogger(testLog()), m.bounds.forLog(), func(err error) { t.Error(err) })
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 3, 3)
+		ahead := putBack(t, m, func(*testNode) {}, func(ahead, old *testNode) {
+			logs := func(n *testNode) *raftstore.Log {
+				s, err := raftstore.OpenLog(filepath.Join(n.dir, "raft"), raftnet.NewLogger(testLog()), m.bounds.forLog(), func(err error) { t.Error(err) })
+				must(t, err)
+				return s
+			}
+			s := logs(ahead)
+			last, err := s.LastIndex()
 			must(t, err)
-			return s
+			term := s.TermAt(last)
+			must(t, s.Close())
+			s = logs(old)
+			must(t, s.SetUint64([]byte(raftstore.TermKey), term-1))
+			must(t, s.Close())
+		})
+		ahead.start(nil)
+		if m.mended(t) == 0 {
+			t.Error("no member has ended")
 		}
-		s := logs(ahead)
-		last, err := s.LastIndex()
-		must(t, err)
-		term := s.TermAt(last)
-		must(t, s.Close())
-		s = logs(old)
-		must(t, s.SetUint64([]byte(raftstore.TermKey), term-1))
-		must(t, s.Close())
+		must(t, m.leader().push("r", "thursday", 3))
+		for _, n := range m.running() {
+			must(t, n.pull("r", "thursday", 3))
+		}
 	})
-	ahead.start(nil)
-	if m.mended(t) == 0 {
-		t.Error("no member has ended")
-	}
-	must(t, m.leader().push("r", "thursday", 3))
-	for _, n := range m.running() {
-		must(t, n.pull("r", "thursday", 3))
-	}
 }
 
 // Who has given up its log votes for nobody whom it would have refused before.
 func TestRenewedVotes(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 3, 3)
-	n := m.follower()
-	must(t, m.leader().push("r", "x", 1))
-	must(t, n.pull("r", "x", 1))
-	end, err := n.lastLogPosition()
-	must(t, err)
-	voters, _ := n.votersAndNonVoters()
-	if err := n.scheduleResync(&state.Unfit{Err: errors.New("a test")}, voters); err == nil || n.Renewing() != "" {
-		t.Fatalf("%v, renewing %q", err, n.Renewing())
-	}
-	n.stop()
-	others := m.running()
-	m.part([]*testNode{n}, others, true)
-	n.start(nil)
-	if last, err := n.logs.LastIndex(); last != 0 || err != nil || n.state.Applied() != 0 {
-		t.Fatalf("it holds entries up to %d, %d applied (%v)", last, n.state.Applied(), err)
-	}
-	if got := n.Members(); len(got) != 3 || n.Cluster().ID != "" {
-		t.Errorf("members %v of %+v", got, n.Cluster())
-	}
-	for at, want := range map[state.Position]bool{
-		end: true, {Term: end.Term + 1, Index: 1}: true,
-		{Term: end.Term, Index: end.Index - 1}: false, {Term: end.Term - 1, Index: end.Index + 9}: false,
-	} {
-		if got := n.isEligibleLeader(at); got != want {
-			t.Errorf("a log that ends at %v of %v: %v", at, end, got)
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 3, 3)
+		n := m.follower()
+		must(t, m.leader().push("r", "x", 1))
+		must(t, n.pull("r", "x", 1))
+		end, err := n.lastLogPosition()
+		must(t, err)
+		voters, _ := n.votersAndNonVoters()
+		if err := n.scheduleResync(&state.Unfit{Err: errors.New("a test")}, voters); err == nil || n.Renewing() != "" {
+			t.Fatalf("%v, renewing %q", err, n.Renewing())
 		}
-	}
-	m.part([]*testNode{n}, others, false)
-	m.mended(t)
-	must(t, n.pull("r", "x", 1))
-	if !n.isEligibleLeader(state.Position{}) {
-		t.Error("it goes on refusing")
-	}
-	n.stop()
-	n.start(nil)
-	if n.Renewing() != "" {
-		t.Error("a restart does it again")
-	}
+		n.stop()
+		others := m.running()
+		m.part([]*testNode{n}, others, true)
+		n.start(nil)
+		if last, err := n.logs.LastIndex(); last != 0 || err != nil || n.state.Applied() != 0 {
+			t.Fatalf("it holds entries up to %d, %d applied (%v)", last, n.state.Applied(), err)
+		}
+		if got := n.Members(); len(got) != 3 || n.Cluster().ID != "" {
+			t.Errorf("members %v of %+v", got, n.Cluster())
+		}
+		for at, want := range map[state.Position]bool{
+			end: true, {Term: end.Term + 1, Index: 1}: true,
+			{Term: end.Term, Index: end.Index - 1}: false, {Term: end.Term - 1, Index: end.Index + 9}: false,
+		} {
+			if got := n.isEligibleLeader(at); got != want {
+				t.Errorf("a log that ends at %v of %v: %v", at, end, got)
+			}
+		}
+		m.part([]*testNode{n}, others, false)
+		m.mended(t)
+		must(t, n.pull("r", "x", 1))
+		if !n.isEligibleLeader(state.Position{}) {
+			t.Error("it goes on refusing")
+		}
+		n.stop()
+		n.start(nil)
+		if n.Renewing() != "" {
+			t.Error("a restart does it again")
+		}
+	})
 }
 
 // The only voter has nobody to fetch from: it keeps what it has, and says so.
 func TestNoRenewalAlone(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	n := m.add("z")
-	must(t, n.push("r", "x", 1))
-	voters, _ := n.votersAndNonVoters()
-	if err := n.scheduleResync(&state.Unfit{Err: errors.New("a test")}, voters); err == nil {
-		t.Error("nothing to say")
-	}
-	n.stop()
-	n.start(nil)
-	must(t, n.pull("r", "x", 1))
-	must(t, n.Writable(context.Background()))
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		n := m.add("z")
+		must(t, n.push("r", "x", 1))
+		voters, _ := n.votersAndNonVoters()
+		if err := n.scheduleResync(&state.Unfit{Err: errors.New("a test")}, voters); err == nil {
+			t.Error("nothing to say")
+		}
+		n.stop()
+		n.start(nil)
+		must(t, n.pull("r", "x", 1))
+		must(t, n.Writable(context.Background()))
+	})
 }
 
 // A damaged block of the database ends no start and no read for ever: the node
 // gets its metadata from the leader.
 func TestDamagedDatabase(t *testing.T) {
 	t.Parallel()
-	m := grow(t, 3, 3)
-	n := m.follower()
-	for i := range 200 {
-		must(t, m.leader().push("r", fmt.Sprint(i), i))
-	}
-	must(t, n.pull("r", "199", 199))
-	n.stop()
-	n.start(nil) // what is in the database's log goes into its files when it opens
-	n.stop()
-	files, err := filepath.Glob(filepath.Join(n.dir, "state", "db-*", "*.sst"))
-	must(t, err)
-	for _, f := range files {
-		b, err := os.ReadFile(f)
-		must(t, err)
-		b[len(b)/3] ^= 1
-		must(t, os.WriteFile(f, b, 0o600))
-	}
-	if len(files) == 0 {
-		t.Fatal("nothing to damage")
-	}
-	image := t.TempDir()
-	copyDir(t, image, n.dir)
-	for _, f := range files { // all of the data
-		f = filepath.Join(image, strings.TrimPrefix(f, n.dir))
-		b, err := os.ReadFile(f)
-		must(t, err)
-		for i := 0; i < len(b)*3/4; i += 100 {
-			b[i] ^= 1
+	simnet.Run(t, func(t *testing.T) {
+		m := grow(t, 3, 3)
+		n := m.follower()
+		for i := range 200 {
+			must(t, m.leader().push("r", fmt.Sprint(i), i))
 		}
-		must(t, os.WriteFile(f, b, 0o600))
-	}
-	if _, err := Recover(RecoverConfig{Dir: image, ID: n.id}); !pebble.IsCorruptionError(err) {
-		t.Errorf("recover says %v", err)
-	}
-	n.start(nil)
-	for i := range 200 {
-		_ = n.pull("r", fmt.Sprint(i), i) // one of them finds it
-	}
-	m.mended(t)
-	for i := range 200 {
-		must(t, n.pull("r", fmt.Sprint(i), i))
-	}
+		must(t, n.pull("r", "199", 199))
+		n.stop()
+		n.start(nil) // what is in the database's log goes into its files when it opens
+		n.stop()
+		files, err := filepath.Glob(filepath.Join(n.dir, "state", "db-*", "*.sst"))
+		must(t, err)
+		for _, f := range files {
+			b, err := os.ReadFile(f)
+			must(t, err)
+			b[len(b)/3] ^= 1
+			must(t, os.WriteFile(f, b, 0o600))
+		}
+		if len(files) == 0 {
+			t.Fatal("nothing to damage")
+		}
+		image := t.TempDir()
+		copyDir(t, image, n.dir)
+		for _, f := range files { // all of the data
+			f = filepath.Join(image, strings.TrimPrefix(f, n.dir))
+			b, err := os.ReadFile(f)
+			must(t, err)
+			for i := 0; i < len(b)*3/4; i += 100 {
+				b[i] ^= 1
+			}
+			must(t, os.WriteFile(f, b, 0o600))
+		}
+		if _, err := Recover(RecoverConfig{Dir: image, ID: n.id}); !pebble.IsCorruptionError(err) {
+			t.Errorf("recover says %v", err)
+		}
+		n.start(nil)
+		for i := range 200 {
+			_ = n.pull("r", fmt.Sprint(i), i) // one of them finds it
+		}
+		m.mended(t)
+		for i := range 200 {
+			must(t, n.pull("r", fmt.Sprint(i), i))
+		}
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -136,60 +137,64 @@ func TestSlowLeaderHandsOver(t *testing.T) {
 // directions of its link to the leader.
 func TestLeadershipGoesToTheVoterThatAllReach(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	m.reportsLinks = true
-	for _, zone := range []string{"a", "b", "c"} {
-		m.add(zone)
-	}
-	m.settle(3)
-	for i, c := range []struct{ outbound, inbound bool }{{true, true}, {true, false}, {false, true}} {
-		old := m.leader()
-		others := slices.DeleteFunc(m.running(), func(n *testNode) bool { return n == old })
-		cutOff, bridge := others[0], others[1]
-		m.mu.Lock()
-		clear(m.cut)
-		m.cut[[2]string{old.id, cutOff.id}], m.cut[[2]string{cutOff.id, old.id}] = c.outbound, c.inbound
-		m.mu.Unlock()
-		m.part(nil, nil, true) // closes the connections on the cut lines
-		eventually(t, fmt.Sprintf("leadership to move with %+v", c), func() error {
-			if slices.ContainsFunc(m.running(), func(n *testNode) bool { return n.Status().Leader != bridge.id }) {
-				return errors.New("not all follow the voter that all reach")
-			}
-			return nil
-		})
-		for _, n := range m.running() {
-			must(t, n.push("app", "latest", i))
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.reportsLinks = true
+		for _, zone := range []string{"a", "b", "c"} {
+			m.add(zone)
 		}
-	}
+		m.settle(3)
+		for i, c := range []struct{ outbound, inbound bool }{{true, true}, {true, false}, {false, true}} {
+			old := m.leader()
+			others := slices.DeleteFunc(m.running(), func(n *testNode) bool { return n == old })
+			cutOff, bridge := others[0], others[1]
+			m.mu.Lock()
+			clear(m.cut)
+			m.cut[[2]string{old.id, cutOff.id}], m.cut[[2]string{cutOff.id, old.id}] = c.outbound, c.inbound
+			m.mu.Unlock()
+			m.part(nil, nil, true) // closes the connections on the cut lines
+			eventually(t, fmt.Sprintf("leadership to move with %+v", c), func() error {
+				if slices.ContainsFunc(m.running(), func(n *testNode) bool { return n.Status().Leader != bridge.id }) {
+					return errors.New("not all follow the voter that all reach")
+				}
+				return nil
+			})
+			for _, n := range m.running() {
+				must(t, n.push("app", "latest", i))
+			}
+		}
+	})
 }
 
 // TestCutOffVoterDoesNotDisturbTheLeader lets a voter campaign that hears no leader, but reaches all.
 func TestCutOffVoterDoesNotDisturbTheLeader(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	m.reportsLinks, m.timing.Election = true, 2*time.Second // a busy CPU must not cause an election
-	for range 3 {
-		m.add("a")
-	}
-	m.settle(3)
-	leader, cutOff := m.leader(), m.follower()
-	term := leader.Status().Term
-	m.mu.Lock()
-	for _, n := range m.nodes {
-		m.cut[[2]string{n.id, cutOff.id}] = n != cutOff
-	}
-	m.mu.Unlock()
-	m.part(nil, nil, true)
-	eventually(t, "the voter to campaign", func() error {
-		if s := cutOff.Status(); s.State != "candidate" || s.LastContact < 2*m.timing.Election {
-			return fmt.Errorf("it is a %s", s.State)
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.reportsLinks, m.timing.Election = true, 2*time.Second // a busy CPU must not cause an election
+		for range 3 {
+			m.add("a")
 		}
-		return nil
+		m.settle(3)
+		leader, cutOff := m.leader(), m.follower()
+		term := leader.Status().Term
+		m.mu.Lock()
+		for _, n := range m.nodes {
+			m.cut[[2]string{n.id, cutOff.id}] = n != cutOff
+		}
+		m.mu.Unlock()
+		m.part(nil, nil, true)
+		eventually(t, "the voter to campaign", func() error {
+			if s := cutOff.Status(); s.State != "candidate" || s.LastContact < 2*m.timing.Election {
+				return fmt.Errorf("it is a %s", s.State)
+			}
+			return nil
+		})
+		m.part(m.running(), m.running(), false)
+		must(t, leader.push("app", "latest", 1))
+		eventually(t, "the voter to catch up", func() error { return cutOff.pull("app", "latest", 1) })
+		if now := leader.Status().Term; now != term {
+			t.Errorf("the term went from %d to %d", term, now)
+		}
 	})
-	m.part(m.running(), m.running(), false)
-	must(t, leader.push("app", "latest", 1))
-	eventually(t, "the voter to catch up", func() error { return cutOff.pull("app", "latest", 1) })
-	if now := leader.Status().Term; now != term {
-		t.Errorf("the term went from %d to %d", term, now)
-	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -257,124 +258,134 @@ func TestTending(t *testing.T) {
 // goes is replaced.
 func TestVotersFollowMembers(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	for i, want := range []int{1, 1, 3, 3, 3, 3, 5} {
-		m.add(string(rune('a' + i%3)))
-		m.settle(want)
-	}
-	zones := make(map[string]int)
-	leader := m.leader()
-	for _, id := range leader.Status().Voters {
-		zones[m.node(id).zone]++
-	}
-	if len(zones) != 3 {
-		t.Errorf("voters by zone: %v", zones)
-	}
-	var gone *testNode
-	for _, id := range leader.Status().Voters {
-		if id != leader.id {
-			gone = m.node(id)
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		for i, want := range []int{1, 1, 3, 3, 3, 3, 5} {
+			m.add(string(rune('a' + i%3)))
+			m.settle(want)
 		}
-	}
-	gone.stop()
-	eventually(t, "another voter", func() error {
-		s := leader.Status()
-		if len(s.Voters) != 5 || contains(s.Voters, gone.id) {
-			return fmt.Errorf("voters %v", s.Voters)
+		zones := make(map[string]int)
+		leader := m.leader()
+		for _, id := range leader.Status().Voters {
+			zones[m.node(id).zone]++
 		}
-		return nil
+		if len(zones) != 3 {
+			t.Errorf("voters by zone: %v", zones)
+		}
+		var gone *testNode
+		for _, id := range leader.Status().Voters {
+			if id != leader.id {
+				gone = m.node(id)
+			}
+		}
+		gone.stop()
+		eventually(t, "another voter", func() error {
+			s := leader.Status()
+			if len(s.Voters) != 5 || contains(s.Voters, gone.id) {
+				return fmt.Errorf("voters %v", s.Voters)
+			}
+			return nil
+		})
+		must(t, leader.push("r", "x", 1))
 	})
-	must(t, leader.push("r", "x", 1))
 }
 
 func TestInlineLimit(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	n := m.add("a")
-	if got := n.InlineLimit(); got != 256<<10 {
-		t.Errorf("one zone: %d", got)
-	}
-	m.add("b")
-	if got := n.InlineLimit(); got != 32<<10 {
-		t.Errorf("two zones: %d", got)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		n := m.add("a")
+		if got := n.InlineLimit(); got != 256<<10 {
+			t.Errorf("one zone: %d", got)
+		}
+		m.add("b")
+		if got := n.InlineLimit(); got != 32<<10 {
+			t.Errorf("two zones: %d", got)
+		}
+	})
 }
 
 // After any crash the largest site has the votes and the lead again, and a site
 // that is cut off stops nobody there.
 func TestVotesStayWithLargestZone(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	for _, zone := range strings.Fields("ship office office ship office") { // a small site founds it
-		m.add(zone)
-	}
-	atHome := func() error {
-		for _, n := range m.running() {
-			s := n.Status()
-			if len(s.Voters) != 3 || s.Leader == "" {
-				return fmt.Errorf("%s: voters %v, leader %q", n.id, s.Voters, s.Leader)
-			}
-			for _, id := range append(s.Voters, s.Leader) {
-				if v := m.node(id); v == nil || v.zone != "office" {
-					return fmt.Errorf("%s votes or leads", id)
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		for _, zone := range strings.Fields("ship office office ship office") { // a small site founds it
+			m.add(zone)
+		}
+		atHome := func() error {
+			for _, n := range m.running() {
+				s := n.Status()
+				if len(s.Voters) != 3 || s.Leader == "" {
+					return fmt.Errorf("%s: voters %v, leader %q", n.id, s.Voters, s.Leader)
+				}
+				for _, id := range append(s.Voters, s.Leader) {
+					if v := m.node(id); v == nil || v.zone != "office" {
+						return fmt.Errorf("%s votes or leads", id)
+					}
 				}
 			}
+			return nil
 		}
-		return nil
-	}
-	eventually(t, "votes and lead at the office", atHome)
-	for i := range 3 {
-		crashed := m.leader()
-		crashed.stop()
-		must(t, m.leader().push("r", "x", i))
-		crashed.start(nil)
-		eventually(t, "votes and lead at the office again", atHome)
-	}
-	var office, ship []*testNode
-	for _, n := range m.running() {
-		if n.zone == "ship" {
-			ship = append(ship, n)
-		} else {
-			office = append(office, n)
+		eventually(t, "votes and lead at the office", atHome)
+		for i := range 3 {
+			crashed := m.leader()
+			crashed.stop()
+			must(t, m.leader().push("r", "x", i))
+			crashed.start(nil)
+			eventually(t, "votes and lead at the office again", atHome)
 		}
-	}
-	m.part(office, ship, true)
-	must(t, office[0].push("r", "y", 1))
+		var office, ship []*testNode
+		for _, n := range m.running() {
+			if n.zone == "ship" {
+				ship = append(ship, n)
+			} else {
+				office = append(office, n)
+			}
+		}
+		m.part(office, ship, true)
+		must(t, office[0].push("r", "y", 1))
+	})
 }
 
 // A member that is not to vote gives its vote back, also where it founded the
 // mesh, and once no member of an older version is left.
 func TestNoVote(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	m.noVote = 1
-	founder := m.addLevel("z", state.LevelNamedBy)
-	m.add("z")
-	m.add("z")
-	m.settle(3)
-	if voters := founder.Status().Voters; !contains(voters, founder.id) {
-		t.Errorf("voters %v, while a member does not know of NoVote", voters)
-	}
-	founder.level = FeatureLevel
-	founder.join() // as it does after an upgrade
-	eventually(t, "the founder votes no longer", func() error {
-		for _, n := range m.running() {
-			if s := n.Status(); contains(s.Voters, founder.id) || s.Leader == "" || s.Leader == founder.id {
-				return fmt.Errorf("voters %v, leader %q", s.Voters, s.Leader)
-			}
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.noVote = 1
+		founder := m.addLevel("z", state.LevelNamedBy)
+		m.add("z")
+		m.add("z")
+		m.settle(3)
+		if voters := founder.Status().Voters; !contains(voters, founder.id) {
+			t.Errorf("voters %v, while a member does not know of NoVote", voters)
 		}
-		return nil
+		founder.level = FeatureLevel
+		founder.join() // as it does after an upgrade
+		eventually(t, "the founder votes no longer", func() error {
+			for _, n := range m.running() {
+				if s := n.Status(); contains(s.Voters, founder.id) || s.Leader == "" || s.Leader == founder.id {
+					return fmt.Errorf("voters %v, leader %q", s.Voters, s.Leader)
+				}
+			}
+			return nil
+		})
+		must(t, founder.push("r", "x", 1))
 	})
-	must(t, founder.push("r", "x", 1))
 }
 
 // Members become voters although each of their answers takes longer than the interval between the leader's passes.
 func TestDistantMembersBecomeVoters(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	m.roundTrip = 3 * m.timing.Tick
-	for _, zone := range []string{"a", "b", "c"} {
-		m.add(zone)
-	}
-	m.settle(3)
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.roundTrip = 3 * m.timing.Tick
+		for _, zone := range []string{"a", "b", "c"} {
+			m.add(zone)
+		}
+		m.settle(3)
+	})
 }

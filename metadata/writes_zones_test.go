@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -42,143 +43,153 @@ func (m *testMesh) awaitVotes(leaderZone, voterZones string) {
 // TestNamesWaitForSecondZone: all votes are in zone a, so a commit alone proves nothing about zone b.
 func TestNamesWaitForSecondZone(t *testing.T) {
 	t.Parallel()
-	ctx := t.Context()
-	m := newMesh(t)
-	m.addZones("aaab", 3)
-	m.awaitVotes("a", "aaa")
-	a, b := m.nodes[:3], m.nodes[3]
-	must(t, a[0].SetSurviveZone(ctx, "", true))
-	for i, n := range m.nodes {
-		must(t, n.push("r", "v1", i))
-		if last, err := b.logs.LastIndex(); err != nil || last < n.Applied() {
-			t.Fatalf("entry %d is confirmed, and the log in zone b ends at %d, %v", n.Applied(), last, err)
+	simnet.Run(t, func(t *testing.T) {
+		ctx := t.Context()
+		m := newMesh(t)
+		m.addZones("aaab", 3)
+		m.awaitVotes("a", "aaa")
+		a, b := m.nodes[:3], m.nodes[3]
+		must(t, a[0].SetSurviveZone(ctx, "", true))
+		for i, n := range m.nodes {
+			must(t, n.push("r", "v1", i))
+			if last, err := b.logs.LastIndex(); err != nil || last < n.Applied() {
+				t.Fatalf("entry %d is confirmed, and the log in zone b ends at %d, %v", n.Applied(), last, err)
+			}
 		}
-	}
 
-	// While gossip has not noticed the cut, a change commits, and is confirmed when the link is back.
-	m.mu.Lock()
-	m.ghost = b.id
-	m.mu.Unlock()
-	m.part(a, []*testNode{b}, true)
-	for _, n := range a {
-		brief, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
-		manifest, body := image(7)
-		if err := n.PutManifest(brief, Put{Repo: "r", Tags: []string{"cut"}, Manifest: manifest, Body: body}); !errors.Is(err, oci.ErrUnavailable) {
-			t.Errorf("a push across a cut link: %v", err)
+		// While gossip has not noticed the cut, a change commits, and is confirmed when the link is back.
+		m.mu.Lock()
+		m.ghost = b.id
+		m.mu.Unlock()
+		m.part(a, []*testNode{b}, true)
+		for _, n := range a {
+			brief, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+			manifest, body := image(7)
+			if err := n.PutManifest(brief, Put{Repo: "r", Tags: []string{"cut"}, Manifest: manifest, Body: body}); !errors.Is(err, oci.ErrUnavailable) {
+				t.Errorf("a push across a cut link: %v", err)
+			}
+			cancel()
 		}
-		cancel()
-	}
-	waiting := make(chan error, 1)
-	go func() { waiting <- a[1].push("r", "late", 8) }()
-	eventually(t, "the commit", func() error { return a[1].pull("r", "late", 8) })
-	m.part(a, []*testNode{b}, false)
-	must(t, <-waiting)
+		waiting := make(chan error, 1)
+		go func() { waiting <- a[1].push("r", "late", 8) }()
+		eventually(t, "the commit", func() error { return a[1].pull("r", "late", 8) })
+		m.part(a, []*testNode{b}, false)
+		must(t, <-waiting)
 
-	// Once the zone is known to be down, changes are refused before they take effect.
-	m.mu.Lock()
-	m.ghost = ""
-	m.mu.Unlock()
-	b.stop()
-	manifest, body := image(3)
-	for what, change := range map[string]func() error{
-		"push":   func() error { return a[0].push("r", "v1", 9) },
-		"untag":  func() error { _, err := a[1].DeleteTag(ctx, "r", "v1"); return err },
-		"delete": func() error { _, err := a[2].DeleteManifest(ctx, "r", manifest.Digest); return err },
-	} {
-		if err := change(); !errors.Is(err, oci.ErrUnavailable) || !strings.Contains(err.Error(), "settings set survive node") {
-			t.Errorf("%s without zone b: %v", what, err)
+		// Once the zone is known to be down, changes are refused before they take effect.
+		m.mu.Lock()
+		m.ghost = ""
+		m.mu.Unlock()
+		b.stop()
+		manifest, body := image(3)
+		for what, change := range map[string]func() error{
+			"push":   func() error { return a[0].push("r", "v1", 9) },
+			"untag":  func() error { _, err := a[1].DeleteTag(ctx, "r", "v1"); return err },
+			"delete": func() error { _, err := a[2].DeleteManifest(ctx, "r", manifest.Digest); return err },
+		} {
+			if err := change(); !errors.Is(err, oci.ErrUnavailable) || !strings.Contains(err.Error(), "settings set survive node") {
+				t.Errorf("%s without zone b: %v", what, err)
+			}
 		}
-	}
-	must(t, a[0].pull("r", "v1", 3))
-	must(t, a[0].PutManifest(WithSingleZone(ctx), Put{Repo: "mirrored", Manifest: manifest, Body: body}))
-	must(t, a[0].SetSurviveZone(ctx, "", false))
-	must(t, a[0].push("r", "v1", 9))
+		must(t, a[0].pull("r", "v1", 3))
+		must(t, a[0].PutManifest(WithSingleZone(ctx), Put{Repo: "mirrored", Manifest: manifest, Body: body}))
+		must(t, a[0].SetSurviveZone(ctx, "", false))
+		must(t, a[0].push("r", "v1", 9))
+	})
 }
 
 // TestGoalYieldsToRecordedOutage: pushes go on in one zone only once the log says that the other is
 // out, and need it again when it returns.
 func TestGoalYieldsToRecordedOutage(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	m.out = time.Second
-	m.addZones("aabb", 3)
-	must(t, m.nodes[0].SetSurviveZone(t.Context(), "", true))
-	must(t, m.nodes[0].SetMainZone(t.Context(), "", "a"))
-	m.awaitVotes("a", "aab")
-	a, b := m.nodes[:2], m.nodes[2:]
-	m.part(a, b, true)
-	eventually(t, "a push in one zone", func() error { return a[0].push("r", "v1", 1) })
-	if zones := countZones(a[0].Members(), Member.Owns); zones != 1 {
-		t.Errorf("a push was confirmed while %d zones own blobs", zones)
-	}
-	m.part(a, b, false)
-	eventually(t, "the goal to apply again", func() error {
-		if _, isRequired := a[0].secondZoneMembers(a[0].id); !isRequired {
-			return errors.New("one zone is enough")
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.out = time.Second
+		m.addZones("aabb", 3)
+		must(t, m.nodes[0].SetSurviveZone(t.Context(), "", true))
+		must(t, m.nodes[0].SetMainZone(t.Context(), "", "a"))
+		m.awaitVotes("a", "aab")
+		a, b := m.nodes[:2], m.nodes[2:]
+		m.part(a, b, true)
+		eventually(t, "a push in one zone", func() error { return a[0].push("r", "v1", 1) })
+		if zones := countZones(a[0].Members(), Member.Owns); zones != 1 {
+			t.Errorf("a push was confirmed while %d zones own blobs", zones)
 		}
-		return nil
+		m.part(a, b, false)
+		eventually(t, "the goal to apply again", func() error {
+			if _, isRequired := a[0].secondZoneMembers(a[0].id); !isRequired {
+				return errors.New("one zone is enough")
+			}
+			return nil
+		})
 	})
 }
 
 // TestSwitchoverUnderLoad moves the votes to the other zone and back, while both zones push.
 func TestSwitchoverUnderLoad(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	m.addZones("aaabbb", 3)
-	must(t, m.nodes[0].SetSurviveZone(t.Context(), "", true))
-	var pushes atomic.Int32
-	stop := meanwhile(t, 3, func(i int) bool {
-		n, image := m.nodes[2*i], int(pushes.Add(1))
-		if err := n.push("r", fmt.Sprint("v", image), image); err != nil {
-			t.Errorf("push in zone %s: %v", n.zone, err)
-			return false
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.addZones("aaabbb", 3)
+		must(t, m.nodes[0].SetSurviveZone(t.Context(), "", true))
+		var pushes atomic.Int32
+		stop := meanwhile(t, 3, func(i int) bool {
+			n, image := m.nodes[2*i], int(pushes.Add(1))
+			if err := n.push("r", fmt.Sprint("v", image), image); err != nil {
+				t.Errorf("push in zone %s: %v", n.zone, err)
+				return false
+			}
+			return true
+		})
+		for _, zone := range []string{"b", "a"} {
+			must(t, m.nodes[1].SetMainZone(t.Context(), "", zone))
+			m.awaitVotes(zone, strings.Repeat(zone, 3))
 		}
-		return true
+		stop()
+		for image := 1; image <= int(pushes.Load()); image++ {
+			must(t, m.nodes[5].pull("r", fmt.Sprint("v", image), image))
+		}
 	})
-	for _, zone := range []string{"b", "a"} {
-		must(t, m.nodes[1].SetMainZone(t.Context(), "", zone))
-		m.awaitVotes(zone, strings.Repeat(zone, 3))
-	}
-	stop()
-	for image := 1; image <= int(pushes.Load()); image++ {
-		must(t, m.nodes[5].pull("r", fmt.Sprint("v", image), image))
-	}
 }
 
 // TestWitnessDecides: with a witness, pushes outlast the main zone, and the lead returns to it.
 func TestWitnessDecides(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	m.addZones("aabw", 3)
-	a, b, w := m.nodes[:2], m.nodes[2], m.nodes[3]
-	witness := w.member()
-	witness.Weight = 0
-	must(t, w.Join(t.Context(), witness))
-	must(t, b.SetSurviveZone(t.Context(), "", true))
-	must(t, b.SetMainZone(t.Context(), "", "a"))
-	m.awaitVotes("a", "abw")
-	must(t, a[0].push("r", "v1", 1))
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.addZones("aabw", 3)
+		a, b, w := m.nodes[:2], m.nodes[2], m.nodes[3]
+		witness := w.member()
+		witness.Weight = 0
+		must(t, w.Join(t.Context(), witness))
+		must(t, b.SetSurviveZone(t.Context(), "", true))
+		must(t, b.SetMainZone(t.Context(), "", "a"))
+		m.awaitVotes("a", "abw")
+		must(t, a[0].push("r", "v1", 1))
 
-	m.part(a, m.nodes[2:], true)
-	m.awaitVotes("b", "abw")
-	must(t, b.pull("r", "v1", 1))
-	eventually(t, "a push without zone a", func() error { return b.push("r", "v2", 2) })
-	m.part(a, m.nodes[2:], false)
-	m.awaitVotes("a", "abw")
+		m.part(a, m.nodes[2:], true)
+		m.awaitVotes("b", "abw")
+		must(t, b.pull("r", "v1", 1))
+		eventually(t, "a push without zone a", func() error { return b.push("r", "v2", 2) })
+		m.part(a, m.nodes[2:], false)
+		m.awaitVotes("a", "abw")
+	})
 }
 
 func TestZoneSettingsNameOldMembers(t *testing.T) {
 	t.Parallel()
-	m := newMesh(t)
-	old := m.addLevel("a", state.LevelZones-1)
-	n := m.add("b")
-	m.settle(1)
-	for _, err := range []error{n.SetSurviveZone(t.Context(), "", true), n.SetMainZone(t.Context(), "", "b")} {
-		if !errors.Is(err, oci.ErrUnsupported) || !strings.Contains(err.Error(), old.member().Name) || strings.Contains(err.Error(), n.member().Name) {
-			t.Errorf("with a member of level 6: %v", err)
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		old := m.addLevel("a", state.LevelZones-1)
+		n := m.add("b")
+		m.settle(1)
+		for _, err := range []error{n.SetSurviveZone(t.Context(), "", true), n.SetMainZone(t.Context(), "", "b")} {
+			if !errors.Is(err, oci.ErrUnsupported) || !strings.Contains(err.Error(), old.member().Name) || strings.Contains(err.Error(), n.member().Name) {
+				t.Errorf("with a member of level 6: %v", err)
+			}
 		}
-	}
-	old.level = FeatureLevel
-	must(t, old.Join(t.Context(), old.member()))
-	must(t, n.SetSurviveZone(t.Context(), "", true))
+		old.level = FeatureLevel
+		must(t, old.Join(t.Context(), old.member()))
+		must(t, n.SetSurviveZone(t.Context(), "", true))
+	})
 }

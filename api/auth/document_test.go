@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math"
 	"net/http"
-	"net/http/httptest"
 	"reflect"
 	"strings"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 const wholeDocument = `
@@ -376,7 +376,7 @@ func TestDocumentWarnsOfLiftedProtections(t *testing.T) {
 		immutable = `immutable: [{repositories: ["release/**", base], tags: ["v*"], except: ["*-rc*"]}]`
 		lifted    = "tags [v*] in [release/**, base] are no longer all immutable"
 	)
-	provider := httptest.NewServer(http.NotFoundHandler())
+	provider := simnet.Of(t).StartServer(http.NotFoundHandler())
 	defer provider.Close()
 	login := `login: {issuer: "` + provider.URL + `", client: flotilla, groups: groups`
 	for _, row := range []struct{ stored, next, want string }{

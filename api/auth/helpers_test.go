@@ -17,6 +17,8 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // agreed is what a mesh agrees on, in memory: the log's order is the order of
@@ -165,7 +167,7 @@ func newNode(t testing.TB, m *agreed, c *clock, change func(*auth.Config)) *node
 	r := m.replica()
 	cfg := auth.Config{
 		Settings: r, Mesh: func() string { return meshID }, Cost: 4, Now: c.now,
-		Log: slog.New(slog.DiscardHandler),
+		Log: slog.New(slog.DiscardHandler), Network: network.New(simnet.Of(t)),
 	}
 	if change != nil {
 		change(&cfg)

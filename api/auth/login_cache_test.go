@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // TestCachedLoginsFollowChanges uses a password and a token until both are cached with a decision, and then changes
@@ -86,45 +87,51 @@ func TestCachedLoginsAllocateNothing(t *testing.T) {
 }
 
 func TestCachedWorkloadLoginFollowsRotation(t *testing.T) {
-	m := newWorkloadMesh(t)
-	n, job := m.follower, m.job(nil)
-	m.accepts("ci", job)
-	_, err := n.Rotate(ctxOf(t), "test", "ci", admin.NewSecret{KeepOld: time.Hour})
-	wantErr(t, "the rotation", err, nil)
-	token := n.token(t, "ci", job, "repository:team/app:pull")
-	_, err = n.EndOldSecrets(ctxOf(t), "test", "ci")
-	wantErr(t, "the end of the old secrets", err, nil)
-	wantErr(t, "a token from after the rotation", n.may(bearer(token), "team/app", auth.Pull), nil)
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		n, job := m.follower, m.job(nil)
+		m.accepts("ci", job)
+		_, err := n.Rotate(ctxOf(t), "test", "ci", admin.NewSecret{KeepOld: time.Hour})
+		wantErr(t, "the rotation", err, nil)
+		token := n.token(t, "ci", job, "repository:team/app:pull")
+		_, err = n.EndOldSecrets(ctxOf(t), "test", "ci")
+		wantErr(t, "the end of the old secrets", err, nil)
+		wantErr(t, "a token from after the rotation", n.may(bearer(token), "team/app", auth.Pull), nil)
+	})
 }
 
 func TestCachedTokenNamesExpiryOfWorkloadToken(t *testing.T) {
-	m := newWorkloadMesh(t)
-	n, job := m.follower, m.job(nil)
-	m.clock.pass(59 * time.Minute)
-	token := bearer(n.token(t, "ci", job, "repository:team/app:pull"))
-	wantErr(t, "before the expiry", n.may(token, "team/app", auth.Pull), nil)
-	m.clock.pass(time.Minute)
-	err := n.may(token, "team/app", auth.Pull)
-	wantErr(t, "at the expiry", err, oci.ErrUnauthorized)
-	if !strings.Contains(fmt.Sprint(err), "workload's token") {
-		t.Errorf("the message does not name the cause: %v", err)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		n, job := m.follower, m.job(nil)
+		m.clock.pass(59 * time.Minute)
+		token := bearer(n.token(t, "ci", job, "repository:team/app:pull"))
+		wantErr(t, "before the expiry", n.may(token, "team/app", auth.Pull), nil)
+		m.clock.pass(time.Minute)
+		err := n.may(token, "team/app", auth.Pull)
+		wantErr(t, "at the expiry", err, oci.ErrUnauthorized)
+		if !strings.Contains(fmt.Sprint(err), "workload's token") {
+			t.Errorf("the message does not name the cause: %v", err)
+		}
+	})
 }
 
 // TestCachedWorkloadLoginOutlastsLockout: a job goes on while another client at its address guesses passwords.
 func TestCachedWorkloadLoginOutlastsLockout(t *testing.T) {
-	m := newWorkloadMesh(t)
-	n, job := m.follower, m.job(nil)
-	m.accepts("ci", job)
-	for i := range 2100 { // more than the cache holds
-		_, err := n.Identify(bearer(n.token(t, "root", rootPassword, fmt.Sprintf("repository:r%d:pull", i))))
-		wantErr(t, "another token", err, nil)
-	}
-	_, err := n.ReplaceKeys(ctxOf(t), "test")
-	wantErr(t, "new keys", err, nil)
-	for i := range 60 {
-		_, err = n.Identify(basic("root", fmt.Sprint("wrong password ", i)))
-	}
-	wantErr(t, "the last guess", err, oci.ErrTooManyRequests)
-	wantErr(t, "the job", n.may(basic("ci", job), "team/app", auth.Pull), nil)
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		n, job := m.follower, m.job(nil)
+		m.accepts("ci", job)
+		for i := range 2100 { // more than the cache holds
+			_, err := n.Identify(bearer(n.token(t, "root", rootPassword, fmt.Sprintf("repository:r%d:pull", i))))
+			wantErr(t, "another token", err, nil)
+		}
+		_, err := n.ReplaceKeys(ctxOf(t), "test")
+		wantErr(t, "new keys", err, nil)
+		for i := range 60 {
+			_, err = n.Identify(basic("root", fmt.Sprint("wrong password ", i)))
+		}
+		wantErr(t, "the last guess", err, oci.ErrTooManyRequests)
+		wantErr(t, "the job", n.may(basic("ci", job), "team/app", auth.Pull), nil)
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/idp/idptest"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 func inGroups(groups ...string) idptest.Claims { return idptest.Claims{"groups": groups} }
@@ -33,88 +34,98 @@ func (m *ssoMesh) release(in admin.NameRelease, want int) {
 }
 
 func TestSSOBlockFollowsThePerson(t *testing.T) {
-	m := newSSOMesh(t)
-	password := m.issue(m.logIn(inGroups("platform")), "laptop")
-	_, err := m.first.OperatorManager().Block(t.Context(), admin.NewBlockedName{Name: ssoAnn}, false)
-	wantErr(t, "the only known member of login.admins", err, oci.ErrConflict)
-	m.logIn(idptest.Claims{"sub": "2", "email": "bob@example.com", "groups": "platform"})
-	m.first.block(t, "Ann@Example.com")
-	m.wantPush("her password", password, oci.ErrUnauthorized)
-	m.refuses(inGroups("platform"), "is blocked")
-	_, err = m.first.RemoveAccount(t.Context(), "test", ssoAnn, false)
-	wantErr(t, "remove", err, nil)
-	m.refuses(idptest.Claims{"email": "ann.new@example.com"}, "is blocked")
-	m.refuses(idptest.Claims{"sub": "3"}, "is blocked")
-	m.wantAccounts("bob@example.com")
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		password := m.issue(m.logIn(inGroups("platform")), "laptop")
+		_, err := m.first.OperatorManager().Block(t.Context(), admin.NewBlockedName{Name: ssoAnn}, false)
+		wantErr(t, "the only known member of login.admins", err, oci.ErrConflict)
+		m.logIn(idptest.Claims{"sub": "2", "email": "bob@example.com", "groups": "platform"})
+		m.first.block(t, "Ann@Example.com")
+		m.wantPush("her password", password, oci.ErrUnauthorized)
+		m.refuses(inGroups("platform"), "is blocked")
+		_, err = m.first.RemoveAccount(t.Context(), "test", ssoAnn, false)
+		wantErr(t, "remove", err, nil)
+		m.refuses(idptest.Claims{"email": "ann.new@example.com"}, "is blocked")
+		m.refuses(idptest.Claims{"sub": "3"}, "is blocked")
+		m.wantAccounts("bob@example.com")
+	})
 }
 
 func TestSSORemovalWarnsUnlessBlocked(t *testing.T) {
-	m := newSSOMesh(t)
-	for _, isBlocked := range []bool{false, true} {
-		m.logIn(inGroups("team-a"))
-		if isBlocked {
-			m.first.block(t, ssoAnn)
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		for _, isBlocked := range []bool{false, true} {
+			m.logIn(inGroups("team-a"))
+			if isBlocked {
+				m.first.block(t, ssoAnn)
+			}
+			done, err := m.first.OperatorManager().Remove(t.Context(), ssoAnn, false)
+			if err != nil || strings.Contains(strings.Join(done.Warnings, "\n"), "flotilla user block") == isBlocked {
+				t.Errorf("blocked %t: %v, with the warnings %q", isBlocked, err, done.Warnings)
+			}
 		}
-		done, err := m.first.OperatorManager().Remove(t.Context(), ssoAnn, false)
-		if err != nil || strings.Contains(strings.Join(done.Warnings, "\n"), "flotilla user block") == isBlocked {
-			t.Errorf("blocked %t: %v, with the warnings %q", isBlocked, err, done.Warnings)
-		}
-	}
+	})
 }
 
 func TestSSORefusedLoginDestroysNothing(t *testing.T) {
-	m := newSSOMesh(t)
-	password := m.issue(m.logIn(nil), "laptop")
-	m.mustApply(m.section(`who: ["group:taem-a"]`))
-	m.refuses(nil, "may not use")
-	m.mustApply(m.section(`who: ["*@example.com"]`))
-	m.wantPush("after the typo is undone", password, nil)
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		password := m.issue(m.logIn(nil), "laptop")
+		m.mustApply(m.section(`who: ["group:taem-a"]`))
+		m.refuses(nil, "may not use")
+		m.mustApply(m.section(`who: ["*@example.com"]`))
+		m.wantPush("after the typo is undone", password, nil)
 
-	m.refuses(idptest.Claims{"email": "ann@example.org"}, "may not use")
-	m.wantPush("under the name that she no longer has", password, oci.ErrUnauthorized)
-	m.logIn(nil)
-	m.wantPush("with that name again", password, nil)
+		m.refuses(idptest.Claims{"email": "ann@example.org"}, "may not use")
+		m.wantPush("under the name that she no longer has", password, oci.ErrUnauthorized)
+		m.logIn(nil)
+		m.wantPush("with that name again", password, nil)
+	})
 }
 
 func TestSSORefusedLoginKeepsNoStaleRights(t *testing.T) {
-	m := newSSOMesh(t)
-	password := m.issueWithAllRights(m.logIn(inGroups("platform", "team-a")))
-	wantErr(t, "as an administrator", m.second.may(basic(ssoAnn, password), "", auth.Admin), nil)
-	groups := []string{"team-a"}
-	for i := range 201 {
-		groups = append(groups, fmt.Sprint(i))
-	}
-	besideReleased := newNode(t, m.store, m.clock, func(cfg *auth.Config) {
-		cfg.Sealer, cfg.FeatureLevel = gcmSealer("a"), func() uint32 { return 7 }
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		password := m.issueWithAllRights(m.logIn(inGroups("platform", "team-a")))
+		wantErr(t, "as an administrator", m.second.may(basic(ssoAnn, password), "", auth.Admin), nil)
+		groups := []string{"team-a"}
+		for i := range 201 {
+			groups = append(groups, fmt.Sprint(i))
+		}
+		besideReleased := newNode(t, m.store, m.clock, func(cfg *auth.Config) {
+			cfg.Sealer, cfg.FeatureLevel = gcmSealer("a"), func() uint32 { return 7 }
+		})
+		m.refusesAt(besideReleased, m.authorize(inGroups(groups...)), oci.ErrDenied, "202 groups")
+		wantErr(t, "without that group", m.second.may(basic(ssoAnn, password), "", auth.Admin), oci.ErrDenied)
+		m.wantPush("with the group that she still has", password, nil)
 	})
-	m.refusesAt(besideReleased, m.authorize(inGroups(groups...)), oci.ErrDenied, "202 groups")
-	wantErr(t, "without that group", m.second.may(basic(ssoAnn, password), "", auth.Admin), oci.ErrDenied)
-	m.wantPush("with the group that she still has", password, nil)
 }
 
 func TestSSOAccountsFollowNewSubjects(t *testing.T) {
-	m := newSSOMesh(t)
-	session := m.logIn(nil)
-	password := m.issue(session, "laptop")
-	m.refuses(idptest.Claims{"sub": "new"}, "can release the name")
-	if _, warnings, _ := m.second.NodeWarnings(); len(warnings) != 1 || !strings.Contains(warnings[0], "flotilla user release") {
-		t.Errorf("warnings %q", warnings)
-	}
-	m.release(admin.NameRelease{All: true}, 1)
-	if warnings := m.second.SSOWarnings(); len(warnings) > 0 {
-		t.Errorf("after the release: %q", warnings)
-	}
-	m.logIn(idptest.Claims{"sub": "new"})
-	m.wantPush("with the new subject", password, nil)
-	m.first.wantSession(t, session, false)
-	m.refuses(idptest.Claims{"sub": "third"}, "can release the name")
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		session := m.logIn(nil)
+		password := m.issue(session, "laptop")
+		m.refuses(idptest.Claims{"sub": "new"}, "can release the name")
+		if _, warnings, _ := m.second.NodeWarnings(); len(warnings) != 1 || !strings.Contains(warnings[0], "flotilla user release") {
+			t.Errorf("warnings %q", warnings)
+		}
+		m.release(admin.NameRelease{All: true}, 1)
+		if warnings := m.second.SSOWarnings(); len(warnings) > 0 {
+			t.Errorf("after the release: %q", warnings)
+		}
+		m.logIn(idptest.Claims{"sub": "new"})
+		m.wantPush("with the new subject", password, nil)
+		m.first.wantSession(t, session, false)
+		m.refuses(idptest.Claims{"sub": "third"}, "can release the name")
 
-	m.provider = idptest.New(t, m.clock.now)
-	m.mustApply(m.section(""))
-	m.release(admin.NameRelease{Name: "Ann@example.com"}, 1)
-	m.wantPush("before a login at the new issuer", password, oci.ErrUnauthorized)
-	m.logIn(nil)
-	m.wantPush("with the new issuer", password, nil)
+		m.provider = idptest.New(t, m.clock.now)
+		m.mustApply(m.section(""))
+		m.release(admin.NameRelease{Name: "Ann@example.com"}, 1)
+		m.wantPush("before a login at the new issuer", password, oci.ErrUnauthorized)
+		m.logIn(nil)
+		m.wantPush("with the new issuer", password, nil)
+	})
 }
 
 func TestSSOOldAddressInheritsNoAdministration(t *testing.T) {
@@ -127,61 +138,69 @@ func TestSSOOldAddressInheritsNoAdministration(t *testing.T) {
 		},
 	} {
 		t.Run(what, func(t *testing.T) {
-			m := newSSOMesh(t)
-			m.first.mustApplyWithTeams(t, "teams: [{name: shop, admins: ["+ssoAnn+"]}]")
-			password := m.issue(m.logIn(nil), "laptop")
-			leave(m)
-			m.refuses(idptest.Claims{"sub": "2"}, "can release the name")
-			m.release(admin.NameRelease{Name: ssoAnn}, 1)
-			wantErr(t, "on purpose", m.first.ManagerFor(m.principalOf(m.logIn(idptest.Claims{"sub": "2"}))).AllowTeam(auth.Admin, "shop"), nil)
-			m.wantPush("the former owner's password", password, oci.ErrUnauthorized)
+			simnet.Run(t, func(t *testing.T) {
+				m := newSSOMesh(t)
+				m.first.mustApplyWithTeams(t, "teams: [{name: shop, admins: ["+ssoAnn+"]}]")
+				password := m.issue(m.logIn(nil), "laptop")
+				leave(m)
+				m.refuses(idptest.Claims{"sub": "2"}, "can release the name")
+				m.release(admin.NameRelease{Name: ssoAnn}, 1)
+				wantErr(t, "on purpose", m.first.ManagerFor(m.principalOf(m.logIn(idptest.Claims{"sub": "2"}))).AllowTeam(auth.Admin, "shop"), nil)
+				m.wantPush("the former owner's password", password, oci.ErrUnauthorized)
+			})
 		})
 	}
 }
 
 func TestSSOPasswordIsForRepositoriesOnly(t *testing.T) {
-	m := newSSOMesh(t)
-	m.first.mustApplyWithTeams(t, "teams: [{name: shop, admins: ["+ssoAnn+"]}]")
-	session := m.logIn(inGroups("platform"))
-	for password, want := range map[string]*oci.Error{m.issue(session, "laptop"): oci.ErrDenied, m.issueWithAllRights(session): nil} {
-		m.wantPush("a push", password, nil)
-		byPassword, err := m.first.Identify(basic(ssoAnn, password))
-		wantErr(t, "login", err, nil)
-		for _, p := range []auth.Principal{byPassword, m.principalOf(m.first.beginSession(t, ssoAnn, password))} {
-			wantErr(t, "administration", m.first.Allow(p, "", auth.Admin), want)
-			wantErr(t, "audit", m.first.Allow(p, "", auth.Audit), want)
-			wantErr(t, "her team", m.first.ManagerFor(p).AllowTeam(auth.Admin, "shop"), want)
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		m.first.mustApplyWithTeams(t, "teams: [{name: shop, admins: ["+ssoAnn+"]}]")
+		session := m.logIn(inGroups("platform"))
+		for password, want := range map[string]*oci.Error{m.issue(session, "laptop"): oci.ErrDenied, m.issueWithAllRights(session): nil} {
+			m.wantPush("a push", password, nil)
+			byPassword, err := m.first.Identify(basic(ssoAnn, password))
+			wantErr(t, "login", err, nil)
+			for _, p := range []auth.Principal{byPassword, m.principalOf(m.first.beginSession(t, ssoAnn, password))} {
+				wantErr(t, "administration", m.first.Allow(p, "", auth.Admin), want)
+				wantErr(t, "audit", m.first.Allow(p, "", auth.Audit), want)
+				wantErr(t, "her team", m.first.ManagerFor(p).AllowTeam(auth.Admin, "shop"), want)
+			}
 		}
-	}
+	})
 }
 
 func TestSSOLifetimeAppliesToExistingAccounts(t *testing.T) {
-	m := newSSOMesh(t)
-	password := m.issue(m.logIn(nil), "laptop")
-	m.clock.pass(ssoDay - time.Second)
-	m.mustApply(m.section("lifetime: 1d"))
-	m.wantPush("within the day", password, nil)
-	m.clock.pass(time.Second)
-	m.wantPush("after it", password, oci.ErrUnauthorized)
-	m.clock.pass(50 * ssoDay)
-	m.logIn(nil)
-	m.wantPush("after a late login", password, nil)
-	if exported, _, err := ssoDocument(m.first).Export(); err != nil {
-		t.Error(err)
-	} else if changes, _ := m.mustApply(string(exported)); changes != "" {
-		t.Errorf("the export changes %q", changes)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		m := newSSOMesh(t)
+		password := m.issue(m.logIn(nil), "laptop")
+		m.clock.pass(ssoDay - time.Second)
+		m.mustApply(m.section("lifetime: 1d"))
+		m.wantPush("within the day", password, nil)
+		m.clock.pass(time.Second)
+		m.wantPush("after it", password, oci.ErrUnauthorized)
+		m.clock.pass(50 * ssoDay)
+		m.logIn(nil)
+		m.wantPush("after a late login", password, nil)
+		if exported, _, err := ssoDocument(m.first).Export(); err != nil {
+			t.Error(err)
+		} else if changes, _ := m.mustApply(string(exported)); changes != "" {
+			t.Errorf("the export changes %q", changes)
+		}
 
-	mixed := newNode(t, m.store, m.clock, func(cfg *auth.Config) { cfg.FeatureLevel = func() uint32 { return 7 } })
-	for text, n := range map[string]*node{"lifetime: 1m": m.first, "lifetime: 366d": m.first, "lifetime: 7d": mixed} {
-		_, _, err := ssoDocument(n).Apply(t.Context(), []byte(m.section(text)), settings.ApplyOptions{})
-		wantErr(t, text, err, oci.ErrUnsupported)
-	}
+		mixed := newNode(t, m.store, m.clock, func(cfg *auth.Config) { cfg.FeatureLevel = func() uint32 { return 7 } })
+		for text, n := range map[string]*node{"lifetime: 1m": m.first, "lifetime: 366d": m.first, "lifetime: 7d": mixed} {
+			_, _, err := ssoDocument(n).Apply(t.Context(), []byte(m.section(text)), settings.ApplyOptions{})
+			wantErr(t, text, err, oci.ErrUnsupported)
+		}
+	})
 }
 
 func TestFirstRobotIsNoAdministratorBesideLoginAdmins(t *testing.T) {
-	robot, _, _, err := newSSOMesh(t).first.AddRobot(t.Context(), "test", "ci", time.Time{}, false)
-	if err != nil || robot.Admin {
-		t.Errorf("%+v, %v", robot, err)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		robot, _, _, err := newSSOMesh(t).first.AddRobot(t.Context(), "test", "ci", time.Time{}, false)
+		if err != nil || robot.Admin {
+			t.Errorf("%+v, %v", robot, err)
+		}
+	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/idp/idptest"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 const pushScope = "repository:team/app:pull,push"
@@ -69,40 +70,42 @@ func listWithdrawals() map[string]func(*workloadMesh) {
 }
 
 func TestExchangedPasswordOutlastsTheToken(t *testing.T) {
-	m := newWorkloadMesh(t)
-	token := m.job(nil)
-	_, err := m.exchange(basic("ci", token))
-	wantErr(t, "an entry without passwordLifetime", err, oci.ErrDenied)
-	m.apply(m.trustWithPasswords("2h"))
-	m.leader.token(t, "root", rootPassword) // creates the signing key before writes are counted
-	version := m.leader.Version()
-	password := m.mustExchange(token)
-	if m.leader.Version() != version {
-		t.Error("the exchange has stored something")
-	}
-	for what, r := range map[string]*http.Request{
-		"the password":           basic("ci", password),
-		"a token from it":        bearer(m.follower.token(t, "ci", password, pushScope)),
-		"a token from the job":   bearer(m.follower.token(t, "ci", token, pushScope)),
-		"the password of a user": basic("root", rootPassword),
-	} {
-		_, err := m.exchange(r)
-		wantErr(t, "exchanging "+what, err, oci.ErrDenied)
-	}
-	refresh := m.follower.offline(t, "ci", token, pushScope).Refresh
-	m.refuses("ci", "flw_"+refresh, "invalid token")
-	m.refuses("root", password, "not issued for")
-	wantErr(t, "the password as a bearer token", m.leader.may(bearer(password[len("flw_"):]), "team/app", auth.Pull), oci.ErrUnauthorized)
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		token := m.job(nil)
+		_, err := m.exchange(basic("ci", token))
+		wantErr(t, "an entry without passwordLifetime", err, oci.ErrDenied)
+		m.apply(m.trustWithPasswords("2h"))
+		m.leader.token(t, "root", rootPassword) // creates the signing key before writes are counted
+		version := m.leader.Version()
+		password := m.mustExchange(token)
+		if m.leader.Version() != version {
+			t.Error("the exchange has stored something")
+		}
+		for what, r := range map[string]*http.Request{
+			"the password":           basic("ci", password),
+			"a token from it":        bearer(m.follower.token(t, "ci", password, pushScope)),
+			"a token from the job":   bearer(m.follower.token(t, "ci", token, pushScope)),
+			"the password of a user": basic("root", rootPassword),
+		} {
+			_, err := m.exchange(r)
+			wantErr(t, "exchanging "+what, err, oci.ErrDenied)
+		}
+		refresh := m.follower.offline(t, "ci", token, pushScope).Refresh
+		m.refuses("ci", "flw_"+refresh, "invalid token")
+		m.refuses("root", password, "not issued for")
+		wantErr(t, "the password as a bearer token", m.leader.may(bearer(password[len("flw_"):]), "team/app", auth.Pull), oci.ErrUnauthorized)
 
-	m.clock.pass(2*time.Hour - time.Second)
-	m.refuses("ci", token, "expired")
-	m.accepts("ci", password)
-	wantErr(t, "another repository", m.leader.may(basic("ci", password), "other/app", auth.Pull), oci.ErrDenied)
-	checks := m.derivedLogins(password)
-	m.clock.pass(time.Second)
-	for what, check := range checks {
-		wantErr(t, what, check(), oci.ErrUnauthorized)
-	}
+		m.clock.pass(2*time.Hour - time.Second)
+		m.refuses("ci", token, "expired")
+		m.accepts("ci", password)
+		wantErr(t, "another repository", m.leader.may(basic("ci", password), "other/app", auth.Pull), oci.ErrDenied)
+		checks := m.derivedLogins(password)
+		m.clock.pass(time.Second)
+		for what, check := range checks {
+			wantErr(t, what, check(), oci.ErrUnauthorized)
+		}
+	})
 }
 
 func TestRevocationEndsExchangedPasswords(t *testing.T) {
@@ -112,30 +115,34 @@ func TestRevocationEndsExchangedPasswords(t *testing.T) {
 	withdrawals["lifetime shortened"] = func(m *workloadMesh) { m.apply(m.trustWithPasswords("1h")) }
 	for name, withdraw := range withdrawals {
 		t.Run(name, func(t *testing.T) {
-			m := newWorkloadMesh(t)
-			m.apply(m.trustWithPasswords("2h"))
-			password := m.mustExchange(m.job(nil))
-			token := m.leader.token(t, "ci", password, pushScope)
-			m.apply(m.trustWithPasswords("2h")) // an unchanged document ends nothing
-			m.accepts("ci", password)
-			withdraw(m)
-			for _, n := range []*node{m.leader, m.follower, m.startFollower()} {
-				if n.may(basic("ci", password), "team/app", auth.Push) == nil || n.may(bearer(token), "team/app", auth.Push) == nil {
-					t.Error("the password or its token may still push")
+			simnet.Run(t, func(t *testing.T) {
+				m := newWorkloadMesh(t)
+				m.apply(m.trustWithPasswords("2h"))
+				password := m.mustExchange(m.job(nil))
+				token := m.leader.token(t, "ci", password, pushScope)
+				m.apply(m.trustWithPasswords("2h")) // an unchanged document ends nothing
+				m.accepts("ci", password)
+				withdraw(m)
+				for _, n := range []*node{m.leader, m.follower, m.startFollower()} {
+					if n.may(basic("ci", password), "team/app", auth.Push) == nil || n.may(bearer(token), "team/app", auth.Push) == nil {
+						t.Error("the password or its token may still push")
+					}
 				}
-			}
+			})
 		})
 	}
 }
 
 func TestPasswordLifetimeIsChecked(t *testing.T) {
-	m := newWorkloadMesh(t)
-	for _, lifetime := range []string{"soon", "30s", "25h", "-1h", "'0'"} {
-		_, _, err := trustDocument(m.leader).Apply(t.Context(), []byte(m.trustWithPasswords(lifetime)), settings.ApplyOptions{})
-		wantErr(t, lifetime, err, oci.ErrUnsupported)
-	}
-	_, _, err := trustDocument(withReleasedMember(t, m.leader)).Apply(t.Context(), []byte(m.trustWithPasswords("2h")), settings.ApplyOptions{})
-	wantErr(t, "during an upgrade", err, oci.ErrUnsupported)
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		for _, lifetime := range []string{"soon", "30s", "25h", "-1h", "'0'"} {
+			_, _, err := trustDocument(m.leader).Apply(t.Context(), []byte(m.trustWithPasswords(lifetime)), settings.ApplyOptions{})
+			wantErr(t, lifetime, err, oci.ErrUnsupported)
+		}
+		_, _, err := trustDocument(withReleasedMember(t, m.leader)).Apply(t.Context(), []byte(m.trustWithPasswords("2h")), settings.ApplyOptions{})
+		wantErr(t, "during an upgrade", err, oci.ErrUnsupported)
+	})
 }
 
 // continueUpload sends a request of an upload session to n, with the query of its URL.
@@ -175,40 +182,42 @@ func (m *workloadMesh) beginUploadAndExpire(password string, lifetime time.Durat
 func TestUploadOutlastsTheLogin(t *testing.T) {
 	for kind, lifetime := range map[string]time.Duration{"token": time.Hour, "exchanged password": 2 * time.Hour} {
 		t.Run(kind, func(t *testing.T) {
-			m := newWorkloadMesh(t)
-			m.apply(m.trustWithPasswords("2h"))
-			password, otherJob := m.job(nil), m.job(idptest.Claims{"sub": "another job"})
-			if kind != "token" {
-				password = m.mustExchange(password)
-			}
-			query, credentials := m.beginUploadAndExpire(password, lifetime)
-			for what, r := range credentials {
-				wantErr(t, what+" at a new node", continueUpload(m.startFollower(), r, "team/app", "1", query), nil)
-				wantErr(t, what+" without the ticket", continueUpload(m.leader, r, "team/app", "1", ""), oci.ErrUnauthorized)
-				wantErr(t, what+" with a damaged ticket", continueUpload(m.leader, r, "team/app", "1", query+"A"), oci.ErrUnauthorized)
-				wantErr(t, what+" in another session", continueUpload(m.leader, r, "team/app", "2", query), oci.ErrUnauthorized)
-				wantErr(t, what+" in another repository", continueUpload(m.leader, r, "team/web", "1", query), oci.ErrUnauthorized)
-				wantErr(t, what+" for a pull", m.leader.may(r, "team/app", auth.Pull), oci.ErrUnauthorized)
-				_, err := m.exchange(r)
-				wantErr(t, what+" for an exchange", err, oci.ErrUnauthorized)
-			}
-			wantErr(t, "the ticket alone", continueUpload(m.leader, httptest.NewRequest(http.MethodGet, "/", nil), "team/app", "1", query), oci.ErrUnauthorized)
-			wantErr(t, "another expired token", continueUpload(m.leader, basic("ci", otherJob), "team/app", "1", query), oci.ErrUnauthorized)
-			wantErr(t, "a new token", continueUpload(m.leader, basic("ci", m.job(nil)), "team/app", "1", query), nil)
-			for _, scope := range []string{"", "repository:team/app:pull", "repository:other/app:push"} {
-				_, err := m.leader.get(t, "ci", password, url.Values{"scope": {scope}})
-				wantErr(t, "a late token for "+scope, err, oci.ErrUnauthorized)
-			}
+			simnet.Run(t, func(t *testing.T) {
+				m := newWorkloadMesh(t)
+				m.apply(m.trustWithPasswords("2h"))
+				password, otherJob := m.job(nil), m.job(idptest.Claims{"sub": "another job"})
+				if kind != "token" {
+					password = m.mustExchange(password)
+				}
+				query, credentials := m.beginUploadAndExpire(password, lifetime)
+				for what, r := range credentials {
+					wantErr(t, what+" at a new node", continueUpload(m.startFollower(), r, "team/app", "1", query), nil)
+					wantErr(t, what+" without the ticket", continueUpload(m.leader, r, "team/app", "1", ""), oci.ErrUnauthorized)
+					wantErr(t, what+" with a damaged ticket", continueUpload(m.leader, r, "team/app", "1", query+"A"), oci.ErrUnauthorized)
+					wantErr(t, what+" in another session", continueUpload(m.leader, r, "team/app", "2", query), oci.ErrUnauthorized)
+					wantErr(t, what+" in another repository", continueUpload(m.leader, r, "team/web", "1", query), oci.ErrUnauthorized)
+					wantErr(t, what+" for a pull", m.leader.may(r, "team/app", auth.Pull), oci.ErrUnauthorized)
+					_, err := m.exchange(r)
+					wantErr(t, what+" for an exchange", err, oci.ErrUnauthorized)
+				}
+				wantErr(t, "the ticket alone", continueUpload(m.leader, httptest.NewRequest(http.MethodGet, "/", nil), "team/app", "1", query), oci.ErrUnauthorized)
+				wantErr(t, "another expired token", continueUpload(m.leader, basic("ci", otherJob), "team/app", "1", query), oci.ErrUnauthorized)
+				wantErr(t, "a new token", continueUpload(m.leader, basic("ci", m.job(nil)), "team/app", "1", query), nil)
+				for _, scope := range []string{"", "repository:team/app:pull", "repository:other/app:push"} {
+					_, err := m.leader.get(t, "ci", password, url.Values{"scope": {scope}})
+					wantErr(t, "a late token for "+scope, err, oci.ErrUnauthorized)
+				}
 
-			m.clock.pass(23*time.Hour - time.Second)
-			m.leader.token(t, "root", rootPassword) // rotates the signing key
-			for what, r := range credentials {
-				wantErr(t, what+" in the last second", continueUpload(m.follower, r, "team/app", "1", query), nil)
-			}
-			m.clock.pass(time.Second)
-			for what, r := range credentials {
-				wantErr(t, what+" after a day", continueUpload(m.follower, r, "team/app", "1", query), oci.ErrUnauthorized)
-			}
+				m.clock.pass(23*time.Hour - time.Second)
+				m.leader.token(t, "root", rootPassword) // rotates the signing key
+				for what, r := range credentials {
+					wantErr(t, what+" in the last second", continueUpload(m.follower, r, "team/app", "1", query), nil)
+				}
+				m.clock.pass(time.Second)
+				for what, r := range credentials {
+					wantErr(t, what+" after a day", continueUpload(m.follower, r, "team/app", "1", query), oci.ErrUnauthorized)
+				}
+			})
 		})
 	}
 }
@@ -216,85 +225,93 @@ func TestUploadOutlastsTheLogin(t *testing.T) {
 func TestRevocationEndsLateUploads(t *testing.T) {
 	for name, withdraw := range listWithdrawals() {
 		t.Run(name, func(t *testing.T) {
-			m := newWorkloadMesh(t)
-			token := m.job(nil)
-			query, credentials := m.beginUploadAndExpire(token, time.Hour)
-			withdraw(m)
-			if issued, err := m.leader.get(t, "ci", token, url.Values{"scope": {pushScope}}); err == nil {
-				credentials["a token from after the revocation"] = bearer(issued.Token)
-			}
-			for what, r := range credentials {
-				if continueUpload(m.follower, r, "team/app", "1", query) == nil {
-					t.Errorf("%s still works", what)
+			simnet.Run(t, func(t *testing.T) {
+				m := newWorkloadMesh(t)
+				token := m.job(nil)
+				query, credentials := m.beginUploadAndExpire(token, time.Hour)
+				withdraw(m)
+				if issued, err := m.leader.get(t, "ci", token, url.Values{"scope": {pushScope}}); err == nil {
+					credentials["a token from after the revocation"] = bearer(issued.Token)
 				}
-			}
+				for what, r := range credentials {
+					if continueUpload(m.follower, r, "team/app", "1", query) == nil {
+						t.Errorf("%s still works", what)
+					}
+				}
+			})
 		})
 	}
 }
 
 func TestTokensWithUnknownKeyLockOutNobody(t *testing.T) {
-	m := newWorkloadMesh(t)
-	cluster := idptest.New(t, m.clock.now)
-	applyKeys := func() {
-		m.apply(m.trust("refs/heads/main") + fmt.Sprintf("- {issuer: %q, keys: %q, audience: flotilla, robots: [{robot: ci, claims: {sub: subject}}]}", clusterIssuer, cluster.Keys()))
-	}
-	countWarnings := func() int {
-		lines, _, _ := m.follower.NodeWarnings()
-		return strings.Count(strings.Join(lines, "\n"), clusterIssuer)
-	}
-	applyKeys()
-	cluster.Rotate()
-	pod := cluster.Sign(idptest.Claims{"iss": clusterIssuer})
-	var err error
-	for range 51 {
-		_, err = m.follower.Identify(basic("ci", pod))
-	}
-	wantErr(t, "after 50 tokens with the new key", err, oci.ErrTooManyRequests)
-	m.accepts("ci", m.job(nil))
-	wantErr(t, "a password", m.follower.may(basic("root", rootPassword), "team/app", auth.Pull), nil)
-	if got := countWarnings(); got != 1 {
-		t.Errorf("%d warnings about the key", got)
-	}
-	applyKeys()
-	m.accepts("ci", pod)
-	if got := countWarnings(); got != 0 {
-		t.Errorf("%d warnings once the key is applied", got)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		cluster := idptest.New(t, m.clock.now)
+		applyKeys := func() {
+			m.apply(m.trust("refs/heads/main") + fmt.Sprintf("- {issuer: %q, keys: %q, audience: flotilla, robots: [{robot: ci, claims: {sub: subject}}]}", clusterIssuer, cluster.Keys()))
+		}
+		countWarnings := func() int {
+			lines, _, _ := m.follower.NodeWarnings()
+			return strings.Count(strings.Join(lines, "\n"), clusterIssuer)
+		}
+		applyKeys()
+		cluster.Rotate()
+		pod := cluster.Sign(idptest.Claims{"iss": clusterIssuer})
+		var err error
+		for range 51 {
+			_, err = m.follower.Identify(basic("ci", pod))
+		}
+		wantErr(t, "after 50 tokens with the new key", err, oci.ErrTooManyRequests)
+		m.accepts("ci", m.job(nil))
+		wantErr(t, "a password", m.follower.may(basic("root", rootPassword), "team/app", auth.Pull), nil)
+		if got := countWarnings(); got != 1 {
+			t.Errorf("%d warnings about the key", got)
+		}
+		applyKeys()
+		m.accepts("ci", pod)
+		if got := countWarnings(); got != 0 {
+			t.Errorf("%d warnings once the key is applied", got)
+		}
+	})
 }
 
 func TestUnnamedWorkloadPullsPublicImages(t *testing.T) {
-	m := newWorkloadMesh(t)
-	m.apply(`{rules: [{who: ["*"], repositories: ["team/**"], allow: [pull]}], anonymous: {pull: ["public/**"]}}`)
-	stranger := m.job(idptest.Claims{"repository_id": "75"})
-	const public = "repository:public/app:pull"
-	posted, err := m.follower.post(t, url.Values{"grant_type": {"password"}, "username": {"ci"}, "password": {stranger}, "scope": {public}})
-	wantErr(t, "a token by POST", err, nil)
-	for _, token := range []string{posted.Token, m.follower.token(t, "ci", stranger, public, "repository:team/app:pull")} {
-		wantErr(t, "a public image", m.leader.may(bearer(token), "public/app", auth.Pull), nil)
-		wantErr(t, "an image for accounts", m.leader.may(bearer(token), "team/app", auth.Pull), oci.ErrUnauthorized)
-	}
-	for _, scope := range []string{"", "repository:team/app:pull", public + ",push"} {
-		if _, err := m.follower.get(t, "ci", stranger, url.Values{"scope": {scope}}); err == nil || !strings.Contains(err.Error(), "no trust entry") {
-			t.Errorf("the scope %q: %v", scope, err)
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		m.apply(`{rules: [{who: ["*"], repositories: ["team/**"], allow: [pull]}], anonymous: {pull: ["public/**"]}}`)
+		stranger := m.job(idptest.Claims{"repository_id": "75"})
+		const public = "repository:public/app:pull"
+		posted, err := m.follower.post(t, url.Values{"grant_type": {"password"}, "username": {"ci"}, "password": {stranger}, "scope": {public}})
+		wantErr(t, "a token by POST", err, nil)
+		for _, token := range []string{posted.Token, m.follower.token(t, "ci", stranger, public, "repository:team/app:pull")} {
+			wantErr(t, "a public image", m.leader.may(bearer(token), "public/app", auth.Pull), nil)
+			wantErr(t, "an image for accounts", m.leader.may(bearer(token), "team/app", auth.Pull), oci.ErrUnauthorized)
 		}
-	}
-	_, err = m.follower.get(t, "ci", m.job(idptest.Claims{"aud": "another"}), url.Values{"scope": {public}})
-	wantErr(t, "a token for another registry", err, oci.ErrUnauthorized)
+		for _, scope := range []string{"", "repository:team/app:pull", public + ",push"} {
+			if _, err := m.follower.get(t, "ci", stranger, url.Values{"scope": {scope}}); err == nil || !strings.Contains(err.Error(), "no trust entry") {
+				t.Errorf("the scope %q: %v", scope, err)
+			}
+		}
+		_, err = m.follower.get(t, "ci", m.job(idptest.Claims{"aud": "another"}), url.Values{"scope": {public}})
+		wantErr(t, "a token for another registry", err, oci.ErrUnauthorized)
+	})
 }
 
 func TestTrustWarnsOfGitHubSubjectsWithoutIDs(t *testing.T) {
-	m := newWorkloadMesh(t)
-	entry := func(claims string) string {
-		return fmt.Sprintf("trust: [{issuer: https://token.actions.githubusercontent.com, keys: %q, audience: %s, robots: [{robot: ci, claims: {%s}}]}]", m.ci.Keys(), workloadAudience, claims)
-	}
-	token := m.job(idptest.Claims{"iss": "https://token.actions.githubusercontent.com", "sub": "repo:acme@1/app@2:ref:refs/heads/main", "repository_owner_id": "1"})
-	if got := m.apply(entry("sub: 'repo:acme/*'")); len(got) != 1 || !strings.Contains(got[0], "repository_owner_id") {
-		t.Errorf("warnings: %q", got)
-	}
-	for _, claims := range []string{"sub: 'repo:acme@1/*'", "repository_owner_id: '1'"} {
-		if got := m.apply(entry(claims)); got != nil {
-			t.Errorf("%s: %q", claims, got)
+	simnet.Run(t, func(t *testing.T) {
+		m := newWorkloadMesh(t)
+		entry := func(claims string) string {
+			return fmt.Sprintf("trust: [{issuer: https://token.actions.githubusercontent.com, keys: %q, audience: %s, robots: [{robot: ci, claims: {%s}}]}]", m.ci.Keys(), workloadAudience, claims)
 		}
-		m.accepts("ci", token)
-	}
+		token := m.job(idptest.Claims{"iss": "https://token.actions.githubusercontent.com", "sub": "repo:acme@1/app@2:ref:refs/heads/main", "repository_owner_id": "1"})
+		if got := m.apply(entry("sub: 'repo:acme/*'")); len(got) != 1 || !strings.Contains(got[0], "repository_owner_id") {
+			t.Errorf("warnings: %q", got)
+		}
+		for _, claims := range []string{"sub: 'repo:acme@1/*'", "repository_owner_id: '1'"} {
+			if got := m.apply(entry(claims)); got != nil {
+				t.Errorf("%s: %q", claims, got)
+			}
+			m.accepts("ci", token)
+		}
+	})
 }

@@ -5,20 +5,20 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // startPeer serves handler, and returns a client and the ID under which it reaches the server.
 func startPeer(t *testing.T, handler http.HandlerFunc) (*http.Client, string) {
 	t.Helper()
-	server := httptest.NewTLSServer(handler)
-	t.Cleanup(server.Close)
+	server := simnet.Of(t).NewServer(handler)
+	simnet.Of(t).StartTLS(server)
 	return server.Client(), server.Listener.Addr().String()
 }
 
@@ -31,20 +31,22 @@ func respond(status int, body string) http.HandlerFunc {
 
 func TestRequest(t *testing.T) {
 	t.Parallel()
-	client, node := startPeer(t, func(w http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
-		_, _ = io.WriteString(w, strings.Join([]string{r.Method, r.RequestURI, r.Header.Get(peer.RequestIDHeader), string(body)}, " "))
-	})
-	for want, req := range map[string]peer.Request{
-		"POST /a?b=c id [1]": {Path: "/a?b=c", JSON: []int{1}},
-		"POST /a id raw":     {Path: "/a", Body: strings.NewReader("raw")},
-		"GET /a id ":         {Path: "/a", Method: http.MethodGet},
-	} {
-		req.Node = node
-		if got, err := peer.Do(oci.WithRequestID(t.Context(), "id"), client, req); err != nil || string(got) != want {
-			t.Errorf("the peer saw %q (%v), want %q", got, err, want)
+	simnet.Run(t, func(t *testing.T) {
+		client, node := startPeer(t, func(w http.ResponseWriter, r *http.Request) {
+			body, _ := io.ReadAll(r.Body)
+			_, _ = io.WriteString(w, strings.Join([]string{r.Method, r.RequestURI, r.Header.Get(peer.RequestIDHeader), string(body)}, " "))
+		})
+		for want, req := range map[string]peer.Request{
+			"POST /a?b=c id [1]": {Path: "/a?b=c", JSON: []int{1}},
+			"POST /a id raw":     {Path: "/a", Body: strings.NewReader("raw")},
+			"GET /a id ":         {Path: "/a", Method: http.MethodGet},
+		} {
+			req.Node = node
+			if got, err := peer.Do(oci.WithRequestID(t.Context(), "id"), client, req); err != nil || string(got) != want {
+				t.Errorf("the peer saw %q (%v), want %q", got, err, want)
+			}
 		}
-	}
+	})
 }
 
 func TestCall(t *testing.T) {
@@ -77,59 +79,65 @@ func TestCall(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			client, node := startPeer(t, c.handler)
-			c.req.Node = node
-			var got int
-			err := peer.Call(t.Context(), client, c.req, &got)
-			if len(c.want) == 0 && (err != nil || got != 1234) {
-				t.Fatalf("got %d, %v", got, err)
-			}
-			for _, kind := range []error{peer.ErrNoResponse, peer.ErrBadResponse, peer.ErrRefused, oci.ErrUnavailable, oci.ErrDenied} {
-				if want := errors.Is(errors.Join(c.want...), kind); errors.Is(err, kind) != want {
-					t.Errorf("errors.Is(%v, %v) is not %v", err, kind, want)
+			simnet.Run(t, func(t *testing.T) {
+				client, node := startPeer(t, c.handler)
+				c.req.Node = node
+				var got int
+				err := peer.Call(t.Context(), client, c.req, &got)
+				if len(c.want) == 0 && (err != nil || got != 1234) {
+					t.Fatalf("got %d, %v", got, err)
 				}
-			}
-			if status := peer.StatusCode(err); status != c.status {
-				t.Errorf("status %d, want %d", status, c.status)
-			}
+				for _, kind := range []error{peer.ErrNoResponse, peer.ErrBadResponse, peer.ErrRefused, oci.ErrUnavailable, oci.ErrDenied} {
+					if want := errors.Is(errors.Join(c.want...), kind); errors.Is(err, kind) != want {
+						t.Errorf("errors.Is(%v, %v) is not %v", err, kind, want)
+					}
+				}
+				if status := peer.StatusCode(err); status != c.status {
+					t.Errorf("status %d, want %d", status, c.status)
+				}
+			})
 		})
 	}
 }
 
 func TestOpenStreams(t *testing.T) {
 	t.Parallel()
-	client, node := startPeer(t, func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.WriteString(w, "first")
-		_ = http.NewResponseController(w).Flush()
-		<-r.Context().Done()
+	simnet.Run(t, func(t *testing.T) {
+		client, node := startPeer(t, func(w http.ResponseWriter, r *http.Request) {
+			_, _ = io.WriteString(w, "first")
+			_ = http.NewResponseController(w).Flush()
+			<-r.Context().Done()
+		})
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		body, err := peer.Open(ctx, client, peer.Request{Node: node})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer body.Close()
+		if _, err := io.ReadFull(body, make([]byte, len("first"))); err != nil {
+			t.Fatalf("read before the response has ended: %v", err)
+		}
 	})
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	body, err := peer.Open(ctx, client, peer.Request{Node: node})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer body.Close()
-	if _, err := io.ReadFull(body, make([]byte, len("first"))); err != nil {
-		t.Fatalf("read before the response has ended: %v", err)
-	}
 }
 
 func TestOnlyIdempotentRequestsAreSentAgain(t *testing.T) {
 	t.Parallel()
-	for _, idempotent := range []bool{false, true} {
-		var requests atomic.Int32
-		client, node := startPeer(t, func(http.ResponseWriter, *http.Request) {
-			if requests.Add(1) == 2 { // the first request on a reused connection
-				panic(http.ErrAbortHandler)
+	simnet.Run(t, func(t *testing.T) {
+		for _, idempotent := range []bool{false, true} {
+			var requests atomic.Int32
+			client, node := startPeer(t, func(http.ResponseWriter, *http.Request) {
+				if requests.Add(1) == 2 { // the first request on a reused connection
+					panic(http.ErrAbortHandler)
+				}
+			})
+			req := peer.Request{Node: node, JSON: 1, Idempotent: idempotent}
+			if err := peer.Call(t.Context(), client, req, nil); err != nil {
+				t.Fatal(err)
 			}
-		})
-		req := peer.Request{Node: node, JSON: 1, Idempotent: idempotent}
-		if err := peer.Call(t.Context(), client, req, nil); err != nil {
-			t.Fatal(err)
+			if err := peer.Call(t.Context(), client, req, nil); (err == nil) != idempotent {
+				t.Errorf("idempotent %v: %v", idempotent, err)
+			}
 		}
-		if err := peer.Call(t.Context(), client, req, nil); (err == nil) != idempotent {
-			t.Errorf("idempotent %v: %v", idempotent, err)
-		}
-	}
+	})
 }

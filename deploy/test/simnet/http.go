@@ -69,3 +69,9 @@ func (w flushingWriter) Write(p []byte) (int, error) {
 	}
 	return n, http.NewResponseController(w.ResponseWriter).Flush()
 }
+
+// StartTLS starts a result of NewServer with TLS, and makes the server's own Client dial from this host.
+func (n *Network) StartTLS(server *httptest.Server) {
+	server.StartTLS()
+	server.Client().Transport.(*http.Transport).DialContext = n.DialContext
+}

@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
@@ -138,91 +139,95 @@ func (r *registry) list(repo string) (rows []string, pages int) {
 
 func TestList(t *testing.T) {
 	t.Parallel()
-	r := newRegistry(t, metadata.FeatureLevel)
-	ctx := t.Context()
-	check := func(repo string, want ...string) {
-		t.Helper()
-		if got, _ := r.list(repo); !slices.Equal(got, want) {
-			t.Errorf("%s: got %q, want %q", repo, got, want)
+	simnet.Run(t, func(t *testing.T) {
+		r := newRegistry(t, metadata.FeatureLevel)
+		ctx := t.Context()
+		check := func(repo string, want ...string) {
+			t.Helper()
+			if got, _ := r.list(repo); !slices.Equal(got, want) {
+				t.Errorf("%s: got %q, want %q", repo, got, want)
+			}
 		}
-	}
 
-	r.push("run", "r0", "latest")
-	r.push("run", "r1", "latest", "stable")
-	for i := range candidatesPerRound + 2 {
-		r.pushWith("run", "r2", fmt.Sprintf(`,"annotations":{"n":"%d"}`, i), "latest")
-	}
-	r.push("run", "r3", "other")
-	r.set(census.Lost, "r2")
-	r.set(census.Unavailable, "r3")
-	check("run", append(slices.Repeat([]string{"run: - 1+0 -"}, candidatesPerRound+1), "run:latest r2 1+0 r1", "run:other r3 0+1 -")...)
+		r.push("run", "r0", "latest")
+		r.push("run", "r1", "latest", "stable")
+		for i := range candidatesPerRound + 2 {
+			r.pushWith("run", "r2", fmt.Sprintf(`,"annotations":{"n":"%d"}`, i), "latest")
+		}
+		r.push("run", "r3", "other")
+		r.set(census.Lost, "r2")
+		r.set(census.Unavailable, "r3")
+		check("run", append(slices.Repeat([]string{"run: - 1+0 -"}, candidatesPerRound+1), "run:latest r2 1+0 r1", "run:other r3 0+1 -")...)
 
-	// An index is broken by one platform, and complete only with all of them.
-	r.pushIndex("index", "i1", "latest", "i1a", "i1b")
-	r.pushIndex("index", "i2", "latest", "i2a", "i2b")
-	r.pushIndex("index", "i3", "latest", "i3a", "i3b")
-	r.pushIndex("index", "i4", "latest", "i4a", "i4b")
-	_, err := r.catalog.DeleteManifest(ctx, "index", r.digests["i2b"])
-	r.must(err)
-	_, err = r.catalog.UnlinkBlob(ctx, "index", digest.FromString("i3a"))
-	r.must(err)
-	r.set(census.Lost, "i4b")
-	check("index", "index: i3 1+0 -", "index:latest i4 1+0 i1")
+		// An index is broken by one platform, and complete only with all of them.
+		r.pushIndex("index", "i1", "latest", "i1a", "i1b")
+		r.pushIndex("index", "i2", "latest", "i2a", "i2b")
+		r.pushIndex("index", "i3", "latest", "i3a", "i3b")
+		r.pushIndex("index", "i4", "latest", "i4a", "i4b")
+		_, err := r.catalog.DeleteManifest(ctx, "index", r.digests["i2b"])
+		r.must(err)
+		_, err = r.catalog.UnlinkBlob(ctx, "index", digest.FromString("i3a"))
+		r.must(err)
+		r.set(census.Lost, "i4b")
+		check("index", "index: i3 1+0 -", "index:latest i4 1+0 i1")
 
-	// A tag that was deleted and pushed anew does not inherit the old one's images.
-	r.push("anew", "a1", "latest")
-	r.push("anew", "a2", "latest")
-	_, err = r.catalog.DeleteTag(ctx, "anew", "latest")
-	r.must(err)
-	r.push("anew", "a3", "latest")
-	r.set(census.Lost, "a3")
-	check("anew", "anew:latest a3 1+0 -")
+		// A tag that was deleted and pushed anew does not inherit the old one's images.
+		r.push("anew", "a1", "latest")
+		r.push("anew", "a2", "latest")
+		_, err = r.catalog.DeleteTag(ctx, "anew", "latest")
+		r.must(err)
+		r.push("anew", "a3", "latest")
+		r.set(census.Lost, "a3")
+		check("anew", "anew:latest a3 1+0 -")
 
-	r.push("large", "large1", "latest")
-	r.push("large", "large2", "latest")
-	r.damage[r.digests["large2"]] = census.Unavailable
-	check("large", "large:latest large2 0+1 large1")
+		r.push("large", "large1", "latest")
+		r.push("large", "large2", "latest")
+		r.damage[r.digests["large2"]] = census.Unavailable
+		check("large", "large:latest large2 0+1 large1")
 
-	// A lost signature does not break the image that it signs.
-	r.push("signed", "s1", "latest")
-	r.pushWith("signed", "referrer", `,"subject":`+descriptor(oci.TypeImage, r.digests["s1"]))
-	r.push("signed", "sig", "sha256-"+r.digests["s1"].Encoded()+".sig")
-	r.push("signed", "f1", "fixed")
-	r.push("docker.io/app", "m1", "latest")
-	r.set(census.Lost, "referrer", "sig", "f1", "m1")
-	check("signed", "signed: referrer 1+0 -", "signed:fixed f1 1+0 - immutable", "signed:sha256- sig 1+0 - signature")
-	check("docker.io/app", "docker.io/app:latest m1 1+0 - mirrored")
+		// A lost signature does not break the image that it signs.
+		r.push("signed", "s1", "latest")
+		r.pushWith("signed", "referrer", `,"subject":`+descriptor(oci.TypeImage, r.digests["s1"]))
+		r.push("signed", "sig", "sha256-"+r.digests["s1"].Encoded()+".sig")
+		r.push("signed", "f1", "fixed")
+		r.push("docker.io/app", "m1", "latest")
+		r.set(census.Lost, "referrer", "sig", "f1", "m1")
+		check("signed", "signed: referrer 1+0 -", "signed:fixed f1 1+0 - immutable", "signed:sha256- sig 1+0 - signature")
+		check("docker.io/app", "docker.io/app:latest m1 1+0 - mirrored")
 
-	if _, err := r.ListBroken(ctx, nil, "app@latest"); !errors.Is(err, oci.ErrUnsupported) {
-		t.Errorf("a wrong cursor: %v", err)
-	}
+		if _, err := r.ListBroken(ctx, nil, "app@latest"); !errors.Is(err, oci.ErrUnsupported) {
+			t.Errorf("a wrong cursor: %v", err)
+		}
+	})
 }
 
 // TestPages: a page is limited by the images that it examines and by those that it lists, and no
 // image is skipped or repeated.
 func TestPages(t *testing.T) {
 	t.Parallel()
-	r := newRegistry(t, metadata.FeatureLevel)
-	counts := map[string]int{"a": maxPageBroken + 10, "b": maxPageManifests + 10, "c": 3}
-	var pushes errgroup.Group
-	pushes.SetLimit(200)
-	for repo, n := range counts {
-		r.must(r.catalog.LinkBlob(t.Context(), repo, digest.FromString(repo), 1, r.catalog.LogTime()))
-		for i := range n {
-			body := []byte(imageBody(digest.FromString(repo), fmt.Sprintf(`,"annotations":{"n":"%d"}`, i)))
-			m, err := oci.ParseManifest(oci.TypeImage, digest.FromBytes(body), body)
-			r.must(err)
-			pushes.Go(func() error {
-				return r.catalog.PutManifest(t.Context(), metadata.Put{Repo: repo, Tags: []string{fmt.Sprint(i)}, Manifest: m, Body: body})
-			})
+	simnet.Run(t, func(t *testing.T) {
+		r := newRegistry(t, metadata.FeatureLevel)
+		counts := map[string]int{"a": maxPageBroken + 10, "b": maxPageManifests + 10, "c": 3}
+		var pushes errgroup.Group
+		pushes.SetLimit(200)
+		for repo, n := range counts {
+			r.must(r.catalog.LinkBlob(t.Context(), repo, digest.FromString(repo), 1, r.catalog.LogTime()))
+			for i := range n {
+				body := []byte(imageBody(digest.FromString(repo), fmt.Sprintf(`,"annotations":{"n":"%d"}`, i)))
+				m, err := oci.ParseManifest(oci.TypeImage, digest.FromBytes(body), body)
+				r.must(err)
+				pushes.Go(func() error {
+					return r.catalog.PutManifest(t.Context(), metadata.Put{Repo: repo, Tags: []string{fmt.Sprint(i)}, Manifest: m, Body: body})
+				})
+			}
 		}
-	}
-	r.must(pushes.Wait())
-	r.set(census.Lost, "a", "c")
-	rows, pages := r.list("")
-	if n := len(rows); n != counts["a"]+counts["c"] || len(slices.Compact(rows)) != n || pages < 3 {
-		t.Errorf("%d rows on %d pages", n, pages)
-	}
+		r.must(pushes.Wait())
+		r.set(census.Lost, "a", "c")
+		rows, pages := r.list("")
+		if n := len(rows); n != counts["a"]+counts["c"] || len(slices.Compact(rows)) != n || pages < 3 {
+			t.Errorf("%d rows on %d pages", n, pages)
+		}
+	})
 }
 
 // racingCatalog runs a function between the checks of a rollback and its write.
@@ -238,91 +243,97 @@ func (c racingCatalog) PutManifest(ctx context.Context, p metadata.Put) error {
 
 func TestRollBack(t *testing.T) {
 	t.Parallel()
-	r := newRegistry(t, metadata.FeatureLevel)
-	signature := "sha256-" + digest.FromString("").Encoded() + ".sig"
-	for _, repo := range []string{"app", "docker.io/app"} {
-		for _, name := range []string{"large", "good", "worse", "silent", "bad"} {
-			r.push(repo, name, "latest", "next", "raced", "fixed", signature)
-		}
-	}
-	r.set(census.Lost, "bad", "worse")
-	r.set(census.Unproven, "silent")
-	for _, row := range []struct {
-		repo, tag, from, to string
-		meanwhile, ends     string
-		want                error
-	}{
-		{repo: "app", tag: "latest", from: "bad", to: "worse", ends: "bad", want: oci.ErrConflict},
-		{repo: "app", tag: "latest", from: "worse", to: "good", ends: "bad", want: oci.ErrConflict},
-		{repo: "app", tag: "latest", from: "silent", to: "good", ends: "bad", want: oci.ErrUnavailable},
-		{repo: "app", tag: "latest", from: "good", to: "large", ends: "bad", want: oci.ErrConflict},
-		{repo: "app", tag: "latest", from: "bad", to: "good", ends: "good"},
-		{repo: "app", tag: "next", from: "bad", to: "large", ends: "large"},
-		{repo: "app", tag: "raced", from: "bad", to: "good", meanwhile: "new", ends: "new", want: oci.ErrConflict},
-		{repo: "app", tag: "fixed", from: "bad", to: "good", ends: "bad", want: oci.ErrDenied},
-		{repo: "app", tag: signature, from: "bad", to: "good", ends: "bad", want: oci.ErrDenied},
-		{repo: "docker.io/app", tag: "latest", from: "bad", to: "good", ends: "bad", want: oci.ErrDenied},
-	} {
-		r.Catalog = racingCatalog{r.catalog, func() {
-			if row.meanwhile != "" {
-				r.push(row.repo, row.meanwhile, row.tag)
+	simnet.Run(t, func(t *testing.T) {
+		r := newRegistry(t, metadata.FeatureLevel)
+		signature := "sha256-" + digest.FromString("").Encoded() + ".sig"
+		for _, repo := range []string{"app", "docker.io/app"} {
+			for _, name := range []string{"large", "good", "worse", "silent", "bad"} {
+				r.push(repo, name, "latest", "next", "raced", "fixed", signature)
 			}
-		}}
-		err := r.RollBack(metadata.WithActor(t.Context(), "ann"), admin.Rollback{Repository: row.repo, Tag: row.tag, From: r.digests[row.from], To: r.digests[row.to]})
-		tag, _ := r.catalog.TagHere(row.repo, row.tag)
-		if !errors.Is(err, row.want) || r.nameOf(tag.Digest) != row.ends || (tag.By == "ann") != (err == nil) {
-			t.Errorf("%+v: %v; the tag names %s, set by %q", row, err, r.nameOf(tag.Digest), tag.By)
 		}
-	}
+		r.set(census.Lost, "bad", "worse")
+		r.set(census.Unproven, "silent")
+		for _, row := range []struct {
+			repo, tag, from, to string
+			meanwhile, ends     string
+			want                error
+		}{
+			{repo: "app", tag: "latest", from: "bad", to: "worse", ends: "bad", want: oci.ErrConflict},
+			{repo: "app", tag: "latest", from: "worse", to: "good", ends: "bad", want: oci.ErrConflict},
+			{repo: "app", tag: "latest", from: "silent", to: "good", ends: "bad", want: oci.ErrUnavailable},
+			{repo: "app", tag: "latest", from: "good", to: "large", ends: "bad", want: oci.ErrConflict},
+			{repo: "app", tag: "latest", from: "bad", to: "good", ends: "good"},
+			{repo: "app", tag: "next", from: "bad", to: "large", ends: "large"},
+			{repo: "app", tag: "raced", from: "bad", to: "good", meanwhile: "new", ends: "new", want: oci.ErrConflict},
+			{repo: "app", tag: "fixed", from: "bad", to: "good", ends: "bad", want: oci.ErrDenied},
+			{repo: "app", tag: signature, from: "bad", to: "good", ends: "bad", want: oci.ErrDenied},
+			{repo: "docker.io/app", tag: "latest", from: "bad", to: "good", ends: "bad", want: oci.ErrDenied},
+		} {
+			r.Catalog = racingCatalog{r.catalog, func() {
+				if row.meanwhile != "" {
+					r.push(row.repo, row.meanwhile, row.tag)
+				}
+			}}
+			err := r.RollBack(metadata.WithActor(t.Context(), "ann"), admin.Rollback{Repository: row.repo, Tag: row.tag, From: r.digests[row.from], To: r.digests[row.to]})
+			tag, _ := r.catalog.TagHere(row.repo, row.tag)
+			if !errors.Is(err, row.want) || r.nameOf(tag.Digest) != row.ends || (tag.By == "ann") != (err == nil) {
+				t.Errorf("%+v: %v; the tag names %s, set by %q", row, err, r.nameOf(tag.Digest), tag.By)
+			}
+		}
+	})
 }
 
 // TestRollBackWaitsForUpgrade: an older member would move the tag without comparing it.
 func TestRollBackWaitsForUpgrade(t *testing.T) {
 	t.Parallel()
-	r := newRegistry(t, 6)
-	r.push("app", "good", "latest")
-	r.push("app", "bad", "latest")
-	r.set(census.Lost, "bad")
-	err := r.RollBack(t.Context(), admin.Rollback{Repository: "app", Tag: "latest", From: r.digests["bad"], To: r.digests["good"]})
-	if rows, _ := r.list(""); !errors.Is(err, oci.ErrUnsupported) || !slices.Equal(rows, []string{"app:latest bad 1+0 good"}) {
-		t.Errorf("%v, and the list is %q", err, rows)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		r := newRegistry(t, 6)
+		r.push("app", "good", "latest")
+		r.push("app", "bad", "latest")
+		r.set(census.Lost, "bad")
+		err := r.RollBack(t.Context(), admin.Rollback{Repository: "app", Tag: "latest", From: r.digests["bad"], To: r.digests["good"]})
+		if rows, _ := r.list(""); !errors.Is(err, oci.ErrUnsupported) || !slices.Equal(rows, []string{"app:latest bad 1+0 good"}) {
+			t.Errorf("%v, and the list is %q", err, rows)
+		}
+	})
 }
 
 func TestDeletedParts(t *testing.T) {
 	t.Parallel()
-	r := newRegistry(t, metadata.FeatureLevel)
-	ctx := t.Context()
-	deleteManifest := func(name string) {
-		_, err := r.catalog.DeleteManifest(ctx, "app", r.digests[name])
-		r.must(errors.Join(err, r.OnDeleted(ctx, "app", r.digests[name])))
-	}
-	check := func(hasProblem bool, records int, want ...string) {
-		t.Helper()
-		got, _ := r.list("app")
-		parts, err := r.loadDeletedParts()
-		if problem := r.Problem(ctx); (problem != "") != hasProblem || len(parts) != records || !slices.Equal(got, want) || err != nil {
-			t.Fatalf("the status says %q, with the records %v, %v, and the list %q", problem, parts, err, got)
+	simnet.Run(t, func(t *testing.T) {
+		r := newRegistry(t, metadata.FeatureLevel)
+		ctx := t.Context()
+		deleteManifest := func(name string) {
+			_, err := r.catalog.DeleteManifest(ctx, "app", r.digests[name])
+			r.must(errors.Join(err, r.OnDeleted(ctx, "app", r.digests[name])))
 		}
-	}
+		check := func(hasProblem bool, records int, want ...string) {
+			t.Helper()
+			got, _ := r.list("app")
+			parts, err := r.loadDeletedParts()
+			if problem := r.Problem(ctx); (problem != "") != hasProblem || len(parts) != records || !slices.Equal(got, want) || err != nil {
+				t.Fatalf("the status says %q, with the records %v, %v, and the list %q", problem, parts, err, got)
+			}
+		}
 
-	// Neither an index that was stored without a platform nor an untagged one is damage.
-	absent := descriptor(oci.TypeImage, digest.FromString("absent"))
-	r.put("app", "sparse", oci.TypeIndex, `{"schemaVersion":2,"manifests":[`+absent+`]}`, []string{"sparse"})
-	r.pushIndex("app", "i1", "latest", "i1a", "i1b")
-	r.pushIndex("app", "i2", "latest", "i2a", "i2b")
-	r.pushIndex("app", "i3", "latest", "i3a", "i3b")
-	deleteManifest("i1a")
-	check(false, 0)
+		// Neither an index that was stored without a platform nor an untagged one is damage.
+		absent := descriptor(oci.TypeImage, digest.FromString("absent"))
+		r.put("app", "sparse", oci.TypeIndex, `{"schemaVersion":2,"manifests":[`+absent+`]}`, []string{"sparse"})
+		r.pushIndex("app", "i1", "latest", "i1a", "i1b")
+		r.pushIndex("app", "i2", "latest", "i2a", "i2b")
+		r.pushIndex("app", "i3", "latest", "i3a", "i3b")
+		deleteManifest("i1a")
+		check(false, 0)
 
-	deleteManifest("i3b")
-	check(true, 1, "app:latest i3 1+0 i2")
-	r.push("app", "i3b")
-	check(false, 1)
+		deleteManifest("i3b")
+		check(true, 1, "app:latest i3 1+0 i2")
+		r.push("app", "i3b")
+		check(false, 1)
 
-	_, err := r.catalog.UnlinkBlob(ctx, "app", digest.FromString("i3a"))
-	r.must(errors.Join(err, r.OnDeleted(ctx, "app", digest.FromString("i3a"))))
-	check(true, 1, "app:latest i3 1+0 i2")
-	r.push("app", "other", "latest")
-	check(false, 1, "app: i3 1+0 -")
+		_, err := r.catalog.UnlinkBlob(ctx, "app", digest.FromString("i3a"))
+		r.must(errors.Join(err, r.OnDeleted(ctx, "app", digest.FromString("i3a"))))
+		check(true, 1, "app:latest i3 1+0 i2")
+		r.push("app", "other", "latest")
+		check(false, 1, "app: i3 1+0 -")
+	})
 }

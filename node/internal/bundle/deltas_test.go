@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	format "github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -74,34 +75,38 @@ func (m *testMesh) removeFile(content string) {
 }
 
 func TestBundleCarriesDeltas(t *testing.T) {
-	centre, site, _ := newDeltaPair(t, 0)
-	centre.release("never at the site", "new"+randomLayer(1)+"tail")
-	second := centre.release("config 2", "new"+randomLayer(1), randomLayer(2))
-	if plain := centre.export(site.inventory()); bytes.Contains(plain, []byte("deltas")) {
-		t.Error("a bundle has deltas that nobody asked for")
-	}
-	archive, b := centre.exportDeltas(site.inventory())
-	if len(b.Deltas) != 1 || len(archive) > deltaLayerSize*11/10 {
-		t.Fatalf("%d bytes and %d deltas for a changed and a new layer", len(archive), len(b.Deltas))
-	}
-	site.importArchive(archive, admin.ImportOptions{})
-	site.expectTag("app:stable", second)
-	site.removeFile(randomLayer(1))
-	if again := site.importArchive(archive, admin.ImportOptions{}); len(again.Blobs)+len(again.Incomplete) > 0 {
-		t.Errorf("a repeated import, without the base: %+v", again)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		centre, site, _ := newDeltaPair(t, 0)
+		centre.release("never at the site", "new"+randomLayer(1)+"tail")
+		second := centre.release("config 2", "new"+randomLayer(1), randomLayer(2))
+		if plain := centre.export(site.inventory()); bytes.Contains(plain, []byte("deltas")) {
+			t.Error("a bundle has deltas that nobody asked for")
+		}
+		archive, b := centre.exportDeltas(site.inventory())
+		if len(b.Deltas) != 1 || len(archive) > deltaLayerSize*11/10 {
+			t.Fatalf("%d bytes and %d deltas for a changed and a new layer", len(archive), len(b.Deltas))
+		}
+		site.importArchive(archive, admin.ImportOptions{})
+		site.expectTag("app:stable", second)
+		site.removeFile(randomLayer(1))
+		if again := site.importArchive(archive, admin.ImportOptions{}); len(again.Blobs)+len(again.Incomplete) > 0 {
+			t.Errorf("a repeated import, without the base: %+v", again)
+		}
+	})
 }
 
 func TestLayerIsWholeIfCentreLacksBase(t *testing.T) {
-	centre, site, _ := newDeltaPair(t, 0)
-	second := centre.release("config 2", "new"+randomLayer(1))
-	centre.removeFile(randomLayer(1))
-	archive, b := centre.exportDeltas(site.inventory())
-	if len(b.Requires) > 0 {
-		t.Errorf("a bundle without deltas requires %q", b.Requires)
-	}
-	site.importArchive(archive, admin.ImportOptions{})
-	site.expectTag("app:stable", second)
+	simnet.Run(t, func(t *testing.T) {
+		centre, site, _ := newDeltaPair(t, 0)
+		second := centre.release("config 2", "new"+randomLayer(1))
+		centre.removeFile(randomLayer(1))
+		archive, b := centre.exportDeltas(site.inventory())
+		if len(b.Requires) > 0 {
+			t.Errorf("a bundle without deltas requires %q", b.Requires)
+		}
+		site.importArchive(archive, admin.ImportOptions{})
+		site.expectTag("app:stable", second)
+	})
 }
 
 // wrongTarget is an encoder that always returns the delta for one blob.
@@ -116,35 +121,39 @@ func (w wrongTarget) EncodeDelta(ctx context.Context, repo string, blob oci.Desc
 }
 
 func TestUnusableDeltaMovesNoTag(t *testing.T) {
-	centre, site, first := newDeltaPair(t, 0)
-	centre.release("another config", "odd"+randomLayer(1))
-	second := centre.release("config 2", "new"+randomLayer(1))
-	archive, _ := centre.exportDeltas(site.inventory())
+	simnet.Run(t, func(t *testing.T) {
+		centre, site, first := newDeltaPair(t, 0)
+		centre.release("another config", "odd"+randomLayer(1))
+		second := centre.release("config 2", "new"+randomLayer(1))
+		archive, _ := centre.exportDeltas(site.inventory())
 
-	site.expectRefusal(bytes.Replace(archive, []byte("plain+expand"), []byte("plain+expanD"), 1), "the archive is damaged")
+		site.expectRefusal(bytes.Replace(archive, []byte("plain+expand"), []byte("plain+expanD"), 1), "the archive is damaged")
 
-	centre.cfg.Deltas = wrongTarget{centre.cfg.Deltas, digestOf("odd" + randomLayer(1))}
-	wrong, _ := centre.exportDeltas(site.inventory())
-	site.expectRefusal(wrong, "does not match its digest")
+		centre.cfg.Deltas = wrongTarget{centre.cfg.Deltas, digestOf("odd" + randomLayer(1))}
+		wrong, _ := centre.exportDeltas(site.inventory())
+		site.expectRefusal(wrong, "does not match its digest")
 
-	site.removeFile(randomLayer(1))
-	site.expectRefusal(archive, "lacks its base "+digestOf(randomLayer(1)).String())
+		site.removeFile(randomLayer(1))
+		site.expectRefusal(archive, "lacks its base "+digestOf(randomLayer(1)).String())
 
-	site.must(site.store.Put(t.Context(), digestOf(randomLayer(1)), deltaLayerSize, strings.NewReader(randomLayer(1))))
-	site.expectTag("app:stable", first)
-	site.importArchive(archive, admin.ImportOptions{})
-	site.expectTag("app:stable", second)
+		site.must(site.store.Put(t.Context(), digestOf(randomLayer(1)), deltaLayerSize, strings.NewReader(randomLayer(1))))
+		site.expectTag("app:stable", first)
+		site.importArchive(archive, admin.ImportOptions{})
+		site.expectTag("app:stable", second)
+	})
 }
 
 // TestBaseIsNotDeletedForRoom: the only image that could make room has the base of a delta.
 func TestBaseIsNotDeletedForRoom(t *testing.T) {
-	centre, site, first := newDeltaPair(t, deltaLayerSize*7/2)
-	have := site.inventory()
-	second := centre.release("config 2", randomLayer(2))
-	site.importArchive(centre.export(nil), admin.ImportOptions{})
-	centre.release("config 3", "new"+randomLayer(1))
-	archive, _ := centre.exportDeltas(have)
-	site.expectRefusal(archive, "free space")
-	site.expectTag("app:stable", second)
-	site.expectComplete("app", first)
+	simnet.Run(t, func(t *testing.T) {
+		centre, site, first := newDeltaPair(t, deltaLayerSize*7/2)
+		have := site.inventory()
+		second := centre.release("config 2", randomLayer(2))
+		site.importArchive(centre.export(nil), admin.ImportOptions{})
+		centre.release("config 3", "new"+randomLayer(1))
+		archive, _ := centre.exportDeltas(have)
+		site.expectRefusal(archive, "free space")
+		site.expectTag("app:stable", second)
+		site.expectComplete("app", first)
+	})
 }

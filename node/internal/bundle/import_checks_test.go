@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/signing"
 	"github.com/flotilla-registry/flotilla/node/mirror"
@@ -129,20 +130,22 @@ func TestEveryWayToSetATagPassesEveryCheck(t *testing.T) {
 	for way, setTag := range ways {
 		for _, check := range checks {
 			t.Run(way+"/"+check.name, func(t *testing.T) {
-				b := newTagBench(t)
-				from, to := b.centre.push("app", "old"), b.centre.push("app", "new", "layer")
-				b.centre.setList(entry("app:next", to)) // in a list of its own, because the bench takes one confirmation at a time
-				b.site.importArchive(b.centre.export(nil), admin.ImportOptions{})
-				b.centre.setList(entry("app:next", to), entry("app:prod", from))
-				b.site.importArchive(b.centre.export(nil), admin.ImportOptions{})
-				b.centre.setList(entry("app:next", to), entry("app:prod", to))
-				check.arrange(b)
-				t.Log(setTag(t.Context(), b))
-				if way != check.exempt {
-					b.site.expectTag("app:prod", from)
-				} else if b.site.expectTag("app:prod", to); !slices.Contains(b.confirmed, digestOf("layer")) {
-					t.Errorf("only %v are confirmed", b.confirmed)
-				}
+				simnet.Run(t, func(t *testing.T) {
+					b := newTagBench(t)
+					from, to := b.centre.push("app", "old"), b.centre.push("app", "new", "layer")
+					b.centre.setList(entry("app:next", to)) // in a list of its own, because the bench takes one confirmation at a time
+					b.site.importArchive(b.centre.export(nil), admin.ImportOptions{})
+					b.centre.setList(entry("app:next", to), entry("app:prod", from))
+					b.site.importArchive(b.centre.export(nil), admin.ImportOptions{})
+					b.centre.setList(entry("app:next", to), entry("app:prod", to))
+					check.arrange(b)
+					t.Log(setTag(t.Context(), b))
+					if way != check.exempt {
+						b.site.expectTag("app:prod", from)
+					} else if b.site.expectTag("app:prod", to); !slices.Contains(b.confirmed, digestOf("layer")) {
+						t.Errorf("only %v are confirmed", b.confirmed)
+					}
+				})
 			})
 		}
 	}

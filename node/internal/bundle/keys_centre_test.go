@@ -6,6 +6,7 @@ import (
 
 	format "github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 func (m *testMesh) identity() (identity sitelist.Identity) {
@@ -35,36 +36,42 @@ func (m *testMesh) expectTrust(want map[string][]string) {
 }
 
 func TestANewKeyKeepsWhatWasDecidedAtTheSite(t *testing.T) {
-	centre, site := newPair(t, 0)
-	vendor := format.PublicKeyOf(newPrivateKey()).String()
-	site.must(site.Trust(t.Context(), "", vendor, []string{"vendor/**"}))
-	site.must(site.Trust(t.Context(), "", centre.publicKey(), []string{"pos/**"}))
-	centre.replaceKey() // the site misses this one
-	site.must(site.FollowCentreKeys(t.Context(), centre.replaceKey()))
-	site.expectTrust(map[string][]string{vendor: {"vendor/**"}, centre.publicKey(): {"pos/**"}})
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newPair(t, 0)
+		vendor := format.PublicKeyOf(newPrivateKey()).String()
+		site.must(site.Trust(t.Context(), "", vendor, []string{"vendor/**"}))
+		site.must(site.Trust(t.Context(), "", centre.publicKey(), []string{"pos/**"}))
+		centre.replaceKey() // the site misses this one
+		site.must(site.FollowCentreKeys(t.Context(), centre.replaceKey()))
+		site.expectTrust(map[string][]string{vendor: {"vendor/**"}, centre.publicKey(): {"pos/**"}})
 
-	site.must(site.Distrust(t.Context(), "", centre.publicKey()))
-	site.must(site.FollowCentreKeys(t.Context(), centre.identity()))
-	site.expectTrust(map[string][]string{vendor: {"vendor/**"}})
+		site.must(site.Distrust(t.Context(), "", centre.publicKey()))
+		site.must(site.FollowCentreKeys(t.Context(), centre.identity()))
+		site.expectTrust(map[string][]string{vendor: {"vendor/**"}})
+	})
 }
 
 func TestAReplacedKeyDoesNotReturnWithABackup(t *testing.T) {
-	centre, site := newPair(t, 0)
-	restored := centre.identity()
-	site.must(site.FollowCentreKeys(t.Context(), centre.replaceKey()))
-	site.must(site.TrustCentre(t.Context(), sitelist.EnrolResponse{Name: "ship-3", Allow: []string{"**"}, SigningKeys: restored.BundleKeys}))
-	if site.FollowCentreKeys(t.Context(), restored) == nil || site.Trust(t.Context(), "", restored.BundleKeys[0], []string{"**"}) == nil {
-		t.Error("the replaced key was accepted")
-	}
-	site.expectTrust(nil)
-	site.must(site.FollowCentreKeys(t.Context(), centre.replaceKey()))
-	site.expectTrust(map[string][]string{centre.publicKey(): {"**"}})
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newPair(t, 0)
+		restored := centre.identity()
+		site.must(site.FollowCentreKeys(t.Context(), centre.replaceKey()))
+		site.must(site.TrustCentre(t.Context(), sitelist.EnrolResponse{Name: "ship-3", Allow: []string{"**"}, SigningKeys: restored.BundleKeys}))
+		if site.FollowCentreKeys(t.Context(), restored) == nil || site.Trust(t.Context(), "", restored.BundleKeys[0], []string{"**"}) == nil {
+			t.Error("the replaced key was accepted")
+		}
+		site.expectTrust(nil)
+		site.must(site.FollowCentreKeys(t.Context(), centre.replaceKey()))
+		site.expectTrust(map[string][]string{centre.publicKey(): {"**"}})
+	})
 }
 
 func TestAKeyFromAnEarlierReleaseIsReplaced(t *testing.T) {
 	t.Parallel()
-	centre, site := newTestMesh(t, 0), newTestMesh(t, 0)
-	site.must(site.Trust(t.Context(), "", centre.publicKey(), []string{"pos/**"})) // as its enrolment did
-	site.must(site.FollowCentreKeys(t.Context(), centre.replaceKey()))
-	site.expectTrust(map[string][]string{centre.publicKey(): {"pos/**"}})
+	simnet.Run(t, func(t *testing.T) {
+		centre, site := newTestMesh(t, 0), newTestMesh(t, 0)
+		site.must(site.Trust(t.Context(), "", centre.publicKey(), []string{"pos/**"})) // as its enrolment did
+		site.must(site.FollowCentreKeys(t.Context(), centre.replaceKey()))
+		site.expectTrust(map[string][]string{centre.publicKey(): {"pos/**"}})
+	})
 }

@@ -4,18 +4,17 @@ import (
 	"archive/tar"
 	"bytes"
 	"context"
-	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"io"
 	"log/slog"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 func TestRecentLogIsBounded(t *testing.T) {
@@ -73,47 +72,52 @@ func TestSourceThatHangsIsAbandoned(t *testing.T) {
 
 func TestArchiveNamesWhatItLacks(t *testing.T) {
 	t.Parallel()
-	peers := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch r.Host {
-		case "old":
-			http.NotFound(w, r)
-		case "down":
-			panic(http.ErrAbortHandler)
-		default:
-			_ = json.NewEncoder(w).Encode([]file{packFile("log.txt", []byte(r.Host)), packFile("../x", nil)})
+	simnet.Run(t, func(t *testing.T) {
+		peers := simnet.Of(t).NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch r.Host {
+			case "old":
+				http.NotFound(w, r)
+			case "down":
+				panic(http.ErrAbortHandler)
+			default:
+				_ = json.NewEncoder(w).Encode([]file{packFile("log.txt", []byte(r.Host)), packFile("../x", nil)})
+			}
+		}))
+		simnet.Of(t).StartTLS(peers)
+		transport := peers.Client().Transport.(*http.Transport)
+		transport.TLSClientConfig.ServerName = "127.0.0.1"
+		transport.DialContext = func(ctx context.Context, network, _ string) (net.Conn, error) {
+			return simnet.Of(t).DialContext(ctx, network, peers.Listener.Addr().String())
 		}
-	}))
-	defer peers.Close()
-	members := []Member{{"old", "old"}, {"down", "down"}}
-	for _, id := range strings.Fields("a b c d e f g h i j") { // more than are asked at once
-		members = append(members, Member{id, "twin"})
-	}
-	c := New(Config{
-		Self: Member{"self", "joining"}, ListMembers: func() []Member { return members },
-		Client: &http.Client{Transport: &http.Transport{DialTLSContext: func(context.Context, string, string) (net.Conn, error) {
-			return tls.Dial("tcp", peers.Listener.Addr().String(), peers.Client().Transport.(*http.Transport).TLSClientConfig)
-		}}},
-		NodeSources: []Source{{"status.json", func(context.Context, io.Writer) error { return errors.New("no status") }}},
+		members := []Member{{"old", "old"}, {"down", "down"}}
+		for _, id := range strings.Fields("a b c d e f g h i j") { // more than are asked at once
+			members = append(members, Member{id, "twin"})
+		}
+		c := New(Config{
+			Self: Member{"self", "joining"}, ListMembers: func() []Member { return members },
+			Client:      peers.Client(),
+			NodeSources: []Source{{"status.json", func(context.Context, io.Writer) error { return errors.New("no status") }}},
+		})
+		var out bytes.Buffer
+		if err := c.WriteArchive(t.Context(), &out, 0); err != nil {
+			t.Fatal(err)
+		}
+		files := map[string]string{}
+		for in := tar.NewReader(&out); ; {
+			h, err := in.Next()
+			if err != nil {
+				break
+			}
+			content, _ := io.ReadAll(in)
+			files[h.Name] = string(content)
+		}
+		if len(files) != 10+2+1 || files["nodes/joining/goroutines.txt"] == "" {
+			t.Errorf("%d files, want ten logs, two profiles and the summary", len(files))
+		}
+		for _, want := range []string{"upgrade it to 0.4.0", "it does not answer", "no status", "its name is invalid"} {
+			if summary := files[admin.DiagnosticsSummaryFile]; !strings.Contains(summary, want) {
+				t.Errorf("no %q in %s", want, summary)
+			}
+		}
 	})
-	var out bytes.Buffer
-	if err := c.WriteArchive(t.Context(), &out, 0); err != nil {
-		t.Fatal(err)
-	}
-	files := map[string]string{}
-	for in := tar.NewReader(&out); ; {
-		h, err := in.Next()
-		if err != nil {
-			break
-		}
-		content, _ := io.ReadAll(in)
-		files[h.Name] = string(content)
-	}
-	if len(files) != 10+2+1 || files["nodes/joining/goroutines.txt"] == "" {
-		t.Errorf("%d files, want ten logs, two profiles and the summary", len(files))
-	}
-	for _, want := range []string{"upgrade it to 0.4.0", "it does not answer", "no status", "its name is invalid"} {
-		if summary := files[admin.DiagnosticsSummaryFile]; !strings.Contains(summary, want) {
-			t.Errorf("no %q in %s", want, summary)
-		}
-	}
 }

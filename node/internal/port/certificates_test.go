@@ -15,6 +15,9 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // issueCertificate returns a certificate from authority, or a new authority if that is nil.
@@ -37,91 +40,94 @@ func issueCertificate(t *testing.T, authority *tls.Certificate) *tls.Certificate
 
 func TestClientAuthoritiesAreReloaded(t *testing.T) {
 	t.Parallel()
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
-	save := func(name, kind string, blocks ...[]byte) string { // with one time, so that only Reload notices
-		var text []byte
-		for _, der := range blocks {
-			text = append(text, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})...)
-		}
-		file := filepath.Join(dir, name)
-		must(os.WriteFile(file, text, 0o600))
-		must(os.Chtimes(file, time.Time{}, time.Unix(1e9, 0)))
-		return file
-	}
-	own, leaving, staying, coming := issueCertificate(t, nil), issueCertificate(t, nil), issueCertificate(t, nil), issueCertificate(t, nil)
-	key, _ := x509.MarshalPKCS8PrivateKey(own.PrivateKey)
-	certs, err := NewCertReloader(save("tls.crt", "CERTIFICATE", own.Leaf.Raw), save("tls.key", "PRIVATE KEY", key), log)
-	must(err)
-	must(certs.AcceptClients(save("ca.crt", "CERTIFICATE", leaving.Leaf.Raw, staying.Leaf.Raw)))
-
-	finish := make(chan struct{})
-	server := NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if len(r.TLS.VerifiedChains) == 0 {
-			w.WriteHeader(http.StatusUnauthorized)
-		} else if r.URL.Path == "/long" {
-			_ = http.NewResponseController(w).Flush()
-			select {
-			case <-finish:
-			case <-r.Context().Done():
+	simnet.Run(t, func(t *testing.T) {
+		must := func(err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
 			}
 		}
-	}), log)
-	certs.Attach(server)
-	ln, err := Listen("listen", "127.0.0.1:0")
-	must(err)
-	go func() { _ = server.ServeTLS(ln, "", "") }()
-	defer server.Close()
-
-	url, roots := "https://"+ln.Addr().String(), x509.NewCertPool()
-	roots.AddCert(own.Leaf)
-	newClient := func(authority *tls.Certificate, usesHTTP2 bool) *http.Client {
-		cert := issueCertificate(t, authority)
-		return &http.Client{Timeout: time.Minute, Transport: &http.Transport{ForceAttemptHTTP2: usesHTTP2, TLSClientConfig: &tls.Config{
-			RootCAs: roots, ClientSessionCache: tls.NewLRUClientSessionCache(1),
-			GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return cert, nil },
-		}}}
-	}
-	isAccepted := func(c *http.Client) bool {
-		resp, err := c.Get(url)
-		return err == nil && resp.Body.Close() == nil && resp.StatusCode == http.StatusOK
-	}
-	beginLongRequest := func(c *http.Client, major int) io.Reader {
-		resp, err := c.Get(url + "/long")
+		dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
+		save := func(name, kind string, blocks ...[]byte) string { // with one time, so that only Reload notices
+			var text []byte
+			for _, der := range blocks {
+				text = append(text, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})...)
+			}
+			file := filepath.Join(dir, name)
+			must(os.WriteFile(file, text, 0o600))
+			must(os.Chtimes(file, time.Time{}, time.Unix(1e9, 0)))
+			return file
+		}
+		own, leaving, staying, coming := issueCertificate(t, nil), issueCertificate(t, nil), issueCertificate(t, nil), issueCertificate(t, nil)
+		key, _ := x509.MarshalPKCS8PrivateKey(own.PrivateKey)
+		certs, err := NewCertReloader(save("tls.crt", "CERTIFICATE", own.Leaf.Raw), save("tls.key", "PRIVATE KEY", key), log)
 		must(err)
-		t.Cleanup(func() { _ = resp.Body.Close() })
-		if resp.StatusCode != http.StatusOK || resp.ProtoMajor != major {
-			t.Fatalf("%s %s", resp.Proto, resp.Status)
-		}
-		return resp.Body
-	}
-	old1, old2, kept, next := newClient(leaving, false), newClient(leaving, true), newClient(staying, true), newClient(coming, true)
-	ending, continuing := []io.Reader{beginLongRequest(old1, 1), beginLongRequest(old2, 2)}, beginLongRequest(kept, 2)
-	if !isAccepted(old1) || isAccepted(next) {
-		t.Fatal("the first file is not in force")
-	}
+		must(certs.AcceptClients(save("ca.crt", "CERTIFICATE", leaving.Leaf.Raw, staying.Leaf.Raw)))
 
-	save("ca.crt", "CERTIFICATE")
-	certs.Reload()
-	if len(certs.Problems()) != 1 || !isAccepted(newClient(leaving, true)) {
-		t.Errorf("with an empty file, the authorities must stay, with a warning: %q", certs.Problems())
-	}
-	save("ca.crt", "CERTIFICATE", staying.Leaf.Raw, coming.Leaf.Raw)
-	certs.Reload()
-	close(finish)
-	for _, body := range ending {
-		if _, err := io.ReadAll(body); err == nil {
-			t.Error("a request under the removed authority went on")
+		finish := make(chan struct{})
+		server := NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if len(r.TLS.VerifiedChains) == 0 {
+				w.WriteHeader(http.StatusUnauthorized)
+			} else if r.URL.Path == "/long" {
+				_ = http.NewResponseController(w).Flush()
+				select {
+				case <-finish:
+				case <-r.Context().Done():
+				}
+			}
+		}), log)
+		certs.Attach(server)
+		ln, err := Listen(network.New(simnet.Of(t)), "listen", "127.0.0.1:0")
+		must(err)
+		go func() { _ = server.ServeTLS(ln, "", "") }()
+		defer server.Close()
+
+		url, roots := "https://"+ln.Addr().String(), x509.NewCertPool()
+		roots.AddCert(own.Leaf)
+		newClient := func(authority *tls.Certificate, usesHTTP2 bool) *http.Client {
+			cert := issueCertificate(t, authority)
+			transport := &http.Transport{DialContext: simnet.Of(t).DialContext, ForceAttemptHTTP2: usesHTTP2, TLSClientConfig: &tls.Config{
+				RootCAs: roots, ClientSessionCache: tls.NewLRUClientSessionCache(1),
+				GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return cert, nil },
+			}}
+			return &http.Client{Timeout: time.Minute, Transport: transport}
 		}
-	}
-	_, err = io.ReadAll(continuing)
-	must(err)
-	if isAccepted(old1) || isAccepted(old2) || !isAccepted(next) || len(certs.Problems()) > 0 {
-		t.Errorf("the new file is not in force; problems: %q", certs.Problems())
-	}
+		isAccepted := func(c *http.Client) bool {
+			resp, err := c.Get(url)
+			return err == nil && resp.Body.Close() == nil && resp.StatusCode == http.StatusOK
+		}
+		beginLongRequest := func(c *http.Client, major int) io.Reader {
+			resp, err := c.Get(url + "/long")
+			must(err)
+			t.Cleanup(func() { _ = resp.Body.Close() })
+			if resp.StatusCode != http.StatusOK || resp.ProtoMajor != major {
+				t.Fatalf("%s %s", resp.Proto, resp.Status)
+			}
+			return resp.Body
+		}
+		old1, old2, kept, next := newClient(leaving, false), newClient(leaving, true), newClient(staying, true), newClient(coming, true)
+		ending, continuing := []io.Reader{beginLongRequest(old1, 1), beginLongRequest(old2, 2)}, beginLongRequest(kept, 2)
+		if !isAccepted(old1) || isAccepted(next) {
+			t.Fatal("the first file is not in force")
+		}
+
+		save("ca.crt", "CERTIFICATE")
+		certs.Reload()
+		if len(certs.Problems()) != 1 || !isAccepted(newClient(leaving, true)) {
+			t.Errorf("with an empty file, the authorities must stay, with a warning: %q", certs.Problems())
+		}
+		save("ca.crt", "CERTIFICATE", staying.Leaf.Raw, coming.Leaf.Raw)
+		certs.Reload()
+		close(finish)
+		for _, body := range ending {
+			if _, err := io.ReadAll(body); err == nil {
+				t.Error("a request under the removed authority went on")
+			}
+		}
+		_, err = io.ReadAll(continuing)
+		must(err)
+		if isAccepted(old1) || isAccepted(old2) || !isAccepted(next) || len(certs.Problems()) > 0 {
+			t.Errorf("the new file is not in force; problems: %q", certs.Problems())
+		}
+	})
 }

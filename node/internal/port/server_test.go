@@ -3,19 +3,22 @@ package port
 import (
 	"log/slog"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 func TestPanicOfAHandlerIsLogged(t *testing.T) {
-	var log strings.Builder
-	s := httptest.NewUnstartedServer(nil)
-	s.Config = NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("planted") }), slog.New(slog.NewTextHandler(&log, nil)))
-	s.Start()
-	_, err := http.Get(s.URL)
-	s.Close()
-	if text := log.String(); err == nil || !strings.Contains(text, "level=ERROR") || !strings.Contains(text, "planted") {
-		t.Errorf("%v, and the log has %q", err, text)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		var log strings.Builder
+		s := simnet.Of(t).NewServer(nil)
+		s.Config = NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("planted") }), slog.New(slog.NewTextHandler(&log, nil)))
+		s.Start()
+		_, err := simnet.Of(t).Client().Get(s.URL)
+		s.Close()
+		if text := log.String(); err == nil || !strings.Contains(text, "level=ERROR") || !strings.Contains(text, "planted") {
+			t.Errorf("%v, and the log has %q", err, text)
+		}
+	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
@@ -64,114 +65,126 @@ func (f *fixture) push(repo string, size int64, isAttachment bool) error {
 }
 
 func TestImageMustFitEveryQuotaOfItsRepository(t *testing.T) {
-	f := newFixture(t)
-	f.setQuota(100_000, "team/**")
-	f.setQuota(10_000, "team/small")
-	f.want(f.push("team/small", 20_000, false), oci.ErrDenied)
-	f.want(f.push("team/a", 60_000, false), nil)
-	f.want(f.push("team/b", 50_000, false), oci.ErrDenied)
-	f.want(f.push("team/a", 60_000, false), nil) // adds nothing
-	f.want(f.push("other", 500_000, false), nil)
-	if f.Refusals() != 2 {
-		t.Errorf("%d refusals", f.Refusals())
-	}
-	tag, err := f.catalog.TagHere("team/a", "latest")
-	f.want(err, nil)
-	_, err = f.catalog.DeleteManifest(t.Context(), "team/a", tag.Digest)
-	f.want(err, nil)
-	f.want(f.push("team/b", 50_000, false), nil)
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.setQuota(100_000, "team/**")
+		f.setQuota(10_000, "team/small")
+		f.want(f.push("team/small", 20_000, false), oci.ErrDenied)
+		f.want(f.push("team/a", 60_000, false), nil)
+		f.want(f.push("team/b", 50_000, false), oci.ErrDenied)
+		f.want(f.push("team/a", 60_000, false), nil) // adds nothing
+		f.want(f.push("other", 500_000, false), nil)
+		if f.Refusals() != 2 {
+			t.Errorf("%d refusals", f.Refusals())
+		}
+		tag, err := f.catalog.TagHere("team/a", "latest")
+		f.want(err, nil)
+		_, err = f.catalog.DeleteManifest(t.Context(), "team/a", tag.Digest)
+		f.want(err, nil)
+		f.want(f.push("team/b", 50_000, false), nil)
+	})
 }
 
 func TestOnlyAttachmentsUseTheReserve(t *testing.T) {
-	f := newFixture(t)
-	f.setQuota(100_000, "app")
-	f.want(f.push("app", 95_000, false), nil)
-	if lines := f.Warnings(); len(lines) != 1 || !strings.Contains(lines[0], "95 %") {
-		t.Errorf("the status says %q", lines)
-	}
-	f.want(f.push("app", minReserve, false), oci.ErrDenied)
-	f.want(f.push("app", minReserve, true), nil)
-	f.want(f.push("app", 10_000, true), oci.ErrDenied)
-	f.want(f.CheckUpload(t.Context(), "app"), nil)
-	if warnings := f.setQuota(50_000, "app"); !strings.Contains(warnings, "new images are refused") {
-		t.Errorf("lowering the quota warns: %q", warnings)
-	}
-	f.want(f.CheckUpload(t.Context(), "app"), oci.ErrDenied)
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.setQuota(100_000, "app")
+		f.want(f.push("app", 95_000, false), nil)
+		if lines := f.Warnings(); len(lines) != 1 || !strings.Contains(lines[0], "95 %") {
+			t.Errorf("the status says %q", lines)
+		}
+		f.want(f.push("app", minReserve, false), oci.ErrDenied)
+		f.want(f.push("app", minReserve, true), nil)
+		f.want(f.push("app", 10_000, true), oci.ErrDenied)
+		f.want(f.CheckUpload(t.Context(), "app"), nil)
+		if warnings := f.setQuota(50_000, "app"); !strings.Contains(warnings, "new images are refused") {
+			t.Errorf("lowering the quota warns: %q", warnings)
+		}
+		f.want(f.CheckUpload(t.Context(), "app"), oci.ErrDenied)
+	})
 }
 
 func TestQuotaIsSetAndRemovedByShortName(t *testing.T) {
-	f := newFixture(t)
-	f.setQuota(1000, "docker.io/nginx")
-	_, err := f.cfg.Settings.Change(t.Context(), "", settings.Change{Key: "upstream/docker.io", Value: []byte(`{"host":"docker.io","offline":true}`)})
-	f.want(err, nil)
-	if warnings := f.setQuota(1000, "docker.io/alpine", "app"); !strings.Contains(warnings, "matches no image") {
-		t.Errorf("the new quota warns: %q", warnings)
-	}
-	f.want(f.push("docker.io/library/alpine", 2000, false), oci.ErrDenied)
-	f.want(f.push("docker.io/library/nginx", 2000, false), nil) // its quota is older than the upstream
-	for _, patterns := range [][]string{{"app", "docker.io/alpine"}, {"docker.io/nginx"}} {
-		for _, want := range []error{nil, oci.ErrNotFound} {
-			_, err := f.RemoveQuota(t.Context(), "", patterns)
-			f.want(err, want)
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.setQuota(1000, "docker.io/nginx")
+		_, err := f.cfg.Settings.Change(t.Context(), "", settings.Change{Key: "upstream/docker.io", Value: []byte(`{"host":"docker.io","offline":true}`)})
+		f.want(err, nil)
+		if warnings := f.setQuota(1000, "docker.io/alpine", "app"); !strings.Contains(warnings, "matches no image") {
+			t.Errorf("the new quota warns: %q", warnings)
 		}
-	}
-	f.want(f.push("docker.io/library/alpine", 2000, false), nil)
+		f.want(f.push("docker.io/library/alpine", 2000, false), oci.ErrDenied)
+		f.want(f.push("docker.io/library/nginx", 2000, false), nil) // its quota is older than the upstream
+		for _, patterns := range [][]string{{"app", "docker.io/alpine"}, {"docker.io/nginx"}} {
+			for _, want := range []error{nil, oci.ErrNotFound} {
+				_, err := f.RemoveQuota(t.Context(), "", patterns)
+				f.want(err, want)
+			}
+		}
+		f.want(f.push("docker.io/library/alpine", 2000, false), nil)
+	})
 }
 
 func TestInvalidQuotasAreRefused(t *testing.T) {
-	f := newFixture(t)
-	app := []string{"app"}
-	for _, q := range []admin.Quota{{Bytes: 1}, {Repositories: app}, {Repositories: app, Bytes: maxBytes + 1}, {Repositories: []string{"a**"}, Bytes: 1}} {
-		_, err := f.SetQuota(t.Context(), "", q)
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		app := []string{"app"}
+		for _, q := range []admin.Quota{{Bytes: 1}, {Repositories: app}, {Repositories: app, Bytes: maxBytes + 1}, {Repositories: []string{"a**"}, Bytes: 1}} {
+			_, err := f.SetQuota(t.Context(), "", q)
+			f.want(err, oci.ErrUnsupported)
+		}
+		f.level = 6
+		_, err := f.SetQuota(t.Context(), "", admin.Quota{Repositories: app, Bytes: 1})
 		f.want(err, oci.ErrUnsupported)
-	}
-	f.level = 6
-	_, err := f.SetQuota(t.Context(), "", admin.Quota{Repositories: app, Bytes: 1})
-	f.want(err, oci.ErrUnsupported)
+	})
 }
 
 func TestSharedBlobCountsOnce(t *testing.T) {
-	f := newFixture(t)
-	f.setQuota(100_000, "team/**")
-	wantUsed := func(atLeast, atMost int64) {
-		t.Helper()
-		list, err := f.AllQuotas(t.Context())
-		f.want(err, nil)
-		if list[0].UsedBytes < atLeast || list[0].UsedBytes > atMost {
-			t.Fatalf("got %+v, want %d to %d bytes", list, atLeast, atMost)
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.setQuota(100_000, "team/**")
+		wantUsed := func(atLeast, atMost int64) {
+			t.Helper()
+			list, err := f.AllQuotas(t.Context())
+			f.want(err, nil)
+			if list[0].UsedBytes < atLeast || list[0].UsedBytes > atMost {
+				t.Fatalf("got %+v, want %d to %d bytes", list, atLeast, atMost)
+			}
 		}
-	}
-	services := []string{"team/a", "team/b", "team/c", "team/d"}
-	for _, repo := range services {
-		f.want(f.push(repo, 60_000, false), nil)
-	}
-	f.want(f.push("other", 50_000, false), nil)
-	f.want(f.push("team/a", 50_000, false), oci.ErrDenied) // only a repository outside the quota has it
-	for _, repo := range services {
-		wantUsed(60_000, 61_000)
-		tag, err := f.catalog.TagHere(repo, "latest")
-		f.want(err, nil)
-		_, err = f.catalog.DeleteManifest(t.Context(), repo, tag.Digest)
-		f.want(err, nil)
-	}
-	wantUsed(0, 0)
+		services := []string{"team/a", "team/b", "team/c", "team/d"}
+		for _, repo := range services {
+			f.want(f.push(repo, 60_000, false), nil)
+		}
+		f.want(f.push("other", 50_000, false), nil)
+		f.want(f.push("team/a", 50_000, false), oci.ErrDenied) // only a repository outside the quota has it
+		for _, repo := range services {
+			wantUsed(60_000, 61_000)
+			tag, err := f.catalog.TagHere(repo, "latest")
+			f.want(err, nil)
+			_, err = f.catalog.DeleteManifest(t.Context(), repo, tag.Digest)
+			f.want(err, nil)
+		}
+		wantUsed(0, 0)
+	})
 }
 
 func TestQuotaOnMirrorSaysThatCachedLayersDoNotCount(t *testing.T) {
-	f := newFixture(t)
-	_, err := f.cfg.Settings.Change(t.Context(), "", settings.Change{Key: "upstream/docker.io", Value: []byte(`{"host":"docker.io"}`)})
-	f.want(err, nil)
-	covers := map[string]bool{"**": true, "docker.io/**": true, "*.io/library/*": true, "docker.io/library/alpine": true, "team/**": false, "*": false}
-	for pattern, want := range covers {
-		if warnings := f.setQuota(1000, pattern); strings.Contains(warnings, "cached layers do not count") != want {
-			t.Errorf("%s warns: %q", pattern, warnings)
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		_, err := f.cfg.Settings.Change(t.Context(), "", settings.Change{Key: "upstream/docker.io", Value: []byte(`{"host":"docker.io"}`)})
+		f.want(err, nil)
+		covers := map[string]bool{"**": true, "docker.io/**": true, "*.io/library/*": true, "docker.io/library/alpine": true, "team/**": false, "*": false}
+		for pattern, want := range covers {
+			if warnings := f.setQuota(1000, pattern); strings.Contains(warnings, "cached layers do not count") != want {
+				t.Errorf("%s warns: %q", pattern, warnings)
+			}
 		}
-	}
-	list, err := f.AllQuotas(t.Context())
-	f.want(err, nil)
-	for _, u := range list {
-		if u.CoversMirrors != covers[u.Name()] {
-			t.Errorf("the list has %+v", u)
+		list, err := f.AllQuotas(t.Context())
+		f.want(err, nil)
+		for _, u := range list {
+			if u.CoversMirrors != covers[u.Name()] {
+				t.Errorf("the list has %+v", u)
+			}
 		}
-	}
+	})
 }

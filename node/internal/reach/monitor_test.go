@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -70,7 +72,7 @@ func newTestMesh(t *testing.T, timing Timing, ids []string, withoutRelay ...stri
 		if !slices.Contains(withoutRelay, id) {
 			mux.HandleFunc(RelayPattern, m.monitors[id].ServeRelay)
 		}
-		ln, err := net.Listen("tcp", "127.0.0.1:0")
+		ln, err := simnet.Of(t).Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -122,7 +124,7 @@ func (m *testMesh) dial(ctx context.Context, l Link, addr string) (net.Conn, err
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	c, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+	c, err := simnet.Of(m.t).DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
 	}
@@ -200,16 +202,14 @@ func linksBetween(from, to []string) (links []Link) {
 // TestEveryBrokenLinkIsNamedAndRelayed breaks each link among three idle zones, in one direction and
 // in both.
 func TestEveryBrokenLinkIsNamedAndRelayed(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for probes to time out")
-	}
 	t.Parallel()
 	zones := map[string][]string{"a": {"a1", "a2"}, "b": {"b1", "b2"}, "c": {"c1"}}
-	var cases sync.WaitGroup // the cases mostly wait, so they all run at once, which t.Parallel would not do
 	for _, name := range []string{"a>b", "b>a", "a>c", "c>a", "b>c", "c>b", "a-b", "a-c", "b-c"} {
-		cases.Go(func() { t.Run(name, func(t *testing.T) { breakAndMendLink(t, zones, name) }) })
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			simnet.Run(t, func(t *testing.T) { breakAndMendLink(t, zones, name) })
+		})
 	}
-	cases.Wait()
 }
 
 func breakAndMendLink(t *testing.T, zones map[string][]string, name string) {
@@ -235,77 +235,79 @@ func breakAndMendLink(t *testing.T, zones map[string][]string, name string) {
 // TestStalledRequestFindsTheLink has no rotation, so only the missing response can reveal the link.
 // The request has no timeout: it ends because the monitor closes its connection.
 func TestStalledRequestFindsTheLink(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for probes to time out")
-	}
 	t.Parallel()
-	timing := testTiming()
-	timing.Rotation = time.Hour
-	m := newTestMesh(t, timing, []string{"a1", "b1", "c1"})
-	m.await("the first rotation", func() bool { return m.probes.Load() >= 3 })
-	client := m.client("a1")
-	if err := askName(client, "b1"); err != nil {
-		t.Fatal(err)
-	}
-	links := []Link{{"a1", "b1"}, {"b1", "a1"}}
-	m.setFirewall(true, links...)
-	m.await("a response", func() bool { return askName(client, "b1") == nil })
-	m.awaitBroken(links...)
-	if m.monitors["c1"].Stats().RelayedBytes == 0 {
-		t.Error("the relay counted no bytes")
-	}
+	simnet.Run(t, func(t *testing.T) {
+		timing := testTiming()
+		timing.Rotation = time.Hour
+		m := newTestMesh(t, timing, []string{"a1", "b1", "c1"})
+		m.await("the first rotation", func() bool { return m.probes.Load() >= 3 })
+		client := m.client("a1")
+		if err := askName(client, "b1"); err != nil {
+			t.Fatal(err)
+		}
+		links := []Link{{"a1", "b1"}, {"b1", "a1"}}
+		m.setFirewall(true, links...)
+		m.await("a response", func() bool { return askName(client, "b1") == nil })
+		m.awaitBroken(links...)
+		if m.monitors["c1"].Stats().RelayedBytes == 0 {
+			t.Error("the relay counted no bytes")
+		}
+	})
 }
 
 func TestRelayIsReplaced(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for probes to time out")
-	}
 	t.Parallel()
-	m := newTestMesh(t, testTiming(), []string{"a1", "b1", "c1", "d1", "e1"}, "e1")
-	client := m.client("a1")
-	for _, unusable := range []string{"c1", "d1", "c1"} {
-		links := []Link{{"a1", "b1"}, {"a1", unusable}}
-		m.setFirewall(true, links...)
-		m.awaitBroken(links...)
-		m.await("a response without "+unusable, func() bool { return askName(client, "b1") == nil })
-	}
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, testTiming(), []string{"a1", "b1", "c1", "d1", "e1"}, "e1")
+		client := m.client("a1")
+		for _, unusable := range []string{"c1", "d1", "c1"} {
+			links := []Link{{"a1", "b1"}, {"a1", unusable}}
+			m.setFirewall(true, links...)
+			m.awaitBroken(links...)
+			m.await("a response without "+unusable, func() bool { return askName(client, "b1") == nil })
+		}
+	})
 }
 
 // TestDeadMemberIsNotPublished: a member that nobody reaches is unreachable at once, but its links are
 // broken only if it shows a sign of life.
 func TestDeadMemberIsNotPublished(t *testing.T) {
 	t.Parallel()
-	m := newTestMesh(t, testTiming(), []string{"a1", "b1", "c1"})
-	links := []Link{{"b1", "a1"}, {"c1", "a1"}}
-	m.setFirewall(false, links...)
-	for _, l := range links {
-		monitor := m.monitors[l.From]
-		m.await("searches for a relay have failed", func() bool {
-			monitor.mu.Lock()
-			defer monitor.mu.Unlock()
-			return monitor.links["a1"].searchDelay > 0
-		})
-		if !monitor.IsUnreachable("a1") || len(monitor.View().BrokenLinks()) > 0 {
-			t.Errorf("%s: unreachable %v, broken links %v", l.From, monitor.IsUnreachable("a1"), monitor.View().BrokenLinks())
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, testTiming(), []string{"a1", "b1", "c1"})
+		links := []Link{{"b1", "a1"}, {"c1", "a1"}}
+		m.setFirewall(false, links...)
+		for _, l := range links {
+			monitor := m.monitors[l.From]
+			m.await("searches for a relay have failed", func() bool {
+				monitor.mu.Lock()
+				defer monitor.mu.Unlock()
+				return monitor.links["a1"].searchDelay > 0
+			})
+			if !monitor.IsUnreachable("a1") || len(monitor.View().BrokenLinks()) > 0 {
+				t.Errorf("%s: unreachable %v, broken links %v", l.From, monitor.IsUnreachable("a1"), monitor.View().BrokenLinks())
+			}
 		}
-	}
-	m.mu.Lock()
-	m.leader = "a1" // its heartbeats still arrive
-	m.mu.Unlock()
-	m.awaitBroken(links...)
-	m.changeMember("a1", func(m *Member) { m.IsUp = false })
-	m.awaitBroken()
+		m.mu.Lock()
+		m.leader = "a1" // its heartbeats still arrive
+		m.mu.Unlock()
+		m.awaitBroken(links...)
+		m.changeMember("a1", func(m *Member) { m.IsUp = false })
+		m.awaitBroken()
+	})
 }
 
 func TestRelayConnectsOnlyToMembers(t *testing.T) {
 	t.Parallel()
-	m := newTestMesh(t, testTiming(), []string{"a1", "b1", "c1"})
-	for _, target := range []string{m.addrs["b1"], "c1", "unknown"} {
-		if c, err := m.monitors["a1"].openTunnel(t.Context(), "c1", target); err == nil {
-			_ = c.Close()
-			t.Errorf("c1 opened a tunnel to %s", target)
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t, testTiming(), []string{"a1", "b1", "c1"})
+		for _, target := range []string{m.addrs["b1"], "c1", "unknown"} {
+			if c, err := m.monitors["a1"].openTunnel(t.Context(), "c1", target); err == nil {
+				_ = c.Close()
+				t.Errorf("c1 opened a tunnel to %s", target)
+			}
 		}
-	}
+	})
 }
 
 func TestDeadMemberLosesItsRelay(t *testing.T) {

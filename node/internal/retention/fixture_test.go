@@ -23,6 +23,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
@@ -30,7 +31,7 @@ import (
 
 const day = 24 * time.Hour
 
-// testMesh is a Raft group on real disks and sockets. Its clocks stand still until a test moves them.
+// testMesh is a Raft group on real disks and the test's network. Its clocks stand still until a test moves them.
 //
 // Tags that start with "fixed" are immutable, "listed" on a site list, and "synced" synced. A pin names the tags
 // that start with "pinned", and a pin of whole repositories selects those with "bulk". Repositories below up.example
@@ -114,21 +115,21 @@ func (n *testNode) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.URL.Scheme, r.URL.Host = "http", addr
 	r.Header.Set("Caller", n.member.ID)
-	return http.DefaultTransport.RoundTrip(r)
+	return simnet.Of(n.mesh.TB).Client().Transport.RoundTrip(r)
 }
 
 func (n *testNode) start() {
 	m := n.mesh
 	var raftAddr string
 	n.service = New()
-	n.Catalog, raftAddr = catalogtest.Open(m, metadata.Config{
+	n.Catalog, raftAddr = catalogtest.Open(m.TB, metadata.Config{
 		Dir: n.dir, ID: n.member.ID, Client: &http.Client{Transport: n}, Now: n.now, Untagged: hookedRules{n.service, m}, MustStay: n.service.MustStay,
 		Dial: func(ctx context.Context, id string) (net.Conn, error) {
 			addr, _ := m.node(id).addresses()
 			if addr == "" {
 				return nil, errors.New("the node is down")
 			}
-			return new(net.Dialer).DialContext(ctx, "tcp", addr)
+			return simnet.Of(n.mesh.TB).DialContext(ctx, "tcp", addr)
 		},
 		Alive: func() (ids []string) {
 			for _, other := range m.nodes {
@@ -144,7 +145,7 @@ func (n *testNode) start() {
 	handler := n.PeerHandler()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.peers = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	n.peers = simnet.Of(n.mesh.TB).StartServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		handler.ServeHTTP(w, r.WithContext(peer.WithCaller(r.Context(), r.Header.Get("Caller"))))
 	}))
 	n.raftAddr, n.peerAddr = raftAddr, n.peers.Listener.Addr().String()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -53,13 +54,15 @@ func TestModelFindsPlantedBugs(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			m := newModel(t, 1, 1)
-			m.bug, m.onExpiry, m.untaggedLimit, m.ignoresSites = bug, bug.onExpiry, bug.untaggedLimit, bug.ignoresSites
-			if err := m.run(3000); err == nil || !strings.Contains(err.Error(), bug.want) {
-				t.Fatalf("got %v, want %q", err, bug.want)
-			} else {
-				t.Log(err)
-			}
+			simnet.Run(t, func(t *testing.T) {
+				m := newModel(t, 1, 1)
+				m.bug, m.onExpiry, m.untaggedLimit, m.ignoresSites = bug, bug.onExpiry, bug.untaggedLimit, bug.ignoresSites
+				if err := m.run(3000); err == nil || !strings.Contains(err.Error(), bug.want) {
+					t.Fatalf("got %v, want %q", err, bug.want)
+				} else {
+					t.Log(err)
+				}
+			})
 		})
 	}
 }

@@ -19,6 +19,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -32,15 +33,17 @@ func TestModel(t *testing.T) {
 	seeds, _ := strconv.Atoi(os.Getenv("FLOTILLA_RETENTION_SEEDS"))
 	for seed := range uint64(max(seeds, 1)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			m := newModel(t, 3, seed)
-			if err := m.run(400); err != nil {
-				t.Fatal(err)
-			}
-			m.compareReplicas()
-			t.Log(m.counts)
-			if m.counts["removed tags"] == 0 {
-				t.Error("the run has removed no tag")
-			}
+			simnet.Run(t, func(t *testing.T) {
+				m := newModel(t, 3, seed)
+				if err := m.run(400); err != nil {
+					t.Fatal(err)
+				}
+				m.compareReplicas()
+				t.Log(m.counts)
+				if m.counts["removed tags"] == 0 {
+					t.Error("the run has removed no tag")
+				}
+			})
 		})
 	}
 }

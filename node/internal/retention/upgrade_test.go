@@ -12,6 +12,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -68,45 +69,47 @@ func (r modelRule) compile(number int) *rule {
 // The repositories have ties, and tags that a sync has copied in the order of their names.
 func TestUpgradeDeletesNothingThatWasKept(t *testing.T) {
 	t.Parallel()
-	m := newModel(t, 1, 7)
-	for _, tag := range []string{"v1", "v10", "v11", "v2", "v9"} {
-		m.advance(time.Second)
-		m.store("b", m.newImage(), tag)
-	}
-	service, due := m.leader().service, 0
-	for range 25 {
-		for range 10 {
-			m.pushSomething(pickKey(m, m.repos))
+	simnet.Run(t, func(t *testing.T) {
+		m := newModel(t, 1, 7)
+		for _, tag := range []string{"v1", "v10", "v11", "v2", "v9"} {
+			m.advance(time.Second)
+			m.store("b", m.newImage(), tag)
 		}
-		m.advance(pick(m, 0, time.Hour, day))
-		for range 20 {
-			rules, setting, now := newLevel7Rules(m.random), pick(m, 0, 2*day), m.now().Add(pick(m, 0, 3*time.Hour, 2*day, 100*day))
-			var compiled ruleList
-			for i, r := range rules {
-				compiled = append(compiled, r.compile(i+1))
+		service, due := m.leader().service, 0
+		for range 25 {
+			for range 10 {
+				m.pushSomething(pickKey(m, m.repos))
 			}
-			p, err := service.newPolicy(service.cfg.Settings, compiled, setting)
-			m.must(err)
-			m.must(service.surveyMesh(t.Context(), p, now, func(r repoSurvey) error {
-				for _, tag := range r.listDue() {
-					due++
-					if keptAtLevel7(rules, r.repo, r.tags, tag, now) {
-						return fmt.Errorf("%s:%s is due under the rules %+v", r.repo, tag.Name, rules)
-					}
+			m.advance(pick(m, 0, time.Hour, day))
+			for range 20 {
+				rules, setting, now := newLevel7Rules(m.random), pick(m, 0, 2*day), m.now().Add(pick(m, 0, 3*time.Hour, 2*day, 100*day))
+				var compiled ruleList
+				for i, r := range rules {
+					compiled = append(compiled, r.compile(i+1))
 				}
-				keep := untaggedPeriodAtLevel7(rules, r.repo, setting)
-				for _, image := range r.untagged {
-					if !image.goes.IsZero() && (keep == 0 || image.goes.Before(image.since.Add(keep)) || m.atSite[image.digest]) {
-						return fmt.Errorf("%s@%s goes too early under the rules %+v", r.repo, image.digest, rules)
+				p, err := service.newPolicy(service.cfg.Settings, compiled, setting)
+				m.must(err)
+				m.must(service.surveyMesh(t.Context(), p, now, func(r repoSurvey) error {
+					for _, tag := range r.listDue() {
+						due++
+						if keptAtLevel7(rules, r.repo, r.tags, tag, now) {
+							return fmt.Errorf("%s:%s is due under the rules %+v", r.repo, tag.Name, rules)
+						}
 					}
-				}
-				return nil
-			}))
+					keep := untaggedPeriodAtLevel7(rules, r.repo, setting)
+					for _, image := range r.untagged {
+						if !image.goes.IsZero() && (keep == 0 || image.goes.Before(image.since.Add(keep)) || m.atSite[image.digest]) {
+							return fmt.Errorf("%s@%s goes too early under the rules %+v", r.repo, image.digest, rules)
+						}
+					}
+					return nil
+				}))
+			}
 		}
-	}
-	if due < 1000 {
-		t.Errorf("only %d tags were due", due)
-	}
+		if due < 1000 {
+			t.Errorf("only %d tags were due", due)
+		}
+	})
 }
 
 func newLevel7Rules(random *rand.Rand) (rules []modelRule) {

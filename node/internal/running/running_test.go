@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
@@ -68,51 +69,59 @@ func (f *fixture) expectEntries(n int) {
 }
 
 func TestEntryEndsAWeekAfterItsLastReport(t *testing.T) {
-	f := newFixture(t)
-	f.report("m", "old", "app")
-	for range keepDays {
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.report("m", "old", "app")
+		for range keepDays {
+			f.pass(day)
+			f.report("m", "app")
+		}
+		f.expectEntries(2)
 		f.pass(day)
-		f.report("m", "app")
-	}
-	f.expectEntries(2)
-	f.pass(day)
-	f.expectEntries(1)
-	for range keepDays {
-		f.pass(day)
-	}
-	f.expectEntries(0)
-	if f.isInUse() {
-		t.Error("a mesh without reports still has a status of them")
-	}
+		f.expectEntries(1)
+		for range keepDays {
+			f.pass(day)
+		}
+		f.expectEntries(0)
+		if f.isInUse() {
+			t.Error("a mesh without reports still has a status of them")
+		}
+	})
 }
 
 func TestWrongClocksExpireNothing(t *testing.T) {
-	f := newFixture(t)
-	f.report("m", "app")
-	for _, leap := range []time.Duration{400 * day, -4000 * day, 3600 * day, 30 * day} {
-		f.pass(leap)
-		f.pass(time.Minute)
-		f.expectEntries(1)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.report("m", "app")
+		for _, leap := range []time.Duration{400 * day, -4000 * day, 3600 * day, 30 * day} {
+			f.pass(leap)
+			f.pass(time.Minute)
+			f.expectEntries(1)
+		}
+	})
 }
 
 func TestRepeatedReportsWriteNothing(t *testing.T) {
-	f := newFixture(t)
-	f.report("m1", "app", "db")
-	version := f.cfg.Settings.Version()
-	f.pass(2 * time.Hour)
-	f.report("m1", "app", "db")
-	f.report("m2", "docker.io/library/app:latest")
-	if f.cfg.Settings.Version() != version {
-		t.Error("the settings have changed")
-	}
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.report("m1", "app", "db")
+		version := f.cfg.Settings.Version()
+		f.pass(2 * time.Hour)
+		f.report("m1", "app", "db")
+		f.report("m2", "docker.io/library/app:latest")
+		if f.cfg.Settings.Version() != version {
+			t.Error("the settings have changed")
+		}
+	})
 }
 
 func TestNothingIsStoredBelowTheFeatureLevel(t *testing.T) {
-	f := newFixture(t)
-	f.level--
-	f.report("m", "app")
-	f.expectEntries(0)
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.level--
+		f.report("m", "app")
+		f.expectEntries(0)
+	})
 }
 
 func listNames(prefix string, n int) (names []string) {
@@ -123,36 +132,40 @@ func listNames(prefix string, n int) (names []string) {
 }
 
 func TestFullUnionGivesUpOnlyIdleEntries(t *testing.T) {
-	f := newFixture(t)
-	for _, machine := range listNames("m", maxEntries/admin.MaxReportedImages) {
-		f.report(machine, listNames(machine+":v", admin.MaxReportedImages)...)
-	}
-	for range 2 {
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		for _, machine := range listNames("m", maxEntries/admin.MaxReportedImages) {
+			f.report(machine, listNames(machine+":v", admin.MaxReportedImages)...)
+		}
+		for range 2 {
+			f.report("late", "late")
+			f.pass(day)
+		}
 		f.report("late", "late")
-		f.pass(day)
-	}
-	f.report("late", "late")
-	f.expectEntries(maxEntries)
-	if _, refused := f.CountRefusals(); refused != 2 {
-		t.Errorf("%d refusals", refused)
-	}
+		f.expectEntries(maxEntries)
+		if _, refused := f.CountRefusals(); refused != 2 {
+			t.Errorf("%d refusals", refused)
+		}
+	})
 }
 
 func TestAccountCannotDisplaceAnother(t *testing.T) {
-	f := newFixture(t)
-	for _, machine := range listNames("m", maxMachinesPerAccount) {
-		if err := f.tryReport("greedy", machine); err != nil {
-			t.Fatal(err)
+	simnet.Run(t, func(t *testing.T) {
+		f := newFixture(t)
+		for _, machine := range listNames("m", maxMachinesPerAccount) {
+			if err := f.tryReport("greedy", machine); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	if err := f.tryReport("greedy", "further"); !errors.Is(err, oci.ErrTooManyRequests) {
-		t.Errorf("one machine too many: %v", err)
-	}
-	f.report("m0", "app")
-	f.pass(reportTTL)
-	if f.tryReport("greedy", "further") != nil {
-		t.Error("machines that no longer report still count")
-	}
+		if err := f.tryReport("greedy", "further"); !errors.Is(err, oci.ErrTooManyRequests) {
+			t.Errorf("one machine too many: %v", err)
+		}
+		f.report("m0", "app")
+		f.pass(reportTTL)
+		if f.tryReport("greedy", "further") != nil {
+			t.Error("machines that no longer report still count")
+		}
+	})
 }
 
 func TestTooFewCopiesAreNamed(t *testing.T) {

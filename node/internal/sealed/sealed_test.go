@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/sealed"
@@ -144,163 +145,179 @@ func (m *testMesh) theftWarning() string {
 }
 
 func TestOnlyListedValuesAreEncrypted(t *testing.T) {
-	m := newTestMesh(t)
-	for _, purpose := range []string{"", "other", "key 2", "url of a"} {
-		if _, err := m.sealer.Seal(purpose, "text"); err == nil {
-			t.Errorf("the purpose %q is not on the list, but was encrypted", purpose)
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		for _, purpose := range []string{"", "other", "key 2", "url of a"} {
+			if _, err := m.sealer.Seal(purpose, "text"); err == nil {
+				t.Errorf("the purpose %q is not on the list, but was encrypted", purpose)
+			}
 		}
-	}
+	})
 }
 
 func TestChangeOfTheSecret(t *testing.T) {
-	m := newTestMesh(t)
-	m.putHook("ci", "u", "t")
-	m.expect("")
-	m.restart("ab")
-	m.expect("mesh-secret/n1=rotating")
-	m.load("ba")
-	m.expect("mesh-secret/n1=rotating url/ci=rotating token/ci=rotating")
-	if _, rotation := m.MeshWarnings(m.members()); !strings.Contains(rotation, "at n1") || len(m.ValueWarnings()) != 1 {
-		t.Errorf("warnings %q and %q", rotation, m.ValueWarnings())
-	}
-	m.restart("ba")
-	m.restart("b")
-	m.expect("")
-	if records, _ := m.store.List("hook/"); !bytes.Contains(records[0].Value, []byte(`"later":9007199254740993`)) {
-		t.Errorf("a field of a later release is lost: %s", records[0].Value)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.putHook("ci", "u", "t")
+		m.expect("")
+		m.restart("ab")
+		m.expect("mesh-secret/n1=rotating")
+		m.load("ba")
+		m.expect("mesh-secret/n1=rotating url/ci=rotating token/ci=rotating")
+		if _, rotation := m.MeshWarnings(m.members()); !strings.Contains(rotation, "at n1") || len(m.ValueWarnings()) != 1 {
+			t.Errorf("warnings %q and %q", rotation, m.ValueWarnings())
+		}
+		m.restart("ba")
+		m.restart("b")
+		m.expect("")
+		if records, _ := m.store.List("hook/"); !bytes.Contains(records[0].Value, []byte(`"later":9007199254740993`)) {
+			t.Errorf("a field of a later release is lost: %s", records[0].Value)
+		}
 
-	m.others = []sealed.Member{{Name: "n2"}}
-	m.expect("mesh-secret/n2=unknown")
-	if warning := m.theftWarning(); warning != "" {
-		t.Errorf("without a theft: %s", warning)
-	}
+		m.others = []sealed.Member{{Name: "n2"}}
+		m.expect("mesh-secret/n2=unknown")
+		if warning := m.theftWarning(); warning != "" {
+			t.Errorf("without a theft: %s", warning)
+		}
+	})
 }
 
 func TestASkippedRoundLosesNothing(t *testing.T) {
-	m := newTestMesh(t)
-	m.putHook("ci", "u", "t")
-	m.restart("b")
-	m.putKey("made meanwhile")
-	m.restart("cb")
-	m.expect("mesh-secret/n1=rotating url/ci=unreadable token/ci=unreadable")
-	if counts := m.CountOpen(m.members()); counts[admin.SecretUnreadable] != 2 {
-		t.Errorf("counts %v", counts)
-	}
-	m.restart("ca")
-	m.restart("c")
-	m.expect("")
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.putHook("ci", "u", "t")
+		m.restart("b")
+		m.putKey("made meanwhile")
+		m.restart("cb")
+		m.expect("mesh-secret/n1=rotating url/ci=unreadable token/ci=unreadable")
+		if counts := m.CountOpen(m.members()); counts[admin.SecretUnreadable] != 2 {
+			t.Errorf("counts %v", counts)
+		}
+		m.restart("ca")
+		m.restart("c")
+		m.expect("")
+	})
 }
 
 func TestEncryptingAgainIsNotReplacing(t *testing.T) {
-	m := newTestMesh(t)
-	m.putHook("ci", "https://a/1", "hunter2")
-	m.put("hash/ann", "1")
-	m.declare()
-	const values = " url/ci=stolen token/ci=stolen password/ann=stolen"
-	m.expect("mesh-secret/n1=stolen" + values)
-	m.restart("ba")
-	m.expect("mesh-secret/n1=stolen" + values)
-	m.restart("b")
-	m.putHook("ci", "https://a/1", "hunter2")
-	m.expect(values)
-	if warning := m.theftWarning(); !strings.Contains(warning, "url (1), token (1), password (1)") || strings.Contains(warning, "ann") {
-		t.Errorf("warning %q", warning)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.putHook("ci", "https://a/1", "hunter2")
+		m.put("hash/ann", "1")
+		m.declare()
+		const values = " url/ci=stolen token/ci=stolen password/ann=stolen"
+		m.expect("mesh-secret/n1=stolen" + values)
+		m.restart("ba")
+		m.expect("mesh-secret/n1=stolen" + values)
+		m.restart("b")
+		m.putHook("ci", "https://a/1", "hunter2")
+		m.expect(values)
+		if warning := m.theftWarning(); !strings.Contains(warning, "url (1), token (1), password (1)") || strings.Contains(warning, "ann") {
+			t.Errorf("warning %q", warning)
+		}
 
-	m.putHook("ci", "https://a/2", "new")
-	m.put("hash/ann", "2")
-	m.put("hash/bob", "3")
-	m.expect("")
-	m.must(m.CloseTheftIfDone(t.Context(), nil))
-	m.putHook("renamed", "https://a/3", "hunter2")
-	m.restart("ba")
-	m.expect("mesh-secret/n1=stolen token/renamed=stolen")
+		m.putHook("ci", "https://a/2", "new")
+		m.put("hash/ann", "2")
+		m.put("hash/bob", "3")
+		m.expect("")
+		m.must(m.CloseTheftIfDone(t.Context(), nil))
+		m.putHook("renamed", "https://a/3", "hunter2")
+		m.restart("ba")
+		m.expect("mesh-secret/n1=stolen token/renamed=stolen")
+	})
 }
 
 func TestWhatIsReplacedTooEarlyStaysStolen(t *testing.T) {
-	m := newTestMesh(t)
-	m.putKey("old")
-	m.put("hash/ann", "1")
-	m.declare()
-	m.restart("ba")
-	m.putKey("early")
-	m.put("hash/ann", "2")
-	m.expect("mesh-secret/n1=stolen bundle-key=stolen password/ann=stolen")
-	m.restart("b")
-	m.expect("bundle-key=stolen password/ann=stolen")
-	m.put("hash/ann", "3")
-	m.putKey("old")
-	m.expect("bundle-key=stolen")
-	m.putKey("new")
-	m.expect("")
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.putKey("old")
+		m.put("hash/ann", "1")
+		m.declare()
+		m.restart("ba")
+		m.putKey("early")
+		m.put("hash/ann", "2")
+		m.expect("mesh-secret/n1=stolen bundle-key=stolen password/ann=stolen")
+		m.restart("b")
+		m.expect("bundle-key=stolen password/ann=stolen")
+		m.put("hash/ann", "3")
+		m.putKey("old")
+		m.expect("bundle-key=stolen")
+		m.putKey("new")
+		m.expect("")
+	})
 }
 
 func TestMembersAndSitesMustConfirm(t *testing.T) {
-	m := newTestMesh(t)
-	m.putKey("old")
-	m.self.TLSKeyID, m.self.CertificateExpires = "shared", m.now.Add(time.Hour)
-	m.others, m.sites = []sealed.Member{{Name: "n2"}}, map[string]string{"ship": "", "shop": ""}
-	m.declare()
-	m.restart("ba")
-	m.restart("b")
-	m.expect("mesh-secret/n2=unknown tls-key/n1=stolen tls-certificate=stolen bundle-key=stolen site/ship=stolen site/shop=stolen")
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.putKey("old")
+		m.self.TLSKeyID, m.self.CertificateExpires = "shared", m.now.Add(time.Hour)
+		m.others, m.sites = []sealed.Member{{Name: "n2"}}, map[string]string{"ship": "", "shop": ""}
+		m.declare()
+		m.restart("ba")
+		m.restart("b")
+		m.expect("mesh-secret/n2=unknown tls-key/n1=stolen tls-certificate=stolen bundle-key=stolen site/ship=stolen site/shop=stolen")
 
-	m.putKey("new")
-	m.self.TLSKeyID, m.now, m.sites["ship"] = "new", m.now.Add(2*time.Hour), "it has not reported"
-	m.must(m.CloseTheftIfDone(t.Context(), nil))
-	m.expect("mesh-secret/n2=unknown site/ship=unknown")
-	if warning := m.theftWarning(); !strings.Contains(warning, "mesh-secret (at n2), site (1)") {
-		t.Errorf("warning %q", warning)
-	}
-	m.others[0].SecretIDs, m.others[0].TLSKeyID = m.self.SecretIDs, "not seen at the theft"
-	m.expect("tls-key/n2=unknown site/ship=unknown")
-	m.must(m.accept("tls-key", "site/ship"))
-	m.expect("")
+		m.putKey("new")
+		m.self.TLSKeyID, m.now, m.sites["ship"] = "new", m.now.Add(2*time.Hour), "it has not reported"
+		m.must(m.CloseTheftIfDone(t.Context(), nil))
+		m.expect("mesh-secret/n2=unknown site/ship=unknown")
+		if warning := m.theftWarning(); !strings.Contains(warning, "mesh-secret (at n2), site (1)") {
+			t.Errorf("warning %q", warning)
+		}
+		m.others[0].SecretIDs, m.others[0].TLSKeyID = m.self.SecretIDs, "not seen at the theft"
+		m.expect("tls-key/n2=unknown site/ship=unknown")
+		m.must(m.accept("tls-key", "site/ship"))
+		m.expect("")
 
-	m.must(m.CloseTheftIfDone(t.Context(), nil))
-	m.others[0], m.sites["new"] = sealed.Member{Name: "n2"}, "it has not enrolled"
-	if warning := m.theftWarning(); warning != "" {
-		t.Errorf("after all was done: %s", warning)
-	}
+		m.must(m.CloseTheftIfDone(t.Context(), nil))
+		m.others[0], m.sites["new"] = sealed.Member{Name: "n2"}, "it has not enrolled"
+		if warning := m.theftWarning(); warning != "" {
+			t.Errorf("after all was done: %s", warning)
+		}
+	})
 }
 
 func TestAccepting(t *testing.T) {
-	m := newTestMesh(t)
-	m.putHook("ci", "u", "t")
-	m.level = metadata.LevelLifecycle - 1
-	if _, err := m.DeclareTheft(t.Context(), "ann"); !errors.Is(err, oci.ErrUnsupported) || m.accept("url/ci") == nil {
-		t.Errorf("with older members: %v", err)
-	}
-	m.level++
-	m.declare()
-	for _, ids := range [][]string{nil, {""}, {"mesh-secret"}, {"mesh-secret/n1"}, {"url/ci", "url/typo"}} {
-		if m.accept(ids...) == nil {
-			t.Errorf("%q was accepted", ids)
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.putHook("ci", "u", "t")
+		m.level = metadata.LevelLifecycle - 1
+		if _, err := m.DeclareTheft(t.Context(), "ann"); !errors.Is(err, oci.ErrUnsupported) || m.accept("url/ci") == nil {
+			t.Errorf("with older members: %v", err)
 		}
-	}
-	m.must(m.accept("url/ci"))
-	m.must(m.accept("url/ci"))
-	m.expect("mesh-secret/n1=stolen token/ci=stolen")
-	m.declare()
-	m.expect("mesh-secret/n1=stolen url/ci=stolen token/ci=stolen")
+		m.level++
+		m.declare()
+		for _, ids := range [][]string{nil, {""}, {"mesh-secret"}, {"mesh-secret/n1"}, {"url/ci", "url/typo"}} {
+			if m.accept(ids...) == nil {
+				t.Errorf("%q was accepted", ids)
+			}
+		}
+		m.must(m.accept("url/ci"))
+		m.must(m.accept("url/ci"))
+		m.expect("mesh-secret/n1=stolen token/ci=stolen")
+		m.declare()
+		m.expect("mesh-secret/n1=stolen url/ci=stolen token/ci=stolen")
+	})
 }
 
 func TestWhatCannotBeComparedStaysOpen(t *testing.T) {
-	m := newTestMesh(t)
-	m.putKey("old")
-	m.declare()
-	m.restart("b") // cannot decrypt the record of the theft
-	m.putKey("old")
-	m.putHook("later", "u", "t")
-	m.expect("bundle-key=unknown")
-	m.restart("ba")
-	m.restart("b")
-	m.expect("url/later=stolen token/later=stolen bundle-key=stolen")
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		m.putKey("old")
+		m.declare()
+		m.restart("b") // cannot decrypt the record of the theft
+		m.putKey("old")
+		m.putHook("later", "u", "t")
+		m.expect("bundle-key=unknown")
+		m.restart("ba")
+		m.restart("b")
+		m.expect("url/later=stolen token/later=stolen bundle-key=stolen")
 
-	m.restart("c")
-	m.declare() // cannot decrypt the values
-	m.restart("db")
-	m.restart("d")
-	m.expect("url/later=unknown token/later=unknown bundle-key=unknown")
+		m.restart("c")
+		m.declare() // cannot decrypt the values
+		m.restart("db")
+		m.restart("d")
+		m.expect("url/later=unknown token/later=unknown bundle-key=unknown")
+	})
 }

@@ -22,8 +22,10 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 const patience = 2 * time.Minute
@@ -67,6 +69,7 @@ func (m *testMesh) newNode(id string, change ...func(*Config)) *testNode {
 	n := &testNode{Catalog: m.catalog, mesh: m}
 	cfg := Config{
 		ID: id, Catalog: n, Settings: api.Settings(m.catalog), Peers: &http.Client{Transport: m}, RegistryName: "registry.example",
+		Network: network.New(simnet.Of(m.T)),
 		Alive: func() []string {
 			m.mu.Lock()
 			defer m.mu.Unlock()
@@ -243,7 +246,7 @@ type received struct {
 
 func (m *testMesh) newReceiver() *receiver {
 	r := &receiver{mesh: m}
-	r.Server = httptest.NewServer(r)
+	r.Server = simnet.Of(m.T).StartServer(r)
 	m.Cleanup(func() {
 		r.CloseClientConnections()
 		r.Close()

@@ -9,12 +9,12 @@ import (
 	"log"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
@@ -57,48 +57,52 @@ func (s resolvingStack) DialWith(_ context.Context, dialer *net.Dialer, _, _ str
 
 // TestFailuresKeepTheURLSecret, also if the receiver repeats it.
 func TestFailuresKeepTheURLSecret(t *testing.T) {
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body) // only then does the server notice a closed connection
-		switch r.URL.Path {
-		case "/hang":
-			<-r.Context().Done()
-		case "/cut":
-			panic(http.ErrAbortHandler)
-		case "/redirect":
-			http.Redirect(w, r, "/moved?"+r.URL.RawQuery, http.StatusTemporaryRedirect)
-		case "/echo":
-			if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
-				fmt.Fprintf(conn, "POST %s HTTP/1.1\r\n\r\n", r.RequestURI)
-				conn.Close()
+	simnet.Run(t, func(t *testing.T) {
+		server := simnet.Of(t).StartServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			_, _ = io.Copy(io.Discard, r.Body) // only then does the server notice a closed connection
+			switch r.URL.Path {
+			case "/hang":
+				<-r.Context().Done()
+			case "/cut":
+				panic(http.ErrAbortHandler)
+			case "/redirect":
+				http.Redirect(w, r, "/moved?"+r.URL.RawQuery, http.StatusTemporaryRedirect)
+			case "/echo":
+				if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
+					fmt.Fprintf(conn, "POST %s HTTP/1.1\r\n\r\n", r.RequestURI)
+					conn.Close()
+				}
+			default:
+				http.Error(w, r.RequestURI, http.StatusForbidden)
 			}
-		default:
-			http.Error(w, r.RequestURI, http.StatusForbidden)
+		}))
+		defer server.Close()
+		for path, want := range map[string]string{"/hang": "did not answer within", "/cut": "closed the connection", "/redirect": "not followed", "/echo": "not valid HTTP", "/": "403 Forbidden"} {
+			timeout := patience
+			if path == "/hang" {
+				timeout = 20 * time.Millisecond
+			}
+			p := openTestEndpoint(t, New(Config{Network: network.New(simnet.Of(t)), Timing: Timing{RequestTimeout: timeout}}), admin.Webhook{URL: server.URL + path + "?token=hunter2"})
+			if got := p.post(t.Context(), []byte("{}"), cloudEventsMediaType); !strings.Contains(got.failure, want) || strings.Contains(got.failure, "hunter2") {
+				t.Errorf("%s: %s", path, got.failure)
+			}
 		}
-	}))
-	defer server.Close()
-	for path, want := range map[string]string{"/hang": "did not answer within", "/cut": "closed the connection", "/redirect": "not followed", "/echo": "not valid HTTP", "/": "403 Forbidden"} {
-		timeout := patience
-		if path == "/hang" {
-			timeout = 20 * time.Millisecond
-		}
-		p := openTestEndpoint(t, New(Config{Timing: Timing{RequestTimeout: timeout}}), admin.Webhook{URL: server.URL + path + "?token=hunter2"})
-		if got := p.post(t.Context(), []byte("{}"), cloudEventsMediaType); !strings.Contains(got.failure, want) || strings.Contains(got.failure, "hunter2") {
-			t.Errorf("%s: %s", path, got.failure)
-		}
-	}
+	})
 }
 
 func TestPrivateCA(t *testing.T) {
-	server := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
-	server.Config.ErrorLog = log.New(io.Discard, "", 0)
-	server.StartTLS()
-	defer server.Close()
-	s := New(Config{Timing: Timing{RequestTimeout: patience}})
-	if got := openTestEndpoint(t, s, admin.Webhook{URL: server.URL}).post(t.Context(), nil, cloudEventsMediaType); !strings.Contains(got.failure, "certificate") {
-		t.Errorf("without the CA: %+v", got)
-	}
-	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
-	if got := openTestEndpoint(t, s, admin.Webhook{URL: server.URL, CA: string(ca)}).post(t.Context(), nil, cloudEventsMediaType); got.failure != "" {
-		t.Errorf("with the CA: %+v", got)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		server := simnet.Of(t).NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+		server.Config.ErrorLog = log.New(io.Discard, "", 0)
+		simnet.Of(t).StartTLS(server)
+		defer server.Close()
+		s := New(Config{Network: network.New(simnet.Of(t)), Timing: Timing{RequestTimeout: patience}})
+		if got := openTestEndpoint(t, s, admin.Webhook{URL: server.URL}).post(t.Context(), nil, cloudEventsMediaType); !strings.Contains(got.failure, "certificate") {
+			t.Errorf("without the CA: %+v", got)
+		}
+		ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+		if got := openTestEndpoint(t, s, admin.Webhook{URL: server.URL, CA: string(ca)}).post(t.Context(), nil, cloudEventsMediaType); got.failure != "" {
+			t.Errorf("with the CA: %+v", got)
+		}
+	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // TestMistakesAreRefused in a dry run, which stores and sends nothing.
@@ -63,69 +64,73 @@ func TestMistakesAreRefused(t *testing.T) {
 }
 
 func TestDocumentKeepsAndHidesSecrets(t *testing.T) {
-	m := newMesh(t)
-	a, r := m.start("a"), m.newReceiver()
-	document := settings.Document{Store: a.cfg.Settings, Sections: []settings.Section{a.Section()}}
-	var shown []any
-	apply := func(text string) (string, []string) {
-		changes, result, err := document.Apply(t.Context(), []byte(text), settings.ApplyOptions{})
-		m.must(err)
-		shown = append(shown, changes, result)
-		return changes, result.Warnings
-	}
-	original := fmt.Sprintf(`webhooks: [{name: a, url: "%s/hunter2", secret: "hunter2-key", events: [tagged], format: cloudevents}]`, r.URL)
-	apply(original)
-	exported, _, err := document.Export()
-	m.must(err)
-	for _, text := range []string{original, string(exported), "webhooks: [{name: a}]"} {
-		if changes, _ := apply(text); changes != "" {
-			t.Errorf("%s changes %s", text, changes)
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		a, r := m.start("a"), m.newReceiver()
+		document := settings.Document{Store: a.cfg.Settings, Sections: []settings.Section{a.Section()}}
+		var shown []any
+		apply := func(text string) (string, []string) {
+			changes, result, err := document.Apply(t.Context(), []byte(text), settings.ApplyOptions{})
+			m.must(err)
+			shown = append(shown, changes, result)
+			return changes, result.Warnings
 		}
-	}
+		original := fmt.Sprintf(`webhooks: [{name: a, url: "%s/hunter2", secret: "hunter2-key", events: [tagged], format: cloudevents}]`, r.URL)
+		apply(original)
+		exported, _, err := document.Export()
+		m.must(err)
+		for _, text := range []string{original, string(exported), "webhooks: [{name: a}]"} {
+			if changes, _ := apply(text); changes != "" {
+				t.Errorf("%s changes %s", text, changes)
+			}
+		}
 
-	r.answer(http.StatusInternalServerError)
-	apply("webhooks: [{name: a, tags: [v1]}]")
-	m.push("app", "one", "v1")
-	status := a.awaitState(admin.WebhookFailing)
-	if got := r.all()[0].request; got.URL.Path != "/hunter2" || got.Header.Get("X-Signature") == "" || !status.Signed {
-		t.Errorf("after a change of the tags: %s with %v", got.URL, got.Header)
-	}
+		r.answer(http.StatusInternalServerError)
+		apply("webhooks: [{name: a, tags: [v1]}]")
+		m.push("app", "one", "v1")
+		status := a.awaitState(admin.WebhookFailing)
+		if got := r.all()[0].request; got.URL.Path != "/hunter2" || got.Header.Get("X-Signature") == "" || !status.Signed {
+			t.Errorf("after a change of the tags: %s with %v", got.URL, got.Header)
+		}
 
-	next := m.newReceiver()
-	if changes, warnings := apply(fmt.Sprintf(`webhooks: [{name: a, url: "%s/hunter2"}]`, next.URL)); !strings.Contains(changes, "new URL") || !strings.Contains(fmt.Sprint(warnings), "is dropped") {
-		t.Errorf("a new URL: %s %q", changes, warnings)
-	}
-	if got := next.expect("tagged app:v1")[0].request; got.Header.Get("X-Signature") != "" {
-		t.Errorf("the new receiver got %v", got.Header)
-	}
+		next := m.newReceiver()
+		if changes, warnings := apply(fmt.Sprintf(`webhooks: [{name: a, url: "%s/hunter2"}]`, next.URL)); !strings.Contains(changes, "new URL") || !strings.Contains(fmt.Sprint(warnings), "is dropped") {
+			t.Errorf("a new URL: %s %q", changes, warnings)
+		}
+		if got := next.expect("tagged app:v1")[0].request; got.Header.Get("X-Signature") != "" {
+			t.Errorf("the new receiver got %v", got.Header)
+		}
 
-	list, err := a.List(t.Context())
-	m.must(err)
-	stored, err := m.catalog.Settings("")
-	m.must(err)
-	a.crash()
-	if text := fmt.Sprint(shown, string(exported), status, list, string(stored[0].Value), m.log.String()); strings.Contains(text, "hunter2") {
-		t.Errorf("a secret shows: %s", text)
-	}
-	if _, err := a.Service.Remove(t.Context(), "ann", "other"); !errors.Is(err, oci.ErrNotFound) {
-		t.Errorf("removal of an unknown webhook: %v", err)
-	}
+		list, err := a.List(t.Context())
+		m.must(err)
+		stored, err := m.catalog.Settings("")
+		m.must(err)
+		a.crash()
+		if text := fmt.Sprint(shown, string(exported), status, list, string(stored[0].Value), m.log.String()); strings.Contains(text, "hunter2") {
+			t.Errorf("a secret shows: %s", text)
+		}
+		if _, err := a.Service.Remove(t.Context(), "ann", "other"); !errors.Is(err, oci.ErrNotFound) {
+			t.Errorf("removal of an unknown webhook: %v", err)
+		}
+	})
 }
 
 func TestChangeOfTheMeshSecret(t *testing.T) {
-	m := newMesh(t)
-	r := m.newReceiver()
-	m.newNode("a").add(admin.Webhook{Name: "a", URL: r.URL + "/path", Secret: "key"})
-	m.push("app", "one", "v1")
-	a := m.start("a", withKeys(2))
-	if s := a.awaitState(admin.WebhookStalled); !strings.Contains(s.Problem, "another secret of the mesh") || len(r.all()) > 0 {
-		t.Errorf("status %+v after %d requests", s, len(r.all()))
-	}
-	b := m.newNode("b", withKeys(2, 1)).Service.cfg
-	for _, kind := range SecretKinds() {
-		m.must(settings.Reseal(t.Context(), b.Settings, kind.List, b.Seal, b.Unseal))
-	}
-	if got := r.expect("tagged app:v1")[0].request; got.URL.Path != "/path" || got.Header.Get("X-Signature") == "" {
-		t.Errorf("%s with %v", got.URL, got.Header)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		r := m.newReceiver()
+		m.newNode("a").add(admin.Webhook{Name: "a", URL: r.URL + "/path", Secret: "key"})
+		m.push("app", "one", "v1")
+		a := m.start("a", withKeys(2))
+		if s := a.awaitState(admin.WebhookStalled); !strings.Contains(s.Problem, "another secret of the mesh") || len(r.all()) > 0 {
+			t.Errorf("status %+v after %d requests", s, len(r.all()))
+		}
+		b := m.newNode("b", withKeys(2, 1)).Service.cfg
+		for _, kind := range SecretKinds() {
+			m.must(settings.Reseal(t.Context(), b.Settings, kind.List, b.Seal, b.Unseal))
+		}
+		if got := r.expect("tagged app:v1")[0].request; got.URL.Path != "/path" || got.Header.Get("X-Signature") == "" {
+			t.Errorf("%s with %v", got.URL, got.Header)
+		}
+	})
 }
