@@ -637,10 +637,10 @@ func TestTooManyOperatorsTokens(t *testing.T) {
 	})
 }
 
-// unheard is what a process knows that has yet to hear from its mesh.
-type unheard struct{ noSettings }
+// unsyncedSettings is what a process knows that has yet to hear from its mesh.
+type unsyncedSettings struct{ noSettings }
 
-func (unheard) Sync(context.Context) error { return oci.ErrUnavailable }
+func (unsyncedSettings) Sync(context.Context) error { return oci.ErrUnavailable }
 
 // TestBeforeTheMeshWasHeard: a node that joins takes nobody for one who may, only
 // because it knows of no accounts yet: not even at the root of the API, where
@@ -648,7 +648,7 @@ func (unheard) Sync(context.Context) error { return oci.ErrUnavailable }
 func TestBeforeTheMeshWasHeard(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		a, err := auth.New(auth.Config{Settings: unheard{}, Mesh: func() string { return "" }, Log: slog.New(slog.DiscardHandler)})
+		a, err := auth.New(auth.Config{Settings: unsyncedSettings{}, Mesh: func() string { return "" }, Log: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -18,7 +18,7 @@ import (
 var secret = head{"Authorization": "Bearer 1.good"}
 
 func withSecret(cfg *api.Config, _ *metadata.Cluster) {
-	o := operated{did: new([]string)}
+	o := recordingAdmin{did: new([]string)}
 	cfg.Admin = api.Admin{Members: o, Collector: o, Archive: o, Checker: o, Pinner: o, Check: func(token string) error {
 		if token != "1.good" {
 			return oci.ErrUnauthorized

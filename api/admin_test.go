@@ -18,41 +18,45 @@ import (
 
 // noAdmin lets nobody administer anything.
 func noAdmin() api.Admin {
-	o := operated{}
+	o := recordingAdmin{}
 	return api.Admin{Check: func(string) error { return oci.ErrUnauthorized }, Members: o, Collector: o, Archive: o, Checker: o, Pinner: o}
 }
 
-// operated notes what an operator had it do.
-type operated struct {
+// recordingAdmin notes what an operator had it do.
+type recordingAdmin struct {
 	did   *[]string
 	fails bool // a backup does, midway
 }
 
-func (o operated) note(format string, args ...any) error {
+func (o recordingAdmin) note(format string, args ...any) error {
 	if o.did != nil {
 		*o.did = append(*o.did, fmt.Sprintf(format, args...))
 	}
 	return nil
 }
 
-func (o operated) Drain(_ context.Context, name string, on bool) error {
+func (o recordingAdmin) Drain(_ context.Context, name string, on bool) error {
 	if name == "nobody" {
 		return oci.ErrNotFound
 	}
 	return o.note("drain %s %v", name, on)
 }
 
-func (o operated) Remove(_ context.Context, name string) error { return o.note("remove %s", name) }
+func (o recordingAdmin) Remove(_ context.Context, name string) error {
+	return o.note("remove %s", name)
+}
 
-func (o operated) Garbage(_ context.Context, n int) (api.Garbage, error) {
+func (o recordingAdmin) Garbage(_ context.Context, n int) (api.Garbage, error) {
 	return api.Garbage{}, o.note("garbage %d", n)
 }
 
-func (o operated) Collect(context.Context) error { return o.note("collect") }
+func (o recordingAdmin) Collect(context.Context) error { return o.note("collect") }
 
-func (o operated) KeepUntagged(_ context.Context, d time.Duration) error { return o.note("keep %v", d) }
+func (o recordingAdmin) KeepUntagged(_ context.Context, d time.Duration) error {
+	return o.note("keep %v", d)
+}
 
-func (o operated) Backup(_ context.Context, w io.Writer, blobs bool) error {
+func (o recordingAdmin) Backup(_ context.Context, w io.Writer, blobs bool) error {
 	_, err := io.WriteString(w, "a backup")
 	if o.fails {
 		return errors.New("a blob cannot be read")
@@ -60,44 +64,46 @@ func (o operated) Backup(_ context.Context, w io.Writer, blobs bool) error {
 	return errors.Join(err, o.note("backup %v", blobs))
 }
 
-func (o operated) Restore(_ context.Context, r io.Reader) (any, error) {
+func (o recordingAdmin) Restore(_ context.Context, r io.Reader) (any, error) {
 	b, err := io.ReadAll(r)
 	return struct{}{}, errors.Join(err, o.note("restore %s", b))
 }
 
-func (o operated) SetCopies(_ context.Context, _ string, n int) error { return o.note("copies %d", n) }
+func (o recordingAdmin) SetCopies(_ context.Context, _ string, n int) error {
+	return o.note("copies %d", n)
+}
 
-func (o operated) SetSurviveZone(_ context.Context, _ string, on bool) error {
+func (o recordingAdmin) SetSurviveZone(_ context.Context, _ string, on bool) error {
 	return o.note("survive zone %t", on)
 }
 
-func (o operated) SetMainZone(_ context.Context, _, zone string) error {
+func (o recordingAdmin) SetMainZone(_ context.Context, _, zone string) error {
 	return o.note("main zone %q", zone)
 }
 
-func (o operated) DropUnneeded(context.Context) (api.Dropped, error) {
+func (o recordingAdmin) DropUnneeded(context.Context) (api.Dropped, error) {
 	return api.Dropped{Links: 1}, o.note("drop unneeded")
 }
-func (o operated) BeginScrub() { _ = o.note("scrub") }
+func (o recordingAdmin) BeginScrub() { _ = o.note("scrub") }
 
-func (o operated) StateHash(context.Context) (uint64, string, error) {
+func (o recordingAdmin) StateHash(context.Context) (uint64, string, error) {
 	return 7, "hash", o.note("hash")
 }
 
-func (o operated) Pins(context.Context) ([]api.Pin, error) { return nil, o.note("pins") }
+func (o recordingAdmin) Pins(context.Context) ([]api.Pin, error) { return nil, o.note("pins") }
 
-func (o operated) AddPin(_ context.Context, actor string, p api.Pin) (api.PinChange, error) {
+func (o recordingAdmin) AddPin(_ context.Context, actor string, p api.Pin) (api.PinChange, error) {
 	return api.PinChange{Warnings: []string{"no such zone"}}, o.note("%s pins %s", actor, p)
 }
 
-func (o operated) RemovePin(_ context.Context, actor string, p api.Pin) (api.PinChange, error) {
+func (o recordingAdmin) RemovePin(_ context.Context, actor string, p api.Pin) (api.PinChange, error) {
 	if p.Zone == "nowhere" {
 		return api.PinChange{}, oci.ErrNotFound
 	}
 	return api.PinChange{Everywhere: true}, o.note("%s unpins %s", actor, p)
 }
 
-func (o operated) PinStatus(context.Context) (api.PinsStatus, error) {
+func (o recordingAdmin) PinStatus(context.Context) (api.PinsStatus, error) {
 	return api.PinsStatus{}, o.note("pin status")
 }
 
@@ -108,7 +114,7 @@ func TestAdmin(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		var did []string
 		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
-			o := operated{did: &did}
+			o := recordingAdmin{did: &did}
 			cfg.Admin = api.Admin{Members: o, Collector: o, Archive: o, Checker: o, Pinner: o, Dropper: o, Tuner: o, ZoneTuner: o, Check: func(token string) error {
 				if token != "1.good" {
 					return oci.ErrUnauthorized
@@ -211,7 +217,7 @@ func TestBackupFailsMidway(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) {
-			o := operated{fails: true}
+			o := recordingAdmin{fails: true}
 			cfg.Admin = api.Admin{Members: o, Collector: o, Archive: o, Checker: o, Pinner: o, Check: func(string) error { return nil }}
 		})
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, n.url+"/flotilla/v1/backup", nil)

@@ -271,13 +271,13 @@ func (n *node) wire(t testing.TB, request string) string {
 	return string(b)
 }
 
-// tardy is a body whose first byte comes only when meanwhile has happened.
-type tardy struct {
+// delayedBody is a body whose first byte comes only when meanwhile has happened.
+type delayedBody struct {
 	io.Reader
 	meanwhile func()
 }
 
-func (s *tardy) Read(p []byte) (int, error) {
+func (s *delayedBody) Read(p []byte) (int, error) {
 	if s.meanwhile != nil {
 		s.meanwhile()
 		s.meanwhile = nil
@@ -325,7 +325,7 @@ func TestAttackBodiesThatOutliveARight(t *testing.T) {
 				if rest, ok := strings.CutPrefix(path, "SESSION"); ok {
 					path = n.do(t, "POST", "/v2/team-a/app/blobs/uploads/", as(row.who), nil).want(t, 202, nil).header.Get("Location") + rest
 				}
-				r := httptest.NewRequestWithContext(t.Context(), row.method, path, &tardy{strings.NewReader(row.body), func() { row.meanwhile(t, n) }})
+				r := httptest.NewRequestWithContext(t.Context(), row.method, path, &delayedBody{strings.NewReader(row.body), func() { row.meanwhile(t, n) }})
 				for k, v := range with(row.who, oci.TypeIndex) {
 					r.Header.Set(k, v)
 				}
@@ -354,7 +354,7 @@ func TestAttackMovingATagThatHasBecomeImmutable(t *testing.T) {
 		n, _ := guarded(t)
 		n.apply(t, strings.Split(policy, "immutable:")[0])
 		m, _ := n.stock(t, "team-a/app", "v1")
-		body := &tardy{strings.NewReader(`{"schemaVersion":2,"mediaType":"` + oci.TypeIndex + `","manifests":[]}`), func() { n.apply(t, policy) }}
+		body := &delayedBody{strings.NewReader(`{"schemaVersion":2,"mediaType":"` + oci.TypeIndex + `","manifests":[]}`), func() { n.apply(t, policy) }}
 		r := httptest.NewRequestWithContext(t.Context(), "PUT", "/v2/team-a/app/manifests/v1", body)
 		for k, v := range with(alice, oci.TypeIndex) {
 			r.Header.Set(k, v)
@@ -385,7 +385,7 @@ func TestAttackHoldingBodies(t *testing.T) {
 			n.handler.ServeHTTP(w, r)
 			return w
 		}
-		held := &tardy{strings.NewReader(index), func() {
+		held := &delayedBody{strings.NewReader(index), func() {
 			if w := put(alice, "/v2/team-a/app/manifests/other", strings.NewReader(index)); w.Code != 429 {
 				t.Errorf("another manifest: %d %s", w.Code, w.Body)
 			}
@@ -419,7 +419,7 @@ func TestAttackHoldingLargeManifests(t *testing.T) {
 		defer end()
 		for i := range tries {
 			all.Go(func() {
-				rest := &tardy{strings.NewReader(""), func() { results <- 0; <-release }}
+				rest := &delayedBody{strings.NewReader(""), func() { results <- 0; <-release }}
 				r := httptest.NewRequestWithContext(t.Context(), "PUT", fmt.Sprintf("/v2/team-a/app/manifests/t%d", i), io.MultiReader(strings.NewReader(large), rest))
 				for k, v := range with(alice, oci.TypeIndex) {
 					r.Header.Set(k, v)

@@ -37,7 +37,7 @@ func BenchmarkSmall(b *testing.B) {
 	} {
 		b.Run(row.name, func(b *testing.B) {
 			r := httptest.NewRequest(row.method, row.path, http.NoBody)
-			w := &nowhere{header: http.Header{}}
+			w := &discardWriter{header: http.Header{}}
 			b.ReportAllocs()
 			for b.Loop() {
 				clear(w.header)
@@ -50,17 +50,17 @@ func BenchmarkSmall(b *testing.B) {
 	}
 }
 
-// nowhere is a connection's http.ResponseWriter without the connection.
-type nowhere struct {
+// discardWriter is a connection's http.ResponseWriter without the connection.
+type discardWriter struct {
 	header http.Header
 	status int
 }
 
-func (w *nowhere) Header() http.Header              { return w.header }
-func (w *nowhere) WriteHeader(status int)           { w.status = status }
-func (w *nowhere) Write(p []byte) (int, error)      { return len(p), nil }
-func (w *nowhere) SetReadDeadline(time.Time) error  { return nil }
-func (w *nowhere) SetWriteDeadline(time.Time) error { return nil }
+func (w *discardWriter) Header() http.Header              { return w.header }
+func (w *discardWriter) WriteHeader(status int)           { w.status = status }
+func (w *discardWriter) Write(p []byte) (int, error)      { return len(p), nil }
+func (w *discardWriter) SetReadDeadline(time.Time) error  { return nil }
+func (w *discardWriter) SetWriteDeadline(time.Time) error { return nil }
 
 // BenchmarkWho is what it costs to find out who pulls a manifest: nobody in a
 // mesh without accounts, nobody where anybody may pull, an account with a token,
@@ -98,7 +98,7 @@ func BenchmarkWho(b *testing.B) {
 			for k, v := range row.show {
 				r.Header.Set(k, v)
 			}
-			w := &nowhere{header: http.Header{}}
+			w := &discardWriter{header: http.Header{}}
 			b.ReportAllocs()
 			for b.Loop() {
 				clear(w.header)
@@ -148,7 +148,7 @@ func BenchmarkLists(b *testing.B) {
 	} {
 		b.Run(row.name, func(b *testing.B) {
 			r := httptest.NewRequest("GET", row.path, http.NoBody)
-			w := &nowhere{header: http.Header{}}
+			w := &discardWriter{header: http.Header{}}
 			for b.Loop() {
 				clear(w.header)
 				n.handler.ServeHTTP(w, r)

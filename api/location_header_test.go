@@ -63,7 +63,7 @@ func TestLocation(t *testing.T) {
 			simnet.RunRow(t, name, func(t *testing.T) {
 				h := n.handler
 				if row.public != "" {
-					h = n.named(t, row.public)
+					h = n.handlerWithPublicURL(t, row.public)
 				}
 				do := func(method, path, body string, status int, more head) string {
 					t.Helper()

@@ -20,7 +20,7 @@ func TestNamespace(t *testing.T) {
 		n := newNode(t, nil)
 		d := n.pushImage(t, "library/app", "app", "v1")
 		blob := n.pushBlob(t, "library/app", "layer")
-		named := n.named(t, "https://registry.example")
+		named := n.handlerWithPublicURL(t, "https://registry.example")
 		paths := []string{
 			"/manifests/v1", "/manifests/" + d.String(), "/blobs/" + blob.String(), "/tags/list", "/referrers/" + d.String(),
 		}

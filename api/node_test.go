@@ -122,8 +122,8 @@ func newNodeOfLevel(t testing.TB, level uint32, change func(*api.Config, *metada
 	return n
 }
 
-// named is the handler of n with a configured public URL.
-func (n *node) named(t testing.TB, publicURL string) http.Handler {
+// handlerWithPublicURL is the handler of n with a configured public URL.
+func (n *node) handlerWithPublicURL(t testing.TB, publicURL string) http.Handler {
 	t.Helper()
 	cfg := n.cfg
 	a, err := auth.New(auth.Config{

@@ -160,7 +160,7 @@ func TestPageOfTheRegistry(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		n := newNode(t, nil)
-		h := n.named(t, "http://UI.lan:80/")
+		h := n.handlerWithPublicURL(t, "http://UI.lan:80/")
 		d := n.pushImage(t, "r", "app", "v1").String()
 		at := "http://upstream:5000/v2/r/manifests/" + d
 		ask(h, "DELETE", at, head{"Origin": "http://evil.lan"}, "").refused(t, 403, "DENIED")

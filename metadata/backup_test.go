@@ -26,8 +26,8 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
-// another makes a mesh that is not the one of newMesh.
-func another(t testing.TB, n, voters int) *testMesh {
+// newOtherMesh makes a mesh that is not the one of newMesh.
+func newOtherMesh(t testing.TB, n, voters int) *testMesh {
 	m := newMesh(t)
 	m.id = "22222222-0000-4000-8000-000000000000"
 	for range n {
@@ -46,12 +46,12 @@ func backup(t testing.TB, n *testNode) []byte {
 	if int64(len(b)) != r.Size {
 		t.Errorf("%d bytes, announced were %d", len(b), r.Size)
 	}
-	n.nothingSpare(t)
+	n.wantNoLeftovers(t)
 	return b
 }
 
-// nothingSpare checks that neither backups nor restores left anything behind.
-func (n *testNode) nothingSpare(t testing.TB) {
+// wantNoLeftovers checks that neither backups nor restores left anything behind.
+func (n *testNode) wantNoLeftovers(t testing.TB) {
 	t.Helper()
 	left, err := filepath.Glob(filepath.Join(n.dir, "snapshots", "*.tmp"))
 	if len(left) > 0 || err != nil {
@@ -64,9 +64,9 @@ func (n *testNode) nothingSpare(t testing.TB) {
 func TestBackupAndRestore(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		from := grow(t, 3, 3)
+		from := newSettledMesh(t, 3, 3)
 		var last [4]atomic.Int64 // of each writer, acknowledged
-		stop := meanwhile(t, len(last), func(w int) bool {
+		stop := repeatInBackground(t, len(last), func(w int) bool {
 			i := last[w].Load() + 1
 			if err := from.nodes[w%3].push(fmt.Sprint("repo", w), "latest", int(i)); err != nil {
 				t.Error(err)
@@ -88,7 +88,7 @@ func TestBackupAndRestore(t *testing.T) {
 		b := backup(t, from.follower())
 		stop()
 
-		to := another(t, 3, 3)
+		to := newOtherMesh(t, 3, 3)
 		members := fmt.Sprint(to.nodes[0].Members())
 		must(t, to.follower().Restore(context.Background(), bytes.NewReader(b), time.Now()))
 		for _, n := range to.nodes {
@@ -107,10 +107,10 @@ func TestBackupAndRestore(t *testing.T) {
 			if n.Cluster().ID != to.id || fmt.Sprint(n.Members()) != members {
 				t.Errorf("%s is of %+v, with %v", n.id, n.Cluster(), n.Members())
 			}
-			n.nothingSpare(t)
+			n.wantNoLeftovers(t)
 		}
 		to.settle(3)
-		to.goesOn(t)
+		to.wantWritesToApply(t)
 		for _, n := range to.nodes { // each finds it again, and a newcomer too
 			n.stop()
 			n.start(nil)
@@ -118,12 +118,12 @@ func TestBackupAndRestore(t *testing.T) {
 		to.settle(3)
 		to.add("y")
 		to.settle(3)
-		to.goesOn(t)
+		to.wantWritesToApply(t)
 	})
 }
 
-// goesOn checks that writes take effect, each once, and everywhere.
-func (m *testMesh) goesOn(t *testing.T) {
+// wantWritesToApply checks that writes take effect, each once, and everywhere.
+func (m *testMesh) wantWritesToApply(t *testing.T) {
 	t.Helper()
 	for i, n := range m.running() {
 		repo := "after/" + n.id
@@ -137,7 +137,7 @@ func (m *testMesh) goesOn(t *testing.T) {
 			t.Errorf("deleted again: %v", err)
 		}
 	}
-	m.equal(t)
+	m.wantEqualReplicas(t)
 }
 
 // What is no whole backup, or would cost a name, changes nothing, at the
@@ -150,13 +150,13 @@ func TestRestoreRefused(t *testing.T) {
 		good := backup(t, from.nodes[0])
 		older := newMesh(t)
 		must(t, older.addLevel("z", state.LevelHealing-1).push("r", "x", 1))
-		to := another(t, 3, 3)
+		to := newOtherMesh(t, 3, 3)
 		flipped := func(at int) []byte {
 			b := bytes.Clone(good)
 			b[at] ^= 1
 			return b
 		}
-		full := grow(t, 1, 1)
+		full := newSettledMesh(t, 1, 1)
 		must(t, full.nodes[0].push("r", "y", 2))
 		for _, tc := range []struct {
 			name   string
@@ -188,7 +188,7 @@ func TestRestoreRefused(t *testing.T) {
 					if !bytes.Equal(before, after) {
 						t.Errorf("%s has changed", n.id)
 					}
-					n.nothingSpare(t)
+					n.wantNoLeftovers(t)
 				}
 			})
 		}
@@ -196,7 +196,7 @@ func TestRestoreRefused(t *testing.T) {
 		if err := to.leader().Restore(context.Background(), broken, time.Now()); err == nil || errors.Is(err, oci.ErrDenied) {
 			t.Errorf("a line that broke: %v", err)
 		}
-		to.leader().nothingSpare(t)
+		to.leader().wantNoLeftovers(t)
 		if err := to.follower().Restore(context.Background(), bytes.NewReader(good), time.Now().Add(-state.LinkAge)); !errors.Is(err, oci.ErrOverdue) {
 			t.Errorf("with blobs that may be gone: %v", err)
 		}
@@ -214,7 +214,7 @@ func TestRestoreThenCrash(t *testing.T) {
 		from := newMesh(t)
 		must(t, from.add("z").push("r", "x", 1))
 		b := backup(t, from.nodes[0])
-		m := another(t, 3, 3)
+		m := newOtherMesh(t, 3, 3)
 		leader := m.leader()
 		file, err := leader.receiveBackup(bytes.NewReader(b))
 		must(t, err)
@@ -227,11 +227,11 @@ func TestRestoreThenCrash(t *testing.T) {
 		}
 		// The last demotion commits without the demoted node, which would campaign in vain if it missed it.
 		m.settle(1)
-		m.part([]*testNode{leader}, others, true)
+		m.setPartition([]*testNode{leader}, others, true)
 		_, err = leader.replaceState(file)
 		must(t, err)
 		leader.stop()
-		m.part([]*testNode{leader}, others, false)
+		m.setPartition([]*testNode{leader}, others, false)
 		for _, n := range others {
 			if repos, _, err := n.state.Repositories(t.Context(), Page{N: 9}, nil); len(repos) > 0 || err != nil || n.Status().State != "follower" {
 				t.Errorf("%s is %s and has %v (%v)", n.id, n.Status().State, repos, err)
@@ -242,7 +242,7 @@ func TestRestoreThenCrash(t *testing.T) {
 		for _, n := range m.nodes {
 			must(t, n.pull("r", "x", 1))
 		}
-		m.goesOn(t)
+		m.wantWritesToApply(t)
 	})
 }
 
@@ -251,7 +251,7 @@ func TestRestoreThenCrash(t *testing.T) {
 func TestVoteAlone(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := another(t, 5, 3)
+		m := newOtherMesh(t, 5, 3)
 		leader := m.leader()
 		replicas := leader.Status().Replicas
 		from, err := leader.logs.LastIndex()
@@ -282,7 +282,7 @@ func TestSlowRestore(t *testing.T) {
 		var slow atomic.Bool
 		id := from.nodes[0].id
 		c, err := open(Config{
-			Dir: t.TempDir(), ID: id, Epoch: 1, Listener: silent{make(chan struct{})},
+			Dir: t.TempDir(), ID: id, Epoch: 1, Listener: idleListener{make(chan struct{})},
 			Client: http.DefaultClient, Alive: func() []string { return []string{id} },
 			OnMembers: func([]Member, Cluster) {},
 			OnNamed: func(string, digest.Digest) {
@@ -309,12 +309,12 @@ func TestSlowRestore(t *testing.T) {
 	})
 }
 
-// silent is a port at which nobody calls.
-type silent struct{ closed chan struct{} }
+// idleListener is a port at which nobody calls.
+type idleListener struct{ closed chan struct{} }
 
-func (s silent) Accept() (net.Conn, error) { <-s.closed; return nil, net.ErrClosed }
-func (s silent) Close() error              { close(s.closed); return nil }
-func (s silent) Addr() net.Addr            { return new(net.TCPAddr) }
+func (s idleListener) Accept() (net.Conn, error) { <-s.closed; return nil, net.ErrClosed }
+func (s idleListener) Close() error              { close(s.closed); return nil }
+func (s idleListener) Addr() net.Addr            { return new(net.TCPAddr) }
 
 // A write under way when a backup is to be restored keeps it out, or comes
 // after it; it is not lost.
@@ -324,7 +324,7 @@ func TestWritesAtRestore(t *testing.T) {
 		from := newMesh(t)
 		must(t, from.add("z").push("r", "x", 1))
 		b := backup(t, from.nodes[0])
-		m := another(t, 1, 1)
+		m := newOtherMesh(t, 1, 1)
 		n := m.nodes[0]
 		var writers sync.WaitGroup
 		for i := range 4 {
@@ -368,7 +368,7 @@ func TestStateHash(t *testing.T) {
 		for i := range 30 {
 			must(t, m.leader().push("r", fmt.Sprint(i%7), i))
 		}
-		latest(t, m.leader())
+		takeSnapshot(t, m.leader())
 		m.add("z")
 		m.settle(3)
 		same := func() (index uint64, hash string) {
@@ -399,7 +399,7 @@ func TestStateHash(t *testing.T) {
 			t.Errorf("%s at entry %d, after %s at %d", h, i, hash, index)
 		}
 		for _, n := range m.running() {
-			n.nothingSpare(t)
+			n.wantNoLeftovers(t)
 		}
 		ended, cancel := context.WithCancel(context.Background())
 		cancel()

@@ -99,7 +99,7 @@ func TestLostLog(t *testing.T) {
 
 func TestThreeNodes(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		leader := m.leader()
 
 		simnet.RunRow(t, "a moved tag is seen by the next request anywhere", func(t *testing.T) {
@@ -200,7 +200,7 @@ func TestThreeNodes(t *testing.T) {
 				must(t, n.pull("burst", "399", 399))
 			}
 		})
-		simnet.RunRow(t, "all replicas are equal", func(t *testing.T) { m.equal(t) })
+		simnet.RunRow(t, "all replicas are equal", func(t *testing.T) { m.wantEqualReplicas(t) })
 		simnet.RunRow(t, "reads make no entries", func(t *testing.T) {
 			eventually(t, "the last Barrier", func() error {
 				if s := leader.Status(); len(leader.barrierDue) > 0 || leader.raft.LastIndex() != s.Applied {
@@ -219,8 +219,8 @@ func TestThreeNodes(t *testing.T) {
 	})
 }
 
-// equal compares the replicas once they have applied the same.
-func (m *testMesh) equal(t *testing.T) {
+// wantEqualReplicas compares the replicas once they have applied the same.
+func (m *testMesh) wantEqualReplicas(t *testing.T) {
 	t.Helper()
 	for _, n := range m.running() {
 		must(t, n.Writable(context.Background()))
@@ -243,7 +243,7 @@ func (m *testMesh) equal(t *testing.T) {
 func TestLeaderGone(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		leader := m.leader()
 		var others []*testNode
 		for _, n := range m.nodes {
@@ -253,7 +253,7 @@ func TestLeaderGone(t *testing.T) {
 		}
 		var done atomic.Int64  // acknowledged
 		last := make([]int, 8) // acknowledged image of each writer's tag
-		stop := meanwhile(t, len(last), func(w int) bool {
+		stop := repeatInBackground(t, len(last), func(w int) bool {
 			if err := others[w%2].push("r", fmt.Sprint("w", w), w*100000+last[w]+1); err != nil {
 				t.Errorf("writer %d: %v", w, err)
 				return false
@@ -283,7 +283,7 @@ func TestLeaderGone(t *testing.T) {
 		for w, i := range last {
 			eventually(t, "the old leader to come back", func() error { return leader.pull("r", fmt.Sprint("w", w), w*100000+i) })
 		}
-		m.equal(t)
+		m.wantEqualReplicas(t)
 	})
 }
 
@@ -313,7 +313,7 @@ func TestIsolatedLeader(t *testing.T) {
 		if len(with) != 2 || len(against) != 2 {
 			t.Fatalf("%d replicas, %d voters", len(with), len(against))
 		}
-		m.part(append(with, leader), against, true)
+		m.setPartition(append(with, leader), against, true)
 		ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
 		defer cancel()
 		if index, err := leader.leaderChecks.awaitNext(ctx); err == nil {
@@ -329,7 +329,7 @@ func TestIsolatedLeader(t *testing.T) {
 		}
 		// Meanwhile the majority goes on, and once healed all agree.
 		must(t, against[0].push("r", "x", 2))
-		m.part(append(with, leader), against, false)
+		m.setPartition(append(with, leader), against, false)
 		for _, n := range m.nodes {
 			eventually(t, "all to see it", func() error { return n.pull("r", "x", 2) })
 		}
@@ -341,7 +341,7 @@ func TestIsolatedLeader(t *testing.T) {
 func TestRetryIsOneWrite(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		n := m.follower()
 		ctx := context.Background()
 		img, body := image(1)
@@ -375,7 +375,7 @@ func TestQuorumGone(t *testing.T) {
 			must(t, n.pull("r", "x", 1))
 		}
 		last := m.nodes[2]
-		m.part([]*testNode{m.nodes[0], m.nodes[1]}, []*testNode{last}, true)
+		m.setPartition([]*testNode{m.nodes[0], m.nodes[1]}, []*testNode{last}, true)
 		eventually(t, "the last to notice", func() error {
 			if s := last.Status(); s.Leader != "" {
 				return fmt.Errorf("it follows %s", s.Leader)
@@ -385,7 +385,7 @@ func TestQuorumGone(t *testing.T) {
 		ctx := context.Background()
 		got, err := last.Manifest(ctx, "r", oci.Reference{Tag: "x"})
 		must(t, err)
-		if !got.Degraded || got.Age <= 0 || got.Age > patience {
+		if !got.Degraded || got.Age <= 0 || got.Age > waitTimeout {
 			t.Errorf("freshness %+v", got.Freshness)
 		}
 		tags, err := last.Tags(ctx, "r", Page{N: -1})
@@ -421,7 +421,7 @@ func TestQuorumGone(t *testing.T) {
 			t.Errorf("a local read is answered with %+v, %v", got.Freshness, err)
 		}
 		last.cfg.TagReads = Linearizable
-		m.part([]*testNode{m.nodes[0], m.nodes[1]}, []*testNode{last}, false)
+		m.setPartition([]*testNode{m.nodes[0], m.nodes[1]}, []*testNode{last}, false)
 		eventually(t, "fresh reads again", func() error { return last.pull("r", "x", 1) })
 	})
 }
@@ -431,7 +431,7 @@ func TestQuorumGone(t *testing.T) {
 func TestDeleteEverywhere(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		leader := m.leader()
 		must(t, leader.push("r", "x", 1))
 		gone := m.follower()
@@ -456,7 +456,7 @@ func TestDeleteEverywhere(t *testing.T) {
 func TestStepDown(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		leader := m.leader()
 		term := leader.Status().Term
 		must(t, leader.StepDown(context.Background()))
@@ -475,9 +475,9 @@ func TestStepDown(t *testing.T) {
 func TestHandOverToNobody(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		leader, gone := m.leader(), votingFollower(m)
-		m.part([]*testNode{leader}, []*testNode{gone}, true)
+		m.setPartition([]*testNode{leader}, []*testNode{gone}, true)
 		must(t, leader.push("r", "x", 1)) // raft has something to send there
 		for range 2 {
 			if err := leader.transferLeadership(context.Background(), []string{gone.id}); err == nil {
@@ -518,11 +518,11 @@ func TestMeshOfTwo(t *testing.T) {
 func TestClose(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		n := m.follower()
 		for _, o := range m.nodes {
 			if o != n {
-				m.part([]*testNode{o}, []*testNode{n}, true)
+				m.setPartition([]*testNode{o}, []*testNode{n}, true)
 			}
 		}
 		var waiting sync.WaitGroup
@@ -572,7 +572,7 @@ func TestReadyAlone(t *testing.T) {
 		must(t, (&resyncMarker{Why: "a test", Floor: state.Position{Term: 1, Index: 1}, Emptied: true, Members: []Member{whole.member()}}).write(renewed.dir))
 		for _, n := range m.nodes { // none reaches another
 			for _, other := range m.nodes {
-				m.part([]*testNode{n}, []*testNode{other}, n != other)
+				m.setPartition([]*testNode{n}, []*testNode{other}, n != other)
 			}
 		}
 		m.reads = Strict
@@ -580,7 +580,7 @@ func TestReadyAlone(t *testing.T) {
 		m.reads = ""
 		partial.start(nil)
 		renewed.start(nil)
-		eventually(t, "a look beyond the patience", func() error {
+		eventually(t, "a look beyond the waitTimeout", func() error {
 			for _, n := range m.nodes {
 				if !n.isLeaderUnreachable() || time.Since(n.openedAt) < 2*m.timing.Alone {
 					return errors.New("not yet")

@@ -13,7 +13,7 @@ import (
 func TestClocks(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 4, 3)
+		m := newSettledMesh(t, 4, 3)
 		ids := []string{"nobody"}
 		for _, n := range m.nodes {
 			ids = append(ids, n.id)
@@ -49,7 +49,7 @@ func TestClocks(t *testing.T) {
 			})
 		}
 		n := m.nodes[0]
-		m.part([]*testNode{n}, m.nodes[1:], true)
+		m.setPartition([]*testNode{n}, m.nodes[1:], true)
 		if got := n.Clocks(context.Background(), ids); len(got) > 1 {
 			t.Errorf("alone it knows %v", got)
 		}
@@ -83,7 +83,7 @@ func TestBootYearsAhead(t *testing.T) {
 func TestCanceledWriteDoesNotStallLogTime(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		for _, n := range m.nodes {
 			n.skew.Store(int64(2 * time.Hour))
 		}

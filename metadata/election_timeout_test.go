@@ -21,7 +21,7 @@ func TestElectionWithSlowSyncs(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			t.Parallel()
 			simnet.Run(t, func(t *testing.T) {
-				m := grow(t, 3, 3)
+				m := newSettledMesh(t, 3, 3)
 				must(t, m.leader().push("app", "v1", 1))
 				for _, n := range m.nodes {
 					must(t, n.pull("app", "v1", 1))

@@ -134,7 +134,7 @@ func TestUpgradeKeepsOptionalLayers(t *testing.T) {
 		m.leader().keepsBases(t, "small", "large")
 		m.sameState()
 
-		to := another(t, 3, 3)
+		to := newOtherMesh(t, 3, 3)
 		to.large.Store(digest.FromBytes(missing.([]byte)), missing)
 		must(t, to.leader().Restore(ctx, bytes.NewReader(old), time.Now()))
 		to.settle(3)

@@ -71,7 +71,7 @@ func TestExpire(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		ctx := context.Background()
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		leader := m.leader()
 		others := slices.DeleteFunc(m.running(), func(n *testNode) bool { return n == leader })
 		must(t, leader.link("r", "idle"))
@@ -124,11 +124,11 @@ func TestExpire(t *testing.T) {
 		simnet.RunRow(t, "one voter is wrong, one is gone", func(t *testing.T) {
 			must(t, leader.link("r", "idle"))
 			m.advance(25 * time.Hour)
-			m.part([]*testNode{others[1]}, []*testNode{leader, others[0]}, true)
+			m.setPartition([]*testNode{others[1]}, []*testNode{leader, others[0]}, true)
 			if _, err := leader.Expire(ctx); !errors.Is(err, oci.ErrUnavailable) {
 				t.Error(err)
 			}
-			m.part([]*testNode{others[1]}, []*testNode{leader, others[0]}, false)
+			m.setPartition([]*testNode{others[1]}, []*testNode{leader, others[0]}, false)
 			others[0].skew.Add(int64(-2 * time.Minute))
 			known(leader, idle, true)
 		})
@@ -169,7 +169,7 @@ func TestSyncTime(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		ctx := context.Background()
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		must(t, m.leader().link("r", "blob"))
 		m.advance(30 * time.Hour)
 		for _, row := range []struct {
@@ -215,7 +215,7 @@ func TestSyncTime(t *testing.T) {
 func TestClockFarAhead(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		leader := m.leader()
 		leader.skew.Store(int64(70 * 365 * 24 * time.Hour))
 		must(t, leader.push("r", "x", 1))
@@ -237,7 +237,7 @@ func TestClocksLeapInTurn(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		ctx := context.Background()
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		leader := m.leader()
 		must(t, leader.link("r", "idle"))
 		leader.skew.Add(int64(48 * time.Hour))
@@ -390,7 +390,7 @@ func TestLost(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		ctx := context.Background()
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		a, b := m.leader(), m.follower()
 		blob := digest.FromString("blob")
 		unknown := func(when string, want bool) {
@@ -450,7 +450,7 @@ func TestSync(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		ctx := context.Background()
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		leader, n := m.leader(), m.follower()
 		for i := range 50 {
 			blob := fmt.Sprint("blob", i)
@@ -461,7 +461,7 @@ func TestSync(t *testing.T) {
 			}
 		}
 		others := slices.DeleteFunc(m.running(), func(o *testNode) bool { return o == n })
-		m.part([]*testNode{n}, others, true)
+		m.setPartition([]*testNode{n}, others, true)
 		limited, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		if err := n.Sync(limited); !errors.Is(err, oci.ErrUnavailable) {
@@ -476,7 +476,7 @@ func TestLeftover(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		ctx := context.Background()
-		n := grow(t, 1, 1).leader()
+		n := newSettledMesh(t, 1, 1).leader()
 		left := func(want int64) Leftover {
 			t.Helper()
 			l, err := n.Leftover(ctx, n.cfg.Now())
@@ -514,7 +514,7 @@ func TestDropUnneeded(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		ctx := context.Background()
-		m := grow(t, 1, 1)
+		m := newSettledMesh(t, 1, 1)
 		n := m.leader()
 		for _, layer := range []string{"kept", "left", "stray"} {
 			must(t, n.link("r", layer))

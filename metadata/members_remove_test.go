@@ -59,14 +59,14 @@ func TestRemove(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			simnet.Run(t, func(t *testing.T) {
-				m := grow(t, tc.nodes, tc.voters)
+				m := newSettledMesh(t, tc.nodes, tc.voters)
 				n := tc.which(m)
 				if tc.dead {
 					n.stop()
 				}
 				others := slices.DeleteFunc(m.running(), func(o *testNode) bool { return o == n })
 				pushed := make([]int, len(others))
-				stop := meanwhile(t, len(others), func(w int) bool {
+				stop := repeatInBackground(t, len(others), func(w int) bool {
 					if err := others[w].push("r", others[w].id, pushed[w]+1); err != nil {
 						t.Errorf("at %s: %v", others[w].id, err)
 						return false
@@ -104,7 +104,7 @@ func TestRemove(t *testing.T) {
 						must(t, reader.pull("r", o.id, pushed[w]))
 					}
 				}
-				m.equal(t)
+				m.wantEqualReplicas(t)
 			})
 		})
 	}
@@ -129,7 +129,7 @@ func votingFollower(m *testMesh) *testNode {
 func TestRemoveWhileAnotherDies(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		leader := m.leader()
 		var others []*testNode
 		for _, n := range m.nodes {
@@ -160,7 +160,7 @@ func TestRemoveWhileAnotherDies(t *testing.T) {
 		m.drop(others[1])
 		others[0].start(nil)
 		m.settle(1)
-		m.equal(t)
+		m.wantEqualReplicas(t)
 	})
 }
 
@@ -181,7 +181,7 @@ func TestRemoveRefused(t *testing.T) {
 func TestNameAfterRemoval(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 4, 3)
+		m := newSettledMesh(t, 4, 3)
 		old := votingFollower(m)
 		must(t, m.leader().push("r", "x", 1))
 		old.stop()
@@ -194,7 +194,7 @@ func TestNameAfterRemoval(t *testing.T) {
 		n.join()
 		m.settle(3)
 		must(t, n.pull("r", "x", 1))
-		m.equal(t)
+		m.wantEqualReplicas(t)
 	})
 }
 
@@ -230,14 +230,14 @@ func TestOutAndIn(t *testing.T) {
 		must(t, standing(true)())
 		gone.start(nil)
 		eventually(t, "it to be taken in", standing(false))
-		m.equal(t)
+		m.wantEqualReplicas(t)
 	})
 }
 
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		n := m.follower()
 		draining := func() (all []string) {
 			for _, o := range n.Members() {

@@ -36,8 +36,8 @@ var quick = Timing{
 	Tick:     20 * time.Millisecond,
 }
 
-// patience is how long a test waits for what must come.
-const patience = 30 * time.Second
+// waitTimeout is how long a test waits for what must come.
+const waitTimeout = 30 * time.Second
 
 // testMesh runs members with real Raft and disks in one process. The link between any two can be cut.
 type testMesh struct {
@@ -60,11 +60,11 @@ type testMesh struct {
 	cut   map[[2]string]bool
 	// Gossip passes through third nodes and reports the cut lines, instead of showing members as down.
 	reportsLinks bool
-	conns        map[net.Conn]line
+	conns        map[net.Conn]connInfo
 }
 
-// line is a connection between two members.
-type line struct {
+// connInfo is a connection between two members.
+type connInfo struct {
 	ends [2]string
 	web  bool // else a raft stream
 }
@@ -72,19 +72,19 @@ type line struct {
 // testNode is a member and what a node would be around its Catalog.
 type testNode struct {
 	*Catalog
-	mesh   *testMesh
-	id     string
-	dir    string
-	zone   string
-	lines  net.Addr
-	server *http.Server
-	http   net.Addr
-	up     bool
-	fatal  chan error
-	level  uint32
-	name   string // "" for one made of the id
+	mesh     *testMesh
+	id       string
+	dir      string
+	zone     string
+	raftAddr net.Addr
+	server   *http.Server
+	http     net.Addr
+	up       bool
+	fatal    chan error
+	level    uint32
+	name     string // "" for one made of the id
 
-	// What it greets others by: its mesh's epoch, 0 while it belongs to none,
+	// What it presents to others: its mesh's epoch, 0 while it belongs to none,
 	// and whom it knows for a member, nil while it knows nobody. By mesh.mu.
 	epoch Epoch
 	pins  map[string]bool
@@ -108,7 +108,7 @@ func newMesh(t testing.TB) *testMesh {
 	m := &testMesh{
 		t: t, network: simnet.Of(t), timing: quick, id: "11111111-0000-4000-8000-000000000000",
 		bounds: limits{trailingLogs: 20480, snapshotThreshold: 8192, maxLogBytes: 256 << 20, segmentSize: 1 << 20, expireKeysPerPass: 1000},
-		cut:    make(map[[2]string]bool), conns: make(map[net.Conn]line),
+		cut:    make(map[[2]string]bool), conns: make(map[net.Conn]connInfo),
 	}
 	t.TempDir() // its removal is the last clean-up, after the nodes have stopped
 	t.Cleanup(func() {
@@ -156,8 +156,8 @@ func (m *testMesh) drop(n *testNode) {
 	m.nodes = slices.DeleteFunc(m.nodes, func(o *testNode) bool { return o == n })
 }
 
-// grow makes a mesh of n members in one zone and waits for its voters.
-func grow(t testing.TB, n, voters int) *testMesh {
+// newSettledMesh makes a mesh of n members in one zone and waits for its voters.
+func newSettledMesh(t testing.TB, n, voters int) *testMesh {
 	m := newMesh(t)
 	for range n {
 		m.add("z")
@@ -221,8 +221,8 @@ func (m *testMesh) node(id string) *testNode {
 	return nil
 }
 
-// part cuts the lines between the two sides, or mends them.
-func (m *testMesh) part(a, b []*testNode, cut bool) {
+// setPartition cuts the links between the two sides, or restores them.
+func (m *testMesh) setPartition(a, b []*testNode, cut bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, x := range a {
@@ -238,8 +238,8 @@ func (m *testMesh) part(a, b []*testNode, cut bool) {
 	}
 }
 
-// greets reports whether the two let each other in, as nodes do.
-func (m *testMesh) greets(from, to string) bool {
+// mayConnect reports whether the two let each other in, as nodes do.
+func (m *testMesh) mayConnect(from, to string) bool {
 	var a, b *testNode
 	for _, n := range m.nodes {
 		switch n.id {
@@ -277,7 +277,7 @@ func (n *testNode) pin(members []Member) {
 func (m *testMesh) dial(ctx context.Context, from, to string, web bool) (net.Conn, error) {
 	n := m.node(to)
 	m.mu.Lock()
-	cut, greets, lag := m.cut[[2]string{from, to}], m.greets(from, to), m.lag
+	cut, greets, lag := m.cut[[2]string{from, to}], m.mayConnect(from, to), m.lag
 	m.mu.Unlock()
 	if o := m.node(from); web && n != nil && o != nil && n.zone != o.zone {
 		<-time.After(lag)
@@ -286,7 +286,7 @@ func (m *testMesh) dial(ctx context.Context, from, to string, web bool) (net.Con
 		return nil, fmt.Errorf("no line from %s to %s", from, to)
 	}
 	m.mu.Lock()
-	addr := n.lines
+	addr := n.raftAddr
 	if web {
 		addr = n.http
 	}
@@ -302,20 +302,20 @@ func (m *testMesh) dial(ctx context.Context, from, to string, web bool) (net.Con
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.conns[conn] = line{[2]string{from, to}, web}
+	m.conns[conn] = connInfo{[2]string{from, to}, web}
 	if m.cut[[2]string{from, to}] {
 		conn.Close()
 	}
 	return conn, nil
 }
 
-// plain sends https://<member> over plain connections: TLS is the node's.
-type plain struct {
+// plaintextTransport sends https://<member> over plain connections: TLS is the node's.
+type plaintextTransport struct {
 	*http.Transport
 	id string // of the sender, which its certificate would prove
 }
 
-func (p plain) RoundTrip(r *http.Request) (*http.Response, error) {
+func (p plaintextTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.URL.Scheme = "http"
 	r.Header.Set("X-Caller", p.id)
@@ -347,7 +347,7 @@ func (n *testNode) start(found *Cluster) {
 	t.Helper()
 	streams, web := listen(t, n.zone), listen(t, n.zone)
 	m.mu.Lock() // other nodes dial this one while it restarts
-	n.lines, n.http, n.fatal = streams.Addr(), web.Addr(), make(chan error, 1)
+	n.raftAddr, n.http, n.fatal = streams.Addr(), web.Addr(), make(chan error, 1)
 	m.mu.Unlock()
 	transport := &http.Transport{
 		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
@@ -374,7 +374,7 @@ func (n *testNode) start(found *Cluster) {
 	m.mu.Lock()
 	n.up = true
 	m.mu.Unlock()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	c, err := open(Config{
 		IsStopping: n.isStopping.Load, OnSlowTagRead: func(leader string) { n.awaitedLeader.Store(leader) },
@@ -387,7 +387,7 @@ func (n *testNode) start(found *Cluster) {
 		IsDiskReadOnly: n.isDiskReadOnly.Load,
 		wrapLog:        n.logFaults.wrap,
 
-		Client:    &http.Client{Transport: plain{transport, n.id}},
+		Client:    &http.Client{Transport: plaintextTransport{transport, n.id}},
 		Alive:     func() []string { return m.alive(n.id) },
 		OnMembers: func(members []Member, _ Cluster) { n.pin(members) },
 		Body:      m.body,
@@ -435,7 +435,7 @@ func (m *testMesh) alive(from string) []string {
 // join enters n through the first member that runs.
 func (n *testNode) join() {
 	n.mesh.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	through := n.mesh.running()[0]
 	if err := through.Join(ctx, n.member()); err != nil {
@@ -472,7 +472,7 @@ func testLog() *slog.Logger {
 // eventually waits until look finds nothing wrong.
 func eventually(t testing.TB, what string, look func() error) {
 	t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitTimeout)
 	for {
 		err := look()
 		if err == nil {
@@ -515,9 +515,9 @@ func (n *testNode) pull(repo, tag string, i int) error {
 	return nil
 }
 
-// meanwhile has n goroutines call work over and over, each with its number, until
+// repeatInBackground has n goroutines call work over and over, each with its number, until
 // that returns false or stop is called, which waits for all of them.
-func meanwhile(t testing.TB, n int, work func(i int) bool) (stop func()) {
+func repeatInBackground(t testing.TB, n int, work func(i int) bool) (stop func()) {
 	over := make(chan struct{})
 	var working sync.WaitGroup
 	for i := range n {

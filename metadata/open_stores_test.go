@@ -18,8 +18,8 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
-// latest returns a node's newest snapshot, taken now, as raft would send it.
-func latest(t testing.TB, n *testNode) (*raft.SnapshotMeta, []byte) {
+// takeSnapshot returns a node's newest snapshot, taken now, as raft would send it.
+func takeSnapshot(t testing.TB, n *testNode) (*raft.SnapshotMeta, []byte) {
 	t.Helper()
 	must(t, n.raft.Snapshot().Error())
 	store, err := raftstore.OpenSnapshots(filepath.Join(n.dir, "snapshots"), n.state, testLog())
@@ -33,9 +33,9 @@ func latest(t testing.TB, n *testNode) (*raft.SnapshotMeta, []byte) {
 	return meta, b
 }
 
-// receive does to the folder of a node that is down what raft does when a
+// storeReceivedSnapshot does to the folder of a node that is down what raft does when a
 // snapshot comes, up to a crash before or after it was restored.
-func receive(t testing.TB, dir string, meta *raft.SnapshotMeta, b []byte, restore bool) {
+func storeReceivedSnapshot(t testing.TB, dir string, meta *raft.SnapshotMeta, b []byte, restore bool) {
 	t.Helper()
 	s, err := state.Open(state.Config{Dir: filepath.Join(dir, "state"), Log: testLog(), Fatal: func(err error) { t.Error(err) }})
 	must(t, err)
@@ -75,10 +75,10 @@ func TestSnapshotAheadOfItsIndex(t *testing.T) {
 		for i := range 20 {
 			must(t, n.push("r", "x", i))
 		}
-		meta, b := latest(t, n)
+		meta, b := takeSnapshot(t, n)
 		meta.Index -= 3
 		dir := t.TempDir()
-		receive(t, dir, meta, b, true)
+		storeReceivedSnapshot(t, dir, meta, b, true)
 		must(t, reopen(t, n, dir))
 	})
 }
@@ -93,13 +93,13 @@ func TestLogEmptiedByOlderSnapshot(t *testing.T) {
 		for i := range 10 {
 			must(t, n.push("r", "x", i))
 		}
-		meta, older := latest(t, n)
+		meta, older := takeSnapshot(t, n)
 		for i := range 10 {
 			must(t, n.push("r", "y", i))
 		}
-		_, newer := latest(t, n)
+		_, newer := takeSnapshot(t, n)
 		dir := t.TempDir()
-		receive(t, dir, meta, older, false)
+		storeReceivedSnapshot(t, dir, meta, older, false)
 		s, err := state.Open(state.Config{Dir: filepath.Join(dir, "state"), Log: testLog(), Fatal: func(err error) { t.Error(err) }})
 		must(t, err)
 		must(t, s.Restore(bytes.NewReader(newer))) // in place of the log that led there
@@ -146,8 +146,8 @@ func TestGapAfterSnapshot(t *testing.T) {
 				for i := range 50 {
 					must(t, leader.push("r", "x", i))
 				}
-				meta, b := latest(t, leader)
-				receive(t, n.dir, meta, b, restored)
+				meta, b := takeSnapshot(t, leader)
+				storeReceivedSnapshot(t, n.dir, meta, b, restored)
 				n.start(nil)
 				if last, err := n.logs.LastIndex(); err != nil || (last != 0 && last < meta.Index) {
 					t.Fatalf("the log ends at %d, the snapshot at %d (%v)", last, meta.Index, err)
@@ -155,12 +155,12 @@ func TestGapAfterSnapshot(t *testing.T) {
 				for i := range 20 {
 					must(t, leader.push("r", "x", 100+i))
 				}
-				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 				defer cancel()
 				if err := n.state.WaitApplied(ctx, leader.state.Applied()); err != nil {
 					t.Errorf("applied %d of %d: %v", n.state.Applied(), leader.state.Applied(), err)
 				}
-				m.equal(t)
+				m.wantEqualReplicas(t)
 			})
 		})
 	}
@@ -177,7 +177,7 @@ func TestDamagedSnapshotReceived(t *testing.T) {
 		for i := range 20 {
 			must(t, n.push("r", fmt.Sprint(i), i))
 		}
-		latest(t, n)
+		takeSnapshot(t, n)
 		for i := range 20 {
 			must(t, n.push("r", fmt.Sprint(i), 100+i))
 		}
@@ -186,11 +186,11 @@ func TestDamagedSnapshotReceived(t *testing.T) {
 		copyDir(t, before, n.dir)
 		n.start(nil)
 		must(t, n.push("r", "x", 1))
-		meta, b := latest(t, n)
+		meta, b := takeSnapshot(t, n)
 		n.stop()
 
 		n.dir = before
-		receive(t, n.dir, meta, b, false)
+		storeReceivedSnapshot(t, n.dir, meta, b, false)
 		file := filepath.Join(n.dir, "snapshots", newestFolder(t, n.dir), "stream")
 		b[len(b)/2] ^= 1
 		must(t, os.WriteFile(file, b, 0o600))

@@ -26,7 +26,7 @@ import (
 func TestPeerHandler(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		leader, follower := m.leader(), m.follower()
 		command := func(version uint32, edit func(*wire.Command)) []byte {
 			cmd := newMemberCommand(leader.member(), nil)
@@ -139,7 +139,7 @@ func TestPostErrors(t *testing.T) {
 func TestAnswerLost(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		n := m.follower()
 		real := n.cfg.Client.Transport
 		lost := 0
@@ -220,7 +220,7 @@ func TestCloseWithHalfABody(t *testing.T) {
 		served := make(chan struct{})
 		go func() {
 			defer close(served)
-			r := httptest.NewRequest("POST", "/metadata/propose", &tellRead{r: body, begun: begun})
+			r := httptest.NewRequest("POST", "/metadata/propose", &notifyingReader{r: body, begun: begun})
 			n.PeerHandler().ServeHTTP(w, r)
 		}()
 		go func() {
@@ -234,7 +234,7 @@ func TestCloseWithHalfABody(t *testing.T) {
 		select {
 		case err := <-closed:
 			must(t, err)
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Error("Close waits for a peer's body")
 		}
 		end.Close()
@@ -273,14 +273,14 @@ func (d *deadlines) SetReadDeadline(t time.Time) error {
 	return nil
 }
 
-// tellRead tells when the first read begins.
-type tellRead struct {
+// notifyingReader tells when the first read begins.
+type notifyingReader struct {
 	r     io.Reader
 	once  sync.Once
 	begun chan struct{}
 }
 
-func (t *tellRead) Read(p []byte) (int, error) {
+func (t *notifyingReader) Read(p []byte) (int, error) {
 	t.once.Do(func() { close(t.begun) })
 	return t.r.Read(p)
 }

@@ -25,9 +25,9 @@ func TestFarNodeCatchesUp(t *testing.T) {
 	simnet.Run(t, func(t *testing.T) {
 		const backlog, roundTrip = 2048, 150 * time.Millisecond
 		timing := quick
-		timing.Election, timing.Proof = 2*time.Second, patience
+		timing.Election, timing.Proof = 2*time.Second, waitTimeout
 		m, leader, far := newFarMesh(t, roundTrip, timing)
-		m.part([]*testNode{leader}, []*testNode{far}, true)
+		m.setPartition([]*testNode{leader}, []*testNode{far}, true)
 		var pushed atomic.Int64
 		var pushers sync.WaitGroup
 		for range 64 {
@@ -42,7 +42,7 @@ func TestFarNodeCatchesUp(t *testing.T) {
 		pushers.Wait()
 		must(t, leader.push("app", "latest", 0))
 		appends, began := far.appends.Load(), time.Now()
-		m.part([]*testNode{leader}, []*testNode{far}, false)
+		m.setPartition([]*testNode{leader}, []*testNode{far}, false)
 		must(t, far.pull("app", "latest", 0))
 		perTrip := backlog / (far.appends.Load() - appends)
 		t.Logf("%d entries per round trip, %.0f entries/s", perTrip, backlog/time.Since(began).Seconds())
@@ -64,7 +64,7 @@ func BenchmarkFarNode(b *testing.B) {
 			_, leader, far := newFarMesh(b, tc.roundTrip, Timing{})
 			var slowest time.Duration
 			version := 0
-			stop := meanwhile(b, 1, func(int) bool {
+			stop := repeatInBackground(b, 1, func(int) bool {
 				version--
 				err := leader.push("app", "latest", version)
 				began := time.Now()

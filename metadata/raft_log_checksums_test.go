@@ -45,7 +45,7 @@ func TestDamagedEntryIsNotReplicated(t *testing.T) {
 		damageLog(t, n.dir, "precious")
 		n.start(nil)
 		other := m.add("z")
-		if m.mended(t) > 0 {
+		if m.restartUntilEqual(t) > 0 {
 			t.Error("the repaired node ended")
 		}
 		must(t, other.pull("r", "precious", 1))
@@ -57,7 +57,7 @@ func TestDamagedEntryIsNotReplicated(t *testing.T) {
 func TestDamagedEntryWhileRunning(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		leader, away := m.leader(), m.follower()
 		away.stop()
 		must(t, leader.push("r", "precious", 1))
@@ -67,7 +67,7 @@ func TestDamagedEntryWhileRunning(t *testing.T) {
 			_ = leader.logs.GetLog(i+1, new(raft.Log))
 		}
 		away.start(nil)
-		if m.mended(t) == 0 {
+		if m.restartUntilEqual(t) == 0 {
 			t.Error("the node went on")
 		}
 		must(t, away.pull("r", "precious", 1))
@@ -78,7 +78,7 @@ func TestDamagedEntryWhileRunning(t *testing.T) {
 func TestDamagedEntryNotApplied(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		n := m.follower()
 		n.stop()
 		older, current := t.TempDir(), filepath.Join(n.dir, "state")
@@ -86,13 +86,13 @@ func TestDamagedEntryNotApplied(t *testing.T) {
 		n.start(nil)
 		must(t, m.leader().push("r", "precious", 1))
 		must(t, m.leader().push("r", "later", 2))
-		m.mended(t)
+		m.restartUntilEqual(t)
 		n.stop()
 		must(t, os.RemoveAll(current))
 		copyDir(t, current, older)
 		damageLog(t, n.dir, "precious")
 		n.start(nil)
-		m.mended(t)
+		m.restartUntilEqual(t)
 		must(t, n.pull("r", "precious", 1))
 	})
 }

@@ -118,11 +118,11 @@ func TestSnapshotToFollower(t *testing.T) {
 			t.Errorf("it got the log from %d on (%v)", first, err)
 		}
 		must(t, n.push("r", "after", 1001))
-		m.equal(t)
+		m.wantEqualReplicas(t)
 
 		late := m.add("z")
 		eventually(t, "the newcomer", func() error { return late.pull("r", "after", 1001) })
-		m.equal(t)
+		m.wantEqualReplicas(t)
 	})
 }
 
@@ -170,7 +170,7 @@ func openTestLog(t *testing.T, fatal func(error)) *raftstore.Log {
 func TestStalledWriteWithoutVote(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 4, 3)
+		m := newSettledMesh(t, 4, 3)
 		for _, n := range append(m.running(), newMesh(t).add("z")) {
 			voters := n.Status().Voters
 			died := make(chan error, 1)

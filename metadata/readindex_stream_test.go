@@ -171,7 +171,7 @@ func TestAskerCountsAsVoter(t *testing.T) {
 
 		// The other voters elect a leader and accept a push. The old leader confirms no read of theirs,
 		// whether or not it has noticed.
-		m.part([]*testNode{leader}, m.running(), true)
+		m.setPartition([]*testNode{leader}, m.running(), true)
 		eventually(t, "a push without the old leader", func() error { return third.push("r", "x", image+1) })
 		for _, n := range []*testNode{voter, third} {
 			if index, ok := leader.readIndexConfirmedBy(n.id, n.raft.CurrentTerm()); ok {

@@ -76,7 +76,7 @@ func TestRounds(t *testing.T) {
 func TestRoundsAreShared(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		n := m.follower()
 		must(t, n.push("r", "x", 1))
 		before := n.Status().ReadRounds
@@ -102,7 +102,7 @@ func TestRoundsAreShared(t *testing.T) {
 func TestAskVoters(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		leader := m.leader()
 		ctx := context.Background()
 		voters, _ := leader.votersAndNonVoters()
@@ -137,7 +137,7 @@ func TestFreshOverSatellite(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
-		m.timing.Proof, m.timing.Far = 200*time.Millisecond, patience
+		m.timing.Proof, m.timing.Far = 200*time.Millisecond, waitTimeout
 		for range 3 {
 			m.add("hq")
 		}
@@ -159,14 +159,14 @@ func TestFreshOverSatellite(t *testing.T) {
 func TestWaitsForLostLeader(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		must(t, m.leader().push("r", "x", 1))
 		follower, leader := m.follower(), m.leader()
 		must(t, follower.pull("r", "x", 1))
 		leader.isStopping.Store(true)
-		m.part(m.running(), m.running(), true)
+		m.setPartition(m.running(), m.running(), true)
 		began := time.Now()
-		if err := leader.push("r", "y", 2); err == nil || time.Since(began) > patience {
+		if err := leader.push("r", "y", 2); err == nil || time.Since(began) > waitTimeout {
 			t.Errorf("the write ended after %v with %v", time.Since(began), err)
 		}
 		eventually(t, "the report of a slow read", func() error {

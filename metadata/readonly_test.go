@@ -116,7 +116,7 @@ func TestOpenOnReadOnlyDisk(t *testing.T) {
 func TestDiskTurnsReadOnly(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 4, 3)
+		m := newSettledMesh(t, 4, 3)
 		n := m.leader()
 		must(t, n.push("app", "v1", 1))
 		n.logFaults.appendErrno.Store(uint64(syscall.EROFS))
@@ -200,7 +200,7 @@ func TestOpenReturnsFromStuckWrite(t *testing.T) {
 		fmt.Println(err)
 		os.Exit(1)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^"+t.Name()+"$")
 	cmd.Env = append(os.Environ(), dirVariable+"="+t.TempDir())

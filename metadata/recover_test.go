@@ -19,9 +19,9 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
-// wrecked is a mesh of three with some names, of which all have stopped.
-func wrecked(t *testing.T) (m *testMesh, one *testNode, others []*testNode) {
-	m = grow(t, 3, 3)
+// newStoppedMesh is a mesh of three with some names, of which all have stopped.
+func newStoppedMesh(t *testing.T) (m *testMesh, one *testNode, others []*testNode) {
+	m = newSettledMesh(t, 3, 3)
 	one = m.follower()
 	for i := range 5 {
 		must(t, m.leader().push("r", fmt.Sprint(i), i))
@@ -62,7 +62,7 @@ func (n *testNode) opens(t *testing.T, dir string, epoch Epoch) error {
 func TestRecover(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m, one, others := wrecked(t)
+		m, one, others := newStoppedMesh(t)
 		kept, buried := others[0], others[1]
 		got, err := Recover(RecoverConfig{Dir: one.dir, ID: one.id, Keep: []string{kept.id}, Log: testLog()})
 		must(t, err)
@@ -96,7 +96,7 @@ func TestRecover(t *testing.T) {
 		if _, err := kept.Manifest(context.Background(), "r", oci.Reference{Tag: "new"}); !errors.Is(err, oci.ErrManifestUnknown) {
 			t.Errorf("at the old majority: %v", err)
 		}
-		_, past := latest(t, kept)
+		_, past := takeSnapshot(t, kept)
 		if err := one.state.Restore(readCloser{bytes.NewReader(past)}); err == nil || !strings.Contains(err.Error(), "not of this mesh") {
 			t.Errorf("a snapshot of the old epoch: %v", err)
 		}
@@ -116,7 +116,7 @@ func TestRecover(t *testing.T) {
 		}
 		m.add("z")
 		m.settle(3)
-		m.goesOn(t)
+		m.wantWritesToApply(t)
 	})
 }
 
@@ -128,7 +128,7 @@ func (readCloser) Close() error { return nil }
 func TestRecoverDryRun(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		_, one, others := wrecked(t)
+		_, one, others := newStoppedMesh(t)
 		before := hashFolder(t, one.dir)
 		cfg := RecoverConfig{Dir: one.dir, ID: one.id, DryRun: true, Keep: []string{others[0].id}}
 		got, err := Recover(cfg)
@@ -162,7 +162,7 @@ func hashFolder(t *testing.T, dir string) string {
 func TestRecoverCrash(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m, one, _ := wrecked(t)
+		m, one, _ := newStoppedMesh(t)
 		images := map[string]string{} // step to copy of the folder
 		_, err := Recover(RecoverConfig{Dir: one.dir, ID: one.id, onStep: func(step string) {
 			images[step] = t.TempDir()
@@ -198,7 +198,7 @@ func TestRecoverCrash(t *testing.T) {
 				blank := m.add("z")
 				defer m.drop(blank)
 				eventually(t, "a newcomer", func() error { return blank.pull("r", "new", 100) })
-				m.equal(t)
+				m.wantEqualReplicas(t)
 			})
 		}
 	})
@@ -208,7 +208,7 @@ func TestRecoverCrash(t *testing.T) {
 func TestRecoverReplays(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		_, one, _ := wrecked(t)
+		_, one, _ := newStoppedMesh(t)
 		dir := filepath.Join(one.dir, "state")
 		empty := t.TempDir()
 		s, err := state.Open(state.Config{Dir: empty, Log: testLog(), Fatal: func(error) {}})
@@ -249,8 +249,8 @@ func TestRecoverWithSnapshot(t *testing.T) {
 		for i := range 50 {
 			must(t, leader.push("r", "x", i))
 		}
-		meta, b := latest(t, leader)
-		receive(t, n.dir, meta, b, false)
+		meta, b := takeSnapshot(t, leader)
+		storeReceivedSnapshot(t, n.dir, meta, b, false)
 		for _, o := range m.nodes {
 			o.stop()
 		}
@@ -270,7 +270,7 @@ func TestRecoverWithSnapshot(t *testing.T) {
 func TestRecoverRefused(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		_, one, others := wrecked(t)
+		_, one, others := newStoppedMesh(t)
 		blank := t.TempDir()
 		for _, tc := range []struct {
 			name string

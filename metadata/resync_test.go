@@ -18,9 +18,9 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
-// mended restarts nodes that have ended, as a service manager does, and waits
+// restartUntilEqual restarts nodes that have ended, as a service manager does, and waits
 // until all have the same metadata.
-func (m *testMesh) mended(t *testing.T) (restarts int) {
+func (m *testMesh) restartUntilEqual(t *testing.T) (restarts int) {
 	t.Helper()
 	eventually(t, "one history", func() error {
 		for _, n := range m.running() {
@@ -118,7 +118,7 @@ func TestOverwritten(t *testing.T) {
 					}
 				}, func(ahead, old *testNode) {})
 				ahead.start(nil)
-				if m.mended(t) == 0 {
+				if m.restartUntilEqual(t) == 0 {
 					t.Error("no member has ended")
 				}
 				for _, n := range m.running() {
@@ -137,7 +137,7 @@ func TestOverwritten(t *testing.T) {
 func TestOverwrittenInOneTerm(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		ahead := putBack(t, m, func(*testNode) {}, func(ahead, old *testNode) {
 			logs := func(n *testNode) *raftstore.Log {
 				s, err := raftstore.OpenLog(filepath.Join(n.dir, "raft"), raftnet.NewLogger(testLog()), m.bounds.forLog(), func(err error) { t.Error(err) })
@@ -154,7 +154,7 @@ func TestOverwrittenInOneTerm(t *testing.T) {
 			must(t, s.Close())
 		})
 		ahead.start(nil)
-		if m.mended(t) == 0 {
+		if m.restartUntilEqual(t) == 0 {
 			t.Error("no member has ended")
 		}
 		must(t, m.leader().push("r", "thursday", 3))
@@ -168,7 +168,7 @@ func TestOverwrittenInOneTerm(t *testing.T) {
 func TestRenewedVotes(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		n := m.follower()
 		must(t, m.leader().push("r", "x", 1))
 		must(t, n.pull("r", "x", 1))
@@ -180,7 +180,7 @@ func TestRenewedVotes(t *testing.T) {
 		}
 		n.stop()
 		others := m.running()
-		m.part([]*testNode{n}, others, true)
+		m.setPartition([]*testNode{n}, others, true)
 		n.start(nil)
 		if last, err := n.logs.LastIndex(); last != 0 || err != nil || n.state.Applied() != 0 {
 			t.Fatalf("it holds entries up to %d, %d applied (%v)", last, n.state.Applied(), err)
@@ -196,8 +196,8 @@ func TestRenewedVotes(t *testing.T) {
 				t.Errorf("a log that ends at %v of %v: %v", at, end, got)
 			}
 		}
-		m.part([]*testNode{n}, others, false)
-		m.mended(t)
+		m.setPartition([]*testNode{n}, others, false)
+		m.restartUntilEqual(t)
 		must(t, n.pull("r", "x", 1))
 		if !n.isEligibleLeader(state.Position{}) {
 			t.Error("it goes on refusing")
@@ -233,7 +233,7 @@ func TestNoRenewalAlone(t *testing.T) {
 func TestDamagedDatabase(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		n := m.follower()
 		for i := range 200 {
 			must(t, m.leader().push("r", fmt.Sprint(i), i))
@@ -271,7 +271,7 @@ func TestDamagedDatabase(t *testing.T) {
 		for i := range 200 {
 			_ = n.pull("r", fmt.Sprint(i), i) // one of them finds it
 		}
-		m.mended(t)
+		m.restartUntilEqual(t)
 		for i := range 200 {
 			must(t, n.pull("r", fmt.Sprint(i), i))
 		}

@@ -32,7 +32,7 @@ func settingsOf(t testing.TB, n *testNode, prefix string) (all []string) {
 func TestChangeEverywhere(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		ctx := context.Background()
 		for i := range 12 {
 			before := make(map[*testNode]uint64)
@@ -55,7 +55,7 @@ func TestChangeEverywhere(t *testing.T) {
 				}
 			}
 		}
-		m.equal(t)
+		m.wantEqualReplicas(t)
 	})
 }
 
@@ -64,7 +64,7 @@ func TestChangeEverywhere(t *testing.T) {
 func TestChangeRaces(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		ctx := context.Background()
 		const writers, each = 4, 5
 		var all sync.WaitGroup
@@ -108,7 +108,7 @@ func TestChangeRaces(t *testing.T) {
 func TestImmutableTag(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		errs := make([]error, len(m.nodes))
 		var all sync.WaitGroup
 		for i, n := range m.nodes {
@@ -138,7 +138,7 @@ func TestImmutableTag(t *testing.T) {
 func TestDeleteTagged(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 3, 3)
+		m := newSettledMesh(t, 3, 3)
 		n, ctx := m.follower(), context.Background()
 		img, body := image(1)
 		put := func(tag string) {
@@ -219,7 +219,7 @@ func TestSettingsTravel(t *testing.T) {
 		for i := range 30 {
 			must(t, m.leader().push("r", "x", i))
 		}
-		latest(t, m.leader())
+		takeSnapshot(t, m.leader())
 		m.add("z")
 		m.settle(3)
 		for _, n := range m.nodes {
@@ -233,7 +233,7 @@ func TestSettingsTravel(t *testing.T) {
 				t.Errorf("%s: %q at version %d", n.id, got, n.SettingsVersion())
 			}
 		}
-		m.equal(t)
+		m.wantEqualReplicas(t)
 	})
 }
 
@@ -249,7 +249,7 @@ func TestSettingsBackup(t *testing.T) {
 		must(t, err)
 		b := backup(t, from.nodes[0])
 
-		m := another(t, 3, 3)
+		m := newOtherMesh(t, 3, 3)
 		_, err = m.nodes[1].Change(ctx, "x", Change{Key: "k", Value: []byte("ours")}, Change{Key: "l", Value: []byte("ours")})
 		must(t, err)
 		was, err := m.nodes[1].Settings("k")
@@ -273,7 +273,7 @@ func TestSettingsBackup(t *testing.T) {
 		must(t, err)
 		_, err = m.leader().Change(ctx, "x", Change{Key: "k", Value: []byte("y"), If: &now[0].Revision})
 		must(t, err)
-		m.goesOn(t)
+		m.wantWritesToApply(t)
 	})
 }
 
@@ -321,7 +321,7 @@ func TestSettingsNeedLevel(t *testing.T) {
 		if err := low.addLevel("z", state.LevelSettings-1).Restore(ctx, bytes.NewReader(later), time.Now()); !errors.Is(err, oci.ErrDenied) {
 			t.Errorf("settings restored where nobody knows them: %v", err)
 		}
-		high := another(t, 1, 1).nodes[0]
+		high := newOtherMesh(t, 1, 1).nodes[0]
 		_, err = high.Change(ctx, "x", Change{Key: "own", Value: []byte("v")})
 		must(t, err)
 		must(t, high.Restore(ctx, bytes.NewReader(earlier), time.Now()))

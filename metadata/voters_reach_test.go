@@ -152,7 +152,7 @@ func TestLeadershipGoesToTheVoterThatAllReach(t *testing.T) {
 			clear(m.cut)
 			m.cut[[2]string{old.id, cutOff.id}], m.cut[[2]string{cutOff.id, old.id}] = c.outbound, c.inbound
 			m.mu.Unlock()
-			m.part(nil, nil, true) // closes the connections on the cut lines
+			m.setPartition(nil, nil, true) // closes the connections on the cut lines
 			eventually(t, fmt.Sprintf("leadership to move with %+v", c), func() error {
 				if slices.ContainsFunc(m.running(), func(n *testNode) bool { return n.Status().Leader != bridge.id }) {
 					return errors.New("not all follow the voter that all reach")
@@ -183,14 +183,14 @@ func TestCutOffVoterDoesNotDisturbTheLeader(t *testing.T) {
 			m.cut[[2]string{n.id, cutOff.id}] = n != cutOff
 		}
 		m.mu.Unlock()
-		m.part(nil, nil, true)
+		m.setPartition(nil, nil, true)
 		eventually(t, "the voter to campaign", func() error {
 			if s := cutOff.Status(); s.State != "candidate" || s.LastContact < 2*m.timing.Election {
 				return fmt.Errorf("it is a %s", s.State)
 			}
 			return nil
 		})
-		m.part(m.running(), m.running(), false)
+		m.setPartition(m.running(), m.running(), false)
 		must(t, leader.push("app", "latest", 1))
 		eventually(t, "the voter to catch up", func() error { return cutOff.pull("app", "latest", 1) })
 		if now := leader.Status().Term; now != term {

@@ -16,7 +16,7 @@ import (
 func TestResign(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
-		m := grow(t, 5, 3)
+		m := newSettledMesh(t, 5, 3)
 		leaving := []*testNode{m.leader(), votingFollower(m)}
 		ctx, cancel := context.WithCancel(t.Context())
 		var resigning sync.WaitGroup

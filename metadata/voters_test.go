@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
-// people makes members of "a1 a2 b1": the letter is the zone.
-func people(ids string) []Member {
+// parseMembers makes members of "a1 a2 b1": the letter is the zone.
+func parseMembers(ids string) []Member {
 	var ms []Member
 	for _, id := range strings.Fields(ids) {
 		ms = append(ms, Member{ID: id, Zone: id[:1]})
@@ -60,7 +60,7 @@ func TestPickVoters(t *testing.T) {
 			for id := range set(tc.gone) {
 				delete(alive, id)
 			}
-			got := pickVoters(Cluster{}, people(tc.members), alive, strings.Fields(tc.voters))
+			got := pickVoters(Cluster{}, parseMembers(tc.members), alive, strings.Fields(tc.voters))
 			slices.Sort(got)
 			if fmt.Sprint(got) != fmt.Sprint(strings.Fields(tc.want)) {
 				t.Errorf("%v, want %s", got, tc.want)
@@ -154,7 +154,7 @@ func TestTending(t *testing.T) {
 	var now time.Time
 	at := func(seconds int) time.Time { return now.Add(time.Duration(seconds) * time.Second) }
 	look := func(d *reconcileState, second int, alive string) string {
-		steady := d.updateLiveness(people("a1 a2 a3"), strings.Fields(alive), []string{"a1", "a2"}, at(second), 2*time.Second)
+		steady := d.updateLiveness(parseMembers("a1 a2 a3"), strings.Fields(alive), []string{"a1", "a2"}, at(second), 2*time.Second)
 		var ids []string
 		for id, ok := range steady {
 			if ok {
@@ -344,7 +344,7 @@ func TestVotesStayWithLargestZone(t *testing.T) {
 				office = append(office, n)
 			}
 		}
-		m.part(office, ship, true)
+		m.setPartition(office, ship, true)
 		must(t, office[0].push("r", "y", 1))
 	})
 }

@@ -61,7 +61,7 @@ func TestNamesWaitForSecondZone(t *testing.T) {
 		m.mu.Lock()
 		m.ghost = b.id
 		m.mu.Unlock()
-		m.part(a, []*testNode{b}, true)
+		m.setPartition(a, []*testNode{b}, true)
 		for _, n := range a {
 			brief, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 			manifest, body := image(7)
@@ -73,7 +73,7 @@ func TestNamesWaitForSecondZone(t *testing.T) {
 		waiting := make(chan error, 1)
 		go func() { waiting <- a[1].push("r", "late", 8) }()
 		eventually(t, "the commit", func() error { return a[1].pull("r", "late", 8) })
-		m.part(a, []*testNode{b}, false)
+		m.setPartition(a, []*testNode{b}, false)
 		must(t, <-waiting)
 
 		// Once the zone is known to be down, changes are refused before they take effect.
@@ -110,12 +110,12 @@ func TestGoalYieldsToRecordedOutage(t *testing.T) {
 		must(t, m.nodes[0].SetMainZone(t.Context(), "", "a"))
 		m.awaitVotes("a", "aab")
 		a, b := m.nodes[:2], m.nodes[2:]
-		m.part(a, b, true)
+		m.setPartition(a, b, true)
 		eventually(t, "a push in one zone", func() error { return a[0].push("r", "v1", 1) })
 		if zones := countZones(a[0].Members(), Member.Owns); zones != 1 {
 			t.Errorf("a push was confirmed while %d zones own blobs", zones)
 		}
-		m.part(a, b, false)
+		m.setPartition(a, b, false)
 		eventually(t, "the goal to apply again", func() error {
 			if _, isRequired := a[0].secondZoneMembers(a[0].id); !isRequired {
 				return errors.New("one zone is enough")
@@ -133,7 +133,7 @@ func TestSwitchoverUnderLoad(t *testing.T) {
 		m.addZones("aaabbb", 3)
 		must(t, m.nodes[0].SetSurviveZone(t.Context(), "", true))
 		var pushes atomic.Int32
-		stop := meanwhile(t, 3, func(i int) bool {
+		stop := repeatInBackground(t, 3, func(i int) bool {
 			n, image := m.nodes[2*i], int(pushes.Add(1))
 			if err := n.push("r", fmt.Sprint("v", image), image); err != nil {
 				t.Errorf("push in zone %s: %v", n.zone, err)
@@ -167,11 +167,11 @@ func TestWitnessDecides(t *testing.T) {
 		m.awaitVotes("a", "abw")
 		must(t, a[0].push("r", "v1", 1))
 
-		m.part(a, m.nodes[2:], true)
+		m.setPartition(a, m.nodes[2:], true)
 		m.awaitVotes("b", "abw")
 		must(t, b.pull("r", "v1", 1))
 		eventually(t, "a push without zone a", func() error { return b.push("r", "v2", 2) })
-		m.part(a, m.nodes[2:], false)
+		m.setPartition(a, m.nodes[2:], false)
 		m.awaitVotes("a", "abw")
 	})
 }

@@ -50,11 +50,11 @@ func TestFactsAboutImagesDoNotReplaceTheConfiguration(t *testing.T) {
 	t.Parallel()
 	for want, inBackup := range map[string][]string{"user/own ~old": {"~old"}, "user/old ~old": {"user/old", "~old"}} {
 		old, own := newReplica(t), newReplica(t)
-		old.applyInTurn(levelled(FeatureLevel))
+		old.applyInTurn(founderOfLevel(FeatureLevel))
 		for _, key := range inBackup {
 			old.applyInTurn(changes(setTo(key, "x")))
 		}
-		own.applyInTurn(levelled(FeatureLevel), changes(setTo("user/own", "x"), setTo("~own", "x")))
+		own.applyInTurn(founderOfLevel(FeatureLevel), changes(setTo("user/own", "x"), setTo("~own", "x")))
 		stream, err := own.Rewrite(bytes.NewReader(old.stream()), Position{Term: 9, Index: 99})
 		must(t, err)
 		b, err := io.ReadAll(stream)

@@ -73,9 +73,9 @@ func TestKill(t *testing.T) {
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
-		lines, said := bufio.NewScanner(out), last
+		lines, reported := bufio.NewScanner(out), last
 		for n := 0; n < ticks && lines.Scan(); n++ {
-			if said, err = strconv.ParseUint(lines.Text(), 10, 64); err != nil {
+			if reported, err = strconv.ParseUint(lines.Text(), 10, 64); err != nil {
 				t.Fatalf("the writer says %q", lines.Text())
 			}
 		}
@@ -84,8 +84,8 @@ func TestKill(t *testing.T) {
 		}
 		cmd.Wait() // it was killed, and says so
 		r := openReplica(t, dir)
-		if said <= last || r.Applied() < last {
-			t.Fatalf("round %d: %d applied, %d said, %d before", round, r.Applied(), said, last)
+		if reported <= last || r.Applied() < last {
+			t.Fatalf("round %d: %d applied, %d reported, %d before", round, r.Applied(), reported, last)
 		}
 		last = r.Applied()
 		if r.sum() != expected(t, last) {

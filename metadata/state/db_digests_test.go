@@ -20,7 +20,7 @@ import (
 // prefixes of each other, and share their blobs.
 func randomState(t *testing.T, rng *rand.Rand) *replica {
 	r, repos := newReplica(t), []string{"a", "a-b", "a/b", "ab", "b", "c", "d", "e"}
-	cmds := []*wire.Command{command(0, founded(levelled(FeatureLevel), true))}
+	cmds := []*wire.Command{command(0, founded(founderOfLevel(FeatureLevel), true))}
 	blob := func() string { return fmt.Sprint("blob", rng.IntN(1+rng.IntN(40))) }
 	for minute := range 400 {
 		repo, image := repos[rng.IntN(len(repos))], fmt.Sprint("image", rng.IntN(20))
@@ -145,7 +145,7 @@ func (r *countingReader) NewIter(o *pebble.IterOptions) (*pebble.Iterator, error
 func TestDigestScansReadSequentially(t *testing.T) {
 	const images = 100
 	r := newReplica(t)
-	cmds := []*wire.Command{command(0, levelled(2)), command(0, pushed("a", "unused"))}
+	cmds := []*wire.Command{command(0, founderOfLevel(2)), command(0, pushed("a", "unused"))}
 	for i := range images {
 		repo, layer := fmt.Sprint("repo", i%7), fmt.Sprint(i)
 		cmds = append(cmds, command(0, pushed(repo, "base")), command(0, pushed(repo, layer)), command(0, imageOf(repo, "image"+layer, []string{layer}, "base", layer)))

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// meanwhile has n goroutines call work over and over, each with its number, until
+// repeatInBackground has n goroutines call work over and over, each with its number, until
 // that returns false or stop is called, which waits for all of them.
-func meanwhile(t testing.TB, n int, work func(i int) bool) (stop func()) {
+func repeatInBackground(t testing.TB, n int, work func(i int) bool) (stop func()) {
 	over := make(chan struct{})
 	var working sync.WaitGroup
 	for i := range n {

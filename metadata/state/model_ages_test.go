@@ -24,9 +24,9 @@ func (m *model) level() (least uint32) {
 	return least
 }
 
-// empties reports whether a command takes the last member of a mesh, which
+// removesLastMember reports whether a command takes the last member of a mesh, which
 // nobody is there to ask for: its level, which never falls, would be gone.
-func (m *model) empties(c *wire.Command) bool {
+func (m *model) removesLastMember(c *wire.Command) bool {
 	gone := c.GetMember()
 	if gone == nil || !gone.Removed {
 		return false

@@ -19,7 +19,7 @@ type modelMark struct {
 func (m *model) set(repo, tag, d, actor string) {
 	at := [2]string{repo, tag}
 	if old := m.tags[at]; old != d {
-		m.tell(TagSet, actor, repo, d, old, tag)
+		m.recordChange(TagSet, actor, repo, d, old, tag)
 	}
 	m.tags[at] = d
 	delete(m.marks, at)
@@ -28,8 +28,8 @@ func (m *model) set(repo, tag, d, actor string) {
 	}
 }
 
-// tell adds a change to the history.
-func (m *model) tell(kind ChangeKind, actor, repo, now, before string, tags ...string) {
+// recordChange adds a change to the history.
+func (m *model) recordChange(kind ChangeKind, actor, repo, now, before string, tags ...string) {
 	if m.level() < LevelHistory {
 		return
 	}

@@ -168,7 +168,7 @@ func (m *model) link(op *wire.Link) (*oci.Error, int64) {
 	if len(repos) > 0 {
 		size = m.links[[2]string{repos[0], op.Digest}].size
 	}
-	if m.late(op.NamedBy) {
+	if m.isOverdue(op.NamedBy) {
 		return oci.ErrOverdue, 0
 	}
 	if op.Mount && (len(repos) == 0 || m.lost[op.Digest] || (op.From != "" && !slices.Contains(repos, op.From))) {
@@ -191,12 +191,12 @@ func (m *model) link(op *wire.Link) (*oci.Error, int64) {
 	return nil, size
 }
 
-func (m *model) late(namedBy int64) bool {
+func (m *model) isOverdue(namedBy int64) bool {
 	return m.level() >= LevelNamedBy && namedBy != 0 && namedBy < m.now
 }
 
 func (m *model) manifest(op *wire.Manifest, actor string) *oci.Error {
-	if m.late(op.NamedBy) {
+	if m.isOverdue(op.NamedBy) {
 		return oci.ErrOverdue
 	}
 	for _, tag := range op.ImmutableTags {
@@ -288,8 +288,8 @@ func (m *model) member(op *wire.Member) *oci.Error {
 	return nil
 }
 
-// agree compares everything that can be asked.
-func (m *model) agree(t *rapid.T, s *State) {
+// compareWith compares everything that can be asked.
+func (m *model) compareWith(t *rapid.T, s *State) {
 	if got := s.logTime.Load(); got != m.now {
 		t.Fatalf("log time %d, want %d", got-epoch, m.now-epoch)
 	}
@@ -532,14 +532,14 @@ func TestModel(t *testing.T) {
 		for i := range rapid.IntRange(1, 60).Draw(rt, "length") {
 			c := drawCommand(rt, m)
 			if i == 0 && rapid.IntRange(0, 3).Draw(rt, "upgraded") > 0 {
-				c = command(0, levelled(rapid.SampledFrom([]uint32{LevelHealing, LevelZones, FeatureLevel, FeatureLevel}).Draw(rt, "to")))
+				c = command(0, founderOfLevel(rapid.SampledFrom([]uint32{LevelHealing, LevelZones, FeatureLevel, FeatureLevel}).Draw(rt, "to")))
 			}
 			if i == 1 && m.founded && rapid.Bool().Draw(rt, "second zone") { // a survival goal needs one
 				second := joined("2", "n2", "k2")
 				second.Level, second.Zone = m.level(), "y"
 				c = command(0, second)
 			}
-			if m.empties(c) {
+			if m.removesLastMember(c) {
 				continue
 			}
 			// Clocks run on, and sometimes back.
@@ -554,7 +554,7 @@ func TestModel(t *testing.T) {
 			}
 			m.agreeTagged(rt, one.State)
 		}
-		m.agree(rt, one.State)
+		m.compareWith(rt, one.State)
 		two.inBatches(rt, log)
 		if two.sum() != one.sum() {
 			rt.Error("other batches and restarts made another state")

@@ -28,14 +28,14 @@ type modelDeletedTag struct {
 
 // removeTag deletes a tag whose manifest stays.
 func (m *model) removeTag(at [2]string, actor string) {
-	m.tell(TagRemoved, actor, at[0], "", m.tags[at], at[1])
+	m.recordChange(TagRemoved, actor, at[0], "", m.tags[at], at[1])
 	m.keepTag(at)
 	delete(m.tags, at)
 }
 
 // removeManifest deletes a manifest with its tags.
 func (m *model) removeManifest(at [2]string, actor string, kept int64, isFinal bool) {
-	m.tell(ManifestDeleted, actor, at[0], "", at[1], m.tagsOn(at)...)
+	m.recordChange(ManifestDeleted, actor, at[0], "", at[1], m.tagsOn(at)...)
 	if !isFinal && m.level() >= LevelLifecycle {
 		m.keepManifest(at)
 	}
@@ -52,7 +52,7 @@ func (m *model) keepBlob(at [2]string, actor string) {
 	if m.level() < LevelLifecycle {
 		return
 	}
-	m.tell(BlobDeleted, actor, at[0], "", at[1])
+	m.recordChange(BlobDeleted, actor, at[0], "", at[1])
 	delete(m.unlinked, at)
 	if !m.lost[at[1]] && m.links[at].kind != LinkProvisional {
 		m.unlinked[at] = linkRecord{size: m.links[at].size, lastUsed: m.now}

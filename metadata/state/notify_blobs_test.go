@@ -16,7 +16,7 @@ import (
 // BlobUses agrees with the report.
 func TestOnBlobs(t *testing.T) {
 	r := newReplica(t)
-	r.must(command(0, founded(levelled(FeatureLevel), false)))
+	r.must(command(0, founded(founderOfLevel(FeatureLevel), false)))
 	var got []digest.Digest
 	restores := 0
 	r.onBlobs = func(ds []digest.Digest) {

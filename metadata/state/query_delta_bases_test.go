@@ -80,7 +80,7 @@ func (r *replica) relatives(layer, repo string, names ...string) string {
 
 func mesh(t testing.TB, level uint32) *replica {
 	r := newReplica(t)
-	m := levelled(level)
+	m := founderOfLevel(level)
 	m.Cluster.AllowSparse = true
 	r.must(command(0, m))
 	return r

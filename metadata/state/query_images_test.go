@@ -20,7 +20,7 @@ import (
 func library(t *testing.T) *replica {
 	r := newReplica(t)
 	r.must(
-		command(0, levelled(2)),
+		command(0, founderOfLevel(2)),
 		command(0, pushed("a", "base")), command(0, pushed("a", "one")), command(0, pushed("a", "two")),
 		command(0, pushed("a", "sig")), command(0, pushed("a", "sigsig")), command(0, pushed("a", "loose")),
 		command(0, pushed("b", "base")),
@@ -154,7 +154,7 @@ func TestHomesLetGo(t *testing.T) {
 // is no endless way.
 func TestHomesBound(t *testing.T) {
 	r := newReplica(t)
-	r.must(command(0, levelled(2)), command(0, pushed("a", "base")))
+	r.must(command(0, founderOfLevel(2)), command(0, pushed("a", "base")))
 	for i := range maxHomeManifests + 1 {
 		r.must(command(0, imageOf("a", fmt.Sprint("m", i), nil, "base")))
 	}
@@ -267,14 +267,14 @@ func TestOnNamed(t *testing.T) {
 		}
 		heard = append(heard, repo)
 	}
-	r.must(command(0, levelled(3)), command(0, imageOf("a", "m", nil)), command(0, imageOf("a", "m", []string{"v1"})))
+	r.must(command(0, founderOfLevel(3)), command(0, imageOf("a", "m", nil)), command(0, imageOf("a", "m", []string{"v1"})))
 	r.do(command(0, imageOf("b", "n", nil, "missing")))
 	r.do(command(0, untagged("a", "v1")), command(0, changes(setTo("k", "v"))), command(0, imageOf("c", "n", nil)))
 	if want := []string{"a@m", "a@m", "c@n", ""}; !slices.Equal(heard, want) {
 		t.Errorf("heard %q, want %q", heard, want)
 	}
 	from := newReplica(t)
-	from.must(command(0, levelled(3)), command(0, imageOf("a", "m", nil)), command(0, &wire.Link{Repo: "a", Digest: sha("x")}))
+	from.must(command(0, founderOfLevel(3)), command(0, imageOf("a", "m", nil)), command(0, &wire.Link{Repo: "a", Digest: sha("x")}))
 	to := newReplica(t)
 	told := 0
 	to.onNamed = func(repo string, _ digest.Digest) {

@@ -20,7 +20,7 @@ func TestWanted(t *testing.T) {
 	r := newReplica(t)
 	long := fmt.Sprintf("sha512:%x", sha512.Sum512([]byte("long")))
 	r.must(
-		command(0, levelled(2)),
+		command(0, founderOfLevel(2)),
 		command(0, pushed("a", "one")), command(0, mounted("b", "one", "a")), command(0, mounted("c", "one", "a")),
 		command(0, pushed("b", "four")), command(0, pushed("a", "lost")), command(0, pushed("a", "gone")),
 		command(0, &wire.Link{Repo: "a", Digest: long, Size: 7}),

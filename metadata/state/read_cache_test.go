@@ -23,7 +23,7 @@ func TestTaggedNeverGoesBack(t *testing.T) {
 	move := func(s *replica, n int64) { s.must(command(0, imageOf("a", fmt.Sprint(n), []string{"v"}))) }
 	move(r, 0)
 	move(ahead, 0)
-	stop := meanwhile(t, 4, func(int) bool {
+	stop := repeatInBackground(t, 4, func(int) bool {
 		least := max(applied.Load(), shown.Load())
 		m, ok, err := r.Tagged("a", "v")
 		n, _ := strconv.ParseInt(string(m.Body), 10, 64)

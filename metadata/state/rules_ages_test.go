@@ -45,28 +45,28 @@ func TestExpireRules(t *testing.T) {
 			LinksBefore: minute(1), Links: namesOf("a", "blob"), Manifests: []*wire.Name{{Repo: "a", Digest: "sha256:x"}},
 		}, oci.ErrDigestInvalid, 0},
 
-		{"a manifest without a tag", []any{levelled(2), imageOf("a", "m", nil)}, manifests(1, "m"), nil, 1},
-		{"where the policy keeps them", []any{levelled(2), imageOf("a", "m", nil)}, &wire.Expire{Manifests: namesOf("a", "m")}, nil, 0},
-		{"a manifest without a tag since", []any{levelled(2), imageOf("a", "m", nil)}, manifests(0, "m"), nil, 0},
-		{"a manifest with a tag", []any{levelled(2), imageOf("a", "m", all)}, manifests(1, "m"), nil, 0},
-		{"a manifest whose tag moved", []any{levelled(2), imageOf("a", "m", all), imageOf("a", "n", all)}, manifests(1, "m", "n"), nil, 1},
-		{"a manifest of two tags, of which one moved", []any{levelled(2), imageOf("a", "m", []string{"v1", "v2"}), imageOf("a", "n", all)}, manifests(1, "m"), nil, 0},
-		{"a manifest whose tag was dropped", []any{levelled(2), imageOf("a", "m", all), untagged("a", "v1")}, manifests(1, "m"), nil, 1},
-		{"a manifest tagged again", []any{levelled(2), imageOf("a", "m", nil), imageOf("a", "m", all)}, manifests(1, "m"), nil, 0},
-		{"a child", []any{levelled(2), imageOf("a", "m", nil), parent("a", "index", all, "m")}, manifests(1, "m"), nil, 0},
-		{"a child of an index elsewhere", []any{levelled(2), imageOf("a", "m", nil), parent("b", "index", all, "m")}, manifests(1, "m"), nil, 1},
-		{"an index, then its child", []any{levelled(2), imageOf("a", "m", nil), parent("a", "index", nil, "m")}, manifests(1, "index", "m"), nil, 2},
-		{"a child, then its index", []any{levelled(2), imageOf("a", "m", nil), parent("a", "index", nil, "m")}, manifests(1, "m", "index"), nil, 1},
-		{"a signature", []any{levelled(2), imageOf("a", "m", all), referring(imageOf("a", "s", nil), "m", "sig")}, manifests(1, "s"), nil, 0},
-		{"a signature of nothing", []any{levelled(2), referring(imageOf("a", "s", nil), "m", "sig")}, manifests(1, "s"), nil, 1},
-		{"before level 2", []any{levelled(1), imageOf("a", "m", nil)}, manifests(1, "m"), nil, 0},
-		{"from before level 2", []any{levelled(1), imageOf("a", "m", nil), imageOf("a", "n", all), levelUp}, manifests(1, "m", "n"), nil, 1},
+		{"a manifest without a tag", []any{founderOfLevel(2), imageOf("a", "m", nil)}, manifests(1, "m"), nil, 1},
+		{"where the policy keeps them", []any{founderOfLevel(2), imageOf("a", "m", nil)}, &wire.Expire{Manifests: namesOf("a", "m")}, nil, 0},
+		{"a manifest without a tag since", []any{founderOfLevel(2), imageOf("a", "m", nil)}, manifests(0, "m"), nil, 0},
+		{"a manifest with a tag", []any{founderOfLevel(2), imageOf("a", "m", all)}, manifests(1, "m"), nil, 0},
+		{"a manifest whose tag moved", []any{founderOfLevel(2), imageOf("a", "m", all), imageOf("a", "n", all)}, manifests(1, "m", "n"), nil, 1},
+		{"a manifest of two tags, of which one moved", []any{founderOfLevel(2), imageOf("a", "m", []string{"v1", "v2"}), imageOf("a", "n", all)}, manifests(1, "m"), nil, 0},
+		{"a manifest whose tag was dropped", []any{founderOfLevel(2), imageOf("a", "m", all), untagged("a", "v1")}, manifests(1, "m"), nil, 1},
+		{"a manifest tagged again", []any{founderOfLevel(2), imageOf("a", "m", nil), imageOf("a", "m", all)}, manifests(1, "m"), nil, 0},
+		{"a child", []any{founderOfLevel(2), imageOf("a", "m", nil), parent("a", "index", all, "m")}, manifests(1, "m"), nil, 0},
+		{"a child of an index elsewhere", []any{founderOfLevel(2), imageOf("a", "m", nil), parent("b", "index", all, "m")}, manifests(1, "m"), nil, 1},
+		{"an index, then its child", []any{founderOfLevel(2), imageOf("a", "m", nil), parent("a", "index", nil, "m")}, manifests(1, "index", "m"), nil, 2},
+		{"a child, then its index", []any{founderOfLevel(2), imageOf("a", "m", nil), parent("a", "index", nil, "m")}, manifests(1, "m", "index"), nil, 1},
+		{"a signature", []any{founderOfLevel(2), imageOf("a", "m", all), referring(imageOf("a", "s", nil), "m", "sig")}, manifests(1, "s"), nil, 0},
+		{"a signature of nothing", []any{founderOfLevel(2), referring(imageOf("a", "s", nil), "m", "sig")}, manifests(1, "s"), nil, 1},
+		{"before level 2", []any{founderOfLevel(1), imageOf("a", "m", nil)}, manifests(1, "m"), nil, 0},
+		{"from before level 2", []any{founderOfLevel(1), imageOf("a", "m", nil), imageOf("a", "n", all), levelUp}, manifests(1, "m", "n"), nil, 1},
 	} {
 		t.Run(row.name, func(t *testing.T) { r.check(t, row.before, row.op, row.want, row.gone) })
 	}
 	t.Run("a tag outweighs the index", func(t *testing.T) {
 		r.wipe()
-		r.must(command(0, levelled(2)), command(0, imageOf("a", "m", all)))
+		r.must(command(0, founderOfLevel(2)), command(0, imageOf("a", "m", all)))
 		must(t, r.db.Set(untaggedKey("a", mustSum(t, sha("m"))), encodeTime(minute(0)), nil))
 		if got := r.do(command(0, manifests(1, "m")))[0]; got.Err != nil || got.Size != 0 {
 			t.Errorf("%v, %d went", got.Err, got.Size)
@@ -102,7 +102,7 @@ func TestUntaggedAge(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			r := newReplica(t)
-			r.must(command(0, levelled(2)))
+			r.must(command(0, founderOfLevel(2)))
 			r.must(row.log...)
 			since, ok, err := untaggedSince(r.db, "a", mustSum(t, sha("m")))
 			if !ok || err != nil || since != minute(row.want) {
@@ -143,7 +143,7 @@ func TestStaleManifest(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			r := newReplica(t)
-			r.must(command(0, levelled(2)), command(0, &wire.Policy{UntaggedAfter: int64(48 * time.Hour)}))
+			r.must(command(0, founderOfLevel(2)), command(0, &wire.Policy{UntaggedAfter: int64(48 * time.Hour)}))
 			r.must(row.log...)
 			r.must(at(row.at, pushed("other", "x")))
 			if got, err := r.StaleManifest("a", digest.FromString("m")); err != nil || got != row.want {
@@ -153,7 +153,7 @@ func TestStaleManifest(t *testing.T) {
 	}
 	t.Run("of more old indexes than are looked at", func(t *testing.T) {
 		r := newReplica(t)
-		r.must(command(0, levelled(2)), command(0, &wire.Policy{UntaggedAfter: int64(48 * time.Hour)}), m)
+		r.must(command(0, founderOfLevel(2)), command(0, &wire.Policy{UntaggedAfter: int64(48 * time.Hour)}), m)
 		for i := range maxRetentionChecks + 1 {
 			r.must(command(0, parent("a", fmt.Sprint("index", i), nil, "m")))
 		}
@@ -167,9 +167,9 @@ func TestStaleManifest(t *testing.T) {
 
 // TestLostRules has a row for what a mark does, and what takes it away.
 func TestLostRules(t *testing.T) {
-	gone := []any{levelled(2), pushed("a", "blob"), lost("blob", 1)}
+	gone := []any{founderOfLevel(2), pushed("a", "blob"), lost("blob", 1)}
 	then := func(ops ...any) []any { return append(slices.Clone(gone), ops...) }
-	largeGone := []any{levelled(2), placed(imageOf("a", "m", []string{"v1"})), lost("m", 1)}
+	largeGone := []any{founderOfLevel(2), placed(imageOf("a", "m", []string{"v1"})), lost("m", 1)}
 	r := newReplica(t)
 	for _, row := range []struct {
 		name   string
@@ -186,10 +186,10 @@ func TestLostRules(t *testing.T) {
 		{"a blob that nobody wants", []any{pushed("a", "blob"), unlinked("a", "blob")}, lost("blob", 1), oci.ErrBlobUnknown, 0, ""},
 		{"a blob that only a manifest names", []any{pushed("a", "blob"), imageOf("a", "m", nil, "blob"), unlinked("a", "blob")}, lost("blob", 1), oci.ErrBlobUnknown, 0, ""},
 		{"no digest", nil, &wire.Lost{Digest: "x"}, oci.ErrDigestInvalid, 0, ""},
-		{"the body of a manifest", []any{levelled(2), placed(imageOf("a", "m", nil))}, lost("m", 1), nil, 0, "m"},
-		{"the body of a manifest put since", []any{levelled(2), placed(imageOf("a", "m", nil))}, lost("m", 0), oci.ErrDenied, 0, ""},
-		{"the body of a manifest that is in its entry", []any{levelled(2), imageOf("a", "m", nil)}, lost("m", 1), oci.ErrBlobUnknown, 0, ""},
-		{"the body of a manifest from before level 2", []any{levelled(1), placed(imageOf("a", "m", nil)), func() any {
+		{"the body of a manifest", []any{founderOfLevel(2), placed(imageOf("a", "m", nil))}, lost("m", 1), nil, 0, "m"},
+		{"the body of a manifest put since", []any{founderOfLevel(2), placed(imageOf("a", "m", nil))}, lost("m", 0), oci.ErrDenied, 0, ""},
+		{"the body of a manifest that is in its entry", []any{founderOfLevel(2), imageOf("a", "m", nil)}, lost("m", 1), oci.ErrBlobUnknown, 0, ""},
+		{"the body of a manifest from before level 2", []any{founderOfLevel(1), placed(imageOf("a", "m", nil)), func() any {
 			m := joined("1", "n1", "k1")
 			m.Level = LevelHealing
 			return m
@@ -229,7 +229,7 @@ func TestLostRules(t *testing.T) {
 func TestLostReads(t *testing.T) {
 	r := newReplica(t)
 	r.must(
-		command(0, levelled(2)),
+		command(0, founderOfLevel(2)),
 		command(0, pushed("a", "blob")), command(0, mounted("b", "blob", "a")), command(0, pushed("a", "m")),
 		command(0, placed(imageOf("a", "large", []string{"v1"}, "blob"))), command(0, imageOf("a", "m", nil)),
 		command(0, lost("blob", 1)), command(0, lost("large", 1)), command(0, lost("m", 1)),
@@ -254,7 +254,7 @@ func TestLevelOne(t *testing.T) {
 	newer := joined("2", "two", "k2")
 	newer.Level = LevelHealing
 	r.must(
-		command(0, levelled(1)), command(0, newer), command(0, pushed("a", "blob")),
+		command(0, founderOfLevel(1)), command(0, newer), command(0, pushed("a", "blob")),
 		command(0, imageOf("a", "m", []string{"v1"}, "blob")), command(0, placed(imageOf("a", "n", []string{"v1"}))),
 		command(0, parent("a", "index", nil, "m")), command(0, placed(imageOf("a", "n", nil))),
 		command(0, untagged("a", "v1")), command(0, dropped("a", "index")),
@@ -281,7 +281,7 @@ func TestLevelTwo(t *testing.T) {
 	again := command(0, imageOf("a", "m", []string{"v1"}, "blob"))
 	again.RequestId = "again"
 	r.must(
-		command(0, levelled(2)), command(0, newer), command(0, pushed("a", "blob")), again, again,
+		command(0, founderOfLevel(2)), command(0, newer), command(0, pushed("a", "blob")), again, again,
 		command(1, placed(imageOf("a", "n", []string{"v1"}))), command(2, referring(imageOf("a", "s", nil), "m", "sbom")),
 		command(3, out("2", true)), command(3, &wire.Policy{UntaggedAfter: 7}), command(4, lost("n", 4)),
 		command(5, pushed("b", "idle")), command(6, &wire.Expire{LinksBefore: minute(6), Links: namesOf("b", "idle")}),

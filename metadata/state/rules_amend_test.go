@@ -12,7 +12,7 @@ func TestAmendRules(t *testing.T) {
 	amend := func(repo, digest string, blobs ...string) *wire.Amend {
 		return &wire.Amend{Manifests: []*wire.Amendment{{Repo: repo, Digest: digest, Blobs: blobs}}}
 	}
-	m := []any{levelled(LevelOptional), pushed("a", "x"), imageOf("a", "m", []string{"v1"}, "x")}
+	m := []any{founderOfLevel(LevelOptional), pushed("a", "x"), imageOf("a", "m", []string{"v1"}, "x")}
 	r := newReplica(t)
 	for _, row := range []struct {
 		name   string

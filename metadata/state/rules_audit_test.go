@@ -36,7 +36,7 @@ func (r *replica) wantAuditEntries(t *testing.T, want map[string]int) {
 func TestAuditEntryIsCommittedWithItsChange(t *testing.T) {
 	for level, want := range map[uint32]map[string]int{LevelZones: {}, LevelLifecycle: {"accepted": 1}} {
 		r := newReplica(t)
-		r.must(command(0, levelled(level)))
+		r.must(command(0, founderOfLevel(level)))
 		accepted, conflicting := command(0, changes(setTo("a", "1"))), command(0, changes(&wire.Setting{Key: "a", Revision: new(uint64)}))
 		accepted.RequestId, accepted.Audit = "retried", audited(0, "accepted", true, 1).Audit
 		conflicting.Audit = audited(0, "conflicting", true, 1).Audit
@@ -46,7 +46,7 @@ func TestAuditEntryIsCommittedWithItsChange(t *testing.T) {
 		r.wantAuditEntries(t, want)
 	}
 	r := newReplica(t)
-	r.must(command(0, levelled(LevelLifecycle)))
+	r.must(command(0, founderOfLevel(LevelLifecycle)))
 	oversized := command(0, changes(setTo("a", "1")))
 	oversized.Audit = audited(0, "ann", true, MaxAuditDetailsSize+1).Audit
 	if r.do(oversized)[0].Err == nil || r.allSettings(t) != newReplica(t).allSettings(t) {
@@ -59,7 +59,7 @@ func TestAuditEntryIsCommittedWithItsChange(t *testing.T) {
 
 func TestManySmallChangesDisplaceOnlyTheirOwnEntries(t *testing.T) {
 	r := newReplica(t)
-	r.must(command(0, levelled(LevelLifecycle)), audited(0, "root", true, 1), audited(0, "ann", false, 1))
+	r.must(command(0, founderOfLevel(LevelLifecycle)), audited(0, "root", true, 1), audited(0, "ann", false, 1))
 	const extra = 100
 	for range (maxAuditLaneEntries + extra) / 100 {
 		r.must(slices.Repeat([]*wire.Command{audited(1, "eve", false, 1)}, 100)...)
@@ -78,7 +78,7 @@ func TestManySmallChangesDisplaceOnlyTheirOwnEntries(t *testing.T) {
 func TestAuditTrailIsBoundedInBytes(t *testing.T) {
 	const size, perLane = MaxAuditDetailsSize - 100, maxAuditLaneBytes / MaxAuditDetailsSize
 	r, want := newReplica(t), map[string]int{}
-	r.must(command(0, levelled(LevelLifecycle)))
+	r.must(command(0, founderOfLevel(LevelLifecycle)))
 	for i := range perLane {
 		r.must(audited(0, fmt.Sprint("admin", i), true, size))
 		want[fmt.Sprint("admin", i)] = 1

@@ -10,7 +10,7 @@ import (
 
 func TestCursorsChangeOnlyAtTheirRevision(t *testing.T) {
 	r := newReplica(t)
-	r.must(command(0, levelled(LevelZones)))
+	r.must(command(0, founderOfLevel(LevelZones)))
 	version := r.SettingsVersion()
 	first := command(0, &wire.Cursor{Key: "a", Value: []byte("1")})
 	r.must(first)
@@ -45,7 +45,7 @@ func TestDeletedTagsAreRecorded(t *testing.T) {
 	}
 	for level, want := range map[uint32]int{LevelHistory: maxTagsPerChange, LevelZones: len(tags)} {
 		r := newReplica(t)
-		r.must(command(0, levelled(level)), command(1, imageOf("a", "m", tags)), command(2, dropped("a", "m")))
+		r.must(command(0, founderOfLevel(level)), command(1, imageOf("a", "m", tags)), command(2, dropped("a", "m")))
 		forwards, _, err := r.HistoryAfter(uint64(len(tags)), 10)
 		must(t, err)
 		backwards, _, err := r.History(t.Context(), 0, 1, nil)

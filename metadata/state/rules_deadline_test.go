@@ -32,25 +32,25 @@ func TestLateNames(t *testing.T) {
 		want   *oci.Error
 		size   int64
 	}{
-		{"a link in time", []any{levelled(LevelNamedBy)}, link(1), nil, 4},
-		{"a link in the last moment", []any{levelled(LevelNamedBy)}, link(0), nil, 4},
-		{"a link too late", []any{levelled(LevelNamedBy)}, link(-1), oci.ErrOverdue, 0},
-		{"a link too late, long before Unix time", []any{levelled(LevelNamedBy)}, namedIn(-1, pushed("a", "blob")), oci.ErrOverdue, 0},
-		{"a link at any time", []any{levelled(LevelNamedBy)}, pushed("a", "blob"), nil, 4},
-		{"a link too late, of a blob that is linked", []any{levelled(LevelNamedBy), pushed("a", "blob")}, link(-1), oci.ErrOverdue, 0},
-		{"a link too late, of a blob that is lost", []any{levelled(LevelNamedBy), pushed("a", "blob"), lost("blob", 1)}, link(-1), oci.ErrOverdue, 0},
-		{"a link behind the fence", []any{levelled(LevelHistory), fence(2)}, link(2), oci.ErrOverdue, 0},
-		{"a body behind the fence", []any{levelled(LevelHistory), fence(2)}, body(2), oci.ErrOverdue, 0},
-		{"a link before the fence", []any{levelled(LevelHistory), fence(2)}, link(3), nil, 4},
-		{"a fence does not go back", []any{levelled(LevelHistory), fence(3), fence(1)}, link(2), oci.ErrOverdue, 0},
-		{"a mount", []any{levelled(LevelNamedBy), pushed("a", "blob")}, mounted("b", "blob", "a"), nil, 4},
-		{"a body in time", []any{levelled(LevelNamedBy)}, body(0), nil, 0},
-		{"a body too late", []any{levelled(LevelNamedBy)}, body(-1), oci.ErrOverdue, 0},
-		{"a body in its entry", []any{levelled(LevelNamedBy)}, imageOf("a", "m", nil), nil, 0},
-		{"a link too late, before the level", []any{levelled(before)}, link(-1), nil, 4},
-		{"a body too late, before the level", []any{levelled(before)}, body(-1), nil, 0},
-		{"a link too late, while one member has not the level", []any{levelled(before), other}, link(-1), nil, 4},
-		{"a link too late, once the last member has the level", []any{levelled(before), other, higher}, link(-1), oci.ErrOverdue, 0},
+		{"a link in time", []any{founderOfLevel(LevelNamedBy)}, link(1), nil, 4},
+		{"a link in the last moment", []any{founderOfLevel(LevelNamedBy)}, link(0), nil, 4},
+		{"a link too late", []any{founderOfLevel(LevelNamedBy)}, link(-1), oci.ErrOverdue, 0},
+		{"a link too late, long before Unix time", []any{founderOfLevel(LevelNamedBy)}, namedIn(-1, pushed("a", "blob")), oci.ErrOverdue, 0},
+		{"a link at any time", []any{founderOfLevel(LevelNamedBy)}, pushed("a", "blob"), nil, 4},
+		{"a link too late, of a blob that is linked", []any{founderOfLevel(LevelNamedBy), pushed("a", "blob")}, link(-1), oci.ErrOverdue, 0},
+		{"a link too late, of a blob that is lost", []any{founderOfLevel(LevelNamedBy), pushed("a", "blob"), lost("blob", 1)}, link(-1), oci.ErrOverdue, 0},
+		{"a link behind the fence", []any{founderOfLevel(LevelHistory), fence(2)}, link(2), oci.ErrOverdue, 0},
+		{"a body behind the fence", []any{founderOfLevel(LevelHistory), fence(2)}, body(2), oci.ErrOverdue, 0},
+		{"a link before the fence", []any{founderOfLevel(LevelHistory), fence(2)}, link(3), nil, 4},
+		{"a fence does not go back", []any{founderOfLevel(LevelHistory), fence(3), fence(1)}, link(2), oci.ErrOverdue, 0},
+		{"a mount", []any{founderOfLevel(LevelNamedBy), pushed("a", "blob")}, mounted("b", "blob", "a"), nil, 4},
+		{"a body in time", []any{founderOfLevel(LevelNamedBy)}, body(0), nil, 0},
+		{"a body too late", []any{founderOfLevel(LevelNamedBy)}, body(-1), oci.ErrOverdue, 0},
+		{"a body in its entry", []any{founderOfLevel(LevelNamedBy)}, imageOf("a", "m", nil), nil, 0},
+		{"a link too late, before the level", []any{founderOfLevel(before)}, link(-1), nil, 4},
+		{"a body too late, before the level", []any{founderOfLevel(before)}, body(-1), nil, 0},
+		{"a link too late, while one member has not the level", []any{founderOfLevel(before), other}, link(-1), nil, 4},
+		{"a link too late, once the last member has the level", []any{founderOfLevel(before), other, higher}, link(-1), oci.ErrOverdue, 0},
 	} {
 		t.Run(row.name, func(t *testing.T) { r.check(t, row.before, row.op, row.want, row.size) })
 	}
@@ -60,7 +60,7 @@ func TestLateNames(t *testing.T) {
 // repeated; another, for bytes that were placed anew, goes through.
 func TestLateRetry(t *testing.T) {
 	r := newReplica(t)
-	r.must(command(0, levelled(LevelNamedBy)))
+	r.must(command(0, founderOfLevel(LevelNamedBy)))
 	late := command(5, namedIn(minute(4), pushed("a", "blob")))
 	late.RequestId = "late"
 	first := r.do(late)[0]
@@ -90,7 +90,7 @@ func TestLevelThree(t *testing.T) {
 		large.NamedBy = by
 		link := command(1, namedIn(by, pushed("a", "blob")))
 		link.RequestId = "link"
-		r.must(command(0, levelled(3)), command(0, newer), link, command(2, large), command(3, &wire.Untag{Repo: "a", Tag: "v1"}))
+		r.must(command(0, founderOfLevel(3)), command(0, newer), link, command(2, large), command(3, &wire.Untag{Repo: "a", Tag: "v1"}))
 		return r.sum()
 	}
 	if sum(minute(-1)) != sum(0) {

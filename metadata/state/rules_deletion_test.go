@@ -54,7 +54,7 @@ func TestDeletionRules(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			before := []any{
-				levelled(LevelZones), imageOf("a", "child", nil), indexOf("index", "v1"), imageOf("a", "m", []string{"pr"}),
+				founderOfLevel(LevelZones), imageOf("a", "child", nil), indexOf("index", "v1"), imageOf("a", "m", []string{"pr"}),
 				imageOf("a", "n", []string{"newest"}), imageOf("b", "m", []string{"v1"}),
 			}
 			if row.meanwhile != nil {
@@ -78,7 +78,7 @@ func TestDeletionRules(t *testing.T) {
 
 func TestBackupHasTheTimesOfTags(t *testing.T) {
 	r := newReplica(t)
-	r.must(command(0, imageOf("a", "m", []string{"old"})), command(0, levelled(LevelHistory)), command(1, imageOf("a", "n", []string{"new"})))
+	r.must(command(0, imageOf("a", "m", []string{"old"})), command(0, founderOfLevel(LevelHistory)), command(1, imageOf("a", "n", []string{"new"})))
 	backup, err := ReadBackupRepository(bytes.NewReader(r.stream()), "a")
 	if want := map[string]int64{"old": 0, "new": epoch + int64(time.Minute)}; err != nil || !maps.Equal(backup.TagTimes, want) {
 		t.Errorf("got %v, %v; want %v", backup.TagTimes, err, want)

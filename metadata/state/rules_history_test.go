@@ -19,15 +19,15 @@ func by(account string, c *wire.Command) *wire.Command {
 	return c
 }
 
-// raised is what the only member of a mesh says when it knows a level.
-func raised(level uint32) *wire.Member {
+// memberAtLevel is what the only member of a mesh says when it knows a level.
+func memberAtLevel(level uint32) *wire.Member {
 	m := joined("1", "n1", "k1")
 	m.Level = level
 	return m
 }
 
-// tell writes the history down, oldest first.
-func tell(t *testing.T, r *replica) (lines []string) {
+// formatHistory writes the history down, oldest first.
+func formatHistory(t *testing.T, r *replica) (lines []string) {
 	t.Helper()
 	names := map[digest.Digest]string{"": "-", digest.Digest(sha("m")): "m", digest.Digest(sha("n")): "n"}
 	all, more, err := r.History(t.Context(), 0, -1, nil)
@@ -44,7 +44,7 @@ func tell(t *testing.T, r *replica) (lines []string) {
 // the tag named before, and so are deletions.
 func TestHistory(t *testing.T) {
 	r := newReplica(t)
-	r.must(command(0, levelled(LevelHistory)),
+	r.must(command(0, founderOfLevel(LevelHistory)),
 		by("ann", command(1, imageOf("a", "m", []string{"v1", "v2"}))),
 		by("bob", command(2, imageOf("a", "n", []string{"v1"}))),
 		by("eve", command(3, imageOf("a", "n", []string{"v1"}))), // the same again
@@ -56,11 +56,11 @@ func TestHistory(t *testing.T) {
 		"1 1 ann 1 a[v1] ->m", "2 1 ann 1 a[v2] ->m", "3 2 bob 1 a[v1] m>n",
 		"4 5 bob 2 a[v2] m>-", "5 6 ann 1 a[v3] ->n", "6 7  3 a[v1 v3] n>-",
 	}
-	if got := tell(t, r); !slices.Equal(got, want) {
+	if got := formatHistory(t, r); !slices.Equal(got, want) {
 		t.Errorf("history\n%q, want\n%q", got, want)
 	}
 	r.do(command(8, untagged("a", "v1")), command(8, dropped("a", "n")))
-	if got := tell(t, r); len(got) != len(want) {
+	if got := formatHistory(t, r); len(got) != len(want) {
 		t.Errorf("what was refused is in the history: %q", got)
 	}
 	page, more, err := r.History(t.Context(), 6, 2, func(_ string, tags []string) bool { return slices.Contains(tags, "v1") })
@@ -73,11 +73,11 @@ func TestHistory(t *testing.T) {
 // the upgrade is as new as that.
 func TestTagDetails(t *testing.T) {
 	r := newReplica(t)
-	r.must(command(0, levelled(LevelHistory-1)), by("ann", command(1, imageOf("a", "m", []string{"old", "v1", "v2"}))), command(2, untagged("a", "v2")))
-	if got := tell(t, r); len(got) > 0 || keysOf(t, r, keyHistoryStart) != "" {
+	r.must(command(0, founderOfLevel(LevelHistory-1)), by("ann", command(1, imageOf("a", "m", []string{"old", "v1", "v2"}))), command(2, untagged("a", "v2")))
+	if got := formatHistory(t, r); len(got) > 0 || keysOf(t, r, keyHistoryStart) != "" {
 		t.Errorf("below its level there is a history: %q", got)
 	}
-	r.must(command(60, raised(LevelHistory)), by("bob", command(70, imageOf("a", "m", []string{"v1"}))), command(80, imageOf("b", "n", []string{"x", "y"})))
+	r.must(command(60, memberAtLevel(LevelHistory)), by("bob", command(70, imageOf("a", "m", []string{"v1"}))), command(80, imageOf("b", "n", []string{"x", "y"})))
 	want := []TagDetails{{"old", digest.Digest(sha("m")), time.Unix(0, minute(60)), ""}, {"v1", digest.Digest(sha("m")), time.Unix(0, minute(70)), "bob"}}
 	if got, more, err := r.TagDetails("a", Page{N: -1}); err != nil || more || !slices.Equal(got, want) {
 		t.Errorf("details %v %v %v, want %v", got, more, err, want)
@@ -100,7 +100,7 @@ func TestTagDetails(t *testing.T) {
 // one push, and count what they leave out.
 func TestNewestTags(t *testing.T) {
 	r := newReplica(t)
-	r.must(command(0, levelled(LevelHistory)), command(1, imageOf("b", "other", []string{"no"})))
+	r.must(command(0, founderOfLevel(LevelHistory)), command(1, imageOf("b", "other", []string{"no"})))
 	var want []string
 	for i := range 9 {
 		tags := []string{fmt.Sprint("c", i), fmt.Sprint("b", i), fmt.Sprint("a", i)}
@@ -142,8 +142,8 @@ func TestNewestTags(t *testing.T) {
 // restore, however long the mesh has had that level.
 func TestRestoredMarks(t *testing.T) {
 	old, own := newReplica(t), newReplica(t)
-	old.must(command(0, levelled(LevelHistory-1)), command(1, imageOf("a", "m", []string{"v1"})))
-	own.must(command(10, levelled(LevelHistory)), command(500, imageOf("b", "n", []string{"v1"})))
+	old.must(command(0, founderOfLevel(LevelHistory-1)), command(1, imageOf("a", "m", []string{"v1"})))
+	own.must(command(10, founderOfLevel(LevelHistory)), command(500, imageOf("b", "n", []string{"v1"})))
 	restore := func(backup []byte) {
 		t.Helper()
 		stream, err := own.Rewrite(bytes.NewReader(backup), Position{Term: 9, Index: own.Applied() + 100})
@@ -161,7 +161,7 @@ func TestRestoredMarks(t *testing.T) {
 	}
 	restore(old.stream())
 	setAt(500)
-	if got := tell(t, own); len(got) > 0 {
+	if got := formatHistory(t, own); len(got) > 0 {
 		t.Errorf("the history of other names is left: %q", got)
 	}
 	own.must(command(600, imageOf("a", "n", []string{"v1"})))
@@ -171,7 +171,7 @@ func TestRestoredMarks(t *testing.T) {
 	restore(again)
 	setAt(600)
 	own.must(command(800, imageOf("a", "m", []string{"v1"})))
-	if got := tell(t, own); !slices.Equal(got, []string{"1 600  1 a[v1] m>n", "2 800  1 a[v1] n>m"}) {
+	if got := formatHistory(t, own); !slices.Equal(got, []string{"1 600  1 a[v1] m>n", "2 800  1 a[v1] n>m"}) {
 		t.Errorf("a restored history goes on as %q", got)
 	}
 }
@@ -183,7 +183,7 @@ func TestHistoryIsBounded(t *testing.T) {
 		t.Skip("applies many entries")
 	}
 	r := newReplica(t)
-	r.must(command(0, levelled(LevelHistory)))
+	r.must(command(0, founderOfLevel(LevelHistory)))
 	tags := make([]string, historyTrimBatch)
 	for i := range tags {
 		tags[i] = fmt.Sprint("v", i)

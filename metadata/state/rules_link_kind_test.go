@@ -14,7 +14,7 @@ import (
 func TestLinkKinds(t *testing.T) {
 	provisionally := func(l *wire.Link) *wire.Link { l.Provisional = true; return l }
 	var (
-		old, upgrade = levelled(LevelHistory), joined("1", "n1", "k1")
+		old, upgrade = founderOfLevel(LevelHistory), joined("1", "n1", "k1")
 		push, pin    = pushed("a", "blob"), provisionally(pushed("a", "blob"))
 		release      = &wire.Unlink{Repo: "a", Digest: sha("blob"), UnlessPermanent: true}
 		move         = imageOf("a", "m", []string{"v1"})
@@ -63,12 +63,12 @@ func TestLinkKindsInBackup(t *testing.T) {
 	pin := pushed("a", "pinned")
 	pin.Provisional = true
 	source, target := newReplica(t), newReplica(t)
-	for _, op := range []any{levelled(LevelZones), pin, pushed("a", "x"), pushed("a", "y"), imageOf("a", "m", nil, "x")} {
+	for _, op := range []any{founderOfLevel(LevelZones), pin, pushed("a", "x"), pushed("a", "y"), imageOf("a", "m", nil, "x")} {
 		source.must(command(0, op))
 	}
 	for _, level := range []uint32{LevelZones, LevelHistory} {
 		target.wipe()
-		target.must(command(0, levelled(level)))
+		target.must(command(0, founderOfLevel(level)))
 		target.last++
 		rewritten, err := target.Rewrite(bytes.NewReader(source.stream()), Position{Index: target.last, Term: 1})
 		must(t, err)

@@ -36,7 +36,7 @@ func TestPulls(t *testing.T) {
 	r := newReplica(t)
 	index := imageOf("app", "index", []string{"v1"})
 	index.Children = []string{sha("arm"), sha("amd")}
-	r.must(command(1, levelled(FeatureLevel)), command(1, imageOf("app", "arm", nil)), command(1, imageOf("app", "amd", nil)), command(1, index))
+	r.must(command(1, founderOfLevel(FeatureLevel)), command(1, imageOf("app", "arm", nil)), command(1, imageOf("app", "amd", nil)), command(1, index))
 	r.wantUse("index", -1, 1)
 
 	r.must(command(10, pulled("app", "arm", 5)), command(10, pulled("app", "arm", 3)), command(10, pulled("app", "later", 5)))
@@ -62,7 +62,7 @@ func TestCopiedTagKeepsItsAge(t *testing.T) {
 	r := newReplica(t)
 	copied, ahead := imageOf("app", "old", []string{"ahead", "old"}), retagged("app", "old", "ahead")
 	copied.TagsSet, ahead.Targets[0].Set = minute(2), minute(900)
-	r.must(command(1, levelled(FeatureLevel)), command(10, copied), command(20, ahead))
+	r.must(command(1, founderOfLevel(FeatureLevel)), command(10, copied), command(20, ahead))
 	tags, _, err := r.TagDetails("app", Page{N: -1})
 	must(t, err)
 	if len(tags) != 2 || tags[0].Set.UnixNano() != minute(20) || tags[1].Set.UnixNano() != minute(2) {

@@ -144,7 +144,7 @@ func TestSettingsVersion(t *testing.T) {
 		x.must(command(0, changes(setTo("k", fmt.Sprint(i)))))
 	}
 	write(r, 0)
-	stop := meanwhile(t, 2, func(int) bool {
+	stop := repeatInBackground(t, 2, func(int) bool {
 		v := r.settingsVersion.Load()
 		all, err := r.Settings("k")
 		if err != nil || len(all) != 1 || all[0].Revision < v {
@@ -218,11 +218,11 @@ func TestSettingsRestored(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			for _, names := range []bool{true, false} {
 				from, own := newReplica(t), newReplica(t)
-				from.must(command(0, levelled(FeatureLevel)))
+				from.must(command(0, founderOfLevel(FeatureLevel)))
 				if names {
 					from.must(command(0, pushed("a", "blob")))
 				}
-				own.must(command(0, levelled(FeatureLevel)))
+				own.must(command(0, founderOfLevel(FeatureLevel)))
 				for _, op := range row.backup {
 					from.must(command(0, op))
 				}

@@ -102,15 +102,15 @@ func TestRules(t *testing.T) {
 		{"remove", []any{joined("1", "n", "k")}, &wire.Member{Id: "1", Removed: true}, nil, 0},
 		{"return of the removed", []any{joined("1", "n", "k"), &wire.Member{Id: "1", Removed: true}}, joined("1", "n", "k"), oci.ErrDenied, 0},
 		{"name of the removed", []any{joined("1", "n", "k"), &wire.Member{Id: "1", Removed: true}}, joined("2", "n", "k"), nil, 0},
-		{"join at a level below all others'", []any{levelled(2)}, joined("2", "m", "l"), oci.ErrDenied, 0},
-		{"join at a level below some others'", []any{levelled(1), joined("2", "m", "l")}, joined("3", "o", "l"), nil, 0},
-		{"fall back to a level below all others'", []any{levelled(2)}, joined("1", "n1", "k1"), oci.ErrDenied, 0},
-		{"policy", []any{levelled(2)}, &wire.Policy{UntaggedAfter: 1}, nil, 0},
+		{"join at a level below all others'", []any{founderOfLevel(2)}, joined("2", "m", "l"), oci.ErrDenied, 0},
+		{"join at a level below some others'", []any{founderOfLevel(1), joined("2", "m", "l")}, joined("3", "o", "l"), nil, 0},
+		{"fall back to a level below all others'", []any{founderOfLevel(2)}, joined("1", "n1", "k1"), oci.ErrDenied, 0},
+		{"policy", []any{founderOfLevel(2)}, &wire.Policy{UntaggedAfter: 1}, nil, 0},
 		{"policy without a mesh", nil, &wire.Policy{UntaggedAfter: 1}, oci.ErrDenied, 0},
-		{"policy of copies", []any{levelled(2)}, &wire.Policy{Replicas: proto.Int64(5)}, nil, 0},
-		{"policy of no copies", []any{levelled(2)}, &wire.Policy{Replicas: proto.Int64(0)}, oci.ErrDenied, 0},
-		{"policy of too many copies", []any{levelled(2)}, &wire.Policy{Replicas: proto.Int64(MaxReplicas + 1)}, oci.ErrDenied, 0},
-		{"policy of less than nothing", []any{levelled(2)}, &wire.Policy{UntaggedAfter: -1}, oci.ErrDenied, 0},
+		{"policy of copies", []any{founderOfLevel(2)}, &wire.Policy{Replicas: proto.Int64(5)}, nil, 0},
+		{"policy of no copies", []any{founderOfLevel(2)}, &wire.Policy{Replicas: proto.Int64(0)}, oci.ErrDenied, 0},
+		{"policy of too many copies", []any{founderOfLevel(2)}, &wire.Policy{Replicas: proto.Int64(MaxReplicas + 1)}, oci.ErrDenied, 0},
+		{"policy of less than nothing", []any{founderOfLevel(2)}, &wire.Policy{UntaggedAfter: -1}, oci.ErrDenied, 0},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			r.check(t, row.before, row.op, row.want, row.size)

@@ -105,7 +105,7 @@ func TestReadsDuringRestore(t *testing.T) {
 		t.Skip("applies many entries")
 	}
 	r, b := populated(t), populated(t)
-	stop := meanwhile(t, 2, func(int) bool {
+	stop := repeatInBackground(t, 2, func(int) bool {
 		d, ok, err := r.resolveTag("a/b", "v1")
 		if !ok || err != nil || d != digest.FromString("m") {
 			t.Errorf("tag: %v %v %v", d, ok, err)

@@ -59,7 +59,7 @@ func (r *replica) wantUntagged(want ...string) {
 
 func TestUntaggedImages(t *testing.T) {
 	r := newReplica(t)
-	r.applyInTurn(levelled(FeatureLevel))
+	r.applyInTurn(founderOfLevel(FeatureLevel))
 	r.pushWithBlobs(imageOf("app", "amd", nil), "base______", "a")
 	r.pushWithBlobs(imageOf("app", "arm", nil), "base______", "b")
 	r.applyInTurn(parent("app", "index", []string{"v1"}, "amd", "arm", "absent"))
@@ -194,7 +194,7 @@ func TestSpaceAndPromotionModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		m := newModel()
 		r.wipe()
-		founder := levelled(rapid.SampledFrom([]uint32{1, FeatureLevel}).Draw(rt, "level"))
+		founder := founderOfLevel(rapid.SampledFrom([]uint32{1, FeatureLevel}).Draw(rt, "level"))
 		founder.Cluster.AllowSparse = rapid.IntRange(0, 3).Draw(rt, "sparse") > 0
 		var batch []Entry
 		var wantErrs []*oci.Error
@@ -205,7 +205,7 @@ func TestSpaceAndPromotionModel(t *testing.T) {
 				c = command(0, founder)
 			case m.level() == FeatureLevel && rapid.IntRange(0, 4).Draw(rt, "promotes") == 0:
 				c = command(0, drawPromotion(rt, m))
-			case m.empties(c):
+			case m.removesLastMember(c):
 				continue
 			}
 			m.index = uint64(i + 1)
@@ -230,7 +230,7 @@ func TestSpaceAndPromotionModel(t *testing.T) {
 			}
 		}
 		r.ApplyBatch(batch)
-		m.agree(rt, r.State)
+		m.compareWith(rt, r.State)
 		late := r.NewMeter(func(string) bool { return true })
 		defer late.Close()
 		want := m.bytesOf(slices.Sorted(slices.Values(modelRepos))...)
@@ -244,7 +244,7 @@ func TestSpaceAndPromotionModel(t *testing.T) {
 // neither a cancelled scan nor a snapshot leaves a wrong sum.
 func TestMetersStartDuringPushes(t *testing.T) {
 	r := newReplica(t)
-	r.applyInTurn(levelled(FeatureLevel))
+	r.applyInTurn(founderOfLevel(FeatureLevel))
 	everything := func(string) bool { return true }
 	const images = 200
 	var meters []*Meter
@@ -302,7 +302,7 @@ func BenchmarkMeteredPush(b *testing.B) {
 	for _, isMetered := range []bool{false, true} {
 		b.Run(fmt.Sprint("meter=", isMetered), func(b *testing.B) {
 			r := newReplica(b)
-			r.applyInTurn(levelled(FeatureLevel), pushed("app", "config"), pushed("app", "layer"))
+			r.applyInTurn(founderOfLevel(FeatureLevel), pushed("app", "config"), pushed("app", "layer"))
 			if isMetered {
 				_, err := r.NewMeter(func(string) bool { return true }).Bytes(b.Context())
 				must(b, err)
@@ -324,7 +324,7 @@ func BenchmarkMeteredPush(b *testing.B) {
 // BenchmarkMeasureRepository scans one repository of 20,000 images with two blobs each.
 func BenchmarkMeasureRepository(b *testing.B) {
 	r := newReplica(b)
-	r.applyInTurn(levelled(FeatureLevel))
+	r.applyInTurn(founderOfLevel(FeatureLevel))
 	for i := range 20_000 {
 		name := fmt.Sprint("v", i)
 		r.must(command(0, pushed("app", name+"c")), command(0, pushed("app", name+"l")), command(0, imageOf("app", name, []string{name}, name+"c", name+"l")))

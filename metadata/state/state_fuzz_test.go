@@ -121,24 +121,24 @@ func FuzzRecord(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		again(t, b, decodeProgress, progress.encode)
-		again(t, b, decodeLink, linkRecord.encode)
-		again(t, b, decodeSetting, settingRecord.encode)
-		again(t, b, decodeReceipt, receipt.encode)
-		again(t, b, decodeReferrer, referrerRecord.encode)
-		again(t, b, decodeCluster, encodeCluster)
-		again(t, b, func(b []byte) (memberRecord, error) { return decodeMember("", b) }, memberRecord.encode)
-		again(t, b, decodeManifest, manifestRecord.encode)
-		again(t, b, decodeManifestRefs, manifestRefs.encode)
-		again(t, b, decodeHeader, streamHeader.encode)
+		checkRoundTrip(t, b, decodeProgress, progress.encode)
+		checkRoundTrip(t, b, decodeLink, linkRecord.encode)
+		checkRoundTrip(t, b, decodeSetting, settingRecord.encode)
+		checkRoundTrip(t, b, decodeReceipt, receipt.encode)
+		checkRoundTrip(t, b, decodeReferrer, referrerRecord.encode)
+		checkRoundTrip(t, b, decodeCluster, encodeCluster)
+		checkRoundTrip(t, b, func(b []byte) (memberRecord, error) { return decodeMember("", b) }, memberRecord.encode)
+		checkRoundTrip(t, b, decodeManifest, manifestRecord.encode)
+		checkRoundTrip(t, b, decodeManifestRefs, manifestRefs.encode)
+		checkRoundTrip(t, b, decodeHeader, streamHeader.encode)
 		if d := formatDigest(b); d != "" && string(mustSum(t, string(d))) != string(b) {
 			t.Fatal(d)
 		}
 	})
 }
 
-// again checks that what a record says survives being written and read.
-func again[T any](t *testing.T, b []byte, decode func([]byte) (T, error), encode func(T) []byte) {
+// checkRoundTrip checks that what a record says survives being written and read.
+func checkRoundTrip[T any](t *testing.T, b []byte, decode func([]byte) (T, error), encode func(T) []byte) {
 	v, err := decode(b)
 	if err != nil {
 		return

@@ -262,8 +262,8 @@ func joined(id, name, key string) *wire.Member {
 	return &wire.Member{Id: id, Name: name, Key: fmt.Appendf(nil, "%-32s", key), Zone: "z", Weight: 7, Level: 1, Address: "h:1"}
 }
 
-// levelled is founded with a member of that level alone.
-func levelled(level uint32) *wire.Member {
+// founderOfLevel is founded with a member of that level alone.
+func founderOfLevel(level uint32) *wire.Member {
 	m := founded(joined("1", "n1", "k1"), false)
 	m.Level = level
 	return m
