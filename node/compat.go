@@ -160,6 +160,8 @@ func (n *Node) AddProgress(ctx context.Context, found *Whereabouts, only string)
 }
 
 // Holdings is Where for several images, from a cache that may be some minutes old.
+//
+// Deprecated: use Where.
 func (n *Node) Holdings(ctx context.Context, images []api.ImageID) map[api.ImageID]Whereabouts {
 	return n.prefetch.Holdings(ctx, images)
 }

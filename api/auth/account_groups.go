@@ -134,6 +134,8 @@ func (s *snapshot) listNamedGroups() (groups []string) {
 
 // SetGroups replaces the groups of a user or robot. Its tokens and sessions stay valid, and get the
 // new rights at once. A team's robot has no groups, because they would take it outside its folder.
+//
+// Deprecated: use the method of OperatorManager, which also returns warnings.
 func (a *Authority) SetGroups(ctx context.Context, actor, name string, groups []string) (everywhere bool, err error) {
 	result, err := a.setGroups(ctx, actor, name, groups)
 	return result.Everywhere, err

@@ -187,6 +187,8 @@ func Start(ctx context.Context, cfg Config) (*Members, error) {
 }
 
 // ID returns this node's UUID.
+//
+// Deprecated: use the ID from the Config.
 func (m *Members) ID() string { return m.id }
 
 // Address returns this node's advertised gossip address.

@@ -344,6 +344,8 @@ func parseReferrers(body []byte) ([]oci.Descriptor, error) {
 
 // SignatureTags returns the tags under which cosign stores a manifest's signature, attestation and
 // SBOM, with or without a referrers API. Usually most of them do not exist.
+//
+// Deprecated: use oci.AttachmentTags.
 func SignatureTags(d digest.Digest) []string {
 	return slices.DeleteFunc(oci.AttachmentTags(d), func(tag string) bool { return tag == oci.ReferrersTag(d) })
 }

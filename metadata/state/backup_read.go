@@ -58,6 +58,8 @@ func ReadBackupBlobs(stream io.Reader) (blobs []BackupBlob, err error) {
 
 // ReadBackupRepository returns the repository repo of the stream. Its maps are empty if the backup
 // has no such repository.
+//
+// Deprecated: use VisitBackupRepositories.
 func ReadBackupRepository(stream io.Reader, repo string) (BackupRepository, error) {
 	found := newBackupRepository()
 	if err := VisitBackupRepositories(stream, func(name string) bool { return name == repo }, func(_ string, r BackupRepository) { found = r }); err != nil {

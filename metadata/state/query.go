@@ -225,6 +225,8 @@ func (s *State) RepoKnown(repo string) (bool, error) {
 }
 
 // HoldsNames reports whether any repository exists.
+//
+// Deprecated: list the repositories instead.
 func (s *State) HoldsNames() (bool, error) {
 	db, err := s.acquireDB()
 	if err != nil {
