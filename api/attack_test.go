@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -264,7 +263,7 @@ func (n *node) wire(t testing.TB, request string) string {
 		t.Fatal(err)
 	}
 	_, _ = io.WriteString(conn, request) // it may be refused before its end
-	if tcp, ok := conn.(*net.TCPConn); ok {
+	if tcp, ok := conn.(interface{ CloseWrite() error }); ok {
 		_ = tcp.CloseWrite()
 	}
 	b, _ := io.ReadAll(bufio.NewReader(conn)) // a reset ends it too

@@ -518,15 +518,17 @@ func (n *testNode) pull(repo, tag string, i int) error {
 // repeatInBackground has n goroutines call work over and over, each with its number, until
 // that returns false or stop is called, which waits for all of them.
 func repeatInBackground(t testing.TB, n int, work func(i int) bool) (stop func()) {
+	// Work may take no simulated time, so it needs a pause. That grows, or a long wait would cost thousands of calls.
+	const pauseStep, maxPause = 100 * time.Microsecond, 20 * time.Millisecond
 	over := make(chan struct{})
 	var working sync.WaitGroup
 	for i := range n {
 		working.Go(func() {
-			for work(i) {
+			for pause := pauseStep; work(i); pause = min(pause+pauseStep, maxPause) {
 				select {
 				case <-over:
 					return
-				default:
+				case <-time.After(pause):
 				}
 			}
 		})

@@ -26,6 +26,7 @@ var (
 )
 
 func TestImagesArriveWithTheirSignatures(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		centre, site := newPair(t, 0)
 		image := centre.push("docker.io/library/app", "base", "one")
@@ -54,6 +55,7 @@ func TestImagesArriveWithTheirSignatures(t *testing.T) {
 }
 
 func TestRefusedBundlesChangeNoTag(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		centre, site := newPair(t, 0)
 		first := centre.push("pos/till", "first")
@@ -113,6 +115,7 @@ func TestRefusedBundlesChangeNoTag(t *testing.T) {
 }
 
 func TestLostAndLateBundles(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		centre, site := newPair(t, 0)
 		till, scanner, fixed := centre.push("pos/till", "till 1"), centre.push("pos/scanner", "scanner 1"), centre.push("pos/till", "fixed 1")
@@ -157,6 +160,7 @@ func TestLostAndLateBundles(t *testing.T) {
 }
 
 func TestTheLastFullBundleOutlastsPruning(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		centre, site := newPair(t, 0)
 		base := centre.push("pos/till", "v1", "runtime")
@@ -184,6 +188,7 @@ func TestTheLastFullBundleOutlastsPruning(t *testing.T) {
 }
 
 func TestBundlesForPatternsLeaveEachOtherAlone(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		if testing.Short() {
 			t.Skip("takes three seconds")
@@ -203,6 +208,7 @@ func TestBundlesForPatternsLeaveEachOtherAlone(t *testing.T) {
 }
 
 func TestAnInterruptedImportResumes(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		centre, site := newPair(t, 0)
 		image := centre.push("app", pad("one", 20<<10), pad("two", 20<<10), pad("three", 20<<10))
@@ -220,6 +226,7 @@ func TestAnInterruptedImportResumes(t *testing.T) {
 }
 
 func TestAFullDiskLosesOnlyOldImages(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		const size = 200 << 10
 		centre, site := newPair(t, 4*size+size/2)
@@ -246,6 +253,7 @@ func TestAFullDiskLosesOnlyOldImages(t *testing.T) {
 }
 
 func TestARefusedBundleDeletesNothingAndLeavesNothing(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		const size = 200 << 10
 		centre, site := newPair(t, 4*size+size/2)
@@ -282,6 +290,7 @@ func TestARefusedBundleDeletesNothingAndLeavesNothing(t *testing.T) {
 }
 
 func TestMakingRoomSparesTheImageOfARollback(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		const size = 200 << 10
 		centre, site := newPair(t, 4*size+size/2)
@@ -299,6 +308,7 @@ func TestMakingRoomSparesTheImageOfARollback(t *testing.T) {
 }
 
 func TestAKeyCannotFinishTheHeldRemovalOfOtherRepositories(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		centre, site := newPair(t, 0)
 		till, web := centre.push("pos/till", "till"), centre.push("web", "web")
@@ -318,6 +328,7 @@ func TestAKeyCannotFinishTheHeldRemovalOfOtherRepositories(t *testing.T) {
 }
 
 func TestANodeImportsOneBundleAtATime(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		if testing.Short() {
 			t.Skip("waits for abortedImportTimeout")
@@ -346,6 +357,7 @@ func TestANodeImportsOneBundleAtATime(t *testing.T) {
 }
 
 func TestTheSigningKeySurvivesANewSecret(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t, 0)
 		key := m.publicKey()

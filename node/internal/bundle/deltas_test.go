@@ -75,6 +75,7 @@ func (m *testMesh) removeFile(content string) {
 }
 
 func TestBundleCarriesDeltas(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		centre, site, _ := newDeltaPair(t, 0)
 		centre.release("never at the site", "new"+randomLayer(1)+"tail")
@@ -96,6 +97,7 @@ func TestBundleCarriesDeltas(t *testing.T) {
 }
 
 func TestLayerIsWholeIfCentreLacksBase(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		centre, site, _ := newDeltaPair(t, 0)
 		second := centre.release("config 2", "new"+randomLayer(1))
@@ -121,6 +123,7 @@ func (w wrongTarget) EncodeDelta(ctx context.Context, repo string, blob oci.Desc
 }
 
 func TestUnusableDeltaMovesNoTag(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		centre, site, first := newDeltaPair(t, 0)
 		centre.release("another config", "odd"+randomLayer(1))
@@ -145,6 +148,7 @@ func TestUnusableDeltaMovesNoTag(t *testing.T) {
 
 // TestBaseIsNotDeletedForRoom: the only image that could make room has the base of a delta.
 func TestBaseIsNotDeletedForRoom(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		centre, site, first := newDeltaPair(t, deltaLayerSize*7/2)
 		have := site.inventory()

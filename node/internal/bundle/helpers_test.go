@@ -108,7 +108,6 @@ func newTestMesh(t *testing.T, capacity int64) *testMesh {
 
 // newPair returns a centre, and its enrolled site ship-3, whose disk holds capacity bytes unless that is 0.
 func newPair(t *testing.T, capacity int64) (centre, site *testMesh) {
-	t.Parallel()
 	centre, site = newTestMesh(t, 0), newTestMesh(t, capacity)
 	site.must(site.TrustCentre(t.Context(), sitelist.EnrolResponse{Name: "ship-3", Allow: []string{"**"}, SigningKeys: []string{"newer:key", centre.publicKey()}}))
 	return centre, site

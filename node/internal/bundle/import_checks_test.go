@@ -130,6 +130,7 @@ func TestEveryWayToSetATagPassesEveryCheck(t *testing.T) {
 	for way, setTag := range ways {
 		for _, check := range checks {
 			t.Run(way+"/"+check.name, func(t *testing.T) {
+				t.Parallel()
 				simnet.Run(t, func(t *testing.T) {
 					b := newTagBench(t)
 					from, to := b.centre.push("app", "old"), b.centre.push("app", "new", "layer")

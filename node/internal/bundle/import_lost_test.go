@@ -10,6 +10,7 @@ import (
 
 // TestImportNoticesAnUnrecordedLoss: the link of a layer has outlasted its file.
 func TestImportNoticesAnUnrecordedLoss(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		centre, site := newPair(t, 0)
 		first, second := centre.push("app", "config 1", "base"), centre.push("app", "config 2", "base")

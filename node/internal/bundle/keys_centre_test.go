@@ -36,6 +36,7 @@ func (m *testMesh) expectTrust(want map[string][]string) {
 }
 
 func TestANewKeyKeepsWhatWasDecidedAtTheSite(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		centre, site := newPair(t, 0)
 		vendor := format.PublicKeyOf(newPrivateKey()).String()
@@ -52,6 +53,7 @@ func TestANewKeyKeepsWhatWasDecidedAtTheSite(t *testing.T) {
 }
 
 func TestAReplacedKeyDoesNotReturnWithABackup(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		centre, site := newPair(t, 0)
 		restored := centre.identity()

@@ -28,7 +28,6 @@ type fixture struct {
 }
 
 func newFixture(t *testing.T) *fixture {
-	t.Parallel()
 	f := &fixture{t: t, catalog: catalogtest.Found(t), level: metadata.FeatureLevel}
 	f.Service = New(Config{
 		Catalog: f.catalog, Settings: api.Settings(f.catalog), Log: slog.New(slog.DiscardHandler),
@@ -65,6 +64,7 @@ func (f *fixture) push(repo string, size int64, isAttachment bool) error {
 }
 
 func TestImageMustFitEveryQuotaOfItsRepository(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		f := newFixture(t)
 		f.setQuota(100_000, "team/**")
@@ -86,6 +86,7 @@ func TestImageMustFitEveryQuotaOfItsRepository(t *testing.T) {
 }
 
 func TestOnlyAttachmentsUseTheReserve(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		f := newFixture(t)
 		f.setQuota(100_000, "app")
@@ -105,6 +106,7 @@ func TestOnlyAttachmentsUseTheReserve(t *testing.T) {
 }
 
 func TestQuotaIsSetAndRemovedByShortName(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		f := newFixture(t)
 		f.setQuota(1000, "docker.io/nginx")
@@ -126,6 +128,7 @@ func TestQuotaIsSetAndRemovedByShortName(t *testing.T) {
 }
 
 func TestInvalidQuotasAreRefused(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		f := newFixture(t)
 		app := []string{"app"}
@@ -140,6 +143,7 @@ func TestInvalidQuotasAreRefused(t *testing.T) {
 }
 
 func TestSharedBlobCountsOnce(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		f := newFixture(t)
 		f.setQuota(100_000, "team/**")
@@ -169,6 +173,7 @@ func TestSharedBlobCountsOnce(t *testing.T) {
 }
 
 func TestQuotaOnMirrorSaysThatCachedLayersDoNotCount(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		f := newFixture(t)
 		_, err := f.cfg.Settings.Change(t.Context(), "", settings.Change{Key: "upstream/docker.io", Value: []byte(`{"host":"docker.io"}`)})

@@ -37,7 +37,6 @@ type testMesh struct {
 }
 
 func newTestMesh(t *testing.T) *testMesh {
-	t.Parallel()
 	m := &testMesh{t: t, store: api.Settings(catalogtest.Found(t)), self: sealed.Member{Name: "n1"}, level: metadata.FeatureLevel, now: time.Now()}
 	m.restart("a")
 	return m
@@ -145,6 +144,7 @@ func (m *testMesh) theftWarning() string {
 }
 
 func TestOnlyListedValuesAreEncrypted(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t)
 		for _, purpose := range []string{"", "other", "key 2", "url of a"} {
@@ -156,6 +156,7 @@ func TestOnlyListedValuesAreEncrypted(t *testing.T) {
 }
 
 func TestChangeOfTheSecret(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t)
 		m.putHook("ci", "u", "t")
@@ -183,6 +184,7 @@ func TestChangeOfTheSecret(t *testing.T) {
 }
 
 func TestASkippedRoundLosesNothing(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t)
 		m.putHook("ci", "u", "t")
@@ -200,6 +202,7 @@ func TestASkippedRoundLosesNothing(t *testing.T) {
 }
 
 func TestEncryptingAgainIsNotReplacing(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t)
 		m.putHook("ci", "https://a/1", "hunter2")
@@ -228,6 +231,7 @@ func TestEncryptingAgainIsNotReplacing(t *testing.T) {
 }
 
 func TestWhatIsReplacedTooEarlyStaysStolen(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t)
 		m.putKey("old")
@@ -248,6 +252,7 @@ func TestWhatIsReplacedTooEarlyStaysStolen(t *testing.T) {
 }
 
 func TestMembersAndSitesMustConfirm(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t)
 		m.putKey("old")
@@ -279,6 +284,7 @@ func TestMembersAndSitesMustConfirm(t *testing.T) {
 }
 
 func TestAccepting(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t)
 		m.putHook("ci", "u", "t")
@@ -302,6 +308,7 @@ func TestAccepting(t *testing.T) {
 }
 
 func TestWhatCannotBeComparedStaysOpen(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t)
 		m.putKey("old")

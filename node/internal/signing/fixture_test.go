@@ -20,6 +20,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
@@ -105,9 +106,11 @@ func inBothFormats(t *testing.T, rules string, test func(*bench)) {
 	t.Parallel()
 	for name, isBundle := range map[string]bool{"bundle": true, "tag": false} {
 		t.Run(name, func(t *testing.T) {
-			b := newBench(t, rules)
-			b.isBundle = isBundle
-			test(b)
+			simnet.Run(t, func(t *testing.T) {
+				b := newBench(t, rules)
+				b.isBundle = isBundle
+				test(b)
+			})
 		})
 	}
 }

@@ -22,69 +22,59 @@ import (
 )
 
 func TestAnotherKeyIsRefused(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
-		inBothFormats(t, signatureRule, func(b *bench) {
-			b.must(b.setTag("free"))
-			b.refuses("stable", oci.ErrDenied, "needs a signature by release (rule app:stable)")
-			b.attach(b.sign("stranger", b.image), b.sign("scanner", b.image))
-			b.refuses("stable", oci.ErrDenied, "another key")
-			b.attach(b.sign("stranger", b.image), b.sign("release", b.image))
-			b.must(b.setTag("stable"))
-			if got := b.Stats(); got != (Stats{Passed: 1, Refused: 2}) {
-				b.t.Errorf("counted %+v", got)
-			}
-		})
+	inBothFormats(t, signatureRule, func(b *bench) {
+		b.must(b.setTag("free"))
+		b.refuses("stable", oci.ErrDenied, "needs a signature by release (rule app:stable)")
+		b.attach(b.sign("stranger", b.image), b.sign("scanner", b.image))
+		b.refuses("stable", oci.ErrDenied, "another key")
+		b.attach(b.sign("stranger", b.image), b.sign("release", b.image))
+		b.must(b.setTag("stable"))
+		if got := b.Stats(); got != (Stats{Passed: 1, Refused: 2}) {
+			b.t.Errorf("counted %+v", got)
+		}
 	})
 }
 
 func TestASignatureOfAnotherDigestIsRefused(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
-		inBothFormats(t, signatureRule, func(b *bench) {
-			b.attach(b.sign("release", digest.FromString("another image")))
-			b.refuses("stable", oci.ErrDenied, "another key, digest or type")
-		})
+	inBothFormats(t, signatureRule, func(b *bench) {
+		b.attach(b.sign("release", digest.FromString("another image")))
+		b.refuses("stable", oci.ErrDenied, "another key, digest or type")
 	})
 }
 
 func TestAnAttestationOfAnotherTypeIsRefused(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
-		inBothFormats(t, scanRule, func(b *bench) {
-			b.attach(b.sign("scanner", b.image))
-			b.attach(b.attest("scanner", b.image, scanPassed+"-not", b.now), b.attest("release", b.image, scanPassed, b.now),
-				b.attest("scanner", digest.FromString("another image"), scanPassed, b.now))
-			b.refuses("stable", oci.ErrDenied, "another key, digest or type")
-			b.attach(b.attest("scanner", b.image, scanPassed, b.now))
-			b.must(b.setTag("stable"))
-		})
+	inBothFormats(t, scanRule, func(b *bench) {
+		b.attach(b.sign("scanner", b.image))
+		b.attach(b.attest("scanner", b.image, scanPassed+"-not", b.now), b.attest("release", b.image, scanPassed, b.now),
+			b.attest("scanner", digest.FromString("another image"), scanPassed, b.now))
+		b.refuses("stable", oci.ErrDenied, "another key, digest or type")
+		b.attach(b.attest("scanner", b.image, scanPassed, b.now))
+		b.must(b.setTag("stable"))
 	})
 }
 
 func TestAnAttestationIsNoSignature(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
-		inBothFormats(t, signatureRule, func(b *bench) {
-			b.attach(b.attest("release", b.image, scanPassed, b.now))
-			b.refuses("stable", oci.ErrDenied, "needs a signature")
-		})
+	inBothFormats(t, signatureRule, func(b *bench) {
+		b.attach(b.attest("release", b.image, scanPassed, b.now))
+		b.refuses("stable", oci.ErrDenied, "needs a signature")
 	})
 }
 
 func TestAnOldScanPermitsOnlyARollback(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
-		inBothFormats(t, scanRule, func(b *bench) {
-			for _, made := range []time.Time{{}, b.now.AddDate(1, 0, 0), b.now.AddDate(0, 0, -8)} {
-				b.attach(b.attest("scanner", b.image, scanPassed, made))
-				b.refuses("stable", oci.ErrDenied, "too old")
-			}
-			b.attach(b.attest("scanner", b.image, scanPassed, b.now))
-			b.must(b.setTag("stable"))
-			unscanned := b.push("stable", "", layer{mediaType: "text/plain", content: "the next image"})
-			b.now = b.now.AddDate(0, 0, 8)
-			b.refuses("other", oci.ErrDenied, "too old")
-			b.must(b.CheckTags(b.t.Context(), []metadata.TagTarget{{Repo: "app", Tag: "restored", Digest: b.image, Set: b.now}}, nil, nil))
-			b.must(b.setTag("stable"))
-			b.image = unscanned
-			b.refuses("stable", oci.ErrDenied, "has none")
-		})
+	inBothFormats(t, scanRule, func(b *bench) {
+		for _, made := range []time.Time{{}, b.now.AddDate(1, 0, 0), b.now.AddDate(0, 0, -8)} {
+			b.attach(b.attest("scanner", b.image, scanPassed, made))
+			b.refuses("stable", oci.ErrDenied, "too old")
+		}
+		b.attach(b.attest("scanner", b.image, scanPassed, b.now))
+		b.must(b.setTag("stable"))
+		unscanned := b.push("stable", "", layer{mediaType: "text/plain", content: "the next image"})
+		b.now = b.now.AddDate(0, 0, 8)
+		b.refuses("other", oci.ErrDenied, "too old")
+		b.must(b.CheckTags(b.t.Context(), []metadata.TagTarget{{Repo: "app", Tag: "restored", Digest: b.image, Set: b.now}}, nil, nil))
+		b.must(b.setTag("stable"))
+		b.image = unscanned
+		b.refuses("stable", oci.ErrDenied, "has none")
 	})
 }
 
@@ -98,71 +88,61 @@ func TestARuleForAllTagsSparesOnlyAttachments(t *testing.T) {
 }
 
 func TestTwoRulesNeedTwoSignatures(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
-		inBothFormats(t, "require: [{repositories: [app], signedBy: release}, {repositories: [app], signedBy: scanner}]", func(b *bench) {
-			b.attach(b.sign("scanner", b.image))
-			b.refuses("stable", oci.ErrDenied, "by release")
-			b.attach(b.sign("scanner", b.image), b.sign("release", b.image))
-			b.must(b.setTag("stable"))
-		})
+	inBothFormats(t, "require: [{repositories: [app], signedBy: release}, {repositories: [app], signedBy: scanner}]", func(b *bench) {
+		b.attach(b.sign("scanner", b.image))
+		b.refuses("stable", oci.ErrDenied, "by release")
+		b.attach(b.sign("scanner", b.image), b.sign("release", b.image))
+		b.must(b.setTag("stable"))
 	})
 }
 
 func TestAReplacedKeyNoLongerCounts(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
-		inBothFormats(t, signatureRule, func(b *bench) {
-			b.attach(b.sign("release", b.image))
-			next := encodeKey(deriveKey("next"))
-			b.must(b.apply(fmt.Sprintf("signers: [{name: release, keys: %q}]", strings.TrimSpace(next)+encodeKey(deriveKey("release")))))
-			b.must(b.setTag("stable"))
-			b.must(b.apply(fmt.Sprintf("signers: [{name: release, keys: %q}]", next)))
-			b.refuses("stable", oci.ErrDenied, "another key")
-			if report, err := b.VerifyAllTags(b.t.Context()); err != nil || report.Failed != 1 || report.Failures[0].Tag != "stable" {
-				b.t.Errorf("got %+v, %v", report, err)
-			}
-		})
+	inBothFormats(t, signatureRule, func(b *bench) {
+		b.attach(b.sign("release", b.image))
+		next := encodeKey(deriveKey("next"))
+		b.must(b.apply(fmt.Sprintf("signers: [{name: release, keys: %q}]", strings.TrimSpace(next)+encodeKey(deriveKey("release")))))
+		b.must(b.setTag("stable"))
+		b.must(b.apply(fmt.Sprintf("signers: [{name: release, keys: %q}]", next)))
+		b.refuses("stable", oci.ErrDenied, "another key")
+		if report, err := b.VerifyAllTags(b.t.Context()); err != nil || report.Failed != 1 || report.Failures[0].Tag != "stable" {
+			b.t.Errorf("got %+v, %v", report, err)
+		}
 	})
 }
 
 func TestADamagedSignatureIsUnavailableAndADeletedOneAbsent(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
-		inBothFormats(t, signatureRule, func(b *bench) {
-			signature := b.sign("release", b.image)
-			b.attach(signature)
-			b.blobs[digest.FromString(signature.content)] = "damaged"
-			b.refuses("stable", oci.ErrUnavailable, "cannot be read now")
-			b.attach(signature)
-			_, err := b.cfg.Catalog.UnlinkBlob(b.t.Context(), "app", digest.FromString(signature.content))
-			b.must(err)
-			b.refuses("stable", oci.ErrDenied, "has none")
-		})
+	inBothFormats(t, signatureRule, func(b *bench) {
+		signature := b.sign("release", b.image)
+		b.attach(signature)
+		b.blobs[digest.FromString(signature.content)] = "damaged"
+		b.refuses("stable", oci.ErrUnavailable, "cannot be read now")
+		b.attach(signature)
+		_, err := b.cfg.Catalog.UnlinkBlob(b.t.Context(), "app", digest.FromString(signature.content))
+		b.must(err)
+		b.refuses("stable", oci.ErrDenied, "has none")
 	})
 }
 
 func TestJunkHidesASignatureOnlyBeyondANamedLimit(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
-		inBothFormats(t, signatureRule, func(b *bench) {
-			signature := b.sign("release", b.image)
-			junk := func(content string) layer { return layer{mediaType: signature.mediaType, content: content} }
-			b.attach(junk(strings.Repeat(" ", oci.MaxManifest+1)), junk("{}"), junk("lost"), layer{mediaType: "application/jose+json", content: "{}"}, signature)
-			delete(b.blobs, digest.FromString("lost"))
-			b.must(b.setTag("stable"))
-			b.tagLimits.maxFiles = 1
-			b.refuses("stable", oci.ErrDenied, "limits of 1 files")
-		})
+	inBothFormats(t, signatureRule, func(b *bench) {
+		signature := b.sign("release", b.image)
+		junk := func(content string) layer { return layer{mediaType: signature.mediaType, content: content} }
+		b.attach(junk(strings.Repeat(" ", oci.MaxManifest+1)), junk("{}"), junk("lost"), layer{mediaType: "application/jose+json", content: "{}"}, signature)
+		delete(b.blobs, digest.FromString("lost"))
+		b.must(b.setTag("stable"))
+		b.tagLimits.maxFiles = 1
+		b.refuses("stable", oci.ErrDenied, "limits of 1 files")
 	})
 }
 
 func TestVerifyImageNamesEachSignerOnce(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
-		inBothFormats(t, "", func(b *bench) {
-			b.attach(b.sign("release", b.image), b.sign("stranger", b.image), b.sign("release", b.image))
-			b.attach(b.attest("scanner", b.image, scanPassed, b.now.Add(-time.Hour)), b.attest("scanner", b.image, scanPassed, b.now))
-			want := &admin.Verification{SignedBy: []string{"release"}, Attested: []admin.VerifiedAttestation{{By: "scanner", Type: scanPassed, Time: b.now}}}
-			if got, warning := b.VerifyImage(b.t.Context(), "app", b.image); warning != "" || !reflect.DeepEqual(got, want) {
-				b.t.Errorf("got %+v, %q", got, warning)
-			}
-		})
+	inBothFormats(t, "", func(b *bench) {
+		b.attach(b.sign("release", b.image), b.sign("stranger", b.image), b.sign("release", b.image))
+		b.attach(b.attest("scanner", b.image, scanPassed, b.now.Add(-time.Hour)), b.attest("scanner", b.image, scanPassed, b.now))
+		want := &admin.Verification{SignedBy: []string{"release"}, Attested: []admin.VerifiedAttestation{{By: "scanner", Type: scanPassed, Time: b.now}}}
+		if got, warning := b.VerifyImage(b.t.Context(), "app", b.image); warning != "" || !reflect.DeepEqual(got, want) {
+			b.t.Errorf("got %+v, %q", got, warning)
+		}
 	})
 }
 

@@ -28,6 +28,7 @@ func (n *testNode) replay(replay admin.WebhookReplay) admin.WebhookReplayed {
 }
 
 func TestEditKeepsTheSecretForItsServer(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a := m.newNode("a")
@@ -57,6 +58,7 @@ func TestEditKeepsTheSecretForItsServer(t *testing.T) {
 }
 
 func TestReplacementWarnsOfDroppedFilters(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a := m.newNode("a")
@@ -79,12 +81,13 @@ func TestReplacementWarnsOfDroppedFilters(t *testing.T) {
 // TestRepairAfterRestore: the webhook keeps its filters, and gets only the changes since the restore, until
 // a replay asks for more.
 func TestRepairAfterRestore(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		old := newMesh(t)
 		r := old.newReceiver()
 		old.newNode("a").add(admin.Webhook{Name: "a", URL: r.URL + "/path", Secret: "key", Tags: []string{"v*"}})
 		old.push("app", "one", "v1", "pr-1", "v2")
-		m := openMesh(t)
+		m := newMesh(t)
 		restore(old, m)
 		a := m.start("a", withKeys(2))
 		m.await("the sender's mark", func() bool {
@@ -111,6 +114,7 @@ func TestRepairAfterRestore(t *testing.T) {
 
 // TestRepairByReplacementSendsNoOldChange, although it drops the filter and no sender has run.
 func TestRepairByReplacementSendsNoOldChange(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		r := m.newReceiver()
@@ -124,6 +128,7 @@ func TestRepairByReplacementSendsNoOldChange(t *testing.T) {
 }
 
 func TestReplay(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a, r := m.start("a"), m.newReceiver()
@@ -170,6 +175,7 @@ func TestReplay(t *testing.T) {
 }
 
 func TestRolloutIsOutlasted(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a, r := m.newNode("a"), m.newReceiver()
@@ -216,6 +222,7 @@ func TestRolloutIsOutlasted(t *testing.T) {
 }
 
 func TestContentType(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a, r := m.newNode("a"), m.newReceiver()

@@ -56,11 +56,6 @@ type testNode struct {
 }
 
 func newMesh(t *testing.T) *testMesh {
-	t.Parallel()
-	return openMesh(t)
-}
-
-func openMesh(t *testing.T) *testMesh {
 	return &testMesh{T: t, catalog: catalogtest.Found(t), nodes: map[string]*testNode{}, leader: "a", alive: []string{"a", "b", "c"}}
 }
 

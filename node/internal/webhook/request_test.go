@@ -57,6 +57,7 @@ func (s resolvingStack) DialWith(_ context.Context, dialer *net.Dialer, _, _ str
 
 // TestFailuresKeepTheURLSecret, also if the receiver repeats it.
 func TestFailuresKeepTheURLSecret(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		server := simnet.Of(t).StartServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			_, _ = io.Copy(io.Discard, r.Body) // only then does the server notice a closed connection
@@ -91,6 +92,7 @@ func TestFailuresKeepTheURLSecret(t *testing.T) {
 }
 
 func TestPrivateCA(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		server := simnet.Of(t).NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 		server.Config.ErrorLog = log.New(io.Discard, "", 0)

@@ -23,6 +23,7 @@ import (
 var allEvents = []string{admin.EventTagged, admin.EventUntagged, admin.EventDeleted}
 
 func TestEventsDescribeEachChange(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a, r := m.start("a"), m.newReceiver()
@@ -102,6 +103,7 @@ func TestFilter(t *testing.T) {
 
 // TestImageWithManyTagsIsDeleted: each tag gets an event, and a new sender continues among them.
 func TestImageWithManyTagsIsDeleted(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a, r := m.start("a"), m.newReceiver()
@@ -131,6 +133,7 @@ func TestImageWithManyTagsIsDeleted(t *testing.T) {
 }
 
 func TestOnlyRefusalsSkipAnEvent(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a, r := m.start("a"), m.newReceiver()
@@ -172,6 +175,7 @@ func (n *testNode) newSender() *sender {
 
 // TestBatches in both formats: a failed batch is repeated, and of a refused one only the bad event is lost.
 func TestBatches(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a := m.newNode("a")
@@ -240,6 +244,7 @@ func readBatch(t *testing.T, r *http.Request, mediaType string) string {
 // TestWiderFilterStartsAtTheEdit: it gets no change that the former filter has passed, and every change
 // that follows the edit, also if the former sender reads that first.
 func TestWiderFilterStartsAtTheEdit(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a, r := m.newNode("a"), m.newReceiver()
@@ -281,6 +286,7 @@ func TestRetryDelays(t *testing.T) {
 // TestSuccessfulTestResumes a webhook that is disabled, and one that waits as Retry-After asked. The node
 // that is asked has the sender make the test.
 func TestSuccessfulTestResumes(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		m.start("a")
@@ -310,6 +316,7 @@ func TestSuccessfulTestResumes(t *testing.T) {
 }
 
 func TestTrimmedHistoryIsReported(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a, r := m.start("a"), m.newReceiver()
@@ -329,6 +336,7 @@ func TestTrimmedHistoryIsReported(t *testing.T) {
 
 // TestIdleWebhookCausesNoTraffic, also while changes pass that it does not ask for.
 func TestIdleWebhookCausesNoTraffic(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a, r := m.newNode("a"), m.newReceiver()
@@ -360,6 +368,7 @@ func TestIdleWebhookCausesNoTraffic(t *testing.T) {
 }
 
 func TestPlannedStopRepeatsNothing(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a, r := m.start("a", func(cfg *Config) { cfg.Timing.CommitInterval = time.Hour }), m.newReceiver()
@@ -379,6 +388,7 @@ func TestPlannedStopRepeatsNothing(t *testing.T) {
 
 // TestZoneSends: no other zone steps in, and a node that is up but cannot commit is replaced.
 func TestZoneSends(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		quickTakeOver := func(cfg *Config) { cfg.Timing.StallTimeout = 100 * time.Millisecond }
@@ -410,6 +420,7 @@ func TestZoneSends(t *testing.T) {
 
 // TestRestoredMeshContinues with the events that were pending in the backup.
 func TestRestoredMeshContinues(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		old := newMesh(t)
 		a, r := old.start("a"), old.newReceiver()
@@ -419,7 +430,7 @@ func TestRestoredMeshContinues(t *testing.T) {
 		a.crash()
 		old.push("app", "one", "pending")
 
-		m := openMesh(t)
+		m := newMesh(t)
 		m.start("a")
 		restore(old, m)
 		m.push("app", "one", "new")
@@ -432,10 +443,11 @@ func TestRestoredMeshContinues(t *testing.T) {
 
 // TestRestoredHistoryIsNotSent to a webhook that the mesh keeps because the backup has no settings.
 func TestRestoredHistoryIsNotSent(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		old := newMesh(t)
 		old.push("app", "one", "v1", "v2")
-		m := openMesh(t)
+		m := newMesh(t)
 		a, r := m.start("a"), m.newReceiver()
 		a.add(admin.Webhook{Name: "a", URL: r.URL})
 		restore(old, m)
@@ -454,6 +466,7 @@ func restore(from, to *testMesh) {
 }
 
 func TestRemovedWebhookLeavesNothing(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a, r := m.start("a"), m.newReceiver()

@@ -64,6 +64,7 @@ func TestMistakesAreRefused(t *testing.T) {
 }
 
 func TestDocumentKeepsAndHidesSecrets(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		a, r := m.start("a"), m.newReceiver()
@@ -116,6 +117,7 @@ func TestDocumentKeepsAndHidesSecrets(t *testing.T) {
 }
 
 func TestChangeOfTheMeshSecret(t *testing.T) {
+	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newMesh(t)
 		r := m.newReceiver()
