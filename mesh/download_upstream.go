@@ -6,16 +6,19 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
 	"github.com/flotilla-registry/flotilla/mesh/line"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
 // Blobs of mirrored repositories come from upstreams. For each blob, package node/mirror chooses one
@@ -88,22 +91,18 @@ func (b *Blobs) Adopt(ctx context.Context, d digest.Digest) error {
 
 // isHeldByOtherMember reports whether another member confirms within peers.ProbeTimeout that it holds d.
 func (b *Blobs) isHeldByOtherMember(ctx context.Context, d digest.Digest) bool {
-	ctx, cancel := context.WithTimeout(ctx, peers.ProbeTimeout)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	found := make(chan struct{}, 1)
-	b.peers.ForEachLiveNode(b.self.Members.Ring().Nodes(), func(_ int, node string) {
-		if node == b.self.ID || ctx.Err() != nil {
-			return
+	others := slices.DeleteFunc(b.self.Members.Ring().Nodes(), func(n ring.Node) bool { return n.ID == b.self.ID })
+	answers, _ := peer.Gather(ctx, others, b.peers.IsDown, peers.ProbeTimeout, func(ctx context.Context, n ring.Node) (bool, error) {
+		held, err := b.peers.RequestHoldings(ctx, n.ID, []digest.Digest{d}, "")
+		if err != nil || !held[0] {
+			return false, err
 		}
-		if held, err := b.peers.RequestHoldings(ctx, node, []digest.Digest{d}, ""); err == nil && held[0] {
-			select {
-			case found <- struct{}{}:
-			default:
-			}
-			cancel() // one holder is enough
-		}
+		cancel() // one holder is enough
+		return true, nil
 	})
-	return len(found) > 0
+	return slices.ContainsFunc(answers, func(a peer.Answer[ring.Node, bool]) bool { return a.Value })
 }
 
 // openSourceOnce makes one round over all sources, with the upstream last, and opens the first that serves

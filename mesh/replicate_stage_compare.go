@@ -14,9 +14,11 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
 // An upload is streamed to another zone only while its content is new there. Otherwise it crosses after its end: as a
@@ -105,14 +107,15 @@ func (b *Blobs) findFingerprintInZone(ctx context.Context, fingerprint string) f
 	if !all.IsComplete {
 		return all
 	}
-	var mu sync.Mutex
-	b.peers.ForEachLiveNode(b.peers.ZonePeers(), func(_ int, node string) {
-		var matches fingerprintMatches
-		err := b.peers.CallJSON(ctx, b.self.Timeouts.Answer, node, "/blobs/fingerprints?value="+fingerprint, nil, &matches)
-		mu.Lock()
-		defer mu.Unlock()
-		all.Digests, all.IsComplete = append(all.Digests, matches.Digests...), all.IsComplete && matches.IsComplete && err == nil
+	answers, silent := peer.Gather(ctx, b.peers.ZonePeers(), nil, 0, func(ctx context.Context, n ring.Node) (m fingerprintMatches, err error) {
+		err = b.peers.CallJSON(ctx, b.self.Timeouts.Answer, n.ID, "/blobs/fingerprints?value="+fingerprint, nil, &m)
+		return m, err
 	})
+	all.IsComplete = len(silent) == 0
+	for _, a := range answers {
+		all.Digests = append(all.Digests, a.Value.Digests...)
+		all.IsComplete = all.IsComplete && a.Value.IsComplete
+	}
 	slices.Sort(all.Digests)
 	all.Digests = slices.Compact(all.Digests)
 	return all

@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
 // maxVerifiedSizes limits the entries of verifiedSizes.
@@ -97,10 +98,11 @@ func (b *Blobs) verifyLocalSize(ctx context.Context, d digest.Digest, want int64
 // Otherwise a member would keep serving a truncated copy, and no node would fetch the blob from the upstream.
 // Older versions lack the endpoint, and find the damage in their next scrub.
 func (b *Blobs) requestSizeChecks(ctx context.Context, d digest.Digest, want int64) {
-	b.peers.ForEachLiveNode(b.self.Members.Ring().Nodes(), func(_ int, node string) {
-		if node != b.self.ID && !b.peers.IsUnresponsive(node) {
-			b.requestCheck(ctx, node, d, want)
+	peer.Broadcast(ctx, b.self.Members.Ring().Nodes(), b.peers.IsDown, 0, func(ctx context.Context, n ring.Node) error {
+		if n.ID != b.self.ID && !b.peers.IsUnresponsive(n.ID) {
+			b.requestCheck(ctx, n.ID, d, want)
 		}
+		return nil
 	})
 }
 

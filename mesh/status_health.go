@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
@@ -73,30 +74,57 @@ const statusTimeout = 2 * time.Second
 // is "" if the passes saw different memberships. silent lists the members that are missing from the
 // sum, because they have no figures or did not answer.
 func (b *Blobs) MeshHealth(ctx context.Context) (sum Health, silent []string) {
-	asking, cancel := context.WithTimeout(ctx, statusTimeout)
-	defer cancel()
 	nodes := b.self.Members.Ring().Nodes()
-	all := make([]Health, len(nodes))
-	b.peers.ForEachLiveNode(nodes, func(i int, node string) {
-		if h, err := b.HealthOf(asking, node); err == nil {
-			all[i] = h
-		}
+	answers, _ := peer.Gather(ctx, nodes, b.peers.IsDown, statusTimeout, func(ctx context.Context, n ring.Node) (Health, error) {
+		return b.HealthOf(ctx, n.ID)
 	})
-	for i, h := range all {
+	reports := map[string]Report{}
+	for _, a := range answers {
+		reports[a.Member.ID] = Report{Health: a.Value}
+	}
+	total, silent := b.SumReports(ctx, reports)
+	return total.Health, silent
+}
+
+// Report is what a member contributes about blobs to the status of the mesh.
+type Report struct {
+	Health    Health    `json:"health"`
+	Transfers Transfers `json:"transfers"`
+}
+
+// ReportOf returns the report of a member. For another member that takes two requests; for this one it cannot fail.
+func (b *Blobs) ReportOf(ctx context.Context, node string) (Report, error) {
+	health, err := b.HealthOf(ctx, node)
+	if err != nil {
+		return Report{}, err
+	}
+	transfers, _ := b.fetchTransfers(ctx, node) // the health counts without them
+	return Report{health, transfers}, nil
+}
+
+// SumReports returns what MeshHealth and MeshTransfers do, from reports that the caller has collected, by member ID.
+func (b *Blobs) SumReports(ctx context.Context, reports map[string]Report) (_ Report, silent []string) {
+	var sum Health
+	var transfers []Transfers
+	r := b.self.Members.Ring()
+	for _, n := range r.Nodes() {
+		transfers = append(transfers, sanitizeTransfers(r, n.ID, reports[n.ID].Transfers))
+		h := reports[n.ID].Health
 		switch {
 		case h.At.IsZero():
-			silent = append(silent, nodes[i].ID)
+			silent = append(silent, n.ID)
+			continue
 		case sum.At.IsZero():
 			sum = h
 		default:
 			addHealth(&sum, h)
 		}
-		if !h.At.IsZero() && h.Unkept > 0 {
-			sum.UnkeptAt = append(sum.UnkeptAt, nodes[i].ID)
+		if h.Unkept > 0 {
+			sum.UnkeptAt = append(sum.UnkeptAt, n.ID)
 		}
 	}
 	b.recheckUnderReplicated(ctx, &sum)
-	return sum, silent
+	return Report{sum, sumTransfers(transfers)}, silent
 }
 
 // recheckUnderReplicated removes blobs that are now fully replicated or unreferenced from h.Short and

@@ -6,8 +6,10 @@ import (
 	"slices"
 
 	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
@@ -21,6 +23,10 @@ type Whereabouts struct {
 	// copies may be missing from Holders.
 	Silent []string
 }
+
+// maxDigestsInFlight makes Where send a long list to few members at a time, down to peers.MaxConcurrentRequests.
+// Sent to a whole zone at once, it would fill a thin link until the requests time out.
+const maxDigestsInFlight = 4096
 
 // Where asks all live members, including this one, which of ds they hold. That costs one request per
 // member for every peers.MaxHoldingsDigests blobs, so the caller must limit ds and how often it calls. It
@@ -36,26 +42,27 @@ func (b *Blobs) Where(ctx context.Context, ds []digest.Digest) (Whereabouts, err
 	if _, err := peers.PackDigests(ds); err != nil { // an invalid digest would otherwise make every member appear silent
 		return Whereabouts{}, err
 	}
-	held := make([][]digest.Digest, len(nodes))
-	answered := make([]bool, len(nodes))
-	b.peers.ForEachLiveNode(nodes, func(i int, node string) {
-		var err error
-		if held[i], err = b.HeldBy(ctx, node, ds); err != nil {
-			b.self.Log.Debug("a member does not say what it holds", "node", node, "error", err, "request", oci.RequestID(ctx))
+	inFlight := semaphore.NewWeighted(maxDigestsInFlight)
+	weight := int64(min(len(ds), maxDigestsInFlight/peers.MaxConcurrentRequests))
+	answers, silent := peer.Gather(ctx, nodes, b.peers.IsDown, 0, func(ctx context.Context, n ring.Node) ([]digest.Digest, error) {
+		if err := inFlight.Acquire(ctx, weight); err != nil {
+			return nil, err
 		}
-		answered[i] = err == nil
+		defer inFlight.Release(weight)
+		return b.HeldBy(ctx, n.ID, ds)
 	})
 	if ctx.Err() != nil {
 		return Whereabouts{}, oci.ErrUnavailable.Wrap(context.Cause(ctx))
 	}
 	w := Whereabouts{Holders: map[digest.Digest][]string{}}
-	for i, n := range nodes {
-		for _, d := range held[i] {
-			w.Holders[d] = append(w.Holders[d], n.ID)
+	for _, a := range answers {
+		for _, d := range a.Value {
+			w.Holders[d] = append(w.Holders[d], a.Member.ID)
 		}
-		if !answered[i] {
-			w.Silent = append(w.Silent, n.ID)
-		}
+	}
+	for _, s := range silent {
+		b.self.Log.Debug("a member does not say what it holds", "node", s.Member.ID, "error", s.Err, "request", oci.RequestID(ctx))
+		w.Silent = append(w.Silent, s.Member.ID)
 	}
 	return w, nil
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
@@ -94,37 +95,47 @@ func (b *Blobs) TransfersTo(ctx context.Context, ids []string) (list []Transfer)
 	return list
 }
 
-// collectTransfers asks each of nodes for its incoming transfers. The entry of a node that is down
-// or does not answer is empty.
-func (b *Blobs) collectTransfers(ctx context.Context, nodes []ring.Node) []Transfers {
-	r := b.self.Members.Ring()
-	all := make([]Transfers, len(nodes))
-	b.peers.ForEachLiveNode(nodes, func(i int, node string) {
-		if node == b.self.ID {
-			all[i] = truncateTransfers(b.Transfers())
-			return
-		}
-		var theirs Transfers
-		if b.peers.CallJSON(ctx, statusTimeout, node, "/blobs/transfers", nil, &theirs) != nil {
-			return
-		}
-		for _, t := range theirs.List[:min(len(theirs.List), MaxTransfers)] {
-			_, known := r.Node(t.From)
-			if _, err := oci.ParseDigest(t.Digest.String()); err == nil && (known || t.From == peers.UpstreamID) {
-				t.To = node // a member can report only its own transfers
-				all[i].List = append(all[i].List, t)
-			}
-		}
-		all[i].Total = max(theirs.Total, len(all[i].List))
+// collectTransfers returns the incoming transfers of those nodes that answer.
+func (b *Blobs) collectTransfers(ctx context.Context, nodes []ring.Node) (all []Transfers) {
+	answers, _ := peer.Gather(ctx, nodes, b.peers.IsDown, 0, func(ctx context.Context, n ring.Node) (Transfers, error) {
+		return b.fetchTransfers(ctx, n.ID)
 	})
+	for _, a := range answers {
+		all = append(all, sanitizeTransfers(b.self.Members.Ring(), a.Member.ID, a.Value))
+	}
 	return all
+}
+
+func (b *Blobs) fetchTransfers(ctx context.Context, node string) (t Transfers, err error) {
+	if node == b.self.ID {
+		return truncateTransfers(b.Transfers()), nil
+	}
+	err = b.peers.CallJSON(ctx, statusTimeout, node, "/blobs/transfers", nil, &t)
+	return t, err
+}
+
+// sanitizeTransfers returns what is valid of the transfers that node has reported.
+func sanitizeTransfers(r *ring.Ring, node string, reported Transfers) (valid Transfers) {
+	for _, t := range reported.List[:min(len(reported.List), MaxTransfers)] {
+		_, isKnown := r.Node(t.From)
+		if _, err := oci.ParseDigest(t.Digest.String()); err == nil && (isKnown || t.From == peers.UpstreamID) {
+			t.To = node // a member can report only its own transfers
+			valid.List = append(valid.List, t)
+		}
+	}
+	valid.Total = max(reported.Total, len(valid.List))
+	return valid
 }
 
 // MeshTransfers returns the transfers to all members that answer.
 func (b *Blobs) MeshTransfers(ctx context.Context) Transfers {
+	return sumTransfers(b.collectTransfers(ctx, b.self.Members.Ring().Nodes()))
+}
+
+func sumTransfers(all []Transfers) Transfers {
 	sum := []Transfer{}
 	total := 0
-	for _, t := range b.collectTransfers(ctx, b.self.Members.Ring().Nodes()) {
+	for _, t := range all {
 		sum = append(sum, t.List...)
 		total += t.Total
 	}

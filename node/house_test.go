@@ -92,7 +92,7 @@ var (
 		"mesh/internal/peers":        {"api/oci", "api/peer", "mesh/ring"},
 		"mesh/internal/peerstest":    {"api/peer", "mesh/ring", "mesh/internal/peers"},
 		"mesh/internal/link":         {"api/oci", "api/peer", "mesh/ring", "mesh/internal/peers", "mesh/internal/linkqueue"},
-		"mesh/internal/deltas":       {"api/oci", "mesh/delta", "mesh/recode", "mesh/internal/peers", "mesh/internal/link"},
+		"mesh/internal/deltas":       {"api/oci", "api/peer", "mesh/ring", "mesh/delta", "mesh/recode", "mesh/internal/peers", "mesh/internal/link"},
 		"mesh/internal/reconcile":    {"api/oci", "api/peer", "api/progress", "mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas"},
 		"mesh/internal/linkqueue":    {},
 		"mesh/internal/schedule":     {"api/oci"},

@@ -6,7 +6,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
@@ -41,23 +43,52 @@ func (n *Node) cachedMeshSnapshot(ctx context.Context) meshSnapshot {
 	snapshot, _ := n.snapshots.Get(ctx, 0, func() (cached.Entry[meshSnapshot], error) {
 		var s meshSnapshot
 		var wg sync.WaitGroup
-		wg.Go(func() { s.copies, s.backlog, s.zones = n.collectReplicationStatus(ctx) })
 		wg.Go(func() { s.clockSkews = n.catalog.Clocks(ctx, n.members.Alive()) })
-		wg.Go(func() { s.reports = n.fetchSelfReports(ctx, n.members.Alive()) })
-		wg.Go(func() { s.transfers, s.transferCount = n.collectTransfers(ctx) })
+		reports, silent := n.gatherSelfReports(ctx, n.members.Alive(), true)
+		blobs, uncounted := n.blobs.SumReports(ctx, collectBlobReports(ctx, reports, silent, n.blobs.ReportOf))
+		s.reports = reports
+		s.copies, s.backlog = describeCopies(blobs.Health, uncounted, n.catalog.Members())
+		s.zones = sumZoneTraffic(blobs.Health)
+		s.transfers = describeTransfers(blobs.Transfers, n.nodeNames())
+		s.transferCount = blobs.Transfers.Total
 		wg.Wait()
 		return cached.Entry[meshSnapshot]{Value: s, Expiry: time.Now().Add(snapshotTTL)}, nil
 	})
 	return snapshot
 }
 
-func (n *Node) collectReplicationStatus(ctx context.Context) (CopiesStatus, repairBacklog, []ZoneTraffic) {
-	h, silent := n.blobs.MeshHealth(ctx)
+// collectBlobReports returns selfReport.Blobs by member ID. It calls fetch for the members of older versions, which
+// omit that field or lack selfReportPath.
+func collectBlobReports(
+	ctx context.Context, reports map[string]selfReport, silent []peer.Silent[string], fetch func(context.Context, string) (mesh.Report, error),
+) map[string]mesh.Report {
+	all := map[string]mesh.Report{}
+	var older []string
+	for id, report := range reports {
+		if report.Blobs != nil {
+			all[id] = *report.Blobs
+		} else {
+			older = append(older, id)
+		}
+	}
+	for _, s := range silent {
+		if peer.StatusCode(s.Err) != 0 { // the member has answered, so asking again costs no second timeout
+			older = append(older, s.Member)
+		}
+	}
+	answers, _ := peer.Gather(ctx, older, nil, selfReportTimeout, fetch)
+	for _, a := range answers {
+		all[a.Member] = a.Value
+	}
+	return all
+}
+
+func describeCopies(h mesh.Health, silent []string, members []metadata.Member) (CopiesStatus, repairBacklog) {
 	c := CopiesStatus{
 		At: h.At, Blobs: h.Blobs, Short: h.Short, OneZone: h.OneZone, Lost: h.Lost, Unkept: h.Unkept,
 		BytesToMove: h.BytesToMove, TimeToGo: h.TimeToGo, Recent: h.Short == int64(len(h.ShortOnes)),
 	}
-	for _, m := range n.catalog.Members() {
+	for _, m := range members {
 		if slices.Contains(h.UnkeptAt, m.ID) {
 			c.UnkeptAt = append(c.UnkeptAt, m.Name)
 		}
@@ -66,7 +97,7 @@ func (n *Node) collectReplicationStatus(ctx context.Context) (CopiesStatus, repa
 		}
 	}
 	slices.Sort(c.UnkeptAt)
-	return c, repairBacklog{bytes: h.ShortBytes, timeLeft: h.ShortTime}, sumZoneTraffic(h)
+	return c, repairBacklog{bytes: h.ShortBytes, timeLeft: h.ShortTime}
 }
 
 // sumZoneTraffic returns one row for each direction between two zones. It relies on h.Received being
@@ -107,20 +138,18 @@ func sumZoneTraffic(h mesh.Health) (rows []ZoneTraffic) {
 	return rows
 }
 
-func (n *Node) collectTransfers(ctx context.Context) ([]TransferStatus, int) {
-	names := n.nodeNames()
+func describeTransfers(all mesh.Transfers, names map[string]NodeName) []TransferStatus {
 	name := func(id string) NodeName {
 		if known, ok := names[id]; ok {
 			return known
 		}
 		return NodeName{Name: id}
 	}
-	all := n.blobs.MeshTransfers(ctx)
 	list := make([]TransferStatus, len(all.List))
 	for i, t := range all.List {
 		list[i] = TransferStatus{Digest: t.Digest, From: name(t.From), To: name(t.To), Received: t.Received, Size: t.Size, Rate: t.Rate, Repair: t.Repair}
 	}
-	return list, all.Total
+	return list
 }
 
 // nodeNames returns the name and zone of each member, by ID.

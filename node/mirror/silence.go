@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
@@ -24,8 +22,6 @@ const (
 	peerProbeDelay = time.Second
 	// maxProbePauses is the longest interval between probes, as a multiple of Config.Pause.
 	maxProbePauses = 6
-	// maxProbeRequests limits the concurrent requests on probePath.
-	maxProbeRequests = 32
 )
 
 type probeRequest struct {
@@ -225,18 +221,11 @@ func (o *upstreamClient) probe(ctx context.Context, asksPeers bool) error {
 }
 
 func (m *Mirror) askPeersToProbe(ctx context.Context, u *upstreamConfig) {
-	ctx, cancel := context.WithTimeout(ctx, peerIdleTimeout)
-	defer cancel()
-	var requests errgroup.Group
-	requests.SetLimit(maxProbeRequests)
-	for _, id := range m.rankCoordinators(u) {
-		if id != m.ID {
-			requests.Go(func() error {
-				return peer.Call(ctx, m.Client, peer.Request{Node: id, Path: probePath, JSON: probeRequest{u.Folder}}, nil)
-			})
-		}
-	}
-	_ = requests.Wait() // a node that was not reached finds out by itself
+	others := slices.DeleteFunc(slices.Clone(m.rankCoordinators(u)), func(id string) bool { return id == m.ID })
+	// A node that is not reached finds out by itself.
+	peer.Broadcast(ctx, others, nil, peerIdleTimeout, func(ctx context.Context, id string) error {
+		return peer.Call(ctx, m.Client, peer.Request{Node: id, Path: probePath, JSON: probeRequest{u.Folder}}, nil)
+	})
 }
 
 func (m *Mirror) serveProbe(refuse func(http.ResponseWriter, error)) http.HandlerFunc {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 )
@@ -197,30 +198,20 @@ func (o *upstreamClient) recordBackgroundResult(err error) {
 // collectStatuses asks all live members for their reports, and merges them into one status for each
 // upstream.
 func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []api.UpstreamStatus {
-	nodes := m.Ring().Nodes()
-	nodeReports := make([]map[string]upstreamReport, len(nodes))
-	var requests sync.WaitGroup
-	slots := make(chan struct{}, 8)
-	ctx, cancel := context.WithTimeout(ctx, staleTimeout)
-	defer cancel()
-	for i, n := range nodes {
+	isDown := func(n ring.Node) bool { return n.Down && n.ID != m.ID }
+	fetchReports := func(ctx context.Context, n ring.Node) (reports map[string]upstreamReport, _ error) {
 		if n.ID == m.ID {
-			nodeReports[i] = m.localReports()
-			continue
+			return m.localReports(), nil
 		}
-		if n.Down {
-			continue
+		body, err := m.postToPeer(ctx, n.ID, reportPath, struct{}{})
+		if err != nil {
+			return nil, err
 		}
-		requests.Go(func() {
-			slots <- struct{}{}
-			defer func() { <-slots }()
-			if body, err := m.postToPeer(ctx, n.ID, reportPath, struct{}{}); err == nil {
-				_ = json.NewDecoder(io.LimitReader(body, maxSmallMessage)).Decode(&nodeReports[i]) // an unreadable report counts as none
-				_ = body.Close()
-			}
-		})
+		defer body.Close()
+		err = json.NewDecoder(io.LimitReader(body, maxSmallMessage)).Decode(&reports)
+		return reports, err
 	}
-	requests.Wait()
+	answers, silent := peer.Gather(ctx, m.Ring().Nodes(), isDown, staleTimeout, fetchReports)
 	var list []api.UpstreamStatus
 	for _, u := range all {
 		s := api.UpstreamStatus{Upstream: u.Spec(), Reachable: true, Removed: u.Removed}
@@ -228,8 +219,8 @@ func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []a
 			s.Coordinator = coordinators[0]
 		}
 		isLoginRefused := false
-		for _, reports := range nodeReports {
-			r := reports[u.Folder]
+		for _, a := range answers {
+			r := a.Value[u.Folder]
 			s.BytesToday += r.Today
 			if r.IsLoginRefused || (!isLoginRefused && r.At.After(s.At)) {
 				s.At = r.At
@@ -241,13 +232,13 @@ func (m *Mirror) collectStatuses(ctx context.Context, all []*upstreamConfig) []a
 				s.PullsLeft = r.PullsLeft
 			}
 		}
-		isCoordinator := func(n ring.Node) bool { return n.ID == s.Coordinator }
-		switch i := slices.IndexFunc(nodes, isCoordinator); {
+		isCoordinator := func(n peer.Silent[ring.Node]) bool { return n.Member.ID == s.Coordinator }
+		switch {
 		case !u.IsOnline():
 		case s.Coordinator == "":
 			s.Reachable = false
 			s.Answer = "no node that is up may contact it: check its zones, and --outside of the nodes"
-		case s.At.IsZero() && i >= 0 && nodeReports[i] == nil:
+		case s.At.IsZero() && slices.ContainsFunc(silent, isCoordinator):
 			s.Reachable = false
 			s.Answer = "unknown, because the node that asks it does not respond"
 		}

@@ -4,11 +4,12 @@ import (
 	"context"
 	"io"
 	"slices"
-	"sync"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
 const (
@@ -120,13 +121,6 @@ func rankBases(d digest.Digest, c Candidates, recent []digest.Digest, held []Bas
 	return offer
 }
 
-// forEachZonePeer calls fn concurrently for each of ZonePeers, with a context that ends after peers.ProbeTimeout.
-func (s *Service) forEachZonePeer(ctx context.Context, fn func(ctx context.Context, node string)) {
-	ctx, cancel := context.WithTimeout(ctx, peers.ProbeTimeout)
-	defer cancel()
-	s.peers.ForEachLiveNode(s.peers.ZonePeers(), func(_ int, node string) { fn(ctx, node) })
-}
-
 // LocateInZone returns the blobs in ds that this node or a live node of its zone holds durably, each with a
 // holder, in the order of ds. If all are stored locally, it asks no other node.
 func (s *Service) LocateInZone(ctx context.Context, ds []digest.Digest) []Base {
@@ -137,20 +131,16 @@ func (s *Service) LocateInZone(ctx context.Context, ds []digest.Digest) []Base {
 		}
 	}
 	if slices.Contains(holder, "") {
-		var mu sync.Mutex
-		s.forEachZonePeer(ctx, func(ctx context.Context, node string) {
-			held, err := s.peers.RequestHoldings(ctx, node, ds, "")
-			if err != nil {
-				return
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			for i := range ds {
-				if held[i] && holder[i] == "" {
-					holder[i] = node
+		answers, _ := peer.Gather(ctx, s.peers.ZonePeers(), nil, peers.ProbeTimeout, func(ctx context.Context, n ring.Node) ([]bool, error) {
+			return s.peers.RequestHoldings(ctx, n.ID, ds, "")
+		})
+		for _, a := range answers {
+			for i, isHeld := range a.Value {
+				if isHeld && holder[i] == "" {
+					holder[i] = a.Member.ID
 				}
 			}
-		})
+		}
 	}
 	var all []Base
 	for i, d := range ds {

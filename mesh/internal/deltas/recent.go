@@ -12,6 +12,9 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
 const (
@@ -80,16 +83,14 @@ func (s *Service) ServeRecentLayers(w http.ResponseWriter, r *http.Request) erro
 // size is not 0, layers of about that size come before all others.
 func (s *Service) recentLayersInZone(ctx context.Context, size int64) (ds []digest.Digest) {
 	all := s.recentLayers.list(ctx, s.local)
-	var mu sync.Mutex
-	s.forEachZonePeer(ctx, func(ctx context.Context, node string) {
-		var layers []recentLayer
-		if s.peers.CallJSON(ctx, s.self.Timeouts.Answer, node, "/blobs/recent", nil, &layers) != nil {
-			return // older nodes lack the route
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		all = append(all, layers[:min(len(layers), maxRecentLayers)]...)
-	})
+	fetchLayers := func(ctx context.Context, n ring.Node) (layers []recentLayer, err error) {
+		err = s.peers.CallJSON(ctx, s.self.Timeouts.Answer, n.ID, "/blobs/recent", nil, &layers)
+		return layers, err
+	}
+	answers, _ := peer.Gather(ctx, s.peers.ZonePeers(), nil, peers.ProbeTimeout, fetchLayers) // older nodes lack the route
+	for _, a := range answers {
+		all = append(all, a.Value[:min(len(a.Value), maxRecentLayers)]...)
+	}
 	sizeClass := func(l recentLayer) int {
 		if larger, smaller := max(l.Size, size), min(l.Size, size); larger <= smaller+smaller/4 {
 			return 0

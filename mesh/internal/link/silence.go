@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/url"
+	"slices"
 	"sync"
 	"time"
 
@@ -209,11 +210,14 @@ func (s *SilentZones) Announce(ctx context.Context, zone string) {
 	}
 	s.self.Log.Info("a zone does not answer, so it is asked last for blobs", "zone", zone)
 	s.self.Tasks.Start(ctx, func(ctx context.Context) {
-		s.peers.ForEachLiveNode(s.self.Members.Ring().Nodes(), func(_ int, node string) {
-			if _, isRemote := s.self.RemoteZoneOf(node); !isRemote && node != s.self.ID {
-				// A node that misses the notice finds out by itself.
-				_, _ = s.peers.Call(ctx, s.self.Timeouts.Answer, peer.Request{Node: node, Path: "/blobs/silence?zone=" + url.QueryEscape(zone)})
-			}
+		neighbours := slices.DeleteFunc(s.self.Members.Ring().Nodes(), func(n ring.Node) bool {
+			_, isRemote := s.self.RemoteZoneOf(n.ID)
+			return isRemote || n.ID == s.self.ID
+		})
+		// A node that misses the notice finds out by itself.
+		peer.Broadcast(ctx, neighbours, s.peers.IsDown, 0, func(ctx context.Context, n ring.Node) error {
+			_, err := s.peers.Call(ctx, s.self.Timeouts.Answer, peer.Request{Node: n.ID, Path: "/blobs/silence?zone=" + url.QueryEscape(zone)})
+			return err
 		})
 	})
 }

@@ -7,8 +7,6 @@ import (
 	"net/http"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
@@ -69,19 +67,5 @@ func unavailableIfUnreadable(err error) error {
 	return err
 }
 
-// ForEachLiveNode calls fn for each of nodes that is not down, a few at a time, and waits for all
-// calls. i is the node's index in nodes.
-func (c *Client) ForEachLiveNode(nodes []ring.Node, fn func(i int, node string)) {
-	var asking errgroup.Group
-	asking.SetLimit(MaxConcurrentRequests)
-	for i, n := range nodes {
-		if n.Down && n.ID != c.self.ID {
-			continue
-		}
-		asking.Go(func() error {
-			fn(i, n.ID)
-			return nil
-		})
-	}
-	_ = asking.Wait() // the goroutines return no errors
-}
+// IsDown reports whether n is another member that gossip shows as down. It is for peer.Gather.
+func (c *Client) IsDown(n ring.Node) bool { return n.Down && n.ID != c.self.ID }

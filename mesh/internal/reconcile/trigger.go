@@ -8,10 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/flotilla-registry/flotilla/api/peer"
-	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 )
 
@@ -130,15 +127,11 @@ func (p *pass) retryIncompleteSearch(context.Context) error {
 // nudgeLackingOwners asks the owners that lack blobs to run a pass. Each owner fetches its own
 // copies, and may have been down when they were pushed.
 func (p *pass) nudgeLackingOwners(ctx context.Context) error {
-	var telling errgroup.Group
-	telling.SetLimit(peers.MaxConcurrentRequests)
-	for node := range p.lackingOwners {
-		telling.Go(func() error {
-			p.Nudge(ctx, node)
-			return nil
-		})
-	}
-	return telling.Wait()
+	peer.Broadcast(ctx, slices.Collect(maps.Keys(p.lackingOwners)), nil, 0, func(ctx context.Context, node string) error {
+		p.Nudge(ctx, node)
+		return nil
+	})
+	return nil
 }
 
 // Nudge makes a pass due on a member, unless that was nudged recently.
