@@ -17,6 +17,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -79,9 +80,11 @@ func TestAnOldScanPermitsOnlyARollback(t *testing.T) {
 
 func TestARuleForAllTagsSparesOnlyAttachments(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, scanRule)
-	b.must(b.setTag(oci.ReferrersTag(digest.FromString("another image")) + ".att"))
-	b.refuses(oci.ReferrersTag(b.image), oci.ErrDenied, "has none")
+	simnet.Run(t, func(t *testing.T) {
+		b := newBench(t, scanRule)
+		b.must(b.setTag(oci.ReferrersTag(digest.FromString("another image")) + ".att"))
+		b.refuses(oci.ReferrersTag(b.image), oci.ErrDenied, "has none")
+	})
 }
 
 func TestTwoRulesNeedTwoSignatures(t *testing.T) {
@@ -145,32 +148,34 @@ func TestVerifyImageNamesEachSignerOnce(t *testing.T) {
 
 func TestMistakesInADocument(t *testing.T) {
 	t.Parallel()
-	b, key := newBench(t, signatureRule), encodeKey(deriveKey("a"))
-	weak, err := ecdsa.GenerateKey(elliptic.P224(), rand.Reader)
-	b.must(err)
-	withKeys := func(keys string) string { return fmt.Sprintf("signers: [{name: release, keys: %q}]", keys) }
-	for _, c := range [][2]string{
-		{"signers: []", "needs the signer release"},
-		{withKeys(""), "no public key"},
-		{withKeys(key + key[:60]), "incomplete"},
-		{withKeys(strings.ReplaceAll(key, "PUBLIC", "ENCRYPTED SIGSTORE PRIVATE")), "instead of a public key"},
-		{withKeys(encodeKey(weak)), "must be ECDSA"},
-		{"require: [{repositories: [app]}]", "needs signedBy"},
-		{"require: [{signedBy: release}]", "repository patterns"},
-		{"require: [{repositories: [app], signedBy: nobody}]", "needs the signer nobody"},
-		{strings.Replace(scanRule, scanPassed, "vuln", 1), "must be the URI"},
-		{strings.Replace(scanRule, "7d", "0s", 1), "must be a duration"},
-	} {
-		if err := b.apply(c[0]); err == nil || !strings.Contains(err.Error(), c[1]) {
-			t.Errorf("%s: got %v, want %q", c[0], err, c[1])
+	simnet.Run(t, func(t *testing.T) {
+		b, key := newBench(t, signatureRule), encodeKey(deriveKey("a"))
+		weak, err := ecdsa.GenerateKey(elliptic.P224(), rand.Reader)
+		b.must(err)
+		withKeys := func(keys string) string { return fmt.Sprintf("signers: [{name: release, keys: %q}]", keys) }
+		for _, c := range [][2]string{
+			{"signers: []", "needs the signer release"},
+			{withKeys(""), "no public key"},
+			{withKeys(key + key[:60]), "incomplete"},
+			{withKeys(strings.ReplaceAll(key, "PUBLIC", "ENCRYPTED SIGSTORE PRIVATE")), "instead of a public key"},
+			{withKeys(encodeKey(weak)), "must be ECDSA"},
+			{"require: [{repositories: [app]}]", "needs signedBy"},
+			{"require: [{signedBy: release}]", "repository patterns"},
+			{"require: [{repositories: [app], signedBy: nobody}]", "needs the signer nobody"},
+			{strings.Replace(scanRule, scanPassed, "vuln", 1), "must be the URI"},
+			{strings.Replace(scanRule, "7d", "0s", 1), "must be a duration"},
+		} {
+			if err := b.apply(c[0]); err == nil || !strings.Contains(err.Error(), c[1]) {
+				t.Errorf("%s: got %v, want %q", c[0], err, c[1])
+			}
 		}
-	}
-	b.cfg.FeatureLevel = func() uint32 { return metadata.LevelLifecycle - 1 }
-	if err := b.apply(scanRule); err == nil || len(b.Warnings()) != 1 {
-		t.Errorf("with an older member: %v, %q", err, b.Warnings())
-	}
-	b.must(b.apply("{signers: [], require: []}"))
-	b.must(b.setTag("stable"))
+		b.cfg.FeatureLevel = func() uint32 { return metadata.LevelLifecycle - 1 }
+		if err := b.apply(scanRule); err == nil || len(b.Warnings()) != 1 {
+			t.Errorf("with an older member: %v, %q", err, b.Warnings())
+		}
+		b.must(b.apply("{signers: [], require: []}"))
+		b.must(b.setTag("stable"))
+	})
 }
 
 func TestSignatureSchemes(t *testing.T) {
