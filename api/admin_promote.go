@@ -26,19 +26,27 @@ func (s *server) authenticateAndPromoteImage(w http.ResponseWriter, r *http.Requ
 	return s.limitConcurrentUploads(s.promoteImage)(w, r)
 }
 
-// promoteImage handles POST /flotilla/v1/tags/promote. Like a push, it makes the bytes durable first.
-// One log entry then stores all manifests and tags, so no client sees the image without its
-// signatures.
+// promoteImage handles POST /flotilla/v1/tags/promote.
 func (s *server) promoteImage(w http.ResponseWriter, r *http.Request) error {
 	req, ref, err := s.parsePromotion(w, r)
 	if err != nil {
 		return err
 	}
+	result, err := s.publishPromotion(w, r, req, ref)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, result)
+}
+
+// publishPromotion checks the sender's rights and, like a push, makes the bytes durable first. One log entry then
+// stores all manifests and tags, so no client sees the image without its signatures.
+func (s *server) publishPromotion(w http.ResponseWriter, r *http.Request, req admin.Promotion, ref oci.Reference) (admin.Promoted, error) {
 	state := requestStateFrom(r)
 	state.auditAttrs = append(state.auditAttrs, slog.String("repository", req.Repository), slog.String("reference", req.Tag), slog.String("from", req.From))
 	state.authorize = func() error { return s.authorizePromotion(w, r, req) }
 	var plan *promotionPlan
-	err = s.publish(r, []string{req.Repository}, func() (p publication, err error) {
+	err := s.publish(r, []string{req.Repository}, func() (p publication, err error) {
 		if err := s.Catalog.CheckPromotionLevel(); err != nil {
 			return p, err
 		}
@@ -60,10 +68,10 @@ func (s *server) promoteImage(w http.ResponseWriter, r *http.Request) error {
 		}, nil
 	})
 	if err != nil {
-		return err
+		return admin.Promoted{}, err
 	}
 	state.auditAttrs = append(state.auditAttrs, slog.String("digest", plan.result.Digest.String()))
-	return writeJSON(w, http.StatusOK, plan.result)
+	return plan.result, nil
 }
 
 // parsePromotion decodes the request body, and resolves the source and target names to local repositories.

@@ -101,6 +101,8 @@ func namePageOperation(route string) string {
 		return "deleteReference"
 	case "POST /tags/set":
 		return "setTags"
+	case "POST /tags/promote":
+		return "promoteImage"
 	case "POST /undelete":
 		return "undelete"
 	case "POST /fetch":

@@ -94,9 +94,11 @@
 //	page_lists.go       the lists of repositories and of tags, and their orders
 //	page_search.go      what the search field accepts
 //	page_images.go      the page of an image
-//	page_history.go     the activity page, and the forms that change tags or prefetch
+//	page_history.go     the activity page, and the forms that undelete or prefetch
+//	page_tag_previews.go  what setting, promoting or deleting a tag would do
+//	page_tag_forms.go   the forms that then do it
 //	page_mesh.go        the access and upstreams pages
-//	page_sites.go       the list of sites, and the page of one
+//	page_sites.go       the list of sites, the page of one, and the rollout of an image
 //	page_space.go       space, quotas and untagged images
 //	page_retention.go   the retention rules, and the tags that they remove
 //	page_webhooks.go    the page of webhooks

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"errors"
 	"net/http"
 	"net/url"
 	"slices"
@@ -89,7 +88,9 @@ func (s *server) listRecentTags(r *http.Request) (shown []web.Latest) {
 			continue
 		}
 		if !slices.ContainsFunc(shown, func(one web.Latest) bool { return one.Repository == c.Repository && one.Tag == c.Tags[0] }) {
-			shown = append(shown, web.Latest{Repository: c.Repository, Tag: c.Tags[0], Set: c.Time, By: redactAccountForAnonymous(r, c.By)})
+			latest := web.Latest{Repository: c.Repository, Tag: c.Tags[0], Set: c.Time, By: redactAccountForAnonymous(r, c.By)}
+			latest.IsBlocked = isImageBlocked(r.Context(), s.Admin.Blocks, c.Repository, c.Digest)
+			shown = append(shown, latest)
 			images = append(images, ImageID{c.Repository, c.Digest})
 		}
 	}
@@ -117,7 +118,7 @@ func (s *server) fillBytesHeldPerZone(r *http.Request, shown []web.Latest, image
 func (s *server) toChangeViews(r *http.Request, changes []metadata.NameChange) (shown []web.Change) {
 	principal := requestStateFrom(r).principal
 	parts := newDeletedParts(s.Catalog)
-	for _, c := range changes {
+	for i, c := range changes {
 		one := web.Change{
 			Time: c.Time, By: redactAccountForAnonymous(r, c.By), Kind: classifyChange(c), Repository: c.Repository, Tags: c.Tags,
 			MoreTags: c.Tagged - len(c.Tags), Digest: c.Digest.String(), Before: c.Before.String(),
@@ -127,13 +128,25 @@ func (s *server) toChangeViews(r *http.Request, changes []metadata.NameChange) (
 			_, gone := s.Catalog.ManifestHere(c.Repository, c.Before)
 			one.MayUndo = err == nil && gone == nil && now.Digest == c.Digest && (now.Digest == "" || (now.Set.Equal(c.Time) && s.checkTagsMutable(c.Repository, one.Tag()) == nil))
 		}
-		one.IsCopy, one.PartOf = c.IsCopy, parts.findImage(c).String()
+		if one.Kind == admin.ChangeSet {
+			one.IsCopy = c.IsCopy || c.By == auth.SiteListName || (c.By == "" && s.checkMirrorAllowsPush(c.Repository, auth.Push) != nil)
+			one.IsPutBack = c.IsCopy && undoesDeletion(c, changes[i+1:])
+		}
+		one.PartOf = parts.findImage(c).String()
 		if (deletesContent(c) && one.PartOf == "") || (one.Kind == admin.ChangeRemoved && s.isDeletedTag(c.Repository, one.Tag(), c.Before)) {
 			one.MayUndelete = parts.describeFate(c) == admin.ImageDeleted && s.mayUndelete(r, c.Repository)
 		}
 		shown = append(shown, one)
 	}
 	return shown
+}
+
+// undoesDeletion reports whether set names an image that its tag lost in an older change. The history itself marks a
+// tag that was put back like one that a sync or a restore has copied.
+func undoesDeletion(set metadata.NameChange, older []metadata.NameChange) bool {
+	return slices.ContainsFunc(older, func(c metadata.NameChange) bool {
+		return c.Repository == set.Repository && c.Before == set.Digest && slices.Contains(c.Tags, set.Tags[0])
+	})
 }
 
 func deletesContent(c metadata.NameChange) bool {
@@ -209,53 +222,6 @@ func (s *server) handleUndeleteForm(w http.ResponseWriter, r *http.Request) erro
 		return redirectSeeOther(w, "/images/"+result.Repository)
 	}
 	return redirectSeeOther(w, "/images/"+result.Repository+"@"+result.Images[0].Digest.String())
-}
-
-// handleDeleteTagForm handles POST /tags/delete?repo=&ref=&was=.
-func (s *server) handleDeleteTagForm(w http.ResponseWriter, r *http.Request) error {
-	repo, tag := mux.Vars(r)["name"], mux.Vars(r)["reference"]
-	if err := oci.CheckTag(tag); err != nil { // the form deletes only tags, never manifests by digest
-		return err
-	}
-	if err := s.checkTagUnchanged(r, tag); err != nil {
-		return err
-	}
-	if _, err := s.deleteReference(r, repo, oci.Reference{Tag: tag}); err != nil {
-		return err
-	}
-	return redirectSeeOther(w, "/images/"+repo+"?"+url.Values{"deleted": {tag}}.Encode())
-}
-
-// handleRestoreTagForm handles POST /tags/set?repo=&ref=&tag=&was=, which undoes a move or deletion
-// of a tag.
-func (s *server) handleRestoreTagForm(w http.ResponseWriter, r *http.Request) error {
-	tags, err := parseTagParams(r)
-	if err != nil {
-		return err
-	}
-	for _, tag := range tags {
-		if err := s.checkTagUnchanged(r, tag); err != nil {
-			return err
-		}
-	}
-	if _, err := s.tagExistingManifest(r, tags); err != nil {
-		return err
-	}
-	return redirectSeeOther(w, "/images/"+mux.Vars(r)["name"]+":"+tags[0])
-}
-
-// checkTagUnchanged returns ErrConflict unless the tag still points to the digest in the was
-// parameter, which is empty if the tag did not exist. The page with the form may have been open for
-// days.
-func (s *server) checkTagUnchanged(r *http.Request, tag string) error {
-	now, err := s.Catalog.Manifest(r.Context(), mux.Vars(r)["name"], oci.Reference{Tag: tag})
-	if err != nil && !errors.Is(err, oci.ErrManifestUnknown) {
-		return err
-	}
-	if now.Digest.String() != r.URL.Query().Get("was") {
-		return oci.ErrConflict.Because("the tag %s has changed since the page was loaded; reload it and try again", tag)
-	}
-	return nil
 }
 
 // handlePrefetchForm handles POST /fetch?repo=&ref=&zone=, which prefetches an image to a zone.

@@ -89,7 +89,10 @@ func (s *server) serveImagePage(w http.ResponseWriter, r *http.Request) error {
 	s.addOtherTags(&view, r, found.Digest)
 	s.addTagDetails(&view, r)
 	s.addTagHistory(&view, r)
-	view.MayFetch = s.Sites != nil && (s.Auth.Open() || !requestStateFrom(r).principal.Anonymous())
+	addRollout(r.Context(), &view, s.Fleet, ref)
+	mayChange := s.Auth.Open() || !requestStateFrom(r).principal.Anonymous()
+	view.MayTag = mayChange // a promotion needs no right to push here
+	view.MayFetch = s.Sites != nil && mayChange
 	view.Fetching = r.URL.Query().Get("fetching")
 	return s.pages.Write(w, http.StatusOK, view)
 }
@@ -162,12 +165,7 @@ func (s *server) addTagDetails(view *web.Image, r *http.Request) {
 		view.Set, view.By = tag.Set, redactAccountForAnonymous(r, tag.By)
 	}
 	view.MayDelete = s.Auth.Allow(principal, view.Name, auth.Delete) == nil && s.checkTagsMutable(view.Name, view.Tag) == nil
-	switch {
-	case !s.acceptsTagOn(r.Context(), view.Name, digest.Digest(view.Digest)):
-		view.DeleteRisk = "This tag is mirrored, and cannot be put back. It returns only if the upstream still has it."
-	case s.Auth.Allow(principal, view.Name, auth.Push) != nil:
-		view.DeleteRisk = "Your account may not push here, so it cannot put the tag back."
-	}
+	view.DeleteRisk = s.explainFinalDeletion(r, view.Name, digest.Digest(view.Digest))
 }
 
 // addOtherTags adds the image's other tags, if the client may list tags. It ignores errors, because

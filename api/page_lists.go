@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"net/url"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/gorilla/mux"
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/inspect"
@@ -87,8 +89,15 @@ func toTagInfo(r *http.Request, tag metadata.TagDetails) admin.TagInfo {
 	return withTagDetails(r, admin.TagInfo{Digest: tag.Digest}, tag)
 }
 
-func toTagView(t admin.TagInfo) web.Tag {
-	return web.Tag{Name: t.Tag, Size: t.Size, Platforms: t.DescribePlatforms(), Set: t.Set, By: t.Account, Kind: t.Kind, IsSigned: t.Signed}
+func toTagView(ctx context.Context, blocks Blocks, repo string, t admin.TagInfo) web.Tag {
+	view := web.Tag{Name: t.Tag, Size: t.Size, Platforms: t.DescribePlatforms(), Set: t.Set, By: t.Account, Kind: t.Kind, IsSigned: t.Signed}
+	view.IsBlocked = isImageBlocked(ctx, blocks, repo, t.Digest)
+	return view
+}
+
+// isImageBlocked reports whether the image d or one of its platforms is blocked. blocks may be nil.
+func isImageBlocked(ctx context.Context, blocks Blocks, repo string, d digest.Digest) bool {
+	return blocks != nil && errors.Is(blocks.CheckImage(ctx, repo, d, nil), oci.ErrDenied)
 }
 
 // serveImagesPage handles GET /images?q=&last=&sort=&skip=. It lists the repositories that match q. If q
@@ -169,7 +178,7 @@ func (s *server) addRepositoryRows(view *web.Images, r *http.Request, match func
 		row := web.Listed{Name: one.Repository, Tags: one.Tags - one.AttachmentTags}
 		if row.Tags > 0 {
 			summaries.fillTagSummary(r, one.Repository, one.Newest)
-			row.Newest = toTagView(*one.Newest)
+			row.Newest = toTagView(r.Context(), s.Admin.Blocks, one.Repository, *one.Newest)
 		}
 		view.Repositories = append(view.Repositories, row)
 	}
@@ -270,7 +279,7 @@ func (s *server) addTagRows(view *web.Repository, r *http.Request) (err error) {
 	}
 	for _, row := range rows {
 		summaries.fillTagSummary(r, view.Name, &row)
-		view.Tags = append(view.Tags, toTagView(row))
+		view.Tags = append(view.Tags, toTagView(r.Context(), s.Admin.Blocks, view.Name, row))
 	}
 	return nil
 }

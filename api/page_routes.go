@@ -73,6 +73,7 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		teamsPagePath + "/{team}": s.pageWithForms(s.buildTeamView, formHandlers{
 			"add-robot": s.handleAddRobotForm, "save-rule": s.handleRuleForm(replaceOrAppendRule),
 			"remove-rule": s.handleRuleForm(removeRule), "move-rule-up": s.handleRuleForm(moveRuleUp),
+			"preview-rule-removal": s.previewRuleRemoval,
 		}),
 		"/robots/{account}": s.pageWithForms(s.buildRobotView, formHandlers{
 			"rotate": s.handleRotateRobotForm, "revoke-old": s.handleRevokeOldSecretsForm, "remove": s.handleRemoveRobotForm,
@@ -81,10 +82,14 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		m.Path(path).MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, on))
 	}
 	for path, on := range map[string]methodHandlers{
-		"/tags/delete": {"POST": s.requireAction(auth.Delete, s.handleDeleteTagForm)},
-		"/tags/set":    {"POST": s.requireAction(auth.Push, s.handleRestoreTagForm)},
-		"/undelete":    {"POST": s.requireAction(auth.Push, s.handleUndeleteForm)},
-		"/fetch":       {"POST": s.requireAccount(s.requireAction(auth.Pull, s.handlePrefetchForm))},
+		"/tags/delete":  {"POST": s.requireAction(auth.Delete, s.handleDeleteTagForm)},
+		"/tags/set":     {"POST": s.requireAction(auth.Push, s.handleSetTagForm)},
+		"/tags/promote": {"POST": s.requireAction(auth.Push, s.limitConcurrentUploads(s.handlePromoteForm))},
+		"/undelete":     {"POST": s.requireAction(auth.Push, s.handleUndeleteForm)},
+		"/fetch":        {"POST": s.requireAccount(s.requireAction(auth.Pull, s.handlePrefetchForm))},
+
+		"/tags/delete/preview": {"GET": s.requireAction(auth.Delete, s.serveDeleteTagPreview)},
+		"/tags/set/preview":    {"GET": s.requireAction(auth.Pull, s.serveSetTagPreview)},
 	} {
 		m.Path(path).MatcherFunc(acceptsHTML).MatcherFunc(setVarsFromQuery).Handler(s.wrapEndpoint(pageRoute, on))
 	}
@@ -184,6 +189,13 @@ func (s *server) servePinsPage(w http.ResponseWriter, r *http.Request) error {
 	view := web.Pins{Frame: s.newPageFrame(r, "Pinned images"), Silent: status.Silent, Stale: status.Degraded}
 	view.Here = "/pins"
 	view.Every = meshRefreshSeconds
+	if s.Fleet != nil && !status.Degraded {
+		forSites, err := s.Fleet.ListPins(r.Context())
+		if err != nil {
+			return err
+		}
+		view.SitePins = forSites.Pins
+	}
 	for _, p := range status.Pins {
 		row := web.Pin{
 			Zone: p.Zone, Repositories: p.Repo, Tags: p.Tag, Images: p.Images, Size: p.Bytes,

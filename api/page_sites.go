@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"strings"
@@ -53,4 +54,31 @@ func (s *server) serveSitePage(w http.ResponseWriter, r *http.Request) error {
 	view.Here = "/sites"
 	view.Every = siteRefreshSeconds
 	return s.pages.Write(w, http.StatusOK, view)
+}
+
+// maxRefreshedSites is the largest number of sites with which the page of an image refreshes itself, because the other
+// nodes' answers grow with that number.
+const maxRefreshedSites = 100
+
+// addRollout adds what flotilla where --site '*' says of the image, if the client may see sites.
+func addRollout(ctx context.Context, view *web.Image, fleet Fleet, ref oci.Reference) {
+	if !view.HasSites {
+		return
+	}
+	if fleet.CountSites() > maxRefreshedSites {
+		view.Every = 0
+	}
+	if view.Stale != "" { // a survey would wait for a leader in vain
+		view.SitesProblem = "this node cannot reach the other nodes"
+		return
+	}
+	found, err := fleet.LocateImage(ctx, view.Name, ref, admin.SiteSelector{Site: "*"})
+	switch {
+	case err != nil:
+		view.SitesProblem = toClientError(err).Message
+	case found.Digest.String() != view.Digest:
+		view.SitesProblem = "the tag has just moved; reload the page"
+	default:
+		view.Sites = found
+	}
 }

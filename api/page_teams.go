@@ -167,39 +167,66 @@ func moveRuleUp(r *http.Request, rules []admin.TeamRule) ([]admin.TeamRule, erro
 	return rules, err
 }
 
-// handleRuleForm returns the handler of a form that edits the rules of the team in the path. Forms name
-// rules by number, so they apply only to the revision that the page showed.
+// handleRuleForm returns the handler of a form that edits the rules of the team in the path.
 func (s *server) handleRuleForm(edit ruleEdit) handler {
 	return func(w http.ResponseWriter, r *http.Request) error {
+		applied, err := s.submitRuleEdit(r, edit, false)
+		if err != nil {
+			return err
+		}
 		state := requestStateFrom(r)
-		state.auditAttrs = append(state.auditAttrs, slog.String("team", truncateForLog(mux.Vars(r)["team"])))
-		team, err := s.authorizeAndFindTeam(r, auth.Admin)
-		if err != nil {
-			return err
-		}
-		if r.PostForm.Get("revision") != strconv.FormatUint(team.Revision, 10) {
-			return oci.ErrConflict.Because("nothing was changed: the team has changed since the page was loaded; open the page again")
-		}
-		rules, err := edit(r, team.Rules)
-		if err != nil {
-			return err
-		}
-		applied, err := s.managerFor(r).SetTeamRules(r.Context(), team.Name, admin.TeamRules{Rules: rules, Revision: team.Revision}, false)
-		if errors.Is(err, oci.ErrUnsupported) {
-			return oci.ErrUnsupported.Because("%s", replaceRulePathsWithNumbers(toClientError(err).Message))
-		} else if err != nil {
-			return err
-		}
 		state.auditAttrs = append(state.auditAttrs, slog.String("changes", truncateForLog(applied.Changes)))
-		warnings := warningsIfNotAllApplied(applied.Everywhere)
-		for _, warning := range applied.Warnings {
-			warnings = append(warnings, replaceRulePathsWithNumbers(warning))
-		}
+		warnings := append(warningsIfNotAllApplied(applied.Everywhere), applied.Warnings...)
 		if len(warnings) > 0 {
 			return s.writeOutcome(w, r, web.Outcome{Heading: "The rules were saved", Warnings: warnings})
 		}
-		return redirectSeeOther(w, pathOfTeamPage(team.Name)+"#rules")
+		return redirectSeeOther(w, pathOfTeamPage(mux.Vars(r)["team"])+"#rules")
 	}
+}
+
+// previewRuleRemoval shows the dry run of the form remove-rule, with a button that sends that form.
+func (s *server) previewRuleRemoval(w http.ResponseWriter, r *http.Request) error {
+	applied, err := s.submitRuleEdit(r, removeRule, true)
+	if err != nil {
+		return err
+	}
+	team := mux.Vars(r)["team"]
+	number := r.PostForm.Get("rule")
+	return s.pages.Write(w, http.StatusOK, web.Preview{
+		Frame:    s.newPageFrame(r, "Remove rule "+number+" of the team "+team+"?"),
+		Diff:     applied.Changes,
+		Warnings: applied.Warnings,
+		Button:   "Remove the rule",
+		Action:   pathOfTeamPage(team),
+		Fields:   map[string]string{"form": "remove-rule", "rule": number, "revision": r.PostForm.Get("revision")},
+		Back:     pathOfTeamPage(team) + "#rules",
+	})
+}
+
+// submitRuleEdit applies edit to the rules of the team in the path. Forms name rules by number, so they apply only to
+// the revision that the page showed.
+func (s *server) submitRuleEdit(r *http.Request, edit ruleEdit, isDryRun bool) (admin.Applied, error) {
+	state := requestStateFrom(r)
+	state.auditAttrs = append(state.auditAttrs, slog.String("team", truncateForLog(mux.Vars(r)["team"])))
+	team, err := s.authorizeAndFindTeam(r, auth.Admin)
+	if err != nil {
+		return admin.Applied{}, err
+	}
+	if r.PostForm.Get("revision") != strconv.FormatUint(team.Revision, 10) {
+		return admin.Applied{}, oci.ErrConflict.Because("nothing was changed: the team has changed since the page was loaded; open the page again")
+	}
+	rules, err := edit(r, team.Rules)
+	if err != nil {
+		return admin.Applied{}, err
+	}
+	applied, err := s.managerFor(r).SetTeamRules(r.Context(), team.Name, admin.TeamRules{Rules: rules, Revision: team.Revision}, isDryRun)
+	if errors.Is(err, oci.ErrUnsupported) {
+		return admin.Applied{}, oci.ErrUnsupported.Because("%s", replaceRulePathsWithNumbers(toClientError(err).Message))
+	}
+	for i, warning := range applied.Warnings {
+		applied.Warnings[i] = replaceRulePathsWithNumbers(warning)
+	}
+	return applied, err
 }
 
 var rulePathGrammar = regexp.MustCompile(`rules\[([0-9]+)\](\.[a-z]+(\[[0-9]+\])?)?`)

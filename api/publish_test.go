@@ -148,6 +148,7 @@ func TestEveryWayToSetATagPassesEveryCheck(t *testing.T) {
 		{"tag", "PUT /flotilla/v1/tags?repo=short/app&ref=next&tag=prod", "", false},
 		{"batch", "POST /flotilla/v1/tags/batch", `{"tags":[{"repository":"short/app","image":"next","tag":"prod"}]}`, false},
 		{"undo on a page", "POST /tags/set?repo=short/app&ref=TO&tag=prod&was=FROM", "", false},
+		{"promotion on a page", "POST /tags/promote?repo=short/app&from=dev&ref=TO&tag=prod&was=FROM", "", true},
 		{"rollback", "POST /flotilla/v1/broken/rollback", `{"repository":"short/app","tag":"prod","from":"FROM","to":"TO"}`, false},
 		{"restore", "PUT /flotilla/v1/restore/manifest?repo=short/app&ref=TO&tag=prod&overwrite=true", "INDEX", false},
 		{"undelete a tag", "POST /flotilla/v1/undelete?repo=short/app&ref=prod", "", false},

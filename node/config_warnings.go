@@ -62,7 +62,7 @@ func (c Config) LikelyMistakes() (mistakes []error) {
 }
 
 // zoneSpellingWarnings warns of zones whose names differ only in case. The mesh takes them for
-// separate sites, and may count two copies at one site as safe from its loss.
+// separate zones, and may count two copies in one place as safe from its loss.
 func zoneSpellingWarnings(members []metadata.Member) (lines []string) {
 	zones := map[string]bool{}
 	for _, m := range members {
@@ -71,7 +71,7 @@ func zoneSpellingWarnings(members []metadata.Member) (lines []string) {
 	spellings := map[string]string{}
 	for _, zone := range slices.Sorted(maps.Keys(zones)) {
 		if other, ok := spellings[strings.ToLower(zone)]; ok {
-			lines = append(lines, fmt.Sprintf("the zones %s and %s differ only in case, but count as two sites: give their nodes the same --zone", other, zone))
+			lines = append(lines, fmt.Sprintf("the zones %s and %s differ only in case, but count as two zones: give their nodes the same --zone", other, zone))
 		}
 		spellings[strings.ToLower(zone)] = zone
 	}
@@ -81,7 +81,7 @@ func zoneSpellingWarnings(members []metadata.Member) (lines []string) {
 // checkZoneSpelling returns an error if zone is not in known, but differs from a known zone only in case.
 func checkZoneSpelling(zone string, known []string) error {
 	if i := slices.IndexFunc(known, func(other string) bool { return strings.EqualFold(other, zone) }); i >= 0 && !slices.Contains(known, zone) {
-		return fmt.Errorf("%s differs only in case from the zone %s of other members, but would count as another site", zone, known[i])
+		return fmt.Errorf("%s differs only in case from the zone %s of other members, but would count as another zone", zone, known[i])
 	}
 	return nil
 }

@@ -78,7 +78,7 @@ func TestRunningImagesSurviveUpstreamAndNode(t *testing.T) {
 	db := s.Image("db", "amd64", []int{10, 20, 30, 40, 50}, "1")
 	c.reportRunning(1, "m1", admin.RunningImage{Name: s.Host + "/app", Digest: old.Digest, Platform: "linux/s390x"})
 	c.reportRunning(2, "m2", admin.RunningImage{Name: s.Host + "/db:1"})
-	const summary = "2 of 2 running images are held; 2 of 2 machines use the mesh"
+	const summary = "2 of 2 running images are stored; 2 of 2 machines use the mesh"
 	c.awaitMachines(0, summary)
 	wantText(t, c.do(0, http.StatusOK, http.MethodGet, "/", nil, "Accept", "text/html").body, summary)
 	if _, err := c.nodes[0].catalog.ManifestHere(s.Host+"/app", unused.Digest); err == nil {
@@ -105,7 +105,7 @@ func TestRunningImagesSurviveUpstreamAndNode(t *testing.T) {
 	c.restart(leader)
 	c.reportRunning(left, "m1", admin.RunningImage{Name: s.Host + "/late:v"})
 	c.reportRunning(left, "m2")
-	c.awaitMachines(leader, "1 of 1 running images are held", "/late:v")
+	c.awaitMachines(leader, "1 of 1 running images are stored", "/late:v")
 }
 
 func TestRunningImagesAreNotCache(t *testing.T) {
@@ -120,7 +120,7 @@ func TestRunningImagesAreNotCache(t *testing.T) {
 			s := c.outside(0, registrytest.Plain)
 			db := s.Image("db", "amd64", []int{1100 << 10}, "1")
 			c.reportRunning(0, "m1", admin.RunningImage{Name: s.Host + "/db:1", Digest: db.Digest})
-			c.awaitMachines(0, "1 of 1 running images are held")
+			c.awaitMachines(0, "1 of 1 running images are stored")
 			once(t, s)
 			c.nodes[0].Stop()
 			c.restart(0)
@@ -137,7 +137,7 @@ func TestRunningImagesAreNotCache(t *testing.T) {
 			})
 			s.Break(registrytest.Fault{Down: true})
 			c.expectMirrored(0, s, "db", "1", db)
-			c.awaitMachines(0, "1 of 1 running images are held; no machine has reported lately")
+			c.awaitMachines(0, "1 of 1 running images are stored; no machine has reported lately")
 		})
 	}
 }
@@ -149,7 +149,7 @@ func TestRunningImagesLeaveRoom(t *testing.T) {
 	s.Image("a", "amd64", []int{1700 << 10}, "v")
 	s.Image("b", "amd64", []int{1700 << 10}, "v")
 	c.reportRunning(0, "m1", admin.RunningImage{Name: s.Host + "/a:v"}, admin.RunningImage{Name: s.Host + "/b:v"})
-	c.awaitMachines(0, "1 of 2 running images are held", "more than 75 %")
+	c.awaitMachines(0, "1 of 2 running images are stored", "more than 75 %")
 	img := newImage(1 << 20)
 	c.await("a push", func() error { return c.tryPush(0, "own", "v", img) })
 }
@@ -161,7 +161,7 @@ func TestRetentionSparesRunningImages(t *testing.T) {
 	c.push(0, "app", "b1", first)
 	running := admin.RunningImage{Name: n.Addr() + "/app:b1", Digest: first.digest}
 	c.reportRunning(0, "m1", running)
-	c.awaitMachines(0, "1 of 1 running images are held")
+	c.awaitMachines(0, "1 of 1 running images are stored")
 	c.push(0, "app", "b1", second)
 	c.push(0, "app", "b2", idle)
 	c.push(0, "app", "b3", newImage(103))
@@ -204,7 +204,7 @@ func TestReportsGrantNoAccess(t *testing.T) {
 	c.do(0, http.StatusForbidden, http.MethodPost, path, report, "Authorization", ciLogin)
 	c.do(0, http.StatusBadRequest, http.MethodPost, path, encodeReport("m1", make([]admin.RunningImage, admin.MaxReportedImages+1)...), "Authorization", machineLogin)
 	c.do(0, http.StatusAccepted, http.MethodPost, path, report, "Authorization", machineLogin)
-	c.awaitMachines(0, "1 of 6 running images are held", "machines may not pull docker.io/library/secret", "no upstream other.example",
+	c.awaitMachines(0, "1 of 6 running images are stored", "machines may not pull docker.io/library/secret", "no upstream other.example",
 		"may need a login", "its upstream does not have it", `"name":" [2J"`)
 	if tag, _ := c.nodes[0].catalog.TagHere("docker.io/library/secret", "v"); tag.Digest != "" {
 		t.Error("an image was fetched that the account may not pull")
@@ -214,7 +214,7 @@ func TestReportsGrantNoAccess(t *testing.T) {
 		t.Errorf("ci sees %s", seen)
 	}
 	c.await("the warning", func() error {
-		if notes := c.nodes[0].Status(t.Context()).Notes; !slices.Contains(notes, "5 running images are not held; see flotilla machines") {
+		if notes := c.nodes[0].Status(t.Context()).Notes; !slices.Contains(notes, "5 running images are not stored; see flotilla machines") {
 			return fmt.Errorf("%q", notes)
 		}
 		return nil
@@ -223,7 +223,7 @@ func TestReportsGrantNoAccess(t *testing.T) {
 	c.applyDocument("settings: {machineAccounts: [ci]}")
 	c.do(0, http.StatusForbidden, http.MethodPost, path, report, "Authorization", machineLogin)
 	c.do(0, http.StatusAccepted, http.MethodPost, path, []byte(`{"machine":"m1","verdict":"no","expected":3}`), "Authorization", ciLogin)
-	c.awaitMachines(0, "1 of 6 running images are held; 1 of 4 machines use the mesh", `"bypassing":1`, `"unreported":2`)
+	c.awaitMachines(0, "1 of 6 running images are stored; 1 of 4 machines use the mesh", `"bypassing":1`, `"unreported":2`)
 	c.applyDocument("settings: {machineAccounts: []}")
 	c.do(0, http.StatusForbidden, http.MethodPost, path, report, "Authorization", machineLogin)
 }
@@ -298,7 +298,7 @@ func TestSyncPrunesNoRunningTag(t *testing.T) {
 	c.sync(0, Sync{Repo: repo, Prune: true})
 	c.synced(0, repo)
 	c.reportRunning(0, "m1", admin.RunningImage{Name: repo + ":running"})
-	c.awaitMachines(0, "1 of 1 running images are held")
+	c.awaitMachines(0, "1 of 1 running images are stored")
 	s.Tag("app", "running", "")
 	s.Tag("app", "idle", "")
 	c.again(0, repo)
@@ -320,7 +320,7 @@ func TestSiteKeepsAndReportsRunningImages(t *testing.T) {
 	h.awaitShop(admin.SiteComplete, "", till)
 	host := shop.nodes[0].Addr()
 	shop.reportRunning(0, "m1", admin.RunningImage{Name: host + "/pos/till:v1", Digest: till.digest}, admin.RunningImage{Name: host + "/pos/till:typo"})
-	shop.awaitMachines(0, "1 of 2 running images are held")
+	shop.awaitMachines(0, "1 of 2 running images are stored")
 	h.await("the centre", func() error {
 		var site admin.SiteDetails
 		body := h.administer(http.MethodGet, "sites/shop-1", "")

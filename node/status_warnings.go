@@ -36,8 +36,8 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []heal
 	if down > 0 {
 		one := health.New(health.MembersDown, fmt.Sprintf("%d of %d members down", down, len(s.Members)))
 		one.PageText = describeDownMembers(s.Members, time.Now())
+		one.Problem, _, _ = strings.Cut(one.PageText, " since ")
 		if s.Votes.Down > 0 && s.Votes.Spare <= 0 {
-			one.Problem, _, _ = strings.Cut(one.PageText, " since ")
 			one.PageText += ": " + health.DescribeFaultTolerance(s.Votes, 1)
 		}
 		add(one)
@@ -58,10 +58,7 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []heal
 		add(health.New(health.BlobsUncounted, "it is unknown which blobs are in one zone only: "+c.Unknown))
 	}
 	if c.Short > 0 && !backlog.isNew {
-		line := admin.Pluralize(c.Short, fmt.Sprintf("of %d blobs has too few copies", c.Blobs), fmt.Sprintf("of %d blobs have too few copies", c.Blobs))
-		if c.Short > c.Blobs { // Blobs is from the last pass, and lacks the pushes since
-			line = admin.Pluralize(c.Short, "blob has too few copies", "blobs have too few copies")
-		}
+		line := admin.Pluralize(c.Short, "blob has too few copies", "blobs have too few copies")
 		if !c.Recent {
 			line += fmt.Sprintf(", as of %s UTC", c.At.UTC().Format(time.TimeOnly))
 		}

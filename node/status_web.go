@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
 // webMeshProvider returns the function that supplies the mesh status to the web pages, or nil if the
@@ -17,7 +18,11 @@ func (n *Node) webMeshProvider() func(context.Context) web.Mesh {
 	if n.cfg.NoWeb {
 		return nil
 	}
-	return func(ctx context.Context) web.Mesh { return toWebMesh(n.buildStatusReport(ctx)) }
+	return func(ctx context.Context) web.Mesh {
+		view := toWebMesh(n.buildStatusReport(ctx))
+		view.SiteCounts, _ = n.fleet.CountStates()
+		return view
+	}
 }
 
 // formatTimeOfDay formats t as hours and minutes, with the date unless it is the same day as now.
@@ -28,10 +33,9 @@ func formatTimeOfDay(t, now time.Time) string {
 	return t.Format("2 January 15:04 MST")
 }
 
-// webWarnings converts the warnings for the web pages. Those that require an operator's action come
-// first.
+// webWarnings converts the warnings for the web pages, the worst first.
 func webWarnings(s statusReport) (notes []web.Note) {
-	for _, one := range s.warnings {
+	for _, one := range slices.SortedStableFunc(slices.Values(s.warnings), health.CompareUrgency) {
 		notes = append(notes, web.Note{Text: capitalizeUnlessName(cmp.Or(one.PageText, one.Note), s.Members), Wrong: one.Problem, More: one.More})
 	}
 	for _, m := range s.Members {
@@ -40,15 +44,6 @@ func webWarnings(s statusReport) (notes []web.Note) {
 			notes = append(notes, web.Note{Text: text, More: web.More{Command: "flotilla status"}})
 		}
 	}
-	slices.SortStableFunc(notes, func(a, b web.Note) int {
-		switch {
-		case (a.Wrong == "") == (b.Wrong == ""):
-			return 0
-		case a.Wrong != "":
-			return -1
-		}
-		return 1
-	})
 	return notes
 }
 

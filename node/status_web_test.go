@@ -30,7 +30,7 @@ func TestNotesOfPages(t *testing.T) {
 		{
 			name: "no voter is down", members: []MemberStatus{up("a"), up("b"), up("c"), down("d", "replica")}, copies: CopiesStatus{Blobs: 9, Short: 2, Recent: true, Lost: 1},
 			worst: "1 blob is lost",
-			texts: []string{"1 blob is lost: no member has it; push its images again", "d is unreachable since 4 March 09:12 UTC", "2 of 9 blobs have too few copies"},
+			texts: []string{"1 blob is lost: no member has it; push its images again", "d is unreachable since 4 March 09:12 UTC", "2 blobs have too few copies"},
 		},
 		{
 			name: "two are down", members: []MemberStatus{up("a"), down("b", "voter"), down("c", "voter")}, worst: "2 nodes are unreachable",

@@ -243,6 +243,8 @@ type ImageAtSites struct {
 	// Lacking has the first 100 of the sites that are not complete, sorted by name.
 	Lacking []LackingSite `json:"lacking,omitempty"`
 	Silent  []string      `json:"silent,omitempty"`
+	// Rollout covers the sites that are not Unlisted. Nodes before version 0.5.0 omit it.
+	Rollout Rollout `json:"rollout,omitzero"`
 }
 
 // LackingSite says why a site is not known to serve an image.

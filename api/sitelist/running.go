@@ -21,7 +21,7 @@ func (s RunningSummary) String() string {
 	if s.Machines == 0 {
 		machines = "no machine has reported lately"
 	}
-	return fmt.Sprintf("%d of %d running images are held; %s", s.Held, s.Images, machines)
+	return fmt.Sprintf("%d of %d running images are stored; %s", s.Held, s.Images, machines)
 }
 
 // HasSameProblems reports whether two summaries differ at most in images and machines that are in order.

@@ -22,7 +22,7 @@ func (b browser) post(path string, more map[string]string) reply {
 // form returns where the form leads that has a button of this name.
 func (a reply) form(button string) string {
 	a.t.Helper()
-	for _, m := range regexp.MustCompile(`<form method="post" action="([^"]*)"><button[^>]*>([^<]*)</button>|<form class="act" method="post" action="([^"]*)"><button>([^<]*)</button>`).FindAllStringSubmatch(a.body, -1) {
+	for _, m := range regexp.MustCompile(`<form method="post" action="([^"]*)"><button[^>]*>([^<]*)</button>|<form class="fields" method="post" action="([^"]*)"><button>([^<]*)</button>`).FindAllStringSubmatch(a.body, -1) {
 		if m[2]+m[4] == button {
 			return html.UnescapeString(m[1] + m[3])
 		}
@@ -31,22 +31,28 @@ func (a reply) form(button string) string {
 	return ""
 }
 
+// follow opens the first link of a page that has this text.
+func (b browser) follow(page reply, text string) reply {
+	b.t.Helper()
+	return b.get(page.extract(`href="([^"]*)">` + regexp.QuoteMeta(text) + `</a>`))
+}
+
 // TestDeleteAndPutBack: a tag that was deleted on its page is put back from three others.
 func TestDeleteAndPutBack(t *testing.T) {
 	r := newRegistry(t, nil)
 	d := r.pushImage("", "team-a/api", "v1", "")
 	b := r.browser()
 	for _, from := range []string{"/images/team-a/api?deleted=v1", "/images/team-a/api", "/activity"} {
-		b.post(b.get("/images/team-a/api:v1").want(200).form("Delete the tag"), nil).leads("/images/team-a/api?deleted=v1")
+		b.post(b.follow(b.get("/images/team-a/api:v1").want(200), "Delete the tag…").form("Delete the tag"), nil).leads("/images/team-a/api?deleted=v1")
 		b.get("/images/team-a/api:v1").want(404)
 		b.post(b.get(from).want(200, "v1").form("Put back"), nil).leads("/images/team-a/api:v1")
-		b.get("/images/team-a/api:v1").want(200, d.String(), "just now")
+		b.get("/images/team-a/api:v1").want(200, d.String(), "just now", "put back")
 		b.get("/images/team-a/api").lacks("Put back", "Deleted tags")
 		b.get("/activity").lacks("Put back")
 	}
 	r.pushImage("", "team-a/api", "v1", `,"annotations":{"a":"b"}`)
 	b.get("/activity?part=api:v").want(200, "moved from")
-	b.post(b.get("/activity").form("Move back"), nil).leads("/images/team-a/api:v1")
+	b.post(b.follow(b.get("/activity"), "Move back…").form("Move the tag"), nil).leads("/images/team-a/api:v1")
 	b.get("/images/team-a/api:v1").want(200, d.String())
 	b.get("/activity?part=nothing").want(200, "No change that you may see has “nothing”")
 	b.post("/tags/delete?repo=team-a/api&ref="+d.String(), nil).want(400)
@@ -57,7 +63,7 @@ func TestFormsOfAnOldPage(t *testing.T) {
 	r := newRegistry(t, nil)
 	r.pushImage("", "app", "v1", "")
 	b := r.browser()
-	remove := b.get("/images/app:v1").form("Delete the tag")
+	remove := b.follow(b.get("/images/app:v1"), "Delete the tag…").form("Delete the tag")
 	b.post(remove, nil).leads("/images/app?deleted=v1")
 	back := b.get("/images/app").form("Put back")
 	newer := r.pushImage("", "app", "v1", `,"annotations":{"a":"b"}`)
@@ -74,7 +80,7 @@ func TestChangesNeedTheirRights(t *testing.T) {
 	root, ann, nobody := r.browser(), r.browser(), r.browser()
 	root.login("root", "rootrootroot", "/", nil).leads("/")
 	ann.login("ann", "annannann", "/", nil).leads("/")
-	remove := root.get("/images/team-a/api:v1").want(200, "by root").form("Delete the tag")
+	remove := root.follow(root.get("/images/team-a/api:v1").want(200, "by root"), "Delete the tag…").form("Delete the tag")
 
 	root.post(remove, map[string]string{"Origin": "https://evil.example", "Sec-Fetch-Site": "cross-site"}).want(403)
 	root.post(remove, map[string]string{"Origin": "null", "Sec-Fetch-Site": ""}).want(403)

@@ -5,6 +5,8 @@
 //	web.go         template rendering, response headers and static files
 //	view.go        the data of each page
 //	view_sites.go  the data of the pages about edge sites
+//	view_rollout.go  the bars of a rollout
+//	view_preview.go  the data of the page that asks before a change
 //	view_space.go  the data of the pages about space and quotas
 //	view_retention.go  the data of the page about retention
 //	view_hooks.go  the data of the page of webhooks

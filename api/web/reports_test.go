@@ -23,7 +23,7 @@ func TestAnyName(t *testing.T) {
 			page := "/images/" + repo
 			b.get("/images").want(200, `href="`+page+`"`, `href="`+page+":"+tag+`"`)
 			b.get(page).want(200, `href="`+page+":"+tag+`"`)
-			b.post(b.get(page+":"+tag).want(200, "complete").form("Delete the tag"), nil).leads(page + "?deleted=" + tag)
+			b.post(b.follow(b.get(page+":"+tag).want(200, "complete"), "Delete the tag…").form("Delete the tag"), nil).leads(page + "?deleted=" + tag)
 			b.post(b.get(page).want(200).form("Put back"), nil).leads(page + ":" + tag)
 		}
 	}

@@ -67,6 +67,7 @@ func TestSitePages(t *testing.T) {
 	root.get("/sites/ship").want(200, "pending", "pin add --site ship")
 	r.operate(http.MethodPost, "site-pause?site=ship", nil)
 	root.get("/sites/ship").want(200, "has not confirmed the pause", "edge resume ship")
+	root.get("/images/team-a/api:v1").want(200, "0 of 101 sites", "1 stuck", escaped, "and 81 more sites").lacks("data-every", "<script>")
 	root.get("/sites/none").want(404, "there is no site")
 
 	ann.get("/images").want(200).lacks(`href="/sites"`)

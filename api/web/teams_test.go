@@ -189,7 +189,9 @@ func checkRuleForms(f teamFixture) {
 	for _, number := range []string{"0", "3", "x"} {
 		edit("move-rule-up", "rule", number).want(400, "has no rule")
 	}
-	edit("remove-rule", "rule", "1").want(303)
+	preview := edit("preview-rule-removal", "rule", "1").want(200, "Remove rule 1 of the team shop?", "bob")
+	ann.get(page).want(200, "Remove rule 2")
+	ann.submit(page, preview.field("form"), "rule", preview.field("rule"), "revision", preview.field("revision")).want(303)
 	edit("remove-rule", "rule", "1").want(303)
 	ann.get(page).want(200, "There are no rules")
 }
@@ -198,6 +200,7 @@ func checkRuleForms(f teamFixture) {
 func wantNoChanges(f teamFixture, b browser) {
 	root := f.loggedIn("root")
 	version, revision := root.get("/robots/bank+ci").field("version"), root.get("/teams/bank").field("revision")
+	b.submit("/teams/bank", "preview-rule-removal", "rule", "1", "revision", revision).want(403)
 	for _, form := range []string{"rotate", "revoke-old", "remove"} {
 		b.submit("/robots/bank+ci", form, "version", version, "confirm", "bank+ci").want(403)
 	}

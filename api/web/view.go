@@ -49,6 +49,7 @@ type Latest struct {
 	Set             time.Time
 	By              string  // see Tag.By
 	Places          []Place // one per zone; empty if unknown or hidden from the client
+	IsBlocked       bool
 }
 
 // Zones returns the zones that hold at least part of the image, complete ones first.
@@ -73,6 +74,8 @@ type Mesh struct {
 	Traffic   []Traffic
 	ZoneRisks []ZoneRisk // sorted by name; empty in a mesh with one zone
 	Running   string     // the summary of the running images; empty unless machines report them
+
+	SiteCounts map[string]int // by admin.SiteStates; shown only with Frame.HasSites
 
 	Transfers     []Transfer // running blob transfers, most remaining bytes first
 	MoreTransfers int        // number of transfers omitted from Transfers
@@ -206,6 +209,7 @@ type Tag struct {
 	By        string    // account that set the tag; empty if unknown or hidden from the client
 	Kind      string    // see admin.TagInfo.Kind
 	IsSigned  bool      // a signature is attached; nobody has verified it
+	IsBlocked bool
 }
 
 // Repository is one page of a repository's tags.
@@ -263,7 +267,8 @@ type Change struct {
 	MayUndo    bool     // the client may point the tag back at Before
 
 	MayUndelete bool   // Before is deleted, and the client may bring it back
-	IsCopy      bool   // the tag was restored or put back
+	IsCopy      bool   // the tag was mirrored, restored or put back, not pushed
+	IsPutBack   bool   // the copy is known to undo a deletion
 	PartOf      string // the deleted image that Before is a platform or an attachment of
 }
 
@@ -286,7 +291,8 @@ type Image struct {
 	Set        time.Time // when the tag was set; zero if unknown
 	By         string    // see Tag.By
 	MayDelete  bool      // the client may delete the tag
-	DeleteRisk string    // why a deleted tag could not be put back; the form then asks first
+	DeleteRisk string    // why a deleted tag could not be put back
+	MayTag     bool      // the client may be able to tag the image, here or in another repository
 	Places     []Place   // one per zone
 	Parts      []Part
 	More       bool     // Parts is incomplete
@@ -298,6 +304,9 @@ type Image struct {
 	Absent []string // platforms that the index lists and the mesh lacks
 
 	Details admin.ImageDetails
+
+	Sites        admin.ImageAtSites // zero without Frame.HasSites
+	SitesProblem string             // why Sites is not known
 
 	Size        int64        // Deprecated: pages show Details.Size.
 	Platforms   []Platform   // Deprecated: pages show Details.Platforms.
@@ -342,9 +351,10 @@ type Part struct {
 // Pins is the page of pinned images.
 type Pins struct {
 	Frame
-	Pins   []Pin
-	Silent []string // nodes that did not respond
-	Stale  bool     // the node cannot reach the mesh, so the data may be outdated
+	Pins     []Pin
+	SitePins []admin.SitePin
+	Silent   []string // nodes that did not respond
+	Stale    bool     // the node cannot reach the mesh, so the data may be outdated
 }
 
 // Pin is one pin and its progress.

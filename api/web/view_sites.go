@@ -3,6 +3,7 @@ package web
 import (
 	"net/url"
 	"slices"
+	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
@@ -34,6 +35,10 @@ func (f SiteFilter) formatURL() string {
 		}
 	}
 	return (&url.URL{Path: "/sites", RawQuery: query.Encode()}).String()
+}
+
+func formatSitesURL(sites admin.SiteSelector) string {
+	return SiteFilter{Name: sites.Site, Labels: strings.Join(sites.Labels, ",")}.formatURL()
 }
 
 // URLOfState returns the first page of the selected sites in a state, or in any state for "".

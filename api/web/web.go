@@ -68,6 +68,12 @@ func New() (*Pages, error) {
 		"ending":     countAccountsNearExpiry,
 		"components": func(name string) []string { return strings.SplitAfter(name, "/") },
 		"siteClass":  cssClassOfSiteState,
+		"siteStates": admin.SiteStates,
+		"sitesURL":   formatSitesURL,
+
+		"rolloutBar":        layOutRolloutBar,
+		"download":          measureDownload,
+		"unnamedStragglers": countUnnamedStragglers,
 	}).ParseFS(embeddedFiles, "*.html")
 	if err != nil {
 		return nil, fmt.Errorf("read web pages: %w", err)

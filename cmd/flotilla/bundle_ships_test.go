@@ -29,6 +29,7 @@ func TestShipHasAStateOnBoardAndAtTheCentre(t *testing.T) {
 	centre.ok("user add root --password-stdin")
 	centre.ok("edge add ship-3 --allow pos/**")
 	centre.ok("pin add --site ship-3 --repo pos/**")
+	centre.ok("pin status", "ship-3 pos/**", "1 site: 1 pending")
 	ship.ok("bundle trust --allow pos/** " + centre.ok("bundle key"))
 	ship.no("edge status", "follows no centre")
 	lost, second, third := filepath.Join(centre.dir, "b1"), filepath.Join(centre.dir, "b2"), filepath.Join(centre.dir, "b3")

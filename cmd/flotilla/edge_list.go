@@ -80,17 +80,22 @@ func printSites(out io.Writer, list admin.SiteList) error {
 	if list.Next != "" {
 		fmt.Fprintf(out, "more sites follow: add --after %s, or --limit 0\n", list.Next)
 	}
+	fmt.Fprintln(out, formatSiteCounts(list.Counts))
+	printSilentMembers(out, list.Silent)
+	return nil
+}
+
+// formatSiteCounts returns a text such as "3 sites: 2 complete, 1 offline".
+func formatSiteCounts(byState map[string]int) string {
 	total := 0
 	var counts []string
 	for _, state := range admin.SiteStates() {
-		if n := list.Counts[state]; n > 0 {
+		if n := byState[state]; n > 0 {
 			total += n
 			counts = append(counts, fmt.Sprintf("%d %s", n, state))
 		}
 	}
-	fmt.Fprintln(out, strings.TrimSuffix(cli.Pluralize(total, "site")+": "+strings.Join(counts, ", "), ": "))
-	printSilentMembers(out, list.Silent)
-	return nil
+	return strings.TrimSuffix(cli.Pluralize(total, "site")+": "+strings.Join(counts, ", "), ": ")
 }
 
 func printSilentMembers(out io.Writer, names []string) {

@@ -21,12 +21,12 @@ func machinesCommand() *cobra.Command {
 		Short: "Show whether the mesh holds the images that Kubernetes runs",
 		Long: `Show whether the mesh holds the images that the machines of Kubernetes clusters run, and
 whether these pull through the mesh. The command names the other images and machines with
-the cause; --json lists all. It exits with 1 if a running image is not held, or a machine
+the cause; --json lists all. It exits with 1 if a running image is not stored, or a machine
 bypasses the mesh.`,
 	}, (*client.Client).Machines, printMachines, func(list admin.MachineList) error {
 		var errs []error
 		if n := list.Summary.Images - list.Summary.Held; n > 0 {
-			errs = append(errs, errors.New(admin.Pluralize(n, "running image is not held", "running images are not held")))
+			errs = append(errs, errors.New(admin.Pluralize(n, "running image is not stored", "running images are not stored")))
 		}
 		if n := list.Summary.Bypassing; n > 0 {
 			errs = append(errs, errors.New(admin.Pluralize(n, "machine bypasses the mesh", "machines bypass the mesh")))
@@ -53,7 +53,7 @@ func printMachines(out io.Writer, list admin.MachineList) error {
 			machines = append(machines, fmt.Sprintf("%s\t%s\t%s\t%s", m.Machine, cmp.Or(m.Cluster, "-"), m.Verdict, cmp.Or(m.Cause, "-")))
 		}
 	}
-	err := errors.Join(printRowsIfAny(out, "NOT HELD\tDIGEST\tRUNS ON\tCAUSE", images), printRowsIfAny(out, "MACHINE\tCLUSTER\tUSES THE MESH\tCAUSE", machines))
+	err := errors.Join(printRowsIfAny(out, "NOT STORED\tDIGEST\tRUNS ON\tCAUSE", images), printRowsIfAny(out, "MACHINE\tCLUSTER\tUSES THE MESH\tCAUSE", machines))
 	if list.Unreported > 0 {
 		fmt.Fprintf(out, "\n%s not reported lately; check the agents\n", admin.Pluralize(list.Unreported, "machine has", "machines have"))
 	}

@@ -21,8 +21,8 @@ import (
 func pinCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "pin",
-		Short: "Keep images in a zone permanently",
-		Long: `Keep images in a zone permanently, even if no client there
+		Short: "Keep images in a zone or at edge sites",
+		Long: `Keep images in a zone or at edge sites, even if no client there
 pulls them. For each blob, one node of the zone fetches it as soon as the image is
 pushed, limited by --repair-rate, and never evicts it. If that node is drained, removed
 or down for a long time, another node of the zone takes over. After a pin is removed,
@@ -228,9 +228,11 @@ func pinStatusCommand() *cobra.Command {
 		Long: `Show whether each zone holds its pinned images: their number, blobs and size,
 how much is missing in the zone, and how long it will take to arrive. The command
 fails (exit code 1) if any pin is incomplete. A pin is complete if it matches an image,
-and the zone can serve all its images and their signatures with the link cut.`,
+and the zone can serve all its images and their signatures with the link cut.
+
+Pins for sites are listed with the states of their sites, which do not affect the exit code.`,
 	}
-	return reportCommand(c, (*client.Client).PinStatus, printPinsStatus, checkPinsComplete)
+	return reportCommand(c, fetchAllPinsStatus, printAllPinsStatus, func(all allPinsStatus) error { return checkPinsComplete(all.PinsStatus) })
 }
 
 // checkPinsComplete returns an error if any pin is incomplete.

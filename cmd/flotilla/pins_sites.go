@@ -55,12 +55,17 @@ func fetchAllPins(mesh *client.Client, ctx context.Context) (all allPins, err er
 	if all.PinList, err = mesh.Pins(ctx); err != nil {
 		return all, err
 	}
-	forSites, err := mesh.SitePins(ctx)
-	if status := client.StatusCode(err); status == http.StatusNotFound || status == http.StatusUnauthorized {
-		return all, nil
-	}
-	all.SitePins = forSites.Pins
+	all.SitePins, err = fetchSitePins(ctx, mesh)
 	return all, err
+}
+
+// fetchSitePins returns none if the node is too old for sites, or does not show them to this client.
+func fetchSitePins(ctx context.Context, mesh *client.Client) ([]admin.SitePin, error) {
+	list, err := mesh.SitePins(ctx)
+	if status := client.StatusCode(err); status == http.StatusNotFound || status == http.StatusUnauthorized {
+		return nil, nil
+	}
+	return list.Pins, err
 }
 
 func printAllPins(out io.Writer, all allPins) error {
@@ -108,4 +113,57 @@ func checkAttachmentsStored(ctx context.Context, mesh *client.Client, kinds []st
 		return errors.New("the pin was added without --attachments, because the node runs an earlier release: upgrade all nodes, and add it again")
 	}
 	return err
+}
+
+// allPinsStatus is the output of pin status.
+type allPinsStatus struct {
+	admin.PinsStatus
+	SitePins []sitePinStatus `json:"sitePins,omitempty"`
+}
+
+type sitePinStatus struct {
+	admin.SitePin
+	Counts map[string]int `json:"counts"` // the selected sites by their state, which covers all their pins
+}
+
+func fetchAllPinsStatus(mesh *client.Client, ctx context.Context) (all allPinsStatus, err error) {
+	all.PinsStatus, err = mesh.PinStatus(ctx)
+	if err != nil || all.Degraded { // the states of sites need a leader
+		return all, err
+	}
+	pins, err := fetchSitePins(ctx, mesh)
+	if err != nil {
+		return all, err
+	}
+	countsBySelector := map[string]map[string]int{}
+	for _, pin := range pins {
+		selector := pin.Selector().String()
+		if countsBySelector[selector] == nil {
+			list, err := mesh.Sites(ctx, admin.SiteQuery{SiteSelector: pin.Selector(), Limit: 1})
+			if err != nil {
+				return all, err
+			}
+			countsBySelector[selector] = list.Counts
+		}
+		all.SitePins = append(all.SitePins, sitePinStatus{pin, countsBySelector[selector]})
+	}
+	return all, nil
+}
+
+func printAllPinsStatus(out io.Writer, all allPinsStatus) error {
+	if len(all.SitePins) == 0 {
+		return printPinsStatus(out, all.PinsStatus)
+	}
+	if len(all.Pins) > 0 {
+		if err := printPinsStatus(out, all.PinsStatus); err != nil {
+			return err
+		}
+		fmt.Fprintln(out)
+	}
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "PIN FOR SITES\tSTATES")
+	for _, p := range all.SitePins {
+		fmt.Fprintf(w, "%s\t%s\n", p.SitePin, formatSiteCounts(p.Counts))
+	}
+	return w.Flush()
 }

@@ -96,7 +96,7 @@ func printWhere(out io.Writer, found admin.Whereabouts) error {
 		fmt.Fprintf(out, "the node is disconnected from the mesh; the tag may be %s\n", formatStaleness(found.Age))
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "KIND\tDIGEST\tSIZE\tHELD BY")
+	fmt.Fprintln(w, "KIND\tDIGEST\tSIZE\tSTORED AT")
 	for _, p := range found.Parts {
 		if p.AttachedTo != "" {
 			fmt.Fprint(w, "attached ")

@@ -77,7 +77,7 @@ func TestPrintWhere(t *testing.T) {
 	}
 	want := `team/app v1 is sha256:1111111111111111111111111111111111111111111111111111111111111111
 the node is disconnected from the mesh; the tag may be up to 3s stale
-KIND                  DIGEST               SIZE      HELD BY
+KIND                  DIGEST               SIZE      STORED AT
 index                 sha256:111111111111  856 B     every node
 manifest linux/amd64  sha256:222222222222  50.0 KiB  every node
 config                sha256:333333333333  2.0 KiB   a: n n n n n n n n and 3 more  b: n4  c: -

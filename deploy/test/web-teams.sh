@@ -91,6 +91,8 @@ see A rule still names it
 run bash $work/answers shop+deploy second 401
 press Continue
 press Remove rule 1
+see Nothing has changed yet
+press Remove the rule
 see There are no rules
 END
 done

@@ -77,6 +77,7 @@ open /
 paste Find an image, or paste a reference
 press Find
 see Contents
+press Delete the tag…
 press Delete the tag
 see The tag 2.8 was deleted.
 picture deleted
@@ -135,6 +136,7 @@ see MiB missing
 see <script>alert(2)</script>
 press Fetch now at ship
 see The zone was asked to fetch it.
+press Delete the tag…
 press Delete the tag
 see The tag 2.9 was deleted.
 press Put 2.9 back

@@ -27,6 +27,7 @@
 //	status.go     the state of each site; counts and warnings
 //	served.go     what a report proves about one tag or image
 //	where.go      which sites serve an image
+//	rollout.go    how far an image has come at the sites, by label
 //	blocks.go     which sites have confirmed each block
 //	retention.go  the tags and images that sites still need at the centre
 //

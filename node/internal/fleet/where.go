@@ -28,10 +28,12 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 		return admin.ImageAtSites{}, oci.ErrNotFound.Because("no site matches %s", sites)
 	}
 	result := admin.ImageAtSites{Repository: repo, Reference: ref.String(), Digest: image.digest, Sites: len(found.sites), Silent: found.silent}
+	tally := newRolloutTally()
 	for _, v := range found.sites {
 		entries := image.findEntries(v.list.content)
 		if slices.ContainsFunc(entries, v.serves) {
 			result.Complete++
+			tally.countSite(v.site.Labels, admin.PhaseServing)
 			result.Sparse = result.Sparse || slices.ContainsFunc(found.evaluation.pinsFor(v.site), func(p *pinResult) bool {
 				return slices.Contains(p.sparse, entries[0].Name())
 			})
@@ -39,11 +41,15 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 		}
 		if len(entries) == 0 {
 			v.addIfLingering(&result, image)
-		} else if v.isStaged() {
-			result.Staged++
 		}
 		state, why := v.state()
-		if len(entries) == 0 && v.list.content.err == nil {
+		switch {
+		case len(entries) > 0 && v.isStaged():
+			result.Staged++
+			tally.countSite(v.site.Labels, admin.PhaseStaged)
+		case len(entries) > 0 || v.list.content.err != nil:
+			tally.addStraggler(v.site.Labels, v.describeStraggler(entries))
+		default:
 			result.Unlisted++
 			why = "its list lacks the image: no pin selects it, or the site may not pull it"
 		}
@@ -55,6 +61,7 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 	if lookupErr != nil && result.Lingering == 0 {
 		return admin.ImageAtSites{}, lookupErr
 	}
+	result.Rollout = tally.summarize()
 	return result, nil
 }
 

@@ -83,7 +83,6 @@ type Kind struct {
 	Summary  string   // completes the sentence "images can be pulled, but ..."
 	More     web.More // where the details are
 
-	isQuiet bool // Summary stays out of the title of the overview page
 	// isWitnessed marks a condition of the mesh that only some nodes may notice. They tell the others.
 	isWitnessed bool
 	// recovery is logged when the condition ends, and Summary when it begins. Without it, neither is.
@@ -110,7 +109,7 @@ var (
 // Kinds lists all kinds of warnings, in the order in which the status shows them.
 var Kinds = []Kind{
 	{Code: LinkBroken, Severity: warning, Scope: wholeMesh, Summary: "members cannot connect to each other", More: seeStatus},
-	{Code: MetadataResync, Severity: info, Scope: node, Summary: "the node is fetching all metadata from the leader", isQuiet: true},
+	{Code: MetadataResync, Severity: info, Scope: node, Summary: "the node is fetching all metadata from the leader"},
 	{Code: RecoveryLoss, Severity: critical, Scope: node, Summary: "a recovery may have lost pushes", More: seeStatus},
 	{Code: AddressTaken, Severity: critical, Scope: wholeMesh, Summary: "a member's address belongs to another mesh", More: seeStatus, isWitnessed: true},
 	{Code: SecretsStolen, Severity: warning, Scope: wholeMesh, Summary: "stolen secrets may still work", More: seeSecrets},
@@ -134,27 +133,27 @@ var Kinds = []Kind{
 		recovery: "the upstreams answer again"},
 	{Code: Unclassified, Severity: warning, Scope: node, Summary: "a member of another release reports a problem", More: seeNodes},
 	{Code: MemberDuplicate, Severity: critical, Scope: wholeMesh, Summary: "a node runs twice", More: seeNodes, isWitnessed: true},
-	{Code: MembersDown, Severity: warning, Scope: wholeMesh, Summary: "members are down", More: seeNodes, isQuiet: true},
+	{Code: MembersDown, Severity: warning, Scope: wholeMesh, Summary: "members are down", More: seeNodes},
 	{Code: MemberSlow, Severity: warning, Scope: wholeMesh, Summary: "a member is slow", More: seeStatus, isWitnessed: true,
 		recovery: "no member is slow any more"},
-	{Code: MeshOfTwo, Severity: info, Scope: wholeMesh, Summary: "a mesh of two nodes has one voter", isQuiet: true},
+	{Code: MeshOfTwo, Severity: info, Scope: wholeMesh, Summary: "a mesh of two nodes has one voter"},
 	{Code: BlobsLost, Severity: critical, Scope: wholeMesh, Summary: "blobs are lost", More: seeBroken},
 	{Code: BlobsUnavailable, Severity: critical, Scope: wholeMesh, Summary: "blobs have no live copy", More: seeBroken},
 	{Code: ImagesBroken, Severity: critical, Scope: wholeMesh, Summary: "parts of tagged images were deleted", More: seeBroken},
-	{Code: BlobsUncounted, Severity: info, Scope: wholeMesh, Summary: "it is unknown which blobs are in one zone only", isQuiet: true},
-	{Code: BlobsShort, Severity: info, Scope: wholeMesh, Summary: "blobs have too few copies", isQuiet: true},
-	{Code: PinBlobsMissing, Severity: info, Scope: wholeMesh, Summary: "pinned blobs have yet to reach their zone", More: seePins, isQuiet: true},
-	{Code: BlobsInOneZone, Severity: info, Scope: wholeMesh, Summary: "blobs have all copies in one zone", isQuiet: true},
+	{Code: BlobsUncounted, Severity: info, Scope: wholeMesh, Summary: "it is unknown which blobs are in one zone only"},
+	{Code: BlobsShort, Severity: info, Scope: wholeMesh, Summary: "blobs have too few copies"},
+	{Code: PinBlobsMissing, Severity: info, Scope: wholeMesh, Summary: "pinned blobs have yet to reach their zone", More: seePins},
+	{Code: BlobsInOneZone, Severity: info, Scope: wholeMesh, Summary: "blobs have all copies in one zone"},
 	{Code: SurvivalGoal, Severity: warning, Scope: wholeMesh, Summary: "the mesh would not survive the loss of a zone", More: seeStatus},
-	{Code: Placement, Severity: info, Scope: wholeMesh, Summary: "the main zone or the failure domains need attention", More: seeStatus, isQuiet: true},
+	{Code: Placement, Severity: info, Scope: wholeMesh, Summary: "the main zone or the failure domains need attention", More: seeStatus},
 	{Code: Pins, Severity: warning, Scope: wholeMesh, Summary: "a pin needs attention", More: seePins},
-	{Code: PinMembersDown, Severity: info, Scope: wholeMesh, Summary: "members are down in a zone that has pins", More: seePins, isQuiet: true},
-	{Code: RunningImages, Severity: warning, Scope: wholeMesh, Summary: "some running images are not held", More: seeMachines},
+	{Code: PinMembersDown, Severity: info, Scope: wholeMesh, Summary: "members are down in a zone that has pins", More: seePins},
+	{Code: RunningImages, Severity: warning, Scope: wholeMesh, Summary: "some running images are not stored", More: seeMachines},
 	{Code: MachinesBypass, Severity: warning, Scope: wholeMesh, Summary: "some machines bypass the mesh", More: seeMachines},
-	{Code: MachinesUnknown, Severity: info, Scope: wholeMesh, Summary: "it is unknown whether some machines use the mesh", More: seeMachines, isQuiet: true},
-	{Code: Quotas, Severity: warning, Scope: wholeMesh, Summary: "a quota needs attention", More: web.More{Page: "/space", Name: "Space", Command: "flotilla quota list"}, isQuiet: true},
-	{Code: VoterPlacement, Severity: info, Scope: wholeMesh, Summary: "other voters would survive more failures", More: seeStatus, isQuiet: true},
-	{Code: ZoneSpelling, Severity: warning, Scope: wholeMesh, Summary: "names of zones differ only in case", More: seeNodes, isQuiet: true},
+	{Code: MachinesUnknown, Severity: info, Scope: wholeMesh, Summary: "it is unknown whether some machines use the mesh", More: seeMachines},
+	{Code: Quotas, Severity: warning, Scope: wholeMesh, Summary: "a quota needs attention", More: web.More{Page: "/space", Name: "Space", Command: "flotilla quota list"}},
+	{Code: VoterPlacement, Severity: info, Scope: wholeMesh, Summary: "other voters would survive more failures", More: seeStatus},
+	{Code: ZoneSpelling, Severity: warning, Scope: wholeMesh, Summary: "names of zones differ only in case", More: seeNodes},
 	{Code: IssuerKeys, Severity: warning, Scope: wholeMesh, Summary: "the keys of a trusted issuer cannot be fetched", More: seeStatus},
 	{Code: NodeSSO, Severity: warning, Scope: node, Summary: "single sign-on needs attention", More: seeStatus},
 	{Code: SSO, Severity: warning, Scope: wholeMesh, Summary: "single sign-on needs attention", More: seeStatus},
@@ -167,19 +166,19 @@ var Kinds = []Kind{
 	{Code: Upstreams, Severity: warning, Scope: wholeMesh, Summary: "an upstream needs attention", More: seeUpstreams},
 	{Code: Syncs, Severity: warning, Scope: wholeMesh, Summary: "a sync is behind", More: web.More{Page: "/upstreams", Name: "Upstreams", Command: "flotilla sync status"}},
 	{Code: Edge, Severity: warning, Scope: wholeMesh, Summary: "this site does not follow its centre as it should", More: web.More{Command: "flotilla edge status"}},
-	{Code: Sites, Severity: warning, Scope: wholeMesh, Summary: "sites of this centre need attention", More: web.More{Page: "/sites", Name: "Sites", Command: "flotilla edge list"}, isQuiet: true},
-	{Code: Retention, Severity: warning, Scope: wholeMesh, Summary: "the retention rules need attention", More: web.More{Page: "/retention", Name: "Retention", Command: "flotilla retention status"}, isQuiet: true},
+	{Code: Sites, Severity: warning, Scope: wholeMesh, Summary: "sites of this centre need attention", More: web.More{Page: "/sites", Name: "Sites", Command: "flotilla edge list"}},
+	{Code: Retention, Severity: warning, Scope: wholeMesh, Summary: "the retention rules need attention", More: web.More{Page: "/retention", Name: "Retention", Command: "flotilla retention status"}},
 	{Code: Webhooks, Severity: warning, Scope: wholeMesh, Summary: "a webhook needs attention", More: web.More{Page: "/webhooks", Name: "Webhooks", Command: "flotilla webhook status"}},
 	{Code: Signing, Severity: warning, Scope: wholeMesh, Summary: "required signatures are not enforced", More: web.More{Command: "flotilla verify"}},
 	{Code: Blocks, Severity: warning, Scope: wholeMesh, Summary: "a blocked image may be served", More: web.More{Page: "/blocks", Name: "Blocks", Command: "flotilla block list"}},
-	{Code: ApplyDiffers, Severity: info, Scope: node, Summary: "the mesh's configuration differs from the file of --apply", More: seeStatus, isQuiet: true},
+	{Code: ApplyDiffers, Severity: info, Scope: node, Summary: "the mesh's configuration differs from the file of --apply", More: seeStatus},
 	{Code: BundleKey, Severity: warning, Scope: node, Summary: "bundles cannot be signed", More: seeStatus},
 	{Code: SealedValues, Severity: warning, Scope: node, Summary: "stored keys or passwords depend on another secret", More: seeSecrets},
 	{Code: SecretRotation, Severity: warning, Scope: wholeMesh, Summary: "a change of the mesh's secret is not finished", More: seeSecrets},
 	{Code: TLSReload, Severity: warning, Scope: node, Summary: "new TLS files cannot be loaded", More: seeStatus},
 	{Code: AuditLog, Severity: warning, Scope: node, Summary: "the audit log needs attention", More: seeStatus},
 	{Code: ClockSkew, Severity: warning, Scope: wholeMesh, Summary: "a clock is wrong", More: seeNodes},
-	{Code: LevelHeld, Severity: info, Scope: wholeMesh, Summary: "the feature level is held", More: seeNodes, isQuiet: true},
+	{Code: LevelHeld, Severity: info, Scope: wholeMesh, Summary: "the feature level is held", More: seeNodes},
 }
 
 // rank returns the position of c in Kinds. A code of a later release ranks as Unclassified.

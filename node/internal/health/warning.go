@@ -15,7 +15,7 @@ type Warning struct {
 	admin.Warning
 	Note     string // the entry of Status.Notes
 	PageText string // replaces Note on the web pages, unless empty
-	Problem  string // for the title of the overview page, as Kind.Summary; may be empty
+	Problem  string // for the title of the overview page, as Kind.Summary; empty for mere information
 	More     web.More
 }
 
@@ -23,7 +23,7 @@ type Warning struct {
 func New(code Code, message string) Warning {
 	k := code.kind()
 	w := Warning{Warning: admin.Warning{Code: string(code), Severity: k.Severity, Scope: k.Scope, Message: message}, Note: message, More: k.More}
-	if !k.isQuiet {
+	if k.Severity != info {
 		w.Problem = k.Summary
 	}
 	return w
@@ -33,6 +33,22 @@ func New(code Code, message string) Warning {
 func (w Warning) WithProblem(problem string) Warning {
 	w.Problem = problem
 	return w
+}
+
+// CompareUrgency orders warnings from the worst to the mildest. A member that is down precedes the other warnings of
+// its severity, because it is often their cause.
+func CompareUrgency(a, b Warning) int { return b.rateUrgency() - a.rateUrgency() }
+
+func (w Warning) rateUrgency() int {
+	switch {
+	case w.Problem == "":
+		return 0
+	case w.Severity == critical:
+		return 3
+	case Code(w.Code) == MembersDown:
+		return 2
+	}
+	return 1
 }
 
 // Source pairs a kind of warning with the function that finds its messages. Every account may read these,

@@ -145,9 +145,9 @@ const seeMachines = "; see flotilla machines"
 func (s *Service) ImageWarnings(status admin.Status) []string {
 	switch r := status.Running; {
 	case r == nil && s.isInUse():
-		return []string{"it is not known yet whether the running images are held" + seeMachines}
+		return []string{"it is not known yet whether the running images are stored" + seeMachines}
 	case r != nil && r.Held < r.Images:
-		return []string{admin.Pluralize(r.Images-r.Held, "running image is", "running images are") + " not held" + seeMachines}
+		return []string{admin.Pluralize(r.Images-r.Held, "running image is", "running images are") + " not stored" + seeMachines}
 	}
 	return nil
 }

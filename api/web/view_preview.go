@@ -1,0 +1,19 @@
+package web
+
+import "github.com/flotilla-registry/flotilla/api/admin"
+
+// Preview is the page that says what a change would do, and asks whether to make it. Frame.Title is the question.
+type Preview struct {
+	Frame
+	Warnings []string
+	Losses   admin.SiteLosses // of a deletion, which has no grace period
+	Effects  []string
+	Diff     string // as the command prints it for --dry-run
+
+	Button string
+	Action string            // the URL to which Button posts
+	Fields map[string]string // the body of that request
+	Back   string            // the page to which "Cancel" leads
+}
+
+func (Preview) templateName() string { return "preview" }
