@@ -23,6 +23,11 @@ var controls = () => [...document.querySelectorAll('a[href], button, input, sele
     }
   }
 
+  for (const code of document.querySelectorAll('main code')) {
+    const lines = code.getClientRects().length
+    if (lines > 4 && code.getBoundingClientRect().width < 120) wrong.push('squeezes code into a narrow column: ' + code.textContent.slice(0, 60))
+  }
+
   for (const c of controls()) {
     const name = c.getAttribute('aria-label') || [...(c.labels || [])].map(l => l.textContent).join(' ') || c.textContent
     if (!name.trim()) wrong.push('has a control without a name: ' + c.outerHTML.slice(0, 120))

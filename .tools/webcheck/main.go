@@ -191,9 +191,9 @@ func visit(ctx context.Context, address string, width int64, theme, picture stri
 }
 
 // outOfReach presses Tab as often as there are controls, and returns those that it
-// did not come to.
+// did not come to. A date field takes four presses: day, month, year and its calendar.
 func outOfReach(ctx context.Context) (missed []string, err error) {
-	controls, err := chromedp.Run(ctx, chromedp.Evaluate[int](`controls().length`))
+	controls, err := chromedp.Run(ctx, chromedp.Evaluate[int](`controls().reduce((n, c) => n + (c.type === 'date' ? 4 : 1), 0)`))
 	if err != nil {
 		return nil, err
 	}
