@@ -22,7 +22,7 @@ const module = "github.com/flotilla-registry/flotilla"
 // packages that may use each library.
 var (
 	mayImport = map[string][]string{
-		"api":          {"api/progress", "api/admin", "api/auth", "api/inspect", "api/internal/admission", "api/internal/audit", "api/oci", "api/openapi", "api/settings", "api/sitelist", "api/web", "metadata"},
+		"api":          {"api/progress", "api/admin", "api/auth", "api/inspect", "api/internal/admission", "api/internal/audit", "api/internal/document", "api/oci", "api/openapi", "api/settings", "api/sitelist", "api/web", "metadata"},
 		"api/admin":    {"api/oci", "api/sitelist"},
 		"api/auth":     {"api/admin", "api/idp", "api/lru", "api/oci", "api/settings", "api/sitelist", "api/textfile"},
 		"api/client":   {"api/progress", "api/admin", "api/auth"},
@@ -39,6 +39,7 @@ var (
 		"api/web":      {"api/admin", "api/inspect"},
 
 		"api/internal/admission": {},
+		"api/internal/document":  {"api/admin", "api/auth", "api/oci", "api/settings", "metadata"},
 		"api/internal/audit":     {"api/admin", "api/settings", "metadata"},
 
 		"api/idp":         {},
@@ -103,13 +104,14 @@ var (
 		"mesh/upstream":              {"api/oci", "node/backoff"},
 		"mesh/upstream/registrytest": {"api/oci"},
 
-		"metadata":                    {"api/progress", "api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff", "metadata/internal/raftstore"},
+		"metadata":                    {"api/progress", "api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff", "metadata/internal/raftnet", "metadata/internal/raftstore"},
 		"metadata/state":              {"api/oci", "metadata/wire", "node/durable", "node/loglimit"},
+		"metadata/internal/raftnet":   {"node/loglimit"},
 		"metadata/internal/raftstore": {"metadata/state", "node/durable"},
 		"metadata/wire":               {},
 
 		"node": {
-			"api/progress",
+			"api/progress", "node/internal/cached",
 			"api", "api/admin", "api/auth", "api/oci", "api/peer", "api/textfile", "api/web", "mesh", "mesh/upstream", "metadata",
 			"node/internal/block", "node/internal/broken", "node/internal/bundle", "node/internal/census",
 			"node/backoff", "node/disk", "node/durable", "node/filelock", "node/internal/backup", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
@@ -130,13 +132,14 @@ var (
 		"node/internal/block":       {"api/admin", "api/oci", "api/settings", "api/sitelist", "metadata"},
 		"node/internal/broken":      {"api/admin", "api/oci", "api/settings", "metadata", "node/internal/census", "node/mirror"},
 		"node/internal/bundle":      {"api/admin", "api/bundle", "api/oci", "api/progress", "api/settings", "api/sitelist", "mesh", "metadata", "node/internal/edge", "node/internal/upstreams", "node/internal/sealed"},
-		"node/internal/census":      {"api/admin", "api/oci", "api/peer", "mesh/ring", "metadata", "node/backoff"},
+		"node/internal/cached":      {},
+		"node/internal/census":      {"node/internal/cached", "api/admin", "api/oci", "api/peer", "mesh/ring", "metadata", "node/backoff"},
 		"node/internal/catalogtest": {"deploy/test/simnet", "metadata"},
-		"node/internal/prefetch":    {"api/progress", "api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror", "node/backoff", "node/internal/deletion"},
+		"node/internal/prefetch":    {"node/internal/cached", "api/progress", "api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror", "node/backoff", "node/internal/deletion"},
 		"node/internal/port":        {"api/oci", "api/textfile", "node/durable"},
 		"node/internal/edge":        {"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/backoff", "node/internal/sealed"},
 		"node/internal/fleet":       {"api/admin", "api/auth", "api/inspect", "api/oci", "api/peer", "api/settings", "api/sitelist", "api/textfile", "metadata", "node/backoff", "node/internal/deletion"},
-		"node/internal/webhook":     {"api/admin", "api/oci", "api/peer", "api/settings", "mesh/upstream", "metadata", "node/backoff", "node/internal/upstreams", "node/internal/sealed"},
+		"node/internal/webhook":     {"node/internal/cached", "api/admin", "api/oci", "api/peer", "api/settings", "mesh/upstream", "metadata", "node/backoff", "node/internal/upstreams", "node/internal/sealed"},
 		"node/internal/survival":    {"api/admin"},
 		"node/internal/sealed":      {"api/admin", "api/oci", "api/settings", "metadata"},
 		"node/internal/quota":       {"api/admin", "api/lru", "api/oci", "api/settings", "metadata", "node/internal/upstreams"},
@@ -147,7 +150,7 @@ var (
 		"node/internal/diagnostics": {"api/admin", "api/oci", "api/peer", "api/progress"},
 		"node/internal/retention":   {"api/admin", "api/oci", "api/progress", "api/settings", "metadata", "node/internal/deletion", "node/internal/health", "node/internal/upstreams"},
 		"node/internal/pulls":       {"api/peer", "metadata", "node/durable"},
-		"node/internal/running":     {"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/backoff", "node/internal/deletion", "node/mirror"},
+		"node/internal/running":     {"node/internal/cached", "api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/backoff", "node/internal/deletion", "node/mirror"},
 		"node/internal/rejoin":      {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/backoff"},
 		"node/internal/failover":    {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/durable"},
 		"node/internal/reach":       {"api/admin", "node/backoff"},
@@ -165,7 +168,7 @@ var (
 	}
 	homes = map[string][]string{
 		"github.com/hashicorp/memberlist":     {"mesh/gossip"},
-		"github.com/hashicorp/raft":           {"metadata", "metadata/internal/raftstore"},
+		"github.com/hashicorp/raft":           {"metadata", "metadata/internal/raftnet", "metadata/internal/raftstore"},
 		"github.com/hashicorp/raft-wal":       {"metadata", "metadata/internal/raftstore"},
 		"go.etcd.io/bbolt":                    {"metadata/internal/raftstore"},
 		"github.com/cockroachdb/pebble":       {"metadata/state"},
@@ -244,6 +247,29 @@ func TestImportsPointOneWay(t *testing.T) {
 	for name := range mayImport {
 		if !seen[name] {
 			t.Errorf("the import table has a row for %s, which is no package", name)
+		}
+	}
+}
+
+// directNetworkUse finds the ways around a node's network.
+var directNetworkUse = regexp.MustCompile(
+	`\b(net\.(Listen(Packet|TCP|UDP)?\(|ListenConfig|Dial|Lookup|DefaultResolver|InterfaceAddrs)|tls\.(Dial|Listen)|http\.Default[CT])`)
+
+// TestOneNetwork: a connection that bypasses package network has no common timeout, and tests cannot cut it.
+func TestOneNetwork(t *testing.T) {
+	exempt := regexp.MustCompile(`^(cmd/|deploy/|api/client$|node/network$)|test$`)
+	for _, p := range packages(t) {
+		if exempt.MatchString(strings.TrimPrefix(p.ImportPath, module+"/")) {
+			continue
+		}
+		for _, name := range p.GoFiles {
+			source, err := os.ReadFile(filepath.Join(p.Dir, name))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if use := directNetworkUse.Find(source); use != nil {
+				t.Errorf("%s/%s uses %s in place of the node's network", p.ImportPath, name, use)
+			}
 		}
 	}
 }

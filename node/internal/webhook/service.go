@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/cached"
 	"github.com/flotilla-registry/flotilla/node/lock"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
@@ -82,7 +83,7 @@ func (t Timing) withDefaults() Timing {
 type Service struct {
 	cfg    Config
 	store  *store
-	recent statusCache
+	recent cached.Value[[]admin.WebhookStatus]
 
 	stopOnce sync.Once
 	stopping chan struct{} // closed by Stop
