@@ -190,7 +190,7 @@ func (s *server) servePinsPage(w http.ResponseWriter, r *http.Request) error {
 	view.Here = "/pins"
 	view.Every = meshRefreshSeconds
 	if s.Fleet != nil && !status.Degraded {
-		forSites, err := s.Fleet.ListPins(r.Context())
+		forSites, err := s.fleet.ListPins(r.Context())
 		if err != nil {
 			return err
 		}

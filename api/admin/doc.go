@@ -35,6 +35,7 @@
 //	site_losses.go  which sites lose which tags by a change
 //	name_list.go  lists of image names, for pins and bundles
 //	sites.go      sites that follow the mesh, their tokens and their pins
+//	rollout.go    how far an image has come at the sites
 //	site_trust.go what sites are told about their centre
 //	upstreams.go  mirrored registries
 //	syncs.go      scheduled copies from upstreams
