@@ -83,31 +83,45 @@ func (m Managed) ReadPauseImage() (name string) {
 	return name
 }
 
-// readImports returns the files that c imports, in containerd's order. It leaves out those that cannot be
-// parsed, with which containerd does not start.
+// readImports returns the files that c imports, directly or through others, in containerd's order: breadth
+// first, and each file once. It leaves out those that cannot be parsed, with which containerd does not start.
 func (c containerdConfig) readImports(root string) (all []containerdConfig, err error) {
+	isSeen := map[string]bool{c.file: true}
+	for queue := c.listImportedFiles(root); len(queue) > 0; queue = queue[1:] {
+		imported := containerdConfig{file: queue[0], version: c.version}
+		if isSeen[imported.file] {
+			continue
+		}
+		isSeen[imported.file] = true
+		text, err := readFileIfExists(filepath.Join(root, imported.file))
+		if err != nil {
+			return nil, err
+		}
+		if toml.Unmarshal(text, &imported.tree) != nil {
+			continue
+		}
+		if version, ok := imported.tree["version"].(int64); ok {
+			imported.version = version
+		}
+		all = append(all, imported)
+		queue = append(queue, imported.listImportedFiles(root)...)
+	}
+	return all, nil
+}
+
+// listImportedFiles returns the paths on the machine that c itself imports. Relative ones begin at c's directory.
+func (c containerdConfig) listImportedFiles(root string) (all []string) {
 	for _, pattern := range listStrings(c.tree["imports"]) {
 		if !path.IsAbs(pattern) {
 			pattern = path.Join(path.Dir(c.file), pattern)
 		}
-		files, _ := filepath.Glob(filepath.Join(root, pattern)) // containerd does not start with a malformed pattern
+		files, _ := filepath.Glob(filepath.Join(root, path.Clean(pattern))) // containerd does not start with a malformed pattern
 		for _, file := range files {
-			text, err := readFileIfExists(file)
-			if err != nil {
-				return nil, err
-			}
 			onMachine, _ := filepath.Rel(filepath.Join(root, "/"), file) // the pattern began with root
-			imported := containerdConfig{file: path.Join("/", filepath.ToSlash(onMachine)), version: c.version}
-			if imported.file == c.file || toml.Unmarshal(text, &imported.tree) != nil {
-				continue
-			}
-			if version, ok := imported.tree["version"].(int64); ok {
-				imported.version = version
-			}
-			all = append(all, imported)
+			all = append(all, path.Join("/", filepath.ToSlash(onMachine)))
 		}
 	}
-	return all, nil
+	return all
 }
 
 func (c containerdConfig) disablesCRI() bool {

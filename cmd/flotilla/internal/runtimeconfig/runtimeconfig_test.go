@@ -315,6 +315,19 @@ func TestDiagnoseContainerd(t *testing.T) {
 	}
 }
 
+// containerd reads a nested import after all direct ones, and no file twice.
+func TestNestedImports(t *testing.T) {
+	const setting = "[plugins.'io.containerd.cri.v1.images'.registry]\nconfig_path = "
+	root := machine(t,
+		configFile, "version = 3\nimports = ['conf.d/*.toml']\n",
+		"etc/containerd/conf.d/a.toml", "imports = ['more/c.toml']\n",
+		"etc/containerd/conf.d/b.toml", setting+"'/direct'\n",
+		"etc/containerd/conf.d/more/c.toml", "imports = ['../*.toml', '/etc/containerd/config.toml']\n"+setting+"'/nested'\n")
+	if d, err := diagnoseContainerd(root, DefaultContainerdConfig); err != nil || d != (Diagnosis{HostsDir: "/nested"}) {
+		t.Errorf("%+v, %v", d, err)
+	}
+}
+
 // TestIPv6Hosts: containerd 1 rejects brackets in a table's name, and containerd 2 reads hosts only from tables.
 func TestIPv6Hosts(t *testing.T) {
 	const table, dotted = `[host."http://[fd00::1]:5000"]`, `host."http://[fd00::1]:5000".capabilities = `
