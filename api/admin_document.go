@@ -21,7 +21,7 @@ const defaultSections = 2
 // Document returns the configuration document of a mesh. featureSections is Admin.Sections.
 func Document(c *metadata.Catalog, a *auth.Authority, featureSections []settings.Section) settings.Document {
 	sections := listSections(a, featureSections, meshSection{c})
-	return settings.Document{Store: documentStore{Settings(c), c}, Sections: sections}
+	return settings.Document{Store: documentStore{meshStore{SettingsOf(c), c}}, Sections: sections}
 }
 
 // earlyFeatureSections is how many sections of features precede those of package auth. Further ones go last, because

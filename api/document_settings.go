@@ -24,8 +24,7 @@ const keepForever = "forever"
 
 // documentStore commits the section "settings" in the same Raft entry as the other sections.
 type documentStore struct {
-	settings.Store
-	catalog *metadata.Catalog
+	meshStore
 }
 
 // Change implements settings.Store.

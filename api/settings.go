@@ -8,7 +8,24 @@ import (
 )
 
 // Settings returns the settings that the catalog replicates.
-func Settings(c *metadata.Catalog) settings.Store { return SettingsOf(c) }
+func Settings(c *metadata.Catalog) settings.Store { return meshStore{SettingsOf(c), c} }
+
+// meshStore lets package settings compare the patterns of rules with the repositories.
+type meshStore struct {
+	settings.Store
+	catalog *metadata.Catalog
+}
+
+// ListRepositories returns the names in this node's replica.
+func (s meshStore) ListRepositories() (names []string, err error) {
+	err = s.catalog.ViewTags(func(view *metadata.TagView) error {
+		return view.EachRepository(func(repo string) error {
+			names = append(names, repo)
+			return nil
+		})
+	})
+	return names, err
+}
 
 // SettingsCatalog is the part of metadata.Catalog that stores settings.
 type SettingsCatalog interface {

@@ -40,8 +40,17 @@ func (a *Authority) resolvePatterns(p *settings.Plan, d, stored Document) (Docum
 
 // normalizeTeamRules resolves and validates the rules that replace those of t.
 func (a *Authority) normalizeTeamRules(p *settings.Plan, t *team, rules []Rule) ([]Rule, error) {
-	d, err := a.resolvePatterns(p, Document{Rules: rules}, Document{Rules: t.record.Rules})
-	return d.Rules, cmp.Or(err, checkTeamRules(t.record.Folder, d.Rules), a.checkRulesLevel(d.Rules))
+	resolve, err := a.loadResolver(p)
+	if err != nil {
+		return nil, err
+	}
+	storedLines := Document{Rules: t.record.Rules}.linesForDiff()
+	rules = slices.Clone(rules)
+	for i, r := range rules {
+		isStored := slices.Contains(storedLines, Document{Rules: []Rule{r}}.linesForDiff()[0])
+		rules[i].Repositories = resolve.ResolveFolderRule(p, "", r.Repositories, isStored)
+	}
+	return rules, cmp.Or(checkTeamRules(t.record.Folder, rules), a.checkRulesLevel(rules))
 }
 
 // belowFolder turns a team's folder into a pattern. As a name, the organization docker.io/acme would be
@@ -56,6 +65,7 @@ func (a *Authority) resolveFolder(p *settings.Plan, e admin.TeamEntry) (string, 
 	}
 	pattern := e.Folder + belowFolder
 	if resolved, _ := resolve(pattern); resolved == pattern { // spares parsing all teams for each entry
+		resolve.ResolveRule(p, []string{pattern}, false) // only for its warnings
 		return e.Folder, nil
 	}
 	s, err := a.loadPlannedTeams(p)

@@ -10,6 +10,7 @@
 //	replace.go     replacing a setting with a warning of what it loses, and editing some of its fields
 //	document.go    the configuration document: all sections in one plan
 //	patterns.go    repository patterns of rules, which are resolved when they are written
+//	unmatched.go   warnings of patterns that match no repository
 //	yaml.go        the strict YAML decoder, which reports problems with their lines
 //	references.go  reading a document from a file, with the secrets that it refers to
 //	schema.go      the JSON Schema of a document, derived from its Go types

@@ -28,7 +28,27 @@ func (resolve PatternResolver) respell(pattern string) string {
 // ResolveRule returns the patterns to store for a rule that is being written. If isStored, the rule
 // exists as it is given, and only causes a warning: a document that is applied again, perhaps
 // unattended, must not begin to grant access or to delete tags.
+//
+// It also warns of a pattern that matches no repository, but nearly does, such as team for team/**.
 func (resolve PatternResolver) ResolveRule(p *Plan, patterns []string, isStored bool) []string {
+	return resolve.resolveAndCheck(p, patterns, isStored, patternUse{mayHaveHost: true})
+}
+
+// ResolveFolderRule is ResolveRule for a rule that is confined to the folder of a team or an upstream. Its warnings
+// reveal no repository outside that folder. prefix is what the rule's patterns leave out of the mesh's names.
+func (resolve PatternResolver) ResolveFolderRule(p *Plan, prefix string, patterns []string, isStored bool) []string {
+	return resolve.resolveAndCheck(p, patterns, isStored, patternUse{prefix: prefix})
+}
+
+func (resolve PatternResolver) isMirrored(pattern string) (isMirrored bool) {
+	if resolve != nil {
+		_, isMirrored = resolve(pattern)
+	}
+	return isMirrored
+}
+
+// resolveAndCheck takes from rule the fields that all its patterns share.
+func (resolve PatternResolver) resolveAndCheck(p *Plan, patterns []string, isStored bool, rule patternUse) []string {
 	patterns = slices.Clone(patterns)
 	for i, pattern := range patterns {
 		resolved := resolve.respell(pattern)
@@ -40,6 +60,10 @@ func (resolve PatternResolver) ResolveRule(p *Plan, patterns []string, isStored 
 			p.Warnf("the stored pattern %s misses the mirrored repositories, and is left as it is: write %s to make it apply", pattern, resolved)
 		default:
 			patterns[i] = resolved
+		}
+		if !isStored || !p.options.IsUnattended { // a node compares its file with the mesh again and again
+			mayHaveHost := rule.mayHaveHost && !resolve.isMirrored(pattern)
+			p.warnIfNearMiss(patternUse{written: pattern, resolved: resolved, prefix: rule.prefix, mayHaveHost: mayHaveHost})
 		}
 	}
 	return patterns

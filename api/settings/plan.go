@@ -25,6 +25,8 @@ type Plan struct {
 	warnings  []string
 	reviews   []func() error
 	followUps []func(context.Context, *Result) error
+
+	repositories repositoryIndex // nil until loadRepositories has read them
 }
 
 // Result describes a plan that was committed.

@@ -35,12 +35,16 @@ type outcome struct {
 
 // runInProcess runs a command line against a server, without a terminal unless stdin is one.
 func runInProcess(t *testing.T, server, secretFile string, stdin io.Reader, line string) outcome {
+	return runArguments(t, stdin, append(strings.Fields(line), "--server", server, "--secret-file", secretFile))
+}
+
+func runArguments(t *testing.T, stdin io.Reader, args []string) outcome {
 	var stdout, stderr strings.Builder
 	root := rootCommand()
 	root.SetIn(stdin)
 	root.SetOut(&stdout)
 	root.SetErr(&stderr)
-	root.SetArgs(append(strings.Fields(line), "--server", server, "--secret-file", secretFile))
+	root.SetArgs(args)
 	err := root.ExecuteContext(t.Context())
 	if err != nil {
 		fmt.Fprintln(&stderr, err)
@@ -189,7 +193,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"pin rm --zone default --repo app --yes", 0, "the pin default app was removed", `"everywhere":true`},
 		{"pin remove --zone default --repo app --dry-run", exitFailed, "there is no pin", ""},
 
-		{"quota add b a 1GiB", 0, "is now 1.0 GiB\nwarning: a,b matches no image", `"everywhere":true`},
+		{"quota add b a 1GiB", 0, "is now 1.0 GiB\nwarning: no image matches the pattern a now", `"everywhere":true`},
 		{"quota set A 1GiB", exitUsage, "not a repository pattern", ""},
 		{"quota list", 0, "a,b", `"repositories":["a","b"]`},
 		{"quota remove b a --dry-run", 0, "would be removed", `"preview"`},

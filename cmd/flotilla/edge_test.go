@@ -67,7 +67,7 @@ func TestEdgeCommands(t *testing.T) {
 		{"edge set shop-* --window 22:00-22:05", exitFailed, "", "15 minutes"},
 		{"edge set shop-* --label ring=2 --rate 256KiB", exitFailed, "", "no site matches"},
 		{"edge set shop-* --label ring=1 --rate 256KiB", 0, "changed 1 site", ""},
-		{"pin add --site shop-* --repo pos/** --tag stable --together", 0, "", "no tag matches"},
+		{"pin add --site shop-* --repo pos/** --tag stable --together", 0, "", "no image matches"},
 		{"pin add --zone home --repo pos/** --together", exitUsage, "", "need --site"},
 		{"pin list", 0, "shop-*", ""},
 		{"edge list", 0, "1 pending", ""},

@@ -149,7 +149,7 @@ func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.SitePin) 
 		plan.Warnf("%s is mirrored: sites get only the tags that this mesh holds, so keep them current with flotilla sync add", p.Repo)
 	}
 	if k.c.cfg.Catalog != nil {
-		if err := k.checkEffect(ctx, plan, p); err != nil {
+		if err := k.checkEffect(ctx, plan, p, resolve); err != nil {
 			return err
 		}
 	}
@@ -158,7 +158,7 @@ func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.SitePin) 
 
 // checkEffect refuses a pin that would leave its sites without a list. It warns if the pin matches no tag or
 // no site, or selects images that lack its platforms, or repositories that its sites may not pull.
-func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.SitePin) error {
+func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.SitePin, resolve settings.PatternResolver) error {
 	result, err := compilePin(p)
 	if err != nil {
 		return err
@@ -171,7 +171,7 @@ func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.S
 	}
 	if len(result.absent) > 0 {
 		plan.Warnf("%s; it fetches those of online upstreams, and the others must be pushed", result.describeAbsentImages())
-	} else if len(result.repos) == 0 {
+	} else if len(result.repos) == 0 && (p.List != "" || !resolve.WarnIfUnmatched(plan, p.Repo)) {
 		plan.Warnf("no tag matches the pin %s now; check the patterns, unless the images are pushed later; pin an image without a tag by its digest", p)
 	}
 	if name, ok := k.c.findImageWithoutPlatforms(ctx, result); ok {

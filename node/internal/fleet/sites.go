@@ -109,7 +109,8 @@ func (c *Centre) AddSite(ctx context.Context, actor string, request admin.NewSit
 	if err := cmp.Or(err, c.checkEdit(request.SiteEdit)); err != nil {
 		return admin.EnrolmentToken{}, err
 	}
-	if request.Allow, _, err = c.resolveRights(ctx, request.Allow); err != nil { // the status has the warnings
+	request.Allow, token.Warnings, err = c.resolveRights(ctx, request.Allow)
+	if err != nil {
 		return admin.EnrolmentToken{}, err
 	}
 	token.Everywhere, err = c.updateSiteRecords(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {

@@ -60,7 +60,8 @@ func (c *Centre) AddToken(ctx context.Context, actor string, request admin.NewSi
 	if err := cmp.Or(err, admin.CheckSitePattern(request.Names), c.checkEdit(request.SiteEdit)); err != nil {
 		return admin.EnrolmentToken{}, err
 	}
-	if request.Allow, _, err = c.resolveRights(ctx, request.Allow); err != nil { // the status has the warnings
+	request.Allow, token.Warnings, err = c.resolveRights(ctx, request.Allow)
+	if err != nil {
 		return admin.EnrolmentToken{}, err
 	}
 	profile, err := applyEdit(admin.SiteProfile{}, request.SiteEdit)

@@ -284,8 +284,8 @@ func (k pinKind) warnIfLocalPinIsIneffective(ctx context.Context, plan *settings
 	})
 	if len(unmatched) > 0 && p.List != "" {
 		plan.Warnf("the mesh lacks %d of the listed images, and has no upstream for them; flotilla pin status names them", len(unmatched))
-	} else if len(unmatched) > 0 {
-		plan.Warnf("no image matches the pin now; check the patterns, unless the images are pushed later")
+	} else if len(unmatched) > 0 && !resolve.WarnIfUnmatched(plan, p.Repo) {
+		plan.Warnf("no image matches the pin now; check its tag or digest, unless the images are pushed later")
 	}
 	return err
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/opencontainers/go-digest"
 
@@ -114,6 +113,11 @@ func (s *Service) SetQuota(ctx context.Context, actor string, spec admin.Quota) 
 		if q, err = s.resolveEntry(plan, given); err != nil {
 			return err
 		}
+		resolve, err := upstreams.PatternResolver(plan)
+		if err != nil {
+			return err
+		}
+		resolve.WarnIfUnmatched(plan, q.Repositories...)
 		return kind{s}.Put(ctx, plan, toEntry(q.Quota))
 	})
 	if err != nil {
@@ -126,10 +130,6 @@ func (s *Service) SetQuota(ctx context.Context, actor string, spec admin.Quota) 
 		}
 		if used, err := stored.meter.Bytes(ctx); err == nil && used >= stored.Bytes {
 			result.Warnings = append(result.Warnings, fmt.Sprintf("%s uses %s already: new images are refused, and nothing is deleted", q.Name(), admin.FormatSize(used)))
-		} else if err == nil && used == 0 && strings.Contains(q.Name(), "*") {
-			result.Warnings = append(result.Warnings, q.Name()+" matches no image now; check the pattern, unless the images are pushed later")
-		} else if err == nil && used == 0 {
-			result.Warnings = append(result.Warnings, q.Name()+" matches no image now; for all repositories below a name, write NAME/**")
 		}
 	}
 	return admin.QuotaChange(result), nil

@@ -278,7 +278,7 @@ func TestUnmatchedPatternsAreNamed(t *testing.T) {
 
 	_, result, err = m.applyWith(`retention: [{repositories: [app, "othr/**"]}, {repositories: ["**"], for: 90d}]`, settings.ApplyOptions{DryRun: true})
 	m.must(err)
-	m.wantText(result.Warnings, "in retention rule 1, no repository matches othr/** now")
+	m.wantText(result.Warnings, "no image matches the pattern othr/** now")
 }
 
 func TestExplainImage(t *testing.T) {

@@ -206,18 +206,17 @@ func (s *Service) describeRoleOfPulls(r *rule) string {
 
 // warnOfUnmatchedPatterns names the patterns of r that match no repository, or no tag in its repositories.
 func (s *Service) warnOfUnmatchedPatterns(p *settings.Plan, r *rule) error {
-	repos := slices.Clone(r.Repositories)
+	resolve, err := upstreams.PatternResolver(p)
+	if err != nil {
+		return err
+	}
+	resolve.WarnIfUnmatched(p, r.Repositories...)
 	tags := slices.Clone(r.Tags)
 	if err := s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
 		return view.EachRepository(func(repo string) error {
-			name := oci.Components(repo)
-			if !r.selector.SelectsRepository(name) {
+			if !r.selector.SelectsRepository(oci.Components(repo)) {
 				return nil
 			}
-			repos = slices.DeleteFunc(repos, func(text string) bool {
-				pattern, err := oci.ParsePattern(text)
-				return err == nil && pattern.Match(name)
-			})
 			_, err := view.HasTag(repo, func(tag string) bool {
 				tags = slices.DeleteFunc(tags, func(pattern string) bool { return oci.MatchTag(pattern, tag) })
 				return len(tags) == 0
@@ -226,9 +225,6 @@ func (s *Service) warnOfUnmatchedPatterns(p *settings.Plan, r *rule) error {
 		})
 	}); err != nil {
 		return err
-	}
-	if len(repos) > 0 {
-		p.Warnf("in retention rule %d, no repository matches %s now", r.number, strings.Join(repos, " or "))
 	}
 	if len(tags) > 0 {
 		p.Warnf("in retention rule %d, no tag matches %s now; patterns are not regular expressions, and only * is special", r.number, strings.Join(tags, " or "))

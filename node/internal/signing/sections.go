@@ -160,7 +160,9 @@ func (ruleKind) List(plan *settings.Plan) ([]admin.Requirement, error) {
 }
 
 // Normalize implements settings.Kind.
-func (ruleKind) Normalize(_ *settings.Plan, spec admin.Requirement) (admin.Requirement, error) {
+func (ruleKind) Normalize(plan *settings.Plan, spec admin.Requirement) (admin.Requirement, error) {
+	var withoutUpstreams settings.PatternResolver // CheckNotMirrored refuses the names of upstreams
+	spec.Repositories = withoutUpstreams.ResolveRule(plan, spec.Repositories, false)
 	return spec, CheckRequirement(spec)
 }
 

@@ -156,8 +156,9 @@ func (s *Store) Normalize(p *settings.Plan, u admin.Upstream) (admin.Upstream, e
 	set, err := s.LoadFrom(p)
 	old := set.byFolder[FolderOf(u.Host)]
 	resolve := newFilterResolver(FolderOf(u.Host))
-	u.Allow = resolve.ResolveRule(p, u.Allow, old != nil && slices.Equal(old.Allow, u.Allow))
-	u.Deny = resolve.ResolveRule(p, u.Deny, old != nil && slices.Equal(old.Deny, u.Deny))
+	prefix := (&Upstream{Folder: FolderOf(u.Host)}).LocalName("")
+	u.Allow = resolve.ResolveFolderRule(p, prefix, u.Allow, old != nil && slices.Equal(old.Allow, u.Allow))
+	u.Deny = resolve.ResolveFolderRule(p, prefix, u.Deny, old != nil && slices.Equal(old.Deny, u.Deny))
 	if u.Password != "" || u.ClientKey != "" {
 		u = s.omitUnchangedSecrets(u, old)
 	}

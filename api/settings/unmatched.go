@@ -1,0 +1,111 @@
+package settings
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+// repositoryLister is the Store of a running mesh. With any other, patterns are not compared with repositories.
+type repositoryLister interface {
+	ListRepositories() ([]string, error)
+}
+
+// repositoryIndex holds the names of all repositories, sorted.
+type repositoryIndex []string
+
+// loadRepositories reads the names once for each plan. It reports false if they are unknown.
+func (p *Plan) loadRepositories() (repositoryIndex, bool) {
+	if lister, ok := p.store.(repositoryLister); ok && p.repositories == nil {
+		if names, err := lister.ListRepositories(); err == nil {
+			slices.Sort(names)
+			p.repositories = append(repositoryIndex{}, names...)
+		}
+	}
+	return p.repositories, p.repositories != nil
+}
+
+// hasMatch compares the pattern only with the names that begin like it, because a policy may have thousands.
+func (x repositoryIndex) hasMatch(text string) bool {
+	pattern, _ := oci.ParsePattern(text) // an invalid one matches nothing
+	prefix, _, _ := strings.Cut(text, "*")
+	prefix = strings.TrimSuffix(prefix, "/") // team/** also matches team
+	for i, _ := slices.BinarySearch(x, prefix); i < len(x) && strings.HasPrefix(x[i], prefix); i++ {
+		if pattern.Match(oci.Components(x[i])) {
+			return true
+		}
+	}
+	return false
+}
+
+// patternUse is a pattern with what is needed to guess its meaning.
+type patternUse struct {
+	written, resolved string
+	prefix            string // what the mesh's names have before those of the rule
+	mayHaveHost       bool   // its first component may be the host of this registry
+}
+
+// suggestPattern returns advice if the pattern matches no repository, but would after a common correction.
+func (x repositoryIndex) suggestPattern(use patternUse) string {
+	if x.hasMatch(use.prefix + use.resolved) {
+		return ""
+	}
+	for _, pattern := range []string{use.resolved, use.written} {
+		if folder := widenToFolder(pattern); x.hasMatch(use.prefix + folder) {
+			return "for the repositories below it, write " + folder
+		}
+	}
+	if host, rest, _ := strings.Cut(use.written, "/"); use.mayHaveHost && (strings.Contains(host, ".") || host == "localhost") {
+		for _, pattern := range []string{rest, widenToFolder(rest)} {
+			if x.hasMatch(pattern) {
+				return fmt.Sprintf("if %s is this registry, leave it out and write %s", host, pattern)
+			}
+		}
+	}
+	return ""
+}
+
+// widenToFolder turns team and team/* into team/**.
+func widenToFolder(pattern string) string {
+	if pattern == "*" || strings.HasSuffix(pattern, "/*") {
+		return pattern + "*"
+	}
+	return pattern + "/**"
+}
+
+const unmatchedWarning = "no image matches the pattern %s now; %s"
+
+// warnIfNearMiss reports whether it has warned. A pattern that resembles no repository gets no warning,
+// because rules are often written before the first push.
+func (p *Plan) warnIfNearMiss(use patternUse) bool {
+	repositories, _ := p.loadRepositories()
+	advice := repositories.suggestPattern(use)
+	if advice != "" {
+		p.Warnf(unmatchedWarning, use.resolved, advice)
+	}
+	return advice != ""
+}
+
+// WarnIfUnmatched warns of each pattern that matches no repository, and reports whether there is one. It is for
+// settings that are made for existing images. It does not repeat a warning of ResolveRule.
+func (resolve PatternResolver) WarnIfUnmatched(p *Plan, patterns ...string) (hasWarned bool) {
+	repositories, isKnown := p.loadRepositories()
+	for _, pattern := range patterns {
+		if !isKnown || repositories.hasMatch(pattern) {
+			continue
+		}
+		hasWarned = true
+		isRepeated := slices.ContainsFunc(p.warnings, func(w string) bool { return strings.HasPrefix(w, fmt.Sprintf(unmatchedWarning, pattern, "")) })
+		if isRepeated || p.warnIfNearMiss(patternUse{written: pattern, resolved: pattern, mayHaveHost: !resolve.isMirrored(pattern)}) {
+			continue
+		}
+		advice := "check it, unless the images are pushed later"
+		if !strings.Contains(pattern, "*") {
+			advice += "; for all repositories below that name, write " + widenToFolder(pattern)
+		}
+		p.Warnf(unmatchedWarning, pattern, advice)
+	}
+	return hasWarned
+}
