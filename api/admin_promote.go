@@ -122,18 +122,9 @@ func (s *server) storeMirroredBlobs(r *http.Request, plan *promotionPlan) error 
 func (s *server) storeMirroredBlob(r *http.Request, plan *promotionPlan, d digest.Digest) error {
 	ctx := r.Context()
 	progress.BeginWait(ctx, "copying "+d.String()+" from the upstream", maxRestoreStepTime)
-	size, err := s.Mirror.Blob(ctx, plan.from, d)
-	if err != nil {
-		return err
-	}
-	content, size, err := openWithSizeCheck(ctx, s.Blobs, d, size, func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	return s.copyMirroredBlob(r, plan.from, plan.to, d, func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 		return s.Mirror.Open(ctx, plan.from, d)
 	})
-	if err != nil {
-		return err
-	}
-	defer content.Close()
-	return s.storeAndLinkBlob(r, plan.to, d, size, content)
 }
 
 func (p *promotionPlan) listTags() (targets []metadata.TagTarget) {

@@ -158,17 +158,23 @@ func (s *server) linkCachedBlob(r *http.Request, repo string, d digest.Digest) e
 	if !s.needsLinkForPush(repo, d) {
 		return nil
 	}
+	return s.copyMirroredBlob(r, repo, repo, d, s.Blobs.Open)
+}
+
+// copyMirroredBlob stores a blob of the mirrored repository from as if r had uploaded it to the repository to.
+// open decides whether the upstream may supply the content.
+func (s *server) copyMirroredBlob(r *http.Request, from, to string, d digest.Digest, open openBlobFunc) error {
 	ctx := r.Context()
-	size, err := s.Mirror.Blob(ctx, repo, d) // the blob must belong to repo: knowing a digest grants no access
+	size, err := s.Mirror.Blob(ctx, from, d) // the blob must belong to from: knowing a digest grants no access
 	if err != nil {
 		return err
 	}
-	content, size, err := openWithSizeCheck(ctx, s.Blobs, d, size, s.Blobs.Open)
+	content, size, err := openWithSizeCheck(ctx, s.Blobs, d, size, open)
 	if err != nil {
 		return err
 	}
 	defer content.Close()
-	return s.storeAndLinkBlob(r, repo, d, size, content)
+	return s.storeAndLinkBlob(r, to, d, size, content)
 }
 
 // paginate returns page p of a complete list, which must be sorted by key.

@@ -12,6 +12,7 @@ import (
 	"github.com/gorilla/mux"
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
@@ -25,7 +26,7 @@ func (s *server) startUpload(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	if q.Has("mount") { // a mount uses no space, and counts for a quota once a manifest refers to it
+	if q.Has("mount") { // a linked blob needs no more space, and counts for a quota once a manifest refers to it
 		d, err := oci.ParseDigest(q.Get("mount"))
 		if err != nil {
 			return err
@@ -65,6 +66,14 @@ func (s *server) tryMountBlob(w http.ResponseWriter, r *http.Request, repo strin
 	if from != "" && oci.CheckName(from) != nil {
 		return false, nil
 	}
+	if isMounted, err := s.tryMountLinkedBlob(w, r, repo, from, d); isMounted || err != nil || from == "" {
+		return isMounted, err
+	}
+	return s.tryMountCachedBlob(r, repo, from, d), nil
+}
+
+// tryMountLinkedBlob mounts a blob that was pushed or synced to from, or to any repository if from is empty.
+func (s *server) tryMountLinkedBlob(w http.ResponseWriter, r *http.Request, repo, from string, d digest.Digest) (bool, error) {
 	from, ok, err := s.findAllowedMountSource(w, r, repo, from, d)
 	if err != nil || !ok {
 		return false, err
@@ -77,6 +86,25 @@ func (s *server) tryMountBlob(w http.ResponseWriter, r *http.Request, repo strin
 		return false, nil
 	}
 	return err == nil, err
+}
+
+// cachedMountTimeout limits the copy for a mount. Clients and proxies expect a prompt answer to that request.
+const cachedMountTimeout = 20 * time.Second
+
+// tryMountCachedBlob stores a blob that the mesh has cached for the mirrored repository from, as if r had uploaded
+// it to repo. It downloads nothing from the upstream. After any failure, the client uploads the blob.
+func (s *server) tryMountCachedBlob(r *http.Request, repo, from string, d digest.Digest) bool {
+	from, isMirrored := s.Mirror.Resolve("", from)
+	if !isMirrored || s.Auth.Allow(requestStateFrom(r).principal, from, auth.Pull) != nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), cachedMountTimeout)
+	defer cancel()
+	// HasHere is false for a restricted blob until the upstream has proved that it has the content.
+	if !s.Mirror.HasHere(ctx, from, d) || s.Admin.Quotas.CheckUpload(ctx, repo) != nil {
+		return false
+	}
+	return s.copyMirroredBlob(r.WithContext(ctx), from, repo, d, s.Blobs.Open) == nil
 }
 
 // uploadMonolithicBlob stores a blob that is sent whole in a single POST.
