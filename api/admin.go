@@ -102,6 +102,8 @@ type Admin struct {
 
 	// WriteDiagnostics writes a tar archive of all nodes for a bug report. It is optional.
 	WriteDiagnostics func(ctx context.Context, w io.Writer, cpuProfile time.Duration) error
+	// DescribeNeeds names the signatures and attestations that a tag needs. It is optional.
+	DescribeNeeds func(repo, tag string) ([]string, error)
 
 	// Sections are the sections of the configuration document that follow the access policy. The
 	// first must be the upstreams. If Sections is nil, UpstreamKeeper provides that section.

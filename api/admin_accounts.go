@@ -17,7 +17,7 @@ import (
 // configuration document has its own, lower limit.
 const maxAdminBodySize = 256 << 10
 
-// issueToken handles GET and POST /token.
+// issueToken handles GET and POST of /v2/token and /token.
 func (s *server) issueToken(w http.ResponseWriter, r *http.Request) error {
 	state := requestStateFrom(r)
 	state.action = "login"

@@ -25,13 +25,14 @@ func (s *server) sendDiagnostics(w http.ResponseWriter, r *http.Request) error {
 	return s.Admin.WriteDiagnostics(r.Context(), w, cpuProfile)
 }
 
-// serveProbe handles GET of admin.ProbePath. It reveals no more than the challenge of /v2/ does.
+// serveProbe handles GET of admin.ProbePath. It reveals only what other routes tell clients without a login.
 func (s *server) serveProbe(w http.ResponseWriter, r *http.Request) error {
 	body, err := json.Marshal(admin.Probe{HasAuthorization: r.Header.Get("Authorization") != ""})
 	if err != nil {
 		return err
 	}
 	s.setLocation(w, r, admin.ProbePath)
+	w.Header().Set("Flotilla-Mesh-Id", s.Catalog.Cluster().ID)
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	return serveBytes(w, r, digest.FromBytes(body), body)

@@ -85,7 +85,10 @@ func (s *server) admitAndDispatch(w http.ResponseWriter, r *http.Request, state 
 	if state.lease, ok = s.budget.Admit(client, weight); !ok && state.isMonitoring {
 		state.lease, ok = s.monitoringBudget.Admit(client, weight)
 	}
-	identifiesFirst := strings.HasPrefix(r.URL.Path, "/v2") || (route == "token" && r.Method == http.MethodGet)
+	identifiesFirst := strings.HasPrefix(r.URL.Path, "/v2")
+	if route == "token" { // a POST has its credentials in the body
+		identifiesFirst = r.Method == http.MethodGet
+	}
 	switch {
 	case ok:
 		return s.dispatch(w, r, handlers)

@@ -29,6 +29,7 @@
 //	uploads.go          blob uploads and mounts
 //	lists.go            lists of tags, repositories and referrers
 //	push.go             the order of a push: store the content, then commit the metadata
+//	push_check.go       what would refuse a push, for flotilla doctor
 //	push_existing.go    whether a client may skip the upload of a blob
 //	publish.go          the one path on which requests set tags and store manifests
 //	publish_confirm.go  its checks that images are complete, and in two zones

@@ -38,6 +38,7 @@
 // Configuration and data directory:
 //
 //	config.go                 settings, defaults and validation
+//	config_certificate.go     what makes clients refuse a certificate
 //	config_document.go        checks of the file of --apply that need no mesh
 //	config_files.go           checks of the files and addresses that the settings name
 //	config_edge.go            checks and files of the settings that make the mesh a site

@@ -122,7 +122,8 @@ func (n *Node) contactSeeds(ctx context.Context) error {
 	_, err := n.members.Join(ctx, n.cfg.Join)
 	switch {
 	case errors.Is(err, mesh.ErrOtherMesh):
-		err = fmt.Errorf("the data folder %s belongs to mesh %s, --join names nodes of another: %w", n.cfg.Data, n.clusterID(), err)
+		err = fmt.Errorf("the data folder %s belongs to mesh %s, --join names nodes of another: %w; %s",
+			n.cfg.Data, n.clusterID(), err, otherMeshAdvice)
 	case !errors.Is(err, mesh.ErrSecret):
 		return nil
 	}
@@ -355,12 +356,16 @@ type joinResponse struct {
 	Members []metadata.Member `json:"members"`
 }
 
+// otherMeshAdvice is for a node whose data belongs to another mesh than the nodes of --join.
+const otherMeshAdvice = "correct --join; or, if this node has created a mesh by mistake, give up the images and accounts of that one: " +
+	"delete everything in the folder, and start the node with the secret of the mesh to join"
+
 // requestAdmission asks the member p to admit this node, and on success records the membership
 // locally.
 func (n *Node) requestAdmission(ctx context.Context, p mesh.Peer) error {
 	if own := n.dataDir.CurrentState().MeshID(); own != "" && own != p.Cluster {
-		return permanentError{fmt.Errorf("the data folder %s belongs to mesh %s, but %s (%s) to mesh %s: use another folder, or other --join addresses",
-			n.cfg.Data, own, p.Name, p.Addr, p.Cluster)}
+		return permanentError{fmt.Errorf("the data folder %s belongs to mesh %s, but %s (%s) to mesh %s: %s",
+			n.cfg.Data, own, p.Name, p.Addr, p.Cluster, otherMeshAdvice)}
 	}
 	if err := n.checkPeerIsRecovered(ctx, p); err != nil {
 		return err

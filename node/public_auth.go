@@ -73,6 +73,7 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 		Sealer:      n.sealer,
 
 		ListUnconfirmed: n.blockConfirmations.listUnconfirmed,
+		AllServeV2Token: n.members.AllServeV2Token,
 
 		DirectLogin:    n.cfg.DirectLogin,
 		TrustedProxies: n.cfg.trustedProxies,

@@ -80,7 +80,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 	}
 	var notes []health.Warning
 	for _, w := range n.collectWarnings(ctx, s, snapshot, linkWarnings) {
-		s.Warnings = append(s.Warnings, w.WithRemedy().Warning)
+		s.Warnings = append(s.Warnings, w.WithRemedy(s).Warning)
 		if w.Node == "" || w.Note != s.Health { // people need not read a node's problem twice
 			notes = append(notes, w)
 			s.Notes = append(s.Notes, w.Note)

@@ -131,7 +131,10 @@ func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
 
 // gossipMeta returns the node metadata that this node announces in gossip.
 func (n *Node) gossipMeta(cluster string) mesh.Meta {
-	return mesh.Meta{Name: n.cfg.Name, Zone: n.cfg.Zone, Peer: n.peerAddr, Cluster: cluster, Level: n.cfg.announcedLevel(), Machine: n.fingerprint}
+	return mesh.Meta{
+		Name: n.cfg.Name, Zone: n.cfg.Zone, Peer: n.peerAddr, Cluster: cluster, Level: n.cfg.announcedLevel(), Machine: n.fingerprint,
+		ServesV2Token: !n.cfg.holdsLevel(), // clients remember the path, and a held node may go back to a release without it
+	}
 }
 
 func (n *Node) openCatalog() (*metadata.Catalog, error) {
@@ -267,6 +270,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 			Sections:  n.featureSections(),
 
 			MirrorEditor: n.mirror, WebhookEditor: n.webhooks, WriteDiagnostics: n.diagnostics.WriteArchive,
+			DescribeNeeds: n.verifier.DescribeNeeds,
 		},
 		Auth:       n.auth,
 		Fleet:      n.fleet,

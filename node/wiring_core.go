@@ -22,6 +22,8 @@ func (n *Node) statusFeature() feature {
 		},
 		warnings: []health.Source{
 			health.FromStatus(health.ClockSkew, clockSkewWarnings),
+			health.FromLines(health.CertificateDefect, func() []string { return certDefectWarnings(n.publicCertificate(), time.Now()) }),
+			health.FromStatus(health.NoQuorum, health.QuorumWarnings),
 			health.FromLine(health.CertificateExpiry, func() string { return certExpiryProblem(n.publicCertificate(), time.Now()) }),
 		},
 	}

@@ -31,3 +31,15 @@ type DiagnosticsGap struct {
 	File   string `json:"file,omitempty"` // empty if all files of the node are missing
 	Reason string `json:"reason"`
 }
+
+// PushCheckSuffix follows /v2/NAME in the route that tells what would refuse a new image there. The route needs
+// the right to push, and takes the optional parameter tag. Its response is a PushCheck.
+const PushCheckSuffix = "/_flotilla/push/check"
+
+// PushCheck is what decides about a push, apart from the sender's rights and the image itself.
+type PushCheck struct {
+	Unavailable string      `json:"unavailable,omitempty"` // why the node takes no pushes now
+	IsImmutable bool        `json:"immutable"`             // the tag exists, and cannot be moved
+	Needs       []string    `json:"needs,omitempty"`       // the signatures and attestations that the tag needs, in words
+	Quota       *QuotaUsage `json:"quota,omitempty"`       // the repository's quota with the least room
+}

@@ -59,6 +59,9 @@ type Config struct {
 	LookupSite func(name string) (site Site, ok bool, err error)
 	// FeatureLevel returns the feature level that all members support. Nil means that of this version.
 	FeatureLevel func() uint32
+	// AllServeV2Token reports whether every member serves /v2/token. Only then do challenges name that path,
+	// because a load balancer may send the login to any member. Nil means false.
+	AllServeV2Token func() bool
 	// RequestKeys has the leader call RefreshIssuerKeys, and returns when that has. If it is nil, this
 	// node fetches the keys.
 	RequestKeys func(ctx context.Context, issuer string) error
@@ -91,6 +94,7 @@ type Authority struct {
 	takenOverName      func(host, name string) (repo string, ok bool)          // may be nil
 	lookupSite         func(name string) (Site, bool, error)                   // may be nil
 	featureLevel       func() uint32                                           // may be nil
+	allServeV2Token    func() bool                                             // may be nil
 	now                func() time.Time
 	logTime            func() time.Time // may be nil
 	log                *slog.Logger
@@ -167,6 +171,7 @@ func New(cfg Config) (*Authority, error) {
 		initialSync: newInitialSync(),
 
 		listUnconfirmed: cfg.ListUnconfirmed,
+		allServeV2Token: cfg.AllServeV2Token,
 
 		lookupSite: cfg.LookupSite, unknownSiteSyncs: rate.NewLimiter(200, 400),
 

@@ -8,8 +8,11 @@ import (
 	"strings"
 )
 
-// TokenPath is the path of the token endpoint on the public port.
+// TokenPath is the path at which nodes of all releases serve the token endpoint.
 const TokenPath = "/token"
+
+// v2TokenPath is the token endpoint for clients behind a proxy that passes only the registry API.
+const v2TokenPath = "/v2/token"
 
 // serviceName is the service parameter of challenges. It is the same in every mesh, because tokens
 // are bound to a mesh by its ID.
@@ -33,7 +36,11 @@ func (a *Authority) Challenge(r *http.Request, why error, scopes ...Scope) strin
 	if origin == "" {
 		return basicChallenge
 	}
-	return formatBearerChallenge(origin+TokenPath, a.serviceFor(r), scopes) + bearerErrorParam(r, why)
+	path := TokenPath
+	if a.allServeV2Token != nil && a.allServeV2Token() {
+		path = v2TokenPath
+	}
+	return formatBearerChallenge(origin+path, a.serviceFor(r), scopes) + bearerErrorParam(r, why)
 }
 
 // formatBearerChallenge requires a realm and a service that need no escapes.

@@ -101,9 +101,9 @@ func (a *Authority) TokenServerVerifications() map[string]uint64 {
 }
 
 // usesTokenServer reports whether an external token server is responsible for r. A token server covers the
-// registry API under /v2, except for the extension _flotilla, which belongs to the admin API.
+// registry API under /v2, except for the mesh's token endpoint and /v2/_flotilla, which belongs to the admin API.
 func (s *snapshot) usesTokenServer(r *http.Request) bool {
-	if s.tokenServer == nil {
+	if s.tokenServer == nil || r.URL.Path == v2TokenPath {
 		return false
 	}
 	path := r.URL.Path

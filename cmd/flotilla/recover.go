@@ -47,7 +47,7 @@ to rejoin, and says how to keep them. The full procedure is in docs/guides/opera
 				return cli.NewUsageError(fmt.Errorf("--voters is required: the names of the members to keep; the metadata of the first one is used"))
 			}
 			if !c.Flags().Changed("data") {
-				r.Data = cli.LocalOrServicePath(cli.LocalDataDir, cli.ServiceDataDir())
+				r.Data = cli.LocalOrServicePath(cli.LocalDataDir, cli.FindLocalNode().DataDir)
 			}
 			if err := cli.SwitchToDirOwner(r.Data); err != nil {
 				return err

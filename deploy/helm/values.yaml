@@ -112,8 +112,7 @@ hostNetwork: false # use the machine's address and its ports 5000 to 5002, so th
 # Recovers a mesh that has lost most of its voters. Each new ID acts once. Read docs/guides/operate/kubernetes.md first.
 recover: ""
 
-# TLS secret (tls.crt, tls.key) for the public port, reloaded when it changes. Commands in a pod then need --insecure-tls,
-# because the certificate does not cover 127.0.0.1.
+# TLS secret (tls.crt, tls.key) for the public port, reloaded when it changes.
 tls:
   secretName: ""
 
@@ -161,7 +160,7 @@ service:
   nodePort: null
   annotations: {}
 
-# Clients log in at https://HOST/token, or at http:// without tlsSecretName. If another proxy terminates TLS, set
+# Clients log in at https://HOST/v2/token, or at http:// without tlsSecretName. If another proxy terminates TLS, set
 # FLOTILLA_PUBLIC_URL: https://registry.example in env.
 ingress:
   enabled: false

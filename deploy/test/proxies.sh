@@ -73,7 +73,7 @@ upload() {
 login() {
   local realm token
   realm=$(through "${origin[$1]}/v2/" -D - -o /dev/null | sed -n 's/^[Ww][Ww][Ww]-[Aa]uthenticate: Bearer realm="\([^"]*\)".*/\1/p')
-  [[ $realm == "$2/token" ]] || { say "$1: the realm is '$realm', want $2/token" && return 1; }
+  [[ $realm == "$2/v2/token" ]] || { say "$1: the realm is '$realm', want $2/v2/token" && return 1; }
   token=$(through "$realm?service=flotilla" -f "${who[@]}" | jq -er .token) || return
   through "${origin[$1]}/v2/" -f -H "Authorization: Bearer $token"
 }

@@ -20,6 +20,8 @@ type Meta struct {
 	Cluster string `json:"c,omitempty"` // UUID of its mesh; "" until it joins one
 	Level   uint32 `json:"l,omitempty"` // highest feature level that it supports
 	Machine string `json:"m,omitempty"` // a value that only this machine can derive; "" if the machine has no identity
+
+	ServesV2Token bool `json:"t,omitempty"` // its public port has the token endpoint below /v2/
 }
 
 // encode returns the wire form of m, after applying the same validation as receivers.

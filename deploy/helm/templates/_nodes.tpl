@@ -147,8 +147,6 @@ The sources of the volume with a site's files, or "" without any. The token is o
 {{- if .Values.tls.secretName -}}
   {{- $_ := set $env "FLOTILLA_TLS_CERT" "/etc/flotilla/tls/tls.crt" -}}
   {{- $_ := set $env "FLOTILLA_TLS_KEY" "/etc/flotilla/tls/tls.key" -}}
-  {{- /* For commands in the pod. They need --insecure-tls, because the certificate does not cover this address. */ -}}
-  {{- $_ := set $env "FLOTILLA_SERVER" "https://127.0.0.1:5000" -}}
 {{- end -}}
 {{- if .Values.ingress.enabled -}}
   {{- /* Clients are sent there for their tokens; a node behind the Ingress cannot tell that they came by https. */ -}}

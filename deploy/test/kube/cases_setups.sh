@@ -160,7 +160,7 @@ case_ingress_login() {
   push_app behind
   kubectl create secret docker-registry pull --docker-server=127.0.0.1:30500 --docker-username=ci "--docker-password=$robot_secret"
   pod_fields='imagePullSecrets: [{name: pull}]' run_app behind 127.0.0.1:30500/team/behind 2
-  ask -si -u '' -H 'Host: registry.test' -H 'X-Forwarded-For: 10.77.0.1' "http://$(server)/v2/" | grep -F 'realm="http://registry.test/token"'
+  ask -si -u '' -H 'Host: registry.test' -H 'X-Forwarded-For: 10.77.0.1' "http://$(server)/v2/" | grep -F 'realm="http://registry.test/v2/token"'
   summarize "the kubelet logged in at the node port, without the Ingress"
 }
 

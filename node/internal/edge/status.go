@@ -63,7 +63,8 @@ func decideState(link linkState, report sitelist.Report, isKnown bool) (state, p
 	case link.as.name == "":
 		return admin.EdgeEnrolling, problem
 	case link.isRevoked:
-		return admin.EdgeRevoked, "the centre refuses this site, which keeps serving its images: run flotilla edge add " + link.as.name + " at the centre, and put the new token into the file of --edge-token-file"
+		return admin.EdgeRevoked, "the centre refuses this site, which keeps serving its images: run flotilla edge add " + link.as.name +
+			" --allow PATTERN at the centre, and put the new token into the file of --edge-token-file"
 	case link.pollErr != nil && !isUnusable, link.lastContact.IsZero():
 		return admin.EdgeDisconnected, problem
 	case report.Reason == sitelist.ReasonHeld:

@@ -13,6 +13,7 @@ type Code string
 // Each code has a row in the table of kinds.
 const (
 	LinkBroken         Code = "link-broken"
+	NoQuorum           Code = "no-quorum"
 	MetadataResync     Code = "metadata-resync"
 	RecoveryLoss       Code = "recovery-loss"
 	AddressTaken       Code = "address-taken"
@@ -20,6 +21,7 @@ const (
 	DiskLow            Code = "disk-low"
 	Overloaded         Code = "overloaded"
 	CertificateExpiry  Code = "certificate-expiry"
+	CertificateDefect  Code = "certificate-defect"
 	Isolated           Code = "isolated"
 	MetadataUnwritable Code = "metadata-unwritable"
 	ApplyFailing       Code = "apply-failing"
@@ -122,6 +124,7 @@ var Kinds = []Kind{
 		recovery: "all requests are admitted again"},
 	{Code: CertificateExpiry, Severity: warning, Scope: node, Summary: "the certificate of the public port must be renewed", More: seeStatus,
 		recovery: "the certificate of the public port was renewed"},
+	{Code: CertificateDefect, Severity: info, Scope: node, Summary: "clients may refuse the certificate", More: seeStatus, isQuiet: true},
 	{Code: Isolated, Severity: critical, Scope: node, Summary: "no other member answers", More: seeStatus,
 		recovery: "other members answer again"},
 	{Code: MetadataUnwritable, Severity: critical, Scope: node, Summary: "the metadata cannot be written", More: seeStatus,
@@ -135,6 +138,7 @@ var Kinds = []Kind{
 	{Code: Unclassified, Severity: warning, Scope: node, Summary: "a member of another release reports a problem", More: seeNodes},
 	{Code: MemberDuplicate, Severity: critical, Scope: wholeMesh, Summary: "a node runs twice", More: seeNodes, isWitnessed: true},
 	{Code: MembersDown, Severity: warning, Scope: wholeMesh, Summary: "members are down", More: seeNodes, isQuiet: true},
+	{Code: NoQuorum, Severity: critical, Scope: wholeMesh, Summary: "most voters are down", More: seeNodes, isQuiet: true},
 	{Code: MemberSlow, Severity: warning, Scope: wholeMesh, Summary: "a member is slow", More: seeStatus, isWitnessed: true,
 		recovery: "no member is slow any more"},
 	{Code: MeshOfTwo, Severity: info, Scope: wholeMesh, Summary: "a mesh of two nodes has one voter", isQuiet: true},

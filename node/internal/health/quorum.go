@@ -47,6 +47,17 @@ func SummarizeVoters(members []admin.MemberStatus) admin.VotesStatus {
 	return v
 }
 
+// isQuorumLost also asks for the leader, because gossip may take voters for down that Raft still reaches.
+func isQuorumLost(s admin.Status) bool { return s.Leader == "" && SummarizeVoters(s.Members).Spare < 0 }
+
+// QuorumWarnings says what to do while most voters are down. No command that changes the mesh works then.
+func QuorumWarnings(s admin.Status) []string {
+	if !isQuorumLost(s) {
+		return nil
+	}
+	return []string{"without a quorum, pushes and all changes of settings and members are refused: " + failoverRemedy}
+}
+
 func isVoter(m admin.MemberStatus) bool { return m.Role == "leader" || m.Role == "voter" }
 
 func describeVoterZones(zones []string, voters int) string {

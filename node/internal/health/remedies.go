@@ -1,5 +1,9 @@
 package health
 
+import "github.com/flotilla-registry/flotilla/api/admin"
+
+const failoverRemedy = "start or reconnect the voters that are down; if they are lost for good, fail over as flotilla recover --help describes"
+
 // Remedy says what an operator should do about warnings of this kind. Every row of Kinds has one.
 func (k Kind) Remedy() string {
 	switch k.Code {
@@ -17,6 +21,10 @@ func (k Kind) Remedy() string {
 		return "give the node more memory, or spread the clients over more nodes"
 	case CertificateExpiry:
 		return "replace the files of --tls-cert and --tls-key; the node needs no restart"
+	case CertificateDefect:
+		return "issue a new certificate for --tls-cert, unless only a proxy that does not verify it connects to the node"
+	case NoQuorum:
+		return failoverRemedy
 	case TLSReload:
 		return "correct the file that the node's log names; the node needs no restart"
 	case SecretsStolen:
@@ -45,14 +53,19 @@ func (k Kind) Remedy() string {
 		return "add a third node"
 	case BlobsUnavailable:
 		return "start the members that are down; flotilla broken lists the images that need them"
-	case BlobsLost, ImagesBroken:
+	case BlobsLost:
+		return "push the images that flotilla broken lists again; to give them up, move their tags back with flotilla broken --rollback, " +
+			"delete them with flotilla rm REPO@DIGEST, and run flotilla gc --deleted"
+	case ImagesBroken:
 		return "push the images that flotilla broken lists again, or move their tags back with flotilla broken --rollback"
 	case RunningImages:
 		return "follow the cause that flotilla machines gives for each image; a new one needs some minutes to arrive"
 	case MachinesBypass, MachinesUnknown:
 		return "follow the causes in flotilla machines, and read the logs of those machines' agents"
-	case PinBlobsMissing, Pins:
+	case PinBlobsMissing:
 		return "see what each pin lacks with flotilla pin status"
+	case Pins:
+		return "push what flotilla pin status says is missing, or give the pin up with flotilla pin remove"
 	case SurvivalGoal:
 		return "start the nodes that are down, or add a zone or a witness; to give up the goal, run flotilla settings set survive node"
 	case Placement:
@@ -60,7 +73,7 @@ func (k Kind) Remedy() string {
 	case VoterPlacement:
 		return "let more members vote, or add nodes until three zones have about as many; the votes then move by themselves"
 	case Quotas:
-		return "delete images or raise the quota, or correct its patterns; flotilla quota list shows the usage"
+		return "delete images or raise the quota with flotilla quota set, or correct its patterns; flotilla quota list shows the usage"
 	case ZoneSpelling:
 		return "give the nodes of one zone the same --zone"
 	case IssuerKeys:
@@ -107,8 +120,15 @@ func (k Kind) Remedy() string {
 	return ""
 }
 
-// WithRemedy returns w with the remedy of its kind. Members do not report remedies to each other.
-func (w Warning) WithRemedy() Warning {
+// WithRemedy returns w with the remedy of its kind, for a mesh with the status s. Members do not report
+// remedies to each other.
+func (w Warning) WithRemedy(s admin.Status) Warning {
 	w.Remedy = Code(w.Code).kind().Remedy()
+	switch Code(w.Code) {
+	case MembersDown, PinMembersDown, SurvivalGoal: // the loss of a quorum causes these, and their commands need one
+		if isQuorumLost(s) {
+			w.Remedy = failoverRemedy
+		}
+	}
 	return w
 }

@@ -89,6 +89,15 @@ func (v *Verifier) CheckTags(ctx context.Context, tags []metadata.TagTarget, add
 	return nil
 }
 
+// DescribeNeeds implements api.Admin.DescribeNeeds.
+func (v *Verifier) DescribeNeeds(repo, tag string) (texts []string, err error) {
+	p, err := v.currentPolicy()
+	for _, n := range p.listNeeds(metadata.TagTarget{Repo: repo, Tag: tag}) {
+		texts = append(texts, n.String())
+	}
+	return texts, err
+}
+
 // checkTag returns nil if the image of t meets all rules that select t.
 func (v *Verifier) checkTag(ctx context.Context, p policy, t metadata.TagTarget, pending transaction) error {
 	unmet := p.listNeeds(t)

@@ -10,7 +10,7 @@ import (
 )
 
 // GoalWarnings says why the mesh does not meet the goal "survive zone" for new pushes. It returns nil
-// if it does, or if that is not the goal. It reads s.Cluster, s.Members and s.Votes.
+// if it does, or if that is not the goal. It reads s.Cluster, s.Leader, s.Members and s.Votes.
 func GoalWarnings(s admin.Status) []string {
 	if s.Cluster.Survive != admin.SurviveZone {
 		return nil
@@ -20,6 +20,8 @@ func GoalWarnings(s admin.Status) []string {
 	liveOwning := zonesOf(s, func(m admin.MemberStatus) bool { return isOwner(m) && isUp(m) })
 	liveStoring := zonesOf(s, func(m admin.MemberStatus) bool { return isUp(m) && (isOwner(m) || (m.Weight == 0 && !m.NoVote)) })
 	switch {
+	case s.Leader == "" && s.Votes.Spare < 0: // neither --out-after nor a setting takes effect without a leader
+		return []string{unmet + "most voters are down, so pushes are refused until they are back, or until a manual failover"}
 	case len(owning) < 2:
 		return []string{unmet + "only one zone owns blobs, so pushes are confirmed without a second one; start nodes in another zone, or run flotilla settings set survive node"}
 	case len(liveStoring) < 2:

@@ -11,6 +11,7 @@
 //	flag_images.go       --images, a file of image names, and --attachments
 //	flag_logging.go      log level and format
 //	input.go             passwords and pipes on standard input
+//	local_node.go        the address and secret of the node on this machine
 //	login.go             login, logout, and the file of saved logins
 //	output.go            results, confirmations and warnings, and shared formatting
 //	output_json.go       JSON output, which adds the standard fields to those of the admin API

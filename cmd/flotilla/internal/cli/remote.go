@@ -30,6 +30,7 @@ type Remote struct {
 	login         *savedLogin // saved account, used instead of the mesh's secret; nil if there is none
 	hasSecret     bool        // the secret file is readable or was named; it takes precedence over an account in the URL
 	NeedsTLSProbe bool        // the server is the default, local node, and has not been probed for TLS yet
+	localAddress  string      // host and port from the settings of the node on this machine; see IsLocalNode
 
 	warnings *warningPrinter // nil discards warnings
 }
@@ -39,7 +40,7 @@ type Remote struct {
 func (r *Remote) AddFlags(c *cobra.Command) {
 	c.Flags().StringVar(&r.SecretFile, "secret-file", localSecretFile, "file with the mesh's secret, which authorises the command; if the default does not exist, the Linux package's file is used")
 	c.Flags().BoolVar(&r.plaintext, "plaintext", false, "allow sending credentials over plain HTTP to another machine")
-	c.Flags().StringVar(&r.Server, "server", "http://127.0.0.1:5000", "URL of any node")
+	c.Flags().StringVar(&r.Server, "server", "http://127.0.0.1:5000", "URL of any node; on a node, the default follows its settings")
 	c.Flags().StringVar(&r.CA, "ca", "", "PEM file of the certificate authorities to trust (default: the system's)")
 	c.Flags().BoolVar(&r.Insecure, "insecure-tls", false, "do not verify the node's certificate")
 	// Only these flags are read from the environment. A flag such as --yes must be given each time.
@@ -48,13 +49,16 @@ func (r *Remote) AddFlags(c *cobra.Command) {
 			return err
 		}
 		if !c.Flags().Changed("secret-file") {
-			r.SecretFile = LocalOrServicePath(localSecretFile, filepath.Join(ServiceDataDir(), "mesh.secret"))
+			r.SecretFile = LocalOrServicePath(localSecretFile, filepath.Join(cmp.Or(os.Getenv("FLOTILLA_DATA"), packageDataDir), "mesh.secret"))
 		}
 		r.warnings = &warningPrinter{out: c.ErrOrStderr()}
 		if err := r.applySavedLogin(c.Flags().Changed); err != nil {
 			return err
 		}
 		r.NeedsTLSProbe = !c.Flags().Changed("server") && r.Server == c.Flags().Lookup("server").DefValue
+		if r.login == nil {
+			r.useLocalNode(c.Context(), c.Flags().Changed("secret-file"))
+		}
 		if _, err := url.Parse(WithScheme(r.Server)); err != nil {
 			return r.checkPasswordEncoding()
 		}
@@ -67,10 +71,6 @@ const (
 	LocalDataDir    = "./flotilla-data"
 	localSecretFile = "flotilla-data/mesh.secret"
 )
-
-// ServiceDataDir returns the data directory of a node that runs from a Linux package or in this
-// container.
-func ServiceDataDir() string { return cmp.Or(os.Getenv("FLOTILLA_DATA"), "/var/lib/flotilla") }
 
 // LocalOrServicePath returns the path service if it exists and the path local does not, and otherwise returns
 // local. An inaccessible path counts as existing, so that the later error names that path.
@@ -90,7 +90,7 @@ func (r *Remote) Client() *client.Client { return client.New(r.ClientConfig()) }
 // ClientConfig translates the flags and the stored login, and selects the credentials.
 func (r *Remote) ClientConfig() client.Config {
 	config := client.Config{
-		Server: WithScheme(r.Server), AllowPlaintext: r.plaintext,
+		Server: WithScheme(r.Server), AllowPlaintext: r.plaintext || r.IsLocalNode(),
 		HTTPClient: r, OnWarning: r.warnings.printFirstFromNode, WrapError: r.addHint, OnProgress: newProgressPrinter(os.Stderr),
 	}
 	u, err := url.Parse(config.Server)
@@ -108,15 +108,7 @@ func (r *Remote) ClientConfig() client.Config {
 // Do implements client.Doer. It probes for TLS and reads --ca only now, so that a command
 // that sends no request needs neither a node nor that file.
 func (r *Remote) Do(req *http.Request) (*http.Response, error) {
-	if r.NeedsTLSProbe {
-		r.NeedsTLSProbe = false
-		// The certificate is for the name that clients use, so it is not verified. That is
-		// safe: the port receives nothing that plain HTTP would not have sent to it.
-		if RequiresTLS(req.Context(), r.Server) {
-			r.Server = "https" + strings.TrimPrefix(r.Server, "http")
-			r.Insecure = true
-		}
-	}
+	r.ProbeTLS(req.Context())
 	if strings.HasPrefix(r.Server, "https://") { // req may have been built before the probe
 		req.URL.Scheme = "https"
 	}
@@ -127,6 +119,19 @@ func (r *Remote) Do(req *http.Request) (*http.Response, error) {
 	return httpClient.Do(req)
 }
 
+// ProbeTLS switches the default server to HTTPS if it expects that. Its certificate is for the name that clients
+// use, so it is not verified. That is safe: the port receives nothing that plain HTTP would not have sent to it.
+func (r *Remote) ProbeTLS(ctx context.Context) {
+	if !r.NeedsTLSProbe {
+		return
+	}
+	r.NeedsTLSProbe = false
+	if errors.Is(client.New(client.Config{Server: r.Server, HTTPClient: r}).Ping(ctx), client.ErrTLSRequired) {
+		r.Server = "https" + strings.TrimPrefix(r.Server, "http")
+		r.Insecure = true
+	}
+}
+
 // RequiresTLS reports whether the port at an http:// URL answers that it expects TLS. Other
 // errors are left to the command's own request, which reports them.
 func RequiresTLS(ctx context.Context, server string) bool {
@@ -135,7 +140,7 @@ func RequiresTLS(ctx context.Context, server string) bool {
 
 // httpClient returns an HTTP client that trusts the certificates that the flags ask for.
 func (r *Remote) httpClient() (*http.Client, error) {
-	if r.CA == "" && !r.Insecure {
+	if r.CA == "" && !r.Insecure && !r.IsLocalNode() {
 		return http.DefaultClient, nil
 	}
 	tlsConfig := &tls.Config{InsecureSkipVerify: r.Insecure}
@@ -145,9 +150,13 @@ func (r *Remote) httpClient() (*http.Client, error) {
 			return nil, NewUsageError(fmt.Errorf("--ca: %w", err))
 		}
 	}
+	proxy := http.ProxyFromEnvironment
+	if r.IsLocalNode() {
+		proxy = nil
+	}
 	// Each transport serves one request, so an idle connection would never be reused.
 	return &http.Client{Transport: &http.Transport{
-		Proxy: http.ProxyFromEnvironment, TLSClientConfig: tlsConfig, ForceAttemptHTTP2: true, DisableKeepAlives: true,
+		Proxy: proxy, TLSClientConfig: tlsConfig, ForceAttemptHTTP2: true, DisableKeepAlives: true,
 	}}, nil
 }
 
@@ -176,7 +185,7 @@ func WithScheme(server string) string {
 // CheckPasswordTransport refuses to send a password to u over plain HTTP on the network, unless
 // --plaintext allows it.
 func (r *Remote) CheckPasswordTransport(u *url.URL) error {
-	if r.plaintext || client.IsSecure(u) {
+	if r.plaintext || r.IsLocalNode() || client.IsSecure(u) {
 		return nil
 	}
 	return errPlaintextPassword

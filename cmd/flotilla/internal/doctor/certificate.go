@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/node"
 )
 
 const (
@@ -60,7 +61,10 @@ func (d *doctor) checkCertificate(context.Context) (found []finding) {
 		return nil
 	}
 	if d.skipsVerify {
-		return one(unknown("not verified; to check it, name the registry as clients do, without --insecure-tls"))
+		for _, defect := range node.ListCertificateDefects(d.ping.TLS.PeerCertificates[0], d.now()) {
+			found = append(found, warning("certificate-invalid", "the certificate %s", defect).withRemedy("issue a new one for a TLS server"))
+		}
+		return append(found, unknown("not verified; to check it, name the registry as clients do, without --insecure-tls"))
 	}
 	chain := d.ping.TLS.PeerCertificates
 	leaf := chain[0]

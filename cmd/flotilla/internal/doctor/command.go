@@ -30,6 +30,7 @@ type command struct {
 	machine             machine
 	version             string
 	asJSON              bool
+	checksPush          bool
 	platform, output    string
 	timeout, cpuProfile time.Duration
 	hasServerFlag       bool // --server is on the command line, and not merely in the environment
@@ -59,12 +60,16 @@ certificate, the clock, the logins that docker and podman have saved, the limits
 proxy, the image, and the health of the mesh. Each fault comes with its remedy, and
 makes the command fail (exit code 1). Nothing changes, and no pull is counted.
 
+--push checks whether a new image would be accepted as IMAGE: the login's rights,
+immutable tags, quotas and required signatures. It uploads nothing.
+
 The host in IMAGE names the registry, as it does for docker, and may stand alone. With
 --server, IMAGE is a repository of that mesh, such as the mirrored docker.io/library/alpine.
 
 --output also saves the status, settings, metrics, recent log lines and Go profiles of
 all nodes, without secrets. It needs an administrator's login or the mesh's secret.`,
 		Example: `  flotilla doctor registry.example/team/app:v1
+  flotilla doctor --push registry.example/team/app:v2
   flotilla doctor --server https://registry.example --output report.tar.gz`,
 		Args: cli.AtMostOneArgument("image"),
 		RunE: cmd.run,
@@ -76,6 +81,7 @@ all nodes, without secrets. It needs an administrator's login or the mesh's secr
 		return completeFlags(c, args)
 	}
 	cli.AddJSONFlag(c, &cmd.asJSON)
+	c.Flags().BoolVar(&cmd.checksPush, "push", false, "check a push of a new image under this name, instead of a pull")
 	c.Flags().StringVar(&cmd.platform, "platform", "", "platform that the image must have, such as linux/arm64 (default: Linux on this machine's architecture)")
 	c.Flags().StringVarP(&cmd.output, "output", "o", "", "file for an archive of all nodes, in the format tar.gz")
 	cli.AddDurationFlag(c.Flags(), &cmd.cpuProfile, "cpu-profile", 5*time.Second, "how long each node profiles its CPU for --output; 0 omits the profile")
@@ -93,6 +99,9 @@ func (cmd *command) run(c *cobra.Command, args []string) error {
 			printFinding(c.OutOrStdout(), f)
 		}
 	}}
+	if cmd.IsLocalNode() {
+		d.chooseProxy = http.ProxyURL(nil)
+	}
 	if err := d.loadCertificates(); err != nil {
 		return cli.NewUsageError(err)
 	}
@@ -149,14 +158,13 @@ func (cmd *command) buildOptions(ctx context.Context, args []string) (o options,
 			return o, err
 		}
 	}
-	if cmd.NeedsTLSProbe { // the node on this machine, whose certificate is for another name
-		ctx, cancel := context.WithTimeout(ctx, cmd.timeout)
-		defer cancel()
-		if cli.RequiresTLS(ctx, cmd.Server) {
-			cmd.Server = strings.Replace(cmd.Server, "http", "https", 1)
-			cmd.Insecure = true
-		}
+	if cmd.checksPush && o.repo == "" {
+		return o, errors.New("--push needs the name of an image, such as registry.example/team/app:v1")
 	}
+	o.checksPush = cmd.checksPush
+	ctx, cancel := context.WithTimeout(ctx, cmd.timeout)
+	defer cancel()
+	cmd.ProbeTLS(ctx)
 	o.isSchemeGuessed = !strings.Contains(cmd.Server, "://")
 	config := cmd.ClientConfig()
 	u, err := url.Parse(config.Server)

@@ -1,4 +1,4 @@
-// Package doctor is the command that finds out why a pull fails, from the client's machine.
+// Package doctor is the command that finds out why a pull or push fails, from the client's machine.
 //
 //	command.go      flags, and which registry is meant
 //	doctor.go       the order of the checks, and how they send requests
@@ -6,10 +6,12 @@
 //	network.go      name resolution, the connection, and HTTP against HTTPS
 //	certificate.go  the certificate, and the clock
 //	registry.go     whether the server is a registry, and the mesh's warnings
+//	identity.go     whether all nodes behind the name are in one mesh
 //	login.go        the login, as a container runtime performs it
 //	credentials.go  the logins that docker and podman have saved
 //	proxy.go        what a reverse proxy does to requests and responses
 //	image.go        one image
+//	push.go         --push
 //	archive.go      --output
 //
 // The checks change nothing. They start no upload, and request no manifest or blob through the registry API, where

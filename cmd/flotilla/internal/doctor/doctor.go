@@ -35,6 +35,7 @@ type options struct {
 	isSchemeGuessed bool    // the user named none, so the checks try https and then http
 	repo, ref       string  // empty without an image
 	platform        string
+	checksPush      bool // of the image, instead of a pull
 
 	caFile          string
 	skipsVerify     bool
@@ -69,10 +70,14 @@ type check struct {
 }
 
 func (d *doctor) runChecks(ctx context.Context) {
+	image := check{"image", d.checkImage}
+	if d.checksPush {
+		image = check{"push", d.checkPush}
+	}
 	d.runStages(ctx, slices.Concat(
 		[][]check{{{"name", d.checkName}}, {{"connection", d.checkConnection}}},
 		d.listServerStages(),
-		[][]check{{{"addresses", d.checkOtherAddresses}, {"login", d.checkLogin}, {"proxy", d.checkProxy}, {"image", d.checkImage}, {"mesh", d.checkMesh}}},
+		[][]check{{{"addresses", d.checkOtherAddresses}, {"login", d.checkLogin}, {"proxy", d.checkProxy}, image, {"mesh", d.checkMesh}}},
 	))
 }
 

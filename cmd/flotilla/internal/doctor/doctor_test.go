@@ -139,7 +139,12 @@ func TestBrokenSetups(t *testing.T) {
 		{"a realm with an internal name", "fault login realm, unknown image , unknown mesh ", "backend.test", func(s *setup) {
 			s.replaceResponseHeader("Www-Authenticate", `Bearer realm="https://backend.test/token"`)
 		}},
-		{"a proxy that passes only /v2/", "fault login realm, unknown image , unknown mesh ", "pass on that path", func(s *setup) {
+		{"a proxy that keeps the logins", "fault login realm, unknown image , unknown mesh ", "pass on that path", func(s *setup) {
+			s.intercept(func(w http.ResponseWriter, r *http.Request) bool {
+				return r.URL.Path == "/v2/token" && answerWithPage(w, r)
+			})
+		}},
+		{"a proxy that passes only /v2/", "unknown image , unknown mesh ", "as ann works", func(s *setup) {
 			s.intercept(func(w http.ResponseWriter, r *http.Request) bool {
 				return !strings.HasPrefix(r.URL.Path, "/v2/") && answerWithPage(w, r)
 			})

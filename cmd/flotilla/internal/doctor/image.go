@@ -29,7 +29,8 @@ func (d *doctor) checkImage(ctx context.Context) []finding {
 	if d.repo == "" {
 		return nil
 	}
-	if f, isAllowed := d.checkAccess(ctx); !isAllowed {
+	// A node checks the client's rights first, and then refuses the invalid tag.
+	if f, isAllowed := d.checkAccess(ctx, "pull", "/manifests/-"); !isAllowed {
 		return one(f)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*d.timeout)
@@ -57,9 +58,9 @@ func (d *doctor) checkImage(ctx context.Context) []finding {
 	return one(d.judgeParts(where, details.Mirrored))
 }
 
-// checkAccess requests a manifest by an invalid tag. A node checks the client's rights first, and then refuses the tag.
-func (d *doctor) checkAccess(ctx context.Context) (_ finding, isAllowed bool) {
-	resp, err := d.send(ctx, d.client, d.session.authorize(d.newRequest(http.MethodGet, "/v2/"+d.repo+"/manifests/-")))
+// checkAccess requests a path of the repository that needs the right action, which is pull or push.
+func (d *doctor) checkAccess(ctx context.Context, action, path string) (_ finding, isAllowed bool) {
+	resp, err := d.send(ctx, d.client, d.session.authorize(d.newRequest(http.MethodGet, "/v2/"+d.repo+path)))
 	isLoginUnproven := slices.ContainsFunc(d.findings, func(f finding) bool { return f.Check == "login" && (f.isFault() || f.Result == resultUnknown) })
 	switch {
 	case err != nil:
@@ -68,14 +69,18 @@ func (d *doctor) checkAccess(ctx context.Context) (_ finding, isAllowed bool) {
 		return d.explainRefusal(ctx, d.session.login, resp), false
 	case resp.StatusCode != http.StatusUnauthorized && resp.StatusCode != http.StatusForbidden:
 		return finding{}, true
+	case action == "push" && strings.Contains(resp.registryError(), " is mirrored"): // the refusal has no code of its own
+		return fault("repository-mirrored", "no account may push to %s", d.repo).withRemedy("%s", resp.registryError()), false
 	case d.session.program != "":
-		return fault("image-denied", "%s may not pull %s: %s", d.session.login, d.repo, resp.describe()).
-			withRemedy("check the spelling, and ask an administrator to run flotilla access check ACCOUNT pull %s", d.repo), false
+		return fault("image-denied", "%s may not %s %s: %s", d.session.login, action, d.repo, resp.describe()).
+			withRemedy("check the spelling, and ask an administrator to run flotilla access check ACCOUNT %s %s", action, d.repo), false
 	case isLoginUnproven:
 		return unknown("%s cannot be checked without a login", d.repo), false
 	}
-	return fault("login-missing", "%s cannot be pulled without a login", d.repo).withRemedy(loginRemedy, d.registryHost), false
+	return fault("login-missing", "%s cannot be %sed without a login", d.repo, action).withRemedy(loginRemedy, d.registryHost), false
 }
+
+const pushHint = "; if its push was refused, add --push"
 
 func (d *doctor) explainUnknownImage(ctx context.Context, api *client.Client, notFound error) finding {
 	list, err := api.Registries(ctx)
@@ -87,9 +92,9 @@ func (d *doctor) explainUnknownImage(ctx context.Context, api *client.Client, no
 			withRemedy("if the pull fails, check the name there, and run flotilla upstream list; an edge site gets only what its centre allows it (--allow)")
 	}
 	if refusal, ok := errors.AsType[*client.Error](notFound); ok && refusal.Code == oci.ErrNameUnknown.Code {
-		return fault("image-unknown", "there is no repository %s", d.repo).withRemedy("check the spelling with flotilla images")
+		return fault("image-unknown", "there is no repository %s", d.repo).withRemedy("check the spelling with flotilla images" + pushHint)
 	}
-	return fault("image-unknown", "there is no image %s: %.300v", d.imageName(), notFound).withRemedy("see what exists with flotilla tags %s, and what was deleted with flotilla history %[1]s", d.repo)
+	return fault("image-unknown", "there is no image %s: %.300v", d.imageName(), notFound).withRemedy("see what exists with flotilla tags %s, and what was deleted with flotilla history %[1]s"+pushHint, d.repo)
 }
 
 // listPlatforms returns the platforms of an image. Other artifacts have none.

@@ -162,7 +162,9 @@ func (d *doctor) newTokenRequest(c challenge, l login) *http.Request {
 	u := *c.realm
 	params := u.Query()
 	params.Set("service", c.service)
-	if d.repo != "" {
+	if d.checksPush {
+		params.Set("scope", "repository:"+d.repo+":pull,push")
+	} else if d.repo != "" {
 		params.Set("scope", "repository:"+d.repo+":pull")
 	}
 	if l.refreshToken == "" {

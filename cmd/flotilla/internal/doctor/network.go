@@ -99,8 +99,9 @@ func (d *doctor) checkConnection(ctx context.Context) []finding {
 
 // checkOtherAddresses repeats the checks of the server at its other addresses, and reports what is new there.
 func (d *doctor) checkOtherAddresses(ctx context.Context) (found []finding) {
+	found = d.checkIdentity(ctx)
 	if d.proxy != nil || len(d.addresses) < 2 {
-		return nil
+		return found
 	}
 	var others []*doctor
 	var wg sync.WaitGroup
@@ -115,6 +116,11 @@ func (d *doctor) checkOtherAddresses(ctx context.Context) (found []finding) {
 	}
 	wg.Wait()
 	for _, other := range others {
+		if other.ping.Response != nil && !slices.ContainsFunc(other.findings, finding.isFault) && other.ping.StatusCode != d.ping.StatusCode {
+			found = append(found, warning("answers-differ", "a client without a login gets %s at %s, but %s at %s",
+				d.ping.describe(), d.addresses[0], other.ping.describe(), other.addresses[0]).
+				withRemedy("check with flotilla status that both nodes are ready and in one mesh, and give them the same --htpasswd"))
+		}
 		for _, f := range other.findings {
 			isKnown := slices.ContainsFunc(d.findings, func(first finding) bool { return first.Result == f.Result && first.Cause == f.Cause })
 			if f.Result != resultOK && !isKnown {

@@ -20,7 +20,7 @@ func (d *doctor) checkRegistry(context.Context) []finding {
 	case ping.isFromNode(), isExpected, ping.registryError() != "":
 	case to != nil:
 		return one(fault("not-a-registry", "%s redirects /v2/ to %s", host, displayURL(to)).
-			withRemedy("if that is the login page of this network, log in there; if it is that of a proxy, exempt /v2/ and /token; if the registry has moved, use its new name"))
+			withRemedy("if that is the login page of this network, log in there; if it is that of a proxy, exempt /v2/; if the registry has moved, use its new name"))
 	case ping.StatusCode >= http.StatusBadGateway && ping.StatusCode <= http.StatusGatewayTimeout:
 		return one(fault("bad-gateway", "a proxy answers %s, because it reaches no node", ping.describe()).withRemedy("start the nodes, and check their addresses and scheme in the proxy"))
 	default:
@@ -60,7 +60,11 @@ func (d *doctor) checkMesh(ctx context.Context) (found []finding) {
 		}
 	}
 	if !isHealthExplained {
-		return append(one(fault("unhealthy", "%s", status.Health).withRemedy("see which members are down or cut off with flotilla status")), found...)
+		remedy := "see which members are down or cut off with flotilla status"
+		if status.Leader == "" {
+			remedy = "start or reconnect the voters that are down; if most are lost for good, fail over as flotilla recover --help describes"
+		}
+		return append(one(fault("unhealthy", "%s", status.Health).withRemedy("%s", remedy)), found...)
 	}
 	if len(found) == 0 {
 		return one(passed("healthy, without warnings"))

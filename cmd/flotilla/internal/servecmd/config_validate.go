@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
+	"time"
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
@@ -55,7 +56,8 @@ user and against its sandbox. It starts no node and changes no file.
 
 The settings may be meant for another machine, so what these checks find is only a
 warning, unless root checks the unit's file. Likely mistakes are warnings too.
-With --strict or --apply, all of them are errors.`,
+With --strict or --apply, all of them are errors. A certificate that clients would
+refuse stays a warning, because it works behind a proxy that does not verify it.`,
 		Example: `  flotilla config validate --strict /etc/flotilla/flotilla.env`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 1 {
@@ -136,6 +138,7 @@ func (v validation) checkConfig(c *cobra.Command, cfg node.Config, mistakes []er
 	default:
 		err = cfg.CheckFiles()
 	}
+	warnOfCertificateDefects(c, cfg)
 	if err == nil {
 		return nil
 	}
@@ -145,6 +148,18 @@ func (v validation) checkConfig(c *cobra.Command, cfg node.Config, mistakes []er
 	cli.PrintWarnings(c, strings.Split(err.Error(), "\n"))
 	cli.Warnf(c, "the settings do not fit this machine or user; --strict makes that an error, and --skip-files omits the check")
 	return nil
+}
+
+// warnOfCertificateDefects only warns, even with --strict: such a certificate works behind a proxy that does
+// not verify it.
+func warnOfCertificateDefects(c *cobra.Command, cfg node.Config) {
+	pair, err := textfile.ReadKeyPair(cfg.TLSCert, cfg.TLSKey)
+	if err != nil || pair.Leaf == nil { // there is none, or the check of the files reports it
+		return
+	}
+	for _, defect := range node.ListCertificateDefects(pair.Leaf, time.Now()) {
+		cli.Warnf(c, "--tls-cert: clients will refuse the certificate: it %s", defect)
+	}
 }
 
 // trailingComment matches a value with a # after whitespace, outside quotes.

@@ -85,6 +85,26 @@ func (u Unit) Value(directive string) string {
 	return ""
 }
 
+// ReadEnvironment returns the variables of the service, with any quotes that its files have around a value. It
+// omits files that it cannot read, and values with a specifier such as %d, which only systemd can expand.
+func (u Unit) ReadEnvironment() map[string]string {
+	env := map[string]string{}
+	for _, variable := range u["Environment"] {
+		if name, value, _ := strings.Cut(variable, "="); !strings.Contains(strings.TrimSuffix(value, "%"), "%") {
+			env[name] = value
+		}
+	}
+	for _, file := range u["EnvironmentFile"] {
+		text, _ := os.ReadFile(strings.TrimPrefix(file, "-"))
+		for line := range strings.Lines(string(text)) {
+			if name, value, ok := strings.Cut(line, "="); ok && !strings.ContainsAny(name, "#;") {
+				env[strings.TrimSpace(name)] = strings.TrimSpace(value)
+			}
+		}
+	}
+	return env
+}
+
 // ReadsEnvironmentFile reports whether the service gets its environment from the file at path.
 func (u Unit) ReadsEnvironmentFile(path string) bool {
 	file, err := os.Stat(path)
