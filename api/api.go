@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/api/internal/admission"
+	"github.com/flotilla-registry/flotilla/api/internal/document"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/openapi"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -153,6 +154,7 @@ type Served struct {
 // server is the state shared by all handlers.
 type server struct {
 	Config
+	dependencies
 	budget           *admission.Budget          // for all requests but probes
 	monitoringBudget *admission.Budget          // for status and metrics while budget is used up
 	parseSlots       chan struct{}              // semaphore for large manifests being parsed
@@ -160,7 +162,7 @@ type server struct {
 	crossOrigin      http.CrossOriginProtection // rejects unsafe cross-origin requests from browsers
 	pages            *web.Pages
 	inspector        *inspect.Inspector
-	housekeeping     settings.Cache[housekeepingSettings]
+	housekeeping     settings.Cache[document.Housekeeping]
 	operations       map[string]openapi.Operation // by formatRoute
 
 	sitePolls, siteDownloads *siteLimiter
@@ -200,6 +202,7 @@ func New(cfg Config) (http.Handler, error) {
 		}),
 		monitoringBudget: admission.NewBudget(admission.Weight{Bytes: monitoringReserve * baseWeight, Files: monitoringReserve * filesPerRequest}),
 	}
+	s.dependencies = resolveDependencies(cfg)
 	s.operations = openapi.Operations()
 	s.sitePolls = newSiteLimiter(cmp.Or(cfg.MaxSitePolls, defaultMaxSitePolls), maxPollsPerSite)
 	s.siteDownloads = newSiteLimiter(cmp.Or(cfg.MaxSiteDownloads, defaultMaxSiteDownloads), maxDownloadsPerSite)

@@ -26,7 +26,7 @@ func (s *server) getPushCheck(w http.ResponseWriter, r *http.Request) error {
 	if err := cmp.Or(s.Room(), s.Health.Writable(ctx)); err != nil {
 		check.Unavailable = toClientError(err).Message
 	}
-	quotas, err := s.Admin.Quotas.QuotasOf(r.Context(), []string{repo})
+	quotas, err := s.quotas.QuotasOf(r.Context(), []string{repo})
 	if err != nil {
 		return err
 	}
