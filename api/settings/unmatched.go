@@ -97,7 +97,8 @@ func (resolve PatternResolver) WarnIfUnmatched(p *Plan, patterns ...string) (has
 			continue
 		}
 		hasWarned = true
-		isRepeated := slices.ContainsFunc(p.warnings, func(w string) bool { return strings.HasPrefix(w, fmt.Sprintf(unmatchedWarning, pattern, "")) })
+		start := fmt.Sprintf(unmatchedWarning, pattern, "")
+		isRepeated := slices.ContainsFunc(p.warnings, func(warning string) bool { return strings.HasPrefix(warning, start) })
 		if isRepeated || p.warnIfNearMiss(patternUse{written: pattern, resolved: pattern, mayHaveHost: !resolve.isMirrored(pattern)}) {
 			continue
 		}

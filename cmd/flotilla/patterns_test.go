@@ -19,17 +19,18 @@ func TestEverySectionWarnsOfPatternsThatNearlyMatch(t *testing.T) {
 	}
 	n.run("user add ann --admin --password-stdin")
 	der, _ := x509.MarshalPKIXPublicKey(releaseKey().Public())
-	n.run("apply -f " + n.saveFile(fmt.Sprintf("signers: [{name: s, keys: %q}]", pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der}))))
-	expectAdvice := func(line, pattern string) {
+	key := pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der})
+	n.run("apply -f " + n.saveFile(fmt.Sprintf("signers: [{name: s, keys: %q}]", key)))
+	expectAdvice := func(commandOrDocument, pattern string) {
 		t.Helper()
+		line := commandOrDocument
 		if strings.Contains(line, ": ") {
-			n.stdin = line
 			line = "apply --dry-run -f " + n.saveFile(line)
 		}
 		got := n.run(line).stderr
 		count := strings.Count(got, "no image matches")
 		if (pattern == "" && count > 0) || (pattern != "" && (count != 1 || !strings.Contains(got, "write "+pattern+"\n"))) {
-			t.Errorf("%s (%s): want the advice %q once:\n%s", line, n.stdin, pattern, got)
+			t.Errorf("%s: want the advice %q once:\n%s", commandOrDocument, pattern, got)
 		}
 	}
 	n.run("edge add shop --allow **")
@@ -53,13 +54,15 @@ func TestEverySectionWarnsOfPatternsThatNearlyMatch(t *testing.T) {
 		expectAdvice(fmt.Sprintf(form, "hr/**"), "")
 	}
 	for document, advice := range map[string]string{
-		"upstreams: [{host: hub.test, offline: true, deny: [acme, hr]}]":                "acme/**",
-		"anonymous: {pull: [hub.test/acme, hub.test/hr/**, future/**]}":                 "hub.test/acme/**",
-		"teams: [{name: hr, folder: registry.example/hr}]":                              "hr/**",
-		"teams: [{name: hr, rules: [{who: ['*'], repositories: [hr/web], allow: []}]}]": "hr/web/**",
+		"upstreams: [{host: hub.test, offline: true, deny: [acme, hr]}]": "acme/**",
+		"anonymous: {pull: [hub.test/acme, hub.test/hr/**, future/**]}":  "hub.test/acme/**",
+		"teams: [{name: hr, folder: registry.example/hr}]":               "hr/**",
 	} {
 		expectAdvice(document, advice)
 	}
+
+	n.run("team add hr")
+	expectAdvice("team rules set hr -f "+n.saveFile("rules: [{who: ['*'], repositories: [hr/web], allow: []}]"), "hr/web/**")
 
 	// The administrators of a team learn nothing about repositories outside its folder.
 	n.run("team add dotted --folder a.b")

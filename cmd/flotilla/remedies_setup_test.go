@@ -55,9 +55,11 @@ func (n *operatedNode) addMember() *operatedNode {
 	return startOperatedNode(n.t, node.Config{Name: "b", Zone: "b", Join: []string{n.GossipAddr()}, SecretFile: n.cfg.SecretFile})
 }
 
-// addSite starts the site shop, and waits until it has app:v1.
+// addSite starts the site shop, and waits until it has app:v1. It has no pin for next:v1.
 func (n *operatedNode) addSite() *operatedNode {
 	n.client().pushImage("app", "v1", "first", "")
+	n.client().pushImage("next", "v1", "second", "")
+	n.run("user add ann --admin --password-stdin")
 	token := n.saveFile(n.run("edge add shop --allow **").stdout)
 	n.run("pin add --site shop --repo app")
 	site := startOperatedNode(n.t, node.Config{Name: "shop", EdgeOf: "http://" + n.cfg.Listen, EdgeTokenFile: token})

@@ -170,7 +170,7 @@ func listUpstreamRemedies() []remedyRow {
 		{"upstreams", "an expiring certificate", func(a *operatedNode, code string) {
 			certificate, key := registrytest.ClientCertificate(time.Now().AddDate(0, 0, 1))
 			flags := " --client-cert " + a.saveFile(certificate) + " --client-key " + a.saveFile(key)
-			a.run("upstream add hub.test --offline --url https://" + reservePort(a.t) + flags)
+			a.run("upstream add hub.test --url https://" + reservePort(a.t) + flags)
 			certificate, key = registrytest.ClientCertificate(time.Now().AddDate(1, 0, 0))
 			a.followAdvice(code, "upstream set hub.test --client-cert + "+a.saveFile(certificate)+" --client-key "+a.saveFile(key))
 		}},
@@ -205,7 +205,7 @@ func listSiteRemedies() []remedyRow {
 		{"edge", "an offline centre", func(a *operatedNode, code string) {
 			site := a.addSite()
 			site.run("upstream offline *")
-			a.client().pushImage("app", "v1", "second", "")
+			a.run("pin add --site shop --repo next")
 			site.followAdvice(code, "upstream online '*'")
 		}},
 		{"edge", "a removed site", func(a *operatedNode, code string) {
@@ -224,10 +224,13 @@ func listSiteRemedies() []remedyRow {
 		}},
 		{"blocks", "a site with sites", func(a *operatedNode, code string) {
 			site := a.addSite()
+			site.run("user add bob --admin --password-stdin")
 			site.run("edge add till --allow app")
 			block := "app@" + digest.FromString("an image").String() + " --reason bad"
 			a.run("block add " + block)
-			site.awaitWarnings(code, "to name the block", func(texts []string) bool { return strings.Contains(strings.Join(texts, ""), "pass them on") })
+			site.awaitWarnings(code, "to count the block", func(texts []string) bool {
+				return strings.Contains(strings.Join(texts, ""), "pass them on")
+			})
 			site.followAdvice(code, "block add + "+block)
 		}},
 	}
@@ -295,7 +298,8 @@ func TestEveryWarningHasARemedyRow(t *testing.T) {
 			reasons[code] = reason
 		}
 	}
-	for _, match := range regexp.MustCompile("(?m)^\\| `([a-z-]+)` \\| (?:critical|warning|info) \\|.*").FindAllStringSubmatch(string(page), -1) {
+	tableRow := regexp.MustCompile("(?m)^\\| `([a-z-]+)` \\| (?:critical|warning|info) \\|.*")
+	for _, match := range tableRow.FindAllStringSubmatch(string(page), -1) {
 		code := match[1]
 		if reasons[code] == "" || (reasons[code] == noCommand && strings.Contains(match[0], "flotilla ")) {
 			t.Errorf("%s needs a remedyRow, or a reason in listUntestedRemedies", code)

@@ -139,6 +139,15 @@ func TestBrokenSetups(t *testing.T) {
 		{"a realm with an internal name", "fault login realm, unknown image , unknown mesh ", "backend.test", func(s *setup) {
 			s.replaceResponseHeader("Www-Authenticate", `Bearer realm="https://backend.test/token"`)
 		}},
+		{"a realm without its domain", "fault login realm, unknown image , unknown mesh ", "https://api./v2/token", func(s *setup) {
+			s.replaceResponseHeader("Www-Authenticate", `Bearer realm="https://api./v2/token"`)
+		}},
+		{"a realm at the node's loopback", "fault login realm, unknown image , unknown mesh ", "--public-url", func(s *setup) {
+			s.replaceResponseHeader("Www-Authenticate", `Bearer realm="https://127.0.0.1:`+findClosedPort(s.t)+`/v2/token"`)
+		}},
+		{"a realm that is no URL", "fault login header-removed, unknown image , unknown mesh ", "registry.test:%!s", func(s *setup) {
+			s.replaceResponseHeader("Www-Authenticate", `Bearer realm="https://registry.test:%!s(<nil>)/v2/token"`)
+		}},
 		{"a proxy that keeps the logins", "fault login realm, unknown image , unknown mesh ", "pass on that path", func(s *setup) {
 			s.intercept(func(w http.ResponseWriter, r *http.Request) bool {
 				return r.URL.Path == "/v2/token" && answerWithPage(w, r)
@@ -162,6 +171,9 @@ func TestBrokenSetups(t *testing.T) {
 		{"a proxy that drops the challenge", "fault login header-removed, unknown image , unknown mesh ", "WWW-Authenticate", func(s *setup) { s.replaceResponseHeader("Www-Authenticate", "") }},
 		{"a proxy that drops the digest", "fault proxy header-removed", "Docker-Content-Digest", func(s *setup) { s.replaceResponseHeader("Docker-Content-Digest", "") }},
 		{"a proxy that drops Range", "warning proxy range-ignored", "Range", func(s *setup) { s.dropRequestHeader("Range") }},
+		{"a Location without TLS", "fault proxy location", "X-Forwarded-Proto", func(s *setup) {
+			s.replaceResponseHeader("Location", "http://"+s.host+"/v2/")
+		}},
 		{"a proxy that rewrites Location", "fault proxy location", "http://backend.test:5000", func(s *setup) { s.replaceResponseHeader("Location", "http://backend.test:5000/v2/") }},
 
 		{"an unknown tag", "fault image image-unknown", "flotilla tags team/app", func(s *setup) { s.image = "team/app:v2" }},

@@ -85,8 +85,12 @@ func (d *doctor) checkLogin(ctx context.Context) []finding {
 	if d.ping.StatusCode != http.StatusUnauthorized {
 		return one(fault("unavailable", "the registry answers %s", d.ping.describe()).withRemedy("try again, or use another node"))
 	}
-	c, ok := parseChallenge(d.ping.Header.Get("WWW-Authenticate"))
+	header := d.ping.Header.Get("WWW-Authenticate")
+	c, ok := parseChallenge(header)
 	switch {
+	case !ok && header != "":
+		return one(fault("header-removed", "the header WWW-Authenticate names no valid URL for the login: %.300s", header).
+			withRemedy("let the proxy pass on this header unchanged"))
 	case !ok:
 		return one(fault("header-removed", "the registry asks for a login, but no valid header WWW-Authenticate says how").withRemedy("let the proxy pass on this header"))
 	case c.realm != nil && c.realm.Scheme == "http" && d.server.Scheme == "https":
