@@ -60,11 +60,15 @@ func (n *operatedNode) addSite() *operatedNode {
 	n.client().pushImage("app", "v1", "first", "")
 	n.client().pushImage("next", "v1", "second", "")
 	n.run("user add ann --admin --password-stdin")
-	token := n.saveFile(n.run("edge add shop --allow **").stdout)
 	n.run("pin add --site shop --repo app")
-	site := startOperatedNode(n.t, node.Config{Name: "shop", EdgeOf: "http://" + n.cfg.Listen, EdgeTokenFile: token})
+	site := n.enrolSite("shop")
 	n.awaitSuccess("where app:v1 --site shop")
 	return site
+}
+
+func (n *operatedNode) enrolSite(name string) *operatedNode {
+	token := n.saveFile(n.run("edge add " + name + " --allow **").stdout)
+	return startOperatedNode(n.t, node.Config{Name: name, EdgeOf: "http://" + n.cfg.Listen, EdgeTokenFile: token})
 }
 
 // loseSecret restarts the node with a secret that opens none of the stored keys and passwords.

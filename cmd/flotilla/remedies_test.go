@@ -217,6 +217,11 @@ func listSiteRemedies() []remedyRow {
 			}
 			site.awaitEnd(code)
 		}},
+		{"upstreams", "a site with accounts", func(a *operatedNode, code string) {
+			site := a.addSite()
+			site.run("user add bob --admin --password-stdin")
+			site.followAdvice(code, "upstream set '*' --expect-login")
+		}},
 		{"sites", "a list that drops most tags", func(a *operatedNode, code string) {
 			a.addSite()
 			a.run("pin remove --site shop --repo app --yes")
@@ -225,7 +230,7 @@ func listSiteRemedies() []remedyRow {
 		{"blocks", "a site with sites", func(a *operatedNode, code string) {
 			site := a.addSite()
 			site.run("user add bob --admin --password-stdin")
-			site.run("edge add till --allow app")
+			site.enrolSite("till")
 			block := "app@" + digest.FromString("an image").String() + " --reason bad"
 			a.run("block add " + block)
 			site.awaitWarnings(code, "to count the block", func(texts []string) bool {
