@@ -17,7 +17,7 @@ type SettingsCatalog = document.SettingsCatalog
 type EntryChecks = document.EntryChecks
 
 // Settings returns the settings that the catalog replicates.
-func Settings(c *metadata.Catalog) settings.Store { return document.NewStore(c) }
+func Settings(c *metadata.Catalog) settings.Store { return document.NewMeshStore(c) }
 
 // SettingsOf is Settings for any implementation of SettingsCatalog.
 func SettingsOf(c SettingsCatalog) settings.Store { return document.NewStore(c) }
