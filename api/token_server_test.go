@@ -93,7 +93,7 @@ func TestTokenServerDecidesForRegistryAPI(t *testing.T) {
 				n.do(t, "GET", path, as(root), nil).want(t, 200, nil)
 			}
 			n.do(t, "GET", "/token?scope=repository:team-a/app:pull", full, nil).want(t, 401, nil)
-		n.do(t, "GET", "/v2/token?scope=repository:team-a/app:pull", full, nil).want(t, 401, nil)
+			n.do(t, "GET", "/v2/token?scope=repository:team-a/app:pull", full, nil).want(t, 401, nil)
 			n.do(t, "GET", "/v2/team-a/app/manifests/v1", as(alice), nil).want(t, 200, nil)
 		})
 	})

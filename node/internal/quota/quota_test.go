@@ -112,7 +112,7 @@ func TestQuotaIsSetAndRemovedByShortName(t *testing.T) {
 		f.setQuota(1000, "docker.io/nginx")
 		_, err := f.cfg.Settings.Change(t.Context(), "", settings.Change{Key: "upstream/docker.io", Value: []byte(`{"host":"docker.io","offline":true}`)})
 		f.want(err, nil)
-	if warnings := f.setQuota(1000, "docker.io/alpine", "app"); !strings.Contains(warnings, "no image matches") {
+		if warnings := f.setQuota(1000, "docker.io/alpine", "app"); !strings.Contains(warnings, "no image matches") {
 			t.Errorf("the new quota warns: %q", warnings)
 		}
 		f.want(f.push("docker.io/library/alpine", 2000, false), oci.ErrDenied)
