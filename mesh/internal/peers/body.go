@@ -198,6 +198,7 @@ func (c *Client) DoWithBody(req *http.Request, o *outgoingBody, size int64, expe
 	}
 	resp, err := c.client.Do(req)
 	for err != nil && reused.Load() && !o.HasStarted() && req.Context().Err() == nil {
+		reused.Store(false) // a failed dial does not call GotConn
 		resp, err = c.client.Do(req)
 	}
 	if cause := context.Cause(req.Context()); err != nil && cause != nil {

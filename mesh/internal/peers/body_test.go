@@ -2,6 +2,7 @@ package peers
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net/http"
 	"net/http/httptrace"
@@ -38,6 +39,37 @@ func TestOutgoingHeldBack(t *testing.T) {
 		time.Sleep(time.Minute)
 		if context.Cause(ctx) != ErrNoAnswer {
 			t.Errorf("one that says nothing any more: %v", context.Cause(ctx))
+		}
+	})
+}
+
+// deadPeer is a transport whose pooled connections are broken, and whose dials are refused.
+type deadPeer struct{ pooled, dials int }
+
+func (d *deadPeer) RoundTrip(r *http.Request) (*http.Response, error) {
+	time.Sleep(time.Millisecond)
+	if d.pooled > 0 {
+		d.pooled--
+		httptrace.ContextClientTrace(r.Context()).GotConn(httptrace.GotConnInfo{Reused: true})
+		return nil, io.ErrClosedPipe
+	}
+	d.dials++
+	return nil, errors.New("connection refused")
+}
+
+func TestRetriesEndWithPooledConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dead := &deadPeer{pooled: 2}
+		ctx, cancel := context.WithCancelCause(t.Context())
+		defer cancel(nil)
+		req, err := http.NewRequestWithContext(ctx, http.MethodPut, "https://dead/", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		body := NewOutgoingBody(strings.NewReader("x"), SendTimeouts{Stall: time.Second}, cancel)
+		_, err = NewClient(&Self{}, &http.Client{Transport: dead}, nil).DoWithBody(req, body, 1, false)
+		if err == nil || dead.dials != 1 {
+			t.Errorf("%d dials: %v", dead.dials, err)
 		}
 	})
 }
