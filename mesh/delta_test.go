@@ -91,7 +91,7 @@ func makeUpgrade(t testing.TB, text int) upgrade {
 }
 
 // freshText is how many bytes are new in each frame of a long text.
-const freshText = 200_000
+const freshText = 80_000
 
 // gzipOf compresses at the level that takes the least CPU to recognise and to repeat.
 func gzipOf(t testing.TB, text []byte) []byte { return gzipAtLevel(t, gzip.BestSpeed, text) }

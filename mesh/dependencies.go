@@ -24,7 +24,9 @@ type Local interface {
 
 	// Fill joins the running download of d, or starts one from src. Whenever a body fails, src is
 	// called again with the offset reached. The download outlives ctx and its readers.
-	Fill(ctx context.Context, d digest.Digest, src func(ctx context.Context, off int64) (io.ReadCloser, int64, error)) (io.ReadSeekCloser, int64, error)
+	Fill(
+		ctx context.Context, d digest.Digest, src func(ctx context.Context, off int64) (io.ReadCloser, int64, error),
+	) (io.ReadSeekCloser, int64, error)
 	// Obtain is like Fill, but waits for the download. It returns nil once d is stored durably.
 	Obtain(ctx context.Context, d digest.Digest, src func(ctx context.Context, off int64) (io.ReadCloser, int64, error)) error
 	// Follow opens the growing copy of d if that has more than ahead bytes now. A negative ahead
@@ -115,5 +117,7 @@ type PinCopies interface {
 // it.
 type evictingStore interface {
 	// AttachEvictor registers evictor. run calls it, one call at a time, until ctx ends.
-	AttachEvictor(evictor func(ctx context.Context, goal reconcile.EvictionGoal) (freed, evictable int64, err error)) (run func(ctx context.Context))
+	AttachEvictor(
+		evictor func(ctx context.Context, goal reconcile.EvictionGoal) (freed, evictable int64, err error),
+	) (run func(ctx context.Context))
 }

@@ -70,8 +70,9 @@ type download struct {
 // newDownload returns a download of d that has not started. The store starts it by calling Next.
 func (b *Blobs) newDownload(d digest.Digest, usesZoneHead bool) *download {
 	dl := &download{
-		b: b, digest: d, usesZoneHead: usesZoneHead, size: -1, maxOffset: -1, storesCopy: true, position: chainPosition{placeKnown: make(chan struct{})},
-		tried: map[string]bool{}, denied: map[string]bool{}, contributors: map[string]bool{},
+		b: b, digest: d, usesZoneHead: usesZoneHead, size: -1, maxOffset: -1, storesCopy: true,
+		position: chainPosition{placeKnown: make(chan struct{})},
+		tried:    map[string]bool{}, denied: map[string]bool{}, contributors: map[string]bool{},
 	}
 	dl.delta.Receiver = b.deltas.NewReceiver(d, dl)
 	return dl
@@ -172,7 +173,8 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 			return nil, 0, err
 		}
 		// A lazy puller retries or turns elsewhere, but only after an error.
-		if time.Now().After(dl.deadline) || (time.Since(began) > dl.b.self.Timeouts.Stall && dl.b.demands.summarize(dl.digest).hasOnlyShortReads()) {
+		isTooLateForShortReads := time.Since(began) > dl.b.self.Timeouts.Stall && dl.b.demands.summarize(dl.digest).hasOnlyShortReads()
+		if time.Now().After(dl.deadline) || isTooLateForShortReads {
 			return nil, 0, oci.ErrUnavailable.Because("no source for the rest of the blob")
 		}
 		select {

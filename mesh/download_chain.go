@@ -152,7 +152,8 @@ func (dl *download) openFromNeighbour(ctx context.Context, off int64) (io.ReadCl
 		}
 		isBehind := false
 		if suspects[node].IsZero() && dl.b.isUsableSource(node, dl.b.self.Zone) {
-			body, err := dl.openFromNode(ctx, blobRequest{node: node, off: off, mayFill: node == head && off == 0, place: dl.position.place})
+			q := blobRequest{node: node, off: off, mayFill: node == head && off == 0, place: dl.position.place}
+			body, err := dl.openFromNode(ctx, q)
 			if err == nil {
 				return body, nil
 			}
@@ -229,7 +230,10 @@ func (dl *download) takeNextNeighbour() string {
 // requestNeighbour asks the zone head which node to read from, and records the answer.
 func (dl *download) requestNeighbour(ctx context.Context, head string, off int64) (line.Turn, error) {
 	dl.position.mu.Lock()
-	s := line.Step{Node: dl.b.self.ID, Place: dl.position.place, At: off, Left: dl.position.failedNeighbour, Early: dl.position.neighbourBehind, Ask: true}
+	s := line.Step{
+		Node: dl.b.self.ID, Place: dl.position.place, At: off, Left: dl.position.failedNeighbour,
+		Early: dl.position.neighbourBehind, Ask: true,
+	}
 	dl.position.mu.Unlock()
 	for node := range dl.b.suspects.forBlob(dl.digest) {
 		s.Doubts = append(s.Doubts, node)
@@ -375,7 +379,9 @@ func (dl *download) reportProgressAsync(done bool) {
 	}
 	p.isReporting = true
 	p.lastReport = now
-	step := line.Step{Node: dl.b.self.ID, Place: p.place, At: p.offset.Load(), From: p.neighbour, Done: done, Idle: p.stream.isIdleButAlive()}
+	step := line.Step{
+		Node: dl.b.self.ID, Place: p.place, At: p.offset.Load(), From: p.neighbour, Done: done, Idle: p.stream.isIdleButAlive(),
+	}
 	source := p.source
 	referralDue := p.referral.tryStartRequest(now)
 	dl.b.self.Tasks.Start(oci.WithRequestID(context.Background(), p.requestID), func(ctx context.Context) {
@@ -429,7 +435,8 @@ func (dl *download) measureSourceSpeed(ctx context.Context, node string, off int
 	ctx, cancel := context.WithTimeout(ctx, 4*line.StepEvery)
 	defer cancel()
 	begun := time.Now()
-	body, _, err := dl.b.requestBlob(ctx, http.MethodGet, blobRequest{node: node, digest: dl.digest, off: off, end: off + line.TrialBytes, cause: CausePull})
+	body, _, err := dl.b.requestBlob(ctx, http.MethodGet,
+		blobRequest{node: node, digest: dl.digest, off: off, end: off + line.TrialBytes, cause: CausePull})
 	if err != nil {
 		return 0
 	}

@@ -130,7 +130,9 @@ func (t *demandTable) summarize(d digest.Digest) demandSummary {
 
 // hasOnlyShortReads reports whether clients wait for the blob, and all need a quick answer.
 func (s demandSummary) hasOnlyShortReads() bool {
-	return s.hasClient && s.whole == schedule.Unwanted && !slices.ContainsFunc(s.wants, func(w schedule.Want) bool { return w.Priority == schedule.LongRead })
+	return s.hasClient && s.whole == schedule.Unwanted && !slices.ContainsFunc(s.wants, func(w schedule.Want) bool {
+		return w.Priority == schedule.LongRead
+	})
 }
 
 // obtain returns nil once the blob of dl is stored durably. It starts from, which is dl or wraps it, unless a
@@ -167,7 +169,9 @@ func newClientDemand(ctx context.Context, d digest.Digest) *demand {
 	if !isPartial {
 		return &demand{priority: schedule.LongRead, isReader: true}
 	}
-	return &demand{ranges: append(oci.RangeSet{}, read.Ranges...), priority: schedule.ClassifyRead(read.Ranges.Len(), read.Size), isReader: true}
+	return &demand{
+		ranges: append(oci.RangeSet{}, read.Ranges...), priority: schedule.ClassifyRead(read.Ranges.Len(), read.Size), isReader: true,
+	}
 }
 
 // demandReader reads a growing copy, and keeps its demand registered and true until it is closed.
@@ -191,7 +195,9 @@ type demandReader struct {
 type blobOpener func() (io.ReadSeekCloser, int64, error)
 
 // holdDemand returns a reader of f that calls remove when it is closed. If f is complete, it calls remove at once.
-func (b *Blobs) holdDemand(f io.ReadSeekCloser, size int64, d digest.Digest, one *demand, remove func(), reopen blobOpener) io.ReadSeekCloser {
+func (b *Blobs) holdDemand(
+	f io.ReadSeekCloser, size int64, d digest.Digest, one *demand, remove func(), reopen blobOpener,
+) io.ReadSeekCloser {
 	if _, isGrowing := f.(growingCopy); !isGrowing {
 		remove()
 		return f

@@ -121,7 +121,8 @@ func (dl *download) announcePriority() {
 			q.isRepair, q.cause = true, dl.backgroundCause()
 		}
 		if _, _, err := dl.b.requestBlob(ctx, http.MethodHead, q); err != nil {
-			dl.b.self.Log.Debug("could not change the priority of a download at its source", "node", source, "digest", dl.digest, "error", err, "request", request)
+			dl.b.self.Log.Debug("could not change the priority of a download at its source",
+				"node", source, "digest", dl.digest, "error", err, "request", request)
 		}
 	})
 }

@@ -55,7 +55,9 @@ func (dl *download) openProxyReader(ctx context.Context) (io.ReadSeekCloser, int
 		dl.Lied()
 		return oci.ErrUnavailable.Because("the content could not be verified").Wrap(oci.ErrDigestInvalid)
 	}
-	return &proxyReader{open: open, verify: check, sum: d.Algorithm().Hash(), body: body, size: size, idleTimeout: b.self.Timeouts.Stall}, size, nil
+	return &proxyReader{
+		open: open, verify: check, sum: d.Algorithm().Hash(), body: body, size: size, idleTimeout: b.self.Timeouts.Stall,
+	}, size, nil
 }
 
 // proxyReader reads a blob that is stored on other nodes. Like a file, it has one reader at a time,

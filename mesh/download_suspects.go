@@ -87,7 +87,8 @@ func (l *suspectList) forBlob(d digest.Digest) map[string]time.Time {
 // markSuspect makes node the last source to try for d. It logs a warning if the suspicion is new.
 func (b *Blobs) markSuspect(node string, d digest.Digest, reason string) {
 	if b.suspects.add(suspectKey{node, d}, time.Now()) {
-		b.self.Log.Warn("a node may have sent wrong bytes of a blob; it is asked last for this blob", "node", node, "digest", d, "why", reason)
+		b.self.Log.Warn("a node may have sent wrong bytes of a blob; it is asked last for this blob",
+			"node", node, "digest", d, "why", reason)
 	}
 }
 

@@ -181,7 +181,8 @@ func (dl *download) openUpstream(ctx context.Context, off int64) (io.ReadCloser,
 		resp, parseErr = q.delta.ParseResponse(respHeader, respHeader.Get("IM") != "")
 		if parseErr != nil {
 			_ = body.Close()
-			dl.b.self.Log.Warn("a registry outside sent a delta that was not asked for; asking for the layer itself", "digest", dl.digest, "error", parseErr)
+			dl.b.self.Log.Warn("a registry outside sent a delta that was not asked for; asking for the layer itself",
+				"digest", dl.digest, "error", parseErr)
 			dl.delta.Disable(peers.UpstreamID, deltas.ResultBroken)
 			return dl.openUpstream(ctx, off) // deltas are now disabled, so this recurses only once
 		}
@@ -209,7 +210,10 @@ func (dl *download) openUpstreamRange(ctx context.Context, off int64) (io.ReadCl
 	if size < dl.requestEnd {
 		return nil, errNoSource
 	}
-	q := blobRequest{node: peers.UpstreamID, digest: dl.digest, off: off, end: dl.requestEnd, partial: schedule.ShortRead, cause: dl.CurrentCause(), isRepair: dl.isInBackground()}
+	q := blobRequest{
+		node: peers.UpstreamID, digest: dl.digest, off: off, end: dl.requestEnd, partial: schedule.ShortRead,
+		cause: dl.CurrentCause(), isRepair: dl.isInBackground(),
+	}
 	traced, latency := traceLatency(ctx)
 	body, err := dl.b.requestUpstreamRange(traced, q)
 	if err != nil {

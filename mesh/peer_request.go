@@ -150,7 +150,9 @@ func traceLatency(ctx context.Context) (context.Context, func() time.Duration) {
 		defer mu.Unlock()
 		*at = time.Now()
 	}
-	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { note(&connectedAt) }, GotFirstResponseByte: func() { note(&answeredAt) }}
+	trace := &httptrace.ClientTrace{
+		GotConn: func(httptrace.GotConnInfo) { note(&connectedAt) }, GotFirstResponseByte: func() { note(&answeredAt) },
+	}
 	return httptrace.WithClientTrace(ctx, trace), func() time.Duration {
 		mu.Lock()
 		defer mu.Unlock()
@@ -208,7 +210,8 @@ func (b *Blobs) sendBlobRequest(ctx context.Context, method string, q blobReques
 			return nil, err
 		}
 	}
-	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusPartialContent && (!q.delta.OffersBases() || !q.deltaResponse.IsDelta()) {
+	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusPartialContent &&
+		(!q.delta.OffersBases() || !q.deltaResponse.IsDelta()) {
 		defer resp.Body.Close()
 		if method == http.MethodHead && resp.StatusCode == http.StatusNotFound && resp.Header.Get(peers.DeniedHeader) != "" {
 			return nil, oci.ErrBlobUnknown
@@ -286,7 +289,8 @@ func parseBlobSize(resp *http.Response, q blobRequest) (int64, error) {
 	}
 	var from, to, size int64
 	got := resp.Header.Get("Content-Range")
-	if _, err := fmt.Sscanf(got, "bytes %d-%d/%d", &from, &to, &size); err != nil || from != q.off || to != q.lastByte(size) || (size <= q.off && q.off > 0) {
+	_, err := fmt.Sscanf(got, "bytes %d-%d/%d", &from, &to, &size)
+	if err != nil || from != q.off || to != q.lastByte(size) || (size <= q.off && q.off > 0) {
 		return 0, fmt.Errorf("the answer serves %q instead of the bytes from %d on", got, q.off)
 	}
 	return size, nil

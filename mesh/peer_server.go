@@ -119,7 +119,8 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	sent, err := b.copyBuffered(b.links.BlobResponseWriter(w, r), f, length)
 	b.self.Stats.Update(func(s *Stats) { s.BytesToPeers += sent })
 	if err != nil {
-		b.self.Log.Debug("a peer did not get all of a blob", "digest", q.digest, "offset", q.off, "sent", sent, "error", err, "request", oci.RequestID(r.Context()))
+		b.self.Log.Debug("a peer did not get all of a blob",
+			"digest", q.digest, "offset", q.off, "sent", sent, "error", err, "request", oci.RequestID(r.Context()))
 	}
 	return nil // the header is already sent, so the short body signals the error
 }

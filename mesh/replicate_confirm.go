@@ -222,7 +222,8 @@ func (c *confirmation) expectedHolders(scope func(ring.Node) bool) []ring.Node {
 // returns 0 if the quorum is a single copy, or spans zones anyway.
 func (c *confirmation) missingDomains(holders []ring.Node) int {
 	staying := slices.DeleteFunc(slices.Clone(holders), func(n ring.Node) bool { return n.Leaves })
-	if c.quorum.Copies < 2 || c.needsTwoZones || slices.ContainsFunc(staying, func(n ring.Node) bool { return !n.SharesDomain(staying[0]) }) {
+	spansDomains := slices.ContainsFunc(staying, func(n ring.Node) bool { return !n.SharesDomain(staying[0]) })
+	if c.quorum.Copies < 2 || c.needsTwoZones || spansDomains {
 		return 0
 	}
 	return 1
@@ -255,5 +256,6 @@ func (c *confirmation) shortfallError(holders []ring.Node) error {
 			"If that zone is lost, run flotilla settings set survive node to accept pushes in one zone")
 	}
 	return oci.ErrUnavailable.Because("only %d of %d required copies were written: "+
-		"start the nodes that flotilla status shows as down, free space on full ones, or remove those that are lost", written, c.quorum.Copies)
+		"start the nodes that flotilla status shows as down, free space on full ones, or remove those that are lost",
+		written, c.quorum.Copies)
 }

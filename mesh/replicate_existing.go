@@ -170,7 +170,9 @@ func (b *Blobs) askPeersForCopy(ctx context.Context, nodes []ring.Node, d digest
 //
 // Requests that are under way then finish in the background, because cancelling one would close a
 // connection that the next push needs.
-func (b *Blobs) askForHoldings(ctx context.Context, byNode map[ring.Node][]digest.Digest, onAnswer func(n ring.Node, held []digest.Digest) (isEnough bool)) {
+func (b *Blobs) askForHoldings(
+	ctx context.Context, byNode map[ring.Node][]digest.Digest, onAnswer func(n ring.Node, held []digest.Digest) (isEnough bool),
+) {
 	type answer struct {
 		node ring.Node
 		held []digest.Digest

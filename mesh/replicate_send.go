@@ -297,7 +297,8 @@ func (p *placement) sendToNode(ctx context.Context, n ring.Node, relayTo []ring.
 		relayed, _, err = p.b.sendCopy(ctx, n.ID, p.digest, o)
 		return relayed, err
 	}
-	queue, err := p.b.linkQueues.Acquire(ctx, n.Zone, &linkqueue.Copy{IsAwaited: p.isPushWaitingForRemote, IsRepair: p.limiter != nil}, p.b.self.Timeouts.Durable)
+	queue, err := p.b.linkQueues.Acquire(ctx, n.Zone,
+		&linkqueue.Copy{IsAwaited: p.isPushWaitingForRemote, IsRepair: p.limiter != nil}, p.b.self.Timeouts.Durable)
 	if err != nil {
 		return nil, err
 	}
@@ -410,7 +411,9 @@ func (b *Blobs) offerCopyOnce(ctx context.Context, node string, d digest.Digest,
 
 // putCopy sends one PUT with size bytes from r, which is nil for an empty offer. It returns the
 // successful response, whose body is closed.
-func (b *Blobs) putCopy(ctx context.Context, node string, d digest.Digest, offer copyOffer, r io.Reader, size int64) (*http.Response, error) {
+func (b *Blobs) putCopy(
+	ctx context.Context, node string, d digest.Digest, offer copyOffer, r io.Reader, size int64,
+) (*http.Response, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	req, err := b.newOfferRequest(ctx, node, d, offer)

@@ -150,7 +150,8 @@ func (b *Blobs) streamWhileNew(ctx context.Context, s *stageStream, nodes []stri
 	s.isCompared.Store(true)
 	signalChange(s.progressed)
 	bases := b.deltas.LocateInZone(ctx, similar)
-	if len(bases) < len(similar) || !s.awaitSize(ctx, firstComparedSize, b.self.Timeouts.Link) || !b.deltas.IsUploadNew(ctx, s.file, firstComparedSize, bases) {
+	if len(bases) < len(similar) || !s.awaitSize(ctx, firstComparedSize, b.self.Timeouts.Link) ||
+		!b.deltas.IsUploadNew(ctx, s.file, firstComparedSize, bases) {
 		s.isDeclined.Store(true)
 		return
 	}

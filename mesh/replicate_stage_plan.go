@@ -53,7 +53,8 @@ func (b *Blobs) planStageChains(d digest.Digest, repo string) (chains []stageCha
 	quorum := r.WriteQuorum()
 	holders := []ring.Node{self}
 	for _, n := range owners {
-		if quorum.Zones > 1 && !b.silentZones.Has(n.Zone) && !slices.ContainsFunc(holders, func(h ring.Node) bool { return h.Zone == n.Zone }) {
+		if quorum.Zones > 1 && !b.silentZones.Has(n.Zone) &&
+			!slices.ContainsFunc(holders, func(h ring.Node) bool { return h.Zone == n.Zone }) {
 			holders = append(holders, n)
 			add(b.filterStageReceivers(live, n.Zone), true)
 		}

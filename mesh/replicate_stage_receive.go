@@ -193,7 +193,8 @@ func (b *Blobs) serveStageStream(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	if (chain.digest != "" && (b.local.Has(chain.digest) || b.chains.lookup(chain.digest) != nil)) || b.declinesRemoteStream(w.Header(), r, chain) {
+	if (chain.digest != "" && (b.local.Has(chain.digest) || b.chains.lookup(chain.digest) != nil)) ||
+		b.declinesRemoteStream(w.Header(), r, chain) {
 		return oci.ErrUnsupported.Because("this node needs no staged copy")
 	}
 	if err := b.refuseIfDraining(); err != nil {

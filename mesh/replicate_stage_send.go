@@ -161,13 +161,18 @@ func (r *stageStreamReader) Read(p []byte) (int, error) {
 
 // startStageStream streams the file to chain in the background, and calls onDone when that is over. It
 // returns nil, and never calls onDone, if it cannot start.
-func (b *Blobs) startStageStream(ctx context.Context, chain stageChain, open func() (growingFile, error), progressed chan<- struct{}, onDone func()) *stageStream {
+func (b *Blobs) startStageStream(
+	ctx context.Context, chain stageChain, open func() (growingFile, error), progressed chan<- struct{}, onDone func(),
+) *stageStream {
 	file, err := open()
 	if err != nil {
 		return nil
 	}
 	ctx, abort := context.WithCancel(context.WithoutCancel(ctx))
-	s := &stageStream{chain: chain, file: file, changed: make(chan struct{}, 1), grown: make(chan struct{}, 1), abort: abort, over: make(chan struct{}), progressed: progressed}
+	s := &stageStream{
+		chain: chain, file: file, changed: make(chan struct{}, 1), grown: make(chan struct{}, 1), abort: abort,
+		over: make(chan struct{}), progressed: progressed,
+	}
 	send := func(task context.Context) {
 		defer onDone()
 		defer signalChange(progressed)
@@ -204,12 +209,16 @@ func (b *Blobs) startStageStream(ctx context.Context, chain stageChain, open fun
 func (b *Blobs) sendStageStream(ctx context.Context, s *stageStream, nodes []string) (isAccepted bool, similar []digest.Digest) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	query := url.Values{"algorithm": {s.chain.algorithm.String()}, "digest": {s.chain.digest.String()}, "next": {strings.Join(nodes[1:], ",")}}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPatch, "https://"+nodes[0]+"/blobs/staged/"+url.PathEscape(s.chain.id)+"?"+query.Encode(), nil)
+	query := url.Values{
+		"algorithm": {s.chain.algorithm.String()}, "digest": {s.chain.digest.String()}, "next": {strings.Join(nodes[1:], ",")},
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodPatch,
+		"https://"+nodes[0]+"/blobs/staged/"+url.PathEscape(s.chain.id)+"?"+query.Encode(), nil)
 	if err != nil {
 		return false, nil
 	}
-	body := peers.NewOutgoingBody(&stageStreamReader{stream: s, receiver: nodes[0], idleTimeout: b.self.Timeouts.Link, aborted: ctx.Done()}, peers.SendTimeouts{
+	reader := &stageStreamReader{stream: s, receiver: nodes[0], idleTimeout: b.self.Timeouts.Link, aborted: ctx.Done()}
+	body := peers.NewOutgoingBody(reader, peers.SendTimeouts{
 		Stall: b.self.Timeouts.Stall, Answer: b.self.Timeouts.Link, IsPeerDown: func() bool { return b.self.Members.Down(nodes[0]) },
 	}, cancel)
 	body.Counter = b.links.SetCauseHeader(req.Header, nodes[0], CausePush)
@@ -236,7 +245,9 @@ var errNothingStaged = errors.New("the node has no usable staged copy")
 // completeStagedCopy tells node to stop receiving its staged copy, and then sends it the rest of the blob d
 // from f, together with the digest. Every receiver thus gets the rest directly from this node, and is not
 // delayed by slow nodes earlier in the chain.
-func (b *Blobs) completeStagedCopy(ctx context.Context, node string, d digest.Digest, offer copyOffer, f io.ReadSeeker, size int64) (*http.Response, error) {
+func (b *Blobs) completeStagedCopy(
+	ctx context.Context, node string, d digest.Digest, offer copyOffer, f io.ReadSeeker, size int64,
+) (*http.Response, error) {
 	var staged uploadSizeResponse
 	slow := time.AfterFunc(slowReceiverDelay, offer.onSlow)
 	timeout := b.self.Timeouts.Answer

@@ -30,7 +30,9 @@ func newVerifiedSizes() verifiedSizes {
 // OpenSized calls open, which must lead to Open, for a blob that has want bytes according to the
 // metadata. If the copy has another size, its digest decides, because a mirrored manifest may be
 // wrong too. Damaged copies are quarantined, here and on other members, and open is called again.
-func (b *Blobs) OpenSized(ctx context.Context, d digest.Digest, want int64, open func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error)) (io.ReadSeekCloser, int64, error) {
+func (b *Blobs) OpenSized(
+	ctx context.Context, d digest.Digest, want int64, open func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error),
+) (io.ReadSeekCloser, int64, error) {
 	const tries = 4
 	for try := 1; ; try++ {
 		f, size, err := open(ctx, d)

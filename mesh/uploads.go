@@ -251,7 +251,8 @@ func (b *Blobs) forwardUpload(ctx context.Context, method string, h uploadHome, 
 		stall = b.self.Timeouts.Stall
 		answer = 0
 	}
-	out := peers.NewOutgoingBody(body, peers.SendTimeouts{Stall: stall, Answer: answer, IsPeerDown: func() bool { return b.self.Members.Down(h.node) }}, cancel)
+	out := peers.NewOutgoingBody(body, peers.SendTimeouts{Stall: stall, Answer: answer,
+		IsPeerDown: func() bool { return b.self.Members.Down(h.node) }}, cancel)
 	out.Counter = b.links.SetCauseHeader(req.Header, h.node, CausePush)
 	resp, err := b.peers.DoWithBody(req, out, size, true)
 	_, bodyErr := out.Finish()

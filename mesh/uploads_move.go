@@ -53,7 +53,8 @@ func (b *Blobs) AdoptUpload(ctx context.Context, u oci.Upload) oci.Upload {
 	}
 	own := localID + "." + b.self.ID
 	query := url.Values{"repo": {u.Repo}, "to": {own}}
-	body, err := b.peers.Call(ctx, b.self.Timeouts.Answer, peer.Request{Node: home.node, Path: "/uploads/" + url.PathEscape(home.ID) + "/move?" + query.Encode()})
+	body, err := b.peers.Call(ctx, b.self.Timeouts.Answer,
+		peer.Request{Node: home.node, Path: "/uploads/" + url.PathEscape(home.ID) + "/move?" + query.Encode()})
 	var moved uploadStartResponse
 	switch {
 	case err == nil && json.Unmarshal(body, &moved) == nil && moved.ID != "":
@@ -115,7 +116,8 @@ func (b *Blobs) serveUploadHandover(w http.ResponseWriter, r *http.Request) erro
 	const maxUploadIDLength = 128
 	query := r.URL.Query()
 	to := oci.Upload{Repo: query.Get("repo"), ID: query.Get("to")}
-	if next, err := b.findUploadHome(to); err != nil || next.isLocal || next.node != peer.Caller(r.Context()) || len(to.ID) > maxUploadIDLength {
+	if next, err := b.findUploadHome(to); err != nil || next.isLocal || next.node != peer.Caller(r.Context()) ||
+		len(to.ID) > maxUploadIDLength {
 		return oci.ErrUploadInvalid.Because("an upload can move only to the live member that asks for it")
 	}
 	id, err := b.local.MoveUpload(oci.Upload{Repo: to.Repo, ID: r.PathValue("id")}, to.ID)

@@ -27,7 +27,9 @@ var errNoSpareRoom = errors.New("the upload would evict cached blobs")
 // spillingStore is a Local whose uploads can move with their bytes. disk.Store implements it.
 type spillingStore interface {
 	SpareRoom() (spare, total int64, err error)
-	SpillUpload(ctx context.Context, u oci.Upload, keep int64, send func(io.Reader) (to string, err error)) (rest io.ReadCloser, to string, err error)
+	SpillUpload(
+		ctx context.Context, u oci.Upload, keep int64, send func(io.Reader) (to string, err error),
+	) (rest io.ReadCloser, to string, err error)
 }
 
 // spillGuard is the body of a request, and fails before it reads bytes that should spill.
@@ -108,7 +110,9 @@ func (b *Blobs) writeOrSpill(ctx context.Context, u oci.Upload, off int64, r io.
 			return size, err
 		}
 	}
-	written, to, err := b.local.SpillUpload(ctx, u, g.start, func(acknowledged io.Reader) (string, error) { return g.sendToOwner(ctx, acknowledged) })
+	written, to, err := b.local.SpillUpload(ctx, u, g.start, func(acknowledged io.Reader) (string, error) {
+		return g.sendToOwner(ctx, acknowledged)
+	})
 	if err != nil {
 		return atHome(ctx, u, g.size, r)
 	}

@@ -99,7 +99,8 @@ func rankBases(d digest.Digest, c Candidates, recent []digest.Digest, held []Bas
 	add := func(ds []digest.Digest, most int) {
 		for _, base := range ds {
 			isBase := func(from Base) bool { return from.Digest == base }
-			if i := slices.IndexFunc(held, isBase); i >= 0 && most > 0 && len(offer) < MaxBases && base != d && !slices.ContainsFunc(offer, isBase) {
+			if i := slices.IndexFunc(held, isBase); i >= 0 && most > 0 && len(offer) < MaxBases && base != d &&
+				!slices.ContainsFunc(offer, isBase) {
 				offer = append(offer, held[i])
 				most--
 			}

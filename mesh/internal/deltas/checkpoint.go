@@ -65,7 +65,9 @@ func findRecordBoundary(s *spool, offset int64) (boundary int64, err error) {
 // q.off bytes, on which the costGate counts as savings. While m grows, it sends up to each checkpoint that pays
 // off without them. It returns nil once m is complete and its rest is shorter than the rest of the blob. If m
 // is longer or has failed, the delta in the response is aborted and the result is io.EOF.
-func (c *deltaCache) sendAffordablePrefix(ctx context.Context, keepAlives *keepAliveWriter, q Request, m *cachedDelta, size, start int64) (sent int64, err error) {
+func (c *deltaCache) sendAffordablePrefix(
+	ctx context.Context, keepAlives *keepAliveWriter, q Request, m *cachedDelta, size, start int64,
+) (sent int64, err error) {
 	// Keep-alives and an abort can only follow a whole record.
 	target := deltaCheckpoint{rebuildable: q.off}
 	if target.length, err = findRecordBoundary(m.spool, start); err != nil {

@@ -26,7 +26,9 @@ var errDeltasDisabled = oci.ErrUnsupported.Because("this node runs with --deltas
 
 // EncodeDelta returns the smallest delta for a blob of repo, from bases that the receiver has. It returns nil if
 // no delta is shorter than the blob. The receiver cannot fall back to the blob, so each delta has been rebuilt once.
-func (s *Service) EncodeDelta(ctx context.Context, repo string, blob oci.Descriptor, receiverHas map[digest.Digest]bool) (*DeltaFile, error) {
+func (s *Service) EncodeDelta(
+	ctx context.Context, repo string, blob oci.Descriptor, receiverHas map[digest.Digest]bool,
+) (*DeltaFile, error) {
 	if s.scratch == nil || s.relatives == nil {
 		return nil, errDeltasDisabled
 	}
@@ -46,7 +48,9 @@ func (s *Service) EncodeDelta(ctx context.Context, repo string, blob oci.Descrip
 }
 
 // findSharedBases returns up to MaxBases layers that may resemble d, and that both the receiver and this mesh have.
-func (s *Service) findSharedBases(ctx context.Context, repo string, d digest.Digest, receiverHas map[digest.Digest]bool) (bases []digest.Digest) {
+func (s *Service) findSharedBases(
+	ctx context.Context, repo string, d digest.Digest, receiverHas map[digest.Digest]bool,
+) (bases []digest.Digest) {
 	c := s.FindCandidates(d, repo)
 	var shared []Base
 	for _, base := range slices.Concat(c.Earlier, c.Nearby, c.Foreign) {

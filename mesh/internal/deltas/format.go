@@ -23,7 +23,11 @@ const (
 )
 
 // deltaFormatNames holds each format's name in the headers of RFC 3229.
-var deltaFormatNames = []string{deltaFormat1: "flotilla-delta-1", deltaFormat2: "flotilla-delta-2", deltaFormat2Fast: "flotilla-delta-2-fast"}
+var deltaFormatNames = []string{
+	deltaFormat1:     "flotilla-delta-1",
+	deltaFormat2:     "flotilla-delta-2",
+	deltaFormat2Fast: "flotilla-delta-2-fast",
+}
 
 // newerFormatsHeader lists the formats that the receiver accepts besides deltaFormat1. They cannot be
 // in A-IM, because a node that knows only deltaFormat1 compares that header's whole value.

@@ -55,7 +55,8 @@ func (g *costGate) Write(record []byte) (int, error) {
 		return g.to.Write(record)
 	}
 	if g.heldBytes()+n > min(g.blobSize-g.rebuildable, maxHeldBytes) {
-		return 0, noDeltaError{ResultNotWorthIt, fmt.Errorf("the delta has over %d bytes for a layer of %d", g.sent+g.heldBytes(), g.blobSize)}
+		return 0, noDeltaError{ResultNotWorthIt, fmt.Errorf("the delta has over %d bytes for a layer of %d",
+			g.sent+g.heldBytes(), g.blobSize)}
 	}
 	if g.held == nil {
 		g.held = newSpool(g.scratch)

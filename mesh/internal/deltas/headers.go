@@ -164,7 +164,10 @@ func (q Request) ParseResponse(h http.Header, isDelta bool) (Response, error) {
 // sanitizeDeltaResult returns result if it is one of the delta results that a sender may report, and
 // ResultBroken otherwise. This keeps arbitrary text from peers out of metric labels.
 func sanitizeDeltaResult(result string) string {
-	words := []string{ResultMade, ResultReused, ResultTooSmall, ResultNoBase, ResultUnknownEncoder, ResultUnreadableBase, ResultBusy, ResultDiskFull, ResultNotWorthIt, ResultUnsupported}
+	words := []string{
+		ResultMade, ResultReused, ResultTooSmall, ResultNoBase, ResultUnknownEncoder, ResultUnreadableBase, ResultBusy,
+		ResultDiskFull, ResultNotWorthIt, ResultUnsupported,
+	}
 	if slices.Contains(words, result) {
 		return result
 	}

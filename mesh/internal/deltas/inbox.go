@@ -169,7 +169,9 @@ func (in *deltaInbox) receive(ctx context.Context, label deltaLabel, resp Respon
 	in.update(func() { in.err, in.linkBroke = err, source.err != nil && source.err != io.EOF })
 }
 
-func (in *deltaInbox) receiveRecords(ctx context.Context, body *bufio.Reader, source *inboxLink, label deltaLabel, resp Response) (err error) {
+func (in *deltaInbox) receiveRecords(
+	ctx context.Context, body *bufio.Reader, source *inboxLink, label deltaLabel, resp Response,
+) (err error) {
 	p, offset := in.partial, resp.offset.offset
 	if resp.hasPreamble {
 		if offset, err = in.readPreamble(body); err != nil {

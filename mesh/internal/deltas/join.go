@@ -94,7 +94,9 @@ func parseJoinedBase(b []byte, allowed []Base) (j joinedBase, err error) {
 // decompressBases writes the base of a delta to a temporary file. size is that of the target blob. If
 // a layer does not match its digest, it reports the damage and fails. All bytes that are read of the layers
 // are also written to observer, whose error ends the work.
-func (s *Service) decompressBases(ctx context.Context, base joinedBase, format deltaFormat, size int64, observer io.Writer) (Scratch, error) {
+func (s *Service) decompressBases(
+	ctx context.Context, base joinedBase, format deltaFormat, size int64, observer io.Writer,
+) (Scratch, error) {
 	streams := []io.Reader{bytes.NewReader(make([]byte, base.zeros))}
 	for _, part := range base.parts {
 		r := &basePartReader{service: s, ctx: ctx, basePart: part, format: format, observer: observer}

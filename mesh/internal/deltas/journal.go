@@ -129,7 +129,8 @@ func (p *partialDelta) resumeMarks() (deltaOffset, deltaPrefix) {
 	if p.length() == 0 {
 		return deltaOffset{}, deltaPrefix{}
 	}
-	return deltaOffset{p.label.ID, p.saved}, deltaPrefix{p.saved, [sha256.Size]byte(p.sum.Sum(nil)), len(p.label.Base.digests()), p.label.BlobOffset}
+	prefix := deltaPrefix{p.saved, [sha256.Size]byte(p.sum.Sum(nil)), len(p.label.Base.digests()), p.label.BlobOffset}
+	return deltaOffset{p.label.ID, p.saved}, prefix
 }
 
 // resumeOrRestartAt prepares p to receive the delta with the given label from offset on. The offset must be

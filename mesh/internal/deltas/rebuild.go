@@ -80,7 +80,9 @@ type rebuildReader struct {
 // Rebuild returns a reader of the blob's bytes from offset off, rebuilt from the delta in
 // body and the part of it that was saved before. bases are those that the request offered.
 func (rx *Receiver) Rebuild(ctx context.Context, body link.Body, node string, resp Response, bases []Base, off, size int64) link.Body {
-	r := &rebuildReader{rx: rx, ctx: ctx, body: body, node: node, id: resp.offset.id, result: resp.Result, size: size, off: off, waits: rx.WaitsForDelta()}
+	r := &rebuildReader{
+		rx: rx, ctx: ctx, body: body, node: node, id: resp.offset.id, result: resp.Result, size: size, off: off, waits: rx.WaitsForDelta(),
+	}
 	r.beganInBackground = !rx.download.CountsEveryByte() && rx.download.HasTimeToSpare()
 	r.from = resp.base.selectFrom(bases)
 	r.format = resp.format
@@ -195,7 +197,8 @@ func (r *rebuildReader) finishAndRecordOutcome() {
 	rx, result := r.rx, r.result
 	var declined noDeltaError
 	var stopped deltaAbortedError
-	isInterrupted := r.linkBroke || r.closed.Load() || r.ctx.Err() != nil || errors.Is(r.err, io.ErrUnexpectedEOF) || errors.Is(r.err, errDeltaDeferred)
+	isInterrupted := r.linkBroke || r.closed.Load() || r.ctx.Err() != nil || errors.Is(r.err, io.ErrUnexpectedEOF) ||
+		errors.Is(r.err, errDeltaDeferred)
 	if r.err != io.EOF {
 		r.inbox.close()
 		_ = r.body.Close()
@@ -224,7 +227,8 @@ func (r *rebuildReader) finishAndRecordOutcome() {
 		rx.service.self.Log.Warn("a layer could not be made from a delta; the rest crosses the link as it is",
 			"digest", rx.digest, "base", newBaseList(r.from), "node", r.node, "offset", r.verified, "error", r.err)
 	}
-	rx.service.self.Log.Debug("a delta ends early", "digest", rx.digest, "base", newBaseList(r.from), "node", r.node, "offset", r.verified, "why", result, "error", r.err)
+	rx.service.self.Log.Debug("a delta ends early",
+		"digest", rx.digest, "base", newBaseList(r.from), "node", r.node, "offset", r.verified, "why", result, "error", r.err)
 	rx.disabledReason = result
 	if !isInterrupted { // otherwise a later download can still resume the delta
 		rx.partial.discard()

@@ -57,7 +57,8 @@ func parseDeltaPrefix(s string) deltaPrefix {
 	sum, sumErr := hex.DecodeString(fields[1])
 	bases, basesErr := strconv.Atoi(fields[2])
 	blobOffset, offsetErr := strconv.ParseInt(fields[3], 10, 64)
-	if errors.Join(lengthErr, sumErr, basesErr, offsetErr) != nil || blobOffset < 0 || length <= 0 || len(sum) != sha256.Size || bases < 1 || bases > MaxBases {
+	if errors.Join(lengthErr, sumErr, basesErr, offsetErr) != nil || blobOffset < 0 || length <= 0 ||
+		len(sum) != sha256.Size || bases < 1 || bases > MaxBases {
 		return deltaPrefix{}
 	}
 	return deltaPrefix{length, [sha256.Size]byte(sum), bases, blobOffset}
@@ -109,7 +110,9 @@ func (s *Service) locateResumedBases(ctx context.Context, q Request) []Base {
 
 // sendResumePreamble waits until m is as long as the receiver's prefix, and tells the receiver where
 // the body continues: after the prefix if m begins with it, and else at 0. It returns that offset.
-func (s *Service) sendResumePreamble(ctx context.Context, out *keepAliveWriter, m *cachedDelta, prefix deltaPrefix, buf []byte) (start int64, err error) {
+func (s *Service) sendResumePreamble(
+	ctx context.Context, out *keepAliveWriter, m *cachedDelta, prefix deltaPrefix, buf []byte,
+) (start int64, err error) {
 	sum := sha256.New()
 	for start < prefix.length {
 		n, err := m.spool.readAt(ctx, buf[:min(int64(len(buf)), prefix.length-start)], start, deltaKeepAliveInterval)

@@ -88,15 +88,20 @@ func (s *Service) selectBases(ctx context.Context, blob io.Reader, size int64, f
 }
 
 // sampleTarget samples the uncompressed stream of blob, as far as that can be read, and returns the cost.
-func (s *Service) sampleTarget(ctx context.Context, blob io.Reader, size int64, format deltaFormat) (sample *delta.Sample, cost searchCost, err error) {
+func (s *Service) sampleTarget(
+	ctx context.Context, blob io.Reader, size int64, format deltaFormat,
+) (sample *delta.Sample, cost searchCost, err error) {
 	sample = delta.NewSample()
-	err = copyUncompressed(ctx, &expansionLimit{io.MultiWriter(sample, &cost), maxExpansionRatio * size}, blob, format, s.scratch, make([]byte, 64<<10))
+	err = copyUncompressed(ctx, &expansionLimit{io.MultiWriter(sample, &cost), maxExpansionRatio * size}, blob, format,
+		s.scratch, make([]byte, 64<<10))
 	return sample, cost, err
 }
 
 // probeCandidates searches one candidate after another, until less than the share goal of sample is missing or the
 // allowance for a target of that cost is used up. It returns the first error of probeBase.
-func (s *Service) probeCandidates(ctx context.Context, sample *delta.Sample, target searchCost, format deltaFormat, candidates []Base, goal float64) (baseErr error) {
+func (s *Service) probeCandidates(
+	ctx context.Context, sample *delta.Sample, target searchCost, format deltaFormat, candidates []Base, goal float64,
+) (baseErr error) {
 	var wasted searchCost
 	buf := make([]byte, 64<<10)
 	for i, from := range candidates {

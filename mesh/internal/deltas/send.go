@@ -152,7 +152,8 @@ func (s *Service) produceDelta(ctx context.Context, m *cachedDelta, size int64, 
 			m.lacksEnd.Store(!m.wasCancelled.Load())
 		}
 	} else {
-		s.self.Log.Debug("made a delta", "digest", m.blob, "base", m.base, "bytes", m.spool.length(), "size", size, "took", time.Since(began))
+		s.self.Log.Debug("made a delta",
+			"digest", m.blob, "base", m.base, "bytes", m.spool.length(), "size", size, "took", time.Since(began))
 		if err := m.spool.flushToDisk(ctx); err != nil { // current readers can finish, but the delta cannot stay in the cache
 			s.self.Log.Debug("a delta is not kept", "digest", m.blob, "base", m.base, "error", err)
 			failure = ResultDiskFull
@@ -296,7 +297,9 @@ func writeDeltaHeader(w http.ResponseWriter, resp Response, size int64) {
 
 // sendDelta responds to q with the delta m, and follows it while it grows. It writes the headers to
 // w and the body to out, and returns the number of delta bytes sent.
-func (s *Service) sendDelta(w http.ResponseWriter, r *http.Request, out io.Writer, q Request, m *cachedDelta, result string, size int64) (sent int64) {
+func (s *Service) sendDelta(
+	w http.ResponseWriter, r *http.Request, out io.Writer, q Request, m *cachedDelta, result string, size int64,
+) (sent int64) {
 	resp := Response{base: m.base, format: m.format, Result: result, offset: deltaOffset{id: m.id}, hasPreamble: q.resumePrefix.length > 0}
 	if !resp.hasPreamble && q.resumeAt.id == m.id && q.resumeAt.offset <= m.spool.length() {
 		resp.offset = q.resumeAt
@@ -327,7 +330,8 @@ func (s *Service) sendDelta(w http.ResponseWriter, r *http.Request, out io.Write
 		}
 	}
 	if err != io.EOF {
-		s.self.Log.Debug("a peer did not get all of a delta", "digest", m.blob, "sent", start+sent, "error", err, "request", oci.RequestID(r.Context()))
+		s.self.Log.Debug("a peer did not get all of a delta",
+			"digest", m.blob, "sent", start+sent, "error", err, "request", oci.RequestID(r.Context()))
 	}
 	return sent
 }

@@ -91,7 +91,9 @@ type keepAliveWriter struct {
 }
 
 func newKeepAliveWriter(out io.Writer, format deltaFormat, readProgress func() int64) *keepAliveWriter {
-	return &keepAliveWriter{records: recordWriter{w: out}, format: format, readProgress: readProgress, lastProgress: readProgress(), lastSent: time.Now()}
+	return &keepAliveWriter{
+		records: recordWriter{w: out}, format: format, readProgress: readProgress, lastProgress: readProgress(), lastSent: time.Now(),
+	}
 }
 
 // send writes a keep-alive.
@@ -127,7 +129,10 @@ func (w *keepAliveWriter) sendIfDue(isQueued, hasAdvanced bool) error {
 // because its queue is full or it is still fetching the blob. The response body is only a preamble. The
 // response stays open until open has started the delta or ruled it out, so that the requester's next request
 // gets a final answer.
-func (s *Service) deferDelta(w http.ResponseWriter, r *http.Request, out io.Writer, q Request, size int64, open func(context.Context, Request, int64) (*cachedDelta, string)) {
+func (s *Service) deferDelta(
+	w http.ResponseWriter, r *http.Request, out io.Writer, q Request, size int64,
+	open func(context.Context, Request, int64) (*cachedDelta, string),
+) {
 	// The receiver accepts a delta only with a base that it offered.
 	base := newBaseList([]Base{{Digest: q.bases[0]}})
 	writeDeltaHeader(w, Response{base: base, format: q.format, Result: ResultBusy, hasPreamble: true}, size)
@@ -155,7 +160,9 @@ func (s *Service) deferDelta(w http.ResponseWriter, r *http.Request, out io.Writ
 
 // awaitDeltaStart calls open whenever the queue has room, until the result is not ResultBusy or ctx
 // ends.
-func (s *Service) awaitDeltaStart(ctx context.Context, q Request, size int64, open func(context.Context, Request, int64) (*cachedDelta, string)) {
+func (s *Service) awaitDeltaStart(
+	ctx context.Context, q Request, size int64, open func(context.Context, Request, int64) (*cachedDelta, string),
+) {
 	for {
 		select {
 		case <-ctx.Done():

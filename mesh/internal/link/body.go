@@ -138,13 +138,17 @@ func (c *crossZoneBody) LinkState() (crosses, held bool) { return true, c.isThro
 // LimitResponseBody applies the zone's rate limit to a response body from node, if that is in
 // another zone. remaining is the body's length. onThrottled is called periodically while the body is
 // throttled.
-func (l *Links) LimitResponseBody(ctx context.Context, body io.ReadCloser, node string, remaining int64, cause func() Cause, onThrottled func()) Body {
+func (l *Links) LimitResponseBody(
+	ctx context.Context, body io.ReadCloser, node string, remaining int64, cause func() Cause, onThrottled func(),
+) Body {
 	zone, other := l.self.RemoteZoneOf(node)
 	if !other {
 		return sameZoneBody{body}
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	return &crossZoneBody{body: body, links: l, ctx: ctx, cancel: cancel, from: zone, cause: cause, remaining: remaining, onThrottled: onThrottled}
+	return &crossZoneBody{
+		body: body, links: l, ctx: ctx, cancel: cancel, from: zone, cause: cause, remaining: remaining, onThrottled: onThrottled,
+	}
 }
 
 // LimitRequestBody applies the zone's rate limit to the body of r, if the sender is in another zone.
@@ -173,7 +177,10 @@ func (o upstreamBody) LinkState() (crosses, held bool) { return false, o.isThrot
 // left.
 func (l *Links) LimitUpstreamBody(ctx context.Context, body io.ReadCloser, remaining int64, cause func() Cause) Body {
 	ctx, cancel := context.WithCancel(ctx)
-	return upstreamBody{&crossZoneBody{body: body, links: l, ctx: ctx, cancel: cancel, from: peers.UpstreamID, cause: cause, remaining: remaining, onThrottled: func() {}}}
+	return upstreamBody{
+		&crossZoneBody{body: body, links: l, ctx: ctx, cancel: cancel, from: peers.UpstreamID, cause: cause,
+			remaining: remaining, onThrottled: func() {}},
+	}
 }
 
 // DescribeBody says what a body from LimitResponseBody or LimitUpstreamBody carries, before its first Read. A delta

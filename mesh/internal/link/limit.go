@@ -83,10 +83,13 @@ func (l *Links) rateLimiterNode(from string) (id string, live int64) {
 // waitForAllowance waits until up to n bytes may be received from a zone, and returns how many.
 // cause and isLowPriority are functions because their values can change during the wait. onWait is
 // called after each attempt that was granted nothing.
-func (l *Links) waitForAllowance(ctx context.Context, from string, cause func() Cause, isLowPriority func() bool, n int64, onWait func()) (int64, error) {
+func (l *Links) waitForAllowance(
+	ctx context.Context, from string, cause func() Cause, isLowPriority func() bool, n int64, onWait func(),
+) (int64, error) {
 	since := time.Now()
 	for {
-		got, err := l.tryGetAllowance(ctx, allowanceRequest{From: from, Cause: cause(), Bytes: n, Waited: time.Since(since), Yields: isLowPriority()})
+		got, err := l.tryGetAllowance(ctx, allowanceRequest{From: from, Cause: cause(), Bytes: n,
+			Waited: time.Since(since), Yields: isLowPriority()})
 		if err != nil || got > 0 {
 			return got, err
 		}
@@ -127,7 +130,9 @@ func (l *Links) shouldSkipLimiter(link *inboundLink, limiter string) bool {
 
 // askLimiterAndRecord sends req to the limiter node, and records from its response the rate limit and whether
 // the zone has client traffic. A limiter that does not answer is skipped for peers.UnresponsiveTTL.
-func (l *Links) askLimiterAndRecord(ctx context.Context, link *inboundLink, limiter string, req allowanceRequest) (allowanceResponse, error) {
+func (l *Links) askLimiterAndRecord(
+	ctx context.Context, link *inboundLink, limiter string, req allowanceRequest,
+) (allowanceResponse, error) {
 	answer, err := l.sendAllowanceRequest(ctx, limiter, req)
 	if ctx.Err() != nil {
 		return allowanceResponse{}, context.Cause(ctx)
@@ -136,7 +141,8 @@ func (l *Links) askLimiterAndRecord(ctx context.Context, link *inboundLink, limi
 	defer link.mu.Unlock()
 	if err != nil {
 		link.skipLimiterUntil = time.Now().Add(peers.UnresponsiveTTL)
-		l.self.Log.Debug("the node that keeps the rate limit does not answer; using this node's share", "node", limiter, "from", req.From, "error", err)
+		l.self.Log.Debug("the node that keeps the rate limit does not answer; using this node's share",
+			"node", limiter, "from", req.From, "error", err)
 		return allowanceResponse{}, err
 	}
 	link.rate = answer.Rate
@@ -200,7 +206,8 @@ func (l *Links) ServeAllowance(w http.ResponseWriter, r *http.Request) error {
 	if err := json.Unmarshal(body, &req); err != nil || req.Bytes <= 0 || req.Cause.priority() < 0 || req.Waited < 0 || req.Came < 0 {
 		return oci.ErrUnsupported.Because("the request for an allowance cannot be parsed")
 	}
-	if asker, known := l.self.Members.Ring().Node(peer.Caller(r.Context())); !known || asker.Zone != l.self.Zone || req.From == l.self.Zone || !l.self.IsKnownZone(req.From) {
+	asker, known := l.self.Members.Ring().Node(peer.Caller(r.Context()))
+	if !known || asker.Zone != l.self.Zone || req.From == l.self.Zone || !l.self.IsKnownZone(req.From) {
 		return oci.ErrUnsupported.Because("this node does not limit the rate from zone %.40q", req.From)
 	}
 	select {

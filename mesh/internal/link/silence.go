@@ -212,7 +212,8 @@ func (s *SilentZones) Announce(ctx context.Context, zone string) {
 		s.peers.ForEachLiveNode(s.self.Members.Ring().Nodes(), func(_ int, node string) {
 			if _, isRemote := s.self.RemoteZoneOf(node); !isRemote && node != s.self.ID {
 				// A node that misses the notice finds out by itself.
-				_, _ = s.peers.Call(ctx, s.self.Timeouts.Answer, peer.Request{Node: node, Path: "/blobs/silence?zone=" + url.QueryEscape(zone)})
+				_, _ = s.peers.Call(ctx, s.self.Timeouts.Answer,
+					peer.Request{Node: node, Path: "/blobs/silence?zone=" + url.QueryEscape(zone)})
 			}
 		})
 	})
@@ -222,7 +223,8 @@ func (s *SilentZones) Announce(ctx context.Context, zone string) {
 // and marks that zone as silent.
 func (s *SilentZones) ServeNotice(w http.ResponseWriter, r *http.Request) error {
 	zone := r.URL.Query().Get("zone")
-	if caller, known := s.self.Members.Ring().Node(peer.Caller(r.Context())); !known || caller.Zone != s.self.Zone || zone == s.self.Zone || !s.self.IsKnownZone(zone) {
+	caller, known := s.self.Members.Ring().Node(peer.Caller(r.Context()))
+	if !known || caller.Zone != s.self.Zone || zone == s.self.Zone || !s.self.IsKnownZone(zone) {
 		return oci.ErrUnsupported.Because("only a node of this zone can report another zone as silent, not %.40q", zone)
 	}
 	s.add(zone)

@@ -55,7 +55,8 @@ func (rc *Reconciler) ListGarbage(ctx context.Context, n int) ([]Candidate, erro
 				return list, nil
 			}
 			if decideAction(p.gatherFacts(v)) == actionDrop {
-				list = append(list, Candidate{v.digest, v.size, v.lastUsed, fmt.Sprintf("no manifest names it, and it was not used for %v", rc.grace)})
+				list = append(list, Candidate{v.digest, v.size, v.lastUsed,
+					fmt.Sprintf("no manifest names it, and it was not used for %v", rc.grace)})
 			}
 		}
 	}

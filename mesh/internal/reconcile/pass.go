@@ -71,7 +71,8 @@ func (rc *Reconciler) RunPass(ctx context.Context) error {
 func (p *pass) run(ctx context.Context) error {
 	defer p.workers.open(ctx)()
 	p.missingPins.beginPass()
-	for _, step := range []func(context.Context) error{p.scanBlobs, p.retryIncompleteSearch, p.nudgeLackingOwners, p.evictSurplus, p.runRepairs} {
+	steps := []func(context.Context) error{p.scanBlobs, p.retryIncompleteSearch, p.nudgeLackingOwners, p.evictSurplus, p.runRepairs}
+	for _, step := range steps {
 		if err := step(ctx); errors.Is(err, errMembershipChanged) {
 			p.self.Log.Info("the membership changed under a pass, which ends early")
 			p.Wake()
@@ -396,7 +397,8 @@ func (p *pass) shouldAskAllMembers(v *blobState) bool {
 	if len(v.holders) > 0 {
 		return false
 	}
-	return (v.refState == refWanted && v.isOwner && !v.held) || (v.refState == refReferenced && v.held) || (v.refState.isMirrorOnly() && p.health.Leaves)
+	return (v.refState == refWanted && v.isOwner && !v.held) || (v.refState == refReferenced && v.held) ||
+		(v.refState.isMirrorOnly() && p.health.Leaves)
 }
 
 // liveOwners returns the owners of v that are not down. The result may alias v.owners.
@@ -421,7 +423,9 @@ const maxFailedRequests = 3
 // findHolders finds out which nodes hold the blobs in batch for which include returns true. nodesToAsk
 // returns the nodes to ask about a blob, and each node gets a single request for all its blobs. A node that
 // does not answer counts as neither holder nor non-holder.
-func (p *pass) findHolders(ctx context.Context, batch []blobState, include func(*blobState) bool, nodesToAsk func(*blobState) []ring.Node, membership string) {
+func (p *pass) findHolders(
+	ctx context.Context, batch []blobState, include func(*blobState) bool, nodesToAsk func(*blobState) []ring.Node, membership string,
+) {
 	byNode := map[string][]*blobState{}
 	for i := range batch {
 		if v := &batch[i]; include(v) {

@@ -47,7 +47,8 @@ func (rc *Reconciler) keptOnlyForPins(r *ring.Ring, ds []digest.Digest) (map[dig
 	}
 	kept := map[digest.Digest]bool{}
 	for i, d := range ds {
-		if copies[i] > 0 && peers.ContainsNode(r.Keepers(d, rc.self.Zone, copies[i]), rc.self.ID) && !peers.ContainsNode(r.Owners(d), rc.self.ID) {
+		if copies[i] > 0 && peers.ContainsNode(r.Keepers(d, rc.self.Zone, copies[i]), rc.self.ID) &&
+			!peers.ContainsNode(r.Owners(d), rc.self.ID) {
 			kept[d] = true
 		}
 	}

@@ -39,13 +39,19 @@ func (r repairTask) bytesToMove() int64 {
 func (p *pass) planRepairs(v *blobState, action reconcileAction) (tasks []repairTask) {
 	switch action {
 	case actionFetch:
-		tasks = append(tasks, repairTask{digest: v.digest, size: v.size, copies: len(v.holders), lost: v.lost, cause: p.repairCause(v), forPin: v.isOwnedOnlyForPin})
+		tasks = append(tasks, repairTask{
+			digest: v.digest, size: v.size, copies: len(v.holders), lost: v.lost,
+			cause: p.repairCause(v), forPin: v.isOwnedOnlyForPin,
+		})
 	case actionSend:
 		to := v.ownersWithoutCopy()
 		if v.refState.isMirrorOnly() {
 			to = to[:1]
 		}
-		tasks = append(tasks, repairTask{digest: v.digest, size: v.size, copies: 1 + len(v.holders), targets: to, cause: p.repairCause(v), isUnreferenced: v.refState == refNone})
+		tasks = append(tasks, repairTask{
+			digest: v.digest, size: v.size, copies: 1 + len(v.holders), targets: to,
+			cause: p.repairCause(v), isUnreferenced: v.refState == refNone,
+		})
 	}
 	if v.held && v.lost { // the blob is here, so the record that it is lost must be cleared
 		tasks = append(tasks, repairTask{digest: v.digest, copies: 1 + len(v.holders), lost: true})
