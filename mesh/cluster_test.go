@@ -4,9 +4,13 @@ import (
 	"bytes"
 	"context"
 	"crypto/ed25519"
+	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/binary"
+	"errors"
 	"fmt"
+	"hash"
 	"io"
 	"log/slog"
 	"math/big"
@@ -26,6 +30,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/disk"
@@ -51,15 +56,15 @@ func (l *logBuffer) String() string {
 	return l.b.String()
 }
 
-// cluster is several Blobs over TLS on loopback, each with a disk of its own,
+// cluster is several Blobs over TLS on the test's network, each with a disk of its own,
 // and a list of members that the test controls.
 type cluster struct {
-	t         testing.TB
-	nodes     []*peer
-	over      chan struct{} // closed at the end of the test
-	looks     atomic.Int64  // calls of Down
-	overLines atomic.Int64  // bytes between zones, either way
-	dials     atomic.Int64  // connections opened
+	t              testing.TB
+	nodes          []*peer
+	over           chan struct{} // closed at the end of the test
+	downChecks     atomic.Int64  // calls of Down
+	crossZoneBytes atomic.Int64  // bytes between zones, either way
+	dials          atomic.Int64  // connections opened
 
 	mu       sync.Mutex
 	members  []ring.Node
@@ -73,19 +78,20 @@ type cluster struct {
 // peer is one node. Its wire can be tampered with: that is what a test does
 // instead of breaking machines.
 type peer struct {
-	id    string
-	dir   string // of store
-	store *disk.Store
-	blobs *mesh.Blobs
-	srv   *httptest.Server
-	log   *logBuffer
+	id      string
+	dir     string // of store
+	store   *disk.Store
+	blobs   *mesh.Blobs
+	handler http.Handler // of blobs
+	srv     *httptest.Server
+	log     *logBuffer
 
-	mu     sync.Mutex
-	seen   []string // "METHOD path status" of each answer
-	ids    []string // request ids seen
-	tamper func(w http.ResponseWriter, r *http.Request, next http.Handler)
-	lost   atomic.Bool // dialling it never ends
-	killed atomic.Bool // dialling it is refused, even once a node of another test has its port
+	mu          sync.Mutex
+	responses   []string // "METHOD path status" of each answer
+	ids         []string // request ids seen
+	tamper      func(w http.ResponseWriter, r *http.Request, next http.Handler)
+	isBlackHole atomic.Bool // dialling it never ends
+	killed      atomic.Bool // dialling it is refused, even once a node of another test has its port
 }
 
 // option changes a cluster before it starts.
@@ -102,6 +108,14 @@ type option struct {
 // shortLink is the usual patience of tests, but for sources in other zones that send nothing:
 // these are replaced within seconds.
 var shortLink = mesh.Patience{Answer: 3 * time.Second, Persist: 20 * time.Second, Pause: 10 * time.Millisecond, Link: 2 * time.Second}
+
+// simulateCase runs a parallel subtest in simulated time.
+func simulateCase(t *testing.T, name string, test func(*testing.T)) {
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		simnet.Run(t, test)
+	})
+}
 
 // newCluster starts a node per zone named; a zone "-x" is x with weight 0.
 func newCluster(t testing.TB, opt option, zones ...string) *cluster {
@@ -136,7 +150,7 @@ func newCluster(t testing.TB, opt option, zones ...string) *cluster {
 		}
 		client := c.client(p.id)
 		if opt.expect > 0 {
-			client.Transport.(tagging).ExpectContinueTimeout = opt.expect
+			client.Transport.(callerTransport).ExpectContinueTimeout = opt.expect
 		}
 		blobs := mesh.BlobsConfig{
 			ID: p.id, Zone: c.members[i].Zone, Local: p.store, Members: c, Client: client,
@@ -146,7 +160,8 @@ func newCluster(t testing.TB, opt option, zones ...string) *cluster {
 			opt.config(&blobs)
 		}
 		p.blobs = mesh.NewBlobs(blobs)
-		p.srv = httptest.NewUnstartedServer(p)
+		p.srv = simnet.Of(t).Host(p.id).NewServer(p)
+		p.handler = p.blobs.PeerHandler()
 		p.srv.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelError)
 		p.srv.TLS = &tls.Config{Certificates: []tls.Certificate{certificate}, CurvePreferences: []tls.CurveID{tls.X25519}}
 		p.srv.StartTLS()
@@ -156,8 +171,6 @@ func newCluster(t testing.TB, opt option, zones ...string) *cluster {
 				t.Error(err)
 			}
 			client.CloseIdleConnections()
-			p.srv.CloseClientConnections()
-			p.srv.Close()
 		})
 	}
 	t.Cleanup(func() { close(c.over) }) // runs before the others
@@ -189,7 +202,7 @@ func (c *cluster) Ring() *ring.Ring {
 }
 
 func (c *cluster) Down(id string) bool {
-	c.looks.Add(1)
+	c.downChecks.Add(1)
 	n, ok := c.Ring().Node(id)
 	return !ok || n.Down
 }
@@ -202,9 +215,9 @@ func (c *cluster) Changed() <-chan struct{} {
 	return c.changed
 }
 
-// seen returns once every node has looked at the members as they are now: it
+// awaitMembershipSeen returns once every node has looked at the members as they are now: it
 // looks again only after it has.
-func (c *cluster) seen() {
+func (c *cluster) awaitMembershipSeen() {
 	for range 3 {
 		c.mu.Lock()
 		before := c.waits
@@ -250,6 +263,7 @@ func (c *cluster) peer(id string) *peer {
 
 // client reaches nodes by UUID, as the own one of the node with this id does.
 func (c *cluster) client(id string) *http.Client {
+	network := simnet.Of(c.t).Host(id)
 	transport := &http.Transport{ExpectContinueTimeout: 5 * time.Second, MaxIdleConnsPerHost: 8}
 	transport.DialTLSContext = func(ctx context.Context, _, hostport string) (net.Conn, error) {
 		to, _, err := net.SplitHostPort(hostport)
@@ -257,7 +271,7 @@ func (c *cluster) client(id string) *http.Client {
 			return nil, err
 		}
 		p := c.peer(to)
-		if p.lost.Load() {
+		if p.isBlackHole.Load() {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
@@ -265,16 +279,22 @@ func (c *cluster) client(id string) *http.Client {
 		if p.killed.Load() {
 			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 		}
+		raw, err := network.DialContext(ctx, "tcp", p.srv.Listener.Addr().String())
+		if err != nil {
+			return nil, err
+		}
 		roots := x509.NewCertPool()
 		roots.AddCert(p.srv.Certificate())
-		d := tls.Dialer{Config: &tls.Config{RootCAs: roots, ServerName: "example.com", CurvePreferences: p.srv.TLS.CurvePreferences}}
-		conn, err := d.DialContext(ctx, "tcp", p.srv.Listener.Addr().String())
-		if err == nil && c.zone(id) != c.zone(to) {
-			conn = &thinLine{conn, &c.overLines}
+		conn := tls.Client(raw, &tls.Config{RootCAs: roots, ServerName: "example.com", CurvePreferences: p.srv.TLS.CurvePreferences})
+		if err := conn.HandshakeContext(ctx); err != nil {
+			return nil, errors.Join(err, raw.Close())
 		}
-		return conn, err
+		if c.zone(id) != c.zone(to) {
+			return &countingConn{conn, &c.crossZoneBytes}, nil
+		}
+		return conn, nil
 	}
-	return &http.Client{Transport: tagging{transport, id}}
+	return &http.Client{Transport: callerTransport{transport, id}}
 }
 
 func (c *cluster) zone(id string) string {
@@ -282,31 +302,31 @@ func (c *cluster) zone(id string) string {
 	return n.Zone
 }
 
-// thinLine is a connection between two zones, whose bytes are counted.
-type thinLine struct {
+// countingConn is a connection between two zones, whose bytes are counted.
+type countingConn struct {
 	net.Conn
 	crossed *atomic.Int64
 }
 
-func (l *thinLine) Read(p []byte) (int, error) {
+func (l *countingConn) Read(p []byte) (int, error) {
 	n, err := l.Conn.Read(p)
 	l.crossed.Add(int64(n))
 	return n, err
 }
 
-func (l *thinLine) Write(p []byte) (int, error) {
+func (l *countingConn) Write(p []byte) (int, error) {
 	n, err := l.Conn.Write(p)
 	l.crossed.Add(int64(n))
 	return n, err
 }
 
-// tagging says who sends a request, where a node's certificate does.
-type tagging struct {
+// callerTransport says who sends a request, where a node's certificate does.
+type callerTransport struct {
 	*http.Transport
 	id string
 }
 
-func (t tagging) RoundTrip(r *http.Request) (*http.Response, error) {
+func (t callerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.Header.Set("X-Request-Id", oci.RequestID(r.Context()))
 	r.Header.Set("X-Caller", t.id)
@@ -324,13 +344,13 @@ func (p *peer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	rec := &recorder{ResponseWriter: w, status: http.StatusOK, note: func(status int) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.seen = append(p.seen, fmt.Sprint(r.Method, " ", r.URL.Path, " ", status))
+		p.responses = append(p.responses, fmt.Sprint(r.Method, " ", r.URL.Path, " ", status))
 	}}
 	if tamper != nil {
-		tamper(rec, r, p.blobs.PeerHandler())
+		tamper(rec, r, p.handler)
 		return
 	}
-	p.blobs.PeerHandler().ServeHTTP(rec, r)
+	p.handler.ServeHTTP(rec, r)
 }
 
 type recorder struct {
@@ -364,12 +384,12 @@ func exceptPings(f func(http.ResponseWriter, *http.Request, http.Handler)) func(
 	}
 }
 
-// answers counts the requests for d that p answered so.
-func (p *peer) answers(method string, d digest.Digest, status int) int {
+// countResponses counts the requests for d that p answered so.
+func (p *peer) countResponses(method string, d digest.Digest, status int) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := 0
-	for _, s := range p.seen {
+	for _, s := range p.responses {
 		if s == fmt.Sprint(method, " /blobs/", d, " ", status) {
 			n++
 		}
@@ -407,9 +427,17 @@ func bytesOf(seed uint64, n int) []byte {
 func contentFor(t *testing.T, n int, fits func(digest.Digest) bool) ([]byte, digest.Digest) {
 	t.Helper()
 	b := bytesOf(1, n)
-	for i := range 100000 {
-		copy(b, fmt.Sprintf("%08d", i))
-		if d := digest.FromBytes(b); fits(d) {
+	const counterLen = 8 // only the end varies, so the rest is hashed once
+	prefix := sha256.New()
+	prefix.Write(b[:n-counterLen])
+	for i := range uint64(100000) {
+		binary.BigEndian.PutUint64(b[n-counterLen:], i)
+		sum, err := prefix.(hash.Cloner).Clone()
+		if err != nil {
+			t.Fatal(err)
+		}
+		sum.Write(b[n-counterLen:])
+		if d := digest.NewDigest(digest.SHA256, sum); fits(d) {
 			return b, d
 		}
 	}
@@ -479,16 +507,16 @@ func (c *cutAfter) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// gated passes n bytes of a body on and then waits for open.
-type gated struct {
+// gatedWriter passes n bytes of a body on and then waits for open.
+type gatedWriter struct {
 	http.ResponseWriter
 	left int
 	open <-chan struct{}
 }
 
-func (g *gated) Unwrap() http.ResponseWriter { return g.ResponseWriter }
+func (g *gatedWriter) Unwrap() http.ResponseWriter { return g.ResponseWriter }
 
-func (g *gated) Write(p []byte) (int, error) {
+func (g *gatedWriter) Write(p []byte) (int, error) {
 	done := 0
 	if g.left > 0 {
 		n, err := g.ResponseWriter.Write(p[:min(g.left, len(p))])

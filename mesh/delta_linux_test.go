@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 )
 
@@ -39,23 +40,25 @@ func (f *lostFile) Close() error {
 // and not the process.
 func TestUnreadableText(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
-	path := filepath.Join(t.TempDir(), "text")
-	_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
-		if cfg.Zone != "hub" {
-			return
-		}
-		cfg.Scratch = func(_ context.Context, r io.Reader, _ int64) (mesh.Scratch, error) {
-			f, err := os.Create(path)
-			if err != nil {
-				return nil, err
+	u := newUpgrade(t, shortText)
+	simnet.Run(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "text")
+		_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
+			if cfg.Zone != "hub" {
+				return
 			}
-			n, err := io.Copy(f, r)
-			return &lostFile{File: f, size: n}, err
+			cfg.Scratch = func(_ context.Context, r io.Reader, _ int64) (mesh.Scratch, error) {
+				f, err := os.Create(path)
+				if err != nil {
+					return nil, err
+				}
+				n, err := io.Copy(f, r)
+				return &lostFile{File: f, size: n}, err
+			}
+		}})
+		ship.mustRead(t, u.v2)
+		if got := ship.deltaResults(); got != "broken 1" {
+			t.Errorf("results: %s", got)
 		}
-	}})
-	ship.mustRead(t, u.v2)
-	if got := ship.results(); got != "broken 1" {
-		t.Errorf("results: %s", got)
-	}
+	})
 }

@@ -21,18 +21,19 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/line"
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
 
-// versions is the layers that the metadata would call earlier ones of others.
-type versions struct {
+// fakeRelatives is the layers that the metadata would call earlier ones of others.
+type fakeRelatives struct {
 	mu    sync.Mutex
 	bases map[digest.Digest][]digest.Digest
 }
 
-func (v *versions) Relatives(d digest.Digest, _ string, n int) ([]digest.Digest, error) {
+func (v *fakeRelatives) Relatives(d digest.Digest, _ string, n int) ([]digest.Digest, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.bases[d][:min(n, len(v.bases[d]))], nil
@@ -47,6 +48,11 @@ func (u upgrade) d2() digest.Digest { return digest.FromBytes(u.v2) }
 // upgrades has what newUpgrade returned, by the length of the texts: to compress them takes
 // longer than most tests.
 var upgrades sync.Map
+
+const (
+	shortText = 2 << 20         // its layer has two pieces, and takes over a second at thinRate
+	longText  = 8<<20 + 100_000 // its delta has three frames
+)
 
 // newUpgrade returns two layers whose texts have so many bytes and differ in few places. They
 // are the same for all tests.
@@ -81,15 +87,21 @@ func makeUpgrade(t testing.TB, text int) upgrade {
 		copy(renewed[at:], bytesOf(uint64(at>>20), freshText))
 	}
 	renewed = slices.Insert(renewed, len(renewed)/3, bytesOf(78, 1000)...)
-	return upgrade{packed(t, old), packed(t, renewed)}
+	return upgrade{gzipOf(t, old), gzipOf(t, renewed)}
 }
 
 // freshText is how many bytes are new in each frame of a long text.
-const freshText = 200_000
+const freshText = 80_000
 
-func packed(t testing.TB, text []byte) []byte {
+// gzipOf compresses at the level that takes the least CPU to recognise and to repeat.
+func gzipOf(t testing.TB, text []byte) []byte { return gzipAtLevel(t, gzip.BestSpeed, text) }
+
+func gzipAtLevel(t testing.TB, level int, text []byte) []byte {
 	var b bytes.Buffer
-	z := gzip.NewWriter(&b)
+	z, err := gzip.NewWriterLevel(&b, level)
+	if err != nil {
+		t.Fatal(err)
+	}
 	if _, err := z.Write(text); err != nil {
 		t.Fatal(err)
 	}
@@ -102,10 +114,10 @@ func packed(t testing.TB, text []byte) []byte {
 // thinRate is that of a link on which deltas pay.
 const thinRate = 1 << 20
 
-// upgrading is a cluster whose nodes take and give deltas, and know that u.v1 is an earlier
+// newDeltaCluster is a cluster whose nodes take and give deltas, and know that u.v1 is an earlier
 // version of u.v2.
-func upgrading(t testing.TB, u upgrade, opt option, zones ...string) *cluster {
-	known := &versions{bases: map[digest.Digest][]digest.Digest{u.d2(): {u.d1()}}}
+func newDeltaCluster(t testing.TB, u upgrade, opt option, zones ...string) *cluster {
+	known := &fakeRelatives{bases: map[digest.Digest][]digest.Digest{u.d2(): {u.d1()}}}
 	opt.patience = mesh.Patience{Answer: 20 * time.Second, Persist: time.Minute, Pause: 10 * time.Millisecond, Delta: time.Minute}
 	more := opt.config
 	opt.config = func(cfg *mesh.BlobsConfig) {
@@ -120,7 +132,7 @@ func upgrading(t testing.TB, u upgrade, opt option, zones ...string) *cluster {
 // hubAndShip returns two nodes of such a cluster: a hub with both versions of u, and a ship with the
 // old one.
 func hubAndShip(t testing.TB, u upgrade, opt option) (hub, ship *peer) {
-	c := upgrading(t, u, opt, "hub", "-ship")
+	c := newDeltaCluster(t, u, opt, "hub", "-ship")
 	hub, ship = c.nodes[0], c.nodes[1]
 	hub.hold(t, u.v1)
 	hub.hold(t, u.v2)
@@ -146,8 +158,8 @@ func (c *cluster) askDelta(p, other *peer, d, base digest.Digest) *http.Response
 	return resp
 }
 
-// came returns how many bytes of blobs came to p from other zones, and how many deltas saved.
-func (p *peer) came() (received, saved int64) {
+// receivedAndSaved returns how many bytes of blobs came to p from other zones, and how many deltas saved.
+func (p *peer) receivedAndSaved() (received, saved int64) {
 	list, _ := p.blobs.Traffic()
 	for _, r := range list {
 		received += r.Bytes
@@ -159,8 +171,8 @@ func (p *peer) came() (received, saved int64) {
 	return received, saved
 }
 
-// results returns how layers crossed to p, as "made 1, no_base 2".
-func (p *peer) results() string {
+// deltaResults returns how layers crossed to p, as "made 1, no_base 2".
+func (p *peer) deltaResults() string {
 	list, _ := p.blobs.Deltas()
 	var all []string
 	for _, r := range list {
@@ -173,24 +185,26 @@ func (p *peer) results() string {
 // to a zone that has the old one, and the zone has the very same bytes.
 func TestUpgradeCrossesAsDifference(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
-	_, ship := hubAndShip(t, u, option{})
-	ship.mustRead(t, u.v2)
-	until(t, "it is stored", func() bool { return ship.holds(u.d2()) })
-	received, saved := ship.came()
-	if whole := int64(len(u.v2)); received > whole/20 || received+saved != whole {
-		t.Errorf("%d bytes crossed for a layer of %d, and %d were saved", received, whole, saved)
-	}
-	if got := ship.results(); got != "made 1" {
-		t.Errorf("results: %s", got)
-	}
+	u := newUpgrade(t, shortText)
+	simnet.Run(t, func(t *testing.T) {
+		_, ship := hubAndShip(t, u, option{})
+		ship.mustRead(t, u.v2)
+		until(t, "it is stored", func() bool { return ship.holds(u.d2()) })
+		received, saved := ship.receivedAndSaved()
+		if whole := int64(len(u.v2)); received > whole/20 || received+saved != whole {
+			t.Errorf("%d bytes crossed for a layer of %d, and %d were saved", received, whole, saved)
+		}
+		if got := ship.deltaResults(); got != "made 1" {
+			t.Errorf("results: %s", got)
+		}
+	})
 }
 
 // TestBaseIsFound: the earlier version need not be the one that the metadata calls likeliest.
 func TestBaseIsFound(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
-	unrelated := packed(t, textOf(9, 400<<10))
+	u := newUpgrade(t, shortText)
+	unrelated := gzipOf(t, textOf(9, 400<<10))
 	var skipped []digest.Digest
 	for i := range 50 {
 		skipped = append(skipped, digest.FromString(fmt.Sprint("version ", i)))
@@ -199,14 +213,14 @@ func TestBaseIsFound(t *testing.T) {
 		"another layer of the image": {digest.FromBytes(unrelated)},
 		"many versions behind":       skipped,
 	} {
-		t.Run(name, func(t *testing.T) {
-			known := &versions{bases: map[digest.Digest][]digest.Digest{u.d2(): append(likelier, u.d1())}}
+		simulateCase(t, name, func(t *testing.T) {
+			known := &fakeRelatives{bases: map[digest.Digest][]digest.Digest{u.d2(): append(likelier, u.d1())}}
 			hub, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.Relatives = known }})
 			hub.hold(t, unrelated)
 			ship.hold(t, unrelated)
 			ship.mustRead(t, u.v2)
-			if received, _ := ship.came(); received > int64(len(u.v2))/20 {
-				t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), ship.results())
+			if received, _ := ship.receivedAndSaved(); received > int64(len(u.v2))/20 {
+				t.Errorf("%d bytes crossed for a layer of %d: %s", received, len(u.v2), ship.deltaResults())
 			}
 		})
 	}
@@ -216,7 +230,7 @@ func TestBaseIsFound(t *testing.T) {
 // the node can say why.
 func TestWholeLayers(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
+	u := newUpgrade(t, shortText)
 	small := newUpgrade(t, 100<<10)
 	for _, row := range []struct {
 		name  string
@@ -239,9 +253,8 @@ func TestWholeLayers(t *testing.T) {
 			}
 		}, want: "disk_full 1"},
 	} {
-		t.Run(row.name, func(t *testing.T) {
-			t.Parallel()
-			c := upgrading(t, row.u, option{config: row.cfg}, "hub", "-ship")
+		simulateCase(t, row.name, func(t *testing.T) {
+			c := newDeltaCluster(t, row.u, option{config: row.cfg}, "hub", "-ship")
 			hub, ship := c.nodes[0], c.nodes[1]
 			hub.hold(t, row.u.v2)
 			if row.there {
@@ -258,10 +271,10 @@ func TestWholeLayers(t *testing.T) {
 				})
 			}
 			ship.mustRead(t, row.u.v2)
-			if received, saved := ship.came(); received < int64(len(row.u.v2)) || saved > 0 {
+			if received, saved := ship.receivedAndSaved(); received < int64(len(row.u.v2)) || saved > 0 {
 				t.Errorf("%d bytes crossed, %d saved, of a layer of %d", received, saved, len(row.u.v2))
 			}
-			if got := ship.results(); got != row.want {
+			if got := ship.deltaResults(); got != row.want {
 				t.Errorf("results: %q, want %q", got, row.want)
 			}
 		})
@@ -272,76 +285,82 @@ func TestWholeLayers(t *testing.T) {
 // too, and nothing of the layer is sent to find out how quick that is.
 func TestAlwaysDeltas(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
-	for _, always := range []bool{false, true} {
-		_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.AlwaysDeltas = 0, always }})
-		if !always {
-			ship.blobs.RecordFastLink("hub")
+	u := newUpgrade(t, shortText)
+	simnet.Run(t, func(t *testing.T) {
+		for _, always := range []bool{false, true} {
+			_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) { cfg.ZoneRate, cfg.AlwaysDeltas = 0, always }})
+			if !always {
+				ship.blobs.RecordFastLink("hub")
+			}
+			ship.mustRead(t, u.v2)
+			received, _ := ship.receivedAndSaved()
+			if short := received < int64(len(u.v2))/20; short != always {
+				t.Errorf("always %v: %d bytes crossed for a layer of %d, %s", always, received, len(u.v2), ship.deltaResults())
+			}
 		}
-		ship.mustRead(t, u.v2)
-		received, _ := ship.came()
-		if short := received < int64(len(u.v2))/20; short != always {
-			t.Errorf("always %v: %d bytes crossed for a layer of %d, %s", always, received, len(u.v2), ship.results())
-		}
-	}
+	})
 }
 
 // TestUpgradeCrossesOnce: three nodes of a zone want the new version at once, and none of
 // them has all that it takes: one difference crosses.
 func TestUpgradeCrossesOnce(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
-	c := upgrading(t, u, option{}, "hub", "-hub", "-ship", "-ship", "-ship", "-ship")
-	c.nodes[0].hold(t, u.v2)
-	c.nodes[1].hold(t, u.v1) // the base lies at a neighbour of the sender
-	c.nodes[5].hold(t, u.v1) // and at one that does not ask
-	var asking sync.WaitGroup
-	for _, p := range c.nodes[2:5] {
-		asking.Go(func() {
-			if got, err := p.read(t.Context(), u.d2()); err != nil || !bytes.Equal(got, u.v2) {
-				t.Errorf("node %s: %d bytes, %v", p.id, len(got), err)
-			}
-		})
-	}
-	asking.Wait()
-	received := int64(0)
-	for _, p := range c.nodes[2:] {
-		n, _ := p.came()
-		received += n
-	}
-	if received > int64(len(u.v2))/20 {
-		t.Errorf("%d bytes crossed for a layer of %d", received, len(u.v2))
-	}
+	u := newUpgrade(t, shortText)
+	simnet.Run(t, func(t *testing.T) {
+		c := newDeltaCluster(t, u, option{}, "hub", "-hub", "-ship", "-ship", "-ship", "-ship")
+		c.nodes[0].hold(t, u.v2)
+		c.nodes[1].hold(t, u.v1) // the base lies at a neighbour of the sender
+		c.nodes[5].hold(t, u.v1) // and at one that does not ask
+		var asking sync.WaitGroup
+		for _, p := range c.nodes[2:5] {
+			asking.Go(func() {
+				if got, err := p.read(t.Context(), u.d2()); err != nil || !bytes.Equal(got, u.v2) {
+					t.Errorf("node %s: %d bytes, %v", p.id, len(got), err)
+				}
+			})
+		}
+		asking.Wait()
+		received := int64(0)
+		for _, p := range c.nodes[2:] {
+			n, _ := p.receivedAndSaved()
+			received += n
+		}
+		if received > int64(len(u.v2))/20 {
+			t.Errorf("%d bytes crossed for a layer of %d", received, len(u.v2))
+		}
+	})
 }
 
 // TestManyZonesOneDelta: ten zones ask for the same upgrade, and it is computed once.
 func TestManyZonesOneDelta(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
-	zones := []string{"hub"}
-	for i := range 10 {
-		zones = append(zones, fmt.Sprintf("-ship%d", i))
-	}
-	c := upgrading(t, u, option{}, zones...)
-	c.nodes[0].hold(t, u.v1)
-	c.nodes[0].hold(t, u.v2)
-	var asking sync.WaitGroup
-	for _, p := range c.nodes[1:] {
-		p.hold(t, u.v1)
-		asking.Go(func() {
-			if got, err := p.read(t.Context(), u.d2()); err != nil || !bytes.Equal(got, u.v2) {
-				t.Errorf("node %s: %d bytes, %v", p.id, len(got), err)
-			}
-		})
-	}
-	asking.Wait()
-	results := map[string]int{}
-	for _, p := range c.nodes[1:] {
-		results[p.results()]++
-	}
-	if results["made 1"] != 1 || results["reused 1"] != 9 {
-		t.Errorf("results %v", results)
-	}
+	u := newUpgrade(t, shortText)
+	simnet.Run(t, func(t *testing.T) {
+		zones := []string{"hub"}
+		for i := range 10 {
+			zones = append(zones, fmt.Sprintf("-ship%d", i))
+		}
+		c := newDeltaCluster(t, u, option{}, zones...)
+		c.nodes[0].hold(t, u.v1)
+		c.nodes[0].hold(t, u.v2)
+		var asking sync.WaitGroup
+		for _, p := range c.nodes[1:] {
+			p.hold(t, u.v1)
+			asking.Go(func() {
+				if got, err := p.read(t.Context(), u.d2()); err != nil || !bytes.Equal(got, u.v2) {
+					t.Errorf("node %s: %d bytes, %v", p.id, len(got), err)
+				}
+			})
+		}
+		asking.Wait()
+		results := map[string]int{}
+		for _, p := range c.nodes[1:] {
+			results[p.deltaResults()]++
+		}
+		if results["made 1"] != 1 || results["reused 1"] != 9 {
+			t.Errorf("results %v", results)
+		}
+	})
 }
 
 // deltaOnly applies a change to answers that are deltas.
@@ -358,90 +377,94 @@ func deltaOnly(change func(w http.ResponseWriter) http.ResponseWriter) func(http
 // the difference still comes.
 func TestGrowingUpgrade(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 10<<20)
-	c := upgrading(t, u, option{}, "hub", "-ship", "-ship")
-	hub := c.nodes[0]
-	hub.hold(t, u.v1)
-	hub.hold(t, u.v2)
-	c.nodes[1].hold(t, u.v1)
-	rest := make(chan struct{})
-	hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
-		return &gated{w, freshText * 3 / 2, rest} // the first frame, and some of the next
-	}))
-	var files []io.ReadCloser
-	for _, p := range c.nodes[1:] {
-		f, _, err := p.blobs.Open(t.Context(), u.d2())
-		if err != nil {
-			t.Fatal(err)
+	u := newUpgrade(t, longText)
+	simnet.Run(t, func(t *testing.T) {
+		c := newDeltaCluster(t, u, option{}, "hub", "-ship", "-ship")
+		hub := c.nodes[0]
+		hub.hold(t, u.v1)
+		hub.hold(t, u.v2)
+		c.nodes[1].hold(t, u.v1)
+		rest := make(chan struct{})
+		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
+			return &gatedWriter{w, freshText * 3 / 2, rest} // the first frame, and some of the next
+		}))
+		var files []io.ReadCloser
+		for _, p := range c.nodes[1:] {
+			f, _, err := p.blobs.Open(t.Context(), u.d2())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer f.Close()
+			begin := make([]byte, 1<<20)
+			if _, err := io.ReadFull(f, begin); err != nil || !bytes.Equal(begin, u.v2[:len(begin)]) {
+				t.Fatalf("node %s: the first bytes are others, %v", p.id, err)
+			}
+			files = append(files, f)
 		}
-		defer f.Close()
-		begin := make([]byte, 1<<20)
-		if _, err := io.ReadFull(f, begin); err != nil || !bytes.Equal(begin, u.v2[:len(begin)]) {
-			t.Fatalf("node %s: the first bytes are others, %v", p.id, err)
+		close(rest)
+		for _, f := range files {
+			if b, err := io.ReadAll(f); err != nil || !bytes.Equal(b, u.v2[1<<20:]) {
+				t.Errorf("the last %d bytes are others, %v", len(b), err)
+			}
 		}
-		files = append(files, f)
-	}
-	close(rest)
-	for _, f := range files {
-		if b, err := io.ReadAll(f); err != nil || !bytes.Equal(b, u.v2[1<<20:]) {
-			t.Errorf("the last %d bytes are others, %v", len(b), err)
-		}
-	}
+	})
 }
 
 // TestSlowDelta: the sender computes for longer than a source may be silent. The other nodes of
 // the zone wait for the one that gets the difference, and none begins a crossing of its own.
-// It runs alone, because the first frame must be encoded and rebuilt within a time limit.
 func TestSlowDelta(t *testing.T) {
-	u := newUpgrade(t, 10<<20)
-	c := upgrading(t, u, option{silence: 3 * time.Second}, "hub", "-ship", "-ship", "-ship", "-ship")
-	hub, ships := c.nodes[0], c.nodes[1:]
-	hub.hold(t, u.v1)
-	hub.hold(t, u.v2)
-	rest := make(chan struct{})
-	open := sync.OnceFunc(func() { close(rest) })
-	defer open()
-	var deltas atomic.Int64
-	hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
-		deltas.Add(1)
-		return &gated{w, freshText * 3 / 2, rest} // the first frame, and some of the next
-	}))
-	// The zone head may move a node to a better neighbour, which also counts as a replaced source.
-	var steps, moves atomic.Int64
-	for _, p := range ships {
-		p.hold(t, u.v1)
-		p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if !strings.HasSuffix(r.URL.Path, "/line") {
-				next.ServeHTTP(w, r)
-				return
-			}
-			steps.Add(1)
-			if serveChainStep(w, r, next) {
-				moves.Add(1)
-			}
-		})
-	}
-	pulls := pullAll(t, ships, u.v2)
-	until(t, "the others follow its copy", func() bool {
-		following := 0
+	t.Parallel()
+	u := newUpgrade(t, longText)
+	simnet.Run(t, func(t *testing.T) {
+		c := newDeltaCluster(t, u, option{silence: 3 * time.Second}, "hub", "-ship", "-ship", "-ship", "-ship")
+		hub, ships := c.nodes[0], c.nodes[1:]
+		hub.hold(t, u.v1)
+		hub.hold(t, u.v2)
+		rest := make(chan struct{})
+		open := sync.OnceFunc(func() { close(rest) })
+		defer open()
+		var deltas atomic.Int64
+		hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
+			deltas.Add(1)
+			return &gatedWriter{w, freshText * 3 / 2, rest} // the first frame, and some of the next
+		}))
+		// The zone head may move a node to a better neighbour, which also counts as a replaced source.
+		var steps, moves atomic.Int64
 		for _, p := range ships {
-			if p.blobs.Stats().BytesFromPeers >= 1<<20 {
-				following++
-			}
+			p.hold(t, u.v1)
+			p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if !strings.HasSuffix(r.URL.Path, "/line") {
+					next.ServeHTTP(w, r)
+					return
+				}
+				steps.Add(1)
+				if serveChainStep(w, r, next) {
+					moves.Add(1)
+				}
+			})
 		}
-		return following == len(ships)-1
+		pulls := pullAll(t, ships, u.v2)
+		until(t, "the others follow its copy", func() bool {
+			following := 0
+			for _, p := range ships {
+				if p.blobs.Stats().BytesFromPeers >= 1<<20 {
+					following++
+				}
+			}
+			return following == len(ships)-1
+		})
+		before := steps.Load()
+		until(t, "each says for 4 s that it waits", func() bool { return steps.Load() >= before+8*int64(len(ships)-1) })
+		open()
+		pulls.Wait()
+		replaced := int64(0)
+		for _, p := range ships {
+			replaced += p.store.Stats().SourcesReplaced
+		}
+		if n := deltas.Load(); n != 1 || replaced > moves.Load() {
+			t.Errorf("%d deltas were asked for, and %d sources replaced, %d of them by the zone head", n, replaced, moves.Load())
+		}
 	})
-	before := steps.Load()
-	until(t, "each says for 4 s that it waits", func() bool { return steps.Load() >= before+8*int64(len(ships)-1) })
-	open()
-	pulls.Wait()
-	replaced := int64(0)
-	for _, p := range ships {
-		replaced += p.store.Stats().SourcesReplaced
-	}
-	if n := deltas.Load(); n != 1 || replaced > moves.Load() {
-		t.Errorf("%d deltas were asked for, and %d sources replaced, %d of them by the zone head", n, replaced, moves.Load())
-	}
 }
 
 // serveChainStep has next answer a report to the zone head. It reports whether the answer moves a node
@@ -463,7 +486,7 @@ func serveChainStep(w http.ResponseWriter, r *http.Request, next http.Handler) (
 // bytes, of that or of the layer itself.
 func TestDeltaFails(t *testing.T) {
 	t.Parallel()
-	long, short := newUpgrade(t, 10<<20), newUpgrade(t, 3<<20)
+	long, short := newUpgrade(t, longText), newUpgrade(t, shortText)
 	half := freshText * 3 / 2
 	flipOne := func(p *peer) { p.damage(t, short.d1(), flip(int64(len(short.v1)/2))) }
 	for _, row := range []struct {
@@ -486,19 +509,18 @@ func TestDeltaFails(t *testing.T) {
 			return &cutAfter{w, 1}
 		}},
 		{name: "another encoder makes other bytes", want: "broken 1", tamper: func(w http.ResponseWriter, _ int32) http.ResponseWriter {
-			return &spoiled{ResponseWriter: w, kind: 1}
+			return &recordCorrupter{ResponseWriter: w, kind: 1}
 		}},
 		{name: "a seal does not fit", want: "broken 1", tamper: func(w http.ResponseWriter, _ int32) http.ResponseWriter {
-			return &spoiled{ResponseWriter: w, kind: 2}
+			return &recordCorrupter{ResponseWriter: w, kind: 2}
 		}},
 		{name: "a frame is damaged", want: "broken 1", tamper: func(w http.ResponseWriter, _ int32) http.ResponseWriter {
-			return &spoiled{ResponseWriter: w, kind: 4}
+			return &recordCorrupter{ResponseWriter: w, kind: 4}
 		}},
 		{name: "the base is damaged at the receiver", want: "broken 1", before: func(_, ship *peer) { flipOne(ship) }, gone: 2},
 		{name: "the base is damaged at the sender", want: "broken 1", before: func(hub, _ *peer) { flipOne(hub) }, gone: 1},
 	} {
-		t.Run(row.name, func(t *testing.T) {
-			t.Parallel()
+		simulateCase(t, row.name, func(t *testing.T) {
 			u := short
 			if strings.Contains(row.name, "breaks") {
 				u = long // some of it is there before
@@ -512,10 +534,10 @@ func TestDeltaFails(t *testing.T) {
 				hub.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter { return row.tamper(w, n.Add(1)) }))
 			}
 			ship.mustRead(t, u.v2)
-			if got := ship.results(); got != row.want {
+			if got := ship.deltaResults(); got != row.want {
 				t.Errorf("results: %q, want %q", got, row.want)
 			}
-			if received, _ := ship.came(); row.want == "reused 1" && received > freshText*7/2 {
+			if received, _ := ship.receivedAndSaved(); row.want == "reused 1" && received > freshText*7/2 {
 				t.Errorf("%d bytes crossed for a difference of some %d", received, 3*freshText)
 			}
 			if row.gone > 0 {
@@ -525,16 +547,16 @@ func TestDeltaFails(t *testing.T) {
 	}
 }
 
-// spoiled changes a byte of the first record of one kind.
-type spoiled struct {
+// recordCorrupter changes a byte of the first record of one kind.
+type recordCorrupter struct {
 	http.ResponseWriter
 	kind byte
 	done bool
 }
 
-func (s *spoiled) Unwrap() http.ResponseWriter { return s.ResponseWriter }
+func (s *recordCorrupter) Unwrap() http.ResponseWriter { return s.ResponseWriter }
 
-func (s *spoiled) Write(p []byte) (int, error) {
+func (s *recordCorrupter) Write(p []byte) (int, error) {
 	p = slices.Clone(p)
 	for at := 0; !s.done && at+4 < len(p); {
 		n := int(p[at+1])<<16 | int(p[at+2])<<8 | int(p[at+3])
@@ -551,79 +573,85 @@ func (s *spoiled) Write(p []byte) (int, error) {
 // TestSenderDies: another node of its zone goes on.
 func TestSenderDies(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 10<<20)
-	c := upgrading(t, u, option{replicas: 2}, "hub", "hub", "-ship")
-	ship := c.nodes[2]
-	ship.hold(t, u.v1)
-	var dead atomic.Pointer[peer]
-	for _, p := range c.nodes[:2] {
-		p.hold(t, u.v1)
-		p.hold(t, u.v2)
-		p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if r.Method == http.MethodGet && r.Header.Get("A-IM") != "" && dead.CompareAndSwap(nil, p) {
-				w = &cutAfter{w, freshText * 3 / 2}
-			} else if dead.Load() == p {
-				panic(http.ErrAbortHandler)
-			}
-			next.ServeHTTP(w, r)
-		})
-	}
-	ship.mustRead(t, u.v2)
-	if received, _ := ship.came(); received > int64(len(u.v2))/2 {
-		t.Errorf("%d bytes crossed for a layer of %d", received, len(u.v2))
-	}
+	u := newUpgrade(t, longText)
+	simnet.Run(t, func(t *testing.T) {
+		c := newDeltaCluster(t, u, option{replicas: 2}, "hub", "hub", "-ship")
+		ship := c.nodes[2]
+		ship.hold(t, u.v1)
+		var dead atomic.Pointer[peer]
+		for _, p := range c.nodes[:2] {
+			p.hold(t, u.v1)
+			p.hold(t, u.v2)
+			p.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if r.Method == http.MethodGet && r.Header.Get("A-IM") != "" && dead.CompareAndSwap(nil, p) {
+					w = &cutAfter{w, freshText * 3 / 2}
+				} else if dead.Load() == p {
+					panic(http.ErrAbortHandler)
+				}
+				next.ServeHTTP(w, r)
+			})
+		}
+		ship.mustRead(t, u.v2)
+		if received, _ := ship.receivedAndSaved(); received > int64(len(u.v2))/2 {
+			t.Errorf("%d bytes crossed for a layer of %d", received, len(u.v2))
+		}
+	})
 }
 
 // TestDeltaResumesAtItsSender: after a break it does not begin anew at another node that has
 // the layer.
 func TestDeltaResumesAtItsSender(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 10<<20)
-	c := upgrading(t, u, option{replicas: 2}, "hub", "hub", "-ship")
-	ship := c.nodes[2]
-	ship.hold(t, u.v1)
-	var broke atomic.Bool
-	for _, p := range c.nodes[:2] {
-		p.hold(t, u.v1)
-		p.hold(t, u.v2)
-		p.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
-			if broke.CompareAndSwap(false, true) {
-				return &cutAfter{w, freshText * 3 / 2}
-			}
-			return w
-		}))
-	}
-	ship.mustRead(t, u.v2)
-	if got := ship.results(); got != "reused 1" {
-		t.Errorf("results: %s", got)
-	}
+	u := newUpgrade(t, longText)
+	simnet.Run(t, func(t *testing.T) {
+		c := newDeltaCluster(t, u, option{replicas: 2}, "hub", "hub", "-ship")
+		ship := c.nodes[2]
+		ship.hold(t, u.v1)
+		var broke atomic.Bool
+		for _, p := range c.nodes[:2] {
+			p.hold(t, u.v1)
+			p.hold(t, u.v2)
+			p.setTamper(deltaOnly(func(w http.ResponseWriter) http.ResponseWriter {
+				if broke.CompareAndSwap(false, true) {
+					return &cutAfter{w, freshText * 3 / 2}
+				}
+				return w
+			}))
+		}
+		ship.mustRead(t, u.v2)
+		if got := ship.deltaResults(); got != "reused 1" {
+			t.Errorf("results: %s", got)
+		}
+	})
 }
 
 // TestLyingDelta: a node sends a difference that makes another layer, with seals that fit. No
 // client gets all of that, and the next one the right bytes.
 func TestLyingDelta(t *testing.T) {
 	t.Parallel()
-	u := newUpgrade(t, 3<<20)
-	wrong := newUpgrade(t, 3<<20+2)
-	c := upgrading(t, u, option{}, "hub", "-ship")
-	hub, ship := c.nodes[0], c.nodes[1]
-	for _, b := range [][]byte{u.v1, u.v2, wrong.v2} {
-		hub.hold(t, b)
-	}
-	ship.hold(t, u.v1)
-	hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if r.Method == http.MethodGet && r.Header.Get("A-IM") != "" {
-			r.URL.Path = "/blobs/" + wrong.d2().String()
+	u := newUpgrade(t, shortText)
+	wrong := newUpgrade(t, shortText+2)
+	simnet.Run(t, func(t *testing.T) {
+		c := newDeltaCluster(t, u, option{}, "hub", "-ship")
+		hub, ship := c.nodes[0], c.nodes[1]
+		for _, b := range [][]byte{u.v1, u.v2, wrong.v2} {
+			hub.hold(t, b)
 		}
-		next.ServeHTTP(w, r)
+		ship.hold(t, u.v1)
+		hub.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			if r.Method == http.MethodGet && r.Header.Get("A-IM") != "" {
+				r.URL.Path = "/blobs/" + wrong.d2().String()
+			}
+			next.ServeHTTP(w, r)
+		})
+		if got, err := ship.read(t.Context(), u.d2()); err == nil || len(got) >= len(wrong.v2) {
+			t.Fatalf("read %d bytes of another layer, %v", len(got), err)
+		}
+		ship.mustRead(t, u.v2)
+		if !hasWarning(ship.log.String(), hub.id, u.d2()) {
+			t.Errorf("no warning that names node and digest:\n%s", ship.log)
+		}
 	})
-	if got, err := ship.read(t.Context(), u.d2()); err == nil || len(got) >= len(wrong.v2) {
-		t.Fatalf("read %d bytes of another layer, %v", len(got), err)
-	}
-	ship.mustRead(t, u.v2)
-	if !warned(ship.log.String(), hub.id, u.d2()) {
-		t.Errorf("no warning that names node and digest:\n%s", ship.log)
-	}
 }
 
 // trickle sends a body as a thin link would: some bytes at each tick.
@@ -653,15 +681,10 @@ func (s *trickle) Write(p []byte) (int, error) {
 	return done, nil
 }
 
-// runOnMeasuredLink runs transfer as a subtest, and compares the results of its receiver with want. A node that waits
-// for the CPU during its sample rightly measures loopback as slow, so a case that needs a fast link gets five tries.
+// runOnMeasuredLink runs transfer as a subtest, and compares the results of its receiver with want.
 func runOnMeasuredLink(t *testing.T, name, want string, transfer func(*testing.T) (receiver *peer)) {
-	t.Run(name, func(t *testing.T) {
-		got := transfer(t).results()
-		for try := 1; try < 5 && want == "fast 1" && got != want; try++ {
-			got = transfer(t).results()
-		}
-		if got != want {
+	simulateCase(t, name, func(t *testing.T) {
+		if got := transfer(t).deltaResults(); got != want {
 			t.Errorf("results: %q, want %q", got, want)
 		}
 	})
@@ -669,9 +692,9 @@ func runOnMeasuredLink(t *testing.T, name, want string, transfer func(*testing.T
 
 // TestUnknownLink: nothing is known of a link. The layer begins to cross as it is; once the
 // link turns out to be thin, the difference does the rest.
-// It runs alone, because the nodes must measure loopback as a fast link.
 func TestUnknownLink(t *testing.T) {
-	u := newUpgrade(t, 3<<20)
+	t.Parallel()
+	u := newUpgrade(t, shortText)
 	for _, row := range []struct {
 		name string
 		thin bool
@@ -690,7 +713,7 @@ func TestUnknownLink(t *testing.T) {
 				})
 			}
 			ship.mustRead(t, u.v2)
-			if received, _ := ship.came(); row.thin && received > int64(len(u.v2))/10 {
+			if received, _ := ship.receivedAndSaved(); row.thin && received > int64(len(u.v2))/10 {
 				t.Errorf("%d bytes crossed for a layer of %d", received, len(u.v2))
 			}
 			return ship
@@ -700,9 +723,9 @@ func TestUnknownLink(t *testing.T) {
 
 // TestPushCrossesAsDifference: the copies that a push makes in other zones come as a
 // difference too, or the receiver counts why they do not.
-// It runs alone, because the nodes must measure loopback as a fast link.
 func TestPushCrossesAsDifference(t *testing.T) {
-	u := newUpgrade(t, 3<<20)
+	t.Parallel()
+	u := newUpgrade(t, shortText)
 	for _, row := range []struct {
 		name, want string
 		rate       int64 // 0: nothing is known of the link
@@ -719,8 +742,8 @@ func TestPushCrossesAsDifference(t *testing.T) {
 		{name: "a sender that serves nothing", rate: thinRate, oneWay: true, want: "broken 1"},
 	} {
 		runOnMeasuredLink(t, row.name, row.want, func(t *testing.T) *peer {
-			known := &pushing{repo: "team/app", base: u.d1()}
-			c := upgrading(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
+			known := &pushRelatives{repo: "team/app", base: u.d1()}
+			c := newDeltaCluster(t, u, option{replicas: 2, config: func(cfg *mesh.BlobsConfig) {
 				cfg.Relatives, cfg.ZoneRate = known, row.rate
 				if row.never && cfg.Zone == "hub" {
 					cfg.Scratch = nil
@@ -767,13 +790,13 @@ func TestPushCrossesAsDifference(t *testing.T) {
 	}
 }
 
-// pushing knows the earlier version of a blob that nothing names, by where it is pushed.
-type pushing struct {
+// pushRelatives knows the earlier version of a blob that nothing names, by where it is pushed.
+type pushRelatives struct {
 	repo string
 	base digest.Digest
 }
 
-func (p *pushing) Relatives(_ digest.Digest, repo string, _ int) ([]digest.Digest, error) {
+func (p *pushRelatives) Relatives(_ digest.Digest, repo string, _ int) ([]digest.Digest, error) {
 	if repo != p.repo {
 		return nil, nil
 	}

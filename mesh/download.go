@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
 	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // download is the Sender that finds sources for one blob, one after another, while the store writes
@@ -35,7 +36,7 @@ type download struct {
 
 	clientWaiting atomic.Bool // a client waits for the stream
 	wasDemoted    atomic.Bool // the stream is background work unless clientWaiting is set, as that of a repair is
-	announcing    sync.Mutex  // keeps the requests of announcePriority in order
+	announcing    lock.Mutex  // keeps the requests of announcePriority in order
 	isProbing     atomic.Bool // abandonIfZoneIsSilent is checking the current source
 	isStranded    atomic.Bool // no node that is up has the rest of the blob, see recordFailedRound
 	strandedAt    time.Time   // when isStranded was set
@@ -69,8 +70,9 @@ type download struct {
 // newDownload returns a download of d that has not started. The store starts it by calling Next.
 func (b *Blobs) newDownload(d digest.Digest, usesZoneHead bool) *download {
 	dl := &download{
-		b: b, digest: d, usesZoneHead: usesZoneHead, size: -1, maxOffset: -1, storesCopy: true, position: chainPosition{placeKnown: make(chan struct{})},
-		tried: map[string]bool{}, denied: map[string]bool{}, contributors: map[string]bool{},
+		b: b, digest: d, usesZoneHead: usesZoneHead, size: -1, maxOffset: -1, storesCopy: true,
+		position: chainPosition{placeKnown: make(chan struct{})},
+		tried:    map[string]bool{}, denied: map[string]bool{}, contributors: map[string]bool{},
 	}
 	dl.delta.Receiver = b.deltas.NewReceiver(d, dl)
 	return dl
@@ -171,7 +173,8 @@ func (dl *download) openSourceWithRetry(ctx context.Context, off int64) (io.Read
 			return nil, 0, err
 		}
 		// A lazy puller retries or turns elsewhere, but only after an error.
-		if time.Now().After(dl.deadline) || (time.Since(began) > dl.b.self.Timeouts.Stall && dl.b.demands.summarize(dl.digest).hasOnlyShortReads()) {
+		isTooLateForShortReads := time.Since(began) > dl.b.self.Timeouts.Stall && dl.b.demands.summarize(dl.digest).hasOnlyShortReads()
+		if time.Now().After(dl.deadline) || isTooLateForShortReads {
 			return nil, 0, oci.ErrUnavailable.Because("no source for the rest of the blob")
 		}
 		select {

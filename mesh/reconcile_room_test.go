@@ -11,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/node/disk"
 )
@@ -24,13 +25,13 @@ func roomForThree(node int, cfg *disk.Config) {
 	}
 }
 
-// rankedMirrors is an Outside whose blobs a tag leads to, except those in ranks.
-type rankedMirrors struct {
-	mirrors
+// rankedUpstreams is an Outside whose blobs a tag leads to, except those in ranks.
+type rankedUpstreams struct {
+	fakeUpstreams
 	ranks map[digest.Digest]mesh.EvictionRank
 }
 
-func (m rankedMirrors) EvictionRanks(ds []digest.Digest) (ranks []mesh.EvictionRank, err error) {
+func (m rankedUpstreams) EvictionRanks(ds []digest.Digest) (ranks []mesh.EvictionRank, err error) {
 	for _, d := range ds {
 		rank, ok := m.ranks[d]
 		if !ok {
@@ -44,7 +45,7 @@ func (m rankedMirrors) EvictionRanks(ds []digest.Digest) (ranks []mesh.EvictionR
 func cachedContent(i int) []byte { return bytesOf(uint64(i), cachedSize) }
 
 // cacheMirrored stores a mirrored blob on p for each age.
-func cacheMirrored(t *testing.T, p *peer, names *metadata, ages ...time.Duration) (blobs []digest.Digest) {
+func cacheMirrored(t *testing.T, p *peer, names *fakeNames, ages ...time.Duration) (blobs []digest.Digest) {
 	t.Helper()
 	for i, age := range ages {
 		d := digest.FromBytes(cachedContent(i))
@@ -100,12 +101,12 @@ func TestWriteEvicts(t *testing.T) {
 		{name: "but not one in use", ages: []time.Duration{time.Hour, 4 * day, day}, ranks: map[int]mesh.EvictionRank{0: mesh.RankUntagged}, held: []int{0, 2}},
 		{name: "blobs that a wrong clock dated ahead before the one in use", ages: []time.Duration{-decade, time.Minute, -decade}, size: 2 * cachedSize, held: []int{1}},
 	} {
-		t.Run(row.name, func(t *testing.T) {
-			upstreams := rankedMirrors{mirrors{asked: true}, map[digest.Digest]mesh.EvictionRank{}}
+		simulateCase(t, row.name, func(t *testing.T) {
+			upstreams := rankedUpstreams{fakeUpstreams{isRefetchable: true}, map[digest.Digest]mesh.EvictionRank{}}
 			for i, rank := range row.ranks {
 				upstreams.ranks[digest.FromBytes(cachedContent(i))] = rank
 			}
-			c, names := healing(t, option{disk: roomForThree, config: func(cfg *mesh.BlobsConfig) {
+			c, names := newReconcilingCluster(t, option{disk: roomForThree, config: func(cfg *mesh.BlobsConfig) {
 				cfg.Outside, cfg.Settle = upstreams, max(row.settle, cfg.Settle)
 			}}, "a")
 			if row.ages == nil {
@@ -121,7 +122,7 @@ func TestWriteEvicts(t *testing.T) {
 				unapplied[blobs[i]] = true
 			}
 			names.mu.Lock()
-			names.behind, names.unapplied = row.noLeader, unapplied
+			names.isStale, names.unapplied = row.noLeader, unapplied
 			names.mu.Unlock()
 			content := bytesOf(9, max(row.size, cachedSize))
 			err := p.blobs.Put(t.Context(), digest.FromBytes(content), int64(len(content)), bytes.NewReader(content))
@@ -136,17 +137,17 @@ func TestWriteEvicts(t *testing.T) {
 // A copy of a pushed blob makes room only if its owner confirms another.
 func TestWriteKeepsUnconfirmedCopies(t *testing.T) {
 	t.Parallel()
-	for name, spoil := range map[string]func(c *cluster, d digest.Digest){
+	for name, inject := range map[string]func(c *cluster, d digest.Digest){
 		"the owner lacks it": func(c *cluster, d digest.Digest) { c.nodes[1].lose(c.t, d) },
 		"the owner is down":  func(c *cluster, _ digest.Digest) { c.setDown(c.nodes[1], true) },
 	} {
-		t.Run(name, func(t *testing.T) {
-			c, names := healing(t, option{disk: roomForThree}, "-a", "a")
+		simulateCase(t, name, func(t *testing.T) {
+			c, names := newReconcilingCluster(t, option{disk: roomForThree}, "-a", "a")
 			blobs := cacheMirrored(t, c.nodes[0], names, time.Hour, time.Hour, time.Hour)
 			for i, d := range blobs {
 				names.want(d, cachedSize)
 				c.nodes[1].hold(t, cachedContent(i))
-				spoil(c, d)
+				inject(c, d)
 			}
 			content := cachedContent(9)
 			if err := c.nodes[0].store.Put(t.Context(), digest.FromBytes(content), cachedSize, bytes.NewReader(content)); !errors.Is(err, oci.ErrDiskFull) {
@@ -161,53 +162,59 @@ func TestWriteKeepsUnconfirmedCopies(t *testing.T) {
 func TestRoomIsKeptAhead(t *testing.T) {
 	t.Parallel()
 	const n = 30
-	c, names := healing(t, option{
-		disk:   func(_ int, cfg *disk.Config) { cfg.Capacity = n*cachedSize + cachedSize/4 },
-		config: func(cfg *mesh.BlobsConfig) { cfg.Outside = mirrors{asked: true} },
-	}, "a")
-	p := c.nodes[0]
-	blobs := cacheMirrored(t, p, names, slices.Repeat([]time.Duration{time.Hour}, n)...)
-	until(t, "a further blob fits", func() bool { return p.store.Fits(cachedSize) })
-	if held := slices.DeleteFunc(blobs, func(d digest.Digest) bool { return !p.holds(d) }); len(held) < n-n/10 {
-		t.Errorf("only %d of %d blobs are left", len(held), n)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		c, names := newReconcilingCluster(t, option{
+			disk:   func(_ int, cfg *disk.Config) { cfg.Capacity = n*cachedSize + cachedSize/4 },
+			config: func(cfg *mesh.BlobsConfig) { cfg.Outside = fakeUpstreams{isRefetchable: true} },
+		}, "a")
+		p := c.nodes[0]
+		blobs := cacheMirrored(t, p, names, slices.Repeat([]time.Duration{time.Hour}, n)...)
+		until(t, "a further blob fits", func() bool { return p.store.Fits(cachedSize) })
+		if held := slices.DeleteFunc(blobs, func(d digest.Digest) bool { return !p.holds(d) }); len(held) < n-n/10 {
+			t.Errorf("only %d of %d blobs are left", len(held), n)
+		}
+	})
 }
 
 // A blob that is pulled while the clock is decades behind the log outlasts those used long ago.
 func TestClockBehindKeepsBlobInUse(t *testing.T) {
 	t.Parallel()
-	logTime := time.Now().AddDate(50, 0, 0)
-	c, names := healing(t, option{
-		disk: func(i int, cfg *disk.Config) {
-			roomForThree(i, cfg)
-			cfg.EarliestTime = func() time.Time { return logTime }
-		},
-		config: func(cfg *mesh.BlobsConfig) { cfg.Outside = mirrors{asked: true} },
-	}, "a")
-	p := c.nodes[0]
-	names.clock = logTime
-	blobs := cacheMirrored(t, p, names, 0, 0, 0)
-	for i, d := range blobs {
-		if err := os.Chtimes(p.file(d), time.Time{}, logTime.AddDate(0, 0, i-90)); err != nil {
-			t.Fatal(err)
+	simnet.Run(t, func(t *testing.T) {
+		logTime := time.Now().AddDate(50, 0, 0)
+		c, names := newReconcilingCluster(t, option{
+			disk: func(i int, cfg *disk.Config) {
+				roomForThree(i, cfg)
+				cfg.EarliestTime = func() time.Time { return logTime }
+			},
+			config: func(cfg *mesh.BlobsConfig) { cfg.Outside = fakeUpstreams{isRefetchable: true} },
+		}, "a")
+		p := c.nodes[0]
+		names.clock = logTime
+		blobs := cacheMirrored(t, p, names, 0, 0, 0)
+		for i, d := range blobs {
+			if err := os.Chtimes(p.file(d), time.Time{}, logTime.AddDate(0, 0, i-90)); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	p.mustRead(t, cachedContent(0))
-	p.hold(t, cachedContent(9))
-	wantHeld(t, p, blobs, 0, 2)
+		p.mustRead(t, cachedContent(0))
+		p.hold(t, cachedContent(9))
+		wantHeld(t, p, blobs, 0, 2)
+	})
 }
 
 // Below the floor the whole cache goes, except a blob whose client is about to open it.
 func TestFloorSparesFreshBlob(t *testing.T) {
 	t.Parallel()
-	c, names := healing(t, option{
-		disk:   func(_ int, cfg *disk.Config) { cfg.MinFree = 1 << 60 },
-		config: func(cfg *mesh.BlobsConfig) { cfg.Outside = mirrors{asked: true} },
-	}, "a")
-	p := c.nodes[0]
-	blobs := cacheMirrored(t, p, names, 0, time.Hour)
-	until(t, "the old blob is evicted", func() bool { return !p.holds(blobs[1]) })
-	wantHeld(t, p, blobs, 0)
+	simnet.Run(t, func(t *testing.T) {
+		c, names := newReconcilingCluster(t, option{
+			disk:   func(_ int, cfg *disk.Config) { cfg.MinFree = 1 << 60 },
+			config: func(cfg *mesh.BlobsConfig) { cfg.Outside = fakeUpstreams{isRefetchable: true} },
+		}, "a")
+		p := c.nodes[0]
+		blobs := cacheMirrored(t, p, names, 0, time.Hour)
+		until(t, "the old blob is evicted", func() bool { return !p.holds(blobs[1]) })
+		wantHeld(t, p, blobs, 0)
+	})
 }
 
 // TestOversizedBlobEvictsNothing: a blob that is larger than the cache is served, and costs no other copy, neither for
@@ -215,8 +222,8 @@ func TestFloorSparesFreshBlob(t *testing.T) {
 func TestOversizedBlobEvictsNothing(t *testing.T) {
 	t.Parallel()
 	for name, limitDisk := range map[string]func(int, *disk.Config){"large disk": nil, "small disk": roomForThree} {
-		t.Run(name, func(t *testing.T) {
-			c, names := healing(t, option{replicas: 1, disk: limitDisk, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 2 * cachedSize }}, "-a", "a")
+		simulateCase(t, name, func(t *testing.T) {
+			c, names := newReconcilingCluster(t, option{replicas: 1, disk: limitDisk, config: func(cfg *mesh.BlobsConfig) { cfg.CacheSize = 2 * cachedSize }}, "-a", "a")
 			reader, owner := c.nodes[0], c.nodes[1]
 			var blobs []digest.Digest
 			for i, size := range []int{cachedSize, cachedSize, 3 * cachedSize} {

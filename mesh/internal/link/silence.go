@@ -226,7 +226,8 @@ func (s *SilentZones) Announce(ctx context.Context, zone string) {
 // and marks that zone as silent.
 func (s *SilentZones) ServeNotice(w http.ResponseWriter, r *http.Request) error {
 	zone := r.URL.Query().Get("zone")
-	if caller, known := s.self.Members.Ring().Node(peer.Caller(r.Context())); !known || caller.Zone != s.self.Zone || zone == s.self.Zone || !s.self.IsKnownZone(zone) {
+	caller, known := s.self.Members.Ring().Node(peer.Caller(r.Context()))
+	if !known || caller.Zone != s.self.Zone || zone == s.self.Zone || !s.self.IsKnownZone(zone) {
 		return oci.ErrUnsupported.Because("only a node of this zone can report another zone as silent, not %.40q", zone)
 	}
 	s.add(zone)
