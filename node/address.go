@@ -29,13 +29,13 @@ func (c Config) chooseAdvertiseHost(ctx context.Context) (host string, guess boo
 	if host := c.configuredAdvertiseHost(); host != "" {
 		return host, false
 	}
-	if ip := net.ParseIP(c.addressChange.to); ip != nil && slices.ContainsFunc(c.network.Stack().LocalIPs(), ip.Equal) {
+	if ip := net.ParseIP(c.addressChange.to); ip != nil && slices.ContainsFunc(c.Network.Stack().LocalIPs(), ip.Equal) {
 		return c.addressChange.to, c.addressChange.isGuess
 	}
 	if host := c.localHostFromRoutes(ctx, nil); host != "" {
 		return host, false
 	}
-	return cmp.Or(firstGlobalUnicast(c.network.Stack().LocalIPs(), nil), "127.0.0.1"), true
+	return cmp.Or(firstGlobalUnicast(c.Network.Stack().LocalIPs(), nil), "127.0.0.1"), true
 }
 
 // firstGlobalUnicast returns the first address in own that other machines could use and that is not
@@ -63,7 +63,7 @@ func (c Config) localHostFromRoutes(ctx context.Context, memberAddrs []string) s
 	targets = append(targets, "192.0.2.1:9", "[2001:db8::1]:9") // documentation addresses (RFC 5737, RFC 3849), used only to look up the default route
 	targets = append(targets, memberAddrs...)
 	for _, target := range targets {
-		if ip := c.network.Stack().SourceIP(ctx, target); ip != nil {
+		if ip := c.Network.Stack().SourceIP(ctx, target); ip != nil {
 			return ip.String()
 		}
 	}
@@ -93,14 +93,14 @@ func (n *Node) watchAddress(ctx context.Context) {
 	if n.cfg.configuredAdvertiseHost() != "" {
 		return
 	}
-	before := n.cfg.network.Stack().LocalIPs()
+	before := n.cfg.Network.Stack().LocalIPs()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(n.cfg.timing().addressCheckInterval):
 		}
-		current := n.cfg.network.Stack().LocalIPs()
+		current := n.cfg.Network.Stack().LocalIPs()
 		hasChosen := slices.ContainsFunc(current, chosen.Equal)
 		if hasChosen {
 			before = current

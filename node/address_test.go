@@ -31,8 +31,8 @@ func TestAddressChanges(t *testing.T) {
 		var has atomic.Pointer[net.IP] // the address of the machine, nil before it has a network
 		cfg := c.config(1)
 		cfg.PeerListen, cfg.GossipListen = "0.0.0.0:0", "0.0.0.0:0"
-		cfg.network = network.New(routedStack{
-			Stack: cfg.network.Stack(),
+		cfg.Network = network.New(routedStack{
+			Stack: cfg.Network.Stack(),
 			localAddrFor: func(context.Context, string) net.IP {
 				if ip := has.Load(); ip != nil {
 					return *ip
@@ -89,7 +89,7 @@ func TestAddressChangesWithoutRoute(t *testing.T) {
 		looks := [][]net.IP{{old}, {old, bridge}, {bridge}, {bridge, next}}
 		member := newCluster(t, 1).nodes[0]
 		n := &Node{trust: member.trust, catalog: member.catalog, peerAddr: "192.0.2.1:5001", fatal: make(chan error, 1)}
-		n.cfg = Config{Quick: true, PeerListen: "0.0.0.0:5001", network: network.New(routedStack{
+		n.cfg = Config{Quick: true, PeerListen: "0.0.0.0:5001", Network: network.New(routedStack{
 			localAddrFor: func(context.Context, string) net.IP { return nil },
 			localAddrs: func() []net.IP {
 				now := looks[0]

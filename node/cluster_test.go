@@ -96,7 +96,7 @@ func (c *cluster) config(i int) Config {
 		Weight:       1,
 		passwordCost: 4, // the lowest of bcrypt
 		Quick:        true,
-		network:      network.New(simnet.Of(c.t).Host(fmt.Sprintf("n%d", i))),
+		Network:      network.New(simnet.Of(c.t).Host(fmt.Sprintf("n%d", i))),
 		adjustTiming: toleratePauses,
 		Drain:        time.Second,
 		Log:          testLog(c.t).With("node", i),

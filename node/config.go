@@ -117,8 +117,10 @@ type Config struct {
 	// EdgeCA is a PEM file of further authorities for the centre's certificate. It is optional.
 	EdgeCA string
 
+	// Network listens and dials for the node. The zero value is the machine's network.
+	Network network.Network
+
 	sizes         parsedSizes         // the sizes and rates, parsed
-	network       network.Network     // the zero value selects the real network
 	addressChange addressChangedError // set when Run restarts the node with a new address
 	isRecoveryDue bool                // set when Run restarts the node that was chosen to recover the mesh
 	aloneTimeout  time.Duration       // metadata.Timing.Alone, for tests

@@ -155,7 +155,7 @@ func (c Config) checkCanListenOnHost(addr string) error {
 	if host == "" {
 		return nil
 	}
-	ln, err := c.network.Stack().Listen("tcp", net.JoinHostPort(host, "0"))
+	ln, err := c.Network.Stack().Listen("tcp", net.JoinHostPort(host, "0"))
 	if err != nil {
 		return fmt.Errorf("this machine cannot listen on %s: %w", host, errors.Unwrap(err))
 	}
@@ -171,6 +171,6 @@ func (c Config) checkHostResolves(host string) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
-	_, err := c.network.Stack().LookupNetIP(ctx, "ip", host)
+	_, err := c.Network.Stack().LookupNetIP(ctx, "ip", host)
 	return err
 }

@@ -94,7 +94,7 @@ func expectants(t *testing.T, names ...string) []*Node {
 				Name: name, Data: filepath.Join(dir, fmt.Sprint(i)), SecretFile: secret,
 				Listen: host + ":0", PeerListen: host + ":0", GossipListen: seeds[i],
 				Expect: names, Join: seeds, Weight: 1, Quick: true, Drain: time.Second, Log: testLog(t),
-				network: networkOf(t), adjustTiming: toleratePauses,
+				Network: networkOf(t), adjustTiming: toleratePauses,
 			})
 			if err != nil {
 				t.Error(err)

@@ -14,7 +14,7 @@ import (
 // instead, the orchestrator would start it again, and the node would rejoin the mesh that it has just
 // left.
 func (n *Node) idleAfterDrain(ctx context.Context) error {
-	ln, err := port.Listen(n.cfg.network, "listen", n.Addr())
+	ln, err := port.Listen(n.cfg.Network, "listen", n.Addr())
 	if err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ func newFirewalledCluster(t *testing.T, zones string, voters int) (*cluster, *pe
 	place := func(zone string) func(*Config) {
 		return func(cfg *Config) {
 			cfg.Zone = zone
-			cfg.network = network.New(firewalledStack{cfg.network.Stack(), f, zone})
+			cfg.Network = network.New(firewalledStack{cfg.Network.Stack(), f, zone})
 		}
 	}
 	c := newCluster(t, 1, place(zones[:1]))

@@ -69,7 +69,7 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 
 		RequestKeys: n.requestIssuerKeys,
 		CheckHost:   upstream.CheckHost,
-		Network:     n.cfg.network,
+		Network:     n.cfg.Network,
 		Cost:        n.cfg.passwordCost,
 		Sealer:      n.sealer,
 

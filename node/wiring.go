@@ -86,13 +86,13 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 			return fmt.Errorf("%w: %w", ErrConfig, err)
 		}
 	}
-	if n.publicLn, err = port.Listen(n.cfg.network, "listen", n.cfg.Listen); err != nil {
+	if n.publicLn, err = port.Listen(n.cfg.Network, "listen", n.cfg.Listen); err != nil {
 		return err
 	}
 	if err = n.openMetricsPort(); err != nil {
 		return err
 	}
-	ln, err := port.Listen(n.cfg.network, "peer-listen", n.cfg.PeerListen)
+	ln, err := port.Listen(n.cfg.Network, "peer-listen", n.cfg.PeerListen)
 	if err != nil {
 		return err
 	}
@@ -102,7 +102,7 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 	n.peerAddr = net.JoinHostPort(host, peerPort)
 	n.isAddrGuessed = guessed
 	n.links = n.openLinkMonitor()
-	n.dialer = &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Missed: n.markForProbe, Connect: n.links.Connect, Network: n.cfg.network}
+	n.dialer = &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Missed: n.markForProbe, Connect: n.links.Connect, Network: n.cfg.Network}
 	n.memberClient, n.joinClient = n.dialer.Client(true), n.dialer.Client(false)
 	return nil
 }
@@ -118,7 +118,7 @@ func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
 		Seeds:     n.cfg.Join,
 		StatePath: n.dataDir.Path(datadir.KnownPeersFile),
 		Timing:    n.cfg.timing().gossip,
-		Network:   n.cfg.network,
+		Network:   n.cfg.Network,
 		Log:       n.log,
 	})
 	if errors.Is(err, mesh.ErrAdvertise) && n.cfg.Advertise != "" {

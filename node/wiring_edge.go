@@ -70,7 +70,7 @@ func (n *Node) openSite() (*edge.Site, error) {
 		URL:       strings.TrimRight(n.cfg.EdgeOf, "/"),
 		Name:      cmp.Or(n.cfg.EdgeName, strings.ToLower(hostName)),
 		CA:        ca,
-		Network:   n.cfg.network,
+		Network:   n.cfg.Network,
 		ReloadCA:  n.cfg.readEdgeCA,
 		ReadToken: n.cfg.readEdgeToken,
 		NodeID:    n.id(),

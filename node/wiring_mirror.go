@@ -56,7 +56,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		Zone:       n.cfg.Zone,
 		Outside:    !n.cfg.NoOutside,
 		Version:    n.cfg.Version,
-		Network:    n.cfg.network,
+		Network:    n.cfg.Network,
 		Catalog:    mirrorCatalog{n.catalog},
 		Ring:       n.members.Ring,
 		Held:       n.disk.Has,

@@ -28,12 +28,12 @@ func (n *Node) linksFeature() feature {
 // openLinkMonitor returns the monitor through which n.dialer opens its connections. The monitor
 // reaches relays with a dialer of its own, so that a tunnel never runs inside another.
 func (n *Node) openLinkMonitor() *reach.Monitor {
-	direct := &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Network: n.cfg.network}
+	direct := &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Network: n.cfg.Network}
 	return reach.New(reach.Config{
 		ID:      n.id(),
 		Resolve: n.resolvePeerAddr,
 		DialTCP: func(ctx context.Context, _, addr string) (net.Conn, error) {
-			return n.cfg.network.Dial(ctx, network.Peer, addr)
+			return n.cfg.Network.Dial(ctx, network.Peer, addr)
 		},
 		DialHTTP: func(ctx context.Context, id string) (net.Conn, error) {
 			return direct.Dial(ctx, id, trust.ProtoHTTP, true)

@@ -40,7 +40,7 @@ func (n *Node) openWebhooks() *webhook.Service {
 		Catalog:       n.catalog,
 		Settings:      api.Settings(n.catalog),
 		Peers:         n.memberClient,
-		Network:       n.cfg.network,
+		Network:       n.cfg.Network,
 		Alive:         n.members.Alive,
 		FeatureLevel:  func() uint32 { return api.MeshLevel(n.catalog) },
 		IsValidZone:   namePattern.MatchString,

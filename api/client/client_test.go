@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"os/exec"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 )
 
 // TestImportsNoServerCode keeps the package cheap for other programs to import.
@@ -96,58 +96,62 @@ func TestCredentials(t *testing.T) {
 }
 
 func serve(t *testing.T, handler http.HandlerFunc) string {
-	server := httptest.NewServer(handler)
+	server := simnet.Of(t).StartServer(handler)
 	t.Cleanup(server.Close)
 	return server.URL
 }
 
 func TestOtherServers(t *testing.T) {
 	t.Parallel()
-	answer := func(status int, body string) string {
-		return serve(t, func(w http.ResponseWriter, _ *http.Request) { http.Error(w, body, status) })
-	}
-	tlsServer := httptest.NewTLSServer(http.NotFoundHandler())
-	defer tlsServer.Close()
-	for server, want := range map[string]error{
-		answer(http.StatusOK, "<html>"):                                    client.ErrNotFlotilla,
-		answer(http.StatusOK, "{}"):                                        client.ErrNotFlotilla,
-		answer(http.StatusOK, strings.Repeat(" ", 17<<20)):                 client.ErrNotFlotilla,
-		strings.Replace(tlsServer.URL, "https", "http", 1):                 client.ErrTLSRequired,
-		strings.Replace(tlsServer.URL, "://", "://ann:Secret%zz@", 1):      client.ErrInvalidServer,
-		strings.Replace(tlsServer.URL, "://", "://localhost:Secret/x@", 1): client.ErrInvalidServer,
-	} {
-		_, err := client.New(client.Config{Server: server}).Status(t.Context())
-		if !errors.Is(err, want) || strings.Contains(err.Error(), "Secret") {
-			t.Errorf("%s: %v, want %v", server, err, want)
+	simnet.Run(t, func(t *testing.T) {
+		answer := func(status int, body string) string {
+			return serve(t, func(w http.ResponseWriter, _ *http.Request) { http.Error(w, body, status) })
 		}
-	}
+		tlsServer := simnet.Of(t).NewServer(http.NotFoundHandler())
+		tlsServer.StartTLS()
+		for server, want := range map[string]error{
+			answer(http.StatusOK, "<html>"):                                    client.ErrNotFlotilla,
+			answer(http.StatusOK, "{}"):                                        client.ErrNotFlotilla,
+			answer(http.StatusOK, strings.Repeat(" ", 17<<20)):                 client.ErrNotFlotilla,
+			strings.Replace(tlsServer.URL, "https", "http", 1):                 client.ErrTLSRequired,
+			strings.Replace(tlsServer.URL, "://", "://ann:Secret%zz@", 1):      client.ErrInvalidServer,
+			strings.Replace(tlsServer.URL, "://", "://localhost:Secret/x@", 1): client.ErrInvalidServer,
+		} {
+			_, err := newClient(t, client.Config{Server: server}).Status(t.Context())
+			if !errors.Is(err, want) || strings.Contains(err.Error(), "Secret") {
+				t.Errorf("%s: %v, want %v", server, err, want)
+			}
+		}
 
-	proxy := strings.Replace(answer(http.StatusBadGateway, "<html>"), "://", "://ann:Secret@", 1)
-	err := client.New(client.Config{Server: proxy}).Ping(t.Context())
-	var httpErr *client.HTTPError
-	if !errors.As(err, &httpErr) || httpErr.StatusCode != http.StatusBadGateway || client.StatusCode(err) != 0 || strings.Contains(err.Error(), "Secret") {
-		t.Errorf("a proxy's error: %v", err)
-	}
+		proxy := strings.Replace(answer(http.StatusBadGateway, "<html>"), "://", "://ann:Secret@", 1)
+		err := newClient(t, client.Config{Server: proxy}).Ping(t.Context())
+		var httpErr *client.HTTPError
+		if !errors.As(err, &httpErr) || httpErr.StatusCode != http.StatusBadGateway || client.StatusCode(err) != 0 || strings.Contains(err.Error(), "Secret") {
+			t.Errorf("a proxy's error: %v", err)
+		}
 
-	silent := serve(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
-	if err := client.New(client.Config{Server: silent, Timeout: time.Millisecond}).Ping(t.Context()); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a silent server: %v", err)
-	}
+		silent := serve(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+		if err := newClient(t, client.Config{Server: silent, Timeout: time.Millisecond}).Ping(t.Context()); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("a silent server: %v", err)
+		}
+	})
 }
 
 // TestPagesAndWarnings uses a server of a later release, whose responses have unknown fields.
 func TestPagesAndWarnings(t *testing.T) {
 	t.Parallel()
-	server := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		last := r.URL.Query().Get("last")
-		w.Header().Set("Warning", `299 - "stale\x1b"`)
-		fmt.Fprintf(w, `{"images":[{"repository":%[1]q}],"tags":[{"tag":%[1]q}],"more":%[2]t,"new":1}`, last+"a", last != "aa")
+	simnet.Run(t, func(t *testing.T) {
+		server := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			last := r.URL.Query().Get("last")
+			w.Header().Set("Warning", `299 - "stale\x1b"`)
+			fmt.Fprintf(w, `{"images":[{"repository":%[1]q}],"tags":[{"tag":%[1]q}],"more":%[2]t,"new":1}`, last+"a", last != "aa")
+		})
+		var warning string
+		c := newClient(t, client.Config{Server: server + "/", OnWarning: func(text string) { warning = text }})
+		images, err := c.Images(t.Context(), "")
+		expect(t, images, err, len(images.Images) == 3 && !images.More)
+		tags, err := c.Tags(t.Context(), "app")
+		expect(t, tags, err, len(tags.Tags) == 3 && !tags.More)
+		expect(t, warning, nil, warning == `"stale\x1b"`)
 	})
-	var warning string
-	c := client.New(client.Config{Server: server + "/", OnWarning: func(text string) { warning = text }})
-	images, err := c.Images(t.Context(), "")
-	expect(t, images, err, len(images.Images) == 3 && !images.More)
-	tags, err := c.Tags(t.Context(), "app")
-	expect(t, tags, err, len(tags.Tags) == 3 && !tags.More)
-	expect(t, warning, nil, warning == `"stale\x1b"`)
 }

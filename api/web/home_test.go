@@ -7,51 +7,58 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
 func TestHomeTellsHowToPush(t *testing.T) {
-	r := newRegistry(t, nil)
-	host := strings.TrimPrefix(r.url, "http://")
-	page := r.browser().get("/").want(200, "Images can be pulled and pushed", "docker push "+host+"/alpine", "n1", "oslo", "leader").
-		lacks("insecure-registries", "docker login") // docker needs no setting for this machine, and there are no accounts
+	simnet.Run(t, func(t *testing.T) {
+		r := newRegistry(t, nil)
+		host := strings.TrimPrefix(r.url, "http://")
+		page := r.browser().get("/").want(200, "Images can be pulled and pushed", "docker push "+host+"/alpine", "n1", "oslo", "leader").
+			lacks("insecure-registries", "docker login") // docker needs no setting for this machine, and there are no accounts
 
-	if policy := page.header.Get("Content-Security-Policy"); !strings.Contains(policy, "default-src 'none'") || strings.Contains(policy, "unsafe") {
-		t.Errorf("content security policy %q", policy)
-	}
-	if kind := page.header.Get("Content-Type"); kind != "text/html; charset=utf-8" {
-		t.Errorf("type %q", kind)
-	}
+		if policy := page.header.Get("Content-Security-Policy"); !strings.Contains(policy, "default-src 'none'") || strings.Contains(policy, "unsafe") {
+			t.Errorf("content security policy %q", policy)
+		}
+		if kind := page.header.Get("Content-Type"); kind != "text/html; charset=utf-8" {
+			t.Errorf("type %q", kind)
+		}
 
-	ask := func(host string) reply {
-		return r.send(http.DefaultClient, http.MethodGet, "/", map[string]string{"Accept": accepts, "Host": host}, "")
-	}
-	ask("registry.example:5000").want(200, "docker push registry.example:5000/alpine", "insecure-registries")
-	ask(`a"><script>alert(1)</script>`).lacks("<script>alert")
+		ask := func(host string) reply {
+			return r.send(r.plainClient(), http.MethodGet, "/", map[string]string{"Accept": accepts, "Host": host}, "")
+		}
+		ask("registry.example:5000").want(200, "docker push registry.example:5000/alpine", "insecure-registries")
+		ask(`a"><script>alert(1)</script>`).lacks("<script>alert")
+	})
 }
 
 func TestOthersGetWhatTheyGotBefore(t *testing.T) {
-	shown, hidden := newRegistry(t, nil), newRegistry(t, func(cfg *node.Config) { cfg.NoWeb = true })
-	want := shown.send(http.DefaultClient, http.MethodGet, "/nothing", nil, "").want(404, `"errors"`)
-	for _, accept := range []string{"", "*/*", "application/json"} {
-		got := shown.send(http.DefaultClient, http.MethodGet, "/", map[string]string{"Accept": accept}, "")
-		if got.status != want.status || got.body != want.body || got.header.Get("Content-Type") != want.header.Get("Content-Type") {
-			t.Errorf("Accept: %q: got %d %s, want %d %s", accept, got.status, got.body, want.status, want.body)
+	simnet.Run(t, func(t *testing.T) {
+		shown, hidden := newRegistry(t, nil), newRegistry(t, func(cfg *node.Config) { cfg.NoWeb = true })
+		want := shown.send(shown.plainClient(), http.MethodGet, "/nothing", nil, "").want(404, `"errors"`)
+		for _, accept := range []string{"", "*/*", "application/json"} {
+			got := shown.send(shown.plainClient(), http.MethodGet, "/", map[string]string{"Accept": accept}, "")
+			if got.status != want.status || got.body != want.body || got.header.Get("Content-Type") != want.header.Get("Content-Type") {
+				t.Errorf("Accept: %q: got %d %s, want %d %s", accept, got.status, got.body, want.status, want.body)
+			}
 		}
-	}
-	if got := hidden.browser().get("/"); got.status != want.status || got.body != want.body {
-		t.Errorf("without pages a browser gets %d %s", got.status, got.body)
-	}
-	hidden.browser().get("/web/style.css").want(404)
+		if got := hidden.browser().get("/"); got.status != want.status || got.body != want.body {
+			t.Errorf("without pages a browser gets %d %s", got.status, got.body)
+		}
+		hidden.browser().get("/web/style.css").want(404)
+	})
 }
 
 func TestHomeHidesTheMeshFromStrangers(t *testing.T) {
-	r := newRegistry(t, nil)
-	r.addUser("ann")
-	page := r.browser().get("/").want(200, "Images can be pulled and pushed", "docker login", "docker push").lacks("oslo", "leader")
-	if got := page.header.Get("WWW-Authenticate"); got != "" {
-		t.Errorf("a browser would ask for a password: %s", got)
-	}
+	simnet.Run(t, func(t *testing.T) {
+		r := newRegistry(t, nil)
+		r.addUser("ann")
+		page := r.browser().get("/").want(200, "Images can be pulled and pushed", "docker login", "docker push").lacks("oslo", "leader")
+		if got := page.header.Get("WWW-Authenticate"); got != "" {
+			t.Errorf("a browser would ask for a password: %s", got)
+		}
+	})
 }
 
 // TestHomeTellsWhatNeedsAPerson: the worst of it is in the title, what needs no action is

@@ -16,7 +16,9 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // registry is a mesh of one node, with its real public port.
@@ -49,6 +51,7 @@ func start(t testing.TB, cfg node.Config) (r *registry, stop func()) {
 	if testing.Short() {
 		t.Skip("runs a mesh")
 	}
+	cfg.Network = network.New(simnet.Of(t))
 	n, err := node.Start(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -59,6 +62,9 @@ func start(t testing.TB, cfg node.Config) (r *registry, stop func()) {
 	}
 	return &registry{t, "http://" + n.Addr(), filepath.Join(cfg.Data, "mesh.secret"), n.GossipAddr()}, func() { n.Stop() }
 }
+
+// plainClient keeps no cookies, and follows redirects.
+func (r *registry) plainClient() *http.Client { return simnet.Of(r.t).Client() }
 
 // reply is a whole answer.
 type reply struct {
@@ -131,7 +137,11 @@ func (r *registry) browser() browser {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	return browser{r, &http.Client{Jar: jar, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}}
+	return browser{r, &http.Client{
+		Transport:     r.plainClient().Transport,
+		Jar:           jar,
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}}
 }
 
 func (b browser) get(path string) reply {
@@ -178,7 +188,7 @@ func (r *registry) operate(method, path string, body any) reply {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	answer := r.send(http.DefaultClient, method, "/flotilla/v1/"+path, map[string]string{"Authorization": "Bearer " + token}, string(b))
+	answer := r.send(r.plainClient(), method, "/flotilla/v1/"+path, map[string]string{"Authorization": "Bearer " + token}, string(b))
 	if answer.status >= 300 {
 		r.t.Fatalf("%s %s: %d %s", method, path, answer.status, answer.body)
 	}
@@ -202,7 +212,7 @@ func (r *registry) push(as, method, path, kind string, content []byte) digest.Di
 	if as != "" {
 		req.SetBasicAuth(as, strings.Repeat(as, 3))
 	}
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := r.plainClient().Do(req)
 	if err != nil {
 		r.t.Fatal(err)
 	}

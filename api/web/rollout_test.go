@@ -10,50 +10,53 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
 func TestPagesFollowARelease(t *testing.T) {
-	r := newGuarded(t)
-	r.operate(http.MethodPut, "policy", json.RawMessage(
-		`{"rules": [{"who": ["ann"], "repositories": ["team-a/**"], "allow": ["pull", "push", "list", "delete"]}]}`))
-	profile := admin.SiteEdit{SetLabels: []string{"ring=1"}, Allow: []string{"team-a/**"}}
-	token := r.operate(http.MethodPost, "sites", admin.NewSite{Name: "shop-1", SiteEdit: profile}).extract(`"token":\s*"([^"]+)"`)
-	r.operate(http.MethodPost, "sites", admin.NewSite{Name: "shop-2", SiteEdit: profile})
-	r.operate(http.MethodPost, "site-pins", admin.SitePin{Site: "shop-*", Repo: "team-a/**", Tag: "v1"})
-	tokenFile := filepath.Join(t.TempDir(), "token")
-	if err := os.WriteFile(tokenFile, []byte(token), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	newRegistry(t, func(cfg *node.Config) {
-		cfg.EdgeOf = r.url
-		cfg.EdgeTokenFile = tokenFile
+	simnet.Run(t, func(t *testing.T) {
+		r := newGuarded(t)
+		r.operate(http.MethodPut, "policy", json.RawMessage(
+			`{"rules": [{"who": ["ann"], "repositories": ["team-a/**"], "allow": ["pull", "push", "list", "delete"]}]}`))
+		profile := admin.SiteEdit{SetLabels: []string{"ring=1"}, Allow: []string{"team-a/**"}}
+		token := r.operate(http.MethodPost, "sites", admin.NewSite{Name: "shop-1", SiteEdit: profile}).extract(`"token":\s*"([^"]+)"`)
+		r.operate(http.MethodPost, "sites", admin.NewSite{Name: "shop-2", SiteEdit: profile})
+		r.operate(http.MethodPost, "site-pins", admin.SitePin{Site: "shop-*", Repo: "team-a/**", Tag: "v1"})
+		tokenFile := filepath.Join(t.TempDir(), "token")
+		if err := os.WriteFile(tokenFile, []byte(token), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		newRegistry(t, func(cfg *node.Config) {
+			cfg.EdgeOf = r.url
+			cfg.EdgeTokenFile = tokenFile
+		})
+		root := r.browser()
+		root.login("root", "rootrootroot", "/", nil).leads("/")
+		ann := r.browser()
+		ann.login("ann", "annannann", "/", nil).leads("/")
+
+		const page = "/images/team-a/api:v1"
+		root.await(page, "complete at 1 of 2 sites").want(200, "1 serving", "1 waiting", ">ring=1<", "/sites/shop-2").lacks("/sites/shop-1")
+		root.get("/images/team-b/secret:v1").want(200).lacks("Rollout")
+		root.get("/").want(200, ">1</strong> complete", ">1</strong> pending")
+		root.follow(root.get("/pins").want(200, "team-a/**").lacks("Nothing is pinned"), "shop-*").want(200, "/sites/shop-1")
+		ann.get(page).want(200).lacks("Rollout", "shop-1", "shop-2", "ring=1")
+		ann.get("/").want(200).lacks("/sites")
+		r.send(r.plainClient(), http.MethodGet, "/flotilla/v1/site-where?repo=team-a/api&ref=v1&site=*", basicAuth("ann", "annannann"), "").
+			want(200, "serving").lacks("shop-", "ring=1")
+
+		const loss = "1 site would lose 1 tag at once"
+		root.follow(root.get(page), "Delete the tag…").want(200, loss, "/sites/shop-1", "In use: ")
+		ann.follow(ann.get(page), "Delete the tag…").want(200, loss).lacks("shop-1")
+
+		old := root.get(page).field("ref")
+		r.pushImage("root", "team-a/api", "v2", "")
+		r.operate(http.MethodPost, "site-pause?site=shop-1", nil)
+		ann.post(ann.previewTag("team-a/api:v2", "v1").want(200, "2 sites follow this tag").form("Move the tag"), nil).leads(page)
+		root.await(page, "1 staged").want(200, "complete at 0 of 2 sites")
+		root.get("/images/team-a/api@"+old).want(200, "not confirmed gone, at 1 site", "/sites/shop-1")
 	})
-	root := r.browser()
-	root.login("root", "rootrootroot", "/", nil).leads("/")
-	ann := r.browser()
-	ann.login("ann", "annannann", "/", nil).leads("/")
-
-	const page = "/images/team-a/api:v1"
-	root.await(page, "complete at 1 of 2 sites").want(200, "1 serving", "1 waiting", ">ring=1<", "/sites/shop-2").lacks("/sites/shop-1")
-	root.get("/images/team-b/secret:v1").want(200).lacks("Rollout")
-	root.get("/").want(200, ">1</strong> complete", ">1</strong> pending")
-	root.follow(root.get("/pins").want(200, "team-a/**").lacks("Nothing is pinned"), "shop-*").want(200, "/sites/shop-1")
-	ann.get(page).want(200).lacks("Rollout", "shop-1", "shop-2", "ring=1")
-	ann.get("/").want(200).lacks("/sites")
-	r.send(http.DefaultClient, http.MethodGet, "/flotilla/v1/site-where?repo=team-a/api&ref=v1&site=*", basicAuth("ann", "annannann"), "").
-		want(200, "serving").lacks("shop-", "ring=1")
-
-	const loss = "1 site would lose 1 tag at once"
-	root.follow(root.get(page), "Delete the tag…").want(200, loss, "/sites/shop-1", "In use: ")
-	ann.follow(ann.get(page), "Delete the tag…").want(200, loss).lacks("shop-1")
-
-	old := root.get(page).field("ref")
-	r.pushImage("root", "team-a/api", "v2", "")
-	r.operate(http.MethodPost, "site-pause?site=shop-1", nil)
-	ann.post(ann.previewTag("team-a/api:v2", "v1").want(200, "2 sites follow this tag").form("Move the tag"), nil).leads(page)
-	root.await(page, "1 staged").want(200, "complete at 0 of 2 sites")
-	root.get("/images/team-a/api@"+old).want(200, "not confirmed gone, at 1 site", "/sites/shop-1")
 }
 
 func TestRolloutDrawsProgress(t *testing.T) {

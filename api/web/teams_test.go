@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-registry/flotilla/api/idp/idptest"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -79,57 +80,61 @@ func (f teamFixture) loggedIn(name string) browser {
 
 func (f teamFixture) wantLogin(name, password string, status int) {
 	f.t.Helper()
-	f.send(http.DefaultClient, http.MethodGet, "/v2/", basicAuth(name, password), "").want(status)
+	f.send(f.plainClient(), http.MethodGet, "/v2/", basicAuth(name, password), "").want(status)
 }
 
 func TestTeamPages(t *testing.T) {
-	auditLog := filepath.Join(t.TempDir(), "audit")
-	r := newRegistry(t, func(cfg *node.Config) { cfg.AuditLog = auditLog })
-	r.browser().get("/teams").want(404, "no accounts")
-	for _, name := range []string{"root", "ann", "eve", "bob"} {
-		r.addUser(name)
-	}
-	r.operate(http.MethodPut, "policy", map[string]any{"rules": []any{map[string]any{"who": []string{"eve"}, "repositories": []string{"**"}, "allow": []string{"audit"}}}})
-	r.operate(http.MethodPost, "teams", map[string]any{"name": "shop", "admins": []string{"ann"}})
-	r.operate(http.MethodPost, "teams", map[string]any{"name": "bank"})
-	r.operate(http.MethodPost, "accounts", map[string]any{"name": "bank+ci", "kind": "robot"})
-	for name, test := range map[string]func(teamFixture){
-		"a secret is made and shown once":                       checkRobotForms,
-		"rules are edited one at a time":                        checkRuleForms,
-		"a folder administrator cannot reach outside":           checkFolderLimits,
-		"an auditor changes nothing":                            checkAuditor,
-		"forms need a session from this site":                   checkFormGuards,
-		"a user changes their own password":                     checkPasswordForm,
-		"an administrator manages robots that have no team too": checkRobotsWithoutTeam,
-	} {
-		t.Run(name, func(t *testing.T) { test(teamFixture{&registry{t, r.url, r.secret, r.gossip}, auditLog}) })
-	}
+	simnet.Run(t, func(t *testing.T) {
+		auditLog := filepath.Join(t.TempDir(), "audit")
+		r := newRegistry(t, func(cfg *node.Config) { cfg.AuditLog = auditLog })
+		r.browser().get("/teams").want(404, "no accounts")
+		for _, name := range []string{"root", "ann", "eve", "bob"} {
+			r.addUser(name)
+		}
+		r.operate(http.MethodPut, "policy", map[string]any{"rules": []any{map[string]any{"who": []string{"eve"}, "repositories": []string{"**"}, "allow": []string{"audit"}}}})
+		r.operate(http.MethodPost, "teams", map[string]any{"name": "shop", "admins": []string{"ann"}})
+		r.operate(http.MethodPost, "teams", map[string]any{"name": "bank"})
+		r.operate(http.MethodPost, "accounts", map[string]any{"name": "bank+ci", "kind": "robot"})
+		for name, test := range map[string]func(teamFixture){
+			"a secret is made and shown once":                       checkRobotForms,
+			"rules are edited one at a time":                        checkRuleForms,
+			"a folder administrator cannot reach outside":           checkFolderLimits,
+			"an auditor changes nothing":                            checkAuditor,
+			"forms need a session from this site":                   checkFormGuards,
+			"a user changes their own password":                     checkPasswordForm,
+			"an administrator manages robots that have no team too": checkRobotsWithoutTeam,
+		} {
+			simnet.RunRow(t, name, func(t *testing.T) { test(teamFixture{&registry{t, r.url, r.secret, r.gossip}, auditLog}) })
+		}
+	})
 }
 
 func TestAccessPageAndMetricsShowExternalLogins(t *testing.T) {
-	f := teamFixture{registry: newRegistry(t, nil)}
-	f.addUser("root")
-	root := f.loggedIn("root")
-	root.get("/access").want(200).lacks("token server", "identity provider", "Workloads")
+	simnet.Run(t, func(t *testing.T) {
+		f := teamFixture{registry: newRegistry(t, nil)}
+		f.addUser("root")
+		root := f.loggedIn("root")
+		root.get("/access").want(200).lacks("token server", "identity provider", "Workloads")
 
-	issuer := idptest.New(t, nil)
-	keys := `{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}` // RFC 8037, appendix A.2
-	robots := []any{map[string]any{"robot": "shop+ci", "claims": map[string]string{"sub": "job"}}}
-	f.operate(http.MethodPut, "policy", map[string]any{
-		"teams":       []any{map[string]any{"name": "shop"}, map[string]any{"name": "bank"}},
-		"login":       map[string]any{"issuer": issuer.URL, "client": idptest.ClientID, "ca": issuer.CA},
-		"trust":       []any{map[string]any{"issuer": "<cluster>", "audience": "registry", "keys": keys, "robots": robots}},
-		"tokenServer": map[string]any{"realm": issuer.URL, "service": "registry", "issuer": "acme", "jwks": keys},
+		issuer := idptest.New(t, nil)
+		keys := `{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}` // RFC 8037, appendix A.2
+		robots := []any{map[string]any{"robot": "shop+ci", "claims": map[string]string{"sub": "job"}}}
+		f.operate(http.MethodPut, "policy", map[string]any{
+			"teams":       []any{map[string]any{"name": "shop"}, map[string]any{"name": "bank"}},
+			"login":       map[string]any{"issuer": issuer.URL, "client": idptest.ClientID, "ca": issuer.CA},
+			"trust":       []any{map[string]any{"issuer": "<cluster>", "audience": "registry", "keys": keys, "robots": robots}},
+			"tokenServer": map[string]any{"realm": issuer.URL, "service": "registry", "issuer": "acme", "jwks": keys},
+		})
+		f.operate(http.MethodPost, "accounts", map[string]any{"name": "shop+ci", "kind": "robot"})
+		root.get("/access").want(200, "token server <code>acme<", "identity provider <code>"+issuer.URL, "tokens of <code>&lt;cluster&gt;<")
+		f.operate(http.MethodPost, "blocked-names", map[string]any{"name": "shop+ci", "reason": "<leaked>"})
+		root.get("/access").want(200, "Blocked names", "&lt;leaked&gt;", `class="warn">blocked<`)
+		root.get("/robots/shop+ci").want(200, "by operator", `class="warn">blocked<`)
+
+		f.send(f.plainClient(), http.MethodGet, "/v2/", map[string]string{"Authorization": "Bearer nonsense"}, "").want(401)
+		f.send(f.plainClient(), http.MethodGet, "/metrics", nil, "").want(200, "\nflotilla_teams 2\n", "\nflotilla_team_robots 1\n", "\nflotilla_trust_issuers_failing 0\n",
+			`flotilla_token_server_verifications_total{result="malformed"} 1`, `flotilla_token_server_verifications_total{result="accepted"} 0`)
 	})
-	f.operate(http.MethodPost, "accounts", map[string]any{"name": "shop+ci", "kind": "robot"})
-	root.get("/access").want(200, "token server <code>acme<", "identity provider <code>"+issuer.URL, "tokens of <code>&lt;cluster&gt;<")
-	f.operate(http.MethodPost, "blocked-names", map[string]any{"name": "shop+ci", "reason": "<leaked>"})
-	root.get("/access").want(200, "Blocked names", "&lt;leaked&gt;", `class="warn">blocked<`)
-	root.get("/robots/shop+ci").want(200, "by operator", `class="warn">blocked<`)
-
-	f.send(http.DefaultClient, http.MethodGet, "/v2/", map[string]string{"Authorization": "Bearer nonsense"}, "").want(401)
-	f.send(http.DefaultClient, http.MethodGet, "/metrics", nil, "").want(200, "\nflotilla_teams 2\n", "\nflotilla_team_robots 1\n", "\nflotilla_trust_issuers_failing 0\n",
-		`flotilla_token_server_verifications_total{result="malformed"} 1`, `flotilla_token_server_verifications_total{result="accepted"} 0`)
 }
 
 func checkRobotForms(f teamFixture) {

@@ -11,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/web"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/node"
 )
 
@@ -27,42 +28,46 @@ func (r *registry) addShip() (ship *registry, stop func()) {
 
 // TestZones: the first page shows the zones once there are two, and one that is gone.
 func TestZones(t *testing.T) {
-	r := newRegistry(t, nil)
-	b := r.browser()
-	b.get("/").want(200, "Transfers").lacks("<h2>Zones</h2>", "What needs attention")
-	ship, stop := r.addShip()
-	defer func() { stop() }()
-	r.pushImage("", "app", "v1", "")
-	b.await("/", "<h2>Zones</h2>", `aria-label="n1, leader, up"`, "<h3>ship</h3>", `aria-label="aurora, non-voter, up"`)
-	ship.browser().await("/images/app:v1", "the first pull there fetches it")
-	layer := bytes.Repeat([]byte("a layer that has no earlier version"), 10_000)
-	path := "/v2/app/blobs/"
-	r.push("", http.MethodPost, path+"uploads/?digest="+digest.FromBytes(layer).String(), "application/octet-stream", layer)
-	ship.browser().get(path + digest.FromBytes(layer).String()).want(200)
-	b.await("/", "1 layer from oslo to ship crossed whole: 1 without an earlier version.")
-	fetch := b.get("/images/app:v1").want(200).form("Fetch now")
-	b.post(fetch, map[string]string{"Origin": "https://evil.example", "Sec-Fetch-Site": "cross-site"}).want(403)
-	b.post(strings.Replace(fetch, "zone=ship", "zone=none", 1), nil).want(404, "no member is in zone")
-	b.post(fetch, nil).leads("/images/app:v1?fetching=ship")
-	whole := func(body string) bool { return strings.Count(body, `<li class="whole">`) == 2 }
-	b.awaitThat("/images/app:v1", whole).want(200, "complete").lacks("Fetch now")
-	stop()
-	stop = func() {}
-	b.await("/", "aurora is unreachable", `<li class="right gone">`, `ship <span class="warn">is down</span>`).want(200, "Images can be pulled and pushed.</h1>")
+	simnet.Run(t, func(t *testing.T) {
+		r := newRegistry(t, nil)
+		b := r.browser()
+		b.get("/").want(200, "Transfers").lacks("<h2>Zones</h2>", "What needs attention")
+		ship, stop := r.addShip()
+		defer func() { stop() }()
+		r.pushImage("", "app", "v1", "")
+		b.await("/", "<h2>Zones</h2>", `aria-label="n1, leader, up"`, "<h3>ship</h3>", `aria-label="aurora, non-voter, up"`)
+		ship.browser().await("/images/app:v1", "the first pull there fetches it")
+		layer := bytes.Repeat([]byte("a layer that has no earlier version"), 10_000)
+		path := "/v2/app/blobs/"
+		r.push("", http.MethodPost, path+"uploads/?digest="+digest.FromBytes(layer).String(), "application/octet-stream", layer)
+		ship.browser().get(path + digest.FromBytes(layer).String()).want(200)
+		b.await("/", "1 layer from oslo to ship crossed whole: 1 without an earlier version.")
+		fetch := b.get("/images/app:v1").want(200).form("Fetch now")
+		b.post(fetch, map[string]string{"Origin": "https://evil.example", "Sec-Fetch-Site": "cross-site"}).want(403)
+		b.post(strings.Replace(fetch, "zone=ship", "zone=none", 1), nil).want(404, "no member is in zone")
+		b.post(fetch, nil).leads("/images/app:v1?fetching=ship")
+		whole := func(body string) bool { return strings.Count(body, `<li class="whole">`) == 2 }
+		b.awaitThat("/images/app:v1", whole).want(200, "complete").lacks("Fetch now")
+		stop()
+		stop = func() {}
+		b.await("/", "aurora is unreachable", `<li class="right gone">`, `ship <span class="warn">is down</span>`).want(200, "Images can be pulled and pushed.</h1>")
+	})
 }
 
 // TestFromUpstreams: the first page of a mesh with one zone says what came from outside.
 func TestFromUpstreams(t *testing.T) {
-	outside, r := newRegistry(t, nil), newRegistry(t, nil)
-	layer := bytes.Repeat([]byte("from outside "), 10_000)
-	path := "/v2/%s/blobs/"
-	outside.pushImage("", "app", "v1", "")
-	outside.push("", http.MethodPost, fmt.Sprintf(path, "app")+"uploads/?digest="+digest.FromBytes(layer).String(), "application/octet-stream", layer)
-	r.operate(http.MethodPost, "upstreams", map[string]any{"host": "up.example", "url": outside.url})
-	b := r.browser()
-	b.get("/").want(200).lacks("came from upstreams")
-	b.get(fmt.Sprintf(path, "up.example/app") + digest.FromBytes(layer).String()).want(200)
-	b.await("/", "KiB came from upstreams since the nodes started.")
+	simnet.Run(t, func(t *testing.T) {
+		outside, r := newRegistry(t, nil), newRegistry(t, nil)
+		layer := bytes.Repeat([]byte("from outside "), 10_000)
+		path := "/v2/%s/blobs/"
+		outside.pushImage("", "app", "v1", "")
+		outside.push("", http.MethodPost, fmt.Sprintf(path, "app")+"uploads/?digest="+digest.FromBytes(layer).String(), "application/octet-stream", layer)
+		r.operate(http.MethodPost, "upstreams", map[string]any{"host": "up.example", "url": outside.url})
+		b := r.browser()
+		b.get("/").want(200).lacks("came from upstreams")
+		b.get(fmt.Sprintf(path, "up.example/app") + digest.FromBytes(layer).String()).want(200)
+		b.await("/", "KiB came from upstreams since the nodes started.")
+	})
 }
 
 // TestMap: the zone that exchanges most with others is in the middle.

@@ -33,6 +33,7 @@ const (
 
 // TestScale removes nearly all tags of a large repository while a client pushes to it, and then deletes
 // its images. make retention-scale sets FLOTILLA_RETENTION_TAGS, which also turns on the limits.
+// It needs the wall clock, because a pass takes no simulated time, and no push would fall inside it.
 func TestScale(t *testing.T) {
 	tags, _ := strconv.Atoi(os.Getenv("FLOTILLA_RETENTION_TAGS"))
 	hasLimits := tags > 0
