@@ -54,7 +54,7 @@ func TestPushBlob(t *testing.T) {
 		for _, alg := range []digest.Algorithm{digest.SHA256, digest.SHA512} {
 			for name, push := range forms {
 				simnet.RunRow(t, fmt.Sprintf("%s %s", alg, name), func(t *testing.T) {
-					content := "content of " + t.Name()
+					content := fmt.Sprintf("content of %s %s", alg, name)
 					d := alg.FromString(content)
 					at := "/v2/" + repo + "/blobs/" + d.String()
 					n.do(t, "HEAD", at, nil, nil).want(t, 404, nil)

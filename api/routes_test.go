@@ -295,52 +295,51 @@ func TestCommonHeaders(t *testing.T) {
 	})
 }
 
+// TestObserveAndLog needs the wall clock, because a handler takes no simulated time.
 func TestObserveAndLog(t *testing.T) {
 	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		n := newNode(t, nil)
-		d := n.pushBlob(t, "team/app", "12345")
-		for i, row := range []struct {
-			method, path string
-			want         api.Served
-		}{
-			0: {"", "", api.Served{Route: "uploads", Method: "POST", Status: 201, In: 5}}, // pushBlob's
-			1: {"GET", "/v2/team/app/blobs/" + d.String(), api.Served{Route: "blob", Method: "GET", Status: 200, Out: 5}},
-			2: {"HEAD", "/v2/team/app/blobs/" + d.String(), api.Served{Route: "blob", Method: "HEAD", Status: 200}},
-			3: {"GET", "/v2/team/app/manifests/nope", api.Served{Route: "manifest", Method: "GET", Status: 404, Out: -1}},
-			4: {"BREW", "/coffee", api.Served{Route: "none", Method: "other", Status: 404, Out: -1}},
-			5: {"GET", "/healthz", api.Served{Route: "health", Method: "GET", Status: 200, Out: -1}},
-		} {
-			if row.method != "" {
-				n.do(t, row.method, row.path, head{"X-Request-Id": fmt.Sprintf("req-%d", i)}, nil)
+	n := newNode(t, nil)
+	d := n.pushBlob(t, "team/app", "12345")
+	for i, row := range []struct {
+		method, path string
+		want         api.Served
+	}{
+		0: {"", "", api.Served{Route: "uploads", Method: "POST", Status: 201, In: 5}}, // pushBlob's
+		1: {"GET", "/v2/team/app/blobs/" + d.String(), api.Served{Route: "blob", Method: "GET", Status: 200, Out: 5}},
+		2: {"HEAD", "/v2/team/app/blobs/" + d.String(), api.Served{Route: "blob", Method: "HEAD", Status: 200}},
+		3: {"GET", "/v2/team/app/manifests/nope", api.Served{Route: "manifest", Method: "GET", Status: 404, Out: -1}},
+		4: {"BREW", "/coffee", api.Served{Route: "none", Method: "other", Status: 404, Out: -1}},
+		5: {"GET", "/healthz", api.Served{Route: "health", Method: "GET", Status: 200, Out: -1}},
+	} {
+		if row.method != "" {
+			n.do(t, row.method, row.path, head{"X-Request-Id": fmt.Sprintf("req-%d", i)}, nil)
+		}
+		got := n.observed(t, i)
+		if row.want.Out < 0 && got.Out > 0 {
+			got.Out = -1
+		}
+		if got.Start <= 0 || got.Duration < got.Start {
+			t.Errorf("%d: took %s, its answer began after %s", i, got.Duration, got.Start)
+		}
+		got.Duration, got.Start = 0, 0
+		if got != row.want {
+			t.Errorf("%d: got %+v, want %+v", i, got, row.want)
+		}
+	}
+	var line map[string]any
+	for s := bufio.NewScanner(strings.NewReader(n.log.String())); s.Scan(); {
+		if strings.Contains(s.Text(), "req-3") {
+			if line != nil {
+				t.Error("more than one line for one request")
 			}
-			got := n.observed(t, i)
-			if row.want.Out < 0 && got.Out > 0 {
-				got.Out = -1
-			}
-			if got.Start <= 0 || got.Duration < got.Start {
-				t.Errorf("%d: took %s, its answer began after %s", i, got.Duration, got.Start)
-			}
-			got.Duration, got.Start = 0, 0
-			if got != row.want {
-				t.Errorf("%d: got %+v, want %+v", i, got, row.want)
+			if err := json.Unmarshal(s.Bytes(), &line); err != nil {
+				t.Fatal(err)
 			}
 		}
-		var line map[string]any
-		for s := bufio.NewScanner(strings.NewReader(n.log.String())); s.Scan(); {
-			if strings.Contains(s.Text(), "req-3") {
-				if line != nil {
-					t.Error("more than one line for one request")
-				}
-				if err := json.Unmarshal(s.Bytes(), &line); err != nil {
-					t.Fatal(err)
-				}
-			}
-		}
-		if line["route"] != "manifest" || line["status"] != 404.0 || line["path"] != "/v2/team/app/manifests/nope" || line["error"] == nil {
-			t.Errorf("logged %v", line)
-		}
-	})
+	}
+	if line["route"] != "manifest" || line["status"] != 404.0 || line["path"] != "/v2/team/app/manifests/nope" || line["error"] == nil {
+		t.Errorf("logged %v", line)
+	}
 }
 
 func TestHealth(t *testing.T) {
