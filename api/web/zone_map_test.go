@@ -50,7 +50,8 @@ func TestZones(t *testing.T) {
 		b.awaitThat("/images/app:v1", whole).want(200, "complete").lacks("Fetch now")
 		stop()
 		stop = func() {}
-		b.await("/", "aurora is unreachable", `<li class="right gone">`, `ship <span class="warn">is down</span>`).want(200, "Images can be pulled and pushed.</h1>")
+		b.await("/", "aurora is unreachable", `<li class="right gone">`, `ship <span class="warn">is down</span>`).
+			want(200, "Images can be pulled and pushed, but aurora is unreachable.</h1>")
 	})
 }
 
