@@ -498,6 +498,7 @@ func TestLeftover(t *testing.T) {
 			_, err := n.DeleteManifest(ctx, repo, img.Digest)
 			must(t, err)
 		}
+		n.skew.Add(int64(time.Second)) // the writes took no simulated time, and a link must be older than the preview
 		if until := left(5).Until; until.Sub(n.cfg.Now()).Round(time.Minute) != 24*time.Hour {
 			t.Errorf("it goes at %v", until)
 		}

@@ -469,11 +469,11 @@ func testLog() *slog.Logger {
 	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 }
 
-// eventually waits until look finds nothing wrong.
+// eventually waits until look finds nothing wrong. Its pauses grow, because a look may copy a whole database.
 func eventually(t testing.TB, what string, look func() error) {
 	t.Helper()
 	deadline := time.Now().Add(waitTimeout)
-	for {
+	for pause := 5 * time.Millisecond; ; pause = min(pause+time.Millisecond, 100*time.Millisecond) {
 		err := look()
 		if err == nil {
 			return
@@ -481,7 +481,7 @@ func eventually(t testing.TB, what string, look func() error) {
 		if time.Now().After(deadline) {
 			t.Fatalf("waited for %s: %v", what, err)
 		}
-		<-time.After(5 * time.Millisecond)
+		time.Sleep(pause)
 	}
 }
 
