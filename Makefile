@@ -9,6 +9,10 @@ MODULES        := . deploy/package .tools .tools/lazyreader
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/test/guides/* deploy/flotilla-credential-provider deploy/package/scripts/*.sh
 RELEASE_CHECKS ?= vuln test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 web sso monitoring packages installs stories guides agent kube kill webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
 
+# With the settings of "make build" and "make test", these targets reuse their compiled packages.
+lint reference test-tools: export CGO_ENABLED = 0
+lint reference test-tools: export GOFLAGS := $(shell go env GOFLAGS) -trimpath
+
 ##@ Every day
 .PHONY: help run build test-quick test lint clean
 
@@ -24,7 +28,7 @@ build: ## build flotilla into bin/
 test-quick: ## run the tests that need no mesh, before each commit
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh -short
 
-test: ## run every test (RACE=1: with the race detector, which needs a C compiler)
+test: ## run every test (RACE=1: with the race detector, which needs a C compiler; FLOTILLA_TEST_SOCKETS=1: not in simulated time)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh
 
 lint: ## check format and common mistakes in all Go modules, shell scripts and patches
@@ -49,11 +53,11 @@ tidy: ## check that go.mod and go.sum of every module are tidy
 	@for m in $(MODULES); do go -C "$$m" mod tidy -diff; done
 	@echo "tidy: $(words $(MODULES)) modules are tidy"
 
-test-race: ## run every test with the race detector, with time for a slow machine
-	@RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/unit.sh
+test-race: ## run every test with the race detector, on sockets and the wall clock
+	@FLOTILLA_TEST_SOCKETS=1 RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/unit.sh
 
 test-tools: ## run the tests of the packager and of the tools in .tools
-	@for m in $(filter-out .,$(MODULES)); do go -C "$$m" test ./...; done
+	@for m in $(filter-out .,$(MODULES)); do go -C "$$m" test -vet=off ./...; done
 	@echo "test-tools: $(filter-out .,$(MODULES)) passed"
 
 fuzz: ## run every fuzz target for ten seconds (FUZZ_TIME, FUZZ_MATCH, FUZZ_COUNT)
@@ -62,14 +66,15 @@ fuzz: ## run every fuzz target for ten seconds (FUZZ_TIME, FUZZ_MATCH, FUZZ_COUN
 vuln: ## look for known vulnerabilities in what the programs call
 	@deploy/test/vuln.sh
 
+# The linker drops the debug information, so the compiler need not write it.
 cross: ## build for the other platforms
 	@for p in $(PLATFORMS); do \
-	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -ldflags='-s -w' -o ".cache/cross/$${p/\//-}/" ./cmd/flotilla; \
+	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -gcflags=all=-dwarf=false -ldflags='-s -w' -o ".cache/cross/$${p/\//-}/" ./cmd/flotilla; \
 	  echo "built $$p"; \
 	done
 	@echo "cross: $(words $(PLATFORMS)) platforms built"
 
-repeat: ## run "make test" ten times, five of them beside a busy CPU (REPEAT_RUNS)
+repeat: ## run "make test" ten times, five of them beside busy processes (REPEAT_RUNS, REPEAT_IDLE_RUNS)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh all
 
 repeat-short: ## run every test that takes at most 0.1 s a hundred times (REPEAT_COUNT, REPEAT_LIMIT, REPEAT_PACKAGES)
@@ -170,6 +175,7 @@ ollama: ## push a model with ollama across a restart of nginx, and pull it back 
 web: ## open the web pages in Chromium and check their layout, contrast and names (as root on Debian)
 	@deploy/test/web.sh
 	@deploy/test/web-teams.sh
+	@deploy/test/web-rollout.sh
 
 monitoring: ## check alerts and dashboard with Prometheus, on a running mesh (as root on Debian)
 	@deploy/test/monitoring.sh

@@ -122,6 +122,8 @@ type ApplyResult struct {
 type IncompleteTag struct {
 	sitelist.IncompleteImage
 	Message string // the cause, for people
+
+	missing []oci.Descriptor // the blobs behind MissingBytes
 }
 
 // errSuperseded ends a pass whose list is no longer the newest.
@@ -204,9 +206,9 @@ func (a *Applier) preview(ctx context.Context, list sitelist.List, opts ApplyOpt
 			continue
 		}
 		isOurs, err := a.isRemovable(l, name)
-	if err != nil {
-		return result, err
-	}
+		if err != nil {
+			return result, err
+		}
 		keptFor, err := a.findTagReason(l, name)
 		if err != nil {
 			return result, err

@@ -109,7 +109,8 @@ func (c *Centre) AddSite(ctx context.Context, actor string, request admin.NewSit
 	if err := cmp.Or(err, c.checkEdit(request.SiteEdit)); err != nil {
 		return admin.EnrolmentToken{}, err
 	}
-	if request.Allow, _, err = c.resolveRights(ctx, request.Allow); err != nil { // the status has the warnings
+	request.Allow, token.Warnings, err = c.resolveRights(ctx, request.Allow)
+	if err != nil {
 		return admin.EnrolmentToken{}, err
 	}
 	token.Everywhere, err = c.updateSiteRecords(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
@@ -149,6 +150,12 @@ func (c *Centre) EditSites(ctx context.Context, actor string, sites admin.SiteSe
 	edit.Allow = allow
 	result, err := c.changeProfiles(ctx, actor, sites, func(s *site) (admin.SiteProfile, error) { return applyEdit(s.SiteProfile, edit) })
 	result.Warnings = append(result.Warnings, warnings...)
+	if err == nil {
+		// The change is committed, so a failed read costs only the warnings.
+		_ = c.directory.read(func(r *records) {
+			result.Warnings = append(result.Warnings, r.describeTokensWithout(edit, sites, c.cfg.Now())...)
+		})
+	}
 	return result, err
 }
 
