@@ -94,7 +94,8 @@ func (d *doctor) explainUnknownImage(ctx context.Context, api *client.Client, no
 	if refusal, ok := errors.AsType[*client.Error](notFound); ok && refusal.Code == oci.ErrNameUnknown.Code {
 		return fault("image-unknown", "there is no repository %s", d.repo).withRemedy("check the spelling with flotilla images" + pushHint)
 	}
-	return fault("image-unknown", "there is no image %s: %.300v", d.imageName(), notFound).withRemedy("see what exists with flotilla tags %s, and what was deleted with flotilla history %[1]s"+pushHint, d.repo)
+	return fault("image-unknown", "there is no image %s: %.300v", d.imageName(), notFound).
+		withRemedy("see what exists with flotilla tags %s, and what was deleted with flotilla history %[1]s"+pushHint, d.repo)
 }
 
 // listPlatforms returns the platforms of an image. Other artifacts have none.

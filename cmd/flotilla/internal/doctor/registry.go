@@ -20,7 +20,8 @@ func (d *doctor) checkRegistry(context.Context) []finding {
 	case ping.isFromNode(), isExpected, ping.registryError() != "":
 	case to != nil:
 		return one(fault("not-a-registry", "%s redirects /v2/ to %s", host, displayURL(to)).
-			withRemedy("if that is the login page of this network, log in there; if it is that of a proxy, exempt /v2/; if the registry has moved, use its new name"))
+			withRemedy("if that is the login page of this network, log in there; if it is that of a proxy, exempt /v2/; " +
+				"if the registry has moved, use its new name"))
 	case ping.StatusCode >= http.StatusBadGateway && ping.StatusCode <= http.StatusGatewayTimeout:
 		return one(fault("bad-gateway", "a proxy answers %s, because it reaches no node", ping.describe()).withRemedy("start the nodes, and check their addresses and scheme in the proxy"))
 	default:
