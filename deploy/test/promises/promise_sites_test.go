@@ -54,8 +54,9 @@ func (w *world) checkCentreInformed(ctx context.Context) error {
 	return nil
 }
 
-// checkEdgeList pulls all that is pinned for the shop, if the centre calls the shop complete.
-func (w *world) checkEdgeList(ctx context.Context, _ step) error {
+// checkEdgeList pulls all that is pinned for the shop, if the centre calls the shop complete. With how=state, only
+// the state counts: a shop that has its whole list may still wait for an image that the centre lacks.
+func (w *world) checkEdgeList(ctx context.Context, s step) error {
 	return w.verify(ctx, check{claim: claimEdgeList, at: w.shop, read: func(v inventory) ([]target, error) {
 		if err := w.checkCentreInformed(ctx); err != nil {
 			return nil, err
@@ -64,7 +65,7 @@ func (w *world) checkEdgeList(ctx context.Context, _ step) error {
 		if err != nil || site.Images == 0 {
 			return nil, err
 		}
-		if !site.Complete {
+		if site.State != admin.SiteComplete && (!site.Complete || s.how == "state") {
 			return nil, fmt.Errorf("%w: %s: %s", errNoClaim, site.State, site.Why)
 		}
 		targets := v.selectForSite(site.Pins)
@@ -162,9 +163,12 @@ func (w *world) carryBundle(ctx context.Context, s step) error {
 		return err
 	}
 	w.imported = nil
+	if w.firstBundle == nil {
+		w.firstBundle = archive
+	}
 	result, err := w.ship.admin.ImportBundle(ctx, bytes.NewReader(archive), admin.ImportOptions{AllowOlder: true})
 	if err != nil || len(result.Incomplete) > 0 || result.Held != "" || result.Older {
-		return cmp.Or(err, fmt.Errorf("%w: %v %s", errNoClaim, result.Incomplete, result.Held))
+		return cmp.Or[error](err, &denial{claimImport, fmt.Sprint(result.Incomplete, result.Held)})
 	}
 	targets := v.selectForSite(pins)
 	if err := w.pullTargets(ctx, claimImport, w.ship, targets); err != nil {

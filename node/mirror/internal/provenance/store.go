@@ -1,0 +1,202 @@
+package provenance
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
+)
+
+const (
+	maxRecordedRepos = 1000 // for one blob; the oldest are dropped
+	recordCacheTTL   = time.Hour
+	unsavedRecordTTL = 30 * 24 * time.Hour
+	pruneInterval    = 24 * time.Hour
+)
+
+// store lists, for each blob, the mirrored repositories for which the mesh obtained it
+// legitimately. It keeps one file for each blob, with one repository on each line. The records
+// are not in Raft, because every pulled layer would cost a log entry. A lost record costs at
+// most one download.
+type store struct {
+	dir     string // "" keeps records in the cache only
+	cache   work.Cache[digest.Digest, []string]
+	unsaved work.Cache[digest.Digest, []string] // records that are newer than their files
+
+	mu       sync.Mutex // serialises changes to both caches, and guards prunedAt
+	prunedAt time.Time
+
+	writeMu sync.Mutex // orders file writes; separate from mu so that readers never wait for fsync
+}
+
+func (s *store) path(d digest.Digest) string {
+	return filepath.Join(s.dir, d.Algorithm().String()+"-"+d.Encoded())
+}
+
+// repos returns the repositories recorded for d. The caller must not change the slice.
+func (s *store) repos(d digest.Digest) []string {
+	if repos, ok := s.cache.Get(d); ok {
+		return repos
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.loadLocked(d)
+}
+
+func (s *store) loadLocked(d digest.Digest) []string {
+	if repos, ok := s.unsaved.Get(d); ok {
+		return repos
+	}
+	if repos, ok := s.cache.Get(d); ok || s.dir == "" || d.Validate() != nil {
+		return repos
+	}
+	data, err := os.ReadFile(s.path(d))
+	if err != nil {
+		return nil // an unreadable record proves nothing
+	}
+	repos := strings.Fields(string(data))
+	s.cache.PutSized(d, repos, len(data), recordCacheTTL)
+	return repos
+}
+
+// add records repos for d. If the file cannot be written, the record stays in memory, and the
+// next add for d tries again.
+func (s *store) add(d digest.Digest, repos []string) error {
+	if err := d.Validate(); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	old := s.loadLocked(d)
+	all := slices.Clone(old)
+	for _, repo := range repos {
+		if !slices.Contains(all, repo) {
+			all = append(all, repo)
+		}
+	}
+	if len(all) > len(old) {
+		all = all[max(0, len(all)-maxRecordedRepos):]
+		size := len(strings.Join(all, "\n"))
+		s.cache.PutSized(d, all, size, recordCacheTTL)
+		if s.dir != "" {
+			s.unsaved.PutSized(d, all, size, unsavedRecordTTL)
+		}
+	}
+	s.mu.Unlock()
+	if !s.isUnsaved(d) {
+		return nil
+	}
+	return s.flush(d)
+}
+
+// isUnsaved reports whether the record of d has yet to be written to its file.
+func (s *store) isUnsaved(d digest.Digest) bool {
+	_, ok := s.unsaved.Get(d)
+	return ok
+}
+
+// flush writes the unsaved record of d to its file.
+func (s *store) flush(d digest.Digest) error {
+	s.writeMu.Lock()
+	defer s.writeMu.Unlock()
+	repos, ok := s.unsaved.Get(d)
+	if !ok {
+		return nil // a concurrent flush has written it
+	}
+	if err := os.MkdirAll(s.dir, 0o700); err != nil {
+		return err
+	}
+	if err := durable.WriteFile(s.path(d), []byte(strings.Join(repos, "\n")+"\n")); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if latest, _ := s.unsaved.Get(d); slices.Equal(latest, repos) {
+		s.unsaved.Remove(d)
+	}
+	return nil
+}
+
+// claimPrune reports whether a prune is due, and if so starts the next interval.
+func (s *store) claimPrune() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.dir == "" || time.Since(s.prunedAt) < pruneInterval {
+		return false
+	}
+	s.prunedAt = time.Now()
+	return true
+}
+
+// prune deletes the files older than minAge whose blobs are not in use, and temporary files
+// that a crash left behind.
+func (s *store) prune(ctx context.Context, minAge time.Duration, isInUse func(digest.Digest) bool) error {
+	files, err := os.ReadDir(s.dir)
+	if err != nil {
+		return err
+	}
+	for _, file := range files {
+		if ctx.Err() != nil {
+			return nil
+		}
+		info, err := file.Info()
+		if err != nil || time.Since(info.ModTime()) < minAge {
+			continue
+		}
+		d := digest.Digest(strings.Replace(file.Name(), "-", ":", 1))
+		if isRecord := d.Validate() == nil; (isRecord && isInUse(d)) || (!isRecord && time.Since(info.ModTime()) < time.Minute) {
+			continue // a young temporary file belongs to a running flush
+		}
+		if err := os.Remove(filepath.Join(s.dir, file.Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		s.cache.Remove(d)
+	}
+	return nil
+}
+
+// ListRecorded returns the repositories that this node has recorded for d. The caller must not change the slice.
+func (g *Guard) ListRecorded(d digest.Digest) []string { return g.records.repos(d) }
+
+// Record records repos for d on this node. Only writes make the store grow, so they
+// also start its pruning.
+func (g *Guard) Record(ctx context.Context, d digest.Digest, repos ...string) {
+	if err := g.records.add(d, repos); err != nil {
+		g.cfg.Log.Warn("the origin of a mirrored blob cannot be recorded", "digest", d, "error", err)
+		return
+	}
+	if !g.records.claimPrune() {
+		return
+	}
+	g.cfg.Background.Go(ctx, func(ctx context.Context) {
+		err := g.records.prune(ctx, g.cfg.UnusedRecordTTL, func(d digest.Digest) bool {
+			naming, linking, err := g.reposUsingBlob(d)
+			return err != nil || len(naming)+len(linking) > 0
+		})
+		if err != nil {
+			g.cfg.Log.Warn("old records of mirrored blobs cannot be deleted", "error", err)
+		}
+	})
+}
+
+// DropUnheld deletes the records of the blobs that this node does not hold. It is for a disk
+// that is out of inodes: a record otherwise outlives its evicted blob for as long as a manifest names
+// the blob. A record with a restricted repository stays, because it guards the copies on other nodes.
+func (g *Guard) DropUnheld() {
+	isRestricted := func(repo string) bool { return !g.isPublic(repo) }
+	isNeeded := func(d digest.Digest) bool {
+		return g.cfg.IsHeld(d) || slices.ContainsFunc(g.records.repos(d), isRestricted)
+	}
+	if err := g.records.prune(context.Background(), 0, isNeeded); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		g.cfg.Log.Warn("the records of evicted blobs cannot be deleted", "error", err)
+	}
+}
