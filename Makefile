@@ -10,8 +10,8 @@ SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/test/gui
 RELEASE_CHECKS ?= vuln test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 web sso monitoring packages installs stories guides agent kube kill webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
 
 # With the settings of "make build" and "make test", these targets reuse their compiled packages.
-lint reference test-tools: export CGO_ENABLED = 0
-lint reference test-tools: export GOFLAGS := $(shell go env GOFLAGS) -trimpath
+lint reference test-tools promises: export CGO_ENABLED = 0
+lint reference test-tools promises: export GOFLAGS := $(shell go env GOFLAGS) -trimpath
 
 ##@ Every day
 .PHONY: help run build test-quick test lint clean
@@ -86,7 +86,7 @@ repeat-short: ## run every test that takes at most 0.1 s a hundred times (REPEAT
 promises: ## use all features together, in directed and random order, and check every claim by pulling (PROMISE_SEEDS, PROMISE_HISTORIES, PROMISE_FIRST, PROMISE_SEED)
 	@PROMISE_DIRECTED=$${PROMISE_DIRECTED:-$(if $(PROMISE_SEED),0,1)} PROMISE_SEEDS=$${PROMISE_SEEDS:-200} \
 		PROMISE_HISTORIES=$${PROMISE_HISTORIES:-$(if $(PROMISE_MINUTES),1,12)} \
-		go test -count=1 -timeout 0 -failfast -v -run '^Test(DirectedScripts|RandomHistories|RandomScripts)$$' ./deploy/test/promises
+		go test -vet=off -count=1 -timeout 0 -failfast -v -run '^Test(DirectedScripts|RandomHistories|RandomScripts)$$' ./deploy/test/promises
 
 upgrade: ## upgrade a mesh of each released build to this one, with clients at work, and compare all that it held (RELEASES)
 	@deploy/test/upgrade.sh

@@ -58,7 +58,7 @@ func newDeletionLab(t *testing.T, deleter automaticDeleter) *deletionLab {
 	for _, s := range l.specimens {
 		s.give(l, s)
 	}
-	l.awaitMachines(0, "2 of 2 running images are held")
+	l.awaitMachines(0, "2 of 2 running images are stored")
 	for _, s := range l.specimens {
 		if deleter.target != targetTag && !s.isOfTag {
 			l.upstream.Tag(s.name, "v1", "")

@@ -25,7 +25,7 @@ var (
 		"api":          {"api/progress", "api/admin", "api/auth", "api/inspect", "api/internal/admission", "api/internal/audit", "api/internal/document", "api/oci", "api/openapi", "api/settings", "api/sitelist", "api/web", "metadata"},
 		"api/admin":    {"api/oci", "api/sitelist"},
 		"api/auth":     {"api/admin", "api/idp", "api/lru", "api/oci", "api/settings", "api/sitelist", "api/textfile"},
-		"api/client":   {"api/progress", "api/admin", "api/auth"},
+		"api/client":   {"api/progress", "api/admin"},
 		"api/bundle":   {"api/oci", "api/sitelist", "node/durable"},
 		"api/inspect":  {"api/admin", "api/lru", "api/oci"},
 		"api/lru":      {},

@@ -113,3 +113,7 @@ type Applied struct {
 	// Warnings point out parts of the document that may not have the intended effect.
 	Warnings []string `json:"warnings,omitempty"`
 }
+
+// RevisionComment starts the first line of an exported document. The rest of the line is the value
+// for If-Match when the document is applied again.
+const RevisionComment = "# revision "

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 )
@@ -210,9 +211,8 @@ func (c *policyValidator) checkRateLimit(path string, v float64) {
 	}
 }
 
-// RevisionComment starts the first line of an exported document. The rest of the line is the value
-// for If-Match when the document is applied again.
-const RevisionComment = "# revision "
+// RevisionComment starts the first line of an exported document.
+const RevisionComment = admin.RevisionComment
 
 // Diff returns the changes from old to new, in the format of settings.Diff.
 func Diff(old, new Document) string { return settings.Diff(old.linesForDiff(), new.linesForDiff()) }

@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/auth"
 )
 
 const (
@@ -150,7 +149,7 @@ func (c *Client) ApplyDocument(ctx context.Context, document []byte, opts ApplyO
 func documentRevision(document []byte) string {
 	for line := range strings.Lines(string(document)) {
 		line = strings.TrimSpace(line)
-		if revision, ok := strings.CutPrefix(line, auth.RevisionComment); ok && strings.HasPrefix(revision, `"`) {
+		if revision, ok := strings.CutPrefix(line, admin.RevisionComment); ok && strings.HasPrefix(revision, `"`) {
 			return strings.TrimSpace(revision)
 		}
 		if line != "" && line != "---" && line[0] != '#' {

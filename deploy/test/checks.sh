@@ -5,7 +5,7 @@
 #   checks.sh [--background 'TARGET...'] TARGET... [--wait TARGET...]
 #
 # The background targets run one after another at the lowest priority, on the CPU time that the others leave idle. --wait,
-# or the end of the list, waits for them and prints their output.
+# or the end of the list, waits for them and prints their output. They are compilers and linters, which get more memory to save CPU.
 #
 # A target that exits with 0 counts as passed, unless its last line says SKIPPED (it checked nothing) or INCOMPLETE (it
 # checked a part). The exit status is non-zero if a target failed. CHECK_LOGS is the folder for the logs (.cache/ci).
@@ -41,7 +41,7 @@ while (($# > 0)); do
       wait_for_background
       shift
       read -ra targets <<<"$1"
-      for target in "${targets[@]}"; do run_check "$target" nice -n 19; done >"$logs/background.txt" &
+      for target in "${targets[@]}"; do run_check "$target" env GOGC=400 nice -n 19; done >"$logs/background.txt" &
       background_pid=$!
       ;;
     --wait) wait_for_background ;;

@@ -95,7 +95,7 @@ build_alone() {
 
 # go_build MODULE ARGUMENTS...: "go build" in that folder. The build cache shares compiled packages only between builds and
 # tests that agree on cgo and -trimpath.
-go_build() { CGO_ENABLED=0 go build -C "$1" -trimpath "${@:2}"; }
+go_build() { GOGC=400 CGO_ENABLED=0 go build -C "$1" -trimpath "${@:2}"; }
 
 # build_all builds flotilla, and the programs for these checks, from this tree.
 build_all() {

@@ -10,6 +10,7 @@ cd "$(dirname "$0")/../.."
 
 # With the flags of "make build", the tests share their compiled packages with the programs that they build.
 GOFLAGS="$(go env GOFLAGS) -trimpath"
+GOFLAGS+=" '-toolexec=env GOGC=400'" # the compiler and the linker trade memory for CPU; the tests do not
 export GOFLAGS CGO_ENABLED=0
 
 # Tests wait for the disk or for processes, so more run at once than there are cores.
@@ -29,7 +30,7 @@ if [[ ${RACE:-} == 1 ]]; then
 fi
 echo "test: compiling every package$with"
 # Unlike "go build" this links no programs, which the build cache would not keep.
-tested=$(GOGC=400 go list -export "${flags[@]}" -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
+tested=$(go list -export "${flags[@]}" -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...)
 with_nodes=(./node ./deploy/test/promises)
 mapfile -t rest < <(grep -vE '/(node|promises)$' <<<"$tested")
 echo "test: running ${with_nodes[*]}, and beside them ${#rest[@]} others$with"

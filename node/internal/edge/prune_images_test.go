@@ -67,7 +67,7 @@ func TestPruningKeepsADroppedImageThatIsStillPulled(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t)
-		m.advance(time.Since(m.now()) - droppedTTL) // the catalog records pulls by the real clock
+		m.advance(time.Since(m.now()) - droppedTTL) // the catalog records pulls by time.Now
 		pulled, unused, current := newImage("pulled"), newImage("unused"), newImage("current")
 		m.place("app", pulled, unused)
 		m.place("other", current)
@@ -109,7 +109,7 @@ func TestMakeRoomTakesUnusedImagesFirst(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		m := newTestMesh(t)
-		m.advance(time.Since(m.now())) // the catalog records pulls by the real clock
+		m.advance(time.Since(m.now())) // the catalog records pulls by time.Now
 		pulled, unused := newImage("pulled"), newImage("unused")
 		for _, next := range []testImage{pulled, unused, newImage("previous"), newImage("current")} {
 			m.place("app", next)

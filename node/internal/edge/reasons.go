@@ -47,7 +47,9 @@ func classifyFailure(err error) (sitelist.Reason, string) {
 func describeIncomplete(image sitelist.Image, missingBytes int64, err error) IncompleteTag {
 	reason, message := classifyFailure(err)
 	return IncompleteTag{
-		IncompleteImage: sitelist.IncompleteImage{Repo: image.Repo, Tag: image.Tag, Digest: image.Digest, MissingBytes: missingBytes, Reason: reason},
-		Message:         message,
+		IncompleteImage: sitelist.IncompleteImage{
+			Repo: image.Repo, Tag: image.Tag, Digest: image.Digest, MissingBytes: missingBytes, Reason: reason,
+		},
+		Message: message,
 	}
 }

@@ -134,7 +134,7 @@ func newTestMesh(t *testing.T, maxClients int) *testMesh {
 }
 
 func (m *testMesh) openCatalog() {
-	m.catalog = catalogtest.Found(m, func(c *catalogtest.Mesh) {
+	m.catalog = catalogtest.Found(m.T, func(c *catalogtest.Mesh) {
 		c.Config.OnTags = func(repo string) {
 			for _, n := range m.nodes {
 				n.OnTags(repo)
