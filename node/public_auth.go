@@ -69,11 +69,12 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 
 		RequestKeys: n.requestIssuerKeys,
 		CheckHost:   upstream.CheckHost,
-		Network:     n.cfg.network,
+		Network:     n.cfg.Network,
 		Cost:        n.cfg.passwordCost,
 		Sealer:      n.sealer,
 
 		ListUnconfirmed: n.blockConfirmations.listUnconfirmed,
+		AllServeV2Token: n.members.AllServeV2Token,
 
 		DirectLogin:    n.cfg.DirectLogin,
 		TrustedProxies: n.cfg.trustedProxies,

@@ -86,13 +86,13 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 			return fmt.Errorf("%w: %w", ErrConfig, err)
 		}
 	}
-	if n.publicLn, err = port.Listen(n.cfg.network, "listen", n.cfg.Listen); err != nil {
+	if n.publicLn, err = port.Listen(n.cfg.Network, "listen", n.cfg.Listen); err != nil {
 		return err
 	}
 	if err = n.openMetricsPort(); err != nil {
 		return err
 	}
-	ln, err := port.Listen(n.cfg.network, "peer-listen", n.cfg.PeerListen)
+	ln, err := port.Listen(n.cfg.Network, "peer-listen", n.cfg.PeerListen)
 	if err != nil {
 		return err
 	}
@@ -102,7 +102,7 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 	n.peerAddr = net.JoinHostPort(host, peerPort)
 	n.isAddrGuessed = guessed
 	n.links = n.openLinkMonitor()
-	n.dialer = &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Missed: n.markForProbe, Connect: n.links.Connect, Network: n.cfg.network}
+	n.dialer = &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Missed: n.markForProbe, Connect: n.links.Connect, Network: n.cfg.Network}
 	n.memberClient, n.joinClient = n.dialer.Client(true), n.dialer.Client(false)
 	return nil
 }
@@ -118,7 +118,7 @@ func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
 		Seeds:     n.cfg.Join,
 		StatePath: n.dataDir.Path(datadir.KnownPeersFile),
 		Timing:    n.cfg.timing().gossip,
-		Network:   n.cfg.network,
+		Network:   n.cfg.Network,
 		Log:       n.log,
 	})
 	if errors.Is(err, mesh.ErrAdvertise) && n.cfg.Advertise != "" {
@@ -132,7 +132,10 @@ func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
 
 // gossipMeta returns the node metadata that this node announces in gossip.
 func (n *Node) gossipMeta(cluster string) mesh.Meta {
-	return mesh.Meta{Name: n.cfg.Name, Zone: n.cfg.Zone, Peer: n.peerAddr, Cluster: cluster, Level: n.cfg.announcedLevel(), Machine: n.fingerprint}
+	return mesh.Meta{
+		Name: n.cfg.Name, Zone: n.cfg.Zone, Peer: n.peerAddr, Cluster: cluster, Level: n.cfg.announcedLevel(), Machine: n.fingerprint,
+		ServesV2Token: !n.cfg.holdsLevel(), // clients remember the path, and a held node may go back to a release without it
+	}
 }
 
 func (n *Node) openCatalog() (*metadata.Catalog, error) {
@@ -268,6 +271,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 			Sections:  n.featureSections(),
 
 			MirrorEditor: n.mirror, WebhookEditor: n.webhooks, WriteDiagnostics: n.diagnostics.WriteArchive,
+			DescribeNeeds: n.verifier.DescribeNeeds,
 		},
 		Auth:       n.auth,
 		Fleet:      n.fleet,

@@ -11,7 +11,7 @@ import (
 // New returns the configuration document of a mesh. featureSections are the sections that other packages provide.
 func New(c *metadata.Catalog, a *auth.Authority, featureSections []settings.Section) settings.Document {
 	sections := listSections(a, featureSections, meshSection{c})
-	return settings.Document{Store: clusterStore{NewStore(c), c}, Sections: sections}
+	return settings.Document{Store: clusterStore{meshStore{NewStore(c), c}}, Sections: sections}
 }
 
 // earlyFeatureSections is how many sections of features precede those of package auth. Further ones go last, because

@@ -10,6 +10,26 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
+// NewMeshStore is NewStore for a catalog that also has the repositories.
+func NewMeshStore(c *metadata.Catalog) settings.Store { return meshStore{NewStore(c), c} }
+
+// meshStore lets package settings compare the patterns of rules with the repositories.
+type meshStore struct {
+	settings.Store
+	catalog *metadata.Catalog
+}
+
+// ListRepositories returns the names in this node's replica.
+func (s meshStore) ListRepositories() (names []string, err error) {
+	err = s.catalog.ViewTags(func(view *metadata.TagView) error {
+		return view.EachRepository(func(repo string) error {
+			names = append(names, repo)
+			return nil
+		})
+	})
+	return names, err
+}
+
 // SettingsCatalog is the part of metadata.Catalog that stores settings.
 type SettingsCatalog interface {
 	SettingsVersion() uint64
@@ -55,10 +75,7 @@ func toCatalogChanges(changes []settings.Change) []metadata.Change {
 const clusterChangeKey = "cluster"
 
 // clusterStore commits the section "settings" in the same Raft entry as the other sections.
-type clusterStore struct {
-	settings.Store
-	catalog *metadata.Catalog
-}
+type clusterStore struct{ meshStore }
 
 // Change implements settings.Store.
 func (s clusterStore) Change(ctx context.Context, actor string, changes ...settings.Change) (everywhere bool, err error) {
