@@ -9,6 +9,10 @@ MODULES        := . deploy/package .tools .tools/lazyreader
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/test/guides/* deploy/flotilla-credential-provider deploy/package/scripts/*.sh
 RELEASE_CHECKS ?= vuln test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 web sso monitoring packages installs stories guides agent kube kill webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
 
+# With the settings of "make build" and "make test", these targets reuse their compiled packages.
+lint reference test-tools: export CGO_ENABLED = 0
+lint reference test-tools: export GOFLAGS := $(shell go env GOFLAGS) -trimpath
+
 ##@ Every day
 .PHONY: help run build test-quick test lint clean
 
@@ -53,7 +57,7 @@ test-race: ## run every test with the race detector, on sockets and the wall clo
 	@FLOTILLA_TEST_SOCKETS=1 RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/unit.sh
 
 test-tools: ## run the tests of the packager and of the tools in .tools
-	@for m in $(filter-out .,$(MODULES)); do go -C "$$m" test ./...; done
+	@for m in $(filter-out .,$(MODULES)); do go -C "$$m" test -vet=off ./...; done
 	@echo "test-tools: $(filter-out .,$(MODULES)) passed"
 
 fuzz: ## run every fuzz target for ten seconds (FUZZ_TIME, FUZZ_MATCH, FUZZ_COUNT)
@@ -62,9 +66,10 @@ fuzz: ## run every fuzz target for ten seconds (FUZZ_TIME, FUZZ_MATCH, FUZZ_COUN
 vuln: ## look for known vulnerabilities in what the programs call
 	@deploy/test/vuln.sh
 
+# The linker drops the debug information, so the compiler need not write it.
 cross: ## build for the other platforms
 	@for p in $(PLATFORMS); do \
-	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -ldflags='-s -w' -o ".cache/cross/$${p/\//-}/" ./cmd/flotilla; \
+	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -gcflags=all=-dwarf=false -ldflags='-s -w' -o ".cache/cross/$${p/\//-}/" ./cmd/flotilla; \
 	  echo "built $$p"; \
 	done
 	@echo "cross: $(words $(PLATFORMS)) platforms built"
@@ -78,9 +83,10 @@ repeat-short: ## run every test that takes at most 0.1 s a hundred times (REPEAT
 ##@ Promises under faults
 .PHONY: promises upgrade kill webhooks small-machines overload faults faults-zones faults-outage faults-status faults-mutants lab lazy edge
 
-promises: ## use all features together in random order, and check every claim by pulling (PROMISE_SEEDS, PROMISE_HISTORIES, PROMISE_SEED, PROMISE_MINUTES)
-	@PROMISE_SEEDS=$${PROMISE_SEEDS:-200} PROMISE_HISTORIES=$${PROMISE_HISTORIES:-$(if $(PROMISE_MINUTES),1,12)} \
-		go test -count=1 -timeout 0 -failfast -v -run '^TestRandom(Histories|Scripts)$$' ./deploy/test/promises
+promises: ## use all features together, in directed and random order, and check every claim by pulling (PROMISE_SEEDS, PROMISE_HISTORIES, PROMISE_FIRST, PROMISE_SEED)
+	@PROMISE_DIRECTED=$${PROMISE_DIRECTED:-$(if $(PROMISE_SEED),0,1)} PROMISE_SEEDS=$${PROMISE_SEEDS:-200} \
+		PROMISE_HISTORIES=$${PROMISE_HISTORIES:-$(if $(PROMISE_MINUTES),1,12)} \
+		go test -count=1 -timeout 0 -failfast -v -run '^Test(DirectedScripts|RandomHistories|RandomScripts)$$' ./deploy/test/promises
 
 upgrade: ## upgrade a mesh of each released build to this one, with clients at work, and compare all that it held (RELEASES)
 	@deploy/test/upgrade.sh
@@ -169,6 +175,7 @@ ollama: ## push a model with ollama across a restart of nginx, and pull it back 
 web: ## open the web pages in Chromium and check their layout, contrast and names (as root on Debian)
 	@deploy/test/web.sh
 	@deploy/test/web-teams.sh
+	@deploy/test/web-rollout.sh
 
 monitoring: ## check alerts and dashboard with Prometheus, on a running mesh (as root on Debian)
 	@deploy/test/monitoring.sh

@@ -26,19 +26,27 @@ func (s *server) authenticateAndPromoteImage(w http.ResponseWriter, r *http.Requ
 	return s.limitConcurrentUploads(s.promoteImage)(w, r)
 }
 
-// promoteImage handles POST /flotilla/v1/tags/promote. Like a push, it makes the bytes durable first.
-// One log entry then stores all manifests and tags, so no client sees the image without its
-// signatures.
+// promoteImage handles POST /flotilla/v1/tags/promote.
 func (s *server) promoteImage(w http.ResponseWriter, r *http.Request) error {
 	req, ref, err := s.parsePromotion(w, r)
 	if err != nil {
 		return err
 	}
+	result, err := s.publishPromotion(w, r, req, ref)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, result)
+}
+
+// publishPromotion checks the sender's rights and, like a push, makes the bytes durable first. One log entry then
+// stores all manifests and tags, so no client sees the image without its signatures.
+func (s *server) publishPromotion(w http.ResponseWriter, r *http.Request, req admin.Promotion, ref oci.Reference) (admin.Promoted, error) {
 	state := requestStateFrom(r)
 	state.auditAttrs = append(state.auditAttrs, slog.String("repository", req.Repository), slog.String("reference", req.Tag), slog.String("from", req.From))
 	state.authorize = func() error { return s.authorizePromotion(w, r, req) }
 	var plan *promotionPlan
-	err = s.publish(r, []string{req.Repository}, func() (p publication, err error) {
+	err := s.publish(r, []string{req.Repository}, func() (p publication, err error) {
 		if err := s.Catalog.CheckPromotionLevel(); err != nil {
 			return p, err
 		}
@@ -60,10 +68,10 @@ func (s *server) promoteImage(w http.ResponseWriter, r *http.Request) error {
 		}, nil
 	})
 	if err != nil {
-		return err
+		return admin.Promoted{}, err
 	}
 	state.auditAttrs = append(state.auditAttrs, slog.String("digest", plan.result.Digest.String()))
-	return writeJSON(w, http.StatusOK, plan.result)
+	return plan.result, nil
 }
 
 // parsePromotion decodes the request body, and resolves the source and target names to local repositories.
@@ -122,18 +130,9 @@ func (s *server) storeMirroredBlobs(r *http.Request, plan *promotionPlan) error 
 func (s *server) storeMirroredBlob(r *http.Request, plan *promotionPlan, d digest.Digest) error {
 	ctx := r.Context()
 	progress.BeginWait(ctx, "copying "+d.String()+" from the upstream", maxRestoreStepTime)
-	size, err := s.mirror.Blob(ctx, plan.from, d)
-	if err != nil {
-		return err
-	}
-	content, size, err := s.blobs.OpenSized(ctx, d, size, func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	return s.copyMirroredBlob(r, plan.from, plan.to, d, func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 		return s.mirror.Open(ctx, plan.from, d)
 	})
-	if err != nil {
-		return err
-	}
-	defer content.Close()
-	return s.storeAndLinkBlob(r, plan.to, d, size, content)
 }
 
 func (p *promotionPlan) listTags() (targets []metadata.TagTarget) {
