@@ -463,15 +463,13 @@ func TestStreamResumesAfterTrial(t *testing.T) {
 					next.ServeHTTP(&trickle{w, link.C, r.Context().Done()}, r)
 				})
 			}
-			for try := 0; !hasTrial.Load() || (zoneRate == 0 && !isResumed.Load()); try++ {
-				if try == 5 {
-					t.Fatalf("a trial ran: %v; a stream was resumed: %v", hasTrial.Load(), isResumed.Load())
-				}
-				content := bytesOf(1, 8<<20+try)
-				for _, p := range c.nodes[:2] {
-					p.hold(t, content)
-				}
-				c.nodes[2].mustRead(t, content)
+			content := bytesOf(1, 8<<20)
+			for _, p := range c.nodes[:2] {
+				p.hold(t, content)
+			}
+			c.nodes[2].mustRead(t, content)
+			if !hasTrial.Load() || (zoneRate == 0 && !isResumed.Load()) {
+				t.Fatalf("a trial ran: %v; a stream was resumed: %v", hasTrial.Load(), isResumed.Load())
 			}
 			if zoneRate > 0 && isResumed.Load() {
 				t.Error("a stream was ended and resumed")

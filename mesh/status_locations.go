@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
 
 	"github.com/opencontainers/go-digest"
-	"golang.org/x/sync/semaphore"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
@@ -24,10 +24,6 @@ type Whereabouts struct {
 	Silent []string
 }
 
-// maxDigestsInFlight makes Where send a long list to few members at a time, down to peers.MaxConcurrentRequests.
-// Sent to a whole zone at once, it would fill a thin link until the requests time out.
-const maxDigestsInFlight = 4096
-
 // Where asks all live members, including this one, which of ds they hold. That costs one request per
 // member for every peers.MaxHoldingsDigests blobs, so the caller must limit ds and how often it calls. It
 // fails if no members are known, a digest is invalid or ctx ends. A member that does not answer is
@@ -42,22 +38,26 @@ func (b *Blobs) Where(ctx context.Context, ds []digest.Digest) (Whereabouts, err
 	if _, err := peers.PackDigests(ds); err != nil { // an invalid digest would otherwise make every member appear silent
 		return Whereabouts{}, err
 	}
-	inFlight := semaphore.NewWeighted(maxDigestsInFlight)
-	weight := int64(min(len(ds), maxDigestsInFlight/peers.MaxConcurrentRequests))
-	answers, silent := peer.Gather(ctx, nodes, b.peers.IsDown, 0, func(ctx context.Context, n ring.Node) ([]digest.Digest, error) {
-		if err := inFlight.Acquire(ctx, weight); err != nil {
-			return nil, err
-		}
-		defer inFlight.Release(weight)
-		return b.HeldBy(ctx, n.ID, ds)
+	// Sent to a whole zone at once, a long list would fill a thin link until the requests time out.
+	slots := make(chan struct{}, peers.MaxConcurrentRequests)
+	var mu sync.Mutex
+	held := map[string][]digest.Digest{} // also has what a member said before it broke off
+	silent := peer.Broadcast(ctx, nodes, b.peers.IsDown, 0, func(ctx context.Context, n ring.Node) error {
+		slots <- struct{}{}
+		defer func() { <-slots }()
+		answer, err := b.HeldBy(ctx, n.ID, ds)
+		mu.Lock()
+		defer mu.Unlock()
+		held[n.ID] = answer
+		return err
 	})
 	if ctx.Err() != nil {
 		return Whereabouts{}, oci.ErrUnavailable.Wrap(context.Cause(ctx))
 	}
 	w := Whereabouts{Holders: map[digest.Digest][]string{}}
-	for _, a := range answers {
-		for _, d := range a.Value {
-			w.Holders[d] = append(w.Holders[d], a.Member.ID)
+	for _, n := range nodes {
+		for _, d := range held[n.ID] {
+			w.Holders[d] = append(w.Holders[d], n.ID)
 		}
 	}
 	for _, s := range silent {

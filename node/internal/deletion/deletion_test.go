@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -199,7 +200,8 @@ func keepPlatformOfRunningPush(f *fixture) {
 	f.push("arm")
 	f.push("old", "latest", "child=amd", "child=arm")
 	f.push("new", "latest")
-	f.push("amd") // its new index is still to come
+	time.Sleep(time.Millisecond) // only its time tells this push from the one before
+	f.push("amd")                // its new index is still to come
 	if r := f.remove(admin.DeletionTarget{Untagged: true}); r.KeptRecent != 1 || r.KeptManifests != 0 {
 		f.Errorf("got %+v", r)
 	}

@@ -132,7 +132,7 @@ func TestSiteCredential(t *testing.T) {
 	run("reaches no web page", func(get getter) {
 		pages := append(routesIn(m, "page_routes.go", `"(/[a-z/]*)": +\{"GET"`, 7), "/images/pos/till", "/images/pos/till:v1")
 		for _, path := range pages {
-			m.want(get("GET", path, "Accept", "text/html"), 403, "may only")
+			m.want(get("GET", path+"?repo=pos/till&ref=v1", "Accept", "text/html"), 403, "may only")
 		}
 		for _, path := range routesIn(m, "page_routes.go", `"(/[a-z/]*)": +\{"POST": s.require`, 3) {
 			m.want(get("POST", path+"?repo=pos/till&ref=v1", "Accept", "text/html"), 403, "may only")

@@ -316,7 +316,7 @@ func TestWaitsEnd(t *testing.T) {
 	silent := must(net.Listen("tcp", "127.0.0.1:0"))
 	defer silent.Close()
 	d := &doctor{machine: newSetup(t, testNode{}).machine, addresses: []string{"127.0.0.1"}}
-	d.server, d.timeout = url.URL{Scheme: "http", Host: silent.Addr().String()}, 50*time.Millisecond
+	d.server, d.timeout = url.URL{Scheme: "http", Host: silent.Addr().String()}, time.Second
 	d.client = d.newHTTPClient(false)
 	found := slices.Concat(d.checkProtocol(t.Context()), d.checkBodyLimit(t.Context()))
 	if len(found) != 2 || found[0].Cause != "no-answer" || found[1].Cause != "proxy-buffers" {
