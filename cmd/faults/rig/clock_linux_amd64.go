@@ -63,6 +63,12 @@ func Leap(pid int, ahead time.Duration) error {
 	return clocks{wall: int64(ahead / time.Second), monotonic: int64(ahead / time.Second)}.set(pid)
 }
 
+// LeapAndStop is like Leap, but the process stays stopped until it gets SIGCONT. Several processes can
+// thus leap without one seeing the new time while another still has the old.
+func LeapAndStop(pid int, ahead time.Duration) error {
+	return clocks{wall: int64(ahead / time.Second), monotonic: int64(ahead / time.Second)}.setAndStop(pid)
+}
+
 // SetWallClock sets the wall clock of any process so far ahead of the machine's.
 func SetWallClock(pid int, ahead time.Duration) error {
 	return clocks{wall: int64(ahead / time.Second)}.set(pid)
@@ -103,6 +109,14 @@ func (n *Node) step(change func(*clocks)) error {
 
 // set changes the code by which a process asks for the time.
 func (c clocks) set(pid int) error {
+	if err := c.setAndStop(pid); err != nil {
+		return err
+	}
+	return syscall.Kill(pid, syscall.SIGCONT)
+}
+
+// setAndStop is like set, but leaves the process stopped if it succeeds.
+func (c clocks) setAndStop(pid int) error {
 	begin, size, err := awaitVDSO(pid)
 	if err != nil {
 		return err
@@ -129,8 +143,11 @@ func (c clocks) set(pid int) error {
 		free, err := away(pid, begin, begin+size)
 		if err == nil && free {
 			_, err = memory.WriteAt(code, int64(begin+at))
+			if err == nil {
+				return nil
+			}
 		}
-		if err = errors.Join(err, syscall.Kill(pid, syscall.SIGCONT)); err != nil || free {
+		if err := errors.Join(err, syscall.Kill(pid, syscall.SIGCONT)); err != nil {
 			return err
 		}
 		time.Sleep(time.Millisecond)

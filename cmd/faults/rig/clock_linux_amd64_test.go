@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -75,6 +76,23 @@ func TestClocks(t *testing.T) {
 		if s, err := strconv.ParseFloat(measured, 64); err != nil || s < step.measured.Seconds() || s > step.measured.Seconds()+60 {
 			t.Errorf("%+v: it measures %s s", step, measured)
 		}
+	}
+}
+
+func TestLeapAndStopLeavesTheProcessStopped(t *testing.T) {
+	cmd := exec.Command("sleep", "600")
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer cmd.Wait()
+	defer cmd.Process.Kill()
+	if err := LeapAndStop(cmd.Process.Pid, time.Hour); err != nil {
+		t.Fatal(err)
+	}
+	var status syscall.WaitStatus
+	defer time.AfterFunc(time.Minute, func() { cmd.Process.Kill() }).Stop()
+	if _, err := syscall.Wait4(cmd.Process.Pid, &status, syscall.WUNTRACED, nil); err != nil || !status.Stopped() {
+		t.Errorf("the process has not stopped: status %#x, %v", status, err)
 	}
 }
 

@@ -21,6 +21,9 @@ func (n *Node) Age(time.Duration) error { return errors.New(clockLacks()) }
 // Leap sets both clocks of a process ahead, where it can.
 func Leap(int, time.Duration) error { return errors.New(clockLacks()) }
 
+// LeapAndStop is like Leap, but leaves the process stopped.
+func LeapAndStop(int, time.Duration) error { return errors.New(clockLacks()) }
+
 // SetWallClock sets the wall clock of a process ahead, where it can.
 func SetWallClock(int, time.Duration) error { return errors.New(clockLacks()) }
 

@@ -106,6 +106,7 @@ var actions = map[string]action{
 	"hold":              {run: (*world).holdTransfers},
 	"await-held":        {run: (*world).awaitHeldTransfer},
 	"flow":              {run: (*world).releaseTransfers},
+	"kill":              {run: (*world).killPlace},
 	"crash":             {run: (*world).crashAfterAnswer},
 	"check-dispensable": {run: (*world).checkDispensable},
 	"check-copies":      {run: (*world).checkCopies},

@@ -240,7 +240,7 @@ func (h *history) apply(ctx context.Context, sections ...string) error {
 // visitShop connects the shop until it has reported its list as complete. Between visits it is frozen and cut off.
 func (h *history) visitShop(ctx context.Context) error {
 	h.logf("connect the shop")
-	if err := h.shop.setClocks(h.ahead); err != nil {
+	if err := setClocks(h.ahead, h.shop); err != nil {
 		return err
 	}
 	began := h.now()

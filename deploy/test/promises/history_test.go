@@ -87,10 +87,8 @@ func (h *history) logf(format string, args ...any) {
 // leap advances the clocks of the centre.
 func (h *history) leap(ctx context.Context, by time.Duration) error {
 	h.ahead += max(0, by).Truncate(time.Second)
-	for _, m := range h.centre {
-		if err := m.setClocks(h.ahead); err != nil {
-			return err
-		}
+	if err := setClocks(h.ahead, h.centre...); err != nil {
+		return err
 	}
 	h.http.CloseIdleConnections() // the nodes are closing them
 	return h.settle(ctx)

@@ -116,19 +116,26 @@ func (m *machine) start(ahead time.Duration) error {
 		_ = cmd.Wait()
 		close(exited)
 	}()
-	if err := m.setClocks(ahead); err != nil {
+	if err := setClocks(ahead, m); err != nil {
 		return err
 	}
 	return json.NewEncoder(settings).Encode(m.nodeSettings)
 }
 
-// setClocks puts the node's clocks ahead, which also ends the timers that were due in that time.
-func (m *machine) setClocks(ahead time.Duration) error {
-	if m.process == nil || ahead == 0 {
-		return nil
+// setClocks puts the nodes' clocks ahead, which also ends the timers that were due in that time. No node runs with
+// the new time until all have it. Otherwise a site could learn that time from its centre and then add its own leap,
+// and a leader could distrust its clock.
+func setClocks(ahead time.Duration, machines ...*machine) error {
+	for _, m := range machines {
+		if m.process == nil || ahead == 0 {
+			continue
+		}
+		defer m.setFrozen(m.isFrozen) // after the last leap
+		if err := rig.LeapAndStop(m.process.Process.Pid, ahead); err != nil {
+			return err
+		}
 	}
-	defer m.setFrozen(m.isFrozen) // a leap thaws the process
-	return rig.Leap(m.process.Process.Pid, ahead)
+	return nil
 }
 
 // setFrozen suspends or resumes the node. To the other nodes, that is a link that drops all packets, except

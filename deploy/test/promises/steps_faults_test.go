@@ -40,6 +40,15 @@ func (w *world) restart(ctx context.Context, s step) error {
 	return w.bringBack(ctx, s.at)
 }
 
+// killPlace kills a node or a zone until the next heal. Unlike losePlace it pulls nothing, because a pull is a reason
+// for an image to stay.
+func (w *world) killPlace(ctx context.Context, s step) error {
+	for _, m := range w.machinesAt(s.at) {
+		m.stop(syscall.SIGKILL)
+	}
+	return w.settle(ctx)
+}
+
 func (w *world) bringBack(ctx context.Context, place string) error {
 	if isSite(place) {
 		return w.bringUp(ctx, w.machinesAt(place)...)
@@ -67,10 +76,8 @@ func (w *world) passDays(ctx context.Context, s step) error {
 
 func (w *world) advanceClocks(ctx context.Context, by time.Duration) error {
 	w.ahead += by
-	for _, m := range w.allMachines() {
-		if err := m.setClocks(w.ahead); err != nil {
-			return fmt.Errorf("%w: %v", errStuck, err)
-		}
+	if err := setClocks(w.ahead, w.allMachines()...); err != nil {
+		return fmt.Errorf("%w: %v", errStuck, err)
 	}
 	w.http.CloseIdleConnections() // the nodes are closing them
 	return w.settle(ctx)

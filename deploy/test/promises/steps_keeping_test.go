@@ -79,7 +79,7 @@ func (w *world) checkGone(ctx context.Context, s step) error {
 	err := poll(ctx, timeout, func() error {
 		_, err := m.admin.Outline(ctx, s.repo, cmp.Or(s.tag, s.target().digest.String()))
 		if statusOf(err) == http.StatusNotFound {
-			return nil
+			return w.checkRemovalRecorded(ctx, s)
 		}
 		return cmp.Or[error](err, &denial{claimGoes, fmt.Sprint(m.Name, " still has ", s.target())})
 	})
@@ -90,6 +90,24 @@ func (w *world) checkGone(ctx context.Context, s step) error {
 		return cmp.Or(w.advanceClocks(ctx, nudge), err)
 	}
 	return err
+}
+
+// checkRemovalRecorded returns an error while the shop reports the step's tag as leaving. The shop records
+// a removal after the tag is gone, and a leap in between would postpone the deletion of the image.
+func (w *world) checkRemovalRecorded(ctx context.Context, s step) error {
+	if s.at != "shop" || s.tag == "" {
+		return nil
+	}
+	status, err := w.shop.admin.EdgeStatus(ctx)
+	if err != nil {
+		return err
+	}
+	for _, leaving := range status.Report.Leaving {
+		if leaving.Repo == s.repo && leaving.Tag == s.tag {
+			return fmt.Errorf("the shop still reports %s as leaving", s.target())
+		}
+	}
+	return nil
 }
 
 // evictCaches restarts the nodes of a place with a cache of one byte, and waits until they have evicted the step's image.
