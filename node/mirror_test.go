@@ -172,39 +172,31 @@ func TestMirrorCrowd(t *testing.T) {
 			c.add(steady, func(cfg *Config) { cfg.Zone = "b" })
 		}
 		c.awaitUp()
-		// A coordinator that answers late, as on a busy machine, is replaced, and the next
-		// one gets a token of its own. That may happen, but not each time.
-		const tries = 3
-		for try := 1; ; try++ {
-			hub := c.outside(0, registrytest.DockerHub)
-			name := hub.Name(fmt.Sprint("app", try))
-			image := hub.Image(name, "amd64", []int{8<<20 + try, 3<<20 + try, 100 + try}, "3")
-			before := c.crossed()
-			var pulling errgroup.Group
-			for i := range c.nodes {
-				for range 3 {
-					pulling.Go(func() error {
-						if err := c.pullMirrored(i, asNamed("docker.io", name), "3", image.Digest); err != nil {
-							return fmt.Errorf("node %d: %w", i, err)
-						}
-						return nil
-					})
-				}
+		hub := c.outside(0, registrytest.DockerHub)
+		name := hub.Name("app")
+		image := hub.Image(name, "amd64", []int{8 << 20, 3 << 20, 100}, "3")
+		before := c.crossed()
+		var pulling errgroup.Group
+		for i := range c.nodes {
+			for range 3 {
+				pulling.Go(func() error {
+					if err := c.pullMirrored(i, asNamed("docker.io", name), "3", image.Digest); err != nil {
+						return fmt.Errorf("node %d: %w", i, err)
+					}
+					return nil
+				})
 			}
-			if err := pulling.Wait(); err != nil {
-				t.Error(err)
-			}
-			once(t, hub)
-			n := hub.Counts()
-			if between := float64(c.crossed()-before) / float64(n.Bytes); between > 1.01 {
-				t.Errorf("between the sites the image went %.2f times", between)
-			}
-			if n.Tokens == 1 && n.Requests["HEAD manifests"] <= 2 { // the first is told to log in
-				return
-			}
-			if try == tries || t.Failed() {
-				t.Fatalf("counts %+v", n)
-			}
+		}
+		if err := pulling.Wait(); err != nil {
+			t.Error(err)
+		}
+		once(t, hub)
+		n := hub.Counts()
+		if between := float64(c.crossed()-before) / float64(n.Bytes); between > 1.01 {
+			t.Errorf("between the sites the image went %.2f times", between)
+		}
+		if n.Tokens != 1 || n.Requests["HEAD manifests"] > 2 { // the first is told to log in
+			t.Errorf("counts %+v", n)
 		}
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // errDigestMismatch fails a download whose content does not match the requested digest.
@@ -33,7 +34,7 @@ type fill struct {
 	done   chan struct{} // closed when the download has ended
 	stats  *counters
 
-	writeMu     sync.Mutex         // held during each write, and guards the next three fields; taken before mu
+	writeMu     lock.Mutex         // held during each write, and guards the next three fields; taken before mu
 	writer      *hashingWriter     // writes the Sender's bodies; nil while the file accepts no writes
 	isSparse    bool               // the file may have gaps
 	checkpoints checkpointSchedule // replaces the writer's schedule once isSparse is set

@@ -11,13 +11,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 // A side file is a sequence of blocks, each a payload followed by its CRC-32. Only the last block may
@@ -125,7 +125,7 @@ type sideFile struct {
 	file atomic.Pointer[os.File]
 	size atomic.Int64 // payload bytes
 
-	mu       sync.Mutex // held by all changes; readers do not need it
+	mu       lock.Mutex // held by all changes; readers do not need it
 	lastSum  uint32     // checksum of the last block if that is short, else 0
 	nextStep int64      // size at which the next sync and check for room are due
 	err      error      // why nothing can be appended

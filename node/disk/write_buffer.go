@@ -3,8 +3,9 @@ package disk
 import (
 	"context"
 	"io"
-	"sync"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/lock"
 )
 
 const (
@@ -24,7 +25,7 @@ const (
 type writeBuffer struct {
 	write func(p []byte) error
 
-	mu       sync.Mutex // held during write, and guards the fields below
+	mu       lock.Mutex // held during write, and guards the fields below
 	pending  []byte     // the part of the buffer that is filled but not written
 	err      error      // the first error of write
 	timer    *time.Timer
