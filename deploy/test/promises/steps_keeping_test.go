@@ -75,6 +75,10 @@ func (w *world) checkGone(ctx context.Context, s step) error {
 	timeout := time.Second
 	if len(w.centre) > 1 {
 		timeout = claimTimeout // a leap causes an election, and the new leader needs time for a pass
+		if s.tag == "" && s.how == "later" {
+			// The timer of the expiry ends during the leap, when there is seldom a leader.
+			_ = m.admin.CollectGarbage(ctx) // the next attempt repeats it
+		}
 	}
 	err := poll(ctx, timeout, func() error {
 		_, err := m.admin.Outline(ctx, s.repo, cmp.Or(s.tag, s.target().digest.String()))
