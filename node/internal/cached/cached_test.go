@@ -36,7 +36,7 @@ func TestAgeAndIndexOutdateTheValue(t *testing.T) {
 		c.want(t, 0, 1)
 		time.Sleep(time.Minute - 1)
 		c.want(t, 5, 1)
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		c.want(t, 5, 2)
 		c.want(t, 6, 3)
 	})
