@@ -29,6 +29,7 @@ check() {
       (cd "$tree" && FLOTILLA_MODEL_FOR=3m go test -count=1 -timeout 8m -run '^TestModel$' ./node)
       ;;
     promises) (cd "$tree" && env PROMISE_SHRINK_MINUTES=0 "${how[@]:1}" make promises) ;; # stops at what it finds
+    directed) (cd "$tree" && PROMISE_DIRECTED=1 go test -count=1 -run "^TestDirectedScripts\$/^${how[1]}\$" ./deploy/test/promises) ;;
     test) (cd "$tree" && go test -count=1 "${how[@]:1}") ;;
     faults)
       go_build "$tree" -o "$work/flotilla" ./cmd/flotilla || return

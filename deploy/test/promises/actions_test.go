@@ -137,4 +137,10 @@ var actions = map[string]action{
 	"refuses":       {run: (*world).expectBlocked},
 	"import-first":  {run: (*world).importFirstBundle},
 	"distrust":      {run: (*world).distrustKey},
+
+	"tag-among":        {run: (*world).setTagAmongOthers},
+	"tag-many":         {run: (*world).setManyTags},
+	"await-report":     {run: (*world).awaitIncompleteReport},
+	"await-synced-tag": {run: (*world).awaitSyncedTag},
+	"check-old-key":    {run: (*world).checkReplacedKey},
 }

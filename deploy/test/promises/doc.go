@@ -72,6 +72,8 @@
 //
 //	make faults-mutants MUTANTS="$(basename -s .patch cmd/faults/mutants/promise-* | xargs)"
 //
+// A patch there with the line "check: directed NAME" must make that directed script fail.
+//
 // # Adding an action
 //
 // Write a method of world that carries out a step, and one of drawer that chooses its arguments. Add both to the table

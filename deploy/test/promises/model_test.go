@@ -46,12 +46,13 @@ type model struct {
 
 	backedUpAudit []admin.AuditEntry // the newest entry before the backup, if there was one
 
-	backup      []byte
-	backedUp    map[name]confirmedTag
-	shopLists   map[string][]target // what each list of the shop stands for, by its hash
-	imported    []target            // what the last import called complete
-	shipBlobs   []digest.Digest     // the ship's inventory after that import
-	firstBundle []byte
+	backup       []byte
+	backedUp     map[name]confirmedTag
+	shopLists    map[string][]target // what each list of the shop stands for, by its hash
+	imported     []target            // what the last import called complete
+	shipBlobs    []digest.Digest     // the ship's inventory after that import
+	oldKeyBundle []byte              // for the shop, signed with a key that was replaced
+	firstBundle  []byte
 }
 
 // confirmedTag is a tag that the centre has confirmed, and whose image no step has deleted since.

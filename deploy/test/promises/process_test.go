@@ -49,6 +49,7 @@ type nodeSettings struct {
 	Weight                int64
 	Replicas              int
 	ZoneRate              int
+	Htpasswd              string
 	CacheSize             string
 	Join                  []string
 	EdgeOf, EdgeTokenFile string
@@ -71,7 +72,7 @@ func serveNode() error {
 	return node.Run(ctx, node.Config{
 		Name: s.Name, Zone: s.Zone, Data: s.Data, SecretFile: s.SecretFile, Weight: s.Weight, Join: s.Join,
 		Listen: s.publicAddr(), PeerListen: s.peerAddr(), GossipListen: s.gossipAddr(), Advertise: s.Host,
-		EdgeOf: s.EdgeOf, EdgeTokenFile: s.EdgeTokenFile,
+		EdgeOf: s.EdgeOf, EdgeTokenFile: s.EdgeTokenFile, Htpasswd: s.Htpasswd,
 		Replicas: s.Replicas, ZoneRate: strconv.Itoa(s.ZoneRate), CacheSize: s.CacheSize, ScrubRate: "1GiB",
 		Drain: time.Second, Quick: true,
 		Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),

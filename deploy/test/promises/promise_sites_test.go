@@ -54,6 +54,17 @@ func (w *world) checkCentreInformed(ctx context.Context) error {
 	return nil
 }
 
+// awaitIncompleteReport waits until the shop has told the centre that it lacks images of its current list.
+func (w *world) awaitIncompleteReport(ctx context.Context, _ step) error {
+	return require(ctx, func() error {
+		site, err := w.operator().Site(ctx, "shop")
+		if err == nil && (site.Report.Current != site.List || site.Report.IncompleteCount == 0) {
+			return fmt.Errorf("the shop is %s: %s", site.State, site.Why)
+		}
+		return err
+	})
+}
+
 // checkEdgeList pulls all that is pinned for the shop, if the centre calls the shop complete. With how=state, only
 // the state counts: a shop that has its whole list may still wait for an image that the centre lacks.
 func (w *world) checkEdgeList(ctx context.Context, s step) error {

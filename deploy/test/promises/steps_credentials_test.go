@@ -9,7 +9,11 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
+
+	"golang.org/x/crypto/bcrypt"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
@@ -28,7 +32,7 @@ type grant struct {
 	withdraw    func() error
 }
 
-// withdrawals are the variants of the action "withdraw".
+// withdrawals are the variants of the action "withdraw" that random scripts use.
 var withdrawals = []string{
 	"remove", "recreate", "rotate", "end-old", "block", "demote", "revoke-all", "user-remove", "user-rotate", "user-document",
 	"site-remove", "site-replace", "site-token",
@@ -109,6 +113,46 @@ func (w *world) grantAccount(ctx context.Context, name, how string) (g grant, _ 
 	return g, err
 }
 
+func (s step) needsHtpasswd() bool {
+	return s.action == "withdraw" && strings.HasPrefix(s.how, "file-")
+}
+
+// createHtpasswd gives the nodes of the centre one empty htpasswd file. They must not have started.
+func (w *world) createHtpasswd() error {
+	file := filepath.Join(w.dir, "htpasswd")
+	for _, m := range w.centre {
+		m.Htpasswd = file
+	}
+	return os.WriteFile(file, nil, 0o600)
+}
+
+// grantHtpasswdLine adds a line to the htpasswd file. To end it, an account of the same name is added, and is withdrawn
+// as how says after "file-".
+func (w *world) grantHtpasswdLine(ctx context.Context, name, how string) (g grant, _ error) {
+	login := registryClient{account: name, password: "the password in the file"}
+	file := w.centre[0].Htpasswd
+	hash, hashErr := bcrypt.GenerateFromPassword([]byte(login.password), bcrypt.MinCost)
+	lines, readErr := os.ReadFile(file)
+	if err := cmp.Or(hashErr, readErr); err != nil {
+		return g, err
+	}
+	if err := os.WriteFile(file, fmt.Appendf(lines, "%s:%s\n", name, hash), 0o600); err != nil {
+		return g, err
+	}
+	g.withdraw = func() error {
+		account, err := w.grantAccount(ctx, name, strings.TrimPrefix(how, "file-"))
+		if err != nil {
+			return err
+		}
+		return account.withdraw()
+	}
+	err := require(ctx, func() (err error) { // a node reads the file once a second
+		g.credentials, err = w.listLogins(ctx, name, login)
+		return err
+	})
+	return g, err
+}
+
 // enrolSite enrols as a new machine, and returns its credentials.
 func enrolSite(ctx context.Context, m *machine, name, token string) (login registryClient, _ error) {
 	secret := sitelist.NewSecret()
@@ -166,6 +210,9 @@ func (w *world) withdrawCredentials(ctx context.Context, s step) error {
 	makeGrant := w.grantAccount
 	if strings.HasPrefix(s.how, "site-") {
 		makeGrant = w.grantSite
+	}
+	if s.needsHtpasswd() {
+		makeGrant = w.grantHtpasswdLine
 	}
 	g, err := makeGrant(ctx, w.makeName(s.how), s.how)
 	if err != nil {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
 // tagName returns the tag that the step names. "own-digest" stands for sha256-HEX of the image itself, the tag that
@@ -112,6 +113,28 @@ func (w *world) setTagBatch(ctx context.Context, s step) error {
 		{Repository: s.repo, Image: i.Digest.String(), Tag: "latest"},
 	}})
 	return cmp.Or(w.recordTag(ctx, s.action, s.tagName(), i, err), w.recordTag(ctx, s.action, name{s.repo, "latest"}, i, err))
+}
+
+// setTagAmongOthers sets the step's tag in the middle of a batch. The other tags get the image that is tagged "other".
+func (w *world) setTagAmongOthers(ctx context.Context, s step) error {
+	i := buildImage(s.image)
+	_, err := w.nodeAt(s.at).admin.SetTags(ctx, admin.TagBatch{Tags: []admin.BatchTag{
+		{Repository: s.repo, Image: "other", Tag: "a-" + s.tag},
+		{Repository: s.repo, Image: i.Digest.String(), Tag: s.tag},
+		{Repository: s.repo, Image: "other", Tag: "z-" + s.tag},
+	}})
+	return w.recordTag(ctx, s.action, s.tagName(), i, err)
+}
+
+// setManyTags gives an image more tags than the report of a site can name.
+func (w *world) setManyTags(ctx context.Context, s step) error {
+	const tagLength = 128
+	d := s.target().digest
+	var batch admin.TagBatch
+	for n := range sitelist.MaxReportBytes / tagLength {
+		batch.Tags = append(batch.Tags, admin.BatchTag{Repository: s.repo, Image: d.String(), Tag: fmt.Sprintf("%0*d", tagLength, n)})
+	}
+	return errorOf(w.operator().SetTags(ctx, batch))
 }
 
 func (w *world) promoteImage(ctx context.Context, s step) error {

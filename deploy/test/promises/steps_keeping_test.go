@@ -16,13 +16,15 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 )
 
-// documents are the settings that the action "configure" applies. REPO and TAG stand for the step's arguments.
+// documents are the settings that the action "configure" applies. REPO, TAG and DIGEST stand for the step's arguments.
 var documents = map[string]string{
 	"immutable":    `{anonymous: {pull: ["**"]}, immutable: [{repositories: ["REPO"], tags: ["TAG"]}]}`,
 	"two-weeks":    `{retention: [{repositories: ["**"], tags: ["TAG"], for: 14d}], settings: {keepUntagged: 14d}}`,
 	"keep-deleted": `{settings: {keepDeleted: 10d}}`,
 	"own-pin":      `{pins: [{zone: default, repo: "REPO", tag: "TAG"}]}`,
 	"two-copies":   `{pins: [{zone: a, repo: "REPO", tag: "TAG", copies: 2}]}`,
+	"zone-list":    `{pins: [{zone: a, list: pods, names: "REPO:TAG-1\nREPO@DIGEST\nREPO:TAG-2"}]}`,
+	"site-list":    `{sitePins: [{site: "*", list: pods, names: "REPO:TAG-1\nREPO@DIGEST\nREPO:TAG-2"}]}`,
 	"no-syncs":     `{syncs: []}`,
 	"no-upstream":  `{upstreams: []}`,
 	"unusual": `{teams: [{name: tills, folder: tills, admins: [ci]}], settings: {copies: 4, survive: zone, mainZone: b,
@@ -34,7 +36,7 @@ func (w *world) applyDocument(ctx context.Context, s step) error {
 	if !isKnown {
 		return fmt.Errorf("%w: there is no document %q", errStuck, s.how)
 	}
-	document = strings.NewReplacer("REPO", s.repo, "TAG", s.tag).Replace(document)
+	document = strings.NewReplacer("REPO", s.repo, "TAG", s.tag, "DIGEST", s.target().digest.String()).Replace(document)
 	return errorOf(w.nodeAt(s.at).admin.ApplyDocument(ctx, []byte(document), client.ApplyOptions{}))
 }
 

@@ -13,13 +13,17 @@ import (
 )
 
 // blockImage is "flotilla block add", and with how=rollback it moves the tags to the images that the centre offers.
-// With a platform, it blocks only the arm64 child.
+// With a platform, it blocks only the arm64 child, and with how=only-index no child.
 func (w *world) blockImage(ctx context.Context, s step) error {
 	bad := buildImage(s.image)
 	if s.platform != "" {
 		bad = bad.lastPlatform()
 	}
-	change, err := w.operator().AddBlock(ctx, admin.NewBlock{Repository: s.repo, Digest: bad.Digest, Reason: "it is bad"})
+	request := admin.NewBlock{Repository: s.repo, Digest: bad.Digest, Reason: "it is bad", OnlyIndex: s.how == "only-index"}
+	if request.OnlyIndex {
+		bad.children = nil
+	}
+	change, err := w.operator().AddBlock(ctx, request)
 	if err != nil {
 		return err
 	}

@@ -96,7 +96,20 @@ func (w *world) replaceBundleKey(ctx context.Context, s step) error {
 	if isConfirmed, err := w.awaitShopsTrust(ctx); !isConfirmed {
 		return cmp.Or[error](err, &denial{claimTrust, "the shop has not confirmed the key"})
 	}
-	switch _, err := w.shop.admin.ImportBundle(ctx, bytes.NewReader(old), admin.ImportOptions{DryRun: true}); {
+	w.oldKeyBundle = old
+	return w.checkReplacedKey(ctx, s)
+}
+
+// checkReplacedKey offers the shop a bundle with the key whose replacement it has confirmed. It must refuse that,
+// whatever the centre has told it since.
+func (w *world) checkReplacedKey(ctx context.Context, _ step) error {
+	if w.oldKeyBundle == nil {
+		return errNoClaim
+	}
+	if _, err := w.awaitShopsTrust(ctx); err != nil {
+		return err
+	}
+	switch _, err := w.shop.admin.ImportBundle(ctx, bytes.NewReader(w.oldKeyBundle), admin.ImportOptions{DryRun: true}); {
 	case err == nil:
 		return &violation{claimTrust, errors.New("the shop accepts the replaced key")}
 	case client.StatusCode(err) != http.StatusForbidden:

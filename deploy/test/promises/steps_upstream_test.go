@@ -5,6 +5,7 @@ package promises
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"net/http"
 	"slices"
@@ -69,6 +70,17 @@ func (w *world) runSync(ctx context.Context, _ step) error {
 		err = cmp.Or(err, w.operator().RunSync(ctx, one.Repo))
 	}
 	return err
+}
+
+// awaitSyncedTag waits until the latest run of a sync is done with a tag.
+func (w *world) awaitSyncedTag(ctx context.Context, _ step) error {
+	return require(ctx, func() error {
+		status, err := w.operator().SyncStatus(ctx)
+		if err == nil && !slices.ContainsFunc(status.Syncs, func(one admin.SyncStatus) bool { return one.TagsDone > 0 }) {
+			return errors.New("no sync is done with a tag")
+		}
+		return err
+	})
 }
 
 // takeOver ends a migration, or undoes that with how=undo. Unless it is forced or the upstream was offline, the centre

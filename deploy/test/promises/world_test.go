@@ -261,6 +261,11 @@ func (w *world) start(ctx context.Context, steps script) error {
 			return err
 		}
 	}
+	if slices.ContainsFunc(steps, step.needsHtpasswd) {
+		if err := w.createHtpasswd(); err != nil {
+			return err
+		}
+	}
 	err := w.foundCentre(ctx)
 	if err == nil {
 		err = require(ctx, func() error { return w.addRobot(ctx) }, func() error {
