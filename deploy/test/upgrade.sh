@@ -459,6 +459,9 @@ policies_shared() {
   say "old and new nodes take quotas, promotion and rm of many, and have the same metadata" >"$work/summary"
 }
 
+# is_retention_waiting N: retention waits for its hour, and would then remove N tags.
+is_retention_waiting() { manage retention status --json | jq -e --argjson due "$1" '.state == "waiting" and .due == $due'; }
+
 # policies_work: the upgraded mesh does all that it refused, with the images that the release took.
 policies_work() {
   local due=0                    # reaching level 8 counts as a pull of every image
@@ -485,7 +488,7 @@ policies_work() {
 
   push_unlisted 1 aging/app new
   manage apply -f "$work/retention.yaml"
-  manage retention status --json | jq -e --argjson due "$due" '.state == "waiting" and .due == $due'
+  await 30 is_retention_waiting "$due" || { manage retention status && return 1; } # nodes record their pulls every 10 s
   has_tags aging/app new old1 old2
   await 30 replicas_agree || replicas_agree
   say "promotion, a webhook, a quota and rm work, and retention waits for its hour" >"$work/summary"

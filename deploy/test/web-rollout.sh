@@ -10,7 +10,7 @@ if [[ -z ${WEBCHECK:-} ]]; then
   ((EUID == 0)) || die "run as root: the check makes a network of its own, and Chromium is installed here"
   for command in chromium skopeo jq ip/iproute2; do need "${command%/*}" "${command#*/}"; done
   [[ -n ${FLOTILLA:-} ]] || build_all
-  (cd "$root/.tools" && go build -o "$work/webcheck" ./webcheck)
+  go_build "$root/.tools" -o "$work/webcheck" ./webcheck
   WEBCHECK=$work/webcheck unshare --net "$0"
   exit
 fi
