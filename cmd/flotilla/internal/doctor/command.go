@@ -94,11 +94,10 @@ func (cmd *command) run(c *cobra.Command, args []string) error {
 	if err != nil {
 		return cli.NewUsageError(err)
 	}
-	d := &doctor{options: o, machine: cmd.machine, onFinding: func(f finding) {
-		if !cmd.asJSON {
-			printFinding(c.OutOrStdout(), f)
-		}
-	}}
+	d := &doctor{options: o, machine: cmd.machine, onFinding: func(finding) {}}
+	if !cmd.asJSON {
+		d.onFinding = newFindingPrinter(c.OutOrStdout())
+	}
 	if cmd.IsLocalNode() {
 		d.chooseProxy = http.ProxyURL(nil)
 	}

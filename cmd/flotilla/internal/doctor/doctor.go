@@ -110,6 +110,11 @@ func (d *doctor) runStages(ctx context.Context, stages [][]check) {
 	}
 }
 
+// hasFound reports whether an earlier check has a finding with this cause.
+func (d *doctor) hasFound(cause string) bool {
+	return slices.ContainsFunc(d.findings, func(f finding) bool { return f.Cause == cause })
+}
+
 // one is the result of a check that has a single finding.
 func one(f finding) []finding { return []finding{f} }
 

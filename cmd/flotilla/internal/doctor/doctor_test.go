@@ -40,7 +40,7 @@ func startRegistry(t *testing.T) (testNode, *atomic.Int64) {
 accounts: [{name: root, admin: true, password: root-password}, {name: ann, password: ann-password}]
 rules: [{who: [ann], repositories: ["team/**", "hub.test/**"], allow: [pull]}]
 limits: {wrongPasswords: 1000}
-upstreams: [{host: hub.test, url: %q, expectLogin: true}]`, upstream.URL), false))
+upstreams: [{host: hub.test, url: %q, prefix: wrong, expectLogin: true}]`, upstream.URL), false))
 	n.pushImage(t, rootAccount, "team/app", "v1", "a layer")
 	return n, fetches
 }
@@ -67,6 +67,7 @@ func TestBrokenSetups(t *testing.T) {
 			s.cert.Certificate = append(s.cert.Certificate, intermediate.Leaf.Raw)
 		}
 	}
+	upstreamURL := must(n.operator.Upstreams(t.Context())).Upstreams[0].URL
 	fetchesBefore := fetches.Load()
 	for _, row := range []struct {
 		name string
@@ -126,6 +127,9 @@ func TestBrokenSetups(t *testing.T) {
 			s.saveLogin(registryName, annAccount)
 		}},
 		{"an old password", "fault login login-refused, unknown image , unknown mesh ", "wrong name or password", func(s *setup) { s.saveLogin(s.host, "ann:an old password") }},
+		{"a password from echo", "fault login login-refused, unknown image , unknown mesh ", "ends in a newline", func(s *setup) {
+			s.saveLogin(s.host, annAccount+"\n")
+		}},
 		{"a refresh token", "", "the login of docker works", func(s *setup) {
 			_, token := n.issueTokens(s.t, annAccount)
 			s.saveDockerConfig(fmt.Sprintf(`{"auths":{"https://%s/v2/":{"identitytoken":%q}}}`, s.host, token))
@@ -171,6 +175,13 @@ func TestBrokenSetups(t *testing.T) {
 		{"a proxy that drops the challenge", "fault login header-removed, unknown image , unknown mesh ", "WWW-Authenticate", func(s *setup) { s.replaceResponseHeader("Www-Authenticate", "") }},
 		{"a proxy that drops the digest", "fault proxy header-removed", "Docker-Content-Digest", func(s *setup) { s.replaceResponseHeader("Docker-Content-Digest", "") }},
 		{"a proxy that drops Range", "warning proxy range-ignored", "Range", func(s *setup) { s.dropRequestHeader("Range") }},
+		{"a proxy that drops queries", "fault proxy query-removed, unknown image ", "a proxy drops query strings", func(s *setup) {
+			s.dropQueries(func(*http.Request) bool { return true })
+		}},
+		{"a proxy that drops the query of a login", "fault image query-removed", "a proxy seems", func(s *setup) {
+			s.dropQueries(func(r *http.Request) bool { return r.URL.Query().Has("service") })
+		}},
+		{"a proxy that caches manifests", "warning proxy proxy-caches, unknown image ", "an older image", (*setup).cacheManifests},
 		{"a Location without TLS", "fault proxy location", "X-Forwarded-Proto", func(s *setup) {
 			s.replaceResponseHeader("Location", "http://"+s.host+"/v2/")
 		}},
@@ -183,6 +194,10 @@ func TestBrokenSetups(t *testing.T) {
 			s.image, s.flags = "team/app:index", append(s.flags, "--platform", "linux/arm64")
 		}},
 		{"an image for another platform", "fault image platform-missing", "only for linux/amd64", func(s *setup) { s.flags = append(s.flags, "--platform", "linux/arm64") }},
+		{"an upstream with a wrong prefix", "unknown image ", upstreamURL + " would be asked for wrong/app:latest", func(s *setup) {
+			s.saveLogin(s.host, rootAccount)
+			s.image = "hub.test/app"
+		}},
 		{"a mirrored image without a copy", "unknown image ", "upstream", func(s *setup) { s.image = "hub.test/app" }},
 	} {
 		t.Run(row.name, func(t *testing.T) {
@@ -273,7 +288,8 @@ func TestChecksChangeNothing(t *testing.T) {
 	t.Setenv("FLOTILLA_SECRET_FILE", n.secretFile)
 	s.proxy.ModifyResponse = func(r *http.Response) error {
 		isRead, path := r.Request.Method == http.MethodGet, r.Request.URL.Path
-		if r.StatusCode < 400 && (!isRead || strings.Contains(path, "/manifests/") || strings.Contains(path, "/blobs/")) {
+		isProbe := strings.HasPrefix(path, "/v2/"+admin.ProbeRepository+"/manifests/"+admin.ProbeTagPrefix) // names no image
+		if r.StatusCode < 400 && (!isRead || (strings.Contains(path, "/manifests/") && !isProbe) || strings.Contains(path, "/blobs/")) {
 			t.Errorf("%s %s succeeded", r.Request.Method, path)
 		}
 		if strings.Count(r.Request.Header.Get("Authorization"), ".") == 1 {
@@ -355,6 +371,19 @@ func TestTextStaysText(t *testing.T) {
 	printFinding(&out, fault("x", "a\x1b[2J\nok").withRemedy("b\r"))
 	if text := out.String(); strings.ContainsAny(text, "\x1b\r") || strings.Count(text, "\n") != 2 {
 		t.Errorf("%q", text)
+	}
+}
+
+func TestRemedyIsPrintedOnce(t *testing.T) {
+	var out strings.Builder
+	show := newFindingPrinter(&out)
+	for _, remedy := range []string{"start the voters", "start the voters", "add space", "start the voters"} {
+		show(fault("x", "broken").withRemedy("%s", remedy))
+	}
+	for text, want := range map[string]int{"broken": 4, "start the voters": 1, "add space": 1} {
+		if got := strings.Count(out.String(), text); got != want {
+			t.Errorf("%q appears %d times, want %d\n%s", text, got, want, &out)
+		}
 	}
 }
 

@@ -60,6 +60,9 @@ func (d *doctor) checkImage(ctx context.Context) []finding {
 
 // checkAccess requests a path of the repository that needs the right action, which is pull or push.
 func (d *doctor) checkAccess(ctx context.Context, action, path string) (_ finding, isAllowed bool) {
+	if d.hasFound(causeQueryRemoved) {
+		return unknown("%s cannot be checked while a proxy drops query strings", d.repo), false
+	}
 	resp, err := d.send(ctx, d.client, d.session.authorize(d.newRequest(http.MethodGet, "/v2/"+d.repo+path)))
 	isLoginUnproven := slices.ContainsFunc(d.findings, func(f finding) bool { return f.Check == "login" && (f.isFault() || f.Result == resultUnknown) })
 	switch {
@@ -71,6 +74,9 @@ func (d *doctor) checkAccess(ctx context.Context, action, path string) (_ findin
 		return finding{}, true
 	case action == "push" && strings.Contains(resp.registryError(), " is mirrored"): // the refusal has no code of its own
 		return fault("repository-mirrored", "no account may push to %s", d.repo).withRemedy("%s", resp.registryError()), false
+	case resp.isFromNode() && strings.Contains(resp.registryError(), "the token does not cover this request"): // the account has the right
+		return fault(causeQueryRemoved, "the token lacks the requested scope %s, so a proxy seems to drop query strings", d.repo).
+			withRemedy(queryRemedy), false
 	case d.session.program != "":
 		return fault("image-denied", "%s may not %s %s: %s", d.session.login, action, d.repo, resp.describe()).
 			withRemedy("check the spelling, and ask an administrator to run flotilla access check ACCOUNT %s %s", action, d.repo), false
@@ -85,9 +91,12 @@ const pushHint = "; if its push was refused, add --push"
 func (d *doctor) explainUnknownImage(ctx context.Context, api *client.Client, notFound error) finding {
 	list, err := api.Registries(ctx)
 	mayServe := func(u admin.Registry) bool {
-		return !u.TakenOver && (u.Host == "*" || strings.HasPrefix(d.repo, strings.ReplaceAll(u.Host, ":", "_")+"/"))
+		return !u.TakenOver && (u.Host == "*" || strings.HasPrefix(d.repo, formatFolder(u.Host)))
 	}
 	if err != nil || slices.ContainsFunc(list.Upstreams, mayServe) {
+		if u, ok := d.findUpstream(ctx); ok {
+			return d.describeUpstreamRequest(u)
+		}
 		return unknown("the mesh has no copy of %s, but an upstream or its centre may", d.imageName()).
 			withRemedy("if the pull fails, check the name there, and run flotilla upstream list; an edge site gets only what its centre allows it (--allow)")
 	}
@@ -137,6 +146,9 @@ func (d *doctor) judgeParts(where admin.Whereabouts, isMirrored bool) finding {
 	}
 	if isUnsure {
 		return unknown("%s exists, but the node cannot tell whether it is complete", d.imageName())
+	}
+	if isTag := !strings.Contains(d.ref, ":"); isTag && d.hasFound(causeProxyCaches) {
+		return unknown("the mesh has all parts of %s, but a pull may get an older image from the proxy's cache", d.imageName())
 	}
 	return passed("%s may be pulled, and the mesh has all its parts for %s", d.imageName(), d.platform)
 }

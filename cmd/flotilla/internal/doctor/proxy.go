@@ -2,10 +2,14 @@ package doctor
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"io"
 	"net/http"
+	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -15,8 +19,20 @@ import (
 // The sizes that checkBodyLimit announces. nginx allows 1 MiB by default.
 const smallLayerSize, largeLayerSize = 2 << 20, 1 << 30
 
+// Faults of a proxy that limit what the later checks can tell.
+const (
+	causeQueryRemoved = "query-removed"
+	causeProxyCaches  = "proxy-caches"
+)
+
+const queryRemedy = "let the proxy pass on query strings; in nginx, a proxy_pass with variables needs $is_args$args"
+
+// tooManyScopes is more than a node accepts for one token.
+const tooManyScopes = 300
+
 func (d *doctor) checkProxy(ctx context.Context) []finding {
-	if found := append(d.checkBodyLimit(ctx), d.checkHeaders(ctx)...); len(found) > 0 {
+	found := slices.Concat(d.checkBodyLimit(ctx), d.checkHeaders(ctx), d.checkQuery(ctx), d.checkManifestCache(ctx))
+	if len(found) > 0 {
 		return found
 	}
 	return one(passed("large uploads, headers and ranges get through"))
@@ -93,4 +109,48 @@ func (d *doctor) isAuthorizationRemoved(ctx context.Context) bool {
 	resp, err := d.send(ctx, d.client, req)
 	probe := admin.Probe{HasAuthorization: true}
 	return err == nil && resp.StatusCode == http.StatusOK && json.Unmarshal(resp.body, &probe) == nil && !probe.HasAuthorization
+}
+
+// checkQuery asks for a token with a query that a node answers with 400, if the query arrives.
+func (d *doctor) checkQuery(ctx context.Context) []finding {
+	req := d.newRequest(http.MethodGet, "/v2/token")
+	req.URL.RawQuery = "scope=" + strings.Repeat("x+", tooManyScopes)
+	resp, err := d.send(ctx, d.client, req)
+	if err != nil || !resp.isFromNode() {
+		return nil
+	}
+	// Bad credentials get 401 whatever the query. They may be a client certificate, or, unless a login works, a proxy's own.
+	isRefusedAsAnonymous := resp.StatusCode == http.StatusUnauthorized && d.session.program != "" && len(d.clientCerts) == 0
+	if resp.StatusCode != http.StatusOK && !isRefusedAsAnonymous {
+		return nil
+	}
+	return one(fault(causeQueryRemoved, "a proxy drops query strings, so tokens cover no repository, and uploads cannot finish").
+		withRemedy(queryRemedy))
+}
+
+// checkManifestCache requests the probe's manifest twice, because a request for the image's would count as a pull.
+// The probe is marked no-store, so this finds only a cache that ignores Cache-Control.
+func (d *doctor) checkManifestCache(ctx context.Context) []finding {
+	listCtx, cancel := context.WithTimeout(ctx, d.timeout)
+	defer cancel()
+	list, err := d.newAPIClient(d.session).Registries(listCtx)
+	if err != nil || list.ProbeReceipt == "" { // a member that knows no probes would ask its upstream
+		return nil
+	}
+	path := "/v2/" + admin.ProbeRepository + "/manifests/" + admin.ProbeTagPrefix + rand.Text()
+	previousID := ""
+	for range 2 {
+		resp, err := d.send(ctx, d.client, d.session.authorize(d.newRequest(http.MethodGet, path)))
+		if err != nil || resp.StatusCode != http.StatusOK {
+			return nil
+		}
+		id := resp.Header.Get("X-Request-Id")
+		age, _ := strconv.Atoi(resp.Header.Get("Age"))
+		if age > 0 || (id != "" && id == previousID) {
+			return one(warning(causeProxyCaches, "a proxy caches manifests, so a tag that has moved still gives its old image").
+				withRemedy("turn its cache off for /v2/, and empty it; in nginx, with proxy_cache off"))
+		}
+		previousID = id
+	}
+	return nil
 }

@@ -38,7 +38,20 @@ func (d *doctor) checkPush(ctx context.Context) []finding {
 		return one(unknown("the login may push to %s, but the node cannot check immutable tags, quotas and signatures: %s",
 			d.repo, resp.describe()).withRemedy("upgrade the nodes"))
 	}
-	return d.judgePush(check)
+	return d.judgePush(check, d.checkDisks(ctx))
+}
+
+// checkDisks finds nodes that lack space. The push check misses a disk that has room only for small layers, and the
+// other nodes, to which a push may go as well.
+func (d *doctor) checkDisks(ctx context.Context) (found []finding) {
+	status, _ := d.fetchStatus(ctx) // checkMesh reports the error
+	for _, w := range status.Warnings {
+		if w.Code == "disk-low" || w.Code == "disk-full" {
+			found = append(found, warning(w.Code, "the layers of %s may not fit on the node %.80s", d.imageName(), w.Node).
+				withRemedy("%s", w.Remedy))
+		}
+	}
+	return found
 }
 
 // listRefusedMethods returns the methods of a push that a proxy answers in place of the node.
@@ -52,10 +65,12 @@ func (d *doctor) listRefusedMethods(ctx context.Context) (refused []string) {
 	return refused
 }
 
-func (d *doctor) judgePush(check admin.PushCheck) (found []finding) {
+func (d *doctor) judgePush(check admin.PushCheck, diskWarnings []finding) (found []finding) {
 	if check.Unavailable != "" {
 		found = append(found, fault("unavailable", "the node takes no pushes: %.300s", check.Unavailable).
 			withRemedy("follow the remedies for the mesh below, or ask an administrator to run flotilla doctor"))
+	} else {
+		found = append(found, diskWarnings...)
 	}
 	if check.IsImmutable {
 		found = append(found, fault("tag-immutable", "%s exists and is immutable, so only the same image is accepted", d.imageName()).

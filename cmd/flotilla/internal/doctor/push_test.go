@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"crypto/rand"
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
@@ -11,6 +12,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/node"
@@ -91,6 +94,24 @@ require: [{repositories: ["team/**"], tags: [prod], signedBy: release}]`, key), 
 				t.Errorf("found %q, want %q and %q; error %v\n%s", got, row.want, row.text, err, text)
 			}
 		})
+	}
+}
+
+func TestPushToFullNode(t *testing.T) {
+	isolate(t)
+	n := startNode(t, node.Config{Name: "n1", Capacity: "8MiB"})
+	await(t, "a layer that does not fit", func() bool {
+		layer := strings.Repeat(rand.Text(), 8<<10)
+		status, _ := n.request("POST", "/v2/app/blobs/uploads/?digest="+digest.FromString(layer).String(), "", "", layer)
+		return status == http.StatusInsufficientStorage
+	})
+	await(t, "the warning", func() bool {
+		warnings := must(n.operator.Status(t.Context())).Warnings
+		return slices.ContainsFunc(warnings, func(w admin.Warning) bool { return w.Code == "disk-low" || w.Code == "disk-full" })
+	})
+	r, text, _ := runForReport(t, newSetup(t, n).machine, "--push", n.Addr()+"/app:v1", "--timeout", "1m")
+	if !strings.Contains(summarize(t, r), "warning push disk-low") || strings.Contains(text, "may be pushed") {
+		t.Error(text)
 	}
 }
 

@@ -75,6 +75,18 @@ func (r report) faultError() error {
 	return fmt.Errorf("found %s: %s", cli.Pluralize(len(causes), "fault"), strings.Join(causes, ", "))
 }
 
+// newFindingPrinter returns a function that prints findings, and each remedy only with the first that has it.
+func newFindingPrinter(out io.Writer) func(finding) {
+	isPrinted := map[string]bool{}
+	return func(f finding) {
+		if isPrinted[f.Remedy] {
+			f.Remedy = ""
+		}
+		isPrinted[f.Remedy] = true
+		printFinding(out, f)
+	}
+}
+
 // printFinding quotes what a terminal would interpret, because messages repeat what servers have sent.
 func printFinding(out io.Writer, f finding) {
 	fmt.Fprintf(out, "%-8s %-12s %s\n", f.Result, f.Check, cli.QuoteIfUnprintable(f.Message))

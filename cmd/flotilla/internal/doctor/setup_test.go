@@ -15,6 +15,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -23,6 +24,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -213,6 +215,34 @@ func (s *setup) intercept(f func(http.ResponseWriter, *http.Request) bool) {
 
 func (s *setup) dropRequestHeader(name string) {
 	s.intercept(func(_ http.ResponseWriter, r *http.Request) bool { r.Header.Del(name); return false })
+}
+
+func (s *setup) dropQueries(isAffected func(*http.Request) bool) {
+	s.intercept(func(_ http.ResponseWriter, r *http.Request) bool {
+		if isAffected(r) {
+			r.URL.RawQuery = ""
+		}
+		return false
+	})
+}
+
+// cacheManifests makes the proxy repeat the first response for each manifest, without a header that says so.
+func (s *setup) cacheManifests() {
+	var cache sync.Map
+	s.intercept(func(w http.ResponseWriter, r *http.Request) bool {
+		if !strings.Contains(r.URL.Path, "/manifests/") {
+			return false
+		}
+		entry, isCached := cache.LoadOrStore(r.URL.Path, httptest.NewRecorder())
+		stored := entry.(*httptest.ResponseRecorder)
+		if !isCached {
+			s.proxy.ServeHTTP(stored, r)
+		}
+		maps.Copy(w.Header(), stored.Header())
+		w.WriteHeader(stored.Code)
+		_, _ = w.Write(stored.Body.Bytes())
+		return true
+	})
 }
 
 // replaceResponseHeader changes a header where the node has sent it. An empty value removes it.
