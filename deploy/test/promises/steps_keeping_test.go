@@ -77,11 +77,15 @@ func (w *world) checkGone(ctx context.Context, s step) error {
 	timeout := time.Second
 	if len(w.centre) > 1 {
 		timeout = claimTimeout // a leap causes an election, and the new leader needs time for a pass
+		if s.tag == "" && s.how == "later" {
+			// The timer of the expiry ends during the leap, when there is seldom a leader.
+			_ = m.admin.CollectGarbage(ctx) // the next attempt repeats it
+		}
 	}
 	err := poll(ctx, timeout, func() error {
 		_, err := m.admin.Outline(ctx, s.repo, cmp.Or(s.tag, s.target().digest.String()))
 		if statusOf(err) == http.StatusNotFound {
-			return nil
+			return w.checkRemovalRecorded(ctx, s)
 		}
 		return cmp.Or[error](err, &denial{claimGoes, fmt.Sprint(m.Name, " still has ", s.target())})
 	})
@@ -92,6 +96,24 @@ func (w *world) checkGone(ctx context.Context, s step) error {
 		return cmp.Or(w.advanceClocks(ctx, nudge), err)
 	}
 	return err
+}
+
+// checkRemovalRecorded returns an error while the shop reports the step's tag as leaving. The shop records
+// a removal after the tag is gone, and a leap in between would postpone the deletion of the image.
+func (w *world) checkRemovalRecorded(ctx context.Context, s step) error {
+	if s.at != "shop" || s.tag == "" {
+		return nil
+	}
+	status, err := w.shop.admin.EdgeStatus(ctx)
+	if err != nil {
+		return err
+	}
+	for _, leaving := range status.Report.Leaving {
+		if leaving.Repo == s.repo && leaving.Tag == s.tag {
+			return fmt.Errorf("the shop still reports %s as leaving", s.target())
+		}
+	}
+	return nil
 }
 
 // evictCaches restarts the nodes of a place with a cache of one byte, and waits until they have evicted the step's image.
