@@ -378,12 +378,36 @@ func TestRemedyIsPrintedOnce(t *testing.T) {
 	var out strings.Builder
 	show := newFindingPrinter(&out)
 	for _, remedy := range []string{"start the voters", "start the voters", "add space", "start the voters"} {
-		show(fault("x", "broken").withRemedy("%s", remedy))
+		show(fault("x", "broken: %s", remedy).withRemedy("%s", remedy))
 	}
 	for text, want := range map[string]int{"broken": 4, "start the voters": 1, "add space": 1} {
 		if got := strings.Count(out.String(), text); got != want {
 			t.Errorf("%q appears %d times, want %d\n%s", text, got, want, &out)
 		}
+	}
+}
+
+func TestRemedyWithoutQuorum(t *testing.T) {
+	isolate(t)
+	n := startNode(t, node.Config{Name: "n1"})
+	var others []testNode
+	for _, name := range []string{"n2", "n3"} {
+		others = append(others, startNode(t, node.Config{Name: name, Join: []string{n.GossipAddr()}, SecretFile: n.secretFile}))
+	}
+	await(t, "three voters", func() bool {
+		status, _ := n.operator.Status(t.Context())
+		return len(slices.DeleteFunc(status.Members, func(m admin.MemberStatus) bool { return m.Role != "voter" })) == 2
+	})
+	for _, other := range others {
+		other.Stop()
+	}
+	await(t, "the loss of the quorum", func() bool {
+		status, _ := n.operator.Status(t.Context())
+		return slices.ContainsFunc(status.Warnings, func(w admin.Warning) bool { return w.Code == "no-quorum" })
+	})
+	text, _, err := runCommand(t, newSetup(t, n).machine, "--server", n.url, "--timeout", "1m")
+	if err == nil || strings.Count(text, "start or reconnect the voters") != 1 {
+		t.Errorf("%v\n%s", err, text)
 	}
 }
 

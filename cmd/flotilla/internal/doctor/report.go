@@ -79,6 +79,7 @@ func (r report) faultError() error {
 func newFindingPrinter(out io.Writer) func(finding) {
 	isPrinted := map[string]bool{}
 	return func(f finding) {
+		f.Message = strings.TrimSuffix(f.Message, ": "+f.Remedy) // a warning of the mesh may end in its remedy
 		if isPrinted[f.Remedy] {
 			f.Remedy = ""
 		}
