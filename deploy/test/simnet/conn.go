@@ -27,7 +27,7 @@ type conn struct {
 }
 
 func (f *fabric) newConnPair(l *link, from, to net.Addr) (near, far *conn) {
-	near = &conn{fabric: f, link: l, in: newStream(l), out: newStream(l), local: from, remote: to}
+	near = &conn{fabric: f, link: l, in: f.newStream(l), out: f.newStream(l), local: from, remote: to}
 	far = &conn{fabric: f, link: l, in: near.out, out: near.in, local: to, remote: from}
 	f.mu.Lock()
 	defer f.mu.Unlock()

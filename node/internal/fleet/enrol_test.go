@@ -96,6 +96,7 @@ func TestEnrolmentsShareEntriesAndNeverExceedTheUses(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range uses + 50 {
 			wg.Go(func() {
+				time.Sleep(time.Duration(i/50) * time.Millisecond) // batches grow with the age of a burst, and commits take no simulated time
 				request := sitelist.EnrolRequest{Token: token.Token, Name: fmt.Sprintf("s%03d", i), MeshID: "m", SecretHash: sitelist.HashSecret("secret")}
 				if _, err := m.nodes[i%2].Enrol(t.Context(), request); err == nil {
 					enrolled.Add(1)
