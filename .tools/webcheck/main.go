@@ -81,6 +81,9 @@ func (c *complaints) newEventListener(hosts []string, acceptsRefusals bool) func
 	return func(event any) {
 		switch e := event.(type) {
 		case *network.EventRequestWillBeSent:
+			if strings.HasPrefix(e.Request.URL, "data:image/svg+xml") { // how Chromium draws its own icon in a date field
+				return
+			}
 			if u, err := url.Parse(e.Request.URL); err != nil || u.Host == "" || !slices.Contains(hosts, u.Host) {
 				c.add("asks for %s", e.Request.URL)
 			}
