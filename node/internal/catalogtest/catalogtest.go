@@ -36,6 +36,9 @@ func Found(t testing.TB, changes ...func(*Mesh)) *metadata.Catalog {
 	for _, change := range changes {
 		change(&m)
 	}
+	// Founding may take no simulated time. Log times must still tell it from what the test does before and after.
+	time.Sleep(time.Millisecond)
+	defer time.Sleep(time.Millisecond)
 	catalog, _ := Open(t, m.Config)
 	t.Cleanup(func() { _ = catalog.Close() })
 	if err := catalog.Found(t.Context(), m.Cluster, m.Self); err != nil {

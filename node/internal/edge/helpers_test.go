@@ -44,7 +44,6 @@ type testMesh struct {
 
 func newTestMesh(t *testing.T) *testMesh {
 	m := &testMesh{t: t, catalog: catalogtest.Found(t)}
-	time.Sleep(time.Millisecond) // an image from the instant at which the record of pulls begins may have been pulled
 	log := slog.New(slog.DiscardHandler)
 	local := mirror.New(mirror.Config{Catalog: m.catalog, Log: log})
 	local.Use(m)
