@@ -9,8 +9,8 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 # With the flags of "make build", the tests share their compiled packages with the programs that they build.
-GOFLAGS="$(go env GOFLAGS) -trimpath"
-GOFLAGS+=" '-toolexec=env GOGC=400'" # the compiler and the linker trade memory for CPU; the tests do not
+# With -toolexec, the compiler and the linker trade memory for CPU, and the tests do not.
+GOFLAGS=$(printf "%s -trimpath '-toolexec=env GOGC=400'" "$(go env GOFLAGS)")
 export GOFLAGS CGO_ENABLED=0
 
 # Tests wait for the disk or for processes, so more run at once than there are cores.
