@@ -11,6 +11,7 @@
 //	credentials.go  the logins that docker and podman have saved
 //	proxy.go        what a reverse proxy does to requests and responses
 //	image.go        one image
+//	upstream.go     where a mirrored image would come from
 //	push.go         --push
 //	archive.go      --output
 //
