@@ -42,6 +42,9 @@ func (m *testMesh) restartUntilEqual(t *testing.T) (restarts int) {
 				return errors.New(why)
 			}
 			sum, err := n.hash()
+			if pebble.IsCorruptionError(err) { // the first read of a damaged block ends the node, and the next round restarts it
+				return err
+			}
 			must(t, err)
 			sums[string(sum)] = true
 		}
@@ -269,7 +272,7 @@ func TestDamagedDatabase(t *testing.T) {
 		}
 		n.start(nil)
 		for i := range 200 {
-			_ = n.pull("r", fmt.Sprint(i), i) // one of them finds it
+			_ = n.pull("r", fmt.Sprint(i), i) // one of them finds it, unless it is in a block that only the hash reads
 		}
 		m.restartUntilEqual(t)
 		for i := range 200 {

@@ -34,6 +34,7 @@ func runScene(t *testing.T, name string, test func(*testing.T, scene)) {
 			s.second = m.node(owners[1].ID)
 			m.addBlob(s.blob, refWanted, m.nodes...)
 			time.Sleep(48 * time.Hour)
+			synctest.Wait() // orders the reads of the background tasks before the changes of the test
 			test(t, s)
 		})
 	})
