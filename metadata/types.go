@@ -29,6 +29,9 @@ const FeatureLevel = state.FeatureLevel
 // LevelLifecycle is the feature level from which the mesh records pulls and an audit trail, and deletions can be undone.
 const LevelLifecycle = state.LevelLifecycle
 
+// LevelRecall is the feature level from which a tag knows its earlier images.
+const LevelRecall = state.LevelRecall
+
 // The values of ChangeKind.
 const (
 	TagSet          = state.TagSet

@@ -144,4 +144,5 @@
 //	6  the history, and changes to the number of copies
 //	7  the survival goal, zones and failure domains; the kinds of links; site records; cursors
 //	8  last pulls; deletions that can be undone; tags that keep their age; the audit trail
+//	9  the earlier images of a tag; the comparison of states
 package state

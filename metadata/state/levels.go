@@ -8,7 +8,7 @@ import (
 
 // FeatureLevel is the highest feature level that this version supports. Each member announces its
 // level, and the log contains only operations of the lowest level among the members.
-const FeatureLevel = 8
+const FeatureLevel = 9
 
 // LevelHealing added the self-healing operations and the indexes that they need (rules_index.go).
 const LevelHealing = 2
@@ -35,6 +35,9 @@ const LevelZones = 7
 // LevelLifecycle added the days of last pulls (rules_pulls.go), deletions that can be undone
 // (rules_undelete.go), tags that keep their age when they are copied, and the audit trail (rules_audit.go).
 const LevelLifecycle = 8
+
+// LevelRecall added the earlier images of a tag, and the comparison of the members' states.
+const LevelRecall = 9
 
 // Needs returns the feature level that every member must have before cmd is proposed. A member stops
 // when it meets an operation that it does not know.
