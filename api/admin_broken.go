@@ -48,8 +48,7 @@ func (s *server) listBrokenImages(w http.ResponseWriter, r *http.Request) error 
 	return writeJSON(w, http.StatusOK, list)
 }
 
-// rollBackTag handles POST /flotilla/v1/broken/rollback. It moves one tag per request, so that each
-// move has its own line in the audit log.
+// rollBackTag handles POST /flotilla/v1/broken/rollback. It moves one tag, and those that return together with it.
 func (s *server) rollBackTag(w http.ResponseWriter, r *http.Request) error {
 	if s.Admin.Broken == nil {
 		return oci.ErrUnsupported
@@ -71,16 +70,11 @@ func (s *server) rollBackTag(w http.ResponseWriter, r *http.Request) error {
 	state := requestStateFrom(r)
 	state.auditAttrs = append(state.auditAttrs, slog.String("repository", move.Repository), slog.String("reference", move.Tag),
 		slog.String("digest", move.To.String()), slog.String("replaced", move.From.String()))
-	err = s.publish(r, []string{move.Repository}, func() (publication, error) {
-		return publication{
-			tags:   []metadata.TagTarget{{Repo: move.Repository, Tag: move.Tag, Digest: move.To}},
-			images: []publishedImage{{repo: move.Repository, digest: move.To}},
-			// RollBack refuses an immutable tag by itself, since a rollback always moves its tag.
-			commit: func(ctx context.Context, _ time.Time, _ tagPredicate) error {
-				return s.broken.RollBack(ctx, move)
-			},
-		}, nil
-	})
+	repos := []string{move.Repository}
+	if errors.Is(s.checkImageUnblocked(r.Context(), move.Repository, move.From), oci.ErrDenied) {
+		repos = nil // a recall also moves mirrored tags, which accept no push
+	}
+	err = s.publish(r, repos, func() (publication, error) { return describeRollback(s, r, move) })
 	if oci.IsManifestUnknown(err) || errors.Is(err, oci.ErrManifestBlobUnknown) || errors.Is(err, errNoLiveCopy) {
 		err = oci.ErrConflict.Because("the image %s is not complete, so tag %s was not moved to it", move.To, move.Tag).Wrap(err)
 	}
@@ -88,4 +82,31 @@ func (s *server) rollBackTag(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	return writeJSON(w, http.StatusOK, move)
+}
+
+// describeRollback returns the publication that moves a tag back with its group.
+func describeRollback(s *server, r *http.Request, request admin.Rollback) (p publication, _ error) {
+	if err := s.checkImageUnblocked(r.Context(), request.Repository, request.To); err != nil {
+		return p, err
+	}
+	moves, err := s.rollbacks.ExpandRollback(r.Context(), request)
+	if err != nil {
+		return p, err
+	}
+	var audited []string
+	for _, move := range moves {
+		request.Plan = move.Plan // so that the commit makes only the moves that are checked here
+		p.tags = append(p.tags, metadata.TagTarget{Repo: move.Repository, Tag: move.Tag, Digest: move.To})
+		if !s.isMirrored(move.Repository) { // cached layers have no links
+			p.images = append(p.images, publishedImage{repo: move.Repository, digest: move.To})
+		}
+		audited = append(audited, move.Repository+":"+move.Tag+"@"+move.To.String())
+	}
+	if len(moves) > 1 {
+		state := requestStateFrom(r)
+		state.auditAttrs = append(state.auditAttrs, slog.Any("tags", audited))
+	}
+	// RollBack refuses an immutable tag by itself, since a rollback always moves its tags.
+	p.commit = func(ctx context.Context, _ time.Time, _ tagPredicate) error { return s.broken.RollBack(ctx, request) }
+	return p, nil
 }

@@ -116,10 +116,14 @@ func (a basicArchive) RestoreBestEffort(ctx context.Context, r io.Reader) (any, 
 	return a.Restore(ctx, r)
 }
 
-// basicBrokenImages keeps no record of deletions.
+// basicBrokenImages keeps no record of deletions, and moves each tag alone.
 type basicBrokenImages struct{ BrokenImages }
 
 func (basicBrokenImages) OnDeleted(context.Context, string, digest.Digest) error { return nil }
+
+func (basicBrokenImages) ExpandRollback(_ context.Context, r admin.Rollback) ([]admin.Rollback, error) {
+	return []admin.Rollback{r}, nil
+}
 
 // basicDeleter knows no site lists.
 type basicDeleter struct{ Deleter }

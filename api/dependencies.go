@@ -28,6 +28,8 @@ type dependencies struct {
 	quotas  fullQuotas
 	stock   stockChecker // nil if readiness says nothing about a site's images
 
+	rollbacks rollbackExpander
+
 	canMoveUploads      bool // a session can move to a node that has room
 	canClassifyPatterns bool // the result of ClassifyPattern is exact
 }
@@ -44,6 +46,8 @@ func resolveDependencies(cfg Config) dependencies {
 		deleter: resolve[fullDeleter](cfg.Log, cfg.Admin.Deleter, basicDeleter{cfg.Admin.Deleter}),
 		quotas:  resolve[fullQuotas](cfg.Log, cfg.Admin.Quotas, basicQuotas{cfg.Admin.Quotas}),
 		stock:   resolve[stockChecker](cfg.Log, cfg.Admin.Site, nil),
+
+		rollbacks: resolve[rollbackExpander](cfg.Log, cfg.Admin.Broken, basicBrokenImages{cfg.Admin.Broken}),
 	}
 	_, d.canMoveUploads = cfg.Uploads.(fullUploads)
 	_, d.canClassifyPatterns = cfg.Mirror.(fullMirror)
@@ -140,6 +144,11 @@ type fullBrokenImages interface {
 	BrokenImages
 	// OnDeleted keeps track of the images that a client's DELETE breaks.
 	OnDeleted(ctx context.Context, repo string, d digest.Digest) error
+}
+
+type rollbackExpander interface {
+	// ExpandRollback returns the moves that RollBack would make for r: those of all tags that return together.
+	ExpandRollback(ctx context.Context, r admin.Rollback) ([]admin.Rollback, error)
 }
 
 type fullDeleter interface {

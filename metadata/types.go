@@ -20,6 +20,7 @@ type (
 	RepositorySummary = state.RepositorySummary
 	Setting           = state.Setting
 	TagDetails        = state.TagDetails
+	TagMove           = state.TagMove
 	Want              = state.Want
 )
 

@@ -22,6 +22,10 @@ type TagTarget struct {
 	// Set, unless zero, only gives the tag this earlier time, and only if it names the manifest already. It
 	// needs feature level 8.
 	Set time.Time
+	// MovesFrom, unless empty, is the manifest that the tag must name now, or SetTags returns ErrConflict. It needs feature
+	// level 9.
+	MovesFrom digest.Digest
+	Recalled  digest.Digest // see TagMove
 }
 
 // SetTags sets distinct tags, of any repositories, in one transaction. It changes nothing and returns
@@ -33,7 +37,10 @@ func (c *Catalog) SetTags(ctx context.Context, targets []TagTarget) error {
 	}
 	op := &wire.Tags{}
 	for _, t := range targets {
-		op.Targets = append(op.Targets, &wire.TagTarget{Repo: t.Repo, Tag: t.Tag, Digest: t.Digest.String(), Immutable: t.IsImmutable, Set: toLogTime(t.Set)})
+		op.Targets = append(op.Targets, &wire.TagTarget{
+			Repo: t.Repo, Tag: t.Tag, Digest: t.Digest.String(), Immutable: t.IsImmutable, Set: toLogTime(t.Set),
+			MovesFrom: t.MovesFrom.String(), Recalled: t.Recalled.String(),
+		})
 	}
 	return c.writeAtLevel(ctx, "set tags", &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Tags{Tags: op}})
 }

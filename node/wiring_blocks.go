@@ -8,8 +8,10 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 func (n *Node) blocksFeature() feature {
@@ -31,11 +33,27 @@ func (n *Node) openBlocks() *block.Service {
 		ReadManifest: n.readManifestBlob,
 		Fleet:        n.fleet,
 		ListReceived: n.siteLedger.ListBlocks,
-		FindRollbacks: func(ctx context.Context, tags []admin.BrokenImage, avoid []digest.Digest) error {
-			return n.newBrokenImageService().FindRollbacks(ctx, tags, avoid)
+		FindRollbacks: func(ctx context.Context, change *admin.BlockChange) error {
+			return n.newBrokenImageService().FindRollbacks(ctx, change)
 		},
 		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 		Now:          time.Now,
 		Log:          n.log,
 	})
+}
+
+// chooseMirroredImage implements mirror.Config.ChooseImage. It runs for every pull of a mirrored tag.
+func (n *Node) chooseMirroredImage(repo, tag string, atUpstream digest.Digest) digest.Digest {
+	if n.blocks.CountBlocks() == 0 || api.MeshLevel(n.catalog) < metadata.LevelRecall {
+		return atUpstream
+	}
+	var moves []metadata.TagMove
+	err := n.catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		moves, err = view.TagMoves(repo, tag)
+		return err
+	})
+	if err != nil {
+		n.log.Debug("cannot tell whether a mirrored tag was recalled", "repository", repo, "tag", tag, "error", err)
+	}
+	return recall.ChooseMirroredImage(moves, atUpstream, func(d digest.Digest) bool { return n.blocks.CheckManifest(repo, d) != nil })
 }

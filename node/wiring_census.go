@@ -10,9 +10,12 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/broken"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
+	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 func (n *Node) censusFeature() feature {
@@ -92,5 +95,17 @@ func (n *Node) newBrokenImageService() *broken.Service {
 			return isMirrored
 		},
 		IsImmutable: n.auth.Immutable,
+		IsListed:    n.siteLedger.HasTag,
+		CheckMirrored: func(ctx context.Context, repo string, d digest.Digest) error {
+			return mirror.CheckPullable(ctx, n.mirror, repo, d)
+		},
+		CheckRequirements: func(ctx context.Context, target metadata.TagTarget) error {
+			return n.verifier.PreviewTag(ctx, target)
+		},
+		ListSitePins: func() ([]recall.SitePin, error) {
+			protection, err := n.protection.Load()
+			return protection.SitePins, err
+		},
+		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 	}
 }

@@ -91,6 +91,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		FindNeeded:       n.findNeededBlobs,
 		Protection:       n.protection,
 		Touch:            func(d digest.Digest) { n.disk.Touch(d) },
+		ChooseImage:      n.chooseMirroredImage,
 		RuntimePullDelay: n.cfg.runtimePullDelay,
 		ProvenanceDir:    n.dataDir.Path("provenance"),
 	})

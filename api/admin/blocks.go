@@ -55,6 +55,7 @@ type BlockChange struct {
 	Block Block `json:"block"`
 	// Tags name an image that a new block covers in whole or in part. Each has the image to roll back to, if any.
 	Tags       []BrokenImage `json:"tags,omitempty"`
-	Everywhere bool          `json:"everywhere"` // every live node has applied the change
+	Together   []Rollback    `json:"together,omitempty"` // the other tags of --together pins that return with them
+	Everywhere bool          `json:"everywhere"`         // every live node has applied the change
 	Warnings   []string      `json:"warnings,omitempty"`
 }

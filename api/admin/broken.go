@@ -10,6 +10,8 @@ import (
 // a blob is lost or has no live copy.
 type BrokenList struct {
 	Images []BrokenImage `json:"images"` // sorted by repository and digest
+	// Together has the other tags of --together pins that return with those of Images.
+	Together []Rollback `json:"together,omitempty"`
 	// Next, unless empty, is the parameter "after" for the next page. A page covers a limited number
 	// of images, so it may be empty although more follow.
 	Next string `json:"next,omitempty"`
@@ -24,13 +26,16 @@ type BrokenImage struct {
 	Digest      digest.Digest `json:"digest"`
 	Lost        int           `json:"lost"`        // blobs that no member holds, and deleted layers and platforms
 	Unavailable int           `json:"unavailable"` // blobs that only a member that is down or does not answer may hold
-	// LastComplete is the newest earlier image of the tag that can be pulled, if the history has one.
+	// LastComplete is the tag's image in the newest earlier release that can be pulled and tagged, if any.
 	// Replaced is when the tag left that image.
 	LastComplete digest.Digest `json:"lastComplete,omitempty"`
 	Replaced     time.Time     `json:"replaced,omitzero"`
 	// Restriction, unless empty, is why the tag must not be moved back: RestrictionMirrored,
 	// RestrictionImmutable or RestrictionSignature.
 	Restriction string `json:"restriction,omitempty"`
+	Plan        string `json:"plan,omitempty"`   // see Rollback
+	Remark      string `json:"remark,omitempty"` // which releases were skipped, and why
+	Sites       string `json:"sites,omitempty"`  // the selectors of the sites for which the tag is pinned
 }
 
 // CanRollBack reports whether the tag can be moved back to LastComplete.
@@ -51,4 +56,7 @@ type Rollback struct {
 	Tag        string        `json:"tag"`
 	From       digest.Digest `json:"from"` // the broken or blocked image, to which the tag must still point
 	To         digest.Digest `json:"to"`   // a complete image of the same repository
+	// Plan is equal for the tags that return in one transaction; a request for one of them moves all. A request that has it
+	// is refused if these moves have changed.
+	Plan string `json:"plan,omitempty"`
 }

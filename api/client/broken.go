@@ -23,6 +23,7 @@ func (c *Client) BrokenImages(ctx context.Context, pattern string) (admin.Broken
 			err = c.notFlotillaError()
 		}
 		all.Images, all.Degraded = append(all.Images, page.Images...), all.Degraded || page.Degraded
+		all.Together = append(all.Together, page.Together...)
 		after = page.Next
 		if err != nil || after == "" {
 			return all, err
@@ -32,8 +33,8 @@ func (c *Client) BrokenImages(ctx context.Context, pattern string) (admin.Broken
 	}
 }
 
-// RollBack moves a tag from a broken image to a complete one. It fails with status 409 if the tag
-// has moved, or its image has been repaired.
+// RollBack moves a tag from a broken image to a complete one, and with it the tags of its --together pins. It fails
+// with status 409 if the tag has moved, or its image has been repaired.
 func (c *Client) RollBack(ctx context.Context, move admin.Rollback) error {
 	_, err := callJSON[admin.Rollback](ctx, c, request{method: http.MethodPost, path: brokenPath + "/rollback", json: move})
 	return err

@@ -49,8 +49,9 @@ func blockAddCommand() *cobra.Command {
 		Long: `Block an image with its platforms, in all repositories and at all sites. Pulls get 403
 with the reason, and no tag can be set on it. Nothing is deleted.
 
-With --rollback, each tag of the image returns to its last complete image that is not
-blocked, also at paused sites. Mirrored and immutable tags stay.`,
+With --rollback, each tag of the image returns to its last good image, also at paused
+sites. The other tags of a --together pin return with it, to the same release. A mirrored
+tag returns until its upstream moves it. Immutable tags stay.`,
 		Example: `  flotilla block add pos/till@sha256:9c56cc51b374 --reason 'corrupts receipts' --rollback`,
 		Args:    cli.OneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -97,18 +98,37 @@ func (r *remote) addBlock(c *cobra.Command, request admin.NewBlock, rollback, as
 	}
 	result := blockResult{BlockChange: done, Moved: []admin.Rollback{}, DryRun: request.DryRun}
 	var errs []error
-	for _, move := range planRollbacks(admin.BrokenList{Images: done.Tags}) {
-		if !rollback || request.DryRun {
-			break
-		}
-		if err := r.Client().RollBack(c.Context(), move); err != nil {
-			errs = append(errs, fmt.Errorf("%s:%s: %w", move.Repository, move.Tag, err))
-		} else {
-			result.Moved = append(result.Moved, move)
+	if rollback && !request.DryRun {
+		for _, moves := range groupRollbacks(admin.BrokenList{Images: done.Tags, Together: done.Together}) {
+			if err := r.Client().RollBack(c.Context(), moves[0]); err != nil {
+				errs = append(errs, fmt.Errorf("%s:%s: %w", moves[0].Repository, moves[0].Tag, err))
+			} else {
+				result.Moved = append(result.Moved, moves...)
+			}
 		}
 	}
-	errs = append(errs, cli.PrintResult(c, asJSON, result, printBlockResult), cli.WarnAndCheckPropagation(c, done.Warnings, done.Everywhere))
+	result.Warnings = append(result.Warnings, result.describeOutages(rollback)...)
+	errs = append(errs, cli.PrintResult(c, asJSON, result, printBlockResult), cli.WarnAndCheckPropagation(c, result.Warnings, done.Everywhere))
 	return errors.Join(errs...)
+}
+
+func (r blockResult) hasMoved(repo, tag string) bool {
+	return slices.ContainsFunc(r.Moved, func(m admin.Rollback) bool { return m.Repository == repo && m.Tag == tag })
+}
+
+// describeOutages returns a warning for each tag that is pinned for sites and stays refused.
+func (r blockResult) describeOutages(rollback bool) (lines []string) {
+	verb := "are"
+	if r.DryRun {
+		verb = "would be"
+	}
+	for _, t := range r.Tags {
+		wouldMove := r.DryRun && rollback && t.CanRollBack()
+		if t.Sites != "" && !wouldMove && !r.hasMoved(t.Repository, t.Tag) {
+			lines = append(lines, fmt.Sprintf("the sites %s %s left without an image for %s:%s", t.Sites, verb, t.Repository, t.Tag))
+		}
+	}
+	return lines
 }
 
 func printBlockResult(out io.Writer, result blockResult) error {
@@ -128,12 +148,22 @@ func printBlockResult(out io.Writer, result blockResult) error {
 			name += ", which shares a platform,"
 		}
 		switch {
-		case slices.ContainsFunc(result.Moved, func(m admin.Rollback) bool { return m.Repository == t.Repository && m.Tag == t.Tag }):
+		case result.hasMoved(t.Repository, t.Tag):
 			fmt.Fprintf(out, "%s was moved back to %s\n", name, cli.ShortDigest(t.LastComplete))
 		case t.CanRollBack():
 			fmt.Fprintf(out, "%s %s refused; --rollback moves it back to %s\n", name, verb, cli.ShortDigest(t.LastComplete))
 		default:
-			fmt.Fprintf(out, "%s %s refused, and cannot be moved back (%s)\n", name, verb, cmp.Or(t.Restriction, "no earlier image is complete and unblocked"))
+			fmt.Fprintf(out, "%s %s refused, and cannot be moved back (%s)\n", name, verb, cmp.Or(t.Restriction, "it has no good earlier image"))
+		}
+		if t.Remark != "" && t.Restriction == "" {
+			fmt.Fprintf(out, "  %s\n", t.Remark)
+		}
+	}
+	for _, move := range result.Together {
+		if result.hasMoved(move.Repository, move.Tag) {
+			fmt.Fprintf(out, "%s:%s was moved back to %s, with its --together pin\n", move.Repository, move.Tag, cli.ShortDigest(move.To))
+		} else {
+			printPlannedTogether(out, move)
 		}
 	}
 	_, err := fmt.Fprintln(out, "Machines keep what they have pulled, and containerd may get a mirrored image from its origin.\nflotilla block list names the sites that have not confirmed.")

@@ -32,7 +32,8 @@ that a client has deleted counts as lost.
 With --rollback, the command moves these tags back to their last complete images, after
 it has shown them and asked for confirmation. It does not move a tag that was pushed in
 the meantime, an immutable or mirrored tag, or the tag of a signature. flotilla history
-shows each move, and flotilla tag undoes it.
+shows each move, and flotilla tag undoes it. The tags of a --together pin return to the
+same release.
 
 PATTERN is a name or a pattern, as for flotilla images. Append :TAG or @DIGEST to select
 one tag or image.`,
@@ -72,8 +73,13 @@ func (r *remote) fetchBrokenImages(ctx context.Context, filter imageName) (admin
 	}
 	list.Images = slices.DeleteFunc(list.Images, func(b admin.BrokenImage) bool {
 		isSelected := (b.Tag != "" && b.Tag == filter.ref.Tag) || filter.matchesDigest(b.Digest)
-		return filter.hasRef && !isSelected
+		isOmitted := filter.hasRef && !isSelected
+		if isOmitted && b.CanRollBack() { // it may still return with a selected tag
+			list.Together = append(list.Together, toRollback(b))
+		}
+		return isOmitted
 	})
+	list.Together = listCompanions(list)
 	slices.SortStableFunc(list.Images, func(a, b admin.BrokenImage) int {
 		return cmp.Or(cmp.Compare(a.Repository, b.Repository), cmp.Compare(a.Tag, b.Tag))
 	})
@@ -97,7 +103,20 @@ func printBroken(out io.Writer, list admin.BrokenList) error {
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s\n", b.Repository, cmp.Or(b.Tag, "-"), cli.ShortDigest(b.Digest), b.Lost, b.Unavailable, last, describeRemedy(b))
 	}
+	for _, b := range list.Images {
+		if b.Remark != "" && b.Restriction == "" {
+			fmt.Fprintf(w, "%s:%s: %s\n", b.Repository, b.Tag, b.Remark)
+		}
+	}
+	for _, move := range list.Together {
+		printPlannedTogether(w, move)
+	}
 	return w.Flush()
+}
+
+func printPlannedTogether(out io.Writer, move admin.Rollback) {
+	fmt.Fprintf(out, "%s:%s is in the same --together pin; --rollback moves it back to %s\n",
+		move.Repository, move.Tag, cli.ShortDigest(move.To))
 }
 
 // describeRemedy says what makes a broken image's name usable again.
@@ -122,7 +141,7 @@ func printBrokenWithAdvice(out io.Writer, list admin.BrokenList) error {
 	if slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Unavailable > 0 }) {
 		fmt.Fprintln(out, "Unavailable blobs return with the members that are down.")
 	}
-	if moves := planRollbacks(list); len(moves) > 0 {
+	if moves := slices.Concat(groupRollbacks(list)...); len(moves) > 0 {
 		fmt.Fprintf(out, "Add --rollback to move %s back.\n", cli.Pluralize(len(moves), "tag"))
 	}
 	if len(list.Images) == 0 || slices.ContainsFunc(list.Images, func(b admin.BrokenImage) bool { return b.Lost > 0 }) {
@@ -131,13 +150,49 @@ func printBrokenWithAdvice(out io.Writer, list admin.BrokenList) error {
 	return nil
 }
 
-func planRollbacks(list admin.BrokenList) (moves []admin.Rollback) {
+func toRollback(b admin.BrokenImage) admin.Rollback {
+	return admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete, Plan: b.Plan}
+}
+
+// listCompanions returns the moves of list.Together that belong to a plan of list.Images, and are not listed there. Each
+// page of a list names all tags of its plans, so the same move may occur several times.
+func listCompanions(list admin.BrokenList) (companions []admin.Rollback) {
+	hasPlan := map[string]bool{}
+	isSeen := map[admin.Rollback]bool{}
 	for _, b := range list.Images {
-		if b.CanRollBack() {
-			moves = append(moves, admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete})
+		if b.CanRollBack() && b.Plan != "" {
+			hasPlan[b.Plan] = true
+			isSeen[toRollback(b)] = true
 		}
 	}
-	return moves
+	for _, move := range list.Together {
+		if hasPlan[move.Plan] && !isSeen[move] {
+			companions = append(companions, move)
+			isSeen[move] = true
+		}
+	}
+	return companions
+}
+
+// groupRollbacks returns the moves of each plan. A request for the first carries out all. An older node names no plans,
+// and moves each tag alone.
+func groupRollbacks(list admin.BrokenList) (groups [][]admin.Rollback) {
+	var moves []admin.Rollback
+	for _, b := range list.Images {
+		if b.CanRollBack() {
+			moves = append(moves, toRollback(b))
+		}
+	}
+	groupOf := map[string]int{}
+	for _, move := range append(moves, list.Together...) {
+		if i, isKnown := groupOf[move.Plan]; isKnown && move.Plan != "" {
+			groups[i] = append(groups[i], move)
+			continue
+		}
+		groupOf[move.Plan] = len(groups)
+		groups = append(groups, []admin.Rollback{move})
+	}
+	return groups
 }
 
 // rollbackResult is the JSON output of broken --rollback.
@@ -151,7 +206,8 @@ type rollbackResult struct {
 // moved.
 func (r *remote) rollBackTags(c *cobra.Command, list admin.BrokenList, confirm cli.Confirmation, asJSON bool) error {
 	out := cli.MessageWriter(c, asJSON)
-	moves := planRollbacks(list)
+	groups := groupRollbacks(list)
+	moves := slices.Concat(groups...)
 	if err := printBroken(out, list); err != nil {
 		return err
 	}
@@ -167,10 +223,11 @@ func (r *remote) rollBackTags(c *cobra.Command, list admin.BrokenList, confirm c
 	}
 	result := rollbackResult{BrokenList: list, Moved: []admin.Rollback{}}
 	var errs []error
-	for _, move := range moves {
+	for _, group := range groups {
+		move := group[0]
 		err := r.Client().RollBack(c.Context(), move)
 		if err == nil {
-			result.Moved = append(result.Moved, move)
+			result.Moved = append(result.Moved, group...)
 			continue
 		}
 		errs = append(errs, fmt.Errorf("%s:%s: %w", move.Repository, move.Tag, err))
@@ -185,9 +242,9 @@ func printRollbacks(out io.Writer, result rollbackResult) error {
 	for _, move := range result.Moved {
 		fmt.Fprintf(out, "%s:%s was moved from %s back to %s\n", move.Repository, move.Tag, cli.ShortDigest(move.From), cli.ShortDigest(move.To))
 	}
-	left := -len(result.Moved)
+	left := 0
 	for _, b := range result.Images {
-		if b.Tag != "" {
+		if b.Tag != "" && !slices.Contains(result.Moved, toRollback(b)) {
 			left++
 		}
 	}

@@ -154,6 +154,7 @@ type tx struct {
 	level          uint32 // feature level of the mesh as of the current entry
 	actor          string // account that requested the current entry
 	lastChange     uint64 // number of the newest history record
+	firstChange    uint64 // number of the first history record of the current entry
 	trimmedBefore  uint64 // this batch has deleted all history records with a lower number
 	membersChanged bool
 
@@ -208,6 +209,7 @@ func (t *tx) applyOnce(e Entry, cmd *wire.Command) (decision, error) {
 	t.progress.term = e.Term
 	t.progress.now = max(t.progress.now, cmd.Now) // leaders' clocks differ, and log time must not go back
 	t.actor = cmd.Actor[:min(len(cmd.Actor), maxActorLen)]
+	t.firstChange = t.lastChange + 1
 	id := cmd.RequestId
 	switch {
 	case len(e.Data) > maxEntrySize:

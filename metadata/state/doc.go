@@ -9,6 +9,7 @@
 //	rules_manifest.go       rules for manifests, their references and tags
 //	rules_promote.go        copies an image to another repository
 //	rules_tags.go           sets several tags at once
+//	rules_tag_stack.go      the earlier images of each tag
 //	rules_deletion.go       deletes many tags and manifests at once
 //	rules_undelete.go       keeps deleted manifests, tags and blobs, brings them back, and forgets them
 //	rules_pulls.go          the last pull of each manifest
@@ -32,6 +33,7 @@
 //	epoch.go                Epoch, which changes with each disaster recovery
 //	query.go                lookups by tag and digest, and paginated lists
 //	query_history.go        history, tag details and repository summaries
+//	query_tag_stack.go      the moves of tags
 //	query_audit.go          the entries and the size of the audit trail
 //	query_cursor.go         the history oldest first, and the cursors of its readers
 //	query_newest_tags.go    tags sorted by the time they were set

@@ -37,6 +37,8 @@ import (
 //	0x10 repo 00 's' subject manifest    referrerRecord  referrers of a subject
 //	0x10 repo 00 't' tag                 rawDigest       tags, in byte order
 //	0x10 repo 00 'u' manifest            log time        untagged manifests, and since when (level 2)
+//	0x11                                 -               the stacks have been built from the history (level 9)
+//	0x12 repo 00 tag                     tagStack        the images that a tag has named (level 9)
 //	0x20 digest 'l' repo                 -               repositories that link the blob
 //	0x20 digest 'm' repo 00 manifest     -               manifests that reference the digest
 //	0x20 digest 'p' repo                 linkRecord      repositories that store this manifest's body as a blob (level 2)
@@ -68,6 +70,8 @@ const (
 	keyAudit        = 0x0e
 	keyCursor       = 0x0f
 	keyRepo         = 0x10
+	keyHasStacks    = 0x11
+	keyTagStack     = 0x12
 	keyDigest       = 0x20
 
 	kindManifestTag = 'g'
@@ -99,6 +103,8 @@ var keyKinds = [256]keyKind{
 	keyAudit:        {hasSuffix: true, restoreFrom: fromBackupOrMesh},
 	keyCursor:       {hasSuffix: true, restoreFrom: fromBackup}, // with the history that they point into
 	keyRepo:         {hasSuffix: true, restoreFrom: fromBackup},
+	keyHasStacks:    {restoreFrom: fromBackup},
+	keyTagStack:     {hasSuffix: true, restoreFrom: fromBackup},
 	keyDigest:       {hasSuffix: true, restoreFrom: fromBackup},
 }
 
@@ -293,6 +299,10 @@ func deletedKey(repo string, kind byte, name string) []byte {
 	key[0] = keyDeleted
 	return key
 }
+
+// tagStackKey returns the key of a tagStack. With an empty tag, it is the prefix for all of repo. Like a deletedKey, it
+// outlasts the repository.
+func tagStackKey(repo, tag string) []byte { return append([]byte{keyTagStack}, repo+"\x00"+tag...) }
 
 func lostKey(d rawDigest) []byte { return digestKey(d, kindLost, "") }
 

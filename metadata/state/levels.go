@@ -77,6 +77,10 @@ func Needs(cmd *wire.Command) uint32 {
 	case *wire.Command_Pulls, *wire.Command_Undelete, *wire.Command_Forget, *wire.Command_AuditOnly:
 		return LevelLifecycle
 	case *wire.Command_Tags:
+		isConditional := func(t *wire.TagTarget) bool { return t.MovesFrom != "" }
+		if slices.ContainsFunc(op.Tags.Targets, isConditional) { // an older member would not compare
+			return LevelRecall
+		}
 		if slices.ContainsFunc(op.Tags.Targets, func(t *wire.TagTarget) bool { return t.Set != 0 }) { // an older member would set the tag
 			return LevelLifecycle
 		}

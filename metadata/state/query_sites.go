@@ -44,6 +44,8 @@ type TagView struct {
 
 	snapshot     *pebble.Snapshot
 	historyStart int64
+	// replayedStacks replaces the stacks of a state that has none yet. It is nil until it is needed.
+	replayedStacks map[repoTag]tagStack
 }
 
 // ViewTags calls fn with a view that is valid until fn returns. fn must not call the State.

@@ -67,6 +67,9 @@ func (t *tx) recordChange(c changeRecord) error {
 	if t.lastChange%historyTrimBatch != 0 {
 		return nil
 	}
+	if err := t.ensureTagStacks(); err != nil {
+		return err
+	}
 	return t.trimHistory()
 }
 

@@ -59,7 +59,7 @@ func (t *tx) applyManifest(op *wire.Manifest) (decision, error) {
 		return decision{}, err
 	}
 	for _, tag := range op.Tags {
-		if err := t.setTag(op.Repo, tag, d, t.stampOfCopy(op.TagsSet)); err != nil {
+		if err := t.setTag(op.Repo, tag, stackEntry{digest: d}, t.stampOfCopy(op.TagsSet)); err != nil {
 			return decision{}, err
 		}
 	}
@@ -221,14 +221,18 @@ func (t *tx) unindexReferences(repo string, d rawDigest, old, n manifestRefs, re
 	return nil
 }
 
-// setTag points tag at manifest d and records the change. copied is the stamp of a tag that is a copy of an
+// setTag points tag at the manifest of move, and records the change. copied is the stamp of a tag that is a copy of an
 // earlier one, and zero for any other.
-func (t *tx) setTag(repo, tag string, d rawDigest, copied tagStamp) error {
+func (t *tx) setTag(repo, tag string, move stackEntry, copied tagStamp) error {
+	d := move.digest
 	old, had, err := t.getTag(repo, tag)
 	if err != nil {
 		return err
 	}
 	if err := t.writeTagStamp(repo, tag, d, copied); err != nil || old == d { // the history has only moves
+		return err
+	}
+	if err := t.pushTagStack(repo, tag, old, move); err != nil {
 		return err
 	}
 	if had {
@@ -365,6 +369,11 @@ func (t *tx) deleteManifest(repo string, d rawDigest, old manifestInfo, retained
 	}
 	if err := t.deleteKeys(gone...); err != nil {
 		return err
+	}
+	for _, tag := range tags {
+		if err := t.pruneTagStack(repo, tag); err != nil {
+			return err
+		}
 	}
 	if err := t.unindexManifest(repo, d, old); err != nil {
 		return err

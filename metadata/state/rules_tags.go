@@ -30,7 +30,11 @@ func (t *tx) applyTags(op *wire.Tags) (decision, error) {
 			}
 			continue
 		}
-		if err := t.setTag(target.Repo, target.Tag, d, tagStamp{}); err != nil {
+		move := stackEntry{digest: d, isBatch: len(op.Targets) > 1 || target.MovesFrom != ""}
+		if recalled, ok := parseDigest(target.Recalled); ok {
+			move.recalled = recalled
+		}
+		if err := t.setTag(target.Repo, target.Tag, move, tagStamp{}); err != nil {
 			return decision{}, err
 		}
 		if err := t.deleteKeys(untaggedKey(target.Repo, d)); err != nil {
@@ -68,6 +72,9 @@ func (t *tx) checkTagTarget(target *wire.TagTarget) (decision, error) {
 		return decision{verdict: manifestUnknown}, err
 	}
 	old, has, err := t.getTag(target.Repo, target.Tag)
+	if target.MovesFrom != "" && target.MovesFrom != string(formatDigest([]byte(old))) {
+		return decision{verdict: tagsMismatch}, err
+	}
 	if target.Immutable && has && old != d {
 		return decision{verdict: tagImmutable, tag: target.Tag}, err
 	}

@@ -251,7 +251,7 @@ func (t *tx) forgetName(name *wire.DeletedName, before int64) error {
 		if record, ok, err := getDeletedTag(t.batch, name.Repo, name.Tag); !ok || err != nil || record.deleted >= before {
 			return err
 		}
-		return t.deleteKeys(deletedKey(name.Repo, kindTag, name.Tag))
+		return errors.Join(t.deleteKeys(deletedKey(name.Repo, kindTag, name.Tag)), t.pruneTagStack(name.Repo, name.Tag))
 	}
 	record, ok, err := getDeletedManifest(t.batch, name.Repo, d)
 	if !ok || err != nil || record.deleted >= before {
@@ -294,7 +294,8 @@ func (t *tx) applyUndelete(op *wire.Undelete) (decision, error) {
 	}
 	for i, tag := range u.tags {
 		name := op.Tags[i].Tag
-		err := errors.Join(t.setTag(op.Repo, name, tag.digest, tag.stamp), t.deleteKeys(untaggedKey(op.Repo, tag.digest), deletedKey(op.Repo, kindTag, name)))
+		err := t.setTag(op.Repo, name, stackEntry{digest: tag.digest}, tag.stamp)
+		err = errors.Join(err, t.deleteKeys(untaggedKey(op.Repo, tag.digest), deletedKey(op.Repo, kindTag, name)))
 		if err != nil {
 			return decision{}, err
 		}

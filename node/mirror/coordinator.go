@@ -342,6 +342,7 @@ func (o *upstreamClient) refreshTag(ctx context.Context, q lookupRequest) (f loo
 	if err != nil {
 		return f, o.cacheFailure(ctx, key, err)
 	}
+	head.Digest = o.m.chooseImage(key, head.Digest)
 	lag := lagNone
 	if stored != head.Digest {
 		if f.Fetched, lag, err = o.moveTagOrPassThrough(ctx, q, stored, head.Digest, hasQuorum); err != nil {

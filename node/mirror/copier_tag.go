@@ -134,6 +134,7 @@ func (c *tagCopier) tryCopyTag(ctx context.Context, tag string) (moved bool, err
 		if err != nil {
 			return false, err
 		}
+		to = c.m.chooseImage(key, to)
 	}
 	if !c.isPermanent { // the upstream may name a newer image by now than the pending move does
 		attempt := &pendingMove{key, to}

@@ -116,6 +116,9 @@ type Config struct {
 	DateTags func(ctx context.Context, repo string, copiedBy time.Time, compareVersions func(a, b string) int) error
 	// HasRetention reports whether the mesh has retention rules. It is optional.
 	HasRetention func() bool
+	// ChooseImage returns the image for a tag whose upstream names atUpstream. It is another one while a recall keeps the tag
+	// from that image. It is optional.
+	ChooseImage func(repo, tag string, atUpstream digest.Digest) digest.Digest
 	// FindNeeded reports for each blob whether its image must stay although it has no tag. It is optional.
 	FindNeeded func(blobs []digest.Digest) ([]bool, error)
 	// Protection says which tags a sync must not prune. It is optional.
@@ -246,6 +249,7 @@ func (m *Mirror) Manifest(ctx context.Context, repo string, ref oci.Reference) (
 	switch {
 	case ref.Tag != "":
 		f, err = m.resolveTag(ctx, u, lookupRequest{Repo: repo, Name: name, Reference: ref.Tag})
+		f.Digest = m.chooseImage(reference{repo, ref.Tag}, f.Digest) // a cached answer may be older than a recall
 	case !u.IsOnline() || m.hasManifest(repo, ref.Digest): // the caller reads the manifest from the catalog
 		q := lookupRequest{Repo: repo, Name: name, Reference: ref.String(), Have: ref.Digest}
 		if err = m.checkNotRevoked(ctx, u, q); err == nil {

@@ -53,7 +53,7 @@ func (o *upstreamClient) moveTag(ctx context.Context, tag reference, from digest
 	switch current, err := o.m.storedTagDigest(ctx, tag); {
 	case err != nil || current == put.Manifest.Digest:
 		return err
-	case current != from:
+	case current != from || o.m.chooseImage(tag, put.Manifest.Digest) != put.Manifest.Digest:
 		return errOvertaken
 	case current != "" && o.m.isListed(o.u, tag):
 		return oci.ErrDenied.Because("%s:%s moves only with the list of this site", tag.repo, tag.name)

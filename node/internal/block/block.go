@@ -25,8 +25,8 @@ type Config struct {
 	Fleet        Fleet
 	// ListReceived returns the blocks that site lists have brought. They change only with Settings.
 	ListReceived func() ([]admin.Block, error)
-	// FindRollbacks fills in the image to which each tag can return, avoiding the given manifests.
-	FindRollbacks func(ctx context.Context, tags []admin.BrokenImage, avoid []digest.Digest) error
+	// FindRollbacks fills in the image to which each tag of a new block can return.
+	FindRollbacks func(ctx context.Context, change *admin.BlockChange) error
 	FeatureLevel  func() uint32 // the lowest level among the members
 	Now           func() time.Time
 	Log           *slog.Logger

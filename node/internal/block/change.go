@@ -82,7 +82,7 @@ func (s *Service) AddBlock(ctx context.Context, actor string, request admin.NewB
 	}
 	done.Warnings = append(done.Warnings, s.describeEffectOnSites()...)
 	if done.Tags, err = s.listAffectedTags(done.Block.Digests()); err == nil {
-		err = s.cfg.FindRollbacks(ctx, done.Tags, done.Block.Digests())
+		err = s.cfg.FindRollbacks(ctx, &done)
 	}
 	if err != nil && !request.DryRun {
 		err = oci.ErrUnavailable.Because("the image is blocked, but its tags could not be listed; try again").Wrap(err)

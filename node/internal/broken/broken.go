@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -21,9 +22,10 @@ type Catalog interface {
 	NamedBy(repo string, d digest.Digest) ([]digest.Digest, error)
 	ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error)
 	BlobHere(repo string, d digest.Digest) (metadata.Blob, error)
-	History(ctx context.Context, before uint64, n int, match func(repo string, tags []string) bool) (metadata.List[metadata.NameChange], error)
 	ViewTags(fn func(*metadata.TagView) error) error
 	PutManifest(ctx context.Context, p metadata.Put) error
+	SetTags(ctx context.Context, targets []metadata.TagTarget) error
+	TagHere(repo, tag string) (metadata.TagDetails, error)
 }
 
 // Service implements api.BrokenImages. All fields but IsBlocked are required. It is safe for concurrent use.
@@ -37,13 +39,22 @@ type Service struct {
 	IsMirrored   func(repo string) bool
 	IsImmutable  func(repo, tag string) bool
 	IsBlocked    func(repo string, d digest.Digest) bool
+	// IsListed reports whether the list of this site decides a tag.
+	IsListed func(repo, tag string) bool
+	// CheckMirrored returns nil if the cache or the upstream supplies a mirrored image.
+	CheckMirrored func(ctx context.Context, repo string, d digest.Digest) error
+	// CheckRequirements returns ErrDenied if the image lacks a signature or an attestation that the tag needs.
+	CheckRequirements func(ctx context.Context, target metadata.TagTarget) error
+	ListSitePins      func() ([]recall.SitePin, error)
+	FeatureLevel      func() uint32 // the lowest level among the members
 }
 
 // rollbackRestriction returns why the tag must not be rolled back, as an admin.Restriction constant, or "" if
-// it may be. tag is "" for an untagged image.
-func (s *Service) rollbackRestriction(repo, tag string) string {
+// it may be. tag is "" for an untagged image. Only the block of a recall keeps a mirrored tag from following its
+// upstream again, and only members of level 9 know that.
+func (s *Service) rollbackRestriction(repo, tag string, isRecall bool) string {
 	switch {
-	case s.IsMirrored(repo):
+	case s.IsMirrored(repo) && (!isRecall || s.FeatureLevel() < metadata.LevelRecall || s.IsListed(repo, tag)):
 		return admin.RestrictionMirrored
 	case mirror.AttachedTo(tag) != "":
 		return admin.RestrictionSignature

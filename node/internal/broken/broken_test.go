@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 // registry is a Service on a real Catalog. The test decides which blobs have copies. Each image has
@@ -41,6 +42,10 @@ func newRegistry(t *testing.T, level uint32) *registry {
 		ReadManifest: func(_ context.Context, d digest.Digest) ([]byte, error) { return r.bodies[d], nil },
 		IsMirrored:   func(repo string) bool { return strings.HasPrefix(repo, "docker.io/") },
 		IsImmutable:  func(_, tag string) bool { return tag == "fixed" },
+
+		CheckRequirements: func(context.Context, metadata.TagTarget) error { return nil },
+		ListSitePins:      func() ([]recall.SitePin, error) { return nil, nil },
+		FeatureLevel:      func() uint32 { return level },
 	}
 	return r
 }
@@ -241,10 +246,21 @@ func (c racingCatalog) PutManifest(ctx context.Context, p metadata.Put) error {
 	return c.Catalog.PutManifest(ctx, p)
 }
 
+func (c racingCatalog) SetTags(ctx context.Context, targets []metadata.TagTarget) error {
+	c.beforePut()
+	return c.Catalog.SetTags(ctx, targets)
+}
+
 func TestRollBack(t *testing.T) {
 	t.Parallel()
+	for _, level := range []uint32{metadata.LevelLifecycle, metadata.FeatureLevel} {
+		t.Run(fmt.Sprint("level ", level), func(t *testing.T) { checkRollBack(t, level) })
+	}
+}
+
+func checkRollBack(t *testing.T, level uint32) {
 	simnet.Run(t, func(t *testing.T) {
-		r := newRegistry(t, metadata.FeatureLevel)
+		r := newRegistry(t, level)
 		signature := "sha256-" + digest.FromString("").Encoded() + ".sig"
 		for _, repo := range []string{"app", "docker.io/app"} {
 			for _, name := range []string{"large", "good", "worse", "silent", "bad"} {

@@ -1,11 +1,13 @@
 // Package broken finds the images that cannot be pulled because a blob is lost, deleted or has no live copy,
 // and moves their tags back to complete images.
 //
-//	broken.go    Service and its dependencies
-//	inspect.go   whether images are broken, complete or neither
-//	deleted.go   parts of tagged images that clients have deleted, and the line for the status
-//	list.go      one page of broken images, with their last complete ones from the history
-//	rollback.go  moves one tag back
+//	broken.go      Service and its dependencies
+//	inspect.go     whether images are broken, complete or neither
+//	deleted.go     parts of tagged images that clients have deleted, and the line for the status
+//	list.go        one page of broken images
+//	plan.go        the plans of package recall, for that page and for a block
+//	candidates.go  whether a tag can be set to an earlier image
+//	rollback.go    carries out one plan
 //
 // An image is a manifest with its blobs and, for an index, all its children. Its signatures and
 // other referrers are images of their own: a lost signature does not break what it signs.

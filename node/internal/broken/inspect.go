@@ -3,7 +3,6 @@ package broken
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -24,10 +23,12 @@ type image struct {
 
 	parts oci.Completeness // a blob counts as present if the repository links it
 
-	isBlocked bool // in whole or in part
+	blocked digest.Digest // the first of its manifests that is blocked, if any
 
 	lost, unavailable, unproven int // blobs in each state; see census.Availability
 }
+
+func (i *image) isBlocked() bool { return i.blocked != "" }
 
 func (i *image) isBroken() bool { return i.lost+i.unavailable+i.unproven > 0 }
 
@@ -55,7 +56,12 @@ func (s *Service) newLoader(repo string) oci.ManifestLoader {
 // loadImageParts fills in the parts of image i from the local replica.
 func (s *Service) loadImageParts(ctx context.Context, i *image) (err error) {
 	i.parts, err = oci.Check(oci.Walk(ctx, i.digest, s.newLoader(i.repo), oci.WalkFilter{}), metadata.NewLinkLookup(s.Catalog, i.repo))
-	i.isBlocked = s.IsBlocked != nil && slices.ContainsFunc(i.parts.Parts, func(p oci.Part) bool { return p.Kind == oci.PartManifest && s.IsBlocked(i.repo, p.Digest) })
+	for _, p := range i.parts.Parts {
+		if p.Kind == oci.PartManifest && s.IsBlocked != nil && s.IsBlocked(i.repo, p.Digest) {
+			i.blocked = p.Digest
+			break
+		}
+	}
 	if ctx.Err() != nil || errors.Is(err, oci.ErrUnavailable) {
 		return errors.Join(err, context.Cause(ctx))
 	}
@@ -111,4 +117,4 @@ func (s *Service) inspect(ctx context.Context, images ...*image) error {
 
 // isComplete reports whether an inspected image can be pulled for all its platforms. This is stricter than
 // not being broken, because platforms may have expired or been deleted since the image lost its tag.
-func (i *image) isComplete() bool { return i.parts.IsComplete() && !i.isBroken() && !i.isBlocked }
+func (i *image) isComplete() bool { return i.parts.IsComplete() && !i.isBroken() && !i.isBlocked() }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
-	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // A page ends at the first of these limits.
@@ -21,16 +20,8 @@ const (
 	maxPageTime      = 5 * time.Second // for reading manifests, of which large ones come from other nodes
 )
 
-const (
-	// maxCandidates is how many earlier images of a tag are tried.
-	maxCandidates = 100
-	// candidatesPerRound is how many of them are checked with the same requests to the members.
-	candidatesPerRound = 5
-	// historyPageSize is the number of changes that are read at once.
-	historyPageSize = 10_000
-	// syncTimeout is how long a list waits for this replica to catch up with the leader.
-	syncTimeout = 2 * time.Second
-)
+// syncTimeout is how long a list waits for this replica to catch up with the leader.
+const syncTimeout = 2 * time.Second
 
 // ListBroken implements api.BrokenImages.
 func (s *Service) ListBroken(ctx context.Context, matches func(repo string) bool, after string) (admin.BrokenList, error) {
@@ -56,11 +47,12 @@ func (s *Service) ListBroken(ctx context.Context, matches func(repo string) bool
 		for _, tag := range tags {
 			list.Images = append(list.Images, admin.BrokenImage{
 				Repository: i.repo, Tag: tag, Digest: i.digest, Lost: i.lost, Unavailable: i.unavailable + i.unproven,
-				Restriction: s.rollbackRestriction(i.repo, tag),
+				Restriction: s.rollbackRestriction(i.repo, tag, i.isBlocked()),
 			})
 		}
 	}
-	return list, s.findLastComplete(ctx, list.Images)
+	list.Together, err = s.planRollbacks(ctx, list.Images)
+	return list, err
 }
 
 func (s *Service) catchUp(ctx context.Context) bool {
@@ -104,99 +96,4 @@ func (s *Service) readPage(ctx context.Context, matches func(repo string) bool, 
 		err = readErr
 	}
 	return images, next, err
-}
-
-// tagName is a tag with its repository.
-type tagName struct{ repo, tag string }
-
-// tagSearch is the search for the last complete image of one broken tag.
-type tagSearch struct {
-	row *admin.BrokenImage
-	// moves are the changes that moved the tag, newest first. Before of each is a candidate.
-	moves      []metadata.NameChange
-	sawCreated bool // the history has reached the creation of the tag; older images belong to a tag that was deleted
-}
-
-// findLastComplete sets LastComplete in each row to the most recent earlier image of its tag that can still
-// be pulled in full, if it finds one.
-func (s *Service) findLastComplete(ctx context.Context, rows []admin.BrokenImage) error {
-	searches := map[tagName]*tagSearch{}
-	for i, row := range rows {
-		if row.Tag != "" {
-			searches[tagName{row.Repository, row.Tag}] = &tagSearch{row: &rows[i]}
-		}
-	}
-	if len(searches) == 0 {
-		return nil
-	}
-	if err := s.loadTagMoves(ctx, searches); err != nil {
-		return err
-	}
-	for len(searches) > 0 {
-		if err := s.checkNextEarlierImages(ctx, searches); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// loadTagMoves collects for each search the history records that moved its tag, in one pass over the history.
-func (s *Service) loadTagMoves(ctx context.Context, searches map[tagName]*tagSearch) error {
-	isSought := func(repo string, tags []string) bool {
-		return len(tags) == 1 && searches[tagName{repo, tags[0]}] != nil
-	}
-	for before := uint64(0); ; {
-		page, err := s.Catalog.History(ctx, before, historyPageSize, isSought)
-		if err != nil {
-			return err
-		}
-		for _, change := range page.Items {
-			before = change.Number
-			switch search := searches[tagName{change.Repository, change.Tags[0]}]; {
-			case search.sawCreated || change.Kind != metadata.TagSet:
-			case change.Before == "":
-				search.sawCreated = true
-			case len(search.moves) < maxCandidates:
-				search.moves = append(search.moves, change)
-			}
-		}
-		if !page.More {
-			return nil
-		}
-	}
-}
-
-// checkNextEarlierImages checks the next few earlier images of each tag in searches. It deletes a search once
-// it has found a complete image or has no candidates left.
-func (s *Service) checkNextEarlierImages(ctx context.Context, searches map[tagName]*tagSearch) error {
-	byCursor := map[string]*image{} // several tags may have had the same image
-	var images []*image
-	candidate := func(move metadata.NameChange) *image {
-		i := &image{repo: move.Repository, digest: move.Before}
-		if byCursor[i.cursor()] == nil {
-			byCursor[i.cursor()] = i
-			images = append(images, i)
-		}
-		return byCursor[i.cursor()]
-	}
-	for _, search := range searches {
-		for _, move := range search.moves[:min(candidatesPerRound, len(search.moves))] {
-			candidate(move)
-		}
-	}
-	if err := s.inspect(ctx, images...); err != nil {
-		return err
-	}
-	for name, search := range searches {
-		tried := search.moves[:min(candidatesPerRound, len(search.moves))]
-		search.moves = search.moves[len(tried):]
-		at := slices.IndexFunc(tried, func(move metadata.NameChange) bool { return candidate(move).isComplete() })
-		if at >= 0 {
-			search.row.LastComplete, search.row.Replaced = tried[at].Before, tried[at].Time
-		}
-		if at >= 0 || len(search.moves) == 0 {
-			delete(searches, name)
-		}
-	}
-	return nil
 }

@@ -3,48 +3,125 @@ package broken
 import (
 	"context"
 	"errors"
-	"slices"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
-// FindRollbacks fills in the last complete image and the restriction of each tag, as if the manifests avoid were blocked.
-func (s *Service) FindRollbacks(ctx context.Context, tags []admin.BrokenImage, avoid []digest.Digest) error {
-	for i, t := range tags {
-		tags[i].Restriction = s.rollbackRestriction(t.Repository, t.Tag)
-	}
-	stricter := *s
-	stricter.IsBlocked = func(repo string, d digest.Digest) bool {
-		return slices.Contains(avoid, d) || (s.IsBlocked != nil && s.IsBlocked(repo, d))
-	}
-	return stricter.findLastComplete(ctx, tags)
+// transaction is a checked rollback.
+type transaction struct {
+	moves    []admin.Rollback // empty if the tag has already returned with its group
+	recalled digest.Digest    // the blocked manifest that causes it, if any
 }
 
-// RollBack implements api.BrokenImages. It checks both images again, because the operator may have
-// confirmed a list that is minutes old. The log compares the tag when it applies the move.
+// ExpandRollback returns the moves that RollBack would make for r now.
+func (s *Service) ExpandRollback(ctx context.Context, r admin.Rollback) ([]admin.Rollback, error) {
+	t, err := s.prepareRollback(ctx, r)
+	return t.moves, err
+}
+
+// RollBack implements api.BrokenImages. It plans again, because the operator may have confirmed a list that is
+// minutes old. The log compares the tags when it applies the moves.
 func (s *Service) RollBack(ctx context.Context, r admin.Rollback) error {
-	if err := s.checkRestriction(r); err != nil {
-		return err
-	}
 	if err := s.Catalog.Sync(ctx); err != nil {
 		return err
 	}
 	checkedAt := s.Catalog.LogTime()
-	from, to := &image{repo: r.Repository, digest: r.From}, &image{repo: r.Repository, digest: r.To}
-	switch err := s.inspect(ctx, from, to); {
-	case err != nil:
+	t, err := s.prepareRollback(ctx, r)
+	switch {
+	case err != nil || len(t.moves) == 0:
 		return err
-	case !from.isBlocked && !from.isBroken():
-		return oci.ErrConflict.Because("the image %s is not broken any more, so tag %s was not moved", r.From, r.Tag)
-	case !from.isBlocked && from.lost+from.unavailable == 0:
-		return oci.ErrUnavailable.Because("a member that may hold the blobs of tag %s does not answer; try again", r.Tag)
-	case !to.isComplete():
-		return oci.ErrConflict.Because("the image %s is not complete, so tag %s was not moved to it", r.To, r.Tag)
+	case len(t.moves) == 1 && s.FeatureLevel() < metadata.LevelRecall:
+		err = s.putManifestAgain(ctx, r, checkedAt)
+	default:
+		err = s.setTags(ctx, t)
 	}
+	if errors.Is(err, oci.ErrConflict) {
+		return oci.ErrConflict.Because("tag %s, or one that returns with it, was pushed or deleted meanwhile, so it was not moved", r.Tag)
+	}
+	return err
+}
+
+// prepareRollback checks r, and adds the tags that return with it.
+func (s *Service) prepareRollback(ctx context.Context, r admin.Rollback) (t transaction, _ error) {
+	if err := s.Catalog.Sync(ctx); err != nil {
+		return t, err
+	}
+	tag := recall.Tag{Repo: r.Repository, Name: r.Tag}
+	c, err := s.loadCandidates(ctx, tag)
+	if err != nil {
+		return t, err
+	}
+	from, err := c.inspect(ctx, r.Repository, r.From)
+	if err != nil {
+		return t, err
+	}
+	if err := s.checkMayLeave(r, from); err != nil {
+		return t, err
+	}
+	t.recalled = from.blocked
+	if stack := c.planner.ListMoves(tag); c.planner.IsGrouped(tag) && c.namesImage(tag, r.To) && stack[len(stack)-2].Digest == r.From {
+		return t, nil // a client that knows no plans sends a request for each tag
+	}
+	plan, err := c.planRequest(ctx, tag, r, from.isBlocked())
+	if err != nil {
+		return t, err
+	}
+	t.moves = toRollbacks(plan)
+	if r.Plan != "" && r.Plan != t.moves[0].Plan {
+		return t, oci.ErrConflict.Because("the tags that return with tag %s have changed meanwhile, so none was moved; try again", r.Tag)
+	}
+	return t, nil
+}
+
+// planRequest returns the plan that moves a tag as r says. A client may choose a complete image that is part of no earlier
+// release, and the tag then moves alone.
+func (c *candidates) planRequest(ctx context.Context, tag recall.Tag, r admin.Rollback, isRecall bool) (recall.Plan, error) {
+	checks := c.newChecks(ctx, tag, isRecall)
+	findObstacle := checks.FindObstacle
+	checks.FindObstacle = func(other recall.Tag, d digest.Digest) (string, error) {
+		if other == tag && d != r.To {
+			return "another image was requested", nil
+		}
+		return findObstacle(other, d)
+	}
+	if c.namesImage(tag, r.From) {
+		if plan, err := c.planner.PlanRollback(tag, checks); err != nil || len(plan.Moves) > 0 {
+			return plan, err
+		}
+	}
+	to, err := c.inspect(ctx, r.Repository, r.To)
+	if err == nil && !to.isComplete() {
+		err = oci.ErrConflict.Because("the image %s is not complete, so tag %s was not moved to it", r.To, r.Tag)
+	}
+	return recall.Plan{Moves: []recall.Move{{Tag: tag, From: r.From, To: r.To}}}, err
+}
+
+// setTags commits all moves at once. Below level 9, the log cannot compare the tags of a batch, so this node does.
+func (s *Service) setTags(ctx context.Context, t transaction) error {
+	var targets []metadata.TagTarget
+	for _, move := range t.moves {
+		target := metadata.TagTarget{Repo: move.Repository, Tag: move.Tag, Digest: move.To}
+		if s.FeatureLevel() >= metadata.LevelRecall {
+			target.MovesFrom = move.From
+			target.Recalled = t.recalled
+		} else if current, err := s.Catalog.TagHere(move.Repository, move.Tag); err != nil {
+			return err
+		} else if current.Digest != move.From {
+			return oci.ErrConflict
+		}
+		targets = append(targets, target)
+	}
+	return s.Catalog.SetTags(ctx, targets)
+}
+
+// putManifestAgain moves one tag with the only operation that compares it below level 9.
+func (s *Service) putManifestAgain(ctx context.Context, r admin.Rollback, checkedAt time.Time) error {
 	stored, err := s.Catalog.ManifestHere(r.Repository, r.To)
 	if err != nil {
 		return err
@@ -53,24 +130,27 @@ func (s *Service) RollBack(ctx context.Context, r admin.Rollback) error {
 	if err != nil {
 		return err
 	}
-	err = s.Catalog.PutManifest(ctx, metadata.Put{
+	return s.Catalog.PutManifest(ctx, metadata.Put{
 		Repo: r.Repository, Tags: []string{r.Tag}, Manifest: parsed, Body: stored.Body, Placed: checkedAt, MovesFrom: r.From,
 	})
-	if errors.Is(err, oci.ErrConflict) {
-		return oci.ErrConflict.Because("tag %s was pushed or deleted meanwhile, so it was not moved", r.Tag)
-	}
-	return err
 }
 
-// checkRestriction returns ErrDenied if the tag must not be moved back.
-func (s *Service) checkRestriction(r admin.Rollback) error {
-	switch s.rollbackRestriction(r.Repository, r.Tag) {
+// checkMayLeave returns an error unless the tag of r may be moved back from the inspected image from.
+func (s *Service) checkMayLeave(r admin.Rollback, from *image) error {
+	switch s.rollbackRestriction(r.Repository, r.Tag, from.isBlocked()) {
 	case admin.RestrictionMirrored:
 		return oci.ErrDenied.Because("%s is mirrored, so its upstream decides tag %s; pull the image to fetch it again", r.Repository, r.Tag)
 	case admin.RestrictionImmutable:
 		return oci.ErrDenied.Because("tag %s is immutable; push its image again", r.Tag)
 	case admin.RestrictionSignature:
 		return oci.ErrDenied.Because("tag %s holds signatures or attestations, and an earlier version may have withdrawn ones; sign the image again", r.Tag)
+	}
+	switch {
+	case from.isBlocked():
+	case !from.isBroken():
+		return oci.ErrConflict.Because("the image %s is not broken any more, so tag %s was not moved", r.From, r.Tag)
+	case from.lost+from.unavailable == 0:
+		return oci.ErrUnavailable.Because("a member that may hold the blobs of tag %s does not answer; try again", r.Tag)
 	}
 	return nil
 }

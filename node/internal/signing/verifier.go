@@ -89,6 +89,15 @@ func (v *Verifier) CheckTags(ctx context.Context, tags []metadata.TagTarget, add
 	return nil
 }
 
+// PreviewTag is CheckTags for a tag that is only planned, and which Stats therefore does not count.
+func (v *Verifier) PreviewTag(ctx context.Context, t metadata.TagTarget) error {
+	p, err := v.currentPolicy()
+	if err != nil || p.listNeeds(t) == nil {
+		return err
+	}
+	return v.checkTag(ctx, p, t, transaction{})
+}
+
 // DescribeNeeds implements api.Admin.DescribeNeeds.
 func (v *Verifier) DescribeNeeds(repo, tag string) (texts []string, err error) {
 	p, err := v.currentPolicy()
@@ -121,10 +130,19 @@ func (v *Verifier) checkTag(ctx context.Context, p policy, t metadata.TagTarget,
 	return v.explainRefusal(t, unmet[0], &s)
 }
 
-// hasNamedBefore reports whether the tag names its image already, or did so within the reach of the history.
+// hasNamedBefore reports whether the tag names its image already, or did so within the reach of its stack or the history.
 func (v *Verifier) hasNamedBefore(ctx context.Context, t metadata.TagTarget) (bool, error) {
 	if current, err := v.cfg.Catalog.TagHere(t.Repo, t.Tag); err != nil || current.Digest == t.Digest || !t.Set.IsZero() {
 		return err == nil, err
+	}
+	isOnStack := false
+	err := v.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+		moves, err := view.TagMoves(t.Repo, t.Tag)
+		isOnStack = slices.ContainsFunc(moves, func(move metadata.TagMove) bool { return move.Digest == t.Digest })
+		return err
+	})
+	if isOnStack || err != nil {
+		return isOnStack, err
 	}
 	for before := uint64(0); ; {
 		page, err := v.cfg.Catalog.History(ctx, before, -1, func(repo string, tags []string) bool { return repo == t.Repo && slices.Contains(tags, t.Tag) })

@@ -1,0 +1,142 @@
+package broken
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
+)
+
+// candidatesPerRound is how many images of each tag are checked with the same requests to the members.
+const candidatesPerRound = 5
+
+// candidates checks the images to which tags may return, each once. It serves one request.
+type candidates struct {
+	service   *Service
+	pins      []recall.SitePin
+	planner   *recall.Planner
+	images    map[imageID]*image // inspected ones
+	obstacles map[metadata.TagTarget]string
+}
+
+type imageID struct {
+	repo   string
+	digest digest.Digest
+}
+
+// loadCandidates reads the earlier images of tags and of their groups.
+func (s *Service) loadCandidates(ctx context.Context, tags ...recall.Tag) (c *candidates, err error) {
+	c = &candidates{service: s, images: map[imageID]*image{}, obstacles: map[metadata.TagTarget]string{}}
+	if c.pins, err = s.ListSitePins(); err != nil {
+		return nil, err
+	}
+	var repos []string
+	for _, tag := range tags {
+		repos = append(repos, tag.Repo)
+	}
+	err = s.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		c.planner, err = recall.Load(view, c.pins, slices.Compact(repos)...)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return c, c.inspectInRounds(ctx, tags)
+}
+
+// inspectInRounds inspects the images of all tags, newest first, until each has a complete one. The planner asks about one
+// image at a time, which would cost a round trip to the members for each.
+func (c *candidates) inspectInRounds(ctx context.Context, tags []recall.Tag) error {
+	for {
+		var round []*image
+		for _, tag := range tags {
+			limit := len(round) + candidatesPerRound
+			for _, move := range slices.Backward(c.planner.ListMoves(tag)) {
+				known := c.images[imageID{tag.Repo, move.Digest}]
+				if len(round) == limit || (known != nil && (known.isComplete() || c.service.IsMirrored(tag.Repo))) {
+					break
+				}
+				if known == nil {
+					round = append(round, &image{repo: tag.Repo, digest: move.Digest})
+				}
+			}
+		}
+		if len(round) == 0 {
+			return nil
+		}
+		if err := c.service.inspect(ctx, round...); err != nil {
+			return err
+		}
+		for _, i := range round {
+			c.images[imageID{i.repo, i.digest}] = i
+		}
+	}
+}
+
+func (c *candidates) inspect(ctx context.Context, repo string, d digest.Digest) (*image, error) {
+	if known := c.images[imageID{repo, d}]; known != nil {
+		return known, nil
+	}
+	i := &image{repo: repo, digest: d}
+	c.images[imageID{repo, d}] = i
+	return i, c.service.inspect(ctx, i)
+}
+
+// namesImage reports whether a tag has earlier images, and d is its current one.
+func (c *candidates) namesImage(tag recall.Tag, d digest.Digest) bool {
+	moves := c.planner.ListMoves(tag)
+	return len(moves) > 0 && moves[len(moves)-1].Digest == d
+}
+
+// newChecks returns the checks for the rollback of subject, whose own restriction is left to the caller. A recall is the
+// rollback of a blocked image. It goes no further back for a tag that is broken, which may be so only for a moment.
+func (c *candidates) newChecks(ctx context.Context, subject recall.Tag, isRecall bool) recall.Checks {
+	return recall.Checks{
+		MustLeave: func(tag recall.Tag, current digest.Digest) (bool, error) {
+			i, err := c.inspect(ctx, tag.Repo, current)
+			return i.isBlocked() || (!isRecall && i.isBroken()), err
+		},
+		FindObstacle: func(tag recall.Tag, d digest.Digest) (obstacle string, err error) {
+			if restriction := c.service.rollbackRestriction(tag.Repo, tag.Name, isRecall); restriction != "" && tag != subject {
+				return "the tag is " + restriction, nil
+			}
+			target := metadata.TagTarget{Repo: tag.Repo, Tag: tag.Name, Digest: d}
+			obstacle, isKnown := c.obstacles[target]
+			if !isKnown {
+				obstacle, err = c.findObstacle(ctx, target, isRecall)
+				c.obstacles[target] = obstacle
+			}
+			return obstacle, err
+		},
+	}
+}
+
+// findObstacle applies the checks of setting a tag, and returns why one refuses target, or "".
+func (c *candidates) findObstacle(ctx context.Context, target metadata.TagTarget, isRecall bool) (string, error) {
+	s := c.service
+	if _, err := s.Catalog.ManifestHere(target.Repo, target.Digest); oci.IsManifestUnknown(err) {
+		return "it was deleted", nil
+	}
+	i, err := c.inspect(ctx, target.Repo, target.Digest)
+	switch {
+	case err != nil:
+		return "", err
+	case i.isBlocked():
+		return "it is blocked", nil
+	case i.isComplete():
+	case !isRecall || !s.IsMirrored(target.Repo):
+		return "it is not complete", nil
+	case s.CheckMirrored(ctx, target.Repo, target.Digest) != nil:
+		return "neither the cache nor the upstream supplies it", context.Cause(ctx)
+	}
+	err = s.CheckRequirements(ctx, target)
+	if refusal, ok := errors.AsType[*oci.Error](err); ok { // an unreadable signature must not fail the plans of other tags
+		return refusal.Message, context.Cause(ctx)
+	}
+	return "", err
+}

@@ -1,0 +1,10 @@
+// Package recall decides to which image a tag returns, and which tags return with it. It only computes. Package broken
+// carries out its plans, and package deletion keeps the images that they need.
+//
+//	planner.go   Planner: the plan for one tag; begin here
+//	groups.go    the tags that sites switch together
+//	releases.go  which moves of a group belong to one release
+//	keep.go      the images to which tags would return, and the mirrored tags that have returned
+//
+// A release is what all tags of a group named at one time. A tag that no --together pin selects is a group of its own.
+package recall

@@ -1,0 +1,121 @@
+package recall
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// Tag is a tag with its repository.
+type Tag struct{ Repo, Name string }
+
+// String returns the tag as clients write it.
+func (t Tag) String() string { return t.Repo + ":" + t.Name }
+
+func compareTags(a, b Tag) int {
+	return cmp.Or(cmp.Compare(a.Repo, b.Repo), cmp.Compare(a.Name, b.Name))
+}
+
+// SitePin is a pin for sites, as far as a rollback depends on it.
+type SitePin struct {
+	Sites             string // the selector, such as shop-*
+	IsTogether        bool
+	SelectsRepository func(name []string) bool
+	MatchesTag        func(Tag) bool // for a tag of a selected repository
+}
+
+// View reads one state of the tags. metadata.TagView implements it.
+type View interface {
+	EachRepository(fn func(repo string) error) error
+	MovedTags(repo string) (map[string][]metadata.TagMove, error)
+}
+
+// Load returns a Planner for the tags of repos, which outlasts the view. Tags that have never moved are in none of its
+// groups, because no rollback changes them.
+func Load(view View, pins []SitePin, repos ...string) (*Planner, error) {
+	p := &Planner{moves: map[Tag][]metadata.TagMove{}, tagsByRepo: map[string][]Tag{}}
+	pins = slices.DeleteFunc(slices.Clone(pins), func(pin SitePin) bool { return !pin.IsTogether })
+	isGrouped := false
+	for _, repo := range repos {
+		if err := p.loadRepository(view, repo); err != nil {
+			return nil, err
+		}
+		isGrouped = isGrouped || slices.ContainsFunc(p.tagsByRepo[repo], func(t Tag) bool { return len(ListSites(pins, t)) > 0 })
+	}
+	if !isGrouped {
+		return p, nil
+	}
+	return p, p.loadGroups(view, pins)
+}
+
+// ListSites returns the selectors of the sites for which a tag is pinned.
+func ListSites(pins []SitePin, tag Tag) (sites []string) {
+	name := oci.Components(tag.Repo)
+	for _, pin := range pins {
+		if pin.SelectsRepository(name) && pin.MatchesTag(tag) {
+			sites = append(sites, pin.Sites)
+		}
+	}
+	slices.Sort(sites)
+	return slices.Compact(sites)
+}
+
+func (p *Planner) loadRepository(view View, repo string) error {
+	if _, isLoaded := p.tagsByRepo[repo]; isLoaded {
+		return nil
+	}
+	moved, err := view.MovedTags(repo)
+	var tags []Tag
+	for _, name := range slices.Sorted(maps.Keys(moved)) {
+		tags = append(tags, Tag{repo, name})
+		p.moves[Tag{repo, name}] = moved[name]
+	}
+	p.tagsByRepo[repo] = tags
+	return err
+}
+
+// loadGroups adds a group for each distinct set of tags that one of pins selects.
+func (p *Planner) loadGroups(view View, pins []SitePin) error {
+	selected := make([][]Tag, len(pins))
+	err := view.EachRepository(func(repo string) error {
+		name := oci.Components(repo)
+		for i, pin := range pins {
+			if !pin.SelectsRepository(name) {
+				continue
+			}
+			if err := p.loadRepository(view, repo); err != nil {
+				return err
+			}
+			for _, tag := range p.tagsByRepo[repo] {
+				if pin.MatchesTag(tag) && oci.AttachedTo(tag.Name) == "" {
+					selected[i] = append(selected[i], tag)
+				}
+			}
+		}
+		return nil
+	})
+	for _, tags := range selected {
+		if len(tags) > 1 && !slices.ContainsFunc(p.groups, func(other []Tag) bool { return slices.Equal(other, tags) }) {
+			p.groups = append(p.groups, tags)
+		}
+	}
+	return err
+}
+
+// addGroupsOf returns members with all tags that share a group with one of tags, sorted.
+func (p *Planner) addGroupsOf(members []Tag, tags ...Tag) []Tag {
+	all := slices.Concat(members, tags)
+	for _, group := range p.groups {
+		if slices.ContainsFunc(tags, func(tag Tag) bool { return slices.Contains(group, tag) }) {
+			all = append(all, group...)
+		}
+	}
+	slices.SortFunc(all, compareTags)
+	return slices.Compact(all)
+}
+
+// IsGrouped reports whether sites switch a tag together with another one.
+func (p *Planner) IsGrouped(tag Tag) bool { return len(p.addGroupsOf(nil, tag)) > 1 }

@@ -1,0 +1,178 @@
+package recall
+
+import (
+	"fmt"
+	"slices"
+	"sort"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// maxSkipped limits Plan.Skipped.
+const maxSkipped = 3
+
+// Planner plans rollbacks on one state of the tags. It is not safe for concurrent use.
+type Planner struct {
+	moves      map[Tag][]metadata.TagMove
+	tagsByRepo map[string][]Tag
+	groups     [][]Tag
+
+	// cachedReleases are those of cachedMembers, the group of the last plan.
+	cachedMembers  []Tag
+	cachedReleases []uint64
+}
+
+// Checks tell a Planner which images will do. It repeats its questions, so costly answers should be cached.
+type Checks struct {
+	// MustLeave reports whether a tag's current image is bad.
+	MustLeave func(tag Tag, current digest.Digest) (bool, error)
+	// FindObstacle returns why a tag cannot be set to an image, such as "it is blocked", or "" if it can.
+	FindObstacle func(tag Tag, d digest.Digest) (string, error)
+}
+
+// Move is the return of one tag.
+type Move struct {
+	Tag
+	From, To digest.Digest
+	Replaced time.Time // when the tag left To
+}
+
+// Plan is one transaction that returns tags to an earlier release.
+type Plan struct {
+	Moves   []Move   // sorted by tag; empty if no release will do
+	Skipped []string // why the newest of the rejected releases will not do
+	// Alone is the image to which the tag could return without its group. It is set only if Moves is empty.
+	Alone digest.Digest
+}
+
+// ListMoves returns the moves of a tag, as metadata.TagView.TagMoves does.
+func (p *Planner) ListMoves(tag Tag) []metadata.TagMove { return p.moves[tag] }
+
+func (p *Planner) getCurrent(tag Tag) digest.Digest { return p.moves[tag][len(p.moves[tag])-1].Digest }
+
+// PlanRollback returns the plan that takes a tag from its current image to the newest earlier release that will do. If
+// that moves a tag of a further group, that group returns too.
+func (p *Planner) PlanRollback(tag Tag, checks Checks) (Plan, error) {
+	alone, err := p.planAlone(tag, checks)
+	members := p.addGroupsOf(nil, tag)
+	if err != nil || len(alone.Moves) == 0 || len(members) == 1 {
+		return alone, err
+	}
+	for {
+		plan, err := p.planGroup(tag, members, checks)
+		if err != nil || len(plan.Moves) == 0 {
+			plan.Alone = alone.Moves[0].To
+			return plan, err
+		}
+		var moved []Tag
+		for _, move := range plan.Moves {
+			moved = append(moved, move.Tag)
+		}
+		wider := p.addGroupsOf(members, moved...)
+		if len(wider) == len(members) {
+			return plan, nil
+		}
+		members = wider
+	}
+}
+
+// planAlone plans for a tag as if it were in no group.
+func (p *Planner) planAlone(tag Tag, checks Checks) (Plan, error) {
+	var releases []uint64
+	for _, move := range p.moves[tag] {
+		releases = append(releases, move.Step)
+	}
+	return p.findRelease(releases, []Tag{tag}, nil, checks)
+}
+
+// planGroup plans for members, among which is tag. A bad member that has no image to return to holds up no other.
+func (p *Planner) planGroup(tag Tag, members []Tag, checks Checks) (Plan, error) {
+	leaving := []Tag{tag}
+	var following []Tag
+	for _, member := range members {
+		if member == tag {
+			continue
+		}
+		mustLeave, err := checks.MustLeave(member, p.getCurrent(member))
+		if err != nil {
+			return Plan{}, err
+		}
+		if !mustLeave {
+			following = append(following, member)
+			continue
+		}
+		alone, err := p.planAlone(member, checks)
+		if err != nil {
+			return Plan{}, err
+		}
+		if len(alone.Moves) > 0 {
+			leaving = append(leaving, member)
+		}
+	}
+	return p.findRelease(p.listEarlierReleases(members), leaving, following, checks)
+}
+
+// findRelease returns the plan for the newest of releases that will do, and in which no tag of leaving had its current
+// image. The first of leaving must have existed then.
+func (p *Planner) findRelease(releases []uint64, leaving, following []Tag, checks Checks) (plan Plan, _ error) {
+	for _, step := range slices.Backward(releases) {
+		if p.findMoveAt(leaving[0], step) < 0 {
+			break
+		}
+		if slices.ContainsFunc(leaving, func(tag Tag) bool { return p.isUnchangedSince(tag, step) }) {
+			continue
+		}
+		moves, obstacle, err := p.listMovesTo(step, slices.Concat(leaving, following), checks)
+		if obstacle == "" || err != nil {
+			plan.Moves = moves
+			return plan, err
+		}
+		if len(plan.Skipped) < maxSkipped && !slices.Contains(plan.Skipped, obstacle) {
+			plan.Skipped = append(plan.Skipped, obstacle)
+		}
+	}
+	return plan, nil
+}
+
+// findMoveAt returns the index of the last move of a tag up to step, or -1.
+func (p *Planner) findMoveAt(tag Tag, step uint64) int {
+	moves := p.moves[tag]
+	return sort.Search(len(moves), func(i int) bool { return moves[i].Step > step }) - 1
+}
+
+func (p *Planner) isUnchangedSince(tag Tag, step uint64) bool {
+	i := p.findMoveAt(tag, step)
+	return i >= 0 && p.moves[tag][i].Digest == p.getCurrent(tag)
+}
+
+// listMovesTo returns the moves that give members the images that they had at step, or why that cannot be done. A tag
+// that was created later stays as it is.
+func (p *Planner) listMovesTo(step uint64, members []Tag, checks Checks) (moves []Move, obstacle string, err error) {
+	for _, tag := range members {
+		stack := p.moves[tag]
+		i := p.findMoveAt(tag, step)
+		switch {
+		case i < 0 && !stack[0].IsCreation:
+			return nil, fmt.Sprintf("the releases before the last %d moves of %s, which are not recorded", len(stack)-1, tag), nil
+		case i < 0 || p.isUnchangedSince(tag, step):
+			continue
+		case stack[i].IsTakenBack:
+			obstacle = "the tag was taken back from it"
+		default:
+			obstacle, err = checks.FindObstacle(tag, stack[i].Digest)
+		}
+		if obstacle != "" || err != nil {
+			return nil, fmt.Sprintf("%s@%s, because %s", tag, admin.ShortDigest(stack[i].Digest), obstacle), err
+		}
+		moves = append(moves, Move{Tag: tag, From: p.getCurrent(tag), To: stack[i].Digest, Replaced: stack[i+1].Time})
+	}
+	if len(moves) > metadata.MaxTagsAtOnce {
+		return nil, fmt.Sprintf("the releases that differ in more than %d tags", metadata.MaxTagsAtOnce), nil
+	}
+	slices.SortFunc(moves, func(a, b Move) int { return compareTags(a.Tag, b.Tag) })
+	return moves, "", nil
+}

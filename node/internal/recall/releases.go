@@ -1,0 +1,88 @@
+package recall
+
+import (
+	"maps"
+	"slices"
+	"time"
+)
+
+const (
+	// releaseTimeout is the longest pause between two pushes of one release.
+	releaseTimeout = time.Hour
+	// minReleasePause is the shortest pause that tells where one of two close releases ends.
+	minReleasePause = 10 * time.Minute
+)
+
+// transaction is one log entry that moved tags of a group.
+type transaction struct {
+	step    uint64
+	time    time.Time
+	tags    []Tag
+	isBatch bool
+}
+
+// listTransactions returns the transactions that moved members, oldest first.
+func (p *Planner) listTransactions(members []Tag) (all []transaction) {
+	byStep := map[uint64]transaction{}
+	for _, tag := range members {
+		for _, move := range p.moves[tag] {
+			tags := append(byStep[move.Step].tags, tag)
+			spansRepositories := tags[0].Repo != tag.Repo // the history of older versions does not mark batches
+			byStep[move.Step] = transaction{step: move.Step, time: move.Time, tags: tags, isBatch: move.IsBatch || spansRepositories}
+		}
+	}
+	for _, step := range slices.Sorted(maps.Keys(byStep)) {
+		all = append(all, byStep[step])
+	}
+	return all
+}
+
+// listEarlierReleases returns the last step of each release of members but the current one, oldest first.
+//
+// A batch is a release by itself. Pushes that follow each other are one release until a tag moves a second time, because
+// nobody has chosen the mixture between two of them.
+func (p *Planner) listEarlierReleases(members []Tag) (ends []uint64) {
+	if slices.Equal(members, p.cachedMembers) {
+		return p.cachedReleases
+	}
+	all := p.listTransactions(members)
+	first := 0 // of the transactions of the open release
+	lastMoved := map[Tag]int{}
+	for i, next := range all {
+		repeated := -1
+		for _, tag := range next.tags {
+			if earlier, hasMoved := lastMoved[tag]; hasMoved {
+				repeated = max(repeated, earlier)
+			}
+			lastMoved[tag] = i
+		}
+		switch {
+		case i == 0:
+			continue
+		case next.isBatch || all[i-1].isBatch || next.time.Sub(all[i-1].time) > releaseTimeout:
+			first = i
+		case repeated >= first:
+			first = repeated + findReleaseStart(all[repeated:i+1])
+		default:
+			continue
+		}
+		ends = append(ends, all[first-1].step)
+	}
+	p.cachedMembers = members
+	p.cachedReleases = ends
+	return ends
+}
+
+// findReleaseStart returns where the second release begins in a run whose first and last pushes move the same tag: after
+// the longest pause, or without a clear one, at the last push.
+func findReleaseStart(run []transaction) int {
+	start := len(run) - 1
+	longest := minReleasePause
+	for i := 1; i < len(run); i++ {
+		if pause := run[i].time.Sub(run[i-1].time); pause >= longest {
+			start = i
+			longest = pause
+		}
+	}
+	return start
+}
