@@ -167,6 +167,16 @@ func (l *deletionLab) pinInZone(s specimen, tag string) {
 	}
 }
 
+// replaceUnderPinnedTag moves a pinned tag from the specimen to another image.
+func (l *deletionLab) replaceUnderPinnedTag(s specimen) {
+	latest, err := l.node.catalog.TagHere(s.repo, "latest")
+	l.must(err)
+	l.upstream.Tag(s.name, "stable", latest.Digest)
+	l.must(l.node.catalog.SetTags(l.t.Context(), []metadata.TagTarget{{Repo: s.repo, Tag: "stable", Digest: s.index.Digest}}))
+	l.must(l.node.catalog.SetTags(l.t.Context(), []metadata.TagTarget{{Repo: s.repo, Tag: "stable", Digest: latest.Digest}}))
+	l.administer(http.MethodPost, "site-pins", fmt.Sprintf(`{"site":"depot","repo":%q,"tag":"stable"}`, s.repo))
+}
+
 // serveAtSite has a site copy the specimen, and removes the pin while that site is away.
 func (l *deletionLab) serveAtSite(s specimen) {
 	l.administer(http.MethodPost, "site-pins", fmt.Sprintf(`{"site":"shop-1","repo":%q,"tag":"v1"}`, s.repo))

@@ -65,6 +65,7 @@ func listStayReasons() []stayReason {
 			l.reportRunning(0, s.name, admin.RunningImage{Name: s.repo + "@" + s.index.Digest.String(), Platform: "linux/amd64"})
 		}},
 		{name: "at-site", reason: deletion.AtSite, give: (*deletionLab).serveAtSite},
+		{name: "previous", reason: deletion.Previous, give: (*deletionLab).replaceUnderPinnedTag},
 		{name: "second-tag", reason: deletion.Tagged, give: func(l *deletionLab, s specimen) {
 			l.upstream.Tag(s.name, "also", s.index.Digest)
 			l.fetchTag(s, "also")
@@ -110,15 +111,16 @@ func justify(pairs ...string) map[string]string {
 
 func listAutomaticDeleters() []automaticDeleter {
 	const (
-		imageColumns  = "pinned-digest running-digest at-site second-tag attached"
+		imageColumns  = "pinned-digest running-digest at-site previous second-tag attached"
 		keepsImage    = "the reason keeps the image, and not this name for it"
 		followsOrigin = "a pin of whole repositories holds what their origin has, or the disk would only fill"
 		onlyDeltaBase = "that site has its own copy; this one would only be the base of a delta"
 		yieldsToRoom  = "a listed image needs the room; pulled images go last"
+		leftToLedger  = "a site keeps previous images by its ledger, and its centre makes the recalls"
 	)
 	shortDays := func(cfg *Config) { cfg.Unused = unused }
 	unlisted := justify(imageColumns+" pulled", keepsImage, "pinned-repository", followsOrigin)
-	forRoom := justify("pinned-repository", followsOrigin, "at-site", onlyDeltaBase, "pulled", yieldsToRoom)
+	forRoom := justify("pinned-repository", followsOrigin, "at-site", onlyDeltaBase, "pulled", yieldsToRoom, "previous", leftToLedger)
 	grace := &sitelist.Grace{Period: sitelist.DefaultGrace}
 	listAll := func(l *deletionLab) { l.applyList("", nil, l.listAllAs("v1")...) }
 	dropAll := func(l *deletionLab) {
@@ -146,7 +148,9 @@ func listAutomaticDeleters() []automaticDeleter {
 		}},
 		{
 			name: "end of grace for room", target: targetTag, prepare: listAll,
-			ignores: justify("pinned-repository", followsOrigin, "at-site", onlyDeltaBase, "pulled", yieldsToRoom, "second-tag", keepsImage),
+			ignores: justify(
+				"pinned-repository", followsOrigin, "at-site", onlyDeltaBase, "pulled", yieldsToRoom, "second-tag previous", keepsImage,
+			),
 			run: func(l *deletionLab) {
 				l.applyList("", grace)
 				l.makeAllRoom()
@@ -166,7 +170,8 @@ func listAutomaticDeleters() []automaticDeleter {
 		},
 		{
 			name: "site expires dropped images", target: targetImage, prepare: dropAll,
-			ignores: justify("pinned-repository", followsOrigin), // at-site stays only because that site has lately pulled it
+			// at-site stays only because that site has lately pulled it
+			ignores: justify("pinned-repository", followsOrigin, "previous", leftToLedger),
 			run: func(l *deletionLab) {
 				l.siteLag = 0
 				l.applyList("", nil)

@@ -44,8 +44,8 @@ type TagView struct {
 
 	snapshot     *pebble.Snapshot
 	historyStart int64
-	// replayedStacks replaces the stacks of a state that has none yet. It is nil until it is needed.
-	replayedStacks map[repoTag]tagStack
+	// replayed replaces the stacks of a state that has none yet. It is nil until it is needed.
+	replayed *replayedHistory
 }
 
 // ViewTags calls fn with a view that is valid until fn returns. fn must not call the State.

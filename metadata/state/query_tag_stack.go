@@ -25,8 +25,8 @@ func (v *TagView) TagMoves(repo, tag string) ([]TagMove, error) {
 	if err := v.replayUnlessStored(); err != nil {
 		return nil, err
 	}
-	if v.replayedStacks != nil {
-		return v.listMoves(repo, tag, v.replayedStacks[repoTag{repo, tag}])
+	if v.replayed != nil {
+		return v.listMoves(repo, tag, v.replayed.stacks[repoTag{repo, tag}])
 	}
 	stack, err := getTagStack(v.snapshot, repo, tag)
 	if err != nil {
@@ -48,7 +48,16 @@ func (v *TagView) MovedTags(repo string) (map[string][]TagMove, error) {
 		}
 		return err
 	}
-	for name, stack := range v.replayedStacks {
+	if v.replayed == nil {
+		return byTag, scanPrefix(v.snapshot, tagStackKey(repo, ""), func(tag, value []byte) (bool, error) {
+			stack, err := decodeTagStack(value)
+			if err != nil {
+				return false, err
+			}
+			return true, add(string(tag), stack)
+		})
+	}
+	for name, stack := range v.replayed.stacks {
 		if name.repo != repo {
 			continue
 		}
@@ -56,24 +65,21 @@ func (v *TagView) MovedTags(repo string) (map[string][]TagMove, error) {
 			return nil, err
 		}
 	}
-	return byTag, scanPrefix(v.snapshot, tagStackKey(repo, ""), func(tag, value []byte) (bool, error) {
-		stack, err := decodeTagStack(value)
-		if err != nil {
-			return false, err
-		}
-		return true, add(string(tag), stack)
-	})
+	return byTag, nil
 }
 
-// replayUnlessStored fills v.replayedStacks if the state has no stacks yet.
+// replayedHistory is the result of replayHistory. A TagView points to it, and so stays comparable.
+type replayedHistory struct{ stacks map[repoTag]tagStack }
+
+// replayUnlessStored fills v.replayed if the state has no stacks yet.
 func (v *TagView) replayUnlessStored() error {
 	isStored, err := get(v.snapshot, []byte{keyHasStacks}, nil)
-	if isStored || err != nil || v.replayedStacks != nil {
+	if isStored || err != nil || v.replayed != nil {
 		return err
 	}
 	stacks, err := replayHistory(v.snapshot)
 	if err == nil {
-		v.replayedStacks = stacks
+		v.replayed = &replayedHistory{stacks}
 	}
 	return err
 }

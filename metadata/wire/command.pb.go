@@ -951,8 +951,10 @@ type TagTarget struct {
 	Repo          string                 `protobuf:"bytes,1,opt,name=repo,proto3" json:"repo,omitempty"`
 	Tag           string                 `protobuf:"bytes,2,opt,name=tag,proto3" json:"tag,omitempty"`
 	Digest        string                 `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
-	Immutable     bool                   `protobuf:"varint,4,opt,name=immutable,proto3" json:"immutable,omitempty"` // the tag must name no other manifest
-	Set           int64                  `protobuf:"varint,5,opt,name=set,proto3" json:"set,omitempty"`             // as Manifest.tags_set; the target is then skipped unless the tag names the manifest already (level 8)
+	Immutable     bool                   `protobuf:"varint,4,opt,name=immutable,proto3" json:"immutable,omitempty"`                 // the tag must name no other manifest
+	Set           int64                  `protobuf:"varint,5,opt,name=set,proto3" json:"set,omitempty"`                             // as Manifest.tags_set; the target is then skipped unless the tag names the manifest already (level 8)
+	MovesFrom     string                 `protobuf:"bytes,6,opt,name=moves_from,json=movesFrom,proto3" json:"moves_from,omitempty"` // unless empty, the manifest that the tag must name now (level 9)
+	Recalled      string                 `protobuf:"bytes,7,opt,name=recalled,proto3" json:"recalled,omitempty"`                    // the manifest whose block causes this move, if any (level 9)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1020,6 +1022,20 @@ func (x *TagTarget) GetSet() int64 {
 		return x.Set
 	}
 	return 0
+}
+
+func (x *TagTarget) GetMovesFrom() string {
+	if x != nil {
+		return x.MovesFrom
+	}
+	return ""
+}
+
+func (x *TagTarget) GetRecalled() string {
+	if x != nil {
+		return x.Recalled
+	}
+	return ""
 }
 
 // Promote copies stored manifests to another repository, links their blobs there, and
@@ -2958,13 +2974,16 @@ const file_command_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
 	"\x05_body\">\n" +
 	"\x04Tags\x126\n" +
-	"\atargets\x18\x01 \x03(\v2\x1c.flotilla.metadata.TagTargetR\atargets\"y\n" +
+	"\atargets\x18\x01 \x03(\v2\x1c.flotilla.metadata.TagTargetR\atargets\"\xb4\x01\n" +
 	"\tTagTarget\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x16\n" +
 	"\x06digest\x18\x03 \x01(\tR\x06digest\x12\x1c\n" +
 	"\timmutable\x18\x04 \x01(\bR\timmutable\x12\x10\n" +
-	"\x03set\x18\x05 \x01(\x03R\x03set\"\x86\x01\n" +
+	"\x03set\x18\x05 \x01(\x03R\x03set\x12\x1d\n" +
+	"\n" +
+	"moves_from\x18\x06 \x01(\tR\tmovesFrom\x12\x1a\n" +
+	"\brecalled\x18\a \x01(\tR\brecalled\"\x86\x01\n" +
 	"\aPromote\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12A\n" +

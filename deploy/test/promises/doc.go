@@ -9,7 +9,7 @@
 //  4. a backup restores every image and setting, and a finished migration has every image;
 //  5. what is withdrawn stays withdrawn, and the centre names each site that has not confirmed a block.
 //
-// Directed scripts check all five, random scripts 1, 2 and 5, and histories 3 and 4. Scripts also compare ranged reads
+// Directed scripts check all five, random scripts 1, 2 and 5, and histories 3 to 5. Scripts also compare ranged reads
 // byte by byte, and check that "set" keeps the other fields and that a webhook's replay has every event.
 //
 // Each script gets its own world: a centre (nodes a1, a2, b1 and c1 in zones a, b and c, with slow links), an upstream,
@@ -42,7 +42,8 @@
 // A history leaps through 400 days with a centre of one node and the shop, and takes random steps on the way. A
 // ledger, written from the manual, says what must stay and what must be gone, two days apart. After each leap, the test
 // waits for the deletions that are due, and pulls all that must stay with an account whose pulls do not count. At the
-// end, it searches the disk for the layers of deleted images. Every history has a witness for each reason to stay.
+// end, it searches the disk for the layers of deleted images. Every history has a witness for each reason to stay. It also
+// releases two pushed tags and a mirrored one together, and after a recall the shop must serve the last good release.
 //
 // A failed history prints its seed and its steps, and is not shrunk. To add a step, add it to historyActions, and let it
 // change the ledger.
@@ -128,6 +129,7 @@
 //	promise_monitors_test.go  promise 2 in metrics and probes
 //	history_test.go           promises 3 and 4: the days of a history, and the table of its steps
 //	history_steps_test.go     the steps of a history
+//	history_releases_test.go  its releases and recalls, and promise 5
 //	history_model_test.go     the ledger: why a tag or an image must stay
 //	history_check_test.go     compares the centre with the ledger
 //	model_test.go             what was confirmed, and what patterns select

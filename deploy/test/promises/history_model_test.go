@@ -28,6 +28,7 @@ const (
 	reasonZonePin   reason = "pin of a zone"
 	reasonSitePin   reason = "pin of a site"
 	reasonServed    reason = "served at a site"
+	reasonPrevious  reason = "previous image of a pinned tag"
 	reasonPulled    reason = "pulled lately"
 	reasonRunning   reason = "running"
 	reasonNewest    reason = "among the newest"
@@ -40,7 +41,10 @@ const (
 var runningName = name{"witness/app", "running"}
 
 // witnessedReasons must each have kept something in every history.
-var witnessedReasons = []reason{reasonTag, reasonImmutable, reasonZonePin, reasonSitePin, reasonServed, reasonPulled, reasonRunning, reasonRecent, reasonLastImage}
+var witnessedReasons = []reason{
+	reasonTag, reasonImmutable, reasonZonePin, reasonSitePin, reasonServed, reasonPulled, reasonRunning, reasonRecent, reasonLastImage,
+	reasonPrevious,
+}
 
 // bound selects one of the two questions that the ledger answers. Between them, flotilla is free.
 type bound bool
@@ -72,6 +76,7 @@ type imageEntry struct {
 	image
 	label, repo string
 	signatures  []signature
+	formerTags  []name // all that have named it
 
 	untagged  time.Time // the image has had a tag, or was stored, at this time or later
 	pulled    time.Time
@@ -102,6 +107,7 @@ func (e imageEntry) listManifests() []image {
 // tagEntry is what the ledger knows of a tag other than a signature's.
 type tagEntry struct {
 	image      string // label
+	previous   string // label of the image to which a recall would return it, or "" if that is not certain
 	set        time.Time
 	isReleased bool // see imageEntry
 
@@ -121,6 +127,8 @@ type rules struct {
 
 // ledger is the oracle of promises 3 and 4. It follows the manual, and must use no code of flotilla.
 type ledger struct {
+	releaseLog
+
 	rules     rules
 	immutable map[name]bool
 	zonePins  map[name]bool // without a tag, a pin holds the whole repository
@@ -245,6 +253,8 @@ func (l *ledger) findImageReason(e imageEntry, now time.Time, b bound) reason {
 		return reasonRunning
 	case e.isServed || (b == possibly && l.mayBeServed(e)):
 		return reasonServed
+	case l.isPrevious(e, b):
+		return reasonPrevious
 	}
 	return ""
 }
@@ -283,7 +293,8 @@ func (l *ledger) noteUntagging(n name, now time.Time) {
 
 func (l *ledger) noteTag(n name, label string, now time.Time) {
 	l.noteUntagging(n, now)
-	l.tags[n] = tagEntry{image: label, set: now}
+	l.tags[n] = tagEntry{image: label, set: now, previous: l.findPrevious(n, label)}
+	l.updateImage(label, func(e *imageEntry) { e.formerTags = append(slices.Clip(e.formerTags), n) })
 	delete(l.removed, n)
 }
 

@@ -180,8 +180,7 @@ func (h *history) changeKeepUntagged(ctx context.Context) error {
 	return h.apply(ctx, h.formatSettings())
 }
 
-func formatEntries(set map[name]bool, format string) string {
-	var entries []string
+func formatEntries(set map[name]bool, format string, entries ...string) string {
 	for _, n := range sortNames(set) {
 		entries = append(entries, fmt.Sprintf(format, n.repo, n.tag))
 	}
@@ -193,7 +192,7 @@ func (l *ledger) formatZonePins() string {
 }
 
 func (l *ledger) formatSitePins() string {
-	return "sitePins: " + formatEntries(l.sitePins, "{site: shop, repo: %q, tag: %q}")
+	return "sitePins: " + formatEntries(l.sitePins, "{site: shop, repo: %q, tag: %q}", releasePin)
 }
 
 func (l *ledger) formatAccess() string {
@@ -261,7 +260,7 @@ func (h *history) visitShop(ctx context.Context) error {
 				}
 			}
 		}
-		return err
+		return cmp.Or(err, h.pullRelease(ctx, h.shop.registry))
 	})
 	h.lastVisit = began
 	for label, e := range h.images {
@@ -453,6 +452,7 @@ func (h *history) restore(ctx context.Context) error {
 		return errNoChoice
 	}
 	h.logf("restore")
+	h.publishImage(releaseTag, buildImage(h.saved.ledger.atUpstream)) // or the mirrored tag would move by itself
 	for _, m := range h.centre {
 		m.stop(syscall.SIGKILL)
 		if err := os.RemoveAll(m.Data); err != nil {

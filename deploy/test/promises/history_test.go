@@ -41,6 +41,8 @@ type historyAction struct {
 var historyActions = []historyAction{
 	{"push", 20, (*history).pushRandom, 0, historyDays},
 	{"move tag", 7, (*history).moveTag, 0, historyDays},
+	{"release", 4, (*history).releaseSome, 0, historyDays},
+	{"recall", 2, (*history).recallRandom, openingDays, historyDays},
 	{"pull by tag", 8, (*history).pullByTag, 0, historyDays},
 	{"pull by digest", 8, (*history).pullByDigest, 0, historyDays},
 	{"zone pin", 5, (*history).toggleZonePin, 0, historyDays},
@@ -142,7 +144,9 @@ func (h *history) plantWitnesses(ctx context.Context) error {
 	served := name{"witness/shop", "stable"}
 	h.rules = rules{keepFor: 14 * day, keepUntagged: 14 * day}
 	h.immutable[name{repo, "immutable"}], h.zonePins[name{repo, "in-zone"}], h.sitePins[served] = true, true, true
-	if err := h.apply(ctx, h.formatAccess(), h.formatSettings(), h.formatZonePins(), h.formatSitePins(), h.formatRetention()); err != nil {
+	upstreams := fmt.Sprintf("upstreams: [{host: %s, url: %q, checkAfter: 1s}]", upstreamHost, h.upstreamLink.url())
+	err := h.apply(ctx, upstreams, h.formatAccess(), h.formatSettings(), h.formatZonePins(), h.formatSitePins(), h.formatRetention())
+	if err != nil {
 		return err
 	}
 	for _, n := range []name{
@@ -157,7 +161,9 @@ func (h *history) plantWitnesses(ctx context.Context) error {
 			h.running = append(h.running, func(ctx context.Context) error { return h.pull(ctx, n.tag, e) })
 		}
 	}
-	return runInTurn(ctx, h.startPod, h.startShop, h.visitShop, func(ctx context.Context) error { return errorOf(h.pushNew(ctx, served, "index", true)) })
+	// The tag moves twice, so that the image at the shop is not also its previous one.
+	moveServed := func(ctx context.Context) error { return errorOf(h.pushNew(ctx, served, "index", true)) }
+	return runInTurn(ctx, h.startPod, h.releaseSome, h.startShop, h.visitShop, moveServed, moveServed)
 }
 
 func (h *history) runRandomStep(ctx context.Context) error {
@@ -184,6 +190,7 @@ func (h *history) runAction(ctx context.Context, a historyAction) error {
 // live runs the history of a seed. The days come from a generator of their own, and each has another one for its
 // steps, so that the timing of a deletion changes as few later steps as possible.
 func (h *history) live(ctx context.Context, seed uint64) error {
+	h.random = rand.New(rand.NewPCG(seed, 0))
 	if err := runInTurn(ctx, h.foundCentre, h.settle, h.addAccounts, h.plantWitnesses, h.takeBackup); err != nil {
 		return err
 	}

@@ -151,6 +151,12 @@ func (w *world) rollBack(ctx context.Context, s step) error {
 	list, err := w.operator().BrokenImages(ctx, "")
 	for _, b := range list.Images {
 		if b.CanRollBack() {
+			w.forgetMoved(list.Together)
+			for _, other := range list.Images {
+				if other != b && other.Plan == b.Plan {
+					delete(w.confirmed, name{other.Repository, other.Tag})
+				}
+			}
 			err := w.operator().RollBack(ctx, admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete})
 			return w.recordTag(ctx, s.action, name{b.Repository, b.Tag}, w.sent[b.Repository][b.LastComplete], err)
 		}

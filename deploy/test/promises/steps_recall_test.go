@@ -29,13 +29,23 @@ func (w *world) blockImage(ctx context.Context, s step) error {
 	}
 	w.blocked = append(w.blocked, blockedImage{bad, s.repo, map[*machine]bool{}})
 	w.forgetTags(func(c confirmedTag) bool { return c.image.contains(bad.Digest) })
+	if s.how == "rollback" {
+		w.forgetMoved(change.Together)
+	}
 	for _, b := range change.Tags {
 		if s.how == "rollback" && b.CanRollBack() {
-			move := admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete}
+			move := admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete, Plan: b.Plan}
 			err = cmp.Or(err, w.operator().RollBack(ctx, move))
 		}
 	}
 	return err
+}
+
+// forgetMoved gives up the confirmations of tags that a rollback may move with their --together pins.
+func (w *world) forgetMoved(moves []admin.Rollback) {
+	for _, move := range moves {
+		delete(w.confirmed, name{move.Repository, move.Tag})
+	}
 }
 
 // expectBlocked asks a place for a tag whose image is blocked, as containerd and docker do.

@@ -6,6 +6,7 @@
 //	targets.go     what each target of a request selects
 //	protection.go  Protection: what the settings protect
 //	keeper.go      Keeper: the one answer to why a tag or an image must stay
+//	keeper_previous.go  the images that a recall of pinned tags needs
 //	source.go      Source: a node's one Protection, and what syncs and site lists ask its Keeper
 //	blobs.go       which cached blobs are parts of images that must stay
 //	reasons.go     what a preview says of pins and pulls

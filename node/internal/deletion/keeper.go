@@ -98,6 +98,8 @@ type Keeper struct {
 	view       *metadata.TagView
 	repo       string
 	pins       []repositoryPin
+	// previousImages has the tags that would return to each image. It is nil until it is needed.
+	previousImages map[digest.Digest][]string
 }
 
 type repositoryPin struct {
@@ -246,6 +248,11 @@ func (k *Keeper) findOwnReasons(d digest.Digest, m metadata.Relations, ownTags [
 	if k.protection.IsAtSite != nil && k.protection.IsAtSite(k.repo, d, m.UntaggedSince) {
 		add(Finding{Reason: AtSite})
 	}
+	previous, err := k.findPrevious(d, c)
+	if err != nil {
+		return nil, err
+	}
+	add(previous)
 	if len(names) > 0 {
 		add(Finding{Reason: Tagged, Detail: abbreviateTags(names)})
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 // TagFilter reports whether a tag has some property.
@@ -25,6 +26,7 @@ const (
 	Pinned    Reason = "pinned"
 	Running   Reason = "in use"
 	AtSite    Reason = "served at a site"
+	Previous  Reason = "previous image of the pinned tag"
 	Tagged    Reason = "tagged"
 	Pulled    Reason = "pulled"
 	// MaybePulled is the reason of an image whose recent pulls are not known.
@@ -54,6 +56,9 @@ type Protection struct {
 
 	// Pins, IsRunning and IsAtSite count only for a Keeper: they stop the mesh's own housekeeping, and not a person.
 	Pins []Pin
+	// SitePins tell which tags a recall returns together, and so which earlier images it needs.
+	SitePins        []recall.SitePin
+	ignoresPrevious bool // the reason Previous does not count
 	// IsRunning reports whether a machine has lately run the image with this tag or digest.
 	IsRunning func(repo, reference string) bool
 	// IsAtSite reports whether a site may still serve an image that lost its tags at the given time.

@@ -42,6 +42,9 @@ func describeUse(view *metadata.TagView, p Protection, c Criteria, steps []step)
 			}
 			isDescribed[image] = true
 			findings = append(findings, slices.DeleteFunc(ofImage, func(f Finding) bool {
+				if f.Reason == Previous {
+					return f.Of != ""
+				}
 				return f.Of != "" || (f.Reason != Pulled && f.Reason != AtSite && (f.Reason != Running || (s.manifest == "" && findings[0].Reason == Running)) && (f.Reason != Pinned || s.manifest == ""))
 			})...)
 		}

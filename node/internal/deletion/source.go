@@ -91,6 +91,7 @@ func (s *Source) askKeeper(repo string, own Reason, ask func(*Keeper) error) err
 	case Listed:
 		p.IsListed = nil
 		p.IsListedImage = nil
+		p.ignoresPrevious = true // the site's ledger keeps the previous images of listed tags while there is room
 	}
 	return s.catalog.ViewTags(func(view *metadata.TagView) error {
 		keeper, err := p.NewKeeper(view, repo)

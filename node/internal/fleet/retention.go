@@ -3,6 +3,7 @@ package fleet
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -12,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 // maxListLag is how much older than its report a site's newest list can be, beside its poll interval.
@@ -81,6 +83,9 @@ func (v siteView) estimateListTime() time.Time {
 func ProtectPinned(protection deletion.Protection, from settings.Reader) (deletion.Protection, error) {
 	pins, err := settings.Compile(newPinTable(nil), from, func(row settings.Row[admin.SitePin]) (*pinResult, error) { return compilePin(row.Value) })
 	for _, p := range pins {
+		protection.SitePins = append(protection.SitePins, recall.SitePin{
+			Sites: p.Selector().String(), IsTogether: p.Together, SelectsRepository: p.selectsRepository, MatchesTag: p.matchesTag,
+		})
 		if p.named != nil {
 			protection = protection.WithPinnedImages("site pin "+p.id, "sites "+p.Selector().String(), p.ListImages())
 			continue
@@ -92,6 +97,14 @@ func ProtectPinned(protection deletion.Protection, from settings.Reader) (deleti
 		})
 	}
 	return protection, err
+}
+
+// matchesTag reports whether p follows a tag of a selected repository to any image, if the tag is new enough.
+func (p *pinResult) matchesTag(tag recall.Tag) bool {
+	if p.named == nil {
+		return p.selector.MatchesTag(tag.Name)
+	}
+	return slices.ContainsFunc(p.named[tag.Repo], func(name admin.ImageName) bool { return name.Tag == tag.Name && name.Digest == "" })
 }
 
 // selectTagsOf returns a filter for the tags of repo that p puts on its sites' lists.

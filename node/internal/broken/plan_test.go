@@ -1,0 +1,209 @@
+package broken
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/census"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
+)
+
+// releaseLab has the tag stable in repositories of one letter; the image a2 belongs to the repository a. One --together
+// pin selects a, b and c, and another c and d.
+type releaseLab struct {
+	*registry
+	isBlocked, isUnsigned map[digest.Digest]bool
+}
+
+func newReleaseLab(t *testing.T, level uint32, script string) *releaseLab {
+	l := &releaseLab{newRegistry(t, level), map[digest.Digest]bool{}, map[digest.Digest]bool{}}
+	l.IsBlocked = func(_ string, d digest.Digest) bool { return l.isBlocked[d] }
+	l.CheckRequirements = func(_ context.Context, target metadata.TagTarget) error {
+		if l.isUnsigned[target.Digest] {
+			return oci.ErrDenied.Because("it needs a signature")
+		}
+		return nil
+	}
+	l.ListSitePins = func() (pins []recall.SitePin, _ error) {
+		for _, repos := range []string{"abc", "cd"} {
+			pins = append(pins, recall.SitePin{
+				Sites: "shop-*", IsTogether: true,
+				SelectsRepository: func(name []string) bool { return strings.Contains(repos, name[0]) },
+				MatchesTag:        func(recall.Tag) bool { return true },
+			})
+		}
+		return pins, nil
+	}
+	for step := range strings.FieldsSeq(script) {
+		time.Sleep(time.Millisecond) // below level 9, only the time tells transactions apart
+		l.runStep(step)
+	}
+	return l
+}
+
+// runStep carries out a push such as a1, a batch such as a1+b1, or ACTION:ARGUMENT.
+func (l *releaseLab) runStep(step string) {
+	ctx := l.t.Context()
+	var err error
+	switch action, name, _ := strings.Cut(step, ":"); action {
+	case "block":
+		l.isBlocked[l.digests[name]] = true
+	case "unsigned":
+		l.isUnsigned[l.digests[name]] = true
+	case "lose":
+		l.set(census.Lost, name)
+	case "immutable":
+		l.IsImmutable = func(repo, _ string) bool { return repo == name }
+	case "rm":
+		_, err = l.catalog.DeleteManifest(ctx, name[:1], l.digests[name])
+	case "untag":
+		_, err = l.catalog.DeleteTag(ctx, name, "stable")
+	case "recall":
+		l.recall(name)
+	default:
+		l.release(strings.Split(step, "+"))
+	}
+	l.must(err)
+}
+
+func (l *releaseLab) release(names []string) {
+	if len(names) == 1 {
+		l.push(names[0][:1], names[0], "stable")
+		return
+	}
+	var batch []metadata.TagTarget
+	for _, name := range names {
+		l.push(name[:1], name)
+		batch = append(batch, metadata.TagTarget{Repo: name[:1], Tag: "stable", Digest: l.digests[name]})
+	}
+	l.must(l.catalog.SetTags(l.t.Context(), batch))
+}
+
+// previewAndBlock makes the plan of a dry run, and then blocks the image.
+func (l *releaseLab) previewAndBlock(name string) admin.BrokenImage {
+	change := admin.BlockChange{Tags: []admin.BrokenImage{{Repository: name[:1], Tag: "stable", Digest: l.digests[name]}}}
+	change.Block.Digest = l.digests[name]
+	l.must(l.FindRollbacks(l.t.Context(), &change))
+	l.isBlocked[l.digests[name]] = true
+	return change.Tags[0]
+}
+
+func (l *releaseLab) carryOut(b admin.BrokenImage) error {
+	return l.RollBack(l.t.Context(), admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete, Plan: b.Plan})
+}
+
+func (l *releaseLab) recall(name string) (remark string) {
+	planned := l.previewAndBlock(name)
+	if planned.CanRollBack() {
+		l.must(l.carryOut(planned))
+	}
+	return planned.Remark
+}
+
+func (l *releaseLab) expectServed(want string) {
+	l.t.Helper()
+	for name := range strings.FieldsSeq(want) {
+		tag, err := l.catalog.TagHere(name[:1], "stable")
+		if got := l.nameOf(tag.Digest); got != name || err != nil {
+			l.t.Errorf("got %s, %v; want %s", got, err, want)
+		}
+	}
+}
+
+func TestRecallReturnsToTheLastGoodRelease(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		name, script, bad, want, remark string
+		needsStacks                     bool
+	}{
+		{name: "one tag", script: "x1 x2", bad: "x2", want: "x1"},
+		{name: "first release", script: "x1", bad: "x1", want: "x1"},
+		{name: "pushed twice", script: "x1 x2 x2", bad: "x2", want: "x1"},
+		{name: "deleted", script: "x1 x2 x3 rm:x2", bad: "x3", want: "x1", remark: "it was deleted"},
+		{name: "blocked", script: "x1 x2 x3 x4 block:x2 block:x3", bad: "x4", want: "x1", remark: "it is blocked"},
+		{name: "all blocked", script: "x1 x2 block:x1", bad: "x2", want: "x2", remark: "it is blocked"},
+		{name: "from before a rule", script: "x1 x2 unsigned:x1", bad: "x2", want: "x2", remark: "needs a signature"},
+		{name: "taken back", script: "x1 x2 x3 x2", bad: "x2", want: "x1", remark: "taken back"},
+		{name: "released again", script: "x1 x2 x1 x2 x3", bad: "x3", want: "x2"},
+		{name: "tag put back", script: "x1 x2 untag:x x2", bad: "x2", want: "x1"},
+		{name: "batches", script: "a1+b1+x1 a2+b2+x2", bad: "a2", want: "a1 b1 x2"},
+		{name: "first of two pushes", script: "a1 b1 a2 b2", bad: "a2", want: "a1 b1"},
+		{name: "second of two pushes", script: "a1 b1 a2 b2", bad: "b2", want: "a1 b1"},
+		{name: "pushes in another order", script: "a1 b1 b2 a2 a3 b3", bad: "b3", want: "a2 b2"},
+		{name: "other tag unchanged", script: "a1+b1 a2+b2 a3+b2", bad: "a3", want: "a2 b2"},
+		{name: "bad tag unchanged", script: "a1+b1 a2+b2 a3+b2", bad: "b2", want: "a1 b1"},
+		{name: "batches that move one tag", script: "a1+b1 a2+b1 a2+b2", bad: "b2", want: "a2 b1", needsStacks: true},
+		{name: "other tag taken back", script: "a1+b1 a2+b2 a1+b3", bad: "b3", want: "a1 b1", remark: "taken back"},
+		{name: "other image lost", script: "a1+b1 a2+b2 a3+b3 lose:b2", bad: "a3", want: "a1 b1", remark: "not complete"},
+		{name: "other image blocked", script: "a1+b1 a2+b2 a3+b2 block:b2", bad: "a3", want: "a1 b1"},
+		{name: "other tag has no way back", script: "a1+b1 a2+b2 block:b1 block:b2", bad: "a2", want: "a1 b2"},
+		{name: "no whole release", script: "a1+b1 a2+b2 rm:b1", bad: "a2", want: "a2 b2", remark: "to mix releases"},
+		{name: "other tag immutable", script: "a1+b1 a2+b2 immutable:b", bad: "a2", want: "a2 b2", remark: "immutable"},
+		{name: "newer tag", script: "a1+b1 a2+b2+c1 c2", bad: "a2", want: "a1 b1 c2"},
+		{name: "two recalls", script: "a1+b1 a2+b2 a3+b3 recall:a3", bad: "b2", want: "a1 b1", remark: "taken back"},
+		{name: "bad fix", script: "a1+b1 a2+b2 recall:a2 a3+b2", bad: "a3", want: "a1 b1"},
+		{name: "shared tag returns", script: "a1+c1+d1 a2+c2+d2", bad: "a2", want: "a1 c1 d1"},
+		{name: "shared tag stays", script: "c0 a1+c1+d1 a2+d2", bad: "a2", want: "a1 c1 d2"},
+	} {
+		for _, level := range []uint32{metadata.LevelLifecycle, metadata.LevelRecall} {
+			if row.needsStacks && level < metadata.LevelRecall {
+				continue
+			}
+			t.Run(fmt.Sprint(row.name, " at level ", level), func(t *testing.T) {
+				simnet.Run(t, func(t *testing.T) {
+					l := newReleaseLab(t, level, row.script)
+					if remark := l.recall(row.bad); !strings.Contains(remark, row.remark) || (row.remark == "" && remark != "") {
+						t.Errorf("the remark is %q, want %q", remark, row.remark)
+					}
+					l.expectServed(row.want)
+				})
+			})
+		}
+	}
+}
+
+func TestAnOutdatedPlanMovesNothing(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.FeatureLevel, "a1+b1 a2+b2")
+		planned := l.previewAndBlock("a2")
+		l.runStep("b3")
+		if err := l.carryOut(planned); !errors.Is(err, oci.ErrConflict) {
+			t.Errorf("after a push: %v", err)
+		}
+		l.Catalog = racingCatalog{l.catalog, func() { l.runStep("b4") }}
+		if err := l.carryOut(l.previewAndBlock("a2")); !errors.Is(err, oci.ErrConflict) {
+			t.Errorf("during a push: %v", err)
+		}
+		l.expectServed("a2 b4")
+	})
+}
+
+func TestBrokenTagsReturnTogetherForAnOlderClient(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.FeatureLevel, "a1+b1+c1 a2+b2+c2 lose:a2 lose:b2")
+		list, err := l.ListBroken(t.Context(), func(string) bool { return true }, "")
+		l.must(err)
+		want := admin.Rollback{Repository: "c", Tag: "stable", From: l.digests["c2"], To: l.digests["c1"], Plan: list.Images[1].Plan}
+		if !slices.Equal(list.Together, []admin.Rollback{want}) {
+			t.Errorf("the list is %+v", list)
+		}
+		for _, b := range list.Images {
+			b.Plan = ""
+			l.must(l.carryOut(b))
+			l.expectServed("a1 b1 c1")
+		}
+	})
+}
