@@ -59,6 +59,7 @@ func (s *server) listRepositorySummaries(w http.ResponseWriter, r *http.Request)
 		if one.Tags > 0 {
 			info, n := s.inspector.Summarize(r.Context(), one.Name, one.Newest.Digest)
 			tag := withTagDetails(r, info, one.Newest)
+			tag.Blocked = isImageBlocked(r.Context(), s.Admin.Blocks, one.Name, tag.Digest)
 			image.Newest = &tag
 			infos[ImageID{one.Name, tag.Digest}] = []*admin.TagInfo{&tag}
 			manifestsRead += n
@@ -98,6 +99,7 @@ func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
 		if !ok {
 			n := 0
 			info, n = s.inspector.Summarize(r.Context(), repo, tag.Digest)
+			info.Blocked = isImageBlocked(r.Context(), s.Admin.Blocks, repo, tag.Digest)
 			known[tag.Digest] = info
 			manifestsRead += n
 		}

@@ -28,9 +28,10 @@ type Verifier interface {
 // errUnverified distinguishes a refusal by the Verifier or a block from that of an immutable tag.
 var errUnverified = errors.New("verify the image")
 
+// checkRequirements refuses a publication that tags an image which is blocked, or lacks a required signature.
 func (s *server) checkRequirements(ctx context.Context, p publication) error {
-	if s.Admin.Verifier == nil {
-		return nil
+	if err := s.checkUnblocked(ctx, p); err != nil || s.Admin.Verifier == nil {
+		return err
 	}
 	if err := s.Admin.Verifier.CheckTags(ctx, p.tags, p.added, p.loadAdded); err != nil {
 		return fmt.Errorf("%w: %w", errUnverified, err)

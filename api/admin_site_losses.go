@@ -27,6 +27,7 @@ func (s *server) addSiteLosses(r *http.Request, preview *admin.Deletion) {
 		preview.InUse = append(preview.InUse, "it is not known whether sites lose tags")
 	}
 	if !s.isFromAdmin(r) {
+		losses.Keepers = nil
 		for i := range losses.Groups {
 			losses.Groups[i].Sites = nil
 		}

@@ -25,8 +25,11 @@ type Undeleter interface {
 
 // previewUndelete handles GET /flotilla/v1/undelete?repo=&ref=&since=.
 func (s *server) previewUndelete(w http.ResponseWriter, r *http.Request) error {
-	result, _, err := s.planUndelete(r)
+	result, plan, err := s.planUndelete(r)
 	if err != nil {
+		return err
+	}
+	if _, err := s.dropRefusedTags(r, plan, &result); err != nil {
 		return err
 	}
 	return writeJSON(w, http.StatusOK, result)
@@ -68,7 +71,7 @@ func (s *server) undeleteSelected(w http.ResponseWriter, r *http.Request) (resul
 		}
 		return nil
 	}
-	var refusal error
+	hasProgress := false
 	err := s.publish(r, []string{repo}, func() (p publication, err error) {
 		if err := require(auth.List); err != nil {
 			return p, err
@@ -82,14 +85,14 @@ func (s *server) undeleteSelected(w http.ResponseWriter, r *http.Request) (resul
 				return p, err
 			}
 		}
-		if p, err = s.describeUndeletion(r, plan); err != nil {
-			return p, err
+		if len(plan.Blobs) > 0 { // a blob returns as an upload would
+			if err := s.quotas.CheckUpload(r.Context(), plan.Repo); err != nil {
+				return p, err
+			}
 		}
-		refusal = s.dropRefusedTags(r.Context(), p, &plan)
-		if refusal == nil {
-			return p, nil
-		}
-		return s.describeUndeletion(r, plan)
+		p, err = s.dropRefusedTags(r, plan, &result)
+		hasProgress = len(p.images)+len(plan.Blobs) > 0
+		return p, err
 	})
 	if err != nil {
 		return result, err
@@ -99,35 +102,47 @@ func (s *server) undeleteSelected(w http.ResponseWriter, r *http.Request) (resul
 		names = append(names, repo+"@"+image.Digest.String())
 	}
 	state.auditAttrs = append(state.auditAttrs, slog.Any("undeleted", names), slog.Int("imageCount", len(result.Images)))
-	return result, refusal
+	if len(result.Refused) == 0 || (result.More && hasProgress) { // the last request of a series finds the same tags
+		return result, nil
+	}
+	first := result.Refused[0]
+	return result, oci.ErrDenied.Because("tags that stay deleted: %d, such as %s; their images are stored, and the other tags are back: %s",
+		len(result.Refused), first.Name, first.Reason)
 }
 
-// dropRefusedTags removes the tags that lack a signature from the plan that p describes, and returns the answer for
-// the client if there are any. Their images must still return, or nobody could sign them.
-func (s *server) dropRefusedTags(ctx context.Context, p publication, plan *metadata.Undeletion) (refusal error) {
-	all := p.tags
+// dropRefusedTags returns the publication of plan without the tags that publish would refuse, and moves those to
+// result.Refused. Their images still return, so that they can be signed, or tagged when their block is lifted.
+func (s *server) dropRefusedTags(r *http.Request, plan metadata.Undeletion, result *admin.Undeletion) (publication, error) {
+	p, err := s.describeUndeletion(r, plan)
+	if err != nil {
+		return p, err
+	}
 	attached := map[digest.Digest][]metadata.TagTarget{}
-	for _, t := range all {
+	for _, t := range p.tags {
 		subject := oci.SubjectOfTag(t.Tag, t.Digest)
 		attached[subject] = append(attached[subject], t)
 	}
-	for _, t := range all {
-		p.tags = append([]metadata.TagTarget{t}, attached[t.Digest]...)
-		if denied, ok := errors.AsType[*oci.Error](s.checkRequirements(ctx, p)); ok && errors.Is(denied, oci.ErrDenied) {
-			plan.Tags = slices.DeleteFunc(plan.Tags, func(tag metadata.TagDetails) bool { return tag.Name == t.Tag })
-			refusal = oci.ErrDenied.Because("%d of %d tags stay deleted, but their images are stored: %s", len(all)-len(plan.Tags), len(all), denied.Message)
+	isRefused := map[string]bool{}
+	for _, t := range p.tags {
+		single := p
+		single.tags = append([]metadata.TagTarget{t}, attached[t.Digest]...)
+		if denied, ok := errors.AsType[*oci.Error](s.checkRequirements(r.Context(), single)); ok && errors.Is(denied, oci.ErrDenied) {
+			isRefused[t.Tag] = true
+			result.Refused = append(result.Refused, admin.UnchangedTag{Name: t.Repo + ":" + t.Tag, Reason: denied.Message})
 		}
 	}
-	return refusal
+	if len(isRefused) == 0 {
+		return p, nil
+	}
+	for i, image := range result.Images {
+		result.Images[i].Tags = slices.DeleteFunc(image.Tags, func(tag string) bool { return isRefused[tag] })
+	}
+	plan.Tags = slices.DeleteFunc(plan.Tags, func(tag metadata.TagDetails) bool { return isRefused[tag.Name] })
+	return s.describeUndeletion(r, plan)
 }
 
 // describeUndeletion returns the publication that carries out plan.
 func (s *server) describeUndeletion(r *http.Request, plan metadata.Undeletion) (p publication, _ error) {
-	if len(plan.Blobs) > 0 { // a blob returns as an upload would
-		if err := s.quotas.CheckUpload(r.Context(), plan.Repo); err != nil {
-			return p, err
-		}
-	}
 	p.commit = func(ctx context.Context, _ time.Time, _ tagPredicate) error { // it moves no tag
 		if len(plan.Manifests)+len(plan.Tags)+len(plan.Blobs) == 0 {
 			return nil

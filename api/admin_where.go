@@ -63,8 +63,12 @@ func (s *server) locateImage(ctx context.Context, repo string, ref oci.Reference
 	} else {
 		found, err = s.sites.WhereFor(ctx, repo, ref, platform)
 	}
-	if err == nil && zone != "" { // a pipeline would take "complete" for a go-ahead
+	if err == nil {
 		err = s.checkImageUnblocked(ctx, repo, found.Digest)
+	}
+	if oci.IsBlocked(err) && zone == "" && found.Digest != "" { // with a zone, a pipeline would take any answer but an error for a go-ahead
+		found.Blocked = toClientError(err).Message
+		err = nil
 	}
 	if err == nil {
 		s.sites.AddProgress(ctx, &found, zone)

@@ -139,9 +139,9 @@ func (c *Catalog) serveApplied(ctx context.Context, body []byte) (any, error) {
 	return indexMessage{c.state.Applied()}, c.checkNotReadOnly()
 }
 
-// hasApplied reports whether member id confirms, before ctx ends, that it has applied the entry at
+// HasApplied reports whether member id confirms, before ctx ends, that it has applied the entry at
 // index.
-func (c *Catalog) hasApplied(ctx context.Context, id string, index uint64) bool {
+func (c *Catalog) HasApplied(ctx context.Context, id string, index uint64) bool {
 	body, err := json.Marshal(indexMessage{index})
 	if err != nil {
 		return false

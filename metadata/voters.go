@@ -318,5 +318,5 @@ func (c *Catalog) isMemberCaughtUp(ctx context.Context, id string, within time.D
 	}
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
-	return c.hasApplied(ctx, id, index)
+	return c.HasApplied(ctx, id, index)
 }

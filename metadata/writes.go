@@ -206,7 +206,7 @@ func (c *Catalog) awaitAppliedByLiveMembers(ctx context.Context, index uint64) b
 		return m.ID == c.cfg.ID || !slices.Contains(alive, m.ID)
 	})
 	answers, _ := peer.Gather(ctx, others, nil, propagationTimeout, func(ctx context.Context, m Member) (bool, error) {
-		return c.hasApplied(ctx, m.ID, index), nil
+		return c.HasApplied(ctx, m.ID, index), nil
 	})
 	return !slices.ContainsFunc(answers, func(a peer.Answer[Member, bool]) bool { return !a.Value })
 }

@@ -64,7 +64,6 @@
 // Ports and admin API:
 //
 //	public_auth.go            accounts and client certificates
-//	public_auth_blocks.go     which members have confirmed the blocked names
 //	public_issuer_keys.go     the leader fetches the keys of trusted issuers
 //	public_audit.go           opens the audit log, and audits the file of --apply
 //	peer_port.go              authorization of requests between nodes

@@ -124,7 +124,7 @@ type Node struct {
 	auth         *auth.Authority
 	audit        *port.AuditWriter // nil without an audit log
 
-	blockConfirmations *blockConfirmations
+	confirmations *block.Confirmations
 
 	// Metrics.
 	metrics       *metrics
@@ -256,6 +256,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.openedCatalog.Store(n.catalog)
 	n.protection = deletion.NewSource(n.catalog, api.Settings(n.catalog), n.loadProtection)
 	n.siteLedger = edge.NewLedgerStore(api.Settings(n.catalog))
+	n.confirmations = newConfirmations(n)
 	n.blocks = n.openBlocks()
 	n.mirror = n.openMirror()
 	n.pulls = n.openPullRecorder()

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
@@ -27,7 +29,6 @@ func (n *Node) authFeature() feature {
 		},
 		peerRoutes: func(mux *http.ServeMux) {
 			mux.HandleFunc("POST "+issuerKeysPath, n.serveIssuerKeysRequest)
-			mux.HandleFunc("GET "+blockRevisionPath, n.serveBlockRevision)
 		},
 		metrics: n.collectAuthMetrics,
 		secrets: []sealed.Kind{
@@ -43,7 +44,6 @@ func (n *Node) authFeature() feature {
 		warnings: []health.Source{
 			health.FromLines(health.IssuerKeys, n.auth.IssuerWarnings),
 			health.FromLines(health.Accounts, n.auth.Notes),
-			health.FromQuery(health.BlockedNames, n.blockConfirmations.listWarnings),
 			health.FromLines(health.SSO, n.auth.SSOWarnings),
 			health.FromLines(health.TokenServer, n.auth.TokenServerWarnings),
 			health.FromLines(health.NodeAccounts, func() []string { lines, _, _ := n.auth.NodeWarnings(); return lines }),
@@ -54,7 +54,6 @@ func (n *Node) authFeature() feature {
 }
 
 func (n *Node) openAuth() (*auth.Authority, error) {
-	n.blockConfirmations = n.newBlockConfirmations()
 	a, err := auth.New(auth.Config{
 		Settings:     api.Settings(n.catalog),
 		Mesh:         func() string { return n.catalog.Cluster().ID },
@@ -73,7 +72,12 @@ func (n *Node) openAuth() (*auth.Authority, error) {
 		Cost:        n.cfg.passwordCost,
 		Sealer:      n.sealer,
 
-		ListUnconfirmed: n.blockConfirmations.listUnconfirmed,
+		ListGrants: func() ([]admin.AuthoredGrant, error) {
+			ofSites, sitesErr := n.fleet.ListGrants()
+			ofWebhooks, webhooksErr := n.webhooks.ListGrants()
+			return append(ofSites, ofWebhooks...), cmp.Or(sitesErr, webhooksErr)
+		},
+		ListUnconfirmed: func(ctx context.Context) []string { return n.confirmations.ListUnconfirmed(ctx, n.catalog.Applied()) },
 		AllServeV2Token: n.members.AllServeV2Token,
 
 		DirectLogin:    n.cfg.DirectLogin,

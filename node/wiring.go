@@ -195,6 +195,7 @@ func (n *Node) onMembersChanged(members []metadata.Member, c metadata.Cluster) {
 	n.trust.SetMembers(members)
 	n.setLogNames(members)
 	n.storeAddrHints(members)
+	n.fleet.OnTags("") // site lists depend on the feature level
 	roster := make([]mesh.RosterMember, len(members))
 	for i, m := range members {
 		roster[i] = mesh.RosterMember{ID: m.ID, Zone: m.Zone, Weight: m.Weight, Out: m.Out, Draining: m.Draining, Domain: m.Domain, NoVote: m.NoVote}

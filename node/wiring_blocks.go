@@ -2,15 +2,22 @@ package node
 
 import (
 	"context"
+	"encoding/json"
+	"net/http"
+	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
+
+// blockRevisionPath is the peer route at which members of version 0.4 ask for auth.Authority.BlockRevision.
+const blockRevisionPath = "/node/blocked-names"
 
 func (n *Node) blocksFeature() feature {
 	return feature{
@@ -20,12 +27,48 @@ func (n *Node) blocksFeature() feature {
 			out.gauge("block_unconfirmed_sites", "Sites that have not confirmed all blocks. Every node counts all sites.", float64(n.blocks.CountUnconfirmed()))
 			out.count("blocked_pulls_total", "Requests for a blocked manifest that this node refused.", float64(n.blocks.CountRefusedPulls()))
 		},
-		warnings: []health.Source{health.FromLines(health.Blocks, n.blocks.Warnings)},
+		// Without this job, a member that goes down long after a withdrawal might never have been asked about it.
+		jobs: []job{{name: "confirm withdrawals", interval: n.cfg.timing().housekeepingInterval, run: func(ctx context.Context) {
+			n.confirmations.ListUnconfirmed(ctx, max(n.blocks.Revision(), n.auth.WithdrawalRevision()))
+		}}},
+		peerRoutes: func(mux *http.ServeMux) {
+			mux.HandleFunc("GET "+blockRevisionPath, func(w http.ResponseWriter, _ *http.Request) {
+				_ = json.NewEncoder(w).Encode(n.auth.BlockRevision())
+			})
+		},
+		warnings: []health.Source{
+			health.FromLines(health.Blocks, n.blocks.Warnings),
+			health.FromQuery(health.Blocks, n.blocks.MemberWarnings),
+			health.FromLines(health.BlockedTags, n.blocks.TagWarnings),
+			health.FromQuery(health.BlockedNames, func(ctx context.Context) []string {
+				return describeUnconfirmedNames(n.confirmations.ListUnconfirmed(ctx, n.auth.WithdrawalRevision()))
+			}),
+		},
+	}
+}
+
+func describeUnconfirmedNames(members []string) []string {
+	if len(members) == 0 {
+		return nil
+	}
+	const text = "members that have not confirmed the newest blocked name or removed account, and may still let it pull: "
+	return []string{text + health.AbbreviateNames(members)}
+}
+
+func newConfirmations(n *Node) *block.Confirmations {
+	return &block.Confirmations{
+		ListOthers: func() ([]metadata.Member, []string) {
+			return slices.DeleteFunc(slices.Clone(n.catalog.Members()), func(m metadata.Member) bool { return m.ID == n.id() }), n.members.Alive()
+		},
+		HasApplied: n.catalog.HasApplied,
 	}
 }
 
 func (n *Node) openBlocks() *block.Service {
 	return block.New(block.Config{
+		Members:          n.confirmations,
+		ReceivedRevision: n.siteLedger.Revision,
+
 		Catalog:      n.catalog,
 		Settings:     api.Settings(n.catalog),
 		ReadManifest: n.readManifestBlob,

@@ -43,6 +43,7 @@ func (n *Node) fleetConfig() fleet.Config {
 		PatternResolver: n.mirror.PatternResolver,
 		SigningKeys:     n.bundles.PublicKeys,
 		Directives:      []fleet.DirectiveSource{n.blocks.FillDirectives, fleet.NewIdentitySource(n.bundles.ListOwnKeys)},
+		LoadBlocks:      n.blocks.LoadSet,
 		Names:           []string{n.cfg.RegistryName, sitelist.NameOfURL(n.cfg.PublicURL)},
 		Log:             n.log,
 

@@ -45,21 +45,21 @@ func (n *Node) prefetchFeature() feature {
 // prefetchConfig connects package prefetch to the other components, which must all be open.
 func (n *Node) prefetchConfig() prefetch.Config {
 	return prefetch.Config{
-		ID:             n.id(),
-		Zone:           n.cfg.Zone,
-		Catalog:        n.catalog,
-		Settings:       api.Settings(n.catalog),
-		SitePins:       fleet.ReadExactPins,
-		RunningPins:    running.ReadPins,
-		Blobs:          n.blobs,
-		Mirror:         n.mirror,
-		Members:        n.members,
-		Client:         n.memberClient,
-		IsLeader:       n.isLeader,
-		IsValidZone:    namePattern.MatchString,
-		FeatureLevel:   func() uint32 { return api.MeshLevel(n.catalog) },
-		ReadManifest:   n.readManifestBlob,
-		CheckUnblocked: n.blocks.CheckImage,
+		ID:           n.id(),
+		Zone:         n.cfg.Zone,
+		Catalog:      n.catalog,
+		Settings:     api.Settings(n.catalog),
+		SitePins:     fleet.ReadExactPins,
+		RunningPins:  running.ReadPins,
+		Blobs:        n.blobs,
+		Mirror:       n.mirror,
+		Members:      n.members,
+		Client:       n.memberClient,
+		IsLeader:     n.isLeader,
+		IsValidZone:  namePattern.MatchString,
+		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
+		ReadManifest: n.readManifestBlob,
+		LoadBlocks:   n.blocks.LoadSet,
 		CopyFailures: func(ctx context.Context, ids []string) map[string][]mesh.Failure {
 			failures := map[string][]mesh.Failure{}
 			for id, report := range n.fetchSelfReports(ctx, ids) {

@@ -123,6 +123,9 @@ func (n *Node) loadProtection(from settings.Reader) (p deletion.Protection, err 
 	if err != nil {
 		return p, err
 	}
+	if p.Blocks, err = n.blocks.LoadSet(); err != nil {
+		return p, err
+	}
 	if p, err = prefetch.ProtectPinned(p, from, resolve); err != nil {
 		return p, err
 	}

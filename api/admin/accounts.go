@@ -100,6 +100,8 @@ type MadeAccount struct {
 // Done is the response to a change of accounts or tokens that returns no other data.
 type Done struct {
 	Everywhere bool `json:"everywhere"` // every live node has applied the change
+	// Unconfirmed names the members that may still admit a removed account.
+	Unconfirmed []string `json:"unconfirmed,omitempty"`
 	// Rules lists the rules of the access policy that still name a removed account.
 	Rules    []string `json:"rules,omitempty"`
 	Handover Handover `json:"handover,omitzero"` // of a removed account

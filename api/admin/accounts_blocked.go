@@ -36,6 +36,28 @@ type Handover struct {
 	Teams    []string          `json:"teams,omitempty"` // the teams that the name administers
 	// UnknownAuthors counts the other robots of whose secrets the mesh has no author on record.
 	UnknownAuthors int `json:"unknownAuthors,omitempty"`
+	// Grants were made by the name, or by one of Accounts.
+	Grants []AuthoredGrant `json:"grants,omitempty"`
+	// UnknownGrants counts the grants of which the mesh has no author on record.
+	UnknownGrants int `json:"unknownGrants,omitempty"`
+}
+
+// GrantKind is a way to get images or events without an account.
+type GrantKind string
+
+// The kinds of grant.
+const (
+	GrantSiteToken   GrantKind = "siteToken"   // a reusable token that can enrol further sites
+	GrantPendingSite GrantKind = "pendingSite" // a site whose own token is valid and unused
+	GrantSite        GrantKind = "site"        // a site that has enrolled
+	GrantWebhook     GrantKind = "webhook"
+)
+
+// AuthoredGrant is an entry of Handover.Grants.
+type AuthoredGrant struct {
+	Kind GrantKind `json:"kind"`
+	Name string    `json:"name"`
+	By   string    `json:"by"` // who made the token, or added the webhook or set its URL
 }
 
 // AuthoredAccount is an entry of Handover.Accounts.

@@ -38,6 +38,10 @@ type BlockList struct {
 	Blocks []Block `json:"blocks"`
 	// Unconfirmed names each site that has not confirmed all blocks. Sites confirm them oldest first.
 	Unconfirmed []LackingSite `json:"unconfirmed"`
+	// UnconfirmedMembers names the members that may lack a block, such as those that are down or cut off.
+	UnconfirmedMembers []string `json:"unconfirmedMembers,omitempty"`
+	// PinnedTags are pinned for sites and name a blocked image, so that the sites do without them.
+	PinnedTags []sitelist.Name `json:"pinnedTags,omitempty"`
 	// Lost has the blocks that sites keep and this mesh lacks, as after a restore. Add or remove each.
 	Lost     []LostBlock `json:"lost,omitempty"`
 	Warnings []string    `json:"warnings,omitempty"`
@@ -53,6 +57,8 @@ type LostBlock struct {
 // BlockChange is the response to adding or removing a block.
 type BlockChange struct {
 	Block Block `json:"block"`
+	// Unconfirmed names the members that may still serve the image of a new block.
+	Unconfirmed []string `json:"unconfirmed,omitempty"`
 	// Tags name an image that a new block covers in whole or in part. Each has the image to roll back to, if any.
 	Tags       []BrokenImage `json:"tags,omitempty"`
 	Everywhere bool          `json:"everywhere"` // every live node has applied the change

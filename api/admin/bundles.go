@@ -84,6 +84,8 @@ type BundleImport struct {
 	Removed    []string        `json:"removed,omitempty"`
 	Incomplete []UnchangedTag  `json:"incomplete,omitempty"`
 	Missing    []digest.Digest `json:"missing,omitempty"` // blobs that neither the mesh nor the bundle has
+	// Blocked has the tags that the bundle leaves as they are, because the centre has blocked their images.
+	Blocked []string `json:"blocked,omitempty"`
 	// Held says why the bundle may not move or remove tags without AllowOlder, or is empty.
 	Held string `json:"held,omitempty"`
 	// Older is set if the mesh has a newer list. The bundle then only supplies the blobs that this list

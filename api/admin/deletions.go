@@ -87,6 +87,8 @@ type Undeletion struct {
 	Images     []UndeletedImage `json:"images"`         // the latest deletion first
 	Gone       []string         `json:"gone,omitempty"` // selected tags whose image can no longer be brought back
 	More       bool             `json:"more,omitempty"` // the rest needs another transaction; repeat the request
+	// Refused has the tags that stay deleted, because their images are blocked or lack a required signature.
+	Refused []UnchangedTag `json:"refused,omitempty"`
 }
 
 // UndeletedImage is a deleted image with what returns with it, deleted tags of an image that is stored, or a blob.

@@ -41,6 +41,8 @@ type TagInfo struct {
 	// MissingPlatforms are those of Platforms whose image the repository lacks. It is empty for a mirrored
 	// repository, whose upstream supplies them.
 	MissingPlatforms []string `json:"missingPlatforms,omitempty"`
+	// Blocked reports that the image, or one of its platforms, is blocked.
+	Blocked bool `json:"blocked,omitempty"`
 	// Uncached reports that the mesh lacks layers of a mirrored image for every platform, so that a pull needs the upstream.
 	Uncached bool `json:"uncached,omitempty"`
 	// Platform is the platform of an image that is no index. It is empty unless the answering node has the

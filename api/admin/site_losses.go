@@ -18,6 +18,10 @@ type SiteLosses struct {
 	Groups []SiteLoss `json:"groups,omitempty"` // the 20 with the most sites
 	// Delayed counts those of Sites that are paused, held or out of touch, and so lose the tags only later.
 	Delayed int `json:"delayed,omitempty"`
+	// KeeperCount is the number of sites that follow the repository of a deleted image, and so may keep that for a rollback
+	// until they hear of the deletion. Keepers has the first 20, and only for administrators.
+	KeeperCount int      `json:"keeperCount,omitempty"`
+	Keepers     []string `json:"keepers,omitempty"`
 }
 
 // SiteLoss is a group of sites that lose the same tags after the same time.

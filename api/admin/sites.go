@@ -234,6 +234,8 @@ type ImageAtSites struct {
 	Complete   int           `json:"complete"`         // known to serve the image, with its attachments
 	Staged     int           `json:"staged,omitempty"` // not complete, but staged with the image
 	Unlisted   int           `json:"unlisted"`         // whose list lacks the image, so that waiting does not help
+	// Blocked is true if sites count as Unlisted because the image is blocked.
+	Blocked bool `json:"blocked,omitempty"`
 	// Sparse is true if the centre lacks images of the index, so that a complete site lacks them too.
 	Sparse bool `json:"sparse,omitempty"`
 	// Lingering counts the sites whose list lacks the image, but where a tag may still name it. LingeringAt

@@ -25,6 +25,8 @@ type Whereabouts struct {
 	More   bool        `json:"more,omitempty"`
 	Zones  []ZoneParts `json:"zones"`            // every zone of the mesh, sorted by name
 	Silent []NodeName  `json:"silent,omitempty"` // members that did not respond
+	// Blocked is the refusal that a pull of the image gets, whichever zones hold it.
+	Blocked string `json:"blocked,omitempty"`
 	// Unconfirmed says why the upstream of a mirrored image may have parts that are not listed, such as
 	// signatures or a newer image. It is set only if the request names a zone that holds the listed parts.
 	Unconfirmed string `json:"unconfirmed,omitempty"`

@@ -91,5 +91,26 @@ func (a *Authority) findHandover(s *snapshot, name string) (h admin.Handover, er
 			h.Teams = append(h.Teams, teamName)
 		}
 	}
-	return h, nil
+	if a.listGrants == nil {
+		return h, nil
+	}
+	grants, err := a.listGrants()
+	addGrants(&h, name, grants)
+	return h, err
+}
+
+// addGrants adds the grants that name or the accounts of h have made. The entries of one grant must be adjacent.
+func addGrants(h *admin.Handover, name string, grants []admin.AuthoredGrant) {
+	isSuspect := map[string]bool{ActorName(name): true}
+	for _, acc := range h.Accounts {
+		isSuspect[ActorName(acc.Name)] = true
+	}
+	for _, grant := range grants {
+		if grant.By == "" {
+			h.UnknownGrants++
+		} else if isSuspect[toLowerASCII(grant.By)] {
+			h.Grants = append(h.Grants, grant)
+		}
+	}
+	h.Grants = slices.CompactFunc(h.Grants, func(a, b admin.AuthoredGrant) bool { return a.Kind == b.Kind && a.Name == b.Name })
 }

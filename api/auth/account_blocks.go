@@ -79,7 +79,12 @@ func (s *snapshot) loadWithdrawals(from settings.Reader) error {
 			s.blocks[decodeBlockID(id)], s.blockRevision = rec, max(s.blockRevision, record.Revision)
 		}
 	}
-	s.removals, err = removalsTable().load(from)
+	shards, err := removalsTable().shards().Rows(from)
+	s.removals = map[string]removalRecord{}
+	for _, shard := range shards {
+		maps.Copy(s.removals, shard.Value)
+		s.removalRevision = max(s.removalRevision, shard.Revision)
+	}
 	return err
 }
 
@@ -125,6 +130,15 @@ func (a *Authority) BlockRevision() uint64 {
 		return 0
 	}
 	return s.blockRevision
+}
+
+// WithdrawalRevision is BlockRevision, and also covers the removed accounts that the mesh remembers.
+func (a *Authority) WithdrawalRevision() uint64 {
+	s, err := a.currentSnapshot()
+	if err != nil {
+		return 0
+	}
+	return max(s.blockRevision, s.removalRevision)
 }
 
 func isPrintable(text string) bool {

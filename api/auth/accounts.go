@@ -371,6 +371,9 @@ func (a *Authority) removeAccount(ctx context.Context, actor, name string, last 
 	})
 	done.Everywhere = result.Everywhere
 	done.Warnings = result.Warnings
+	if a.listUnconfirmed != nil && err == nil {
+		done.Unconfirmed = a.listUnconfirmed(ctx)
+	}
 	return done, err
 }
 

@@ -66,7 +66,9 @@ type Config struct {
 	// RequestKeys has the leader call RefreshIssuerKeys, and returns when that has. If it is nil, this
 	// node fetches the keys.
 	RequestKeys func(ctx context.Context, issuer string) error
-	// ListUnconfirmed, if set, names the members that are not known to have reached this node's BlockRevision.
+	// ListGrants, if set, returns the site tokens, sites and webhooks that work, once for each of their authors.
+	ListGrants func() ([]admin.AuthoredGrant, error)
+	// ListUnconfirmed, if set, names the members that are not known to have all changes that this node has.
 	ListUnconfirmed func(ctx context.Context) []string
 	// CheckHost, if set, can refuse the hosts and addresses of identity providers.
 	CheckHost func(host string) error
@@ -144,7 +146,8 @@ type Authority struct {
 	sso ssoState
 
 	refusedSubjects refusedSubjects
-	listUnconfirmed func(ctx context.Context) []string // may be nil
+	listGrants      func() ([]admin.AuthoredGrant, error) // may be nil
+	listUnconfirmed func(ctx context.Context) []string    // may be nil
 
 	initialSync *initialSync
 	usage       usageTracker
@@ -175,6 +178,7 @@ func New(cfg Config) (*Authority, error) {
 		accountRates: newClientRateLimiter(), addressRates: newClientRateLimiter(), wrongPasswordRates: newClientRateLimiter(), logoutRates: newClientRateLimiter(),
 		initialSync: newInitialSync(),
 
+		listGrants:      cfg.ListGrants,
 		listUnconfirmed: cfg.ListUnconfirmed,
 		allServeV2Token: cfg.AllServeV2Token,
 
@@ -252,9 +256,10 @@ type snapshot struct {
 	login *loginSettings // nil without single sign-on
 
 	// These are empty until loadWithdrawals.
-	blocks        map[string]blockRecord // by name in lower case
-	blockRevision uint64                 // the highest among the blocks
-	removals      map[string]removalRecord
+	blocks          map[string]blockRecord // by name in lower case
+	blockRevision   uint64                 // the highest among the blocks
+	removals        map[string]removalRecord
+	removalRevision uint64 // the highest among the settings that hold the removals
 }
 
 // currentSnapshot returns the settings from this node's replica, and parses them again only after a

@@ -103,7 +103,7 @@ func (b *builder) addImage(ctx context.Context, image sitelist.Image) error {
 	}
 	if block, isBlocked := content.dropIfBlocked(b.draft.List); isBlocked {
 		b.blocked[image.Name()] = true
-		b.bundle.Omissions = append(b.bundle.Omissions, fmt.Sprintf("%s is blocked (%s), so its layers are not included: move or remove the tag", image.Name(), block.Reason))
+		b.bundle.Omissions = append(b.bundle.Omissions, fmt.Sprintf("%s is blocked (%s), so its layers are not included", image.Name(), block.Reason))
 	}
 	if len(content.missing) > 0 {
 		b.bundle.Omissions = append(b.bundle.Omissions, fmt.Sprintf("%s lacks %.400q, which its index lists and the mesh does not have", image.Name(), strings.Join(content.missing, ", ")))

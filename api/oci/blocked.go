@@ -1,6 +1,7 @@
 package oci
 
 import (
+	"errors"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
@@ -22,4 +23,13 @@ func ParseBlockedMessage(text string) (d digest.Digest, reason string) {
 		return "", ""
 	}
 	return d, reason
+}
+
+// IsBlocked reports whether err is the refusal of a blocked image, by this mesh or by another.
+func IsBlocked(err error) bool {
+	if !errors.Is(err, ErrDenied) {
+		return false
+	}
+	d, _ := ParseBlockedMessage(err.Error())
+	return d != ""
 }

@@ -44,6 +44,21 @@ func (b Block) Mark(centre string) string {
 // ID identifies the block in Directives.Lifted, whichever centre has added it.
 func (b Block) ID() string { return b.Mark("") }
 
+// blockedReferrers is Image.Referrers of a blocked entry. Sites of every version hash and store that field, so a
+// report on a list with the mark never vouches for the list without it.
+const blockedReferrers = "blocked"
+
+// MarkBlocked returns the entry of a tag whose image the centre has blocked. A site need not hold that image, and keeps
+// what the tag names there. Without the entry, it would remove a good image, and switch the rest of the group.
+func (i Image) MarkBlocked() Image {
+	i.Referrers = blockedReferrers
+	i.Selected = nil
+	return i
+}
+
+// IsBlocked reports whether the entry is a result of MarkBlocked.
+func (i Image) IsBlocked() bool { return i.Referrers == blockedReferrers }
+
 // WithDirectives returns the report of a site that has stored list, and keeps the blocks lost beside it.
 func (r Report) WithDirectives(list List, lost ...Block) Report {
 	d := list.Directed()

@@ -22,6 +22,10 @@ type Grace struct {
 	// Withdrawn has, sorted, the REPO:TAG and REPO@DIGEST that were deleted at the centre, and so get no grace.
 	// A list need not repeat those that the site has had.
 	Withdrawn []string `json:"withdrawn,omitempty"`
+	// Deleted has, sorted, the REPO@DIGEST that a person has deleted from the site's repositories. The site does not keep
+	// them for a rollback. The list has those after Report.DeletedThrough, up to the number DeletedThrough of the centre's history.
+	Deleted        []string `json:"deleted,omitempty"`
+	DeletedThrough uint64   `json:"deletedThrough,omitempty"`
 }
 
 // Withdraws reports whether a tag, or the image d that it names, is withdrawn.

@@ -61,6 +61,9 @@ type Report struct {
 	Message         string            `json:"message,omitempty"` // details of Reason, for people
 	// Grace is the Grace.Period of Current. It is nil from older sites, which remove unlisted tags at once.
 	Grace *time.Duration `json:"grace,omitempty"`
+	// DeletedThrough is the last Grace.DeletedThrough that the site has accepted. It is nil from older sites, which keep
+	// deleted images.
+	DeletedThrough *uint64 `json:"deletedThrough,omitempty"`
 	// Leaving has the first MaxLeaving of the LeavingCount tags that the site serves beside its list.
 	Leaving      []LeavingTag `json:"leaving,omitempty"`
 	LeavingCount int          `json:"leavingCount,omitempty"`

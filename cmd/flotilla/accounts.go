@@ -430,7 +430,7 @@ func (r *remote) removeAccount(c *cobra.Command, expected admin.AccountKind, nam
 		return err
 	}
 	printHandover(c.ErrOrStderr(), name, done.Handover)
-	cli.PrintWarnings(c, done.Warnings)
+	cli.PrintWarnings(c, append(done.Warnings, describeUnconfirmed("removal", done.Unconfirmed)...))
 	return cli.WarnAndCheckPropagation(c, prefixAll("this rule still names the account, and will apply to a new account of that name: ", done.Rules), done.Everywhere)
 }
 

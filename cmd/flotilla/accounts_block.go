@@ -30,8 +30,8 @@ The name can be that of a user or a robot, or have no account. Letter case does 
 count. The block stays until flotilla user unblock, even if the account is removed
 or added again. Nothing is deleted.
 
-The robots that the name made keep working. The command lists them, so that you can
-rotate or remove them.`,
+The robots, site tokens, sites and webhooks that the name made keep working. The
+command lists them, so that you can rotate or remove them.`,
 		Example: `  flotilla user block ann@example.com --reason "left in March"`,
 		Args:    cli.OneArgument("name"),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -69,13 +69,43 @@ func (r *remote) blockName(c *cobra.Command, in admin.NewBlockedName, confirm cl
 	if err != nil {
 		return err
 	}
-	if len(done.Unconfirmed) > 0 {
-		done.Warnings = append(done.Warnings, "these members have not confirmed the block, and may let the name pull until they reach the mesh again: "+strings.Join(done.Unconfirmed, ", "))
-	}
+	done.Warnings = append(done.Warnings, describeUnconfirmed("block", done.Unconfirmed)...)
 	if err := cli.WarnAndCheckPropagation(c, done.Warnings, done.Everywhere); err != nil || !confirm.DryRun {
 		return err
 	}
 	return cli.ErrNotConfirmed
+}
+
+// describeUnconfirmed returns the warning about members that have not confirmed the block or the removal of a name.
+func describeUnconfirmed(change string, members []string) []string {
+	if len(members) == 0 {
+		return nil
+	}
+	const format = "these members have not confirmed the %s, and may let the name pull until they reach the mesh again: %s"
+	return []string{fmt.Sprintf(format, change, strings.Join(members, ", "))}
+}
+
+// printGrants prints one line for each kind of grant, with the command that ends it.
+func printGrants(out io.Writer, grants []admin.AuthoredGrant) {
+	for _, row := range []struct {
+		kind admin.GrantKind
+		text string
+	}{
+		{admin.GrantSiteToken, "Site tokens that still enrol sites; end them with flotilla edge token remove"},
+		{admin.GrantPendingSite, "Sites whose tokens are unused; replace the tokens with flotilla edge add --replace"},
+		{admin.GrantSite, "Sites that have enrolled with its tokens; end those that you do not know with flotilla edge remove"},
+		{admin.GrantWebhook, "Webhooks that keep sending; check their URLs with flotilla webhook list"},
+	} {
+		var names []string
+		for _, grant := range grants {
+			if grant.Kind == row.kind {
+				names = append(names, grant.Name)
+			}
+		}
+		if len(names) > 0 {
+			fmt.Fprintf(out, "%s: %s\n", row.text, listFirstNames(names, len(names)))
+		}
+	}
 }
 
 // printHandover prints what keeps working without name, and what to do about it.
@@ -92,6 +122,10 @@ func printHandover(out io.Writer, name string, h admin.Handover) {
 			deed = "set its " + credentialNoun(a.Kind)
 		}
 		fmt.Fprintf(out, "  %s %s%s: %s %s\n", a.Kind, a.Name, role, a.By, deed)
+	}
+	printGrants(out, h.Grants)
+	if h.UnknownGrants > 0 {
+		fmt.Fprintf(out, "Site tokens, sites and webhooks that have no author on record: %d; see flotilla audit\n", h.UnknownGrants)
 	}
 	if len(h.Teams) > 0 {
 		fmt.Fprintf(out, "Teams that have %s as an administrator; check their robots and rules: %s\n", name, strings.Join(h.Teams, ", "))

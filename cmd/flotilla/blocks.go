@@ -22,11 +22,14 @@ import (
 func blockCommand() *cobra.Command {
 	list := reportCommand(&cobra.Command{
 		Use:   "list",
-		Short: "List the blocks, and the sites that have not confirmed them",
-		Long:  "List the blocked images. The command exits with 1 while a site has not confirmed one,\nor keeps one that this mesh has lost.",
+		Short: "List the blocks, and the members and sites that have not confirmed them",
+		Long:  "List the blocked images. The command exits with 1 while a member or a site has not\nconfirmed one, or a site keeps one that this mesh has lost.",
 	}, (*client.Client).Blocks, printBlocks, func(list admin.BlockList) error {
 		if len(list.Unconfirmed) > 0 {
 			return fmt.Errorf("%s may still serve a blocked image", cli.Pluralize(len(list.Unconfirmed), "site"))
+		}
+		if n := len(list.UnconfirmedMembers); n > 0 {
+			return fmt.Errorf("%s may still serve a blocked image", cli.Pluralize(n, "member"))
 		}
 		if len(list.Lost) > 0 {
 			return fmt.Errorf("this mesh has lost %s that sites keep: repeat flotilla block add, or run flotilla block remove", cli.Pluralize(len(list.Lost), "block"))
@@ -157,9 +160,18 @@ func printBlocks(out io.Writer, list admin.BlockList) error {
 	for _, b := range list.Lost {
 		fmt.Fprintf(w, "%s\t-\t%s\tlost here\tkept by %d, such as %s\t%s\n", cli.ShortDigest(b.Digest), formatLocalTime(b.Added), b.Sites, b.Site, b.Reason)
 	}
+	if len(list.PinnedTags) > 0 {
+		fmt.Fprintln(w, "\nBLOCKED TAGS THAT ARE PINNED FOR SITES")
+	}
+	for _, name := range list.PinnedTags {
+		fmt.Fprintln(w, name)
+	}
 	const maxSites = 100
-	if len(list.Unconfirmed) > 0 {
+	if len(list.UnconfirmedMembers)+len(list.Unconfirmed) > 0 {
 		fmt.Fprintln(w, "\nNOT CONFIRMED\tSTATE\tDETAILS")
+	}
+	for _, name := range list.UnconfirmedMembers {
+		fmt.Fprintf(w, "%s\tmember\tit is down, cut off or behind\n", name)
 	}
 	for _, site := range list.Unconfirmed[:min(len(list.Unconfirmed), maxSites)] {
 		fmt.Fprintf(w, "%s\t%s\t%s\n", site.Name, site.State, site.Why)

@@ -145,10 +145,14 @@ func formatPlatforms(t admin.TagInfo) string {
 // formatKindAndSignature returns the table cells for KIND and SIGNATURE. The second cell says only
 // "attached", because the signature has not been verified.
 func formatKindAndSignature(t admin.TagInfo) string {
-	if t.Signed {
-		return cmp.Or(t.Kind, "-") + "\tattached"
+	kind := cmp.Or(t.Kind, "-")
+	if t.Blocked {
+		kind += ",BLOCKED"
 	}
-	return cmp.Or(t.Kind, "-") + "\t-"
+	if t.Signed {
+		return kind + "\tattached"
+	}
+	return kind + "\t-"
 }
 
 // listOrder holds the flags --sort and --reverse.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/json"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
 	"github.com/flotilla-registry/flotilla/node"
 )
@@ -226,6 +228,15 @@ func listSiteRemedies() []remedyRow {
 			a.addSite()
 			a.run("pin remove --site shop --repo app --yes")
 			a.followAdvice(code, "edge resume + shop")
+		}},
+		{"blocked-tags", "a pinned version is blocked", func(a *operatedNode, code string) {
+			a.addSite()
+			var found admin.Whereabouts
+			if err := json.Unmarshal([]byte(a.run("where app:v1 --json").stdout), &found); err != nil {
+				a.t.Fatal(err)
+			}
+			a.run("block add app@" + found.Digest.String() + " --reason bad")
+			a.followAdvice(code, "block remove + "+found.Digest.String())
 		}},
 		{"blocks", "a site with sites", func(a *operatedNode, code string) {
 			site := a.addSite()

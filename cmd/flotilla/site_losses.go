@@ -80,6 +80,13 @@ func printSiteLosses(out io.Writer, losses admin.SiteLosses, isConfirmed bool) {
 	if rest > 0 {
 		fmt.Fprintf(out, "%s %s lose tags too\n", cli.Pluralize(rest, "other site"), would)
 	}
+	if losses.KeeperCount > 0 {
+		fmt.Fprintf(out, "%s may keep a copy for rollbacks, and %s delete it with the next list or bundle; see flotilla edge list\n",
+			cli.Pluralize(losses.KeeperCount, "site"), would)
+	}
+	if len(losses.Keepers) > 0 {
+		fmt.Fprintln(out, "  at", listFirstNames(losses.Keepers, losses.KeeperCount))
+	}
 	if losses.Delayed > 0 {
 		fmt.Fprintf(out, "Paused, held or offline, and keeping the tags until that ends: %s\n", cli.Pluralize(losses.Delayed, "site"))
 	}

@@ -144,6 +144,9 @@ func printUndeletion(isPreview bool) func(io.Writer, admin.Undeletion) error {
 		if u.More {
 			fmt.Fprintln(w, "and more")
 		}
+		for _, tag := range u.Refused {
+			fmt.Fprintf(w, "%s stays deleted: %s\n", tag.Name, tag.Reason)
+		}
 		if len(u.Gone) > 0 {
 			fmt.Fprintf(w, "the images of these tags are gone: %s\n", listFirstNames(u.Gone, len(u.Gone)))
 		}

@@ -119,7 +119,14 @@ func printWhere(out io.Writer, found admin.Whereabouts) error {
 	hasMissingBlob := slices.ContainsFunc(found.Parts, admin.ImagePart.IsMissingBlob)
 	var sums []string
 	for _, z := range found.Zones {
-		sums = append(sums, formatZoneSummary(z, hasMissingBlob))
+		if found.Blocked != "" && z.Blobs == z.Of {
+			sums = append(sums, z.Zone+": stored, but blocked")
+		} else {
+			sums = append(sums, formatZoneSummary(z, hasMissingBlob))
+		}
+	}
+	if found.Blocked != "" {
+		fmt.Fprintln(out, found.Blocked)
 	}
 	if slices.ContainsFunc(found.Parts, func(p admin.ImagePart) bool { return p.IsMissingBlob() && p.State == admin.PartAbsent }) {
 		fmt.Fprintln(out, "the image cannot be pulled, because blobs are lost or were deleted; push it again")

@@ -82,6 +82,9 @@ func (a *siteWait) waitForImage(ctx context.Context, r *remote, image imageName,
 				return found, nil
 			}
 			err = fmt.Errorf("%s is %s at %d of %s, and must be at %d", image, what, ready, cli.Pluralize(found.Sites, "site"), required)
+			if found.Sites-found.Unlisted < required && found.Blocked {
+				return found, fmt.Errorf("%w; it is blocked: see flotilla block list", err)
+			}
 			if found.Sites-found.Unlisted < required {
 				return found, fmt.Errorf("%w; it is not on the list of %s: see flotilla pin add --site", err, cli.Pluralize(found.Unlisted, "site"))
 			}

@@ -67,7 +67,24 @@ func (v *TagView) DeletedBody(repo string, d digest.Digest) (Manifest, error) {
 	if !ok || err != nil {
 		return Manifest{}, cmp.Or(err, error(oci.ErrManifestUnknown))
 	}
-	m, err := decodeManifest(record.manifest)
+	return decodeWithBody(d, record.manifest)
+}
+
+// StoredBody returns a stored manifest, with its body unless that is a blob, or ErrManifestUnknown.
+func (v *TagView) StoredBody(repo string, d digest.Digest) (stored Manifest, _ error) {
+	id, _ := parseDigest(string(d))
+	ok, err := get(v.snapshot, repoKey(repo, kindManifest, string(id)), func(record []byte) (err error) {
+		stored, err = decodeWithBody(d, slices.Clone(record))
+		return err
+	})
+	if !ok && err == nil {
+		err = oci.ErrManifestUnknown
+	}
+	return stored, err
+}
+
+func decodeWithBody(d digest.Digest, record []byte) (Manifest, error) {
+	m, err := decodeManifest(record)
 	stored := Manifest{Digest: d, MediaType: m.mediaType, Size: m.size}
 	if m.inline {
 		stored.Body = m.body

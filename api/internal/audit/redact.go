@@ -36,7 +36,7 @@ func treatmentOf(field string) treatment {
 		"issuer", "audience", "robot", "client", "scopes", "realm", "service", "signingAlgorithms", "autoRedirectPath", "repositoryPrefix", // logins
 		"host", "prefix", "username", "helper", "deny", "zones", "platforms", "excludeTags", "semver", "hours", // upstreams and syncs
 		"name", "names", "zone", "repo", "tag", "platform", "list", // pins
-		"events", "format", "registry", "contentType", // webhooks
+		"events", "format", "registry", "contentType", "urlBy", // webhooks
 		"for", "untagged", "ignore", "signedBy", "by", "type", "within", // retention and signatures
 		"repository", "digest", "parts", "reason", "from", "onlyIn", // blocks
 		"site", "labels", "attachments", "window", "timeZone", "tokenName", "meshID", "public", "bundleKeys", "retiredKeys", // sites and bundles

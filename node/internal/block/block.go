@@ -23,8 +23,11 @@ type Config struct {
 	Settings     settings.Store
 	ReadManifest metadata.BodyReader
 	Fleet        Fleet
+	Members      *Confirmations
 	// ListReceived returns the blocks that site lists have brought. They change only with Settings.
 	ListReceived func() ([]admin.Block, error)
+	// ReceivedRevision returns a log entry by which the mesh had all blocks of ListReceived.
+	ReceivedRevision func() uint64
 	// FindRollbacks fills in the image to which each tag can return, avoiding the given manifests.
 	FindRollbacks func(ctx context.Context, tags []admin.BrokenImage, avoid []digest.Digest) error
 	FeatureLevel  func() uint32 // the lowest level among the members
@@ -36,6 +39,7 @@ type Config struct {
 type Service struct {
 	cfg          Config
 	index        settings.Cache[index]
+	lastReceived atomic.Pointer[receivedBlocks]
 	refusedPulls atomic.Int64
 }
 
@@ -47,7 +51,8 @@ type index struct {
 	all      []admin.Block // the mesh's own come first, oldest first
 	own      int
 	lifted   []string // the IDs of lost blocks that were removed
-	byDigest map[digest.Digest][]*admin.Block
+	revision uint64   // a member that has applied this log entry enforces all blocks
+	Set
 }
 
 func (s *Service) loadIndex() (index, error) {
@@ -56,13 +61,11 @@ func (s *Service) loadIndex() (index, error) {
 		learned, learnedErr := readBlocks(s.upstreamTable(), s.cfg.Settings)
 		lifted, liftedErr := readLifted(s.cfg.Settings)
 		received, err := s.cfg.ListReceived()
-		x := index{all: slices.Concat(own, received, learned), own: len(own), lifted: lifted, byDigest: map[digest.Digest][]*admin.Block{}}
-		for i, b := range x.all {
-			for _, d := range b.Digests() {
-				x.byDigest[d] = append(x.byDigest[d], &x.all[i])
-			}
-		}
-		return x, cmp.Or(ownErr, learnedErr, liftedErr, err)
+		x := index{all: slices.Concat(own, received, learned), own: len(own), lifted: lifted}
+		x.Set = NewSet(x.all...)
+		var revisionErr error
+		x.revision, revisionErr = s.findRevision(received)
+		return x, cmp.Or(ownErr, learnedErr, liftedErr, revisionErr, err)
 	})
 }
 
@@ -76,12 +79,13 @@ func readBlocks(table settings.Table[admin.Block], from settings.Reader) ([]admi
 // CheckManifest returns ErrDenied if the manifest d is blocked in repo.
 func (s *Service) CheckManifest(repo string, d digest.Digest) error {
 	x, err := s.loadIndex()
-	for _, b := range x.byDigest[d] {
-		if len(b.OnlyIn) == 0 || slices.Contains(b.OnlyIn, repo) {
-			return oci.NewBlockedError(d, b.Reason)
-		}
-	}
-	return err
+	return cmp.Or(x.checkManifest(repo, d), err)
+}
+
+// LoadSet returns the blocks in force. It must not be called inside a view.
+func (s *Service) LoadSet() (Set, error) {
+	x, err := s.loadIndex()
+	return x.Set, err
 }
 
 // CheckPull implements api.Blocks.

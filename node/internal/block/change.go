@@ -80,6 +80,10 @@ func (s *Service) AddBlock(ctx context.Context, actor string, request admin.NewB
 	if partsErr != nil {
 		done.Warnings = []string{fmt.Sprintf("%s@%s cannot be read here: check the name, and if it is an index, block its platforms too", b.Repository, b.Digest)}
 	}
+	if !request.DryRun {
+		done.Unconfirmed = s.listUnconfirmedMembers(ctx)
+		done.Warnings = append(done.Warnings, describeUnconfirmedMembers(done.Unconfirmed)...)
+	}
 	done.Warnings = append(done.Warnings, s.describeEffectOnSites()...)
 	if done.Tags, err = s.listAffectedTags(done.Block.Digests()); err == nil {
 		err = s.cfg.FindRollbacks(ctx, done.Tags, done.Block.Digests())

@@ -1,11 +1,15 @@
 package block
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"reflect"
 	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
 // Fleet knows which sites have confirmed the mesh's own blocks, which it gets oldest first. fleet.Centre implements it.
@@ -16,6 +20,8 @@ type Fleet interface {
 	CountUnconfirmed(own []admin.Block) int
 	// ListLostBlocks uses only what this node knows. Like SurveyBlocks, it repeats what the sites last reported.
 	ListLostBlocks() []admin.LostBlock
+	// ListBlockedTags returns, sorted, the tags that are pinned for sites and name a blocked image.
+	ListBlockedTags() []sitelist.Name
 	CountSites() int
 	CountStates() (states, pauses map[string]int)
 }
@@ -26,6 +32,8 @@ func (s *Service) ListBlocks(ctx context.Context) (list admin.BlockList, err err
 	if err == nil && (x.own > 0 || s.cfg.Fleet.CountSites() > 0) {
 		list, err = s.cfg.Fleet.SurveyBlocks(ctx, x.all[:x.own])
 	}
+	list.PinnedTags = s.cfg.Fleet.ListBlockedTags()
+	list.UnconfirmedMembers = s.listUnconfirmedMembers(ctx)
 	list.Lost = x.removeDecided(list.Lost)
 	list.Blocks = slices.Concat(list.Blocks, x.all[x.own:])
 	return list, err
@@ -47,6 +55,61 @@ func (s *Service) CountUnconfirmed() int {
 		return 0
 	}
 	return s.cfg.Fleet.CountUnconfirmed(x.all[:x.own])
+}
+
+// receivedBlocks dates the blocks that lists have brought. Their ledger is rewritten with every list, so its current
+// revision would make members seem behind that have had the blocks for long.
+type receivedBlocks struct {
+	blocks   []admin.Block
+	revision uint64
+}
+
+// findRevision returns index.revision, which is 0 without blocks.
+func (s *Service) findRevision(received []admin.Block) (revision uint64, _ error) {
+	last := s.lastReceived.Load()
+	if last == nil || !reflect.DeepEqual(last.blocks, received) {
+		last = &receivedBlocks{received, s.cfg.ReceivedRevision()}
+		s.lastReceived.Store(last)
+	}
+	if len(received) > 0 {
+		revision = last.revision
+	}
+	own, ownErr := s.cfg.Settings.List(s.ownTable().Prefix)
+	learned, learnedErr := s.cfg.Settings.List(s.upstreamTable().Prefix)
+	for _, record := range slices.Concat(own, learned) {
+		revision = max(revision, record.Revision)
+	}
+	return revision, cmp.Or(ownErr, learnedErr)
+}
+
+// Revision returns the log entry that a member needs to enforce all blocks, or 0 if there are none.
+func (s *Service) Revision() uint64 {
+	x, _ := s.loadIndex() // requests report the error
+	return x.revision
+}
+
+func (s *Service) listUnconfirmedMembers(ctx context.Context) []string {
+	return s.cfg.Members.ListUnconfirmed(ctx, s.Revision())
+}
+
+// MemberWarnings returns the line for flotilla status about the members that have not confirmed all blocks.
+func (s *Service) MemberWarnings(ctx context.Context) []string {
+	return describeUnconfirmedMembers(s.listUnconfirmedMembers(ctx))
+}
+
+func describeUnconfirmedMembers(names []string) []string {
+	if len(names) == 0 {
+		return nil
+	}
+	return []string{"members that have not confirmed the newest block, and may still serve its image: " + health.AbbreviateNames(names)}
+}
+
+// TagWarnings returns the line for flotilla status about pinned tags that are blocked. Like Warnings, it names none.
+func (s *Service) TagWarnings() []string {
+	if n := len(s.cfg.Fleet.ListBlockedTags()); n > 0 {
+		return []string{fmt.Sprintf("tags that are pinned for sites and name a blocked image: %d; flotilla block list names them", n)}
+	}
+	return nil
 }
 
 // Warnings returns the lines for flotilla status. They name no site and no image, because every account may read them.

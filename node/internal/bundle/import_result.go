@@ -16,6 +16,11 @@ func (r *importRun) describeResult(applied edge.ApplyResult) admin.BundleImport 
 		Tags: len(r.bundle.List.Images), Bytes: format.SumSizes(r.plan.needed), Held: applied.Held, Older: applied.IsOlder,
 		Switched: formatNames(applied.Switched), Removed: formatNames(applied.Removed),
 	}
+	for _, image := range r.bundle.List.Images {
+		if image.IsBlocked() && !applied.IsOlder {
+			result.Blocked = append(result.Blocked, image.Name().String())
+		}
+	}
 	for _, blob := range r.plan.needed {
 		result.Blobs = append(result.Blobs, blob.Digest)
 	}
@@ -47,7 +52,7 @@ func (r *importRun) describePreview(ctx context.Context, preview edge.ApplyResul
 	names := preview.Switched
 	for name := range r.plan.missing { // a tag that need not switch may have lost a blob
 		isHeld := func(tag edge.IncompleteTag) bool { return tag.Repo == name.Repo && tag.Tag == name.Tag }
-		if !preview.IsOlder && !slices.ContainsFunc(preview.Incomplete, isHeld) {
+		if image, _ := r.bundle.List.Find(name); !image.IsBlocked() && !preview.IsOlder && !slices.ContainsFunc(preview.Incomplete, isHeld) {
 			names = append(names, name)
 		}
 	}

@@ -51,7 +51,7 @@ func (r *importRun) planBlobs(ctx context.Context, isOlder bool) error {
 					return err
 				}
 			}
-			r.opts.IsBase = r.opts.IsBase && (isIncluded[d] || !isRequired)
+			r.opts.IsBase = r.opts.IsBase && (isIncluded[d] || !isRequired || image.IsBlocked())
 			switch repos := r.plan.reposOf[d]; {
 			case isHeld[d]:
 			case !isIncluded[d] && isRequired:

@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
 
 // TagFilter reports whether a tag has some property.
@@ -58,6 +59,9 @@ type Protection struct {
 	IsRunning func(repo, reference string) bool
 	// IsAtSite reports whether a site may still serve an image that lost its tags at the given time.
 	IsAtSite func(repo string, d digest.Digest, untaggedSince time.Time) bool
+
+	// Blocks keep nothing. They tell which images must not take the place of a good one.
+	Blocks block.Set
 
 	// Basis has one line for each setting that the protection rests on. If a line goes, something may have
 	// lost its protection.

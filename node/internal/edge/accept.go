@@ -76,6 +76,7 @@ func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagRe
 		}
 	}
 	l.noteWithdrawals(opts.Scope)
+	l.noteDeletedImages(s)
 	allowed, _ := l.splitAllowedAndHeld(opts)
 	for _, image := range allowed {
 		l.setWanted(opts.Scope, image, now)

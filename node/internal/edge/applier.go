@@ -155,7 +155,7 @@ func (a *Applier) Apply(ctx context.Context, list sitelist.List, opts ApplyOptio
 	if !opts.Offline {
 		from.blockedBy = errNotCopied
 	}
-	p, err := a.newPass(opts, from)
+	p, err := a.newPass(ctx, opts, from)
 	if err != nil {
 		return ApplyResult{}, err
 	}
@@ -188,6 +188,7 @@ func (a *Applier) preview(ctx context.Context, list sitelist.List, opts ApplyOpt
 	for _, image := range held {
 		result.Incomplete = append(result.Incomplete, describeIncomplete(image, 0, errHeld))
 	}
+	allowed = a.detachBlocked(ctx, allowed, a.newScopeCheck(l.Scopes[opts.Scope]))
 	isStaged := a.listStagedGroups(l.Scopes[opts.Scope].List, allowed)
 	blocked := a.previewBlocks(ctx, l.Scopes[opts.Scope], allowed, isStaged)
 	for _, image := range allowed {

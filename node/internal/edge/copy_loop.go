@@ -185,7 +185,7 @@ func (c *copyLoop) hasChangedTag() bool {
 	allowed, _ := view.splitAllowedAndHeld(ApplyOptions{})
 	return slices.ContainsFunc(allowed, func(image sitelist.Image) bool {
 		d, err := c.cfg.Applier.readTag(image.Name())
-		return err == nil && d != image.Digest && !isIncomplete[image.Name()]
+		return err == nil && d != image.Digest && !image.IsBlocked() && !isIncomplete[image.Name()]
 	})
 }
 
@@ -211,7 +211,7 @@ func (c *copyLoop) startPass(ctx context.Context, next conditions) {
 		from.blockedBy = cmp.Or(c.openCopier(next), next.blockedBy)
 	}
 	from.copier = c.copier
-	p, err := c.cfg.Applier.newPass(ApplyOptions{}, from)
+	p, err := c.cfg.Applier.newPass(ctx, ApplyOptions{}, from)
 	c.mu.Lock()
 	c.running, c.retryBegan, c.seenReconnects = p, time.Time{}, c.reconnects
 	if isRetry {

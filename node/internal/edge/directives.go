@@ -52,6 +52,7 @@ func (l *ledger) acceptWithDirectives(list sitelist.List, opts ApplyOptions, rea
 		s.KeptBlocks = absent
 	}
 	s.LostBlocks = removeLifted(lost, list)
+	l.dropBlockedPrevious(opts.Scope, now)
 	return false, nil
 }
 

@@ -18,6 +18,8 @@ type ledger struct {
 	Scopes  map[string]*scope    `json:"scopes"`
 	Tags    map[string]*ownedTag `json:"tags"`              // by REPO:TAG
 	Dropped []droppedImage       `json:"dropped,omitempty"` // oldest first
+	// Deleted has the images of Tags and Dropped that a person has deleted at the centre. Each goes once no tag names it.
+	Deleted []imageRef `json:"deleted,omitempty"`
 }
 
 // scope is a series of lists that replace each other; see ApplyOptions.Scope.
@@ -37,8 +39,9 @@ type scope struct {
 	Complete string         `json:"complete,omitempty"` // hash of the last list that was applied in full
 	// Losses counts the calls of Applier.OnLoss. A pass that began before the last one proves nothing.
 	Losses int `json:"losses,omitempty"`
-	// Withdrawals counts the tags that were marked as withdrawn. They need a pass, although the hash may be the same.
-	Withdrawals int `json:"withdrawals,omitempty"`
+	// Withdrawals counts the tags and images that were marked as withdrawn. They need a pass, although the hash may be the same.
+	Withdrawals    int    `json:"withdrawals,omitempty"`
+	DeletedThrough uint64 `json:"deletedThrough,omitempty"` // see sitelist.Report.DeletedThrough
 	// Base holds the images of the last list with ApplyOptions.IsBase.
 	Base []imageRef `json:"base,omitempty"`
 }
@@ -211,6 +214,11 @@ func (l *ledger) setCurrent(name sitelist.Name, v version, now time.Time) {
 	case t.Current.Digest == v.Digest || t.Current.Digest == "":
 	case isAttachment(name, t.Current.Digest):
 		l.dropImage(name.Repo, t.Current.Digest, now)
+	case l.Scopes[t.Scope].checkManifest(name.Repo, t.Current.Digest) != nil: // no rollback can return to it
+		l.dropServedImage(name.Repo, t.Current.Digest, now)
+		if t.Previous.Digest == v.Digest {
+			t.Previous = version{}
+		}
 	default:
 		if t.Previous.Digest != v.Digest {
 			l.dropServedImage(name.Repo, t.Previous.Digest, now)
@@ -274,4 +282,5 @@ func (l *ledger) compactDropped() {
 		return isSeen
 	})
 	slices.Reverse(l.Dropped)
+	l.Deleted = slices.DeleteFunc(l.Deleted, func(image imageRef) bool { return !seen[image] })
 }

@@ -61,6 +61,14 @@ func (s *LedgerStore) HasRepository(repo string) bool {
 	return view != nil && (view.repos[repo] || slices.ContainsFunc(view.Dropped, func(d droppedImage) bool { return d.Repo == repo }))
 }
 
+// Revision returns the log entry that last changed the ledger, or 0 if none is known.
+func (s *LedgerStore) Revision() uint64 {
+	if view := s.loadOrLast(); view != nil {
+		return view.revision
+	}
+	return 0
+}
+
 func (s *LedgerStore) loadOrLast() *ledgerView {
 	if view, err := s.load(); err == nil {
 		return view

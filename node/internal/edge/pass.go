@@ -45,6 +45,8 @@ type pass struct {
 	ledger  *ledger // as of the start; read-only
 	list    sitelist.List
 	entries []*entry // in the order of the list
+	// hasAllEntries is false if a newer list of another scope overrides an entry.
+	hasAllEntries bool
 	// attachmentTags holds the allowed entries such as sha256-HEX.sig, by their subject.
 	attachmentTags map[imageRef][]sitelist.Image
 	copied         map[copyKey]copyCounts // see ledger.listCopied
@@ -66,7 +68,6 @@ type entry struct {
 	counts      copyCounts
 	err         error
 	deferredBy  error // the limit for which large attachments wait; see omitDeferred
-	blockErr    error // the block of the image, if the tag names it already
 	isCopied    bool
 	isDone      bool // the tag names the image, which is complete
 }
@@ -81,7 +82,7 @@ type group struct {
 }
 
 // newPass prepares a pass for the stored list of opts.Scope, which must exist.
-func (a *Applier) newPass(opts ApplyOptions, from source) (*pass, error) {
+func (a *Applier) newPass(ctx context.Context, opts ApplyOptions, from source) (*pass, error) {
 	view, err := a.cfg.Ledger.load()
 	if err != nil {
 		return nil, err
@@ -94,8 +95,9 @@ func (a *Applier) newPass(opts ApplyOptions, from source) (*pass, error) {
 		attachmentTags: map[imageRef][]sitelist.Image{}, listedManifests: map[imageRef]bool{}, copied: view.listCopied(),
 	}
 	allowed, held := view.splitAllowedAndHeld(opts)
+	p.hasAllEntries = len(allowed)+len(held) == len(p.list.Images)
 	groups := map[string]*group{}
-	for _, image := range allowed {
+	for _, image := range a.detachBlocked(ctx, allowed, a.checkBlocks) {
 		g := cmp.Or(groups[groupKey(image)], &group{})
 		e := &entry{Image: image, group: g, missing: map[digest.Digest]oci.Descriptor{}}
 		g.entries, g.pending, groups[groupKey(image)] = append(g.entries, e), g.pending+1, g
@@ -159,7 +161,7 @@ func (p *pass) copyAndSwitchAll(ctx context.Context) {
 				break
 			}
 			workers.Go(func() error {
-				if isLast := p.finishCopy(e, p.copyUnlessBlocked(ctx, e)); isLast {
+				if isLast := p.finishCopy(e, p.copyEntry(ctx, e)); isLast {
 					p.finishGroup(e.group, p.switchGroup(ctx, e.group))
 				}
 				return nil
@@ -188,7 +190,6 @@ func (p *pass) finishGroup(g *group, err error) {
 		if errors.Is(err, errStaged) && (e.deferredBy != nil || p.isServed(e)) {
 			e.err = e.deferredBy // the pause is not what this entry waits for
 		}
-		e.err = cmp.Or(e.blockErr, e.err)
 		e.isDone = e.err == nil
 	}
 }
@@ -204,9 +205,7 @@ func (p *pass) isServed(e *entry) bool {
 func (p *pass) switchGroup(ctx context.Context, g *group) error {
 	images := make([]sitelist.Image, 0, len(g.entries))
 	for _, e := range g.entries {
-		if e.blockErr == nil {
-			images = append(images, e.Image)
-		}
+		images = append(images, e.Image)
 	}
 	for _, e := range g.entries {
 		images = append(images, e.attachments...)
@@ -315,11 +314,10 @@ func (p *pass) hold() hold { return p.ledger.Scopes[p.opts.Scope].Hold }
 // recordInLedger writes the switched and the unlisted tags to the ledger. isFinished is true if the pass has
 // run to its end.
 func (p *pass) recordInLedger(ctx context.Context, unlisted removal, isFinished bool) error {
-	hasAllEntries := len(p.entries) == len(p.list.Images) // see splitAllowedAndHeld
-	isComplete := isFinished && hasAllEntries && !p.isStaged && p.hold() == "" && !slices.ContainsFunc(p.entries, func(e *entry) bool { return !e.isDone })
+	isComplete := isFinished && p.hasAllEntries && !p.isStaged && p.hold() == "" && !slices.ContainsFunc(p.entries, func(e *entry) bool { return !e.isDone })
 	return p.applier.cfg.Ledger.update(ctx, func(l *ledger) error {
 		for _, e := range p.entries {
-			if !e.isCopied || e.blockErr != nil {
+			if !e.isCopied {
 				continue
 			}
 			served, err := p.applier.readTag(e.Name())

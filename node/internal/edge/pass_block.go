@@ -1,10 +1,11 @@
 package edge
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -55,9 +56,28 @@ func (l *ledger) findNewestOfSameLog(s *scope) *scope {
 // checkBlocks returns an error if the image, or a platform of it that the entry selects, is blocked.
 func (a *Applier) checkBlocks(ctx context.Context, image sitelist.Image) error {
 	if a.cfg.Blocks == nil || a.cfg.Blocks.CountBlocks() == 0 {
-		return nil
+		return checkMark(image)
 	}
-	return a.checkManifests(ctx, image, a.cfg.Blocks.CheckManifest)
+	return cmp.Or(a.checkManifests(ctx, image, a.cfg.Blocks.CheckManifest), checkMark(image))
+}
+
+// newScopeCheck returns checkBlocks for a preview, in which the blocks of the scope's list are not in force yet.
+func (a *Applier) newScopeCheck(s *scope) blockCheck {
+	hasBlocks := len(s.listBlocks()) > 0
+	return func(ctx context.Context, image sitelist.Image) error {
+		if !hasBlocks {
+			return checkMark(image)
+		}
+		return cmp.Or(a.checkManifests(ctx, image, s.checkManifest), checkMark(image))
+	}
+}
+
+// checkMark refuses an entry that the centre has marked. The site may lack the index that shows its blocked platform.
+func checkMark(image sitelist.Image) error {
+	if image.IsBlocked() {
+		return oci.NewBlockedError(image.Digest, "see flotilla block list at the centre")
+	}
+	return nil
 }
 
 // checkManifests calls check for the known manifests that an entry selects.
@@ -81,48 +101,104 @@ func (s *scope) checkManifest(_ string, d digest.Digest) error {
 	return nil
 }
 
-// isBlocked reports whether err is the refusal of a blocked image, by this mesh or by the centre.
-func isBlocked(err error) bool {
-	if !errors.Is(err, oci.ErrDenied) {
-		return false
-	}
-	d, _ := oci.ParseBlockedMessage(err.Error())
-	return d != ""
-}
-
 // leavesBlockedImage reports whether one of images replaces an image that the scope's lists block. A pause does not
 // keep such a group, of which clients could pull only a part.
 func (a *Applier) leavesBlockedImage(ctx context.Context, s *scope, images ...sitelist.Image) bool {
 	return len(s.LostBlocks)+len(s.KeptBlocks)+len(s.List.Directed().Blocks) > 0 && slices.ContainsFunc(images, func(image sitelist.Image) bool {
-		served := image
-		served.Digest, _ = a.readTag(image.Name()) // "" is never blocked
+		served := a.readServed(image)
 		return served.Digest != "" && served.Digest != image.Digest && a.checkManifests(ctx, served, s.checkManifest) != nil
 	})
 }
 
-// copyUnlessBlocked is copyEntry for an image that is not blocked. A tag that names its blocked image already does not
-// hold up its group, whose other tags may be leaving that image.
-func (p *pass) copyUnlessBlocked(ctx context.Context, e *entry) error {
-	switch err := p.applier.checkBlocks(ctx, e.Image); {
-	case err == nil:
-		return p.copyEntry(ctx, e)
-	case p.isServed(e):
-		e.blockErr = err
-		return nil
-	default:
-		return err
+// blockCheck returns an error if the image of an entry is blocked.
+type blockCheck func(context.Context, sitelist.Image) error
+
+// detachBlocked returns the entries to apply, of which no blocked one holds up another. It omits those that the centre
+// has marked. Those of which the centre expects the image leave their groups, and fail alone.
+//
+// The exception is a tag that still names a good image while others of its group would switch. It stays in the
+// group, so that the site keeps the whole earlier release.
+func (a *Applier) detachBlocked(ctx context.Context, images []sitelist.Image, check blockCheck) (rest []sitelist.Image) {
+	isBlocked := map[sitelist.Name]bool{}
+	for _, image := range images {
+		if image.IsBlocked() || (image.Group != "" && check(ctx, image) != nil) {
+			isBlocked[image.Name()] = true
+		}
 	}
+	if len(isBlocked) == 0 {
+		return images
+	}
+	wouldSwitch := map[string]bool{} // by group
+	for _, image := range images {
+		if image.Group != "" && !isBlocked[image.Name()] && a.readServed(image).Digest != image.Digest {
+			wouldSwitch[image.Group] = true
+		}
+	}
+	servesGoodImage := func(image sitelist.Image) bool {
+		served := a.readServed(image)
+		return served.Digest != "" && served.Digest != image.Digest && check(ctx, served) == nil
+	}
+	for _, image := range images {
+		switch {
+		case !isBlocked[image.Name()], wouldSwitch[image.Group] && servesGoodImage(image):
+			rest = append(rest, image)
+		case !image.IsBlocked():
+			image.Group = ""
+			rest = append(rest, image)
+		}
+	}
+	return rest
+}
+
+// readServed returns the image that an entry's tag names in the mesh. Its digest is "" if none is known.
+func (a *Applier) readServed(image sitelist.Image) sitelist.Image {
+	d, _ := a.readTag(image.Name()) // switchGroup reports the error
+	return sitelist.Image{Repo: image.Repo, Tag: image.Tag, Digest: d, Platforms: image.Platforms}
+}
+
+// dropBlockedPrevious ends the stay of the previous images that the scope's lists block. No rollback can use them.
+func (l *ledger) dropBlockedPrevious(scopeName string, now time.Time) {
+	for key, t := range l.Tags {
+		repo := parseName(key).Repo
+		if t.Scope == scopeName && t.Previous.Digest != "" && l.Scopes[scopeName].checkManifest(repo, t.Previous.Digest) != nil {
+			l.dropServedImage(repo, t.Previous.Digest, now)
+			t.Previous = version{}
+		}
+	}
+}
+
+// countRequired returns the number of tags that list asks the site to hold.
+func countRequired(list sitelist.List) int {
+	return len(slices.DeleteFunc(slices.Clone(list.Images), sitelist.Image.IsBlocked))
+}
+
+// lacksReplacement reports whether an unlisted tag stays because all listed tags of its repository are blocked.
+func (l *ledger) lacksReplacement(name sitelist.Name) (isBlocked bool) {
+	t := l.Tags[name.String()]
+	if t.IsWithdrawn || t.Current.Digest == "" || isAttachment(name, t.Current.Digest) {
+		return false
+	}
+	images := l.Scopes[t.Scope].List.Images
+	first, _ := slices.BinarySearchFunc(images, name.Repo, func(image sitelist.Image, repo string) int { return cmp.Compare(image.Repo, repo) })
+	for _, image := range images[first:] {
+		if image.Repo != name.Repo {
+			break
+		}
+		if !image.IsBlocked() {
+			return false
+		}
+		isBlocked = true
+	}
+	return isBlocked
 }
 
 // previewBlocks returns the errors of the groups among images that a block keeps from switching, by group key, and
 // removes the groups that leave a blocked image from isStaged.
 func (a *Applier) previewBlocks(ctx context.Context, s *scope, images []sitelist.Image, isStaged map[string]bool) map[string]error {
 	blocked := map[string]error{}
+	check := a.newScopeCheck(s)
 	for _, image := range images {
-		if served, _ := a.readTag(image.Name()); served == image.Digest {
-			continue
-		}
-		if err := s.checkManifest(image.Repo, image.Digest); err != nil {
+		if err := check(ctx, image); err != nil {
 			blocked[groupKey(image)] = err
 		} else if a.leavesBlockedImage(ctx, s, image) {
 			delete(isStaged, groupKey(image))

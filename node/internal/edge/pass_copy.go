@@ -34,7 +34,7 @@ type entryCopy struct {
 // copyEntry copies the entry's image, its referrers and the images of its attachment tags. It returns nil
 // once the mesh has them all.
 func (p *pass) copyEntry(ctx context.Context, e *entry) error {
-	if err := p.checkMayChange(e.Repo); err != nil {
+	if err := cmp.Or(p.applier.checkBlocks(ctx, e.Image), p.checkMayChange(e.Repo)); err != nil {
 		return err
 	}
 	isIntact, err := p.isCopyIntact(ctx, e.Image)
@@ -271,7 +271,7 @@ func (c *entryCopy) startAttachmentCopies(ctx context.Context, subject digest.Di
 			continue
 		}
 		manifests, err := c.startImageCopy(ctx, sitelist.Image{Repo: repo, Digest: referrer.Digest})
-		if err != nil && !mirror.IsSkippableAttachment(err) {
+		if err != nil && !mirror.IsSkippableAttachment(err) && !oci.IsBlocked(err) {
 			return nil, err
 		}
 		attached = slices.Concat(attached, manifests)

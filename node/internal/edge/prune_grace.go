@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -32,6 +33,48 @@ func (l *ledger) noteWithdrawals(scopeName string) {
 			s.Withdrawals++
 		}
 	}
+}
+
+// noteDeletedImages adds the images that the new list of s calls deleted to l.Deleted, and removes those that it names
+// again. A bundle has a say only about its own repositories, because its key may be trusted for no others.
+func (l *ledger) noteDeletedImages(s *scope) {
+	grace := s.List.Grace
+	if grace == nil || s.Hold == holdCentre { // the history of another centre has other numbers
+		s.DeletedThrough = 0
+		return
+	}
+	s.DeletedThrough = grace.DeletedThrough
+	if len(grace.Deleted)+len(l.Deleted) == 0 {
+		return
+	}
+	isListed := map[imageRef]bool{}
+	for _, image := range s.List.Images {
+		isListed[imageRef{image.Repo, image.Digest}] = true
+	}
+	l.Deleted = slices.DeleteFunc(l.Deleted, func(image imageRef) bool { return isListed[image] })
+	isKept := l.listRequired(true)
+	for _, image := range l.Dropped {
+		isKept[image.imageRef] = true
+	}
+	tagCounts := countTags(s.List)
+	for _, name := range grace.Deleted {
+		repo, d, _ := strings.Cut(name, "@")
+		image := imageRef{repo, digest.Digest(d)}
+		if d != "" && isKept[image] && (s.IsPolled || tagCounts[repo] > 0) && !slices.Contains(l.Deleted, image) {
+			l.Deleted = append(l.Deleted, image)
+			s.Withdrawals++
+		}
+	}
+}
+
+// listDeletedUntagged returns the images of l.Deleted that no tag names or waits for. It returns none during a hold,
+// because the deletion may be the mistake against which that protects.
+func (l *ledger) listDeletedUntagged() []imageRef {
+	if own := l.Scopes[""]; len(l.Deleted) == 0 || (own != nil && own.Hold != "") {
+		return nil
+	}
+	required := l.listRequired(false)
+	return slices.DeleteFunc(slices.Clone(l.Deleted), func(image imageRef) bool { return required[image] })
 }
 
 // listLeaving returns, sorted, the tags of images that a scope has set, and that no list names any more.
@@ -85,6 +128,7 @@ func (a *Applier) addLeaving(report *sitelist.Report) {
 	if view == nil || view.Scopes[""] == nil {
 		return
 	}
+	report.DeletedThrough = new(view.Scopes[""].DeletedThrough)
 	*report.Grace, report.LeavingCount = gracePeriod(view.Scopes[""].List), len(view.leaving)
 	for _, name := range view.leaving[:min(len(view.leaving), sitelist.MaxLeaving)] {
 		t := view.Tags[name.String()]

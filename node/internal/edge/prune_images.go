@@ -24,8 +24,8 @@ const (
 	purgeRetryDelay = 3 * time.Second
 )
 
-// deleteExpired deletes the images that were dropped droppedTTL ago, unless they are still pulled.
-// Garbage collection frees their bytes.
+// deleteExpired deletes the images that were dropped droppedTTL ago, unless they are still pulled, and those that
+// a person has deleted at the centre. Garbage collection frees their bytes.
 func (a *Applier) deleteExpired(ctx context.Context, now time.Time) error {
 	a.deleting.Lock()
 	defer a.deleting.Unlock()
@@ -41,6 +41,11 @@ func (a *Applier) deleteExpired(ctx context.Context, now time.Time) error {
 	for _, s := range view.Scopes {
 		for _, image := range s.Base {
 			isBase[image] = true
+		}
+	}
+	for _, image := range slices.DeleteFunc(view.listDeletedUntagged(), func(image imageRef) bool { return isBase[image] }) {
+		if err := plan.addImage(ctx, image); err != nil {
+			return err
 		}
 	}
 	arePullsKnown := sync.OnceValue(func() bool { return a.collectPulls(ctx) })

@@ -10,12 +10,12 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
-// listUnlisted is listDroppedTags, but returns none during a hold.
+// listUnlisted is listDroppedTags, without the tags that a hold or a block keeps.
 func (l *ledger) listUnlisted(scopeName string) []sitelist.Name {
 	if l.Scopes[scopeName].Hold != "" {
 		return nil
 	}
-	return l.listDroppedTags(scopeName)
+	return slices.DeleteFunc(l.listDroppedTags(scopeName), l.lacksReplacement)
 }
 
 // listDroppedTags returns, sorted, the tags of a scope that no list names any more.
@@ -87,7 +87,7 @@ func (p *pass) removeTagsDuringCopy(ctx context.Context, copyDone <-chan struct{
 	if p.isFrozen || p.opts.Offline || p.hold() != "" {
 		return
 	}
-	for waiting := p.ledger.listLeaving(p.opts.Scope); len(waiting) > 0; {
+	for waiting := slices.DeleteFunc(p.ledger.listLeaving(p.opts.Scope), p.ledger.lacksReplacement); len(waiting) > 0; {
 		select {
 		case <-copyDone:
 			return

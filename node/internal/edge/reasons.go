@@ -36,7 +36,7 @@ func classifyFailure(err error) (sitelist.Reason, string) {
 		return "", ""
 	case errors.Is(err, oci.ErrDiskFull):
 		return sitelist.ReasonDiskFull, mirror.SummarizeError(err)
-	case isBlocked(err):
+	case oci.IsBlocked(err):
 		return sitelist.ReasonBlocked, mirror.SummarizeError(err)
 	case isAbsent(err):
 		return sitelist.ReasonMissingAtCentre, mirror.SummarizeError(err)

@@ -41,7 +41,7 @@ func (s *Site) LocalStatus() (status admin.EdgeStatus, isPoller bool) {
 func (s *Site) describeLedger() (status admin.EdgeStatus) {
 	list := s.storedScope().List
 	status.Settings = list.Settings
-	status.Tags = len(list.Images)
+	status.Tags = countRequired(list)
 	if view := s.cfg.Applier.cfg.Ledger.loadOrLast(); view != nil {
 		status.DroppedImages = len(view.Dropped)
 		for _, t := range view.Tags {

@@ -25,7 +25,7 @@ var (
 // inspectList compares the mesh with the newest list of a scope, and changes nothing. Unless isThorough is set, it
 // looks for the blobs only if the ledger does not call the list complete.
 func (a *Applier) inspectList(ctx context.Context, scopeName string, isThorough bool) (sitelist.List, sitelist.Report, error) {
-	p, err := a.newPass(ApplyOptions{Scope: scopeName, Offline: true}, source{copier: a.cfg.Mesh, now: a.cfg.Now})
+	p, err := a.newPass(ctx, ApplyOptions{Scope: scopeName, Offline: true}, source{copier: a.cfg.Mesh, now: a.cfg.Now})
 	if err != nil {
 		return sitelist.List{}, sitelist.Report{}, err
 	}
@@ -141,7 +141,7 @@ func (s *Site) BundleStatus(ctx context.Context, isThorough bool) (admin.EdgeSta
 		if status.ByBundles {
 			report = mergeReports(status.Report, report)
 		}
-		status.ByBundles, status.Tags, status.Report = true, status.Tags+len(list.Images), report
+		status.ByBundles, status.Tags, status.Report = true, status.Tags+countRequired(list), report
 	}
 	if !status.ByBundles {
 		return status, errNoSite

@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
 
 // Catalog is the metadata of the mesh; metadata.Catalog implements it.
@@ -53,6 +54,8 @@ type Config struct {
 	SigningKeys func(ctx context.Context) ([]string, error)
 	// Directives supply what all sites are told beside their images.
 	Directives []DirectiveSource
+	// LoadBlocks returns the blocks in force, which change only with Settings.
+	LoadBlocks func() (block.Set, error)
 
 	EvaluationInterval time.Duration    // least time between two evaluations of the pins; 0 means 1 s
 	SummaryInterval    time.Duration    // time between two entries with summaries; 0 means 30 s

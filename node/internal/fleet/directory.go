@@ -39,6 +39,7 @@ type siteRecord struct {
 	TokenHash    string    `json:"tokenHash"`             // of the token that enrols or enrolled the site
 	TokenExpires time.Time `json:"tokenExpires,omitzero"` // of a token for this site alone
 	TokenName    string    `json:"tokenName,omitempty"`   // of a reusable token
+	TokenBy      string    `json:"by,omitempty"`          // who made the token; empty if unknown
 	SecretHash   string    `json:"secretHash,omitempty"`  // empty until the site has enrolled
 	MeshID       string    `json:"meshID,omitempty"`
 	Enrolled     time.Time `json:"enrolled,omitzero"`
@@ -84,6 +85,7 @@ func (s *site) mayPull(repo string) bool {
 type tokenRecord struct {
 	admin.SiteToken
 	Hash     string `json:"hash"`
+	By       string `json:"by,omitempty"` // who made it; empty if unknown
 	revision uint64
 }
 

@@ -12,6 +12,7 @@
 //	evaluate.go   which tags each pin selects
 //	newest.go     the order of tags for --newest
 //	evaluate_names.go  the same for pins by digest and with a list
+//	evaluate_blocks.go tags whose images are blocked
 //	lists.go      a site's list from its pins and rights, and its recent lists
 //	losses.go     which sites lose which tags by a change
 //	poll.go       long polls, and the encoding of their answers
@@ -19,6 +20,7 @@
 //	sent.go       which lists have left for each site
 //	lineage.go    what shows that the centre has returned to a disk snapshot
 //	grace.go      how long sites keep unlisted tags, and which are withdrawn
+//	grace_deleted.go  deleted images that sites may keep for a rollback
 //	manifests.go  the manifests that go with an answer
 //	reports.go    what this node has heard from sites, and detection of clones
 //	inventories.go  the reports of sites without a link

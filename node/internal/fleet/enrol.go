@@ -190,7 +190,8 @@ func (p *enrolmentPlan) enrolWithReusableToken(request sitelist.EnrolRequest, to
 	}
 	token.Used++
 	p.tokens[token.Name] = token
-	return p.stageSite(name, siteRecord{SiteProfile: token.SiteProfile, TokenHash: tokenHash, TokenName: token.Name}, 0, request), nil
+	record := siteRecord{SiteProfile: token.SiteProfile, TokenHash: tokenHash, TokenName: token.Name, TokenBy: token.By}
+	return p.stageSite(name, record, 0, request), nil
 }
 
 // stageClaim notes that a machine other than the enrolled one asks for the name of s.

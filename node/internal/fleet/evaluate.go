@@ -24,6 +24,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
 
 // pinResult is a pin with the tags that it selects.
@@ -71,6 +72,9 @@ type evaluation struct {
 	pins       []*pinResult
 	directives sitelist.Directives
 	superseded chan struct{} // closed when a later evaluation has another result
+	// lastDeletion is the history's number for the last image that a person has deleted from a pinned repository. It is
+	// part of the result, so that the waiting polls tell their sites.
+	lastDeletion uint64
 
 	mu       sync.Mutex
 	contents map[string]*content // by pins and rights; see contentFor
@@ -79,6 +83,10 @@ type evaluation struct {
 
 func newEvaluation() *evaluation {
 	return &evaluation{directives: sitelist.Directives{Hash: sitelist.NoDirectives}, superseded: make(chan struct{}), contents: map[string]*content{}, byHash: map[string]*content{}}
+}
+
+func (e *evaluation) hasSameResult(other *evaluation) bool {
+	return reflect.DeepEqual(e.pins, other.pins) && e.directives.Hash == other.directives.Hash && e.lastDeletion == other.lastDeletion
 }
 
 func (e *evaluation) coversRepository(repo string) bool {
@@ -125,13 +133,16 @@ func (c *Centre) publishEvaluation(ctx context.Context, last *publication) {
 	next.settingsChanges = c.settingsChanges.Load()
 	next.tagChanges = c.tagChanges.Load()
 	e, err := c.evaluatePins(ctx)
+	if err == nil {
+		e.lastDeletion, err = c.withdrawals.findLastDeletion(c.cfg.Catalog, e)
+	}
 	next.err = err
 	if err != nil {
 		if last.err == nil && ctx.Err() == nil {
 			c.cfg.Log.Warn("could not evaluate the pins for sites; retrying", "error", err)
 		}
 		signal(c.evaluationDue)
-	} else if reflect.DeepEqual(e.pins, last.evaluation.pins) && e.directives.Hash == last.evaluation.directives.Hash {
+	} else if e.hasSameResult(last.evaluation) {
 		last.evaluation.index.Store(e.index.Load())
 	} else {
 		next.evaluation = e
@@ -183,7 +194,7 @@ func (v viewSettings) List(prefix string) (all []settings.Record, err error) {
 
 func (c *Centre) evaluatePins(ctx context.Context) (*evaluation, error) {
 	e := newEvaluation()
-	return e, c.cfg.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
+	return e, c.cfg.viewWithBlocks(func(view *metadata.TagView, blocked block.Images) (err error) {
 		e.index.Store(view.Index)
 		if e.directives, err = c.readDirectives(viewSettings{view}); err != nil {
 			return err
@@ -194,15 +205,15 @@ func (c *Centre) evaluatePins(ctx context.Context) (*evaluation, error) {
 		if err != nil || len(e.pins) == 0 {
 			return err
 		}
-		return selectTags(ctx, view, e.pins)
+		return selectTags(ctx, view, blocked, e.pins)
 	})
 }
 
 // selectTags fills in the results of pins, in one pass over the repositories.
-func selectTags(ctx context.Context, view *metadata.TagView, pins []*pinResult) error {
+func selectTags(ctx context.Context, view *metadata.TagView, blocked block.Images, pins []*pinResult) error {
 	err := view.EachRepository(func(repo string) error {
 		name := oci.Components(repo)
-		reader := repoReader{view: view, repo: repo}
+		reader := repoReader{view: view, repo: repo, blocked: blocked}
 		for _, p := range pins {
 			if p.err != nil || !p.selectsRepository(name) {
 				continue
@@ -226,6 +237,7 @@ func selectTags(ctx context.Context, view *metadata.TagView, pins []*pinResult) 
 type repoReader struct {
 	view        *metadata.TagView
 	repo        string
+	blocked     block.Images
 	attachments map[string]imageAttachments // by digest and kinds
 }
 
@@ -286,7 +298,7 @@ func (r *repoReader) listTagsToCopy(p *pinResult) ([]metadata.TagDetails, error)
 			strays = append(strays, tag)
 		}
 	}
-	return slices.Concat(keepNewest(releases, p.Newest), keepNewest(digestNamed, p.Newest), strays), nil
+	return slices.Concat(r.keepNewestUnblocked(p, releases), r.keepNewestUnblocked(p, digestNamed), strays), nil
 }
 
 // addTags adds the repository's tags that p selects to the result of p. If p exceeds a limit, the error is
@@ -311,6 +323,11 @@ func (r *repoReader) addTags(p *pinResult) error {
 	}
 	entry := repoImages{name: r.repo}
 	for _, tag := range tags {
+		if r.isBlocked(p, tag) {
+			image := sitelist.Image{Repo: r.repo, Tag: tag.Name, Digest: tag.Digest, Attachments: p.Attachments}
+			entry.images = append(entry.images, image.MarkBlocked())
+			continue
+		}
 		attached, err := r.findAttachments(tag.Digest, p.Attachments)
 		if errors.Is(err, oci.ErrDenied) {
 			p.err = fmt.Errorf("the pin %s: %v", p.SitePin, err)
@@ -351,6 +368,7 @@ func (r *repoReader) findAttachments(d digest.Digest, kinds []string) (imageAtta
 	if err != nil {
 		return found, err
 	}
+	all = slices.DeleteFunc(all, func(a metadata.Attached) bool { return r.blocked.Has(r.repo, a.Digest) })
 	if len(all)+len(kinds) > 0 {
 		h := sha256.New()
 		fmt.Fprint(h, strings.Join(kinds, ","))

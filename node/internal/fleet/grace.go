@@ -5,11 +5,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -25,6 +27,8 @@ type withdrawal struct {
 	repo   string
 	image  digest.Digest
 	number uint64 // in the history
+	// isImageByPerson is set for the digest of a manifest that no housekeeping has deleted.
+	isImageByPerson bool
 }
 
 // withdrawals follows the deletions in the history. Those of retention and of syncs, which share one actor,
@@ -35,6 +39,7 @@ type withdrawals struct {
 	byName map[string]withdrawal // by the names of sitelist.Grace.Withdrawn
 	// byRights and byList cache results until the cursor moves, because thousands of sites share them.
 	byRights, byList map[string][]string
+	deletedByList    map[string][]withdrawal // see listDeletedImages
 }
 
 // catchUp reads the changes after the cursor from this node's replica. The caller holds mu.
@@ -43,6 +48,7 @@ func (w *withdrawals) catchUp(catalog Catalog) error {
 		w.byName = map[string]withdrawal{}
 		w.byRights = map[string][]string{}
 		w.byList = map[string][]string{}
+		w.deletedByList = map[string][]withdrawal{}
 	}
 	for {
 		changes, _, err := catalog.HistoryAfter(w.cursor, historyPageSize)
@@ -55,6 +61,7 @@ func (w *withdrawals) catchUp(catalog Catalog) error {
 		maps.DeleteFunc(w.byName, func(_ string, old withdrawal) bool { return w.cursor-old.number > maxWithdrawalAge })
 		clear(w.byRights)
 		clear(w.byList)
+		clear(w.deletedByList)
 	}
 }
 
@@ -71,7 +78,8 @@ func (w *withdrawals) applyChange(change metadata.NameChange) {
 		if change.Kind == metadata.TagSet {
 			delete(w.byName, name)
 		} else if change.By != metadata.RetentionActor {
-			w.byName[name] = withdrawal{change.Repository, change.Before, change.Number}
+			isImageByPerson := strings.Contains(name, "@") && change.By != auth.SiteListName
+			w.byName[name] = withdrawal{change.Repository, change.Before, change.Number, isImageByPerson}
 		}
 	}
 }
@@ -137,9 +145,9 @@ func (c *Centre) findKnown(s *site) (known observation, err error) {
 	return known, err
 }
 
-// buildGrace returns the Grace for a site that has the list base, which is nil if it is not known. There is
+// buildGrace returns the Grace for a site that gets the list next, and has base, which is nil if it is not known. There is
 // none while older members, which would not show the leaving tags, remain.
-func (c *Centre) buildGrace(s *site, base *content) (*sitelist.Grace, error) {
+func (c *Centre) buildGrace(s *site, base, next *content) (*sitelist.Grace, error) {
 	known, err := c.findKnown(s)
 	if err != nil || c.cfg.FeatureLevel() < metadata.LevelLifecycle {
 		return nil, err
@@ -157,19 +165,23 @@ func (c *Centre) buildGrace(s *site, base *content) (*sitelist.Grace, error) {
 	if base == nil || len(known.Report.Leaving) < known.Report.LeavingCount {
 		names = append(names, w.listInRights(s)...)
 	}
-	return &sitelist.Grace{Period: s.gracePeriod(), Withdrawn: sortedSet(names)}, nil
+	grace := &sitelist.Grace{Period: s.gracePeriod(), Withdrawn: sortedSet(names)}
+	w.addDeletedImages(grace, known.Report, base, next)
+	return grace, nil
 }
 
 // claimGraceUpdate reports whether a site needs its unchanged list again, because one of its leaving tags was
-// withdrawn or their period has changed. It does so once for each report, since a site reports after a lost answer.
+// withdrawn, their period has changed, or an image was deleted. It does so once for each report,
+// since a site reports after a lost answer.
 func (c *Centre) claimGraceUpdate(s *site, list siteList) bool {
 	known, err := c.findKnown(s)
 	report := known.Report
-	if err != nil || report.LeavingCount == 0 || report.Grace == nil || report.Reason == sitelist.ReasonHeld {
+	mayHaveNews := report.LeavingCount > 0 || c.withdrawals.countUnconfirmed(report, list.content) > 0
+	if err != nil || !mayHaveNews || report.Grace == nil || report.Reason == sitelist.ReasonHeld {
 		return false
 	}
-	grace, _ := c.buildGrace(s, list.content) // the next poll tries again
-	if grace == nil || (len(grace.Withdrawn) == 0 && grace.Period == *report.Grace) {
+	grace, _ := c.buildGrace(s, list.content, list.content) // the next poll tries again
+	if grace == nil || (len(grace.Withdrawn)+len(grace.Deleted) == 0 && grace.Period == *report.Grace) {
 		return false
 	}
 	occasion := known.Reported

@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
 
 // maxRecentLists is how many lists a node remembers for each site, as bases of differences and to
@@ -27,13 +28,22 @@ const maxSelectedReferrers = 100_000
 
 // content is the images of a list. Sites with equal pins and rights share one.
 type content struct {
-	images []sitelist.Image // sorted, and never changed
-	hash   string           // sitelist.HashImages
-	err    error            // why there is no list
+	images  []sitelist.Image // sorted, and never changed
+	blocked []sitelist.Name  // the tags among images that a site need not hold
+	hash    string           // sitelist.HashImages
+	err     error            // why there is no list
 
 	encodedMu    sync.Mutex
 	encoded      map[encodingKey][]byte
 	encodedBytes int
+}
+
+// countRequired returns the number of tags that a site must hold.
+func (c *content) countRequired() int { return len(c.images) - len(c.blocked) }
+
+func (c *content) hasRepository(repo string) bool {
+	_, isFound := slices.BinarySearchFunc(c.images, repo, func(image sitelist.Image, repo string) int { return cmp.Compare(image.Repo, repo) })
+	return isFound
 }
 
 func (c *content) find(name sitelist.Name) (sitelist.Image, bool) {
@@ -232,11 +242,14 @@ func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
 		images = append(images, image)
 	}
 	sitelist.SortImages(images)
-	return &content{images: images, hash: sitelist.HashImages(images)}
+	return &content{images: images, blocked: listBlockedNames(images), hash: sitelist.HashImages(images)}
 }
 
 // mergeAttachments returns image with the attachments that it or an earlier entry for the same tag selects.
 func mergeAttachments(earlier, image sitelist.Image) sitelist.Image {
+	if earlier.IsBlocked() || image.IsBlocked() { // the merged entry has the platforms of both
+		return image.MarkBlocked()
+	}
 	if len(earlier.Attachments)+len(image.Attachments) == 0 || earlier.Referrers == image.Referrers {
 		// A tag that only follows an image has no hash, and the hash for all platforms covers most.
 		if image.Referrers == "" || (earlier.Referrers != "" && len(earlier.Platforms) == 0) {
@@ -334,7 +347,7 @@ func (c *Centre) ListForSite(ctx context.Context, name string) (sitelist.List, e
 	whole := e.buildWireList(centre, s, list)
 	whole.Images, whole.Serial = slices.Clone(whole.Images), fmt.Sprint(serialPrefix(centre, s), sent.Count)
 	if err == nil {
-		whole.Grace, err = c.buildGrace(s, nil)
+		whole.Grace, err = c.buildGrace(s, nil, list.content)
 	}
 	err = cmp.Or(err, c.addOrigin(&whole, name))
 	return whole, err
@@ -353,14 +366,14 @@ func (c *Centre) ListForPins(ctx context.Context, unstored []admin.SitePin) (sit
 		return sitelist.List{}, err
 	}
 	e := newEvaluation()
-	if err := c.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+	if err := c.cfg.viewWithBlocks(func(view *metadata.TagView, blocked block.Images) error {
 		e.index.Store(view.Index)
 		all, err := c.readDirectives(viewSettings{view})
 		if err != nil {
 			return err
 		}
 		e.directives = sitelist.Directives{Hash: all.Hash, Blocks: all.Blocks, Lifted: all.Lifted} // the receiver is no site of this centre
-		return selectTags(ctx, view, pins)
+		return selectTags(ctx, view, blocked, pins)
 	}); err != nil {
 		return sitelist.List{}, err
 	}

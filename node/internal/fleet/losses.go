@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
 
 // maxNamedLosses limits the groups of admin.SiteLosses, and the sites and tags that each names.
@@ -67,7 +68,9 @@ func (c *Centre) evaluateProposedPins(ctx context.Context, current *evaluation, 
 		}
 		e.pins = append(slices.DeleteFunc(e.pins, func(earlier *pinResult) bool { return earlier.id == p.id }), p)
 	}
-	return e, c.cfg.Catalog.ViewTags(func(view *metadata.TagView) error { return selectTags(ctx, view, e.pins) })
+	return e, c.cfg.viewWithBlocks(func(view *metadata.TagView, blocked block.Images) error {
+		return selectTags(ctx, view, blocked, e.pins)
+	})
 }
 
 func (c *Centre) listProposedPins(ctx context.Context, proposal admin.SiteProposal) (pins []admin.SitePin, err error) {
@@ -131,6 +134,8 @@ type lossTally struct {
 	byChange      map[listChange]*admin.SiteLoss // so that lists are compared once, however many sites share them
 	byTags        map[digest.Digest]*admin.SiteLoss
 	delayed       int
+	deletedFrom   []string // the repositories of deletedImages
+	keepers       []string // see admin.SiteLosses.KeeperCount
 }
 
 // listChange is equal for sites that lose the same.
@@ -141,7 +146,10 @@ type listChange struct {
 }
 
 func newLossTally(deleted []admin.DeletionResult) *lossTally {
-	t := &lossTally{map[sitelist.Name]bool{}, map[imageID]bool{}, map[listChange]*admin.SiteLoss{}, map[digest.Digest]*admin.SiteLoss{}, 0}
+	t := &lossTally{
+		deletedTags: map[sitelist.Name]bool{}, deletedImages: map[imageID]bool{},
+		byChange: map[listChange]*admin.SiteLoss{}, byTags: map[digest.Digest]*admin.SiteLoss{},
+	}
 	for _, result := range deleted {
 		for _, tag := range result.Tags {
 			t.deletedTags[sitelist.Name{Repo: result.Repository, Tag: tag}] = true
@@ -153,6 +161,10 @@ func newLossTally(deleted []admin.DeletionResult) *lossTally {
 			t.deletedImages[imageID{result.Repository, result.Digest}] = true
 		}
 	}
+	for image := range t.deletedImages {
+		t.deletedFrom = append(t.deletedFrom, image.repo)
+	}
+	t.deletedFrom = sortedSet(t.deletedFrom)
 	return t
 }
 
@@ -164,6 +176,9 @@ func (t *lossTally) isDeleted(name sitelist.Name, d digest.Digest) bool {
 func (t *lossTally) addSite(v siteView, after *content, shortening, grace time.Duration) {
 	if after.err != nil { // the site keeps its last list
 		return
+	}
+	if slices.ContainsFunc(t.deletedFrom, v.list.content.hasRepository) {
+		t.keepers = append(t.keepers, v.site.name)
 	}
 	var lost []string
 	for _, tag := range v.known.Report.Leaving {
@@ -203,5 +218,7 @@ func (t *lossTally) summarize() (losses admin.SiteLosses) {
 		return cmp.Or(b.SiteCount-a.SiteCount, slices.Compare(a.Sites, b.Sites))
 	})
 	losses.Delayed, losses.Groups = t.delayed, losses.Groups[:min(len(losses.Groups), maxNamedLosses)]
+	losses.KeeperCount = len(t.keepers)
+	losses.Keepers = t.keepers[:min(len(t.keepers), maxNamedLosses)]
 	return losses
 }

@@ -20,7 +20,7 @@ func (c *Centre) collectManifests(ctx context.Context, diff sitelist.List, base 
 	}
 	size := 0
 	for _, image := range diff.Images {
-		if old, _ := base.find(image.Name()); old.Digest == image.Digest {
+		if old, _ := base.find(image.Name()); old.Digest == image.Digest || image.IsBlocked() {
 			continue
 		}
 		if _, isMirrored := resolve(image.Repo); isMirrored { // only the mirror knows whether its upstream has revoked the access

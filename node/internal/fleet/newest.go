@@ -19,9 +19,7 @@ func keepNewest(tags []metadata.TagDetails, n int) []metadata.TagDetails {
 	if n == 0 || len(tags) <= n {
 		return tags
 	}
-	slices.SortFunc(tags, func(a, b metadata.TagDetails) int {
-		return cmp.Or(b.Set.Compare(a.Set), strings.Compare(b.Name, a.Name))
-	})
+	slices.SortFunc(tags, compareNewestFirst)
 	var highest int
 	var number string
 	for i, tag := range tags {
@@ -34,4 +32,8 @@ func keepNewest(tags []metadata.TagDetails, n int) []metadata.TagDetails {
 		return append(tags[:n:n], tags[highest])
 	}
 	return tags[:n]
+}
+
+func compareNewestFirst(a, b metadata.TagDetails) int {
+	return cmp.Or(b.Set.Compare(a.Set), strings.Compare(b.Name, a.Name))
 }

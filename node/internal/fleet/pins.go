@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
 
 // maxPins limits the pins for sites, because each is tried on every repository and every site.
@@ -163,7 +164,9 @@ func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.S
 	if err != nil {
 		return err
 	}
-	if err := k.c.cfg.Catalog.ViewTags(func(view *metadata.TagView) error { return selectTags(ctx, view, []*pinResult{result}) }); err != nil {
+	if err := k.c.cfg.viewWithBlocks(func(view *metadata.TagView, blocked block.Images) error {
+		return selectTags(ctx, view, blocked, []*pinResult{result})
+	}); err != nil {
 		return err
 	}
 	if result.err != nil {

@@ -178,7 +178,7 @@ func (c *Centre) encodeList(ctx context.Context, e *evaluation, s *site, list, b
 		return nil, err
 	}
 	answer := e.buildWireList(centre, s, list)
-	answer.Grace, err = c.buildGrace(s, base.content)
+	answer.Grace, err = c.buildGrace(s, base.content, list.content)
 	if err := cmp.Or(err, c.addOrigin(&answer, s.name)); err != nil {
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
@@ -87,7 +88,10 @@ func ProtectPinned(protection deletion.Protection, from settings.Reader) (deleti
 		}
 		protection.Basis = append(protection.Basis, fmt.Sprint("site pin ", p.id, " ", p.Newest))
 		protection.Pins = append(protection.Pins, deletion.Pin{
-			Holder: "sites " + p.Selector().String(), SelectsRepository: p.selector.SelectsRepository, SelectTags: p.selectTagsOf,
+			Holder: "sites " + p.Selector().String(), SelectsRepository: p.selector.SelectsRepository,
+			SelectTags: func(view *metadata.TagView, repo string) (func(tag string) bool, error) {
+				return p.selectTagsOf(view, repo, protection.Blocks)
+			},
 			NamesTags: (p.Tag != "" && p.Tag != "*") || p.Newest > 0,
 		})
 	}
@@ -95,11 +99,15 @@ func ProtectPinned(protection deletion.Protection, from settings.Reader) (deleti
 }
 
 // selectTagsOf returns a filter for the tags of repo that p puts on its sites' lists.
-func (p *pinResult) selectTagsOf(view *metadata.TagView, repo string) (func(tag string) bool, error) {
+func (p *pinResult) selectTagsOf(view *metadata.TagView, repo string, blocks block.Set) (func(tag string) bool, error) {
 	if p.Newest == 0 {
 		return p.selector.MatchesTag, nil
 	}
-	tags, err := (&repoReader{view: view, repo: repo}).listTagsToCopy(p)
+	blocked, err := blocks.FindImages(view)
+	if err != nil {
+		return nil, err
+	}
+	tags, err := (&repoReader{view: view, repo: repo, blocked: blocked}).listTagsToCopy(p)
 	isSelected := map[string]bool{}
 	for _, tag := range tags {
 		isSelected[tag.Name] = true

@@ -55,8 +55,9 @@ func (v siteView) findLastServed(name sitelist.Name) digest.Digest {
 		return image.Served
 	}
 	if list := v.site.lists.find(v.known.Report.Current).content; list != nil && v.known.IsItemized {
-		image, _ := list.find(name)
-		return image.Digest
+		if image, _ := list.find(name); !image.IsBlocked() {
+			return image.Digest
+		}
 	}
 	return ""
 }
@@ -68,19 +69,27 @@ type imageSearch struct {
 	found     map[*content][]sitelist.Image
 }
 
-// findEntries returns the entries for the image in list, which may be nil.
+// findEntries returns the entries for the image in list, which may be nil. Blocked entries bring no image, and do not count.
 func (s imageSearch) findEntries(list *content) []sitelist.Image {
 	entries, isKnown := s.found[list]
 	if isKnown || list == nil {
 		return entries
 	}
 	for _, image := range list.images {
-		if s.matches(image.Repo, image.Tag, image.Digest) {
+		if s.matches(image.Repo, image.Tag, image.Digest) && !image.IsBlocked() {
 			entries = append(entries, image)
 		}
 	}
 	s.found[list] = entries
 	return entries
+}
+
+// isBlockedIn reports whether list has a blocked entry for the image.
+func (s imageSearch) isBlockedIn(list *content) bool {
+	return slices.ContainsFunc(list.blocked, func(name sitelist.Name) bool {
+		image, _ := list.find(name)
+		return s.matches(image.Repo, image.Tag, image.Digest)
+	})
 }
 
 func (s imageSearch) matches(repo, tag string, d digest.Digest) bool {

@@ -33,6 +33,7 @@ type siteView struct {
 	isOnline  bool
 	at        time.Time // when the view was made
 
+	withdrawals  *withdrawals
 	identityHash string // of the centre's current sitelist.Identity
 	directives   string // hash of the current ones
 }
@@ -59,6 +60,7 @@ func (c *Centre) viewSites(e *evaluation, selector admin.SiteSelector) (views []
 	awaited := c.selectAwaitedPins(unmatched)
 	identityHash := e.directives.Identity.Hash()
 	for i := range views {
+		views[i].withdrawals = &c.withdrawals
 		views[i].identityHash = identityHash
 		views[i].list = e.listFor(views[i].site)
 		views[i].unmatched = unmatched
@@ -138,7 +140,7 @@ func (v siteView) judgeReport() (state, why string) {
 		return admin.SiteFailing, v.list.content.err.Error()
 	case v.known.Reported.IsZero():
 		return admin.SiteUnknown, "it has not reported yet"
-	case v.isUpToDate() && len(v.list.content.images) == 0:
+	case v.isUpToDate() && v.list.content.countRequired() == 0:
 		return admin.SiteEmpty, "no pin selects an image that it may pull"
 	case v.isUpToDate():
 		if lines := describeUnmatchedPins(v.awaited, v.site); len(lines) > 0 {
@@ -181,7 +183,7 @@ func (v siteView) ignoresAttachmentKinds() bool {
 
 func (v siteView) describe() admin.Site {
 	s := admin.Site{
-		Name: v.site.name, SiteProfile: v.site.SiteProfile, Images: len(v.list.content.images), List: v.list.hash,
+		Name: v.site.name, SiteProfile: v.site.SiteProfile, Images: v.list.content.countRequired(), List: v.list.hash,
 		Token: v.site.TokenName, MeshID: v.site.MeshID, Enrolled: v.site.Enrolled,
 		LastContact: v.known.LastContact, Reported: v.known.Reported, Report: v.known.Report,
 	}
@@ -189,8 +191,14 @@ func (v siteView) describe() admin.Site {
 	if s.State == admin.SiteComplete {
 		s.Why = strings.Join(describeUnmatchedPins(v.unmatched, v.site), "; ")
 	}
+	if blocked := v.list.content.blocked; len(blocked) > 0 {
+		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; pinned tags that are blocked: %d, such as %s", s.Why, len(blocked), blocked[0]), "; ")
+	}
 	if n := s.Report.LeavingCount; n > 0 {
 		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; tags that it still keeps beside its list: %d", s.Why, n), "; ")
+	}
+	if n := v.withdrawals.countUnconfirmed(s.Report, v.list.content); n > 0 && v.sent.Count > 0 {
+		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; deleted images that it may still keep: %d", s.Why, n), "; ")
 	}
 	s.Pause = v.pause()
 	if s.Pause != "" {
@@ -248,6 +256,7 @@ func (c *Centre) DescribeSite(ctx context.Context, name string) (admin.SiteDetai
 	}
 	v := found.sites[0]
 	details := admin.SiteDetails{Site: v.describe(), Pins: []admin.SitePin{}, Listed: append([]sitelist.Image{}, v.list.content.images...), Silent: found.silent}
+	details.Listed = slices.DeleteFunc(details.Listed, sitelist.Image.IsBlocked)
 	details.LastServed = map[string]digest.Digest{}
 	for _, image := range details.Listed {
 		if d := v.findLastServed(image.Name()); d != "" && !details.Complete {

@@ -125,6 +125,7 @@ func (c *Centre) AddToken(ctx context.Context, actor string, request admin.NewSi
 	record := tokenRecord{
 		SiteToken: admin.SiteToken{Name: request.Name, Names: request.Names, SiteProfile: profile, Uses: request.Uses, Expires: token.Expires},
 		Hash:      sitelist.HashSecret(token.Token),
+		By:        actor,
 	}
 	token.Everywhere, err = c.updateSiteRecords(ctx, actor, func(r *records) ([]metadata.SiteChange, error) {
 		if _, exists := r.tokens[request.Name]; exists {
@@ -173,4 +174,25 @@ func (c *Centre) RemoveToken(ctx context.Context, actor, name string) (result ad
 		return changes, nil
 	})
 	return result, err
+}
+
+// ListGrants returns the tokens that can enrol a site, and the sites that have enrolled, each with who made the token.
+func (c *Centre) ListGrants() (grants []admin.AuthoredGrant, err error) {
+	now := c.cfg.Now()
+	err = c.directory.read(func(r *records) {
+		for _, name := range slices.Sorted(maps.Keys(r.tokens)) {
+			if token := r.tokens[name]; token.checkUsable(now) == nil {
+				grants = append(grants, admin.AuthoredGrant{Kind: admin.GrantSiteToken, Name: name, By: token.By})
+			}
+		}
+		for _, name := range slices.Sorted(maps.Keys(r.sites)) {
+			switch s := r.sites[name]; {
+			case s.isEnrolled():
+				grants = append(grants, admin.AuthoredGrant{Kind: admin.GrantSite, Name: name, By: s.TokenBy})
+			case now.Before(s.TokenExpires):
+				grants = append(grants, admin.AuthoredGrant{Kind: admin.GrantPendingSite, Name: name, By: s.TokenBy})
+			}
+		}
+	})
+	return grants, err
 }

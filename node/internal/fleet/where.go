@@ -49,6 +49,10 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 			tally.countSite(v.site.Labels, admin.PhaseStaged)
 		case len(entries) > 0 || v.list.content.err != nil:
 			tally.addStraggler(v.site.Labels, v.describeStraggler(entries))
+		case image.isBlockedIn(v.list.content):
+			result.Unlisted++
+			result.Blocked = true
+			why = "the image is blocked"
 		default:
 			result.Unlisted++
 			why = "its list lacks the image: no pin selects it, or the site may not pull it"

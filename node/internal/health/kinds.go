@@ -66,6 +66,7 @@ const (
 	Webhooks           Code = "webhooks"
 	Signing            Code = "signing"
 	Blocks             Code = "blocks"
+	BlockedTags        Code = "blocked-tags"
 	ApplyDiffers       Code = "apply-differs"
 	BundleKey          Code = "bundle-key"
 	SealedValues       Code = "sealed-values"
@@ -101,6 +102,7 @@ var (
 	seeNodes     = web.More{Page: "#nodes", Name: "Nodes"}
 	seePins      = web.More{Page: "/pins", Name: "Pins"}
 	seeBroken    = web.More{Command: "flotilla broken"}
+	seeBlocks    = web.More{Page: "/blocks", Name: "Blocks", Command: "flotilla block list"}
 	seeStatus    = web.More{Command: "flotilla status"}
 	seeSecrets   = web.More{Command: "flotilla secret status"}
 	seeMachines  = web.More{Command: "flotilla machines"}
@@ -163,7 +165,7 @@ var Kinds = []Kind{
 	{Code: SSO, Severity: warning, Scope: wholeMesh, Summary: "single sign-on needs attention", More: seeStatus},
 	{Code: NodeAccounts, Severity: warning, Scope: node, Summary: "some accounts need attention", More: seeAccess},
 	{Code: Accounts, Severity: warning, Scope: wholeMesh, Summary: "some accounts need attention", More: seeAccess},
-	{Code: BlockedNames, Severity: warning, Scope: wholeMesh, Summary: "a member may admit a blocked name", More: seeAccess},
+	{Code: BlockedNames, Severity: warning, Scope: wholeMesh, Summary: "a member may admit a blocked or removed name", More: seeAccess},
 	{Code: NodeTokenServer, Severity: warning, Scope: node, Summary: "the token server needs attention", More: seeStatus},
 	{Code: TokenServer, Severity: warning, Scope: wholeMesh, Summary: "the token server needs attention", More: seeStatus},
 	{Code: UpstreamSecret, Severity: warning, Scope: node, Summary: "an upstream needs attention", More: seeUpstreams},
@@ -174,7 +176,8 @@ var Kinds = []Kind{
 	{Code: Retention, Severity: warning, Scope: wholeMesh, Summary: "the retention rules need attention", More: web.More{Page: "/retention", Name: "Retention", Command: "flotilla retention status"}},
 	{Code: Webhooks, Severity: warning, Scope: wholeMesh, Summary: "a webhook needs attention", More: web.More{Page: "/webhooks", Name: "Webhooks", Command: "flotilla webhook status"}},
 	{Code: Signing, Severity: warning, Scope: wholeMesh, Summary: "required signatures are not enforced", More: web.More{Command: "flotilla verify"}},
-	{Code: Blocks, Severity: warning, Scope: wholeMesh, Summary: "a blocked image may be served", More: web.More{Page: "/blocks", Name: "Blocks", Command: "flotilla block list"}},
+	{Code: Blocks, Severity: warning, Scope: wholeMesh, Summary: "a blocked image may be served", More: seeBlocks},
+	{Code: BlockedTags, Severity: info, Scope: wholeMesh, Summary: "tags that are pinned for sites are blocked", More: seeBlocks},
 	{Code: ApplyDiffers, Severity: info, Scope: node, Summary: "the mesh's configuration differs from the file of --apply", More: seeStatus},
 	{Code: BundleKey, Severity: warning, Scope: node, Summary: "bundles cannot be signed", More: seeStatus},
 	{Code: SealedValues, Severity: warning, Scope: node, Summary: "stored keys or passwords depend on another secret", More: seeSecrets},

@@ -106,7 +106,9 @@ func (k Kind) Remedy() string {
 	case Signing:
 		return "upgrade all members, and keep mirrored repositories out of the section require; flotilla verify finds tags that lack a signature"
 	case Blocks:
-		return "reconnect or upgrade the sites that flotilla block list names, and add missing blocks with flotilla block add"
+		return "reconnect or upgrade the members and sites that flotilla block list names, and add missing blocks with flotilla block add"
+	case BlockedTags:
+		return "push a fix over these tags, or lift the block with flotilla block remove; a version that nobody needs can stay blocked"
 	case BundleKey:
 		return "put the old secret in the second line of the secret file and restart the node, or run flotilla bundle key --replace"
 	case AuditLog:

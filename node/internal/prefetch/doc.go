@@ -8,6 +8,7 @@
 //	pin_match.go           which pins cover a blob or an image
 //	pin_status.go          whether the images of each pin are complete
 //	pin_images.go          pinned images of which the mesh itself lacks a part
+//	pin_blocks.go          pinned images that are blocked
 //	pin_estimate.go        why blobs are missing, and the time left
 //	pin_summary.go         incomplete pins for the mesh's status and the metrics, from the metadata alone
 //	follow.go              when the leader checks a pin at its upstream

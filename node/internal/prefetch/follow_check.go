@@ -47,6 +47,7 @@ type upstreamCheck struct {
 	listedTags  int                    // result: total length of the upstream's tag lists
 	matches     int                    // result: tags with an image for the pin's platforms
 	repos       mirror.RepositoryList  // result: the upstream's repositories, if the pin has a pattern of them
+	blockedTag  string                 // result: the first tag whose image at the upstream is blocked
 	strayCaveat string                 // result: why fetchStrayTags has left tags out
 }
 
@@ -174,6 +175,8 @@ func (c *upstreamCheck) fetchTagManifests(ctx context.Context, tag repoTag, isLi
 		case err == nil:
 			d = resolved
 		case oci.IsManifestUnknown(err):
+		case oci.IsBlocked(err):
+			c.noteBlocked(tag)
 		case d == "":
 			return missingError{err}
 		default:
@@ -200,10 +203,19 @@ func (c *upstreamCheck) fetchTagManifests(ctx context.Context, tag repoTag, isLi
 	case err == nil:
 		c.matches++
 	case errors.Is(err, errOtherPlatforms):
+	case oci.IsBlocked(err):
+		c.noteBlocked(tag)
+		delete(c.checked, d)
 	case budget == nil:
 		return missingError{err}
 	default:
 		return err
 	}
 	return nil
+}
+
+// noteBlocked records a tag that the check passes over. Like one that the upstream lacks, it holds up no other.
+func (c *upstreamCheck) noteBlocked(tag repoTag) {
+	name := tag.repo + ":" + tag.name
+	c.blockedTag = min(cmp.Or(c.blockedTag, name), name)
 }

@@ -62,11 +62,14 @@ func (o followOutcome) withCheckResult(check *upstreamCheck, err error) followOu
 		return o
 	}
 	next := followOutcome{Fingerprint: check.current.fingerprint(), Caveat: cmp.Or(check.repos.Caveat, check.strayCaveat)}
+	if check.blockedTag != "" {
+		next.Caveat = cmp.Or(next.Caveat, "the upstream's image of "+check.blockedTag+" is blocked")
+	}
 	if check.repos.IsPartial {
 		next.Failure = check.repos.Caveat
 		next.IsIncomplete = true
 	}
-	if len(check.current) > 0 && check.matches == 0 {
+	if len(check.current) > 0 && check.matches == 0 && check.blockedTag == "" {
 		next.Failure = "the upstream has no image for " + check.pin.Platform
 		next.IsIncomplete = true
 	}

@@ -35,7 +35,7 @@ func (c *pinCheck) findIncompleteImages(ctx context.Context) error {
 		byRule := map[followRule]string{} // pins of many zones often differ in nothing else
 		for _, i := range image.candidates {
 			p := c.pins[i]
-			if c.lackingParts[i] != "" || c.upstreams[i].why != "" || !p.coversTags(image.tags) {
+			if c.lackingParts[i] != "" || c.upstreams[i].why != "" || !p.coversTags(image.tags) || c.isBlocked(i, image.repo, image.digest) {
 				continue
 			}
 			if _, isKnown := byRule[p.followRule()]; !isKnown {
@@ -47,7 +47,7 @@ func (c *pinCheck) findIncompleteImages(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// explainLackingPart names a part that p requires of an image and that is lacking or blocked, or returns "".
+// explainLackingPart names a part that p requires of an image and that is lacking, or returns "".
 // countUnlinkedBlobs counts the blobs of mirrored images instead, since these are on their way.
 func (c *pinCheck) explainLackingPart(ctx context.Context, p pin, image coveredImage) string {
 	ctx, cancel := context.WithTimeout(ctx, imageCheckTimeout)
@@ -57,11 +57,6 @@ func (c *pinCheck) explainLackingPart(ctx context.Context, p pin, image coveredI
 	at := slices.IndexFunc(image.tags, func(tag string) bool { return p.coversTag(tag) && oci.SubjectOfTag(tag, image.digest) == "" })
 	if at >= 0 && !isDigest(p.Tag) {
 		name = image.repo + ":" + image.tags[at]
-	}
-	if at >= 0 && c.cfg.CheckUnblocked != nil {
-		if err := c.cfg.CheckUnblocked(ctx, image.repo, image.digest, nil); err != nil {
-			return fmt.Sprintf("%s cannot be pulled: %v", name, err)
-		}
 	}
 	// A pattern such as ** holds mirrored images as they were pulled.
 	needsPlatforms := at >= 0 && (!isMirrored || p.namesUpstream || len(p.platforms) > 0)

@@ -68,6 +68,9 @@ type pinCheck struct {
 	// untaggedIn has the repositories with manifests that lack a tag, each with the pins that match its name.
 	untaggedIn map[string][]int
 
+	blockedImages map[pinnedImage]bool
+	blockedTags   map[int]blockedTags
+
 	zoneOf       map[string]string // zone of each member that is not draining, by UUID
 	unresponsive map[string]bool   // members that did not say which blobs they hold
 	received     receivedBytes
@@ -98,7 +101,8 @@ type keeperBacklog struct {
 func (s *Service) computePinsStatus(ctx context.Context, set *pinSet) (admin.PinsStatus, error) {
 	c := s.newPinCheck(set)
 	// assessUpstreams precedes the counts, so that these include the manifests of a check that it has seen.
-	err := runSteps(ctx, c.assessUpstreams, c.countImages, c.countUntaggedImages, c.queryDownloads, c.countUnlinkedBlobs, c.findIncompleteImages, c.countLinkedBlobs, c.estimateTimeLeft)
+	err := runSteps(ctx, c.assessUpstreams, c.countImages, c.excludeBlockedImages, c.countUntaggedImages, c.queryDownloads,
+		c.countUnlinkedBlobs, c.findIncompleteImages, c.countLinkedBlobs, c.estimateTimeLeft)
 	if err != nil {
 		return admin.PinsStatus{}, err
 	}
@@ -111,6 +115,7 @@ func (s *Service) newPinCheck(set *pinSet) *pinCheck {
 		backlogs: map[string]*keeperBacklog{}, failures: map[int][]admin.PinFailure{}, lackingParts: map[int]string{},
 		outcomes: set.outcomes, upstreams: map[int]followStatus{}, unlinked: map[pinnedBlob]bool{},
 		hasMatch: map[int]bool{}, untaggedIn: map[string][]int{},
+		blockedImages: map[pinnedImage]bool{}, blockedTags: map[int]blockedTags{},
 	}
 	for _, p := range c.pins {
 		c.status = append(c.status, admin.PinStatus{Pin: p.Pin})
@@ -277,6 +282,7 @@ func (c *pinCheck) countUnlinkedBlobs(ctx context.Context) error {
 		return err
 	}
 	for _, image := range required {
+		image.pins = slices.DeleteFunc(slices.Clone(image.pins), func(i int) bool { return c.isBlocked(i, image.repo, image.digest) })
 		diff, err := c.cfg.Mirror.Diff(ctx, image.repo, image.digest)
 		for _, i := range image.pins {
 			if err != nil && !oci.IsManifestUnknown(err) {
@@ -335,7 +341,7 @@ func (c *pinCheck) result() admin.PinsStatus {
 		p.Why = c.whyIncomplete(i)
 		p.Holds = p.Why == ""
 		if p.Holds {
-			p.Warning = c.upstreams[i].warning
+			p.Warning = strings.Trim(c.upstreams[i].warning+"; "+c.blockedTags[i].describe(), "; ")
 		}
 		if len(failures) > 0 {
 			p.TimeToGo = 0 // unknown while copies fail

@@ -56,7 +56,8 @@ func (s *Service) summarizePins(ctx context.Context, _ task, _ bool) error {
 		return err
 	}
 	check := s.newPinCheck(set)
-	if err := runSteps(ctx, check.assessUpstreams, check.countImages, check.countUnlinkedBlobs, check.findIncompleteImages); err != nil {
+	err = runSteps(ctx, check.assessUpstreams, check.countImages, check.excludeBlockedImages, check.countUnlinkedBlobs, check.findIncompleteImages)
+	if err != nil {
 		return err
 	}
 	var incomplete []admin.Pin

@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
@@ -112,8 +113,8 @@ type Config struct {
 	FollowInterval time.Duration
 	Log            *slog.Logger
 
-	// CheckUnblocked is optional; see api.Blocks.CheckImage.
-	CheckUnblocked func(ctx context.Context, repo string, d digest.Digest, loadPending oci.ManifestLoader) error
+	// LoadBlocks, if set, returns the blocks in force.
+	LoadBlocks func() (block.Set, error)
 }
 
 // isMirrored reports whether an upstream serves repo.

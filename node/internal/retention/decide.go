@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
@@ -25,13 +26,13 @@ type ranking struct {
 // ruleImages holds the latest tag of each image, newest first, for each rule that has Newest.
 type ruleImages map[*rule][]*metadata.TagDetails
 
-// groupImages returns the images of the rules. The tags of each image must be adjacent.
-func groupImages(rules ruleList, tags []metadata.TagDetails) ruleImages {
+// groupImages returns the images of the rules, without the blocked ones. The tags of each image must be adjacent.
+func (j judge) groupImages(tags []metadata.TagDetails) ruleImages {
 	latest := ruleImages{}
 	for i := range tags {
 		tag := &tags[i]
-		r := rules.forTag(tags[i].Name)
-		if r == nil || r.Newest == 0 {
+		r := j.rules.forTag(tag.Name)
+		if r == nil || r.Newest == 0 || j.isBlocked(*tag) {
 			continue
 		}
 		if images, last := latest[r], len(latest[r])-1; last < 0 || images[last].Digest != tag.Digest {
@@ -127,6 +128,7 @@ const (
 	hasNoRule
 	ruleKeepsAll
 	isMirrored
+	isBlockedAndNew // it takes no rank, and stays as long as it would have one if its block were lifted
 	isAmongNewest
 	isProtected
 	isLastImage
@@ -155,6 +157,7 @@ type judge struct {
 	rankings   map[*rule]ranking
 	platforms  map[digest.Digest][]digest.Digest // of the indexes among the newest images
 	keeper     *deletion.Keeper
+	blocked    block.Images
 	uses       metadata.Uses
 	lastImage  digest.Digest // stays because age would take all other tags; may be empty
 	isMirrored bool
@@ -171,7 +174,10 @@ func (p policy) newJudge(view *metadata.TagView, repo string, tags []metadata.Ta
 	if j.keeper, err = p.protection.NewKeeper(view, repo); err != nil {
 		return j, err
 	}
-	images := groupImages(j.rules, tags)
+	if j.blocked, err = p.protection.Blocks.FindImages(view); err != nil {
+		return j, err
+	}
+	images := j.groupImages(tags)
 	if j.platforms, err = images.readPlatforms(view, repo); err != nil {
 		return j, err
 	}
@@ -181,13 +187,15 @@ func (p policy) newJudge(view *metadata.TagView, repo string, tags []metadata.Ta
 	return j, err
 }
 
+func (j judge) isBlocked(tag metadata.TagDetails) bool { return j.blocked.Has(j.repo, tag.Digest) }
+
 // findLastImage returns the image whose tags would go last, or "" if some tag stays whatever its age. It
-// passes over the tags of rules that ignore the last image, because they would not stay in place of the others.
+// passes over blocked images, and the tags of rules that ignore the last image, because neither can replace the others.
 func (j judge) findLastImage(tags []metadata.TagDetails) digest.Digest {
 	var last metadata.TagDetails
 	var lastUntil time.Time
 	for _, tag := range tags {
-		if oci.AttachedTo(tag.Name) != "" {
+		if oci.AttachedTo(tag.Name) != "" || j.isBlocked(tag) {
 			continue
 		}
 		v := j.decide(tag)
@@ -215,6 +223,8 @@ func (j judge) decide(tag metadata.TagDetails) verdict {
 		v.reason = ruleKeepsAll
 	case j.isMirrored && !v.rule.Mirrored:
 		v.reason = isMirrored
+	case v.rank <= v.rule.Newest && j.isBlocked(tag):
+		v.reason = isBlockedAndNew
 	case v.rank <= v.rule.Newest:
 		v.reason = isAmongNewest
 	default:

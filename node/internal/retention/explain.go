@@ -168,6 +168,8 @@ func (v verdict) explain(tag metadata.TagDetails) string {
 		text = "always kept"
 	case isMirrored:
 		text = "mirrored"
+	case isBlockedAndNew:
+		text = fmt.Sprintf("blocked, kept beside the newest %d", v.rule.Newest)
 	case isAmongNewest:
 		text = fmt.Sprintf("%snewest of %d", formatOrdinal(v.rank), v.rule.Newest)
 	case isRecent:

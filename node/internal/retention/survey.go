@@ -19,7 +19,7 @@ type repoSurvey struct {
 	decided    map[*rule]int         // number of tags
 	due        map[*rule][]metadata.TagDetails
 	keptByPins int
-	survivor   metadata.TagDetails // a tag that stays; zero if none does
+	survivor   metadata.TagDetails // a tag that stays and can be pulled; zero if none does
 
 	untagged      []untaggedImage // empty if the repository keeps them forever
 	untaggedUnder *rule           // the rule whose Ignore holds for them; may be nil
@@ -58,7 +58,7 @@ func (s *Service) surveyRepository(p policy, repo string, now time.Time) (r repo
 		}
 		if v.reason == isDue {
 			r.due[v.rule] = append(r.due[v.rule], tag)
-		} else if !tag.Set.Before(r.survivor.Set) {
+		} else if !tag.Set.Before(r.survivor.Set) && !r.isBlocked(tag) {
 			r.survivor = tag
 		}
 	}
@@ -115,7 +115,7 @@ func (r repoSurvey) countDueAt(then time.Time) (n int) {
 	earlier := r.judge
 	earlier.now = then
 	existing := slices.DeleteFunc(slices.Clone(r.tags), func(tag metadata.TagDetails) bool { return tag.Set.After(then) })
-	earlier.rankings = groupImages(r.rules, existing).rank(r.platforms)
+	earlier.rankings = r.groupImages(existing).rank(r.platforms)
 	for _, tag := range r.listDue() {
 		if !tag.Set.After(then) && earlier.decide(tag).reason == isDue {
 			n++

@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
 
@@ -51,13 +52,14 @@ type untaggedJudge struct {
 	view   *metadata.TagView
 	repo   string
 	keeper *deletion.Keeper
+	blocks block.Set
 	keep   time.Duration // 0 is forever
 	rule   *rule         // may be nil
 	day    time.Duration
 }
 
 func (p policy) newUntaggedJudge(view *metadata.TagView, repo string) (j untaggedJudge, err error) {
-	j = untaggedJudge{view: view, repo: repo, day: p.day}
+	j = untaggedJudge{view: view, repo: repo, blocks: p.protection.Blocks, day: p.day}
 	j.keep, j.rule = p.findUntaggedPeriod(repo)
 	j.keeper, err = p.protection.NewKeeper(view, repo)
 	return j, err
@@ -116,12 +118,18 @@ func (j untaggedJudge) listByAge() (images []untaggedImage, _ error) {
 
 // findLastImages returns the images that stay so that a repository without tags has one: the one that would go
 // last, and the last one with an attachment tag. The first may be no real image, because cosign leaves an untagged
-// manifest behind whenever it signs an image again.
+// manifest behind whenever it signs an image again. Blocked images and their tags do not count.
 func (j untaggedJudge) findLastImages() (last []digest.Digest, _ error) {
+	blocked, err := j.blocks.FindImages(j.view)
+	if err != nil {
+		return nil, err
+	}
+	isBlockedTag := blocked.ListTagNames(func(repo string) bool { return repo == j.repo })
 	hasAttachmentTag := false
 	hasTag, err := j.view.HasTag(j.repo, func(tag string) bool {
-		hasAttachmentTag = oci.AttachedTo(tag) != ""
-		return !hasAttachmentTag
+		isAttachment := oci.AttachedTo(tag) != ""
+		hasAttachmentTag = hasAttachmentTag || isAttachment
+		return !isAttachment && !isBlockedTag[tag]
 	})
 	if hasTag || j.rule.ignores(admin.IgnoreLastImage) || err != nil {
 		return nil, err
@@ -133,7 +141,7 @@ func (j untaggedJudge) findLastImages() (last []digest.Digest, _ error) {
 	for _, image := range images {
 		if subject, err := j.view.DeclaredSubject(j.repo, image.digest); err != nil {
 			return nil, err
-		} else if subject != "" {
+		} else if subject != "" || blocked.Has(j.repo, image.digest) {
 			continue
 		}
 		m, err := j.view.Relations(j.repo, image.digest)

@@ -127,3 +127,15 @@ func SectionForDryRun(featureLevel func() uint32, isValidZone func(string) bool)
 	seal := func(_, text string) ([]byte, error) { return []byte(text), nil } // nothing is stored
 	return New(Config{FeatureLevel: featureLevel, IsValidZone: isValidZone, Seal: seal}).Section()
 }
+
+// ListGrants returns each webhook with who added it, and again with who last changed its URL.
+func (s *Service) ListGrants() (grants []admin.AuthoredGrant, _ error) {
+	hooks, err := s.store.load()
+	for _, h := range hooks {
+		grants = append(grants, admin.AuthoredGrant{Kind: admin.GrantWebhook, Name: h.Name, By: h.AddedBy})
+		if h.URLBy != "" {
+			grants = append(grants, admin.AuthoredGrant{Kind: admin.GrantWebhook, Name: h.Name, By: h.URLBy})
+		}
+	}
+	return grants, err
+}

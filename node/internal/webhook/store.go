@@ -33,6 +33,9 @@ type record struct {
 	Edits int       `json:"edits"` // counts the operators' changes, each of which ends the state "disabled"
 
 	Rewind rewind `json:"rewind,omitzero"` // the latest replay
+
+	AddedBy string `json:"by,omitempty"`    // empty if unknown
+	URLBy   string `json:"urlBy,omitempty"` // who last changed the URL; empty if nobody has
 }
 
 // hook is a stored webhook. Values are shared and must not be modified.
@@ -167,7 +170,11 @@ func (s *store) put(ctx context.Context, p *settings.Plan, w admin.Webhook, keep
 	if old != nil {
 		next = old.record
 		next.Edits++
+		if w.URL != old.URL { // see Normalize
+			next.URLBy = p.Actor()
+		}
 	} else {
+		next.AddedBy = p.Actor()
 		next.ID = rand.Text()
 		if next.Start, err = s.currentHistoryEnd(); err != nil {
 			return err

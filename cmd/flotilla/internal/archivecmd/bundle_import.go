@@ -145,6 +145,9 @@ func printImport(out io.Writer, r admin.BundleImport, isDryRun bool) error {
 	for _, name := range r.Removed {
 		fmt.Fprintf(out, "%sremoved: %s\n", would, cli.QuoteIfUnprintable(name))
 	}
+	for _, name := range r.Blocked {
+		fmt.Fprintf(out, "blocked: %s\n", cli.QuoteIfUnprintable(name))
+	}
 	for _, tag := range r.Incomplete {
 		fmt.Fprintf(out, "not set: %s\n", cli.QuoteIfUnprintable(tag.Name+": "+tag.Reason))
 	}

@@ -1,0 +1,151 @@
+package block
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// Set is the blocks that are in force at one time. The zero value blocks nothing. It is safe for concurrent use.
+type Set struct {
+	byDigest map[digest.Digest][]*admin.Block
+	// lastImages spares a search for each repository while the metadata is unchanged.
+	lastImages *atomic.Pointer[Images]
+}
+
+// NewSet returns the set of blocks, which must not be modified afterwards.
+func NewSet(blocks ...admin.Block) Set {
+	s := Set{byDigest: map[digest.Digest][]*admin.Block{}, lastImages: new(atomic.Pointer[Images])}
+	for i, b := range blocks {
+		for _, d := range b.Digests() {
+			s.byDigest[d] = append(s.byDigest[d], &blocks[i])
+		}
+	}
+	return s
+}
+
+// checkManifest returns ErrDenied if a pull of the manifest d from repo is refused.
+func (s Set) checkManifest(repo string, d digest.Digest) error {
+	for _, b := range s.byDigest[d] {
+		if len(b.OnlyIn) == 0 || slices.Contains(b.OnlyIn, repo) {
+			return oci.NewBlockedError(d, b.Reason)
+		}
+	}
+	return nil
+}
+
+// Images are the stored images that cannot be pulled whole, as of one log entry: the blocked manifests, and all indexes
+// above them. Whatever selects, ranks or counts images asks here, so that a blocked one never passes for a good one.
+// The zero value has none.
+type Images struct {
+	set   Set
+	index uint64 // of the log entry
+	tags  map[imageID][]metadata.TagDetails
+}
+
+type imageID struct {
+	repo   string
+	digest digest.Digest
+}
+
+// FindImages returns the blocked images of all repositories. The result outlasts the view. The search goes up from
+// the blocks, so its cost does not depend on the size of the mesh.
+func (s Set) FindImages(view *metadata.TagView) (Images, error) {
+	if len(s.byDigest) == 0 {
+		return Images{}, nil
+	}
+	if last := s.lastImages.Load(); last != nil && last.index == view.Index {
+		return *last, nil
+	}
+	found := Images{set: s, index: view.Index, tags: map[imageID][]metadata.TagDetails{}}
+	queue, err := s.listDirectUsers(view)
+	if err != nil {
+		return Images{}, err
+	}
+	for ; len(queue) > 0; queue = queue[1:] {
+		image := queue[0]
+		if found.Has(image.repo, image.digest) {
+			continue
+		}
+		relations, err := view.Relations(image.repo, image.digest)
+		if err != nil {
+			return Images{}, err
+		}
+		found.tags[image] = relations.Tags
+		for _, parent := range relations.Parents {
+			queue = append(queue, imageID{image.repo, parent})
+		}
+	}
+	s.lastImages.Store(&found)
+	return found, nil
+}
+
+// listDirectUsers returns the stored manifests that are blocked, and the indexes that list a blocked one, which need
+// not be stored. A block of a layer's digest refuses nothing, so the images with that layer do not count.
+func (s Set) listDirectUsers(view *metadata.TagView) (users []imageID, _ error) {
+	for d := range s.byDigest {
+		err := view.VisitManifestsUsing(d, func(repo string, user digest.Digest) (bool, error) {
+			if s.checkManifest(repo, d) == nil {
+				return true, nil
+			}
+			stored, err := view.StoredBody(repo, user)
+			if user == d || stored.MediaType == oci.TypeIndex || stored.MediaType == oci.TypeDockerList {
+				users = append(users, imageID{repo, user})
+			}
+			return true, err
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return users, nil
+}
+
+// Has reports whether the image d of repo is blocked, in whole or for some platform.
+func (i Images) Has(repo string, d digest.Digest) bool {
+	_, isBlocked := i.tags[imageID{repo, d}]
+	return isBlocked
+}
+
+// HasSelected is Has for a client that pulls only what filter selects. An index that the view cannot read counts as
+// blocked for all platforms.
+func (i Images) HasSelected(view *metadata.TagView, repo string, d digest.Digest, filter oci.WalkFilter) bool {
+	if isBlocked := i.Has(repo, d); !isBlocked || len(filter.Platforms) == 0 {
+		return isBlocked
+	}
+	load := metadata.NewLoader(viewManifests{view}, repo, nil)
+	for v, err := range oci.Walk(context.Background(), d, load, filter) { // reads of a view never wait
+		isRefused := v.State != oci.VisitOtherPlatform && i.set.checkManifest(repo, v.Digest) != nil
+		if isRefused || (err != nil && i.Has(repo, v.Digest)) {
+			return true
+		}
+	}
+	return false
+}
+
+// ListTagNames returns the names of the tags of blocked images, in the repositories that isSelected accepts.
+func (i Images) ListTagNames(isSelected func(repo string) bool) map[string]bool {
+	names := map[string]bool{}
+	for image, tags := range i.tags {
+		if len(tags) == 0 || !isSelected(image.repo) {
+			continue
+		}
+		for _, tag := range tags {
+			names[tag.Name] = true
+		}
+	}
+	return names
+}
+
+// viewManifests lets metadata.NewLoader read inside a view.
+type viewManifests struct{ view *metadata.TagView }
+
+func (v viewManifests) ManifestHere(repo string, d digest.Digest) (metadata.Manifest, error) {
+	return v.view.StoredBody(repo, d)
+}

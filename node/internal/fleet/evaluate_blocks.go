@@ -1,0 +1,78 @@
+package fleet
+
+import (
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
+)
+
+// viewWithBlocks calls fn with a view, and the images that pins treat as blocked. There are none while older members
+// remain, because all members must give a site the same list.
+func (cfg *Config) viewWithBlocks(fn func(*metadata.TagView, block.Images) error) (err error) {
+	var blocks block.Set
+	if cfg.LoadBlocks != nil && cfg.FeatureLevel() >= metadata.LevelRecall {
+		if blocks, err = cfg.LoadBlocks(); err != nil {
+			return err
+		}
+	}
+	return cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+		blocked, err := blocks.FindImages(view)
+		if err != nil {
+			return err
+		}
+		return fn(view, blocked)
+	})
+}
+
+// isBlocked reports whether the tag's image is blocked for one of the platforms of p.
+func (r *repoReader) isBlocked(p *pinResult, tag metadata.TagDetails) bool {
+	if !r.blocked.Has(r.repo, tag.Digest) {
+		return false
+	}
+	filter := oci.WalkFilter{Platforms: sitelist.Image{Platforms: p.Platforms}.ParsePlatforms()}
+	return r.blocked.HasSelected(r.view, r.repo, tag.Digest, filter)
+}
+
+// keepNewestUnblocked is keepNewest, and adds an earlier tag for each that is blocked. A block thus takes no tag from
+// a list. The repositories of a pin that switches together all go back to the version before a blocked one.
+func (r *repoReader) keepNewestUnblocked(p *pinResult, tags []metadata.TagDetails) []metadata.TagDetails {
+	kept := keepNewest(tags, p.Newest)
+	if len(kept) == len(tags) {
+		return kept
+	}
+	var isBlockedElsewhere map[string]bool
+	if p.Together {
+		isBlockedElsewhere = r.blocked.ListTagNames(func(repo string) bool { return repo != r.repo && p.selectsRepository(oci.Components(repo)) })
+	}
+	takesNoRank := func(tag metadata.TagDetails) bool { return isBlockedElsewhere[tag.Name] || r.isBlocked(p, tag) }
+	if !slices.ContainsFunc(kept, takesNoRank) {
+		return kept
+	}
+	all := slices.Concat(kept, keepNewest(slices.DeleteFunc(slices.Clone(tags), takesNoRank), p.Newest))
+	slices.SortFunc(all, compareNewestFirst)
+	return slices.CompactFunc(all, func(a, b metadata.TagDetails) bool { return a.Name == b.Name })
+}
+
+// listBlockedNames returns the tags of the blocked entries among images.
+func listBlockedNames(images []sitelist.Image) (names []sitelist.Name) {
+	for _, image := range images {
+		if image.IsBlocked() {
+			names = append(names, image.Name())
+		}
+	}
+	return names
+}
+
+// ListBlockedTags implements block.Fleet.
+func (c *Centre) ListBlockedTags() (names []sitelist.Name) {
+	for _, p := range c.published.Load().evaluation.pins {
+		for _, repo := range p.repos {
+			names = append(names, listBlockedNames(repo.images)...)
+		}
+	}
+	slices.SortFunc(names, sitelist.Name.Compare)
+	return slices.Compact(names)
+}
