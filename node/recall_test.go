@@ -80,7 +80,7 @@ func TestRecallOffersNoImageThatARuleRefuses(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		const document = `{signers: [{name: release, key: %q}], require: [{repositories: ["pos/**"], tags: [stable], signedBy: [release]}]}`
+		const document = `{signers: [{name: release, keys: %q}], require: [{repositories: ["pos/**"], tags: [stable], signedBy: release}]}`
 		h.applyDocument(fmt.Sprintf(document, pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: key})))
 		tag := h.recallImage("pos/till", bad).Tags[0]
 		if tag.CanRollBack() || !strings.Contains(tag.Remark, "needs a signature") || tag.Sites != "shop-*" {
