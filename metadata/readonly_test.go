@@ -147,7 +147,7 @@ func TestDiskTurnsReadOnly(t *testing.T) {
 				t.Errorf("%s: %v", what, err)
 			}
 		}
-		if leader.hasApplied(t.Context(), n.id, 1) || leader.checkQuorumReachable(t.Context(), []string{leader.id, n.id}) == nil || n.appends.Load() != appends {
+		if leader.HasApplied(t.Context(), n.id, 1) || leader.checkQuorumReachable(t.Context(), []string{leader.id, n.id}) == nil || n.appends.Load() != appends {
 			t.Error("the read-only member counts as one that stores entries")
 		}
 		n.stop()

@@ -97,7 +97,7 @@ func TestABlockReachesPausedAndClosedSitesAndShips(t *testing.T) {
 		}
 		h.awaitUnconfirmed("ship")
 		shop.expectBlocked("stable", bad.digest, platform.digest)
-		h.awaitShop(admin.SiteFailing, sitelist.ReasonBlocked, bad)
+		h.awaitWarning(0, "name a blocked image: 2")
 		h.awaitWarning(0, "may serve its image: 1")
 		if metrics := h.do(0, http.StatusOK, http.MethodGet, "/metrics", nil, "Authorization", "Bearer "+h.token(time.Now())).body; !strings.Contains(string(metrics), "flotilla_block_unconfirmed_sites 1") {
 			t.Error("the metrics do not count the ship")
@@ -113,7 +113,7 @@ func TestABlockReachesPausedAndClosedSitesAndShips(t *testing.T) {
 			t.Error("only the export from before the block may carry its layer")
 		}
 		load(withBlock, admin.ImportOptions{})
-		ship.awaitWarning(0, blockReason)
+		ship.expectBlocked("stable", "v2")
 		inventory, err := ship.webhookClient(0).Inventory(t.Context(), "")
 		if err == nil {
 			_, err = h.webhookClient(0).RecordInventory(t.Context(), "ship", inventory)

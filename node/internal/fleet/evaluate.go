@@ -368,11 +368,13 @@ func (r *repoReader) findAttachments(d digest.Digest, kinds []string) (imageAtta
 	if err != nil {
 		return found, err
 	}
-	all = slices.DeleteFunc(all, func(a metadata.Attached) bool { return r.blocked.Has(r.repo, a.Digest) })
 	if len(all)+len(kinds) > 0 {
 		h := sha256.New()
 		fmt.Fprint(h, strings.Join(kinds, ","))
 		for _, a := range all {
+			if r.blocked.Has(r.repo, a.Digest) {
+				continue
+			}
 			fmt.Fprintln(h, a.Digest, a.Tag)
 			if a.Tag != "" {
 				found.tags = append(found.tags, sitelist.Image{Repo: r.repo, Tag: a.Tag, Digest: a.Digest})

@@ -24,6 +24,7 @@ import (
 
 // Catalog is the metadata that this package reads. metadata.Catalog implements it.
 type Catalog interface {
+	ViewTags(fn func(*metadata.TagView) error) error
 	Sync(ctx context.Context) error
 	Applied() uint64
 	Members() []metadata.Member

@@ -20,11 +20,13 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
 )
@@ -190,6 +192,8 @@ func loadTestProtection(from settings.Reader) (p deletion.Protection, _ error) {
 	}
 	p.IsImmutable, p.IsListed, p.IsSynced = protect("fixed"), protect("listed"), protect("synced")
 	p.IsMirrored = func(repo string) bool { return strings.HasPrefix(repo, "up.example/") }
+	blocks, blocksErr := settings.Compile(blockTable(), from, func(row settings.Row[admin.Block]) (admin.Block, error) { return row.Value, nil })
+	p.Blocks = block.NewSet(blocks...)
 	p.HasListed = func(string) bool { return false }
 	for _, prefix := range []string{"pinned", "bulk"} {
 		selects := protect(prefix)
@@ -200,7 +204,7 @@ func loadTestProtection(from settings.Reader) (p deletion.Protection, _ error) {
 			},
 		})
 	}
-	return p, err
+	return p, cmp.Or(err, blocksErr)
 }
 
 // lift ends the protection of the tags that start with prefix.
