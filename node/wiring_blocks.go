@@ -86,7 +86,7 @@ func (n *Node) openBlocks() *block.Service {
 
 // chooseMirroredImage implements mirror.Config.ChooseImage. It runs for every pull of a mirrored tag.
 func (n *Node) chooseMirroredImage(repo, tag string, atUpstream digest.Digest) digest.Digest {
-	if n.blocks.CountBlocks() == 0 || api.MeshLevel(n.catalog) < metadata.LevelRecall {
+	if n.blocks.CountBlocks() == 0 {
 		return atUpstream
 	}
 	var moves []metadata.TagMove

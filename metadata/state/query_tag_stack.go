@@ -20,14 +20,8 @@ type TagMove struct {
 }
 
 // TagMoves returns the latest moves of a tag, oldest first. The last has its current image. It returns none if the tag
-// does not exist, or is not known to have had another image.
+// does not exist, or is not known to have had another image. It reads only the stored stack, so it is cheap enough for a pull.
 func (v *TagView) TagMoves(repo, tag string) ([]TagMove, error) {
-	if err := v.replayUnlessStored(); err != nil {
-		return nil, err
-	}
-	if v.replayed != nil {
-		return v.listMoves(repo, tag, v.replayed.stacks[repoTag{repo, tag}])
-	}
 	stack, err := getTagStack(v.snapshot, repo, tag)
 	if err != nil {
 		return nil, err
@@ -35,7 +29,7 @@ func (v *TagView) TagMoves(repo, tag string) ([]TagMove, error) {
 	return v.listMoves(repo, tag, stack)
 }
 
-// MovedTags returns TagMoves for each tag of repo that has any.
+// MovedTags returns TagMoves for each tag of repo that has any. In a state without stacks, it reads the whole history.
 func (v *TagView) MovedTags(repo string) (map[string][]TagMove, error) {
 	if err := v.replayUnlessStored(); err != nil {
 		return nil, err

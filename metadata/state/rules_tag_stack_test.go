@@ -13,8 +13,9 @@ import (
 
 func readStableMoves(t *testing.T, r *replica) (moves []TagMove) {
 	t.Helper()
-	must(t, r.ViewTags(func(view *TagView) (err error) {
-		moves, err = view.TagMoves("a", "stable")
+	must(t, r.ViewTags(func(view *TagView) error {
+		moved, err := view.MovedTags("a")
+		moves = moved["stable"]
 		return err
 	}))
 	return moves
