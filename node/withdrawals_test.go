@@ -84,9 +84,9 @@ func TestAHandoverListsSiteTokensSitesAndWebhooks(t *testing.T) {
 		for name, by := range map[string]string{"own": "bob", "redirected": "ann", "filtered": "ann"} {
 			send(by, http.MethodPost, "webhooks", fmt.Sprintf(`{"name":%q,"url":"%s/first"}`, name, receiver.URL))
 		}
-		send("bob", http.MethodPatch, "webhooks/redirected", `{"url":"`+receiver.URL+`/second"}`)
-		send("bob", http.MethodPatch, "webhooks/own", `{"url":"`+receiver.URL+`/second"}`)
-		send("bob", http.MethodPatch, "webhooks/filtered", `{"tags":["v*"]}`)
+		send("bob", http.MethodPatch, "webhooks?name=redirected", `{"url":"`+receiver.URL+`/second"}`)
+		send("bob", http.MethodPatch, "webhooks?name=own", `{"url":"`+receiver.URL+`/second"}`)
+		send("bob", http.MethodPatch, "webhooks?name=filtered", `{"tags":["v*"]}`)
 
 		blocked, blockErr := c.webhookClient(0).BlockName(t.Context(), admin.NewBlockedName{Name: "Bob"}, false)
 		removed, removeErr := c.webhookClient(0).RemoveAccount(t.Context(), "bob", false)

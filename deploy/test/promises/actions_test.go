@@ -141,6 +141,9 @@ var actions = map[string]action{
 
 	"tag-among":        {run: (*world).setTagAmongOthers},
 	"tag-many":         {run: (*world).setManyTags},
+	"undelete-all":     {run: (*world).undeleteRepository},
+	"check-handover":   {run: (*world).checkHandover},
+	"check-members":    {run: (*world).checkUnconfirmedMembers},
 	"await-report":     {run: (*world).awaitIncompleteReport},
 	"await-synced-tag": {run: (*world).awaitSyncedTag},
 	"check-old-key":    {run: (*world).checkReplacedKey},

@@ -113,6 +113,7 @@
 //	steps_faults_test.go      cut links, restarts, passing days and lost files
 //	steps_rollout_test.go     pauses and rollbacks at the shop
 //	steps_blocks_test.go      blocks, and promise 5
+//	steps_leftovers_test.go   what is left beside a blocked image or a blocked name
 //	steps_names_test.go       blocked names, and promise 5
 //	steps_recall_test.go      recalls, staged releases and old bundles
 //	steps_credentials_test.go withdrawn passwords, tokens and sites

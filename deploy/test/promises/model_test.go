@@ -157,6 +157,7 @@ func (w *world) hasManifest(ctx context.Context, repo string, d digest.Digest) (
 type inventory struct {
 	tags      map[name]digest.Digest
 	manifests map[manifestName]image
+	blocked   []blockedImage // no pattern selects their tags
 }
 
 type manifestName struct {
@@ -164,7 +165,9 @@ type manifestName struct {
 	digest digest.Digest
 }
 
-func newInventory() inventory { return inventory{map[name]digest.Digest{}, map[manifestName]image{}} }
+func newInventory() inventory {
+	return inventory{tags: map[name]digest.Digest{}, manifests: map[manifestName]image{}}
+}
 
 func (v inventory) has(repo string, d digest.Digest) bool {
 	_, ok := v.manifests[manifestName{repo, d}]
@@ -178,6 +181,7 @@ func (v inventory) equal(other inventory) bool {
 // readInventory lists the centre. Syncs, pins and retention change it between steps, so the model cannot predict it.
 func (w *world) readInventory(ctx context.Context) (inventory, error) {
 	v := newInventory()
+	v.blocked = w.blocked
 	for repo, manifests := range w.sent {
 		list, err := w.operator().Tags(ctx, repo)
 		if err != nil && statusOf(err) != http.StatusNotFound {
@@ -219,6 +223,9 @@ func signedBy(tag string) digest.Digest {
 // selectTargets returns the selected tags with their signatures.
 func (v inventory) selectTargets(s selection) (targets []target) {
 	for n, d := range v.tags {
+		if slices.ContainsFunc(v.blocked, func(b blockedImage) bool { return v.manifests[manifestName{n.repo, d}].contains(b.Digest) }) {
+			continue
+		}
 		followsImage := signedBy(n.tag) != d && v.has(n.repo, signedBy(n.tag))
 		if matchPattern(s.repo, n.repo) && matchPattern(s.tag, n.tag) && (!followsImage || strings.HasPrefix(s.tag, "sha256-")) {
 			targets = append(targets, v.expandImage(n, d, s)...)

@@ -25,6 +25,7 @@ var documents = map[string]string{
 	"two-copies":   `{pins: [{zone: a, repo: "REPO", tag: "TAG", copies: 2}]}`,
 	"zone-list":    `{pins: [{zone: a, list: pods, names: "REPO:TAG-1\nREPO@DIGEST\nREPO:TAG-2"}]}`,
 	"site-list":    `{sitePins: [{site: "*", list: pods, names: "REPO:TAG-1\nREPO@DIGEST\nREPO:TAG-2"}]}`,
+	"site-newest":  `{sitePins: [{site: "*", repo: "REPO", tag: "TAG", newest: 1, together: true}]}`,
 	"no-syncs":     `{syncs: []}`,
 	"no-upstream":  `{upstreams: []}`,
 	"unusual": `{teams: [{name: tills, folder: tills, admins: [ci]}], settings: {copies: 4, survive: zone, mainZone: b,
