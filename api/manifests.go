@@ -50,6 +50,8 @@ func (s *server) sendManifest(w http.ResponseWriter, r *http.Request, isUse bool
 		d, err := s.resolveMirrored(w, r, repo, ref)
 		if err == nil {
 			err = s.refuseIfBlocked(w, r, repo, d)
+		} else if oci.IsBlocked(err) { // the upstream's reason must reach the sender of a HEAD too
+			addWarningHeader(w, toClientError(err).Message)
 		}
 		if err != nil {
 			return err

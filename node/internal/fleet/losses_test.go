@@ -40,7 +40,7 @@ func TestEveryChangeNamesWhatSitesLose(t *testing.T) {
 			}
 		}
 		got, err := m.nodes[0].PreviewLosses(t.Context(), admin.SiteProposal{}, []admin.DeletionResult{{Repository: "pos/till", Tags: []string{"v2"}}})
-		if err != nil || fmt.Sprint(got) != "{2 [{2 [shop-1 shop-2] 1 [pos/till:v2] 0s}] 0}" {
+		if err != nil || fmt.Sprint(got) != "{2 [{2 [shop-1 shop-2] 1 [pos/till:v2] 0s}] 0 0 []}" {
 			t.Errorf("a deletion: %v, %v", got, err)
 		}
 		shop.wantState(admin.SiteComplete)
