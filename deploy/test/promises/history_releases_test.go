@@ -13,7 +13,7 @@ import (
 const (
 	releaseTag = "live"
 	// releasePin makes the shop switch releaseTag in all of releaseRepos together.
-	releasePin = `{site: shop, list: release, together: true, names: ["shop/till:live", "shop/pay:live", "` + mirroredRepo + `:live"]}`
+	releasePin = `{site: shop, list: release, together: true, names: "shop/till:live\nshop/pay:live\n` + mirroredRepo + `:live"}`
 )
 
 var releaseRepos = [...]string{"shop/till", "shop/pay", mirroredRepo}
