@@ -18,6 +18,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/internal/compare"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
@@ -92,7 +93,8 @@ type Catalog struct {
 		next       []byte // key at which the next pass resumes; nil for the beginning
 	}
 
-	clock clockState
+	clock        clockState
+	stateChecker *compare.Checker
 
 	openedAt  time.Time
 	closeOnce sync.Once
@@ -202,6 +204,7 @@ type Timing struct {
 	Tick     time.Duration // 1 s: interval at which the leader reconciles the voters
 	Alone    time.Duration // 30 s: how long a starting node waits for a leader before it serves without one
 	LinkAge  time.Duration // 24 h: age at which an unused link may expire; HEAD hides it at half this age
+	Compare  time.Duration // 10 min: delay of the first comparison of the members' states, and of the one after a mismatch
 }
 
 func (t Timing) withDefaults() Timing {
@@ -211,6 +214,7 @@ func (t Timing) withDefaults() Timing {
 	}{
 		{&t.Election, 1500 * time.Millisecond},
 		{&t.Commit, 5 * time.Second},
+		{&t.Compare, 10 * time.Minute},
 		{&t.Proof, time.Second},
 		{&t.Far, max(t.Proof, 4*time.Second)},
 		{&t.Stable, 2 * time.Second},

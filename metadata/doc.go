@@ -42,6 +42,7 @@
 //	expire_untagged.go     the retention of each repository, and the tags that go with an image
 //	expire_backfill.go     adds the references that levels below 5 omitted, before expiry
 //	clocks.go              log time, and checks of the leader's clock
+//	compare.go             compares the members' states, with internal/compare
 //	backup.go              backup and restore
 //	backup_local.go        backup without a leader
 //	recover.go             recovery after the permanent loss of a quorum

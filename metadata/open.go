@@ -119,6 +119,7 @@ func (c *Catalog) start() error {
 	if err != nil {
 		return err
 	}
+	c.stateChecker = newStateChecker(c)
 	c.tasks.start(func(ctx context.Context) { // before Raft's first write
 		t := time.NewTicker(time.Second)
 		defer t.Stop()
@@ -220,6 +221,7 @@ func (c *Catalog) startTasks() {
 	c.tasks.start(c.announceCommitsLoop)
 	c.tasks.start(c.announceCommitAfterElectionLoop)
 	c.tasks.start(c.reconcileLoop)
+	c.tasks.start(c.stateChecker.Run)
 	c.tasks.start(c.keepLeaderStreamOpenLoop)
 	c.tasks.start(c.catchUpAfterStart)
 	if c.resync.Load() != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/metadata/internal/compare"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
@@ -55,6 +56,9 @@ func (c *Catalog) PeerHandler() http.Handler {
 	mux.HandleFunc("POST /metadata/applied", c.jsonHandler(c.serveApplied))
 	mux.HandleFunc("POST "+secondZonePath, c.jsonHandler(c.serveSecondZoneAck))
 	mux.HandleFunc("POST "+resignPath, c.jsonHandler(c.serveResign))
+	mux.HandleFunc("POST "+compare.Path, c.jsonHandler(func(ctx context.Context, body []byte) (any, error) {
+		return c.stateChecker.Serve(ctx, body)
+	}))
 	mux.HandleFunc("POST /metadata/restore", c.serveRestore)
 	return mux
 }

@@ -104,8 +104,9 @@ var (
 		"mesh/upstream":              {"api/oci", "node/backoff"},
 		"mesh/upstream/registrytest": {"api/oci"},
 
-		"metadata":                    {"api/progress", "api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff", "metadata/internal/raftnet", "metadata/internal/raftstore"},
+		"metadata":                    {"api/progress", "api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/compare"},
 		"metadata/state":              {"api/oci", "metadata/wire", "node/durable", "node/loglimit"},
+		"metadata/internal/compare":   {"api/oci", "api/peer", "metadata/state", "node/backoff"},
 		"metadata/internal/raftnet":   {"node/loglimit"},
 		"metadata/internal/raftstore": {"metadata/state", "node/durable"},
 		"metadata/wire":               {},

@@ -38,6 +38,7 @@ func (n *Node) membershipFeature() feature {
 		},
 		metrics: n.collectQuorumMetrics,
 		warnings: []health.Source{
+			health.FromLines(health.MetadataMismatch, n.catalog.StateMismatches),
 			health.FromLines(health.MetadataResync, n.metadataResyncWarnings),
 			health.FromLines(health.RecoveryLoss, n.dataDir.LostChangesWarnings),
 			health.FromLines(health.AddressTaken, n.addressTakeoverWarnings),

@@ -117,6 +117,7 @@ func listImageRemedies() []remedyRow {
 	}
 }
 
+// listSettingRemedies has no row for "robot rotate", which needs days to pass: see expiring-robot.txt in deploy/test/promises.
 func listSettingRemedies() []remedyRow {
 	return []remedyRow{
 		{"accounts", "teams in an open mesh", func(a *operatedNode, code string) {
@@ -270,6 +271,7 @@ func listUntestedRemedies() map[string][]string {
 			"link-broken", "isolated", "recovery-loss", "overloaded", "certificate-expiry", "certificate-defect", "tls-reload",
 			"secret-rotation", "metadata-unwritable", "upstream-down", "unclassified", "member-duplicate", "mesh-of-two", "zone-spelling",
 			"issuer-keys", "node-accounts", "node-token-server", "token-server", "audit-log", "blocked-names", "clock-skew", "level-held",
+			"metadata-mismatch",
 		},
 		"the command only shows details, and changes nothing": {
 			"metadata-resync", "blobs-uncounted", "blobs-short", "blobs-in-one-zone", "blobs-unavailable", "pin-blobs-missing", "disk-full",

@@ -45,7 +45,7 @@ type Entry struct {
 // order or batch boundaries.
 func (s *State) ApplyBatch(entries []Entry) []*Result {
 	results := make([]*Result, len(entries))
-	if err := s.applyBatch(entries, results); err != nil {
+	if err := s.applyAndOfferView(entries, results); err != nil {
 		if !errors.Is(err, errStateClosed) {
 			s.Fatal(err)
 		}

@@ -70,6 +70,7 @@
 //	backup_rewrite.go       converts a backup into a snapshot for the target mesh
 //	backup_read.go          reads the blobs, repositories or cluster record of a backup
 //	backup_unlinked.go      the blobs of a backup that manifests reference without a link
+//	hash.go                 the checksum of the state after a chosen command
 //	dryrun.go               previews the effect of further entries
 //	resync_errors.go        errors that require fetching the metadata from the leader
 //
@@ -144,5 +145,5 @@
 //	6  the history, and changes to the number of copies
 //	7  the survival goal, zones and failure domains; the kinds of links; site records; cursors
 //	8  last pulls; deletions that can be undone; tags that keep their age; the audit trail
-//	9  the earlier images of a tag; the comparison of states
+//	9  the earlier images of a tag
 package state

@@ -36,7 +36,7 @@ const LevelZones = 7
 // (rules_undelete.go), tags that keep their age when they are copied, and the audit trail (rules_audit.go).
 const LevelLifecycle = 8
 
-// LevelRecall added the earlier images of a tag, and the comparison of the members' states.
+// LevelRecall added the earlier images of a tag.
 const LevelRecall = 9
 
 // Needs returns the feature level that every member must have before cmd is proposed. A member stops

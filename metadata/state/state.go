@@ -81,6 +81,8 @@ type State struct {
 	roster          atomic.Pointer[Roster]
 	provisional     atomic.Pointer[Roster] // overrides roster in Shown during a resync
 
+	hashRequest atomic.Pointer[hashRequest] // nil unless ExpectHash awaits a command
+
 	waiting struct {
 		sync.Mutex
 		moved chan struct{} // closed when index advances or err is set; nil while there are no waiters

@@ -16,6 +16,7 @@ const (
 	NoQuorum           Code = "no-quorum"
 	MetadataResync     Code = "metadata-resync"
 	RecoveryLoss       Code = "recovery-loss"
+	MetadataMismatch   Code = "metadata-mismatch"
 	AddressTaken       Code = "address-taken"
 	DiskFull           Code = "disk-full"
 	DiskLow            Code = "disk-low"
@@ -114,6 +115,8 @@ var Kinds = []Kind{
 	{Code: MetadataResync, Severity: info, Scope: node, Summary: "the node is fetching all metadata from the leader"},
 	{Code: RecoveryLoss, Severity: critical, Scope: node, Summary: "a recovery may have lost pushes", More: seeStatus},
 	{Code: AddressTaken, Severity: critical, Scope: wholeMesh, Summary: "a member's address belongs to another mesh", More: seeStatus, isWitnessed: true},
+	{Code: MetadataMismatch, Severity: critical, Scope: wholeMesh, Summary: "the members' metadata differs", More: seeStatus, isWitnessed: true,
+		recovery: "the members' metadata is equal again"},
 	{Code: SecretsStolen, Severity: warning, Scope: wholeMesh, Summary: "stolen secrets may still work", More: seeSecrets},
 	{Code: DiskFull, Severity: critical, Scope: node, Summary: "pushes are refused", More: seeStatus,
 		recovery: "pushes are accepted again"},

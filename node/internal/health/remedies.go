@@ -75,6 +75,9 @@ func (k Kind) Remedy() string {
 		return "let more members vote, or add nodes until three zones have about as many; the votes then move by themselves"
 	case Quotas:
 		return "delete images or raise the quota with flotilla quota set, or correct its patterns; flotilla quota list shows the usage"
+	case MetadataMismatch:
+		return "test the memory and the disk of a node that differs; without a majority, start the members that are down, " +
+			"or compare the nodes' tags and replace the wrong node"
 	case ZoneSpelling:
 		return "give the nodes of one zone the same --zone"
 	case IssuerKeys:

@@ -1,0 +1,75 @@
+package compare
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata/state"
+)
+
+func TestDecide(t *testing.T) {
+	for _, row := range []struct {
+		name   string
+		voters int
+		rounds string // the sums of the members a, b, ... in each round; - abstains
+		want   string // outvoted, unconfirmed and groups after the last round
+	}{
+		{"all agree", 3, "111", "[] [] []"},
+		{"one abstains", 3, "11-", "[] [] []"},
+		{"one differs", 3, "211", "[a] [] []"},
+		{"two of five differ", 5, "12131", "[b d] [] []"},
+		{"all differ", 3, "123", "[] [] [[a] [b] [c]]"},
+		{"the largest group is no quorum", 5, "112--", "[] [] [[a b] [c]]"},
+		{"a mesh of two", 1, "12", "[] [] [[a] [b]]"},
+		{"non-voters have copied a wrong leader", 3, "21122", "[] [] [[a d e] [b c]]"},
+		{"a non-voter differs", 3, "1112", "[d] [] []"},
+		{"repaired", 3, "211 111", "[] [] []"},
+		{"silence confirms no repair", 3, "211 -11 -11", "[] [a] []"},
+		{"a member alone confirms no repair", 3, "211 2--", "[] [a] []"},
+		{"silence ends no tie", 3, "12- 1-1", "[] [] [[a] [b]]"},
+		{"a third member ends a tie", 3, "12- 121", "[b] [] []"},
+	} {
+		ids := strings.Split("abcde", "")
+		var v verdict
+		for round := range strings.FieldsSeq(row.rounds) {
+			sums := map[string]string{}
+			for i, sum := range round {
+				if sum != '-' {
+					sums[ids[i]] = string(sum)
+				}
+			}
+			v = decide(sums, ids[:row.voters], v)
+		}
+		if got := fmt.Sprint(v.Outvoted, v.Unconfirmed, v.Groups); got != row.want {
+			t.Errorf("%s: got %s, want %s", row.name, got, row.want)
+		}
+	}
+}
+
+func TestRemovalEndsFindings(t *testing.T) {
+	v := verdict{Unconfirmed: []string{"c"}, Groups: [][]string{{"a", "b"}, {"d"}}}
+	if got := v.withoutRemoved(map[string]string{"a": "n1", "b": "n2"}); !got.isClean() {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestOtherVersionsAbstain(t *testing.T) {
+	body := fmt.Appendf(nil, `{"step": "announce", "requestId": "x", "level": %d}`, state.FeatureLevel+1)
+	if _, err := New(Config{}).Serve(t.Context(), body); !errors.Is(err, oci.ErrUnsupported) {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestRoundsBackOffWhileAMemberDiffers(t *testing.T) {
+	c := New(Config{ID: "a", FirstDelay: time.Hour, Replace: func(error) { t.Error("replaced after a round that it has missed") }})
+	for _, hours := range []time.Duration{1, 2, 4, 6, 6} {
+		c.acceptVerdict("x", verdict{Outvoted: []string{"a"}})
+		if c.delay != hours*time.Hour || c.isDue() {
+			t.Errorf("the next round is in %v, want %d hours", c.delay, hours)
+		}
+	}
+}
