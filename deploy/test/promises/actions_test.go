@@ -113,6 +113,8 @@ var actions = map[string]action{
 	"drain":             {run: (*world).drainNode},
 	"replace-node":      {run: (*world).replaceNode},
 
+	"renew-robot":  {run: (*world).renewExpiringRobot},
+	"tag-form":     {run: (*world).submitTagForm},
 	"mount":        {run: (*world).pushWithMounts},
 	"move-back":    {run: (*world).moveTagBack},
 	"undelete-tag": {run: (*world).undeleteTag},

@@ -101,6 +101,8 @@
 //	generate_test.go          the state machine that makes a script of a seed
 //	draw_test.go              the arguments of each action
 //	steps_images_test.go      pushes, pulls, tags and deletions
+//	steps_pages_test.go       the forms that set and promote a tag
+//	steps_remedies_test.go    remedies of warnings that take days to appear
 //	steps_admin_test.go       pins, syncs, settings and backups
 //	steps_edits_test.go       "set" for upstreams, syncs and webhooks
 //	steps_webhook_test.go     a webhook, its receiver and replays

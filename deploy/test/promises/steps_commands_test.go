@@ -41,9 +41,15 @@ func buildProgram(t *testing.T) string {
 
 // runCommand runs flotilla in the world's folder. Its clock does not leap, so no days may have passed.
 func (w *world) runCommand(ctx context.Context, m *machine, line string) error {
+	return w.runCommandWith(ctx, m, []string{"FLOTILLA_SECRET_FILE=" + m.SecretFile}, line)
+}
+
+// runCommandWith adds variables, and has the robot's password as its input. A saved login also works after days have passed.
+func (w *world) runCommandWith(ctx context.Context, m *machine, variables []string, line string) error {
 	cmd := exec.CommandContext(ctx, w.program, strings.Fields(line)...)
 	cmd.Dir = w.dir
-	cmd.Env = []string{"HOME=" + w.dir, "FLOTILLA_SERVER=" + m.registry.url, "FLOTILLA_SECRET_FILE=" + m.SecretFile}
+	cmd.Env = append([]string{"HOME=" + w.dir, "FLOTILLA_SERVER=" + m.registry.url}, variables...)
+	cmd.Stdin = strings.NewReader(m.registry.password)
 	output, err := cmd.CombinedOutput()
 	lastWords := string(output[max(0, len(output)-200):])
 	switch {
