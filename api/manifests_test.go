@@ -57,6 +57,9 @@ func TestPushManifest(t *testing.T) {
 							"Content-Type": row.mediaType, "Content-Length": fmt.Sprint(len(row.body)),
 							"Docker-Content-Digest": d.String(), "ETag": `"` + d.String() + `"`, "Warning": "",
 						}
+						if ref == "latest" {
+							want["Cache-Control"] = "no-cache"
+						}
 						for _, accept := range []string{"", "*/*", oci.TypeIndex, "application/json"} {
 							if got := n.do(t, "GET", path, head{"Accept": accept}, nil).want(t, 200, want).body; got != row.body {
 								t.Errorf("Accept %q: got other bytes than were pushed", accept)
