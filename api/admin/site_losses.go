@@ -18,6 +18,8 @@ type SiteLosses struct {
 	Groups []SiteLoss `json:"groups,omitempty"` // the 20 with the most sites
 	// Delayed counts those of Sites that are paused, held or out of touch, and so lose the tags only later.
 	Delayed int `json:"delayed,omitempty"`
+	// Warnings name the patterns of an edit that match no repository.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // SiteLoss is a group of sites that lose the same tags after the same time.

@@ -46,6 +46,7 @@ func TestEverySectionWarnsOfPatternsThatNearlyMatch(t *testing.T) {
 		"sitePins: [{site: shop, repo: %q}]",
 		"quota set %s 1GiB",
 		"edge set shop --yes --allow %s",
+		"edge set shop --dry-run --allow %s",
 		"edge add shop --replace --allow %s",
 	} {
 		for _, pattern := range []string{"hr", "hr/*", "registry.example/hr/**", "registry.example/hr"} {
@@ -56,6 +57,7 @@ func TestEverySectionWarnsOfPatternsThatNearlyMatch(t *testing.T) {
 	for document, advice := range map[string]string{
 		"upstreams: [{host: hub.test, offline: true, deny: [acme, hr]}]": "acme/**",
 		"anonymous: {pull: [hub.test/acme, hub.test/hr/**, future/**]}":  "hub.test/acme/**",
+		"syncs: [{repo: hub.test/acme}]":                                 "hub.test/acme/**",
 		"teams: [{name: hr, folder: registry.example/hr}]":               "hr/**",
 	} {
 		expectAdvice(document, advice)

@@ -34,6 +34,11 @@ func confirmSiteLosses(c *cobra.Command, mesh *client.Client, confirm cli.Confir
 	if err != nil {
 		return err
 	}
+	if confirm.DryRun { // the change itself prints them
+		for _, warning := range losses.Warnings {
+			fmt.Fprintln(c.ErrOrStderr(), "warning:", warning)
+		}
+	}
 	asks := losses.Sites > 0 && !confirm.Yes && !confirm.DryRun && cli.IsInteractive(c)
 	printSiteLosses(c.ErrOrStderr(), losses, !asks && !confirm.DryRun)
 	if asks {

@@ -27,7 +27,7 @@ func (c *Centre) PreviewLosses(ctx context.Context, proposal admin.SiteProposal,
 		return admin.SiteLosses{}, err
 	}
 	after, pinErr := c.evaluateProposedPins(ctx, before, proposal)
-	edited, editErr := c.editProposedSites(ctx, proposal)
+	edited, warnings, editErr := c.editProposedSites(ctx, proposal)
 	views, err := c.viewSites(before, admin.SiteSelector{Site: "*"})
 	if err := cmp.Or(pinErr, editErr, err); err != nil {
 		return admin.SiteLosses{}, err
@@ -46,7 +46,9 @@ func (c *Centre) PreviewLosses(ctx context.Context, proposal admin.SiteProposal,
 		}
 		tally.addSite(v, after.contentFor(next), v.site.gracePeriod()-next.gracePeriod(), grace)
 	}
-	return tally.summarize(), nil
+	losses := tally.summarize()
+	losses.Warnings = warnings
+	return losses, nil
 }
 
 // evaluateProposedPins returns the evaluation that would follow current.
@@ -100,28 +102,29 @@ func (c *Centre) listProposedPins(ctx context.Context, proposal admin.SitePropos
 	return kind.List(plan)
 }
 
-// editProposedSites returns, by name, copies of the sites that the proposal edits.
-func (c *Centre) editProposedSites(ctx context.Context, proposal admin.SiteProposal) (map[string]*site, error) {
+// editProposedSites returns, by name, copies of the sites that the proposal edits, and the warnings about its patterns.
+func (c *Centre) editProposedSites(ctx context.Context, proposal admin.SiteProposal) (map[string]*site, []string, error) {
 	if proposal.Edit == nil {
-		return nil, nil
+		return nil, nil, nil
 	}
 	edit := *proposal.Edit
 	edited := map[string]*site{}
 	selected, err := c.syncAndSelect(ctx, proposal.Sites)
 	if err := cmp.Or(c.checkEdit(edit), err); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	if edit.Allow, _, err = c.resolveRights(ctx, edit.Allow); err != nil {
-		return nil, err
+	var warnings []string
+	if edit.Allow, warnings, err = c.resolveRights(ctx, edit.Allow); err != nil {
+		return nil, nil, err
 	}
 	for _, s := range selected {
 		profile, err := applyEdit(s.SiteProfile, edit)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		edited[s.name] = &site{name: s.name, siteRecord: siteRecord{SiteProfile: profile}, allow: parseRights(profile.Allow)}
 	}
-	return edited, nil
+	return edited, warnings, nil
 }
 
 // lossTally groups sites by what they lose.

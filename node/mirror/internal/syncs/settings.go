@@ -172,6 +172,8 @@ func (k syncKind) Put(_ context.Context, p *settings.Plan, s admin.Sync) error {
 	if old, err := k.findPlan(p, s.Repo); err == nil {
 		warnOfWiderSync(p, old.Sync, s)
 	}
+	var resolved settings.PatternResolver // Normalize has given the pattern the mesh's names
+	resolved.ResolveFolderRule(p, "", []string{s.Repo}, false)
 	if !u.IsOnline() {
 		p.Warnf("%s is not asked now: the sync begins once it is", u.Host)
 	}
