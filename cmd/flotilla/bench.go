@@ -45,6 +45,7 @@ Workloads:` + about.String(),
 	f.BoolVar(&o.Quick, "quick", false, "use small sizes, to check that everything works")
 	f.BoolVar(&o.JSON, "json", false, "print the report as JSON")
 	f.BoolVar(&o.InsecureTLS, "insecure-tls", false, "do not verify certificates")
+	f.BoolVar(&o.HTTP2, "http2", false, "use one HTTP/2 connection to each node, instead of HTTP/1.1; requires https://")
 	f.IntVar(&o.Rounds, "rounds", 0, fmt.Sprintf("measured rounds of each workload (default %d)", d.Rounds))
 	f.IntVar(&o.Workers, "workers", 0, fmt.Sprintf("concurrent clients, for workloads with several (default %d)", d.Workers))
 	cli.AddDurationFlag(f, &o.Duration, "duration", 0, fmt.Sprintf("length of a round, for workloads that count requests (default %s)", d.Duration))

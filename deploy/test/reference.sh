@@ -2,7 +2,13 @@
 # The registry that the benchmarks compare with.
 
 # reference_start: the reference registry with a file system below it, deletes on, and nothing that costs it time.
+# With the scheme https, it uses $work/server.crt, and requires a login from $work/htpasswd.
 reference_start() {
+  local tls='' auth=''
+  if [[ $scheme == https ]]; then
+    tls=", tls: {certificate: $work/server.crt, key: $work/server.key}"
+    auth="auth: {htpasswd: {realm: bench, path: $work/htpasswd}}"
+  fi
   free_port && reference=127.0.0.1:$port
   cat >"$work/reference.yml" <<END
 version: 0.1
@@ -11,7 +17,8 @@ storage:
   filesystem: {rootdirectory: $work/reference}
   delete: {enabled: true}
   cache: {blobdescriptor: inmemory}
-http: {addr: "$reference", secret: bench}
+http: {addr: "$reference", secret: bench$tls}
+$auth
 END
   OTEL_TRACES_EXPORTER=none spawn reference registry serve "$work/reference.yml"
 }

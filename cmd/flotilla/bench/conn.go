@@ -39,6 +39,7 @@ type session struct {
 	tls   *tls.Config
 	dial  dialFunc
 	conns map[string]*bufferedConn // keyed by scheme and host
+	http2 *http.Transport          // replaces conns; nil for HTTP/1.1
 	buf   []byte
 }
 
@@ -127,6 +128,9 @@ func (a response) location() (*url.URL, error) {
 // roundTrip sends one request and reads its response. The connection is kept for the next request,
 // unless an error occurred or the server will close it.
 func (s *session) roundTrip(ctx context.Context, rq request) (response, error) {
+	if s.http2 != nil {
+		return s.roundTripHTTP2(ctx, rq)
+	}
 	l, err := s.connFor(ctx, rq.url)
 	if err != nil {
 		return response{}, err
@@ -152,15 +156,20 @@ func (s *session) roundTripOn(l *bufferedConn, rq request) (a response, keep boo
 		}
 		return a, false, err
 	}
+	a, isWhole, err := s.readBody(rq, resp)
+	return a, isWhole && writeErr == nil && !resp.Close, err
+}
+
+// readBody passes the body of an expected response to the request's sink, and keeps the start of any other.
+func (s *session) readBody(rq request, resp *http.Response) (a response, isWhole bool, err error) {
 	a = response{status: resp.StatusCode, header: resp.Header, url: rq.url}
 	if a.status != rq.wantStatus {
 		text, err := io.ReadAll(io.LimitReader(resp.Body, maxErrorText))
 		a.text = strings.Join(strings.Fields(string(text)), " ")
-		whole := err == nil && len(text) < maxErrorText
-		return a, whole && writeErr == nil && !resp.Close, nil
+		return a, err == nil && len(text) < maxErrorText, nil
 	}
 	a.size, err = s.copyBody(rq.sink, resp.Body)
-	return a, writeErr == nil && !resp.Close, err
+	return a, err == nil, err
 }
 
 func readResponse(r *bufio.Reader, method string) (*http.Response, error) {
@@ -273,6 +282,9 @@ func (s *session) closeConn(u *url.URL) {
 
 // close closes all connections. The next request opens a new one.
 func (s *session) close() {
+	if s.http2 != nil {
+		s.http2.CloseIdleConnections()
+	}
 	for key, l := range s.conns {
 		l.Close()
 		delete(s.conns, key)

@@ -14,6 +14,8 @@
 // deduplicate it. Pulled digests are verified only where a workload says so. One response with a
 // wrong status fails its cell permanently, and Run then returns an error.
 //
+// With Options.HTTP2 it does use that Transport (conn_http2.go), as the common clients do.
+//
 // A workload (workload.go) is three nested functions: the first sets up a target, the second
 // prepares a round, and the third is timed. Everything that is pushed is recorded in the target's
 // ledger before the request is sent. The cleanup (cleanup.go) works from the ledger, also after an

@@ -20,6 +20,7 @@ type Options struct {
 	// or "" for none.
 	PIDs        []string
 	InsecureTLS bool // accept any certificate
+	HTTP2       bool // all workers share one HTTP/2 connection to each node
 	// Settle waits after each turn until the processes in PIDs are idle, and counts their CPU time until
 	// then. Work that a registry defers would otherwise slow the next target, and be missing from its own.
 	Settle bool

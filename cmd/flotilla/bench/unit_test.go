@@ -300,6 +300,28 @@ func TestTLSAndCredentials(t *testing.T) {
 	}
 }
 
+func TestHTTP2(t *testing.T) {
+	for _, isOffered := range []bool{true, false} {
+		r := emptyRegistry()
+		r.user = "me:secret"
+		r.Server = httptest.NewUnstartedServer(r)
+		r.EnableHTTP2 = isOffered
+		r.StartTLS()
+		defer r.Close()
+		o := tiny(strings.Replace(r.URL, "//", "//me:secret@", 1))
+		o.Workloads = []string{"push-chunked", "range-get", "image-pull"}
+		o.InsecureTLS = true
+		o.HTTP2 = true
+		err := Run(t.Context(), o, &strings.Builder{})
+		if isOffered && (err != nil || r.left() != nothingLeft) {
+			t.Errorf("%v; left behind: %s", err, r.left())
+		}
+		if !isOffered && (err == nil || !strings.Contains(err.Error(), "answered with HTTP/1.1")) {
+			t.Errorf("a server without HTTP/2: %v", err)
+		}
+	}
+}
+
 // The workers of one target spread over its nodes.
 func TestSeveralNodes(t *testing.T) {
 	r := newRegistry(t)

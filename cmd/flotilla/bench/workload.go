@@ -110,6 +110,12 @@ func newTargetState(o *Options, t *target, prefix string, c *blobGenerator) *tar
 		}
 		st.sessions = append(st.sessions, s)
 	}
+	if o.HTTP2 {
+		transport := newHTTP2Transport(o.InsecureTLS, st.sessions[0].dial)
+		for _, s := range st.sessions {
+			s.http2 = transport
+		}
+	}
 	return st
 }
 
