@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -22,7 +23,11 @@ const (
 	sendfileChunkSize = 4 << 20
 	// smallCopyBufferSize is part of baseWeight, and fills one TLS record.
 	smallCopyBufferSize = 16 << 10
+	// largeCopyBufferSize leaves room for HTTP/2's frame headers in one batch of eight TLS records.
+	largeCopyBufferSize = writeChunkSize - 4<<10
 )
+
+var largeCopyBuffers = sync.Pool{New: func() any { return new([largeCopyBufferSize]byte) }}
 
 // deadlineWriter is the http.ResponseWriter of every handler. It counts bytes, and sets a deadline
 // only for the duration of each write. A transfer may therefore take hours while it makes progress,
@@ -88,7 +93,7 @@ func (w *deadlineWriter) ReadFrom(src io.Reader) (n int64, err error) {
 	defer func() { w.err = err }()
 	to, ok := w.ResponseWriter.(io.ReaderFrom)
 	from, _ := src.(*io.LimitedReader)
-	if ok && from != nil {
+	if ok && from != nil && !w.isTLS {
 		if _, ok := from.R.(syscall.Conn); ok {
 			return w.sendFile(to, from)
 		}
@@ -97,16 +102,20 @@ func (w *deadlineWriter) ReadFrom(src io.Reader) (n int64, err error) {
 		return io.Copy(struct{ io.Writer }{w}, src)
 	}
 	// A slow client holds the buffer for its whole download, so only the first of a crowd get a large one.
-	size := min(max(from.N, 1), 2*smallCopyBufferSize)
-	if from.N > sendfileChunkSize {
-		size = writeChunkSize
+	weight := int64(largeCopyBufferSize)
+	if w.isTLS {
+		weight *= 2 // for the batch of records
 	}
-	if size > smallCopyBufferSize && w.lease.TryGrowIfAmple(size) {
-		defer w.lease.Shrink(size)
-	} else {
-		size = min(size, smallCopyBufferSize)
+	if from.N > 2*smallCopyBufferSize && w.lease.TryGrowIfAmple(weight) {
+		defer w.lease.Shrink(weight)
+		buffer := largeCopyBuffers.Get().(*[largeCopyBufferSize]byte)
+		n, err = io.CopyBuffer(shortWriteFlusher{w, from}, src, buffer[:])
+		if err == nil { // after a failed write, HTTP/2 may still read the buffer
+			largeCopyBuffers.Put(buffer)
+		}
+		return n, err
 	}
-	return io.CopyBuffer(shortWriteFlusher{w, from}, src, make([]byte, size))
+	return io.CopyBuffer(shortWriteFlusher{w, from}, src, make([]byte, min(max(from.N, 1), smallCopyBufferSize)))
 }
 
 // responseBufferSize is the size in bytes of net/http's write buffer. A shorter write stays there until a flush.
@@ -130,12 +139,8 @@ func (f shortWriteFlusher) Write(p []byte) (int, error) {
 }
 
 func (w *deadlineWriter) sendFile(to io.ReaderFrom, from *io.LimitedReader) (n int64, err error) {
-	chunkSize := int64(sendfileChunkSize)
-	if w.isTLS { // a TLS connection is unusable after a deadline interrupts a record
-		chunkSize = writeChunkSize
-	}
 	for from.N > 0 {
-		want := min(from.N, chunkSize)
+		want := min(from.N, sendfileChunkSize)
 		w.setWriteDeadline()
 		m, err := to.ReadFrom(&io.LimitedReader{R: from.R, N: want})
 		w.clearWriteDeadline()

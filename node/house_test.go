@@ -137,7 +137,8 @@ var (
 		"node/internal/census":      {"node/internal/cached", "api/admin", "api/oci", "api/peer", "mesh/ring", "metadata", "node/backoff"},
 		"node/internal/catalogtest": {"deploy/test/simnet", "metadata"},
 		"node/internal/prefetch":    {"node/internal/cached", "api/progress", "api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror", "node/backoff", "node/internal/deletion"},
-		"node/internal/port":        {"api/oci", "api/textfile", "node/durable"},
+		"node/internal/tlsbatch":    {},
+		"node/internal/port":        {"api/oci", "api/textfile", "node/durable", "node/internal/tlsbatch"},
 		"node/internal/edge":        {"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/backoff", "node/internal/sealed"},
 		"node/internal/fleet":       {"api/admin", "api/auth", "api/inspect", "api/oci", "api/peer", "api/settings", "api/sitelist", "api/textfile", "metadata", "node/backoff", "node/internal/deletion"},
 		"node/internal/webhook":     {"node/internal/cached", "api/admin", "api/oci", "api/peer", "api/settings", "mesh/upstream", "metadata", "node/backoff", "node/internal/upstreams", "node/internal/sealed"},
@@ -174,7 +175,7 @@ var (
 		},
 		"node/mirror/internal/work": {"api/oci"},
 
-		"node/trust": {"api/oci", "api/textfile", "metadata", "node/durable", "node/loglimit"},
+		"node/trust": {"api/oci", "api/textfile", "metadata", "node/durable", "node/loglimit", "node/internal/tlsbatch"},
 	}
 	homes = map[string][]string{
 		"github.com/hashicorp/memberlist":     {"mesh/gossip"},

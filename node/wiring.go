@@ -308,7 +308,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 	serve := func() error { return n.publicServer.Serve(n.publicLn) }
 	if n.certs != nil {
 		n.certs.Attach(n.publicServer)
-		serve = func() error { return n.publicServer.ServeTLS(n.publicLn, "", "") }
+		serve = func() error { return port.ServeTLS(n.publicServer, n.publicLn) }
 	}
 	n.log.Info("serving", "name", n.cfg.Name, "id", n.id(), "zone", n.cfg.Zone, "listen", n.publicLn.Addr().String(), "peers", n.peerAddr, "gossip", n.members.Address(), "data", n.cfg.Data)
 	n.running.Go(func() {

@@ -15,7 +15,6 @@ type peerConn struct {
 	trust   *Trust
 	inbound bool   // accepted by this node, not dialled
 	peerID  string // ID of the remote node, set after the handshake
-	batch   recordBatch
 }
 
 // trackConn registers an HTTP connection, so that it is closed when the remote node stops being a

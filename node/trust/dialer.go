@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/internal/tlsbatch"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
@@ -84,7 +85,7 @@ func (d *Dialer) dialWith(ctx context.Context, connect func(context.Context, str
 		protos = append(protos, ProtoRaft) // fallback for older nodes without compression
 	}
 	var peer Identity
-	raw := &peerConn{Conn: conn, trust: d.Trust}
+	raw := &peerConn{Conn: tlsbatch.NewConn(conn), trust: d.Trust}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	tc, err := d.Trust.Handshake(ctx, tls.Client, raw, protos, func(who Identity, proto string) error {
@@ -111,7 +112,6 @@ func (d *Dialer) dialWith(ctx context.Context, connect func(context.Context, str
 // Client returns an HTTP client for URLs of the form https://ID/path. It uses HTTP/1.1, because one
 // connection per transfer moves bulk data faster than multiplexed streams.
 func (d *Dialer) Client(strict bool) *http.Client {
-	batches := newBatchPool()
 	return &http.Client{
 		Transport: requestIDTransport{&http.Transport{
 			DialTLSContext: func(ctx context.Context, _, hostport string) (net.Conn, error) {
@@ -123,7 +123,7 @@ func (d *Dialer) Client(strict bool) *http.Client {
 				if err != nil {
 					return nil, err
 				}
-				return newBatchingConn(conn, batches), nil
+				return tlsbatch.Client(conn), nil
 			},
 			MaxIdleConnsPerHost:   256, // a handshake costs more than an idle connection
 			IdleConnTimeout:       90 * time.Second,

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/node/internal/tlsbatch"
 	"github.com/flotilla-registry/flotilla/node/loglimit"
 )
 
@@ -131,7 +132,7 @@ func (p *Port) handleConn(conn net.Conn) {
 	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
 	defer cancel()
 	var peer Identity
-	raw := &peerConn{Conn: conn, trust: p.trust, inbound: true}
+	raw := &peerConn{Conn: tlsbatch.NewConn(conn), trust: p.trust, inbound: true}
 	// The server's order decides. ProtoCall comes first, because callers also offer HTTP for older
 	// nodes.
 	tc, err := p.trust.Handshake(ctx, tls.Server, raw, []string{ProtoCall, ProtoRaftDeflated, ProtoRaft, ProtoHTTP}, func(who Identity, proto string) error {

@@ -200,8 +200,8 @@ func idleDelay(conn net.Conn) time.Duration {
 func closeWithoutTLSAlert(conn net.Conn) { _ = unwrapTLS(conn).Close() }
 
 func unwrapTLS(conn net.Conn) net.Conn {
-	if secure, ok := conn.(*tls.Conn); ok {
-		return secure.NetConn()
+	if secure, ok := conn.(interface{ NetConn() net.Conn }); ok { // TLS, and the batches below it
+		return unwrapTLS(secure.NetConn())
 	}
 	return conn
 }

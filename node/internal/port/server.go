@@ -1,6 +1,7 @@
 package port
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/internal/tlsbatch"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
@@ -81,6 +83,17 @@ func NewServer(h http.Handler, log *slog.Logger) *http.Server {
 		},
 		ErrorLog: stdlog.New(serverLog{log}, "", 0),
 	}
+}
+
+// ServeTLS serves with the certificates that are attached to server, and sends large responses in batches of records.
+// The server must have a ConnContext, which gets the TCP connection.
+func ServeTLS(server *http.Server, ln net.Listener) error {
+	withConn := server.ConnContext
+	server.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
+		return tlsbatch.ConnContext(withConn(ctx, unwrapTLS(conn)), conn)
+	}
+	server.Handler = tlsbatch.Handler(server.Handler)
+	return server.ServeTLS(tlsbatch.Listener(ln), "", "")
 }
 
 // serverLog takes the messages of net/http. All but the panic of a handler are about broken clients.
