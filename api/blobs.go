@@ -169,9 +169,14 @@ func serveBytes(w http.ResponseWriter, r *http.Request, d digest.Digest, content
 	if !isPlainRequest(r) {
 		return serveContent(w, r, d, bytes.NewReader(content))
 	}
-	writeFullContentHeader(w, d, int64(len(content)))
-	if r.Method == http.MethodHead {
-		return nil
+	switch {
+	case r.Method == http.MethodHead:
+		return serveHeadFromSize(w, r, d, int64(len(content)))
+	case len(content) > maxBufferedBodySize:
+		writeFullContentHeader(w, d, int64(len(content)))
+	default: // net/http adds the Content-Length; as the ninth header, it would make the map grow, and its copy too
+		setDigestHeaders(w.Header(), d)
+		w.Header().Set("Accept-Ranges", "bytes")
 	}
 	_, err := w.Write(content)
 	return err

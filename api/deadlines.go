@@ -21,6 +21,8 @@ const (
 	// read at least writeChunkSize.
 	writeChunkSize    = 128 << 10
 	sendfileChunkSize = 4 << 20
+	// maxBufferedBodySize is how much of a body net/http keeps before it sends the header, with either protocol.
+	maxBufferedBodySize = 2 << 10
 	// smallCopyBufferSize is part of baseWeight, and fills one TLS record.
 	smallCopyBufferSize = 16 << 10
 	// largeCopyBufferSize leaves room for HTTP/2's frame headers in one batch of eight TLS records.
@@ -39,6 +41,7 @@ type deadlineWriter struct {
 	idleTimeout  time.Duration
 	drainTimeout time.Duration // see limitBodyDrain
 	isTLS        bool
+	isBuffered   bool // no writer between this one and net/http flushes
 	body         *deadlineBody
 	lease        *admission.Lease
 	isAborted    atomic.Bool
@@ -55,7 +58,7 @@ func newDeadlineWriter(w http.ResponseWriter, r *http.Request, idleTimeout time.
 	b.isComplete.Store(r.Body == nil || r.Body == http.NoBody)
 	return &deadlineWriter{
 		ResponseWriter: w, control: control, idleTimeout: idleTimeout, drainTimeout: idleTimeout,
-		isTLS: r.TLS != nil, body: b, lease: &requestStateFrom(r).lease,
+		isTLS: r.TLS != nil, isBuffered: true, body: b, lease: &requestStateFrom(r).lease,
 	}
 }
 
@@ -75,6 +78,11 @@ func (w *deadlineWriter) WriteHeader(status int) {
 // Write sends p in chunks, each with its own deadline.
 func (w *deadlineWriter) Write(p []byte) (n int, err error) {
 	w.defaultToStatusOK()
+	if w.isBuffered && w.written == 0 && len(p) <= maxBufferedBodySize { // prepareFinalFlush sets its deadline
+		n, err = w.ResponseWriter.Write(p)
+		w.written += int64(n)
+		return n, err
+	}
 	for err == nil && n < len(p) {
 		var m int
 		w.setWriteDeadline()

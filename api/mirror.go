@@ -219,6 +219,9 @@ func (s *server) withHostPrefixRewrite(h http.Handler) http.Handler {
 
 // moveHostIntoRepoName converts /HOST/v2/... to /v2/HOST/..., and reports false for any other URL.
 func (s *server) moveHostIntoRepoName(u *url.URL) (*url.URL, bool) {
+	if strings.HasPrefix(u.Path, "/v2/") {
+		return nil, false
+	}
 	host, rest, found := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/v2")
 	looksLikeHost := host == "localhost" || strings.ContainsAny(host, ".:_") // needed because the wildcard upstream matches any name
 	host = strings.ReplaceAll(host, ":", "_")                                // repository names write a port as _PORT

@@ -271,6 +271,7 @@ func (s *server) wrapEndpoint(route string, handlers methodHandlers) http.Handle
 		finishReports := func(bool) {}
 		if strings.HasPrefix(r.URL.Path, "/flotilla/v1/") { // below w, so that logs and metrics have the real status
 			w.ResponseWriter, r, finishReports = progress.ServeWithBody(rw, r, w.body.isComplete.Load)
+			w.isBuffered = false
 			defer finishReports(false) // after a panic
 		}
 		err := s.admitAndDispatch(w, r, state, route, handlers)
@@ -401,7 +402,7 @@ var requestIDGrammar = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 // getOrCreateRequestID returns the client's X-Request-Id if it is safe to log, and a random ID
 // otherwise.
 func getOrCreateRequestID(r *http.Request) string {
-	if id := r.Header.Get("X-Request-Id"); requestIDGrammar.MatchString(id) {
+	if id := r.Header.Get("X-Request-Id"); id != "" && requestIDGrammar.MatchString(id) {
 		return id
 	}
 	return rand.Text()

@@ -263,9 +263,18 @@ func (c *Catalog) votersAndNonVoters() (voters, others []string) {
 	return voters, others
 }
 
-func (c *Catalog) isSoleVoter() bool {
-	voters, _ := c.votersAndNonVoters()
-	return len(voters) == 1 && voters[0] == c.cfg.ID
+// isSoleVoter builds no list, because each read by tag calls it.
+func (c *Catalog) isSoleVoter() (isVoter bool) {
+	for _, s := range c.raft.GetConfiguration().Configuration().Servers {
+		if s.Suffrage != raft.Voter {
+			continue
+		}
+		if string(s.ID) != c.cfg.ID {
+			return false
+		}
+		isVoter = true
+	}
+	return isVoter
 }
 
 // announceCommitsLoop tells followers about commits promptly. Followers learn the commit index only from

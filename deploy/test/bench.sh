@@ -45,10 +45,13 @@ stop_servers() {
   done
 }
 
-# add_account HOST DATA: from the first account on, the mesh requires a login.
+# add_account HOST DATA: from the first account on, the mesh requires a login. The default rate limit would refuse a benchmark.
 add_account() {
-  "$flotilla" user add bench --admin --password-stdin --server "https://$1" --secret-file "$2/mesh.secret" <<<"$password" &>"$work/account" ||
-    die "$(<"$work/account")"
+  local mesh=(--server "https://$1" --secret-file "$2/mesh.secret")
+  {
+    "$flotilla" user add bench --admin --password-stdin "${mesh[@]}" <<<"$password" &&
+      "$flotilla" apply -f - "${mesh[@]}" <<<'limits: {accountRequests: 1000000}'
+  } &>"$work/account" || die "$(<"$work/account")"
 }
 
 start_servers() {

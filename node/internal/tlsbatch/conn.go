@@ -30,6 +30,7 @@ type conn struct {
 	writers     int        // large writes in progress; HTTP/2 has one for each stream
 	outstanding int        // bytes that they have announced, and TLS has not written
 	batch       []byte     // from buffers; nil while no record is held
+	mayStall    bool       // the protocol above TLS has flow control
 	isBatchOld  bool       // the timer has seen batch before
 	isTimerSet  bool
 	timer       *time.Timer // runs sendStalledBatch; set again only while there is a batch
@@ -67,7 +68,9 @@ func (c *conn) addRecord(record []byte) (complete []byte, isTaken bool) {
 	}
 	if c.batch == nil {
 		c.batch = buffers.Get().(*[batchSize]byte)[:0]
-		c.setTimerLocked()
+		if c.mayStall {
+			c.setTimerLocked()
+		}
 	}
 	c.batch = append(c.batch, record...)
 	if c.outstanding > 0 && len(c.batch)+maxRecordSize <= batchSize {
@@ -134,10 +137,11 @@ func (c *conn) sendStalledBatch() {
 }
 
 // beginWrite announces that TLS is about to write at least size bytes. The caller must call endWrite.
-func (c *conn) beginWrite(size int) {
+func (c *conn) beginWrite(size int, mayStall bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.writers++
+	c.mayStall = mayStall
 	if c.toSkip > 0 {
 		c.toSkip--
 		return
@@ -151,5 +155,8 @@ func (c *conn) endWrite() {
 	c.writers--
 	if c.writers == 0 {
 		c.outstanding = 0
+	}
+	if c.batch != nil { // the write has ended early
+		c.setTimerLocked()
 	}
 }

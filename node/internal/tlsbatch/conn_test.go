@@ -138,7 +138,7 @@ func TestStallsSuspendBatching(t *testing.T) {
 		c := findConn(NewConn(local))
 		began := time.Now()
 		for range 1000 { // each write sends one record, and then waits for the receiver
-			c.beginWrite(batchSize)
+			c.beginWrite(batchSize, true)
 			go c.Write(make([]byte, 100))
 			if _, err := io.ReadFull(remote, make([]byte, 100)); err != nil {
 				t.Fatal(err)

@@ -32,9 +32,9 @@ func findConn(outer net.Conn) *conn {
 }
 
 // writeThrough writes p to w, which must write through TLS to c.
-func (c *conn) writeThrough(w io.Writer, p []byte) (int, error) {
+func (c *conn) writeThrough(w io.Writer, p []byte, mayStall bool) (int, error) {
 	if len(p) >= 2*maxRecordSize {
-		c.beginWrite(len(p))
+		c.beginWrite(len(p), mayStall)
 		defer c.endWrite()
 	}
 	return w.Write(p)
@@ -54,7 +54,7 @@ func ConnContext(ctx context.Context, secure net.Conn) context.Context {
 func Handler(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c, ok := r.Context().Value(connKey{}).(*conn); ok {
-			w = responseWriter{w, c}
+			w = responseWriter{w, c, r.ProtoMajor == 2}
 		}
 		h.ServeHTTP(w, r)
 	})
@@ -62,15 +62,18 @@ func Handler(h http.Handler) http.Handler {
 
 type responseWriter struct {
 	http.ResponseWriter
-	conn *conn
+	conn    *conn
+	isHTTP2 bool
 }
 
 // Unwrap returns the underlying writer, for http.ResponseController.
 func (w responseWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-func (w responseWriter) Write(p []byte) (int, error) { return w.conn.writeThrough(w.ResponseWriter, p) }
+func (w responseWriter) Write(p []byte) (int, error) {
+	return w.conn.writeThrough(w.ResponseWriter, p, w.isHTTP2)
+}
 
-// Client batches the large writes to secure, such as request bodies.
+// Client batches the large writes to secure, such as the request bodies of HTTP/1.1.
 func Client(secure net.Conn) net.Conn {
 	if c := findConn(secure); c != nil {
 		return &clientConn{secure, c}
@@ -83,4 +86,4 @@ type clientConn struct {
 	conn *conn
 }
 
-func (c *clientConn) Write(p []byte) (int, error) { return c.conn.writeThrough(c.Conn, p) }
+func (c *clientConn) Write(p []byte) (int, error) { return c.conn.writeThrough(c.Conn, p, false) }
