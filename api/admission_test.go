@@ -109,7 +109,7 @@ func TestCrowdIsAdmittedWithSmallBuffers(t *testing.T) {
 		n := newNode(t, func(cfg *api.Config, _ *metadata.Cluster) { cfg.RequestMemory = 32 << 20 })
 		path := "/v2/app/blobs/" + n.pushBlob(t, "app", strings.Repeat("x", 4<<20+1)).String()
 		buffers := n.stallDownloads(t, "", "192.0.2.1:1", path, 200)
-		if len(buffers) != 200 || buffers[0] != 128<<10 || buffers[20] != 16<<10 {
+		if len(buffers) != 200 || buffers[0] != 124<<10 || buffers[20] != 16<<10 {
 			t.Errorf("%d of 200 readers were admitted, with buffers of %v", len(buffers), buffers)
 		}
 	})

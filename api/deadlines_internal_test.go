@@ -96,6 +96,14 @@ func (s slowTaker) ReadFrom(src io.Reader) (int64, error) {
 	return n, err
 }
 
+func (s slowTaker) Write(p []byte) (int, error) {
+	n, err := s.ResponseRecorder.Write(p[:min(int64(len(p)), s.takes)])
+	if n < len(p) {
+		err = os.ErrDeadlineExceeded
+	}
+	return n, err
+}
+
 // TestSlowTaker: a client that takes a stride of a file before each deadline
 // gets all of it, one that takes less is dropped. A write that TLS cut off
 // cannot be taken up again, so that a stride is all that it is given.
@@ -112,7 +120,7 @@ func TestSlowTaker(t *testing.T) {
 		"more":        {sendfileChunkSize - 1, nil, sendfileChunkSize + writeChunkSize, nil},
 		"too little":  {writeChunkSize - 1, nil, writeChunkSize - 1, os.ErrDeadlineExceeded},
 		"TLS, enough": {writeChunkSize, new(tls.ConnectionState), sendfileChunkSize + writeChunkSize, nil},
-		"TLS, less":   {writeChunkSize - 1, new(tls.ConnectionState), writeChunkSize - 1, os.ErrDeadlineExceeded},
+		"TLS, less":   {largeCopyBufferSize - 1, new(tls.ConnectionState), largeCopyBufferSize - 1, os.ErrDeadlineExceeded},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := httptest.NewRequest("GET", "/", nil)

@@ -41,6 +41,9 @@ func (c registryClient) send(ctx context.Context, method, path string, content b
 		return nil, err
 	}
 	req.Header.Set("Accept", v1.MediaTypeImageIndex+", "+v1.MediaTypeImageManifest)
+	if strings.HasPrefix(path, "/tags/") { // the forms of the pages
+		req.Header.Set("Accept", "text/html")
+	}
 	if content.MediaType != "" {
 		req.Header.Set("Content-Type", content.MediaType)
 	}
