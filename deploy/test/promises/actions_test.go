@@ -110,6 +110,7 @@ var actions = map[string]action{
 	"crash":             {run: (*world).crashAfterAnswer},
 	"check-dispensable": {run: (*world).checkDispensable},
 	"check-copies":      {run: (*world).checkCopies},
+	"check-healed":      {run: (*world).checkHealed},
 	"drain":             {run: (*world).drainNode},
 	"replace-node":      {run: (*world).replaceNode},
 

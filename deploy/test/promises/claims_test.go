@@ -50,6 +50,7 @@ const (
 	claimConfirmed    claim = "tag confirmed"
 	claimCopies       claim = "two copies"
 	claimDrained      claim = "node drained"
+	claimHealed       claim = "mesh healed"
 	claimHeld         claim = "running image held"
 	claimMonitor      claim = "metric or probe"
 	claimMigrated     claim = "migration finished"
@@ -59,7 +60,7 @@ const (
 
 // allClaims must each be checked by the directed scripts.
 var allClaims = slices.Concat(drawnClaims, []claim{
-	claimConfirmed, claimCopies, claimDrained, claimHeld, claimMonitor, claimExitCode,
+	claimConfirmed, claimCopies, claimDrained, claimHealed, claimHeld, claimMonitor, claimExitCode,
 	claimMigrated, claimWithdrawn, claimStays, claimRestore,
 })
 

@@ -7,9 +7,11 @@
 //  3. nothing automatic removes what is tagged, immutable, pinned, running, served at a site or lately pulled, nor a
 //     platform or a signature of such an image; a deletion can be undone; and what nothing keeps goes, with its bytes;
 //  4. a backup restores every image and setting, and a finished migration has every image;
-//  5. what is withdrawn stays withdrawn, and the centre names each site that has not confirmed a block.
+//  5. what is withdrawn stays withdrawn, and the centre names each site that has not confirmed a block;
+//  6. while one whole copy exists and there is room, the mesh returns to full health by itself, and until then the
+//     status names the cause.
 //
-// Directed scripts check all five, random scripts 1, 2 and 5, and histories 3 and 4. Scripts also compare ranged reads
+// Directed scripts check all six, random scripts 1, 2 and 5, and histories 3 and 4. Scripts also compare ranged reads
 // byte by byte, and check that "set" keeps the other fields and that a webhook's replay has every event.
 //
 // Each script gets its own world: a centre (nodes a1, a2, b1 and c1 in zones a, b and c, with slow links), an upstream,
@@ -126,6 +128,7 @@
 //	promise_centre_test.go    promise 2 at the centre and in its zones
 //	promise_sites_test.go     promise 2 at the shop and the ship
 //	promise_monitors_test.go  promise 2 in metrics and probes
+//	promise_healing_test.go   promise 6
 //	history_test.go           promises 3 and 4: the days of a history, and the table of its steps
 //	history_steps_test.go     the steps of a history
 //	history_model_test.go     the ledger: why a tag or an image must stay

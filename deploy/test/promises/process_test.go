@@ -50,6 +50,8 @@ type nodeSettings struct {
 	Replicas              int
 	ZoneRate              int
 	Htpasswd              string
+	FailureDomain         string
+	Capacity              string
 	CacheSize             string
 	Join                  []string
 	EdgeOf, EdgeTokenFile string
@@ -74,6 +76,7 @@ func serveNode() error {
 		Listen: s.publicAddr(), PeerListen: s.peerAddr(), GossipListen: s.gossipAddr(), Advertise: s.Host,
 		EdgeOf: s.EdgeOf, EdgeTokenFile: s.EdgeTokenFile, Htpasswd: s.Htpasswd,
 		Replicas: s.Replicas, ZoneRate: strconv.Itoa(s.ZoneRate), CacheSize: s.CacheSize, ScrubRate: "1GiB",
+		FailureDomain: s.FailureDomain, Capacity: s.Capacity,
 		Drain: time.Second, Quick: true,
 		Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	})
