@@ -104,8 +104,9 @@ var (
 		"mesh/upstream":              {"api/oci", "node/backoff"},
 		"mesh/upstream/registrytest": {"api/oci"},
 
-		"metadata":                    {"api/progress", "api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff", "metadata/internal/raftnet", "metadata/internal/raftstore"},
+		"metadata":                    {"api/progress", "api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/compare"},
 		"metadata/state":              {"api/oci", "metadata/wire", "node/durable", "node/loglimit"},
+		"metadata/internal/compare":   {"api/oci", "api/peer", "metadata/state", "node/backoff"},
 		"metadata/internal/raftnet":   {"node/loglimit"},
 		"metadata/internal/raftstore": {"metadata/state", "node/durable"},
 		"metadata/wire":               {},
@@ -137,7 +138,8 @@ var (
 		"node/internal/census":      {"node/internal/cached", "api/admin", "api/oci", "api/peer", "mesh/ring", "metadata", "node/backoff"},
 		"node/internal/catalogtest": {"deploy/test/simnet", "metadata"},
 		"node/internal/prefetch":    {"node/internal/block", "node/internal/cached", "api/progress", "api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror", "node/backoff", "node/internal/deletion"},
-		"node/internal/port":        {"api/oci", "api/textfile", "node/durable"},
+		"node/internal/tlsbatch":    {},
+		"node/internal/port":        {"api/oci", "api/textfile", "node/durable", "node/internal/tlsbatch"},
 		"node/internal/edge":        {"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/backoff", "node/internal/sealed"},
 		"node/internal/fleet":       {"node/internal/recall", "node/internal/block", "api/admin", "api/auth", "api/inspect", "api/oci", "api/peer", "api/settings", "api/sitelist", "api/textfile", "metadata", "node/backoff", "node/internal/deletion"},
 		"node/internal/webhook":     {"node/internal/cached", "api/admin", "api/oci", "api/peer", "api/settings", "mesh/upstream", "metadata", "node/backoff", "node/internal/upstreams", "node/internal/sealed"},
@@ -174,7 +176,7 @@ var (
 		},
 		"node/mirror/internal/work": {"api/oci"},
 
-		"node/trust": {"api/oci", "api/textfile", "metadata", "node/durable", "node/loglimit"},
+		"node/trust": {"api/oci", "api/textfile", "metadata", "node/durable", "node/loglimit", "node/internal/tlsbatch"},
 	}
 	homes = map[string][]string{
 		"github.com/hashicorp/memberlist":     {"mesh/gossip"},

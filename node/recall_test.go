@@ -140,3 +140,31 @@ func TestRecallHoldsMirroredTagsUntilTheUpstreamMoves(t *testing.T) {
 		awaitTag("cache", newCache)
 	})
 }
+
+func TestRecallAsksTheUpstreamForUncachedLayers(t *testing.T) {
+	t.Parallel()
+	for _, isDown := range []bool{false, true} {
+		t.Run(fmt.Sprint("down ", isDown), func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				c := newCluster(t, 1)
+				origin := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Nanosecond })
+				repo := origin.Host + "/db"
+				var current image
+				for _, size := range []int{100, 200} {
+					current.digest = origin.Image("db", "amd64", []int{size}, "1").Digest
+					c.await("the move of the tag", func() error {
+						_, err := c.nodes[0].mirror.FetchManifest(t.Context(), repo, oci.Reference{Tag: "1"})
+						if stored, _ := c.nodes[0].catalog.TagHere(repo, "1"); stored.Digest != current.digest {
+							return fmt.Errorf("it names %s: %v", stored.Digest, err)
+						}
+						return nil
+					})
+				}
+				origin.Break(registrytest.Fault{Down: isDown})
+				if tag := c.recallImage(repo, current).Tags[0]; tag.CanRollBack() == isDown {
+					t.Errorf("the plan is %+v", tag)
+				}
+			})
+		})
+	}
+}

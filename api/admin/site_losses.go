@@ -22,6 +22,8 @@ type SiteLosses struct {
 	// until they hear of the deletion. Keepers has the first 20, and only for administrators.
 	KeeperCount int      `json:"keeperCount,omitempty"`
 	Keepers     []string `json:"keepers,omitempty"`
+	// Warnings name the patterns of an edit that match no repository.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // SiteLoss is a group of sites that lose the same tags after the same time.
