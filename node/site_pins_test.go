@@ -66,8 +66,10 @@ func TestCentreEvictsLastWhatASiteStillServes(t *testing.T) {
 		h.administer(http.MethodPost, "site-pins", `{"site":"*","repo":"`+repo+`","tag":"stable"}`)
 		h.awaitShop(admin.SiteComplete, "", image{digest: served.Digest})
 		shop.nodes[0].Stop()
-		next := s.Image("app", "amd64", []int{2000}, "stable")
-		h.await("the move of the tag", func() error { return h.tagged(repo, "stable", next.Digest) })
+		for _, size := range []int{2000, 3000} { // after one move, the image would also stay as the previous one
+			next := s.Image("app", "amd64", []int{size}, "stable")
+			h.await("the move of the tag", func() error { return h.tagged(repo, "stable", next.Digest) })
+		}
 
 		stored, err := h.nodes[0].catalog.ManifestHere(repo, served.Digest)
 		if err != nil {
