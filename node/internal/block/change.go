@@ -147,40 +147,18 @@ func (s *Service) listParts(ctx context.Context, repo string, root digest.Digest
 // listAffectedTags returns the tags, in all repositories, that name one of the manifests or an index above it.
 func (s *Service) listAffectedTags(manifests []digest.Digest) (affected []admin.BrokenImage, err error) {
 	err = s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
-		return view.EachRepository(func(repo string) error {
-			covered, err := findWithParents(view, repo, manifests)
-			if err != nil || len(covered) == 0 {
-				return err
+		blocked, err := NewSet(admin.Block{Block: sitelist.Block{Digest: manifests[0], Parts: manifests[1:]}}).FindImages(view)
+		for image, tags := range blocked.tags {
+			for _, tag := range tags {
+				affected = append(affected, admin.BrokenImage{Repository: image.repo, Tag: tag.Name, Digest: image.digest})
 			}
-			tags, err := view.TagsByImage(repo)
-			for _, t := range tags {
-				if covered[t.Digest] {
-					affected = append(affected, admin.BrokenImage{Repository: repo, Tag: t.Name, Digest: t.Digest})
-				}
-			}
-			return err
-		})
+		}
+		return err
+	})
+	slices.SortFunc(affected, func(a, b admin.BrokenImage) int {
+		return cmp.Or(cmp.Compare(a.Repository, b.Repository), cmp.Compare(a.Digest, b.Digest), cmp.Compare(a.Tag, b.Tag))
 	})
 	return affected, err
-}
-
-// findWithParents returns those of the manifests that repo has, and all indexes above them.
-func findWithParents(view *metadata.TagView, repo string, manifests []digest.Digest) (map[digest.Digest]bool, error) {
-	found := map[digest.Digest]bool{}
-	for queue := slices.Clip(manifests); len(queue) > 0; queue = queue[1:] {
-		if isStored, err := view.HasManifest(repo, queue[0]); err != nil {
-			return nil, err
-		} else if !isStored || found[queue[0]] {
-			continue
-		}
-		relations, err := view.Relations(repo, queue[0])
-		if err != nil {
-			return nil, err
-		}
-		found[queue[0]] = true
-		queue = append(queue, relations.Parents...)
-	}
-	return found, nil
 }
 
 // RemoveBlock implements api.Blocks.

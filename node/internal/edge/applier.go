@@ -190,7 +190,7 @@ func (a *Applier) preview(ctx context.Context, list sitelist.List, opts ApplyOpt
 	}
 	allowed = a.detachBlocked(ctx, allowed, a.newScopeCheck(l.Scopes[opts.Scope]))
 	isStaged := a.listStagedGroups(l.Scopes[opts.Scope].List, allowed)
-	blocked := a.previewBlocks(ctx, l.Scopes[opts.Scope], allowed, isStaged)
+	blocked := a.previewBlocks(ctx, l, l.Scopes[opts.Scope], allowed, isStaged)
 	for _, image := range allowed {
 		if d, err := a.readTag(image.Name()); err != nil {
 			return result, err

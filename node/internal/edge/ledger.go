@@ -61,6 +61,8 @@ type ownedTag struct {
 	Previous version       `json:"previous,omitzero"` // kept for a rollback, and as a delta base
 	// Ready is the wanted image, if that has been complete here.
 	Ready version `json:"ready,omitzero"`
+	// Skipped is the blocked image because of which the tag has never been set, although the rest of its group was.
+	Skipped digest.Digest `json:"skipped,omitempty"`
 	// GraceBegan is when a pass first kept the unlisted tag only for its grace period.
 	GraceBegan  time.Time `json:"graceBegan,omitzero"`
 	IsWithdrawn bool      `json:"withdrawn,omitempty"` // see sitelist.Grace.Withdrawn
@@ -177,6 +179,9 @@ func (l *ledger) setWanted(scopeName string, image sitelist.Image, now time.Time
 			t.Ready.Digest = image.Digest
 		}
 	}
+	if image.IsBlocked() && t.Current.Digest == "" {
+		t.Skipped = image.Digest
+	}
 	t.Scope = scopeName
 	t.Wanted = image.Digest
 	if t.Current.Digest == image.Digest {
@@ -226,6 +231,7 @@ func (l *ledger) setCurrent(name sitelist.Name, v version, now time.Time) {
 		t.Previous = t.Current
 	}
 	t.Current = v
+	t.Skipped = ""
 	if t.Wanted == v.Digest {
 		t.Wanted = ""
 		t.Ready = version{}

@@ -244,7 +244,7 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 			return cmp.Or(err, error(oci.ErrUnavailable.Because("a part of %s was deleted while it was copied", image.Name())))
 		}
 	}
-	if err := a.checkPause(p.list, images...); err != nil && !a.leavesBlockedImage(ctx, p.ledger.Scopes[p.opts.Scope], images...) {
+	if err := a.checkPause(p.list, images...); err != nil && !a.leavesBlockedImage(ctx, p.ledger, p.ledger.Scopes[p.opts.Scope], images...) {
 		return err
 	}
 	for _, batch := range slices.Backward(slices.Collect(slices.Chunk(targets, metadata.MaxTagsAtOnce))) {

@@ -103,8 +103,11 @@ func (s *scope) checkManifest(_ string, d digest.Digest) error {
 
 // leavesBlockedImage reports whether one of images replaces an image that the scope's lists block. A pause does not
 // keep such a group, of which clients could pull only a part.
-func (a *Applier) leavesBlockedImage(ctx context.Context, s *scope, images ...sitelist.Image) bool {
+func (a *Applier) leavesBlockedImage(ctx context.Context, l *ledger, s *scope, images ...sitelist.Image) bool {
 	return len(s.LostBlocks)+len(s.KeptBlocks)+len(s.List.Directed().Blocks) > 0 && slices.ContainsFunc(images, func(image sitelist.Image) bool {
+		if t := l.Tags[image.Name().String()]; t != nil && t.Skipped != "" && t.Skipped != image.Digest {
+			return true
+		}
 		served := a.readServed(image)
 		return served.Digest != "" && served.Digest != image.Digest && a.checkManifests(ctx, served, s.checkManifest) != nil
 	})
@@ -194,13 +197,13 @@ func (l *ledger) lacksReplacement(name sitelist.Name) (isBlocked bool) {
 
 // previewBlocks returns the errors of the groups among images that a block keeps from switching, by group key, and
 // removes the groups that leave a blocked image from isStaged.
-func (a *Applier) previewBlocks(ctx context.Context, s *scope, images []sitelist.Image, isStaged map[string]bool) map[string]error {
+func (a *Applier) previewBlocks(ctx context.Context, l *ledger, s *scope, images []sitelist.Image, isStaged map[string]bool) map[string]error {
 	blocked := map[string]error{}
 	check := a.newScopeCheck(s)
 	for _, image := range images {
 		if err := check(ctx, image); err != nil {
 			blocked[groupKey(image)] = err
-		} else if a.leavesBlockedImage(ctx, s, image) {
+		} else if a.leavesBlockedImage(ctx, l, s, image) {
 			delete(isStaged, groupKey(image))
 		}
 	}

@@ -97,3 +97,17 @@ func TestADeletedImageGoesOnceNoTagNamesIt(t *testing.T) {
 		m.expectStored("app", true, fix, leaky)
 	})
 }
+
+func TestARollbackPassesThePauseOfASiteThatNeverHadTheBlockedImage(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newTestMesh(t)
+		v1, v2, bad := newImage("v1"), newImage("v2"), newImage("bad")
+		m.place("till", v1)
+		m.place("pay", v1, v2)
+		m.applyWithBlock(bad, 0, inGroup(bad.as("till:stable").MarkBlocked(), v2.as("pay:stable"))...)
+		m.applyList(m.newPausedList(inGroup(v1.as("till:stable"), v1.as("pay:stable"))...), ApplyOptions{})
+		m.expectTag("till:stable", v1)
+		m.expectTag("pay:stable", v1)
+	})
+}
