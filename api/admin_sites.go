@@ -146,6 +146,8 @@ func (s *server) locateImageAtSites(w http.ResponseWriter, r *http.Request) erro
 	if s.managerFor(r).AllowTeam(auth.Audit, "") != nil {
 		found.Lacking = nil
 		found.LingeringAt = nil
+		found.InUseAt = nil
+		found.UseUnknownAt = nil
 		found.Rollout = admin.Rollout{All: found.Rollout.All}
 	}
 	return writeJSON(w, http.StatusOK, found)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
 // The adapters in this file add the methods of dependencies.go to an implementation of an exported interface.
@@ -77,6 +78,8 @@ var errNoSiteTrust = oci.ErrUnsupported.Because("this node gives sites no names,
 func (f basicFleet) AwaitListOrDirectives(ctx context.Context, site, have, _ string, wait time.Duration) ([]byte, error) {
 	return f.AwaitList(ctx, site, have, wait)
 }
+
+func (basicFleet) WantsUse(sitelist.Use) bool { return false }
 
 func (basicFleet) RecordInventory(context.Context, string, string, admin.Inventory) (admin.SitesChanged, error) {
 	return admin.SitesChanged{}, oci.ErrUnsupported.Because("this node cannot record inventories")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
 // dependencies are those of Config, with all the methods that handlers use. An exported interface cannot gain
@@ -114,6 +115,8 @@ type fullFleet interface {
 	Fleet
 	// AwaitListOrDirectives is AwaitList, but also ends if the hash of the directives differs from the site's.
 	AwaitListOrDirectives(ctx context.Context, site, have, directives string, wait time.Duration) ([]byte, error)
+	// WantsUse reports whether a site should send the images of a Use that RecordReport has taken.
+	WantsUse(use sitelist.Use) bool
 	RecordInventory(ctx context.Context, actor, site string, inventory admin.Inventory) (admin.SitesChanged, error)
 	PreviewLosses(ctx context.Context, proposal admin.SiteProposal, deleted []admin.DeletionResult) (admin.SiteLosses, error)
 	DescribeTrust(ctx context.Context, sites admin.SiteSelector) (admin.SiteTrust, error)

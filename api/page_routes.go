@@ -188,6 +188,7 @@ func (s *server) servePinsPage(w http.ResponseWriter, r *http.Request) error {
 	}
 	view := web.Pins{Frame: s.newPageFrame(r, "Pinned images"), Silent: status.Silent, Stale: status.Degraded}
 	view.Here = "/pins"
+	view.Unheld = status.Unheld
 	view.Every = meshRefreshSeconds
 	if s.Fleet != nil && !status.Degraded {
 		forSites, err := s.fleet.ListPins(r.Context())

@@ -236,7 +236,7 @@ func writeCompressedJSON(w http.ResponseWriter, r *http.Request, compressed []by
 // putSiteReport handles PUT of sitelist.ReportPath.
 func (s *server) putSiteReport(w http.ResponseWriter, r *http.Request, site string) error {
 	var report sitelist.Report
-	if err := decodeSiteBody(r, sitelist.MaxReportBytes, &report); err != nil {
+	if err := decodeSiteBody(r, sitelist.MaxReportBytes+sitelist.MaxUseBytes, &report); err != nil {
 		return err
 	}
 	if err := report.Check(); err != nil {
@@ -248,6 +248,9 @@ func (s *server) putSiteReport(w http.ResponseWriter, r *http.Request, site stri
 	}
 	if err := s.fleet.RecordReport(site, report.Trim()); err != nil {
 		return s.addAuthChallenge(w, r, err)
+	}
+	if s.fleet.WantsUse(report.Use) {
+		return writeJSON(w, http.StatusOK, sitelist.ReportResponse{WantsUse: true})
 	}
 	writeBareNoContent(w)
 	return nil

@@ -186,7 +186,6 @@ func listAutomaticDeleters() []automaticDeleter {
 			configure: func(cfg *Config) { cfg.Capacity = "4MiB" },
 			ignores: justify(
 				"immutable second-tag", "the tag stays, and the upstream still has its layers",
-				"pinned-for-sites", "the sites hold it, and the upstream still has its layers for a new one",
 				"pulled", "a cache evicts what was pulled longest ago",
 			),
 		},

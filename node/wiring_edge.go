@@ -106,6 +106,9 @@ func (n *Node) openSite() (*edge.Site, error) {
 		ReadBundleSite: n.bundles.ReadSiteName,
 		AddRunning:     n.addRunningToReport,
 		Second:         n.cfg.timing().siteSecond,
+
+		ListMachineImages: n.machines.ListImages,
+		Day:               n.catalog.LinkAge(),
 	}
 	return edge.NewSite(cfg), nil
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"net/http"
 
 	"github.com/flotilla-registry/flotilla/api"
@@ -23,6 +24,7 @@ func (n *Node) fleetFeature() feature {
 			},
 			addChecks: func(c *api.EntryChecks) { c.SitePin = fleet.CheckPin },
 		},
+		jobs: []job{{name: "renew what sites use", interval: n.cfg.timing().housekeepingInterval, run: n.fleet.RenewUse}},
 		peerRoutes: func(mux *http.ServeMux) {
 			mux.HandleFunc("POST "+fleet.SurveyPath, n.fleet.SurveyHandler(writePeerError))
 		},
@@ -44,9 +46,22 @@ func (n *Node) fleetConfig() fleet.Config {
 		SigningKeys:     n.bundles.PublicKeys,
 		Directives:      []fleet.DirectiveSource{n.blocks.FillDirectives, fleet.NewIdentitySource(n.bundles.ListOwnKeys)},
 		Names:           []string{n.cfg.RegistryName, sitelist.NameOfURL(n.cfg.PublicURL)},
+		NotePull:        n.pulls.Note,
+		Day:             n.catalog.LinkAge(),
 		Log:             n.log,
 
 		EvaluationInterval: n.cfg.timing().siteEvaluationInterval,
 		SummaryInterval:    n.cfg.timing().siteSummaryInterval,
 	}
+}
+
+// collectPullsWithSites implements retention.Config.CollectPulls.
+func (n *Node) collectPullsWithSites(ctx context.Context) (unreachable []string, err error) {
+	awaitsSites := n.fleet.AwaitsUse()
+	n.fleet.RenewUse(ctx)
+	unreachable, err = n.pulls.Collect(ctx)
+	if awaitsSites {
+		unreachable = append(unreachable, "sites")
+	}
+	return unreachable, err
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
-	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
 	"github.com/flotilla-registry/flotilla/node/internal/running"
@@ -49,7 +48,7 @@ func (n *Node) prefetchConfig() prefetch.Config {
 		Zone:           n.cfg.Zone,
 		Catalog:        n.catalog,
 		Settings:       api.Settings(n.catalog),
-		SitePins:       fleet.ReadExactPins,
+		SitePins:       n.fleet,
 		RunningPins:    running.ReadPins,
 		Blobs:          n.blobs,
 		Mirror:         n.mirror,

@@ -91,7 +91,7 @@ func (n *Node) retentionConfig() retention.Config {
 		Settings:            api.Settings(n.catalog),
 		FeatureLevel:        func() uint32 { return api.MeshLevel(n.catalog) },
 		Protection:          n.loadProtection,
-		CollectPulls:        n.pulls.Collect,
+		CollectPulls:        n.collectPullsWithSites,
 		SiteImages:          n.fleet.SiteImages,
 		PlannedKeepUntagged: func(p *settings.Plan) time.Duration { return api.PlannedKeepUntagged(p, n.catalog) },
 		BuildTime:           n.readBuildTime,

@@ -36,6 +36,9 @@ type RunningImage struct {
 	Name     string        `json:"name"`               // as the pod spells it, such as nginx:1.27
 	Digest   digest.Digest `json:"digest,omitempty"`   // of the manifest or index that runs; empty before the first pull
 	Platform string        `json:"platform,omitempty"` // of the machine, such as linux/arm64
+	// AliasDigest replaces Digest if the runtime knows the image under another repository, as after a promotion. The two
+	// manifests can differ, so it counts only if the repository of Name has it.
+	AliasDigest digest.Digest `json:"aliasDigest,omitempty"`
 }
 
 // ParseName splits Name as a container runtime does: a name without a host is one of Docker Hub. The Repo of name

@@ -124,6 +124,27 @@ type PinsStatus struct {
 	// Degraded reports that the mesh was unreachable, so pins and images were read from
 	// local metadata that may be stale.
 	Degraded bool `json:"degraded,omitempty"`
+	// Unheld has the first 100 of the UnheldCount mirrored images that are pinned for sites, and of which this mesh lacks a part.
+	Unheld      []UnheldImage `json:"unheld,omitempty"`
+	UnheldCount int           `json:"unheldCount,omitempty"`
+}
+
+// UnheldImage is an image that a centre could not give to a site, a bundle or a backup without its upstream.
+type UnheldImage struct {
+	Repository   string        `json:"repository"`
+	Digest       digest.Digest `json:"digest"`
+	Tags         []string      `json:"tags,omitempty"`
+	MissingBytes int64         `json:"missingBytes"`
+	Why          string        `json:"why"`
+}
+
+// String names the image and what it lacks.
+func (i UnheldImage) String() string {
+	reference := "@" + i.Digest.String()
+	if len(i.Tags) > 0 {
+		reference = ":" + i.Tags[0]
+	}
+	return i.Repository + reference + " is incomplete at the centre: " + i.Why
 }
 
 // PinStatus reports how much of a pin's images its zone holds.

@@ -217,6 +217,8 @@ type SiteDetails struct {
 	Site
 	Pins   []SitePin        `json:"pins"`   // those that select the site
 	Listed []sitelist.Image `json:"listed"` // its current list
+	// UseUnknown says why the site may use images beside its list that Report.Use does not name.
+	UseUnknown string `json:"useUnknown,omitempty"`
 	// LastServed has the image that each listed REPO:TAG named at the last report, if that is known. It is
 	// empty for a complete site.
 	LastServed map[string]digest.Digest `json:"lastServed,omitempty"`
@@ -240,6 +242,12 @@ type ImageAtSites struct {
 	// has the first 100, sorted by name.
 	Lingering   int             `json:"lingering,omitempty"`
 	LingeringAt []LingeringSite `json:"lingeringAt,omitempty"`
+	// InUse counts the sites that run the image, or have lately served it, beside their lists. UseUnknown counts the other
+	// sites whose list lacks it, and for which that cannot be ruled out. The lists have the first 100, sorted by name.
+	InUse        int           `json:"inUse,omitempty"`
+	InUseAt      []SiteUse     `json:"inUseAt,omitempty"`
+	UseUnknown   int           `json:"useUnknown,omitempty"`
+	UseUnknownAt []UnknownSite `json:"useUnknownAt,omitempty"`
 	// Lacking has the first 100 of the sites that are not complete, sorted by name.
 	Lacking []LackingSite `json:"lacking,omitempty"`
 	Silent  []string      `json:"silent,omitempty"`
@@ -254,6 +262,21 @@ type LackingSite struct {
 	Why   string `json:"why,omitempty"`
 	// LastServed is the image that the tag named at the site's last report, if that is known.
 	LastServed digest.Digest `json:"lastServed,omitempty"`
+}
+
+// SiteUse is what a site's last report says of one image.
+type SiteUse struct {
+	Name     string    `json:"name"`
+	Reported time.Time `json:"reported"`
+	Tagged   bool      `json:"tagged,omitempty"`  // a tag from the site's lists names the image
+	Used     bool      `json:"used,omitempty"`    // it runs, or has lately been pulled or run, beside the site's list
+	Running  bool      `json:"running,omitempty"` // it runs beside the site's list
+}
+
+// UnknownSite is a site that may serve or run images of which its centre does not know.
+type UnknownSite struct {
+	Name string `json:"name"`
+	Why  string `json:"why"`
 }
 
 // LingeringSite is a site that has not confirmed that it has stopped serving an image.

@@ -154,3 +154,19 @@ func (b *Bundle) AssumedBlobs(ctx context.Context) (assumed []File, _ error) {
 	}
 	return assumed, nil
 }
+
+// FindImageOf returns the name of the first image that needs a blob of SuppliedBlobs, or "" if none does.
+func (b *Bundle) FindImageOf(ctx context.Context, blob digest.Digest) string {
+	for _, image := range b.List.Images {
+		content, _ := CollectContent(ctx, b, image) // an image that cannot be read names no blob
+		content.dropIfBlocked(b.List)
+		switch {
+		case !slices.ContainsFunc(slices.Concat(content.Blobs, content.Optional), func(d oci.Descriptor) bool { return d.Digest == blob }):
+		case image.Tag == sitelist.DigestTag(image.Digest):
+			return image.Repo + "@" + image.Digest.String()
+		default:
+			return image.Name().String()
+		}
+	}
+	return ""
+}

@@ -17,5 +17,6 @@
 //	identity.go   the centre's names, URL, authorities and keys
 //	report.go     what a site tells its centre
 //	running.go     the summary of what a site's machines run
+//	use.go        the images that a site runs or serves beside its list
 //	routes.go     paths, parameters and intervals
 package sitelist

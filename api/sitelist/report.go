@@ -82,6 +82,7 @@ type Report struct {
 	// need attention, for people.
 	Running         RunningSummary `json:"running,omitzero"`
 	RunningProblems []string       `json:"runningProblems,omitempty"`
+	Use             Use            `json:"use,omitzero"`
 }
 
 // IncompleteImage is a tag that a site does not serve yet as listed.
@@ -102,7 +103,7 @@ type Disk struct {
 }
 
 // Trim returns the report within its limits: each message is one short line of printable text, and
-// Incomplete and Leaving are cut so that the JSON fits into MaxReportBytes.
+// Incomplete and Leaving are cut so that the JSON without Use.Images fits into MaxReportBytes.
 func (r Report) Trim() Report {
 	r.Message, r.IdentityProblem = trimMessage(r.Message), trimMessage(r.IdentityProblem)
 	r.RunningProblems = slices.Clone(r.RunningProblems[:min(len(r.RunningProblems), MaxRunningProblems)])
@@ -111,12 +112,15 @@ func (r Report) Trim() Report {
 	}
 	r.IncompleteCount = max(r.IncompleteCount, len(r.Incomplete))
 	r.LeavingCount = max(r.LeavingCount, len(r.Leaving))
+	used := r.Use.Images
+	r.Use.Images = nil
 	for len(r.Incomplete)+len(r.Leaving) > 0 {
 		if body, err := json.Marshal(r); err == nil && len(body) < MaxReportBytes {
 			break
 		}
 		r.Incomplete, r.Leaving = r.Incomplete[:len(r.Incomplete)*3/4], r.Leaving[:len(r.Leaving)*3/4]
 	}
+	r.Use.Images = used
 	return r
 }
 
@@ -141,6 +145,8 @@ func (r Report) Check() error {
 		return errors.New("the report has an invalid hash")
 	case slices.ContainsFunc(r.Leaving, LeavingTag.isMalformed):
 		return errors.New("the report has a leaving tag with an invalid name or digest")
+	case r.Use.isMalformed():
+		return errors.New("the report's images in use are invalid, too many, or do not match their hash")
 	case r.Directives != "" && !IsDirectivesHash(r.Directives), len(r.Blocks) > maxBlockMarks,
 		slices.ContainsFunc(r.Blocks, isMalformedMark), len(r.LostBlocks) > maxLostBlocks, CheckBlocks(r.LostBlocks) != nil,
 		slices.ContainsFunc(r.LostBlocks, func(b Block) bool { return len(b.Parts) > 0 }):

@@ -11,7 +11,7 @@ const (
 	// WaitParameter, and otherwise with a List, in gzip if the request accepts that. A node that
 	// shuts down answers 204 early. A removed site gets 401, and a busy node answers 429 or 503.
 	ListPath = "/flotilla/v1/edge/list"
-	// ReportPath takes a Report with PUT, and returns 204.
+	// ReportPath takes a Report with PUT, and returns 204, or a ReportResponse if the node lacks the images of Report.Use.
 	ReportPath = "/flotilla/v1/edge/report"
 )
 

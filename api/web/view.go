@@ -353,6 +353,7 @@ type Pins struct {
 	Frame
 	Pins     []Pin
 	SitePins []admin.SitePin
+	Unheld   []admin.UnheldImage
 	Silent   []string // nodes that did not respond
 	Stale    bool     // the node cannot reach the mesh, so the data may be outdated
 }

@@ -192,6 +192,10 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 	for _, line := range describeLeavingTags(report) {
 		row(true, "leaving", line)
 	}
+	for _, image := range report.Use.Images {
+		row(true, "also uses", image.Repo+"@"+image.Digest.String()+", "+describeUse(image.Running))
+	}
+	row(s.UseUnknown != "", "also uses", "unknown: "+s.UseUnknown)
 	for _, p := range s.Pins {
 		row(true, "pin", p.String())
 	}

@@ -150,7 +150,7 @@ func fetchAllPinsStatus(mesh *client.Client, ctx context.Context) (all allPinsSt
 	return all, nil
 }
 
-func printAllPinsStatus(out io.Writer, all allPinsStatus) error {
+func printPinTables(out io.Writer, all allPinsStatus) error {
 	if len(all.SitePins) == 0 {
 		return printPinsStatus(out, all.PinsStatus)
 	}
@@ -166,4 +166,15 @@ func printAllPinsStatus(out io.Writer, all allPinsStatus) error {
 		fmt.Fprintf(w, "%s\t%s\n", p.SitePin, formatSiteCounts(p.Counts))
 	}
 	return w.Flush()
+}
+
+func printAllPinsStatus(out io.Writer, all allPinsStatus) error {
+	err := printPinTables(out, all)
+	for _, image := range all.Unheld {
+		fmt.Fprintln(out, image)
+	}
+	if more := all.UnheldCount - len(all.Unheld); more > 0 {
+		fmt.Fprintf(out, "and %d more\n", more)
+	}
+	return err
 }

@@ -112,6 +112,7 @@ func printImageAtSites(out io.Writer, found admin.ImageAtSites) error {
 		fmt.Fprintf(out, "and %d more\n", more)
 	}
 	printLingeringSites(out, found)
+	printUnlistedUse(out, found)
 	if found.Sparse {
 		fmt.Fprintln(out, "The centre lacks platforms of this index, so the sites do too: push them, or pin the others with --platform.")
 	}
@@ -130,7 +131,36 @@ func printLingeringSites(out io.Writer, found admin.ImageAtSites) {
 		}
 		fmt.Fprintf(out, "  %s: %s; %s\n", s.Name, s.State, evidence)
 	}
-	if more := found.Lingering - len(found.LingeringAt); more > 0 && len(found.LingeringAt) > 0 {
-		fmt.Fprintf(out, "  and %d more\n", more)
+	printUnnamedSites(out, found.Lingering, len(found.LingeringAt))
+}
+
+func printUnlistedUse(out io.Writer, found admin.ImageAtSites) {
+	if found.InUse > 0 {
+		fmt.Fprintf(out, "in use beside the list at %s:\n", cli.Pluralize(found.InUse, "site"))
+	}
+	for _, s := range found.InUseAt {
+		fmt.Fprintf(out, "  %s: %s, by its report of %s\n", s.Name, describeUse(s.Running), formatTimestamp(s.Reported))
+	}
+	printUnnamedSites(out, found.InUse, len(found.InUseAt))
+	if found.UseUnknown > 0 {
+		fmt.Fprintf(out, "unknown whether it is in use at %s:\n", cli.Pluralize(found.UseUnknown, "site"))
+	}
+	for _, s := range found.UseUnknownAt {
+		fmt.Fprintf(out, "  %s: %s\n", s.Name, s.Why)
+	}
+	printUnnamedSites(out, found.UseUnknown, len(found.UseUnknownAt))
+}
+
+func describeUse(isRunning bool) string {
+	if isRunning {
+		return "running"
+	}
+	return "lately pulled or run"
+}
+
+// printUnnamedSites ends a list that names only some of its sites. A client without the right to see names gets none.
+func printUnnamedSites(out io.Writer, total, named int) {
+	if named > 0 && named < total {
+		fmt.Fprintf(out, "  and %d more\n", total-named)
 	}
 }

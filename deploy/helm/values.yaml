@@ -50,7 +50,7 @@ machines:
   server: ""
   readyPort: 5003 # the agents listen there on the machines' loopback address
   only: [] # upstreams to which the machines never fall back, such as [docker.io]
-  # The agents report the images of their machines' pods, and the mesh keeps these. It needs a ClusterRole that lists all pods.
+  # The agents report the images of their machines' pods, and the mesh keeps these. It needs a ClusterRole that lists all pods and CronJobs.
   reportImages: true
   tls:
     # Whether containerd verifies the mesh's certificate, which must then cover that address. Default: true if service.clusterIP is

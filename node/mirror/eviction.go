@@ -41,21 +41,17 @@ func (m *Mirror) EvictionRanks(ds []digest.Digest) ([]mesh.EvictionRank, error) 
 		return metadata.Further
 	})
 	ranks := make([]mesh.EvictionRank, len(ds))
-	var untagged []digest.Digest
+	isNeeded := m.findNeeded(ds)
 	for i, f := range found {
 		switch {
+		case isNeeded[ds[i]]: // an upstream may fail, or delete the image, at any time
+			ranks[i] = mesh.RankIrreplaceable
 		case f.hasLiveTag:
 			ranks[i] = mesh.RankTagged
 		case f.hasDeletedTag || (f.isNamed && !f.isOnline):
 			ranks[i] = mesh.RankIrreplaceable
 		default:
-			ranks[i], untagged = mesh.RankUntagged, append(untagged, ds[i])
-		}
-	}
-	isNeeded := m.findNeeded(untagged)
-	for i, d := range ds {
-		if isNeeded[d] { // an upstream may delete an image as soon as its tag has moved
-			ranks[i] = mesh.RankIrreplaceable
+			ranks[i] = mesh.RankUntagged
 		}
 	}
 	return ranks, err

@@ -116,7 +116,7 @@ type Config struct {
 	DateTags func(ctx context.Context, repo string, copiedBy time.Time, compareVersions func(a, b string) int) error
 	// HasRetention reports whether the mesh has retention rules. It is optional.
 	HasRetention func() bool
-	// FindNeeded reports for each blob whether its image must stay although it has no tag. It is optional.
+	// FindNeeded reports for each blob whether its image must stay for more than its tags. It is optional.
 	FindNeeded func(blobs []digest.Digest) ([]bool, error)
 	// Protection says which tags a sync must not prune. It is optional.
 	Protection *deletion.Source

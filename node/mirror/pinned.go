@@ -110,6 +110,27 @@ func (m *Mirror) Missing(ctx context.Context, repo string, d digest.Digest) []oc
 // whose first live keeper it is. It does nothing for a repository without an upstream, or for
 // a manifest that has been deleted.
 func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
+	return m.linkPinnedBlobs(ctx, repo, d, m.isFirstLiveKeeper, m.replicatePinnedBlob)
+}
+
+// KeepAtOwners is Keep for an image that no particular zone needs. One member calls it for all blobs, which do not pass
+// through that member.
+func (m *Mirror) KeepAtOwners(ctx context.Context, repo string, d digest.Digest) error {
+	replicate := func(ctx context.Context, u *upstreamConfig, request fetchRequest) error {
+		if !u.IsOnline() || m.Held(request.Digest) {
+			return m.blobs.Adopt(ctx, request.Digest)
+		}
+		request.Hold = true
+		return m.replicateBlob(ctx, u, request)
+	}
+	return m.linkPinnedBlobs(ctx, repo, d, func(digest.Digest) bool { return true }, replicate)
+}
+
+// linkPinnedBlobs replicates and provisionally links those blobs of the image d that isOwnShare accepts.
+func (m *Mirror) linkPinnedBlobs(
+	ctx context.Context, repo string, d digest.Digest,
+	isOwnShare func(digest.Digest) bool, replicate func(context.Context, *upstreamConfig, fetchRequest) error,
+) error {
 	if _, ok := m.Resolve("", repo); !ok {
 		return nil
 	}
@@ -119,11 +140,11 @@ func (m *Mirror) Keep(ctx context.Context, repo string, d digest.Digest) error {
 	}
 	c := m.newPinCopier(repo)
 	c.copyBlob = func(ctx context.Context, b oci.Descriptor) error {
-		if !m.isFirstLiveKeeper(b.Digest) {
+		if !isOwnShare(b.Digest) {
 			return nil
 		}
 		request := fetchRequest{Repo: repo, Name: name, Digest: b.Digest, Size: b.Size, Cause: CauseKeep}
-		if err := m.linkBlob(ctx, repo, b, false, func() error { return m.replicatePinnedBlob(ctx, u, request) }); err != nil {
+		if err := m.linkBlob(ctx, repo, b, false, func() error { return replicate(ctx, u, request) }); err != nil {
 			return fmt.Errorf("%s: %w", b.Digest, err)
 		}
 		return nil

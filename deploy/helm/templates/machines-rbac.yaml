@@ -51,6 +51,7 @@ metadata:
     {{- include "flotilla.componentLabels" (list . "machines") | nindent 4 }}
 rules:
   - { apiGroups: [""], resources: [pods], verbs: [list] }
+  - { apiGroups: [batch], resources: [cronjobs], verbs: [list] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -128,6 +128,10 @@ var actions = map[string]action{
 	"check-monitor": {run: (*world).checkMonitor},
 	"check-staged":  {run: (*world).checkStaged},
 
+	"check-held":   {run: (*world).checkHeldForSites},
+	"run-promoted": {run: (*world).runPromotedImage},
+	"await-use":    {run: (*world).awaitUseAtSite},
+
 	"command":       {run: (*world).checkCommand},
 	"restore-repo":  {run: (*world).restoreRepository},
 	"in-backup":     {run: (*world).expectInBackup},

@@ -118,6 +118,7 @@
 //	steps_credentials_test.go withdrawn passwords, tokens and sites
 //	steps_crash_test.go       a loss right after an answer; drained and replaced nodes
 //	steps_keeping_test.go     eviction, running images, and what must stay
+//	steps_site_use_test.go    what the centre holds for sites, and what they use
 //	steps_upstream_test.go    an upstream that loses content, and its take-over
 //	steps_backup_test.go      incremental and incomplete backups, and promise 4
 //	steps_commands_test.go    exit codes of the real command

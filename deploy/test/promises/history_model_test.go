@@ -80,6 +80,8 @@ type imageEntry struct {
 	isRunning bool      // a machine reports it before every leap
 	maybeAt   time.Time // the last time at which it was seen with a tag
 
+	lastServed time.Time // of the last visit with isServed
+
 	// isReleased is set once the image has had no reason, or was removed. A later reason may come too late.
 	isReleased bool
 	undoUntil  time.Time // if it has been deleted, that can be undone at least until then

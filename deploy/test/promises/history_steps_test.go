@@ -266,7 +266,10 @@ func (h *history) visitShop(ctx context.Context) error {
 	h.lastVisit = began
 	for label, e := range h.images {
 		e.isServed = isListed(site, e)
-		if e.isServed { // the shop's downloads may count as pulls
+		if e.isServed {
+			e.lastServed = began
+		}
+		if began.Sub(e.lastServed) < 9*day { // the shop's downloads may count as pulls, and it reports its own of the last week
 			e.maybeUsed = h.now()
 		}
 		h.images[label] = e

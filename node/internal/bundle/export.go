@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"slices"
 	"time"
 
@@ -71,7 +72,11 @@ func (s *Service) Export(ctx context.Context, w io.Writer, actor, host string, r
 	for i := 0; i < len(b.Blobs) && !req.OmitBlobs; i++ {
 		progress.BeginWait(ctx, "reading the blobs", progress.MaxWait) // an upstream may be slow to begin
 		if err := source.writeBlob(ctx, b, archive, b.Blobs[i]); err != nil {
-			return fmt.Errorf("export %s: %w", b.Blobs[i].Digest, err)
+			if response, ok := w.(http.ResponseWriter); ok { // the client tells the image from where the archive ends
+				_ = http.NewResponseController(response).Flush() // fails only if the client has gone
+			}
+			blob := b.SuppliedBlobs()[i].Digest
+			return fmt.Errorf("export %s of %s: %w", blob, b.FindImageOf(ctx, blob), err)
 		}
 	}
 	return archive.Finish()

@@ -1,6 +1,8 @@
 package deletion
 
 import (
+	"slices"
+
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -9,7 +11,13 @@ import (
 // maxImagesPerBlob limits the manifests that are asked about one blob.
 const maxImagesPerBlob = 100
 
-// FindNeededBlobs reports for each blob whether it is part of an image that has a reason to stay.
+// needsCachedLayers reports whether the reason extends to layers that are only cached. An immutable tag keeps a name, and a
+// sync links the platforms that it selects.
+func (f Finding) needsCachedLayers() bool {
+	return f.Reason != Tagged && f.Reason != Immutable && f.Reason != Synced
+}
+
+// FindNeededBlobs reports for each cached blob whether it is part of an image whose layers have a reason to stay.
 func (p Protection) FindNeededBlobs(view *metadata.TagView, blobs []digest.Digest, c Criteria) ([]bool, error) {
 	type image struct {
 		repo   string
@@ -27,8 +35,8 @@ func (p Protection) FindNeededBlobs(view *metadata.TagView, blobs []digest.Diges
 			}
 		}
 		reasons, err := keepers[repo].FindReasons(d, c)
-		answers[image{repo, d}] = len(reasons) > 0
-		return len(reasons) > 0, err
+		answers[image{repo, d}] = slices.ContainsFunc(reasons, Finding.needsCachedLayers)
+		return answers[image{repo, d}], err
 	}
 	isNeeded := make([]bool, len(blobs))
 	for i, blob := range blobs {

@@ -215,6 +215,12 @@ func (c *centreClient) poll(ctx context.Context, as credentials, have, directive
 	return list, err
 }
 
-func (c *centreClient) report(ctx context.Context, as credentials, report sitelist.Report) error {
-	return c.call(ctx, http.MethodPut, sitelist.ReportPath, as, report, 0, nil)
+func (c *centreClient) report(ctx context.Context, as credentials, report sitelist.Report) (response sitelist.ReportResponse, err error) {
+	const timePerImage = 250 * time.Millisecond // lets the longest name cross a link of 16 kbit/s
+	uploadTime := time.Duration(len(report.Use.Images)) * timePerImage
+	err = c.call(ctx, http.MethodPut, sitelist.ReportPath, as, report, uploadTime, func(r io.Reader) error {
+		_ = json.NewDecoder(io.LimitReader(r, maxResponseBytes)).Decode(&response) // a proxy may turn 204 into an empty 200
+		return nil
+	})
+	return response, err
 }

@@ -128,6 +128,7 @@ func (f *follower) runReports(ctx context.Context) {
 	var sent reportKey
 	var sentAt, changedAt time.Time
 	var retries retryDelays
+	use := useReporter{site: f.Site, confirmed: f.cfg.Now()}
 	for delay := f.cfg.Second; sleep(ctx, delay, f.wakeReport); {
 		f.mu.Lock()
 		link := f.linkState
@@ -150,14 +151,21 @@ func (f *follower) runReports(ctx context.Context) {
 			changedAt = time.Now()
 		}
 		isSettled := key == sent || key.isFinal() || (key.directives != sent.directives && sent.directives != "") || time.Since(changedAt) >= f.scale(progressDelay)
-		if !isKnown || !isSettled || time.Since(sentAt) < f.scale(f.reportInterval(key, sent)) {
+		if !isKnown || !isSettled {
 			continue
 		}
-		if err := f.centre.report(ctx, link.as, report); err != nil {
+		use.refresh(ctx, report)
+		if time.Since(sentAt) < f.scale(f.reportInterval(key, sent)) && !use.needsReport() {
+			continue
+		}
+		report.Use = use.takeNext()
+		response, err := f.centre.report(ctx, link.as, report.Trim())
+		if err != nil {
 			f.cfg.Log.Debug("a report did not reach the centre", "error", err)
 			sleep(ctx, f.scale(retries.next(maxRetryDelay)), nil)
 			continue
 		}
+		use.recordResponse(report.Use, response)
 		sent = key
 		sentAt = time.Now()
 		changedAt = time.Time{}

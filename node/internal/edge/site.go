@@ -78,12 +78,16 @@ type SiteConfig struct {
 	Disk      func() Disk
 	// AddRunning, if set, adds to a report what the site's machines run. It must not block.
 	AddRunning func(*sitelist.Report)
-	Log        *slog.Logger
+	// ListMachineImages returns the images that the site's machines run or have lately run. Without it, reports have no Use.
+	ListMachineImages func(context.Context) ([]sitelist.UsedImage, error)
+	Log               *slog.Logger
 
 	// Now is this machine's clock; the default is time.Now. Windows, budgets and retention use it.
 	Now func() time.Time
 	// Second is the unit of all intervals and back-offs. The default is a second; tests shorten it.
 	Second time.Duration
+	// Day is the period within which one pull is recorded. The default is 24 hours.
+	Day time.Duration
 
 	// PartialSizes returns the bytes that have arrived of unfinished downloads. It is optional.
 	PartialSizes func() map[digest.Digest]int64
@@ -113,6 +117,7 @@ func NewSite(cfg SiteConfig) *Site {
 		cfg.Now = time.Now
 	}
 	cfg.Second = cmp.Or(cfg.Second, time.Second)
+	cfg.Day = cmp.Or(cfg.Day, 24*time.Hour)
 	return &Site{cfg: cfg, instance: rand.Text()[:12], started: time.Now(), clock: &centreClock{local: cfg.Now}, wakeElection: make(chan struct{}, 1)}
 }
 

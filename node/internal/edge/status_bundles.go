@@ -107,6 +107,7 @@ func (s *Site) BuildReceipt(ctx context.Context) (receipt admin.Receipt, err err
 		receipt.Serial = list.Serial
 		receipt.Report.Identity = s.confirmIdentity(list.Directed().Identity)
 	}
+	receipt.Report.Use = s.findUseForInventory(ctx)
 	receipt.Report = s.completeReport(receipt.Report)
 	return receipt, err
 }

@@ -53,9 +53,12 @@ type Config struct {
 	SigningKeys func(ctx context.Context) ([]string, error)
 	// Directives supply what all sites are told beside their images.
 	Directives []DirectiveSource
+	// NotePull counts an image as pulled now.
+	NotePull func(repo string, d digest.Digest)
 
 	EvaluationInterval time.Duration    // least time between two evaluations of the pins; 0 means 1 s
 	SummaryInterval    time.Duration    // time between two entries with summaries; 0 means 30 s
+	Day                time.Duration    // the period within which one pull is recorded; 0 means 24 h
 	Now                func() time.Time // nil means time.Now
 }
 
@@ -79,6 +82,11 @@ type Centre struct {
 	contactsMu sync.Mutex
 	contacts   map[string]*observation // what this node has heard, by site name
 
+	uses       useTable   // its lock is taken after the directory's, and before contactsMu
+	renewalMu  sync.Mutex // held by RenewUse
+	useRenewed time.Time
+	started    time.Time
+
 	// compressors holds *gzip.Writer. Each takes a MiB, and while sites enrol, most need a list of their own.
 	compressors sync.Pool
 
@@ -100,6 +108,7 @@ func New() *Centre {
 	}
 	c.published.Store(&publication{evaluation: newEvaluation(), replaced: make(chan struct{})})
 	c.runID = rand.Text()[:runIDLength]
+	c.uses = useTable{bySite: map[string]*useList{}, byHash: map[string]*useList{}}
 	c.burst.Store(&burst{})
 	c.compressors.New = func() any { return gzip.NewWriter(nil) }
 	c.hasLeader.Store(true)
@@ -111,10 +120,15 @@ func New() *Centre {
 func (c *Centre) Connect(cfg Config) {
 	cfg.EvaluationInterval = cmp.Or(cfg.EvaluationInterval, time.Second)
 	cfg.SummaryInterval = cmp.Or(cfg.SummaryInterval, 30*time.Second)
+	cfg.Day = cmp.Or(cfg.Day, 24*time.Hour)
+	if cfg.NotePull == nil {
+		cfg.NotePull = func(string, digest.Digest) {}
+	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
 	c.cfg = cfg
+	c.started = cfg.Now()
 	c.directory.catalog = cfg.Catalog
 	c.directory.log = cfg.Log
 }

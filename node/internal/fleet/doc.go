@@ -24,6 +24,9 @@
 //	inventories.go  the reports of sites without a link
 //	summaries.go  stores some of that in Raft, and marks silent sites as offline
 //	survey.go     what all nodes have heard
+//	survey_use.go the part of that about images in use
+//	use.go        the images that sites use beside their lists, which count as pulled
+//	use_query.go  which sites serve or run some images, and which are unknown
 //	status.go     the state of each site; counts and warnings
 //	served.go     what a report proves about one tag or image
 //	where.go      which sites serve an image
@@ -38,7 +41,8 @@
 // with a timer: it reads nothing and sends nothing until its own list changes.
 //
 // A changed list is entered in Raft before it leaves, for many sites in one entry. Apart from that,
-// polls and reports write nothing. They stay in the memory of the node that heard them, and a
+// polls and reports write only the day of a pull, once for each image in use.
+// Reports stay in the memory of the node that heard them, and a
 // summary is stored when a site's state has changed. Commands ask all nodes. Metrics and warnings use
 // only the summaries and this node's memory, so they can be some minutes behind.
 //

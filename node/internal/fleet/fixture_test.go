@@ -46,6 +46,7 @@ type testMesh struct {
 	admin   *client.Client
 	client  *http.Client
 	audit   syncBuffer
+	pulls   pullLog
 	skew    atomic.Int64 // added to the clocks of the Centres
 	entries atomic.Int64 // with site records
 }
@@ -159,6 +160,7 @@ func (m *testMesh) startNode(n *testNode, id string, store *disk.Store, maxClien
 			return func(pattern string) (string, bool) { return privateMirror{}.Resolve("", pattern) }, nil
 		},
 		Directives:         []DirectiveSource{readTestBlocks},
+		NotePull:           m.pulls.note,
 		EvaluationInterval: time.Millisecond, SummaryInterval: time.Hour, // tests store summaries themselves
 		Now: func() time.Time { return time.Now().Add(time.Duration(m.skew.Load())) },
 	})

@@ -18,6 +18,9 @@ import (
 // maxInventoryItems limits the incomplete tags that are stored with an inventory's report.
 const maxInventoryItems = 20
 
+// maxInventoryUseBytes limits the images in use that are stored with it. With the rest of the report, they must fit into a record.
+const maxInventoryUseBytes = 15 << 10
+
 // inventoryMark tells which inventory a report came in.
 type inventoryMark struct {
 	Created time.Time `json:"created"`           // by the site's clock
@@ -71,6 +74,9 @@ func (c *Centre) RecordInventory(ctx context.Context, actor, name string, invent
 		}
 		return []metadata.SiteChange{newSummaryChange(s, known.merge(next), now)}, nil
 	})
+	if err == nil && inventory.Receipt != nil {
+		err = c.notePulls(map[*site]usedImages{found.sites[0].site: internImages(inventory.Receipt.Report.Use.Images)})
+	}
 	return admin.SitesChanged{Sites: 1, Everywhere: everywhere}, err
 }
 
@@ -106,6 +112,9 @@ func observeInventory(inventory admin.Inventory, prefix string, sent sentLists, 
 		o.Report = receipt.Report.Trim()
 		o.Inventory.Applied = receipt.Applied
 		o.Report.Incomplete = o.Report.Incomplete[:min(len(o.Report.Incomplete), maxInventoryItems)]
+		if o.Report.Use.IsWhole() {
+			o.Report.Use = o.Report.Use.Limit(maxInventoryUseBytes)
+		}
 		o.IsItemized = isItemized(o.Report)
 		text, isOurs := strings.CutPrefix(receipt.Serial, prefix)
 		if count, _ := strconv.Atoi(text); isOurs && count > 0 && count <= sent.Count {

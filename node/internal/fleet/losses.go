@@ -127,7 +127,7 @@ func (c *Centre) editProposedSites(ctx context.Context, proposal admin.SitePropo
 // lossTally groups sites by what they lose.
 type lossTally struct {
 	deletedTags   map[sitelist.Name]bool
-	deletedImages map[imageID]bool
+	deletedImages map[ImageID]bool
 	byChange      map[listChange]*admin.SiteLoss // so that lists are compared once, however many sites share them
 	byTags        map[digest.Digest]*admin.SiteLoss
 	delayed       int
@@ -141,23 +141,23 @@ type listChange struct {
 }
 
 func newLossTally(deleted []admin.DeletionResult) *lossTally {
-	t := &lossTally{map[sitelist.Name]bool{}, map[imageID]bool{}, map[listChange]*admin.SiteLoss{}, map[digest.Digest]*admin.SiteLoss{}, 0}
+	t := &lossTally{map[sitelist.Name]bool{}, map[ImageID]bool{}, map[listChange]*admin.SiteLoss{}, map[digest.Digest]*admin.SiteLoss{}, 0}
 	for _, result := range deleted {
 		for _, tag := range result.Tags {
 			t.deletedTags[sitelist.Name{Repo: result.Repository, Tag: tag}] = true
 		}
 		for _, d := range result.Manifests {
-			t.deletedImages[imageID{result.Repository, d}] = true
+			t.deletedImages[ImageID{result.Repository, d}] = true
 		}
 		if result.Images > 0 {
-			t.deletedImages[imageID{result.Repository, result.Digest}] = true
+			t.deletedImages[ImageID{result.Repository, result.Digest}] = true
 		}
 	}
 	return t
 }
 
 func (t *lossTally) isDeleted(name sitelist.Name, d digest.Digest) bool {
-	return t.deletedTags[name] || t.deletedImages[imageID{name.Repo, d}]
+	return t.deletedTags[name] || t.deletedImages[ImageID{name.Repo, d}]
 }
 
 // addSite counts a site whose list becomes after, and whose grace period is shortened by so much.

@@ -26,17 +26,44 @@ func newPinTable(log *slog.Logger) settings.Table[admin.SitePin] {
 
 func (c *Centre) pinTable() settings.Table[admin.SitePin] { return newPinTable(c.cfg.Log) }
 
-// ReadExactPins returns the pins that name single images, which the centre follows if they are
-// mirrored. A pattern is not followed: it selects among the tags that syncs and clients have chosen, and
-// would otherwise send all tags of an upstream over every site's link.
-func ReadExactPins(from settings.Reader) (pins []admin.SitePin, err error) {
+// ReadPins implements prefetch.SitePins.
+func (*Centre) ReadPins(from settings.Reader) (exact, patterns []admin.SitePin, err error) {
 	rows, err := newPinTable(nil).Rows(from)
 	for _, row := range rows {
 		if isExact(row.Value) || row.Value.List != "" {
-			pins = append(pins, row.Value)
+			exact = append(exact, row.Value)
+		} else {
+			patterns = append(patterns, row.Value)
 		}
 	}
-	return pins, err
+	return exact, patterns, err
+}
+
+// SelectPinnedTags implements prefetch.SitePins.
+func (c *Centre) SelectPinnedTags(p admin.SitePin, repo string) (isSelected func(tag string) bool, _ error) {
+	compiled, err := compilePin(p)
+	if err != nil {
+		return nil, err
+	}
+	err = c.cfg.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		isSelected, err = compiled.selectTagsOf(view, repo)
+		return err
+	})
+	return isSelected, err
+}
+
+// MayAnySitePull implements prefetch.SitePins.
+func (c *Centre) MayAnySitePull(sites admin.SiteSelector, repo string) (mayPull bool, err error) {
+	name := oci.Components(repo)
+	err = c.directory.read(func(r *records) {
+		for _, s := range r.sites {
+			if slices.ContainsFunc(s.allow, func(p oci.Pattern) bool { return p.Match(name) }) && s.isSelectedBy(sites) {
+				mayPull = true
+				return
+			}
+		}
+	})
+	return mayPull, err
 }
 
 func isExact(p admin.SitePin) bool { return p.Tag != "" && !strings.Contains(p.Repo+p.Tag, "*") }

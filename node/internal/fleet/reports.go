@@ -98,6 +98,7 @@ func (o observation) withoutImages() observation {
 	o.Report.Incomplete = nil
 	o.Report.Leaving = nil
 	o.Report.RunningProblems = nil
+	o.Report.Use.Images = nil
 	return o
 }
 
@@ -107,7 +108,7 @@ func (o observation) hasSameState(other observation) bool {
 	return a.Instance == b.Instance && a.Complete == b.Complete && a.Current == b.Current && a.Reason == b.Reason && a.LeavingCount == b.LeavingCount &&
 		a.Directives == b.Directives && (a.IncompleteCount == 0) == (b.IncompleteCount == 0) && o.Cloned.Equal(other.Cloned) && o.SentCount == other.SentCount &&
 		o.Centre == other.Centre && a.Identity == b.Identity && (a.IdentityProblem == "") == (b.IdentityProblem == "") &&
-		a.Running.HasSameProblems(b.Running)
+		a.Running.HasSameProblems(b.Running) && a.Use.Hash == b.Use.Hash && (a.Use.Omitted == 0) == (b.Use.Omitted == 0)
 }
 
 // silenceLimit returns how long the site may be silent before it is offline.
@@ -187,8 +188,17 @@ func (c *Centre) RecordReport(name string, report sitelist.Report) error {
 	if err != nil {
 		return err
 	}
+	use := report.Use
+	report.Use.Images = nil
+	c.observeReport(s, summary, observation{Report: report, SentCount: sentCount, Centre: centre})
+	return c.notePulls(map[*site]usedImages{s: c.uses.put(name, use)})
+}
+
+// observeReport enters the Report, SentCount and Centre of received into this node's observation of s, and looks for clones.
+func (c *Centre) observeReport(s *site, summary, received observation) {
 	c.contactsMu.Lock()
 	defer c.contactsMu.Unlock()
+	report := received.Report
 	heard := c.touchContact(s)
 	before := summary.merge(*heard) // the summary tells of clones that report to other nodes
 	heard.FormerInstances = before.FormerInstances
@@ -197,7 +207,7 @@ func (c *Centre) RecordReport(name string, report sitelist.Report) error {
 	if previous := before.Report.Instance; previous != "" && previous != report.Instance && before.Report.Node == report.Node {
 		if isClone || slices.Contains(before.FormerInstances, report.Instance) {
 			if heard.LastContact.Sub(heard.Cloned) >= cloneTTL {
-				c.cfg.Log.Warn("two machines report as one site; give one of them a name and a token of its own", "site", name)
+				c.cfg.Log.Warn("two machines report as one site; give one of them a name and a token of its own", "site", s.name)
 			}
 			heard.Cloned = heard.LastContact
 		}
@@ -206,13 +216,12 @@ func (c *Centre) RecordReport(name string, report sitelist.Report) error {
 	}
 	heard.Reported = heard.LastContact
 	heard.Report = report
-	heard.SentCount = sentCount
-	heard.Centre = centre
+	heard.SentCount = received.SentCount
+	heard.Centre = received.Centre
 	if !heard.Reported.After(before.Reported) { // the node that stored the summary may have a clock that is ahead
 		heard.Reported = before.Reported.Add(time.Millisecond)
 	}
 	heard.IsItemized = isItemized(report)
-	return nil
 }
 
 // isItemized returns observation.IsItemized for a whole report.

@@ -17,11 +17,6 @@ import (
 // maxListLag is how much older than its report a site's newest list can be, beside its poll interval.
 const maxListLag = 24 * time.Hour
 
-type imageID struct {
-	repo   string
-	digest digest.Digest
-}
-
 // SiteImages returns a filter for the untagged images that a site may still serve. The centre needs
 // them as the bases of deltas. It reads this node's replica.
 //
@@ -52,10 +47,10 @@ func (c *Centre) SiteImages(ctx context.Context) (func(repo string, d digest.Dig
 			}
 		}
 	}
-	listed := map[imageID]bool{}
+	listed := map[ImageID]bool{}
 	for list := range contents {
 		for _, image := range list.images {
-			listed[imageID{image.Repo, image.Digest}] = true
+			listed[ImageID{image.Repo, image.Digest}] = true
 		}
 	}
 	return func(repo string, d digest.Digest, untaggedSince time.Time) bool {
@@ -64,7 +59,7 @@ func (c *Centre) SiteImages(ctx context.Context) (func(repo string, d digest.Dig
 				return true
 			}
 		}
-		return listed[imageID{repo, d}]
+		return listed[ImageID{repo, d}]
 	}, err
 }
 

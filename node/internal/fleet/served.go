@@ -97,7 +97,7 @@ func (v siteView) hasLastServed(image imageSearch) bool {
 
 // mayServe reports whether a list may have brought the image to the site, and no report shows it gone.
 func (v siteView) mayServe(image imageSearch) bool {
-	if !v.site.isEnrolled() && v.sent.Count == 0 {
+	if !v.mayHaveImages() {
 		return false
 	}
 	if report := v.known.Report; len(report.Leaving) < report.LeavingCount {

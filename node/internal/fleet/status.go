@@ -35,6 +35,10 @@ type siteView struct {
 
 	identityHash string // of the centre's current sitelist.Identity
 	directives   string // hash of the current ones
+
+	// used has the images of known.Report.Use, if isUseKnown. Only a survey with WantsUse sets them.
+	used       usedImages
+	isUseKnown bool
 }
 
 // viewSites returns the selected sites, in no order, from the summaries and this node's memory.
@@ -192,6 +196,9 @@ func (v siteView) describe() admin.Site {
 	if n := s.Report.LeavingCount; n > 0 {
 		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; tags that it still keeps beside its list: %d", s.Why, n), "; ")
 	}
+	if s.Report.Use.Omitted > 0 {
+		s.Why = strings.TrimPrefix(s.Why+"; "+describeOmittedUse(s.Report.Use), "; ")
+	}
 	s.Pause = v.pause()
 	if s.Pause != "" {
 		s.Why = strings.TrimSuffix(describePause(s.Pause)+"; "+s.Why, "; ")
@@ -242,12 +249,14 @@ func (c *Centre) DescribeSite(ctx context.Context, name string) (admin.SiteDetai
 	if sitelist.CheckName(name) != nil {
 		return admin.SiteDetails{}, errNoSuchSite(name)
 	}
-	found, err := c.surveySites(ctx, surveyRequest{Sites: admin.SiteSelector{Site: name}})
+	found, err := c.surveySites(ctx, surveyRequest{Sites: admin.SiteSelector{Site: name}, WantsUse: true})
 	if len(found.sites) == 0 {
 		return admin.SiteDetails{}, cmp.Or(err, errNoSuchSite(name))
 	}
 	v := found.sites[0]
 	details := admin.SiteDetails{Site: v.describe(), Pins: []admin.SitePin{}, Listed: append([]sitelist.Image{}, v.list.content.images...), Silent: found.silent}
+	details.Report.Use.Images = v.listAllowedUse()
+	details.UseUnknown = v.explainUnknownUse()
 	details.LastServed = map[string]digest.Digest{}
 	for _, image := range details.Listed {
 		if d := v.findLastServed(image.Name()); d != "" && !details.Complete {
@@ -308,7 +317,7 @@ func (c *Centre) Warnings() (lines []string) {
 	if n := len(c.published.Load().evaluation.listUnmatchedPins()); n > 0 && len(counts) > 0 {
 		lines = append(lines, fmt.Sprintf("pins for sites that select no tag: %d; this includes lists that lack an image; push their images, or correct them; flotilla edge list names them at complete and waiting sites", n))
 	}
-	return append(lines, c.listPatternWarnings()...)
+	return slices.Concat(lines, c.listUseWarnings(), c.listPatternWarnings())
 }
 
 // listPatternWarnings returns the lines about rights and pins that miss mirrored repositories.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"io"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -31,11 +32,14 @@ type surveyRequest struct {
 	Sites          admin.SiteSelector `json:"sites"`
 	Repo           string             `json:"repo,omitempty"`
 	WantsNamesOnly bool               `json:"namesOnly,omitempty"`
+	// WantsUse asks for the images that the sites use beside their lists, and without Repo for all incomplete and leaving tags.
+	WantsUse bool `json:"use,omitempty"`
 }
 
 type surveyResponse struct {
 	Heard  map[string]observation `json:"heard,omitempty"`  // by site name
 	Online []string               `json:"online,omitempty"` // instead of Heard, for WantsNamesOnly
+	Use    surveyedUse            `json:"use,omitzero"`
 }
 
 // SurveyHandler returns the handler of SurveyPath.
@@ -79,12 +83,15 @@ func (c *Centre) collectLocalObservations(request surveyRequest) (surveyResponse
 				unnamed := heard.Report.LeavingCount - len(heard.Report.Leaving)
 				heard.Report.Leaving = slices.DeleteFunc(slices.Clone(heard.Report.Leaving), func(t sitelist.LeavingTag) bool { return t.Repo != request.Repo })
 				heard.Report.LeavingCount = unnamed + len(heard.Report.Leaving)
-			default:
+			case !request.WantsUse:
 				heard = heard.withoutImages()
 			}
 			response.Heard[s.name] = heard
 		}
 	})
+	if request.WantsUse {
+		response.Use = c.uses.encode(maps.Keys(response.Heard), request.Repo)
+	}
 	return response, err
 }
 
@@ -142,6 +149,9 @@ func (c *Centre) surveySites(ctx context.Context, request surveyRequest) (result
 			}
 		}
 		v.isOnline = v.site.isRecent(v.known.LastContact, now)
+	}
+	if request.WantsUse {
+		c.uses.fillViews(result.sites, answers)
 	}
 	slices.SortFunc(result.sites, func(a, b siteView) int { return strings.Compare(a.site.name, b.site.name) })
 	return result, nil

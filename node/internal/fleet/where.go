@@ -13,17 +13,18 @@ import (
 const maxLackingSites = 100
 
 // LocateImage implements api.Fleet. A site counts only if its last report proves that it serves the
-// image, however old that report is. A digest that the centre has deleted is found while a site may serve it.
+// image, however old that report is. A digest that the centre has deleted is found while a site may serve it, or uses it.
 func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference, sites admin.SiteSelector) (admin.ImageAtSites, error) {
 	manifest, lookupErr := c.cfg.Catalog.Manifest(ctx, repo, ref)
 	if lookupErr != nil && (ref.Tag != "" || !oci.IsManifestUnknown(lookupErr)) {
 		return admin.ImageAtSites{}, lookupErr
 	}
 	image := imageSearch{repo: repo, tag: ref.Tag, digest: cmp.Or(manifest.Digest, ref.Digest), found: map[*content][]sitelist.Image{}}
-	found, err := c.surveySites(ctx, surveyRequest{Sites: sites, Repo: repo})
+	uses, err := c.FindUses(ctx, sites, []ImageID{{repo, image.digest}})
 	if err != nil {
 		return admin.ImageAtSites{}, err
 	}
+	found := uses.survey
 	if len(found.sites) == 0 {
 		return admin.ImageAtSites{}, oci.ErrNotFound.Because("no site matches %s", sites)
 	}
@@ -58,7 +59,8 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 			result.Lacking = append(result.Lacking, admin.LackingSite{Name: v.site.name, State: state, Why: why, LastServed: served})
 		}
 	}
-	if lookupErr != nil && result.Lingering == 0 {
+	uses.addUnlistedUse(&result, image)
+	if lookupErr != nil && result.Lingering+result.InUse == 0 {
 		return admin.ImageAtSites{}, lookupErr
 	}
 	result.Rollout = tally.summarize()
@@ -76,4 +78,24 @@ func (v siteView) addIfLingering(result *admin.ImageAtSites, image imageSearch) 
 		state, _ := v.state()
 		result.LingeringAt = append(result.LingeringAt, admin.LingeringSite{Name: v.site.name, State: state, Served: isReported, Reported: v.known.Reported})
 	}
+}
+
+// addUnlistedUse adds to result the sites that use the image beside their lists, and those that may.
+func (u ImageUses) addUnlistedUse(result *admin.ImageAtSites, image imageSearch) {
+	isAccountedFor := map[string]bool{}
+	for _, v := range u.survey.sites {
+		isAccountedFor[v.site.name] = len(image.findEntries(v.list.content)) > 0
+	}
+	var inUse []admin.SiteUse
+	for _, use := range u.ByImage[ImageID{image.repo, image.digest}] {
+		if use.Used {
+			inUse = append(inUse, use)
+			isAccountedFor[use.Name] = true
+		}
+	}
+	unknown := slices.DeleteFunc(slices.Clone(u.Unknown), func(s admin.UnknownSite) bool { return isAccountedFor[s.Name] })
+	result.InUse = len(inUse)
+	result.InUseAt = inUse[:min(len(inUse), maxLackingSites)]
+	result.UseUnknown = len(unknown)
+	result.UseUnknownAt = unknown[:min(len(unknown), maxLackingSites)]
 }

@@ -10,6 +10,8 @@
 //	pin_images.go          pinned images of which the mesh itself lacks a part
 //	pin_estimate.go        why blobs are missing, and the time left
 //	pin_summary.go         incomplete pins for the mesh's status and the metrics, from the metadata alone
+//	site_pins.go           which mirrored images the pins for sites cover
+//	site_images.go         the leader links their blobs; which of them are incomplete
 //	follow.go              when the leader checks a pin at its upstream
 //	follow_check.go        one such check: repositories, tags, and the limits on requests
 //	follow_strays.go       the part of a check for tags such as sha256-HEX that follow no image

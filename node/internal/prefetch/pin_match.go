@@ -27,6 +27,8 @@ type pin struct {
 	// namesUpstream is true if resolvedRepo begins with an upstream, which the pin then follows. Any
 	// other pattern, such as ** beside a mirror of Docker Hub, holds mirrored images as they were pulled.
 	namesUpstream bool
+	// selection narrows the patterns of a pin for sites, which then follows no upstream. It is nil for all other pins.
+	selection *siteSelection
 }
 
 func compilePin(p admin.Pin, resolvedRepo string) (pin, error) {
@@ -119,14 +121,33 @@ func (s *Service) ZoneHasPins(zone string) bool {
 	return err == nil && slices.ContainsFunc(set.all, func(p pin) bool { return p.Zone == zone })
 }
 
-// AnyZonePins reports whether a zone's pin, or a followed pin for sites, covers an image of repo that has
+// AnyZonePins reports whether a zone's pin, or a pin for sites, covers an image of repo that has
 // these tags, among which may be its digest.
 func (s *Service) AnyZonePins(repo string, tags []string) (bool, error) {
 	set, err := s.currentPins()
 	if err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(pinsOfRepo(set.withSites, repo), func(i int) bool { return set.withSites[i].coversTags(tags) }), nil
+	covering, err := selectCovering(set.withSites, pinsOfRepo(set.withSites, repo), repo, tags)
+	return len(covering) > 0, err
+}
+
+// selectCovering returns those of the candidates, which are indexes of pins that match repo, that cover an image with these tags.
+func selectCovering(pins []pin, candidates []int, repo string, tags []string) (covering []int, _ error) {
+	for _, i := range candidates {
+		isCovered := pins[i].coversTags(tags)
+		if isCovered && pins[i].selection != nil {
+			isSelected, err := pins[i].selection.loadFilter(repo)
+			if err != nil {
+				return nil, err
+			}
+			isCovered = slices.ContainsFunc(tags, func(tag string) bool { return tag != "" && !isDigest(tag) && isSelected(tag) })
+		}
+		if isCovered {
+			covering = append(covering, i)
+		}
+	}
+	return covering, nil
 }
 
 // Pinned implements mesh.Pins.
@@ -161,13 +182,14 @@ func (s *Service) PinnedTag(repo, tag string) (pinned mirror.PinnedTag, err erro
 	if err != nil {
 		return pinned, err
 	}
-	for _, i := range pinsOfRepo(set.withSites, repo) {
+	covering, err := selectCovering(set.withSites, pinsOfRepo(set.withSites, repo), repo, []string{tag})
+	if err != nil {
+		return pinned, err
+	}
+	for _, i := range covering {
 		p := set.withSites[i]
-		if !p.coversTag(tag) {
-			continue
-		}
 		pinned.IsPinned = true
-		if p.namesUpstream && !set.outcomes[p.followRule().rowID()].NeedsSync {
+		if p.selection != nil || (p.namesUpstream && !set.outcomes[p.followRule().rowID()].NeedsSync) {
 			pinned.NeedsAllPlatforms = pinned.NeedsAllPlatforms || len(p.platforms) == 0
 			pinned.Platforms = append(pinned.Platforms, p.platforms...)
 		}
@@ -239,7 +261,10 @@ func (s *Service) pinsOfManifest(pins []pin, repo string, d digest.Digest) ([]in
 		}
 		return metadata.Further
 	})
-	return slices.DeleteFunc(indexes, func(i int) bool { return !pins[i].coversTags(tags) }), err
+	if err != nil {
+		return nil, err
+	}
+	return selectCovering(pins, indexes, repo, tags)
 }
 
 // indexLacksPinnedPlatforms reports whether the stored manifest d is an index that has none of the pin's
@@ -255,6 +280,7 @@ func (s *Service) indexLacksPinnedPlatforms(ctx context.Context, p pin, repo str
 type requiredImage struct {
 	repo   string
 	digest digest.Digest
+	tags   []string
 	pins   []int // indexes of the pins that cover it
 }
 
@@ -267,8 +293,8 @@ func (s *Service) requiredImages(ctx context.Context, pins []pin) (required []re
 	isMirrored := s.cfg.Mirror.Names() // before Images, whose lock a read of the settings would wait for
 	err = s.cfg.Catalog.Images(ctx, func(repo string) bool {
 		return isMirrored(repo) && len(pinsOfRepo(pins, repo)) > 0
-	}, func(repo string, d digest.Digest, _ []string) bool {
-		candidates = append(candidates, requiredImage{repo: repo, digest: d})
+	}, func(repo string, d digest.Digest, tags []string) bool {
+		candidates = append(candidates, requiredImage{repo: repo, digest: d, tags: slices.Clone(tags)})
 		return ctx.Err() == nil
 	})
 	for _, image := range candidates {

@@ -102,7 +102,9 @@ func (s *Service) computePinsStatus(ctx context.Context, set *pinSet) (admin.Pin
 	if err != nil {
 		return admin.PinsStatus{}, err
 	}
-	return c.result(), nil
+	status := c.result()
+	err = s.addUnheldImages(ctx, set.forSites, &status)
+	return status, err
 }
 
 func (s *Service) newPinCheck(set *pinSet) *pinCheck {

@@ -22,12 +22,23 @@ const (
 	idleSummaryTTL = time.Minute
 )
 
+// pinSummary is what the metadata alone shows of the pins.
+type pinSummary struct {
+	incomplete []admin.Pin
+	unheld     int // see admin.PinsStatus.UnheldCount
+}
+
 // IncompletePins returns the pins that this replica's metadata shows to be incomplete. Unlike
 // PinStatus it asks no member, so it omits those whose linked blobs are still on their way to the
 // zone; see mesh.Health.Unkept. isKnown is false until the first summary has ended.
 func (s *Service) IncompletePins(ctx context.Context) (pins []admin.Pin, isKnown bool) {
-	if set, err := s.currentPins(); err != nil || len(set.all) == 0 {
-		return nil, err == nil
+	summary, isKnown := s.awaitSummary(ctx)
+	return summary.incomplete, isKnown
+}
+
+func (s *Service) awaitSummary(ctx context.Context) (_ pinSummary, isKnown bool) {
+	if set, err := s.currentPins(); err != nil || len(set.all)+len(set.forSites) == 0 {
+		return pinSummary{}, err == nil
 	}
 	last, updated := s.summary.Peek()
 	expiry := last.Expiry
@@ -65,21 +76,33 @@ func (s *Service) summarizePins(ctx context.Context, _ task, _ bool) error {
 			incomplete = append(incomplete, p.Pin)
 		}
 	}
+	unheld, err := s.findUnheldImages(ctx, set.forSites)
+	if err != nil {
+		return err
+	}
 	ttl := min(summaryTTLFactor*time.Since(began), maxSummaryTTL)
-	s.summary.Store(cached.Entry[[]admin.Pin]{Value: incomplete, Index: applied, Expiry: time.Now().Add(ttl)})
+	s.summary.Store(cached.Entry[pinSummary]{Value: pinSummary{incomplete, len(unheld)}, Index: applied, Expiry: time.Now().Add(ttl)})
 	return nil
 }
 
-// Warnings returns the line of flotilla status about incomplete pins, if there are any. It names no
+// Warnings returns the lines of flotilla status about incomplete pins, if there are any. They name no
 // repository, because every client may read the status.
-func (s *Service) Warnings(ctx context.Context) []string {
-	pins, isKnown := s.IncompletePins(ctx)
-	switch {
-	case !isKnown:
+func (s *Service) Warnings(ctx context.Context) (lines []string) {
+	summary, isKnown := s.awaitSummary(ctx)
+	if !isKnown {
 		return []string{"it is not known yet whether the pins are complete; see flotilla pin status"}
-	case len(pins) == 0:
-		return nil
 	}
+	if len(summary.incomplete) > 0 {
+		lines = append(lines, describeIncompletePins(summary.incomplete))
+	}
+	if summary.unheld > 0 {
+		subject := admin.Pluralize(summary.unheld, "mirrored image is", "mirrored images are")
+		lines = append(lines, subject+" pinned for sites, but incomplete at the centre; see flotilla pin status")
+	}
+	return lines
+}
+
+func describeIncompletePins(pins []admin.Pin) string {
 	subject := "1 pin is"
 	zones := "zone " + pins[0].Zone
 	if len(pins) > 1 {
@@ -88,5 +111,5 @@ func (s *Service) Warnings(ctx context.Context) []string {
 	if n := len(slices.CompactFunc(slices.Clone(pins), func(a, b admin.Pin) bool { return a.Zone == b.Zone })); n > 1 {
 		zones = fmt.Sprintf("%d zones", n)
 	}
-	return []string{fmt.Sprintf("%s incomplete in %s; see flotilla pin status", subject, zones)}
+	return fmt.Sprintf("%s incomplete in %s; see flotilla pin status", subject, zones)
 }

@@ -41,7 +41,8 @@ type pinSet struct {
 	stored    []admin.Pin // sorted like all, in which their lists are expanded
 	all       []pin       // sorted by zone, list, repository and tag
 	own       []pin       // those for this node's zone, and then those of its running images
-	withSites []pin       // all, the followed pins for sites, which have no zone, and those of running images
+	forSites  []pin       // the pins for sites that may cover mirrored images; they have no zone
+	withSites []pin       // all, forSites, and those of running images
 
 	followed map[followRule]pin       // one pin for each rule, of those that name an upstream
 	outcomes map[string]followOutcome // by followRule.rowID
@@ -82,7 +83,7 @@ func (s *Service) loadPins(from settings.Reader) (*pinSet, error) {
 			set.followed[p.followRule()] = p
 		}
 	}
-	if err := s.followSitePins(set, from, resolve); err != nil {
+	if err := s.addSitePins(set, from, resolve); err != nil {
 		return nil, err
 	}
 	if err := s.addRunningPins(set, from); err != nil {
@@ -109,31 +110,6 @@ func (s *Service) addRunningPins(set *pinSet, from settings.Reader) error {
 		set.withSites = append(set.withSites, p)
 		if p.Zone == s.cfg.Zone {
 			set.own = append(set.own, p)
-		}
-	}
-	return err
-}
-
-// followSitePins adds the sites' pins on mirrored names to set. Their tags are fetched and moved like those
-// of a zone's pin, but no zone must hold the blobs.
-func (s *Service) followSitePins(set *pinSet, from settings.Reader, resolve settings.PatternResolver) error {
-	if s.cfg.SitePins == nil {
-		return nil
-	}
-	sitePins, err := s.cfg.SitePins(from)
-	for _, sitePin := range sitePins {
-		rule := admin.Pin{Repo: sitePin.Repo, Tag: sitePin.Tag, List: sitePin.List, Names: sitePin.Names, Platform: strings.Join(sitePin.Platforms, ",")}
-		pins, _ := expandPin(rule, resolve) // package fleet logs an invalid pin
-		for _, name := range sitePin.ListImages() {
-			if name.Tag != "" && name.Digest != "" { // sites get the tag too, while it names that digest
-				byTag, _ := expandPin(admin.Pin{Repo: name.Repo, Tag: name.Tag, Platform: rule.Platform}, resolve)
-				pins = append(pins, byTag...)
-			}
-		}
-		for _, p := range pins {
-			if p.namesUpstream && p.resolvedRepo == p.Repo { // under another name, no site would get the tag
-				set.followed[p.followRule()], set.withSites = p, append(set.withSites, p)
-			}
 		}
 	}
 	return err

@@ -60,6 +60,7 @@ type Mirror interface {
 	Want(ctx context.Context, repo string, ref oci.Reference, platform *v1.Platform) error
 	Diff(ctx context.Context, repo string, d digest.Digest) (mirror.ImageDiff, error)
 	Keep(ctx context.Context, repo string, d digest.Digest) error
+	KeepAtOwners(ctx context.Context, repo string, d digest.Digest) error
 
 	OnlineRepos(pattern string) func(repo string) bool
 	FetchManifest(ctx context.Context, repo string, ref oci.Reference) (digest.Digest, error)
@@ -100,8 +101,8 @@ type Config struct {
 	// does not answer soon, or runs an earlier version, is missing from the result.
 	CopyFailures func(ctx context.Context, ids []string) map[string][]mesh.Failure
 
-	// SitePins, if set, returns pins for sites that are followed at their upstreams like those of zones.
-	SitePins func(from settings.Reader) ([]admin.SitePin, error)
+	// SitePins, if set, supplies the pins for sites, whose mirrored images the mesh holds.
+	SitePins SitePins
 	// RunningPins, if set, returns the pins of running images. They follow no upstream, and have a status of their own.
 	RunningPins func(from settings.Reader) ([]admin.Pin, error)
 
@@ -144,7 +145,7 @@ type Service struct {
 	pins         settings.Cache[*pinSet]
 	queue        *queue
 	status       cached.Value[admin.PinsStatus]
-	summary      cached.Value[[]admin.Pin] // the incomplete pins
+	summary      cached.Value[pinSummary]
 	linkFailures linkFailures
 
 	droppedEvents atomic.Bool  // the queue had no room for an image since the last scan

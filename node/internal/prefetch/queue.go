@@ -15,15 +15,16 @@ import (
 type taskKind int
 
 const (
-	taskScan     taskKind = iota // compare all pins with the metadata
-	taskResolve                  // fetch the manifests of repo:tag from the upstream
-	taskImage                    // fetch this node's blobs of the image repo@digest
-	taskRelease                  // remove the provisional links of repo that nothing requires
-	taskScanRepo                 // compare the pins with the images of repo
-	taskFollow                   // compare the followRule of repo, tag and platform with the upstream
-	taskSummary                  // find the pins that the metadata shows to be incomplete
-	taskBlob                     // make a cached copy of the blob repo@digest
-	numTaskKinds                 // not a kind
+	taskScan      taskKind = iota // compare all pins with the metadata
+	taskResolve                   // fetch the manifests of repo:tag from the upstream
+	taskImage                     // fetch this node's blobs of the image repo@digest
+	taskSiteImage                 // link the blobs of the mirrored image repo@digest, if it is pinned for sites
+	taskRelease                   // remove the provisional links of repo that nothing requires
+	taskScanRepo                  // compare the pins with the images of repo
+	taskFollow                    // compare the followRule of repo, tag and platform with the upstream
+	taskSummary                   // find the pins that the metadata shows to be incomplete
+	taskBlob                      // make a cached copy of the blob repo@digest
+	numTaskKinds                  // not a kind
 )
 
 // task is a unit of work. It only names its subject: the handler reads the current state.

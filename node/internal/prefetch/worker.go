@@ -43,6 +43,10 @@ func (s *Service) OnNamed(repo string, d digest.Digest) {
 		}
 		s.addRepoTask(taskRelease, repo) // a tag may have left an image
 		s.addFollowTasks(set, repo)
+		if len(pinsOfRepo(set.forSites, repo)) > 0 {
+			s.queue.addWithLimit(task{kind: taskSiteImage, repo: repo, digest: d}, maxImageEvents) // the scan finds a dropped one
+			s.addRepoTask(taskScanRepo, repo)
+		}
 		if len(pinsOfRepo(set.own, repo)) == 0 {
 			return
 		}
@@ -78,6 +82,9 @@ func (s *Service) OnLinkChange(repo string, isReleased bool) {
 	s.addRepoTask(taskRelease, repo)
 	if set := s.pins.Last(); set != nil {
 		s.addFollowTasks(set, repo) // a tag may have been deleted
+		if len(pinsOfRepo(set.forSites, repo)) > 0 {
+			s.addRepoTask(taskScanRepo, repo) // an older tag may be among the newest now
+		}
 	}
 }
 
@@ -96,9 +103,9 @@ type worker struct {
 	follower      *follower
 	scanned       scanInputs // of the last successful scan; used only by scan
 	isFullScanDue atomic.Bool
-	// hasSkippedRelease means that this node left a release to the leader. If it becomes the leader,
-	// it scans, because the last one may not have finished.
-	hasSkippedRelease atomic.Bool
+	// hasLeftToLeader means that this node left a release, or an image for sites, to the leader. If it becomes
+	// the leader, it scans, because the last one may not have finished.
+	hasLeftToLeader atomic.Bool
 }
 
 // Run handles the queued tasks until ctx ends.
@@ -123,6 +130,7 @@ func (s *Service) Run(ctx context.Context) {
 	start(taskScan, "could not compare the pins with the stored images", w.scanPins)
 	start(taskResolve, "could not get a pinned image from its upstream", w.resolvePinnedTag)
 	start(taskImage, "a pinned image is still incomplete", w.fetchPinnedBlobs)
+	start(taskSiteImage, "an image that is pinned for sites is still incomplete", w.fetchSiteImage)
 	start(taskRelease, "could not release an image that is no longer pinned", w.releaseUnpinnedLinks)
 	start(taskScanRepo, "could not compare the pins with the stored images", w.scanRepo)
 	start(taskSummary, "could not compare the pins with the stored images", s.summarizePins)
@@ -146,7 +154,7 @@ func (s *Service) Run(ctx context.Context) {
 			isScanDue = true
 		case <-leaderChecks.C:
 			w.follower.enqueueDue()
-			isScanDue = w.hasSkippedRelease.Load() && s.cfg.IsLeader() && w.hasSkippedRelease.Swap(false)
+			isScanDue = w.hasLeftToLeader.Load() && s.cfg.IsLeader() && w.hasLeftToLeader.Swap(false)
 		case <-ctx.Done():
 			return
 		}
@@ -162,7 +170,9 @@ type scanInputs struct {
 }
 
 func equalPins(a, b []pin) bool {
-	return slices.EqualFunc(a, b, func(a, b pin) bool { return a.Pin == b.Pin && a.resolvedRepo == b.resolvedRepo })
+	return slices.EqualFunc(a, b, func(a, b pin) bool {
+		return a.Pin == b.Pin && a.resolvedRepo == b.resolvedRepo && a.selection.equals(b.selection)
+	})
 }
 
 // needsFullScan reports whether the images may need work that they did not need at the scan before.
@@ -197,7 +207,7 @@ func (w *worker) scanPins(ctx context.Context, _ task, _ bool) error {
 }
 
 // enqueueFetchesAndReleases enqueues the incomplete images that this zone's pins require. On the leader it
-// also enqueues a release task for each releasable repository, and deletes the outcomes of removed pins.
+// also enqueues those for sites and a release task for each releasable repository, and deletes the outcomes of removed pins.
 func (w *worker) enqueueFetchesAndReleases(ctx context.Context, set *pinSet) error {
 	for _, p := range set.own {
 		if p.isExact() && w.cfg.FeatureLevel() < admin.LevelZones && w.cfg.Mirror.Wants(p.resolvedRepo) {
@@ -208,31 +218,35 @@ func (w *worker) enqueueFetchesAndReleases(ctx context.Context, set *pinSet) err
 		return err
 	}
 	if !w.cfg.IsLeader() {
-		w.hasSkippedRelease.Store(true)
+		w.hasLeftToLeader.Store(true)
 		return nil
 	}
 	repos, err := w.cfg.Mirror.ReleasableRepos(ctx)
 	for _, repo := range repos {
 		w.queue.add(task{kind: taskRelease, repo: repo})
 	}
-	return cmp.Or(err, w.deleteUnusedOutcomes(ctx, set))
+	return cmp.Or(err, w.addIncompleteSiteImages(ctx, set.forSites), w.deleteUnusedOutcomes(ctx, set))
 }
 
-// scanRepo enqueues the incomplete images that this zone's pins require in one repository.
+// scanRepo enqueues the incomplete images that this zone's pins and those for sites require in one repository.
 func (w *worker) scanRepo(ctx context.Context, t task, _ bool) error {
 	set, err := w.currentPins()
-	if err != nil {
+	if err != nil || !w.cfg.isMirrored(t.repo) {
 		return err
 	}
 	only, err := oci.ParsePattern(t.repo)
 	if err != nil {
 		return nil // no pin can match such a name
 	}
-	var narrowed []pin
-	for _, i := range pinsOfRepo(set.own, t.repo) {
-		narrowed = append(narrowed, pin{Pin: set.own[i].Pin, resolvedRepo: t.repo, repos: only, tags: set.own[i].tags})
+	narrow := func(pins []pin) (narrowed []pin) {
+		for _, i := range pinsOfRepo(pins, t.repo) {
+			p := pins[i]
+			p.repos = only
+			narrowed = append(narrowed, p)
+		}
+		return narrowed
 	}
-	return w.addIncompleteImages(ctx, narrowed)
+	return cmp.Or(w.addIncompleteImages(ctx, narrow(set.own)), w.addIncompleteSiteImages(ctx, narrow(set.forSites)))
 }
 
 func (w *worker) addIncompleteImages(ctx context.Context, pins []pin) error {
@@ -337,7 +351,7 @@ func (w *worker) fetchPlatformsOfIndex(ctx context.Context, p pin, index task) (
 // leader does so, to spare the upstream the same requests from every node.
 func (w *worker) releaseUnpinnedLinks(ctx context.Context, t task, _ bool) error {
 	if !w.cfg.IsLeader() {
-		w.hasSkippedRelease.Store(true)
+		w.hasLeftToLeader.Store(true)
 		return nil
 	}
 	return w.cfg.Mirror.ReleaseUnrequired(ctx, t.repo)

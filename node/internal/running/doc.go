@@ -9,6 +9,7 @@
 //	gather.go   collecting the reports of all members
 //	assess.go   which images are held, and which machines use the mesh
 //	status.go   the cached assessment, and its warnings
+//	list.go     the digests that a site reports to its centre
 //
 // # What is stored
 //

@@ -136,6 +136,11 @@ func (s *Service) resolveImage(one admin.RunningImage, resolve func(host, name s
 	if err == nil {
 		i.Repo, err = resolve(host, name.Repo)
 	}
+	if err == nil && i.Digest == "" && one.AliasDigest.Validate() == nil {
+		if _, err := s.cfg.Catalog.ManifestHere(i.Repo, one.AliasDigest); err == nil {
+			i.Digest = one.AliasDigest
+		}
+	}
 	return i, err
 }
 

@@ -3,6 +3,7 @@ package archivecmd
 import (
 	"bufio"
 	"cmp"
+	"context"
 	"crypto/ed25519"
 	"errors"
 	"fmt"
@@ -224,7 +225,7 @@ func explainFailedExport(err error) error {
 func (o *exportOptions) writeTarget(c *cobra.Command, target string, b *bundle.Bundle, archive bundle.Archive) error {
 	progress := newBlobProgress("exported", bundle.SumSizes(b.Blobs))
 	defer progress.bar.End()
-	copyTo := func(w bundle.Writer) error { return copyBundle(w, b, archive, nil, progress) }
+	copyTo := func(w bundle.Writer) error { return copyBundle(c.Context(), w, b, archive, nil, progress) }
 	if target == standardStream {
 		return copyTo(bundle.NewTarWriter(c.OutOrStdout(), b.Created))
 	}
@@ -248,13 +249,24 @@ func (o *exportOptions) writeTarget(c *cobra.Command, target string, b *bundle.B
 }
 
 // copyBundle writes the head of b to w, and then copies and verifies the blobs from the rest of archive. It
-// omits the blobs for which skips returns true. skips may be nil.
-func copyBundle(w bundle.Writer, b *bundle.Bundle, archive bundle.Archive, skips func(digest.Digest) bool, progress blobProgress) error {
+// omits the blobs for which skips returns true. skips may be nil. If a blob fails, the error names its image.
+func copyBundle(
+	ctx context.Context, w bundle.Writer, b *bundle.Bundle, archive bundle.Archive, skips func(digest.Digest) bool, progress blobProgress,
+) error {
 	if err := b.WriteHead(w); err != nil {
 		return err
 	}
-	use := func(blob bundle.File, content io.Reader) error { return b.WriteBlob(w, blob, progress.Track(content)) }
+	isCopied := map[digest.Digest]bool{}
+	use := func(blob bundle.File, content io.Reader) error {
+		err := b.WriteBlob(w, blob, progress.Track(content))
+		isCopied[blob.Digest] = err == nil
+		return err
+	}
 	if err := b.ReadBlobs(archive, bundle.BlobHandler{Skips: skips, Use: use}); err != nil {
+		isPending := func(blob bundle.File) bool { return !isCopied[blob.Digest] && (skips == nil || !skips(blob.Digest)) }
+		if i := slices.IndexFunc(b.Blobs, isPending); i >= 0 && ctx.Err() == nil {
+			return fmt.Errorf("%w, at a blob of %s", err, b.FindImageOf(ctx, b.SuppliedBlobs()[i].Digest))
+		}
 		return err
 	}
 	return w.Finish()

@@ -103,7 +103,7 @@ func (o *importOptions) sendNeededBlobs(ctx context.Context, b *bundle.Bundle, a
 	progress := newBlobProgress("imported", plan.Bytes)
 	defer progress.bar.End()
 	result, err := o.sendBundle(ctx, b, o.ImportOptions, func(w bundle.Writer) error {
-		return copyBundle(w, b, archive, skips, progress)
+		return copyBundle(ctx, w, b, archive, skips, progress)
 	})
 	var refusal *client.Error
 	switch {

@@ -2,5 +2,5 @@
 // in pods.
 //
 //	kubeapi.go  Client, and single objects
-//	pods.go     the pods of a node, and their images
+//	pods.go     the pods of a node and of CronJobs, and their images
 package kubeapi

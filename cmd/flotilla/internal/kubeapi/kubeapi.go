@@ -59,8 +59,8 @@ type Object struct {
 	Metadata        struct{ DeletionTimestamp, UID string }
 	Spec            struct{ ClusterIP string }
 	Status          objectStatus
-	Items           []Pod  // of a list of pods
-	Reason, Message string // of a refusal, whose Kind is Status
+	Items           json.RawMessage // of a list
+	Reason, Message string          // of a refusal, whose Kind is Status
 
 	StatusCode int `json:"-"`
 }

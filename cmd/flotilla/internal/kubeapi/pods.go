@@ -2,8 +2,10 @@ package kubeapi
 
 import (
 	"context"
+	"encoding/json"
 	"net/http"
 	"net/url"
+	"slices"
 )
 
 // maxListSize limits a response. The largest is a list of pods: a machine has some hundreds, of up to a few tens of KiB each.
@@ -11,13 +13,54 @@ const maxListSize = 32 << 20
 
 // Pod has the fields of a pod that say which images it needs.
 type Pod struct {
-	Spec struct {
-		InitContainers, Containers, EphemeralContainers []Container
-		Volumes                                         []struct{ Image struct{ Reference string } }
-	}
-	Status struct {
+	Metadata struct{ OwnerReferences []struct{ Kind string } }
+	Spec     PodSpec
+	Status   struct {
 		Phase                                                                string
 		InitContainerStatuses, ContainerStatuses, EphemeralContainerStatuses []ContainerStatus
+	}
+}
+
+// PodSpec is the specification of a pod, or of the pods that a controller will create.
+type PodSpec struct {
+	InitContainers, Containers, EphemeralContainers []Container
+	Volumes                                         []struct{ Image struct{ Reference string } }
+
+	NodeSelector map[string]string
+	Affinity     struct {
+		NodeAffinity struct {
+			Required struct{ NodeSelectorTerms []nodeSelectorTerm } `json:"requiredDuringSchedulingIgnoredDuringExecution"`
+		}
+	}
+}
+
+type nodeSelectorTerm struct{ MatchExpressions []labelRequirement }
+
+type labelRequirement struct {
+	Key, Operator string
+	Values        []string
+}
+
+// AllowsNodeLabel reports whether the pod's selector and required affinity accept a node on which the label key has this value.
+func (s PodSpec) AllowsNodeLabel(key, value string) bool {
+	if wanted, isSet := s.NodeSelector[key]; isSet && wanted != value {
+		return false
+	}
+	excludes := func(r labelRequirement) bool {
+		isNamed := slices.Contains(r.Values, value)
+		return r.Key == key && ((r.Operator == "In" && !isNamed) || (r.Operator == "NotIn" && isNamed))
+	}
+	terms := s.Affinity.NodeAffinity.Required.NodeSelectorTerms
+	allows := func(t nodeSelectorTerm) bool { return !slices.ContainsFunc(t.MatchExpressions, excludes) }
+	return len(terms) == 0 || slices.ContainsFunc(terms, allows)
+}
+
+// CronJob has the template of the pods that a CronJob will create.
+type CronJob struct {
+	Spec struct {
+		JobTemplate struct {
+			Spec struct{ Template Pod }
+		}
 	}
 }
 
@@ -30,9 +73,21 @@ type ContainerStatus struct{ Name, ImageID string }
 // ListPods returns the pods of a node in all namespaces, from the API server's cache.
 func (c *Client) ListPods(ctx context.Context, node string) ([]Pod, error) {
 	query := url.Values{"fieldSelector": {"spec.nodeName=" + node}, "resourceVersion": {"0"}}
-	list, err := c.Get(ctx, "/api/v1/pods?"+query.Encode())
+	return listItems[Pod](ctx, c, "/api/v1/pods?"+query.Encode())
+}
+
+// ListCronJobs returns the CronJobs of all namespaces, from the API server's cache.
+func (c *Client) ListCronJobs(ctx context.Context) ([]CronJob, error) {
+	return listItems[CronJob](ctx, c, "/apis/batch/v1/cronjobs?resourceVersion=0")
+}
+
+func listItems[T Pod | CronJob](ctx context.Context, c *Client, path string) (items []T, _ error) {
+	list, err := c.Get(ctx, path)
 	if err == nil && list.StatusCode != http.StatusOK {
 		err = list.Refusal()
 	}
-	return list.Items, err
+	if err == nil && len(list.Items) > 0 {
+		err = json.Unmarshal(list.Items, &items)
+	}
+	return items, err
 }

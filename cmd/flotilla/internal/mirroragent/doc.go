@@ -18,5 +18,7 @@
 //	runtime.go     the runtime's version and pause image
 //	cri.go         a client for the few calls of the Container Runtime Interface that these need
 //	report.go      tells the mesh which images the machine runs
+//	report_pods.go      the images of pods, with the digests that run
+//	report_cronjobs.go  the images that CronJobs will run
 //	kubernetes.go  the address of a Service, and whether the release is being uninstalled
 package mirroragent

@@ -7,15 +7,12 @@ import (
 	"net/http"
 	"net/url"
 	"reflect"
-	"runtime"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
-	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/kubeapi"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 )
@@ -33,13 +30,16 @@ type reporter struct {
 	mesh atomic.Pointer[client.Client] // nil until the agent knows where the mesh is
 
 	// These belong to the goroutine of runReports. What Kubernetes said last is kept while its API is down.
-	pods       []admin.RunningImage
-	hasPods    bool
-	cluster    string
-	expected   int
-	sent       admin.MachineReport
-	sentAt     time.Time
-	lastErrors map[string]string // by the message with which they were logged
+	pods        []admin.RunningImage
+	finished    []admin.RunningImage // of the finished pods of Jobs
+	hasPods     bool
+	cronJobs    []admin.RunningImage
+	cronJobsDue time.Time
+	cluster     string
+	expected    int
+	sent        admin.MachineReport
+	sentAt      time.Time
+	lastErrors  map[string]string // by the message with which they were logged
 }
 
 // connectTo makes later reports use the address and the login of s.
@@ -61,6 +61,9 @@ func (a *Agent) runReports(ctx context.Context) {
 func (a *Agent) refreshAndReport(ctx context.Context) {
 	a.logIfNew(ctx, "cannot list the pods of this machine", a.refreshPods(ctx))
 	a.logIfNew(ctx, "cannot tell the mesh what this machine runs", a.sendReportIfDue(ctx))
+	if a.reporter.cluster != "" && !time.Now().Before(a.reporter.cronJobsDue) { // the cluster's size is known once it has a name
+		a.logIfNew(ctx, "cannot list the CronJobs, so the mesh keeps only the images of their pods", a.refreshCronJobs(ctx))
+	}
 }
 
 // logIfNew logs err, unless it is nil or was the last error with this message.
@@ -80,7 +83,7 @@ func (a *Agent) refreshPods(ctx context.Context) error {
 	defer cancel()
 	pods, err := a.cfg.Kubernetes.ListPods(ctx, a.cfg.Machine)
 	if err == nil {
-		a.reporter.pods = listPodImages(pods)
+		a.reporter.pods, a.reporter.finished = splitPodImages(pods)
 		a.reporter.hasPods = true
 	}
 	return err
@@ -115,21 +118,15 @@ func (a *Agent) sendReportIfDue(ctx context.Context) error {
 	return err
 }
 
-// listImages returns the images of the pods and of the runtime, sorted and within the limits of a report.
+// listImages returns the images of the pods and of the runtime, then those of CronJobs, and then those of finished Jobs, as far
+// as they fit into a report.
 func (a *Agent) listImages(ctx context.Context) []admin.RunningImage {
 	images := slices.Clone(a.reporter.pods)
 	for _, name := range a.listRuntimeImages() {
 		images = append(images, admin.RunningImage{Name: name})
 	}
-	for i := range images {
-		images[i].Name = admin.Truncate(images[i].Name, maxImageNameSize)
-		images[i].Platform = runtime.GOOS + "/" + runtime.GOARCH
-	}
-	slices.SortFunc(images, func(a, b admin.RunningImage) int {
-		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Digest, b.Digest))
-	})
+	images = mergeImages(images, a.reporter.cronJobs, a.reporter.finished)
 	var err error
-	images = slices.Compact(images)
 	if len(images) > admin.MaxReportedImages {
 		images = images[:admin.MaxReportedImages]
 		err = fmt.Errorf("a report has at most %d", admin.MaxReportedImages)
@@ -162,37 +159,4 @@ func (a *Agent) refreshCluster(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// listPodImages returns the images of the pods that have not finished, with repetitions.
-func listPodImages(pods []kubeapi.Pod) (images []admin.RunningImage) {
-	for _, p := range pods {
-		if p.Status.Phase == "Succeeded" || p.Status.Phase == "Failed" {
-			continue
-		}
-		statuses := map[string]kubeapi.ContainerStatus{}
-		for _, s := range slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses, p.Status.EphemeralContainerStatuses) {
-			statuses[s.Name] = s
-		}
-		for _, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers, p.Spec.EphemeralContainers) {
-			images = append(images, withRunningDigest(admin.RunningImage{Name: c.Image}, statuses[c.Name].ImageID))
-		}
-		for _, v := range p.Spec.Volumes {
-			if v.Image.Reference != "" {
-				images = append(images, admin.RunningImage{Name: v.Image.Reference})
-			}
-		}
-	}
-	return images
-}
-
-// withRunningDigest adds the digest in imageID, if that is a manifest of the image's repository. The ID of an imported image
-// is the digest of its config. A runtime that has one image under two names may give the other, whose manifest can differ.
-func withRunningDigest(image admin.RunningImage, imageID string) admin.RunningImage {
-	host, name, err := image.ParseName()
-	idHost, id, idErr := admin.RunningImage{Name: strings.TrimPrefix(imageID, "docker-pullable://")}.ParseName()
-	if cmp.Or(err, idErr) == nil && host == idHost && name.Repo == id.Repo {
-		image.Digest = id.Digest
-	}
-	return image
 }

@@ -32,16 +32,21 @@ const podsOfM1 = `{"kind":"PodList","items":[
   "initContainerStatuses":[{"name":"i2","imageID":"SUM"},{"name":"i1","imageID":"docker-pullable://busybox@SUM"}],
   "containerStatuses":[{"name":"alias","imageID":"quay.io/b/other@SUM"},{"name":"c","imageID":"docker.io/library/nginx@SUM"}]}},
 {"spec":{"containers":[{"name":"c","image":"localhost:5000/debug"}]},"status":{"phase":"Pending"}},
+{"metadata":{"ownerReferences":[{"kind":"Job"}]},"spec":{"containers":[{"name":"c","image":"batch"}]},"status":{"phase":"Succeeded"}},
 {"spec":{"containers":[{"name":"c","image":"done"}]},"status":{"phase":"Succeeded"}}]}`
 
-// startPodAPI serves podsOfM1, or an error while isDown is set.
-func startPodAPI(t *testing.T, sum digest.Digest, isDown *atomic.Bool) *kubeapi.Client {
+// startPodAPI serves podsOfM1 and cronJobs, or an error while isDown is set.
+func startPodAPI(t *testing.T, sum digest.Digest, isDown, allowsCronJobs *atomic.Bool) *kubeapi.Client {
 	api := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case isDown.Load():
 			http.Error(w, `{"kind":"Status","status":"Failure"}`, http.StatusServiceUnavailable)
 		case r.URL.RequestURI() == "/api/v1/pods?fieldSelector=spec.nodeName%3Dm1&resourceVersion=0":
 			fmt.Fprint(w, strings.ReplaceAll(podsOfM1, "SUM", sum.String()))
+		case r.URL.Path == "/apis/batch/v1/cronjobs" && allowsCronJobs.Load():
+			fmt.Fprint(w, cronJobs)
+		case r.URL.Path == "/apis/batch/v1/cronjobs":
+			http.Error(w, `{"kind":"Status","status":"Failure"}`, http.StatusForbidden)
 		case r.URL.Path == "/api/v1/namespaces/ns":
 			fmt.Fprint(w, `{"kind":"Namespace","metadata":{"uid":"u1"},"status":{"phase":"Active"}}`)
 		default:
@@ -69,7 +74,7 @@ func TestReportHasThePodsImagesAlsoWhileTheAPIIsDown(t *testing.T) {
 	defer mesh.Close()
 	var isDown atomic.Bool
 	sum := digest.FromString("running")
-	a := New(Config{Machine: "m1", DaemonSet: "agents", Kubernetes: startPodAPI(t, sum, &isDown), Log: slog.New(slog.DiscardHandler)})
+	a := New(Config{Machine: "m1", DaemonSet: "agents", Kubernetes: startPodAPI(t, sum, &isDown, new(atomic.Bool)), Log: slog.New(slog.DiscardHandler)})
 	server, _ := url.Parse(mesh.URL)
 	a.reporter.connectTo(runtimeconfig.Setup{Nodes: []*url.URL{server}})
 	countReports := func(isAPIDown bool) int {
@@ -86,7 +91,7 @@ func TestReportHasThePodsImagesAlsoWhileTheAPIIsDown(t *testing.T) {
 	}
 	want := admin.MachineReport{Cluster: "u1", Machine: "m1", Expected: 3, Images: []admin.RunningImage{
 		{Name: "busybox", Digest: sum}, {Name: "localhost:5000/debug"}, {Name: "nginx:1.27", Digest: sum},
-		{Name: "quay.io/a/alias:1"}, {Name: "quay.io/a/imported:1"}, {Name: "quay.io/a/model:1"},
+		{Name: "quay.io/a/alias:1", AliasDigest: sum}, {Name: "quay.io/a/imported:1"}, {Name: "quay.io/a/model:1"}, {Name: "batch"},
 	}}
 	want.Verdict, want.Cause = a.readVerdict()
 	for i := range want.Images {
