@@ -218,6 +218,7 @@ holds "reach the directory of containerd's socket" 'path: "/run/containerd", typ
 holds "report their machines" 'FLOTILLA_MACHINE, valueFrom'
 holds "and their cluster" 'FLOTILLA_CLUSTER, value: "paris"'
 holds "may list pods" 'name: release-flotilla-machines, namespace: "infra"'
+holds "and CronJobs" 'resources: .cronjobs., verbs: .list.'
 holds "do not fall back to a chosen upstream" '--only=docker.io'
 holds "mirrored images have two copies" 'cacheCopies: 2$'
 holds "and need the machines' login" 'expectLogin: true$'

@@ -103,7 +103,10 @@ func TestFindUses(t *testing.T) {
 		current := ImageID{"app", m.push("app", "stable", "current", "")}
 		deleted := ImageID{"tool", digest.FromString("deleted")}
 		m.pin(admin.SitePin{Site: "*", Repo: "app"})
-		use := newUse(sitelist.UsedImage{Repo: "app", Digest: old.Digest, Running: true}, sitelist.UsedImage{Repo: "tool", Digest: deleted.Digest})
+		use := newUse(
+			sitelist.UsedImage{Repo: "app", Digest: old.Digest, Running: true},
+			sitelist.UsedImage{Repo: "tool", Digest: deleted.Digest},
+		)
 		var many []sitelist.UsedImage
 		for i := range 300 {
 			many = append(many, sitelist.UsedImage{Repo: strings.Repeat("a", 255), Digest: digest.SHA512.FromString(fmt.Sprint(i))})

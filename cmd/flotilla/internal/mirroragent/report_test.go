@@ -74,7 +74,8 @@ func TestReportHasThePodsImagesAlsoWhileTheAPIIsDown(t *testing.T) {
 	defer mesh.Close()
 	var isDown atomic.Bool
 	sum := digest.FromString("running")
-	a := New(Config{Machine: "m1", DaemonSet: "agents", Kubernetes: startPodAPI(t, sum, &isDown, new(atomic.Bool)), Log: slog.New(slog.DiscardHandler)})
+	api := startPodAPI(t, sum, &isDown, new(atomic.Bool))
+	a := New(Config{Machine: "m1", DaemonSet: "agents", Kubernetes: api, Log: slog.New(slog.DiscardHandler)})
 	server, _ := url.Parse(mesh.URL)
 	a.reporter.connectTo(runtimeconfig.Setup{Nodes: []*url.URL{server}})
 	countReports := func(isAPIDown bool) int {
