@@ -67,13 +67,17 @@ func TestCentreHoldsWhatItPinsForAShip(t *testing.T) {
 		restored.expectMirrored(0, s, "db", byDigest.Digest.String(), byDigest)
 		restored.expectMirrored(0, s, "app", "v2", index)
 
-		t.Log("a tag that the upstream deletes stays, and a removed pin releases its images")
+		t.Log("a tag that the upstream deletes stays, a blocked one gives way, and a removed pin releases its images")
 		s.Break(registrytest.Fault{})
 		s.Tag("db", "1", "")
 		time.Sleep(5 * time.Second) // several checks of the pin
 		c.expectMirrored(0, s, "db", "1", listed)
+		if _, err := operator.AddBlock(t.Context(), admin.NewBlock{Repository: s.Host + "/app", Digest: index.Digest, Reason: "x"}); err != nil {
+			t.Fatal(err)
+		}
+		c.await("the newest tag that is not blocked", c.linksAre(true, s.Host+"/app", older))
 		c.applyDocument(`sitePins: []`)
-		c.await("the release", c.linksAre(false, s.Host+"/app", platforms...))
+		c.await("the release", c.linksAre(false, s.Host+"/app", older))
 	})
 }
 

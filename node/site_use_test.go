@@ -107,6 +107,25 @@ func TestUseAtASiteCountsAtTheCentre(t *testing.T) {
 	})
 }
 
+// A block takes an image off the list, but stops no pod.
+func TestSiteReportsABlockedImageThatStillRuns(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		flawed := newImage(100)
+		h.publish("pos/till", "v1", flawed)
+		h.publish("pos/till", "v2", newImage(101))
+		h.administer(http.MethodPost, "site-pins", `{"site":"*","repo":"pos/till"}`)
+		shop := h.newShop(1)
+		h.awaitShop(admin.SiteComplete, "", flawed)
+		shop.reportRunning(0, "till", admin.RunningImage{Name: h.nameImage("pos/till:v1"), Digest: flawed.digest})
+		time.Sleep(10 * time.Second) // the site looks at its machines several times
+		h.awaitShopUse(0)
+		h.blockTill(flawed.digest)
+		h.awaitShopUse(1)
+	})
+}
+
 func TestIdleSiteStaysBelow100BitsPerSecond(t *testing.T) {
 	t.Parallel()
 	for _, count := range []int{0, 100} {

@@ -27,7 +27,7 @@ func (s *Site) findUse(ctx context.Context, period time.Duration) (use sitelist.
 	since := s.cfg.Now().Add(-min(period, maxUseDays*s.cfg.Day)).Truncate(s.cfg.Day)
 	search := useSearch{since: since, isListed: map[imageRef]bool{}, isRunning: map[imageRef]bool{}}
 	for _, image := range s.storedScope().List.Images {
-		search.isListed[imageRef{image.Repo, image.Digest}] = cfg.Ledger.IsCurrentImage(image.Repo, image.Digest)
+		search.isListed[imageRef{image.Repo, image.Digest}] = !image.IsBlocked() && cfg.Ledger.IsCurrentImage(image.Repo, image.Digest)
 	}
 	err := cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
 		for _, image := range ofMachines {

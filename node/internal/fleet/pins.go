@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
 
 // maxPins limits the pins for sites, because each is tried on every repository and every site.
@@ -45,8 +46,14 @@ func (c *Centre) SelectPinnedTags(p admin.SitePin, repo string) (isSelected func
 	if err != nil {
 		return nil, err
 	}
+	var blocks block.Set
+	if c.cfg.LoadBlocks != nil {
+		if blocks, err = c.cfg.LoadBlocks(); err != nil {
+			return nil, err
+		}
+	}
 	err = c.cfg.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
-		isSelected, err = compiled.selectTagsOf(view, repo)
+		isSelected, err = compiled.selectTagsOf(view, repo, blocks)
 		return err
 	})
 	return isSelected, err
@@ -190,7 +197,9 @@ func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.S
 	if err != nil {
 		return err
 	}
-	if err := k.c.cfg.Catalog.ViewTags(func(view *metadata.TagView) error { return selectTags(ctx, view, []*pinResult{result}) }); err != nil {
+	if err := k.c.cfg.viewWithBlocks(func(view *metadata.TagView, blocked block.Images) error {
+		return selectTags(ctx, view, blocked, []*pinResult{result})
+	}); err != nil {
 		return err
 	}
 	if result.err != nil {

@@ -105,7 +105,7 @@ func (s useSearch) findEntries(list *content) []sitelist.Image {
 	if _, isKnown := s.entries[list]; !isKnown && list != nil {
 		s.entries[list] = nil
 		for _, entry := range list.images {
-			if s.wanted[ImageID{entry.Repo, entry.Digest}] != nil {
+			if s.wanted[ImageID{entry.Repo, entry.Digest}] != nil && !entry.IsBlocked() {
 				s.entries[list] = append(s.entries[list], entry)
 			}
 		}

@@ -17,12 +17,14 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
 // Catalog is the metadata that this package reads. metadata.Catalog implements it.
 type Catalog interface {
+	ViewTags(fn func(*metadata.TagView) error) error
 	Sync(ctx context.Context) error
 	Applied() uint64
 	Members() []metadata.Member
@@ -113,8 +115,8 @@ type Config struct {
 	FollowInterval time.Duration
 	Log            *slog.Logger
 
-	// CheckUnblocked is optional; see api.Blocks.CheckImage.
-	CheckUnblocked func(ctx context.Context, repo string, d digest.Digest, loadPending oci.ManifestLoader) error
+	// LoadBlocks, if set, returns the blocks in force.
+	LoadBlocks func() (block.Set, error)
 }
 
 // isMirrored reports whether an upstream serves repo.

@@ -3,7 +3,6 @@ package prefetch
 import (
 	"cmp"
 	"context"
-	"errors"
 	"maps"
 	"slices"
 
@@ -11,14 +10,30 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
 
 // maxUnheldImages limits admin.PinsStatus.Unheld.
 const maxUnheldImages = 100
 
-// isBlocked reports whether no site would get the image, so that it is neither fetched nor missed.
-func (s *Service) isBlocked(ctx context.Context, repo string, d digest.Digest) bool {
-	return s.cfg.CheckUnblocked != nil && errors.Is(s.cfg.CheckUnblocked(ctx, repo, d, nil), oci.ErrDenied)
+// isBlocked reports whether no site would get the image, so that it is neither fetched nor missed. If the blocks cannot be read,
+// the image counts as needed.
+func (s *Service) isBlocked(repo string, d digest.Digest) (isBlocked bool) {
+	blocks, _ := s.loadBlocks()
+	_ = s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+		blocked, err := blocks.FindImages(view)
+		isBlocked = blocked.Has(repo, d)
+		return err
+	})
+	return isBlocked
+}
+
+func (s *Service) loadBlocks() (blocks block.Set, _ error) {
+	if s.cfg.LoadBlocks == nil {
+		return blocks, nil
+	}
+	return s.cfg.LoadBlocks()
 }
 
 // needsPlatformManifests reports whether the upstream must be asked for platforms of the index d that p selects. For a pin
@@ -64,7 +79,7 @@ func (w *worker) fetchSiteImage(ctx context.Context, t task, _ bool) error {
 		return err
 	}
 	pins, err := w.pinsOfManifest(set.forSites, t.repo, t.digest)
-	if err != nil || len(pins) == 0 || w.isBlocked(ctx, t.repo, t.digest) {
+	if err != nil || len(pins) == 0 || w.isBlocked(t.repo, t.digest) {
 		return err
 	}
 	var failure error
@@ -109,7 +124,7 @@ func (s *Service) findUnheldImages(ctx context.Context, pins []pin) (unheld []un
 		case slices.ContainsFunc(diff.Unlinked, isNews):
 			one.Why = "blobs are missing"
 		}
-		if one.Why == "" || s.isBlocked(ctx, image.repo, image.digest) {
+		if one.Why == "" || s.isBlocked(image.repo, image.digest) {
 			continue
 		}
 		for _, b := range diff.Unlinked {

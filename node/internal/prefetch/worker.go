@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -167,6 +168,7 @@ func (s *Service) retryDelay() time.Duration { return cmp.Or(s.cfg.RetryDelay, d
 type scanInputs struct {
 	own, all  []pin
 	upstreams map[string]uint64 // revision by folder
+	blocks    block.Set         // they decide which tags are the newest for sites
 }
 
 func equalPins(a, b []pin) bool {
@@ -177,7 +179,7 @@ func equalPins(a, b []pin) bool {
 
 // needsFullScan reports whether the images may need work that they did not need at the scan before.
 func (now scanInputs) needsFullScan(before scanInputs) bool {
-	return !equalPins(now.all, before.all) || !maps.Equal(now.upstreams, before.upstreams)
+	return !equalPins(now.all, before.all) || !maps.Equal(now.upstreams, before.upstreams) || !now.blocks.HasSameDigests(before.blocks)
 }
 
 // scanPins runs after every change of the settings, and enqueues the work that changed pins or upstreams
@@ -188,6 +190,9 @@ func (w *worker) scanPins(ctx context.Context, _ task, _ bool) error {
 		return err
 	}
 	now := scanInputs{own: set.own, all: set.withSites, upstreams: w.cfg.Mirror.UpstreamRevisions()}
+	if now.blocks, err = w.loadBlocks(); err != nil {
+		return err
+	}
 	if !maps.Equal(now.upstreams, w.scanned.upstreams) {
 		w.follower.makeAllDue()
 	}
