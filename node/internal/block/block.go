@@ -28,8 +28,8 @@ type Config struct {
 	ListReceived func() ([]admin.Block, error)
 	// ReceivedRevision returns a log entry by which the mesh had all blocks of ListReceived.
 	ReceivedRevision func() uint64
-	// FindRollbacks fills in the image to which each tag can return, avoiding the given manifests.
-	FindRollbacks func(ctx context.Context, tags []admin.BrokenImage, avoid []digest.Digest) error
+	// FindRollbacks fills in the image to which each tag of a new block can return.
+	FindRollbacks func(ctx context.Context, change *admin.BlockChange) error
 	FeatureLevel  func() uint32 // the lowest level among the members
 	Now           func() time.Time
 	Log           *slog.Logger

@@ -1,0 +1,170 @@
+package node
+
+import (
+	"crypto/ed25519"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"net/http"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/mesh/upstream/registrytest"
+)
+
+// recallImage is "flotilla block add --rollback". It fails if the dry run makes another plan.
+func (c *cluster) recallImage(repo string, img image) admin.BlockChange {
+	c.t.Helper()
+	request := admin.NewBlock{Repository: repo, Digest: img.digest, Reason: blockReason, DryRun: true}
+	preview, previewErr := c.webhookClient(0).AddBlock(c.t.Context(), request)
+	request.DryRun = false
+	done, err := c.webhookClient(0).AddBlock(c.t.Context(), request)
+	if previewErr != nil || err != nil || !reflect.DeepEqual(preview.Tags, done.Tags) || !slices.Equal(preview.Together, done.Together) {
+		c.t.Fatalf("the dry run says %+v, %v, and the block %+v, %v", preview, previewErr, done, err)
+	}
+	for _, b := range done.Tags {
+		if !b.CanRollBack() {
+			continue
+		}
+		move := admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete, Plan: b.Plan}
+		if err := c.webhookClient(0).RollBack(c.t.Context(), move); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+	return done
+}
+
+func TestRecallReturnsAWholeReleaseToAPausedShop(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable","together":true}`)
+		shop := h.newShop(1)
+		till := []image{newImage(100), newImage(100)}
+		pay := []image{newImage(100), newImage(100)}
+		for i := range till {
+			h.publish("pos/till", "next", till[i])
+			h.publish("pos/pay", "next", pay[i])
+			h.administer(http.MethodPost, "tags/batch",
+				`{"tags":[{"repository":"pos/till","image":"next","tag":"stable"},{"repository":"pos/pay","image":"next","tag":"stable"}]}`)
+			h.awaitShop(admin.SiteComplete, "", till[i])
+		}
+		kept, err := h.nodes[0].retention.ExplainImage(t.Context(), "pos/pay", pay[0].digest)
+		if !slices.Contains(kept.Reasons, "previous image of the pinned tag stable") {
+			t.Errorf("inspect says %+v, %v", kept, err)
+		}
+		h.administer(http.MethodPost, "site-pause?site=shop-*", "")
+		if done := h.recallImage("pos/till", till[1]); len(done.Together) != 1 {
+			t.Errorf("only pos/pay:stable returns with it: %+v", done)
+		}
+		shop.await("the rollback", func() error { return shop.tryPull(0, "pos/till", "stable", till[0]) })
+		shop.pull(0, "pos/pay", "stable", pay[0])
+	})
+}
+
+func TestRecallOffersNoImageThatARuleRefuses(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		bad := newImage(100)
+		h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/**","tag":"stable"}`)
+		h.publish("pos/till", "stable", newImage(100))
+		h.publish("pos/till", "stable", bad)
+		key, err := x509.MarshalPKIXPublicKey(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)).Public())
+		if err != nil {
+			t.Fatal(err)
+		}
+		const document = `{signers: [{name: release, keys: %q}], require: [{repositories: ["pos/**"], tags: [stable], signedBy: release}]}`
+		h.applyDocument(fmt.Sprintf(document, pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: key})))
+		tag := h.recallImage("pos/till", bad).Tags[0]
+		if tag.CanRollBack() || !strings.Contains(tag.Remark, "needs a signature") || tag.Sites != "shop-*" {
+			t.Errorf("the plan is %+v", tag)
+		}
+	})
+}
+
+func TestRecallHoldsMirroredTagsUntilTheUpstreamMoves(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		const checkAfter = 2 * time.Second
+		h := newHeadOffice(t)
+		h.applyDocument(`anonymous: {pull: ["**"]}`)
+		origin := h.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = checkAfter })
+		all := origin.Host + "/**"
+		h.administer(http.MethodPost, "site-pins", fmt.Sprintf(`{"site":"shop-*","repo":%q,"tag":"1","together":true}`, all))
+		awaitTag := func(name string, img image) {
+			h.await("the tag of "+name, func() error {
+				err := h.tryPull(0, origin.Host+"/"+name, "1", img)
+				if stored, _ := h.nodes[0].catalog.TagHere(origin.Host+"/"+name, "1"); err == nil && stored.Digest != img.digest {
+					err = fmt.Errorf("it names %s", stored.Digest)
+				}
+				return err
+			})
+		}
+		release := func(name string) image {
+			img := newImage(100)
+			for _, blob := range img.blobs {
+				origin.Blob(name, "application/octet-stream", blob)
+			}
+			origin.Manifest(name, oci.TypeImage, img.manifest, "1")
+			awaitTag(name, img)
+			return img
+		}
+		goodDB := release("db")
+		goodCache := release("cache")
+		newCache := release("cache")
+		badDB := release("db")
+		expectReturned := func() {
+			t.Helper()
+			h.pull(0, origin.Host+"/db", "1", goodDB)
+			h.pull(0, origin.Host+"/cache", "1", goodCache)
+		}
+		h.recallImage(origin.Host+"/db", badDB)
+		expectReturned()
+		time.Sleep(2 * checkAfter)
+		expectReturned()
+		h.sync(0, Sync{Repo: all})
+		if status := h.synced(0, all); status.State != SyncCurrent {
+			t.Errorf("the sync is %+v", status)
+		}
+		expectReturned()
+
+		release("db")
+		h.administer(http.MethodDelete, "blocks?digest="+badDB.digest.String(), "")
+		awaitTag("cache", newCache)
+	})
+}
+
+func TestRecallAsksTheUpstreamForUncachedLayers(t *testing.T) {
+	t.Parallel()
+	for _, isDown := range []bool{false, true} {
+		t.Run(fmt.Sprint("down ", isDown), func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				c := newCluster(t, 1)
+				origin := c.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Nanosecond })
+				repo := origin.Host + "/db"
+				var current image
+				for _, size := range []int{100, 200} {
+					current.digest = origin.Image("db", "amd64", []int{size}, "1").Digest
+					c.await("the move of the tag", func() error {
+						_, err := c.nodes[0].mirror.FetchManifest(t.Context(), repo, oci.Reference{Tag: "1"})
+						if stored, _ := c.nodes[0].catalog.TagHere(repo, "1"); stored.Digest != current.digest {
+							return fmt.Errorf("it names %s: %v", stored.Digest, err)
+						}
+						return nil
+					})
+				}
+				origin.Break(registrytest.Fault{Down: isDown})
+				if tag := c.recallImage(repo, current).Tags[0]; tag.CanRollBack() == isDown {
+					t.Errorf("the plan is %+v", tag)
+				}
+			})
+		})
+	}
+}
