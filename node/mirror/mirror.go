@@ -119,7 +119,7 @@ type Config struct {
 	// ChooseImage returns the image for a tag whose upstream names atUpstream. It is another one while a recall keeps the tag
 	// from that image. It is optional.
 	ChooseImage func(repo, tag string, atUpstream digest.Digest) digest.Digest
-	// FindNeeded reports for each blob whether its image must stay although it has no tag. It is optional.
+	// FindNeeded reports for each blob whether its image must stay for more than its tags. It is optional.
 	FindNeeded func(blobs []digest.Digest) ([]bool, error)
 	// Protection says which tags a sync must not prune. It is optional.
 	Protection *deletion.Source

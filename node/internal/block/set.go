@@ -2,6 +2,7 @@ package block
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync/atomic"
 
@@ -28,6 +29,11 @@ func NewSet(blocks ...admin.Block) Set {
 		}
 	}
 	return s
+}
+
+// HasSameDigests reports whether both sets block the same digests, each as often.
+func (s Set) HasSameDigests(other Set) bool {
+	return maps.EqualFunc(s.byDigest, other.byDigest, func(a, b []*admin.Block) bool { return len(a) == len(b) })
 }
 
 // checkManifest returns ErrDenied if a pull of the manifest d from repo is refused.

@@ -133,7 +133,7 @@ func (c *Centre) editProposedSites(ctx context.Context, proposal admin.SitePropo
 // lossTally groups sites by what they lose.
 type lossTally struct {
 	deletedTags   map[sitelist.Name]bool
-	deletedImages map[imageID]bool
+	deletedImages map[ImageID]bool
 	byChange      map[listChange]*admin.SiteLoss // so that lists are compared once, however many sites share them
 	byTags        map[digest.Digest]*admin.SiteLoss
 	delayed       int
@@ -150,7 +150,7 @@ type listChange struct {
 
 func newLossTally(deleted []admin.DeletionResult) *lossTally {
 	t := &lossTally{
-		deletedTags: map[sitelist.Name]bool{}, deletedImages: map[imageID]bool{},
+		deletedTags: map[sitelist.Name]bool{}, deletedImages: map[ImageID]bool{},
 		byChange: map[listChange]*admin.SiteLoss{}, byTags: map[digest.Digest]*admin.SiteLoss{},
 	}
 	for _, result := range deleted {
@@ -158,21 +158,21 @@ func newLossTally(deleted []admin.DeletionResult) *lossTally {
 			t.deletedTags[sitelist.Name{Repo: result.Repository, Tag: tag}] = true
 		}
 		for _, d := range result.Manifests {
-			t.deletedImages[imageID{result.Repository, d}] = true
+			t.deletedImages[ImageID{result.Repository, d}] = true
 		}
 		if result.Images > 0 {
-			t.deletedImages[imageID{result.Repository, result.Digest}] = true
+			t.deletedImages[ImageID{result.Repository, result.Digest}] = true
 		}
 	}
 	for image := range t.deletedImages {
-		t.deletedFrom = append(t.deletedFrom, image.repo)
+		t.deletedFrom = append(t.deletedFrom, image.Repo)
 	}
 	t.deletedFrom = sortedSet(t.deletedFrom)
 	return t
 }
 
 func (t *lossTally) isDeleted(name sitelist.Name, d digest.Digest) bool {
-	return t.deletedTags[name] || t.deletedImages[imageID{name.Repo, d}]
+	return t.deletedTags[name] || t.deletedImages[ImageID{name.Repo, d}]
 }
 
 // addSite counts a site whose list becomes after, and whose grace period is shortened by so much.
