@@ -7,7 +7,10 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools .tools/lazyreader
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/test/guides/* deploy/flotilla-credential-provider deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 web sso monitoring packages installs stories guides agent kube kill webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
+RELEASE_CHECKS ?= vuln test test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 web sso monitoring packages installs stories guides agent kube kill webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
+
+# Within "make release-check", only "make test" runs the long sweep of damaged files.
+test-race repeat repeat-short: export FLOTILLA_DAMAGE_CASES =
 
 # With the settings of "make build" and "make test", these targets reuse their compiled packages.
 lint reference test-tools promises: export CGO_ENABLED = 0
@@ -228,7 +231,7 @@ edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nod
 
 # Only "make scale" reads BASE here. Its goal of half the CPU refers to 7bb9745, and not to later releases.
 release-check: ## run the slow checks that .ci/run leaves out or shortens, and sum them up (hours; as root on Debian; RELEASE_CHECKS)
-	@BASE=$(or $(BASE),7bb9745) CHECK_LOGS=.cache/release-check deploy/test/checks.sh $(RELEASE_CHECKS)
+	@BASE=$(or $(BASE),7bb9745) FLOTILLA_DAMAGE_CASES=1200 CHECK_LOGS=.cache/release-check deploy/test/checks.sh $(RELEASE_CHECKS)
 
 packages: ## make Debian and RPM packages, archives and an image of the last commit in bin/packages (PACKAGE_PLATFORMS)
 	@test -z "$$(git status --porcelain)" || echo "changes that are not committed are left out"

@@ -58,6 +58,7 @@ type Catalog struct {
 
 	startedRaft atomic.Pointer[raft.Raft]    // same as raft, for callbacks that may run before that field is set
 	resync      atomic.Pointer[resyncMarker] // non-nil during a resync
+	spentTerm   atomic.Uint64                // this node may have cast a vote up to this term, and forgotten it
 
 	readOnly       readOnlyState
 	shutDownRaft   func() raft.Future // begins Raft's shutdown on the first call; set before startedRaft
@@ -106,6 +107,11 @@ type Config struct {
 	// Epoch is the mesh epoch that this node presents to peers, or 0 if it has not joined a mesh.
 	// Open rejects metadata of another epoch, which a recovery has superseded.
 	Epoch Epoch
+
+	// SeedFile, if set, is a file outside Dir from which a lone node continues if it loses its log and its state. It is
+	// kept only if IsSeedSetting is set too, which selects the settings that hold without the repositories.
+	SeedFile      string
+	IsSeedSetting func(key string) bool
 
 	// Listener accepts Raft connections from authenticated members. Open takes ownership of it, even
 	// if Open fails. Dial opens such a connection to the member with the given UUID, at its current
@@ -187,7 +193,8 @@ type Config struct {
 	Timing   Timing
 	Log      *slog.Logger // nil discards the log
 
-	wrapLog func(raftstore.WAL) raftstore.WAL // lets tests slow down or fail the log; may be nil
+	wrapLog      func(raftstore.WAL) raftstore.WAL // lets tests slow down or fail the log; may be nil
+	onRepairStep func(step string) error           // lets tests interrupt a repair; may be nil
 }
 
 // Timing lets tests shorten the timeouts. A zero field takes the default given in its comment. All

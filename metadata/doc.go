@@ -4,7 +4,8 @@
 //	catalog.go             Catalog, the entry point for other packages, and its configuration
 //	types.go               aliases for the data types of package state
 //	open.go                startup, bootstrap and shutdown
-//	open_stores.go         opens the log, state and snapshots, and checks their consistency
+//	open_stores.go         opens the log, state and snapshots
+//	open_repair.go         repairs them first, with internal/repair, and reports what was done
 //	ready.go               when a starting node may serve reads
 //	readonly.go            serves reads without Raft when the disk is read-only or full
 //	tasks.go               goroutine ownership, and batching of calls
@@ -47,6 +48,8 @@
 //	recover.go             recovery after the permanent loss of a quorum
 //	recover_preview.go     the dry run of a recovery
 //	resync.go              replaces corrupt or diverged metadata with the leader's
+//	resync_votes.go        limits the vote of a node that has lost entries
+//	seed.go                a second copy of a lone site's identity and settings
 //
 //	voters.go              reconciles the Raft configuration with the members
 //	voters_plan.go         chooses the voters and their zones

@@ -131,7 +131,7 @@ func (c *Catalog) start() error {
 		c.stopRaftForReadOnly()
 	}
 	c.startTasks()
-	if c.isSoleVoter() && !c.IsReadOnly() {
+	if c.isSoleVoter() && !c.IsReadOnly() && c.resync.Load() == nil {
 		if err := c.electSelf(); err != nil {
 			return err
 		}
@@ -222,6 +222,10 @@ func (c *Catalog) startTasks() {
 	c.tasks.start(c.reconcileLoop)
 	c.tasks.start(c.keepLeaderStreamOpenLoop)
 	c.tasks.start(c.catchUpAfterStart)
+	c.tasks.start(c.expireRepairsLoop)
+	if c.cfg.SeedFile != "" {
+		c.tasks.start(c.updateSeedLoop)
+	}
 	if c.resync.Load() != nil {
 		c.tasks.start(c.finishResync)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
+	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
@@ -28,68 +29,40 @@ func (c *Catalog) openRaftStores() (raftStores, error) {
 		return raftStores{}, err
 	}
 	err := c.findUnwritableCause(nil)
+	if err != nil && repair.FreeSpace(c.cfg.Dir) {
+		err = c.findUnwritableCause(nil)
+	}
 	if err == nil {
-		c.snaps, err = c.openOrResyncStores(c.onStoreFailure)
+		err = c.repairAndOpenStores(c.onStoreFailure)
 	}
 	if err == nil {
 		c.commitMark, err = openCommitMark(c.cfg.Dir)
 	}
 	if !durable.IsUnwritable(err) {
-		return raftStores{logs: c.logs, stable: c.logs, snaps: c.snaps}, err
+		return raftStores{logs: c.logs, stable: selfVoteGuard{c.logs, c}, snaps: c.snaps}, err
 	}
 	_ = c.closeStores() // the disk may refuse a last write
 	return c.openReadOnlyStores(err)
-}
-
-// openOrResyncStores opens the log, state and snapshots. If they are corrupt or have diverged from
-// the mesh, it discards them and starts a resync (resync.go).
-func (c *Catalog) openOrResyncStores(fatal func(error)) (*raftstore.Snapshots, error) {
-	if err := os.MkdirAll(c.raftDir(), 0o700); err != nil {
-		return nil, fmt.Errorf("make raft folder: %w", err)
-	}
-	if err := c.startPendingResync(fatal); err != nil {
-		return nil, err
-	}
-	snaps, err := c.openStores(fatal)
-	u := (*state.Unfit)(nil)
-	if !errors.As(err, &u) {
-		return snaps, err
-	}
-	voters, err := c.readVotersFromDisk()
-	if err != nil {
-		return nil, errors.Join(u, err)
-	}
-	decided := c.scheduleResync(u, voters)
-	if err := c.closeStores(); err != nil {
-		return nil, errors.Join(decided, err)
-	}
-	if r, err := readResyncMarker(c.cfg.Dir); r == nil || r.Emptied || err != nil {
-		return nil, errors.Join(decided, err)
-	}
-	if err := c.startPendingResync(fatal); err != nil {
-		return nil, err
-	}
-	return c.openStores(fatal)
 }
 
 // Exists reports whether dir contains metadata. The directory alone proves nothing, because it may
 // be an empty mount point.
 func Exists(dir string) bool { return state.Find(filepath.Join(dir, "state")) == nil }
 
-// IsMissing reports whether dir certainly holds no Raft log and no state. Unlike the opposite of Exists,
+// IsMissing reports whether dir certainly holds no Raft log, no mark of one, and no state. Unlike the opposite of Exists,
 // it is false if dir cannot be read.
 func IsMissing(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, "raft"))
-	return errors.Is(err, fs.ErrNotExist) && errors.Is(state.Find(filepath.Join(dir, "state")), fs.ErrNotExist)
+	_, hasMark := raftstore.ReadMark(filepath.Join(dir, "raft"))
+	return !hasMark && errors.Is(err, fs.ErrNotExist) && errors.Is(state.Find(filepath.Join(dir, "state")), fs.ErrNotExist)
 }
 
 func (c *Catalog) raftDir() string { return filepath.Join(c.cfg.Dir, "raft") }
 
-// openStores opens the log, the state and the snapshots, and checks that they are consistent.
-func (c *Catalog) openStores(fatal func(error)) (*raftstore.Snapshots, error) {
-	var err error
+// openStores opens the log, the state and the snapshots, which repairStores has made whole.
+func (c *Catalog) openStores(found *repair.Findings, fatal func(error)) (err error) {
 	if c.logs, err = raftstore.OpenLog(c.raftDir(), raftnet.NewLogger(c.log), c.limits.forLog(), fatal); err != nil {
-		return nil, err
+		return err
 	}
 	if c.cfg.wrapLog != nil {
 		c.logs.WAL = c.cfg.wrapLog(c.logs.WAL)
@@ -97,32 +70,44 @@ func (c *Catalog) openStores(fatal func(error)) (*raftstore.Snapshots, error) {
 	c.logs.OnAppend, c.logs.OnStableWrite = c.observeAppend, c.observeStableWrite
 	c.logs.ToleratesStall = func() bool { return !c.IsOneOfSeveralVoters() }
 	if c.state, err = state.Open(c.stateConfig(fatal)); err != nil {
-		return nil, err
+		return err
 	}
 	c.logs.SyncState, c.logs.Applied, c.logs.LastDispatched = c.state.Sync, c.state.Applied, c.lastDispatchedCommand
 	if r := c.resync.Load(); r != nil {
-		if term, err := c.logs.GetUint64([]byte(raftstore.TermKey)); err == nil && term == 0 && r.Floor.Term > 0 {
-			return nil, errors.New("this node has lost its Raft term and vote; " + raftstore.AdviceRejoinAsNew)
-		}
 		c.state.ShowMeanwhile(&state.Roster{Cluster: r.Cluster, Members: r.Members})
 	}
-	snaps, err := raftstore.OpenSnapshots(c.snapshotDir(), c.state, c.log)
-	if err != nil {
-		return nil, err
+	if c.snaps, err = raftstore.OpenSnapshots(c.snapshotDir(), c.state, c.log); err != nil {
+		return err
 	}
-	snaps.CheckCoversApplied = c.checkSnapshotCoversApplied
-	if err := raftstore.CheckAndRepair(c.state, c.logs, snaps); err != nil {
-		return nil, state.Damaged(err)
+	c.snaps.CheckCoversApplied = c.checkSnapshotCoversApplied
+	if err := c.logs.RenewMark(found.Term, found.SoleVoter); err != nil {
+		return fmt.Errorf("open raft log: %w", err)
 	}
-	if err := replayToCommitMark(c.cfg.Dir, c.state, c.logs); err != nil {
-		return nil, state.Damaged(err)
+	c.spentTerm.Store(found.Term)
+	if err := raftstore.Resume(c.state, c.logs, c.snaps); err != nil {
+		return state.Damaged(err)
+	}
+	if err := c.replayCommitted(found.SoleVoter == c.cfg.ID); err != nil {
+		return state.Damaged(err)
 	}
 	if err := c.checkEpoch(); err != nil {
-		return nil, err
+		return err
 	}
 	c.state.Serve()
 	c.logs.MarkVerified()
-	return snaps, nil
+	return nil
+}
+
+// replayCommitted applies the committed entries that the state lacks. All entries of a sole voter are committed.
+func (c *Catalog) replayCommitted(isSoleVoter bool) error {
+	if !isSoleVoter {
+		return replayToCommitMark(c.cfg.Dir, c.state, c.logs)
+	}
+	last, err := c.logs.LastIndex()
+	if err != nil {
+		return err
+	}
+	return replayLog(c.state, c.logs, last)
 }
 
 func (c *Catalog) stateConfig(fatal func(error)) state.Config {

@@ -105,9 +105,13 @@ func TestLogEmptiedByOlderSnapshot(t *testing.T) {
 		must(t, s.Restore(bytes.NewReader(newer))) // in place of the log that led there
 		have := s.Applied()
 		must(t, s.Close())
-		if err := reopen(t, n, dir); err == nil {
-			t.Fatal("a node that lost its log started")
+		lost := t.TempDir()
+		copyDir(t, lost, dir)
+		must(t, reopen(t, n, lost))
+		if marker, err := readResyncMarker(lost); err != nil || marker == nil || !marker.IsTailLost {
+			t.Fatalf("a node that lost its log does not abstain: %+v, %v", marker, err)
 		}
+		must(t, os.Mkdir(filepath.Join(dir, "raft"), 0o700))
 		logs, err := raftstore.OpenLog(filepath.Join(dir, "raft"), raftnet.NewLogger(testLog()), n.limits.forLog(), func(err error) { t.Error(err) })
 		must(t, err)
 		logs.Applied = func() uint64 { return have }

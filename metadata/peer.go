@@ -46,7 +46,7 @@ func (c *Catalog) PeerHandler() http.Handler {
 		return indexMessage{index}, err
 	}))
 	mux.HandleFunc("POST /metadata/term", c.jsonHandler(func(context.Context, []byte) (any, error) {
-		return termMessage{c.raft.CurrentTerm()}, c.checkNotReadOnly() // a read-only voter is no part of a quorum
+		return termMessage{c.raft.CurrentTerm()}, c.checkCountsForQuorum()
 	}))
 	mux.HandleFunc("GET "+queryStreamPath, c.serveQueryStream)
 	mux.HandleFunc("POST /metadata/clock", c.jsonHandler(func(context.Context, []byte) (any, error) {

@@ -54,8 +54,14 @@ func openCommitMark(dir string) (*os.File, error) {
 	return os.OpenFile(filepath.Join(dir, commitMarkFile), os.O_RDWR|os.O_CREATE, 0o600)
 }
 
+// hasCommitMark reports whether the commit mark in dir names an entry.
+func hasCommitMark(dir string) bool {
+	mark, err := os.ReadFile(filepath.Join(dir, commitMarkFile))
+	return err == nil && len(mark) == commitMarkSize && binary.BigEndian.Uint64(mark) > 0
+}
+
 // replayToCommitMark applies the entries up to the commit mark in dir that s lacks. The stores must
-// have passed raftstore.CheckAndRepair, and Raft must not be running.
+// be whole, and Raft must not be running.
 func replayToCommitMark(dir string, s *state.State, logs *raftstore.Log) error {
 	mark, err := os.ReadFile(filepath.Join(dir, commitMarkFile))
 	if err != nil || len(mark) != commitMarkSize {

@@ -20,12 +20,16 @@ import (
 // stores and sends with each entry.
 
 // interceptRPC answers an RPC that Raft must not see, and reports whether it did: a vote request from a
-// candidate that a resync rules out, a pre-vote request during an election, or entries from a diverged log.
+// candidate that resync_votes.go rules out, a pre-vote request during an election, or entries from a diverged log.
 func (c *Catalog) interceptRPC(rpc raft.RPC) bool {
 	term := c.raft.CurrentTerm()
+	if c.isAbstaining() {
+		rpc.Respond(nil, errAbstaining)
+		return true
+	}
 	switch a := rpc.Command.(type) {
 	case *raft.RequestVoteRequest:
-		if c.isEligibleLeader(state.Position{Term: a.LastLogTerm, Index: a.LastLogIndex}) {
+		if a.Term > c.spentTerm.Load() && c.isEligibleLeader(state.Position{Term: a.LastLogTerm, Index: a.LastLogIndex}) {
 			return false
 		}
 		rpc.Respond(&raft.RequestVoteResponse{Term: term}, nil)

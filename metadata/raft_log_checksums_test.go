@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -120,13 +121,13 @@ func TestStateFollowsLog(t *testing.T) {
 	})
 }
 
-// A node that discards its log keeps its term and vote. Without them it could vote twice.
+// A node that has lost its term during a resync could vote twice, so it abstains.
 func TestRenewalWithoutTerm(t *testing.T) {
-	c := &Catalog{cfg: Config{Dir: t.TempDir()}, log: testLog(), limits: defaultLimits()}
+	c := &Catalog{cfg: Config{Dir: t.TempDir(), ID: "a", Now: time.Now}, log: testLog(), limits: defaultLimits()}
 	must(t, (&resyncMarker{Floor: state.Position{Term: 3, Index: 9}, Emptied: true}).write(c.cfg.Dir))
-	_, err := c.openOrResyncStores(func(err error) { t.Error(err) })
+	must(t, c.repairAndOpenStores(func(err error) { t.Error(err) }))
 	must(t, c.closeStores())
-	if err == nil {
-		t.Error("it starts")
+	if c.isEligibleLeader(state.Position{Term: 4, Index: 10}) || c.checkCountsForQuorum() == nil {
+		t.Error("it takes part in a quorum")
 	}
 }

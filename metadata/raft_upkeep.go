@@ -50,9 +50,8 @@ func (c *Catalog) compactLog(ctx context.Context, keep uint64) error {
 // stateSyncInterval limits how long applied entries are durable only in the log.
 const stateSyncInterval = 5 * time.Second
 
-// syncStateLoop syncs the state to disk periodically until ctx ends. This makes lost log entries detectable:
-// raft-wal mistakes a hole in its last segment for the end of the log, and raftstore.CheckAndRepair notices that
-// only if the synced state is ahead of the hole.
+// syncStateLoop syncs the state to disk periodically until ctx ends. The state is then a second copy of what
+// the log holds, also after a power cut.
 func (c *Catalog) syncStateLoop(ctx context.Context) {
 	for synced := uint64(0); ; {
 		select {

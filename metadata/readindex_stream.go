@@ -315,7 +315,7 @@ func (c *Catalog) answerQueries(ctx context.Context, conn io.ReadWriter, asker s
 		id := binary.BigEndian.Uint64(frame[:])
 		switch kind := queryKind(frame[8]); kind {
 		case queryTerm:
-			reply(id, c.raft.CurrentTerm(), c.checkNotReadOnly()) // a read-only voter is no part of a quorum
+			reply(id, c.raft.CurrentTerm(), c.checkCountsForQuorum())
 		case queryReadIndex:
 			if index, ok := c.readIndexConfirmedBy(asker, binary.BigEndian.Uint64(frame[9:])); ok {
 				reply(id, index, nil)

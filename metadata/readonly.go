@@ -209,14 +209,7 @@ func (c *Catalog) replayInMemory(voters []string) error {
 	if term := c.logs.TermAt(have.Index); isBehindSnapshot || (term != 0 && term != have.Term) {
 		return errors.New("the raft log does not continue the state")
 	}
-	if !slices.Equal(voters, []string{c.cfg.ID}) {
-		return replayToCommitMark(c.cfg.Dir, c.state, c.logs)
-	}
-	last, err := c.logs.LastIndex()
-	if err != nil {
-		return err
-	}
-	return replayLog(c.state, c.logs, last)
+	return c.replayCommitted(slices.Equal(voters, []string{c.cfg.ID}))
 }
 
 // newMemoryStores returns in-memory Raft stores that hold the term from disk and one configuration entry.

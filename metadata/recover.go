@@ -17,6 +17,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
+	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 	"github.com/flotilla-registry/flotilla/node/durable"
@@ -82,10 +83,10 @@ func Recover(cfg RecoverConfig) (Recovered, error) {
 	out, err := r.run()
 	if err = state.Damaged(err); errors.As(err, new(*state.Unfit)) {
 		advice := "leave this node out of --voters, and add it again with an empty data folder"
-		if r.state != nil { // the state opened, so the node still knows its mesh
+		if r.state != nil || r.knowsMembers {
 			advice = "name another node first in --voters, on all nodes"
 		}
-		err = fmt.Errorf("%w; %s; if there is no other node, restore a backup", err, advice)
+		err = fmt.Errorf("%w; %s; if there is no other node, start this one, which repairs what it can, or restore a backup", err, advice)
 	}
 	if err != nil {
 		return Recovered{}, fmt.Errorf("recover: %w", err)
@@ -161,6 +162,8 @@ type recovery struct {
 	snaps       *raftstore.Snapshots
 	diskErr     error // fatal errors reported by the stores
 	index, term uint64
+
+	knowsMembers bool // the members can be read, even if the stores are damaged
 }
 
 func (r *recovery) run() (out Recovered, err error) {
@@ -168,13 +171,13 @@ func (r *recovery) run() (out Recovered, err error) {
 		return out, fmt.Errorf("%s holds no metadata: %w", r.cfg.Dir, err)
 	}
 	defer func() { err = errors.Join(err, r.close()) }()
-	if err := r.openStores(); err != nil {
-		return out, err
-	}
 	if r.cfg.Verify || !r.cfg.DryRun {
-		if err := r.state.Verify(); err != nil {
+		if err := r.examineStores(); err != nil {
 			return out, err
 		}
+	}
+	if err := r.openStores(); err != nil {
+		return out, err
 	}
 	if out, err = r.preview(); err != nil || r.cfg.DryRun {
 		return out, err
@@ -198,18 +201,41 @@ func (r *recovery) reachStep(name string) {
 	}
 }
 
+// examineStores returns state.Unfit unless the state is whole and the log continues it. Outside a dry run, it
+// replaces damaged snapshots and applied entries.
+func (r *recovery) examineStores() error {
+	found, err := repair.Examine(repair.Config{
+		Dir: r.cfg.Dir, ID: r.cfg.ID, Limits: defaultLimits().forLog(), Fatal: r.recordDiskError, Now: time.Now(), Log: r.log,
+	})
+	if err != nil {
+		return err
+	}
+	r.knowsMembers = found.Known != nil
+	switch {
+	case found.Action != repair.Keep && (found.Action != repair.Mend || found.IsStateDamaged()):
+		return &state.Unfit{Err: found.Problem()}
+	case r.cfg.DryRun:
+		return nil
+	}
+	return found.Repair()
+}
+
+func (r *recovery) recordDiskError(err error) { r.diskErr = errors.Join(r.diskErr, err) }
+
 // openStores opens the state, log and snapshots; a dry run must not write to them. The state comes
 // first because it fails if another process is using it, whereas the log would block.
 func (r *recovery) openStores() (err error) {
-	fatal := func(err error) { r.diskErr = errors.Join(r.diskErr, err) }
+	fatal := r.recordDiskError
 	open := state.Open
+	openLog := raftstore.OpenLog
 	if r.cfg.DryRun {
 		open = state.OpenReadOnly
+		openLog = raftstore.OpenReadOnlyLog
 	}
 	if r.state, err = open(state.Config{Dir: filepath.Join(r.cfg.Dir, "state"), Log: r.log, Fatal: fatal}); err != nil {
 		return err
 	}
-	if r.logs, err = raftstore.OpenLog(filepath.Join(r.cfg.Dir, "raft"), raftnet.NewLogger(r.log), defaultLimits().forLog(), fatal); err != nil {
+	if r.logs, err = openLog(filepath.Join(r.cfg.Dir, "raft"), raftnet.NewLogger(r.log), defaultLimits().forLog(), fatal); err != nil {
 		return err
 	}
 	dir := filepath.Join(r.cfg.Dir, "snapshots")
@@ -221,7 +247,7 @@ func (r *recovery) openStores() (err error) {
 	if r.snaps, err = raftstore.OpenSnapshots(dir, r.state, r.log); err != nil {
 		return err
 	}
-	return raftstore.CheckAndRepair(r.state, r.logs, r.snaps)
+	return raftstore.Resume(r.state, r.logs, r.snaps)
 }
 
 func (r *recovery) close() error {
@@ -292,7 +318,7 @@ func (r *recovery) snapshotAsSoleVoter() error {
 		return err
 	}
 	r.reachStep("emptied")
-	return nil
+	return r.logs.RenewMark(r.term, r.cfg.ID)
 }
 
 // finish closes the stores and deletes recoveringFile.
@@ -302,8 +328,8 @@ func (r *recovery) finish() error {
 	}
 	r.state = nil
 	r.logs = nil
-	if err := os.Remove(filepath.Join(r.cfg.Dir, recoveringFile)); err != nil {
+	if err := removeDurably(filepath.Join(r.cfg.Dir, resyncFile)); err != nil { // its limits belong to the old epoch
 		return err
 	}
-	return durable.SyncFolder(r.cfg.Dir)
+	return removeDurably(filepath.Join(r.cfg.Dir, recoveringFile))
 }

@@ -9,44 +9,38 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/flotilla-registry/flotilla/metadata/internal/raftnet"
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
+	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
-// A node cannot repair metadata that is corrupt or has diverged from the mesh, because
-// applied entries cannot be undone. It resyncs instead: it discards its state, snapshots
-// and log, and fetches them from the leader like a new member. Exported names and the
-// marker file call this a renewal. A resync begins at startup, so a running node that
-// needs one writes a marker and exits.
+// A node resyncs if its metadata has diverged from the mesh, or is damaged beyond what its own stores can repair. It
+// sets its state, snapshots and log aside, and fetches them from the leader like a new member. Exported names and the
+// marker file call this a renewal. A resync begins at startup (open_repair.go), so a running node that needs one
+// writes a marker and exits.
 //
-// Unlike a new member, the node may be a voter, and the entries that it discards may have
-// counted towards a quorum. Therefore:
-//
-//   - It keeps Raft's term and vote.
-//   - Until it has caught up, it votes for no candidate, including itself, whose log ends
-//     before Floor. With its old log it would have refused them.
-//   - Until then it uses the members from its old metadata, because the start of the log
-//     may list none of the current ones. If they are unreadable too, it gets them from
-//     another member (RenewAmong).
-//
-// The only voter has no node to resync from, and exits with an error.
+// Until the node has caught up, its vote is limited (resync_votes.go). It uses the members from its old metadata,
+// because the start of the log may list none of the current ones. If they are unreadable too, it gets them from
+// another member (RenewAmong).
 
 // resyncMarker is the content of resyncFile, which exists from the decision to resync until the node
 // has caught up. Its field names are the stored JSON format.
 type resyncMarker struct {
 	Why     string
 	Floor   state.Position
-	Emptied bool // the old metadata is deleted; any present metadata came from the leader
+	Emptied bool // the old metadata is gone; any present metadata came from the leader
 	Cluster Cluster
 	Members []Member
+
+	IsTailLost bool // the end of the old log, or its term, is unknown, and no leader has been confirmed since
 }
 
 const resyncFile = "renewal.json"
 
 // scheduleResync writes the marker that makes the next start resync, and returns the error to show
 // to the operator. It first seals the log, so that this node acknowledges no further entries.
+// The next start trusts none of the local stores, whatever their checksums say.
 func (c *Catalog) scheduleResync(u *state.Unfit, voters []string) error {
 	if c.logs != nil {
 		c.logs.Seal()
@@ -70,6 +64,7 @@ func (c *Catalog) scheduleResync(u *state.Unfit, voters []string) error {
 	if old := c.resync.Load(); old != nil && r.Floor.Before(old.Floor) { // an earlier resync has not restored the whole log yet
 		r.Floor = old.Floor
 	}
+	r.IsTailLost = c.isAbstaining()
 	if err == nil {
 		err = r.write(c.cfg.Dir)
 	}
@@ -114,56 +109,36 @@ func readResyncMarker(dir string) (*resyncMarker, error) {
 	if err == nil {
 		err = json.Unmarshal(b, r)
 	}
+	if durable.IsDamage(err) {
+		return &resyncMarker{Why: resyncFile + " is damaged", IsTailLost: true}, nil
+	}
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", resyncFile, err)
 	}
 	return r, nil
 }
 
-// startPendingResync discards the local metadata if a marker requests it, and enters resync mode.
-// Call it before opening the stores. It is safe to repeat after a crash.
-func (c *Catalog) startPendingResync(fatal func(error)) error {
-	r, err := readResyncMarker(c.cfg.Dir)
-	if r == nil || err != nil {
-		return err
+// extendResyncMarker returns the marker for stores that are about to be emptied. It keeps the limits of old, which is
+// nil unless a resync is pending.
+func extendResyncMarker(old *resyncMarker, found *repair.Findings) *resyncMarker {
+	r := resyncMarker{Why: found.Problem().Error()}
+	if old != nil {
+		r = *old
+		r.Emptied = false
 	}
-	if !r.Emptied {
-		c.log.Warn("this node discards its metadata and fetches it from the leader", "reason", r.Why)
-		if err := c.discardMetadata(fatal); err != nil {
-			return fmt.Errorf("discard the metadata: %w", err)
-		}
-		r.Emptied = true
-		if err := r.write(c.cfg.Dir); err != nil {
-			return fmt.Errorf("discard the metadata: %w", err)
-		}
+	floor := found.Floor
+	if found.IsTailLost() {
+		r.IsTailLost = true
+		floor = state.Position{Term: found.Term + 1} // for an earlier release, which knows only the floor
 	}
-	c.resync.Store(r)
-	return nil
-}
-
-// discardMetadata deletes the state, the snapshots and all log entries. It keeps Raft's term and
-// vote.
-func (c *Catalog) discardMetadata(fatal func(error)) error {
-	for _, dir := range []string{filepath.Join(c.cfg.Dir, "state"), c.snapshotDir()} {
-		if err := os.RemoveAll(dir); err != nil {
-			return err
-		}
+	if r.Floor.Before(floor) {
+		r.Floor = floor
 	}
-	if err := durable.SyncFolder(c.cfg.Dir); err != nil {
-		return err
+	if old == nil && found.Known != nil {
+		r.Cluster = found.Known.Cluster
+		r.Members = found.Known.Members
 	}
-	logs, err := raftstore.OpenLog(c.raftDir(), raftnet.NewLogger(c.log), c.limits.forLog(), fatal)
-	if err != nil {
-		return err
-	}
-	end, err := logs.LastIndex()
-	if err == nil && end > 0 {
-		err = raftstore.DeleteAllLogEntries(logs, end)
-	}
-	if err == nil {
-		err = logs.ForgetAppliedWhenEmptied()
-	}
-	return errors.Join(err, logs.Close())
+	return &r
 }
 
 // RenewAmong supplies the members for a resync that could not read them from the old metadata;
@@ -188,23 +163,17 @@ func (c *Catalog) RenewAmong(mesh Cluster, members []Member) error {
 
 // finishResync waits until this node has caught up, then deletes the marker and leaves resync mode.
 func (c *Catalog) finishResync(ctx context.Context) {
-	if c.catchUpWithRetry(ctx) != nil {
+	c.awaitConfirmedLeader(ctx)
+	if c.catchUpWithRetry(ctx) != nil || c.logs.MarkSoleVoter(raftstore.FindSoleVoter(c.raft.GetConfiguration().Configuration())) != nil {
 		return // the next start continues the resync
 	}
-	if err := errors.Join(os.Remove(filepath.Join(c.cfg.Dir, resyncFile)), durable.SyncFolder(c.cfg.Dir)); err != nil {
+	if err := removeDurably(filepath.Join(c.cfg.Dir, resyncFile)); err != nil {
 		c.log.Warn("cannot delete renewal.json; the next start deletes it", "error", err)
 	}
 	c.state.ShowMeanwhile(nil)
 	c.resync.Store(nil)
 	wake(c.membersChanged)
 	c.log.Info("this node has fetched the metadata from the leader")
-}
-
-// isEligibleLeader reports whether this node may vote for a candidate whose log ends at end. During
-// a resync, that log must reach the marker's Floor.
-func (c *Catalog) isEligibleLeader(end state.Position) bool {
-	r := c.resync.Load()
-	return r == nil || !end.Before(r.Floor)
 }
 
 // Renewing returns the reason for the running resync, or "" if there is none.

@@ -97,6 +97,8 @@ func (c Config) checkSecretFile(state datadir.State) error {
 	switch {
 	case errors.Is(err, fs.ErrPermission) && filepath.Dir(c.SecretFile) == filepath.Clean(c.Data) && checkWriteAccess(c.Data) != nil:
 		return nil // the directory belongs to another user, which the check of --data reports
+	case datadir.CanRestoreSecret(c.Data, c.SecretFile):
+		return nil
 	case errors.Is(err, fs.ErrNotExist) && c.createsMesh(state):
 		return c.checkWritableFile(c.SecretFile)
 	}

@@ -84,8 +84,10 @@ func TestMissingIdentity(t *testing.T) {
 			}
 		})
 		c.nodes[0].Stop()
-		if err := os.Remove(filepath.Join(c.cfgs[0].Data, "node.json")); err != nil {
-			t.Fatal(err)
+		for _, name := range []string{"node.json", "node.json.copy"} {
+			if err := os.Remove(filepath.Join(c.cfgs[0].Data, name)); err != nil {
+				t.Fatal(err)
+			}
 		}
 		if _, err := datadir.Open(c.cfgs[0].Data); err == nil || !strings.Contains(err.Error(), "node.json is missing") {
 			t.Error(err)

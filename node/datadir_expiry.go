@@ -9,19 +9,16 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 )
 
-// expiryMarkFile holds an auth.ExpiryMark, which keeps expired accounts expired after a boot with a
-// clock in the past. It is written only when an account expires.
-const expiryMarkFile = "expired.json"
-
 func (n *Node) loadAccountExpiryMark() (mark auth.ExpiryMark) {
-	b, err := os.ReadFile(n.dataDir.Path(expiryMarkFile))
+	b, err := os.ReadFile(n.dataDir.Path(datadir.ExpiryMarkFile))
 	if err == nil {
 		err = json.Unmarshal(b, &mark)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		n.log.Warn("ignoring the record of expired accounts", "file", expiryMarkFile, "error", err)
+		n.log.Warn("ignoring the record of expired accounts", "file", datadir.ExpiryMarkFile, "error", err)
 	}
 	return mark
 }
@@ -33,7 +30,7 @@ func (n *Node) saveAccountExpiryMark(context.Context) {
 	}
 	b, err := json.Marshal(mark)
 	if err == nil {
-		err = durable.WriteFile(n.dataDir.Path(expiryMarkFile), b)
+		err = durable.WriteWithCopy(n.dataDir.Path(datadir.ExpiryMarkFile), b)
 	}
 	if err != nil {
 		n.log.Warn("could not record that an account has expired; a boot with a wrong clock may accept it again", "error", err)

@@ -46,6 +46,7 @@ func (n *Node) listFeatures() []feature {
 		n.censusFeature(),
 		n.linksFeature(),
 		n.rejoinFeature(),
+		n.repairFeature(),
 		n.failoverFeature(),
 		n.backupFeature(),
 		n.applyFeature(),

@@ -104,10 +104,11 @@ var (
 		"mesh/upstream":              {"api/oci", "node/backoff"},
 		"mesh/upstream/registrytest": {"api/oci"},
 
-		"metadata":                    {"api/progress", "api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff", "metadata/internal/raftnet", "metadata/internal/raftstore"},
+		"metadata":                    {"api/progress", "api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/repair"},
 		"metadata/state":              {"api/oci", "metadata/wire", "node/durable", "node/loglimit"},
 		"metadata/internal/raftnet":   {"node/loglimit"},
 		"metadata/internal/raftstore": {"metadata/state", "node/durable"},
+		"metadata/internal/repair":    {"metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/state", "node/durable"},
 		"metadata/wire":               {},
 
 		"node": {
@@ -177,7 +178,7 @@ var (
 	}
 	homes = map[string][]string{
 		"github.com/hashicorp/memberlist":     {"mesh/gossip"},
-		"github.com/hashicorp/raft":           {"metadata", "metadata/internal/raftnet", "metadata/internal/raftstore"},
+		"github.com/hashicorp/raft":           {"metadata", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/repair"},
 		"github.com/hashicorp/raft-wal":       {"metadata", "metadata/internal/raftstore"},
 		"go.etcd.io/bbolt":                    {"metadata/internal/raftstore"},
 		"github.com/cockroachdb/pebble":       {"metadata/state"},

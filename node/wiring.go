@@ -63,6 +63,9 @@ func (n *Node) openTrust() error {
 	if err != nil {
 		return err
 	}
+	if createsMesh {
+		n.dataDir.SyncCopies(n.log) // the secret may be new
+	}
 	if len(secrets) > 1 {
 		n.log.Info("two secrets are accepted, the first is used: remove the old one once every member has the new one", "file", n.cfg.SecretFile)
 	}
@@ -152,6 +155,8 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 			return n.dialer.Dial(ctx, id, proto, true)
 		},
 		IsDiskReadOnly: n.dataDir.HasBeenReadOnly,
+		SeedFile:       n.dataDir.Path(datadir.SeedFile),
+		IsSeedSetting:  n.cfg.seedSettingFilter(),
 		Replaceable:    loadReplaceable,
 		IsLinkBroken:   func(from, to string) bool { return n.links.View().IsBroken(from, to) },
 		SlowMembers:    n.listSlowMembers,

@@ -60,7 +60,11 @@ func (a catalogAdapter) Sizes(ds []digest.Digest) ([]int64, error) {
 	return sizes, err
 }
 
+// Referenced claims every blob while a site that has lost its tags waits for them.
 func (a catalogAdapter) Referenced(ds []digest.Digest) ([]bool, error) {
+	if a.catalog.IsReseeded() {
+		return slices.Repeat([]bool{true}, len(ds)), nil
+	}
 	return a.catalog.Referenced(ds)
 }
 

@@ -103,6 +103,9 @@ func (s *State) commitTx(db *pebble.DB, t *tx) error {
 	if t.progress == s.progress {
 		return nil
 	}
+	if err := t.batch.LogData(chainLink{from: s.progress.index, to: t.progress.index}.encode(), nil); err != nil {
+		return fmt.Errorf("write state: %w", err)
+	}
 	if err := t.batch.Set([]byte{keyProgress}, t.progress.encode(), nil); err != nil {
 		return fmt.Errorf("write state: %w", err)
 	}

@@ -118,7 +118,7 @@ func (l pebbleLogger) Fatalf(format string, args ...any) {
 
 // eventListener returns a listener that fails the state in two cases:
 //
-//   - Pebble finds a corrupt record. The reader gets an error, and the node exits to resync its
+//   - Pebble finds a corrupt record. The reader gets an error, and the node exits to repair its
 //     metadata. Without a listener, pebble would call Fatalf inside the read.
 //   - The disk refuses a flush before Serve. Pebble retries forever, and its Open waits for that.
 func (s *State) eventListener() *pebble.EventListener {
@@ -126,7 +126,8 @@ func (s *State) eventListener() *pebble.EventListener {
 	return &pebble.EventListener{
 		DataCorruption: func(info pebble.DataCorruptionInfo) {
 			if s.serving.Load() {
-				s.Fatal(Damaged(fmt.Errorf("%s: %w", info.Path, info.Details)))
+				detail, _, _ := strings.Cut(info.Details.Error(), "\n")
+				s.Fatal(fmt.Errorf("the metadata on this disk is damaged: %s: %s; start the node again to repair it", info.Path, detail))
 			}
 		},
 		BackgroundError: func(err error) {

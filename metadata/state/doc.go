@@ -62,11 +62,15 @@
 //	db_walk.go              scans across all repositories
 //	db_overlay.go           opens a database on a disk that takes no writes
 //	db_wal.go               keeps the disk errors of the WAL from aborting the process
+//	db_tables.go            reports an unreadable table as damage
+//	db_chain.go             proves that the WAL continues the tables without a gap
+//	db_examine.go           verifies a closed database or a snapshot
 //	db_files.go             database directories, and pebble's logging
 //
 //	snapshot_stream.go      stream format of snapshots and backups
 //	snapshot_restore.go     replaces the state with a stream
 //	snapshot_checkpoint.go  point-in-time copies that are read while the node runs
+//	snapshot_seed.go        a stream of the mesh and its settings, without repositories
 //	backup_rewrite.go       converts a backup into a snapshot for the target mesh
 //	backup_read.go          reads the blobs, repositories or cluster record of a backup
 //	backup_unlinked.go      the blobs of a backup that manifests reference without a link

@@ -26,6 +26,9 @@ func openWithoutWriting(cfg Config, configure func(dir string, o *pebble.Options
 	dir := filepath.Join(s.dir, name)
 	o := s.pebbleOptions()
 	if err == nil {
+		err = checkNoGap(dir)
+	}
+	if err == nil {
 		err = configure(dir, o)
 	}
 	if err == nil {

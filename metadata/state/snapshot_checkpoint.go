@@ -41,7 +41,7 @@ type Checkpoint struct {
 // OpenCheckpoint opens the checkpoint that MakeCheckpoint created in dir.
 func (s *State) OpenCheckpoint(dir string) (*Checkpoint, error) {
 	db, err := pebble.Open(dir, &pebble.Options{
-		FS: vfs.Default, ReadOnly: true, CacheSize: 1 << 20, MaxOpenFiles: 256,
+		FS: tableGuardFS{vfs.Default}, ReadOnly: true, CacheSize: 1 << 20, MaxOpenFiles: 256,
 		Logger: pebbleLogger{s.log, s.Fatal, loglimit.New(errorLogInterval)}, EventListener: s.eventListener(),
 	})
 	if err != nil {

@@ -214,6 +214,7 @@ func (s *State) pebbleOptions() *pebble.Options {
 	// more compactions may run at once. With a constant limit, the end of one compaction starts the next.
 	o.CompactionConcurrencyRange = func() (lower, upper int) { return 1, 1 }
 	o.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
+	o.FS = tableGuardFS{o.FS}
 	s.guardWAL(o)
 	return o
 }

@@ -35,18 +35,18 @@ func ReadSecrets(file string, create bool) ([][]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("secret file: %w", err)
 	}
-	secrets, err := parseSecrets(string(textfile.Decode(b)))
+	secrets, err := ParseSecrets(b)
 	if err != nil {
 		return nil, fmt.Errorf("secret file %s %w", file, err)
 	}
 	return secrets, nil
 }
 
-// parseSecrets decodes the content of a secret file. Its errors are worded to follow the file's
+// ParseSecrets decodes the content of a secret file. Its errors are worded to follow the file's
 // name, and never quote the content.
-func parseSecrets(text string) ([][]byte, error) {
+func ParseSecrets(content []byte) ([][]byte, error) {
 	var secrets [][]byte
-	for i, line := range strings.Split(text, "\n") {
+	for i, line := range strings.Split(string(textfile.Decode(content)), "\n") {
 		line = strings.TrimSpace(line)
 		if line == "" {
 			continue

@@ -40,6 +40,7 @@ type Log struct {
 	OnStableWrite  func(time.Duration) // receives the duration of each write of a term or vote
 	ToleratesStall func() bool         // reports whether StalledTicks applies instead of HungTicks
 
+	mark           *markFile
 	fatal          func(error)
 	sizeCheckDue   chan struct{} // capacity 1; signalled after every sizeCheckBytes of appends
 	closed         chan struct{} // closed by Close
@@ -85,6 +86,12 @@ const HungTicks = 10 // watchdog ticks, one second each, after which a write cou
 // TermKey is the stable store key under which Raft keeps its current term.
 const TermKey = "CurrentTerm"
 
+// VoteKey and voteTermKey are the stable store keys of the candidate and the term of Raft's last vote.
+const (
+	VoteKey     = "LastVoteCand"
+	voteTermKey = "LastVoteTerm"
+)
+
 // StalledTicks replaces HungTicks on a node whose exit would help no other, and only stop its pulls.
 // Flash cards stall for tens of seconds and then work again.
 const StalledTicks = 300
@@ -104,13 +111,20 @@ type Limits struct {
 
 // OpenLog opens or creates the log in dir. fatal receives the errors after which the log must not be used.
 func OpenLog(dir string, log hclog.Logger, limits Limits, fatal func(error)) (*Log, error) {
+	if err := rewriteLogMeta(dir); err != nil {
+		return nil, fmt.Errorf("open raft log: %w", err)
+	}
 	meta := new(metadb.BoltMetaDB)
 	w, err := wal.Open(dir, wal.WithSegmentSize(limits.SegmentSize), wal.WithLogger(log), wal.WithMetaStore(meta))
 	if err != nil {
 		_ = meta.Close() // raft-wal leaves it locked
 		return nil, fmt.Errorf("open raft log: %w", err)
 	}
-	return newLog(w, limits, fatal), nil
+	s := newLog(w, limits, fatal)
+	if s.mark, err = openMarkFile(dir); err != nil {
+		return nil, errors.Join(fmt.Errorf("open raft log: %w", err), w.Close())
+	}
+	return s, nil
 }
 
 func newLog(w WAL, limits Limits, fatal func(error)) *Log {
@@ -152,6 +166,9 @@ func (s *Log) StoreLogs(logs []*raft.Log) error {
 	err := s.watchedWrite("append to the raft log", func() error { return s.WAL.StoreLogs(withChecksums(logs)) })
 	if err == nil && s.OnAppend != nil {
 		s.OnAppend(time.Since(began))
+	}
+	if err == nil {
+		err = s.markAppended(logs)
 	}
 	if err == nil && s.sealed.Load() { // check after the append: a resync seals the log and then reads its end
 		return errSealed
@@ -198,7 +215,14 @@ func (s *Log) writeStable(key []byte, val string, write func() error) error {
 // Raft panics if it cannot save its term, and the node must not continue with a term that it would
 // forget.
 func (s *Log) SetUint64(key []byte, val uint64) error {
-	err := s.writeStable(key, strconv.FormatUint(val, 10), func() error { return s.WAL.SetUint64(key, val) })
+	err := s.writeStable(key, strconv.FormatUint(val, 10), func() error {
+		if string(key) == TermKey {
+			if err := s.mark.update(func(m *Mark) { m.Term = val }); err != nil {
+				return err
+			}
+		}
+		return s.WAL.SetUint64(key, val)
+	})
 	if err != nil {
 		s.fatal(fmt.Errorf("%s: %w", stableWriteName, err))
 		<-s.closed
@@ -209,7 +233,7 @@ func (s *Log) SetUint64(key []byte, val uint64) error {
 // Close closes the store. Call it once, after Raft has stopped or failed to start.
 func (s *Log) Close() error {
 	close(s.closed)
-	return s.WAL.Close()
+	return errors.Join(s.WAL.Close(), s.mark.close())
 }
 
 // DeleteRange implements raft.LogStore. Raft calls it to truncate the tail, when a new leader
@@ -229,6 +253,9 @@ func (s *Log) DeleteRange(lo, hi uint64) error {
 		}
 	} else if err := s.checkTruncateTail(lo); err != nil {
 		s.fatal(err)
+		return err
+	}
+	if err := s.markDeletion(lo, hi); err != nil {
 		return err
 	}
 	err = s.watchedWrite("truncate the raft log", func() error { return s.WAL.DeleteRange(lo, hi) })
@@ -278,9 +305,6 @@ func (s *Log) prepareCompaction(hi uint64) error {
 // AppliedWhenEmptied returns the state's applied index at the time the log was last emptied, or 0 if
 // it never was.
 func (s *Log) AppliedWhenEmptied() (uint64, error) { return s.GetUint64([]byte(emptiedKey)) }
-
-// ForgetAppliedWhenEmptied resets AppliedWhenEmptied, for a log whose state is discarded.
-func (s *Log) ForgetAppliedWhenEmptied() error { return s.SetUint64([]byte(emptiedKey), 0) }
 
 // watchedWrite runs the write f under the watchdog, and treats a disk failure as fatal.
 func (s *Log) watchedWrite(what string, f func() error) error {

@@ -6,8 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"io/fs"
 
 	"github.com/hashicorp/raft"
+	wal "github.com/hashicorp/raft-wal"
+
+	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // raft-wal does not verify entries on read, so a leader could replicate a corrupt entry, and its
@@ -47,25 +51,37 @@ var (
 // GetLog implements raft.LogStore and verifies the checksum. Corruption is fatal for a running node;
 // the next start repairs the log.
 func (s *Log) GetLog(index uint64, l *raft.Log) error {
+	err := s.readAndVerify(index, l)
+	if !durable.IsDamage(err) || errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, wal.ErrClosed) || errors.Is(err, fs.ErrClosed) {
+		return err
+	}
+	if first, err := s.FirstIndex(); err == nil && index < first {
+		return raft.ErrLogNotFound // raft-wal still returns deleted entries of its last segment
+	}
+	err = fmt.Errorf("%w (entry %d)", err, index)
+	if s.verified.CompareAndSwap(true, false) {
+		s.fatal(fmt.Errorf("the metadata on this disk is damaged: %w; start the node again to repair it", err))
+	}
+	return err
+}
+
+func (s *Log) readAndVerify(index uint64, l *raft.Log) (err error) {
+	defer recoverAsError(&err)
 	if err := s.WAL.GetLog(index, l); err != nil {
 		return err
 	}
 	sum := l.Extensions
 	l.Extensions = nil
+	if l.Index != index {
+		return fmt.Errorf("the Raft log has entry %d in the place of another", l.Index)
+	}
 	if len(sum) == 0 || bytes.Equal(sum, entryChecksum(*l)) {
 		return nil
 	}
-	if first, err := s.FirstIndex(); err == nil && index < first {
-		return raft.ErrLogNotFound // raft-wal still returns deleted entries of its last segment
-	}
-	err, retyped := ErrDamagedEntry, *l
+	retyped := *l
 	retyped.Type = raft.LogConfiguration
 	if l.Type == raft.LogConfiguration || bytes.Equal(sum, entryChecksum(retyped)) {
-		err = errDamagedConfiguration
+		return errDamagedConfiguration
 	}
-	err = fmt.Errorf("%w (entry %d)", err, index)
-	if s.verified.CompareAndSwap(true, false) {
-		s.fatal(fmt.Errorf("%w: start the node again to repair it", err))
-	}
-	return err
+	return ErrDamagedEntry
 }

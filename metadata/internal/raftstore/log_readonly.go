@@ -1,14 +1,11 @@
 package raftstore
 
 import (
-	"bytes"
-	"encoding/json"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"syscall"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 	wal "github.com/hashicorp/raft-wal"
@@ -16,12 +13,12 @@ import (
 	"github.com/hashicorp/raft-wal/metadb"
 	"github.com/hashicorp/raft-wal/segment"
 	"github.com/hashicorp/raft-wal/types"
-	"go.etcd.io/bbolt"
 )
 
 // OpenReadOnlyLog opens an existing log without modifying its files. raft-wal has no such mode,
 // so it gets a file system and a meta store that do not write.
-func OpenReadOnlyLog(dir string, log hclog.Logger, limits Limits, fatal func(error)) (*Log, error) {
+func OpenReadOnlyLog(dir string, log hclog.Logger, limits Limits, fatal func(error)) (_ *Log, err error) {
+	defer recoverAsError(&err)
 	w, err := wal.Open(dir, wal.WithLogger(log), wal.WithMetaStore(new(readOnlyMetaStore)),
 		wal.WithSegmentFiler(segment.NewFiler(dir, readOnlyWALFiles{walfs.New()})))
 	if err != nil {
@@ -36,27 +33,12 @@ type readOnlyMetaStore struct {
 }
 
 func (m *readOnlyMetaStore) Load(dir string) (segments types.PersistentState, err error) {
-	db, err := bbolt.Open(filepath.Join(dir, metadb.FileName), 0, &bbolt.Options{ReadOnly: true, Timeout: time.Second})
+	meta, err := readLogMeta(dir)
 	if err != nil {
-		return segments, err
+		return segments, fmt.Errorf("%s: %w", metadb.FileName, err)
 	}
-	defer db.Close()
-	m.stable = make(map[string][]byte)
-	err = db.View(func(tx *bbolt.Tx) error {
-		meta := tx.Bucket([]byte(metadb.MetaBucket))
-		stable := tx.Bucket([]byte(metadb.StableBucket))
-		if meta == nil || stable == nil {
-			return types.ErrCorrupt
-		}
-		if err := json.Unmarshal(meta.Get([]byte(metadb.MetaKey)), &segments); err != nil {
-			return err
-		}
-		return stable.ForEach(func(key, val []byte) error {
-			m.stable[string(key)] = bytes.Clone(val)
-			return nil
-		})
-	})
-	return segments, err
+	m.stable = meta.stable
+	return meta.segments, nil
 }
 
 // CommitState discards the list of segments. raft-wal adds an empty one if the last is sealed.

@@ -39,6 +39,11 @@ func (k *snapshotSink) writeCheckpoint(s *state.State, applied uint64) error {
 	if err := s.MakeCheckpoint(filepath.Join(k.dir, checkpointDir), applied); err != nil {
 		return err
 	}
+	if FindSoleVoter(k.meta.Configuration) != "" {
+		if err := detachCheckpoint(s, filepath.Join(k.dir, checkpointDir)); err != nil {
+			return err
+		}
+	}
 	k.hasCheckpoint = true
 	k.meta.Applied = applied
 	return nil
@@ -89,7 +94,7 @@ func (k *snapshotSink) commit() error {
 	if err != nil {
 		return err
 	}
-	if err := durable.WriteFile(filepath.Join(k.dir, metaFile), b); err != nil {
+	if err := durable.WriteWithCopy(filepath.Join(k.dir, metaFile), b); err != nil {
 		return err
 	}
 	if err := os.Rename(k.dir, strings.TrimSuffix(k.dir, tmpSuffix)); err != nil {

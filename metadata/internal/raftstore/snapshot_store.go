@@ -13,17 +13,17 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // Snapshots keeps the two newest snapshots, each in its own directory. A local snapshot is a
-// checkpoint: hard links to the database files, created in milliseconds at any size. It is encoded
-// as a stream only when a follower needs it. A received snapshot is stored as the stream, after
-// verification.
+// checkpoint: hard links to the database files, created in milliseconds at any size. With a sole voter, whose
+// metadata no leader can replace, the files are copied. A checkpoint is encoded as a stream only when a follower needs
+// it. A received snapshot is stored as the stream, after verification.
 type Snapshots struct {
 	dir                string
 	state              *state.State
@@ -38,6 +38,7 @@ type Snapshots struct {
 const (
 	keepSnapshots = 2
 
+	idFormat      = "%d-%d-%d" // term, index and number
 	tmpSuffix     = ".tmp"
 	metaFile      = "meta.json"
 	streamFile    = "stream"
@@ -78,49 +79,19 @@ func (t *Snapshots) prepareDir() error {
 	if err != nil {
 		return err
 	}
-	for _, e := range entries { // delete the leftovers of a crash
-		if strings.HasSuffix(e.Name(), tmpSuffix) {
+	for _, e := range entries {
+		var term, index, number uint64
+		if strings.HasSuffix(e.Name(), tmpSuffix) { // left by a crash
 			t.removeDir(e.Name())
+		} else if _, err := fmt.Sscanf(e.Name(), idFormat, &term, &index, &number); err == nil {
+			t.lastNumber = max(t.lastNumber, number)
 		}
 	}
-	metas, err := t.ListMeta()
-	for _, m := range metas {
-		t.lastNumber = max(t.lastNumber, m.Number)
-	}
-	return err
+	return nil
 }
 
-// restoreIfNewer restores the newest snapshot if it is ahead of the state. That happens if the
-// process exited between receiving and restoring it. Raft could do this at startup, but on failure
-// it falls back to an older snapshot, and resumes at an index that the state has passed.
-//
-// A corrupt received snapshot is deleted. That is safe: Raft has not acknowledged it, and neither
-// the log nor the state has changed since.
-func (t *Snapshots) restoreIfNewer() error {
-	for {
-		due, err := t.IsNewerThanState()
-		if err != nil || !due {
-			return err
-		}
-		metas, err := t.ListMeta()
-		if err != nil {
-			return err
-		}
-		id := metas[0].ID
-		if err = t.restore(id); !errors.Is(err, state.ErrStream) {
-			return err
-		}
-		t.log.Error("deleted a received snapshot that is damaged; if it came from flotilla restore, restore the backup again", "id", id, "error", err)
-		t.mu.Lock()
-		err = t.deleteSnapshotLocked(id)
-		t.mu.Unlock()
-		if err != nil {
-			return err
-		}
-	}
-}
-
-func (t *Snapshots) restore(id string) error {
+// Restore replaces the state by snapshot id. Raft must not be running.
+func (t *Snapshots) Restore(id string) error {
 	_, stream, err := t.Open(id)
 	if err != nil {
 		return err
@@ -162,7 +133,7 @@ func (t *Snapshots) ListMeta() ([]SnapshotMeta, error) {
 			continue
 		}
 		m, err := t.readMeta(e.Name())
-		if errors.As(err, new(syscall.Errno)) && !errors.Is(err, fs.ErrNotExist) {
+		if err != nil && !durable.IsDamage(err) {
 			return nil, err // do not skip after a system error such as EMFILE: this may be the newest snapshot
 		}
 		if err != nil {
@@ -178,14 +149,14 @@ func (t *Snapshots) ListMeta() ([]SnapshotMeta, error) {
 }
 
 func (t *Snapshots) readMeta(id string) (m SnapshotMeta, err error) {
-	b, err := os.ReadFile(filepath.Join(t.dir, id, metaFile))
+	b, _, err := durable.ReadWithCopy(filepath.Join(t.dir, id, metaFile), func([]byte) bool { return false }) // it never changes
 	if err != nil {
 		return m, err
 	}
 	if err := json.Unmarshal(b, &m); err != nil {
 		return m, err
 	}
-	if m.ID != id || m.Version != 1 {
+	if m.ID != id || fmt.Sprintf(idFormat, m.Term, m.Index, m.Number) != id || m.Version != 1 {
 		return m, fs.ErrInvalid
 	}
 	return m, nil
@@ -202,7 +173,7 @@ func (t *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, con
 	n := t.lastNumber
 	t.mu.Unlock()
 	k := &snapshotSink{store: t, meta: SnapshotMeta{Number: n, SnapshotMeta: raft.SnapshotMeta{
-		Version: version, ID: fmt.Sprintf("%d-%d-%d", term, index, n), Index: index, Term: term,
+		Version: version, ID: fmt.Sprintf(idFormat, term, index, n), Index: index, Term: term,
 		Configuration: configuration, ConfigurationIndex: configurationIndex,
 	}}}
 	k.dir = filepath.Join(t.dir, k.meta.ID+tmpSuffix)
@@ -215,6 +186,9 @@ func (t *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, con
 // Open implements raft.SnapshotStore.
 func (t *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	m, err := t.readMeta(id)
+	if err == nil {
+		err = t.verifyBeforeUse(m)
+	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("open snapshot: %w", err)
 	}

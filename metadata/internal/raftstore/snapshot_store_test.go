@@ -228,6 +228,12 @@ func TestReceivedSnapshot(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, sink.ID(), metaFile), []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	if got := ids(t, store); got != sink.ID() {
+		t.Errorf("with the second copy of its description: %s", got)
+	}
+	if err := os.Remove(filepath.Join(dir, sink.ID(), metaFile+".copy")); err != nil {
+		t.Fatal(err)
+	}
 	if got := ids(t, store); got != "" {
 		t.Errorf("a damaged one is listed: %s", got)
 	}

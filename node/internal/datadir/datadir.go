@@ -37,6 +37,8 @@ import (
 //   - expired.json: when this node last saw an account expire
 //   - applied.json: the last version of the file of --apply
 //   - limited: present if the node first started with --capacity or --volume-size
+//   - site.seed: the identity and settings of a site of one node
+//   - NAME.copy: a second copy with a checksum; see copies.go
 //   - raft/: the metadata
 type Dir struct {
 	Root string
@@ -44,6 +46,7 @@ type Dir struct {
 	Key  ed25519.PrivateKey
 
 	wasReadOnly atomic.Bool // see HasBeenReadOnly
+	restored    []string    // the files that SyncCopies has replaced
 
 	mu    sync.Mutex // guards state
 	state State
@@ -116,7 +119,7 @@ const lostIdentityAdvice = "put the file back, or run flotilla remove for this n
 // loadIdentity reads node.json and node.key, or creates them in an empty directory. The key is
 // written first, so node.json never exists without it.
 func (f *Dir) loadIdentity() error {
-	b, err := os.ReadFile(f.Path("node.json"))
+	b, _, err := f.readFile("node.json")
 	if errors.Is(err, fs.ErrNotExist) {
 		if metadata.Exists(f.Path(CatalogDir)) {
 			return fmt.Errorf("data folder %s: it has metadata, but node.json is missing; %s", f.Root, lostIdentityAdvice)
@@ -129,7 +132,7 @@ func (f *Dir) loadIdentity() error {
 	if err := json.Unmarshal(b, &f.state); err != nil || !trust.ValidID(f.state.ID) {
 		return fmt.Errorf("data folder %s: node.json is damaged; %s", f.Root, lostIdentityAdvice)
 	}
-	b, err = os.ReadFile(f.Path("node.key"))
+	b, _, err = f.readFile("node.key")
 	if err != nil {
 		return fmt.Errorf("data folder: %w", err)
 	}
@@ -165,7 +168,7 @@ func (f *Dir) createKey() error {
 	rand.Read(seed)
 	f.Key = ed25519.NewKeyFromSeed(seed)
 	b := pem.EncodeToMemory(&pem.Block{Type: "FLOTILLA NODE SEED", Bytes: seed})
-	if err := durable.WriteFile(f.Path("node.key"), b); err != nil {
+	if err := durable.WriteWithCopy(f.Path("node.key"), b); err != nil {
 		return fmt.Errorf("data folder: %w", err)
 	}
 	return nil
@@ -254,7 +257,7 @@ func (f *Dir) save(next State) error {
 	if err != nil {
 		return fmt.Errorf("data folder: %w", err)
 	}
-	if err := durable.WriteFile(f.Path("node.json"), append(b, '\n')); err != nil {
+	if err := durable.WriteWithCopy(f.Path("node.json"), append(b, '\n')); err != nil {
 		return fmt.Errorf("data folder: %w", err)
 	}
 	f.state = next

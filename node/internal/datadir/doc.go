@@ -2,6 +2,7 @@
 // remember of its mesh outside the metadata.
 //
 //	datadir.go   lock, node ID, private key and mesh ID
+//	copies.go    second copies of the files that cannot be derived again
 //	mount.go     detects an empty directory whose disk is not mounted
 //	fence.go     keeps a node from starting after a recovery without it
 //	prepare.go   the steps before a start: planned recoveries and new identities

@@ -25,6 +25,10 @@ const failoverFile = "failover.json"
 // managed node it first carries out any pending recovery and replaces a retired identity. isRecoveryDue
 // says that this process has planned the recovery.
 func (f *Dir) PrepareToStart(isManaged, isRecoveryDue bool, log *slog.Logger) (*failover.Records, error) {
+	f.SyncCopies(log)
+	if f.CurrentState().Cluster == "" {
+		_ = os.Remove(f.Path(SeedFile)) // any seed is from before a reset
+	}
 	records, err := failover.OpenRecords(f.Path(failoverFile))
 	if err != nil {
 		return nil, err
@@ -39,7 +43,8 @@ func (f *Dir) PrepareToStart(isManaged, isRecoveryDue bool, log *slog.Logger) (*
 		return nil, err
 	}
 	// A member that has lost its log may have voted, and must not do so again under the same ID.
-	if state := f.CurrentState(); state.Cluster != "" && !state.Founding && metadata.IsMissing(f.Path(CatalogDir)) {
+	_, seedErr := os.Stat(f.Path(SeedFile))
+	if state := f.CurrentState(); state.Cluster != "" && !state.Founding && metadata.IsMissing(f.Path(CatalogDir)) && seedErr != nil {
 		if err := f.RetireIdentity(); err != nil {
 			return nil, err
 		}
@@ -165,7 +170,7 @@ func (f *Dir) renewRetiredIdentity(log *slog.Logger) error {
 	if !old.IsRetired {
 		return nil
 	}
-	if err := cmp.Or(os.RemoveAll(f.Path(CatalogDir)), durable.SyncFolder(f.Root)); err != nil {
+	if err := cmp.Or(os.RemoveAll(f.Path(CatalogDir)), os.RemoveAll(f.Path(SeedFile)), durable.SyncFolder(f.Root)); err != nil {
 		return fmt.Errorf("data folder: %w", err)
 	}
 	if err := f.createKey(); err != nil {

@@ -54,7 +54,7 @@ func (f *Dir) saveRecovery(end LogPosition) error {
 	ends = append(slices.DeleteFunc(ends, func(p LogPosition) bool { return p.Epoch == end.Epoch }), end)
 	b, err := json.Marshal(ends[max(0, len(ends)-maxRecoveries):])
 	if err == nil {
-		err = durable.WriteFile(f.Path(recoveriesFile), b)
+		err = durable.WriteWithCopy(f.Path(recoveriesFile), b)
 	}
 	if err != nil {
 		return fmt.Errorf("data folder: %w", err)

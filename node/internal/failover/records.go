@@ -154,7 +154,7 @@ func (r *Records) save(rec record, plan *Plan) error {
 	next := recordsFile{IDs: ids[max(0, len(ids)-maxRecords):], Plan: plan}
 	b, err := json.Marshal(next)
 	if err == nil {
-		err = durable.WriteFile(r.path, b)
+		err = durable.WriteWithCopy(r.path, b)
 	}
 	if err != nil {
 		return fmt.Errorf("record recovery %s: %w", rec.ID, err)

@@ -16,6 +16,7 @@ const (
 	NoQuorum           Code = "no-quorum"
 	MetadataResync     Code = "metadata-resync"
 	RecoveryLoss       Code = "recovery-loss"
+	MetadataRepaired   Code = "metadata-repaired"
 	AddressTaken       Code = "address-taken"
 	DiskFull           Code = "disk-full"
 	DiskLow            Code = "disk-low"
@@ -113,6 +114,7 @@ var Kinds = []Kind{
 	{Code: LinkBroken, Severity: warning, Scope: wholeMesh, Summary: "members cannot connect to each other", More: seeStatus},
 	{Code: MetadataResync, Severity: info, Scope: node, Summary: "the node is fetching all metadata from the leader"},
 	{Code: RecoveryLoss, Severity: critical, Scope: node, Summary: "a recovery may have lost pushes", More: seeStatus},
+	{Code: MetadataRepaired, Severity: info, Scope: node, Summary: "the node has repaired its metadata", More: seeStatus},
 	{Code: AddressTaken, Severity: critical, Scope: wholeMesh, Summary: "a member's address belongs to another mesh", More: seeStatus, isWitnessed: true},
 	{Code: SecretsStolen, Severity: warning, Scope: wholeMesh, Summary: "stolen secrets may still work", More: seeSecrets},
 	{Code: DiskFull, Severity: critical, Scope: node, Summary: "pushes are refused", More: seeStatus,

@@ -14,6 +14,8 @@ func (k Kind) Remedy() string {
 		return "wait, as this ends by itself; if it stays, look for members that are down or full with flotilla status"
 	case RecoveryLoss:
 		return "push again what was pushed shortly before the failure"
+	case MetadataRepaired:
+		return "check the node's disk, and replace it if this recurs"
 	case AddressTaken:
 		return "stop the node at that address, and start it with the member's data directory"
 	case DiskFull, DiskLow:

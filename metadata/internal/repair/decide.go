@@ -1,0 +1,71 @@
+package repair
+
+// Action is the way in which a node gets whole metadata.
+type Action int
+
+const (
+	// Keep uses the stores as they are.
+	Keep Action = iota
+	// Mend rebuilds the state from a snapshot and the log, or replaces damaged snapshots and applied entries by a
+	// new snapshot. Nothing that the node has acknowledged is lost.
+	Mend
+	// RebuildLog applies the entries that can be salvaged, and begins a new log. Only a sole voter may, because all
+	// its entries are committed.
+	RebuildLog
+	// Refetch empties all stores, which the leader then fills.
+	Refetch
+	// Reseed continues from the seed: with the mesh's identity and settings, but without its images.
+	Reseed
+	// Stop changes nothing, and leaves the decision to an operator.
+	Stop
+)
+
+// role is what the stores say of the node's place in its mesh.
+type role int
+
+const (
+	roleUnknown   role = iota
+	roleSoleVoter      // no other member votes
+	roleFollower       // another member votes
+)
+
+// facts holds all that the decision depends on. The base is the state or, if that is damaged or older, the newest
+// whole snapshot. Without either, it is empty.
+type facts struct {
+	role         role
+	isOnlyMember bool // a whole state lists no other member
+	hasDamage    bool // of any kind
+	isDiverged   bool // the stores may match their checksums, and still be wrong
+
+	isTailLost       bool // the log may have had later entries, or a later term
+	hasGapAfterBase  bool // entries between the base and the end of the log are damaged or missing
+	needsSnapshot    bool // the base cannot be rebuilt from a whole snapshot and the log
+	hasConfiguration bool // the voters as of the base are known
+	isSalvageWhole   bool // the base and the salvaged entries hold every command that the node is known to have had
+	hasSeed          bool
+}
+
+// canMend reports whether the local stores still hold all that the node has acknowledged, in a form that Raft can use.
+func (f facts) canMend() bool {
+	return !f.isDiverged && !f.isTailLost && !f.hasGapAfterBase && (f.hasConfiguration || !f.needsSnapshot)
+}
+
+func decide(f facts) Action {
+	switch {
+	case !f.hasDamage:
+		return Keep
+	case f.canMend():
+		return Mend
+	case f.role == roleFollower:
+		return Refetch
+	case f.isDiverged:
+		return Stop
+	case f.role == roleSoleVoter && f.isSalvageWhole:
+		return RebuildLog
+	case f.role == roleSoleVoter && f.isOnlyMember: // the last commands are lost, and no other member can have them
+		return RebuildLog
+	case f.hasSeed:
+		return Reseed
+	}
+	return Stop
+}

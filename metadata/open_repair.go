@@ -1,0 +1,102 @@
+package metadata
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
+	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/backoff"
+)
+
+// repairAndOpenStores is the only way to writable stores. It tries a second time if the replay of the log finds them
+// unfit, or if the files that a repair has set aside leave no room for the new ones.
+func (c *Catalog) repairAndOpenStores(fatal func(error)) error {
+	attempt := func(distrust error) error {
+		found, err := c.repairStores(distrust, fatal)
+		if err != nil {
+			return err
+		}
+		return c.openStores(found, fatal)
+	}
+	err := attempt(nil)
+	isDiskFull := errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+	switch {
+	case errors.As(err, new(*state.Unfit)) && c.logs != nil:
+		_ = c.closeStores() // they are about to be replaced
+		return attempt(err)
+	case isDiskFull && repair.FreeSpace(c.cfg.Dir):
+		_ = c.closeStores() // the disk may refuse a last write
+		return attempt(nil)
+	}
+	return err
+}
+
+// repairStores examines the closed stores and repairs them. If that needs the leader, or an earlier resync is not
+// finished, the catalog enters resync mode.
+func (c *Catalog) repairStores(distrust error, fatal func(error)) (*repair.Findings, error) {
+	if err := os.MkdirAll(c.raftDir(), 0o700); err != nil {
+		return nil, fmt.Errorf("make raft folder: %w", err)
+	}
+	marker, err := readResyncMarker(c.cfg.Dir)
+	if err != nil {
+		return nil, err
+	}
+	if marker != nil && !marker.Emptied {
+		distrust = &state.Unfit{Err: errors.New(marker.Why), Floor: marker.Floor}
+	}
+	found, err := repair.Examine(repair.Config{
+		Dir: c.cfg.Dir, ID: c.cfg.ID, SeedFile: c.cfg.SeedFile, IsResyncing: marker != nil, Distrust: distrust,
+		Limits: c.limits.forLog(), Fatal: fatal, Now: c.cfg.Now(), Log: c.log, OnStep: c.cfg.onRepairStep,
+	})
+	if err != nil {
+		return nil, err
+	}
+	if found.Action == repair.Refetch {
+		marker = extendResyncMarker(marker, found)
+		if err := marker.write(c.cfg.Dir); err != nil {
+			return nil, err
+		}
+	}
+	if found.Action == repair.Mend && found.IsStateDamaged() && !hasCommitMark(c.cfg.Dir) { // only a leader can then complete the state
+		if err := removeDurably(filepath.Join(c.cfg.Dir, caughtUpFile)); err != nil {
+			return nil, err
+		}
+	}
+	if err := found.Repair(); err != nil || marker == nil {
+		return found, err
+	}
+	marker.Emptied = true
+	marker.IsTailLost = marker.IsTailLost || (found.Term == 0 && marker.Floor.Term > 0)
+	c.resync.Store(marker)
+	return found, marker.write(c.cfg.Dir)
+}
+
+// Repairs describes the repairs of this replica in the last week: those that have kept all confirmed changes, and
+// those that have not.
+func (c *Catalog) Repairs() (complete, lossy []string) {
+	for _, r := range repair.ListReports(c.cfg.Dir, c.cfg.Now()) {
+		line := fmt.Sprintf("at %s UTC, this node %s, because %s; the old files are in %s",
+			r.At.UTC().Format(time.DateTime), r.Repair, r.Problem, r.Dir)
+		if r.HasLostChanges {
+			lossy = append(lossy, line)
+		} else {
+			complete = append(complete, line)
+		}
+	}
+	return complete, lossy
+}
+
+// expireRepairsLoop deletes the files that repairs have set aside, once they are no longer reported.
+func (c *Catalog) expireRepairsLoop(ctx context.Context) {
+	for ; ctx.Err() == nil && !c.IsReadOnly(); backoff.Sleep(ctx, time.Hour) {
+		if err := repair.DeleteExpired(c.cfg.Dir, c.cfg.Now()); err != nil {
+			c.log.Warn("cannot delete the old files of a repair", "error", err)
+		}
+	}
+}

@@ -1,0 +1,81 @@
+package durable
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"hash/crc32"
+	"io/fs"
+	"math/bits"
+	"os"
+	"slices"
+	"syscall"
+)
+
+// copySuffix names the second copy of a file, which holds the content followed by its CRC-32.
+const copySuffix = ".copy"
+
+// IsDamage reports whether err, from reading stored data, is the fault of that data. Every error is, except those of
+// a disk that is full, read-only, locked or forbidden, and of a process that lacks memory or file descriptors.
+func IsDamage(err error) bool {
+	otherCauses := []error{fs.ErrPermission, syscall.EAGAIN, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM}
+	return err != nil && !IsUnwritable(err) && !slices.ContainsFunc(otherCauses, func(cause error) bool { return errors.Is(err, cause) })
+}
+
+// WriteWithCopy is WriteFile for a small file that cannot be derived again. It also writes a second copy with a
+// checksum. Either file is left alone if it has the right content.
+func WriteWithCopy(name string, b []byte) error {
+	if err := writeIfDifferent(name, b); err != nil {
+		return err
+	}
+	return writeIfDifferent(name+copySuffix, binary.BigEndian.AppendUint32(slices.Clone(b), crc32.ChecksumIEEE(b)))
+}
+
+// RemoveCopy deletes the second copy of a file.
+func RemoveCopy(name string) error { return os.Remove(name + copySuffix) }
+
+func writeIfDifferent(name string, b []byte) error {
+	if old, err := os.ReadFile(name); err == nil && bytes.Equal(old, b) {
+		return nil
+	}
+	return WriteFile(name, b)
+}
+
+// ReadWithCopy returns the content of a file, or that of its second copy if the file is damaged or missing. It
+// writes nothing.
+//
+// Operators and earlier releases change a file without its copy. So a file that differs from the copy is used if
+// isPlausible accepts it, unless the difference is a single bit.
+func ReadWithCopy(name string, isPlausible func([]byte) bool) (b []byte, isFromCopy bool, err error) {
+	b, err = os.ReadFile(name)
+	saved, hasCopy := readCopy(name)
+	switch {
+	case !hasCopy, err != nil && !IsDamage(err):
+		return b, false, err
+	case err == nil && bytes.Equal(b, saved):
+		return b, false, nil
+	case err == nil && isPlausible(b) && !differsInOneBit(b, saved):
+		return b, false, nil
+	}
+	return saved, true, nil
+}
+
+func readCopy(name string) (content []byte, isWhole bool) {
+	b, err := os.ReadFile(name + copySuffix)
+	size := len(b) - crc32.Size
+	if err != nil || size <= 0 {
+		return nil, false
+	}
+	return b[:size], crc32.ChecksumIEEE(b[:size]) == binary.BigEndian.Uint32(b[size:])
+}
+
+func differsInOneBit(a, b []byte) bool {
+	if len(a) != len(b) {
+		return false
+	}
+	flipped := 0
+	for i := range a {
+		flipped += bits.OnesCount8(a[i] ^ b[i])
+	}
+	return flipped == 1
+}

@@ -1,0 +1,102 @@
+package datadir
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"encoding/json"
+	"encoding/pem"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"unicode/utf8"
+
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/durable"
+	"github.com/flotilla-registry/flotilla/node/trust"
+)
+
+const (
+	// SecretFile is the default place of the mesh's secret.
+	SecretFile = "mesh.secret"
+	// ExpiryMarkFile holds an auth.ExpiryMark, which keeps expired accounts expired after a boot with a
+	// clock in the past. It is written only when an account expires.
+	ExpiryMarkFile = "expired.json"
+	// SeedFile is metadata.Config.SeedFile.
+	SeedFile = "site.seed"
+)
+
+// copiedFiles returns the files that have a second copy, each with its test for durable.ReadWithCopy.
+func copiedFiles() map[string]func([]byte) bool {
+	return map[string]func([]byte) bool{
+		"node.json": isState, "node.key": isKey, SecretFile: mayBeEditedSecret,
+		failoverFile: isJSON, recoveriesFile: isJSON, ExpiryMarkFile: isJSON,
+	}
+}
+
+func isJSON(b []byte) bool { return json.Valid(b) && utf8.Valid(b) }
+
+func isState(b []byte) bool {
+	var s State
+	return utf8.Valid(b) && json.Unmarshal(b, &s) == nil && trust.ValidID(s.ID)
+}
+
+func isKey(b []byte) bool {
+	block, _ := pem.Decode(b)
+	return block != nil && len(block.Bytes) == ed25519.SeedSize
+}
+
+// mayBeEditedSecret also accepts whole lines of text that are no secret. An operator's mistake must be reported, and
+// not be replaced by the secret that was to be withdrawn.
+func mayBeEditedSecret(b []byte) bool {
+	_, err := trust.ParseSecrets(b)
+	return err == nil || (utf8.Valid(b) && !bytes.Contains(b, []byte{0}) && bytes.HasSuffix(b, []byte("\n")))
+}
+
+// readFile returns the content of one of copiedFiles. A missing file is not taken from its copy if the metadata is
+// gone too, because an operator has then reset the node.
+func (f *Dir) readFile(name string) (b []byte, isFromCopy bool, err error) {
+	if _, err := os.Lstat(f.Path(name)); os.IsNotExist(err) && metadata.IsMissing(f.Path(CatalogDir)) {
+		return nil, false, err
+	}
+	return durable.ReadWithCopy(f.Path(name), copiedFiles()[name])
+}
+
+// CanRestoreSecret reports whether a start in dir would replace the secret file at path by its copy.
+func CanRestoreSecret(dir, path string) bool {
+	f := &Dir{Root: dir}
+	_, isFromCopy, _ := f.readFile(SecretFile)
+	return isFromCopy && filepath.Clean(path) == f.Path(SecretFile)
+}
+
+// SyncCopies replaces each damaged file by its copy, and each damaged or outdated copy by its file. A link to a file
+// elsewhere gets no copy. Call it only during the start.
+func (f *Dir) SyncCopies(log *slog.Logger) {
+	for name, isPlausible := range copiedFiles() {
+		if info, err := os.Lstat(f.Path(name)); err == nil && !info.Mode().IsRegular() {
+			continue
+		}
+		b, isFromCopy, err := f.readFile(name)
+		if os.IsNotExist(err) {
+			_ = durable.RemoveCopy(f.Path(name)) // it is from before a reset
+		}
+		if err != nil || !isPlausible(b) { // the reader of the file reports that
+			continue
+		}
+		switch err := durable.WriteWithCopy(f.Path(name), b); {
+		case err != nil:
+			log.Warn("cannot keep two copies of a file", "file", name, "error", err)
+		case isFromCopy:
+			log.Warn("restored a damaged or missing file from its copy; check this disk", "file", name)
+			f.restored = append(f.restored, name)
+		}
+	}
+}
+
+// RestoredWarnings names the files that this start has restored from their copies.
+func (f *Dir) RestoredWarnings() (lines []string) {
+	for _, name := range slices.Sorted(slices.Values(f.restored)) {
+		lines = append(lines, "at its start, this node restored "+name+" from its copy, because the file was damaged or missing")
+	}
+	return lines
+}
