@@ -78,8 +78,7 @@ func TestReplay(t *testing.T) {
 	})
 }
 
-// A node whose log was lost while its state was not must not take part: it
-// might vote for a leader that lacks what it once acknowledged.
+// The only voter continues from its state. For other voters, see TestVoterWithoutItsEntriesAbstains.
 func TestLostLog(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
@@ -88,12 +87,10 @@ func TestLostLog(t *testing.T) {
 		must(t, n.push("r", "x", 1))
 		n.stop()
 		must(t, removeAll(n.dir, "raft"))
-		cfg := n.cfg
-		cfg.Listener = listen(t, "z")
-		if c, err := Open(cfg); err == nil {
-			c.Close()
-			t.Fatal("a node without its log started")
-		}
+		n.start(nil)
+		must(t, n.pull("r", "x", 1))
+		must(t, n.push("r", "y", 2))
+		must(t, n.pull("r", "y", 2))
 	})
 }
 

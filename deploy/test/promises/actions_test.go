@@ -89,6 +89,8 @@ var actions = map[string]action{
 	"lose-file": {(*world).loseFile, drawer.drawLostFile, 0, 1, checks + "rollback check-status"},
 	"lose":      {(*world).losePlace, drawer.drawLoss, survival, 2, ""},
 
+	"damage-metadata": {(*world).damageMetadata, drawer.drawMetadataDamage, rollouts, 1, checks + "pull"},
+
 	"check-status":      {(*world).checkStatus, drawer.drawStatusCheck, 0, 1, ""},
 	"check-broken":      {(*world).checkBroken, drawer.drawNode, 0, 1, ""},
 	"check-pins":        {(*world).checkPins, drawer.drawPinCheck, zones, 2, "lose-file delete push"},

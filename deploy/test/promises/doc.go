@@ -111,6 +111,7 @@
 //	steps_trust_test.go       a new URL and a new bundle key for the shop
 //	steps_losses_test.go      a removed pin, and a centre that returns to a disk snapshot
 //	steps_faults_test.go      cut links, restarts, passing days and lost files
+//	steps_metadata_test.go    damaged metadata
 //	steps_rollout_test.go     pauses and rollbacks at the shop
 //	steps_blocks_test.go      blocks, and promise 5
 //	steps_names_test.go       blocked names, and promise 5

@@ -1,0 +1,34 @@
+package repair
+
+import "testing"
+
+func TestDecide(t *testing.T) {
+	if got := decide(facts{hasSeed: true}); got != Keep {
+		t.Errorf("without damage: %v", got)
+	}
+	for _, row := range []struct {
+		name                         string
+		facts                        facts
+		soleVoter, follower, unknown Action
+	}{
+		{"the log continues the base", facts{}, Mend, Mend, Mend},
+		{"a seed is the last resort", facts{hasSeed: true}, Mend, Mend, Mend},
+		{"applied entries are damaged", facts{needsSnapshot: true, hasConfiguration: true}, Mend, Mend, Mend},
+		{"the voters may be among them", facts{needsSnapshot: true, isSalvageWhole: true}, RebuildLog, Refetch, Stop},
+		{"the state has the lost tail", facts{isTailLost: true, isSalvageWhole: true}, RebuildLog, Refetch, Stop},
+		{"another member may have the lost tail", facts{isTailLost: true}, Stop, Refetch, Stop},
+		{"nobody has the lost tail", facts{isTailLost: true, isOnlyMember: true, hasSeed: true}, RebuildLog, Refetch, Reseed},
+		{"both stores are damaged", facts{hasGapAfterBase: true, hasConfiguration: true}, Stop, Refetch, Stop},
+		{"both stores of a site are damaged", facts{hasGapAfterBase: true, hasSeed: true}, Reseed, Refetch, Reseed},
+		{"the stores have diverged", facts{isDiverged: true, isSalvageWhole: true, isOnlyMember: true}, Stop, Refetch, Stop},
+	} {
+		for role, want := range map[role]Action{roleSoleVoter: row.soleVoter, roleFollower: row.follower, roleUnknown: row.unknown} {
+			f := row.facts
+			f.role = role
+			f.hasDamage = true
+			if got := decide(f); got != want {
+				t.Errorf("%s, in role %d: action %d, want %d", row.name, role, got, want)
+			}
+		}
+	}
+}
