@@ -54,23 +54,31 @@ func (l *damageLab) withBothStoresDamaged() diskImage {
 func TestKnownDamage(t *testing.T) {
 	t.Parallel()
 	rows := map[string][]fileDamage{
-		"the last record of the manifest (pebble#4560)":    {{"raft/state/*/MANIFEST-*", flippedBit, nearEnd}},
-		"the middle of the manifest":                       {{"raft/state/*/MANIFEST-*", flippedBit, atMiddle}},
-		"a bit in a table":                                 {{"raft/state/*/*.sst", flippedBit, atMiddle}},
-		"a short table":                                    {{"raft/state/*/*.sst", truncation, atMiddle}},
-		"an empty CURRENT":                                 {{"raft/state/CURRENT", truncation, atStart}},
-		"zeros in the middle of the log":                   {{"raft/raft/*.wal", zeroedBlock, atMiddle}},
-		"zeros at the end of the log":                      {{"raft/raft/*.wal", zeroedBlock, nearEnd}},
-		"an empty segment (ra#170, rabbitmq-mqtt#219)":     {{"raft/raft/*.wal", truncation, atStart}},
-		"a missing segment (fabric#442)":                   {{"raft/raft/*.wal", deletedFile, atStart}},
-		"an empty bbolt file":                              {{"raft/raft/wal-meta.db", truncation, atStart}},
-		"half of a bbolt file (nomad#14624, etcd#10518)":   {{"raft/raft/wal-meta.db", truncation, func(int) int { return 8192 }}},
-		"a deleted bbolt file (consul#15648)":              {{"raft/raft/wal-meta.db", deletedFile, atStart}},
-		"an empty identity (consul#3489, consul#19720)":    {{"node.json", truncation, atStart}},
-		"no description of the snapshot (consul#12078)":    {{"raft/snapshots/*/meta.json", deletedFile, atStart}, {"raft/snapshots/*/meta.json.copy", deletedFile, atStart}},
-		"an empty snapshot and segment (influxdb#27654)":   {{"raft/snapshots/*/meta.json", truncation, atStart}, {"raft/raft/*.wal", truncation, atStart}},
-		"an empty segment in data of an earlier release":   {{"raft/raft.mark", deletedFile, atStart}, {"raft/raft/*.wal", truncation, atStart}},
-		"a table, and the list of segments with the votes": {{"raft/state/*/*.sst", deletedFile, atStart}, {"raft/raft/wal-meta.db", truncation, atStart}},
+		"the last record of the manifest (pebble#4560)":  {{"raft/state/*/MANIFEST-*", flippedBit, nearEnd}},
+		"the middle of the manifest":                     {{"raft/state/*/MANIFEST-*", flippedBit, atMiddle}},
+		"a bit in a table":                               {{"raft/state/*/*.sst", flippedBit, atMiddle}},
+		"a short table":                                  {{"raft/state/*/*.sst", truncation, atMiddle}},
+		"an empty CURRENT":                               {{"raft/state/CURRENT", truncation, atStart}},
+		"zeros in the middle of the log":                 {{"raft/raft/*.wal", zeroedBlock, atMiddle}},
+		"zeros at the end of the log":                    {{"raft/raft/*.wal", zeroedBlock, nearEnd}},
+		"an empty segment (ra#170, rabbitmq-mqtt#219)":   {{"raft/raft/*.wal", truncation, atStart}},
+		"a missing segment (fabric#442)":                 {{"raft/raft/*.wal", deletedFile, atStart}},
+		"an empty bbolt file":                            {{"raft/raft/wal-meta.db", truncation, atStart}},
+		"half of a bbolt file (nomad#14624, etcd#10518)": {{"raft/raft/wal-meta.db", truncation, func(int) int { return 8192 }}},
+		"a deleted bbolt file (consul#15648)":            {{"raft/raft/wal-meta.db", deletedFile, atStart}},
+		"an empty identity (consul#3489, consul#19720)":  {{"node.json", truncation, atStart}},
+		"no description of the snapshot (consul#12078)": {
+			{"raft/snapshots/*/meta.json", deletedFile, atStart}, {"raft/snapshots/*/meta.json.copy", deletedFile, atStart},
+		},
+		"an empty snapshot and segment (influxdb#27654)": {
+			{"raft/snapshots/*/meta.json", truncation, atStart}, {"raft/raft/*.wal", truncation, atStart},
+		},
+		"an empty segment in data of an earlier release": {
+			{"raft/raft.mark", deletedFile, atStart}, {"raft/raft/*.wal", truncation, atStart},
+		},
+		"a table, and the list of segments with the votes": {
+			{"raft/state/*/*.sst", deletedFile, atStart}, {"raft/raft/wal-meta.db", truncation, atStart},
+		},
 	}
 	for name, size := range map[string]int{"lone node": 1, "voter": 3} {
 		t.Run(name, func(t *testing.T) {

@@ -60,7 +60,7 @@ func (d diskImage) write(dir string) error {
 
 // groupByKind returns the sorted paths for each kind of file: those that differ only in numbers and digests.
 func (d diskImage) groupByKind() map[string][]string {
-	variable := regexp.MustCompile(`/[0-9a-f]{2}/|[0-9a-f]{16,}|[0-9]+`)
+	variable := regexp.MustCompile(`([0-9a-f]{2}/)?[0-9a-f-]{32,}|[0-9]+`)
 	kinds := map[string][]string{}
 	for _, name := range slices.Sorted(maps.Keys(d)) {
 		kind := variable.ReplaceAllString(name, "*")

@@ -52,9 +52,3 @@ func Damaged(err error) error {
 	}
 	return &Unfit{Err: fmt.Errorf("the metadata on this disk is damaged: %w", err)}
 }
-
-// Verify reads the whole database to check its checksums, which are otherwise checked only on
-// access. Raft must not be running.
-func (s *State) Verify() error {
-	return Damaged(scanPrefix(s.db, nil, func(_, _ []byte) (bool, error) { return true, nil }))
-}
