@@ -39,7 +39,6 @@ func (n *Node) membershipFeature() feature {
 		metrics: n.collectQuorumMetrics,
 		warnings: []health.Source{
 			health.FromLines(health.MetadataResync, n.metadataResyncWarnings),
-			health.FromLines(health.RecoveryLoss, n.dataDir.LostChangesWarnings),
 			health.FromLines(health.AddressTaken, n.addressTakeoverWarnings),
 			health.FromLine(health.Isolated, n.isolationProblem),
 			health.FromLines(health.MemberDuplicate, n.duplicateMemberWarnings),

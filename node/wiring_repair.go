@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
-// repairFeature reports what the start has repaired in the data directory.
+// repairFeature reports what repairs and recoveries have done to the data directory.
 func (n *Node) repairFeature() feature {
 	return feature{
 		name: "repair",
@@ -30,7 +30,7 @@ func (n *Node) repairFeature() feature {
 			}),
 			health.FromLines(health.RecoveryLoss, func() []string {
 				_, lossy := n.catalog.Repairs()
-				return lossy
+				return append(lossy, n.dataDir.LostChangesWarnings()...)
 			}),
 		},
 	}
