@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -226,6 +227,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	if n.dataDir, err = datadir.Open(n.cfg.Data); err != nil {
 		return err
 	}
+	n.dataDir.IsSecretElsewhere = filepath.Clean(n.cfg.SecretFile) != n.dataDir.Path(datadir.SecretFile)
 	recoveries, err := n.dataDir.PrepareToStart(n.cfg.Managed, n.cfg.isRecoveryDue, n.log)
 	if err != nil {
 		return err

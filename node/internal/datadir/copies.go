@@ -73,7 +73,9 @@ func CanRestoreSecret(dir, path string) bool {
 // elsewhere gets no copy. Call it only during the start.
 func (f *Dir) SyncCopies(log *slog.Logger) {
 	for name, isPlausible := range copiedFiles() {
-		if info, err := os.Lstat(f.Path(name)); err == nil && !info.Mode().IsRegular() {
+		info, err := os.Lstat(f.Path(name))
+		if (err == nil && !info.Mode().IsRegular()) || (name == SecretFile && f.IsSecretElsewhere) {
+			_ = durable.RemoveCopy(f.Path(name)) // there usually is none
 			continue
 		}
 		b, isFromCopy, err := f.readFile(name)

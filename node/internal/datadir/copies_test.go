@@ -35,6 +35,11 @@ func TestSecretAndItsCopy(t *testing.T) {
 		if string(got) != want || len(saved) != len(want)+4 || (len(f.RestoredWarnings()) > 0) != (row.restored != "") {
 			t.Errorf("%s: file %q, copy %q, warnings %q", name, got, saved, f.RestoredWarnings())
 		}
+		f.IsSecretElsewhere = true
+		f.SyncCopies(slog.New(slog.DiscardHandler))
+		if _, err := os.Stat(f.Path(SecretFile + ".copy")); err == nil {
+			t.Errorf("%s: the copy stays after the secret has moved", name)
+		}
 	}
 }
 

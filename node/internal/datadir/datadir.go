@@ -44,6 +44,8 @@ type Dir struct {
 	Root string
 	lock *os.File
 	Key  ed25519.PrivateKey
+	// IsSecretElsewhere says that the node does not use SecretFile, which is then neither copied nor restored.
+	IsSecretElsewhere bool
 
 	wasReadOnly atomic.Bool // see HasBeenReadOnly
 	restored    []string    // the files that SyncCopies has replaced
