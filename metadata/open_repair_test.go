@@ -86,6 +86,21 @@ func TestGapInState(t *testing.T) {
 	})
 }
 
+// A state without its WAL is merely behind, and must still yield checkpoints.
+func TestStateWithoutWAL(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		n := newMesh(t).add("z")
+		must(t, n.push("r", "x", 1))
+		n.stop()
+		files, _ := filepath.Glob(filepath.Join(n.dir, "state", "*", "*.log"))
+		must(t, os.Remove(files[len(files)-1]))
+		n.start(nil)
+		_, err := n.hash()
+		must(t, errors.Join(err, n.pull("r", "x", 1)))
+	})
+}
+
 // A repair that is interrupted after any of its steps is finished by the next start. The log is compacted, so each
 // store has something that the others lack.
 func TestInterruptedRepair(t *testing.T) {

@@ -185,6 +185,10 @@ func (s *State) open() error {
 	if err == nil && first {
 		err = s.writeCurrent(name)
 	}
+	if err == nil && !first && db.Metrics().Flush.Count == 0 {
+		// The WAL was lost. Until its first flush, pebble would make checkpoints with an empty manifest.
+		err = db.Flush()
+	}
 	if u := (*Unfit)(nil); errors.As(Damaged(err), &u) {
 		if known, err := loadRoster(db); err == nil { // the members may still be readable
 			u.Known = known

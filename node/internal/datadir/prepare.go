@@ -26,6 +26,9 @@ const failoverFile = "failover.json"
 // says that this process has planned the recovery.
 func (f *Dir) PrepareToStart(isManaged, isRecoveryDue bool, log *slog.Logger) (*failover.Records, error) {
 	f.SyncCopies(log)
+	if _, err := os.ReadFile(f.Path(KnownPeersFile)); durable.IsDamage(err) {
+		_ = os.Remove(f.Path(KnownPeersFile)) // gossip would not start, although the leader can find this node again
+	}
 	if f.CurrentState().Cluster == "" {
 		_ = os.Remove(f.Path(SeedFile)) // any seed is from before a reset
 	}
