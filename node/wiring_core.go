@@ -40,7 +40,6 @@ func (n *Node) membershipFeature() feature {
 		warnings: []health.Source{
 			health.FromLines(health.MetadataMismatch, n.catalog.StateMismatches),
 			health.FromLines(health.MetadataResync, n.metadataResyncWarnings),
-			health.FromLines(health.RecoveryLoss, n.dataDir.LostChangesWarnings),
 			health.FromLines(health.AddressTaken, n.addressTakeoverWarnings),
 			health.FromLine(health.Isolated, n.isolationProblem),
 			health.FromLines(health.MemberDuplicate, n.duplicateMemberWarnings),

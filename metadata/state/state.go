@@ -185,6 +185,10 @@ func (s *State) open() error {
 	if err == nil && first {
 		err = s.writeCurrent(name)
 	}
+	if err == nil && !first && db.Metrics().Flush.Count == 0 {
+		// The WAL was lost. Until its first flush, pebble would make checkpoints with an empty manifest.
+		err = db.Flush()
+	}
 	if u := (*Unfit)(nil); errors.As(Damaged(err), &u) {
 		if known, err := loadRoster(db); err == nil { // the members may still be readable
 			u.Known = known
@@ -216,6 +220,7 @@ func (s *State) pebbleOptions() *pebble.Options {
 	// more compactions may run at once. With a constant limit, the end of one compaction starts the next.
 	o.CompactionConcurrencyRange = func() (lower, upper int) { return 1, 1 }
 	o.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
+	o.FS = tableGuardFS{o.FS}
 	s.guardWAL(o)
 	return o
 }

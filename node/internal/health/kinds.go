@@ -16,6 +16,7 @@ const (
 	NoQuorum           Code = "no-quorum"
 	MetadataResync     Code = "metadata-resync"
 	RecoveryLoss       Code = "recovery-loss"
+	MetadataRepaired   Code = "metadata-repaired"
 	MetadataMismatch   Code = "metadata-mismatch"
 	AddressTaken       Code = "address-taken"
 	DiskFull           Code = "disk-full"
@@ -116,6 +117,7 @@ var Kinds = []Kind{
 	{Code: LinkBroken, Severity: warning, Scope: wholeMesh, Summary: "members cannot connect to each other", More: seeStatus},
 	{Code: MetadataResync, Severity: info, Scope: node, Summary: "the node is fetching all metadata from the leader"},
 	{Code: RecoveryLoss, Severity: critical, Scope: node, Summary: "a recovery may have lost pushes", More: seeStatus},
+	{Code: MetadataRepaired, Severity: info, Scope: node, Summary: "the node has repaired its metadata", More: seeStatus},
 	{Code: AddressTaken, Severity: critical, Scope: wholeMesh, Summary: "a member's address belongs to another mesh", More: seeStatus, isWitnessed: true},
 	{Code: MetadataMismatch, Severity: critical, Scope: wholeMesh, Summary: "the members' metadata differs", More: seeStatus, isWitnessed: true,
 		recovery: "the members' metadata is equal again"},
