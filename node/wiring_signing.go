@@ -34,7 +34,7 @@ func (n *Node) openVerifier() *signing.Verifier {
 	return signing.New(signing.Config{
 		Catalog:      n.catalog,
 		Settings:     api.Settings(n.catalog),
-		ReadBlob:     n.readManifestBlob,
+		OpenBlob:     n.blobs.Open,
 		IsMirrored:   func(repo string) bool { return n.mirror.Names()(repo) },
 		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 		Now:          time.Now,

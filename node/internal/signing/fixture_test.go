@@ -10,6 +10,7 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"strings"
 	"testing"
@@ -60,7 +61,10 @@ func buildStatement(image digest.Digest, predicateType string, made time.Time) s
 type format struct{ isBundle bool }
 
 func (f format) attest(key string, image digest.Digest, predicateType string, made time.Time) layer {
-	statement := buildStatement(image, predicateType, made)
+	return f.seal(key, buildStatement(image, predicateType, made))
+}
+
+func (f format) seal(key, statement string) layer {
 	envelope := fmt.Sprintf(`{"payloadType":%q,"payload":%q,"signatures":[{"keyid":"any hint","sig":%q}]}`, statementType,
 		base64.StdEncoding.EncodeToString([]byte(statement)), signText(key, fmt.Sprintf("DSSEv1 28 %s %d %s", statementType, len(statement), statement)))
 	if f.isBundle {
@@ -92,7 +96,7 @@ func newBench(t *testing.T, rules string) *bench {
 	b := &bench{t: t, blobs: map[digest.Digest]string{}, now: time.Now().UTC().Truncate(time.Second)}
 	b.Verifier = New(Config{
 		Catalog: catalog, Settings: api.Settings(catalog), Log: slog.New(slog.DiscardHandler),
-		ReadBlob:     func(_ context.Context, d digest.Digest) ([]byte, error) { return []byte(b.blobs[d]), nil },
+		OpenBlob:     b.openBlob,
 		IsMirrored:   func(string) bool { return false },
 		FeatureLevel: func() uint32 { return metadata.FeatureLevel },
 		Now:          func() time.Time { return b.now },
@@ -100,6 +104,14 @@ func newBench(t *testing.T, rules string) *bench {
 	b.must(b.apply(fmt.Sprintf("signers: [{name: release, keys: %q}, {name: scanner, keys: %q}]\n%s", encodeKey(deriveKey("release")), encodeKey(deriveKey("scanner")), rules)))
 	b.image = b.push("", "", layer{mediaType: "text/plain", content: "the image"})
 	return b
+}
+
+type blobReader struct{ *strings.Reader }
+
+func (blobReader) Close() error { return nil }
+
+func (b *bench) openBlob(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	return blobReader{strings.NewReader(b.blobs[d])}, int64(len(b.blobs[d])), nil
 }
 
 func inBothFormats(t *testing.T, rules string, test func(*bench)) {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 	"github.com/secure-systems-lab/go-securesystemslib/dsse"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -20,8 +21,10 @@ const (
 	envelopeType      = "application/vnd.dsse.envelope.v1+json"            // a layer under the tag .att
 	bundleTypePrefix  = "application/vnd.dev.sigstore.bundle"              // a layer of a referrer; a version follows
 
-	signatureAnnotation = "dev.cosignproject.cosign/signature"
-	statementType       = "application/vnd.in-toto+json"
+	signatureAnnotation  = "dev.cosignproject.cosign/signature"
+	layerTypeAnnotation  = "predicateType"
+	bundleTypeAnnotation = "dev.sigstore.bundle.predicateType"
+	statementType        = "application/vnd.in-toto+json"
 	// signaturePredicate is the predicate type of a plain signature. Claims of the older format get it too.
 	signaturePredicate = "https://sigstore.dev/cosign/sign/v1"
 
@@ -40,19 +43,32 @@ type signedFile struct {
 	digest    digest.Digest
 	size      int64
 	signature string // in base64; only for simpleSigningType
+
+	// These come from annotations, which nobody has signed. They decide only in which order files are read.
+	declaredType string    // the predicate type, or ""
+	created      time.Time // zero if unknown
 }
 
 // listSignedFiles returns the layers of a manifest that have one of cosign's formats.
 func listSignedFiles(manifest []byte) (files []signedFile) {
-	var m struct{ Layers []oci.Descriptor }
+	var m struct {
+		Layers      []oci.Descriptor
+		Annotations map[string]string
+	}
 	if json.Unmarshal(manifest, &m) != nil {
 		return nil
 	}
+	created, _ := time.Parse(time.RFC3339, m.Annotations[v1.AnnotationCreated])
 	for _, l := range m.Layers {
 		isKnown := l.MediaType == simpleSigningType || l.MediaType == envelopeType || strings.HasPrefix(l.MediaType, bundleTypePrefix)
-		if isKnown && l.Digest.Validate() == nil {
-			files = append(files, signedFile{l.MediaType, l.Digest, l.Size, l.Annotations[signatureAnnotation]})
+		if !isKnown || l.Digest.Validate() != nil || l.Size < 0 {
+			continue
 		}
+		declaredType := cmp.Or(l.Annotations[layerTypeAnnotation], m.Annotations[bundleTypeAnnotation])
+		if l.MediaType == simpleSigningType {
+			declaredType = signaturePredicate
+		}
+		files = append(files, signedFile{l.MediaType, l.Digest, l.Size, l.Annotations[signatureAnnotation], declaredType, created})
 	}
 	return files
 }
@@ -134,21 +150,48 @@ func parseStatement(payload []byte, image digest.Digest) (predicateType string, 
 	var statement struct {
 		Subject       []subject
 		PredicateType string
-		Predicate     json.RawMessage
+		Predicate     predicateTime
 	}
 	if json.Unmarshal(payload, &statement) != nil ||
 		!slices.ContainsFunc(statement.Subject, func(s subject) bool { return s.Digest[image.Algorithm()] == image.Encoded() }) {
 		return "", time.Time{}
 	}
-	var predicate struct {
-		Timestamp string
-		Metadata  struct{ ScanFinishedOn string } // of cosign's type "vuln"
-	}
-	_ = json.Unmarshal(statement.Predicate, &predicate) // it may be absent, or of any shape
-	made, err := time.Parse(time.RFC3339, cmp.Or(predicate.Metadata.ScanFinishedOn, predicate.Timestamp))
+	made, err := time.Parse(time.RFC3339, string(statement.Predicate))
 	made = made.UTC()
 	if err != nil || made.Year() < 1 || made.Year() > 9999 { // JSON cannot encode other years
 		made = time.Time{}
 	}
 	return statement.PredicateType, made
+}
+
+// predicateTime is the text of the time in a predicate, or "".
+type predicateTime string
+
+// UnmarshalJSON implements json.Unmarshaler. It accepts a predicate of any shape.
+func (t *predicateTime) UnmarshalJSON(text []byte) error {
+	var predicate struct {
+		timeFields
+		Data timeFields // cosign 1 wraps an SBOM
+	}
+	_ = json.Unmarshal(text, &predicate)
+	*t = predicateTime(cmp.Or(predicate.selectTime(), predicate.Data.selectTime()))
+	return nil
+}
+
+// timeFields has the places where the common types of predicate keep their time.
+type timeFields struct {
+	Timestamp    string // cosign's type "custom", and OpenVEX
+	TimeVerified string // SLSA verification summary
+	Metadata     struct {
+		ScanFinishedOn  string // cosign's type "vuln"
+		Timestamp       string // CycloneDX
+		BuildFinishedOn string // SLSA provenance 0.2
+	}
+	CreationInfo struct{ Created string }                       // SPDX
+	RunDetails   struct{ Metadata struct{ FinishedOn string } } // SLSA provenance 1
+}
+
+func (f timeFields) selectTime() string {
+	return cmp.Or(f.Metadata.ScanFinishedOn, f.Timestamp, f.Metadata.Timestamp, f.CreationInfo.Created,
+		f.RunDetails.Metadata.FinishedOn, f.Metadata.BuildFinishedOn, f.TimeVerified)
 }

@@ -117,9 +117,11 @@ func (s *signer) describe() string {
 type policy struct {
 	signers []*signer
 	rules   []rule
+	shown   *claimCache // for VerifyImage
 }
 
 func loadPolicy(from settings.Reader, log *slog.Logger) (p policy, err error) {
+	p.shown = new(claimCache)
 	p.signers, err = settings.Compile(signerTable(log), from, func(row settings.Row[admin.Signer]) (*signer, error) { return compileSigner(row.Value) })
 	if err != nil {
 		return p, err

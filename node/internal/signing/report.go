@@ -22,9 +22,13 @@ const (
 // VerifyImage implements api.Verifier.
 func (v *Verifier) VerifyImage(ctx context.Context, repo string, d digest.Digest) (verified *admin.Verification, warning string) {
 	p, err := v.currentPolicy()
-	s := search{cfg: v.cfg, limits: v.displayLimits, repo: repo, image: d, errUnread: err}
+	s := search{cfg: v.cfg, limits: v.displayLimits, repo: repo, image: d, signers: p.signers, cache: p.shown, errUnread: err}
+	s.isEnough = func(claim) bool { return false }
+	s.isWanted = func(predicateType string) bool {
+		return !slices.ContainsFunc(s.claims, func(c claim) bool { return c.predicateType == predicateType })
+	}
 	if len(p.signers) > 0 {
-		s.run(ctx, p.signers, func(claim) bool { return false })
+		s.run(ctx)
 	}
 	if s.errUnread != nil {
 		warning = "some attachments are not verified, because they cannot be read now"

@@ -127,7 +127,8 @@ func TestJunkHidesASignatureOnlyBeyondANamedLimit(t *testing.T) {
 	inBothFormats(t, signatureRule, func(b *bench) {
 		signature := b.sign("release", b.image)
 		junk := func(content string) layer { return layer{mediaType: signature.mediaType, content: content} }
-		b.attach(junk(strings.Repeat(" ", oci.MaxManifest+1)), junk("{}"), junk("lost"), layer{mediaType: "application/jose+json", content: "{}"}, signature)
+		b.attach(signature, junk("{}"), junk("lost"), layer{mediaType: "application/jose+json", content: "{}"},
+			junk(strings.Repeat(" ", oci.MaxManifest+1)))
 		delete(b.blobs, digest.FromString("lost"))
 		b.must(b.setTag("stable"))
 		b.tagLimits.maxFiles = 1

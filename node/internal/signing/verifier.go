@@ -4,10 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/opencontainers/go-digest"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -18,7 +22,7 @@ import (
 type Config struct {
 	Catalog      *metadata.Catalog
 	Settings     settings.Store
-	ReadBlob     metadata.BodyReader // reads up to oci.MaxManifest bytes from any node, but from no upstream
+	OpenBlob     func(context.Context, digest.Digest) (io.ReadSeekCloser, int64, error) // from any node, but from no upstream
 	IsMirrored   func(repo string) bool
 	FeatureLevel func() uint32 // the lowest level among the members
 	Now          func() time.Time
@@ -37,10 +41,17 @@ type Verifier struct {
 
 // New returns a Verifier.
 func New(cfg Config) *Verifier {
+	memory := semaphore.NewWeighted(maxFileSize)
 	return &Verifier{
-		cfg:           cfg,
-		tagLimits:     limits{maxFiles: 1000, maxFileSize: oci.MaxManifest, maxBytes: 32 << 20, timeout: 20 * time.Second, slots: make(chan struct{}, 8)},
-		displayLimits: limits{maxFiles: 200, maxFileSize: 256 << 10, maxBytes: 2 << 20, timeout: 4 * time.Second, slots: make(chan struct{}, 4)},
+		cfg: cfg,
+		tagLimits: limits{
+			maxFiles: 1000, maxNewestBytes: maxFileSize, maxBytes: maxFileSize,
+			timeout: 20 * time.Second, slots: make(chan struct{}, 8), memory: memory,
+		},
+		displayLimits: limits{
+			maxFiles: 200, maxNewestBytes: maxFileSize, maxBytes: 2 << 20,
+			timeout: 4 * time.Second, slots: make(chan struct{}, 4), memory: memory,
+		},
 	}
 }
 
@@ -102,11 +113,15 @@ func (v *Verifier) DescribeNeeds(repo, tag string) (texts []string, err error) {
 func (v *Verifier) checkTag(ctx context.Context, p policy, t metadata.TagTarget, pending transaction) error {
 	unmet := p.listNeeds(t)
 	now := v.cfg.Now()
-	s := search{cfg: v.cfg, limits: v.tagLimits, pending: pending, repo: t.Repo, image: t.Digest}
-	s.run(ctx, p.selectSigners(unmet...), func(c claim) bool {
+	s := search{cfg: v.cfg, limits: v.tagLimits, pending: pending, repo: t.Repo, image: t.Digest, signers: p.selectSigners(unmet...)}
+	s.isWanted = func(predicateType string) bool {
+		return slices.ContainsFunc(unmet, func(n need) bool { return n.predicateType == predicateType })
+	}
+	s.isEnough = func(c claim) bool {
 		unmet = slices.DeleteFunc(unmet, func(n need) bool { return n.isMetBy(c, now) })
 		return len(unmet) == 0
-	})
+	}
+	s.run(ctx)
 	if len(unmet) == 0 {
 		return nil
 	}
@@ -149,8 +164,11 @@ func (v *Verifier) explainRefusal(t metadata.TagTarget, n need, s *search) error
 		return oci.ErrUnavailable.Because("%s, and an attachment of %s cannot be read now: try again, or sign the image again", text, t.Digest)
 	case s.isTruncated:
 		return oci.ErrDenied.Because("%s, and %s has none within the limits of %s: delete attachments, or attach a smaller one", text, t.Digest, s.limits)
+	case slices.ContainsFunc(s.claims, func(c claim) bool { return n.matches(c) && !c.time.IsZero() }):
+		return oci.ErrDenied.Because("%s, but the timestamp in that of %s is too old or in the future: attest the image again", text, t.Digest)
 	case slices.ContainsFunc(s.claims, n.matches):
-		return oci.ErrDenied.Because("%s, but the timestamp in that of %s is too old, in the future or missing: attest the image again", text, t.Digest)
+		return oci.ErrDenied.Because("%s, but that of %s has no time, so it counts as too old: "+
+			"add a field timestamp to its predicate, or remove within from the rule", text, t.Digest)
 	case s.filesRead > 0:
 		return oci.ErrDenied.Because("%s, but what is attached to %s has another key, digest or type", text, t.Digest)
 	}
