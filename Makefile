@@ -163,8 +163,8 @@ migration: ## migrate from CNCF distribution 2.8 and 3, then pull and push under
 bundles: ## read bundles with skopeo and ctr, and import the archives of docker, podman and ctr (as root on Debian)
 	@deploy/test/bundles.sh
 
-backup-s3: ## copy backups to an S3 server with rclone as docs/guides/operate/backup.md says, and restore from there
-	@deploy/test/backup-s3.sh
+backup-s3: ## back up to a directory and two S3 servers under faults, and check the memory for a blob of 2 GiB (BACKUP_CASES, BACKUP_MIB)
+	@deploy/test/backup-s3.sh $(BACKUP_CASES)
 
 proxies: ## upload and log in through nginx and haproxy, which end TLS (as root on Debian)
 	@deploy/test/proxies.sh

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/progress"
 )
 
-// streamBackup handles POST /flotilla/v1/backup?blobs=&best-effort=. A failure after the first byte
+// streamBackup handles POST /flotilla/v1/backup?blobs=&best-effort=&unconfirmed=. A failure after the first byte
 // aborts the connection. The truncated archive is recognisable because it lacks its last entry, the
 // metadata.
 func (s *server) streamBackup(w http.ResponseWriter, r *http.Request) error {
@@ -21,9 +21,19 @@ func (s *server) streamBackup(w http.ResponseWriter, r *http.Request) error {
 		// A node without a leader may still accept an administrator who has been removed, and a backup
 		// holds password hashes and token keys.
 		allowsStale := requestStateFrom(r).isOperator || s.Auth.Open()
+		if isSwitchOn(r, "unconfirmed") {
+			return s.archive.BackupUnconfirmed(r.Context(), w, isSwitchOn(r, "blobs"), allowsStale, r.Body)
+		}
 		return s.archive.BackupBestEffort(r.Context(), w, isSwitchOn(r, "blobs"), allowsStale, r.Body)
 	}
 	return s.archive.Backup(r.Context(), w, isSwitchOn(r, "blobs"))
+}
+
+// confirmBackup handles POST /flotilla/v1/backup/confirm?blobs=. Behind a load balancer, another node may have
+// sent the backup.
+func (s *server) confirmBackup(w http.ResponseWriter, r *http.Request) error {
+	s.archive.RecordBackup(isSwitchOn(r, "blobs"))
+	return writeJSON(w, http.StatusOK, struct{}{})
 }
 
 // restoreBackup handles POST /flotilla/v1/restore?best-effort=.

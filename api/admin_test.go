@@ -154,6 +154,7 @@ func TestAdmin(t *testing.T) {
 			{"GET", "statehash", "", http.StatusOK, "hash"},
 			{"POST", "backup", "", http.StatusOK, "backup false"},
 			{"POST", "backup?blobs", "", http.StatusOK, "backup true"},
+			{"POST", "backup?best-effort&unconfirmed", "", http.StatusOK, "backup false"},
 			{"POST", "restore", "archive", http.StatusOK, "restore archive"},
 			{"GET", "backup", "", http.StatusMethodNotAllowed, ""},
 			{"POST", "pins", `{"zone": "z", "repo": "a/**"}`, http.StatusCreated, "operator pins z a/**"},

@@ -105,12 +105,18 @@ func (s basicSites) WhereInZone(ctx context.Context, repo string, ref oci.Refere
 	return s.WhereFor(ctx, repo, ref, p)
 }
 
-// basicArchive backs up and restores everything or nothing.
+// basicArchive backs up and restores everything or nothing, and waits for no confirmation.
 type basicArchive struct{ Archive }
 
 func (a basicArchive) BackupBestEffort(ctx context.Context, w io.Writer, blobs, _ bool, _ io.Reader) error {
 	return a.Backup(ctx, w, blobs)
 }
+
+func (a basicArchive) BackupUnconfirmed(ctx context.Context, w io.Writer, blobs, _ bool, _ io.Reader) error {
+	return a.Backup(ctx, w, blobs)
+}
+
+func (basicArchive) RecordBackup(bool) {}
 
 func (a basicArchive) RestoreBestEffort(ctx context.Context, r io.Reader) (any, error) {
 	return a.Restore(ctx, r)

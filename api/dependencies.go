@@ -132,6 +132,10 @@ type fullArchive interface {
 	// allowsStale needs no leader. known has a line "DIGEST SIZE" for each blob to omit, in the order
 	// of the digests.
 	BackupBestEffort(ctx context.Context, w io.Writer, blobs, allowsStale bool, known io.Reader) error
+	// BackupUnconfirmed is like BackupBestEffort, but leaves the time of the last backup to RecordBackup.
+	BackupUnconfirmed(ctx context.Context, w io.Writer, blobs, allowsStale bool, known io.Reader) error
+	// RecordBackup notes that a current and complete backup was made just now.
+	RecordBackup(blobs bool)
 	// RestoreBestEffort is like Restore, but accepts an incomplete archive and skips damaged blobs.
 	RestoreBestEffort(ctx context.Context, r io.Reader) (any, error)
 }

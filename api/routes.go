@@ -117,6 +117,7 @@ func (s *server) newRouter() http.Handler {
 		{"admin", "/flotilla/v1/statehash", methodHandlers{"GET": s.requireAdminOrAuditor(s.getStateHash)}},
 		{"admin", "/flotilla/v1/diagnostics", methodHandlers{"POST": s.requireAdmin(s.sendDiagnostics)}},
 		{"admin", "/flotilla/v1/backup", methodHandlers{"POST": s.requireAdmin(s.streamBackup)}},
+		{"admin", "/flotilla/v1/backup/confirm", methodHandlers{"POST": s.requireAdmin(s.confirmBackup)}},
 		{"admin", "/flotilla/v1/restore", methodHandlers{"POST": s.requireAdmin(s.restoreBackup)}},
 		{"admin", "/flotilla/v1/restore/tags?repo={name}&ref={reference}", methodHandlers{"GET": s.requireRestorableRepository(s.listExistingTags)}},
 		{"admin", "/flotilla/v1/restore/blob?repo={name}&ref={reference}", methodHandlers{

@@ -309,7 +309,7 @@ func TestMembersRefused(t *testing.T) {
 		for _, row := range []struct{ method, path string }{
 			{http.MethodPut, "members/n1/drain"}, {http.MethodDelete, "members/n1/drain"}, {http.MethodDelete, "members/n1"},
 			{http.MethodGet, "gc"}, {http.MethodPost, "gc"}, {http.MethodPut, "gc/untagged?after=0"},
-			{http.MethodPost, "backup"}, {http.MethodPost, "restore"},
+			{http.MethodPost, "backup"}, {http.MethodPost, "backup/confirm"}, {http.MethodPost, "restore"},
 		} {
 			path := "/flotilla/v1/" + row.path
 			c.do(1, http.StatusUnauthorized, row.method, path, nil)

@@ -18,7 +18,7 @@ func (n *Node) collectQuorumMetrics(out scrape) {
 
 func (n *Node) collectBackupMetrics(out scrape) {
 	if at := n.archiver.LastTime(); at != 0 {
-		out.gauge("backup_last_timestamp_seconds", "Unix time of the last complete backup with blobs that was taken through this node, or else of the first one without. The highest value of all nodes is that of the mesh.", float64(at))
+		out.gauge("backup_last_timestamp_seconds", "Unix time of the last complete backup with blobs that a command confirmed to this node as stored, or else of the first one without. The highest value of all nodes is that of the mesh.", float64(at))
 	}
 }
 

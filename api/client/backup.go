@@ -31,11 +31,30 @@ func (c *Client) Backup(ctx context.Context, withBlobs bool) (io.ReadCloser, err
 // "DIGEST SIZE" for each blob to omit, in the order of the digests. A node of an earlier
 // release ignores known, and answers as to Backup. Without a leader, the node demands the mesh's secret.
 func (c *Client) BackupBestEffort(ctx context.Context, withBlobs bool, known io.Reader) (io.ReadCloser, error) {
-	query := url.Values{"best-effort": {""}}
+	return c.requestBackup(ctx, url.Values{"best-effort": {""}}, withBlobs, known)
+}
+
+// BackupUnconfirmed is like BackupBestEffort, but the backup counts as the mesh's last one only after
+// ConfirmBackup. A node of an earlier release counts it once it is sent.
+func (c *Client) BackupUnconfirmed(ctx context.Context, withBlobs bool, known io.Reader) (io.ReadCloser, error) {
+	return c.requestBackup(ctx, url.Values{"best-effort": {""}, "unconfirmed": {""}}, withBlobs, known)
+}
+
+func (c *Client) requestBackup(ctx context.Context, query url.Values, withBlobs bool, known io.Reader) (io.ReadCloser, error) {
 	if withBlobs {
 		query.Set("blobs", "")
 	}
 	return c.callStream(ctx, request{method: http.MethodPost, path: backupPath, query: query, body: known})
+}
+
+// ConfirmBackup tells any node that a current and complete backup is stored. It succeeds without effect at a node
+// of an earlier release.
+func (c *Client) ConfirmBackup(ctx context.Context, withBlobs bool) error {
+	err := c.callNoResult(ctx, request{method: http.MethodPost, path: backupPath + "/confirm", query: boolFlagQuery("blobs", withBlobs)})
+	if StatusCode(err) == http.StatusNotFound {
+		return nil
+	}
+	return err
 }
 
 // Restore loads an archive from Backup into a mesh that has no repositories. It replaces

@@ -273,7 +273,10 @@ func listBackupOperations() []operation {
 	return []operation{
 		{"POST /backup", "createBackup", forAdmins, "Download a backup", params{
 			switchParam("blobs", "Include the blobs."), switchParam("best-effort", "Continue without some blobs; with the operator token, also without a leader."),
+			switchParam("unconfirmed", "With best-effort: count the backup only after POST /backup/confirm."),
 		}, omitted, 200, tarBody("The backup.")},
+		{"POST /backup/confirm", "confirmBackup", forAdmins, "Record that a current and complete backup is stored",
+			params{switchParam("blobs", "The backup includes the blobs.")}, nil, 200, struct{}{}},
 		{"POST /restore", "restoreBackup", forAdmins, "Restore a backup into a mesh without repositories",
 			params{switchParam("best-effort", "Accept missing and damaged blobs.")}, tarBody("The backup."), 200, admin.Restored{}},
 		{"GET /restore/tags", "listExistingTags", forAdmins, "List the tags that the restore of a repository would find",

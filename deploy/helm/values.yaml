@@ -135,18 +135,23 @@ persistence:
   whenDeleted: Retain
   whenScaled: Retain
 
-# A CronJob that adds a snapshot to a directory on a volume claim.
+# A CronJob that adds a snapshot to a directory on a volume claim or in a bucket.
 backup:
   enabled: false
   schedule: "30 2 * * *"
   keep: 14 # snapshots
   blobs: true # false: only the metadata
-  directory: registry # on the volume; belongs to one mesh
+  directory: registry # on the volume, or below url; belongs to one mesh
+  url: "" # s3://BUCKET or s3://BUCKET/FOLDER, in place of a claim
+  secretName: "" # with url: a Secret whose keys become variables, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL
+  caConfigMap: "" # with url: a ConfigMap whose ca.crt has the certificate authority of the server
+  serviceAccountName: "" # with url: an existing account, for a web identity in place of a key
+  instanceRole: false # with url: get the key from the metadata service of the machine or the pod
   existingClaim: "" # default: the claim RELEASE-backup, which stays when the release is deleted
   size: 100Gi
   storageClass: ""
 
-# A job that restores from the backup volume: everything into a new mesh, or one repository into a mesh in use.
+# A job that restores from the volume or the bucket of backup: everything into a new mesh, or one repository into a mesh in use.
 restore:
   directory: "" # set it to start the job, and remove it afterwards
   snapshot: "" # default: the newest

@@ -1,61 +1,101 @@
 #!/usr/bin/env bash
-# Runs the commands of "Copying backups to S3" in docs/guides/operate/backup.md against "rclone serve s3", which needs rclone 1.65 or later:
-# two backups, a pruned snapshot, the attempt of another mesh to overwrite them, and a restore from the bucket alone.
+# Checks backups in buckets, with "rclone serve s3" and SeaweedFS on loopback. The arguments select cases:
+#
+#   suite    the tests of cmd/flotilla/backup_stores_linux_test.go, with a directory and both servers
+#   old      this command with a node of the last release
+#   memory   the command's peak memory for a blob of BACKUP_MIB (2048)
+#
+# RELEASED names a binary of the last release, which is built otherwise.
 set -euo pipefail
 # shellcheck source=deploy/test/lib.sh
 source "$(dirname "$0")/lib.sh"
 
-# recipe N: runs the Nth block of commands of the section.
-recipe() {
-  awk -v n="$1" '/^#+ /  && !code { on = /Copying backups to S3/ } /^```/ { code = !code; blocks += on && code; next } on && code && blocks == n' \
-    "$root/docs/guides/operate/backup.md" | sed "s|/mnt/|$work/mnt/|g; s/--keep 14/--keep 1/" >"$work/recipe"
-  [[ -s $work/recipe ]] || die "docs/guides/operate/backup.md lacks block $1 of the recipe"
-  PATH=$work/bin:$PATH FLOTILLA_SERVER=http://${public[1]} FLOTILLA_SECRET_FILE=$work/data/1/mesh.secret bash -e "$work/recipe"
+declare -A server=() # HOST:PORT by name
+
+# add_server NAME: makes the server at $port a remote of rclone, and waits until its bucket takes objects.
+add_server() {
+  server[$1]=127.0.0.1:$port
+  printf '[%s]\ntype = s3\nprovider = Other\nendpoint = http://%s\naccess_key_id = key\nsecret_access_key = secret\n' \
+    "$1" "${server[$1]}" >>"$RCLONE_CONFIG"
+  await 120 curl -s "http://${server[$1]}" || die "$1 does not answer; $(tail -n 5 "$work/$1.log")"
+  await 120 rclone copyto "$root/LICENSE" "$1:backups/probe" || die "$1 stores nothing; $(tail -n 5 "$work/$1.log")"
 }
 
-# push NAME: pushes a new image as NAME:v1, and keeps it as the layout $work/NAME.
-push() {
-  local manifest digest blobs=$work/$1/blobs/sha256 url=http://${public[1]}/v2/$1
-  layout "$work/$1" 2 1 amd64
-  manifest=$blobs/$(jq -r '.manifests[0].digest | ltrimstr("sha256:")' "$work/$1/index.json")
-  for digest in $(jq -r '.config.digest, .layers[].digest' "$manifest"); do
-    ask -sSf -H 'Content-Type: application/octet-stream' --data-binary "@$blobs/${digest#sha256:}" "$url/blobs/uploads/?digest=$digest"
-  done
-  ask -sSf -X PUT -H "Content-Type: $(jq -r .mediaType "$manifest")" --data-binary "@$manifest" "$url/manifests/v1"
+start_rclone() {
+  mkdir "$work/rclone"
+  free_port
+  spawn rclone rclone serve s3 --addr "127.0.0.1:$port" --auth-key key,secret "$work/rclone"
+  add_server rclone
 }
 
-need jq
-if ! rclone serve s3 --help 2>&1 | grep -- --auth-key >/dev/null; then
-  command -v micromamba >/dev/null || die "install rclone 1.65 or later, or micromamba"
-  [[ -x $cache/rclone/bin/rclone ]] || micromamba create -q -y -p "$cache/rclone" -c conda-forge rclone
-  PATH=$cache/rclone/bin:$PATH
+start_seaweedfs() {
+  local flag ports=()
+  mkdir "$work/seaweedfs"
+  say '{"identities":[{"name":"test","credentials":[{"accessKey":"key","secretKey":"secret"}],"actions":["Admin"]}]}' >"$work/keys.json"
+  for flag in {master,volume,filer,s3}.port{.grpc,}; do free_port && ports+=("-$flag=$port"); done
+  spawn seaweedfs weed -logtostderr server -dir="$work/seaweedfs" -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false "${ports[@]}" \
+    -volume.max=32 -volume.preStopSeconds=0 -filer -filer.localSocket="$work/filer.sock" \
+    -s3 -s3.config="$work/keys.json" -s3.localSocket="$work/s3.sock" -s3.port.iceberg=0
+  add_server seaweedfs
+}
+
+find_released() { [[ -x $released ]] || build_commit "${releases[-1]}" "$released"; }
+
+case_suite() {
+  find_released
+  FLOTILLA_TEST_S3="rclone=${server[rclone]} seaweedfs=${server[seaweedfs]}" FLOTILLA_TEST_RELEASED=$released CGO_ENABLED=0 \
+    go test -C "$root" -trimpath -vet=off -count=1 -parallel 5 -run '^TestStore[A-Z]' ./cmd/flotilla
+}
+
+case_old() {
+  find_released
+  flotilla=$released mesh_start
+  manage backup --incremental s3://backups/old 2>"$work/messages" || die "$(<"$work/messages")"
+  [[ ! -s $work/messages ]] || die "with an old node: $(<"$work/messages")"
+  ask -sSf "http://${public[1]}/metrics" | grep ^flotilla_backup_last_timestamp_seconds || die "an old node has not counted the backup"
+  mesh_stop
+}
+
+# measure COMMAND...: like manage, and fails unless the peak memory stays under the goal.
+measure() {
+  local program=$flotilla mib verdict
+  flotilla=/usr/bin/time manage -f %M -o "$work/peak" "$program" "$@"
+  mib=$(($(<"$work/peak") / 1024))
+  verdict=$(judge_limit "$mib" '<' 100) || die "$1 took $mib MiB of memory, and the goal is under 100"
+  say "$1: peak memory $mib MiB, goal under 100: $verdict"
+}
+
+case_memory() {
+  local digest
+  need /usr/bin/time time
+  head -c "${BACKUP_MIB:-2048}M" /dev/urandom >"$work/blob"
+  digest=$(hash "$work/blob")
+  mesh_start
+  ask -sSf -X POST -T - "http://${public[1]}/v2/model/blobs/uploads/?digest=$digest" <"$work/blob"
+  measure backup --incremental s3://backups/memory
+  mesh_stop
+  mesh_start
+  measure restore --yes s3://backups/memory
+  ask -sSf "http://${public[1]}/v2/model/blobs/$digest" | cmp - "$work/blob"
+  mesh_stop
+}
+
+PATH=$cache/s3/bin:$PATH
+if ! command -v weed >/dev/null || ! rclone serve s3 --help 2>&1 | grep -- --auth-key >/dev/null; then
+  command -v micromamba >/dev/null || die "install SeaweedFS 4.18 and rclone 1.65 or later, or micromamba"
+  micromamba create -q -y -p "$cache/s3" -c conda-forge rclone seaweedfs
+  builtin hash -r
 fi
 [[ -n ${FLOTILLA:-} ]] || build_all
-mkdir -p "$work/bin" "$work/s3/backups" "$work/mnt/backup"
-ln -s "$(realpath "$flotilla")" "$work/bin/flotilla"
-
-free_port
-export RCLONE_CONFIG=$work/rclone.conf
-printf '[s3]\ntype = s3\nprovider = Rclone\nendpoint = http://127.0.0.1:%s\naccess_key_id = key\nsecret_access_key = secret\n' "$port" >"$RCLONE_CONFIG"
-spawn s3 rclone serve s3 --addr "127.0.0.1:$port" --auth-key key,secret "$work/s3"
-await 30 rclone lsd s3:backups || die "the S3 server does not answer; $(tail -n 5 "$work/s3.log")"
-
+released=${RELEASED:-$work/released}
 nodes=(1)
-mesh_start
-push first
-recipe 1
-push second
-recipe 1
-snapshots() { rclone lsf -R --files-only --include info.json s3:backups/registry/snapshots; }
-kept=$(snapshots)
-(($(wc -l <<<"$kept") == 1)) || die "the bucket has these snapshots after --keep 1: $kept"
 
-mesh_stop
-rm -rf "$work/mnt/backup/registry"
-mesh_start
-! recipe 1 2>"$work/refusal" || die "another mesh was backed up into the same place"
-[[ $(snapshots) == "$kept" ]] || die "another mesh changed the snapshots: $(snapshots)"
+unset "${!AWS_@}" "${!RCLONE_@}" # the user's own keys and servers
+export RCLONE_CONFIG=$work/rclone.conf AWS_EC2_METADATA_DISABLED=true
+start_rclone
+start_seaweedfs
+export AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=secret AWS_ENDPOINT_URL=http://${server[seaweedfs]}
 
-recipe 2
-for name in first second; do serves "${public[1]}" "$name" "$work/$name" v1; done
-say "backup-s3: two images were restored from the bucket, which another mesh could not overwrite"
+(($# > 0)) || set -- suite old memory
+for name; do "case_$name"; done
+say "backup-s3: passed: $*"

@@ -312,6 +312,19 @@ understood "a whole restore" -f "$work/manual.yaml" --set restore.directory=regi
 lacks "mirrors nothing into the empty mesh" '^    upstreams:'
 refused "a backup into the restored directory" 'another directory' --set backup.enabled=true,restore.directory=registry
 
+# Backups in a bucket.
+bucket=(--set 'backup.enabled=true,backup.url=s3://backups/prod/')
+understood "a bucket" "${bucket[@]}" --set backup.secretName=s3,backup.caConfigMap=ca,restore.directory=old
+holds "gets the backups" '- s3://backups/prod/registry$'
+holds "is restored from" '- s3://backups/prod/old$'
+holds "has its key" 'secretRef: \{ name: "s3" \}'
+holds "has its authority" 'name: AWS_CA_BUNDLE'
+lacks "needs no claim and no metadata service" '^kind: PersistentVolumeClaim|claimName|--s3-instance-role'
+understood "a bucket with a role" "${bucket[@]}" --set backup.serviceAccountName=backups,backup.instanceRole=true
+holds "has its account" 'serviceAccountName: "backups"'
+holds "may ask the metadata service" '- --s3-instance-role$'
+refused "a bucket without credentials" 'needs credentials' "${bucket[@]}"
+
 # Ordinary values.
 cat >"$work/ordinary.yaml" <<END
 enabled: true

@@ -2,29 +2,63 @@
 {{ (.Values.backup).existingClaim | default (printf "%s-backup" (include "flotilla.name" .)) }}
 {{- end -}}
 
+{{- /* The path or the URL of a directory of backups, from (list . DIRECTORY). */ -}}
+{{- define "flotilla.backupLocation" -}}
+{{ ((first .).Values.backup).url | default "/backup" | trimSuffix "/" }}/{{ last . }}
+{{- end -}}
+
 {{- /* "true" while a whole backup is being restored, else "". */ -}}
 {{- define "flotilla.restoresAll" -}}
 {{- if and (.Values.restore).directory (not (.Values.restore).repository) }}true{{ end -}}
 {{- end -}}
 
-{{- /* The template of a pod that runs a command with the backup volume at /backup, from (list . COMPONENT ARGS). ARGS is YAML. */ -}}
+{{- /* The template of a pod that runs a command with the bucket, or the volume at /backup, from (list . COMPONENT ARGS). ARGS is YAML. */ -}}
 {{- define "flotilla.backupPod" -}}
 {{- $root := first . -}}
+{{- $bucket := dict -}}
+{{- if ($root.Values.backup).url -}}
+  {{- $bucket = $root.Values.backup -}}
+  {{- if not (or $bucket.secretName $bucket.serviceAccountName $bucket.instanceRole) -}}
+    {{- fail "backup.url needs credentials: set backup.secretName, backup.serviceAccountName or backup.instanceRole" -}}
+  {{- end -}}
+{{- end -}}
 template:
   metadata:
     {{- include "flotilla.jobPodMetadata" (list $root (index . 1)) | nindent 4 }}
   spec:
     {{- include "flotilla.jobPodDefaults" $root | nindent 4 }}
     automountServiceAccountToken: false
+    {{- with $bucket.serviceAccountName }}
+    serviceAccountName: {{ . | quote }}
+    {{- end }}
     containers:
       - name: {{ index . 1 }}
         {{- include "flotilla.jobContainerDefaults" $root | nindent 8 }}
         args:
           {{- last . | nindent 10 }}
+          {{- if $bucket.instanceRole }}
+          - --s3-instance-role
+          {{- end }}
+        {{- with $bucket.secretName }}
+        envFrom:
+          - secretRef: { name: {{ . | quote }} }
+        {{- end }}
+        {{- if $bucket.caConfigMap }}
+        env:
+          - { name: AWS_CA_BUNDLE, value: /etc/flotilla/bucket/ca.crt }
+        {{- end }}
         volumeMounts:
           - {{ include "flotilla.secretMount" $root }}
+          {{- if not $bucket }}
           - { name: backup, mountPath: /backup }
+          {{- else if $bucket.caConfigMap }}
+          - { name: bucket-ca, mountPath: /etc/flotilla/bucket, readOnly: true }
+          {{- end }}
     volumes:
       - {{ include "flotilla.secretVolume" $root }}
+      {{- if not $bucket }}
       - { name: backup, persistentVolumeClaim: { claimName: {{ include "flotilla.backupClaim" $root | quote }} } }
+      {{- else if $bucket.caConfigMap }}
+      - { name: bucket-ca, configMap: { name: {{ $bucket.caConfigMap | quote }} } }
+      {{- end }}
 {{- end -}}

@@ -1,9 +1,9 @@
 {{- if (.Values.backup).enabled }}
 {{- $backup := .Values.backup }}
-{{- if not (and $backup.schedule $backup.keep $backup.directory (hasKey $backup "blobs") (or $backup.size $backup.existingClaim)) }}
+{{- if not (and $backup.schedule $backup.keep $backup.directory (hasKey $backup "blobs") (or $backup.size $backup.existingClaim $backup.url)) }}
 {{- fail "backup lacks its default values: upgrade with --reset-then-reuse-values instead of --reuse-values" }}
 {{- end }}
-{{- $args := list "backup" "--incremental" (printf "/backup/%s" $backup.directory) (printf "--keep=%d" (int $backup.keep)) (printf "--with-blobs=%t" $backup.blobs) }}
+{{- $args := list "backup" "--incremental" (include "flotilla.backupLocation" (list . $backup.directory)) (printf "--keep=%d" (int $backup.keep)) (printf "--with-blobs=%t" $backup.blobs) }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -22,7 +22,7 @@ spec:
       # A job whose pod cannot start must not block all later ones. The next run keeps the blobs that had arrived.
       activeDeadlineSeconds: 86400
       {{- include "flotilla.backupPod" (list . "backup" (printf "%s\n%s" (toYaml $args) (include "flotilla.clientArgs" .))) | nindent 6 }}
-{{- if not $backup.existingClaim }}
+{{- if not (or $backup.existingClaim $backup.url) }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -3,7 +3,7 @@
 {{- if and (include "flotilla.restoresAll" .) (.Values.backup).enabled (eq $restore.directory (.Values.backup).directory) }}
 {{- fail (printf "backup.directory: %s belongs to the mesh that made the backups; give the restored mesh another directory" $restore.directory) }}
 {{- end }}
-{{- $args := list "restore" "--yes" (printf "/backup/%s" $restore.directory) }}
+{{- $args := list "restore" "--yes" (include "flotilla.backupLocation" (list . $restore.directory)) }}
 {{- with $restore.snapshot }}{{ $args = append $args (printf "--snapshot=%s" .) }}{{ end }}
 {{- with $restore.repository }}{{ $args = append $args (printf "--repo=%s" .) }}{{ end }}
 {{- $pod := include "flotilla.backupPod" (list . "restore" (printf "%s\n%s" (toYaml $args) (include "flotilla.clientArgs" .))) }}

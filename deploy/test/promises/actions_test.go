@@ -130,6 +130,7 @@ var actions = map[string]action{
 
 	"command":       {run: (*world).checkCommand},
 	"restore-repo":  {run: (*world).restoreRepository},
+	"backup-counts": {run: (*world).checkBackupCounts},
 	"in-backup":     {run: (*world).expectInBackup},
 	"rot":           {run: (*world).rotFile},
 	"stop-holders":  {run: (*world).stopHolders},

@@ -120,6 +120,7 @@
 //	steps_keeping_test.go     eviction, running images, and what must stay
 //	steps_upstream_test.go    an upstream that loses content, and its take-over
 //	steps_backup_test.go      incremental and incomplete backups, and promise 4
+//	steps_backup_stored_test.go a backup counts once it is stored
 //	steps_commands_test.go    exit codes of the real command
 //	claims_test.go            how any claim is checked
 //	promise_survival_test.go  promise 1

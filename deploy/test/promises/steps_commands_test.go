@@ -39,11 +39,16 @@ func buildProgram(t *testing.T) string {
 	return path
 }
 
-// runCommand runs flotilla in the world's folder. Its clock does not leap, so no days may have passed.
-func (w *world) runCommand(ctx context.Context, m *machine, line string) error {
+// prepareCommand returns a run of flotilla in the world's folder. Its clock does not leap, so no days may have passed.
+func (w *world) prepareCommand(ctx context.Context, m *machine, line string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, w.program, strings.Fields(line)...)
 	cmd.Dir = w.dir
 	cmd.Env = []string{"HOME=" + w.dir, "FLOTILLA_SERVER=" + m.registry.url, "FLOTILLA_SECRET_FILE=" + m.SecretFile}
+	return cmd
+}
+
+func (w *world) runCommand(ctx context.Context, m *machine, line string) error {
+	cmd := w.prepareCommand(ctx, m, line)
 	output, err := cmd.CombinedOutput()
 	lastWords := string(output[max(0, len(output)-200):])
 	switch {

@@ -108,6 +108,8 @@ type archiveWriter struct {
 	isKnown      []bool     // by position in the snapshot's list of blobs: the client has the blob already
 	lastCopies   []lastCopy // sorted by digest
 	report       admin.BackupReport
+
+	needsConfirmation bool // sending the archive does not count as a backup
 }
 
 // Backup writes the metadata as it is when the backup begins, and with withBlobs the blobs that it
@@ -129,8 +131,18 @@ func (a *Archiver) Backup(ctx context.Context, w io.Writer, withBlobs bool) erro
 // BackupBestEffort is like Backup, but continues after a blob that cannot be read, and with
 // allowsStale falls back to this node's own metadata if no leader confirms it. The archive reports
 // both. known has a line "DIGEST SIZE" for each blob to omit, in the order of the digests.
-func (a *Archiver) BackupBestEffort(ctx context.Context, w io.Writer, withBlobs, allowsStale bool, known io.Reader) (err error) {
+func (a *Archiver) BackupBestEffort(ctx context.Context, w io.Writer, withBlobs, allowsStale bool, known io.Reader) error {
 	aw := &archiveWriter{cfg: a.cfg, tar: tar.NewWriter(w), isBestEffort: true}
+	return a.writeBestEffort(ctx, aw, withBlobs, allowsStale, known)
+}
+
+// BackupUnconfirmed is like BackupBestEffort, for a client that has RecordBackup called once it has stored the archive.
+func (a *Archiver) BackupUnconfirmed(ctx context.Context, w io.Writer, withBlobs, allowsStale bool, known io.Reader) error {
+	aw := &archiveWriter{cfg: a.cfg, tar: tar.NewWriter(w), isBestEffort: true, needsConfirmation: true}
+	return a.writeBestEffort(ctx, aw, withBlobs, allowsStale, known)
+}
+
+func (a *Archiver) writeBestEffort(ctx context.Context, aw *archiveWriter, withBlobs, allowsStale bool, known io.Reader) (err error) {
 	progress.BeginWait(ctx, snapshotStep, progress.MaxWait)
 	if aw.snapshot, err = a.cfg.Catalog.Backup(ctx); err != nil && ctx.Err() == nil {
 		if !allowsStale {
@@ -156,7 +168,7 @@ func (a *Archiver) BackupBestEffort(ctx context.Context, w io.Writer, withBlobs,
 
 // writeArchive writes the blobs, if requested, and then the report and the metadata. It records the time of
 // the last backup only if this backup is current and complete, so that the alert for old backups fires while
-// none succeeds. A backup without blobs is not complete; it only starts that clock, if there is no time yet.
+// none succeeds.
 func (a *Archiver) writeArchive(ctx context.Context, w *archiveWriter, withBlobs bool) error {
 	if withBlobs {
 		progress.Begin(ctx, "reading the blobs")
@@ -168,8 +180,8 @@ func (a *Archiver) writeArchive(ctx context.Context, w *archiveWriter, withBlobs
 	if err := w.writeReportAndMetadata(); err != nil {
 		return fmt.Errorf("back up metadata: %w", err)
 	}
-	if !w.report.Stale && w.report.MissingTotal == 0 && (withBlobs || a.LastTime() == 0) {
-		a.saveLastTime(time.Now())
+	if !w.report.Stale && w.report.MissingTotal == 0 && !w.needsConfirmation {
+		a.RecordBackup(withBlobs)
 	}
 	return nil
 }

@@ -17,6 +17,14 @@ func (a *Archiver) LastTime() int64 {
 	return 0
 }
 
+// RecordBackup notes that a current and complete backup was made just now. One without blobs only starts the clock
+// of the alert for old backups, if there is no time yet.
+func (a *Archiver) RecordBackup(withBlobs bool) {
+	if withBlobs || a.LastTime() == 0 {
+		a.saveLastTime(time.Now())
+	}
+}
+
 func (a *Archiver) loadLastTime() {
 	text, err := os.ReadFile(a.cfg.TimeFile)
 	if err != nil {

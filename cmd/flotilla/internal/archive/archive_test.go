@@ -3,9 +3,11 @@ package archive
 import (
 	"archive/tar"
 	"bytes"
+	"context"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/json"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -71,31 +73,46 @@ func lacking(blob string) admin.BackupReport {
 // testDirectory is a locked backup directory whose clock runs backwards.
 type testDirectory struct {
 	*Directory
-	t   *testing.T
-	now time.Time
+	t    *testing.T
+	now  time.Time
+	path string // empty for a bucket
 }
 
 func newTestDirectory(t *testing.T) *testDirectory {
-	d := &testDirectory{must(LockDirectory(filepath.Join(t.TempDir(), "backups"), "mesh")), t, time.Now()}
-	t.Cleanup(func() { d.Close() })
+	path := filepath.Join(t.TempDir(), "backups")
+	d := lockTestDirectory(t, NewDiskStore(path))
+	d.path = path
 	return d
+}
+
+func lockTestDirectory(t *testing.T, store Store) *testDirectory {
+	d := &testDirectory{Directory: must(LockDirectory(t.Context(), store, "mesh")), t: t, now: time.Now()}
+	t.Cleanup(func() { d.Unlock(t.Context()) })
+	return d
+}
+
+func blobPath(directory string, d digest.Digest) string { return filepath.Join(directory, blobName(d)) }
+
+func fetching(archive []byte) Fetcher {
+	return func(context.Context, io.Reader) (io.ReadCloser, error) {
+		return io.NopCloser(bytes.NewReader(archive)), nil
+	}
 }
 
 func (d *testDirectory) add(sent, linked string, report admin.BackupReport) Added {
 	d.now = d.now.Add(-time.Hour)
-	return must(d.Add(bytes.NewReader(archiveOf(sent, linked, report)), d.now))
+	return must(d.Add(d.t.Context(), fetching(archiveOf(sent, linked, report)), d.now))
 }
 
 func (d *testDirectory) wantBlobs(want string) {
 	d.t.Helper()
 	var got []string
-	must(0, d.walkBlobs(func(blob digest.Digest, _ int64) error {
-		got = append(got, string(must(os.ReadFile(blobPath(d.path, blob)))))
-		return nil
-	}))
+	for blob := range must(listBlobs(d.t.Context(), d.store)) {
+		got = append(got, string(must(readFile(d.t.Context(), d.store, blobName(blob)))))
+	}
 	slices.Sort(got)
 	if strings.Join(got, " ") != want {
-		d.t.Errorf("the directory has the blobs %q, want %q", got, want)
+		d.t.Errorf("the directory has the blobs %.40q, want %.40q", got, want)
 	}
 }
 
@@ -111,7 +128,7 @@ func TestTruncatedArchive(t *testing.T) {
 		_, openErr := OpenFile(f)
 		f.Close()
 		_, checkErr := Check(bytes.NewReader(whole[:n]), func() {})
-		_, addErr := d.Add(bytes.NewReader(whole[:n]), d.now)
+		_, addErr := d.Add(d.t.Context(), fetching(whole[:n]), d.now)
 		if openErr == nil || checkErr == nil || addErr == nil {
 			t.Errorf("after %d bytes: %v, %v, %v", n, openErr, checkErr, addErr)
 		}
@@ -120,7 +137,7 @@ func TestTruncatedArchive(t *testing.T) {
 		}
 	}
 	d.wantBlobs("one")
-	if _, err := OpenSnapshot(d.path, ""); err == nil {
+	if _, err := OpenSnapshot(t.Context(), d.store, ""); err == nil {
 		t.Error("an interrupted backup left a snapshot")
 	}
 }
@@ -131,18 +148,18 @@ func TestDamagedBlobs(t *testing.T) {
 		t.Errorf("checked: %+v", s)
 	}
 	d := newTestDirectory(t)
-	incomplete := must(d.Add(bytes.NewReader(damaged), d.now))
-	if incomplete.IsComplete() || must(OpenSnapshot(d.path, "")).Summary.IsComplete() {
+	incomplete := must(d.Add(d.t.Context(), fetching(damaged), d.now))
+	if incomplete.IsComplete() || must(OpenSnapshot(t.Context(), d.store, "")).Summary.IsComplete() {
 		t.Error("a snapshot with a damaged blob counts as complete")
 	}
 	d.wantBlobs("first")
 	d.add("second", "first second", admin.BackupReport{})
-	if !must(OpenSnapshot(d.path, incomplete.Snapshot)).Summary.IsComplete() {
+	if !must(OpenSnapshot(t.Context(), d.store, incomplete.Snapshot)).Summary.IsComplete() {
 		t.Error("a later backup did not complete the snapshot")
 	}
 
 	must(0, os.WriteFile(blobPath(d.path, digest.FromString("first")), []byte("FIRST"), 0o600))
-	if removed := must(d.RemoveDamaged(t.Context(), func(_, _ int64) {})); len(removed) != 1 || must(OpenSnapshot(d.path, "")).Summary.IsComplete() {
+	if removed := must(d.RemoveDamaged(t.Context(), func(_, _ int64) {})); len(removed) != 1 || must(OpenSnapshot(t.Context(), d.store, "")).Summary.IsComplete() {
 		t.Errorf("removed %v", removed)
 	}
 	d.wantBlobs("second")
@@ -154,23 +171,23 @@ func TestPrune(t *testing.T) {
 	good := d.add("c", "b c deleted", admin.BackupReport{})
 	d.add("d", "d", admin.BackupReport{Stale: true})
 	newest := d.add("e", "e f", lacking("f"))
-	if pruned := must(d.Prune(1)); pruned != (Pruned{Snapshots: 1, Blobs: 1, Bytes: 1}) {
+	if pruned := must(d.Prune(t.Context(), 1)); pruned != (Pruned{Snapshots: 1, Blobs: 1, Bytes: 1}) {
 		t.Errorf("pruned %+v", pruned)
 	}
 	d.wantBlobs("b c d e")
-	if name := must(OpenSnapshot(d.path, "")).Name; name != newest.Snapshot {
+	if name := must(OpenSnapshot(t.Context(), d.store, "")).Name; name != newest.Snapshot {
 		t.Errorf("the newest snapshot is %s, want %s", name, newest.Snapshot)
 	}
 	var out bytes.Buffer
-	snapshot := must(OpenSnapshot(d.path, good.Snapshot))
-	must(0, snapshot.WriteArchive(&out))
+	snapshot := must(OpenSnapshot(t.Context(), d.store, good.Snapshot))
+	must(0, snapshot.WriteArchive(t.Context(), &out))
 	if s := must(Check(&out, func() {})); s.Blobs != 2 || !snapshot.Summary.IsComplete() {
 		t.Errorf("the last good snapshot: %+v, as an archive %+v", snapshot.Summary, s)
 	}
 
 	last := d.add("g", "g", admin.BackupReport{})
 	must(0, os.Truncate(filepath.Join(d.path, snapshotsDir, last.Snapshot, metadataFile), 20))
-	if _, err := d.Prune(1); err == nil {
+	if _, err := d.Prune(t.Context(), 1); err == nil {
 		t.Error("pruned although the kept snapshot is damaged")
 	}
 	d.wantBlobs("b c d e g")
@@ -180,16 +197,16 @@ func TestLockDirectory(t *testing.T) {
 	d := newTestDirectory(t)
 	wantRefusal := func(path, mesh, want string) {
 		t.Helper()
-		if _, err := LockDirectory(path, mesh); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := LockDirectory(t.Context(), NewDiskStore(path), mesh); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)
 		}
 	}
 	wantRefusal(d.path, "mesh", "another backup is writing")
 	leftover := filepath.Join(d.path, tempDir, "file1")
 	must(0, os.WriteFile(leftover, nil, 0o600))
-	d.Close()
+	d.Unlock(t.Context())
 	wantRefusal(d.path, "replacement", "holds backups of the mesh mesh")
-	d.Directory = must(LockDirectory(d.path, "mesh"))
+	d.Directory = must(LockDirectory(t.Context(), NewDiskStore(d.path), "mesh"))
 	if _, err := os.Stat(leftover); err == nil {
 		t.Error("the file of an interrupted run is still there")
 	}
@@ -229,7 +246,7 @@ func TestTagsAreRestoredOldestFirst(t *testing.T) {
 func TestLostWithoutMark(t *testing.T) {
 	d := newTestDirectory(t)
 	d.add("a", "a b", admin.BackupReport{Lost: 1})
-	if s := must(OpenSnapshot(d.path, "")).Summary; !s.IsComplete() || s.Lost != 1 {
+	if s := must(OpenSnapshot(t.Context(), d.store, "")).Summary; !s.IsComplete() || s.Lost != 1 {
 		t.Errorf("%+v", s)
 	}
 }

@@ -4,10 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 
 	"github.com/opencontainers/go-digest"
@@ -29,8 +26,8 @@ type Pruned struct {
 //     lost a blob that the directory never had.
 //
 // Nothing is deleted if a kept snapshot cannot be read.
-func (d *Directory) Prune(keep int) (pruned Pruned, err error) {
-	names, err := listSnapshots(d.path)
+func (d *Directory) Prune(ctx context.Context, keep int) (pruned Pruned, err error) {
+	names, stored, err := listContents(ctx, d.store)
 	if err != nil {
 		return pruned, err
 	}
@@ -40,13 +37,13 @@ func (d *Directory) Prune(keep int) (pruned Pruned, err error) {
 	newerWithBlobs := 0
 	hasWhole := false
 	for _, name := range slices.Backward(names) {
-		s := &Snapshot{Name: name, directory: d.path}
-		if info, err := readInfo(s.dir()); (newerWithBlobs >= keep && hasWhole) || (err == nil && info.MetadataOnly && newer >= keep) {
+		s := &Snapshot{Name: name, store: d.store, stored: stored}
+		if info, err := s.readInfo(ctx); (newerWithBlobs >= keep && hasWhole) || (err == nil && info.MetadataOnly && newer >= keep) {
 			replaced = append(replaced, name)
 			continue
 		}
-		if err := s.scanBlobsAndSummarize(); err != nil {
-			return pruned, fmt.Errorf("nothing was pruned, because %s cannot be read; delete it if it is damaged: %w", s.dir(), err)
+		if err := s.scanBlobsAndSummarize(ctx); err != nil {
+			return pruned, fmt.Errorf("nothing was pruned, because %s cannot be read; delete it if it is damaged: %w", s.location(), err)
 		}
 		hasBlobs := !s.info.MetadataOnly
 		if hasBlobs && newerWithBlobs >= keep && !s.isWhole() {
@@ -64,33 +61,51 @@ func (d *Directory) Prune(keep int) (pruned Pruned, err error) {
 			newerWithBlobs, hasWhole = newerWithBlobs+1, hasWhole || s.isWhole()
 		}
 	}
-	if err := d.deleteSnapshots(replaced); err != nil {
+	if err := d.deleteSnapshots(ctx, replaced); err != nil {
 		return pruned, err
 	}
 	pruned.Snapshots = len(replaced)
-	err = d.walkBlobs(func(blob digest.Digest, size int64) error {
+	for blob, size := range stored {
 		if isNeeded[blob] {
-			return nil
+			continue
 		}
-		pruned.Blobs, pruned.Bytes = pruned.Blobs+1, pruned.Bytes+size
-		return os.Remove(blobPath(d.path, blob))
-	})
-	return pruned, err
+		if err := d.store.delete(ctx, blobName(blob)); err != nil {
+			return pruned, err
+		}
+		pruned.Blobs++
+		pruned.Bytes += size
+	}
+	return pruned, nil
 }
 
 // deleteSnapshots removes each snapshot atomically. The removals are durable when it returns, so a crash
 // cannot bring a snapshot back.
-func (d *Directory) deleteSnapshots(names []string) error {
+func (d *Directory) deleteSnapshots(ctx context.Context, names []string) error {
 	for _, name := range names {
-		discarded := filepath.Join(d.path, tempDir, name)
-		if err := os.Rename(filepath.Join(d.path, snapshotsDir, name), discarded); err != nil {
+		if err := d.store.delete(ctx, snapshotFileName(name, infoFile)); err != nil {
 			return err
 		}
-		if err := syncFolders(filepath.Join(d.path, snapshotsDir)); err != nil {
-			return err
+	}
+	if err := d.lock.sync(ctx); err != nil {
+		return err
+	}
+	return d.deleteUncommittedSnapshots(ctx)
+}
+
+// deleteUncommittedSnapshots removes what is left of the snapshots that have no infoFile.
+func (d *Directory) deleteUncommittedSnapshots(ctx context.Context) error {
+	folders, err := listSnapshotFolders(ctx, d.store)
+	if err != nil {
+		return err
+	}
+	for name, isCommitted := range folders {
+		if isCommitted {
+			continue
 		}
-		if err := os.RemoveAll(discarded); err != nil {
-			return err
+		for _, file := range []string{snapshotFileName(name, metadataFile), snapshotsDir + "/" + name + "/"} {
+			if err := d.store.delete(ctx, file); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -99,25 +114,27 @@ func (d *Directory) deleteSnapshots(names []string) error {
 // RemoveDamaged reads all blobs, and deletes and returns those that do not match their digest. The
 // next backup fetches them again, if the mesh still has them. onProgress gets what has been read so far.
 func (d *Directory) RemoveDamaged(ctx context.Context, onProgress func(blobs, bytes int64)) (damaged []digest.Digest, err error) {
-	var blobs, bytes int64
-	err = d.walkBlobs(func(blob digest.Digest, size int64) error {
-		onProgress(blobs, bytes)
-		blobs++
-		bytes += size
+	stored, err := listBlobs(ctx, d.store)
+	if err != nil {
+		return nil, err
+	}
+	var bytes int64
+	for i, blob := range slices.Sorted(maps.Keys(stored)) {
+		onProgress(int64(i), bytes)
+		bytes += stored[blob]
 		if ctx.Err() != nil {
-			return context.Cause(ctx)
+			return damaged, context.Cause(ctx)
 		}
-		f, err := os.Open(blobPath(d.path, blob))
+		err := verifyBlob(ctx, d.store, blob)
+		if errors.Is(err, errDamaged) {
+			damaged = append(damaged, blob)
+			err = d.store.delete(ctx, blobName(blob))
+		}
 		if err != nil {
-			return err
+			return damaged, err
 		}
-		if err = errors.Join(copyVerified(io.Discard, f, blob), f.Close()); !errors.Is(err, errDamaged) {
-			return err
-		}
-		damaged = append(damaged, blob)
-		return os.Remove(f.Name())
-	})
-	return damaged, err
+	}
+	return damaged, nil
 }
 
 // DamagedSnapshot is a snapshot that has lost a part since it was made.
@@ -129,11 +146,16 @@ type DamagedSnapshot struct {
 
 // FindDamagedSnapshots returns the snapshots whose metadata is damaged, or that lack blobs which they had, oldest
 // first. removed is the result of RemoveDamaged; a backup since may have brought these blobs again.
-func (d *Directory) FindDamagedSnapshots(removed []digest.Digest) (damaged []DamagedSnapshot, _ error) {
-	names, err := listSnapshots(d.path)
+func (d *Directory) FindDamagedSnapshots(ctx context.Context, removed []digest.Digest) (damaged []DamagedSnapshot, _ error) {
+	names, stored, err := listContents(ctx, d.store)
+	if err != nil {
+		return nil, err
+	}
 	for _, name := range names {
-		s := &Snapshot{Name: name, directory: d.path}
-		if err := s.scanBlobsAndSummarize(); err != nil {
+		s := &Snapshot{Name: name, store: d.store, stored: stored}
+		if err := s.scanBlobsAndSummarize(ctx); errors.As(err, new(requestError)) {
+			return damaged, err
+		} else if err != nil {
 			damaged = append(damaged, DamagedSnapshot{Snapshot: name, Unreadable: err.Error()})
 			continue
 		}
@@ -145,10 +167,10 @@ func (d *Directory) FindDamagedSnapshots(removed []digest.Digest) (damaged []Dam
 				s.Summary.addMissing(blob, reasonAbsent)
 			}
 		}
-		if err := s.FindGaps(); err != nil {
+		if err := s.FindGaps(ctx); err != nil {
 			return nil, fmt.Errorf("snapshot %s: %w", name, err)
 		}
 		damaged = append(damaged, DamagedSnapshot{Snapshot: name, Summary: s.Summary})
 	}
-	return damaged, err
+	return damaged, nil
 }

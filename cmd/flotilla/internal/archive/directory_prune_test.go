@@ -16,12 +16,12 @@ import (
 )
 
 func (d *testDirectory) addMetadata(linked string) Added {
-	return must(d.AddMetadata(bytes.NewReader(archiveOf("", linked, admin.BackupReport{})), d.now))
+	return must(d.AddMetadata(d.t.Context(), fetching(archiveOf("", linked, admin.BackupReport{})), d.now))
 }
 
 func (d *testDirectory) wantSnapshots(want ...Added) {
 	d.t.Helper()
-	if got := must(listSnapshots(d.path)); !slices.EqualFunc(got, want, func(name string, a Added) bool { return name == a.Snapshot }) {
+	if got := must(listSnapshots(d.t.Context(), d.store)); !slices.EqualFunc(got, want, func(name string, a Added) bool { return name == a.Snapshot }) {
 		d.t.Errorf("the directory has the snapshots %v, want %v", got, want)
 	}
 }
@@ -33,15 +33,15 @@ func TestMetadataAloneReplacesNoSnapshotWithBlobs(t *testing.T) {
 	var last Added
 	for _, linked := range []string{"", "new", "new"} {
 		last = d.addMetadata(linked)
-		must(d.Prune(1))
+		must(d.Prune(t.Context(), 1))
 		d.wantSnapshots(full, last)
 	}
 	d.wantBlobs("old")
-	if s := must(OpenSnapshot(d.path, "")); s.Summary.IsComplete() || s.FindOtherWhole() != full.Snapshot {
-		t.Errorf("the newest snapshot: %+v; the newest whole one is %q", s.Summary, s.FindOtherWhole())
+	if s := must(OpenSnapshot(t.Context(), d.store, "")); s.Summary.IsComplete() || s.FindOtherWhole(t.Context()) != full.Snapshot {
+		t.Errorf("the newest snapshot: %+v; the newest whole one is %q", s.Summary, s.FindOtherWhole(t.Context()))
 	}
 	last = d.add("new", "new", admin.BackupReport{})
-	must(d.Prune(1))
+	must(d.Prune(t.Context(), 1))
 	d.wantSnapshots(last)
 	d.wantBlobs("new")
 }
@@ -52,7 +52,7 @@ func TestPruneDirectoryWithoutBlobs(t *testing.T) {
 	damaged := d.addMetadata("a")
 	must(0, os.Truncate(filepath.Join(d.path, snapshotsDir, damaged.Snapshot, metadataFile), 20))
 	second, third := d.addMetadata("a"), d.addMetadata("a")
-	must(d.Prune(2))
+	must(d.Prune(t.Context(), 2))
 	d.wantSnapshots(second, third)
 }
 
@@ -64,7 +64,7 @@ func TestPruneKeepsTheLastWholeSnapshot(t *testing.T) {
 		whole := d.add("b", "b", admin.BackupReport{})
 		for range 2 {
 			last := d.add("", "lost", admin.BackupReport{Lost: 1})
-			must(d.Prune(1))
+			must(d.Prune(t.Context(), 1))
 			d.wantSnapshots(whole, last)
 		}
 		d.wantBlobs("b")
@@ -73,7 +73,7 @@ func TestPruneKeepsTheLastWholeSnapshot(t *testing.T) {
 		d := newTestDirectory(t)
 		whole, last := d.add("a", "a", admin.BackupReport{}), d.add("b", "b", admin.BackupReport{})
 		must(0, os.Remove(blobPath(d.path, digest.FromString("b"))))
-		must(d.Prune(1))
+		must(d.Prune(t.Context(), 1))
 		d.wantSnapshots(whole, last)
 	})
 }
@@ -96,19 +96,19 @@ func TestDirectoryKeepsLastCopies(t *testing.T) {
 	t.Parallel()
 	d := newTestDirectory(t)
 	for _, sent := range []string{"a mirrored", ""} {
-		added := must(d.Add(bytes.NewReader(withLastCopies(archiveOf(sent, "a", admin.BackupReport{}), "mirrored", "never pulled")), d.now))
-		must(d.Prune(1))
+		added := must(d.Add(d.t.Context(), fetching(withLastCopies(archiveOf(sent, "a", admin.BackupReport{}), "mirrored", "never pulled")), d.now))
+		must(d.Prune(t.Context(), 1))
 		d.wantSnapshots(added)
 		d.wantBlobs("a mirrored")
 	}
 	var out bytes.Buffer
-	snapshot := must(OpenSnapshot(d.path, ""))
-	must(0, snapshot.WriteArchive(&out))
+	snapshot := must(OpenSnapshot(t.Context(), d.store, ""))
+	must(0, snapshot.WriteArchive(t.Context(), &out))
 	if s := must(Check(&out, func() {})); s.Blobs != 2 || !snapshot.Summary.IsComplete() {
 		t.Errorf("the snapshot: %+v, as an archive %+v", snapshot.Summary, s)
 	}
 	must(0, os.Remove(blobPath(d.path, digest.FromString("mirrored"))))
-	if must(OpenSnapshot(d.path, "")).Summary.IsComplete() {
+	if must(OpenSnapshot(t.Context(), d.store, "")).Summary.IsComplete() {
 		t.Error("the snapshot is complete without its last copy")
 	}
 }
@@ -118,20 +118,20 @@ func TestFindDamagedSnapshots(t *testing.T) {
 	d := newTestDirectory(t)
 	d.add("a", "a b", lacking("b")) // was never complete
 	d.addMetadata("a c")
-	if damaged := must(d.FindDamagedSnapshots(nil)); len(damaged) > 0 {
+	if damaged := must(d.FindDamagedSnapshots(t.Context(), nil)); len(damaged) > 0 {
 		t.Errorf("without damage: %+v", damaged)
 	}
 	rotten, deleted, unreadable := d.add("x", "x", admin.BackupReport{}), d.add("y", "y", admin.BackupReport{}), d.add("", "a", admin.BackupReport{})
 	must(0, os.WriteFile(blobPath(d.path, digest.FromString("x")), []byte("X"), 0o600))
 	must(0, os.Remove(blobPath(d.path, digest.FromString("y"))))
 	must(0, os.Truncate(filepath.Join(d.path, snapshotsDir, unreadable.Snapshot, metadataFile), 20))
-	damaged := must(d.FindDamagedSnapshots(must(d.RemoveDamaged(t.Context(), func(_, _ int64) {}))))
+	damaged := must(d.FindDamagedSnapshots(t.Context(), must(d.RemoveDamaged(t.Context(), func(_, _ int64) {}))))
 	if !slices.EqualFunc(damaged, []Added{rotten, deleted, unreadable}, func(s DamagedSnapshot, a Added) bool { return s.Snapshot == a.Snapshot }) {
 		t.Errorf("damaged: %+v", damaged)
 	}
 	whole, broken := d.add("z", "z", admin.BackupReport{}), d.add("", "z", admin.BackupReport{})
 	must(0, os.Truncate(filepath.Join(d.path, snapshotsDir, broken.Snapshot, metadataFile), 0))
-	if _, err := OpenSnapshot(d.path, ""); err == nil || !strings.Contains(err.Error(), "every image is "+whole.Snapshot) {
+	if _, err := OpenSnapshot(t.Context(), d.store, ""); err == nil || !strings.Contains(err.Error(), "every image is "+whole.Snapshot) {
 		t.Errorf("the newest snapshot is damaged: %v", err)
 	}
 }

@@ -1,11 +1,19 @@
 // Package archive is the client's side of backups. It checks archives, keeps incremental backups
-// in a directory, and restores some repositories from either. Package node/internal/backup describes
-// the format of an archive.
+// in a directory on a disk or in a bucket, and restores some repositories from either. Package
+// node/internal/backup describes the format of an archive.
 //
 //	archive.go           reads and checks an archive
 //	images.go            names the images that a backup cannot restore
 //	file.go              random access to an archive in a file
-//	directory.go         the layout of a backup directory, and adding a snapshot to it
+//	store.go             Store, the interface to the files of a backup directory
+//	store_disk.go        the Store on a file system
+//	bucket.go            the Store in an S3 bucket: listing, reading, deleting, and its errors
+//	bucket_config.go     a bucket's URL, server and credentials
+//	bucket_upload.go     writing to a bucket, in parts
+//	bucket_lease.go      a bucket's lock
+//	layout.go            the names in a backup directory, and listing them
+//	directory.go         locks a backup directory for one mesh
+//	directory_add.go     adds a snapshot to it
 //	directory_prune.go   deleting old snapshots and unused blobs; finding damage
 //	snapshot.go          reads a snapshot of a directory, and turns it into an archive
 //	repository.go        plans the restore of repositories

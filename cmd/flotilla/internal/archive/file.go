@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"context"
 	"io"
 	"io/fs"
 	"os"
@@ -11,9 +12,9 @@ import (
 // Source is a backup whose parts can be read in any order. File and Snapshot implement it.
 type Source interface {
 	// OpenMetadata returns the snapshot stream of the metadata.
-	OpenMetadata() (io.ReadCloser, error)
+	OpenMetadata(ctx context.Context) (io.ReadCloser, error)
 	// OpenBlob returns the unverified content of d, or fs.ErrNotExist.
-	OpenBlob(d digest.Digest) (io.ReadCloser, error)
+	OpenBlob(ctx context.Context, d digest.Digest) (io.ReadCloser, error)
 	// StatBlob reports whether OpenBlob would find d, and its size.
 	StatBlob(d digest.Digest) (size int64, exists bool)
 }
@@ -48,10 +49,10 @@ func OpenFile(f *os.File) (_ *File, err error) {
 }
 
 // OpenMetadata implements Source.
-func (a *File) OpenMetadata() (io.ReadCloser, error) { return a.OpenBlob("") }
+func (a *File) OpenMetadata(ctx context.Context) (io.ReadCloser, error) { return a.OpenBlob(ctx, "") }
 
 // OpenBlob implements Source.
-func (a *File) OpenBlob(d digest.Digest) (io.ReadCloser, error) {
+func (a *File) OpenBlob(_ context.Context, d digest.Digest) (io.ReadCloser, error) {
 	entry, ok := a.entries[d]
 	if !ok {
 		return nil, fs.ErrNotExist

@@ -71,7 +71,7 @@ type RepositoryRestore struct {
 // pattern matches nothing. refused has the reason for each repository that the mesh does not accept, such as
 // a mirrored one; if it accepts none, the first reason is the error.
 func PlanRepositories(ctx context.Context, mesh Mesh, source Source, selection Selection, overwrite bool) (plans []*RepositoryRestore, refused []error, _ error) {
-	repos, err := selection.read(source)
+	repos, err := selection.read(ctx, source)
 	if err != nil {
 		return nil, nil, err
 	}

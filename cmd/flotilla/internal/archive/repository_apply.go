@@ -93,7 +93,7 @@ func (r *RepositoryRestore) restoreBlob(ctx context.Context, d digest.Digest) er
 	if relinkErr == nil {
 		return nil
 	}
-	content, err := r.source.OpenBlob(d)
+	content, err := r.source.OpenBlob(ctx, d)
 	if errors.Is(err, fs.ErrNotExist) {
 		if status := client.StatusCode(relinkErr); status == http.StatusNotFound {
 			return unrestorableError{errors.New("neither the backup nor the mesh has this blob")}
@@ -128,7 +128,7 @@ func (r *RepositoryRestore) restoreManifest(ctx context.Context, d digest.Digest
 	if lacksPart {
 		return errLacksPart
 	}
-	m, err := r.readManifest(d)
+	m, err := r.readManifest(ctx, d)
 	if err != nil {
 		return err
 	}
@@ -143,13 +143,13 @@ func (r *RepositoryRestore) restoreManifest(ctx context.Context, d digest.Digest
 
 // readManifest returns the manifest d from the backup's metadata. A manifest that is too large for the
 // metadata is read from the backup's blobs.
-func (r *RepositoryRestore) readManifest(d digest.Digest) (client.RestoredManifest, error) {
+func (r *RepositoryRestore) readManifest(ctx context.Context, d digest.Digest) (client.RestoredManifest, error) {
 	stored := r.backup.Manifests[d]
 	m := client.RestoredManifest{Digest: d, MediaType: stored.MediaType, Body: stored.Body}
 	if m.Body != nil {
 		return m, nil
 	}
-	content, err := r.source.OpenBlob(d)
+	content, err := r.source.OpenBlob(ctx, d)
 	if errors.Is(err, fs.ErrNotExist) {
 		return m, unrestorableError{errors.New("this large manifest is stored as a blob, which the backup lacks")}
 	}
@@ -179,7 +179,7 @@ func (r *RepositoryRestore) restoreTag(ctx context.Context, tag *TagRestore) err
 	if tag.Action != TagCreate && tag.Action != TagMove {
 		return nil
 	}
-	m, err := r.readManifest(tag.Digest)
+	m, err := r.readManifest(ctx, tag.Digest)
 	if err != nil {
 		return err
 	}

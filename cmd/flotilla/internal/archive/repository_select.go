@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -40,8 +41,8 @@ func (e *NotInBackupError) Error() string {
 }
 
 // read returns the selected part of each selected repository, or a NotInBackupError.
-func (s Selection) read(source Source) (map[string]state.BackupRepository, error) {
-	stream, err := source.OpenMetadata()
+func (s Selection) read(ctx context.Context, source Source) (map[string]state.BackupRepository, error) {
+	stream, err := source.OpenMetadata(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -122,18 +123,18 @@ func (s Selection) narrowToTags(r state.BackupRepository) state.BackupRepository
 }
 
 // FindOtherWith returns the newest other snapshot that has all of selection, or "".
-func (s *Snapshot) FindOtherWith(selection Selection) string {
+func (s *Snapshot) FindOtherWith(ctx context.Context, selection Selection) string {
 	return s.findOther(func(other *Snapshot) bool {
-		_, err := selection.read(other)
+		_, err := selection.read(ctx, other)
 		return err == nil
 	})
 }
 
 // FindOtherWithMoreTags returns the newest other snapshot with selected tags that neither plans nor the mesh
 // have, and these tags as REPOSITORY:TAG. name is "" if there is none.
-func (s *Snapshot) FindOtherWithMoreTags(selection Selection, plans []*RepositoryRestore) (name string, tags []string) {
+func (s *Snapshot) FindOtherWithMoreTags(ctx context.Context, selection Selection, plans []*RepositoryRestore) (name string, tags []string) {
 	name = s.findOther(func(other *Snapshot) bool {
-		repos, _ := selection.read(other) // a snapshot that cannot be read offers nothing
+		repos, _ := selection.read(ctx, other) // a snapshot that cannot be read offers nothing
 		for _, plan := range plans {
 			for _, tag := range slices.Sorted(maps.Keys(repos[plan.Repository].Tags)) {
 				if plan.backup.Tags[tag] == "" && !plan.isInMesh[tag] {

@@ -2,14 +2,12 @@ package archive
 
 import (
 	"archive/tar"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -31,17 +29,17 @@ type snapshotInfo struct {
 	LastCopies []digest.Digest `json:"lastCopies,omitempty"`
 }
 
-func readInfo(snapshotDir string) (info snapshotInfo, err error) {
-	text, err := os.ReadFile(filepath.Join(snapshotDir, infoFile))
+func (s *Snapshot) readInfo(ctx context.Context) (info snapshotInfo, err error) {
+	text, err := readFile(ctx, s.store, snapshotFileName(s.Name, infoFile))
 	if err == nil && json.Unmarshal(text, &info) != nil {
-		err = fmt.Errorf("%s is damaged", filepath.Join(snapshotDir, infoFile))
+		err = fmt.Errorf("%s/%s is damaged", s.location(), infoFile)
 	}
 	return info, err
 }
 
 // readBlobList verifies the metadata of a snapshot, and returns the blobs that it needs.
-func readBlobList(snapshotDir string) ([]state.BackupBlob, error) {
-	f, err := os.Open(filepath.Join(snapshotDir, metadataFile))
+func readBlobList(ctx context.Context, store Store, snapshot string) ([]state.BackupBlob, error) {
+	f, _, err := store.open(ctx, snapshotFileName(snapshot, metadataFile))
 	if err != nil {
 		return nil, err
 	}
@@ -64,42 +62,43 @@ type Snapshot struct {
 	Others  []string // names of the directory's other snapshots, oldest first
 	Summary Summary  // counts the blobs that the directory has now
 
-	directory string
-	info      snapshotInfo
-	blobs     []digest.Digest        // the blobs that Summary counts
-	absent    map[digest.Digest]bool // the blobs that its images need and the directory lacks, for whatever reason
+	store  Store
+	stored blobSizes // all blobs of the directory; shared with its other snapshots
+	info   snapshotInfo
+	blobs  []digest.Digest        // the blobs that Summary counts
+	absent map[digest.Digest]bool // the blobs that its images need and the directory lacks, for whatever reason
 }
 
-// OpenSnapshot opens the named snapshot of the backup directory at path, or the newest if name is "".
-func OpenSnapshot(path, name string) (*Snapshot, error) {
-	if _, err := readMarker(path); err != nil {
+// OpenSnapshot opens the named snapshot of the backup directory in store, or the newest if name is "".
+func OpenSnapshot(ctx context.Context, store Store, name string) (*Snapshot, error) {
+	if _, err := readMarker(ctx, store); err != nil {
 		return nil, err
 	}
-	names, err := listSnapshots(path)
+	names, stored, err := listContents(ctx, store)
 	if err != nil {
 		return nil, err
 	}
 	if len(names) == 0 {
-		return nil, fmt.Errorf("%s has no snapshot: no backup into it has finished", path)
+		return nil, fmt.Errorf("%s has no snapshot: no backup into it has finished", store)
 	}
 	at := len(names) - 1
 	if name != "" {
 		at = slices.Index(names, name)
 		if at < 0 {
-			return nil, fmt.Errorf("%s has no snapshot %q; it has %s", path, name, strings.Join(names, ", "))
+			return nil, fmt.Errorf("%s has no snapshot %q; it has %s", store, name, strings.Join(names, ", "))
 		}
 	}
-	s := &Snapshot{Name: names[at], directory: path}
+	s := &Snapshot{Name: names[at], store: store, stored: stored}
 	s.Others = slices.Delete(names, at, at+1)
-	if err := s.scanBlobsAndSummarize(); err != nil {
-		if whole := s.FindOtherWhole(); whole != "" {
+	if err := s.scanBlobsAndSummarize(ctx); err != nil {
+		if whole := s.FindOtherWhole(ctx); whole != "" {
 			err = fmt.Errorf("%w; the newest snapshot that can restore every image is %s", err, whole)
 		}
 		return nil, fmt.Errorf("snapshot %s: %w", s.Name, err)
 	}
 	// A directory of metadata alone promises no blobs. In one with blobs, the newest snapshot must not pass
 	// for a whole backup because of the way it was made.
-	if s.info.MetadataOnly && len(s.absent) > 0 && (s.Summary.Blobs > 0 || s.findOther((*Snapshot).wasMadeWithBlobs) != "") {
+	if s.info.MetadataOnly && len(s.absent) > 0 && (s.Summary.Blobs > 0 || s.hasOtherWithBlobs(ctx)) {
 		for _, d := range slices.Sorted(maps.Keys(s.absent)) {
 			s.Summary.addMissing(d, "the snapshot was made without blobs, and no other has brought this one")
 		}
@@ -111,32 +110,34 @@ func OpenSnapshot(path, name string) (*Snapshot, error) {
 // that has not been scanned.
 func (s *Snapshot) findOther(accept func(*Snapshot) bool) string {
 	for _, name := range slices.Backward(s.Others) {
-		if accept(&Snapshot{Name: name, directory: s.directory}) {
+		if accept(&Snapshot{Name: name, store: s.store, stored: s.stored}) {
 			return name
 		}
 	}
 	return ""
 }
 
-func (s *Snapshot) wasMadeWithBlobs() bool {
-	info, err := readInfo(s.dir())
-	return err == nil && !info.MetadataOnly
+func (s *Snapshot) hasOtherWithBlobs(ctx context.Context) bool {
+	return s.findOther(func(other *Snapshot) bool {
+		info, err := other.readInfo(ctx)
+		return err == nil && !info.MetadataOnly
+	}) != ""
 }
 
 // FindOtherWhole returns the newest other snapshot that can restore every image, or "".
-func (s *Snapshot) FindOtherWhole() string {
-	return s.findOther(func(other *Snapshot) bool { return other.scanBlobsAndSummarize() == nil && other.isWhole() })
+func (s *Snapshot) FindOtherWhole(ctx context.Context) string {
+	return s.findOther(func(other *Snapshot) bool { return other.scanBlobsAndSummarize(ctx) == nil && other.isWhole() })
 }
 
 // isWhole reports whether the directory has the blobs of all of the snapshot's images.
 func (s *Snapshot) isWhole() bool { return len(s.absent) == 0 && s.Summary.Lost == 0 }
 
 // FindGaps sets s.Summary.Gaps, and the repositories of the missing blobs.
-func (s *Snapshot) FindGaps() error {
+func (s *Snapshot) FindGaps(ctx context.Context) error {
 	if len(s.absent) == 0 {
 		return nil
 	}
-	metadata, err := s.OpenMetadata()
+	metadata, err := s.OpenMetadata(ctx)
 	if err != nil {
 		return err
 	}
@@ -145,14 +146,14 @@ func (s *Snapshot) FindGaps() error {
 	return err
 }
 
-func (s *Snapshot) dir() string { return filepath.Join(s.directory, snapshotsDir, s.Name) }
+func (s *Snapshot) location() string { return fmt.Sprintf("%s/%s/%s", s.store, snapshotsDir, s.Name) }
 
-// scanBlobsAndSummarize checks which of the blobs in the snapshot's metadata are on disk, and sets the
+// scanBlobsAndSummarize checks which of the blobs in the snapshot's metadata are stored, and sets the
 // fields of s accordingly. The summary recorded at backup time may be out of date: later backups add blobs that were
 // missing, and files get lost.
-func (s *Snapshot) scanBlobsAndSummarize() error {
-	info, infoErr := readInfo(s.dir())
-	blobs, err := readBlobList(s.dir())
+func (s *Snapshot) scanBlobsAndSummarize(ctx context.Context) error {
+	info, infoErr := s.readInfo(ctx)
+	blobs, err := readBlobList(ctx, s.store, s.Name)
 	if err := errors.Join(infoErr, err); err != nil {
 		return err
 	}
@@ -161,7 +162,7 @@ func (s *Snapshot) scanBlobsAndSummarize() error {
 	}
 	s.info = info
 	s.absent = map[digest.Digest]bool{}
-	sizes, err := s.statBlobs(blobs)
+	sizes, err := s.statBlobs(ctx, blobs)
 	if err != nil {
 		return err
 	}
@@ -193,88 +194,84 @@ const reasonAbsent = "it is not in the directory, or has the wrong size"
 
 // statBlobs returns the sizes of the files of blobs. It omits a file whose size differs from that in the metadata,
 // as after an interrupted copy of the directory.
-func (s *Snapshot) statBlobs(blobs []state.BackupBlob) (map[digest.Digest]int64, error) {
+func (s *Snapshot) statBlobs(ctx context.Context, blobs []state.BackupBlob) (map[digest.Digest]int64, error) {
 	sizes := map[digest.Digest]int64{}
 	total := int64(0)
 	for _, blob := range blobs {
-		if file, err := os.Stat(blobPath(s.directory, blob.Digest)); err == nil {
-			sizes[blob.Digest], total = file.Size(), total+file.Size()
-		} else if !errors.Is(err, fs.ErrNotExist) {
-			return nil, err
+		if size, exists := s.stored[blob.Digest]; exists {
+			sizes[blob.Digest] = size
+			total += size
 		}
 	}
 	if total == s.info.Bytes && !s.info.MetadataOnly { // the backup compared the sizes, which spares a second reading of the metadata
 		return sizes, nil
 	}
-	metadata, err := s.OpenMetadata()
+	metadata, err := s.OpenMetadata(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer metadata.Close()
+	hasOtherSize := map[digest.Digest]bool{}
 	err = state.VisitBackupRepositories(metadata, func(string) bool { return true }, func(_ string, r state.BackupRepository) {
 		for d, size := range r.Blobs {
-			if stored, exists := sizes[d]; exists && stored != size && !s.matchesDigest(d) { // Prune deletes what is omitted here
-				delete(sizes, d)
+			if stored, exists := sizes[d]; exists && stored != size {
+				hasOtherSize[d] = true
 			}
 		}
 	})
-	return sizes, explainMetadataError(err)
-}
-
-func (s *Snapshot) matchesDigest(d digest.Digest) bool {
-	content, err := s.OpenBlob(d)
 	if err != nil {
-		return false
+		return nil, explainMetadataError(err)
 	}
-	defer content.Close()
-	return copyVerified(io.Discard, content, d) == nil
+	for d := range hasOtherSize { // Prune deletes what is omitted here, so only the digest decides
+		if err := verifyBlob(ctx, s.store, d); errors.Is(err, errDamaged) {
+			delete(sizes, d)
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	return sizes, nil
 }
 
 // OpenMetadata implements Source.
-func (s *Snapshot) OpenMetadata() (io.ReadCloser, error) {
-	return os.Open(filepath.Join(s.dir(), metadataFile))
+func (s *Snapshot) OpenMetadata(ctx context.Context) (io.ReadCloser, error) {
+	content, _, err := s.store.open(ctx, snapshotFileName(s.Name, metadataFile))
+	return content, err
 }
 
 // OpenBlob implements Source.
-func (s *Snapshot) OpenBlob(d digest.Digest) (io.ReadCloser, error) {
-	return os.Open(blobPath(s.directory, d))
+func (s *Snapshot) OpenBlob(ctx context.Context, d digest.Digest) (io.ReadCloser, error) {
+	content, _, err := s.store.open(ctx, blobName(d))
+	return content, err
 }
 
 // StatBlob implements Source.
 func (s *Snapshot) StatBlob(d digest.Digest) (size int64, exists bool) {
-	file, err := os.Stat(blobPath(s.directory, d))
-	if err != nil {
-		return 0, false
-	}
-	return file.Size(), true
+	size, exists = s.stored[d]
+	return size, exists
 }
 
 // WriteArchive writes the snapshot as an archive that every release restores. The caller decides
 // whether an incomplete snapshot may be used.
-func (s *Snapshot) WriteArchive(w io.Writer) error {
+func (s *Snapshot) WriteArchive(ctx context.Context, w io.Writer) error {
 	entries := tar.NewWriter(w)
 	for _, d := range s.blobs {
-		if err := addFile(entries, admin.BackupBlobsPrefix+string(d.Algorithm())+"/"+d.Encoded(), blobPath(s.directory, d)); err != nil {
+		if err := s.addFile(ctx, entries, admin.BackupBlobsPrefix+string(d.Algorithm())+"/"+d.Encoded(), blobName(d)); err != nil {
 			return err
 		}
 	}
-	if err := addFile(entries, admin.BackupMetadataEntry, filepath.Join(s.dir(), metadataFile)); err != nil {
+	if err := s.addFile(ctx, entries, admin.BackupMetadataEntry, snapshotFileName(s.Name, metadataFile)); err != nil {
 		return err
 	}
 	return entries.Close()
 }
 
-func addFile(entries *tar.Writer, name, path string) error {
-	f, err := os.Open(path)
+func (s *Snapshot) addFile(ctx context.Context, entries *tar.Writer, name, storedName string) error {
+	f, size, err := s.store.open(ctx, storedName)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	info, err := f.Stat()
-	if err != nil {
-		return err
-	}
-	if err := entries.WriteHeader(&tar.Header{Format: tar.FormatPAX, Name: name, Size: info.Size(), Mode: 0o600}); err != nil {
+	if err := entries.WriteHeader(&tar.Header{Format: tar.FormatPAX, Name: name, Size: size, Mode: 0o600}); err != nil {
 		return err
 	}
 	_, err = io.Copy(entries, f)

@@ -25,6 +25,7 @@ const standardStream = "-"
 // backupOptions holds the flags of the backup command.
 type backupOptions struct {
 	cli.Remote
+	storeOptions
 	withBlobs, isIncremental, verify, asJSON bool
 	keep                                     int // snapshots to keep; 0 keeps all
 }
@@ -48,7 +49,7 @@ the last snapshot that can restore every image, nor one with blobs for one witho
 
 Without a leader, the backup is made from the node's own metadata, with a warning that it
 may be behind. If blobs cannot be read, the command names them and fails, but keeps the
-rest; a file is then called FILE.incomplete.`,
+rest; a file is then called FILE.incomplete.` + bucketHelp,
 		Args: cli.OneArgument("file"),
 		RunE: func(c *cobra.Command, args []string) error {
 			switch target := args[0]; {
@@ -59,6 +60,8 @@ rest; a file is then called FILE.incomplete.`,
 			case o.isIncremental:
 				o.withBlobs = o.withBlobs || !c.Flags().Changed("with-blobs")
 				return o.backUpToDirectory(c, target)
+			case archive.IsBucketURL(target):
+				return cli.NewUsageError(errors.New("a backup into a bucket needs --incremental"))
 			case o.keep > 0 || o.verify:
 				return cli.NewUsageError(errors.New("--keep and --verify need --incremental"))
 			case target == standardStream:
@@ -69,6 +72,7 @@ rest; a file is then called FILE.incomplete.`,
 		},
 	}
 	o.AddFlags(c)
+	o.addStoreFlags(c)
 	cli.AddJSONFlag(c, &o.asJSON)
 	c.Flags().BoolVar(&o.withBlobs, "with-blobs", false, "include blob data")
 	c.Flags().BoolVar(&o.isIncremental, "incremental", false, "add a snapshot and the new blobs to a directory")
@@ -77,36 +81,57 @@ rest; a file is then called FILE.incomplete.`,
 	return c
 }
 
-// receiveArchive requests a backup that omits the blobs listed in known, and passes the stream to save. It
-// shows a progress bar while save reads.
-func (o *backupOptions) receiveArchive(ctx context.Context, known io.Reader, save func(*progressReader) error) error {
-	body, err := o.Client().BackupBestEffort(ctx, o.withBlobs, known)
+// archiveDownload is a node's archive, with a progress bar.
+type archiveDownload struct {
+	*progressReader
+	body io.Closer
+}
+
+// Close implements io.Closer.
+func (d archiveDownload) Close() error {
+	d.bar.End()
+	return d.body.Close()
+}
+
+// requestArchive requests a backup that omits the blobs listed in known. It counts only after confirmStored.
+func (o *backupOptions) requestArchive(ctx context.Context, known io.Reader) (archiveDownload, error) {
+	body, err := o.Client().BackupUnconfirmed(ctx, o.withBlobs, known)
 	if err != nil {
-		return err
+		return archiveDownload{}, err
 	}
-	defer body.Close()
-	stream := newProgressReader(body, "received", 0)
-	defer stream.bar.End()
-	if o.withBlobs && known == nil && stream.bar.Due() {
+	return archiveDownload{newProgressReader(body, "received", 0), body}, nil
+}
+
+// confirmStored lets a stored backup count as the mesh's last one, if it is current and complete.
+func (o *backupOptions) confirmStored(c *cobra.Command, summary archive.Summary) {
+	if summary.Stale || !summary.IsComplete() {
+		return
+	}
+	if err := o.Client().ConfirmBackup(c.Context(), o.withBlobs); err != nil {
+		cli.Warnf(c, "the backup is stored, but the node has not recorded that, so the alert for old backups may fire: %v", err)
+	}
+}
+
+// downloadAndCheckArchive downloads a backup to w, and verifies the archive while writing it.
+func (o *backupOptions) downloadAndCheckArchive(ctx context.Context, w io.Writer) (archive.Summary, error) {
+	stream, err := o.requestArchive(ctx, nil)
+	if err != nil {
+		return archive.Summary{}, err
+	}
+	defer stream.Close()
+	if o.withBlobs && stream.bar.Due() {
 		if s, err := o.Client().Status(ctx); err == nil {
 			stream.totalBlobs = s.Copies.Blobs
 		}
 	}
-	if err := save(stream); err != nil {
-		return fmt.Errorf("the backup is incomplete: %w", err)
+	summary, err := archive.Check(io.TeeReader(stream, w), func() { stream.blobs++ })
+	if err == nil {
+		_, err = io.Copy(w, stream) // padding after the last tar entry
 	}
-	return nil
-}
-
-// downloadAndCheckArchive downloads a backup to w, and verifies the archive while writing it.
-func (o *backupOptions) downloadAndCheckArchive(ctx context.Context, w io.Writer) (summary archive.Summary, err error) {
-	err = o.receiveArchive(ctx, nil, func(stream *progressReader) (err error) {
-		if summary, err = archive.Check(io.TeeReader(stream, w), func() { stream.blobs++ }); err == nil {
-			_, err = io.Copy(w, stream) // padding after the last tar entry
-		}
-		return err
-	})
-	return summary, err
+	if err != nil {
+		return summary, fmt.Errorf("the backup is incomplete: %w", err)
+	}
+	return summary, nil
 }
 
 func (o *backupOptions) backUpToStdout(c *cobra.Command) error {
@@ -117,6 +142,12 @@ func (o *backupOptions) backUpToStdout(c *cobra.Command) error {
 	if err != nil {
 		return err
 	}
+	if info, err := os.Stdout.Stat(); err == nil && info.Mode().IsRegular() {
+		if err := os.Stdout.Sync(); err != nil { // a network file system may report a full disk only now
+			return fmt.Errorf("the backup is incomplete: %w", err)
+		}
+	}
+	o.confirmStored(c, summary)
 	c.SetOut(c.ErrOrStderr())
 	return o.printBackup(c, "the backup", summary)
 }
@@ -145,6 +176,7 @@ func (o *backupOptions) backUpToFile(c *cobra.Command, name string) error {
 	if err := durable.SyncFolder(filepath.Dir(name)); err != nil {
 		return err
 	}
+	o.confirmStored(c, summary)
 	return o.printBackup(c, name, summary)
 }
 
@@ -174,7 +206,11 @@ type incrementalResult struct {
 	Damaged []archive.DamagedSnapshot `json:"damaged,omitempty"` // what --verify could not repair
 }
 
-func (o *backupOptions) backUpToDirectory(c *cobra.Command, path string) error {
+func (o *backupOptions) backUpToDirectory(c *cobra.Command, location string) error {
+	store, err := o.openStore(c, location)
+	if err != nil {
+		return err
+	}
 	status, err := o.Client().Status(c.Context())
 	if err != nil {
 		return err
@@ -182,11 +218,15 @@ func (o *backupOptions) backUpToDirectory(c *cobra.Command, path string) error {
 	if status.Cluster.ID == "" {
 		return fmt.Errorf("%s has no metadata yet: back up another node", status.Node.Name)
 	}
-	dir, err := archive.LockDirectory(path, status.Cluster.ID)
+	dir, err := archive.LockDirectory(c.Context(), store, status.Cluster.ID)
 	if err != nil {
 		return err
 	}
-	defer dir.Close()
+	defer func() {
+		if err := dir.Unlock(c.Context()); err != nil {
+			cli.Warnf(c, "the lock was not released, so the next backup may have to wait for it: %v", err)
+		}
+	}()
 	var removed []digest.Digest
 	if o.verify {
 		if removed, err = o.removeDamagedBlobs(c.Context(), dir); err != nil {
@@ -197,17 +237,18 @@ func (o *backupOptions) backUpToDirectory(c *cobra.Command, path string) error {
 	if result.Added, err = o.addSnapshot(c.Context(), dir); err != nil {
 		return err
 	}
+	o.confirmStored(c, result.Summary)
 	if !o.withBlobs {
-		if s, err := archive.OpenSnapshot(path, result.Snapshot); err == nil && !s.Summary.IsComplete() {
+		if s, err := archive.OpenSnapshot(c.Context(), store, result.Snapshot); err == nil && !s.Summary.IsComplete() {
 			cli.Warnf(c, "snapshot %s cannot restore every image: the directory lacks %s until a backup with blobs", s.Name, cli.Pluralize(s.Summary.MissingTotal, "blob"))
 		}
 	}
 	var pruneErr, verifyErr error
 	if o.keep > 0 {
-		result.Pruned, pruneErr = dir.Prune(o.keep)
+		result.Pruned, pruneErr = dir.Prune(c.Context(), o.keep)
 	}
 	if o.verify {
-		result.Damaged, verifyErr = dir.FindDamagedSnapshots(removed)
+		result.Damaged, verifyErr = dir.FindDamagedSnapshots(c.Context(), removed)
 	}
 	err = cli.PrintResult(c, o.asJSON, result, printIncrementalResult)
 	return errors.Join(err, o.warnAndCheckComplete(c, result.Summary), pruneErr, verifyErr, reportDamage(c.ErrOrStderr(), result.Damaged))
@@ -227,23 +268,12 @@ func (o *backupOptions) removeDamagedBlobs(ctx context.Context, dir *archive.Dir
 	return damaged, err
 }
 
-func (o *backupOptions) addSnapshot(ctx context.Context, dir *archive.Directory) (added archive.Added, err error) {
-	if !o.withBlobs {
-		err = o.receiveArchive(ctx, nil, func(stream *progressReader) (err error) {
-			added, err = dir.AddMetadata(stream, time.Now())
-			return err
-		})
-		return added, err
+func (o *backupOptions) addSnapshot(ctx context.Context, dir *archive.Directory) (archive.Added, error) {
+	fetch := func(ctx context.Context, known io.Reader) (io.ReadCloser, error) { return o.requestArchive(ctx, known) }
+	if o.withBlobs {
+		return dir.Add(ctx, fetch, time.Now())
 	}
-	known, err := dir.KnownBlobs()
-	if err != nil {
-		return added, err
-	}
-	err = o.receiveArchive(ctx, known, func(stream *progressReader) (err error) {
-		added, err = dir.Add(stream, time.Now())
-		return err
-	})
-	return added, err
+	return dir.AddMetadata(ctx, fetch, time.Now())
 }
 
 func printIncrementalResult(out io.Writer, r incrementalResult) error {

@@ -1,6 +1,7 @@
 // Package archivecmd has the commands that write and read archives: backup, restore and bundle.
 //
 //	temporary_file.go      a copy of a pipe, for archives that are read in any order
+//	store.go               opens a directory of incremental backups, on a disk or in a bucket
 //	backup.go              backup: to a file, standard output or a directory
 //	restore.go             restore of a whole backup
 //	restore_repository.go  restore --repo

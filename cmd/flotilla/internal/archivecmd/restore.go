@@ -2,6 +2,7 @@ package archivecmd
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -19,6 +20,7 @@ import (
 // restoreOptions holds the flags of the restore command.
 type restoreOptions struct {
 	cli.Remote
+	storeOptions
 	repos, tags                            []string
 	selection                              archive.Selection // of repos and tags
 	snapshot                               string
@@ -46,11 +48,12 @@ or after the restore. Otherwise enter them again; flotilla status names them.
 With --repo only the tags, manifests and blobs of the matching repositories are restored,
 and the mesh may be in use. --tag narrows that to some images, with their signatures.
 Nothing is deleted. A tag that now points to another image stays, unless you add
---overwrite-tags; an immutable tag always stays.`,
+--overwrite-tags; an immutable tag always stays.` + bucketHelp,
 		Args: cli.OneArgument("file"),
 		RunE: func(c *cobra.Command, args []string) error { return o.run(c, args[0]) },
 	}
 	o.AddFlags(c)
+	o.addStoreFlags(c)
 	cli.AddJSONFlag(c, &o.asJSON)
 	o.confirm.AddFlags(c, "restore; without this flag, the command only shows what it would do")
 	c.Flags().StringVar(&o.snapshot, "snapshot", "", "snapshot of a directory to restore (default: the newest)")
@@ -64,6 +67,9 @@ Nothing is deleted. A tag that now points to another image stays, unless you add
 func (o *restoreOptions) run(c *cobra.Command, name string) (err error) {
 	if err := o.parseSelection(); err != nil {
 		return err
+	}
+	if archive.IsBucketURL(name) {
+		return o.restoreSnapshot(c, name)
 	}
 	f := os.Stdin
 	if name != standardStream {
@@ -123,8 +129,12 @@ func (o *restoreOptions) restoreStdin(c *cobra.Command) error {
 	return o.confirmFullRestore(c, name, preview{Summary: summary})
 }
 
-func (o *restoreOptions) restoreSnapshot(c *cobra.Command, path string) error {
-	snapshot, err := archive.OpenSnapshot(path, o.snapshot)
+func (o *restoreOptions) restoreSnapshot(c *cobra.Command, location string) error {
+	store, err := o.openStore(c, location)
+	if err != nil {
+		return err
+	}
+	snapshot, err := archive.OpenSnapshot(c.Context(), store, o.snapshot)
 	if err != nil {
 		return err
 	}
@@ -135,11 +145,11 @@ func (o *restoreOptions) restoreSnapshot(c *cobra.Command, path string) error {
 	if len(o.repos) > 0 {
 		return o.restoreRepositoriesFromSnapshot(c, name, snapshot)
 	}
-	if err := snapshot.FindGaps(); err != nil {
+	if err := snapshot.FindGaps(c.Context()); err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	if !snapshot.Summary.IsComplete() || snapshot.Summary.ImagesTotal > 0 {
-		if whole := snapshot.FindOtherWhole(); whole != "" {
+		if whole := snapshot.FindOtherWhole(c.Context()); whole != "" {
 			cli.Warnf(c, "%s cannot restore every image; the newest that can is --snapshot %s", name, whole)
 		}
 	}
@@ -149,13 +159,15 @@ func (o *restoreOptions) restoreSnapshot(c *cobra.Command, path string) error {
 	if err := o.confirmFullRestore(c, name, preview{Summary: snapshot.Summary, Snapshot: snapshot.Name}); err != nil {
 		return err
 	}
+	ctx, cancel := context.WithCancel(c.Context())
 	stream, w := io.Pipe()
 	written := make(chan struct{})
 	go func() {
 		defer close(written)
-		w.CloseWithError(snapshot.WriteArchive(w))
+		w.CloseWithError(snapshot.WriteArchive(ctx, w))
 	}()
 	defer func() {
+		cancel()
 		_ = stream.Close()
 		<-written
 	}()

@@ -66,7 +66,7 @@ func (o *restoreOptions) restoreRepositoryFromFile(c *cobra.Command, name string
 func (o *restoreOptions) restoreRepositoriesFromSnapshot(c *cobra.Command, name string, snapshot *archive.Snapshot) error {
 	plans, err := o.planRepositories(c, snapshot, snapshot.Summary)
 	if _, isLacking := errors.AsType[*archive.NotInBackupError](err); isLacking {
-		if other := snapshot.FindOtherWith(o.selection); other != "" {
+		if other := snapshot.FindOtherWith(c.Context(), o.selection); other != "" {
 			return fmt.Errorf("%s: %w; the newest snapshot that has it is --snapshot %s", name, err, other)
 		}
 		return fmt.Errorf("%s: %w; no other snapshot has all that you asked for", name, err)
@@ -75,7 +75,7 @@ func (o *restoreOptions) restoreRepositoriesFromSnapshot(c *cobra.Command, name 
 		return err
 	}
 	if idle := slices.DeleteFunc(slices.Clone(plans), createsTag); len(idle) > 0 {
-		if other, tags := snapshot.FindOtherWithMoreTags(o.selection, idle); other != "" {
+		if other, tags := snapshot.FindOtherWithMoreTags(c.Context(), o.selection, idle); other != "" {
 			cli.Warnf(c, "%s lacks %s that the mesh lacks too, such as %s; the newest snapshot with such tags is --snapshot %s",
 				name, cli.Pluralize(len(tags), "tag"), cli.QuoteIfUnprintable(strings.Join(tags[:min(len(tags), 3)], ", ")), other)
 		}

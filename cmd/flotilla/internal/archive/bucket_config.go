@@ -1,0 +1,120 @@
+package archive
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"net/url"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
+
+	"github.com/flotilla-registry/flotilla/api/progress"
+)
+
+const (
+	bucketScheme    = "s3://"
+	defaultEndpoint = "https://s3.amazonaws.com"
+	// maxAttempts is how often a request is sent after timeouts, broken connections and server errors.
+	maxAttempts = 5
+)
+
+// BucketOptions holds what NewBucketStore does not read from the AWS_* variables.
+type BucketOptions struct {
+	Transport http.RoundTripper
+	// MetadataTransport reaches the metadata service of an instance or a container. With nil, that is never asked.
+	MetadataTransport http.RoundTripper
+	// StallTimeout is how long a request may make no progress.
+	StallTimeout time.Duration
+	Warn         func(text string)
+}
+
+// IsBucketURL reports whether location is meant for NewBucketStore.
+func IsBucketURL(location string) bool { return strings.HasPrefix(location, bucketScheme) }
+
+// NewBucketStore returns the Store for s3://BUCKET/PREFIX. It sends no request.
+func NewBucketStore(location string, o BucketOptions) (Store, error) {
+	bucket, prefix, err := parseBucketURL(location)
+	if err != nil {
+		return nil, err
+	}
+	endpoint, err := readEndpoint()
+	if err != nil {
+		return nil, err
+	}
+	region := cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"))
+	provider, err := selectCredentials(region, o)
+	if err != nil {
+		return nil, err
+	}
+	client, err := minio.NewCore(endpoint.Host, &minio.Options{
+		Creds: credentials.New(provider), Secure: endpoint.Scheme == "https", Region: region,
+		Transport: stallGuard{o.Transport, o.StallTimeout}, MaxRetries: maxAttempts,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("AWS_ENDPOINT_URL: %w", err)
+	}
+	return &bucketStore{client: client, bucket: bucket, prefix: prefix, warn: o.Warn}, nil
+}
+
+// parseBucketURL returns a prefix that is "" or ends with a slash. Its error omits location, which may contain a key.
+func parseBucketURL(location string) (bucket, prefix string, _ error) {
+	bucket, prefix, _ = strings.Cut(strings.TrimPrefix(location, bucketScheme), "/")
+	prefix = strings.Trim(prefix, "/")
+	isValidPrefix := prefix == "" || (prefix != "." && fs.ValidPath(prefix) && !strings.Contains(prefix, "?"))
+	if s3utils.CheckValidBucketName(bucket) != nil || strings.Contains(bucket, ":") || !isValidPrefix {
+		return "", "", errors.New("a bucket's URL must be s3://BUCKET or s3://BUCKET/FOLDER; " +
+			"the server goes into AWS_ENDPOINT_URL, and the key into AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+	}
+	if prefix != "" {
+		prefix += "/"
+	}
+	return bucket, prefix, nil
+}
+
+func readEndpoint() (*url.URL, error) {
+	u, err := url.Parse(cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), defaultEndpoint))
+	if err != nil || (u.Scheme != "https" && u.Scheme != "http") || u.User != nil || strings.Trim(u.Path, "/") != "" {
+		return nil, errors.New("AWS_ENDPOINT_URL must be a URL without a path or a key, such as https://s3.example:9000")
+	}
+	return u, nil
+}
+
+// selectCredentials returns the first source of keys that is configured. If that source fails, no other is tried,
+// so that the error names the cause.
+func selectCredentials(region string, o BucketOptions) (credentials.Provider, error) {
+	hasID := os.Getenv("AWS_ACCESS_KEY_ID") != ""
+	hasSecret := os.Getenv("AWS_SECRET_ACCESS_KEY") != ""
+	switch {
+	case hasID != hasSecret:
+		return nil, errors.New("set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+	case hasID:
+		return &credentials.EnvAWS{}, nil
+	case os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE") != "": // with this variable, IAM asks only the token service
+		return &credentials.IAM{Endpoint: cmp.Or(os.Getenv("AWS_ENDPOINT_URL_STS"), os.Getenv("AWS_ENDPOINT_URL")), Region: region}, nil
+	case o.MetadataTransport != nil:
+		return &credentials.IAM{
+			Endpoint: strings.TrimSuffix(os.Getenv("AWS_EC2_METADATA_SERVICE_ENDPOINT"), "/"),
+			Client:   &http.Client{Transport: o.MetadataTransport, Timeout: o.StallTimeout},
+		}, nil
+	}
+	return nil, errors.New("there is no key for the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, " +
+		"or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, or add --s3-instance-role")
+}
+
+// stallGuard ends a request whose server keeps the connection open, but neither reads nor writes.
+type stallGuard struct {
+	next    http.RoundTripper
+	timeout time.Duration
+}
+
+// RoundTrip implements http.RoundTripper.
+func (g stallGuard) RoundTrip(req *http.Request) (*http.Response, error) {
+	return progress.Do(g.next.RoundTrip, req, progress.Options{Timeout: g.timeout})
+}

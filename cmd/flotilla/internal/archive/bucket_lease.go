@@ -1,0 +1,216 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	mathrand "math/rand/v2"
+	"path"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/node/lock"
+)
+
+const (
+	leaseRenewalInterval = 15 * time.Second
+	leaseTTL             = 2 * time.Minute // since the last renewal
+	leasePollInterval    = 2 * time.Second // and up to as much again, so that two waiting commands fall out of step
+	releaseTimeout       = 10 * time.Second
+)
+
+// bucketLease is the lock of a bucketStore. A command writes an object locksDir/OWNER.NUMBER, and has the lock if a
+// listing then shows none of another owner. It deletes those that have expired, and lists again.
+//
+// A renewal writes the next number, and succeeds if a listing then still shows the previous one. So either the holder
+// sees that its lock was taken, or the other command sees the renewal, whatever their clocks say.
+type bucketLease struct {
+	store        *bucketStore
+	owner        string
+	stopRenewals context.CancelFunc
+	renewals     sync.WaitGroup
+
+	mu        lock.Mutex
+	written   int       // the number of the newest object
+	confirmed string    // the object of the last successful renewal
+	renewedAt time.Time // when that renewal began
+}
+
+// lock waits until another command's lease ends or expires, and returns errLocked if it is renewed instead.
+func (s *bucketStore) lock(ctx context.Context) (storeLock, error) {
+	rivals := rivalLeases{}
+	for isFirst := true; ; isFirst = false {
+		lease := &bucketLease{store: s, owner: rand.Text()} // a new owner, so that a second attempt does not look like a renewal
+		isHeld, err := lease.tryAcquire(ctx, rivals)
+		if isHeld {
+			lease.startRenewals(ctx)
+			s.lease = lease
+			return lease, nil
+		}
+		cleanUpErr := lease.cleanUp(ctx)
+		if err := cmp.Or(err, cleanUpErr); err != nil {
+			return nil, err
+		}
+		if isFirst {
+			s.warn(fmt.Sprintf("%s is locked; waiting up to %v to see whether that backup still runs", s, leaseTTL))
+		}
+		if !backoff.Sleep(ctx, leasePollInterval+mathrand.N(leasePollInterval)) {
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+// rivalLeases records when a waiting command first saw each object of another lease.
+type rivalLeases map[string]time.Time
+
+// observe records the objects of a listing, and reports whether one renews a lease of an earlier listing.
+func (r rivalLeases) observe(objects map[string]time.Time) (isRenewed bool) {
+	isKnownOwner := map[string]bool{}
+	for name := range r {
+		isKnownOwner[parseLeaseOwner(name)] = true
+	}
+	for name := range objects {
+		if r[name].IsZero() {
+			r[name] = time.Now()
+			isRenewed = isRenewed || isKnownOwner[parseLeaseOwner(name)]
+		}
+	}
+	return isRenewed
+}
+
+func parseLeaseOwner(name string) string {
+	owner, _, _ := strings.Cut(strings.TrimPrefix(name, locksDir+"/"), ".")
+	return owner
+}
+
+func (l *bucketLease) tryAcquire(ctx context.Context, rivals rivalLeases) (isHeld bool, err error) {
+	l.renewedAt = time.Now()
+	l.confirmed, err = l.writeNextObject(ctx)
+	if err != nil {
+		return false, err
+	}
+	for range 2 { // the second listing follows the deletion of expired leases
+		objects, err := l.store.listLeaseObjects(ctx)
+		if err != nil {
+			return false, err
+		}
+		serverTime, isListed := objects[l.confirmed]
+		if !isListed {
+			return false, fmt.Errorf("%s cannot be locked, because its server does not list an object that it has just stored", l.store)
+		}
+		delete(objects, l.confirmed)
+		if len(objects) == 0 {
+			return true, nil
+		}
+		if rivals.observe(objects) {
+			return false, errLocked
+		}
+		for name, modified := range objects {
+			if max(serverTime.Sub(modified), time.Since(rivals[name])) <= leaseTTL {
+				return false, nil
+			}
+		}
+		for name := range objects {
+			if err := l.store.deleteObject(ctx, name); err != nil {
+				return false, err
+			}
+		}
+	}
+	return false, errLocked
+}
+
+func (l *bucketLease) writeNextObject(ctx context.Context) (name string, _ error) {
+	l.written++
+	name = fmt.Sprintf("%s/%s.%d", locksDir, l.owner, l.written)
+	return name, l.store.putObject(ctx, name, []byte("flotilla backup is writing to this directory\n"))
+}
+
+// listLeaseObjects returns when each object of a lease was written, by the server's clock.
+func (s *bucketStore) listLeaseObjects(ctx context.Context) (map[string]time.Time, error) {
+	objects := map[string]time.Time{}
+	for object, err := range s.listObjects(ctx, locksDir+"/") {
+		if err != nil {
+			return nil, err
+		}
+		if path.Dir(object.Key) == locksDir {
+			objects[object.Key] = object.LastModified
+		}
+	}
+	return objects, nil
+}
+
+func (l *bucketLease) startRenewals(ctx context.Context) {
+	ctx, l.stopRenewals = context.WithCancel(ctx)
+	l.renewals.Go(func() {
+		for backoff.Sleep(ctx, leaseRenewalInterval) {
+			if errors.Is(l.sync(ctx), errLeaseLost) { // the next commit or deletion reports it
+				return
+			}
+		}
+	})
+}
+
+var errLeaseLost = errors.New("the lock expired during an interruption, and another backup has taken it: repeat the command")
+
+// renewIfOlder renews the lease unless that was done within maxAge, and returns when it may expire.
+func (l *bucketLease) renewIfOlder(ctx context.Context, maxAge time.Duration) (expiry time.Time, _ error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	began := time.Now()
+	// The monotonic clock stops while the machine is suspended, and the wall clock can be set back.
+	if max(began.Sub(l.renewedAt), began.Round(0).Sub(l.renewedAt)) < maxAge {
+		return l.renewedAt.Add(leaseTTL), nil
+	}
+	name, err := l.writeNextObject(ctx)
+	if err != nil {
+		return expiry, err
+	}
+	objects, err := l.store.listLeaseObjects(ctx)
+	if err != nil {
+		return expiry, err
+	}
+	if _, isListed := objects[l.confirmed]; !isListed {
+		return expiry, fmt.Errorf("%s: %w", l.store, errLeaseLost)
+	}
+	_ = l.store.deleteObject(ctx, l.confirmed) // cleanUp tries again
+	l.confirmed = name
+	l.renewedAt = began
+	return began.Add(leaseTTL), nil
+}
+
+// prepare only warns, because a key that may not list uploads can still make backups.
+func (l *bucketLease) prepare(ctx context.Context) error {
+	if err := l.store.abortBrokenUploads(ctx); err != nil {
+		l.store.warn("the uploads of interrupted backups may still take up space: " + err.Error())
+	}
+	return nil
+}
+
+func (l *bucketLease) sync(ctx context.Context) error {
+	_, err := l.renewIfOlder(ctx, 0)
+	return err
+}
+
+func (l *bucketLease) release(ctx context.Context) error {
+	l.stopRenewals()
+	l.renewals.Wait()
+	return l.cleanUp(ctx)
+}
+
+// cleanUp aborts the store's upload and deletes the objects of this lease, also after ctx has ended.
+func (l *bucketLease) cleanUp(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
+	defer cancel()
+	l.store.abortUnfinished(ctx)
+	objects, err := l.store.listLeaseObjects(ctx)
+	for name := range objects {
+		if parseLeaseOwner(name) == l.owner {
+			err = cmp.Or(err, l.store.deleteObject(ctx, name))
+		}
+	}
+	return err
+}

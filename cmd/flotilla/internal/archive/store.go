@@ -1,0 +1,44 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+)
+
+// Store holds the files of a backup directory, on a file system or in a bucket. Names are relative to the
+// directory, and have slashes. Only the holder of the lock may call put and delete.
+type Store interface {
+	// String returns the path or the URL of the directory, for messages.
+	fmt.Stringer
+	// list yields everything below folder, which is "" or ends with a slash. It ends after an error.
+	list(ctx context.Context, folder string) iter.Seq2[storedFile, error]
+	// open returns the content and the size of a file, or fs.ErrNotExist.
+	open(ctx context.Context, name string) (io.ReadCloser, int64, error)
+	// put atomically creates or replaces a file with size bytes of content. It passes on the error of content.
+	put(ctx context.Context, name string, size int64, content io.Reader) error
+	// delete removes a file, or a folder whose files were deleted. It is no error if there is none.
+	delete(ctx context.Context, name string) error
+	// lock excludes other writers, or returns errLocked.
+	lock(ctx context.Context) (storeLock, error)
+}
+
+// storedFile is an entry of a listing. A name that ends with a slash is a folder; a store need not list those.
+type storedFile struct {
+	name string
+	size int64
+}
+
+// storeLock is the right to change a Store.
+type storeLock interface {
+	// prepare makes the store ready for put, and frees the space of writes that were interrupted.
+	prepare(ctx context.Context) error
+	// sync returns nil once all earlier changes are durable, and were made under this lock.
+	sync(ctx context.Context) error
+	// release also works after ctx has ended.
+	release(ctx context.Context) error
+}
+
+var errLocked = errors.New("another backup is writing")

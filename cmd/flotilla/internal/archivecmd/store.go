@@ -1,0 +1,66 @@
+package archivecmd
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/node"
+)
+
+// bucketHelp ends the help of the commands that take a directory of incremental backups.
+const bucketHelp = `
+
+The directory can be in a bucket: s3://BUCKET/FOLDER. Set AWS_ACCESS_KEY_ID and
+AWS_SECRET_ACCESS_KEY, and for a server other than Amazon's, AWS_ENDPOINT_URL.`
+
+// storeOptions holds the flags for a directory of incremental backups.
+type storeOptions struct {
+	usesInstanceRole bool
+	stallTimeout     time.Duration
+}
+
+func (o *storeOptions) addStoreFlags(c *cobra.Command) {
+	c.Flags().BoolVar(&o.usesInstanceRole, "s3-instance-role", false,
+		"without a key in the environment, get one from the metadata service of the instance or container")
+	cli.AddDurationFlag(c.Flags(), &o.stallTimeout, "s3-timeout", time.Minute,
+		"repeat a request to the bucket that makes no progress for this long")
+}
+
+// openStore returns the store for a path or an s3:// URL.
+func (o *storeOptions) openStore(c *cobra.Command, location string) (archive.Store, error) {
+	if !archive.IsBucketURL(location) {
+		return archive.NewDiskStore(location), nil
+	}
+	if o.stallTimeout <= 0 {
+		return nil, cli.NewUsageError(errors.New("--s3-timeout must be more than 0"))
+	}
+	tlsConfig := &tls.Config{}
+	if file := os.Getenv("AWS_CA_BUNDLE"); file != "" {
+		authorities, err := node.Authorities(file)
+		if err != nil {
+			return nil, cli.NewUsageError(fmt.Errorf("AWS_CA_BUNDLE: %w", err))
+		}
+		tlsConfig.RootCAs = authorities
+	}
+	options := archive.BucketOptions{
+		Transport:    &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: tlsConfig, DisableCompression: true},
+		StallTimeout: o.stallTimeout,
+		Warn:         func(text string) { cli.Warnf(c, "%s", text) },
+	}
+	if o.usesInstanceRole {
+		options.MetadataTransport = &http.Transport{} // through a proxy, the answer would be for the proxy's machine
+	}
+	store, err := archive.NewBucketStore(location, options)
+	if err != nil {
+		return nil, cli.NewUsageError(err)
+	}
+	return store, nil
+}
