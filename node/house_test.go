@@ -145,7 +145,7 @@ var (
 		"node/internal/survival":    {"api/admin"},
 		"node/internal/sealed":      {"api/admin", "api/oci", "api/settings", "metadata"},
 		"node/internal/quota":       {"api/admin", "api/lru", "api/oci", "api/settings", "metadata", "node/internal/upstreams"},
-		"node/internal/signing":     {"api/admin", "api/oci", "api/progress", "api/settings", "api/textfile", "metadata", "node/internal/upstreams"},
+		"node/internal/signing":     {"api/admin", "api/lru", "api/oci", "api/progress", "api/settings", "api/textfile", "metadata", "node/internal/upstreams"},
 		"node/internal/space":       {"api/admin", "metadata"},
 		"node/internal/deletion":    {"api/admin", "api/oci", "api/progress", "api/settings", "metadata"},
 		"node/internal/datadir":     {"mesh", "metadata", "node/durable", "node/filelock", "node/internal/failover", "node/trust"},

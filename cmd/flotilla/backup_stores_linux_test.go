@@ -157,7 +157,7 @@ func (b *backupBench) shellFails(script, want string) {
 func (b *backupBench) backUpUncounted() {
 	b.node.set(func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
 		if strings.HasSuffix(r.URL.Path, "/confirm") {
-			forward = http.NotFoundHandler()
+			r.URL.Path += "-is-unknown"
 		}
 		forward.ServeHTTP(w, r)
 	})

@@ -7,7 +7,6 @@
 //	keys.go      public keys and signature algorithms
 //	formats.go   cosign's formats, and what their signed bytes claim
 //	search.go    finds and reads the signed files of an image, within limits
-//	cache.go     the claims of large files, for the display
 //	report.go    who has signed an image; which existing tags fail; warnings
 //
 // Whoever may push can attach anything. So tags, subjects, media types and annotations only say where to look. The

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/lru"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -18,6 +19,7 @@ const (
 	maxRules        = 256 // each is matched against every tag that is set
 	maxPatterns     = 16  // of a rule's repositories, and of its tags
 	maxAttestations = 8   // of a rule
+	maxCachedFiles  = 1000
 	// maxClockSkew is how far the time of an attestation may lie in the future.
 	maxClockSkew = 10 * time.Minute
 )
@@ -117,11 +119,11 @@ func (s *signer) describe() string {
 type policy struct {
 	signers []*signer
 	rules   []rule
-	shown   *claimCache // for VerifyImage
+	shown   *lru.Cache[claimKey, []claim] // spares each view of an image the verification of its SBOM
 }
 
 func loadPolicy(from settings.Reader, log *slog.Logger) (p policy, err error) {
-	p.shown = new(claimCache)
+	p.shown = lru.New[claimKey, []claim](maxCachedFiles)
 	p.signers, err = settings.Compile(signerTable(log), from, func(row settings.Row[admin.Signer]) (*signer, error) { return compileSigner(row.Value) })
 	if err != nil {
 		return p, err

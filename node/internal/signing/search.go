@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/lru"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -55,7 +56,7 @@ type search struct {
 	image   digest.Digest
 
 	signers  []*signer
-	cache    *claimCache                     // may be nil
+	cache    *lru.Cache[claimKey, []claim]   // the claims of signers in large files; may be nil
 	isWanted func(predicateType string) bool // whether another claim of this type would help
 	isEnough func(claim) bool                // called with each claim; true ends the search
 
@@ -64,6 +65,12 @@ type search struct {
 	isDone      bool  // isEnough has returned true
 	isTruncated bool  // a limit has kept something from being read, and nothing newer of its type was verified
 	errUnread   error // the first failure to read something
+}
+
+// claimKey is all that the claims of given signers in an envelope depend on.
+type claimKey struct {
+	image, file digest.Digest
+	isBundle    bool
 }
 
 // candidate is a signed file in a search.
@@ -142,8 +149,12 @@ func (s *search) readFiles(ctx context.Context, files []*candidate, budget int64
 }
 
 func (s *search) verifyFile(ctx context.Context, f signedFile) ([]claim, error) {
-	if claims, isCached := s.cache.get(s.image, f); isCached {
-		return claims, nil
+	key := claimKey{s.image, f.digest, f.mediaType != envelopeType}
+	usesCache := s.cache != nil && f.size > smallFileSize && f.mediaType != simpleSigningType // that signature is not in its file
+	if usesCache {
+		if claims, isCached := s.cache.Get(key); isCached {
+			return claims, nil
+		}
 	}
 	if f.size > smallFileSize {
 		if err := s.limits.memory.Acquire(ctx, f.size); err != nil {
@@ -156,8 +167,8 @@ func (s *search) verifyFile(ctx context.Context, f signedFile) ([]claim, error) 
 		return nil, err
 	}
 	claims := f.verify(ctx, content, s.image, s.signers)
-	if ctx.Err() == nil { // otherwise some signers may not have been tried
-		s.cache.put(s.image, f, claims)
+	if usesCache && ctx.Err() == nil { // otherwise some signers may not have been tried
+		s.cache.Put(key, claims)
 	}
 	return claims, nil
 }

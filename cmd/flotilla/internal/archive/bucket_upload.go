@@ -117,18 +117,34 @@ func (s *bucketStore) abortUnfinished(ctx context.Context) {
 
 // abortBrokenUploads frees the parts of interrupted backups, which no listing of objects shows. The caller holds the lock.
 func (s *bucketStore) abortBrokenUploads(ctx context.Context) error {
+	if err := s.abortUploadsBelow(ctx, blobsDir+"/"); err != nil {
+		return err
+	}
+	return s.abortUploadsBelow(ctx, snapshotsDir+"/")
+}
+
+// abortUploadsBelow descends folder by folder, because rclone's server lists nothing for the library's empty delimiter.
+func (s *bucketStore) abortUploadsBelow(ctx context.Context, folder string) error {
+	prefix := s.prefix + folder
 	for page := (minio.ListMultipartUploadsResult{IsTruncated: true}); page.IsTruncated; {
 		var err error
-		page, err = s.client.ListMultipartUploads(ctx, s.bucket, s.prefix, page.NextKeyMarker, page.NextUploadIDMarker, "", 1000)
+		page, err = s.client.ListMultipartUploads(ctx, s.bucket, prefix, page.NextKeyMarker, page.NextUploadIDMarker, "/", 1000)
 		if err != nil && minio.ToErrorResponse(err).Code != minio.NoSuchUpload { // rclone's answer for an empty list
-			return s.explainError("list the uploads of", "", err)
+			return s.explainError("list the uploads in", folder, err)
 		}
 		for _, upload := range page.Uploads {
-			if !strings.HasPrefix(upload.Key, s.prefix+blobsDir+"/") && !strings.HasPrefix(upload.Key, s.prefix+snapshotsDir+"/") {
-				continue // it may belong to another backup directory below this one
+			if !strings.HasPrefix(upload.Key, prefix) { // the lock covers no other upload, whatever the server lists
+				continue
 			}
 			if err := s.client.AbortMultipartUpload(ctx, s.bucket, upload.Key, upload.UploadID); err != nil {
-				return s.explainError("abort an upload in", "", err)
+				return s.explainError("abort an upload in", folder, err)
+			}
+		}
+		for _, common := range page.CommonPrefixes {
+			if child, isBelow := strings.CutPrefix(common.Prefix, prefix); isBelow && child != "" {
+				if err := s.abortUploadsBelow(ctx, folder+child); err != nil {
+					return err
+				}
 			}
 		}
 	}
