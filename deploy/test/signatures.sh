@@ -69,6 +69,22 @@ accepts_key() {
   say "signs and attests in both formats" >"$work/summary"
 }
 
+# accepts_sbom: a CycloneDX document of 17 MB meets "within" by its own time, also after an older one.
+accepts_sbom() {
+  local is_bundle when
+  for is_bundle in true false; do
+    push_index "sboms/app-$is_bundle"
+    for when in '8 days ago' now; do
+      refused 'needs an attestation' tag "$image" stable
+      jq -n --arg time "$(date -u -d "$when" +%FT%TZ)" \
+        '{bomFormat: "CycloneDX", metadata: {timestamp: $time}, components: [range(17000) | {name: ("x" * 1000)}]}' >sbom.json
+      run_cosign attest scanner --type cyclonedx --predicate sbom.json
+    done
+    manage tag "$image" stable
+  done
+  say "17 MB in both formats" >"$work/summary"
+}
+
 # make_key NAME FLAGS...: makes a key pair with openssl genpkey.
 make_key() {
   openssl genpkey -quiet -out "$1.pem" "${@:2}"
@@ -93,6 +109,7 @@ signers:
   - {name: others, keysFrom: {file: others.pub}}
 require:
   - {repositories: ["pos/**"], tags: [stable], signedBy: release, attested: [{by: scanner, type: "$scan", within: 7d}]}
+  - {repositories: ["sboms/**"], tags: [stable], attested: [{by: scanner, type: "https://cyclonedx.org/bom", within: 7d}]}
   - repositories: ["keys/**"]
     tags: [stable]
     signedBy: others
@@ -101,6 +118,7 @@ EOF
 manage apply -f mesh.yaml >/dev/null
 try bundles releases true
 try tags releases false
+try sbom accepts_sbom
 for name in p384 p521 rsa; do try "$name" accepts_key "$name"; done
 manage verify | tail -n 1
 mesh_stop
