@@ -80,40 +80,6 @@ func TestAddressChanges(t *testing.T) {
 	})
 }
 
-// TestAddressChangesWithoutRoute: on a network without a gateway the node takes the machine's
-// new address, and not an old one that is left meanwhile.
-func TestAddressChangesWithoutRoute(t *testing.T) {
-	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
-		old, bridge, next := net.ParseIP("192.0.2.1"), net.ParseIP("198.51.100.1"), net.ParseIP("203.0.113.1")
-		looks := [][]net.IP{{old}, {old, bridge}, {bridge}, {bridge, next}}
-		member := newCluster(t, 1).nodes[0]
-		n := &Node{trust: member.trust, catalog: member.catalog, peerAddr: "192.0.2.1:5001", fatal: make(chan error, 1)}
-		n.cfg = Config{Quick: true, PeerListen: "0.0.0.0:5001", Network: network.New(routedStack{
-			localAddrFor: func(context.Context, string) net.IP { return nil },
-			localAddrs: func() []net.IP {
-				now := looks[0]
-				looks = looks[min(1, len(looks)-1):]
-				return now
-			},
-		})}
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		defer cancel()
-		n.watchAddress(ctx)
-		if len(n.fatal) == 0 || !errors.As(<-n.fatal, &n.cfg.addressChange) {
-			t.Fatal("the node stays at its old address")
-		}
-		if host, guess := n.cfg.chooseAdvertiseHost(ctx); host != next.String() || !guess {
-			t.Errorf("it starts again at %s; a guess, which a route may correct: %v", host, guess)
-		}
-		n.peerAddr, n.isAddrGuessed, looks = "203.0.113.1:5001", true, [][]net.IP{{bridge, next, old}}
-		n.watchAddress(ctx)
-		if len(n.fatal) == 0 || !errors.As(<-n.fatal, &n.cfg.addressChange) || n.cfg.addressChange.to != old.String() {
-			t.Errorf("the old address is back, and the node is at %s", n.cfg.addressChange.to)
-		}
-	})
-}
-
 func TestCheckLoopback(t *testing.T) {
 	t.Parallel()
 	here := metadata.Member{ID: "1", Address: "127.0.0.1:5001"}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/address"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
@@ -120,12 +121,12 @@ type Config struct {
 	// Network listens and dials for the node. The zero value is the machine's network.
 	Network network.Network
 
-	sizes         parsedSizes         // the sizes and rates, parsed
-	addressChange addressChangedError // set when Run restarts the node with a new address
-	isRecoveryDue bool                // set when Run restarts the node that was chosen to recover the mesh
-	aloneTimeout  time.Duration       // metadata.Timing.Alone, for tests
-	passwordCost  int                 // bcrypt cost of new passwords, for tests; zero selects the default
-	scrubDelay    time.Duration       // replaces firstScrubDelay, for tests
+	sizes         parsedSizes          // the sizes and rates, parsed
+	addressChange address.ChangedError // set when Run restarts the node with a new address
+	isRecoveryDue bool                 // set when Run restarts the node that was chosen to recover the mesh
+	aloneTimeout  time.Duration        // metadata.Timing.Alone, for tests
+	passwordCost  int                  // bcrypt cost of new passwords, for tests; zero selects the default
+	scrubDelay    time.Duration        // replaces firstScrubDelay, for tests
 
 	runtimePullDelay time.Duration // mirror.Config.RuntimePullDelay, for tests
 

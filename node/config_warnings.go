@@ -86,14 +86,17 @@ func checkZoneSpelling(zone string, known []string) error {
 	return nil
 }
 
-// readKnownZones returns the zones of the other nodes that gossip has saved in a data directory. The
-// file is only a hint, so errors are ignored.
+// readKnownZones returns the zones of the other nodes that gossip has saved in a data directory.
 func readKnownZones(dir string) (zones []string) {
-	var peers []mesh.Peer
-	b, _ := os.ReadFile(filepath.Join(dir, datadir.KnownPeersFile))
-	_ = json.Unmarshal(b, &peers)
-	for _, p := range peers {
+	for _, p := range readKnownPeers(dir) {
 		zones = append(zones, p.Zone)
 	}
 	return zones
+}
+
+// readKnownPeers returns the other nodes that gossip has saved in a data directory. The file is only a hint, so errors are ignored.
+func readKnownPeers(dir string) (peers []mesh.Peer) {
+	b, _ := os.ReadFile(filepath.Join(dir, datadir.KnownPeersFile))
+	_ = json.Unmarshal(b, &peers)
+	return peers
 }

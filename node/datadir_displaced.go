@@ -112,7 +112,7 @@ func (n *Node) membersToProbe(round int, remoteProbes *backoff.Schedule) (target
 func (n *Node) probeMemberAddress(ctx context.Context, m metadata.Member) (name string) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	tcp, err := n.cfg.Network.Dial(ctx, network.Peer, m.Address)
+	tcp, err := n.peerNetwork.Dial(ctx, network.Peer, m.Address)
 	if err != nil {
 		n.markForProbe(m.ID)
 		return ""
@@ -156,7 +156,7 @@ func (n *Node) handshakeForProbe(ctx context.Context, tcp net.Conn) (conn *tls.C
 func (n *Node) isMemberAtItsAddress(ctx context.Context, m metadata.Member) bool {
 	dialCtx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	tcp, err := n.cfg.Network.Dial(dialCtx, network.Peer, m.Address)
+	tcp, err := n.peerNetwork.Dial(dialCtx, network.Peer, m.Address)
 	if err != nil {
 		return false
 	}

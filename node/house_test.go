@@ -31,6 +31,7 @@ var (
 		"api/lru":      {},
 		"api/oci":      {},
 		"api/openapi":  {"api/admin", "api/oci", "api/sitelist"},
+		"api/outbound": {},
 		"api/peer":     {"api/progress", "api/oci"},
 		"api/progress": {},
 		"api/settings": {"api/oci", "api/textfile"},
@@ -115,7 +116,7 @@ var (
 			"api", "api/admin", "api/auth", "api/oci", "api/peer", "api/textfile", "api/web", "mesh", "mesh/upstream", "metadata",
 			"node/internal/block", "node/internal/broken", "node/internal/bundle", "node/internal/census",
 			"node/backoff", "node/disk", "node/durable", "node/filelock", "node/internal/backup", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
-			"node/internal/reach", "node/internal/tolerance", "node/internal/edge", "node/internal/fleet",
+			"node/internal/address", "node/internal/reach", "node/internal/tolerance", "node/internal/edge", "node/internal/fleet",
 			"node/internal/rejoin", "node/internal/failover", "node/internal/diagnostics",
 			"node/internal/quota", "node/internal/sealed", "node/internal/signing", "node/internal/space",
 			"node/internal/deletion", "node/internal/pulls", "node/internal/retention", "node/internal/running",
@@ -153,6 +154,7 @@ var (
 		"node/internal/running":     {"node/internal/cached", "api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/backoff", "node/internal/deletion", "node/mirror"},
 		"node/internal/rejoin":      {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/backoff"},
 		"node/internal/failover":    {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/durable"},
+		"node/internal/address":     {"mesh/gossip", "node/backoff", "node/durable"},
 		"node/internal/reach":       {"api/admin", "node/backoff"},
 		"node/internal/tolerance":   {"api/admin", "mesh/ring"},
 		"node/internal/upstreams":   {"api/admin", "api/oci", "api/settings", "api/sitelist", "api/textfile", "metadata", "node/internal/sealed"},
@@ -230,7 +232,9 @@ func packages(t *testing.T) []listed {
 }
 
 // isForAll reports whether the package stands in for a part of the standard library, so that any other may import it.
-func isForAll(pkg string) bool { return pkg == "node/lock" || pkg == "node/network" }
+func isForAll(pkg string) bool {
+	return pkg == "node/lock" || pkg == "node/network" || pkg == "api/outbound"
+}
 
 func TestImportsPointOneWay(t *testing.T) {
 	seen := map[string]bool{}
@@ -262,11 +266,11 @@ func TestImportsPointOneWay(t *testing.T) {
 
 // directNetworkUse finds the ways around a node's network.
 var directNetworkUse = regexp.MustCompile(
-	`\b(net\.(Listen(Packet|TCP|UDP)?\(|ListenConfig|Dial|Lookup|DefaultResolver|InterfaceAddrs)|tls\.(Dial|Listen)|http\.Default[CT])`)
+	`\b(net\.(Listen(Packet|TCP|UDP)?\(|ListenConfig|Dial|Lookup|DefaultResolver|InterfaceAddrs)|tls\.(Dial|Listen)|http\.(Default[CT]|Transport\{))`)
 
 // TestOneNetwork: a connection that bypasses package network has no common timeout, and tests cannot cut it.
 func TestOneNetwork(t *testing.T) {
-	exempt := regexp.MustCompile(`^(cmd/|deploy/|api/client$|node/network$)|test$`)
+	exempt := regexp.MustCompile(`^(cmd/|deploy/|api/client$|api/outbound$|node/network$)|test$`)
 	for _, p := range packages(t) {
 		if exempt.MatchString(strings.TrimPrefix(p.ImportPath, module+"/")) {
 			continue

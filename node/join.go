@@ -95,7 +95,7 @@ func (n *Node) announceSelf(ctx context.Context) error {
 		if n.catalog.IsReadOnly() { // the record is updated after the next writable start
 			return nil
 		}
-		if err := rejectUnreachableLoopback(n.selfMember(), n.catalog.Members()); err != nil && n.isAddrGuessed {
+		if err := rejectUnreachableLoopback(n.selfMember(), n.catalog.Members()); err != nil && n.address.IsGuess() {
 			return fmt.Errorf("this machine has no network yet: %w", err)
 		}
 		err := n.catalog.Join(ctx, n.selfMember())

@@ -13,7 +13,7 @@ func (n *Node) openMetricsPort() (err error) {
 	if n.cfg.MetricsListen == "" {
 		return nil
 	}
-	n.metricsLn, err = port.Listen(n.cfg.Network, "metrics-listen", n.cfg.MetricsListen)
+	n.metricsLn, err = port.Listen(n.cfg.Network, "metrics-listen", n.address.ResolveListen(n.cfg.MetricsListen))
 	return err
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/internal/address"
 	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
@@ -43,6 +44,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/space"
 	"github.com/flotilla-registry/flotilla/node/internal/webhook"
 	"github.com/flotilla-registry/flotilla/node/mirror"
+	"github.com/flotilla-registry/flotilla/node/network"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -105,15 +107,16 @@ type Node struct {
 	openedCatalog atomic.Pointer[metadata.Catalog] // same as catalog, for callbacks of components that start earlier
 
 	// The peer port, and connections to other nodes.
-	peerPort      *trust.Port
-	peerServer    *http.Server
-	peerAddr      string         // host:port at which other nodes reach the peer port
-	isAddrGuessed bool           // the host of peerAddr did not come from a route
-	addrHints     sync.Map       // UUID -> peer address from the Raft log or a join response
-	links         *reach.Monitor // finds broken links, and routes the connections of dialer around them
-	dialer        *trust.Dialer
-	memberClient  *http.Client // for requests to members about blobs and garbage collection
-	joinClient    *http.Client // for the join protocol, which needs no membership
+	peerPort     *trust.Port
+	peerServer   *http.Server
+	peerAddr     string // host:port at which other nodes reach the peer port
+	address      *address.Tracker
+	peerNetwork  network.Network // dials a member's name at the address that gossip knows
+	addrHints    sync.Map        // UUID -> peer address from the Raft log or a join response
+	links        *reach.Monitor  // finds broken links, and routes the connections of dialer around them
+	dialer       *trust.Dialer
+	memberClient *http.Client // for requests to members about blobs and garbage collection
+	joinClient   *http.Client // for the join protocol, which needs no membership
 
 	// The public port.
 	publicLn     net.Listener
@@ -179,7 +182,7 @@ func Run(ctx context.Context, cfg Config) error {
 		if err == nil && ctx.Err() == nil && cfg.Managed { // only a drain ends a node in this way
 			return n.idleAfterDrain(ctx)
 		}
-		var moved addressChangedError
+		var moved address.ChangedError
 		if !errors.As(err, &moved) && !errors.Is(err, errWritableAgain) && !n.isRepairedAtStart(err) {
 			return err
 		}
@@ -391,8 +394,8 @@ func (n *Node) stopAfterFailure(err error) error {
 		n.stopOnce()
 		return nil
 	}
-	if moved := (addressChangedError{}); errors.As(err, &moved) {
-		n.log.Warn("the address of this machine has changed; restarting the node", "old", moved.from, "new", moved.to)
+	if moved := (address.ChangedError{}); errors.As(err, &moved) {
+		n.log.Warn("the address of this machine has changed; restarting the node", "old", moved.From, "new", moved.To)
 		n.shutdownTimeout = min(n.shutdownTimeout, failureShutdownTimeout) // most connections broke with the old address
 		n.stopOnce()
 		return err

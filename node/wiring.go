@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/inspect"
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/address"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/internal/sealed"
@@ -86,34 +88,33 @@ func (n *Node) openPorts(ctx context.Context) (err error) {
 			return fmt.Errorf("%w: %w", ErrConfig, err)
 		}
 	}
-	if n.publicLn, err = port.Listen(n.cfg.Network, "listen", n.cfg.Listen); err != nil {
+	n.address = n.chooseAddress(ctx)
+	if n.publicLn, err = port.Listen(n.cfg.Network, "listen", n.address.ResolveListen(n.cfg.Listen)); err != nil {
 		return err
 	}
 	if err = n.openMetricsPort(); err != nil {
 		return err
 	}
-	ln, err := port.Listen(n.cfg.Network, "peer-listen", n.cfg.PeerListen)
+	ln, err := port.Listen(n.cfg.Network, "peer-listen", n.address.ResolveListen(n.cfg.PeerListen))
 	if err != nil {
 		return err
 	}
 	n.peerPort = trust.NewPort(ln, n.trust, n.receiveDisplacementNotice, n.log)
 	_, peerPort, _ := net.SplitHostPort(ln.Addr().String())
-	host, guessed := n.cfg.chooseAdvertiseHost(ctx)
-	n.peerAddr = net.JoinHostPort(host, peerPort)
-	n.isAddrGuessed = guessed
+	n.peerAddr = net.JoinHostPort(n.address.Host(), peerPort)
+	n.peerNetwork = n.cfg.Network.WithKnownIPs(func(addr string) netip.Addr { return address.FindPeerIP(n.members.KnownPeers(), addr) })
 	n.links = n.openLinkMonitor()
-	n.dialer = &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Missed: n.markForProbe, Connect: n.links.Connect, Network: n.cfg.Network}
+	n.dialer = &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Missed: n.markForProbe, Connect: n.links.Connect, Network: n.peerNetwork}
 	n.memberClient, n.joinClient = n.dialer.Client(true), n.dialer.Client(false)
 	return nil
 }
 
 func (n *Node) openGossip(ctx context.Context) (*mesh.Members, error) {
-	host, _, _ := net.SplitHostPort(n.peerAddr)
 	m, err := mesh.Start(ctx, mesh.Config{
 		ID:        n.id(),
 		Meta:      n.gossipMeta(n.dataDir.CurrentState().Cluster),
-		Bind:      n.cfg.GossipListen,
-		Advertise: host,
+		Bind:      n.address.ResolveListen(n.cfg.GossipListen),
+		Advertise: n.address.IP().String(),
 		Keys:      n.trust.GossipKeys(),
 		Seeds:     n.cfg.Join,
 		StatePath: n.dataDir.Path(datadir.KnownPeersFile),

@@ -2,9 +2,11 @@ package node
 
 import (
 	"context"
+	"crypto/tls"
 	"net"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -28,19 +30,33 @@ func (n *Node) linksFeature() feature {
 // openLinkMonitor returns the monitor through which n.dialer opens its connections. The monitor
 // reaches relays with a dialer of its own, so that a tunnel never runs inside another.
 func (n *Node) openLinkMonitor() *reach.Monitor {
-	direct := &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Network: n.cfg.Network}
+	direct := &trust.Dialer{Trust: n.trust, Resolve: n.resolvePeerAddr, Network: n.peerNetwork}
 	return reach.New(reach.Config{
 		ID:      n.id(),
 		Resolve: n.resolvePeerAddr,
 		DialTCP: func(ctx context.Context, _, addr string) (net.Conn, error) {
-			return n.cfg.Network.Dial(ctx, network.Peer, addr)
+			return n.peerNetwork.Dial(ctx, network.Peer, addr)
 		},
 		DialHTTP: func(ctx context.Context, id string) (net.Conn, error) {
 			return direct.Dial(ctx, id, trust.ProtoHTTP, true)
 		},
+		Handshake: func(ctx context.Context, c net.Conn, size int) error {
+			_, err := n.trust.Handshake(ctx, tls.Client, c, listPaddedProtocols(size), func(trust.Identity, string) error { return nil })
+			return err
+		},
 		Timing: n.cfg.timing().links,
 		Log:    n.log,
 	})
+}
+
+// listPaddedProtocols returns the protocols of a probe, and enough unknown ones for a ClientHello of size bytes.
+func listPaddedProtocols(size int) []string {
+	const minHelloSize, maxNameLength = 1300, 255 // the key share of ML-KEM alone has 1,216 bytes
+	protocols := []string{trust.ProtoCall, trust.ProtoHTTP}
+	for missing := size - minHelloSize; missing > 0; missing -= maxNameLength {
+		protocols = append(protocols, strings.Repeat("-", min(missing, maxNameLength)))
+	}
+	return protocols
 }
 
 // runLinkMonitor supplies n.links with the state of Raft and gossip until ctx ends.

@@ -49,7 +49,8 @@ type Config struct {
 	// AllowPlaintext permits sending credentials over plain HTTP to another machine.
 	AllowPlaintext bool
 
-	// HTTPClient sends the requests. The default is http.DefaultClient.
+	// HTTPClient sends the requests. The default is http.DefaultClient. To get past a silent address or
+	// connection as quickly as the flotilla command does, use a client with a Transport of package api/outbound.
 	HTTPClient Doer
 
 	// Timeout is how long the node may show no progress on a request. The default is one minute. A

@@ -50,10 +50,11 @@ func NewClient(opts ClientOptions) (*http.Client, error) {
 	if checkHost == nil {
 		checkHost = func(string) error { return nil }
 	}
-	transport := &http.Transport{
-		Proxy: http.ProxyFromEnvironment, DialContext: opts.Network.Dialer(network.External, checkHost), DisableKeepAlives: true,
-		TLSClientConfig: tlsConfig, TLSHandshakeTimeout: network.External.Timeout(), MaxResponseHeaderBytes: maxHeaderSize,
-	}
+	transport := opts.Network.NewTransport(network.External, tlsConfig)
+	transport.Dialer.CheckIP = checkHost
+	transport.Proxy = http.ProxyFromEnvironment
+	transport.DisableKeepAlives = true
+	transport.MaxResponseHeaderBytes = maxHeaderSize
 	return &http.Client{Transport: boundedTransport{transport, checkHost}, Timeout: requestTimeout, CheckRedirect: checkRedirect}, nil
 }
 

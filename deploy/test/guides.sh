@@ -175,6 +175,15 @@ holds() {
   run_block workstation "$lab/query" | jq -e "$1"
 }
 
+# check_silent_zone MACHINE...: while these machines drop all packets, a command with --ca reaches another address within 5 s.
+check_silent_zone() {
+  local name
+  for name; do on "$name" iptables -I INPUT -i eth0 -j DROP; done
+  say 'timeout 5 flotilla images' >"$lab/query"
+  await 60 run_block workstation "$lab/query" # the others may have to elect a leader first
+  for name; do on "$name" iptables -D INPUT -i eth0 -j DROP; done
+}
+
 guide_readme() {
   boot_machines workstation
   start_docker workstation
@@ -198,6 +207,7 @@ guide_datacenters() {
   run_page docs/guides/datacenters.md
   check_crontab oslo-1
   check_targets docs/guides/datacenters.md
+  check_silent_zone berlin-1 berlin-2
   local healthy='([.members[] | select(.state == "up").zone] | [length, (unique | length)]) == [6, 3] and all(.warnings[]?; .severity == "info")'
   await 120 holds "$healthy" status || { run_block workstation "$lab/query" && return 1; }
 }

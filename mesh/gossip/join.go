@@ -8,10 +8,10 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
-	"net/netip"
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -33,44 +33,54 @@ var (
 // Join contacts every IP address of addrs once, concurrently, and returns how many members answered.
 // If none did, the error gives the reason for each address.
 func (m *Members) Join(ctx context.Context, addrs []string) (int, error) {
-	var targets []netip.AddrPort
-	var failures []error
-	for _, addr := range addrs {
-		found, err := resolveHostPort(ctx, m.transport.network, addr)
-		if err != nil {
-			failures = append(failures, fmt.Errorf("join %s: %w: %w", addr, ErrNoSuchHost, err))
-		}
-		targets = append(targets, found...)
+	var tried sync.Map // netip.AddrPort -> true
+	outcomes := make([][]error, len(addrs))
+	var joining sync.WaitGroup
+	for i, addr := range addrs { // a silent lookup must not delay the other addresses
+		joining.Go(func() { outcomes[i] = m.joinHost(ctx, addr, &tried) })
 	}
-	targets = slices.DeleteFunc(targets, func(a netip.AddrPort) bool { return a.String() == m.selfAddr })
-	slices.SortFunc(targets, netip.AddrPort.Compare)
-	targets = slices.Compact(targets)
-	if len(targets) == 0 && len(failures) == 0 {
+	joining.Wait()
+	all := slices.Concat(outcomes...)
+	failures := slices.DeleteFunc(slices.Clone(all), func(err error) bool { return err == nil })
+	joined := len(all) - len(failures)
+	switch {
+	case len(all) == 0:
 		return 0, fmt.Errorf("join %s: %w", strings.Join(addrs, ", "), ErrOnlySelf)
-	}
-	results := make(chan error, len(targets)) // buffered, so that attempts can finish after ctx has ended
-	for _, a := range targets {
-		if !m.goUnlessClosed(func() { results <- m.joinAddr(a.String()) }) {
-			return 0, errClosed
-		}
-	}
-	joined := 0
-	for range targets {
-		select {
-		case err := <-results:
-			if err == nil {
-				joined++
-			} else {
-				failures = append(failures, err)
-			}
-		case <-ctx.Done():
-			return joined, fmt.Errorf("join %s: %w", strings.Join(addrs, ", "), ctx.Err())
-		}
-	}
-	if joined > 0 {
+	case len(failures) > 0 && ctx.Err() != nil:
+		return joined, fmt.Errorf("join %s: %w", strings.Join(addrs, ", "), ctx.Err())
+	case joined > 0:
 		return joined, nil
 	}
 	return 0, errors.Join(failures...)
+}
+
+// joinHost contacts the IP addresses of addr that are not in tried yet, and returns the outcome for each.
+func (m *Members) joinHost(ctx context.Context, addr string, tried *sync.Map) (outcomes []error) {
+	targets, err := resolveHostPort(ctx, m.transport.network, addr)
+	if err != nil {
+		return []error{fmt.Errorf("join %s: %w: %w", addr, ErrNoSuchHost, err)}
+	}
+	results := make(chan error, len(targets)) // buffered, so that attempts can finish after ctx has ended
+	started := 0
+	for _, target := range targets {
+		_, wasTried := tried.LoadOrStore(target, true)
+		if wasTried || target.String() == m.selfAddr {
+			continue
+		}
+		if !m.goUnlessClosed(func() { results <- m.joinAddr(target.String()) }) {
+			return []error{errClosed}
+		}
+		started++
+	}
+	for range started {
+		select {
+		case err := <-results:
+			outcomes = append(outcomes, err)
+		case <-ctx.Done():
+			return append(outcomes, ctx.Err())
+		}
+	}
+	return outcomes
 }
 
 // goUnlessClosed runs f in a goroutine that Close waits for. After Close it does nothing and returns
@@ -195,7 +205,7 @@ func (m *Members) rejoinAddrs() []string {
 		case m.isLivePeer(e):
 			alone = false
 		case !foreign && e.Gossip != "" && (!isMember || m.isInRoster(id)):
-			addrs = append(addrs, e.Gossip)
+			addrs = append(addrs, e.listGossipAddrs()...)
 		}
 	}
 	missing := slices.ContainsFunc(m.roster, func(r RosterMember) bool {
@@ -206,6 +216,16 @@ func (m *Members) rejoinAddrs() []string {
 		addrs = append(addrs, m.seeds...)
 	}
 	return addrs
+}
+
+// listGossipAddrs returns the last gossip address of p, and its name if it announced one, which may lead to a newer address.
+func (p Peer) listGossipAddrs() []string {
+	host, _, _ := net.SplitHostPort(p.Addr)
+	_, port, _ := net.SplitHostPort(p.Gossip)
+	if host == "" || net.ParseIP(host) != nil {
+		return []string{p.Gossip}
+	}
+	return []string{p.Gossip, net.JoinHostPort(host, port)}
 }
 
 // triggerRejoin wakes rejoinLoop. The caller holds m.mu.

@@ -23,6 +23,9 @@ var ErrAdvertise = errors.New("other nodes cannot use this address")
 // is rejected before decryption.
 const packetLabel = "flotilla/1"
 
+// maxDatagramSize fits the smallest MTU of IPv6 and of common VPNs, 1,280 bytes, so gossip can report a link that drops more.
+const maxDatagramSize = 1200
+
 // startGossip opens the sockets and starts memberlist. ctx bounds DNS lookups, and lifetime bounds
 // all later dials.
 func (m *Members) startGossip(ctx, lifetime context.Context, cfg Config) error {
@@ -60,6 +63,7 @@ func (m *Members) createMemberlist(ctx context.Context, cfg Config, bind netip.A
 	conf.BindAddr, conf.BindPort = bind.String(), portOf(m.transport.tcp)
 	conf.AdvertiseAddr, conf.AdvertisePort = advertise.Addr().String(), int(advertise.Port())
 	conf.Label = packetLabel
+	conf.UDPBufferSize = maxDatagramSize
 	if conf.Keyring, err = newKeyring(cfg.Keys); err != nil {
 		return err
 	}
@@ -109,6 +113,8 @@ func resolveHostPort(ctx context.Context, on network.Network, hostport string) (
 	if strings.Contains(host, "%") { // the lookup would drop the IPv6 zone and yield a different address
 		return nil, fmt.Errorf("%s: link-local addresses with a zone do not work here", host)
 	}
+	ctx, cancel := context.WithTimeout(ctx, network.Gossip.Timeout())
+	defer cancel()
 	ips, err := on.Stack().LookupNetIP(ctx, "ip", host)
 	if err != nil {
 		return nil, err

@@ -213,6 +213,22 @@ func (m *Members) Peers() []Peer {
 	return peers
 }
 
+// KnownPeers returns the last announcements of the other nodes. Those of live nodes come first, and the rest may be from
+// before Start.
+func (m *Members) KnownPeers() []Peer {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var live, others []Peer
+	for _, id := range slices.Sorted(maps.Keys(m.entries)) {
+		if e := m.entries[id]; m.isLivePeer(e) {
+			live = append(live, e.Peer)
+		} else {
+			others = append(others, e.Peer)
+		}
+	}
+	return append(live, others...)
+}
+
 // Addr returns the last known address of a node's peer port, even if the node is down.
 func (m *Members) Addr(id string) (string, bool) {
 	m.mu.Lock()

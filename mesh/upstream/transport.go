@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/outbound"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
@@ -24,11 +25,6 @@ const (
 	// blobHeaderTimeout is longer because a virus scanner or a caching proxy reads a whole blob
 	// before it responds.
 	blobHeaderTimeout = 2 * time.Minute
-
-	// An HTTP/2 connection gets a ping after pingAfter without a frame, and is closed if no answer
-	// comes within pingTimeout. Otherwise all requests would keep using a dead connection.
-	pingAfter   = 15 * time.Second
-	pingTimeout = 10 * time.Second
 )
 
 type proxyFunc = func(*http.Request) (*url.URL, error)
@@ -41,10 +37,10 @@ type guardedTransport struct {
 	registryURL *url.URL
 	proxy       proxyFunc
 
-	direct   *http.Transport // for the registry itself
-	unshared *http.Transport // like direct, with HTTP/1.1; see withOwnConnection
-	guarded  *http.Transport // for all other hosts; checks each address before it connects
-	proxied  *http.Transport // for any host for which a proxy is configured
+	direct   *outbound.Transport // for the registry itself
+	unshared *outbound.Transport // like direct, with HTTP/1.1; see withOwnConnection
+	guarded  *outbound.Transport // for all other hosts; checks each address before it connects
+	proxied  *outbound.Transport // for any host for which a proxy is configured
 
 	borrowed http.RoundTripper // Config.Borrowed, or nil
 
@@ -63,20 +59,19 @@ func newGuardedTransport(on network.Network, registryURL *url.URL, ca []byte, pr
 	if ip, err := netip.ParseAddr(registryURL.Hostname()); err == nil {
 		n.registryClass.Store(int32(classifyIP(ip)))
 	}
-	dial := on.Dialer(network.External, nil)
-	n.direct = newTransport(config, func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := dial(ctx, network, address)
-		if err == nil {
-			n.registryClass.Store(int32(classifyHostPort(conn.RemoteAddr().String())))
-		}
-		return conn, err
-	})
-	n.unshared = newTransport(config, n.direct.DialContext)
+	n.direct = newTransport(on, config)
+	n.direct.WrapConn = func(conn net.Conn) net.Conn {
+		n.registryClass.Store(int32(classifyHostPort(conn.RemoteAddr().String())))
+		return conn
+	}
+	n.unshared = newTransport(on, config)
+	n.unshared.WrapConn = n.direct.WrapConn
 	n.unshared.ForceAttemptHTTP2 = false
 	n.unshared.MaxIdleConnsPerHost = maxRanges
 	n.unshared.MaxIdleConns = maxRanges
-	n.guarded = newTransport(config, on.Dialer(network.External, n.checkDialAddress))
-	n.proxied = newTransport(config, dial)
+	n.guarded = newTransport(on, config)
+	n.guarded.Dialer.CheckIP = n.checkDialAddress
+	n.proxied = newTransport(on, config)
 	n.proxied.Proxy = proxy
 	return n, nil
 }
@@ -98,27 +93,20 @@ func NewTLSConfig(ca []byte) (*tls.Config, error) {
 	return config, nil
 }
 
-type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
-
-func newTransport(config *tls.Config, dial dialFunc) *http.Transport {
-	return &http.Transport{
-		DialContext:            dial,
-		TLSClientConfig:        config.Clone(),
-		ForceAttemptHTTP2:      true,
-		DisableCompression:     true, // transparent decompression would hide the length and change the bytes
-		TLSHandshakeTimeout:    network.External.Timeout(),
-		HTTP2:                  &http.HTTP2Config{SendPingTimeout: pingAfter, PingTimeout: pingTimeout},
-		ExpectContinueTimeout:  time.Second,
-		IdleConnTimeout:        90 * time.Second,
-		MaxIdleConnsPerHost:    2 * maxRequests,
-		MaxIdleConns:           4 * maxRequests,
-		MaxResponseHeaderBytes: 1 << 20,
-	}
+func newTransport(on network.Network, config *tls.Config) *outbound.Transport {
+	t := on.NewTransport(network.External, config)
+	t.ForceAttemptHTTP2 = true
+	t.DisableCompression = true // transparent decompression would hide the length and change the bytes
+	t.ExpectContinueTimeout = time.Second
+	t.MaxIdleConnsPerHost = 2 * maxRequests
+	t.MaxIdleConns = 4 * maxRequests
+	t.MaxResponseHeaderBytes = 1 << 20
+	return t
 }
 
 // setReceiveWindow applies Config.ReceiveWindow before the first request.
 func (n *guardedTransport) setReceiveWindow(bytes int) {
-	for _, t := range []*http.Transport{n.direct, n.guarded, n.proxied} {
+	for _, t := range []*outbound.Transport{n.direct, n.guarded, n.proxied} {
 		t.HTTP2.MaxReceiveBufferPerStream = bytes
 	}
 }
@@ -169,8 +157,8 @@ func (n *guardedTransport) sendWithOptionalCert(req *http.Request, timeout time.
 	if isAuthenticated {
 		offer.certificate = n.clientCertificate
 	}
-	ctx, cancel := context.WithCancel(context.WithValue(req.Context(), certificateOfferKey{}, offer))
-	timer := time.AfterFunc(timeout, cancel)
+	ctx, cancel := context.WithCancelCause(context.WithValue(req.Context(), certificateOfferKey{}, offer))
+	timer := time.AfterFunc(timeout, func() { cancel(context.DeadlineExceeded) })
 	resp, err := n.roundTrip(req.WithContext(ctx))
 	if err != nil && ctx.Err() == nil {
 		err = offer.addLikelyCause(err)
@@ -183,10 +171,10 @@ func (n *guardedTransport) sendWithOptionalCert(req *http.Request, timeout time.
 		err = errHeaderTimeout
 	}
 	if err != nil {
-		cancel()
+		cancel(nil)
 		return nil, err
 	}
-	resp.Body = &slotBody{resp.Body, cancel}
+	resp.Body = &slotBody{resp.Body, func() { cancel(nil) }}
 	return resp, nil
 }
 

@@ -16,8 +16,9 @@ import (
 func TestDialerObeysItsCheck(t *testing.T) {
 	server := httptest.NewServer(http.NotFoundHandler())
 	defer server.Close()
-	dial := Network{}.Dialer(External, func(ip string) error { return fmt.Errorf("refused %s", ip) })
-	_, err := dial(t.Context(), "tcp", server.Listener.Addr().String())
+	transport := Network{}.NewTransport(External, nil)
+	transport.Dialer.CheckIP = func(ip string) error { return fmt.Errorf("refused %s", ip) }
+	_, err := transport.DialContext(t.Context(), "tcp", server.Listener.Addr().String())
 	if err == nil || !strings.Contains(err.Error(), "refused 127.0.0.1") {
 		t.Errorf("error %v", err)
 	}

@@ -3,15 +3,12 @@ package network
 import (
 	"context"
 	"net"
-	"net/netip"
-	"time"
+
+	"github.com/flotilla-registry/flotilla/api/outbound"
 )
 
-// routeLookupTimeout bounds SourceIP, whose target may be a DNS name.
-const routeLookupTimeout = 3 * time.Second
-
 // system is the Stack of the operating system.
-type system struct{}
+type system struct{ outbound.System }
 
 func (system) Listen(network, address string) (net.Listener, error) {
 	return net.Listen(network, address)
@@ -19,14 +16,6 @@ func (system) Listen(network, address string) (net.Listener, error) {
 
 func (system) ListenPacket(network, address string) (net.PacketConn, error) {
 	return net.ListenPacket(network, address)
-}
-
-func (system) DialWith(ctx context.Context, dialer *net.Dialer, network, address string) (net.Conn, error) {
-	return dialer.DialContext(ctx, network, address)
-}
-
-func (system) LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error) {
-	return net.DefaultResolver.LookupNetIP(ctx, network, host)
 }
 
 func (system) LocalIPs() (ips []net.IP) {
@@ -40,8 +29,7 @@ func (system) LocalIPs() (ips []net.IP) {
 }
 
 func (system) SourceIP(ctx context.Context, target string) net.IP {
-	dialer := net.Dialer{Timeout: routeLookupTimeout}
-	conn, err := dialer.DialContext(ctx, "udp", target)
+	conn, err := new(net.Dialer).DialContext(ctx, "udp", target)
 	if err != nil {
 		return nil
 	}

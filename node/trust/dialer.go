@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
@@ -112,39 +111,25 @@ func (d *Dialer) dialWith(ctx context.Context, connect func(context.Context, str
 // connection per transfer moves bulk data faster than multiplexed streams.
 func (d *Dialer) Client(strict bool) *http.Client {
 	batches := newBatchPool()
+	transport := d.Network.NewTransport(network.Peer, nil).Transport
+	transport.DialTLSContext = func(ctx context.Context, _, hostport string) (net.Conn, error) {
+		id, _, err := net.SplitHostPort(hostport)
+		if err != nil {
+			return nil, err
+		}
+		conn, err := d.Dial(ctx, id, ProtoHTTP, strict)
+		if err != nil {
+			return nil, err
+		}
+		return newBatchingConn(conn, batches), nil
+	}
+	transport.MaxIdleConnsPerHost = 256 // a handshake costs more than an idle connection
+	transport.ExpectContinueTimeout = 5 * time.Second
+	transport.WriteBufferSize = 64 << 10
+	transport.ReadBufferSize = 64 << 10
+	transport.DisableCompression = true
 	return &http.Client{
-		Transport: requestIDTransport{&http.Transport{
-			DialTLSContext: func(ctx context.Context, _, hostport string) (net.Conn, error) {
-				id, _, err := net.SplitHostPort(hostport)
-				if err != nil {
-					return nil, err
-				}
-				conn, err := d.Dial(ctx, id, ProtoHTTP, strict)
-				if err != nil {
-					return nil, err
-				}
-				return newBatchingConn(conn, batches), nil
-			},
-			MaxIdleConnsPerHost:   256, // a handshake costs more than an idle connection
-			IdleConnTimeout:       90 * time.Second,
-			ExpectContinueTimeout: 5 * time.Second,
-			WriteBufferSize:       64 << 10,
-			ReadBufferSize:        64 << 10,
-			DisableCompression:    true,
-		}},
+		Transport:     &peerTransport{template: transport},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-}
-
-// requestIDTransport forwards the context's request ID, so that a client request has the same ID in
-// the logs of all nodes.
-type requestIDTransport struct{ *http.Transport }
-
-// RoundTrip implements http.RoundTripper.
-func (t requestIDTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	if id := oci.RequestID(r.Context()); id != "" {
-		r = r.Clone(r.Context())
-		r.Header.Set(RequestHeader, id)
-	}
-	return t.Transport.RoundTrip(r)
 }

@@ -14,6 +14,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/outbound"
 )
 
 const (
@@ -83,7 +85,7 @@ func (e *statusError) Error() string {
 }
 
 func newSession(base *url.URL, conf *tls.Config) *session {
-	dialer := net.Dialer{Timeout: dialTimeout}
+	dialer := &outbound.Dialer{Stack: outbound.System{}, Timeout: dialTimeout}
 	return &session{base: base, tls: conf, dial: dialer.DialContext, conns: map[string]*bufferedConn{}, buf: make([]byte, bodyBuffer)}
 }
 

@@ -71,7 +71,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} cannot connect to {{ $value }} members in zone {{ $labels.to_zone }}, although they are up.'
-          description: '"flotilla status" names both ends of each broken link. Check routes and firewalls for the peer port.'
+          description: '"flotilla status" names both ends of each broken link. Check routes, firewalls and the MTU for the peer port.'
       - alert: FlotillaGoalNotMet
         # A node without a leader is cut off, and cannot tell which members are down.
         expr: min by (job) (flotilla_survival_goal_met and on (job, instance) flotilla_raft_has_leader == 1) == 0

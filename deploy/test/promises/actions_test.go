@@ -105,6 +105,7 @@ var actions = map[string]action{
 
 	"hold":              {run: (*world).holdTransfers},
 	"await-held":        {run: (*world).awaitHeldTransfer},
+	"silence":           {run: (*world).silenceLink},
 	"flow":              {run: (*world).releaseTransfers},
 	"kill":              {run: (*world).killPlace},
 	"crash":             {run: (*world).crashAfterAnswer},

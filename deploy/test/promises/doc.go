@@ -136,5 +136,6 @@
 //	world_test.go             starts the meshes, and waits until they have settled
 //	process_test.go           a node as a process
 //	link_test.go              links to the centre, the upstream and peer ports
+//	silence_test.go           links that drop all bytes
 //	hold_test.go              stops large blobs on links
 package promises

@@ -20,6 +20,8 @@ type link struct {
 
 	requestHold, responseHold atomic.Pointer[hold] // nil while all bytes pass
 
+	silence silence
+
 	mu      sync.Mutex
 	target  string          // address of the node; "" while the link is cut
 	current context.Context // ends when the target changes
@@ -86,14 +88,20 @@ func (l *link) relay(near net.Conn) {
 	if err != nil {
 		return
 	}
+	isLost := l.silence.watchConnection()
 	closeBoth := func() { _, _ = near.Close(), far.Close() }
 	defer closeBoth()
 	defer context.AfterFunc(ctx, closeBoth)()
+	nearEnded := make(chan struct{})
 	l.running.Go(func() {
+		defer close(nearEnded)
 		defer closeBoth()
-		_, _ = io.Copy(heldWriter{far, &l.requestHold}, near)
+		_, _ = io.Copy(heldWriter{lossyWriter{far, isLost}, &l.requestHold}, near)
 	})
-	_, _ = io.Copy(heldWriter{near, &l.responseHold}, far)
+	_, _ = io.Copy(heldWriter{lossyWriter{near, isLost}, &l.responseHold}, far)
+	if isLost() { // the client must not learn that the server has given up
+		<-nearEnded
+	}
 }
 
 // setTarget closes the connections to any other target.

@@ -24,6 +24,8 @@ func (w *world) cutLink(_ context.Context, s step) error {
 // heal restores all links, and brings back all nodes.
 func (w *world) heal(ctx context.Context, _ step) error {
 	clear(w.isCut)
+	w.link.silence.isActive.Store(false)
+	w.upstreamLink.silence.isActive.Store(false)
 	w.updateLinks()
 	return w.healCentre(ctx)
 }

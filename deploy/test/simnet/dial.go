@@ -69,7 +69,7 @@ func (n *Network) connect(ctx context.Context, to netip.AddrPort) (net.Conn, err
 	target := n.findBinding("tcp", to)
 	l := n.findLink(n.name, target.host)
 	err := sleep(ctx, 2*(n.latency()+time.Duration(l.delay.Load())))
-	for err == nil && l.isHeld.Load() {
+	for err == nil && (l.isHeld.Load() || n.isVacant(to.Addr())) {
 		err = sleep(ctx, redialInterval)
 	}
 	switch {

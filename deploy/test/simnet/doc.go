@@ -15,6 +15,9 @@
 // With FLOTILLA_TEST_SOCKETS=1, the same tests run on loopback sockets and the wall clock. Links can be cut, held and
 // delayed there too.
 //
+// SetAddresses makes a host a machine with addresses, routes and a resolver of its own. CheckSilence is the test that
+// every outgoing client must pass. Both need simulated time.
+//
 // # Rules inside Run
 //
 // The clock of testing/synctest moves only while every goroutine waits on a channel, a timer or this network.

@@ -7,9 +7,11 @@ import (
 
 // link is the state of the path between two hosts, in both directions.
 type link struct {
-	isCut  atomic.Bool
-	isHeld atomic.Bool
-	delay  atomic.Int64 // nanoseconds, one way
+	hosts         [2]string
+	maxPacketSize atomic.Int64 // bytes with headers; 0 if there is no limit
+	isCut         atomic.Bool
+	isHeld        atomic.Bool
+	delay         atomic.Int64 // nanoseconds, one way
 }
 
 func (f *fabric) findLink(a, b string) *link {
@@ -17,7 +19,7 @@ func (f *fabric) findLink(a, b string) *link {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.links[key] == nil {
-		f.links[key] = &link{}
+		f.links[key] = &link{hosts: key}
 	}
 	return f.links[key]
 }
@@ -42,11 +44,41 @@ func (n *Network) Delay(a, b string, oneWay time.Duration) {
 	n.findLink(a, b).delay.Store(int64(oneWay))
 }
 
-// Heal undoes Cut and Hold.
+// These are the sizes of packets over IPv4 and Ethernet, in bytes.
+const (
+	interfaceMTU  = 1500
+	tcpHeaderSize = 52
+	udpHeaderSize = 28
+)
+
+// LimitPacketSize drops larger packets between two hosts without telling the sender, as some VPNs do. A stream stops at
+// its first write that needs such a packet, until Heal.
+func (n *Network) LimitPacketSize(a, b string, bytes int) {
+	n.findLink(a, b).maxPacketSize.Store(int64(bytes))
+}
+
+func (l *link) isTooLarge(bytes int) bool {
+	limit := int(l.maxPacketSize.Load())
+	return limit > 0 && min(bytes, interfaceMTU) > limit
+}
+
+// DropConnections silences the open connections between two hosts for good, like a router that has lost its NAT state.
+// New connections work.
+func (n *Network) DropConnections(a, b string) {
+	l := n.findLink(a, b)
+	for _, c := range n.listConns() {
+		if c.link == l {
+			c.in.isDropped.Store(true)
+		}
+	}
+}
+
+// Heal undoes Cut, Hold and LimitPacketSize.
 func (n *Network) Heal(a, b string) {
 	l := n.findLink(a, b)
 	l.isCut.Store(false)
 	l.isHeld.Store(false)
+	l.maxPacketSize.Store(0)
 	for _, c := range n.listConns() {
 		c.in.update(func() {})
 	}

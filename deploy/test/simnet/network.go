@@ -22,6 +22,8 @@ type Network struct {
 	*fabric
 	name   string
 	client *http.Client
+
+	machine machine // guarded by fabric.mu
 }
 
 // fabric is the state that all hosts of a test share.
@@ -34,13 +36,15 @@ type fabric struct {
 	hosts    map[string]*Network
 	links    map[[2]string]*link // by the names of both hosts, sorted
 	bindings map[endpoint]binding
-	conns    map[*conn]bool // open ends of connections
+	conns    map[*conn]bool          // open ends of connections
+	names    map[string][]netip.Addr // the records of DNS
 	lastPort uint16
 }
 
 type endpoint struct {
 	protocol string // "tcp" or "udp"
 	addr     netip.AddrPort
+	machine  *Network // nil among the hosts that share loopback
 }
 
 // binding says which host listens at an endpoint.
@@ -54,7 +58,7 @@ const firstPort = 32768
 
 func newFabric(t testing.TB, isSimulated bool) *fabric {
 	return &fabric{
-		t: t, isSimulated: isSimulated,
+		t: t, isSimulated: isSimulated, names: map[string][]netip.Addr{},
 		hosts: map[string]*Network{}, links: map[[2]string]*link{}, bindings: map[endpoint]binding{}, conns: map[*conn]bool{},
 	}
 }
@@ -72,21 +76,6 @@ func (f *fabric) addHost(name string) *Network {
 	}
 	return f.hosts[name]
 }
-
-// LookupNetIP resolves IP addresses and "localhost". No other name exists, so a test cannot reach a real registry.
-func (n *Network) LookupNetIP(_ context.Context, _, host string) ([]netip.Addr, error) {
-	ip, err := resolveHost(host)
-	if err != nil {
-		return nil, err
-	}
-	return []netip.Addr{ip}, nil
-}
-
-// LocalIPs returns nothing, because a host has only loopback.
-func (n *Network) LocalIPs() []net.IP { return nil }
-
-// SourceIP returns nil, because a host has no route beyond loopback.
-func (n *Network) SourceIP(context.Context, string) net.IP { return nil }
 
 func resolveHost(host string) (netip.Addr, error) {
 	switch host {
@@ -124,9 +113,9 @@ func (n *Network) bind(protocol, address string, socket io.Closer) (endpoint, er
 	if addr.Port() == 0 {
 		addr = netip.AddrPortFrom(addr.Addr(), n.allocatePort())
 	}
-	at := endpoint{protocol, addr}
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	at := endpoint{protocol, addr, n.findMachine(netip.IPv6Loopback())}
 	if _, isBound := n.bindings[at]; isBound && n.isSimulated { // on sockets, the kernel has decided
 		return endpoint{}, &net.OpError{Op: "listen", Net: protocol, Err: os.NewSyscallError("bind", syscall.EADDRINUSE)}
 	}
@@ -147,12 +136,13 @@ func (f *fabric) allocatePort() uint16 {
 	return f.lastPort
 }
 
-// findBinding returns the socket that receives what is sent to addr, or the zero value.
-func (f *fabric) findBinding(protocol string, addr netip.AddrPort) binding {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+// findBinding returns the socket that receives what this host sends to addr, or the zero value.
+func (n *Network) findBinding(protocol string, addr netip.AddrPort) binding {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	machine := n.findMachine(addr.Addr())
 	for _, ip := range []netip.Addr{addr.Addr(), netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
-		if b, ok := f.bindings[endpoint{protocol, netip.AddrPortFrom(ip, addr.Port())}]; ok {
+		if b, ok := n.bindings[endpoint{protocol, netip.AddrPortFrom(ip, addr.Port()), machine}]; ok {
 			return b
 		}
 	}

@@ -21,7 +21,7 @@ func (n *Network) ListenPacket(network, address string) (net.PacketConn, error) 
 		_, err = n.bind("udp", socket.LocalAddr().String(), socket)
 		return linkedPacketConn{socket, n}, err
 	}
-	c := &packetConn{fabric: n.fabric, queue: make(chan packet, maxQueuedPackets), closed: make(chan struct{})}
+	c := &packetConn{host: n, queue: make(chan packet, maxQueuedPackets), closed: make(chan struct{})}
 	var err error
 	if c.at, err = n.bind("udp", address, c); err != nil {
 		return nil, err
@@ -42,7 +42,8 @@ func (c linkedPacketConn) WriteTo(p []byte, addr net.Addr) (int, error) {
 	}
 	target := c.host.findBinding("udp", to)
 	l := c.host.findLink(c.host.name, target.host)
-	if !to.Addr().IsLoopback() || l.isCut.Load() || l.isHeld.Load() {
+	isRouted := to.Addr().IsLoopback() || len(c.host.LocalIPs()) > 0
+	if !isRouted || l.isCut.Load() || l.isHeld.Load() || l.isTooLarge(len(p)+udpHeaderSize) {
 		return len(p), nil
 	}
 	p = bytes.Clone(p)
@@ -59,7 +60,7 @@ type packet struct {
 
 // packetConn is a UDP socket in memory.
 type packetConn struct {
-	fabric    *fabric
+	host      *Network
 	at        endpoint
 	queue     chan packet
 	closed    chan struct{}
@@ -68,7 +69,7 @@ type packetConn struct {
 
 // WriteTo takes ownership of p.
 func (c *packetConn) WriteTo(p []byte, addr net.Addr) (int, error) {
-	if receiver, ok := c.fabric.findBinding("udp", addr.(*net.UDPAddr).AddrPort()).socket.(*packetConn); ok {
+	if receiver, ok := c.host.findBinding("udp", addr.(*net.UDPAddr).AddrPort()).socket.(*packetConn); ok {
 		select {
 		case receiver.queue <- packet{p, c.LocalAddr()}:
 		default:
@@ -88,7 +89,7 @@ func (c *packetConn) ReadFrom(p []byte) (int, net.Addr, error) {
 
 func (c *packetConn) Close() error {
 	c.closeOnce.Do(func() {
-		c.fabric.unbind(c.at)
+		c.host.unbind(c.at)
 		close(c.closed)
 	})
 	return nil

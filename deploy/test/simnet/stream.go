@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -19,8 +20,9 @@ const relayWindow = 32 << 10
 
 // stream is one direction of a connection.
 type stream struct {
-	link    *link
-	isRelay bool
+	link      *link
+	isRelay   bool
+	isDropped atomic.Bool // nothing arrives any more
 
 	mu             sync.Mutex
 	changed        sync.Cond
@@ -32,6 +34,7 @@ type stream struct {
 	isWriterClosed bool
 	isBroken       bool // bytes were sent to a closed reader; as in TCP, only later writes fail
 	isReset        bool
+	hasLostPacket  bool // a write exceeded the link's packet size
 }
 
 // segment is a run of bytes that arrive together.
@@ -71,6 +74,12 @@ func (s *stream) awaitReaderClosed() {
 	}
 }
 
+// isStuck reports whether the stream waits for a packet that is too large for its link. The caller holds s.mu.
+func (s *stream) isStuck() bool { return s.hasLostPacket && s.link.maxPacketSize.Load() > 0 }
+
+// isSilent reports whether nothing arrives at present. The caller holds s.mu.
+func (s *stream) isSilent() bool { return s.link.isHeld.Load() || s.isDropped.Load() || s.isStuck() }
+
 func hasPassed(t time.Time) bool { return !t.IsZero() && !time.Now().Before(t) }
 
 func (s *stream) read(p []byte) (int, error) {
@@ -85,7 +94,7 @@ func (s *stream) read(p []byte) (int, error) {
 			return 0, os.ErrDeadlineExceeded
 		case s.isReset:
 			return 0, os.NewSyscallError("read", syscall.ECONNRESET)
-		case s.link.isHeld.Load():
+		case s.isSilent():
 		case len(s.segments) == 0 && s.isWriterClosed:
 			return 0, io.EOF
 		case len(s.segments) == 0:
@@ -120,7 +129,7 @@ func (s *stream) write(p []byte, latency time.Duration) (written int, err error)
 			return written, os.ErrDeadlineExceeded
 		case s.isReset, s.isBroken:
 			return written, os.NewSyscallError("write", syscall.EPIPE)
-		case s.isReaderClosed && !s.link.isHeld.Load():
+		case s.isReaderClosed && !s.isSilent():
 			s.isBroken = true
 			return len(p), nil
 		}
@@ -131,6 +140,7 @@ func (s *stream) write(p []byte, latency time.Duration) (written int, err error)
 		}
 		n := min(len(p)-written, limit-s.data.Len())
 		if n > 0 {
+			s.hasLostPacket = s.isStuck() || s.link.isTooLarge(n+tcpHeaderSize)
 			s.appendSegment(p[written:written+n], time.Now().Add(delay+latency))
 			written += n
 		}

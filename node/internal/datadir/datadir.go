@@ -55,6 +55,9 @@ const CatalogDir = "raft"
 // KnownPeersFile is the file of the data directory in which gossip remembers the other nodes.
 const KnownPeersFile = "peers.json"
 
+// AddressFile is the file of the data directory in which the node remembers its own address.
+const AddressFile = "address.json"
+
 // State is the content of node.json.
 type State struct {
 	ID      string         `json:"id"`

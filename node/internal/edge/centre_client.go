@@ -22,8 +22,13 @@ import (
 )
 
 const (
-	// responseTimeout is how long the centre has for its headers, beyond the wait of a poll.
+	// responseTimeout is the least time that the centre has for its headers.
 	responseTimeout = 20 * time.Second
+	// overdueTimeout is the time for the headers beyond the wait of a poll. With the longest wait and the first retry, a
+	// site replaces a dead connection within 70 seconds.
+	overdueTimeout = 15 * time.Second
+	// bodySilenceTimeout ends a body of which nothing more arrives.
+	bodySilenceTimeout = time.Minute
 	// bodyTimeout lets the largest list cross a link of 16 kbit/s.
 	bodyTimeout      = 10 * time.Minute
 	maxResponseBytes = 256 << 10 // of any response but a list
@@ -94,12 +99,14 @@ func (c *centreClient) call(ctx context.Context, method, path string, as credent
 	if err != nil {
 		return err
 	}
-	timer := time.AfterFunc(wait+responseTimeout, func() { cancel(errors.New("no response in time")) })
+	timeOut := func() { cancel(timeoutError{}) }
+	timer := time.AfterFunc(max(wait+overdueTimeout, responseTimeout), timeOut)
 	defer timer.Stop()
 	transport := c.connections.own.Load().transport
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
 		transport.CloseIdleConnections()
+		err = cmp.Or(context.Cause(ctx), err)
 		if wasSent.Load() {
 			return fmt.Errorf("%w: %w", errCut, err)
 		}
@@ -107,6 +114,10 @@ func (c *centreClient) call(ctx context.Context, method, path string, as credent
 	}
 	defer resp.Body.Close()
 	timer.Reset(bodyTimeout)
+	silence := time.AfterFunc(bodySilenceTimeout, timeOut)
+	defer silence.Stop()
+	watched := &watchedBody{ReadCloser: resp.Body, silence: silence}
+	resp.Body = watched
 	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusNoContent {
 		return readStatusError(resp)
 	}
@@ -116,7 +127,33 @@ func (c *centreClient) call(ctx context.Context, method, path string, as credent
 	if resp.StatusCode == http.StatusNoContent || read == nil {
 		return nil
 	}
-	return read(resp.Body)
+	err = read(resp.Body)
+	if err != nil && watched.err != nil {
+		return fmt.Errorf("%w: %w", errCut, cmp.Or(context.Cause(ctx), watched.err))
+	}
+	return err
+}
+
+// timeoutError cancels a request. It matches context.DeadlineExceeded, so that the transport closes the connection.
+type timeoutError struct{}
+
+func (timeoutError) Error() string { return "no response in time" }
+func (timeoutError) Unwrap() error { return context.DeadlineExceeded }
+
+// watchedBody restarts a timer for each read.
+type watchedBody struct {
+	io.ReadCloser
+	silence *time.Timer
+	err     error // why the body ended early
+}
+
+func (b *watchedBody) Read(p []byte) (int, error) {
+	b.silence.Reset(bodySilenceTimeout)
+	n, err := b.ReadCloser.Read(p)
+	if err != io.EOF {
+		b.err = cmp.Or(b.err, err)
+	}
+	return n, err
 }
 
 func (c *centreClient) newRequest(ctx context.Context, method, path string, as credentials, body any) (*http.Request, error) {

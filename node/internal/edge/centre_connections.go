@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/outbound"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
@@ -53,12 +54,16 @@ func newCentreConnections(on network.Network, ca []byte) *centreConnections {
 }
 
 func (c *centreConnections) newPool() *connectionPool {
-	p := &connectionPool{network: c.network, bytes: &c.bytes, open: map[*pooledConn]bool{}}
-	p.transport = &http.Transport{
-		Proxy: http.ProxyFromEnvironment, TLSClientConfig: c.tls.Clone(), ForceAttemptHTTP2: true,
-		TLSHandshakeTimeout: network.Centre.Timeout(), IdleConnTimeout: 30 * time.Second, MaxResponseHeaderBytes: 64 << 10, DialContext: p.dial,
-		HTTP2: &http.HTTP2Config{MaxEncoderHeaderTableSize: sitelist.HeaderTableSize},
-	}
+	p := &connectionPool{bytes: &c.bytes, open: map[*pooledConn]bool{}}
+	p.transport = c.network.NewTransport(network.Centre, c.tls)
+	p.transport.Proxy = http.ProxyFromEnvironment
+	p.transport.ForceAttemptHTTP2 = true
+	p.transport.IdleConnTimeout = 30 * time.Second
+	p.transport.MaxResponseHeaderBytes = 64 << 10
+	p.transport.HTTP2.MaxEncoderHeaderTableSize = sitelist.HeaderTableSize
+	p.transport.WrapConn = p.add
+	p.transport.DialContext = p.refuseOnceLent(p.transport.DialContext)
+	p.transport.DialTLSContext = p.refuseOnceLent(p.transport.DialTLSContext)
 	return p
 }
 
@@ -96,8 +101,7 @@ func (c *centreConnections) close() {
 
 // connectionPool is a transport with its connections. Once it is lent, it opens no more.
 type connectionPool struct {
-	network   network.Network
-	transport *http.Transport
+	transport *outbound.Transport
 	bytes     *atomic.Int64 // counts both directions until the pool is lent
 	isLent    atomic.Bool
 
@@ -105,19 +109,23 @@ type connectionPool struct {
 	open map[*pooledConn]bool
 }
 
-func (p *connectionPool) dial(ctx context.Context, _, address string) (net.Conn, error) {
-	if p.isLent.Load() {
-		return nil, errNoLentConnection
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+func (p *connectionPool) refuseOnceLent(dial dialFunc) dialFunc {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		if p.isLent.Load() {
+			return nil, errNoLentConnection
+		}
+		return dial(ctx, network, address)
 	}
-	raw, err := p.network.Dial(ctx, network.Centre, address)
-	if err != nil {
-		return nil, err
-	}
+}
+
+func (p *connectionPool) add(raw net.Conn) net.Conn {
 	conn := &pooledConn{raw, p}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.open[conn] = true
-	return conn, nil
+	return conn
 }
 
 func (p *connectionPool) listOpen() (conns []*pooledConn) {

@@ -118,6 +118,9 @@ func (p *poller) pollOnce(ctx context.Context) time.Duration {
 	switch {
 	case errors.Is(err, errCut) && wait > 0: // no failure yet, since the centre may be there
 		p.tuner.recordCut()
+		if time.Since(began) >= overdueTimeout { // that was pause enough, whatever failed before
+			p.retries = retryDelays{}
+		}
 		p.isBroken = true
 		return p.retries.next(maxRetryDelay)
 	case err != nil:

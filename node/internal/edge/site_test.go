@@ -41,6 +41,7 @@ type testSite struct {
 	*testMesh
 	site   *Site
 	stop   func()
+	second time.Duration // SiteConfig.Second
 	server *httptest.Server
 
 	images     sync.Map // testImage by digest: what the centre has
@@ -59,7 +60,7 @@ type testSite struct {
 }
 
 func newTestSite(t *testing.T) *testSite {
-	s := &testSite{testMesh: newTestMesh(t)}
+	s := &testSite{testMesh: newTestMesh(t), second: testSecond}
 	s.list = s.newList()
 	s.server = simnet.Of(t).NewServer(s)
 	s.server.EnableHTTP2, s.server.Config.ErrorLog = true, log.New(io.Discard, "", 0)
@@ -85,7 +86,7 @@ func (s *testSite) start() {
 		},
 		Applier: s.Applier, Mirror: s, Disk: func() Disk { return Disk{} }, Log: s.cfg.Log,
 		NewCopier: func(limits mirror.ListLimits) (CentreCopier, error) { return &fakeCopier{s: s, limits: limits}, nil },
-		Now:       func() time.Time { return s.now().Add(time.Duration(s.localAhead.Load())) }, Second: testSecond,
+		Now:       func() time.Time { return s.now().Add(time.Duration(s.localAhead.Load())) }, Second: s.second,
 	})
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup

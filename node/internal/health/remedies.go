@@ -9,7 +9,8 @@ const failoverRemedy = "start or reconnect the voters that are down; " +
 func (k Kind) Remedy() string {
 	switch k.Code {
 	case LinkBroken, Isolated:
-		return "open the peer and gossip ports, by default 5001/tcp and 5002/tcp and udp, between all members in both directions"
+		return "open the peer and gossip ports, by default 5001/tcp and 5002/tcp and udp, between all members in both directions; " +
+			"if they are open and a VPN drops large packets, lower the MTU of the machines, or clamp the TCP MSS at its gateway"
 	case MetadataResync, BlobsUncounted, BlobsShort, BlobsInOneZone:
 		return "wait, as this ends by itself; if it stays, look for members that are down or full with flotilla status"
 	case RecoveryLoss:

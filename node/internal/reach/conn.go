@@ -26,12 +26,16 @@ type conn struct {
 func (m *Monitor) Connect(ctx context.Context, id, addr string) (net.Conn, error) {
 	m.mu.Lock()
 	l := m.links[id]
+	isHopeless := l != nil && l.dropsLargePackets && l.member.IsUp // probes find the link's return
 	m.mu.Unlock()
 	if l == nil {
 		return m.dialAddr(ctx, id, addr, m.cfg.Timing.Connect)
 	}
 	if c := m.connectThroughRelay(ctx, l, id); c != nil {
 		return c, nil
+	}
+	if isHopeless {
+		return nil, errHandshakeStalled
 	}
 	slow := time.AfterFunc(m.cfg.Timing.Stall, func() { m.suspect(l) })
 	c, err := m.dialAddr(ctx, id, addr, m.cfg.Timing.Connect)
@@ -97,7 +101,7 @@ func (m *Monitor) track(raw net.Conn, l *link, relay string) net.Conn {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.conns[c] = struct{}{}
-	if relay == "" {
+	if relay == "" && !l.dropsLargePackets {
 		m.markWorking(l)
 	}
 	return c
@@ -118,9 +122,12 @@ func (m *Monitor) flagStalledAndListObsolete() (obsolete []*conn) {
 		}
 		if since := c.waitingSince.Load(); since != 0 && isOlder(since, timing.Stall) && firstHop != nil && c.waitingSince.CompareAndSwap(since, 0) {
 			firstHop.isSuspect = firstHop.isSuspect || !firstHop.isBroken()
+			firstHop.needsHandshake = true
 		}
 		var isObsolete bool
 		switch {
+		case c.relay == "" && l.dropsLargePackets && l.isConfirmed: // its heartbeats would keep a leader that cannot replicate
+			isObsolete = true
 		case c.relay == "": // established connections survive a firewall that only blocks new ones
 			isObsolete = l.relay != "" && isOlder(l.heardAt.Load(), timing.Stall)
 		case firstHop == nil || firstHop.isBroken():

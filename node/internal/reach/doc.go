@@ -4,6 +4,7 @@
 //
 //	monitor.go  Monitor: the state of this node's links, and its loop
 //	probe.go    when a link is probed, and when it counts as broken
+//	handshake.go, segment_*.go  probes with packets of full size
 //	conn.go     opens connections, and watches them for missing responses
 //	relay.go    tunnels through a member that reaches both ends
 //	report.go   the compact form in which gossip carries a node's broken links and delays
@@ -13,7 +14,8 @@
 //	outliers.go decides which members are slow
 //
 // A link has a direction: it is broken if one member cannot open a TCP connection to the peer port
-// of another. Links are probed on suspicion, such as a request without a response, and otherwise in
+// of another, or a handshake stalls there.
+// Links are probed on suspicion, such as a request without a response, and otherwise in
 // a slow rotation over the zones.
 //
 // A failed probe does not tell a broken link from a dead node. So a link is published only once it

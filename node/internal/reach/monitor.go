@@ -21,8 +21,10 @@ type Config struct {
 	DialTCP func(ctx context.Context, id, addr string) (net.Conn, error)
 	// DialHTTP opens a direct, authenticated connection to the HTTP server of a member.
 	DialHTTP func(ctx context.Context, id string) (net.Conn, error)
-	Timing   Timing
-	Log      *slog.Logger
+	// Handshake runs a TLS handshake over c, whose first message has at least size bytes. The answer fills a packet of Ethernet.
+	Handshake func(ctx context.Context, c net.Conn, size int) error
+	Timing    Timing
+	Log       *slog.Logger
 }
 
 // Mesh is the current state of the mesh, as this node knows it.
@@ -51,7 +53,7 @@ type Timing struct {
 }
 
 // DefaultTiming finds a link that drops packets about ten seconds after it is used. The rotation
-// costs each node about 0.3 kbit/s between zones.
+// costs each node about 0.3 kbit/s between zones, and its handshakes about as much.
 func DefaultTiming() Timing {
 	return Timing{
 		Tick: time.Second, Stall: 2 * time.Second, Connect: 5 * time.Second,
@@ -103,6 +105,10 @@ type link struct {
 	isSuspect bool // a probe is due
 	isProbing bool
 	probedAt  time.Time // end of the last probe
+
+	needsHandshake    bool      // the next probe that may have a handshake should have one
+	handshakeAt       time.Time // end of the last probe with a handshake
+	dropsLargePackets bool      // the link is broken although it opens TCP connections
 
 	distance   time.Duration // shortest recent round trip of a probe
 	distanceAt time.Time     // when distance was measured
@@ -224,6 +230,7 @@ func (m *Monitor) updateLinks(self Member, members []Member) {
 			l = new(link)
 		case !o.IsUp && !l.isConfirmed: // the member is dead, rather than its link broken
 			l.brokenSince = time.Time{}
+			l.dropsLargePackets = false
 			l.relay = ""
 		case o.IsUp && !l.member.IsUp && l.isBroken():
 			l.isSuspect = true

@@ -63,7 +63,7 @@ func newTestMesh(t *testing.T, timing Timing, ids []string, withoutRelay ...stri
 		m.members = append(m.members, Member{ID: id, Zone: id[:1], IsVoter: true, HasWeight: true, IsUp: true})
 		dial := func(ctx context.Context, to, addr string) (net.Conn, error) { return m.dial(ctx, Link{id, to}, addr) }
 		m.monitors[id] = New(Config{
-			ID: id, Timing: timing, Log: slog.New(slog.DiscardHandler), DialTCP: dial,
+			ID: id, Timing: timing, Log: slog.New(slog.DiscardHandler), DialTCP: dial, Handshake: exchangeLargePackets,
 			Resolve:  func(id string) (string, bool) { addr, ok := m.addrs[id]; return addr, ok },
 			DialHTTP: func(ctx context.Context, to string) (net.Conn, error) { return dial(ctx, to, m.addrs[to]) },
 		})
@@ -345,4 +345,14 @@ func TestIdleProbesDoNotGrowWithTheMesh(t *testing.T) {
 	if len(zones) != 30 {
 		t.Errorf("the rotation covered %d zones", len(zones))
 	}
+}
+
+// exchangeLargePackets stands in for a TLS handshake.
+func exchangeLargePackets(ctx context.Context, c net.Conn, size int) error {
+	defer context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Now()) })()
+	if _, err := fmt.Fprintf(c, "GET /name?%0*d HTTP/1.0\r\n\r\n", size, 0); err != nil {
+		return err
+	}
+	_, err := c.Read(make([]byte, 1))
+	return err
 }

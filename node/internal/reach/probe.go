@@ -17,12 +17,16 @@ var errNoAddress = errors.New("no address is known")
 // probeLink tests the link and records the result. A working link counts as broken only after two failures,
 // the second with the timeout of a real connection, so that neither a restart nor congestion marks it as
 // broken.
-func (m *Monitor) probeLink(ctx context.Context, l *link, id string, wasBroken bool) {
+func (m *Monitor) probeLink(ctx context.Context, l *link, id string, wasBroken, withHandshake bool) {
+	probe := m.probeOnce
+	if withHandshake {
+		probe = m.probeWithHandshake
+	}
 	var err error
 	if !wasBroken {
-		if err = m.probeOnce(ctx, id, m.cfg.Timing.Stall); err != nil {
+		if err = probe(ctx, id, m.cfg.Timing.Stall); err != nil {
 			m.mu.Lock()
-			m.suspectZoneAndVoters(l.member.Zone)
+			m.suspectZoneAndVoters(l.member.Zone, errors.Is(err, errHandshakeStalled))
 			m.mu.Unlock()
 			select {
 			case <-ctx.Done():
@@ -31,7 +35,7 @@ func (m *Monitor) probeLink(ctx context.Context, l *link, id string, wasBroken b
 		}
 	}
 	if wasBroken || err != nil {
-		err = m.probeOnce(ctx, id, m.cfg.Timing.Connect)
+		err = probe(ctx, id, m.cfg.Timing.Connect)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -39,6 +43,11 @@ func (m *Monitor) probeLink(ctx context.Context, l *link, id string, wasBroken b
 	l.isProbing = false
 	l.isSuspect = false
 	l.probedAt = time.Now()
+	l.dropsLargePackets = errors.Is(err, errHandshakeStalled)
+	if withHandshake {
+		l.needsHandshake = false
+		l.handshakeAt = l.probedAt
+	}
 	switch {
 	case err == nil:
 		m.markWorking(l)
@@ -49,7 +58,7 @@ func (m *Monitor) probeLink(ctx context.Context, l *link, id string, wasBroken b
 	}
 }
 
-// probeOnce opens and closes a TCP connection. A TLS handshake would cost ten times the bytes.
+// probeOnce opens and closes a TCP connection. It costs a tenth of the bytes of probeWithHandshake.
 func (m *Monitor) probeOnce(ctx context.Context, id string, timeout time.Duration) error {
 	began := time.Now()
 	c, err := m.dialMember(ctx, id, timeout)
@@ -81,9 +90,12 @@ func (m *Monitor) markWorking(l *link) {
 
 // suspectZoneAndVoters schedules probes of the links that probably failed together with one to zone,
 // and of those that decide who should lead.
-func (m *Monitor) suspectZoneAndVoters(zone string) {
+func (m *Monitor) suspectZoneAndVoters(zone string, needsHandshake bool) {
 	for _, l := range m.links {
-		l.isSuspect = l.isSuspect || (!l.isBroken() && (l.member.Zone == zone || l.member.IsVoter))
+		if !l.isBroken() && (l.member.Zone == zone || l.member.IsVoter) {
+			l.isSuspect = true
+			l.needsHandshake = l.needsHandshake || needsHandshake
+		}
 	}
 }
 
@@ -97,11 +109,14 @@ func (m *Monitor) confirmBrokenLinks(mesh Mesh, now time.Time) {
 			continue
 		}
 		age := now.Sub(l.brokenSince)
-		l.isConfirmed = l.relay != "" || (id == mesh.Leader && mesh.LeaderSilence < age) || view.IsBehind(id) || age > m.cfg.Timing.Confirm ||
+		isHeard := l.dropsLargePackets && m.uptime()-l.heardAt.Load() < int64(m.cfg.Timing.Connect) // while the handshake stalled
+		l.isConfirmed = isHeard || (l.dropsLargePackets && view.IsBroken(id, m.cfg.ID)) ||
+			l.relay != "" || (id == mesh.Leader && mesh.LeaderSilence < age) || view.IsBehind(id) || age > m.cfg.Timing.Confirm ||
 			slices.ContainsFunc(mesh.Members, func(o Member) bool { return o.ID != m.cfg.ID && view.IsBroken(o.ID, id) })
 		if l.isConfirmed {
 			hasNew = true
-			m.cfg.Log.Warn("a member is up, but its peer port cannot be reached; check routes and firewalls", "member", id, "zone", l.member.Zone)
+			m.cfg.Log.Warn("a member is up, but its peer port cannot be reached; check routes, firewalls and the MTU",
+				"member", id, "zone", l.member.Zone, "small_packets_pass", l.dropsLargePackets)
 		}
 	}
 	if hasNew {
@@ -121,11 +136,13 @@ func (m *Monitor) suspectReportedLinks(self Member, old, view View) {
 		}
 		if view.IsBroken(from, self.ID) != author.isBroken() || (view.IsBehind(from) && self.IsVoter) {
 			author.isSuspect = true
+			author.needsHandshake = true
 		}
 		for to, l := range m.links {
 			isBroken := view.IsBroken(from, to)
 			if isBroken != old.IsBroken(from, to) && isBroken != l.isBroken() && (self.IsVoter || author.member.Zone == self.Zone || l.isBroken()) {
 				l.isSuspect = true
+				l.needsHandshake = true
 			}
 		}
 	}
@@ -138,6 +155,9 @@ func (m *Monitor) scheduleRoutineProbes(self Member, now time.Time) {
 	if now.After(m.nextRotation) {
 		m.nextRotation = now.Add(m.cfg.Timing.Rotation)
 		m.rotations++
+		if m.rotations%rotationsPerHandshake == 0 {
+			m.scheduleRoutineHandshake()
+		}
 		byZone := m.workingLinksByZone()
 		others := slices.DeleteFunc(slices.Sorted(maps.Keys(byZone)), func(zone string) bool { return zone == self.Zone })
 		for zone, links := range byZone {
@@ -179,10 +199,11 @@ func (m *Monitor) startProbes(ctx context.Context, now time.Time) {
 			continue
 		}
 		isBroken := l.isBroken()
-		if l.isSuspect && !l.isProbing && now.Sub(l.probedAt) >= m.cfg.Timing.Stall {
+		isHandshakeDue := !isBroken && l.needsHandshake && now.Sub(l.handshakeAt) >= minRotationsBetweenHandshakes*m.cfg.Timing.Rotation
+		if (l.isSuspect || isHandshakeDue) && !l.isProbing && now.Sub(l.probedAt) >= m.cfg.Timing.Stall {
 			l.isProbing = true
 			m.activeProbes++
-			m.tasks.Go(func() { m.probeLink(ctx, l, id, isBroken) })
+			m.tasks.Go(func() { m.probeLink(ctx, l, id, isBroken, isBroken || isHandshakeDue) })
 		}
 		if isBroken && l.relay == "" && !l.isSearching && now.After(l.nextSearch) {
 			l.isSearching = true

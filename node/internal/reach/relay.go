@@ -188,6 +188,9 @@ func (m *Monitor) searchRelay(ctx context.Context, l *link, id string, candidate
 				return
 			}
 			defer c.Close()
+			if m.shakeHands(ctx, c, 2*m.cfg.Timing.Connect) != nil {
+				return
+			}
 			cancel()
 			m.mu.Lock()
 			defer m.mu.Unlock()

@@ -67,7 +67,8 @@ func describeLinks(links []admin.BrokenLink) (warnings []Warning) {
 		} else if listNames(from) == listNames(to) {
 			problem = listNames(from) + " cannot connect to each other"
 		}
-		warnings = append(warnings, Warning{problem, problem + " on the peer port: check routes and firewalls; a member that reaches both, if there is one, relays the traffic"})
+		warnings = append(warnings, Warning{problem, problem + " on the peer port: check routes, firewalls and the MTU; " +
+			"a member that reaches both, if there is one, relays the traffic"})
 	}
 	if len(links) > 0 {
 		warnings = append(warnings, Warning{"more links are broken", fmt.Sprintf("broken links between further members: %d; see flotilla status --json", len(links))})

@@ -15,6 +15,7 @@ import (
 	"unicode"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/outbound"
 	"github.com/flotilla-registry/flotilla/mesh/upstream"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
@@ -29,7 +30,7 @@ const (
 type endpoint struct {
 	url, secret, secretHeader string
 	timeout                   time.Duration
-	transport                 *http.Transport
+	transport                 *outbound.Transport
 }
 
 // openEndpoint decrypts the URL and the secret of h. The caller must close the result.
@@ -42,16 +43,12 @@ func (s *Service) openEndpoint(h *hook) (*endpoint, error) {
 	if err != nil {
 		return nil, err
 	}
-	timeout := s.cfg.Timing.RequestTimeout
-	return &endpoint{url: target, secret: secret, secretHeader: h.SecretHeader, timeout: timeout, transport: &http.Transport{
-		Proxy:                  http.ProxyFromEnvironment,
-		DialContext:            s.cfg.Network.Dialer(network.External, upstream.CheckHost),
-		TLSClientConfig:        tlsConfig,
-		TLSHandshakeTimeout:    network.External.Timeout(),
-		DisableCompression:     true,
-		IdleConnTimeout:        90 * time.Second,
-		MaxResponseHeaderBytes: maxResponseSize,
-	}}, nil
+	transport := s.cfg.Network.NewTransport(network.External, tlsConfig)
+	transport.Dialer.CheckIP = upstream.CheckHost
+	transport.Proxy = http.ProxyFromEnvironment
+	transport.DisableCompression = true
+	transport.MaxResponseHeaderBytes = maxResponseSize
+	return &endpoint{url: target, secret: secret, secretHeader: h.SecretHeader, timeout: s.cfg.Timing.RequestTimeout, transport: transport}, nil
 }
 
 func (p *endpoint) close() { p.transport.CloseIdleConnections() }

@@ -9,6 +9,7 @@ import (
 	"log"
 	"net"
 	"net/http"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -46,6 +47,10 @@ func TestLocalAddressesAreRefused(t *testing.T) {
 type resolvingStack struct {
 	network.Stack
 	ip string
+}
+
+func (s resolvingStack) LookupNetIP(context.Context, string, string) ([]netip.Addr, error) {
+	return []netip.Addr{netip.MustParseAddr(s.ip)}, nil
 }
 
 func (s resolvingStack) DialWith(_ context.Context, dialer *net.Dialer, _, _ string) (net.Conn, error) {

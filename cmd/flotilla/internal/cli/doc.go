@@ -22,5 +22,6 @@
 //	remote_progress.go   progress that a node reports for a long request
 //	remote_warnings.go   warnings that a node sends with a response
 //	suggest.go           "did you mean" for mistyped commands and settings
+//	transport.go         the HTTP transport of a command
 //	user_*.go            switching from root to the node's user
 package cli

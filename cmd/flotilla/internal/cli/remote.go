@@ -3,9 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
-	"fmt"
 	"io/fs"
 	"net/http"
 	"net/url"
@@ -17,7 +15,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/outbound"
 	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Remote holds the connection flags and credentials of a command that talks to a node.
@@ -33,11 +33,15 @@ type Remote struct {
 	localAddress  string      // host and port from the settings of the node on this machine; see IsLocalNode
 
 	warnings *warningPrinter // nil discards warnings
+
+	network    network.Network
+	transports *transportCache // shared by copies; nil gives each request a connection of its own
 }
 
 // AddFlags adds the connection flags to c, and a PreRunE that completes them from the environment
 // and the saved login.
 func (r *Remote) AddFlags(c *cobra.Command) {
+	r.transports = &transportCache{byKey: map[transportKey]*outbound.Transport{}}
 	c.Flags().StringVar(&r.SecretFile, "secret-file", localSecretFile, "file with the mesh's secret, which authorises the command; if the default does not exist, the Linux package's file is used")
 	c.Flags().BoolVar(&r.plaintext, "plaintext", false, "allow sending credentials over plain HTTP to another machine")
 	c.Flags().StringVar(&r.Server, "server", "http://127.0.0.1:5000", "URL of any node; on a node, the default follows its settings")
@@ -112,11 +116,11 @@ func (r *Remote) Do(req *http.Request) (*http.Response, error) {
 	if strings.HasPrefix(r.Server, "https://") { // req may have been built before the probe
 		req.URL.Scheme = "https"
 	}
-	httpClient, err := r.httpClient()
+	transport, err := r.obtainTransport()
 	if err != nil {
 		return nil, err
 	}
-	return httpClient.Do(req)
+	return (&http.Client{Transport: transport}).Do(req)
 }
 
 // ProbeTLS switches the default server to HTTPS if it expects that. Its certificate is for the name that clients
@@ -135,29 +139,7 @@ func (r *Remote) ProbeTLS(ctx context.Context) {
 // RequiresTLS reports whether the port at an http:// URL answers that it expects TLS. Other
 // errors are left to the command's own request, which reports them.
 func RequiresTLS(ctx context.Context, server string) bool {
-	return errors.Is(client.New(client.Config{Server: server}).Ping(ctx), client.ErrTLSRequired)
-}
-
-// httpClient returns an HTTP client that trusts the certificates that the flags ask for.
-func (r *Remote) httpClient() (*http.Client, error) {
-	if r.CA == "" && !r.Insecure && !r.IsLocalNode() {
-		return http.DefaultClient, nil
-	}
-	tlsConfig := &tls.Config{InsecureSkipVerify: r.Insecure}
-	if r.CA != "" {
-		var err error
-		if tlsConfig.RootCAs, err = node.Authorities(r.CA); err != nil {
-			return nil, NewUsageError(fmt.Errorf("--ca: %w", err))
-		}
-	}
-	proxy := http.ProxyFromEnvironment
-	if r.IsLocalNode() {
-		proxy = nil
-	}
-	// Each transport serves one request, so an idle connection would never be reused.
-	return &http.Client{Transport: &http.Transport{
-		Proxy: proxy, TLSClientConfig: tlsConfig, ForceAttemptHTTP2: true, DisableKeepAlives: true,
-	}}, nil
+	return errors.Is(client.New(client.Config{Server: server, HTTPClient: &Remote{Server: server}}).Ping(ctx), client.ErrTLSRequired)
 }
 
 // checkPasswordEncoding refuses a server URL that may contain a password with unescaped characters. It must

@@ -15,6 +15,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // ServiceAccountDir is the directory in which Kubernetes mounts the files token, namespace and ca.crt.
@@ -34,6 +36,8 @@ type Client struct {
 	// TokenFiles are tried in order while the API answers 401. A pod's own token also ends when the
 	// pod is deleted by force, so only a second one, from a Secret, shows that the account is gone.
 	TokenFiles []string
+
+	network network.Network
 }
 
 // InCluster returns a client for the pod's service account, whose files are in accountDir.
@@ -125,7 +129,8 @@ func (c *Client) sendWithToken(ctx context.Context, method, path string, body []
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(authorities)
-	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}
+	transport := c.network.NewTransport(network.Command, &tls.Config{RootCAs: roots})
+	transport.DisableKeepAlives = true
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
 		return o, fmt.Errorf("%s: %w", c.Server, err)

@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // requestTimeout bounds each request to the mesh or to Kubernetes.
@@ -42,7 +43,7 @@ func (a *Agent) fetchPlan(ctx context.Context) (plan, error) {
 	list, err := client.New(client.Config{
 		Server: s.Nodes[0].String(), Account: s.Username, Password: s.Password, Timeout: requestTimeout,
 		AllowPlaintext: true, // the command has checked --plaintext
-		HTTPClient:     newHTTPClient([]byte(s.CAPEM), s.SkipVerify),
+		HTTPClient:     newHTTPClient(network.Network{}, []byte(s.CAPEM), s.SkipVerify),
 	}).Registries(ctx)
 	if client.StatusCode(err) == http.StatusNotFound {
 		err = fmt.Errorf("%w; the node may run an earlier release", err)
@@ -153,15 +154,17 @@ func readPassword(file string) (string, error) {
 // newHTTPClient returns a client for a single request. The client trusts the PEM certificates in authorities,
 // or the system roots if authorities is empty. It uses no proxy and follows no redirect, so credentials go
 // only to the named host.
-func newHTTPClient(authorities []byte, skipVerify bool) *http.Client {
+func newHTTPClient(on network.Network, authorities []byte, skipVerify bool) *http.Client {
 	config := &tls.Config{InsecureSkipVerify: skipVerify}
 	if len(authorities) > 0 {
 		config.RootCAs = x509.NewCertPool()
 		config.RootCAs.AppendCertsFromPEM(authorities)
 	}
+	transport := on.NewTransport(network.Command, config)
+	transport.DisableKeepAlives = true
 	return &http.Client{
 		Timeout:       requestTimeout,
-		Transport:     &http.Transport{TLSClientConfig: config, DisableKeepAlives: true},
+		Transport:     transport,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 }

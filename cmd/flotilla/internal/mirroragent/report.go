@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/kubeapi"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/runtimeconfig"
 	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 const (
@@ -47,7 +48,7 @@ func (r *reporter) connectTo(s runtimeconfig.Setup) {
 	r.mesh.Store(client.New(client.Config{
 		Server: s.Nodes[0].String(), Account: s.Username, Password: s.Password, Timeout: requestTimeout,
 		AllowPlaintext: true, // the command has checked --plaintext
-		HTTPClient:     newHTTPClient([]byte(s.CAPEM), s.SkipVerify),
+		HTTPClient:     newHTTPClient(network.Network{}, []byte(s.CAPEM), s.SkipVerify),
 	}))
 }
 

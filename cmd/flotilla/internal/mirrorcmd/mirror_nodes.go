@@ -10,12 +10,14 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // maxMirrorNodes limits the nodes in a client's configuration, because during an outage the client
@@ -208,15 +210,16 @@ func useCertificateHostNames(
 
 // fetchCertificate returns the certificate that a node presents, or nil if it cannot be reached. The
 // certificate is not verified, and nothing is sent over the connection.
-func fetchCertificate(ctx context.Context, node *url.URL, timeout time.Duration) (leaf *x509.Certificate) {
+func fetchCertificate(ctx context.Context, node *url.URL, timeout time.Duration) *x509.Certificate {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	dialer := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(state tls.ConnectionState) error {
-		leaf = state.PeerCertificates[0]
+	var presented atomic.Pointer[x509.Certificate] // handshakes with several addresses can overlap
+	transport := network.Network{}.NewTransport(network.Command, &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(state tls.ConnectionState) error {
+		presented.Store(state.PeerCertificates[0])
 		return nil
-	}}}
-	if conn, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(node.Hostname(), portOrDefault(node))); err == nil {
+	}})
+	if conn, err := transport.DialTLSContext(ctx, "tcp", net.JoinHostPort(node.Hostname(), portOrDefault(node))); err == nil {
 		_ = conn.Close()
 	}
-	return leaf
+	return presented.Load()
 }

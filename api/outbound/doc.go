@@ -1,0 +1,10 @@
+// Package outbound opens connections and sends HTTP requests in such a way that silence is a failure. A dead machine, a
+// router that has lost its NAT state and a link that drops large packets all refuse nothing.
+//
+//	dialer.go     Dialer: the settings, and the order of a name's addresses
+//	race.go       staggered attempts to connect and to shake hands
+//	transport.go  Transport: gives up the connection of a request that timed out
+//
+// Nodes and commands use it through package node/network, which has the settings for each purpose. Other programs can
+// give a Transport to api/client.
+package outbound

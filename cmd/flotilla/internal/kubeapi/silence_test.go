@@ -1,0 +1,19 @@
+package kubeapi
+
+import (
+	"os"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/network"
+)
+
+func TestDroppedPackets(t *testing.T) {
+	simnet.CheckSilence(t, requestTimeout, `{"kind":"Pod"}`, func(t *testing.T, s simnet.Service) func() error {
+		c := &Client{Server: s.URL, CAFile: s.CAFile, TokenFiles: []string{os.DevNull}, network: network.New(simnet.Of(t))}
+		return func() error {
+			_, err := c.Get(t.Context(), "/pod")
+			return err
+		}
+	})
+}
