@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/node/internal/tlsbatch"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
@@ -83,7 +84,7 @@ func (d *Dialer) dialWith(ctx context.Context, connect func(context.Context, str
 		protos = append(protos, ProtoRaft) // fallback for older nodes without compression
 	}
 	var peer Identity
-	raw := &peerConn{Conn: conn, trust: d.Trust}
+	raw := &peerConn{Conn: tlsbatch.NewConn(conn), trust: d.Trust}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	tc, err := d.Trust.Handshake(ctx, tls.Client, raw, protos, func(who Identity, proto string) error {
@@ -110,7 +111,6 @@ func (d *Dialer) dialWith(ctx context.Context, connect func(context.Context, str
 // Client returns an HTTP client for URLs of the form https://ID/path. It uses HTTP/1.1, because one
 // connection per transfer moves bulk data faster than multiplexed streams.
 func (d *Dialer) Client(strict bool) *http.Client {
-	batches := newBatchPool()
 	transport := d.Network.NewTransport(network.Peer, nil).Transport
 	transport.DialTLSContext = func(ctx context.Context, _, hostport string) (net.Conn, error) {
 		id, _, err := net.SplitHostPort(hostport)
@@ -121,7 +121,7 @@ func (d *Dialer) Client(strict bool) *http.Client {
 		if err != nil {
 			return nil, err
 		}
-		return newBatchingConn(conn, batches), nil
+		return tlsbatch.Client(conn), nil
 	}
 	transport.MaxIdleConnsPerHost = 256 // a handshake costs more than an idle connection
 	transport.ExpectContinueTimeout = 5 * time.Second

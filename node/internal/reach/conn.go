@@ -29,7 +29,7 @@ func (m *Monitor) Connect(ctx context.Context, id, addr string) (net.Conn, error
 	isHopeless := l != nil && l.dropsLargePackets && l.member.IsUp // probes find the link's return
 	m.mu.Unlock()
 	if l == nil {
-		return m.dialAddr(ctx, id, addr, m.cfg.Timing.Connect)
+		return m.connectWithoutLink(ctx, id, addr)
 	}
 	if c := m.connectThroughRelay(ctx, l, id); c != nil {
 		return c, nil
@@ -48,6 +48,33 @@ func (m *Monitor) Connect(ctx context.Context, id, addr string) (net.Conn, error
 		return c, nil
 	}
 	return nil, err
+}
+
+// connectWithoutLink opens a direct connection to a node that the last tick did not list. It registers that all the same,
+// because Raft keeps the connections of a member's first second for good.
+func (m *Monitor) connectWithoutLink(ctx context.Context, id, addr string) (net.Conn, error) {
+	raw, err := m.dialAddr(ctx, id, addr, m.cfg.Timing.Connect)
+	if err != nil {
+		return nil, err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	c := &conn{Conn: raw, monitor: m, link: m.findOrCreateLink(id)}
+	m.conns[c] = struct{}{}
+	return c, nil
+}
+
+// findOrCreateLink returns the link that all connections to a node share. The caller holds m.mu.
+func (m *Monitor) findOrCreateLink(id string) *link {
+	if l := m.links[id]; l != nil {
+		return l
+	}
+	for c := range m.conns {
+		if c.link.member.ID == id {
+			return c.link
+		}
+	}
+	return &link{member: Member{ID: id}}
 }
 
 // connectThroughRelay returns a tunnel through the link's relay, or nil if it has none. A relay that

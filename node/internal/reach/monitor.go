@@ -227,7 +227,7 @@ func (m *Monitor) updateLinks(self Member, members []Member) {
 		l := m.links[o.ID]
 		switch {
 		case l == nil:
-			l = new(link)
+			l = m.findOrCreateLink(o.ID)
 		case !o.IsUp && !l.isConfirmed: // the member is dead, rather than its link broken
 			l.brokenSince = time.Time{}
 			l.dropsLargePackets = false
