@@ -3,6 +3,7 @@ package simnet
 import (
 	"errors"
 	"io"
+	"math/bits"
 	"net"
 	"sync/atomic"
 	"time"
@@ -77,6 +78,18 @@ func (c *conn) Close() error {
 func (c *conn) CloseWrite() error {
 	c.out.update(func() { c.out.isWriterClosed = true })
 	return nil
+}
+
+// Retransmissions returns how often Linux would have repeated the first packet that a dropped connection has lost.
+func (c *conn) Retransmissions() int {
+	const firstTimeout = 200 * time.Millisecond // doubles each time
+	c.out.mu.Lock()
+	defer c.out.mu.Unlock()
+	if !c.out.isDropped.Load() || len(c.out.segments) == 0 {
+		return 0
+	}
+	waited := max(time.Since(c.out.segments[0].arrival), 0)
+	return bits.Len64(uint64(waited/firstTimeout)+1) - 1
 }
 
 func (c *conn) reset() {

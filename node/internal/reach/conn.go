@@ -16,6 +16,7 @@ type conn struct {
 	relay   string // "" for a direct connection
 
 	waitingSince atomic.Int64 // Monitor.uptime of the first write since the last read; 0 if there is none
+	isStalled    atomic.Bool  // a write has had no response for Timing.Stall
 	activeAt     atomic.Int64 // Monitor.uptime of the last read or write
 	unneededAt   int64        // Monitor.uptime when a tunnel's link had returned, or 0; guarded by Monitor.mu
 }
@@ -150,11 +151,14 @@ func (m *Monitor) flagStalledAndListObsolete() (obsolete []*conn) {
 		if since := c.waitingSince.Load(); since != 0 && isOlder(since, timing.Stall) && firstHop != nil && c.waitingSince.CompareAndSwap(since, 0) {
 			firstHop.isSuspect = firstHop.isSuspect || !firstHop.isBroken()
 			firstHop.needsHandshake = true
+			c.isStalled.Store(true)
 		}
 		var isObsolete bool
 		switch {
 		case c.relay == "" && l.dropsLargePackets && l.isConfirmed: // its heartbeats would keep a leader that cannot replicate
 			isObsolete = true
+		case c.relay == "" && !l.isBroken(): // a firewall or NAT may have forgotten this one connection
+			isObsolete = c.isStalled.Load() && c.countRetransmissions() >= maxRetransmissions
 		case c.relay == "": // established connections survive a firewall that only blocks new ones
 			isObsolete = l.relay != "" && isOlder(l.heardAt.Load(), timing.Stall)
 		case firstHop == nil || firstHop.isBroken():
@@ -174,6 +178,17 @@ func (m *Monitor) flagStalledAndListObsolete() (obsolete []*conn) {
 	return obsolete
 }
 
+// maxRetransmissions is how often in a row a packet may be lost over a link that works. That takes at least 13 seconds,
+// and longer on a slow link. The kernel would go on for a quarter of an hour, and a push waits minutes for a slow disk.
+const maxRetransmissions = 6
+
+func (c *conn) countRetransmissions() int {
+	if own, ok := c.Conn.(interface{ Retransmissions() int }); ok { // a network stack other than the kernel's
+		return own.Retransmissions()
+	}
+	return readRetransmissions(c.Conn)
+}
+
 func (c *conn) Write(p []byte) (int, error) {
 	now := c.monitor.uptime()
 	c.activeAt.Store(now)
@@ -187,6 +202,7 @@ func (c *conn) Read(p []byte) (int, error) {
 		now := c.monitor.uptime()
 		c.activeAt.Store(now)
 		c.waitingSince.Store(0)
+		c.isStalled.Store(false)
 		if c.relay == "" {
 			c.link.heardAt.Store(now)
 		}

@@ -4,7 +4,8 @@
 //
 //	monitor.go  Monitor: the state of this node's links, and its loop
 //	probe.go    when a link is probed, and when it counts as broken
-//	handshake.go, segment_*.go  probes with packets of full size
+//	handshake.go  probes with packets of full size
+//	socket_*.go what the kernel knows of a connection
 //	conn.go     opens connections, and watches them for missing responses
 //	relay.go    tunnels through a member that reaches both ends
 //	report.go   the compact form in which gossip carries a node's broken links and delays
