@@ -40,6 +40,9 @@ type Dialer struct {
 	Stack Stack
 	// Timeout limits the lookup, each attempt to connect, and each TLS handshake. The next address does not wait for it.
 	Timeout time.Duration
+	// AckTimeout, unless zero, ends a connection on Linux whose bytes or keep-alives stay unacknowledged for so long. That
+	// tells a dead connection from a slow answer. It does not suit large uploads, which a server may pause.
+	AckTimeout time.Duration
 	// IsQuiet turns off TCP keep-alives and HTTP/2 pings. Only the timeout of a request then finds a dead connection.
 	IsQuiet bool
 	// CheckIP gets each address after name resolution and before any packet is sent, so no DNS name can lead to an
@@ -71,7 +74,11 @@ func (d *Dialer) connect(ctx context.Context, address string) (net.Conn, error) 
 			return d.CheckIP(ip)
 		}
 	}
-	return d.Stack.DialWith(ctx, dialer, "tcp", address)
+	conn, err := d.Stack.DialWith(ctx, dialer, "tcp", address)
+	if err == nil && d.AckTimeout > 0 {
+		setAckTimeout(conn, d.AckTimeout)
+	}
+	return conn, err
 }
 
 // lookUp returns the addresses of host in the order in which to try them.

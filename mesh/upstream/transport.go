@@ -25,6 +25,10 @@ const (
 	// blobHeaderTimeout is longer because a virus scanner or a caching proxy reads a whole blob
 	// before it responds.
 	blobHeaderTimeout = 2 * time.Minute
+	// ackTimeout finds a dead connection long before blobHeaderTimeout. It outlasts the loss of one keep-alive.
+	ackTimeout = 40 * time.Second
+	// minSilence is how long a failed request must have waited to cast doubt on the idle connections.
+	minSilence = 2 * time.Second
 )
 
 type proxyFunc = func(*http.Request) (*url.URL, error)
@@ -95,6 +99,7 @@ func NewTLSConfig(ca []byte) (*tls.Config, error) {
 
 func newTransport(on network.Network, config *tls.Config) *outbound.Transport {
 	t := on.NewTransport(network.External, config)
+	t.Dialer.AckTimeout = ackTimeout
 	t.ForceAttemptHTTP2 = true
 	t.DisableCompression = true // transparent decompression would hide the length and change the bytes
 	t.ExpectContinueTimeout = time.Second
@@ -159,7 +164,11 @@ func (n *guardedTransport) sendWithOptionalCert(req *http.Request, timeout time.
 	}
 	ctx, cancel := context.WithCancelCause(context.WithValue(req.Context(), certificateOfferKey{}, offer))
 	timer := time.AfterFunc(timeout, func() { cancel(context.DeadlineExceeded) })
+	began := time.Now()
 	resp, err := n.roundTrip(req.WithContext(ctx))
+	if err != nil && time.Since(began) >= minSilence {
+		n.closeIdleConnections()
+	}
 	if err != nil && ctx.Err() == nil {
 		err = offer.addLikelyCause(err)
 	}
