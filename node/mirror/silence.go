@@ -168,6 +168,11 @@ func (o *upstreamClient) startProbing(asksPeers bool) {
 		return
 	}
 	d.isProbing = o.m.background.Go(context.Background(), func(ctx context.Context) {
+		// The late request may be on a dead connection, and lookups and downloads have separate pools of idle ones. On a
+		// site's link, requests are often late and handshakes are dear.
+		if !o.u.IsCentre() {
+			o.close()
+		}
 		o.probeUntilAnswered(ctx, asksPeers)
 		d.mu.Lock()
 		defer d.mu.Unlock()

@@ -83,6 +83,7 @@ func (o *upstreamClient) isCurrentFor(repo string) bool {
 	return u != nil && u.Revision == o.u.Revision
 }
 
+// close closes the idle connections. o stays usable.
 func (o *upstreamClient) close() {
 	o.registry.Close()
 	o.storage.Close()
