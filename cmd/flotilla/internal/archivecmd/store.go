@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/archive"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/node"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // bucketHelp ends the help of the commands that take a directory of incremental backups.
@@ -50,13 +51,16 @@ func (o *storeOptions) openStore(c *cobra.Command, location string) (archive.Sto
 		}
 		tlsConfig.RootCAs = authorities
 	}
+	transport := network.Network{}.NewTransport(network.Command, tlsConfig)
+	transport.Proxy = http.ProxyFromEnvironment
+	transport.DisableCompression = true // sizes and ranges must be those of the stored object
 	options := archive.BucketOptions{
-		Transport:    &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: tlsConfig, DisableCompression: true},
+		Transport:    transport,
 		StallTimeout: o.stallTimeout,
 		Warn:         func(text string) { cli.Warnf(c, "%s", text) },
 	}
-	if o.usesInstanceRole {
-		options.MetadataTransport = &http.Transport{} // through a proxy, the answer would be for the proxy's machine
+	if o.usesInstanceRole { // through a proxy, the answer would be for the proxy's machine
+		options.MetadataTransport = network.Network{}.NewTransport(network.Command, nil)
 	}
 	store, err := archive.NewBucketStore(location, options)
 	if err != nil {
