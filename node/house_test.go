@@ -31,6 +31,7 @@ var (
 		"api/lru":      {},
 		"api/oci":      {},
 		"api/openapi":  {"api/admin", "api/oci", "api/sitelist"},
+		"api/outbound": {},
 		"api/peer":     {"api/progress", "api/oci"},
 		"api/progress": {},
 		"api/settings": {"api/oci", "api/textfile"},
@@ -54,7 +55,7 @@ var (
 			"node/backoff", "cmd/flotilla/internal/doctor",
 		},
 		"cmd/flotilla/bench":                  {"cmd/flotilla/progress", "node/backoff"},
-		"cmd/flotilla/internal/archive":       {"api/admin", "api/client", "api/oci", "metadata/state", "node/durable", "node/filelock"},
+		"cmd/flotilla/internal/archive":       {"api/admin", "api/client", "api/oci", "api/progress", "metadata/state", "node/backoff", "node/durable", "node/filelock"},
 		"cmd/flotilla/internal/archivecmd":    {"api/admin", "api/bundle", "api/client", "api/oci", "api/sitelist", "api/textfile", "cmd/flotilla/internal/archive", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/imagearchive", "cmd/flotilla/progress", "node", "node/durable"},
 		"cmd/flotilla/internal/imagearchive":  {"api/bundle", "api/oci"},
 		"cmd/flotilla/internal/mirroragent":   {"api/admin", "api/client", "api/textfile", "cmd/flotilla/internal/kubeapi", "cmd/flotilla/internal/runtimeconfig", "node/backoff"},
@@ -117,7 +118,7 @@ var (
 			"api", "api/admin", "api/auth", "api/oci", "api/peer", "api/textfile", "api/web", "mesh", "mesh/upstream", "metadata",
 			"node/internal/block", "node/internal/broken", "node/internal/recall", "node/internal/bundle", "node/internal/census",
 			"node/backoff", "node/disk", "node/durable", "node/filelock", "node/internal/backup", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
-			"node/internal/reach", "node/internal/tolerance", "node/internal/edge", "node/internal/fleet",
+			"node/internal/address", "node/internal/reach", "node/internal/tolerance", "node/internal/edge", "node/internal/fleet",
 			"node/internal/rejoin", "node/internal/failover", "node/internal/diagnostics",
 			"node/internal/quota", "node/internal/sealed", "node/internal/signing", "node/internal/space",
 			"node/internal/deletion", "node/internal/pulls", "node/internal/retention", "node/internal/running",
@@ -147,7 +148,7 @@ var (
 		"node/internal/survival":    {"api/admin"},
 		"node/internal/sealed":      {"api/admin", "api/oci", "api/settings", "metadata"},
 		"node/internal/quota":       {"api/admin", "api/lru", "api/oci", "api/settings", "metadata", "node/internal/upstreams"},
-		"node/internal/signing":     {"api/admin", "api/oci", "api/progress", "api/settings", "api/textfile", "metadata", "node/internal/upstreams"},
+		"node/internal/signing":     {"api/admin", "api/lru", "api/oci", "api/progress", "api/settings", "api/textfile", "metadata", "node/internal/upstreams"},
 		"node/internal/space":       {"api/admin", "metadata"},
 		"node/internal/deletion":    {"node/internal/recall", "node/internal/block", "api/admin", "api/oci", "api/progress", "api/settings", "metadata"},
 		"node/internal/datadir":     {"mesh", "metadata", "node/durable", "node/filelock", "node/internal/failover", "node/trust"},
@@ -157,6 +158,7 @@ var (
 		"node/internal/running":     {"node/internal/cached", "api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/backoff", "node/internal/deletion", "node/mirror"},
 		"node/internal/rejoin":      {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/backoff"},
 		"node/internal/failover":    {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/durable"},
+		"node/internal/address":     {"mesh/gossip", "node/backoff", "node/durable"},
 		"node/internal/reach":       {"api/admin", "node/backoff"},
 		"node/internal/tolerance":   {"api/admin", "mesh/ring"},
 		"node/internal/upstreams":   {"api/admin", "api/oci", "api/settings", "api/sitelist", "api/textfile", "metadata", "node/internal/sealed"},
@@ -186,6 +188,7 @@ var (
 		"go.etcd.io/bbolt":                    {"metadata/internal/raftstore"},
 		"github.com/cockroachdb/pebble":       {"metadata/state"},
 		"google.golang.org/protobuf":          {"metadata", "metadata/state", "metadata/wire", "cmd/flotilla/internal/mirroragent"},
+		"github.com/minio/minio-go":           {"cmd/flotilla/internal/archive"},
 		"github.com/gorilla/mux":              {"api"},
 		"github.com/klauspost/compress":       {"mesh/delta", "mesh/recode"},
 		"github.com/golang-jwt/jwt":           {"api/auth"},
@@ -234,7 +237,9 @@ func packages(t *testing.T) []listed {
 }
 
 // isForAll reports whether the package stands in for a part of the standard library, so that any other may import it.
-func isForAll(pkg string) bool { return pkg == "node/lock" || pkg == "node/network" }
+func isForAll(pkg string) bool {
+	return pkg == "node/lock" || pkg == "node/network" || pkg == "api/outbound"
+}
 
 func TestImportsPointOneWay(t *testing.T) {
 	seen := map[string]bool{}
@@ -266,11 +271,11 @@ func TestImportsPointOneWay(t *testing.T) {
 
 // directNetworkUse finds the ways around a node's network.
 var directNetworkUse = regexp.MustCompile(
-	`\b(net\.(Listen(Packet|TCP|UDP)?\(|ListenConfig|Dial|Lookup|DefaultResolver|InterfaceAddrs)|tls\.(Dial|Listen)|http\.Default[CT])`)
+	`\b(net\.(Listen(Packet|TCP|UDP)?\(|ListenConfig|Dial|Lookup|DefaultResolver|InterfaceAddrs)|tls\.(Dial|Listen)|http\.(Default[CT]|Transport\{))`)
 
 // TestOneNetwork: a connection that bypasses package network has no common timeout, and tests cannot cut it.
 func TestOneNetwork(t *testing.T) {
-	exempt := regexp.MustCompile(`^(cmd/|deploy/|api/client$|node/network$)|test$`)
+	exempt := regexp.MustCompile(`^(cmd/|deploy/|api/client$|api/outbound$|node/network$)|test$`)
 	for _, p := range packages(t) {
 		if exempt.MatchString(strings.TrimPrefix(p.ImportPath, module+"/")) {
 			continue

@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/internal/address"
 	"github.com/flotilla-registry/flotilla/node/internal/autoapply"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
@@ -44,6 +45,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/space"
 	"github.com/flotilla-registry/flotilla/node/internal/webhook"
 	"github.com/flotilla-registry/flotilla/node/mirror"
+	"github.com/flotilla-registry/flotilla/node/network"
 	"github.com/flotilla-registry/flotilla/node/trust"
 )
 
@@ -109,7 +111,8 @@ type Node struct {
 	peerPort      *trust.Port
 	peerServer    *http.Server
 	peerAddr      string         // host:port at which other nodes reach the peer port
-	isAddrGuessed bool           // the host of peerAddr did not come from a route
+	address      *address.Tracker
+	peerNetwork  network.Network // dials a member's name at the address that gossip knows
 	addrHints     sync.Map       // UUID -> peer address from the Raft log or a join response
 	links         *reach.Monitor // finds broken links, and routes the connections of dialer around them
 	dialer        *trust.Dialer
@@ -180,7 +183,7 @@ func Run(ctx context.Context, cfg Config) error {
 		if err == nil && ctx.Err() == nil && cfg.Managed { // only a drain ends a node in this way
 			return n.idleAfterDrain(ctx)
 		}
-		var moved addressChangedError
+		var moved address.ChangedError
 		if !errors.As(err, &moved) && !errors.Is(err, errWritableAgain) && !n.isRepairedAtStart(err) {
 			return err
 		}
@@ -394,8 +397,8 @@ func (n *Node) stopAfterFailure(err error) error {
 		n.stopOnce()
 		return nil
 	}
-	if moved := (addressChangedError{}); errors.As(err, &moved) {
-		n.log.Warn("the address of this machine has changed; restarting the node", "old", moved.from, "new", moved.to)
+	if moved := (address.ChangedError{}); errors.As(err, &moved) {
+		n.log.Warn("the address of this machine has changed; restarting the node", "old", moved.From, "new", moved.To)
 		n.shutdownTimeout = min(n.shutdownTimeout, failureShutdownTimeout) // most connections broke with the old address
 		n.stopOnce()
 		return err

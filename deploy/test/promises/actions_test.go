@@ -107,6 +107,7 @@ var actions = map[string]action{
 
 	"hold":              {run: (*world).holdTransfers},
 	"await-held":        {run: (*world).awaitHeldTransfer},
+	"silence":           {run: (*world).silenceLink},
 	"flow":              {run: (*world).releaseTransfers},
 	"kill":              {run: (*world).killPlace},
 	"crash":             {run: (*world).crashAfterAnswer},
@@ -139,6 +140,7 @@ var actions = map[string]action{
 
 	"command":       {run: (*world).checkCommand},
 	"restore-repo":  {run: (*world).restoreRepository},
+	"backup-counts": {run: (*world).checkBackupCounts},
 	"in-backup":     {run: (*world).expectInBackup},
 	"rot":           {run: (*world).rotFile},
 	"stop-holders":  {run: (*world).stopHolders},

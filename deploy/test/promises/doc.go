@@ -128,6 +128,7 @@
 //	steps_site_use_test.go    what the centre holds for sites, and what they use
 //	steps_upstream_test.go    an upstream that loses content, and its take-over
 //	steps_backup_test.go      incremental and incomplete backups, and promise 4
+//	steps_backup_stored_test.go a backup counts once it is stored
 //	steps_commands_test.go    exit codes of the real command
 //	claims_test.go            how any claim is checked
 //	promise_survival_test.go  promise 1
@@ -146,5 +147,6 @@
 //	world_test.go             starts the meshes, and waits until they have settled
 //	process_test.go           a node as a process
 //	link_test.go              links to the centre, the upstream and peer ports
+//	silence_test.go           links that drop all bytes
 //	hold_test.go              stops large blobs on links
 package promises

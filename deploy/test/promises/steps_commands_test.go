@@ -44,12 +44,17 @@ func (w *world) runCommand(ctx context.Context, m *machine, line string) error {
 	return w.runCommandWith(ctx, m, []string{"FLOTILLA_SECRET_FILE=" + m.SecretFile}, line)
 }
 
-// runCommandWith adds variables, and has the robot's password as its input. A saved login also works after days have passed.
-func (w *world) runCommandWith(ctx context.Context, m *machine, variables []string, line string) error {
+// prepareCommand adds variables, and has the robot's password as its input. A saved login also works after days have passed.
+func (w *world) prepareCommand(ctx context.Context, m *machine, variables []string, line string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, w.program, strings.Fields(line)...)
 	cmd.Dir = w.dir
 	cmd.Env = append([]string{"HOME=" + w.dir, "FLOTILLA_SERVER=" + m.registry.url}, variables...)
 	cmd.Stdin = strings.NewReader(m.registry.password)
+	return cmd
+}
+
+func (w *world) runCommandWith(ctx context.Context, m *machine, variables []string, line string) error {
+	cmd := w.prepareCommand(ctx, m, variables, line)
 	output, err := cmd.CombinedOutput()
 	lastWords := string(output[max(0, len(output)-200):])
 	switch {

@@ -16,6 +16,7 @@ type conn struct {
 	relay   string // "" for a direct connection
 
 	waitingSince atomic.Int64 // Monitor.uptime of the first write since the last read; 0 if there is none
+	isStalled    atomic.Bool  // a write has had no response for Timing.Stall
 	activeAt     atomic.Int64 // Monitor.uptime of the last read or write
 	unneededAt   int64        // Monitor.uptime when a tunnel's link had returned, or 0; guarded by Monitor.mu
 }
@@ -26,12 +27,16 @@ type conn struct {
 func (m *Monitor) Connect(ctx context.Context, id, addr string) (net.Conn, error) {
 	m.mu.Lock()
 	l := m.links[id]
+	isHopeless := l != nil && l.dropsLargePackets && l.member.IsUp // probes find the link's return
 	m.mu.Unlock()
 	if l == nil {
-		return m.dialAddr(ctx, id, addr, m.cfg.Timing.Connect)
+		return m.connectWithoutLink(ctx, id, addr)
 	}
 	if c := m.connectThroughRelay(ctx, l, id); c != nil {
 		return c, nil
+	}
+	if isHopeless {
+		return nil, errHandshakeStalled
 	}
 	slow := time.AfterFunc(m.cfg.Timing.Stall, func() { m.suspect(l) })
 	c, err := m.dialAddr(ctx, id, addr, m.cfg.Timing.Connect)
@@ -44,6 +49,33 @@ func (m *Monitor) Connect(ctx context.Context, id, addr string) (net.Conn, error
 		return c, nil
 	}
 	return nil, err
+}
+
+// connectWithoutLink opens a direct connection to a node that the last tick did not list. It registers that all the same,
+// because Raft keeps the connections of a member's first second for good.
+func (m *Monitor) connectWithoutLink(ctx context.Context, id, addr string) (net.Conn, error) {
+	raw, err := m.dialAddr(ctx, id, addr, m.cfg.Timing.Connect)
+	if err != nil {
+		return nil, err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	c := &conn{Conn: raw, monitor: m, link: m.findOrCreateLink(id)}
+	m.conns[c] = struct{}{}
+	return c, nil
+}
+
+// findOrCreateLink returns the link that all connections to a node share. The caller holds m.mu.
+func (m *Monitor) findOrCreateLink(id string) *link {
+	if l := m.links[id]; l != nil {
+		return l
+	}
+	for c := range m.conns {
+		if c.link.member.ID == id {
+			return c.link
+		}
+	}
+	return &link{member: Member{ID: id}}
 }
 
 // connectThroughRelay returns a tunnel through the link's relay, or nil if it has none. A relay that
@@ -97,7 +129,7 @@ func (m *Monitor) track(raw net.Conn, l *link, relay string) net.Conn {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.conns[c] = struct{}{}
-	if relay == "" {
+	if relay == "" && !l.dropsLargePackets {
 		m.markWorking(l)
 	}
 	return c
@@ -118,9 +150,15 @@ func (m *Monitor) flagStalledAndListObsolete() (obsolete []*conn) {
 		}
 		if since := c.waitingSince.Load(); since != 0 && isOlder(since, timing.Stall) && firstHop != nil && c.waitingSince.CompareAndSwap(since, 0) {
 			firstHop.isSuspect = firstHop.isSuspect || !firstHop.isBroken()
+			firstHop.needsHandshake = true
+			c.isStalled.Store(true)
 		}
 		var isObsolete bool
 		switch {
+		case c.relay == "" && l.dropsLargePackets && l.isConfirmed: // its heartbeats would keep a leader that cannot replicate
+			isObsolete = true
+		case c.relay == "" && !l.isBroken(): // a firewall or NAT may have forgotten this one connection
+			isObsolete = c.isStalled.Load() && c.countRetransmissions() >= maxRetransmissions
 		case c.relay == "": // established connections survive a firewall that only blocks new ones
 			isObsolete = l.relay != "" && isOlder(l.heardAt.Load(), timing.Stall)
 		case firstHop == nil || firstHop.isBroken():
@@ -140,6 +178,17 @@ func (m *Monitor) flagStalledAndListObsolete() (obsolete []*conn) {
 	return obsolete
 }
 
+// maxRetransmissions is how often in a row a packet may be lost over a link that works. That takes at least 13 seconds,
+// and longer on a slow link. The kernel would go on for a quarter of an hour, and a push waits minutes for a slow disk.
+const maxRetransmissions = 6
+
+func (c *conn) countRetransmissions() int {
+	if own, ok := c.Conn.(interface{ Retransmissions() int }); ok { // a network stack other than the kernel's
+		return own.Retransmissions()
+	}
+	return readRetransmissions(c.Conn)
+}
+
 func (c *conn) Write(p []byte) (int, error) {
 	now := c.monitor.uptime()
 	c.activeAt.Store(now)
@@ -153,6 +202,7 @@ func (c *conn) Read(p []byte) (int, error) {
 		now := c.monitor.uptime()
 		c.activeAt.Store(now)
 		c.waitingSince.Store(0)
+		c.isStalled.Store(false)
 		if c.relay == "" {
 			c.link.heardAt.Store(now)
 		}
