@@ -90,7 +90,16 @@ func (w *deadlineWriter) ReadFrom(src io.Reader) (n int64, err error) {
 	from, _ := src.(*io.LimitedReader)
 	if ok && from != nil {
 		if _, ok := from.R.(syscall.Conn); ok {
-			return w.sendFile(to, from)
+			n, err = w.sendFile(to, from)
+			if !mayBeFileError(err) {
+				return n, err
+			}
+			// Sendfile bypasses the reader, which may have another source. If the client has gone, the first write fails.
+			rest, err := io.CopyN(struct{ io.Writer }{w}, from, from.N)
+			if err == io.EOF {
+				err = io.ErrUnexpectedEOF
+			}
+			return n + rest, err
 		}
 	}
 	if from == nil {
@@ -153,6 +162,12 @@ func (w *deadlineWriter) sendFile(to io.ReaderFrom, from *io.LimitedReader) (n i
 		}
 	}
 	return n, nil
+}
+
+// mayBeFileError reports whether err, from sendFile, may be the file's fault. No byte was then read but not sent.
+func mayBeFileError(err error) bool {
+	failed, isSyscall := errors.AsType[*os.SyscallError](err)
+	return err == io.ErrUnexpectedEOF || (isSyscall && failed.Syscall == "sendfile")
 }
 
 // defaultToStatusOK records the implicit status 200 of a response that starts without WriteHeader.

@@ -191,3 +191,22 @@ func TestResponseController(t *testing.T) {
 		t.Errorf("an informational status was taken for the answer's: %d", w.status)
 	}
 }
+
+// badSectorSender fails as sendfile does at a sector that the disk cannot read.
+type badSectorSender struct{ *httptest.ResponseRecorder }
+
+func (s badSectorSender) ReadFrom(src io.Reader) (int64, error) {
+	n, _ := io.CopyN(s.ResponseRecorder, src, 4096)
+	return n, os.NewSyscallError("sendfile", errors.New("input/output error"))
+}
+
+func TestReaderContinuesWhereSendfileFails(t *testing.T) {
+	t.Parallel()
+	file, content := blobFile(t, 1<<16)
+	r := httptest.NewRequest("GET", "/", nil)
+	under := badSectorSender{httptest.NewRecorder()}
+	w := newDeadlineWriter(under, r, time.Minute)
+	if err := serveContent(w, r, "sha256:x", file); err != nil || w.err != nil || !bytes.Equal(under.Body.Bytes(), content) {
+		t.Errorf("%d bytes arrived: %v, %v", under.Body.Len(), err, w.err)
+	}
+}

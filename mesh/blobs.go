@@ -133,7 +133,7 @@ func (b *Blobs) Close() {
 //
 // A read tries these steps, and stops at the first that has the blob:
 //
-//  1. A complete copy on the local disk (Local.Open).
+//  1. A complete copy on the local disk (Local.Open). If a read of it fails, step 4 supplies the rest.
 //  2. A download of d that is already running here (Local.Fill joins it), unless no live node can
 //     complete it (refuseIfNoLiveHolder).
 //  3. A new download, which the store writes and the reader follows. The store calls download.Next
@@ -152,10 +152,11 @@ func (b *Blobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, i
 	if read, isPartial := oci.PartialReadOf(ctx, d); isPartial {
 		b.reconciler.NoteRangeRead(d, read.Size)
 	}
-	f, size, err := b.local.Open(ctx, d)
-	if err == nil || !errors.Is(err, oci.ErrBlobUnknown) {
-		return f, size, err
-	}
+	return openLocalOrRemote(ctx, b.local, d, b.openDownload, b.openProxied)
+}
+
+// openDownload is Open for a blob that the local disk does not serve.
+func (b *Blobs) openDownload(ctx context.Context, d digest.Digest) (f io.ReadSeekCloser, size int64, err error) {
 	if err := b.refuseIfNoLiveHolder(ctx, d); err != nil {
 		return nil, 0, fmt.Errorf("fetch blob: %w", err)
 	}

@@ -55,6 +55,8 @@ func completeStore(l Local) store {
 		uploadMover
 		spillingStore
 		blobVerifier
+		roomMeter
+		readProber
 		deltas.JournalStore
 		reconcile.UseClock
 	}{
@@ -66,6 +68,8 @@ func completeStore(l Local) store {
 		resolve[uploadMover](l, basic),
 		resolve[spillingStore](l, basic),
 		resolve[blobVerifier](l, basic),
+		resolve[roomMeter](l, basic),
+		resolve[readProber](l, basic),
 		resolve[deltas.JournalStore](l, basic),
 		resolve[reconcile.UseClock](l, basic),
 	}
@@ -90,6 +94,10 @@ func (s basicStore) Backdate(d digest.Digest, _ time.Duration) (time.Time, bool)
 	return time.Time{}, false
 }
 
+// Room is all or nothing for a Local, which tells only whether it is full.
+func (s basicStore) Room() (int64, error) { return 1 << 60, s.Full() }
+
+func (s basicStore) CanRead(d digest.Digest) bool                { return s.Has(d) }
 func (basicStore) Now() time.Time                                { return time.Now() }
 func (basicStore) Fits(int64) bool                               { return true }
 func (basicStore) SparseCopy(digest.Digest) (sparseCopy, error)  { return nil, errBasicStore }

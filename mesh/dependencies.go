@@ -56,8 +56,15 @@ type store interface {
 	uploadMover
 	spillingStore
 	blobVerifier
+	roomMeter
+	readProber
 	deltas.JournalStore
 	reconcile.UseClock
+}
+
+// roomMeter is a Local that knows how many bytes it can write without eviction. disk.Store implements it.
+type roomMeter interface {
+	Room() (int64, error)
 }
 
 // upstreamSource is all that Blobs needs of the upstreams. mirror.Mirror implements it, and completeUpstreams adapts

@@ -19,6 +19,7 @@
 //	layers.go              constructs the layers, and answers their callbacks
 //	forward.go             the methods of Blobs that a layer carries out
 //	gossip_aliases.go      aliases for the names of package gossip
+//	local_read.go          reads the local copy, and goes on from another node if that fails
 //	size_check.go          verifies copies whose size differs from the metadata's
 //	uploads.go             chunked uploads, forwarded to the node that holds them
 //	uploads_move.go        moves an empty upload to the node that gets its bytes, or has room

@@ -2,22 +2,19 @@ package mesh
 
 import (
 	"context"
-	"errors"
 	"io"
 
 	"github.com/opencontainers/go-digest"
-
-	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // OpenUncached is like Open, but leaves a copy neither on this node nor on the zone head. It is for
 // readers of many blobs, such as a backup, which would otherwise evict what clients use. Members
 // that gossip reports as down are not asked, because each blob would wait for their timeouts.
 func (b *Blobs) OpenUncached(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
-	f, size, err := b.local.Open(ctx, d)
-	if !errors.Is(err, oci.ErrBlobUnknown) {
-		return f, size, err
-	}
+	return openLocalOrRemote(ctx, b.local, d, b.streamFromLiveMembers, b.streamFromLiveMembers)
+}
+
+func (b *Blobs) streamFromLiveMembers(ctx context.Context, d digest.Digest) (f io.ReadSeekCloser, size int64, err error) {
 	dl := b.newDownload(d, false)
 	for _, n := range b.self.Members.Ring().Nodes() {
 		if b.self.Members.Down(n.ID) {

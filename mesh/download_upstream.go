@@ -95,7 +95,7 @@ func (b *Blobs) isHeldByOtherMember(ctx context.Context, d digest.Digest) bool {
 	defer cancel()
 	others := slices.DeleteFunc(b.self.Members.Ring().Nodes(), func(n ring.Node) bool { return n.ID == b.self.ID })
 	answers, _ := peer.Gather(ctx, others, b.peers.IsDown, peers.ProbeTimeout, func(ctx context.Context, n ring.Node) (bool, error) {
-		held, err := b.peers.RequestHoldings(ctx, n.ID, []digest.Digest{d}, "")
+		held, err := b.peers.RequestHoldings(ctx, n.ID, []digest.Digest{d})
 		if err != nil || !held[0] {
 			return false, err
 		}

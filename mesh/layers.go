@@ -21,7 +21,7 @@ func (b *Blobs) openLayers(cfg BlobsConfig) {
 	b.links = link.New(link.Config{Self: b.self, Peers: b.peers, Rate: cfg.ZoneRate, IsMetered: cfg.AlwaysDeltas})
 	b.silentZones = link.NewSilentZones(b.self, b.peers)
 	b.deltas = deltas.New(deltas.Config{
-		Self: b.self, Peers: b.peers, Links: b.links, Store: b.local, Transport: deltaTransport{b},
+		Self: b.self, Peers: b.peers, Links: b.links, Store: deltaStore{b.local}, Transport: deltaTransport{b},
 		Index: completeRelatives(cfg.Relatives), Scratch: cfg.Scratch, OffersRecentLayers: b.has.wideBaseSearch,
 	})
 	var mirror reconcile.Mirror
@@ -38,6 +38,11 @@ func (b *Blobs) openLayers(cfg BlobsConfig) {
 		b.self.Tasks.Start(context.Background(), b.has.evictor.AttachEvictor(b.reconciler.EvictForRoom))
 	}
 }
+
+// deltaStore gives package deltas the local blobs. It only reads them, so it need not wait until one is durable.
+type deltaStore struct{ store }
+
+func (s deltaStore) Has(d digest.Digest) bool { return s.CanRead(d) }
 
 // deltaTransport gives package deltas the blobs of other nodes.
 type deltaTransport struct{ *Blobs }

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/mesh/internal/reconcile"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
 )
 
@@ -34,6 +35,7 @@ func (b *Blobs) PeerHandler() http.Handler {
 		"PATCH /blobs/staged/{id}":      b.serveStageStream,
 		"POST /blobs/staged/stop":       b.serveStageStop,
 		"POST /blobs/wake":              b.reconciler.ServeWake,
+		"POST " + reconcile.StandInPath: b.reconciler.ServeStandIn,
 		"POST /blobs/silence":           b.silentZones.ServeNotice,
 		"POST /blobs/allowance":         b.links.ServeAllowance,
 		"GET /blobs/health":             b.serveHealth,

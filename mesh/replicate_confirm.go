@@ -19,7 +19,7 @@ import (
 // replanInterval is how often a push that waits for copies checks whether a zone has gone silent.
 const replanInterval = 250 * time.Millisecond
 
-// replicate sends the blob d to its highest-ranked live nodes concurrently. It returns when the
+// replicate sends the blob d to its homes among the live nodes concurrently. It returns when the
 // durable copies form a ring.WriteQuorum; the rest continues in the background.
 //
 // If the quorum needs two zones and cannot be reached, replicate retries for Patience.Stall, which
@@ -78,10 +78,7 @@ func (b *Blobs) newConfirmation(r *ring.Ring, d digest.Digest, repo string, stag
 		return slices.DeleteFunc(slices.Clone(nodes), func(n ring.Node) bool { return n.ID == b.self.ID || n.Down })
 	}
 	live := slices.DeleteFunc(r.Rank(d), func(n ring.Node) bool { return n.Down })
-	targets := slices.Clone(live[:min(r.Replicas(), len(live))])
-	if spare, ok := r.Spare(d); ok && !peers.ContainsNode(targets, spare.ID) {
-		targets = append(targets, spare)
-	}
+	targets := r.Place(d, refuseIfDown).Homes
 	fallbacks := slices.DeleteFunc(others(live), func(n ring.Node) bool { return peers.ContainsNode(targets, n.ID) })
 	entries := staged.entryNodes(others(live))
 	c := &confirmation{
@@ -96,6 +93,14 @@ func (b *Blobs) newConfirmation(r *ring.Ring, d digest.Digest, repo string, stag
 		}
 	}
 	return c
+}
+
+// refuseIfDown is what a push knows of a node before it has tried it. Unlike a repair, it cannot wait for a node to return.
+func refuseIfDown(n ring.Node) ring.CopyState {
+	if n.Down {
+		return ring.CopyRefused
+	}
+	return ring.CopyMissing
 }
 
 // startAndWait starts the transfers, and blocks until the push is confirmed or no node is left to
@@ -222,8 +227,7 @@ func (c *confirmation) expectedHolders(scope func(ring.Node) bool) []ring.Node {
 // returns 0 if the quorum is a single copy, or spans zones anyway.
 func (c *confirmation) missingDomains(holders []ring.Node) int {
 	staying := slices.DeleteFunc(slices.Clone(holders), func(n ring.Node) bool { return n.Leaves })
-	spansDomains := slices.ContainsFunc(staying, func(n ring.Node) bool { return !n.SharesDomain(staying[0]) })
-	if c.quorum.Copies < 2 || c.needsTwoZones || spansDomains {
+	if c.quorum.Copies < 2 || c.needsTwoZones || ring.SpansDomains(staying) {
 		return 0
 	}
 	return 1

@@ -103,7 +103,7 @@ func (b *Blobs) fetchAndReplicate(ctx context.Context, d digest.Digest) error {
 // zone: a zone without an owner trusts the link, because a blob that no member holds is recorded as
 // lost.
 func (b *Blobs) HasLiveCopy(ctx context.Context, d digest.Digest) bool {
-	if b.local.Has(d) {
+	if b.local.CanRead(d) {
 		return true
 	}
 	r := b.self.Members.Ring()

@@ -266,10 +266,9 @@ func (p *placement) advanceLane(lane []ring.Node, relayed []string, err error, m
 		p.busyZones = append(p.busyZones, first.node.Zone)
 		return nil // the queue would also refuse the lane's other nodes and the fallbacks
 	case first.isWanted && mayReplace:
-		if i := slices.IndexFunc(p.fallbacks, p.isUntried); i >= 0 {
-			rest = append(rest, p.fallbacks[i])
-			p.transferTo(p.fallbacks[i]).isWanted = true
-			p.fallbacks = p.fallbacks[i+1:]
+		if n, ok := p.takeFallback(); ok {
+			rest = append(rest, n)
+			p.transferTo(n).isWanted = true
 		}
 	}
 	rest = slices.DeleteFunc(rest, func(n ring.Node) bool {
@@ -283,6 +282,25 @@ func (p *placement) advanceLane(lane []ring.Node, relayed []string, err error, m
 		p.markSending(rest[0])
 	}
 	return rest
+}
+
+// takeFallback removes and returns the fallback that has become a home because targets have failed. If that home is
+// not among the fallbacks, the best of them keeps a copy until a repair. The caller holds p.mu.
+func (p *placement) takeFallback() (n ring.Node, ok bool) {
+	homes := p.b.self.Members.Ring().Place(p.digest, func(n ring.Node) ring.CopyState {
+		if t := p.transfers[n.ID]; t != nil && t.state == copyFailed {
+			return ring.CopyRefused
+		}
+		return refuseIfDown(n)
+	}).Homes
+	p.fallbacks = slices.DeleteFunc(p.fallbacks, func(n ring.Node) bool { return !p.isUntried(n) })
+	if len(p.fallbacks) == 0 {
+		return n, false
+	}
+	i := max(0, slices.IndexFunc(p.fallbacks, func(n ring.Node) bool { return peers.ContainsNode(homes, n.ID) }))
+	n = p.fallbacks[i]
+	p.fallbacks = slices.Delete(p.fallbacks, i, i+1)
+	return n, true
 }
 
 // sendToNode sends the blob to one node. For a node in another zone, it first waits for a slot on

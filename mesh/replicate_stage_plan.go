@@ -36,6 +36,9 @@ func (b *Blobs) planStageChains(d digest.Digest, repo string) (chains []stageCha
 		areOwnersKnown = false
 	}
 	owners := live[:min(r.Replicas(), len(live))]
+	if d != "" {
+		owners = r.Place(d, refuseIfDown).Homes
+	}
 	add := func(nodes []ring.Node, picksEntry bool) {
 		chain := base
 		chain.picksEntry = picksEntry

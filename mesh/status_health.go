@@ -6,8 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/opencontainers/go-digest"
-
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/internal/deltas"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
@@ -140,20 +138,9 @@ func (b *Blobs) recheckUnderReplicated(ctx context.Context, h *Health) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	where, err := b.Where(ctx, h.ShortOnes)
+	short, err := b.reconciler.ListShort(ctx, h.ShortOnes)
 	if err != nil {
 		return
-	}
-	named, err := b.names.Referenced(h.ShortOnes)
-	if err != nil {
-		return
-	}
-	r := b.self.Members.Ring()
-	short := []digest.Digest(nil)
-	for i, d := range h.ShortOnes {
-		if named[i] && slices.ContainsFunc(r.Owners(d), func(n ring.Node) bool { return !slices.Contains(where.Holders[d], n.ID) }) {
-			short = append(short, d)
-		}
 	}
 	h.ShortOnes = short
 	h.Short = int64(len(short))

@@ -85,10 +85,22 @@ func (b *Blobs) HeldBy(ctx context.Context, node string, ds []digest.Digest) ([]
 	return held, nil
 }
 
+// CopyStates returns the state of the copy of each of ds on a member, which may be this node.
+func (b *Blobs) CopyStates(ctx context.Context, node string, ds []digest.Digest) (states []ring.CopyState, _ error) {
+	for part := range slices.Chunk(ds, peers.MaxHoldingsDigests) {
+		answer, err := b.reconciler.FetchCopyStates(ctx, node, part, "")
+		if err != nil {
+			return nil, err
+		}
+		states = append(states, answer...)
+	}
+	return states, nil
+}
+
 // holdingsOfNode reports, for each of ds, whether node holds the blob. node may be this node or a peer.
 func (b *Blobs) holdingsOfNode(ctx context.Context, node string, ds []digest.Digest) ([]bool, error) {
 	if node != b.self.ID {
-		return b.peers.RequestHoldings(ctx, node, ds, "")
+		return b.peers.RequestHoldings(ctx, node, ds)
 	}
 	held := make([]bool, len(ds))
 	for i, d := range ds {

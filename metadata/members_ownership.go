@@ -31,13 +31,11 @@ func newStandingCommand(op *wire.Standing) *wire.Command {
 // whether a member has been up, or down, for long enough.
 //
 // Blobs should move when a machine is lost, but not when a link is down. So the remaining owners
-// must be enough for the number of copies, and hold more than half of the total weight. A zone of
+// must be enough for the number of copies, and be most of the members or of the failure domains. A zone of
 // two or more members keeps one owner, even if all are down. A member without weight may still store
 // blobs pinned in its zone, so it is marked as out if another member of the zone is up to take over.
 func nextOwnershipChange(members []Member, isUp, isDown func(id string) bool, replicas int) (id string, out, ok bool) {
 	owners := 0
-	weight := uint64(0)
-	totalWeight := uint64(0)
 	zone := make(map[string]int)
 	zoneOwners := make(map[string]int)
 	for _, m := range members {
@@ -47,11 +45,9 @@ func nextOwnershipChange(members []Member, isUp, isDown func(id string) bool, re
 		if m.Draining || m.Weight == 0 {
 			continue
 		}
-		totalWeight += uint64(m.Weight)
 		zone[m.Zone]++
 		if m.Owns() {
 			owners++
-			weight += uint64(m.Weight)
 			zoneOwners[m.Zone]++
 		}
 	}
@@ -63,13 +59,64 @@ func nextOwnershipChange(members []Member, isUp, isDown func(id string) bool, re
 			return m.ID, true, true
 		case !m.Owns() || !isDown(m.ID):
 		case owners <= replicas:
-		case 2*(weight-uint64(m.Weight)) <= totalWeight:
+		case !keepsMajorityWithout(members, m.ID):
 		case zone[m.Zone] > 1 && zoneOwners[m.Zone] == 1:
 		default:
 			return m.ID, true, true
 		}
 	}
 	return "", false, false
+}
+
+// keepsMajorityWithout reports whether the owners other than id are more than half of the members that have a weight
+// and are not draining, or are in more than half of their failure domains. Weights do not count: one large disk
+// that is down is no sign of a broken link.
+func keepsMajorityWithout(members []Member, id string) bool {
+	all := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.Draining || m.Weight == 0 })
+	remaining := slices.DeleteFunc(slices.Clone(all), func(m Member) bool { return m.Out || m.ID == id })
+	return 2*len(remaining) > len(all) || 2*countFailureDomains(remaining) > countFailureDomains(all)
+}
+
+func countFailureDomains(members []Member) int {
+	unnamed := 0
+	type domain struct{ zone, name string }
+	named := map[domain]bool{}
+	for _, m := range members {
+		if m.Domain == "" {
+			unnamed++
+		} else {
+			named[domain{m.Zone, m.Domain}] = true
+		}
+	}
+	return unnamed + len(named)
+}
+
+// ListAwaitingRemoval returns the members that are down and will never be marked as out, although others could
+// replace their copies. These stay missing until the members return or are removed.
+func ListAwaitingRemoval(members []Member, cluster Cluster, isDown func(id string) bool) []Member {
+	members = slices.Clone(members)
+	isUp := func(id string) bool { return !isDown(id) }
+	for {
+		id, out, ok := planOwnershipChange(members, cluster, isUp, isDown)
+		if !ok {
+			break
+		}
+		members[slices.IndexFunc(members, func(m Member) bool { return m.ID == id })].Out = out
+	}
+	if countMembers(members, Member.Owns) <= cluster.Replicas { // every owner has every blob already
+		return nil
+	}
+	return slices.DeleteFunc(members, func(m Member) bool { return !m.Owns() || isUp(m.ID) })
+}
+
+// planOwnershipChange is nextOwnershipChange, followed by the rule for a mesh that must survive a zone.
+func planOwnershipChange(members []Member, cluster Cluster, isUp, isDown func(id string) bool) (id string, out, ok bool) {
+	id, out, ok = nextOwnershipChange(members, isUp, isDown, cluster.Replicas)
+	if !ok && cluster.SurviveZone {
+		id, ok = nextOwnerOfLostZone(members, isUp, isDown)
+		out = true
+	}
+	return id, out, ok
 }
 
 // nextOwnerOfLostZone returns the next owner to mark as out when all owners outside one zone are down. Once
@@ -94,12 +141,7 @@ func nextOwnerOfLostZone(members []Member, isUp, isDown func(id string) bool) (i
 func (c *Catalog) reconcileOwnership(ctx context.Context, t *reconcileState, members []Member, now time.Time) (changed bool, err error) {
 	isUp := func(id string) bool { return t.hasBeenInStateFor(id, true, now, c.cfg.Timing.Stable) }
 	isDown := func(id string) bool { return t.hasBeenInStateFor(id, false, now, c.cfg.OutAfter) }
-	cluster := c.state.Cluster()
-	id, out, ok := nextOwnershipChange(members, isUp, isDown, cluster.Replicas)
-	if !ok && cluster.SurviveZone {
-		id, ok = nextOwnerOfLostZone(members, isUp, isDown)
-		out = true
-	}
+	id, out, ok := planOwnershipChange(members, c.state.Cluster(), isUp, isDown)
 	if !ok {
 		return false, nil
 	}

@@ -22,7 +22,8 @@ func TestNextStanding(t *testing.T) {
 		{"and not a third", "a1 a2o a3 a4o a5", "a2 a4 a5", 3, ""},
 		{"it is back", "a1 a2o a3 a4", "", 3, "+a2"},
 		{"one is back, another gone: in first", "a1 a2o a3 a4 a5", "a4", 3, "+a2"},
-		{"half of the weight", "a1 a2 a3=2", "a3", 1, ""},
+		{"most of the weight", "a1 a2 a3 a4=4", "a4", 3, "-a4"},
+		{"half of the members", "a1=9 a2", "a2", 1, ""},
 		{"less than half of it", "a1=2 a2 a3=2", "a3", 1, "-a3"},
 		{"those that are out count in the whole", "a1=2 a2 a3=2 a4=2o", "a3 a4", 1, ""},
 		{"who drains counts nowhere", "a1 a2 a3=9d a4", "a4", 1, "-a4"},
@@ -52,6 +53,30 @@ func TestNextStanding(t *testing.T) {
 				t.Errorf("%q, want %q", got, tc.want)
 			}
 		})
+	}
+}
+
+func TestAwaitingRemoval(t *testing.T) {
+	for _, tc := range []struct{ members, oneServer, gone, want string }{
+		{"a1 a2 a3 a4=4", "", "a4", ""},
+		{"a1 a2 a3", "", "a3", ""},
+		{"a1 a2 a3 a4 a5 a6", "", "a4 a5 a6", "a6"},
+		{"a1 a2 a3 a4 a5 a6 a7", "a4 a5 a6 a7", "a4 a5 a6 a7", ""},
+		{"a1 a2 a3 b1 b2", "", "b1 b2", "b2"},
+	} {
+		members := owners(tc.members)
+		for i, m := range members {
+			if set(tc.oneServer)[m.ID] {
+				members[i].Domain = "server"
+			}
+		}
+		got := ""
+		for _, m := range ListAwaitingRemoval(members, Cluster{Replicas: 3}, func(id string) bool { return set(tc.gone)[id] }) {
+			got += m.ID
+		}
+		if got != tc.want {
+			t.Errorf("%+v: got %q", tc, got)
+		}
 	}
 }
 

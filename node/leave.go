@@ -2,10 +2,15 @@ package node
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
 // This file handles the three ways in which a membership ends: a drain, a removal, and a recovery of
@@ -79,6 +84,36 @@ func (n *Node) areBlobsHandedOver(since time.Time) bool {
 	h := n.blobs.Health()
 	return !h.At.Before(since) && h.Synced && h.Leaves && !h.Owns && h.OnlyHere == 0 &&
 		h.Membership == n.members.Ring().Fingerprint()
+}
+
+// describeDrainWait says what keeps a draining node, whose last pass found h, from leaving. It returns "" if nothing does,
+// or no pass has run since the drain began.
+func describeDrainWait(h mesh.Health, members map[string]NodeName, hasOpenUploads bool) string {
+	switch {
+	case !h.Leaves:
+		return ""
+	case !h.Synced:
+		return "the drain waits for a leader"
+	case h.OnlyHere == 0 && hasOpenUploads:
+		return "the drain waits for clients to finish their uploads"
+	case h.OnlyHere == 0:
+		return ""
+	}
+	parts := []string{"the drain waits for copies of " + admin.Pluralize(h.OnlyHere, "blob", "blobs")}
+	add := func(reason string, ids []string) {
+		var names []string
+		for _, id := range ids {
+			names = append(names, members[id].Name)
+		}
+		slices.Sort(names)
+		if len(names) > 0 {
+			parts = append(parts, reason+health.AbbreviateNames(names))
+		}
+	}
+	add("no room on ", h.Awaited.Full)
+	add("no answer from ", h.Awaited.Silent)
+	add("copying to ", h.Awaited.Copying)
+	return strings.Join(parts, "; ")
 }
 
 // leaderSilenceTimeout is how long a member goes without contact with a leader before it asks its

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
 
@@ -73,7 +74,24 @@ func memberAndReplicationWarnings(s Status, backlog repairBacklog) (notes []heal
 	if c.OneZone > 0 {
 		add(health.New(health.BlobsInOneZone, admin.Pluralize(c.OneZone, "blob has all copies in one zone", "blobs have all copies in one zone")))
 	}
+	if c.OneDomain > 0 && (c.Short == 0 || !backlog.isNew) {
+		add(health.New(health.BlobsInOneDomain, admin.Pluralize(c.OneDomain, "blob has", "blobs have")+" all copies in one failure domain"))
+	}
 	return notes
+}
+
+// blockedRepairWarnings warns if blobs lack copies, and --out-after will not end that because of the given members.
+func blockedRepairWarnings(c CopiesStatus, awaitingRemoval []metadata.Member) []string {
+	if c.Short == 0 || len(awaitingRemoval) == 0 {
+		return nil
+	}
+	var names []string
+	for _, m := range awaitingRemoval {
+		names = append(names, m.Name)
+	}
+	slices.Sort(names)
+	return []string{"the copies on " + health.AbbreviateNames(names) + " are not replaced, because so large an outage may be a broken link: " +
+		"the mesh waits for their return, or for flotilla remove"}
 }
 
 // describeDownMembers names the member that is down, or counts them if there are several. At least

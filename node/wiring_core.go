@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/survival"
 	"github.com/flotilla-registry/flotilla/node/trust"
@@ -66,6 +67,17 @@ func (n *Node) blobsFeature() feature {
 			mux.Handle("/uploads/", blobs)
 			mux.HandleFunc("POST "+collectPath, func(http.ResponseWriter, *http.Request) { n.startLocalCollection() })
 			mux.HandleFunc("POST "+purgePath, n.servePurge)
+		},
+		warnings: []health.Source{
+			health.FromStatus(health.RepairBlocked, func(s Status) []string {
+				return blockedRepairWarnings(s.Copies, metadata.ListAwaitingRemoval(n.catalog.Members(), n.catalog.Cluster(), n.members.Down))
+			}),
+			health.FromLine(health.DrainWaiting, func() string {
+				if self, _ := n.members.Ring().Node(n.id()); !self.Leaves {
+					return ""
+				}
+				return describeDrainWait(n.blobs.Health(), n.nodeNames(), n.disk.Receiving(n.cfg.timing().uploadIdleTimeout))
+			}),
 		},
 	}
 }

@@ -59,7 +59,7 @@ func (n *Node) openMirror() *mirror.Mirror {
 		Network:    n.cfg.Network,
 		Catalog:    mirrorCatalog{n.catalog},
 		Ring:       n.members.Ring,
-		Held:       n.disk.Has,
+		Held:       n.disk.CanRead,
 		Client:     n.memberClient,
 		Seal:       n.sealer.Seal,
 		Unseal:     n.sealer.Unseal,

@@ -90,6 +90,8 @@ type CopiesStatus struct {
 	Silent      []string      `json:"silent,omitempty"` // names of members that did not respond
 	// UnkeptAt names the members that lack the blobs counted in Unkept.
 	UnkeptAt []string `json:"unkeptAt,omitempty"`
+	// OneDomain counts the blobs whose live copies all share a failure domain, although the mesh has another.
+	OneDomain int64 `json:"oneDomain,omitempty"`
 	// Unavailable counts the blobs that no live member holds, but a member that is down may.
 	Unavailable int64 `json:"unavailable,omitempty"`
 	// Unknown says why Short, OneZone, Lost and Unavailable may be out of date. If it is empty,

@@ -110,6 +110,8 @@ type drainWatch struct {
 	lastStanding string    // the standing that was printed last
 	failedPolls  int       // consecutive polls without an answer
 	downPolls    int       // consecutive polls that showed the member as down
+	lastWait     string    // what the member waited for at the last poll
+	waitPolls    int       // consecutive polls with lastWait
 
 	bar       *progress.Bar
 	peakBytes int64 // the highest number of bytes left to copy so far; the total of the bar
@@ -193,8 +195,27 @@ func (w *drainWatch) handleStatus(s admin.Status) (left bool, _ error) {
 		w.printLine(": " + standing)
 		w.lastStanding = standing
 	}
+	w.printLastingWait(s.Warnings)
 	w.showProgress(s.Copies)
 	return false, nil
+}
+
+// printLastingWait prints what the drain waits for, once that has stayed the same for longer than the member's
+// checks are apart. While copies arrive, the bar says enough.
+func (w *drainWatch) printLastingWait(warnings []admin.Warning) {
+	const minPolls = 8
+	i := slices.IndexFunc(warnings, func(found admin.Warning) bool { return found.Code == "drain-waiting" && found.Node == w.member.Name })
+	if i < 0 {
+		return
+	}
+	if warnings[i].Message != w.lastWait {
+		w.lastWait = warnings[i].Message
+		w.waitPolls = 0
+	}
+	w.waitPolls++
+	if w.waitPolls == minPolls {
+		w.printLine(": " + w.lastWait)
+	}
 }
 
 func removeNodeCommand() *cobra.Command {

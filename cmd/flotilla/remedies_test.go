@@ -43,6 +43,35 @@ func listMemberRemedies() []remedyRow {
 			a.addMember().Stop()
 			a.followAdvice(code, "remove + b --yes")
 		}},
+		{"repair-blocked", "half of the members", func(a *operatedNode, code string) {
+			a.run("settings set copies 1")
+			b := a.addMember()
+			for i := range 30 { // b owns some of these
+				a.client().pushImage("app", "v1", strings.Repeat("layer", i+1), "")
+			}
+			b.Stop()
+			a.followAdvice(code, "remove + b --yes")
+		}},
+		{"drain-waiting", "a member that is down", func(a *operatedNode, code string) {
+			a.client().pushImage("app", "v1", "first", "")
+			a.addMember().Stop()
+			a.awaitAdvice("members-down")
+			a.run("drain a --detach")
+			a.followAdvice(code, "drain --cancel + a")
+		}},
+		{"disk-failing", "files that cannot be opened", func(a *operatedNode, code string) {
+			b := a.addMember()
+			for _, layer := range []string{"first", "second", "third"} {
+				b.client().pushImage("app", "v1", layer, "")
+				name := digest.FromString(layer).Encoded()
+				file := b.cfg.Data + "/blobs/sha256/" + name[:2] + "/" + name
+				if os.Remove(file) != nil || os.Symlink(file, file) != nil {
+					a.t.Fatal("cannot replace ", file)
+				}
+				b.client().request(http.MethodGet, "app/blobs/sha256:"+name, "", "", http.StatusOK)
+			}
+			a.followAdvice(code, "drain + b --detach")
+		}},
 		{"pin-members-down", "a lost member", func(a *operatedNode, code string) {
 			a.run("pin add --zone b --repo app")
 			a.addMember().Stop()
@@ -273,6 +302,7 @@ func listUntestedRemedies() map[string][]string {
 		},
 		"the command only shows details, and changes nothing": {
 			"metadata-resync", "blobs-uncounted", "blobs-short", "blobs-in-one-zone", "blobs-unavailable", "pin-blobs-missing", "disk-full",
+			"blobs-in-one-domain",
 			"disk-low", "sealed-values", "apply-failing", "running-images", "machines-bypass", "machines-unknown", "signing",
 		},
 		"the commands are those of SECURITY.md, which the theft drill runs":                         {"secrets-stolen"},

@@ -15,6 +15,9 @@
 // from each zone in turn. [WriteQuorum] says which copies confirm a push, for both the
 // push and the status report.
 //
+// [Ring.Place] says where the copies belong now. It adds a spare for a second failure domain,
+// and lets the next rank stand in for an owner that is full.
+//
 // The golden vectors in the tests must not change: a different function would move
 // every blob of every mesh.
 package ring

@@ -121,7 +121,12 @@ func (r *Ring) Node(id string) (Node, bool) {
 // least two zones if the mesh has two. The following nodes are the likely past and future owners
 // when membership changes.
 func (r *Ring) Rank(d digest.Digest) []Node {
-	ranked := r.sortByScore(d, func(n Node) uint32 { return n.Weight })
+	return r.rankBy(d, func(n Node) uint32 { return n.Weight })
+}
+
+// rankBy is Rank with the given weights.
+func (r *Ring) rankBy(d digest.Digest, weight func(Node) uint32) []Node {
+	ranked := r.sortByScore(d, weight)
 	if r.survivesZone {
 		r.spreadEvenly(ranked)
 	} else {
@@ -130,34 +135,10 @@ func (r *Ring) Rank(d digest.Digest) []Node {
 	return ranked
 }
 
-// Owners returns the nodes that should hold d, best first.
+// Owners returns the nodes that should hold d while they have room, best first. Place says where its copies belong.
 func (r *Ring) Owners(d digest.Digest) []Node {
 	ranked := r.Rank(d)
 	return ranked[:min(r.replicas, len(ranked))]
-}
-
-// Spare returns the node that keeps an extra copy of d because all owners share one failure domain:
-// the best node outside that domain. Only a push sends it that copy, so naming domains moves no blob.
-func (r *Ring) Spare(d digest.Digest) (Node, bool) {
-	if r.replicas < 2 || !slices.ContainsFunc(r.nodes, func(n seededNode) bool { return n.Domain != "" }) {
-		return Node{}, false
-	}
-	ranked := r.Rank(d)
-	if i := slices.IndexFunc(ranked, func(n Node) bool { return !n.SharesDomain(ranked[0]) }); i >= r.replicas {
-		return ranked[i], true
-	}
-	return Node{}, false
-}
-
-// NeedsCopyOn reports whether evicting n's copy of d, which n does not own, would leave the blob in
-// one failure domain, or in one zone of a mesh that must survive a zone. The latter happens when a
-// node of the second zone has returned, but is still recorded as out.
-func (r *Ring) NeedsCopyOn(d digest.Digest, n Node) bool {
-	if spare, ok := r.Spare(d); ok && spare.ID == n.ID {
-		return true
-	}
-	return r.survivesZone && n.Out && r.WriteQuorum().Zones < 2 &&
-		!slices.ContainsFunc(r.Owners(d), func(o Node) bool { return o.Zone == n.Zone })
 }
 
 // Gateway returns the nodes of zone in order of preference for fetching d on the zone's behalf. It

@@ -83,12 +83,18 @@ func (s *Store) queueForVerification(d digest.Digest) {
 	}
 }
 
-// verifySuspects verifies the blobs that had read errors, one at a time, until ctx ends.
+// verifySuspects verifies the blobs that had read errors, one at a time, and reports those that cannot be
+// opened, until ctx ends.
 func (s *Store) verifySuspects(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
+		case d := <-s.newlyUnopenable:
+			s.log.Error("a stored blob cannot be opened", "digest", d)
+			if s.cfg.Bad != nil {
+				s.cfg.Bad(d)
+			}
 		case d := <-s.suspects:
 			if err := s.verifySuspect(ctx, d); err != nil && ctx.Err() == nil {
 				s.log.Error("a blob that could not be read cannot be checked", "digest", d, "error", err)

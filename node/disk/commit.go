@@ -51,7 +51,7 @@ func (s *Store) commit(f *os.File, d digest.Digest) error {
 		return asDiskError(err)
 	}
 	s.sys.beforeStep("rename")
-	if err := s.renameToBlob(f.Name(), path); err != nil {
+	if shard, err = s.renameOrRelocate(f.Name(), d, path); err != nil {
 		return err
 	}
 	s.sys.beforeStep("sync folder")

@@ -35,10 +35,13 @@
 //	shard_sizes.go       the size of all blobs, cached by directory
 //	blob_reader.go       reads a stored blob, and reports read errors
 //	remove.go            time of last use, and removal of unused blobs
+//	read_marks.go        records the time of a read in the background
 //	clock.go             keeps times of use in order while the system clock is behind
 //	scrub.go             verifies stored blobs to find corruption
 //	scrub_reads.go       verifies blobs that are read repeatedly
 //	quarantine.go        takes damaged files out of service
+//	damage.go            files that cannot be opened, and when a disk counts as failing
+//	relocate.go          stores a blob whose own file cannot be replaced
 //
 //	watchdog.go          detects a hung disk
 //	size.go              size of a file system
@@ -59,6 +62,7 @@
 //	fills/part-<algorithm>-<hex>-journal     journal of a download: the received part of a delta
 //	fills/                                   other temporary files, removed by Open
 //	quarantine/<algorithm>-<hex>             damaged files, no longer served
+//	relocated/<algorithm>-<hex>              blobs whose names under blobs/ are unusable
 //	scrub.cursor                             position of an interrupted Scrub
 //
 // A blob is written in one of four ways: in one call (Put), as a chunked upload
@@ -85,6 +89,7 @@
 //
 // A blob counts as stored only when its name is durable. Walk, Has and Touch wait
 // for a running commit, and sync each directory once for names from before Open.
+// Open and CanRead, which serve pulls, wait for neither.
 //
 // # Disk failure
 //

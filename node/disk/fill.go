@@ -191,7 +191,7 @@ func (s *Store) tryJoinOrStartFill(ctx context.Context, d digest.Digest, src Sen
 	if err == nil {
 		return nil, complete, nil
 	}
-	if !errors.Is(err, oci.ErrBlobUnknown) {
+	if !errors.Is(err, oci.ErrBlobUnknown) && !s.isUnopenable(d) {
 		return nil, nil, err
 	}
 	if err := s.checkWritable(-1); err != nil {

@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"errors"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -19,3 +20,18 @@ func adviseNoReuse(f *os.File) { _ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_N
 // dropPageCache asks the kernel to evict f's cached pages, so that the next read comes from the
 // disk.
 func dropPageCache(f *os.File) { _ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) }
+
+// openWithoutAccessTime opens path for reading. Updating the access time is a write, for which the first read
+// would wait. Only the file's owner may turn that off.
+func openWithoutAccessTime(path string) (*os.File, error) {
+	f, err := openFile(path, os.O_RDONLY|unix.O_NOATIME)
+	if errors.Is(err, unix.EPERM) {
+		return openFile(path, os.O_RDONLY)
+	}
+	return f, err
+}
+
+// isCorruptInode reports whether err is how ext4 and XFS report a bad checksum or structure.
+func isCorruptInode(err error) bool {
+	return errors.Is(err, unix.EBADMSG) || errors.Is(err, unix.EUCLEAN)
+}

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -32,6 +31,7 @@ func (s *Store) quarantineBlob(d digest.Digest, f *os.File, reason error) (moved
 	} else {
 		s.stats.update(func(s *Stats) { s.BlobsUnreadable++ })
 	}
+	s.damageLog.add(d, time.Now())
 	s.log.Error("a stored blob is damaged and no longer served", "digest", d, "error", reason)
 	s.trimQuarantine()
 	if s.cfg.Bad != nil {
@@ -59,7 +59,7 @@ func (s *Store) moveToQuarantine(d digest.Digest, f *os.File) (moved bool, err e
 		return false, err
 	}
 	defer s.trackBlobSizeChange(path)()
-	target := s.quarantineDir + strings.Replace(string(d), ":", "-", 1)
+	target := s.quarantineDir + flatName(d)
 	if err := s.sys.rename(s.cfg.Dir, path, target); err != nil {
 		s.log.Warn("cannot keep a damaged file", "digest", d, "error", err)
 		if isReadOnly(err) {

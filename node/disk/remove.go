@@ -13,11 +13,6 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
-// readTouchInterval limits how often reads update a blob's last use, which is its file's
-// modification time. Commits and Touch always update it, because their callers rely on the copy.
-// Reads only order blobs for LRU eviction, so an hour is precise enough.
-const readTouchInterval = time.Hour
-
 // lastUse returns the latest time at which the blob may have been used. Some file systems round
 // modification times down to one or two seconds, so a time without a fraction gets two seconds
 // added.
@@ -29,19 +24,9 @@ func lastUse(info fs.FileInfo) time.Time {
 	return used
 }
 
-// touchOnRead updates the last use of the blob at path, at most once per readTouchInterval. It needs
-// no lock: if Remove wins the race, the reader still has the file open. It also corrects a future
-// time left by a wrong clock.
-func (s *Store) touchOnRead(path string, info fs.FileInfo) {
-	s.clock.observe(info.ModTime())
-	if s.Now().Sub(info.ModTime()).Abs() >= readTouchInterval {
-		_ = s.markUsed(path)
-	}
-}
-
 // markUsed sets the last use of the file at path to now.
 func (s *Store) markUsed(path string) error {
-	return s.noteWriteResult(os.Chtimes(path, time.Time{}, s.Now()))
+	return s.noteWriteResult(s.sys.setTimes(path, time.Time{}, s.Now()))
 }
 
 // Backdate corrects a last use of d that a wrong clock has put more than margin into the future. It
@@ -54,7 +39,7 @@ func (s *Store) Backdate(d digest.Digest, margin time.Duration) (used time.Time,
 	}
 	unlock := s.locks.lock(d)
 	defer unlock()
-	info, err := s.statDurableLocked(path)
+	info, err := s.statDurableLocked(d, path)
 	now := s.Now()
 	if err != nil || info.ModTime().Sub(now) <= margin {
 		return used, false
@@ -96,7 +81,7 @@ func (s *Store) removeIfUnused(d digest.Digest, cutoff time.Time) (bool, error) 
 	}
 	unlock := s.locks.lock(d)
 	defer unlock()
-	info, err := s.statDurableLocked(path)
+	info, err := s.statDurableLocked(d, path)
 	if errors.Is(err, oci.ErrBlobUnknown) {
 		return false, nil
 	}

@@ -175,6 +175,7 @@ func TestReadsAreMarkedHourly(t *testing.T) {
 			before := time.Now().Add(-tt.age).Truncate(time.Microsecond)
 			s.lastUsed(t, d, before)
 			wantBlob(t, s, d, b)
+			must(t, s.Close()) // waits for the mark
 			info, err := s.statDurable(d)
 			must(t, err)
 			if set := !info.ModTime().Equal(before); set != tt.set {

@@ -17,9 +17,11 @@ import (
 )
 
 const (
-	// maxConsecutiveDamaged is the number of damaged files in a row that aborts a scrub. So many
-	// point to a failing disk or failing memory, and quarantining every file would not help.
+	// maxConsecutiveDamaged is the number of damaged files in a row after which a scrub looks for an intact
+	// one among maxControlFiles. If there is none, the disk or the memory fails as a whole, and quarantining
+	// every file would not help.
 	maxConsecutiveDamaged = 8
+	maxControlFiles       = 64
 	// cursorSaveInterval is how often a scrub saves its position. A machine that loses power
 	// repeats at most this much.
 	cursorSaveInterval = 15 * time.Second
@@ -35,6 +37,7 @@ const (
 
 var (
 	errCorrupt     = errors.New("the stored bytes have another digest")
+	errAllDamaged  = errors.New("the disk or the memory of this machine may be failing")
 	errInterrupted = errors.New("reading ended early")
 )
 
@@ -53,8 +56,8 @@ func (s *Store) Check(ctx context.Context, d digest.Digest) error {
 //
 // A file with the wrong digest is quarantined at once. A read error may mean that the whole disk is
 // failing, so an unreadable file is quarantined only after the next good file has been read. After
-// maxConsecutiveDamaged files in a row, Scrub returns an error and leaves the unreadable ones in
-// place.
+// maxConsecutiveDamaged files in a row, Scrub goes on only if all were readable and it finds an
+// intact file. Otherwise it returns an error and leaves the unreadable ones in place.
 func (s *Store) Scrub(ctx context.Context) error {
 	c := s.newScrubber(rate.Limit(s.cfg.ScrubRate))
 	c.cursor = s.loadScrubCursor()
@@ -63,6 +66,7 @@ func (s *Store) Scrub(ctx context.Context) error {
 	if err == nil {
 		c.cursor = ""
 	}
+	s.damageLog.isScrubAborted.Store(errors.Is(err, errAllDamaged))
 	s.saveScrubCursor(c.cursor)
 	if err != nil {
 		return fmt.Errorf("scrub: %w", err)
@@ -123,13 +127,39 @@ func (c *scrubber) scrubBlob(ctx context.Context, d digest.Digest) error {
 			c.unreadable = append(c.unreadable, d)
 		}
 		if c.consecutiveDamaged == maxConsecutiveDamaged {
-			return fmt.Errorf("%d files in a row are damaged; the disk or the memory of this machine may be failing: %w", c.consecutiveDamaged, err)
+			if len(c.unreadable) > 0 || !c.hasIntactFile(ctx) {
+				return fmt.Errorf("%d files in a row are damaged; %w: %w", c.consecutiveDamaged, errAllDamaged, err)
+			}
+			c.consecutiveDamaged = 0
 		}
 	}
 	if len(c.unreadable) == 0 {
 		c.cursor = d
 	}
 	return nil
+}
+
+// hasIntactFile reports whether one of the first maxControlFiles blobs has bytes, and matches its digest now. It
+// quarantines nothing.
+func (c *scrubber) hasIntactFile(ctx context.Context) bool {
+	left := maxControlFiles
+	for d, err := range c.store.listDigests("") {
+		if err != nil || left == 0 {
+			break
+		}
+		left--
+		f, size, err := c.store.openBlob(d)
+		if err != nil {
+			continue
+		}
+		dropPageCache(f)
+		err = c.verifyDigest(ctx, f, d)
+		_ = f.Close()
+		if err == nil && size > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // recheckUnreadable reads the files in c.unreadable once more, and quarantines those that fail
@@ -180,6 +210,7 @@ func (c *scrubber) verifyBlob(ctx context.Context, d digest.Digest, quarantineUn
 		}
 		err = errors.Join(err, cerr)
 	default:
+		c.store.damageLog.add(d, time.Now())
 		c.store.log.Warn("stored blob cannot be read", "digest", d, "error", err)
 	}
 	return oci.ErrUnavailable.Because("the stored copy is damaged").Wrap(err)

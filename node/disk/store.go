@@ -52,8 +52,8 @@ type Config struct {
 	// ToleratesStalls, if set, reports whether a disk may stall for minutes before it counts as hung.
 	// Writes are refused meanwhile.
 	ToleratesStalls func() bool
-	// Bad, if set, is called for each blob that is found corrupt and taken out of service. It runs
-	// inside the Scrub or Check that found the blob.
+	// Bad, if set, is called for each blob that is found corrupt and taken out of service, or cannot
+	// be opened. It runs inside the Scrub or Check that found the blob, or in a goroutine of the Store.
 	Bad func(digest.Digest)
 	// FreeInodes, if set, is called before blobs are evicted for their inodes. It should remove the
 	// files that others keep about blobs that are no longer stored.
@@ -73,6 +73,8 @@ type osHooks struct {
 	bootID     func() string
 	beforeStep func(name string) // called before each step of a commit, and before an upload's state is saved
 
+	openBlob          func(path string) (*os.File, error)
+	setTimes          func(path string, accessed, modified time.Time) error
 	diskInodes        func(path string) (free, total uint64)
 	isMountedReadOnly func(path string) bool
 }
@@ -86,6 +88,12 @@ func (hooks osHooks) withDefaults() osHooks {
 	}
 	if hooks.rename == nil {
 		hooks.rename = rename
+	}
+	if hooks.openBlob == nil {
+		hooks.openBlob = openWithoutAccessTime
+	}
+	if hooks.setTimes == nil {
+		hooks.setTimes = os.Chtimes
 	}
 	if hooks.wrapReader == nil {
 		hooks.wrapReader = func(f *os.File) io.Reader { return f }
@@ -116,7 +124,7 @@ type Store struct {
 	log   *slog.Logger
 	stats counters
 
-	blobsDir, uploadsDir, fillsDir, quarantineDir string // each path ends in a separator
+	blobsDir, uploadsDir, fillsDir, quarantineDir, relocatedDir string // each path ends in a separator
 
 	bootID        string    // identifies the current boot of the operating system
 	openedAt      time.Time // when Open ran
@@ -125,16 +133,21 @@ type Store struct {
 	clock     useClock
 	evictions evictionQueue
 	reads     readCounter
+	readMarks readMarks
+	damageLog damageLog
 
 	sawReadOnly atomic.Bool // the last change was refused because the file system is read-only
 	hidden      sync.Map    // set of paths, see isDamagedButUnremovable
+	unopenable  sync.Map    // set of the digests whose files could not be opened at the last attempt
+	relocated   sync.Map    // digest -> path in relocatedDir
 
 	// hasUnusableNames is set once a file was hidden, or could not be opened or examined. A name in a
 	// directory then no longer proves that the blob is stored.
 	hasUnusableNames atomic.Bool
 
-	watchdog watchdog
-	suspects chan digest.Digest // blobs that had a read error, queued for verification
+	watchdog        watchdog
+	suspects        chan digest.Digest // blobs that had a read error, queued for verification
+	newlyUnopenable chan digest.Digest // blobs that Config.Bad has yet to receive; their finders may hold locks
 
 	stop    context.CancelFunc // stops the watchdog and the goroutines in running
 	running sync.WaitGroup     // waits for the goroutines that Open starts
@@ -185,6 +198,10 @@ func Open(cfg Config) (*Store, error) {
 	s.uploadsDir = dir + sep + "uploads" + sep
 	s.fillsDir = dir + sep + "fills" + sep
 	s.quarantineDir = dir + sep + "quarantine" + sep
+	s.relocatedDir = dir + sep + "relocated" + sep
+	s.newlyUnopenable = make(chan digest.Digest, maxQueuedChecks)
+	s.readMarks.due = make(chan struct{}, 1)
+	s.readMarks.byDigest = map[digest.Digest]time.Time{}
 	s.dirs.syncDir, s.dirs.stats = s.sys.syncDir, &s.stats
 	s.fills.byDigest = map[digest.Digest]*fill{}
 	if err := s.createLayout(); err != nil {
@@ -193,11 +210,13 @@ func Open(cfg Config) (*Store, error) {
 	if err := ignoreReadOnly(s.removeTempFiles()); err != nil {
 		return nil, fmt.Errorf("open store: remove what was left of fills: %w", err)
 	}
+	s.loadRelocated()
 	s.trimPartials()
 	if err := s.loadUploads(); err != nil {
 		return nil, fmt.Errorf("open store: read uploads: %w", err)
 	}
 	s.trimQuarantine()
+	s.loadDamageLog()
 	s.hasInodeLimit = s.detectInodeLimit()
 	if err := s.measureInitialUsage(); err != nil {
 		return nil, fmt.Errorf("open store: measure the blobs: %w", err)
@@ -206,6 +225,7 @@ func Open(cfg Config) (*Store, error) {
 	ctx, s.stop = context.WithCancel(context.Background())
 	s.startWatchdog(ctx)
 	s.running.Go(func() { s.verifySuspects(ctx) })
+	s.running.Go(func() { s.writeReadMarks(ctx) })
 	s.fingerprints.wanted = make(chan struct{}, 1)
 	s.running.Go(func() { s.runFingerprintScans(ctx) })
 	if cfg.VerifyRereads {
@@ -294,6 +314,11 @@ func (s *Store) blobPath(d digest.Digest) (string, error) {
 	if size == 0 || len(hex) != size || !isHex(hex) {
 		return "", oci.ErrDigestInvalid
 	}
+	if s.hasUnusableNames.Load() {
+		if path, isRelocated := s.relocated.Load(d); isRelocated {
+			return path.(string), nil
+		}
+	}
 	const sep = string(filepath.Separator)
 	return s.blobsDir + alg + sep + hex[:2] + sep + hex, nil
 }
@@ -319,17 +344,18 @@ func newHash(a digest.Algorithm) (hash.Hash, error) {
 	return nil, oci.ErrDigestInvalid.Because("unsupported algorithm")
 }
 
-// Open returns a reader for the blob d, and its size. The reader supports sendfile in package net.
+// Open returns a reader for the blob d, and its size. The reader supports sendfile in package net. Open
+// waits for no write.
 func (s *Store) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	path, err := s.blobPath(d)
 	if err != nil {
 		return nil, 0, fmt.Errorf("open blob: %w", err)
 	}
-	f, info, err := s.openBlobFile(path)
+	f, info, err := s.openBlobFile(d, path)
 	if err != nil {
 		return nil, 0, fmt.Errorf("open blob: %w", err)
 	}
-	s.touchOnRead(path, info)
+	s.touchOnRead(d, info)
 	return s.newBlobReader(d, f), info.Size(), nil
 }
 
@@ -339,24 +365,24 @@ func (s *Store) openBlob(d digest.Digest) (*os.File, int64, error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	f, info, err := s.openBlobFile(path)
+	f, info, err := s.openBlobFile(d, path)
 	if err != nil {
 		return nil, 0, err
 	}
 	return f, info.Size(), nil
 }
 
-func (s *Store) openBlobFile(path string) (*os.File, fs.FileInfo, error) {
+func (s *Store) openBlobFile(d digest.Digest, path string) (*os.File, fs.FileInfo, error) {
 	if s.isDamagedButUnremovable(path) {
 		return nil, nil, oci.ErrBlobUnknown
 	}
-	f, err := openFile(path, os.O_RDONLY)
+	f, err := s.sys.openBlob(path)
+	s.noteOpenResult(d, err)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, oci.ErrBlobUnknown
 	}
 	if err != nil {
 		// Running out of descriptors, or an I/O error, does not prove that the blob is absent.
-		s.hasUnusableNames.Store(true)
 		return nil, nil, oci.ErrUnavailable.Wrap(err)
 	}
 	info, err := f.Stat()
@@ -381,7 +407,7 @@ func (s *Store) Touch(d digest.Digest) (size int64, held bool) {
 	// A concurrent commit of d holds this lock until its rename is durable.
 	unlock := s.locks.lock(d)
 	defer unlock()
-	info, err := s.statDurableLocked(path)
+	info, err := s.statDurableLocked(d, path)
 	if err != nil {
 		return 0, false
 	}

@@ -128,9 +128,9 @@ func (s *Store) listShardDigests(alg digest.Algorithm, shard string, after diges
 		yield("", err)
 		return false
 	}
-	ds = slices.DeleteFunc(ds, func(d digest.Digest) bool { return d <= after })
+	ds = slices.DeleteFunc(append(ds, s.listRelocated(alg, shard)...), func(d digest.Digest) bool { return d <= after })
 	slices.Sort(ds)
-	for _, d := range ds {
+	for _, d := range slices.Compact(ds) {
 		if !yield(d, nil) {
 			return false
 		}
@@ -139,16 +139,17 @@ func (s *Store) listShardDigests(alg digest.Algorithm, shard string, after diges
 }
 
 // readShard returns the digests of the regular files in a shard directory, in no order. It skips names
-// that are not digests or belong in another shard. A shard that was removed concurrently is empty.
+// that are not digests or belong in another shard. A shard that was removed concurrently is empty, and
+// so is one whose directory the file system has found corrupt: its blobs must be fetched again.
 func readShard(dir string, alg digest.Algorithm) ([]digest.Digest, error) {
 	f, err := os.Open(dir)
 	if err != nil {
-		return nil, ignoreNotExist(err)
+		return nil, ignoreLostDir(err)
 	}
 	defer f.Close()
 	files, err := f.ReadDir(-1)
 	if err != nil {
-		return nil, ignoreNotExist(err)
+		return nil, ignoreLostDir(err)
 	}
 	ds := make([]digest.Digest, 0, len(files))
 	shard := filepath.Base(dir)
@@ -159,6 +160,13 @@ func readShard(dir string, alg digest.Algorithm) ([]digest.Digest, error) {
 		}
 	}
 	return ds, nil
+}
+
+func ignoreLostDir(err error) error {
+	if isCorruptInode(err) {
+		return nil
+	}
+	return ignoreNotExist(err)
 }
 
 func ignoreNotExist(err error) error {
@@ -174,6 +182,35 @@ func (s *Store) Has(d digest.Digest) bool {
 	return err == nil
 }
 
+// CanRead reports whether Open would find d. Unlike Has it waits for no write, and so does not prove that d is durable.
+func (s *Store) CanRead(d digest.Digest) bool {
+	path, err := s.blobPath(d)
+	if err == nil {
+		_, err = s.statBlobFile(d, path)
+	}
+	return err == nil
+}
+
+// statBlobFile returns the info of the file of d at path. A file that could not be opened counts only once it can.
+func (s *Store) statBlobFile(d digest.Digest, path string) (fs.FileInfo, error) {
+	if s.isUnopenable(d) {
+		f, info, err := s.openBlobFile(d, path)
+		if err == nil {
+			_ = f.Close()
+		}
+		return info, err
+	}
+	info, err := os.Lstat(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist), err == nil && (!info.Mode().IsRegular() || s.isDamagedButUnremovable(path)):
+		return nil, oci.ErrBlobUnknown
+	case err != nil:
+		s.noteOpenResult(d, err)
+		return nil, oci.ErrUnavailable.Wrap(err)
+	}
+	return info, nil
+}
+
 // statDurable returns the file info of blob d, or an error unless the blob would survive a power cut. It
 // takes the lock of d.
 func (s *Store) statDurable(d digest.Digest) (fs.FileInfo, error) {
@@ -183,26 +220,22 @@ func (s *Store) statDurable(d digest.Digest) (fs.FileInfo, error) {
 	}
 	unlock := s.locks.lock(d)
 	defer unlock()
-	return s.statDurableLocked(path)
+	return s.statDurableLocked(d, path)
 }
 
 // statDurableLocked returns the file info of the blob at path, if the blob would survive a power
 // cut. The caller holds the digest's lock, so no commit is between its rename and its directory
 // sync. An earlier process may have been killed at that point, so the directory is synced once after
 // Open. After a disk failure it always returns an error.
-func (s *Store) statDurableLocked(path string) (fs.FileInfo, error) {
-	info, err := os.Lstat(path)
-	switch {
-	case errors.Is(err, fs.ErrNotExist), err == nil && (!info.Mode().IsRegular() || s.isDamagedButUnremovable(path)):
-		return nil, oci.ErrBlobUnknown
-	case err != nil:
-		s.hasUnusableNames.Store(true)
-		return nil, oci.ErrUnavailable.Wrap(err)
+func (s *Store) statDurableLocked(d digest.Digest, path string) (fs.FileInfo, error) {
+	info, err := s.statBlobFile(d, path)
+	if err != nil {
+		return nil, err
 	}
 	s.clock.observe(info.ModTime())
 	shard := path[:strings.LastIndexByte(path, filepath.Separator)] // filepath.Dir would clean the path for every HEAD
 	if err := ignoreReadOnly(s.dirs.syncOnce(shard)); err != nil {
 		return nil, s.markFailed(err)
 	}
-	return info, s.checkHealthy()
+	return s.readMarks.applyTo(d, info), s.checkHealthy()
 }

@@ -87,6 +87,7 @@ var actions = map[string]action{
 	"heal":      {(*world).heal, drawer.drawHeal, 0, 4, ""},
 	"restart":   {(*world).restart, drawPlaceAndVariant("", "kill"), 0, 1, ""},
 	"lose-file": {(*world).loseFile, drawer.drawLostFile, 0, 1, checks + "rollback check-status"},
+	"mishap":    {(*world).runMishap, drawVariant("drain", "loss", "full", "unreadable", "corrupt"), rollouts, 1, ""},
 	"lose":      {(*world).losePlace, drawer.drawLoss, survival, 2, ""},
 
 	"check-status":      {(*world).checkStatus, drawer.drawStatusCheck, 0, 1, ""},
@@ -111,6 +112,10 @@ var actions = map[string]action{
 	"check-dispensable": {run: (*world).checkDispensable},
 	"check-copies":      {run: (*world).checkCopies},
 	"check-healed":      {run: (*world).checkHealed},
+	"join":              {run: (*world).joinGuest},
+	"shrink":            {run: (*world).shrinkCentre},
+	"share-domain":      {run: (*world).shareDomain},
+	"break-files":       {run: (*world).breakFiles},
 	"drain":             {run: (*world).drainNode},
 	"replace-node":      {run: (*world).replaceNode},
 

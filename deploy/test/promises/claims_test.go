@@ -67,7 +67,7 @@ var allClaims = slices.Concat(drawnClaims, []claim{
 // statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is
 // false. The other claims hold at all times.
 var statements = []claim{
-	claimConfirmed, claimSurvivesNode, claimSurvivesZone, claimDrained,
+	claimConfirmed, claimSurvivesNode, claimSurvivesZone, claimDrained, claimHealed,
 	claimHealthy, claimNotBroken, claimPin, claimWhereZone, claimSync, claimHeld, claimMonitor, claimExitCode,
 	claimStaged, claimEdgeStatus, claimEdgeList, claimWhereSite, claimImport, claimInventory,
 	claimRestore, claimMigrated, claimRecall, claimBlocked, claimNameBlocked, claimTrust, claimSigned, claimWithdrawn,

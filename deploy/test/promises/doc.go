@@ -11,7 +11,7 @@
 //  6. while one whole copy exists and there is room, the mesh returns to full health by itself, and until then the
 //     status names the cause.
 //
-// Directed scripts check all six, random scripts 1, 2 and 5, and histories 3 and 4. Scripts also compare ranged reads
+// Directed scripts check all six, random scripts 1, 2, 5 and 6, and histories 3 and 4. Scripts also compare ranged reads
 // byte by byte, and check that "set" keeps the other fields and that a webhook's replay has every event.
 //
 // Each script gets its own world: a centre (nodes a1, a2, b1 and c1 in zones a, b and c, with slow links), an upstream,
@@ -119,6 +119,7 @@
 //	steps_recall_test.go      recalls, staged releases and old bundles
 //	steps_credentials_test.go withdrawn passwords, tokens and sites
 //	steps_crash_test.go       a loss right after an answer; drained and replaced nodes
+//	steps_placement_test.go   nodes that join and go, failure domains, full disks and unreadable files
 //	steps_keeping_test.go     eviction, running images, and what must stay
 //	steps_upstream_test.go    an upstream that loses content, and its take-over
 //	steps_backup_test.go      incremental and incomplete backups, and promise 4

@@ -151,16 +151,20 @@ func (w *world) drainNode(ctx context.Context, s step) error {
 // replaceNode loses a node with its disk, removes it from the mesh, and lets an empty one take its place.
 func (w *world) replaceNode(ctx context.Context, s step) error {
 	m := w.nodeAt(s.at)
+	if err := w.killAndRemove(ctx, m); err != nil {
+		return err
+	}
+	return w.joinEmpty(ctx, m)
+}
+
+func (w *world) killAndRemove(ctx context.Context, m *machine) error {
 	m.stop(syscall.SIGKILL)
-	if err := require(ctx, func() error {
+	return require(ctx, func() error {
 		if err := w.operator().RemoveMember(ctx, m.Name); statusOf(err) != http.StatusNotFound {
 			return err
 		}
 		return nil // an earlier attempt has succeeded without its answer
-	}); err != nil {
-		return err
-	}
-	return w.joinEmpty(ctx, m)
+	})
 }
 
 func (w *world) joinEmpty(ctx context.Context, m *machine) error {

@@ -133,7 +133,7 @@ func (s *Service) LocateInZone(ctx context.Context, ds []digest.Digest) []Base {
 	}
 	if slices.Contains(holder, "") {
 		answers, _ := peer.Gather(ctx, s.peers.ZonePeers(), nil, peers.ProbeTimeout, func(ctx context.Context, n ring.Node) ([]bool, error) {
-			return s.peers.RequestHoldings(ctx, n.ID, ds, "")
+			return s.peers.RequestHoldings(ctx, n.ID, ds)
 		})
 		for _, a := range answers {
 			for i, isHeld := range a.Value {

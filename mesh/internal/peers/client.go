@@ -73,7 +73,7 @@ func (c *Client) ZonePeers() (nodes []ring.Node) {
 
 // Ping sends the cheapest request that nodes of every version answer.
 func (c *Client) Ping(ctx context.Context, node string) error {
-	_, err := c.RequestHoldings(ctx, node, []digest.Digest{}, "")
+	_, err := c.RequestHoldings(ctx, node, []digest.Digest{})
 	return err
 }
 

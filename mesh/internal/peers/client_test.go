@@ -63,9 +63,10 @@ func TestHoldingsRoundTrip(t *testing.T) {
 		_, client := peerstest.NewNode(t, "here", peerstest.TwoZones(), func(w http.ResponseWriter, r *http.Request) error {
 			return peers.ServeHoldings(w, r, func(membership string, _ []digest.Digest) (func(digest.Digest) bool, error) {
 				return func(d digest.Digest) bool { return membership == fingerprint && want[slices.Index(ds, d)] }, nil
-			})
+			}, func(string) int64 { return peers.NoRoom })
 		})
-		if got, err := client.RequestHoldings(t.Context(), "far", ds, fingerprint); err != nil || !slices.Equal(got, want) {
+		got, err := client.RequestHoldingsAndRoom(t.Context(), "far", ds, fingerprint)
+		if err != nil || !slices.Equal(got.Held, want) || got.Room != peers.NoRoom || got.IsOutdated {
 			t.Errorf("got %v, %v; want %v", got, err, want)
 		}
 	})

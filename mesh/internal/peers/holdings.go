@@ -3,12 +3,15 @@ package peers
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"encoding/hex"
 	"io"
+	"math"
 	"net/http"
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -27,41 +30,72 @@ const maxHoldingsRequestSize = MaxHoldingsDigests * 65
 // confirmations. Its value is the fingerprint of the requester's membership.
 const membershipParam = "under"
 
-// RequestHoldings asks a member which of ds it holds durably. If membership, a ring fingerprint, is not
-// empty, it asks the member to confirm its copies instead. The member keeps a confirmed copy while the
-// requester deletes its own.
-func (c *Client) RequestHoldings(ctx context.Context, node string, ds []digest.Digest, membership string) ([]bool, error) {
+// roomParam is the query parameter that asks for Holdings.Room, in roomSize bytes after the bits. Versions up to 0.4
+// ignore it.
+const (
+	roomParam = "room"
+	roomSize  = 8
+)
+
+// Special values of Holdings.Room.
+const (
+	NoRoom    = -1
+	AmpleRoom = math.MaxInt64 // no blob's size needs to be compared
+)
+
+// Holdings is a member's answer about some blobs.
+type Holdings struct {
+	Held       []bool
+	Room       int64 // size of the largest blob that the member would store, in bytes
+	IsOutdated bool  // the member's version tells no room, and confirms no copy as a stand-in or a spare
+}
+
+// RequestHoldings asks a member which of ds it holds durably.
+func (c *Client) RequestHoldings(ctx context.Context, node string, ds []digest.Digest) ([]bool, error) {
+	answer, err := c.postHoldings(ctx, c.self.Timeouts.Answer, node, "", ds)
+	return answer.Held, err
+}
+
+// RequestHoldingsAndRoom also asks for the member's room. If membership, a ring fingerprint, is not empty, it asks
+// the member to confirm its copies. The member keeps a confirmed copy while the requester deletes its own.
+func (c *Client) RequestHoldingsAndRoom(ctx context.Context, node string, ds []digest.Digest, membership string) (Holdings, error) {
+	if membership == "" {
+		return c.postHoldings(ctx, c.self.Timeouts.Answer, node, "?"+roomParam, ds)
+	}
+	// Confirming is slower: the first mark of use in a directory after startup syncs that directory.
+	return c.postHoldings(ctx, c.self.Timeouts.Stall, node, "?"+membershipParam+"="+url.QueryEscape(membership)+"&"+roomParam, ds)
+}
+
+func (c *Client) postHoldings(ctx context.Context, timeout time.Duration, node, query string, ds []digest.Digest) (Holdings, error) {
 	body, err := PackDigests(ds)
 	if err != nil {
-		return nil, err
+		return Holdings{}, err
 	}
-	path, wait := "/blobs/holdings", c.self.Timeouts.Answer
-	if membership != "" {
-		// Confirming is slower: the first mark of use in a directory after startup syncs that
-		// directory.
-		path = path + "?" + membershipParam + "=" + url.QueryEscape(membership)
-		wait = c.self.Timeouts.Stall
-	}
-	answer, err := c.Call(ctx, wait, peer.Request{Node: node, Path: path, Body: bytes.NewReader(body)})
+	answer, err := c.Call(ctx, timeout, peer.Request{Node: node, Path: "/blobs/holdings" + query, Body: bytes.NewReader(body)})
 	if err != nil {
-		return nil, err
+		return Holdings{}, err
 	}
-	if len(answer) != (len(ds)+7)/8 {
-		return nil, oci.ErrUnavailable.Because("%d bytes answer a question about %d blobs", len(answer), len(ds))
+	h := Holdings{Held: make([]bool, len(ds)), Room: AmpleRoom}
+	switch bitsLen := (len(ds) + 7) / 8; len(answer) {
+	case bitsLen:
+		h.IsOutdated = true
+	case bitsLen + roomSize:
+		h.Room = int64(binary.BigEndian.Uint64(answer[bitsLen:]))
+	default:
+		return Holdings{}, oci.ErrUnavailable.Because("%d bytes answer a question about %d blobs", len(answer), len(ds))
 	}
-	held := make([]bool, len(ds))
-	for i := range held {
-		held[i] = answer[i/8]>>(i%8)&1 == 1
+	for i := range h.Held {
+		h.Held[i] = answer[i/8]>>(i%8)&1 == 1
 	}
-	return held, nil
+	return h, nil
 }
 
 // HoldingsLookup returns the function that answers a holdings request for each of ds. membership is as for
-// RequestHoldings.
+// RequestHoldingsAndRoom.
 type HoldingsLookup func(membership string, ds []digest.Digest) (holds func(digest.Digest) bool, err error)
 
-// ServeHoldings answers a holdings request with one bit per digest.
-func ServeHoldings(w http.ResponseWriter, r *http.Request, lookup HoldingsLookup) error {
+// ServeHoldings answers a holdings request with one bit per digest, and with the result of room if it asks for that.
+func ServeHoldings(w http.ResponseWriter, r *http.Request, lookup HoldingsLookup, room func(membership string) int64) error {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxHoldingsRequestSize))
 	if err != nil {
 		return oci.ErrSizeInvalid.Wrap(err)
@@ -70,7 +104,8 @@ func ServeHoldings(w http.ResponseWriter, r *http.Request, lookup HoldingsLookup
 	if err != nil {
 		return err
 	}
-	holds, err := lookup(r.URL.Query().Get(membershipParam), ds)
+	query := r.URL.Query()
+	holds, err := lookup(query.Get(membershipParam), ds)
 	if err != nil {
 		return err
 	}
@@ -82,6 +117,9 @@ func ServeHoldings(w http.ResponseWriter, r *http.Request, lookup HoldingsLookup
 		if holds(d) {
 			answer[i/8] |= 1 << (i % 8)
 		}
+	}
+	if query.Has(roomParam) {
+		answer = binary.BigEndian.AppendUint64(answer, uint64(room(query.Get(membershipParam))))
 	}
 	w.Header().Set("Content-Type", "application/octet-stream")
 	_, _ = w.Write(answer) // a write error means that the peer has gone

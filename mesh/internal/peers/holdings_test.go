@@ -52,7 +52,7 @@ func TestHoldingsRequestsAreBounded(t *testing.T) {
 		{"more bytes than any question has", make([]byte, maxHoldingsRequestSize+1)},
 	} {
 		w := httptest.NewRecorder()
-		WriteError(w, ServeHoldings(w, httptest.NewRequest("POST", "/blobs/holdings", bytes.NewReader(row.body)), nil))
+		WriteError(w, ServeHoldings(w, httptest.NewRequest("POST", "/blobs/holdings", bytes.NewReader(row.body)), nil, nil))
 		if w.Code != 400 {
 			t.Errorf("%s: status %d", row.name, w.Code)
 		}

@@ -61,6 +61,13 @@ type Store interface {
 	Walk(ctx context.Context, after digest.Digest, fn func(d digest.Digest, size int64, used time.Time) bool) error
 	Remove(d digest.Digest, cutoff time.Time) (removed bool, err error)
 	UseClock
+	RoomMeter
+}
+
+// RoomMeter is a Store that knows its free space. disk.Store describes the methods.
+type RoomMeter interface {
+	Room() (int64, error)
+	Fits(n int64) bool
 }
 
 // Pins tells which blobs this node's zone must hold. mesh.PinCopies describes the method.

@@ -15,14 +15,19 @@ func (rc *Reconciler) ServeHoldings(w http.ResponseWriter, r *http.Request) erro
 			return rc.local.Has, nil
 		}
 		return rc.newLocalCopyConfirmer(membership, ds)
+	}, func(membership string) int64 {
+		if membership != "" && membership != rc.self.Members.Ring().Fingerprint() {
+			return peers.AmpleRoom // this node confirms nothing, which must not look like refusals
+		}
+		return rc.measureRoom()
 	})
 }
 
 // newLocalCopyConfirmer returns a function that confirms this node's copies of ds to a member that wants to
-// delete its own copies. This node confirms a copy only if it is an owner of the blob or a keeper of the
-// pinned blob, and only if its ring has the requester's membership fingerprint. Otherwise two non-owners
-// could each rely on the other's copy. A confirmed copy is marked as used, which cancels any pending decision
-// to delete it here.
+// delete its own copies. This node confirms a copy only if it can be a home of the blob or is a keeper of the
+// pinned blob, and only if its ring has the requester's membership fingerprint. Under one membership, the best
+// holders of a blob are homes whichever nodes seem full, so two nodes cannot each rely on the other's copy. A
+// confirmed copy is marked as used, which cancels any pending decision to delete it here.
 func (rc *Reconciler) newLocalCopyConfirmer(membership string, ds []digest.Digest) (func(digest.Digest) bool, error) {
 	r := rc.self.Members.Ring()
 	if r.Fingerprint() != membership {
@@ -32,8 +37,9 @@ func (rc *Reconciler) newLocalCopyConfirmer(membership string, ds []digest.Diges
 	if err != nil {
 		return nil, err
 	}
+	self, _ := r.Node(rc.self.ID)
 	return func(d digest.Digest) bool {
-		if !kept[d] && !peers.ContainsNode(r.Owners(d), rc.self.ID) {
+		if !kept[d] && self.Weight == 0 {
 			return false
 		}
 		_, held := rc.local.Touch(d)

@@ -33,11 +33,12 @@ type blobFacts struct {
 	refState
 	lost bool // the metadata records the blob as lost
 
-	sources       int  // number of other members that hold the blob
-	deniedByAll   bool // every other member lacks the blob, and none is down or silent
-	lackingOwners int  // number of live owners that lack the blob
-	ranksFirst    bool // this node ranks first among those that could act
-	needsHandover bool // this node is draining, and has the only copy of a mirrored or just pushed blob
+	sources         int  // number of other members that hold the blob
+	deniedByAll     bool // every other member lacks the blob, and none is down or silent
+	lackingOwners   int  // number of live owners that lack the blob
+	lackingStandIns int  // number of live stand-ins and spares that lack the blob; set only while this node is draining
+	ranksFirst      bool // this node ranks first among those that could act
+	needsHandover   bool // this node is draining, and has the only copy of a mirrored or just pushed blob
 
 	mayDelete      bool // the metadata was current at the start of the pass, and the marks of use are reliable
 	pastGrace      bool // the local copy was not used since the pass's cutoff
@@ -60,6 +61,8 @@ func decideAction(f blobFacts) reconcileAction {
 		return actionSend // the owners do not fetch a blob that is not refWanted
 	case f.held && f.refState <= refOrphaned && f.lackingOwners > 0 && f.needsHandover:
 		return actionSend // hand over, so that a push can continue without keeping this node from leaving
+	case f.held && f.refState == refWanted && f.lackingStandIns > 0:
+		return actionSend // they may not know that they are homes
 	case !f.held && f.refState == refWanted && f.isOwner && f.sources > 0:
 		return actionFetch
 	case !f.held && f.refState == refWanted && f.isOwner && f.deniedByAll && f.ranksFirst && !f.lost:

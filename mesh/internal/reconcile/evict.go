@@ -172,20 +172,10 @@ func (p *pass) evictBatch(ctx context.Context, batch []blobState) (freed int64, 
 	if err := p.findOwners(batch); err != nil {
 		return 0, err
 	}
-	byNode := map[string][]*blobState{}
-	for i := range batch {
-		v := &batch[i]
-		isUnreachable := func(n ring.Node) bool { return n.Down || p.failedRequests[n.ID] >= maxFailedRequests }
-		if v.refState == refCached || (v.refState != refOrphaned && slices.ContainsFunc(v.owners, isUnreachable)) {
-			continue
-		}
-		for _, n := range v.owners {
-			if n.ID != p.self.ID && !isUnreachable(n) {
-				byNode[n.ID] = append(byNode[n.ID], v)
-			}
-		}
-	}
-	p.queryHoldings(ctx, byNode, p.membership)
+	isUnreachable := func(n ring.Node) bool { return n.Down || p.failedRequests[n.ID] >= maxFailedRequests }
+	p.askOwners(ctx, batch, func(v *blobState) bool {
+		return v.refState == refOrphaned || (v.refState != refCached && !slices.ContainsFunc(v.owners, isUnreachable))
+	}, p.membership)
 	if ctx.Err() != nil {
 		return 0, context.Cause(ctx)
 	}
@@ -196,11 +186,12 @@ func (p *pass) evictBatch(ctx context.Context, batch []blobState) (freed int64, 
 		v := &batch[i]
 		f := blobFacts{
 			held: v.held, isOwner: v.isOwner, refState: v.refState, mayDelete: p.mayDelete,
-			cacheOverLimit: true, confirmed: len(v.holders) > 0 && (len(v.holders) == len(v.owners) || v.refState == refOrphaned),
+			cacheOverLimit: true, confirmed: p.isDispensable(v) || (v.refState == refOrphaned && len(v.holders) > 0),
 		}
 		// Any use since the scan keeps the copy, including a confirmation given to another node.
 		if decideAction(f) == actionDrop && p.removeCopy(v, v.lastUsed.Add(time.Nanosecond)) {
 			freed += v.size
+			p.evictableBytes.Add(-v.size)
 			p.health.Evicted++
 			p.health.CacheBlobs--
 			p.health.CacheBytes -= v.size

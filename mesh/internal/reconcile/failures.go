@@ -84,6 +84,16 @@ func (rc *Reconciler) ListFailures() []Failure {
 	})
 }
 
+// findSmallestRefusal returns the size of the smallest blob that this node lacks because it did not fit.
+func (rc *Reconciler) findSmallestRefusal() (size int64, ok bool) {
+	for _, f := range rc.ListFailures() {
+		if f.spaceNeeded > 0 && (!ok || f.spaceNeeded < size) {
+			size, ok = f.spaceNeeded, true
+		}
+	}
+	return size, ok
+}
+
 // RetryWithRoom makes a pass due once all blobs that did not fit do, at most once in minWakeInterval.
 func (rc *Reconciler) RetryWithRoom(fits func(bytes int64) bool) {
 	needed := int64(0)

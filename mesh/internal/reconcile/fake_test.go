@@ -49,12 +49,14 @@ type fakeNode struct {
 	mesh *fakeMesh
 	id   string
 
-	disk      map[digest.Digest]time.Time // the last use of each copy
-	copied    []string                    // each call of Download and Send, with its cause
-	transfers []Transfer
-	failsUpTo digest.Digest // downloads of the blobs up to this one fail
-	isSilent  bool          // it answers no request
-	onRequest func()        // called after it has answered a holdings request; may be nil
+	disk       map[digest.Digest]time.Time // the last use of each copy
+	copied     []string                    // each call of Download and Send, with its cause
+	transfers  []Transfer
+	failsUpTo  digest.Digest // downloads of the blobs up to this one fail
+	capacity   int64         // in bytes; 0 means no limit
+	isOutdated bool          // it answers as version 0.4 does
+	isSilent   bool          // it answers no request
+	onRequest  func()        // called after it has answered a holdings request; may be nil
 
 	isFull atomic.Bool
 	stats  atomic.Int64 // files that were examined
@@ -92,6 +94,10 @@ func (m *fakeMesh) serve(w http.ResponseWriter, r *http.Request) error {
 		return peerstest.ErrRefused
 	case r.URL.Path == "/blobs/wake":
 		return n.ServeWake(w, r)
+	case n.isOutdated:
+		return n.serveAsOutdated(w, r)
+	case r.URL.Path == StandInPath:
+		return n.ServeStandIn(w, r)
 	case n.onRequest != nil:
 		defer n.onRequest()
 	}
@@ -239,6 +245,15 @@ func (n *fakeNode) Full() error {
 	return nil
 }
 
+func (n *fakeNode) Fits(int64) bool { return !n.isFull.Load() }
+
+func (n *fakeNode) Room() (int64, error) {
+	if n.capacity == 0 {
+		return minAmpleRoom, nil
+	}
+	return n.capacity - blobSize*int64(len(n.listDisk())), nil
+}
+
 func (n *fakeNode) Stat(d digest.Digest) (int64, time.Time, bool) {
 	n.stats.Add(1)
 	return blobSize, n.lastUse(d), n.Has(d)
@@ -285,15 +300,23 @@ func (n *fakeNode) Prefetch(_ context.Context, d digest.Digest) error {
 	if !slices.ContainsFunc(n.mesh.nodes, func(o *fakeNode) bool { return o.Has(d) }) {
 		return oci.ErrBlobUnknown
 	}
-	n.store(d)
+	return n.storeIfRoom(d)
+}
+
+func (n *fakeNode) storeIfRoom(d digest.Digest) error {
+	n.mesh.mu.Lock()
+	defer n.mesh.mu.Unlock()
+	if _, held := n.disk[d]; !held && n.capacity > 0 && blobSize*int64(len(n.disk)+1) > n.capacity {
+		return oci.ErrDiskFull
+	}
+	n.disk[d] = time.Now()
 	return nil
 }
 
 func (n *fakeNode) Send(_ context.Context, d digest.Digest, to []ring.Node, cause link.Cause) (made int) {
 	n.recordCopy("send", cause)
 	for _, member := range to {
-		if target := n.mesh.node(member.ID); target.Full() == nil {
-			target.store(d)
+		if target := n.mesh.node(member.ID); target.Full() == nil && target.storeIfRoom(d) == nil {
 			made++
 		}
 	}

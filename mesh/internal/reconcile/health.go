@@ -19,7 +19,7 @@ type Health struct {
 	Membership string    `json:"membership"` // fingerprint of the ring during the scan
 
 	Blobs int64 `json:"blobs"` // wanted blobs that this node counts
-	Short int64 `json:"short"` // counted blobs that lack a copy on a live owner
+	Short int64 `json:"short"` // counted blobs that lack a copy on a live home
 	// ShortOnes lists the blobs counted in Short. It is empty if there are more than
 	// MaxRecheckedShort.
 	ShortOnes []digest.Digest `json:"shortOnes,omitempty"`
@@ -39,6 +39,8 @@ type Health struct {
 	Owns     bool  `json:"owns"`     // this node owns blobs; only if it does not is OnlyHere counted
 	Leaves   bool  `json:"leaves"`   // this node was draining during the whole pass
 	OnlyHere int64 `json:"onlyHere"` // blobs that must be handed over before this node can leave
+	// Awaited names the members for which the blobs in OnlyHere wait. Only this node's own Health has it.
+	Awaited AwaitedMembers `json:"-"`
 
 	BytesToMove int64         `json:"bytesToMove"` // bytes of the copies that this node still has to make
 	TimeToGo    time.Duration `json:"timeToGo"`    // estimated time for BytesToMove, in nanoseconds
@@ -65,6 +67,35 @@ type Health struct {
 	Deltas []deltas.DeltaResult `json:"deltas,omitempty"`
 }
 
+// AwaitedMembers holds the IDs of the members that lack copies, by the reason.
+type AwaitedMembers struct {
+	Copying []string // they have room
+	Full    []string // they have none, and no node can stand in
+	Silent  []string // they are down, or did not answer
+}
+
+// addOwnersOf adds the members that keep this node from giving up its copy of v.
+func (a *AwaitedMembers) addOwnersOf(v *blobState) {
+	awaited := v.owners
+	if v.isNeededHere {
+		awaited = slices.Concat(awaited, v.placement.Refusing)
+	}
+	for _, n := range awaited {
+		list := &a.Silent
+		switch {
+		case slices.Contains(v.holders, n.ID):
+			continue
+		case slices.Contains(v.refusers, n.ID):
+			list = &a.Full
+		case slices.Contains(v.nonHolders, n.ID):
+			list = &a.Copying
+		}
+		if !slices.Contains(*list, n.ID) {
+			*list = append(*list, n.ID)
+		}
+	}
+}
+
 // MaxRecheckedShort limits the under-replicated blobs that each call of MeshHealth checks again.
 const MaxRecheckedShort = 32
 
@@ -85,6 +116,7 @@ func (p *pass) addToHealth(v *blobState) {
 	}
 	if p.needsHandover(v) {
 		h.OnlyHere++
+		h.Awaited.addOwnersOf(v)
 		if v.refState == refWanted {
 			p.recordLackingOwners(v)
 		}
@@ -105,7 +137,7 @@ func (p *pass) mayBeLinkedSoon(v *blobState) bool {
 }
 
 // needsHandover reports whether this node, if it owns no blobs, must pass v on before it leaves. That is the
-// case if an owner has not reported a copy, or if this node keeps the blob for a pin. One other copy is
+// case until its copy is dispensable. One other copy is
 // enough for a mirrored blob and for a blob that a push is about to reference, because no repair adds more.
 func (p *pass) needsHandover(v *blobState) bool {
 	if p.ownsBlobs || !v.held {
@@ -117,11 +149,11 @@ func (p *pass) needsHandover(v *blobState) bool {
 	if v.isOwnedOnlyForPin {
 		return true
 	}
-	copies, _ := p.countCopies(v, v.owners)
 	if v.refState == refNone {
+		copies, _ := p.countCopies(v, v.owners)
 		return p.mayBeLinkedSoon(v) && copies == 0
 	}
-	return copies == 0 || copies < len(v.owners)
+	return !p.isDispensable(v)
 }
 
 // countReplication counts v in the mesh-wide figures: as lost, short of copies, or stored in only
@@ -129,12 +161,11 @@ func (p *pass) needsHandover(v *blobState) bool {
 func (p *pass) countReplication(v *blobState) {
 	h := &p.health
 	h.Blobs++
-	owners := v.owners[:v.ringOwners]
-	copies, zones := p.countCopies(v, owners)
+	copies, zones := p.countCopies(v, v.placement.Homes)
 	switch {
 	case v.lost:
 		h.Lost++
-	case copies < len(owners):
+	case !v.placement.IsComplete(p.copyStates(v)):
 		h.Short++
 		if h.Short <= MaxRecheckedShort {
 			h.ShortOnes = append(h.ShortOnes, v.digest)
@@ -142,7 +173,7 @@ func (p *pass) countReplication(v *blobState) {
 			h.ShortOnes = nil
 		}
 	}
-	if copies > 1 && zones == 1 && countZones(owners) > 1 {
+	if copies > 1 && zones == 1 && countZones(append(slices.Clip(v.placement.Homes), v.placement.Refusing...)) > 1 {
 		h.OneZone++
 	}
 	if v.held {
@@ -150,10 +181,13 @@ func (p *pass) countReplication(v *blobState) {
 	}
 }
 
-// recordLackingOwners queues a nudge for each owner that lacks v.
+// recordLackingOwners queues a nudge for each owner that lacks v, and meanwhile for the full ones, which fill their stand-ins.
 func (p *pass) recordLackingOwners(v *blobState) {
 	for _, id := range v.ownersWithoutCopy() {
 		p.lackingOwners[id] = true
+		for _, n := range v.placement.Refusing {
+			p.lackingOwners[n.ID] = true
+		}
 	}
 }
 

@@ -5,11 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
@@ -172,6 +170,7 @@ func (p *pass) scanBlobs(ctx context.Context) error {
 		p.health.HeldBytes = bytes
 	}
 	p.updateHealth(func(h *Health) { h.At = time.Now() })
+	p.evictableBytes.Store(p.health.CacheBytes)
 	p.missingPins.finishPass()
 	return nil
 }
@@ -191,7 +190,9 @@ func (p *pass) surveyBatch(ctx context.Context, batch []blobState) error {
 	if err := p.fillSizesOfMissingBlobs(batch); err != nil {
 		return err
 	}
-	p.findHolders(ctx, batch, p.shouldAskOwners, liveOwners, p.membershipIfDraining())
+	p.noteOwnRefusals(batch)
+	p.askOwners(ctx, batch, p.shouldAskOwners, p.membershipIfDraining())
+	p.askOwners(ctx, batch, p.mayBeStandIn, "")
 	p.findHolders(ctx, batch, p.shouldAskAllMembers, p.unaskedNodes, "")
 	p.findHolders(ctx, batch, p.shouldAskFormerOwners, p.formerOwners, "")
 	return context.Cause(ctx)
@@ -260,44 +261,13 @@ func (rc *Reconciler) classifyReferences(ds []digest.Digest, named []bool) ([]re
 	return all, nil
 }
 
-// findOwners sets the owners of each blob in batch, including this zone's keepers if the blob is pinned. For
-// a blob that this node does not own, it also stats the local copy, because the copy's size and age matter.
-func (p *pass) findOwners(batch []blobState) error {
-	ds := make([]digest.Digest, len(batch))
-	for i, v := range batch {
-		ds[i] = v.digest
-	}
-	pinnedCopies, err := p.lookupPinnedCopies(ds)
-	if err != nil {
-		return err
-	}
-	self, _ := p.ring.Node(p.self.ID)
-	for i := range batch {
-		v := &batch[i]
-		v.owners = p.ring.Owners(v.digest)
-		v.ringOwners = len(v.owners)
-		v.isReporter = p.isReporterFor(v)
-		v.isPinned = pinnedCopies[i] > 0
-		if v.isPinned {
-			keepers := p.ring.Keepers(v.digest, p.self.Zone, pinnedCopies[i])
-			v.owners = append(v.owners, slices.DeleteFunc(keepers, func(k ring.Node) bool { return peers.ContainsNode(v.owners, k.ID) })...)
-		}
-		v.isOwner, v.isOwnedOnlyForPin = peers.ContainsNode(v.owners, p.self.ID), peers.ContainsNode(v.owners[v.ringOwners:], p.self.ID)
-		if !v.isOwner {
-			p.statCopy(v)
-		}
-		v.isSpare = v.held && !v.isOwner && p.ring.NeedsCopyOn(v.digest, self)
-	}
-	return nil
-}
-
 // isReporterFor reports whether this node is responsible for counting v in the mesh's health and for checking
 // whether v is lost. The responsible node is the first live owner or, if there is none, the next live node by
-// rank. v.owners must not yet include the keepers.
+// rank. v.placement must not yet reflect any refusal.
 func (p *pass) isReporterFor(v *blobState) bool {
-	for i := range v.owners {
-		if !v.owners[i].Down {
-			return v.owners[i].ID == p.self.ID
+	for i, n := range v.placement.Homes {
+		if i < p.ring.Replicas() && !n.Down {
+			return n.ID == p.self.ID
 		}
 	}
 	for _, n := range p.ring.Rank(v.digest) {
@@ -336,6 +306,9 @@ func (p *pass) gatherFacts(v *blobState) blobFacts {
 		sources: len(v.holders), deniedByAll: p.isDeniedByAll(v), lackingOwners: len(v.ownersWithoutCopy()), ranksFirst: v.isReporter,
 		mayDelete: p.mayDelete, pastGrace: v.lastUsed.Before(p.cutoff),
 		needsHandover: p.health.Leaves && v.refState <= refOrphaned && p.needsHandover(v),
+	}
+	if p.health.Leaves && v.held && v.refState == refWanted {
+		f.lackingStandIns = len(p.listLackingStandIns(v))
 	}
 	if v.held {
 		f.ranksFirst = !slices.ContainsFunc(v.holders, func(id string) bool { return v.ranksBefore(id, p.self.ID) })
@@ -401,76 +374,10 @@ func (p *pass) shouldAskAllMembers(v *blobState) bool {
 		(v.refState.isMirrorOnly() && p.health.Leaves)
 }
 
-// liveOwners returns the owners of v that are not down. The result may alias v.owners.
-func liveOwners(v *blobState) []ring.Node {
-	isDown := func(n ring.Node) bool { return n.Down }
-	if !slices.ContainsFunc(v.owners, isDown) {
-		return v.owners
-	}
-	return slices.DeleteFunc(slices.Clone(v.owners), isDown)
-}
-
 // unaskedNodes returns the members that have not denied holding v. It includes those that seem down,
 // because gossip may be wrong.
 func (p *pass) unaskedNodes(v *blobState) []ring.Node {
 	return slices.DeleteFunc(p.ring.Nodes(), func(n ring.Node) bool { return slices.Contains(v.nonHolders, n.ID) })
-}
-
-// maxFailedRequests is the number of consecutive unanswered requests after which a pass stops asking
-// a member. Each one delays the pass by seconds.
-const maxFailedRequests = 3
-
-// findHolders finds out which nodes hold the blobs in batch for which include returns true. nodesToAsk
-// returns the nodes to ask about a blob, and each node gets a single request for all its blobs. A node that
-// does not answer counts as neither holder nor non-holder.
-func (p *pass) findHolders(
-	ctx context.Context, batch []blobState, include func(*blobState) bool, nodesToAsk func(*blobState) []ring.Node, membership string,
-) {
-	byNode := map[string][]*blobState{}
-	for i := range batch {
-		if v := &batch[i]; include(v) {
-			for _, n := range nodesToAsk(v) {
-				if n.ID != p.self.ID && p.failedRequests[n.ID] < maxFailedRequests {
-					byNode[n.ID] = append(byNode[n.ID], v)
-				}
-			}
-		}
-	}
-	p.queryHoldings(ctx, byNode, membership)
-}
-
-// queryHoldings asks each node in byNode about the blobs listed for it, and adds the node to each blob's
-// holders or nonHolders.
-func (p *pass) queryHoldings(ctx context.Context, byNode map[string][]*blobState, membership string) {
-	var mu sync.Mutex
-	var asking errgroup.Group
-	asking.SetLimit(peers.MaxConcurrentRequests)
-	for node, blobs := range byNode {
-		ds := make([]digest.Digest, len(blobs))
-		for i, v := range blobs {
-			ds[i] = v.digest
-		}
-		asking.Go(func() error {
-			held, err := p.peers.RequestHoldings(ctx, node, ds, membership)
-			mu.Lock()
-			defer mu.Unlock()
-			p.failedRequests[node]++
-			if err != nil {
-				p.self.Log.Debug("a member does not say what it holds", "node", node, "error", err)
-				return nil
-			}
-			p.failedRequests[node] = 0
-			for i, yes := range held {
-				if v := blobs[i]; yes {
-					v.holders = append(v.holders, node)
-				} else {
-					v.nonHolders = append(v.nonHolders, node)
-				}
-			}
-			return nil
-		})
-	}
-	_ = asking.Wait() // the goroutines return no errors
 }
 
 // IsPushed reports whether there are no upstreams, or something other than a mirrored repository references

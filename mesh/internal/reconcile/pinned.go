@@ -39,7 +39,7 @@ func (rc *Reconciler) lookupPinnedCopies(ds []digest.Digest) ([]int, error) {
 }
 
 // keptOnlyForPins returns the blobs in ds that this node must keep only because its zone pins them, and not
-// because it is an owner in the ring.
+// because it is one of their homes.
 func (rc *Reconciler) keptOnlyForPins(r *ring.Ring, ds []digest.Digest) (map[digest.Digest]bool, error) {
 	copies, err := rc.lookupPinnedCopies(ds)
 	if err != nil {
@@ -48,7 +48,7 @@ func (rc *Reconciler) keptOnlyForPins(r *ring.Ring, ds []digest.Digest) (map[dig
 	kept := map[digest.Digest]bool{}
 	for i, d := range ds {
 		if copies[i] > 0 && peers.ContainsNode(r.Keepers(d, rc.self.Zone, copies[i]), rc.self.ID) &&
-			!peers.ContainsNode(r.Owners(d), rc.self.ID) {
+			!peers.ContainsNode(r.Place(d, nil).Homes, rc.self.ID) {
 			kept[d] = true
 		}
 	}
@@ -81,10 +81,7 @@ func (rc *Reconciler) KeepPinned(ctx context.Context, ds []digest.Digest) error 
 	failed := make(chan error, len(kept))
 	for d := range kept {
 		fetching.Go(func() error {
-			err := rc.local.Full()
-			if err == nil {
-				err = rc.copier.Download(ctx, d, link.CauseRepair)
-			}
+			err := rc.downloadUnlessHeld(ctx, d, link.CauseRepair)
 			rc.failures.recordResult(d, 0, err)
 			if err != nil {
 				rc.self.Stats.Update(func(s *peers.Stats) { s.RepairFailed++ })

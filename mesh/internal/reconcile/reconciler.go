@@ -44,6 +44,9 @@ type Reconciler struct {
 	failures        failureLog
 	missingPins     missingPins
 
+	evictableBytes atomic.Int64 // the surplus copies, as the last pass or eviction left them
+	memberRooms    sync.Map     // member ID -> int64, the last Holdings.Room of each member that lacks ample room
+
 	rangeReads sync.Map // digest -> time.Time, see NoteRangeRead; each pass removes the old entries
 }
 

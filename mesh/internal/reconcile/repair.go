@@ -24,12 +24,16 @@ type repairTask struct {
 	forPin  bool       // this node needs the copy because its zone pins the blob
 
 	isUnreferenced bool // nothing references the blob yet, but a push may be about to
+
+	// These are set if this node needs the copy.
+	holders, refusers []string // as in blobState
+	hasStandIn        bool     // this node seems to have no room, and the blob has all its copies without it
 }
 
-// bytesToMove returns how many bytes the repair transfers. It returns 0 if the size is unknown or no
-// copy exists.
+// bytesToMove returns how many bytes the repair transfers. It returns 0 if the size is unknown, no
+// copy exists, or a stand-in has the copy.
 func (r repairTask) bytesToMove() int64 {
-	if r.copies == 0 {
+	if r.copies == 0 || r.hasStandIn {
 		return 0
 	}
 	return max(r.size, 0) * int64(max(1, len(r.targets)))
@@ -41,12 +45,15 @@ func (p *pass) planRepairs(v *blobState, action reconcileAction) (tasks []repair
 	case actionFetch:
 		tasks = append(tasks, repairTask{
 			digest: v.digest, size: v.size, copies: len(v.holders), lost: v.lost,
-			cause: p.repairCause(v), forPin: v.isOwnedOnlyForPin,
+			cause: p.repairCause(v), forPin: v.isOwnedOnlyForPin, holders: v.holders, refusers: v.refusers,
+			hasStandIn: !peers.ContainsNode(v.owners, p.self.ID) && v.placement.IsComplete(p.copyStates(v)),
 		})
 	case actionSend:
 		to := v.ownersWithoutCopy()
 		if v.refState.isMirrorOnly() {
 			to = to[:1]
+		} else if v.refState == refWanted {
+			to = p.listLackingStandIns(v)
 		}
 		tasks = append(tasks, repairTask{
 			digest: v.digest, size: v.size, copies: 1 + len(v.holders), targets: to,
@@ -79,8 +86,8 @@ func (p *pass) repairCause(v *blobState) link.Cause {
 	holders := slices.DeleteFunc(p.ring.Nodes(), func(n ring.Node) bool {
 		return n.Leaves || (!slices.Contains(v.holders, n.ID) && !(v.held && n.ID == p.self.ID))
 	})
-	pinned := !v.held && !peers.ContainsNode(v.owners[:v.ringOwners], p.self.ID)
-	if pinned || len(holders) < v.ringOwners || countZones(holders) < min(2, countZones(v.owners)) {
+	pinned := !v.held && v.isOwnedOnlyForPin
+	if pinned || len(holders) < len(v.placement.Homes) || countZones(holders) < min(2, countZones(v.owners)) {
 		return link.CauseRepair
 	}
 	return link.CauseRebalance
@@ -109,8 +116,12 @@ func (p *pass) repairBlob(ctx context.Context, r repairTask) {
 	if len(r.targets) == 0 {
 		p.failures.recordResult(r.digest, r.size, err)
 	}
+	isRefused := errors.Is(err, oci.ErrDiskFull)
+	if isRefused && r.copies > 0 && !r.forPin && !r.hasStandIn && p.fillStandIns(ctx, r) {
+		err = nil
+	}
 	p.updateRepairFigures(func(h *Health) {
-		if err == nil || len(p.incoming) > maxQueuedRepairs { // an early failure stays, so that its reason is retained
+		if (err == nil && !isRefused) || len(p.incoming) > maxQueuedRepairs { // an early failure stays, so that its reason is retained
 			delete(p.incoming, r.digest)
 		}
 		if !r.forPin {
@@ -126,6 +137,9 @@ func (p *pass) repairBlob(ctx context.Context, r repairTask) {
 			h.Unkept--
 		}
 	})
+	if isRefused && r.hasStandIn {
+		return
+	}
 	if err != nil {
 		p.self.Stats.Update(func(s *peers.Stats) { s.RepairFailed++ })
 		p.self.Log.Debug("copies of a blob are still missing", "digest", r.digest, "error", err)
@@ -151,23 +165,32 @@ func (p *pass) sendMissingCopies(ctx context.Context, r repairTask) error {
 // fetchMissingCopy downloads a blob to this node, and clears the record that it is lost. If no copy
 // was known and the search proves that none exists, it records the blob as lost.
 func (p *pass) fetchMissingCopy(ctx context.Context, r repairTask) error {
-	if !p.local.Has(r.digest) {
-		err := p.local.Full()
-		if err == nil {
-			err = p.copier.Download(ctx, r.digest, r.cause)
-		}
-		if errors.Is(err, oci.ErrBlobUnknown) && r.copies == 0 {
-			err = errors.Join(err, p.recordLost(ctx, r.digest))
-		}
-		if err != nil {
-			return err
-		}
+	if r.hasStandIn && r.size > p.estimateRoom(p.evictableBytes.Load()) {
+		return oci.ErrDiskFull // an attempt in every pass would cost a request for each such blob
+	}
+	err := p.downloadUnlessHeld(ctx, r.digest, r.cause)
+	if errors.Is(err, oci.ErrBlobUnknown) && r.copies == 0 {
+		err = errors.Join(err, p.recordLost(ctx, r.digest))
+	}
+	if err != nil {
+		return err
 	}
 	if r.lost {
 		p.self.Log.Info("a lost blob is found", "digest", r.digest)
 		return p.names.Found(ctx, r.digest)
 	}
 	return nil
+}
+
+// downloadUnlessHeld stores a copy of d on this node, unless it has one or is full.
+func (rc *Reconciler) downloadUnlessHeld(ctx context.Context, d digest.Digest, cause link.Cause) error {
+	if rc.local.Has(d) {
+		return nil
+	}
+	if err := rc.local.Full(); err != nil {
+		return err
+	}
+	return rc.copier.Download(ctx, d, cause)
 }
 
 // recordLost records d as lost after every member denied having it. It does nothing unless the

@@ -60,6 +60,7 @@ func (rc *Reconciler) EvictForRoom(ctx context.Context, goal EvictionGoal) (free
 	if evictable, err = p.scanSurplus(ctx); err != nil {
 		return 0, 0, err
 	}
+	rc.evictableBytes.Store(evictable)
 	if goal.IsAllOrNothing && evictable < goal.Bytes {
 		return 0, evictable, nil
 	}
@@ -132,8 +133,8 @@ func (rc *Reconciler) newEvictionPass(ctx context.Context) (*pass, error) {
 	return p, nil
 }
 
-// scanSurplus queues the surplus copies whose eviction may succeed, and returns their size. It asks no
-// other member.
+// scanSurplus queues the surplus copies whose eviction may succeed, and returns their size. It asks other
+// members only about copies with which this node may stand in.
 func (p *pass) scanSurplus(ctx context.Context) (bytes int64, err error) {
 	for batch, err := range p.blobBatches(ctx, "") {
 		if err != nil {
@@ -143,6 +144,7 @@ func (p *pass) scanSurplus(ctx context.Context) (bytes int64, err error) {
 		if err := errors.Join(p.resolveRefStates(batch), p.findOwners(batch)); err != nil {
 			return 0, err
 		}
+		p.askOwners(ctx, batch, p.mayBeStandIn, "")
 		batch = slices.DeleteFunc(batch, func(v blobState) bool { return !v.isSurplus() || !p.hasLiveConfirmers(&v) })
 		for i := range batch {
 			p.resetFutureUseTime(&batch[i])

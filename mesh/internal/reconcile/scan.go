@@ -33,23 +33,25 @@ type blobState struct {
 	isOversized     bool          // it is larger than the whole cache
 	evictionAge     time.Duration // time since the last use, weighted by how easily the blob can be spared
 
-	owners              []ring.Node // the ring's owners, then this zone's other keepers if the blob is pinned
-	ringOwners          int         // how many of owners come from the ring
-	isOwner             bool        // this node is in owners
-	isOwnedOnlyForPin   bool        // this node must hold the blob only because its zone pins it
-	isPinned            bool        // this node's zone pins the blob
-	isSpare             bool        // this node is not an owner, but its copy is the one in a second failure domain or zone
-	isReporter          bool        // this node counts the blob in the mesh's health
-	holders, nonHolders []string    // other members that said that they hold, or lack, the blob
+	placement           ring.Placement // according to the answers so far
+	pinnedCopies        int            // copies that this node's zone must keep for its pins
+	owners              []ring.Node    // the homes of placement, then this zone's other keepers if the blob is pinned
+	isOwner             bool           // this node is in owners, or would be if it had room
+	isOwnedOnlyForPin   bool           // this node must hold the blob only because its zone pins it
+	isNeededHere        bool           // see ring.Placement.NeedsCopyOn
+	isReporter          bool           // this node counts the blob in the mesh's health
+	hasNewOwners        bool           // a refusal has changed owners since they were asked
+	holders, nonHolders []string       // other members that said that they hold, or lack, the blob
+	refusers            []string       // members that lack the blob and have no room for it; may include this node
 }
 
 // isSurplus reports whether this node has a copy of v that it is not required to keep. A pinned blob is
 // cached from its download until it is linked, and a disk below its floor would evict it in between.
 func (v *blobState) isSurplus() bool {
-	if v.refState == refCached && v.isPinned {
+	if v.refState == refCached && v.pinnedCopies > 0 {
 		return false
 	}
-	return v.held && ((v.refState.isMirrorOnly() && !v.recentlyPushed) || (v.refState > refOrphaned && !v.isOwner && !v.isSpare))
+	return v.held && ((v.refState.isMirrorOnly() && !v.recentlyPushed) || (v.refState > refOrphaned && !v.isOwner && !v.isNeededHere))
 }
 
 // ownersWithoutCopy returns the owners that said that they lack v.

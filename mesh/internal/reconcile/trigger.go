@@ -53,22 +53,27 @@ func (rc *Reconciler) RecordCacheGrowth(size int64) {
 
 // watchMembership triggers a pass when the membership changes, or when a member comes back: it may
 // lack blobs that were pushed meanwhile, or hold blobs that were missing. It also triggers one when
-// the set of possible keepers in this zone changes. A member that goes down triggers nothing,
+// a failure domain or the set of possible keepers in this zone changes. A member that goes down triggers nothing,
 // because it may be back in a minute.
 func (rc *Reconciler) watchMembership(ctx context.Context) {
 	membership := ""
 	up := map[string]bool{}
 	keepers := map[string]bool{}
+	domains := map[string]string{}
 	for {
 		changed := rc.self.Members.Changed()
 		r := rc.self.Members.Ring()
 		wasUp := up
 		oldKeepers := keepers
+		oldDomains := domains
+		domains = map[string]string{}
 		due := membership != r.Fingerprint()
 		up = map[string]bool{}
 		keepers = map[string]bool{}
 		for _, n := range r.Nodes() {
 			up[n.ID] = !n.Down
+			domains[n.ID] = n.Domain
+			due = due || n.Domain != oldDomains[n.ID]
 			due = due || (up[n.ID] && !wasUp[n.ID])
 			if n.Zone == rc.self.Zone && !n.Leaves && !n.Out {
 				keepers[n.ID] = true

@@ -22,9 +22,9 @@ type Catalog interface {
 	BlobUses(ds []digest.Digest) ([]metadata.BlobUse, error)
 }
 
-// Blobs tells which of ds a member holds durably. mesh.Blobs implements it.
+// Blobs tells which of ds a member holds durably, and for which it has no room. mesh.Blobs implements it.
 type Blobs interface {
-	HeldBy(ctx context.Context, node string, ds []digest.Digest) ([]digest.Digest, error)
+	CopyStates(ctx context.Context, node string, ds []digest.Digest) ([]ring.CopyState, error)
 }
 
 // Members is the current membership. mesh.Members implements it.

@@ -1,4 +1,4 @@
-// Package census counts the blobs that are at risk: short of copies, stored in one zone or on one
+// Package census counts the blobs that are at risk: short of copies, stored in one zone, failure domain or
 // node only, without a live copy, or lost. It moves and deletes nothing.
 //
 //	census.go   Census, its dependencies, and the events that it receives

@@ -31,8 +31,9 @@ func (t Tally) plus(o Tally) Tally {
 
 // Counts are the numbers of blobs at risk. A blob may be in several of them.
 type Counts struct {
-	Short       int64 `json:"short,omitempty"`       // not lost, but not on every owner
+	Short       int64 `json:"short,omitempty"`       // not lost, but not on every home
 	OneZone     int64 `json:"oneZone,omitempty"`     // all live copies are in one zone, although the owners span two
+	OneDomain   int64 `json:"oneDomain,omitempty"`   // all live copies are in one named failure domain, although the homes span two
 	Unproven    int64 `json:"unproven,omitempty"`    // see Availability
 	Unavailable int64 `json:"unavailable,omitempty"` // see Availability
 	Lost        int64 `json:"lost,omitempty"`        // see Availability
@@ -48,6 +49,7 @@ type Counts struct {
 func (c *Counts) add(o Counts) {
 	c.addShort(Tally{o.Short, o.ShortSince})
 	c.addOneZone(Tally{o.OneZone, o.OneZoneSince})
+	c.OneDomain += o.OneDomain
 	c.Unproven, c.Unavailable, c.Lost = c.Unproven+o.Unproven, c.Unavailable+o.Unavailable, c.Lost+o.Lost
 	for zone, t := range o.OnlyInZone {
 		c.OnlyInZone[zone] = c.OnlyInZone[zone].plus(t)
@@ -85,6 +87,9 @@ func (c *Counts) addEntry(e entry) {
 	if e.isOneZone {
 		c.addOneZone(one)
 	}
+	if e.isOneDomain {
+		c.OneDomain++
+	}
 	if e.onlyZone != "" {
 		c.OnlyInZone[e.onlyZone] = c.OnlyInZone[e.onlyZone].plus(one)
 	}
@@ -102,6 +107,7 @@ type risk struct {
 	onlyZone, onlyNode string // see Counts
 	availability       Availability
 	isShort, isOneZone bool
+	isOneDomain        bool
 	// isAwaited is set if a copy may arrive at any moment, or a member must be asked again.
 	isAwaited bool
 	// dependsOnRoster is set if a member that owns nothing may change the result by going down,
@@ -128,11 +134,13 @@ func (t *topology) assessRisk(at *location, use metadata.BlobUse, now time.Time)
 	if len(at.holders) == 1 && t.isMultiNode {
 		r.onlyNode = at.holders[0].ID
 	}
-	if at.isComplete() {
+	r.isOneDomain = len(at.holders) > 0 && at.holders[0].Domain != "" && !ring.SpansDomains(at.holders) && ring.SpansDomains(at.owners)
+	hasWeightlessHolder := slices.ContainsFunc(at.holders, func(n ring.Node) bool { return n.Weight == 0 })
+	if at.isComplete() && !r.isOneZone && !r.isOneDomain && !hasWeightlessHolder {
 		return r
 	}
-	r.isShort = r.availability != Lost
-	r.dependsOnRoster = len(at.holders) == 0 || slices.ContainsFunc(at.holders, func(n ring.Node) bool { return n.Weight == 0 })
+	r.isShort = r.availability != Lost && !at.isComplete()
+	r.dependsOnRoster = len(at.holders) == 0 || hasWeightlessHolder
 	liveOwnerLacks := slices.ContainsFunc(at.owners, func(n ring.Node) bool { return !n.Down && !containsNode(at.holders, n.ID) })
 	r.isAwaited = !use.IsLost && (liveOwnerLacks || at.hasSilent || now.Sub(use.LinkedAt) < standInWindow)
 	return r

@@ -23,6 +23,7 @@ type topology struct {
 	view string
 	// roster identifies all members and whether they are down, including those that own nothing.
 	roster      string
+	domains     map[string]string // of the owners, by ID; not in view, which older versions must compute alike
 	live        []ring.Node
 	downZones   []string // zones with a member that is down
 	isMultiZone bool
@@ -32,12 +33,15 @@ type topology struct {
 func newTopology(r *ring.Ring) *topology {
 	nodes := r.Nodes()
 	slices.SortFunc(nodes, func(a, b ring.Node) int { return strings.Compare(a.ID, b.ID) })
-	t := &topology{Ring: r, isMultiZone: spansZones(nodes), isMultiNode: len(nodes) > 1}
+	t := &topology{Ring: r, isMultiZone: spansZones(nodes), isMultiNode: len(nodes) > 1, domains: map[string]string{}}
 	view := sha256.New()
 	roster := sha256.New()
 	fmt.Fprintln(view, r.Fingerprint(), t.isMultiZone, t.isMultiNode)
 	for _, n := range nodes {
 		fmt.Fprintln(roster, n.ID, n.Zone, n.Down)
+		if n.Weight > 0 {
+			t.domains[n.ID] = n.Domain
+		}
 		if !n.Down {
 			t.live = append(t.live, n)
 			continue
@@ -75,16 +79,26 @@ func containsNode(nodes []ring.Node, id string) bool {
 // location is what the members answered about one blob.
 type location struct {
 	digest    digest.Digest
-	owners    []ring.Node
+	owners    []ring.Node    // the homes that it has while all members have room
+	placement ring.Placement // according to the answers
 	asked     []ring.Node
 	holders   []ring.Node
-	hasSilent bool // a member in asked did not answer
+	refusers  []ring.Node // they lack the blob, and have no room for it
+	hasSilent bool        // a member in asked did not answer
 }
 
-// isComplete reports whether every owner holds the blob.
-func (l *location) isComplete() bool {
-	return len(l.holders) > 0 && !slices.ContainsFunc(l.owners, func(n ring.Node) bool { return !containsNode(l.holders, n.ID) })
+func (l *location) stateOf(n ring.Node) ring.CopyState {
+	switch {
+	case containsNode(l.holders, n.ID):
+		return ring.CopyHeld
+	case containsNode(l.refusers, n.ID):
+		return ring.CopyRefused
+	}
+	return ring.CopyMissing
 }
+
+// isComplete reports whether the blob has all its copies where they belong.
+func (l *location) isComplete() bool { return l.placement.IsComplete(l.stateOf) }
 
 const (
 	// maxFailedRequests is the number of consecutive failures after which a locator stops asking a
@@ -114,15 +128,18 @@ func newLocator(cfg *Config, t *topology) *locator {
 	return &locator{cfg: cfg, topology: t, failures: map[string]int{}}
 }
 
-// locate finds the holders of each blob. It asks the owners first, then the likely stand-ins if the copies
+// locate finds the holders of each blob. It asks the homes first, then the likely stand-ins if the copies
 // found are only one or all in one zone, and then all live members if no copy was found. It fails only if ctx
 // ends.
 func (l *locator) locate(ctx context.Context, ds []digest.Digest) ([]location, error) {
 	locations := make([]location, len(ds))
 	for i, d := range ds {
-		locations[i] = location{digest: d, owners: l.topology.Owners(d)}
+		placement := l.topology.Place(d, nil)
+		locations[i] = location{digest: d, owners: placement.Homes, placement: placement}
 	}
-	l.queryHolders(ctx, locations, func(at *location) []ring.Node { return at.owners })
+	for hasNewHomes := true; hasNewHomes; {
+		hasNewHomes = l.queryHolders(ctx, locations, func(at *location) []ring.Node { return at.placement.Homes })
+	}
 	l.queryHolders(ctx, locations, l.standIns)
 	l.queryHolders(ctx, locations, func(at *location) []ring.Node {
 		if len(at.holders) > 0 {
@@ -136,7 +153,7 @@ func (l *locator) locate(ctx context.Context, ds []digest.Digest) ([]location, e
 // standIns returns the nodes that may hold a copy in place of an owner, if that copy would be the blob's
 // second, or its first in a second zone. Such copies are not evicted while an owner lacks the blob.
 func (l *locator) standIns(at *location) (nodes []ring.Node) {
-	if len(at.holders) == 0 || at.isComplete() || spansZones(at.holders) {
+	if len(at.holders) == 0 || (at.isComplete() && len(at.refusers) == 0) || spansZones(at.holders) {
 		return nil
 	}
 	near, far := 0, 0
@@ -167,8 +184,8 @@ func (l *locator) standIns(at *location) (nodes []ring.Node) {
 
 // queryHolders asks the live members that choose returns for each location whether they hold the blob, with
 // one request per member, and records the answers in locations. It skips members that were already asked
-// about the blob.
-func (l *locator) queryHolders(ctx context.Context, locations []location, choose func(*location) []ring.Node) {
+// about the blob, and reports whether a refusal has changed a placement.
+func (l *locator) queryHolders(ctx context.Context, locations []location, choose func(*location) []ring.Node) (hasNewHomes bool) {
 	byNode := map[ring.Node][]*location{}
 	for i := range locations {
 		at := &locations[i]
@@ -192,8 +209,7 @@ func (l *locator) queryHolders(ctx context.Context, locations []location, choose
 			ds[i] = at.digest
 		}
 		requests.Go(func() error {
-			held, err := l.cfg.Blobs.HeldBy(ctx, n.ID, ds)
-			slices.Sort(held)
+			states, err := l.cfg.Blobs.CopyStates(ctx, n.ID, ds)
 			mu.Lock()
 			defer mu.Unlock()
 			l.failures[n.ID]++
@@ -203,16 +219,24 @@ func (l *locator) queryHolders(ctx context.Context, locations []location, choose
 			if n.Zone != self.Zone {
 				l.crossZoneBytes += requestBytes + digestBytes*len(ds)
 			}
-			for _, at := range list {
-				at.asked, at.hasSilent = append(at.asked, n), at.hasSilent || err != nil
-				if _, isHeld := slices.BinarySearch(held, at.digest); isHeld {
+			for i, at := range list {
+				at.asked = append(at.asked, n)
+				switch {
+				case err != nil:
+					at.hasSilent = true
+				case states[i] == ring.CopyHeld:
 					at.holders = append(at.holders, n)
+				case states[i] == ring.CopyRefused:
+					at.refusers = append(at.refusers, n)
+					at.placement = l.topology.Place(at.digest, at.stateOf)
+					hasNewHomes = true
 				}
 			}
 			return nil
 		})
 	}
 	_ = requests.Wait() // the goroutines return no errors
+	return hasNewHomes
 }
 
 // Availability tells whether a blob can be pulled.

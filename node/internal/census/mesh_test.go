@@ -168,14 +168,20 @@ func (m *testMesh) Changed() (changed <-chan struct{}) {
 	return changed
 }
 
-func (m *testMesh) HeldBy(_ context.Context, node string, ds []digest.Digest) ([]digest.Digest, error) {
+func (m *testMesh) CopyStates(_ context.Context, node string, ds []digest.Digest) ([]ring.CopyState, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.running[node] == nil {
 		return nil, errors.New("connection refused")
 	}
 	m.asked += len(ds)
-	return slices.DeleteFunc(slices.Clone(ds), func(d digest.Digest) bool { return !slices.Contains(m.holders[d], node) }), nil
+	states := make([]ring.CopyState, len(ds))
+	for i, d := range ds {
+		if slices.Contains(m.holders[d], node) {
+			states[i] = ring.CopyHeld
+		}
+	}
+	return states, nil
 }
 
 func (m *testMesh) RoundTrip(r *http.Request) (*http.Response, error) {

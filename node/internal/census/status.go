@@ -15,6 +15,7 @@ func (sum Summary) Fill(s *admin.Status) {
 	c := &s.Copies
 	c.Unknown = sum.whyUnknown(s.Members)
 	c.Unavailable = sum.Unavailable
+	c.OneDomain = sum.OneDomain
 	if c.Unknown == "" {
 		c.Short = sum.Short
 		c.OneZone = sum.OneZone

@@ -2,6 +2,7 @@ package census
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -119,6 +120,7 @@ func (w *worker) startScanIfNeeded(r *ring.Ring, needsScan bool, now time.Time) 
 			w.ownersMoved = now
 		}
 		needsScan = needsScan || old == nil || old.view != w.topology.view || (old.roster != w.topology.roster && w.ledger.dependsOnRoster())
+		needsScan = needsScan || !maps.Equal(old.domains, w.topology.domains)
 	}
 	interval := overflowScanInterval
 	if w.ledger.overflow.isAwaited {

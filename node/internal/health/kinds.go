@@ -19,6 +19,7 @@ const (
 	AddressTaken       Code = "address-taken"
 	DiskFull           Code = "disk-full"
 	DiskLow            Code = "disk-low"
+	DiskFailing        Code = "disk-failing"
 	Overloaded         Code = "overloaded"
 	CertificateExpiry  Code = "certificate-expiry"
 	CertificateDefect  Code = "certificate-defect"
@@ -39,6 +40,9 @@ const (
 	BlobsShort         Code = "blobs-short"
 	PinBlobsMissing    Code = "pin-blobs-missing"
 	BlobsInOneZone     Code = "blobs-in-one-zone"
+	BlobsInOneDomain   Code = "blobs-in-one-domain"
+	RepairBlocked      Code = "repair-blocked"
+	DrainWaiting       Code = "drain-waiting"
 	SurvivalGoal       Code = "survival-goal"
 	Placement          Code = "placement"
 	Pins               Code = "pins"
@@ -119,6 +123,8 @@ var Kinds = []Kind{
 		recovery: "pushes are accepted again"},
 	{Code: DiskLow, Severity: warning, Scope: node, Summary: "disk space is low", More: seeStatus,
 		recovery: "disk space is no longer low"},
+	{Code: DiskFailing, Severity: warning, Scope: node, Summary: "the disk damages blobs", More: seeStatus,
+		recovery: "the disk shows no more damage"},
 	{Code: Overloaded, Severity: warning, Scope: node, Summary: "some clients have too many requests in progress", More: seeStatus,
 		recovery: "all requests are admitted again"},
 	{Code: CertificateExpiry, Severity: warning, Scope: node, Summary: "the certificate of the public port must be renewed", More: seeStatus,
@@ -148,6 +154,9 @@ var Kinds = []Kind{
 	{Code: BlobsShort, Severity: info, Scope: wholeMesh, Summary: "blobs have too few copies"},
 	{Code: PinBlobsMissing, Severity: info, Scope: wholeMesh, Summary: "pinned blobs have yet to reach their zone", More: seePins},
 	{Code: BlobsInOneZone, Severity: info, Scope: wholeMesh, Summary: "blobs have all copies in one zone"},
+	{Code: BlobsInOneDomain, Severity: info, Scope: wholeMesh, Summary: "blobs have all copies in one failure domain"},
+	{Code: RepairBlocked, Severity: warning, Scope: wholeMesh, Summary: "the copies of members that are down are not replaced", More: seeNodes},
+	{Code: DrainWaiting, Severity: info, Scope: node, Summary: "a drain waits for other members"},
 	{Code: SurvivalGoal, Severity: warning, Scope: wholeMesh, Summary: "the mesh would not survive the loss of a zone", More: seeStatus},
 	{Code: Placement, Severity: info, Scope: wholeMesh, Summary: "the main zone or the failure domains need attention", More: seeStatus},
 	{Code: Pins, Severity: warning, Scope: wholeMesh, Summary: "a pin needs attention", More: seePins},

@@ -10,7 +10,7 @@ func (k Kind) Remedy() string {
 	switch k.Code {
 	case LinkBroken, Isolated:
 		return "open the peer and gossip ports, by default 5001/tcp and 5002/tcp and udp, between all members in both directions"
-	case MetadataResync, BlobsUncounted, BlobsShort, BlobsInOneZone:
+	case MetadataResync, BlobsUncounted, BlobsShort, BlobsInOneZone, BlobsInOneDomain:
 		return "wait, as this ends by itself; if it stays, look for members that are down or full with flotilla status"
 	case RecoveryLoss:
 		return "push again what was pushed shortly before the failure"
@@ -18,6 +18,11 @@ func (k Kind) Remedy() string {
 		return "stop the node at that address, and start it with the member's data directory"
 	case DiskFull, DiskLow:
 		return "add disk space or nodes, or delete images; flotilla space shows what takes the space"
+	case DiskFailing:
+		return "stop the node and check its file system, disk and memory; to replace the disk, first run flotilla drain, or back up a lone node"
+	case DrainWaiting:
+		return "wait while members copy; start or remove those that do not answer, and add disk space or nodes for those without room; " +
+			"flotilla drain --cancel ends the drain"
 	case Overloaded:
 		return "give the node more memory, or spread the clients over more nodes"
 	case CertificateExpiry:
@@ -46,7 +51,7 @@ func (k Kind) Remedy() string {
 		return "read the log of that member"
 	case MemberDuplicate:
 		return "stop the copy, and give it an empty data directory before it starts again"
-	case MembersDown, PinMembersDown:
+	case MembersDown, PinMembersDown, RepairBlocked:
 		return "start the members, or remove those that will not return with flotilla remove"
 	case MemberSlow:
 		return "repair its disk or link, or take it out of service with flotilla drain"
@@ -126,7 +131,7 @@ func (k Kind) Remedy() string {
 func (w Warning) WithRemedy(s admin.Status) Warning {
 	w.Remedy = Code(w.Code).kind().Remedy()
 	switch Code(w.Code) {
-	case MembersDown, PinMembersDown, SurvivalGoal: // the loss of a quorum causes these, and their commands need one
+	case MembersDown, PinMembersDown, RepairBlocked, SurvivalGoal: // the loss of a quorum causes these, and their commands need one
 		if isQuorumLost(s) {
 			w.Remedy = failoverRemedy
 		}

@@ -46,6 +46,7 @@ type Config struct {
 type Guard struct {
 	cfg            Config
 	records        store
+	saves          work.Tasks[digest.Digest] // records that are being written
 	polls          recordPolls
 	confirmedBlobs work.Cache[repoBlob, struct{}] // blobs whose proofHead or proofDownload is met
 	waivedHeads    work.Cache[repoBlob, struct{}] // blobs whose proofHead is waived during an outage
@@ -278,7 +279,11 @@ func (g *Guard) RecordIfAuthorized(ctx context.Context, repo string, d digest.Di
 		}
 		need, err = g.requiredProof(u, repo, d)
 	}
-	if err == nil && (need == proofNone || need == proofUnclaimed) {
+	switch {
+	case err != nil || (need != proofNone && need != proofUnclaimed):
+	case isDownloaded: // this record may be the only one
+		g.recordDurably(ctx, d, repo)
+	default:
 		g.Record(ctx, d, repo)
 	}
 }

@@ -75,7 +75,19 @@ func (s *store) add(d digest.Digest, repos []string) error {
 	if err := d.Validate(); err != nil {
 		return err
 	}
+	s.addInMemory(d, repos)
+	for s.isUnsaved(d) { // again if the record has grown during the write
+		if err := s.flush(d); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addInMemory records repos for d, which must be valid, and leaves the record unsaved.
+func (s *store) addInMemory(d digest.Digest, repos []string) {
 	s.mu.Lock()
+	defer s.mu.Unlock()
 	old := s.loadLocked(d)
 	all := slices.Clone(old)
 	for _, repo := range repos {
@@ -91,11 +103,6 @@ func (s *store) add(d digest.Digest, repos []string) error {
 			s.unsaved.PutSized(d, all, size, unsavedRecordTTL)
 		}
 	}
-	s.mu.Unlock()
-	if !s.isUnsaved(d) {
-		return nil
-	}
-	return s.flush(d)
 }
 
 // isUnsaved reports whether the record of d has yet to be written to its file.
@@ -167,9 +174,30 @@ func (s *store) prune(ctx context.Context, minAge time.Duration, isInUse func(di
 // ListRecorded returns the repositories that this node has recorded for d. The caller must not change the slice.
 func (g *Guard) ListRecorded(d digest.Digest) []string { return g.records.repos(d) }
 
-// Record records repos for d on this node. Only writes make the store grow, so they
-// also start its pruning.
+// saveTimeout is how long Record waits for the disk. A pull of a stored blob must not hang while the disk stalls writes.
+const saveTimeout = 100 * time.Millisecond
+
+// Record records repos for d on this node. The record applies at once, and a slow disk gets it in the background.
 func (g *Guard) Record(ctx context.Context, d digest.Digest, repos ...string) {
+	if d.Validate() != nil {
+		return
+	}
+	g.records.addInMemory(d, repos)
+	saved := make(chan struct{})
+	isSaving := g.saves.TryStart(ctx, g.cfg.Background, d, func(ctx context.Context) {
+		defer close(saved)
+		g.recordDurably(ctx, d)
+	})
+	if isSaving {
+		select {
+		case <-saved:
+		case <-time.After(saveTimeout):
+		}
+	}
+}
+
+// recordDurably is Record, but waits for the disk. Only writes make the store grow, so they also start its pruning.
+func (g *Guard) recordDurably(ctx context.Context, d digest.Digest, repos ...string) {
 	if err := g.records.add(d, repos); err != nil {
 		g.cfg.Log.Warn("the origin of a mirrored blob cannot be recorded", "digest", d, "error", err)
 		return
