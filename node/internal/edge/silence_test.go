@@ -15,7 +15,8 @@ import (
 func TestDroppedPackets(t *testing.T) {
 	simnet.CheckSilence(t, responseTimeout, "", func(t *testing.T, s simnet.Service) func() error {
 		c := newCentreClient(network.New(simnet.Of(t)), s.URL, s.CA, &centreClock{local: time.Now})
-		return func() error { return c.report(t.Context(), credentials{}, sitelist.Report{}) }
+		_, err := func() error { return c.report(t.Context(), credentials{}, sitelist.Report{}) }
+		return err
 	})
 }
 
