@@ -88,6 +88,7 @@ func (n *Network) connect(ctx context.Context, to netip.AddrPort) (net.Conn, err
 	}
 	local := net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, n.allocatePort()))
 	near, far := n.newConnPair(l, local, net.TCPAddrFromAddrPort(to))
+	n.attachFlows(near, target.host)
 	if !target.socket.(*listener).enqueue(far) {
 		return nil, errors.Join(errRefused, near.Close(), far.Close())
 	}

@@ -13,7 +13,7 @@
 //	}
 //
 // With FLOTILLA_TEST_SOCKETS=1, the same tests run on loopback sockets and the wall clock. Links can be cut, held and
-// delayed there too.
+// delayed there too. Only [Network.SetBandwidth] needs simulated time.
 //
 // # Rules inside Run
 //

@@ -22,6 +22,7 @@ type Network struct {
 	*fabric
 	name   string
 	client *http.Client
+	nic    nic
 }
 
 // fabric is the state that all hosts of a test share.
@@ -29,6 +30,7 @@ type fabric struct {
 	t           testing.TB
 	isSimulated bool
 	writes      atomic.Int64 // shows the watchdog that the test advances
+	shaper      shaper
 
 	mu       sync.Mutex
 	hosts    map[string]*Network

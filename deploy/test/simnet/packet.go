@@ -45,6 +45,7 @@ func (c linkedPacketConn) WriteTo(p []byte, addr net.Addr) (int, error) {
 	if !to.Addr().IsLoopback() || l.isCut.Load() || l.isHeld.Load() {
 		return len(p), nil
 	}
+	c.host.chargeDatagram(target.host, len(p))
 	p = bytes.Clone(p)
 	time.AfterFunc(c.host.latency()+time.Duration(l.delay.Load()), func() {
 		_, _ = c.PacketConn.WriteTo(p, net.UDPAddrFromAddrPort(to))

@@ -21,11 +21,12 @@ const relayWindow = 32 << 10
 type stream struct {
 	link    *link
 	isRelay bool
+	flow    *flow // nil in front of a socket
 
 	mu             sync.Mutex
 	changed        sync.Cond
 	data           bytes.Buffer
-	segments       []segment // divide data
+	segments       []segment // divide data, except for the bytes that flow still queues
 	readDeadline   time.Time
 	writeDeadline  time.Time
 	isReaderClosed bool
@@ -86,7 +87,7 @@ func (s *stream) read(p []byte) (int, error) {
 		case s.isReset:
 			return 0, os.NewSyscallError("read", syscall.ECONNRESET)
 		case s.link.isHeld.Load():
-		case len(s.segments) == 0 && s.isWriterClosed:
+		case s.data.Len() == 0 && s.isWriterClosed:
 			return 0, io.EOF
 		case len(s.segments) == 0:
 		case hasPassed(s.segments[0].arrival):
@@ -137,7 +138,7 @@ func (s *stream) write(p []byte, latency time.Duration) (written int, err error)
 		if written == len(p) {
 			return written, nil
 		}
-		if delay == 0 { // TLS and HTTP/2 hold a mutex while they write, so a full window must drain without the clock
+		if delay == 0 && !s.flow.isShaped() { // TLS and HTTP/2 hold a mutex while they write, so a full window must drain without the clock
 			s.segments = []segment{{s.data.Len(), time.Now()}}
 			s.changed.Broadcast()
 		}
@@ -147,6 +148,10 @@ func (s *stream) write(p []byte, latency time.Duration) (written int, err error)
 
 func (s *stream) appendSegment(p []byte, arrival time.Time) {
 	s.data.Write(p)
+	if s.flow.isShaped() {
+		s.flow.enqueue(len(p))
+		return
+	}
 	if last := len(s.segments) - 1; last >= 0 && !arrival.After(s.segments[last].arrival) {
 		s.segments[last].size += len(p)
 		return
