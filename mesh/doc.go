@@ -106,7 +106,7 @@
 // Nodes of a zone that want the same blob at the same time form a chain. Each reads the growing copy
 // of one neighbour, and serves one other node. The zone head for the blob assigns the neighbours,
 // using package line. The other nodes report their progress to the head: when they need a source,
-// then four times a second, and when they finish, unless the blob is small. If the head runs an
+// then up to four times a second, and when they finish, unless the blob is small. If the head runs an
 // older version without chains, a node goes to the blob's sources directly.
 //
 // If a neighbour dies, denies having the blob or stalls, the download continues at the same offset

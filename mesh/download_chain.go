@@ -84,6 +84,7 @@ type chainPosition struct {
 	source          string        // the node that sends the current stream, or sent the last one
 	lastToldToStay  time.Time     // when the head last said to keep waiting for a silent neighbour
 	lastReport      time.Time
+	reportDelay     time.Duration // see line.Turn.Delay
 	isReporting     bool
 	referral        referral // the search for a better source in another zone
 }
@@ -258,6 +259,7 @@ func (p *chainPosition) assign(place int64, from string) {
 	p.neighbour = from
 	p.failedNeighbour = ""
 	p.lastReport = time.Now()
+	p.reportDelay = 0
 	select {
 	case <-p.placeKnown:
 	default:
@@ -327,7 +329,11 @@ func (b *Blobs) serveProgressReport(w http.ResponseWriter, r *http.Request) erro
 	if _, known := b.self.Members.Ring().Node(s.From); !known {
 		s.From = ""
 	}
-	return peers.WriteJSON(w, b.chains.ledger.Step(d, s, b.localProgress(d), time.Now()))
+	// The head's link usually feeds the chain, and these headers would be half of each response.
+	w.Header()["Date"] = nil
+	w.Header()["Content-Type"] = nil
+	_ = json.NewEncoder(w).Encode(b.chains.ledger.Step(d, s, b.localProgress(d), time.Now())) // fails only if the peer has gone
+	return nil
 }
 
 // openGrowingCopy opens the local copy that is still being downloaded, if it has more bytes than the
@@ -366,6 +372,16 @@ func (b *Blobs) downloadAsZoneHead(ctx context.Context, q blobRequest) (io.ReadS
 	return f, size, err
 }
 
+// isReportDueLocked reports whether the zone head expects the next progress report. A download that receives nothing
+// ignores the head's delay, because it must learn in time whether to keep waiting.
+func (p *chainPosition) isReportDueLocked(now time.Time) bool {
+	elapsed := now.Sub(p.lastReport)
+	if p.isReporting || elapsed < line.StepEvery {
+		return false
+	}
+	return elapsed >= line.StepEvery+p.reportDelay || p.stream == nil || p.stream.idleTime() >= heartbeatInterval
+}
+
 // reportProgressAsync reports the download's offset to the zone head in the background, at most four
 // times a second. The final report (done) is always sent. If the head or a referral names a better
 // source, the current stream is closed so that the download switches.
@@ -374,7 +390,7 @@ func (dl *download) reportProgressAsync(done bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	if p.place == 0 || (!done && (p.isReporting || now.Sub(p.lastReport) < line.StepEvery)) {
+	if p.place == 0 || (!done && !p.isReportDueLocked(now)) {
 		return
 	}
 	p.isReporting = true
@@ -393,6 +409,7 @@ func (dl *download) reportProgressAsync(done bool) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.isReporting = false
+		p.reportDelay = t.Delay
 		if t.Stay {
 			p.lastToldToStay = time.Now()
 		}

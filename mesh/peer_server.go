@@ -82,9 +82,14 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 	if q.partial != schedule.Unwanted {
 		b.reconciler.NoteRangeRead(q.digest, size)
 	}
-	if _, isGrowing := f.(growingCopy); !isGrowing {
+	if growing, isGrowing := f.(growingCopy); !isGrowing {
 		w.Header().Set(durableOnlyHeader, "1")
 	} else if r.Method == http.MethodGet {
+		// Bytes that wait for the verification cross the hops of a chain one after another. The next node verifies the
+		// blob too, so only the last byte waits.
+		if q.place > 0 && size > smallBlobSize {
+			growing.AllowRanges()
+		}
 		f = b.holdDemand(f, size, q.digest, want, b.demands.add(q.digest, want), nil) // the peer asks again by itself
 	}
 	// Closing f unblocks a Read that waits for the copy to grow.

@@ -1,6 +1,7 @@
 package metadata
 
 import (
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -19,6 +20,13 @@ func (s raftServer) IsLeaderInTerm(term uint64) bool {
 	// Use the leader ID rather than State, which changes only after the watchers are notified.
 	_, leader := r.LeaderWithID()
 	return string(leader) == s.c.cfg.ID && r.CurrentTerm() == term
+}
+
+func (s raftServer) IsNonVoter(id raft.ServerID) bool {
+	r := s.c.startedRaft.Load()
+	return r != nil && slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(server raft.Server) bool {
+		return server.ID == id && server.Suffrage == raft.Nonvoter
+	})
 }
 
 func (s raftServer) ReadEntry(index uint64) (*raft.Log, bool) {

@@ -5,6 +5,7 @@
 //
 //	ledger.go       Ledger: the zone head's state of each chain
 //	parent.go       chooses and changes a node's parent
+//	pace.go         how often the nodes of a chain report
 //	speed_trial.go  finds a slow node directly behind a finished one
 //	referral.go     suggests a source to a node of another zone
 //

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// StepEvery is the interval at which a downloading node reports its progress.
+	// StepEvery is the shortest interval at which a downloading node reports its progress.
 	StepEvery = 250 * time.Millisecond
 	// silenceTimeout is how long a node still counts as downloading after its last report. It equals
 	// the idle timeout of a download's source.
@@ -60,6 +60,9 @@ type Turn struct {
 	Wait  bool   `json:"wait,omitempty"`
 	Stay  bool   `json:"stay,omitempty"`
 	Try   string `json:"try,omitempty"` // a node to run a speed trial against; see chain.startTrial
+
+	// Delay lengthens the time to the next report beyond StepEvery, as long as bytes arrive.
+	Delay time.Duration `json:"delay,omitempty"`
 }
 
 // Ledger is the zone head's record of which node downloads which blob from which parent. It exists
@@ -69,18 +72,20 @@ type Ledger struct {
 
 	mu           sync.Mutex
 	chains       map[digest.Digest]*chain
-	slowUntil    map[string]time.Time // nodes that slowed down others, with the expiry of that mark
-	failedTrials map[string]time.Time // nodes whose speed trial found no faster source, with the expiry of that mark
-	lastPlace    int64                // the last position assigned, initially headPlace
-	headPlace    int64                // the head's own position, before all that it assigns
+	slowUntil    map[string]time.Time  // nodes that slowed down others, with the expiry of that mark
+	failedTrials map[string]time.Time  // nodes whose speed trial found no faster source, with the expiry of that mark
+	trialRounds  map[string]trialRound // by the finished node that is tested
+	lastPlace    int64                 // the last position assigned, initially headPlace
+	headPlace    int64                 // the head's own position, before all that it assigns
 }
 
 // chain holds the nodes that are downloading one blob or have finished it.
 type chain struct {
 	lastUsed     time.Time
 	nodes        map[string]*follower
-	slowUntil    map[string]time.Time // shared with the Ledger
-	failedTrials map[string]time.Time // shared with the Ledger
+	slowUntil    map[string]time.Time  // shared with the Ledger
+	failedTrials map[string]time.Time  // shared with the Ledger
+	trialRounds  map[string]trialRound // shared with the Ledger
 }
 
 // follower is the state of one node in a chain.
@@ -91,13 +96,13 @@ type follower struct {
 	parent            string
 	done              bool
 	lastSeen          time.Time            // time of its last report
+	reportDelay       time.Duration        // the last Turn.Delay
 	unreachable       bool                 // another node has failed to download from it since its last report
 	avoidUntil        map[string]time.Time // nodes that must not be its parent, with the expiry of each entry
 	formerGrandparent string               // the parent of the parent that it just left
 	timesAssigned     int                  // how often it has been assigned as a parent
 	slowReports       int                  // consecutive reports in which its parent looked slow
 	slowLinkMoves     int                  // how often it has been moved because of a slow link
-	lastTrial         time.Time            // when it was last told to run a speed trial
 	bypassed          string               // the parent that it bypassed; confirmOrRevertBypass decides whether that one is slow
 	isWaiting         bool                 // it waits for another node to fetch more from outside the zone
 	isSourceIdle      bool                 // see Step.Idle
@@ -112,7 +117,10 @@ type follower struct {
 
 // New returns an empty ledger for the zone head self.
 func New(self string, now time.Time) *Ledger {
-	return &Ledger{self: self, chains: map[digest.Digest]*chain{}, slowUntil: map[string]time.Time{}, failedTrials: map[string]time.Time{}, headPlace: now.UnixNano(), lastPlace: now.UnixNano()}
+	return &Ledger{
+		self: self, chains: map[digest.Digest]*chain{}, headPlace: now.UnixNano(), lastPlace: now.UnixNano(),
+		slowUntil: map[string]time.Time{}, failedTrials: map[string]time.Time{}, trialRounds: map[string]trialRound{},
+	}
 }
 
 // Step records the report s for the blob d, and returns the reply. head describes this node's own
@@ -146,8 +154,10 @@ func (l *Ledger) Step(d digest.Digest, s, head Step, now time.Time) Turn {
 			f.lastMoved = now
 		} else {
 			t.Try, t.Stay = n.startTrial(f, now), n.isZoneStalled(f, now)
+			t.Delay = n.chooseReportDelay(f, now)
 		}
 	}
+	f.reportDelay = t.Delay
 	return t
 }
 
@@ -181,7 +191,8 @@ func (l *Ledger) getOrCreateChain(d digest.Digest, now time.Time) *chain {
 		for _, m := range []map[string]time.Time{l.slowUntil, l.failedTrials} {
 			maps.DeleteFunc(m, func(_ string, until time.Time) bool { return !now.Before(until) })
 		}
-		n = &chain{nodes: map[string]*follower{}, slowUntil: l.slowUntil, failedTrials: l.failedTrials}
+		maps.DeleteFunc(l.trialRounds, func(_ string, r trialRound) bool { return !now.Before(r.expiry) })
+		n = &chain{nodes: map[string]*follower{}, slowUntil: l.slowUntil, failedTrials: l.failedTrials, trialRounds: l.trialRounds}
 		l.chains[d] = n
 	}
 	n.lastUsed = now

@@ -205,7 +205,7 @@ func (f *follower) estimatedOffset(now time.Time) int64 {
 	if f.done {
 		return f.offset
 	}
-	return f.offset + int64(f.rate*min(now.Sub(f.lastSeen), 2*StepEvery).Seconds())
+	return f.offset + int64(f.rate*min(now.Sub(f.lastSeen), 2*StepEvery+f.reportDelay).Seconds())
 }
 
 // canServe reports whether c may become the parent of f. descendants is the result of

@@ -1,6 +1,7 @@
 package line
 
 import (
+	"slices"
 	"time"
 )
 
@@ -10,8 +11,12 @@ const (
 	TrialBytes = 128 << 10
 	// trialFactor is how many times faster than the chain a trial must be to cause a move.
 	trialFactor = 2
-	// trialInterval is the minimum time between two speed trials of one node.
+	// trialInterval is the minimum time between two speed trials of one node, and the shortest trialRound.
 	trialInterval = 10 * time.Second
+	// A trial takes its bytes from the chain's source, so a slow chain first advances by bytesPerTrialRound, unless that takes
+	// longer than maxTrialInterval.
+	bytesPerTrialRound = 256 * TrialBytes
+	maxTrialInterval   = time.Minute
 )
 
 // findFirstDownloader returns the ancestor of f that downloads directly from a finished node. It
@@ -41,7 +46,7 @@ func (n *chain) findFirstDownloader(f *follower, now time.Time) *follower {
 // node moves, because a trial over a saturated link is slower than the chain.
 func (n *chain) startTrial(f *follower, now time.Time) string {
 	first := n.findFirstDownloader(f, now)
-	if first == nil || now.Sub(f.lastTrial) < trialInterval || now.Before(n.failedTrials[f.node]) {
+	if first == nil || now.Before(n.failedTrials[f.node]) {
 		return ""
 	}
 	if f.parent != first.node && !now.Before(n.failedTrials[f.parent]) {
@@ -53,8 +58,38 @@ func (n *chain) startTrial(f *follower, now time.Time) string {
 	if f.isAvoiding(first.parent, now) || !n.nodes[first.parent].isActive(now) {
 		return ""
 	}
-	f.lastTrial = now
+	if size := n.nodes[first.parent].offset; size > 0 && size-first.estimatedOffset(now) < slowGap { // too late to gain anything
+		return ""
+	}
+	if !n.admitTrial(f, first, now) {
+		return ""
+	}
 	return first.parent
+}
+
+// trialRound holds the recent speed trials against one finished node, whatever their blobs.
+type trialRound struct {
+	first   string  // the downloader that they test
+	rate    float64 // its rate at the start, in bytes per second
+	testers []string
+	expiry  time.Time
+}
+
+// admitTrial reports whether f may test the source of first, and records the trial. The layers of an image share the
+// source's link, so a round answers for all chains that are about as fast.
+func (n *chain) admitTrial(f, first *follower, now time.Time) bool {
+	round := n.trialRounds[first.parent]
+	if !now.Before(round.expiry) || trialFactor*first.rate < round.rate {
+		seconds := min(bytesPerTrialRound/first.rate, maxTrialInterval.Seconds())
+		interval := max(trialInterval, time.Duration(seconds*float64(time.Second)))
+		round = trialRound{first: first.node, rate: first.rate, expiry: now.Add(interval)}
+	}
+	if round.first != first.node || slices.Contains(round.testers, f.node) {
+		return false
+	}
+	round.testers = append(round.testers, f.node)
+	n.trialRounds[first.parent] = round
+	return true
 }
 
 // evaluateTrial returns the finished node that f tested, if the trial was fast enough for f to

@@ -125,6 +125,7 @@ func TestTrial(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			got := row.do(newCrowd())
 			got.Place = 0
+			got.Delay = 0
 			if got != row.want {
 				t.Errorf("turn %+v, want %+v", got, row.want)
 			}

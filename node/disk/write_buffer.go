@@ -10,8 +10,9 @@ import (
 
 const (
 	// readerFlushDelay is how long received bytes may stay in the buffer while a reader waits for them.
-	// Writing each TLS record at once would cost a write, a wake-up and a read for every 16 KiB.
-	readerFlushDelay = 2 * time.Millisecond
+	// Writing each TLS record at once would cost a write, a wake-up and a read for every 16 KiB. Every node of a
+	// chain adds this delay.
+	readerFlushDelay = time.Millisecond
 	// downloadFlushDelay is how long they may stay there without a reader. A crash loses them, and on a
 	// slow link the buffer holds many seconds of a download.
 	downloadFlushDelay = 25 * time.Millisecond

@@ -60,6 +60,7 @@ func main() {
 }
 
 type puller struct {
+	client     http.Client
 	repository string
 	start      time.Time
 	once       sync.Once
@@ -101,7 +102,7 @@ func (p *puller) get(ctx context.Context, path string) (io.ReadCloser, error) {
 		return nil, err
 	}
 	req.Header.Set("Accept", v1.MediaTypeImageManifest)
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := p.client.Do(req)
 	if err != nil {
 		return nil, err
 	}

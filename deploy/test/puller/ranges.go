@@ -70,7 +70,7 @@ func (p *puller) readRange(ctx context.Context, path string, r byteRange, plan r
 		header += fmt.Sprint(end - 1)
 	}
 	req.Header.Set("Range", header)
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := p.client.Do(req)
 	if err != nil {
 		return err
 	}

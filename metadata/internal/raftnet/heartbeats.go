@@ -7,9 +7,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// heartbeatThrottle reduces the heartbeats sent between zones. Raft sends six or seven per second to
-// each member, ten per election timeout; on an idle mesh they would be most of the traffic on a slow
-// link. Three per timeout are enough there, so a heartbeat that is due within minInterval of an
+// heartbeatThrottle reduces the heartbeats sent between zones and to non-voters. Raft sends six or seven per second to
+// each member, ten per election timeout; on an idle mesh they would be most of the traffic on a slow link, and on the link
+// of a large mesh's leader. Three per timeout are enough there, so a heartbeat that is due within minInterval of an
 // acknowledged one is skipped and reported as successful.
 //
 // The leader may therefore consider a remote member reachable for up to minInterval too long. That
@@ -17,6 +17,7 @@ import (
 // themselves. No heartbeat is skipped after a failure or at the start of a term.
 type heartbeatThrottle struct {
 	minInterval time.Duration
+	isNonVoter  func(raft.ServerID) bool
 
 	mu      sync.Mutex
 	remote  map[raft.ServerID]bool // members in other zones
@@ -30,8 +31,8 @@ type heartbeatAck struct {
 }
 
 // newHeartbeatThrottle returns a throttle for the given election timeout.
-func newHeartbeatThrottle(election time.Duration) *heartbeatThrottle {
-	return &heartbeatThrottle{minInterval: election * 2 / 5, lastAck: map[raft.ServerID]heartbeatAck{}}
+func newHeartbeatThrottle(election time.Duration, isNonVoter func(raft.ServerID) bool) *heartbeatThrottle {
+	return &heartbeatThrottle{minInterval: election * 2 / 5, isNonVoter: isNonVoter, lastAck: map[raft.ServerID]heartbeatAck{}}
 }
 
 // updateZones recomputes which members are in a different zone than self.
@@ -74,7 +75,7 @@ func (s *heartbeatThrottle) canSkip(id raft.ServerID, term uint64) bool {
 func (s *heartbeatThrottle) recordResult(id raft.ServerID, term uint64, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err != nil || !s.remote[id] {
+	if err != nil || (!s.remote[id] && !s.isNonVoter(id)) {
 		delete(s.lastAck, id)
 		return
 	}

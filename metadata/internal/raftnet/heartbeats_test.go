@@ -13,7 +13,7 @@ import (
 // not sent; whatever is in doubt is.
 func TestHeartbeatsBetweenZones(t *testing.T) {
 	const election = 1500 * time.Millisecond
-	zones := map[string]string{"me": "ship", "mate": "ship", "far": "shore"}
+	zones := map[string]string{"me": "ship", "mate": "ship", "guest": "ship", "far": "shore"}
 	for _, tc := range []struct {
 		name string
 		do   func(s *heartbeatThrottle)
@@ -29,6 +29,7 @@ func TestHeartbeatsBetweenZones(t *testing.T) {
 		}, "far", false},
 		{"answered long ago", func(s *heartbeatThrottle) { s.recordResult("far", 3, nil); time.Sleep(election * 2 / 5) }, "far", false},
 		{"in this zone", func(s *heartbeatThrottle) { s.recordResult("mate", 3, nil) }, "mate", false},
+		{"a non-voter in this zone", func(s *heartbeatThrottle) { s.recordResult("guest", 3, nil) }, "guest", true},
 		{"moved to this zone", func(s *heartbeatThrottle) {
 			s.recordResult("far", 3, nil)
 			s.updateZones("me", map[string]string{"me": "shore", "far": "shore"})
@@ -40,7 +41,7 @@ func TestHeartbeatsBetweenZones(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := newHeartbeatThrottle(election)
+				s := newHeartbeatThrottle(election, func(id raft.ServerID) bool { return id == "guest" })
 				s.updateZones("me", zones)
 				tc.do(s)
 				if got := s.canSkip(tc.to, 3); got != tc.want {

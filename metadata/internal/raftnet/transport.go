@@ -30,6 +30,8 @@ type Config struct {
 type Server interface {
 	// IsLeaderInTerm reports whether this node leads term, consistently with Config.Leaders.
 	IsLeaderInTerm(term uint64) bool
+	// IsNonVoter reports whether id has no vote in the latest configuration. It does not block.
+	IsNonVoter(id raft.ServerID) bool
 	// ReadEntry returns the entry at index, if Raft has finished appending it.
 	ReadEntry(index uint64) (*raft.Log, bool)
 	// PrepareAppend adds to a request what its receiver needs to detect a diverged log.
@@ -78,7 +80,7 @@ func New(cfg Config) *Transport {
 		}),
 		cfg:              cfg,
 		streams:          streams,
-		heartbeats:       newHeartbeatThrottle(cfg.ElectionTimeout),
+		heartbeats:       newHeartbeatThrottle(cfg.ElectionTimeout, cfg.Server.IsNonVoter),
 		electionDelay:    &electionDelay{electionTimeout: cfg.ElectionTimeout, hasPreferredVoter: cfg.Server.HasPreferredVoter},
 		inbox:            make(chan raft.RPC),
 		heartbeatSignals: make(map[raft.ServerID]chan struct{}),
