@@ -110,9 +110,12 @@ var actions = map[string]action{
 	"crash":             {run: (*world).crashAfterAnswer},
 	"check-dispensable": {run: (*world).checkDispensable},
 	"check-copies":      {run: (*world).checkCopies},
+	"check-healed":      {run: (*world).checkHealed},
 	"drain":             {run: (*world).drainNode},
 	"replace-node":      {run: (*world).replaceNode},
 
+	"renew-robot":  {run: (*world).renewExpiringRobot},
+	"tag-form":     {run: (*world).submitTagForm},
 	"mount":        {run: (*world).pushWithMounts},
 	"move-back":    {run: (*world).moveTagBack},
 	"undelete-tag": {run: (*world).undeleteTag},
