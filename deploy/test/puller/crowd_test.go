@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -83,6 +84,7 @@ func (c *crowd) startNodes() {
 	for i := range c.pullers + 1 {
 		name := fmt.Sprint("n", i)
 		host := simnet.Of(c.t).Host(name)
+		host.SetSourceAddress(netip.AddrFrom4([4]byte{127, 1, byte(i >> 8), byte(i)})) // a node limits the handshakes of each address
 		cfg := node.Config{
 			Name: name, Data: filepath.Join(dir, name), Listen: anyPort, PeerListen: anyPort, GossipListen: anyPort,
 			Replicas: min(c.owners, 3), Network: network.New(host),

@@ -1,6 +1,7 @@
 package simnet
 
 import (
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -50,8 +51,13 @@ func (n *Network) Traffic() Traffic {
 	return n.nic.traffic
 }
 
+// SetSourceAddress makes the host's simulated connections come from ip, instead of the loopback address that all hosts
+// share. Call it before the host dials.
+func (n *Network) SetSourceAddress(ip netip.Addr) { n.nic.source = ip }
+
 // nic is the network interface of a host.
 type nic struct {
+	source   netip.Addr
 	up, down capacity
 	traffic  Traffic
 }

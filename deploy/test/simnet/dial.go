@@ -86,6 +86,9 @@ func (n *Network) connect(ctx context.Context, to netip.AddrPort) (net.Conn, err
 	if to.Addr().Is4() {
 		from = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 	}
+	if n.nic.source.IsValid() {
+		from = n.nic.source
+	}
 	local := net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, n.allocatePort()))
 	near, far := n.newConnPair(l, local, net.TCPAddrFromAddrPort(to))
 	n.attachFlows(near, target.host)
