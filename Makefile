@@ -229,7 +229,7 @@ edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nod
 
 # Only "make scale" reads BASE here. Its goal of half the CPU refers to 7bb9745, and not to later releases.
 release-check: ## run the slow checks that .ci/run leaves out or shortens, and sum them up (hours; as root on Debian; RELEASE_CHECKS)
-	@BASE=$(or $(BASE),7bb9745) LAB_CROWDS='24,1,50,100 100,1,100,200' CHECK_LOGS=.cache/release-check deploy/test/checks.sh $(RELEASE_CHECKS)
+	@BASE=$(or $(BASE),7bb9745) LAB_CROWDS='24,1,50,100 100,1,150,300' CHECK_LOGS=.cache/release-check deploy/test/checks.sh $(RELEASE_CHECKS)
 
 packages: ## make Debian and RPM packages, archives and an image of the last commit in bin/packages (PACKAGE_PLATFORMS)
 	@test -z "$$(git status --porcelain)" || echo "changes that are not committed are left out"
