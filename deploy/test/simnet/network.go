@@ -24,6 +24,7 @@ type Network struct {
 	client *http.Client
 
 	machine machine // guarded by fabric.mu
+	nic     nic
 }
 
 // fabric is the state that all hosts of a test share.
@@ -31,6 +32,7 @@ type fabric struct {
 	t           testing.TB
 	isSimulated bool
 	writes      atomic.Int64 // shows the watchdog that the test advances
+	shaper      shaper
 
 	mu       sync.Mutex
 	hosts    map[string]*Network

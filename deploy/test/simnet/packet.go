@@ -46,6 +46,7 @@ func (c linkedPacketConn) WriteTo(p []byte, addr net.Addr) (int, error) {
 	if !isRouted || l.isCut.Load() || l.isHeld.Load() || l.isTooLarge(len(p)+udpHeaderSize) {
 		return len(p), nil
 	}
+	c.host.chargeDatagram(target.host, len(p))
 	p = bytes.Clone(p)
 	time.AfterFunc(c.host.latency()+time.Duration(l.delay.Load()), func() {
 		_, _ = c.PacketConn.WriteTo(p, net.UDPAddrFromAddrPort(to))
