@@ -5,8 +5,11 @@ import (
 	"net"
 	"net/netip"
 	"runtime"
+	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/flotilla-registry/flotilla/node"
 )
 
 // reservePort returns a loopback address that refuses connections until the test, or a program that it
@@ -18,6 +21,20 @@ func reservePort(t *testing.T) string {
 		t.Fatal(err)
 	}
 	return addr.String()
+}
+
+// startInProcess is node.Start, but waits until the ports are free. A child that a parallel test has forked holds all
+// sockets of this process until its exec, and so also those of a node that has just stopped.
+func startInProcess(t *testing.T, cfg node.Config) (n *node.Node, err error) {
+	t.Helper()
+	await(t, "the node's ports to be free", func() error {
+		n, err = node.Start(t.Context(), cfg)
+		if err != nil && strings.Contains(err.Error(), "in use") {
+			return err
+		}
+		return nil
+	})
+	return n, err
 }
 
 // reserveDevPorts reserves the public ports of flotilla dev, which are 10 apart.

@@ -42,7 +42,7 @@ func startOperatedNode(t *testing.T, cfg node.Config) *operatedNode {
 
 func (n *operatedNode) start() {
 	var err error
-	if n.Node, err = node.Start(n.t.Context(), n.cfg); err != nil {
+	if n.Node, err = startInProcess(n.t, n.cfg); err != nil {
 		n.t.Fatal(err)
 	}
 	n.t.Cleanup(n.Stop)

@@ -54,7 +54,7 @@ func TestScale(t *testing.T) {
 		if i > 0 {
 			cfg.Join = []string{nodes[0].GossipAddr()}
 		}
-		n, err := node.Start(t.Context(), cfg)
+		n, err := startInProcess(t, cfg)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -36,7 +36,7 @@ func newDrillNode(t *testing.T, dir, name string, change func(*node.Config)) *dr
 
 func (n *drillNode) start() {
 	var err error
-	if n.Node, err = node.Start(n.t.Context(), n.cfg); err != nil {
+	if n.Node, err = startInProcess(n.t, n.cfg); err != nil {
 		n.t.Fatal(err)
 	}
 	n.t.Cleanup(n.Stop)

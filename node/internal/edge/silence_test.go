@@ -15,8 +15,10 @@ import (
 func TestDroppedPackets(t *testing.T) {
 	simnet.CheckSilence(t, responseTimeout, "", func(t *testing.T, s simnet.Service) func() error {
 		c := newCentreClient(network.New(simnet.Of(t)), s.URL, s.CA, &centreClock{local: time.Now})
-		_, err := func() error { return c.report(t.Context(), credentials{}, sitelist.Report{}) }
-		return err
+		return func() error {
+			_, err := c.report(t.Context(), credentials{}, sitelist.Report{})
+			return err
+		}
 	})
 }
 
