@@ -254,6 +254,9 @@ func (n *Node) joinMesh(ctx context.Context) error {
 		}
 		err := n.joinSeeds(ctx, n.cfg.Join, failures)
 		switch {
+		case err == nil && n.dataDir.CurrentState().MeshID() != "":
+			err = errors.New("this node has no metadata, and no member was found yet; if it was the only one, keep its data folder, " +
+				"start it with another, empty one, and run flotilla restore with a backup")
 		case err == nil:
 			err = errors.New("no member was found yet")
 		case n.dataDir.CurrentState().MeshID() != "": // a former member: gossip finds the peers that it knew

@@ -38,8 +38,9 @@ func (n *Node) blocksFeature() feature {
 			})
 		},
 		warnings: []health.Source{
-			health.FromLines(health.Blocks, n.blocks.Warnings),
-			health.FromQuery(health.Blocks, n.blocks.MemberWarnings),
+			health.FromQuery(health.Blocks, func(ctx context.Context) []string {
+				return append(n.blocks.Warnings(), n.blocks.MemberWarnings(ctx)...)
+			}),
 			health.FromLines(health.BlockedTags, n.blocks.TagWarnings),
 			health.FromQuery(health.BlockedNames, func(ctx context.Context) []string {
 				return describeUnconfirmedNames(n.confirmations.ListUnconfirmed(ctx, n.auth.WithdrawalRevision()))

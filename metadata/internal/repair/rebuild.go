@@ -154,7 +154,8 @@ func (f *Findings) describe() Report {
 	case f.Action == Refetch:
 		r.Repair = "replaced the metadata by the leader's"
 	case f.Action == Reseed:
-		r.Repair = "kept its identity, settings and blobs, and lost its tags: its centre supplies those of its list again"
+		r.Repair = "kept its identity, settings and blobs, and lost its tags: its centre supplies those of its list again, " +
+			"at the newest release even during a pause"
 	case f.Action == RebuildLog && !f.isSalvageWhole:
 		r.Repair = "rebuilt the log from the database, and lost the changes of the last seconds before it stopped"
 		r.HasLostChanges = true
@@ -173,7 +174,8 @@ func (f *Findings) describe() Report {
 // advise tells the operator how to continue after a Stop.
 func (f *Findings) advise() string {
 	const (
-		alone  = "keep the data folder, start the node with another, empty one, and run flotilla restore with a backup"
+		alone = "keep the data folder, start the node with another, empty one, and run flotilla restore with a backup " +
+			"(a site needs only a token from flotilla edge add --replace)"
 		rejoin = "then delete everything but mesh.secret and blobs/ in this data folder, and start this node with --join"
 	)
 	others := "stop another member, run flotilla recover there without this node in --voters, and start it; " + rejoin

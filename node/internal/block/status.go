@@ -23,6 +23,8 @@ type Fleet interface {
 	// ListBlockedTags returns, sorted, the tags that are pinned for sites and name a blocked image.
 	ListBlockedTags() []sitelist.Name
 	CountSites() int
+	// CountUnheardSinceRestore counts the sites whose last report is from before a restore or a recovery.
+	CountUnheardSinceRestore() int
 	CountStates() (states, pauses map[string]int)
 }
 
@@ -147,6 +149,10 @@ func (s *Service) describeEffectOnSites() (lines []string) {
 	}
 	if n := states[admin.SiteHeld]; n > 0 {
 		lines = append(lines, fmt.Sprintf("held sites: %d; they refuse the image at once, but may move its tags only after flotilla edge resume", n))
+	}
+	if n := s.cfg.Fleet.CountUnheardSinceRestore(); n > 0 {
+		lines = append(lines, fmt.Sprintf("sites that have not reported since this centre was restored: %d; "+
+			"they will refuse the image, but may move its tags only after flotilla edge resume", n))
 	}
 	return lines
 }

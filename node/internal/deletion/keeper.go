@@ -28,6 +28,8 @@ type Pin struct {
 	HoldsUntagged bool
 	// HoldsDigest reports whether the pin names an image by its digest. It may be nil.
 	HoldsDigest func(repo string, d digest.Digest) bool
+	// ignoresMoves reports whether the pin names the tag only together with a digest. It may be nil.
+	ignoresMoves func(repo, tag string) bool
 }
 
 // WithPinnedImages returns p with a pin of single images. id tells the pin from all others.
@@ -43,7 +45,8 @@ func (p Protection) WithPinnedImages(id, holder string, names []admin.ImageName)
 		SelectTags: func(_ *metadata.TagView, repo string) (func(string) bool, error) {
 			return func(tag string) bool { return slices.Contains(references[repo], tag) }, nil
 		},
-		HoldsDigest: func(repo string, d digest.Digest) bool { return slices.Contains(references[repo], d.String()) },
+		ignoresMoves: func(repo, tag string) bool { return !slices.Contains(names, admin.ImageName{Repo: repo, Tag: tag}) },
+		HoldsDigest:  func(repo string, d digest.Digest) bool { return slices.Contains(references[repo], d.String()) },
 	})
 	return p
 }

@@ -15,7 +15,10 @@ func (k *Keeper) findPrevious(d digest.Digest, c Criteria) (Finding, error) {
 		return Finding{}, err
 	}
 	for _, tag := range k.previousImages[d] {
-		if k.findPin(c, func(pin repositoryPin) bool { return pin.selectsTag(tag) }).Reason != "" {
+		followsTag := func(pin repositoryPin) bool {
+			return pin.selectsTag(tag) && (pin.ignoresMoves == nil || !pin.ignoresMoves(k.repo, tag))
+		}
+		if k.findPin(c, followsTag).Reason != "" {
 			return Finding{Reason: Previous, Detail: tag}, nil
 		}
 	}

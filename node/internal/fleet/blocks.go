@@ -70,6 +70,7 @@ func (v siteView) describeUnconfirmed(confirmed, all int) admin.LackingSite {
 	case v.hasOtherMachine():
 	case !v.known.Reported.IsZero() && v.known.Report.Directives == "":
 		why = "its version cannot block images: upgrade it"
+	case !v.mayHaveImages() && v.known.Reported.IsZero(): // its state says that it has not enrolled
 	case !v.site.isEnrolled():
 		why = "it needs a new bundle, and its inventory must come back"
 	default:
@@ -86,6 +87,18 @@ func (c *Centre) CountUnconfirmed(own []admin.Block) int {
 		return c.CountSites()
 	}
 	return len(slices.DeleteFunc(views, func(v siteView) bool { return ranks.countConfirmed(v) == len(own) }))
+}
+
+// CountUnheardSinceRestore implements block.Fleet.
+func (c *Centre) CountUnheardSinceRestore() (n int) {
+	centre, _ := c.centreID() // SurveyBlocks reports both errors
+	views, _ := c.viewSites(c.published.Load().evaluation, admin.SiteSelector{Site: "*"})
+	for _, v := range views {
+		if v.site.isEnrolled() && v.known.Centre != "" && v.known.Centre != centre {
+			n++
+		}
+	}
+	return n
 }
 
 // ListLostBlocks implements block.Fleet.

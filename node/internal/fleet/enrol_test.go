@@ -150,6 +150,8 @@ func TestBackupHasSitesAndResumeNamesTheCentre(t *testing.T) {
 		shop := m.addSite("shop-1", "pos/**")
 		m.pin(admin.SitePin{Site: "*", Repo: "pos/**"})
 		shop.update()
+		shop.reportComplete(0)
+		m.nodes[0].storeSummaries(t.Context(), 0)
 		backup, err := m.catalog.Backup(t.Context())
 		m.must(err)
 		var stream bytes.Buffer
@@ -161,6 +163,9 @@ func TestBackupHasSitesAndResumeNamesTheCentre(t *testing.T) {
 		dropped := restored.addSite("other", "**")
 		restored.must(restored.catalog.Restore(t.Context(), &stream, restored.catalog.LogTime()))
 		restored.want(dropped.poll(0, "0"), 401, "")
+		if m.nodes[0].CountUnheardSinceRestore() != 0 || restored.nodes[0].CountUnheardSinceRestore() != 1 {
+			t.Error("only the restored centre must warn that a recall may not move the shop's tags")
+		}
 		shop.m, shop.list = restored, sitelist.List{}
 		if got := shop.update(); got != "pos/till:v1" || shop.list.IsCentreResumed() {
 			t.Errorf("the list is %+v", shop.list)
