@@ -132,7 +132,7 @@ func (a *Authority) BlockRevision() uint64 {
 	return s.blockRevision
 }
 
-// WithdrawalRevision is BlockRevision, and also covers the removed accounts that the mesh remembers.
+// WithdrawalRevision is BlockRevision, and also covers removed accounts.
 func (a *Authority) WithdrawalRevision() uint64 {
 	s, err := a.currentSnapshot()
 	if err != nil {

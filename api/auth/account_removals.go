@@ -29,6 +29,12 @@ type removalRecord struct {
 
 func removalsTable() nameTable[removalRecord] { return nameTable[removalRecord]{"account-removed/"} }
 
+// removalMarker returns a write of an empty shard of removalsTable, to which no name belongs. Its revision dates a
+// removal that leaves no record, for WithdrawalRevision.
+func removalMarker() settings.Change {
+	return settings.Change{Key: removalsTable().prefix + "latest", Value: []byte("{}")}
+}
+
 var errAccountRemoved = oci.ErrUnauthorized.Because("the account of this name was removed; an administrator can add it again, or admit the name with flotilla user unblock")
 
 // isEndedByRemoval reports whether name belonged to a removed account, and must therefore not log in as
@@ -51,6 +57,9 @@ func (a *Authority) stageAccountRemoval(p *settings.Plan, name string, acc *acco
 		rec.EndsHtpasswd = true
 	case a.htpasswd != nil: // a record for every robot would let a team push out all other records
 		_, rec.EndsHtpasswd = a.htpasswd.accounts(a.now())[name]
+	}
+	if rec.isEmpty() {
+		p.Stage(removalMarker())
 	}
 	return cmp.Or(authorsTable().remove(p, name), releasesTable().remove(p, name), removalsTable().edit(p, name, func(entries map[string]removalRecord) {
 		rec.EndsHtpasswd = rec.EndsHtpasswd || entries[name].EndsHtpasswd

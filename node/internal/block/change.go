@@ -81,7 +81,7 @@ func (s *Service) AddBlock(ctx context.Context, actor string, request admin.NewB
 		done.Warnings = []string{fmt.Sprintf("%s@%s cannot be read here: check the name, and if it is an index, block its platforms too", b.Repository, b.Digest)}
 	}
 	if !request.DryRun {
-		done.Unconfirmed = s.listUnconfirmedMembers(ctx)
+		done.Unconfirmed = s.ListUnconfirmedMembers(ctx)
 		done.Warnings = append(done.Warnings, describeUnconfirmedMembers(done.Unconfirmed)...)
 	}
 	done.Warnings = append(done.Warnings, s.describeEffectOnSites()...)

@@ -33,7 +33,7 @@ func (s *Service) ListBlocks(ctx context.Context) (list admin.BlockList, err err
 		list, err = s.cfg.Fleet.SurveyBlocks(ctx, x.all[:x.own])
 	}
 	list.PinnedTags = s.cfg.Fleet.ListBlockedTags()
-	list.UnconfirmedMembers = s.listUnconfirmedMembers(ctx)
+	list.UnconfirmedMembers = s.ListUnconfirmedMembers(ctx)
 	list.Lost = x.removeDecided(list.Lost)
 	list.Blocks = slices.Concat(list.Blocks, x.all[x.own:])
 	return list, err
@@ -88,13 +88,14 @@ func (s *Service) Revision() uint64 {
 	return x.revision
 }
 
-func (s *Service) listUnconfirmedMembers(ctx context.Context) []string {
+// ListUnconfirmedMembers returns the sorted names of the members that may lack a block.
+func (s *Service) ListUnconfirmedMembers(ctx context.Context) []string {
 	return s.cfg.Members.ListUnconfirmed(ctx, s.Revision())
 }
 
 // MemberWarnings returns the line for flotilla status about the members that have not confirmed all blocks.
 func (s *Service) MemberWarnings(ctx context.Context) []string {
-	return describeUnconfirmedMembers(s.listUnconfirmedMembers(ctx))
+	return describeUnconfirmedMembers(s.ListUnconfirmedMembers(ctx))
 }
 
 func describeUnconfirmedMembers(names []string) []string {

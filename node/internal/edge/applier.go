@@ -53,6 +53,8 @@ type ApplierConfig struct {
 	Ledger  *LedgerStore
 	Mesh    Copier // uses only what the mesh has
 	Blocks  Blocks // optional
+	// ListUnconfirmedMembers names the members that may lack one of Blocks. It is optional.
+	ListUnconfirmedMembers func(context.Context) []string
 	// ReadManifest reads a manifest that is stored as a blob.
 	ReadManifest func(context.Context, digest.Digest) ([]byte, error)
 	// Immutable reports whether the access policy keeps a tag from being moved or removed.

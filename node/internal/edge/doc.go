@@ -36,6 +36,7 @@
 //	schedule.go            windows and budgets, by the centre's clock
 //	usage.go               counts the bytes of each day
 //	report.go              what the site tells its centre, and when
+//	report_blocks.go       confirms a block once all members have it
 //	use.go                 the images that it runs or serves beside its list
 //	report_use.go          when a report names them
 //	status.go              flotilla edge status, and warnings

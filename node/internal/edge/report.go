@@ -111,6 +111,7 @@ type reportKey struct {
 	leaving           int
 	reconnects        int
 	directives        string
+	newestBlock       string // the last mark, which confirms the earlier blocks too
 	identity          identityState
 	index             uint64 // of the list; the centre needs a new report on a list that has returned
 	// running changes only with its problems, so that pods which come and go cause no reports.
@@ -129,6 +130,7 @@ func (f *follower) runReports(ctx context.Context) {
 	var sentAt, changedAt time.Time
 	var retries retryDelays
 	use := useReporter{site: f.Site, confirmed: f.cfg.Now()}
+	blocks := blockConfirmer{site: f.Site}
 	for delay := f.cfg.Second; sleep(ctx, delay, f.wakeReport); {
 		f.mu.Lock()
 		link := f.linkState
@@ -140,8 +142,16 @@ func (f *follower) runReports(ctx context.Context) {
 		}
 		index := f.storedScope().List.Index
 		report, isKnown := f.buildReport()
+		report.Blocks = blocks.confirmMarks(ctx, report.Blocks)
 		identity := identityState{report.Identity, report.IdentityProblem}
-		key := reportKey{report.Complete, report.Current, report.Reason, report.IncompleteCount, report.LeavingCount, link.reconnects, report.Directives, identity, index, report.Running}
+		key := reportKey{
+			complete: report.Complete, current: report.Current, reason: report.Reason, index: index,
+			incomplete: report.IncompleteCount, leaving: report.LeavingCount, running: report.Running,
+			reconnects: link.reconnects, directives: report.Directives, identity: identity,
+		}
+		if n := len(report.Blocks); n > 0 {
+			key.newestBlock = report.Blocks[n-1]
+		}
 		if key.running.HasSameProblems(sent.running) {
 			key.running = sent.running
 		}
@@ -178,7 +188,7 @@ func (f *follower) reportInterval(next, sent reportKey) time.Duration {
 	switch {
 	case next.isFinal() && (!sent.isFinal() || next.current != sent.current || next.index != sent.index): // a pipeline may be waiting for it
 		return time.Second
-	case next.directives != sent.directives, next.identity.hash != sent.identity.hash:
+	case next.directives != sent.directives, next.newestBlock != sent.newestBlock, next.identity.hash != sent.identity.hash:
 		return time.Second
 	case next != sent:
 		return sitelist.MinReportInterval

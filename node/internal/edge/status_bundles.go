@@ -104,6 +104,9 @@ func (s *Site) BuildReceipt(ctx context.Context) (receipt admin.Receipt, err err
 	if _, hasList := s.cfg.Applier.Listed(""); hasList {
 		var list sitelist.List
 		list, receipt.Report, err = s.cfg.Applier.inspectList(ctx, "", true)
+		if !s.cfg.Applier.areBlocksConfirmed(ctx) {
+			receipt.Report.Blocks = nil
+		}
 		receipt.Serial = list.Serial
 		receipt.Report.Identity = s.confirmIdentity(list.Directed().Identity)
 	}

@@ -70,6 +70,8 @@ func (v siteView) describeUnconfirmed(confirmed, all int) admin.LackingSite {
 	case v.hasOtherMachine():
 	case !v.known.Reported.IsZero() && v.known.Report.Directives == "":
 		why = "its version cannot block images: upgrade it"
+	case !v.known.Reported.IsZero() && v.known.Report.Directives == v.directives:
+		why = fmt.Sprintf("blocks confirmed: %d of %d; a member of the site may lack one: run flotilla block list there", confirmed, all)
 	case !v.site.isEnrolled():
 		why = "it needs a new bundle, and its inventory must come back"
 	default:
