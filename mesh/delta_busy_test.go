@@ -170,3 +170,27 @@ func TestDeltaExpansionLimit(t *testing.T) {
 		}
 	})
 }
+
+// TestPullBypassesStalledSender: a client gets the whole layer within seconds while the sender's disk takes no
+// writes, even where every byte counts.
+func TestPullBypassesStalledSender(t *testing.T) {
+	t.Parallel()
+	u := newUpgrade(t, shortText)
+	for name, isAlways := range map[string]bool{"thin link": false, "always deltas": true} {
+		simulateCase(t, name, func(t *testing.T) {
+			_, ship := hubAndShip(t, u, option{config: func(cfg *mesh.BlobsConfig) {
+				cfg.AlwaysDeltas = isAlways
+				cfg.Patience.Delta = time.Minute // like the budget of a large layer
+				if cfg.Zone == "hub" {
+					cfg.Scratch = delayScratch(cfg.Scratch, time.Hour)
+				}
+			}})
+			began := time.Now()
+			ship.mustRead(t, u.v2)
+			waited := time.Since(began) - time.Duration(len(u.v2))*time.Second/thinRate
+			if got := ship.deltaResults(); got != "busy 1" || waited > 8*time.Second {
+				t.Errorf("results after a wait of %v: %s", waited, got)
+			}
+		})
+	}
+}

@@ -1,6 +1,7 @@
 package deltas
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -82,6 +83,9 @@ func (r *rebuildReader) isPatient() bool {
 // checks the time budget. Time in which this node was computing too is not counted twice. Time within
 // waitAllowance is not counted at all.
 func (r *rebuildReader) onKeepAlive(status senderStatus) error {
+	if status&senderStalled != 0 && !r.rx.download.HasTimeToSpare() { // sending the blob itself needs no write
+		return noDeltaError{ResultBusy, errors.New("the sender's disk stalls writes")}
+	}
 	waited := min(deltaKeepAliveInterval, r.waitTime)
 	r.waitTime = 0
 	rate := r.linkRate()

@@ -254,7 +254,7 @@ func TestAffordablePrefix(t *testing.T) {
 			var sent int64
 			var err error
 			go func() {
-				keepAlives := newKeepAliveWriter(&out, deltaFormat2, func() int64 { return 0 })
+				keepAlives := newKeepAliveWriter(&out, deltaFormat2, new(scratchWrites), func() int64 { return 0 })
 				sent, err = new(deltaCache).sendAffordablePrefix(t.Context(), keepAlives, Request{off: row.off}, m, 10_000, 0)
 			}()
 			synctest.Wait()

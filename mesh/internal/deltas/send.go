@@ -307,7 +307,7 @@ func (s *Service) sendDelta(
 	writeDeltaHeader(w, resp, size)
 	buf := s.buffers.Get().(*[peers.CopyBufferSize]byte)
 	defer s.buffers.Put(buf)
-	keepAlives := newKeepAliveWriter(out, q.format, s.cache.progress.read)
+	keepAlives := newKeepAliveWriter(out, q.format, s.writes, s.cache.progress.read)
 	start := resp.offset.offset
 	var err error
 	if resp.hasPreamble {

@@ -61,6 +61,7 @@ type Service struct {
 	transport Transport
 	relatives Index
 	scratch   NewScratch
+	writes    *scratchWrites
 
 	offersRecentLayers bool
 	recentLayers       recentLayers
@@ -76,9 +77,10 @@ type Service struct {
 
 // New returns a Service, which the caller must Close.
 func New(cfg Config) *Service {
+	writes := new(scratchWrites)
 	return &Service{
 		self: cfg.Self, peers: cfg.Peers, links: cfg.Links, local: cfg.Store, transport: cfg.Transport,
-		relatives: cfg.Index, scratch: meterScratch(cfg.Scratch), offersRecentLayers: cfg.OffersRecentLayers,
+		relatives: cfg.Index, scratch: writes.track(cfg.Scratch), writes: writes, offersRecentLayers: cfg.OffersRecentLayers,
 		cache: newDeltaCache(), rebuilds: newRebuildPool(),
 		buffers: sync.Pool{New: func() any { return new([peers.CopyBufferSize]byte) }},
 	}

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 
@@ -148,6 +149,19 @@ func TestDamagedDeltaFallsBackToBlob(t *testing.T) {
 		}
 		if rx.DisabledReason() != ResultBroken || rx.HasSaved() || !slices.Equal(download.retries, []string{"far"}) {
 			t.Errorf("result %q, saved: %t, nodes to ask again: %v", rx.DisabledReason(), rx.HasSaved(), download.retries)
+		}
+	})
+}
+
+func TestSlowSourceIsNoStalledDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var writes scratchWrites
+		r, w := io.Pipe()
+		defer w.Close()
+		go func() { _, _ = writes.track(memoryScratch)(t.Context(), r, 1) }()
+		<-time.After(2 * writeStallTimeout)
+		if writes.isStalled() {
+			t.Error("the wait for the content counts as the disk's")
 		}
 	})
 }

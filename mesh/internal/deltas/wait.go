@@ -17,6 +17,7 @@ type senderStatus byte
 const (
 	senderAdvanced senderStatus = 1 << iota // the sender has made progress since its last keep-alive
 	senderQueued                            // that progress is on work that comes before this delta
+	senderStalled                           // the sender's disk has held up a write for writeStallTimeout
 )
 
 // errDeltaDeferred means that the sender asks the receiver to repeat its request for a delta.
@@ -58,13 +59,51 @@ func meterProgress(ctx context.Context, r io.Reader) io.Reader {
 	return r
 }
 
-// meterScratch returns a NewScratch whose writes count as progress, or nil if write is nil.
-func meterScratch(write NewScratch) NewScratch {
+// writeStallTimeout is how long the disk may take no bytes of a scratch file before the write counts as stalled.
+const writeStallTimeout = 5 * time.Second
+
+// scratchWrites tracks the running writes of scratch files. The zero value is ready to use.
+type scratchWrites struct {
+	running sync.Map // the keys are of type *scratchSource
+}
+
+// scratchSource is the content of a scratch file. The time between its reads is the disk's.
+type scratchSource struct {
+	r         io.Reader
+	idleSince atomic.Pointer[time.Time] // nil during a Read
+}
+
+func (s *scratchSource) Read(p []byte) (int, error) {
+	s.idleSince.Store(nil)
+	defer s.markIdle()
+	return s.r.Read(p)
+}
+
+func (s *scratchSource) markIdle() {
+	now := time.Now()
+	s.idleSince.Store(&now)
+}
+
+func (w *scratchWrites) isStalled() bool {
+	for source := range w.running.Range {
+		if since := source.(*scratchSource).idleSince.Load(); since != nil && time.Since(*since) >= writeStallTimeout {
+			return true
+		}
+	}
+	return false
+}
+
+// track returns a NewScratch whose writes w tracks and which count as progress, or nil if write is nil.
+func (w *scratchWrites) track(write NewScratch) NewScratch {
 	if write == nil {
 		return nil
 	}
 	return func(ctx context.Context, r io.Reader, most int64) (Scratch, error) {
-		return write(ctx, meterProgress(ctx, r), most)
+		source := &scratchSource{r: meterProgress(ctx, r)}
+		source.markIdle()
+		w.running.Store(source, nil)
+		defer w.running.Delete(source)
+		return write(ctx, source, most)
 	}
 }
 
@@ -85,14 +124,16 @@ type keepAliveWriter struct {
 	records      recordWriter
 	format       deltaFormat
 	readProgress func() int64
+	writes       *scratchWrites
 	lastProgress int64
 	hasAdvanced  bool // the response itself has made progress since the last keep-alive
 	lastSent     time.Time
 }
 
-func newKeepAliveWriter(out io.Writer, format deltaFormat, readProgress func() int64) *keepAliveWriter {
+func newKeepAliveWriter(out io.Writer, format deltaFormat, writes *scratchWrites, readProgress func() int64) *keepAliveWriter {
 	return &keepAliveWriter{
-		records: recordWriter{w: out}, format: format, readProgress: readProgress, lastProgress: readProgress(), lastSent: time.Now(),
+		records: recordWriter{w: out}, format: format, writes: writes,
+		readProgress: readProgress, lastProgress: readProgress(), lastSent: time.Now(),
 	}
 }
 
@@ -109,6 +150,9 @@ func (w *keepAliveWriter) send(isQueued bool) error {
 	}
 	if isQueued {
 		status |= senderQueued
+	}
+	if w.writes.isStalled() {
+		status |= senderStalled
 	}
 	w.lastProgress = progress
 	w.hasAdvanced = false
@@ -144,7 +188,9 @@ func (s *Service) deferDelta(
 		defer cancel()
 		s.awaitDeltaStart(ctx, q, size, open)
 	})
-	keepAlives := newKeepAliveWriter(out, q.format, func() int64 { return s.cache.progress.read() + s.transport.ReceivedBytes(q.digest) })
+	keepAlives := newKeepAliveWriter(out, q.format, s.writes, func() int64 {
+		return s.cache.progress.read() + s.transport.ReceivedBytes(q.digest)
+	})
 	for {
 		select {
 		case <-ctx.Done():
