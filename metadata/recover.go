@@ -328,7 +328,7 @@ func (r *recovery) finish() error {
 	}
 	r.state = nil
 	r.logs = nil
-	if err := removeDurably(filepath.Join(r.cfg.Dir, resyncFile)); err != nil { // its limits belong to the old epoch
+	if err := removeResyncMarker(r.cfg.Dir); err != nil { // its limits belong to the old epoch
 		return err
 	}
 	return removeDurably(filepath.Join(r.cfg.Dir, recoveringFile))

@@ -96,15 +96,22 @@ func (r *resyncMarker) write(dir string) error {
 	if err != nil {
 		return err
 	}
-	return durable.WriteFile(filepath.Join(dir, resyncFile), b)
+	return durable.WriteWithCopy(filepath.Join(dir, resyncFile), b)
+}
+
+func removeResyncMarker(dir string) error {
+	path := filepath.Join(dir, resyncFile)
+	_ = durable.RemoveCopy(path) // a copy alone has no effect
+	return removeDurably(path)
 }
 
 // readResyncMarker returns the marker in dir, or nil if no resync is pending.
 func readResyncMarker(dir string) (*resyncMarker, error) {
-	b, err := os.ReadFile(filepath.Join(dir, resyncFile))
-	if errors.Is(err, fs.ErrNotExist) {
+	path := filepath.Join(dir, resyncFile)
+	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) { // an earlier release that finishes the resync leaves the copy
 		return nil, nil
 	}
+	b, isFromCopy, err := durable.ReadWithCopy(path, json.Valid)
 	r := new(resyncMarker)
 	if err == nil {
 		err = json.Unmarshal(b, r)
@@ -115,6 +122,7 @@ func readResyncMarker(dir string) (*resyncMarker, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", resyncFile, err)
 	}
+	r.IsTailLost = r.IsTailLost || isFromCopy // after a crash, the copy may have an older floor
 	return r, nil
 }
 
@@ -167,7 +175,7 @@ func (c *Catalog) finishResync(ctx context.Context) {
 	if c.catchUpWithRetry(ctx) != nil || c.logs.MarkSoleVoter(raftstore.FindSoleVoter(c.raft.GetConfiguration().Configuration())) != nil {
 		return // the next start continues the resync
 	}
-	if err := removeDurably(filepath.Join(c.cfg.Dir, resyncFile)); err != nil {
+	if err := removeResyncMarker(c.cfg.Dir); err != nil {
 		c.log.Warn("cannot delete renewal.json; the next start deletes it", "error", err)
 	}
 	c.state.ShowMeanwhile(nil)

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/backup"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 )
 
@@ -35,7 +36,7 @@ func (n *Node) openArchiver() *backup.Archiver {
 		CountSites:   n.fleet.CountSites,
 		AfterRestore: n.adoptRestoredSecrets,
 		UnusedTTL:    n.catalog.LinkAge(),
-		TimeFile:     n.dataDir.Path("last-backup"),
+		TimeFile:     n.dataDir.Path(datadir.BackupTimeFile),
 		Log:          n.log,
 
 		DefaultReplicas: Defaults().Replicas,

@@ -40,7 +40,7 @@ func (a *Archiver) loadLastTime() {
 
 func (a *Archiver) saveLastTime(at time.Time) {
 	a.last.Store(at.Unix())
-	if err := durable.WriteFile(a.cfg.TimeFile, []byte(at.UTC().Format(time.RFC3339)+"\n")); err != nil {
+	if err := durable.WriteWithCopy(a.cfg.TimeFile, []byte(at.UTC().Format(time.RFC3339)+"\n")); err != nil {
 		a.cfg.Log.Warn("could not record the time of the backup", "error", err)
 	}
 }

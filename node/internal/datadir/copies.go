@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 	"unicode/utf8"
 
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -22,6 +23,8 @@ const (
 	// ExpiryMarkFile holds an auth.ExpiryMark, which keeps expired accounts expired after a boot with a
 	// clock in the past. It is written only when an account expires.
 	ExpiryMarkFile = "expired.json"
+	// BackupTimeFile holds the time of the last backup. A wrong one could silence the alert for old backups.
+	BackupTimeFile = "last-backup"
 	// SeedFile is metadata.Config.SeedFile.
 	SeedFile = "site.seed"
 )
@@ -30,11 +33,16 @@ const (
 func copiedFiles() map[string]func([]byte) bool {
 	return map[string]func([]byte) bool{
 		"node.json": isState, "node.key": isKey, SecretFile: mayBeEditedSecret,
-		failoverFile: isJSON, recoveriesFile: isJSON, ExpiryMarkFile: isJSON,
+		failoverFile: isJSON, recoveriesFile: isJSON, ExpiryMarkFile: isJSON, BackupTimeFile: isTime,
 	}
 }
 
 func isJSON(b []byte) bool { return json.Valid(b) && utf8.Valid(b) }
+
+func isTime(b []byte) bool {
+	_, err := time.Parse(time.RFC3339, string(bytes.TrimSpace(b)))
+	return err == nil
+}
 
 func isState(b []byte) bool {
 	var s State

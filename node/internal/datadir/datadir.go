@@ -36,6 +36,8 @@ import (
 //   - lost-changes: a warning that a recovery may have dropped changes of this node
 //   - expired.json: when this node last saw an account expire
 //   - applied.json: the last version of the file of --apply
+//   - pulls.json: pulls that the metadata does not have yet
+//   - address.json: the address that this node chose last
 //   - limited: present if the node first started with --capacity or --volume-size
 //   - site.seed: the identity and settings of a site of one node
 //   - NAME.copy: a second copy with a checksum; see copies.go

@@ -96,7 +96,7 @@ func Open(cfg Config) *Recorder {
 	}
 	r := &Recorder{cfg: cfg, pending: map[image]time.Time{}, flushing: make(chan struct{}, 1)}
 	r.noted.Store(new(notedImages))
-	content, err := os.ReadFile(cfg.File)
+	content, _, err := durable.ReadWithCopy(cfg.File, json.Valid)
 	if errors.Is(err, fs.ErrNotExist) {
 		return r
 	}
@@ -175,6 +175,7 @@ func (r *Recorder) Flush(ctx context.Context) error {
 	}
 	r.forget(b, changes)
 	if r.hasFile { // a file that stays is harmless: times never go back
+		_ = durable.RemoveCopy(r.cfg.File)
 		r.hasFile = os.Remove(r.cfg.File) != nil
 	}
 	return nil
@@ -237,7 +238,7 @@ func (r *Recorder) save() {
 	}
 	content, err := json.Marshal(b)
 	if err == nil {
-		err = durable.WriteFile(r.cfg.File, content)
+		err = durable.WriteWithCopy(r.cfg.File, content)
 	}
 	if err != nil {
 		r.cfg.Log.Debug("could not save the pulls that are not recorded yet", "error", err)
