@@ -94,7 +94,7 @@ func (l *damageLab) provokeFiles() (files []occasionalFile) {
 				files = append(files, occasionalFile{name: name, content: string(l.whole[name].used)})
 			}
 		}
-		if len(files) < 4 {
+		if len(files) < 2 || (l.centre == nil && len(files) < 4) { // the site opens no upload
 			return fmt.Errorf("only %v", files)
 		}
 		return err
