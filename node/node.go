@@ -108,16 +108,16 @@ type Node struct {
 	openedCatalog atomic.Pointer[metadata.Catalog] // same as catalog, for callbacks of components that start earlier
 
 	// The peer port, and connections to other nodes.
-	peerPort      *trust.Port
-	peerServer    *http.Server
-	peerAddr      string         // host:port at which other nodes reach the peer port
+	peerPort     *trust.Port
+	peerServer   *http.Server
+	peerAddr     string // host:port at which other nodes reach the peer port
 	address      *address.Tracker
 	peerNetwork  network.Network // dials a member's name at the address that gossip knows
-	addrHints     sync.Map       // UUID -> peer address from the Raft log or a join response
-	links         *reach.Monitor // finds broken links, and routes the connections of dialer around them
-	dialer        *trust.Dialer
-	memberClient  *http.Client // for requests to members about blobs and garbage collection
-	joinClient    *http.Client // for the join protocol, which needs no membership
+	addrHints    sync.Map        // UUID -> peer address from the Raft log or a join response
+	links        *reach.Monitor  // finds broken links, and routes the connections of dialer around them
+	dialer       *trust.Dialer
+	memberClient *http.Client // for requests to members about blobs and garbage collection
+	joinClient   *http.Client // for the join protocol, which needs no membership
 
 	// The public port.
 	publicLn     net.Listener

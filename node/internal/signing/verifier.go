@@ -43,7 +43,7 @@ type Verifier struct {
 func New(cfg Config) *Verifier {
 	memory := semaphore.NewWeighted(maxFileSize)
 	return &Verifier{
-		cfg:           cfg,
+		cfg: cfg,
 		tagLimits: limits{
 			maxFiles: 1000, maxNewestBytes: maxFileSize, maxBytes: maxFileSize,
 			timeout: 20 * time.Second, slots: make(chan struct{}, 8), memory: memory,
