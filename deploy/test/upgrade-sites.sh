@@ -126,7 +126,7 @@ check_sites() {
   site_start linked "$released"
   try released-sites deliver_version 1 linked
   end node1
-  site_start linked "$today"
+  if has_level_8; then FLOTILLA_FEATURE_LEVEL=$level site_start linked "$today"; else site_start linked "$today"; fi # it returns below
   FLOTILLA_FEATURE_LEVEL=$level site_start offline "$today" # so that it can return to the release
   try upgraded-sites sites_serve linked offline
 
