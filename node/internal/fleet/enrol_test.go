@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
 func TestEnrolment(t *testing.T) {
@@ -159,7 +160,7 @@ func TestBackupHasSitesAndResumeNamesTheCentre(t *testing.T) {
 		m.must(err)
 		m.must(backup.Close())
 
-		restored := newTestMesh(t, 0)
+		restored := newTestMesh(t, 0, func(c *catalogtest.Mesh) { c.Cluster.ID = "5f2e8d7b-9c30-4a1f-8ab4-6d8e0f203b45" })
 		dropped := restored.addSite("other", "**")
 		restored.must(restored.catalog.Restore(t.Context(), &stream, restored.catalog.LogTime()))
 		restored.want(dropped.poll(0, "0"), 401, "")

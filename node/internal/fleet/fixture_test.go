@@ -119,9 +119,9 @@ func (privateMirror) Resolve(host, name string) (string, bool) {
 
 func (privateMirror) Pushes(string) error { return oci.ErrDenied }
 
-func newTestMesh(t *testing.T, maxClients int) *testMesh {
+func newTestMesh(t *testing.T, maxClients int, changes ...func(*catalogtest.Mesh)) *testMesh {
 	m := &testMesh{T: t, client: simnet.Of(t).Client(), nodes: [2]*testNode{{Centre: New()}, {Centre: New()}}}
-	m.openCatalog()
+	m.openCatalog(changes)
 	store, err := disk.Open(disk.Config{Dir: filepath.Join(t.TempDir(), "blobs")})
 	m.must(err)
 	t.Cleanup(func() { _ = store.Close() })
@@ -134,8 +134,11 @@ func newTestMesh(t *testing.T, maxClients int) *testMesh {
 	return m
 }
 
-func (m *testMesh) openCatalog() {
+func (m *testMesh) openCatalog(changes []func(*catalogtest.Mesh)) {
 	m.catalog = catalogtest.Found(m.T, func(c *catalogtest.Mesh) {
+		for _, change := range changes {
+			change(c)
+		}
 		c.Config.OnTags = func(repo string) {
 			for _, n := range m.nodes {
 				n.OnTags(repo)
