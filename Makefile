@@ -10,7 +10,7 @@ SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/test/gui
 RELEASE_CHECKS ?= vuln test test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 web sso monitoring packages installs stories guides agent kube kill webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
 
 # Within "make release-check", only "make test" runs the long sweep of damaged files.
-test-race repeat repeat-short: export FLOTILLA_DAMAGE_CASES =
+test-race repeat repeat-short: export DAMAGE_CASES =
 
 # With the settings of "make build" and "make test", these targets reuse their compiled packages.
 lint reference test-tools promises: export CGO_ENABLED = 0
@@ -31,7 +31,7 @@ build: ## build flotilla into bin/
 test-quick: ## run the tests that need no mesh, before each commit
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh -short
 
-test: ## run every test (RACE=1: with the race detector, which needs a C compiler; FLOTILLA_TEST_SOCKETS=1: not in simulated time)
+test: ## run every test (RACE=1: with the race detector, which needs a C compiler; TEST_SOCKETS=1: not in simulated time)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh
 
 lint: ## check format and common mistakes in all Go modules, shell scripts and patches
@@ -57,7 +57,7 @@ tidy: ## check that go.mod and go.sum of every module are tidy
 	@echo "tidy: $(words $(MODULES)) modules are tidy"
 
 test-race: ## run every test with the race detector, on sockets and the wall clock
-	@FLOTILLA_TEST_SOCKETS=1 RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/unit.sh
+	@TEST_SOCKETS=1 RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/unit.sh
 
 test-tools: ## run the tests of the packager and of the tools in .tools
 	@for m in $(filter-out .,$(MODULES)); do go -C "$$m" test -vet=off ./...; done
@@ -232,7 +232,7 @@ edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nod
 
 # Only "make scale" reads BASE here. Its goal of half the CPU refers to 7bb9745, and not to later releases.
 release-check: ## run the slow checks that .ci/run leaves out or shortens, and sum them up (hours; as root on Debian; RELEASE_CHECKS)
-	@BASE=$(or $(BASE),7bb9745) FLOTILLA_DAMAGE_CASES=1200 LAB_CROWDS='24,1,50,100 100,1,150,300' \
+	@BASE=$(or $(BASE),7bb9745) DAMAGE_CASES=1200 LAB_CROWDS='24,1,50,100 100,1,150,300' \
 		CHECK_LOGS=.cache/release-check deploy/test/checks.sh $(RELEASE_CHECKS)
 
 packages: ## make Debian and RPM packages, archives and an image of the last commit in bin/packages (PACKAGE_PLATFORMS)

@@ -182,8 +182,8 @@ func (l *damageLab) runOccasionalCase(c occasionalCase, random *rand.Rand) (outc
 // variables, but runs no case twice.
 func TestDamageToOccasionalFiles(t *testing.T) {
 	t.Parallel()
-	limit, _ := strconv.Atoi(os.Getenv("FLOTILLA_DAMAGE_CASES"))
-	seed, _ := strconv.ParseUint(os.Getenv("FLOTILLA_DAMAGE_SEED"), 10, 64)
+	limit, _ := strconv.Atoi(os.Getenv("DAMAGE_CASES"))
+	seed, _ := strconv.ParseUint(os.Getenv("DAMAGE_SEED"), 10, 64)
 	sizes := map[string]int{"lone node": 1, "site": 0, "voter": 3}
 	for name, size := range sizes {
 		t.Run(name, func(t *testing.T) {

@@ -323,12 +323,12 @@ func (l *damageLab) sweep(random *rand.Rand, cases int) map[string]int {
 	return outcomes
 }
 
-// TestDamageSweep damages one file of a data directory at a time. FLOTILLA_DAMAGE_CASES is the number of cases, and
-// FLOTILLA_DAMAGE_SEED chooses them.
+// TestDamageSweep damages one file of a data directory at a time. DAMAGE_CASES is the number of cases, and
+// DAMAGE_SEED chooses them.
 func TestDamageSweep(t *testing.T) {
 	t.Parallel()
-	cases, _ := strconv.Atoi(os.Getenv("FLOTILLA_DAMAGE_CASES"))
-	seed, _ := strconv.ParseUint(os.Getenv("FLOTILLA_DAMAGE_SEED"), 10, 64)
+	cases, _ := strconv.Atoi(os.Getenv("DAMAGE_CASES"))
+	seed, _ := strconv.ParseUint(os.Getenv("DAMAGE_SEED"), 10, 64)
 	meshes := []struct {
 		name        string
 		size        int

@@ -2,7 +2,7 @@
 # Runs every test. The two packages that start many whole nodes run one after the other, or they would starve each other, and
 # beside all others. RACE=1 adds the race detector, which needs a C compiler and several times the CPU; RACE_NODE=0 exempts those
 # two from it. GOTEST_TIMEOUT bounds each package, and TEST_PARALLEL is the number of its tests that run at once.
-# FLOTILLA_TEST_SOCKETS=1 runs the tests that use deploy/test/simnet on sockets and the wall clock.
+# TEST_SOCKETS=1 runs the tests that use deploy/test/simnet on sockets and the wall clock.
 #
 #   unit.sh [FLAG...]    the flags go to "go test", such as -short
 set -euo pipefail

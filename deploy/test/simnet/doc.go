@@ -12,7 +12,7 @@
 //		})
 //	}
 //
-// With FLOTILLA_TEST_SOCKETS=1, the same tests run on loopback sockets and the wall clock. Links can be cut, held and
+// With TEST_SOCKETS=1, the same tests run on loopback sockets and the wall clock. Links can be cut, held and
 // delayed there too. Only [Network.SetBandwidth] needs simulated time.
 //
 // SetAddresses makes a host a machine with addresses, routes and a resolver of its own. CheckSilence is the test that

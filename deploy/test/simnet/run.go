@@ -42,10 +42,10 @@ func register(t testing.TB, f *fabric) *Network {
 	return network.(*Network)
 }
 
-// Run runs test in simulated time, or on sockets if FLOTILLA_TEST_SOCKETS is 1.
+// Run runs test in simulated time, or on sockets if TEST_SOCKETS is 1.
 func Run(t *testing.T, test func(*testing.T)) {
 	t.Helper()
-	if os.Getenv("FLOTILLA_TEST_SOCKETS") == "1" {
+	if os.Getenv("TEST_SOCKETS") == "1" {
 		Of(t) // registers the first cleanup, which runs last
 		test(t)
 		return
