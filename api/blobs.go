@@ -171,7 +171,8 @@ func serveBytes(w http.ResponseWriter, r *http.Request, d digest.Digest, content
 	}
 	switch {
 	case r.Method == http.MethodHead:
-		return serveHeadFromSize(w, r, d, int64(len(content)))
+		writeFullContentHeader(w, d, int64(len(content)))
+		return nil
 	case len(content) > maxBufferedBodySize:
 		writeFullContentHeader(w, d, int64(len(content)))
 	default: // net/http adds the Content-Length; as the ninth header, it would make the map grow, and its copy too

@@ -103,16 +103,7 @@ func (w *deadlineWriter) ReadFrom(src io.Reader) (n int64, err error) {
 	from, _ := src.(*io.LimitedReader)
 	if ok && from != nil && !w.isTLS {
 		if _, ok := from.R.(syscall.Conn); ok {
-			n, err = w.sendFile(to, from)
-			if !mayBeFileError(err) {
-				return n, err
-			}
-			// Sendfile bypasses the reader, which may have another source. If the client has gone, the first write fails.
-			rest, err := io.CopyN(struct{ io.Writer }{w}, from, from.N)
-			if err == io.EOF {
-				err = io.ErrUnexpectedEOF
-			}
-			return n + rest, err
+			return w.sendFileWithFailover(to, from)
 		}
 	}
 	if from == nil {
@@ -153,6 +144,20 @@ func (f shortWriteFlusher) Write(p []byte) (int, error) {
 		f.w.clearWriteDeadline()
 	}
 	return n, err
+}
+
+// sendFileWithFailover is sendFile, but continues through the reader if the file fails.
+func (w *deadlineWriter) sendFileWithFailover(to io.ReaderFrom, from *io.LimitedReader) (n int64, err error) {
+	n, err = w.sendFile(to, from)
+	if !mayBeFileError(err) {
+		return n, err
+	}
+	// Sendfile bypasses the reader, which may have another source. If the client has gone, the first write fails.
+	rest, err := io.CopyN(struct{ io.Writer }{w}, from, from.N)
+	if err == io.EOF {
+		err = io.ErrUnexpectedEOF
+	}
+	return n + rest, err
 }
 
 func (w *deadlineWriter) sendFile(to io.ReaderFrom, from *io.LimitedReader) (n int64, err error) {

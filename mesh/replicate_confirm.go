@@ -95,7 +95,7 @@ func (b *Blobs) newConfirmation(r *ring.Ring, d digest.Digest, repo string, stag
 	return c
 }
 
-// refuseIfDown is what a push knows of a node before it has tried it. Unlike a repair, it cannot wait for a node to return.
+// refuseIfDown treats a node that is down as refusing its copy. Unlike a repair, a push cannot wait for a node to return.
 func refuseIfDown(n ring.Node) ring.CopyState {
 	if n.Down {
 		return ring.CopyRefused

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 	"github.com/flotilla-registry/flotilla/node/backoff"
@@ -263,18 +264,8 @@ func (c *Catalog) votersAndNonVoters() (voters, others []string) {
 	return voters, others
 }
 
-// isSoleVoter builds no list, because each read by tag calls it.
-func (c *Catalog) isSoleVoter() (isVoter bool) {
-	for _, s := range c.raft.GetConfiguration().Configuration().Servers {
-		if s.Suffrage != raft.Voter {
-			continue
-		}
-		if string(s.ID) != c.cfg.ID {
-			return false
-		}
-		isVoter = true
-	}
-	return isVoter
+func (c *Catalog) isSoleVoter() bool {
+	return raftstore.FindSoleVoter(c.raft.GetConfiguration().Configuration()) == c.cfg.ID
 }
 
 // announceCommitsLoop tells followers about commits promptly. Followers learn the commit index only from

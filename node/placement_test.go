@@ -122,7 +122,7 @@ func TestFailingDiskIsBypassedAndNamed(t *testing.T) {
 		for repo, img := range images {
 			file := c.blobFile(1, img.layer())
 			if err := cmp.Or(os.Remove(file), os.Symlink(file, file)); err != nil { // not even root can open a loop
-				t.Skip(err)
+				t.Fatal(err)
 			}
 			c.pull(1, repo, "v1", img)
 		}

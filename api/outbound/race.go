@@ -71,7 +71,7 @@ func (r *race) run(ctx context.Context, address string) (net.Conn, error) {
 			if isComplete || isMisconfiguration(done.err) {
 				return done.conn, done.err
 			}
-			r.record(done)
+			r.recordResult(done)
 			if r.latest != handshakeStep || done.step == handshakeStep {
 				r.startNextStep(ctx)
 			}
@@ -105,7 +105,7 @@ func isMisconfiguration(err error) bool {
 	return errors.As(err, new(*tls.CertificateVerificationError)) || errors.As(err, new(tls.RecordHeaderError))
 }
 
-func (r *race) record(done result) {
+func (r *race) recordResult(done result) {
 	if done.err != nil && done.step > r.failure.step {
 		r.failure = done
 	}
@@ -153,7 +153,7 @@ func (r *race) start(kind step, headStart time.Duration, perform func(*result)) 
 func (r *race) closeLosers() {
 	r.headStart.Stop()
 	for range r.running {
-		r.record(<-r.results)
+		r.recordResult(<-r.results)
 	}
 	for _, conn := range r.connected {
 		_ = conn.Close()

@@ -54,7 +54,7 @@ func (t *Transport) dialPlain(ctx context.Context, network, address string) (net
 	if err != nil {
 		return nil, err
 	}
-	return t.watch(conn), nil
+	return t.newWatchedConn(conn), nil
 }
 
 func (t *Transport) dialTLS(ctx context.Context, _, address string) (net.Conn, error) {
@@ -64,7 +64,7 @@ func (t *Transport) dialTLS(ctx context.Context, _, address string) (net.Conn, e
 	handshake := func(ctx context.Context, raw net.Conn) (net.Conn, error) {
 		ctx, cancel := context.WithTimeoutCause(ctx, t.Dialer.Timeout, handshakeTimeoutError{})
 		defer cancel()
-		conn := tls.Client(t.watch(raw), config)
+		conn := tls.Client(t.newWatchedConn(raw), config)
 		if err := conn.HandshakeContext(ctx); err != nil {
 			_ = conn.Close()
 			return nil, cmp.Or(context.Cause(ctx), err)
@@ -83,7 +83,7 @@ func (handshakeTimeoutError) Error() string {
 	return "TLS handshake timeout: the server is overloaded, or the link drops large packets (check the MTU)"
 }
 
-func (t *Transport) watch(conn net.Conn) net.Conn {
+func (t *Transport) newWatchedConn(conn net.Conn) net.Conn {
 	if t.WrapConn != nil {
 		conn = t.WrapConn(conn)
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // tableGuardFS turns the failed read of a table into a corruption error. A bad sector fails with EIO, which pebble
-// would return to each reader for ever, without a DataCorruption event.
+// would keep returning to readers, without a DataCorruption event.
 type tableGuardFS struct{ vfs.FS }
 
 func (fs tableGuardFS) Unwrap() vfs.FS { return fs.FS }

@@ -47,7 +47,7 @@ func (m *machine) resetDisk() error {
 	return cmp.Or(os.MkdirAll(m.Data+"/quarantine", 0o700), os.WriteFile(m.Data+"/quarantine/ballast", make([]byte, 1<<20), 0o600))
 }
 
-// shrinkCentre takes a node away for good. It is lost with its disk and removed, or with how=drain it leaves.
+// shrinkCentre takes a node away permanently. It is lost with its disk and removed, or with how=drain it leaves.
 func (w *world) shrinkCentre(ctx context.Context, s step) error {
 	m := w.nodeAt(s.at)
 	if s.how == "drain" {

@@ -62,7 +62,7 @@ func (l *link) isTooLarge(bytes int) bool {
 	return limit > 0 && min(bytes, interfaceMTU) > limit
 }
 
-// DropConnections silences the open connections between two hosts for good, like a router that has lost its NAT state.
+// DropConnections permanently silences the open connections between two hosts, like a router that has lost its NAT state.
 // New connections work.
 func (n *Network) DropConnections(a, b string) {
 	l := n.findLink(a, b)

@@ -76,7 +76,7 @@ func (p *pass) copyStates(v *blobState) func(ring.Node) ring.CopyState {
 	}
 }
 
-// recordAnswer notes the state of a member's copy of v, and places v anew after a refusal.
+// recordAnswer notes the state of a member's copy of v, and recomputes its placement after a refusal.
 func (p *pass) recordAnswer(v *blobState, node string, state ring.CopyState) {
 	switch {
 	case node == p.self.ID:

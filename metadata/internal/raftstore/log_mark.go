@@ -164,10 +164,12 @@ func (s *Log) RenewMark(term uint64, soleVoter string) error {
 }
 
 // FindSoleVoter returns the ID of the only voter of conf, or "" if there are none or several.
+// It builds no list, because each read by tag calls it.
 func FindSoleVoter(conf raft.Configuration) string {
-	voters := slices.DeleteFunc(slices.Clone(conf.Servers), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
-	if len(voters) != 1 {
+	isVoter := func(s raft.Server) bool { return s.Suffrage == raft.Voter }
+	first := slices.IndexFunc(conf.Servers, isVoter)
+	if first < 0 || slices.ContainsFunc(conf.Servers[first+1:], isVoter) {
 		return ""
 	}
-	return string(voters[0].ID)
+	return string(conf.Servers[first].ID)
 }

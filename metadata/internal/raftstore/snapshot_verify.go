@@ -38,7 +38,7 @@ func (t *Snapshots) ListUnreadable() (map[string]error, error) {
 }
 
 // verifyBeforeUse fails the state if a snapshot is damaged, so that the next start replaces it. Raft would
-// otherwise send it for ever.
+// otherwise retry sending it indefinitely.
 func (t *Snapshots) verifyBeforeUse(m SnapshotMeta) error {
 	err := t.Verify(m)
 	if _, deleted := os.Stat(filepath.Join(t.dir, m.ID)); state.IsDamage(err) && deleted == nil {

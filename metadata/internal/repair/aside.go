@@ -66,8 +66,8 @@ func createAside(dir string, report Report) (asideDir, error) {
 	return a, errors.Join(durable.WriteFile(filepath.Join(a.dir, reportFile), b), durable.SyncFolder(filepath.Dir(a.dir)))
 }
 
-// take durably moves a store into a, if it exists.
-func (a asideDir) take(store string) error {
+// moveStore durably moves a store into a, if it exists.
+func (a asideDir) moveStore(store string) error {
 	from := filepath.Join(a.metadataDir, store)
 	err := os.Rename(from, filepath.Join(a.dir, filepath.Base(store)))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -15,7 +15,7 @@ func TestAsidesAreBounded(t *testing.T) {
 	now := time.Now()
 	for i := range 6 {
 		aside, err := createAside(dir, Report{At: now.Add(time.Duration(i) * time.Hour), Problem: strconv.Itoa(i)})
-		if err := errors.Join(err, os.Mkdir(filepath.Join(dir, stateDir), 0o700), aside.take(stateDir)); err != nil {
+		if err := errors.Join(err, os.Mkdir(filepath.Join(dir, stateDir), 0o700), aside.moveStore(stateDir)); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -20,7 +20,7 @@ const (
 	Stop
 )
 
-// role is what the stores say of the node's place in its mesh.
+// role tells whether the node is the only voter, according to its stores.
 type role int
 
 const (

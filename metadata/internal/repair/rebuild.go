@@ -31,7 +31,7 @@ func (f *Findings) Repair() error {
 	case Keep:
 		return nil
 	case Stop:
-		return fmt.Errorf("%w; this node has no whole copy of its metadata, and has deleted nothing: %s", f.Problem(), f.advise())
+		return fmt.Errorf("%w; this node has no whole copy of its metadata, and has deleted nothing: %s", f.Problem(), f.describeRemedy())
 	}
 	report := f.describe()
 	aside, err := createAside(f.cfg.Dir, report)
@@ -53,7 +53,9 @@ func (f *Findings) Repair() error {
 
 // listSteps returns the steps of the Action. A store from which something is rebuilt moves only after that is durable.
 func (f *Findings) listSteps(aside asideDir) (steps []step) {
-	moveAside := func(store string) step { return step{"set aside " + store, func() error { return aside.take(store) }} }
+	moveAside := func(store string) step {
+		return step{"set aside " + store, func() error { return aside.moveStore(store) }}
+	}
 	rebuildState := step{"rebuild the state", f.rebuildState}
 	beginLog := step{"begin a new log", f.beginLog}
 	switch f.Action {
@@ -171,8 +173,8 @@ func (f *Findings) describe() Report {
 	return r
 }
 
-// advise tells the operator how to continue after a Stop.
-func (f *Findings) advise() string {
+// describeRemedy tells the operator how to continue after a Stop.
+func (f *Findings) describeRemedy() string {
 	const (
 		alone = "keep the data folder, start the node with another, empty one, and run flotilla restore with a backup " +
 			"(a site needs only a token from flotilla edge add --replace)"

@@ -44,7 +44,7 @@ func decide(f facts) choice {
 	if c.IP.IsValid() {
 		return c
 	}
-	c.IP = f.guess()
+	c.IP = f.guessIP()
 	c.IsGuess = true
 	if lost := cmp.Or(f.last.Lost, f.last.IP); lost != c.IP && !lost.IsLoopback() {
 		c.Lost = lost
@@ -60,9 +60,9 @@ func decideWithoutRoutes(f facts) (c choice, ok bool) {
 	if ip := f.findNamedIP(); ip.IsValid() {
 		return choice{IP: ip, Name: f.name, Named: ip, IsNAT: !f.isLocal(ip)}, true
 	}
-	c = choice{IP: f.pick(f.bound), Name: f.name, Named: f.last.Named, IsNAT: f.last.IsNAT}
+	c = choice{IP: f.preferLastIP(f.bound), Name: f.name, Named: f.last.Named, IsNAT: f.last.IsNAT}
 	if !c.IP.IsValid() && (f.name == "localhost" || f.areMembersOnLoopback) {
-		c.IP = f.pick(filter(f.resolved, netip.Addr.IsLoopback))
+		c.IP = f.preferLastIP(filterIPs(f.resolved, netip.Addr.IsLoopback))
 	}
 	return c, c.IP.IsValid()
 }
@@ -74,32 +74,32 @@ func (f facts) findNamedIP() netip.Addr {
 		hasEnded := ip == f.last.Named && !f.last.IsNAT && !f.isLocal(ip)
 		return (ip.IsGlobalUnicast() || (ip.Is4() && ip.IsLinkLocalUnicast())) && !hasEnded
 	}
-	usable := filter(f.resolved, isUsable)
-	own := filter(usable, f.isLocal)
+	usable := filterIPs(f.resolved, isUsable)
+	own := filterIPs(usable, f.isLocal)
 	switch {
 	case len(own) > 0:
-		bound := filter(own, func(ip netip.Addr) bool { return slices.Contains(f.bound, ip) })
-		return cmp.Or(f.pick(bound), f.pick(own))
+		bound := filterIPs(own, func(ip netip.Addr) bool { return slices.Contains(f.bound, ip) })
+		return cmp.Or(f.preferLastIP(bound), f.preferLastIP(own))
 	case f.isRunning && f.isLocal(f.last.Named): // DNS is ahead of the machine, or a captive portal answers
 		return f.last.Named
 	case len(usable) == 0 && isUsable(f.last.Named):
 		return f.last.Named
 	}
-	return f.pick(usable)
+	return f.preferLastIP(usable)
 }
 
 // findRoutedIP returns the source address of the best route, or the zero value.
 func (f facts) findRoutedIP() netip.Addr {
 	if f.isFounder && f.name == "" { // the members have joined it at the address of its default route
-		return f.pick(slices.Concat(f.defaultRoutes, f.memberRoutes))
+		return f.preferLastIP(slices.Concat(f.defaultRoutes, f.memberRoutes))
 	}
-	return cmp.Or(f.pick(slices.Concat(f.seedRoutes, f.memberRoutes)), f.pick(f.defaultRoutes))
+	return cmp.Or(f.preferLastIP(slices.Concat(f.seedRoutes, f.memberRoutes)), f.preferLastIP(f.defaultRoutes))
 }
 
-// guess returns an address for a machine without routes. While the node runs, only an address that appeared after the
+// guessIP returns an address for a machine without routes. While the node runs, only an address that appeared after the
 // loss of the old one replaces it, and only until that returns. Older addresses, such as that of Docker's bridge, are
 // all that remains while a cable is unplugged.
-func (f facts) guess() netip.Addr {
+func (f facts) guessIP() netip.Addr {
 	switch {
 	case f.isLocal(f.last.Lost):
 		return f.last.Lost
@@ -107,7 +107,7 @@ func (f facts) guess() netip.Addr {
 		return f.last.IP
 	}
 	isNew := func(ip netip.Addr) bool { return ip.IsGlobalUnicast() && !slices.Contains(f.leftover, ip) }
-	if ip := f.pick(filter(f.local, isNew)); ip.IsValid() {
+	if ip := f.preferLastIP(filterIPs(f.local, isNew)); ip.IsValid() {
 		return ip
 	}
 	if f.isRunning || (f.last.IP.IsValid() && f.hasRemoteMembers) {
@@ -116,8 +116,8 @@ func (f facts) guess() netip.Addr {
 	return netip.AddrFrom4([4]byte{127, 0, 0, 1})
 }
 
-// pick returns the last address if it is among candidates, or else the first of them, or the zero value.
-func (f facts) pick(candidates []netip.Addr) netip.Addr {
+// preferLastIP returns the last address if it is among candidates, or else the first of them, or the zero value.
+func (f facts) preferLastIP(candidates []netip.Addr) netip.Addr {
 	if slices.Contains(candidates, f.last.IP) {
 		return f.last.IP
 	}
@@ -126,6 +126,6 @@ func (f facts) pick(candidates []netip.Addr) netip.Addr {
 
 func (f facts) isLocal(ip netip.Addr) bool { return slices.Contains(f.local, ip) }
 
-func filter(ips []netip.Addr, isWanted func(netip.Addr) bool) []netip.Addr {
+func filterIPs(ips []netip.Addr, isWanted func(netip.Addr) bool) []netip.Addr {
 	return slices.DeleteFunc(slices.Clone(ips), func(ip netip.Addr) bool { return !isWanted(ip) })
 }

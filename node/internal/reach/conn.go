@@ -52,7 +52,7 @@ func (m *Monitor) Connect(ctx context.Context, id, addr string) (net.Conn, error
 }
 
 // connectWithoutLink opens a direct connection to a node that the last tick did not list. It registers that all the same,
-// because Raft keeps the connections of a member's first second for good.
+// because Raft keeps using the connections that it opens in a member's first second.
 func (m *Monitor) connectWithoutLink(ctx context.Context, id, addr string) (net.Conn, error) {
 	raw, err := m.dialAddr(ctx, id, addr, m.cfg.Timing.Connect)
 	if err != nil {

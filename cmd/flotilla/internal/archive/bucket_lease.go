@@ -19,7 +19,7 @@ import (
 const (
 	leaseRenewalInterval = 15 * time.Second
 	leaseTTL             = 2 * time.Minute // since the last renewal
-	leasePollInterval    = 2 * time.Second // and up to as much again, so that two waiting commands fall out of step
+	leasePollInterval    = 2 * time.Second // between attempts to take the lease; jitter of up to 100 % separates two commands
 	releaseTimeout       = 10 * time.Second
 )
 
