@@ -96,6 +96,7 @@ type Catalog struct {
 
 	clock        clockState
 	stateChecker *compare.Checker
+	reclaimer    *reclaimer
 
 	openedAt  time.Time
 	closeOnce sync.Once
@@ -109,6 +110,12 @@ type Config struct {
 	// Epoch is the mesh epoch that this node presents to peers, or 0 if it has not joined a mesh.
 	// Open rejects metadata of another epoch, which a recovery has superseded.
 	Epoch Epoch
+
+	// IsMember, if set, says that the node has joined or founded a mesh. If Dir is empty, it has then lost its metadata.
+	IsMember bool
+	// SoleVoterFile, if set, is a file outside Dir that exists while this node is the only voter of several members. With
+	// it, the node recovers from their copies if it loses its log and its state.
+	SoleVoterFile string
 
 	// SeedFile, if set, is a file outside Dir from which a lone node continues if it loses its log and its state. It is
 	// kept only if IsSeedSetting is set too, which selects the settings that hold without the repositories.
@@ -197,6 +204,13 @@ type Config struct {
 
 	wrapLog      func(raftstore.WAL) raftstore.WAL // lets tests slow down or fail the log; may be nil
 	onRepairStep func(step string) error           // lets tests interrupt a repair; may be nil
+}
+
+func (c *Config) reachRepairStep(name string) error {
+	if c.onRepairStep == nil {
+		return nil
+	}
+	return c.onRepairStep(name)
 }
 
 // Timing lets tests shorten the timeouts. A zero field takes the default given in its comment. All

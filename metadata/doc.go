@@ -50,6 +50,7 @@
 //	recover_preview.go     the dry run of a recovery
 //	resync.go              replaces corrupt or diverged metadata with the leader's
 //	resync_votes.go        limits the vote of a node that has lost entries
+//	resync_sole_voter.go   the only voter resyncs from the non-voters, with internal/reclaim
 //	seed.go                a second copy of a lone site's identity and settings
 //
 //	voters.go              reconciles the Raft configuration with the members

@@ -30,11 +30,20 @@ func (c *Catalog) repairAndOpenStores(fatal func(error)) error {
 	case errors.As(err, new(*state.Unfit)) && c.logs != nil:
 		_ = c.closeStores() // they are about to be replaced
 		return attempt(err)
-	case isDiskFull && repair.FreeSpace(c.cfg.Dir):
+	case isDiskFull && c.freeRepairSpace():
 		_ = c.closeStores() // the disk may refuse a last write
 		return attempt(nil)
 	}
 	return err
+}
+
+// freeRepairSpace deletes the files that repairs have set aside, and reports whether there were any. A sole voter keeps
+// them during a resync, because no other member is known to have a copy.
+func (c *Catalog) freeRepairSpace() bool {
+	if marker, _ := readResyncMarker(c.cfg.Dir); marker != nil && c.reclaimer.record != nil {
+		return false
+	}
+	return repair.FreeSpace(c.cfg.Dir)
 }
 
 // repairStores examines the closed stores and repairs them. If that needs the leader, or an earlier resync is not
@@ -50,15 +59,28 @@ func (c *Catalog) repairStores(distrust error, fatal func(error)) (*repair.Findi
 	if marker != nil && !marker.Emptied {
 		distrust = &state.Unfit{Err: errors.New(marker.Why), Floor: marker.Floor}
 	}
-	found, err := repair.Examine(repair.Config{
-		Dir: c.cfg.Dir, ID: c.cfg.ID, SeedFile: c.cfg.SeedFile, IsResyncing: marker != nil, Distrust: distrust,
+	cfg := repair.Config{
+		Dir: c.cfg.Dir, ID: c.cfg.ID, SeedFile: c.cfg.SeedFile, IsMember: c.cfg.IsMember, IsResyncing: marker != nil, Distrust: distrust,
 		Limits: c.limits.forLog(), Fatal: fatal, Now: c.cfg.Now(), Log: c.log, OnStep: c.cfg.onRepairStep,
-	})
+	}
+	if record := c.reclaimer.record; record != nil {
+		cfg.SoleVoterTerm = record.Term
+	}
+	found, err := repair.Examine(cfg)
 	if err != nil {
 		return nil, err
 	}
+	if c.reclaimer.record != nil && marker == nil && found.SoleVoter != c.cfg.ID { // an earlier release has left it behind
+		c.reclaimer.record = nil
+		if err := c.reclaimer.file.Remove(); err != nil {
+			return nil, err
+		}
+	}
 	if found.Action == repair.Refetch {
-		marker = extendResyncMarker(marker, found)
+		if err := found.SaveRemains(); err != nil {
+			return nil, fmt.Errorf("save the readable part of the metadata: %w", err)
+		}
+		marker = extendResyncMarker(marker, found, c.reclaimer.record)
 		if err := marker.write(c.cfg.Dir); err != nil {
 			return nil, err
 		}
@@ -89,12 +111,23 @@ func (c *Catalog) Repairs() (complete, lossy []string) {
 			complete = append(complete, line)
 		}
 	}
+	if loss := repair.DescribeLoss(c.cfg.Dir, c.cfg.Now()); loss != "" {
+		lossy = append(lossy, loss)
+	}
 	return complete, lossy
 }
 
-// expireRepairsLoop deletes the files that repairs have set aside, once they are no longer reported.
+// MayLackReferences reports whether a repair may have lost the tags of stored blobs, so that none must be collected.
+func (c *Catalog) MayLackReferences() bool {
+	return c.IsReseeded() || repair.DescribeLoss(c.cfg.Dir, c.cfg.Now()) != ""
+}
+
+// expireRepairsLoop deletes the files that repairs have set aside, once they are replaced and no longer reported.
 func (c *Catalog) expireRepairsLoop(ctx context.Context) {
 	for ; ctx.Err() == nil && !c.IsReadOnly(); backoff.Sleep(ctx, time.Hour) {
+		if c.resync.Load() != nil {
+			continue
+		}
 		if err := repair.DeleteExpired(c.cfg.Dir, c.cfg.Now()); err != nil {
 			c.log.Warn("cannot delete the old files of a repair", "error", err)
 		}

@@ -29,7 +29,7 @@ func (c *Catalog) openRaftStores() (raftStores, error) {
 		return raftStores{}, err
 	}
 	err := c.findUnwritableCause(nil)
-	if err != nil && repair.FreeSpace(c.cfg.Dir) {
+	if err != nil && c.freeRepairSpace() {
 		err = c.findUnwritableCause(nil)
 	}
 	if err == nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/metadata/internal/compare"
+	"github.com/flotilla-registry/flotilla/metadata/internal/reclaim"
 	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
@@ -60,6 +61,7 @@ func (c *Catalog) PeerHandler() http.Handler {
 		return c.stateChecker.Serve(ctx, body)
 	}))
 	mux.HandleFunc("POST /metadata/restore", c.serveRestore)
+	mux.Handle("POST "+reclaim.Path, c.reclaimer)
 	return mux
 }
 

@@ -23,7 +23,7 @@ import (
 // candidate that resync_votes.go rules out, a pre-vote request during an election, or entries from a diverged log.
 func (c *Catalog) interceptRPC(rpc raft.RPC) bool {
 	term := c.raft.CurrentTerm()
-	if c.isAbstaining() {
+	if c.isAbstaining() && !c.reclaimer.isOwnSnapshot(rpc) {
 		rpc.Respond(nil, errAbstaining)
 		return true
 	}

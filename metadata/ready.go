@@ -76,6 +76,9 @@ func (c *Catalog) Ready() error {
 	if err := c.checkNotReadOnly(); err != nil {
 		return err
 	}
+	if obstacle := c.reclaimer.describeObstacle(); obstacle != "" {
+		return oci.ErrUnavailable.Because("%s", obstacle)
+	}
 	c.readState.Lock()
 	lastErr := c.readState.lastErr
 	c.readState.Unlock()

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
+	"github.com/flotilla-registry/flotilla/metadata/internal/reclaim"
 	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/durable"
@@ -46,7 +47,8 @@ func (c *Catalog) scheduleResync(u *state.Unfit, voters []string) error {
 		c.logs.Seal()
 	}
 	if len(without(voters, []string{c.cfg.ID})) == 0 {
-		return fmt.Errorf("%w; no other voter has the metadata: start this node with an empty data folder and restore a backup into it (flotilla restore)", u)
+		return fmt.Errorf("%w; no other voter has the metadata: start this node again, which repairs what it can; "+
+			"if that fails, start it with an empty data folder and restore a backup into it (flotilla restore)", u)
 	}
 	r := resyncMarker{Why: u.Error(), Floor: u.Floor}
 	known := u.Known
@@ -127,15 +129,15 @@ func readResyncMarker(dir string) (*resyncMarker, error) {
 }
 
 // extendResyncMarker returns the marker for stores that are about to be emptied. It keeps the limits of old, which is
-// nil unless a resync is pending.
-func extendResyncMarker(old *resyncMarker, found *repair.Findings) *resyncMarker {
+// nil unless a resync is pending. soleVoter is nil unless the node was the only voter.
+func extendResyncMarker(old *resyncMarker, found *repair.Findings, soleVoter *reclaim.Record) *resyncMarker {
 	r := resyncMarker{Why: found.Problem().Error()}
 	if old != nil {
 		r = *old
 		r.Emptied = false
 	}
 	floor := found.Floor
-	if found.IsTailLost() {
+	if found.IsTailLost() || soleVoter != nil {
 		r.IsTailLost = true
 		floor = state.Position{Term: found.Term + 1} // for an earlier release, which knows only the floor
 	}
@@ -145,6 +147,10 @@ func extendResyncMarker(old *resyncMarker, found *repair.Findings) *resyncMarker
 	if old == nil && found.Known != nil {
 		r.Cluster = found.Known.Cluster
 		r.Members = found.Known.Members
+	}
+	if soleVoter != nil {
+		r.Cluster = soleVoter.Cluster
+		r.Members = soleVoter.Members
 	}
 	return &r
 }
@@ -175,6 +181,9 @@ func (c *Catalog) finishResync(ctx context.Context) {
 	if c.catchUpWithRetry(ctx) != nil || c.logs.MarkSoleVoter(raftstore.FindSoleVoter(c.raft.GetConfiguration().Configuration())) != nil {
 		return // the next start continues the resync
 	}
+	if err := repair.DeleteRemains(c.cfg.Dir); err != nil {
+		c.log.Warn("cannot delete the remains of the old metadata", "error", err)
+	}
 	if err := removeResyncMarker(c.cfg.Dir); err != nil {
 		c.log.Warn("cannot delete renewal.json; the next start deletes it", "error", err)
 	}
@@ -186,8 +195,12 @@ func (c *Catalog) finishResync(ctx context.Context) {
 
 // Renewing returns the reason for the running resync, or "" if there is none.
 func (c *Catalog) Renewing() string {
-	if r := c.resync.Load(); r != nil {
-		return r.Why
+	r := c.resync.Load()
+	if r == nil {
+		return ""
 	}
-	return ""
+	if obstacle := c.reclaimer.describeObstacle(); obstacle != "" {
+		return r.Why + "; " + obstacle
+	}
+	return r.Why
 }

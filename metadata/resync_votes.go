@@ -3,6 +3,7 @@ package metadata
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -21,6 +22,7 @@ import (
 //   - If it cannot know where its log ended, or in which term, it is no part of any quorum: it grants no vote, takes
 //     no entry and confirms no leader. That ends when a quorum of the others confirms a leader, which then has every
 //     committed entry. Floor becomes the term after that leader's.
+//   - The only voter abstains until it has what every other member has (resync_sole_voter.go).
 
 var errAbstaining = errors.New("it has lost a part of its Raft log, and waits for a quorum of the others")
 
@@ -46,18 +48,36 @@ func (c *Catalog) isEligibleLeader(end state.Position) bool {
 // awaitConfirmedLeader returns when the node no longer abstains, or ctx ends. Heartbeats still reach an abstaining
 // node, and tell it the leader and its term.
 func (c *Catalog) awaitConfirmedLeader(ctx context.Context) {
+	pauses := backoff.Exponential{First: c.cfg.Timing.Tick, Max: 10 * c.cfg.Timing.Tick}
+	var pause time.Duration
+	var nextReclaim time.Time
 	for c.isAbstaining() && ctx.Err() == nil {
 		_, err := c.readIndexCalls.awaitNext(ctx)
-		r := *c.resync.Load()
-		r.IsTailLost = false
-		r.Floor = state.Position{Term: c.raft.CurrentTerm() + 1}
-		if err == nil && r.write(c.cfg.Dir) == nil {
-			c.spentTerm.Store(c.raft.CurrentTerm())
-			c.resync.Store(&r)
-			return
+		switch {
+		case err == nil:
+			_ = c.endAbstention(state.Position{Term: c.raft.CurrentTerm() + 1}) // the next round retries
+		case c.reclaimer.record != nil && !time.Now().Before(nextReclaim):
+			c.reclaimer.attempt(ctx)
+			pause = pauses.Next(pause)
+			nextReclaim = time.Now().Add(pause)
 		}
-		backoff.Sleep(ctx, c.cfg.Timing.Tick)
+		if c.isAbstaining() {
+			backoff.Sleep(ctx, c.cfg.Timing.Tick)
+		}
 	}
+}
+
+// endAbstention lets the node take entries, and vote in later terms for logs that reach floor.
+func (c *Catalog) endAbstention(floor state.Position) error {
+	r := *c.resync.Load()
+	r.IsTailLost = false
+	r.Floor = floor
+	if err := r.write(c.cfg.Dir); err != nil {
+		return err
+	}
+	c.spentTerm.Store(c.raft.CurrentTerm())
+	c.resync.Store(&r)
+	return nil
 }
 
 // selfVoteGuard is Raft's stable store, and refuses the node's vote for itself while its log is not eligible. The

@@ -148,6 +148,7 @@ func (c *Catalog) reconcileLoop(ctx context.Context) {
 		}
 		ranking.observeSlowMembers(c.slowMembers(), time.Now())
 		if c.raft.State() != raft.Leader {
+			c.reclaimer.removeOutdatedRecord()
 			t = reconcileState{}
 			continue
 		}
@@ -177,7 +178,11 @@ func (c *Catalog) reconcileMembership(ctx context.Context, t *reconcileState) (c
 	if !c.isCaughtUpLeader() {
 		return false, nil
 	}
-	members := c.state.Members()
+	roster := c.state.Shown()
+	if err := c.reclaimer.updateRecord(roster, t.term); err != nil {
+		return false, err
+	}
+	members := slices.Clone(roster.Members)
 	alive := c.writableMembers()
 	voters, nonVoters := c.votersAndNonVoters()
 	for _, m := range members {
@@ -243,6 +248,9 @@ func (c *Catalog) reconcileVoters(ctx context.Context, t *reconcileState, member
 	case !ok || (!next.promote && next.id == c.cfg.ID): // the leader is demoted only by its successor
 		return false, nil
 	case next.promote:
+		if err := c.reclaimer.file.Remove(); err != nil { // first, because the new voter may outlive this node's metadata
+			return false, err
+		}
 		t.promoted = next.id
 		return true, c.changeRaftConfig(ctx, "promote to voter", next.id, func() raft.Future {
 			return c.raft.AddVoter(raft.ServerID(next.id), raft.ServerAddress(next.id), 0, enqueueTimeout)

@@ -105,11 +105,12 @@ var (
 		"mesh/upstream":              {"api/oci", "node/backoff"},
 		"mesh/upstream/registrytest": {"api/oci"},
 
-		"metadata":                    {"api/progress", "api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/compare", "metadata/internal/repair"},
+		"metadata":                    {"api/progress", "api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/compare", "metadata/internal/reclaim", "metadata/internal/repair"},
 		"metadata/state":              {"api/oci", "metadata/wire", "node/durable", "node/loglimit"},
 		"metadata/internal/compare":   {"api/oci", "api/peer", "metadata/state", "node/backoff"},
 		"metadata/internal/raftnet":   {"node/loglimit"},
 		"metadata/internal/raftstore": {"metadata/state", "node/durable"},
+		"metadata/internal/reclaim":   {"api/oci", "api/peer", "metadata/internal/raftstore", "metadata/state", "node/durable"},
 		"metadata/internal/repair":    {"metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/state", "node/durable"},
 		"metadata/wire":               {},
 
@@ -183,7 +184,7 @@ var (
 	}
 	homes = map[string][]string{
 		"github.com/hashicorp/memberlist":     {"mesh/gossip"},
-		"github.com/hashicorp/raft":           {"metadata", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/repair"},
+		"github.com/hashicorp/raft":           {"metadata", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/reclaim", "metadata/internal/repair"},
 		"github.com/hashicorp/raft-wal":       {"metadata", "metadata/internal/raftstore"},
 		"go.etcd.io/bbolt":                    {"metadata/internal/raftstore"},
 		"github.com/cockroachdb/pebble":       {"metadata/state"},

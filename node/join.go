@@ -105,6 +105,9 @@ func (n *Node) announceSelf(ctx context.Context) error {
 			}
 			return permanentError{fmt.Errorf("the mesh refuses this node: %w", err)}
 		}
+		if why := n.catalog.Renewing(); err != nil && why != "" {
+			return fmt.Errorf("%w; it needs the metadata of the other members, because %s", err, why)
+		}
 		return err
 	})
 }
@@ -336,7 +339,7 @@ type helloResponse struct {
 // joinRequest asks a member to admit the sender.
 type joinRequest struct {
 	metadata.Member
-	Blank bool `json:"blank"` // the sender has no Raft log and does not know where its log ended
+	Blank bool `json:"blank"` // the sender has no Raft log, and does not withhold its vote
 	// IsManaged lets the sender replace a dead member of its name. Older versions ignore it.
 	IsManaged bool `json:"managed,omitempty"`
 }

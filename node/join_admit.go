@@ -126,7 +126,8 @@ func (n *Node) admitMember(r *http.Request) (joinResponse, error) {
 
 // rejectVoterWithoutLog returns an error if id, which has no Raft log, is a voter. It may have
 // acknowledged entries that it has lost, and its vote could elect a node that never had them. Only a
-// leader that has confirmed its leadership knows the voters for certain.
+// leader that has confirmed its leadership knows the voters for certain. A node that notices its loss
+// withholds its vote and is not checked here, but older versions do not notice deleted stores.
 func (n *Node) rejectVoterWithoutLog(ctx context.Context, id string) error {
 	known := slices.ContainsFunc(n.catalog.Members(), func(m metadata.Member) bool { return m.ID == id })
 	if !known {
@@ -140,7 +141,8 @@ func (n *Node) rejectVoterWithoutLog(ctx context.Context, id string) error {
 		return err
 	}
 	if slices.Contains(raft.Voters, id) {
-		return oci.ErrDenied.Because("this node is a voter but has lost its metadata: start it with an empty data folder and another --name")
+		return oci.ErrDenied.Because("this node is a voter but has lost its metadata: upgrade it and delete raft/ in its data folder, " +
+			"or start it with an empty data folder and another --name")
 	}
 	return nil
 }

@@ -156,6 +156,8 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 			return n.dialer.Dial(ctx, id, proto, true)
 		},
 		IsDiskReadOnly: n.dataDir.HasBeenReadOnly,
+		IsMember:       n.dataDir.CurrentState().IsMember(),
+		SoleVoterFile:  n.dataDir.Path(datadir.SoleVoterFile),
 		SeedFile:       n.dataDir.Path(datadir.SeedFile),
 		IsSeedSetting:  n.cfg.seedSettingFilter(),
 		Replaceable:    loadReplaceable,

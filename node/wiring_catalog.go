@@ -60,9 +60,9 @@ func (a catalogAdapter) Sizes(ds []digest.Digest) ([]int64, error) {
 	return sizes, err
 }
 
-// Referenced claims every blob while a site that has lost its tags waits for them.
+// Referenced claims every blob while the tags that a repair has lost may still return.
 func (a catalogAdapter) Referenced(ds []digest.Digest) ([]bool, error) {
-	if a.catalog.IsReseeded() {
+	if a.catalog.MayLackReferences() {
 		return slices.Repeat([]bool{true}, len(ds)), nil
 	}
 	return a.catalog.Referenced(ds)

@@ -6,6 +6,7 @@
 //	log_mark.go         a second record of the term and of the end of the log
 //	log_meta.go         reads and renews raft-wal's list of segments, with the term and vote
 //	log_readonly.go     opens the log without writing
+//	log_synced.go       tells a hole in the log from an unfinished write
 //	log_salvage.go      reads the whole entries of a damaged log
 //	snapshot_store.go   snapshots on disk
 //	snapshot_sink.go    writes one snapshot

@@ -12,7 +12,7 @@ const (
 	// RebuildLog applies the entries that can be salvaged, and begins a new log. Only a sole voter may, because all
 	// its entries are committed.
 	RebuildLog
-	// Refetch empties all stores, which the leader then fills.
+	// Refetch empties all stores, which the leader then fills. A sole voter fills them from the other members.
 	Refetch
 	// Reseed continues from the seed: with the mesh's identity and settings, but without its images.
 	Reseed
@@ -34,6 +34,8 @@ const (
 type facts struct {
 	role         role
 	isOnlyMember bool // a whole state lists no other member
+	hasReplicas  bool // the node has last led other members as their only voter
+	isDeleted    bool // the node is a member, and nothing is left of its stores
 	hasDamage    bool // of any kind
 	isDiverged   bool // the stores may match their checksums, and still be wrong
 
@@ -56,7 +58,9 @@ func decide(f facts) Action {
 		return Keep
 	case f.canMend():
 		return Mend
-	case f.role == roleFollower:
+	case f.role == roleFollower, f.isDeleted:
+		return Refetch
+	case f.hasReplicas && (f.isDiverged || !f.isSalvageWhole):
 		return Refetch
 	case f.isDiverged:
 		return Stop

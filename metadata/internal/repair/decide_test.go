@@ -20,6 +20,10 @@ func TestDecide(t *testing.T) {
 		{"nobody has the lost tail", facts{isTailLost: true, isOnlyMember: true, hasSeed: true}, RebuildLog, Refetch, Reseed},
 		{"both stores are damaged", facts{hasGapAfterBase: true, hasConfiguration: true}, Stop, Refetch, Stop},
 		{"both stores of a site are damaged", facts{hasGapAfterBase: true, hasSeed: true}, Reseed, Refetch, Reseed},
+		{"all stores are deleted", facts{isTailLost: true, isDeleted: true}, Refetch, Refetch, Refetch},
+		{"a non-voter has a copy", facts{hasGapAfterBase: true, hasReplicas: true}, Refetch, Refetch, Refetch},
+		{"it has just joined", facts{isTailLost: true, hasReplicas: true, isOnlyMember: true, hasSeed: true}, Refetch, Refetch, Refetch},
+		{"it is not needed", facts{isTailLost: true, hasReplicas: true, isSalvageWhole: true}, RebuildLog, Refetch, Stop},
 		{"the stores have diverged", facts{isDiverged: true, isSalvageWhole: true, isOnlyMember: true}, Stop, Refetch, Stop},
 	} {
 		for role, want := range map[role]Action{roleSoleVoter: row.soleVoter, roleFollower: row.follower, roleUnknown: row.unknown} {

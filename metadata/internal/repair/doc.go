@@ -3,6 +3,8 @@
 //	examine.go  reads the state, the snapshots and the log, and changes nothing
 //	decide.go   chooses the action, from facts alone
 //	rebuild.go  carries it out
+//	remains.go  keeps what a sole voter can still read, before it asks the other members
+//	loss.go     records that the mesh may have lost changes
 //	aside.go    keeps the damaged files, with a report
 //
 // No repair records its progress. After a crash at any step, the next examination finds stores for which the

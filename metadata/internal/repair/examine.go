@@ -30,6 +30,10 @@ type Config struct {
 	Dir      string
 	ID       string // the node's UUID
 	SeedFile string // may hold a stream from State.Seed; "" for none
+	// IsMember says that the node has joined a mesh, so missing stores are lost ones.
+	IsMember bool
+	// SoleVoterTerm, unless 0, is the term in which the node has last led other members as their only voter.
+	SoleVoterTerm uint64
 	// IsResyncing says that the leader is filling the stores, so the voters in them may be long outdated.
 	IsResyncing bool
 	// Distrust, unless nil, is a reason to replace all stores, whatever their checksums say.
@@ -142,9 +146,14 @@ func Examine(cfg Config) (*Findings, error) {
 		_, err := state.ExamineSnapshot(cfg.SeedFile)
 		f.hasSeed = err == nil
 	}
+	f.hasReplicas = cfg.SoleVoterTerm > 0
 	if f.isUnused() {
-		return f, nil
+		f.isDeleted = cfg.IsMember && !cfg.IsResyncing && (f.stateErr != nil || f.hasReplicas) // a new member has empty stores
+		if !f.isDeleted {
+			return f, nil
+		}
 	}
+	f.extendMark()
 	f.compareStores()
 	f.findRole()
 	f.findDivergence()
@@ -264,6 +273,14 @@ func (f *Findings) loadMark() {
 	}
 }
 
+// extendMark adds the lost entries that the mark has missed because of a power cut. Any of them may be a command.
+func (f *Findings) extendMark() {
+	if synced := raftstore.FindSyncedIndex(f.cfg.path(logDir)); synced > max(f.mark.LastIndex, f.storedEnd()) {
+		f.mark.LastIndex = synced
+		f.mark.LastCommand = max(f.mark.LastCommand, synced)
+	}
+}
+
 // isUnused reports whether the stores are missing or empty, and nothing shows that they ever held an entry.
 func (f *Findings) isUnused() bool {
 	isStateMissing := errors.Is(state.Find(f.cfg.path(stateDir)), fs.ErrNotExist)
@@ -303,6 +320,10 @@ func (f *Findings) compareStores() {
 		f.Floor = f.base
 	}
 
+	if f.isDeleted {
+		f.addProblem("the database and the Raft log are missing")
+		return
+	}
 	if f.stateErr != nil {
 		f.addProblem("the database is damaged: %w", f.stateErr)
 	}
@@ -327,6 +348,8 @@ func (f *Findings) findDivergence() {
 	cause := f.cfg.Distrust
 	switch {
 	case cause != nil:
+	case f.hasMark && f.role == roleSoleVoter && f.Term < f.cfg.SoleVoterTerm: // such as a disk that was not mounted for a while
+		cause = fmt.Errorf("the metadata is an old copy: it ends in term %d, and this node has led in term %d", f.Term, f.cfg.SoleVoterTerm)
 	case log.termOfApplied != 0 && log.termOfApplied != have.Term:
 		cause = state.Overwritten(log.last.Term, "entry %d is of term %d in the raft log, and of term %d in the state",
 			have.Index, log.termOfApplied, have.Term)
@@ -344,7 +367,7 @@ func (f *Findings) findDivergence() {
 }
 
 // findRole takes the voters from the best source. Without a certain one, the node counts as the sole voter only if it
-// is the only member.
+// has recorded that, or is the only member.
 func (f *Findings) findRole() {
 	f.isOnlyMember = f.stateErr == nil && len(f.Known.Members) == 1 && f.Known.Members[0].ID == f.cfg.ID
 	latest := f.log.latest
@@ -355,6 +378,8 @@ func (f *Findings) findRole() {
 	case latest.isCertain && len(latest.Servers) > 0 && !f.isTailLost:
 	case f.hasMark:
 		f.SoleVoter = f.mark.SoleVoter
+	case f.hasReplicas:
+		f.SoleVoter = f.cfg.ID
 	case len(latest.Servers) > 0 && f.SoleVoter != f.cfg.ID:
 	case f.isOnlyMember:
 		f.SoleVoter = f.cfg.ID
@@ -374,7 +399,7 @@ func (f *Findings) salvageLog() (err error) {
 	if f.hasMark {
 		f.isSalvageWhole = f.salvagedEnd() >= f.mark.LastCommand
 	} else {
-		f.isSalvageWhole = f.applied.Index > 0 && f.salvagedEnd() >= f.log.last.Index
+		f.isSalvageWhole = !f.hasReplicas && f.applied.Index > 0 && f.salvagedEnd() >= max(f.log.last.Index, f.mark.LastCommand)
 	}
 	return err
 }

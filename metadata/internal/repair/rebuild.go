@@ -120,15 +120,19 @@ func restoreFile(s *state.State, name string) error {
 // The node adds the other members to the configuration again once it leads.
 func (f *Findings) snapshotAsSoleVoter(s *state.State, snaps *raftstore.Snapshots) error {
 	if f.Action == RebuildLog {
-		for batch := range slices.Chunk(f.salvaged, raftnet.RaftBatchEntries) {
-			raftstore.FSM{State: s}.ApplyBatch(batch) // a failure fails the snapshot
-		}
+		f.applySalvaged(s) // a failure fails the snapshot
 	}
 	f.Term = max(f.Term, s.Last().Term)
 	f.SoleVoter = f.cfg.ID
 	at := state.Position{Term: f.Term, Index: max(s.Applied(), f.salvagedEnd(), f.log.last.Index, f.mark.LastIndex, f.mark.LastCommand) + 1}
 	self := raft.Server{ID: raft.ServerID(f.cfg.ID), Address: raft.ServerAddress(f.cfg.ID)}
 	return raftstore.TakeSnapshot(s, snaps, at, raft.Configuration{Servers: []raft.Server{self}}, at.Index)
+}
+
+func (f *Findings) applySalvaged(s *state.State) {
+	for batch := range slices.Chunk(f.salvaged, raftnet.RaftBatchEntries) {
+		raftstore.FSM{State: s}.ApplyBatch(batch)
+	}
 }
 
 func (f *Findings) beginLog() error {
@@ -153,6 +157,8 @@ func (f *Findings) changeLog(change func(*raftstore.Log) error) error {
 func (f *Findings) describe() Report {
 	r := Report{At: f.cfg.Now, Problem: f.Problem().Error()}
 	switch {
+	case f.Action == Refetch && f.role != roleFollower:
+		r.Repair = "asked the other members for the metadata"
 	case f.Action == Refetch:
 		r.Repair = "replaced the metadata by the leader's"
 	case f.Action == Reseed:

@@ -40,6 +40,7 @@ import (
 //   - address.json: the address that this node chose last
 //   - limited: present if the node first started with --capacity or --volume-size
 //   - site.seed: the identity and settings of a site of one node
+//   - sole-voter.json: the members, while this node is the only voter of several
 //   - NAME.copy: a second copy with a checksum; see copies.go
 //   - raft/: the metadata
 type Dir struct {
@@ -58,6 +59,9 @@ type Dir struct {
 
 // CatalogDir is the subdirectory of the data directory that holds the metadata.
 const CatalogDir = "raft"
+
+// SoleVoterFile is the file of the data directory for metadata.Config.SoleVoterFile.
+const SoleVoterFile = "sole-voter.json"
 
 // KnownPeersFile is the file of the data directory in which gossip remembers the other nodes.
 const KnownPeersFile = "peers.json"
@@ -94,6 +98,9 @@ type State struct {
 
 // MeshID returns the ID of the mesh that this node belongs to or must rejoin, or "".
 func (r State) MeshID() string { return cmp.Or(r.Cluster, r.Returning) }
+
+// IsMember reports whether this node has joined a mesh, or has finished creating one.
+func (r State) IsMember() bool { return r.Cluster != "" && !r.Founding }
 
 // Open creates dir if necessary, locks it, and loads or generates the node's identity.
 func Open(dir string) (*Dir, error) {
@@ -155,6 +162,20 @@ func (f *Dir) loadIdentity() error {
 func (f *Dir) checkMounted() error {
 	if point := missingMountFor(f.Root); point != "" {
 		return fmt.Errorf("data folder %s: it is empty, and nothing is mounted at %s, which /etc/fstab names: mount the disk, or choose another folder with --data", f.Root, point)
+	}
+	return nil
+}
+
+// checkMetadataMounted returns an error if a member's metadata is missing because its disk is not mounted. A repair
+// would write below the mount point, and the disk would later bring back an outdated log and vote.
+func (f *Dir) checkMetadataMounted(findMissingMount func(dir string) string) error {
+	dir := f.Path(CatalogDir)
+	if !f.CurrentState().IsMember() || !metadata.IsMissing(dir) {
+		return nil
+	}
+	if point := findMissingMount(dir); point != "" {
+		return fmt.Errorf("data folder %s: its metadata is missing, and nothing is mounted at %s, which /etc/fstab names: mount the disk",
+			f.Root, point)
 	}
 	return nil
 }
@@ -319,7 +340,10 @@ func Inspect(dir string, isManaged bool) (State, error) {
 	if !IsUsed(dir) {
 		return State{}, f.checkMounted()
 	}
-	if err := f.loadIdentity(); err != nil || isManaged { // a managed node renews its identity by itself
+	if err := f.loadIdentity(); err != nil {
+		return f.state, err
+	}
+	if err := f.checkMetadataMounted(missingMountFor); err != nil || isManaged { // a managed node renews its identity by itself
 		return f.state, err
 	}
 	return f.state, f.checkStillMember()

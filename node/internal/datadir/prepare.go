@@ -25,12 +25,16 @@ const failoverFile = "failover.json"
 // managed node it first carries out any pending recovery and replaces a retired identity. isRecoveryDue
 // says that this process has planned the recovery.
 func (f *Dir) PrepareToStart(isManaged, isRecoveryDue bool, log *slog.Logger) (*failover.Records, error) {
+	if err := f.checkMetadataMounted(missingMountFor); err != nil {
+		return nil, err
+	}
 	f.SyncCopies(log)
 	if _, err := os.ReadFile(f.Path(KnownPeersFile)); durable.IsDamage(err) {
 		_ = os.Remove(f.Path(KnownPeersFile)) // gossip would not start, although the leader can find this node again
 	}
 	if f.CurrentState().Cluster == "" {
 		_ = os.Remove(f.Path(SeedFile)) // any seed is from before a reset
+		_ = os.Remove(f.Path(SoleVoterFile))
 	}
 	records, err := failover.OpenRecords(f.Path(failoverFile))
 	if err != nil {
@@ -45,9 +49,10 @@ func (f *Dir) PrepareToStart(isManaged, isRecoveryDue bool, log *slog.Logger) (*
 	if err := f.prepareRejoinIfFenced(log); err != nil {
 		return nil, err
 	}
-	// A member that has lost its log may have voted, and must not do so again under the same ID.
+	// A managed member without metadata returns under a new ID, unless no other node could admit it.
 	_, seedErr := os.Stat(f.Path(SeedFile))
-	if state := f.CurrentState(); state.Cluster != "" && !state.Founding && metadata.IsMissing(f.Path(CatalogDir)) && seedErr != nil {
+	_, soleVoterErr := os.Stat(f.Path(SoleVoterFile))
+	if f.CurrentState().IsMember() && metadata.IsMissing(f.Path(CatalogDir)) && seedErr != nil && soleVoterErr != nil {
 		if err := f.RetireIdentity(); err != nil {
 			return nil, err
 		}
