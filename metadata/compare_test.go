@@ -16,13 +16,19 @@ import (
 // forgetTag deletes the record of r:tag from the database of n, with valid checksums.
 func forgetTag(t *testing.T, n *testNode, tag string) {
 	t.Helper()
+	changeDatabase(t, n, func(db *pebble.DB) error { return db.Delete([]byte("\x10r\x00t"+tag), pebble.Sync) })
+}
+
+// changeDatabase restarts n, and calls change while it is stopped.
+func changeDatabase(t *testing.T, n *testNode, change func(*pebble.DB) error) {
+	t.Helper()
 	must(t, n.Sync(t.Context()))
 	n.stop()
 	dirs, err := filepath.Glob(filepath.Join(n.dir, "state", "db-*"))
 	must(t, err)
 	db, err := pebble.Open(dirs[0], &pebble.Options{})
 	must(t, err)
-	must(t, db.Delete([]byte("\x10r\x00t"+tag), pebble.Sync))
+	must(t, change(db))
 	must(t, db.Close())
 	n.start(nil)
 	eventually(t, "the restart", func() error { return n.Writable(t.Context()) })

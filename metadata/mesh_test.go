@@ -94,6 +94,9 @@ type testNode struct {
 
 	lacksQueryStreams atomic.Bool // it answers like release 7bb9745
 
+	isMember     bool // Config.IsMember
+	onRepairStep func(step string) error
+
 	isDiskReadOnly atomic.Bool // Config.IsDiskReadOnly
 	logFaults      logFaults
 
@@ -379,6 +382,7 @@ func (n *testNode) start(found *Cluster) {
 	c, err := open(Config{
 		IsStopping: n.isStopping.Load, OnSlowTagRead: func(leader string) { n.awaitedLeader.Store(leader) },
 		Dir: n.dir, ID: n.id, Epoch: n.epoch, OutAfter: m.out, NoVote: slices.Index(m.nodes, n) < m.noVote,
+		IsMember: n.isMember, SoleVoterFile: n.dir + ".sole-voter", onRepairStep: n.onRepairStep,
 		Listener: streams,
 		Dial: func(ctx context.Context, id string) (net.Conn, error) {
 			return m.dial(ctx, n.id, id, false)

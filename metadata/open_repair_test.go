@@ -155,7 +155,7 @@ func interruptRepair(t *testing.T, n *testNode, steps int) (isDone bool) {
 }
 
 // Entries that only the log has are salvaged from behind a hole. If they are lost, a lone node says so, and the voter
-// of two leaves the mesh to the member that may have them.
+// of two asks the member that may have them.
 func TestDamagedLogAheadOfState(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{1, 2} {
@@ -176,9 +176,14 @@ func TestDamagedLogAheadOfState(t *testing.T) {
 				n.pushAndLoseState(t)
 				emptyFiles(t, n.dir, "raft/*.wal")
 				if size == 2 {
+					record := n.cfg.SoleVoterFile
+					n.cfg.SoleVoterFile = "" // as in data of an earlier release
 					if err := n.tryOpen(nil); err == nil || !strings.Contains(err.Error(), "flotilla recover") {
-						t.Errorf("the start: %v", err)
+						t.Errorf("the start without %s: %v", record, err)
 					}
+					n.start(nil)
+					m.restartUntilEqual(t)
+					must(t, n.pull("r", "latest", 9))
 					return
 				}
 				n.start(nil)
@@ -194,7 +199,7 @@ func TestDamagedLogAheadOfState(t *testing.T) {
 // A change is on two of three voters. One of them loses it, and the other is down. The two that run must elect no leader.
 func TestVoterWithoutItsEntriesAbstains(t *testing.T) {
 	t.Parallel()
-	for _, pattern := range []string{"raft/*.wal", "raft/wal-meta.db"} {
+	for _, pattern := range []string{"raft/*.wal", "raft/wal-meta.db", "everything"} {
 		t.Run(filepath.Base(pattern), func(t *testing.T) {
 			simnet.Run(t, func(t *testing.T) {
 				m := newSettledMesh(t, 3, 3)
@@ -204,7 +209,11 @@ func TestVoterWithoutItsEntriesAbstains(t *testing.T) {
 				must(t, whole.push("r", "precious", 1))
 				whole.stop()
 				damaged.stop()
-				emptyFiles(t, damaged.dir, pattern)
+				if pattern == "everything" {
+					damaged.loseMetadata(t)
+				} else {
+					emptyFiles(t, damaged.dir, pattern)
+				}
 				behind.start(nil)
 				for range 2 {
 					damaged.stop()

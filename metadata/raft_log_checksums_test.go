@@ -124,6 +124,7 @@ func TestStateFollowsLog(t *testing.T) {
 // A node that has lost its term during a resync could vote twice, so it abstains.
 func TestRenewalWithoutTerm(t *testing.T) {
 	c := &Catalog{cfg: Config{Dir: t.TempDir(), ID: "a", Now: time.Now}, log: testLog(), limits: defaultLimits()}
+	c.reclaimer = newReclaimer(c)
 	must(t, (&resyncMarker{Floor: state.Position{Term: 3, Index: 9}, Emptied: true}).write(c.cfg.Dir))
 	must(t, c.repairAndOpenStores(func(err error) { t.Error(err) }))
 	must(t, c.closeStores())

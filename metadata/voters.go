@@ -175,7 +175,7 @@ func (c *Catalog) reconcileLoop(ctx context.Context) {
 func (c *Catalog) reconcileMembership(ctx context.Context, t *reconcileState) (changed bool, err error) {
 	c.reconfigureMu.Lock()
 	defer c.reconfigureMu.Unlock()
-	if !c.isCaughtUpLeader() {
+	if !c.isCaughtUpLeader() || c.resync.Load() != nil { // a resync shows the members from before it
 		return false, nil
 	}
 	roster := c.state.Shown()

@@ -76,6 +76,7 @@ const (
 	zeroedBlock damageKind = "a zeroed block"
 	truncation  damageKind = "truncation"
 	deletedFile damageKind = "deletion"
+	deletedDirs damageKind = "deletion of directories"
 )
 
 // damage changes a file at an offset within its used part.
@@ -98,13 +99,15 @@ func (d diskImage) damage(name string, kind damageKind, at int) {
 	d[name] = f
 }
 
-// damageLab starts the last node of a mesh again and again, from damaged copies of one data directory.
+// damageLab starts the last voter of a mesh again and again, from damaged copies of one data directory.
 type damageLab struct {
 	*cluster
 	centre *headOffice // nil unless the mesh is a site
 	victim int
 	tags   map[string]image // of the repository pos/app
 	whole  diskImage
+
+	nonVoter diskImage // of the other node of two, from the same time as whole
 }
 
 const labRepo = "pos/app"
@@ -130,6 +133,11 @@ func newDamageLab(t *testing.T, size int, hasSnapshot bool) *damageLab {
 		l.add()
 	}
 	l.victim = len(l.nodes) - 1
+	if l.isVoterOfTwo() {
+		l.victim = 0
+		l.cfgs[1].PeerListen = l.nodes[1].peerAddr
+		l.cfgs[1].GossipListen = l.nodes[1].GossipAddr()
+	}
 	cfg := &l.cfgs[l.victim]
 	cfg.PeerListen = l.nodes[l.victim].peerAddr
 	cfg.GossipListen = l.nodes[l.victim].GossipAddr()
@@ -142,6 +150,9 @@ func newDamageLab(t *testing.T, size int, hasSnapshot bool) *damageLab {
 	<-time.After(7 * time.Second) // the state and the seed are synced
 	l.await("a copy of the data directory", func() (err error) {
 		l.whole, err = readDiskImage(cfg.Data)
+		if err == nil && l.isVoterOfTwo() {
+			l.nonVoter, err = readDiskImage(l.cfgs[1].Data)
+		}
 		return err
 	})
 	return l
@@ -174,6 +185,9 @@ func (l *damageLab) cutCentre() (restore func()) {
 // startFrom replaces the victim's data directory, and starts it once.
 func (l *damageLab) startFrom(files diskImage) error {
 	l.nodes[l.victim].Stop()
+	if l.isVoterOfTwo() {
+		l.revertNonVoter()
+	}
 	if err := files.write(l.cfgs[l.victim].Data); err != nil {
 		l.t.Fatal(err)
 	}
@@ -221,7 +235,7 @@ func (l *damageLab) awaitHealed(what string) {
 	}
 	l.await(what+": equal states", func() error {
 		_, own, err := n.StateHash(l.t.Context())
-		_, other, otherErr := l.nodes[0].StateHash(l.t.Context())
+		_, other, otherErr := l.nodes[(l.victim+1)%len(l.nodes)].StateHash(l.t.Context())
 		if own != other || n.catalog.Renewing() != "" {
 			return fmt.Errorf("%s and %s; resync %q", own, other, n.catalog.Renewing())
 		}
@@ -256,6 +270,9 @@ func (l *damageLab) expectRepair(what string, files diskImage) (outcome string) 
 	l.awaitImages(what, "")
 	restore()
 	l.awaitHealed(what)
+	if l.isVoterOfTwo() && strings.Contains(l.findWarning(health.RecoveryLoss), "recovered it from n1") {
+		return "recovered the metadata from the non-voter"
+	}
 	if loss := l.findWarning(health.RecoveryLoss); loss != "" && files["lost-changes"].size == 0 { // it has an old warning
 		l.t.Errorf("%s: %s", what, loss)
 	}
@@ -300,11 +317,18 @@ func (l *damageLab) sweep(random *rand.Rand, cases int) map[string]int {
 			pairs = append(pairs, pair{filled, flippedBit}, pair{filled, zeroedBlock}, pair{filled, truncation})
 		}
 	}
+	for _, dirs := range l.listDeletableDirs() {
+		pairs = append(pairs, pair{dirs, deletedDirs})
+	}
 	l.t.Logf("%d pairs for the kinds %s", len(pairs), slices.Sorted(maps.Keys(kinds)))
 	order := random.Perm(len(pairs))
 	outcomes := map[string]int{}
 	for i := range cases {
 		p := pairs[order[i%len(pairs)]]
+		if p.damage == deletedDirs {
+			outcomes[l.expectRepair(fmt.Sprintf("case %d, %s %s", i, p.damage, p.files), l.whole.without(p.files...))]++
+			continue
+		}
 		name := p.files[random.IntN(len(p.files))]
 		used := l.whole[name].used
 		at := random.IntN(max(len(used), 1))
@@ -323,8 +347,8 @@ func (l *damageLab) sweep(random *rand.Rand, cases int) map[string]int {
 	return outcomes
 }
 
-// TestDamageSweep damages one file of a data directory at a time. DAMAGE_CASES is the number of cases, and
-// DAMAGE_SEED chooses them.
+// TestDamageSweep damages one file of a data directory at a time, or deletes directories. DAMAGE_CASES is the number of
+// cases, and DAMAGE_SEED chooses them.
 func TestDamageSweep(t *testing.T) {
 	t.Parallel()
 	cases, _ := strconv.Atoi(os.Getenv("DAMAGE_CASES"))
@@ -337,8 +361,9 @@ func TestDamageSweep(t *testing.T) {
 		{"lone node", 1, false}, {"lone node with a snapshot", 1, true},
 		{"site", 0, false}, {"site with a snapshot", 0, true},
 		{"voter", 3, false}, {"voter with a snapshot", 3, true},
+		{"voter of two", 2, false}, {"voter of two with a snapshot", 2, true},
 	}
-	casesEach := (cmp.Or(cases, 36) + len(meshes) - 1) / len(meshes)
+	casesEach := (cmp.Or(cases, 40) + len(meshes) - 1) / len(meshes)
 	for i, mesh := range meshes {
 		t.Run(mesh.name, func(t *testing.T) {
 			t.Parallel()

@@ -24,23 +24,29 @@ import (
 )
 
 // TestLostLogOfAVoter: a voter that lost its log may have acknowledged what it
-// no longer has. It is not let back in with its vote.
+// no longer has. It returns by a resync; a version that would not withhold its vote is refused.
 func TestLostLogOfAVoter(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {
 		c := newCluster(t, 3)
+		img := newImage(100)
+		c.push(0, "app", "v1", img)
 		lost := c.others(c.leader(0, 1, 2))[0]
 		c.nodes[lost].crash()
 		if err := os.RemoveAll(filepath.Join(c.cfgs[lost].Data, "raft")); err != nil {
 			t.Fatal(err)
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		defer cancel()
-		err := Run(ctx, c.cfgs[lost])
+		id := c.nodes[lost].id()
+		c.restart(lost)
+		c.pull(lost, "app", "v1", img)
+		c.awaitVoters(3)
+		if c.nodes[lost].id() != id {
+			t.Error("it has a new identity")
+		}
+		err := c.nodes[c.leader(0, 1, 2)].rejectVoterWithoutLog(t.Context(), id)
 		if !errors.Is(err, oci.ErrDenied) || !strings.Contains(err.Error(), "has lost its metadata") {
 			t.Fatalf("error %v, want one that says what was lost", err)
 		}
-		c.nodes[lost].stopOnce = func() {}
 	})
 }
 

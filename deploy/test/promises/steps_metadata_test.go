@@ -26,6 +26,7 @@ func (d drawer) drawMetadataDamage() step {
 }
 
 // damageMetadata stops one node, overwrites the start of the files that how names with zeros, and starts it once.
+// With how=deleted, it deletes all metadata instead.
 func (w *world) damageMetadata(ctx context.Context, s step) error {
 	if err := w.bringBack(ctx, s.at); err != nil {
 		return err
@@ -37,6 +38,9 @@ func (w *world) damageMetadata(ctx context.Context, s step) error {
 		m.stop(syscall.SIGKILL)
 	}
 	var err error
+	if s.how == "deleted" {
+		err = os.RemoveAll(filepath.Join(m.Data, "raft"))
+	}
 	for _, pattern := range metadataFiles[s.how] {
 		files, _ := filepath.Glob(filepath.Join(m.Data, pattern))
 		if len(files) == 0 {

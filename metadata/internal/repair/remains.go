@@ -21,11 +21,14 @@ const (
 // SaveRemains stores the base with the salvaged entries, if the node is the only voter. Call it before a Refetch is
 // recorded, because no later examination trusts the stores.
 func (f *Findings) SaveRemains() (err error) {
-	if f.role != roleSoleVoter || f.isDiverged || f.salvagedEnd() == 0 {
+	if f.cfg.IsResyncing { // the stores hold nothing of the node's own
 		return nil
 	}
+	if err := DeleteRemains(f.cfg.Dir); err != nil || f.role != roleSoleVoter || f.isDiverged || f.salvagedEnd() == 0 {
+		return err
+	}
 	dir := f.cfg.path(remainsDir)
-	if err := errors.Join(DeleteRemains(f.cfg.Dir), os.Mkdir(dir, 0o700), durable.SyncFolder(f.cfg.Dir)); err != nil {
+	if err := errors.Join(os.Mkdir(dir, 0o700), durable.SyncFolder(f.cfg.Dir)); err != nil {
 		return err
 	}
 	database := f.cfg.path(stateDir)

@@ -32,3 +32,14 @@ tmpfs  /tmp         tmpfs defaults 0 0
 		t.Errorf("%s is in no table", got)
 	}
 }
+
+func TestUnmountedMetadataIsNotRepaired(t *testing.T) {
+	f := &Dir{Root: t.TempDir(), state: State{Cluster: "a mesh"}}
+	entry := "UUID=1 " + f.Path(CatalogDir) + " ext4 nofail 0 2\n"
+	for mounts, isRefused := range map[string]bool{"": true, entry: false} {
+		err := f.checkMetadataMounted(func(dir string) string { return findMissingMount(dir, entry, mounts) })
+		if (err != nil) != isRefused {
+			t.Errorf("with the mounts %q: %v", mounts, err)
+		}
+	}
+}

@@ -1,0 +1,182 @@
+package metadata
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+)
+
+// loseMetadata stops n, and deletes its whole directory.
+func (n *testNode) loseMetadata(t *testing.T) {
+	n.stop()
+	n.isMember = true
+	must(t, os.RemoveAll(n.dir))
+}
+
+// wantToWait requires that n has begun no term after several election timeouts, and names cause.
+func (n *testNode) wantToWait(t *testing.T, cause string) {
+	t.Helper()
+	<-time.After(5 * n.mesh.timing.Election)
+	if err := n.Ready(); err == nil || !strings.Contains(err.Error(), cause) || n.Status().Elections > 0 || n.Applied() > 0 {
+		t.Fatalf("readiness %v, want %q; %+v", err, cause, n.Status())
+	}
+}
+
+// The newest change is only in the log of one non-voter, which does not know that it is committed, and returns last.
+func TestSoleVoterRecoversFromMostAdvancedMember(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.noVote = 2
+		behind := m.add("z")
+		ahead := m.add("z")
+		voter := m.add("z")
+		eventually(t, "the vote to move", func() error {
+			if !voter.isSoleVoter() {
+				return fmt.Errorf("%+v", voter.Status())
+			}
+			return nil
+		})
+		m.settle(1)
+		must(t, behind.push("r", "first", 1))
+		behind.stop()
+		ahead.pushAndLoseState(t)
+		must(t, removeAll(ahead.dir, commitMarkFile))
+		voter.stop()
+		voter.start(nil) // no other member sees this term
+		must(t, voter.push("r", "lost", 2))
+		<-time.After(2 * m.timing.Tick)
+		term := voter.Status().Term
+		voter.loseMetadata(t)
+
+		behind.start(nil)
+		for range 2 {
+			voter.stop()
+			voter.start(nil)
+			voter.wantToWait(t, ahead.member().Name+" does not answer")
+		}
+		ahead.start(nil)
+		if restarts := m.restartUntilEqual(t); restarts > 0 || voter.Status().Term <= term {
+			t.Errorf("%d restarts; term %d after %d", restarts, voter.Status().Term, term)
+		}
+		for _, n := range m.nodes {
+			must(t, errors.Join(n.pull("r", "first", 1), n.pull("r", "latest", 9), n.push("r", "new", 3)))
+			if _, lossy := n.Repairs(); len(lossy) != 1 || !strings.Contains(lossy[0], ahead.member().Name) || !n.MayLackReferences() {
+				t.Errorf("%s warns %q", n.id, lossy)
+			}
+		}
+		behind.skew.Store(int64(8 * 24 * time.Hour))
+		if behind.MayLackReferences() {
+			t.Error("blobs are not collected after a week")
+		}
+	})
+}
+
+// What the voter can still read is newer than the copy of a member that was away.
+func TestSoleVoterKeepsItsRemains(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newSettledMesh(t, 2, 1)
+		voter := m.leader()
+		other := m.follower()
+		for i, isStateLost := range []bool{false, true} {
+			other.stop()
+			must(t, voter.push("r", "unsent", i))
+			must(t, voter.raft.Snapshot().Error())
+			voter.pushAndLoseState(t)
+			emptyFiles(t, voter.dir, "raft/*.wal")
+			if isStateLost {
+				must(t, removeAll(voter.dir, "state"))
+			}
+			interruptRepair(t, voter, 1)
+			voter.start(nil)
+			voter.wantToWait(t, "does not answer")
+			if voter.freeRepairSpace() {
+				t.Error("it deletes its old files while it waits")
+			}
+			other.start(nil)
+			m.restartUntilEqual(t)
+			must(t, other.pull("r", "unsent", i))
+		}
+	})
+}
+
+func TestInterruptedRecoveryOfSoleVoter(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newSettledMesh(t, 2, 1)
+		voter := m.leader()
+		for i, last := range []string{"copy from a member", "install the copy"} {
+			must(t, m.follower().push("r", "x", i))
+			voter.loseMetadata(t)
+			voter.onRepairStep = func(step string) error {
+				if step == last {
+					return errors.New("a crash")
+				}
+				return nil
+			}
+			voter.start(nil)
+			eventually(t, last, func() error {
+				if why := voter.Renewing(); !strings.Contains(why, "a crash") {
+					return errors.New(why)
+				}
+				return nil
+			})
+			voter.stop()
+			voter.onRepairStep = nil
+			voter.start(nil)
+			m.restartUntilEqual(t)
+			must(t, voter.pull("r", "x", i))
+		}
+	})
+}
+
+// A member that was away while the mesh grew still takes the first node for the only voter.
+func TestFormerSoleVoterDoesNotLead(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newSettledMesh(t, 2, 1)
+		first := m.leader()
+		outdated := m.follower()
+		outdated.stop()
+		newer := []*testNode{m.add("z"), m.add("z")}
+		m.settle(3)
+		first.loseMetadata(t)
+		m.setPartition([]*testNode{first, outdated}, newer, true)
+		outdated.start(nil)
+		first.start(nil)
+		must(t, m.leader().push("r", "x", 1))
+		first.wantToWait(t, "no leader")
+		outdated.stop()
+		m.setPartition([]*testNode{first}, newer, false)
+		m.restartUntilEqual(t)
+		must(t, first.pull("r", "x", 1))
+	})
+}
+
+// The disk with the metadata is missing at one start, and back at the next.
+func TestSoleVoterDistrustsReturnedDisk(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newSettledMesh(t, 2, 1)
+		voter := m.leader()
+		voter.stop()
+		disk := filepath.Join(t.TempDir(), "disk")
+		must(t, os.Rename(voter.dir, disk))
+		voter.loseMetadata(t)
+		voter.start(nil)
+		m.restartUntilEqual(t)
+		must(t, m.follower().push("r", "meanwhile", 1))
+		voter.loseMetadata(t)
+		must(t, os.Rename(disk, voter.dir))
+		voter.start(nil)
+		m.restartUntilEqual(t)
+		must(t, voter.pull("r", "meanwhile", 1))
+	})
+}
