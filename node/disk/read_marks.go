@@ -104,6 +104,9 @@ func (s *Store) writeReadMark(d digest.Digest) {
 	path, _ := s.blobPath(d) // d was opened, so it is valid
 	unlock := s.locks.lock(d)
 	defer unlock()
+	if _, isPending := s.readMarks.get(d); !isPending {
+		return
+	}
 	_ = s.markUsed(path) // the next read tries again
 	s.readMarks.remove(d)
 }

@@ -21,6 +21,7 @@ func (s *Store) lastUsed(t testing.TB, d digest.Digest, when time.Time) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	s.writeReadMark(d) // or an earlier read could overwrite the time later
 	if err := os.Chtimes(path, when, when); err != nil {
 		t.Fatal(err)
 	}

@@ -25,6 +25,7 @@ type conn struct {
 	in, out       *stream
 	local, remote net.Addr
 	isSending     atomic.Bool // nothing was read since the last write
+	isClosed      atomic.Bool // set before either stream ends, so that a reader that Close wakes cannot write any more
 }
 
 func (f *fabric) newConnPair(l *link, from, to net.Addr) (near, far *conn) {
@@ -49,6 +50,9 @@ func (c *conn) Read(p []byte) (int, error) {
 }
 
 func (c *conn) Write(p []byte) (int, error) {
+	if c.isClosed.Load() {
+		return 0, c.wrapError("write", net.ErrClosed)
+	}
 	c.fabric.writes.Add(1)
 	var latency time.Duration
 	if !c.isSending.Swap(true) { // net/http holds a mutex while it reads a body, so the rest must not need the clock
@@ -66,6 +70,7 @@ func (c *conn) wrapError(op string, err error) error {
 }
 
 func (c *conn) Close() error {
+	c.isClosed.Store(true)
 	c.in.update(func() { c.in.isReaderClosed = true })
 	c.out.update(func() { c.out.isWriterClosed = true })
 	c.fabric.mu.Lock()

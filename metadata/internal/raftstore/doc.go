@@ -5,6 +5,7 @@
 //	log_checksums.go    detects corrupt log entries
 //	log_mark.go         a second record of the term and of the end of the log
 //	log_meta.go         reads and renews raft-wal's list of segments, with the term and vote
+//	log_meta_bounds.go  checks the offsets in that file before bbolt follows them
 //	log_readonly.go     opens the log without writing
 //	log_salvage.go      reads the whole entries of a damaged log
 //	snapshot_store.go   snapshots on disk

@@ -58,6 +58,9 @@ func recoverAsError(err *error) {
 }
 
 func (m *logMeta) load(tx *bbolt.Tx) error {
+	if err := checkBucketBounds(tx); err != nil {
+		return err
+	}
 	meta := tx.Bucket([]byte(metadb.MetaBucket))
 	stable := tx.Bucket([]byte(metadb.StableBucket))
 	if meta == nil || stable == nil {
