@@ -2,11 +2,11 @@ package metadata
 
 import (
 	"context"
-	"os"
 	"path/filepath"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // LocalBackup is like Backup, but needs no leader. The backup has all changes until currentAsOf,
@@ -21,7 +21,7 @@ func (c *Catalog) LocalBackup(ctx context.Context) (b *Backup, currentAsOf time.
 	if err := c.checkNotReadOnly(); err != nil { // a backup is read from a checkpoint on disk
 		return nil, time.Time{}, err
 	}
-	_, markerErr := os.Stat(filepath.Join(c.cfg.Dir, caughtUpFile))
+	_, markerErr := durable.StatWithCopy(filepath.Join(c.cfg.Dir, caughtUpFile))
 	if c.Cluster().ID == "" || (markerErr != nil && !c.Proven()) {
 		return nil, time.Time{}, oci.ErrUnavailable.Because("this node reaches no leader, and has not received all metadata yet: back up another node")
 	}

@@ -566,6 +566,8 @@ func TestReadyAlone(t *testing.T) {
 		}
 		whole, partial, renewed := m.nodes[0], m.nodes[1], m.nodes[2]
 		must(t, removeAll(partial.dir, caughtUpFile))
+		must(t, removeAll(partial.dir, caughtUpFile+".copy"))
+		must(t, removeAll(whole.dir, caughtUpFile)) // its copy is enough
 		must(t, (&resyncMarker{Why: "a test", Floor: state.Position{Term: 1, Index: 1}, Emptied: true, Members: []Member{whole.member()}}).write(renewed.dir))
 		for _, n := range m.nodes { // none reaches another
 			for _, other := range m.nodes {

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/backoff"
+	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // repairAndOpenStores is the only way to writable stores. It tries a second time if the replay of the log finds them
@@ -64,7 +65,7 @@ func (c *Catalog) repairStores(distrust error, fatal func(error)) (*repair.Findi
 		}
 	}
 	if found.Action == repair.Mend && found.IsStateDamaged() && !hasCommitMark(c.cfg.Dir) { // only a leader can then complete the state
-		if err := removeDurably(filepath.Join(c.cfg.Dir, caughtUpFile)); err != nil {
+		if err := durable.RemoveWithCopy(filepath.Join(c.cfg.Dir, caughtUpFile)); err != nil {
 			return nil, err
 		}
 	}

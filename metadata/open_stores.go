@@ -28,6 +28,7 @@ func (c *Catalog) openRaftStores() (raftStores, error) {
 	if err := checkNoPendingRecovery(c.cfg.Dir); err != nil {
 		return raftStores{}, err
 	}
+	_ = durable.RemoveCopy(filepath.Join(c.cfg.Dir, recoveringFile)) // any copy is of a finished recovery
 	err := c.findUnwritableCause(nil)
 	if err != nil && repair.FreeSpace(c.cfg.Dir) {
 		err = c.findUnwritableCause(nil)

@@ -2,7 +2,6 @@ package metadata
 
 import (
 	"context"
-	"os"
 	"path/filepath"
 	"time"
 
@@ -24,16 +23,14 @@ const caughtUpFile = "whole"
 // catchUpAfterStart retries until the replica has caught up for the first time since Open. Meanwhile
 // it decides whether the node may serve without a leader.
 func (c *Catalog) catchUpAfterStart(ctx context.Context) {
-	_, err := os.Stat(filepath.Join(c.cfg.Dir, caughtUpFile))
+	_, err := durable.StatWithCopy(filepath.Join(c.cfg.Dir, caughtUpFile))
 	wasCaughtUp := err == nil
 	for ctx.Err() == nil {
 		limited, cancel := context.WithTimeout(ctx, c.readIndexTimeout())
 		err := c.catchUpWithRetry(limited)
 		cancel()
 		if err == nil {
-			if !wasCaughtUp {
-				c.writeCaughtUpMarker()
-			}
+			c.writeCaughtUpMarker()
 			return
 		}
 		c.readState.Lock()
@@ -52,7 +49,7 @@ func (c *Catalog) catchUpAfterStart(ctx context.Context) {
 }
 
 func (c *Catalog) writeCaughtUpMarker() {
-	if err := durable.WriteFile(filepath.Join(c.cfg.Dir, caughtUpFile), nil); err != nil {
+	if err := durable.WriteWithCopy(filepath.Join(c.cfg.Dir, caughtUpFile), nil); err != nil {
 		c.log.Warn("if this node restarts without a leader, it will not be ready for reads", "error", err)
 	}
 }

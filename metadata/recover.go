@@ -58,18 +58,34 @@ type Recovered struct {
 
 // recoveringFile is a marker file that exists while a recovery modifies the directory. It keeps a
 // half-recovered node from starting: that node could be the only voter of the old epoch, alongside
-// nodes with newer metadata.
+// nodes with newer metadata. It holds the index at which the recovery will take its snapshot.
 const recoveringFile = "recovering"
 
 func checkNoPendingRecovery(dir string) error {
-	_, err := os.Stat(filepath.Join(dir, recoveringFile))
+	path := filepath.Join(dir, recoveringFile)
+	_, err := durable.StatWithCopy(path)
 	switch {
+	case err == nil && isFileMissing(path) && hasRecoverySnapshot(dir): // an earlier release has finished it, and left the copy
+		return nil
 	case err == nil:
 		return errors.New("a recovery of this node was begun and not finished: repeat it")
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	}
 	return err
+}
+
+// hasRecoverySnapshot reports whether the snapshots have reached the index in the copy of recoveringFile.
+func hasRecoverySnapshot(dir string) bool {
+	text, _, readErr := durable.ReadWithCopy(filepath.Join(dir, recoveringFile), func([]byte) bool { return false })
+	index, parseErr := strconv.ParseUint(string(text), 10, 64)
+	metas, listErr := raftstore.ViewSnapshots(filepath.Join(dir, "snapshots"), nil, slog.New(slog.DiscardHandler)).ListMeta()
+	return errors.Join(readErr, parseErr, listErr) == nil && len(metas) > 0 && metas[0].Index >= index
+}
+
+func isFileMissing(path string) bool {
+	_, err := os.Lstat(path)
+	return errors.Is(err, fs.ErrNotExist)
 }
 
 // Recover starts a new epoch in the directory of a stopped node, with that node as the only voter.
@@ -264,7 +280,7 @@ func (r *recovery) close() error {
 // markAndReplayLog creates recoveringFile and applies the rest of the log. From here on, the node
 // cannot start until the recovery finishes.
 func (r *recovery) markAndReplayLog() error {
-	if err := durable.WriteFile(filepath.Join(r.cfg.Dir, recoveringFile), nil); err != nil {
+	if err := durable.WriteWithCopy(filepath.Join(r.cfg.Dir, recoveringFile), strconv.AppendUint(nil, r.index+1, 10)); err != nil {
 		return err
 	}
 	r.reachStep("begun")
@@ -331,5 +347,5 @@ func (r *recovery) finish() error {
 	if err := removeResyncMarker(r.cfg.Dir); err != nil { // its limits belong to the old epoch
 		return err
 	}
-	return removeDurably(filepath.Join(r.cfg.Dir, recoveringFile))
+	return durable.RemoveWithCopy(filepath.Join(r.cfg.Dir, recoveringFile))
 }

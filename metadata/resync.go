@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
@@ -100,15 +99,23 @@ func (r *resyncMarker) write(dir string) error {
 }
 
 func removeResyncMarker(dir string) error {
-	path := filepath.Join(dir, resyncFile)
-	_ = durable.RemoveCopy(path) // a copy alone has no effect
-	return removeDurably(path)
+	return durable.RemoveWithCopy(filepath.Join(dir, resyncFile))
+}
+
+// isObsolete reports whether the closed state in dir has been fetched again, beyond all that the node had
+// acknowledged. That tells a copy which an earlier release has left behind from one whose file is lost.
+func (r *resyncMarker) isObsolete(dir string) bool {
+	applied, _, err := state.Examine(filepath.Join(dir, "state"))
+	if !r.Emptied && !r.IsTailLost && r.Floor.Index == 0 { // the diverged state itself may be in the floor's term
+		return err == nil && applied.Term > r.Floor.Term
+	}
+	return err == nil && r.Floor.Before(applied)
 }
 
 // readResyncMarker returns the marker in dir, or nil if no resync is pending.
 func readResyncMarker(dir string) (*resyncMarker, error) {
 	path := filepath.Join(dir, resyncFile)
-	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) { // an earlier release that finishes the resync leaves the copy
+	if _, err := durable.StatWithCopy(path); errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	b, isFromCopy, err := durable.ReadWithCopy(path, json.Valid)
@@ -121,6 +128,10 @@ func readResyncMarker(dir string) (*resyncMarker, error) {
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", resyncFile, err)
+	}
+	if isFileMissing(path) && r.isObsolete(dir) {
+		_ = durable.RemoveCopy(path) // it stays obsolete on a read-only disk
+		return nil, nil
 	}
 	r.IsTailLost = r.IsTailLost || isFromCopy // after a crash, the copy may have an older floor
 	return r, nil

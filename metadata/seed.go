@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io/fs"
-	"os"
 	"path/filepath"
 
 	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
@@ -52,7 +51,7 @@ func (w *seedWriter) update(isCurrent bool) error {
 	case roster == w.roster && settingsVersion == w.settingsVersion:
 		return nil
 	case w.cfg.IsSeedSetting == nil || len(roster.Members) > 1:
-		err = removeDurably(w.cfg.SeedFile)
+		err = durable.RemoveWithCopy(w.cfg.SeedFile)
 	case !isCurrent || len(roster.Members) == 0:
 		return nil
 	default:
@@ -70,23 +69,14 @@ func (w *seedWriter) update(isCurrent bool) error {
 	return err
 }
 
-// removeDurably deletes a file, if it exists.
-func removeDurably(name string) error {
-	err := os.Remove(name)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return errors.Join(err, durable.SyncFolder(filepath.Dir(name)))
-}
-
 // IsReseeded reports whether the replica has continued from its seed, and FinishReseed has not been called since.
 // A blob that it does not reference may then still be needed.
 func (c *Catalog) IsReseeded() bool {
-	_, err := os.Stat(filepath.Join(c.cfg.Dir, repair.ReseededFile))
+	_, err := durable.StatWithCopy(filepath.Join(c.cfg.Dir, repair.ReseededFile))
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
 // FinishReseed records that the images are back.
 func (c *Catalog) FinishReseed() error {
-	return removeDurably(filepath.Join(c.cfg.Dir, repair.ReseededFile))
+	return durable.RemoveWithCopy(filepath.Join(c.cfg.Dir, repair.ReseededFile))
 }

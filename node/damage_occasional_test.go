@@ -21,9 +21,14 @@ import (
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/durable"
 	"github.com/flotilla-registry/flotilla/node/internal/datadir"
+	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
+
+// oldLossWarning is the content of the file lost-changes.
+const oldLossWarning = "confirmed pushes may be lost: its old metadata is in raft.aside-1"
 
 // occasionalFile is a file that only some event or setting creates.
 type occasionalFile struct {
@@ -38,6 +43,7 @@ func (l *damageLab) listOccasionalFiles() []occasionalFile {
 	manifest := digest.FromBytes(l.tags["stable"].manifest)
 	blob := digest.FromString("content")
 	blobName := "sha256-" + blob.Encoded()
+	epoch := metadata.Epoch(1 << 32).String()
 	files := []occasionalFile{
 		{name: "failover.json", content: `{"ids":[{"id":"first"}]}`, hasCopy: true, check: l.checkRestored},
 		{name: "recoveries.json", content: `[{"term":2,"index":9}]`, hasCopy: true, check: l.checkRestored},
@@ -47,11 +53,11 @@ func (l *damageLab) listOccasionalFiles() []occasionalFile {
 			name: "pulls.json", content: fmt.Sprintf(`{"pulls":[{"Repo":%q,"Digest":%q,"At":%q}]}`, labRepo, manifest, now),
 			hasCopy: true, check: l.checkConsumed,
 		},
-		{name: datadir.FenceFile, content: metadata.Epoch(1<<32).String() + "\n", refusal: datadir.ErrFenced.Error()},
-		{name: "raft/recovering"},
-		{name: "raft/reseeded"},
-		{name: "limited"},
-		{name: "lost-changes", content: "confirmed pushes may be lost"},
+		{name: datadir.FenceFile, content: epoch + "\n", hasCopy: true, refusal: "is of epoch " + epoch + " now", check: l.checkFenceReported},
+		{name: "raft/recovering", content: "1000000", hasCopy: true, refusal: "begun and not finished"},
+		{name: "raft/reseeded", hasCopy: true, check: l.checkConsumed},
+		{name: "limited", hasCopy: true, check: l.checkRestored},
+		{name: "lost-changes", content: oldLossWarning, hasCopy: true, check: l.checkLossReported},
 		{name: "raft/damaged/000001/report.json", content: `{"At":"` + now + `","Problem":"a test"}`},
 		{name: "scrub.cursor", content: blob.String() + "\n"},
 		{name: "provenance/" + blobName, content: labRepo + "\n"},
@@ -64,13 +70,14 @@ func (l *damageLab) listOccasionalFiles() []occasionalFile {
 		c := l.nodes[0].catalog
 		marker, err := json.Marshal(struct {
 			Why     string
+			Floor   state.Position
 			Cluster metadata.Cluster
 			Members []metadata.Member
-		}{"a test", c.Cluster(), c.Members()})
+		}{"a test", state.Position{Term: 1000}, c.Cluster(), c.Members()})
 		if err != nil {
 			l.t.Fatal(err)
 		}
-		files = append(files, occasionalFile{name: "raft/renewal.json", content: string(marker), hasCopy: true, check: l.checkConsumed})
+		files = append(files, occasionalFile{name: "raft/renewal.json", content: string(marker), hasCopy: true, check: l.checkRefetched})
 	}
 	return append(files, l.provokeFiles()...)
 }
@@ -117,8 +124,27 @@ func (l *damageLab) checkRestored(f occasionalFile) error {
 }
 
 func (l *damageLab) checkConsumed(f occasionalFile) error {
-	if _, err := os.Stat(filepath.Join(l.cfgs[l.victim].Data, f.name)); !os.IsNotExist(err) {
+	if _, err := durable.StatWithCopy(filepath.Join(l.cfgs[l.victim].Data, f.name)); !os.IsNotExist(err) {
 		return errors.New("the file is still there")
+	}
+	return nil
+}
+
+func (l *damageLab) checkRefetched(f occasionalFile) error {
+	return cmp.Or(l.checkConsumed(f), l.checkWarning(health.MetadataRepaired, "replaced the metadata by the leader's"))
+}
+
+func (l *damageLab) checkLossReported(f occasionalFile) error {
+	return cmp.Or(l.checkRestored(f), l.checkWarning(health.RecoveryLoss, f.content))
+}
+
+func (l *damageLab) checkFenceReported(occasionalFile) error {
+	return l.checkWarning(health.MetadataRepaired, "the file fenced is gone")
+}
+
+func (l *damageLab) checkWarning(code health.Code, part string) error {
+	if got := l.findWarning(code); !strings.Contains(got, part) {
+		return fmt.Errorf("the warning %s is %q", code, got)
 	}
 	return nil
 }
@@ -150,7 +176,7 @@ func (l *damageLab) listOccasionalCases() (cases []occasionalCase) {
 		files := f.buildImage(l.t)
 		for _, target := range slices.Sorted(maps.Keys(files)) {
 			for _, kind := range []damageKind{flippedBit, zeroedBlock, truncation, deletedFile} {
-				if f.content != "" || kind == deletedFile { // an empty marker has no bytes to change
+				if len(files[target].used) > 0 || kind == deletedFile { // an empty marker has no bytes to change
 					cases = append(cases, occasionalCase{f, files, target, kind})
 				}
 			}
@@ -165,7 +191,8 @@ func (l *damageLab) runOccasionalCase(c occasionalCase, random *rand.Rand) (outc
 	at := random.IntN(max(1, len(bytes.TrimRight(files[c.target].used, " \n"))))
 	files.damage(c.target, c.damage, at)
 	what := fmt.Sprintf("%s at byte %d in %s", c.damage, at, c.target)
-	if c.file.refusal != "" && c.damage != deletedFile {
+	undoesRecovery := c.target == datadir.FenceFile && c.damage == deletedFile // as the manual tells an operator to
+	if c.file.refusal != "" && !undoesRecovery {
 		if err := l.startFrom(files); err == nil || !strings.Contains(err.Error(), c.file.refusal) {
 			l.t.Fatalf("%s: the start returns %v", what, err)
 		}

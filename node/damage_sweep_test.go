@@ -256,7 +256,7 @@ func (l *damageLab) expectRepair(what string, files diskImage) (outcome string) 
 	l.awaitImages(what, "")
 	restore()
 	l.awaitHealed(what)
-	if loss := l.findWarning(health.RecoveryLoss); loss != "" && files["lost-changes"].size == 0 { // it has an old warning
+	if loss := l.findWarning(health.RecoveryLoss); loss != "" && !strings.HasSuffix(loss, oldLossWarning) {
 		l.t.Errorf("%s: %s", what, loss)
 	}
 	_, done, _ := strings.Cut(l.findWarning(health.MetadataRepaired), "this node ")

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"math/bits"
 	"os"
+	"path/filepath"
 	"slices"
 	"syscall"
 )
@@ -31,8 +32,36 @@ func WriteWithCopy(name string, b []byte) error {
 	return writeIfDifferent(name+copySuffix, binary.BigEndian.AppendUint32(slices.Clone(b), crc32.ChecksumIEEE(b)))
 }
 
-// RemoveCopy deletes the second copy of a file.
-func RemoveCopy(name string) error { return os.Remove(name + copySuffix) }
+// RemoveCopy durably deletes the second copy of a file, if there is one.
+func RemoveCopy(name string) error { return removeFile(name + copySuffix) }
+
+// RemoveWithCopy durably deletes a file and its second copy, where they exist. The copy goes first, so that a crash
+// never leaves what looks like a lost file.
+func RemoveWithCopy(name string) error {
+	if err := RemoveCopy(name); err != nil {
+		return err
+	}
+	return removeFile(name)
+}
+
+func removeFile(name string) error {
+	err := os.Remove(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return errors.Join(err, SyncFolder(filepath.Dir(name)))
+}
+
+// StatWithCopy describes the older of a file and its second copy, so that restoring one does not change the time.
+// It returns fs.ErrNotExist only if both are missing, which makes it the test for a marker file.
+func StatWithCopy(name string) (fs.FileInfo, error) {
+	file, err := os.Stat(name)
+	saved, copyErr := os.Stat(name + copySuffix)
+	if copyErr == nil && (err != nil || saved.ModTime().Before(file.ModTime())) {
+		return saved, nil
+	}
+	return file, err
+}
 
 func writeIfDifferent(name string, b []byte) error {
 	if old, err := os.ReadFile(name); err == nil && bytes.Equal(old, b) {
@@ -52,6 +81,8 @@ func ReadWithCopy(name string, isPlausible func([]byte) bool) (b []byte, isFromC
 	switch {
 	case !hasCopy, err != nil && !IsDamage(err):
 		return b, false, err
+	case len(saved) == 0 && !isPlausible(saved): // four zeros are also the checksum of nothing
+		return b, false, err
 	case err == nil && bytes.Equal(b, saved):
 		return b, false, nil
 	case err == nil && isPlausible(b) && !differsInOneBit(b, saved):
@@ -63,7 +94,7 @@ func ReadWithCopy(name string, isPlausible func([]byte) bool) (b []byte, isFromC
 func readCopy(name string) (content []byte, isWhole bool) {
 	b, err := os.ReadFile(name + copySuffix)
 	size := len(b) - crc32.Size
-	if err != nil || size <= 0 {
+	if err != nil || size < 0 {
 		return nil, false
 	}
 	return b[:size], crc32.ChecksumIEEE(b[:size]) == binary.BigEndian.Uint32(b[size:])

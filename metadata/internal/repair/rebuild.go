@@ -62,7 +62,7 @@ func (f *Findings) listSteps(aside asideDir) (steps []step) {
 	case Refetch:
 		return []step{moveAside(stateDir), moveAside(snapshotsDir), moveAside(logDir), beginLog}
 	case Reseed: // the old log goes first, because its entries must not be applied to the seed
-		record := step{"record the loss of the images", func() error { return durable.WriteFile(f.cfg.path(ReseededFile), nil) }}
+		record := step{"record the loss of the images", func() error { return durable.WriteWithCopy(f.cfg.path(ReseededFile), nil) }}
 		return []step{record, moveAside(logDir), moveAside(snapshotsDir), moveAside(stateDir), rebuildState, beginLog}
 	}
 	if f.stateErr != nil {

@@ -34,8 +34,15 @@ func copiedFiles() map[string]func([]byte) bool {
 	return map[string]func([]byte) bool{
 		"node.json": isState, "node.key": isKey, SecretFile: mayBeEditedSecret,
 		failoverFile: isJSON, recoveriesFile: isJSON, ExpiryMarkFile: isJSON, BackupTimeFile: isTime,
+		FenceFile: isWholeLines, limitedFile: isEmpty, lostChangesFile: isLostChangesWarning,
 	}
 }
+
+func isEmpty(b []byte) bool { return len(b) == 0 }
+
+func isText(b []byte) bool { return len(b) > 0 && utf8.Valid(b) && !bytes.Contains(b, []byte{0}) }
+
+func isWholeLines(b []byte) bool { return isText(b) && bytes.HasSuffix(b, []byte("\n")) }
 
 func isJSON(b []byte) bool { return json.Valid(b) && utf8.Valid(b) }
 
@@ -58,13 +65,13 @@ func isKey(b []byte) bool {
 // not be replaced by the secret that was to be withdrawn.
 func mayBeEditedSecret(b []byte) bool {
 	_, err := trust.ParseSecrets(b)
-	return err == nil || (utf8.Valid(b) && !bytes.Contains(b, []byte{0}) && bytes.HasSuffix(b, []byte("\n")))
+	return err == nil || isWholeLines(b)
 }
 
 // readFile returns the content of one of copiedFiles. A missing file is not taken from its copy if the metadata is
-// gone too, because an operator has then reset the node.
+// gone too, because an operator has then reset the node. Neither is FenceFile; see noteDeletedFence.
 func (f *Dir) readFile(name string) (b []byte, isFromCopy bool, err error) {
-	if _, err := os.Lstat(f.Path(name)); os.IsNotExist(err) && metadata.IsMissing(f.Path(CatalogDir)) {
+	if _, err := os.Lstat(f.Path(name)); os.IsNotExist(err) && (name == FenceFile || metadata.IsMissing(f.Path(CatalogDir))) {
 		return nil, false, err
 	}
 	return durable.ReadWithCopy(f.Path(name), copiedFiles()[name])
@@ -80,6 +87,7 @@ func CanRestoreSecret(dir, path string) bool {
 // SyncCopies replaces each damaged file by its copy, and each damaged or outdated copy by its file. A link to a file
 // elsewhere gets no copy. Call it only during the start.
 func (f *Dir) SyncCopies(log *slog.Logger) {
+	f.noteDeletedFence(log)
 	for name, isPlausible := range copiedFiles() {
 		info, err := os.Lstat(f.Path(name))
 		if (err == nil && !info.Mode().IsRegular()) || (name == SecretFile && f.IsSecretElsewhere) {
@@ -88,7 +96,7 @@ func (f *Dir) SyncCopies(log *slog.Logger) {
 		}
 		b, isFromCopy, err := f.readFile(name)
 		if os.IsNotExist(err) {
-			_ = durable.RemoveCopy(f.Path(name)) // it is from before a reset
+			_ = durable.RemoveCopy(f.Path(name)) // the file was deleted on purpose
 		}
 		if err != nil || !isPlausible(b) { // the reader of the file reports that
 			continue
@@ -103,10 +111,14 @@ func (f *Dir) SyncCopies(log *slog.Logger) {
 	}
 }
 
-// RestoredWarnings names the files that this start has restored from their copies.
+// RestoredWarnings names the files that this start has restored from their copies, and a deleted fence.
 func (f *Dir) RestoredWarnings() (lines []string) {
 	for _, name := range slices.Sorted(slices.Values(f.restored)) {
 		lines = append(lines, "at its start, this node restored "+name+" from its copy, because the file was damaged or missing")
+	}
+	if f.deletedFence != "" {
+		lines = append(lines, "this node runs although the mesh was recovered without it, as epoch "+f.deletedFence+
+			", because the file "+FenceFile+" is gone: stop it, unless you are undoing that recovery")
 	}
 	return lines
 }

@@ -49,8 +49,9 @@ type Dir struct {
 	// IsSecretElsewhere says that the node does not use SecretFile, which is then neither copied nor restored.
 	IsSecretElsewhere bool
 
-	wasReadOnly atomic.Bool // see HasBeenReadOnly
-	restored    []string    // the files that SyncCopies has replaced
+	wasReadOnly  atomic.Bool // see HasBeenReadOnly
+	restored     []string    // the files that SyncCopies has replaced
+	deletedFence string      // the epoch of a fence that this start found deleted
 
 	mu    sync.Mutex // guards state
 	state State
@@ -291,17 +292,19 @@ func (f *Dir) RefusesWrites() bool {
 	return errors.Is(err, syscall.EROFS)
 }
 
+// limitedFile marks a directory that has had a size limit since its first start.
+const limitedFile = "limited"
+
 // ChooseCapacity returns the size limit of the blob store. An explicit capacity always applies. volumeSize
 // applies only to a directory that has had a limit since its first start, which a marker file records. The
 // Helm chart sets volumeSize by default, and any other directory may already hold more than that, because its
 // volume was enlarged or does not enforce its size.
 func (f *Dir) ChooseCapacity(capacity, volumeSize int64) (int64, error) {
-	marker := f.Path("limited")
-	if _, err := os.Stat(marker); err == nil {
+	if _, _, err := f.readFile(limitedFile); err == nil {
 		return cmp.Or(capacity, volumeSize), nil
 	}
 	if limit := cmp.Or(capacity, volumeSize); limit > 0 && f.CurrentState().MeshID() == "" {
-		return limit, durable.WriteFile(marker, nil)
+		return limit, durable.WriteWithCopy(f.Path(limitedFile), nil)
 	}
 	return capacity, nil
 }

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
+	"log/slog"
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/mesh"
@@ -36,7 +36,7 @@ func (f *Dir) Fence(epoch metadata.Epoch) error {
 		return err
 	}
 	verdict := f.fencedError(epoch.String())
-	if err := durable.WriteFile(f.Path(FenceFile), []byte(epoch.String()+"\n")); err != nil {
+	if err := durable.WriteWithCopy(f.Path(FenceFile), []byte(epoch.String()+"\n")); err != nil {
 		return fmt.Errorf("%s; do not restart the node as it is, because this could not be recorded: %w", verdict.Error(), err)
 	}
 	return verdict
@@ -44,7 +44,7 @@ func (f *Dir) Fence(epoch metadata.Epoch) error {
 
 // checkNotFenced returns an error if the node is fenced, or if that is unknown.
 func (f *Dir) checkNotFenced() error {
-	epoch, err := os.ReadFile(f.Path(FenceFile))
+	epoch, _, err := f.readFile(FenceFile)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
@@ -54,17 +54,23 @@ func (f *Dir) checkNotFenced() error {
 	return f.fencedError(mesh.OneLine(strings.TrimSpace(string(epoch))))
 }
 
+// noteDeletedFence warns if only the copy of FenceFile is left. The copy cannot keep the node from starting, because
+// deleting the file is how an operator undoes a mistaken recovery.
+func (f *Dir) noteDeletedFence(log *slog.Logger) {
+	saved, isFromCopy, _ := durable.ReadWithCopy(f.Path(FenceFile), isWholeLines)
+	epoch := strings.TrimSpace(string(saved))
+	state := f.CurrentState()
+	hasLeftOldEpoch := state.Cluster == "" || state.Epoch.String() == epoch // an earlier release then leaves the copy
+	if isFromCopy && !hasLeftOldEpoch && f.checkNotFenced() == nil {
+		f.deletedFence = epoch
+		log.Warn("the mesh was recovered without this node, but its fence is gone: stop it, unless you are undoing that recovery", "epoch", epoch)
+	}
+}
+
 // Unfence lets the node start again. Call it only once node.json no longer names the old epoch as
 // the node's own.
 func (f *Dir) Unfence() error {
-	err := os.Remove(f.Path(FenceFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err == nil {
-		err = durable.SyncFolder(f.Root)
-	}
-	if err != nil {
+	if err := durable.RemoveWithCopy(f.Path(FenceFile)); err != nil {
 		return fmt.Errorf("data folder: %w", err)
 	}
 	return nil

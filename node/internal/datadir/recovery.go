@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -94,16 +95,25 @@ const lostChangesTTL = 7 * 24 * time.Hour
 
 // SaveLostChangesWarning stores the warning that a recovery may have dropped changes of this node.
 func (f *Dir) SaveLostChangesWarning(line string) error {
-	return durable.WriteFile(f.Path(lostChangesFile), []byte(line))
+	return durable.WriteWithCopy(f.Path(lostChangesFile), []byte(line))
+}
+
+// isLostChangesWarning reports whether b is a whole warning, which ends with the path from metadata.Aside.
+func isLostChangesWarning(b []byte) bool {
+	rest := bytes.TrimRight(b, "0123456789")
+	return isText(b) && len(rest) < len(b) && bytes.HasSuffix(rest, []byte(".aside-"))
 }
 
 // LostChangesWarnings returns the stored warning until it expires.
 func (f *Dir) LostChangesWarnings() []string {
-	info, err := os.Stat(f.Path(lostChangesFile))
+	info, err := durable.StatWithCopy(f.Path(lostChangesFile))
 	if err != nil || time.Since(info.ModTime()) > lostChangesTTL {
 		return nil
 	}
-	line, err := os.ReadFile(f.Path(lostChangesFile))
+	line, _, err := f.readFile(lostChangesFile)
+	if err == nil && !isText(line) {
+		err = errors.New("the file " + lostChangesFile + ", which has the details, is damaged")
+	}
 	if err != nil {
 		return []string{"confirmed pushes may be lost: " + err.Error()}
 	}

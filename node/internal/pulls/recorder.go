@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"maps"
 	"net/http"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -175,8 +174,7 @@ func (r *Recorder) Flush(ctx context.Context) error {
 	}
 	r.forget(b, changes)
 	if r.hasFile { // a file that stays is harmless: times never go back
-		_ = durable.RemoveCopy(r.cfg.File)
-		r.hasFile = os.Remove(r.cfg.File) != nil
+		r.hasFile = durable.RemoveWithCopy(r.cfg.File) != nil
 	}
 	return nil
 }
