@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
 	"path/filepath"
 	"sync/atomic"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata/internal/reclaim"
 	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
+	"github.com/flotilla-registry/flotilla/node/durable"
 )
 
 // reclaimer connects package reclaim to a Catalog. It ends the abstention of a sole voter, for which no leader can.
@@ -61,7 +61,7 @@ func (r *reclaimer) readStanding() (reclaim.Standing, error) {
 	if err := c.checkNotReadOnly(); err != nil {
 		return reclaim.Standing{}, err
 	}
-	_, markerErr := os.Stat(filepath.Join(c.cfg.Dir, caughtUpFile))
+	_, markerErr := durable.StatWithCopy(filepath.Join(c.cfg.Dir, caughtUpFile))
 	isWhole := c.Cluster().ID != "" && (markerErr == nil || c.Proven())
 	voters, _ := c.votersAndNonVoters()
 	end, err := c.lastLogPosition()
