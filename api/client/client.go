@@ -58,6 +58,10 @@ type Config struct {
 	// first report, a backup therefore allows ten times as long, and a restore sixty times.
 	Timeout time.Duration
 
+	// PingsWhenSilent ends that longer wait after Timeout, unless the node answers a second request meanwhile.
+	// HTTPClient must be able to send both at once.
+	PingsWhenSilent bool
+
 	// OnProgress, if set, is called about once a second while the node works on a long request, and
 	// with the zero Progress when that ends.
 	OnProgress func(Progress)
@@ -165,7 +169,11 @@ func (c *Client) openResponse(ctx context.Context, r request, unframedTimeout ti
 	if err != nil {
 		return nil, c.config.WrapError(err)
 	}
-	resp, err := progress.Do(c.send, req, progress.Options{Timeout: c.config.Timeout, UnframedTimeout: unframedTimeout, OnReport: c.reportProgress})
+	options := progress.Options{Timeout: c.config.Timeout, UnframedTimeout: unframedTimeout, OnReport: c.reportProgress}
+	if c.config.PingsWhenSilent {
+		options.Ping = func(ctx context.Context) { _ = c.Ping(ctx) } // a refusal is an answer too
+	}
+	resp, err := progress.Do(c.send, req, options)
 	if err != nil {
 		return nil, c.explainStall(err)
 	}

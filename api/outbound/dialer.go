@@ -41,7 +41,7 @@ type Dialer struct {
 	// Timeout limits the lookup, each attempt to connect, and each TLS handshake. The next address does not wait for it.
 	Timeout time.Duration
 	// AckTimeout, unless zero, ends a connection on Linux whose bytes or keep-alives stay unacknowledged for so long. That
-	// tells a dead connection from a slow answer. It does not suit large uploads, which a server may pause.
+	// tells a dead connection from a slow answer.
 	AckTimeout time.Duration
 	// IsQuiet turns off TCP keep-alives and HTTP/2 pings. Only the timeout of a request then finds a dead connection.
 	IsQuiet bool

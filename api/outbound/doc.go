@@ -3,6 +3,7 @@
 //
 //	dialer.go     Dialer: the settings, and the order of a name's addresses
 //	race.go       staggered attempts to connect and to shake hands
+//	socket.go     access to the descriptor of a connection
 //	socket_*.go   the kernel's limit for unacknowledged bytes
 //	transport.go  Transport: gives up the connection of a request that timed out
 //

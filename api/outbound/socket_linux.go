@@ -8,14 +8,22 @@ import (
 )
 
 // setAckTimeout applies Dialer.AckTimeout. After a failure, the timeouts of requests still apply.
+//
+// The kernel would also apply the limit to a live server that pauses an upload. So a timer, which ends with the
+// connection, lifts the limit during such a pause.
 func setAckTimeout(conn net.Conn, timeout time.Duration) {
-	tcp, ok := conn.(*net.TCPConn)
-	if !ok {
-		return
-	}
-	if raw, err := tcp.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) {
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(timeout.Milliseconds()))
-		})
-	}
+	ControlSocket(conn, func(fd int) {
+		limit := timeout
+		if isPausedByPeer(fd) {
+			limit = 0
+		}
+		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(limit.Milliseconds()))
+		time.AfterFunc(timeout/4, func() { setAckTimeout(conn, timeout) })
+	})
+}
+
+// isPausedByPeer reports whether bytes wait for a peer that has closed its window, and that answers the probes of it.
+func isPausedByPeer(fd int) bool {
+	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	return err == nil && info.Notsent_bytes > 0 && (info.Unacked == 0 || info.Snd_wnd == 0) && info.Probes < 2
 }

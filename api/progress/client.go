@@ -37,6 +37,9 @@ type Options struct {
 	// UnframedTimeout replaces Timeout until the server has shown that it sends reports, which an older
 	// one never does. The default is Timeout.
 	UnframedTimeout time.Duration
+	// Ping, if set, tells a server that works without reports from a silent one. It is called after each half of Timeout
+	// without progress, and must return at any answer, or when its context ends. In the latter case the request fails.
+	Ping func(context.Context)
 	// OnReport, if set, receives each report, and the zero Report when the reports pause or end.
 	OnReport func(Report)
 }
@@ -49,6 +52,16 @@ func Do(send func(*http.Request) (*http.Response, error), req *http.Request, o O
 	}
 	ctx, cancel := context.WithCancelCause(req.Context())
 	dog := &watchdog{timeout: o.UnframedTimeout, cancel: cancel, cause: func() error { return context.Cause(ctx) }}
+	if o.Ping != nil && o.UnframedTimeout > o.Timeout {
+		dog.pingInterval = o.Timeout / 2
+		dog.isAnswering = func() bool {
+			ctx, cancel := context.WithTimeout(ctx, o.Timeout/2)
+			defer cancel()
+			deadline, _ := ctx.Deadline()
+			o.Ping(ctx)
+			return ctx.Err() == nil && time.Now().Before(deadline)
+		}
+	}
 	req = req.Clone(ctx)
 	req.Header.Set(RequestHeader, "1")
 	if req.Body != nil && req.Body != http.NoBody {
@@ -66,7 +79,7 @@ func Do(send func(*http.Request) (*http.Response, error), req *http.Request, o O
 	if resp.StatusCode != http.StatusOK || resp.Header.Get("Content-Type") != ContentType {
 		return resp, nil
 	}
-	dog.setTimeout(o.Timeout)
+	dog.expectReports(o.Timeout)
 	body := &frameReader{from: bufio.NewReaderSize(resp.Body, maxLineSize), Closer: resp.Body, onReport: o.OnReport}
 	f, err := body.nextFrame()
 	if err == nil && (f.Status < 200 || f.Status > 599) {
@@ -86,13 +99,17 @@ func Do(send func(*http.Request) (*http.Response, error), req *http.Request, o O
 
 // watchdog cancels a request when the caller has waited for the server for too long.
 type watchdog struct {
-	cancel context.CancelCauseFunc
-	cause  func() error // why the request's context has ended, or nil
+	cancel      context.CancelCauseFunc
+	cause       func() error // why the request's context has ended, or nil
+	isAnswering func() bool  // sends Options.Ping
 
 	mu      sync.Mutex
 	timeout time.Duration
 	waits   int // calls that wait for the server, less those that wait for the request's body
 	timer   *time.Timer
+
+	pingInterval time.Duration // 0 without pings
+	pingTimer    *time.Timer   // nil while no wait is pending
 }
 
 // addPendingWaits adds waits, which may be negative, to the number of pending waits. It stops the stall
@@ -103,17 +120,45 @@ func (d *watchdog) addPendingWaits(waits int) {
 	if d.timer != nil {
 		d.timer.Stop()
 	}
+	if d.pingTimer != nil {
+		d.pingTimer.Stop()
+		d.pingTimer = nil
+	}
 	d.waits += waits
 	if d.waits > 0 {
 		stall := StallError{d.timeout}
 		d.timer = time.AfterFunc(stall.Timeout, func() { d.cancel(stall) })
+		d.schedulePing()
 	}
 }
 
-func (d *watchdog) setTimeout(timeout time.Duration) {
+// schedulePing starts the timer for the next ping. The caller holds d.mu.
+func (d *watchdog) schedulePing() {
+	if d.pingInterval == 0 {
+		return
+	}
+	var timer *time.Timer
+	timer = time.AfterFunc(d.pingInterval, func() {
+		isAnswering := d.isAnswering()
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		switch {
+		case d.pingTimer != timer: // the request has advanced meanwhile
+		case isAnswering:
+			d.schedulePing()
+		default:
+			d.cancel(StallError{2 * d.pingInterval})
+		}
+	})
+	d.pingTimer = timer
+}
+
+// expectReports sets the timeout for a server that sends reports, which make pings needless.
+func (d *watchdog) expectReports(timeout time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.timeout = timeout
+	d.pingInterval = 0
 }
 
 // replaceWithStallError returns the StallError in place of err if the watchdog has cancelled the request.

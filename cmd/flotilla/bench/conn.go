@@ -2,6 +2,7 @@ package bench
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/base64"
@@ -16,6 +17,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 const (
@@ -26,6 +28,7 @@ const (
 	writeBuffer   = maxInlineBody + 8<<10
 
 	dialTimeout = 10 * time.Second
+	ackTimeout  = time.Minute
 	// cancelGraceTimeout is how long a request may continue after its context ends. The cleanup then
 	// learns of an upload that the request started, and does not overtake it.
 	cancelGraceTimeout = 2 * time.Second
@@ -37,15 +40,12 @@ const (
 // session is the HTTP client of one worker. It keeps one connection to each host, and is not safe
 // for concurrent use.
 type session struct {
-	base  *url.URL
-	tls   *tls.Config
-	dial  dialFunc
-	conns map[string]*bufferedConn // keyed by scheme and host
-	http2 *http.Transport          // replaces conns; nil for HTTP/1.1
-	buf   []byte
+	base   *url.URL
+	dialer *outbound.Transport      // only opens the connections
+	conns  map[string]*bufferedConn // keyed by scheme and host
+	http2  *outbound.Transport      // replaces conns; nil for HTTP/1.1
+	buf    []byte
 }
-
-type dialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
 type bufferedConn struct {
 	net.Conn
@@ -85,9 +85,16 @@ func (e *statusError) Error() string {
 	return s
 }
 
-func newSession(base *url.URL, conf *tls.Config) *session {
-	dialer := &outbound.Dialer{Stack: outbound.System{}, Timeout: dialTimeout}
-	return &session{base: base, tls: conf, dial: dialer.DialContext, conns: map[string]*bufferedConn{}, buf: make([]byte, bodyBuffer)}
+// newTransport returns a transport for HTTP/1.1. It gives up a connection whose packets are lost, and leaves a slow
+// registry to Options.Limit.
+func newTransport(o *Options) *outbound.Transport {
+	transport := o.network.NewTransport(network.External, &tls.Config{InsecureSkipVerify: o.InsecureTLS, NextProtos: []string{"http/1.1"}})
+	transport.Dialer.AckTimeout = ackTimeout
+	return transport
+}
+
+func newSession(base *url.URL, o *Options) *session {
+	return &session{base: base, dialer: newTransport(o), conns: map[string]*bufferedConn{}, buf: make([]byte, bodyBuffer)}
 }
 
 // do sends a request and reads the whole response. Any status other than the expected one is an
@@ -244,35 +251,19 @@ func (s *session) connFor(ctx context.Context, u *url.URL) (*bufferedConn, error
 	if l := s.conns[connKey(u)]; l != nil {
 		return l, nil
 	}
-	port := u.Port()
-	if port == "" {
-		port = u.Scheme
+	dial := s.dialer.Dialer.DialContext
+	defaultPort := "80"
+	if u.Scheme == "https" {
+		dial = s.dialer.DialTLSContext
+		defaultPort = "443"
 	}
-	conn, err := s.dial(ctx, "tcp", net.JoinHostPort(u.Hostname(), port))
+	conn, err := dial(ctx, "tcp", net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), defaultPort)))
 	if err != nil {
 		return nil, err
-	}
-	if u.Scheme == "https" {
-		if conn, err = s.startTLS(ctx, conn, u.Hostname()); err != nil {
-			return nil, err
-		}
 	}
 	l := &bufferedConn{conn, bufio.NewReaderSize(conn, readBuffer), bufio.NewWriterSize(conn, writeBuffer)}
 	s.conns[connKey(u)] = l
 	return l, nil
-}
-
-func (s *session) startTLS(ctx context.Context, conn net.Conn, host string) (net.Conn, error) {
-	conf := s.tls.Clone()
-	conf.ServerName = host
-	secure := tls.Client(conn, conf)
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	if err := secure.HandshakeContext(ctx); err != nil {
-		conn.Close()
-		return nil, err
-	}
-	return secure, nil
 }
 
 func (s *session) closeConn(u *url.URL) {

@@ -3,26 +3,29 @@ package bench
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
 	"fmt"
 	"net/http"
 	"strings"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/api/outbound"
 )
 
 // newHTTP2Transport returns the transport that all sessions of a target share, with one connection to each host.
-func newHTTP2Transport(skipsVerify bool, dial dialFunc) *http.Transport {
-	return &http.Transport{
-		DialContext: dial, TLSClientConfig: &tls.Config{InsecureSkipVerify: skipsVerify}, TLSHandshakeTimeout: dialTimeout,
-		ForceAttemptHTTP2: true, DisableCompression: true, MaxConnsPerHost: 1,
-	}
+func newHTTP2Transport(o *Options) *outbound.Transport {
+	transport := newTransport(o)
+	transport.ForceAttemptHTTP2 = true
+	transport.DisableCompression = true
+	transport.MaxConnsPerHost = 1
+	transport.HTTP2.PingTimeout = ackTimeout - transport.HTTP2.SendPingTimeout // a ping may queue behind uploads
+	return transport
 }
 
 // roundTripHTTP2 is roundTrip with the client of net/http.
 func (s *session) roundTripHTTP2(ctx context.Context, rq request) (response, error) {
-	graceful, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(cancelGraceTimeout, cancel) })()
+	graceful, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	defer cancel(nil)
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(cancelGraceTimeout, func() { cancel(ctx.Err()) }) })()
 	req, err := http.NewRequestWithContext(graceful, rq.method, rq.url.String(), bytes.NewReader(rq.body))
 	if err != nil {
 		return response{}, err

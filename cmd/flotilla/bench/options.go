@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // Options configure a run. A zero field means its default; see Defaults and QuickDefaults.
@@ -33,7 +35,7 @@ type Options struct {
 	JSON     bool     // write the Report as JSON instead of a table
 	Progress *os.File // gets a progress bar if it is a terminal; may be nil
 
-	dial dialFunc // nil opens sockets; tests in simulated time give their network
+	network network.Network // the zero value opens sockets; tests in simulated time give their network
 }
 
 // Settings are the counts, sizes and durations of a run.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // skipIfShort skips a test that runs workloads for seconds.
@@ -39,7 +40,7 @@ func newSimulatedRegistry(t *testing.T) (*registry, Options) {
 	r := emptyRegistry()
 	r.Server = simnet.Of(t).StartServer(r)
 	o := tiny(r.URL)
-	o.dial = simnet.Of(t).DialContext
+	o.network = network.New(simnet.Of(t))
 	return r, o
 }
 

@@ -243,7 +243,7 @@ func TestRedirect(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := newSession(base, nil)
+	s := newSession(base, &Options{})
 	defer s.close()
 	get := func(method, path string) (response, error) {
 		return s.do(context.Background(), request{method: method, url: &url.URL{Scheme: "http", Host: base.Host, Path: path}, wantStatus: 200})
@@ -270,7 +270,7 @@ func TestEarlyRefusal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := newSession(base, nil)
+	s := newSession(base, &Options{})
 	defer s.close()
 	for range 3 {
 		_, err = s.do(t.Context(), request{method: "PUT", url: base, wantStatus: 201, body: make([]byte, 200_000)})
@@ -358,7 +358,7 @@ func TestEndlessTagList(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := newSession(base, nil)
+		s := newSession(base, &Options{})
 		if _, err := (repository{"x", newLedger()}).countTags(t.Context(), s, 2); err == nil {
 			t.Errorf("%s: no error", name)
 		}

@@ -2,7 +2,6 @@ package bench
 
 import (
 	"context"
-	"crypto/tls"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -101,17 +100,11 @@ func newTargetState(o *Options, t *target, prefix string, c *blobGenerator) *tar
 		opts: o, target: t, prefix: t.namespace + prefix, generator: c, ledger: newLedger(),
 		deleteRefused: map[string]bool{}, reasonRecorded: map[string]bool{},
 	}
-	// startTLS sets ServerName for each connection.
-	conf := &tls.Config{InsecureSkipVerify: o.InsecureTLS, NextProtos: []string{"http/1.1"}}
 	for i := range max(o.Workers, o.Transfers) {
-		s := newSession(t.baseURLs[i%len(t.baseURLs)], conf)
-		if o.dial != nil {
-			s.dial = o.dial
-		}
-		st.sessions = append(st.sessions, s)
+		st.sessions = append(st.sessions, newSession(t.baseURLs[i%len(t.baseURLs)], o))
 	}
 	if o.HTTP2 {
-		transport := newHTTP2Transport(o.InsecureTLS, st.sessions[0].dial)
+		transport := newHTTP2Transport(o)
 		for _, s := range st.sessions {
 			s.http2 = transport
 		}

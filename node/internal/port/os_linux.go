@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/flotilla-registry/flotilla/api/outbound"
 )
 
 // readMachineMemory returns the machine's memory in bytes, or math.MaxInt64 if that is unknown.
@@ -21,14 +23,14 @@ func readMachineMemory() int64 {
 // limitUnsentBytes makes writes to conn wait while n bytes are unsent. Unlike a small send buffer, this does not
 // limit the bytes in flight on a long link. A connection that refuses the option works without it.
 func limitUnsentBytes(conn net.Conn, n int) {
-	controlSocket(conn, func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, n) })
+	outbound.ControlSocket(conn, func(fd int) { _ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, n) })
 }
 
 // readActivity asks the kernel about conn. The zero value stands for an unknown state.
 func readActivity(conn net.Conn) (a connActivity) {
-	controlSocket(conn, func(fd uintptr) {
-		a.unreadBytes, _ = unix.IoctlGetInt(int(fd), unix.SIOCINQ)
-		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+	outbound.ControlSocket(conn, func(fd int) {
+		a.unreadBytes, _ = unix.IoctlGetInt(fd, unix.SIOCINQ)
+		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
 			a.sinceSent = time.Duration(info.Last_data_sent) * time.Millisecond
 			a.receivedBytes = info.Bytes_received
 		}
@@ -38,19 +40,10 @@ func readActivity(conn net.Conn) (a connActivity) {
 
 // hasUnreadRequest reports whether the end of an HTTP/1 header waits to be read from the plain connection conn.
 func hasUnreadRequest(conn net.Conn) (has bool) {
-	controlSocket(conn, func(fd uintptr) {
+	outbound.ControlSocket(conn, func(fd int) {
 		var buf [8 << 10]byte
-		n, _, err := unix.Recvfrom(int(fd), buf[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
+		n, _, err := unix.Recvfrom(fd, buf[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
 		has = err == nil && bytes.Contains(buf[:n], []byte("\r\n\r\n"))
 	})
 	return has
-}
-
-// controlSocket calls f with the descriptor of conn, if that is an open TCP connection.
-func controlSocket(conn net.Conn, f func(fd uintptr)) {
-	if tcp, ok := conn.(*net.TCPConn); ok {
-		if raw, err := tcp.SyscallConn(); err == nil {
-			_ = raw.Control(f)
-		}
-	}
 }

@@ -94,7 +94,7 @@ func (r *Remote) Client() *client.Client { return client.New(r.ClientConfig()) }
 // ClientConfig translates the flags and the stored login, and selects the credentials.
 func (r *Remote) ClientConfig() client.Config {
 	config := client.Config{
-		Server: WithScheme(r.Server), AllowPlaintext: r.plaintext || r.IsLocalNode(),
+		Server: WithScheme(r.Server), AllowPlaintext: r.plaintext || r.IsLocalNode(), PingsWhenSilent: true,
 		HTTPClient: r, OnWarning: r.warnings.printFirstFromNode, WrapError: r.addHint, OnProgress: newProgressPrinter(os.Stderr),
 	}
 	u, err := url.Parse(config.Server)

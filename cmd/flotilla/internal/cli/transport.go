@@ -47,6 +47,7 @@ func (r *Remote) newTransport() (*outbound.Transport, error) {
 		}
 	}
 	transport := r.network.NewTransport(network.Command, tlsConfig)
+	transport.Dialer.AckTimeout = 2 * network.Command.Timeout() // what the pings of HTTP/2 allow
 	transport.ForceAttemptHTTP2 = true
 	transport.DisableKeepAlives = r.transports == nil
 	if !r.IsLocalNode() {

@@ -1,12 +1,18 @@
 package cli
 
 import (
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
 
@@ -42,4 +48,46 @@ func newSimulatedRemote(t *testing.T, s simnet.Service) *Remote {
 	r.Server = s.URL
 	r.SecretFile = ""
 	return r
+}
+
+// A backup or restore waits long for a node that works without reports, but not for one that has gone silent.
+func TestTransferTellsSilentNodeFromBusyOne(t *testing.T) {
+	const work = 5 * time.Minute
+	transfers := map[string]func(context.Context, *client.Client) error{
+		"backup": func(ctx context.Context, c *client.Client) error {
+			body, err := c.Backup(ctx, true)
+			if err != nil {
+				return err
+			}
+			return body.Close()
+		},
+		"restore": func(ctx context.Context, c *client.Client) error {
+			_, err := c.Restore(ctx, strings.NewReader("an archive"))
+			return err
+		},
+	}
+	for name, transfer := range transfers {
+		for _, silentAfter := range []time.Duration{time.Second, 100 * time.Second, 2 * work} {
+			t.Run(fmt.Sprint(name, " silent after ", silentAfter), func(t *testing.T) {
+				simnet.Run(t, func(t *testing.T) {
+					n := simnet.Of(t)
+					service := n.StartService("http/1.1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+						if r.Method == http.MethodPost {
+							backoff.Sleep(t.Context(), work)
+						}
+						fmt.Fprint(w, "{}")
+					}))
+					n.Hold("", "second")
+					defer time.AfterFunc(silentAfter, func() { n.Hold("", "first") }).Stop()
+					r := newSimulatedRemote(t, service)
+					r.CA = service.CAFile
+					began := time.Now()
+					err := transfer(t.Context(), r.Client())
+					if took := time.Since(began); (err == nil) != (silentAfter > work) || took > silentAfter+time.Minute {
+						t.Errorf("after %v: %v", took, err)
+					}
+				})
+			})
+		}
+	}
 }

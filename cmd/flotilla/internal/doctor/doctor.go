@@ -17,10 +17,13 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/outbound"
+	"github.com/flotilla-registry/flotilla/node/network"
 )
 
 // machine is what the checks know of the client's machine.
 type machine struct {
+	network     network.Network
 	lookupHost  func(ctx context.Context, host string) ([]string, error)
 	chooseProxy func(*http.Request) (*url.URL, error)
 	now         func() time.Time
@@ -119,21 +122,21 @@ func (d *doctor) hasFound(cause string) bool {
 func one(f finding) []finding { return []finding{f} }
 
 // newHTTPClient returns a client that follows no redirect, so that a check sees it, and credentials stay where they
-// were sent.
+// were sent. The timeout of a request ends before that of its dial, so all silence has the same finding.
 func (d *doctor) newHTTPClient(skipsVerify bool) *http.Client {
-	return &http.Client{
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-		Transport: &http.Transport{
-			Proxy: d.chooseProxy, DialContext: d.dialHost, ForceAttemptHTTP2: true, DisableKeepAlives: true, DisableCompression: true,
-			TLSClientConfig: &tls.Config{RootCAs: d.flagRoots, Certificates: d.clientCerts, InsecureSkipVerify: skipsVerify},
-			OnProxyConnectResponse: func(_ context.Context, _ *url.URL, _ *http.Request, resp *http.Response) error {
-				if resp.StatusCode != http.StatusOK {
-					return tunnelError{resp.StatusCode}
-				}
-				return nil
-			},
-		},
+	transport := outbound.NewTransport(&outbound.Dialer{Stack: checkedStack{d.network.Stack(), d}, Timeout: 2 * d.timeout})
+	transport.Proxy = d.chooseProxy
+	transport.ForceAttemptHTTP2 = true
+	transport.DisableKeepAlives = true
+	transport.DisableCompression = true
+	transport.TLSClientConfig = &tls.Config{RootCAs: d.flagRoots, Certificates: d.clientCerts, InsecureSkipVerify: skipsVerify}
+	transport.OnProxyConnectResponse = func(_ context.Context, _ *url.URL, _ *http.Request, resp *http.Response) error {
+		if resp.StatusCode != http.StatusOK {
+			return tunnelError{resp.StatusCode}
+		}
+		return nil
 	}
+	return &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 }
 
 // newAPIClient returns a client of the admin API with the credentials of s.

@@ -9,11 +9,14 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/netip"
 	"net/url"
 	"slices"
 	"strings"
 	"sync"
 	"syscall"
+
+	"github.com/flotilla-registry/flotilla/api/outbound"
 )
 
 // maxAddresses is how many addresses of a name are tried.
@@ -65,7 +68,7 @@ func (d *doctor) checkConnection(ctx context.Context) []finding {
 	for i, address := range d.addresses {
 		wg.Go(func() {
 			var conn net.Conn
-			conn, errs[i] = (&net.Dialer{Timeout: d.timeout}).DialContext(ctx, "tcp", net.JoinHostPort(address, port))
+			conn, errs[i] = d.network.Stack().DialWith(ctx, &net.Dialer{Timeout: d.timeout}, "tcp", net.JoinHostPort(address, port))
 			if errs[i] == nil {
 				_ = conn.Close()
 			}
@@ -135,22 +138,26 @@ func (d *doctor) checkOtherAddresses(ctx context.Context) (found []finding) {
 	return found
 }
 
-// dialHost connects to the first hop at the addresses that worked, and to any other host at those that DNS gives.
-func (d *doctor) dialHost(ctx context.Context, network, hostPort string) (conn net.Conn, err error) {
-	host, port, _ := net.SplitHostPort(hostPort)
-	addresses := d.addresses
+// checkedStack resolves the first hop to the one address that is being checked, because moving on to the next would hide
+// a fault. Any other host, such as a token service, has all the addresses that DNS gives.
+type checkedStack struct {
+	outbound.Stack
+	doctor *doctor
+}
+
+// LookupNetIP implements outbound.Stack.
+func (s checkedStack) LookupNetIP(ctx context.Context, _, host string) (ips []netip.Addr, err error) {
+	d := s.doctor
+	addresses := d.addresses[:min(1, len(d.addresses))]
 	if !strings.EqualFold(host, d.firstHop().Hostname()) {
-		if addresses, err = d.resolve(ctx, host); err != nil {
-			return nil, err
-		}
+		addresses, err = d.resolve(ctx, host)
 	}
-	err = fmt.Errorf("%s has no address", host)
 	for _, address := range addresses {
-		if conn, err = (&net.Dialer{Timeout: d.timeout}).DialContext(ctx, network, net.JoinHostPort(address, port)); err == nil {
-			break
+		if ip, err := netip.ParseAddr(address); err == nil {
+			ips = append(ips, ip)
 		}
 	}
-	return conn, err
+	return ips, err
 }
 
 // tunnelError is a forward proxy's refusal of CONNECT.

@@ -177,7 +177,7 @@ func useCertificateHostNames(
 ) (usable []*url.URL, warnings []string) {
 	_, domain, _ := strings.Cut(nodes[0].Hostname(), ".")
 	for i, node := range nodes {
-		certificate := fetchCertificate(ctx, node, timeout)
+		certificate := fetchCertificate(ctx, network.Network{}, node, timeout)
 		if certificate == nil || certificate.VerifyHostname(node.Hostname()) == nil {
 			usable = append(usable, node)
 			continue
@@ -190,7 +190,7 @@ func useCertificateHostNames(
 		}
 		found := slices.IndexFunc(names, func(name string) bool {
 			return certificate.VerifyHostname(name) == nil &&
-				certificate.Equal(fetchCertificate(ctx, nodeURL("https", name, node.Port()), timeout))
+				certificate.Equal(fetchCertificate(ctx, network.Network{}, nodeURL("https", name, node.Port()), timeout))
 		})
 		switch {
 		case found >= 0:
@@ -210,11 +210,11 @@ func useCertificateHostNames(
 
 // fetchCertificate returns the certificate that a node presents, or nil if it cannot be reached. The
 // certificate is not verified, and nothing is sent over the connection.
-func fetchCertificate(ctx context.Context, node *url.URL, timeout time.Duration) *x509.Certificate {
+func fetchCertificate(ctx context.Context, on network.Network, node *url.URL, timeout time.Duration) *x509.Certificate {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var presented atomic.Pointer[x509.Certificate] // handshakes with several addresses can overlap
-	transport := network.Network{}.NewTransport(network.Command, &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(state tls.ConnectionState) error {
+	transport := on.NewTransport(network.Command, &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(state tls.ConnectionState) error {
 		presented.Store(state.PeerCertificates[0])
 		return nil
 	}})
