@@ -194,3 +194,29 @@ func TestPullBypassesStalledSender(t *testing.T) {
 		})
 	}
 }
+
+// The first pull of a layer that crosses quickly finds the stall with one keep-alive, and the next does not wait at all.
+func TestCheapPullAwaitsNoStall(t *testing.T) {
+	t.Parallel()
+	u := newUpgrade(t, shortText)
+	simnet.Run(t, func(t *testing.T) {
+		c := newDeltaCluster(t, u, option{config: func(cfg *mesh.BlobsConfig) {
+			cfg.Patience.Delta = time.Minute
+			if cfg.Zone == "hub" {
+				cfg.Scratch = delayScratch(cfg.Scratch, time.Hour)
+			}
+		}}, "hub", "-ship", "-boat")
+		c.nodes[0].hold(t, u.v1)
+		c.nodes[0].hold(t, u.v2)
+		for i, limit := range []time.Duration{1500 * time.Millisecond, 500 * time.Millisecond} {
+			receiver := c.nodes[i+1]
+			receiver.hold(t, u.v1)
+			began := time.Now()
+			receiver.mustRead(t, u.v2)
+			waited := time.Since(began) - time.Duration(len(u.v2))*time.Second/thinRate
+			if got := receiver.deltaResults(); got != "busy 1" || waited > limit {
+				t.Errorf("pull %d: results after a wait of %v: %s", i+1, waited, got)
+			}
+		}
+	})
+}

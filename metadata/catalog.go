@@ -111,9 +111,11 @@ type Config struct {
 	Epoch Epoch
 
 	// SeedFile, if set, is a file outside Dir from which a lone node continues if it loses its log and its state. It is
-	// kept only if IsSeedSetting is set too, which selects the settings that hold without the repositories.
+	// kept only if IsSeedSetting is set too, which selects the settings for it. It has the repositories only
+	// while HasSeedImages, which is then required, returns true.
 	SeedFile      string
-	IsSeedSetting func(key string) bool
+	IsSeedSetting func(key string, hasImages bool) bool
+	HasSeedImages func(*Catalog) (bool, error)
 
 	// Listener accepts Raft connections from authenticated members. Open takes ownership of it, even
 	// if Open fails. Dial opens such a connection to the member with the given UUID, at its current

@@ -80,6 +80,16 @@ func TestNextRankStandsInForFullOwners(t *testing.T) {
 		c.awaitUp()
 		images := c.pushMany(14, unevenLayerSize, 0)
 		c.awaitHealed(images, 2, 0, 1, 2, 3, 4)
+		c.await("no copy to count as missing", func() error {
+			for repo, img := range images {
+				for _, p := range c.where(0, repo, img.digest.String()).Parts {
+					if len(p.Lacking) > 0 {
+						return fmt.Errorf("%s: %+v", repo, p)
+					}
+				}
+			}
+			return nil
+		})
 		c.nodes[3].crash()
 		c.noted(0, "members down", true)
 		c.awaitHealedAfterRemoval(3, images)

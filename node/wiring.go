@@ -158,6 +158,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		IsDiskReadOnly: n.dataDir.HasBeenReadOnly,
 		SeedFile:       n.dataDir.Path(datadir.SeedFile),
 		IsSeedSetting:  n.cfg.seedSettingFilter(),
+		HasSeedImages:  isPausedSite,
 		Replaceable:    loadReplaceable,
 		IsLinkBroken:   func(from, to string) bool { return n.links.View().IsBroken(from, to) },
 		SlowMembers:    n.listSlowMembers,

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -37,18 +38,22 @@ func (n *Node) repairFeature() feature {
 }
 
 // seedSettingFilter returns metadata.Config.IsSeedSetting. Only a site can get its images again. Its seed omits the
-// settings that describe stored images, and those that change with mere use.
-func (c Config) seedSettingFilter() func(key string) bool {
+// settings that change with mere use, and those that describe images which it lacks.
+func (c Config) seedSettingFilter() func(key string, hasImages bool) bool {
 	if c.EdgeOf == "" {
 		return nil
 	}
-	omitted := []string{
-		"~", "edge-ledger/", "followed/", "synced/", "retention-progress/",
-		"edge-usage/", "account-use/", "running/", "running-days/",
+	ofUse := []string{"synced/", "retention-progress/", "edge-usage/", "account-use/", "running/", "running-days/"}
+	ofImages := []string{"~", "edge-ledger/", "followed/"}
+	return func(key string, hasImages bool) bool {
+		isPrefix := func(prefix string) bool { return strings.HasPrefix(key, prefix) }
+		return !slices.ContainsFunc(ofUse, isPrefix) && (hasImages || !slices.ContainsFunc(ofImages, isPrefix))
 	}
-	return func(key string) bool {
-		return !slices.ContainsFunc(omitted, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
-	}
+}
+
+// isPausedSite is metadata.Config.HasSeedImages. The list of a paused site does not name the release that it serves.
+func isPausedSite(catalog *metadata.Catalog) (bool, error) {
+	return edge.NewLedgerStore(api.Settings(catalog)).IsPaused()
 }
 
 // finishReseed lets a site that has lost its tags collect blobs again: once its list is complete, or does not fit
@@ -58,7 +63,8 @@ func finishReseed(ctx context.Context, catalog *metadata.Catalog, site *edge.Sit
 		return nil
 	}
 	status, err := site.EdgeStatus(ctx)
-	if errors.Is(err, oci.ErrNotFound) || status.State == admin.EdgeComplete || status.Report.Reason == sitelist.ReasonDiskFull {
+	hasImages := status.State == admin.EdgeComplete || status.State == admin.EdgeStaged
+	if errors.Is(err, oci.ErrNotFound) || hasImages || status.Report.Reason == sitelist.ReasonDiskFull {
 		return catalog.FinishReseed()
 	}
 	return nil

@@ -41,7 +41,7 @@ type ImagePart struct {
 	State    string        `json:"state"`              // PartPlaced, PartInLog, PartAbsent or PartUnknown
 	// Holders maps each zone to the names of its nodes that hold the part. It is set for PartPlaced.
 	Holders map[string][]string `json:"holders,omitempty"`
-	// Lacking names the owners of the part that reported not holding it.
+	// Lacking names the nodes that should hold the part, and reported not holding it.
 	Lacking []string `json:"lacking,omitempty"`
 	// AttachedTo is set for the parts of a signature or another attachment. It is the manifest that
 	// the attachment refers to, or that its tag is named after.

@@ -1,41 +1,66 @@
 package state
 
-import "crypto/sha256"
+import (
+	"bytes"
+	"crypto/sha256"
+	"io"
+	"slices"
+)
 
-// Seed returns a snapshot stream without repositories: the mesh, its members, and the settings that keepsSetting
-// selects. version changes with these records, but not with the applied position.
-func (s *State) Seed(keepsSetting func(key string) bool) (stream []byte, version string, err error) {
+// Seed writes a snapshot stream to out: the mesh, its members, and the settings that keepsSetting selects. With
+// hasImages it has all other records too. version changes with the mesh, its members, these settings, tags and
+// manifests, but not with mere use.
+func (s *State) Seed(out io.Writer, hasImages bool, keepsSetting func(key string) bool) (version string, err error) {
 	db, err := s.acquireDB()
 	if err != nil {
-		return nil, "", err
+		return "", err
 	}
 	defer s.mu.RUnlock()
 	view := db.NewSnapshot()
 	defer view.Close()
 	h, err := streamHeaderOf(view)
 	if err != nil {
-		return nil, "", err
+		return "", err
 	}
 	var w streamWriter
 	w.writeHeader(h)
 	sum := sha256.New()
-	for _, kind := range []byte{keyProgress, keyCluster, keyMember, keySetting, keyComplete, keyHistoryStart, keyPullsStart} {
-		err := scanPrefix(view, []byte{kind}, func(rest, value []byte) (bool, error) {
-			if kind == keySetting && !keepsSetting(string(rest)) {
+	prefixes := [][]byte{{keyProgress}, {keyCluster}, {keyMember}, {keySetting}, {keyComplete}, {keyHistoryStart}, {keyPullsStart}}
+	if hasImages {
+		prefixes = [][]byte{nil}
+	}
+	for _, prefix := range prefixes {
+		err := scanPrefix(view, prefix, func(rest, value []byte) (_ bool, err error) {
+			key := slices.Concat(prefix, rest)
+			if key[0] == keySetting && !keepsSetting(string(key[1:])) {
 				return true, nil
 			}
-			key := append([]byte{kind}, rest...)
 			w.writeRecord(key, value)
-			if kind != keyProgress {
+			if changesSeedVersion(key) {
 				sum.Write(key)
 				sum.Write(value)
 			}
-			return true, nil
+			if w.isBufferFull() {
+				_, err = w.out.WriteTo(out)
+			}
+			return true, err
 		})
 		if err != nil {
-			return nil, "", err
+			return "", err
 		}
 	}
 	w.writeTrailer()
-	return w.out.Bytes(), string(sum.Sum(nil)), nil
+	_, err = w.out.WriteTo(out)
+	return string(sum.Sum(nil)), err
+}
+
+func changesSeedVersion(key []byte) bool {
+	switch key[0] {
+	case keyCluster, keyMember, keySetting, keyComplete, keyHistoryStart, keyPullsStart:
+		return true
+	case keyRepo:
+		_, rest, _ := bytes.Cut(key, []byte{0})
+		return len(rest) > 0 && (rest[0] == kindTag || rest[0] == kindManifest)
+	}
+	return false
 }

@@ -18,6 +18,8 @@ const (
 	// rebuildStallTimeout is how long both nodes may compute without any progress when there is no
 	// link speed to compare with.
 	rebuildStallTimeout = time.Minute
+	// shortTransferTime is the time on the link up to which a whole blob is worth less than a wait of writeStallTimeout.
+	shortTransferTime = 30 * time.Second
 )
 
 // timedInboxReader reads the delta's records, and counts the time blocked there as waiting instead of
@@ -83,7 +85,7 @@ func (r *rebuildReader) isPatient() bool {
 // checks the time budget. Time in which this node was computing too is not counted twice. Time within
 // waitAllowance is not counted at all.
 func (r *rebuildReader) onKeepAlive(status senderStatus) error {
-	if status&senderStalled != 0 && !r.rx.download.HasTimeToSpare() { // sending the blob itself needs no write
+	if r.shouldBypassDisk(status) {
 		return noDeltaError{ResultBusy, errors.New("the sender's disk stalls writes")}
 	}
 	waited := min(deltaKeepAliveInterval, r.waitTime)
@@ -99,6 +101,16 @@ func (r *rebuildReader) onKeepAlive(status senderStatus) error {
 	}
 	r.recordProgress()
 	return r.checkBudget()
+}
+
+// shouldBypassDisk reports whether to ask for the blob itself, which the sender needs no write for. Where that is
+// expensive, the stall must have lasted too long for a disk that is only busy.
+func (r *rebuildReader) shouldBypassDisk(status senderStatus) bool {
+	if status&senderDelayed == 0 || r.rx.download.HasTimeToSpare() {
+		return false
+	}
+	isCheap := !r.isPatient() && float64(r.size-max(r.verified, r.off)) <= float64(r.linkRate())*shortTransferTime.Seconds()
+	return isCheap || status&senderStalled != 0
 }
 
 // waitAllowance returns how long the rebuild may wait for a sender with the given status before that counts

@@ -316,12 +316,17 @@ func (s *Service) sendDelta(
 	if err == nil && q.format != deltaFormat1 && q.minSavings(start) > size/maxExcessDivisor {
 		sent, err = s.cache.sendAffordablePrefix(r.Context(), keepAlives, q, m, size, start)
 	}
+	keepAliveDelay := deltaKeepAliveInterval
+	if s.writes.readStatus() != 0 { // the receiver need not wait to learn of a stall that is known
+		keepAliveDelay = 0
+	}
 	for err == nil {
 		var n int
-		n, err = m.spool.readAt(r.Context(), buf[:], start+sent, deltaKeepAliveInterval)
+		n, err = m.spool.readAt(r.Context(), buf[:], start+sent, keepAliveDelay)
 		switch {
 		case errors.Is(err, errNoDataYet): // the spool ends at a record boundary, so a keep-alive can be inserted
 			err = keepAlives.send(!m.hasLeftQueue.Load())
+			keepAliveDelay = deltaKeepAliveInterval
 		case err == nil:
 			n, err = out.Write(buf[:n])
 			sent += int64(n)

@@ -160,7 +160,7 @@ func TestSlowSourceIsNoStalledDisk(t *testing.T) {
 		defer w.Close()
 		go func() { _, _ = writes.track(memoryScratch)(t.Context(), r, 1) }()
 		<-time.After(2 * writeStallTimeout)
-		if writes.isStalled() {
+		if writes.readStatus() != 0 {
 			t.Error("the wait for the content counts as the disk's")
 		}
 	})

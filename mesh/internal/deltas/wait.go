@@ -18,6 +18,7 @@ const (
 	senderAdvanced senderStatus = 1 << iota // the sender has made progress since its last keep-alive
 	senderQueued                            // that progress is on work that comes before this delta
 	senderStalled                           // the sender's disk has held up a write for writeStallTimeout
+	senderDelayed                           // the sender's disk has held up a write for writeDelayTimeout
 )
 
 // errDeltaDeferred means that the sender asks the receiver to repeat its request for a delta.
@@ -62,6 +63,9 @@ func meterProgress(ctx context.Context, r io.Reader) io.Reader {
 // writeStallTimeout is how long the disk may take no bytes of a scratch file before the write counts as stalled.
 const writeStallTimeout = 5 * time.Second
 
+// writeDelayTimeout is short enough for the first keep-alive to report a stall. A disk that is only busy may exceed it.
+const writeDelayTimeout = deltaKeepAliveInterval / 2
+
 // scratchWrites tracks the running writes of scratch files. The zero value is ready to use.
 type scratchWrites struct {
 	running sync.Map // the keys are of type *scratchSource
@@ -84,13 +88,18 @@ func (s *scratchSource) markIdle() {
 	s.idleSince.Store(&now)
 }
 
-func (w *scratchWrites) isStalled() bool {
+// readStatus returns the flags for the write that the disk has held up longest.
+func (w *scratchWrites) readStatus() (status senderStatus) {
 	for source := range w.running.Range {
-		if since := source.(*scratchSource).idleSince.Load(); since != nil && time.Since(*since) >= writeStallTimeout {
-			return true
+		switch since := source.(*scratchSource).idleSince.Load(); {
+		case since == nil:
+		case time.Since(*since) >= writeStallTimeout:
+			return senderDelayed | senderStalled
+		case time.Since(*since) >= writeDelayTimeout:
+			status = senderDelayed
 		}
 	}
-	return false
+	return status
 }
 
 // track returns a NewScratch whose writes w tracks and which count as progress, or nil if write is nil.
@@ -151,9 +160,7 @@ func (w *keepAliveWriter) send(isQueued bool) error {
 	if isQueued {
 		status |= senderQueued
 	}
-	if w.writes.isStalled() {
-		status |= senderStalled
-	}
+	status |= w.writes.readStatus()
 	w.lastProgress = progress
 	w.hasAdvanced = false
 	return w.records.writeRecord(recKeepAlive, []byte{byte(status)})

@@ -156,8 +156,7 @@ func (f *Findings) describe() Report {
 	case f.Action == Refetch:
 		r.Repair = "replaced the metadata by the leader's"
 	case f.Action == Reseed:
-		r.Repair = "kept its identity, settings and blobs, and lost its tags: its centre supplies those of its list again, " +
-			"at the newest release even during a pause"
+		r.Repair = "kept its identity, settings and blobs, and lost its tags unless it was paused: its centre supplies its list again"
 	case f.Action == RebuildLog && !f.isSalvageWhole:
 		r.Repair = "rebuilt the log from the database, and lost the changes of the last seconds before it stopped"
 		r.HasLostChanges = true

@@ -61,6 +61,12 @@ func (s *LedgerStore) HasRepository(repo string) bool {
 	return view != nil && (view.repos[repo] || slices.ContainsFunc(view.Dropped, func(d droppedImage) bool { return d.Repo == repo }))
 }
 
+// IsPaused reports whether the last list of the site's centre pauses it.
+func (s *LedgerStore) IsPaused() (bool, error) {
+	view, err := s.load()
+	return err == nil && view.Scopes[""] != nil && view.Scopes[""].List.Settings.IsPaused(), err
+}
+
 // Revision returns the log entry that last changed the ledger, or 0 if none is known.
 func (s *LedgerStore) Revision() uint64 {
 	if view := s.loadOrLast(); view != nil {

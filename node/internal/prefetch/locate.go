@@ -12,7 +12,9 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh"
+	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -80,6 +82,9 @@ func (l *Locator) WhereFor(ctx context.Context, repo string, ref oci.Reference, 
 		Parts: list.parts, More: list.isTruncated,
 	}
 	l.fillHolders(&location, held)
+	if !l.cfg.isMirrored(repo) { // there, one copy is enough
+		l.fillLacking(ctx, location.Parts, held)
+	}
 	return location, nil
 }
 
@@ -287,8 +292,6 @@ func (l *Locator) fillHolders(location *admin.Whereabouts, held mesh.Whereabouts
 			zones[name.Zone].Unsure = true
 		}
 	}
-	ring := l.cfg.Members.Ring()
-	isMirrored := l.cfg.isMirrored(location.Repository) // one copy is enough, so no owner lacks one
 	for i := range location.Parts {
 		p := &location.Parts[i]
 		if p.IsMissingBlob() {
@@ -306,12 +309,6 @@ func (l *Locator) fillHolders(location *admin.Whereabouts, held mesh.Whereabouts
 				p.Holders[name.Zone] = append(p.Holders[name.Zone], name.Name)
 			}
 		}
-		for _, owner := range ring.Owners(p.Digest) {
-			if name, isMember := names[owner.ID]; isMember && !isMirrored && !slices.Contains(holders, owner.ID) && !slices.Contains(held.Silent, owner.ID) {
-				p.Lacking = append(p.Lacking, name.Name)
-			}
-		}
-		slices.Sort(p.Lacking)
 		for zone, z := range zones {
 			z.Of++
 			slices.Sort(p.Holders[zone])
@@ -328,4 +325,43 @@ func (l *Locator) fillHolders(location *admin.Whereabouts, held mesh.Whereabouts
 	}
 	slices.SortFunc(location.Zones, func(a, b admin.ZoneParts) int { return cmp.Compare(a.Zone, b.Zone) })
 	slices.SortFunc(location.Silent, func(a, b admin.NodeName) int { return cmp.Compare(a.Name, b.Name) })
+}
+
+// fillLacking names the homes of each part that lack it. A full owner is named only if no other node can stand in.
+func (l *Locator) fillLacking(ctx context.Context, parts []admin.ImagePart, held mesh.Whereabouts) {
+	members := l.cfg.Members.Ring()
+	isSilent := func(n ring.Node) bool { return slices.Contains(held.Silent, n.ID) }
+	listLacking := func(d digest.Digest, homes []ring.Node) []ring.Node {
+		return slices.DeleteFunc(homes, func(n ring.Node) bool { return isSilent(n) || slices.Contains(held.Holders[d], n.ID) })
+	}
+	var short []*admin.ImagePart
+	var digests []digest.Digest
+	for i, p := range parts {
+		if p.State == admin.PartPlaced && len(listLacking(p.Digest, members.Place(p.Digest, nil).Homes)) > 0 {
+			short = append(short, &parts[i])
+			digests = append(digests, p.Digest)
+		}
+	}
+	if len(short) == 0 {
+		return
+	}
+	isSkipped := func(n ring.Node) bool { return n.Weight == 0 || isSilent(n) }
+	answers, _ := peer.Gather(ctx, members.Nodes(), isSkipped, 0, func(ctx context.Context, n ring.Node) ([]ring.CopyState, error) {
+		return l.cfg.Blobs.CopyStates(ctx, n.ID, digests)
+	})
+	names := l.cfg.memberNames()
+	for i, p := range short {
+		states := map[string]ring.CopyState{}
+		for _, a := range answers {
+			states[a.Member.ID] = a.Value[i]
+		}
+		placement := members.Place(p.Digest, func(n ring.Node) ring.CopyState { return states[n.ID] })
+		irreplaceable := slices.DeleteFunc(placement.Refusing, func(n ring.Node) bool { return !placement.NeedsCopyOn(n) })
+		for _, n := range listLacking(p.Digest, slices.Concat(placement.Homes, irreplaceable)) {
+			if name, isMember := names[n.ID]; isMember {
+				p.Lacking = append(p.Lacking, name.Name)
+			}
+		}
+		slices.Sort(p.Lacking)
+	}
 }

@@ -46,6 +46,7 @@ type Blobs interface {
 	Wake()
 	Nudge(ctx context.Context, node string)
 	Where(ctx context.Context, ds []digest.Digest) (mesh.Whereabouts, error)
+	CopyStates(ctx context.Context, node string, ds []digest.Digest) ([]ring.CopyState, error)
 	TransfersTo(ctx context.Context, ids []string) []mesh.Transfer
 	HealthOf(ctx context.Context, node string) (mesh.Health, error)
 }
