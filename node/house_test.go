@@ -44,6 +44,7 @@ var (
 		"api/internal/audit":     {"api/admin", "api/settings", "metadata"},
 
 		"api/idp":         {},
+		"api/scanresult":  {"api/oci"},
 		"api/idp/idptest": {"deploy/test/simnet"},
 
 		"cmd/flotilla": {

@@ -1,0 +1,174 @@
+package scanresult
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+)
+
+const (
+	// Tag names the current result in its repository.
+	Tag = "latest"
+	// MediaType is the artifact type of a result's manifest, and the media type of its only layer.
+	MediaType = "application/vnd.flotilla.scan-result.v1+gzip"
+	// MaxSize is the limit for an encoded result, in bytes.
+	MaxSize = 32 << 20
+)
+
+const (
+	maxPlainSize    = 96 << 20 // bytes after decompression
+	maxLineSize     = 1 << 20
+	maxFindings     = 500_000
+	maxImages       = 50_000
+	maxIndexes      = 8_000_000 // in all images together
+	maxNames        = 1_000_000 // aliases and repositories together
+	maxAliases      = 1000      // of one finding; an advisory for a kernel can name hundreds of CVEs
+	maxRepositories = 1000      // of one image
+	maxTextSize     = 256       // bytes
+	maxTitleSize    = 120
+	maxErrorSize    = 512
+)
+
+// Result is what is known about all scanned images.
+type Result struct {
+	UpdatedAt time.Time // when a run last saved the result
+	Findings  []Finding
+	Images    map[digest.Digest]Image // by the digest of a platform's manifest, never of an index
+}
+
+// Finding is one vulnerability in one version of a package.
+type Finding struct {
+	ID        string
+	Aliases   []string // other IDs of the vulnerability, such as the CVE of a GHSA
+	Severity  string   // critical, high, medium, low or unknown
+	Package   string
+	Installed string
+	Fixed     string // empty if no version has a fix
+	Title     string
+}
+
+// Image has the last attempt to scan a manifest, and the last scan that succeeded.
+type Image struct {
+	Repositories []string  `json:"repositories"`
+	Platform     string    `json:"platform,omitempty"`
+	AttemptedAt  time.Time `json:"attemptedAt"`
+	Error        string    `json:"error,omitempty"` // why the last attempt failed
+
+	// The remaining fields describe the last successful scan, and are zero if there was none.
+
+	ScannedAt  time.Time `json:"scannedAt,omitzero"`
+	Scanner    string    `json:"scanner,omitempty"` // name and version, such as "trivy 0.70.0"
+	DatabaseAt time.Time `json:"databaseAt,omitzero"`
+	OS         string    `json:"os,omitempty"`
+	IsEmpty    bool      `json:"empty,omitempty"` // see Empty
+	Findings   []uint32  `json:"-"`               // ascending indexes into Result.Findings
+}
+
+// State says how far an image's findings can be relied on.
+type State string
+
+const (
+	// Scanned means that the scanner compared the image's packages with its database.
+	Scanned State = "scanned"
+	// Empty means that the scanner saw no packages, or an OS that its database may lack. In the second case,
+	// the image can still have findings in the packages of applications.
+	Empty State = "empty"
+	// Failed means that the last attempt failed. Any findings are those of ScannedAt.
+	Failed State = "failed"
+)
+
+// State returns the outcome of the last attempt.
+func (i Image) State() State {
+	switch {
+	case i.Error != "":
+		return Failed
+	case i.IsEmpty:
+		return Empty
+	}
+	return Scanned
+}
+
+func (f Finding) validate() error {
+	if f.ID == "" || !isSeverity(f.Severity) {
+		return errors.New("no ID, or an invalid severity")
+	}
+	if len(f.Aliases) > maxAliases || slices.ContainsFunc(f.Aliases, isInvalidAlias) {
+		return errors.New("invalid aliases")
+	}
+	return errors.Join(checkTexts(maxTextSize, f.ID, f.Package, f.Installed, f.Fixed), checkTexts(maxTitleSize, f.Title))
+}
+
+func (i Image) validate(d digest.Digest, tableSize int) error {
+	if _, err := oci.ParseDigest(string(d)); err != nil {
+		return errors.New("invalid digest")
+	}
+	if len(i.Repositories) > maxRepositories {
+		return fmt.Errorf("more than %d repositories", maxRepositories)
+	}
+	for _, repo := range i.Repositories {
+		if oci.CheckName(repo) != nil {
+			return fmt.Errorf("invalid repository %.80q", repo)
+		}
+	}
+	if i.ScannedAt.IsZero() && (i.Error == "" || len(i.Findings) > 0) {
+		return errors.New("the time of the scan is missing")
+	}
+	for n, index := range i.Findings {
+		if int64(index) >= int64(tableSize) || (n > 0 && index <= i.Findings[n-1]) {
+			return fmt.Errorf("index %d is out of range or out of order", index)
+		}
+	}
+	return errors.Join(checkTexts(maxTextSize, i.Platform, i.Scanner, i.OS), checkTexts(maxErrorSize, i.Error))
+}
+
+func isSeverity(text string) bool {
+	return slices.Contains([]string{"critical", "high", "medium", "low", "unknown"}, text)
+}
+
+func isInvalidAlias(alias string) bool {
+	return alias == "" || strings.Contains(alias, " ") || !isCleanText(alias, maxTextSize)
+}
+
+func checkTexts(limit int, texts ...string) error {
+	for _, text := range texts {
+		if !isCleanText(text, limit) {
+			return fmt.Errorf("the text %.40q has control characters or more than %d bytes", text, limit)
+		}
+	}
+	return nil
+}
+
+func isCleanText(text string, limit int) bool {
+	for _, r := range text {
+		if (r < ' ' || r > '~') && !unicode.IsGraphic(r) {
+			return false
+		}
+	}
+	return len(text) <= limit && utf8.ValidString(text)
+}
+
+// cleanText shortens text to limit bytes, and puts spaces for the characters that a terminal would interpret.
+func cleanText(text string, limit int) string {
+	if isCleanText(text, limit) {
+		return text
+	}
+	text = strings.Map(func(r rune) rune {
+		if unicode.IsGraphic(r) {
+			return r
+		}
+		return ' '
+	}, text)
+	if len(text) <= limit {
+		return text
+	}
+	const ellipsis = "…"
+	return strings.ToValidUTF8(text[:limit-len(ellipsis)], "") + ellipsis
+}
