@@ -96,6 +96,7 @@ type Admin struct {
 	Blocks    Blocks         // optional
 	Secrets   Secrets        // optional
 	Machines  Machines       // optional
+	Findings  Findings       // optional
 
 	MirrorEditor  MirrorEditor  // optional
 	WebhookEditor WebhookEditor // optional

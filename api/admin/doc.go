@@ -30,6 +30,8 @@
 //	blocks.go     blocked images
 //	secrets.go    a change of the mesh's secret, and what is open after a theft
 //	machines.go   the machines of a Kubernetes cluster, and the images that they run
+//	findings.go   what to scan, and the vulnerabilities of images with their places
+//	findings_text.go  the same in words, for commands and pages
 //	edge_status.go  how a site follows its centre
 //	pins.go       images that a zone always holds
 //	site_losses.go  which sites lose which tags by a change

@@ -22,6 +22,7 @@
 //	blocks.go       blocked images
 //	secrets.go      a change of the mesh's secret, and what is open after a theft
 //	machines.go     the machines of Kubernetes clusters
+//	findings.go     what to scan, and the search for vulnerabilities
 //	space.go        space, untagged images and quotas
 //	edge_status.go  how a site follows its centre
 //	pins.go         pins
