@@ -97,7 +97,7 @@ type decoder struct {
 	lines      *bufio.Scanner
 	lineNumber int
 	texts      map[string]string // lets findings share equal strings
-	names      int               // aliases and repositories so far
+	names      int               // aliases, repositories and image indexes so far
 	indexes    int               // indexes so far
 }
 
@@ -191,7 +191,7 @@ func (d *decoder) readImage(result *Result) error {
 		line.Findings = append(line.Findings, index)
 		rest = rest[size:]
 	}
-	d.names += len(line.Repositories)
+	d.names += len(line.Repositories) + len(line.Indexes)
 	d.indexes += len(line.Findings)
 	result.Images[line.Digest] = line.Image
 	return cmp.Or(d.checkTotals(), line.validate(line.Digest, len(result.Findings)))
@@ -211,7 +211,7 @@ func (d *decoder) checkTotals() error {
 		return fmt.Errorf("the images have more than %d findings in all", maxIndexes)
 	}
 	if d.names > maxNames {
-		return fmt.Errorf("more than %d aliases and repositories", maxNames)
+		return fmt.Errorf("more than %d aliases, repositories and image indexes", maxNames)
 	}
 	return nil
 }

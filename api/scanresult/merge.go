@@ -81,6 +81,7 @@ func mergeImages(a, b Image) Image {
 	merged.AttemptedAt = attempt.AttemptedAt
 	merged.Error = attempt.Error
 	merged.Platform = max(a.Platform, b.Platform)
+	merged.Indexes = sortNames(slices.Concat(a.Indexes, b.Indexes), maxRepositories)
 	merged.Repositories = sortNames(slices.Concat(a.Repositories, b.Repositories), maxRepositories)
 	return merged
 }
@@ -139,6 +140,7 @@ func normalizeImage(i Image) Image {
 		*text = cleanText(*text, maxTextSize)
 	}
 	i.Error = cleanText(i.Error, maxErrorSize)
+	i.Indexes = sortNames(i.Indexes, maxRepositories)
 	i.Repositories = sortNames(i.Repositories, maxRepositories)
 	i.AttemptedAt = i.AttemptedAt.UTC()
 	i.ScannedAt = i.ScannedAt.UTC()
@@ -147,7 +149,7 @@ func normalizeImage(i Image) Image {
 }
 
 // sortNames returns a sorted copy of names without duplicates, cut to limit entries.
-func sortNames(names []string, limit int) []string {
+func sortNames[S ~string](names []S, limit int) []S {
 	sorted := slices.Compact(slices.Sorted(slices.Values(names)))
 	return sorted[:min(len(sorted), limit)]
 }

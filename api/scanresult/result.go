@@ -29,9 +29,9 @@ const (
 	maxFindings     = 500_000
 	maxImages       = 50_000
 	maxIndexes      = 8_000_000 // in all images together
-	maxNames        = 1_000_000 // aliases and repositories together
+	maxNames        = 1_000_000 // aliases, repositories and image indexes together
 	maxAliases      = 1000      // of one finding; an advisory for a kernel can name hundreds of CVEs
-	maxRepositories = 1000      // of one image
+	maxRepositories = 1000      // of one image, and likewise its image indexes
 	maxTextSize     = 256       // bytes
 	maxTitleSize    = 120
 	maxErrorSize    = 512
@@ -57,10 +57,11 @@ type Finding struct {
 
 // Image has the last attempt to scan a manifest, and the last scan that succeeded.
 type Image struct {
-	Repositories []string  `json:"repositories"`
-	Platform     string    `json:"platform,omitempty"`
-	AttemptedAt  time.Time `json:"attemptedAt"`
-	Error        string    `json:"error,omitempty"` // why the last attempt failed
+	Repositories []string        `json:"repositories"`
+	Platform     string          `json:"platform,omitempty"`
+	Indexes      []digest.Digest `json:"indexes,omitempty"` // image indexes that list the manifest; they may run after their deletion
+	AttemptedAt  time.Time       `json:"attemptedAt"`
+	Error        string          `json:"error,omitempty"` // why the last attempt failed
 
 	// The remaining fields describe the last successful scan, and are zero if there was none.
 
@@ -107,11 +108,11 @@ func (f Finding) validate() error {
 }
 
 func (i Image) validate(d digest.Digest, tableSize int) error {
-	if _, err := oci.ParseDigest(string(d)); err != nil {
+	if isInvalidDigest(d) || slices.ContainsFunc(i.Indexes, isInvalidDigest) {
 		return errors.New("invalid digest")
 	}
-	if len(i.Repositories) > maxRepositories {
-		return fmt.Errorf("more than %d repositories", maxRepositories)
+	if max(len(i.Repositories), len(i.Indexes)) > maxRepositories {
+		return fmt.Errorf("more than %d repositories or image indexes", maxRepositories)
 	}
 	for _, repo := range i.Repositories {
 		if oci.CheckName(repo) != nil {
@@ -127,6 +128,11 @@ func (i Image) validate(d digest.Digest, tableSize int) error {
 		}
 	}
 	return errors.Join(checkTexts(maxTextSize, i.Platform, i.Scanner, i.OS), checkTexts(maxErrorSize, i.Error))
+}
+
+func isInvalidDigest(d digest.Digest) bool {
+	_, err := oci.ParseDigest(string(d))
+	return err != nil
 }
 
 func isSeverity(text string) bool {
