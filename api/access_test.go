@@ -192,6 +192,8 @@ func TestWhoMayDoWhat(t *testing.T) {
 			{"the registries to mirror", "GET", "/flotilla/v1/registries", ok, ok, ok, ok, ok},
 			{"machines, which this node cannot list", "GET", "/flotilla/v1/machines", 400, 400, 400, 400, login},
 			{"a machine's report", "POST", "/flotilla/v1/machines", 400, denied, denied, denied, login},
+			{"scan targets, which this node cannot list", "GET", "/flotilla/v1/scan-targets", 400, 400, 400, 400, login},
+			{"vulnerabilities, which this node cannot list", "GET", "/flotilla/v1/vulnerabilities", 400, 400, 400, 400, login},
 			{"broken images, which this node cannot list", "GET", "/flotilla/v1/broken", 400, denied, denied, denied, login},
 			{"the status of a site, which this node is not", "GET", "/flotilla/v1/edge/status", 400, denied, denied, denied, login},
 			{"a rollback", "POST", "/flotilla/v1/broken/rollback", 400, denied, denied, denied, login},

@@ -8,6 +8,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 // Findings answers from the result of the last scan. A missing or unreadable result is no error: admin.ScanInfo has the problem.
@@ -45,4 +46,60 @@ func (s *server) newFindingsViewer(r *http.Request) FindingsViewer {
 		MayPull:     func(repo string) bool { return may(repo, auth.Pull) },
 		MaySeeSites: func(repo string) bool { return seesPlaces || (!state.principal.Anonymous() && may(repo, auth.Push)) },
 	}
+}
+
+// isFromScanRobot reports whether r is a pull by the robot for scanning. It grants nothing, so in a public mirrored
+// repository, where passwords are not checked, the name is enough.
+func (s *server) isFromScanRobot(r *http.Request) bool {
+	if s.Admin.Findings == nil {
+		return false
+	}
+	robot := s.Admin.Findings.Scanning().Robot
+	if robot == "" {
+		return false
+	}
+	if principal := requestStateFrom(r).principal; !principal.Anonymous() {
+		return principal.Name() == robot
+	}
+	if name, _, isBasic := r.BasicAuth(); isBasic {
+		return name == robot
+	}
+	principal, err := s.Auth.Identify(r)
+	return err == nil && principal.Name() == robot
+}
+
+// listScanTargets handles GET /flotilla/v1/scan-targets. It tells what is in use, so it is for the robot and for auditors.
+func (s *server) listScanTargets(w http.ResponseWriter, r *http.Request) error {
+	if s.Admin.Findings == nil {
+		return oci.ErrUnsupported
+	}
+	if err := s.Auth.Prove(r.Context(), true); err != nil {
+		return err
+	}
+	viewer := s.newFindingsViewer(r)
+	if robot := s.Admin.Findings.Scanning().Robot; robot != "" && !viewer.SeesPlaces && viewer.Account != auth.ActorName(robot) {
+		return oci.ErrDenied.Because("%s is not the robot that the setting scanning names", viewer.Account)
+	}
+	targets, err := s.Admin.Findings.ListTargets(r.Context(), viewer, r.URL.Query()["repo"])
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, targets)
+}
+
+// searchVulnerabilities handles GET /flotilla/v1/vulnerabilities.
+func (s *server) searchVulnerabilities(w http.ResponseWriter, r *http.Request) error {
+	if s.Admin.Findings == nil {
+		return oci.ErrUnsupported
+	}
+	if err := s.Auth.Prove(r.Context(), false); err != nil {
+		return err
+	}
+	params := r.URL.Query()
+	query := admin.VulnerabilityQuery{Search: params.Get("search"), AllPlaces: isSwitchOn(r, "all-places"), After: params.Get("after")}
+	answer, err := s.Admin.Findings.Search(r.Context(), s.newFindingsViewer(r), query)
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, http.StatusOK, answer)
 }

@@ -31,6 +31,9 @@ func (s *server) getBlob(w http.ResponseWriter, r *http.Request) error {
 	if s.isMirrored(repo) { // a mirrored repository has the blobs that its manifests refer to, even without links
 		link.Size, err = s.mirror.Blob(r.Context(), repo, d)
 		open = func(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+			if s.isFromScanRobot(r) {
+				ctx = oci.WithPassiveRead(ctx, true)
+			}
 			return s.mirror.Open(ctx, repo, d)
 		}
 	} else {

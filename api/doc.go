@@ -57,6 +57,7 @@
 //	admin_blocks.go     blocked images: refusals, routes and the page
 //	admin_secrets.go    a change of the mesh's secret, and what is open after a theft
 //	admin_machines.go   what the machines of Kubernetes clusters run
+//	admin_findings.go   what to scan, and the search for vulnerabilities
 //	admin_tag_batch.go  setting several tags at once
 //	admin_promote.go    copying an image to another repository
 //	admin_promote_plan.go  finds the platforms and attachments that go with it

@@ -28,6 +28,9 @@ func (s *server) getManifest(w http.ResponseWriter, r *http.Request) error {
 
 // isUse reports whether the sender's pulls keep images from expiring.
 func (s *server) isUse(r *http.Request) bool {
+	if s.isFromScanRobot(r) {
+		return false
+	}
 	account := requestStateFrom(r).accountName
 	if s.OnPull == nil || account == "" {
 		return s.OnPull != nil

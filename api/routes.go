@@ -172,6 +172,8 @@ func (s *server) newRouter() http.Handler {
 			"DELETE": s.requireFleetAdmin(http.StatusOK, s.removeSitePin),
 		}},
 		{"status", "/flotilla/v1/registries", methodHandlers{"GET": s.withOptionalLogin(s.listRegistries)}},
+		{"admin", "/flotilla/v1/scan-targets", methodHandlers{"GET": s.requireAccount(s.listScanTargets)}},
+		{"images", "/flotilla/v1/vulnerabilities", methodHandlers{"GET": s.requireAccount(s.searchVulnerabilities)}},
 		{"status", "/flotilla/v1/machines", methodHandlers{
 			"GET": s.requireAccount(s.listMachines), "POST": s.requireMachineAccount(s.recordMachineReport),
 		}},

@@ -149,6 +149,9 @@ func (b *Blobs) Close() {
 // Bytes from another zone are subject to the zone's rate limit (package link). If ctx announces a partial
 // read (oci.WithPartialRead), only those ranges are fetched at once, and the rest in the background.
 func (b *Blobs) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+	if oci.IsPassiveRead(ctx) {
+		return b.OpenUncached(ctx, d)
+	}
 	if read, isPartial := oci.PartialReadOf(ctx, d); isPartial {
 		b.reconciler.NoteRangeRead(d, read.Size)
 	}

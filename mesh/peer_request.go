@@ -189,6 +189,9 @@ func (b *Blobs) sendBlobRequest(ctx context.Context, method string, q blobReques
 	if q.durableOnly {
 		req.Header.Set(durableOnlyHeader, "1")
 	}
+	if oci.IsPassiveRead(req.Context()) {
+		req.Header.Set(passiveReadHeader, "1")
+	}
 	if q.mayBeAhead {
 		req.Header.Set(aheadHeader, "1")
 	}
@@ -314,6 +317,9 @@ func (i *incomingBody) Close() error {
 	i.cancel(nil)
 	return i.ReadCloser.Close()
 }
+
+// passiveReadHeader carries oci.IsPassiveRead.
+const passiveReadHeader = "Flotilla-Passive"
 
 // repositoryHintHeader carries oci.RequestRepository to a node that may download the blob for the
 // requester.

@@ -73,7 +73,8 @@ func (b *Blobs) serveBlob(w http.ResponseWriter, r *http.Request) error {
 		defer b.demands.add(q.digest, new(*want))()
 	}
 	stopKeepAlive := b.startKeepAlive(w, q)
-	f, size, err := b.openForPeer(withRepositoryHint(r), q)
+	ctx := oci.WithPassiveRead(withRepositoryHint(r), r.Header.Get(passiveReadHeader) != "")
+	f, size, err := b.openForPeer(ctx, q)
 	stopKeepAlive()
 	if err != nil {
 		if q.needsStream() && q.off > 0 { // it will ask again, once this copy has passed its own

@@ -29,6 +29,7 @@
 //	wiring_blocks.go          connects package block
 //	wiring_secrets.go         connects package sealed
 //	wiring_running.go         connects package running
+//	wiring_findings.go        connects package findings
 //	wiring_webhooks.go        connects package webhook
 //	background.go             the scheduler of the features' jobs
 //	background_repair.go      jobs that expire metadata, and replicate and scrub blobs

@@ -66,6 +66,7 @@ func (n *Node) listFeatures() []feature {
 		n.diagnosticsFeature(),
 		n.secretsFeature(),
 		n.runningFeature(),
+		n.findingsFeature(),
 	}
 }
 

@@ -31,6 +31,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/diagnostics"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/failover"
+	"github.com/flotilla-registry/flotilla/node/internal/findings"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/port"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
@@ -95,6 +96,7 @@ type Node struct {
 	retention *retention.Service
 	pulls     *pulls.Recorder
 	machines  *running.Service
+	findings  *findings.Service
 
 	// Site lists, from a centre or from bundles.
 	siteLedger *edge.LedgerStore
@@ -298,6 +300,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	n.findings = openFindings(n)
 	n.features = n.listFeatures()
 	n.metrics = newMetrics(n)
 	n.diagnostics = n.openDiagnostics()
@@ -333,6 +336,7 @@ func (n *Node) startComponents(ctx, lifetime context.Context) (err error) {
 	n.running.Go(func() { n.watchAddress(lifetime) })
 	n.running.Go(func() { n.prefetch.Run(lifetime) })
 	n.running.Go(func() { n.machines.Run(lifetime) })
+	n.running.Go(func() { n.findings.Run(lifetime) })
 	n.running.Go(func() { n.census.Run(lifetime) })
 	n.running.Go(func() { n.site.Run(lifetime) })
 	n.running.Go(func() { n.fleet.Run(lifetime) })

@@ -275,6 +275,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 			Blocks:    n.blocks,
 			Secrets:   n.secrets,
 			Machines:  n.machines,
+			Findings:  n.findings,
 			Sections:  n.featureSections(),
 
 			MirrorEditor: n.mirror, WebhookEditor: n.webhooks, WriteDiagnostics: n.diagnostics.WriteArchive,

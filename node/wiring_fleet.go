@@ -46,6 +46,7 @@ func (n *Node) fleetConfig() fleet.Config {
 		SigningKeys:     n.bundles.PublicKeys,
 		Directives:      []fleet.DirectiveSource{n.blocks.FillDirectives, fleet.NewIdentitySource(n.bundles.ListOwnKeys)},
 		LoadBlocks:      n.blocks.LoadSet,
+		ReadWithheld:    readScanRepository,
 		Names:           []string{n.cfg.RegistryName, sitelist.NameOfURL(n.cfg.PublicURL)},
 		NotePull:        n.pulls.Note,
 		Day:             n.catalog.LinkAge(),

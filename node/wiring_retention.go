@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+	"github.com/flotilla-registry/flotilla/node/internal/findings"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/internal/prefetch"
@@ -130,6 +131,9 @@ func (n *Node) loadProtection(from settings.Reader) (p deletion.Protection, err 
 		return p, err
 	}
 	if p, err = fleet.ProtectPinned(p, from); err != nil {
+		return p, err
+	}
+	if p, err = findings.Protect(p, from); err != nil {
 		return p, err
 	}
 	if p, err = running.Protect(p, from); err != nil {

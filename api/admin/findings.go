@@ -1,8 +1,6 @@
 package admin
 
 import (
-	"cmp"
-	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -95,7 +93,7 @@ type PlatformFindings struct {
 type ScanInfo struct {
 	Scanner  string    `json:"scanner,omitempty"`
 	Finished time.Time `json:"finished,omitzero"`
-	Database time.Time `json:"database,omitzero"` // when the scanner's database was built
+	Database time.Time `json:"database,omitzero"` // when the database of the latest scan was built
 	Old      bool      `json:"old,omitempty"`     // one of the two dates is older than Scanning.WarnAfter
 	// Problem says why there is no usable result. No image then counts as scanned.
 	Problem string `json:"problem,omitempty"`
@@ -110,8 +108,8 @@ type ImageFindings struct {
 
 // VulnerabilityQuery has the parameters of GET /flotilla/v1/vulnerabilities.
 type VulnerabilityQuery struct {
-	// Search is a whole ID, alias or package name, in any letter case. Without it, the answer has all images, and only
-	// counts their findings.
+	// Search is an ID, an alias or a part of a package's name, in any letter case. Without it, the answer has all images,
+	// and only counts their findings.
 	Search    string
 	AllPlaces bool   // name every place, and not only the first few of each kind
 	After     string // Vulnerabilities.Next of the previous page
@@ -120,18 +118,10 @@ type VulnerabilityQuery struct {
 // Vulnerabilities is the response of GET /flotilla/v1/vulnerabilities.
 type Vulnerabilities struct {
 	Scan    ScanInfo          `json:"scan"`
-	Images  []VulnerableImage `json:"images"` // in the order of SortImages
+	Images  []VulnerableImage `json:"images"` // those with the most severe findings first
+	Total   int               `json:"total"`  // images on all pages
 	Unknown ScanUnknowns      `json:"unknown"`
 	Next    string            `json:"next,omitempty"` // set if a further page has more images
-}
-
-// SortImages puts the images with the most severe findings first.
-func (v Vulnerabilities) SortImages() {
-	slices.SortFunc(v.Images, func(a, b VulnerableImage) int {
-		x, y := a.Summary.Counts, b.Summary.Counts
-		return cmp.Or(y.Critical-x.Critical, y.High-x.High, y.Medium-x.Medium, y.Low-x.Low, y.Unknown-x.Unknown,
-			cmp.Compare(a.Repository, b.Repository), cmp.Compare(a.Digest, b.Digest))
-	})
 }
 
 // VulnerableImage is one platform of an image. Its summary counts all findings, but it lists only those that match the search.
@@ -163,10 +153,11 @@ type Places struct {
 
 // ScanUnknowns says what an answer may lack, as far as the caller may see it.
 type ScanUnknowns struct {
-	// These count images in use by their ScanState. A query without a search lists them.
+	// These count images by their ScanState. A query without a search lists them.
 	NotScanned int `json:"notScanned"`
 	Failed     int `json:"failed"`
 	Empty      int `json:"empty"`
+	Outdated   int `json:"outdated"` // scanned with an older database than ScanInfo.Database
 
 	Outside   int           `json:"outside"`  // running images that do not come from the mesh
 	Machines  int           `json:"machines"` // that have not reported

@@ -54,6 +54,7 @@ func (u ScanUnknowns) String() string {
 	add(u.NotScanned, "image is", "images are", "not scanned")
 	add(u.Failed, "scan has", "scans have", "failed")
 	add(u.Empty, "image has", "images have", "no packages that the scanner knows")
+	add(u.Outdated, "image was", "images were", "scanned with an older database")
 	add(u.Outside, "running image does", "running images do", "not come from the mesh")
 	add(u.SiteCount, "site has", "sites have", "no full and current report")
 	add(u.Machines, "machine has", "machines have", "not reported")

@@ -2,8 +2,10 @@ package client
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"net/url"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
@@ -26,6 +28,7 @@ func (c *Client) Vulnerabilities(ctx context.Context, q admin.VulnerabilityQuery
 		query.Set("all-places", "true")
 	}
 	images := []admin.VulnerableImage{}
+	var finished time.Time
 	for {
 		get := request{method: http.MethodGet, path: apiPrefix + "/vulnerabilities", query: query, tokenOptional: true}
 		page, err := callJSON[admin.Vulnerabilities](ctx, c, get)
@@ -35,10 +38,13 @@ func (c *Client) Vulnerabilities(ctx context.Context, q admin.VulnerabilityQuery
 		if page.Images == nil || (page.Next != "" && page.Next == query.Get("after")) {
 			return page, c.notFlotillaError()
 		}
+		if len(images) > 0 && !page.Scan.Finished.Equal(finished) { // the order has changed, so images may be missing
+			return page, errors.New("a scan has replaced the result while it was being read: try again")
+		}
+		finished = page.Scan.Finished
 		images = append(images, page.Images...)
 		if page.Next == "" {
 			page.Images = images
-			page.SortImages()
 			return page, nil
 		}
 		query.Set("after", page.Next)

@@ -8,6 +8,7 @@ import (
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
 const (
@@ -125,6 +126,21 @@ func (m *manifest) isImage() bool {
 	return m.hasImageConfig() && m.declaredType() == "" && (len(m.Layers) == 0 || slices.ContainsFunc(m.Layers, func(d descriptor) bool {
 		return strings.Contains(d.MediaType, ".image.layer.") || strings.Contains(d.MediaType, ".image.rootfs.")
 	}))
+}
+
+// FindImages reports whether a manifest is an image that a container runtime can run. For an index, it returns the digests
+// and platforms of the entries that may be, or lead to, such images.
+func FindImages(mediaType string, body []byte) (isImage bool, entries []v1.Descriptor) {
+	m := manifest{mediaType: mediaType}
+	if m.decode(body) != nil || !m.isIndex() {
+		return m.isImage(), nil
+	}
+	for _, entry := range m.Manifests {
+		if !entry.isAttestation() && (entry.MediaType == "" || oci.IsManifestType(entry.MediaType)) {
+			entries = append(entries, v1.Descriptor{Digest: entry.Digest, Platform: entry.Platform})
+		}
+	}
+	return false, entries
 }
 
 // representativeManifest returns the manifest that decides the kind of root: root itself, or the first image

@@ -28,6 +28,20 @@ func WithRequestRepository(ctx context.Context, repo string) context.Context {
 	return context.WithValue(ctx, repositoryKey{}, repo)
 }
 
+type passiveReadKey struct{}
+
+// WithPassiveRead returns a context that says whether reads of blobs must leave the caches as they are: no copy counts as
+// used, and none is added.
+func WithPassiveRead(ctx context.Context, isPassive bool) context.Context {
+	return context.WithValue(ctx, passiveReadKey{}, isPassive)
+}
+
+// IsPassiveRead returns the value of WithPassiveRead, or false.
+func IsPassiveRead(ctx context.Context) bool {
+	isPassive, _ := ctx.Value(passiveReadKey{}).(bool)
+	return isPassive
+}
+
 // RequestRepository returns the repository in ctx, or "" if there is none.
 func RequestRepository(ctx context.Context) string {
 	repo, _ := ctx.Value(repositoryKey{}).(string)

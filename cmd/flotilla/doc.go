@@ -31,6 +31,7 @@
 //	audit.go              audit
 //	blocks.go             block
 //	machines.go           machines
+//	vulnerabilities.go    vulnerabilities
 //	edge_status.go        edge status
 //	where.go              where
 //	where_wait.go         where --zone, --wait and --fetch

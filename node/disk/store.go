@@ -346,7 +346,7 @@ func newHash(a digest.Algorithm) (hash.Hash, error) {
 
 // Open returns a reader for the blob d, and its size. The reader supports sendfile in package net. Open
 // waits for no write.
-func (s *Store) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
+func (s *Store) Open(ctx context.Context, d digest.Digest) (io.ReadSeekCloser, int64, error) {
 	path, err := s.blobPath(d)
 	if err != nil {
 		return nil, 0, fmt.Errorf("open blob: %w", err)
@@ -355,7 +355,9 @@ func (s *Store) Open(_ context.Context, d digest.Digest) (io.ReadSeekCloser, int
 	if err != nil {
 		return nil, 0, fmt.Errorf("open blob: %w", err)
 	}
-	s.touchOnRead(d, info)
+	if !oci.IsPassiveRead(ctx) {
+		s.touchOnRead(d, info)
+	}
 	return s.newBlobReader(d, f), info.Size(), nil
 }
 

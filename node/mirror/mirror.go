@@ -452,6 +452,17 @@ func (m *Mirror) Open(ctx context.Context, repo string, d digest.Digest) (io.Rea
 	}
 	var j *fetchJob
 	req := fetchRequest{Repo: repo, Name: name, Digest: d}
+	if oci.IsPassiveRead(ctx) {
+		if f, size, err := m.blobs.Open(ctx, d); err == nil {
+			req.Size = size
+			if err := m.authorizeBlob(ctx, u, req, true); err != nil {
+				_ = f.Close()
+				return nil, 0, err
+			}
+			return f, size, nil
+		}
+		ctx = oci.WithPassiveRead(ctx, false) // a blob that the mesh lacks is fetched as for any client
+	}
 	wasReadable := false
 	fetched := false
 	if u.IsOnline() && !m.Held(d) {

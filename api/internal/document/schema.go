@@ -34,6 +34,7 @@ func describeDocument(checks EntryChecks) sectionSchema {
 		describeWebhookSection(checks.Webhook),
 		describeSignerSection(checks.Signer),
 		describeRequireSection(checks.Requirement),
+		describeScanningSection(checks.Scanning),
 		describeTeamSection(),
 		describeTrustSection(),
 		describeLoginSection(),
@@ -74,6 +75,7 @@ type EntryChecks struct {
 	SitePin  func(admin.SitePin) error
 	Quota    func(admin.QuotaEntry) error
 	Webhook  func(admin.Webhook) error
+	Scanning func(admin.Scanning) error
 
 	Signer      func(admin.Signer) error
 	Requirement func(admin.Requirement) error

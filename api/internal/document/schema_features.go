@@ -75,6 +75,21 @@ func describeSitePinSection(check func(admin.SitePin) error) sectionSchema {
 	})
 }
 
+func describeScanningSection(checkSetting func(admin.Scanning) error) sectionSchema {
+	check := func(src *settings.Source, setting admin.Scanning) error {
+		if checkSetting == nil {
+			return nil
+		}
+		return src.Locate("scanning", checkSetting(setting))
+	}
+	return newValueSchema("scanning", check, map[string]settings.FieldDoc{
+		"scanning":            {Text: "Where the result of flotilla scan is, and whose result counts. {} turns it off."},
+		"scanning.robot":      {Text: "The account that runs flotilla scan. Its pulls keep no image. Required."},
+		"scanning.repository": {Text: "The repository for the result, which no site gets. The default is scans."},
+		"scanning.warnAfter":  {Text: "The age of the result or its database at which status warns. The default is 3d."},
+	})
+}
+
 func describeQuotaSection(check func(admin.QuotaEntry) error) sectionSchema {
 	return newListSchema("quotas", check, map[string]settings.FieldDoc{
 		"quotas":              {Text: "All limits on the bytes that repositories may hold. Every matching quota applies."},

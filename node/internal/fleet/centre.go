@@ -58,6 +58,8 @@ type Config struct {
 	NotePull func(repo string, d digest.Digest)
 	// LoadBlocks returns the blocks in force, which change only with Settings.
 	LoadBlocks func() (block.Set, error)
+	// ReadWithheld returns a repository that no pin selects, so that its changes cost the sites nothing, or "".
+	ReadWithheld func(from settings.Reader) (string, error)
 
 	EvaluationInterval time.Duration    // least time between two evaluations of the pins; 0 means 1 s
 	SummaryInterval    time.Duration    // time between two entries with summaries; 0 means 30 s
@@ -124,6 +126,9 @@ func (c *Centre) Connect(cfg Config) {
 	cfg.EvaluationInterval = cmp.Or(cfg.EvaluationInterval, time.Second)
 	cfg.SummaryInterval = cmp.Or(cfg.SummaryInterval, 30*time.Second)
 	cfg.Day = cmp.Or(cfg.Day, 24*time.Hour)
+	if cfg.ReadWithheld == nil {
+		cfg.ReadWithheld = func(settings.Reader) (string, error) { return "", nil }
+	}
 	if cfg.NotePull == nil {
 		cfg.NotePull = func(string, digest.Digest) {}
 	}

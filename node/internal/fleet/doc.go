@@ -28,7 +28,8 @@
 //	survey.go     what all nodes have heard
 //	survey_use.go the part of that about images in use
 //	use.go        the images that sites use beside their lists, which count as pulled
-//	use_query.go  which sites serve or run some images, and which are unknown
+//	use_query.go  which sites serve or run each image, and which are unknown
+//	site_set.go   sets of sites, as bits
 //	status.go     the state of each site; counts and warnings
 //	served.go     what a report proves about one tag or image
 //	where.go      which sites serve an image

@@ -34,6 +34,7 @@ type pinResult struct {
 	selector oci.Selector
 	named    map[string][]admin.ImageName // by repository; it replaces selector in a pin by digest or with a list
 	absent   []string                     // see listAbsentImages
+	withheld []string                     // the components of a repository that the pin never selects; see Config.ReadWithheld
 
 	repos  []repoImages    // sorted by name, and none empty
 	tags   int             // in repos, not counting the tags of attachments
@@ -205,13 +206,20 @@ func (c *Centre) evaluatePins(ctx context.Context) (*evaluation, error) {
 		if err != nil || len(e.pins) == 0 {
 			return err
 		}
-		return selectTags(ctx, view, blocked, e.pins)
+		return c.cfg.selectTags(ctx, view, blocked, e.pins)
 	})
 }
 
 // selectTags fills in the results of pins, in one pass over the repositories.
-func selectTags(ctx context.Context, view *metadata.TagView, blocked block.Images, pins []*pinResult) error {
-	err := view.EachRepository(func(repo string) error {
+func (cfg Config) selectTags(ctx context.Context, view *metadata.TagView, blocked block.Images, pins []*pinResult) error {
+	withheld, err := cfg.ReadWithheld(viewSettings{view})
+	if err != nil {
+		return err
+	}
+	for _, p := range pins {
+		p.withheld = oci.Components(withheld)
+	}
+	err = view.EachRepository(func(repo string) error {
 		name := oci.Components(repo)
 		reader := repoReader{view: view, repo: repo, blocked: blocked}
 		for _, p := range pins {

@@ -15,6 +15,9 @@ import (
 
 // selectsRepository reports whether the pin may select images of a repository that was split with oci.Components.
 func (p *pinResult) selectsRepository(name []string) bool {
+	if slices.Equal(name, p.withheld) {
+		return false
+	}
 	if p.named != nil {
 		return p.named[strings.Join(name, "/")] != nil
 	}

@@ -373,7 +373,7 @@ func (c *Centre) ListForPins(ctx context.Context, unstored []admin.SitePin) (sit
 			return err
 		}
 		e.directives = sitelist.Directives{Hash: all.Hash, Blocks: all.Blocks, Lifted: all.Lifted} // the receiver is no site of this centre
-		return selectTags(ctx, view, blocked, pins)
+		return c.cfg.selectTags(ctx, view, blocked, pins)
 	}); err != nil {
 		return sitelist.List{}, err
 	}

@@ -71,7 +71,7 @@ func (c *Centre) evaluateProposedPins(ctx context.Context, current *evaluation, 
 		e.pins = append(slices.DeleteFunc(e.pins, func(earlier *pinResult) bool { return earlier.id == p.id }), p)
 	}
 	return e, c.cfg.viewWithBlocks(func(view *metadata.TagView, blocked block.Images) error {
-		return selectTags(ctx, view, blocked, e.pins)
+		return c.cfg.selectTags(ctx, view, blocked, e.pins)
 	})
 }
 

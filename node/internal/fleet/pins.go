@@ -198,7 +198,7 @@ func (k pinKind) checkEffect(ctx context.Context, plan *settings.Plan, p admin.S
 		return err
 	}
 	if err := k.c.cfg.viewWithBlocks(func(view *metadata.TagView, blocked block.Images) error {
-		return selectTags(ctx, view, blocked, []*pinResult{result})
+		return k.c.cfg.selectTags(ctx, view, blocked, []*pinResult{result})
 	}); err != nil {
 		return err
 	}

@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
+	"unique"
 
 	"github.com/opencontainers/go-digest"
 
@@ -20,112 +22,210 @@ type ImageID struct {
 	Digest digest.Digest
 }
 
-// ImageUses says which sites serve or run some images. All lists are sorted by name.
+// ImageUses says which images sites serve or run.
 type ImageUses struct {
-	// ByImage has the sites whose last report shows an image, an index that lists it, or one of its platforms.
-	ByImage map[ImageID][]admin.SiteUse
-	// Unknown has the sites that may also have any of the other images.
+	Sites []string // sorted
+	// ByImage has each manifest that a site's current list or last report names. The centre may have deleted it.
+	ByImage map[ImageID]*ImageUse
+	// Unknown has the sites that may also have any other image, sorted by name.
 	Unknown []admin.UnknownSite
-
-	survey survey
+	Silent  []string // members that did not answer
 }
 
-// FindUses tells which of the selected sites serve or run the images. However many those are, it asks each member once, and
-// reads each list that sites share once.
-func (c *Centre) FindUses(ctx context.Context, sites admin.SiteSelector, images []ImageID) (uses ImageUses, err error) {
-	request := surveyRequest{Sites: sites, WantsUse: true}
-	if len(images) > 0 && !slices.ContainsFunc(images, func(i ImageID) bool { return i.Repo != images[0].Repo }) {
-		request.Repo = images[0].Repo
-	}
-	if uses.survey, err = c.surveySites(ctx, request); err != nil {
-		return uses, err
-	}
-	search, err := c.newUseSearch(images)
+// ImageUse has the sites whose last report shows one manifest.
+type ImageUse struct {
+	Tagged  []TaggedUse
+	Used    SiteSet // run it, or have lately pulled or run it, beside their lists
+	Running SiteSet // those of Used that run it
+}
+
+// TaggedUse has the sites at which a tag names a manifest, and that hold the same platforms of it.
+type TaggedUse struct {
+	Platforms []string // empty for all
+	Sites     SiteSet
+
+	isShared bool // other images have the same memory in Sites
+}
+
+// FindUses tells which images the sites serve or run. It asks each member once, and reads each list that sites share once.
+func (c *Centre) FindUses(ctx context.Context) (ImageUses, error) {
+	found, err := c.surveySites(ctx, surveyRequest{Sites: admin.SiteSelector{Site: "*"}, WantsUse: true})
 	if err != nil {
-		return uses, err
+		return ImageUses{}, err
 	}
-	for _, v := range uses.survey.sites {
-		search.addSite(v)
+	return collectUses(found, ""), nil
+}
+
+// useCollector turns the images of each site into the sites of each image.
+type useCollector struct {
+	repo    string // the only one of interest; empty for all
+	byImage map[ImageID]*ImageUse
+	lists   map[*content]*listUse
+	// allowed spares a match of patterns for each site and image. Its first key is a site's rights; nil stands for a refusal.
+	allowed map[string]map[unique.Handle[sitelist.UsedImage]]*ImageUse
+}
+
+// listUse has the sites whose last report is about one list.
+type listUse struct {
+	sites      SiteSet
+	incomplete map[sitelist.Name]SiteSet // those that do not serve a tag as it is listed
+}
+
+// collectUses needs a survey with WantsUse. Unless repo is empty, it omits all other repositories.
+func collectUses(found survey, repo string) ImageUses {
+	uses := ImageUses{Sites: make([]string, len(found.sites)), ByImage: map[ImageID]*ImageUse{}, Silent: found.silent}
+	c := useCollector{repo, uses.ByImage, map[*content]*listUse{}, map[string]map[unique.Handle[sitelist.UsedImage]]*ImageUse{}}
+	for i := range found.sites {
+		v := &found.sites[i]
+		uses.Sites[i] = v.site.name
+		c.addReportedTags(i, v)
+		c.addUsedImages(i, v)
 		if why := cmp.Or(v.explainUnknownUse(), v.explainUnknownTags()); why != "" && v.mayHaveImages() {
 			uses.Unknown = append(uses.Unknown, admin.UnknownSite{Name: v.site.name, Why: why})
 		}
 	}
-	uses.ByImage = search.found
-	return uses, nil
-}
-
-// useSearch looks for many images at many sites.
-type useSearch struct {
-	wanted  map[ImageID][]ImageID         // by a manifest that a site may name, the wanted images that it stands for
-	entries map[*content][]sitelist.Image // the entries of each list that are in wanted
-	found   map[ImageID][]admin.SiteUse
-}
-
-func (c *Centre) newUseSearch(images []ImageID) (useSearch, error) {
-	s := useSearch{map[ImageID][]ImageID{}, map[*content][]sitelist.Image{}, map[ImageID][]admin.SiteUse{}}
-	return s, c.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
-		for _, image := range images {
-			m, err := view.Relations(image.Repo, image.Digest)
-			if err != nil && !oci.IsManifestUnknown(err) {
-				return err
+	for list, use := range c.lists {
+		for _, entry := range list.images {
+			if !entry.IsBlocked() {
+				c.addTagged(entry, use.sites.Without(use.incomplete[entry.Name()]))
 			}
-			for _, d := range slices.Concat([]digest.Digest{image.Digest}, m.Parents, m.Children) {
-				related := ImageID{image.Repo, d}
-				s.wanted[related] = append(s.wanted[related], image)
-			}
-		}
-		return nil
-	})
-}
-
-func (s useSearch) addSite(v siteView) {
-	report := v.known.Report
-	tagged := admin.SiteUse{Tagged: true}
-	for _, entry := range s.findEntries(v.site.lists.find(v.known.reportedList()).content) {
-		if _, isIncomplete := v.findIncomplete(entry.Name()); !isIncomplete && (v.known.IsItemized || v.isUpToDate()) {
-			s.addUse(v, ImageID{entry.Repo, entry.Digest}, tagged)
 		}
 	}
+	return uses
+}
+
+// ensureImage returns nil for an image that is of no interest.
+func (c useCollector) ensureImage(id ImageID) *ImageUse {
+	if id.Digest == "" || (c.repo != "" && id.Repo != c.repo) {
+		return nil
+	}
+	use := c.byImage[id]
+	if use == nil {
+		use = &ImageUse{}
+		c.byImage[id] = use
+	}
+	return use
+}
+
+func (c useCollector) ensureList(list *content) *listUse {
+	if c.lists[list] == nil {
+		c.lists[list] = &listUse{incomplete: map[sitelist.Name]SiteSet{}}
+	}
+	return c.lists[list]
+}
+
+func (c useCollector) addReportedTags(site int, v *siteView) {
+	report := &v.known.Report
+	c.ensureList(v.list.content) // its images count although no site may serve them yet
+	if list := v.site.lists.find(v.known.reportedList()).content; list != nil && (v.known.IsItemized || v.isUpToDate()) {
+		use := c.ensureList(list)
+		use.sites.add(site)
+		for _, tag := range report.Incomplete {
+			name := sitelist.Name{Repo: tag.Repo, Tag: tag.Tag}
+			sites := use.incomplete[name]
+			sites.add(site)
+			use.incomplete[name] = sites
+		}
+	}
+	only := SiteSet{[]siteWord{newSiteWord(site)}}
 	for _, tag := range report.Incomplete {
-		s.addUse(v, ImageID{tag.Repo, tag.Served}, tagged)
+		c.addTagged(sitelist.Image{Repo: tag.Repo, Tag: tag.Tag, Digest: tag.Served}, only)
 	}
 	for _, tag := range report.Leaving {
-		s.addUse(v, ImageID{tag.Repo, tag.Digest}, tagged)
+		c.addTagged(sitelist.Image{Repo: tag.Repo, Tag: tag.Tag, Digest: tag.Digest}, only)
 	}
+}
+
+// addTagged records that sites serve entry, unless that is an attachment.
+func (c useCollector) addTagged(entry sitelist.Image, sites SiteSet) {
+	if oci.SubjectOfTag(entry.Tag, entry.Digest) != "" {
+		return
+	}
+	use := c.ensureImage(ImageID{entry.Repo, entry.Digest})
+	if use == nil {
+		return
+	}
+	i := slices.IndexFunc(use.Tagged, func(t TaggedUse) bool { return slices.Equal(t.Platforms, entry.Platforms) })
+	if i < 0 {
+		use.Tagged = append(use.Tagged, TaggedUse{Platforms: entry.Platforms, Sites: sites, isShared: true})
+		return
+	}
+	tagged := &use.Tagged[i]
+	if tagged.isShared {
+		tagged.Sites.words = slices.Clone(tagged.Sites.words)
+		tagged.isShared = false
+	}
+	tagged.Sites.addAll(sites)
+}
+
+func (c useCollector) addUsedImages(site int, v *siteView) {
+	rights := strings.Join(v.site.Allow, " ")
+	if c.allowed[rights] == nil {
+		c.allowed[rights] = map[unique.Handle[sitelist.UsedImage]]*ImageUse{}
+	}
+	allowed := c.allowed[rights]
 	for _, handle := range v.used {
 		image := handle.Value()
-		if id := (ImageID{image.Repo, image.Digest}); s.wanted[id] != nil && v.site.mayPull(image.Repo) {
-			s.addUse(v, id, admin.SiteUse{Used: true, Running: image.Running})
+		use, isKnown := allowed[handle]
+		if !isKnown {
+			if v.site.mayPull(image.Repo) {
+				use = c.ensureImage(ImageID{image.Repo, image.Digest})
+			}
+			allowed[handle] = use
+		}
+		if use == nil {
+			continue
+		}
+		use.Used.add(site)
+		if image.Running {
+			use.Running.add(site)
 		}
 	}
 }
 
-// findEntries returns the wanted entries of list, which may be nil.
-func (s useSearch) findEntries(list *content) []sitelist.Image {
-	if _, isKnown := s.entries[list]; !isKnown && list != nil {
-		s.entries[list] = nil
-		for _, entry := range list.images {
-			if s.wanted[ImageID{entry.Repo, entry.Digest}] != nil && !entry.IsBlocked() {
-				s.entries[list] = append(s.entries[list], entry)
+// listSiteUses returns the sites that have any of the manifests of repo. found is the survey from which u was collected.
+func (u ImageUses) listSiteUses(found survey, repo string, manifests []digest.Digest) (sites []admin.SiteUse) {
+	var tagged, used, running SiteSet
+	for _, d := range manifests {
+		if use := u.ByImage[ImageID{repo, d}]; use != nil {
+			used.addAll(use.Used)
+			running.addAll(use.Running)
+			for _, t := range use.Tagged {
+				tagged.addAll(t.Sites)
 			}
 		}
 	}
-	return s.entries[list]
+	for i := range Unite(tagged, used).All {
+		sites = append(sites, admin.SiteUse{
+			Name: u.Sites[i], Reported: found.sites[i].known.Reported, Tagged: tagged.has(i), Used: used.has(i), Running: running.has(i),
+		})
+	}
+	return sites
 }
 
-// addUse adds the flags of use to the site's entry for each image that named stands for. Calls for one site are consecutive.
-func (s useSearch) addUse(v siteView, named ImageID, use admin.SiteUse) {
-	for _, image := range s.wanted[named] {
-		sites := s.found[image]
-		if len(sites) == 0 || sites[len(sites)-1].Name != v.site.name {
-			sites = append(sites, admin.SiteUse{Name: v.site.name, Reported: v.known.Reported})
-			s.found[image] = sites
-		}
-		last := &sites[len(sites)-1]
-		last.Tagged = last.Tagged || use.Tagged
-		last.Used = last.Used || use.Used
-		last.Running = last.Running || use.Running
+// listRelatedManifests returns d, the indexes that list it, and its platforms. A site may name an image by any of them.
+func listRelatedManifests(catalog Catalog, repo string, d digest.Digest) ([]digest.Digest, error) {
+	var m metadata.Relations
+	err := catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		m, err = view.Relations(repo, d)
+		return err
+	})
+	if err != nil && !oci.IsManifestUnknown(err) {
+		return nil, err
 	}
+	return slices.Concat([]digest.Digest{d}, m.Parents, m.Children), nil
+}
+
+// CountSitesThatMayPull returns the number of enrolled sites whose rights cover repo.
+func (c *Centre) CountSitesThatMayPull(repo string) (n int, _ error) {
+	err := c.directory.read(func(r *records) {
+		for _, s := range r.sites {
+			if s.isEnrolled() && s.mayPull(repo) {
+				n++
+			}
+		}
+	})
+	return n, err
 }
 
 // mayHaveImages reports whether the site has had a link or a bundle.

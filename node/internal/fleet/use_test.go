@@ -125,13 +125,15 @@ func TestFindUses(t *testing.T) {
 		report("crowded", "**", newUse(append(many, use.Images[0])...), 204)
 
 		all := admin.SiteSelector{Site: "*"}
-		uses, err := m.nodes[0].FindUses(t.Context(), all, []ImageID{old, current, deleted})
+		uses, err := m.nodes[0].FindUses(t.Context())
+		m.must(err)
+		surveyed, err := m.nodes[0].surveySites(t.Context(), surveyRequest{Sites: all})
 		m.must(err)
 		for image, want := range map[ImageID]string{
 			old: "[crowded equal silent]", current: "[asked crowded equal idle older silent]", deleted: "[silent]",
 		} {
 			var names []string
-			for _, s := range uses.ByImage[image] {
+			for _, s := range uses.listSiteUses(surveyed, image.Repo, []digest.Digest{image.Digest}) {
 				names = append(names, s.Name)
 				if s.Running != (image == old) || s.Tagged != (image == current) {
 					t.Errorf("%v: %+v", image, s)

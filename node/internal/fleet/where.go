@@ -5,6 +5,8 @@ import (
 	"context"
 	"slices"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -20,11 +22,14 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 		return admin.ImageAtSites{}, lookupErr
 	}
 	image := imageSearch{repo: repo, tag: ref.Tag, digest: cmp.Or(manifest.Digest, ref.Digest), found: map[*content][]sitelist.Image{}}
-	uses, err := c.FindUses(ctx, sites, []ImageID{{repo, image.digest}})
+	found, err := c.surveySites(ctx, surveyRequest{Sites: sites, Repo: repo, WantsUse: true})
 	if err != nil {
 		return admin.ImageAtSites{}, err
 	}
-	found := uses.survey
+	related, err := listRelatedManifests(c.cfg.Catalog, repo, image.digest)
+	if err != nil {
+		return admin.ImageAtSites{}, err
+	}
 	if len(found.sites) == 0 {
 		return admin.ImageAtSites{}, oci.ErrNotFound.Because("no site matches %s", sites)
 	}
@@ -63,7 +68,7 @@ func (c *Centre) LocateImage(ctx context.Context, repo string, ref oci.Reference
 			result.Lacking = append(result.Lacking, admin.LackingSite{Name: v.site.name, State: state, Why: why, LastServed: served})
 		}
 	}
-	uses.addUnlistedUse(&result, image)
+	found.addUnlistedUse(&result, image, related)
 	if lookupErr != nil && result.Lingering+result.InUse == 0 {
 		return admin.ImageAtSites{}, lookupErr
 	}
@@ -85,13 +90,14 @@ func (v siteView) addIfLingering(result *admin.ImageAtSites, image imageSearch) 
 }
 
 // addUnlistedUse adds to result the sites that use the image beside their lists, and those that may.
-func (u ImageUses) addUnlistedUse(result *admin.ImageAtSites, image imageSearch) {
+func (found survey) addUnlistedUse(result *admin.ImageAtSites, image imageSearch, related []digest.Digest) {
+	u := collectUses(found, image.repo)
 	isAccountedFor := map[string]bool{}
-	for _, v := range u.survey.sites {
+	for _, v := range found.sites {
 		isAccountedFor[v.site.name] = len(image.findEntries(v.list.content)) > 0
 	}
 	var inUse []admin.SiteUse
-	for _, use := range u.ByImage[ImageID{image.repo, image.digest}] {
+	for _, use := range u.listSiteUses(found, image.repo, related) {
 		if use.Used {
 			inUse = append(inUse, use)
 			isAccountedFor[use.Name] = true

@@ -52,6 +52,8 @@ const (
 	RunningImages      Code = "running-images"
 	MachinesBypass     Code = "machines-bypass"
 	MachinesUnknown    Code = "machines-unknown"
+	ScanResult         Code = "scan-result"
+	ScanAccess         Code = "scan-access"
 	Quotas             Code = "quotas"
 	VoterPlacement     Code = "voter-placement"
 	ZoneSpelling       Code = "zone-spelling"
@@ -171,6 +173,8 @@ var Kinds = []Kind{
 	{Code: RunningImages, Severity: warning, Scope: wholeMesh, Summary: "some running images are not stored", More: seeMachines},
 	{Code: MachinesBypass, Severity: warning, Scope: wholeMesh, Summary: "some machines bypass the mesh", More: seeMachines},
 	{Code: MachinesUnknown, Severity: info, Scope: wholeMesh, Summary: "it is unknown whether some machines use the mesh", More: seeMachines},
+	{Code: ScanResult, Severity: warning, Scope: wholeMesh, Summary: "the scan result is old or unusable", More: web.More{Command: "flotilla vulnerabilities"}},
+	{Code: ScanAccess, Severity: warning, Scope: wholeMesh, Summary: "others may pull the scan result", More: seeAccess},
 	{Code: Quotas, Severity: warning, Scope: wholeMesh, Summary: "a quota needs attention", More: web.More{Page: "/space", Name: "Space", Command: "flotilla quota list"}},
 	{Code: VoterPlacement, Severity: info, Scope: wholeMesh, Summary: "other voters would survive more failures", More: seeStatus},
 	{Code: ZoneSpelling, Severity: warning, Scope: wholeMesh, Summary: "names of zones differ only in case", More: seeNodes},

@@ -71,6 +71,10 @@ func (k Kind) Remedy() string {
 		return "follow the cause that flotilla machines gives for each image; a new one needs some minutes to arrive"
 	case MachinesBypass, MachinesUnknown:
 		return "follow the causes in flotilla machines, and read the logs of those machines' agents"
+	case ScanResult:
+		return "update the scanner's database, and run flotilla scan as the robot for scanning"
+	case ScanAccess:
+		return "close the result's repository with a rule in flotilla apply, and narrow the rights of sites with flotilla edge set --allow"
 	case PinBlobsMissing:
 		return "see what each pin lacks with flotilla pin status"
 	case Pins:

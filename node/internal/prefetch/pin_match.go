@@ -307,3 +307,20 @@ func (s *Service) requiredImages(ctx context.Context, pins []pin) (required []re
 	}
 	return required, cmp.Or(err, ctx.Err())
 }
+
+// MatchZonePins returns a function that gives the zones' pins for an image of repo, by its tags and its digest.
+func (s *Service) MatchZonePins(repo string) (func(references []string) []admin.Pin, error) {
+	set, err := s.currentPins()
+	if err != nil {
+		return nil, err
+	}
+	candidates := pinsOfRepo(set.all, repo)
+	return func(references []string) (pins []admin.Pin) {
+		for _, i := range candidates {
+			if set.all[i].coversTags(references) {
+				pins = append(pins, set.all[i].Pin)
+			}
+		}
+		return pins
+	}, nil
+}

@@ -10,6 +10,7 @@
 //	assess.go   which images are held, and which machines use the mesh
 //	status.go   the cached assessment, and its warnings
 //	list.go     the digests that a site reports to its centre
+//	runs.go     which machines run each image
 //
 // # What is stored
 //

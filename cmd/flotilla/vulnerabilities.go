@@ -1,0 +1,127 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/inspect"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+)
+
+func vulnerabilitiesCommand() *cobra.Command {
+	var r remote
+	var asJSON bool
+	c := &cobra.Command{
+		Use:   "vulnerabilities [ID]",
+		Short: "Show which images have a vulnerability, and where they are served or run",
+		Long: `Show the images in which flotilla scan has found a vulnerability, and the sites, clusters
+and zones that have them. ID may also be an alias or a part of a package's name, in any
+letter case. Without it, the command lists all images by severity. The last lines say what
+is unknown; --json names every place. It exits with 1 if there is no usable scan result.`,
+		Example: `  flotilla vulnerabilities CVE-2021-44228
+  flotilla vulnerabilities log4j --json`,
+		Args: cli.AtMostOneArgument("ID or package"),
+		RunE: func(c *cobra.Command, args []string) error {
+			query := admin.VulnerabilityQuery{AllPlaces: asJSON}
+			if len(args) > 0 {
+				query.Search = strings.TrimSpace(args[0])
+			}
+			answer, err := r.Client().Vulnerabilities(c.Context(), query)
+			if err != nil {
+				return err
+			}
+			err = cli.PrintResult(c, asJSON, answer, func(out io.Writer, answer admin.Vulnerabilities) error {
+				return printVulnerabilities(out, answer, query.Search, time.Now())
+			})
+			if err == nil && answer.Scan.Problem != "" {
+				return errors.New(inspect.Escape(answer.Scan.Problem, ""))
+			}
+			return err
+		},
+	}
+	r.AddFlags(c)
+	cli.AddJSONFlag(c, &asJSON)
+	return c
+}
+
+func printVulnerabilities(out io.Writer, answer admin.Vulnerabilities, search string, now time.Time) error {
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	switch {
+	case len(answer.Images) > 0 && search == "":
+		printImagesBySeverity(w, answer.Images)
+	case len(answer.Images) > 0:
+		printMatchingFindings(w, answer.Images)
+	case search == "":
+		printEscapedRow(w, "no image is in use or scanned")
+	case answer.Scan.Problem == "":
+		printEscapedRow(w, "no scanned image has a finding for "+search)
+	}
+	unknown := "unknown: " + cmp.Or(answer.Unknown.String(), "nothing")
+	if answer.Scan.Problem == "" {
+		unknown += "; " + answer.Scan.DescribeAge(now)
+	}
+	printEscapedRow(w, unknown)
+	for _, site := range answer.Unknown.Sites {
+		printEscapedRow(w, "  site "+site.Name+": "+site.Why)
+	}
+	return w.Flush()
+}
+
+func printImagesBySeverity(w io.Writer, images []admin.VulnerableImage) {
+	printEscapedRow(w, "IMAGE", "PLATFORM", "OS", "STATE", "CRITICAL", "HIGH", "MEDIUM", "LOW", "UNKNOWN", "WHERE")
+	for _, image := range images {
+		row := []string{nameVulnerableImage(image), image.Platform, image.OS, string(image.Summary.State)}
+		c := image.Summary.Counts
+		for _, n := range []int{c.Critical, c.High, c.Medium, c.Low, c.Unknown} {
+			if n == 0 && image.Summary.State != admin.ScanComplete {
+				row = append(row, "?")
+			} else {
+				row = append(row, strconv.Itoa(n))
+			}
+		}
+		printEscapedRow(w, append(row, image.Places.String())...)
+	}
+}
+
+func printMatchingFindings(w io.Writer, images []admin.VulnerableImage) {
+	printEscapedRow(w, "IMAGE", "PLATFORM", "ID", "SEVERITY", "PACKAGE", "FIXED IN", "WHERE")
+	for _, image := range images {
+		for _, f := range image.Findings {
+			printEscapedRow(w, nameVulnerableImage(image), image.Platform, f.ID, f.Severity, f.Package+" "+f.Version, f.FixedIn, image.Places.String())
+		}
+	}
+}
+
+func nameVulnerableImage(image admin.VulnerableImage) string {
+	var notes []string
+	if image.Blocked {
+		notes = append(notes, "blocked")
+	}
+	if image.Deleted {
+		notes = append(notes, "deleted")
+	}
+	if s := image.Summary; !s.Scanned.IsZero() && (s.State == admin.ScanFailed || image.Deleted) {
+		notes = append(notes, "as of "+s.Scanned.UTC().Format(time.DateOnly))
+	}
+	if len(notes) == 0 {
+		return image.Name()
+	}
+	return image.Name() + " (" + strings.Join(notes, ", ") + ")"
+}
+
+// printEscapedRow keeps a cell from steering the terminal, and from adding a column or a row.
+func printEscapedRow(w io.Writer, cells ...string) {
+	for i := range cells {
+		cells[i] = cmp.Or(inspect.Escape(cells[i], ""), "-")
+	}
+	fmt.Fprintln(w, strings.Join(cells, "\t"))
+}

@@ -1,0 +1,117 @@
+package findings
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/auth"
+)
+
+// statusTimeout is how long a status or a scrape waits for a new result, before it uses the previous one.
+const statusTimeout = time.Second
+
+// peekResult returns nil if scanning is not set up, and while the first result is being loaded.
+func (s *Service) peekResult(ctx context.Context) *result {
+	if s.Scanning().Robot == "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	if r, err := s.awaitResult(ctx); err == nil {
+		return r
+	}
+	last, _ := s.result.Peek()
+	return last.Value
+}
+
+// ResultWarnings returns the line of a status about a result that is missing, unreadable or old.
+func (s *Service) ResultWarnings(ctx context.Context) []string {
+	if s.Scanning().Robot == "" {
+		return nil
+	}
+	r := s.peekResult(ctx)
+	if r == nil {
+		return []string{"the scan result is still being loaded"}
+	}
+	if problem := s.explainUnusable(r); problem != "" {
+		return []string{problem}
+	}
+	return nil
+}
+
+func (s *Service) explainUnusable(r *result) string {
+	switch info := s.describeScan(r); {
+	case info.Old:
+		return fmt.Sprintf("the scan result is old: it was saved on %s, and %s", info.Finished.UTC().Format(time.DateOnly), info.DescribeAge(s.cfg.Now()))
+	case len(r.Images) > 0 && info.Scanner == "":
+		return "the scan of every image has failed; see flotilla vulnerabilities"
+	default:
+		return info.Problem
+	}
+}
+
+// AccessWarnings returns the lines of a status about who can read the result. They name nobody, because every account sees them.
+func (s *Service) AccessWarnings() (lines []string) {
+	const consequence = " may pull the scan result, which names all scanned images and their vulnerabilities"
+	setting := s.Scanning()
+	if setting.Robot == "" || s.cfg.Access.Open() {
+		return nil
+	}
+	isExposed, accountsErr := s.isExposed.Get(s.cfg.Settings.Version, s.mayOthersPull)
+	if isExposed {
+		lines = append(lines, "clients other than the robot and administrators"+consequence)
+	}
+	sites, sitesErr := s.cfg.Fleet.CountSitesThatMayPull(setting.Repository)
+	if sites > 0 {
+		lines = append(lines, admin.Pluralize(sites, "site", "sites")+consequence)
+	}
+	if accountsErr != nil || sitesErr != nil {
+		lines = append(lines, "it is not known who"+consequence)
+	}
+	return lines
+}
+
+// mayOthersPull reports whether anonymous clients or an account beside the robot and administrators may pull the result.
+func (s *Service) mayOthersPull() (bool, error) {
+	setting := s.Scanning()
+	mayPull := func(account admin.Account) bool {
+		decision, _ := s.cfg.Access.Decide(account.Name, setting.Repository) // an expired account has an error, and no rights
+		return account.Name != setting.Robot && !decision.Admin && slices.Contains(decision.Allow, auth.Pull.String())
+	}
+	accounts, err := s.cfg.Access.Accounts()
+	return mayPull(admin.Account{}) || slices.ContainsFunc(accounts, mayPull), err
+}
+
+// Stats are the figures of a result. The maps have all their possible keys.
+type Stats struct {
+	Scan       admin.ScanInfo
+	IsUnusable bool // ResultWarnings has a line
+	ByState    map[admin.ScanState]int
+	BySeverity map[string]int // images by their most severe finding
+}
+
+// ReadStats returns false if scanning is not set up, and while the first result is being loaded.
+func (s *Service) ReadStats(ctx context.Context) (Stats, bool) {
+	r := s.peekResult(ctx)
+	if r == nil {
+		return Stats{}, false
+	}
+	stats := Stats{
+		Scan: r.info, IsUnusable: s.explainUnusable(r) != "", BySeverity: map[string]int{},
+		ByState: map[admin.ScanState]int{admin.ScanComplete: 0, admin.ScanEmpty: 0, admin.ScanFailed: 0},
+	}
+	for _, severity := range severities {
+		stats.BySeverity[severity] = 0
+	}
+	for _, summary := range r.summaries {
+		stats.ByState[summary.State]++
+		c := summary.Counts
+		if rank := slices.IndexFunc([]int{c.Critical, c.High, c.Medium, c.Low, c.Unknown}, func(n int) bool { return n > 0 }); rank >= 0 {
+			stats.BySeverity[severities[rank]]++
+		}
+	}
+	return stats, true
+}

@@ -1,0 +1,73 @@
+package running
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// Machine is a machine that reports to the mesh.
+type Machine = machineID
+
+// Run is a manifest that machines of one platform run.
+type Run struct {
+	Repo     string
+	Digest   digest.Digest
+	Platform string
+}
+
+// Runs says what runs on which machines.
+type Runs struct {
+	// Machines also has, without any machine, what was reported today, yesterday or last.
+	Machines map[Run][]Machine
+	// Outside counts the images for which the mesh has no repository or no digest, and Unreported the machines without a
+	// current report. Both are by account.
+	Outside, Unreported map[string]int
+	Silent              []string // members that did not answer
+}
+
+// ListRuns asks all members for their current reports, unless no machine has reported lately.
+func (s *Service) ListRuns(ctx context.Context) (Runs, error) {
+	runs := Runs{Machines: map[Run][]Machine{}, Outside: map[string]int{}, Unreported: map[string]int{}}
+	u, err := s.currentUnion()
+	if err != nil || !s.isInUse() {
+		return runs, err
+	}
+	resolved := map[image]Run{}
+	resolve := func(i image) Run {
+		if _, isKnown := resolved[i]; !isKnown {
+			resolved[i] = Run{i.Repo, cmp.Or(i.Digest, s.findTagged(i.Repo, i.Tag)), i.Platform}
+		}
+		return resolved[i]
+	}
+	for i, e := range u.entries {
+		if run := resolve(i); run.Digest != "" && (u.mayStillRun(e) || e.LastDay == u.calendar.LastReportDay) {
+			runs.Machines[run] = nil
+		}
+	}
+	view := s.gatherReports(ctx)
+	runs.Silent = view.silent
+	byAccount := map[string][]*report{}
+	outside := map[imageKey]bool{}
+	for _, r := range view.reports {
+		byAccount[r.Account] = append(byAccount[r.Account], r)
+		for _, one := range r.images {
+			if run := resolve(one.image); run.Digest != "" {
+				runs.Machines[run] = append(runs.Machines[run], r.machineID)
+			} else {
+				outside[imageKey{name: one.Name, account: r.Account}] = true
+			}
+		}
+	}
+	for key := range outside {
+		runs.Outside[key.account]++
+	}
+	for account, reports := range byAccount {
+		runs.Unreported[account] = listMachines(reports, s.cfg.Now()).Unreported
+	}
+	if len(view.reports) == 0 { // at least one has reported earlier, and the union does not say whose it is
+		runs.Unreported[""] = 1
+	}
+	return runs, nil
+}
