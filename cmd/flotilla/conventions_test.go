@@ -141,6 +141,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"secret accept token-keys", exitFailed, "no theft was declared", ""},
 		{"secret accept", exitUsage, "name what to accept", ""},
 		{"scale none --nodes 1", exitFailed, "not a node of the StatefulSet", ""},
+		{"scan", exitUsage, "the scanner could read the mesh's secret", ""},
 
 		{"images nope --json", 0, "warning: no image matches", `"images":[]`},
 		{"space nope", exitFailed, "no repository matches", `"repositories":[]`},

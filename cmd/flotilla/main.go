@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/doctor"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/mirrorcmd"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/scan"
 	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/servecmd"
 )
 
@@ -48,7 +49,7 @@ func rootCommand() *cobra.Command {
 		commands []*cobra.Command
 	}{
 		{"Nodes:", []*cobra.Command{servecmd.ServeCommand(version()), devCommand(), statusCommand(), doctor.Command(version()), meshSettingsCommand(), servecmd.ConfigCommand(), drainCommand(), removeNodeCommand(), secretCommand(), chartcmd.ScaleCommand()}},
-		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), inspectCommand(), verifyCommand(), historyCommand(), tagCommand(), rmCommand(), undeleteCommand(), retentionCommand(), whereCommand(), brokenCommand(), blockCommand(), pinCommand(), archivecmd.BundleCommand(), spaceCommand(), quotaCommand(), webhookCommand(), gcCommand()}},
+		{"Images:", []*cobra.Command{imagesCommand(), tagsCommand(), inspectCommand(), verifyCommand(), scan.Command(), historyCommand(), tagCommand(), rmCommand(), undeleteCommand(), retentionCommand(), whereCommand(), brokenCommand(), blockCommand(), pinCommand(), archivecmd.BundleCommand(), spaceCommand(), quotaCommand(), webhookCommand(), gcCommand()}},
 		{"Access:", []*cobra.Command{cli.LoginCommand(), cli.LogoutCommand(), userCommand(), robotCommand(), teamCommand(), accessCommand(), policyCommand(), tokenCommand(), auditCommand(), mirrorcmd.CredentialProviderCommand()}},
 		{"Edge sites:", []*cobra.Command{edgeCommand()}},
 		{"Mirroring:", []*cobra.Command{upstreamCommand(), mirrorcmd.MirrorCommand(), machinesCommand(), syncCommand()}},

@@ -1,0 +1,155 @@
+package scan
+
+import (
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/textfile"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/internal/cli"
+	"github.com/flotilla-registry/flotilla/cmd/flotilla/progress"
+)
+
+type options struct {
+	remote       cli.Remote
+	scanner      string
+	username     string
+	passwordFile string
+	patterns     []string
+	timeout      time.Duration
+	rescan       bool
+	reset        bool
+	asJSON       bool
+}
+
+// Command returns "flotilla scan".
+func Command() *cobra.Command {
+	var o options
+	c := &cobra.Command{
+		Use:   "scan",
+		Short: "Scan the images in use with Trivy or Grype",
+		Long: `Run an installed Trivy or Grype on each platform of the images that are running, pinned, listed for a site,
+or were pushed or pulled in the last 30 days. Images that the scanner's database has seen are skipped.
+flotilla vulnerabilities searches the result.
+
+Log in as the robot that the section "scanning" of the configuration document names, as a user who cannot read
+the mesh's secret. Configure the scanner with its own files and variables, such as TRIVY_SKIP_DB_UPDATE.
+
+Progress is saved every 5 minutes, and on an interrupt. A failed scan keeps the image's earlier findings.
+It causes exit code 1, unless the image is blocked or deleted. Findings do not change the exit code.`,
+		Example: `  flotilla scan --server https://registry.example --username scanner --password-file scan.secret
+  flotilla scan --scanner grype --repo 'archive/**'`,
+		Args: cli.NoArguments,
+		RunE: func(c *cobra.Command, _ []string) error { return o.run(c) },
+	}
+	o.remote.AddFlags(c)
+	f := c.Flags()
+	f.Lookup("secret-file").Usage = "file with the mesh's secret; the command refuses to start a scanner that could read it"
+	f.StringVar(&o.scanner, "scanner", "", "trivy or grype (default: the first of them in PATH)")
+	f.StringVar(&o.username, "username", "", "the robot that scans (default: the saved login)")
+	cli.AddFlagAlias(f, "user", "username")
+	f.StringVar(&o.passwordFile, "password-file", "", "file with that robot's secret")
+	f.StringArrayVar(&o.patterns, "repo", nil, "also scan the unused images of the repositories that match this pattern; can be repeated")
+	cli.AddDurationFlag(f, &o.timeout, "timeout", 15*time.Minute, "time limit for each scan, and for the update of the database")
+	f.BoolVar(&o.rescan, "rescan", false, "skip no image, as after a change of the scanner's settings")
+	f.BoolVar(&o.reset, "reset", false, "discard the stored result, including the findings of blocked and deleted images")
+	cli.AddJSONFlag(c, &o.asJSON)
+	return c
+}
+
+func (o *options) run(c *cobra.Command) error {
+	if err := o.validate(); err != nil {
+		return cli.NewUsageError(err)
+	}
+	o.remote.ProbeTLS(c.Context())
+	config, access, err := o.resolveLogin()
+	if err != nil {
+		return cli.NewUsageError(err)
+	}
+	dir, err := os.MkdirTemp("", "flotilla-scan-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	s, err := newScanner(o.scanner, access, dir, o.timeout)
+	if err != nil {
+		return err
+	}
+	terminal, _ := c.ErrOrStderr().(*os.File)
+	j := &job{
+		client: client.New(config), account: config.Account, scanner: s, patterns: o.patterns, rescan: o.rescan, reset: o.reset,
+		log: c.ErrOrStderr(), bar: progress.On(terminal),
+	}
+	err = j.run(c.Context())
+	j.bar.End()
+	if err != nil {
+		return err
+	}
+	if err := cli.PrintChangeResult(c, o.asJSON, j.summary, j.summary.String()); err != nil {
+		return err
+	}
+	if j.summary.Failed > 0 {
+		return fmt.Errorf("%s failed; earlier findings are kept, and the next run tries again", cli.Pluralize(j.summary.Failed, "scan"))
+	}
+	return nil
+}
+
+func (o *options) validate() error {
+	switch {
+	case o.scanner != "" && o.scanner != "trivy" && o.scanner != "grype":
+		return fmt.Errorf("--scanner must be trivy or grype, not %q", o.scanner)
+	case (o.username == "") != (o.passwordFile == ""):
+		return errors.New("--username and --password-file must be used together")
+	case o.timeout <= 0:
+		return errors.New("--timeout must be positive")
+	}
+	if secret, err := os.Open(o.remote.SecretFile); err == nil {
+		secret.Close()
+		return fmt.Errorf("the scanner could read the mesh's secret in %s; scan as another user, or on another machine", o.remote.SecretFile)
+	}
+	return nil
+}
+
+// resolveLogin takes the robot from the flags, the server's URL or the saved login, in that order.
+func (o *options) resolveLogin() (config client.Config, access registryAccess, err error) {
+	config = o.remote.ClientConfig()
+	config.Token = nil
+	server, err := url.Parse(config.Server)
+	if err != nil || (server.Path != "" && server.Path != "/") {
+		return config, access, errors.New("--server must be a URL without a path, because the scanner pulls from it")
+	}
+	switch {
+	case o.username != "":
+		config.Account = o.username
+		config.Password, err = readPassword(o.passwordFile)
+		if err != nil {
+			return config, access, fmt.Errorf("--password-file: %w", err)
+		}
+	case server.User != nil:
+		config.Account = server.User.Username()
+		config.Password, _ = server.User.Password()
+	case config.Account == "":
+		return config, access, errors.New("a scan needs its robot: add --username and --password-file, or use flotilla login")
+	}
+	server.User = nil
+	config.Server = server.String()
+	access = registryAccess{
+		host: formatHost(server), account: config.Account, password: config.Password,
+		caFile: o.remote.CA, isPlaintext: server.Scheme == "http", isInsecure: o.remote.Insecure,
+	}
+	return config, access, nil
+}
+
+func readPassword(file string) (string, error) {
+	f, err := os.Open(file)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	return textfile.FirstLine(f)
+}

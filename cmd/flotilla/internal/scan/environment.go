@@ -1,0 +1,91 @@
+package scan
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/flotilla-registry/flotilla/api/textfile"
+)
+
+// registryAccess is what a scanner needs to pull from the mesh.
+type registryAccess struct {
+	host        string
+	account     string
+	password    string
+	caFile      string
+	isPlaintext bool
+	isInsecure  bool // the certificate is not verified
+}
+
+// formatHost returns the host for image names. Without a dot or a port, a scanner would look for it at Docker Hub.
+func formatHost(server *url.URL) string {
+	switch {
+	case strings.ContainsAny(server.Host, ".:"):
+		return server.Host
+	case server.Scheme == "http":
+		return server.Host + ":80"
+	}
+	return server.Host + ":443"
+}
+
+// writeEnvironment puts the login and the CA into the private directory dir, and returns the scanner's variables.
+// The CA's file is named in caVariable, and also has the authorities that the user has named there.
+func (a registryAccess) writeEnvironment(dir, caVariable string) ([]string, error) {
+	env := slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "FLOTILLA_") })
+	env = append(env, "DOCKER_CONFIG="+dir, "NO_COLOR=1")
+	if err := a.writeDockerConfig(dir); err != nil || a.caFile == "" {
+		return env, err
+	}
+	authorities, err := textfile.ReadCertificates(a.caFile)
+	if err != nil {
+		return nil, fmt.Errorf("--ca: %w", err)
+	}
+	if others, err := textfile.ReadCertificates(os.Getenv(caVariable)); err == nil {
+		authorities = append(authorities, others...)
+	}
+	file := filepath.Join(dir, "ca.crt")
+	return append(env, caVariable+"="+file), os.WriteFile(file, authorities, 0o600)
+}
+
+type dockerConfig struct {
+	Auths   map[string]dockerLogin `json:"auths"`
+	Helpers map[string]string      `json:"credHelpers"`
+	Store   string                 `json:"credsStore,omitempty"`
+}
+
+type dockerLogin struct {
+	Auth          []byte `json:"auth,omitempty"`
+	Username      string `json:"username,omitempty"`
+	Password      string `json:"password,omitempty"`
+	IdentityToken string `json:"identitytoken,omitempty"`
+}
+
+// writeDockerConfig binds the login to the mesh's host. With TRIVY_PASSWORD, Trivy would also send it to the registry
+// of its database. The user's other logins are kept, because that registry may need one.
+func (a registryAccess) writeDockerConfig(dir string) error {
+	var own dockerConfig
+	home, _ := os.UserHomeDir()
+	file := filepath.Join(cmp.Or(os.Getenv("DOCKER_CONFIG"), filepath.Join(home, ".docker")), "config.json")
+	if text, _ := os.ReadFile(file); len(text) > 0 {
+		if err := json.Unmarshal(text, &own); err != nil {
+			return fmt.Errorf("%s: %w", file, err)
+		}
+	}
+	config := dockerConfig{Auths: map[string]dockerLogin{}, Helpers: map[string]string{}, Store: own.Store}
+	maps.Copy(config.Auths, own.Auths)
+	maps.Copy(config.Helpers, own.Helpers)
+	config.Auths[a.host] = dockerLogin{Auth: []byte(a.account + ":" + a.password)}
+	config.Helpers[a.host] = "" // selects this file in spite of Store
+	text, err := json.Marshal(config)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(dir, "config.json"), text, 0o600)
+}

@@ -1,0 +1,195 @@
+package scan
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+	"github.com/opencontainers/image-spec/specs-go"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/scanresult"
+)
+
+const (
+	historyLimit    = 100 // changes of the tag that are searched for unmerged results
+	maxSaveAttempts = 10
+	maxManifestSize = 64 << 10
+)
+
+// store holds the result of a run, and keeps it in the mesh.
+//
+// The registry API cannot move a tag conditionally, so one run may overwrite another's result. The tag's history
+// shows that, and the run that has set the tag last merges what it has displaced. A result is deleted only
+// after one that includes it was tagged, so the next run also recovers what a killed one has displaced.
+type store struct {
+	client *client.Client
+	repo   string
+	robot  string // results that other accounts have tagged are neither read nor deleted
+
+	result     *scanresult.Result
+	superseded []digest.Digest             // stored results that result includes or discards
+	dropped    map[digest.Digest]time.Time // images to omit, unless they have an attempt after this time
+}
+
+// load merges the stored results, or discards them unread. current, if set, may be older than the history.
+func (s *store) load(ctx context.Context, current digest.Digest, discard bool) error {
+	s.result = scanresult.Merge()
+	stored, err := s.listResults(ctx)
+	if err != nil {
+		return err
+	}
+	if current != "" && !slices.Contains(stored, current) {
+		stored = append(stored, current)
+	}
+	if discard {
+		s.superseded = stored
+		return nil
+	}
+	_, err = s.mergeStored(ctx, stored)
+	return err
+}
+
+// listResults returns the undeleted results that the robot has tagged, the newest first.
+func (s *store) listResults(ctx context.Context) (stored []digest.Digest, _ error) {
+	history, err := s.client.History(ctx, client.HistoryQuery{Repo: s.repo, Tag: scanresult.Tag, Limit: historyLimit})
+	isDeleted := map[digest.Digest]bool{}
+	for _, change := range history.Changes {
+		if change.Digest != "" && change.Account == s.robot && !isDeleted[change.Digest] {
+			stored = append(stored, change.Digest)
+		}
+		isDeleted[change.Before] = change.BeforeIs != ""
+	}
+	return stored, err
+}
+
+// mergeStored adds those of the stored results that are new to this run, and reports whether there were any.
+func (s *store) mergeStored(ctx context.Context, stored []digest.Digest) (hasMerged bool, _ error) {
+	for _, d := range stored {
+		if slices.Contains(s.superseded, d) {
+			continue
+		}
+		other, err := s.fetchResult(ctx, d)
+		if err != nil {
+			if _, err := s.client.Outline(ctx, s.repo, d.String()); isGone(err) { // another run has merged it meanwhile
+				continue
+			}
+			return false, fmt.Errorf("cannot read the earlier result %s@%s: %w; if this persists, flotilla scan --reset discards it", s.repo, d, err)
+		}
+		s.result = scanresult.Merge(s.result, other)
+		s.superseded = append(s.superseded, d)
+		hasMerged = true
+	}
+	return hasMerged, nil
+}
+
+func (s *store) fetchResult(ctx context.Context, d digest.Digest) (*scanresult.Result, error) {
+	body, err := s.client.OpenFile(ctx, s.repo, d, d)
+	if err != nil {
+		return nil, err
+	}
+	defer body.Close()
+	var manifest v1.Manifest
+	if err := json.NewDecoder(io.LimitReader(body, maxManifestSize)).Decode(&manifest); err != nil {
+		return nil, err
+	}
+	if len(manifest.Layers) != 1 || manifest.Layers[0].MediaType != scanresult.MediaType {
+		return nil, errors.New("it is another kind of artifact")
+	}
+	layer, err := s.client.OpenFile(ctx, s.repo, d, manifest.Layers[0].Digest)
+	if err != nil {
+		return nil, err
+	}
+	defer layer.Close()
+	return scanresult.Decode(layer)
+}
+
+// save tags a result that includes those of all other runs, and deletes these.
+func (s *store) save(ctx context.Context) error {
+	var own digest.Digest
+	for range maxSaveAttempts {
+		stored, err := s.listResults(ctx)
+		if err != nil {
+			return err
+		}
+		if own != "" && len(stored) == 0 {
+			return fmt.Errorf("the history of %s lacks the new result; %s needs the right to list that repository", s.repo, s.robot)
+		}
+		if own != "" && stored[0] != own { // the run that has displaced own merges it
+			return s.deleteSuperseded(ctx, own)
+		}
+		hasMerged, err := s.mergeStored(ctx, stored)
+		if err != nil {
+			return err
+		}
+		if own != "" && !hasMerged {
+			return s.deleteSuperseded(ctx, own)
+		}
+		own, err = s.pushResult(ctx)
+		if err != nil {
+			return err
+		}
+		s.superseded = append(s.superseded, own)
+	}
+	return errors.New("other runs keep replacing the result; the next run merges them all")
+}
+
+func (s *store) pushResult(ctx context.Context) (digest.Digest, error) {
+	for d, attemptedAt := range s.dropped {
+		if !s.result.Images[d].AttemptedAt.After(attemptedAt) {
+			delete(s.result.Images, d)
+		}
+	}
+	s.result.UpdatedAt = time.Now()
+	layer, err := scanresult.Encode(s.result)
+	if err != nil {
+		return "", fmt.Errorf("%w; scan fewer images or let the scanner ignore more, and start again with --reset", err)
+	}
+	pusher := s.client.Pusher()
+	for _, blob := range [][]byte{v1.DescriptorEmptyJSON.Data, layer} {
+		if err := pusher.PushBlob(ctx, s.repo, digest.FromBytes(blob), bytes.NewReader(blob)); err != nil {
+			return "", err
+		}
+	}
+	manifest, err := json.Marshal(v1.Manifest{
+		Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: v1.MediaTypeImageManifest,
+		ArtifactType: scanresult.MediaType, Config: v1.DescriptorEmptyJSON,
+		Layers: []v1.Descriptor{{MediaType: scanresult.MediaType, Digest: digest.FromBytes(layer), Size: int64(len(layer))}},
+		// No digest is tagged twice, so deleting a superseded result never removes the tag.
+		Annotations: map[string]string{v1.AnnotationRevision: rand.Text()},
+	})
+	if err != nil {
+		return "", err
+	}
+	d := digest.FromBytes(manifest)
+	return d, pusher.PushManifest(ctx, s.repo, scanresult.Tag, v1.MediaTypeImageManifest, d, manifest)
+}
+
+// deleteSuperseded deletes the results that the tagged result own includes.
+func (s *store) deleteSuperseded(ctx context.Context, own digest.Digest) error {
+	for _, d := range s.superseded {
+		if d == own {
+			continue
+		}
+		if err := s.client.DeleteManifest(ctx, s.repo, d.String()); err != nil && !isGone(err) {
+			return fmt.Errorf("the new result is stored, but the previous one was not deleted: %w", err)
+		}
+	}
+	s.superseded = []digest.Digest{own}
+	return nil
+}
+
+// isGone reports whether a node has answered that a manifest does not exist. A proxy's 404 does not count.
+func isGone(err error) bool {
+	refusal, ok := errors.AsType[*client.Error](err)
+	return ok && (refusal.Code == oci.ErrManifestUnknown.Code || refusal.Code == oci.ErrNameUnknown.Code)
+}
