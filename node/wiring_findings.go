@@ -53,12 +53,6 @@ func openFindings(n *Node) *findings.Service {
 	})
 }
 
-// readScanRepository implements fleet.Config.ReadWithheld.
-func readScanRepository(from settings.Reader) (string, error) {
-	setting, err := findings.ReadSetting(from)
-	return setting.Repository, err
-}
-
 func (n *Node) collectFindingsMetrics(out scrape) {
 	if !n.isLeader() {
 		return

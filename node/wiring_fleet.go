@@ -7,6 +7,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/internal/findings"
 	"github.com/flotilla-registry/flotilla/node/internal/fleet"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 	"github.com/flotilla-registry/flotilla/node/mirror"
@@ -46,7 +47,7 @@ func (n *Node) fleetConfig() fleet.Config {
 		SigningKeys:     n.bundles.PublicKeys,
 		Directives:      []fleet.DirectiveSource{n.blocks.FillDirectives, fleet.NewIdentitySource(n.bundles.ListOwnKeys)},
 		LoadBlocks:      n.blocks.LoadSet,
-		ReadWithheld:    readScanRepository,
+		ReadWithheld:    findings.ReadRepository,
 		Names:           []string{n.cfg.RegistryName, sitelist.NameOfURL(n.cfg.PublicURL)},
 		NotePull:        n.pulls.Note,
 		Day:             n.catalog.LinkAge(),

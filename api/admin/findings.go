@@ -153,7 +153,7 @@ type Places struct {
 
 // ScanUnknowns says what an answer may lack, as far as the caller may see it.
 type ScanUnknowns struct {
-	// These count images by their ScanState. A query without a search lists them.
+	// These count images in use by their ScanState. A query without a search lists them.
 	NotScanned int `json:"notScanned"`
 	Failed     int `json:"failed"`
 	Empty      int `json:"empty"`

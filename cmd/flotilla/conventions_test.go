@@ -173,6 +173,8 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"block add app@sha256:" + strings.Repeat("a", 64) + " --reason bad --dry-run", 0, "would be blocked", `"dryRun":true`},
 		{"block list", 0, "no image is blocked", `"blocks":[]`},
 		{"machines", 0, "no machine reports", `"machines":[]`},
+		{"vulnerabilities CVE-2099-1", exitFailed, "scanning is not set up", ""},
+		{"vulnerabilities a b", exitUsage, "one ID or package", ""},
 		{"block add app@sha256:" + strings.Repeat("a", 64) + " --reason bad --rollback", 0, "is blocked", `"moved":[]`},
 		{"block remove sha256:aaaa --dry-run", 0, "would be removed", `"preview"`},
 		{"block remove app@sha256:aaaa", 0, "was removed", `"everywhere":true`},

@@ -254,6 +254,14 @@ func listSiteRemedies() []remedyRow {
 			site.run("user add bob --admin --password-stdin")
 			site.followAdvice(code, "upstream set '*' --expect-login")
 		}},
+		{"scan-access", "wide rights", func(a *operatedNode, code string) {
+			a.addSite()
+			a.run("robot add ci")
+			a.run("apply -f " + a.saveFile("scanning: {robot: scanner}\nrules: [{who: [ci], repositories: ['**'], allow: [pull]}]"))
+			a.awaitWarnings(code, "to name accounts and sites", func(texts []string) bool { return len(texts) == 2 })
+			closed := a.saveFile("rules: [{who: [ci], repositories: [app], allow: [pull]}]")
+			a.followAdvice(code, "apply + -f "+closed, "edge set --allow + app shop")
+		}},
 		{"sites", "a list that drops most tags", func(a *operatedNode, code string) {
 			a.addSite()
 			a.run("pin remove --site shop --repo app --yes")
@@ -319,6 +327,7 @@ func listUntestedRemedies() map[string][]string {
 			"disk-low", "sealed-values", "apply-failing", "running-images", "machines-bypass", "machines-unknown", "signing",
 		},
 		"the commands are those of SECURITY.md, which the theft drill runs":                         {"secrets-stolen"},
+		"it needs a scanner; see TestOldResultOrDatabaseWarns":                                      {"scan-result"},
 		"it compares the members' speeds, so the machine's load would decide":                       {"member-slow"},
 		"it needs voters in three zones, whose elections depend on the machine's load":              {"voter-placement"},
 		"it begins an hour after a change; see TestLossOfAMigratedRegistryIsAnnouncedAndHeld":       {"retention"},

@@ -57,9 +57,9 @@ func printVulnerabilities(out io.Writer, answer admin.Vulnerabilities, search st
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	switch {
 	case len(answer.Images) > 0 && search == "":
-		printImagesBySeverity(w, answer.Images)
+		printImagesBySeverity(w, answer)
 	case len(answer.Images) > 0:
-		printMatchingFindings(w, answer.Images)
+		printMatchingFindings(w, answer)
 	case search == "":
 		printEscapedRow(w, "no image is in use or scanned")
 	case answer.Scan.Problem == "":
@@ -76,10 +76,10 @@ func printVulnerabilities(out io.Writer, answer admin.Vulnerabilities, search st
 	return w.Flush()
 }
 
-func printImagesBySeverity(w io.Writer, images []admin.VulnerableImage) {
+func printImagesBySeverity(w io.Writer, answer admin.Vulnerabilities) {
 	printEscapedRow(w, "IMAGE", "PLATFORM", "OS", "STATE", "CRITICAL", "HIGH", "MEDIUM", "LOW", "UNKNOWN", "WHERE")
-	for _, image := range images {
-		row := []string{nameVulnerableImage(image), image.Platform, image.OS, string(image.Summary.State)}
+	for _, image := range answer.Images {
+		row := []string{nameVulnerableImage(image, answer.Scan), image.Platform, image.OS, string(image.Summary.State)}
 		c := image.Summary.Counts
 		for _, n := range []int{c.Critical, c.High, c.Medium, c.Low, c.Unknown} {
 			if n == 0 && image.Summary.State != admin.ScanComplete {
@@ -92,16 +92,17 @@ func printImagesBySeverity(w io.Writer, images []admin.VulnerableImage) {
 	}
 }
 
-func printMatchingFindings(w io.Writer, images []admin.VulnerableImage) {
+func printMatchingFindings(w io.Writer, answer admin.Vulnerabilities) {
 	printEscapedRow(w, "IMAGE", "PLATFORM", "ID", "SEVERITY", "PACKAGE", "FIXED IN", "WHERE")
-	for _, image := range images {
+	for _, image := range answer.Images {
+		name := nameVulnerableImage(image, answer.Scan)
 		for _, f := range image.Findings {
-			printEscapedRow(w, nameVulnerableImage(image), image.Platform, f.ID, f.Severity, f.Package+" "+f.Version, f.FixedIn, image.Places.String())
+			printEscapedRow(w, name, image.Platform, f.ID, f.Severity, f.Package+" "+f.Version, f.FixedIn, image.Places.String())
 		}
 	}
 }
 
-func nameVulnerableImage(image admin.VulnerableImage) string {
+func nameVulnerableImage(image admin.VulnerableImage, scan admin.ScanInfo) string {
 	var notes []string
 	if image.Blocked {
 		notes = append(notes, "blocked")
@@ -109,7 +110,7 @@ func nameVulnerableImage(image admin.VulnerableImage) string {
 	if image.Deleted {
 		notes = append(notes, "deleted")
 	}
-	if s := image.Summary; !s.Scanned.IsZero() && (s.State == admin.ScanFailed || image.Deleted) {
+	if s := image.Summary; !s.Scanned.IsZero() && (s.State == admin.ScanFailed || s.Database.Before(scan.Database)) {
 		notes = append(notes, "as of "+s.Scanned.UTC().Format(time.DateOnly))
 	}
 	if len(notes) == 0 {

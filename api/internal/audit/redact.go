@@ -39,7 +39,6 @@ func treatmentOf(field string) treatment {
 		"events", "format", "registry", "contentType", "urlBy", // webhooks
 		"for", "untagged", "ignore", "signedBy", "by", "type", "within", // retention and signatures
 		"repository", "digest", "parts", "reason", "from", "onlyIn", // blocks
-		"warnAfter",                                                                                                         // scanning
 		"site", "labels", "attachments", "window", "timeZone", "tokenName", "meshID", "public", "bundleKeys", "retiredKeys", // sites and bundles
 		"accepted", // the names of stolen secrets that stay in use
 		"survive", "mainZone", "keepUntagged", "ignorePullsBy", "machineAccounts", "passwordLifetime":

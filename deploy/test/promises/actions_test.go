@@ -142,6 +142,8 @@ var actions = map[string]action{
 	"check-held":   {run: (*world).checkHeldForSites},
 	"run-promoted": {run: (*world).runPromotedImage},
 	"await-use":    {run: (*world).awaitUseAtSite},
+	"scan":         {run: (*world).scanImages},
+	"vulnerable":   {run: (*world).findVulnerable},
 
 	"command":       {run: (*world).checkCommand},
 	"restore-repo":  {run: (*world).restoreRepository},

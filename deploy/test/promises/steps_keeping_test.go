@@ -21,6 +21,8 @@ var documents = map[string]string{
 	"immutable":    `{anonymous: {pull: ["**"]}, immutable: [{repositories: ["REPO"], tags: ["TAG"]}]}`,
 	"two-weeks":    `{retention: [{repositories: ["**"], tags: ["TAG"], for: 14d}], settings: {keepUntagged: 14d}}`,
 	"keep-deleted": `{settings: {keepDeleted: 10d}}`,
+	"scanning":     `{scanning: {robot: ci}}`,
+	"expire-all":   `{retention: [{repositories: ["**"], for: 14d, ignore: [lastImage]}]}`,
 	"own-pin":      `{pins: [{zone: default, repo: "REPO", tag: "TAG"}]}`,
 	"two-copies":   `{pins: [{zone: a, repo: "REPO", tag: "TAG", copies: 2}]}`,
 	"zone-list":    `{pins: [{zone: a, list: pods, names: "REPO:TAG-1\nREPO@DIGEST\nREPO:TAG-2"}]}`,

@@ -233,6 +233,7 @@ func (q search) countUnknowns(visible []*inventoryImage) admin.ScanUnknowns {
 	for _, image := range visible {
 		seesSites = seesSites || q.viewer.MaySeeSites(image.repo)
 		switch summary := q.result.findSummary(image.platformImage); {
+		case image.use == unused: // no scan looks at it again
 		case summary.State == admin.ScanMissing:
 			unknown.NotScanned++
 		case summary.State == admin.ScanFailed:

@@ -35,6 +35,12 @@ func ReadSetting(from settings.Reader) (admin.Scanning, error) {
 	return rows[0].Value, nil
 }
 
+// ReadRepository implements fleet.Config.ReadWithheld.
+func ReadRepository(from settings.Reader) (string, error) {
+	setting, err := ReadSetting(from)
+	return setting.Repository, err
+}
+
 // Protect keeps the current result from the mesh's own housekeeping.
 func Protect(p deletion.Protection, from settings.Reader) (deletion.Protection, error) {
 	setting, err := ReadSetting(from)

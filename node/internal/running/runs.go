@@ -27,11 +27,11 @@ type Runs struct {
 	Silent              []string // members that did not answer
 }
 
-// ListRuns asks all members for their current reports, unless no machine has reported lately.
+// ListRuns asks all members for their current reports.
 func (s *Service) ListRuns(ctx context.Context) (Runs, error) {
 	runs := Runs{Machines: map[Run][]Machine{}, Outside: map[string]int{}, Unreported: map[string]int{}}
 	u, err := s.currentUnion()
-	if err != nil || !s.isInUse() {
+	if err != nil {
 		return runs, err
 	}
 	resolved := map[image]Run{}
@@ -66,7 +66,7 @@ func (s *Service) ListRuns(ctx context.Context) (Runs, error) {
 	for account, reports := range byAccount {
 		runs.Unreported[account] = listMachines(reports, s.cfg.Now()).Unreported
 	}
-	if len(view.reports) == 0 { // at least one has reported earlier, and the union does not say whose it is
+	if len(view.reports) == 0 && u.isInUse() { // at least one has reported earlier, and the union does not say whose it is
 		runs.Unreported[""] = 1
 	}
 	return runs, nil

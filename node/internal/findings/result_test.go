@@ -1,0 +1,124 @@
+package findings
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/scanresult"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+func (f *fixture) readWarnings() string { return strings.Join(f.ResultWarnings(f.Context()), "\n") }
+
+func TestUnusableResultScansNothing(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		image := f.pushImage("app:1", "1")
+		good := f.buildResult(findingsByImage{image: {inMusl}})
+		for problem, cause := range map[string]func(manifest digest.Digest){
+			"no scan result":      func(manifest digest.Digest) { f.deleteManifests("scans", manifest) },
+			"another account":     func(digest.Digest) { f.pushResult("ci", good) },
+			"invalid scan result": func(digest.Digest) { f.pushResultLayer(robot, []byte("damaged"), 7) },
+			"larger than":         func(digest.Digest) { f.pushResultLayer(robot, []byte("large"), scanresult.MaxSize+1) },
+			"another kind":        func(digest.Digest) { f.putManifest(robot, "scans:latest", oci.TypeIndex, `"manifests":[]`) },
+		} {
+			manifest := f.pushResult(robot, good)
+			f.want(f.summarize("app", image)+f.readWarnings(), "scanned 1 1")
+			cause(manifest)
+			f.wantPart(f.readWarnings(), problem)
+			f.wantPart(f.search("musl").Scan.Problem, problem)
+			f.want(f.summarize("app", image), "not scanned 0 0")
+		}
+	})
+}
+
+func TestOldResultOrDatabaseWarns(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		image := f.pushImage("app:1", "1")
+		r := f.buildResult(nil)
+		editImage(r, image, func(i *scanresult.Image) { i.DatabaseAt = time.Now().Add(-1000 * day) })
+		f.pushResult(robot, r)
+		f.wantPart(f.readWarnings(), "the database is 1000 days old")
+		r.Images[image] = scanresult.Image{Error: "timeout"}
+		f.pushResult(robot, r)
+		f.wantPart(f.readWarnings(), "every image has failed")
+		f.scan(nil)
+		f.want(f.readWarnings(), "")
+		f.skew = 4 * day
+		f.wantPart(f.readWarnings(), "the scan result is old")
+		f.must(f.apply("scanning: {robot: scanner, warnAfter: 30d}"))
+		f.want(f.readWarnings(), "")
+	})
+}
+
+func TestCallersShareOneLoadThatOutlivesThem(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		f.latency = 3 * time.Second
+		r := f.buildResult(findingsByImage{f.pushImage("app:1", "1"): {inMusl}})
+		f.pushResult(robot, r)
+		f.blobs.Clear()
+		f.wantPart(f.readWarnings(), "still being loaded")
+		f.wantPart(f.search("").Scan.Problem, "cannot be read")
+		f.pushResult(robot, r)
+		time.Sleep(loadRetryDelay)
+		var callers sync.WaitGroup
+		for range 10 {
+			callers.Go(func() { f.want(formatImages(f.search("musl")), "app:1") })
+		}
+		callers.Wait()
+		f.want(fmt.Sprint(f.opened.Load()), "2")
+	})
+}
+
+func TestSitesHearNothingOfAScan(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		image := f.pushImage("app:1", "1")
+		f.must(f.addSite("shop"))
+		f.pinAtSites(admin.SitePin{Site: "*", Repo: "**"})
+		report := f.buildReport("shop")
+		f.must(f.centre.RecordReport("shop", report))
+		var polling sync.WaitGroup
+		polling.Go(func() {
+			if answer, err := f.centre.AwaitList(f.Context(), "shop", report.Current, 20*time.Second); len(answer) > 0 || err != nil {
+				f.Errorf("the poll got %d bytes, %v", len(answer), err)
+			}
+		})
+		previous := f.scan(nil)
+		f.scan(findingsByImage{image: {inMusl}})
+		f.deleteManifests("scans", previous)
+		polling.Wait()
+		f.want(f.buildReport("shop").Current, report.Current)
+		f.wantPart(fmt.Sprint(f.AccessWarnings()), "1 site may pull")
+	})
+}
+
+func TestSetting(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		f.pushImage("app:1", "1")
+		for section, problem := range map[string]string{
+			"{repository: scans}": "robot must be", "{robot: '*'}": "robot must be", "{robot: a, warnAfter: 1s}": "at least 1h",
+			"{robot: a, repository: 'a/**'}": "not the name", "{robot: a, repository: app}": "app:1 is not a scan result",
+		} {
+			f.wantPart(fmt.Sprint(f.apply("scanning: "+section)), problem)
+		}
+		before := f.Scanning()
+		older := Section{FeatureLevel: func() uint32 { return metadata.LevelRecall - 1 }}
+		f.wantPart(fmt.Sprint(older.stageSetting(settings.NewPlan(settings.EmptyStore{}), before)), "needs all members")
+
+		f.scan(nil)
+		exported, _, err := f.document().Export()
+		f.must(errors.Join(err, f.apply("scanning: {}")))
+		_, err = f.Search(f.Context(), newAdministrator(), admin.VulnerabilityQuery{})
+		f.wantPart(fmt.Sprint(err), "not set up")
+		f.must(f.apply(string(exported)))
+		f.want(fmt.Sprint(f.Scanning()), fmt.Sprint(before))
+	})
+}
