@@ -7,7 +7,7 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools .tools/lazyreader
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/test/guides/* deploy/flotilla-credential-provider deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln test test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 web sso monitoring packages installs stories guides agent kube kill webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
+RELEASE_CHECKS ?= vuln test test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 scan web sso monitoring packages installs stories guides agent kube kill webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
 
 # Within "make release-check", only "make test" runs the long sweep of damaged files.
 test-race repeat repeat-short: export DAMAGE_CASES =
@@ -132,7 +132,7 @@ edge: ## run a centre and eight edge sites over shaped links and nginx, with fau
 	@deploy/test/edge.sh $(EDGE_CASES)
 
 ##@ Real clients and servers
-.PHONY: tools conformance clients logins token-server sso quotas signatures mirror migration bundles backup-s3 proxies ollama web monitoring helm agent kube
+.PHONY: tools conformance clients logins token-server sso quotas signatures mirror migration bundles backup-s3 scan proxies ollama web monitoring helm agent kube
 
 tools: ## compile the clients and registries that the checks below use
 	@deploy/test/tools.sh conformance crane oras regctl helm cosign containerd ctr registry
@@ -169,6 +169,9 @@ bundles: ## read bundles with skopeo and ctr, and import the archives of docker,
 
 backup-s3: ## back up to a directory and two S3 servers under faults, and check the memory for a blob of 2 GiB (BACKUP_CASES, BACKUP_MIB)
 	@deploy/test/backup-s3.sh $(BACKUP_CASES)
+
+scan: ## follow the guide to scanning with real Trivy and Grype, offline, through a recall at two sites (SCANNERS)
+	@deploy/test/scan.sh $(SCANNERS)
 
 proxies: ## upload and log in through nginx and haproxy, which end TLS (as root on Debian)
 	@deploy/test/proxies.sh

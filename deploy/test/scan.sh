@@ -1,0 +1,254 @@
+#!/usr/bin/env bash
+# Follows docs/guides/images/scanning.md with real scanners, at a centre of three nodes with TLS and accounts, and two sites.
+# The arguments select trivy or grype. Each story runs in a network namespace that has only loopback.
+set -euo pipefail
+# shellcheck source=deploy/test/lib.sh
+source "$(dirname "$0")/lib.sh"
+# shellcheck source=deploy/test/scan-databases.sh
+source "$root/deploy/test/scan-databases.sh"
+
+guide=docs/guides/images/scanning.md
+type=application/vnd.oci.image
+password=a-long-password-for-ann
+declare -A site=() # HOST:PORT by name
+
+# push_blob REPOSITORY TYPE FILE: pushes to $registry, and prints the descriptor.
+push_blob() {
+  ask -sSf -H 'Content-Type: application/octet-stream' --data-binary "@$3" "$registry/v2/$1/blobs/uploads/?digest=$(hash "$3")"
+  descriptor "$2" "$(hash "$3")" "$(stat -c %s "$3")"
+}
+
+# push_manifest REPOSITORY TAG TYPE FIELDS [ARCHITECTURE]: the same for a manifest. TAG may be empty.
+push_manifest() {
+  printf '{"schemaVersion":2,"mediaType":"%s",%s}' "$3" "$4" >manifest
+  ask -sSf -T manifest -H "Content-Type: $3" "$registry/v2/$1/manifests/${2:-$(hash manifest)}"
+  descriptor "$3" "$(hash manifest)" "$(stat -c %s manifest)" "\"platform\":{\"os\":\"${os:-linux}\",\"architecture\":\"${5:-}\"}"
+}
+
+# push_image REPOSITORY TAG ARCHITECTURE [lodash VERSION | alpine RELEASE MUSL | debian RELEASE]
+push_image() {
+  rm -rf files
+  mkdir -p files/{etc,app/node_modules/lodash,lib/apk/db,var/lib/dpkg}
+  say "$* $SRANDOM" >files/etc/motd
+  case ${4:-} in
+    lodash) printf '{"name":"lodash","version":"%s"}' "$5" >files/app/node_modules/lodash/package.json ;;
+    alpine)
+      say "$5" >files/etc/alpine-release
+      printf 'P:musl\nV:%s\nA:x86_64\no:musl\n\n' "$6" >files/lib/apk/db/installed
+      ;;&
+    debian)
+      say "$5" >files/etc/debian_version
+      printf 'Package: tzdata\nStatus: install ok installed\nArchitecture: all\nVersion: 2024a-1\n\n' >files/var/lib/dpkg/status
+      ;;&
+    alpine | debian) printf 'ID=%s\nVERSION_ID=%s\n' "$4" "$5" >files/etc/os-release ;;
+  esac
+  tar -C files -cf layer etc app lib var
+  gzip -kf layer
+  printf '{"architecture":"%s","os":"linux","config":{},"rootfs":{"type":"layers","diff_ids":["%s"]}}' "$3" "$(hash layer)" >config
+  push_manifest "$1" "$2" "$type.manifest.v1+json" \
+    "\"config\":$(push_blob "$1" "$type.config.v1+json" config),\"layers\":[$(push_blob "$1" "$type.layer.v1.tar+gzip" layer.gz)]" "$3"
+}
+
+# push_artifact REPOSITORY TAG LAYER-TYPE: like BuildKit's attestations and cosign's signatures, it has an image's config.
+push_artifact() {
+  say "{\"number\":$SRANDOM}" >layer
+  say '{"architecture":"unknown","os":"unknown"}' >config
+  os=unknown push_manifest "$1" "$2" "$type.manifest.v1+json" \
+    "\"config\":$(push_blob "$1" "$type.config.v1+json" config),\"layers\":[$(push_blob "$1" "$3" layer)]" unknown
+}
+
+# push_release LODASH: sets pos/till:stable to an index whose arm64 image has that version, and prints its digest.
+push_release() {
+  local children
+  children=$(push_image pos/till '' amd64 lodash 4.17.21),$(push_image pos/till '' arm64 lodash "$1")
+  children+=,$(push_artifact pos/till '' application/vnd.in-toto+json)
+  push_manifest pos/till stable "$type.index.v1+json" "\"manifests\":[$children]" | jq -r .digest
+}
+
+# start_single NAME FLAGS...: starts a mesh of one node with plain HTTP, at $port.
+start_single() {
+  local flag flags=()
+  for flag in peer-listen gossip-listen listen; do free_port && flags+=("--$flag=127.0.0.1:$port"); done
+  spawn "$1" "$flotilla" serve --name "$1" --data "$work/data/$1" --advertise 127.0.0.1 "${flags[@]}" "${@:2}"
+  await 60 curl -sf "http://127.0.0.1:$port/readyz?write" || die "$1 is not ready; $(tail -n 5 "$work/$1.log")"
+}
+
+start_fleet() {
+  local name
+  authority ca
+  certificate ca registry serverAuth IP:127.0.0.1,DNS:localhost
+  scheme=https asking=(--cacert "$work/ca.crt") every=(--tls-cert "$work/registry.crt" --tls-key "$work/registry.key")
+  mesh_start
+  registry=https://${public[1]}
+  manage user add ann --admin --password-stdin --ca ca.crt <<<"$password"
+  flotilla login "$registry" --ca "$work/ca.crt" -u ann --password-stdin <<<"$password"
+  asking+=(-u "ann:$password")
+  start_single upstream
+  upstream=http://127.0.0.1:$port
+  flotilla upstream add hub.example --url "$upstream"
+  flotilla edge token add shops --names 'shop-*' --uses 2 --allow 'pos/**' >token
+  flotilla pin add --site 'shop-*' --repo 'pos/**' --tag stable
+  for name in shop-1 shop-2; do
+    start_single "$name" --edge-of "$registry" --edge-ca ca.crt --edge-token-file token --edge-name "$name"
+    site[$name]=127.0.0.1:$port
+  done
+}
+
+push_images() {
+  good=$(push_release 4.17.21)
+  bad=$(push_release 4.17.20)
+  push_artifact pos/till "${bad/:/-}.sig" application/vnd.dev.cosign.simplesigning.v1+json
+  push_image base/scratch v1 amd64
+  push_image base/alpine v1 amd64 alpine 3.20.3 1.2.5-r1
+  push_image base/debian v1 amd64 debian 12.5
+  push_image base/future v1 amd64 alpine 3.99.0 1.2.5-r0
+  registry=$upstream push_image alpine v1 amd64 alpine 3.20.0 1.2.5-r0
+  walk "${public[1]}" hub.example/alpine v1
+}
+
+# scan FILTER FLAGS...: runs a scan, whose summary must satisfy jq's filter.
+scan() { flotilla scan --scanner "$scanner" --username scanner --password-file scan.secret --json "${@:2}" | tee >(cat >&2) | jq -en "input | $1"; }
+
+matches() { flotilla vulnerabilities --json ${1:+"$1"} >answer && jq -e "$2" answer; }
+
+# expect SEARCH FILTER: waits until the answer satisfies jq's filter.
+expect() { await 40 matches "$@" || die "want $2 in $(<answer)"; }
+
+# refuses TEXT COMMAND...: the command fails, and says so.
+refuses() {
+  if "${@:2}" >said 2>&1; then die "${*:2} has succeeded: $(<said)"; fi
+  grep -F -- "$1" said || die "want \"$1\" in $(<said)"
+}
+
+# write_database AGE: gives the scanner a database of that age, whose date is then in $built.
+write_database() {
+  built=$(date -u -d "$1 ago" +%FT%TZ)
+  "write_${scanner}_database" "$built"
+}
+
+summarize() { say "$*" >"$work/summary"; }
+
+site_serves() { [[ $(curl -sf -H "Accept: $accept" "http://${site[$1]}/v2/pos/till/manifests/stable" | hash /dev/stdin) == "$2" ]]; }
+
+case_setup() {
+  write_database '3 years'
+  sed -n '/^```yaml$/,/^```$/{/^```/d;p}' "$root/$guide" >mesh.yaml
+  bash -e "${blocks[0]}"
+  expect CVE-2099-0001 '[.images[] | .repository, .platform, .places.servedAt.names, (.findings[] | .package, .fixedIn, .severity)] ==
+    ["pos/till", "linux/arm64", ["shop-1", "shop-2"], "lodash", "4.17.21", "critical"]'
+  expect CVE-2099-0002 '[.images[].repository] == ["hub.example/alpine"]'
+  bash -e "${blocks[1]}" | tee said
+  grep -E 'the database is 109[56] days old' said
+  flotilla inspect pos/till:stable >>said
+  equal "$(grep -c $'\e' said)" 0
+  summarize "only arm64 is vulnerable, at both shops; a mirrored image too; the database's age is shown"
+}
+
+case_states() {
+  expect '' '[.images[] | select(.repository | startswith("base/")) | [.repository, .summary.state, .os]] | sort == [
+    ["base/alpine", "scanned", "alpine 3.20.3"], ["base/debian", "scanned", "debian 12.5"],
+    ["base/future", "empty", "alpine 3.99.0"], ["base/scratch", "empty", null]]'
+  expect '' '.unknown | .notScanned == 0 and .failed == 0 and .empty == 2'
+  scan '.scanned + .empty + .failed == 0 and .skipped >= 7'
+  summarize "no packages and an unknown OS are empty; signatures and attestations are left out; a second run skips all"
+}
+
+case_privacy() {
+  flotilla user add bob --password-stdin <<<"$password"
+  say '  - {who: [bob], repositories: ["pos/**"], allow: []}
+  - {who: [bob], repositories: ["**"], allow: [pull, list]}' >>mesh.yaml
+  flotilla apply -f mesh.yaml
+  refuses 403 curl -sSf --cacert ca.crt -u "bob:$password" "$registry/v2/scans/manifests/latest"
+  FLOTILLA_SERVER=https://bob:$password@${public[2]} FLOTILLA_CA=ca.crt \
+    expect '' '(.images | length) == 5 and (tostring | contains("pos/till") | not)'
+  refuses "could read the mesh's secret" manage scan
+  refuses 'only the scans of the robot "scanner"' flotilla scan
+  summarize "the guide's rules close the result; no scanner gets the mesh's secret or an administrator's password"
+}
+
+# count_site_transfers: how many manifests and blobs the sites have asked the centre for.
+count_site_transfers() { cat "$work"/node?.log | grep -E 'account\W+\S*shop-' | grep -c /v2/; }
+
+case_overlap() {
+  local other transfers
+  transfers=$(count_site_transfers)
+  write_database '9 hours'
+  scan '.failed == 0' --server "https://${public[2]}" --insecure-tls &
+  other=$!
+  TRIVY_EXIT_CODE=1 TRIVY_OUTPUT=elsewhere GRYPE_FAIL_ON_SEVERITY=low scan '.failed == 0'
+  wait "$other"
+  expect '' "(.images | length) >= 7 and all(.images[]; .summary.database == \"$built\")"
+  flotilla space --untagged scans --json | jq -e '.images == []'
+  flotilla tags base/alpine --json | jq -e '.tags | length == 1 and .[0].lastPull == null'
+  equal "$(count_site_transfers)" "$transfers"
+  equal "$(ls -A "$TMPDIR")" ''
+  summarize "two runs at once leave one result, no temporary file, no counted pull and no transfer to a site"
+}
+
+case_recall() {
+  local places='[.images[].places | .servedAt.names, .runsAt.names, .runsOn.count] == [["shop-2"], null, 1]' earlier
+  ask -sSf "$registry/flotilla/v1/machines" -H 'Content-Type: application/json' --data \
+    '{"cluster":"dc1","machine":"till-9","verdict":"yes","images":[
+      {"name":"'"${public[1]}"'/pos/till:stable","digest":"'"$bad"'","platform":"linux/arm64"}]}'
+  flotilla block add "pos/till@$bad" --reason CVE-2099-0001 --rollback
+  await 60 site_serves shop-1 "$good"
+  expect CVE-2099-0001 "$places"
+  earlier=$(jq '.images[0].summary.database' answer)
+  write_database '1 hour'
+  scan '.refused > 0 and .failed == 0'
+  expect CVE-2099-0001 "($places) and (.images[0].summary | .state == \"failed\" and .database == $earlier)"
+  flotilla vulnerabilities CVE-2099-0001 | grep 'shop-2.*till-9'
+  summarize "only the cut-off shop and the machine with the old digest remain; the blocked image keeps its findings"
+}
+
+case_damage() {
+  asking=(--cacert ca.crt -u "scanner:$(<scan.secret)")
+  push_artifact scans latest application/vnd.flotilla.scan-result.v1+gzip
+  refuses 'flotilla scan --reset' scan true
+  scan '.scanned > 0' --reset
+  rm -r "$HOME/.cache/$scanner/db"
+  refuses 'no usable database' scan true
+  expect CVE-2099-0002 '[.images[].summary.state] == ["scanned"]'
+  summarize "--reset replaces a damaged result; a run without a database changes nothing"
+}
+
+run_story() {
+  scanner=$1
+  ip link set lo up
+  isolate
+  unset "${!TRIVY_@}" "${!GRYPE_@}" FLOTILLA_SERVER FLOTILLA_SECRET_FILE
+  mkdir "$work/bin" "$work/tmp" "$HOME/.docker"
+  say '{"credsStore":"not-installed"}' >"$HOME/.docker/config.json" # must not hide the robot's login
+  ln -s "$flotilla" "$work/bin/flotilla"
+  ln -s "$(PATH=$cache/scanners/bin:$PATH command -v "$scanner")" "$work/bin/"
+  export PATH=$work/bin:/usr/bin:/bin GRYPE_CHECK_FOR_APP_UPDATE=false
+  cd "$work"
+  write_blocks "$guide" blocks
+  blocks=(blocks/*)
+  # shellcheck disable=SC1090 # the guide's settings for a centre without internet access
+  source "${blocks[2]}"
+  ! command -v trivy >/dev/null || sed -i "s/^flotilla scan /&--scanner $scanner /" "${blocks[0]}"
+  start_fleet >fleet.out
+  push_images >images.out
+  export TMPDIR=$work/tmp
+  for name in setup states privacy overlap recall damage; do
+    [[ $name != recall ]] || end shop-2 KILL || true
+    try "$scanner-$name" "case_$name"
+  done
+  ((failed == 0))
+}
+
+if [[ ${1:-} == --story ]]; then
+  run_story "$2"
+  exit
+fi
+(($# > 0)) || set -- trivy grype
+need jq && need sqlite3 && need ip iproute2
+if ! PATH=$cache/scanners/bin:$PATH type "$@" >/dev/null 2>&1; then
+  command -v micromamba >/dev/null || die "install Trivy 0.70 and Grype 0.110 or later, or micromamba"
+  micromamba create -q -y -p "$cache/scanners" -c conda-forge trivy grype
+fi
+[[ -n ${FLOTILLA:-} ]] || build_all
+go_build "$root" -o bin/ ./deploy/test/trivydb
+for name; do unshare --map-root-user --net "$0" --story "$name"; done
+say "scan: passed: $*"
