@@ -16,7 +16,7 @@ func TestEveryCommandHasJSON(t *testing.T) {
 	t.Parallel()
 	others := []string{
 		"flotilla serve", "flotilla dev", "flotilla mirror agent", "flotilla chart check-push", "flotilla chart create-secrets",
-		"flotilla manual", "flotilla help",
+		"flotilla chart copy-program", "flotilla manual", "flotilla help",
 		"flotilla credential-provider", // always answers in JSON
 	}
 	seen := 0

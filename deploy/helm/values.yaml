@@ -29,6 +29,7 @@ login: null # {issuer: "https://id.example", client: flotilla, secretFrom: SECRE
 trust: null # [{issuer: "https://gitlab.com", audience: registry.example, robots: [{robot: ci, claims: {project_id: "20"}}]}]
 tokenServer: null # {realm: "https://gitlab.example/jwt/auth", service: container_registry, issuer: gitlab-issuer, rootCertBundleFrom: SECRET}
 teams: null # [{name: shop, admins: [ann, "group:shop-leads"]}]
+scanning: null # {robot: scanner}; the chart adds that robot's rules to policy
 settings: null # {copies: 3, survive: zone}
 
 # Makes the mesh a site that follows a centre (docs/guides/edge/edge-site.md).
@@ -157,6 +158,34 @@ restore:
   snapshot: "" # default: the newest
   repository: ""
 
+# A CronJob that runs "flotilla scan" as scanning.robot; see "Scans" in docs/reference/helm-chart.md.
+scan:
+  enabled: false
+  schedule: "17 * * * *"
+  scanner: trivy # or grype
+  images: # append @sha256:... to pin one
+    trivy: ghcr.io/aquasecurity/trivy:0.70.0
+    grype: ghcr.io/anchore/grype:v0.110.0
+  secretFrom: null # SECRET with the robot's secret; default: that of its entry in robots
+  repositories: [] # patterns of repositories to scan whole, beside the images in use
+  env: {} # the scanner's settings, such as TRIVY_DB_REPOSITORY or HTTPS_PROXY, in the form of env above
+  extraVolumes: [] # for a configuration file or certificate authorities
+  extraVolumeMounts: []
+  cache: # for the scanner's databases, and what it knows of each layer
+    existingClaim: "" # default: the claim RELEASE-scan, which is deleted with the release
+    size: 10Gi
+    storageClass: ""
+  resources:
+    requests: { cpu: 100m, memory: 512Mi }
+    limits: { memory: 4Gi }
+  podSecurityContext: # the user must not be the nodes'; with platform: openshift, the three IDs are left out
+    runAsNonRoot: true
+    runAsUser: 65533
+    runAsGroup: 65533
+    fsGroup: 65533
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: { type: RuntimeDefault }
+
 service:
   type: ClusterIP
   clusterIP: ""
@@ -199,7 +228,7 @@ resources:
   limits:
     memory: 1Gi
 
-# For all pods except the DaemonSet's. With platform: openshift, the three IDs are left out.
+# For all pods except those of the DaemonSet and of scan. With platform: openshift, the three IDs are left out.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532

@@ -63,16 +63,18 @@ func (g *stage) fill(bin, legal string) error {
 	if err != nil {
 		return err
 	}
-	unit, err := packagedUnit(g.source.unit)
-	if err != nil {
-		return err
-	}
 	all := []file{
 		{"/usr/bin/flotilla", data, 0o755},
-		{"/usr/lib/systemd/system/flotilla.service", unit, 0o644},
 		{"/usr/share/bash-completion/completions/flotilla", g.source.shells["bash"].data, 0o644},
 		{"/usr/share/fish/vendor_completions.d/flotilla.fish", g.source.shells["fish"].data, 0o644},
 		{map[string]string{"deb": "/usr/share/zsh/vendor-completions/_flotilla", "rpm": "/usr/share/zsh/site-functions/_flotilla"}[g.format], g.source.shells["zsh"].data, 0o644},
+	}
+	for _, unit := range g.source.units {
+		text, err := packagedUnit(unit)
+		if err != nil {
+			return err
+		}
+		all = append(all, file{"/usr/lib/systemd/system/" + unit.name, text, unit.mode})
 	}
 	for _, f := range slices.Concat(g.source.shared, g.source.manual) {
 		name := "/usr/share/doc/flotilla/" + f.name
@@ -94,7 +96,12 @@ func (g *stage) fill(bin, legal string) error {
 		}
 	}
 	// What the administrator changed stays through upgrades.
-	return g.add(file{"/etc/flotilla/flotilla.env", g.source.env, 0o644}, files.TypeConfigNoReplace)
+	for _, f := range g.source.configs {
+		if err := g.add(file{"/etc/flotilla/" + f.name, f.data, f.mode}, files.TypeConfigNoReplace); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (g *stage) add(f file, kind string) error {
@@ -154,13 +161,14 @@ func packageVersion(version string) string {
 
 // packagedUnit is the unit with the program where packages have it, and without
 // the comment on how to install it by hand.
-func packagedUnit(unit []byte) ([]byte, error) {
+func packagedUnit(unit file) ([]byte, error) {
 	const byHand, packaged = "ExecStart=/usr/local/bin/flotilla ", "ExecStart=/usr/bin/flotilla "
-	at := bytes.Index(unit, []byte("[Unit]\n"))
-	if at < 0 || bytes.Count(unit, []byte(byHand)) != 1 {
-		return nil, fmt.Errorf("flotilla.service lacks [Unit] or %q", byHand)
+	at := bytes.Index(unit.data, []byte("[Unit]\n"))
+	isService := strings.HasSuffix(unit.name, ".service")
+	if at < 0 || (isService && bytes.Count(unit.data, []byte(byHand)) != 1) {
+		return nil, fmt.Errorf("%s lacks [Unit] or %q", unit.name, byHand)
 	}
-	return bytes.Replace(unit[at:], []byte(byHand), []byte(packaged), 1), nil
+	return bytes.Replace(unit.data[at:], []byte(byHand), []byte(packaged), 1), nil
 }
 
 func compress(b []byte) ([]byte, error) {

@@ -17,16 +17,15 @@ import (
 // sample is a source without a repository behind it.
 func sample(t *testing.T) (*source, string) {
 	t.Helper()
-	unit, err := os.ReadFile(filepath.Join("..", "flotilla.service"))
-	if err != nil {
-		t.Fatal(err)
-	}
 	s := &source{
 		work: t.TempDir(), version: "1.2.3", commit: "0123456789ab", date: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
 		shared: []file{{"LICENSE", []byte("terms"), 0o644}},
 		manual: []file{{"README.md", []byte("read me"), 0o644}, {"docs/README.md", []byte("pages"), 0o644}},
 		man:    []file{{"flotilla.1", []byte(".TH FLOTILLA 1\n"), 0o644}},
-		shells: map[string]file{}, unit: unit, env: []byte("#FLOTILLA_NAME=\n"),
+		shells: map[string]file{},
+	}
+	if err := s.readServiceFiles(".."); err != nil {
+		t.Fatal(err)
 	}
 	for _, shell := range []string{"bash", "fish", "zsh", "powershell"} {
 		s.shells[shell] = file{"flotilla." + shell, []byte(shell), 0o644}

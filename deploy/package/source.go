@@ -24,8 +24,8 @@ type source struct {
 	manual  []file    // what users read, by its place in the repository
 	man     []file
 	shells  map[string]file // completions by shell
-	unit    []byte
-	env     []byte
+	units   []file          // of systemd
+	configs []file          // for /etc/flotilla
 }
 
 // file is a file of a package.
@@ -130,11 +130,22 @@ func (s *source) documents() error {
 	if s.manual, err = manual(s.root); err != nil {
 		return err
 	}
-	if s.unit, err = os.ReadFile(filepath.Join(s.root, "deploy", "flotilla.service")); err != nil {
-		return err
+	return s.readServiceFiles(filepath.Join(s.root, "deploy"))
+}
+
+// readServiceFiles reads the units and their settings. Those of the scanner are private, because they may have its tokens.
+func (s *source) readServiceFiles(dir string) (err error) {
+	s.units = []file{{"flotilla.service", nil, 0o644}, {"flotilla-scan.service", nil, 0o644}, {"flotilla-scan.timer", nil, 0o644}}
+	s.configs = []file{{"flotilla.env", nil, 0o644}, {"scan.env", nil, 0o600}}
+	for _, group := range [][]file{s.units, s.configs} {
+		for i, f := range group {
+			group[i].data, err = os.ReadFile(filepath.Join(dir, f.name))
+			if err != nil {
+				return err
+			}
+		}
 	}
-	s.env, err = os.ReadFile(filepath.Join(s.root, "deploy", "flotilla.env"))
-	return err
+	return nil
 }
 
 // manual reads the pages for users, and the files to copy that these link to.

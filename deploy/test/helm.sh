@@ -164,6 +164,7 @@ cp -r "$chart" "$work/reused"
 cp "$work/$commit/deploy/helm/values.yaml" "$work/reused"
 chart=$work/reused understood "an upgrade with --reuse-values" -f "$work/manual.yaml" --api-versions v1/Pod
 chart=$work/reused refused "a backup with --reuse-values" reset-then-reuse-values --set backup.enabled=true
+chart=$work/reused refused "a scan with --reuse-values" reset-then-reuse-values --set scan.enabled=true
 
 chart=$work/$commit/deploy/helm render
 installed Secret release-flotilla-mesh "{\"metadata\": {\"annotations\": {\"meta.helm.sh/release-name\": \"release\"}},
@@ -325,6 +326,29 @@ understood "a bucket with a role" "${bucket[@]}" --set backup.serviceAccountName
 holds "has its account" 'serviceAccountName: "backups"'
 holds "may ask the metadata service" '- --s3-instance-role$'
 refused "a bucket without credentials" 'needs credentials' "${bucket[@]}"
+
+# Scans.
+render
+lacks "nothing is scanned by default" 'component: scan$'
+scan=(--set 'scan.enabled=true,scanning.robot=scanner,scan.secretFrom=scanner')
+release=flotilla-$(printf 'x%.0s' {1..44}) understood "scans beside all jobs, under the longest name" "${all[@]}" "${scan[@]}"
+understood "a scan" "${scan[@]}" -s templates/scan.yaml --set 'serviceAccountName=nodes,env.NODES_ONLY=1,scan.env.TRIVY_OFFLINE_SCAN=true'
+lacks "has nothing of the nodes" 'flotilla-mesh|secret-file|claimName: "data-|serviceAccountName|65532|NODES_ONLY'
+check "nor a token in either pod" equal "$(grep -c 'automountServiceAccountToken: false$' "$work/out.yaml")" 2
+holds "has a user of its own" 'runAsUser: 65533$'
+holds "has the scanner's settings" 'TRIVY_OFFLINE_SCAN, value: "true"'
+holds "has a cache" '^kind: PersistentVolumeClaim'
+understood "Grype" "${scan[@]}" --set 'scan.scanner=grype,scan.cache.existingClaim=own,scan.repositories={base/*},tls.secretName=tls'
+holds "comes from its makers" 'image: "ghcr.io/anchore/grype:'
+holds "scans more, over TLS" '"--insecure-tls","--repo=base/\*"\]$'
+lacks "uses the existing claim" '^kind: PersistentVolumeClaim|component: bind'
+refused "a scan without a robot" 'needs scanning.robot' --set scan.enabled=true
+refused "a scan without a secret" 'set scan.secretFrom' --set scan.enabled=true,scanning.robot=scanner
+refused "a scan as the nodes' user" 'must differ' "${scan[@]}" --set podSecurityContext.runAsUser=65533
+for value in {secretFrom,env.KEY.valueFrom.secretKeyRef.name,'extraVolumes[0].secret.secretName'}=release-flotilla-mesh \
+  cache.existingClaim=data-release-flotilla-0 'extraVolumes[0].projected.sources[0].serviceAccountToken.path=token'; do
+  refused "scan.$value" 'the scanner must not get' "${scan[@]}" --set "scan.$value"
+done
 
 # Ordinary values.
 cat >"$work/ordinary.yaml" <<END

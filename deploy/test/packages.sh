@@ -88,7 +88,10 @@ install_deb() {
   cp "$made"/flotilla_*_"$(dpkg --print-architecture)".deb "$debian/flotilla.deb"
   inside chroot "$debian" dpkg -i /flotilla.deb
   [[ ! -e $debian/etc/systemd/system/multi-user.target.wants/flotilla.service ]]
+  [[ -f $debian/usr/lib/systemd/system/flotilla-scan.timer && ! -L $debian/etc/systemd/system/timers.target.wants/flotilla-scan.timer ]]
   works deb "$(chroot "$debian" flotilla version)"
+  # The scanner has a dynamic user, whose IDs begin at 61184.
+  chroot --userspec=61184:61184 "$debian" sh -c '! test -x /var/lib/flotilla && ! test -r /var/lib/flotilla/mesh.secret'
   deb_is_site
   say 'FLOTILLA_ZONE=paris' >>"$debian/etc/flotilla/flotilla.env"
   inside chroot "$debian" dpkg -i /flotilla.deb # an upgrade keeps what the administrator set

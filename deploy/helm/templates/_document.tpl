@@ -8,7 +8,7 @@ would need a section that they leave to commands.
 {{- define "flotilla.document" -}}
 {{- $sections := dict -}}
 {{- $files := dict -}}
-{{- range $name := list "accounts" "robots" "upstreams" "syncs" "pins" "sitePins" "quotas" "signers" "require" "retention" "webhooks" "login" "trust" "tokenServer" "teams" "settings" -}}
+{{- range $name := list "accounts" "robots" "upstreams" "syncs" "pins" "sitePins" "quotas" "signers" "require" "retention" "webhooks" "login" "trust" "tokenServer" "teams" "scanning" "settings" -}}
   {{- $value := get $.Values $name -}}
   {{- if or (kindIs "slice" $value) (kindIs "map" $value) }}{{ $_ := set $sections $name (deepCopy $value) }}{{ end -}}
 {{- end -}}
@@ -25,6 +25,7 @@ would need a section that they leave to commands.
   {{- $_ := set $sections "accounts" (prepend ($sections.accounts | default list) $admin) -}}
 {{- end -}}
 {{- include "flotilla.addMachinesAccess" (list . $sections) -}}
+{{- include "flotilla.addScanRules" $sections -}}
 {{- include "flotilla.addUpstreamDefaults" (list . $sections) -}}
 {{- include "flotilla.checkAccounts" (list . $sections) -}}
 
@@ -93,6 +94,26 @@ would need a section that they leave to commands.
   {{- end -}}
 {{- else if and (include "flotilla.machinesEnabled" $root) (or $sections.accounts $sections.login $sections.tokenServer) (not $isChosen) (not ($sections.anonymous).pull) -}}
   {{- fail "with accounts, login or tokenServer, the machines need a login to pull: set robots ([] is enough) and policy ({} is enough), which replace the mesh's robots and access policy; or set machines.secretFrom, or machines.login=false" -}}
+{{- end -}}
+{{- end -}}
+
+{{- /*
+Adds the rules of the robot that scans to SECTIONS. The result names private images, so the rules for its repository precede all
+others, also that of the machines.
+*/ -}}
+{{- define "flotilla.addScanRules" -}}
+{{- if and (.scanning).robot (hasKey . "rules") -}}
+  {{- $robot := .scanning.robot -}}
+  {{- $results := list (.scanning.repository | default "scans") -}}
+  {{- $added := list
+    (dict "who" (list $robot) "repositories" $results "allow" (list "pull" "push" "delete" "list"))
+    (dict "who" (list "*") "repositories" $results "allow" list) -}}
+  {{- $isNamed := false -}}
+  {{- range .rules }}{{ if has $robot .who }}{{ $isNamed = true }}{{ end }}{{ end -}}
+  {{- if not $isNamed -}}
+    {{- $added = append $added (dict "who" (list $robot) "repositories" (list "**") "allow" (list "pull" "list" "audit")) -}}
+  {{- end -}}
+  {{- $_ := set . "rules" (concat $added (.rules | default list)) -}}
 {{- end -}}
 {{- end -}}
 

@@ -186,9 +186,14 @@ resources:
 { name: mesh, mountPath: /etc/flotilla/secret, subPath: secret, readOnly: true }
 {{- end -}}
 
-{{- /* Items of args that send a command to the Service, with flotilla.secretMount. A certificate seldom covers the Service's name. */ -}}
-{{- define "flotilla.clientArgs" -}}
+{{- /* Items of args that send a command to the Service. A certificate seldom covers the Service's name. */ -}}
+{{- define "flotilla.serverArgs" -}}
 - --server={{ .Values.tls.secretName | empty | ternary "http" "https" }}://{{ include "flotilla.name" . }}:{{ .Values.service.port }}
 - {{ .Values.tls.secretName | empty | ternary "--plaintext" "--insecure-tls" }}
+{{- end -}}
+
+{{- /* flotilla.serverArgs for a container with flotilla.secretMount. */ -}}
+{{- define "flotilla.clientArgs" -}}
+{{ include "flotilla.serverArgs" . }}
 - --secret-file=/etc/flotilla/secret
 {{- end -}}

@@ -9,6 +9,7 @@ case "$1" in
 esac
 
 [ ! -d /run/systemd/system ] || systemctl daemon-reload
+[ "$1" != purge ] || rm -rf /var/cache/flotilla-scan /var/cache/private/flotilla-scan
 if [ "$1" != purge ] && [ -n "$(ls -A /var/lib/flotilla 2>/dev/null)" ]; then
   echo "The node's data is still in /var/lib/flotilla"
 fi

@@ -16,6 +16,6 @@ func ChartJobsCommand() *cobra.Command {
 		Args:   cli.NoArguments,
 		RunE:   func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(createSecretsCommand(), checkPushCommand())
+	c.AddCommand(createSecretsCommand(), checkPushCommand(), copyProgramCommand())
 	return c
 }

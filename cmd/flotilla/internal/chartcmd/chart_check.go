@@ -160,11 +160,7 @@ func buildOwnImage() (manifest []byte, blobs map[digest.Digest][]byte, err error
 
 // packOwnExecutable returns an uncompressed layer with this program as /flotilla.
 func packOwnExecutable() ([]byte, error) {
-	path, err := os.Executable()
-	if err != nil {
-		return nil, err
-	}
-	f, err := os.Open(path)
+	f, err := openOwnExecutable()
 	if err != nil {
 		return nil, err
 	}

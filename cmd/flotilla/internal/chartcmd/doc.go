@@ -5,4 +5,5 @@
 //	chart.go          chart: the commands for the jobs of the Helm chart
 //	chart_secrets.go  chart create-secrets
 //	chart_check.go    chart check-push, for helm test
+//	chart_copy.go     chart copy-program, for the scanner's container
 package chartcmd
