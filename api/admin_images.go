@@ -106,6 +106,7 @@ func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
 		info.Retention, info.LastPull = reasons[tag.Name], pulled[tag.Digest]
 		list.Tags = append(list.Tags, withTagDetails(r, info, tag))
 	}
+	addTagFindings(r.Context(), s.Admin.Findings, s.newFindingsViewer(r), repo, list.Tags)
 	infos := map[ImageID][]*admin.TagInfo{}
 	for i, tag := range list.Tags {
 		infos[ImageID{repo, tag.Digest}] = append(infos[ImageID{repo, tag.Digest}], &list.Tags[i])

@@ -46,6 +46,7 @@ func (s *server) describeImage(r *http.Request, tag string, d digest.Digest) (ad
 	if err == nil {
 		details.Retention = s.explainImageRetention(r, repo, d)
 		s.addVerification(r.Context(), &details)
+		details.Findings = describeFindings(r.Context(), s.Admin.Findings, details)
 		if err := s.checkImageUnblocked(r.Context(), repo, d); errors.Is(err, oci.ErrDenied) {
 			details.Blocked = toClientError(err).Message
 		}

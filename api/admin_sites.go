@@ -129,7 +129,17 @@ func (s *server) listSites(r *http.Request) (any, error) {
 
 // describeSite handles GET /flotilla/v1/sites/NAME.
 func (s *server) describeSite(r *http.Request) (any, error) {
-	return s.fleet.DescribeSite(r.Context(), mux.Vars(r)["site"])
+	return describeSiteWithBlocks(r.Context(), s.fleet, s.Admin.Blocks, mux.Vars(r)["site"])
+}
+
+func describeSiteWithBlocks(ctx context.Context, fleet Fleet, blocks Blocks, name string) (admin.SiteDetails, error) {
+	details, err := fleet.DescribeSite(ctx, name)
+	for _, image := range details.Report.Use.Images {
+		if isImageBlocked(ctx, blocks, image.Repo, image.Digest) {
+			details.BlockedInUse = append(details.BlockedInUse, image)
+		}
+	}
+	return details, err
 }
 
 // locateImageAtSites handles GET /flotilla/v1/site-where?repo=&ref=&site=&label=. A pipeline gets only the

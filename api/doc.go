@@ -51,6 +51,7 @@
 //	document.go         the entrance to internal/document, for other packages
 //	admin_images.go     lists of images and tags, the history, and retagging
 //	admin_inspect.go    the description of an image, and downloads of its files
+//	image_findings.go   the findings in that description, and in lists of tags
 //	admin_where.go      locating and prefetching an image
 //	admin_broken.go     images that cannot be pulled, and moving their tags back
 //	admin_diagnostics.go  the archive for a bug report, and the probe of proxies
@@ -99,6 +100,7 @@
 //	page_tag_forms.go   the forms that then do it
 //	page_mesh.go        the access and upstreams pages
 //	page_sites.go       the list of sites, the page of one, and the rollout of an image
+//	page_vulnerabilities.go  the search for a vulnerability or a package
 //	page_space.go       space, quotas and untagged images
 //	page_retention.go   the retention rules, and the tags that they remove
 //	page_webhooks.go    the page of webhooks

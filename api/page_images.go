@@ -94,6 +94,10 @@ func (s *server) serveImagePage(w http.ResponseWriter, r *http.Request) error {
 	view.MayTag = mayChange // a promotion needs no right to push here
 	view.MayFetch = s.Sites != nil && mayChange
 	view.Fetching = r.URL.Query().Get("fetching")
+	view.ExpandsFindings = r.URL.Query().Has("findings")
+	if view.ExpandsFindings { // the list is too long to send again and again
+		view.Every = 0
+	}
 	return s.pages.Write(w, http.StatusOK, view)
 }
 

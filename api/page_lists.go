@@ -92,6 +92,7 @@ func toTagInfo(r *http.Request, tag metadata.TagDetails) admin.TagInfo {
 func toTagView(ctx context.Context, blocks Blocks, repo string, t admin.TagInfo) web.Tag {
 	view := web.Tag{Name: t.Tag, Size: t.Size, Platforms: t.DescribePlatforms(), Set: t.Set, By: t.Account, Kind: t.Kind, IsSigned: t.Signed}
 	view.IsBlocked = isImageBlocked(ctx, blocks, repo, t.Digest)
+	view.Findings = t.Findings
 	return view
 }
 
@@ -277,8 +278,12 @@ func (s *server) addTagRows(view *web.Repository, r *http.Request) (err error) {
 		end := rows[len(rows)-1]
 		view.More = "/images/" + view.Name + "?" + queryFromNonEmptyPairs("last", end.Tag, "set", strconv.FormatInt(end.Set.UnixNano(), 10), "tag", view.Filter, "all", view.Order.Query.Get("all")).Encode()
 	}
+	for i := range rows {
+		summaries.fillTagSummary(r, view.Name, &rows[i])
+	}
+	addTagFindings(r.Context(), s.Admin.Findings, s.newFindingsViewer(r), view.Name, rows)
+	view.ScanNote = admin.DescribeOldestDatabase(rows, time.Now())
 	for _, row := range rows {
-		summaries.fillTagSummary(r, view.Name, &row)
 		view.Tags = append(view.Tags, toTagView(r.Context(), s.Admin.Blocks, view.Name, row))
 	}
 	return nil

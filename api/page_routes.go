@@ -65,6 +65,8 @@ func (s *server) addPageRoutes(m *mux.Router) {
 		auditPagePath:        {"GET": s.requireAdminOrAuditor(s.serveAuditPage)},
 		auth.SSOPath:         {"GET": s.beginSSO},
 		auth.SSOCallbackPath: {"GET": s.finishSSO},
+
+		vulnerabilitiesPagePath: {"GET": s.requireAccount(s.serveVulnerabilitiesPage)},
 	} {
 		m.Path(path).MatcherFunc(acceptsHTML).Handler(s.wrapEndpoint(pageRoute, on))
 	}
@@ -120,6 +122,7 @@ func (s *server) newPageFrame(r *http.Request, title string) web.Frame {
 	f.HasTeams = f.Account != "" && s.Auth.ManagerFor(principal).AllowAny(auth.Audit) == nil
 	f.HasSites = f.Admin && s.Fleet != nil && s.fleet.CountSites() > 0
 	f.HasBlocks = f.Admin && s.Admin.Blocks != nil && s.Admin.Blocks.CountBlocks() > 0
+	f.HasScans = isScanningSetUp(s.Admin.Findings)
 	return f
 }
 

@@ -46,7 +46,7 @@ func newSiteQuery(filter web.SiteFilter) admin.SiteQuery {
 
 // serveSitePage handles GET /sites/NAME.
 func (s *server) serveSitePage(w http.ResponseWriter, r *http.Request) error {
-	details, err := s.fleet.DescribeSite(r.Context(), mux.Vars(r)["site"])
+	details, err := describeSiteWithBlocks(r.Context(), s.fleet, s.Admin.Blocks, mux.Vars(r)["site"])
 	if err != nil {
 		return err
 	}

@@ -32,6 +32,7 @@
 //	machines.go   the machines of a Kubernetes cluster, and the images that they run
 //	findings.go   what to scan, and the vulnerabilities of images with their places
 //	findings_text.go  the same in words, for commands and pages
+//	findings_image.go  the findings of one image in words, and as one list
 //	edge_status.go  how a site follows its centre
 //	pins.go       images that a zone always holds
 //	site_losses.go  which sites lose which tags by a change

@@ -63,6 +63,8 @@ type TagInfo struct {
 	AttachedTo digest.Digest `json:"attachedTo,omitempty"`
 
 	Retention *TagRetention `json:"retention,omitempty"` // only in a TagList, if a retention rule matches the repository
+	// Findings is set for an image in a TagList, if the mesh scans and the client may pull the image.
+	Findings *FindingSummary `json:"findings,omitempty"`
 }
 
 // DescribePlatforms returns the platforms of an index or of a single image, with the missing ones marked.

@@ -41,6 +41,8 @@ type ImageDetails struct {
 	Mirrored bool `json:"mirrored,omitempty"`
 	// Retention says why the image stays, or when it goes. It needs the right to list the repository.
 	Retention *ImageRetention `json:"retention,omitempty"`
+	// Findings is set for an image if the mesh scans. Its platforms list at most 20,000 findings together.
+	Findings *ImageFindings `json:"findings,omitempty"`
 	// Warnings say what the description lacks and why, such as a config that did not arrive in time.
 	Warnings []string `json:"warnings,omitempty"`
 }

@@ -219,12 +219,19 @@ type SiteDetails struct {
 	Listed []sitelist.Image `json:"listed"` // its current list
 	// UseUnknown says why the site may use images beside its list that Report.Use does not name.
 	UseUnknown string `json:"useUnknown,omitempty"`
+	// BlockedInUse has the images of Report.Use that are blocked, or have a blocked platform.
+	BlockedInUse []sitelist.UsedImage `json:"blockedInUse,omitempty"`
 	// LastServed has the image that each listed REPO:TAG named at the last report, if that is known. It is
 	// empty for a complete site.
 	LastServed map[string]digest.Digest `json:"lastServed,omitempty"`
 	// Sparse names the listed indexes of which the centre lacks images, so that the site lacks them too.
 	Sparse []sitelist.Name `json:"sparse,omitempty"`
 	Silent []string        `json:"silent,omitempty"`
+}
+
+// IsBlocked reports whether an image of Report.Use is blocked.
+func (s SiteDetails) IsBlocked(image sitelist.UsedImage) bool {
+	return slices.Contains(s.BlockedInUse, image)
 }
 
 // ImageAtSites is the response of GET /flotilla/v1/site-where.

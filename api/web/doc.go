@@ -11,6 +11,7 @@
 //	view_retention.go  the data of the page about retention
 //	view_hooks.go  the data of the page of webhooks
 //	view_blocks.go the data of the page of blocks
+//	view_findings.go  the data of the page of vulnerabilities, and the limits of lists of findings
 //	view_audit.go  the data of the page of the audit trail
 //	view_sso.go    the data of single sign-on on the account page
 //	view_accounts.go  the data of the pages about accounts, and of the outcome of a form

@@ -31,6 +31,7 @@ type Frame struct {
 	HasTeams  bool   // the client may see teams and robots
 	HasSites  bool   // the mesh has edge sites, and the client may see them
 	HasBlocks bool   // an image is blocked, and the client may see the blocks
+	HasScans  bool   // scanning is set up
 }
 
 // Home is the home page, with the registry's health and instructions for using it.
@@ -210,6 +211,7 @@ type Tag struct {
 	Kind      string    // see admin.TagInfo.Kind
 	IsSigned  bool      // a signature is attached; nobody has verified it
 	IsBlocked bool
+	Findings  *admin.FindingSummary // see admin.TagInfo.Findings
 }
 
 // Repository is one page of a repository's tags.
@@ -232,7 +234,8 @@ type Repository struct {
 	MayUndelete bool
 	IsDeleted   bool // the repository has nothing but Deleted
 
-	Reasons TagReasons // empty unless a retention rule matches the repository
+	Reasons  TagReasons // empty unless a retention rule matches the repository
+	ScanNote string     // the age of the oldest database with which one of Tags was scanned
 }
 
 // Platforms reports whether any listed tag has platforms to show.
@@ -303,7 +306,8 @@ type Image struct {
 
 	Absent []string // platforms that the index lists and the mesh lacks
 
-	Details admin.ImageDetails
+	Details         admin.ImageDetails
+	ExpandsFindings bool // the client has asked for the long list of Details.Findings
 
 	Sites        admin.ImageAtSites // zero without Frame.HasSites
 	SitesProblem string             // why Sites is not known

@@ -74,6 +74,15 @@ func New() (*Pages, error) {
 		"rolloutBar":        layOutRolloutBar,
 		"download":          measureDownload,
 		"unnamedStragglers": countUnnamedStragglers,
+
+		"databaseAge":   describeDatabaseAge,
+		"hasFindings":   hasFindings,
+		"imageFindings": listImageFindings,
+		"placeGroups":   groupPlaces,
+		"unknownSites":  listUnknownSites,
+		"firstAliases":  newExcerptFunc[string](maxShownAliases),
+		"firstImages":   newExcerptFunc[admin.VulnerableImage](maxVulnerableImages),
+		"firstMatches":  newExcerptFunc[admin.Finding](maxMatchesPerImage),
 	}).ParseFS(embeddedFiles, "*.html")
 	if err != nil {
 		return nil, fmt.Errorf("read web pages: %w", err)

@@ -21,6 +21,7 @@
 //	images.go             images, tags, history and tag
 //	inspect.go            inspect, and downloads of attachments
 //	inspect_output.go     the text that inspect prints
+//	inspect_findings.go   the vulnerabilities that inspect and tags print
 //	verify.go             verify
 //	undelete.go           undelete
 //	rm.go                 rm: its arguments, the preview and the deletion

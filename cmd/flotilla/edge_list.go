@@ -193,7 +193,11 @@ func printSiteDetails(out io.Writer, s admin.SiteDetails) error {
 		row(true, "leaving", line)
 	}
 	for _, image := range report.Use.Images {
-		row(true, "also uses", image.Repo+"@"+image.Digest.String()+", "+describeUse(image.Running))
+		use := describeUse(image.Running)
+		if s.IsBlocked(image) {
+			use += ", BLOCKED"
+		}
+		row(true, "also uses", image.Repo+"@"+image.Digest.String()+", "+use)
 	}
 	row(s.UseUnknown != "", "also uses", "unknown: "+s.UseUnknown)
 	for _, p := range s.Pins {

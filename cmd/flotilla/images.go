@@ -192,7 +192,8 @@ func tagsCommand() *cobra.Command {
 		Short: "List the tags of a repository, newest first",
 		Long: `List the tags of a repository, newest first. SIGNATURE shows whether a signature is
 attached; it is not verified. The tags of signatures and attestations, such as
-sha256-HEX.sig, are listed only with --all or --json.`,
+sha256-HEX.sig, are listed only with --all or --json. If the mesh scans its images,
+FINDINGS counts the vulnerabilities of those that you may pull.`,
 		Example: `  flotilla tags team/app --sort size`,
 		Args:    cli.OneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -219,6 +220,9 @@ sha256-HEX.sig, are listed only with --all or --json.`,
 			}
 			applyOrder(order, all.Tags, inspect.SortTags)
 			err = cli.PrintResult(c, asJSON, all, printTags)
+			if age := admin.DescribeOldestDatabase(all.Tags, time.Now()); age != "" && !asJSON {
+				fmt.Fprintln(c.ErrOrStderr(), "for the oldest of these scans, "+age)
+			}
 			if hidden := total - len(all.Tags); hidden > 0 {
 				fmt.Fprintf(c.ErrOrStderr(), "not listed without --all: %s of signatures and attestations\n", cli.Pluralize(hidden, "tag"))
 			}
@@ -237,14 +241,23 @@ var errNoTag = &client.Error{StatusCode: http.StatusNotFound, Code: "MANIFEST_UN
 func printTags(out io.Writer, list admin.TagList) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	heading := retentionHeading(list)
-	fmt.Fprintln(w, "TAG\tDIGEST\tSIZE\tPLATFORMS\tKIND\tSIGNATURE\tPUSHED\tBY"+heading+"\tPULLED")
+	hasFindings := slices.ContainsFunc(list.Tags, func(t admin.TagInfo) bool { return t.Findings != nil })
+	fmt.Fprint(w, "TAG\tDIGEST\tSIZE\tPLATFORMS\tKIND\tSIGNATURE\tPUSHED\tBY"+heading+"\tPULLED")
+	if hasFindings {
+		fmt.Fprint(w, "\tFINDINGS")
+	}
+	fmt.Fprintln(w)
 	for _, t := range list.Tags {
 		account := cmp.Or(t.Account, "-")
 		if heading != "" {
 			account += retentionCell(t)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Tag, cli.ShortDigest(t.Digest), formatImageSize(t), formatPlatforms(t),
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s", t.Tag, cli.ShortDigest(t.Digest), formatImageSize(t), formatPlatforms(t),
 			formatKindAndSignature(t), formatLocalTime(t.Set), account+"\t"+formatDay(t.LastPull))
+		if hasFindings {
+			fmt.Fprint(w, "\t"+formatFindingsCell(t.Findings))
+		}
+		fmt.Fprintln(w)
 	}
 	return w.Flush()
 }

@@ -53,6 +53,7 @@ func printImageDetails(out io.Writer, d admin.ImageDetails) error {
 		}
 		t.addRow(cmp.Or(p.Name(), "-"), cli.ShortDigest(p.Digest), size)
 	}
+	addFindingsSections(t, d.Findings)
 	if len(d.Layers) > 0 {
 		t.startSection("LAYER", "SIZE", "COMMAND")
 	}
@@ -93,6 +94,7 @@ func addImageFields(t escapedTable, d admin.ImageDetails) {
 		t.addField("Size:", cli.FormatSize(d.Size))
 	}
 	addSignatureFields(t, d)
+	addFindingsField(t, d.Findings)
 	t.addField("Attached to:", d.AttachedTo.String())
 	t.addField("Pull:", d.PullCommand)
 	if r := d.Retention; r != nil {
