@@ -179,6 +179,7 @@ ollama: ## push a model with ollama across a restart of nginx, and pull it back 
 web: ## open the web pages in Chromium and check their layout, contrast and names (as root on Debian)
 	@deploy/test/web.sh
 	@deploy/test/web-teams.sh
+	@deploy/test/web-scans.sh
 	@deploy/test/web-rollout.sh
 
 monitoring: ## check alerts and dashboard with Prometheus, on a running mesh (as root on Debian)

@@ -34,6 +34,8 @@ func TestCentreShowsWhatAShipUses(t *testing.T) {
 	}
 	centre.ok("bundle report " + centre.saveFile("inventory.json", inventory))
 	centre.ok("edge show ship", "pos/till@"+digest.FromString(old).String()+", lately pulled or run")
+	centre.ok("block add pos/till:v1 --reason test --yes")
+	centre.ok("edge show ship", "lately pulled or run, BLOCKED")
 }
 
 func TestWherePrintsUseBesideLists(t *testing.T) {

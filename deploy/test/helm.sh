@@ -500,5 +500,31 @@ enrolled() {
 }
 check "the site enrols under its name" await 60 enrolled shop-7
 
+# The scan's two containers run against a real node, with the pod's arguments and the rules that the chart adds.
+render -f "$work/manual.yaml" --set 'nodes=1,upstreams=null,robots[0].name=scanner,robots[0].secretFrom=scanner,scanning.robot=scanner,scan.enabled=true'
+end node2 && end node1
+rm -r "$work/pod"
+accepts -node "$work/pod"
+mapfile -t settings <"$work/pod/env"
+spawn node1 env "${settings[@]}" FLOTILLA_JOIN= "$flotilla" serve --listen "${public[1]}" --peer-listen 127.0.0.1:0 --gossip-listen 127.0.0.1:0
+node_ready 1
+mkdir -p "$work/scan"/{opt/flotilla,etc/flotilla/robot}
+cp "$work/pod/etc/flotilla/config/secrets/scanner/password" "$work/scan/etc/flotilla/robot/secret"
+ln -s "$root/deploy/test/fake-trivy.sh" "$work/scan/trivy"
+
+# run_in_scan_pod FIELD [PROGRAM]: runs the args or the command that name the copied program, with the pod's paths below $work/scan.
+run_in_scan_pod() {
+  local words
+  mapfile -t words < <(sed -n "\|/opt/flotilla/|s/^ *$1: //p" "$work/out.yaml" | jq -r '.[]' |
+    sed -E "s,(^|=)/,\1$work/scan/,; s,release-flotilla:5000,${public[1]},")
+  PATH=$work/scan:$PATH "${@:2}" "${words[@]}"
+}
+check "the init container copies the program" run_in_scan_pod args "$flotilla"
+check "the copy scans" run_in_scan_pod command
+check "and stores a result" answers 200 GET scans/manifests/latest scanner scanner/password
+check "which the machines may not pull" answers 403 GET scans/manifests/latest machines release-flotilla-machines/machines
+check "the scanner may pull images" answers 404 GET team/app/manifests/v1 scanner scanner/password
+check "but not push them" answers 403 POST team/app/blobs/uploads/ scanner scanner/password
+
 say "helm: $passed passed, $failed failed"
 ((failed == 0))
