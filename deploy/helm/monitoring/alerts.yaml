@@ -284,6 +284,13 @@ groups:
         annotations:
           summary: The last backup of the mesh was taken {{ $value | humanizeDuration }} ago.
           description: The log of the machine that runs "flotilla backup" shows why it stopped.
+      - alert: FlotillaScanOld
+        expr: max by (job) (max_over_time(flotilla_scan_result_old[10m])) == 1
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: The result of the vulnerability scan is old, missing or unreadable, or its database is old.
+          description: '"flotilla status" says which. The log of the job that runs "flotilla scan" shows why.'
       - alert: FlotillaLoginsRefused
         expr: sum by (job) (increase(flotilla_auth_refused_total[15m])) > 100
         for: 15m
