@@ -141,6 +141,7 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"secret accept token-keys", exitFailed, "no theft was declared", ""},
 		{"secret accept", exitUsage, "name what to accept", ""},
 		{"scale none --nodes 1", exitFailed, "not a node of the StatefulSet", ""},
+		{"scan", exitUsage, "the scanner could read the mesh's secret", ""},
 
 		{"images nope --json", 0, "warning: no image matches", `"images":[]`},
 		{"space nope", exitFailed, "no repository matches", `"repositories":[]`},
@@ -172,6 +173,8 @@ func conventionRows(receiver, dir string) []conventionRow {
 		{"block add app@sha256:" + strings.Repeat("a", 64) + " --reason bad --dry-run", 0, "would be blocked", `"dryRun":true`},
 		{"block list", 0, "no image is blocked", `"blocks":[]`},
 		{"machines", 0, "no machine reports", `"machines":[]`},
+		{"vulnerabilities CVE-2099-1", exitFailed, "scanning is not set up", ""},
+		{"vulnerabilities a b", exitUsage, "one ID or package", ""},
 		{"block add app@sha256:" + strings.Repeat("a", 64) + " --reason bad --rollback", 0, "is blocked", `"moved":[]`},
 		{"block remove sha256:aaaa --dry-run", 0, "would be removed", `"preview"`},
 		{"block remove app@sha256:aaaa", 0, "was removed", `"everywhere":true`},
