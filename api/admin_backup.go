@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // streamBackup handles POST /flotilla/v1/backup?blobs=&best-effort=&unconfirmed=. A failure after the first byte
@@ -90,6 +91,25 @@ func (s *server) listExistingTags(w http.ResponseWriter, r *http.Request) error 
 		list.Tags = append(list.Tags, admin.ExistingTag{Tag: tag.Name, Digest: tag.Digest, Immutable: s.Auth.Immutable(repo, tag.Name)})
 	}
 	return writeJSON(w, http.StatusOK, list)
+}
+
+// restoreTagStack handles PUT /flotilla/v1/restore/tags?repo=. It sets no tag. A mesh below level 9 keeps no stacks.
+func (s *server) restoreTagStack(w http.ResponseWriter, r *http.Request) error {
+	var restored admin.RestoredTagStack
+	if err := decodeJSONBody(r, &restored); err != nil {
+		return err
+	}
+	if err := oci.CheckTag(restored.Tag); err != nil {
+		return err
+	}
+	if len(restored.Stack) > 0 && s.meshLevel() >= metadata.LevelRecall {
+		target := metadata.TagTarget{Repo: mux.Vars(r)["name"], Tag: restored.Tag, Stack: string(restored.Stack)}
+		if err := s.Catalog.SetTags(contextWithActor(r), []metadata.TagTarget{target}); err != nil {
+			return err
+		}
+	}
+	w.WriteHeader(http.StatusNoContent)
+	return nil
 }
 
 // restoreBlob handles PUT /flotilla/v1/restore/blob?repo=&digest=.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -89,7 +90,7 @@ func describeRollback(s *server, r *http.Request, request admin.Rollback) (p pub
 	if err := s.checkImageUnblocked(r.Context(), request.Repository, request.To); err != nil {
 		return p, err
 	}
-	moves, err := s.rollbacks.ExpandRollback(r.Context(), request)
+	moves, err := undeleteForRollback(s, r, request)
 	if err != nil {
 		return p, err
 	}
@@ -109,4 +110,26 @@ func describeRollback(s *server, r *http.Request, request admin.Rollback) (p pub
 	// RollBack refuses an immutable tag by itself, since a rollback always moves its tags.
 	p.commit = func(ctx context.Context, _ time.Time, _ tagPredicate) error { return s.broken.RollBack(ctx, request) }
 	return p, nil
+}
+
+// undeleteForRollback brings back the expired images that a rollback needs, and returns its moves. It plans again after each
+// repository's first image, because the next may share platforms with it.
+func undeleteForRollback(s *server, r *http.Request, request admin.Rollback) ([]admin.Rollback, error) {
+	for range metadata.MaxTagsAtOnce + 1 {
+		moves, undeletions, err := s.rollbacks.ExpandRollback(r.Context(), request)
+		if err != nil || len(undeletions) == 0 {
+			return moves, err
+		}
+		for _, plan := range slices.CompactFunc(undeletions, func(a, b metadata.Undeletion) bool { return a.Repo == b.Repo }) {
+			err := s.publish(r, nil, func() (publication, error) {
+				p, err := s.describeUndeletion(r, plan)
+				p.charges = nil // a full quota must not stop a recall
+				return p, err
+			})
+			if err != nil {
+				return nil, err
+			}
+		}
+	}
+	return nil, oci.ErrConflict.Because("the earlier images of tag %s are being deleted, so it was not moved", request.Tag)
 }

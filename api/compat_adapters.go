@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // The adapters in this file add the methods of dependencies.go to an implementation of an exported interface.
@@ -130,8 +131,8 @@ type basicBrokenImages struct{ BrokenImages }
 
 func (basicBrokenImages) OnDeleted(context.Context, string, digest.Digest) error { return nil }
 
-func (basicBrokenImages) ExpandRollback(_ context.Context, r admin.Rollback) ([]admin.Rollback, error) {
-	return []admin.Rollback{r}, nil
+func (basicBrokenImages) ExpandRollback(_ context.Context, r admin.Rollback) ([]admin.Rollback, []metadata.Undeletion, error) {
+	return []admin.Rollback{r}, nil, nil
 }
 
 // basicDeleter knows no site lists.

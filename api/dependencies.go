@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // dependencies are those of Config, with all the methods that handlers use. An exported interface cannot gain
@@ -155,7 +156,8 @@ type fullBrokenImages interface {
 
 type rollbackExpander interface {
 	// ExpandRollback returns the moves that RollBack would make for r: those of all tags that return together.
-	ExpandRollback(ctx context.Context, r admin.Rollback) ([]admin.Rollback, error)
+	// The undeletions bring back the expired images among their targets.
+	ExpandRollback(ctx context.Context, r admin.Rollback) ([]admin.Rollback, []metadata.Undeletion, error)
 }
 
 type fullDeleter interface {

@@ -48,6 +48,9 @@ func KeepDeleted(from settings.Reader) (time.Duration, error) {
 	return h.KeepDeleted, err
 }
 
+// KeepReleases returns the setting keepReleases, or its default.
+func KeepReleases(from settings.Reader) (int, error) { return document.LoadKeepReleases(from) }
+
 // PlannedKeepUntagged returns the setting keepUntagged as it will be after the plan of a document.
 func PlannedKeepUntagged(p *settings.Plan, catalog *metadata.Catalog) time.Duration {
 	return document.PlannedKeepUntagged(p, catalog)

@@ -50,7 +50,7 @@ type quotaCharge struct {
 // A request can wait for hours, for its body or for a second zone. So quotas, access, blocks and immutability are
 // decided just before the commit.
 //
-// The exemptions: a restore ignores quotas, and a mesh that allows sparse images accepts absent blobs.
+// The exemptions: a restore and a recall ignore quotas, and a mesh that allows sparse images accepts absent blobs.
 func (s *server) publish(r *http.Request, repos []string, describe func() (publication, error)) error {
 	if err := s.authorizePublication(r, repos); err != nil {
 		return err

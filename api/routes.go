@@ -119,7 +119,9 @@ func (s *server) newRouter() http.Handler {
 		{"admin", "/flotilla/v1/backup", methodHandlers{"POST": s.requireAdmin(s.streamBackup)}},
 		{"admin", "/flotilla/v1/backup/confirm", methodHandlers{"POST": s.requireAdmin(s.confirmBackup)}},
 		{"admin", "/flotilla/v1/restore", methodHandlers{"POST": s.requireAdmin(s.restoreBackup)}},
-		{"admin", "/flotilla/v1/restore/tags?repo={name}&ref={reference}", methodHandlers{"GET": s.requireRestorableRepository(s.listExistingTags)}},
+		{"admin", "/flotilla/v1/restore/tags?repo={name}&ref={reference}", methodHandlers{
+			"GET": s.requireRestorableRepository(s.listExistingTags), "PUT": s.requireRestorableRepository(s.restoreTagStack),
+		}},
 		{"admin", "/flotilla/v1/restore/blob?repo={name}&ref={reference}", methodHandlers{
 			"PUT": s.requireRestorableRepository(s.restoreBlob), "POST": s.requireRestorableRepository(s.relinkBlob),
 		}},

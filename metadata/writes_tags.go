@@ -26,6 +26,9 @@ type TagTarget struct {
 	// level 9.
 	MovesFrom digest.Digest
 	Recalled  digest.Digest // see TagMove
+	// Stack, unless empty, is from state.VisitBackupTagStacks. The tag is then not set, and only learns which images it named
+	// before it was created here. It needs feature level 9.
+	Stack string
 }
 
 // SetTags sets distinct tags, of any repositories, in one transaction. It changes nothing and returns
@@ -39,7 +42,7 @@ func (c *Catalog) SetTags(ctx context.Context, targets []TagTarget) error {
 	for _, t := range targets {
 		op.Targets = append(op.Targets, &wire.TagTarget{
 			Repo: t.Repo, Tag: t.Tag, Digest: t.Digest.String(), Immutable: t.IsImmutable, Set: toLogTime(t.Set),
-			MovesFrom: t.MovesFrom.String(), Recalled: t.Recalled.String(),
+			MovesFrom: t.MovesFrom.String(), Recalled: t.Recalled.String(), Stack: []byte(t.Stack),
 		})
 	}
 	return c.writeAtLevel(ctx, "set tags", &wire.Command{Actor: actorFromContext(ctx), Op: &wire.Command_Tags{Tags: op}})

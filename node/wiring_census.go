@@ -10,7 +10,6 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api"
-	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/broken"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
@@ -82,7 +81,7 @@ func (n *Node) onBlobsLost(ctx context.Context, ds []digest.Digest) error {
 	return errors.Join(n.siteLists.OnLoss(ctx, affected), n.mirror.OnLoss(ctx, affected))
 }
 
-// newBrokenImageService connects package broken to the other components. n.auth must be open.
+// newBrokenImageService connects package broken to the other components. They must be open.
 func (n *Node) newBrokenImageService() *broken.Service {
 	return &broken.Service{
 		IsBlocked:    func(repo string, d digest.Digest) bool { return n.blocks.CheckManifest(repo, d) != nil },
@@ -99,9 +98,10 @@ func (n *Node) newBrokenImageService() *broken.Service {
 		CheckMirrored: func(ctx context.Context, repo string, d digest.Digest) error {
 			return mirror.CheckPullable(ctx, n.mirror, repo, d)
 		},
-		CheckRequirements: func(ctx context.Context, target metadata.TagTarget) error {
-			return n.verifier.PreviewTag(ctx, target)
-		},
+		CheckRequirements: n.verifier.PreviewTag,
+		PlanUndelete:      n.newDeleter().PlanUndelete,
+		ListLostBlocks:    n.blocks.ListLostBlocks,
+		IsPinned:          n.protection.IsFollowedByPin,
 		ListSitePins: func() ([]recall.SitePin, error) {
 			protection, err := n.protection.Load()
 			return protection.SitePins, err

@@ -55,6 +55,12 @@ type ExistingTags struct {
 	More bool          `json:"more,omitempty"` // the next page starts after the last tag in Tags
 }
 
+// RestoredTagStack is the body of PUT /flotilla/v1/restore/tags: the images that a restored tag had named before.
+type RestoredTagStack struct {
+	Tag   string `json:"tag"`
+	Stack []byte `json:"stack"` // as the backup's metadata encodes it
+}
+
 // ExistingTag is an entry of ExistingTags.
 type ExistingTag struct {
 	Tag       string        `json:"tag"`

@@ -134,6 +134,12 @@ func (c *Client) RestoreManifest(ctx context.Context, repo string, m RestoredMan
 	})
 }
 
+// RestoreTagStack tells a restored tag of repo its earlier images, so that a recall finds them. An older node responds 405.
+func (c *Client) RestoreTagStack(ctx context.Context, repo string, stack admin.RestoredTagStack) error {
+	query := nonEmptyQuery(map[string]string{"repo": repo})
+	return c.callTransfer(ctx, request{method: http.MethodPut, path: restorePath + "/tags", query: query, json: stack})
+}
+
 // callTransfer sends a request that may wait for blobs to be copied, and whose response
 // has no body.
 func (c *Client) callTransfer(ctx context.Context, r request) error {

@@ -281,6 +281,8 @@ func listBackupOperations() []operation {
 			params{switchParam("best-effort", "Accept missing and damaged blobs.")}, tarBody("The backup."), 200, admin.Restored{}},
 		{"GET /restore/tags", "listExistingTags", forAdmins, "List the tags that the restore of a repository would find",
 			params{repoParam(), pageSizeParam(), lastParam("tag")}, nil, 200, admin.ExistingTags{}},
+		{"PUT /restore/tags", "restoreTagStack", forAdmins, "Tell a restored tag its earlier images",
+			params{repoParam()}, admin.RestoredTagStack{}, 204, nil},
 		{"PUT /restore/blob", "restoreBlob", forAdmins, "Store a blob in a repository",
 			params{repoParam(), blob}, rawBody{mediaTypes: []string{"application/octet-stream"}, description: "The blob."}, 201, nil},
 		{"POST /restore/blob", "relinkBlob", forAdmins, "Store a blob that the mesh still has in a repository", params{repoParam(), blob}, nil, 201, nil},

@@ -99,6 +99,18 @@ func VisitBackupRepositories(stream io.Reader, include func(repo string) bool, v
 	return err
 }
 
+// VisitBackupTagStacks calls visit with the encoded stack of each tag of the stream that has named more than one image.
+func VisitBackupTagStacks(stream io.Reader, visit func(repo, tag string, stack []byte)) error {
+	return scanStream(stream, []byte{keyTagStack}, func(key, value []byte) error {
+		repo, tag, _ := bytes.Cut(key, []byte{0})
+		stack, err := decodeTagStack(value)
+		if err == nil && len(stack) > 1 {
+			visit(string(repo), string(tag), bytes.Clone(value))
+		}
+		return err
+	})
+}
+
 func newBackupRepository() BackupRepository {
 	return BackupRepository{
 		Tags: map[string]digest.Digest{}, TagTimes: map[string]int64{},

@@ -77,8 +77,8 @@ func Needs(cmd *wire.Command) uint32 {
 	case *wire.Command_Pulls, *wire.Command_Undelete, *wire.Command_Forget, *wire.Command_AuditOnly:
 		return LevelLifecycle
 	case *wire.Command_Tags:
-		isConditional := func(t *wire.TagTarget) bool { return t.MovesFrom != "" }
-		if slices.ContainsFunc(op.Tags.Targets, isConditional) { // an older member would not compare
+		usesStack := func(t *wire.TagTarget) bool { return t.MovesFrom != "" || len(t.Stack) > 0 }
+		if slices.ContainsFunc(op.Tags.Targets, usesStack) { // an older member would just set the tag
 			return LevelRecall
 		}
 		if slices.ContainsFunc(op.Tags.Targets, func(t *wire.TagTarget) bool { return t.Set != 0 }) { // an older member would set the tag

@@ -9,8 +9,8 @@ import (
 // TagMove is an image that a tag has named.
 type TagMove struct {
 	Digest digest.Digest
-	// Step orders the moves of all tags, and is equal for those of one transaction. It is a number of the history, because
-	// log indexes restart in a restored mesh. Step and Time are zero for a move from before the history.
+	// Step orders the moves with the same Time, and is equal for those of one transaction. It is a number of the history,
+	// because log indexes restart in a restored mesh. Step and Time are zero for a move from before the history.
 	Step        uint64
 	Time        time.Time
 	IsCreation  bool          // the tag did not exist before

@@ -1,11 +1,14 @@
 package state
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/flotilla-registry/flotilla/metadata/wire"
 )
 
 // From level 9, each tag has a stack of the images that it has named. Unlike the history, a stack does not expire, and
@@ -86,8 +89,9 @@ func (s tagStack) push(old rawDigest, next stackEntry) tagStack {
 	return s[max(0, len(s)-maxStackDepth):]
 }
 
-// pushTagStack records that the current entry moves a tag. Call it before the tag and the history change.
-func (t *tx) pushTagStack(repo, tag string, old rawDigest, next stackEntry) error {
+// pushTagStack records that the current entry moves a tag. Call it before the tag and the history change. isCopy is
+// set for a restored tag, which continues the stack of the deleted one if that has its image.
+func (t *tx) pushTagStack(repo, tag string, old rawDigest, next stackEntry, isCopy bool) error {
 	if t.level < LevelRecall {
 		return nil
 	}
@@ -98,9 +102,46 @@ func (t *tx) pushTagStack(repo, tag string, old rawDigest, next stackEntry) erro
 	if err != nil {
 		return err
 	}
+	isOnStack := slices.ContainsFunc(stack, func(e stackEntry) bool { return e.digest == next.digest })
+	if old == "" && isCopy && isOnStack && !stack.endsWith(next.digest) {
+		old = stack[len(stack)-1].digest
+	}
 	next.step = t.firstChange
 	next.at = t.progress.now
 	return t.batch.Set(tagStackKey(repo, tag), stack.push(old, next).encode(), nil)
+}
+
+// isValidTagStack reports whether a stack from outside the state has only valid digests, in the order of their moves.
+func isValidTagStack(encoded []byte) bool {
+	stack, err := decodeTagStack(encoded)
+	for i, e := range stack {
+		hasValidDigests := formatDigest([]byte(e.digest)) != "" && (e.recalled == "" || formatDigest([]byte(e.recalled)) != "")
+		isInOrder := i == 0 || cmp.Or(cmp.Compare(stack[i-1].at, e.at), cmp.Compare(stack[i-1].step, e.step)) < 0
+		if !hasValidDigests || !isInOrder || e.at < 0 {
+			return false
+		}
+	}
+	return err == nil && len(stack) <= maxStackDepth
+}
+
+// prependTagStack adds the moves of a backup's stack that are older than the tag's creation. Repeating it changes nothing.
+func (t *tx) prependTagStack(target *wire.TagTarget) error {
+	own, err := getTagStack(t.batch, target.Repo, target.Tag)
+	if err != nil || len(own) == 0 || !own[0].isCreation {
+		return err
+	}
+	merged, _ := decodeTagStack(target.Stack) // checkTagTarget has checked it
+	merged = slices.DeleteFunc(merged, func(e stackEntry) bool { return e.at >= own[0].at })
+	if len(merged) == 0 {
+		return nil
+	}
+	for _, e := range own {
+		if !merged.endsWith(e.digest) {
+			e.isCreation = false
+			merged = merged.push(merged[len(merged)-1].digest, e)
+		}
+	}
+	return t.batch.Set(tagStackKey(target.Repo, target.Tag), merged.encode(), nil)
 }
 
 // pruneTagStack deletes the stack of a tag that neither exists nor can be undeleted.

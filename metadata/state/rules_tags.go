@@ -23,6 +23,12 @@ func (t *tx) applyTags(op *wire.Tags) (decision, error) {
 		}
 	}
 	for _, target := range op.Targets {
+		if len(target.Stack) > 0 {
+			if err := t.prependTagStack(target); err != nil {
+				return decision{}, err
+			}
+			continue
+		}
 		d, _ := parseDigest(target.Digest)
 		if target.Set != 0 {
 			if err := t.backdateTag(target, d); err != nil {
@@ -63,6 +69,10 @@ func (t *tx) checkTagTarget(target *wire.TagTarget) (decision, error) {
 		return decision{verdict: badName}, nil
 	case !isValidName(target.Tag, maxTagLen):
 		return decision{verdict: badTag}, nil
+	case len(target.Stack) > 0 && !isValidTagStack(target.Stack):
+		return decision{verdict: badRequest}, nil
+	case len(target.Stack) > 0:
+		return decision{}, nil
 	case !isDigest:
 		return decision{verdict: badDigest}, nil
 	case target.Set != 0:

@@ -955,6 +955,7 @@ type TagTarget struct {
 	Set           int64                  `protobuf:"varint,5,opt,name=set,proto3" json:"set,omitempty"`                             // as Manifest.tags_set; the target is then skipped unless the tag names the manifest already (level 8)
 	MovesFrom     string                 `protobuf:"bytes,6,opt,name=moves_from,json=movesFrom,proto3" json:"moves_from,omitempty"` // unless empty, the manifest that the tag must name now (level 9)
 	Recalled      string                 `protobuf:"bytes,7,opt,name=recalled,proto3" json:"recalled,omitempty"`                    // the manifest whose block causes this move, if any (level 9)
+	Stack         []byte                 `protobuf:"bytes,8,opt,name=stack,proto3" json:"stack,omitempty"`                          // unless empty, the tag is not set, and only gets the earlier moves of this stack from a backup (level 9)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1036,6 +1037,13 @@ func (x *TagTarget) GetRecalled() string {
 		return x.Recalled
 	}
 	return ""
+}
+
+func (x *TagTarget) GetStack() []byte {
+	if x != nil {
+		return x.Stack
+	}
+	return nil
 }
 
 // Promote copies stored manifests to another repository, links their blobs there, and
@@ -2974,7 +2982,7 @@ const file_command_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
 	"\x05_body\">\n" +
 	"\x04Tags\x126\n" +
-	"\atargets\x18\x01 \x03(\v2\x1c.flotilla.metadata.TagTargetR\atargets\"\xb4\x01\n" +
+	"\atargets\x18\x01 \x03(\v2\x1c.flotilla.metadata.TagTargetR\atargets\"\xca\x01\n" +
 	"\tTagTarget\x12\x12\n" +
 	"\x04repo\x18\x01 \x01(\tR\x04repo\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x16\n" +
@@ -2983,7 +2991,8 @@ const file_command_proto_rawDesc = "" +
 	"\x03set\x18\x05 \x01(\x03R\x03set\x12\x1d\n" +
 	"\n" +
 	"moves_from\x18\x06 \x01(\tR\tmovesFrom\x12\x1a\n" +
-	"\brecalled\x18\a \x01(\tR\brecalled\"\x86\x01\n" +
+	"\brecalled\x18\a \x01(\tR\brecalled\x12\x14\n" +
+	"\x05stack\x18\b \x01(\fR\x05stack\"\x86\x01\n" +
 	"\aPromote\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12A\n" +

@@ -27,7 +27,10 @@ func (s meshSection) Export(p *settings.Plan) (settings.Content, error) {
 	if err != nil {
 		return settings.Content{}, err
 	}
-	current := stored.addTo(toMeshSettings(s.catalog.Cluster()))
+	current, err := addKeepReleases(stored.addTo(toMeshSettings(s.catalog.Cluster())), p)
+	if err != nil {
+		return settings.Content{}, err
+	}
 	lines := describeMeshSettings(current)
 	return settings.Content{Value: map[string]admin.MeshSettings{"settings": current}, Lines: lines, Revision: settings.RevisionOf(lines)}, nil
 }
@@ -48,7 +51,14 @@ func (s meshSection) NewDraft() settings.Draft {
 			if err != nil {
 				return nil, err
 			}
-			return describeMeshSettings(housekeeping.addTo(toMeshSettings(wanted))), s.stageCluster(p, src, current, wanted)
+			if err := s.stageKeepReleases(p, given, src); err != nil {
+				return nil, err
+			}
+			staged, err := addKeepReleases(housekeeping.addTo(toMeshSettings(wanted)), p)
+			if err != nil {
+				return nil, err
+			}
+			return describeMeshSettings(staged), s.stageCluster(p, src, current, wanted)
 		},
 	}
 }
@@ -95,6 +105,7 @@ func checkMeshSettings(given admin.MeshSettings, src *settings.Source, checks En
 		src.Locate("settings.copies", metadata.CheckReplicaCount(c.Replicas)),
 		src.Locate("settings.keepUntagged", metadata.CheckRetention(c.UntaggedAfter, checks.LinkAge)),
 		checkCopiesForZoneSurvival(c, src),
+		checkKeepReleases(given, src),
 	)
 }
 
@@ -168,6 +179,9 @@ func describeMeshSettings(m admin.MeshSettings) []string {
 	}
 	if m.KeepDeleted != "" {
 		lines = append(lines, "setting: keepDeleted "+m.KeepDeleted)
+	}
+	if m.KeepReleases != 0 {
+		lines = append(lines, fmt.Sprint("setting: keepReleases ", m.KeepReleases))
 	}
 	if m.IgnorePullsBy != nil {
 		lines = append(lines, "setting: ignorePullsBy "+strings.Join(*m.IgnorePullsBy, ", "))

@@ -151,6 +151,8 @@ var actions = map[string]action{
 	"stop-holders":  {run: (*world).stopHolders},
 	"check-restore": {run: (*world).checkRestore},
 	"block-image":   {run: (*world).blockImage},
+	"recalled":      {run: (*world).expectRecalled},
+	"await-lost":    {run: (*world).awaitLostBlock},
 	"refuses":       {run: (*world).expectBlocked},
 	"import-first":  {run: (*world).importFirstBundle},
 	"distrust":      {run: (*world).distrustKey},

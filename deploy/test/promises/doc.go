@@ -45,7 +45,9 @@
 // ledger, written from the manual, says what must stay and what must be gone, two days apart. After each leap, the test
 // waits for the deletions that are due, and pulls all that must stay with an account whose pulls do not count. At the
 // end, it searches the disk for the layers of deleted images. Every history has a witness for each reason to stay. It also
-// releases two pushed tags and a mirrored one together, and after a recall the shop must serve the last good release.
+// releases two pushed tags and a mirrored one together, blocks and deletes earlier releases, and recalls up to three in a row.
+// After each recall, the shop must serve the last good release. Even seeds set keepReleases to 100, and excuse no release.
+// Odd ones set 1 to 3, and excuse one that retention took while so many newer ones were stored.
 //
 // A failed history prints its seed and its steps, and is not shrunk. To add a step, add it to historyActions, and let it
 // change the ledger.
@@ -139,7 +141,8 @@
 //	promise_healing_test.go   promise 6
 //	history_test.go           promises 3 and 4: the days of a history, and the table of its steps
 //	history_steps_test.go     the steps of a history
-//	history_releases_test.go  its releases and recalls, and promise 5
+//	history_releases_test.go  its releases
+//	history_recalls_test.go   its recalls, and promise 5
 //	history_model_test.go     the ledger: why a tag or an image must stay
 //	history_check_test.go     compares the centre with the ledger
 //	model_test.go             what was confirmed, and what patterns select

@@ -144,12 +144,15 @@ type ledger struct {
 
 func newLedger() ledger {
 	return ledger{
+		releaseLog: newReleaseLog(),
+
 		immutable: map[name]bool{}, zonePins: map[name]bool{}, sitePins: map[name]bool{},
 		images: map[string]imageEntry{}, tags: map[name]tagEntry{}, removed: map[name]tagEntry{},
 	}
 }
 
 func (l ledger) clone() ledger {
+	l.releaseLog = l.cloneReleases()
 	l.immutable, l.zonePins, l.sitePins = maps.Clone(l.immutable), maps.Clone(l.zonePins), maps.Clone(l.sitePins)
 	l.images, l.tags, l.removed = maps.Clone(l.images), maps.Clone(l.tags), maps.Clone(l.removed)
 	return l

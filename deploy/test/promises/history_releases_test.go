@@ -21,22 +21,21 @@ var releaseRepos = [...]string{"shop/till", "shop/pay", mirroredRepo}
 // releaseSet has the label of an image for each of releaseRepos.
 type releaseSet [len(releaseRepos)]string
 
-// releaseLog is the part of the ledger that says what a recall must bring back.
-type releaseLog struct {
-	// releases begins with the one to which the last recall has returned, because retention may have taken earlier ones.
-	releases   []releaseSet
-	atUpstream string // label
-}
-
-// releaseSome releases new images for some of the tags, and the first time for all. They are set by one batch, or one after
-// the other in any order.
+// releaseSome releases new images for some of the tags, for a blocked one, and the first time for all. They are set by one
+// batch, or one after the other in any order.
 func (h *history) releaseSome(ctx context.Context) error {
 	var next releaseSet
 	changed := h.random.Perm(len(next))
 	if len(h.releases) > 0 {
-		next = h.releases[len(h.releases)-1]
-		changed = changed[h.random.IntN(len(changed)):]
-		if err := h.leap(ctx, nudge); err != nil { // pushes within an hour would be one release
+		next = h.getCurrentRelease()
+		unchanged := slices.Clone(changed[:h.random.IntN(len(changed))])
+		changed = slices.DeleteFunc(changed, func(i int) bool { return slices.Contains(unchanged, i) && !h.isWithdrawn[next[i]] })
+		pause := nudge
+		if h.keepReleases == maxKeepReleases && h.random.IntN(4) == 0 {
+			pause = briefPause
+			h.isBrief[next] = true
+		}
+		if err := h.leap(ctx, pause); err != nil {
 			return err
 		}
 	}
@@ -86,29 +85,9 @@ func (h *history) storeReleased(ctx context.Context, repo, label string, isBatch
 	return err
 }
 
-// recallRandom blocks an image of the current release. The centre and the shop must return to the last release without it.
-func (h *history) recallRandom(ctx context.Context) error {
-	current := h.releases[len(h.releases)-1]
-	bad, err := chooseWhere(h, h.random.Perm(len(current)), func(i int) bool { return current[i] != h.releases[0][i] })
-	if err != nil {
-		return err
-	}
-	good := h.releases[slices.IndexFunc(h.releases, func(r releaseSet) bool { return r[bad] == current[bad] })-1]
-	h.logf("recall %s, back to %v", current[bad], good)
-	h.releases = []releaseSet{good}
-	recall := step{repo: releaseRepos[bad], image: current[bad], how: "rollback"}
-	if err := require(ctx, func() error { return h.blockImage(ctx, recall) }); err != nil {
-		return err
-	}
-	if err := h.expect(ctx, claimRecall, func() error { return h.pullRelease(ctx, h.auditor) }); err != nil {
-		return err
-	}
-	return runInTurn(ctx, h.visitShop, h.takeBackup) // an older backup would bring back an image that the shop refuses
-}
-
-// pullRelease pulls all tags of the current release.
-func (h *history) pullRelease(ctx context.Context, from registryClient) error {
-	for i, label := range h.releases[len(h.releases)-1] {
+// pullRelease pulls all tags of a release.
+func (h *history) pullRelease(ctx context.Context, from registryClient, r releaseSet) error {
+	for i, label := range r {
 		if err := from.pull(ctx, target{name: name{releaseRepos[i], releaseTag}, digest: buildImage(label).Digest}); err != nil {
 			return fmt.Errorf("%s:%s is not %s: %w", releaseRepos[i], releaseTag, label, err)
 		}
@@ -124,7 +103,7 @@ func (l *ledger) isPrevious(e imageEntry, b bound) bool {
 			return false
 		}
 		if previous, isKnown := l.images[t.previous]; isKnown && !previous.isReleased && !t.isReleased {
-			return t.previous == e.label
+			return t.previous == e.label || (b == possibly && l.keepReleases > 1)
 		}
 		return b == possibly
 	})

@@ -200,7 +200,8 @@ func (l *ledger) formatAccess() string {
 }
 
 func (l *ledger) formatSettings() string {
-	return fmt.Sprintf("settings: {keepUntagged: %dd, keepDeleted: %dd, ignorePullsBy: [%s]}", l.rules.keepUntagged/day, keepDeleted/day, auditorName)
+	return fmt.Sprintf("settings: {keepUntagged: %dd, keepDeleted: %dd, keepReleases: %d, ignorePullsBy: [%s]}",
+		l.rules.keepUntagged/day, keepDeleted/day, l.keepReleases, auditorName)
 }
 
 func (l *ledger) formatRetention() string {
@@ -238,15 +239,23 @@ func (h *history) apply(ctx context.Context, sections ...string) error {
 
 // visitShop connects the shop until it has reported its list as complete. Between visits it is frozen and cut off.
 func (h *history) visitShop(ctx context.Context) error {
+	return h.withShopConnected(func() error { return h.awaitCompleteShop(ctx) })
+}
+
+func (h *history) withShopConnected(visit func() error) error {
 	h.logf("connect the shop")
 	if err := setClocks(h.ahead, h.shop); err != nil {
 		return err
 	}
-	began := h.now()
 	h.setCut("shop", false)
 	h.shop.setFrozen(false)
 	defer func() { h.setCut("shop", true) }()
 	defer h.shop.setFrozen(true)
+	return visit()
+}
+
+func (h *history) awaitCompleteShop(ctx context.Context) error {
+	began := h.now()
 	var site admin.SiteDetails
 	err := require(ctx, func() (err error) {
 		if site, err = h.readShop(ctx); err != nil || !site.Complete || site.LastContact.Before(began.Add(-time.Minute)) {
@@ -260,7 +269,7 @@ func (h *history) visitShop(ctx context.Context) error {
 				}
 			}
 		}
-		return cmp.Or(err, h.pullRelease(ctx, h.shop.registry))
+		return cmp.Or(err, h.pullRelease(ctx, h.shop.registry, h.getCurrentRelease()))
 	})
 	h.lastVisit = began
 	for label, e := range h.images {

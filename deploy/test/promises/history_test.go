@@ -41,8 +41,9 @@ type historyAction struct {
 var historyActions = []historyAction{
 	{"push", 20, (*history).pushRandom, 0, historyDays},
 	{"move tag", 7, (*history).moveTag, 0, historyDays},
-	{"release", 4, (*history).releaseSome, 0, historyDays},
-	{"recall", 2, (*history).recallRandom, openingDays, historyDays},
+	{"release", 10, (*history).releaseSome, 0, historyDays},
+	{"recall", 2, (*history).recallSome, openingDays, historyDays},
+	{"withdraw earlier", 2, (*history).withdrawEarlier, openingDays, historyDays},
 	{"pull by tag", 8, (*history).pullByTag, 0, historyDays},
 	{"pull by digest", 8, (*history).pullByDigest, 0, historyDays},
 	{"zone pin", 5, (*history).toggleZonePin, 0, historyDays},
@@ -114,6 +115,9 @@ func (h *history) passDaysUntil(ctx context.Context, number int) error {
 	if err := h.awaitHousekeeping(ctx, nudge, h.findOverdue); err != nil {
 		return err
 	}
+	if err := h.observeReleases(ctx); err != nil {
+		return err
+	}
 	return h.pullAllKept(ctx, claimStays)
 }
 
@@ -161,9 +165,9 @@ func (h *history) plantWitnesses(ctx context.Context) error {
 			h.running = append(h.running, func(ctx context.Context) error { return h.pull(ctx, n.tag, e) })
 		}
 	}
-	// The tag moves twice, so that the image at the shop is not also its previous one.
+	// The tag moves so often that only the greatest keepReleases also keeps the image at the shop.
 	moveServed := func(ctx context.Context) error { return errorOf(h.pushNew(ctx, served, "index", true)) }
-	return runInTurn(ctx, h.startPod, h.releaseSome, h.startShop, h.visitShop, moveServed, moveServed)
+	return runInTurn(ctx, h.startPod, h.releaseSome, h.startShop, h.visitShop, moveServed, moveServed, moveServed, moveServed)
 }
 
 func (h *history) runRandomStep(ctx context.Context) error {
@@ -184,13 +188,14 @@ func (h *history) runAction(ctx context.Context, a historyAction) error {
 	}
 	h.steps[a.name]++
 	h.release(h.now())
-	return h.observe(ctx, claimStays)
+	return cmp.Or(h.observe(ctx, claimStays), h.observeReleases(ctx))
 }
 
 // live runs the history of a seed. The days come from a generator of their own, and each has another one for its
 // steps, so that the timing of a deletion changes as few later steps as possible.
 func (h *history) live(ctx context.Context, seed uint64) error {
 	h.random = rand.New(rand.NewPCG(seed, 0))
+	h.keepReleases = chooseKeepReleases(seed)
 	if err := runInTurn(ctx, h.foundCentre, h.settle, h.addAccounts, h.plantWitnesses, h.takeBackup); err != nil {
 		return err
 	}

@@ -21,6 +21,8 @@ var documents = map[string]string{
 	"immutable":    `{anonymous: {pull: ["**"]}, immutable: [{repositories: ["REPO"], tags: ["TAG"]}]}`,
 	"two-weeks":    `{retention: [{repositories: ["**"], tags: ["TAG"], for: 14d}], settings: {keepUntagged: 14d}}`,
 	"keep-deleted": `{settings: {keepDeleted: 10d}}`,
+	"keep-two":     `{settings: {keepReleases: 2}}`,
+	"keep-all":     `{settings: {keepReleases: 100}}`,
 	"own-pin":      `{pins: [{zone: default, repo: "REPO", tag: "TAG"}]}`,
 	"two-copies":   `{pins: [{zone: a, repo: "REPO", tag: "TAG", copies: 2}]}`,
 	"zone-list":    `{pins: [{zone: a, list: pods, names: "REPO:TAG-1\nREPO@DIGEST\nREPO:TAG-2"}]}`,
@@ -29,7 +31,7 @@ var documents = map[string]string{
 	"no-syncs":     `{syncs: []}`,
 	"no-upstream":  `{upstreams: []}`,
 	"unusual": `{teams: [{name: tills, folder: tills, admins: [ci]}], settings: {copies: 4, survive: zone, mainZone: b,
-  keepUntagged: 40d, keepDeleted: 9d, ignorePullsBy: [scanner], machineAccounts: [staging]}}`,
+  keepUntagged: 40d, keepDeleted: 9d, keepReleases: 7, ignorePullsBy: [scanner], machineAccounts: [staging]}}`,
 }
 
 func (w *world) applyDocument(ctx context.Context, s step) error {

@@ -41,6 +41,34 @@ func (w *world) blockImage(ctx context.Context, s step) error {
 	return err
 }
 
+// expectRecalled waits until the shop serves the step's image under its tag. Unlike the checks of its list, it ends no hold.
+func (w *world) expectRecalled(ctx context.Context, s step) error {
+	if err := awaitRecall(ctx, func() error { return w.shop.registry.pull(ctx, s.target()) }); err != nil {
+		return err
+	}
+	s.at = "shop"
+	return w.expectImage(ctx, s)
+}
+
+// awaitRecall gives a site the time to reconnect, and to copy a release.
+func awaitRecall(ctx context.Context, pull func() error) error {
+	if err := poll(ctx, settleTimeout, pull); err != nil {
+		return &violation{claimRecall, err}
+	}
+	return nil
+}
+
+// awaitLostBlock waits until a restored centre has heard of a block that only the shop has.
+func (w *world) awaitLostBlock(ctx context.Context, _ step) error {
+	return require(ctx, func() error {
+		list, err := w.operator().Blocks(ctx)
+		if err == nil && len(list.Lost) == 0 {
+			return fmt.Errorf("no block is lost: %+v", list)
+		}
+		return err
+	})
+}
+
 // forgetMoved gives up the confirmations of tags that a rollback may move with their --together pins.
 func (w *world) forgetMoved(moves []admin.Rollback) {
 	for _, move := range moves {

@@ -115,15 +115,22 @@ func (s *Service) TagWarnings() []string {
 	return nil
 }
 
+// ListLostBlocks returns the blocks that sites keep and this mesh has lost, as far as this node knows their reports.
+func (s *Service) ListLostBlocks() []admin.LostBlock {
+	if s.cfg.Fleet.CountSites() == 0 {
+		return nil
+	}
+	x, _ := s.loadIndex() // requests report the error
+	return x.removeDecided(s.cfg.Fleet.ListLostBlocks())
+}
+
 // Warnings returns the lines for flotilla status. They name no site and no image, because every account may read them.
 func (s *Service) Warnings() (lines []string) {
 	if n := s.CountUnconfirmed(); n > 0 {
 		lines = append(lines, fmt.Sprintf("sites that have not confirmed a block, and may serve its image: %d; flotilla block list names them", n))
 	}
-	if x, _ := s.loadIndex(); s.cfg.Fleet.CountSites() > 0 { // requests report the error
-		if n := len(x.removeDecided(s.cfg.Fleet.ListLostBlocks())); n > 0 {
-			lines = append(lines, fmt.Sprintf("blocks that sites keep and this mesh has lost, so that it serves their images: %d; flotilla block list names them", n))
-		}
+	if n := len(s.ListLostBlocks()); n > 0 {
+		lines = append(lines, fmt.Sprintf("blocks that sites keep and this mesh has lost, so that it serves their images: %d; flotilla block list names them", n))
 	}
 	if n := s.countOnlyReceived(); n > 0 && s.cfg.Fleet.CountSites() > 0 {
 		lines = append(lines, fmt.Sprintf("blocks of a centre, bundle or upstream that this mesh's own sites do not get: %d; pass them on with flotilla block add", n))

@@ -7,6 +7,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/census"
@@ -25,6 +26,7 @@ type Catalog interface {
 	ViewTags(fn func(*metadata.TagView) error) error
 	PutManifest(ctx context.Context, p metadata.Put) error
 	SetTags(ctx context.Context, targets []metadata.TagTarget) error
+	HistoryAfter(after uint64, n int) (changes []metadata.NameChange, newest uint64, err error)
 	TagHere(repo, tag string) (metadata.TagDetails, error)
 }
 
@@ -43,10 +45,15 @@ type Service struct {
 	IsListed func(repo, tag string) bool
 	// CheckMirrored returns nil if the cache or the upstream supplies a mirrored image.
 	CheckMirrored func(ctx context.Context, repo string, d digest.Digest) error
-	// CheckRequirements returns ErrDenied if the image lacks a signature or an attestation that the tag needs.
-	CheckRequirements func(ctx context.Context, target metadata.TagTarget) error
-	ListSitePins      func() ([]recall.SitePin, error)
-	FeatureLevel      func() uint32 // the lowest level among the members
+	// CheckRequirements returns ErrDenied if the image lacks a signature or an attestation that the tag needs. The further
+	// arguments are what an undeletion would bring back before; see api.Verifier.
+	CheckRequirements func(context.Context, metadata.TagTarget, []metadata.TagTarget, []oci.Manifest, oci.ManifestLoader) error
+	PlanUndelete      func(ctx context.Context, q admin.UndeleteQuery) (admin.Undeletion, metadata.Undeletion, error)
+	// ListLostBlocks returns the blocks that sites enforce, and that this mesh has lost in a restore.
+	ListLostBlocks func() []admin.LostBlock
+	IsPinned       func(repo, tag string) (bool, error)
+	ListSitePins   func() ([]recall.SitePin, error)
+	FeatureLevel   func() uint32 // the lowest level among the members
 }
 
 // rollbackRestriction returns why the tag must not be rolled back, as an admin.Restriction constant, or "" if

@@ -43,9 +43,13 @@ func newRegistry(t *testing.T, level uint32) *registry {
 		IsMirrored:   func(repo string) bool { return strings.HasPrefix(repo, "docker.io/") },
 		IsImmutable:  func(_, tag string) bool { return tag == "fixed" },
 
-		CheckRequirements: func(context.Context, metadata.TagTarget) error { return nil },
-		ListSitePins:      func() ([]recall.SitePin, error) { return nil, nil },
-		FeatureLevel:      func() uint32 { return level },
+		CheckRequirements: func(context.Context, metadata.TagTarget, []metadata.TagTarget, []oci.Manifest, oci.ManifestLoader) error {
+			return nil
+		},
+		ListLostBlocks: func() []admin.LostBlock { return nil },
+		IsPinned:       func(repo, _ string) (bool, error) { return repo != "x", nil },
+		ListSitePins:   func() ([]recall.SitePin, error) { return nil, nil },
+		FeatureLevel:   func() uint32 { return level },
 	}
 	return r
 }

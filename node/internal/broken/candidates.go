@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
@@ -22,6 +24,10 @@ type candidates struct {
 	planner   *recall.Planner
 	images    map[imageID]*image // inspected ones
 	obstacles map[metadata.TagTarget]string
+
+	lostBlocks  func() []admin.LostBlock
+	deleters    func() (deleters, error)
+	undeletions map[imageID]metadata.Undeletion // what must come back before a tag can name the image
 }
 
 type imageID struct {
@@ -30,23 +36,32 @@ type imageID struct {
 }
 
 // loadCandidates reads the earlier images of tags and of their groups.
-func (s *Service) loadCandidates(ctx context.Context, tags ...recall.Tag) (c *candidates, err error) {
-	c = &candidates{service: s, images: map[imageID]*image{}, obstacles: map[metadata.TagTarget]string{}}
-	if c.pins, err = s.ListSitePins(); err != nil {
-		return nil, err
-	}
+func (s *Service) loadCandidates(ctx context.Context, tags ...recall.Tag) (*candidates, error) {
 	var repos []string
 	for _, tag := range tags {
 		repos = append(repos, tag.Repo)
 	}
-	err = s.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
-		c.planner, err = recall.Load(view, c.pins, slices.Compact(repos)...)
-		return err
-	})
+	c, err := s.newCandidates(slices.Compact(repos))
 	if err != nil {
 		return nil, err
 	}
 	return c, c.inspectInRounds(ctx, tags)
+}
+
+// newCandidates reads the moves of the tags of repos and of their groups, and inspects no image yet.
+func (s *Service) newCandidates(repos []string) (c *candidates, err error) {
+	c = &candidates{
+		service: s, images: map[imageID]*image{}, obstacles: map[metadata.TagTarget]string{},
+		lostBlocks: sync.OnceValue(s.ListLostBlocks), deleters: sync.OnceValues(s.loadDeleters),
+		undeletions: map[imageID]metadata.Undeletion{},
+	}
+	if c.pins, err = s.ListSitePins(); err != nil {
+		return nil, err
+	}
+	return c, s.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
+		c.planner, err = recall.Load(view, c.pins, repos...)
+		return err
+	})
 }
 
 // inspectInRounds inspects the images of all tags, newest first, until each has a complete one. The planner asks about one
@@ -99,7 +114,7 @@ func (c *candidates) newChecks(ctx context.Context, subject recall.Tag, isRecall
 	return recall.Checks{
 		MustLeave: func(tag recall.Tag, current digest.Digest) (bool, error) {
 			i, err := c.inspect(ctx, tag.Repo, current)
-			return i.isBlocked() || (!isRecall && i.isBroken()), err
+			return i.isBlocked() || c.isBlockedAtSites(i) || (!isRecall && i.isBroken()), err
 		},
 		FindObstacle: func(tag recall.Tag, d digest.Digest) (obstacle string, err error) {
 			if restriction := c.service.rollbackRestriction(tag.Repo, tag.Name, isRecall); restriction != "" && tag != subject {
@@ -119,24 +134,40 @@ func (c *candidates) newChecks(ctx context.Context, subject recall.Tag, isRecall
 // findObstacle applies the checks of setting a tag, and returns why one refuses target, or "".
 func (c *candidates) findObstacle(ctx context.Context, target metadata.TagTarget, isRecall bool) (string, error) {
 	s := c.service
-	if _, err := s.Catalog.ManifestHere(target.Repo, target.Digest); oci.IsManifestUnknown(err) {
-		return "it was deleted", nil
+	var i *image
+	var pending undeletion
+	_, err := s.Catalog.ManifestHere(target.Repo, target.Digest)
+	switch {
+	case !oci.IsManifestUnknown(err):
+		i, err = c.inspect(ctx, target.Repo, target.Digest)
+	case isRecall:
+		i, pending, err = c.inspectExpired(ctx, imageID{target.Repo, target.Digest})
+	default:
+		err = nil
 	}
-	i, err := c.inspect(ctx, target.Repo, target.Digest)
 	switch {
 	case err != nil:
 		return "", err
+	case i == nil:
+		return "it was deleted", nil
 	case i.isBlocked():
 		return "it is blocked", nil
+	case c.isBlockedAtSites(i):
+		return "sites still block it", nil
 	case i.isComplete():
 	case !isRecall || !s.IsMirrored(target.Repo):
 		return "it is not complete", nil
 	case s.CheckMirrored(ctx, target.Repo, target.Digest) != nil:
 		return "neither the cache nor the upstream supplies it", context.Cause(ctx)
 	}
-	err = s.CheckRequirements(ctx, target)
+	err = s.CheckRequirements(ctx, target, pending.tags, pending.manifests, pending.load)
 	if refusal, ok := errors.AsType[*oci.Error](err); ok { // an unreadable signature must not fail the plans of other tags
 		return refusal.Message, context.Cause(ctx)
 	}
 	return "", err
+}
+
+// isBlockedAtSites reports whether sites refuse an image because of a block that this mesh has lost.
+func (c *candidates) isBlockedAtSites(i *image) bool {
+	return slices.ContainsFunc(c.lostBlocks(), func(b admin.LostBlock) bool { return i.hasAnyManifest(b.Digests()) })
 }

@@ -7,6 +7,8 @@
 //	list.go        one page of broken images
 //	plan.go        the plans of package recall, for that page and for a block
 //	candidates.go  whether a tag can be set to an earlier image
+//	expired.go     earlier images that housekeeping has deleted, and a recall brings back
+//	last_release.go  the warning for a block that takes a pinned tag's last earlier release
 //	rollback.go    carries out one plan
 //
 // An image is a manifest with its blobs and, for an index, all its children. Its signatures and

@@ -3,6 +3,7 @@ package broken
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -29,6 +30,10 @@ type image struct {
 }
 
 func (i *image) isBlocked() bool { return i.blocked != "" }
+
+func (i *image) hasAnyManifest(ds []digest.Digest) bool {
+	return slices.ContainsFunc(i.parts.Parts, func(p oci.Part) bool { return p.Kind == oci.PartManifest && slices.Contains(ds, p.Digest) })
+}
 
 func (i *image) isBroken() bool { return i.lost+i.unavailable+i.unproven > 0 }
 

@@ -20,7 +20,16 @@ func (s *Service) FindRollbacks(ctx context.Context, change *admin.BlockChange) 
 		return slices.Contains(avoid, d) || (s.IsBlocked != nil && s.IsBlocked(repo, d))
 	}
 	change.Together, err = stricter.planRollbacks(ctx, change.Tags)
-	return err
+	if err != nil {
+		return err
+	}
+	for i, row := range change.Tags {
+		if row.LastComplete == "" && row.Remark != "" {
+			change.Tags[i].Remark += "; " + keepReleasesAdvice
+		}
+	}
+	stricter.warnOfLastReleases(ctx, change)
+	return nil
 }
 
 // planRollbacks fills in the plan of each row that has a tag, and returns the moves of the other tags in these plans.
@@ -51,7 +60,7 @@ func (s *Service) planRollbacks(ctx context.Context, rows []admin.BrokenImage) (
 				return nil, err
 			}
 		}
-		row.Remark = describeSkipped(tag, plan)
+		row.Remark = c.describePlan(tag, plan)
 		for j, move := range toRollbacks(plan) {
 			switch other := plan.Moves[j].Tag; {
 			case other == tag:
@@ -95,11 +104,16 @@ func toRollbacks(plan recall.Plan) (moves []admin.Rollback) {
 	return moves
 }
 
-// describeSkipped returns admin.BrokenImage.Remark.
-func describeSkipped(tag recall.Tag, plan recall.Plan) string {
+// describePlan returns admin.BrokenImage.Remark.
+func (c *candidates) describePlan(tag recall.Tag, plan recall.Plan) string {
 	var parts []string
 	for _, why := range plan.Skipped {
 		parts = append(parts, "skipped "+why)
+	}
+	for _, move := range plan.Moves {
+		if _, isExpired := c.undeletions[imageID{move.Repo, move.To}]; isExpired {
+			parts = append(parts, fmt.Sprintf("the rollback undeletes %s@%s, which had expired", move.Repo, admin.ShortDigest(move.To)))
+		}
 	}
 	if plan.Alone != "" {
 		parts = append(parts, fmt.Sprintf("no earlier release of its --together pin is whole; to mix releases, set the tag to %s@%s",

@@ -29,8 +29,8 @@ type releaseLab struct {
 func newReleaseLab(t *testing.T, level uint32, script string) *releaseLab {
 	l := &releaseLab{newRegistry(t, level), map[digest.Digest]bool{}, map[digest.Digest]bool{}}
 	l.IsBlocked = func(_ string, d digest.Digest) bool { return l.isBlocked[d] }
-	l.CheckRequirements = func(_ context.Context, target metadata.TagTarget) error {
-		if l.isUnsigned[target.Digest] {
+	l.CheckRequirements = func(_ context.Context, t metadata.TagTarget, _ []metadata.TagTarget, _ []oci.Manifest, _ oci.ManifestLoader) error {
+		if l.isUnsigned[t.Digest] {
 			return oci.ErrDenied.Because("it needs a signature")
 		}
 		return nil
@@ -67,6 +67,8 @@ func (l *releaseLab) runStep(step string) {
 		l.IsImmutable = func(repo, _ string) bool { return repo == name }
 	case "rm":
 		_, err = l.catalog.DeleteManifest(ctx, name[:1], l.digests[name])
+	case "expire":
+		_, err = l.catalog.DeleteManifest(metadata.WithActor(ctx, metadata.RetentionActor), name[:1], l.digests[name])
 	case "untag":
 		_, err = l.catalog.DeleteTag(ctx, name, "stable")
 	case "recall":

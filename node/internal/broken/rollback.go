@@ -17,12 +17,14 @@ import (
 type transaction struct {
 	moves    []admin.Rollback // empty if the tag has already returned with its group
 	recalled digest.Digest    // the blocked manifest that causes it, if any
+	// undeletions must be committed before the moves.
+	undeletions []metadata.Undeletion
 }
 
-// ExpandRollback returns the moves that RollBack would make for r now.
-func (s *Service) ExpandRollback(ctx context.Context, r admin.Rollback) ([]admin.Rollback, error) {
+// ExpandRollback returns the moves that RollBack would make for r now, and the undeletions that they need first.
+func (s *Service) ExpandRollback(ctx context.Context, r admin.Rollback) ([]admin.Rollback, []metadata.Undeletion, error) {
 	t, err := s.prepareRollback(ctx, r)
-	return t.moves, err
+	return t.moves, t.undeletions, err
 }
 
 // RollBack implements api.BrokenImages. It plans again, because the operator may have confirmed a list that is
@@ -73,6 +75,11 @@ func (s *Service) prepareRollback(ctx context.Context, r admin.Rollback) (t tran
 		return t, err
 	}
 	t.moves = toRollbacks(plan)
+	for _, move := range plan.Moves {
+		if needed, isExpired := c.undeletions[imageID{move.Repo, move.To}]; isExpired {
+			t.undeletions = append(t.undeletions, needed)
+		}
+	}
 	if r.Plan != "" && r.Plan != t.moves[0].Plan {
 		return t, oci.ErrConflict.Because("the tags that return with tag %s have changed meanwhile, so none was moved; try again", r.Tag)
 	}

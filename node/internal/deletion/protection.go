@@ -59,6 +59,7 @@ type Protection struct {
 	Pins []Pin
 	// SitePins tell which tags a recall returns together, and so which earlier images it needs.
 	SitePins        []recall.SitePin
+	keepReleases    int  // see WithKeptReleases
 	ignoresPrevious bool // the reason Previous does not count
 	// IsRunning reports whether a machine has lately run the image with this tag or digest.
 	IsRunning func(repo, reference string) bool

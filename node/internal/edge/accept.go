@@ -63,6 +63,7 @@ func (l *ledger) acceptList(list sitelist.List, opts ApplyOptions, readTag tagRe
 		return false, err
 	}
 	s.List, s.Hold, s.IsPolled = list, l.decideHold(s, list, opts), !opts.Offline
+	s.RecalledGroups = nil
 	if s.Hold != holdCentre && (opts.AllowOlder || !s.isFromReplacedCentre(list, opts)) {
 		s.followCentre(list)
 	}
@@ -209,7 +210,7 @@ func (l *ledger) splitAllowedAndHeld(opts ApplyOptions) (allowed, held []sitelis
 	}
 	heldGroups := map[string]bool{}
 	for _, image := range entries {
-		if l.wouldMove(image) {
+		if l.wouldMove(image) && !slices.Contains(s.RecalledGroups, groupKey(image)) {
 			heldGroups[groupKey(image)] = true
 		}
 	}

@@ -171,6 +171,9 @@ func (a *Applier) Apply(ctx context.Context, list sitelist.List, opts ApplyOptio
 func (a *Applier) acceptList(ctx context.Context, list sitelist.List, opts ApplyOptions, now time.Time) (isOlder bool, err error) {
 	err = a.cfg.Ledger.update(ctx, func(l *ledger) (err error) {
 		isOlder, err = l.acceptWithDirectives(list, opts, a.readTag, now)
+		if err == nil && !isOlder {
+			a.exemptRecalledGroups(ctx, l, opts, now)
+		}
 		return err
 	})
 	return isOlder, err
@@ -184,6 +187,9 @@ func (a *Applier) preview(ctx context.Context, list sitelist.List, opts ApplyOpt
 	}
 	if result.IsOlder, err = l.acceptWithDirectives(list, opts, a.readTag, a.cfg.Now()); err != nil {
 		return result, err
+	}
+	if !result.IsOlder {
+		a.exemptRecalledGroups(ctx, l, opts, a.cfg.Now())
 	}
 	result.Held = l.Scopes[opts.Scope].Hold.describe()
 	allowed, held := l.splitAllowedAndHeld(opts)

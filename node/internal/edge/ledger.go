@@ -37,6 +37,8 @@ type scope struct {
 	Baseline map[string]int `json:"baseline,omitempty"`
 	Hold     hold           `json:"hold,omitempty"`
 	Complete string         `json:"complete,omitempty"` // hash of the last list that was applied in full
+	// RecalledGroups has the keys of the groups that switch despite holdCentre; see exemptRecalledGroups.
+	RecalledGroups []string `json:"recalledGroups,omitempty"`
 	// Losses counts the calls of Applier.OnLoss. A pass that began before the last one proves nothing.
 	Losses int `json:"losses,omitempty"`
 	// Withdrawals counts the tags and images that were marked as withdrawn. They need a pass, although the hash may be the same.

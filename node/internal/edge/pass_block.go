@@ -113,6 +113,35 @@ func (a *Applier) leavesBlockedImage(ctx context.Context, l *ledger, s *scope, i
 	})
 }
 
+// exemptRecalledGroups lets a restored centre's list move the groups that serve an image which that list blocks. The hold
+// protects a newer release from an older one, and a blocked release needs no protection. Bundles and replaced centres stay held.
+func (a *Applier) exemptRecalledGroups(ctx context.Context, l *ledger, opts ApplyOptions, now time.Time) {
+	s := l.Scopes[opts.Scope]
+	if s.Hold != holdCentre || opts.Offline || isDiverged(s.List) || s.isFromReplacedCentre(s.List, opts) {
+		return
+	}
+	checkListBlocks := a.newScopeCheck(&scope{List: s.List})
+	checkAllBlocks := a.newScopeCheck(s)
+	_, held := l.splitAllowedAndHeld(opts)
+	isRecalled := map[string]bool{}
+	for _, image := range held {
+		if l.wouldMove(image) && checkListBlocks(ctx, a.readServed(image)) != nil {
+			isRecalled[groupKey(image)] = true
+		}
+	}
+	for _, image := range held {
+		if l.wouldMove(image) && checkAllBlocks(ctx, image) != nil { // the centre has not rolled back yet
+			delete(isRecalled, groupKey(image))
+		}
+	}
+	s.RecalledGroups = slices.Sorted(maps.Keys(isRecalled))
+	for _, image := range held {
+		if isRecalled[groupKey(image)] {
+			l.setWanted(opts.Scope, image, now)
+		}
+	}
+}
+
 // blockCheck returns an error if the image of an entry is blocked.
 type blockCheck func(context.Context, sitelist.Image) error
 

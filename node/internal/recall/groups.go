@@ -45,10 +45,35 @@ func Load(view View, pins []SitePin, repos ...string) (*Planner, error) {
 		}
 		isGrouped = isGrouped || slices.ContainsFunc(p.tagsByRepo[repo], func(t Tag) bool { return len(ListSites(pins, t)) > 0 })
 	}
-	if !isGrouped {
-		return p, nil
+	if isGrouped {
+		if err := p.loadGroups(view, pins); err != nil {
+			return nil, err
+		}
 	}
-	return p, p.loadGroups(view, pins)
+	p.renumberSteps()
+	return p, nil
+}
+
+// renumberSteps makes the steps of all moves comparable. A repository that was restored from the backup of another mesh has
+// the steps of that mesh, so the log time decides first.
+func (p *Planner) renumberSteps() {
+	var all []*metadata.TagMove
+	for _, moves := range p.moves {
+		for i := range moves {
+			all = append(all, &moves[i])
+		}
+	}
+	compare := func(a, b *metadata.TagMove) int { return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.Step, b.Step)) }
+	slices.SortFunc(all, compare)
+	var previous metadata.TagMove
+	var step uint64
+	for _, move := range all {
+		if compare(move, &previous) != 0 {
+			step++
+		}
+		previous = *move
+		move.Step = step
+	}
 }
 
 // ListSites returns the selectors of the sites for which a tag is pinned.
@@ -116,6 +141,18 @@ func (p *Planner) addGroupsOf(members []Tag, tags ...Tag) []Tag {
 	slices.SortFunc(all, compareTags)
 	return slices.Compact(all)
 }
+
+// ListRelated returns tags with all that a chain of groups connects to them, sorted.
+func (p *Planner) ListRelated(tags ...Tag) []Tag {
+	for known := 0; known < len(tags); {
+		known = len(tags)
+		tags = p.addGroupsOf(nil, tags...)
+	}
+	return tags
+}
+
+// ListMovedTags returns the tags of a loaded repository that have earlier images.
+func (p *Planner) ListMovedTags(repo string) []Tag { return p.tagsByRepo[repo] }
 
 // IsGrouped reports whether sites switch a tag together with another one.
 func (p *Planner) IsGrouped(tag Tag) bool { return len(p.addGroupsOf(nil, tag)) > 1 }

@@ -11,34 +11,146 @@ import (
 
 type imageFilter = func(repo string, d digest.Digest) (bool, error)
 
-// ListPreviousImages returns the images of repo to which its tags would return if any one current image were blocked,
-// each with these tags. isUsable reports whether an image is stored and not blocked.
-func (p *Planner) ListPreviousImages(repo string, isUsable imageFilter) (map[digest.Digest][]string, error) {
-	related := p.tagsByRepo[repo]
-	for known := 0; known < len(related); {
-		known = len(related)
-		related = p.addGroupsOf(nil, related...)
-	}
-	previous := map[digest.Digest][]string{}
+// ListPreviousImages returns the images of repo that are in the last depth earlier good releases of some tag, each with the
+// tags that named it. isUsable reports whether an image is stored and not blocked.
+func (p *Planner) ListPreviousImages(repo string, depth int, isUsable imageFilter) (map[digest.Digest][]string, error) {
+	kept := keptImages{repo: repo, tags: map[digest.Digest][]string{}}
 	isUsable = cacheAnswers(isUsable)
-	for _, tag := range related {
-		if oci.AttachedTo(tag.Name) != "" { // the tag of a signature never returns
-			continue
-		}
-		plan, err := p.PlanRollback(tag, assumeBlocked(p.getCurrent(tag), isUsable))
-		if err != nil {
+	own := slices.DeleteFunc(slices.Clone(p.tagsByRepo[repo]), func(tag Tag) bool { return oci.AttachedTo(tag.Name) != "" })
+	if err := p.keepNextRecalls(kept, p.ListRelated(own...), isUsable); err != nil || depth <= 1 {
+		return kept.tags, err
+	}
+	for _, members := range p.listReturningSets(own) {
+		if err := p.keepReleases(kept, members, depth, isUsable); err != nil {
 			return nil, err
 		}
+	}
+	return kept.tags, nil
+}
+
+// keptImages collects the images of one repository, and ignores those of others.
+type keptImages struct {
+	repo string
+	tags map[digest.Digest][]string
+}
+
+func (k keptImages) add(tag Tag, d digest.Digest) {
+	if tag.Repo == k.repo && !slices.Contains(k.tags[d], tag.Name) {
+		k.tags[d] = append(k.tags[d], tag.Name)
+	}
+}
+
+// keepNextRecalls keeps the images to which tags would return if any one current image were blocked.
+func (p *Planner) keepNextRecalls(kept keptImages, tags []Tag, isUsable imageFilter) error {
+	for _, tag := range tags {
+		plan, err := p.PlanRollback(tag, assumeBlocked(p.getCurrent(tag), isUsable))
+		if err != nil {
+			return err
+		}
 		if plan.Alone != "" {
-			plan.Moves = []Move{{Tag: tag, To: plan.Alone}}
+			kept.add(tag, plan.Alone)
 		}
 		for _, move := range plan.Moves {
-			if move.Repo == repo && !slices.Contains(previous[move.To], move.Name) {
-				previous[move.To] = append(previous[move.To], move.Name)
+			kept.add(move.Tag, move.To)
+		}
+	}
+	return nil
+}
+
+// listReturningSets returns the sets in which tags may return: each alone, with one of its groups, or with all related tags.
+func (p *Planner) listReturningSets(tags []Tag) (sets [][]Tag) {
+	for _, group := range p.groups {
+		if slices.ContainsFunc(tags, func(tag Tag) bool { return slices.Contains(group, tag) }) {
+			sets = append(sets, slices.SortedFunc(slices.Values(group), compareTags), p.ListRelated(group...))
+		}
+	}
+	for _, tag := range tags {
+		sets = append(sets, []Tag{tag})
+	}
+	slices.SortFunc(sets, func(a, b []Tag) int { return slices.CompareFunc(a, b, compareTags) })
+	return slices.CompactFunc(sets, slices.Equal)
+}
+
+// keepReleases keeps, for each of members, the newest good release with each of its last depth earlier images. It undoes
+// the transactions one by one, so its cost is linear in the moves, whatever the depth.
+func (p *Planner) keepReleases(kept keptImages, members []Tag, depth int, isUsable imageFilter) error {
+	transactions := p.listTransactions(members)
+	ends := p.listEarlierReleases(members).ends
+	state := newGroupState(p, isUsable)
+	for _, tag := range members {
+		if err := state.setMove(tag, len(p.moves[tag])-1); err != nil {
+			return err
+		}
+	}
+	for _, t := range slices.Backward(transactions) {
+		_, isRelease := slices.BinarySearch(ends, t.step)
+		if isRelease && len(state.isBad) == 0 && state.countRelease(depth) {
+			for tag, d := range state.unkept {
+				kept.add(tag, d)
+			}
+			clear(state.unkept)
+		}
+		for _, tag := range t.tags {
+			if err := state.setMove(tag, p.findMoveAt(tag, t.step)-1); err != nil {
+				return err
 			}
 		}
 	}
-	return previous, nil
+	return nil
+}
+
+// groupState is what the tags of a group named at an earlier step, as far as that differs from their current images.
+type groupState struct {
+	planner  *Planner
+	isUsable imageFilter
+
+	isBad     map[Tag]bool            // the tags that cannot return to their image of that step
+	uncounted map[Tag]digest.Digest   // the images that have changed since the last good release
+	unkept    map[Tag]digest.Digest   // the images that have changed since the last kept release
+	counted   map[Tag][]digest.Digest // the earlier images for which a release is kept
+}
+
+func newGroupState(p *Planner, isUsable imageFilter) *groupState {
+	return &groupState{
+		planner: p, isUsable: isUsable, isBad: map[Tag]bool{},
+		uncounted: map[Tag]digest.Digest{}, unkept: map[Tag]digest.Digest{}, counted: map[Tag][]digest.Digest{},
+	}
+}
+
+// setMove gives a tag the image of its move i. An i of -1 stands for the time before its first recorded move.
+func (s *groupState) setMove(tag Tag, i int) error {
+	delete(s.isBad, tag)
+	delete(s.uncounted, tag)
+	delete(s.unkept, tag)
+	moves := s.planner.moves[tag]
+	if i < 0 {
+		if !moves[0].IsCreation {
+			s.isBad[tag] = true
+		}
+		return nil
+	}
+	isEarlier := moves[i].Digest != s.planner.getCurrent(tag)
+	if isEarlier {
+		s.uncounted[tag] = moves[i].Digest
+		s.unkept[tag] = moves[i].Digest
+	}
+	isUsable, err := s.isUsable(tag.Repo, moves[i].Digest)
+	if !isUsable || (isEarlier && moves[i].IsTakenBack) {
+		s.isBad[tag] = true
+	}
+	return err
+}
+
+// countRelease counts the state as a good release, and reports whether it is among the last depth of any tag.
+func (s *groupState) countRelease(depth int) (isNeeded bool) {
+	for tag, d := range s.uncounted {
+		if len(s.counted[tag]) < depth && !slices.Contains(s.counted[tag], d) {
+			s.counted[tag] = append(s.counted[tag], d)
+			isNeeded = true
+		}
+	}
+	clear(s.uncounted)
+	return isNeeded
 }
 
 // cacheAnswers returns a filter that asks about each image once, although the plans of all tags of a group do.

@@ -23,7 +23,7 @@ type Planner struct {
 
 	// cachedReleases are those of cachedMembers, the group of the last plan.
 	cachedMembers  []Tag
-	cachedReleases []uint64
+	cachedReleases releases
 }
 
 // Checks tell a Planner which images will do. It repeats its questions, so costly answers should be cached.
@@ -113,15 +113,16 @@ func (p *Planner) planGroup(tag Tag, members []Tag, checks Checks) (Plan, error)
 			leaving = append(leaving, member)
 		}
 	}
-	return p.findRelease(p.listEarlierReleases(members), leaving, following, checks)
+	earlier := p.listEarlierReleases(members)
+	return p.findRelease(earlier.candidates, leaving, following, checks)
 }
 
-// findRelease returns the plan for the newest of releases that will do, and in which no tag of leaving had its current
+// findRelease returns the plan for the last of releases that will do, and in which no tag of leaving had its current
 // image. The first of leaving must have existed then.
 func (p *Planner) findRelease(releases []uint64, leaving, following []Tag, checks Checks) (plan Plan, _ error) {
 	for _, step := range slices.Backward(releases) {
 		if p.findMoveAt(leaving[0], step) < 0 {
-			break
+			continue
 		}
 		if slices.ContainsFunc(leaving, func(tag Tag) bool { return p.isUnchangedSince(tag, step) }) {
 			continue

@@ -68,7 +68,7 @@ func TestPreviousImagesServeTheRecallOfAnyTag(t *testing.T) {
 	t.Parallel()
 	p := loadScript(t, "a0 b0 9h a1 b1 9h a2 b2 9h a3 9h a4 9h a5")
 	for blocked, want := range map[digest.Digest]string{"": "[a1 a4]", "a4": "[a1 a3]", "b1": "[a0 a4]"} {
-		previous, err := p.ListPreviousImages("a", func(_ string, d digest.Digest) (bool, error) { return d != blocked, nil })
+		previous, err := p.ListPreviousImages("a", 1, func(_ string, d digest.Digest) (bool, error) { return d != blocked, nil })
 		if got := fmt.Sprint(slices.Sorted(maps.Keys(previous))); got != want || err != nil {
 			t.Errorf("with %q blocked: got %s, %v; want %s", blocked, got, err, want)
 		}

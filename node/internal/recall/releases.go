@@ -37,15 +37,24 @@ func (p *Planner) listTransactions(members []Tag) (all []transaction) {
 	return all
 }
 
-// listEarlierReleases returns the last step of each release of members but the current one, oldest first.
+// releases are the states of a group before its current one, each named by its last step.
+type releases struct {
+	ends []uint64 // oldest first
+	// candidates has ends, and before them the states within a release that lasted for minReleasePause. Those may have been
+	// releases too, and sites have served them, so they are the last resort of a rollback.
+	candidates []uint64
+}
+
+// listEarlierReleases returns the releases of members.
 //
 // A batch is a release by itself. Pushes that follow each other are one release until a tag moves a second time, because
 // nobody has chosen the mixture between two of them.
-func (p *Planner) listEarlierReleases(members []Tag) (ends []uint64) {
+func (p *Planner) listEarlierReleases(members []Tag) releases {
 	if slices.Equal(members, p.cachedMembers) {
 		return p.cachedReleases
 	}
 	all := p.listTransactions(members)
+	var ends, pauses []uint64
 	first := 0 // of the transactions of the open release
 	lastMoved := map[Tag]int{}
 	for i, next := range all {
@@ -68,9 +77,15 @@ func (p *Planner) listEarlierReleases(members []Tag) (ends []uint64) {
 		}
 		ends = append(ends, all[first-1].step)
 	}
+	for i := 1; i < len(all); i++ {
+		_, isEnd := slices.BinarySearch(ends, all[i-1].step)
+		if !isEnd && all[i].time.Sub(all[i-1].time) >= minReleasePause {
+			pauses = append(pauses, all[i-1].step)
+		}
+	}
 	p.cachedMembers = members
-	p.cachedReleases = ends
-	return ends
+	p.cachedReleases = releases{ends: ends, candidates: slices.Concat(pauses, ends)}
+	return p.cachedReleases
 }
 
 // findReleaseStart returns where the second release begins in a run whose first and last pushes move the same tag: after

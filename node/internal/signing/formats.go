@@ -156,7 +156,7 @@ func parseStatement(payload []byte, image digest.Digest) (predicateType string, 
 		!slices.ContainsFunc(statement.Subject, func(s subject) bool { return s.Digest[image.Algorithm()] == image.Encoded() }) {
 		return "", time.Time{}
 	}
-	made, err := time.Parse(time.RFC3339, string(statement.Predicate))
+	made, err := statement.Predicate.parse()
 	made = made.UTC()
 	if err != nil || made.Year() < 1 || made.Year() > 9999 { // JSON cannot encode other years
 		made = time.Time{}
@@ -166,6 +166,19 @@ func parseStatement(payload []byte, image digest.Digest) (predicateType string, 
 
 // predicateTime is the text of the time in a predicate, or "".
 type predicateTime string
+
+// parse accepts RFC 3339, and the variants of it that generators of SBOMs write. A time without a zone counts as the
+// earliest that it can mean, so that no attestation passes for younger than it is.
+func (t predicateTime) parse() (parsed time.Time, err error) {
+	easternmost := time.FixedZone("UTC+14", 14*60*60)
+	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05-0700", "2006-01-02T15:04:05-07:00Z", "2006-01-02T15:04:05"} {
+		parsed, err = time.ParseInLocation(layout, string(t), easternmost)
+		if err == nil {
+			break
+		}
+	}
+	return parsed, err
+}
 
 // UnmarshalJSON implements json.Unmarshaler. It accepts a predicate of any shape.
 func (t *predicateTime) UnmarshalJSON(text []byte) error {

@@ -100,13 +100,16 @@ func (v *Verifier) CheckTags(ctx context.Context, tags []metadata.TagTarget, add
 	return nil
 }
 
-// PreviewTag is CheckTags for a tag that is only planned, and which Stats therefore does not count.
-func (v *Verifier) PreviewTag(ctx context.Context, t metadata.TagTarget) error {
+// PreviewTag is CheckTags for a tag that is only planned, and which Stats therefore does not count. Of tags, which
+// are planned with it, only the attachments matter.
+func (v *Verifier) PreviewTag(
+	ctx context.Context, t metadata.TagTarget, tags []metadata.TagTarget, added []oci.Manifest, loadAdded oci.ManifestLoader,
+) error {
 	p, err := v.currentPolicy()
 	if err != nil || p.listNeeds(t) == nil {
 		return err
 	}
-	return v.checkTag(ctx, p, t, transaction{})
+	return v.checkTag(ctx, p, t, transaction{tags, added, loadAdded})
 }
 
 // DescribeNeeds implements api.Admin.DescribeNeeds.

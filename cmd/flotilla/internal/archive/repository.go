@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 )
 
@@ -21,6 +22,7 @@ type Mesh interface {
 	RelinkBlob(ctx context.Context, repo string, d digest.Digest) error
 	RestoreBlob(ctx context.Context, repo string, d digest.Digest, content io.Reader) error
 	RestoreManifest(ctx context.Context, repo string, m client.RestoredManifest) error
+	RestoreTagStack(ctx context.Context, repo string, stack admin.RestoredTagStack) error
 }
 
 // TagAction says what a restore does with a tag of the backup.
@@ -62,6 +64,7 @@ type RepositoryRestore struct {
 	mesh       Mesh
 	source     Source
 	backup     state.BackupRepository
+	stacks     map[string][]byte      // the earlier images of tags; see admin.RestoredTagStack
 	isInMesh   map[string]bool        // the tags that the mesh had when the plan was made
 	isRestored map[digest.Digest]bool // outcome for each blob and manifest that Apply has tried
 }
@@ -88,7 +91,26 @@ func PlanRepositories(ctx context.Context, mesh Mesh, source Source, selection S
 	if len(plans) == 0 && len(refused) > 0 {
 		return nil, nil, refused[0]
 	}
-	return plans, refused, nil
+	return plans, refused, readTagStacks(ctx, source, plans)
+}
+
+// readTagStacks fills in the stacks of plans.
+func readTagStacks(ctx context.Context, source Source, plans []*RepositoryRestore) error {
+	stream, err := source.OpenMetadata(ctx)
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	byRepo := map[string]*RepositoryRestore{}
+	for _, plan := range plans {
+		plan.stacks = map[string][]byte{}
+		byRepo[plan.Repository] = plan
+	}
+	return state.VisitBackupTagStacks(stream, func(repo, tag string, stack []byte) {
+		if plan := byRepo[repo]; plan != nil && oci.AttachedTo(tag) == "" {
+			plan.stacks[tag] = stack
+		}
+	})
 }
 
 func planRepository(ctx context.Context, mesh Mesh, source Source, repo string, backup state.BackupRepository, overwrite bool) (*RepositoryRestore, error) {

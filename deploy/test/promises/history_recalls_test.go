@@ -1,0 +1,201 @@
+//go:build linux && amd64
+
+package promises
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+)
+
+const (
+	maxKeepReleases = 100
+	// briefPause is a time between two releases that could also be one between two pushes of the same release.
+	briefPause = 20 * time.Minute
+)
+
+// chooseKeepReleases returns the setting keepReleases of a history: the greatest for even seeds, and 1, 2 and 3 in turn for odd ones.
+func chooseKeepReleases(seed uint64) int {
+	if seed%2 == 0 {
+		return maxKeepReleases
+	}
+	return 1 + int(seed/2%3)
+}
+
+// releaseLog is the part of the ledger that says what a recall must bring back.
+type releaseLog struct {
+	keepReleases int
+	releases     []releaseSet // from the first to the current one; a recall drops those after its result
+	atUpstream   string       // label
+
+	isWithdrawn map[string]bool     // the images that a person has blocked or deleted, by label
+	isBrief     map[releaseSet]bool // the next release followed after briefPause
+	mayExpire   map[releaseSet]bool // at the last look, keepReleases newer good ones were stored beside the current one
+	hasExpired  map[releaseSet]bool // retention has taken an image of it while it was allowed to
+}
+
+func newReleaseLog() releaseLog {
+	return releaseLog{
+		isWithdrawn: map[string]bool{}, isBrief: map[releaseSet]bool{}, mayExpire: map[releaseSet]bool{}, hasExpired: map[releaseSet]bool{},
+	}
+}
+
+func (l releaseLog) cloneReleases() releaseLog {
+	l.isWithdrawn = maps.Clone(l.isWithdrawn)
+	l.isBrief = maps.Clone(l.isBrief)
+	l.mayExpire = maps.Clone(l.mayExpire)
+	l.hasExpired = maps.Clone(l.hasExpired)
+	return l
+}
+
+func (l releaseLog) getCurrentRelease() releaseSet { return l.releases[len(l.releases)-1] }
+
+// listGoodReleases returns the earlier releases of which no person has blocked or deleted an image, newest first.
+func (l releaseLog) listGoodReleases() (good []releaseSet) {
+	for _, r := range slices.Backward(l.releases[:len(l.releases)-1]) {
+		if !slices.ContainsFunc(r[:], func(label string) bool { return l.isWithdrawn[label] }) {
+			good = append(good, r)
+		}
+	}
+	return good
+}
+
+// listRecallResults returns the releases to which a recall may return, and whether it must return to one. That is the newest
+// good one. An older one will do only in place of one that has expired, or was too brief to be known as a release.
+func (l releaseLog) listRecallResults() (allowed []releaseSet, mustReturn bool) {
+	for _, r := range l.listGoodReleases() {
+		allowed = append(allowed, r)
+		mustReturn = mustReturn || !l.hasExpired[r]
+		if !l.hasExpired[r] && !l.isBrief[r] {
+			break
+		}
+	}
+	return allowed, mustReturn
+}
+
+// observeReleases fails if a good release has lost an image, unless keepReleases newer ones were stored then.
+func (h *history) observeReleases(ctx context.Context) error {
+	newer := 0
+	for _, r := range h.listGoodReleases() {
+		missing, err := h.findMissingImage(ctx, r)
+		if err != nil {
+			return err
+		}
+		mayExpire := newer >= h.keepReleases
+		if missing != "" && !mayExpire && !h.mayExpire[r] && !h.hasExpired[r] {
+			return &violation{claimRecall, fmt.Errorf("%s of the release %v is gone, with %d of %d newer ones", missing, r, newer, h.keepReleases)}
+		}
+		h.mayExpire[r] = mayExpire
+		h.hasExpired[r] = missing != ""
+		if missing == "" {
+			newer++
+		}
+	}
+	return nil
+}
+
+// findMissingImage returns the label of an image of r that the centre does not store, or "". It does not pull, which would
+// fetch a mirrored image again.
+func (h *history) findMissingImage(ctx context.Context, r releaseSet) (missing string, _ error) {
+	err := require(ctx, func() error {
+		for i, label := range r {
+			_, err := h.operator().Outline(ctx, releaseRepos[i], buildImage(label).Digest.String())
+			if statusOf(err) == http.StatusNotFound {
+				missing = label
+				return nil
+			} else if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return missing, err
+}
+
+// recallSome recalls up to three releases in a row.
+func (h *history) recallSome(ctx context.Context) error {
+	for n := range choose(h, 1, 2, 3) {
+		hasReturned, err := h.recallRandom(ctx)
+		if err != nil {
+			return err
+		}
+		if !hasReturned {
+			h.steps["recall without a good release"]++
+			return runInTurn(ctx, h.releaseSome, h.takeBackup)
+		}
+		h.steps[fmt.Sprintf("recall %d in a row", n+1)]++
+	}
+	return runInTurn(ctx, h.visitShop, h.takeBackup) // an older backup would bring back an image that the shop refuses
+}
+
+// recallRandom blocks an image of the current release with --rollback. The centre must serve a good release if there is
+// one. So must the shop, without any further command.
+func (h *history) recallRandom(ctx context.Context) (hasReturned bool, _ error) {
+	bad := h.random.IntN(len(releaseRepos))
+	recall := step{repo: releaseRepos[bad], image: h.getCurrentRelease()[bad], how: "rollback"}
+	if err := h.observeReleases(ctx); err != nil {
+		return false, err
+	}
+	h.isWithdrawn[recall.image] = true
+	allowed, mustReturn := h.listRecallResults()
+	h.logf("recall %s, back to one of %v; required: %v", recall.image, allowed, mustReturn)
+	if err := require(ctx, func() error { return h.blockImage(ctx, recall) }); err != nil {
+		return false, err
+	}
+	result := -1
+	err := h.expect(ctx, claimRecall, func() error {
+		result = slices.IndexFunc(allowed, func(r releaseSet) bool { return h.pullRelease(ctx, h.auditor, r) == nil })
+		switch {
+		case result >= 0:
+			return nil
+		case mustReturn:
+			return fmt.Errorf("the centre serves none of the releases %v", allowed)
+		case statusOf(h.pullRelease(ctx, h.auditor, h.getCurrentRelease())) != http.StatusForbidden:
+			return errors.New("tags have moved, but to no good release")
+		}
+		return nil
+	})
+	if err != nil || result < 0 {
+		return false, err
+	}
+	good := allowed[result]
+	if h.hasExpired[good] {
+		h.steps["recall to an expired release"]++
+	}
+	h.releases = h.releases[:1+slices.Index(h.releases, good)]
+	delete(h.isBrief, good)
+	delete(h.mayExpire, good)
+	delete(h.hasExpired, good)
+	return true, h.withShopConnected(func() error {
+		return awaitRecall(ctx, func() error { return h.pullRelease(ctx, h.shop.registry, good) })
+	})
+}
+
+// withdrawEarlier blocks or deletes an image that one of the last good releases has, and the current one has not.
+func (h *history) withdrawEarlier(ctx context.Context) error {
+	good := h.listGoodReleases()
+	if len(good) == 0 {
+		return errNoChoice
+	}
+	r := choose(h, good[:min(2, len(good))]...)
+	i, err := chooseWhere(h, h.random.Perm(len(r)), func(i int) bool { return r[i] != h.getCurrentRelease()[i] })
+	if err != nil {
+		return err
+	}
+	h.isWithdrawn[r[i]] = true
+	if !h.mayExpire[r] && !h.hasExpired[r] && h.random.IntN(3) == 0 {
+		h.logf("rm %s", r[i])
+		return h.remove(ctx, admin.DeletionTarget{Repository: releaseRepos[i], Digest: buildImage(r[i]).Digest.String()})
+	}
+	h.logf("block %s", r[i])
+	if err := require(ctx, func() error { return h.blockImage(ctx, step{repo: releaseRepos[i], image: r[i]}) }); err != nil {
+		return err
+	}
+	return h.takeBackup(ctx) // as after a recall
+}

@@ -1,0 +1,34 @@
+package state
+
+import (
+	"bytes"
+	"slices"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/metadata/wire"
+)
+
+func TestARestoredTagLearnsItsEarlierImages(t *testing.T) {
+	t.Parallel()
+	old := newReplica(t)
+	old.must(command(0, founderOfLevel(FeatureLevel)))
+	moveStable(old, "A", "B")
+	var saved []byte
+	must(t, VisitBackupTagStacks(bytes.NewReader(old.stream()), func(_, _ string, stack []byte) { saved = stack }))
+	for own, want := range map[string]string{"": "", "B": "AB", "C": "ABC", "CB": "ABcB"} {
+		r := newReplica(t)
+		r.must(command(5, founderOfLevel(FeatureLevel)))
+		for _, name := range own {
+			moveStable(r, string(name))
+		}
+		for range 2 {
+			r.must(command(6, &wire.Tags{Targets: []*wire.TagTarget{{Repo: "a", Tag: "stable", Stack: saved}}}))
+			expectStack(t, r, want)
+		}
+	}
+	for _, malformed := range [][]byte{saved[:len(saved)-1], slices.Concat(saved, saved), tagStack{{digest: "x"}}.encode()} {
+		if isValidTagStack(malformed) {
+			t.Errorf("%x is accepted", malformed)
+		}
+	}
+}

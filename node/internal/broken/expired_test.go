@@ -1,0 +1,65 @@
+package broken
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/deletion"
+)
+
+func TestARecallUndeletesOnlyWhatHasExpired(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		steps, want, remark string
+		undeletions         int
+	}{
+		{"expire:a2 expire:b2", "a2 b2", "undeletes b@", 2},
+		{"expire:a2 rm:b2", "a1 b1", "it was deleted", 0},
+		{"expire:a2 lose:a2", "a1 b1", "it was deleted", 0},
+		{"expire:a2 block:a2", "a1 b1", "it is blocked", 0},
+		{"expire:a2 unsigned:a2 expire:b1", "a1 b1", "needs a signature", 1},
+	} {
+		t.Run(row.steps, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				l := newReleaseLab(t, metadata.FeatureLevel, "a1+b1 a2+b2 a3+b3 "+row.steps)
+				l.PlanUndelete = deletion.New(l.catalog, nil).PlanUndelete
+				planned := l.previewAndBlock("a3")
+				request := admin.Rollback{Repository: "a", Tag: "stable", From: planned.Digest, To: planned.LastComplete, Plan: planned.Plan}
+				_, undeletions, err := l.ExpandRollback(t.Context(), request)
+				if err != nil || len(undeletions) != row.undeletions || !strings.Contains(planned.Remark, row.remark) {
+					t.Fatalf("got %+v, %v, with the remark %q", undeletions, err, planned.Remark)
+				}
+				for _, plan := range undeletions {
+					l.must(l.catalog.Undelete(t.Context(), plan))
+				}
+				l.must(l.carryOut(planned))
+				l.expectServed(row.want)
+			})
+		})
+	}
+}
+
+func TestTheLossOfTheLastEarlierReleaseIsNamed(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := newReleaseLab(t, metadata.FeatureLevel, "x1 x2 a1+b1 a2+b2 a3+b3")
+		for _, row := range []struct{ bad, want string }{{"x1", "[]"}, {"a2", "[]"}, {"b1", "leaves a:stable, b:stable with no"}, {"a1", "[]"}} {
+			for range 2 { // the dry run, and the real command
+				var change admin.BlockChange
+				change.Block.Digest = l.digests[row.bad]
+				l.must(l.FindRollbacks(t.Context(), &change))
+				if !strings.Contains(fmt.Sprint(change.Warnings), row.want) {
+					t.Errorf("the block of %s warns %q, want %q", row.bad, change.Warnings, row.want)
+				}
+				l.runStep("block:" + row.bad)
+			}
+		}
+		if remark := l.recall("a3"); !strings.Contains(remark, "keepReleases") {
+			t.Errorf("the remark is %q", remark)
+		}
+	})
+}
