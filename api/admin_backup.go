@@ -1,6 +1,7 @@
 package api
 
 import (
+	"encoding/base64"
 	"errors"
 	"net/http"
 	"time"
@@ -102,8 +103,12 @@ func (s *server) restoreTagStack(w http.ResponseWriter, r *http.Request) error {
 	if err := oci.CheckTag(restored.Tag); err != nil {
 		return err
 	}
-	if len(restored.Stack) > 0 && s.meshLevel() >= metadata.LevelRecall {
-		target := metadata.TagTarget{Repo: mux.Vars(r)["name"], Tag: restored.Tag, Stack: string(restored.Stack)}
+	stack, err := base64.StdEncoding.DecodeString(restored.Stack)
+	if err != nil || len(stack) == 0 {
+		return oci.ErrUnsupported.Because("stack must be a record of a backup, in base64")
+	}
+	if s.meshLevel() >= metadata.LevelRecall {
+		target := metadata.TagTarget{Repo: mux.Vars(r)["name"], Tag: restored.Tag, Stack: string(stack)}
 		if err := s.Catalog.SetTags(contextWithActor(r), []metadata.TagTarget{target}); err != nil {
 			return err
 		}

@@ -58,7 +58,7 @@ type ExistingTags struct {
 // RestoredTagStack is the body of PUT /flotilla/v1/restore/tags: the images that a restored tag had named before.
 type RestoredTagStack struct {
 	Tag   string `json:"tag"`
-	Stack []byte `json:"stack"` // as the backup's metadata encodes it
+	Stack string `json:"stack"` // the record in the backup's metadata, in base64
 }
 
 // ExistingTag is an entry of ExistingTags.

@@ -32,3 +32,15 @@ func TestARestoredTagLearnsItsEarlierImages(t *testing.T) {
 		}
 	}
 }
+
+func TestATagThatIsRestoredWithAnEarlierImageKeepsItsStack(t *testing.T) {
+	t.Parallel()
+	r := newReplica(t)
+	r.must(command(0, founderOfLevel(FeatureLevel)))
+	moveStable(r, "A", "B", "C")
+	r.must(command(2, &wire.Untag{Repo: "a", Tag: "stable"}))
+	restored := imageOf("a", "B", []string{"stable"})
+	restored.TagsSet = 1
+	r.must(command(3, restored))
+	expectStack(t, r, "ABcB")
+}

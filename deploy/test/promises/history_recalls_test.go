@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"net/http"
 	"slices"
+	"testing"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -198,4 +200,50 @@ func (h *history) withdrawEarlier(ctx context.Context) error {
 		return err
 	}
 	return h.takeBackup(ctx) // as after a recall
+}
+
+var releaseActions = []historyAction{
+	{"release", 12, (*history).releaseSome, 0, historyDays},
+	{"withdraw earlier", 2, (*history).withdrawEarlier, 0, historyDays},
+	{"backup", 1, (*history).takeBackup, 0, historyDays},
+	{"restore", 1, (*history).restore, 0, historyDays},
+}
+
+// liveThroughRecalls is a short history of releases alone. In each round, retention runs between releases and recalls.
+func (h *history) liveThroughRecalls(ctx context.Context, seed uint64) error {
+	const rounds, stepsPerRound, daysPerRound = 2, 7, 17
+	h.random = rand.New(rand.NewPCG(seed, 0))
+	h.keepReleases = chooseKeepReleases(seed)
+	pushWitness := func(tag string) error { return errorOf(h.pushNew(ctx, name{teamRepos[0], tag}, "plain", false)) }
+	if err := runInTurn(ctx, h.foundCentre, h.addAccounts, h.applyFirstSettings, h.releaseSome, h.startShop, h.visitShop); err != nil {
+		return err
+	}
+	for range rounds {
+		for range stepsPerRound {
+			if err := h.runRandomStep(ctx, releaseActions); err != nil {
+				return err
+			}
+		}
+		// The expiry of the untagged image shows that retention has run.
+		if err := errors.Join(pushWitness("v1"), pushWitness(""), h.visitShop(ctx), h.observe(ctx, claimStays)); err != nil {
+			return err
+		}
+		if err := h.passDaysUntil(ctx, h.today()+daysPerRound); err != nil {
+			return err
+		}
+		if h.random.IntN(2) == 0 {
+			if err := h.purge(ctx); err != nil {
+				return err
+			}
+		}
+		if err := h.runAction(ctx, historyAction{name: "recall", run: (*history).recallSome}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func runRecallHistory(t *testing.T, seed int) {
+	h := runInNewWorld(t, seed, (*history).liveThroughRecalls)
+	t.Logf("keepReleases: %d; steps: %v", h.keepReleases, h.steps)
 }

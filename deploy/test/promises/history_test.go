@@ -141,16 +141,19 @@ func (h *history) addAccounts(ctx context.Context) error {
 	})
 }
 
+func (h *history) applyFirstSettings(ctx context.Context) error {
+	h.rules = rules{keepFor: 14 * day, keepUntagged: 14 * day}
+	upstreams := fmt.Sprintf("upstreams: [{host: %s, url: %q, checkAfter: 1s}]", upstreamHost, h.upstreamLink.url())
+	return h.apply(ctx, upstreams, h.formatAccess(), h.formatSettings(), h.formatZonePins(), h.formatSitePins(), h.formatRetention())
+}
+
 // plantWitnesses stores a signed index for each reason to stay, in repositories that no random step touches. That way
 // every history tests every reason alone.
 func (h *history) plantWitnesses(ctx context.Context) error {
 	const repo = "witness/app"
 	served := name{"witness/shop", "stable"}
-	h.rules = rules{keepFor: 14 * day, keepUntagged: 14 * day}
 	h.immutable[name{repo, "immutable"}], h.zonePins[name{repo, "in-zone"}], h.sitePins[served] = true, true, true
-	upstreams := fmt.Sprintf("upstreams: [{host: %s, url: %q, checkAfter: 1s}]", upstreamHost, h.upstreamLink.url())
-	err := h.apply(ctx, upstreams, h.formatAccess(), h.formatSettings(), h.formatZonePins(), h.formatSitePins(), h.formatRetention())
-	if err != nil {
+	if err := h.applyFirstSettings(ctx); err != nil {
 		return err
 	}
 	for _, n := range []name{
@@ -170,9 +173,9 @@ func (h *history) plantWitnesses(ctx context.Context) error {
 	return runInTurn(ctx, h.startPod, h.releaseSome, h.startShop, h.visitShop, moveServed, moveServed, moveServed, moveServed)
 }
 
-func (h *history) runRandomStep(ctx context.Context) error {
+func (h *history) runRandomStep(ctx context.Context, among []historyAction) error {
 	var drawn []historyAction
-	for _, a := range historyActions {
+	for _, a := range among {
 		for i := 0; i < a.weight && a.first <= h.today() && h.today() <= a.last; i++ {
 			drawn = append(drawn, a)
 		}
@@ -203,7 +206,7 @@ func (h *history) live(ctx context.Context, seed uint64) error {
 	for number := 0; number < historyDays; {
 		h.random = rand.New(rand.NewPCG(seed, uint64(1+number)))
 		for range 2 + h.random.IntN(5) {
-			if err := h.runRandomStep(ctx); err != nil {
+			if err := h.runRandomStep(ctx, historyActions); err != nil {
 				return err
 			}
 		}
@@ -233,7 +236,8 @@ func (h *history) awaitFreedBytes(ctx context.Context) error {
 	return h.pullAllKept(ctx, claimStays)
 }
 
-func runHistory(t *testing.T, seed int) {
+// runInNewWorld lets a history live, and returns it for its counts.
+func runInNewWorld(t *testing.T, seed int, live func(*history, context.Context, uint64) error) *history {
 	keepIn := os.Getenv("PROMISE_KEEP")
 	dir, err := os.MkdirTemp(keepIn, "history")
 	if err != nil {
@@ -251,7 +255,7 @@ func runHistory(t *testing.T, seed int) {
 	h.began = time.Now().Truncate(day).Add(day + day/2)
 	w.ahead = time.Until(h.began).Truncate(time.Second) + time.Second
 	w.centre = w.centre[:1] // several nodes would have to find each other again after every leap
-	if err = h.live(t.Context(), uint64(seed)); err != nil || keepIn != "" {
+	if err = live(h, t.Context(), uint64(seed)); err != nil || keepIn != "" {
 		t.Logf("data and logs: %s\n%s", cmp.Or(keepIn, "set PROMISE_KEEP"), &h.trace)
 	}
 	if errors.Is(err, errStuck) {
@@ -260,6 +264,11 @@ func runHistory(t *testing.T, seed int) {
 	if err != nil {
 		t.Fatalf("seed %d, day %d: %v", seed, h.today(), err)
 	}
+	return h
+}
+
+func runHistory(t *testing.T, seed int) {
+	h := runInNewWorld(t, seed, (*history).live)
 	t.Logf("seed %d passed, and housekeeping freed the bytes of %d images\nsteps: %v\npulls by reason: %v", seed, h.freed, h.steps, h.kept)
 	for _, r := range witnessedReasons {
 		if h.kept[r] == 0 {
@@ -283,6 +292,9 @@ func TestRandomHistories(t *testing.T) {
 	worlds := newPool(t)
 	for seed := first; seed < first+seeds && !t.Failed(); seed++ {
 		worlds.start(func() { t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { runHistory(t, seed) }) })
+		for _, short := range []int{2*seed - 1, 2 * seed} { // one for each kind of keepReleases
+			worlds.start(func() { t.Run(fmt.Sprint("recalls-", short), func(t *testing.T) { runRecallHistory(t, short) }) })
+		}
 	}
 	worlds.done.Wait()
 }

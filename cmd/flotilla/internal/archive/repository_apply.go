@@ -47,7 +47,7 @@ func (r *RepositoryRestore) Apply(ctx context.Context, onProgress func(done int)
 // restoreTagStacks tells the tags their earlier images, unless the node is too old to take them.
 func (r *RepositoryRestore) restoreTagStacks(ctx context.Context) error {
 	for _, tag := range r.Tags {
-		if r.stacks[tag.Tag] == nil {
+		if r.stacks[tag.Tag] == "" {
 			continue
 		}
 		err := r.mesh.RestoreTagStack(ctx, r.Repository, admin.RestoredTagStack{Tag: tag.Tag, Stack: r.stacks[tag.Tag]})
