@@ -160,6 +160,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		SoleVoterFile:  n.dataDir.Path(datadir.SoleVoterFile),
 		SeedFile:       n.dataDir.Path(datadir.SeedFile),
 		IsSeedSetting:  n.cfg.seedSettingFilter(),
+		HasSeedImages:  isPausedSite,
 		Replaceable:    loadReplaceable,
 		IsLinkBroken:   func(from, to string) bool { return n.links.View().IsBroken(from, to) },
 		SlowMembers:    n.listSlowMembers,
@@ -277,6 +278,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 			Blocks:    n.blocks,
 			Secrets:   n.secrets,
 			Machines:  n.machines,
+			Findings:  n.findings,
 			Sections:  n.featureSections(),
 
 			MirrorEditor: n.mirror, WebhookEditor: n.webhooks, WriteDiagnostics: n.diagnostics.WriteArchive,

@@ -78,6 +78,12 @@ func listImageOperations() []operation {
 	return []operation{
 		{"GET /images", "listRepositories", forListersOfAny, "List repositories, each with its newest tag",
 			params{repoPatternParam(), pageSizeParam(), lastParam("repository")}, nil, 200, admin.ImageList{}},
+		{"GET /scan-targets", "listScanTargets", forAccounts, "List the images to scan; only for the robot for scanning, and auditors",
+			params{listParam("repo", "Patterns of repositories to scan beside the images in use.")}, nil, 200, admin.ScanTargets{}},
+		{"GET /vulnerabilities", "searchVulnerabilities", forAccounts, "List the images that have a vulnerability, and their places", params{
+			textParam("search", "An ID, an alias or a part of a package's name. Without it, all images are listed with their counts."),
+			switchParam("all-places", "Name every place, and not only five of each kind."), afterParam(),
+		}, nil, 200, admin.Vulnerabilities{}},
 		{"GET /history", "listHistory", forListersOfAny, "List changes of tags, newest first", params{
 			repoPatternParam(), textParam("tag", "Only changes of this tag."), pageSizeParam(),
 			numberParam("before", "The last number of the previous page, if that had more set."),
@@ -281,6 +287,8 @@ func listBackupOperations() []operation {
 			params{switchParam("best-effort", "Accept missing and damaged blobs.")}, tarBody("The backup."), 200, admin.Restored{}},
 		{"GET /restore/tags", "listExistingTags", forAdmins, "List the tags that the restore of a repository would find",
 			params{repoParam(), pageSizeParam(), lastParam("tag")}, nil, 200, admin.ExistingTags{}},
+		{"PUT /restore/tags", "restoreTagStack", forAdmins, "Tell a restored tag its earlier images",
+			params{repoParam()}, admin.RestoredTagStack{}, 204, nil},
 		{"PUT /restore/blob", "restoreBlob", forAdmins, "Store a blob in a repository",
 			params{repoParam(), blob}, rawBody{mediaTypes: []string{"application/octet-stream"}, description: "The blob."}, 201, nil},
 		{"POST /restore/blob", "relinkBlob", forAdmins, "Store a blob that the mesh still has in a repository", params{repoParam(), blob}, nil, 201, nil},

@@ -47,7 +47,7 @@ func treatmentOf(field string) treatment {
 		return showOrigin
 	case "ca", "keys", "clientCert", "rootCertBundle", "jwks":
 		return showFingerprint
-	case "every", "checkAfter", "grace", "keepDeleted", "lifetime":
+	case "every", "checkAfter", "grace", "keepDeleted", "lifetime", "warnAfter":
 		return showDuration
 	case "rules", "anonymous", "immutable", "limits", "secrets", "sso", "owner", "robots", "attested", "settings", "resume":
 		return showFields

@@ -142,6 +142,8 @@ var actions = map[string]action{
 	"check-held":   {run: (*world).checkHeldForSites},
 	"run-promoted": {run: (*world).runPromotedImage},
 	"await-use":    {run: (*world).awaitUseAtSite},
+	"scan":         {run: (*world).scanImages},
+	"vulnerable":   {run: (*world).findVulnerable},
 
 	"command":       {run: (*world).checkCommand},
 	"restore-repo":  {run: (*world).restoreRepository},
@@ -151,6 +153,8 @@ var actions = map[string]action{
 	"stop-holders":  {run: (*world).stopHolders},
 	"check-restore": {run: (*world).checkRestore},
 	"block-image":   {run: (*world).blockImage},
+	"recalled":      {run: (*world).expectRecalled},
+	"await-lost":    {run: (*world).awaitLostBlock},
 	"refuses":       {run: (*world).expectBlocked},
 	"import-first":  {run: (*world).importFirstBundle},
 	"distrust":      {run: (*world).distrustKey},
