@@ -148,6 +148,7 @@ case_states() {
   expect '' '[.images[] | select(.repository | startswith("base/")) | [.repository, .summary.state, .os]] | sort == [
     ["base/alpine", "scanned", "alpine 3.20.3"], ["base/debian", "scanned", "debian 12.5"],
     ["base/future", "empty", "alpine 3.99.0"], ["base/scratch", "empty", null]]'
+  equal "$(flotilla status --json | grep -c scan-access)" 0
   expect '' '.unknown | .notScanned == 0 and .failed == 0 and .empty == 2'
   scan '.scanned + .empty + .failed == 0 and .skipped >= 7'
   summarize "no packages and an unknown OS are empty; signatures and attestations are left out; a second run skips all"
@@ -234,8 +235,8 @@ run_story() {
   for name in setup states privacy overlap recall damage; do
     [[ $name != recall ]] || end shop-2 KILL || true
     try "$scanner-$name" "case_$name"
+    ((failed == 0)) # each case builds on the previous ones
   done
-  ((failed == 0))
 }
 
 if [[ ${1:-} == --story ]]; then

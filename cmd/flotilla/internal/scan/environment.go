@@ -78,11 +78,16 @@ func (a registryAccess) writeDockerConfig(dir string) error {
 			return fmt.Errorf("%s: %w", file, err)
 		}
 	}
-	config := dockerConfig{Auths: map[string]dockerLogin{}, Helpers: map[string]string{}, Store: own.Store}
+	config := dockerConfig{Auths: map[string]dockerLogin{}, Helpers: map[string]string{}}
+	if own.Store != "" { // as the default, it would also be asked for the mesh
+		for host := range own.Auths {
+			config.Helpers[host] = own.Store
+		}
+	}
 	maps.Copy(config.Auths, own.Auths)
 	maps.Copy(config.Helpers, own.Helpers)
 	config.Auths[a.host] = dockerLogin{Auth: []byte(a.account + ":" + a.password)}
-	config.Helpers[a.host] = "" // selects this file in spite of Store
+	delete(config.Helpers, a.host)
 	text, err := json.Marshal(config)
 	if err != nil {
 		return err
