@@ -68,7 +68,7 @@ push_release() {
 # start_single NAME FLAGS...: starts a mesh of one node with plain HTTP, at $port.
 start_single() {
   local flag flags=()
-  for flag in peer-listen gossip-listen listen; do free_port && flags+=("--$flag=127.0.0.1:$port"); done
+  for flag in peer-listen gossip-listen listen; do free_port && flags+=("--$flag=0.0.0.0:$port"); done
   spawn "$1" "$flotilla" serve --name "$1" --data "$work/data/$1" --advertise 127.0.0.1 "${flags[@]}" "${@:2}"
   await 60 curl -sf "http://127.0.0.1:$port/readyz?write" || die "$1 is not ready; $(tail -n 5 "$work/$1.log")"
 }
@@ -101,7 +101,7 @@ push_images() {
   push_image base/scratch v1 amd64
   push_image base/alpine v1 amd64 alpine 3.20.3 1.2.5-r1
   push_image base/debian v1 amd64 debian 12.5
-  push_image base/future v1 amd64 alpine 3.99.0 1.2.5-r0
+  push_image base/future v1 amd64 alpine 4.0.0 1.2.5-r0
   registry=$upstream push_image alpine v1 amd64 alpine 3.20.0 1.2.5-r0
   walk "${public[1]}" hub.example/alpine v1
 }
@@ -147,7 +147,7 @@ case_setup() {
 case_states() {
   expect '' '[.images[] | select(.repository | startswith("base/")) | [.repository, .summary.state, .os]] | sort == [
     ["base/alpine", "scanned", "alpine 3.20.3"], ["base/debian", "scanned", "debian 12.5"],
-    ["base/future", "empty", "alpine 3.99.0"], ["base/scratch", "empty", null]]'
+    ["base/future", "empty", "alpine 4.0.0"], ["base/scratch", "empty", null]]'
   equal "$(flotilla status --json | grep -c scan-access)" 0
   expect '' '.unknown | .notScanned == 0 and .failed == 0 and .empty == 2'
   scan '.scanned + .empty + .failed == 0 and .skipped >= 7'
@@ -170,6 +170,9 @@ case_privacy() {
 # count_site_transfers: how many manifests and blobs the sites have asked the centre for.
 count_site_transfers() { cat "$work"/node?.log | grep -E 'account\W+\S*shop-' | grep -c /v2/; }
 
+# is_pulled REPOSITORY true|false: whether retention knows of a pull.
+is_pulled() { flotilla tags "$1" --json | jq -e "[.tags[] | has(\"lastPull\")] == [$2]"; }
+
 case_overlap() {
   local other transfers
   transfers=$(count_site_transfers)
@@ -180,7 +183,9 @@ case_overlap() {
   wait "$other"
   expect '' "(.images | length) >= 7 and all(.images[]; .summary.database == \"$built\")"
   flotilla space --untagged scans --json | jq -e '.images == []'
-  flotilla tags base/alpine --json | jq -e '.tags | length == 1 and .[0].lastPull == null'
+  walk "${public[1]}" base/debian v1
+  await 90 is_pulled base/debian true
+  is_pulled base/alpine false
   equal "$(count_site_transfers)" "$transfers"
   equal "$(ls -A "$TMPDIR")" ''
   summarize "two runs at once leave one result, no temporary file, no counted pull and no transfer to a site"
@@ -213,9 +218,22 @@ case_damage() {
   summarize "--reset replaces a damaged result; a run without a database changes nothing"
 }
 
+# Scanners allow plain HTTP to loopback and private addresses anyway, so this case uses the namespace's other address.
+case_plaintext() {
+  local flags=(--server "$upstream" --secret-file data/upstream/mesh.secret)
+  write_database '1 hour'
+  flotilla user add ann --admin --password-stdin "${flags[@]}" <<<"$password"
+  flotilla robot add scanner "${flags[@]}" >scan.secret
+  flotilla apply -f mesh.yaml "${flags[@]}"
+  refuses --plaintext scan true --server "http://192.0.2.1:${upstream##*:}"
+  scan '.scanned == 1' --server "http://192.0.2.1:${upstream##*:}" --plaintext
+  summarize "a mesh without TLS is scanned with --plaintext"
+}
+
 run_story() {
   scanner=$1
   ip link set lo up
+  ip address add 192.0.2.1/32 dev lo
   isolate
   unset "${!TRIVY_@}" "${!GRYPE_@}" FLOTILLA_SERVER FLOTILLA_SECRET_FILE
   mkdir "$work/bin" "$work/tmp" "$HOME/.docker"
@@ -232,7 +250,7 @@ run_story() {
   start_fleet >fleet.out
   push_images >images.out
   export TMPDIR=$work/tmp
-  for name in setup states privacy overlap recall damage; do
+  for name in setup states privacy overlap recall damage plaintext; do
     [[ $name != recall ]] || end shop-2 KILL || true
     try "$scanner-$name" "case_$name"
     ((failed == 0)) # each case builds on the previous ones
