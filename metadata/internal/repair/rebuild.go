@@ -62,7 +62,7 @@ func (f *Findings) listSteps(aside asideDir) (steps []step) {
 	case Refetch:
 		return []step{moveAside(stateDir), moveAside(snapshotsDir), moveAside(logDir), beginLog}
 	case Reseed: // the old log goes first, because its entries must not be applied to the seed
-		record := step{"record the loss of the images", func() error { return durable.WriteFile(f.cfg.path(ReseededFile), nil) }}
+		record := step{"record the loss of the images", func() error { return durable.WriteWithCopy(f.cfg.path(ReseededFile), nil) }}
 		return []step{record, moveAside(logDir), moveAside(snapshotsDir), moveAside(stateDir), rebuildState, beginLog}
 	}
 	if f.stateErr != nil {
@@ -120,15 +120,19 @@ func restoreFile(s *state.State, name string) error {
 // The node adds the other members to the configuration again once it leads.
 func (f *Findings) snapshotAsSoleVoter(s *state.State, snaps *raftstore.Snapshots) error {
 	if f.Action == RebuildLog {
-		for batch := range slices.Chunk(f.salvaged, raftnet.RaftBatchEntries) {
-			raftstore.FSM{State: s}.ApplyBatch(batch) // a failure fails the snapshot
-		}
+		f.applySalvaged(s) // a failure fails the snapshot
 	}
 	f.Term = max(f.Term, s.Last().Term)
 	f.SoleVoter = f.cfg.ID
 	at := state.Position{Term: f.Term, Index: max(s.Applied(), f.salvagedEnd(), f.log.last.Index, f.mark.LastIndex, f.mark.LastCommand) + 1}
 	self := raft.Server{ID: raft.ServerID(f.cfg.ID), Address: raft.ServerAddress(f.cfg.ID)}
 	return raftstore.TakeSnapshot(s, snaps, at, raft.Configuration{Servers: []raft.Server{self}}, at.Index)
+}
+
+func (f *Findings) applySalvaged(s *state.State) {
+	for batch := range slices.Chunk(f.salvaged, raftnet.RaftBatchEntries) {
+		raftstore.FSM{State: s}.ApplyBatch(batch)
+	}
 }
 
 func (f *Findings) beginLog() error {
@@ -153,11 +157,12 @@ func (f *Findings) changeLog(change func(*raftstore.Log) error) error {
 func (f *Findings) describe() Report {
 	r := Report{At: f.cfg.Now, Problem: f.Problem().Error()}
 	switch {
+	case f.Action == Refetch && f.role != roleFollower:
+		r.Repair = "asked the other members for the metadata"
 	case f.Action == Refetch:
 		r.Repair = "replaced the metadata by the leader's"
 	case f.Action == Reseed:
-		r.Repair = "kept its identity, settings and blobs, and lost its tags: its centre supplies those of its list again, " +
-			"at the newest release even during a pause"
+		r.Repair = "kept its identity, settings and blobs, and lost its tags unless it was paused: its centre supplies its list again"
 	case f.Action == RebuildLog && !f.isSalvageWhole:
 		r.Repair = "rebuilt the log from the database, and lost the changes of the last seconds before it stopped"
 		r.HasLostChanges = true

@@ -40,6 +40,7 @@ import (
 //   - address.json: the address that this node chose last
 //   - limited: present if the node first started with --capacity or --volume-size
 //   - site.seed: the identity and settings of a site of one node
+//   - sole-voter.json: the members, while this node is the only voter of several
 //   - NAME.copy: a second copy with a checksum; see copies.go
 //   - raft/: the metadata
 type Dir struct {
@@ -49,8 +50,9 @@ type Dir struct {
 	// IsSecretElsewhere says that the node does not use SecretFile, which is then neither copied nor restored.
 	IsSecretElsewhere bool
 
-	wasReadOnly atomic.Bool // see HasBeenReadOnly
-	restored    []string    // the files that SyncCopies has replaced
+	wasReadOnly  atomic.Bool // see HasBeenReadOnly
+	restored     []string    // the files that SyncCopies has replaced
+	deletedFence string      // the epoch of a fence that this start found deleted
 
 	mu    sync.Mutex // guards state
 	state State
@@ -58,6 +60,9 @@ type Dir struct {
 
 // CatalogDir is the subdirectory of the data directory that holds the metadata.
 const CatalogDir = "raft"
+
+// SoleVoterFile is the file of the data directory for metadata.Config.SoleVoterFile.
+const SoleVoterFile = "sole-voter.json"
 
 // KnownPeersFile is the file of the data directory in which gossip remembers the other nodes.
 const KnownPeersFile = "peers.json"
@@ -94,6 +99,9 @@ type State struct {
 
 // MeshID returns the ID of the mesh that this node belongs to or must rejoin, or "".
 func (r State) MeshID() string { return cmp.Or(r.Cluster, r.Returning) }
+
+// IsMember reports whether this node has joined a mesh, or has finished creating one.
+func (r State) IsMember() bool { return r.Cluster != "" && !r.Founding }
 
 // Open creates dir if necessary, locks it, and loads or generates the node's identity.
 func Open(dir string) (*Dir, error) {
@@ -155,6 +163,20 @@ func (f *Dir) loadIdentity() error {
 func (f *Dir) checkMounted() error {
 	if point := missingMountFor(f.Root); point != "" {
 		return fmt.Errorf("data folder %s: it is empty, and nothing is mounted at %s, which /etc/fstab names: mount the disk, or choose another folder with --data", f.Root, point)
+	}
+	return nil
+}
+
+// checkMetadataMounted returns an error if a member's metadata is missing because its disk is not mounted. A repair
+// would write below the mount point, and the disk would later bring back an outdated log and vote.
+func (f *Dir) checkMetadataMounted(findMissingMount func(dir string) string) error {
+	dir := f.Path(CatalogDir)
+	if !f.CurrentState().IsMember() || !metadata.IsMissing(dir) {
+		return nil
+	}
+	if point := findMissingMount(dir); point != "" {
+		return fmt.Errorf("data folder %s: its metadata is missing, and nothing is mounted at %s, which /etc/fstab names: mount the disk",
+			f.Root, point)
 	}
 	return nil
 }
@@ -291,17 +313,19 @@ func (f *Dir) RefusesWrites() bool {
 	return errors.Is(err, syscall.EROFS)
 }
 
+// limitedFile marks a directory that has had a size limit since its first start.
+const limitedFile = "limited"
+
 // ChooseCapacity returns the size limit of the blob store. An explicit capacity always applies. volumeSize
 // applies only to a directory that has had a limit since its first start, which a marker file records. The
 // Helm chart sets volumeSize by default, and any other directory may already hold more than that, because its
 // volume was enlarged or does not enforce its size.
 func (f *Dir) ChooseCapacity(capacity, volumeSize int64) (int64, error) {
-	marker := f.Path("limited")
-	if _, err := os.Stat(marker); err == nil {
+	if _, _, err := f.readFile(limitedFile); err == nil {
 		return cmp.Or(capacity, volumeSize), nil
 	}
 	if limit := cmp.Or(capacity, volumeSize); limit > 0 && f.CurrentState().MeshID() == "" {
-		return limit, durable.WriteFile(marker, nil)
+		return limit, durable.WriteWithCopy(f.Path(limitedFile), nil)
 	}
 	return capacity, nil
 }
@@ -319,7 +343,10 @@ func Inspect(dir string, isManaged bool) (State, error) {
 	if !IsUsed(dir) {
 		return State{}, f.checkMounted()
 	}
-	if err := f.loadIdentity(); err != nil || isManaged { // a managed node renews its identity by itself
+	if err := f.loadIdentity(); err != nil {
+		return f.state, err
+	}
+	if err := f.checkMetadataMounted(missingMountFor); err != nil || isManaged { // a managed node renews its identity by itself
 		return f.state, err
 	}
 	return f.state, f.checkStillMember()
