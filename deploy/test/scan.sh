@@ -86,10 +86,10 @@ start_fleet() {
   start_single upstream
   upstream=http://127.0.0.1:$port
   flotilla upstream add hub.example --url "$upstream"
-  flotilla edge token add shops --names 'shop-*' --uses 2 --allow 'pos/**' >token
+  flotilla edge token add shops --names 'shop-*' --uses 2 --allow 'pos/**' >shops.token
   flotilla pin add --site 'shop-*' --repo 'pos/**' --tag stable
   for name in shop-1 shop-2; do
-    start_single "$name" --edge-of "$registry" --edge-ca ca.crt --edge-token-file token --edge-name "$name"
+    start_single "$name" --edge-of "$registry" --edge-ca ca.crt --edge-token-file shops.token --edge-name "$name"
     site[$name]=127.0.0.1:$port
   done
 }
@@ -132,6 +132,7 @@ site_serves() { [[ $(curl -sf -H "Accept: $accept" "http://${site[$1]}/v2/pos/ti
 
 case_setup() {
   write_database '3 years'
+  # shellcheck disable=SC2016 # the backquotes are Markdown
   sed -n '/^```yaml$/,/^```$/{/^```/d;p}' "$root/$guide" >mesh.yaml
   bash -e "${blocks[0]}"
   expect CVE-2099-0001 '[.images[] | .repository, .platform, .places.servedAt.names, (.findings[] | .package, .fixedIn, .severity)] ==
