@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -33,6 +34,7 @@ func addTagFindings(ctx context.Context, findings Findings, viewer FindingsViewe
 	ctx, cancel := context.WithTimeout(ctx, findingsTimeout)
 	defer cancel()
 	summaries, err := findings.SummarizeImages(ctx, repo, images)
+	err = cmp.Or(err, ctx.Err()) // an interrupted answer may lack platforms
 	for i, tag := range tags {
 		summary, isImage := summaries[tag.Digest]
 		switch {
@@ -52,6 +54,7 @@ func describeFindings(ctx context.Context, findings Findings, image admin.ImageD
 	ctx, cancel := context.WithTimeout(ctx, findingsTimeout)
 	defer cancel()
 	found, err := findings.DescribeImage(ctx, image.Repository, image.Digest)
+	err = cmp.Or(err, ctx.Err()) // an interrupted answer may lack platforms
 	if err != nil {
 		return &admin.ImageFindings{
 			Scan:      admin.ScanInfo{Problem: explainUnavailableFindings(err)},
@@ -63,6 +66,9 @@ func describeFindings(ctx context.Context, findings Findings, image admin.ImageD
 		return nil
 	}
 	for i, p := range found.Platforms {
+		if p.Digest == image.Selected { // without an index, only the config names the platform
+			found.Platforms[i].Platform = cmp.Or(p.Platform, image.SelectedPlatform())
+		}
 		found.Platforms[i].Findings = p.Findings[:min(len(p.Findings), maxFindingsInDetails/len(found.Platforms))]
 	}
 	return found

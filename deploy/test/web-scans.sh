@@ -53,7 +53,7 @@ manage apply -f - <<END
 robots: [{name: scanner, secret: "$(<"$work/scanner")"}]
 rules:
   - {who: [scanner], repositories: [scans], allow: [pull, push, delete, list]}
-  - {who: [scanner], repositories: ["**"], allow: [pull, list, audit]}
+  - {who: [scanner], repositories: ["**"], allow: [pull, list]}
 scanning: {robot: scanner}
 END
 long=platform-engineering/payments/reconciliation-service:pr-1842-4f53cda18c2baa0c0354bb5f9a3ecbe5

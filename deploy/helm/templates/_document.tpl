@@ -111,7 +111,7 @@ others, also that of the machines.
   {{- $isNamed := false -}}
   {{- range .rules }}{{ if has $robot .who }}{{ $isNamed = true }}{{ end }}{{ end -}}
   {{- if not $isNamed -}}
-    {{- $added = append $added (dict "who" (list $robot) "repositories" (list "**") "allow" (list "pull" "list" "audit")) -}}
+    {{- $added = append $added (dict "who" (list $robot) "repositories" (list "**") "allow" (list "pull" "list")) -}}
   {{- end -}}
   {{- $_ := set . "rules" (concat $added (.rules | default list)) -}}
 {{- end -}}
