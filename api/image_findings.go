@@ -34,7 +34,6 @@ func addTagFindings(ctx context.Context, findings Findings, viewer FindingsViewe
 	ctx, cancel := context.WithTimeout(ctx, findingsTimeout)
 	defer cancel()
 	summaries, err := findings.SummarizeImages(ctx, repo, images)
-	err = cmp.Or(err, ctx.Err()) // an interrupted answer may lack platforms
 	for i, tag := range tags {
 		summary, isImage := summaries[tag.Digest]
 		switch {
@@ -54,7 +53,6 @@ func describeFindings(ctx context.Context, findings Findings, image admin.ImageD
 	ctx, cancel := context.WithTimeout(ctx, findingsTimeout)
 	defer cancel()
 	found, err := findings.DescribeImage(ctx, image.Repository, image.Digest)
-	err = cmp.Or(err, ctx.Err()) // an interrupted answer may lack platforms
 	if err != nil {
 		return &admin.ImageFindings{
 			Scan:      admin.ScanInfo{Problem: explainUnavailableFindings(err)},

@@ -71,7 +71,7 @@ for name in shop-1 shop-2; do
     --gossip-listen 127.0.0.1:0 --edge-of "http://${public[1]}" --edge-token-file "$work/$name.token"
 done
 manage edge add ship --allow 'pos/**' >/dev/null
-manage pin add --site 'shop-*' --repo 'pos/**' --tag stable
+manage pin add --site '*' --repo 'pos/**' --tag stable
 manage pin add --zone default --repo 'pos/**' --tag stable
 manage where pos/till:stable --site 'shop-*' --wait 2m
 
