@@ -30,7 +30,7 @@ func (c *Catalog) openRaftStores() (raftStores, error) {
 	}
 	_ = durable.RemoveCopy(filepath.Join(c.cfg.Dir, recoveringFile)) // any copy is of a finished recovery
 	err := c.findUnwritableCause(nil)
-	if err != nil && repair.FreeSpace(c.cfg.Dir) {
+	if err != nil && c.freeRepairSpace() {
 		err = c.findUnwritableCause(nil)
 	}
 	if err == nil {
