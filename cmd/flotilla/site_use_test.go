@@ -34,7 +34,7 @@ func TestCentreShowsWhatAShipUses(t *testing.T) {
 	}
 	centre.ok("bundle report " + centre.saveFile("inventory.json", inventory))
 	centre.ok("edge show ship", "pos/till@"+digest.FromString(old).String()+", lately pulled or run")
-	centre.ok("block add pos/till:v1 --reason test")
+	centre.ok("block add pos/till@" + digest.FromString(old).String() + " --reason test")
 	centre.ok("edge show ship", "lately pulled or run, BLOCKED")
 }
 
