@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -63,6 +64,9 @@ func describeFindings(ctx context.Context, findings Findings, image admin.ImageD
 		return nil
 	}
 	for i, p := range found.Platforms {
+		if p.Digest == image.Selected { // without an index, only the config names the platform
+			found.Platforms[i].Platform = cmp.Or(p.Platform, image.SelectedPlatform())
+		}
 		found.Platforms[i].Findings = p.Findings[:min(len(p.Findings), maxFindingsInDetails/len(found.Platforms))]
 	}
 	return found

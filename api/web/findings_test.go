@@ -162,7 +162,7 @@ func TestPagesShowFindings(t *testing.T) {
 		for _, search := range []string{"GHSA-2", "+cve-2+", "musl"} {
 			ann.get("/vulnerabilities?search="+search).want(200, "fixed in 1.2.5-r1", "These findings were made").lacks("team-b", "CVE-1")
 		}
-		ann.get("/vulnerabilities?search=%22%3E%3Cscript%3E").want(200, "No scanned image", "1 image is not scanned").lacks("<script>")
+		ann.get("/vulnerabilities?search=%22%3E%3Cscript%3Ex").want(200, "No scanned image", "1 image is not scanned").lacks("<script>")
 		root.get("/vulnerabilities?search=musl").want(200, "/images/team-b/secret@")
 		r.browser().get("/vulnerabilities").want(303)
 		ann.get("/images/team-b/secret").want(200, "v1").lacks("critical", "scan")
@@ -200,8 +200,12 @@ func TestListsOfFindingsAreBounded(t *testing.T) {
 
 	row := admin.VulnerableImage{PlatformFindings: scan, Places: admin.ImagePlaces{ServedAt: admin.Places{Count: 38, Names: names}}}
 	search := web.Vulnerabilities{Frame: web.Frame{HasScans: true}, Search: "linux"}
-	search.Found = admin.Vulnerabilities{Scan: admin.ScanInfo{Old: true}, Total: 101, Images: slices.Repeat([]admin.VulnerableImage{row}, 101)}
+	search.Found = admin.Vulnerabilities{Total: 101, Images: slices.Repeat([]admin.VulnerableImage{row}, 101)}
+	search.Found.Scan.Old = true
 	renderView(t, search).want(200, "Only the first 100", "and 999 more", "served at 38 sites", "e and 33 more", "out of date").lacks(">CVE-3<")
+	search.Found = admin.Vulnerabilities{}
+	search.Found.Unknown = admin.ScanUnknowns{SiteCount: 9, Sites: slices.Repeat([]admin.UnknownSite{{Name: "ship", Why: markup}}, 9)}
+	renderView(t, search).want(200, "ship: ", escapedMarkup, "and 4 more sites").lacks("<script>")
 }
 
 func TestSitePageMarksBlockedUse(t *testing.T) {

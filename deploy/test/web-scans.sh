@@ -53,7 +53,7 @@ manage apply -f - <<END
 robots: [{name: scanner, secret: "$(<"$work/scanner")"}]
 rules:
   - {who: [scanner], repositories: [scans], allow: [pull, push, delete, list]}
-  - {who: [scanner], repositories: ["**"], allow: [pull, list, audit]}
+  - {who: [scanner], repositories: ["**"], allow: [pull, list]}
 scanning: {robot: scanner}
 END
 long=platform-engineering/payments/reconciliation-service:pr-1842-4f53cda18c2baa0c0354bb5f9a3ecbe5
@@ -71,7 +71,7 @@ for name in shop-1 shop-2; do
     --gossip-listen 127.0.0.1:0 --edge-of "http://${public[1]}" --edge-token-file "$work/$name.token"
 done
 manage edge add ship --allow 'pos/**' >/dev/null
-manage pin add --site 'shop-*' --repo 'pos/**' --tag stable
+manage pin add --site '*' --repo 'pos/**' --tag stable
 manage pin add --zone default --repo 'pos/**' --tag stable
 manage where pos/till:stable --site 'shop-*' --wait 2m
 
