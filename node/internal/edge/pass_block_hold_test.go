@@ -14,6 +14,7 @@ func TestAHoldLetsOnlyARecalledGroupMove(t *testing.T) {
 		v1, v2, bad := newImage("v1"), newImage("v2"), newImage("bad")
 		m.place("till", v1, bad)
 		m.place("pay", v1, v2)
+		m.apply(append(inGroup(v1.as("till:stable"), v1.as("pay:stable")), v1.as("pay:other"))...) // a polled list needs copied images
 		m.apply(append(inGroup(bad.as("till:stable"), v2.as("pay:stable")), v2.as("pay:other"))...)
 		list := m.newList(append(inGroup(v1.as("till:stable"), v1.as("pay:stable")), v1.as("pay:other"))...)
 		list.Centre = "restored"
