@@ -44,6 +44,7 @@ var (
 		"api/internal/audit":     {"api/admin", "api/settings", "metadata"},
 
 		"api/idp":         {},
+		"api/scanresult":  {"api/oci"},
 		"api/idp/idptest": {"deploy/test/simnet"},
 
 		"cmd/flotilla": {
@@ -52,7 +53,7 @@ var (
 			"cmd/flotilla/internal/cgroup", "cmd/flotilla/internal/kubeapi", "cmd/flotilla/internal/mirroragent", "cmd/flotilla/internal/systemd",
 			"api/bundle", "api/inspect", "api/openapi", "cmd/flotilla/internal/imagearchive",
 			"cmd/flotilla/internal/archivecmd", "cmd/flotilla/internal/chartcmd", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/mirrorcmd", "cmd/flotilla/internal/servecmd",
-			"node/backoff", "cmd/flotilla/internal/doctor",
+			"node/backoff", "cmd/flotilla/internal/doctor", "cmd/flotilla/internal/scan",
 		},
 		"cmd/flotilla/bench":                  {"cmd/flotilla/progress", "node/backoff"},
 		"cmd/flotilla/internal/archive":       {"api/admin", "api/client", "api/oci", "api/progress", "metadata/state", "node/backoff", "node/durable", "node/filelock"},
@@ -67,6 +68,7 @@ var (
 		"cmd/flotilla/internal/clitest":       {},
 		"cmd/flotilla/internal/chartcmd":      {"api/admin", "api/client", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/kubeapi"},
 		"cmd/flotilla/internal/doctor":        {"node", "api/admin", "api/client", "api/oci", "api/textfile", "cmd/flotilla/internal/cli", "node/durable"},
+		"cmd/flotilla/internal/scan":          {"api/admin", "api/client", "api/oci", "api/scanresult", "api/textfile", "cmd/flotilla/internal/cli", "cmd/flotilla/progress"},
 		"cmd/flotilla/internal/systemd":       {},
 		"cmd/flotilla/internal/servecmd":      {"api/textfile", "cmd/flotilla/internal/cgroup", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/systemd", "node"},
 		"cmd/flotilla/progress":               {},
@@ -84,6 +86,7 @@ var (
 		"deploy/test/simnet":    {},
 		"deploy/test/crowd":     {},
 		"deploy/test/puller":    {},
+		"deploy/test/trivydb":   {},
 		"deploy/test/balancer":  {},
 		"deploy/test/edgescale": {"api/sitelist"},
 		"deploy/test/scale":     {"api/admin", "api/client", "node/trust"},
@@ -105,11 +108,12 @@ var (
 		"mesh/upstream":              {"api/oci", "node/backoff"},
 		"mesh/upstream/registrytest": {"api/oci"},
 
-		"metadata":                    {"api/progress", "api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/compare", "metadata/internal/repair"},
+		"metadata":                    {"api/progress", "api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/compare", "metadata/internal/reclaim", "metadata/internal/repair"},
 		"metadata/state":              {"api/oci", "metadata/wire", "node/durable", "node/loglimit"},
 		"metadata/internal/compare":   {"api/oci", "api/peer", "metadata/state", "node/backoff"},
 		"metadata/internal/raftnet":   {"node/loglimit"},
 		"metadata/internal/raftstore": {"metadata/state", "node/durable"},
+		"metadata/internal/reclaim":   {"api/oci", "api/peer", "metadata/internal/raftstore", "metadata/state", "node/durable"},
 		"metadata/internal/repair":    {"metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/state", "node/durable"},
 		"metadata/wire":               {},
 
@@ -120,7 +124,7 @@ var (
 			"node/backoff", "node/disk", "node/durable", "node/filelock", "node/internal/backup", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
 			"node/internal/address", "node/internal/reach", "node/internal/tolerance", "node/internal/edge", "node/internal/fleet",
 			"node/internal/rejoin", "node/internal/failover", "node/internal/diagnostics",
-			"node/internal/quota", "node/internal/sealed", "node/internal/signing", "node/internal/space",
+			"node/internal/findings", "node/internal/quota", "node/internal/sealed", "node/internal/signing", "node/internal/space",
 			"node/internal/deletion", "node/internal/pulls", "node/internal/retention", "node/internal/running",
 			"node/internal/webhook",
 			"api/inspect", "api/settings", "api/sitelist", "node/internal/autoapply",
@@ -156,6 +160,7 @@ var (
 		"node/internal/retention":   {"node/internal/block", "api/admin", "api/oci", "api/progress", "api/settings", "metadata", "node/internal/deletion", "node/internal/health", "node/internal/upstreams"},
 		"node/internal/pulls":       {"api/peer", "metadata", "node/durable"},
 		"node/internal/running":     {"node/internal/cached", "api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/backoff", "node/internal/deletion", "node/mirror"},
+		"node/internal/findings":    {"api", "api/admin", "api/auth", "api/inspect", "api/lru", "api/oci", "api/scanresult", "api/settings", "metadata", "node/internal/cached", "node/internal/deletion", "node/internal/fleet", "node/internal/running", "node/internal/upstreams"},
 		"node/internal/rejoin":      {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/backoff"},
 		"node/internal/failover":    {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/durable"},
 		"node/internal/address":     {"mesh/gossip", "node/backoff", "node/durable"},
@@ -183,9 +188,9 @@ var (
 	}
 	homes = map[string][]string{
 		"github.com/hashicorp/memberlist":     {"mesh/gossip"},
-		"github.com/hashicorp/raft":           {"metadata", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/repair"},
+		"github.com/hashicorp/raft":           {"metadata", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/reclaim", "metadata/internal/repair"},
 		"github.com/hashicorp/raft-wal":       {"metadata", "metadata/internal/raftstore"},
-		"go.etcd.io/bbolt":                    {"metadata/internal/raftstore"},
+		"go.etcd.io/bbolt":                    {"metadata/internal/raftstore", "deploy/test/trivydb"},
 		"github.com/cockroachdb/pebble":       {"metadata/state"},
 		"google.golang.org/protobuf":          {"metadata", "metadata/state", "metadata/wire", "cmd/flotilla/internal/mirroragent"},
 		"github.com/minio/minio-go":           {"cmd/flotilla/internal/archive"},
@@ -201,7 +206,7 @@ var (
 		"github.com/prometheus/client_golang": {"node"},
 		"github.com/Masterminds/semver":       {"node/mirror/internal/syncs"},
 		"github.com/secure-systems-lab":       {"node/internal/signing"},
-		"github.com/spf13/cobra":              {"cmd/flotilla", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/clitest", "cmd/flotilla/internal/archivecmd", "cmd/flotilla/internal/chartcmd", "cmd/flotilla/internal/mirrorcmd", "cmd/flotilla/internal/servecmd", "cmd/flotilla/internal/doctor"},
+		"github.com/spf13/cobra":              {"cmd/flotilla", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/clitest", "cmd/flotilla/internal/archivecmd", "cmd/flotilla/internal/chartcmd", "cmd/flotilla/internal/mirrorcmd", "cmd/flotilla/internal/servecmd", "cmd/flotilla/internal/doctor", "cmd/flotilla/internal/scan"},
 		"github.com/anishathalye/porcupine":   {"cmd/faults/check"},
 		"github.com/moby/buildkit":            {"deploy/test/packer", "mesh/recode"},
 	}

@@ -21,6 +21,8 @@ var documents = map[string]string{
 	"immutable":    `{anonymous: {pull: ["**"]}, immutable: [{repositories: ["REPO"], tags: ["TAG"]}]}`,
 	"two-weeks":    `{retention: [{repositories: ["**"], tags: ["TAG"], for: 14d}], settings: {keepUntagged: 14d}}`,
 	"keep-deleted": `{settings: {keepDeleted: 10d}}`,
+	"scanning":     `{scanning: {robot: ci}}`,
+	"expire-all":   `{retention: [{repositories: ["**"], for: 14d, ignore: [lastImage]}]}`,
 	"keep-two":     `{settings: {keepReleases: 2}}`,
 	"keep-all":     `{settings: {keepReleases: 100}}`,
 	"own-pin":      `{pins: [{zone: default, repo: "REPO", tag: "TAG"}]}`,
