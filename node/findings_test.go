@@ -97,7 +97,7 @@ func TestScanIsNoUseOfAMirroredImage(t *testing.T) {
 		}
 
 		c.reportRunning(1, "m1", admin.RunningImage{Name: repo + "@" + image.Digest.String()}, admin.RunningImage{Name: "unknown.example/a:1"})
-		c.operate(0, http.StatusCreated, http.MethodPost, "pins", fmt.Appendf(nil, `{"zone":%q,"repository":"**"}`, c.nodes[0].cfg.Zone)...)
+		c.operate(0, http.StatusCreated, http.MethodPost, "pins", fmt.Appendf(nil, `{"zone":%q,"repo":"**"}`, c.nodes[0].cfg.Zone)...)
 		wantText(t, get(2, logins["scanner"], "/flotilla/v1/scan-targets"), `"targets":[{"repository":"`+repo)
 		c.do(2, http.StatusForbidden, http.MethodGet, "/flotilla/v1/scan-targets", nil, "Authorization", logins["reader"])
 		wantText(t, get(2, logins["root"], "/flotilla/v1/vulnerabilities"), `"runsOn":{"count":1,"names":["m1"]}`, `"pinnedIn"`, `"outside":1`)

@@ -143,6 +143,7 @@ var actions = map[string]action{
 	"run-promoted": {run: (*world).runPromotedImage},
 	"await-use":    {run: (*world).awaitUseAtSite},
 	"scan":         {run: (*world).scanImages},
+	"scan-pull":    {run: (*world).pullAsScanner},
 	"vulnerable":   {run: (*world).findVulnerable},
 
 	"command":       {run: (*world).checkCommand},

@@ -40,6 +40,13 @@ func (w *world) scanImages(ctx context.Context, s step) error {
 	return w.runCommandWith(ctx, m, []string{"PATH=" + w.dir}, "scan --password-file scan.secret --username "+robotName)
 }
 
+// pullAsScanner pulls with the robot's login, as a real scanner would.
+func (w *world) pullAsScanner(ctx context.Context, s step) error {
+	registry := w.nodeAt(s.at).registry
+	registry.logsInToPull = true
+	return registry.pull(ctx, s.target())
+}
+
 // findVulnerable returns an error until the search names only the last platform of the step's image, and exactly the sites in
 // at as serving it. With how=running, they must run it instead, and with how=anywhere no site is checked.
 func (w *world) findVulnerable(ctx context.Context, s step) error {

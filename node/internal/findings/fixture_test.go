@@ -49,8 +49,8 @@ type fixture struct {
 	pins     []admin.Pin // each names one repository, and one tag or none
 	uncached map[api.ImageID]bool
 	blocked  digest.Digest
-	skew     time.Duration
-	blobs    sync.Map // []byte by digest
+	skew     atomic.Int64 // added to the clocks of the Service and the log
+	blobs    sync.Map     // []byte by digest
 	opened   atomic.Int64
 	latency  time.Duration // of opening a blob
 }
@@ -76,6 +76,7 @@ func newFixture(t testing.TB) *fixture {
 	f.catalog = catalogtest.Found(t, func(m *catalogtest.Mesh) {
 		m.Config.OnTags = f.centre.OnTags
 		m.Config.OnSites = f.centre.OnSites
+		m.Config.Now = f.now
 	})
 	f.centre.Connect(fleet.Config{
 		ID: catalogtest.NodeID, Catalog: f.catalog, Settings: api.Settings(f.catalog), Log: slog.New(slog.DiscardHandler),
@@ -89,7 +90,7 @@ func newFixture(t testing.TB) *fixture {
 		ListRuns:     func(context.Context) (running.Runs, error) { return f.runs, nil },
 		FindUncached: func(context.Context, []api.ImageID) map[api.ImageID]bool { return f.uncached },
 		IsBlocked:    func(_ string, d digest.Digest) bool { return d == f.blocked },
-		Now:          func() time.Time { return time.Now().Add(f.skew) },
+		Now:          f.now,
 	})
 	ctx := t.Context()
 	var tasks sync.WaitGroup
@@ -98,6 +99,8 @@ func newFixture(t testing.TB) *fixture {
 	t.Cleanup(tasks.Wait)
 	return f
 }
+
+func (f *fixture) now() time.Time { return time.Now().Add(time.Duration(f.skew.Load())) }
 
 func (f *fixture) readLevel() uint32 { return api.MeshLevel(f.catalog) }
 
@@ -154,7 +157,7 @@ func (f *fixture) apply(text string) error {
 	return err
 }
 
-// putManifest stores a manifest without its blobs. name is REPO or REPO:TAG.
+// putManifest stores a manifest without its blobs. name is REPO, or REPO:TAGS with spaces between the tags.
 func (f *fixture) putManifest(actor, name, mediaType, fields string) digest.Digest {
 	body := fmt.Appendf(nil, `{"schemaVersion":2,"mediaType":%q,%s}`, mediaType, fields)
 	m, err := oci.ParseManifest(mediaType, digest.FromBytes(body), body)

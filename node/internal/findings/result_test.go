@@ -40,6 +40,25 @@ func TestUnusableResultScansNothing(t *testing.T) {
 	})
 }
 
+func TestTrustOutlastsTheHistory(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		f.scan(findingsByImage{f.pushImage("app:1", "1"): {inMusl}})
+		f.skew.Store(int64(40 * day))
+		name := "busy:"
+		for i := range 100 {
+			name += fmt.Sprint(" v", i)
+		}
+		for i := range 55 {
+			f.pushImage(name, fmt.Sprint(i))
+		}
+		changes, err := f.catalog.HistoryHere(f.Context(), 1, func(repo string, _ []string) bool { return repo == "scans" })
+		if err != nil || len(changes) > 0 {
+			f.Fatalf("the history has %v, %v", changes, err)
+		}
+		f.want(formatImages(f.search("musl")), "app:1")
+	})
+}
+
 func TestOldResultOrDatabaseWarns(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
 		image := f.pushImage("app:1", "1")
@@ -52,7 +71,7 @@ func TestOldResultOrDatabaseWarns(t *testing.T) {
 		f.wantPart(f.readWarnings(), "every image has failed")
 		f.scan(nil)
 		f.want(f.readWarnings(), "")
-		f.skew = 4 * day
+		f.skew.Store(int64(4 * day))
 		f.wantPart(f.readWarnings(), "the scan result is old")
 		f.must(f.apply("scanning: {robot: scanner, warnAfter: 30d}"))
 		f.want(f.readWarnings(), "")

@@ -229,7 +229,7 @@ func TestTargetsAreWhatIsInUse(t *testing.T) {
 		f.reportComplete("ship", sitelist.UsedImage{Repo: "used", Digest: images["used"]})
 		f.pinAtSites(admin.SitePin{Site: "ship", Repo: "listed"})
 		f.listTargets() // waits for the evaluation of that pin
-		f.skew = time.Until(limit) + useTTL
+		f.skew.Store(int64(time.Until(limit) + useTTL))
 		var repos []string
 		for _, target := range f.listTargets("ask*").Targets {
 			repos = append(repos, target.Repository)
