@@ -49,7 +49,7 @@ func TestTrustOutlastsTheHistory(t *testing.T) {
 			name += fmt.Sprint(" v", i)
 		}
 		for i := range 55 {
-			f.pushImage(name, fmt.Sprint(i))
+			f.pushImage(name, fmt.Sprint("busy", i))
 		}
 		changes, err := f.catalog.HistoryHere(f.Context(), 1, func(repo string, _ []string) bool { return repo == "scans" })
 		if err != nil || len(changes) > 0 {
