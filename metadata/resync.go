@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 
 	"github.com/flotilla-registry/flotilla/metadata/internal/raftstore"
+	"github.com/flotilla-registry/flotilla/metadata/internal/reclaim"
 	"github.com/flotilla-registry/flotilla/metadata/internal/repair"
 	"github.com/flotilla-registry/flotilla/metadata/state"
 	"github.com/flotilla-registry/flotilla/node/durable"
@@ -46,7 +46,8 @@ func (c *Catalog) scheduleResync(u *state.Unfit, voters []string) error {
 		c.logs.Seal()
 	}
 	if len(without(voters, []string{c.cfg.ID})) == 0 {
-		return fmt.Errorf("%w; no other voter has the metadata: start this node with an empty data folder and restore a backup into it (flotilla restore)", u)
+		return fmt.Errorf("%w; no other voter has the metadata: start this node again, which repairs what it can; "+
+			"if that fails, start it with an empty data folder and restore a backup into it (flotilla restore)", u)
 	}
 	r := resyncMarker{Why: u.Error(), Floor: u.Floor}
 	known := u.Known
@@ -100,15 +101,23 @@ func (r *resyncMarker) write(dir string) error {
 }
 
 func removeResyncMarker(dir string) error {
-	path := filepath.Join(dir, resyncFile)
-	_ = durable.RemoveCopy(path) // a copy alone has no effect
-	return removeDurably(path)
+	return durable.RemoveWithCopy(filepath.Join(dir, resyncFile))
+}
+
+// isObsolete reports whether the closed state in dir has been fetched again, beyond all that the node had
+// acknowledged. That tells a copy which an earlier release has left behind from one whose file is lost.
+func (r *resyncMarker) isObsolete(dir string) bool {
+	applied, _, err := state.Examine(filepath.Join(dir, "state"))
+	if !r.Emptied && !r.IsTailLost && r.Floor.Index == 0 { // the diverged state itself may be in the floor's term
+		return err == nil && applied.Term > r.Floor.Term
+	}
+	return err == nil && r.Floor.Before(applied)
 }
 
 // readResyncMarker returns the marker in dir, or nil if no resync is pending.
 func readResyncMarker(dir string) (*resyncMarker, error) {
 	path := filepath.Join(dir, resyncFile)
-	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) { // an earlier release that finishes the resync leaves the copy
+	if _, err := durable.StatWithCopy(path); errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	b, isFromCopy, err := durable.ReadWithCopy(path, json.Valid)
@@ -122,20 +131,24 @@ func readResyncMarker(dir string) (*resyncMarker, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", resyncFile, err)
 	}
+	if isFileMissing(path) && r.isObsolete(dir) {
+		_ = durable.RemoveCopy(path) // it stays obsolete on a read-only disk
+		return nil, nil
+	}
 	r.IsTailLost = r.IsTailLost || isFromCopy // after a crash, the copy may have an older floor
 	return r, nil
 }
 
 // extendResyncMarker returns the marker for stores that are about to be emptied. It keeps the limits of old, which is
-// nil unless a resync is pending.
-func extendResyncMarker(old *resyncMarker, found *repair.Findings) *resyncMarker {
+// nil unless a resync is pending. soleVoter is nil unless the node was the only voter.
+func extendResyncMarker(old *resyncMarker, found *repair.Findings, soleVoter *reclaim.Record) *resyncMarker {
 	r := resyncMarker{Why: found.Problem().Error()}
 	if old != nil {
 		r = *old
 		r.Emptied = false
 	}
 	floor := found.Floor
-	if found.IsTailLost() {
+	if found.IsTailLost() || soleVoter != nil {
 		r.IsTailLost = true
 		floor = state.Position{Term: found.Term + 1} // for an earlier release, which knows only the floor
 	}
@@ -145,6 +158,10 @@ func extendResyncMarker(old *resyncMarker, found *repair.Findings) *resyncMarker
 	if old == nil && found.Known != nil {
 		r.Cluster = found.Known.Cluster
 		r.Members = found.Known.Members
+	}
+	if soleVoter != nil {
+		r.Cluster = soleVoter.Cluster
+		r.Members = soleVoter.Members
 	}
 	return &r
 }
@@ -175,6 +192,9 @@ func (c *Catalog) finishResync(ctx context.Context) {
 	if c.catchUpWithRetry(ctx) != nil || c.logs.MarkSoleVoter(raftstore.FindSoleVoter(c.raft.GetConfiguration().Configuration())) != nil {
 		return // the next start continues the resync
 	}
+	if err := repair.DeleteRemains(c.cfg.Dir); err != nil {
+		c.log.Warn("cannot delete the remains of the old metadata", "error", err)
+	}
 	if err := removeResyncMarker(c.cfg.Dir); err != nil {
 		c.log.Warn("cannot delete renewal.json; the next start deletes it", "error", err)
 	}
@@ -186,8 +206,12 @@ func (c *Catalog) finishResync(ctx context.Context) {
 
 // Renewing returns the reason for the running resync, or "" if there is none.
 func (c *Catalog) Renewing() string {
-	if r := c.resync.Load(); r != nil {
-		return r.Why
+	r := c.resync.Load()
+	if r == nil {
+		return ""
 	}
-	return ""
+	if obstacle := c.reclaimer.describeObstacle(); obstacle != "" {
+		return r.Why + "; " + obstacle
+	}
+	return r.Why
 }
