@@ -42,12 +42,13 @@ type siteView struct {
 	isUseKnown bool
 }
 
-// viewSites returns the selected sites, in no order, from the summaries and this node's memory.
+// viewSites returns the selected sites, sorted by name, from the summaries and this node's memory.
 func (c *Centre) viewSites(e *evaluation, selector admin.SiteSelector) (views []siteView, err error) {
 	now := c.cfg.Now()
 	centre, _ := c.centreID() // without one, no report counts
 	err = c.directory.read(func(r *records) {
 		selected := r.selectSites(selector)
+		slices.SortFunc(selected, func(a, b *site) int { return strings.Compare(a.name, b.name) }) // views are too large to sort
 		views = make([]siteView, len(selected))
 		for i, s := range selected {
 			summary := r.summaryOf(s)

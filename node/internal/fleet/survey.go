@@ -153,6 +153,5 @@ func (c *Centre) surveySites(ctx context.Context, request surveyRequest) (result
 	if request.WantsUse {
 		c.uses.fillViews(result.sites, answers)
 	}
-	slices.SortFunc(result.sites, func(a, b siteView) int { return strings.Compare(a.site.name, b.site.name) })
 	return result, nil
 }
