@@ -7,6 +7,7 @@
 //	parent.go       chooses and changes a node's parent
 //	pace.go         how often the nodes of a chain report
 //	speed_trial.go  finds a slow node directly behind a finished one
+//	source_load.go  tells a slow node from a source that is busy with other blobs
 //	referral.go     suggests a source to a node of another zone
 //
 // The package does no I/O and reads no clock. Package mesh keeps a Ledger on the zone
@@ -32,7 +33,7 @@
 //
 // Reports cannot show that a node directly behind a finished one is slow. So its child
 // occasionally fetches a sample from the finished node, and bypasses its parent if the
-// sample arrives faster (speed_trial.go).
+// sample arrives faster than all streams of that node together (speed_trial.go).
 //
 // Nodes of other zones are served, but join no chain and are never assigned as parents.
 // If such a node's source also feeds the chain, the node is referred to the end of the

@@ -83,9 +83,10 @@ type Ledger struct {
 type chain struct {
 	lastUsed     time.Time
 	nodes        map[string]*follower
-	slowUntil    map[string]time.Time  // shared with the Ledger
-	failedTrials map[string]time.Time  // shared with the Ledger
-	trialRounds  map[string]trialRound // shared with the Ledger
+	slowUntil    map[string]time.Time     // shared with the Ledger
+	failedTrials map[string]time.Time     // shared with the Ledger
+	trialRounds  map[string]trialRound    // shared with the Ledger
+	allChains    map[digest.Digest]*chain // shared with the Ledger
 }
 
 // follower is the state of one node in a chain.
@@ -104,14 +105,17 @@ type follower struct {
 	slowReports       int                  // consecutive reports in which its parent looked slow
 	slowLinkMoves     int                  // how often it has been moved because of a slow link
 	bypassed          string               // the parent that it bypassed; confirmOrRevertBypass decides whether that one is slow
+	foundSourceBusy   bool                 // its last speed trial beat its chain, but not all streams of the source
 	isWaiting         bool                 // it waits for another node to fetch more from outside the zone
 	isSourceIdle      bool                 // see Step.Idle
 	fetchStarted      time.Time            // when it last began to fetch from outside the zone
 
 	lastProgress time.Time // when offset last grew
 	rate         float64   // last measured download rate, in bytes per second
+	sampleStart  time.Time // start of the period that rate covers
 	sampleTime   time.Time // when rate was measured
 	sampleOffset int64     // offset when rate was measured
+	laggingSince time.Time // see chain.updateLag; zero while it keeps up
 	lastMoved    time.Time // when the head last changed its parent
 }
 
@@ -148,6 +152,7 @@ func (l *Ledger) Step(d digest.Digest, s, head Step, now time.Time) Turn {
 		}
 		f.parent, t.Wait = t.From, f.isWaiting
 	default:
+		n.updateLag(f, now)
 		t.From = assignAsParent(n.chooseNewParent(f, s, l.self, now))
 		if t.From != "" {
 			f.parent = t.From
@@ -192,7 +197,10 @@ func (l *Ledger) getOrCreateChain(d digest.Digest, now time.Time) *chain {
 			maps.DeleteFunc(m, func(_ string, until time.Time) bool { return !now.Before(until) })
 		}
 		maps.DeleteFunc(l.trialRounds, func(_ string, r trialRound) bool { return !now.Before(r.expiry) })
-		n = &chain{nodes: map[string]*follower{}, slowUntil: l.slowUntil, failedTrials: l.failedTrials, trialRounds: l.trialRounds}
+		n = &chain{
+			nodes: map[string]*follower{}, allChains: l.chains,
+			slowUntil: l.slowUntil, failedTrials: l.failedTrials, trialRounds: l.trialRounds,
+		}
 		l.chains[d] = n
 	}
 	n.lastUsed = now
@@ -289,6 +297,7 @@ func (f *follower) updateRate(now time.Time) {
 	default:
 		f.rate = float64(f.offset-f.sampleOffset) / since.Seconds()
 	}
+	f.sampleStart = f.sampleTime
 	f.sampleTime, f.sampleOffset = now, f.offset
 }
 

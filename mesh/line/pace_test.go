@@ -42,7 +42,8 @@ func TestReportsArePaced(t *testing.T) {
 	}
 }
 
-// TestTrialsShareTheirSource starts a trial against the head, and then offers one for another layer.
+// TestTrialsShareTheirSource starts a trial against the head, and then offers one for another layer, whose rate
+// has lasted for minLagTime.
 func TestTrialsShareTheirSource(t *testing.T) {
 	const rate = 4 << 20
 	for otherRate, want := range map[int64]string{rate: "", rate / 4: "h"} {
@@ -52,6 +53,10 @@ func TestTrialsShareTheirSource(t *testing.T) {
 		c.follows(rate)
 		c.reports("b", "a")
 		c.say("other", Step{Node: "x", At: otherRate / 2, From: "h"})
+		c.now = c.now.Add(minLagTime)
+		seconds := int64(minLagTime / time.Second)
+		c.say("blob", Step{Node: "a", At: rate/2 + seconds*rate, From: "h"})
+		c.say("other", Step{Node: "x", At: otherRate/2 + seconds*otherRate, From: "h"})
 		if got := c.hear("other", Step{Node: "y", At: 1000, From: "x"}).Try; got != want {
 			t.Errorf("a chain at %d bytes a second tries %q, want %q", otherRate, got, want)
 		}

@@ -17,6 +17,8 @@ const (
 	// longer than maxTrialInterval.
 	bytesPerTrialRound = 256 * TrialBytes
 	maxTrialInterval   = time.Minute
+	// maxCostlyTrials bounds the trials of a trialRound that take longer than StepEvery. One tester may be slow itself.
+	maxCostlyTrials = 2
 )
 
 // findFirstDownloader returns the ancestor of f that downloads directly from a finished node. It
@@ -49,7 +51,7 @@ func (n *chain) startTrial(f *follower, now time.Time) string {
 	if first == nil || now.Before(n.failedTrials[f.node]) {
 		return ""
 	}
-	if f.parent != first.node && !now.Before(n.failedTrials[f.parent]) {
+	if f.parent != first.node && !now.Before(n.failedTrials[f.parent]) && !n.nodes[f.parent].foundSourceBusy {
 		return ""
 	}
 	if n.countChildren(f, 0, now)[f.parent] > 0 { // sharing a parent halves f's rate
@@ -69,25 +71,43 @@ func (n *chain) startTrial(f *follower, now time.Time) string {
 
 // trialRound holds the recent speed trials against one finished node, whatever their blobs.
 type trialRound struct {
-	first   string  // the downloader that they test
-	rate    float64 // its rate at the start, in bytes per second
-	testers []string
-	expiry  time.Time
+	first  string  // the downloader that they test
+	rate   float64 // its trialBaseline at the start, in bytes per second
+	trials []trial
+	expiry time.Time
+
+	cheapTrials int  // trials that ended within StepEvery
+	hasBypass   bool // a trial has shown that first is slow
+}
+
+// trial identifies a speed trial within its round.
+type trial struct {
+	tester string
+	chain  *chain
+}
+
+// hasBypassed reports whether the round is current and has shown that node is slow.
+func (r trialRound) hasBypassed(node string, now time.Time) bool {
+	return r.hasBypass && r.first == node && now.Before(r.expiry)
 }
 
 // admitTrial reports whether f may test the source of first, and records the trial. The layers of an image share the
-// source's link, so a round answers for all chains that are about as fast.
+// source's link, so a round answers for all chains until the baseline drops. Once a node has proved slow, each
+// of its chains needs a trial to bypass it.
 func (n *chain) admitTrial(f, first *follower, now time.Time) bool {
 	round := n.trialRounds[first.parent]
-	if !now.Before(round.expiry) || trialFactor*first.rate < round.rate {
-		seconds := min(bytesPerTrialRound/first.rate, maxTrialInterval.Seconds())
+	baseline := n.trialBaseline(first, now)
+	if !now.Before(round.expiry) || trialFactor*baseline < round.rate {
+		seconds := min(bytesPerTrialRound/baseline, maxTrialInterval.Seconds())
 		interval := max(trialInterval, time.Duration(seconds*float64(time.Second)))
-		round = trialRound{first: first.node, rate: first.rate, expiry: now.Add(interval)}
+		round = trialRound{first: first.node, rate: baseline, expiry: now.Add(interval), hasBypass: round.hasBypassed(first.node, now)}
 	}
-	if round.first != first.node || slices.Contains(round.testers, f.node) {
+	isFull := len(round.trials)-round.cheapTrials >= maxCostlyTrials && !round.hasBypass
+	isRepeat := slices.ContainsFunc(round.trials, func(t trial) bool { return t.tester == f.node && (t.chain == n || !round.hasBypass) })
+	if isFull || isRepeat || round.first != first.node {
 		return false
 	}
-	round.testers = append(round.testers, f.node)
+	round.trials = append(round.trials, trial{tester: f.node, chain: n})
 	n.trialRounds[first.parent] = round
 	return true
 }
@@ -98,10 +118,23 @@ func (n *chain) evaluateTrial(f *follower, s Step, now time.Time) *follower {
 	if s.Tried == "" {
 		return nil
 	}
+	round, hasRound := n.trialRounds[s.Tried]
+	if hasRound && s.Speed*StepEvery.Seconds() >= TrialBytes {
+		round.cheapTrials++
+		n.trialRounds[s.Tried] = round
+	}
 	first := n.findFirstDownloader(f, now)
 	if first == nil || first.parent != s.Tried || s.Speed <= trialFactor*first.rate {
 		n.failedTrials[f.node] = now.Add(trialInterval)
 		return nil
+	}
+	f.foundSourceBusy = s.Speed <= n.trialBaseline(first, now)
+	if f.foundSourceBusy { // f may try again as soon as the baseline drops
+		return nil
+	}
+	if round.first == first.node {
+		round.hasBypass = true
+		n.trialRounds[s.Tried] = round
 	}
 	f.bypassed = first.node
 	return n.nodes[s.Tried]
