@@ -156,8 +156,11 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 			return n.dialer.Dial(ctx, id, proto, true)
 		},
 		IsDiskReadOnly: n.dataDir.HasBeenReadOnly,
+		IsMember:       n.dataDir.CurrentState().IsMember(),
+		SoleVoterFile:  n.dataDir.Path(datadir.SoleVoterFile),
 		SeedFile:       n.dataDir.Path(datadir.SeedFile),
 		IsSeedSetting:  n.cfg.seedSettingFilter(),
+		HasSeedImages:  isPausedSite,
 		Replaceable:    loadReplaceable,
 		IsLinkBroken:   func(from, to string) bool { return n.links.View().IsBroken(from, to) },
 		SlowMembers:    n.listSlowMembers,
@@ -275,6 +278,7 @@ func (n *Node) servePublic(audit *slog.Logger) error {
 			Blocks:    n.blocks,
 			Secrets:   n.secrets,
 			Machines:  n.machines,
+			Findings:  n.findings,
 			Sections:  n.featureSections(),
 
 			MirrorEditor: n.mirror, WebhookEditor: n.webhooks, WriteDiagnostics: n.diagnostics.WriteArchive,

@@ -164,6 +164,7 @@ cp -r "$chart" "$work/reused"
 cp "$work/$commit/deploy/helm/values.yaml" "$work/reused"
 chart=$work/reused understood "an upgrade with --reuse-values" -f "$work/manual.yaml" --api-versions v1/Pod
 chart=$work/reused refused "a backup with --reuse-values" reset-then-reuse-values --set backup.enabled=true
+chart=$work/reused refused "a scan with --reuse-values" reset-then-reuse-values --set scan.enabled=true
 
 chart=$work/$commit/deploy/helm render
 installed Secret release-flotilla-mesh "{\"metadata\": {\"annotations\": {\"meta.helm.sh/release-name\": \"release\"}},
@@ -326,6 +327,29 @@ holds "has its account" 'serviceAccountName: "backups"'
 holds "may ask the metadata service" '- --s3-instance-role$'
 refused "a bucket without credentials" 'needs credentials' "${bucket[@]}"
 
+# Scans.
+render
+lacks "nothing is scanned by default" 'component: scan$'
+scan=(--set 'scan.enabled=true,scanning.robot=scanner,scan.secretFrom=scanner')
+release=flotilla-$(printf 'x%.0s' {1..44}) understood "scans beside all jobs, under the longest name" "${all[@]}" "${scan[@]}"
+understood "a scan" "${scan[@]}" -s templates/scan.yaml --set 'serviceAccountName=nodes,env.NODES_ONLY=1,scan.env.TRIVY_OFFLINE_SCAN=true'
+lacks "has nothing of the nodes" 'flotilla-mesh|secret-file|claimName: "data-|serviceAccountName|65532|NODES_ONLY'
+check "nor a token in either pod" equal "$(grep -c 'automountServiceAccountToken: false$' "$work/out.yaml")" 2
+holds "has a user of its own" 'runAsUser: 65533$'
+holds "has the scanner's settings" 'TRIVY_OFFLINE_SCAN, value: "true"'
+holds "has a cache" '^kind: PersistentVolumeClaim'
+understood "Grype" "${scan[@]}" --set 'scan.scanner=grype,scan.cache.existingClaim=own,scan.repositories={base/*},tls.secretName=tls'
+holds "comes from its makers" 'image: "ghcr.io/anchore/grype:'
+holds "scans more, over TLS" '"--insecure-tls","--repo=base/\*"\]$'
+lacks "uses the existing claim" '^kind: PersistentVolumeClaim|component: bind'
+refused "a scan without a robot" 'needs scanning.robot' --set scan.enabled=true
+refused "a scan without a secret" 'set scan.secretFrom' --set scan.enabled=true,scanning.robot=scanner
+refused "a scan as the nodes' user" 'must differ' "${scan[@]}" --set podSecurityContext.runAsUser=65533
+for value in {secretFrom,env.KEY.valueFrom.secretKeyRef.name,'extraVolumes[0].secret.secretName'}=release-flotilla-mesh \
+  cache.existingClaim=data-release-flotilla-0 'extraVolumes[0].projected.sources[0].serviceAccountToken.path=token'; do
+  refused "scan.$value" 'the scanner must not get' "${scan[@]}" --set "scan.$value"
+done
+
 # Ordinary values.
 cat >"$work/ordinary.yaml" <<END
 enabled: true
@@ -475,6 +499,32 @@ enrolled() {
     grep -qE "^site +$1\$" <<<"$status"
 }
 check "the site enrols under its name" await 60 enrolled shop-7
+
+# The scan's two containers run against a real node, with the pod's arguments and the rules that the chart adds.
+render -f "$work/manual.yaml" --set 'nodes=1,upstreams=null,robots[0].name=scanner,robots[0].secretFrom=scanner,scanning.robot=scanner,scan.enabled=true'
+end node2 && end node1
+rm -r "$work/pod"
+accepts -node "$work/pod"
+mapfile -t settings <"$work/pod/env"
+spawn node1 env "${settings[@]}" FLOTILLA_JOIN= "$flotilla" serve --listen "${public[1]}" --peer-listen 127.0.0.1:0 --gossip-listen 127.0.0.1:0
+node_ready 1
+mkdir -p "$work/scan"/{opt/flotilla,etc/flotilla/robot}
+cp "$work/pod/etc/flotilla/config/secrets/scanner/password" "$work/scan/etc/flotilla/robot/secret"
+ln -s "$root/deploy/test/fake-trivy.sh" "$work/scan/trivy"
+
+# run_in_scan_pod FIELD [PROGRAM]: runs the args or the command that name the copied program, with the pod's paths below $work/scan.
+run_in_scan_pod() {
+  local words
+  mapfile -t words < <(sed -n "\|/opt/flotilla/|s/^ *$1: //p" "$work/out.yaml" | jq -r '.[]' |
+    sed -E "s,(^|=)/,\1$work/scan/,; s,release-flotilla:5000,${public[1]},")
+  PATH=$work/scan:$PATH "${@:2}" "${words[@]}"
+}
+check "the init container copies the program" run_in_scan_pod args "$flotilla"
+check "the copy scans" run_in_scan_pod command
+check "and stores a result" answers 200 GET scans/manifests/latest scanner scanner/password
+check "which the machines may not pull" answers 403 GET scans/manifests/latest machines release-flotilla-machines/machines
+check "the scanner may pull images" answers 404 GET team/app/manifests/v1 scanner scanner/password
+check "but not push them" answers 403 POST team/app/blobs/uploads/ scanner scanner/password
 
 say "helm: $passed passed, $failed failed"
 ((failed == 0))

@@ -75,6 +75,21 @@ func describeSitePinSection(check func(admin.SitePin) error) sectionSchema {
 	})
 }
 
+func describeScanningSection(checkSetting func(admin.Scanning) error) sectionSchema {
+	check := func(src *settings.Source, setting admin.Scanning) error {
+		if checkSetting == nil {
+			return nil
+		}
+		return src.Locate("scanning", checkSetting(setting))
+	}
+	return newValueSchema("scanning", check, map[string]settings.FieldDoc{
+		"scanning":            {Text: "Where the result of flotilla scan is, and whose result counts. {} turns it off."},
+		"scanning.robot":      {Text: "The account that runs flotilla scan. Its pulls keep no image. Required."},
+		"scanning.repository": {Text: "The repository for the result, which no site gets. The default is scans."},
+		"scanning.warnAfter":  {Text: "The age of the result or its database at which status warns. The default is 3d."},
+	})
+}
+
 func describeQuotaSection(check func(admin.QuotaEntry) error) sectionSchema {
 	return newListSchema("quotas", check, map[string]settings.FieldDoc{
 		"quotas":              {Text: "All limits on the bytes that repositories may hold. Every matching quota applies."},
@@ -153,6 +168,7 @@ func describeMeshSection(checks EntryChecks) sectionSchema {
 		"settings.survive":         {Text: "The loss that a confirmed push must survive.", Values: []string{admin.SurviveNode, admin.SurviveZone}},
 		"settings.mainZone":        {Text: `The zone that holds the leader; "" for none.`},
 		"settings.keepDeleted":     {Text: "How long the deletion of an image can be undone: from 1d, the default, to 365d."},
+		"settings.keepReleases":    {Text: "How many earlier good releases of a pinned tag stay for recalls: from 1, the default, to 100."},
 		"settings.ignorePullsBy":   {Text: "Accounts, such as a scanner's, whose pulls do not keep images from expiring."},
 		"settings.machineAccounts": {Text: "Accounts that may report which images machines run, so that the mesh keeps them. The default is the account machines."},
 		"settings.keepUntagged":    {Text: "How long an image without a tag is kept: forever, or a duration such as 30d."},

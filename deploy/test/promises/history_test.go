@@ -41,8 +41,9 @@ type historyAction struct {
 var historyActions = []historyAction{
 	{"push", 20, (*history).pushRandom, 0, historyDays},
 	{"move tag", 7, (*history).moveTag, 0, historyDays},
-	{"release", 4, (*history).releaseSome, 0, historyDays},
-	{"recall", 2, (*history).recallRandom, openingDays, historyDays},
+	{"release", 10, (*history).releaseSome, 0, historyDays},
+	{"recall", 2, (*history).recallSome, openingDays, historyDays},
+	{"withdraw earlier", 2, (*history).withdrawEarlier, openingDays, historyDays},
 	{"pull by tag", 8, (*history).pullByTag, 0, historyDays},
 	{"pull by digest", 8, (*history).pullByDigest, 0, historyDays},
 	{"zone pin", 5, (*history).toggleZonePin, 0, historyDays},
@@ -114,6 +115,9 @@ func (h *history) passDaysUntil(ctx context.Context, number int) error {
 	if err := h.awaitHousekeeping(ctx, nudge, h.findOverdue); err != nil {
 		return err
 	}
+	if err := h.observeReleases(ctx); err != nil {
+		return err
+	}
 	return h.pullAllKept(ctx, claimStays)
 }
 
@@ -137,16 +141,19 @@ func (h *history) addAccounts(ctx context.Context) error {
 	})
 }
 
+func (h *history) applyFirstSettings(ctx context.Context) error {
+	h.rules = rules{keepFor: 14 * day, keepUntagged: 14 * day}
+	upstreams := fmt.Sprintf("upstreams: [{host: %s, url: %q, checkAfter: 1s}]", upstreamHost, h.upstreamLink.url())
+	return h.apply(ctx, upstreams, h.formatAccess(), h.formatSettings(), h.formatZonePins(), h.formatSitePins(), h.formatRetention())
+}
+
 // plantWitnesses stores a signed index for each reason to stay, in repositories that no random step touches. That way
 // every history tests every reason alone.
 func (h *history) plantWitnesses(ctx context.Context) error {
 	const repo = "witness/app"
 	served := name{"witness/shop", "stable"}
-	h.rules = rules{keepFor: 14 * day, keepUntagged: 14 * day}
 	h.immutable[name{repo, "immutable"}], h.zonePins[name{repo, "in-zone"}], h.sitePins[served] = true, true, true
-	upstreams := fmt.Sprintf("upstreams: [{host: %s, url: %q, checkAfter: 1s}]", upstreamHost, h.upstreamLink.url())
-	err := h.apply(ctx, upstreams, h.formatAccess(), h.formatSettings(), h.formatZonePins(), h.formatSitePins(), h.formatRetention())
-	if err != nil {
+	if err := h.applyFirstSettings(ctx); err != nil {
 		return err
 	}
 	for _, n := range []name{
@@ -161,14 +168,14 @@ func (h *history) plantWitnesses(ctx context.Context) error {
 			h.running = append(h.running, func(ctx context.Context) error { return h.pull(ctx, n.tag, e) })
 		}
 	}
-	// The tag moves twice, so that the image at the shop is not also its previous one.
+	// The tag moves so often that only the greatest keepReleases also keeps the image at the shop.
 	moveServed := func(ctx context.Context) error { return errorOf(h.pushNew(ctx, served, "index", true)) }
-	return runInTurn(ctx, h.startPod, h.releaseSome, h.startShop, h.visitShop, moveServed, moveServed)
+	return runInTurn(ctx, h.startPod, h.releaseSome, h.startShop, h.visitShop, moveServed, moveServed, moveServed, moveServed)
 }
 
-func (h *history) runRandomStep(ctx context.Context) error {
+func (h *history) runRandomStep(ctx context.Context, among []historyAction) error {
 	var drawn []historyAction
-	for _, a := range historyActions {
+	for _, a := range among {
 		for i := 0; i < a.weight && a.first <= h.today() && h.today() <= a.last; i++ {
 			drawn = append(drawn, a)
 		}
@@ -184,13 +191,14 @@ func (h *history) runAction(ctx context.Context, a historyAction) error {
 	}
 	h.steps[a.name]++
 	h.release(h.now())
-	return h.observe(ctx, claimStays)
+	return cmp.Or(h.observe(ctx, claimStays), h.observeReleases(ctx))
 }
 
 // live runs the history of a seed. The days come from a generator of their own, and each has another one for its
 // steps, so that the timing of a deletion changes as few later steps as possible.
 func (h *history) live(ctx context.Context, seed uint64) error {
 	h.random = rand.New(rand.NewPCG(seed, 0))
+	h.keepReleases = chooseKeepReleases(seed)
 	if err := runInTurn(ctx, h.foundCentre, h.settle, h.addAccounts, h.plantWitnesses, h.takeBackup); err != nil {
 		return err
 	}
@@ -198,7 +206,7 @@ func (h *history) live(ctx context.Context, seed uint64) error {
 	for number := 0; number < historyDays; {
 		h.random = rand.New(rand.NewPCG(seed, uint64(1+number)))
 		for range 2 + h.random.IntN(5) {
-			if err := h.runRandomStep(ctx); err != nil {
+			if err := h.runRandomStep(ctx, historyActions); err != nil {
 				return err
 			}
 		}
@@ -228,7 +236,8 @@ func (h *history) awaitFreedBytes(ctx context.Context) error {
 	return h.pullAllKept(ctx, claimStays)
 }
 
-func runHistory(t *testing.T, seed int) {
+// runInNewWorld lets a history live, and returns it for its counts.
+func runInNewWorld(t *testing.T, seed int, live func(*history, context.Context, uint64) error) *history {
 	keepIn := os.Getenv("PROMISE_KEEP")
 	dir, err := os.MkdirTemp(keepIn, "history")
 	if err != nil {
@@ -246,7 +255,7 @@ func runHistory(t *testing.T, seed int) {
 	h.began = time.Now().Truncate(day).Add(day + day/2)
 	w.ahead = time.Until(h.began).Truncate(time.Second) + time.Second
 	w.centre = w.centre[:1] // several nodes would have to find each other again after every leap
-	if err = h.live(t.Context(), uint64(seed)); err != nil || keepIn != "" {
+	if err = live(h, t.Context(), uint64(seed)); err != nil || keepIn != "" {
 		t.Logf("data and logs: %s\n%s", cmp.Or(keepIn, "set PROMISE_KEEP"), &h.trace)
 	}
 	if errors.Is(err, errStuck) {
@@ -255,6 +264,11 @@ func runHistory(t *testing.T, seed int) {
 	if err != nil {
 		t.Fatalf("seed %d, day %d: %v", seed, h.today(), err)
 	}
+	return h
+}
+
+func runHistory(t *testing.T, seed int) {
+	h := runInNewWorld(t, seed, (*history).live)
 	t.Logf("seed %d passed, and housekeeping freed the bytes of %d images\nsteps: %v\npulls by reason: %v", seed, h.freed, h.steps, h.kept)
 	for _, r := range witnessedReasons {
 		if h.kept[r] == 0 {
@@ -278,6 +292,9 @@ func TestRandomHistories(t *testing.T) {
 	worlds := newPool(t)
 	for seed := first; seed < first+seeds && !t.Failed(); seed++ {
 		worlds.start(func() { t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { runHistory(t, seed) }) })
+		for _, short := range []int{2*seed - 1, 2 * seed} { // one for each kind of keepReleases
+			worlds.start(func() { t.Run(fmt.Sprint("recalls-", short), func(t *testing.T) { runRecallHistory(t, short) }) })
+		}
 	}
 	worlds.done.Wait()
 }
