@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"net/http"
 
 	"github.com/opencontainers/go-digest"
@@ -9,6 +10,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/scanresult"
 )
 
 // Findings answers from the result of the last scan. A missing or unreadable result is no error: admin.ScanInfo has the problem.
@@ -84,7 +86,36 @@ func (s *server) listScanTargets(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+	repo := targets.Scanning.Repository
+	targets.Open = s.Auth.Open()
+	targets.Refusal = predictResultRefusal(r.Context(), repo, s.Auth.Immutable(repo, scanresult.Tag), s.quotas, s.Admin.DescribeNeeds)
+	for _, action := range []auth.Action{auth.Pull, auth.List, auth.Push, auth.Delete} {
+		if errors.Is(s.Auth.Allow(requestStateFrom(r).principal, repo, action), oci.ErrDenied) {
+			targets.Refusal = "the account may not " + action.String() + " (flotilla access check names the rule)"
+			break
+		}
+	}
 	return writeJSON(w, http.StatusOK, targets)
+}
+
+// predictResultRefusal returns the rule that would refuse any scan result in repo, or "". describeNeeds may be nil.
+func predictResultRefusal(
+	ctx context.Context, repo string, isImmutable bool, quotas Quotas, describeNeeds func(repo, tag string) ([]string, error),
+) string {
+	smallest := oci.Manifest{Digest: digest.FromString("a future scan result"), Size: 512}
+	var needs []string
+	if describeNeeds != nil {
+		needs, _ = describeNeeds(repo, scanresult.Tag) // the push reports unreadable rules
+	}
+	switch {
+	case isImmutable:
+		return "tag " + scanresult.Tag + " is immutable"
+	case errors.Is(quotas.CheckManifests(ctx, repo, []oci.Manifest{smallest}, false), oci.ErrDenied):
+		return "a quota is full (see flotilla quota list)"
+	case len(needs) > 0:
+		return "a rule of require covers it, and results are not signed"
+	}
+	return ""
 }
 
 // searchVulnerabilities handles GET /flotilla/v1/vulnerabilities.

@@ -68,7 +68,7 @@ var (
 		"cmd/flotilla/internal/clitest":       {},
 		"cmd/flotilla/internal/chartcmd":      {"api/admin", "api/client", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/kubeapi"},
 		"cmd/flotilla/internal/doctor":        {"node", "api/admin", "api/client", "api/oci", "api/textfile", "cmd/flotilla/internal/cli", "node/durable"},
-		"cmd/flotilla/internal/scan":          {"api/admin", "api/client", "api/oci", "api/scanresult", "api/textfile", "cmd/flotilla/internal/cli", "cmd/flotilla/progress"},
+		"cmd/flotilla/internal/scan":          {"api/admin", "api/client", "api/oci", "api/scanresult", "api/textfile", "cmd/flotilla/internal/cli", "cmd/flotilla/progress", "node/filelock"},
 		"cmd/flotilla/internal/systemd":       {},
 		"cmd/flotilla/internal/servecmd":      {"api/textfile", "cmd/flotilla/internal/cgroup", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/systemd", "node"},
 		"cmd/flotilla/progress":               {},

@@ -24,6 +24,10 @@ type ScanTargets struct {
 	Absent []ScanTarget `json:"absent,omitempty"`
 	// Partial is set if silent members or sites may use further images.
 	Partial bool `json:"partial,omitempty"`
+	// Open is set if the mesh has no accounts, and so accepts anyone's result.
+	Open bool `json:"open,omitempty"`
+	// Refusal says why the mesh would not store a result from this client, if that can be foreseen.
+	Refusal string `json:"refusal,omitempty"`
 }
 
 // ScanTarget is the manifest of one platform of an image.

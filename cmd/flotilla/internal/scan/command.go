@@ -71,12 +71,13 @@ func (o *options) run(c *cobra.Command) error {
 	if err != nil {
 		return cli.NewUsageError(err)
 	}
-	dir, err := os.MkdirTemp("", "flotilla-scan-")
+	removeDeadWorkDirs(os.TempDir())
+	dir, err := createWorkDir(os.TempDir())
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(dir)
-	s, err := newScanner(o.scanner, access, dir, o.timeout)
+	defer dir.remove()
+	s, err := newScanner(o.scanner, access, dir.path, o.timeout)
 	if err != nil {
 		return err
 	}
@@ -115,7 +116,7 @@ func (o *options) validate() error {
 	return nil
 }
 
-// resolveLogin takes the robot from the flags, the server's URL or the saved login, in that order.
+// resolveLogin takes the robot from the flags, the server's URL or the saved login, in that order. There may be none.
 func (o *options) resolveLogin() (config client.Config, access registryAccess, err error) {
 	config = o.remote.ClientConfig()
 	config.Token = nil
@@ -133,8 +134,6 @@ func (o *options) resolveLogin() (config client.Config, access registryAccess, e
 	case server.User != nil:
 		config.Account = server.User.Username()
 		config.Password, _ = server.User.Password()
-	case config.Account == "":
-		return config, access, errors.New("a scan needs its robot: add --username and --password-file, or use flotilla login")
 	}
 	server.User = nil
 	config.Server = server.String()

@@ -8,6 +8,7 @@
 //	trivy.go          Trivy's commands and reports
 //	grype.go          Grype's commands and reports
 //	environment.go    the credentials and settings that a scanner gets
+//	workdir.go        a run's private directory; removes those of killed runs
 //	process.go        runs a scanner within limits of time and size
 //	process_unix.go   ends a scanner with its children
 //	process_other.go  the same for other systems

@@ -54,6 +54,11 @@ func (a registryAccess) writeEnvironment(dir, caVariable string) ([]string, erro
 	return append(env, caVariable+"="+file), os.WriteFile(file, authorities, 0o600)
 }
 
+// pullAs makes the scanner name the robot to a mesh without accounts, which then does not count its pulls as use.
+func (s *scanner) pullAs(robot string) error {
+	return registryAccess{host: s.host, account: robot, password: "none"}.writeDockerConfig(s.dir)
+}
+
 type dockerConfig struct {
 	Auths   map[string]dockerLogin `json:"auths"`
 	Helpers map[string]string      `json:"credHelpers"`
@@ -92,5 +97,5 @@ func (a registryAccess) writeDockerConfig(dir string) error {
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(filepath.Join(dir, "config.json"), text, 0o600)
+	return os.WriteFile(filepath.Join(dir, loginFile), text, 0o600)
 }

@@ -55,6 +55,9 @@ func indexOf(name string) digest.Digest { return digest.FromString("index of " +
 func (m *fakeMesh) tag(account string, manifest []byte) {
 	d := digest.FromBytes(manifest)
 	m.content[d] = manifest
+	if m.list.Open {
+		account = ""
+	}
 	m.history = slices.Insert(m.history, 0, admin.TagChange{Account: account, Digest: d})
 }
 

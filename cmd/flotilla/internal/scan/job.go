@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -62,14 +63,16 @@ type job struct {
 }
 
 func (j *job) run(ctx context.Context) error {
-	list, err := j.client.ScanTargets(ctx, j.patterns)
+	list, err := j.fetchTargets(ctx)
 	if err != nil {
 		return err
 	}
-	if j.account != list.Scanning.Robot {
-		return fmt.Errorf("the mesh accepts only the scans of the robot %q, not those of %q", list.Scanning.Robot, j.account)
+	if list.Open {
+		if err := j.scanner.pullAs(list.Scanning.Robot); err != nil {
+			return err
+		}
 	}
-	j.store = &store{client: j.client, repo: list.Scanning.Repository, robot: j.account}
+	j.store = &store{client: j.client, repo: list.Scanning.Repository, robot: list.Scanning.Robot, isOpen: list.Open}
 	if err := j.store.load(ctx, list.Result, j.reset); err != nil {
 		return err
 	}
@@ -81,6 +84,29 @@ func (j *job) run(ctx context.Context) error {
 	queue := j.planScans(list.Targets)
 	j.store.dropped = j.findGoneImages(ctx, list)
 	return j.scanAll(ctx, queue)
+}
+
+// fetchTargets returns what to scan, unless the mesh would ignore or refuse the result.
+func (j *job) fetchTargets(ctx context.Context) (admin.ScanTargets, error) {
+	list, err := j.client.ScanTargets(ctx, j.patterns)
+	switch {
+	case j.account == "" && client.StatusCode(err) == http.StatusUnauthorized:
+		return list, cli.NewUsageError(errors.New("a scan needs its robot: add --username and --password-file, or use flotilla login"))
+	case err != nil:
+		return list, err
+	case !list.Open && j.account != list.Scanning.Robot:
+		return list, fmt.Errorf("the mesh accepts only the scans of the robot %q, not those of %q", list.Scanning.Robot, j.account)
+	case list.Refusal != "":
+		return list, explainRefusal(list.Scanning.Repository, list.Refusal)
+	}
+	return list, nil
+}
+
+// explainRefusal adds the remedy. Patterns of repositories have no exceptions, so only a narrower one exempts the result.
+func explainRefusal(repo, reason string) error {
+	return fmt.Errorf("the mesh refuses the result in %s: %s. The robot needs pull, list, push and delete there, and the patterns of "+
+		`immutable, require and full quotas must leave it out: unlike "**", "*/*/**" matches only names with a slash`,
+		repo, cli.QuoteIfUnprintable(reason))
 }
 
 // planScans returns the manifests to scan. New ones come first, and then those that have waited longest, so that
@@ -250,7 +276,11 @@ func describeOutcome(image scanresult.Image) string {
 func (j *job) save(ctx context.Context) error {
 	j.store.result = scanresult.Merge(append(j.unsaved, j.store.result)...)
 	j.unsaved = nil
-	if err := j.store.save(ctx); err != nil {
+	err := j.store.save(ctx)
+	if client.StatusCode(err) == http.StatusForbidden {
+		return explainRefusal(j.store.repo, err.Error())
+	}
+	if err != nil {
 		return fmt.Errorf("saving the result in %s: %w", j.store.repo, err)
 	}
 	return nil

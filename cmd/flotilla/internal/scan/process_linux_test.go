@@ -104,7 +104,7 @@ func TestScannerGetsSettingsAndScopedLogin(t *testing.T) {
 
 func TestRefusalsBeforeAnyRequest(t *testing.T) {
 	dir := t.TempDir()
-	for _, name := range []string{"PATH", "HOME", "XDG_CONFIG_HOME"} {
+	for _, name := range []string{"PATH", "TMPDIR", "HOME", "XDG_CONFIG_HOME"} {
 		t.Setenv(name, dir)
 	}
 	t.Chdir(dir)
@@ -112,7 +112,7 @@ func TestRefusalsBeforeAnyRequest(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { t.Error("request for", r.URL) }))
 	defer server.Close()
 	for flags, want := range map[string]string{
-		"":                                "needs its robot",
+		"":                                "no trivy or grype in PATH",
 		"--scanner clair":                 "must be trivy or grype",
 		"--user a":                        "must be used together",
 		"--secret-file secret":            "could read the mesh's secret",

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"slices"
 	"time"
 
@@ -35,6 +36,7 @@ type store struct {
 	client *client.Client
 	repo   string
 	robot  string // results that other accounts have tagged are neither read nor deleted
+	isOpen bool   // the mesh has no accounts, so every result counts as the robot's
 
 	result     *scanresult.Result
 	superseded []digest.Digest             // stored results that result includes or discards
@@ -64,7 +66,7 @@ func (s *store) listResults(ctx context.Context) (stored []digest.Digest, _ erro
 	history, err := s.client.History(ctx, client.HistoryQuery{Repo: s.repo, Tag: scanresult.Tag, Limit: historyLimit})
 	isDeleted := map[digest.Digest]bool{}
 	for _, change := range history.Changes {
-		if change.Digest != "" && change.Account == s.robot && !isDeleted[change.Digest] {
+		if change.Digest != "" && (s.isOpen || change.Account == s.robot) && !isDeleted[change.Digest] {
 			stored = append(stored, change.Digest)
 		}
 		isDeleted[change.Before] = change.BeforeIs != ""
@@ -83,7 +85,7 @@ func (s *store) mergeStored(ctx context.Context, stored []digest.Digest) (hasMer
 			if _, err := s.client.Outline(ctx, s.repo, d.String()); isGone(err) { // another run has merged it meanwhile
 				continue
 			}
-			return false, fmt.Errorf("cannot read the earlier result %s@%s: %w; if this persists, flotilla scan --reset discards it", s.repo, d, err)
+			return false, fmt.Errorf("cannot read the earlier result %s@%s: %w", s.repo, d, err)
 		}
 		s.result = scanresult.Merge(s.result, other)
 		s.superseded = append(s.superseded, d)
@@ -93,24 +95,41 @@ func (s *store) mergeStored(ctx context.Context, stored []digest.Digest) (hasMer
 }
 
 func (s *store) fetchResult(ctx context.Context, d digest.Digest) (*scanresult.Result, error) {
-	body, err := s.client.OpenFile(ctx, s.repo, d, d)
+	body, err := s.fetchFile(ctx, d, d, maxManifestSize)
+	if err != nil {
+		return nil, err
+	}
+	var manifest v1.Manifest
+	if json.Unmarshal(body, &manifest) != nil || len(manifest.Layers) != 1 || manifest.Layers[0].MediaType != scanresult.MediaType {
+		return nil, suggestReset(errors.New("it is another kind of artifact"))
+	}
+	layer, err := s.fetchFile(ctx, d, manifest.Layers[0].Digest, scanresult.MaxSize+1)
+	if err != nil {
+		return nil, err
+	}
+	result, err := scanresult.Decode(bytes.NewReader(layer))
+	if err != nil && !errors.Is(err, errors.ErrUnsupported) { // a newer format is no damage
+		return nil, suggestReset(err)
+	}
+	return result, err
+}
+
+// fetchFile reads a file before it is parsed, so that a broken connection is not taken for damage.
+func (s *store) fetchFile(ctx context.Context, manifest, file digest.Digest, limit int64) ([]byte, error) {
+	body, err := s.client.OpenFile(ctx, s.repo, manifest, file)
+	if client.StatusCode(err) == http.StatusNotFound {
+		return nil, suggestReset(err)
+	}
 	if err != nil {
 		return nil, err
 	}
 	defer body.Close()
-	var manifest v1.Manifest
-	if err := json.NewDecoder(io.LimitReader(body, maxManifestSize)).Decode(&manifest); err != nil {
-		return nil, err
-	}
-	if len(manifest.Layers) != 1 || manifest.Layers[0].MediaType != scanresult.MediaType {
-		return nil, errors.New("it is another kind of artifact")
-	}
-	layer, err := s.client.OpenFile(ctx, s.repo, d, manifest.Layers[0].Digest)
-	if err != nil {
-		return nil, err
-	}
-	defer layer.Close()
-	return scanresult.Decode(layer)
+	return io.ReadAll(io.LimitReader(body, limit))
+}
+
+// suggestReset is only for a damaged or missing result, because a reset loses findings.
+func suggestReset(err error) error {
+	return fmt.Errorf("%w; if this persists, flotilla scan --reset discards it", err)
 }
 
 // save tags a result that includes those of all other runs, and deletes these.
