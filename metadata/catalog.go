@@ -113,6 +113,9 @@ type Config struct {
 
 	// IsMember, if set, says that the node has joined or founded a mesh. If Dir is empty, it has then lost its metadata.
 	IsMember bool
+	// HasPeers, if set, says that the node remembers other nodes of its mesh. It then asks them for the metadata, even
+	// if damage has left no record of the voters.
+	HasPeers bool
 	// SoleVoterFile, if set, is a file outside Dir that exists while this node is the only voter of several members. With
 	// it, the node recovers from their copies if it loses its log and its state.
 	SoleVoterFile string

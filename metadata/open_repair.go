@@ -61,7 +61,8 @@ func (c *Catalog) repairStores(distrust error, fatal func(error)) (*repair.Findi
 		distrust = &state.Unfit{Err: errors.New(marker.Why), Floor: marker.Floor}
 	}
 	cfg := repair.Config{
-		Dir: c.cfg.Dir, ID: c.cfg.ID, SeedFile: c.cfg.SeedFile, IsMember: c.cfg.IsMember, IsResyncing: marker != nil, Distrust: distrust,
+		Dir: c.cfg.Dir, ID: c.cfg.ID, SeedFile: c.cfg.SeedFile, IsMember: c.cfg.IsMember, HasPeers: c.cfg.HasPeers,
+		IsResyncing: marker != nil, Distrust: distrust,
 		Limits: c.limits.forLog(), Fatal: fatal, Now: c.cfg.Now(), Log: c.log, OnStep: c.cfg.onRepairStep,
 	}
 	if record := c.reclaimer.record; record != nil {

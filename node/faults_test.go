@@ -50,6 +50,37 @@ func TestLostLogOfAVoter(t *testing.T) {
 	})
 }
 
+// With every file of its metadata damaged, a node has no record of the voters, and still returns by itself.
+func TestDamageToAllFilesOfTheMetadata(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		name          string
+		size, damaged int
+	}{{"a voter of three", 3, 2}, {"the non-voter of two", 2, 1}, {"the voter of two", 2, 0}} {
+		t.Run(row.name, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				c := newCluster(t, row.size)
+				img := newImage(100)
+				c.push(0, "app", "v1", img)
+				c.pull(1, "app", "v1", img)
+				c.nodes[row.damaged].Stop()
+				err := filepath.WalkDir(filepath.Join(c.cfgs[row.damaged].Data, "raft"), func(name string, e os.DirEntry, err error) error {
+					if err != nil || e.IsDir() {
+						return err
+					}
+					return os.WriteFile(name, []byte(strings.Repeat("damaged ", 64)), 0o600)
+				})
+				if err != nil {
+					t.Fatal(err)
+				}
+				c.restart(row.damaged)
+				c.pull(row.damaged, "app", "v1", img)
+				c.push(row.damaged, "app", "v2", newImage(100))
+			})
+		})
+	}
+}
+
 // TestLostState: the state is not synced with each write, so a power cut may
 // take all of it; the log on the same disk brings it back.
 func TestLostState(t *testing.T) {

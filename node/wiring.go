@@ -157,6 +157,7 @@ func (n *Node) openCatalog() (*metadata.Catalog, error) {
 		},
 		IsDiskReadOnly: n.dataDir.HasBeenReadOnly,
 		IsMember:       n.dataDir.CurrentState().IsMember(),
+		HasPeers:       hasKnownPeers(n.dataDir),
 		SoleVoterFile:  n.dataDir.Path(datadir.SoleVoterFile),
 		SeedFile:       n.dataDir.Path(datadir.SeedFile),
 		IsSeedSetting:  n.cfg.seedSettingFilter(),

@@ -10,7 +10,9 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/mesh"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/datadir"
 	"github.com/flotilla-registry/flotilla/node/internal/edge"
 	"github.com/flotilla-registry/flotilla/node/internal/health"
 )
@@ -68,4 +70,10 @@ func finishReseed(ctx context.Context, catalog *metadata.Catalog, site *edge.Sit
 		return catalog.FinishReseed()
 	}
 	return nil
+}
+
+// hasKnownPeers is metadata.Config.HasPeers.
+func hasKnownPeers(dir *datadir.Dir) bool {
+	own := dir.CurrentState()
+	return own.IsMember() && slices.ContainsFunc(readKnownPeers(dir.Root), func(p mesh.Peer) bool { return p.ID != own.ID })
 }

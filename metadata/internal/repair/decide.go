@@ -35,6 +35,7 @@ type facts struct {
 	role         role
 	isOnlyMember bool // a whole state lists no other member
 	hasReplicas  bool // the node has last led other members as their only voter
+	hasPeers     bool // the node remembers other nodes of its mesh
 	isDeleted    bool // the node is a member, and nothing is left of its stores
 	hasDamage    bool // of any kind
 	isDiverged   bool // the stores may match their checksums, and still be wrong
@@ -61,6 +62,8 @@ func decide(f facts) Action {
 	case f.role == roleFollower, f.isDeleted:
 		return Refetch
 	case f.hasReplicas && (f.isDiverged || !f.isSalvageWhole):
+		return Refetch
+	case f.role == roleUnknown && f.hasPeers && !f.hasSeed: // as their only voter, it would have recorded its replicas
 		return Refetch
 	case f.isDiverged:
 		return Stop

@@ -20,6 +20,8 @@ func TestDecide(t *testing.T) {
 		{"nobody has the lost tail", facts{isTailLost: true, isOnlyMember: true, hasSeed: true}, RebuildLog, Refetch, Reseed},
 		{"both stores are damaged", facts{hasGapAfterBase: true, hasConfiguration: true}, Stop, Refetch, Stop},
 		{"both stores of a site are damaged", facts{hasGapAfterBase: true, hasSeed: true}, Reseed, Refetch, Reseed},
+		{"only gossip remembers other members", facts{isTailLost: true, hasPeers: true}, Stop, Refetch, Refetch},
+		{"a site has had other members", facts{isTailLost: true, hasPeers: true, hasSeed: true}, Reseed, Refetch, Reseed},
 		{"all stores are deleted", facts{isTailLost: true, isDeleted: true}, Refetch, Refetch, Refetch},
 		{"a non-voter has a copy", facts{hasGapAfterBase: true, hasReplicas: true}, Refetch, Refetch, Refetch},
 		{"it has just joined", facts{isTailLost: true, hasReplicas: true, isOnlyMember: true, hasSeed: true}, Refetch, Refetch, Refetch},

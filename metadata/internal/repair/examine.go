@@ -32,6 +32,8 @@ type Config struct {
 	SeedFile string // may hold a stream from State.Seed; "" for none
 	// IsMember says that the node has joined a mesh, so missing stores are lost ones.
 	IsMember bool
+	// HasPeers says that the node remembers other nodes of its mesh, outside the stores.
+	HasPeers bool
 	// SoleVoterTerm, unless 0, is the term in which the node has last led other members as their only voter.
 	SoleVoterTerm uint64
 	// IsResyncing says that the leader is filling the stores, so the voters in them may be long outdated.
@@ -146,6 +148,7 @@ func Examine(cfg Config) (*Findings, error) {
 		_, err := state.ExamineSnapshot(cfg.SeedFile)
 		f.hasSeed = err == nil
 	}
+	f.hasPeers = cfg.HasPeers
 	f.hasReplicas = cfg.SoleVoterTerm > 0
 	if f.isUnused() {
 		f.isDeleted = cfg.IsMember && !cfg.IsResyncing && (f.stateErr != nil || f.hasReplicas) // a new member has empty stores
