@@ -199,7 +199,7 @@ func TestPullBypassesStalledSender(t *testing.T) {
 func TestCheapPullAwaitsNoStall(t *testing.T) {
 	t.Parallel()
 	u := newUpgrade(t, shortText)
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // asserts durations
 		c := newDeltaCluster(t, u, option{config: func(cfg *mesh.BlobsConfig) {
 			cfg.Patience.Delta = time.Minute
 			if cfg.Zone == "hub" {

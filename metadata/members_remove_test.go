@@ -27,11 +27,15 @@ func (m *testMesh) removed(t *testing.T, n *testNode) {
 		}
 		return nil
 	})
-	for _, o := range m.running() {
-		if o != n && isMember(o.Members(), n.id) {
-			t.Errorf("%s knows it for a member still", o.id)
+	// A follower adopts a configuration as soon as it stores the entry, which can be before it has applied the earlier ones.
+	eventually(t, n.id+" to be out of the members", func() error {
+		for _, o := range m.running() {
+			if o != n && isMember(o.Members(), n.id) {
+				return fmt.Errorf("%s knows it for a member still", o.id)
+			}
 		}
-	}
+		return nil
+	})
 	if err := m.leader().Join(context.Background(), n.member()); !errors.Is(err, oci.ErrDenied) {
 		t.Errorf("it joined again: %v", err)
 	}

@@ -73,7 +73,7 @@ func (c *cluster) expectSteadyMesh() {
 
 func TestOwnNameIsUselessOnItsMachine(t *testing.T) {
 	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 		debian := onNamedMachine(t, func(host *simnet.Network, name string) { host.SetLocalName(name, "127.0.1.1") })
 		c := newCluster(t, 1, debian)
 		c.add(debian)
@@ -107,7 +107,7 @@ func TestMeshStartsWithoutDNS(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			simnet.Run(t, func(t *testing.T) {
+			simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 				c := newCluster(t, 3, onNamedMachine(t, func(*simnet.Network, string) {}))
 				img := newImage(1000)
 				c.await("a push", func() error { return c.tryPush(0, "app", "v", img) })
@@ -134,7 +134,7 @@ func TestMeshStartsWithoutDNS(t *testing.T) {
 
 func TestNamedNodeFollowsANewLease(t *testing.T) {
 	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 		c := newCluster(t, 3, onNamedMachine(t, func(*simnet.Network, string) {}))
 		host := simnet.Of(t).Host("n0")
 		for _, row := range []struct{ lease, record string }{{"10.0.0.20", "10.0.0.20"}, {"10.0.0.30", "10.0.0.20"}} {

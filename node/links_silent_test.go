@@ -39,7 +39,7 @@ func TestNodeLosesLargePackets(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			simnet.Run(t, func(t *testing.T) {
+			simnet.RunSimulated(t, func(t *testing.T) { // minutes pass
 				c := newCluster(t, 3, withProductionTiming)
 				c.exchangeImages("before", 0, 1, 2)
 				victim := c.leader(0, 1, 2)

@@ -44,7 +44,7 @@ func TestDroppedPackets(t *testing.T) {
 }
 
 func TestSlowLinkKeepsItsTimeout(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 		n := simnet.Of(t)
 		s := n.StartService("h2", http.NotFoundHandler())
 		n.Delay("", "first", 8*time.Second)
@@ -56,7 +56,7 @@ func TestSlowLinkKeepsItsTimeout(t *testing.T) {
 }
 
 func TestSatelliteLinkPaysForOneHandshake(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 		n := simnet.Of(t)
 		s := n.StartService("h2", http.NotFoundHandler())
 		n.Delay("", "first", 400*time.Millisecond)
@@ -74,7 +74,7 @@ func TestSatelliteLinkPaysForOneHandshake(t *testing.T) {
 }
 
 func TestUnknownAuthorityIsReportedAtOnce(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 		s := simnet.Of(t).StartService("h2", http.NotFoundHandler())
 		simnet.Of(t).Hold("", "first")
 		transport := newTestTransport(t, false)
@@ -86,7 +86,7 @@ func TestUnknownAuthorityIsReportedAtOnce(t *testing.T) {
 }
 
 func TestAddressThatHangsIsTriedLast(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 		s := simnet.Of(t).StartService("h2", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			if fmt.Sprint(r.Context().Value(http.LocalAddrContextKey)) == "198.51.100.1:443" {
 				<-r.Context().Done()
@@ -103,7 +103,7 @@ func TestAddressThatHangsIsTriedLast(t *testing.T) {
 
 func TestTimeoutClosesASharedConnectionOnlyIfItIsSilent(t *testing.T) {
 	for _, row := range []struct{ isQuiet, isDropped bool }{{false, false}, {false, true}, {true, false}, {true, true}} {
-		simnet.Run(t, func(t *testing.T) {
+		simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 			s := simnet.Of(t).StartService("h2", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				for range 50 {
 					_, _ = io.WriteString(w, ".")
@@ -127,7 +127,7 @@ func TestTimeoutClosesASharedConnectionOnlyIfItIsSilent(t *testing.T) {
 }
 
 func TestKnownAddressAndDNSStandInForEachOther(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 		n := simnet.Of(t)
 		n.StartService("h2", http.NotFoundHandler())
 		d := &Dialer{Stack: n, Timeout: time.Minute, KnownIP: func(string) netip.Addr { return netip.MustParseAddr("198.51.100.2") }}

@@ -56,7 +56,7 @@ func TestCrowd(t *testing.T) {
 	}
 	for spec := range strings.FieldsSeq(cmp.Or(os.Getenv("FLOTILLA_TEST_CROWDS"), defaultCrowds)) {
 		t.Run(spec, func(t *testing.T) {
-			simnet.Run(t, func(t *testing.T) {
+			simnet.RunSimulated(t, func(t *testing.T) { // limits bandwidth
 				c := &crowd{t: t}
 				_, err := fmt.Sscanf(spec, "%d,%d,%g,%g", &c.pullers, &c.owners, &c.mib, &c.mbit)
 				if err != nil || min(c.pullers, c.owners) < 1 || min(c.mib, c.mbit) <= 0 {

@@ -32,10 +32,10 @@ func (t Traffic) Sent() int64 { return t.Requests + t.Responses + t.Datagrams }
 // equally, and what one cannot use goes to the others. There is no loss, no slow start and no acknowledgement.
 //
 // Only traffic between two hosts with a bandwidth is limited and counted, so a client on any other host is local to all.
-// On sockets, SetBandwidth skips the test.
+// SetBandwidth needs RunSimulated.
 func (n *Network) SetBandwidth(uplink, downlink float64) {
 	if !n.isSimulated {
-		n.t.Skip("bandwidth needs simulated time")
+		n.t.Fatal("bandwidth needs simulated time: use simnet.RunSimulated")
 	}
 	n.shaper.mu.Lock()
 	defer n.shaper.mu.Unlock()

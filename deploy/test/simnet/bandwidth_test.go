@@ -25,7 +25,7 @@ func TestBandwidthIsSharedFairly(t *testing.T) {
 		"beside a client":    {{"a", "b", 100}, {"a", "", 0}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			Run(t, func(t *testing.T) {
+			RunSimulated(t, func(t *testing.T) { // limits bandwidth
 				for host, downlink := range map[string]float64{"a": rate, "b": rate, "c": rate, "slow": rate / 5} {
 					Of(t).Host(host).SetBandwidth(rate, downlink)
 				}

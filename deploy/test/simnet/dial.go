@@ -22,6 +22,9 @@ const (
 // Listen is net.Listen for TCP.
 func (n *Network) Listen(network, address string) (net.Listener, error) {
 	if !n.isSimulated {
+		if _, err := resolveAddress(address); err != nil { // package net would send a made-up name to DNS
+			return nil, &net.OpError{Op: "listen", Net: network, Err: err}
+		}
 		socket, err := net.Listen(network, address)
 		if err != nil {
 			return nil, err
@@ -109,13 +112,19 @@ func (n *Network) connectSocket(ctx context.Context, l *link, to netip.AddrPort)
 		return nil, errors.Unwrap(err) // the caller adds the operation again
 	}
 	near, far := n.newConnPair(l, socket.LocalAddr(), socket.RemoteAddr())
+	sent := make(chan struct{})
 	go func() {
-		_, _ = io.Copy(far, socket)
+		_, err := io.Copy(far, socket)
+		if err == nil { // a server that refuses a large request ends only its own stream, so that the client can read the answer
+			_ = far.CloseWrite()
+			<-sent
+		}
 		_ = far.Close()
 		_ = socket.Close()
 	}()
 	go func() {
 		_, _ = io.Copy(socket, far)
+		close(sent)
 		_ = socket.(*net.TCPConn).CloseWrite()
 		near.in.awaitReaderClosed() // until then, the socket may deliver an answer
 		_ = socket.Close()

@@ -13,10 +13,10 @@
 //	}
 //
 // With TEST_SOCKETS=1, the same tests run on loopback sockets and the wall clock. Links can be cut, held and
-// delayed there too. Only [Network.SetBandwidth] needs simulated time.
+// delayed there too. A test that uses [RunSimulated] in place of Run stays in simulated time.
 //
-// SetAddresses makes a host a machine with addresses, routes and a resolver of its own. CheckSilence is the test that
-// every outgoing client must pass. Both need simulated time.
+// SetAddresses makes a host a machine with addresses, routes and a resolver of its own. Like SetBandwidth and StartService,
+// it needs RunSimulated. CheckSilence is the test that every outgoing client must pass.
 //
 // # Rules inside Run
 //

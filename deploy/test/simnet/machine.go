@@ -23,10 +23,10 @@ func parseIPs(texts []string) (ips []netip.Addr) {
 }
 
 // SetAddresses makes the host a machine with its own loopback and ports, and gives it these addresses. The first call
-// must precede its listeners, and a later one silences its connections. On sockets, it skips the test.
+// must precede its listeners, and a later one silences its connections. It needs RunSimulated.
 func (n *Network) SetAddresses(ips ...string) {
 	if !n.isSimulated {
-		n.t.Skip("sockets have only loopback")
+		n.t.Fatal("sockets have only loopback: use simnet.RunSimulated")
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()

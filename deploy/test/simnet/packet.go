@@ -14,6 +14,9 @@ const maxQueuedPackets = 1024
 // ListenPacket is net.ListenPacket for UDP. In memory, the result supports no deadlines.
 func (n *Network) ListenPacket(network, address string) (net.PacketConn, error) {
 	if !n.isSimulated {
+		if _, err := resolveAddress(address); err != nil { // package net would send a made-up name to DNS
+			return nil, &net.OpError{Op: "listen", Net: network, Err: err}
+		}
 		socket, err := net.ListenPacket(network, address)
 		if err != nil {
 			return nil, err

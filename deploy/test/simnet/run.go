@@ -45,11 +45,19 @@ func register(t testing.TB, f *fabric) *Network {
 // Run runs test in simulated time, or on sockets if TEST_SOCKETS is 1.
 func Run(t *testing.T, test func(*testing.T)) {
 	t.Helper()
-	if os.Getenv("TEST_SOCKETS") == "1" {
-		Of(t) // registers the first cleanup, which runs last
-		test(t)
+	if os.Getenv("TEST_SOCKETS") != "1" {
+		RunSimulated(t, test)
 		return
 	}
+	t.Log("on sockets and the wall clock")
+	Of(t) // registers the first cleanup, which runs last
+	test(t)
+}
+
+// RunSimulated runs test in simulated time, even if TEST_SOCKETS is 1. It is for a test in which minutes pass, which asserts
+// durations, or which needs more than loopback. A comment at the call gives the reason.
+func RunSimulated(t *testing.T, test func(*testing.T)) {
+	t.Helper()
 	b := &bubble{done: make(chan struct{})}
 	go b.run(t, test)
 	if stacks := b.waitUnlessStalled(); stacks != "" {

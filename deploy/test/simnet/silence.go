@@ -59,7 +59,7 @@ func CheckSilence(t *testing.T, timeout time.Duration, body string, newClient fu
 	} {
 		for _, protocol := range []string{"http/1.1", "h2"} {
 			t.Run(stage+" "+protocol, func(t *testing.T) {
-				Run(t, func(t *testing.T) {
+				RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 					c := &silenceCheck{Network: Of(t), timeout: timeout, body: body, drops: make(chan struct{}, 1)}
 					service := c.StartService(protocol, c)
 					c.newClient = func() func() error { return newClient(t, service) }

@@ -16,7 +16,7 @@ import (
 
 // runOnBoth holds the network in memory to the behaviour of sockets.
 func runOnBoth(t *testing.T, test func(*testing.T)) {
-	t.Run("simulated", func(t *testing.T) { Run(t, test) })
+	t.Run("simulated", func(t *testing.T) { RunSimulated(t, test) })
 	t.Run("sockets", test)
 }
 
@@ -54,6 +54,20 @@ func TestDelayedStreamArrivesWhole(t *testing.T) {
 		got, err := io.ReadAll(far)
 		if took := time.Since(start); err != nil || !bytes.Equal(got, sent) || took < 3*delay {
 			t.Fatalf("%d bytes in %v: %v", len(got), took, err)
+		}
+	})
+}
+
+func TestHalfClosedServerStillReceives(t *testing.T) {
+	runOnBoth(t, func(t *testing.T) {
+		near, far := connectHosts(t)
+		wantError(t, far.(interface{ CloseWrite() error }).CloseWrite(), nil)
+		_, err := near.Read(make([]byte, 1))
+		wantError(t, err, io.EOF)
+		near.Write([]byte("late"))
+		near.Close()
+		if got, err := io.ReadAll(far); string(got) != "late" || err != nil {
+			t.Fatalf("%q, %v", got, err)
 		}
 	})
 }

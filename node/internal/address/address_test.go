@@ -80,7 +80,7 @@ func (routelessStack) SourceIP(context.Context, string) net.IP { return nil }
 
 // On a network without a gateway the node takes the machine's new address, and not an old one that is left meanwhile.
 func TestAddressChangesWithoutRoute(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 		const old, bridge, next = "192.0.2.1", "198.51.100.1", "203.0.113.1"
 		host := simnet.Of(t)
 		host.SetAddresses(old)
@@ -100,7 +100,7 @@ func TestAddressChangesWithoutRoute(t *testing.T) {
 }
 
 func TestTheLastAddressOutlastsDNS(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 		host := simnet.Of(t)
 		host.SetAddresses("10.0.0.1", "10.0.1.1")
 		host.SetName("a.test", "10.0.1.1")

@@ -15,7 +15,7 @@ import (
 // A site whose pods change all the time sends what its allowance covers, and otherwise only the hash.
 func TestChangingUseKeepsToItsRate(t *testing.T) {
 	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // minutes pass
 		const period = 48 * time.Hour
 		u := useReporter{site: NewSite(SiteConfig{})}
 		for i := range 100 {

@@ -37,7 +37,7 @@ func TestSiteReplacesADroppedConnection(t *testing.T) {
 		} {
 			t.Run(name+" "+protocol, func(t *testing.T) {
 				t.Parallel()
-				simnet.Run(t, func(t *testing.T) { checkReturnOfSite(t, protocol, lose) })
+				simnet.RunSimulated(t, func(t *testing.T) { checkReturnOfSite(t, protocol, lose) }) // needs machines with their own addresses
 			})
 		}
 	}

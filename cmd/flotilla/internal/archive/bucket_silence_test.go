@@ -60,7 +60,7 @@ func TestDroppedPacketsToTokenService(t *testing.T) {
 
 // A metadata service has a single address, and so nothing to move on to.
 func TestDroppedPacketsToMetadataService(t *testing.T) {
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 		n := simnet.Of(t)
 		drop := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { n.DropConnections("", "first") })
 		o := newSimulatedBucketOptions(t, n.StartService("http/1.1", drop))

@@ -69,7 +69,7 @@ func TestTransferTellsSilentNodeFromBusyOne(t *testing.T) {
 	for name, transfer := range transfers {
 		for _, silentAfter := range []time.Duration{time.Second, 100 * time.Second, 2 * work} {
 			t.Run(fmt.Sprint(name, " silent after ", silentAfter), func(t *testing.T) {
-				simnet.Run(t, func(t *testing.T) {
+				simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 					n := simnet.Of(t)
 					service := n.StartService("http/1.1", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 						if r.Method == http.MethodPost {

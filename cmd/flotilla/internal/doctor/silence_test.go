@@ -51,7 +51,7 @@ func TestDroppedPacketsAreDiagnosed(t *testing.T) {
 		},
 	} {
 		t.Run(cause, func(t *testing.T) {
-			simnet.Run(t, func(t *testing.T) {
+			simnet.RunSimulated(t, func(t *testing.T) { // needs machines with their own addresses
 				d := newSimulatedDoctor(t, simnet.Of(t).StartService("h2", http.NotFoundHandler()).URL)
 				drop(simnet.Of(t))
 				began := time.Now()
