@@ -93,23 +93,26 @@ func TestEntryNode(t *testing.T) {
 		s.awaitCopies(owners)
 	})
 
-	simulateCase(t, "it is late, but alone in its failure domain", func(t *testing.T) {
-		s, entry, owners := begin(t, func(c *cluster) {
-			for _, p := range c.nodes[:3] {
-				c.set(p, func(n *ring.Node) { n.Domain = "rack" })
+	t.Run("it is late, but alone in its failure domain", func(t *testing.T) {
+		t.Parallel()
+		simnet.RunSimulated(t, func(t *testing.T) { // the owners must have their copies within slowReceiverDelay
+			s, entry, owners := begin(t, func(c *cluster) {
+				for _, p := range c.nodes[:3] {
+					c.set(p, func(n *ring.Node) { n.Domain = "rack" })
+				}
+			})
+			entry.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+				if r.Method == http.MethodPut {
+					s.awaitCopies(owners)
+				}
+				next.ServeHTTP(w, r)
+			})
+			s.confirm()
+			if !entry.holds(s.digest) {
+				t.Error("the push was confirmed in one failure domain")
 			}
+			s.awaitCopies([]*peer{entry})
 		})
-		entry.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-			if r.Method == http.MethodPut {
-				s.awaitCopies(owners)
-			}
-			next.ServeHTTP(w, r)
-		})
-		s.confirm()
-		if !entry.holds(s.digest) {
-			t.Error("the push was confirmed in one failure domain")
-		}
-		s.awaitCopies([]*peer{entry})
 	})
 
 	simulateCase(t, "it dies", func(t *testing.T) {

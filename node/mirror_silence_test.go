@@ -45,7 +45,7 @@ func TestASilentUpstreamCostsOneTimeout(t *testing.T) {
 	for _, first := range []string{"manifest", "blob"} {
 		t.Run(first, func(t *testing.T) {
 			t.Parallel()
-			simnet.Run(t, func(t *testing.T) {
+			simnet.RunSimulated(t, func(t *testing.T) { // asserts durations
 				var isDropping atomic.Bool
 				c := newCluster(t, 3, steady)
 				s := c.outside(0, registrytest.Plain, func(u *Upstream) {

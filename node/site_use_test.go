@@ -33,7 +33,7 @@ func (h *headOffice) nameImage(name string) string {
 
 func TestUseAtASiteCountsAtTheCentre(t *testing.T) {
 	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // minutes pass
 		const day = 10 * time.Second
 		shortDays := func(cfg *Config) { cfg.Unused = day }
 		h := newHeadOffice(t, shortDays)
@@ -131,7 +131,7 @@ func TestIdleSiteStaysBelow100BitsPerSecond(t *testing.T) {
 	for _, count := range []int{0, 100} {
 		t.Run(fmt.Sprint(count, " running images"), func(t *testing.T) {
 			t.Parallel()
-			simnet.Run(t, func(t *testing.T) { checkIdleTraffic(t, count) })
+			simnet.RunSimulated(t, func(t *testing.T) { checkIdleTraffic(t, count) }) // minutes pass
 		})
 	}
 }
