@@ -108,8 +108,8 @@ type ImageFindings struct {
 
 // VulnerabilityQuery has the parameters of GET /flotilla/v1/vulnerabilities.
 type VulnerabilityQuery struct {
-	// Search is an ID, an alias or a part of a package's name, in any letter case. Without it, the answer has all images,
-	// and only counts their findings.
+	// Search is an ID, an alias or a part of a package's name with an optional @VERSION, in any letter case.
+	// Without it, the answer has all images, and only counts their findings.
 	Search    string
 	AllPlaces bool   // name every place, and not only the first few of each kind
 	After     string // Vulnerabilities.Next of the previous page
@@ -143,6 +143,8 @@ type ImagePlaces struct {
 	ServedAt Places `json:"servedAt,omitzero"` // sites where a tag names the image
 	RunsAt   Places `json:"runsAt,omitzero"`   // sites that run it beside their lists
 	UsedAt   Places `json:"usedAt,omitzero"`   // other sites that have lately pulled or run it beside their lists
+	// MayBeServedAt has further sites that may pull the repository, and whose tags the centre does not know.
+	MayBeServedAt Places `json:"mayBeServedAt,omitzero"`
 }
 
 // Places counts places of one kind, and names some or all of them, in order.
@@ -158,6 +160,9 @@ type ScanUnknowns struct {
 	Failed     int `json:"failed"`
 	Empty      int `json:"empty"`
 	Outdated   int `json:"outdated"` // scanned with an older database than ScanInfo.Database
+
+	// Unfetched counts the platforms of images in use that the mesh has never fetched. No query lists them.
+	Unfetched int `json:"unfetched"`
 
 	Outside   int           `json:"outside"`  // running images that do not come from the mesh
 	Machines  int           `json:"machines"` // that have not reported

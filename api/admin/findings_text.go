@@ -35,6 +35,7 @@ func (p ImagePlaces) String() string {
 		}
 	}
 	add(p.ServedAt, "served at", "", "site")
+	add(p.MayBeServedAt, "may be served at", "", "site")
 	add(p.RunsAt, "runs at", "", "site")
 	add(p.UsedAt, "lately used at", "", "site")
 	add(p.RunsIn, "runs in", "cluster ", "cluster")
@@ -52,6 +53,7 @@ func (u ScanUnknowns) String() string {
 		}
 	}
 	add(u.NotScanned, "image is", "images are", "not scanned")
+	add(u.Unfetched, "platform of an image in use was", "platforms of images in use were", "never fetched or scanned")
 	add(u.Failed, "scan has", "scans have", "failed")
 	add(u.Empty, "image has", "images have", "no packages that the scanner knows")
 	add(u.Outdated, "image was", "images were", "scanned with an older database")

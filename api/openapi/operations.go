@@ -81,7 +81,7 @@ func listImageOperations() []operation {
 		{"GET /scan-targets", "listScanTargets", forAccounts, "List the images to scan; only for the robot for scanning, and auditors",
 			params{listParam("repo", "Patterns of repositories to scan beside the images in use.")}, nil, 200, admin.ScanTargets{}},
 		{"GET /vulnerabilities", "searchVulnerabilities", forAccounts, "List the images that have a vulnerability, and their places", params{
-			textParam("search", "An ID, an alias or a part of a package's name. Without it, all images are listed with their counts."),
+			textParam("search", "An ID, an alias, a part of a package's name, or PACKAGE@VERSION. Without it, all images are listed."),
 			switchParam("all-places", "Name every place, and not only five of each kind."), afterParam(),
 		}, nil, 200, admin.Vulnerabilities{}},
 		{"GET /history", "listHistory", forListersOfAny, "List changes of tags, newest first", params{

@@ -199,9 +199,11 @@ func TestListsOfFindingsAreBounded(t *testing.T) {
 	renderView(t, image).want(200, ">2 more findings", ">CVE-999<").lacks(">CVE-1000<")
 
 	row := admin.VulnerableImage{PlatformFindings: scan, Places: admin.ImagePlaces{ServedAt: admin.Places{Count: 38, Names: names}}}
+	row.Places.MayBeServedAt.Count = 7
 	search := web.Vulnerabilities{Frame: web.Frame{HasScans: true}, Search: "linux"}
 	search.Found = admin.Vulnerabilities{Total: 101, Images: slices.Repeat([]admin.VulnerableImage{row}, 101)}
 	search.Found.Scan.Old = true
+	renderView(t, search).want(200, "may be served at 7 sites")
 	renderView(t, search).want(200, "Only the first 100", "and 999 more", "served at 38 sites", "e and 33 more", "out of date").lacks(">CVE-3<")
 	search.Found = admin.Vulnerabilities{}
 	search.Found.Unknown = admin.ScanUnknowns{SiteCount: 9, Sites: slices.Repeat([]admin.UnknownSite{{Name: "ship", Why: markup}}, 9)}

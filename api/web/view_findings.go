@@ -70,6 +70,7 @@ func groupPlaces(p admin.ImagePlaces) (groups []placeGroup) {
 	add(p.RunsIn, "runs in", "cluster")
 	add(p.RunsOn, "runs on", "machine")
 	add(p.ServedAt, "served at", "site")
+	add(p.MayBeServedAt, "may be served at", "site")
 	add(p.UsedAt, "lately used at", "site")
 	add(p.PinnedIn, "pinned in", "zone")
 	return groups

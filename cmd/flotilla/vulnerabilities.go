@@ -24,9 +24,10 @@ func vulnerabilitiesCommand() *cobra.Command {
 		Use:   "vulnerabilities [ID]",
 		Short: "Show which images have a vulnerability, and where they are served or run",
 		Long: `Show the images in which flotilla scan has found a vulnerability, and the sites, clusters
-and zones that have them. ID may also be an alias or a part of a package's name, in any
-letter case. Without it, the command lists all images by severity. The last lines say what
-is unknown; --json names every place. It exits with 1 if there is no usable scan result.`,
+and zones that have them. ID may also be an alias, a part of a package's name, or
+PACKAGE@VERSION, in any letter case. Without it, the command lists all images by severity.
+The last lines say what is unknown; --json names every place.
+It exits with 1 if there is no usable scan result.`,
 		Example: `  flotilla vulnerabilities CVE-2021-44228
   flotilla vulnerabilities log4j --json`,
 		Args: cli.AtMostOneArgument("ID or package"),
@@ -63,7 +64,9 @@ func printVulnerabilities(out io.Writer, answer admin.Vulnerabilities, search st
 	case search == "":
 		printEscapedRow(w, "no image is in use or scanned")
 	case answer.Scan.Problem == "":
-		printEscapedRow(w, "no scanned image has a finding for "+search)
+		printEscapedRow(w, "no scanned image has a finding for the ID or package "+search)
+		printEscapedRow(w, "search for a whole ID, a part of a package's name, or PACKAGE@VERSION with the whole version")
+		printEscapedRow(w, "to see the findings of one image, run flotilla inspect IMAGE")
 	}
 	unknown := "unknown: " + cmp.Or(answer.Unknown.String(), "nothing")
 	if answer.Scan.Problem == "" {

@@ -30,3 +30,14 @@ func TestVulnerabilitiesStayTextAndNeverLookClean(t *testing.T) {
 		}
 	}
 }
+
+func TestEmptyVulnerabilitySearchExplainsItsTerm(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	err := printVulnerabilities(&out, admin.Vulnerabilities{}, "pos/till:stable", time.Time{})
+	for _, want := range []string{"the ID or package pos/till:stable", "PACKAGE@VERSION", "flotilla inspect"} {
+		if err != nil || !strings.Contains(out.String(), want) {
+			t.Errorf("%q lacks %q: %v", out.String(), want, err)
+		}
+	}
+}

@@ -275,8 +275,10 @@ func formatImages(answer admin.Vulnerabilities) string {
 	return strings.Join(lines, " | ")
 }
 
-func (f *fixture) addSite(name string) error {
-	token, err := f.centre.AddSite(f.Context(), "root", admin.NewSite{Name: name, SiteEdit: admin.SiteEdit{Allow: []string{"**"}}})
+func (f *fixture) addSite(name string) error { return f.addSiteWithRights(name, "**") }
+
+func (f *fixture) addSiteWithRights(name string, allow ...string) error {
+	token, err := f.centre.AddSite(f.Context(), "root", admin.NewSite{Name: name, SiteEdit: admin.SiteEdit{Allow: allow}})
 	if err == nil {
 		_, err = f.centre.Enrol(f.Context(), sitelist.EnrolRequest{Token: token.Token, Name: name, MeshID: name, SecretHash: sitelist.HashSecret(name)})
 	}

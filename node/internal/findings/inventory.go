@@ -28,6 +28,8 @@ type inventory struct {
 	images []*inventoryImage // sorted by position
 	sites  fleet.ImageUses
 	runs   running.Runs
+	// unfetched counts, by repository, the platforms of indexes in use that the mesh lacks. They are not among images.
+	unfetched map[string]int
 }
 
 // inventoryImage is one platform of an image in one repository.
@@ -42,6 +44,7 @@ type inventoryImage struct {
 	zones                    []string
 	runs                     []running.Run
 	servedAt, usedAt, runsAt fleet.SiteSet
+	mayBeServedAt            fleet.SiteSet // may overlap servedAt
 }
 
 // useLevel is why an image is in the inventory. A higher level is a stronger reason.
@@ -63,7 +66,7 @@ type manifestUse struct {
 
 // takeInventory counts all images of the repositories for which isAsked is true as in use.
 func (s *Service) takeInventory(ctx context.Context, isAsked func(repo string) bool) (_ *inventory, err error) {
-	inv := &inventory{}
+	inv := &inventory{unfetched: map[string]int{}}
 	if inv.sites, err = s.cfg.Fleet.FindUses(ctx); err != nil {
 		return nil, err
 	}
@@ -74,7 +77,8 @@ func (s *Service) takeInventory(ctx context.Context, isAsked func(repo string) b
 		return nil, err
 	}
 	reported := inv.groupReportedUses()
-	repos := slices.Collect(maps.Keys(reported))
+	scanned := inv.result.groupManifests()
+	repos := slices.AppendSeq(slices.Collect(maps.Keys(reported)), maps.Keys(scanned))
 	err = s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
 		return view.EachRepository(func(repo string) error {
 			repos = append(repos, repo)
@@ -88,6 +92,12 @@ func (s *Service) takeInventory(ctx context.Context, isAsked func(repo string) b
 		repo := &repository{
 			platformLister: platformLister{service: s, result: inv.result, repo: name},
 			uses:           map[digest.Digest]manifestUse{}, tags: map[digest.Digest][]string{}, images: map[digest.Digest]*inventoryImage{},
+			unfetched: map[digest.Digest]bool{}, mayBeServedAt: inv.sites.FindSitesWithUnknownTags(name),
+		}
+		if repo.mayBeServedAt.Count() > 0 { // only the result still names the deleted images that those sites may serve
+			for _, d := range scanned[name] {
+				repo.uses[d] = manifestUse{}
+			}
 		}
 		maps.Copy(repo.uses, reported[name])
 		images, err := repo.listImages(ctx, isAsked(name))
@@ -95,6 +105,7 @@ func (s *Service) takeInventory(ctx context.Context, isAsked func(repo string) b
 			return nil, err
 		}
 		inv.images = append(inv.images, images...)
+		inv.unfetched[name] = len(repo.unfetched)
 	}
 	slices.SortFunc(inv.images, func(a, b *inventoryImage) int { return a.position.compare(b.position) })
 	return inv, nil
@@ -136,6 +147,9 @@ type repository struct {
 	uses   map[digest.Digest]manifestUse
 	tags   map[digest.Digest][]string
 	images map[digest.Digest]*inventoryImage
+
+	unfetched     map[digest.Digest]bool
+	mayBeServedAt fleet.SiteSet
 }
 
 func (r *repository) listImages(ctx context.Context, isAsked bool) ([]*inventoryImage, error) {
@@ -150,6 +164,8 @@ func (r *repository) listImages(ctx context.Context, isAsked bool) ([]*inventory
 	}
 	images := slices.Collect(maps.Values(r.images))
 	for _, image := range images {
+		delete(r.unfetched, image.digest) // a place uses it, so it counts as not scanned
+		image.mayBeServedAt = r.mayBeServedAt
 		if err := r.nameImage(image); err != nil {
 			return nil, err
 		}
@@ -223,7 +239,13 @@ func selectRuns(runs []running.Run, p platformImage, all []platformImage) []runn
 // addPlatform passes the use of the manifest root on to p, which is root or one of its platforms.
 func (r *repository) addPlatform(root digest.Digest, p platformImage, use manifestUse, runs []running.Run) {
 	if p.presence == absent && p.digest != root && len(runs) == 0 { // the mesh has never served this platform
+		if use.level > unused {
+			r.unfetched[p.digest] = true
+		}
 		return
+	}
+	if p.presence == deleted && r.mayBeServedAt.Count() > 0 {
+		use.level = atSomePlace
 	}
 	if p.presence == deleted && use.level < atSomePlace {
 		return

@@ -165,6 +165,20 @@ func (s *Service) describeScan(r *result) admin.ScanInfo {
 	return info
 }
 
+// groupManifests returns the scanned manifests and their indexes, by repository.
+func (r *result) groupManifests() map[string][]digest.Digest {
+	byRepo := map[string][]digest.Digest{}
+	for d, image := range r.Images {
+		for _, repo := range image.Repositories {
+			byRepo[repo] = append(byRepo[repo], d)
+			if len(image.Repositories) == 1 { // otherwise an index may be that of another repository
+				byRepo[repo] = append(byRepo[repo], image.Indexes...)
+			}
+		}
+	}
+	return byRepo
+}
+
 // wasScannedIn reports whether repo has had the manifest. Anyone can put the digest of a private image into an index or a
 // report, so the findings of a manifest that repo lacks count only then.
 func (r *result) wasScannedIn(repo string, d digest.Digest) bool {

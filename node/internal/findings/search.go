@@ -87,12 +87,27 @@ func (r *result) matchFindings(term string) []bool {
 		return nil
 	}
 	isTerm := func(id string) bool { return strings.EqualFold(id, term) }
+	name, version := splitPackageTerm(term)
 	isMatch := make([]bool, len(r.Findings))
 	for i := range r.Findings {
 		f := &r.Findings[i]
-		isMatch[i] = isTerm(f.ID) || slices.ContainsFunc(f.Aliases, isTerm) || strings.Contains(strings.ToLower(f.Package), term)
+		hasVersion := version == "" || normalizeVersion(f.Installed) == version
+		isMatch[i] = isTerm(f.ID) || slices.ContainsFunc(f.Aliases, isTerm) || (hasVersion && strings.Contains(strings.ToLower(f.Package), name))
 	}
 	return isMatch
+}
+
+// splitPackageTerm splits PACKAGE[@VERSION]. A leading @ belongs to the name, as in npm's @scope/name.
+func splitPackageTerm(term string) (name, version string) {
+	if at := strings.LastIndexByte(term, '@'); at > 0 {
+		return term[:at], normalizeVersion(term[at+1:])
+	}
+	return term, ""
+}
+
+// normalizeVersion drops the v of a Go module's version, which advisories often omit.
+func normalizeVersion(version string) string {
+	return strings.TrimPrefix(strings.ToLower(version), "v")
 }
 
 // maySee hides an image of which only a site's report tells, as that report is hidden.
@@ -158,7 +173,7 @@ func (q search) listPage(images []*inventoryImage) (page []admin.VulnerableImage
 
 func estimateBytes(image admin.VulnerableImage) int {
 	p := image.Places
-	names := len(p.RunsOn.Names) + len(p.ServedAt.Names) + len(p.RunsAt.Names) + len(p.UsedAt.Names)
+	names := len(p.RunsOn.Names) + len(p.ServedAt.Names) + len(p.MayBeServedAt.Names) + len(p.RunsAt.Names) + len(p.UsedAt.Names)
 	for _, f := range image.Findings {
 		names += len(f.Aliases)
 	}
@@ -187,6 +202,7 @@ func (q search) describePlaces(image *inventoryImage) (places admin.ImagePlaces)
 	}
 	if q.viewer.MaySeeSites(image.repo) {
 		places.ServedAt = q.nameSites(image.servedAt)
+		places.MayBeServedAt = q.nameSites(image.mayBeServedAt.Without(image.servedAt))
 		places.RunsAt = q.nameSites(image.runsAt)
 		places.UsedAt = q.nameSites(image.usedAt.Without(image.runsAt))
 	}
@@ -228,6 +244,11 @@ func (q search) countUnknowns(visible []*inventoryImage) admin.ScanUnknowns {
 	unknown := admin.ScanUnknowns{
 		Outside: q.sumVisible(q.runs.Outside), Machines: q.sumVisible(q.runs.Unreported),
 		Members: q.limitNames(q.listSilentMembers()), PlacesHidden: !q.viewer.SeesPlaces,
+	}
+	for repo, n := range q.unfetched {
+		if n > 0 && q.viewer.MayPull(repo) {
+			unknown.Unfetched += n
+		}
 	}
 	seesSites := q.viewer.SeesPlaces
 	for _, image := range visible {

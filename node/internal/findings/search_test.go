@@ -43,6 +43,69 @@ func TestSearchTerms(t *testing.T) {
 	})
 }
 
+func TestSearchForAVersion(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		r := f.buildResult(findingsByImage{f.pushImage("a:1", "a"): {0}, f.pushImage("b:1", "b"): {1}, f.pushImage("c:1", "c"): {2}})
+		r.Findings = []scanresult.Finding{
+			{ID: "A", Package: "lodash", Installed: "4.17.20"}, {ID: "B", Package: "@babel/core", Installed: "7.0.0-RC1"},
+			{ID: "C", Package: "golang.org/x/net", Installed: "v0.1.0"},
+		}
+		f.pushResult(robot, r)
+		for term, want := range map[string]string{
+			"lodash@4.17.20": "a:1", "lodash@4.17.2": "", "lodash@": "a:1", "lodash@0.1.0": "",
+			"@babel/core": "b:1", "@babel/core@7.0.0-RC1": "b:1", "x/net@0.1.0": "c:1", "x/net@v0.1.0": "c:1",
+		} {
+			f.want(term+": "+formatImages(f.search(term)), term+": "+want)
+		}
+	})
+}
+
+func TestSiteWithAForgottenListMayServeADeletedImage(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		amd := f.pushImage("till", "amd")
+		bad := f.pushIndex("till:stable", amd)
+		f.scan(findingsByImage{amd: {inMusl}})
+		f.must(errors.Join(f.addSite("ship"), f.addSite("current"), f.addSiteWithRights("office", "office/**")))
+		f.reportComplete("current")
+		forgotten := digest.FromString("a list from before the restart").String()
+		for _, site := range []string{"ship", "office"} {
+			f.must(f.centre.RecordReport(site, sitelist.Report{Instance: "first", Current: forgotten, Complete: forgotten}))
+		}
+		f.want(formatImages(f.search("musl")), "till:stable linux/amd64 may be served at ship")
+		guest := newAdministrator()
+		guest.MaySeeSites = func(string) bool { return false }
+		f.want(formatImages(f.searchAs(guest, "musl")), "till:stable linux/amd64")
+
+		f.deleteManifests("till", bad, amd)
+		f.want(formatImages(f.search("musl")), "till linux/amd64 may be served at ship")
+		f.want(formatImages(f.searchAs(guest, "musl")), "")
+		absent := admin.ScanTarget{Repository: "till", Digest: amd, Platform: "linux/amd64", Indexes: []digest.Digest{bad}}
+		f.want(fmt.Sprint(f.listTargets().Absent), fmt.Sprint([]admin.ScanTarget{absent}))
+
+		f.reportComplete("ship")
+		f.want(formatImages(f.search("musl")), "")
+	})
+}
+
+func TestUnfetchedPlatformsOfImagesInUseAreUnknown(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		arm := digest.FromString("only at the upstream")
+		index := f.pushIndex("a:1", f.pushImage("a", "1"), arm, digest.FromString("attestation"))
+		f.pushIndex("a:2", f.pushImage("a", "2"), arm)
+		f.scan(nil)
+		f.want(f.search("musl").Unknown.String(), "1 platform of an image in use was never fetched or scanned")
+		stranger := newAdministrator()
+		stranger.MayPull = func(string) bool { return false }
+		f.want(f.searchAs(stranger, "musl").Unknown.String(), "")
+
+		f.runs.Machines = map[running.Run][]running.Machine{{Repo: "a", Digest: index, Platform: "linux/arm64"}: nil}
+		f.want(f.search("musl").Unknown.String(), "1 image is not scanned")
+		f.runs.Machines = nil
+		f.skew.Store(int64(useTTL + day))
+		f.want(f.search("musl").Unknown.String(), "")
+	})
+}
+
 func TestPlacesFollowPlatformsAndOutlastTheImage(t *testing.T) {
 	runWithFixture(t, func(f *fixture) {
 		amd, arm := f.pushImage("till", "amd"), f.pushImage("till", "arm")

@@ -104,12 +104,18 @@ func (v siteView) hasLastServed(image imageSearch) bool {
 		slices.ContainsFunc(image.findEntries(v.site.lists.find(report.Current).content), func(i sitelist.Image) bool { return v.findLastServed(i.Name()) == i.Digest })
 }
 
+// hasUnknownTags reports whether the site may have tags that neither its report nor a list that this node knows shows.
+func (v siteView) hasUnknownTags() bool {
+	report := &v.known.Report
+	return len(report.Leaving) < report.LeavingCount || v.isCloned() || slices.Contains(v.listContentsSince(report.Complete), nil)
+}
+
 // mayServe reports whether a list may have brought the image to the site, and no report shows it gone.
 func (v siteView) mayServe(image imageSearch) bool {
 	if !v.mayHaveImages() {
 		return false
 	}
-	if report := v.known.Report; len(report.Leaving) < report.LeavingCount {
+	if v.hasUnknownTags() {
 		return true
 	}
 	pending := v.listContentsSince(v.known.reportedList())
@@ -117,7 +123,7 @@ func (v siteView) mayServe(image imageSearch) bool {
 		pending = pending[1:]
 	}
 	isPending := slices.ContainsFunc(pending, func(list *content) bool { return len(image.findEntries(list)) > 0 })
-	return v.isCloned() || isPending || slices.ContainsFunc(v.listContentsSince(v.known.Report.Complete), func(list *content) bool {
-		return list == nil || slices.ContainsFunc(image.findEntries(list), func(i sitelist.Image) bool { return v.findLastServed(i.Name()) == "" })
+	return isPending || slices.ContainsFunc(v.listContentsSince(v.known.Report.Complete), func(list *content) bool {
+		return slices.ContainsFunc(image.findEntries(list), func(i sitelist.Image) bool { return v.findLastServed(i.Name()) == "" })
 	})
 }

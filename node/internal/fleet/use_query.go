@@ -30,6 +30,42 @@ type ImageUses struct {
 	// Unknown has the sites that may also have any other image, sorted by name.
 	Unknown []admin.UnknownSite
 	Silent  []string // members that did not answer
+
+	withUnknownTags map[string]*siteGroup // by rights
+}
+
+// siteGroup has sites with the same rights.
+type siteGroup struct {
+	allow []oci.Pattern
+	sites SiteSet
+}
+
+// FindSitesWithUnknownTags returns the sites that may serve any image of repo, such as those whose list a restart has lost.
+func (u ImageUses) FindSitesWithUnknownTags(repo string) (sites SiteSet) {
+	name := oci.Components(repo)
+	for _, group := range u.withUnknownTags {
+		if slices.ContainsFunc(group.allow, func(p oci.Pattern) bool { return p.Match(name) }) {
+			sites.addAll(group.sites)
+		}
+	}
+	return sites
+}
+
+func groupSitesWithUnknownTags(found survey) map[string]*siteGroup {
+	groups := map[string]*siteGroup{}
+	for i := range found.sites {
+		v := &found.sites[i]
+		hasHadList := v.sent.Count > 0 || v.known.reportedList() != ""
+		if !hasHadList || !v.mayHaveImages() || !v.hasUnknownTags() {
+			continue
+		}
+		rights := strings.Join(v.site.Allow, " ")
+		if groups[rights] == nil {
+			groups[rights] = &siteGroup{allow: v.site.allow}
+		}
+		groups[rights].sites.add(i)
+	}
+	return groups
 }
 
 // ImageUse has the sites whose last report shows one manifest.
@@ -53,7 +89,9 @@ func (c *Centre) FindUses(ctx context.Context) (ImageUses, error) {
 	if err != nil {
 		return ImageUses{}, err
 	}
-	return collectUses(found, ""), nil
+	uses := collectUses(found, "")
+	uses.withUnknownTags = groupSitesWithUnknownTags(found)
+	return uses, nil
 }
 
 // useCollector turns the images of each site into the sites of each image.
