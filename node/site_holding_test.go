@@ -83,7 +83,7 @@ func TestCentreHoldsWhatItPinsForAShip(t *testing.T) {
 
 func TestStatusNamesWhatTheCentreLacksForSites(t *testing.T) {
 	t.Parallel()
-	simnet.Run(t, func(t *testing.T) {
+	simnet.RunSimulated(t, func(t *testing.T) { // the pins are scanned for lost layers every ten minutes
 		c := newCluster(t, 1)
 		s := c.outside(0, registrytest.Plain)
 		db := s.Image("db", "amd64", []int{100}, "1")

@@ -151,7 +151,7 @@ func (w *world) awaitIdleLinks(ctx context.Context) error {
 	})
 }
 
-// printPrices prints the table that docs/reference/benchmarks.md shows.
+// printPrices prints the table that docs/reference/planning-figures.md shows.
 func printPrices(out io.Writer, prices []price) {
 	if len(prices) == 0 {
 		return
