@@ -37,12 +37,13 @@ func (n *Node) findingsFeature() feature {
 
 func openFindings(n *Node) *findings.Service {
 	return findings.New(findings.Config{
-		Catalog:   n.catalog,
-		Settings:  api.Settings(n.catalog),
-		Fleet:     n.fleet,
-		Access:    n.auth,
-		ListRuns:  n.machines.ListRuns,
-		MatchPins: n.prefetch.MatchZonePins,
+		Catalog:     n.catalog,
+		Settings:    api.Settings(n.catalog),
+		Fleet:       n.fleet,
+		Access:      n.auth,
+		CheckAccess: n.auth.OperatorManager().CheckAccess,
+		ListRuns:    n.machines.ListRuns,
+		MatchPins:   n.prefetch.MatchZonePins,
 		FindUncached: func(ctx context.Context, images []api.ImageID) map[api.ImageID]bool {
 			isMirrored := n.mirror.Names()
 			return n.mirror.FindUncached(ctx, slices.DeleteFunc(images, func(i api.ImageID) bool { return !isMirrored(i.Repository) }))

@@ -20,7 +20,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/scanresult"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -58,9 +57,11 @@ type fixture struct {
 // closedMesh has accounts, of which none may do anything.
 type closedMesh struct{}
 
-func (closedMesh) Open() bool                                { return false }
-func (closedMesh) Accounts() ([]admin.Account, error)        { return nil, nil }
-func (closedMesh) Decide(_, _ string) (auth.Decision, error) { return auth.Decision{}, nil }
+func (closedMesh) Open() bool                         { return false }
+func (closedMesh) Accounts() ([]admin.Account, error) { return nil, nil }
+func (closedMesh) CheckAccess(_, _ string) (admin.AccessCheck, error) {
+	return admin.AccessCheck{}, nil
+}
 
 func runWithFixture(t *testing.T, test func(*fixture)) {
 	t.Parallel()
@@ -86,7 +87,7 @@ func newFixture(t testing.TB) *fixture {
 		},
 	})
 	f.Service = New(Config{
-		Catalog: f.catalog, Settings: api.Settings(f.catalog), Fleet: f.centre, Access: closedMesh{}, OpenBlob: f.openBlob, MatchPins: f.matchPins,
+		Catalog: f.catalog, Settings: api.Settings(f.catalog), Fleet: f.centre, Access: closedMesh{}, CheckAccess: closedMesh{}.CheckAccess, OpenBlob: f.openBlob, MatchPins: f.matchPins,
 		ListRuns:     func(context.Context) (running.Runs, error) { return f.runs, nil },
 		FindUncached: func(context.Context, []api.ImageID) map[api.ImageID]bool { return f.uncached },
 		IsBlocked:    func(_ string, d digest.Digest) bool { return d == f.blocked },

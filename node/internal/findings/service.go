@@ -9,7 +9,6 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api"
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/lru"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
@@ -33,11 +32,10 @@ type Fleet interface {
 	CountSitesThatMayPull(repo string) (int, error)
 }
 
-// Access knows the accounts and their rights; auth.Authority implements it.
+// Access knows the accounts; auth.Authority implements it.
 type Access interface {
 	Open() bool
 	Accounts() ([]admin.Account, error)
-	Decide(name, repo string) (auth.Decision, error)
 }
 
 // Config holds the dependencies of a Service. All are required.
@@ -47,6 +45,8 @@ type Config struct {
 	Fleet    Fleet
 	Access   Access
 	ListRuns func(context.Context) (running.Runs, error)
+	// CheckAccess returns the rights of an account, or of "anonymous", in repo.
+	CheckAccess func(name, repo string) (admin.AccessCheck, error)
 	// MatchPins returns a function that gives the zones' pins for an image of repo, by its tags and its digest.
 	MatchPins func(repo string) (func(references []string) []admin.Pin, error)
 	// FindUncached returns which of the images lack layers that only their upstream has.

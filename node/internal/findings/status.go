@@ -77,12 +77,24 @@ func (s *Service) AccessWarnings() (lines []string) {
 // mayOthersPull reports whether anonymous clients or an account beside the robot and administrators may pull the result.
 func (s *Service) mayOthersPull() (bool, error) {
 	setting := s.Scanning()
-	mayPull := func(account admin.Account) bool {
-		decision, _ := s.cfg.Access.Decide(account.Name, setting.Repository) // an expired account has an error, and no rights
-		return account.Name != setting.Robot && !decision.Admin && slices.Contains(decision.Allow, auth.Pull.String())
-	}
 	accounts, err := s.cfg.Access.Accounts()
-	return mayPull(admin.Account{}) || slices.ContainsFunc(accounts, mayPull), err
+	if err != nil {
+		return false, err
+	}
+	allowsPull := func(d admin.ActionDecision) bool { return d.Allowed && d.Action == auth.Pull.String() }
+	for _, account := range append(accounts, admin.Account{Name: "anonymous"}) {
+		if account.Admin || account.Name == setting.Robot {
+			continue
+		}
+		check, err := s.cfg.CheckAccess(account.Name, setting.Repository)
+		if err != nil {
+			return false, err
+		}
+		if slices.ContainsFunc(check.Actions, allowsPull) {
+			return true, nil
+		}
+	}
+	return false, nil
 }
 
 // Stats are the figures of a result. The maps have all their possible keys.
