@@ -22,7 +22,7 @@ const module = "github.com/flotilla-registry/flotilla"
 // packages that may use each library.
 var (
 	mayImport = map[string][]string{
-		"api":          {"api/progress", "api/admin", "api/auth", "api/inspect", "api/internal/admission", "api/internal/audit", "api/internal/document", "api/oci", "api/openapi", "api/settings", "api/sitelist", "api/web", "metadata"},
+		"api":          {"api/progress", "api/admin", "api/auth", "api/inspect", "api/internal/admission", "api/internal/audit", "api/internal/document", "api/oci", "api/openapi", "api/settings", "api/sitelist", "api/web", "metadata", "api/scanresult"},
 		"api/admin":    {"api/oci", "api/sitelist"},
 		"api/auth":     {"api/admin", "api/idp", "api/lru", "api/oci", "api/settings", "api/sitelist", "api/textfile"},
 		"api/client":   {"api/progress", "api/admin"},
