@@ -31,8 +31,11 @@ func TestReferral(t *testing.T) {
 		}
 		finishChain := sync.OnceFunc(func() { close(nearTicks) })
 		defer finishChain()
+		var reports atomic.Int64 // of the end of the chain, since the chain has had its lead
 		owner.setTamper(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			switch {
+			case r.Method == http.MethodPost && r.Header.Get("X-Caller") == last.id && len(nearTicks) == 0:
+				defer reports.Add(1)
 			case r.Method != http.MethodGet:
 			case r.Header.Get("X-Caller") == far.id:
 				drip := time.NewTicker(250 * time.Millisecond)
@@ -59,6 +62,8 @@ func TestReferral(t *testing.T) {
 		until(t, "the first takes from the owner", func() bool { return near.Load() > 0 })
 		second := pullAll(t, []*peer{last}, content)
 		until(t, "the second takes from the first", hasJoined)
+		// The first request for a referral must succeed. A later one would race with the trial of more connections.
+		until(t, "the head knows the lead of the chain", func() bool { return reports.Load() >= 2 })
 		third := pullAll(t, []*peer{far}, content)
 		until(t, "the other zone takes from the end of the chain", isReferred)
 		finishChain()
