@@ -48,7 +48,7 @@ func KeepDeleted(from settings.Reader) (time.Duration, error) {
 	return h.KeepDeleted, err
 }
 
-// KeepReleases returns the setting keepReleases, or its default.
+// KeepReleases returns the setting keepReleases, or 0 if it was never set.
 func KeepReleases(from settings.Reader) (int, error) { return document.LoadKeepReleases(from) }
 
 // PlannedKeepUntagged returns the setting keepUntagged as it will be after the plan of a document.

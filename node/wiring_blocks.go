@@ -92,7 +92,7 @@ func (n *Node) chooseMirroredImage(repo, tag string, atUpstream digest.Digest) d
 	}
 	var moves []metadata.TagMove
 	err := n.catalog.ViewTags(func(view *metadata.TagView) (err error) {
-		moves, err = view.TagMoves(repo, tag)
+		moves, err = view.RecentTagMoves(repo, tag)
 		return err
 	})
 	if err != nil {

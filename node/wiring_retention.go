@@ -127,17 +127,17 @@ func (n *Node) loadProtection(from settings.Reader) (p deletion.Protection, err 
 	if p.Blocks, err = n.blocks.LoadSet(); err != nil {
 		return p, err
 	}
-	keepReleases, err := api.KeepReleases(from)
-	if err != nil {
-		return p, err
-	}
-	p = p.WithKeptReleases(keepReleases)
 	if p, err = prefetch.ProtectPinned(p, from, resolve); err != nil {
 		return p, err
 	}
 	if p, err = fleet.ProtectPinned(p, from); err != nil {
 		return p, err
 	}
+	keepReleases, err := api.KeepReleases(from)
+	if err != nil {
+		return p, err
+	}
+	p = p.WithKeptReleases(keepReleases)
 	if p, err = findings.Protect(p, from); err != nil {
 		return p, err
 	}

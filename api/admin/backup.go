@@ -58,7 +58,7 @@ type ExistingTags struct {
 // RestoredTagStack is the body of PUT /flotilla/v1/restore/tags: the images that a restored tag had named before.
 type RestoredTagStack struct {
 	Tag   string `json:"tag"`
-	Stack string `json:"stack"` // the record in the backup's metadata, in base64
+	Stack string `json:"stack"` // one part from the backup's metadata, in base64; send the newest first
 }
 
 // ExistingTag is an entry of ExistingTags.

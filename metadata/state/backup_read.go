@@ -3,6 +3,7 @@ package state
 import (
 	"bytes"
 	"io"
+	"math"
 
 	"github.com/opencontainers/go-digest"
 )
@@ -99,15 +100,26 @@ func VisitBackupRepositories(stream io.Reader, include func(repo string) bool, v
 	return err
 }
 
-// VisitBackupTagStacks calls visit with the encoded stack of each tag of the stream that has named more than one image.
-func VisitBackupTagStacks(stream io.Reader, visit func(repo, tag string, stack []byte)) error {
-	return scanStream(stream, []byte{keyTagStack}, func(key, value []byte) error {
-		repo, tag, _ := bytes.Cut(key, []byte{0})
-		stack, err := decodeTagStack(value)
-		if err == nil && len(stack) > 1 {
-			visit(string(repo), string(tag), bytes.Clone(value))
+// VisitBackupTagStacks calls visit with the encoded parts of each tag's stack, newest first. The first part ends with a gap,
+// because the tag may have moved after the backup.
+func VisitBackupTagStacks(stream io.Reader, visit func(repo, tag string, part []byte)) error {
+	end := stackEntry{step: math.MaxUint64, isBatch: true}
+	return scanStream(stream, nil, func(key, value []byte) error {
+		if bytes.Equal(key, []byte{keyProgress}) { // the first record
+			p, err := decodeProgress(value)
+			end.at = p.now
+			return err
 		}
-		return err
+		if name, isStack := bytes.CutPrefix(key, []byte{keyTagStack}); isStack {
+			repo, rest, _ := bytes.Cut(name, []byte{0})
+			tag, isPage := cutStackPage(rest)
+			part := bytes.Clone(value)
+			if !isPage {
+				part = append(part, tagStack{end}.encode()...)
+			}
+			visit(string(repo), tag, part)
+		}
+		return nil
 	})
 }
 
@@ -190,7 +202,7 @@ func scanStream(stream io.Reader, prefix []byte, fn func(rest, value []byte) err
 		if key, value, err = d.nextRecord(); err == io.EOF {
 			return nil
 		}
-		if rest, ok := bytes.CutPrefix(key, prefix); ok {
+		if rest, ok := bytes.CutPrefix(key, prefix); ok && err == nil {
 			err = fn(rest, value)
 		}
 	}

@@ -37,8 +37,9 @@ import (
 //	0x10 repo 00 's' subject manifest    referrerRecord  referrers of a subject
 //	0x10 repo 00 't' tag                 rawDigest       tags, in byte order
 //	0x10 repo 00 'u' manifest            log time        untagged manifests, and since when (level 2)
-//	0x11                                 -               the stacks have been built from the history (level 9)
-//	0x12 repo 00 tag                     tagStack        the images that a tag has named (level 9)
+//	0x11                                 true or -       there are stacks: from the start, or built from the history (level 9)
+//	0x12 repo 00 tag                     tagStack        the images that a tag has named last (level 9)
+//	0x12 repo 00 tag 00 ^time ^step      tagStack        pages of its earlier images, newest first (level 9)
 //	0x20 digest 'l' repo                 -               repositories that link the blob
 //	0x20 digest 'm' repo 00 manifest     -               manifests that reference the digest
 //	0x20 digest 'p' repo                 linkRecord      repositories that store this manifest's body as a blob (level 2)
@@ -303,6 +304,14 @@ func deletedKey(repo string, kind byte, name string) []byte {
 // tagStackKey returns the key of a tagStack. With an empty tag, it is the prefix for all of repo. Like a deletedKey, it
 // outlasts the repository.
 func tagStackKey(repo, tag string) []byte { return append([]byte{keyTagStack}, repo+"\x00"+tag...) }
+
+func stackPagePrefix(repo, tag string) []byte { return append(tagStackKey(repo, tag), 0) }
+
+// stackPageKey returns the key of the stackPage that begins with first.
+func stackPageKey(repo, tag string, first stackEntry) []byte {
+	key := binary.BigEndian.AppendUint64(stackPagePrefix(repo, tag), ^uint64(first.at))
+	return binary.BigEndian.AppendUint64(key, ^first.step)
+}
 
 func lostKey(d rawDigest) []byte { return digestKey(d, kindLost, "") }
 

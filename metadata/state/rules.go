@@ -169,6 +169,11 @@ func (t *tx) applyMember(op *wire.Member) (decision, error) {
 		if err := t.batch.Set([]byte{keyCluster}, encodeCluster(t.cluster), nil); err != nil {
 			return decision{}, err
 		}
+		if op.Level >= LevelRecall {
+			if err := t.batch.Set([]byte{keyHasStacks}, appendBool(nil, true), nil); err != nil {
+				return decision{}, err
+			}
+		}
 		if op.Level >= LevelOptional { // a new mesh has no manifests from earlier levels
 			if err := t.batch.Set([]byte{keyComplete}, nil, nil); err != nil {
 				return decision{}, err

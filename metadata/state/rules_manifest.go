@@ -232,7 +232,7 @@ func (t *tx) setTag(repo, tag string, move stackEntry, copied tagStamp) error {
 	if err := t.writeTagStamp(repo, tag, d, copied); err != nil || old == d { // the history has only moves
 		return err
 	}
-	if err := t.pushTagStack(repo, tag, old, move, copied.at != 0); err != nil {
+	if err := t.pushTagStack(repo, tag, old, move); err != nil {
 		return err
 	}
 	if had {

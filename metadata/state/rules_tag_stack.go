@@ -14,16 +14,16 @@ import (
 // From level 9, each tag has a stack of the images that it has named. Unlike the history, a stack does not expire, and
 // the changes of other tags do not displace it.
 
-// maxStackDepth limits a stack to the current image and 100 earlier ones, or about 5 KB. It affects the result of
-// applying an entry, so changing it requires a new feature level.
-const maxStackDepth = 101
-
-// stackEntry is the stored form of a TagMove.
+// stackEntry is the stored form of a TagMove. One without a digest is a gap: the moves until the next entry are not known.
 type stackEntry struct {
 	digest, recalled                 rawDigest
 	step                             uint64
 	at                               int64 // log time
 	isCreation, isBatch, isTakenBack bool
+}
+
+func (e stackEntry) isBefore(other stackEntry) bool {
+	return cmp.Or(cmp.Compare(e.at, other.at), cmp.Compare(e.step, other.step)) < 0
 }
 
 // tagStack holds the images of a tag, oldest first. The last is the current one.
@@ -55,7 +55,7 @@ func decodeTagStack(b []byte) (s tagStack, _ error) {
 	return s, f.err()
 }
 
-func getTagStack(r pebble.Reader, repo, tag string) (s tagStack, err error) {
+func getStackTop(r pebble.Reader, repo, tag string) (s tagStack, err error) {
 	_, err = get(r, tagStackKey(repo, tag), func(v []byte) (err error) {
 		s, err = decodeTagStack(v)
 		return err
@@ -66,82 +66,104 @@ func getTagStack(r pebble.Reader, repo, tag string) (s tagStack, err error) {
 func (s tagStack) endsWith(d rawDigest) bool { return len(s) > 0 && s[len(s)-1].digest == d }
 
 // push returns the stack after its tag has moved from the image old, which is "" if the tag did not exist. A deleted tag
-// keeps its stack only if it returns with the same image.
-//
-// A move back to an image on the stack pops those above it. They are marked and not removed, because they still tell
-// what the tag named while other tags moved.
+// continues its stack. If it returns with another image, the deleted one counts as taken back.
 func (s tagStack) push(old rawDigest, next stackEntry) tagStack {
+	isReturn := slices.ContainsFunc(s, func(e stackEntry) bool { return e.digest == next.digest })
 	switch {
 	case old == "" && s.endsWith(next.digest):
 		return s
 	case old == "":
-		next.isCreation = true
-		return tagStack{next}
+		next.isCreation = !isReturn
+		for i := range s {
+			s[i].isTakenBack = s[i].isTakenBack || s.endsWith(s[i].digest)
+		}
 	case !s.endsWith(old):
 		s = tagStack{{digest: old}}
 	}
-	if target := slices.IndexFunc(s, func(e stackEntry) bool { return e.digest == next.digest && !e.isTakenBack }); target >= 0 {
-		for i := target + 1; i < len(s); i++ {
-			s[i].isTakenBack = s[i].digest != next.digest
-		}
-	}
 	s = append(s, next)
-	return s[max(0, len(s)-maxStackDepth):]
+	if isReturn {
+		s.markTakenBack()
+	}
+	return s
 }
 
-// pushTagStack records that the current entry moves a tag. Call it before the tag and the history change. isCopy is
-// set for a restored tag, which continues the stack of the deleted one if that has its image.
-func (t *tx) pushTagStack(repo, tag string, old rawDigest, next stackEntry, isCopy bool) error {
+// markTakenBack pops, for each move back to an image on the stack, those above it. They are marked and not removed,
+// because they still tell what the tag named while other tags moved.
+func (s tagStack) markTakenBack() {
+	var standing []int            // indexes of the entries that are not taken back
+	height := map[rawDigest]int{} // the length of standing after the last entry with each of its images
+	for i, e := range s {
+		if n, isReturn := height[e.digest]; isReturn {
+			for _, popped := range standing[n:] {
+				s[popped].isTakenBack = true
+				delete(height, s[popped].digest)
+			}
+			standing = standing[:n]
+		}
+		if e.digest != "" && !e.isTakenBack {
+			standing = append(standing, i)
+			height[e.digest] = len(standing)
+		}
+	}
+}
+
+// join returns the entries of s that precede newer, and then newer. It may overwrite s.
+func (s tagStack) join(newer tagStack) tagStack {
+	for len(s) > 0 && len(newer) > 0 && !s[len(s)-1].isBefore(newer[0]) {
+		s = s[:len(s)-1]
+	}
+	return append(s, newer...)
+}
+
+// pushTagStack records that the current entry moves a tag. Call it before the tag and the history change.
+func (t *tx) pushTagStack(repo, tag string, old rawDigest, next stackEntry) error {
 	if t.level < LevelRecall {
 		return nil
 	}
 	if err := t.ensureTagStacks(); err != nil {
 		return err
 	}
-	stack, err := getTagStack(t.batch, repo, tag)
+	top, err := getStackTop(t.batch, repo, tag)
 	if err != nil {
 		return err
 	}
-	isOnStack := slices.ContainsFunc(stack, func(e stackEntry) bool { return e.digest == next.digest })
-	if old == "" && isCopy && isOnStack && !stack.endsWith(next.digest) {
-		old = stack[len(stack)-1].digest
-	}
 	next.step = t.firstChange
 	next.at = t.progress.now
-	return t.batch.Set(tagStackKey(repo, tag), stack.push(old, next).encode(), nil)
+	return t.putTagStack(repo, tag, top.push(old, next))
 }
 
-// isValidTagStack reports whether a stack from outside the state has only valid digests, in the order of their moves.
+// isValidTagStack reports whether a part of a stack from outside the state has only valid digests, in the order of their
+// moves, and ends with a gap.
 func isValidTagStack(encoded []byte) bool {
 	stack, err := decodeTagStack(encoded)
+	isValidOrEmpty := func(d rawDigest) bool { return d == "" || formatDigest([]byte(d)) != "" }
 	for i, e := range stack {
-		hasValidDigests := formatDigest([]byte(e.digest)) != "" && (e.recalled == "" || formatDigest([]byte(e.recalled)) != "")
-		isInOrder := i == 0 || cmp.Or(cmp.Compare(stack[i-1].at, e.at), cmp.Compare(stack[i-1].step, e.step)) < 0
-		if !hasValidDigests || !isInOrder || e.at < 0 {
+		isInOrder := i == 0 || stack[i-1].isBefore(e)
+		if !isValidOrEmpty(e.digest) || !isValidOrEmpty(e.recalled) || !isInOrder || e.at < 0 {
 			return false
 		}
 	}
-	return err == nil && len(stack) <= maxStackDepth
+	return err == nil && len(stack) <= maxStackTop+1 && stack.endsWith("")
 }
 
-// prependTagStack adds the moves of a backup's stack that are older than the tag's creation. Repeating it changes nothing.
+// prependTagStack adds the moves from a backup that are older than all that the tag knows. Repeating it changes nothing.
 func (t *tx) prependTagStack(target *wire.TagTarget) error {
-	own, err := getTagStack(t.batch, target.Repo, target.Tag)
-	if err != nil || len(own) == 0 || !own[0].isCreation {
+	top, err := getStackTop(t.batch, target.Repo, target.Tag)
+	if err != nil || len(top) == 0 {
 		return err
 	}
-	merged, _ := decodeTagStack(target.Stack) // checkTagTarget has checked it
-	merged = slices.DeleteFunc(merged, func(e stackEntry) bool { return e.at >= own[0].at })
-	if len(merged) == 0 {
-		return nil
+	own, err := addStackPages(t.batch, target.Repo, target.Tag, top)
+	older, _ := decodeTagStack(target.Stack) // checkTagTarget has checked it
+	if err != nil || !older[0].isBefore(own[0]) {
+		return err
 	}
-	for _, e := range own {
-		if !merged.endsWith(e.digest) {
-			e.isCreation = false
-			merged = merged.push(merged[len(merged)-1].digest, e)
-		}
+	own[0].isCreation = false
+	whole := older.join(own)
+	whole.markTakenBack()
+	if err := t.trimStackPages(target.Repo, target.Tag, 0); err != nil {
+		return err
 	}
-	return t.batch.Set(tagStackKey(target.Repo, target.Tag), merged.encode(), nil)
+	return t.putTagStack(target.Repo, target.Tag, whole)
 }
 
 // pruneTagStack deletes the stack of a tag that neither exists nor can be undeleted.
@@ -149,12 +171,18 @@ func (t *tx) pruneTagStack(repo, tag string) error {
 	if t.level < LevelRecall {
 		return nil
 	}
-	for _, key := range [][]byte{repoKey(repo, kindTag, tag), deletedKey(repo, kindTag, tag)} {
-		if exists, err := get(t.batch, key, nil); exists || err != nil {
-			return err
-		}
+	if exists, err := existsOrIsDeleted(t.batch, repo, kindTag, tag); exists || err != nil {
+		return err
 	}
-	return t.deleteKeys(tagStackKey(repo, tag))
+	return errors.Join(t.deleteKeys(tagStackKey(repo, tag)), t.trimStackPages(repo, tag, 0))
+}
+
+// existsOrIsDeleted reports whether a tag or manifest exists, or can be undeleted.
+func existsOrIsDeleted(r pebble.Reader, repo string, kind byte, name string) (bool, error) {
+	if exists, err := get(r, repoKey(repo, kind, name), nil); exists || err != nil {
+		return exists, err
+	}
+	return get(r, deletedKey(repo, kind, name), nil)
 }
 
 // ensureTagStacks builds the stacks from the history, once after an upgrade or the restore of an older backup. It must run
@@ -171,7 +199,7 @@ func (t *tx) ensureTagStacks() error {
 		return err
 	}
 	for name, stack := range stacks {
-		err := t.batch.Set(tagStackKey(name.repo, name.tag), stack.encode(), nil)
+		err := t.putTagStack(name.repo, name.tag, stack)
 		if err := errors.Join(err, t.pruneTagStack(name.repo, name.tag)); err != nil {
 			return err
 		}
@@ -197,8 +225,12 @@ func replayHistory(r pebble.Reader) (map[repoTag]tagStack, error) {
 			last = stackEntry{step: number, at: c.at}
 		}
 		last.digest = c.current
-		stacks[name] = stack.push(c.previous, last)
+		shed := max(0, len(stack)-maxStackTop) // a push reads all entries that it gets
+		stacks[name] = append(stack[:shed], stack[shed:].push(c.previous, last)...)
 		return true, nil
 	})
+	for _, stack := range stacks {
+		stack.markTakenBack()
+	}
 	return stacks, err
 }

@@ -15,7 +15,7 @@ func TestARestoredTagLearnsItsEarlierImages(t *testing.T) {
 	moveStable(old, "A", "B")
 	var saved []byte
 	must(t, VisitBackupTagStacks(bytes.NewReader(old.stream()), func(_, _ string, stack []byte) { saved = stack }))
-	for own, want := range map[string]string{"": "", "B": "AB", "C": "ABC", "CB": "ABcB"} {
+	for own, want := range map[string]string{"": "", "B": "AB?B", "C": "AB?C", "CB": "AB?cB"} {
 		r := newReplica(t)
 		r.must(command(5, founderOfLevel(FeatureLevel)))
 		for _, name := range own {

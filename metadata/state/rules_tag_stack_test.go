@@ -21,10 +21,11 @@ func readStableMoves(t *testing.T, r *replica) (moves []TagMove) {
 	return moves
 }
 
-// expectStack compares the images of a:stable, which have one letter each. One that was taken back is in lower case.
+// expectStack compares the images of a:stable, which have one letter each. One that was taken back is in lower case,
+// and a gap is a question mark.
 func expectStack(t *testing.T, r *replica, want string) {
 	t.Helper()
-	names := map[string]string{sha("A"): "A", sha("B"): "B", sha("C"): "C"}
+	names := map[string]string{sha("A"): "A", sha("B"): "B", sha("C"): "C", "": "?"}
 	got := ""
 	for _, move := range readStableMoves(t, r) {
 		name := names[move.Digest.String()]
@@ -88,7 +89,7 @@ func TestAStackOutlastsUpgradesRestoresAndTheHistory(t *testing.T) {
 	}
 }
 
-func TestAStackIsBoundedAndGoesWithItsTag(t *testing.T) {
+func TestAStackGoesWithItsTag(t *testing.T) {
 	t.Parallel()
 	r := newReplica(t)
 	r.must(command(0, founderOfLevel(LevelRecall)))
@@ -102,11 +103,11 @@ func TestAStackIsBoundedAndGoesWithItsTag(t *testing.T) {
 	if left := keysOf(t, r, keyTagStack); left != "" {
 		t.Errorf("a forgotten tag has left %s", left)
 	}
-	for i := range maxStackDepth + 5 {
+	for i := range maxStackTop + 5 {
 		moveStable(r, fmt.Sprint(i))
 	}
 	moveStable(r, "A")
-	if depth := len(readStableMoves(t, r)); depth != maxStackDepth {
+	if depth := len(readStableMoves(t, r)); depth != maxStackTop+6 {
 		t.Errorf("the stack has %d images", depth)
 	}
 	r.must(command(3, &wire.Unmanifest{Repo: "a", Digest: sha("A"), Final: true}))

@@ -121,7 +121,7 @@ type Config struct {
 	ChooseImage func(repo, tag string, atUpstream digest.Digest) digest.Digest
 	// FindNeeded reports for each blob whether its image must stay for more than its tags. It is optional.
 	FindNeeded func(blobs []digest.Digest) ([]bool, error)
-	// Protection says which tags a sync must not prune. It is optional.
+	// Protection says which tags a sync must not prune, and which earlier releases keep their links. It is optional.
 	Protection *deletion.Source
 	// IsRunning reports whether a machine runs a tag. Without Protection, a sync spares these and immutable tags. It is optional.
 	IsRunning func(repo, tag string) bool

@@ -127,7 +127,7 @@ func (g *repoGraph) manifestsCoveredBy(isPinned pinCheck) (digestSet, error) {
 	return g.withDependents(roots), nil
 }
 
-// unrequiredBlobs returns the candidates that belong to no pinned image and that no sync selects. Selected
+// unrequiredBlobs returns the candidates that belong to no pinned image or release kept for sites, and that no sync selects. Selected
 // blobs are checked explicitly because the sync may not have made their links permanent yet. In a repository
 // with a sync, unclassified links count as required too, because they may belong to an older image of that
 // sync.
@@ -137,6 +137,13 @@ func (g *repoGraph) unrequiredBlobs(ctx context.Context, candidates digestSet, i
 		return nil, err
 	}
 	unrequired := setDifference(candidates, g.blobsOf(pinned))
+	if len(unrequired) > 0 && g.m.Protection != nil {
+		releases, err := g.m.Protection.ListSiteReleases(g.repo)
+		if err != nil {
+			return nil, err
+		}
+		unrequired = setDifference(unrequired, g.blobsOf(g.withDependents(releases)))
+	}
 	if len(g.syncs) > 0 {
 		unrequired = setDifference(unrequired, g.blobsOfKind(metadata.LinkUnclassified))
 	}

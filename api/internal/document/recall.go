@@ -9,12 +9,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-const (
-	defaultKeepReleases = 1
-	// maxKeepReleases is the number of earlier images that a tag's stack holds.
-	maxKeepReleases = 100
-	recallRowID     = "current"
-)
+const recallRowID = "current"
 
 // recallSettings has a key of its own, because an older node that rewrites Housekeeping would drop the field.
 type recallSettings struct {
@@ -25,27 +20,24 @@ func recallTable() settings.Table[recallSettings] {
 	return settings.Table[recallSettings]{Prefix: "recall/", Noun: "settings of recalls", Max: 1}
 }
 
-// LoadKeepReleases returns the setting keepReleases, or its default.
+// LoadKeepReleases returns the setting keepReleases, or 0 if it was never set.
 func LoadKeepReleases(from settings.Reader) (int, error) {
 	rows, err := recallTable().Rows(from)
 	if len(rows) == 0 {
-		return defaultKeepReleases, err
+		return 0, err
 	}
-	return min(rows[0].Value.KeepReleases, maxKeepReleases), err
+	return min(rows[0].Value.KeepReleases, admin.MaxKeepReleases), err
 }
 
-// addKeepReleases returns m with the setting keepReleases, unless that has its default.
-func addKeepReleases(m admin.MeshSettings, from settings.Reader) (admin.MeshSettings, error) {
-	keep, err := LoadKeepReleases(from)
-	if keep != defaultKeepReleases {
-		m.KeepReleases = keep
-	}
+// addKeepReleases returns m with the setting keepReleases.
+func addKeepReleases(m admin.MeshSettings, from settings.Reader) (_ admin.MeshSettings, err error) {
+	m.KeepReleases, err = LoadKeepReleases(from)
 	return m, err
 }
 
 func checkKeepReleases(given admin.MeshSettings, src *settings.Source) error {
-	if src.Has("settings.keepReleases") && (given.KeepReleases < 1 || given.KeepReleases > maxKeepReleases) {
-		return src.Reject(settings.Problem{Path: "settings.keepReleases", Text: fmt.Sprint("must be from 1 to ", maxKeepReleases)})
+	if src.Has("settings.keepReleases") && (given.KeepReleases < 1 || given.KeepReleases > admin.MaxKeepReleases) {
+		return src.Reject(settings.Problem{Path: "settings.keepReleases", Text: fmt.Sprint("must be from 1 to ", admin.MaxKeepReleases)})
 	}
 	return nil
 }
@@ -63,6 +55,8 @@ func (s meshSection) stageKeepReleases(p *settings.Plan, given admin.MeshSetting
 	case MeshLevel(s.catalog) < metadata.LevelRecall: // an older leader would delete the releases
 		refusal := oci.ErrUnsupported.Because("keepReleases needs all members to run %s", oci.DescribeLevel(metadata.LevelRecall))
 		return src.Locate("settings", refusal)
+	case stored == 0 && given.KeepReleases < admin.MaxKeepReleases:
+		p.Warnf("keepReleases is %d, so retention may delete older releases of pinned tags", given.KeepReleases)
 	}
 	return recallTable().Put(p, recallRowID, recallSettings{given.KeepReleases})
 }

@@ -168,7 +168,7 @@ func describeMeshSection(checks EntryChecks) sectionSchema {
 		"settings.survive":         {Text: "The loss that a confirmed push must survive.", Values: []string{admin.SurviveNode, admin.SurviveZone}},
 		"settings.mainZone":        {Text: `The zone that holds the leader; "" for none.`},
 		"settings.keepDeleted":     {Text: "How long the deletion of an image can be undone: from 1d, the default, to 365d."},
-		"settings.keepReleases":    {Text: "How many earlier good releases of a pinned tag stay for recalls: from 1, the default, to 100."},
+		"settings.keepReleases":    {Text: "How many earlier good releases of a pinned tag stay for recalls: from 1 to 100."},
 		"settings.ignorePullsBy":   {Text: "Accounts, such as a scanner's, whose pulls do not keep images from expiring."},
 		"settings.machineAccounts": {Text: "Accounts that may report which images machines run, so that the mesh keeps them. The default is the account machines."},
 		"settings.keepUntagged":    {Text: "How long an image without a tag is kept: forever, or a duration such as 30d."},

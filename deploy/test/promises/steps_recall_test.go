@@ -8,6 +8,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
@@ -35,6 +36,11 @@ func (w *world) blockImage(ctx context.Context, s step) error {
 	for _, b := range change.Tags {
 		if s.how == "rollback" && b.CanRollBack() {
 			move := admin.Rollback{Repository: b.Repository, Tag: b.Tag, From: b.Digest, To: b.LastComplete, Plan: b.Plan}
+			err = cmp.Or(err, w.operator().RollBack(ctx, move))
+		}
+	}
+	for _, move := range slices.CompactFunc(change.Together, func(a, b admin.Rollback) bool { return a.Plan == b.Plan }) {
+		if s.how == "rollback" && move.Cause != "" {
 			err = cmp.Or(err, w.operator().RollBack(ctx, move))
 		}
 	}

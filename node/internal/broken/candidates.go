@@ -17,6 +17,9 @@ import (
 // candidatesPerRound is how many images of each tag are checked with the same requests to the members.
 const candidatesPerRound = 5
 
+// maxMovesInRounds limits how far back inspectInRounds looks. Older images are inspected when the planner asks for them.
+const maxMovesInRounds = 100
+
 // candidates checks the images to which tags may return, each once. It serves one request.
 type candidates struct {
 	service   *Service
@@ -71,12 +74,13 @@ func (c *candidates) inspectInRounds(ctx context.Context, tags []recall.Tag) err
 		var round []*image
 		for _, tag := range tags {
 			limit := len(round) + candidatesPerRound
-			for _, move := range slices.Backward(c.planner.ListMoves(tag)) {
+			moves := c.planner.ListMoves(tag)
+			for _, move := range slices.Backward(moves[max(0, len(moves)-maxMovesInRounds):]) {
 				known := c.images[imageID{tag.Repo, move.Digest}]
 				if len(round) == limit || (known != nil && (known.isComplete() || c.service.IsMirrored(tag.Repo))) {
 					break
 				}
-				if known == nil {
+				if known == nil && move.Digest != "" {
 					round = append(round, &image{repo: tag.Repo, digest: move.Digest})
 				}
 			}
@@ -120,6 +124,9 @@ func (c *candidates) newChecks(ctx context.Context, subject recall.Tag, isRecall
 			if restriction := c.service.rollbackRestriction(tag.Repo, tag.Name, isRecall); restriction != "" && tag != subject {
 				return "the tag is " + restriction, nil
 			}
+			if !isRecall && c.wasDeletedSince(tag, d) { // the name may be in use for something else
+				return "the tag has been deleted since", nil
+			}
 			target := metadata.TagTarget{Repo: tag.Repo, Tag: tag.Name, Digest: d}
 			obstacle, isKnown := c.obstacles[target]
 			if !isKnown {
@@ -128,7 +135,38 @@ func (c *candidates) newChecks(ctx context.Context, subject recall.Tag, isRecall
 			}
 			return obstacle, err
 		},
+		FindDrawback: func(tag recall.Tag, d digest.Digest) string { return c.findLostPlatforms(ctx, tag, d) },
 	}
+}
+
+// wasDeletedSince reports whether a tag was deleted and created again after it last named d.
+func (c *candidates) wasDeletedSince(tag recall.Tag, d digest.Digest) bool {
+	for _, move := range slices.Backward(c.planner.ListMoves(tag)) {
+		if move.Digest == d || move.IsCreation {
+			return move.Digest != d
+		}
+	}
+	return false
+}
+
+// findLostPlatforms names sites for which the tag's current image has a platform, and d has none.
+func (c *candidates) findLostPlatforms(ctx context.Context, tag recall.Tag, d digest.Digest) string {
+	load := c.service.newLoader(tag.Repo)
+	for _, pin := range c.pins {
+		if len(pin.Platforms) == 0 || !pin.SelectsRepository(oci.Components(tag.Repo)) || !pin.MatchesTag(tag) {
+			continue
+		}
+		lacksPlatforms := func(d digest.Digest) bool {
+			for root := range oci.Walk(ctx, d, load, oci.WalkFilter{Platforms: pin.Platforms}) {
+				return root.State == oci.VisitOtherPlatform
+			}
+			return false
+		}
+		if lacksPlatforms(d) && !lacksPlatforms(c.planner.GetCurrent(tag)) {
+			return "it has no platform of the sites " + pin.Sites
+		}
+	}
+	return ""
 }
 
 // findObstacle applies the checks of setting a tag, and returns why one refuses target, or "".
@@ -150,6 +188,8 @@ func (c *candidates) findObstacle(ctx context.Context, target metadata.TagTarget
 		return "", err
 	case i == nil:
 		return "it was deleted", nil
+	case i.isBlocked() && i.blocked != i.digest:
+		return "it is blocked through a platform, which --only-index would spare", nil
 	case i.isBlocked():
 		return "it is blocked", nil
 	case c.isBlockedAtSites(i):

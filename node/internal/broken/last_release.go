@@ -99,7 +99,7 @@ func (c *candidates) listPinnedThatNamed(ctx context.Context, repos []string, ma
 			}
 			isMatch := func(move metadata.TagMove) bool {
 				i := &image{repo: repo, digest: move.Digest}
-				return c.service.loadImageParts(ctx, i) == nil && i.hasAnyManifest(manifests)
+				return move.Digest != "" && c.service.loadImageParts(ctx, i) == nil && i.hasAnyManifest(manifests)
 			}
 			if moves := c.planner.ListMoves(tag); !isMatch(moves[len(moves)-1]) && slices.ContainsFunc(moves, isMatch) {
 				tags = append(tags, tag)

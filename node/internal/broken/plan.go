@@ -29,7 +29,7 @@ func (s *Service) FindRollbacks(ctx context.Context, change *admin.BlockChange) 
 		}
 	}
 	stricter.warnOfLastReleases(ctx, change)
-	return nil
+	return stricter.addRollbacksAroundNewTags(ctx, change)
 }
 
 // planRollbacks fills in the plan of each row that has a tag, and returns the moves of the other tags in these plans.
@@ -114,6 +114,9 @@ func (c *candidates) describePlan(tag recall.Tag, plan recall.Plan) string {
 		if _, isExpired := c.undeletions[imageID{move.Repo, move.To}]; isExpired {
 			parts = append(parts, fmt.Sprintf("the rollback undeletes %s@%s, which had expired", move.Repo, admin.ShortDigest(move.To)))
 		}
+	}
+	if plan.IsInterim {
+		parts = append(parts, "the pin offered these images together only between two pushes, so check that they match")
 	}
 	if plan.Alone != "" {
 		parts = append(parts, fmt.Sprintf("no earlier release of its --together pin is whole; to mix releases, set the tag to %s@%s",

@@ -92,13 +92,17 @@ func (l *releaseLab) release(names []string) {
 	l.must(l.catalog.SetTags(l.t.Context(), batch))
 }
 
-// previewAndBlock makes the plan of a dry run, and then blocks the image.
 func (l *releaseLab) previewAndBlock(name string) admin.BrokenImage {
+	return l.planAndBlock(name).Tags[0]
+}
+
+// planAndBlock makes the plan of a dry run, and then blocks the image.
+func (l *releaseLab) planAndBlock(name string) admin.BlockChange {
 	change := admin.BlockChange{Tags: []admin.BrokenImage{{Repository: name[:1], Tag: "stable", Digest: l.digests[name]}}}
 	change.Block.Digest = l.digests[name]
 	l.must(l.FindRollbacks(l.t.Context(), &change))
 	l.isBlocked[l.digests[name]] = true
-	return change.Tags[0]
+	return change
 }
 
 func (l *releaseLab) carryOut(b admin.BrokenImage) error {
@@ -106,9 +110,12 @@ func (l *releaseLab) carryOut(b admin.BrokenImage) error {
 }
 
 func (l *releaseLab) recall(name string) (remark string) {
-	planned := l.previewAndBlock(name)
+	change := l.planAndBlock(name)
+	planned := change.Tags[0]
 	if planned.CanRollBack() {
 		l.must(l.carryOut(planned))
+	} else if len(change.Together) > 0 {
+		l.must(l.RollBack(l.t.Context(), change.Together[0]))
 	}
 	return planned.Remark
 }
@@ -153,6 +160,16 @@ func TestRecallReturnsToTheLastGoodRelease(t *testing.T) {
 		{name: "no whole release", script: "a1+b1 a2+b2 rm:b1", bad: "a2", want: "a2 b2", remark: "to mix releases"},
 		{name: "other tag immutable", script: "a1+b1 a2+b2 immutable:b", bad: "a2", want: "a2 b2", remark: "immutable"},
 		{name: "newer tag", script: "a1+b1 a2+b2+c1 c2", bad: "a2", want: "a1 b1 c2"},
+		{name: "tag deleted and pushed again", script: "x1 x2 untag:x x3", bad: "x3", want: "x1", remark: "taken back"},
+		{name: "current image deleted", script: "a1+b1 a2+b2 rm:b2 a3+b3", bad: "a3", want: "a1 b1", remark: "taken back"},
+		{name: "two quick releases", script: "a1+b1 b2 a2 block:b1", bad: "a2", want: "a1 b2", remark: "between two pushes"},
+		{name: "half of the first release", script: "a1 b1 a2+b2 block:b1", bad: "a2", want: "a2 b2", remark: "to mix releases"},
+		{name: "new tag", script: "a1+b1 a2+b2+c1", bad: "c1", want: "a1 b1", needsStacks: true},
+		{name: "new tag among pushes", script: "a1 b1 a2 c1 b2", bad: "c1", want: "a1 b1", needsStacks: true},
+		{name: "new tag of an earlier release", script: "a1+b1 a2+c1 a3+b3", bad: "c1", want: "a1 b1", needsStacks: true},
+		{name: "new tag, second recall", script: "a1+b1 a2+c1 a3+c2 recall:c2", bad: "c1", want: "a1", remark: "taken back", needsStacks: true},
+		{name: "new tag, repeated", script: "a0+b0 a1+b1 a2+c1 recall:c1 a3+b3", bad: "c1", want: "a3 b3", needsStacks: true},
+		{name: "tag that completed the first release", script: "a1+b1 c1 a2+b2", bad: "c1", want: "a2 b2"},
 		{name: "two recalls", script: "a1+b1 a2+b2 a3+b3 recall:a3", bad: "b2", want: "a1 b1", remark: "taken back"},
 		{name: "bad fix", script: "a1+b1 a2+b2 recall:a2 a3+b2", bad: "a3", want: "a1 b1"},
 		{name: "shared tag returns", script: "a1+c1+d1 a2+c2+d2", bad: "a2", want: "a1 c1 d1"},

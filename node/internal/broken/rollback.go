@@ -54,6 +54,9 @@ func (s *Service) prepareRollback(ctx context.Context, r admin.Rollback) (t tran
 	if err := s.Catalog.Sync(ctx); err != nil {
 		return t, err
 	}
+	if r.Cause != "" {
+		return s.prepareRollbackAroundNewTag(ctx, r)
+	}
 	tag := recall.Tag{Repo: r.Repository, Name: r.Tag}
 	c, err := s.loadCandidates(ctx, tag)
 	if err != nil {
@@ -66,7 +69,6 @@ func (s *Service) prepareRollback(ctx context.Context, r admin.Rollback) (t tran
 	if err := s.checkMayLeave(r, from); err != nil {
 		return t, err
 	}
-	t.recalled = from.blocked
 	if stack := c.planner.ListMoves(tag); c.planner.IsGrouped(tag) && c.namesImage(tag, r.To) && stack[len(stack)-2].Digest == r.From {
 		return t, nil // a client that knows no plans sends a request for each tag
 	}
@@ -74,16 +76,25 @@ func (s *Service) prepareRollback(ctx context.Context, r admin.Rollback) (t tran
 	if err != nil {
 		return t, err
 	}
-	t.moves = toRollbacks(plan)
+	t = c.newTransaction(plan, from.blocked)
+	if r.Plan != "" && r.Plan != t.moves[0].Plan {
+		return t, newOutdatedPlanError(r.Tag)
+	}
+	return t, nil
+}
+
+func (c *candidates) newTransaction(plan recall.Plan, recalled digest.Digest) transaction {
+	t := transaction{moves: toRollbacks(plan), recalled: recalled}
 	for _, move := range plan.Moves {
 		if needed, isExpired := c.undeletions[imageID{move.Repo, move.To}]; isExpired {
 			t.undeletions = append(t.undeletions, needed)
 		}
 	}
-	if r.Plan != "" && r.Plan != t.moves[0].Plan {
-		return t, oci.ErrConflict.Because("the tags that return with tag %s have changed meanwhile, so none was moved; try again", r.Tag)
-	}
-	return t, nil
+	return t
+}
+
+func newOutdatedPlanError(tag string) error {
+	return oci.ErrConflict.Because("the tags that return with tag %s have changed meanwhile, so none was moved; try again", tag)
 }
 
 // planRequest returns the plan that moves a tag as r says. A client may choose a complete image that is part of no earlier

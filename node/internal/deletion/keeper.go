@@ -26,6 +26,9 @@ type Pin struct {
 	SelectTags    func(view *metadata.TagView, repo string) (func(tag string) bool, error)
 	NamesTags     bool // otherwise it is a pin of whole repositories
 	HoldsUntagged bool
+	IsForSites    bool
+	// ListEarlierTags returns the further tags of repo that the pin would select within n recalls, with their images. It may be nil.
+	ListEarlierTags func(view *metadata.TagView, repo string, n int) (map[string]digest.Digest, error)
 	// HoldsDigest reports whether the pin names an image by its digest. It may be nil.
 	HoldsDigest func(repo string, d digest.Digest) bool
 	// ignoresMoves reports whether the pin names the tag only together with a digest. It may be nil.
@@ -82,6 +85,8 @@ type Criteria struct {
 	IgnoresRepositoryPins bool
 }
 
+func (c Criteria) countsPin(pin Pin) bool { return pin.NamesTags || !c.IgnoresRepositoryPins }
+
 // LastUse returns the time from which an image that was set or untagged at since counts as unused, by its pulls
 // alone: the end of the day of its last pull, or the time before which its pulls are not known.
 func LastUse(use metadata.Use, since time.Time, day time.Duration) (last time.Time) {
@@ -101,30 +106,44 @@ type Keeper struct {
 	view       *metadata.TagView
 	repo       string
 	pins       []repositoryPin
-	// previousImages has the tags that would return to each image. It is nil until it is needed.
-	previousImages map[digest.Digest][]string
+	// previousImages caches loadPreviousImages, by depth.
+	previousImages map[int]map[digest.Digest][]string
 }
 
 type repositoryPin struct {
 	Pin
-	selectsTag func(tag string) bool
+	selectsTag   func(tag string) bool
+	keptReleases int
+	earlierTags  map[string]digest.Digest
 }
 
 // NewKeeper returns the Keeper of repo. Only its FindTagReason outlasts the view.
 func (p Protection) NewKeeper(view *metadata.TagView, repo string) (*Keeper, error) {
-	k := &Keeper{protection: p, view: view, repo: repo}
+	k := &Keeper{protection: p, view: view, repo: repo, previousImages: map[int]map[digest.Digest][]string{}}
 	name := oci.Components(repo)
 	for _, pin := range p.Pins {
 		if !pin.SelectsRepository(name) {
 			continue
 		}
-		selectsTag, err := pin.SelectTags(view, repo)
+		resolved, err := k.resolvePin(pin)
 		if err != nil {
 			return nil, err
 		}
-		k.pins = append(k.pins, repositoryPin{pin, selectsTag})
+		k.pins = append(k.pins, resolved)
 	}
 	return k, nil
+}
+
+func (k *Keeper) resolvePin(pin Pin) (resolved repositoryPin, err error) {
+	resolved.Pin = pin
+	if resolved.selectsTag, err = pin.SelectTags(k.view, k.repo); err != nil {
+		return resolved, err
+	}
+	resolved.keptReleases, err = k.countKeptReleases(pin)
+	if err == nil && pin.ListEarlierTags != nil && !k.protection.ignoresEarlierTags {
+		resolved.earlierTags, err = pin.ListEarlierTags(k.view, k.repo, resolved.keptReleases)
+	}
+	return resolved, err
 }
 
 // FindTagReason returns why a tag must stay whatever its age, or the zero Finding.
@@ -132,7 +151,8 @@ func (k *Keeper) FindTagReason(tag string, c Criteria) Finding {
 	if reason := k.protection.FindTagReason(k.repo, tag); reason != "" {
 		return Finding{Reason: reason}
 	}
-	return cmp.Or(k.findPin(c, func(pin repositoryPin) bool { return pin.selectsTag(tag) }), k.findRunning(tag))
+	pinned := k.findPin(c, func(pin repositoryPin) bool { return pin.selectsTag(tag) })
+	return cmp.Or(pinned, k.findRunning(tag), k.findEarlierVersion(tag))
 }
 
 func (k *Keeper) findRunning(reference string) Finding {
@@ -144,7 +164,7 @@ func (k *Keeper) findRunning(reference string) Finding {
 
 func (k *Keeper) findPin(c Criteria, selects func(repositoryPin) bool) Finding {
 	for _, pin := range k.pins {
-		if (pin.NamesTags || !c.IgnoresRepositoryPins) && selects(pin) {
+		if c.countsPin(pin.Pin) && selects(pin) {
 			return Finding{Reason: Pinned, Detail: "for " + pin.Holder}
 		}
 	}
@@ -239,6 +259,7 @@ func (k *Keeper) findOwnReasons(d digest.Digest, m metadata.Relations, ownTags [
 	for _, tag := range ownTags {
 		add(k.findPin(c, func(pin repositoryPin) bool { return pin.selectsTag(tag.Name) }))
 		add(k.findRunning(tag.Name))
+		add(k.findEarlierVersion(tag.Name))
 		names = append(names, tag.Name)
 		if tag.Set.After(since) {
 			since = tag.Set

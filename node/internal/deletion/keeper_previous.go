@@ -1,17 +1,25 @@
 package deletion
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
-// WithKeptReleases returns p with a reason to stay for n earlier good releases of each pinned tag. The first always has one.
-// Each further one is a line of the Basis, so that only a lower n lifts a protection.
+// WithKeptReleases returns p with a reason to stay for n earlier good releases of each pinned tag, or with 0, for the default
+// number. p must have its SitePins. Each release after the first is a line of the Basis, so that only a lower n lifts a protection.
 func (p Protection) WithKeptReleases(n int) Protection {
 	p.keepReleases = n
+	if len(p.SitePins) > 0 {
+		n = cmp.Or(n, admin.MaxKeepReleases)
+	}
 	for rank := 2; rank <= n; rank++ {
 		p.Basis = append(p.Basis, fmt.Sprint("earlier release ", rank))
 	}
@@ -21,50 +29,107 @@ func (p Protection) WithKeptReleases(n int) Protection {
 // IsFollowedByPin reports whether a pin holds whichever image a tag names.
 func (s *Source) IsFollowedByPin(repo, tag string) (isFollowed bool, err error) {
 	err = s.askKeeper(repo, "", func(k *Keeper) error {
-		isFollowed = k.isFollowedByPin(tag, Criteria{})
+		isFollowed = k.findPin(Criteria{}, func(pin repositoryPin) bool { return pin.followsTag(repo, tag) }).Reason != ""
 		return nil
 	})
 	return isFollowed, err
 }
 
-func (k *Keeper) isFollowedByPin(tag string, c Criteria) bool {
-	followsTag := func(pin repositoryPin) bool {
-		return pin.selectsTag(tag) && (pin.ignoresMoves == nil || !pin.ignoresMoves(k.repo, tag))
+// ListSiteReleases returns the images of repo that stay so that a recall can send them to sites again.
+func (s *Source) ListSiteReleases(repo string) (images []digest.Digest, _ error) {
+	err := s.askKeeper(repo, "", func(k *Keeper) error {
+		for _, pin := range k.pins {
+			if !pin.IsForSites {
+				continue
+			}
+			previous, err := k.loadPreviousImages(pin.keptReleases)
+			if err != nil {
+				return err
+			}
+			for d, tags := range previous {
+				if slices.ContainsFunc(tags, func(tag string) bool { return pin.followsTag(repo, tag) }) {
+					images = append(images, d)
+				}
+			}
+			images = slices.AppendSeq(images, maps.Values(pin.earlierTags))
+		}
+		return nil
+	})
+	return images, err
+}
+
+func (pin repositoryPin) followsTag(repo, tag string) bool {
+	return pin.selectsTag(tag) && (pin.ignoresMoves == nil || !pin.ignoresMoves(repo, tag))
+}
+
+// countKeptReleases returns how many earlier releases of a pin stay. By default, a pin for sites keeps all that it can. A mesh
+// from an earlier version keeps one, because its disks and quotas were sized for what its rules deleted then.
+func (k *Keeper) countKeptReleases(pin Pin) (int, error) {
+	if k.protection.keepReleases > 0 || !pin.IsForSites {
+		return max(k.protection.keepReleases, 1), nil
 	}
-	return k.findPin(c, followsTag).Reason != ""
+	if isOlder, err := k.view.PredatesRecalls(); isOlder || err != nil {
+		return 1, err
+	}
+	return admin.MaxKeepReleases, nil
+}
+
+// findEarlierVersion returns a reason if a pin would select the tag once newer ones are blocked.
+func (k *Keeper) findEarlierVersion(tag string) Finding {
+	for _, pin := range k.pins {
+		if pin.earlierTags[tag] != "" {
+			return Finding{Reason: EarlierVersion, Detail: pin.Holder}
+		}
+	}
+	return Finding{}
 }
 
 // findPrevious returns a reason if the image d belongs to a kept release of a pinned tag.
 func (k *Keeper) findPrevious(d digest.Digest, c Criteria) (Finding, error) {
-	if len(k.pins) == 0 || k.protection.ignoresPrevious {
-		return Finding{}, nil
-	}
-	if err := k.loadPreviousImages(); err != nil {
-		return Finding{}, err
-	}
-	for _, tag := range k.previousImages[d] {
-		if k.isFollowedByPin(tag, c) {
-			return Finding{Reason: Previous, Detail: tag}, nil
+	for _, pin := range k.pins {
+		if k.protection.ignoresPrevious || !c.countsPin(pin.Pin) {
+			continue
+		}
+		previous, err := k.loadPreviousImages(pin.keptReleases)
+		if err != nil {
+			return Finding{}, err
+		}
+		for _, tag := range previous[d] {
+			if pin.followsTag(k.repo, tag) {
+				return Finding{Reason: Previous, Detail: tag}, nil
+			}
 		}
 	}
 	return Finding{}, nil
 }
 
-func (k *Keeper) loadPreviousImages() error {
-	if k.previousImages != nil {
-		return nil
+// loadPreviousImages returns the images of the last depth earlier releases, each with the tags that would return to it.
+func (k *Keeper) loadPreviousImages(depth int) (map[digest.Digest][]string, error) {
+	if previous, isLoaded := k.previousImages[depth]; isLoaded {
+		return previous, nil
 	}
 	blocked, err := k.protection.Blocks.FindImages(k.view)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	planner, err := recall.Load(k.view, k.protection.SitePins, k.repo)
+	planner, err := recall.Load(withDeletedTags{k.view}, k.protection.SitePins, k.repo)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	k.previousImages, err = planner.ListPreviousImages(k.repo, k.protection.keepReleases, func(repo string, d digest.Digest) (bool, error) {
+	previous, err := planner.ListPreviousImages(k.repo, depth, func(repo string, d digest.Digest) (bool, error) {
 		isStored, err := k.view.HasManifest(repo, d)
 		return isStored && !blocked.Has(repo, d), err
 	})
-	return err
+	if err == nil {
+		k.previousImages[depth] = previous
+	}
+	return previous, err
+}
+
+// withDeletedTags shows the tags that can be undeleted as if they existed, so that their earlier releases outlast the deletion.
+type withDeletedTags struct{ *metadata.TagView }
+
+// MovedTags implements recall.View.
+func (v withDeletedTags) MovedTags(repo string) (map[string][]metadata.TagMove, error) {
+	return v.MovedOrDeletedTags(repo)
 }

@@ -21,15 +21,16 @@ type Reason string
 
 // The reasons, strongest first.
 const (
-	Immutable Reason = "immutable"
-	Listed    Reason = "on the site list"
-	Synced    Reason = "copied from its upstream by a sync"
-	Pinned    Reason = "pinned"
-	Running   Reason = "in use"
-	AtSite    Reason = "served at a site"
-	Previous  Reason = "previous image of the pinned tag"
-	Tagged    Reason = "tagged"
-	Pulled    Reason = "pulled"
+	Immutable      Reason = "immutable"
+	Listed         Reason = "on the site list"
+	Synced         Reason = "copied from its upstream by a sync"
+	Pinned         Reason = "pinned"
+	Running        Reason = "in use"
+	AtSite         Reason = "served at a site"
+	Previous       Reason = "previous image of the pinned tag"
+	EarlierVersion Reason = "earlier version for a recall at"
+	Tagged         Reason = "tagged"
+	Pulled         Reason = "pulled"
 	// MaybePulled is the reason of an image whose recent pulls are not known.
 	MaybePulled Reason = "pulls are recorded only since"
 	// AttachedElsewhere is the reason of a referrer whose subject is in another repository.
@@ -58,9 +59,10 @@ type Protection struct {
 	// Pins, IsRunning and IsAtSite count only for a Keeper: they stop the mesh's own housekeeping, and not a person.
 	Pins []Pin
 	// SitePins tell which tags a recall returns together, and so which earlier images it needs.
-	SitePins        []recall.SitePin
-	keepReleases    int  // see WithKeptReleases
-	ignoresPrevious bool // the reason Previous does not count
+	SitePins           []recall.SitePin
+	keepReleases       int  // see WithKeptReleases
+	ignoresPrevious    bool // the reason Previous does not count
+	ignoresEarlierTags bool // the reason EarlierVersion does not count
 	// IsRunning reports whether a machine has lately run the image with this tag or digest.
 	IsRunning func(repo, reference string) bool
 	// IsAtSite reports whether a site may still serve an image that lost its tags at the given time.

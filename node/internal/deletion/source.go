@@ -85,6 +85,7 @@ func (s *Source) askKeeper(repo string, own Reason, ask func(*Keeper) error) err
 	if err != nil {
 		return err
 	}
+	p.ignoresEarlierTags = own != "" // their origin has withdrawn them
 	switch own {
 	case Synced:
 		p.IsSynced = nil

@@ -3,6 +3,7 @@ package fleet
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
@@ -81,9 +83,11 @@ func ProtectPinned(protection deletion.Protection, from settings.Reader) (deleti
 	for _, p := range pins {
 		protection.SitePins = append(protection.SitePins, recall.SitePin{
 			Sites: p.Selector().String(), IsTogether: p.Together, SelectsRepository: p.selectsRepository, MatchesTag: p.matchesTag,
+			Platforms: sitelist.Image{Platforms: p.Platforms}.ParsePlatforms(),
 		})
 		if p.named != nil {
 			protection = protection.WithPinnedImages("site pin "+p.id, "sites "+p.Selector().String(), p.ListImages())
+			protection.Pins[len(protection.Pins)-1].IsForSites = true
 			continue
 		}
 		protection.Basis = append(protection.Basis, fmt.Sprint("site pin ", p.id, " ", p.Newest))
@@ -92,7 +96,11 @@ func ProtectPinned(protection deletion.Protection, from settings.Reader) (deleti
 			SelectTags: func(view *metadata.TagView, repo string) (func(tag string) bool, error) {
 				return p.selectTagsOf(view, repo, protection.Blocks)
 			},
-			NamesTags: (p.Tag != "" && p.Tag != "*") || p.Newest > 0,
+			ListEarlierTags: func(view *metadata.TagView, repo string, n int) (map[string]digest.Digest, error) {
+				return p.listEarlierTags(view, repo, protection.Blocks, n)
+			},
+			IsForSites: true,
+			NamesTags:  (p.Tag != "" && p.Tag != "*") || p.Newest > 0,
 		})
 	}
 	return protection, err
@@ -115,10 +123,38 @@ func (p *pinResult) selectTagsOf(view *metadata.TagView, repo string, blocks blo
 	if err != nil {
 		return nil, err
 	}
-	tags, err := (&repoReader{view: view, repo: repo, blocked: blocked}).listTagsToCopy(p)
-	isSelected := map[string]bool{}
-	for _, tag := range tags {
-		isSelected[tag.Name] = true
+	selected, err := (&repoReader{view: view, repo: repo, blocked: blocked}).readNewestTags(*p, p.Newest)
+	return func(tag string) bool { return selected[tag] != "" }, err
+}
+
+// listEarlierTags implements deletion.Pin.ListEarlierTags. The older tags that p selects count among the n.
+func (p *pinResult) listEarlierTags(view *metadata.TagView, repo string, blocks block.Set, n int) (map[string]digest.Digest, error) {
+	if p.Newest == 0 || p.Newest > n {
+		return nil, nil
 	}
-	return func(tag string) bool { return isSelected[tag] }, err
+	blocked, err := blocks.FindImages(view)
+	if err != nil {
+		return nil, err
+	}
+	reader := &repoReader{view: view, repo: repo, blocked: blocked}
+	selected, err := reader.readNewestTags(*p, p.Newest)
+	if err != nil {
+		return nil, err
+	}
+	earlier, err := reader.readNewestTags(*p, 1+n)
+	maps.DeleteFunc(earlier, func(tag string, d digest.Digest) bool {
+		return selected[tag] != "" || reader.isBlocked(p, metadata.TagDetails{Name: tag, Digest: d})
+	})
+	return earlier, err
+}
+
+// readNewestTags returns the tags that p would select with --newest n, and their images.
+func (r *repoReader) readNewestTags(p pinResult, n int) (map[string]digest.Digest, error) {
+	p.Newest = n
+	tags, err := r.listTagsToCopy(&p)
+	images := map[string]digest.Digest{}
+	for _, tag := range tags {
+		images[tag.Name] = tag.Digest
+	}
+	return images, err
 }

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -21,7 +23,8 @@ func compareTags(a, b Tag) int {
 
 // SitePin is a pin for sites, as far as a rollback depends on it.
 type SitePin struct {
-	Sites             string // the selector, such as shop-*
+	Sites             string        // the selector, such as shop-*
+	Platforms         []v1.Platform // empty for all
 	IsTogether        bool
 	SelectsRepository func(name []string) bool
 	MatchesTag        func(Tag) bool // for a tag of a selected repository

@@ -43,7 +43,7 @@ func (k keptImages) add(tag Tag, d digest.Digest) {
 // keepNextRecalls keeps the images to which tags would return if any one current image were blocked.
 func (p *Planner) keepNextRecalls(kept keptImages, tags []Tag, isUsable imageFilter) error {
 	for _, tag := range tags {
-		plan, err := p.PlanRollback(tag, assumeBlocked(p.getCurrent(tag), isUsable))
+		plan, err := p.PlanRollback(tag, assumeBlocked(p.GetCurrent(tag), isUsable))
 		if err != nil {
 			return err
 		}
@@ -129,7 +129,7 @@ func (s *groupState) setMove(tag Tag, i int) error {
 		}
 		return nil
 	}
-	isEarlier := moves[i].Digest != s.planner.getCurrent(tag)
+	isEarlier := moves[i].Digest != s.planner.GetCurrent(tag)
 	if isEarlier {
 		s.uncounted[tag] = moves[i].Digest
 		s.unkept[tag] = moves[i].Digest

@@ -44,7 +44,8 @@ func TestAPauseWithinAReleaseIsTheLastResort(t *testing.T) {
 	t.Parallel()
 	for script, want := range map[string]string{
 		"a1 b1 9h b2 20m a2":          "[a1]",
-		"a1 b1 9h b2 1m a2":           "[]",
+		"a1 b1 9h b2 1m a2":           "[a1]",
+		"a1 b1 9h a2 1m b2":           "[]",
 		"a0 b0 9h a1 b1 9h b2 20m a2": "[a0 b0]",
 	} {
 		plan, err := loadScript(t, script).PlanRollback(Tag{"a", "stable"}, assumeBlocked("a2", acceptAllBut("b1")))

@@ -32,6 +32,23 @@ type Checks struct {
 	MustLeave func(tag Tag, current digest.Digest) (bool, error)
 	// FindObstacle returns why a tag cannot be set to an image, such as "it is blocked", or "" if it can.
 	FindObstacle func(tag Tag, d digest.Digest) (string, error)
+	// FindDrawback is FindObstacle for what rules out a release only while another one will do. It may be nil.
+	FindDrawback func(tag Tag, d digest.Digest) string
+
+	before uint64 // unless 0, only the releases before this step will do
+}
+
+// refuseDrawbacks returns checks for which each drawback is an obstacle.
+func (c Checks) refuseDrawbacks() Checks {
+	strict := c
+	strict.FindDrawback = nil
+	strict.FindObstacle = func(tag Tag, d digest.Digest) (string, error) {
+		if obstacle, err := c.FindObstacle(tag, d); obstacle != "" || err != nil {
+			return obstacle, err
+		}
+		return c.FindDrawback(tag, d), nil
+	}
+	return strict
 }
 
 // Move is the return of one tag.
@@ -47,16 +64,24 @@ type Plan struct {
 	Skipped []string // why the newest of the rejected releases will not do
 	// Alone is the image to which the tag could return without its group. It is set only if Moves is empty.
 	Alone digest.Digest
+	// IsInterim means that the pin offered these images only between two pushes that look like one release.
+	IsInterim bool
 }
 
 // ListMoves returns the moves of a tag, as metadata.TagView.TagMoves does.
 func (p *Planner) ListMoves(tag Tag) []metadata.TagMove { return p.moves[tag] }
 
-func (p *Planner) getCurrent(tag Tag) digest.Digest { return p.moves[tag][len(p.moves[tag])-1].Digest }
+// GetCurrent returns the image of a tag that has moves.
+func (p *Planner) GetCurrent(tag Tag) digest.Digest { return p.moves[tag][len(p.moves[tag])-1].Digest }
 
 // PlanRollback returns the plan that takes a tag from its current image to the newest earlier release that will do. If
 // that moves a tag of a further group, that group returns too.
 func (p *Planner) PlanRollback(tag Tag, checks Checks) (Plan, error) {
+	if checks.FindDrawback != nil {
+		if plan, err := p.PlanRollback(tag, checks.refuseDrawbacks()); err != nil || len(plan.Moves) > 0 {
+			return plan, err
+		}
+	}
 	alone, err := p.planAlone(tag, checks)
 	members := p.addGroupsOf(nil, tag)
 	if err != nil || len(alone.Moves) == 0 || len(members) == 1 {
@@ -97,7 +122,7 @@ func (p *Planner) planGroup(tag Tag, members []Tag, checks Checks) (Plan, error)
 		if member == tag {
 			continue
 		}
-		mustLeave, err := checks.MustLeave(member, p.getCurrent(member))
+		mustLeave, err := checks.MustLeave(member, p.GetCurrent(member))
 		if err != nil {
 			return Plan{}, err
 		}
@@ -114,14 +139,21 @@ func (p *Planner) planGroup(tag Tag, members []Tag, checks Checks) (Plan, error)
 		}
 	}
 	earlier := p.listEarlierReleases(members)
-	return p.findRelease(earlier.candidates, leaving, following, checks)
+	plan, err := p.findRelease(earlier.ends, leaving, following, checks)
+	if err != nil || len(plan.Moves) > 0 {
+		return plan, err
+	}
+	interim, err := p.findRelease(earlier.interim, leaving, following, checks)
+	plan.Moves = interim.Moves
+	plan.IsInterim = len(interim.Moves) > 0
+	return plan, err
 }
 
 // findRelease returns the plan for the last of releases that will do, and in which no tag of leaving had its current
 // image. The first of leaving must have existed then.
 func (p *Planner) findRelease(releases []uint64, leaving, following []Tag, checks Checks) (plan Plan, _ error) {
 	for _, step := range slices.Backward(releases) {
-		if p.findMoveAt(leaving[0], step) < 0 {
+		if p.findMoveAt(leaving[0], step) < 0 || (checks.before > 0 && step >= checks.before) {
 			continue
 		}
 		if slices.ContainsFunc(leaving, func(tag Tag) bool { return p.isUnchangedSince(tag, step) }) {
@@ -147,7 +179,7 @@ func (p *Planner) findMoveAt(tag Tag, step uint64) int {
 
 func (p *Planner) isUnchangedSince(tag Tag, step uint64) bool {
 	i := p.findMoveAt(tag, step)
-	return i >= 0 && p.moves[tag][i].Digest == p.getCurrent(tag)
+	return i >= 0 && p.moves[tag][i].Digest == p.GetCurrent(tag)
 }
 
 // listMovesTo returns the moves that give members the images that they had at step, or why that cannot be done. A tag
@@ -161,6 +193,9 @@ func (p *Planner) listMovesTo(step uint64, members []Tag, checks Checks) (moves 
 			return nil, fmt.Sprintf("the releases before the last %d moves of %s, which are not recorded", len(stack)-1, tag), nil
 		case i < 0 || p.isUnchangedSince(tag, step):
 			continue
+		case stack[i].Digest == "":
+			since := stack[i].Time.UTC().Format(time.DateOnly)
+			return nil, fmt.Sprintf("releases since %s, for which the image of %s is not recorded", since, tag), nil
 		case stack[i].IsTakenBack:
 			obstacle = "the tag was taken back from it"
 		default:
@@ -169,7 +204,7 @@ func (p *Planner) listMovesTo(step uint64, members []Tag, checks Checks) (moves 
 		if obstacle != "" || err != nil {
 			return nil, fmt.Sprintf("%s@%s, because %s", tag, admin.ShortDigest(stack[i].Digest), obstacle), err
 		}
-		moves = append(moves, Move{Tag: tag, From: p.getCurrent(tag), To: stack[i].Digest, Replaced: stack[i+1].Time})
+		moves = append(moves, Move{Tag: tag, From: p.GetCurrent(tag), To: stack[i].Digest, Replaced: stack[i+1].Time})
 	}
 	if len(moves) > metadata.MaxTagsAtOnce {
 		return nil, fmt.Sprintf("the releases that differ in more than %d tags", metadata.MaxTagsAtOnce), nil

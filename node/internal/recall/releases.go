@@ -1,6 +1,7 @@
 package recall
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -15,20 +16,24 @@ const (
 
 // transaction is one log entry that moved tags of a group.
 type transaction struct {
-	step    uint64
-	time    time.Time
-	tags    []Tag
-	isBatch bool
+	step       uint64
+	time       time.Time
+	tags       []Tag
+	isBatch    bool
+	createsTag bool
 }
 
 // listTransactions returns the transactions that moved members, oldest first.
 func (p *Planner) listTransactions(members []Tag) (all []transaction) {
 	byStep := map[uint64]transaction{}
 	for _, tag := range members {
-		for _, move := range p.moves[tag] {
+		for i, move := range p.moves[tag] {
 			tags := append(byStep[move.Step].tags, tag)
 			spansRepositories := tags[0].Repo != tag.Repo // the history of older versions does not mark batches
-			byStep[move.Step] = transaction{step: move.Step, time: move.Time, tags: tags, isBatch: move.IsBatch || spansRepositories}
+			byStep[move.Step] = transaction{
+				step: move.Step, time: move.Time, tags: tags,
+				isBatch: move.IsBatch || spansRepositories, createsTag: (i == 0 && move.IsCreation) || byStep[move.Step].createsTag,
+			}
 		}
 	}
 	for _, step := range slices.Sorted(maps.Keys(byStep)) {
@@ -40,9 +45,9 @@ func (p *Planner) listTransactions(members []Tag) (all []transaction) {
 // releases are the states of a group before its current one, each named by its last step.
 type releases struct {
 	ends []uint64 // oldest first
-	// candidates has ends, and before them the states within a release that lasted for minReleasePause. Those may have been
-	// releases too, and sites have served them, so they are the last resort of a rollback.
-	candidates []uint64
+	// interim has the states between the ends, the likeliest release last. The pin has offered each to its sites, and the
+	// ends between pushes are a guess, so these are the last resort of a rollback.
+	interim []uint64
 }
 
 // listEarlierReleases returns the releases of members.
@@ -54,7 +59,7 @@ func (p *Planner) listEarlierReleases(members []Tag) releases {
 		return p.cachedReleases
 	}
 	all := p.listTransactions(members)
-	var ends, pauses []uint64
+	var ends []uint64
 	first := 0 // of the transactions of the open release
 	lastMoved := map[Tag]int{}
 	for i, next := range all {
@@ -77,15 +82,24 @@ func (p *Planner) listEarlierReleases(members []Tag) releases {
 		}
 		ends = append(ends, all[first-1].step)
 	}
-	for i := 1; i < len(all); i++ {
-		_, isEnd := slices.BinarySearch(ends, all[i-1].step)
-		if !isEnd && all[i].time.Sub(all[i-1].time) >= minReleasePause {
-			pauses = append(pauses, all[i-1].step)
+	p.cachedMembers = members
+	p.cachedReleases = releases{ends: ends, interim: listInterimStates(all, ends)}
+	return p.cachedReleases
+}
+
+// listInterimStates returns releases.interim. It omits a state that lacks a tag of its release, because that tag would keep
+// an image that was never offered with the others.
+func listInterimStates(all []transaction, ends []uint64) (steps []uint64) {
+	lasted := map[uint64]time.Duration{}
+	lacksTag := false
+	for i := len(all) - 2; i >= 0; i-- {
+		_, isEnd := slices.BinarySearch(ends, all[i].step)
+		lacksTag = !isEnd && (lacksTag || all[i+1].createsTag)
+		if !isEnd && !lacksTag {
+			lasted[all[i].step] = min(all[i+1].time.Sub(all[i].time), minReleasePause)
 		}
 	}
-	p.cachedMembers = members
-	p.cachedReleases = releases{ends: ends, candidates: slices.Concat(pauses, ends)}
-	return p.cachedReleases
+	return slices.SortedFunc(maps.Keys(lasted), func(a, b uint64) int { return cmp.Or(cmp.Compare(lasted[a], lasted[b]), cmp.Compare(a, b)) })
 }
 
 // findReleaseStart returns where the second release begins in a run whose first and last pushes move the same tag: after

@@ -65,7 +65,7 @@ type RepositoryRestore struct {
 	mesh       Mesh
 	source     Source
 	backup     state.BackupRepository
-	stacks     map[string]string      // the earlier images of tags; see admin.RestoredTagStack
+	stacks     map[string][]string    // the earlier images of tags, in parts; see admin.RestoredTagStack
 	isInMesh   map[string]bool        // the tags that the mesh had when the plan was made
 	isRestored map[digest.Digest]bool // outcome for each blob and manifest that Apply has tried
 }
@@ -104,12 +104,12 @@ func readTagStacks(ctx context.Context, source Source, plans []*RepositoryRestor
 	defer stream.Close()
 	byRepo := map[string]*RepositoryRestore{}
 	for _, plan := range plans {
-		plan.stacks = map[string]string{}
+		plan.stacks = map[string][]string{}
 		byRepo[plan.Repository] = plan
 	}
-	return state.VisitBackupTagStacks(stream, func(repo, tag string, stack []byte) {
+	return state.VisitBackupTagStacks(stream, func(repo, tag string, part []byte) {
 		if plan := byRepo[repo]; plan != nil && oci.AttachedTo(tag) == "" {
-			plan.stacks[tag] = base64.StdEncoding.EncodeToString(stack)
+			plan.stacks[tag] = append(plan.stacks[tag], base64.StdEncoding.EncodeToString(part))
 		}
 	})
 }

@@ -47,12 +47,13 @@ func (r *RepositoryRestore) Apply(ctx context.Context, onProgress func(done int)
 // restoreTagStacks tells the tags their earlier images, unless the node is too old to take them.
 func (r *RepositoryRestore) restoreTagStacks(ctx context.Context) error {
 	for _, tag := range r.Tags {
-		if r.stacks[tag.Tag] == "" {
-			continue
-		}
-		err := r.mesh.RestoreTagStack(ctx, r.Repository, admin.RestoredTagStack{Tag: tag.Tag, Stack: r.stacks[tag.Tag]})
-		if err != nil && client.StatusCode(err) != http.StatusMethodNotAllowed {
-			return fmt.Errorf("restore the earlier images of the tag %s: %w", tag.Tag, err)
+		for _, part := range r.stacks[tag.Tag] {
+			err := r.mesh.RestoreTagStack(ctx, r.Repository, admin.RestoredTagStack{Tag: tag.Tag, Stack: part})
+			if client.StatusCode(err) == http.StatusMethodNotAllowed {
+				return nil
+			} else if err != nil {
+				return fmt.Errorf("restore the earlier images of the tag %s: %w", tag.Tag, err)
+			}
 		}
 	}
 	return nil
