@@ -31,6 +31,8 @@ func (n *Node) blocksFeature() feature {
 		// Without this job, a member that goes down long after a withdrawal might never have been asked about it.
 		jobs: []job{{name: "confirm withdrawals", interval: n.cfg.timing().housekeepingInterval, run: func(ctx context.Context) {
 			n.confirmations.ListUnconfirmed(ctx, max(n.blocks.Revision(), n.auth.WithdrawalRevision()))
+		}}, {name: "relay blocks", interval: n.cfg.timing().housekeepingInterval, leaderOnly: true, run: func(ctx context.Context) {
+			n.blocks.RelayBlocks(ctx) // after a failed write, an upgrade, or the first site
 		}}},
 		peerRoutes: func(mux *http.ServeMux) {
 			mux.HandleFunc("GET "+blockRevisionPath, func(w http.ResponseWriter, _ *http.Request) {

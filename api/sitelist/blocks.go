@@ -44,20 +44,37 @@ func (b Block) Mark(centre string) string {
 // ID identifies the block in Directives.Lifted, whichever centre has added it.
 func (b Block) ID() string { return b.Mark("") }
 
-// blockedReferrers is Image.Referrers of a blocked entry. Sites of every version hash and store that field, so a
-// report on a list with the mark never vouches for the list without it.
-const blockedReferrers = "blocked"
+// Mark says what the centre has done about the blocked image of an entry. It is zero for an image that is not blocked.
+// A site need not hold a marked image, and keeps what the tag names there. Without the entry, it would remove a good
+// image, and switch the rest of the group.
+type Mark int
 
-// MarkBlocked returns the entry of a tag whose image the centre has blocked. A site need not hold that image, and keeps
-// what the tag names there. Without the entry, it would remove a good image, and switch the rest of the group.
-func (i Image) MarkBlocked() Image {
-	i.Referrers = blockedReferrers
+// The marks. If several pins select a tag, the highest counts.
+const (
+	MarkBlocked  Mark = iota + 1 // the list has nothing in its place
+	MarkReplaced                 // an earlier version has returned to the list, under other tags
+	MarkRetired                  // the rest of the group has returned to a release without this tag
+)
+
+// listMarkTexts returns Image.Referrers for each Mark. Sites of every version hash and store that field, so a
+// report on a list with a mark never vouches for the list without it.
+func listMarkTexts() []string { return []string{"", "blocked", "replaced", "retired"} }
+
+// WithMark returns the entry of a tag whose image the centre has blocked.
+func (i Image) WithMark(m Mark) Image {
+	i.Referrers = listMarkTexts()[m]
 	i.Selected = nil
 	return i
 }
 
-// IsBlocked reports whether the entry is a result of MarkBlocked.
-func (i Image) IsBlocked() bool { return i.Referrers == blockedReferrers }
+// GetMark returns the mark that WithMark has set, or zero.
+func (i Image) GetMark() Mark { return Mark(max(0, slices.Index(listMarkTexts(), i.Referrers))) }
+
+// MarkBlocked is WithMark for the lowest mark.
+func (i Image) MarkBlocked() Image { return i.WithMark(MarkBlocked) }
+
+// IsBlocked reports whether the entry has a mark.
+func (i Image) IsBlocked() bool { return i.GetMark() != 0 }
 
 // WithDirectives returns the report of a site that has stored list, and keeps the blocks lost beside it.
 func (r Report) WithDirectives(list List, lost ...Block) Report {

@@ -78,7 +78,7 @@ type Image struct {
 	Digest digest.Digest `json:"digest"`
 	// Referrers is a hash of everything that is attached to the image or to its children, as a
 	// referrer or by a tag, and of the optional parts that the centre lacks. It is empty if there is neither.
-	// See MarkBlocked for its one other value.
+	// See Mark for its other values.
 	Referrers string `json:"referrers,omitempty"`
 	// Platforms limits which children of an index the site holds. Empty means all.
 	Platforms []string `json:"platforms,omitempty"`

@@ -154,6 +154,7 @@ var actions = map[string]action{
 	"stop-holders":  {run: (*world).stopHolders},
 	"check-restore": {run: (*world).checkRestore},
 	"block-image":   {run: (*world).blockImage},
+	"restrict":      {run: (*world).restrictShop},
 	"recalled":      {run: (*world).expectRecalled},
 	"await-lost":    {run: (*world).awaitLostBlock},
 	"refuses":       {run: (*world).expectBlocked},

@@ -121,6 +121,7 @@
 //	steps_faults_test.go      cut links, restarts, passing days and lost files
 //	steps_metadata_test.go    damaged metadata
 //	steps_rollout_test.go     pauses and rollbacks at the shop
+//	steps_limits_test.go      a paused shop without budget
 //	steps_blocks_test.go      blocks, and promise 5
 //	steps_leftovers_test.go   what is left beside a blocked image or a blocked name
 //	steps_names_test.go       blocked names, and promise 5

@@ -48,10 +48,12 @@ func New(cfg Config) *Service { return &Service{cfg: cfg} }
 
 // index holds all blocks in force.
 type index struct {
-	all      []admin.Block // the mesh's own come first, oldest first
-	own      int
-	lifted   []string // the IDs of lost blocks that were removed
-	revision uint64   // a member that has applied this log entry enforces all blocks
+	all       []admin.Block // the mesh's own come first, oldest first
+	own       int           // counts the copies of RelayBlocks too
+	sent      Set           // the own blocks, which sites get
+	unrelayed []admin.Block // the others, without those that have a copy
+	lifted    []string      // the IDs of lost blocks that were removed
+	revision  uint64        // a member that has applied this log entry enforces all blocks
 	Set
 }
 
@@ -63,6 +65,8 @@ func (s *Service) loadIndex() (index, error) {
 		received, err := s.cfg.ListReceived()
 		x := index{all: slices.Concat(own, received, learned), own: len(own), lifted: lifted}
 		x.Set = NewSet(x.all...)
+		x.sent = NewSet(own...)
+		x.unrelayed = slices.DeleteFunc(slices.Concat(received, learned), x.isRelayed)
 		var revisionErr error
 		x.revision, revisionErr = s.findRevision(received)
 		return x, cmp.Or(ownErr, learnedErr, liftedErr, revisionErr, err)

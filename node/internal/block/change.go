@@ -105,7 +105,7 @@ func (s *Service) stageBlock(p *settings.Plan, b admin.Block, keepsParts bool) (
 	}
 	var others []sitelist.Block
 	for _, old := range own {
-		if old.Digest != b.Digest {
+		if old.Digest != b.Digest || old.From == fromCentre {
 			others = append(others, old.Block)
 			continue
 		}
@@ -177,7 +177,7 @@ func (s *Service) RemoveBlock(ctx context.Context, actor string, d digest.Digest
 		for _, table := range []settings.Table[admin.Block]{s.upstreamTable(), s.ownTable()} {
 			rows, err := table.Rows(p)
 			for _, row := range rows {
-				if row.Value.Digest == d {
+				if row.Value.Digest == d && row.Value.From != fromCentre {
 					done.Block, err = row.Value, cmp.Or(err, table.Delete(p, row.ID))
 				}
 			}
@@ -199,7 +199,7 @@ func (s *Service) RemoveBlock(ctx context.Context, actor string, d digest.Digest
 		if done.Block.Digest == "" {
 			return done, oci.ErrDenied.Because("%s", text)
 		}
-		done.Warnings = append(done.Warnings, text)
+		done.Warnings = slices.Compact(append(done.Warnings, text))
 	}
 	done.Everywhere = result.Everywhere
 	if done.Block.Digest == "" && err == nil {

@@ -37,14 +37,14 @@ func (s *Service) ListBlocks(ctx context.Context) (list admin.BlockList, err err
 	list.PinnedTags = s.cfg.Fleet.ListBlockedTags()
 	list.UnconfirmedMembers = s.ListUnconfirmedMembers(ctx)
 	list.Lost = x.removeDecided(list.Lost)
-	list.Blocks = slices.Concat(list.Blocks, x.all[x.own:])
+	list.Blocks = slices.Concat(list.Blocks, x.unrelayed)
 	return list, err
 }
 
 // CountBlocks implements api.Blocks.
 func (s *Service) CountBlocks() int {
 	x, _ := s.loadIndex() // requests report the error
-	return len(x.all)
+	return x.own + len(x.unrelayed)
 }
 
 // CountRefusedPulls returns the number of requests for a blocked manifest since the start of the node.
@@ -142,7 +142,7 @@ func (s *Service) Warnings() (lines []string) {
 func (s *Service) countOnlyReceived() (n int) {
 	x, _ := s.loadIndex() // requests report the error
 	for _, b := range x.all[x.own:] {
-		if x.byDigest[b.Digest][0].From != "" {
+		if !x.isSent(b) {
 			n++
 		}
 	}

@@ -45,6 +45,8 @@ type Copier interface {
 type Blocks interface {
 	CountBlocks() int
 	CheckManifest(repo string, d digest.Digest) error
+	RelayBlocks(ctx context.Context)
+	AreBlocksConfirmed(ctx context.Context) bool
 }
 
 // ApplierConfig holds what an Applier needs from its node. A field is required unless it is called optional.
@@ -53,8 +55,8 @@ type ApplierConfig struct {
 	Ledger  *LedgerStore
 	Mesh    Copier // uses only what the mesh has
 	Blocks  Blocks // optional
-	// ListUnconfirmedMembers names the members that may lack one of Blocks. It is optional.
-	ListUnconfirmedMembers func(context.Context) []string
+	// FeatureLevel returns the lowest level among the members. It is optional.
+	FeatureLevel func() uint32
 	// ReadManifest reads a manifest that is stored as a blob.
 	ReadManifest func(context.Context, digest.Digest) ([]byte, error)
 	// Immutable reports whether the access policy keeps a tag from being moved or removed.
@@ -170,12 +172,12 @@ func (a *Applier) Apply(ctx context.Context, list sitelist.List, opts ApplyOptio
 // acceptList stores list as the newest of its scope, unless it is older.
 func (a *Applier) acceptList(ctx context.Context, list sitelist.List, opts ApplyOptions, now time.Time) (isOlder bool, err error) {
 	err = a.cfg.Ledger.update(ctx, func(l *ledger) (err error) {
-		isOlder, err = l.acceptWithDirectives(list, opts, a.readTag, now)
-		if err == nil && !isOlder {
-			a.exemptRecalledGroups(ctx, l, opts, now)
-		}
+		isOlder, err = a.acceptWithRecalls(ctx, l, list, opts, now)
 		return err
 	})
+	if err == nil && a.cfg.Blocks != nil {
+		a.cfg.Blocks.RelayBlocks(ctx)
+	}
 	return isOlder, err
 }
 
@@ -185,26 +187,25 @@ func (a *Applier) preview(ctx context.Context, list sitelist.List, opts ApplyOpt
 	if err != nil {
 		return result, err
 	}
-	if result.IsOlder, err = l.acceptWithDirectives(list, opts, a.readTag, a.cfg.Now()); err != nil {
+	if result.IsOlder, err = a.acceptWithRecalls(ctx, l, list, opts, a.cfg.Now()); err != nil {
 		return result, err
-	}
-	if !result.IsOlder {
-		a.exemptRecalledGroups(ctx, l, opts, a.cfg.Now())
 	}
 	result.Held = l.Scopes[opts.Scope].Hold.describe()
 	allowed, held := l.splitAllowedAndHeld(opts)
 	for _, image := range held {
 		result.Incomplete = append(result.Incomplete, describeIncomplete(image, 0, errHeld))
 	}
-	allowed = a.detachBlocked(ctx, allowed, a.newScopeCheck(l.Scopes[opts.Scope]))
+	check := a.newScopeCheck(l.Scopes[opts.Scope])
+	allowed = a.detachBlocked(ctx, allowed, check)
 	isStaged := a.listStagedGroups(l.Scopes[opts.Scope].List, allowed)
-	blocked := a.previewBlocks(ctx, l, l.Scopes[opts.Scope], allowed, isStaged)
+	isRecalled := a.findRecalledGroups(ctx, l, opts.Scope, check)
+	blocked := previewBlocks(ctx, allowed, check)
 	for _, image := range allowed {
 		if d, err := a.readTag(image.Name()); err != nil {
 			return result, err
 		} else if err := blocked[groupKey(image)]; d != image.Digest && err != nil {
 			result.Incomplete = append(result.Incomplete, describeIncomplete(image, 0, err))
-		} else if d != image.Digest && isStaged[groupKey(image)] {
+		} else if d != image.Digest && isStaged[groupKey(image)] && !isRecalled[groupKey(image)] {
 			result.Incomplete = append(result.Incomplete, describeIncomplete(image, 0, errStaged))
 		} else if d != image.Digest {
 			result.Switched = append(result.Switched, image.Name())

@@ -15,6 +15,7 @@
 //	pass_rollback.go switches to stored images outside the window and the budget
 //	pass_pause.go    what a paused site keeps as it is, and when it is staged
 //	pass_block.go    the blocks that lists bring, and tags of blocked images
+//	pass_recall.go   the groups that leave a blocked image, and so pass a pause, a hold and the limits
 //	prune_tags.go    removes the tags that the list has dropped
 //	prune_grace.go   keeps them for a grace period, unless they are withdrawn or room is needed
 //	prune_images.go  deletes old images, after a week or for room
@@ -36,7 +37,7 @@
 //	schedule.go            windows and budgets, by the centre's clock
 //	usage.go               counts the bytes of each day
 //	report.go              what the site tells its centre, and when
-//	report_blocks.go       confirms a block once all members have it
+//	report_blocks.go       confirms a block once all members and sites have it
 //	use.go                 the images that it runs or serves beside its list
 //	report_use.go          when a report names them
 //	status.go              flotilla edge status, and warnings

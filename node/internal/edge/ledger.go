@@ -37,7 +37,7 @@ type scope struct {
 	Baseline map[string]int `json:"baseline,omitempty"`
 	Hold     hold           `json:"hold,omitempty"`
 	Complete string         `json:"complete,omitempty"` // hash of the last list that was applied in full
-	// RecalledGroups has the keys of the groups that switch despite holdCentre; see exemptRecalledGroups.
+	// RecalledGroups has the keys of the groups that switch despite holdCentre; see releaseRecalledGroups.
 	RecalledGroups []string `json:"recalledGroups,omitempty"`
 	// Losses counts the calls of Applier.OnLoss. A pass that began before the last one proves nothing.
 	Losses int `json:"losses,omitempty"`
@@ -63,8 +63,10 @@ type ownedTag struct {
 	Previous version       `json:"previous,omitzero"` // kept for a rollback, and as a delta base
 	// Ready is the wanted image, if that has been complete here.
 	Ready version `json:"ready,omitzero"`
-	// Skipped is the blocked image because of which the tag has never been set, although the rest of its group was.
+	// Skipped is the blocked image that the unset tag has in the release which the site serves.
 	Skipped digest.Digest `json:"skipped,omitempty"`
+	// Followed is the last recall around this tag that the site has completed.
+	Followed recallID `json:"followed,omitzero"`
 	// GraceBegan is when a pass first kept the unlisted tag only for its grace period.
 	GraceBegan  time.Time `json:"graceBegan,omitzero"`
 	IsWithdrawn bool      `json:"withdrawn,omitempty"` // see sitelist.Grace.Withdrawn
@@ -157,6 +159,12 @@ func (l *ledger) listCopied() map[copyKey]copyCounts {
 	return copied
 }
 
+// hasSetTag reports whether a list has set the tag.
+func (l *ledger) hasSetTag(name sitelist.Name) bool {
+	t := l.Tags[name.String()]
+	return t != nil && t.Current.Digest != ""
+}
+
 // wouldMove reports whether an entry replaces an image that a list has set.
 func (l *ledger) wouldMove(image sitelist.Image) bool {
 	t := l.Tags[image.Name().String()]
@@ -181,8 +189,8 @@ func (l *ledger) setWanted(scopeName string, image sitelist.Image, now time.Time
 			t.Ready.Digest = image.Digest
 		}
 	}
-	if image.IsBlocked() && t.Current.Digest == "" {
-		t.Skipped = image.Digest
+	if !image.IsBlocked() && image.Digest == t.Followed.Blocked { // the block was lifted
+		t.Followed = recallID{}
 	}
 	t.Scope = scopeName
 	t.Wanted = image.Digest
@@ -205,6 +213,7 @@ func (l *ledger) recordCopy(e *entry, served digest.Digest, now time.Time) {
 	switch t := l.Tags[e.Name().String()]; {
 	case t == nil:
 	case served == e.Digest && (e.isDone || e.deferredBy != nil):
+		t.Skipped = ""
 		l.setCurrent(e.Name(), copied, now)
 	case t.Wanted == e.Digest:
 		t.Ready = copied
@@ -221,7 +230,7 @@ func (l *ledger) setCurrent(name sitelist.Name, v version, now time.Time) {
 	case t.Current.Digest == v.Digest || t.Current.Digest == "":
 	case isAttachment(name, t.Current.Digest):
 		l.dropImage(name.Repo, t.Current.Digest, now)
-	case l.Scopes[t.Scope].checkManifest(name.Repo, t.Current.Digest) != nil: // no rollback can return to it
+	case l.servesBlockedImage(name): // no rollback can return to it
 		l.dropServedImage(name.Repo, t.Current.Digest, now)
 		if t.Previous.Digest == v.Digest {
 			t.Previous = version{}
@@ -233,7 +242,6 @@ func (l *ledger) setCurrent(name sitelist.Name, v version, now time.Time) {
 		t.Previous = t.Current
 	}
 	t.Current = v
-	t.Skipped = ""
 	if t.Wanted == v.Digest {
 		t.Wanted = ""
 		t.Ready = version{}

@@ -27,7 +27,8 @@ const (
 // source is where a pass takes images from.
 type source struct {
 	copier Copier
-	// blockedBy, unless nil, is why nothing may be copied. Tags still switch to stored images; see decideExemption.
+	// blockedBy, unless nil, is why nothing may be copied. Tags still switch to stored images; see decideExemption
+	// and isUnlimited.
 	blockedBy error
 	now       func() time.Time
 	// isClockUnknown keeps images from expiring by a clock that may be years off.
@@ -50,6 +51,7 @@ type pass struct {
 	// attachmentTags holds the allowed entries such as sha256-HEX.sig, by their subject.
 	attachmentTags map[imageRef][]sitelist.Image
 	copied         map[copyKey]copyCounts // see ledger.listCopied
+	recalls        []recall               // those that were open at the start
 
 	mu              sync.Mutex // guards the fields below, and the mutable ones of entries and groups
 	switched        []sitelist.Name
@@ -76,6 +78,9 @@ type entry struct {
 type group struct {
 	entries []*entry
 	pending int // entries that are not copied yet
+
+	marked     []sitelist.Image // the blocked entries that the list has for this group
+	isRecalled bool             // see findRecalledGroups
 
 	checkExempt sync.Once
 	isExempt    bool // see decideExemption
@@ -106,6 +111,7 @@ func (a *Applier) newPass(ctx context.Context, opts ApplyOptions, from source) (
 			p.attachmentTags[subject] = append(p.attachmentTags[subject], image)
 		}
 	}
+	p.markRecalledGroups(ctx, groups)
 	for _, image := range held {
 		p.entries = append(p.entries, &entry{Image: image, err: errHeld})
 	}
@@ -244,8 +250,12 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 			return cmp.Or(err, error(oci.ErrUnavailable.Because("a part of %s was deleted while it was copied", image.Name())))
 		}
 	}
-	if err := a.checkPause(p.list, images...); err != nil && !a.leavesBlockedImage(ctx, p.ledger, p.ledger.Scopes[p.opts.Scope], images...) {
+	if err := a.checkPause(p.list, images...); err != nil && !g.isRecalled {
 		return err
+	}
+	cause := a.findRecallCause(g)
+	for i := range targets {
+		targets[i].Recalled = cause
 	}
 	for _, batch := range slices.Backward(slices.Collect(slices.Chunk(targets, metadata.MaxTagsAtOnce))) {
 		if err := a.cfg.Catalog.SetTags(ctx, batch); err != nil {
@@ -325,7 +335,11 @@ func (p *pass) recordInLedger(ctx context.Context, unlisted removal, isFinished 
 				return err
 			}
 			l.recordCopy(e, served, p.now())
+			if before := p.ledger.Tags[e.Name().String()]; before != nil && before.Wanted != "" && before.Wanted == served {
+				l.recordSkipped(e.group)
+			}
 		}
+		p.applier.closeRecalls(ctx, l, p.recalls)
 		if !p.isFor(l) {
 			return nil
 		}

@@ -101,47 +101,6 @@ func (s *scope) checkManifest(_ string, d digest.Digest) error {
 	return nil
 }
 
-// leavesBlockedImage reports whether one of images replaces an image that the scope's lists block. A pause does not
-// keep such a group, of which clients could pull only a part.
-func (a *Applier) leavesBlockedImage(ctx context.Context, l *ledger, s *scope, images ...sitelist.Image) bool {
-	return len(s.LostBlocks)+len(s.KeptBlocks)+len(s.List.Directed().Blocks) > 0 && slices.ContainsFunc(images, func(image sitelist.Image) bool {
-		if t := l.Tags[image.Name().String()]; t != nil && t.Skipped != "" && t.Skipped != image.Digest {
-			return true
-		}
-		served := a.readServed(image)
-		return served.Digest != "" && served.Digest != image.Digest && a.checkManifests(ctx, served, s.checkManifest) != nil
-	})
-}
-
-// exemptRecalledGroups lets a restored centre's list move the groups that serve an image which that list blocks. The hold
-// protects a newer release from an older one, and a blocked release needs no protection. Bundles and replaced centres stay held.
-func (a *Applier) exemptRecalledGroups(ctx context.Context, l *ledger, opts ApplyOptions, now time.Time) {
-	s := l.Scopes[opts.Scope]
-	if s.Hold != holdCentre || opts.Offline || isDiverged(s.List) || s.isFromReplacedCentre(s.List, opts) {
-		return
-	}
-	checkListBlocks := a.newScopeCheck(&scope{List: s.List})
-	checkAllBlocks := a.newScopeCheck(s)
-	_, held := l.splitAllowedAndHeld(opts)
-	isRecalled := map[string]bool{}
-	for _, image := range held {
-		if l.wouldMove(image) && checkListBlocks(ctx, a.readServed(image)) != nil {
-			isRecalled[groupKey(image)] = true
-		}
-	}
-	for _, image := range held {
-		if l.wouldMove(image) && checkAllBlocks(ctx, image) != nil { // the centre has not rolled back yet
-			delete(isRecalled, groupKey(image))
-		}
-	}
-	s.RecalledGroups = slices.Sorted(maps.Keys(isRecalled))
-	for _, image := range held {
-		if isRecalled[groupKey(image)] {
-			l.setWanted(opts.Scope, image, now)
-		}
-	}
-}
-
 // blockCheck returns an error if the image of an entry is blocked.
 type blockCheck func(context.Context, sitelist.Image) error
 
@@ -224,17 +183,19 @@ func (l *ledger) lacksReplacement(name sitelist.Name) (isBlocked bool) {
 	return isBlocked
 }
 
-// previewBlocks returns the errors of the groups among images that a block keeps from switching, by group key, and
-// removes the groups that leave a blocked image from isStaged.
-func (a *Applier) previewBlocks(ctx context.Context, l *ledger, s *scope, images []sitelist.Image, isStaged map[string]bool) map[string]error {
+// previewBlocks returns the errors of the groups among images that a block keeps from switching, by group key.
+func previewBlocks(ctx context.Context, images []sitelist.Image, check blockCheck) map[string]error {
 	blocked := map[string]error{}
-	check := a.newScopeCheck(s)
 	for _, image := range images {
 		if err := check(ctx, image); err != nil {
 			blocked[groupKey(image)] = err
-		} else if a.leavesBlockedImage(ctx, l, s, image) {
-			delete(isStaged, groupKey(image))
 		}
 	}
 	return blocked
+}
+
+// servesBlockedImage reports whether the lists of the tag's scope block its current image as a whole.
+func (l *ledger) servesBlockedImage(name sitelist.Name) bool {
+	t := l.Tags[name.String()]
+	return t != nil && l.Scopes[t.Scope].checkManifest(name.Repo, t.Current.Digest) != nil
 }

@@ -27,8 +27,9 @@ type entryCopy struct {
 	blobErr error // the first failure of a blob; guarded by the pass's lock
 	// isIntact is set if the image was copied earlier and has lost no manifest since, so that the centre
 	// need not be asked for referrers or for absent children.
-	isIntact    bool
-	exemptBytes int64 // see deferIfLarge; guarded by the pass's lock
+	isIntact      bool
+	exemptBytes   int64 // see deferIfLarge; guarded by the pass's lock
+	ignoresLimits bool  // see isUnlimited
 }
 
 // copyEntry copies the entry's image, its referrers and the images of its attachment tags. It returns nil
@@ -42,7 +43,7 @@ func (p *pass) copyEntry(ctx context.Context, e *entry) error {
 		return err
 	}
 	p.decideExemption(ctx, e.group)
-	c := &entryCopy{pass: p, entry: e, slots: make(chan struct{}, maxBlobsPerImage), isIntact: isIntact}
+	c := &entryCopy{pass: p, entry: e, slots: make(chan struct{}, maxBlobsPerImage), isIntact: isIntact, ignoresLimits: p.isUnlimited(ctx, e)}
 	manifests, err := c.startImageCopy(ctx, e.Image)
 	if err == nil && !isAttachment(e.Name(), e.Digest) {
 		err = mirror.WalkAttachments(manifests, func(subject digest.Digest) ([]digest.Digest, error) {

@@ -52,6 +52,9 @@ func (l *ledger) isKeptByPause(scopeName string, name sitelist.Name) bool {
 // startServedImageRepair starts copying what has been lost of the image that a pause keeps under the entry's tag.
 // No list names that image any more, but clients may depend on it for weeks.
 func (c *entryCopy) startServedImageRepair(ctx context.Context) error {
+	if c.entry.group.isRecalled { // the pause keeps nothing of it
+		return nil
+	}
 	t := c.ledger.Tags[c.entry.Name().String()]
 	if c.opts.Offline || t == nil || t.Current.Copied == "" || !errors.Is(c.applier.checkPause(c.list, c.entry.Image), errStaged) {
 		return nil
@@ -60,7 +63,7 @@ func (c *entryCopy) startServedImageRepair(ctx context.Context) error {
 	if _, platforms, _ := strings.Cut(t.Current.Copied, "/"); platforms != "" { // see describeParts
 		served.Platforms = strings.Split(platforms, ",")
 	}
-	if c.isStored(ctx, served) || c.applier.checkBlocks(ctx, served) != nil {
+	if c.applier.isStored(ctx, served) || c.applier.checkBlocks(ctx, served) != nil {
 		return nil
 	}
 	if c.blockedBy != nil {

@@ -22,14 +22,26 @@ func isLimit(err error) bool {
 	return wait.reason == sitelist.ReasonWindow || wait.reason == sitelist.ReasonBudget
 }
 
-// decideExemption decides, once, whether a group may copy small attachments beyond the site's limits: it has a tag to switch,
-// and the mesh stores all its images.
+// decideExemption decides, once, whether a group may copy small attachments beyond the site's limits: it is recalled, or it has a
+// tag to switch and the mesh stores all its images.
 func (p *pass) decideExemption(ctx context.Context, g *group) {
 	g.checkExempt.Do(func() {
 		mustSwitch := func(e *entry) bool { return !isAttachment(e.Name(), e.Digest) && !p.isServed(e) }
-		g.isExempt = isLimit(p.blockedBy) && slices.ContainsFunc(g.entries, mustSwitch) &&
-			!slices.ContainsFunc(g.entries, func(e *entry) bool { return !p.isStored(ctx, e.Image) })
+		isMissing := func(e *entry) bool { return !p.applier.isStored(ctx, e.Image) }
+		g.isExempt = isLimit(p.blockedBy) &&
+			(g.isRecalled || (slices.ContainsFunc(g.entries, mustSwitch) && !slices.ContainsFunc(g.entries, isMissing)))
 	})
+}
+
+// isUnlimited reports whether the entry may copy blobs of any size beyond the site's limits, because a recall waits for them.
+func (p *pass) isUnlimited(ctx context.Context, e *entry) bool {
+	return e.group.isRecalled && !p.maySwitchEarly(ctx, e)
+}
+
+// maySwitchEarly reports whether a tag may switch ahead of its large attachments: its image is stored, and has been complete here.
+func (p *pass) maySwitchEarly(ctx context.Context, e *entry) bool {
+	t := p.ledger.Tags[e.Name().String()]
+	return t != nil && t.hasHad(e.Digest) && p.applier.isStored(ctx, e.Image)
 }
 
 // checkUnblocked returns why nothing may be requested for the entry, or nil.
@@ -41,14 +53,14 @@ func (c *entryCopy) checkUnblocked() error {
 }
 
 // isStored reports whether the image can be pulled from the mesh, whatever is attached to it.
-func (p *pass) isStored(ctx context.Context, image sitelist.Image) bool {
-	diff, err := p.applier.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, image.ParsePlatforms())
+func (a *Applier) isStored(ctx context.Context, image sitelist.Image) bool {
+	diff, err := a.cfg.Mesh.Diff(ctx, image.Repo, image.Digest, image.ParsePlatforms())
 	return err == nil && len(diff.Unlinked) == 0 && checkNoRequiredChildMissing(image, diff) == nil
 }
 
 // deferIfLarge reports whether an exempt copy leaves b for later. Otherwise it counts b against the exemption.
 func (c *entryCopy) deferIfLarge(b oci.Descriptor) bool {
-	if !c.entry.group.isExempt {
+	if !c.entry.group.isExempt || c.ignoresLimits {
 		return false
 	}
 	c.mu.Lock()
@@ -64,9 +76,9 @@ func (c *entryCopy) deferIfLarge(b oci.Descriptor) bool {
 // omitDeferred lets a tag switch ahead of its large attachments, if the image has been complete here before. For
 // any other image it returns the limit to wait for.
 func (p *pass) omitDeferred(ctx context.Context, e *entry) error {
-	if t := p.ledger.Tags[e.Name().String()]; t == nil || !t.hasHad(e.Digest) || !p.isStored(ctx, e.Image) {
+	if !p.maySwitchEarly(ctx, e) {
 		return e.deferredBy
 	}
-	e.attachments = slices.DeleteFunc(e.attachments, func(image sitelist.Image) bool { return !p.isStored(ctx, image) })
+	e.attachments = slices.DeleteFunc(e.attachments, func(image sitelist.Image) bool { return !p.applier.isStored(ctx, image) })
 	return nil
 }

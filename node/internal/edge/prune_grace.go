@@ -85,12 +85,13 @@ func (l *ledger) listLeaving(scopeName string) []sitelist.Name {
 	})
 }
 
-// isKeptByGrace reports whether the grace period of an unlisted tag runs, or is still to begin.
+// isKeptByGrace reports whether the grace period of an unlisted tag runs, or is still to begin. A blocked tag has none:
+// once it is gone, clients get what it names at the centre.
 func (l *ledger) isKeptByGrace(name sitelist.Name, now time.Time) bool {
 	t := l.Tags[name.String()]
 	period := gracePeriod(l.Scopes[t.Scope].List)
 	return period > 0 && !t.IsWithdrawn && t.Current.Digest != "" && !isAttachment(name, t.Current.Digest) &&
-		(t.GraceBegan.IsZero() || now.Sub(t.GraceBegan) < period)
+		(t.GraceBegan.IsZero() || now.Sub(t.GraceBegan) < period) && !l.servesBlockedImage(name)
 }
 
 // isInGrace reports whether the grace period of a tag has begun, and is not over.
@@ -140,14 +141,14 @@ func (a *Applier) addLeaving(report *sitelist.Report) {
 	}
 }
 
-// endGraceForRoom removes tags in their grace period, oldest first, until the dropped images hold the given
+// endGraceForRoom removes the tags of listYieldingTags, in order, until the dropped images hold the given
 // bytes. It removes none if that cannot be reached even with the previous images. The caller holds a.deleting.
 func (a *Applier) endGraceForRoom(ctx context.Context, bytes int64, opts roomOptions) error {
 	l, err := a.cfg.Ledger.loadCopy(ctx)
 	if err != nil {
 		return err
 	}
-	names, err := a.omitProtectedTags(l, l.listYieldingTags(opts.spared))
+	names, err := a.omitProtectedTags(l, l.listYieldingTags(opts))
 	if err != nil || len(names) == 0 {
 		return err
 	}
@@ -191,12 +192,19 @@ func (a *Applier) omitProtectedTags(l *ledger, names []sitelist.Name) (rest []si
 	return rest, nil
 }
 
-// listYieldingTags returns, oldest first, the tags in their grace period whose images no other tag needs.
-func (l *ledger) listYieldingTags(spared map[imageRef]bool) []sitelist.Name {
+// listYieldingTags returns, oldest first, the tags in their grace period whose images no other tag needs. Where previous images
+// may go, blocked tags come before them, since their replacements may not fit beside them.
+func (l *ledger) listYieldingTags(opts roomOptions) []sitelist.Name {
 	staying := ledger{Tags: maps.Clone(l.Tags)}
 	names := slices.DeleteFunc(l.listLeaving(""), func(name sitelist.Name) bool { return l.Tags[name.String()].GraceBegan.IsZero() })
 	for _, name := range names {
 		delete(staying.Tags, name.String())
+	}
+	for _, key := range slices.Sorted(maps.Keys(staying.Tags)) {
+		if t := l.Tags[key]; opts.mayDeletePrevious && t.Scope == "" && l.servesBlockedImage(parseName(key)) {
+			names = append(names, parseName(key))
+			staying.Tags[key] = &ownedTag{Wanted: t.Wanted}
+		}
 	}
 	required := staying.listRequired(false)
 	slices.SortStableFunc(names, func(a, b sitelist.Name) int {
@@ -204,7 +212,7 @@ func (l *ledger) listYieldingTags(spared map[imageRef]bool) []sitelist.Name {
 	})
 	return slices.DeleteFunc(names, func(name sitelist.Name) bool {
 		image := imageRef{name.Repo, l.Tags[name.String()].Current.Digest}
-		return required[image] || spared[image]
+		return required[image] || opts.spared[image]
 	})
 }
 
@@ -251,12 +259,17 @@ func (a *Applier) endGrace(ctx context.Context, l *ledger, name sitelist.Name) e
 		if _, err := a.cfg.Catalog.DeleteTag(ctx, name.Repo, name.Tag); err != nil && !isAbsent(err) {
 			return err
 		}
-		a.cfg.Log.Info("a tag that has left the site list was removed early to make room", "repository", name.Repo, "tag", name.Tag)
+		a.cfg.Log.Info("a tag that is blocked or has left the site list was removed early to make room", "repository", name.Repo, "tag", name.Tag)
 	}
 	return a.cfg.Ledger.update(ctx, func(l *ledger) error {
-		if isOnAnyList(l.Scopes, name) {
+		switch t := l.Tags[name.String()]; {
+		case l.servesBlockedImage(name): // its recall goes on
+			l.dropImage(name.Repo, t.Current.Digest, a.cfg.Now())
+			t.Skipped = t.Current.Digest
+			t.Current = version{}
+		case isOnAnyList(l.Scopes, name):
 			l.Scopes[""].Complete, l.Scopes[""].Losses = "", l.Scopes[""].Losses+1
-		} else {
+		default:
 			l.forgetTag(name, a.cfg.Now())
 		}
 		return nil

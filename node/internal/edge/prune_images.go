@@ -97,9 +97,9 @@ func (a *Applier) mustImageStay(image imageRef) (bool, error) {
 }
 
 // MakeRoom frees about the given bytes at once, and reports whether it freed any. It deletes dropped
-// images, oldest first, but those that are still pulled last. If they are too few, it deletes tags in
+// images, oldest first, but those that are still pulled last. If they are too few, it deletes blocked tags, tags in
 // their grace period and then previous images, but only if that is enough.
-// It never deletes the image of a listed tag. Blobs that are stored but not linked yet are deleted too.
+// It never deletes a good image of a listed tag. Blobs that are stored but not linked yet are deleted too.
 func (a *Applier) MakeRoom(ctx context.Context, bytes int64) (isFreed bool, err error) {
 	return a.makeRoom(ctx, bytes, roomOptions{mayDeletePrevious: true})
 }

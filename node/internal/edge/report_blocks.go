@@ -9,17 +9,17 @@ import (
 // maxConfirmDelay limits how long a member that has caught up goes unnoticed.
 const maxConfirmDelay = time.Minute
 
-// areBlocksConfirmed reports whether every member enforces the blocks that this node has.
+// areBlocksConfirmed reports whether every member, and every site of this mesh, enforces the blocks that this node has.
 func (a *Applier) areBlocksConfirmed(ctx context.Context) bool {
-	return a.cfg.ListUnconfirmedMembers == nil || len(a.cfg.ListUnconfirmedMembers(ctx)) == 0
+	return a.cfg.Blocks == nil || a.cfg.Blocks.AreBlocksConfirmed(ctx)
 }
 
-// blockConfirmer keeps a block out of the reports until all members have it, since one that is cut off still serves
+// blockConfirmer keeps a block out of the reports until all members and sites have it, since one that is cut off still serves
 // the image. It belongs to runReports.
 type blockConfirmer struct {
 	site      *Site
 	received  []string // the marks of the stored list
-	confirmed []string // the last marks that all members had
+	confirmed []string // the last marks that all had
 	probes    probeSchedule
 }
 

@@ -12,6 +12,7 @@
 //	evaluate.go   which tags each pin selects
 //	newest.go     the order of tags for --newest
 //	evaluate_names.go  the same for pins by digest and with a list
+//	evaluate_marks.go  tells sites which blocked entries have a replacement
 //	evaluate_blocks.go tags whose images are blocked
 //	lists.go      a site's list from its pins and rights, and its recent lists
 //	losses.go     which sites lose which tags by a change

@@ -42,6 +42,8 @@ type pinResult struct {
 	err    error           // why the pin's sites get no list; repos is nil then
 
 	waiting []sitelist.Name // tags of which the centre lacks a platform that the pin names
+
+	hasEarlierVersions bool // repos has tags in place of blocked ones
 }
 
 // repoImages are the entries for one repository, without platforms and groups.
@@ -237,6 +239,7 @@ func (cfg Config) selectTags(ctx context.Context, view *metadata.TagView, blocke
 	})
 	for _, p := range pins {
 		p.absent = p.listAbsentImages()
+		err = cmp.Or(err, p.markRecalls(view))
 	}
 	return err
 }

@@ -53,7 +53,9 @@ func (r *repoReader) keepNewestUnblocked(p *pinResult, tags []metadata.TagDetail
 	}
 	all := slices.Concat(kept, keepNewest(slices.DeleteFunc(slices.Clone(tags), takesNoRank), p.Newest))
 	slices.SortFunc(all, compareNewestFirst)
-	return slices.CompactFunc(all, func(a, b metadata.TagDetails) bool { return a.Name == b.Name })
+	all = slices.CompactFunc(all, func(a, b metadata.TagDetails) bool { return a.Name == b.Name })
+	p.hasEarlierVersions = p.hasEarlierVersions || len(all) > len(kept)
+	return all
 }
 
 // listBlockedNames returns the tags of the blocked entries among images.

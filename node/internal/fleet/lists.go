@@ -248,7 +248,7 @@ func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
 // mergeAttachments returns image with the attachments that it or an earlier entry for the same tag selects.
 func mergeAttachments(earlier, image sitelist.Image) sitelist.Image {
 	if earlier.IsBlocked() || image.IsBlocked() { // the merged entry has the platforms of both
-		return image.MarkBlocked()
+		return image.WithMark(max(earlier.GetMark(), image.GetMark()))
 	}
 	if len(earlier.Attachments)+len(image.Attachments) == 0 || earlier.Referrers == image.Referrers {
 		// A tag that only follows an image has no hash, and the hash for all platforms covers most.

@@ -1,0 +1,187 @@
+package edge
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// recall is the way from a blocked image that stays under its tag to a release of other tags.
+type recall struct {
+	name sitelist.Name
+	recallID
+	replacements []sitelist.Image
+}
+
+// recallID tells a recall from the others of its tag.
+type recallID struct {
+	Blocked   digest.Digest `json:"blocked"`
+	IsRetired bool          `json:"retired,omitempty"` // see sitelist.MarkRetired
+}
+
+// findRecalledGroups returns the keys of the groups that replace an image which check refuses here. Clients cannot pull
+// their release until such a group switches, so it waits for no pause, hold, window or budget.
+func (a *Applier) findRecalledGroups(ctx context.Context, l *ledger, scopeName string, check blockCheck) map[string]bool {
+	s := l.Scopes[scopeName]
+	if len(s.listBlocks()) == 0 {
+		return nil
+	}
+	isRecalled := map[string]bool{}
+	for _, image := range s.List.Images {
+		refused, followed := a.findRefused(ctx, l, image, check)
+		isRetired := followed.IsRetired && followed.Blocked == refused // its next image belongs to an ordinary release
+		if refused != "" && refused != image.Digest && !isRetired && check(ctx, image) == nil {
+			isRecalled[groupKey(image)] = true
+		}
+	}
+	for _, r := range a.listOpenRecalls(ctx, l, scopeName, check) {
+		for _, image := range r.replacements {
+			isRecalled[groupKey(image)] = true
+		}
+	}
+	return isRecalled
+}
+
+// findRefused returns the blocked image that the entry's tag names here, or stands for, and the tag's ownedTag.Followed.
+func (a *Applier) findRefused(ctx context.Context, l *ledger, image sitelist.Image, check blockCheck) (digest.Digest, recallID) {
+	t := l.Tags[image.Name().String()]
+	if t == nil {
+		return "", recallID{}
+	}
+	if served := a.readServed(image); served.Digest != "" && check(ctx, served) != nil {
+		return served.Digest, t.Followed
+	}
+	return t.Skipped, t.Followed
+}
+
+// listOpenRecalls returns the recalls that the site has yet to follow: those that the centre has marked, and those of
+// versions that have left the list before any successor was complete.
+func (a *Applier) listOpenRecalls(ctx context.Context, l *ledger, scopeName string, check blockCheck) (open []recall) {
+	list := l.Scopes[scopeName].List
+	for _, image := range list.Images {
+		if image.GetMark() <= sitelist.MarkBlocked {
+			continue
+		}
+		refused, followed := a.findRefused(ctx, l, image, check)
+		id := recallID{refused, image.GetMark() == sitelist.MarkRetired}
+		if refused != "" && (followed.Blocked != refused || (id.IsRetired && !followed.IsRetired)) {
+			open = append(open, recall{image.Name(), id, l.listReplacements(list, image)})
+		}
+	}
+	for _, name := range l.listDroppedTags(scopeName) {
+		image := sitelist.Image{Repo: name.Repo, Tag: name.Tag}
+		refused, followed := a.findRefused(ctx, l, image, check)
+		if refused == "" || followed.Blocked == refused || !l.Tags[name.String()].GraceBegan.IsZero() {
+			continue
+		}
+		isSuccessor := func(other sitelist.Image) bool { return isGoodImageOf(other, name.Repo) && l.hasSetTag(other.Name()) }
+		if !slices.ContainsFunc(list.Images, isSuccessor) {
+			open = append(open, recall{name, recallID{Blocked: refused}, l.listReplacements(list, image)})
+		}
+	}
+	return open
+}
+
+func isGoodImageOf(image sitelist.Image, repo string) bool {
+	return image.Repo == repo && !image.IsBlocked() && !isAttachment(image.Name(), image.Digest)
+}
+
+// listReplacements returns the good entries of the group of blocked or, if it has none, the new tags of its repository.
+func (l *ledger) listReplacements(list sitelist.List, blocked sitelist.Image) []sitelist.Image {
+	return slices.DeleteFunc(slices.Clone(list.Images), func(image sitelist.Image) bool {
+		if blocked.Group != "" {
+			return image.Group != blocked.Group || image.IsBlocked()
+		}
+		return !isGoodImageOf(image, blocked.Repo) || l.hasSetTag(image.Name())
+	})
+}
+
+// closeRecalls records the recalls whose replacements the site serves, so that they exempt no later release.
+func (a *Applier) closeRecalls(ctx context.Context, l *ledger, open []recall) {
+	isPending := func(image sitelist.Image) bool {
+		return a.readServed(image).Digest != image.Digest || !a.isStored(ctx, image)
+	}
+	for _, r := range open {
+		if t := l.Tags[r.name.String()]; t != nil && !slices.ContainsFunc(r.replacements, isPending) {
+			t.Followed = r.recallID
+		}
+	}
+}
+
+// acceptWithRecalls is acceptWithDirectives, and also keeps track of recalls.
+func (a *Applier) acceptWithRecalls(ctx context.Context, l *ledger, list sitelist.List, opts ApplyOptions, now time.Time) (isOlder bool, err error) {
+	if s := l.Scopes[opts.Scope]; s != nil { // the last pass may not have recorded its switches
+		a.closeRecalls(ctx, l, a.listOpenRecalls(ctx, l, opts.Scope, a.newScopeCheck(s)))
+	}
+	isOlder, err = l.acceptWithDirectives(list, opts, a.readTag, now)
+	if err == nil && !isOlder {
+		a.releaseRecalledGroups(ctx, l, opts, now)
+	}
+	return isOlder, err
+}
+
+// releaseRecalledGroups lets a restored centre's list move the groups that serve an image which that list blocks. The hold
+// protects a newer release from an older one, and a blocked release needs no protection. Bundles and replaced centres stay held.
+func (a *Applier) releaseRecalledGroups(ctx context.Context, l *ledger, opts ApplyOptions, now time.Time) {
+	s := l.Scopes[opts.Scope]
+	if s.Hold != holdCentre || opts.Offline || isDiverged(s.List) || s.isFromReplacedCentre(s.List, opts) {
+		return
+	}
+	isRecalled := a.findRecalledGroups(ctx, l, opts.Scope, a.newScopeCheck(&scope{List: s.List}))
+	checkAllBlocks := a.newScopeCheck(s)
+	_, held := l.splitAllowedAndHeld(opts)
+	for _, image := range held {
+		isTakenBack := image.GetMark() > sitelist.MarkBlocked || checkAllBlocks(ctx, image) == nil
+		if l.wouldMove(image) && !isTakenBack {
+			delete(isRecalled, groupKey(image))
+		}
+	}
+	s.RecalledGroups = slices.Sorted(maps.Keys(isRecalled))
+	for _, image := range held {
+		if isRecalled[groupKey(image)] {
+			l.setWanted(opts.Scope, image, now)
+		}
+	}
+}
+
+// markRecalledGroups fills in what the pass and its groups know about recalls.
+func (p *pass) markRecalledGroups(ctx context.Context, groups map[string]*group) {
+	a := p.applier
+	check := a.newScopeCheck(p.ledger.Scopes[p.opts.Scope])
+	isBlocked := func(e *entry) bool { return a.checkBlocks(ctx, e.Image) != nil }
+	for key := range a.findRecalledGroups(ctx, p.ledger, p.opts.Scope, check) {
+		if g := groups[key]; g != nil {
+			g.isRecalled = !slices.ContainsFunc(g.entries, isBlocked) // a group that cannot switch is worth no bytes
+		}
+	}
+	p.recalls = a.listOpenRecalls(ctx, p.ledger, p.opts.Scope, check)
+	for _, image := range p.list.Images {
+		if g := groups[groupKey(image)]; g != nil && image.IsBlocked() {
+			g.marked = append(g.marked, image)
+		}
+	}
+}
+
+// recordSkipped records the blocked tags without which the group has switched to a release.
+func (l *ledger) recordSkipped(g *group) {
+	for _, image := range g.marked {
+		if t := l.Tags[image.Name().String()]; t != nil && t.Current.Digest == "" && image.GetMark() == sitelist.MarkBlocked {
+			t.Skipped = image.Digest
+		}
+	}
+}
+
+// findRecallCause returns metadata.TagTarget.Recalled for the group's moves. From it, this mesh marks the lists of its own sites.
+func (a *Applier) findRecallCause(g *group) digest.Digest {
+	i := slices.IndexFunc(g.marked, func(image sitelist.Image) bool { return image.GetMark() == sitelist.MarkRetired })
+	if i < 0 || !g.isRecalled || a.cfg.FeatureLevel == nil || a.cfg.FeatureLevel() < metadata.LevelRecall {
+		return ""
+	}
+	return a.readServed(g.marked[i]).Digest
+}
