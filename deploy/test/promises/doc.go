@@ -46,9 +46,10 @@
 // waits for the deletions that are due, and pulls all that must stay with an account whose pulls do not count. At the
 // end, it searches the disk for the layers of deleted images. Every history has a witness for each reason to stay. It also
 // releases two pushed tags and a mirrored one together, blocks and deletes earlier releases, and recalls up to three in a row.
-// After each recall, the shop must serve the last good release. Even seeds set keepReleases to 100, and excuse no release.
-// Odd ones set 1 to 3, and excuse one that retention took while so many newer ones were stored. The seed S also runs two
-// short histories of releases alone, with the seeds 2S-1 and 2S.
+// After each recall, the shop must serve the last good release. Even seeds leave keepReleases unset, and excuse no release.
+// Odd ones set 1 to 3, and excuse one that retention took while so many newer ones were stored. Without a good release, a
+// good set that the tags named between two pushes takes its place. The seed S also runs two short histories of releases
+// alone, with the seeds 2S-1 and 2S.
 //
 // A failed history prints its seed and its steps, and is not shrunk. To add a step, add it to historyActions, and let it
 // change the ledger.

@@ -75,6 +75,7 @@ func (h *history) observe(ctx context.Context, c claim) error {
 			isTagged[e.Digest] = true
 		case t.isReleased:
 			delete(h.tags, n)
+			h.tagDeleted[n] = now
 		default:
 			return &violation{c, fmt.Errorf("the tag %s:%s is gone despite its reason: %s", n.repo, n.tag, h.findTagReason(n, now, surely))}
 		}

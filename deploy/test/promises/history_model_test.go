@@ -140,6 +140,8 @@ type ledger struct {
 	images  map[string]imageEntry // by label
 	tags    map[name]tagEntry
 	removed map[name]tagEntry // by an operator, and not set since
+
+	tagDeleted map[name]time.Time // when each tag was last seen to go
 }
 
 func newLedger() ledger {
@@ -147,7 +149,7 @@ func newLedger() ledger {
 		releaseLog: newReleaseLog(),
 
 		immutable: map[name]bool{}, zonePins: map[name]bool{}, sitePins: map[name]bool{},
-		images: map[string]imageEntry{}, tags: map[name]tagEntry{}, removed: map[name]tagEntry{},
+		images: map[string]imageEntry{}, tags: map[name]tagEntry{}, removed: map[name]tagEntry{}, tagDeleted: map[name]time.Time{},
 	}
 }
 
@@ -155,6 +157,7 @@ func (l ledger) clone() ledger {
 	l.releaseLog = l.cloneReleases()
 	l.immutable, l.zonePins, l.sitePins = maps.Clone(l.immutable), maps.Clone(l.zonePins), maps.Clone(l.sitePins)
 	l.images, l.tags, l.removed = maps.Clone(l.images), maps.Clone(l.tags), maps.Clone(l.removed)
+	l.tagDeleted = maps.Clone(l.tagDeleted)
 	return l
 }
 
@@ -258,7 +261,7 @@ func (l *ledger) findImageReason(e imageEntry, now time.Time, b bound) reason {
 		return reasonRunning
 	case e.isServed || (b == possibly && l.mayBeServed(e)):
 		return reasonServed
-	case l.isPrevious(e, b):
+	case l.isPrevious(e, now, b):
 		return reasonPrevious
 	}
 	return ""
@@ -307,6 +310,7 @@ func (l *ledger) removeTag(n name, now time.Time, isWithImage bool) {
 	l.noteUntagging(n, now)
 	t := l.tags[n]
 	delete(l.tags, n)
+	l.tagDeleted[n] = now
 	if !t.isReleased {
 		t.removed, t.isWithImage = now, isWithImage
 		l.removed[n] = t

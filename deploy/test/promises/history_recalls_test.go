@@ -17,15 +17,15 @@ import (
 )
 
 const (
-	maxKeepReleases = 100
+	defaultKeepReleases = 100 // of pins for sites
 	// briefPause is a time between two releases that could also be one between two pushes of the same release.
 	briefPause = 20 * time.Minute
 )
 
-// chooseKeepReleases returns the setting keepReleases of a history: the greatest for even seeds, and 1, 2 and 3 in turn for odd ones.
+// chooseKeepReleases returns the setting keepReleases of a history: the default for even seeds, and 1, 2 and 3 in turn for odd ones.
 func chooseKeepReleases(seed uint64) int {
 	if seed%2 == 0 {
-		return maxKeepReleases
+		return defaultKeepReleases
 	}
 	return 1 + int(seed/2%3)
 }
@@ -33,8 +33,9 @@ func chooseKeepReleases(seed uint64) int {
 // releaseLog is the part of the ledger that says what a recall must bring back.
 type releaseLog struct {
 	keepReleases int
-	releases     []releaseSet // from the first to the current one; a recall drops those after its result
-	atUpstream   string       // label
+	releases     []releaseSet                // from the first to the current one; a recall drops those after its result
+	interim      map[releaseSet][]releaseSet // the sets between the pushes of each release, oldest first
+	atUpstream   string                      // label
 
 	isWithdrawn map[string]bool     // the images that a person has blocked or deleted, by label
 	isBrief     map[releaseSet]bool // the next release followed after briefPause
@@ -44,12 +45,14 @@ type releaseLog struct {
 
 func newReleaseLog() releaseLog {
 	return releaseLog{
+		interim:     map[releaseSet][]releaseSet{},
 		isWithdrawn: map[string]bool{}, isBrief: map[releaseSet]bool{}, mayExpire: map[releaseSet]bool{}, hasExpired: map[releaseSet]bool{},
 	}
 }
 
 func (l releaseLog) cloneReleases() releaseLog {
 	l.isWithdrawn = maps.Clone(l.isWithdrawn)
+	l.interim = maps.Clone(l.interim)
 	l.isBrief = maps.Clone(l.isBrief)
 	l.mayExpire = maps.Clone(l.mayExpire)
 	l.hasExpired = maps.Clone(l.hasExpired)
@@ -58,10 +61,26 @@ func (l releaseLog) cloneReleases() releaseLog {
 
 func (l releaseLog) getCurrentRelease() releaseSet { return l.releases[len(l.releases)-1] }
 
+func (l releaseLog) isGood(r releaseSet) bool {
+	return !slices.ContainsFunc(r[:], func(label string) bool { return l.isWithdrawn[label] })
+}
+
+// returnTo makes an earlier release, or an interim set, the current release.
+func (l *releaseLog) returnTo(good releaseSet) {
+	i := slices.IndexFunc(l.releases, func(r releaseSet) bool { return r == good || slices.Contains(l.interim[r], good) })
+	if before := l.interim[l.releases[i]]; l.releases[i] != good {
+		l.interim[good] = before[:slices.Index(before, good)]
+	}
+	l.releases = append(l.releases[:i:i], good)
+	delete(l.isBrief, good)
+	delete(l.mayExpire, good)
+	delete(l.hasExpired, good)
+}
+
 // listGoodReleases returns the earlier releases of which no person has blocked or deleted an image, newest first.
 func (l releaseLog) listGoodReleases() (good []releaseSet) {
 	for _, r := range slices.Backward(l.releases[:len(l.releases)-1]) {
-		if !slices.ContainsFunc(r[:], func(label string) bool { return l.isWithdrawn[label] }) {
+		if l.isGood(r) {
 			good = append(good, r)
 		}
 	}
@@ -70,12 +89,24 @@ func (l releaseLog) listGoodReleases() (good []releaseSet) {
 
 // listRecallResults returns the releases to which a recall may return, and whether it must return to one. That is the newest
 // good one. An older one will do only in place of one that has expired, or was too brief to be known as a release.
+// An interim set will do only if no release is left.
 func (l releaseLog) listRecallResults() (allowed []releaseSet, mustReturn bool) {
 	for _, r := range l.listGoodReleases() {
 		allowed = append(allowed, r)
 		mustReturn = mustReturn || !l.hasExpired[r]
 		if !l.hasExpired[r] && !l.isBrief[r] {
 			break
+		}
+	}
+	if mustReturn {
+		return allowed, true
+	}
+	for _, r := range l.releases {
+		for _, set := range l.interim[r] {
+			if l.isGood(set) {
+				allowed = append(allowed, set)
+				mustReturn = l.keepReleases == defaultKeepReleases
+			}
 		}
 	}
 	return allowed, mustReturn
@@ -170,10 +201,10 @@ func (h *history) recallRandom(ctx context.Context) (hasReturned bool, _ error) 
 	if h.hasExpired[good] {
 		h.steps["recall to an expired release"]++
 	}
-	h.releases = h.releases[:1+slices.Index(h.releases, good)]
-	delete(h.isBrief, good)
-	delete(h.mayExpire, good)
-	delete(h.hasExpired, good)
+	if !slices.Contains(h.releases, good) {
+		h.steps["recall to an interim set"]++
+	}
+	h.returnTo(good)
 	return true, h.withShopConnected(func() error {
 		return awaitRecall(ctx, func() error { return h.pullRelease(ctx, h.shop.registry, good) })
 	})
@@ -202,9 +233,22 @@ func (h *history) withdrawEarlier(ctx context.Context) error {
 	return h.takeBackup(ctx) // as after a recall
 }
 
+// replaceCurrent deletes a pushed image of the current release, and with it its tag, before the next release.
+func (h *history) replaceCurrent(ctx context.Context) error {
+	i := h.random.IntN(len(releaseRepos) - 1)
+	label := h.getCurrentRelease()[i]
+	h.isWithdrawn[label] = true
+	h.logf("rm %s", label)
+	if err := h.remove(ctx, admin.DeletionTarget{Repository: releaseRepos[i], Digest: buildImage(label).Digest.String()}); err != nil {
+		return err
+	}
+	return h.releaseSome(ctx)
+}
+
 var releaseActions = []historyAction{
 	{"release", 12, (*history).releaseSome, 0, historyDays},
 	{"withdraw earlier", 2, (*history).withdrawEarlier, 0, historyDays},
+	{"replace current", 1, (*history).replaceCurrent, 0, historyDays},
 	{"backup", 1, (*history).takeBackup, 0, historyDays},
 	{"restore", 1, (*history).restore, 0, historyDays},
 }

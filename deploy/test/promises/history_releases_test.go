@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 )
@@ -31,7 +32,7 @@ func (h *history) releaseSome(ctx context.Context) error {
 		unchanged := slices.Clone(changed[:h.random.IntN(len(changed))])
 		changed = slices.DeleteFunc(changed, func(i int) bool { return slices.Contains(unchanged, i) && !h.isWithdrawn[next[i]] })
 		pause := nudge
-		if h.keepReleases == maxKeepReleases && h.random.IntN(4) == 0 {
+		if h.keepReleases == defaultKeepReleases && h.random.IntN(4) == 0 {
 			pause = briefPause
 			h.isBrief[next] = true
 		}
@@ -40,7 +41,11 @@ func (h *history) releaseSome(ctx context.Context) error {
 		}
 	}
 	isBatch := !slices.Contains(changed, len(next)-1) && choose(h, true, false)
-	for _, i := range changed {
+	var interim []releaseSet
+	for n, i := range changed {
+		if n > 0 && !isBatch && len(h.releases) > 0 {
+			interim = append(interim, next)
+		}
 		h.pushes++
 		next[i] = fmt.Sprintf("plain-%03d", h.pushes)
 		if err := require(ctx, func() error { return h.storeReleased(ctx, releaseRepos[i], next[i], isBatch) }); err != nil {
@@ -48,6 +53,7 @@ func (h *history) releaseSome(ctx context.Context) error {
 		}
 	}
 	h.logf("release %v, in the order %v; batch: %v", next, changed, isBatch)
+	h.interim[next] = interim
 	h.releases = append(slices.Clip(h.releases), next)
 	if isBatch {
 		var batch admin.TagBatch
@@ -96,14 +102,18 @@ func (h *history) pullRelease(ctx context.Context, from registryClient, r releas
 }
 
 // isPrevious reports whether a recall would return a pinned tag to the image.
-func (l *ledger) isPrevious(e imageEntry, b bound) bool {
+func (l *ledger) isPrevious(e imageEntry, now time.Time, b bound) bool {
 	return slices.ContainsFunc(e.formerTags, func(n name) bool {
 		t, exists := l.tags[n]
-		if !exists || (!l.zonePins[n] && !l.sitePins[n]) {
+		if !l.zonePins[n] && !l.sitePins[n] {
 			return false
 		}
+		if !exists {
+			return b == possibly && b.isWithin(now, l.tagDeleted[n], keepDeleted)
+		}
 		if previous, isKnown := l.images[t.previous]; isKnown && !previous.isReleased && !t.isReleased {
-			return t.previous == e.label || (b == possibly && l.keepReleases > 1)
+			keepsMore := l.keepReleases > 1 && (l.sitePins[n] || l.keepReleases != defaultKeepReleases)
+			return t.previous == e.label || (b == possibly && keepsMore)
 		}
 		return b == possibly
 	})

@@ -200,8 +200,11 @@ func (l *ledger) formatAccess() string {
 }
 
 func (l *ledger) formatSettings() string {
-	return fmt.Sprintf("settings: {keepUntagged: %dd, keepDeleted: %dd, keepReleases: %d, ignorePullsBy: [%s]}",
-		l.rules.keepUntagged/day, keepDeleted/day, l.keepReleases, auditorName)
+	text := fmt.Sprintf("settings: {keepUntagged: %dd, keepDeleted: %dd, ignorePullsBy: [%s]", l.rules.keepUntagged/day, keepDeleted/day, auditorName)
+	if l.keepReleases != defaultKeepReleases {
+		text += fmt.Sprint(", keepReleases: ", l.keepReleases)
+	}
+	return text + "}"
 }
 
 func (l *ledger) formatRetention() string {

@@ -44,6 +44,7 @@ var historyActions = []historyAction{
 	{"release", 10, (*history).releaseSome, 0, historyDays},
 	{"recall", 2, (*history).recallSome, openingDays, historyDays},
 	{"withdraw earlier", 2, (*history).withdrawEarlier, openingDays, historyDays},
+	{"replace current", 1, (*history).replaceCurrent, openingDays, historyDays},
 	{"pull by tag", 8, (*history).pullByTag, 0, historyDays},
 	{"pull by digest", 8, (*history).pullByDigest, 0, historyDays},
 	{"zone pin", 5, (*history).toggleZonePin, 0, historyDays},
@@ -168,7 +169,7 @@ func (h *history) plantWitnesses(ctx context.Context) error {
 			h.running = append(h.running, func(ctx context.Context) error { return h.pull(ctx, n.tag, e) })
 		}
 	}
-	// The tag moves so often that only the greatest keepReleases also keeps the image at the shop.
+	// The tag moves so often that only the default keepReleases also keeps the image at the shop.
 	moveServed := func(ctx context.Context) error { return errorOf(h.pushNew(ctx, served, "index", true)) }
 	return runInTurn(ctx, h.startPod, h.releaseSome, h.startShop, h.visitShop, moveServed, moveServed, moveServed, moveServed)
 }

@@ -24,7 +24,7 @@ var documents = map[string]string{
 	"scanning":     `{scanning: {robot: ci}}`,
 	"expire-all":   `{retention: [{repositories: ["**"], for: 14d, ignore: [lastImage]}]}`,
 	"keep-two":     `{settings: {keepReleases: 2}}`,
-	"keep-all":     `{settings: {keepReleases: 100}}`,
+	"keep-one":     `{settings: {keepReleases: 1}}`,
 	"own-pin":      `{pins: [{zone: default, repo: "REPO", tag: "TAG"}]}`,
 	"two-copies":   `{pins: [{zone: a, repo: "REPO", tag: "TAG", copies: 2}]}`,
 	"zone-list":    `{pins: [{zone: a, list: pods, names: "REPO:TAG-1\nREPO@DIGEST\nREPO:TAG-2"}]}`,

@@ -6,7 +6,7 @@
 //	deleted.go     parts of tagged images that clients have deleted, and the line for the status
 //	list.go        one page of broken images
 //	plan.go        the plans of package recall, for that page and for a block
-//	new_tag.go     the plan for the group of a blocked tag that the last good release lacks
+//	indirect.go    the plans of a recall that move no tag of the blocked image
 //	candidates.go  whether a tag can be set to an earlier image
 //	expired.go     earlier images that housekeeping has deleted, and a recall brings back
 //	last_release.go  the warning for a block that takes a pinned tag's last earlier release

@@ -29,7 +29,10 @@ func (s *Service) FindRollbacks(ctx context.Context, change *admin.BlockChange) 
 		}
 	}
 	stricter.warnOfLastReleases(ctx, change)
-	return stricter.addRollbacksAroundNewTags(ctx, change)
+	if err := stricter.addIndirectRollbacks(ctx, change); err != nil { // it must not hold up the other plans
+		change.Warnings = append(change.Warnings, fmt.Sprint("cannot tell whether further tags must return; repeat the command: ", err))
+	}
+	return nil
 }
 
 // planRollbacks fills in the plan of each row that has a tag, and returns the moves of the other tags in these plans.

@@ -3,6 +3,7 @@ package broken
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -55,7 +56,7 @@ func (s *Service) prepareRollback(ctx context.Context, r admin.Rollback) (t tran
 		return t, err
 	}
 	if r.Cause != "" {
-		return s.prepareRollbackAroundNewTag(ctx, r)
+		return s.prepareIndirectRollback(ctx, r)
 	}
 	tag := recall.Tag{Repo: r.Repository, Name: r.Tag}
 	c, err := s.loadCandidates(ctx, tag)
@@ -101,16 +102,19 @@ func newOutdatedPlanError(tag string) error {
 // release, and the tag then moves alone.
 func (c *candidates) planRequest(ctx context.Context, tag recall.Tag, r admin.Rollback, isRecall bool) (recall.Plan, error) {
 	checks := c.newChecks(ctx, tag, isRecall)
-	findObstacle := checks.FindObstacle
-	checks.FindObstacle = func(other recall.Tag, d digest.Digest) (string, error) {
+	onlyRequested := checks
+	onlyRequested.FindObstacle = func(other recall.Tag, d digest.Digest) (string, error) {
 		if other == tag && d != r.To {
 			return "another image was requested", nil
 		}
-		return findObstacle(other, d)
+		return checks.FindObstacle(other, d)
 	}
 	if c.namesImage(tag, r.From) {
-		if plan, err := c.planner.PlanRollback(tag, checks); err != nil || len(plan.Moves) > 0 {
-			return plan, err
+		isRequested := func(move recall.Move) bool { return move.Tag == tag && move.To == r.To }
+		for _, checks := range []recall.Checks{checks, onlyRequested} { // the first repeats the plan of the dry run
+			if plan, err := c.planner.PlanRollback(tag, checks); err != nil || slices.ContainsFunc(plan.Moves, isRequested) {
+				return plan, err
+			}
 		}
 	}
 	to, err := c.inspect(ctx, r.Repository, r.To)

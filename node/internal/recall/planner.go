@@ -68,6 +68,17 @@ type Plan struct {
 	IsInterim bool
 }
 
+func (p Plan) listTags() (tags []Tag) {
+	for _, move := range p.Moves {
+		tags = append(tags, move.Tag)
+	}
+	return tags
+}
+
+func (p Plan) movesTag(tag Tag) bool {
+	return slices.ContainsFunc(p.Moves, func(move Move) bool { return move.Tag == tag })
+}
+
 // ListMoves returns the moves of a tag, as metadata.TagView.TagMoves does.
 func (p *Planner) ListMoves(tag Tag) []metadata.TagMove { return p.moves[tag] }
 
@@ -82,8 +93,42 @@ func (p *Planner) PlanRollback(tag Tag, checks Checks) (Plan, error) {
 			return plan, err
 		}
 	}
+	plan, err := p.planWithGroupsOf(tag, nil, checks)
+	if err != nil || len(plan.Moves) == 0 || len(p.groups) < 2 {
+		return plan, err
+	}
+	return p.joinOverlappingPlans(tag, plan, checks)
+}
+
+// joinOverlappingPlans widens the plan of tag by those of other bad tags that move one of the same tags. Apart, the first of two
+// such plans would make the second outdated.
+func (p *Planner) joinOverlappingPlans(tag Tag, plan Plan, checks Checks) (Plan, error) {
+	for _, other := range p.ListRelated(tag) {
+		if mustLeave, err := checks.MustLeave(other, p.GetCurrent(other)); err != nil {
+			return plan, err
+		} else if !mustLeave || plan.movesTag(other) {
+			continue
+		}
+		second, err := p.planWithGroupsOf(other, nil, checks)
+		if err != nil {
+			return plan, err
+		} else if !slices.ContainsFunc(second.listTags(), plan.movesTag) {
+			continue
+		}
+		joint, err := p.planWithGroupsOf(tag, slices.Concat(plan.listTags(), second.listTags()), checks)
+		if err != nil {
+			return plan, err
+		} else if len(joint.Moves) > 0 {
+			plan = joint
+		}
+	}
+	return plan, nil
+}
+
+// planWithGroupsOf plans for the groups of tag and of others, and for each further group in which that moves a tag.
+func (p *Planner) planWithGroupsOf(tag Tag, others []Tag, checks Checks) (Plan, error) {
 	alone, err := p.planAlone(tag, checks)
-	members := p.addGroupsOf(nil, tag)
+	members := p.addGroupsOf(nil, append(others, tag)...)
 	if err != nil || len(alone.Moves) == 0 || len(members) == 1 {
 		return alone, err
 	}
@@ -93,11 +138,7 @@ func (p *Planner) PlanRollback(tag Tag, checks Checks) (Plan, error) {
 			plan.Alone = alone.Moves[0].To
 			return plan, err
 		}
-		var moved []Tag
-		for _, move := range plan.Moves {
-			moved = append(moved, move.Tag)
-		}
-		wider := p.addGroupsOf(members, moved...)
+		wider := p.addGroupsOf(members, plan.listTags()...)
 		if len(wider) == len(members) {
 			return plan, nil
 		}
