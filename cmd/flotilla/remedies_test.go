@@ -276,12 +276,17 @@ func listSiteRemedies() []remedyRow {
 			a.run("block add app@" + found.Digest.String() + " --reason bad")
 			a.followAdvice(code, "block remove + "+found.Digest.String())
 		}},
-		{"blocks", "a site with sites", func(a *operatedNode, code string) {
-			site := a.addSite()
+		{"blocks", "a centre that imports a block", func(a *operatedNode, code string) {
+			a.client().pushImage("app", "v1", "first", "")
+			site := startOperatedNode(a.t, node.Config{Name: "region"})
 			site.run("user add bob --admin --password-stdin")
 			site.enrolSite("till")
 			block := "app@" + digest.FromString("an image").String() + " --reason bad"
 			a.run("block add " + block)
+			bundle := a.t.TempDir() + "/b1"
+			a.run("bundle export " + bundle + " --repo app")
+			site.run("bundle trust " + strings.TrimSpace(a.run("bundle key").stdout) + " --allow app")
+			site.run("bundle import " + bundle)
 			site.awaitWarnings(code, "to count the block", func(texts []string) bool {
 				return strings.Contains(strings.Join(texts, ""), "pass them on")
 			})

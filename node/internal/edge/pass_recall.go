@@ -115,11 +115,11 @@ func (a *Applier) closeRecalls(ctx context.Context, l *ledger, open []recall) {
 }
 
 // acceptWithRecalls is acceptWithDirectives, and also keeps track of recalls.
-func (a *Applier) acceptWithRecalls(ctx context.Context, l *ledger, list sitelist.List, opts ApplyOptions, now time.Time) (isOlder bool, err error) {
+func (a *Applier) acceptWithRecalls(ctx context.Context, l *ledger, list sitelist.List, opts ApplyOptions, now time.Time) (bool, error) {
 	if s := l.Scopes[opts.Scope]; s != nil { // the last pass may not have recorded its switches
 		a.closeRecalls(ctx, l, a.listOpenRecalls(ctx, l, opts.Scope, a.newScopeCheck(s)))
 	}
-	isOlder, err = l.acceptWithDirectives(list, opts, a.readTag, now)
+	isOlder, err := l.acceptWithDirectives(list, opts, a.readTag, now)
 	if err == nil && !isOlder {
 		a.releaseRecalledGroups(ctx, l, opts, now)
 	}

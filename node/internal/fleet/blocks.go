@@ -72,7 +72,8 @@ func (v siteView) describeUnconfirmed(confirmed, all int) admin.LackingSite {
 		why = "its version cannot block images: upgrade it"
 	case !v.mayHaveImages() && v.known.Reported.IsZero(): // its state says that it has not enrolled
 	case !v.known.Reported.IsZero() && v.known.Report.Directives == v.directives:
-		why = fmt.Sprintf("blocks confirmed: %d of %d; a member of the site, or a site that follows it, may lack one: run flotilla block list there", confirmed, all)
+		why = fmt.Sprintf("blocks confirmed: %d of %d; a member of the site, or a site that follows it, may lack one: "+
+			"run flotilla block list there", confirmed, all)
 	case !v.site.isEnrolled():
 		why = "it needs a new bundle, and its inventory must come back"
 	default:
