@@ -66,6 +66,16 @@ func listStayReasons() []stayReason {
 		}},
 		{name: "at-site", reason: deletion.AtSite, give: (*deletionLab).serveAtSite},
 		{name: "previous", reason: deletion.Previous, give: (*deletionLab).replaceUnderPinnedTag},
+		{name: "earlier-tag", reason: deletion.EarlierVersion, isOfTag: true, give: func(l *deletionLab, s specimen) {
+			l.upstream.Image(s.name, "amd64", []int{300}, "v2")
+			l.fetchTag(s, "v2")
+			l.administer(http.MethodPost, "site-pins", fmt.Sprintf(`{"site":"depot","repo":%q,"tag":"v*","newest":1}`, s.repo))
+		}},
+		{name: "earlier-digest", reason: deletion.EarlierVersion, give: func(l *deletionLab, s specimen) {
+			for _, line := range []string{s.repo + "@" + s.index.Digest.String(), s.repo + ":latest"} {
+				l.administer(http.MethodPost, "site-pins", fmt.Sprintf(`{"site":"depot","list":"pods","names":%q}`, line))
+			}
+		}},
 		{name: "second-tag", reason: deletion.Tagged, give: func(l *deletionLab, s specimen) {
 			l.upstream.Tag(s.name, "also", s.index.Digest)
 			l.fetchTag(s, "also")
@@ -111,16 +121,17 @@ func justify(pairs ...string) map[string]string {
 
 func listAutomaticDeleters() []automaticDeleter {
 	const (
-		imageColumns  = "pinned-digest running-digest at-site previous second-tag attached"
+		imageColumns  = "pinned-digest running-digest at-site previous earlier-digest second-tag attached"
 		keepsImage    = "the reason keeps the image, and not this name for it"
 		followsOrigin = "a pin of whole repositories holds what their origin has, or the disk would only fill"
 		onlyDeltaBase = "that site has its own copy; this one would only be the base of a delta"
 		yieldsToRoom  = "a listed image needs the room; pulled images go last"
 		leftToLedger  = "a site keeps previous images by its ledger, and its centre makes the recalls"
+		isWithdrawn   = "no recall returns to a version that its origin has withdrawn"
 	)
 	shortDays := func(cfg *Config) { cfg.Unused = unused }
-	unlisted := justify(imageColumns+" pulled", keepsImage, "pinned-repository", followsOrigin)
-	forRoom := justify("pinned-repository", followsOrigin, "at-site", onlyDeltaBase, "pulled", yieldsToRoom, "previous", leftToLedger)
+	unlisted := justify(imageColumns+" pulled", keepsImage, "pinned-repository", followsOrigin, "earlier-tag", isWithdrawn)
+	forRoom := justify("pinned-repository", followsOrigin, "at-site", onlyDeltaBase, "pulled", yieldsToRoom, "previous earlier-digest", leftToLedger)
 	grace := &sitelist.Grace{Period: sitelist.DefaultGrace}
 	listAll := func(l *deletionLab) { l.applyList("", nil, l.listAllAs("v1")...) }
 	dropAll := func(l *deletionLab) {
@@ -136,7 +147,10 @@ func listAutomaticDeleters() []automaticDeleter {
 		}},
 		{
 			name: "sync with prune", target: targetTag, run: (*deletionLab).pruneBySync,
-			ignores: justify(imageColumns+" pulled", keepsImage, "pinned-repository", followsOrigin, "synced", "no sync can copy it again"),
+			ignores: justify(
+				imageColumns+" pulled", keepsImage, "pinned-repository", followsOrigin, "synced", "no sync can copy it again",
+				"earlier-tag", isWithdrawn,
+			),
 		},
 		{name: "site removes unlisted tags", target: targetTag, ignores: unlisted, prepare: listAll, run: func(l *deletionLab) {
 			l.applyList("", nil)
@@ -150,6 +164,7 @@ func listAutomaticDeleters() []automaticDeleter {
 			name: "end of grace for room", target: targetTag, prepare: listAll,
 			ignores: justify(
 				"pinned-repository", followsOrigin, "at-site", onlyDeltaBase, "pulled", yieldsToRoom, "second-tag previous", keepsImage,
+				"earlier-tag earlier-digest", isWithdrawn,
 			),
 			run: func(l *deletionLab) {
 				l.applyList("", grace)
@@ -158,7 +173,9 @@ func listAutomaticDeleters() []automaticDeleter {
 		},
 		{
 			name: "withdrawal", target: targetTag, prepare: listAll,
-			ignores: justify(imageColumns+" pulled synced pinned-tag pinned-repository pinned-for-sites running-tag", "a person has deleted the tag"),
+			ignores: justify(
+				imageColumns+" pulled synced pinned-tag pinned-repository pinned-for-sites running-tag earlier-tag", "a person has deleted the tag",
+			),
 			run: func(l *deletionLab) {
 				withdrawal := *grace
 				for _, s := range l.specimens {
@@ -171,7 +188,7 @@ func listAutomaticDeleters() []automaticDeleter {
 		{
 			name: "site expires dropped images", target: targetImage, prepare: dropAll,
 			// at-site stays only because that site has lately pulled it
-			ignores: justify("pinned-repository", followsOrigin, "previous", leftToLedger),
+			ignores: justify("pinned-repository", followsOrigin, "previous earlier-digest", leftToLedger),
 			run: func(l *deletionLab) {
 				l.siteLag = 0
 				l.applyList("", nil)

@@ -77,7 +77,10 @@ func (n *Node) openBlocks() *block.Service {
 		Fleet:        n.fleet,
 		ListReceived: n.siteLedger.ListBlocks,
 		FindRollbacks: func(ctx context.Context, change *admin.BlockChange) error {
-			return n.newBrokenImageService().FindRollbacks(ctx, change)
+			if err := n.newBrokenImageService().FindRollbacks(ctx, change); err != nil {
+				return err
+			}
+			return n.fleet.FindFallbacks(ctx, change)
 		},
 		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 		Now:          time.Now,

@@ -62,6 +62,18 @@ type BlockChange struct {
 	// Tags name an image that a new block covers in whole or in part. Each has the image to roll back to, if any.
 	Tags       []BrokenImage `json:"tags,omitempty"`
 	Together   []Rollback    `json:"together,omitempty"` // the other tags of --together pins that return with them
-	Everywhere bool          `json:"everywhere"`         // every live node has applied the change
+	Fallbacks  []Fallback    `json:"fallbacks,omitempty"`
+	Everywhere bool          `json:"everywhere"` // every live node has applied the change
 	Warnings   []string      `json:"warnings,omitempty"`
+}
+
+// Fallback says what the sites of a pin with a list, a digest or --newest get in place of a blocked image. One without a
+// Digest no longer applies once its tag is moved back.
+type Fallback struct {
+	Sites      string        `json:"sites"` // the pin's selector
+	Repository string        `json:"repository"`
+	Tag        string        `json:"tag,omitempty"`
+	Digest     digest.Digest `json:"digest,omitempty"`   // if the pin names it
+	Instead    []string      `json:"instead,omitempty"`  // good images of the repository, as lines of a list; empty if there is none
+	Together   []string      `json:"together,omitempty"` // those of other repositories that return with them
 }

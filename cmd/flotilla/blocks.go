@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -54,7 +55,9 @@ with the reason, and no tag can be set on it. Nothing is deleted.
 
 With --rollback, each tag of the image returns to its last good image, also at paused
 sites. The other tags of a --together pin return with it, to the same release. A mirrored
-tag returns until its upstream moves it. Immutable tags stay.`,
+tag returns until its upstream moves it. Immutable tags stay.
+
+Sites whose pin has a list or --newest also get its last good version, while the block lasts.`,
 		Example: `  flotilla block add pos/till@sha256:9c56cc51b374 --reason 'corrupts receipts' --rollback`,
 		Args:    cli.OneArgument("image"),
 		RunE: func(c *cobra.Command, args []string) error {
@@ -110,6 +113,9 @@ func (r *remote) addBlock(c *cobra.Command, request admin.NewBlock, rollback, as
 			}
 		}
 	}
+	result.Fallbacks = slices.DeleteFunc(result.Fallbacks, func(f admin.Fallback) bool {
+		return f.Digest == "" && result.movesBack(f.Repository, f.Tag, rollback)
+	})
 	result.Warnings = append(result.Warnings, result.describeOutages(rollback)...)
 	errs = append(errs, cli.PrintResult(c, asJSON, result, printBlockResult), cli.WarnAndCheckPropagation(c, result.Warnings, done.Everywhere))
 	return errors.Join(errs...)
@@ -119,17 +125,80 @@ func (r blockResult) hasMoved(repo, tag string) bool {
 	return slices.ContainsFunc(r.Moved, func(m admin.Rollback) bool { return m.Repository == repo && m.Tag == tag })
 }
 
-// describeOutages returns a warning for each tag that is pinned for sites and stays refused.
+// movesBack is hasMoved, and in a dry run reports whether the blocked tag would have moved.
+func (r blockResult) movesBack(repo, tag string, rollback bool) bool {
+	canMove := func(t admin.BrokenImage) bool { return t.Repository == repo && t.Tag == tag && t.CanRollBack() }
+	return r.hasMoved(repo, tag) || (r.DryRun && rollback && slices.ContainsFunc(r.Tags, canMove))
+}
+
+// listSitesWithOtherVersion returns the selectors of the sites that get a good version in place of t, under another tag.
+func (r blockResult) listSitesWithOtherVersion(t admin.BrokenImage) (sites []string) {
+	hasSameTag := func(line string) bool { return strings.HasPrefix(line, t.Repository+":"+t.Tag+"@") }
+	for _, f := range r.Fallbacks {
+		if f.Repository == t.Repository && f.Tag == t.Tag && len(f.Instead) > 0 && !slices.ContainsFunc(f.Instead, hasSameTag) {
+			sites = append(sites, f.Sites)
+		}
+	}
+	return sites
+}
+
+// describeFallbacks returns a line for each version that sites get in place of the blocked one.
+func (r blockResult) describeFallbacks() (lines []string) {
+	const maxNames = 10
+	verb := "get"
+	if r.DryRun {
+		verb = "would get"
+	}
+	for _, f := range r.Fallbacks {
+		names := slices.Concat(f.Instead, f.Together)
+		for i, name := range names {
+			names[i] = shortenImageName(name)
+		}
+		if len(names) > maxNames {
+			names = append(names[:maxNames], "and others")
+		}
+		if len(names) > 0 {
+			lines = append(lines, fmt.Sprintf("the sites %s %s %s instead", f.Sites, verb, strings.Join(names, ", ")))
+		}
+	}
+	slices.Sort(lines)
+	return slices.Compact(lines)
+}
+
+func shortenImageName(name string) string {
+	if before, d, hasDigest := strings.Cut(name, "@"); hasDigest {
+		return before + "@" + cli.ShortDigest(digest.Digest(d))
+	}
+	return name
+}
+
+// describeOutages returns a warning for each name that is pinned for sites and stays refused, with no version in its place.
 func (r blockResult) describeOutages(rollback bool) (lines []string) {
 	verb := "are"
 	if r.DryRun {
 		verb = "would be"
 	}
+	sitesByName := map[string][]string{}
 	for _, t := range r.Tags {
-		wouldMove := r.DryRun && rollback && t.CanRollBack()
-		if t.Sites != "" && !wouldMove && !r.hasMoved(t.Repository, t.Tag) {
-			lines = append(lines, fmt.Sprintf("the sites %s %s left without an image for %s:%s", t.Sites, verb, t.Repository, t.Tag))
+		supplied := r.listSitesWithOtherVersion(t)
+		name := t.Repository + ":" + t.Tag
+		for sites := range strings.SplitSeq(t.Sites, ", ") {
+			if sites != "" && !slices.Contains(supplied, sites) && !r.movesBack(t.Repository, t.Tag, rollback) {
+				sitesByName[name] = append(sitesByName[name], sites)
+			}
 		}
+	}
+	for _, f := range r.Fallbacks {
+		name := f.Repository + ":" + f.Tag
+		if f.Tag == "" {
+			name = f.Repository + "@" + cli.ShortDigest(f.Digest)
+		}
+		if len(f.Instead) == 0 && !slices.Contains(sitesByName[name], f.Sites) {
+			sitesByName[name] = append(sitesByName[name], f.Sites)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(sitesByName)) {
+		lines = append(lines, fmt.Sprintf("the sites %s %s left without an image for %s", strings.Join(sitesByName[name], ", "), verb, name))
 	}
 	return lines
 }
@@ -155,6 +224,8 @@ func printBlockResult(out io.Writer, result blockResult) error {
 			fmt.Fprintf(out, "%s was moved back to %s\n", name, cli.ShortDigest(t.LastComplete))
 		case t.CanRollBack():
 			fmt.Fprintf(out, "%s %s refused; --rollback moves it back to %s\n", name, verb, cli.ShortDigest(t.LastComplete))
+		case len(result.listSitesWithOtherVersion(t)) > 0:
+			fmt.Fprintf(out, "%s %s refused\n", name, verb)
 		default:
 			fmt.Fprintf(out, "%s %s refused, and cannot be moved back (%s)\n", name, verb, cmp.Or(t.Restriction, "it has no good earlier image"))
 		}
@@ -168,6 +239,9 @@ func printBlockResult(out io.Writer, result blockResult) error {
 		} else {
 			printPlannedTogether(out, move)
 		}
+	}
+	for _, line := range result.describeFallbacks() {
+		fmt.Fprintln(out, line)
 	}
 	_, err := fmt.Fprintln(out, "Machines keep what they have pulled, and containerd may get a mirrored image from its origin.\nflotilla block list names the sites that have not confirmed.")
 	return err

@@ -220,6 +220,9 @@ func (c *tagCopier) resolveAtUpstream(ctx context.Context, tag string) (d digest
 	return d, sent, err
 }
 
+// errBlockedAttachment marks a block that concerns an attachment, and not the image itself.
+var errBlockedAttachment = errors.New("an attachment is refused")
+
 // copyWithAttachments copies the image d and its attachments. Tags that name the
 // same image share one copy.
 func (c *tagCopier) copyWithAttachments(ctx context.Context, d digest.Digest) error {
@@ -233,6 +236,9 @@ func (c *tagCopier) copyWithAttachments(ctx context.Context, d digest.Digest) er
 		}
 		if err == nil {
 			err = c.copyAttachments(ctx, manifests)
+			if oci.IsBlocked(err) {
+				err = fmt.Errorf("%w: %w", errBlockedAttachment, err)
+			}
 		}
 		if err == nil {
 			c.copied.Store(d, nil)

@@ -81,8 +81,11 @@ func (r *syncCopier) Copy(ctx context.Context) error {
 // repoCopier copies one repository in a run.
 type repoCopier struct {
 	*tagCopier
-	selected       map[string]bool // tags that are copied for their own sake; set before the first copy
+	selected       map[string]bool // tags that are copied for their own sake; changed only while no copy runs
 	hasMissingPart atomic.Bool     // the upstream lacked a manifest, so an index may be incomplete
+
+	blockedMu sync.Mutex // guards blocked while copies run
+	blocked   []string   // versions that do not count among the newest, because their images are blocked
 }
 
 func (r *syncCopier) newRepoCopier(name string) *repoCopier {
@@ -195,12 +198,28 @@ func (r *syncCopier) startRepositoryCopy(ctx context.Context, c *repoCopier, wor
 	if err != nil {
 		return err
 	}
-	tags = r.plan.SelectTags(tags)
+	var copies sync.WaitGroup
+	r.startTagCopies(ctx, c, tags, &copies)
+	workers.Go(func() {
+		copies.Wait()
+		for len(c.blocked) > 0 && r.startTagCopies(ctx, c, tags, &copies) > 0 {
+			copies.Wait()
+		}
+		if err := r.pruneRemovedTags(ctx, c); err != nil && ctx.Err() == nil {
+			r.run.RecordFailure(c.repo, "", err)
+		}
+		r.run.UpdateStatus(func(s *api.SyncStatus) { s.RepositoriesDone++ })
+	})
+	return nil
+}
+
+// startTagCopies starts a copy of each selected tag that has had none, and returns their number. No copy of c may be running.
+func (r *syncCopier) startTagCopies(ctx context.Context, c *repoCopier, all []string, copies *sync.WaitGroup) int {
+	tags := slices.DeleteFunc(r.plan.SelectTags(all, c.blocked), func(tag string) bool { return c.selected[tag] })
 	for _, tag := range tags {
 		c.selected[tag] = true
 	}
 	r.run.UpdateStatus(func(s *api.SyncStatus) { s.Tags += len(tags) })
-	var copies sync.WaitGroup
 	for _, tag := range tags {
 		release, err := acquireSlot(ctx, r.limits.images)
 		if err != nil {
@@ -211,14 +230,7 @@ func (r *syncCopier) startRepositoryCopy(ctx context.Context, c *repoCopier, wor
 			r.copyAndCountTag(ctx, c, tag)
 		})
 	}
-	workers.Go(func() {
-		copies.Wait()
-		if err := r.pruneRemovedTags(ctx, c); err != nil && ctx.Err() == nil {
-			r.run.RecordFailure(c.repo, "", err)
-		}
-		r.run.UpdateStatus(func(s *api.SyncStatus) { s.RepositoriesDone++ })
-	})
-	return nil
+	return len(tags)
 }
 
 // findTags returns the upstream's tags of a repository. Tags that the sync names in full need no list, which
@@ -272,6 +284,10 @@ func (r *syncCopier) copyAndCountTag(ctx context.Context, c *repoCopier, tag str
 	switch {
 	case ctx.Err() != nil:
 		return
+	case oci.IsBlocked(err) && !errors.Is(err, errBlockedAttachment) && r.plan.RanksTag(tag):
+		c.blockedMu.Lock()
+		c.blocked = append(c.blocked, tag)
+		c.blockedMu.Unlock()
 	case errors.Is(err, errOtherPlatforms):
 		r.run.UpdateStatus(func(s *api.SyncStatus) { s.OtherPlatforms++ })
 	case err != nil:

@@ -31,6 +31,15 @@ func NewSet(blocks ...admin.Block) Set {
 	return s
 }
 
+// With returns a copy of s that also has b.
+func (s Set) With(b admin.Block) Set {
+	wider := NewSet(b)
+	for d, blocks := range s.byDigest {
+		wider.byDigest[d] = append(wider.byDigest[d], blocks...)
+	}
+	return wider
+}
+
 // HasSameDigests reports whether both sets block the same digests, each as often.
 func (s Set) HasSameDigests(other Set) bool {
 	return maps.EqualFunc(s.byDigest, other.byDigest, func(a, b []*admin.Block) bool { return len(a) == len(b) })
@@ -117,6 +126,23 @@ func (s Set) listDirectUsers(view *metadata.TagView) (users []imageID, _ error) 
 func (i Images) Has(repo string, d digest.Digest) bool {
 	_, isBlocked := i.tags[imageID{repo, d}]
 	return isBlocked
+}
+
+// IsZero reports whether there is no block at all.
+func (i Images) IsZero() bool { return len(i.set.byDigest) == 0 }
+
+// CoversAbsent is Has for an image that is not stored. If d is empty, as for a deleted tag, it reports whether a block
+// was added for any image of repo that is not stored.
+func (i Images) CoversAbsent(repo string, d digest.Digest) bool {
+	if d != "" {
+		return i.set.checkManifest(repo, d) != nil
+	}
+	for _, blocks := range i.set.byDigest {
+		if slices.ContainsFunc(blocks, func(b *admin.Block) bool { return b.Repository == repo && !i.Has(repo, b.Digest) }) {
+			return true
+		}
+	}
+	return false
 }
 
 // HasSelected is Has for a client that pulls only what filter selects. An index that the view cannot read counts as

@@ -1,6 +1,7 @@
 package broken
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -135,7 +136,9 @@ func (c *candidates) newChecks(ctx context.Context, subject recall.Tag, isRecall
 			}
 			return obstacle, err
 		},
-		FindDrawback: func(tag recall.Tag, d digest.Digest) string { return c.findLostPlatforms(ctx, tag, d) },
+		FindDrawback: func(tag recall.Tag, d digest.Digest) string {
+			return cmp.Or(c.findUnlisted(tag, d), c.findLostPlatforms(ctx, tag, d))
+		},
 	}
 }
 
@@ -147,6 +150,16 @@ func (c *candidates) wasDeletedSince(tag recall.Tag, d digest.Digest) bool {
 		}
 	}
 	return false
+}
+
+// findUnlisted names sites whose list has the tag with its current digest, and has never had it with d.
+func (c *candidates) findUnlisted(tag recall.Tag, d digest.Digest) string {
+	for _, pin := range c.pins {
+		if pin.OffersImage != nil && pin.MatchesTag(tag) && pin.OffersImage(tag, c.planner.GetCurrent(tag)) && !pin.OffersImage(tag, d) {
+			return "it was never on the list of the sites " + pin.Sites
+		}
+	}
+	return ""
 }
 
 // findLostPlatforms names sites for which the tag's current image has a platform, and d has none.

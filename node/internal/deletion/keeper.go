@@ -27,7 +27,8 @@ type Pin struct {
 	NamesTags     bool // otherwise it is a pin of whole repositories
 	HoldsUntagged bool
 	IsForSites    bool
-	// ListEarlierTags returns the further tags of repo that the pin would select within n recalls, with their images. It may be nil.
+	// ListEarlierTags returns the further tags and digests of repo that the pin would select within n recalls, with their images.
+	// It may be nil.
 	ListEarlierTags func(view *metadata.TagView, repo string, n int) (map[string]digest.Digest, error)
 	// HoldsDigest reports whether the pin names an image by its digest. It may be nil.
 	HoldsDigest func(repo string, d digest.Digest) bool
@@ -174,7 +175,7 @@ func (k *Keeper) findPin(c Criteria, selects func(repositoryPin) bool) Finding {
 // holdsDigest reports whether a pin or a machine names the manifest d by its digest.
 func (k *Keeper) holdsDigest(d digest.Digest) bool {
 	isPinned := slices.ContainsFunc(k.pins, func(pin repositoryPin) bool { return pin.HoldsDigest != nil && pin.HoldsDigest(k.repo, d) })
-	return isPinned || k.findRunning(d.String()).Reason != ""
+	return isPinned || k.findRunning(d.String()).Reason != "" || k.findEarlierVersion(d.String()).Reason != ""
 }
 
 // FindReasons returns why the manifest d must stay: its own reasons, and then those of the images of which it is
@@ -277,6 +278,7 @@ func (k *Keeper) findOwnReasons(d digest.Digest, m metadata.Relations, ownTags [
 		return nil, err
 	}
 	add(previous)
+	add(k.findEarlierVersion(d.String()))
 	if len(names) > 0 {
 		add(Finding{Reason: Tagged, Detail: abbreviateTags(names)})
 	}

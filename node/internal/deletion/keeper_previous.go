@@ -74,10 +74,10 @@ func (k *Keeper) countKeptReleases(pin Pin) (int, error) {
 	return admin.MaxKeepReleases, nil
 }
 
-// findEarlierVersion returns a reason if a pin would select the tag once newer ones are blocked.
-func (k *Keeper) findEarlierVersion(tag string) Finding {
+// findEarlierVersion returns a reason if a pin would select the tag or digest once newer ones are blocked.
+func (k *Keeper) findEarlierVersion(reference string) Finding {
 	for _, pin := range k.pins {
-		if pin.earlierTags[tag] != "" {
+		if pin.earlierTags[reference] != "" {
 			return Finding{Reason: EarlierVersion, Detail: pin.Holder}
 		}
 	}

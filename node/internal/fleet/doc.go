@@ -9,10 +9,13 @@
 //	enrol.go      enrolment, in batches
 //	identity.go   the centre's names, URL, authorities and keys, and which sites use them
 //	pins.go       pins for sites, which are a setting of the mesh
+//	versions.go   the stored earlier versions of their lists
 //	evaluate.go   which tags each pin selects
 //	newest.go     the order of tags for --newest
 //	evaluate_names.go  the same for pins by digest and with a list
 //	evaluate_blocks.go tags whose images are blocked
+//	evaluate_versions.go  the earlier version of a list that returns then, and those that stay for it
+//	fallbacks.go  tells a new block what sites get in place of its image
 //	lists.go      a site's list from its pins and rights, and its recent lists
 //	losses.go     which sites lose which tags by a change
 //	poll.go       long polls, and the encoding of their answers

@@ -36,6 +36,11 @@ type pinResult struct {
 	absent   []string                     // see listAbsentImages
 	withheld []string                     // the components of a repository that the pin never selects; see Config.ReadWithheld
 
+	isAdHoc      bool                  // it is for one bundle, and unrelated to a stored pin with its ID
+	lines        map[string][]listLine // of all versions, by repository; an evaluation loads them only while there are blocks
+	earlierCount int                   // versions in lines, beside the current one
+	fallback     listVersion           // what the pin also selects, because an image of named is blocked
+
 	repos  []repoImages    // sorted by name, and none empty
 	tags   int             // in repos, not counting the tags of attachments
 	sparse []sitelist.Name // tags whose index lists images that the centre lacks, unless the pin names platforms
@@ -48,6 +53,12 @@ type pinResult struct {
 type repoImages struct {
 	name   string
 	images []sitelist.Image
+	// fallback has the entries that only a block adds. They count against no limit of the pin; see mergePins.
+	fallback []sitelist.Image
+}
+
+func compilePins(table settings.Table[admin.SitePin], from settings.Reader) ([]*pinResult, error) {
+	return settings.Compile(table, from, func(row settings.Row[admin.SitePin]) (*pinResult, error) { return compilePin(row.Value) })
 }
 
 func compilePin(p admin.SitePin) (*pinResult, error) {
@@ -200,9 +211,7 @@ func (c *Centre) evaluatePins(ctx context.Context) (*evaluation, error) {
 		if e.directives, err = c.readDirectives(viewSettings{view}); err != nil {
 			return err
 		}
-		e.pins, err = settings.Compile(c.pinTable(), viewSettings{view}, func(row settings.Row[admin.SitePin]) (*pinResult, error) {
-			return compilePin(row.Value)
-		})
+		e.pins, err = compilePins(c.pinTable(), viewSettings{view})
 		if err != nil || len(e.pins) == 0 {
 			return err
 		}
@@ -218,6 +227,15 @@ func (cfg Config) selectTags(ctx context.Context, view *metadata.TagView, blocke
 	}
 	for _, p := range pins {
 		p.withheld = oci.Components(withheld)
+		if blocked.IsZero() || p.isAdHoc {
+			continue
+		}
+		if err := p.loadVersions(viewSettings{view}); err != nil {
+			return err
+		}
+		if err := p.selectFallbacks(view, blocked); err != nil {
+			return err
+		}
 	}
 	err = view.EachRepository(func(repo string) error {
 		name := oci.Components(repo)
@@ -312,8 +330,8 @@ func (r *repoReader) listTagsToCopy(p *pinResult) ([]metadata.TagDetails, error)
 // addTags adds the repository's tags that p selects to the result of p. If p exceeds a limit, the error is
 // stored in p.err and not returned.
 func (r *repoReader) addTags(p *pinResult) error {
-	tags, err := r.listTagsToCopy(p)
-	if err != nil || len(tags) == 0 {
+	tags, fallback, err := r.listTagsAndFallback(p)
+	if err != nil || len(tags)+len(fallback) == 0 {
 		return err
 	}
 	for _, tag := range tags {
@@ -330,20 +348,27 @@ func (r *repoReader) addTags(p *pinResult) error {
 		return nil
 	}
 	entry := repoImages{name: r.repo}
-	for _, tag := range tags {
+	for i, tag := range slices.Concat(tags, fallback) {
+		isFallback := i >= len(tags)
+		images := &entry.images
+		if isFallback {
+			images = &entry.fallback
+		}
 		if r.isBlocked(p, tag) {
 			image := sitelist.Image{Repo: r.repo, Tag: tag.Name, Digest: tag.Digest, Attachments: p.Attachments}
-			entry.images = append(entry.images, image.MarkBlocked())
+			*images = append(*images, image.MarkBlocked())
 			continue
 		}
 		attached, err := r.findAttachments(tag.Digest, p.Attachments)
-		if errors.Is(err, oci.ErrDenied) {
+		if errors.Is(err, oci.ErrDenied) && isFallback {
+			continue
+		} else if errors.Is(err, oci.ErrDenied) {
 			p.err = fmt.Errorf("the pin %s: %v", p.SitePin, err)
 			return nil
 		} else if err != nil {
 			return err
 		}
-		entry.images = append(entry.images, sitelist.Image{
+		*images = append(*images, sitelist.Image{
 			Repo: r.repo, Tag: tag.Name, Digest: tag.Digest, Referrers: attached.hashFor(p), Attachments: p.Attachments, Selected: attached.selected,
 		})
 		if len(p.Platforms) == 0 && len(attached.absentChildren) > 0 && oci.SubjectOfTag(tag.Name, tag.Digest) == "" {
@@ -352,7 +377,7 @@ func (r *repoReader) addTags(p *pinResult) error {
 		if attached.lacksPlatformOf(p) && oci.SubjectOfTag(tag.Name, tag.Digest) == "" {
 			p.waiting = append(p.waiting, sitelist.Name{Repo: r.repo, Tag: tag.Name})
 		}
-		entry.images = append(entry.images, attached.tags...)
+		*images = append(*images, attached.tags...)
 	}
 	p.repos = append(p.repos, entry)
 	return nil

@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -54,6 +55,27 @@ func (r *repoReader) keepNewestUnblocked(p *pinResult, tags []metadata.TagDetail
 	all := slices.Concat(kept, keepNewest(slices.DeleteFunc(slices.Clone(tags), takesNoRank), p.Newest))
 	slices.SortFunc(all, compareNewestFirst)
 	return slices.CompactFunc(all, func(a, b metadata.TagDetails) bool { return a.Name == b.Name })
+}
+
+// listTagsAndFallback returns the tags that p would select without blocks, and those that it adds because of them.
+func (r *repoReader) listTagsAndFallback(p *pinResult) (tags, fallback []metadata.TagDetails, err error) {
+	tags, err = (&repoReader{view: r.view, repo: r.repo}).listTagsToCopy(p)
+	switch {
+	case err != nil || r.blocked.IsZero():
+	case p.Newest > 0:
+		fallback, err = r.listTagsToCopy(p)
+	case p.named != nil:
+		fallback, err = r.listNamedTags(p.fallback.listNames(r.repo))
+	}
+	if len(fallback) == 0 {
+		return tags, nil, err
+	}
+	isSelected := map[string]bool{}
+	for _, tag := range tags {
+		isSelected[tag.Name] = true
+	}
+	slices.SortFunc(fallback, func(a, b metadata.TagDetails) int { return cmp.Compare(a.Name, b.Name) })
+	return tags, slices.DeleteFunc(fallback, func(tag metadata.TagDetails) bool { return isSelected[tag.Name] }), err
 }
 
 // listBlockedNames returns the tags of the blocked entries among images.

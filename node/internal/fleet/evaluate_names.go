@@ -19,7 +19,8 @@ func (p *pinResult) selectsRepository(name []string) bool {
 		return false
 	}
 	if p.named != nil {
-		return p.named[strings.Join(name, "/")] != nil
+		repo := strings.Join(name, "/")
+		return p.named[repo] != nil || p.lines[repo] != nil
 	}
 	return p.selector.SelectsRepository(name)
 }

@@ -2,6 +2,7 @@ package fleet
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -29,6 +30,7 @@ import (
 	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/disk"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 	"github.com/flotilla-registry/flotilla/node/internal/catalogtest"
 )
 
@@ -47,6 +49,7 @@ type testMesh struct {
 	client  *http.Client
 	audit   syncBuffer
 	pulls   pullLog
+	blocks  atomic.Pointer[block.Set]
 	skew    atomic.Int64 // added to the clocks of the Centres
 	entries atomic.Int64 // with site records
 }
@@ -163,6 +166,7 @@ func (m *testMesh) startNode(n *testNode, id string, store *disk.Store, maxClien
 			return func(pattern string) (string, bool) { return privateMirror{}.Resolve("", pattern) }, nil
 		},
 		Directives:         []DirectiveSource{readTestBlocks},
+		LoadBlocks:         func() (block.Set, error) { return *cmp.Or(m.blocks.Load(), &block.Set{}), nil },
 		NotePull:           m.pulls.note,
 		EvaluationInterval: time.Millisecond, SummaryInterval: time.Hour, // tests store summaries themselves
 		Now: func() time.Time { return time.Now().Add(time.Duration(m.skew.Load())) },

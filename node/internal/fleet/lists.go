@@ -183,9 +183,28 @@ func (e *evaluation) contentFor(s *site) *content {
 	return built
 }
 
+// fallbackMode says how a list takes the entries that only a block adds.
+type fallbackMode int
+
+const (
+	fallbackInGroup fallbackMode = iota
+	fallbackUngrouped
+	fallbackOmitted
+)
+
 // mergePins merges the results of pins for the repositories that mayPull accepts. A tag that several pins
 // select gets the union of their platforms and attachments, and the groups of those pins are merged.
+// What a block adds yields to the limits, because a site without a list would not hear of the block.
 func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
+	for _, mode := range []fallbackMode{fallbackInGroup, fallbackUngrouped} {
+		if merged := mergeEntries(pins, mayPull, mode); merged.err == nil {
+			return merged
+		}
+	}
+	return mergeEntries(pins, mayPull, fallbackOmitted)
+}
+
+func mergeEntries(pins []*pinResult, mayPull func(repo string) bool, mode fallbackMode) *content {
 	byName := map[sitelist.Name]sitelist.Image{}
 	groups := groupMerger{}
 	for _, p := range pins {
@@ -196,7 +215,11 @@ func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
 			if !mayPull(repo.name) {
 				continue
 			}
-			for _, image := range repo.images {
+			for i, image := range slices.Concat(repo.images, repo.fallback) {
+				isFallback := i >= len(repo.images)
+				if isFallback && mode == fallbackOmitted {
+					break
+				}
 				earlier, isRepeated := byName[image.Name()]
 				if isRepeated && earlier.Digest != image.Digest { // a pushed tag imitates that of a pinned digest, and yields to it
 					if earlier.Tag == sitelist.DigestTag(earlier.Digest) {
@@ -214,7 +237,7 @@ func mergePins(pins []*pinResult, mayPull func(repo string) bool) *content {
 					if isRepeated {
 						image.Platforms = mergePlatforms(earlier.Platforms, p.Platforms)
 					}
-					if p.Together {
+					if p.Together && (!isFallback || mode == fallbackInGroup) {
 						image.Group = groups.merge(p.id, cmp.Or(earlier.Group, p.id))
 					}
 				}
@@ -398,6 +421,7 @@ func (c *Centre) compileUnstoredPins(unstored []admin.SitePin) (pins []*pinResul
 		if err != nil {
 			return nil, err
 		}
+		compiled.isAdHoc = true
 		pins = append(pins, compiled)
 	}
 	return pins, nil

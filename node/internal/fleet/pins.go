@@ -187,6 +187,9 @@ func (k pinKind) Put(ctx context.Context, plan *settings.Plan, p admin.SitePin) 
 			return err
 		}
 	}
+	if err := k.stageVersions(plan, p); err != nil {
+		return err
+	}
 	return k.c.pinTable().Put(plan, pinRowID(p), p)
 }
 
@@ -249,7 +252,7 @@ func (k pinKind) Delete(_ context.Context, plan *settings.Plan, p admin.SitePin)
 	normalized, _ := k.Normalize(plan, p) // an invalid pin is not found
 	for _, spelling := range []admin.SitePin{p, normalized} {
 		if slices.ContainsFunc(stored, func(other admin.SitePin) bool { return other.String() == spelling.String() }) {
-			return k.c.pinTable().Delete(plan, pinRowID(spelling))
+			return cmp.Or(k.c.pinTable().Delete(plan, pinRowID(spelling)), versionTable().Delete(plan, pinRowID(spelling)))
 		}
 	}
 	return oci.ErrNotFound.Because("there is no pin %.400s", p)

@@ -79,15 +79,18 @@ func (v siteView) estimateListTime() time.Time {
 
 // ProtectPinned adds to protection the tags that the pins for sites select. from may be a plan.
 func ProtectPinned(protection deletion.Protection, from settings.Reader) (deletion.Protection, error) {
-	pins, err := settings.Compile(newPinTable(nil), from, func(row settings.Row[admin.SitePin]) (*pinResult, error) { return compilePin(row.Value) })
+	pins, err := compilePins(newPinTable(nil), from)
 	for _, p := range pins {
 		protection.SitePins = append(protection.SitePins, recall.SitePin{
 			Sites: p.Selector().String(), IsTogether: p.Together, SelectsRepository: p.selectsRepository, MatchesTag: p.matchesTag,
-			Platforms: sitelist.Image{Platforms: p.Platforms}.ParsePlatforms(),
+			Platforms: sitelist.Image{Platforms: p.Platforms}.ParsePlatforms(), OffersImage: p.offersImage,
 		})
 		if p.named != nil {
+			if err := p.loadVersions(from); err != nil {
+				return protection, err
+			}
 			protection = protection.WithPinnedImages("site pin "+p.id, "sites "+p.Selector().String(), p.ListImages())
-			protection.Pins[len(protection.Pins)-1].IsForSites = true
+			p.protectVersions(&protection.Pins[len(protection.Pins)-1], protection.Blocks)
 			continue
 		}
 		protection.Basis = append(protection.Basis, fmt.Sprint("site pin ", p.id, " ", p.Newest))
@@ -106,12 +109,45 @@ func ProtectPinned(protection deletion.Protection, from settings.Reader) (deleti
 	return protection, err
 }
 
-// matchesTag reports whether p follows a tag of a selected repository to any image, if the tag is new enough.
+// protectVersions extends the pin for the current list of p to its earlier versions. One that has returned is pinned.
+func (p *pinResult) protectVersions(pin *deletion.Pin, blocks block.Set) {
+	pin.IsForSites = true
+	pin.SelectsRepository = p.selectsRepository
+	pin.SelectTags = func(view *metadata.TagView, repo string) (func(tag string) bool, error) {
+		blocked, err := blocks.FindImages(view)
+		if err != nil {
+			return nil, err
+		}
+		fallback, err := p.newVersionReader(view, blocked).findFallback(repo)
+		names := append(fallback.listNames(repo), p.named[repo]...)
+		return func(tag string) bool { return hasTag(names, tag) }, err
+	}
+	pin.ListEarlierTags = func(view *metadata.TagView, repo string, n int) (map[string]digest.Digest, error) {
+		blocked, err := blocks.FindImages(view)
+		if err != nil {
+			return nil, err
+		}
+		return p.newVersionReader(view, blocked).listKeptImages(repo, n)
+	}
+}
+
+func hasTag(names []admin.ImageName, tag string) bool {
+	return slices.ContainsFunc(names, func(name admin.ImageName) bool { return name.Tag == tag })
+}
+
+// offersImage implements recall.SitePin.OffersImage.
+func (p *pinResult) offersImage(tag recall.Tag, d digest.Digest) bool {
+	return p.named == nil || slices.ContainsFunc(p.lines[tag.Repo], func(line listLine) bool {
+		return line.Tag == tag.Name && (line.Digest == "" || line.Digest == d)
+	})
+}
+
+// matchesTag reports whether p selects a tag of a selected repository, if the tag is new enough and has the listed digest.
 func (p *pinResult) matchesTag(tag recall.Tag) bool {
 	if p.named == nil {
 		return p.selector.MatchesTag(tag.Name)
 	}
-	return slices.ContainsFunc(p.named[tag.Repo], func(name admin.ImageName) bool { return name.Tag == tag.Name && name.Digest == "" })
+	return hasTag(p.named[tag.Repo], tag.Name)
 }
 
 // selectTagsOf returns a filter for the tags of repo that p puts on its sites' lists.

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -28,6 +29,8 @@ type SitePin struct {
 	IsTogether        bool
 	SelectsRepository func(name []string) bool
 	MatchesTag        func(Tag) bool // for a tag of a selected repository
+	// OffersImage is false if the pin names a matching tag only with other digests, in all versions of its list. It may be nil.
+	OffersImage func(Tag, digest.Digest) bool
 }
 
 // View reads one state of the tags. metadata.TagView implements it.

@@ -89,9 +89,9 @@ func (f tagFilter) parseVersion(tag string) *semver.Version {
 	return version
 }
 
-// selectTags returns the tags of one repository that the sync copies, in their order.
-func (f tagFilter) selectTags(tags []string) []string {
-	selected := slices.DeleteFunc(slices.Clone(tags), func(tag string) bool { return !f.matches(tag) })
+// selectTags returns the tags of one repository that the sync copies, in their order. The blocked ones take no rank.
+func (f tagFilter) selectTags(tags []string, blocked ...string) []string {
+	selected := slices.DeleteFunc(slices.Clone(tags), func(tag string) bool { return !f.matches(tag) || slices.Contains(blocked, tag) })
 	if f.versions == nil {
 		return selected
 	}

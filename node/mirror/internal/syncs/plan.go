@@ -117,8 +117,13 @@ func (p *Plan) MatchesTag(tag string) bool { return p.tags.matches(tag) }
 // CopiesTag reports whether the sync may copy a tag: for its own sake, or as an attachment.
 func (p *Plan) CopiesTag(tag string) bool { return p.MatchesTag(tag) || oci.AttachedTo(tag) != "" }
 
-// SelectTags returns those of a repository's tags that the sync copies, in their order.
-func (p *Plan) SelectTags(tags []string) []string { return p.tags.selectTags(tags) }
+// SelectTags returns those of a repository's tags that the sync copies, in their order. The blocked ones take no rank.
+func (p *Plan) SelectTags(tags, blocked []string) []string {
+	return p.tags.selectTags(tags, blocked...)
+}
+
+// RanksTag reports whether the sync selects tag only while it is among the newest versions.
+func (p *Plan) RanksTag(tag string) bool { return p.Newest > 0 && p.tags.mustBeVersion(tag) }
 
 // MatchesName reports whether the sync's pattern matches repo, whoever that belongs to.
 func (p *Plan) MatchesName(repo string) bool { return p.repos.Match(oci.Components(repo)) }

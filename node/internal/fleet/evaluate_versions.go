@@ -1,0 +1,192 @@
+package fleet
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
+)
+
+// listLine is a name with the versions of a list that have it, numbered as in earlierVersions.
+type listLine struct {
+	admin.ImageName
+	newest, oldest int
+}
+
+// loadVersions sets p.lines, if p names single images.
+func (p *pinResult) loadVersions(from settings.Reader) error {
+	if p.named == nil {
+		return nil
+	}
+	versions, _, err := readVersions(from, p.SitePin)
+	p.lines = map[string][]listLine{}
+	p.earlierCount = versions.Count
+	for i, name := range p.ListImages() {
+		line := listLine{ImageName: name}
+		if i < len(versions.Oldest) {
+			line.oldest = versions.Oldest[i]
+		}
+		p.lines[name.Repo] = append(p.lines[name.Repo], line)
+	}
+	for _, removed := range versions.Removed {
+		names, _ := admin.NameList(removed.Line).Parse() // it was checked as a part of its list
+		for _, name := range names {
+			p.lines[name.Repo] = append(p.lines[name.Repo], listLine{name, removed.Newest, removed.Oldest})
+		}
+	}
+	return err
+}
+
+// listVersion has the stored images of one version of a list: all for a pin that switches together, and else those of one repository.
+type listVersion map[admin.ImageName]digest.Digest
+
+// listNames returns the version's names in repo.
+func (v listVersion) listNames(repo string) []admin.ImageName {
+	return slices.DeleteFunc(slices.Collect(maps.Keys(v)), func(name admin.ImageName) bool { return name.Repo != repo })
+}
+
+// versionReader reads the versions of one pin's list, and looks up each line once.
+type versionReader struct {
+	pin     *pinResult
+	view    *metadata.TagView
+	blocked block.Images
+	images  map[listLine]listedImage
+}
+
+type listedImage struct {
+	digest    digest.Digest // empty if the centre lacks the image
+	isBlocked bool
+}
+
+func (p *pinResult) newVersionReader(view *metadata.TagView, blocked block.Images) *versionReader {
+	return &versionReader{pin: p, view: view, blocked: blocked, images: map[listLine]listedImage{}}
+}
+
+func (r *versionReader) findImage(line listLine) (listedImage, error) {
+	image, isKnown := r.images[line]
+	if isKnown {
+		return image, nil
+	}
+	reader := repoReader{view: r.view, repo: line.Repo, blocked: r.blocked}
+	tags, err := reader.listNamedTags([]admin.ImageName{line.ImageName})
+	if len(tags) > 0 {
+		image = listedImage{tags[0].Digest, reader.isBlocked(r.pin, tags[0])}
+	} else if line.newest == 0 { // deleting the bad image must not end its recall
+		image.isBlocked = r.blocked.CoversAbsent(line.Repo, line.Digest)
+	}
+	r.images[line] = image
+	return image, err
+}
+
+// readVersion returns version n as it concerns repo, or nil if one of its images is blocked or gone. A name that the current
+// list has too may be absent, so that a misspelt line prevents no recall.
+func (r *versionReader) readVersion(repo string, n int) (listVersion, error) {
+	byRepo := r.pin.lines
+	if !r.pin.Together {
+		byRepo = map[string][]listLine{repo: byRepo[repo]}
+	}
+	version := listVersion{}
+	for _, lines := range byRepo {
+		for _, line := range lines {
+			if n < line.newest || n > line.oldest {
+				continue
+			}
+			switch image, err := r.findImage(line); {
+			case err != nil, image.isBlocked, image.digest == "" && line.newest > 0:
+				return nil, err
+			case image.digest != "":
+				version[line.ImageName] = image.digest
+			}
+		}
+	}
+	return version, nil
+}
+
+// findFallback returns the newest good earlier version, if the current one has a blocked image.
+func (r *versionReader) findFallback(repo string) (listVersion, error) {
+	if r.pin.earlierCount == 0 || r.blocked.IsZero() {
+		return nil, nil
+	}
+	if current, err := r.readVersion(repo, 0); current != nil || err != nil {
+		return nil, err
+	}
+	for n := 1; n <= r.pin.earlierCount; n++ {
+		if version, err := r.readVersion(repo, n); len(version) > 0 || err != nil {
+			return version, err
+		}
+	}
+	return nil, nil
+}
+
+// selectFallbacks sets p.fallback from p.lines.
+func (p *pinResult) selectFallbacks(view *metadata.TagView, blocked block.Images) error {
+	reader := p.newVersionReader(view, blocked)
+	p.fallback = listVersion{}
+	for repo := range p.named {
+		version, err := reader.findFallback(repo)
+		maps.Copy(p.fallback, version)
+		if err != nil || p.Together {
+			return err
+		}
+	}
+	return nil
+}
+
+// listKeptImages returns the images of repo, by tag or digest, in the earlier versions that depth recalls can reach. One recall
+// can go back many versions, because it passes all that have the blocked image.
+func (r *versionReader) listKeptImages(repo string, depth int) (map[string]digest.Digest, error) {
+	if r.pin.earlierCount == 0 || (!r.pin.Together && r.pin.named[repo] == nil) {
+		return nil, nil
+	}
+	kept := map[string]digest.Digest{}
+	var newer map[digest.Digest]int // the images of the last good version, each with the recalls that it takes to reach it
+	for n := 0; n <= r.pin.earlierCount; n++ {
+		version, err := r.readVersion(repo, n)
+		if err != nil {
+			return nil, err
+		}
+		if len(version) == 0 {
+			continue
+		}
+		var recalls int
+		recalls, newer = countRecalls(newer, version)
+		for _, name := range version.listNames(repo) {
+			if recalls <= depth && !slices.Contains(r.pin.named[repo], name) {
+				kept[name.Reference()] = version[name]
+				kept[name.Tag] = version[name]
+			}
+		}
+	}
+	delete(kept, "")
+	return kept, nil
+}
+
+// countRecalls returns the least number of recalls that leads to a version, and to each of its images. newer is the
+// second result for the next newer good version, or nil if there is none.
+func countRecalls(newer map[digest.Digest]int, version listVersion) (recalls int, byImage map[digest.Digest]int) {
+	byImage = map[digest.Digest]int{}
+	for _, d := range version {
+		byImage[d] = 0
+	}
+	if newer == nil {
+		return 0, byImage
+	}
+	recalls = slices.Max(slices.Collect(maps.Values(newer))) + 1 // if all are shared, the newer one may still be waiting for a push
+	for d, before := range newer {
+		if _, isShared := byImage[d]; !isShared {
+			recalls = min(recalls, before+1)
+		}
+	}
+	for d := range byImage {
+		byImage[d] = recalls
+		if before, isShared := newer[d]; isShared {
+			byImage[d] = min(before, recalls)
+		}
+	}
+	return recalls, byImage
+}

@@ -1,0 +1,110 @@
+package fleet
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
+)
+
+// FindFallbacks fills in change.Fallbacks, as if the block were in force already, and no tag moved back.
+func (c *Centre) FindFallbacks(ctx context.Context, change *admin.BlockChange) error {
+	blocks, err := c.cfg.LoadBlocks()
+	if err != nil || c.cfg.FeatureLevel() < metadata.LevelRecall {
+		return err
+	}
+	return c.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+		pins, err := compilePins(newPinTable(nil), viewSettings{view})
+		if err != nil {
+			return err
+		}
+		pins = slices.DeleteFunc(pins, func(p *pinResult) bool { return p.named == nil && p.Newest == 0 })
+		affected, err := block.NewSet(change.Block).FindImages(view)
+		if err != nil || len(pins) == 0 {
+			return err
+		}
+		blocked, err := blocks.With(change.Block).FindImages(view)
+		if err != nil {
+			return err
+		}
+		if err := c.cfg.selectTags(ctx, view, blocked, pins); err != nil {
+			return err
+		}
+		for _, p := range pins {
+			ofList, err := p.describeListFallbacks(view, affected, blocked)
+			if err != nil {
+				return err
+			}
+			change.Fallbacks = slices.Concat(change.Fallbacks, ofList, p.describeNewestFallbacks(change.Tags))
+		}
+		return nil
+	})
+}
+
+// describeListFallbacks returns an entry for each line with an affected image. Earlier lines count while the current list is
+// blocked, because the sites may have returned to them.
+func (p *pinResult) describeListFallbacks(view *metadata.TagView, affected, blocked block.Images) (all []admin.Fallback, _ error) {
+	withAll := p.newVersionReader(view, blocked)
+	withNew := p.newVersionReader(view, affected)
+	for _, repo := range slices.Sorted(maps.Keys(p.lines)) {
+		if current, err := withAll.readVersion(repo, 0); err != nil {
+			return nil, err
+		} else if current != nil {
+			continue
+		}
+		for _, line := range p.lines[repo] {
+			if image, err := withNew.findImage(line); err != nil {
+				return nil, err
+			} else if image.isBlocked {
+				all = append(all, p.describeFallback(line.ImageName, slices.Collect(maps.Keys(p.fallback))))
+			}
+		}
+	}
+	return all, nil
+}
+
+// describeNewestFallbacks returns an entry for each of the blocked tags that a pin with --newest matches.
+func (p *pinResult) describeNewestFallbacks(tags []admin.BrokenImage) (all []admin.Fallback) {
+	if p.Newest == 0 {
+		return nil
+	}
+	for _, tag := range tags {
+		if !p.selectsRepository(oci.Components(tag.Repository)) || !p.selector.SelectsTag(tag.Tag, tag.Digest) {
+			continue
+		}
+		var good []admin.ImageName
+		for _, repo := range p.repos {
+			images := repo.fallback
+			if repo.name == tag.Repository {
+				images = slices.Concat(repo.images, images)
+			}
+			for _, image := range images {
+				if !image.IsBlocked() && oci.AttachedTo(image.Tag) == "" {
+					good = append(good, admin.ImageName{Repo: image.Repo, Tag: image.Tag})
+				}
+			}
+		}
+		all = append(all, p.describeFallback(admin.ImageName{Repo: tag.Repository, Tag: tag.Tag}, good))
+	}
+	return all
+}
+
+// describeFallback returns the entry for a blocked name, given the good ones that the pin selects.
+func (p *pinResult) describeFallback(blocked admin.ImageName, good []admin.ImageName) admin.Fallback {
+	var own, others []string
+	for _, name := range good {
+		if name.Repo == blocked.Repo {
+			own = append(own, name.String())
+		} else if p.Together && !slices.Contains(p.named[name.Repo], name) {
+			others = append(others, name.String())
+		}
+	}
+	return admin.Fallback{
+		Sites: p.Selector().String(), Repository: blocked.Repo, Tag: blocked.Tag, Digest: blocked.Digest,
+		Instead: sortedSet(own), Together: sortedSet(others),
+	}
+}

@@ -1,0 +1,144 @@
+package fleet
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"slices"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// The earlier versions of lists stay well within the limits of metadata.Catalog.Change, so that they make no change fail.
+const (
+	maxVersionsBytes    = 250 << 10 // of one pin
+	sharedVersionsBytes = 2 << 20   // divided among the lists by their sizes, whenever one changes
+	maxChangeBytes      = 3 << 20   // of a transaction that stores versions
+	maxSettingsBytes    = 12 << 20  // of all settings after it
+	maxSettingsCount    = 9000
+)
+
+// earlierVersions are the lists that a pin has had, as differences from its current one. That is version 0, the one before is 1.
+type earlierVersions struct {
+	Count   int           `json:"count"`
+	Oldest  []int         `json:"oldest"`  // for each current line, the version since which it is listed
+	Removed []removedLine `json:"removed"` // sorted by Newest
+}
+
+// removedLine is a line that the versions from Newest to Oldest have.
+type removedLine struct {
+	Line   string `json:"line"`
+	Newest int    `json:"newest"`
+	Oldest int    `json:"oldest"`
+}
+
+// versionTable has the same IDs as the table of pins. It is apart from them, because applying a document rewrites a pin.
+func versionTable() settings.Table[earlierVersions] {
+	return settings.Table[earlierVersions]{Prefix: "site-pin-versions/", Noun: "lists with earlier versions", Max: maxPins}
+}
+
+// readRow returns the zero value if the table has no such row. It relies on IDs of equal length.
+func readRow[T any](table settings.Table[T], from settings.Reader, id string) (value T, _ error) {
+	table.Prefix += id
+	rows, err := table.Rows(from)
+	if len(rows) > 0 {
+		value = rows[0].Value
+	}
+	return value, err
+}
+
+// readVersions returns the versions that precede p, which need not be stored yet, and the list that is stored.
+func readVersions(from settings.Reader, p admin.SitePin) (earlierVersions, admin.NameList, error) {
+	stored, pinErr := readRow(newPinTable(nil), from, pinRowID(p))
+	versions, err := readRow(versionTable(), from, pinRowID(p))
+	if lines := stored.Names.Lines(); len(versions.Oldest) != len(lines) {
+		versions = earlierVersions{Oldest: make([]int, len(lines))}
+	}
+	if stored.Names != "" && stored.Names != p.Names {
+		versions = versions.replaceList(stored.Names.Lines(), p.Names.Lines())
+	}
+	return versions, stored.Names, cmp.Or(pinErr, err)
+}
+
+// replaceList returns the versions after the current lines were replaced with next, which is sorted.
+func (v earlierVersions) replaceList(current, next []string) earlierVersions {
+	after := earlierVersions{Count: v.Count + 1, Oldest: make([]int, len(next))}
+	for i, line := range current {
+		if j, stays := slices.BinarySearch(next, line); stays {
+			after.Oldest[j] = v.Oldest[i] + 1
+		} else {
+			after.Removed = append(after.Removed, removedLine{line, 1, v.Oldest[i] + 1})
+		}
+	}
+	for _, old := range v.Removed {
+		after.Removed = append(after.Removed, removedLine{old.Line, old.Newest + 1, old.Oldest + 1})
+	}
+	return after
+}
+
+// trimToSize drops the oldest versions until the rest takes at most size bytes, or none is left.
+func (v *earlierVersions) trimToSize(size int) {
+	for v.Count = min(v.Count, admin.MaxKeepReleases); v.Count > 0; v.Count-- {
+		v.Removed = slices.DeleteFunc(v.Removed, func(line removedLine) bool { return line.Newest > v.Count })
+		if encoded, _ := json.Marshal(v); len(encoded) <= size { // these types always encode
+			return
+		}
+	}
+}
+
+// stageVersions records the list that p replaces. Call it after the plan has listed the pins, and before it stages p: the
+// pin's revision then also guards what is read here.
+func (k pinKind) stageVersions(plan *settings.Plan, p admin.SitePin) error {
+	if p.List == "" || k.c.cfg.FeatureLevel() < metadata.LevelRecall {
+		return nil
+	}
+	versions, replaced, err := readVersions(plan, p)
+	if err != nil || replaced == "" || replaced == p.Names {
+		return err
+	}
+	plan.AfterStaging(func() error {
+		if err := versionTable().Delete(plan, pinRowID(p)); err != nil {
+			return err
+		}
+		room, err := measureRoom(plan, replaced)
+		if err != nil {
+			return err
+		}
+		versions.trimToSize(room)
+		if versions.Count == 0 {
+			plan.Warnf("the settings have no room for the earlier list of the pin %s, so a recall cannot bring it back", p)
+			return nil
+		}
+		return versionTable().Put(plan, pinRowID(p), versions)
+	})
+	return nil
+}
+
+// measureRoom returns how many bytes the plan may add for the versions of a stored list.
+func measureRoom(plan *settings.Plan, list admin.NameList) (int, error) {
+	pins, pinErr := plan.ListStored(newPinTable(nil).Prefix)
+	stored, storedErr := plan.ListStored("")
+	planned, err := plan.List("")
+	if err := cmp.Or(pinErr, storedErr, err); err != nil || len(planned) >= maxSettingsCount {
+		return 0, err
+	}
+	var pinBytes, totalBytes, changedBytes int
+	for _, r := range pins {
+		pinBytes += len(r.Value)
+	}
+	before := map[string][]byte{}
+	for _, r := range stored {
+		before[r.Key] = r.Value
+	}
+	for _, r := range planned {
+		totalBytes += len(r.Key) + len(r.Value)
+		if !bytes.Equal(before[r.Key], r.Value) {
+			changedBytes += len(r.Key) + len(r.Value)
+		}
+	}
+	share := int(sharedVersionsBytes * int64(len(list)) / int64(max(pinBytes, len(list))))
+	share = max(share, sharedVersionsBytes/maxPins)
+	return min(maxVersionsBytes, share, maxChangeBytes-changedBytes, maxSettingsBytes-totalBytes), nil
+}
