@@ -29,6 +29,7 @@ var documents = map[string]string{
 	"two-copies":   `{pins: [{zone: a, repo: "REPO", tag: "TAG", copies: 2}]}`,
 	"zone-list":    `{pins: [{zone: a, list: pods, names: "REPO:TAG-1\nREPO@DIGEST\nREPO:TAG-2"}]}`,
 	"site-list":    `{sitePins: [{site: "*", list: pods, names: "REPO:TAG-1\nREPO@DIGEST\nREPO:TAG-2"}]}`,
+	"site-release": `{sitePins: [{site: "*", list: pods, together: true, names: "pos/till:TAG\nREPO:TAG"}]}`,
 	"site-newest":  `{sitePins: [{site: "*", repo: "REPO", tag: "TAG", newest: 1, together: true}]}`,
 	"no-syncs":     `{syncs: []}`,
 	"no-upstream":  `{upstreams: []}`,

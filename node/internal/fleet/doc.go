@@ -12,6 +12,7 @@
 //	versions.go   the stored earlier versions of their lists
 //	evaluate.go   which tags each pin selects
 //	newest.go     the order of tags for --newest
+//	newest_together.go which versions of several repositories belong to one release
 //	evaluate_names.go  the same for pins by digest and with a list
 //	evaluate_blocks.go tags whose images are blocked
 //	evaluate_versions.go  the earlier version of a list that returns then, and those that stay for it

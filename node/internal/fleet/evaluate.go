@@ -36,10 +36,11 @@ type pinResult struct {
 	absent   []string                     // see listAbsentImages
 	withheld []string                     // the components of a repository that the pin never selects; see Config.ReadWithheld
 
-	isAdHoc      bool                  // it is for one bundle, and unrelated to a stored pin with its ID
-	lines        map[string][]listLine // of all versions, by repository; an evaluation loads them only while there are blocks
-	earlierCount int                   // versions in lines, beside the current one
-	fallback     listVersion           // what the pin also selects, because an image of named is blocked
+	isAdHoc      bool                      // it is for one bundle, and unrelated to a stored pin with its ID
+	lines        map[string][]listLine     // of all versions, by repository; an evaluation loads them only while there are blocks
+	earlierCount int                       // versions in lines, beside the current one
+	fallback     listVersion               // what the pin also selects, because an image of named is blocked
+	lastTimeline *atomic.Pointer[timeline] // caches loadTimeline for a pin with patterns
 
 	repos  []repoImages    // sorted by name, and none empty
 	tags   int             // in repos, not counting the tags of attachments
@@ -73,7 +74,7 @@ func compilePin(p admin.SitePin) (*pinResult, error) {
 		return &pinResult{SitePin: p, id: pinRowID(p), named: named}, nil
 	}
 	selector, err := oci.NewSelector([]string{p.Repo}, []string{cmp.Or(p.Tag, "*")})
-	return &pinResult{SitePin: p, id: pinRowID(p), selector: selector}, err
+	return &pinResult{SitePin: p, id: pinRowID(p), selector: selector, lastTimeline: new(atomic.Pointer[timeline])}, err
 }
 
 // evaluation holds the results of all pins as of one log entry.
@@ -255,6 +256,7 @@ func (cfg Config) selectTags(ctx context.Context, view *metadata.TagView, blocke
 	})
 	for _, p := range pins {
 		p.absent = p.listAbsentImages()
+		p.lastTimeline = nil // it is no part of the result
 	}
 	return err
 }
@@ -324,7 +326,8 @@ func (r *repoReader) listTagsToCopy(p *pinResult) ([]metadata.TagDetails, error)
 			strays = append(strays, tag)
 		}
 	}
-	return slices.Concat(r.keepNewestUnblocked(p, releases), r.keepNewestUnblocked(p, digestNamed), strays), nil
+	companions, err := r.listCompanions(p, 0)
+	return slices.Concat(r.keepNewestUnblocked(p, releases), r.keepNewestUnblocked(p, digestNamed), strays, companions), err
 }
 
 // addTags adds the repository's tags that p selects to the result of p. If p exceeds a limit, the error is

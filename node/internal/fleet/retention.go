@@ -165,7 +165,7 @@ func (p *pinResult) selectTagsOf(view *metadata.TagView, repo string, blocks blo
 
 // listEarlierTags implements deletion.Pin.ListEarlierTags. The older tags that p selects count among the n.
 func (p *pinResult) listEarlierTags(view *metadata.TagView, repo string, blocks block.Set, n int) (map[string]digest.Digest, error) {
-	if p.Newest == 0 || p.Newest > n {
+	if p.Newest == 0 {
 		return nil, nil
 	}
 	blocked, err := blocks.FindImages(view)
@@ -177,7 +177,14 @@ func (p *pinResult) listEarlierTags(view *metadata.TagView, repo string, blocks 
 	if err != nil {
 		return nil, err
 	}
-	earlier, err := reader.readNewestTags(*p, 1+n)
+	earlier, err := reader.readNewestTags(*p, max(p.Newest, 1+n))
+	if err != nil {
+		return nil, err
+	}
+	companions, err := reader.listCompanions(p, n)
+	for _, tag := range companions {
+		earlier[tag.Name] = tag.Digest
+	}
 	maps.DeleteFunc(earlier, func(tag string, d digest.Digest) bool {
 		return selected[tag] != "" || reader.isBlocked(p, metadata.TagDetails{Name: tag, Digest: d})
 	})

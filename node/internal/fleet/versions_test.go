@@ -73,6 +73,16 @@ func TestEarlierVersionsReturnAndStay(t *testing.T) {
 			releases: three, isNewest: true, isTogether: true, keep: 1, blocked: "a:3",
 			listed: "!a:3 a:2 b:2 b:3", kept: "a:1 b:1", told: "[a:2] [b:2]",
 		},
+		"newest with other numbers": {
+			releases: "a:1 b:5, a:2 b:6", isNewest: true, isTogether: true, blocked: "a:2", listed: "!a:2 a:1 b:5 b:6", told: "[a:1] [b:5]",
+		},
+		"newest is pushed last in its release": {
+			releases: "b:4, b:5, a:1, b:6, a:2, b:7", isNewest: true, isTogether: true, keep: 1, blocked: "a:2",
+			listed: "!a:2 a:1 b:5 b:6 b:7", told: "[a:1] [b:5 b:6]",
+		},
+		"newest seldom changes": {
+			releases: "b:4, b:5, a:1, a:2, b:6, b:7, b:8", isNewest: true, isTogether: true, keep: 1, listed: "a:2 b:8", kept: "a:1 b:5 b:7",
+		},
 		"newest has no other": {releases: "a:1", isNewest: true, blocked: "a:1", listed: "!a:1", told: "[] []"},
 	}
 	simnet.Run(t, func(t *testing.T) {
