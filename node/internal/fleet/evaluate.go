@@ -36,6 +36,12 @@ type pinResult struct {
 	absent   []string                     // see listAbsentImages
 	withheld []string                     // the components of a repository that the pin never selects; see Config.ReadWithheld
 
+	isAdHoc      bool                      // it is for one bundle, and unrelated to a stored pin with its ID
+	lines        map[string][]listLine     // of all versions, by repository; an evaluation loads them only while there are blocks
+	earlierCount int                       // versions in lines, beside the current one
+	fallback     listVersion               // what the pin also selects, because an image of named is blocked
+	lastTimeline *atomic.Pointer[timeline] // caches loadTimeline for a pin with patterns
+
 	repos  []repoImages    // sorted by name, and none empty
 	tags   int             // in repos, not counting the tags of attachments
 	sparse []sitelist.Name // tags whose index lists images that the centre lacks, unless the pin names platforms
@@ -50,6 +56,12 @@ type pinResult struct {
 type repoImages struct {
 	name   string
 	images []sitelist.Image
+	// fallback has the entries that only a block adds. They count against no limit of the pin; see mergePins.
+	fallback []sitelist.Image
+}
+
+func compilePins(table settings.Table[admin.SitePin], from settings.Reader) ([]*pinResult, error) {
+	return settings.Compile(table, from, func(row settings.Row[admin.SitePin]) (*pinResult, error) { return compilePin(row.Value) })
 }
 
 func compilePin(p admin.SitePin) (*pinResult, error) {
@@ -64,7 +76,7 @@ func compilePin(p admin.SitePin) (*pinResult, error) {
 		return &pinResult{SitePin: p, id: pinRowID(p), named: named}, nil
 	}
 	selector, err := oci.NewSelector([]string{p.Repo}, []string{cmp.Or(p.Tag, "*")})
-	return &pinResult{SitePin: p, id: pinRowID(p), selector: selector}, err
+	return &pinResult{SitePin: p, id: pinRowID(p), selector: selector, lastTimeline: new(atomic.Pointer[timeline])}, err
 }
 
 // evaluation holds the results of all pins as of one log entry.
@@ -202,9 +214,7 @@ func (c *Centre) evaluatePins(ctx context.Context) (*evaluation, error) {
 		if e.directives, err = c.readDirectives(viewSettings{view}); err != nil {
 			return err
 		}
-		e.pins, err = settings.Compile(c.pinTable(), viewSettings{view}, func(row settings.Row[admin.SitePin]) (*pinResult, error) {
-			return compilePin(row.Value)
-		})
+		e.pins, err = compilePins(c.pinTable(), viewSettings{view})
 		if err != nil || len(e.pins) == 0 {
 			return err
 		}
@@ -220,6 +230,15 @@ func (cfg Config) selectTags(ctx context.Context, view *metadata.TagView, blocke
 	}
 	for _, p := range pins {
 		p.withheld = oci.Components(withheld)
+		if blocked.IsZero() || p.isAdHoc {
+			continue
+		}
+		if err := p.loadVersions(viewSettings{view}); err != nil {
+			return err
+		}
+		if err := p.selectFallbacks(view, blocked); err != nil {
+			return err
+		}
 	}
 	err = view.EachRepository(func(repo string) error {
 		name := oci.Components(repo)
@@ -240,6 +259,7 @@ func (cfg Config) selectTags(ctx context.Context, view *metadata.TagView, blocke
 	for _, p := range pins {
 		p.absent = p.listAbsentImages()
 		err = cmp.Or(err, p.markRecalls(view))
+		p.lastTimeline = nil // it is no part of the result
 	}
 	return err
 }
@@ -309,14 +329,15 @@ func (r *repoReader) listTagsToCopy(p *pinResult) ([]metadata.TagDetails, error)
 			strays = append(strays, tag)
 		}
 	}
-	return slices.Concat(r.keepNewestUnblocked(p, releases), r.keepNewestUnblocked(p, digestNamed), strays), nil
+	companions, err := r.listCompanions(p, 0)
+	return slices.Concat(r.keepNewestUnblocked(p, releases), r.keepNewestUnblocked(p, digestNamed), strays, companions), err
 }
 
 // addTags adds the repository's tags that p selects to the result of p. If p exceeds a limit, the error is
 // stored in p.err and not returned.
 func (r *repoReader) addTags(p *pinResult) error {
-	tags, err := r.listTagsToCopy(p)
-	if err != nil || len(tags) == 0 {
+	tags, fallback, err := r.listTagsAndFallback(p)
+	if err != nil || len(tags)+len(fallback) == 0 {
 		return err
 	}
 	for _, tag := range tags {
@@ -333,20 +354,27 @@ func (r *repoReader) addTags(p *pinResult) error {
 		return nil
 	}
 	entry := repoImages{name: r.repo}
-	for _, tag := range tags {
+	for i, tag := range slices.Concat(tags, fallback) {
+		isFallback := i >= len(tags)
+		images := &entry.images
+		if isFallback {
+			images = &entry.fallback
+		}
 		if r.isBlocked(p, tag) {
 			image := sitelist.Image{Repo: r.repo, Tag: tag.Name, Digest: tag.Digest, Attachments: p.Attachments}
-			entry.images = append(entry.images, image.MarkBlocked())
+			*images = append(*images, image.MarkBlocked())
 			continue
 		}
 		attached, err := r.findAttachments(tag.Digest, p.Attachments)
-		if errors.Is(err, oci.ErrDenied) {
+		if errors.Is(err, oci.ErrDenied) && isFallback {
+			continue
+		} else if errors.Is(err, oci.ErrDenied) {
 			p.err = fmt.Errorf("the pin %s: %v", p.SitePin, err)
 			return nil
 		} else if err != nil {
 			return err
 		}
-		entry.images = append(entry.images, sitelist.Image{
+		*images = append(*images, sitelist.Image{
 			Repo: r.repo, Tag: tag.Name, Digest: tag.Digest, Referrers: attached.hashFor(p), Attachments: p.Attachments, Selected: attached.selected,
 		})
 		if len(p.Platforms) == 0 && len(attached.absentChildren) > 0 && oci.SubjectOfTag(tag.Name, tag.Digest) == "" {
@@ -355,7 +383,7 @@ func (r *repoReader) addTags(p *pinResult) error {
 		if attached.lacksPlatformOf(p) && oci.SubjectOfTag(tag.Name, tag.Digest) == "" {
 			p.waiting = append(p.waiting, sitelist.Name{Repo: r.repo, Tag: tag.Name})
 		}
-		entry.images = append(entry.images, attached.tags...)
+		*images = append(*images, attached.tags...)
 	}
 	p.repos = append(p.repos, entry)
 	return nil
