@@ -99,6 +99,9 @@ func TestARecallPassesEachRestrictionOnce(t *testing.T) {
 			{"solo:v2=bad/replaced solo:v1=1 solo:dev=3", "solo:v1=1 solo:dev=2"},
 			{"solo:v2=bad/replaced solo:v3=4 solo:dev=3", "solo:v3="},
 		}},
+		{"returned version that is blocked too", all, "till:v2=2/replaced till:v1=bad pay:s=1", []step{
+			{"till:v2=2/replaced till:v0=0 pay:s=0", "till:v0=0 pay:s=0"},
+		}},
 		{"old version", []string{"window", "pause"}, "till:v1=bad till:v2=2 till:s=2", []step{
 			{"till:v1=bad/blocked till:v2=2 till:v3=3 till:s=3", "till:v3= till:s=2"},
 			{"till:v2=2 till:v3=3 till:s=3", "till:v3= till:s=2"},

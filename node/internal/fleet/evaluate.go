@@ -48,8 +48,6 @@ type pinResult struct {
 	err    error           // why the pin's sites get no list; repos is nil then
 
 	waiting []sitelist.Name // tags of which the centre lacks a platform that the pin names
-
-	hasEarlierVersions bool // repos has tags in place of blocked ones
 }
 
 // repoImages are the entries for one repository, without platforms and groups.

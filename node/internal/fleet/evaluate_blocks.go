@@ -54,9 +54,7 @@ func (r *repoReader) keepNewestUnblocked(p *pinResult, tags []metadata.TagDetail
 	}
 	all := slices.Concat(kept, keepNewest(slices.DeleteFunc(slices.Clone(tags), takesNoRank), p.Newest))
 	slices.SortFunc(all, compareNewestFirst)
-	all = slices.CompactFunc(all, func(a, b metadata.TagDetails) bool { return a.Name == b.Name })
-	p.hasEarlierVersions = p.hasEarlierVersions || len(all) > len(kept)
-	return all
+	return slices.CompactFunc(all, func(a, b metadata.TagDetails) bool { return a.Name == b.Name })
 }
 
 // listBlockedElsewhere returns the names of the blocked tags in the other repositories of p.

@@ -29,13 +29,14 @@ func (p *pinResult) markRecalls(view *metadata.TagView) error {
 	if err != nil {
 		return err
 	}
+	hasFallback := slices.ContainsFunc(p.repos, func(repo repoImages) bool { return len(repo.fallback) > 0 })
 	for _, image := range blocked {
 		switch isRetired, err := isRetiredBy(view, *image, causes); {
 		case err != nil:
 			return err
 		case isRetired:
 			*image = image.WithMark(sitelist.MarkRetired)
-		case p.hasEarlierVersions:
+		case hasFallback:
 			*image = image.WithMark(sitelist.MarkReplaced)
 		}
 	}
@@ -54,8 +55,8 @@ func (p *pinResult) listRecallCauses(view *metadata.TagView) (map[digest.Digest]
 			if err != nil {
 				return nil, err
 			}
-			if n := len(moves); n > 0 && moves[n-1].Recalled != "" {
-				causes[moves[n-1].Recalled] = true
+			for i := len(moves) - 1; i >= 0 && moves[i].Recalled != ""; i-- {
+				causes[moves[i].Recalled] = true
 			}
 		}
 	}
