@@ -131,7 +131,7 @@ func listAutomaticDeleters() []automaticDeleter {
 	)
 	shortDays := func(cfg *Config) { cfg.Unused = unused }
 	unlisted := justify(imageColumns+" pulled", keepsImage, "pinned-repository", followsOrigin, "earlier-tag", isWithdrawn)
-	forRoom := justify("pinned-repository", followsOrigin, "at-site", onlyDeltaBase, "pulled", yieldsToRoom, "previous earlier-digest", leftToLedger)
+	forRoom := justify("pinned-repository", followsOrigin, "at-site", onlyDeltaBase, "pulled", yieldsToRoom, "previous", leftToLedger)
 	grace := &sitelist.Grace{Period: sitelist.DefaultGrace}
 	listAll := func(l *deletionLab) { l.applyList("", nil, l.listAllAs("v1")...) }
 	dropAll := func(l *deletionLab) {
@@ -164,7 +164,7 @@ func listAutomaticDeleters() []automaticDeleter {
 			name: "end of grace for room", target: targetTag, prepare: listAll,
 			ignores: justify(
 				"pinned-repository", followsOrigin, "at-site", onlyDeltaBase, "pulled", yieldsToRoom, "second-tag previous", keepsImage,
-				"earlier-tag earlier-digest", isWithdrawn,
+				"earlier-tag", isWithdrawn,
 			),
 			run: func(l *deletionLab) {
 				l.applyList("", grace)
@@ -188,7 +188,7 @@ func listAutomaticDeleters() []automaticDeleter {
 		{
 			name: "site expires dropped images", target: targetImage, prepare: dropAll,
 			// at-site stays only because that site has lately pulled it
-			ignores: justify("pinned-repository", followsOrigin, "previous earlier-digest", leftToLedger),
+			ignores: justify("pinned-repository", followsOrigin, "previous", leftToLedger),
 			run: func(l *deletionLab) {
 				l.siteLag = 0
 				l.applyList("", nil)

@@ -96,3 +96,23 @@ func TestASyncOfTheNewestPassesBlockedVersions(t *testing.T) {
 		}
 	})
 }
+
+func TestMirroredLayersOfAnEarlierListStayLinkedWhileItIsKept(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		upstream := h.outside(0, registrytest.Plain)
+		repo := upstream.Host + "/db"
+		h.applyDocument(`settings: {keepReleases: 1}`)
+		var images []oci.Descriptor
+		for i, tag := range []string{"v1", "v2", "v3"} {
+			images = append(images, upstream.Image("db", "amd64", []int{100 + i}, tag))
+			h.applyDocument(fmt.Sprintf(`sitePins: [{site: "*", list: pods, names: "%s:%s"}]`, repo, tag))
+			h.await("the listed image", h.linksAre(true, repo, images[i]))
+		}
+		h.await("the release of the oldest", h.linksAre(false, repo, images[0]))
+		h.await("the version for a recall", h.linksAre(true, repo, images[1]))
+		h.applyDocument(`sitePins: []`)
+		h.await("the release of all", h.linksAre(false, repo, images...))
+	})
+}

@@ -23,7 +23,7 @@ func TestCentreHoldsWhatItPinsForAShip(t *testing.T) {
 		c := newCluster(t, 3)
 		s := c.outside(0, registrytest.Plain)
 		c.addAnnAndCI()
-		c.applyDocument(`anonymous: {pull: ["**"]}`)
+		c.applyDocument(`{anonymous: {pull: ["**"]}, settings: {keepReleases: 1}}`)
 		operator := c.webhookClient(0)
 		rights := admin.SiteEdit{Allow: []string{s.Host + "/db", s.Host + "/app", s.Host + "/tool"}}
 		if _, err := operator.AddSite(t.Context(), admin.NewSite{Name: "ship", SiteEdit: rights}); err != nil {
@@ -48,9 +48,13 @@ func TestCentreHoldsWhatItPinsForAShip(t *testing.T) {
 		c.await("the list", c.linksAre(true, s.Host+"/db", listed, byDigest))
 		c.await("the newest tag", c.linksAre(true, s.Host+"/app", older))
 		c.await("the pattern", c.linksAre(true, s.Host+"/tool", allowed))
+		between := s.Image("app", "amd64", []int{107}, "v1b")
+		cacheManifest("app", "v1b")
+		c.await("the tag in between", c.linksAre(true, s.Host+"/app", between))
 		cacheManifest("app", "v2")
 		c.await("all platforms of the next tag", c.linksAre(true, s.Host+"/app", platforms...))
 		c.await("the release of the older tag", c.linksAre(false, s.Host+"/app", older))
+		c.await("the version for a recall", c.linksAre(true, s.Host+"/app", between))
 		c.await("what the ship may not pull", c.linksAre(false, s.Host+"/other", denied))
 
 		s.Break(registrytest.Fault{Down: true})
@@ -72,8 +76,10 @@ func TestCentreHoldsWhatItPinsForAShip(t *testing.T) {
 		s.Tag("db", "1", "")
 		time.Sleep(5 * time.Second) // several checks of the pin
 		c.expectMirrored(0, s, "db", "1", listed)
-		if _, err := operator.AddBlock(t.Context(), admin.NewBlock{Repository: s.Host + "/app", Digest: index.Digest, Reason: "x"}); err != nil {
-			t.Fatal(err)
+		for _, bad := range []oci.Descriptor{index, between} {
+			if _, err := operator.AddBlock(t.Context(), admin.NewBlock{Repository: s.Host + "/app", Digest: bad.Digest, Reason: "x"}); err != nil {
+				t.Fatal(err)
+			}
 		}
 		c.await("the newest tag that is not blocked", c.linksAre(true, s.Host+"/app", older))
 		c.applyDocument(`sitePins: []`)

@@ -57,6 +57,7 @@ func TestCentreEvictsLastWhatASiteStillServes(t *testing.T) {
 		h := newHeadOffice(t)
 		s := h.outside(0, registrytest.Plain, func(u *Upstream) { u.CheckAfter = time.Second })
 		repo := strings.ReplaceAll(s.Host, ":", "_") + "/app"
+		h.applyDocument(`settings: {keepReleases: 1}`)
 		served := s.Image("app", "amd64", []int{1000}, "stable")
 		shop := h.newShop(1)
 		h.await("the enrolment", func() error {

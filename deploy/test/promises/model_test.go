@@ -223,7 +223,7 @@ func signedBy(tag string) digest.Digest {
 // selectTargets returns the selected tags with their signatures.
 func (v inventory) selectTargets(s selection) (targets []target) {
 	for n, d := range v.tags {
-		if slices.ContainsFunc(v.blocked, func(b blockedImage) bool { return v.manifests[manifestName{n.repo, d}].contains(b.Digest) }) {
+		if v.isBlocked(n.repo, d) {
 			continue
 		}
 		followsImage := signedBy(n.tag) != d && v.has(n.repo, signedBy(n.tag))
@@ -259,4 +259,8 @@ func (v inventory) listSignatures(repo string, subject digest.Digest) (targets [
 		}
 	}
 	return targets
+}
+
+func (v inventory) isBlocked(repo string, d digest.Digest) bool {
+	return slices.ContainsFunc(v.blocked, func(b blockedImage) bool { return v.manifests[manifestName{repo, d}].contains(b.Digest) })
 }

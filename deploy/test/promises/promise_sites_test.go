@@ -19,7 +19,7 @@ import (
 func (v inventory) selectForSite(pins []admin.SitePin) (targets []target) {
 	for _, pin := range pins {
 		if pin.List != "" {
-			targets = append(targets, v.selectDigests(pin)...)
+			targets = append(targets, v.selectListed(pin)...)
 			continue
 		}
 		targets = append(targets, v.selectTargets(selection{repo: pin.Repo, tag: pin.Tag, platform: cmp.Or(pin.Platforms...), mustRun: true})...)

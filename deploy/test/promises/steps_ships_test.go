@@ -30,10 +30,12 @@ func (w *world) pinList(ctx context.Context, s step) error {
 	return w.checkEdgeList(ctx, s)
 }
 
-// selectDigests returns the targets for the images of a pin from pinList that the centre has.
-func (v inventory) selectDigests(pin admin.SitePin) (targets []target) {
+// selectListed returns the targets for the images of a list that the centre has.
+func (v inventory) selectListed(pin admin.SitePin) (targets []target) {
 	for _, image := range pin.ListImages() {
-		if v.has(image.Repo, image.Digest) {
+		if tag := (name{image.Repo, image.Tag}); image.Digest == "" && v.tags[tag] != "" && !v.isBlocked(tag.repo, v.tags[tag]) {
+			targets = append(targets, v.expandImage(tag, v.tags[tag], selection{})...)
+		} else if v.has(image.Repo, image.Digest) {
 			targets = append(targets, v.expandImage(name{image.Repo, sitelist.DigestTag(image.Digest)}, image.Digest, selection{})...)
 		}
 	}

@@ -161,6 +161,15 @@ func (i Images) HasSelected(view *metadata.TagView, repo string, d digest.Digest
 	return false
 }
 
+// ListRepositories returns, sorted, the repositories that have a blocked image.
+func (i Images) ListRepositories() (repos []string) {
+	for image := range i.tags {
+		repos = append(repos, image.repo)
+	}
+	slices.Sort(repos)
+	return slices.Compact(repos)
+}
+
 // ListTagNames returns the names of the tags of blocked images, in the repositories that isSelected accepts.
 func (i Images) ListTagNames(isSelected func(repo string) bool) map[string]bool {
 	names := map[string]bool{}

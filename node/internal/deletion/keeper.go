@@ -141,7 +141,7 @@ func (k *Keeper) resolvePin(pin Pin) (resolved repositoryPin, err error) {
 		return resolved, err
 	}
 	resolved.keptReleases, err = k.countKeptReleases(pin)
-	if err == nil && pin.ListEarlierTags != nil && !k.protection.ignoresEarlierTags {
+	if err == nil && pin.ListEarlierTags != nil {
 		resolved.earlierTags, err = pin.ListEarlierTags(k.view, k.repo, resolved.keptReleases)
 	}
 	return resolved, err

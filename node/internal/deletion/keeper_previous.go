@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/opencontainers/go-digest"
 
@@ -76,6 +77,9 @@ func (k *Keeper) countKeptReleases(pin Pin) (int, error) {
 
 // findEarlierVersion returns a reason if a pin would select the tag or digest once newer ones are blocked.
 func (k *Keeper) findEarlierVersion(reference string) Finding {
+	if isTag := !strings.Contains(reference, ":"); isTag && k.protection.ignoresEarlierTags {
+		return Finding{}
+	}
 	for _, pin := range k.pins {
 		if pin.earlierTags[reference] != "" {
 			return Finding{Reason: EarlierVersion, Detail: pin.Holder}

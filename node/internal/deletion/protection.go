@@ -62,7 +62,7 @@ type Protection struct {
 	SitePins           []recall.SitePin
 	keepReleases       int  // see WithKeptReleases
 	ignoresPrevious    bool // the reason Previous does not count
-	ignoresEarlierTags bool // the reason EarlierVersion does not count
+	ignoresEarlierTags bool // the reason EarlierVersion counts only for digests
 	// IsRunning reports whether a machine has lately run the image with this tag or digest.
 	IsRunning func(repo, reference string) bool
 	// IsAtSite reports whether a site may still serve an image that lost its tags at the given time.

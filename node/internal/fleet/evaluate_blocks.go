@@ -46,7 +46,7 @@ func (r *repoReader) keepNewestUnblocked(p *pinResult, tags []metadata.TagDetail
 	}
 	var isBlockedElsewhere map[string]bool
 	if p.Together {
-		isBlockedElsewhere = r.listBlockedElsewhere(p)
+		isBlockedElsewhere = r.blocked.ListTagNames(func(repo string) bool { return repo != r.repo && p.selectsRepository(oci.Components(repo)) })
 	}
 	takesNoRank := func(tag metadata.TagDetails) bool { return isBlockedElsewhere[tag.Name] || r.isBlocked(p, tag) }
 	if !slices.ContainsFunc(kept, takesNoRank) {
@@ -55,11 +55,6 @@ func (r *repoReader) keepNewestUnblocked(p *pinResult, tags []metadata.TagDetail
 	all := slices.Concat(kept, keepNewest(slices.DeleteFunc(slices.Clone(tags), takesNoRank), p.Newest))
 	slices.SortFunc(all, compareNewestFirst)
 	return slices.CompactFunc(all, func(a, b metadata.TagDetails) bool { return a.Name == b.Name })
-}
-
-// listBlockedElsewhere returns the names of the blocked tags in the other repositories of p.
-func (r *repoReader) listBlockedElsewhere(p *pinResult) map[string]bool {
-	return r.blocked.ListTagNames(func(repo string) bool { return repo != r.repo && p.selectsRepository(oci.Components(repo)) })
 }
 
 // listTagsAndFallback returns the tags that p would select without blocks, and those that it adds because of them.

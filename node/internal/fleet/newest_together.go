@@ -33,34 +33,47 @@ func (p *pinResult) loadTimeline(view *metadata.TagView) (*timeline, error) {
 	return t, err
 }
 
-// listCompanions returns the tags that stood beside the versions to which the other repositories of a pin with --newest and
-// --together have returned, or would within so many recalls. It goes by time, because their numbers may differ. Tags may repeat.
+// listCompanions returns the repository's tags in the releases to which a pin with --newest and --together has returned, or
+// would within so many recalls. It goes by time, because the repositories may number their versions differently. Tags may repeat.
 func (r *repoReader) listCompanions(p *pinResult, recalls int) (companions []metadata.TagDetails, _ error) {
-	if !p.Together || p.Newest == 0 || (recalls == 0 && len(r.listBlockedElsewhere(p)) == 0) {
+	if !p.Together || p.Newest == 0 {
+		return nil, nil
+	}
+	withBlocks := slices.DeleteFunc(r.blocked.ListRepositories(), func(repo string) bool { return !p.selectsRepository(oci.Components(repo)) })
+	if recalls == 0 && len(withBlocks) == 0 {
 		return nil, nil
 	}
 	t, err := p.loadTimeline(r.view)
 	if err != nil {
 		return nil, err
 	}
-	own := slices.DeleteFunc(slices.Clone(t.tags[r.repo]), func(tag metadata.TagDetails) bool { return r.isBlocked(p, tag) })
+	hasBlocked := func(repo string, tags ...metadata.TagDetails) bool {
+		reader := repoReader{view: r.view, repo: repo, blocked: r.blocked}
+		return slices.ContainsFunc(tags, func(tag metadata.TagDetails) bool { return reader.isBlocked(p, tag) })
+	}
 	for repo, tags := range t.tags {
-		other := repoReader{view: r.view, repo: repo, blocked: r.blocked}
-		rank := 0
-		for i, tag := range tags {
-			if repo == r.repo || rank > recalls {
-				break
-			}
-			if other.isBlocked(p, tag) {
+		wholeReleases := 0
+		for i := 0; i < len(tags) && wholeReleases <= recalls; i++ {
+			if hasBlocked(repo, tags[i]) {
 				continue
 			}
-			rank++
-			if i > 0 {
-				companions = append(companions, findLastBeside(own, tag, tags[i-1])...)
+			if i == 0 {
+				wholeReleases++
+				continue
+			}
+			findBeside := func(other string) []metadata.TagDetails {
+				if other == repo {
+					return tags[i : i+1]
+				}
+				return findLastBeside(t.tags[other], tags[i], tags[i-1])
+			}
+			companions = append(companions, findBeside(r.repo)...)
+			if !slices.ContainsFunc(withBlocks, func(other string) bool { return hasBlocked(other, findBeside(other)...) }) {
+				wholeReleases++
 			}
 		}
 	}
-	return companions, nil
+	return slices.DeleteFunc(companions, func(tag metadata.TagDetails) bool { return r.isBlocked(p, tag) }), nil
 }
 
 // findLastBeside returns the last of tags, which are sorted newest first, from before successor replaced version. That may

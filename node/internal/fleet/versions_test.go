@@ -83,6 +83,10 @@ func TestEarlierVersionsReturnAndStay(t *testing.T) {
 		"newest seldom changes": {
 			releases: "b:4, b:5, a:1, a:2, b:6, b:7, b:8", isNewest: true, isTogether: true, keep: 1, listed: "a:2 b:8", kept: "a:1 b:5 b:7",
 		},
+		"newest with other numbers, twice": {
+			releases: "a:1 b:5, a:2 b:6, a:3 b:7", isNewest: true, isTogether: true, blocked: "a:3 b:6",
+			listed: "!a:3 a:1 a:2 b:5 b:7", told: "[b:5 b:7] [a:1 a:2]",
+		},
 		"newest has no other": {releases: "a:1", isNewest: true, blocked: "a:1", listed: "!a:1", told: "[] []"},
 	}
 	simnet.Run(t, func(t *testing.T) {
