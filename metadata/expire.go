@@ -52,6 +52,7 @@ func (c *Catalog) Expire(ctx context.Context) (expired Expired, err error) {
 	if err != nil {
 		return expired, fmt.Errorf("expire names: %w", err)
 	}
+	forgetErr := c.forgetOldDeletions(ctx, p.now) // first, because a deleted tag can keep its earlier images
 	for left := c.limits.expireKeysPerPass; left > 0 && c.raft.State() == raft.Leader; {
 		f, err := c.state.FindIdle(c.expiry.next, p.ages, expireBatchSize, min(left, expireScanLimit))
 		if err == nil {
@@ -66,7 +67,7 @@ func (c *Catalog) Expire(ctx context.Context) (expired Expired, err error) {
 		}
 		left -= f.Keys
 	}
-	return expired, c.forgetOldDeletions(ctx, p.now)
+	return expired, forgetErr
 }
 
 // prepareExpiryPass checks the clock, backfills references, and returns a pass that may delete.
