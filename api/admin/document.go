@@ -31,7 +31,7 @@ type MeshSettings struct {
 	KeepUntagged string `json:"keepUntagged" yaml:"keepUntagged"` // retention of untagged manifests: a duration, or "forever"
 	// KeepDeleted, a duration, is how long the deletion of an image can be undone. An export omits the default.
 	KeepDeleted string `json:"keepDeleted,omitempty" yaml:"keepDeleted,omitempty"`
-	// KeepReleases is how many earlier good releases of a pinned tag stay for recalls. Without it, the pin decides.
+	// KeepReleases limits the earlier good releases that stay for recalls. The default depends on the pin.
 	KeepReleases int `json:"keepReleases,omitempty" yaml:"keepReleases,omitempty"`
 	// IgnorePullsBy names accounts, such as a scanner's, whose pulls do not count as use. It is a pointer so that
 	// MeshSettings can be compared.

@@ -62,7 +62,7 @@ type SeverityCounts struct {
 // Total returns the number of findings.
 func (c SeverityCounts) Total() int { return c.Critical + c.High + c.Medium + c.Low + c.Unknown }
 
-// FindingSummary is what is known of one image. For an index it has the least known state and the oldest dates of
+// FindingSummary sums up the scan of one image. For an index it has the least known state and the oldest dates of
 // the platforms, and counts each finding of any platform once.
 type FindingSummary struct {
 	State    ScanState      `json:"state"`

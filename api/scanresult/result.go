@@ -37,7 +37,7 @@ const (
 	maxErrorSize    = 512
 )
 
-// Result is what is known about all scanned images.
+// Result holds the findings of all scanned images.
 type Result struct {
 	UpdatedAt time.Time // when a run last saved the result
 	Findings  []Finding

@@ -40,7 +40,7 @@ type request struct {
 	Loss  string `json:"loss,omitempty"`  // for stepLoss
 }
 
-// Standing is what a member knows of the log.
+// Standing describes a member's view of the Raft log.
 type Standing struct {
 	Term    uint64         `json:"term"`
 	End     state.Position `json:"end"`     // of its log

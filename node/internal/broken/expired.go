@@ -42,7 +42,7 @@ func (s *Service) loadDeleters() (deleters, error) {
 	}
 }
 
-// undeletion is what comes back with an expired image, as Service.CheckRequirements takes it.
+// undeletion lists the tags and manifests that return with an expired image, for Service.CheckRequirements.
 type undeletion struct {
 	tags      []metadata.TagTarget
 	manifests []oci.Manifest

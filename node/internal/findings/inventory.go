@@ -47,7 +47,7 @@ type inventoryImage struct {
 	mayBeServedAt            fleet.SiteSet // may overlap servedAt
 }
 
-// useLevel is why an image is in the inventory. A higher level is a stronger reason.
+// useLevel ranks the reasons for which an image is in the inventory. A higher level is a stronger reason.
 type useLevel int
 
 const (
@@ -56,7 +56,7 @@ const (
 	atSomePlace                 // running, pinned, at a site, or asked for
 )
 
-// manifestUse is what the mesh knows of the use of one manifest, which may be an index.
+// manifestUse records the known uses of one manifest, which may be an index.
 type manifestUse struct {
 	level useLevel
 	pins  []admin.Pin

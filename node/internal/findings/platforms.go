@@ -20,7 +20,7 @@ const (
 	manifestTimeout = 5 * time.Second
 )
 
-// outline is what matters here of a manifest's content. That of an artifact is zero.
+// outline holds the parts of a manifest that the inventory needs. That of an artifact is zero.
 type outline struct {
 	isImage bool
 	entries []v1.Descriptor // of an index, without attestations

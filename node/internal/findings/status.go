@@ -120,9 +120,8 @@ func (s *Service) ReadStats(ctx context.Context) (Stats, bool) {
 	}
 	for _, summary := range r.summaries {
 		stats.ByState[summary.State]++
-		c := summary.Counts
-		if rank := slices.IndexFunc([]int{c.Critical, c.High, c.Medium, c.Low, c.Unknown}, func(n int) bool { return n > 0 }); rank >= 0 {
-			stats.BySeverity[severities[rank]]++
+		if found := summary.Counts.List(); len(found) > 0 {
+			stats.BySeverity[found[0].Severity]++
 		}
 	}
 	return stats, true

@@ -129,7 +129,7 @@ func (r *result) countFindings(indexes []uint32) (_ admin.SeverityCounts, fixabl
 
 var severities = [...]string{"critical", "high", "medium", "low", "unknown"}
 
-// grade is what counts of a finding. A table of grades fits the processor's cache, unlike one of findings.
+// grade holds the counted fields of a finding. A table of grades fits the processor's cache, unlike one of findings.
 type grade struct {
 	rank      uint8 // index into severities
 	isFixable bool

@@ -99,7 +99,7 @@ func (p *Planner) keepReleases(kept keptImages, members []Tag, depth int, isUsab
 	return nil
 }
 
-// groupState is what the tags of a group named at an earlier step, as far as that differs from their current images.
+// groupState holds the images of a group's tags at an earlier step, where they differ from the current ones.
 type groupState struct {
 	planner  *Planner
 	isUsable imageFilter

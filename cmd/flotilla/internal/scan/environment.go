@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/textfile"
 )
 
-// registryAccess is what a scanner needs to pull from the mesh.
+// registryAccess holds the settings with which a scanner pulls from the mesh.
 type registryAccess struct {
 	host        string
 	account     string
