@@ -61,8 +61,10 @@ func TestEarlierVersionsReturnAndStay(t *testing.T) {
 		"a repository was replaced":     {releases: "a:1, b:1", isTogether: true, blocked: "b:1", listed: "!b:1 a:1", told: "[] [a:1]"},
 		"a repository has left":         {releases: "a:1 b:1, a:1", listed: "a:1"},
 		"the fix ends the recall":       {releases: "a:1, a:2, a:3", keep: 1, blocked: "a:2", listed: "a:3", kept: "a:1"},
-		"digests":                       {releases: "a@1, a@2, a@3, a@4", keep: 1, blocked: "a@4", listed: "!a@4 a@3", kept: "a@2 a@3", told: "[a@3] []"},
-		"the only digest":               {releases: "a@1", blocked: "a@1", listed: "!a@1", told: "[] []"},
+		"digests": {
+			releases: "a@1, a@2, a@3, a@4", keep: 1, blocked: "a@4", listed: "!a@4 a@3", kept: "a@2 a@3", told: "[a@3] []",
+		},
+		"the only digest": {releases: "a@1", blocked: "a@1", listed: "!a@1", told: "[] []"},
 
 		"newest by default": {releases: three, isNewest: true, listed: "a:3 b:3", kept: "a:1 a:2 b:1 b:2"},
 		"newest keeps one":  {releases: three, isNewest: true, keep: 1, listed: "a:3 b:3", kept: "a:2 b:2"},
