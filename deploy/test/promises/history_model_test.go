@@ -17,6 +17,8 @@ const (
 	week = 7 * day
 	// keepDeleted is the setting of that name. It is longer than most leaps, so that undeleting spans some.
 	keepDeleted = 10 * day
+	// keepDeletedTags is the time for which a deleted tag can return, if its image exists.
+	keepDeletedTags = 30 * day
 )
 
 // reason is why a tag or an image must stay, or "" if it may go.

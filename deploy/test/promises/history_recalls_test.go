@@ -151,8 +151,18 @@ func (h *history) findMissingImage(ctx context.Context, r releaseSet) (missing s
 	return missing, err
 }
 
-// recallSome recalls up to three releases in a row.
+// recallSome recalls up to three releases in a row, half of the time while the shop is paused and has no budget.
 func (h *history) recallSome(ctx context.Context) error {
+	if choose(h, true, false) {
+		h.logf("restrict the shop")
+		h.steps["recall at a restricted shop"]++
+		restrict := func(ctx context.Context) error {
+			return require(ctx, func() error { return h.restrictShop(ctx, step{}) })
+		}
+		if err := runInTurn(ctx, h.visitShop, restrict); err != nil {
+			return err
+		}
+	}
 	for n := range choose(h, 1, 2, 3) {
 		hasReturned, err := h.recallRandom(ctx)
 		if err != nil {
@@ -160,11 +170,11 @@ func (h *history) recallSome(ctx context.Context) error {
 		}
 		if !hasReturned {
 			h.steps["recall without a good release"]++
-			return runInTurn(ctx, h.releaseSome, h.takeBackup)
+			return runInTurn(ctx, h.liftRestrictions, h.releaseSome, h.takeBackup)
 		}
 		h.steps[fmt.Sprintf("recall %d in a row", n+1)]++
 	}
-	return runInTurn(ctx, h.visitShop, h.takeBackup) // an older backup would bring back an image that the shop refuses
+	return runInTurn(ctx, h.liftRestrictions, h.visitShop, h.takeBackup) // an older backup would bring back an image that the shop refuses
 }
 
 // recallRandom blocks an image of the current release with --rollback. The centre must serve a good release if there is

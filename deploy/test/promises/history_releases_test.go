@@ -109,7 +109,7 @@ func (l *ledger) isPrevious(e imageEntry, now time.Time, b bound) bool {
 			return false
 		}
 		if !exists {
-			return b == possibly && b.isWithin(now, l.tagDeleted[n], keepDeleted)
+			return b == possibly && b.isWithin(now, l.tagDeleted[n], keepDeletedTags)
 		}
 		if previous, isKnown := l.images[t.previous]; isKnown && !previous.isReleased && !t.isReleased {
 			keepsMore := l.keepReleases > 1 && (l.sitePins[n] || l.keepReleases != defaultKeepReleases)

@@ -16,3 +16,11 @@ func (w *world) restrictShop(ctx context.Context, _ step) error {
 	}
 	return errorOf(w.operator().EditSites(ctx, sites, admin.SiteEdit{Budget: new(int64(1))}))
 }
+
+// liftRestrictions undoes restrictShop.
+func (w *world) liftRestrictions(ctx context.Context) error {
+	sites := admin.SiteSelector{Site: "shop"}
+	return require(ctx,
+		func() error { return errorOf(w.operator().EditSites(ctx, sites, admin.SiteEdit{Budget: new(int64)})) },
+		func() error { return errorOf(w.operator().ResumeSites(ctx, sites)) })
+}
