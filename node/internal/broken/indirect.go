@@ -102,7 +102,7 @@ func (s *Service) planForCause(ctx context.Context, tag recall.Tag) (t transacti
 	checks := c.newChecks(ctx, recall.Tag{}, true)
 	plan, err := c.planner.PlanRollback(tag, checks)
 	if err == nil && len(plan.Moves) == 0 {
-		plan, err = c.planner.PlanAroundNewTag(tag, checks)
+		plan, err = c.planner.PlanAroundNewTag(tag, current.blocked, checks)
 	}
 	t = c.newTransaction(plan, current.blocked)
 	for i := range t.moves {

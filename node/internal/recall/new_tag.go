@@ -1,7 +1,10 @@
 package recall
 
 import (
+	"math"
 	"slices"
+
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/metadata"
 )
@@ -22,29 +25,51 @@ func (v WithNewTag) MovedTags(repo string) (map[string][]metadata.TagMove, error
 	return moved, err
 }
 
-// PlanAroundNewTag returns the plan that takes the group of a bad tag to a release from before that tag. The tag itself stays.
+// PlanAroundNewTag returns the plan that takes the group of a tag to a release from before that tag, because the manifest cause
+// is blocked. The tag itself stays. The plan is empty if the group has already returned for that cause.
 //
-// The plan is empty unless the release that added the tag also moved another one: a tag that came alone may have completed
+// The release that added the tag must be a batch, or have moved another tag: one that was pushed alone may have completed
 // the first release. Once that release has a successor, both tags must have the same name, or an old version would count.
-func (p *Planner) PlanAroundNewTag(tag Tag, checks Checks) (Plan, error) {
-	creation := p.moves[tag][0]
+func (p *Planner) PlanAroundNewTag(tag Tag, cause digest.Digest, checks Checks) (Plan, error) {
 	members := p.addGroupsOf(nil, tag)
+	moves := p.moves[tag]
+	entry := len(moves) - 1 // the move with which the tag last joined the releases
+	if p.hasReturnedBetween(members, cause, moves[entry].Step, math.MaxUint64) {
+		return Plan{}, nil
+	}
+	for entry > 0 && !p.hasReturnedBetween(members, moves[entry-1].Digest, moves[entry-1].Step, moves[entry].Step) {
+		entry--
+	}
 	ends := p.listEarlierReleases(members).ends
-	release, _ := slices.BinarySearch(ends, creation.Step)
-	if release == 0 || !creation.IsCreation {
+	release, _ := slices.BinarySearch(ends, moves[entry].Step)
+	if release == 0 || (entry == 0 && !moves[0].IsCreation) {
 		return Plan{}, nil
 	}
 	checks.before = ends[release-1] + 1
 	for _, member := range members {
-		was := p.findMoveAt(member, ends[release-1])
-		if was < 0 || p.isUnchangedSince(member, ends[release-1]) {
+		earlier := p.moves[member][:p.findMoveAt(member, ends[release-1])+1]
+		isCurrent := func(move metadata.TagMove) bool { return move.Digest == p.GetCurrent(member) && !move.IsTakenBack }
+		if member == tag || len(earlier) == 0 || len(earlier) == len(p.moves[member]) || slices.ContainsFunc(earlier, isCurrent) {
 			continue
 		}
-		next := p.moves[member][was+1]
-		hasMovedWithTag := release == len(ends) || (next.Step <= ends[release] && member.Name == tag.Name)
-		if hasMovedWithTag && !next.IsTakenBack {
+		isLatest := release == len(ends)
+		isDeliberate := isLatest || moves[entry].IsBatch || p.moves[member][len(earlier)].Step <= ends[release]
+		if isDeliberate && (isLatest || member.Name == tag.Name) {
 			return p.PlanRollback(member, checks)
 		}
 	}
 	return Plan{}, nil
+}
+
+// hasReturnedBetween reports whether the block of cause has moved one of members between two steps.
+func (p *Planner) hasReturnedBetween(members []Tag, cause digest.Digest, after, before uint64) bool {
+	for _, member := range members {
+		between := p.moves[member][p.findMoveAt(member, after)+1:]
+		for i := 0; i < len(between) && between[i].Step < before; i++ {
+			if cause != "" && between[i].Recalled == cause {
+				return true
+			}
+		}
+	}
+	return false
 }
