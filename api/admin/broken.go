@@ -59,6 +59,6 @@ type Rollback struct {
 	// Plan is equal for the tags that return in one transaction; a request for one of them moves all. A request that has it
 	// is refused if these moves have changed.
 	Plan string `json:"plan,omitempty"`
-	// Cause is the blocked REPOSITORY:TAG for which the plan was made, if the plan moves no tag of the recalled image.
+	// Cause is the blocked REPOSITORY:TAG or REPOSITORY@DIGEST behind the plan, if the plan moves no tag of the recalled image.
 	Cause string `json:"cause,omitempty"`
 }

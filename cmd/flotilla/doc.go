@@ -31,6 +31,7 @@
 //	broken.go             broken: images that cannot be pulled, and moving their tags back
 //	audit.go              audit
 //	blocks.go             block
+//	blocks_fallback.go    what block add says that sites get instead, or lack
 //	machines.go           machines
 //	vulnerabilities.go    vulnerabilities
 //	edge_status.go        edge status

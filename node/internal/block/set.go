@@ -2,6 +2,7 @@ package block
 
 import (
 	"context"
+	"iter"
 	"maps"
 	"slices"
 	"sync/atomic"
@@ -131,18 +132,21 @@ func (i Images) Has(repo string, d digest.Digest) bool {
 // IsZero reports whether there is no block at all.
 func (i Images) IsZero() bool { return len(i.set.byDigest) == 0 }
 
-// CoversAbsent is Has for an image that is not stored. If d is empty, as for a deleted tag, it reports whether a block
-// was added for any image of repo that is not stored.
+// CoversAbsent is Has for an image that need not be stored.
 func (i Images) CoversAbsent(repo string, d digest.Digest) bool {
-	if d != "" {
-		return i.set.checkManifest(repo, d) != nil
-	}
-	for _, blocks := range i.set.byDigest {
-		if slices.ContainsFunc(blocks, func(b *admin.Block) bool { return b.Repository == repo && !i.Has(repo, b.Digest) }) {
-			return true
+	return i.set.checkManifest(repo, d) != nil
+}
+
+// ListBlocks returns the blocks that were added for an image of a repository that isSelected accepts, in no order.
+func (i Images) ListBlocks(isSelected func(repo string) bool) (found []admin.Block) {
+	for d, blocks := range i.set.byDigest {
+		for _, b := range blocks {
+			if b.Digest == d && isSelected(b.Repository) {
+				found = append(found, *b)
+			}
 		}
 	}
-	return false
+	return found
 }
 
 // HasSelected is Has for a client that pulls only what filter selects. An index that the view cannot read counts as
@@ -151,8 +155,7 @@ func (i Images) HasSelected(view *metadata.TagView, repo string, d digest.Digest
 	if isBlocked := i.Has(repo, d); !isBlocked || len(filter.Platforms) == 0 {
 		return isBlocked
 	}
-	load := metadata.NewLoader(viewManifests{view}, repo, nil)
-	for v, err := range oci.Walk(context.Background(), d, load, filter) { // reads of a view never wait
+	for v, err := range WalkInView(view, repo, d, filter) {
 		isRefused := v.State != oci.VisitOtherPlatform && i.set.checkManifest(repo, v.Digest) != nil
 		if isRefused || (err != nil && i.Has(repo, v.Digest)) {
 			return true
@@ -182,6 +185,11 @@ func (i Images) ListTagNames(isSelected func(repo string) bool) map[string]bool 
 		}
 	}
 	return names
+}
+
+// WalkInView is oci.Walk over the manifests that a view can read.
+func WalkInView(view *metadata.TagView, repo string, d digest.Digest, filter oci.WalkFilter) iter.Seq2[oci.Visit, error] {
+	return oci.Walk(context.Background(), d, metadata.NewLoader(viewManifests{view}, repo, nil), filter) // reads of a view never wait
 }
 
 // viewManifests lets metadata.NewLoader read inside a view.

@@ -41,15 +41,18 @@ type imageID struct {
 
 // loadCandidates reads the earlier images of tags and of their groups.
 func (s *Service) loadCandidates(ctx context.Context, tags ...recall.Tag) (*candidates, error) {
-	var repos []string
-	for _, tag := range tags {
-		repos = append(repos, tag.Repo)
-	}
-	c, err := s.newCandidates(slices.Compact(repos))
+	c, err := s.newCandidates(listRepositories(tags))
 	if err != nil {
 		return nil, err
 	}
 	return c, c.inspectInRounds(ctx, tags)
+}
+
+func listRepositories(tags []recall.Tag) (repos []string) {
+	for _, tag := range tags {
+		repos = append(repos, tag.Repo)
+	}
+	return slices.Compact(repos)
 }
 
 // newCandidates reads the moves of the tags of repos and of their groups, and inspects no image yet.

@@ -1,6 +1,7 @@
 package broken
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ import (
 )
 
 // addIndirectRollbacks adds the plans that move no tag of the blocked image, unless another plan moves one of their tags:
+//   - for the moving tags of a list that returns to an earlier version;
 //   - for the group of a tag that the last good release lacks;
 //   - for a group that is refused because of an earlier block, while sites may still serve the newly blocked image.
 func (s *Service) addIndirectRollbacks(ctx context.Context, change *admin.BlockChange) error {
@@ -31,11 +33,18 @@ func (s *Service) addIndirectRollbacks(ctx context.Context, change *admin.BlockC
 		isMove := func(r admin.Rollback) bool { return r.Repository == move.Repository && r.Tag == move.Tag }
 		return slices.ContainsFunc(change.Tags, isRow) || slices.ContainsFunc(change.Together, isMove)
 	}
+	plans, err := s.planForLists(ctx, imageID{change.Block.Repository, change.Block.Digest}, change.Tags)
+	if err != nil {
+		return err
+	}
 	for _, cause := range causes {
 		t, err := s.planForCause(ctx, cause)
 		if err != nil {
 			return err
 		}
+		plans = append(plans, t)
+	}
+	for _, t := range plans {
 		if !slices.ContainsFunc(t.moves, isPlanned) {
 			change.Together = append(change.Together, t.moves...)
 		}
@@ -68,6 +77,13 @@ func (s *Service) listBlockedSuccessors(ctx context.Context, manifests []digest.
 
 // prepareIndirectRollback is prepareRollback for a request with a Cause.
 func (s *Service) prepareIndirectRollback(ctx context.Context, r admin.Rollback) (transaction, error) {
+	if repo, d, isImage := strings.Cut(r.Cause, "@"); isImage {
+		plans, err := s.planForLists(ctx, imageID{repo, digest.Digest(d)}, nil)
+		if i := slices.IndexFunc(plans, func(t transaction) bool { return slices.Contains(t.moves, r) }); i >= 0 {
+			return plans[i], nil
+		}
+		return transaction{}, cmp.Or(err, newOutdatedPlanError(r.Tag))
+	}
 	repo, name, _ := strings.Cut(r.Cause, ":")
 	if err := oci.CheckTag(name); err != nil {
 		return transaction{}, err
@@ -104,9 +120,45 @@ func (s *Service) planForCause(ctx context.Context, tag recall.Tag) (t transacti
 	if err == nil && len(plan.Moves) == 0 {
 		plan, err = c.planner.PlanAroundNewTag(tag, current.blocked, checks)
 	}
-	t = c.newTransaction(plan, current.blocked)
-	for i := range t.moves {
-		t.moves[i].Cause = tag.String()
+	return c.newTransaction(plan, current.blocked).withCause(tag.String()), err
+}
+
+// planForLists returns a plan for each list that the block of cause takes to an earlier version. A list stays as it is if one
+// of rows, the tags of the blocked image, is on it and moves back.
+func (s *Service) planForLists(ctx context.Context, cause imageID, rows []admin.BrokenImage) (plans []transaction, _ error) {
+	c, err := s.newCandidates(nil)
+	if err != nil || s.IsBlocked == nil || !s.IsBlocked(cause.repo, cause.digest) {
+		return nil, err
 	}
-	return t, err
+	for _, pin := range c.pins {
+		movesBack := func(b admin.BrokenImage) bool {
+			return b.CanRollBack() && pin.MatchesTag(recall.Tag{Repo: b.Repository, Name: b.Tag})
+		}
+		if pin.FindListReturn == nil || slices.ContainsFunc(rows, movesBack) {
+			continue
+		}
+		var to recall.ListReturn
+		err := s.Catalog.ViewTags(func(view *metadata.TagView) (err error) {
+			if to, err = pin.FindListReturn(view, cause.digest); err == nil {
+				c.planner, err = recall.Load(view, c.pins, listRepositories(to.Tags)...)
+			}
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+		plan, err := c.planner.PlanListReturn(to, cause.digest, c.newChecks(ctx, recall.Tag{}, true))
+		if err != nil {
+			return nil, err
+		}
+		plans = append(plans, c.newTransaction(plan, cause.digest).withCause(cause.repo+"@"+cause.digest.String()))
+	}
+	return plans, nil
+}
+
+func (t transaction) withCause(cause string) transaction {
+	for i := range t.moves {
+		t.moves[i].Cause = cause
+	}
+	return t
 }

@@ -17,6 +17,7 @@
 //	evaluate_marks.go  tells sites which blocked entries have a replacement
 //	evaluate_blocks.go tags whose images are blocked
 //	evaluate_versions.go  the earlier version of a list that returns then, and those that stay for it
+//	evaluate_moving.go    the moving tags of such a list, which return with its versions
 //	fallbacks.go  tells a new block what sites get in place of its image
 //	lists.go      a site's list from its pins and rights, and its recent lists
 //	losses.go     which sites lose which tags by a change

@@ -25,6 +25,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 // pinResult is a pin with the tags that it selects.
@@ -39,6 +40,7 @@ type pinResult struct {
 	isAdHoc      bool                      // it is for one bundle, and unrelated to a stored pin with its ID
 	lines        map[string][]listLine     // of all versions, by repository; an evaluation loads them only while there are blocks
 	earlierCount int                       // versions in lines, beside the current one
+	applied      recall.ListTimes          // of the versions in lines
 	fallback     listVersion               // what the pin also selects, because an image of named is blocked
 	lastTimeline *atomic.Pointer[timeline] // caches loadTimeline for a pin with patterns
 

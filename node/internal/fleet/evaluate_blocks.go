@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -35,6 +36,21 @@ func (r *repoReader) isBlocked(p *pinResult, tag metadata.TagDetails) bool {
 	}
 	filter := oci.WalkFilter{Platforms: sitelist.Image{Platforms: p.Platforms}.ParsePlatforms()}
 	return r.blocked.HasSelected(r.view, r.repo, tag.Digest, filter)
+}
+
+// listOrphanedBlocks returns the blocks that were added for the repository, and cover none of tags. Each may be the recall of
+// a tag that has been deleted since, which must not end the recall.
+func (r *repoReader) listOrphanedBlocks(tags []metadata.TagDetails) (orphaned []admin.Block, _ error) {
+	for _, b := range r.blocked.ListBlocks(func(repo string) bool { return repo == r.repo }) {
+		covered, err := block.NewSet(b).FindImages(r.view)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(tags, func(tag metadata.TagDetails) bool { return covered.Has(r.repo, tag.Digest) }) {
+			orphaned = append(orphaned, b)
+		}
+	}
+	return orphaned, nil
 }
 
 // keepNewestUnblocked is keepNewest, and adds an earlier tag for each that is blocked. A block thus takes no tag from

@@ -1,13 +1,16 @@
 package fleet
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
@@ -26,6 +29,7 @@ func (p *pinResult) loadVersions(from settings.Reader) error {
 	versions, _, err := readVersions(from, p.SitePin)
 	p.lines = map[string][]listLine{}
 	p.earlierCount = versions.Count
+	p.applied = versions.Applied
 	for i, name := range p.ListImages() {
 		line := listLine{ImageName: name}
 		if i < len(versions.Oldest) {
@@ -76,11 +80,26 @@ func (r *versionReader) findImage(line listLine) (listedImage, error) {
 	tags, err := reader.listNamedTags([]admin.ImageName{line.ImageName})
 	if len(tags) > 0 {
 		image = listedImage{tags[0].Digest, reader.isBlocked(r.pin, tags[0])}
-	} else if line.newest == 0 { // deleting the bad image must not end its recall
-		image.isBlocked = r.blocked.CoversAbsent(line.Repo, line.Digest)
+	} else if line.newest == 0 && err == nil && !r.blocked.IsZero() {
+		image.isBlocked, err = r.wasRecalled(line)
 	}
 	r.images[line] = image
 	return image, err
+}
+
+// wasRecalled reports whether a line that the centre lacks may have named a blocked image.
+func (r *versionReader) wasRecalled(absent listLine) (bool, error) {
+	if absent.Digest != "" {
+		return r.blocked.CoversAbsent(absent.Repo, absent.Digest), nil
+	}
+	var names []admin.ImageName
+	for _, line := range r.pin.lines[absent.Repo] {
+		names = append(names, line.ImageName)
+	}
+	reader := repoReader{view: r.view, repo: absent.Repo, blocked: r.blocked}
+	tags, tagErr := reader.listNamedTags(names)
+	orphaned, err := reader.listOrphanedBlocks(tags)
+	return len(orphaned) > 0, cmp.Or(tagErr, err)
 }
 
 // readVersion returns version n as it concerns repo, or nil if one of its images is blocked or gone. A name that the current
@@ -107,20 +126,44 @@ func (r *versionReader) readVersion(repo string, n int) (listVersion, error) {
 	return version, nil
 }
 
-// findFallback returns the newest good earlier version, if the current one has a blocked image.
-func (r *versionReader) findFallback(repo string) (listVersion, error) {
+// findFallback returns the newest good earlier version and its number, if the current one has a blocked image, or a recall has
+// taken a moving tag back. A version that lacks the pin's platforms is the last resort.
+func (r *versionReader) findFallback(repo string) (fallback listVersion, number int, _ error) {
 	if r.pin.earlierCount == 0 || r.blocked.IsZero() {
-		return nil, nil
+		return nil, 0, nil
 	}
-	if current, err := r.readVersion(repo, 0); current != nil || err != nil {
-		return nil, err
+	first, moveErr := r.findVersionOfRecalledTags()
+	current, err := r.readVersion(repo, 0)
+	if err := cmp.Or(moveErr, err); err != nil || (current != nil && first == 0) {
+		return nil, 0, err
 	}
-	for n := 1; n <= r.pin.earlierCount; n++ {
-		if version, err := r.readVersion(repo, n); len(version) > 0 || err != nil {
-			return version, err
+	for n := max(first, 1); n <= r.pin.earlierCount; n++ {
+		version, err := r.readVersion(repo, n)
+		if err != nil || (len(version) > 0 && r.hasPlatforms(version)) {
+			return version, n, err
+		}
+		if len(version) > 0 && fallback == nil {
+			fallback = version
+			number = n
 		}
 	}
-	return nil, nil
+	return fallback, number, nil
+}
+
+// hasPlatforms reports whether the centre has the pin's platforms of the images that a version adds to the current one.
+func (r *versionReader) hasPlatforms(version listVersion) bool {
+	filter := oci.WalkFilter{Platforms: sitelist.Image{Platforms: r.pin.Platforms}.ParsePlatforms()}
+	for name, d := range version {
+		if len(filter.Platforms) == 0 || slices.Contains(r.pin.named[name.Repo], name) {
+			continue
+		}
+		for v, err := range block.WalkInView(r.view, name.Repo, d, filter) {
+			if err != nil || v.State == oci.VisitMissing || (v.Digest == d && v.State == oci.VisitOtherPlatform) {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // selectFallbacks sets p.fallback from p.lines.
@@ -128,7 +171,7 @@ func (p *pinResult) selectFallbacks(view *metadata.TagView, blocked block.Images
 	reader := p.newVersionReader(view, blocked)
 	p.fallback = listVersion{}
 	for repo := range p.named {
-		version, err := reader.findFallback(repo)
+		version, _, err := reader.findFallback(repo)
 		maps.Copy(p.fallback, version)
 		if err != nil || p.Together {
 			return err
@@ -137,13 +180,14 @@ func (p *pinResult) selectFallbacks(view *metadata.TagView, blocked block.Images
 	return nil
 }
 
-// listKeptImages returns the images of repo, by tag or digest, in the earlier versions that depth recalls can reach. One recall
+// listKeptImages returns the images, as they concern repo, of the earlier versions that depth recalls can reach. One recall
 // can go back many versions, because it passes all that have the blocked image.
-func (r *versionReader) listKeptImages(repo string, depth int) (map[string]digest.Digest, error) {
+func (r *versionReader) listKeptImages(repo string, depth int) (listVersion, error) {
 	if r.pin.earlierCount == 0 || (!r.pin.Together && r.pin.named[repo] == nil) {
 		return nil, nil
 	}
-	kept := map[string]digest.Digest{}
+	kept := listVersion{}
+	var numbers []int
 	var newer map[digest.Digest]int // the images of the last good version, each with the recalls that it takes to reach it
 	for n := 0; n <= r.pin.earlierCount; n++ {
 		version, err := r.readVersion(repo, n)
@@ -155,15 +199,12 @@ func (r *versionReader) listKeptImages(repo string, depth int) (map[string]diges
 		}
 		var recalls int
 		recalls, newer = countRecalls(newer, version)
-		for _, name := range version.listNames(repo) {
-			if recalls <= depth && !slices.Contains(r.pin.named[repo], name) {
-				kept[name.Reference()] = version[name]
-				kept[name.Tag] = version[name]
-			}
+		if n > 0 && recalls <= depth {
+			maps.Copy(kept, version)
+			numbers = append(numbers, n)
 		}
 	}
-	delete(kept, "")
-	return kept, nil
+	return kept, r.addMovedImages(kept, numbers)
 }
 
 // countRecalls returns the least number of recalls that leads to a version, and to each of its images. newer is the

@@ -7,6 +7,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
@@ -17,14 +18,17 @@ func (c *Centre) FindFallbacks(ctx context.Context, change *admin.BlockChange) e
 	if err != nil || c.cfg.FeatureLevel() < metadata.LevelRecall {
 		return err
 	}
+	var sites []*site
+	if err := c.directory.read(func(r *records) { sites = r.selectSites(admin.SiteSelector{Site: "*"}) }); err != nil {
+		return err
+	}
 	return c.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
 		pins, err := compilePins(newPinTable(nil), viewSettings{view})
 		if err != nil {
 			return err
 		}
-		pins = slices.DeleteFunc(pins, func(p *pinResult) bool { return p.named == nil && p.Newest == 0 })
 		affected, err := block.NewSet(change.Block).FindImages(view)
-		if err != nil || len(pins) == 0 {
+		if err != nil || !slices.ContainsFunc(pins, func(p *pinResult) bool { return p.named != nil || p.Newest > 0 }) {
 			return err
 		}
 		blocked, err := blocks.With(change.Block).FindImages(view)
@@ -34,6 +38,7 @@ func (c *Centre) FindFallbacks(ctx context.Context, change *admin.BlockChange) e
 		if err := c.cfg.selectTags(ctx, view, blocked, pins); err != nil {
 			return err
 		}
+		dropOmittedFallbacks(pins, sites)
 		for _, p := range pins {
 			ofList, err := p.describeListFallbacks(view, affected, blocked)
 			if err != nil {
@@ -43,6 +48,31 @@ func (c *Centre) FindFallbacks(ctx context.Context, change *admin.BlockChange) e
 		}
 		return nil
 	})
+}
+
+// dropOmittedFallbacks removes the fallback of each pin for which the list of one of its sites has no room; see mergePins.
+func dropOmittedFallbacks(pins []*pinResult, sites []*site) {
+	e := newEvaluation()
+	e.pins = pins
+	omitted := map[*pinResult]bool{}
+	for _, s := range sites {
+		list := e.contentFor(s)
+		isOmitted := func(image sitelist.Image) bool {
+			_, isListed := list.find(image.Name())
+			return !isListed && s.mayPull(image.Repo)
+		}
+		for _, p := range e.pinsFor(s) {
+			if slices.ContainsFunc(p.repos, func(repo repoImages) bool { return slices.ContainsFunc(repo.fallback, isOmitted) }) {
+				omitted[p] = true
+			}
+		}
+	}
+	for p := range omitted {
+		p.fallback = nil
+		for i := range p.repos {
+			p.repos[i].fallback = nil
+		}
+	}
 }
 
 // describeListFallbacks returns an entry for each line with an affected image. Earlier lines count while the current list is

@@ -4,27 +4,34 @@ import (
 	"slices"
 	"sort"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
 
 // timeline has the tags that match a pin with --newest, by repository and newest first, as of one log entry.
 type timeline struct {
-	index uint64
-	tags  map[string][]metadata.TagDetails
+	index    uint64
+	tags     map[string][]metadata.TagDetails
+	orphaned map[string][]admin.Block // see listOrphanedBlocks
 }
 
-func (p *pinResult) loadTimeline(view *metadata.TagView) (*timeline, error) {
+func (p *pinResult) loadTimeline(view *metadata.TagView, blocked block.Images) (*timeline, error) {
 	if last := p.lastTimeline.Load(); last != nil && last.index == view.Index {
 		return last, nil
 	}
-	t := &timeline{index: view.Index, tags: map[string][]metadata.TagDetails{}}
+	t := &timeline{index: view.Index, tags: map[string][]metadata.TagDetails{}, orphaned: map[string][]admin.Block{}}
 	isRelease := func(tag string) bool { return p.selector.MatchesTag(tag) && oci.AttachedTo(tag) == "" }
 	err := view.EachRepository(func(repo string) (err error) {
-		if p.selectsRepository(oci.Components(repo)) {
-			t.tags[repo], err = view.Tags(repo, p.selector.TagPrefix(), isRelease)
-			slices.SortFunc(t.tags[repo], compareNewestFirst)
+		if !p.selectsRepository(oci.Components(repo)) {
+			return nil
 		}
+		if t.tags[repo], err = view.Tags(repo, p.selector.TagPrefix(), isRelease); err != nil {
+			return err
+		}
+		slices.SortFunc(t.tags[repo], compareNewestFirst)
+		t.orphaned[repo], err = (&repoReader{view: view, repo: repo, blocked: blocked}).listOrphanedBlocks(t.tags[repo])
 		return err
 	})
 	if err == nil {
@@ -39,11 +46,12 @@ func (r *repoReader) listCompanions(p *pinResult, recalls int) (companions []met
 	if !p.Together || p.Newest == 0 {
 		return nil, nil
 	}
-	withBlocks := slices.DeleteFunc(r.blocked.ListRepositories(), func(repo string) bool { return !p.selectsRepository(oci.Components(repo)) })
-	if recalls == 0 && len(withBlocks) == 0 {
+	isSelected := func(repo string) bool { return p.selectsRepository(oci.Components(repo)) }
+	withBlocks := slices.DeleteFunc(r.blocked.ListRepositories(), func(repo string) bool { return !isSelected(repo) })
+	if recalls == 0 && len(withBlocks) == 0 && len(r.blocked.ListBlocks(isSelected)) == 0 {
 		return nil, nil
 	}
-	t, err := p.loadTimeline(r.view)
+	t, err := p.loadTimeline(r.view, r.blocked)
 	if err != nil {
 		return nil, err
 	}
@@ -57,15 +65,23 @@ func (r *repoReader) listCompanions(p *pinResult, recalls int) (companions []met
 			if hasBlocked(repo, tags[i]) {
 				continue
 			}
-			if i == 0 {
+			isLater := func(b admin.Block) bool { return !b.Added.Before(tags[i].Set) }
+			mayLackSuccessor := wholeReleases == 0 && slices.ContainsFunc(t.orphaned[repo], isLater)
+			if i == 0 && !mayLackSuccessor {
 				wholeReleases++
 				continue
 			}
-			findBeside := func(other string) []metadata.TagDetails {
+			findBeside := func(other string) (beside []metadata.TagDetails) {
 				if other == repo {
 					return tags[i : i+1]
 				}
-				return findLastBeside(t.tags[other], tags[i], tags[i-1])
+				if i > 0 {
+					beside = findLastBeside(t.tags[other], tags[i], tags[i-1])
+				}
+				if mayLackSuccessor {
+					beside = slices.Concat(beside, findFirstBeside(t.tags[other], tags[i]))
+				}
+				return beside
 			}
 			companions = append(companions, findBeside(r.repo)...)
 			if !slices.ContainsFunc(withBlocks, func(other string) bool { return hasBlocked(other, findBeside(other)...) }) {
@@ -85,4 +101,17 @@ func findLastBeside(tags []metadata.TagDetails, version, successor metadata.TagD
 		return last[:1]
 	}
 	return last
+}
+
+// findFirstBeside returns those of tags, which are sorted newest first, that may have been released with version: the ones
+// before and after it, unless the names or the times decide.
+func findFirstBeside(tags []metadata.TagDetails, version metadata.TagDetails) []metadata.TagDetails {
+	before := sort.Search(len(tags), func(i int) bool { return !tags[i].Set.After(version.Set) })
+	around := tags[max(before-1, 0):min(before+1, len(tags))]
+	for i, tag := range around {
+		if tag.Name == version.Name || tag.Set.Equal(version.Set) {
+			return around[i : i+1]
+		}
+	}
+	return around
 }

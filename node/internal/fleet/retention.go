@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -91,6 +92,12 @@ func ProtectPinned(protection deletion.Protection, from settings.Reader) (deleti
 			}
 			protection = protection.WithPinnedImages("site pin "+p.id, "sites "+p.Selector().String(), p.ListImages())
 			p.protectVersions(&protection.Pins[len(protection.Pins)-1], protection.Blocks)
+			if p.Together {
+				last := &protection.SitePins[len(protection.SitePins)-1]
+				last.FindListReturn = func(view *metadata.TagView, cause digest.Digest) (recall.ListReturn, error) {
+					return p.findListReturn(view, protection.Blocks, cause)
+				}
+			}
 			continue
 		}
 		protection.Basis = append(protection.Basis, fmt.Sprint("site pin ", p.id, " ", p.Newest))
@@ -113,22 +120,62 @@ func ProtectPinned(protection deletion.Protection, from settings.Reader) (deleti
 func (p *pinResult) protectVersions(pin *deletion.Pin, blocks block.Set) {
 	pin.IsForSites = true
 	pin.SelectsRepository = p.selectsRepository
+	var fallbacks, kept versionCache
 	pin.SelectTags = func(view *metadata.TagView, repo string) (func(tag string) bool, error) {
-		blocked, err := blocks.FindImages(view)
-		if err != nil {
-			return nil, err
-		}
-		fallback, err := p.newVersionReader(view, blocked).findFallback(repo)
+		fallback, err := fallbacks.load(p, view, blocks, 0, func(r *versionReader) (listVersion, error) {
+			version, _, err := r.findFallback(repo)
+			return version, err
+		})
 		names := append(fallback.listNames(repo), p.named[repo]...)
 		return func(tag string) bool { return hasTag(names, tag) }, err
 	}
 	pin.ListEarlierTags = func(view *metadata.TagView, repo string, n int) (map[string]digest.Digest, error) {
-		blocked, err := blocks.FindImages(view)
-		if err != nil {
-			return nil, err
+		scope := *p
+		cache := &kept
+		if n >= admin.MaxKeepReleases { // all versions stay, so the other repositories need not be read
+			scope.lines = map[string][]listLine{repo: p.lines[repo]}
+			cache = &versionCache{}
 		}
-		return p.newVersionReader(view, blocked).listKeptImages(repo, n)
+		images, err := cache.load(&scope, view, blocks, n, func(r *versionReader) (listVersion, error) { return r.listKeptImages(repo, n) })
+		earlier := map[string]digest.Digest{}
+		for name, d := range images {
+			if name.Repo == repo && !slices.Contains(p.named[repo], name) {
+				earlier[name.Reference()] = d
+				earlier[name.Tag] = d
+			}
+		}
+		delete(earlier, "")
+		return earlier, err
 	}
+}
+
+// versionCache holds one answer about a --together list, which is the same for all its repositories.
+type versionCache struct {
+	mu     sync.Mutex
+	index  uint64 // of the log entry
+	depth  int
+	images listVersion
+}
+
+type versionQuery func(*versionReader) (listVersion, error)
+
+func (c *versionCache) load(p *pinResult, view *metadata.TagView, blocks block.Set, depth int, query versionQuery) (listVersion, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if p.Together && c.index == view.Index && c.depth == depth {
+		return c.images, nil
+	}
+	blocked, err := blocks.FindImages(view)
+	if err != nil {
+		return nil, err
+	}
+	images, err := query(p.newVersionReader(view, blocked))
+	if err == nil {
+		c.index = view.Index
+		c.depth = depth
+		c.images = images
+	}
+	return images, err
 }
 
 func hasTag(names []admin.ImageName, tag string) bool {

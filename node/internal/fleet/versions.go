@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 // The earlier versions of lists stay well within the limits of metadata.Catalog.Change, so that they make no change fail.
@@ -22,9 +23,10 @@ const (
 
 // earlierVersions are the lists that a pin has had, as differences from its current one. That is version 0, the one before is 1.
 type earlierVersions struct {
-	Count   int           `json:"count"`
-	Oldest  []int         `json:"oldest"`  // for each current line, the version since which it is listed
-	Removed []removedLine `json:"removed"` // sorted by Newest
+	Count   int              `json:"count"`
+	Oldest  []int            `json:"oldest"`  // for each current line, the version since which it is listed
+	Removed []removedLine    `json:"removed"` // sorted by Newest
+	Applied recall.ListTimes `json:"applied"` // Count+1 times
 }
 
 // removedLine is a line that the versions from Newest to Oldest have.
@@ -53,8 +55,8 @@ func readRow[T any](table settings.Table[T], from settings.Reader, id string) (v
 func readVersions(from settings.Reader, p admin.SitePin) (earlierVersions, admin.NameList, error) {
 	stored, pinErr := readRow(newPinTable(nil), from, pinRowID(p))
 	versions, err := readRow(versionTable(), from, pinRowID(p))
-	if lines := stored.Names.Lines(); len(versions.Oldest) != len(lines) {
-		versions = earlierVersions{Oldest: make([]int, len(lines))}
+	if lines := stored.Names.Lines(); len(versions.Oldest) != len(lines) || len(versions.Applied) != versions.Count+1 {
+		versions = earlierVersions{Oldest: make([]int, len(lines)), Applied: recall.ListTimes{{}}}
 	}
 	if stored.Names != "" && stored.Names != p.Names {
 		versions = versions.replaceList(stored.Names.Lines(), p.Names.Lines())
@@ -64,7 +66,7 @@ func readVersions(from settings.Reader, p admin.SitePin) (earlierVersions, admin
 
 // replaceList returns the versions after the current lines were replaced with next, which is sorted.
 func (v earlierVersions) replaceList(current, next []string) earlierVersions {
-	after := earlierVersions{Count: v.Count + 1, Oldest: make([]int, len(next))}
+	after := earlierVersions{Count: v.Count + 1, Oldest: make([]int, len(next)), Applied: append(recall.ListTimes{{}}, v.Applied...)}
 	for i, line := range current {
 		if j, stays := slices.BinarySearch(next, line); stays {
 			after.Oldest[j] = v.Oldest[i] + 1
@@ -78,26 +80,32 @@ func (v earlierVersions) replaceList(current, next []string) earlierVersions {
 	return after
 }
 
-// trimToSize drops the oldest versions until the rest takes at most size bytes, or none is left.
-func (v *earlierVersions) trimToSize(size int) {
-	for v.Count = min(v.Count, admin.MaxKeepReleases); v.Count > 0; v.Count-- {
+// trimToSize drops the oldest versions until the rest takes at most size bytes, and reports whether that is possible.
+func (v *earlierVersions) trimToSize(size int) bool {
+	for v.Count = min(v.Count, admin.MaxKeepReleases); v.Count >= 0; v.Count-- {
+		v.Applied = v.Applied[:v.Count+1]
 		v.Removed = slices.DeleteFunc(v.Removed, func(line removedLine) bool { return line.Newest > v.Count })
 		if encoded, _ := json.Marshal(v); len(encoded) <= size { // these types always encode
-			return
+			return true
 		}
 	}
+	return false
 }
 
-// stageVersions records the list that p replaces. Call it after the plan has listed the pins, and before it stages p: the
+// stageVersions records the list that p replaces, and when. Call it after the plan has listed the pins, and before it stages p: the
 // pin's revision then also guards what is read here.
 func (k pinKind) stageVersions(plan *settings.Plan, p admin.SitePin) error {
 	if p.List == "" || k.c.cfg.FeatureLevel() < metadata.LevelRecall {
 		return nil
 	}
 	versions, replaced, err := readVersions(plan, p)
-	if err != nil || replaced == "" || replaced == p.Names {
+	if err != nil || (replaced == "" && !p.Together) || replaced == p.Names {
 		return err
 	}
+	if replaced == "" {
+		versions.Oldest = make([]int, len(p.Names.Lines()))
+	}
+	versions.Applied[0] = k.c.cfg.Now().UTC()
 	plan.AfterStaging(func() error {
 		if err := versionTable().Delete(plan, pinRowID(p)); err != nil {
 			return err
@@ -106,9 +114,11 @@ func (k pinKind) stageVersions(plan *settings.Plan, p admin.SitePin) error {
 		if err != nil {
 			return err
 		}
-		versions.trimToSize(room)
-		if versions.Count == 0 {
+		fits := versions.trimToSize(room)
+		if versions.Count <= 0 && replaced != "" {
 			plan.Warnf("the settings have no room for the earlier list of the pin %s, so a recall cannot bring it back", p)
+		}
+		if !fits {
 			return nil
 		}
 		return versionTable().Put(plan, pinRowID(p), versions)
@@ -138,7 +148,7 @@ func measureRoom(plan *settings.Plan, list admin.NameList) (int, error) {
 			changedBytes += len(r.Key) + len(r.Value)
 		}
 	}
-	share := int(sharedVersionsBytes * int64(len(list)) / int64(max(pinBytes, len(list))))
+	share := int(sharedVersionsBytes * int64(len(list)) / int64(max(pinBytes, len(list), 1)))
 	share = max(share, sharedVersionsBytes/maxPins)
 	return min(maxVersionsBytes, share, maxChangeBytes-changedBytes, maxSettingsBytes-totalBytes), nil
 }

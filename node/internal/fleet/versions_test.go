@@ -26,6 +26,7 @@ type versionCase struct {
 	isTogether, isNewest bool
 	keep                 int
 	blocked, deleted     string
+	untagged             string
 
 	listed string // with ! before a blocked name
 	kept   string // the images that stay as earlier versions
@@ -44,9 +45,10 @@ func TestEarlierVersionsReturnAndStay(t *testing.T) {
 		"all return together (Coffey-Labs/ihasmail#66)": {
 			releases: three, isTogether: true, keep: 1, blocked: "a:3", listed: "!a:3 a:2 b:2 b:3", kept: "a:1 b:1", told: "[a:2] [b:2]",
 		},
-		"a second recall": {releases: three, isTogether: true, blocked: "a:3 b:2", listed: "!a:3 a:1 b:1 b:3", told: "[b:1] [a:1]"},
+		"a second recall":                        {releases: three, isTogether: true, keep: 9, blocked: "a:3 b:2", listed: "!a:3 a:1 b:1 b:3", told: "[b:1] [a:1]"},
+		"the rest of a version stays by default": {releases: three, isTogether: true, deleted: "b:2", listed: "a:3 b:3", kept: "a:1 a:2 b:1"},
 		"a version is not whole": {
-			releases: three, isTogether: true, deleted: "b:2", blocked: "a:3", listed: "!a:3 a:1 b:1 b:3", told: "[a:1] [b:1]",
+			releases: three, isTogether: true, keep: 9, deleted: "b:2", blocked: "a:3", listed: "!a:3 a:1 b:1 b:3", told: "[a:1] [b:1]",
 		},
 		"a version was never pushed (RakuenSoftware/aimee#2087)": {
 			releases: "a:1, a:0, a:3", blocked: "a:3", listed: "!a:3 a:1", told: "[a:1] []",
@@ -61,6 +63,10 @@ func TestEarlierVersionsReturnAndStay(t *testing.T) {
 		"a repository was replaced":     {releases: "a:1, b:1", isTogether: true, blocked: "b:1", listed: "!b:1 a:1", told: "[] [a:1]"},
 		"a repository has left":         {releases: "a:1 b:1, a:1", listed: "a:1"},
 		"the fix ends the recall":       {releases: "a:1, a:2, a:3", keep: 1, blocked: "a:2", listed: "a:3", kept: "a:1"},
+		"the bad image loses its tag": {
+			releases: "a:1 b:1, a:2 b:2", isTogether: true, blocked: "a:2", untagged: "a:2", listed: "a:1 b:1 b:2", told: "[a:1] [b:1]",
+		},
+		"a misspelt line in the same repository": {releases: "a:1 a:0, a:2 a:0", blocked: "a:2", listed: "!a:2 a:1", told: "[a:1] []"},
 		"digests": {
 			releases: "a@1, a@2, a@3, a@4", keep: 1, blocked: "a@4", listed: "!a@4 a@3", kept: "a@2 a@3", told: "[a@3] []",
 		},
@@ -88,6 +94,17 @@ func TestEarlierVersionsReturnAndStay(t *testing.T) {
 		"newest with other numbers, twice": {
 			releases: "a:1 b:5, a:2 b:6, a:3 b:7", isNewest: true, isTogether: true, blocked: "a:3 b:6",
 			listed: "!a:3 a:1 a:2 b:5 b:7", told: "[b:5 b:7] [a:1 a:2]",
+		},
+		"newest is deleted": {
+			releases: three, isNewest: true, isTogether: true, keep: 1, blocked: "a:3", deleted: "a:3",
+			listed: "a:2 b:2 b:3", kept: "a:1 b:1", told: "[a:2] [b:2]",
+		},
+		"newest loses its tag, with other numbers": {
+			releases: "a:1, b:5, a:2, b:6, b:7", isNewest: true, isTogether: true, blocked: "a:2", untagged: "a:2",
+			listed: "a:1 b:5 b:7", kept: "b:6", told: "[a:1] [b:5]",
+		},
+		"newest is deleted without a block": {
+			releases: "a:1 b:1, a:2 b:2", isNewest: true, isTogether: true, deleted: "a:2", listed: "a:1 b:2", kept: "b:1",
 		},
 		"newest has no other": {releases: "a:1", isNewest: true, blocked: "a:1", listed: "!a:1", told: "[] []"},
 	}
@@ -135,6 +152,10 @@ func (l versionLab) release(c versionCase) {
 		l.pin(pin)
 		time.Sleep(time.Second)
 	}
+	for word := range strings.FieldsSeq(c.untagged) {
+		_, err := l.catalog.DeleteTag(l.Context(), l.getRepo(word), word[2:])
+		l.must(err)
+	}
 	for word := range strings.FieldsSeq(c.deleted) {
 		l.want(l.send(0, "DELETE", "/v2/"+l.getRepo(word)+"/manifests/"+l.images[word].String(), basic("root", rootPassword), ""), 202, "")
 	}
@@ -145,7 +166,7 @@ func (l versionLab) blockImages(words string) (told string) {
 	l.blocks.Store(&block.Set{})
 	for word := range strings.FieldsSeq(words) {
 		dryRun := admin.BlockChange{
-			Block: admin.Block{Block: sitelist.Block{Digest: l.images[word]}, Repository: l.getRepo(word)},
+			Block: admin.Block{Block: sitelist.Block{Digest: l.images[word], Added: time.Now()}, Repository: l.getRepo(word)},
 			Tags:  []admin.BrokenImage{{Repository: l.getRepo(word), Tag: word[2:], Digest: l.images[word]}},
 		}
 		done := dryRun

@@ -5,6 +5,7 @@
 //	groups.go    the tags that sites switch together
 //	releases.go  which moves of a group belong to one release
 //	new_tag.go   the plan for the group of a tag that has no earlier image
+//	lists.go     which images of moving tags belong to which version of a list
 //	keep.go      the images of the releases that stay for recalls, and the mirrored tags that have returned
 //
 // A release is what all tags of a group named at one time. A tag that no --together pin selects is a group of its own.

@@ -31,6 +31,8 @@ type SitePin struct {
 	MatchesTag        func(Tag) bool // for a tag of a selected repository
 	// OffersImage is false if the pin names a matching tag only with other digests, in all versions of its list. It may be nil.
 	OffersImage func(Tag, digest.Digest) bool
+	// FindListReturn returns the zero value unless the block of cause takes the pin to an earlier list. It may be nil.
+	FindListReturn func(view *metadata.TagView, cause digest.Digest) (ListReturn, error)
 }
 
 // View reads one state of the tags. metadata.TagView implements it.

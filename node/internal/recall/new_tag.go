@@ -48,8 +48,7 @@ func (p *Planner) PlanAroundNewTag(tag Tag, cause digest.Digest, checks Checks) 
 	checks.before = ends[release-1] + 1
 	for _, member := range members {
 		earlier := p.moves[member][:p.findMoveAt(member, ends[release-1])+1]
-		isCurrent := func(move metadata.TagMove) bool { return move.Digest == p.GetCurrent(member) && !move.IsTakenBack }
-		if member == tag || len(earlier) == 0 || len(earlier) == len(p.moves[member]) || slices.ContainsFunc(earlier, isCurrent) {
+		if member == tag || !p.hasAdvancedSince(member, ends[release-1]) {
 			continue
 		}
 		isLatest := release == len(ends)
@@ -59,6 +58,13 @@ func (p *Planner) PlanAroundNewTag(tag Tag, cause digest.Digest, checks Checks) 
 		}
 	}
 	return Plan{}, nil
+}
+
+// hasAdvancedSince reports whether a tag existed at step, and names a later image now.
+func (p *Planner) hasAdvancedSince(tag Tag, step uint64) bool {
+	earlier := p.moves[tag][:p.findMoveAt(tag, step)+1]
+	isCurrent := func(move metadata.TagMove) bool { return move.Digest == p.GetCurrent(tag) && !move.IsTakenBack }
+	return len(earlier) > 0 && len(earlier) < len(p.moves[tag]) && !slices.ContainsFunc(earlier, isCurrent)
 }
 
 // hasReturnedBetween reports whether the block of cause has moved one of members between two steps.

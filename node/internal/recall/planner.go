@@ -35,7 +35,7 @@ type Checks struct {
 	// FindDrawback is FindObstacle for what rules out a release only while another one will do. It may be nil.
 	FindDrawback func(tag Tag, d digest.Digest) string
 
-	before uint64 // unless 0, only the releases before this step will do
+	before uint64 // unless 0, a release ends just before this step, and no later one will do
 }
 
 // refuseDrawbacks returns checks for which each drawback is an obstacle.
@@ -180,6 +180,9 @@ func (p *Planner) planGroup(tag Tag, members []Tag, checks Checks) (Plan, error)
 		}
 	}
 	earlier := p.listEarlierReleases(members)
+	if i, isEnd := slices.BinarySearch(earlier.ends, checks.before-1); checks.before > 0 && !isEnd {
+		earlier.ends = append(earlier.ends[:i:i], checks.before-1)
+	}
 	plan, err := p.findRelease(earlier.ends, leaving, following, checks)
 	if err != nil || len(plan.Moves) > 0 {
 		return plan, err

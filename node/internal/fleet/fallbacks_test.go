@@ -1,0 +1,76 @@
+package fleet
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+)
+
+func TestAFallbackWithoutThePinsPlatformIsTheLastResort(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := versionLab{testMesh: newTestMesh(t, 100), folder: "shop", images: map[string]digest.Digest{}}
+		l.addSite("shop", "**")
+		for i, architecture := range []string{"arm64", "amd64", "arm64"} {
+			tag := fmt.Sprint(i + 1)
+			d := l.push("shop/a", "", tag, "")
+			child, err := l.catalog.ManifestHere("shop/a", d)
+			l.must(err)
+			const entry = `{"mediaType":%q,"digest":%q,"size":%d,"platform":{"os":"linux","architecture":%q}}`
+			index := fmt.Sprintf(`{"schemaVersion":2,"manifests":[`+entry+`]}`, oci.TypeImage, d, len(child.Body), architecture)
+			l.want(l.send(0, "PUT", "/v2/shop/a/manifests/"+tag, basic("root", rootPassword), index, "Content-Type", oci.TypeIndex), 201, "")
+			l.images["a:"+tag] = digest.FromString(index)
+			l.pin(admin.SitePin{Site: "shop", List: "pods", Names: admin.NameList("shop/a:" + tag), Platforms: []string{"linux/arm64"}})
+		}
+		for blocked, want := range map[string]string{"a:3": "!a:3 a:1", "a:1 a:3": "!a:3 a:2"} {
+			l.blockImages(blocked)
+			if got := l.readList(); got != want {
+				t.Errorf("with %s blocked: got %s, want %s", blocked, got, want)
+			}
+		}
+	})
+}
+
+func TestAFallbackThatAListOmitsIsNotAnnounced(t *testing.T) {
+	t.Parallel()
+	for others, want := range map[int]int{sitelist.MaxImages - 1: 1, sitelist.MaxImages: 0} {
+		filler := repoImages{name: "other"}
+		for i := range others {
+			filler.images = append(filler.images, sitelist.Image{Repo: "other", Tag: fmt.Sprint(i)})
+		}
+		forAll := admin.SitePin{Site: "*"}
+		pin := &pinResult{SitePin: forAll, fallback: listVersion{{Repo: "app", Tag: "v1"}: ""}}
+		pin.repos = []repoImages{{name: "app", fallback: []sitelist.Image{{Repo: "app", Tag: "v1"}}}}
+		shop := &site{name: "shop", allow: parseRights([]string{"**"})}
+		dropOmittedFallbacks([]*pinResult{pin, {SitePin: forAll, repos: []repoImages{filler}}}, []*site{shop})
+		if len(pin.fallback) != want || len(pin.repos[0].fallback) != want {
+			t.Errorf("beside %d tags, the fallback is %v", others, pin.fallback)
+		}
+	}
+}
+
+func TestTheImageOfAMovingTagStaysWithItsVersion(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := versionLab{testMesh: newTestMesh(t, 100), folder: "shop", images: map[string]digest.Digest{}}
+		l.images["b@0"] = l.push("shop/b", "stable", "before the list", "")
+		for i, tag := range []string{"1", "2", "2", "2"} {
+			word := fmt.Sprint("b@", i+1)
+			l.images[word] = l.push("shop/b", "stable", word, "")
+			l.images["a:"+tag] = l.push("shop/a", tag, tag, "")
+			l.pin(admin.SitePin{Site: "shop", List: "pods", Together: true, Names: admin.NameList("shop/b:stable\nshop/a:" + tag)})
+			time.Sleep(time.Second)
+		}
+		l.blockImages("")
+		if kept := l.listKept(1); kept != "a:1 b@1" {
+			t.Errorf("kept %s", kept)
+		}
+	})
+}

@@ -1,0 +1,139 @@
+package node
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+)
+
+func TestAListWithVersionsAndMovingTagsReturnsWhole(t *testing.T) {
+	t.Parallel()
+	// L1 applies the list with till:1, and D1 with its digest. p1 and m1 move pay:stable and menu:stable. ! recalls an image, and
+	// - lifts its block. A second passes after each step, also after a dot.
+	const three = "p1 L1 . p2 L2 . p3 L3 "
+	rows := []struct{ script, want string }{
+		{three + "!L3", "L2 p2"},
+		{three + "!p3", "L2 L3 p2"},
+		{three + "!p3 !L2", "L1 L3 p1"},
+		{three + "!L3 !p2", "L1 p1"},
+		{three + "!L3 p4 !L3", "L2 p4"},
+		{three + "!L1", "L3 p3"},
+		{three + "!p3 -p3", "L3 p2"},
+		{three + "!p3 L4", "L4 p2"},
+		{three + "p4 !p4", "L3 p3"},
+		{"D1 p1 m1 . D2 p2 m2 !D2", "D1 m1 p1"},
+		{"L1 p1 . L2 p2 !p2", "L1 L2 p1"},
+		{"p0 p1 L1 . L2 !L2", "L1 p1"},
+	}
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		h.addShip()
+		for i, row := range rows {
+			l := mixedListLab{h, fmt.Sprint("case", i), map[string]admin.NewBlock{}}
+			for step := range strings.FieldsSeq(row.script) {
+				if err := l.runStep(step); err != nil {
+					t.Fatalf("%s in %s: %v", step, row.script, err)
+				}
+				time.Sleep(time.Second)
+			}
+			if got := l.listGoodImages(); got != row.want {
+				t.Errorf("%s: sites get %s, want %s", row.script, got, row.want)
+			}
+		}
+	})
+}
+
+type mixedListLab struct {
+	*headOffice
+	folder string
+	blocks map[string]admin.NewBlock // the request for each image
+}
+
+func (l mixedListLab) pushImage(word, repo, tag string) digest.Digest {
+	repo = "pos/" + l.folder + "/" + repo
+	d := l.publishVersions(repo, tag)[tag].digest
+	l.blocks[word] = admin.NewBlock{Repository: repo, Digest: d, Reason: "bad"}
+	return d
+}
+
+func (l mixedListLab) runStep(step string) error {
+	applyList := func(till string) {
+		const document = `sitePins: [{site: "*", list: %[1]q, together: true, ` +
+			`names: "pos/%[1]s/till%s\npos/%[1]s/pay:stable\npos/%[1]s/menu:stable"}]`
+		l.applyDocument(fmt.Sprintf(document, l.folder, till))
+	}
+	switch step[0] {
+	case 'p':
+		l.pushImage(step, "pay", "stable")
+	case 'm':
+		l.pushImage(step, "menu", "stable")
+	case 'L':
+		l.pushImage(step, "till", step[1:])
+		applyList(":" + step[1:])
+	case 'D':
+		applyList("@" + l.pushImage(step, "till", step[1:]).String())
+	case '-':
+		_, err := l.webhookClient(0).RemoveBlock(l.t.Context(), l.blocks[step[1:]].Digest)
+		return err
+	case '!':
+		return l.recallImage(l.blocks[step[1:]])
+	}
+	return nil
+}
+
+func (l mixedListLab) recallImage(request admin.NewBlock) error {
+	change, err := l.webhookClient(0).AddBlock(l.t.Context(), request)
+	moves := change.Together
+	for _, tag := range change.Tags {
+		if tag.CanRollBack() {
+			moves = append(moves, admin.Rollback{Repository: tag.Repository, Tag: tag.Tag, From: tag.Digest, To: tag.LastComplete})
+		}
+	}
+	if len(moves) == 0 {
+		return err
+	}
+	return l.webhookClient(0).RollBack(l.t.Context(), moves[len(moves)-1])
+}
+
+func (l mixedListLab) listGoodImages() string {
+	list, err := l.nodes[0].fleet.ListForSite(l.t.Context(), "ship")
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	var words []string
+	for _, word := range slices.Sorted(maps.Keys(l.blocks)) {
+		if slices.ContainsFunc(list.Images, func(i sitelist.Image) bool { return i.Digest == l.blocks[word].Digest && !i.IsBlocked() }) {
+			words = append(words, word)
+		}
+	}
+	return strings.Join(words, " ")
+}
+
+func TestEarlierListsAreNoPartOfTheDocument(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		var documents []string
+		for _, tag := range []string{"v1", "v2", "v1"} {
+			h.applyDocument(fmt.Sprintf(`sitePins: [{site: "*", list: pods, together: true, names: "pos/till:%s"}]`, tag))
+			document, err := h.webhookClient(0).Policy(t.Context(), true)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, afterRevision, _ := strings.Cut(string(document), "\n")
+			documents = append(documents, afterRevision)
+		}
+		if documents[0] != documents[2] || documents[0] == documents[1] {
+			t.Errorf("%q", documents)
+		}
+	})
+}
