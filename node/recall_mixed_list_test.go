@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -30,7 +31,7 @@ func TestAListWithVersionsAndMovingTagsReturnsWhole(t *testing.T) {
 		{three + "!p3 -p3", "L3 p2"},
 		{three + "!p3 L4", "L4 p2"},
 		{three + "p4 !p4", "L3 p3"},
-		{"D1 p1 m1 . D2 p2 m2 !D2", "D1 m1 p1"},
+		{"D1 p1 m1 . . . D2 p2 m2 !D2", "D1 m1 p1"},
 		{"L1 p1 . L2 p2 !p2", "L1 L2 p1"},
 		{"p0 p1 L1 . L2 !L2", "L1 p1"},
 	}
@@ -134,6 +135,26 @@ func TestEarlierListsAreNoPartOfTheDocument(t *testing.T) {
 		}
 		if documents[0] != documents[2] || documents[0] == documents[1] {
 			t.Errorf("%q", documents)
+		}
+	})
+}
+
+func TestARecallPassesABlockedSuccessorOnAListOfTagsWithDigests(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		l := mixedListLab{newHeadOffice(t), "a", map[string]admin.NewBlock{}}
+		for _, n := range []string{"1", "2", "3"} {
+			const document = `sitePins: [{site: "*", list: pods, together: true, names: "pos/a/till:stable@%s\npos/a/pay:stable@%s"}]`
+			l.applyDocument(fmt.Sprintf(document, l.pushImage("t"+n, "till", "stable"), l.pushImage("p"+n, "pay", "stable")))
+		}
+		_, err := l.webhookClient(0).AddBlock(t.Context(), l.blocks["t3"])
+		if err := errors.Join(err, l.recallImage(l.blocks["p2"])); err != nil {
+			t.Fatal(err)
+		}
+		for _, want := range []admin.NewBlock{l.blocks["t1"], l.blocks["p1"]} {
+			if tag, err := l.nodes[0].catalog.TagHere(want.Repository, "stable"); tag.Digest != want.Digest {
+				t.Errorf("%s has not returned to the first release (%v)", want.Repository, err)
+			}
 		}
 	})
 }

@@ -37,12 +37,18 @@ func (s *Service) addIndirectRollbacks(ctx context.Context, change *admin.BlockC
 	if err != nil {
 		return err
 	}
+	isUndecided := func(move admin.Rollback) bool {
+		tag := recall.Tag{Repo: move.Repository, Name: move.Tag}
+		return !slices.ContainsFunc(plans, func(t transaction) bool { return slices.Contains(t.decided, tag) })
+	}
 	for _, cause := range causes {
 		t, err := s.planForCause(ctx, cause)
 		if err != nil {
 			return err
 		}
-		plans = append(plans, t)
+		if slices.ContainsFunc(t.moves, isUndecided) {
+			plans = append(plans, t)
+		}
 	}
 	for _, t := range plans {
 		if !slices.ContainsFunc(t.moves, isPlanned) {
@@ -151,7 +157,9 @@ func (s *Service) planForLists(ctx context.Context, cause imageID, rows []admin.
 		if err != nil {
 			return nil, err
 		}
-		plans = append(plans, c.newTransaction(plan, cause.digest).withCause(cause.repo+"@"+cause.digest.String()))
+		t := c.newTransaction(plan, cause.digest)
+		t.decided = to.Tags
+		plans = append(plans, t.withCause(cause.repo+"@"+cause.digest.String()))
 	}
 	return plans, nil
 }

@@ -92,9 +92,10 @@ func (s *Service) listRepositoriesOf(ds []digest.Digest) (repos []string, _ erro
 func (c *candidates) listPinnedThatNamed(ctx context.Context, repos []string, manifests []digest.Digest) (tags []recall.Tag, _ error) {
 	for _, repo := range repos {
 		for _, tag := range c.planner.ListMovedTags(repo) {
+			isForSites := len(recall.ListSites(c.pins, tag)) > 0 // also in a line with a digest, which IsPinned omits
 			if isPinned, err := c.service.IsPinned(repo, tag.Name); err != nil {
 				return nil, err
-			} else if !isPinned || c.service.rollbackRestriction(repo, tag.Name, true) != "" {
+			} else if (!isPinned && !isForSites) || c.service.rollbackRestriction(repo, tag.Name, true) != "" {
 				continue
 			}
 			isMatch := func(move metadata.TagMove) bool {

@@ -18,6 +18,7 @@ import (
 type transaction struct {
 	moves    []admin.Rollback // empty if the tag has already returned with its group
 	recalled digest.Digest    // the blocked manifest that causes it, if any
+	decided  []recall.Tag     // the tags whose images a list's version gives, even if they do not move
 	// undeletions must be committed before the moves.
 	undeletions []metadata.Undeletion
 }

@@ -45,8 +45,12 @@ func TestEarlierVersionsReturnAndStay(t *testing.T) {
 		"all return together (Coffey-Labs/ihasmail#66)": {
 			releases: three, isTogether: true, keep: 1, blocked: "a:3", listed: "!a:3 a:2 b:2 b:3", kept: "a:1 b:1", told: "[a:2] [b:2]",
 		},
-		"a second recall":                        {releases: three, isTogether: true, keep: 9, blocked: "a:3 b:2", listed: "!a:3 a:1 b:1 b:3", told: "[b:1] [a:1]"},
-		"the rest of a version stays by default": {releases: three, isTogether: true, deleted: "b:2", listed: "a:3 b:3", kept: "a:1 a:2 b:1"},
+		"a second recall": {
+			releases: three, isTogether: true, keep: 9, blocked: "a:3 b:2", listed: "!a:3 a:1 b:1 b:3", told: "[b:1] [a:1]",
+		},
+		"the rest of a version stays by default": {
+			releases: three, isTogether: true, deleted: "b:2", listed: "a:3 b:3", kept: "a:1 a:2 b:1",
+		},
 		"a version is not whole": {
 			releases: three, isTogether: true, keep: 9, deleted: "b:2", blocked: "a:3", listed: "!a:3 a:1 b:1 b:3", told: "[a:1] [b:1]",
 		},
