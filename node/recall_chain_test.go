@@ -3,7 +3,6 @@ package node
 import (
 	"fmt"
 	"net/http"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -33,14 +32,8 @@ func TestARecallReachesTheSitesOfASite(t *testing.T) {
 		good := h.releaseTogether("pos/till")[0]
 		bad := h.releaseTogether("pos/till", "pos/menu")
 		region := &headOffice{cluster: h.newShop(1)}
-		region.addAnnAndCI()
+		shop := newCluster(t, 1, region.inviteSite())
 		region.administer(http.MethodPost, "site-pins", pin)
-		token := filepath.Join(region.dir, "token")
-		region.issueToken(token, "sites", `{"name":"shop-1","allow":["pos/**"]}`)
-		shop := newCluster(t, 1, func(cfg *Config) {
-			cfg.EdgeOf = "http://" + region.nodes[0].Addr()
-			cfg.EdgeTokenFile = token
-		})
 		region.awaitShop(admin.SiteComplete, "", bad[1])
 		for _, centre := range []*headOffice{h, region} {
 			centre.closeWindow()
@@ -50,13 +43,7 @@ func TestARecallReachesTheSitesOfASite(t *testing.T) {
 		region.awaitUnconfirmed()
 		shop.nodes[0].Stop()
 
-		change, err := h.webhookClient(0).AddBlock(t.Context(), admin.NewBlock{Repository: "pos/menu", Digest: bad[1].digest, Reason: blockReason})
-		if err != nil || len(change.Together) != 1 {
-			t.Fatalf("%+v, %v", change, err)
-		}
-		if err := h.webhookClient(0).RollBack(t.Context(), change.Together[0]); err != nil {
-			t.Fatal(err)
-		}
+		h.recallMenu(bad[1])
 		h.awaitShop(admin.SiteComplete, "", good)
 		h.awaitUnconfirmed("shop-1")
 		region.awaitUnconfirmed("shop-1")

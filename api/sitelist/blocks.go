@@ -30,6 +30,8 @@ type Block struct {
 	Reason string          `json:"reason"`
 	// Added is later than that of all earlier blocks of the same centre, also of removed ones.
 	Added time.Time `json:"added"`
+	// Via has the IDs of the meshes that have passed the block on to the one that holds it, first the one that added it.
+	Via []string `json:"via,omitempty"`
 }
 
 // Digests returns the manifests that the block covers.

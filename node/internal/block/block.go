@@ -66,7 +66,9 @@ func (s *Service) loadIndex() (index, error) {
 		x := index{all: slices.Concat(own, received, learned), own: len(own), lifted: lifted}
 		x.Set = NewSet(x.all...)
 		x.sent = NewSet(own...)
-		x.unrelayed = slices.DeleteFunc(slices.Concat(received, learned), x.isRelayed)
+		x.unrelayed = slices.DeleteFunc(slices.Concat(received, learned), func(b admin.Block) bool {
+			return x.isRelayed(b) || (s.isEcho(b) && x.isSent(b))
+		})
 		var revisionErr error
 		x.revision, revisionErr = s.findRevision(received)
 		return x, cmp.Or(ownErr, learnedErr, liftedErr, revisionErr, err)

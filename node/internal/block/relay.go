@@ -38,7 +38,7 @@ func (s *Service) diffRelayed(from settings.Reader) (missing map[string]admin.Bl
 	received, err := s.cfg.ListReceived()
 	missing = map[string]admin.Block{}
 	for _, b := range received {
-		if b.From == fromCentre && s.cfg.Fleet.CountSites() > 0 {
+		if b.From == fromCentre && s.cfg.Fleet.CountSites() > 0 && !s.isEcho(b) {
 			missing[b.ID()] = b
 		}
 	}
@@ -82,7 +82,16 @@ func (s *Service) AreBlocksConfirmed(ctx context.Context) bool {
 	if err != nil || (s.cfg.Fleet.CountSites() > 0 && slices.ContainsFunc(x.all[x.own:], isWithheld)) {
 		return false
 	}
-	return s.CountUnconfirmed() == 0 && len(s.ListUnconfirmedMembers(ctx)) == 0
+	unconfirmed := s.CountUnconfirmed()
+	if slices.ContainsFunc(x.all[x.own:], s.isEcho) {
+		unconfirmed-- // the next site in the ring waits for this confirmation before it gives its own
+	}
+	return unconfirmed <= 0 && len(s.ListUnconfirmedMembers(ctx)) == 0
+}
+
+// isEcho reports whether a received block has come back through a ring of meshes that follow each other.
+func (s *Service) isEcho(b admin.Block) bool {
+	return len(b.Via) > 1 && slices.Contains(b.Via[:len(b.Via)-1], s.cfg.Catalog.Cluster().ID)
 }
 
 // isSent reports whether the mesh's directives cover all digests of a received block.

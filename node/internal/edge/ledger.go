@@ -58,6 +58,7 @@ type followedCentre struct {
 // ownedTag is a tag that a list names, or that an earlier list has set.
 type ownedTag struct {
 	Scope    string        `json:"scope,omitempty"`
+	Group    string        `json:"group,omitempty"`  // in the last list that named the tag
 	Wanted   digest.Digest `json:"wanted,omitempty"` // the listed image, until it is Current
 	Current  version       `json:"current,omitzero"`
 	Previous version       `json:"previous,omitzero"` // kept for a rollback, and as a delta base
@@ -65,7 +66,7 @@ type ownedTag struct {
 	Ready version `json:"ready,omitzero"`
 	// Skipped is the blocked image that the unset tag has in the release which the site serves.
 	Skipped digest.Digest `json:"skipped,omitempty"`
-	// Followed is the last recall around this tag that the site has completed.
+	// Followed is the last recall around this tag that the site has completed, or will not need; see recordSupersededTags.
 	Followed recallID `json:"followed,omitzero"`
 	// GraceBegan is when a pass first kept the unlisted tag only for its grace period.
 	GraceBegan  time.Time `json:"graceBegan,omitzero"`
@@ -189,10 +190,11 @@ func (l *ledger) setWanted(scopeName string, image sitelist.Image, now time.Time
 			t.Ready.Digest = image.Digest
 		}
 	}
-	if !image.IsBlocked() && image.Digest == t.Followed.Blocked { // the block was lifted
+	if !image.IsBlocked() && image.Digest == t.Followed.Blocked { // the block was lifted, or the tag is listed again
 		t.Followed = recallID{}
 	}
 	t.Scope = scopeName
+	t.Group = image.Group
 	t.Wanted = image.Digest
 	if t.Current.Digest == image.Digest {
 		t.Wanted = ""

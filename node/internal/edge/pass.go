@@ -268,6 +268,9 @@ func (p *pass) switchGroup(ctx context.Context, g *group) error {
 		}
 		p.mu.Unlock()
 	}
+	if err := p.backdateFallbacks(ctx, g); err != nil {
+		return err
+	}
 	return a.cfg.Catalog.Sync(ctx) // later steps read the tags in this replica
 }
 

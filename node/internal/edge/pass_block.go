@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -33,6 +34,10 @@ func (s *LedgerStore) ListBlocks() (all []admin.Block, err error) {
 			blocks = append(blocks, removeLifted(own.LostBlocks, source.List)...)
 		}
 		for _, origin.Block = range blocks {
+			if name == "" {
+				mesh, _, _ := strings.Cut(source.List.Centre, "/")
+				origin.Via = append(slices.Clip(origin.Via), mesh)
+			}
 			if name == "" || len(origin.OnlyIn) > 0 {
 				all = append(all, origin)
 			}
@@ -163,10 +168,10 @@ func countRequired(list sitelist.List) int {
 	return len(slices.DeleteFunc(slices.Clone(list.Images), sitelist.Image.IsBlocked))
 }
 
-// lacksReplacement reports whether an unlisted tag stays because all listed tags of its repository are blocked.
+// lacksReplacement reports whether a good unlisted tag stays because all listed tags of its repository are blocked.
 func (l *ledger) lacksReplacement(name sitelist.Name) (isBlocked bool) {
 	t := l.Tags[name.String()]
-	if t.IsWithdrawn || t.Current.Digest == "" || isAttachment(name, t.Current.Digest) {
+	if t.IsWithdrawn || t.Current.Digest == "" || isAttachment(name, t.Current.Digest) || l.servesBlockedImage(name) {
 		return false
 	}
 	images := l.Scopes[t.Scope].List.Images

@@ -60,28 +60,35 @@ func (a *Applier) findRefused(ctx context.Context, l *ledger, image sitelist.Ima
 	return t.Skipped, t.Followed
 }
 
-// listOpenRecalls returns the recalls that the site has yet to follow: those that the centre has marked, and those of
-// versions that have left the list before any successor was complete.
+// listOpenRecalls returns the recalls that the site has yet to follow: those that the centre has marked, those of tags
+// that have left the list before a release without them was complete, and those of repositories with no good tag here.
 func (a *Applier) listOpenRecalls(ctx context.Context, l *ledger, scopeName string, check blockCheck) (open []recall) {
 	list := l.Scopes[scopeName].List
 	for _, image := range list.Images {
-		if image.GetMark() <= sitelist.MarkBlocked {
+		if !image.IsBlocked() {
 			continue
 		}
 		refused, followed := a.findRefused(ctx, l, image, check)
 		id := recallID{refused, image.GetMark() == sitelist.MarkRetired}
-		if refused != "" && (followed.Blocked != refused || (id.IsRetired && !followed.IsRetired)) {
+		if refused == "" || (followed.Blocked == refused && (followed.IsRetired || !id.IsRetired)) {
+			continue
+		}
+		isOtherVersion := func(other sitelist.Image) bool { return isGoodImageOf(other, image.Repo) && other.Group == image.Group }
+		if image.GetMark() > sitelist.MarkBlocked || (slices.ContainsFunc(list.Images, isOtherVersion) && !l.hasGoodTag(list, image.Repo)) {
 			open = append(open, recall{image.Name(), id, l.listReplacements(list, image)})
 		}
 	}
 	for _, name := range l.listDroppedTags(scopeName) {
+		t := l.Tags[name.String()]
 		image := sitelist.Image{Repo: name.Repo, Tag: name.Tag}
 		refused, followed := a.findRefused(ctx, l, image, check)
-		if refused == "" || followed.Blocked == refused || !l.Tags[name.String()].GraceBegan.IsZero() {
+		if refused == "" || followed.Blocked == refused || l.hasGoodTag(list, name.Repo) {
 			continue
 		}
-		isSuccessor := func(other sitelist.Image) bool { return isGoodImageOf(other, name.Repo) && l.hasSetTag(other.Name()) }
-		if !slices.ContainsFunc(list.Images, isSuccessor) {
+		if slices.ContainsFunc(list.Images, func(other sitelist.Image) bool { return other.Group == t.Group }) {
+			image.Group = t.Group
+		}
+		if image.Group != "" || t.GraceBegan.IsZero() { // a grace period waits only for the tag's own repository
 			open = append(open, recall{name, recallID{Blocked: refused}, l.listReplacements(list, image)})
 		}
 	}
@@ -92,23 +99,62 @@ func isGoodImageOf(image sitelist.Image, repo string) bool {
 	return image.Repo == repo && !image.IsBlocked() && !isAttachment(image.Name(), image.Digest)
 }
 
-// listReplacements returns the good entries of the group of blocked or, if it has none, the new tags of its repository.
+// hasGoodTag reports whether the site has set the tag of one of the list's good entries in repo.
+func (l *ledger) hasGoodTag(list sitelist.List, repo string) bool {
+	return slices.ContainsFunc(list.Images, func(image sitelist.Image) bool { return isGoodImageOf(image, repo) && l.hasSetTag(image.Name()) })
+}
+
+// listReplacements returns the good entries of the group of blocked, with the new fallbacks that a full group has no room for.
+// If blocked has no group, it returns the new tags of its repository.
 func (l *ledger) listReplacements(list sitelist.List, blocked sitelist.Image) []sitelist.Image {
 	return slices.DeleteFunc(slices.Clone(list.Images), func(image sitelist.Image) bool {
 		if blocked.Group != "" {
-			return image.Group != blocked.Group || image.IsBlocked()
+			isOverflow := image.Group == "" && image.FallbackTime != 0 && !l.hasSetTag(image.Name())
+			return (image.Group != blocked.Group && !isOverflow) || image.IsBlocked()
 		}
 		return !isGoodImageOf(image, blocked.Repo) || l.hasSetTag(image.Name())
 	})
 }
 
+// servesAll reports whether each entry can be pulled here by its tag.
+func (a *Applier) servesAll(ctx context.Context, images []sitelist.Image) bool {
+	return !slices.ContainsFunc(images, func(image sitelist.Image) bool {
+		return a.readServed(image).Digest != image.Digest || !a.isStored(ctx, image)
+	})
+}
+
+// awaitsReplacement reports whether the tag has an unfinished recall, which would end if the ledger forgot the tag.
+func (p *pass) awaitsReplacement(ctx context.Context, name sitelist.Name) bool {
+	return slices.ContainsFunc(p.recalls, func(r recall) bool { return r.name == name && !p.applier.servesAll(ctx, r.replacements) })
+}
+
+// recordSupersededTags records the unlisted tags whose groups serve a release without them, so that their blocks exempt nothing.
+func (a *Applier) recordSupersededTags(l *ledger, scopeName string) {
+	byGroup := map[string][]*ownedTag{}
+	for _, name := range l.listLeaving(scopeName) {
+		if t := l.Tags[name.String()]; t.Group != "" && t.Followed.Blocked != t.Current.Digest {
+			byGroup[t.Group] = append(byGroup[t.Group], t)
+		}
+	}
+	isPending := map[string]bool{} // for the groups that still have good entries
+	for _, image := range l.Scopes[scopeName].List.Images {
+		if byGroup[image.Group] != nil && !image.IsBlocked() && !isPending[image.Group] {
+			isPending[image.Group] = a.readServed(image).Digest != image.Digest
+		}
+	}
+	for group := range isPending {
+		for _, t := range byGroup[group] {
+			if !isPending[group] {
+				t.Followed = recallID{Blocked: t.Current.Digest}
+			}
+		}
+	}
+}
+
 // closeRecalls records the recalls whose replacements the site serves, so that they exempt no later release.
 func (a *Applier) closeRecalls(ctx context.Context, l *ledger, open []recall) {
-	isPending := func(image sitelist.Image) bool {
-		return a.readServed(image).Digest != image.Digest || !a.isStored(ctx, image)
-	}
 	for _, r := range open {
-		if t := l.Tags[r.name.String()]; t != nil && !slices.ContainsFunc(r.replacements, isPending) {
+		if t := l.Tags[r.name.String()]; t != nil && a.servesAll(ctx, r.replacements) {
 			t.Followed = r.recallID
 		}
 	}
@@ -118,6 +164,7 @@ func (a *Applier) closeRecalls(ctx context.Context, l *ledger, open []recall) {
 func (a *Applier) acceptWithRecalls(ctx context.Context, l *ledger, list sitelist.List, opts ApplyOptions, now time.Time) (bool, error) {
 	if s := l.Scopes[opts.Scope]; s != nil { // the last pass may not have recorded its switches
 		a.closeRecalls(ctx, l, a.listOpenRecalls(ctx, l, opts.Scope, a.newScopeCheck(s)))
+		a.recordSupersededTags(l, opts.Scope)
 	}
 	isOlder, err := l.acceptWithDirectives(list, opts, a.readTag, now)
 	if err == nil && !isOlder {
@@ -177,10 +224,29 @@ func (l *ledger) recordSkipped(g *group) {
 	}
 }
 
+// backdateFallbacks gives the group's new fallbacks their times at the centre. By the time of their arrival, this mesh's
+// own pins would take them for the newest versions.
+func (p *pass) backdateFallbacks(ctx context.Context, g *group) error {
+	var targets []metadata.TagTarget
+	for _, e := range g.entries {
+		if e.FallbackTime > 0 && !p.ledger.hasSetTag(e.Name()) {
+			targets = append(targets, metadata.TagTarget{Repo: e.Repo, Tag: e.Tag, Digest: e.Digest, Set: time.UnixMilli(e.FallbackTime)})
+		}
+	}
+	if len(targets) == 0 || !p.applier.hasRecallLevel() {
+		return nil
+	}
+	return p.applier.cfg.Catalog.SetTags(ctx, targets)
+}
+
+func (a *Applier) hasRecallLevel() bool {
+	return a.cfg.FeatureLevel != nil && a.cfg.FeatureLevel() >= metadata.LevelRecall
+}
+
 // findRecallCause returns metadata.TagTarget.Recalled for the group's moves. From it, this mesh marks the lists of its own sites.
 func (a *Applier) findRecallCause(g *group) digest.Digest {
 	i := slices.IndexFunc(g.marked, func(image sitelist.Image) bool { return image.GetMark() == sitelist.MarkRetired })
-	if i < 0 || !g.isRecalled || a.cfg.FeatureLevel == nil || a.cfg.FeatureLevel() < metadata.LevelRecall {
+	if i < 0 || !g.isRecalled || !a.hasRecallLevel() {
 		return ""
 	}
 	return a.readServed(g.marked[i]).Digest

@@ -16,6 +16,7 @@ func blockImage(bad testImage) *sitelist.Directives {
 }
 
 // followText publishes entries of the form REPO:TAG=IMAGE[/MARK], and waits for the pass. Those of the repository "solo" have no group.
+// The mark "overflow" stands for a fallback outside its group.
 func (s *testSite) followText(text string, change func(*sitelist.List)) {
 	s.t.Helper()
 	var images []sitelist.Image
@@ -25,8 +26,12 @@ func (s *testSite) followText(text string, change func(*sitelist.List)) {
 		image := newImage(content)
 		s.images.Store(image.Digest, image)
 		entry := image.as(name)
-		entry.Referrers = mark
-		if entry.Repo != "solo" {
+		if mark == "overflow" {
+			entry.FallbackTime = 1
+		} else {
+			entry.Referrers = mark
+		}
+		if entry.Repo != "solo" && mark != "overflow" {
 			entry.Group = "release"
 		}
 		images = append(images, entry)
@@ -106,6 +111,19 @@ func TestARecallPassesEachRestrictionOnce(t *testing.T) {
 			{"till:v1=bad/blocked till:v2=2 till:v3=3 till:s=3", "till:v3= till:s=2"},
 			{"till:v2=2 till:v3=3 till:s=3", "till:v3= till:s=2"},
 		}},
+		{"earlier version outside a full group", []string{"window"}, "till:v2=bad pay:v2=2", []step{
+			{"till:v2=bad/replaced pay:v2=2 till:v1=1/overflow pay:v1=0/overflow solo:v3=3", "till:v1=1 pay:v1=0 solo:v3="},
+		}},
+		{"other version under a pattern", []string{"window"}, "till:v2=bad pay:v2=2", []step{
+			{"till:v2=bad/blocked pay:v2=2", "pay:v2=2"},
+			{"till:v2=bad/blocked pay:v2=2 till:v1=1 pay:v1=1", "till:v1=1 pay:v1=1"},
+			{"till:v2=bad/blocked pay:v2=2 till:v3=3 pay:v3=3", "till:v3= pay:v3="},
+		}},
+		{"new tag that has left the list", all, "till:s=2 menu:s=bad", []step{
+			{"till:s=1", "till:s=1"},
+			{"till:s=3", "till:s=1"},
+		}},
+		{"unlisted tag beside a blocked one", []string{"window"}, "solo:a=bad", []step{{"solo:b=bad/blocked", "solo:a="}}},
 		{"version that has left the list", []string{"window", "pause"}, "till:v2=bad pay:s=2", []step{
 			{"till:v3=3 pay:s=3", "till:v3=3 pay:s=3"},
 			{"till:v4=4 pay:s=4", "till:v4= pay:s=3"},
@@ -129,6 +147,29 @@ func TestARecallPassesEachRestrictionOnce(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+func TestTheBlockOfAnUnlistedTagExemptsOnlyItsRelease(t *testing.T) {
+	t.Parallel()
+	for between, served := range map[string]string{"till:s=2": "till:s=2", "till:s=3": "till:s=4"} {
+		t.Run(between, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				restrict := func(l *sitelist.List) {
+					l.Settings.Window = "22:00-23:00"
+					l.Grace = &sitelist.Grace{Period: time.Hour}
+				}
+				s := newTestSite(t)
+				s.start()
+				s.followText("till:s=2 menu:s=bad", func(*sitelist.List) {})
+				s.followText(between, restrict)
+				s.followText("till:s=4", func(l *sitelist.List) {
+					restrict(l)
+					l.Directives = blockImage(newImage("bad"))
+				})
+				s.expectTags(served)
+			})
+		})
 	}
 }
 

@@ -133,10 +133,10 @@ func (p *pass) removeAndRecord(ctx context.Context, names []sitelist.Name) error
 	})
 }
 
-// removeOrKeep deletes those of the unlisted tags that no pause, grace period or protection keeps.
+// removeOrKeep deletes those of the unlisted tags that no pause, recall, grace period or protection keeps.
 func (p *pass) removeOrKeep(ctx context.Context, names []sitelist.Name) (done removal, _ error) {
 	for _, name := range names {
-		if p.ledger.isKeptByPause(p.opts.Scope, name) {
+		if p.ledger.isKeptByPause(p.opts.Scope, name) || p.awaitsReplacement(ctx, name) {
 			continue
 		}
 		if p.isClockUnknown && p.ledger.isKeptByGrace(name, time.Time{}) { // the period neither begins nor ends

@@ -355,8 +355,10 @@ func (r *repoReader) addTags(p *pinResult) error {
 	for i, tag := range slices.Concat(tags, fallback) {
 		isFallback := i >= len(tags)
 		images := &entry.images
+		var fallbackTime int64
 		if isFallback {
 			images = &entry.fallback
+			fallbackTime = max(1, tag.Set.UnixMilli())
 		}
 		if r.isBlocked(p, tag) {
 			image := sitelist.Image{Repo: r.repo, Tag: tag.Name, Digest: tag.Digest, Attachments: p.Attachments}
@@ -374,6 +376,7 @@ func (r *repoReader) addTags(p *pinResult) error {
 		}
 		*images = append(*images, sitelist.Image{
 			Repo: r.repo, Tag: tag.Name, Digest: tag.Digest, Referrers: attached.hashFor(p), Attachments: p.Attachments, Selected: attached.selected,
+			FallbackTime: fallbackTime,
 		})
 		if len(p.Platforms) == 0 && len(attached.absentChildren) > 0 && oci.SubjectOfTag(tag.Name, tag.Digest) == "" {
 			p.sparse = append(p.sparse, sitelist.Name{Repo: r.repo, Tag: tag.Name})

@@ -3,8 +3,6 @@ package fleet
 import (
 	"slices"
 
-	"github.com/opencontainers/go-digest"
-
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
@@ -25,13 +23,13 @@ func (p *pinResult) markRecalls(view *metadata.TagView) error {
 	if len(blocked) == 0 {
 		return nil
 	}
-	causes, err := p.listRecallCauses(view)
+	recalls, err := p.listRecallMoves(view)
 	if err != nil {
 		return err
 	}
 	hasFallback := slices.ContainsFunc(p.repos, func(repo repoImages) bool { return len(repo.fallback) > 0 })
 	for _, image := range blocked {
-		switch isRetired, err := isRetiredBy(view, *image, causes); {
+		switch isRetired, err := isRetiredBy(view, *image, recalls); {
 		case err != nil:
 			return err
 		case isRetired:
@@ -43,36 +41,58 @@ func (p *pinResult) markRecalls(view *metadata.TagView) error {
 	return nil
 }
 
-// listRecallCauses returns the manifests whose blocks have moved the tags of a --together pin to where they are.
-func (p *pinResult) listRecallCauses(view *metadata.TagView) (map[digest.Digest]bool, error) {
-	causes := map[digest.Digest]bool{}
+// recallMove is a move of a tag that a block has caused.
+type recallMove struct {
+	metadata.TagMove
+	tag string
+	// replacedAt is the step at which the tag had last left the image to which it returned, or 0 if it has moved on since.
+	replacedAt uint64
+}
+
+// listRecallMoves returns the moves with which blocks have taken the tags of a --together pin back. A site may hear of one
+// only after further releases, so it counts unless the tag is again on the image that it left.
+func (p *pinResult) listRecallMoves(view *metadata.TagView) (recalls []recallMove, _ error) {
 	if !p.Together {
-		return causes, nil
+		return nil, nil
 	}
 	for _, repo := range p.repos {
-		for _, image := range repo.images {
+		for _, image := range slices.Concat(repo.images, repo.fallback) {
 			moves, err := view.RecentTagMoves(image.Repo, image.Tag)
 			if err != nil {
 				return nil, err
 			}
-			for i := len(moves) - 1; i >= 0 && moves[i].Recalled != ""; i-- {
-				causes[moves[i].Recalled] = true
+			var replacedAt uint64
+			for i, move := range moves {
+				switch {
+				case i > 0 && moves[i-1].Digest == image.Digest:
+					replacedAt = move.Step
+				case move.Recalled == "":
+				case i == len(moves)-1:
+					recalls = append(recalls, recallMove{move, image.Tag, replacedAt})
+				default:
+					recalls = append(recalls, recallMove{move, image.Tag, 0})
+				}
 			}
 		}
 	}
-	return causes, nil
+	return recalls, nil
 }
 
-// isRetiredBy reports whether one of causes is a part of the entry's image, and its recall has left the tag in place.
-func isRetiredBy(view *metadata.TagView, image sitelist.Image, causes map[digest.Digest]bool) (bool, error) {
+// isRetiredBy reports whether one of recalls has left the entry's tag in place, although its cause is a part of the
+// entry's image, or it has taken a tag of the same name to a release from before this one.
+func isRetiredBy(view *metadata.TagView, image sitelist.Image, recalls []recallMove) (bool, error) {
 	moves, err := view.RecentTagMoves(image.Repo, image.Tag)
 	if err != nil {
 		return false, err
 	}
 	var blocks []admin.Block
-	for cause := range causes {
-		if !slices.ContainsFunc(moves, func(move metadata.TagMove) bool { return move.Recalled == cause }) {
-			blocks = append(blocks, admin.Block{Block: sitelist.Block{Digest: cause}})
+	for _, r := range recalls {
+		isNewTag := len(moves) == 1 && moves[0].IsCreation && r.tag == image.Tag
+		if isNewTag && r.replacedAt != 0 && r.replacedAt <= moves[0].Step && moves[0].Step < r.Step {
+			return true, nil
+		}
+		if !slices.ContainsFunc(moves, func(move metadata.TagMove) bool { return move.Recalled == r.Recalled }) {
+			blocks = append(blocks, admin.Block{Block: sitelist.Block{Digest: r.Recalled}})
 		}
 	}
 	recalled, err := block.NewSet(blocks...).FindImages(view)
