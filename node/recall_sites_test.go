@@ -3,6 +3,7 @@ package node
 import (
 	"fmt"
 	"net/http"
+	"net/url"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -97,7 +98,8 @@ func TestAPauseHoldsAfterTheBlockOfATagThatARollbackLeftBehind(t *testing.T) {
 		if err != nil || len(change.Tags) != 2 { // next and stable
 			t.Fatalf("%+v, %v", change, err)
 		}
-		if err := h.webhookClient(0).RollBack(t.Context(), change.Tags[1]); err != nil {
+		move := admin.Rollback{Repository: "pos/till", Tag: "stable", From: bad[0].digest, To: good.digest, Plan: change.Tags[1].Plan}
+		if err := h.webhookClient(0).RollBack(t.Context(), move); err != nil {
 			t.Fatal(err)
 		}
 		shop := h.newShop(1)
@@ -152,6 +154,7 @@ func TestMeshesThatFollowEachOtherConfirmAndLiftBlocks(t *testing.T) {
 		b.inviteSite()(&a.cfgs[0])
 		a.nodes[0].Stop()
 		a.restart(0)
+		a.target.Store(&url.URL{Scheme: "http", Host: a.nodes[0].Addr()})
 		blocked := map[*headOffice]image{a: newImage(100), b: newImage(100)}
 		for mesh, img := range blocked {
 			mesh.blockTill(img.digest)

@@ -192,6 +192,9 @@ func (s *Service) RemoveBlock(ctx context.Context, actor string, d digest.Digest
 	}
 	x, err := s.loadIndex()
 	for _, other := range x.byDigest[d] {
+		if s.isEcho(*other) { // it ends when the removal has gone round
+			continue
+		}
 		text := fmt.Sprintf("%s stays blocked as a part of %s", d, other.Digest)
 		if other.Digest == d {
 			text = fmt.Sprintf("%s stays blocked by the %s: remove the block where it was added", d, other.From)
