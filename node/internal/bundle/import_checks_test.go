@@ -44,6 +44,10 @@ func (b *tagBench) ConfirmInTwoZones(_ context.Context, list func() ([]digest.Di
 
 func (*tagBench) CountBlocks() int { return 1 }
 
+func (*tagBench) RelayBlocks(context.Context) {}
+
+func (*tagBench) AreBlocksConfirmed(context.Context) bool { return true }
+
 func (b *tagBench) CheckManifest(_ string, d digest.Digest) error {
 	if blocked := b.blocked.Load(); blocked != nil && d == *blocked {
 		return oci.NewBlockedError(d, "bad")
