@@ -94,7 +94,8 @@ func TestAPauseHoldsAfterTheBlockOfATagThatARollbackLeftBehind(t *testing.T) {
 		h.administer(http.MethodPost, "site-pins", `{"site":"*","repo":"pos/**","tag":"stable","together":true}`)
 		good := h.releaseTogether("pos/till")[0]
 		bad := h.releaseTogether("pos/till", "pos/menu")
-		change, err := h.webhookClient(0).AddBlock(t.Context(), admin.NewBlock{Repository: "pos/till", Digest: bad[0].digest, Reason: blockReason})
+		request := admin.NewBlock{Repository: "pos/till", Digest: bad[0].digest, Reason: blockReason}
+		change, err := h.webhookClient(0).AddBlock(t.Context(), request)
 		if err != nil || len(change.Tags) != 2 { // next and stable
 			t.Fatalf("%+v, %v", change, err)
 		}

@@ -66,6 +66,8 @@ type ownedTag struct {
 	Ready version `json:"ready,omitzero"`
 	// Skipped is the blocked image that the unset tag has in the release which the site serves.
 	Skipped digest.Digest `json:"skipped,omitempty"`
+	// IsFallback is set if the last list that named the tag had it only because of a block.
+	IsFallback bool `json:"fallback,omitempty"`
 	// Followed is the last recall around this tag that the site has completed, or will not need; see recordSupersededTags.
 	Followed recallID `json:"followed,omitzero"`
 	// GraceBegan is when a pass first kept the unlisted tag only for its grace period.
@@ -195,6 +197,7 @@ func (l *ledger) setWanted(scopeName string, image sitelist.Image, now time.Time
 	}
 	t.Scope = scopeName
 	t.Group = image.Group
+	t.IsFallback = image.FallbackTime != 0
 	t.Wanted = image.Digest
 	if t.Current.Digest == image.Digest {
 		t.Wanted = ""

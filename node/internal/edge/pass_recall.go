@@ -82,7 +82,8 @@ func (a *Applier) listOpenRecalls(ctx context.Context, l *ledger, scopeName stri
 		t := l.Tags[name.String()]
 		image := sitelist.Image{Repo: name.Repo, Tag: name.Tag}
 		refused, followed := a.findRefused(ctx, l, image, check)
-		if refused == "" || followed.Blocked == refused || l.hasGoodTag(list, name.Repo) {
+		// The good tags beside a fallback belong to the release that it has replaced.
+		if refused == "" || followed.Blocked == refused || (!t.IsFallback && l.hasGoodTag(list, name.Repo)) {
 			continue
 		}
 		if slices.ContainsFunc(list.Images, func(other sitelist.Image) bool { return other.Group == t.Group }) {

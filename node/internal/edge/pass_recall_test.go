@@ -16,7 +16,7 @@ func blockImage(bad testImage) *sitelist.Directives {
 }
 
 // followText publishes entries of the form REPO:TAG=IMAGE[/MARK], and waits for the pass. Those of the repository "solo" have no group.
-// The mark "overflow" stands for a fallback outside its group.
+// The marks "fallback" and "overflow" stand for a fallback inside and outside its group.
 func (s *testSite) followText(text string, change func(*sitelist.List)) {
 	s.t.Helper()
 	var images []sitelist.Image
@@ -26,7 +26,7 @@ func (s *testSite) followText(text string, change func(*sitelist.List)) {
 		image := newImage(content)
 		s.images.Store(image.Digest, image)
 		entry := image.as(name)
-		if mark == "overflow" {
+		if mark == "fallback" || mark == "overflow" {
 			entry.FallbackTime = 1
 		} else {
 			entry.Referrers = mark
@@ -106,6 +106,9 @@ func TestARecallPassesEachRestrictionOnce(t *testing.T) {
 		}},
 		{"returned version that is blocked too", all, "till:v2=2/replaced till:v1=bad pay:s=1", []step{
 			{"till:v2=2/replaced till:v0=0 pay:s=0", "till:v0=0 pay:s=0"},
+		}},
+		{"returned version beside a good tag", []string{"window"}, "till:v2=2/replaced pay:v2=2 pay:v1=bad/fallback", []step{
+			{"till:v2=2/replaced pay:v2=2 pay:v0=0/fallback", "pay:v0=0"},
 		}},
 		{"old version", []string{"window", "pause"}, "till:v1=bad till:v2=2 till:s=2", []step{
 			{"till:v1=bad/blocked till:v2=2 till:v3=3 till:s=3", "till:v3= till:s=2"},

@@ -143,7 +143,11 @@ func (s *testSite) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case sitelist.HashSecret(secret) != s.secretHash:
 		refuse(http.StatusUnauthorized)
 	case r.URL.Path == sitelist.ReportPath:
-		if json.NewDecoder(r.Body).Decode(&report) != nil || report.Check() != nil {
+		body, err := io.ReadAll(r.Body)
+		if err != nil { // the site has stopped while it was sending
+			return
+		}
+		if json.Unmarshal(body, &report) != nil || report.Check() != nil {
 			s.t.Errorf("invalid report: %+v", report)
 		}
 		s.reports = append(s.reports, report)

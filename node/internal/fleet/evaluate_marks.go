@@ -87,8 +87,8 @@ func isRetiredBy(view *metadata.TagView, image sitelist.Image, recalls []recallM
 	}
 	var blocks []admin.Block
 	for _, r := range recalls {
-		isNewTag := len(moves) == 1 && moves[0].IsCreation && r.tag == image.Tag
-		if isNewTag && r.replacedAt != 0 && r.replacedAt <= moves[0].Step && moves[0].Step < r.Step {
+		isNewTag := len(moves) > 0 && moves[0].IsCreation && r.tag == image.Tag
+		if isNewTag && r.replacedAt != 0 && r.replacedAt <= moves[0].Step && moves[len(moves)-1].Step < r.Step {
 			return true, nil
 		}
 		if !slices.ContainsFunc(moves, func(move metadata.TagMove) bool { return move.Recalled == r.Recalled }) {
