@@ -144,18 +144,42 @@ func (a *Applier) recordSupersededTags(l *ledger, scopeName string) {
 		}
 	}
 	for group := range isPending {
+		if isPending[group] || l.awaitsRollback(scopeName, group) {
+			continue
+		}
 		for _, t := range byGroup[group] {
-			if !isPending[group] {
-				t.Followed = recallID{Blocked: t.Current.Digest}
-			}
+			t.Followed = recallID{Blocked: t.Current.Digest}
 		}
 	}
+}
+
+// awaitsRollback reports whether the group has a fallback only by its digest, in a repository where it also has named tags. For
+// lines NAME:TAG@DIGEST, the centre sends such a list between a block and its rollback, and the recall is not over then.
+func (l *ledger) awaitsRollback(scopeName, group string) bool {
+	hasNamedTag := map[string]bool{}
+	isNamed := map[imageRef]bool{}
+	for key, t := range l.Tags {
+		name := parseName(key)
+		if group != "" && t.Group == group && t.Current.Digest != "" && name.Tag != sitelist.DigestTag(t.Current.Digest) {
+			hasNamedTag[name.Repo] = true
+			isNamed[imageRef{name.Repo, t.Current.Digest}] = true
+		}
+	}
+	images := l.Scopes[scopeName].List.Images
+	for _, image := range images {
+		if image.Tag != sitelist.DigestTag(image.Digest) {
+			isNamed[imageRef{image.Repo, image.Digest}] = true
+		}
+	}
+	return slices.ContainsFunc(images, func(image sitelist.Image) bool {
+		return image.Group == group && image.FallbackTime != 0 && hasNamedTag[image.Repo] && !isNamed[imageRef{image.Repo, image.Digest}]
+	})
 }
 
 // closeRecalls records the recalls whose replacements the site serves, so that they exempt no later release.
 func (a *Applier) closeRecalls(ctx context.Context, l *ledger, open []recall) {
 	for _, r := range open {
-		if t := l.Tags[r.name.String()]; t != nil && a.servesAll(ctx, r.replacements) {
+		if t := l.Tags[r.name.String()]; t != nil && a.servesAll(ctx, r.replacements) && !l.awaitsRollback(t.Scope, t.Group) {
 			t.Followed = r.recallID
 		}
 	}
@@ -219,7 +243,11 @@ func (p *pass) markRecalledGroups(ctx context.Context, groups map[string]*group)
 // recordSkipped records the blocked tags without which the group has switched to a release.
 func (l *ledger) recordSkipped(g *group) {
 	for _, image := range g.marked {
-		if t := l.Tags[image.Name().String()]; t != nil && t.Current.Digest == "" && image.GetMark() == sitelist.MarkBlocked {
+		t := l.Tags[image.Name().String()]
+		if t == nil || t.Current.Digest != "" || t.Skipped == image.Digest {
+			continue
+		}
+		if image.GetMark() == sitelist.MarkBlocked || l.awaitsRollback(t.Scope, t.Group) {
 			t.Skipped = image.Digest
 		}
 	}

@@ -16,7 +16,7 @@ func blockImage(bad testImage) *sitelist.Directives {
 }
 
 // followText publishes entries of the form REPO:TAG=IMAGE[/MARK], and waits for the pass. Those of the repository "solo" have no group.
-// The marks "fallback" and "overflow" stand for a fallback inside and outside its group.
+// The marks "fallback" and "overflow" stand for a fallback inside and outside its group, and the tag @ for that of a pinned digest.
 func (s *testSite) followText(text string, change func(*sitelist.List)) {
 	s.t.Helper()
 	var images []sitelist.Image
@@ -25,7 +25,7 @@ func (s *testSite) followText(text string, change func(*sitelist.List)) {
 		content, mark, _ := strings.Cut(target, "/")
 		image := newImage(content)
 		s.images.Store(image.Digest, image)
-		entry := image.as(name)
+		entry := image.as(strings.Replace(name, "@", sitelist.DigestTag(image.Digest), 1))
 		if mark == "fallback" || mark == "overflow" {
 			entry.FallbackTime = 1
 		} else {
@@ -109,6 +109,15 @@ func TestARecallPassesEachRestrictionOnce(t *testing.T) {
 		}},
 		{"returned version beside a good tag", []string{"window"}, "till:v2=2/replaced pay:v2=2 pay:v1=bad/fallback", []step{
 			{"till:v2=2/replaced pay:v2=2 pay:v0=0/fallback", "pay:v0=0"},
+		}},
+		{"list between a block and its rollback", []string{"pause"}, "till:s=2 till:@=2 menu:s=bad", []step{
+			{"till:@=1/fallback", "till:s=2"},
+			{"till:@=1/fallback till:s=1/fallback", "till:s=1"},
+			{"till:@=3 till:s=3", "till:s=1"},
+		}},
+		{"first list before a rollback", []string{"window", "pause"}, "till:s=2 till:@=1/fallback menu:s=bad/replaced", []step{
+			{"till:s=3 menu:s=3", "till:s=3"},
+			{"till:s=4 menu:s=4", "till:s=3"},
 		}},
 		{"old version", []string{"window", "pause"}, "till:v1=bad till:v2=2 till:s=2", []step{
 			{"till:v1=bad/blocked till:v2=2 till:v3=3 till:s=3", "till:v3= till:s=2"},
