@@ -3,6 +3,7 @@ package fleet
 import (
 	"slices"
 	"sort"
+	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -59,6 +60,9 @@ func (r *repoReader) listCompanions(p *pinResult, recalls int) (companions []met
 		reader := repoReader{view: r.view, repo: repo, blocked: r.blocked}
 		return slices.ContainsFunc(tags, func(tag metadata.TagDetails) bool { return reader.isBlocked(p, tag) })
 	}
+	if end, hasEnded := t.findEndOfGoodRelease(hasBlocked); hasEnded {
+		companions = slices.Clone(findNewestBefore(t.tags[r.repo], end))
+	}
 	for repo, tags := range t.tags {
 		wholeReleases := 0
 		for i := 0; i < len(tags) && wholeReleases <= recalls; i++ {
@@ -90,6 +94,31 @@ func (r *repoReader) listCompanions(p *pinResult, recalls int) (companions []met
 		}
 	}
 	return slices.DeleteFunc(companions, func(tag metadata.TagDetails) bool { return r.isBlocked(p, tag) }), nil
+}
+
+// findEndOfGoodRelease returns the last time before which no repository's newest tag is blocked, unless none is blocked now.
+// That release may lack a repository, and is then found from none of that repository's tags.
+func (t *timeline) findEndOfGoodRelease(hasBlocked func(string, ...metadata.TagDetails) bool) (end time.Time, hasEnded bool) {
+	for isGood := false; !isGood; {
+		isGood = true
+		for repo, tags := range t.tags {
+			if hasEnded {
+				tags = findNewestBefore(tags, end)
+			}
+			if len(tags) > 0 && hasBlocked(repo, tags[0]) {
+				end = tags[0].Set
+				hasEnded = true
+				isGood = false
+			}
+		}
+	}
+	return end, hasEnded
+}
+
+// findNewestBefore returns at most one of tags, which are sorted newest first.
+func findNewestBefore(tags []metadata.TagDetails, end time.Time) []metadata.TagDetails {
+	first := sort.Search(len(tags), func(i int) bool { return tags[i].Set.Before(end) })
+	return tags[first:min(first+1, len(tags))]
 }
 
 // findLastBeside returns the last of tags, which are sorted newest first, from before successor replaced version. That may
