@@ -61,7 +61,7 @@ func (r *repoReader) listCompanions(p *pinResult, recalls int) (companions []met
 		return slices.ContainsFunc(tags, func(tag metadata.TagDetails) bool { return reader.isBlocked(p, tag) })
 	}
 	if end, hasEnded := t.findEndOfGoodRelease(hasBlocked); hasEnded {
-		companions = slices.Clone(findNewestBefore(t.tags[r.repo], end))
+		companions = t.listNewestAt(r.repo, end)
 	}
 	for repo, tags := range t.tags {
 		wholeReleases := 0
@@ -113,6 +113,18 @@ func (t *timeline) findEndOfGoodRelease(hasBlocked func(string, ...metadata.TagD
 		}
 	}
 	return end, hasEnded
+}
+
+// listNewestAt returns the newest tag of repo before end. If a repository got its first tag at end, that may be the first push of
+// the same release, so the tag before it is added.
+func (t *timeline) listNewestAt(repo string, end time.Time) []metadata.TagDetails {
+	newest := slices.Clone(findNewestBefore(t.tags[repo], end))
+	for _, tags := range t.tags {
+		if len(newest) > 0 && len(tags) > 0 && tags[len(tags)-1].Set.Equal(end) {
+			return append(newest, findNewestBefore(t.tags[repo], newest[0].Set)...)
+		}
+	}
+	return newest
 }
 
 // findNewestBefore returns at most one of tags, which are sorted newest first.

@@ -100,7 +100,7 @@ func TestEarlierVersionsReturnAndStay(t *testing.T) {
 			listed: "!a:3 a:1 a:2 b:5 b:7", told: "[b:5 b:7] [a:1 a:2]",
 		},
 		"newest returns to a release without its repository": {
-			releases: "a:1, a:2 b:5, a:3", isNewest: true, isTogether: true, blocked: "b:5", listed: "!b:5 a:1 a:3", kept: "a:2", told: "[] [a:1]",
+			releases: "a:1, a:2, b:5, a:3", isNewest: true, isTogether: true, blocked: "b:5", listed: "!b:5 a:1 a:2 a:3", told: "[] [a:1 a:2]",
 		},
 		"newest is deleted": {
 			releases: three, isNewest: true, isTogether: true, keep: 1, blocked: "a:3", deleted: "a:3",
