@@ -12,6 +12,12 @@ import (
 
 // checkHeldForSites waits until "pin status" misses nothing for sites, and pulls the step's image at the centre without its upstream.
 func (w *world) checkHeldForSites(ctx context.Context, s step) error {
+	list, _ := w.operator().Tags(ctx, s.repo) // the next request reports an error
+	for _, tag := range list.Tags {
+		if tag.Tag == s.tag && tag.Digest != s.target().digest { // until the tag has moved, the status is about its old image
+			return cmp.Or(w.pullImage(ctx, s), fmt.Errorf("the tag %s has not moved yet", s.tag))
+		}
+	}
 	if _, err := w.operator().Outline(ctx, s.repo, buildImage(s.image).lastPlatform().Digest.String()); err != nil {
 		return err
 	}

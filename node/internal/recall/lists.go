@@ -41,7 +41,7 @@ func (t ListTimes) FindVersionBeside(moves []metadata.TagMove) (n int) {
 	return n
 }
 
-// ListReturn is what the return of a --together list to an earlier version asks of its moving tags.
+// ListReturn names the moving tags that must follow a --together list to an earlier version.
 type ListReturn struct {
 	Tags []Tag     // those that both versions name without a digest
 	End  time.Time // see ListTimes.FindEnd
