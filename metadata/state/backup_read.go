@@ -110,7 +110,7 @@ func VisitBackupTagStacks(stream io.Reader, visit func(repo, tag string, part []
 			end.at = p.now
 			return err
 		}
-		if name, isStack := bytes.CutPrefix(key, []byte{keyTagStack}); isStack {
+		if name, isStack := bytes.CutPrefix(key, tagStackPrefix()); isStack {
 			repo, rest, _ := bytes.Cut(name, []byte{0})
 			tag, isPage := cutStackPage(rest)
 			part := bytes.Clone(value)

@@ -72,9 +72,9 @@ func TestFactsAboutImagesDoNotReplaceTheConfiguration(t *testing.T) {
 	}
 }
 
-func keysOf(t *testing.T, r *replica, kind byte) string {
+func keysOf(t *testing.T, r *replica, prefix ...byte) string {
 	var b strings.Builder
-	must(t, scanPrefix(r.db, []byte{kind}, func(k, v []byte) (bool, error) {
+	must(t, scanPrefix(r.db, prefix, func(k, v []byte) (bool, error) {
 		fmt.Fprintf(&b, "%q=%q ", k, v)
 		return true, nil
 	}))
@@ -142,6 +142,15 @@ func TestEveryKindIsRestored(t *testing.T) {
 		}
 		if !right {
 			t.Errorf("kind %#x: %q is there, of the backup's %q and the mesh's %q", kind, got, backup, ownWas)
+		}
+	}
+}
+
+// The command of level 8 verifies the metadata of each backup, and rejects a kind that it does not know.
+func TestTheReleasedCommandKnowsEveryKind(t *testing.T) {
+	for kind, description := range keyKinds {
+		if description != (keyKind{}) && kind > 0x10 && kind != 0x20 {
+			t.Errorf("the kind %#x is new", kind)
 		}
 	}
 }

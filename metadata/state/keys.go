@@ -23,6 +23,9 @@ import (
 //	0x09                                 log time        fence: deadlines up to this time count as missed (level 6)
 //	0x0a key                             settingRecord   sites that follow this mesh, their tokens and summaries (level 7)
 //	0x0b                                 log time        pulls before this time are not known (level 8)
+//	0x0c 00 'h'                          true or -       there are stacks: from the start, or built from the history (level 9)
+//	0x0c 00 's' repo 00 tag              tagStack        the images that a tag has named last (level 9)
+//	0x0c 00 's' repo 00 tag 00 ^start    tagStack        pages of its earlier images, newest first (level 9)
 //	0x0c repo 00 manifest                useRecord       last pull of a manifest (level 8)
 //	0x0d repo 00 'l' blob                deletedBlob     a blob that a client has deleted (level 8)
 //	0x0d repo 00 'm' manifest            deletedManifest a manifest whose deletion can be undone (level 8)
@@ -37,9 +40,6 @@ import (
 //	0x10 repo 00 's' subject manifest    referrerRecord  referrers of a subject
 //	0x10 repo 00 't' tag                 rawDigest       tags, in byte order
 //	0x10 repo 00 'u' manifest            log time        untagged manifests, and since when (level 2)
-//	0x11                                 true or -       there are stacks: from the start, or built from the history (level 9)
-//	0x12 repo 00 tag                     tagStack        the images that a tag has named last (level 9)
-//	0x12 repo 00 tag 00 ^time ^step      tagStack        pages of its earlier images, newest first (level 9)
 //	0x20 digest 'l' repo                 -               repositories that link the blob
 //	0x20 digest 'm' repo 00 manifest     -               manifests that reference the digest
 //	0x20 digest 'p' repo                 linkRecord      repositories that store this manifest's body as a blob (level 2)
@@ -71,8 +71,6 @@ const (
 	keyAudit        = 0x0e
 	keyCursor       = 0x0f
 	keyRepo         = 0x10
-	keyHasStacks    = 0x11
-	keyTagStack     = 0x12
 	keyDigest       = 0x20
 
 	kindManifestTag = 'g'
@@ -104,8 +102,6 @@ var keyKinds = [256]keyKind{
 	keyAudit:        {hasSuffix: true, restoreFrom: fromBackupOrMesh},
 	keyCursor:       {hasSuffix: true, restoreFrom: fromBackup}, // with the history that they point into
 	keyRepo:         {hasSuffix: true, restoreFrom: fromBackup},
-	keyHasStacks:    {restoreFrom: fromBackup},
-	keyTagStack:     {hasSuffix: true, restoreFrom: fromBackup},
 	keyDigest:       {hasSuffix: true, restoreFrom: fromBackup},
 }
 
@@ -301,9 +297,14 @@ func deletedKey(repo string, kind byte, name string) []byte {
 	return key
 }
 
+// The keys of stacks lie under keyUse, in place of a repository without a name. A new kind would make the command of
+// level 8 reject each backup of an upgraded mesh.
+func hasStacksKey() []byte   { return []byte{keyUse, 0, 'h'} }
+func tagStackPrefix() []byte { return []byte{keyUse, 0, 's'} }
+
 // tagStackKey returns the key of a tagStack. With an empty tag, it is the prefix for all of repo. Like a deletedKey, it
 // outlasts the repository.
-func tagStackKey(repo, tag string) []byte { return append([]byte{keyTagStack}, repo+"\x00"+tag...) }
+func tagStackKey(repo, tag string) []byte { return append(tagStackPrefix(), repo+"\x00"+tag...) }
 
 func stackPagePrefix(repo, tag string) []byte { return append(tagStackKey(repo, tag), 0) }
 

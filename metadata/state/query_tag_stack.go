@@ -69,7 +69,7 @@ func (v *TagView) MovedOrDeletedTags(repo string) (map[string][]TagMove, error) 
 // PredatesRecalls reports whether the content comes from a mesh that was founded below LevelRecall.
 func (v *TagView) PredatesRecalls() (bool, error) {
 	isOlder := true
-	_, err := get(v.snapshot, []byte{keyHasStacks}, func(value []byte) error {
+	_, err := get(v.snapshot, hasStacksKey(), func(value []byte) error {
 		isOlder = len(value) == 0
 		return nil
 	})
@@ -118,7 +118,7 @@ type replayedHistory struct{ stacks map[repoTag]tagStack }
 
 // replayUnlessStored fills v.replayed if the state has no stacks yet.
 func (v *TagView) replayUnlessStored() error {
-	isStored, err := get(v.snapshot, []byte{keyHasStacks}, nil)
+	isStored, err := get(v.snapshot, hasStacksKey(), nil)
 	if isStored || err != nil || v.replayed != nil {
 		return err
 	}

@@ -170,7 +170,7 @@ func (t *tx) applyMember(op *wire.Member) (decision, error) {
 			return decision{}, err
 		}
 		if op.Level >= LevelRecall {
-			if err := t.batch.Set([]byte{keyHasStacks}, appendBool(nil, true), nil); err != nil {
+			if err := t.batch.Set(hasStacksKey(), appendBool(nil, true), nil); err != nil {
 				return decision{}, err
 			}
 		}

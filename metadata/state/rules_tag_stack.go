@@ -191,7 +191,7 @@ func (t *tx) ensureTagStacks() error {
 	if t.level < LevelRecall {
 		return nil
 	}
-	if isBuilt, err := get(t.batch, []byte{keyHasStacks}, nil); isBuilt || err != nil {
+	if isBuilt, err := get(t.batch, hasStacksKey(), nil); isBuilt || err != nil {
 		return err
 	}
 	stacks, err := replayHistory(t.batch)
@@ -204,7 +204,7 @@ func (t *tx) ensureTagStacks() error {
 			return err
 		}
 	}
-	return t.batch.Set([]byte{keyHasStacks}, nil, nil)
+	return t.batch.Set(hasStacksKey(), nil, nil)
 }
 
 // replayHistory returns the stacks as far as the history tells them. It does not record transactions, so adjacent moves

@@ -64,7 +64,7 @@ func TestAStackOutlastsUpgradesRestoresAndTheHistory(t *testing.T) {
 		upgraded.must(command(0, founderOfLevel(level)))
 		moveStable(upgraded, "A", "B", "B", "C", "B")
 		expectStack(t, upgraded, "ABcB")
-		if isStored := keysOf(t, upgraded, keyTagStack) != ""; isStored != (level == LevelRecall) {
+		if isStored := keysOf(t, upgraded, tagStackPrefix()...) != ""; isStored != (level == LevelRecall) {
 			t.Fatalf("level %d stores stacks: %v", level, isStored)
 		}
 		restored := restoreIntoNewMesh(t, upgraded)
@@ -100,7 +100,7 @@ func TestAStackGoesWithItsTag(t *testing.T) {
 	expectStack(t, r, "AB")
 	r.must(command(1, untagged("a", "stable")))
 	r.must(command(3, &wire.Forget{Before: minute(2), Names: []*wire.DeletedName{{Repo: "a", Tag: "stable"}}}))
-	if left := keysOf(t, r, keyTagStack); left != "" {
+	if left := keysOf(t, r, tagStackPrefix()...); left != "" {
 		t.Errorf("a forgotten tag has left %s", left)
 	}
 	for i := range maxStackTop + 5 {
@@ -111,7 +111,7 @@ func TestAStackGoesWithItsTag(t *testing.T) {
 		t.Errorf("the stack has %d images", depth)
 	}
 	r.must(command(3, &wire.Unmanifest{Repo: "a", Digest: sha("A"), Final: true}))
-	if left := keysOf(t, r, keyTagStack); left != "" {
+	if left := keysOf(t, r, tagStackPrefix()...); left != "" {
 		t.Errorf("a final deletion has left %s", left)
 	}
 }
