@@ -94,7 +94,7 @@ func (l *bucketLease) tryAcquire(ctx context.Context, rivals rivalLeases) (isHel
 		return false, err
 	}
 	for range 2 { // the second listing follows the deletion of expired leases
-		objects, err := l.store.listLeaseObjects(ctx)
+		objects, err := l.listWithOwnObject(ctx)
 		if err != nil {
 			return false, err
 		}
@@ -126,7 +126,24 @@ func (l *bucketLease) tryAcquire(ctx context.Context, rivals rivalLeases) (isHel
 func (l *bucketLease) writeNextObject(ctx context.Context) (name string, _ error) {
 	l.written++
 	name = fmt.Sprintf("%s/%s.%d", locksDir, l.owner, l.written)
-	return name, l.store.putObject(ctx, name, []byte("flotilla backup is writing to this directory\n"))
+	return name, l.writeObject(ctx, name)
+}
+
+func (l *bucketLease) writeObject(ctx context.Context, name string) error {
+	return l.store.putObject(ctx, name, []byte("flotilla backup is writing to this directory\n"))
+}
+
+// listWithOwnObject lists the leases before this one is held. If its object is missing, it writes that once more: a server
+// with real directories may lose an object while it removes the directory that the last lease has left empty.
+func (l *bucketLease) listWithOwnObject(ctx context.Context) (map[string]time.Time, error) {
+	objects, err := l.store.listLeaseObjects(ctx)
+	if _, isListed := objects[l.confirmed]; isListed || err != nil {
+		return objects, err
+	}
+	if err := l.writeObject(ctx, l.confirmed); err != nil {
+		return nil, err
+	}
+	return l.store.listLeaseObjects(ctx)
 }
 
 // listLeaseObjects returns when each object of a lease was written, by the server's clock.
