@@ -374,3 +374,21 @@ func TestBucketCredentials(t *testing.T) {
 		}
 	}
 }
+
+func TestALeaseThatTheServerLosesIsWrittenOnceMore(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		losses := 3
+		send := func(r *http.Request) (*http.Response, error) {
+			response, err := s3.send(r)
+			if r.Method == http.MethodPut && losses > 0 {
+				losses--
+				clear(s3.objects)
+			}
+			return response, err
+		}
+		_, err := openBucket("", send).lock(t.Context())
+		wantError(t, err, "does not list an object")
+		d := lockTestDirectory(t, openBucket("", send))
+		must(0, d.Unlock(t.Context()))
+	})
+}
