@@ -20,6 +20,7 @@
 //	space.go               bytes and untagged images of repositories
 //	readindex.go           linearizable reads: one leader round for all waiting reads
 //	readindex_stream.go    the open connections that carry these rounds
+//	readindex_diverged.go  refuses a round to a member whose log has diverged
 //	history.go             the history, tag details, and the account of a write
 //	history_cursor.go      follows the history forwards, from a replicated cursor
 //	audit.go               the audit trail: describes each change of settings to an Auditor, and reads the entries

@@ -69,8 +69,8 @@ func open(cfg Config, b limits) (*Catalog, error) {
 	c.readOnly.begun = make(chan struct{})
 	c.readIndexCalls = callBatcher[readIndex]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.requestReadIndex, mayOverlap: c.isRoundCheap}
 	c.leaderChecks = callBatcher[uint64]{tasks: c.tasks, timeout: c.readIndexTimeout, run: c.leaderReadIndex, mayOverlap: func() bool { return true }}
-	c.queryStreams.open = map[string]*queryStream{}
-	c.queryStreams.nextTryAt = map[string]time.Time{}
+	c.queryStreams.open = map[streamKey]*queryStream{}
+	c.queryStreams.nextTryAt = map[streamKey]time.Time{}
 	c.termQueries.of = make(map[string]*callBatcher[uint64])
 	c.trans = raftnet.New(raftnet.Config{
 		ID: cfg.ID, Listener: cfg.Listener, Dial: c.dial, ElectionTimeout: cfg.Timing.Election, Log: c.log,

@@ -43,14 +43,14 @@ const (
 func (c *Catalog) PeerHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST /metadata/propose", c.jsonHandler(c.servePropose))
-	mux.HandleFunc("POST /metadata/readindex", c.jsonHandler(func(ctx context.Context, _ []byte) (any, error) {
+	mux.HandleFunc("POST /metadata/readindex", c.refuseDivergedAsker(c.jsonHandler(func(ctx context.Context, _ []byte) (any, error) {
 		index, err := c.leaderChecks.awaitNext(ctx)
 		return indexMessage{index}, err
-	}))
+	})))
 	mux.HandleFunc("POST /metadata/term", c.jsonHandler(func(context.Context, []byte) (any, error) {
 		return termMessage{c.raft.CurrentTerm()}, c.checkCountsForQuorum()
 	}))
-	mux.HandleFunc("GET "+queryStreamPath, c.serveQueryStream)
+	mux.HandleFunc("GET "+queryStreamPath, c.refuseDivergedAsker(c.serveQueryStream))
 	mux.HandleFunc("POST /metadata/clock", c.jsonHandler(func(context.Context, []byte) (any, error) {
 		return clockMessage{c.cfg.Now().UnixNano()}, nil
 	}))

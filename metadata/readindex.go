@@ -270,7 +270,7 @@ func (c *Catalog) requestReadIndex(ctx context.Context) (readIndex, error) {
 // isRoundCheap reports whether another round can start without a new connection to the leader.
 func (c *Catalog) isRoundCheap() bool {
 	leader := c.leader()
-	return leader == c.cfg.ID || c.queryStreams.get(leader) != nil
+	return leader == c.cfg.ID || c.queryStreams.get(leader, queryReadIndex) != nil
 }
 
 // readIndexConfirmedBy returns a read index for the reads of member asker without contacting any other
@@ -424,7 +424,7 @@ func (c *Catalog) termBatcherFor(id string) *callBatcher[uint64] {
 			tasks:      c.tasks,
 			timeout:    func() time.Duration { return c.responseTimeout(id) },
 			run:        func(ctx context.Context) (uint64, error) { return c.queryReadIndexOrTerm(ctx, id, queryTerm, 0) },
-			mayOverlap: func() bool { return c.queryStreams.get(id) != nil },
+			mayOverlap: func() bool { return c.queryStreams.get(id, queryTerm) != nil },
 		}
 		c.termQueries.of[id] = r
 	}

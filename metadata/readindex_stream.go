@@ -2,6 +2,7 @@ package metadata
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -46,49 +47,56 @@ const (
 
 var errStreamClosed = errors.New("the query stream is closed")
 
+// streamKey identifies an outgoing stream by its member and the question for which it was opened.
+type streamKey struct {
+	id   string
+	kind queryKind
+}
+
 // queryStreams holds this node's outgoing streams: one to the leader, or the leader's to the voters.
 type queryStreams struct {
 	mu        sync.Mutex
-	open      map[string]*queryStream // by member ID
-	nextTryAt map[string]time.Time    // by member ID; set while a stream is being opened, and after a refusal
+	open      map[streamKey]*queryStream
+	nextTryAt map[streamKey]time.Time // set while a stream is being opened, and after a refusal
 }
 
-// get returns the open stream to member id, or nil.
-func (q *queryStreams) get(id string) *queryStream {
+// get returns an open stream that can ask member id a question of kind, or nil. Any stream can ask for a term.
+// A read index needs one that was opened for it, because only then were the logs compared (readindex_diverged.go).
+func (q *queryStreams) get(id string, kind queryKind) *queryStream {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.open[id]
+	return cmp.Or(q.open[streamKey{id, kind}], q.open[streamKey{id, queryReadIndex}])
 }
 
-// claimOpenAttempt reports whether the caller should open a stream to id: none is open, and no attempt is
+// claimOpenAttempt reports whether the caller should open the stream key: it is not open, and no attempt is
 // recent. If so, it blocks further attempts for queryStreamRetryDelay.
-func (q *queryStreams) claimOpenAttempt(id string) bool {
+func (q *queryStreams) claimOpenAttempt(key streamKey) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.open[id] != nil || time.Now().Before(q.nextTryAt[id]) {
+	if q.open[key] != nil || time.Now().Before(q.nextTryAt[key]) {
 		return false
 	}
-	q.nextTryAt[id] = time.Now().Add(queryStreamRetryDelay)
+	q.nextTryAt[key] = time.Now().Add(queryStreamRetryDelay)
 	return true
 }
 
-// set stores s as the stream to id, or removes the entry if s is nil. It also clears the retry delay for id.
-func (q *queryStreams) set(id string, s *queryStream) {
+// set stores s under key, or removes the entry if s is nil. It also clears the retry delay for key.
+func (q *queryStreams) set(key streamKey, s *queryStream) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	delete(q.nextTryAt, id)
-	q.open[id] = s
+	delete(q.nextTryAt, key)
+	q.open[key] = s
 	if s == nil {
-		delete(q.open, id)
+		delete(q.open, key)
 	}
 }
 
-// closeExcept closes all streams except the one to member id, and deletes expired retry delays.
-func (q *queryStreams) closeExcept(id string) {
+// closeExcept closes all streams except the one under key, and deletes expired retry delays.
+func (q *queryStreams) closeExcept(key streamKey) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for other, s := range q.open {
-		if other != id {
+		if other != key {
 			s.cancel()
 		}
 	}
@@ -179,7 +187,7 @@ func (s *queryStream) deliverAnswers() {
 // stream if one is open, and otherwise an HTTP request. ownTerm is sent only over a stream, where it can
 // spare the leader a quorum check (see readIndexConfirmedBy).
 func (c *Catalog) queryReadIndexOrTerm(ctx context.Context, id string, kind queryKind, ownTerm uint64) (uint64, error) {
-	if s := c.queryStreams.get(id); s != nil {
+	if s := c.queryStreams.get(id, kind); s != nil {
 		if value, err := s.ask(ctx, kind, ownTerm); err != errStreamClosed {
 			return value, err
 		}
@@ -188,30 +196,30 @@ func (c *Catalog) queryReadIndexOrTerm(ctx context.Context, id string, kind quer
 		indexMessage
 		termMessage
 	}
-	path, value := "/metadata/readindex", &out.Index
+	path, value := c.withAppliedEntry("/metadata/readindex"), &out.Index
 	if kind == queryTerm {
 		path, value = "/metadata/term", &out.Term
 	}
 	if err := c.post(ctx, id, path, nil, &out); err != nil {
 		return 0, err
 	}
-	c.openQueryStreamAsync(id) // after the request, so that the stream takes over its connection
+	c.openQueryStreamAsync(streamKey{id, kind}) // after the request, so that the stream takes over its connection
 	return *value, nil
 }
 
-// openQueryStreamAsync opens a stream to member id in the background, unless there is one.
-func (c *Catalog) openQueryStreamAsync(id string) {
-	if c.queryStreams.claimOpenAttempt(id) {
-		c.tasks.start(func(ctx context.Context) { c.runQueryStream(ctx, id) })
+// openQueryStreamAsync opens the stream key in the background, unless it is open.
+func (c *Catalog) openQueryStreamAsync(key streamKey) {
+	if c.queryStreams.claimOpenAttempt(key) {
+		c.tasks.start(func(ctx context.Context) { c.runQueryStream(ctx, key) })
 	}
 }
 
-// runQueryStream opens a stream to member id, and reads from it until it fails or ctx ends.
-func (c *Catalog) runQueryStream(ctx context.Context, id string) {
-	conn, isRefused := c.upgradeToQueryStream(ctx, id)
+// runQueryStream opens the stream key, and reads from it until it fails or ctx ends.
+func (c *Catalog) runQueryStream(ctx context.Context, key streamKey) {
+	conn, isRefused := c.upgradeToQueryStream(ctx, key)
 	if conn == nil {
 		if !isRefused {
-			c.queryStreams.set(id, nil)
+			c.queryStreams.set(key, nil)
 		}
 		return
 	}
@@ -220,18 +228,22 @@ func (c *Catalog) runQueryStream(ctx context.Context, id string) {
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	s := &queryStream{conn: conn, cancel: cancel, closed: make(chan struct{}), waiting: map[uint64]chan queryAnswer{}}
-	c.queryStreams.set(id, s)
+	c.queryStreams.set(key, s)
 	s.deliverAnswers()
-	c.queryStreams.set(id, nil)
+	c.queryStreams.set(key, nil)
 	close(s.closed)
 }
 
 // upgradeToQueryStream returns a new stream's connection, or nil. isRefused means that the member
 // answered, but does not serve streams.
-func (c *Catalog) upgradeToQueryStream(ctx context.Context, id string) (conn io.ReadWriteCloser, isRefused bool) {
-	ctx, cancel := context.WithTimeout(ctx, c.responseTimeout(id)) // an upgraded connection outlives its request's context
+func (c *Catalog) upgradeToQueryStream(ctx context.Context, key streamKey) (conn io.ReadWriteCloser, isRefused bool) {
+	ctx, cancel := context.WithTimeout(ctx, c.responseTimeout(key.id)) // an upgraded connection outlives its request's context
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+id+queryStreamPath, nil)
+	path := queryStreamPath
+	if key.kind == queryReadIndex {
+		path = c.withAppliedEntry(path)
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+key.id+path, nil)
 	if err != nil {
 		return nil, true
 	}
@@ -250,7 +262,7 @@ func (c *Catalog) upgradeToQueryStream(ctx context.Context, id string) (conn io.
 }
 
 // keepLeaderStreamOpenLoop opens a query stream to each new leader, so that the first read does not wait for
-// a handshake, and closes the streams to other members.
+// a handshake, and closes all other streams.
 func (c *Catalog) keepLeaderStreamOpenLoop(ctx context.Context) {
 	changed := make(chan struct{}, 1)
 	defer c.leaderWatchers.Add(func(string) { wake(changed) })()
@@ -261,8 +273,9 @@ func (c *Catalog) keepLeaderStreamOpenLoop(ctx context.Context) {
 		case <-changed:
 		}
 		if leader := c.leader(); leader != "" && leader != c.cfg.ID {
-			c.queryStreams.closeExcept(leader)
-			c.openQueryStreamAsync(leader)
+			key := streamKey{leader, queryReadIndex}
+			c.queryStreams.closeExcept(key)
+			c.openQueryStreamAsync(key)
 		}
 	}
 }

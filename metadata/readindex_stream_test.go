@@ -22,9 +22,11 @@ import (
 // dropQueryStreams closes the node's outgoing streams, and waits until they are gone.
 func (n *testNode) dropQueryStreams() {
 	for _, other := range n.mesh.running() {
-		if s := n.queryStreams.get(other.id); s != nil {
-			s.cancel()
-			<-s.closed
+		for _, kind := range []queryKind{queryReadIndex, queryTerm} {
+			if s := n.queryStreams.get(other.id, kind); s != nil {
+				s.cancel()
+				<-s.closed
+			}
 		}
 	}
 }
@@ -34,7 +36,7 @@ func (n *testNode) awaitQueryStream(leader *testNode) (s *queryStream) {
 	n.mesh.t.Helper()
 	eventually(n.mesh.t, "a query stream", func() error {
 		err := n.Sync(context.Background())
-		s = n.queryStreams.get(leader.id)
+		s = n.queryStreams.get(leader.id, queryReadIndex)
 		if s == nil {
 			return errors.Join(errStreamClosed, err)
 		}
@@ -221,7 +223,7 @@ func TestQueryStreamFallsBack(t *testing.T) {
 			must(t, leader.push("r", "x", 2+i))
 			must(t, n.pull("r", "x", 2+i))
 		}
-		if witness.queryStreams.get(leader.id) != nil || witness.queryStreams.claimOpenAttempt(leader.id) {
+		if witness.queryStreams.get(leader.id, queryReadIndex) != nil || witness.queryStreams.claimOpenAttempt(streamKey{leader.id, queryReadIndex}) {
 			t.Error("a member that refused a stream is asked again at once")
 		}
 	})

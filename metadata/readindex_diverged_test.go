@@ -1,0 +1,111 @@
+package metadata
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/deploy/test/simnet"
+)
+
+// A member that has applied more entries than the leader, from a log that the mesh has lost, confirms no read.
+// A test's member keeps running after its fatal error, which holds open the time before a real one exits.
+func TestDivergedMemberConfirmsNoRead(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"streams", "requests", "compacted"} {
+		t.Run(name, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				m := newMesh(t)
+				if name == "compacted" {
+					m.bounds.trailingLogs = 1
+				}
+				for range 3 {
+					m.add("z")
+				}
+				m.settle(3)
+				ahead := putBack(t, m, func(ahead *testNode) {
+					if name == "compacted" {
+						must(t, ahead.raft.Snapshot().Error())
+					}
+				}, func(_, old *testNode) { old.lacksQueryStreams.Store(name == "requests") })
+				ahead.start(nil)
+				eventually(t, "the member finds the conflict, and knows the leader", func() error {
+					if len(ahead.fatal) == 0 || ahead.leader() == "" {
+						return errors.New("not yet")
+					}
+					return nil
+				})
+				if err := ahead.Sync(t.Context()); !errors.Is(err, oci.ErrUnavailable) {
+					t.Errorf("a read at the diverged member: %v", err)
+				}
+				if ahead.Proven() {
+					t.Error("the diverged member counts as caught up")
+				}
+			})
+		})
+	}
+}
+
+func TestLeaderComparesAppliedEntry(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		m := newMesh(t)
+		m.bounds.trailingLogs = 4
+		m.bounds.segmentSize = 4 << 10 // a truncated entry is readable until its file goes
+		for range 3 {
+			m.add("z")
+		}
+		m.settle(3)
+		leader := m.leader()
+		asker := m.nodes[0]
+		if asker == leader {
+			asker = m.nodes[1]
+		}
+		for i := range 30 {
+			must(t, leader.push("r", "x", i))
+		}
+		must(t, leader.raft.Snapshot().Error())
+		must(t, leader.push("r", "x", 30))
+		index := leader.state.Applied()
+		term, appendedAt := leader.logs.TermAndAppendTime(index)
+		if leader.logs.TermAt(3) != 0 {
+			t.Fatal("the leader has not compacted its log")
+		}
+
+		format := func(e appliedEntry) string { return fmt.Sprintf(appliedEntryFormat, e.index, e.term, e.appendedAt) }
+		for _, tc := range []struct {
+			name  string
+			param string
+			want  error
+		}{
+			{"an earlier release", "", nil},
+			{"an empty replica", format(appliedEntry{}), nil},
+			{"the same entry", format(appliedEntry{index, term, appendedAt}), nil},
+			{"the same entry, from a snapshot", format(appliedEntry{index, term, 0}), nil},
+			{"an entry before the leader's log", format(appliedEntry{3, term, 1}), nil},
+			{"another term", format(appliedEntry{index, term + 1, 0}), oci.ErrUnavailable},
+			{"another leader of the same term", format(appliedEntry{index, term, appendedAt + 1}), oci.ErrUnavailable},
+			{"an entry after the leader's log", format(appliedEntry{index + 1000, term, appendedAt}), oci.ErrUnavailable},
+			{"no entry", "x", oci.ErrUnsupported},
+		} {
+			path := "/metadata/readindex?" + appliedEntryParam + "=" + tc.param
+			if err := asker.post(t.Context(), leader.id, path, nil, new(indexMessage)); !errors.Is(err, tc.want) {
+				t.Errorf("%s: got %v, want %v", tc.name, err, tc.want)
+			}
+		}
+	})
+}
+
+// A stream that a leader opened to ask for terms has compared no logs, so it serves no reads after a change of leader.
+func TestTermStreamCarriesNoReadIndex(t *testing.T) {
+	forTerms := new(queryStream)
+	forReads := new(queryStream)
+	q := queryStreams{open: map[streamKey]*queryStream{{"a", queryTerm}: forTerms, {"b", queryReadIndex}: forReads}}
+	if q.get("a", queryReadIndex) != nil {
+		t.Error("a stream for terms is used for a read index")
+	}
+	if q.get("a", queryTerm) != forTerms || q.get("b", queryTerm) != forReads {
+		t.Error("a term is not asked over the open stream")
+	}
+}
