@@ -19,7 +19,7 @@ import (
 func TestAListWithVersionsAndMovingTagsReturnsWhole(t *testing.T) {
 	t.Parallel()
 	// L1 applies the list with till:1, and D1 with its digest. p1 and m1 move pay:stable and menu:stable. ! recalls an image, and
-	// - lifts its block. A second passes after each step, also after a dot.
+	// - lifts its block. R1 applies the list with till:1 again. A second passes after each step, also after a dot.
 	const three = "p1 L1 . p2 L2 . p3 L3 "
 	rows := []struct{ script, want string }{
 		{three + "!L3", "L2 p2"},
@@ -34,6 +34,8 @@ func TestAListWithVersionsAndMovingTagsReturnsWhole(t *testing.T) {
 		{"D1 p1 m1 . . . D2 p2 m2 !D2", "D1 m1 p1"},
 		{"L1 p1 . L2 p2 !p2", "L1 L2 p1"},
 		{"p0 p1 L1 . L2 !L2", "L1 p1"},
+		{three + ". p4 R2 !L2", "L1 p1"},
+		{three + ". p4 R2 !p4", "L2 L3 p3"},
 	}
 	simnet.Run(t, func(t *testing.T) {
 		h := newHeadOffice(t)
@@ -79,6 +81,8 @@ func (l mixedListLab) runStep(step string) error {
 		l.pushImage(step, "menu", "stable")
 	case 'L':
 		l.pushImage(step, "till", step[1:])
+		applyList(":" + step[1:])
+	case 'R':
 		applyList(":" + step[1:])
 	case 'D':
 		applyList("@" + l.pushImage(step, "till", step[1:]).String())

@@ -19,6 +19,7 @@ import (
 type listLine struct {
 	admin.ImageName
 	newest, oldest int
+	isTakenBack    bool // the list has since returned to the line that this one replaced
 }
 
 // loadVersions sets p.lines, if p names single images.
@@ -40,10 +41,39 @@ func (p *pinResult) loadVersions(from settings.Reader) error {
 	for _, removed := range versions.Removed {
 		names, _ := admin.NameList(removed.Line).Parse() // it was checked as a part of its list
 		for _, name := range names {
-			p.lines[name.Repo] = append(p.lines[name.Repo], listLine{name, removed.Newest, removed.Oldest})
+			p.lines[name.Repo] = append(p.lines[name.Repo], listLine{ImageName: name, newest: removed.Newest, oldest: removed.Oldest})
 		}
 	}
+	for _, lines := range p.lines {
+		markTakenBack(lines)
+	}
 	return err
+}
+
+// markTakenBack marks, among the lines of one repository, those that came and went while another was absent, if its return
+// replaced one of them. As with a tag, the return of a line that was itself taken back is a new release.
+func markTakenBack(lines []listLine) {
+	var oldestFirst []*listLine
+	for i := range lines {
+		oldestFirst = append(oldestFirst, &lines[i])
+	}
+	slices.SortStableFunc(oldestFirst, func(a, b *listLine) int { return cmp.Compare(b.oldest, a.oldest) })
+	lastByName := map[admin.ImageName]*listLine{}
+	for _, line := range oldestFirst {
+		before := lastByName[line.ImageName]
+		lastByName[line.ImageName] = line
+		if before == nil || before.isTakenBack {
+			continue
+		}
+		isBetween := func(other listLine) bool { return other.oldest < before.newest && other.newest > line.oldest }
+		isReplaced := func(other listLine) bool { return isBetween(other) && other.newest == line.oldest+1 }
+		if !slices.ContainsFunc(lines, isReplaced) {
+			continue
+		}
+		for i := range lines {
+			lines[i].isTakenBack = lines[i].isTakenBack || isBetween(lines[i])
+		}
+	}
 }
 
 // listVersion has the stored images of one version of a list: all for a pin that switches together, and else those of one repository.
@@ -102,15 +132,29 @@ func (r *versionReader) wasRecalled(absent listLine) (bool, error) {
 	return len(orphaned) > 0, cmp.Or(tagErr, err)
 }
 
+// selectLines returns the lines, of all versions, that concern repo.
+func (r *versionReader) selectLines(repo string) map[string][]listLine {
+	if r.pin.Together {
+		return r.pin.lines
+	}
+	return map[string][]listLine{repo: r.pin.lines[repo]}
+}
+
+// isTakenBack reports whether version n, as it concerns repo, has a line from which the list was taken back.
+func (r *versionReader) isTakenBack(repo string, n int) bool {
+	for _, lines := range r.selectLines(repo) {
+		if slices.ContainsFunc(lines, func(line listLine) bool { return line.isTakenBack && line.newest <= n && n <= line.oldest }) {
+			return true
+		}
+	}
+	return false
+}
+
 // readVersion returns version n as it concerns repo, or nil if one of its images is blocked or gone. A name that the current
 // list has too may be absent, so that a misspelt line prevents no recall.
 func (r *versionReader) readVersion(repo string, n int) (listVersion, error) {
-	byRepo := r.pin.lines
-	if !r.pin.Together {
-		byRepo = map[string][]listLine{repo: byRepo[repo]}
-	}
 	version := listVersion{}
-	for _, lines := range byRepo {
+	for _, lines := range r.selectLines(repo) {
 		for _, line := range lines {
 			if n < line.newest || n > line.oldest {
 				continue
@@ -127,7 +171,8 @@ func (r *versionReader) readVersion(repo string, n int) (listVersion, error) {
 }
 
 // findFallback returns the newest good earlier version and its number, if the current one has a blocked image, or a recall has
-// taken a moving tag back. A version that lacks the pin's platforms is the last resort.
+// taken a moving tag back. A version that lacks the pin's platforms is the last resort. One that was taken back returns only
+// beside the moving tags that were released with it.
 func (r *versionReader) findFallback(repo string) (fallback listVersion, number int, _ error) {
 	if r.pin.earlierCount == 0 || r.blocked.IsZero() {
 		return nil, 0, nil
@@ -138,6 +183,9 @@ func (r *versionReader) findFallback(repo string) (fallback listVersion, number 
 		return nil, 0, err
 	}
 	for n := max(first, 1); n <= r.pin.earlierCount; n++ {
+		if n != first && r.isTakenBack(repo, n) {
+			continue
+		}
 		version, err := r.readVersion(repo, n)
 		if err != nil || (len(version) > 0 && r.hasPlatforms(version)) {
 			return version, n, err
@@ -197,8 +245,10 @@ func (r *versionReader) listKeptImages(repo string, depth int) (listVersion, err
 		if len(version) == 0 {
 			continue
 		}
-		var recalls int
-		recalls, newer = countRecalls(newer, version)
+		recalls, byImage := countRecalls(newer, version)
+		if !r.isTakenBack(repo, n) { // such a version stays for the recall of a moving tag, but other recalls pass it
+			newer = byImage
+		}
 		if n > 0 && recalls <= depth {
 			maps.Copy(kept, version)
 			numbers = append(numbers, n)

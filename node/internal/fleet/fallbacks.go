@@ -86,10 +86,12 @@ func (p *pinResult) describeListFallbacks(view *metadata.TagView, affected, bloc
 		} else if current != nil {
 			continue
 		}
+		isDescribed := map[admin.ImageName]bool{} // a name that has returned to the list has several lines
 		for _, line := range p.lines[repo] {
 			if image, err := withNew.findImage(line); err != nil {
 				return nil, err
-			} else if image.isBlocked {
+			} else if image.isBlocked && !isDescribed[line.ImageName] {
+				isDescribed[line.ImageName] = true
 				all = append(all, p.describeFallback(line.ImageName, slices.Collect(maps.Keys(p.fallback))))
 			}
 		}

@@ -74,6 +74,21 @@ func TestEarlierVersionsReturnAndStay(t *testing.T) {
 		"digests": {
 			releases: "a@1, a@2, a@3, a@4", keep: 1, blocked: "a@4", listed: "!a@4 a@3", kept: "a@2 a@3", told: "[a@3] []",
 		},
+		"the list was taken back": {releases: "a:1, a:2, a:3, a:2", blocked: "a:2", listed: "!a:2 a:1", kept: "a:3", told: "[a:1] []"},
+		"only a version from which the list was taken back is left": {
+			releases: "a@1, a@2, a@3, a@1", blocked: "a@1", listed: "!a@1", kept: "a@2 a@3", told: "[] []",
+		},
+		"one line was taken back": {
+			releases: "a:1 b:1, a:2 b:1, a:2 b:2, a:1 b:2", isTogether: true, blocked: "b:2", listed: "!b:2 a:1 b:1", kept: "a:2", told: "[b:1] []",
+		},
+		"a version that was taken back takes no place": {releases: "a:1, a:2, a:3, a:2", keep: 1, listed: "a:2", kept: "a:1 a:3"},
+		"a version that was taken back is released again": {
+			releases: "a:1 b:1, a:2 b:1, a:1 b:1, a:1 b:2, a:2 b:2", isTogether: true, blocked: "a:2",
+			listed: "!a:2 a:1 b:2", kept: "b:1", told: "[a:1] []",
+		},
+		"a line returns beside another": {
+			releases: "a:1 a:5, a:6, a:7, a:1 a:7", blocked: "a:7", listed: "!a:7 a:1 a:6", kept: "a:5", told: "[a:6] []",
+		},
 		"the only digest": {releases: "a@1", blocked: "a@1", listed: "!a@1", told: "[] []"},
 
 		"newest by default": {releases: three, isNewest: true, listed: "a:3 b:3", kept: "a:1 a:2 b:1 b:2"},
