@@ -63,3 +63,31 @@ func TestTheLossOfTheLastEarlierReleaseIsNamed(t *testing.T) {
 		}
 	})
 }
+
+func TestABlockNamesTheDeletedTagsOfSites(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		script, bad  string
+		wantsWarning bool
+	}{
+		{"a1+b1 a2+b2 rm:a2", "a2", true},
+		{"a1+b1 a2+b2 untag:a", "a2", true},
+		{"a1+b1 a2+b2 untag:a", "a1", false},
+		{"a1+b1 a2+b2 rm:a2 a1+b1", "a2", false},
+		{"a1+b1 a2+b2", "a2", false},
+		{"x1 x2 rm:x2", "x2", false},
+	} {
+		t.Run(row.script+" block:"+row.bad, func(t *testing.T) {
+			simnet.Run(t, func(t *testing.T) {
+				l := newReleaseLab(t, metadata.FeatureLevel, row.script)
+				var change admin.BlockChange
+				change.Block.Repository = row.bad[:1]
+				change.Block.Digest = l.digests[row.bad]
+				l.must(l.FindRollbacks(t.Context(), &change))
+				if strings.Contains(fmt.Sprint(change.Warnings), "are left without an image for") != row.wantsWarning {
+					t.Errorf("the warnings are %q", change.Warnings)
+				}
+			})
+		})
+	}
+}

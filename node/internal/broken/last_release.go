@@ -1,8 +1,10 @@
 package broken
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -31,6 +33,49 @@ func (s *Service) warnOfLastReleases(ctx context.Context, change *admin.BlockCha
 		const text = "this block leaves %s with no earlier release for a recall; %s"
 		change.Warnings = append(change.Warnings, fmt.Sprintf(text, strings.Join(names, ", "), keepReleasesAdvice))
 	}
+}
+
+// warnOfDeletedTags warns of the tags for sites that were deleted while they named the blocked image. No plan has them, because
+// a recall does not undo what a person has deleted.
+func (s *Service) warnOfDeletedTags(change *admin.BlockChange) {
+	pins, pinErr := s.ListSitePins()
+	tags, err := s.listDeletedTags(change.Block)
+	if err := cmp.Or(pinErr, err); err != nil { // it must not hold up the recall
+		change.Warnings = append(change.Warnings, fmt.Sprint("cannot tell whether pinned tags of the image were deleted: ", err))
+	}
+	tags = slices.DeleteFunc(tags, func(tag recall.Tag) bool { return len(recall.ListSites(pins, tag)) == 0 })
+	for _, tag := range tags[:min(len(tags), maxNamedTags)] {
+		const text = "the sites %s are left without an image for %s: the tag was deleted, so a recall cannot move it; " +
+			"set it to a good image with flotilla tag, together with the other tags of that release"
+		change.Warnings = append(change.Warnings, fmt.Sprintf(text, strings.Join(recall.ListSites(pins, tag), ", "), tag))
+	}
+}
+
+// listDeletedTags returns the deleted tags that have had several images, and last named the one that b blocks.
+func (s *Service) listDeletedTags(b admin.Block) (tags []recall.Tag, _ error) {
+	repos, err := s.listRepositoriesOf(b.Digests())
+	if err != nil {
+		return nil, err
+	}
+	if b.Repository != "" && !slices.Contains(repos, b.Repository) { // the image may have been deleted with its tags
+		repos = append(repos, b.Repository)
+	}
+	err = s.Catalog.ViewTags(func(view *metadata.TagView) error {
+		for _, repo := range slices.DeleteFunc(repos, s.IsMirrored) { // a mirrored tag returns with the next pull
+			existing, existingErr := view.MovedTags(repo)
+			all, err := view.MovedOrDeletedTags(repo)
+			if err := cmp.Or(existingErr, err); err != nil {
+				return err
+			}
+			for _, name := range slices.Sorted(maps.Keys(all)) {
+				if moves := all[name]; existing[name] == nil && slices.Contains(b.Digests(), moves[len(moves)-1].Digest) {
+					tags = append(tags, recall.Tag{Repo: repo, Name: name})
+				}
+			}
+		}
+		return nil
+	})
+	return tags, err
 }
 
 // listTagsLosingLastRelease returns the pinned tags with a good image that could be recalled, but for the block of blocked.

@@ -29,6 +29,7 @@ func (s *Service) FindRollbacks(ctx context.Context, change *admin.BlockChange) 
 		}
 	}
 	stricter.warnOfLastReleases(ctx, change)
+	s.warnOfDeletedTags(change)
 	if err := stricter.addIndirectRollbacks(ctx, change); err != nil { // it must not hold up the other plans
 		change.Warnings = append(change.Warnings, fmt.Sprint("cannot tell whether further tags must return; repeat the command: ", err))
 	}
