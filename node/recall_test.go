@@ -68,6 +68,26 @@ func TestRecallReturnsAWholeReleaseToAPausedShop(t *testing.T) {
 	})
 }
 
+func TestRecallReachesATagThatAShopHasOnlyCached(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		h, good, bad := newHeadOffice(t), newImage(100), newImage(100)
+		h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/pay"}`)
+		h.publish("pos/pay", "stable", good)
+		shop := h.newShop(1)
+		h.awaitShop(admin.SiteComplete, "", good)
+		h.publish("pos/till", "latest", good)
+		h.publish("pos/till", "latest", bad)
+		shop.pull(0, "pos/till", "latest", bad)
+		cached := time.Now()
+		h.recallImage("pos/till", bad)
+		shop.await("the rollback", func() error { return shop.tryPull(0, "pos/till", "latest", good) })
+		if waited := time.Since(cached); waited > 15*time.Second {
+			t.Errorf("the shop refused the tag for %v", waited)
+		}
+	})
+}
+
 func TestRecallOffersNoImageThatARuleRefuses(t *testing.T) {
 	t.Parallel()
 	simnet.Run(t, func(t *testing.T) {

@@ -30,6 +30,12 @@ func (m *Mirror) checkUnblocked(repo string, d digest.Digest) error {
 	return err
 }
 
+// mayBeRecalled reports whether a site's cached answer for a tag names a blocked image. The block arrives at once with the site's
+// list, and the centre has probably moved the tag back, so clients must not be refused until the answer expires.
+func (m *Mirror) mayBeRecalled(u *upstreamConfig, repo string, cached digest.Digest) bool {
+	return u.IsCentre() && errors.Is(m.checkUnblocked(repo, cached), oci.ErrDenied)
+}
+
 // trackBlock records what the upstream's answer for a manifest, the digest d or err, says about a block of a cached image.
 // A site's centre needs none of that, since its list has the blocks.
 func (o *upstreamClient) trackBlock(ctx context.Context, repo string, d digest.Digest, err error) {

@@ -272,6 +272,9 @@ func (o *upstreamClient) dispatchLookup(ctx context.Context, q lookupRequest) (l
 func (o *upstreamClient) lookupTag(ctx context.Context, q lookupRequest) (lookupResult, error) {
 	key := reference{q.Repo, q.Reference}
 	last, _ := o.confirmedTags.Get(key)
+	if last.ttl > o.m.Pause && o.m.mayBeRecalled(o.u, q.Repo, last.digest) {
+		last.ttl = o.m.Pause
+	}
 	if left := last.ttl - time.Since(last.at); left > 0 && o.m.canServeManifest(q.Repo, last.digest) {
 		return lookupResult{Digest: last.digest, Confirmed: last.at, Good: left}, nil
 	}

@@ -293,7 +293,7 @@ func (m *Mirror) resolveTag(ctx context.Context, u *upstreamConfig, q lookupRequ
 		m.tagCache.Remove(key) // a client or a site list may have set the tag since
 	}
 	last, _ := m.tagCache.Get(key)
-	if time.Now().Before(last.expires) && m.canServeManifest(q.Repo, last.Digest) {
+	if time.Now().Before(last.expires) && m.canServeManifest(q.Repo, last.Digest) && !m.mayBeRecalled(u, q.Repo, last.Digest) {
 		return last.lookupResult, nil
 	}
 	stored, err := m.Catalog.Manifest(ctx, q.Repo, oci.Reference{Tag: q.Reference})
