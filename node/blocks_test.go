@@ -160,6 +160,9 @@ func TestACentreWarnsOfBlocksThatItOnlyReceived(t *testing.T) {
 			t.Fatal(err)
 		}
 		region.awaitWarning(0, "own sites do not get: 1")
+		if list, err := region.webhookClient(0).Blocks(t.Context()); !strings.Contains(fmt.Sprint(list.Warnings), "own sites do not get: 1") {
+			t.Errorf("the list of blocks does not warn: %+v, %v", list, err)
+		}
 		region.blockTill(img.digest)
 		if lines := fmt.Sprint(region.nodes[0].blocks.Warnings()); strings.Contains(lines, "do not get") {
 			t.Errorf("after the block was passed on: %s", lines)

@@ -68,6 +68,10 @@ func TestACentreThatReturnsToASnapshotDowngradesNobody(t *testing.T) {
 		shop.restart(0)
 		h.awaitShop(admin.SiteHeld, sitelist.ReasonHeld, bad)
 		h.expectLocalPull(shop, "pos/till", "stable", good)
+		preview, err := h.webhookClient(0).AddBlock(t.Context(), admin.NewBlock{Repository: "pos/till", Digest: good.digest, Reason: blockReason, DryRun: true})
+		if !strings.Contains(fmt.Sprint(preview.Warnings), "held sites: 1; after a restore, connected ones that serve the image switch") {
+			t.Errorf("a block does not say that it passes the hold: %q, %v", preview.Warnings, err)
+		}
 		h.administer(http.MethodPost, "site-resume?site=*", "")
 		h.awaitShop(admin.SiteComplete, "", bad)
 		h.expectLocalPull(shop, "pos/till", "stable", bad)

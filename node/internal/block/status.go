@@ -38,6 +38,7 @@ func (s *Service) ListBlocks(ctx context.Context) (list admin.BlockList, err err
 	list.UnconfirmedMembers = s.ListUnconfirmedMembers(ctx)
 	list.Lost = x.removeDecided(list.Lost)
 	list.Blocks = slices.Concat(list.Blocks, x.unrelayed)
+	list.Warnings = append(list.Warnings, s.describeOnlyReceived()...)
 	return list, err
 }
 
@@ -132,6 +133,11 @@ func (s *Service) Warnings() (lines []string) {
 	if n := len(s.ListLostBlocks()); n > 0 {
 		lines = append(lines, fmt.Sprintf("blocks that sites keep and this mesh has lost, so that it serves their images: %d; flotilla block list names them", n))
 	}
+	return append(lines, s.describeOnlyReceived()...)
+}
+
+// describeOnlyReceived returns the warning about the blocks that this mesh enforces, and its sites do not.
+func (s *Service) describeOnlyReceived() (lines []string) {
 	if n := s.countOnlyReceived(); n > 0 && s.cfg.Fleet.CountSites() > 0 {
 		lines = append(lines, fmt.Sprintf("blocks of a centre, bundle or upstream that this mesh's own sites do not get: %d; pass them on with flotilla block add", n))
 	}
@@ -155,12 +161,14 @@ func (s *Service) describeEffectOnSites() (lines []string) {
 	if n := pauses[admin.PauseConfirmed] + pauses[admin.PauseRequested]; n > 0 {
 		lines = append(lines, fmt.Sprintf("paused sites: %d; those that serve the image switch to what its tag names here, even if that is a newer release", n))
 	}
+	// A ship, and a site that has left this centre for another, stay held.
+	const passesHold = "that serve the image switch to what its tag names here, in spite of their hold; " +
+		"check with flotilla where --site, because flotilla edge resume would move their other tags too"
 	if n := states[admin.SiteHeld]; n > 0 {
-		lines = append(lines, fmt.Sprintf("held sites: %d; they refuse the image at once, but may move its tags only after flotilla edge resume", n))
+		lines = append(lines, fmt.Sprintf("held sites: %d; after a restore, connected ones %s", n, passesHold))
 	}
 	if n := s.cfg.Fleet.CountUnheardSinceRestore(); n > 0 {
-		lines = append(lines, fmt.Sprintf("sites that have not reported since this centre was restored: %d; "+
-			"they will refuse the image, but may move its tags only after flotilla edge resume", n))
+		lines = append(lines, fmt.Sprintf("sites that have not reported since this centre was restored: %d; once they connect, those %s", n, passesHold))
 	}
 	return lines
 }
