@@ -92,7 +92,9 @@ func (c *Centre) ListPins(ctx context.Context) (admin.SitePinList, error) {
 
 // AddPin implements api.Fleet.
 func (c *Centre) AddPin(ctx context.Context, actor string, p admin.SitePin) (admin.PinChange, error) {
-	result, err := settings.Replace(ctx, c.cfg.Settings, actor, pinKind{c}, p, func(_, _ admin.SitePin) string { return "add the pin again with all its flags" })
+	result, err := settings.Replace(ctx, c.cfg.Settings, actor, pinKind{c}, p, func(_, _ admin.SitePin) string {
+		return "if you did not mean that, add the pin again with all its flags and images"
+	})
 	return admin.PinChange(result), err
 }
 

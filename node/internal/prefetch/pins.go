@@ -125,7 +125,9 @@ func (s *Service) Pins(ctx context.Context) ([]admin.Pin, error) {
 
 // AddPin implements api.Pinner.
 func (s *Service) AddPin(ctx context.Context, actor string, p admin.Pin) (admin.PinChange, error) {
-	result, err := settings.Replace(ctx, s.cfg.Settings, actor, pinKind{s}, p, func(_, _ admin.Pin) string { return "add the pin again with all its flags" })
+	result, err := settings.Replace(ctx, s.cfg.Settings, actor, pinKind{s}, p, func(_, _ admin.Pin) string {
+		return "if you did not mean that, add the pin again with all its flags and images"
+	})
 	return admin.PinChange(result), err
 }
 
