@@ -265,6 +265,18 @@ func TestStoreRoundTrip(t *testing.T) {
 	})
 }
 
+func TestMistypedURLIsNoLocalBackup(t *testing.T) {
+	b := newBackupBench(t)
+	for _, line := range []string{
+		"backup --incremental s3:backups", "backup --with-blobs s3:backups", "backup --incremental S3://backups/a",
+		"backup --incremental ' s3://backups'", "restore s3:/backups/a", "restore https://127.0.0.1:1/backups",
+	} {
+		b.shellFails(`"$0" `+line, "s3://BUCKET/FOLDER")
+	}
+	b.wantCounted(false)
+	b.check(b.shell(`"$0" backup --incremental ./s3:local; "$0" backup --incremental s3:local; "$0" backup 12:30.tar`).Run())
+}
+
 func TestStoreAfterAKill(t *testing.T) {
 	inEachStore(t, func(b *backupBench) {
 		b.backUpUncounted()

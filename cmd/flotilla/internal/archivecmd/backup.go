@@ -52,6 +52,9 @@ may be behind. If blobs cannot be read, the command names them and fails, but ke
 rest; a file is then called FILE.incomplete.` + bucketHelp,
 		Args: cli.OneArgument("file"),
 		RunE: func(c *cobra.Command, args []string) error {
+			if err := checkLocation(args[0]); err != nil {
+				return err
+			}
 			switch target := args[0]; {
 			case c.Flags().Changed("keep") && o.keep < 1:
 				return cli.NewUsageError(fmt.Errorf("--keep %d: must be 1 or more", o.keep))

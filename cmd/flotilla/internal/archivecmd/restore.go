@@ -68,6 +68,9 @@ func (o *restoreOptions) run(c *cobra.Command, name string) (err error) {
 	if err := o.parseSelection(); err != nil {
 		return err
 	}
+	if err := checkLocation(name); err != nil {
+		return err
+	}
 	if archive.IsBucketURL(name) {
 		return o.restoreSnapshot(c, name)
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -33,6 +34,20 @@ func (o *storeOptions) addStoreFlags(c *cobra.Command) {
 		"without a key in the environment, get one from the metadata service of the instance or container")
 	cli.AddDurationFlag(c.Flags(), &o.stallTimeout, "s3-timeout", time.Minute,
 		"repeat a request to the bucket that makes no progress for this long")
+}
+
+// checkLocation refuses a mistyped URL, which would otherwise be created as a local path, and count as a backup.
+func checkLocation(location string) error {
+	scheme, rest, hasColon := strings.Cut(strings.TrimSpace(location), ":")
+	isRemote := strings.EqualFold(scheme, "s3") || (len(scheme) > 1 && strings.HasPrefix(rest, "//")) // one letter is a drive
+	if !hasColon || !isRemote || strings.ContainsAny(scheme, `/\`) || archive.IsBucketURL(location) {
+		return nil
+	}
+	if _, err := os.Lstat(location); err == nil {
+		return nil
+	}
+	return cli.NewUsageError(errors.New("the only URL for backups is s3://BUCKET/FOLDER, with the server in AWS_ENDPOINT_URL; " +
+		"for a local path that looks like a URL, begin with ./"))
 }
 
 // openStore returns the store for a path or an s3:// URL.
