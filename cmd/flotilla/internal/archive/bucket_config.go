@@ -44,6 +44,9 @@ func NewBucketStore(location string, o BucketOptions) (Store, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := checkVariables(); err != nil {
+		return nil, err
+	}
 	endpoint, err := readEndpoint()
 	if err != nil {
 		return nil, err
@@ -76,6 +79,20 @@ func parseBucketURL(location string) (bucket, prefix string, _ error) {
 		prefix += "/"
 	}
 	return bucket, prefix, nil
+}
+
+// checkVariables finds the line break that "echo" or a Windows editor leaves in a secret. A request would fail with an
+// error that names neither it nor the variable.
+func checkVariables() error {
+	for _, name := range []string{
+		"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_ROLE_ARN", "AWS_REGION", "AWS_DEFAULT_REGION",
+		"AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL_STS",
+	} {
+		if value := os.Getenv(name); value != strings.TrimSpace(value) {
+			return fmt.Errorf("%s begins or ends with a space or a line break: remove that", name)
+		}
+	}
+	return nil
 }
 
 func readEndpoint() (*url.URL, error) {

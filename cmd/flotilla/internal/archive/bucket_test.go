@@ -318,6 +318,8 @@ func TestMistakesInABucketsSettings(t *testing.T) {
 		{"s3://bucket", "AWS_ENDPOINT_URL=127.0.0.1:1", "must be a URL"},
 		{"s3://bucket", "AWS_ENDPOINT_URL_S3=http://127.0.0.1:1/bucket", "without a path"},
 		{"s3://bucket", "AWS_SECRET_ACCESS_KEY=hunter2", "set both"},
+		{"s3://bucket", "AWS_SECRET_ACCESS_KEY=hunter2\n", "AWS_SECRET_ACCESS_KEY begins or ends with"},
+		{"s3://bucket", "AWS_REGION=test\r", "AWS_REGION begins or ends with"},
 	} {
 		setAWSVariables(t, c.variable)
 		_, err := NewBucketStore(c.location, BucketOptions{})
