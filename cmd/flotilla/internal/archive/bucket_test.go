@@ -394,3 +394,25 @@ func TestALeaseThatTheServerLosesIsWrittenOnceMore(t *testing.T) {
 		must(0, d.Unlock(t.Context()))
 	})
 }
+
+func TestALostAnswerToTheEndOfAnUpload(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		isAborted := true
+		d := lockTestDirectory(t, openBucket("", func(r *http.Request) (*http.Response, error) {
+			isCompletion := r.Method == http.MethodPost && r.URL.Query().Has("uploadId")
+			if isCompletion && isAborted {
+				clear(s3.uploads)
+			}
+			resp, err := s3.send(r)
+			if isCompletion && resp.StatusCode == http.StatusOK {
+				return nil, errCut
+			}
+			return resp, err
+		}))
+		_, err := d.tryAdd(strings.Repeat("x", minPartSize+1))
+		wantError(t, err, "NoSuchUpload")
+		isAborted = false
+		must(d.tryAdd(strings.Repeat("y", minPartSize+1)))
+		wantRestorable(t, d.store)
+	})
+}

@@ -74,10 +74,18 @@ func (s *bucketStore) putInParts(ctx context.Context, name string, size int64, c
 		parts = append(parts, part)
 	}
 	_, err := s.client.CompleteMultipartUpload(ctx, s.bucket, s.prefix+name, s.unfinished.id, parts, minio.PutObjectOptions{})
+	if minio.ToErrorResponse(err).Code == minio.NoSuchUpload && s.hasObject(ctx, name, size) {
+		err = nil // an earlier attempt completed the upload, and its answer was lost or late
+	}
 	if err == nil {
 		s.unfinished = nil
 	}
 	return s.explainError("write", name, err)
+}
+
+func (s *bucketStore) hasObject(ctx context.Context, name string, size int64) bool {
+	info, err := s.client.StatObject(ctx, s.bucket, s.prefix+name, minio.StatObjectOptions{})
+	return err == nil && info.Size == size
 }
 
 // beginUpload makes s.unfinished an upload of name.
