@@ -16,13 +16,15 @@ import (
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 
 	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
 	bucketScheme    = "s3://"
 	defaultEndpoint = "https://s3.amazonaws.com"
 	// maxAttempts is how often a request is sent after timeouts, broken connections and server errors.
-	maxAttempts = 5
+	maxAttempts      = 5
+	regionRetryDelay = 500 * time.Millisecond
 )
 
 // BucketOptions holds what NewBucketStore does not read from the AWS_* variables.
@@ -131,7 +133,13 @@ type stallGuard struct {
 	timeout time.Duration
 }
 
-// RoundTrip implements http.RoundTripper.
+// RoundTrip implements http.RoundTripper. It repeats the request for a bucket's region, because the library does not.
 func (g stallGuard) RoundTrip(req *http.Request) (*http.Response, error) {
-	return progress.Do(g.next.RoundTrip, req, progress.Options{Timeout: g.timeout})
+	asksRegion := req.Method == http.MethodGet && req.URL.Query().Has("location")
+	for attempt := 1; ; attempt++ {
+		resp, err := progress.Do(g.next.RoundTrip, req, progress.Options{Timeout: g.timeout})
+		if err == nil || !asksRegion || attempt == maxAttempts || !backoff.Sleep(req.Context(), regionRetryDelay) {
+			return resp, err
+		}
+	}
 }

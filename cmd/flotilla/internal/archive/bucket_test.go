@@ -416,3 +416,20 @@ func TestALostAnswerToTheEndOfAnUpload(t *testing.T) {
 		wantRestorable(t, d.store)
 	})
 }
+
+func TestTheRequestForTheRegionIsRepeated(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		t.Setenv("AWS_REGION", "")
+		attempts := 0
+		lockTestDirectory(t, openBucket("", func(r *http.Request) (*http.Response, error) {
+			if !r.URL.Query().Has("location") {
+				return s3.send(r)
+			}
+			attempts++
+			if attempts < maxAttempts {
+				return nil, errCut
+			}
+			return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader("<LocationConstraint/>"))}, nil
+		}))
+	})
+}
