@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"encoding/xml"
 	"errors"
 	"fmt"
 	"io"
@@ -68,6 +69,10 @@ func (s *bucketStore) open(ctx context.Context, name string) (io.ReadCloser, int
 	if err != nil {
 		return nil, 0, s.explainError("read", name, err)
 	}
+	if name == markerFile && strings.HasPrefix(info.ContentType, "text/html") { // a web console answers every path with its page
+		_ = body.Close()
+		return nil, 0, s.explainError("read", name, errWebPage)
+	}
 	openAt := func(offset int64) (io.ReadCloser, error) {
 		var options minio.GetObjectOptions
 		options.Set("Range", fmt.Sprintf("bytes=%d-", offset))
@@ -131,6 +136,8 @@ func (s *bucketStore) deleteObject(ctx context.Context, name string) error {
 	return s.explainError("delete", name, err)
 }
 
+var errWebPage = errors.New("the server answered with a web page")
+
 // requestError is a failed request to a bucket, which says nothing about the files in it. It does not wrap its
 // cause, so that a broken connection cannot pass for a truncated or absent file.
 type requestError struct{ text string }
@@ -147,17 +154,23 @@ func (s *bucketStore) explainError(verb, name string, err error) error {
 	if response := minio.ToErrorResponse(err); response.StatusCode != 0 {
 		reason = fmt.Sprintf("the server answered %d %.300q", response.StatusCode, response.Code+": "+reason)
 	}
-	advice := cmp.Or(suggestRemedy(err), "check the server at "+s.client.EndpointURL().Host+", and repeat the command")
+	advice := cmp.Or(suggestRemedy(verb, err), "check the server at "+s.client.EndpointURL().Host+", and repeat the command")
 	return requestError{fmt.Sprintf("%s %s/%s: %s; %s", verb, s, name, reason, advice)}
 }
 
-func suggestRemedy(err error) string {
+func suggestRemedy(verb string, err error) string {
 	response := minio.ToErrorResponse(err)
 	switch code := response.Code; {
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		return "name the server's certificate authority in AWS_CA_BUNDLE"
+	case errors.Is(err, context.Canceled):
+		return "repeat the command"
+	case errors.Is(err, errWebPage), errors.As(err, new(*xml.SyntaxError)):
+		return "check that AWS_ENDPOINT_URL names the server's S3 port, and not its web console"
 	case response.StatusCode == http.StatusInsufficientStorage, strings.Contains(code, "Quota"):
-		return "the bucket is full: raise its quota or free space, and repeat the command"
+		return "the bucket is full: raise its quota, or free space with a lower --keep and --with-blobs=false, and repeat the command"
+	case response.StatusCode == http.StatusInternalServerError && verb == "write": // all that SeaweedFS says above a quota
+		return "check the server's log, and whether the bucket or its disks are full, and repeat the command"
 	case code == minio.NoSuchBucket:
 		return "create the bucket, or check its name and AWS_ENDPOINT_URL"
 	case code == "RequestTimeTooSkewed":

@@ -433,3 +433,36 @@ func TestTheRequestForTheRegionIsRepeated(t *testing.T) {
 		}))
 	})
 }
+
+func TestBucketErrorsNameTheirRemedy(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		console := func(r *http.Request) (*http.Response, error) {
+			w := httptest.NewRecorder()
+			http.ServeContent(w, r, "", time.Now(), strings.NewReader("<!doctype html><html lang=en></html>"))
+			return w.Result(), nil
+		}
+		refuseWrites := func(status int, code string) transportFunc {
+			return func(r *http.Request) (*http.Response, error) {
+				if r.Method == http.MethodPut {
+					return refuse(status, code)
+				}
+				return s3.send(r)
+			}
+		}
+		for _, c := range []struct {
+			region string
+			send   transportFunc
+			want   string
+		}{
+			{"", console, "not its web console"},
+			{"test", console, "not its web console"},
+			{"test", refuseWrites(http.StatusInternalServerError, "InternalError"), "whether the bucket or its disks are full"},
+			{"test", refuseWrites(http.StatusForbidden, "QuotaExceeded"), "a lower --keep"},
+			{"test", func(*http.Request) (*http.Response, error) { return nil, context.Canceled }, "canceled; repeat the command"},
+		} {
+			t.Setenv("AWS_REGION", c.region)
+			_, err := LockDirectory(t.Context(), openBucket("", c.send), "mesh")
+			wantError(t, err, c.want)
+		}
+	})
+}
