@@ -354,6 +354,22 @@ func TestStoreBreaksOrGoesSilent(t *testing.T) {
 	})
 }
 
+func TestStoreStallsOnceDuringARestore(t *testing.T) {
+	skipWithoutBuckets(t)
+	inEachBucket(t, func(b *backupBench) {
+		b.ok(b.backupLine())
+		var hasStalled atomic.Bool
+		b.bucket.set(func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
+			if strings.Contains(r.URL.Path, "/blobs/") && !hasStalled.Swap(true) {
+				<-r.Context().Done()
+				return
+			}
+			forward.ServeHTTP(w, r)
+		})
+		b.wantRestores("old")
+	})
+}
+
 // releasedRecipe is how the manual of 0.4.0 copies backups to S3.
 const releasedRecipe = `
 "$0" backup --incremental --keep 14 $dir

@@ -4,9 +4,12 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"log/slog"
+	"os"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -35,5 +38,26 @@ func TestStaleBackupMustBeAllowed(t *testing.T) {
 	}
 	if err := a.BackupBestEffort(t.Context(), &out, false, true, strings.NewReader("")); !errors.Is(err, errLocalBackupRead) {
 		t.Errorf("allowed: %v", err)
+	}
+}
+
+// emptyMesh is a Catalog and a Disk that let a restore begin.
+type emptyMesh struct {
+	Catalog
+	Disk
+}
+
+func (emptyMesh) Full() error                { return nil }
+func (emptyMesh) Sync(context.Context) error { return nil }
+func (emptyMesh) CheckRestorable() error     { return nil }
+func (emptyMesh) LogTime() time.Time         { return time.Time{} }
+
+func TestAStalledSourceIsNotCalledDamaged(t *testing.T) {
+	a := &Archiver{cfg: Config{Catalog: emptyMesh{}, Disk: emptyMesh{}}}
+	for cause, want := range map[error]string{os.ErrDeadlineExceeded: "stopped arriving", io.ErrUnexpectedEOF: "ends early"} {
+		_, err := a.Restore(t.Context(), iotest.ErrReader(oci.ErrUploadInvalid.Wrap(cause)))
+		if answer, ok := errors.AsType[*oci.Error](err); !ok || !strings.Contains(answer.Message, want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
 	}
 }

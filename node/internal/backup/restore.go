@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"path"
 	"strings"
 	"sync/atomic"
@@ -20,7 +21,10 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
-var errNotArchive = oci.ErrUnsupported.Because("this is not a tar archive, or it ends early")
+var (
+	errNotArchive    = oci.ErrUnsupported.Because("this is not a tar archive, or it ends early")
+	errSourceStalled = oci.ErrUnsupported.Because("the backup stopped arriving: check the bucket, disk or pipe that it comes from, and repeat the restore")
+)
 
 // Restore reads a backup into a mesh without repositories of its own, and returns an admin.Restored. It
 // stores the blobs on their owners as a push does, and then restores the metadata in one step. If
@@ -35,6 +39,30 @@ func (a *Archiver) RestoreBestEffort(ctx context.Context, r io.Reader) (any, err
 }
 
 func (a *Archiver) restore(ctx context.Context, r io.Reader, isBestEffort bool) (any, error) {
+	source := &sourceReader{from: r}
+	restored, err := a.restoreArchive(ctx, source, isBestEffort)
+	if err != nil && source.hasTimedOut.Load() {
+		return nil, errSourceStalled.Wrap(err)
+	}
+	return restored, err
+}
+
+// sourceReader tells a client that stopped sending from an archive that is damaged.
+type sourceReader struct {
+	from        io.Reader
+	hasTimedOut atomic.Bool // atomic, because other goroutines read the entries to forward them
+}
+
+// Read implements io.Reader.
+func (s *sourceReader) Read(p []byte) (int, error) {
+	n, err := s.from.Read(p)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		s.hasTimedOut.Store(true)
+	}
+	return n, err
+}
+
+func (a *Archiver) restoreArchive(ctx context.Context, r io.Reader, isBestEffort bool) (any, error) {
 	if err := a.cfg.Disk.Full(); err != nil { // also for a backup without blobs
 		return nil, err
 	}

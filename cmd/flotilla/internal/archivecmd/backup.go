@@ -75,7 +75,7 @@ rest; a file is then called FILE.incomplete.` + bucketHelp,
 		},
 	}
 	o.AddFlags(c)
-	o.addStoreFlags(c)
+	o.addStoreFlags(c, backupStallTimeout)
 	cli.AddJSONFlag(c, &o.asJSON)
 	c.Flags().BoolVar(&o.withBlobs, "with-blobs", false, "include blob data")
 	c.Flags().BoolVar(&o.isIncremental, "incremental", false, "add a snapshot and the new blobs to a directory")

@@ -53,7 +53,7 @@ Nothing is deleted. A tag that now points to another image stays, unless you add
 		RunE: func(c *cobra.Command, args []string) error { return o.run(c, args[0]) },
 	}
 	o.AddFlags(c)
-	o.addStoreFlags(c)
+	o.addStoreFlags(c, restoreStallTimeout)
 	cli.AddJSONFlag(c, &o.asJSON)
 	o.confirm.AddFlags(c, "restore; without this flag, the command only shows what it would do")
 	c.Flags().StringVar(&o.snapshot, "snapshot", "", "snapshot of a directory to restore (default: the newest)")

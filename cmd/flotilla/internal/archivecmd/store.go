@@ -23,16 +23,22 @@ const bucketHelp = `
 The directory can be in a bucket: s3://BUCKET/FOLDER. Set AWS_ACCESS_KEY_ID and
 AWS_SECRET_ACCESS_KEY, and for a server other than Amazon's, AWS_ENDPOINT_URL.`
 
+// The defaults of --s3-timeout. A node ends a restore that sends nothing for a minute, so a second attempt must begin before.
+const (
+	backupStallTimeout  = time.Minute
+	restoreStallTimeout = 30 * time.Second
+)
+
 // storeOptions holds the flags for a directory of incremental backups.
 type storeOptions struct {
 	usesInstanceRole bool
 	stallTimeout     time.Duration
 }
 
-func (o *storeOptions) addStoreFlags(c *cobra.Command) {
+func (o *storeOptions) addStoreFlags(c *cobra.Command, stallTimeout time.Duration) {
 	c.Flags().BoolVar(&o.usesInstanceRole, "s3-instance-role", false,
 		"without a key in the environment, get one from the metadata service of the instance or container")
-	cli.AddDurationFlag(c.Flags(), &o.stallTimeout, "s3-timeout", time.Minute,
+	cli.AddDurationFlag(c.Flags(), &o.stallTimeout, "s3-timeout", stallTimeout,
 		"repeat a request to the bucket that makes no progress for this long")
 }
 
