@@ -119,13 +119,7 @@ func (r *resumingReader) Read(p []byte) (int, error) {
 
 // delete gives up before the lease can expire, because the next holder may rely on the file.
 func (s *bucketStore) delete(ctx context.Context, name string) error {
-	expiry, err := s.lease.renewIfOlder(ctx, leaseRenewalInterval)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithDeadline(ctx, expiry)
-	defer cancel()
-	return s.deleteObject(ctx, name)
+	return s.lease.runWhileHeld(ctx, func(ctx context.Context) error { return s.deleteObject(ctx, name) })
 }
 
 func (s *bucketStore) deleteObject(ctx context.Context, name string) error {

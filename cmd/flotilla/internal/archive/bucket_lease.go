@@ -35,9 +35,10 @@ type bucketLease struct {
 	renewals     sync.WaitGroup
 
 	mu        lock.Mutex
-	written   int       // the number of the newest object
-	confirmed string    // the object of the last successful renewal
-	renewedAt time.Time // when that renewal began
+	written   int         // the number of the newest object
+	confirmed string      // the object of the last successful renewal
+	renewedAt time.Time   // when that renewal began
+	expiry    *time.Timer // ends the latest change of runWhileHeld, or nil
 }
 
 // lock waits until another command's lease ends or expires, and returns errLocked if it is renewed instead.
@@ -173,30 +174,55 @@ func (l *bucketLease) startRenewals(ctx context.Context) {
 
 var errLeaseLost = errors.New("the lock expired during an interruption, and another backup has taken it: repeat the command")
 
-// renewIfOlder renews the lease unless that was done within maxAge, and returns when it may expire.
-func (l *bucketLease) renewIfOlder(ctx context.Context, maxAge time.Duration) (expiry time.Time, _ error) {
+var errLeaseExpired = errors.New("the lock could not be renewed in time")
+
+// runWhileHeld cancels change once the lease may have expired, so that no late attempt reaches the bucket under the
+// lock of another command. Calls must not overlap.
+func (l *bucketLease) runWhileHeld(ctx context.Context, change func(context.Context) error) error {
+	if err := l.renewIfOlder(ctx, leaseRenewalInterval); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	l.mu.Lock()
+	expiry := time.AfterFunc(leaseTTL-time.Since(l.renewedAt), func() { cancel(errLeaseExpired) })
+	l.expiry = expiry
+	l.mu.Unlock()
+	defer expiry.Stop()
+	err := change(ctx)
+	if err != nil && errors.Is(context.Cause(ctx), errLeaseExpired) {
+		return fmt.Errorf("%w: %w", errLeaseExpired, err)
+	}
+	return err
+}
+
+// renewIfOlder renews the lease unless that was done within maxAge.
+func (l *bucketLease) renewIfOlder(ctx context.Context, maxAge time.Duration) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	began := time.Now()
 	// The monotonic clock stops while the machine is suspended, and the wall clock can be set back.
 	if max(began.Sub(l.renewedAt), began.Round(0).Sub(l.renewedAt)) < maxAge {
-		return l.renewedAt.Add(leaseTTL), nil
+		return nil
 	}
 	name, err := l.writeNextObject(ctx)
 	if err != nil {
-		return expiry, err
+		return err
 	}
 	objects, err := l.store.listLeaseObjects(ctx)
 	if err != nil {
-		return expiry, err
+		return err
 	}
 	if _, isListed := objects[l.confirmed]; !isListed {
-		return expiry, fmt.Errorf("%s: %w", l.store, errLeaseLost)
+		return fmt.Errorf("%s: %w", l.store, errLeaseLost)
 	}
 	_ = l.store.deleteObject(ctx, l.confirmed) // cleanUp tries again
 	l.confirmed = name
 	l.renewedAt = began
-	return began.Add(leaseTTL), nil
+	if l.expiry != nil && l.expiry.Stop() {
+		l.expiry.Reset(leaseTTL - time.Since(began))
+	}
+	return nil
 }
 
 // prepare only warns, because a key that may not list uploads can still make backups.
@@ -208,8 +234,7 @@ func (l *bucketLease) prepare(ctx context.Context) error {
 }
 
 func (l *bucketLease) sync(ctx context.Context) error {
-	_, err := l.renewIfOlder(ctx, 0)
-	return err
+	return l.renewIfOlder(ctx, 0)
 }
 
 func (l *bucketLease) release(ctx context.Context) error {

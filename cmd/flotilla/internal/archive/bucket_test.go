@@ -466,3 +466,46 @@ func TestBucketErrorsNameTheirRemedy(t *testing.T) {
 		}
 	})
 }
+
+// TestNoCommitAfterTheLeaseExpired cuts a command off during its commit, until the next has deleted its metadata.
+func TestNoCommitAfterTheLeaseExpired(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		cut := make(chan struct{})
+		var isCut atomic.Bool
+		startCut := sync.OnceFunc(func() {
+			isCut.Store(true)
+			close(cut)
+		})
+		first := lockTestDirectory(t, openBucket("", func(r *http.Request) (*http.Response, error) {
+			if strings.HasSuffix(r.URL.Path, infoFile) {
+				startCut()
+			}
+			if isCut.Load() {
+				<-r.Context().Done()
+				return nil, r.Context().Err()
+			}
+			return s3.send(r)
+		}))
+		failure := make(chan error)
+		go func() {
+			_, err := first.tryAdd("a")
+			failure <- err
+		}()
+		<-cut
+		second := lockTestDirectory(t, openBucket("", s3.send))
+		added := must(second.tryAdd("b"))
+		isCut.Store(false)
+		wantError(t, <-failure, "the lock")
+		second.wantSnapshots(added)
+	})
+}
+
+func TestRenewalsLetASlowChangeFinish(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		lease := lockTestDirectory(t, openBucket("", s3.send)).lock.(*bucketLease)
+		must(0, lease.runWhileHeld(t.Context(), func(ctx context.Context) error {
+			time.Sleep(3 * leaseTTL)
+			return ctx.Err()
+		}))
+	})
+}
