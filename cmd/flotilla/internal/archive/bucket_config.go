@@ -16,13 +16,15 @@ import (
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 
 	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
 	bucketScheme    = "s3://"
 	defaultEndpoint = "https://s3.amazonaws.com"
 	// maxAttempts is how often a request is sent after timeouts, broken connections and server errors.
-	maxAttempts = 5
+	maxAttempts      = 5
+	regionRetryDelay = 500 * time.Millisecond
 )
 
 // BucketOptions holds what NewBucketStore does not read from the AWS_* variables.
@@ -42,6 +44,9 @@ func IsBucketURL(location string) bool { return strings.HasPrefix(location, buck
 func NewBucketStore(location string, o BucketOptions) (Store, error) {
 	bucket, prefix, err := parseBucketURL(location)
 	if err != nil {
+		return nil, err
+	}
+	if err := checkVariables(); err != nil {
 		return nil, err
 	}
 	endpoint, err := readEndpoint()
@@ -76,6 +81,20 @@ func parseBucketURL(location string) (bucket, prefix string, _ error) {
 		prefix += "/"
 	}
 	return bucket, prefix, nil
+}
+
+// checkVariables finds the line break that "echo" or a Windows editor leaves in a secret. A request would fail with an
+// error that names neither it nor the variable.
+func checkVariables() error {
+	for _, name := range []string{
+		"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_ROLE_ARN", "AWS_REGION", "AWS_DEFAULT_REGION",
+		"AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL_STS",
+	} {
+		if value := os.Getenv(name); value != strings.TrimSpace(value) {
+			return fmt.Errorf("%s begins or ends with a space or a line break: remove that", name)
+		}
+	}
+	return nil
 }
 
 func readEndpoint() (*url.URL, error) {
@@ -114,7 +133,13 @@ type stallGuard struct {
 	timeout time.Duration
 }
 
-// RoundTrip implements http.RoundTripper.
+// RoundTrip implements http.RoundTripper. It repeats the request for a bucket's region, because the library does not.
 func (g stallGuard) RoundTrip(req *http.Request) (*http.Response, error) {
-	return progress.Do(g.next.RoundTrip, req, progress.Options{Timeout: g.timeout})
+	asksRegion := req.Method == http.MethodGet && req.URL.Query().Has("location")
+	for attempt := 1; ; attempt++ {
+		resp, err := progress.Do(g.next.RoundTrip, req, progress.Options{Timeout: g.timeout})
+		if err == nil || !asksRegion || attempt == maxAttempts || !backoff.Sleep(req.Context(), regionRetryDelay) {
+			return resp, err
+		}
+	}
 }

@@ -318,6 +318,8 @@ func TestMistakesInABucketsSettings(t *testing.T) {
 		{"s3://bucket", "AWS_ENDPOINT_URL=127.0.0.1:1", "must be a URL"},
 		{"s3://bucket", "AWS_ENDPOINT_URL_S3=http://127.0.0.1:1/bucket", "without a path"},
 		{"s3://bucket", "AWS_SECRET_ACCESS_KEY=hunter2", "set both"},
+		{"s3://bucket", "AWS_SECRET_ACCESS_KEY=hunter2\n", "AWS_SECRET_ACCESS_KEY begins or ends with"},
+		{"s3://bucket", "AWS_REGION=test\r", "AWS_REGION begins or ends with"},
 	} {
 		setAWSVariables(t, c.variable)
 		_, err := NewBucketStore(c.location, BucketOptions{})
@@ -390,5 +392,120 @@ func TestALeaseThatTheServerLosesIsWrittenOnceMore(t *testing.T) {
 		wantError(t, err, "does not list an object")
 		d := lockTestDirectory(t, openBucket("", send))
 		must(0, d.Unlock(t.Context()))
+	})
+}
+
+func TestALostAnswerToTheEndOfAnUpload(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		isAborted := true
+		d := lockTestDirectory(t, openBucket("", func(r *http.Request) (*http.Response, error) {
+			isCompletion := r.Method == http.MethodPost && r.URL.Query().Has("uploadId")
+			if isCompletion && isAborted {
+				clear(s3.uploads)
+			}
+			resp, err := s3.send(r)
+			if isCompletion && resp.StatusCode == http.StatusOK {
+				return nil, errCut
+			}
+			return resp, err
+		}))
+		_, err := d.tryAdd(strings.Repeat("x", minPartSize+1))
+		wantError(t, err, "NoSuchUpload")
+		isAborted = false
+		must(d.tryAdd(strings.Repeat("y", minPartSize+1)))
+		wantRestorable(t, d.store)
+	})
+}
+
+func TestTheRequestForTheRegionIsRepeated(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		t.Setenv("AWS_REGION", "")
+		attempts := 0
+		lockTestDirectory(t, openBucket("", func(r *http.Request) (*http.Response, error) {
+			if !r.URL.Query().Has("location") {
+				return s3.send(r)
+			}
+			attempts++
+			if attempts < maxAttempts {
+				return nil, errCut
+			}
+			return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader("<LocationConstraint/>"))}, nil
+		}))
+	})
+}
+
+func TestBucketErrorsNameTheirRemedy(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		console := func(r *http.Request) (*http.Response, error) {
+			w := httptest.NewRecorder()
+			http.ServeContent(w, r, "", time.Now(), strings.NewReader("<!doctype html><html lang=en></html>"))
+			return w.Result(), nil
+		}
+		refuseWrites := func(status int, code string) transportFunc {
+			return func(r *http.Request) (*http.Response, error) {
+				if r.Method == http.MethodPut {
+					return refuse(status, code)
+				}
+				return s3.send(r)
+			}
+		}
+		for _, c := range []struct {
+			region string
+			send   transportFunc
+			want   string
+		}{
+			{"", console, "not its web console"},
+			{"test", console, "not its web console"},
+			{"test", refuseWrites(http.StatusInternalServerError, "InternalError"), "whether the bucket or its disks are full"},
+			{"test", refuseWrites(http.StatusForbidden, "QuotaExceeded"), "a lower --keep"},
+			{"test", func(*http.Request) (*http.Response, error) { return nil, context.Canceled }, "canceled; repeat the command"},
+		} {
+			t.Setenv("AWS_REGION", c.region)
+			_, err := LockDirectory(t.Context(), openBucket("", c.send), "mesh")
+			wantError(t, err, c.want)
+		}
+	})
+}
+
+// TestNoCommitAfterTheLeaseExpired cuts a command off during its commit, until the next has deleted its metadata.
+func TestNoCommitAfterTheLeaseExpired(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		cut := make(chan struct{})
+		var isCut atomic.Bool
+		startCut := sync.OnceFunc(func() {
+			isCut.Store(true)
+			close(cut)
+		})
+		first := lockTestDirectory(t, openBucket("", func(r *http.Request) (*http.Response, error) {
+			if strings.HasSuffix(r.URL.Path, infoFile) {
+				startCut()
+			}
+			if isCut.Load() {
+				<-r.Context().Done()
+				return nil, r.Context().Err()
+			}
+			return s3.send(r)
+		}))
+		failure := make(chan error)
+		go func() {
+			_, err := first.tryAdd("a")
+			failure <- err
+		}()
+		<-cut
+		second := lockTestDirectory(t, openBucket("", s3.send))
+		added := must(second.tryAdd("b"))
+		isCut.Store(false)
+		wantError(t, <-failure, "the lock")
+		second.wantSnapshots(added)
+	})
+}
+
+func TestRenewalsLetASlowChangeFinish(t *testing.T) {
+	withFakeS3(t, func(t *testing.T, s3 *fakeS3) {
+		lease := lockTestDirectory(t, openBucket("", s3.send)).lock.(*bucketLease)
+		must(0, lease.runWhileHeld(t.Context(), func(ctx context.Context) error {
+			time.Sleep(3 * leaseTTL)
+			return ctx.Err()
+		}))
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -22,17 +23,37 @@ const bucketHelp = `
 The directory can be in a bucket: s3://BUCKET/FOLDER. Set AWS_ACCESS_KEY_ID and
 AWS_SECRET_ACCESS_KEY, and for a server other than Amazon's, AWS_ENDPOINT_URL.`
 
+// The defaults of --s3-timeout. A node ends a restore that sends nothing for a minute, so a second attempt must begin before.
+const (
+	backupStallTimeout  = time.Minute
+	restoreStallTimeout = 30 * time.Second
+)
+
 // storeOptions holds the flags for a directory of incremental backups.
 type storeOptions struct {
 	usesInstanceRole bool
 	stallTimeout     time.Duration
 }
 
-func (o *storeOptions) addStoreFlags(c *cobra.Command) {
+func (o *storeOptions) addStoreFlags(c *cobra.Command, stallTimeout time.Duration) {
 	c.Flags().BoolVar(&o.usesInstanceRole, "s3-instance-role", false,
 		"without a key in the environment, get one from the metadata service of the instance or container")
-	cli.AddDurationFlag(c.Flags(), &o.stallTimeout, "s3-timeout", time.Minute,
+	cli.AddDurationFlag(c.Flags(), &o.stallTimeout, "s3-timeout", stallTimeout,
 		"repeat a request to the bucket that makes no progress for this long")
+}
+
+// checkLocation refuses a mistyped URL, which would otherwise be created as a local path, and count as a backup.
+func checkLocation(location string) error {
+	scheme, rest, hasColon := strings.Cut(strings.TrimSpace(location), ":")
+	isRemote := strings.EqualFold(scheme, "s3") || (len(scheme) > 1 && strings.HasPrefix(rest, "//")) // one letter is a drive
+	if !hasColon || !isRemote || strings.ContainsAny(scheme, `/\`) || archive.IsBucketURL(location) {
+		return nil
+	}
+	if _, err := os.Lstat(location); err == nil {
+		return nil
+	}
+	return cli.NewUsageError(errors.New("the only URL for backups is s3://BUCKET/FOLDER, with the server in AWS_ENDPOINT_URL; " +
+		"for a local path that looks like a URL, begin with ./"))
 }
 
 // openStore returns the store for a path or an s3:// URL.
