@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync/atomic"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -44,7 +45,11 @@ func (c *Centre) FindFallbacks(ctx context.Context, change *admin.BlockChange) e
 			if err != nil {
 				return err
 			}
-			change.Fallbacks = slices.Concat(change.Fallbacks, ofList, p.describeNewestFallbacks(change.Tags))
+			ofNewest, err := p.describeNewestFallbacks(view, blocked, change.Tags)
+			if err != nil {
+				return err
+			}
+			change.Fallbacks = slices.Concat(change.Fallbacks, ofList, ofNewest)
 		}
 		return nil
 	})
@@ -100,9 +105,13 @@ func (p *pinResult) describeListFallbacks(view *metadata.TagView, affected, bloc
 }
 
 // describeNewestFallbacks returns an entry for each of the blocked tags that a pin with --newest matches.
-func (p *pinResult) describeNewestFallbacks(tags []admin.BrokenImage) (all []admin.Fallback) {
+func (p *pinResult) describeNewestFallbacks(view *metadata.TagView, blocked block.Images, tags []admin.BrokenImage) (all []admin.Fallback, _ error) {
 	if p.Newest == 0 {
-		return nil
+		return nil, nil
+	}
+	isRecalled, err := p.listRecalledCompanions(view, blocked)
+	if err != nil {
+		return nil, err
 	}
 	for _, tag := range tags {
 		if !p.selectsRepository(oci.Components(tag.Repository)) || !p.selector.SelectsTag(tag.Tag, tag.Digest) {
@@ -115,14 +124,43 @@ func (p *pinResult) describeNewestFallbacks(tags []admin.BrokenImage) (all []adm
 				images = slices.Concat(repo.images, images)
 			}
 			for _, image := range images {
-				if !image.IsBlocked() && oci.AttachedTo(image.Tag) == "" {
+				if !image.IsBlocked() && oci.AttachedTo(image.Tag) == "" && !isRecalled[image.Name()] {
 					good = append(good, admin.ImageName{Repo: image.Repo, Tag: image.Tag})
 				}
 			}
 		}
 		all = append(all, p.describeFallback(admin.ImageName{Repo: tag.Repository, Tag: tag.Tag}, good))
 	}
-	return all
+	return all, nil
+}
+
+// listRecalledCompanions returns the tags that a pin with --newest and --together has released with a blocked image or after
+// it. Sites may keep them, but they are no part of the release to which the pin returns.
+func (p *pinResult) listRecalledCompanions(view *metadata.TagView, blocked block.Images) (map[sitelist.Name]bool, error) {
+	if !p.Together {
+		return nil, nil
+	}
+	p.lastTimeline = new(atomic.Pointer[timeline])
+	t, err := p.loadTimeline(view, blocked)
+	if err != nil {
+		return nil, err
+	}
+	hasBlocked := func(repo string, tags ...metadata.TagDetails) bool {
+		reader := repoReader{view: view, repo: repo, blocked: blocked}
+		return slices.ContainsFunc(tags, func(tag metadata.TagDetails) bool { return reader.isBlocked(p, tag) })
+	}
+	end, hasEnded := t.findEndOfGoodRelease(hasBlocked)
+	if !hasEnded {
+		return nil, nil
+	}
+	isBlockedName := blocked.ListTagNames(func(repo string) bool { return p.selectsRepository(oci.Components(repo)) })
+	isRecalled := map[sitelist.Name]bool{}
+	for repo, tags := range t.tags {
+		for _, tag := range tags {
+			isRecalled[sitelist.Name{Repo: repo, Tag: tag.Name}] = !tag.Set.Before(end) || isBlockedName[tag.Name]
+		}
+	}
+	return isRecalled, nil
 }
 
 // describeFallback returns the entry for a blocked name, given the good ones that the pin selects.

@@ -112,7 +112,13 @@ func TestEarlierVersionsReturnAndStay(t *testing.T) {
 		},
 		"newest with other numbers, twice": {
 			releases: "a:1 b:5, a:2 b:6, a:3 b:7", isNewest: true, isTogether: true, blocked: "a:3 b:6",
-			listed: "!a:3 a:1 a:2 b:5 b:7", told: "[b:5 b:7] [a:1 a:2]",
+			listed: "!a:3 a:1 a:2 b:5 b:7", told: "[b:5] [a:1 a:2]",
+		},
+		"newest returns together, twice": {
+			releases: three, isNewest: true, isTogether: true, blocked: "a:3 b:2", listed: "!a:3 a:1 a:2 b:1 b:3", told: "[b:1] [a:1]",
+		},
+		"newest has no whole release left": {
+			releases: three, isNewest: true, isTogether: true, blocked: "a:3 b:2 a:1", listed: "!a:3 a:2 b:1 b:3", told: "[] []",
 		},
 		"newest returns to a release without its repository": {
 			releases: "a:1, a:2, b:5, a:3", isNewest: true, isTogether: true, blocked: "b:5", listed: "!b:5 a:1 a:2 a:3", told: "[] [a:1 a:2]",
