@@ -161,6 +161,22 @@ func TestRecallHoldsMirroredTagsUntilTheUpstreamMoves(t *testing.T) {
 	})
 }
 
+func TestRemovingABlockNamesTheTagsThatStay(t *testing.T) {
+	t.Parallel()
+	simnet.Run(t, func(t *testing.T) {
+		h := newHeadOffice(t)
+		h.administer(http.MethodPost, "site-pins", `{"site":"shop-*","repo":"pos/till","tag":"stable"}`)
+		bad := newImage(100)
+		h.publish("pos/till", "stable", newImage(100))
+		h.publish("pos/till", "stable", bad)
+		h.recallImage("pos/till", bad)
+		done, err := h.nodes[0].blocks.RemoveBlock(t.Context(), "root", bad.digest)
+		if err != nil || !strings.Contains(fmt.Sprint(done.Warnings), "sites keep the earlier images of pos/till:stable") {
+			t.Errorf("the warnings are %q: %v", done.Warnings, err)
+		}
+	})
+}
+
 func TestRecallAsksTheUpstreamForUncachedLayers(t *testing.T) {
 	t.Parallel()
 	for _, isDown := range []bool{false, true} {

@@ -84,6 +84,8 @@ func (n *Node) openBlocks() *block.Service {
 			}
 			return n.fleet.FindFallbacks(ctx, change)
 		},
+		DescribeLiftedRecall: func(lifted admin.Block) []string { return n.newBrokenImageService().DescribeLiftedRecall(lifted) },
+
 		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 		Now:          time.Now,
 		Log:          n.log,

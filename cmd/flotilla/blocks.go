@@ -227,7 +227,13 @@ func blockRemoveCommand() *cobra.Command {
 			done, err := mesh.RemoveBlock(ctx, digest.Digest(name))
 			return cli.Change{Everywhere: done.Everywhere, Warnings: done.Warnings}, err
 		},
-	}.buildCommand(&cobra.Command{Use: "remove [NAME@]DIGEST", Short: "Lift a block; tags that were moved back stay", Args: cli.OneArgument("image")})
+	}.buildCommand(&cobra.Command{
+		Use:   "remove [NAME@]DIGEST",
+		Short: "Lift a block",
+		Long: `Lift a block. Pushed tags that were moved back stay, and the command names those that are
+pinned for sites. Mirrored tags follow their upstream again.`,
+		Args: cli.OneArgument("image"),
+	})
 }
 
 // findBlockedDigest expands a short digest among the blocks, because the mesh need not have their images.

@@ -30,9 +30,12 @@ type Config struct {
 	ReceivedRevision func() uint64
 	// FindRollbacks fills in the image to which each tag of a new block can return.
 	FindRollbacks func(ctx context.Context, change *admin.BlockChange) error
-	FeatureLevel  func() uint32 // the lowest level among the members
-	Now           func() time.Time
-	Log           *slog.Logger
+	// DescribeLiftedRecall returns warnings about the tags that were moved back for a block which is now removed.
+	DescribeLiftedRecall func(lifted admin.Block) []string
+
+	FeatureLevel func() uint32 // the lowest level among the members
+	Now          func() time.Time
+	Log          *slog.Logger
 }
 
 // Service implements api.Blocks. It is safe for concurrent use.

@@ -206,7 +206,10 @@ func (s *Service) RemoveBlock(ctx context.Context, actor string, d digest.Digest
 	}
 	done.Everywhere = result.Everywhere
 	if done.Block.Digest == "" && err == nil {
-		err = oci.ErrNotFound.Because("%s is not blocked", d)
+		return done, oci.ErrNotFound.Because("%s is not blocked", d)
+	}
+	if err == nil {
+		done.Warnings = append(done.Warnings, s.cfg.DescribeLiftedRecall(done.Block)...)
 	}
 	return done, err
 }

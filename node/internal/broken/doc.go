@@ -10,6 +10,7 @@
 //	candidates.go  whether a tag can be set to an earlier image
 //	expired.go     earlier images that housekeeping has deleted, and a recall brings back
 //	last_release.go  the warnings for a block that takes a pinned tag's last earlier release, or follows its deletion
+//	lifted.go      the warnings for a removed block whose recall has moved tags
 //	rollback.go    carries out one plan
 //
 // An image is a manifest with its blobs and, for an index, all its children. Its signatures and

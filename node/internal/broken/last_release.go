@@ -24,14 +24,11 @@ const (
 // warnOfLastReleases warns of the pinned tags whose last earlier release a block takes. s must count the block as in force.
 func (s *Service) warnOfLastReleases(ctx context.Context, change *admin.BlockChange) {
 	names, err := s.listTagsLosingLastRelease(ctx, change.Block.Digests())
-	if len(names) > maxNamedTags {
-		names = append(names[:maxNamedTags], "others")
-	}
 	if err != nil { // it must not hold up the recall
 		change.Warnings = append(change.Warnings, fmt.Sprint("cannot tell whether pinned tags still have an earlier release: ", err))
 	} else if len(names) > 0 {
 		const text = "this block leaves %s with no earlier release for a recall; %s"
-		change.Warnings = append(change.Warnings, fmt.Sprintf(text, strings.Join(names, ", "), keepReleasesAdvice))
+		change.Warnings = append(change.Warnings, fmt.Sprintf(text, joinTagNames(names), keepReleasesAdvice))
 	}
 }
 

@@ -119,6 +119,13 @@ func (c *candidates) describePlan(tag recall.Tag, plan recall.Plan) string {
 			parts = append(parts, fmt.Sprintf("the rollback undeletes %s@%s, which had expired", move.Repo, admin.ShortDigest(move.To)))
 		}
 	}
+	if len(plan.Newer) > 0 {
+		var names []string
+		for _, newer := range plan.Newer {
+			names = append(names, newer.String())
+		}
+		parts = append(parts, "not moved, because the earlier release lacks them: "+joinTagNames(names))
+	}
 	if plan.IsInterim {
 		parts = append(parts, "the pin offered these images together only between two pushes, so check that they match")
 	}

@@ -159,7 +159,7 @@ func TestRecallReturnsToTheLastGoodRelease(t *testing.T) {
 		{name: "other tag has no way back", script: "a1+b1 a2+b2 block:b1 block:b2", bad: "a2", want: "a1 b2"},
 		{name: "no whole release", script: "a1+b1 a2+b2 rm:b1", bad: "a2", want: "a2 b2", remark: "to mix releases"},
 		{name: "other tag immutable", script: "a1+b1 a2+b2 immutable:b", bad: "a2", want: "a2 b2", remark: "immutable"},
-		{name: "newer tag", script: "a1+b1 a2+b2+c1 c2", bad: "a2", want: "a1 b1 c2"},
+		{name: "newer tag", script: "a1+b1 a2+b2+c1 c2", bad: "a2", want: "a1 b1 c2", remark: "release lacks them: c:"},
 		{name: "tag deleted and pushed again", script: "x1 x2 untag:x x3", bad: "x3", want: "x1", remark: "taken back"},
 		{name: "current image deleted", script: "a1+b1 a2+b2 rm:b2 a3+b3", bad: "a3", want: "a1 b1", remark: "taken back"},
 		{name: "two quick releases", script: "a1+b1 b2 a2 block:b1", bad: "a2", want: "a1 b2", remark: "between two pushes"},

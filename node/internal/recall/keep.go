@@ -185,12 +185,22 @@ func assumeBlocked(bad digest.Digest, isUsable imageFilter) Checks {
 }
 
 // ChooseMirroredImage returns the image for a mirrored tag with these moves, whose upstream names atUpstream. A tag that a
-// recall has taken from that image keeps its current one, until the recall's block is lifted.
+// recall has taken from that image keeps its current one, until the blocks of that recall and of all later ones are lifted.
 func ChooseMirroredImage(moves []metadata.TagMove, atUpstream digest.Digest, isBlocked func(digest.Digest) bool) digest.Digest {
-	for i := len(moves) - 1; i > 0 && moves[i].Recalled != ""; i-- {
-		if moves[i-1].Digest == atUpstream && isBlocked(moves[i].Recalled) {
+	causes := ListLatestCauses(moves)
+	for i := range causes {
+		left := moves[len(moves)-2-i].Digest
+		if left == atUpstream && slices.ContainsFunc(causes[:i+1], isBlocked) {
 			return moves[len(moves)-1].Digest
 		}
 	}
 	return atUpstream
+}
+
+// ListLatestCauses returns the blocked manifests whose recalls have moved a tag since its last release, newest first.
+func ListLatestCauses(moves []metadata.TagMove) (causes []digest.Digest) {
+	for i := len(moves) - 1; i > 0 && moves[i].Recalled != ""; i-- {
+		causes = append(causes, moves[i].Recalled)
+	}
+	return causes
 }

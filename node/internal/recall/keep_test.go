@@ -108,3 +108,23 @@ func BenchmarkKeepingInAGroupOf20(b *testing.B) {
 		})
 	}
 }
+
+func TestAMirroredTagStaysWhileOneOfItsRecallsIsInForce(t *testing.T) {
+	t.Parallel()
+	moves := []metadata.TagMove{
+		{Digest: "db1"}, {Digest: "db2"}, {Digest: "db3"}, {Digest: "db2", Recalled: "till3"}, {Digest: "db1", Recalled: "till2"},
+	}
+	for _, row := range []struct{ atUpstream, blocked, want digest.Digest }{
+		{"db3", "till3", "db1"},
+		{"db3", "till2", "db1"},
+		{"db3", "", "db3"},
+		{"db2", "till2", "db1"},
+		{"db2", "till3", "db2"},
+		{"db4", "till2", "db4"},
+	} {
+		got := ChooseMirroredImage(moves, row.atUpstream, func(d digest.Digest) bool { return d == row.blocked })
+		if got != row.want {
+			t.Errorf("%+v: got %s", row, got)
+		}
+	}
+}

@@ -62,6 +62,7 @@ type Move struct {
 type Plan struct {
 	Moves   []Move   // sorted by tag; empty if no release will do
 	Skipped []string // why the newest of the rejected releases will not do
+	Newer   []Tag    // the tags of the group that were created after the release of Moves, and stay as they are
 	// Alone is the image to which the tag could return without its group. It is set only if Moves is empty.
 	Alone digest.Digest
 	// IsInterim means that the pin offered these images only between two pushes that look like one release.
@@ -189,6 +190,7 @@ func (p *Planner) planGroup(tag Tag, members []Tag, checks Checks) (Plan, error)
 	}
 	interim, err := p.findRelease(earlier.interim, leaving, following, checks)
 	plan.Moves = interim.Moves
+	plan.Newer = interim.Newer
 	plan.IsInterim = len(interim.Moves) > 0
 	return plan, err
 }
@@ -203,9 +205,11 @@ func (p *Planner) findRelease(releases []uint64, leaving, following []Tag, check
 		if slices.ContainsFunc(leaving, func(tag Tag) bool { return p.isUnchangedSince(tag, step) }) {
 			continue
 		}
-		moves, obstacle, err := p.listMovesTo(step, slices.Concat(leaving, following), checks)
+		members := slices.Concat(leaving, following)
+		moves, obstacle, err := p.listMovesTo(step, members, checks)
 		if obstacle == "" || err != nil {
 			plan.Moves = moves
+			plan.Newer = slices.DeleteFunc(members, func(tag Tag) bool { return p.findMoveAt(tag, step) >= 0 })
 			return plan, err
 		}
 		if len(plan.Skipped) < maxSkipped && !slices.Contains(plan.Skipped, obstacle) {
