@@ -32,10 +32,15 @@ func chooseKeepReleases(seed uint64) int {
 
 // releaseLog is the part of the ledger that says what a recall must bring back.
 type releaseLog struct {
+	style        releaseStyle
 	keepReleases int
 	releases     []releaseSet                // from the first to the current one; a recall drops those after its result
 	interim      map[releaseSet][]releaseSet // the sets between the pushes of each release, oldest first
 	atUpstream   string                      // label
+
+	lastReleased releaseSet        // what was last pushed or applied; a recall does not change it
+	takenBack    []releaseSet      // the lists that the operator has just left for an earlier one
+	versionTags  map[string]string // by label; empty for byMovingTag
 
 	isWithdrawn map[string]bool     // the images that a person has blocked or deleted, by label
 	isBrief     map[releaseSet]bool // the next release followed after briefPause
@@ -46,6 +51,7 @@ type releaseLog struct {
 func newReleaseLog() releaseLog {
 	return releaseLog{
 		interim:     map[releaseSet][]releaseSet{},
+		versionTags: map[string]string{},
 		isWithdrawn: map[string]bool{}, isBrief: map[releaseSet]bool{}, mayExpire: map[releaseSet]bool{}, hasExpired: map[releaseSet]bool{},
 	}
 }
@@ -53,6 +59,7 @@ func newReleaseLog() releaseLog {
 func (l releaseLog) cloneReleases() releaseLog {
 	l.isWithdrawn = maps.Clone(l.isWithdrawn)
 	l.interim = maps.Clone(l.interim)
+	l.versionTags = maps.Clone(l.versionTags)
 	l.isBrief = maps.Clone(l.isBrief)
 	l.mayExpire = maps.Clone(l.mayExpire)
 	l.hasExpired = maps.Clone(l.hasExpired)
@@ -72,6 +79,7 @@ func (l *releaseLog) returnTo(good releaseSet) {
 		l.interim[good] = before[:slices.Index(before, good)]
 	}
 	l.releases = append(l.releases[:i:i], good)
+	l.takenBack = nil
 	delete(l.isBrief, good)
 	delete(l.mayExpire, good)
 	delete(l.hasExpired, good)
@@ -133,22 +141,32 @@ func (h *history) observeReleases(ctx context.Context) error {
 	return nil
 }
 
-// findMissingImage returns the label of an image of r that the centre does not store, or "". It does not pull, which would
-// fetch a mirrored image again.
+// findMissingImage returns the label of an image of r that the centre does not store, or "". A version also needs its tag.
+// It does not pull, which would fetch a mirrored image again.
 func (h *history) findMissingImage(ctx context.Context, r releaseSet) (missing string, _ error) {
 	err := require(ctx, func() error {
 		for i, label := range r {
-			_, err := h.operator().Outline(ctx, releaseRepos[i], buildImage(label).Digest.String())
-			if statusOf(err) == http.StatusNotFound {
+			if isStored, err := h.isReleasedStored(ctx, h.getReleased(r, i)); err != nil {
+				return err
+			} else if !isStored {
 				missing = label
 				return nil
-			} else if err != nil {
-				return err
 			}
 		}
 		return nil
 	})
 	return missing, err
+}
+
+func (h *history) isReleasedStored(ctx context.Context, t target) (bool, error) {
+	if h.style != byMovingTag {
+		return hasTag(ctx, h.operator(), t)
+	}
+	_, err := h.operator().Outline(ctx, t.repo, t.digest.String())
+	if statusOf(err) == http.StatusNotFound {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 // recallSome recalls up to three releases in a row, half of the time while the shop is paused and has no budget.
@@ -177,11 +195,11 @@ func (h *history) recallSome(ctx context.Context) error {
 	return runInTurn(ctx, h.liftRestrictions, h.visitShop, h.takeBackup) // an older backup would bring back an image that the shop refuses
 }
 
-// recallRandom blocks an image of the current release with --rollback. The centre must serve a good release if there is
-// one. So must the shop, without any further command.
+// recallRandom blocks an image of the current release with --rollback. The shop must serve a good release if there is
+// one, without any further command.
 func (h *history) recallRandom(ctx context.Context) (hasReturned bool, _ error) {
-	bad := h.random.IntN(len(releaseRepos))
-	recall := step{repo: releaseRepos[bad], image: h.getCurrentRelease()[bad], how: "rollback"}
+	bad := h.random.IntN(len(releaseSet{}))
+	recall := step{repo: h.getReleaseRepo(bad), image: h.getCurrentRelease()[bad], how: "rollback"}
 	if err := h.observeReleases(ctx); err != nil {
 		return false, err
 	}
@@ -191,6 +209,14 @@ func (h *history) recallRandom(ctx context.Context) (hasReturned bool, _ error) 
 	if err := require(ctx, func() error { return h.blockImage(ctx, recall) }); err != nil {
 		return false, err
 	}
+	if h.style != byMovingTag {
+		return h.awaitEarlierVersion(ctx, h.getReleased(h.getCurrentRelease(), bad))
+	}
+	return h.awaitMovedTags(ctx, allowed, mustReturn)
+}
+
+// awaitMovedTags waits until the centre's tags name one of the allowed releases, and then until the shop's do.
+func (h *history) awaitMovedTags(ctx context.Context, allowed []releaseSet, mustReturn bool) (hasReturned bool, _ error) {
 	result := -1
 	err := h.expect(ctx, claimRecall, func() error {
 		result = slices.IndexFunc(allowed, func(r releaseSet) bool { return h.pullRelease(ctx, h.auditor, r) == nil })
@@ -234,10 +260,10 @@ func (h *history) withdrawEarlier(ctx context.Context) error {
 	h.isWithdrawn[r[i]] = true
 	if !h.mayExpire[r] && !h.hasExpired[r] && h.random.IntN(3) == 0 {
 		h.logf("rm %s", r[i])
-		return h.remove(ctx, admin.DeletionTarget{Repository: releaseRepos[i], Digest: buildImage(r[i]).Digest.String()})
+		return h.remove(ctx, admin.DeletionTarget{Repository: h.getReleaseRepo(i), Digest: buildImage(r[i]).Digest.String()})
 	}
 	h.logf("block %s", r[i])
-	if err := require(ctx, func() error { return h.blockImage(ctx, step{repo: releaseRepos[i], image: r[i]}) }); err != nil {
+	if err := require(ctx, func() error { return h.blockImage(ctx, step{repo: h.getReleaseRepo(i), image: r[i]}) }); err != nil {
 		return err
 	}
 	return h.takeBackup(ctx) // as after a recall
@@ -245,11 +271,11 @@ func (h *history) withdrawEarlier(ctx context.Context) error {
 
 // replaceCurrent deletes a pushed image of the current release, and with it its tag, before the next release.
 func (h *history) replaceCurrent(ctx context.Context) error {
-	i := h.random.IntN(len(releaseRepos) - 1)
+	i := h.random.IntN(len(releaseSet{}) - 1)
 	label := h.getCurrentRelease()[i]
 	h.isWithdrawn[label] = true
 	h.logf("rm %s", label)
-	if err := h.remove(ctx, admin.DeletionTarget{Repository: releaseRepos[i], Digest: buildImage(label).Digest.String()}); err != nil {
+	if err := h.remove(ctx, admin.DeletionTarget{Repository: h.getReleaseRepo(i), Digest: buildImage(label).Digest.String()}); err != nil {
 		return err
 	}
 	return h.releaseSome(ctx)
@@ -263,18 +289,36 @@ var releaseActions = []historyAction{
 	{"restore", 1, (*history).restore, 0, historyDays},
 }
 
+// listReleaseActions returns the steps of a short history.
+func listReleaseActions(style releaseStyle) []historyAction {
+	all := slices.Clone(releaseActions)
+	if style != byMovingTag {
+		all = append(all, historyAction{"connect shop", 1, (*history).visitShop, 0, historyDays})
+	}
+	if style == byList {
+		all = append(all, historyAction{"apply earlier list", 6, (*history).applyEarlierList, 0, historyDays})
+	}
+	return all
+}
+
 // liveThroughRecalls is a short history of releases alone. In each round, retention runs between releases and recalls.
 func (h *history) liveThroughRecalls(ctx context.Context, seed uint64) error {
 	const rounds, stepsPerRound, daysPerRound = 2, 7, 17
 	h.random = rand.New(rand.NewPCG(seed, 0))
 	h.keepReleases = chooseKeepReleases(seed)
+	h.sharesVersions = h.style != byMovingTag && choose(h, true, false)
 	pushWitness := func(tag string) error { return errorOf(h.pushNew(ctx, name{teamRepos[0], tag}, "plain", false)) }
 	if err := runInTurn(ctx, h.foundCentre, h.addAccounts, h.applyFirstSettings, h.releaseSome, h.startShop, h.visitShop); err != nil {
 		return err
 	}
+	if h.style != byMovingTag && choose(h, true, false) {
+		if err := h.endGraceAtShop(ctx); err != nil {
+			return err
+		}
+	}
 	for range rounds {
 		for range stepsPerRound {
-			if err := h.runRandomStep(ctx, releaseActions); err != nil {
+			if err := h.runRandomStep(ctx, listReleaseActions(h.style)); err != nil {
 				return err
 			}
 		}
@@ -297,7 +341,10 @@ func (h *history) liveThroughRecalls(ctx context.Context, seed uint64) error {
 	return nil
 }
 
-func runRecallHistory(t *testing.T, seed int) {
-	h := runInNewWorld(t, seed, (*history).liveThroughRecalls)
+func runRecallHistory(t *testing.T, seed int, style releaseStyle) {
+	h := runInNewWorld(t, seed, func(h *history, ctx context.Context, seed uint64) error {
+		h.style = style
+		return h.liveThroughRecalls(ctx, seed)
+	})
 	t.Logf("keepReleases: %d; steps: %v", h.keepReleases, h.steps)
 }

@@ -3,66 +3,118 @@
 package promises
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/client"
 )
+
+const releaseTag = "live"
+
+// releaseStyle is the way in which a history releases. In each, one pin makes the shop switch three repositories together.
+type releaseStyle int
 
 const (
-	releaseTag = "live"
-	// releasePin makes the shop switch releaseTag in all of releaseRepos together.
-	releasePin = `{site: shop, list: release, together: true, names: "shop/till:live\nshop/pay:live\n` + mirroredRepo + `:live"}`
+	byMovingTag releaseStyle = iota // releaseTag moves
+	byList                          // images get version tags, and a new version of the pin's list names them
+	byNewest                        // images get version tags, which a pin with --newest 1 selects
 )
 
-var releaseRepos = [...]string{"shop/till", "shop/pay", mirroredRepo}
+// releaseSet has the label of an image for each of the repositories of getReleaseRepo.
+type releaseSet [3]string
 
-// releaseSet has the label of an image for each of releaseRepos.
-type releaseSet [len(releaseRepos)]string
+// getReleaseRepo returns the repository of the image at index i of a releaseSet. Only the last one may be mirrored.
+func (l releaseLog) getReleaseRepo(i int) string {
+	if l.style == byNewest {
+		return releaseSet{"shop/till", "shop/pay", "shop/menu"}[i]
+	}
+	return releaseSet{"shop/till", "shop/pay", mirroredRepo}[i]
+}
 
-// releaseSome releases new images for some of the tags, for a blocked one, and the first time for all. They are set by one
-// batch, or one after the other in any order.
+// getReleased returns the tag and the digest of the image at index i of r.
+func (l releaseLog) getReleased(r releaseSet, i int) target {
+	tag := cmp.Or(l.versionTags[r[i]], releaseTag)
+	return target{name: name{l.getReleaseRepo(i), tag}, digest: buildImage(r[i]).Digest}
+}
+
+// formatReleasePin returns the entry of sitePins that brings the releases to the shop.
+func (l releaseLog) formatReleasePin() string {
+	if l.style == byNewest {
+		return `{site: shop, repo: "shop/*", tag: "1.*", newest: 1, together: true}`
+	}
+	var lines []string
+	for i, label := range l.lastReleased {
+		lines = append(lines, l.getReleaseRepo(i)+":"+cmp.Or(l.versionTags[label], releaseTag))
+	}
+	return fmt.Sprintf("{site: shop, list: release, together: true, names: %q}", strings.Join(lines, "\n"))
+}
+
+// chooseBase returns the release whose other images stay in the next one. A recall moves a tag back, but changes neither
+// the newest tags nor the list. The author of a list may start from either.
+func (h *history) chooseBase() releaseSet {
+	if h.style == byNewest || (h.style == byList && choose(h, true, false)) {
+		return h.lastReleased
+	}
+	return h.getCurrentRelease()
+}
+
+// releaseSome releases new images for some of the repositories, for a blocked one, and the first time for all. Their tags are
+// set by one batch, or one after the other in any order.
 func (h *history) releaseSome(ctx context.Context) error {
 	var next releaseSet
 	changed := h.random.Perm(len(next))
 	if len(h.releases) > 0 {
-		next = h.getCurrentRelease()
+		next = h.chooseBase()
 		unchanged := slices.Clone(changed[:h.random.IntN(len(changed))])
 		changed = slices.DeleteFunc(changed, func(i int) bool { return slices.Contains(unchanged, i) && !h.isWithdrawn[next[i]] })
 		pause := nudge
 		if h.keepReleases == defaultKeepReleases && h.random.IntN(4) == 0 {
 			pause = briefPause
-			h.isBrief[next] = true
+			h.isBrief[h.getCurrentRelease()] = h.style != byList // each version of a list is a release
 		}
 		if err := h.leap(ctx, pause); err != nil {
 			return err
 		}
 	}
-	isBatch := !slices.Contains(changed, len(next)-1) && choose(h, true, false)
+	isMirrored := func(i int) bool { return h.getReleaseRepo(i) == mirroredRepo }
+	isBatch := !slices.ContainsFunc(changed, isMirrored) && choose(h, true, false)
+	firstPush := h.pushes + 1
 	var interim []releaseSet
 	for n, i := range changed {
-		if n > 0 && !isBatch && len(h.releases) > 0 {
+		if n > 0 && !isBatch && len(h.releases) > 0 && h.style == byMovingTag {
 			interim = append(interim, next)
 		}
 		h.pushes++
 		next[i] = fmt.Sprintf("plain-%03d", h.pushes)
-		if err := require(ctx, func() error { return h.storeReleased(ctx, releaseRepos[i], next[i], isBatch) }); err != nil {
+		h.chooseVersionTag(next[i], firstPush)
+		if err := require(ctx, func() error { return h.storeReleased(ctx, next, i, isBatch) }); err != nil {
 			return err
 		}
 	}
 	h.logf("release %v, in the order %v; batch: %v", next, changed, isBatch)
 	h.interim[next] = interim
 	h.releases = append(slices.Clip(h.releases), next)
+	h.lastReleased = next
+	h.takenBack = nil
 	if isBatch {
 		var batch admin.TagBatch
-		for i, repo := range releaseRepos[:len(next)-1] {
-			batch.Tags = append(batch.Tags, admin.BatchTag{Repository: repo, Image: buildImage(next[i]).Digest.String(), Tag: releaseTag})
+		for i := range next {
+			if slices.Contains(changed, i) || (h.style == byMovingTag && !isMirrored(i)) {
+				t := h.getReleased(next, i)
+				batch.Tags = append(batch.Tags, admin.BatchTag{Repository: t.repo, Image: t.digest.String(), Tag: t.tag})
+			}
 		}
 		if err := require(ctx, func() error { return errorOf(h.operator().SetTags(ctx, batch)) }); err != nil {
 			return err
 		}
+	}
+	if h.style == byList {
+		return h.apply(ctx, h.formatSitePins())
 	}
 	if h.today() < openingDays {
 		return nil
@@ -70,32 +122,39 @@ func (h *history) releaseSome(ctx context.Context) error {
 	return h.visitShop(ctx) // the shop then no longer keeps the previous release at the centre
 }
 
-// storeReleased pushes or publishes an image. Unless a batch follows, it fails until the centre's tag names the image.
-func (h *history) storeReleased(ctx context.Context, repo, label string, isBatch bool) error {
-	i := buildImage(label)
+// storeReleased pushes or publishes the image at index i of r. Unless a batch follows, it fails until the centre's tag names it.
+func (h *history) storeReleased(ctx context.Context, r releaseSet, i int, isBatch bool) error {
+	t := h.getReleased(r, i)
 	switch {
 	case isBatch:
-		return h.user().push(ctx, repo, "", i)
-	case repo != mirroredRepo:
-		return h.user().push(ctx, repo, releaseTag, i)
+		return h.user().push(ctx, t.repo, "", buildImage(r[i]))
+	case t.repo != mirroredRepo:
+		return h.user().push(ctx, t.repo, t.tag, buildImage(r[i]))
 	}
-	h.atUpstream = label
-	h.publishImage(releaseTag, i)
-	if err := h.auditor.pull(ctx, target{name: name{repo, releaseTag}, digest: i.Digest}); err != nil {
+	h.atUpstream = r[i]
+	h.publishImage(t.tag, buildImage(r[i]))
+	if err := h.auditor.pull(ctx, t); err != nil {
 		return err
 	}
-	list, err := h.operator().Tags(ctx, repo)
-	if err == nil && !slices.ContainsFunc(list.Tags, func(t admin.TagInfo) bool { return t.Digest == i.Digest }) {
-		err = fmt.Errorf("the mirrored tag has not moved to %s", label)
+	isSet, err := hasTag(ctx, h.operator(), t)
+	if err == nil && !isSet {
+		err = fmt.Errorf("the mirrored tag has not moved to %s", r[i])
 	}
 	return err
+}
+
+// hasTag reports whether a mesh lists the target's tag with its digest. Unlike a pull, that fetches nothing.
+func hasTag(ctx context.Context, mesh *client.Client, t target) (bool, error) {
+	list, err := mesh.Tags(ctx, t.repo)
+	return slices.ContainsFunc(list.Tags, func(listed admin.TagInfo) bool { return listed.Tag == t.tag && listed.Digest == t.digest }), err
 }
 
 // pullRelease pulls all tags of a release.
 func (h *history) pullRelease(ctx context.Context, from registryClient, r releaseSet) error {
 	for i, label := range r {
-		if err := from.pull(ctx, target{name: name{releaseRepos[i], releaseTag}, digest: buildImage(label).Digest}); err != nil {
-			return fmt.Errorf("%s:%s is not %s: %w", releaseRepos[i], releaseTag, label, err)
+		t := h.getReleased(r, i)
+		if err := from.pull(ctx, t); err != nil {
+			return fmt.Errorf("%s is not %s: %w", t, label, err)
 		}
 	}
 	return nil

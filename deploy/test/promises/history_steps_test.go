@@ -192,7 +192,7 @@ func (l *ledger) formatZonePins() string {
 }
 
 func (l *ledger) formatSitePins() string {
-	return "sitePins: " + formatEntries(l.sitePins, "{site: shop, repo: %q, tag: %q}", releasePin)
+	return "sitePins: " + formatEntries(l.sitePins, "{site: shop, repo: %q, tag: %q}", l.formatReleasePin())
 }
 
 func (l *ledger) formatAccess() string {
@@ -271,6 +271,9 @@ func (h *history) awaitCompleteShop(ctx context.Context) error {
 					err = fmt.Errorf("the list of the shop lacks %s", e.label)
 				}
 			}
+		}
+		if h.style != byMovingTag { // a pull would make the shop cache a version that it lacks
+			return cmp.Or(err, h.checkShopHasTags(ctx, site, h.getCurrentRelease()))
 		}
 		return cmp.Or(err, h.pullRelease(ctx, h.shop.registry, h.getCurrentRelease()))
 	})
@@ -467,7 +470,9 @@ func (h *history) restore(ctx context.Context) error {
 		return errNoChoice
 	}
 	h.logf("restore")
-	h.publishImage(releaseTag, buildImage(h.saved.ledger.atUpstream)) // or the mirrored tag would move by itself
+	if h.style == byMovingTag {
+		h.publishImage(releaseTag, buildImage(h.saved.ledger.atUpstream)) // or the mirrored tag would move by itself
+	}
 	for _, m := range h.centre {
 		m.stop(syscall.SIGKILL)
 		if err := os.RemoveAll(m.Data); err != nil {

@@ -74,6 +74,8 @@ type history struct {
 	saved   savedCentre
 	running []func(context.Context) error // the pulls and reports of the workloads, which come before every leap
 
+	sharesVersions bool // the new images of a release get the same version tag
+
 	trace strings.Builder
 	kept  map[reason]int // pulls that succeeded
 	steps map[string]int // that took effect
@@ -294,8 +296,12 @@ func TestRandomHistories(t *testing.T) {
 	for seed := first; seed < first+seeds && !t.Failed(); seed++ {
 		worlds.start(func() { t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) { runHistory(t, seed) }) })
 		for _, short := range []int{2*seed - 1, 2 * seed} { // one for each kind of keepReleases
-			worlds.start(func() { t.Run(fmt.Sprint("recalls-", short), func(t *testing.T) { runRecallHistory(t, short) }) })
+			worlds.start(func() {
+				t.Run(fmt.Sprint("recalls-", short), func(t *testing.T) { runRecallHistory(t, short, byMovingTag) })
+			})
 		}
+		worlds.start(func() { t.Run(fmt.Sprint("lists-", seed), func(t *testing.T) { runRecallHistory(t, seed, byList) }) })
+		worlds.start(func() { t.Run(fmt.Sprint("newest-", seed), func(t *testing.T) { runRecallHistory(t, seed, byNewest) }) })
 	}
 	worlds.done.Wait()
 }
