@@ -1,9 +1,13 @@
 package fleet
 
 import (
+	"cmp"
+	"math"
 	"slices"
 	"sort"
 	"time"
+
+	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -11,148 +15,217 @@ import (
 	"github.com/flotilla-registry/flotilla/node/internal/block"
 )
 
-// timeline has the tags that match a pin with --newest, by repository and newest first, as of one log entry.
+const (
+	// releaseTimeout is the longest pause between two pushes of one release, as for tags that move.
+	releaseTimeout = time.Hour
+	// unreachable is the number of recalls for a tag to which none leads.
+	unreachable = math.MaxInt
+)
+
+// timeline has the tags that match a pin with --newest, by repository and newest first, as of one log entry. It goes by
+// time, because the repositories may number their versions differently.
 type timeline struct {
-	index    uint64
-	tags     map[string][]metadata.TagDetails
-	orphaned map[string][]admin.Block // see listOrphanedBlocks
+	index uint64
+	tags  map[string][]*versionTag
 }
 
-func (p *pinResult) loadTimeline(view *metadata.TagView, blocked block.Images) (*timeline, error) {
-	if last := p.lastTimeline.Load(); last != nil && last.index == view.Index {
-		return last, nil
-	}
-	t := &timeline{index: view.Index, tags: map[string][]metadata.TagDetails{}, orphaned: map[string][]admin.Block{}}
-	isRelease := func(tag string) bool { return p.selector.MatchesTag(tag) && oci.AttachedTo(tag) == "" }
-	err := view.EachRepository(func(repo string) (err error) {
-		if !p.selectsRepository(oci.Components(repo)) {
-			return nil
-		}
-		if t.tags[repo], err = view.Tags(repo, p.selector.TagPrefix(), isRelease); err != nil {
-			return err
-		}
-		slices.SortFunc(t.tags[repo], compareNewestFirst)
-		t.orphaned[repo], err = (&repoReader{view: view, repo: repo, blocked: blocked}).listOrphanedBlocks(t.tags[repo])
-		return err
-	})
-	if err == nil {
-		p.lastTimeline.Store(t)
-	}
-	return t, err
+// versionTag is a tag of a timeline. A deleted one is there while it can be put back, because its release is no longer whole.
+type versionTag struct {
+	metadata.TagDetails
+	deleted   time.Time // zero if the tag exists
+	isBlocked bool
+	previous  *versionTag // the tag before it in its repository, or nil
+	column    int         // numbers its repository
+	recalls   int         // the least number of recalls that leads to a release with this tag
 }
+
+func (v *versionTag) isDeleted() bool { return !v.deleted.IsZero() }
 
 // listCompanions returns the repository's tags in the releases to which a pin with --newest and --together has returned, or
-// would within so many recalls. It goes by time, because the repositories may number their versions differently. Tags may repeat.
+// would within so many recalls. They may include tags that the pin selects anyway.
 func (r *repoReader) listCompanions(p *pinResult, recalls int) (companions []metadata.TagDetails, _ error) {
 	if !p.Together || p.Newest == 0 {
 		return nil, nil
 	}
 	isSelected := func(repo string) bool { return p.selectsRepository(oci.Components(repo)) }
-	withBlocks := slices.DeleteFunc(r.blocked.ListRepositories(), func(repo string) bool { return !isSelected(repo) })
-	if recalls == 0 && len(withBlocks) == 0 && len(r.blocked.ListBlocks(isSelected)) == 0 {
+	if recalls == 0 && !slices.ContainsFunc(r.blocked.ListRepositories(), isSelected) && len(r.blocked.ListBlocks(isSelected)) == 0 {
 		return nil, nil
 	}
 	t, err := p.loadTimeline(r.view, r.blocked)
 	if err != nil {
 		return nil, err
 	}
-	hasBlocked := func(repo string, tags ...metadata.TagDetails) bool {
-		reader := repoReader{view: r.view, repo: repo, blocked: r.blocked}
-		return slices.ContainsFunc(tags, func(tag metadata.TagDetails) bool { return reader.isBlocked(p, tag) })
-	}
-	if end, hasEnded := t.findEndOfGoodRelease(hasBlocked); hasEnded {
-		companions = t.listNewestAt(r.repo, end)
-	}
-	for repo, tags := range t.tags {
-		wholeReleases := 0
-		for i := 0; i < len(tags) && wholeReleases <= recalls; i++ {
-			if hasBlocked(repo, tags[i]) {
-				continue
-			}
-			isLater := func(b admin.Block) bool { return !b.Added.Before(tags[i].Set) }
-			mayLackSuccessor := wholeReleases == 0 && slices.ContainsFunc(t.orphaned[repo], isLater)
-			if i == 0 && !mayLackSuccessor {
-				wholeReleases++
-				continue
-			}
-			findBeside := func(other string) (beside []metadata.TagDetails) {
-				if other == repo {
-					return tags[i : i+1]
-				}
-				if i > 0 {
-					beside = findLastBeside(t.tags[other], tags[i], tags[i-1])
-				}
-				if mayLackSuccessor {
-					beside = slices.Concat(beside, findFirstBeside(t.tags[other], tags[i]))
-				}
-				return beside
-			}
-			companions = append(companions, findBeside(r.repo)...)
-			if !slices.ContainsFunc(withBlocks, func(other string) bool { return hasBlocked(other, findBeside(other)...) }) {
-				wholeReleases++
-			}
+	for _, tag := range t.tags[r.repo] {
+		if tag.recalls <= recalls && !tag.isBlocked {
+			companions = append(companions, tag.TagDetails)
 		}
 	}
-	return slices.DeleteFunc(companions, func(tag metadata.TagDetails) bool { return r.isBlocked(p, tag) }), nil
+	return companions, nil
 }
 
-// findEndOfGoodRelease returns the last time before which no repository's newest tag is blocked, unless none is blocked now.
-// That release may lack a repository, and is then found from none of that repository's tags.
-func (t *timeline) findEndOfGoodRelease(hasBlocked func(string, ...metadata.TagDetails) bool) (end time.Time, hasEnded bool) {
-	for isGood := false; !isGood; {
-		isGood = true
-		for repo, tags := range t.tags {
-			if hasEnded {
-				tags = findNewestBefore(tags, end)
-			}
-			if len(tags) > 0 && hasBlocked(repo, tags[0]) {
-				end = tags[0].Set
-				hasEnded = true
-				isGood = false
-			}
+func (p *pinResult) loadTimeline(view *metadata.TagView, blocked block.Images) (*timeline, error) {
+	if last := p.lastTimeline.Load(); last != nil && last.index == view.Index {
+		return last, nil
+	}
+	t := &timeline{index: view.Index, tags: map[string][]*versionTag{}}
+	var beforeOrphans []*versionTag
+	err := view.EachRepository(func(repo string) error {
+		if !p.selectsRepository(oci.Components(repo)) {
+			return nil
+		}
+		tags, orphaned, err := (&repoReader{view: view, repo: repo, blocked: blocked}).readVersionTags(p)
+		t.tags[repo] = tags
+		i := slices.IndexFunc(tags, func(tag *versionTag) bool { return !tag.isDeleted() && !tag.isBlocked })
+		if i >= 0 && slices.ContainsFunc(orphaned, func(b admin.Block) bool { return !b.Added.Before(tags[i].Set) }) {
+			beforeOrphans = append(beforeOrphans, tags[i])
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, tag := range beforeOrphans {
+		t.returnToReleaseOf(tag)
+	}
+	t.countRecalls()
+	p.lastTimeline.Store(t)
+	return t, nil
+}
+
+// readVersionTags returns the repository's part of a timeline, and the blocks that cover none of its existing tags.
+func (r *repoReader) readVersionTags(p *pinResult) (tags []*versionTag, orphaned []admin.Block, _ error) {
+	isRelease := func(tag string) bool { return p.selector.MatchesTag(tag) && oci.AttachedTo(tag) == "" }
+	existing, existingErr := r.view.Tags(r.repo, p.selector.TagPrefix(), isRelease)
+	deleted, deletedErr := r.view.DeletedTags(r.repo)
+	orphaned, err := r.listOrphanedBlocks(existing)
+	if err := cmp.Or(existingErr, deletedErr, err); err != nil {
+		return nil, nil, err
+	}
+	isTagged := map[digest.Digest]bool{}
+	for _, tag := range existing {
+		isTagged[tag.Digest] = true
+		tags = append(tags, &versionTag{TagDetails: tag, isBlocked: r.isBlocked(p, tag), recalls: unreachable})
+	}
+	for _, tag := range deleted {
+		if isRelease(tag.Name) && !isTagged[tag.Digest] {
+			isBlocked := r.blocked.CoversAbsent(r.repo, tag.Digest)
+			tags = append(tags, &versionTag{TagDetails: tag.TagDetails, deleted: tag.Deleted, isBlocked: isBlocked, recalls: unreachable})
 		}
 	}
-	return end, hasEnded
-}
-
-// listNewestAt returns the newest tag of repo before end. If a repository got its first tag at end, that may be the first push of
-// the same release, so the tag before it is added.
-func (t *timeline) listNewestAt(repo string, end time.Time) []metadata.TagDetails {
-	newest := slices.Clone(findNewestBefore(t.tags[repo], end))
-	for _, tags := range t.tags {
-		if len(newest) > 0 && len(tags) > 0 && tags[len(tags)-1].Set.Equal(end) {
-			return append(newest, findNewestBefore(t.tags[repo], newest[0].Set)...)
-		}
+	slices.SortFunc(tags, compareVersionTags)
+	for i := 1; i < len(tags); i++ {
+		tags[i-1].previous = tags[i]
 	}
-	return newest
+	return tags, orphaned, nil
 }
 
-// findNewestBefore returns at most one of tags, which are sorted newest first.
-func findNewestBefore(tags []metadata.TagDetails, end time.Time) []metadata.TagDetails {
-	first := sort.Search(len(tags), func(i int) bool { return tags[i].Set.Before(end) })
-	return tags[first:min(first+1, len(tags))]
-}
+func compareVersionTags(a, b *versionTag) int { return compareNewestFirst(a.TagDetails, b.TagDetails) }
 
-// findLastBeside returns the last of tags, which are sorted newest first, from before successor replaced version. That may
-// be the first push of the successor's release, so the tag before it is added, unless the names or the times decide.
-func findLastBeside(tags []metadata.TagDetails, version, successor metadata.TagDetails) []metadata.TagDetails {
-	first := sort.Search(len(tags), func(i int) bool { return tags[i].Set.Before(successor.Set) })
-	last := tags[first:min(first+2, len(tags))]
-	if len(last) > 0 && (last[0].Name == version.Name || !last[0].Set.After(version.Set)) {
-		return last[:1]
-	}
-	return last
-}
-
-// findFirstBeside returns those of tags, which are sorted newest first, that may have been released with version: the ones
+// returnToReleaseOf selects the tags that may have been released with version, whose blocked successor has been deleted: those
 // before and after it, unless the names or the times decide.
-func findFirstBeside(tags []metadata.TagDetails, version metadata.TagDetails) []metadata.TagDetails {
-	before := sort.Search(len(tags), func(i int) bool { return !tags[i].Set.After(version.Set) })
-	around := tags[max(before-1, 0):min(before+1, len(tags))]
-	for i, tag := range around {
-		if tag.Name == version.Name || tag.Set.Equal(version.Set) {
-			return around[i : i+1]
+func (t *timeline) returnToReleaseOf(version *versionTag) {
+	for _, tags := range t.tags {
+		tags = slices.DeleteFunc(slices.Clone(tags), (*versionTag).isDeleted)
+		before := sort.Search(len(tags), func(i int) bool { return !tags[i].Set.After(version.Set) })
+		around := tags[max(before-1, 0):min(before+1, len(tags))]
+		if i := slices.IndexFunc(around, func(tag *versionTag) bool { return tag.Name == version.Name || tag.Set.Equal(version.Set) }); i >= 0 {
+			around = around[i : i+1]
+		}
+		for _, tag := range around {
+			tag.recalls = 0
 		}
 	}
-	return around
+}
+
+// releaseSearch looks back in time for the last good release before a blocked tag. The pushes just before that tag may belong
+// to its own release or to the one before, so the search takes each good state until it has surely passed the end of a release.
+type releaseSearch struct {
+	recalls  int
+	replaced *versionTag // the newest of the tags that the passed pushes have replaced, or nil
+}
+
+// mayPass reports whether push may belong to the same release as the pushes that the search has passed.
+func (s releaseSearch) mayPass(push *versionTag) bool {
+	return s.replaced == nil || (push.Set.After(s.replaced.Set) && push.Name != s.replaced.Name)
+}
+
+func (s *releaseSearch) pass(push *versionTag) {
+	if s.replaced == nil || (push.previous != nil && push.previous.Set.After(s.replaced.Set)) {
+		s.replaced = push.previous
+	}
+}
+
+// countRecalls sets versionTag.recalls. It undoes one transaction after the other, and each tag that a recall can reach
+// starts the search of the next recall.
+func (t *timeline) countRecalls() {
+	var state, all []*versionTag // state has the newest tag of each repository that is not undone yet
+	for _, tags := range t.tags {
+		for _, tag := range tags {
+			tag.column = len(state)
+		}
+		if len(tags) > 0 {
+			state = append(state, tags[0])
+		}
+		all = append(all, tags...)
+	}
+	slices.SortFunc(all, compareVersionTags)
+
+	var searches []releaseSearch
+	if !markIfGood(state, time.Time{}, 0) {
+		searches = []releaseSearch{{}}
+	}
+	var later []*versionTag // the transaction that was undone last
+	for len(all) > 0 {
+		push := all[0]
+		size := sort.Search(len(all), func(i int) bool { return all[i].Set.Before(push.Set) })
+		transaction := all[:size]
+		all = all[size:]
+
+		if len(searches) > 0 {
+			recalls := slices.MinFunc(searches, func(a, b releaseSearch) int { return cmp.Compare(a.recalls, b.recalls) }).recalls
+			endsRelease := len(transaction) > 1 || len(later) != 1 || later[0].Set.Sub(push.Set) > releaseTimeout
+			if markIfGood(state, push.Set, recalls) {
+				searches = slices.DeleteFunc(searches, func(s releaseSearch) bool { return endsRelease || !s.mayPass(push) })
+			} else {
+				searches = []releaseSearch{{recalls: recalls}}
+			}
+		}
+		for i := range searches {
+			searches[i].pass(push)
+		}
+		for _, tag := range transaction {
+			state[tag.column] = tag.previous
+			if tag.recalls == unreachable {
+				continue
+			}
+			next := releaseSearch{recalls: tag.recalls + 1, replaced: tag.previous}
+			if tag.isBlocked {
+				next.recalls = tag.recalls
+			}
+			searches = append(searches, next)
+		}
+		later = transaction
+	}
+}
+
+// markIfGood lowers versionTag.recalls for the tags that were the newest at a time, unless one of them is blocked or has been
+// deleted since. The zero time stands for now. Deleting a blocked tag does not end its recall.
+func markIfGood(state []*versionTag, at time.Time, recalls int) (isGood bool) {
+	findSelected := func(tag *versionTag) *versionTag {
+		for tag != nil && tag.isDeleted() && !tag.isBlocked && (at.IsZero() || tag.deleted.Before(at)) {
+			tag = tag.previous
+		}
+		return tag
+	}
+	for _, newest := range state {
+		if tag := findSelected(newest); tag != nil && (tag.isBlocked || tag.isDeleted()) {
+			return false
+		}
+	}
+	for _, newest := range state {
+		if tag := findSelected(newest); tag != nil {
+			tag.recalls = min(tag.recalls, recalls)
+		}
+	}
+	return true
 }

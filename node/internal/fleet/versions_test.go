@@ -105,7 +105,7 @@ func TestEarlierVersionsReturnAndStay(t *testing.T) {
 		},
 		"newest is pushed last in its release": {
 			releases: "b:4, b:5, a:1, b:6, a:2, b:7", isNewest: true, isTogether: true, keep: 1, blocked: "a:2",
-			listed: "!a:2 a:1 b:5 b:6 b:7", told: "[a:1] [b:5 b:6]",
+			listed: "!a:2 a:1 b:5 b:6 b:7", kept: "b:4", told: "[a:1] [b:5 b:6]",
 		},
 		"newest seldom changes": {
 			releases: "b:4, b:5, a:1, a:2, b:6, b:7, b:8", isNewest: true, isTogether: true, keep: 1, listed: "a:2 b:8", kept: "a:1 b:5 b:7",
@@ -127,6 +127,22 @@ func TestEarlierVersionsReturnAndStay(t *testing.T) {
 		},
 		"newest is deleted without a block": {
 			releases: "a:1 b:1, a:2 b:2", isNewest: true, isTogether: true, deleted: "a:2", listed: "a:1 b:2", kept: "b:1",
+		},
+		"newest passes a release that has lost a version": {
+			releases: "a:1 b:5, a:2 b:6, a:3 b:7", isNewest: true, isTogether: true, deleted: "a:2", blocked: "b:7",
+			listed: "!b:7 a:1 a:3 b:5 b:6", told: "[b:5 b:6] [a:1]",
+		},
+		"newest keeps the release before one that has lost a version": {
+			releases: "a:1 b:5, b:6, a:2 b:7, a:3 b:8", isNewest: true, isTogether: true, keep: 1, deleted: "a:2 b:6",
+			listed: "a:3 b:8", kept: "a:1 b:5 b:7",
+		},
+		"newest passes a blocked version of another repository": {
+			releases: "a:1, b:5, b:6, b:7, a:2", isNewest: true, isTogether: true, blocked: "b:6 a:2",
+			listed: "!a:2 a:1 b:5 b:7", told: "[a:1] [b:5]",
+		},
+		"newest is deleted long after the version before it": {
+			releases: "a:1 b:4, b:5, b:6, b:7, a:2, b:8", isNewest: true, isTogether: true, keep: 1, blocked: "a:2", deleted: "a:2",
+			listed: "a:1 b:4 b:6 b:7 b:8", kept: "b:5", told: "[a:1] [b:4 b:6 b:7]",
 		},
 		"newest has no other": {releases: "a:1", isNewest: true, blocked: "a:1", listed: "!a:1", told: "[] []"},
 	}

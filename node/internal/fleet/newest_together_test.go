@@ -1,0 +1,68 @@
+package fleet
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/metadata"
+)
+
+// drawReleases returns a timeline of three repositories and its releases, oldest first. Some tags are blocked, and some of the
+// replaced ones are deleted.
+func drawReleases(random *rand.Rand) (*timeline, [][3]*versionTag) {
+	t := &timeline{tags: map[string][]*versionTag{}}
+	now := time.Unix(0, 0)
+	sharesNames := random.IntN(2) == 0
+	var releases [][3]*versionTag
+	var next [3]*versionTag
+	for n := range 8 {
+		changed := random.Perm(len(next))
+		if n > 0 {
+			changed = changed[random.IntN(len(changed)):]
+		}
+		now = now.Add([]time.Duration{time.Minute, 2 * releaseTimeout}[random.IntN(2)])
+		pause := time.Duration(random.IntN(2)) * time.Second // a batch has none
+		for _, i := range changed {
+			now = now.Add(pause)
+			name := fmt.Sprint(n)
+			if !sharesNames {
+				name = fmt.Sprint(n, "-", i)
+			}
+			if next[i] != nil && random.IntN(8) == 0 {
+				next[i].deleted = now.Add(time.Duration(1+random.IntN(300)) * time.Minute)
+			}
+			next[i] = &versionTag{
+				TagDetails: metadata.TagDetails{Name: name, Set: now},
+				isBlocked:  random.IntN(8) == 0, previous: next[i], recalls: unreachable,
+			}
+			repo := fmt.Sprint(i)
+			t.tags[repo] = slices.Insert(t.tags[repo], 0, next[i])
+		}
+		releases = append(releases, next)
+	}
+	return t, releases
+}
+
+func TestNewestReachesEachReleaseThatRecallsNeed(t *testing.T) {
+	t.Parallel()
+	isBad := func(tag *versionTag) bool { return tag.isBlocked || tag.isDeleted() }
+	for seed := range uint64(5000) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		line, releases := drawReleases(random)
+		line.countRecalls()
+		recalls := 0
+		for n, release := range slices.Backward(releases) {
+			if slices.ContainsFunc(release[:], isBad) {
+				continue
+			}
+			if slices.ContainsFunc(release[:], func(tag *versionTag) bool { return tag.recalls > recalls }) {
+				t.Fatalf("seed %d: %d recalls lead to release %d, but not to all its tags", seed, recalls, n)
+			}
+			release[random.IntN(len(release))].isBlocked = true
+			recalls++
+		}
+	}
+}
