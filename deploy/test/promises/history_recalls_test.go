@@ -303,7 +303,7 @@ func listReleaseActions(style releaseStyle) []historyAction {
 
 // liveThroughRecalls is a short history of releases alone. In each round, retention runs between releases and recalls.
 func (h *history) liveThroughRecalls(ctx context.Context, seed uint64) error {
-	const rounds, stepsPerRound, daysPerRound = 2, 7, 17
+	const rounds, stepsPerRound = 2, 7
 	h.random = rand.New(rand.NewPCG(seed, 0))
 	h.keepReleases = chooseKeepReleases(seed)
 	h.sharesVersions = h.style != byMovingTag && choose(h, true, false)
@@ -311,11 +311,12 @@ func (h *history) liveThroughRecalls(ctx context.Context, seed uint64) error {
 	if err := runInTurn(ctx, h.foundCentre, h.addAccounts, h.applyFirstSettings, h.releaseSome, h.startShop, h.visitShop); err != nil {
 		return err
 	}
-	if h.style != byMovingTag && choose(h, true, false) {
-		if err := h.endGraceAtShop(ctx); err != nil {
+	if h.style != byMovingTag {
+		if err := h.applyVersionSettings(ctx); err != nil {
 			return err
 		}
 	}
+	daysPerRound := int(h.rules.keepFor/day) + 3 // the ledger gives retention two days
 	for range rounds {
 		for range stepsPerRound {
 			if err := h.runRandomStep(ctx, listReleaseActions(h.style)); err != nil {

@@ -24,8 +24,18 @@ func (h *history) chooseVersionTag(label string, firstPush int) {
 	}
 }
 
-// endGraceAtShop makes the shop remove a version as soon as it leaves the list.
-func (h *history) endGraceAtShop(ctx context.Context) error {
+// applyVersionSettings makes, half of the time, the shop remove a version as soon as it leaves the list. For byNewest, it
+// shortens retention so that the history ends within keepDeletedTags: only so long does the centre know of a deleted version.
+func (h *history) applyVersionSettings(ctx context.Context) error {
+	if h.style == byNewest {
+		h.rules = rules{keepFor: 10 * day, keepUntagged: 10 * day}
+		if err := h.apply(ctx, h.formatSettings(), h.formatRetention()); err != nil {
+			return err
+		}
+	}
+	if choose(h, true, false) {
+		return nil
+	}
 	h.logf("end the grace periods of the shop")
 	return require(ctx, func() error { return h.endGrace(ctx, step{}) })
 }
