@@ -107,8 +107,9 @@ func (r *repoReader) readVersionTags(p *pinResult) (tags []*versionTag, orphaned
 		tags = append(tags, &versionTag{TagDetails: tag, isBlocked: r.isBlocked(p, tag), recalls: unreachable})
 	}
 	for _, tag := range deleted {
-		if isRelease(tag.Name) && !isTagged[tag.Digest] {
-			isBlocked := r.blocked.CoversAbsent(r.repo, tag.Digest)
+		isBlocked := r.blocked.CoversAbsent(r.repo, tag.Digest)
+		hasLeftPin := len(existing) == 0 && !isBlocked // no release needs a repository that was removed
+		if isRelease(tag.Name) && !isTagged[tag.Digest] && !hasLeftPin {
 			tags = append(tags, &versionTag{TagDetails: tag.TagDetails, deleted: tag.Deleted, isBlocked: isBlocked, recalls: unreachable})
 		}
 	}

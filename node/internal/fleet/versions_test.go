@@ -144,6 +144,10 @@ func TestEarlierVersionsReturnAndStay(t *testing.T) {
 			releases: "a:1 b:4, b:5, b:6, b:7, a:2, b:8", isNewest: true, isTogether: true, keep: 1, blocked: "a:2", deleted: "a:2",
 			listed: "a:1 b:4 b:6 b:7 b:8", kept: "b:5", told: "[a:1] [b:4 b:6 b:7]",
 		},
+		"newest returns without a repository that was removed": {
+			releases: "a:1 b:5 c:1, a:2 b:6", isNewest: true, isTogether: true, deleted: "c:1", blocked: "a:2",
+			listed: "!a:2 a:1 b:5 b:6", told: "[a:1] [b:5]",
+		},
 		"newest has no other": {releases: "a:1", isNewest: true, blocked: "a:1", listed: "!a:1", told: "[] []"},
 	}
 	simnet.Run(t, func(t *testing.T) {
