@@ -51,6 +51,11 @@
 // good set that the tags named between two pushes takes its place. The seed S also runs two short histories of releases
 // alone, with the seeds 2S-1 and 2S.
 //
+// Two more short histories of the seed S release version tags. "lists" names them in a list with --together, and also applies
+// earlier lists again; "newest" has a pin with --newest 1 and --together. After each recall, the shop's list must have the last
+// good release that was not taken back. With its link cut, the shop must serve that release by its tags, and refuse the blocked
+// image. "newest" ends within the 30 days for which the centre knows a deleted tag, because a recall relies on that record.
+//
 // A failed history prints its seed and its steps, and is not shrunk. To add a step, add it to historyActions, and let it
 // change the ledger.
 //
@@ -147,6 +152,7 @@
 //	history_steps_test.go     the steps of a history
 //	history_releases_test.go  its releases
 //	history_recalls_test.go   its recalls, and promise 5
+//	history_versions_test.go  lists and --newest: version tags, and their recalls
 //	history_model_test.go     the ledger: why a tag or an image must stay
 //	history_check_test.go     compares the centre with the ledger
 //	model_test.go             what was confirmed, and what patterns select
