@@ -138,6 +138,23 @@ func (t *timeline) returnToReleaseOf(version *versionTag) {
 	}
 }
 
+// findEndOfGoodRelease returns the last time before which no repository's newest existing tag is blocked, unless none is
+// blocked now.
+func (t *timeline) findEndOfGoodRelease(hasBlocked func(string, ...metadata.TagDetails) bool) (end time.Time, hasEnded bool) {
+	isBeforeEnd := func(tag *versionTag) bool { return !tag.isDeleted() && (!hasEnded || tag.Set.Before(end)) }
+	for isGood := false; !isGood; {
+		isGood = true
+		for repo, tags := range t.tags {
+			if i := slices.IndexFunc(tags, isBeforeEnd); i >= 0 && hasBlocked(repo, tags[i].TagDetails) {
+				end = tags[i].Set
+				hasEnded = true
+				isGood = false
+			}
+		}
+	}
+	return end, hasEnded
+}
+
 // releaseSearch looks back in time for the last good release before a blocked tag. The pushes just before that tag may belong
 // to its own release or to the one before, so the search takes each good state until it has surely passed the end of a release.
 type releaseSearch struct {
