@@ -55,12 +55,17 @@ func (l releaseLog) formatReleasePin() string {
 }
 
 // chooseBase returns the release whose other images stay in the next one. A recall moves a tag back, but changes neither
-// the newest tags nor the list. The author of a list may start from either.
+// the newest tags nor the list. The author of a list may start from either, unless the recalled release is no longer good:
+// nothing then keeps its other images.
 func (h *history) chooseBase() releaseSet {
-	if h.style == byNewest || (h.style == byList && choose(h, true, false)) {
+	current := h.getCurrentRelease()
+	switch {
+	case h.style == byMovingTag:
+		return current
+	case h.style == byNewest, choose(h, true, false), !h.isGood(current):
 		return h.lastReleased
 	}
-	return h.getCurrentRelease()
+	return current
 }
 
 // releaseSome releases new images for some of the repositories, for a blocked one, and the first time for all. Their tags are

@@ -49,23 +49,26 @@ func (h *history) applyEarlierList(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	h.lastReleased = r
 	if i := slices.Index(h.releases, r); i >= 0 {
 		h.logf("take the list back to %v", r)
 		later := h.releases[i+1:]
 		h.returnTo(r)
 		h.takenBack = later
-	} else {
-		h.logf("release %v again", r)
-		h.releases = append(slices.Clip(h.releases), r)
-		h.takenBack = nil
-		for i := range r { // retention may have taken them
-			if err := require(ctx, func() error { return h.storeReleased(ctx, r, i, false) }); err != nil {
-				return err
-			}
+		return h.apply(ctx, h.formatSitePins())
+	}
+	h.logf("release %v again", r)
+	h.releases = append(slices.Clip(h.releases), r)
+	h.takenBack = nil
+	if err := h.apply(ctx, h.formatSitePins()); err != nil {
+		return err
+	}
+	for i := range r { // retention may have taken them before the list named them again
+		if err := require(ctx, func() error { return h.storeReleased(ctx, r, i, false) }); err != nil {
+			return err
 		}
 	}
-	h.lastReleased = r
-	return h.apply(ctx, h.formatSitePins())
+	return nil
 }
 
 // awaitEarlierVersion waits until the shop refuses the blocked image, and serves the release to which the recall must return.
