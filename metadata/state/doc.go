@@ -11,6 +11,7 @@
 //	rules_tags.go           sets several tags at once
 //	rules_tag_stack.go      the earlier images of each tag
 //	rules_tag_pages.go      the pages that hold the older of them
+//	rules_tag_forgotten.go  what remains of a deleted tag that can no longer be put back
 //	rules_deletion.go       deletes many tags and manifests at once
 //	rules_undelete.go       keeps deleted manifests, tags and blobs, brings them back, and forgets them
 //	rules_pulls.go          the last pull of each manifest

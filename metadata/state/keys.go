@@ -23,6 +23,7 @@ import (
 //	0x09                                 log time        fence: deadlines up to this time count as missed (level 6)
 //	0x0a key                             settingRecord   sites that follow this mesh, their tokens and summaries (level 7)
 //	0x0b                                 log time        pulls before this time are not known (level 8)
+//	0x0c 00 'f' repo 00 tag              deletedTag      a deleted tag that can no longer be put back (level 9)
 //	0x0c 00 'h'                          true or -       there are stacks: from the start, or built from the history (level 9)
 //	0x0c 00 's' repo 00 tag              tagStack        the images that a tag has named last (level 9)
 //	0x0c 00 's' repo 00 tag 00 ^start    tagStack        pages of its earlier images, newest first (level 9)
@@ -301,6 +302,11 @@ func deletedKey(repo string, kind byte, name string) []byte {
 // level 8 reject each backup of an upgraded mesh.
 func hasStacksKey() []byte   { return []byte{keyUse, 0, 'h'} }
 func tagStackPrefix() []byte { return []byte{keyUse, 0, 's'} }
+
+// forgottenTagKey lies under keyUse too. With an empty tag, it is the prefix for all of repo.
+func forgottenTagKey(repo, tag string) []byte {
+	return append([]byte{keyUse, 0, 'f'}, repo+"\x00"+tag...)
+}
 
 // tagStackKey returns the key of a tagStack. With an empty tag, it is the prefix for all of repo. Like a deletedKey, it
 // outlasts the repository.

@@ -104,7 +104,24 @@ func (v *TagView) IsDeleted(repo string, d digest.Digest) (bool, error) {
 // DeletedTags returns the deleted tags of repo that have not been set again, sorted by name. Their manifests
 // may be stored, deleted or forgotten.
 func (v *TagView) DeletedTags(repo string) (all []DeletedTag, err error) {
-	err = scanPrefix(v.snapshot, deletedKey(repo, kindTag, ""), func(name, value []byte) (bool, error) {
+	return v.listDeletedTags(repo, deletedKey(repo, kindTag, ""))
+}
+
+// FormerTags is DeletedTags, followed by up to 1,000 tags that can no longer be put back. Those have no author.
+func (v *TagView) FormerTags(repo string) ([]DeletedTag, error) {
+	all, deletedErr := v.DeletedTags(repo)
+	forgotten, err := v.listDeletedTags(repo, forgottenTagKey(repo, ""))
+	isListed := map[string]bool{}
+	for _, tag := range all {
+		isListed[tag.Name] = true
+	}
+	forgotten = slices.DeleteFunc(forgotten, func(tag DeletedTag) bool { return isListed[tag.Name] })
+	return append(all, forgotten...), cmp.Or(deletedErr, err)
+}
+
+// listDeletedTags returns the deletedTag records under prefix, without the tags that have been set again.
+func (v *TagView) listDeletedTags(repo string, prefix []byte) (all []DeletedTag, err error) {
+	err = scanPrefix(v.snapshot, prefix, func(name, value []byte) (bool, error) {
 		if isSet, err := get(v.snapshot, repoKey(repo, kindTag, string(name)), nil); isSet || err != nil {
 			return true, err
 		}

@@ -313,7 +313,10 @@ func (t *tx) applyDeleteManifest(op *wire.Unmanifest) (decision, error) {
 	if err := t.recordManifestDeleted(op.Repo, d, op.Final); err != nil {
 		return decision{}, err
 	}
-	return decision{}, t.deleteManifest(op.Repo, d, old, t.progress.now)
+	if err := t.deleteManifest(op.Repo, d, old, t.progress.now); err != nil || !op.Final {
+		return decision{}, err
+	}
+	return decision{}, t.trimForgottenTags(op.Repo) // it may have had the last tag, and no Forget follows
 }
 
 // listManifestTags returns the tags that point to manifest d, in byte order.

@@ -231,8 +231,17 @@ func (t *tx) applyForget(op *wire.Forget) (decision, error) {
 	if len(op.Names) > MaxDeletedAtOnce {
 		return decision{verdict: badRequest}, nil
 	}
+	var withTags []string
 	for _, name := range op.Names {
 		if err := t.forgetName(name, op.Before); err != nil {
+			return decision{}, err
+		}
+		if name.Tag != "" {
+			withTags = append(withTags, name.Repo)
+		}
+	}
+	for _, repo := range slices.Compact(withTags) { // FindForgettable lists the names by repository
+		if err := t.trimForgottenTags(repo); err != nil {
 			return decision{}, err
 		}
 	}
@@ -248,7 +257,11 @@ func (t *tx) forgetName(name *wire.DeletedName, before int64) error {
 	}
 	d, isManifest := parseDigest(name.Digest)
 	if !isManifest {
-		if record, ok, err := getDeletedTag(t.batch, name.Repo, name.Tag); !ok || err != nil || record.deleted >= before {
+		record, ok, err := getDeletedTag(t.batch, name.Repo, name.Tag)
+		if !ok || err != nil || record.deleted >= before {
+			return err
+		}
+		if err := t.recordForgottenTag(name.Repo, name.Tag, record); err != nil {
 			return err
 		}
 		return errors.Join(t.deleteKeys(deletedKey(name.Repo, kindTag, name.Tag)), t.pruneTagStack(name.Repo, name.Tag))

@@ -54,7 +54,7 @@
 // Two more short histories of the seed S release version tags. "lists" names them in a list with --together, and also applies
 // earlier lists again; "newest" has a pin with --newest 1 and --together. After each recall, the shop's list must have the last
 // good release that was not taken back. With its link cut, the shop must serve that release by its tags, and refuse the blocked
-// image. "newest" ends within the 30 days for which the centre knows a deleted tag, because a recall relies on that record.
+// image.
 //
 // A failed history prints its seed and its steps, and is not shrunk. To add a step, add it to historyActions, and let it
 // change the ledger.

@@ -24,15 +24,8 @@ func (h *history) chooseVersionTag(label string, firstPush int) {
 	}
 }
 
-// applyVersionSettings makes, half of the time, the shop remove a version as soon as it leaves the list. For byNewest, it
-// shortens retention so that the history ends within keepDeletedTags: only so long does the centre know of a deleted version.
+// applyVersionSettings makes, half of the time, the shop remove a version as soon as it leaves the list.
 func (h *history) applyVersionSettings(ctx context.Context) error {
-	if h.style == byNewest {
-		h.rules = rules{keepFor: 10 * day, keepUntagged: 10 * day}
-		if err := h.apply(ctx, h.formatSettings(), h.formatRetention()); err != nil {
-			return err
-		}
-	}
 	if choose(h, true, false) {
 		return nil
 	}

@@ -134,8 +134,8 @@ func (p *pinResult) describeNewestFallbacks(view *metadata.TagView, blocked bloc
 	return all, nil
 }
 
-// listRecalledCompanions returns the tags that a pin with --newest and --together has released with a blocked image or after
-// it. Sites may keep them, but they are no part of the release to which the pin returns.
+// listRecalledCompanions returns the tags of a pin with --newest and --together that are no part of the release to which it
+// has returned. Sites may keep some of them.
 func (p *pinResult) listRecalledCompanions(view *metadata.TagView, blocked block.Images) (map[sitelist.Name]bool, error) {
 	if !p.Together {
 		return nil, nil
@@ -145,19 +145,15 @@ func (p *pinResult) listRecalledCompanions(view *metadata.TagView, blocked block
 	if err != nil {
 		return nil, err
 	}
-	hasBlocked := func(repo string, tags ...metadata.TagDetails) bool {
-		reader := repoReader{view: view, repo: repo, blocked: blocked}
-		return slices.ContainsFunc(tags, func(tag metadata.TagDetails) bool { return reader.isBlocked(p, tag) })
-	}
-	end, hasEnded := t.findEndOfGoodRelease(hasBlocked)
-	if !hasEnded {
+	startsBlocked := func(tags []*versionTag) bool { return len(tags) > 0 && tags[0].isBlocked }
+	if !slices.ContainsFunc(slices.Collect(maps.Values(t.tags)), startsBlocked) {
 		return nil, nil
 	}
 	isBlockedName := blocked.ListTagNames(func(repo string) bool { return p.selectsRepository(oci.Components(repo)) })
 	isRecalled := map[sitelist.Name]bool{}
 	for repo, tags := range t.tags {
 		for _, tag := range tags {
-			isRecalled[sitelist.Name{Repo: repo, Tag: tag.Name}] = !tag.Set.Before(end) || isBlockedName[tag.Name]
+			isRecalled[sitelist.Name{Repo: repo, Tag: tag.Name}] = tag.recalls > 0 || isBlockedName[tag.Name]
 		}
 	}
 	return isRecalled, nil

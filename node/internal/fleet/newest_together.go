@@ -13,14 +13,11 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/block"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
-const (
-	// releaseTimeout is the longest pause between two pushes of one release, as for tags that move.
-	releaseTimeout = time.Hour
-	// unreachable is the number of recalls for a tag to which none leads.
-	unreachable = math.MaxInt
-)
+// unreachable is the number of recalls for a tag to which none leads.
+const unreachable = math.MaxInt
 
 // timeline has the tags that match a pin with --newest, by repository and newest first, as of one log entry. It goes by
 // time, because the repositories may number their versions differently.
@@ -29,7 +26,7 @@ type timeline struct {
 	tags  map[string][]*versionTag
 }
 
-// versionTag is a tag of a timeline. A deleted one is there while it can be put back, because its release is no longer whole.
+// versionTag is a tag of a timeline. A deleted one is there too, because its release is no longer whole.
 type versionTag struct {
 	metadata.TagDetails
 	deleted   time.Time // zero if the tag exists
@@ -96,7 +93,7 @@ func (p *pinResult) loadTimeline(view *metadata.TagView, blocked block.Images) (
 func (r *repoReader) readVersionTags(p *pinResult) (tags []*versionTag, orphaned []admin.Block, _ error) {
 	isRelease := func(tag string) bool { return p.selector.MatchesTag(tag) && oci.AttachedTo(tag) == "" }
 	existing, existingErr := r.view.Tags(r.repo, p.selector.TagPrefix(), isRelease)
-	deleted, deletedErr := r.view.DeletedTags(r.repo)
+	deleted, deletedErr := r.view.FormerTags(r.repo)
 	orphaned, err := r.listOrphanedBlocks(existing)
 	if err := cmp.Or(existingErr, deletedErr, err); err != nil {
 		return nil, nil, err
@@ -136,23 +133,6 @@ func (t *timeline) returnToReleaseOf(version *versionTag) {
 			tag.recalls = 0
 		}
 	}
-}
-
-// findEndOfGoodRelease returns the last time before which no repository's newest existing tag is blocked, unless none is
-// blocked now.
-func (t *timeline) findEndOfGoodRelease(hasBlocked func(string, ...metadata.TagDetails) bool) (end time.Time, hasEnded bool) {
-	isBeforeEnd := func(tag *versionTag) bool { return !tag.isDeleted() && (!hasEnded || tag.Set.Before(end)) }
-	for isGood := false; !isGood; {
-		isGood = true
-		for repo, tags := range t.tags {
-			if i := slices.IndexFunc(tags, isBeforeEnd); i >= 0 && hasBlocked(repo, tags[i].TagDetails) {
-				end = tags[i].Set
-				hasEnded = true
-				isGood = false
-			}
-		}
-	}
-	return end, hasEnded
 }
 
 // releaseSearch looks back in time for the last good release before a blocked tag. The pushes just before that tag may belong
@@ -201,7 +181,7 @@ func (t *timeline) countRecalls() {
 
 		if len(searches) > 0 {
 			recalls := slices.MinFunc(searches, func(a, b releaseSearch) int { return cmp.Compare(a.recalls, b.recalls) }).recalls
-			endsRelease := len(transaction) > 1 || len(later) != 1 || later[0].Set.Sub(push.Set) > releaseTimeout
+			endsRelease := len(transaction) > 1 || len(later) != 1 || later[0].Set.Sub(push.Set) > recall.ReleaseTimeout
 			if markIfGood(state, push.Set, recalls) {
 				searches = slices.DeleteFunc(searches, func(s releaseSearch) bool { return endsRelease || !s.mayPass(push) })
 			} else {

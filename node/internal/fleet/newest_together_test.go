@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/internal/recall"
 )
 
 // drawReleases returns a timeline of three repositories and its releases, oldest first. Some tags are blocked, and some of the
@@ -23,7 +24,7 @@ func drawReleases(random *rand.Rand) (*timeline, [][3]*versionTag) {
 		if n > 0 {
 			changed = changed[random.IntN(len(changed)):]
 		}
-		now = now.Add([]time.Duration{time.Minute, 2 * releaseTimeout}[random.IntN(2)])
+		now = now.Add([]time.Duration{time.Minute, 2 * recall.ReleaseTimeout}[random.IntN(2)])
 		pause := time.Duration(random.IntN(2)) * time.Second // a batch has none
 		for _, i := range changed {
 			now = now.Add(pause)

@@ -11,15 +11,15 @@ import (
 )
 
 // ListTimes has the time at which each version of a list was applied, the current one first. A zero time is unknown.
-// A move of a tag belongs to the release of the nearest of these changes, if that is within releaseTimeout.
+// A move of a tag belongs to the release of the nearest of these changes, if that is within ReleaseTimeout.
 type ListTimes []time.Time
 
 // measureMargin returns how far the releases at both ends of version n reach into its time.
 func (t ListTimes) measureMargin(n int) time.Duration {
 	if n == 0 {
-		return releaseTimeout
+		return ReleaseTimeout
 	}
-	return min(t[n-1].Sub(t[n])/2, releaseTimeout)
+	return min(t[n-1].Sub(t[n])/2, ReleaseTimeout)
 }
 
 // FindEnd returns the last time at which the moving tags belonged to the earlier version n.

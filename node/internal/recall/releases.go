@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// releaseTimeout is the longest pause between two pushes of one release.
-	releaseTimeout = time.Hour
+	// ReleaseTimeout is the longest pause between two pushes of one release.
+	ReleaseTimeout = time.Hour
 	// minReleasePause is the shortest pause that tells where one of two close releases ends.
 	minReleasePause = 10 * time.Minute
 )
@@ -73,7 +73,7 @@ func (p *Planner) listEarlierReleases(members []Tag) releases {
 		switch {
 		case i == 0:
 			continue
-		case next.isBatch || all[i-1].isBatch || next.time.Sub(all[i-1].time) > releaseTimeout:
+		case next.isBatch || all[i-1].isBatch || next.time.Sub(all[i-1].time) > ReleaseTimeout:
 			first = i
 		case repeated >= first:
 			first = repeated + findReleaseStart(all[repeated:i+1])
