@@ -168,5 +168,6 @@ var actions = map[string]action{
 	"check-members":    {run: (*world).checkUnconfirmedMembers},
 	"await-report":     {run: (*world).awaitIncompleteReport},
 	"await-synced-tag": {run: (*world).awaitSyncedTag},
+	"await-tag":        {run: (*world).awaitTag},
 	"check-old-key":    {run: (*world).checkReplacedKey},
 }

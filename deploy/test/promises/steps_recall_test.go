@@ -120,3 +120,14 @@ func (w *world) checkStaged(ctx context.Context, s step) error {
 		return v.expandImage(name{repo: s.repo}, s.target().digest, selection{}), nil
 	}})
 }
+
+// awaitTag waits until a place has set a tag. Unlike a pull, that does not make it fetch the image.
+func (w *world) awaitTag(ctx context.Context, s step) error {
+	return w.expect(ctx, claimRecall, func() error {
+		isSet, err := hasTag(ctx, w.nodeAt(s.at).admin, s.target())
+		if err == nil && !isSet {
+			err = fmt.Errorf("%s lacks %s", s.at, s.target())
+		}
+		return err
+	})
+}
