@@ -196,9 +196,9 @@ func (c *Catalog) queryReadIndexOrTerm(ctx context.Context, id string, kind quer
 		indexMessage
 		termMessage
 	}
-	path, value := c.withAppliedEntry("/metadata/readindex"), &out.Index
-	if kind == queryTerm {
-		path, value = "/metadata/term", &out.Term
+	path, value := "/metadata/term", &out.Term
+	if kind == queryReadIndex {
+		path, value = c.withAppliedEntry("/metadata/readindex"), &out.Index
 	}
 	if err := c.post(ctx, id, path, nil, &out); err != nil {
 		return 0, err

@@ -218,7 +218,11 @@ func (c *Centre) evaluatePins(ctx context.Context) (*evaluation, error) {
 		if err != nil || len(e.pins) == 0 {
 			return err
 		}
-		return c.cfg.selectTags(ctx, view, blocked, e.pins)
+		err = c.cfg.selectTags(ctx, view, blocked, e.pins)
+		for _, p := range e.pins {
+			p.lastTimeline = nil // hasSameResult must not compare it
+		}
+		return err
 	})
 }
 
@@ -259,7 +263,6 @@ func (cfg Config) selectTags(ctx context.Context, view *metadata.TagView, blocke
 	for _, p := range pins {
 		p.absent = p.listAbsentImages()
 		err = cmp.Or(err, p.markRecalls(view))
-		p.lastTimeline = nil // it is no part of the result
 	}
 	return err
 }

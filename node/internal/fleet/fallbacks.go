@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"sync/atomic"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -140,7 +139,6 @@ func (p *pinResult) listRecalledCompanions(view *metadata.TagView, blocked block
 	if !p.Together {
 		return nil, nil
 	}
-	p.lastTimeline = new(atomic.Pointer[timeline])
 	t, err := p.loadTimeline(view, blocked)
 	if err != nil {
 		return nil, err

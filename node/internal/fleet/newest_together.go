@@ -147,7 +147,7 @@ func (s releaseSearch) mayPass(push *versionTag) bool {
 	return s.replaced == nil || (push.Set.After(s.replaced.Set) && push.Name != s.replaced.Name)
 }
 
-func (s *releaseSearch) pass(push *versionTag) {
+func (s *releaseSearch) recordPassedPush(push *versionTag) {
 	if s.replaced == nil || (push.previous != nil && push.previous.Set.After(s.replaced.Set)) {
 		s.replaced = push.previous
 	}
@@ -189,7 +189,7 @@ func (t *timeline) countRecalls() {
 			}
 		}
 		for i := range searches {
-			searches[i].pass(push)
+			searches[i].recordPassedPush(push)
 		}
 		for _, tag := range transaction {
 			state[tag.column] = tag.previous

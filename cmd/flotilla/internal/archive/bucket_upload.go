@@ -32,13 +32,13 @@ type sentPart struct {
 // put lets only a blob outlast the lease: it is named after its content, so it cannot harm the next holder.
 func (s *bucketStore) put(ctx context.Context, name string, size int64, content io.Reader) error {
 	if strings.HasPrefix(name, blobsDir+"/") {
-		return s.upload(ctx, name, size, content)
+		return s.uploadContent(ctx, name, size, content)
 	}
-	return s.lease.runWhileHeld(ctx, func(ctx context.Context) error { return s.upload(ctx, name, size, content) })
+	return s.lease.runWhileHeld(ctx, func(ctx context.Context) error { return s.uploadContent(ctx, name, size, content) })
 }
 
-// upload reads each part before it sends it. So a request can be repeated, and no object appears if content fails.
-func (s *bucketStore) upload(ctx context.Context, name string, size int64, content io.Reader) error {
+// uploadContent reads each part before it sends it. So a request can be repeated, and no object appears if content fails.
+func (s *bucketStore) uploadContent(ctx context.Context, name string, size int64, content io.Reader) error {
 	if size > minPartSize {
 		return s.putInParts(ctx, name, size, content)
 	}
