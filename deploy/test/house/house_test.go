@@ -1,4 +1,4 @@
-package node_test
+package house
 
 import (
 	"bytes"
@@ -18,59 +18,59 @@ import (
 
 const module = "github.com/flotilla-registry/flotilla"
 
-// mayImport lists the packages of this module that each package may import, and homes the only
+// mayImport lists the packages of this module that each package may import beside the bottom layer, and homes the only
 // packages that may use each library.
 var (
 	mayImport = map[string][]string{
-		"api":          {"api/progress", "api/admin", "api/auth", "api/inspect", "api/internal/admission", "api/internal/audit", "api/internal/document", "api/oci", "api/openapi", "api/settings", "api/sitelist", "api/web", "metadata", "api/scanresult"},
-		"api/admin":    {"api/oci", "api/sitelist"},
-		"api/auth":     {"api/admin", "api/idp", "api/lru", "api/oci", "api/settings", "api/sitelist", "api/textfile"},
-		"api/client":   {"api/progress", "api/admin"},
-		"api/bundle":   {"api/oci", "api/sitelist", "node/durable"},
-		"api/inspect":  {"api/admin", "api/lru", "api/oci"},
+		"api":          {"api/admin", "api/auth", "api/inspect", "api/internal/admission", "api/internal/audit", "api/internal/document", "api/openapi", "api/settings", "api/sitelist", "api/web", "metadata", "api/scanresult"},
+		"api/admin":    {"api/sitelist"},
+		"api/auth":     {"api/admin", "api/idp", "api/lru", "api/settings", "api/sitelist"},
+		"api/client":   {"api/admin"},
+		"api/bundle":   {"api/sitelist"},
+		"api/inspect":  {"api/admin", "api/lru"},
 		"api/lru":      {},
 		"api/oci":      {},
-		"api/openapi":  {"api/admin", "api/oci", "api/sitelist"},
+		"api/openapi":  {"api/admin", "api/sitelist"},
 		"api/outbound": {},
-		"api/peer":     {"api/progress", "api/oci"},
+		"api/peer":     {},
 		"api/progress": {},
-		"api/settings": {"api/oci", "api/textfile"},
-		"api/sitelist": {"api/oci"},
+		"api/settings": {},
+		"api/sitelist": {},
 		"api/textfile": {},
 		"api/web":      {"api/admin", "api/inspect"},
 
 		"api/internal/admission": {},
-		"api/internal/document":  {"api/admin", "api/auth", "api/oci", "api/settings", "metadata"},
+		"api/internal/document":  {"api/admin", "api/auth", "api/settings", "metadata"},
 		"api/internal/audit":     {"api/admin", "api/settings", "metadata"},
 
 		"api/idp":         {},
-		"api/scanresult":  {"api/oci"},
+		"api/scanresult":  {},
 		"api/idp/idptest": {"deploy/test/simnet"},
 
 		"cmd/flotilla": {
-			"api", "api/admin", "api/auth", "api/client", "api/oci", "api/settings", "api/sitelist", "api/textfile", "node", "node/durable",
+			"api", "api/admin", "api/auth", "api/client", "api/settings", "api/sitelist", "node",
 			"cmd/flotilla/bench", "cmd/flotilla/internal/archive", "cmd/flotilla/internal/runtimeconfig", "cmd/flotilla/progress",
 			"cmd/flotilla/internal/cgroup", "cmd/flotilla/internal/kubeapi", "cmd/flotilla/internal/mirroragent", "cmd/flotilla/internal/systemd",
 			"api/bundle", "api/inspect", "api/openapi", "cmd/flotilla/internal/imagearchive",
 			"cmd/flotilla/internal/archivecmd", "cmd/flotilla/internal/chartcmd", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/mirrorcmd", "cmd/flotilla/internal/servecmd",
-			"node/backoff", "cmd/flotilla/internal/doctor", "cmd/flotilla/internal/scan",
+			"cmd/flotilla/internal/doctor", "cmd/flotilla/internal/scan",
 		},
-		"cmd/flotilla/bench":                  {"cmd/flotilla/progress", "node/backoff"},
-		"cmd/flotilla/internal/archive":       {"api/admin", "api/client", "api/oci", "api/progress", "metadata/state", "node/backoff", "node/durable", "node/filelock"},
-		"cmd/flotilla/internal/archivecmd":    {"api/admin", "api/bundle", "api/client", "api/oci", "api/sitelist", "api/textfile", "cmd/flotilla/internal/archive", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/imagearchive", "cmd/flotilla/progress", "node", "node/durable"},
-		"cmd/flotilla/internal/imagearchive":  {"api/bundle", "api/oci"},
-		"cmd/flotilla/internal/mirroragent":   {"api/admin", "api/client", "api/textfile", "cmd/flotilla/internal/kubeapi", "cmd/flotilla/internal/runtimeconfig", "node/backoff"},
-		"cmd/flotilla/internal/mirrorcmd":     {"api/admin", "api/client", "api/textfile", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/kubeapi", "cmd/flotilla/internal/mirroragent", "cmd/flotilla/internal/runtimeconfig"},
+		"cmd/flotilla/bench":                  {"cmd/flotilla/progress"},
+		"cmd/flotilla/internal/archive":       {"api/admin", "api/client", "metadata/state", "node/filelock"},
+		"cmd/flotilla/internal/archivecmd":    {"api/admin", "api/bundle", "api/client", "api/sitelist", "cmd/flotilla/internal/archive", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/imagearchive", "cmd/flotilla/progress", "node"},
+		"cmd/flotilla/internal/imagearchive":  {"api/bundle"},
+		"cmd/flotilla/internal/mirroragent":   {"api/admin", "api/client", "cmd/flotilla/internal/kubeapi", "cmd/flotilla/internal/runtimeconfig"},
+		"cmd/flotilla/internal/mirrorcmd":     {"api/admin", "api/client", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/kubeapi", "cmd/flotilla/internal/mirroragent", "cmd/flotilla/internal/runtimeconfig"},
 		"cmd/flotilla/internal/kubeapi":       {},
-		"cmd/flotilla/internal/runtimeconfig": {"node/durable"},
+		"cmd/flotilla/internal/runtimeconfig": {},
 		"cmd/flotilla/internal/cgroup":        {},
-		"cmd/flotilla/internal/cli":           {"cmd/flotilla/internal/systemd", "api/admin", "api/client", "api/textfile", "cmd/flotilla/progress", "node", "node/durable", "api/settings"},
+		"cmd/flotilla/internal/cli":           {"cmd/flotilla/internal/systemd", "api/admin", "api/client", "cmd/flotilla/progress", "node", "api/settings"},
 		"cmd/flotilla/internal/clitest":       {},
 		"cmd/flotilla/internal/chartcmd":      {"api/admin", "api/client", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/kubeapi"},
-		"cmd/flotilla/internal/doctor":        {"node", "api/admin", "api/client", "api/oci", "api/textfile", "cmd/flotilla/internal/cli", "node/durable"},
-		"cmd/flotilla/internal/scan":          {"api/admin", "api/client", "api/oci", "api/scanresult", "api/textfile", "cmd/flotilla/internal/cli", "cmd/flotilla/progress", "node/filelock"},
+		"cmd/flotilla/internal/doctor":        {"node", "api/admin", "api/client", "cmd/flotilla/internal/cli"},
+		"cmd/flotilla/internal/scan":          {"api/admin", "api/client", "api/scanresult", "cmd/flotilla/internal/cli", "cmd/flotilla/progress", "node/filelock"},
 		"cmd/flotilla/internal/systemd":       {},
-		"cmd/flotilla/internal/servecmd":      {"api/textfile", "cmd/flotilla/internal/cgroup", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/systemd", "node"},
+		"cmd/flotilla/internal/servecmd":      {"cmd/flotilla/internal/cgroup", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/systemd", "node"},
 		"cmd/flotilla/progress":               {},
 
 		"cmd/faults":       {"api/admin", "cmd/faults/check", "cmd/faults/rig", "mesh/upstream/registrytest", "node"},
@@ -78,8 +78,9 @@ var (
 		"cmd/faults/leap":  {"cmd/faults/rig"},
 		"cmd/faults/rig":   {},
 
+		"deploy/test/house":     {},
 		"deploy/test/meshbench": {},
-		"deploy/test/upstreams": {"api/oci", "mesh/upstream/registrytest"},
+		"deploy/test/upstreams": {"mesh/upstream/registrytest"},
 		"deploy/test/packer":    {"mesh/recode"},
 		"deploy/test/promises":  {},
 		"deploy/test/reference": {},
@@ -91,37 +92,37 @@ var (
 		"deploy/test/edgescale": {"api/sitelist"},
 		"deploy/test/scale":     {"api/admin", "api/client", "node/trust"},
 
-		"mesh":                       {"api/oci", "api/peer", "mesh/gossip", "mesh/line", "mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas", "mesh/internal/reconcile", "mesh/internal/linkqueue", "mesh/internal/schedule", "node/backoff"},
+		"mesh":                       {"mesh/gossip", "mesh/line", "mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas", "mesh/internal/reconcile", "mesh/internal/linkqueue", "mesh/internal/schedule"},
 		"mesh/arith":                 {},
-		"mesh/internal/peers":        {"api/oci", "api/peer", "mesh/ring"},
-		"mesh/internal/peerstest":    {"api/peer", "mesh/ring", "mesh/internal/peers"},
-		"mesh/internal/link":         {"api/oci", "api/peer", "mesh/ring", "mesh/internal/peers", "mesh/internal/linkqueue"},
-		"mesh/internal/deltas":       {"api/oci", "api/peer", "mesh/ring", "mesh/delta", "mesh/recode", "mesh/internal/peers", "mesh/internal/link"},
-		"mesh/internal/reconcile":    {"api/oci", "api/peer", "api/progress", "mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas"},
+		"mesh/internal/peers":        {"mesh/ring"},
+		"mesh/internal/peerstest":    {"mesh/ring", "mesh/internal/peers"},
+		"mesh/internal/link":         {"mesh/ring", "mesh/internal/peers", "mesh/internal/linkqueue"},
+		"mesh/internal/deltas":       {"mesh/ring", "mesh/delta", "mesh/recode", "mesh/internal/peers", "mesh/internal/link"},
+		"mesh/internal/reconcile":    {"mesh/ring", "mesh/internal/peers", "mesh/internal/link", "mesh/internal/deltas"},
 		"mesh/internal/linkqueue":    {},
-		"mesh/internal/schedule":     {"api/oci"},
+		"mesh/internal/schedule":     {},
 		"mesh/delta":                 {"mesh/arith"},
-		"mesh/gossip":                {"mesh/ring", "node/durable", "node/loglimit", "node/backoff"},
+		"mesh/gossip":                {"mesh/ring"},
 		"mesh/line":                  {},
 		"mesh/recode":                {"mesh/arith"},
 		"mesh/ring":                  {},
-		"mesh/upstream":              {"api/oci", "node/backoff"},
-		"mesh/upstream/registrytest": {"api/oci"},
+		"mesh/upstream":              {},
+		"mesh/upstream/registrytest": {},
 
-		"metadata":                    {"api/progress", "api/oci", "api/peer", "metadata/state", "metadata/wire", "node/durable", "node/loglimit", "node/backoff", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/compare", "metadata/internal/reclaim", "metadata/internal/repair"},
-		"metadata/state":              {"api/oci", "metadata/wire", "node/durable", "node/loglimit"},
-		"metadata/internal/compare":   {"api/oci", "api/peer", "metadata/state", "node/backoff"},
-		"metadata/internal/raftnet":   {"node/loglimit"},
-		"metadata/internal/raftstore": {"metadata/state", "node/durable"},
-		"metadata/internal/reclaim":   {"api/oci", "api/peer", "metadata/internal/raftstore", "metadata/state", "node/durable"},
-		"metadata/internal/repair":    {"metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/state", "node/durable"},
+		"metadata":                    {"metadata/state", "metadata/wire", "metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/internal/compare", "metadata/internal/reclaim", "metadata/internal/repair"},
+		"metadata/state":              {"metadata/wire"},
+		"metadata/internal/compare":   {"metadata/state"},
+		"metadata/internal/raftnet":   {},
+		"metadata/internal/raftstore": {"metadata/state"},
+		"metadata/internal/reclaim":   {"metadata/internal/raftstore", "metadata/state"},
+		"metadata/internal/repair":    {"metadata/internal/raftnet", "metadata/internal/raftstore", "metadata/state"},
 		"metadata/wire":               {},
 
 		"node": {
-			"api/progress", "node/internal/cached",
-			"api", "api/admin", "api/auth", "api/oci", "api/peer", "api/textfile", "api/web", "mesh", "mesh/upstream", "metadata",
+			"node/internal/cached",
+			"api", "api/admin", "api/auth", "api/web", "mesh", "mesh/upstream", "metadata",
 			"node/internal/block", "node/internal/broken", "node/internal/recall", "node/internal/bundle", "node/internal/census",
-			"node/backoff", "node/disk", "node/durable", "node/filelock", "node/internal/backup", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
+			"node/disk", "node/filelock", "node/internal/backup", "node/internal/prefetch", "node/internal/survival", "node/mirror", "node/trust",
 			"node/internal/address", "node/internal/reach", "node/internal/tolerance", "node/internal/edge", "node/internal/fleet",
 			"node/internal/rejoin", "node/internal/failover", "node/internal/diagnostics",
 			"node/internal/findings", "node/internal/quota", "node/internal/sealed", "node/internal/signing", "node/internal/space",
@@ -131,60 +132,60 @@ var (
 			"node/internal/datadir", "node/internal/health", "node/internal/port", "node/internal/upstreams",
 		},
 		"node/backoff":              {},
-		"node/disk":                 {"api/oci", "api/progress", "node/durable"},
+		"node/disk":                 {},
 		"node/durable":              {},
 		"node/filelock":             {},
-		"node/internal/backup":      {"api/progress", "api/admin", "api/oci", "metadata", "node/durable", "node/internal/census"},
+		"node/internal/backup":      {"api/admin", "metadata", "node/internal/census"},
 		"node/internal/health":      {"api/admin", "api/web", "mesh", "node/internal/tolerance"},
-		"node/internal/block":       {"api/peer", "node/internal/health", "api/admin", "api/oci", "api/settings", "api/sitelist", "metadata"},
-		"node/internal/broken":      {"node/internal/recall", "api/admin", "api/oci", "api/settings", "metadata", "node/internal/census", "node/mirror"},
-		"node/internal/recall":      {"api/admin", "api/oci", "metadata"},
-		"node/internal/bundle":      {"api/admin", "api/bundle", "api/oci", "api/progress", "api/settings", "api/sitelist", "mesh", "metadata", "node/internal/edge", "node/internal/upstreams", "node/internal/sealed"},
+		"node/internal/block":       {"node/internal/health", "api/admin", "api/settings", "api/sitelist", "metadata"},
+		"node/internal/broken":      {"node/internal/recall", "api/admin", "api/settings", "metadata", "node/internal/census", "node/mirror"},
+		"node/internal/recall":      {"api/admin", "metadata"},
+		"node/internal/bundle":      {"api/admin", "api/bundle", "api/settings", "api/sitelist", "mesh", "metadata", "node/internal/edge", "node/internal/upstreams", "node/internal/sealed"},
 		"node/internal/cached":      {},
-		"node/internal/census":      {"node/internal/cached", "api/admin", "api/oci", "api/peer", "mesh/ring", "metadata", "node/backoff"},
+		"node/internal/census":      {"node/internal/cached", "api/admin", "mesh/ring", "metadata"},
 		"node/internal/catalogtest": {"deploy/test/simnet", "metadata"},
-		"node/internal/prefetch":    {"node/internal/block", "node/internal/cached", "api/progress", "api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror", "node/backoff", "node/internal/deletion"},
+		"node/internal/prefetch":    {"node/internal/block", "node/internal/cached", "api", "api/admin", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror", "node/internal/deletion"},
 		"node/internal/tlsbatch":    {},
-		"node/internal/port":        {"api/oci", "api/textfile", "node/durable", "node/internal/tlsbatch"},
-		"node/internal/edge":        {"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/backoff", "node/internal/sealed"},
-		"node/internal/fleet":       {"node/internal/recall", "node/internal/block", "api/admin", "api/auth", "api/inspect", "api/oci", "api/peer", "api/settings", "api/sitelist", "api/textfile", "metadata", "node/backoff", "node/internal/deletion"},
-		"node/internal/webhook":     {"node/internal/cached", "api/admin", "api/oci", "api/peer", "api/settings", "mesh/upstream", "metadata", "node/backoff", "node/internal/upstreams", "node/internal/sealed"},
+		"node/internal/port":        {"node/internal/tlsbatch"},
+		"node/internal/edge":        {"api/admin", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/internal/sealed"},
+		"node/internal/fleet":       {"node/internal/recall", "node/internal/block", "api/admin", "api/auth", "api/inspect", "api/settings", "api/sitelist", "metadata", "node/internal/deletion"},
+		"node/internal/webhook":     {"node/internal/cached", "api/admin", "api/settings", "mesh/upstream", "metadata", "node/internal/upstreams", "node/internal/sealed"},
 		"node/internal/survival":    {"api/admin"},
-		"node/internal/sealed":      {"api/admin", "api/oci", "api/settings", "metadata"},
-		"node/internal/quota":       {"api/admin", "api/lru", "api/oci", "api/settings", "metadata", "node/internal/upstreams"},
-		"node/internal/signing":     {"api/admin", "api/lru", "api/oci", "api/progress", "api/settings", "api/textfile", "metadata", "node/internal/upstreams"},
+		"node/internal/sealed":      {"api/admin", "api/settings", "metadata"},
+		"node/internal/quota":       {"api/admin", "api/lru", "api/settings", "metadata", "node/internal/upstreams"},
+		"node/internal/signing":     {"api/admin", "api/lru", "api/settings", "metadata", "node/internal/upstreams"},
 		"node/internal/space":       {"api/admin", "metadata"},
-		"node/internal/deletion":    {"node/internal/recall", "node/internal/block", "api/admin", "api/oci", "api/progress", "api/settings", "metadata"},
-		"node/internal/datadir":     {"mesh", "metadata", "node/durable", "node/filelock", "node/internal/failover", "node/trust"},
-		"node/internal/diagnostics": {"api/admin", "api/oci", "api/peer", "api/progress"},
-		"node/internal/retention":   {"node/internal/block", "api/admin", "api/oci", "api/progress", "api/settings", "metadata", "node/internal/deletion", "node/internal/health", "node/internal/upstreams"},
-		"node/internal/pulls":       {"api/peer", "metadata", "node/durable"},
-		"node/internal/running":     {"node/internal/cached", "api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "metadata", "node/backoff", "node/internal/deletion", "node/mirror"},
-		"node/internal/findings":    {"api", "api/admin", "api/auth", "api/inspect", "api/lru", "api/oci", "api/scanresult", "api/settings", "metadata", "node/internal/cached", "node/internal/deletion", "node/internal/fleet", "node/internal/running", "node/internal/upstreams"},
-		"node/internal/rejoin":      {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/backoff"},
-		"node/internal/failover":    {"api/oci", "api/peer", "mesh/gossip", "metadata", "node/durable"},
-		"node/internal/address":     {"mesh/gossip", "node/backoff", "node/durable"},
-		"node/internal/reach":       {"api/admin", "node/backoff"},
+		"node/internal/deletion":    {"node/internal/recall", "node/internal/block", "api/admin", "api/settings", "metadata"},
+		"node/internal/datadir":     {"mesh", "metadata", "node/filelock", "node/internal/failover", "node/trust"},
+		"node/internal/diagnostics": {"api/admin"},
+		"node/internal/retention":   {"node/internal/block", "api/admin", "api/settings", "metadata", "node/internal/deletion", "node/internal/health", "node/internal/upstreams"},
+		"node/internal/pulls":       {"metadata"},
+		"node/internal/running":     {"node/internal/cached", "api/admin", "api/settings", "api/sitelist", "metadata", "node/internal/deletion", "node/mirror"},
+		"node/internal/findings":    {"api", "api/admin", "api/auth", "api/inspect", "api/lru", "api/scanresult", "api/settings", "metadata", "node/internal/cached", "node/internal/deletion", "node/internal/fleet", "node/internal/running", "node/internal/upstreams"},
+		"node/internal/rejoin":      {"mesh/gossip", "metadata"},
+		"node/internal/failover":    {"mesh/gossip", "metadata"},
+		"node/internal/address":     {"mesh/gossip"},
+		"node/internal/reach":       {"api/admin"},
 		"node/internal/tolerance":   {"api/admin", "mesh/ring"},
-		"node/internal/upstreams":   {"api/admin", "api/oci", "api/settings", "api/sitelist", "api/textfile", "metadata", "node/internal/sealed"},
-		"node/internal/autoapply":   {"api/oci", "api/settings", "node/durable", "node/internal/sealed"},
+		"node/internal/upstreams":   {"api/admin", "api/settings", "api/sitelist", "metadata", "node/internal/sealed"},
+		"node/internal/autoapply":   {"api/settings", "node/internal/sealed"},
 		"node/lock":                 {},
 		"node/network":              {},
 		"node/loglimit":             {},
 		"node/mirror": {
-			"api", "api/admin", "api/oci", "api/peer", "api/settings", "mesh", "mesh/ring", "mesh/upstream", "metadata",
-			"node/backoff", "node/internal/upstreams", "api/sitelist", "node/internal/deletion",
+			"api", "api/admin", "api/settings", "mesh", "mesh/ring", "mesh/upstream", "metadata",
+			"node/internal/upstreams", "api/sitelist", "node/internal/deletion",
 			"node/mirror/internal/provenance", "node/mirror/internal/syncs", "node/mirror/internal/work",
 		},
 		"node/mirror/internal/provenance": {
-			"api/oci", "api/peer", "mesh/ring", "metadata", "node/durable", "node/internal/upstreams", "node/mirror/internal/work",
+			"mesh/ring", "metadata", "node/internal/upstreams", "node/mirror/internal/work",
 		},
 		"node/mirror/internal/syncs": {
-			"api/admin", "api/oci", "api/peer", "api/settings", "api/sitelist", "mesh/ring", "node/internal/upstreams", "node/mirror/internal/work",
+			"api/admin", "api/settings", "api/sitelist", "mesh/ring", "node/internal/upstreams", "node/mirror/internal/work",
 		},
-		"node/mirror/internal/work": {"api/oci"},
+		"node/mirror/internal/work": {},
 
-		"node/trust": {"api/oci", "api/textfile", "metadata", "node/durable", "node/loglimit", "node/internal/tlsbatch"},
+		"node/trust": {"metadata", "node/internal/tlsbatch"},
 	}
 	homes = map[string][]string{
 		"github.com/hashicorp/memberlist":     {"mesh/gossip"},
@@ -241,9 +242,18 @@ func packages(t *testing.T) []listed {
 	}
 }
 
-// isForAll reports whether the package stands in for a part of the standard library, so that any other may import it.
-func isForAll(pkg string) bool {
-	return pkg == "node/lock" || pkg == "node/network" || pkg == "api/outbound"
+// bottomLayer has the packages that any other may import. They import only each other.
+var bottomLayer = []string{
+	"api/oci", "api/outbound", "api/peer", "api/progress", "api/textfile",
+	"node/backoff", "node/durable", "node/lock", "node/loglimit", "node/network",
+}
+
+func TestBottomLayerImportsOnlyItself(t *testing.T) {
+	for _, name := range bottomLayer {
+		if above := mayImport[name]; len(above) > 0 {
+			t.Errorf("%s is in the bottom layer, but may import %v", name, above)
+		}
+	}
 }
 
 func TestImportsPointOneWay(t *testing.T) {
@@ -257,7 +267,7 @@ func TestImportsPointOneWay(t *testing.T) {
 		}
 		seen[name] = true
 		for _, imp := range p.Imports {
-			if local, ok := strings.CutPrefix(imp, module+"/"); ok && !slices.Contains(allowed, local) && !isForAll(local) {
+			if local, ok := strings.CutPrefix(imp, module+"/"); ok && !slices.Contains(allowed, local) && !slices.Contains(bottomLayer, local) {
 				t.Errorf("%s imports %s: the table forbids it", name, local)
 			}
 			for lib, home := range homes {
@@ -300,7 +310,7 @@ func TestOneNetwork(t *testing.T) {
 // TestPinnedCore holds the versions that are known to build together and to
 // have the fixes that data safety rests on.
 func TestPinnedCore(t *testing.T) {
-	b, err := os.ReadFile(filepath.Join("..", "go.mod"))
+	b, err := os.ReadFile(filepath.Join("..", "..", "..", "go.mod"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -309,6 +319,7 @@ func TestPinnedCore(t *testing.T) {
 		"github.com/hashicorp/memberlist v0.7.0",
 		"github.com/hashicorp/raft-wal v0.4.1",
 		"github.com/cockroachdb/pebble/v2 v2.1.7",
+		"go.etcd.io/bbolt v1.5.0", // the repair of the log reads its file format
 		"github.com/opencontainers/go-digest v1.0.0",
 		"github.com/gorilla/mux v1.8.1",
 		"github.com/moby/buildkit v0.35.2", // deltas need the exact output of its deflate encoder
