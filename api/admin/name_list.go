@@ -11,6 +11,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/textfile"
 )
 
 // Limits of image lists. One list must fit into a request and a setting. Each distinct image may be followed at
@@ -163,7 +164,7 @@ func (p Pin) checkList() error {
 	switch {
 	case p.Repo != "" || p.Tag != "":
 		return oci.ErrUnsupported.Because("a pin has a list of images or patterns, not both")
-	case p.List == "" || len(p.List) > maxImageListNameSize || strings.ContainsFunc(p.List, func(r rune) bool { return !unicode.IsPrint(r) }):
+	case p.List == "" || len(p.List) > maxImageListNameSize || strings.ContainsFunc(p.List, func(r rune) bool { return !textfile.IsPrint(r) }):
 		return oci.ErrUnsupported.Because("a list of images needs a printable name of 1 to %d bytes", maxImageListNameSize)
 	}
 	return p.Names.Check()

@@ -9,12 +9,12 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 	"unicode/utf8"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/textfile"
 )
 
 // A block belongs to a name, not to an account, and is no section of the configuration document. So it
@@ -142,7 +142,7 @@ func (a *Authority) WithdrawalRevision() uint64 {
 }
 
 func isPrintable(text string) bool {
-	return utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) })
+	return utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !textfile.IsPrint(r) })
 }
 
 func checkNewBlock(in admin.NewBlockedName) error {

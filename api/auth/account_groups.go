@@ -7,12 +7,12 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"unicode"
 	"unicode/utf8"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/textfile"
 )
 
 // These constants limit the groups of one account.
@@ -27,7 +27,7 @@ const (
 // a pattern.
 func checkGroupName(name string) error {
 	if name == "" || len(name) > maxGroupNameLength || !utf8.ValidString(name) || name != strings.TrimSpace(name) ||
-		strings.ContainsFunc(name, func(r rune) bool { return r == '*' || !unicode.IsPrint(r) }) {
+		strings.ContainsFunc(name, func(r rune) bool { return r == '*' || !textfile.IsPrint(r) }) {
 		return oci.ErrUnsupported.Because("invalid group name %.80q: use 1 to %d printable characters other than *, without spaces at either end", name, maxGroupNameLength)
 	}
 	return nil

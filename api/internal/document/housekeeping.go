@@ -6,11 +6,11 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
+	"github.com/flotilla-registry/flotilla/api/textfile"
 	"github.com/flotilla-registry/flotilla/metadata"
 )
 
@@ -97,7 +97,7 @@ func (h Housekeeping) overlay(given admin.MeshSettings, src *settings.Source, li
 
 func checkAccountList(path string, names []string) []settings.Problem {
 	isInvalid := func(name string) bool {
-		return name == "" || len(name) > maxAccountNameSize || strings.ContainsFunc(name, func(c rune) bool { return c == '*' || !unicode.IsGraphic(c) })
+		return name == "" || len(name) > maxAccountNameSize || strings.ContainsFunc(name, func(c rune) bool { return c == '*' || !textfile.IsGraphic(c) })
 	}
 	if len(names) > maxListedAccounts || slices.ContainsFunc(names, isInvalid) {
 		return []settings.Problem{{Path: path, Text: fmt.Sprintf("must be at most %d names of accounts, without patterns", maxListedAccounts)}}
