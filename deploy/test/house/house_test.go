@@ -43,6 +43,7 @@ var (
 		"api/internal/document":  {"api/admin", "api/auth", "api/settings", "metadata"},
 		"api/internal/audit":     {"api/admin", "api/settings", "metadata"},
 
+		"api/stablegzip":  {},
 		"api/idp":         {},
 		"api/scanresult":  {},
 		"api/idp/idptest": {"deploy/test/simnet"},
@@ -81,7 +82,7 @@ var (
 		"deploy/test/house":     {},
 		"deploy/test/meshbench": {},
 		"deploy/test/upstreams": {"mesh/upstream/registrytest"},
-		"deploy/test/packer":    {"mesh/recode"},
+		"deploy/test/packer":    {"api/stablegzip", "mesh/recode"},
 		"deploy/test/promises":  {},
 		"deploy/test/reference": {},
 		"deploy/test/simnet":    {},
@@ -147,7 +148,7 @@ var (
 		"node/internal/prefetch":    {"node/internal/block", "node/internal/cached", "api", "api/admin", "api/settings", "mesh", "mesh/ring", "metadata", "node/mirror", "node/internal/deletion"},
 		"node/internal/tlsbatch":    {},
 		"node/internal/port":        {"node/internal/tlsbatch"},
-		"node/internal/edge":        {"api/admin", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/internal/sealed"},
+		"node/internal/edge":        {"api/stablegzip", "api/admin", "api/settings", "api/sitelist", "metadata", "node/mirror", "node/internal/deletion", "node/internal/sealed"},
 		"node/internal/fleet":       {"node/internal/recall", "node/internal/block", "api/admin", "api/auth", "api/inspect", "api/settings", "api/sitelist", "metadata", "node/internal/deletion"},
 		"node/internal/webhook":     {"node/internal/cached", "api/admin", "api/settings", "mesh/upstream", "metadata", "node/internal/upstreams", "node/internal/sealed"},
 		"node/internal/survival":    {"api/admin"},
@@ -209,7 +210,7 @@ var (
 		"github.com/secure-systems-lab":       {"node/internal/signing"},
 		"github.com/spf13/cobra":              {"cmd/flotilla", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/clitest", "cmd/flotilla/internal/archivecmd", "cmd/flotilla/internal/chartcmd", "cmd/flotilla/internal/mirrorcmd", "cmd/flotilla/internal/servecmd", "cmd/flotilla/internal/doctor", "cmd/flotilla/internal/scan"},
 		"github.com/anishathalye/porcupine":   {"cmd/faults/check"},
-		"github.com/moby/buildkit":            {"deploy/test/packer", "mesh/recode"},
+		"github.com/moby/buildkit":            {"api/stablegzip", "mesh/recode"},
 	}
 )
 

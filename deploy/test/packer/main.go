@@ -1,18 +1,19 @@
 // Command packer compresses the archive on its standard input as a builder of images packs a layer: as docker and BuildKit
-// do, with the encoder that Go had up to 1.26, or as podman, buildah and skopeo do, with pgzip. The network lab upgrades
-// layers of each kind. It also says which encoder made a layer, for the check of what real builders write.
+// do, with the encoder that Go had up to 1.26, as podman, buildah and skopeo do, with pgzip, or with the gzip of the
+// Go that built it. The network lab upgrades layers of each kind.
+// It also says which encoder made a layer, for the check of what real builders write.
 package main
 
 import (
 	"bufio"
-	"encoding/binary"
+	"compress/gzip"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"os"
 
 	"github.com/klauspost/pgzip"
-	"github.com/moby/buildkit/util/compression/go126flate"
+
+	"github.com/flotilla-registry/flotilla/api/stablegzip"
 )
 
 func main() {
@@ -26,7 +27,7 @@ func main() {
 		found, err = recipe(os.Args[2])
 		fmt.Fprintln(out, found)
 	default:
-		fmt.Fprintln(os.Stderr, "usage: packer docker|podman <ARCHIVE >LAYER\n       packer recipe LAYER")
+		fmt.Fprintln(os.Stderr, "usage: packer docker|podman|go <ARCHIVE >LAYER\n       packer recipe LAYER")
 		os.Exit(2)
 	}
 	if err == nil {
@@ -39,37 +40,19 @@ func main() {
 }
 
 func pack(builder string, out io.Writer, archive io.Reader) error {
+	var compressor io.WriteCloser
 	switch builder {
 	case "docker":
-		return docker(out, archive)
+		compressor = stablegzip.NewWriter(out)
 	case "podman":
-		z := pgzip.NewWriter(out)
-		if _, err := io.Copy(z, archive); err != nil {
-			return err
-		}
-		return z.Close()
+		compressor = pgzip.NewWriter(out)
+	case "go":
+		compressor = gzip.NewWriter(out)
+	default:
+		return fmt.Errorf("%s is no builder that is known here", builder)
 	}
-	return fmt.Errorf("%s is no builder that is known here", builder)
-}
-
-// docker writes a gzip member of its own, since Go's gzip uses the encoder of the Go at hand.
-func docker(out io.Writer, archive io.Reader) error {
-	if _, err := out.Write([]byte{0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 255}); err != nil {
+	if _, err := io.Copy(compressor, archive); err != nil {
 		return err
 	}
-	z, err := go126flate.NewWriter(out, go126flate.DefaultCompression)
-	if err != nil {
-		return err
-	}
-	sum := crc32.NewIEEE()
-	size, err := io.Copy(z, io.TeeReader(archive, sum))
-	if err != nil {
-		return err
-	}
-	if err := z.Close(); err != nil {
-		return err
-	}
-	end := binary.LittleEndian.AppendUint32(nil, sum.Sum32())
-	_, err = out.Write(binary.LittleEndian.AppendUint32(end, uint32(size)))
-	return err
+	return compressor.Close()
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/api/stablegzip"
 )
 
 // The ledger is compressed, and stored in several settings that change in one transaction. So it is
@@ -174,8 +175,8 @@ func stageOrTrimLedger(p *settings.Plan, l *ledger, text []byte, oldParts int) e
 // oldParts.
 func stageLedger(p *settings.Plan, text []byte, oldParts int) error {
 	var packed bytes.Buffer
-	w := gzip.NewWriter(&packed)
-	_, _ = w.Write(text) // a bytes.Buffer does not fail
+	w := stablegzip.NewWriter(&packed) // the limit below must be the same in every build
+	_, _ = w.Write(text)               // a bytes.Buffer does not fail
 	_ = w.Close()
 	parts := slices.Collect(slices.Chunk(packed.Bytes(), ledgerPartBytes))
 	if len(parts) > maxLedgerParts || len(text) > maxLedgerBytes {
