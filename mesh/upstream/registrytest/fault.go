@@ -3,6 +3,7 @@ package registrytest
 import (
 	"fmt"
 	"maps"
+	"math"
 	"net/http"
 	"slices"
 	"strconv"
@@ -102,6 +103,13 @@ type Counts struct {
 	AtOnce   int                       // peak number of concurrent requests
 	Agents   map[string]int            // requests by User-Agent
 	Strays   []string                  // credentials that were sent to the wrong place
+}
+
+// addSent counts n bytes of a blob of the given size. It sums whole bytes, because a sum of fractions can miss 1.
+func (c *Counts) addSent(d digest.Digest, n, size int) {
+	before := math.Round(c.Sent[d] * float64(size))
+	c.Sent[d] = (before + float64(n)) / float64(size)
+	c.Bytes += n
 }
 
 func newCounts() Counts {

@@ -337,7 +337,7 @@ func (s *Server) serveStorage(w http.ResponseWriter, q *http.Request) {
 
 // sendBlob responds with a blob's content, as altered by the fault.
 func (s *Server) sendBlob(w http.ResponseWriter, q *http.Request, d digest.Digest, body []byte, f Fault) {
-	whole := float64(len(body))
+	whole := len(body)
 	if f.Corrupt && len(body) > 0 {
 		body = slices.Clone(body)
 		body[len(body)/2] ^= 1
@@ -355,7 +355,7 @@ func (s *Server) sendBlob(w http.ResponseWriter, q *http.Request, d digest.Diges
 		w.Header().Set("Docker-Content-Digest", d.String())
 	}
 	out := &blobWriter{ResponseWriter: w, q: q, link: s.link, fault: f, count: func(n int) {
-		s.updateCounts(func(c *Counts) { c.Sent[d], c.Bytes = c.Sent[d]+float64(n)/whole, c.Bytes+n })
+		s.updateCounts(func(c *Counts) { c.addSent(d, n, whole) })
 	}}
 	http.ServeContent(out, q, "", time.Time{}, bytes.NewReader(body))
 }
