@@ -11,10 +11,33 @@ import (
 	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/progress"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // maxUntaggedPerResponse is large, because each page scans the whole repository.
 const maxUntaggedPerResponse = 10_000
+
+// spaceExplainer is an ImageExplainer that also says why space is not freed.
+type spaceExplainer interface {
+	MeasureEarlierReleases(ctx context.Context, repo string, space metadata.Space) (admin.EarlierReleases, error)
+	// ExplainUntagged sets the field Retention of the images.
+	ExplainUntagged(ctx context.Context, repo string, images []admin.UntaggedImage) error
+}
+
+// describeSpace returns the space of repo with its earlier releases, or without them if they cannot be measured.
+func (s *server) describeSpace(ctx context.Context, repo string, space metadata.Space) admin.RepositorySpace {
+	described := admin.RepositorySpace{Repository: repo, Space: admin.Space(space)}
+	if s.space == nil {
+		return described
+	}
+	kept, err := s.space.MeasureEarlierReleases(ctx, repo, space)
+	if err != nil {
+		s.Log.Debug("could not measure the earlier releases", "repository", repo, "error", err)
+		return described
+	}
+	described.EarlierReleases = kept
+	return described
+}
 
 // listStorageUsage handles GET /flotilla/v1/space?repo=PATTERN&n=&last=.
 func (s *server) listStorageUsage(w http.ResponseWriter, r *http.Request) error {
@@ -39,7 +62,7 @@ func (s *server) listStorageUsage(w http.ResponseWriter, r *http.Request) error 
 		if err != nil {
 			return err
 		}
-		list.Repositories = append(list.Repositories, admin.RepositorySpace{Repository: repo, Space: admin.Space(space)})
+		list.Repositories = append(list.Repositories, s.describeSpace(ctx, repo, space))
 		progress.Set(ctx, int64(i+1), int64(len(repos.Items)))
 	}
 	if list.Quotas, err = s.listVisibleQuotas(r, repos.Items); err != nil {
@@ -91,7 +114,7 @@ func (s *server) readUntaggedPage(ctx context.Context, w http.ResponseWriter, re
 		return admin.UntaggedList{}, err
 	}
 	warnIfStale(w, all.Freshness)
-	list := admin.UntaggedList{RepositorySpace: admin.RepositorySpace{Repository: repo, Space: admin.Space(space)}, Images: []admin.UntaggedImage{}}
+	list := admin.UntaggedList{RepositorySpace: s.describeSpace(ctx, repo, space), Images: []admin.UntaggedImage{}}
 	hasBegun := last == ""
 	for _, image := range all.Items {
 		switch {
@@ -99,13 +122,17 @@ func (s *server) readUntaggedPage(ctx context.Context, w http.ResponseWriter, re
 			hasBegun = image.Digest.String() == last
 		case len(list.Images) == n:
 			list.More = true
-			return list, nil
 		default:
-			list.Images = append(list.Images, admin.UntaggedImage(image))
+			list.Images = append(list.Images, admin.UntaggedImage{Digest: image.Digest, Since: image.Since, Bytes: image.Bytes})
 		}
 	}
 	if !hasBegun {
 		return list, oci.ErrConflict.Because("%s is no longer an untagged image: list them again from the start", last)
+	}
+	if s.space != nil {
+		if err := s.space.ExplainUntagged(ctx, repo, list.Images); err != nil { // the list is of use without the reasons
+			s.Log.Debug("could not find out why untagged images stay", "repository", repo, "error", err)
+		}
 	}
 	return list, nil
 }

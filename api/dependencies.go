@@ -31,6 +31,7 @@ type dependencies struct {
 	stock   stockChecker // nil if readiness says nothing about a site's images
 
 	rollbacks rollbackExpander
+	space     spaceExplainer // nil if nothing says why space is not freed
 
 	canMoveUploads      bool // a session can move to a node that has room
 	canClassifyPatterns bool // the result of ClassifyPattern is exact
@@ -50,6 +51,7 @@ func resolveDependencies(cfg Config) dependencies {
 		stock:   resolve[stockChecker](cfg.Log, cfg.Admin.Site, nil),
 
 		rollbacks: resolve[rollbackExpander](cfg.Log, cfg.Admin.Broken, basicBrokenImages{cfg.Admin.Broken}),
+		space:     resolve[spaceExplainer](cfg.Log, cfg.Admin.Explainer, nil),
 	}
 	_, d.canMoveUploads = cfg.Uploads.(fullUploads)
 	_, d.canClassifyPatterns = cfg.Mirror.(fullMirror)

@@ -27,12 +27,14 @@ func (s *server) serveSpacePage(w http.ResponseWriter, r *http.Request) error {
 	var names []string
 	err = s.Catalog.EachSpace(r.Context(), isVisible, func(repo string, space metadata.Space) {
 		names = append(names, repo)
-		view.Total.Add(admin.Space(space))
-		view.Largest = append(view.Largest, admin.RepositorySpace{Repository: repo, Space: admin.Space(space)})
+		described := s.describeSpace(r.Context(), repo, space)
+		view.Total.Add(described.Space)
+		view.Largest = append(view.Largest, described)
 	})
 	if err != nil {
 		return err
 	}
+	view.EarlierReleases = admin.SpaceList{Repositories: view.Largest}.SumEarlierReleases()
 	slices.SortStableFunc(view.Largest, func(a, b admin.RepositorySpace) int { return cmp.Compare(b.Bytes, a.Bytes) })
 	view.Repositories, view.Largest = len(names), view.Largest[:min(len(names), rowsPerPage)]
 	if view.Admin {
@@ -75,6 +77,6 @@ func (s *server) addRepositorySpace(view *web.Repository, r *http.Request) {
 	defer cancel()
 	view.Space.Repository = view.Name
 	if space, err := s.Catalog.SpaceOf(ctx, view.Name); err == nil {
-		view.Space.Space = admin.Space(space)
+		view.Space = s.describeSpace(ctx, view.Name, space)
 	}
 }

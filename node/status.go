@@ -42,7 +42,7 @@ func (n *Node) buildStatusReport(ctx context.Context) statusReport {
 		Running:        running,
 
 		Node:    NodeStatus{ID: n.id(), Name: n.cfg.Name, Zone: n.cfg.Zone, Version: n.cfg.Version},
-		Cluster: ClusterStatus{ID: c.ID, Epoch: c.Epoch.String(), Replicas: c.Replicas, AllowSparse: c.AllowSparse, UntaggedAfter: c.UntaggedAfter, KeepDeleted: n.readKeepDeleted(), Survive: survivalGoal(c), MainZone: c.MainZone},
+		Cluster: n.describeCluster(c),
 		Health:  "ok",
 		Leader:  raft.Leader,
 		Term:    raft.Term,

@@ -179,3 +179,22 @@ func (n *Node) readKeepDeleted() time.Duration {
 	}
 	return keep
 }
+
+// describeCluster returns the identity and the settings of the mesh. It omits a setting that cannot be read.
+func (n *Node) describeCluster(c metadata.Cluster) ClusterStatus {
+	s := ClusterStatus{
+		ID: c.ID, Epoch: c.Epoch.String(), Replicas: c.Replicas, AllowSparse: c.AllowSparse, UntaggedAfter: c.UntaggedAfter,
+		KeepDeleted: n.readKeepDeleted(), Survive: survivalGoal(c), MainZone: c.MainZone,
+	}
+	protection, err := n.protection.Load()
+	if err == nil {
+		err = n.catalog.ViewTags(func(view *metadata.TagView) (err error) {
+			s.KeepReleases, s.IsKeepReleasesDefault, err = protection.CountSiteReleases(view)
+			return err
+		})
+	}
+	if err != nil {
+		n.log.Debug("cannot read the setting keepReleases", "error", err)
+	}
+	return s
+}

@@ -35,6 +35,8 @@ func (n *Node) openQuotas() *quota.Service {
 		FeatureLevel: func() uint32 { return api.MeshLevel(n.catalog) },
 		ParseSize:    ParseSize,
 		Log:          n.log,
+
+		SumEarlierReleases: n.retention.SumEarlierReleases,
 	})
 }
 

@@ -58,6 +58,10 @@ type DeletionResult struct {
 	Attachments int `json:"attachments"` // signatures, SBOMs and other attached manifests
 	// Bytes counts the manifests, and the blobs that nothing else in the repository needs.
 	Bytes int64 `json:"bytes"`
+	// EarlierReleases, in a preview, is the part of Images and Bytes to which no rollback can return afterwards.
+	EarlierReleases EarlierReleases `json:"earlierReleases,omitzero"`
+	// HasEarlierReleases says, in a preview, that pins keep earlier releases in the repository.
+	HasEarlierReleases bool `json:"hasEarlierReleases,omitempty"`
 
 	// KeptTags counts the tags that stay on the image of a target that is one tag.
 	KeptTags int `json:"keptTags,omitempty"`

@@ -25,6 +25,8 @@ type QuotaUsage struct {
 	// UntaggedBytes is the sum of the repositories' Space.UntaggedBytes, and at most UsedBytes. Deleting the
 	// untagged images frees less if other repositories of the quota share their layers.
 	UntaggedBytes int64 `json:"untaggedBytes"`
+	// EarlierReleases is the sum over the repositories, with at most UsedBytes.
+	EarlierReleases EarlierReleases `json:"earlierReleases,omitzero"`
 	// CoversMirrors reports that the patterns can match mirrored repositories, whose cached layers do not count.
 	CoversMirrors bool `json:"coversMirrors,omitempty"`
 }

@@ -89,6 +89,10 @@ type RetentionStatus struct {
 
 	KeptByPins int `json:"keptByPins,omitempty"` // tags that would be due without their pins
 	DueImages  int `json:"dueImages,omitempty"`  // untagged images that have outlasted their period
+	// EarlierReleases is what pins keep now for rollbacks, whatever the rules say.
+	EarlierReleases EarlierReleases `json:"earlierReleases,omitzero"`
+	// DueEarlierReleases is the part of Bytes that does not expire, because pins keep it for rollbacks.
+	DueEarlierReleases EarlierReleases `json:"dueEarlierReleases,omitzero"`
 	// Large is set if a large deletion is due, or will be within a week unless the images are pulled.
 	Large *LargeDeletion `json:"large,omitempty"`
 	// Unreachable lists the members whose pulls are not known. Only rules that ignore pulls delete meanwhile.
@@ -127,6 +131,8 @@ func (s RetentionStatus) NumberToConfirm() int {
 // ImageRetention says why an image stays, or when it goes.
 type ImageRetention struct {
 	Reasons []string `json:"reasons"` // such as "tagged v1" or "pinned for zone berlin"; strongest first
+	// IsEarlierRelease says that one of the reasons is a rollback; see EarlierReleases.
+	IsEarlierRelease bool `json:"earlierRelease,omitempty"`
 	// Goes is when the image will be deleted unless it is used again; zero if nothing will delete it.
 	Goes     time.Time `json:"goes,omitzero"`
 	LastPull time.Time `json:"lastPull,omitzero"` // see TagInfo.LastPull

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -32,6 +33,36 @@ func (s *Space) Add(other Space) {
 type RepositorySpace struct {
 	Repository string `json:"repository"`
 	Space
+	EarlierReleases EarlierReleases `json:"earlierReleases,omitzero"`
+}
+
+// EarlierReleases is the space of the images that pins keep, so that a rollback can return to them.
+type EarlierReleases struct {
+	Images int `json:"images"`
+	// Bytes counts what these images hold beyond the other tagged ones. Retention cannot free it.
+	Bytes int64 `json:"bytes"`
+	// KeepReleases is how many earlier releases stay, by the setting or its default. If pins differ, it is the highest.
+	KeepReleases int `json:"keepReleases"`
+}
+
+// Add adds the figures of other to e.
+func (e *EarlierReleases) Add(other EarlierReleases) {
+	e.Images += other.Images
+	e.Bytes += other.Bytes
+	e.KeepReleases = max(e.KeepReleases, other.KeepReleases)
+}
+
+// Describe returns the sentence with which all messages, commands and pages explain e, or "" if there are no such images.
+func (e EarlierReleases) Describe() string {
+	if e.Images == 0 {
+		return ""
+	}
+	text := fmt.Sprintf("%s are earlier releases (%s), kept for rollbacks; keep-releases is %d",
+		FormatSize(e.Bytes), Pluralize(e.Images, "image", "images"), e.KeepReleases)
+	if e.KeepReleases <= 1 {
+		return text + ", so only a new release or the removal of their pin frees them"
+	}
+	return text + ", and flotilla settings set keep-releases NUMBER leaves the older ones to retention"
 }
 
 // SpaceList is the response of GET /flotilla/v1/space.
@@ -53,6 +84,14 @@ func (l SpaceList) Total() (total Space) {
 	return total
 }
 
+// SumEarlierReleases returns the sum over the repositories.
+func (l SpaceList) SumEarlierReleases() (total EarlierReleases) {
+	for _, r := range l.Repositories {
+		total.Add(r.EarlierReleases)
+	}
+	return total
+}
+
 // UntaggedList is the response of GET /flotilla/v1/space/untagged.
 type UntaggedList struct {
 	RepositorySpace
@@ -67,6 +106,21 @@ type UntaggedImage struct {
 	// Bytes is what the image, its platforms and its attachments hold beyond the tagged images and the
 	// newer untagged ones.
 	Bytes int64 `json:"bytes"`
+	// Retention says why the image stays, or when it goes. It is nil if the node cannot tell.
+	Retention *ImageRetention `json:"retention,omitempty"`
+}
+
+// DescribeRetention returns the field Retention in words, or "" if it is nil.
+func (i UntaggedImage) DescribeRetention() string {
+	switch r := i.Retention; {
+	case r == nil:
+		return ""
+	case !r.Goes.IsZero():
+		return "goes on " + r.Goes.UTC().Format(time.DateOnly) + ", unless it is used again"
+	case len(r.Reasons) == 0:
+		return "no rule deletes it"
+	}
+	return strings.Join(i.Retention.Reasons, "; ")
 }
 
 // FormatSize formats n bytes with a binary unit, such as "1.5 MiB". A negative n means unknown and

@@ -63,6 +63,10 @@ type ClusterStatus struct {
 	UntaggedAfter time.Duration `json:"untaggedAfter,omitempty"`
 	// KeepDeleted is how long the deletion of an image can be undone. It is zero below feature level 8.
 	KeepDeleted time.Duration `json:"keepDeleted,omitempty"`
+	// KeepReleases is how many earlier releases a pin for sites keeps. Older nodes leave it zero.
+	KeepReleases int `json:"keepReleases,omitempty"`
+	// IsKeepReleasesDefault says that keepReleases was never set. A pin of a zone then keeps one release.
+	IsKeepReleasesDefault bool `json:"keepReleasesIsDefault,omitempty"`
 	// Survive is the survival goal, SurviveNode or SurviveZone. Older nodes leave it empty.
 	Survive string `json:"survive,omitempty"`
 	// MainZone is the zone that should hold the leader. It is empty if the mesh chooses.

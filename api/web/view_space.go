@@ -9,6 +9,8 @@ type Space struct {
 	Repositories int // how many the client may see
 	Total        admin.Space
 	Largest      []admin.RepositorySpace // largest first
+
+	EarlierReleases admin.EarlierReleases // of all repositories
 }
 
 func (Space) templateName() string { return "space" }

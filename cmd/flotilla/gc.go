@@ -36,7 +36,8 @@ at that moment may fail, and must be repeated.
 
 Manifests without a tag are kept forever, unless --keep-untagged sets a retention
 period of 24h or more, which counts from their last pull. Manifests that are pinned,
-that an index lists, or that refer to an existing manifest, are always kept.
+that an index lists, or that refer to an existing manifest, are always kept. So are the
+earlier releases of pinned tags, up to the setting keep-releases.
 
 Without --yes, --deleted and --keep-untagged only show what would change.`,
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -170,7 +171,11 @@ func (r *remote) setUntaggedRetention(c *cobra.Command, keep string, confirm cli
 			"except those that an index lists or that refer to an existing manifest. Once all members have feature\n"+
 			"level 8, those stay too that are pinned or were pulled in that time, and deletions begin an hour later.", r.DisplayServer(), settings.FormatDuration(d))
 	}
-	return 0, confirm.StopWithPreview(c, asJSON, fmt.Sprintf("%s Currently they are kept %s.", preview, formatRetention(s.Cluster.UntaggedAfter)))
+	preview += fmt.Sprintf(" Currently they are kept %s.", formatRetention(s.Cluster.UntaggedAfter))
+	if kept := r.fetchUntaggedTotal(c.Context()).EarlierReleases.Describe(); kept != "" {
+		preview += "\n" + kept + "."
+	}
+	return 0, confirm.StopWithPreview(c, asJSON, preview)
 }
 
 // formatRetention returns "forever" or a phrase such as "for 30d".

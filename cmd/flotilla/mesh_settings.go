@@ -31,6 +31,7 @@ func meshSettingsCommand() *cobra.Command {
   flotilla settings set main-zone berlin
   flotilla settings set keep-untagged 30d
   flotilla settings set keep-deleted 7d
+  flotilla settings set keep-releases 5
 
 The settings of one node are flags of flotilla serve.`,
 		Args: cli.NoArguments,
@@ -58,7 +59,17 @@ func printMeshSettings(out io.Writer, s admin.ClusterStatus) error {
 	if err == nil && s.KeepDeleted > 0 {
 		_, err = fmt.Fprintf(out, "keep-deleted   %s\n", settings.FormatDuration(s.KeepDeleted))
 	}
+	if err == nil && s.KeepReleases > 0 {
+		_, err = fmt.Fprintf(out, "keep-releases  %s\n", formatKeepReleases(s))
+	}
 	return err
+}
+
+func formatKeepReleases(s admin.ClusterStatus) string {
+	if s.IsKeepReleasesDefault && s.KeepReleases > 1 {
+		return fmt.Sprintf("%d for sites and 1 for zones, by default", s.KeepReleases)
+	}
+	return strconv.Itoa(s.KeepReleases)
 }
 
 func setMeshSettingCommand() *cobra.Command {
@@ -67,7 +78,7 @@ func setMeshSettingCommand() *cobra.Command {
 	var confirm cli.Confirmation
 	var wait time.Duration
 	c := &cobra.Command{
-		Use:   "set (copies NUMBER | survive node|zone | main-zone ZONE | keep-untagged DURATION | keep-deleted DURATION)",
+		Use:   "set (copies NUMBER | survive node|zone | main-zone ZONE | keep-untagged DURATION | keep-deleted DURATION | keep-releases NUMBER)",
 		Short: "Change the number of copies, the survival goal, the main zone, or how long old images stay",
 		Long: `Change a setting of the whole mesh.
 
@@ -92,7 +103,12 @@ keep-untagged DURATION|forever
 
 keep-deleted DURATION
   How long flotilla undelete can bring back a deleted image, and so how long its layers
-  take space: from 1d, the default, to 365d. A shorter time needs --yes.`,
+  take space: from 1d, the default, to 365d. A shorter time needs --yes.
+
+keep-releases NUMBER
+  How many earlier releases each pin keeps for rollbacks, from 1 to 100. Retention
+  deletes none of them; flotilla space shows their size. A lower number needs --yes.
+  It frees space only where a retention rule or keep-untagged deletes old images.`,
 		Args: checkMeshSetting,
 		RunE: func(c *cobra.Command, args []string) error {
 			name, value := args[0], args[1]
@@ -117,7 +133,7 @@ keep-deleted DURATION
 	}
 	r.AddFlags(c)
 	cli.AddJSONFlag(c, &asJSON)
-	confirm.AddFlags(c, "apply a duration for keep-untagged, or a shorter one for keep-deleted")
+	confirm.AddFlags(c, "apply a duration for keep-untagged, a shorter one for keep-deleted, or a lower keep-releases")
 	cli.AddDurationFlag(c.Flags(), &wait, "wait", 2*time.Minute, "with main-zone: how long to wait for the votes to move; 0 returns at once")
 	return c
 }
@@ -130,6 +146,9 @@ func (r *remote) setMeshSetting(c *cobra.Command, name, value string, confirm cl
 		return err
 	case name == "keep-deleted":
 		return r.setKeepDeleted(c, value, confirm, asJSON)
+	case name == "keep-releases":
+		n, _ := strconv.Atoi(value)
+		return r.setKeepReleases(c, n, confirm, asJSON)
 	case confirm.DryRun:
 		return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("%s would be set to %q.", name, value))
 	case name == "copies":
@@ -169,6 +188,31 @@ func (r *remote) setKeepDeleted(c *cobra.Command, value string, confirm cli.Conf
 	return confirm.StopWithPreview(c, asJSON, fmt.Sprintf("keep-deleted would be set to %q.", value))
 }
 
+// setKeepReleases needs --yes for a lower number, because retention may then delete releases.
+func (r *remote) setKeepReleases(c *cobra.Command, n int, confirm cli.Confirmation, asJSON bool) error {
+	s, err := r.Client().Status(c.Context())
+	if err != nil {
+		return err
+	}
+	isLower := n < cmp.Or(s.Cluster.KeepReleases, admin.MaxKeepReleases) // older nodes do not report the setting
+	isPreview := confirm.DryRun || (isLower && !confirm.Yes)
+	_, err = r.Client().ApplyDocument(c.Context(), fmt.Appendf(nil, "settings: {keepReleases: %d}", n), client.ApplyOptions{DryRun: isPreview})
+	if err != nil || !isPreview {
+		return err
+	}
+	preview := fmt.Sprintf("Each pin would keep %s for rollbacks.", cli.Pluralize(n, "earlier release"))
+	if isLower {
+		preview += " Retention rules and keep-untagged could delete the older ones."
+	}
+	if s.Cluster.KeepReleases > 0 {
+		preview += fmt.Sprintf(" Currently keep-releases is %s.", formatKeepReleases(s.Cluster))
+	}
+	if kept := r.fetchUntaggedTotal(c.Context()).EarlierReleases; kept.Images > 0 {
+		preview += fmt.Sprintf("\nEarlier releases now take %s, in %s.", cli.FormatSize(kept.Bytes), cli.Pluralize(kept.Images, "image"))
+	}
+	return confirm.StopWithPreview(c, asJSON, preview)
+}
+
 // warnIfSettingIsLimited prints a warning if the mesh's current members keep the named setting from taking
 // full effect.
 func warnIfSettingIsLimited(out io.Writer, name string, s admin.Status) {
@@ -185,11 +229,16 @@ func warnIfSettingIsLimited(out io.Writer, name string, s admin.Status) {
 // checkMeshSetting validates the arguments of flotilla settings set.
 func checkMeshSetting(_ *cobra.Command, args []string) error {
 	switch {
-	case len(args) != 2 || !slices.Contains([]string{"copies", "survive", "main-zone", "keep-untagged", "keep-deleted"}, args[0]):
-		return cli.NewUsageError(errors.New("use flotilla settings set copies NUMBER, set survive node|zone, set main-zone ZONE, set keep-untagged DURATION|forever, or set keep-deleted DURATION"))
+	case len(args) != 2 || !slices.Contains([]string{"copies", "survive", "main-zone", "keep-untagged", "keep-deleted", "keep-releases"}, args[0]):
+		return cli.NewUsageError(errors.New("use flotilla settings set copies NUMBER, set survive node|zone, set main-zone ZONE, " +
+			"set keep-untagged DURATION|forever, set keep-deleted DURATION, or set keep-releases NUMBER"))
 	case args[0] == "copies":
 		if n, err := strconv.Atoi(args[1]); err != nil || n < 1 {
 			return cli.NewUsageError(fmt.Errorf("copies %q: must be a number from 1 to 15", args[1]))
+		}
+	case args[0] == "keep-releases":
+		if n, err := strconv.Atoi(args[1]); err != nil || n < 1 || n > admin.MaxKeepReleases {
+			return cli.NewUsageError(fmt.Errorf("keep-releases %q: must be a number from 1 to %d", args[1], admin.MaxKeepReleases))
 		}
 	case args[0] == "survive" && args[1] != admin.SurviveNode && args[1] != admin.SurviveZone:
 		return cli.NewUsageError(fmt.Errorf("survive %q: must be node or zone", args[1]))
@@ -207,6 +256,10 @@ func describeChangedSetting(name string, s admin.ClusterStatus) string {
 		return "manifests without a tag are now kept " + formatRetention(s.UntaggedAfter)
 	case name == "keep-deleted":
 		return "deleted images can now be brought back " + formatRetention(s.KeepDeleted)
+	case name == "keep-releases" && s.KeepReleases == 0: // older nodes do not report the setting
+		return "keep-releases is set; flotilla get --all shows it"
+	case name == "keep-releases":
+		return fmt.Sprintf("each pin now keeps %s; flotilla space --untagged shows when the older ones go", cli.Pluralize(s.KeepReleases, "earlier release"))
 	case s.MainZone == "":
 		return "main-zone is not set; the mesh chooses where the votes are"
 	}

@@ -108,6 +108,9 @@ func printQuotas(out io.Writer, list admin.QuotaList) error {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%d%%\t%s\n", q.Name(), cli.FormatSize(q.UsedBytes), cli.FormatSize(q.Bytes), q.Percent(), cli.FormatSize(q.UntaggedBytes))
 	}
 	for _, q := range list.Quotas {
+		if kept := q.EarlierReleases.Describe(); kept != "" {
+			fmt.Fprintf(w, "in %s, %s\n", q.Name(), kept)
+		}
 		if q.CoversMirrors {
 			fmt.Fprintln(w, admin.DescribeMirroredQuota(q.Quota))
 		}

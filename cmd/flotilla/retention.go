@@ -26,9 +26,10 @@ flotilla apply sets; flotilla tags shows why each tag stays.
       - {repositories: ["team-a/**"], tags: ["pr-*"], newest: 5, for: 14d}  # keep both
       - {repositories: ["**"], for: 90d, untagged: 7d}
 
-Age counts from the last push or pull. What is pinned or immutable stays, and so does the
-last image of a repository. Deletions begin an hour after a change. If more than a tenth
-of all tags would go within a day, nothing is deleted until their number is confirmed.`,
+Age counts from the last push or pull. What is pinned or immutable stays, and so do the
+earlier releases of a pin, up to the setting keep-releases, and the last image of a
+repository. Deletions begin an hour after a change. If more than a tenth of all tags
+would go within a day, nothing is deleted until their number is confirmed.`,
 		Args: cli.NoArguments,
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
@@ -96,6 +97,9 @@ func printRetentionStatus(out io.Writer, s admin.RetentionStatus) error {
 	if s.KeptByPins > 0 {
 		fmt.Fprintf(w, "Pins keep %s that the rules would remove.\n", cli.Pluralize(s.KeptByPins, "tag"))
 	}
+	if kept := s.EarlierReleases.Describe(); kept != "" {
+		fmt.Fprintf(w, "Not due: %s.\n", kept)
+	}
 	if s.Large != nil {
 		fmt.Fprintf(w, "Within a week, unless they are pulled: %s, most of them on %s.\n", s.Large, formatDay(s.Large.Day))
 	}
@@ -135,6 +139,9 @@ func printRulesAndDueTags(w io.Writer, s admin.RetentionStatus) {
 		}
 	}
 	fmt.Fprintf(w, "\nDue: %d of %s, whose images hold up to %s.\n", s.Due, cli.Pluralize(s.Tags, "tag"), cli.FormatSize(s.Bytes))
+	if kept := s.DueEarlierReleases.Describe(); kept != "" {
+		fmt.Fprintf(w, "Of these, %s.\n", kept)
+	}
 }
 
 // retentionHeading returns the heading of the RETENTION column in a table of tags, with a leading tab. It

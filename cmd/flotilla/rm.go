@@ -34,7 +34,8 @@ long such images are kept.
 An image is deleted with its platforms, signatures, SBOMs and other attachments, unless
 they have a tag of their own or belong to another image. A manifest cannot be deleted
 while an index lists it, and immutable tags cannot be removed. The preview names what is
-pinned or in use. flotilla undelete undoes a deletion, by default for a day.`
+pinned or in use, and the earlier releases that a rollback would need: --untagged deletes
+those too. flotilla undelete undoes a deletion, by default for a day.`
 
 type rmOptions struct {
 	cli.Confirmation
@@ -86,6 +87,8 @@ type removal struct {
 	Manifests []digest.Digest `json:"manifests,omitempty"` // other manifests that are deleted, parents first
 	Bytes     int64           `json:"bytes,omitempty"`     // see admin.DeletionResult
 
+	EarlierReleases admin.EarlierReleases `json:"earlierReleases,omitzero"` // the part of Bytes that pins kept for rollbacks
+
 	target  admin.DeletionTarget
 	result  admin.DeletionResult
 	image   imageName          // zero unless the argument names one tag or image
@@ -120,7 +123,12 @@ func (r *remote) remove(c *cobra.Command, args []string, opts rmOptions) error {
 	}
 	for i, result := range preview.Results {
 		one := &all[i]
-		one.result, one.Digest, one.Tags, one.Manifests, one.Bytes = result, result.Digest, append([]string{}, result.Tags...), result.Manifests, result.Bytes
+		one.result = result
+		one.Digest = result.Digest
+		one.Tags = append([]string{}, result.Tags...)
+		one.Manifests = result.Manifests
+		one.Bytes = result.Bytes
+		one.EarlierReleases = result.EarlierReleases
 	}
 	if preview.Transactions > 1 && !opts.inBatches && !opts.DryRun {
 		printPreview(c, all, preview, false)

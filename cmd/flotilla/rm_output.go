@@ -72,6 +72,9 @@ func (one removal) describeTag(would string) string {
 	case len(one.outline.Indexes) > 0:
 		return text + "Its image stays part of an index."
 	}
+	if one.result.HasEarlierReleases {
+		return text + fmt.Sprintf("Its image%s then has no tag; to see whether a rollback needs it: flotilla inspect %s@%s", formatSizeSuffix(one.outline.Size), one.image.repo, one.Digest)
+	}
 	return text + fmt.Sprintf("Its image%s then has no tag; to delete it too: flotilla rm %s@%s", formatSizeSuffix(one.outline.Size), one.image.repo, one.Digest)
 }
 
@@ -80,6 +83,9 @@ func (one removal) describePattern(would string) string {
 	text := fmt.Sprintf("%s of %s %s be removed: %s", cli.Pluralize(result.TagCount, "tag"), result.Repository, would, listFirstNames(one.Tags, result.TagCount))
 	if result.Final {
 		text += "\n  They are mirrored, and cannot be put back: they return only if the upstream still has them."
+	}
+	if result.HasEarlierReleases {
+		return text + "\n  The images stay. Pins keep earlier releases in this repository; to see which: flotilla space --untagged " + result.Repository
 	}
 	return text + "\n  The images stay; to delete those that then have no tag: flotilla rm --untagged " + result.Repository
 }
@@ -137,6 +143,9 @@ func (one removal) describeSideEffects(would string) (text string) {
 	if one.target.OlderThan == "" {
 		stays = " %s stay: pushed by digest in the last hour, so a push may be running. --older-than 0 includes such images."
 	}
+	if kept := result.EarlierReleases.Describe(); kept != "" {
+		text += fmt.Sprintf("\n  %s.\n  They %s be deleted all the same, and no rollback or recall can then return to them.", kept, would)
+	}
 	if result.Platforms > 0 {
 		text += fmt.Sprintf("\n  %s that %s %s be deleted too.", cli.Pluralize(result.Platforms, "manifest"), owner, would)
 	}
@@ -171,6 +180,9 @@ func printRemoved(out io.Writer, done []removal) error {
 			text = fmt.Sprintf("%s: removed %s", one.Image, cli.Pluralize(one.result.TagCount, "tag"))
 		case len(one.Manifests) > 0:
 			text += ", with " + cli.Pluralize(len(one.Manifests), "manifest")
+		}
+		if n := one.EarlierReleases.Images; n > 0 {
+			text += fmt.Sprintf("; no rollback can return to %s of earlier releases any more", cli.Pluralize(n, "image"))
 		}
 		if _, err := fmt.Fprintln(out, text); err != nil {
 			return err

@@ -27,8 +27,11 @@ of those that you may push to. SIZE counts each blob once per repository, whatev
 number of copies. UNTAGGED SIZE is the part that no tagged image needs. Platforms of an
 index and attachments of an image are not untagged images. UNUSED is not part of SIZE:
 it is what deleted images and unfinished pushes leave to garbage collection.
+EARLIER RELEASES is the part of SIZE that pins keep for rollbacks; the setting
+keep-releases limits it.
 
-With --untagged, list the untagged images of one repository, newest first.`,
+With --untagged, list the untagged images of one repository, newest first, each with
+the reason why it stays, or the day on which it goes.`,
 		Example: `  flotilla space 'team/**'
   flotilla space --untagged team/app`,
 		Args: cli.AtMostOneArgument("pattern"),
@@ -73,14 +76,24 @@ func printSpace(out io.Writer, list admin.SpaceList) error {
 	}
 	rows := slices.Clone(list.Repositories)
 	slices.SortStableFunc(rows, func(a, b admin.RepositorySpace) int { return cmp.Compare(b.Bytes, a.Bytes) })
+	kept := list.SumEarlierReleases()
 	if len(rows) > 1 {
-		rows = append(rows, admin.RepositorySpace{Repository: "TOTAL", Space: list.Total()})
+		rows = append(rows, admin.RepositorySpace{Repository: "TOTAL", Space: list.Total(), EarlierReleases: kept})
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "REPOSITORY\tSIZE\tUNTAGGED IMAGES\tUNTAGGED SIZE\tUNUSED")
-	for _, row := range rows {
-		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\n", row.Repository, cli.FormatSize(row.Bytes), row.UntaggedImages, cli.FormatSize(row.UntaggedBytes), cli.FormatSize(row.UnusedBytes))
+	fmt.Fprint(w, "REPOSITORY\tSIZE\tUNTAGGED IMAGES\tUNTAGGED SIZE\tUNUSED")
+	if kept.Images > 0 {
+		fmt.Fprint(w, "\tEARLIER RELEASES")
 	}
+	fmt.Fprintln(w)
+	for _, row := range rows {
+		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s", row.Repository, cli.FormatSize(row.Bytes), row.UntaggedImages, cli.FormatSize(row.UntaggedBytes), cli.FormatSize(row.UnusedBytes))
+		if kept.Images > 0 {
+			fmt.Fprint(w, "\t"+cli.FormatSize(row.EarlierReleases.Bytes))
+		}
+		fmt.Fprintln(w)
+	}
+	printEarlierReleases(w, kept)
 	if err := w.Flush(); err != nil || len(list.Quotas) == 0 {
 		return err
 	}
@@ -88,15 +101,23 @@ func printSpace(out io.Writer, list admin.SpaceList) error {
 	return printQuotas(out, admin.QuotaList{Quotas: list.Quotas})
 }
 
+func printEarlierReleases(out io.Writer, kept admin.EarlierReleases) {
+	if text := kept.Describe(); text != "" {
+		fmt.Fprintln(out, text)
+	}
+}
+
 func printUntaggedImages(out io.Writer, list admin.UntaggedList) error {
+	defer printEarlierReleases(out, list.EarlierReleases)
 	if len(list.Images) == 0 {
 		_, err := fmt.Fprintln(out, "no untagged images")
 		return err
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "DIGEST\tHOLDS\tUNTAGGED SINCE")
+	fmt.Fprintln(w, "DIGEST\tHOLDS\tUNTAGGED SINCE\tRETENTION")
 	for _, image := range list.Images {
-		fmt.Fprintf(w, "%s\t%s\t%s\n", cli.ShortDigest(image.Digest), cli.FormatSize(image.Bytes), formatLocalTime(image.Since))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", cli.ShortDigest(image.Digest), cli.FormatSize(image.Bytes), formatLocalTime(image.Since),
+			cmp.Or(image.DescribeRetention(), "-"))
 	}
 	fmt.Fprintf(w, "%s of %s in %s\n", cli.FormatSize(list.UntaggedBytes), cli.FormatSize(list.Bytes), cli.Pluralize(list.UntaggedImages, "untagged image"))
 	return w.Flush()
@@ -106,6 +127,8 @@ func printUntaggedImages(out io.Writer, list admin.UntaggedList) error {
 type untaggedTotal struct {
 	UntaggedImages int   `json:"untaggedImages,omitempty"`
 	UntaggedBytes  int64 `json:"untaggedBytes,omitempty"`
+
+	EarlierReleases admin.EarlierReleases `json:"earlierReleases,omitzero"`
 }
 
 // fetchUntaggedTotal returns the number and size of all untagged images. It returns the zero value on error,
@@ -116,13 +139,15 @@ func (r *remote) fetchUntaggedTotal(ctx context.Context) untaggedTotal {
 		return untaggedTotal{}
 	}
 	total := list.Total()
-	return untaggedTotal{total.UntaggedImages, total.UntaggedBytes}
+	return untaggedTotal{total.UntaggedImages, total.UntaggedBytes, list.SumEarlierReleases()}
 }
 
 func (t untaggedTotal) print(out io.Writer) {
 	if t.UntaggedImages > 0 {
-		fmt.Fprintf(out, "up to %s are in %s, which only flotilla rm or --keep-untagged deletes; see flotilla space\n", cli.FormatSize(t.UntaggedBytes), cli.Pluralize(t.UntaggedImages, "untagged image"))
+		fmt.Fprintf(out, "up to %s are in %s; flotilla space shows where, and with --untagged why each stays\n",
+			cli.FormatSize(t.UntaggedBytes), cli.Pluralize(t.UntaggedImages, "untagged image"))
 	}
+	printEarlierReleases(out, t.EarlierReleases)
 }
 
 // printGarbageWithUntagged prints the garbage list g, as JSON or with printText, followed by the number and

@@ -96,6 +96,7 @@ type step struct {
 	tag      metadata.TagDetails // zero for a manifest
 	manifest digest.Digest
 	group    int // the deleted image of repo that this step belongs to, or 0; see groupByImage
+	target   int // for a manifest, the index of the target that it counts for
 }
 
 // Delete previews a deletion, or carries out the one that request.Plan identifies. The caller has
@@ -112,7 +113,7 @@ func (d *Deleter) Delete(ctx context.Context, request admin.DeletionRequest) (ad
 	deletion := admin.Deletion{Plan: hashSteps(steps), Results: results, Transactions: len(batches)}
 	switch {
 	case request.Plan == "":
-		deletion.InUse, err = d.describeUse(ctx, steps)
+		deletion.InUse, err = d.describeUse(ctx, steps, results)
 		return deletion, err
 	case request.Plan != deletion.Plan:
 		return admin.Deletion{}, errOutdated
@@ -135,7 +136,8 @@ func (d *Deleter) Delete(ctx context.Context, request admin.DeletionRequest) (ad
 	return deletion, nil
 }
 
-func (d *Deleter) describeUse(ctx context.Context, steps []step) (lines []string, err error) {
+// describeUse returns admin.Deletion.InUse, and adds the earlier releases to results.
+func (d *Deleter) describeUse(ctx context.Context, steps []step, results []admin.DeletionResult) (lines []string, err error) {
 	if d.LoadReasons == nil {
 		return nil, nil
 	}
@@ -144,8 +146,10 @@ func (d *Deleter) describeUse(ctx context.Context, steps []step) (lines []string
 		return []string{"it is not known whether this is pinned or in use"}, nil
 	}
 	err = d.catalog.ViewTags(func(view *metadata.TagView) (err error) {
-		lines, err = describeUse(view, protection, criteria, steps)
-		return err
+		if lines, err = describeUse(view, protection, criteria, steps); err != nil {
+			return err
+		}
+		return addEarlierReleases(view, protection, criteria, steps, results)
 	})
 	return lines, err
 }

@@ -7,6 +7,7 @@
 //	protection.go  Protection: what the settings protect
 //	keeper.go      Keeper: the one answer to why a tag or an image must stay
 //	keeper_previous.go  the images that a recall of pinned tags needs
+//	keeper_space.go     the space that those images take
 //	source.go      Source: a node's one Protection, and what syncs and site lists ask its Keeper
 //	blobs.go       which cached blobs are parts of images that must stay
 //	reasons.go     what a preview says of pins and pulls

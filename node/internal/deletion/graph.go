@@ -179,29 +179,6 @@ func (g *graph) listParentsFirst() (ordered []digest.Digest) {
 	return ordered
 }
 
-// MeasureUntagging returns the bytes that repo needs only because of tags: those of the images that
-// have no other tag, with their platforms and attachments.
-func MeasureUntagging(ctx context.Context, view *metadata.TagView, repo string, protection Protection, tags []metadata.TagDetails) (bytes int64, err error) {
-	g := newGraph(view, repo, protection)
-	g.ignoredTags = map[string]bool{}
-	for _, tag := range tags {
-		g.ignoredTags[tag.Name] = true
-		if exists, err := view.HasManifest(repo, tag.Digest); err != nil { // tags may be older than view
-			return 0, err
-		} else if exists {
-			g.addManifest(tag.Digest, 0)
-		}
-	}
-	if err := g.expandAndMarkKept(ctx); err != nil {
-		return 0, err
-	}
-	sizes, err := view.ExclusiveSizes(repo, g.listParentsFirst())
-	for _, size := range sizes {
-		bytes += size
-	}
-	return bytes, err
-}
-
 // Unneeded is a manifest that nothing keeps, with the attachment tags that go with it.
 type Unneeded struct {
 	Digest digest.Digest

@@ -3,8 +3,6 @@ package deletion
 import (
 	"cmp"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
@@ -43,16 +41,11 @@ func (s *Source) ListSiteReleases(repo string) (images []digest.Digest, _ error)
 			if !pin.IsForSites {
 				continue
 			}
-			previous, err := k.loadPreviousImages(pin.keptReleases)
+			earlier, err := k.listEarlierImages(pin)
 			if err != nil {
 				return err
 			}
-			for d, tags := range previous {
-				if slices.ContainsFunc(tags, func(tag string) bool { return pin.followsTag(repo, tag) }) {
-					images = append(images, d)
-				}
-			}
-			images = slices.AppendSeq(images, maps.Values(pin.earlierTags))
+			images = append(images, earlier...)
 		}
 		return nil
 	})

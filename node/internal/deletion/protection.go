@@ -29,8 +29,10 @@ const (
 	AtSite         Reason = "served at a site"
 	Previous       Reason = "previous image of the pinned tag"
 	EarlierVersion Reason = "earlier version for a recall at"
-	Tagged         Reason = "tagged"
-	Pulled         Reason = "pulled"
+	// OlderRelease replaces Previous in explanations, for an image that is more than one rollback away.
+	OlderRelease Reason = "earlier release of the pinned tag"
+	Tagged       Reason = "tagged"
+	Pulled       Reason = "pulled"
 	// MaybePulled is the reason of an image whose recent pulls are not known.
 	MaybePulled Reason = "pulls are recorded only since"
 	// AttachedElsewhere is the reason of a referrer whose subject is in another repository.

@@ -36,13 +36,13 @@ func describeUse(view *metadata.TagView, p Protection, c Criteria, steps []step)
 			image = s.manifest
 		}
 		if !isDescribed[image] {
-			ofImage, err := k.FindReasons(image, c)
+			ofImage, err := k.ExplainReasons(image, c)
 			if err != nil {
 				return nil, err
 			}
 			isDescribed[image] = true
 			findings = append(findings, slices.DeleteFunc(ofImage, func(f Finding) bool {
-				if f.Reason == Previous {
+				if f.IsEarlierRelease() && (f.Reason != EarlierVersion || s.manifest != "") {
 					return f.Of != ""
 				}
 				return f.Of != "" || (f.Reason != Pulled && f.Reason != AtSite && (f.Reason != Running || (s.manifest == "" && findings[0].Reason == Running)) && (f.Reason != Pinned || s.manifest == ""))
@@ -55,4 +55,33 @@ func describeUse(view *metadata.TagView, p Protection, c Criteria, steps []step)
 		}
 	}
 	return lines, nil
+}
+
+// addEarlierReleases adds to each result of a preview the earlier releases that its steps delete.
+func addEarlierReleases(view *metadata.TagView, p Protection, c Criteria, steps []step, results []admin.DeletionResult) error {
+	manifestsByTarget := map[int][]digest.Digest{}
+	for _, s := range steps {
+		if s.manifest != "" {
+			manifestsByTarget[s.target] = append(manifestsByTarget[s.target], s.manifest)
+		}
+	}
+	keepers := map[string]*Keeper{}
+	earlier := map[string]earlierImages{}
+	for i := range results {
+		var err error
+		repo := results[i].Repository
+		if keepers[repo] == nil {
+			if keepers[repo], err = p.NewKeeper(view, repo); err != nil {
+				return err
+			}
+			if earlier[repo], err = keepers[repo].loadEarlierImages(c); err != nil {
+				return err
+			}
+		}
+		results[i].HasEarlierReleases = len(earlier[repo]) > 0
+		if results[i].EarlierReleases, err = keepers[repo].measureShare(earlier[repo], manifestsByTarget[i], c); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -209,7 +209,7 @@ func (p *repoPlan) addManifestSteps(d digest.Digest, size int64) {
 	for _, tag := range m.Tags {
 		p.addTagStep(tag, m.target)
 	}
-	p.steps = append(p.steps, step{repo: p.repo, manifest: d, group: p.groups[d]})
+	p.steps = append(p.steps, step{repo: p.repo, manifest: d, group: p.groups[d], target: m.target})
 	result := &p.results[m.target]
 	result.Bytes += size
 	kind := m.classify()

@@ -101,6 +101,9 @@ func describeRefusal(u admin.QuotaUsage, growth int64) string {
 	if u.UntaggedBytes > 0 {
 		text += "; " + admin.FormatSize(u.UntaggedBytes) + " are in untagged images"
 	}
+	if kept := u.EarlierReleases.Describe(); kept != "" {
+		return text + ". " + kept + ". Delete other images (see flotilla space), or have the quota raised"
+	}
 	return text + ". Delete images (see flotilla space), or have the quota raised"
 }
 

@@ -31,6 +31,8 @@ type Config struct {
 	FeatureLevel func() uint32                    // the lowest level among the members
 	ParseSize    func(text string) (int64, error) // parses a size such as 500GiB
 	Log          *slog.Logger
+	// SumEarlierReleases returns what pins keep for rollbacks in the repositories that match accepts. It is optional.
+	SumEarlierReleases func(ctx context.Context, match func(repo string) bool) (admin.EarlierReleases, error)
 }
 
 // Service stores and enforces the quotas. It is safe for concurrent use.

@@ -51,7 +51,22 @@ func (s *Service) measureUsage(ctx context.Context, q *quota) (u admin.QuotaUsag
 		u.UsedBytes, err = q.meter.Bytes(ctx)
 	}
 	u.UntaggedBytes = min(u.UntaggedBytes, u.UsedBytes) // the sum has a shared blob once for each repository
+	u.EarlierReleases = s.sumEarlierReleases(ctx, q)
+	u.EarlierReleases.Bytes = min(u.EarlierReleases.Bytes, u.UsedBytes)
 	return u, err
+}
+
+// sumEarlierReleases returns the zero value after an error, because an unreadable pin must not hide a quota's refusal.
+func (s *Service) sumEarlierReleases(ctx context.Context, q *quota) (none admin.EarlierReleases) {
+	if s.cfg.SumEarlierReleases == nil {
+		return none
+	}
+	sum, err := s.cfg.SumEarlierReleases(ctx, q.covers)
+	if err != nil {
+		s.cfg.Log.Debug("cannot measure the earlier releases of a quota", "quota", q.Name(), "error", err)
+		return none
+	}
+	return sum
 }
 
 // CountedUsage returns the usage of the quotas that this node has counted, without UntaggedBytes. It

@@ -10,6 +10,7 @@
 //	pass.go      the leader's pass, and its deletions
 //	guard.go     the wait after a change, and the guard against large deletions
 //	status.go    what the rules would remove, its confirmation, and warnings
+//	space.go     why space is not freed: earlier releases, and the reason of each untagged image
 //	explain.go   the reasons in lists of tags, and for one image
 //	untagged.go  which untagged images expire
 //	migrated.go  the age of the tags of a registry that was taken over

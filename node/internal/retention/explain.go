@@ -98,7 +98,7 @@ func (s *Service) ExplainImage(ctx context.Context, repo string, d digest.Digest
 	err = s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
 		j, err := p.newUntaggedJudge(view, repo)
 		if err == nil {
-			e, err = j.explainImage(d, tagJudge, s.cfg.Now())
+			e, err = j.explainImage(d, tagJudge, j.findLastImages, s.cfg.Now())
 		}
 		return err
 	})
@@ -106,7 +106,10 @@ func (s *Service) ExplainImage(ctx context.Context, repo string, d digest.Digest
 }
 
 // explainImage lists the reasons of d. It sets Goes only for an image of its own, whose reasons all end with time.
-func (j untaggedJudge) explainImage(d digest.Digest, tagJudge judge, now time.Time) (e admin.ImageRetention, _ error) {
+// findLast is findLastImages, or a cache of it.
+func (j untaggedJudge) explainImage(
+	d digest.Digest, tagJudge judge, findLast func() ([]digest.Digest, error), now time.Time,
+) (e admin.ImageRetention, _ error) {
 	m, err := j.view.Relations(j.repo, d)
 	if err != nil {
 		return e, err
@@ -119,7 +122,7 @@ func (j untaggedJudge) explainImage(d digest.Digest, tagJudge judge, now time.Ti
 	if len(m.Tags) > 0 || !j.rule.ignores(admin.IgnorePulls) {
 		criteria.UsedAfter = now.Add(-max(j.keep, daysPerWeek*j.day))
 	}
-	findings, err := j.keeper.FindReasons(d, criteria)
+	findings, err := j.keeper.ExplainReasons(d, criteria)
 	if err != nil {
 		return e, err
 	}
@@ -128,6 +131,7 @@ func (j untaggedJudge) explainImage(d digest.Digest, tagJudge judge, now time.Ti
 	goes := j.keep > 0 && len(m.Parents) == 0 && m.Subject == ""
 	for _, f := range findings {
 		e.Reasons = append(e.Reasons, f.String())
+		e.IsEarlierRelease = e.IsEarlierRelease || f.IsEarlierRelease()
 		goes = goes && f.Of == "" && (f.Reason == deletion.Tagged || f.IsUse())
 	}
 	since := m.UntaggedSince
@@ -139,7 +143,7 @@ func (j untaggedJudge) explainImage(d digest.Digest, tagJudge judge, now time.Ti
 		goes, since = goes && v.goesWithTime(), latest(since, now, v.until)
 	}
 	if len(m.Tags) == 0 && goes {
-		if last, err := j.findLastImages(); err != nil || slices.Contains(last, d) {
+		if last, err := findLast(); err != nil || slices.Contains(last, d) {
 			e.Reasons = append(e.Reasons, lastImageReason)
 			return e, err
 		}

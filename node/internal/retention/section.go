@@ -178,8 +178,12 @@ func (s *Service) summarize(status admin.RetentionStatus) string {
 	if status.Due == 0 {
 		return "the retention rules would remove none of the " + admin.Pluralize(status.Tags, "tag", "tags") + " now"
 	}
-	return fmt.Sprintf("the retention rules would remove %d of %s in %s, whose images hold up to %s", status.Due,
+	text := fmt.Sprintf("the retention rules would remove %d of %s in %s, whose images hold up to %s", status.Due,
 		admin.Pluralize(status.Tags, "tag", "tags"), admin.Pluralize(status.Repositories, "repository", "repositories"), s.cfg.FormatSize(status.Bytes))
+	if kept := status.DueEarlierReleases.Describe(); kept != "" {
+		text += "; of these, " + kept
+	}
+	return text
 }
 
 // warnOfPatterns warns of rules and patterns that decide about nothing, and of rules that delete images.

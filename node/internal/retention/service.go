@@ -9,6 +9,8 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/lru"
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/deletion"
@@ -20,6 +22,7 @@ type Catalog interface {
 	Cluster() metadata.Cluster
 	LogTime() time.Time
 	SetTags(ctx context.Context, targets []metadata.TagTarget) error
+	EachSpace(ctx context.Context, match func(repo string) bool, fn func(repo string, space metadata.Space)) error
 	ViewTags(fn func(*metadata.TagView) error) error
 	ConfirmedTime(ctx context.Context) (time.Time, error)
 	MarkSettings(ctx context.Context) (metadata.SettingsMark, error)
@@ -67,9 +70,10 @@ type Service struct {
 	previewSlot chan struct{} // lets one preview at a time read all tags
 
 	// These caches serve reads, and never a decision to delete.
-	lastJudge      atomic.Pointer[cachedJudge]
-	lastSiteImages atomic.Pointer[cachedSiteImages]
-	lastUntagged   atomic.Pointer[cachedLastImages]
+	lastJudge       atomic.Pointer[cachedJudge]
+	lastSiteImages  atomic.Pointer[cachedSiteImages]
+	lastUntagged    atomic.Pointer[cachedLastImages]
+	earlierReleases *lru.Cache[repositoryState, admin.EarlierReleases]
 
 	schedule struct {
 		lock.Mutex
@@ -83,7 +87,9 @@ type Service struct {
 }
 
 // New returns a Service that the Catalog can be configured with. Call Connect before any other method.
-func New() *Service { return &Service{previewSlot: make(chan struct{}, 1)} }
+func New() *Service {
+	return &Service{previewSlot: make(chan struct{}, 1), earlierReleases: lru.New[repositoryState, admin.EarlierReleases](maxCachedRepositories)}
+}
 
 // Connect sets the configuration.
 func (s *Service) Connect(cfg Config) {

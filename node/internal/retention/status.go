@@ -19,7 +19,10 @@ import (
 
 // RetentionStatus implements api.Retention.
 func (s *Service) RetentionStatus(ctx context.Context) (admin.RetentionStatus, error) {
-	status, _, err := s.loadStatus(ctx)
+	status, current, err := s.loadStatus(ctx)
+	if err == nil && !current.isIdle() {
+		status.EarlierReleases, err = s.SumEarlierReleases(ctx, nil)
+	}
 	return status, err
 }
 
@@ -103,8 +106,13 @@ func (s *Service) addDueBytes(ctx context.Context, status *admin.RetentionStatus
 	}
 	status.Repositories++
 	return s.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
-		bytes, err := deletion.MeasureUntagging(ctx, view, r.repo, p.protection, r.listDue())
+		j, err := p.newUntaggedJudge(view, r.repo)
+		if err != nil {
+			return err
+		}
+		bytes, kept, err := j.keeper.MeasureUntagging(ctx, r.listDue(), j.criteria())
 		status.Bytes += bytes
+		status.DueEarlierReleases.Add(kept)
 		return err
 	})
 }

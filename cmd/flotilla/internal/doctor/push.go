@@ -82,8 +82,7 @@ func (d *doctor) judgePush(check admin.PushCheck, diskWarnings []finding) (found
 	}
 	room := ""
 	if q := check.Quota; q != nil && q.UsedBytes >= q.Bytes {
-		found = append(found, fault("quota-exceeded", "%.300s uses %s of %s", q.Name(), cli.FormatSize(q.UsedBytes), cli.FormatSize(q.Bytes)).
-			withRemedy("delete images, which flotilla space shows, or ask an administrator to raise the quota with flotilla quota set"))
+		found = append(found, explainFullQuota(*q))
 	} else if q != nil {
 		room = ", if it adds at most the " + cli.FormatSize(q.Bytes-q.UsedBytes) + " that are left of the quota " + q.Name()
 	}
@@ -91,4 +90,14 @@ func (d *doctor) judgePush(check admin.PushCheck, diskWarnings []finding) (found
 		return one(passed("%s may be pushed%.400s", d.imageName(), room))
 	}
 	return found
+}
+
+func explainFullQuota(q admin.QuotaUsage) finding {
+	f := fault("quota-exceeded", "%.300s uses %s of %s", q.Name(), cli.FormatSize(q.UsedBytes), cli.FormatSize(q.Bytes))
+	images := "images"
+	if kept := q.EarlierReleases.Describe(); kept != "" {
+		f.Message += "; " + kept
+		images = "other images"
+	}
+	return f.withRemedy("delete %s, which flotilla space shows, or ask an administrator to raise the quota with flotilla quota set", images)
 }
