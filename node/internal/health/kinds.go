@@ -70,6 +70,7 @@ const (
 	Syncs              Code = "syncs"
 	Edge               Code = "edge"
 	Sites              Code = "sites"
+	SiteWithoutImage   Code = "site-without-image"
 	Retention          Code = "retention"
 	Webhooks           Code = "webhooks"
 	Signing            Code = "signing"
@@ -189,6 +190,7 @@ var Kinds = []Kind{
 	{Code: UpstreamSecret, Severity: warning, Scope: node, Summary: "an upstream needs attention", More: seeUpstreams},
 	{Code: Upstreams, Severity: warning, Scope: wholeMesh, Summary: "an upstream needs attention", More: seeUpstreams},
 	{Code: Syncs, Severity: warning, Scope: wholeMesh, Summary: "a sync is behind", More: web.More{Page: "/upstreams", Name: "Upstreams", Command: "flotilla sync status"}},
+	{Code: SiteWithoutImage, Severity: warning, Scope: wholeMesh, Summary: "a site cannot pull a pinned tag"},
 	{Code: Edge, Severity: warning, Scope: wholeMesh, Summary: "this site does not follow its centre as it should", More: web.More{Command: "flotilla edge status"}},
 	{Code: Sites, Severity: warning, Scope: wholeMesh, Summary: "sites of this centre need attention", More: web.More{Page: "/sites", Name: "Sites", Command: "flotilla edge list"}},
 	{Code: Retention, Severity: warning, Scope: wholeMesh, Summary: "the retention rules need attention", More: web.More{Page: "/retention", Name: "Retention", Command: "flotilla retention status"}},

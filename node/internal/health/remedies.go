@@ -112,6 +112,9 @@ func (k Kind) Remedy() string {
 		return "remove the cause that flotilla sync status gives, then repeat the run with flotilla sync run"
 	case Edge:
 		return "remove the cause that flotilla edge status gives; meanwhile the site serves the images that it has"
+	case SiteWithoutImage:
+		return "at the centre, set the tag to a good image with flotilla tag, lift its block with flotilla block remove, " +
+			"or allow its repository with flotilla edge set --allow; at a site, flotilla edge status gives the cause"
 	case Sites:
 		return "find the sites with flotilla edge list, and remove the cause that flotilla edge show gives for each"
 	case Retention:
