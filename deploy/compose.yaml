@@ -8,7 +8,8 @@
 # FLOTILLA_EXPECT lets all nodes start with the same settings: once all three are up, node1 creates the mesh and the others join.
 # After "flotilla drain", stop the service of that node, or compose restarts it again and again.
 #
-# To run one node on each of several machines, set the host names in the same way, and publish 5001/tcp and 5002/tcp+udp.
+# To run one node on each of several machines, set the host names in the same way, and publish 5001/tcp and 5002/tcp+udp. Set
+# FLOTILLA_ADVERTISE to the address of each machine, because a node would otherwise announce that of its container.
 
 x-node: &node
   image: flotilla
