@@ -25,7 +25,7 @@ const (
 	showFingerprint                  // a hash of public keys or certificates, which are too long to read
 	showDuration                     // nanoseconds as text
 	showFields                       // objects, and lists of them; each field has its own treatment
-	showEntries                      // a map of texts whose keys are the operator's
+	showEntries                      // a map of texts, none of which is a secret
 )
 
 // treatmentOf is the list of the fields that hold no secret, by their JSON names in stored settings.
@@ -49,9 +49,9 @@ func treatmentOf(field string) treatment {
 		return showFingerprint
 	case "every", "checkAfter", "grace", "keepDeleted", "lifetime", "warnAfter":
 		return showDuration
-	case "rules", "anonymous", "immutable", "limits", "secrets", "sso", "owner", "robots", "attested", "settings", "resume":
+	case "rules", "anonymous", "immutable", "limits", "secrets", "sso", "owner", "robots", "attested", "settings":
 		return showFields
-	case "claims":
+	case "claims", "resume": // the hash in resume is "paused", or names a list
 		return showEntries
 	}
 	return hideValue
