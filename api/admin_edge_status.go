@@ -6,6 +6,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/web"
 )
 
 // EdgeSite is this mesh in its role as the site of a centre.
@@ -14,14 +15,49 @@ type EdgeSite interface {
 	EdgeStatus(ctx context.Context) (admin.EdgeStatus, error)
 }
 
-// getEdgeStatus handles GET /flotilla/v1/edge/status.
+// siteInspector is an EdgeSite that also serves the home page and flotilla doctor.
+type siteInspector interface {
+	// SummarizeEdge is EdgeStatus without its slow checks.
+	SummarizeEdge(ctx context.Context) (admin.EdgeStatus, error)
+	// CheckCentreAccess returns nil if repo does not come from a centre, or that cannot be asked.
+	CheckCentreAccess(ctx context.Context, repo string) *admin.CentreAccess
+}
+
+// getEdgeStatus handles GET /flotilla/v1/edge/status?repo=.
 func (s *server) getEdgeStatus(w http.ResponseWriter, r *http.Request) error {
 	if s.Admin.Site == nil {
 		return oci.ErrUnsupported
+	}
+	repo := r.URL.Query().Get("repo")
+	if err := oci.CheckName(repo); repo != "" && err != nil {
+		return err
 	}
 	status, err := s.Admin.Site.EdgeStatus(r.Context())
 	if err != nil {
 		return err
 	}
+	if repo != "" && s.site != nil {
+		status.Access = s.site.CheckCentreAccess(r.Context(), repo)
+	}
 	return writeJSON(w, http.StatusOK, status)
+}
+
+// addSiteState adds to the home page whether the mesh is a site, which every client may know, as with /readyz. The
+// status is only for those who may GET /flotilla/v1/edge/status.
+func (s *server) addSiteState(ctx context.Context, view *web.Home) {
+	const example = "alpine" // the repository in the page's commands
+	view.RefusesExample = s.isMirrored(example) && s.mirror.Pushes(example) != nil
+	if s.stock == nil || s.site == nil {
+		return
+	}
+	view.IsSite, _ = s.stock.CheckStocked()
+	if !view.IsSite || !view.Admin {
+		return
+	}
+	status, err := s.site.SummarizeEdge(ctx)
+	if err != nil {
+		s.Log.Debug("cannot read the state of the site", "error", err)
+		return
+	}
+	view.Site = &status
 }

@@ -31,6 +31,7 @@ type dependencies struct {
 	stock   stockChecker // nil if readiness says nothing about a site's images
 
 	rollbacks rollbackExpander
+	site      siteInspector  // nil if only EdgeSite tells of a site
 	space     spaceExplainer // nil if nothing says why space is not freed
 
 	canMoveUploads      bool // a session can move to a node that has room
@@ -51,6 +52,7 @@ func resolveDependencies(cfg Config) dependencies {
 		stock:   resolve[stockChecker](cfg.Log, cfg.Admin.Site, nil),
 
 		rollbacks: resolve[rollbackExpander](cfg.Log, cfg.Admin.Broken, basicBrokenImages{cfg.Admin.Broken}),
+		site:      resolve[siteInspector](cfg.Log, cfg.Admin.Site, nil),
 		space:     resolve[spaceExplainer](cfg.Log, cfg.Admin.Explainer, nil),
 	}
 	_, d.canMoveUploads = cfg.Uploads.(fullUploads)

@@ -91,6 +91,7 @@ func toTagInfo(r *http.Request, tag metadata.TagDetails) admin.TagInfo {
 
 func toTagView(ctx context.Context, blocks Blocks, repo string, t admin.TagInfo) web.Tag {
 	view := web.Tag{Name: t.Tag, Size: t.Size, Platforms: t.DescribePlatforms(), Set: t.Set, By: t.Account, Kind: t.Kind, IsSigned: t.Signed}
+	view.Digest = t.Digest.String()
 	view.IsBlocked = isImageBlocked(ctx, blocks, repo, t.Digest)
 	view.Findings = t.Findings
 	return view

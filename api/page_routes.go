@@ -153,6 +153,7 @@ func (s *server) serveHomePage(w http.ResponseWriter, r *http.Request) error {
 	view.Frame = s.newPageFrame(r, "")
 	view.Here = "/"
 	view.Every = homeRefreshSeconds
+	s.addSiteState(r.Context(), &view)
 	view.NoPulls, view.NoPush = s.checkPullAndPushHealth(r)
 	return s.pages.Write(w, http.StatusOK, view)
 }

@@ -29,8 +29,11 @@ func (n *Node) fleetFeature() feature {
 		peerRoutes: func(mux *http.ServeMux) {
 			mux.HandleFunc("POST "+fleet.SurveyPath, n.fleet.SurveyHandler(writePeerError))
 		},
-		metrics:  n.collectFleetMetrics,
-		warnings: []health.Source{health.FromLines(health.Sites, func() []string { return append(n.fleet.Warnings(), n.fleet.TrustWarnings()...) })},
+		metrics: n.collectFleetMetrics,
+		warnings: []health.Source{
+			health.FromLines(health.Sites, func() []string { return append(n.fleet.Warnings(), n.fleet.TrustWarnings()...) }),
+			health.FromLines(health.SiteWithoutImage, n.fleet.WithoutImageWarnings),
+		},
 	}
 }
 

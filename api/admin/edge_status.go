@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
@@ -44,4 +45,58 @@ type EdgeStatus struct {
 	DroppedImages  int               `json:"droppedImages"` // older ones, which go after a week or for room
 	Settings       sitelist.Settings `json:"settings,omitzero"`
 	Report         sitelist.Report   `json:"report,omitzero"` // what the site tells its centre
+
+	WithoutImage TagsWithoutImage `json:"withoutImage,omitzero"` // it can be set in any state
+	// Access is set only if the request names a repository that the site would fetch from its centre.
+	Access *CentreAccess `json:"access,omitempty"`
+}
+
+// CentreAccess is the centre's answer to whether a site may pull from a repository.
+type CentreAccess struct {
+	Result  string `json:"result"`
+	Problem string `json:"problem,omitempty"` // the refusal, or why there was no answer
+}
+
+// The values of CentreAccess.Result.
+const (
+	AccessAllowed    = "allowed"
+	AccessDenied     = "denied"     // the repository is outside the site's rights
+	AccessUnanswered = "unanswered" // the site has no link, or the centre does not know it
+)
+
+// TagsWithoutImage are the tags that are pinned for a site, and that its clients cannot pull.
+type TagsWithoutImage struct {
+	Count int               `json:"count"`
+	Tags  []TagWithoutImage `json:"tags"` // the first maxTagsWithoutImage
+}
+
+const maxTagsWithoutImage = 20
+
+// TagWithoutImage is one of TagsWithoutImage.
+type TagWithoutImage struct {
+	Name string `json:"name"` // REPOSITORY:TAG, in which the tag may be a pattern
+	Why  string `json:"why"`
+}
+
+// WhyBlocked is TagWithoutImage.Why for a blocked image.
+const WhyBlocked = "its image is blocked"
+
+// Add counts a tag, and names it if there is room.
+func (t *TagsWithoutImage) Add(name, why string) {
+	t.Count++
+	if len(t.Tags) < maxTagsWithoutImage {
+		t.Tags = append(t.Tags, TagWithoutImage{Name: name, Why: why})
+	}
+}
+
+// Describe returns the first tag with its cause and the number of the others, or "" if there is none.
+func (t TagsWithoutImage) Describe() string {
+	if len(t.Tags) == 0 {
+		return ""
+	}
+	text := fmt.Sprintf("%s cannot be pulled, because %s", t.Tags[0].Name, t.Tags[0].Why)
+	if t.Count > 1 {
+		text += ", nor can " + Pluralize(t.Count-1, "other pinned tag", "other pinned tags")
+	}
+	return text
 }

@@ -190,6 +190,8 @@ type Site struct {
 	// Outdated says that Report proves nothing about the current list: it is about another, another has left
 	// the centre since, or another machine has appeared under the site's name.
 	Outdated bool `json:"outdated,omitempty"`
+	// WithoutImage follows from the site's pins, list and rights. It can be set in any state, also in SiteComplete.
+	WithoutImage TagsWithoutImage `json:"withoutImage,omitzero"`
 	// Report is the last report. It names incomplete images only in a SiteDetails.
 	Report sitelist.Report `json:"report,omitzero"`
 }

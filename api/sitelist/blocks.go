@@ -78,6 +78,28 @@ func (i Image) MarkBlocked() Image { return i.WithMark(MarkBlocked) }
 // IsBlocked reports whether the entry has a mark.
 func (i Image) IsBlocked() bool { return i.GetMark() != 0 }
 
+// ListUnreplaced returns the blocked entries of l for which it has nothing that a client could pull instead: those that a pin
+// names, unless an earlier version has returned, and those whose repository has no good image.
+func (l List) ListUnreplaced() (unreplaced []Image) {
+	if !slices.ContainsFunc(l.Images, Image.IsBlocked) {
+		return nil
+	}
+	isAttachment := func(i Image) bool { return oci.SubjectOfTag(i.Tag, i.Digest) != "" }
+	hasGoodImage := map[string]bool{}
+	for _, i := range l.Images {
+		if !i.IsBlocked() && !isAttachment(i) {
+			hasGoodImage[i.Repo] = true
+		}
+	}
+	for _, i := range l.Images {
+		isIrreplaceable := i.IsNamed && i.GetMark() != MarkReplaced
+		if i.IsBlocked() && !isAttachment(i) && (isIrreplaceable || !hasGoodImage[i.Repo]) {
+			unreplaced = append(unreplaced, i)
+		}
+	}
+	return unreplaced
+}
+
 // WithDirectives returns the report of a site that has stored list, and keeps the blocks lost beside it.
 func (r Report) WithDirectives(list List, lost ...Block) Report {
 	d := list.Directed()

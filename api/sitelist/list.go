@@ -91,6 +91,9 @@ type Image struct {
 	// FallbackTime is zero unless a block has brought the entry back. It is then when the centre set the tag, in Unix
 	// milliseconds, or 1 for an image that is pinned by digest. The list's hash omits it, as older sites do.
 	FallbackTime int64 `json:"fallbackTime,omitempty"`
+	// IsNamed says of a blocked entry that a pin names its tag or digest, so that no other tag can stand in for it.
+	// The list's hash omits it too.
+	IsNamed bool `json:"named,omitempty"`
 }
 
 // ReferrerID abbreviates a digest for Image.Selected. A collision only makes a site copy one more referrer.
@@ -124,7 +127,7 @@ func (i Image) ParsePlatforms() (platforms []v1.Platform) {
 // Equal reports whether all fields are equal. Referrers stands for Attachments and Selected.
 func (i Image) Equal(other Image) bool {
 	return i.Name() == other.Name() && i.Digest == other.Digest && i.Referrers == other.Referrers &&
-		i.Group == other.Group && i.FallbackTime == other.FallbackTime && slices.Equal(i.Platforms, other.Platforms)
+		i.Group == other.Group && i.FallbackTime == other.FallbackTime && i.IsNamed == other.IsNamed && slices.Equal(i.Platforms, other.Platforms)
 }
 
 // SortImages puts images into the order of a list.

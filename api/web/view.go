@@ -42,6 +42,11 @@ type Home struct {
 	NoPush  string // why this node cannot accept pushes; empty if it can
 	Mesh    *Mesh  // nil if the client may not see the mesh's status
 	Latest  []Latest
+
+	IsSite bool              // the mesh follows a centre, or its bundles
+	Site   *admin.EdgeStatus // nil unless IsSite, and the client may see it
+	// RefusesExample says that the page's example of a push would be denied, because its repository is mirrored.
+	RefusesExample bool
 }
 
 // Latest is a recently set tag, with the zones that hold its image.
@@ -204,6 +209,7 @@ func (i Images) Last() string {
 // Tag describes a tag and the image that it points to.
 type Tag struct {
 	Name      string
+	Digest    string
 	Size      int64 // 0 if unknown
 	Platforms []string
 	Set       time.Time // when the tag was set; zero if unknown

@@ -24,7 +24,8 @@ why, and its limits. Run it at the site; it works while the centre cannot be rea
 At a site without a link, it checks the images of the imported bundles.
 
 The exit code is 0 if the site is complete, staged, copying, or waiting for its window
-or budget, and 1 in any other state.`,
+or budget, and 1 in any other state. A pinned tag that cannot be pulled, such as one whose
+image is blocked, has a line "no image" in any state, and is a warning of flotilla status.`,
 	}
 	return reportCommand(c, (*client.Client).EdgeStatus, printEdgeStatus, func(s admin.EdgeStatus) error {
 		if s.State == admin.EdgeComplete || s.State == admin.EdgeStaged || s.State == admin.EdgeCopying || s.State == admin.EdgeWaiting {
@@ -44,6 +45,12 @@ func printEdgeStatus(out io.Writer, s admin.EdgeStatus) error {
 	row("site", s.Name)
 	row("centre", s.Centre)
 	row("state", strings.TrimSuffix(s.State+": "+s.Problem, ": "))
+	for _, tag := range s.WithoutImage.Tags {
+		row("no image", tag.Name+" cannot be pulled, because "+tag.Why)
+	}
+	if more := s.WithoutImage.Count - len(s.WithoutImage.Tags); more > 0 {
+		row("no image", fmt.Sprintf("and %d more", more))
+	}
 	if s.Settings.IsPaused() {
 		row("paused", "no tag moves until flotilla edge resume at the centre")
 	}

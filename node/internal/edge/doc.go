@@ -41,6 +41,7 @@
 //	use.go                 the images that it runs or serves beside its list
 //	report_use.go          when a report names them
 //	status.go              flotilla edge status, and warnings
+//	status_pulls.go        what clients cannot pull, and whether the centre would serve it
 //	status_bundles.go      the same for a mesh without a link, and the report in its inventory
 //
 // # Extending it

@@ -36,10 +36,12 @@ type peerState struct {
 	IsCutOff bool              `json:"isCutOff,omitempty"` // the poller's last request did not reach the centre
 	Received int64             `json:"received,omitempty"` // bytes from the centre since the node started
 	Status   *admin.EdgeStatus `json:"status,omitempty"`   // only from the poller
+
+	Access *admin.CentreAccess `json:"access,omitempty"` // only from the poller, for accessParameter
 }
 
 // ServePeer handles PeerPath.
-func (s *Site) ServePeer(w http.ResponseWriter, _ *http.Request) {
+func (s *Site) ServePeer(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	state := peerState{CanPoll: s.canPoll, Term: s.term}
 	f := s.follower
@@ -48,6 +50,9 @@ func (s *Site) ServePeer(w http.ResponseWriter, _ *http.Request) {
 	state.Received = s.cfg.Mirror.ReceivedFromCentre()
 	if status, isPoller := s.LocalStatus(); isPoller {
 		state.Status = &status
+	}
+	if repo := r.URL.Query().Get(accessParameter); repo != "" && f != nil {
+		state.Access = f.askForAccess(r.Context(), repo)
 	}
 	_ = json.NewEncoder(w).Encode(state) // fails only if the caller has disconnected
 }

@@ -83,7 +83,26 @@ func decideState(link linkState, report sitelist.Report, isKnown bool) (state, p
 
 // EdgeStatus returns the site's status from its poller or its bundles, or ErrNotFound if the mesh is no site.
 func (s *Site) EdgeStatus(ctx context.Context) (admin.EdgeStatus, error) {
-	return s.findStatus(ctx, true)
+	return s.findFullStatus(ctx, true)
+}
+
+// SummarizeEdge is EdgeStatus for a page that refreshes itself. It does not look for the blobs of complete bundles.
+func (s *Site) SummarizeEdge(ctx context.Context) (admin.EdgeStatus, error) {
+	return s.findFullStatus(ctx, false)
+}
+
+func (s *Site) findFullStatus(ctx context.Context, isThorough bool) (admin.EdgeStatus, error) {
+	status, err := s.findStatus(ctx, isThorough)
+	if err == nil && !s.hasLeftCentre(status) {
+		status.WithoutImage = s.listTagsWithoutImage(ctx, status)
+	}
+	return status, err
+}
+
+// hasLeftCentre reports whether the mesh was a site, and is no longer one.
+func (s *Site) hasLeftCentre(status admin.EdgeStatus) bool {
+	hasCentre, _ := s.cfg.Mirror.HasCentre()
+	return status.Centre == "" && !hasCentre && !status.ByBundles
 }
 
 func (s *Site) findStatus(ctx context.Context, isThorough bool) (admin.EdgeStatus, error) {
@@ -119,7 +138,7 @@ func (s *Site) Warnings(ctx context.Context) (lines []string) {
 	if err != nil && status.ByBundles {
 		return []string{"it is not known whether the imported bundles are complete; see flotilla edge status"}
 	}
-	if hasCentre, _ := s.cfg.Mirror.HasCentre(); err != nil || (status.Centre == "" && !hasCentre && !status.ByBundles) { // no site, or no longer one
+	if err != nil || s.hasLeftCentre(status) {
 		return nil
 	}
 	if status.Problem != "" && status.State != admin.EdgeWaiting {

@@ -38,6 +38,7 @@
 //	site_set.go   sets of sites, as bits
 //	status.go     the state of each site; counts and warnings
 //	served.go     what a report proves about one tag or image
+//	without_image.go  pinned tags for which a site gets no image
 //	where.go      which sites serve an image
 //	rollout.go    how far an image has come at the sites, by label
 //	blocks.go     which sites have confirmed each block

@@ -33,6 +33,8 @@ type content struct {
 	hash    string           // sitelist.HashImages
 	err     error            // why there is no list
 
+	unreplaced []sitelist.Image // see sitelist.List.ListUnreplaced
+
 	encodedMu    sync.Mutex
 	encoded      map[encodingKey][]byte
 	encodedBytes int
@@ -55,6 +57,8 @@ type siteList struct {
 	hash     string // empty if content.err is set
 	content  *content
 	isPaused bool
+
+	withoutImage admin.TagsWithoutImage
 }
 
 // listHistory holds the lists that a site has had since this node started. Because it belongs to one
@@ -96,6 +100,7 @@ func (e *evaluation) listFor(s *site) siteList {
 	}
 	list := siteList{content: e.contentFor(s), isPaused: s.Settings.IsPaused()}
 	if list.content.err == nil {
+		list.withoutImage = e.listTagsWithoutImage(s, list.content)
 		list.hash = sitelist.CombineHash(list.content.hash, s.Settings)
 		h.recent = append(slices.DeleteFunc(h.recent, func(l siteList) bool { return l.hash == list.hash }), list)
 		for i := len(h.recent) - maxRecentLists - 1; i >= 0; i-- {
@@ -176,8 +181,9 @@ func (e *evaluation) contentFor(s *site) *content {
 	}
 	built := mergePins(pins, s.mayPull)
 	if built.err == nil { // other pins or rights may have given the same images
-		built = cmp.Or(e.byHash[built.hash], built)
-		e.byHash[built.hash] = built
+		id := fmt.Sprint(built.hash, len(built.unreplaced)) // the hash omits Image.IsNamed
+		built = cmp.Or(e.byHash[id], built)
+		e.byHash[id] = built
 	}
 	e.contents[key] = built
 	return built
@@ -249,6 +255,7 @@ func mergeEntries(pins []*pinResult, mayPull func(repo string) bool, mode fallba
 		}
 	}
 	requireNamedPlatforms(byName, pins)
+	markNamedBlocks(byName, pins)
 	images := make([]sitelist.Image, 0, len(byName))
 	groupSizes := map[string]int{}
 	referrers := 0
@@ -265,7 +272,10 @@ func mergeEntries(pins []*pinResult, mayPull func(repo string) bool, mode fallba
 		images = append(images, image)
 	}
 	sitelist.SortImages(images)
-	return &content{images: images, blocked: listBlockedNames(images), hash: sitelist.HashImages(images)}
+	return &content{
+		images: images, blocked: listBlockedNames(images), hash: sitelist.HashImages(images),
+		unreplaced: sitelist.List{Images: images}.ListUnreplaced(),
+	}
 }
 
 // mergeAttachments returns image with the attachments that it or an earlier entry for the same tag selects.

@@ -196,7 +196,11 @@ func (v siteView) describe() admin.Site {
 	if s.State == admin.SiteComplete {
 		s.Why = strings.Join(describeUnmatchedPins(v.unmatched, v.site), "; ")
 	}
-	if blocked := v.list.content.blocked; len(blocked) > 0 {
+	s.WithoutImage = v.list.withoutImage
+	if s.WithoutImage.Count > 0 {
+		s.Why = strings.TrimSuffix(s.WithoutImage.Describe()+"; "+s.Why, "; ")
+	}
+	if blocked := v.list.content.blocked; len(blocked) > len(v.list.content.unreplaced) {
 		s.Why = strings.TrimPrefix(fmt.Sprintf("%s; pinned tags that are blocked: %d, such as %s", s.Why, len(blocked), blocked[0]), "; ")
 	}
 	if n := s.Report.LeavingCount; n > 0 {

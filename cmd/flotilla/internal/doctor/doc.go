@@ -9,6 +9,7 @@
 //	identity.go     whether all nodes behind the name are in one mesh
 //	login.go        the login, as a container runtime performs it
 //	credentials.go  the logins that docker and podman have saved
+//	site.go         how a site follows its centre, and what it cannot fetch
 //	proxy.go        what a reverse proxy does to requests and responses
 //	image.go        one image
 //	upstream.go     where a mirrored image would come from

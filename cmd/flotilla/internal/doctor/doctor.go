@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/client"
 	"github.com/flotilla-registry/flotilla/api/outbound"
 	"github.com/flotilla-registry/flotilla/node/network"
@@ -64,6 +65,7 @@ type doctor struct {
 	clientCerts  []tls.Certificate
 	client       *http.Client // nil until the server is known to be a registry that may get credentials
 	session      session
+	site         *admin.EdgeStatus // nil unless the mesh is a site, and a login may read its state
 }
 
 // check is a step of the diagnosis.
@@ -77,11 +79,24 @@ func (d *doctor) runChecks(ctx context.Context) {
 	if d.checksPush {
 		image = check{"push", d.checkPush}
 	}
-	d.runStages(ctx, slices.Concat(
-		[][]check{{{"name", d.checkName}}, {{"connection", d.checkConnection}}},
-		d.listServerStages(),
-		[][]check{{{"addresses", d.checkOtherAddresses}, {"login", d.checkLogin}, {"proxy", d.checkProxy}, image, {"mesh", d.checkMesh}}},
-	))
+	// The state of a site explains most of the rest, so it is reported first, although its check needs the login.
+	report := d.onFinding
+	d.onFinding = func(finding) {}
+	isReached := d.runStages(ctx, slices.Concat([][]check{{{"name", d.checkName}}, {{"connection", d.checkConnection}}}, d.listServerStages()))
+	if isReached {
+		d.runStages(ctx, [][]check{{{"addresses", d.checkOtherAddresses}, {"login", d.checkLogin}}})
+		others := d.findings
+		d.findings = nil
+		d.runStages(ctx, [][]check{{{"site", d.checkSite}}})
+		d.findings = append(d.findings, others...)
+	}
+	for _, f := range d.findings {
+		report(f)
+	}
+	d.onFinding = report
+	if isReached {
+		d.runStages(ctx, [][]check{{{"proxy", d.checkProxy}, image, {"mesh", d.checkMesh}}})
+	}
 }
 
 // listServerStages returns the checks of the server at the first address. They send no credentials.
@@ -93,13 +108,14 @@ func (d *doctor) listServerStages() [][]check {
 	}
 }
 
-// runStages stops after the first stage with a fault, because later checks would only repeat its cause.
-func (d *doctor) runStages(ctx context.Context, stages [][]check) {
+// runStages stops after the first stage with a fault, because later checks would only repeat its cause. It reports
+// whether later checks can follow.
+func (d *doctor) runStages(ctx context.Context, stages [][]check) (mayContinue bool) {
 	for _, stage := range stages {
 		for _, c := range stage {
 			found := c.run(ctx)
 			if ctx.Err() != nil {
-				return
+				return false
 			}
 			for _, f := range found {
 				f.Check = c.name
@@ -108,9 +124,10 @@ func (d *doctor) runStages(ctx context.Context, stages [][]check) {
 			}
 		}
 		if slices.ContainsFunc(d.findings, finding.isFault) {
-			return
+			return false
 		}
 	}
+	return true
 }
 
 // hasFound reports whether an earlier check has a finding with this cause.

@@ -89,6 +89,13 @@ func (d *doctor) checkAccess(ctx context.Context, action, path string) (_ findin
 const pushHint = "; if its push was refused, add --push"
 
 func (d *doctor) explainUnknownImage(ctx context.Context, api *client.Client, notFound error) finding {
+	if f, isUnfetchable := d.explainUnfetchable(d.imageName()); isUnfetchable {
+		return f
+	}
+	if d.site != nil && d.site.Access != nil {
+		return unknown("the site has no copy of %s, and may pull it from its centre", d.imageName()).
+			withRemedy("if the pull fails, check the name at the centre with flotilla tags %s, and the link with flotilla upstream list", d.repo)
+	}
 	list, err := api.Registries(ctx)
 	mayServe := func(u admin.Registry) bool {
 		return !u.TakenOver && (u.Host == "*" || strings.HasPrefix(d.repo, formatFolder(u.Host)))
@@ -99,6 +106,10 @@ func (d *doctor) explainUnknownImage(ctx context.Context, api *client.Client, no
 		}
 		return unknown("the mesh has no copy of %s, but an upstream or its centre may", d.imageName()).
 			withRemedy("if the pull fails, check the name there, and run flotilla upstream list; an edge site gets only what its centre allows it (--allow)")
+	}
+	if d.site != nil && d.site.ByBundles {
+		return fault("image-unknown", "no bundle has brought %s to this site", d.imageName()).
+			withRemedy("check the spelling with flotilla images, or pin it for the site at the centre, and import a new bundle")
 	}
 	if refusal, ok := errors.AsType[*client.Error](notFound); ok && refusal.Code == oci.ErrNameUnknown.Code {
 		return fault("image-unknown", "there is no repository %s", d.repo).withRemedy("check the spelling with flotilla images" + pushHint)
@@ -135,6 +146,9 @@ func (d *doctor) judgeParts(where admin.Whereabouts, isMirrored bool) finding {
 		switch {
 		case !isNeeded, p.State == admin.PartInLog, p.State == admin.PartPlaced && len(p.Holders) > 0:
 		case isMirrored:
+			if f, isUnfetchable := d.explainUnfetchable("the " + part + " of " + d.imageName()); isUnfetchable {
+				return f
+			}
 			return unknown("the mesh has no copy of the %s of %s, so a pull depends on the upstream", part, d.imageName()).withRemedy("if the pull fails, run flotilla upstream list")
 		case p.State == admin.PartUnknown:
 			isUnsure = true

@@ -195,6 +195,10 @@ func (d *doctor) explainRefusal(ctx context.Context, l login, resp response) fin
 		return fault("header-removed", "a proxy removes the header Authorization, so no login reaches the node").withRemedy("let the proxy pass on this header")
 	case l.program == "":
 		return warning("login-missing", "the registry needs a login, and this user has saved none").withRemedy(loginRemedy, d.registryHost)
+	case strings.HasSuffix(resp.registryError(), "the account has expired"): // only a robot's refusal ends so
+		return fault("login-refused", "%s is refused: %s", l, resp.describe()).
+			withRemedy("ask an administrator to renew it with flotilla robot rotate %.80s, and run %s login %s with the new secret",
+				cmp.Or(l.account, "NAME"), l.program, d.registryHost)
 	case strings.HasSuffix(l.password, "\n"):
 		return fault("login-refused", "%s is refused, and its password ends in a newline: %s", l, resp.describe()).
 			withRemedy("run %s login %s again, or encode the login with printf %%s, because echo adds a newline", l.program, d.registryHost)

@@ -5,15 +5,18 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"net/netip"
 	"net/url"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/flotilla-registry/flotilla/api/outbound"
@@ -170,7 +173,11 @@ func (e tunnelError) Error() string {
 // checkProtocol sends the first request. It has no credentials, and so accepts any certificate for checkCertificate to judge.
 func (d *doctor) checkProtocol(ctx context.Context) []finding {
 	var err error
-	d.ping, err = d.send(ctx, d.newHTTPClient(true), d.newRequest(http.MethodGet, "/v2/"))
+	var isPeerPort atomic.Bool
+	trace := &httptrace.ClientTrace{TLSHandshakeDone: func(state tls.ConnectionState, _ error) {
+		isPeerPort.Store(slices.ContainsFunc(state.PeerCertificates, isMemberCertificate))
+	}}
+	d.ping, err = d.send(httptrace.WithClientTrace(ctx, trace), d.newHTTPClient(true), d.newRequest(http.MethodGet, "/v2/"))
 	isPlain := errors.Is(err, http.ErrSchemeMismatch)
 	if isPlain && d.isSchemeGuessed && d.maySendCredentials(&url.URL{Scheme: "http", Host: d.server.Host}) {
 		d.server.Host, d.server.Scheme = hostAndPort(&d.server), "http" // runtimes fall back likewise
@@ -178,6 +185,9 @@ func (d *doctor) checkProtocol(ctx context.Context) []finding {
 	}
 	host := d.server.Host
 	switch {
+	case err != nil && isPeerPort.Load():
+		return one(fault("peer-port", "%s is the peer port of a node, which admits only other nodes", host).
+			withRemedy("use the node's public port, by default 5000"))
 	case isPlain:
 		return one(fault("plain-http", "%s speaks plain HTTP, and clients expect HTTPS", host).
 			withRemedy("give the nodes --tls-cert and --tls-key; or list %s as an insecure registry in the client, and add --plaintext here", host))
@@ -197,6 +207,11 @@ func (d *doctor) checkProtocol(ctx context.Context) []finding {
 		return one(warning("plain-http", "plain HTTP, which clients accept only from their insecure registries").withRemedy("give the nodes --tls-cert and --tls-key, or add --plaintext to check the login too"))
 	}
 	return one(passed("plain HTTP"))
+}
+
+// isMemberCertificate reports whether c is what a node shows to other nodes, which package trust names by a URI.
+func isMemberCertificate(c *x509.Certificate) bool {
+	return slices.ContainsFunc(c.URIs, func(u *url.URL) bool { return u.Scheme == "flotilla" })
 }
 
 // demandsTLS recognises how net/http and nginx refuse plain HTTP, and a redirect to HTTPS.

@@ -89,14 +89,25 @@ func (d *doctor) fetchStatus(ctx context.Context) (status admin.Status, err erro
 	return status, err
 }
 
-// checkReadiness reports what a node tells clients without an account.
-func (d *doctor) checkReadiness(ctx context.Context) []finding {
+// readiness has the checks of /readyz, each "ok" or a reason. Only a site has the check Site.
+type readiness struct{ Read, Write, Site string }
+
+// fetchReadiness returns what a node tells clients without an account, or the zero value.
+func (d *doctor) fetchReadiness(ctx context.Context, query string) readiness {
 	req := d.newRequest(http.MethodGet, "/readyz")
-	req.URL.RawQuery = "write"
+	req.URL.RawQuery = query
 	resp, err := d.send(ctx, d.client, req)
-	var body struct{ Checks struct{ Read, Write string } }
-	switch checks := &body.Checks; {
-	case err != nil || json.Unmarshal(resp.body, &body) != nil || checks.Read == "":
+	var body struct{ Checks readiness }
+	if err != nil || json.Unmarshal(resp.body, &body) != nil {
+		return readiness{}
+	}
+	return body.Checks
+}
+
+// checkReadiness reports whether the node takes pulls and pushes.
+func (d *doctor) checkReadiness(ctx context.Context) []finding {
+	switch checks := d.fetchReadiness(ctx, "write"); {
+	case checks.Read == "":
 		return nil
 	case checks.Read != "ok":
 		return one(fault("unhealthy", "the node serves no pulls: %.300s", checks.Read).withRemedy("use another node, and ask an administrator to run flotilla status"))

@@ -1,0 +1,112 @@
+package edge
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"time"
+
+	"github.com/flotilla-registry/flotilla/api/admin"
+	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/peer"
+	"github.com/flotilla-registry/flotilla/api/sitelist"
+)
+
+// listTagsWithoutImage returns the listed tags that clients cannot pull. A tag that still names a good image, as at a
+// paused site, is not among them. Nor is one that a pull would fetch from the centre.
+func (s *Site) listTagsWithoutImage(ctx context.Context, status admin.EdgeStatus) (tags admin.TagsWithoutImage) {
+	a := s.cfg.Applier
+	list := s.storedScope().List
+	for _, image := range list.ListUnreplaced() {
+		served := a.readServed(image)
+		if served.Digest == "" || served.Digest == image.Digest || oci.IsBlocked(a.checkBlocks(ctx, served)) {
+			tags.Add(image.Name().String(), admin.WhyBlocked)
+		}
+	}
+	for _, incomplete := range status.Report.Incomplete {
+		name := sitelist.Name{Repo: incomplete.Repo, Tag: incomplete.Tag}
+		image, isListed := list.Find(name)
+		if !isListed || image.IsBlocked() || isAttachment(name, image.Digest) {
+			continue
+		}
+		switch served := a.readServed(image); {
+		case served.Digest != "":
+			if oci.IsBlocked(a.checkBlocks(ctx, served)) {
+				tags.Add(name.String(), admin.WhyBlocked)
+			}
+		case incomplete.Reason == sitelist.ReasonBlocked && oci.IsBlocked(a.checkBlocks(ctx, image)):
+			tags.Add(name.String(), admin.WhyBlocked)
+		case incomplete.Reason == sitelist.ReasonMissingAtCentre:
+			tags.Add(name.String(), "the centre lacks a part of its image")
+		case status.ByBundles:
+			tags.Add(name.String(), "no bundle has brought its image")
+		case status.State == admin.EdgeDisconnected || status.State == admin.EdgeRevoked:
+			tags.Add(name.String(), "its image has not arrived, and the site is "+status.State)
+		}
+	}
+	return tags
+}
+
+// WithoutImageWarnings returns the line for flotilla status about listed tags that cannot be pulled. It names none,
+// because every account may read it.
+func (s *Site) WithoutImageWarnings(ctx context.Context) []string {
+	status, _ := s.SummarizeEdge(ctx) // Warnings reports the error
+	if n := status.WithoutImage.Count; n > 0 {
+		return []string{fmt.Sprintf("pinned tags that cannot be pulled at this site: %d; flotilla edge status names them", n)}
+	}
+	return nil
+}
+
+// accessTimeout limits the question to the centre. It is below the default timeout of flotilla doctor.
+const accessTimeout = 6 * time.Second
+
+// accessParameter names a repository in a request for PeerPath, about which the poller then asks the centre.
+const accessParameter = "repo"
+
+// CheckCentreAccess asks the centre whether the site may pull from repo. It returns nil if pulls of repo do not go to
+// a centre, or if no node can ask.
+func (s *Site) CheckCentreAccess(ctx context.Context, repo string) *admin.CentreAccess {
+	if check := s.cfg.Applier.cfg.CheckFromCentre; check != nil && check(repo) != nil {
+		return nil
+	}
+	s.mu.Lock()
+	f := s.follower
+	s.mu.Unlock()
+	if f != nil {
+		return f.askForAccess(ctx, repo)
+	}
+	ctx, cancel := context.WithTimeout(ctx, accessTimeout+peerTimeout)
+	defer cancel()
+	for id, state := range s.fetchPeerStates(ctx) {
+		request := peer.Request{Method: http.MethodGet, Node: id, Path: PeerPath + "?" + url.Values{accessParameter: {repo}}.Encode()}
+		if state.Status != nil && peer.Call(ctx, s.cfg.Peers, request, &state) == nil {
+			return state.Access
+		}
+	}
+	return nil
+}
+
+// askForAccess requests an invalid tag. The centre checks the site's rights first, and then neither counts a pull nor
+// asks an upstream.
+func (f *follower) askForAccess(ctx context.Context, repo string) *admin.CentreAccess {
+	f.mu.Lock()
+	as := f.as
+	f.mu.Unlock()
+	if as.name == "" || oci.CheckName(repo) != nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, accessTimeout, timeoutError{})
+	defer cancel()
+	err := f.centre.call(ctx, http.MethodGet, "/v2/"+repo+"/manifests/-", as, nil, 0, nil)
+	failure, _ := errors.AsType[*statusError](err)
+	if err == nil || (failure != nil && failure.message != "" && (failure.status == http.StatusNotFound || failure.status == http.StatusBadRequest)) {
+		return &admin.CentreAccess{Result: admin.AccessAllowed}
+	}
+	access := &admin.CentreAccess{Result: admin.AccessUnanswered, Problem: sitelist.Report{Message: err.Error()}.Trim().Message}
+	if isRefusal(err) && failure.status == http.StatusForbidden {
+		access.Result = admin.AccessDenied
+	}
+	return access
+}
