@@ -247,6 +247,7 @@ func mergeEntries(pins []*pinResult, mayPull func(repo string) bool, mode fallba
 						image.Group = groups.merge(p.id, cmp.Or(earlier.Group, p.id))
 					}
 				}
+				image.IsNamed = image.IsBlocked() && (earlier.IsNamed || namesImages(p.SitePin))
 				byName[image.Name()] = image
 			}
 			if len(byName) > sitelist.MaxImages {
@@ -255,7 +256,6 @@ func mergeEntries(pins []*pinResult, mayPull func(repo string) bool, mode fallba
 		}
 	}
 	requireNamedPlatforms(byName, pins)
-	markNamedBlocks(byName, pins)
 	images := make([]sitelist.Image, 0, len(byName))
 	groupSizes := map[string]int{}
 	referrers := 0

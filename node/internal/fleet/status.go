@@ -198,6 +198,9 @@ func (v siteView) describe() admin.Site {
 	}
 	s.WithoutImage = v.list.withoutImage
 	if s.WithoutImage.Count > 0 {
+		if s.State == admin.SiteEmpty { // its usual explanation would deny the pin
+			s.Why = ""
+		}
 		s.Why = strings.TrimSuffix(s.WithoutImage.Describe()+"; "+s.Why, "; ")
 	}
 	if blocked := v.list.content.blocked; len(blocked) > len(v.list.content.unreplaced) {

@@ -7,25 +7,11 @@ import (
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/sitelist"
 )
 
-// markNamedBlocks sets IsNamed in each blocked entry that one of pins asks for by its tag or digest, and not by a pattern.
-func markNamedBlocks(byName map[sitelist.Name]sitelist.Image, pins []*pinResult) {
-	for _, p := range pins {
-		namesImages := p.ListImages() != nil || (p.Tag != "" && !strings.Contains(p.Tag, "*"))
-		if !namesImages {
-			continue
-		}
-		for _, repo := range p.repos {
-			for _, name := range listBlockedNames(repo.images) {
-				if image := byName[name]; image.IsBlocked() {
-					image.IsNamed = true
-					byName[name] = image
-				}
-			}
-		}
-	}
+// namesImages reports whether a pin asks for its images by their tags or digests, and not by a pattern of tags.
+func namesImages(p admin.SitePin) bool {
+	return p.List != "" || (p.Tag != "" && !strings.Contains(p.Tag, "*"))
 }
 
 // listTagsWithoutImage returns the pinned tags that the centre gives site s no image for, although it has their names.
