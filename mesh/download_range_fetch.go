@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
@@ -86,7 +87,7 @@ func (f *rangeFetcher) copyRange(ctx context.Context, fetch *schedule.Fetch, rou
 			}
 			meter.Count(n)
 			fetch.Advance(n)
-			signalChange(f.progressed)
+			backoff.Wake(f.progressed)
 		}
 		off += int64(n)
 		if err != nil && off < fetch.End {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/schedule"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // sparseCopy is the file of a running download. Package disk declares the same interface, and describes it.
@@ -90,7 +91,7 @@ func newRangeFetcher(ctx context.Context, dl *download, route schedule.Route) *r
 	return f
 }
 
-func (f *rangeFetcher) wake() { signalChange(f.planDue) }
+func (f *rangeFetcher) wake() { backoff.Wake(f.planDue) }
 
 // run plans after each change, and at least every schedule.StepInterval, until the download or ctx ends.
 func (f *rangeFetcher) run(ctx context.Context) {
@@ -176,7 +177,7 @@ func (f *rangeFetcher) step() (schedule.Plan, schedule.Route) {
 	if demands.hadClient {
 		f.setStreamPriority(plan.IsStreamAwaited || (plan.NeedsSource && demands.hasClient))
 	}
-	signalChange(f.progressed)
+	backoff.Wake(f.progressed)
 	return plan, route
 }
 

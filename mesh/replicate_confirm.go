@@ -122,7 +122,7 @@ func (c *confirmation) startAndWait(ctx context.Context) error {
 	if c.entryLane != nil {
 		defer time.AfterFunc(c.staged.entryTimeout(), func() {
 			c.isEntryOverdue.Store(true)
-			signalChange(c.changed)
+			backoff.Wake(c.changed)
 		}).Stop()
 	}
 	tick := time.NewTicker(replanInterval)

@@ -22,6 +22,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
@@ -141,7 +142,7 @@ func (p *placement) markSlow(n ring.Node) {
 	defer p.mu.Unlock()
 	if t := p.transferTo(n); t.state == copySending {
 		t.state = copySlow
-		signalChange(p.changed)
+		backoff.Wake(p.changed)
 	}
 }
 
@@ -248,7 +249,7 @@ func (p *placement) relayTargets(lane []ring.Node) (nodes []ring.Node) {
 func (p *placement) advanceLane(lane []ring.Node, relayed []string, err error, mayReplace bool) []ring.Node {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	defer signalChange(p.changed)
+	defer backoff.Wake(p.changed)
 	count := func(t *copyTransfer, state copyState) {
 		if t.isWanted {
 			p.copiesMade.Add(1)

@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // An upload is streamed to another zone only while its content is new there. Otherwise it crosses after its end: as a
@@ -151,7 +152,7 @@ func parseSimilarLayers(h http.Header) (similar []digest.Digest) {
 // bytes are, so the link carries at most a few times the new bytes before a delta takes over.
 func (b *Blobs) streamWhileNew(ctx context.Context, s *stageStream, nodes []string, similar []digest.Digest) {
 	s.isCompared.Store(true)
-	signalChange(s.progressed)
+	backoff.Wake(s.progressed)
 	bases := b.deltas.LocateInZone(ctx, similar)
 	if len(bases) < len(similar) || !s.awaitSize(ctx, firstComparedSize, b.self.Timeouts.Link) ||
 		!b.deltas.IsUploadNew(ctx, s.file, firstComparedSize, bases) {

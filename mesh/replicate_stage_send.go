@@ -14,6 +14,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 const (
@@ -106,21 +107,14 @@ func (s *stageStream) waitForDelivery(ctx context.Context) bool {
 // grow records that the file has size bytes.
 func (s *stageStream) grow(size int64) {
 	s.size.Store(size)
-	signalChange(s.grown)
-	signalChange(s.changed)
+	backoff.Wake(s.grown)
+	backoff.Wake(s.changed)
 }
 
 // end lets the stream end after the bytes that the file has. The receivers keep their copies.
 func (s *stageStream) end() {
 	s.hasEnded.Store(true)
-	signalChange(s.changed)
-}
-
-func signalChange(changed chan<- struct{}) {
-	select {
-	case changed <- struct{}{}:
-	default: // a signal is already pending
-	}
+	backoff.Wake(s.changed)
 }
 
 // stageStreamReader is the body of a stageStream's request.
@@ -143,7 +137,7 @@ func (r *stageStreamReader) Read(p []byte) (int, error) {
 			n, err := s.file.ReadAt(p[:min(int64(len(p)), available, peers.ChunkSize)], r.off)
 			r.off += int64(n)
 			s.sent.Store(r.off)
-			signalChange(s.progressed)
+			backoff.Wake(s.progressed)
 			return n, err
 		}
 		if hasEnded {
@@ -175,7 +169,7 @@ func (b *Blobs) startStageStream(
 	}
 	send := func(task context.Context) {
 		defer onDone()
-		defer signalChange(progressed)
+		defer backoff.Wake(progressed)
 		defer close(s.over)
 		defer file.Close()
 		defer abort()

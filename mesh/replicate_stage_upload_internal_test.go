@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 func TestUploadWaitsForFastestLink(t *testing.T) {
@@ -29,7 +31,7 @@ func TestUploadWaitsForFastestLink(t *testing.T) {
 				case "current":
 					s.sent.Store(maxStageLag)
 				case "catches-up":
-					time.AfterFunc(time.Millisecond, func() { s.sent.Store(maxStageLag); signalChange(u.progressed) })
+					time.AfterFunc(time.Millisecond, func() { s.sent.Store(maxStageLag); backoff.Wake(u.progressed) })
 				case "declined", "failed":
 					s.isDeclined.Store(state == "declined")
 					close(s.over)

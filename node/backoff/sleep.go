@@ -14,3 +14,11 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 		return true
 	}
 }
+
+// Wake signals the loop that waits on c, a channel of capacity 1, without blocking. If the loop is busy, one signal stays pending.
+func Wake(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/internal/cached"
 )
 
@@ -111,7 +112,7 @@ func (c *Census) OnDamaged(d digest.Digest) {
 	if len(c.inbox.damaged) < maxDamaged {
 		c.inbox.damaged = append(c.inbox.damaged, d)
 	}
-	signal(c.wake)
+	backoff.Wake(c.wake)
 }
 
 // OnPass takes the findings of a reconcile pass, which notices copies that vanished without an
@@ -137,12 +138,4 @@ func (c *Census) takeInbox() (pending, damaged []digest.Digest, needsScan bool) 
 	in.damaged = nil
 	in.needsScan = false
 	return pending, damaged, needsScan
-}
-
-// signal wakes the receiver of a channel with capacity 1, unless a signal is already pending.
-func signal(wake chan<- struct{}) {
-	select {
-	case wake <- struct{}{}:
-	default:
-	}
 }

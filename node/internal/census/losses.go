@@ -31,7 +31,7 @@ func (q *lossQueue) add(ds ...digest.Digest) {
 	if len(q.blobs) <= maxListedLosses {
 		q.blobs = append(q.blobs, ds...)
 	}
-	signal(q.due)
+	backoff.Wake(q.due)
 }
 
 func (q *lossQueue) takeAll() (ds []digest.Digest) {

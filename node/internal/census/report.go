@@ -9,6 +9,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // Path is the peer route that returns a member's Report. Older versions do not serve it.
@@ -68,7 +69,7 @@ func (c *Census) awaitChecks(ctx context.Context) bool {
 	c.requested++
 	request := c.requested
 	c.mu.Unlock()
-	signal(c.wake)
+	backoff.Wake(c.wake)
 	for {
 		c.mu.Lock()
 		isDone := c.served >= request && c.view != ""

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 )
 
 // A site keeps its address until the centre has answered at the offered one. It keeps trying, above all while it is
@@ -106,7 +107,7 @@ func (f *follower) runMoves(ctx context.Context) {
 		keysErr := f.adoptKeys(ctx, record.Offered)
 		hasMoved, err := f.adoptAddress(ctx, as, address{record.Offered.URL, record.Offered.CA})
 		if hasMoved || ctx.Err() != nil { // Run starts another follower, which confirms the offer over the new route
-			signal(f.wakeElection)
+			backoff.Wake(f.wakeElection)
 			continue
 		}
 		if err := cmp.Or(err, keysErr); err != nil {
@@ -120,7 +121,7 @@ func (f *follower) runMoves(ctx context.Context) {
 		f.identity = next
 		last = next
 		f.mu.Unlock()
-		signal(f.wakeReport)
+		backoff.Wake(f.wakeReport)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/metadata"
+	"github.com/flotilla-registry/flotilla/node/backoff"
 	"github.com/flotilla-registry/flotilla/node/mirror"
 )
 
@@ -306,7 +307,7 @@ func (c *copyLoop) finishPass(ctx context.Context, err error) {
 	}
 	c.due, c.seenRevision = time.Now().Add(c.scale(delay)), c.cfg.Applier.cfg.Ledger.loadOrLast().revision
 	c.saveUsage(ctx)
-	signal(c.wakeReport)
+	backoff.Wake(c.wakeReport)
 }
 
 // logFailure logs why a pass is incomplete, unless the previous pass was incomplete for the same reason.

@@ -220,7 +220,7 @@ func (p *poller) recordContact(err error) {
 	}
 	p.lastContact, p.pollErr, p.isRevoked, p.wait = p.clock.now(), err, false, p.tuner.wait
 	p.mu.Unlock()
-	signal(p.wakeCopy)
+	backoff.Wake(p.wakeCopy)
 }
 
 // recordFailure notes a failed enrolment or poll, and returns the delay before the next.
@@ -239,7 +239,7 @@ func (p *poller) recordFailure(ctx context.Context, err error) time.Duration {
 		p.recordContact(err)
 	}
 	p.isBroken = true
-	signal(p.wakeCopy)
+	backoff.Wake(p.wakeCopy)
 	delay := p.retries.next(maxRetryDelay)
 	if failure, ok := errors.AsType[*statusError](err); ok {
 		delay = min(delay+failure.retryAfter, maxRetryDelay)

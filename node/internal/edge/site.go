@@ -175,14 +175,6 @@ func (s *Site) storedScope() scope {
 	return scope{}
 }
 
-// signal wakes the goroutine that waits on c, without blocking. If none is waiting, the signal stays pending.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // sleep waits for d or for wake, which may be nil. It reports whether ctx is still alive.
 func sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	timer := time.NewTimer(d)
