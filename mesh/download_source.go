@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/outbound"
 	"github.com/flotilla-registry/flotilla/mesh/internal/link"
 	"github.com/flotilla-registry/flotilla/mesh/internal/linkqueue"
 	"github.com/flotilla-registry/flotilla/mesh/internal/peers"
@@ -176,9 +177,7 @@ type idleTimeoutReader struct {
 
 // Read implements io.Reader.
 func (r idleTimeoutReader) Read(p []byte) (int, error) {
-	timer := time.AfterFunc(r.timeout, r.cancel)
-	defer timer.Stop()
-	return r.ReadCloser.Read(p)
+	return outbound.IdleReader{Body: r.ReadCloser, Timeout: r.timeout, Abort: r.cancel}.Read(p)
 }
 
 // Close implements io.Closer.

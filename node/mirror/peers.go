@@ -17,6 +17,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/outbound"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
@@ -169,27 +170,14 @@ func (m *Mirror) lookupOnNode(ctx context.Context, id string, q lookupRequest) (
 		return f, err
 	}
 	defer body.Close()
-	if err := json.NewDecoder(&idleResetReader{body, idle, peerIdleTimeout}).Decode(&f); err != nil {
+	idle.Stop()
+	if err := json.NewDecoder(outbound.IdleReader{Body: body, Timeout: peerIdleTimeout, Abort: cancel}).Decode(&f); err != nil {
 		return f, fmt.Errorf("%w: %w", peer.ErrBadResponse, err)
 	}
 	if len(f.Failure) > 0 {
 		err = oci.DecodeError(f.Failure)
 	}
 	return f, err
-}
-
-// idleResetReader restarts an idle timer after each Read.
-type idleResetReader struct {
-	io.Reader
-	idle    *time.Timer
-	timeout time.Duration
-}
-
-// Read implements io.Reader.
-func (h *idleResetReader) Read(p []byte) (int, error) {
-	n, err := h.Reader.Read(p)
-	h.idle.Reset(h.timeout)
-	return n, err
 }
 
 const (

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/outbound"
 )
 
 // verifyIdleTimeout is how long the upstream may send nothing before a verification reconnects.
@@ -69,9 +70,8 @@ func (m *Mirror) copyFromUpstream(ctx context.Context, w io.Writer, j *fetchJob,
 		return 0, 0, err
 	}
 	defer body.Close()
-	idle := time.AfterFunc(verifyIdleTimeout, cancel)
-	defer idle.Stop()
-	if n, err = io.Copy(w, io.LimitReader(&idleResetReader{body, idle, verifyIdleTimeout}, size-offset)); err != nil {
+	watched := outbound.IdleReader{Body: body, Timeout: verifyIdleTimeout, Abort: cancel}
+	if n, err = io.Copy(w, io.LimitReader(watched, size-offset)); err != nil {
 		err = oci.ErrUnavailable.Because("the download of the blob broke off: try again").Wrap(err)
 	}
 	return n, size, err

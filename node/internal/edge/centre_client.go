@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-registry/flotilla/api/outbound"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
 	"github.com/flotilla-registry/flotilla/node/network"
 )
@@ -114,9 +115,7 @@ func (c *centreClient) call(ctx context.Context, method, path string, as credent
 	}
 	defer resp.Body.Close()
 	timer.Reset(bodyTimeout)
-	silence := time.AfterFunc(bodySilenceTimeout, timeOut)
-	defer silence.Stop()
-	watched := &watchedBody{ReadCloser: resp.Body, silence: silence}
+	watched := &watchedBody{ReadCloser: resp.Body, abort: timeOut}
 	resp.Body = watched
 	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusNoContent {
 		return readStatusError(resp)
@@ -140,16 +139,15 @@ type timeoutError struct{}
 func (timeoutError) Error() string { return "no response in time" }
 func (timeoutError) Unwrap() error { return context.DeadlineExceeded }
 
-// watchedBody restarts a timer for each read.
+// watchedBody ends a body that falls silent, and remembers why a body ended.
 type watchedBody struct {
 	io.ReadCloser
-	silence *time.Timer
-	err     error // why the body ended early
+	abort func()
+	err   error // why the body ended early
 }
 
 func (b *watchedBody) Read(p []byte) (int, error) {
-	b.silence.Reset(bodySilenceTimeout)
-	n, err := b.ReadCloser.Read(p)
+	n, err := outbound.IdleReader{Body: b.ReadCloser, Timeout: bodySilenceTimeout, Abort: b.abort}.Read(p)
 	if err != io.EOF {
 		b.err = cmp.Or(b.err, err)
 	}
