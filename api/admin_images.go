@@ -61,7 +61,7 @@ func (s *server) listRepositorySummaries(w http.ResponseWriter, r *http.Request)
 			tag := withTagDetails(r, info, one.Newest)
 			tag.Blocked = isImageBlocked(r.Context(), s.Admin.Blocks, one.Name, tag.Digest)
 			image.Newest = &tag
-			infos[ImageID{one.Name, tag.Digest}] = []*admin.TagInfo{&tag}
+			infos[ImageID{Repository: one.Name, Digest: tag.Digest}] = []*admin.TagInfo{&tag}
 			manifestsRead += n
 		}
 		list.Images = append(list.Images, image)
@@ -109,7 +109,7 @@ func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
 	addTagFindings(r.Context(), s.Admin.Findings, s.newFindingsViewer(r), repo, list.Tags)
 	infos := map[ImageID][]*admin.TagInfo{}
 	for i, tag := range list.Tags {
-		infos[ImageID{repo, tag.Digest}] = append(infos[ImageID{repo, tag.Digest}], &list.Tags[i])
+		infos[ImageID{Repository: repo, Digest: tag.Digest}] = append(infos[ImageID{Repository: repo, Digest: tag.Digest}], &list.Tags[i])
 	}
 	s.markUncached(r.Context(), infos)
 	return writeJSON(w, http.StatusOK, list)

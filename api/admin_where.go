@@ -5,7 +5,6 @@ import (
 	"net/http"
 
 	"github.com/gorilla/mux"
-	"github.com/opencontainers/go-digest"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -33,10 +32,7 @@ type ZoneLocator interface {
 }
 
 // ImageID identifies an image within a repository.
-type ImageID struct {
-	Repository string
-	Digest     digest.Digest
-}
+type ImageID = oci.ImageID
 
 // getImageLocation handles GET /flotilla/v1/where?repo=&ref=&platform=&zone=. It reports which nodes
 // hold the parts of an image, and the progress of missing parts.

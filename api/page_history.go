@@ -91,7 +91,7 @@ func (s *server) listRecentTags(r *http.Request) (shown []web.Latest) {
 			latest := web.Latest{Repository: c.Repository, Tag: c.Tags[0], Set: c.Time, By: redactAccountForAnonymous(r, c.By)}
 			latest.IsBlocked = isImageBlocked(r.Context(), s.Admin.Blocks, c.Repository, c.Digest)
 			shown = append(shown, latest)
-			images = append(images, ImageID{c.Repository, c.Digest})
+			images = append(images, ImageID{Repository: c.Repository, Digest: c.Digest})
 		}
 	}
 	s.fillBytesHeldPerZone(r, shown, images)

@@ -69,7 +69,7 @@ func (s *server) newSummaryCache() *summaryCache {
 
 // fillTagSummary adds the size, platforms, kind and signature mark to a tag.
 func (c *summaryCache) fillTagSummary(r *http.Request, repo string, tag *admin.TagInfo) {
-	id := ImageID{repo, tag.Digest}
+	id := ImageID{Repository: repo, Digest: tag.Digest}
 	info, ok := c.known[id]
 	if !ok {
 		n := 0

@@ -43,3 +43,9 @@ func ParseAlgorithm(s string) (digest.Algorithm, error) {
 	}
 	return "", ErrDigestInvalid.Because("digest algorithm %.32q is not supported; use sha256 or sha512", s)
 }
+
+// ImageID identifies an image within a repository.
+type ImageID struct {
+	Repository string
+	Digest     digest.Digest
+}

@@ -150,7 +150,7 @@ func (s *Service) listAffectedTags(manifests []digest.Digest) (affected []admin.
 		blocked, err := NewSet(admin.Block{Block: sitelist.Block{Digest: manifests[0], Parts: manifests[1:]}}).FindImages(view)
 		for image, tags := range blocked.tags {
 			for _, tag := range tags {
-				affected = append(affected, admin.BrokenImage{Repository: image.repo, Tag: tag.Name, Digest: image.digest})
+				affected = append(affected, admin.BrokenImage{Repository: image.Repository, Tag: tag.Name, Digest: image.Digest})
 			}
 		}
 		return err

@@ -62,12 +62,7 @@ func (s Set) checkManifest(repo string, d digest.Digest) error {
 type Images struct {
 	set   Set
 	index uint64 // of the log entry
-	tags  map[imageID][]metadata.TagDetails
-}
-
-type imageID struct {
-	repo   string
-	digest digest.Digest
+	tags  map[oci.ImageID][]metadata.TagDetails
 }
 
 // FindImages returns the blocked images of all repositories. The result outlasts the view. The search goes up from
@@ -79,23 +74,23 @@ func (s Set) FindImages(view *metadata.TagView) (Images, error) {
 	if last := s.lastImages.Load(); last != nil && last.index == view.Index {
 		return *last, nil
 	}
-	found := Images{set: s, index: view.Index, tags: map[imageID][]metadata.TagDetails{}}
+	found := Images{set: s, index: view.Index, tags: map[oci.ImageID][]metadata.TagDetails{}}
 	queue, err := s.listDirectUsers(view)
 	if err != nil {
 		return Images{}, err
 	}
 	for ; len(queue) > 0; queue = queue[1:] {
 		image := queue[0]
-		if found.Has(image.repo, image.digest) {
+		if found.Has(image.Repository, image.Digest) {
 			continue
 		}
-		relations, err := view.Relations(image.repo, image.digest)
+		relations, err := view.Relations(image.Repository, image.Digest)
 		if err != nil {
 			return Images{}, err
 		}
 		found.tags[image] = relations.Tags
 		for _, parent := range relations.Parents {
-			queue = append(queue, imageID{image.repo, parent})
+			queue = append(queue, oci.ImageID{Repository: image.Repository, Digest: parent})
 		}
 	}
 	s.lastImages.Store(&found)
@@ -104,7 +99,7 @@ func (s Set) FindImages(view *metadata.TagView) (Images, error) {
 
 // listDirectUsers returns the stored manifests that are blocked, and the indexes that list a blocked one, which need
 // not be stored. A block of a layer's digest refuses nothing, so the images with that layer do not count.
-func (s Set) listDirectUsers(view *metadata.TagView) (users []imageID, _ error) {
+func (s Set) listDirectUsers(view *metadata.TagView) (users []oci.ImageID, _ error) {
 	for d := range s.byDigest {
 		err := view.VisitManifestsUsing(d, func(repo string, user digest.Digest) (bool, error) {
 			if s.checkManifest(repo, d) == nil {
@@ -112,7 +107,7 @@ func (s Set) listDirectUsers(view *metadata.TagView) (users []imageID, _ error) 
 			}
 			stored, err := view.StoredBody(repo, user)
 			if user == d || stored.MediaType == oci.TypeIndex || stored.MediaType == oci.TypeDockerList {
-				users = append(users, imageID{repo, user})
+				users = append(users, oci.ImageID{Repository: repo, Digest: user})
 			}
 			return true, err
 		})
@@ -125,7 +120,7 @@ func (s Set) listDirectUsers(view *metadata.TagView) (users []imageID, _ error) 
 
 // Has reports whether the image d of repo is blocked, in whole or for some platform.
 func (i Images) Has(repo string, d digest.Digest) bool {
-	_, isBlocked := i.tags[imageID{repo, d}]
+	_, isBlocked := i.tags[oci.ImageID{Repository: repo, Digest: d}]
 	return isBlocked
 }
 
@@ -167,7 +162,7 @@ func (i Images) HasSelected(view *metadata.TagView, repo string, d digest.Digest
 // ListRepositories returns, sorted, the repositories that have a blocked image.
 func (i Images) ListRepositories() (repos []string) {
 	for image := range i.tags {
-		repos = append(repos, image.repo)
+		repos = append(repos, image.Repository)
 	}
 	slices.Sort(repos)
 	return slices.Compact(repos)
@@ -177,7 +172,7 @@ func (i Images) ListRepositories() (repos []string) {
 func (i Images) ListTagNames(isSelected func(repo string) bool) map[string]bool {
 	names := map[string]bool{}
 	for image, tags := range i.tags {
-		if len(tags) == 0 || !isSelected(image.repo) {
+		if len(tags) == 0 || !isSelected(image.Repository) {
 			continue
 		}
 		for _, tag := range tags {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/durable"
 )
@@ -48,11 +49,6 @@ type Config struct {
 	Log          *slog.Logger
 }
 
-type image struct {
-	repo   string
-	digest digest.Digest
-}
-
 // backlog is the pulls that wait for a commit, and the content of Config.File.
 type backlog struct {
 	Pulls        []metadata.Pull `json:"pulls"`
@@ -68,7 +64,7 @@ type notedImages struct {
 	count  int      // guarded by Recorder.mu
 }
 
-func (n *notedImages) has(day time.Time, i image) bool {
+func (n *notedImages) has(day time.Time, i oci.ImageID) bool {
 	_, isNoted := n.images.Load(i)
 	return isNoted && n.day.Equal(day)
 }
@@ -79,7 +75,7 @@ type Recorder struct {
 	noted atomic.Pointer[notedImages] // changed under mu
 
 	mu           sync.Mutex
-	pending      map[image]time.Time // the latest noted pull, until it is committed
+	pending      map[oci.ImageID]time.Time // the latest noted pull, until it is committed
 	isIncomplete bool
 	changes      uint64 // counts the changes of pending and isIncomplete
 
@@ -93,7 +89,7 @@ func Open(cfg Config) *Recorder {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	r := &Recorder{cfg: cfg, pending: map[image]time.Time{}, flushing: make(chan struct{}, 1)}
+	r := &Recorder{cfg: cfg, pending: map[oci.ImageID]time.Time{}, flushing: make(chan struct{}, 1)}
 	r.noted.Store(new(notedImages))
 	content, _, err := durable.ReadWithCopy(cfg.File, json.Valid)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -109,7 +105,7 @@ func Open(cfg Config) *Recorder {
 		cfg.Log.Warn("could not read the pulls that were not recorded before the restart; all images count as pulled today", "error", err)
 	}
 	for _, p := range left.Pulls {
-		r.pending[image{p.Repo, p.Digest}] = p.At
+		r.pending[oci.ImageID{Repository: p.Repo, Digest: p.Digest}] = p.At
 	}
 	return r
 }
@@ -119,13 +115,14 @@ func Open(cfg Config) *Recorder {
 func (r *Recorder) Note(repo string, d digest.Digest) {
 	now := r.cfg.Now()
 	day := now.Truncate(r.cfg.Day)
-	if r.noted.Load().has(day, image{repo, d}) {
+	if r.noted.Load().has(day, oci.ImageID{Repository: repo, Digest: d}) {
 		return
 	}
 	if logged := r.cfg.Catalog.LogTime(); logged.After(now) { // a clock that is behind must not age the image
 		now = logged
 	}
-	pulled := image{strings.Clone(repo), digest.Digest(strings.Clone(d.String()))} // copies do not keep the request alive
+	// Copies do not keep the request alive.
+	pulled := oci.ImageID{Repository: strings.Clone(repo), Digest: digest.Digest(strings.Clone(d.String()))}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	noted := r.noted.Load()
@@ -150,7 +147,7 @@ func (r *Recorder) readBacklog() (b backlog, changes uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, at := range r.pending {
-		b.Pulls = append(b.Pulls, metadata.Pull{Repo: i.repo, Digest: i.digest, At: at})
+		b.Pulls = append(b.Pulls, metadata.Pull{Repo: i.Repository, Digest: i.Digest, At: at})
 	}
 	b.IsIncomplete = r.isIncomplete
 	return b, r.changes
@@ -216,15 +213,15 @@ func (r *Recorder) forget(committed backlog, changes uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.changes == changes {
-		r.pending = map[image]time.Time{}
+		r.pending = map[oci.ImageID]time.Time{}
 		r.isIncomplete = false
 		return
 	}
-	times := make(map[image]time.Time, len(committed.Pulls))
+	times := make(map[oci.ImageID]time.Time, len(committed.Pulls))
 	for _, p := range committed.Pulls {
-		times[image{p.Repo, p.Digest}] = p.At
+		times[oci.ImageID{Repository: p.Repo, Digest: p.Digest}] = p.At
 	}
-	maps.DeleteFunc(r.pending, func(i image, at time.Time) bool { return at.Equal(times[i]) })
+	maps.DeleteFunc(r.pending, func(i oci.ImageID, at time.Time) bool { return at.Equal(times[i]) })
 	r.isIncomplete = r.isIncomplete && !committed.IsIncomplete
 }
 
