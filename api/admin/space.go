@@ -147,3 +147,11 @@ func Pluralize[N int | int64](n N, singular, plural string) string {
 	}
 	return fmt.Sprintf("%d %s", n, plural)
 }
+
+// AbbreviateNames joins the first limit names with commas, and counts the rest: "a, b and 3 more".
+func AbbreviateNames(names []string, limit int) string {
+	if len(names) > limit {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
+	}
+	return strings.Join(names, ", ")
+}

@@ -18,6 +18,9 @@ import (
 // maxImagesPerSearch limits the manifests that are visited for one answer. At the limit, the manifest stays.
 const maxImagesPerSearch = 1000
 
+// maxNamedTags limits the tags that one reason or refusal names.
+const maxNamedTags = 8
+
 // Pin is a pin of a zone or of sites, as far as it decides what stays.
 type Pin struct {
 	Holder            string // such as "zone berlin"
@@ -280,7 +283,7 @@ func (k *Keeper) findOwnReasons(d digest.Digest, m metadata.Relations, ownTags [
 	add(previous)
 	add(k.findEarlierVersion(d.String()))
 	if len(names) > 0 {
-		add(Finding{Reason: Tagged, Detail: abbreviateTags(names)})
+		add(Finding{Reason: Tagged, Detail: admin.AbbreviateNames(names, maxNamedTags)})
 	}
 	use, err := k.findUse(d, since, c)
 	add(use)
@@ -321,13 +324,4 @@ func (k *Keeper) findSubjectElsewhere(d digest.Digest) (Finding, error) {
 		}
 	}
 	return Finding{}, err
-}
-
-// abbreviateTags joins the first few names.
-func abbreviateTags(names []string) string {
-	const maxNamedTags = 8
-	if len(names) > maxNamedTags {
-		return strings.Join(names[:maxNamedTags], ", ") + " and others"
-	}
-	return strings.Join(names, ", ")
 }

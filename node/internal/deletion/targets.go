@@ -256,7 +256,6 @@ func (p *repoPlan) checkNoParentStays(d digest.Digest) error {
 	if err != nil {
 		return err
 	}
-	const maxNamedTags = 8
 	tags := "no tags"
 	for n, tag := range index.Tags[:min(len(index.Tags), maxNamedTags)] {
 		if n == 0 {

@@ -1,7 +1,6 @@
 package health
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -86,8 +85,5 @@ func ExplainRefusedPushes(members []admin.MemberStatus, votes admin.VotesStatus,
 // AbbreviateNames joins the first four names with commas and counts the rest.
 func AbbreviateNames(names []string) string {
 	const maxNames = 4
-	if len(names) > maxNames {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
-	}
-	return strings.Join(names, ", ")
+	return admin.AbbreviateNames(names, maxNames)
 }
