@@ -45,6 +45,13 @@ func selectChallenge(h http.Header) (challenge, bool) {
 	return basic, basic.scheme != ""
 }
 
+// FindTokenServer returns where the headers of a response send a client to log in. realm is "" if they ask for Basic
+// authentication, and ok is false if they ask for neither.
+func FindTokenServer(h http.Header) (realm, service string, ok bool) {
+	c, ok := selectChallenge(h)
+	return c.realm, c.service, ok
+}
+
 // parseChallenges parses a WWW-Authenticate header (RFC 9110, section 11.6.1), in which commas
 // separate both parameters and challenges. It skips malformed parts instead of failing.
 func parseChallenges(s string) []challenge {

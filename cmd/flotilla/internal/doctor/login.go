@@ -8,10 +8,10 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"regexp"
 	"strings"
 
 	"github.com/flotilla-registry/flotilla/api/client"
+	"github.com/flotilla-registry/flotilla/mesh/upstream"
 )
 
 const publicURLRemedy = "start the nodes with --public-url %s, and let a proxy pass on the headers Host and X-Forwarded-Proto"
@@ -58,22 +58,14 @@ type challenge struct {
 	service string
 }
 
-var challengeParam = regexp.MustCompile(`(\w+)=(?:"([^"]*)"|([^\s,]*))`)
-
 // parseChallenge reports false unless header asks for Basic, or for Bearer with a URL.
 func parseChallenge(header string) (c challenge, ok bool) {
-	scheme, params, _ := strings.Cut(header, " ")
-	if !strings.EqualFold(scheme, "Bearer") {
-		return c, strings.EqualFold(scheme, "Basic")
+	realm, service, ok := upstream.FindTokenServer(http.Header{"Www-Authenticate": {header}})
+	if realm == "" {
+		return c, ok
 	}
-	for _, m := range challengeParam.FindAllStringSubmatch(params, -1) {
-		switch value := m[2] + m[3]; strings.ToLower(m[1]) {
-		case "realm":
-			c.realm, _ = url.Parse(value)
-		case "service":
-			c.service = value
-		}
-	}
+	c.realm, _ = url.Parse(realm)
+	c.service = service
 	return c, c.realm != nil && c.realm.Host != "" && (c.realm.Scheme == "https" || c.realm.Scheme == "http")
 }
 
