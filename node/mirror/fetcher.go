@@ -173,7 +173,7 @@ func (w *jobGroup) startOrJoin(ctx context.Context, m *Mirror, req fetchRequest,
 		w.byDigest = map[digest.Digest][]*fetchJob{}
 	}
 	w.byDigest[req.Digest] = append(w.byDigest[req.Digest], j)
-	isStarted := m.background.Go(ctx, func(ctx context.Context) {
+	isStarted := m.background.Start(ctx, func(ctx context.Context) {
 		err := run(ctx, j)
 		w.mu.Lock()
 		w.removeLocked(j)
@@ -257,7 +257,7 @@ func (m *Mirror) requestFetch(ctx context.Context, u *upstreamConfig, req fetchR
 	})
 	if req.isForClient() && !j.isForClient() && !j.hasClient.Swap(true) {
 		// The fetcher learns of the client when this request joins its job. j reports the result.
-		m.background.Go(ctx, func(ctx context.Context) { _, _ = m.fetchOnAnyNode(ctx, u, req, newProgress()) })
+		m.background.Start(ctx, func(ctx context.Context) { _, _ = m.fetchOnAnyNode(ctx, u, req, newProgress()) })
 	}
 	return j, j.waitReadable(ctx)
 }

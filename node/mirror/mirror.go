@@ -26,6 +26,7 @@ import (
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/syncs"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
 	"github.com/flotilla-registry/flotilla/node/network"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // Catalog is the metadata that the mirror reads and writes. metadata.Catalog implements it.
@@ -204,7 +205,7 @@ type Mirror struct {
 
 	stats statsByHost
 
-	background *work.Group
+	background *tasks.Group
 }
 
 // reference is a repository with a tag, a digest or another name within it. It serves as a cache
@@ -213,7 +214,7 @@ type reference struct{ repo, name string }
 
 // New returns a Mirror, and starts no goroutine. Call Use before any other method.
 func New(cfg Config) *Mirror {
-	m := &Mirror{Config: cfg, background: work.NewGroup(), backgroundLimiter: newBackgroundLimiter(cfg.Rate)}
+	m := &Mirror{Config: cfg, background: new(tasks.Group), backgroundLimiter: newBackgroundLimiter(cfg.Rate)}
 	m.Pause, m.Withdrawn = cmp.Or(m.Pause, defaultBackoff), cmp.Or(m.Withdrawn, defaultGracePeriod)
 	m.Loose = cmp.Or(m.Loose, defaultMaxUntagged)
 	m.untaggedBlobs.MaxEntries = maxUntaggedBlobs

@@ -106,7 +106,7 @@ func (m *Mirror) ReleaseUnclassified(ctx context.Context, repos oci.Pattern, was
 
 // releaseInBackground calls releaseRepo for the online repositories that match repos, with retries.
 func (m *Mirror) releaseInBackground(ctx context.Context, repos oci.Pattern, releaseRepo func(ctx context.Context, repo string) error) {
-	m.background.Go(ctx, func(ctx context.Context) {
+	m.background.Start(ctx, func(ctx context.Context) {
 		m.retryAndLog(ctx, "could not release the images of a removed pin", func() error {
 			if err := m.Catalog.Sync(ctx); err != nil {
 				return err

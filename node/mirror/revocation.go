@@ -97,7 +97,7 @@ func (m *Mirror) checkNotRevoked(ctx context.Context, u *upstreamConfig, q looku
 		m.accessStates.Put(q.Repo, state, refusalTTL)
 	}
 	schedule() // keeps concurrent requests from starting a check too
-	m.background.Go(ctx, func(ctx context.Context) {
+	m.background.Start(ctx, func(ctx context.Context) {
 		f, err := m.askCoordinator(ctx, u, q)
 		switch {
 		case errors.Is(err, oci.ErrDenied):

@@ -167,7 +167,7 @@ func (o *upstreamClient) startProbing(asksPeers bool) {
 	if d.ping == nil || d.isProbing || time.Since(d.probedAt) < o.m.Pause {
 		return
 	}
-	d.isProbing = o.m.background.Go(context.Background(), func(ctx context.Context) {
+	d.isProbing = o.m.background.Start(context.Background(), func(ctx context.Context) {
 		// The late request may be on a dead connection, and lookups and downloads have separate pools of idle ones. On a
 		// site's link, requests are often late and handshakes are dear.
 		if !o.u.IsCentre() {

@@ -178,7 +178,7 @@ func (o *upstreamClient) startPendingMove(ctx context.Context, q lookupRequest, 
 	if _, isRunning := o.moves.copying.LoadOrStore(pending, nil); isRunning {
 		return
 	}
-	o.m.background.Go(ctx, func(ctx context.Context) {
+	o.m.background.Start(ctx, func(ctx context.Context) {
 		defer o.moves.copying.Delete(pending)
 		o.m.retryAndLog(ctx, "a tag keeps its old image until the new one is complete",
 			func() error { return o.copyPendingMove(ctx, pending, q.Name) }, "repository", q.Repo, "tag", q.Reference)

@@ -73,7 +73,7 @@ func (m *Mirror) startAdoptionAndWait(ctx context.Context, host string) (notes [
 		return nil
 	}
 	done := make(chan []string, 1)
-	m.background.Go(ctx, func(ctx context.Context) { done <- m.adoptAndReport(ctx, u) })
+	m.background.Start(ctx, func(ctx context.Context) { done <- m.adoptAndReport(ctx, u) })
 	select {
 	case notes = <-done:
 		return notes

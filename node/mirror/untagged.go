@@ -49,7 +49,7 @@ func (o *upstreamClient) checkUntaggedLimit(ctx context.Context, repo string, d 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.isCounting && time.Since(l.countedAt) > recountInterval {
-		l.isCounting = o.m.background.Go(ctx, o.recountUntagged)
+		l.isCounting = o.m.background.Start(ctx, o.recountUntagged)
 	}
 	if l.n >= o.m.Loose {
 		return true, oci.ErrDenied.Because("the mesh has %d manifests of %s that no tag names, which is the most: pull by tag, or have those without a tag expire (flotilla gc --keep-untagged)", l.n, o.u.Host)

@@ -5,7 +5,6 @@
 //
 //	self.go            Self and Membership; in which zone a node is
 //	timeouts.go        how long a node waits for a peer
-//	task_group.go      background goroutines that Close stops
 //	stats.go           counters for metrics
 //	client.go          Client; unresponsive members; opens connections ahead of a transfer
 //	call.go            small requests to members

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/flotilla-registry/flotilla/mesh/ring"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // UpstreamID stands for an upstream wherever a node ID or a zone name is expected, as in transfers
@@ -27,7 +28,7 @@ type Self struct {
 	Timeouts Patience
 	Log      *slog.Logger
 
-	Tasks taskGroup // the background work of all layers; the creator of Self closes it
+	Tasks tasks.Group // the background work of all layers; the creator of Self closes it
 	Stats Counters
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // Catalog is the metadata that a Guard reads. metadata.Catalog implements it.
@@ -38,7 +39,7 @@ type Config struct {
 	WaiverTTL time.Duration
 	// UnusedRecordTTL is how long the record of a blob stays that no repository uses.
 	UnusedRecordTTL time.Duration
-	Background      *work.Group
+	Background      *tasks.Group
 	Log             *slog.Logger
 }
 

@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/metadata"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
-	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 func TestStorePrunesUnusedBlobs(t *testing.T) {
@@ -125,7 +125,7 @@ type fakeMesh struct {
 }
 
 func newGuard(t *testing.T, f *fakeMesh) *Guard {
-	background := work.NewGroup()
+	background := new(tasks.Group)
 	t.Cleanup(background.Close)
 	return New(Config{
 		ID: "self", Catalog: f, Peers: f, WaiverTTL: time.Minute, Background: background,

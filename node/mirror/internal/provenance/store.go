@@ -205,7 +205,7 @@ func (g *Guard) recordDurably(ctx context.Context, d digest.Digest, repos ...str
 	if !g.records.claimPrune() {
 		return
 	}
-	g.cfg.Background.Go(ctx, func(ctx context.Context) {
+	g.cfg.Background.Start(ctx, func(ctx context.Context) {
 		err := g.records.prune(ctx, g.cfg.UnusedRecordTTL, func(d digest.Digest) bool {
 			naming, linking, err := g.reposUsingBlob(d)
 			return err != nil || len(naming)+len(linking) > 0

@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
 	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // failedSyncRetryDelay replaces a sync's interval, if that is longer, after a run that was aborted
@@ -43,7 +44,7 @@ type Config struct {
 	Mesh      Mesh
 	// SummarizeError words a failure for the status.
 	SummarizeError func(error) string
-	Background     *work.Group
+	Background     *tasks.Group
 	Log            *slog.Logger
 }
 
@@ -181,7 +182,7 @@ func (s *Scheduler) startRun(ctx context.Context, p *Plan, u *upstreams.Upstream
 	if old != nil && old.Plan.revision == p.revision {
 		return nil
 	}
-	isStarted := s.cfg.Background.Go(ctx, func(ctx context.Context) {
+	isStarted := s.cfg.Background.Start(ctx, func(ctx context.Context) {
 		s.cfg.Log.Info("a sync begins", "repositories", p.Repo)
 		err := r.execute(ctx)
 		isOvertaken := ctx.Err() == nil && s.store.storeOutcome(ctx, r, err)

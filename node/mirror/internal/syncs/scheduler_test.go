@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-registry/flotilla/api/settings"
 	"github.com/flotilla-registry/flotilla/mesh/ring"
 	"github.com/flotilla-registry/flotilla/node/internal/upstreams"
-	"github.com/flotilla-registry/flotilla/node/mirror/internal/work"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // memorySettings has the settings of a mesh that mirrors docker.io, and has a wildcard upstream.
@@ -100,7 +100,7 @@ type testMesh struct {
 
 func newTestMesh(t *testing.T, hours string) *testMesh {
 	m := &testMesh{t: t, store: newTestStore(newMemorySettings(), 7), nodes: map[string]*Scheduler{}, ranking: []string{"a", "b"}}
-	background := work.NewGroup()
+	background := new(tasks.Group)
 	t.Cleanup(background.Close)
 	for _, id := range m.ranking {
 		cfg := Config{ID: id, HasEgress: true, Mesh: m, SummarizeError: error.Error, Background: background, Log: m.store.log}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 // Flights lets concurrent lookups with the same key share one attempt. The attempt runs in the
@@ -29,7 +30,7 @@ type flight[V any] struct {
 }
 
 // Do runs f in g for at most timeout, unless a call with the same key is running, and waits for the result.
-func (fs *Flights[K, V]) Do(ctx context.Context, g *Group, key K, timeout time.Duration, f func(context.Context) (V, error)) (V, error) {
+func (fs *Flights[K, V]) Do(ctx context.Context, g *tasks.Group, key K, timeout time.Duration, f func(context.Context) (V, error)) (V, error) {
 	var none V
 	shared := fs.startOrJoin(ctx, g, flightKey[K]{key, len(oci.Passed(ctx)) > 0}, func(ctx context.Context) (V, error) {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -48,14 +49,14 @@ func (fs *Flights[K, V]) Do(ctx context.Context, g *Group, key K, timeout time.D
 }
 
 // startOrJoin returns the flight of key, or nil if there is none and g is closed.
-func (fs *Flights[K, V]) startOrJoin(ctx context.Context, g *Group, key flightKey[K], f func(context.Context) (V, error)) *flight[V] {
+func (fs *Flights[K, V]) startOrJoin(ctx context.Context, g *tasks.Group, key flightKey[K], f func(context.Context) (V, error)) *flight[V] {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	if running := fs.byKey[key]; running != nil {
 		return running
 	}
 	shared := &flight[V]{done: make(chan struct{})}
-	isStarted := g.Go(ctx, func(ctx context.Context) {
+	isStarted := g.Start(ctx, func(ctx context.Context) {
 		shared.value, shared.err = f(ctx)
 		fs.mu.Lock()
 		delete(fs.byKey, key)

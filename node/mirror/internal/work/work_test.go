@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/node/tasks"
 )
 
 func TestCacheExpiresAndStaysBounded(t *testing.T) {
@@ -39,7 +40,7 @@ func TestCacheExpiresAndStaysBounded(t *testing.T) {
 
 func TestFlightOutlastsItsFirstCaller(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := NewGroup()
+		g := new(tasks.Group)
 		defer g.Close()
 		var flights Flights[string, int64]
 		var calls atomic.Int64
@@ -69,7 +70,7 @@ func TestFlightOutlastsItsFirstCaller(t *testing.T) {
 
 func TestTasksRunOnceForEachKeyUntilClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := NewGroup()
+		g := new(tasks.Group)
 		var tasks Tasks[int]
 		var ended atomic.Int64
 		block := func(ctx context.Context) {
