@@ -267,6 +267,12 @@ func listSiteRemedies() []remedyRow {
 			a.run("pin remove --site shop --repo app --yes")
 			a.followAdvice(code, "edge resume + shop")
 		}},
+		{"site-without-image", "a pin outside the site's rights", func(a *operatedNode, code string) {
+			a.addSite()
+			a.run("edge set shop --allow app")
+			a.run("pin add --site shop --repo next")
+			a.followAdvice(code, "edge set --allow + ** shop")
+		}},
 		{"blocked-tags", "a pinned version is blocked", func(a *operatedNode, code string) {
 			a.addSite()
 			var found admin.Whereabouts

@@ -68,7 +68,7 @@ var (
 		"cmd/flotilla/internal/cli":           {"cmd/flotilla/internal/systemd", "api/admin", "api/client", "cmd/flotilla/progress", "node", "api/settings"},
 		"cmd/flotilla/internal/clitest":       {},
 		"cmd/flotilla/internal/chartcmd":      {"api/admin", "api/client", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/kubeapi"},
-		"cmd/flotilla/internal/doctor":        {"node", "api/admin", "api/client", "cmd/flotilla/internal/cli"},
+		"cmd/flotilla/internal/doctor":        {"node", "api/admin", "api/client", "cmd/flotilla/internal/cli", "mesh/upstream"},
 		"cmd/flotilla/internal/scan":          {"api/admin", "api/client", "api/scanresult", "cmd/flotilla/internal/cli", "cmd/flotilla/progress", "node/filelock"},
 		"cmd/flotilla/internal/systemd":       {},
 		"cmd/flotilla/internal/servecmd":      {"cmd/flotilla/internal/cgroup", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/systemd", "node"},
@@ -133,6 +133,7 @@ var (
 			"node/internal/datadir", "node/internal/health", "node/internal/port", "node/internal/upstreams",
 		},
 		"node/backoff":              {},
+		"node/tasks":                {},
 		"node/disk":                 {},
 		"node/durable":              {},
 		"node/filelock":             {},
@@ -159,7 +160,7 @@ var (
 		"node/internal/deletion":    {"node/internal/recall", "node/internal/block", "api/admin", "api/settings", "metadata"},
 		"node/internal/datadir":     {"mesh", "metadata", "node/filelock", "node/internal/failover", "node/trust"},
 		"node/internal/diagnostics": {"api/admin"},
-		"node/internal/retention":   {"node/internal/block", "api/admin", "api/settings", "metadata", "node/internal/deletion", "node/internal/health", "node/internal/upstreams"},
+		"node/internal/retention":   {"node/internal/block", "api/admin", "api/lru", "api/settings", "metadata", "node/internal/deletion", "node/internal/health", "node/internal/upstreams"},
 		"node/internal/pulls":       {"metadata"},
 		"node/internal/running":     {"node/internal/cached", "api/admin", "api/settings", "api/sitelist", "metadata", "node/internal/deletion", "node/mirror"},
 		"node/internal/findings":    {"api", "api/admin", "api/auth", "api/inspect", "api/lru", "api/scanresult", "api/settings", "metadata", "node/internal/cached", "node/internal/deletion", "node/internal/fleet", "node/internal/running", "node/internal/upstreams"},
@@ -246,7 +247,7 @@ func packages(t *testing.T) []listed {
 // bottomLayer has the packages that any other may import. They import only each other.
 var bottomLayer = []string{
 	"api/oci", "api/outbound", "api/peer", "api/progress", "api/textfile",
-	"node/backoff", "node/durable", "node/lock", "node/loglimit", "node/network",
+	"node/backoff", "node/durable", "node/lock", "node/loglimit", "node/network", "node/tasks",
 }
 
 func TestBottomLayerImportsOnlyItself(t *testing.T) {

@@ -138,6 +138,8 @@ var actions = map[string]action{
 	"gone":          {run: (*world).checkGone},
 	"check-monitor": {run: (*world).checkMonitor},
 	"check-staged":  {run: (*world).checkStaged},
+	"check-kept":    {run: (*world).checkKeptRelease},
+	"shop-warns":    {run: (*world).expectShopWarning},
 
 	"check-held":   {run: (*world).checkHeldForSites},
 	"run-promoted": {run: (*world).runPromotedImage},

@@ -61,7 +61,7 @@ const (
 // allClaims must each be checked by the directed scripts.
 var allClaims = slices.Concat(drawnClaims, []claim{
 	claimConfirmed, claimCopies, claimDrained, claimHealed, claimHeld, claimMonitor, claimExitCode,
-	claimMigrated, claimWithdrawn, claimStays, claimRestore,
+	claimMigrated, claimWithdrawn, claimStays, claimRestore, claimKeptRelease, claimWithoutImage,
 })
 
 // statements are the claims that flotilla makes or denies. The directed scripts must also ask for each while it is
@@ -69,7 +69,7 @@ var allClaims = slices.Concat(drawnClaims, []claim{
 var statements = []claim{
 	claimConfirmed, claimSurvivesNode, claimSurvivesZone, claimDrained, claimHealed,
 	claimHealthy, claimNotBroken, claimPin, claimWhereZone, claimSync, claimHeld, claimMonitor, claimExitCode,
-	claimStaged, claimEdgeStatus, claimEdgeList, claimWhereSite, claimImport, claimInventory,
+	claimKeptRelease, claimStaged, claimEdgeStatus, claimEdgeList, claimWhereSite, claimImport, claimInventory,
 	claimRestore, claimMigrated, claimRecall, claimBlocked, claimNameBlocked, claimTrust, claimSigned, claimWithdrawn,
 }
 

@@ -137,6 +137,7 @@
 //	steps_placement_test.go   nodes that join and go, failure domains, full disks and unreadable files
 //	steps_keeping_test.go     eviction, running images, and what must stay
 //	steps_site_use_test.go    what the centre holds for sites, and what they use
+//	steps_explanations_test.go kept releases, and the warning of a shop without its image
 //	steps_scan_test.go        scans, and the search for a vulnerability
 //	steps_upstream_test.go    an upstream that loses content, and its take-over
 //	steps_backup_test.go      incremental and incomplete backups, and promise 4
