@@ -3,7 +3,8 @@
 // exactly the original bytes.
 //
 //	recipe.go               Recipe: the encoder and settings that produced a layer
-//	recognise.go            finds a layer's recipe from its first MiB
+//	recognise.go            lists the recipes that a layer's header allows
+//	trial.go                tries recipes on a layer, until its matches have told them apart
 //	split.go                splits a layer into uncompressed data and layout
 //	recompress.go           rebuilds the layer from uncompressed data and layout
 //	aligned_encoder.go      makes Go's encoder independent of the sizes of writes
@@ -69,6 +70,6 @@
 // unchanged archive matches its base whatever its encoder.
 //
 // The caller must verify the result against the layer's digest. Recognise checks only
-// the start of a layer. If the receiver's encoder finds other tokens later, the writer
+// a sample at the start of a layer. If the receiver's encoder finds other tokens later, the writer
 // fails or produces different bytes.
 package recode

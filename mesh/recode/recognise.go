@@ -10,40 +10,36 @@ import (
 	"slices"
 )
 
-// Recognise examines at most this many compressed and uncompressed bytes. Both limits are needed,
-// because one MiB can expand to a GiB.
-const (
-	maxCompressedSample   = 1 << 20
-	maxUncompressedSample = 8 << 20
-)
-
 // Default chunk sizes of the parallel gzip encoders.
 const (
 	pgzipChunkSize = 1 << 20
 	pigzChunkSize  = 128 << 10
 )
 
-// Recognise finds the recipe that reproduces the first MiB of a blob. If there is none, it returns
-// ErrUnknown with the blob's first bytes in the message.
+// headSize is how many of a blob's first bytes tell its format: one block of a tar archive.
+const headSize = 512
+
+// Recognise finds the recipe that reproduces a blob. It reads until the blob has had enough matches to tell encoders
+// apart, which is usually about a MiB. If no recipe fits, it returns ErrUnknown with the blob's first bytes in the message.
 func Recognise(blob io.ReaderAt, size int64) (Recipe, error) {
-	prefix, err := readPrefix(blob, size)
+	head, err := readHead(blob, size)
 	if err != nil {
 		return Recipe{}, err
 	}
-	return recogniseTarOrGzip(prefix, size)
+	return recogniseTarOrGzip(blob, size, head)
 }
 
 // RecogniseExpanded is like Recognise, but returns a recipe with the given expansion, whose base must be read
 // with ExpandedText. It also knows zstd, and takes every blob that is neither gzip nor zstd as Plain.
 func RecogniseExpanded(blob io.ReaderAt, size int64, expand Expansion) (Recipe, error) {
-	prefix, err := readPrefix(blob, size)
+	head, err := readHead(blob, size)
 	r := Recipe{Family: Plain}
 	switch {
 	case err != nil:
-	case hasZstdMagic(prefix):
-		r, err = recogniseZstd(prefix)
-	case hasGzipMagic(bufio.NewReader(bytes.NewReader(prefix))):
-		r, err = recogniseTarOrGzip(prefix, size)
+	case hasZstdMagic(head):
+		r, err = recogniseZstd(blob, size, head)
+	case hasGzipMagic(bufio.NewReader(bytes.NewReader(head))):
+		r, err = recogniseTarOrGzip(blob, size, head)
 	}
 	if err != nil {
 		return Recipe{}, err
@@ -52,49 +48,47 @@ func RecogniseExpanded(blob io.ReaderAt, size int64, expand Expansion) (Recipe, 
 	return r, nil
 }
 
-func readPrefix(blob io.ReaderAt, size int64) ([]byte, error) {
-	prefix := make([]byte, min(size, maxCompressedSample))
-	if _, err := blob.ReadAt(prefix, 0); err != nil && err != io.EOF {
+func readHead(blob io.ReaderAt, size int64) ([]byte, error) {
+	head := make([]byte, min(size, headSize))
+	if _, err := blob.ReadAt(head, 0); err != nil && err != io.EOF {
 		return nil, err
 	}
-	return prefix, nil
+	return head, nil
 }
 
-func recogniseTarOrGzip(prefix []byte, size int64) (Recipe, error) {
-	for _, r := range candidateRecipes(prefix) {
-		if r.reproducesPrefix(prefix, int64(len(prefix)) == size) {
-			return r, nil
-		}
-	}
-	return Recipe{}, fmt.Errorf("%w: it begins with %x", ErrUnknown, prefix[:min(len(prefix), 10)])
-}
-
-// candidateRecipes returns the possible recipes for a blob that starts with prefix, most likely
-// first. A wrong recipe usually fails in the first block. If the layer starts with incompressible
-// data they all match, and the order decides.
-func candidateRecipes(prefix []byte) []Recipe {
+func recogniseTarOrGzip(blob io.ReaderAt, size int64, head []byte) (Recipe, error) {
 	// A tar archive has its magic in the first header, or is all zeros if it is empty.
-	if len(prefix) >= 512 && (string(prefix[257:262]) == "ustar" || bytes.Count(prefix[:512], []byte{0}) == 512) {
-		return []Recipe{{Family: Plain}}
+	if len(head) == headSize && (string(head[257:262]) == "ustar" || bytes.Count(head, []byte{0}) == headSize) {
+		return Recipe{Family: Plain}, nil
 	}
-	if len(prefix) < 10 || !hasGzipMagic(bufio.NewReader(bytes.NewReader(prefix))) {
+	r, err := selectRecipe(blob, size, listGzipCandidates(head), (*trial).runGzip)
+	if errors.As(err, new(mismatchError)) {
+		return Recipe{}, fmt.Errorf("%w: it begins with %x", ErrUnknown, head[:min(len(head), 10)])
+	}
+	return r, err
+}
+
+// listGzipCandidates returns the possible recipes for a blob that starts with head, most likely first. The order
+// saves trials, and decides only if the whole sample fits several recipes.
+func listGzipCandidates(head []byte) []Recipe {
+	if len(head) < 10 || !hasGzipMagic(bufio.NewReader(bytes.NewReader(head))) {
 		return nil
 	}
 	var all []Recipe
 	for _, level := range []int{6, 5, 9, 1, 2, 3, 4, 7, 8} {
-		all = append(all, Recipe{Family: Go126, Level: level}, Recipe{Family: Klauspost, Level: level, Cut: pgzipChunkSize},
-			Recipe{Family: Klauspost, Level: level}, Recipe{Family: Zlib, Level: level}, Recipe{Family: GNUGzip, Level: level},
-			Recipe{Family: Zlib, Level: level, Cut: pigzChunkSize})
+		all = append(all, Recipe{Family: Go126, Level: level}, Recipe{Family: Klauspost, Level: level},
+			Recipe{Family: Klauspost, Level: level, Cut: pgzipChunkSize}, Recipe{Family: Zlib, Level: level},
+			Recipe{Family: GNUGzip, Level: level}, Recipe{Family: Zlib, Level: level, Cut: pigzChunkSize})
 	}
-	slices.SortStableFunc(all, func(a, b Recipe) int { return b.scoreGzipHeader(prefix) - a.scoreGzipHeader(prefix) })
+	slices.SortStableFunc(all, func(a, b Recipe) int { return b.scoreGzipHeader(head) - a.scoreGzipHeader(head) })
 	return all
 }
 
-// scoreGzipHeader rates how well the gzip header in prefix matches what r's encoder writes.
-func (r Recipe) scoreGzipHeader(prefix []byte) (score int) {
+// scoreGzipHeader rates how well the gzip header in head matches what r's encoder writes.
+func (r Recipe) scoreGzipHeader(head []byte) (score int) {
 	const unix, unknown = 3, 255 // values of the OS field
-	extra, system := prefix[8], prefix[9]
-	named := prefix[3]&flagName != 0 || binary.LittleEndian.Uint32(prefix[4:]) != 0
+	extra, system := head[8], head[9]
+	named := head[3]&flagName != 0 || binary.LittleEndian.Uint32(head[4:]) != 0
 	switch {
 	case extra == 2 && r.Level == 9, extra == 4 && r.Level == 1, extra == 0 && 1 < r.Level && r.Level < 9:
 		score += 4
@@ -108,7 +102,7 @@ func (r Recipe) scoreGzipHeader(prefix []byte) (score int) {
 			score += 2
 		}
 	case Klauspost: // pgzip writes Go's zero time, truncated to 32 bits
-		if r.Cut > 0 && r.Level == 5 && string(prefix[4:8]) == "\x00\x09\x6e\x88" {
+		if r.Cut > 0 && r.Level == 5 && string(head[4:8]) == "\x00\x09\x6e\x88" {
 			score += 8
 		}
 		if system == unknown && !named {
@@ -126,57 +120,24 @@ func (r Recipe) scoreGzipHeader(prefix []byte) (score int) {
 	return score
 }
 
-// reproducesPrefix reports whether recompressing with r yields prefix again. whole means that prefix
-// is the entire blob.
-func (r Recipe) reproducesPrefix(prefix []byte, whole bool) bool {
-	if r.Family == Plain {
-		return true
+// recogniseZstd finds the recipe that rebuilds most of the blocks of a blob that starts with head.
+func recogniseZstd(blob io.ReaderAt, size int64, head []byte) (Recipe, error) {
+	if len(head) < maxZstdHeaderSize {
+		return Recipe{}, errOtherZstdEncoder
 	}
-	var layout bytes.Buffer
-	compare := comparingWriter{want: prefix}
-	w := r.NewWriter(&compare, &layout)
-	err := r.Split(bytes.NewReader(prefix), &limitedWriter{w, maxUncompressedSample}, &layout)
-	if err == nil {
-		err = w.Close()
+	window := int64(maxWindowInMemory) // the encoder's default
+	if header, err := parseZstdFrameHeader(head); err == nil && !header.isSingleSegment {
+		window = header.window
 	}
-	if whole && err == nil {
-		return len(compare.want) == 0
+	if window > maxRebuiltZstdWindow {
+		return Recipe{}, fmt.Errorf("%w: its zstd window of %d MiB is above %d MiB", ErrUnknown, window>>20, maxRebuiltZstdWindow>>20)
 	}
-	// The sample ended without a difference.
-	return errors.Is(err, errSampleDone) || (!whole && errors.Is(err, io.ErrUnexpectedEOF))
-}
-
-var (
-	errOutputDiffers = errors.New("the bytes differ")
-	errSampleDone    = errors.New("enough was tried")
-)
-
-// comparingWriter compares its input with want. It fails with errOutputDiffers on a mismatch, and
-// with errSampleDone past the end of want.
-type comparingWriter struct{ want []byte }
-
-func (c *comparingWriter) Write(p []byte) (int, error) {
-	n := min(len(p), len(c.want))
-	if !bytes.Equal(p[:n], c.want[:n]) {
-		return 0, errOutputDiffers
+	var candidates []Recipe
+	for _, level := range []int{2, 1, 3} {
+		candidates = append(candidates, Recipe{Family: KlauspostZstd, Level: level, Cut: int(window)})
 	}
-	c.want = c.want[n:]
-	if n < len(p) {
-		return n, errSampleDone
+	if !candidates[0].isSupported() {
+		return Recipe{}, errOtherZstdEncoder
 	}
-	return n, nil
-}
-
-// limitedWriter fails with errSampleDone once its limit is exceeded.
-type limitedWriter struct {
-	w    io.Writer
-	left int
-}
-
-func (l *limitedWriter) Write(p []byte) (int, error) {
-	l.left -= len(p)
-	if l.left < 0 {
-		return 0, errSampleDone
-	}
-	return l.w.Write(p)
+	return selectRecipe(blob, size, candidates, (*trial).runZstd)
 }

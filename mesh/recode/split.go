@@ -30,7 +30,11 @@ func (r Recipe) Split(blob io.Reader, data, layout io.Writer) error {
 	case r.Family == KlauspostZstd:
 		return (&zstdSplitter{data: data, layout: layout}).split(r, blob)
 	}
-	s := splitter{
+	return newSplitter(r, blob, data, layout).split()
+}
+
+func newSplitter(r Recipe, blob io.Reader, data, layout io.Writer) *splitter {
+	return &splitter{
 		in:           bufio.NewReaderSize(blob, maxRecordSize),
 		data:         data,
 		layout:       layoutWriter{w: layout},
@@ -38,6 +42,10 @@ func (r Recipe) Split(blob io.Reader, data, layout io.Writer) error {
 		headers:      headerCoder{recipe: r},
 		out:          make([]byte, 0, maxDataRecordSize),
 	}
+}
+
+// split splits all gzip members of the blob, and the bytes that follow them.
+func (s *splitter) split() error {
 	for hasGzipMagic(s.in) {
 		if err := s.splitGzipMember(); err != nil {
 			return err
@@ -60,6 +68,7 @@ type splitter struct {
 	hasMatches         bool   // the unwritten data came from at least one match
 	blockPartlyWritten bool   // part of the current block has been written already
 	sum, size          uint32 // CRC-32 and length of the member's data, for its trailer
+	matches            int64  // matches in all members so far
 }
 
 // startStream prepares for a new DEFLATE stream.
@@ -158,6 +167,7 @@ func (s *splitter) expandTokens(tokens []token) error {
 			return errMatchBeforeData
 		}
 		s.hasMatches = true
+		s.matches++
 		out = out[:end]
 		for pos < end { // a match may overlap its own output, and then repeats it
 			pos += copy(out[pos:end], out[from:pos])

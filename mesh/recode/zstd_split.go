@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"io"
 )
@@ -41,7 +40,9 @@ type zstdSplitter struct {
 	record       []byte
 	layoutLeft   int // see maxZstdLayoutBurst
 
-	rebuiltBytes, verbatimBytes int64
+	rebuiltBytes, verbatimBytes int64 // of compressed blocks that were rebuilt, and of all blocks that were not
+	reproducedBytes             int64 // of the blocks of all kinds that were rebuilt
+	rebuiltMatches              int64 // sequences in the blocks that were rebuilt
 }
 
 func (s *zstdSplitter) split(r Recipe, blob io.Reader) (err error) {
@@ -87,8 +88,10 @@ func (s *zstdSplitter) visitBlock(raw, data []byte, parsed *zstdBlockParser) err
 		return err
 	}
 	if bytes.Equal(rebuilt, raw) {
+		s.reproducedBytes += int64(len(raw))
 		if parseZstdBlockHeader(raw).kind() == zstdCompressed { // other blocks say nothing about the encoder
 			s.rebuiltBytes += int64(len(raw))
+			s.rebuiltMatches += int64(parsed.numSequences)
 		}
 	} else {
 		s.verbatimBytes += int64(len(raw))
@@ -101,37 +104,6 @@ func (s *zstdSplitter) visitBlock(raw, data []byte, parsed *zstdBlockParser) err
 	}
 	_, err = s.data.Write(data)
 	return err
-}
-
-// recogniseZstd finds the recipe that rebuilds most of the blocks in prefix, the start of a blob.
-func recogniseZstd(prefix []byte) (Recipe, error) {
-	if len(prefix) < maxZstdHeaderSize {
-		return Recipe{}, errOtherZstdEncoder
-	}
-	window := int64(maxWindowInMemory) // the encoder's default
-	if header, err := parseZstdFrameHeader(prefix); err == nil && !header.isSingleSegment {
-		window = header.window
-	}
-	if window > maxRebuiltZstdWindow {
-		return Recipe{}, fmt.Errorf("%w: its zstd window of %d MiB is above %d MiB", ErrUnknown, window>>20, maxRebuiltZstdWindow>>20)
-	}
-	for _, level := range []int{2, 1, 3} {
-		r := Recipe{Family: KlauspostZstd, Level: level, Cut: int(window)}
-		if !r.isSupported() {
-			break
-		}
-		s := zstdSplitter{data: &limitedWriter{io.Discard, maxUncompressedSample}, layout: io.Discard}
-		switch err := s.split(r, bytes.NewReader(prefix)); {
-		case errors.Is(err, errOtherZstdEncoder):
-		case errors.Is(err, ErrUnknown):
-			return Recipe{}, err
-		case err != nil && !errors.Is(err, errSampleDone) && !errors.Is(err, io.ErrUnexpectedEOF):
-			return Recipe{}, fmt.Errorf("%w: %w", ErrUnknown, err)
-		case s.verbatimBytes <= s.rebuiltBytes/4:
-			return r, nil
-		}
-	}
-	return Recipe{}, errOtherZstdEncoder
 }
 
 // zstdRecompressor rebuilds a zstd blob from its data and its layout.

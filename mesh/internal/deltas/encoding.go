@@ -35,10 +35,23 @@ func (c *deltaCache) detectRecipeSerially(ctx context.Context, format deltaForma
 	select {
 	case c.recipeSlot <- struct{}{}:
 		defer func() { <-c.recipeSlot }()
-		return format.detectRecipe(blob, size)
+		return format.detectRecipe(cancellableReaderAt{ctx, blob}, size)
 	case <-ctx.Done():
 		return recode.Recipe{}, context.Cause(ctx)
 	}
+}
+
+// cancellableReaderAt fails once ctx has ended. It lives for one call, which may read tens of MiB.
+type cancellableReaderAt struct {
+	ctx context.Context
+	r   io.ReaderAt
+}
+
+func (c cancellableReaderAt) ReadAt(p []byte, off int64) (int, error) {
+	if err := context.Cause(c.ctx); err != nil {
+		return 0, err
+	}
+	return c.r.ReadAt(p, off)
 }
 
 // uncompress returns the uncompressed stream of a layer, in the form that deltas of format f are computed
