@@ -68,6 +68,15 @@ func withPipes(t *testing.T, test func(t *testing.T, dial func() net.Conn)) {
 		}
 		ln := &pipes{conns: make(chan net.Conn), done: make(chan struct{})}
 		server := &http.Server{Handler: h, Protocols: new(http.Protocols)}
+		var connections sync.WaitGroup // the server lingers on a connection with an unread body, also after Close
+		server.ConnState = func(_ net.Conn, state http.ConnState) {
+			switch state {
+			case http.StateNew:
+				connections.Add(1)
+			case http.StateClosed:
+				connections.Done()
+			}
+		}
 		server.Protocols.SetHTTP1(true)
 		server.Protocols.SetUnencryptedHTTP2(true)
 		served := make(chan error, 1)
@@ -86,6 +95,7 @@ func withPipes(t *testing.T, test func(t *testing.T, dial func() net.Conn)) {
 		if err := <-served; err != http.ErrServerClosed {
 			t.Error(err)
 		}
+		connections.Wait()
 	})
 }
 
