@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
@@ -26,7 +27,7 @@ const contentSecurityPolicy = "default-src 'none'; style-src 'self'; script-src 
 
 // Pages renders web pages and serves their static files. It is safe for concurrent use.
 type Pages struct {
-	templates *template.Template
+	templates func() (*template.Template, error) // parses them for the first page, because most nodes never serve one
 	files     map[string]staticFile
 }
 
@@ -37,7 +38,7 @@ type staticFile struct {
 	hash              string // hash of the content, included in the URL so that browsers can cache the file
 }
 
-// New parses the embedded templates and loads the static files.
+// New loads the static files.
 func New() (*Pages, error) {
 	p := &Pages{files: map[string]staticFile{}}
 	for name, kind := range map[string]string{"style.css": "text/css; charset=utf-8", "page.js": "text/javascript; charset=utf-8", "icon.svg": "image/svg+xml"} {
@@ -48,8 +49,12 @@ func New() (*Pages, error) {
 		sum := sha256.Sum256(b)
 		p.files[name] = staticFile{name, kind, b, hex.EncodeToString(sum[:6])}
 	}
-	var err error
-	p.templates, err = template.New("").Funcs(template.FuncMap{
+	p.templates = sync.OnceValues(p.parseTemplates)
+	return p, nil
+}
+
+func (p *Pages) parseTemplates() (*template.Template, error) {
+	return template.New("").Funcs(template.FuncMap{
 		"file":  func(name string) string { return "/web/" + name + "?v=" + p.files[name].hash },
 		"count": formatCount,
 		"size":  formatSize,
@@ -84,16 +89,16 @@ func New() (*Pages, error) {
 		"firstImages":   newExcerptFunc[admin.VulnerableImage](maxVulnerableImages),
 		"firstMatches":  newExcerptFunc[admin.Finding](maxMatchesPerImage),
 	}).ParseFS(embeddedFiles, "*.html")
-	if err != nil {
-		return nil, fmt.Errorf("read web pages: %w", err)
-	}
-	return p, nil
 }
 
 // Write renders v and sends it with the given status. If rendering fails, it writes nothing.
 func (p *Pages) Write(w http.ResponseWriter, status int, v View) error {
+	templates, err := p.templates()
+	if err != nil {
+		return fmt.Errorf("read web pages: %w", err)
+	}
 	var b bytes.Buffer
-	if err := p.templates.ExecuteTemplate(&b, v.templateName(), v); err != nil {
+	if err := templates.ExecuteTemplate(&b, v.templateName(), v); err != nil {
 		return fmt.Errorf("make web page: %w", err)
 	}
 	h := w.Header()

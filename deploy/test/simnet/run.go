@@ -92,7 +92,7 @@ func (b *bubble) run(t *testing.T, test func(*testing.T)) {
 	defer close(b.done)
 	defer func() {
 		if deadlock := recover(); deadlock != nil { // a panic of the test itself is in another goroutine
-			t.Errorf("%v:\n\n%s", deadlock, strings.Join(b.listStacks(), "\n\n"))
+			t.Errorf("%v:\n\n%s", deadlock, strings.Join(b.selectStacks(dumpStacks(true)), "\n\n"))
 		}
 	}()
 	today := time.Now().Round(0)
@@ -126,7 +126,7 @@ func (b *bubble) waitUnlessStalled() string {
 		writes := f.writes.Load()
 		stacks := ""
 		if writes == lastWrites { // a dump stops all goroutines, so a test that is sending is spared it
-			stacks = selectStalled(b.listStacks())
+			stacks = selectStalled(b.selectStacks(lastDump.getRecent()))
 		}
 		lastWrites = writes
 		if stacks == "" {
@@ -156,8 +156,9 @@ func selectStalled(stacks []string) string {
 	return strings.Join(stalled, "\n\n")
 }
 
-func (b *bubble) listStacks() (stacks []string) {
-	for stack := range strings.SplitSeq(dumpStacks(true), "\n\n") {
+// selectStacks returns the stacks of the bubble's goroutines in a dump.
+func (b *bubble) selectStacks(dump string) (stacks []string) {
+	for stack := range strings.SplitSeq(dump, "\n\n") {
 		if strings.Contains(stack, *b.label.Load()) {
 			stacks = append(stacks, stack)
 		}
@@ -165,8 +166,32 @@ func (b *bubble) listStacks() (stacks []string) {
 	return stacks
 }
 
+// sharedDump lets the watchdogs of all running tests use one dump of the process.
+type sharedDump struct {
+	mu      sync.Mutex
+	stacks  string
+	takenAt time.Time
+}
+
+var lastDump sharedDump
+
+// getRecent returns a dump that is younger than stallCheckInterval, so that no watchdog sees the same one twice.
+func (d *sharedDump) getRecent() string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if time.Since(d.takenAt) >= stallCheckInterval {
+		d.stacks = dumpStacks(true)
+		d.takenAt = time.Now()
+	}
+	return d.stacks
+}
+
 func dumpStacks(all bool) string {
-	for size := 4 << 10; ; size *= 16 {
+	size := 4 << 10
+	if all { // each attempt walks every stack, also those that do not fit
+		size = 8 << 20
+	}
+	for ; ; size *= 16 {
 		buf := make([]byte, size)
 		if n := runtime.Stack(buf, all); n < size {
 			return string(buf[:n])
