@@ -7,14 +7,14 @@ GOTEST_TIMEOUT ?= 20m
 PLATFORMS      ?= linux/arm64 linux/arm darwin/arm64 windows/amd64
 MODULES        := . deploy/package .tools .tools/lazyreader
 SCRIPTS        := .ci/run deploy/test/*.sh deploy/test/kube/*.sh deploy/test/guides/* deploy/flotilla-credential-provider deploy/package/scripts/*.sh
-RELEASE_CHECKS ?= vuln test test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 scan web sso monitoring packages installs stories guides agent kube kill webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
+RELEASE_CHECKS ?= vuln test test-next-go next-go test-race fuzz cross promises quotas signatures token-server mirror migration bundles backup-s3 scan web sso monitoring packages installs stories guides agent kube kill webhooks small-machines overload ollama faults faults-zones faults-outage faults-status faults-mutants far-node delta-bounds scale retention-scale login-bench edge edge-scale lab lazy repeat-short repeat
 
 # Within "make release-check", only "make test" runs the long sweep of damaged files.
-test-race repeat repeat-short: export DAMAGE_CASES =
+test-next-go test-race repeat repeat-short: export DAMAGE_CASES =
 
 # With the settings of "make build" and "make test", these targets reuse their compiled packages.
-lint reference test-tools promises: export CGO_ENABLED = 0
-lint reference test-tools promises: export GOFLAGS := $(shell go env GOFLAGS) -trimpath
+house lint reference reference-check test-tools promises: export CGO_ENABLED = 0
+house lint reference reference-check test-tools promises: export GOFLAGS := $(shell go env GOFLAGS) -trimpath
 
 ##@ Every day
 .PHONY: help run build test-quick test lint clean
@@ -36,18 +36,26 @@ test: ## run every test (RACE=1: with the race detector, which needs a C compile
 
 lint: ## check format and common mistakes in all Go modules, shell scripts and patches
 	@test -z "$$(gofmt -l .tools cmd api deploy mesh metadata node | tee -a /dev/stderr)"
-	@staticcheck=$$(go -C .tools tool -n staticcheck); for m in $(MODULES); do (cd "$$m"; go vet ./...; "$$staticcheck" ./...); done
 	@for p in cmd/faults/mutants/*.patch; do git apply --check "$$p"; done
-	@if command -v shellcheck >/dev/null; then shellcheck -x $(SCRIPTS); echo "lint: clean"; else echo "lint: INCOMPLETE: install shellcheck to check the scripts"; fi
+	@if command -v shellcheck >/dev/null; then shellcheck -x $(SCRIPTS); fi
+	@for m in $(MODULES); do go -C "$$m" vet ./...; done
+	@staticcheck=$$(go -C .tools tool -n staticcheck); for m in $(MODULES); do (cd "$$m"; "$$staticcheck" ./...); done
+	@if command -v shellcheck >/dev/null; then echo "lint: clean"; else echo "lint: INCOMPLETE: install shellcheck to check the scripts"; fi
 
 clean: ## remove what the commands above made
 	@rm -rf bin .cache
 
 ##@ Code and dependencies
-.PHONY: reference apidiff tidy test-race test-tools fuzz vuln cross repeat repeat-short
+.PHONY: house reference reference-check apidiff tidy test-race test-next-go next-go test-tools fuzz vuln cross repeat repeat-short repeat-changed
+
+house: ## check the imports, the pinned dependencies and each package's list of files
+	@go test -vet=off ./deploy/test/house
 
 reference: ## write the commands, settings, metrics and warnings in docs/reference again, from the code
 	@UPDATE_REFERENCE=1 go test -count=1 -run '^TestReferenceOf' ./cmd/flotilla ./node
+
+reference-check: ## check that "make reference" would change nothing
+	@go test -vet=off -run '^TestReferenceOf' ./cmd/flotilla ./node
 
 apidiff: ## compare the exported Go API with the released commits, and require a reason for each addition
 	@deploy/test/apidiff.sh
@@ -58,6 +66,12 @@ tidy: ## check that go.mod and go.sum of every module are tidy
 
 test-race: ## run every test with the race detector, on sockets and the wall clock
 	@TEST_SOCKETS=1 RACE=1 RACE_NODE=1 GOTEST_TIMEOUT=60m deploy/test/unit.sh
+
+test-next-go: ## run every test with the next version of Go, which deploy/test/versions.env names
+	@source deploy/test/versions.env && GOTOOLCHAIN=$$next_go GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/unit.sh
+
+next-go: ## send layers that the next Go has compressed as deltas, and run one mesh with nodes of both versions (NEXT_GO_CASES)
+	@deploy/test/next-go.sh $(NEXT_GO_CASES)
 
 test-tools: ## run the tests of the packager and of the tools in .tools
 	@for m in $(filter-out .,$(MODULES)); do go -C "$$m" test -vet=off ./...; done
@@ -82,6 +96,9 @@ repeat: ## run "make test" ten times, five of them beside busy processes (REPEAT
 
 repeat-short: ## run every test that takes at most 0.1 s a hundred times (REPEAT_COUNT, REPEAT_LIMIT, REPEAT_PACKAGES)
 	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh short
+
+repeat-changed: ## run the tests that differ from main twenty times, beside busy processes (REPEAT_BASE, REPEAT_COUNT)
+	@GOTEST_TIMEOUT=$(GOTEST_TIMEOUT) deploy/test/repeat.sh changed
 
 ##@ Promises under faults
 .PHONY: promises upgrade kill webhooks small-machines overload faults faults-zones faults-outage faults-status faults-mutants lab lazy edge
@@ -237,7 +254,7 @@ edge-scale: ## let 1,000 and 10,000 simulated sites follow a centre of three nod
 # Only "make scale" reads BASE here. Its goal of half the CPU refers to 7bb9745, and not to later releases.
 release-check: ## run the slow checks that .ci/run leaves out or shortens, and sum them up (hours; as root on Debian; RELEASE_CHECKS)
 	@BASE=$(or $(BASE),7bb9745) DAMAGE_CASES=1200 LAB_CROWDS='24,1,50,100 100,1,150,300' \
-		CHECK_LOGS=.cache/release-check deploy/test/checks.sh $(RELEASE_CHECKS)
+		TMPDIR=$${TMPDIR:-/tmp} CHECK_SEED=$${CHECK_SEED:-$$((1 + RANDOM))} CHECK_LOGS=.cache/release-check deploy/test/checks.sh $(RELEASE_CHECKS)
 
 packages: ## make Debian and RPM packages, archives and an image of the last commit in bin/packages (PACKAGE_PLATFORMS)
 	@test -z "$$(git status --porcelain)" || echo "changes that are not committed are left out"

@@ -115,7 +115,7 @@ func TestRunningImagesAreNotCache(t *testing.T) {
 	t.Parallel()
 	for name, limit := range map[string]func(*Config){
 		"capacity": func(cfg *Config) { cfg.Capacity = "4MiB" },
-		"floor":    func(cfg *Config) { cfg.MinFree = "99%" },
+		"floor":    func(cfg *Config) { cfg.MinFree = "100%" },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Runs each fuzz target for FUZZ_TIME (10s). FUZZ_MATCH is a regular expression that selects targets by name.
 #
-# FUZZ_COUNT=N runs only N targets, in rotation: in the sorted list, which wraps around, they start at N times the number of
-# commits in HEAD. A commit therefore always runs the same targets, and the next commit runs the N after them.
+# FUZZ_COUNT=N runs only N targets, in rotation: in the sorted list, which wraps around, they start at N times CHECK_SEED (the
+# file seed). A seed therefore always runs the same targets, and the next seed runs the N after them.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -14,7 +14,7 @@ total=${#targets[@]}
 count=${FUZZ_COUNT:-$total}
 [[ $count =~ ^[1-9][0-9]*$ ]] || { echo "fuzz: FUZZ_COUNT must be a positive number" && exit 2; }
 count=$((count < total ? count : total))
-first=$(($(git rev-list --count HEAD) * count % total))
+first=$((${CHECK_SEED:-$(<deploy/test/seed)} * count % total))
 
 # fuzz PACKAGE NAME: runs one target, and sets $output.
 # Minimising a new input would take up the whole of a short run. "make lint" runs vet.
