@@ -8,10 +8,13 @@ import (
 	"net/url"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+
 	"github.com/flotilla-registry/flotilla/api/admin"
 	"github.com/flotilla-registry/flotilla/api/oci"
 	"github.com/flotilla-registry/flotilla/api/peer"
 	"github.com/flotilla-registry/flotilla/api/sitelist"
+	"github.com/flotilla-registry/flotilla/metadata"
 )
 
 // listTagsWithoutImage returns the listed tags that clients cannot pull. A tag that still names a good image, as at a
@@ -25,10 +28,18 @@ func (s *Site) listTagsWithoutImage(ctx context.Context, status admin.EdgeStatus
 			tags.Add(image.Name().String(), admin.WhyBlocked)
 		}
 	}
+	reasons := map[sitelist.Name]sitelist.Reason{} // of the incomplete tags
 	for _, incomplete := range status.Report.Incomplete {
-		name := sitelist.Name{Repo: incomplete.Repo, Tag: incomplete.Tag}
-		image, isListed := list.Find(name)
-		if !isListed || image.IsBlocked() || isAttachment(name, image.Digest) {
+		reasons[sitelist.Name{Repo: incomplete.Repo, Tag: incomplete.Tag}] = incomplete.Reason
+	}
+	mayBeBlocked := a.findBlockedImages() // a block of the site's own changes neither its list nor its report
+	for _, image := range list.Images {
+		name := image.Name()
+		reason, isIncomplete := reasons[name]
+		if !isIncomplete && !mayBeBlocked(image.Repo, image.Digest) {
+			continue
+		}
+		if image.IsBlocked() || isAttachment(name, image.Digest) {
 			continue
 		}
 		switch served := a.readServed(image); {
@@ -36,9 +47,9 @@ func (s *Site) listTagsWithoutImage(ctx context.Context, status admin.EdgeStatus
 			if oci.IsBlocked(a.checkBlocks(ctx, served)) {
 				tags.Add(name.String(), admin.WhyBlocked)
 			}
-		case incomplete.Reason == sitelist.ReasonBlocked && oci.IsBlocked(a.checkBlocks(ctx, image)):
+		case oci.IsBlocked(a.checkBlocks(ctx, image)):
 			tags.Add(name.String(), admin.WhyBlocked)
-		case incomplete.Reason == sitelist.ReasonMissingAtCentre:
+		case reason == sitelist.ReasonMissingAtCentre:
 			tags.Add(name.String(), "the centre lacks a part of its image")
 		case status.ByBundles:
 			tags.Add(name.String(), "no bundle has brought its image")
@@ -47,6 +58,23 @@ func (s *Site) listTagsWithoutImage(ctx context.Context, status admin.EdgeStatus
 		}
 	}
 	return tags
+}
+
+// findBlockedImages returns a filter for the images that a block covers, wholly or in part. It spares the status a walk
+// through every listed image. If the blocks cannot be read, it accepts all.
+func (a *Applier) findBlockedImages() (mayBeBlocked func(repo string, d digest.Digest) bool) {
+	protection, err := a.cfg.Protection.Load()
+	if err == nil {
+		err = a.cfg.Catalog.ViewTags(func(view *metadata.TagView) error {
+			blocked, err := protection.Blocks.FindImages(view)
+			mayBeBlocked = blocked.Has
+			return err
+		})
+	}
+	if err != nil {
+		return func(string, digest.Digest) bool { return true }
+	}
+	return mayBeBlocked
 }
 
 // WithoutImageWarnings returns the line for flotilla status about listed tags that cannot be pulled. It names none,
