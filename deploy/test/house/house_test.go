@@ -68,7 +68,7 @@ var (
 		"cmd/flotilla/internal/cli":           {"cmd/flotilla/internal/systemd", "api/admin", "api/client", "cmd/flotilla/progress", "node", "api/settings"},
 		"cmd/flotilla/internal/clitest":       {},
 		"cmd/flotilla/internal/chartcmd":      {"api/admin", "api/client", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/kubeapi"},
-		"cmd/flotilla/internal/doctor":        {"node", "api/admin", "api/client", "cmd/flotilla/internal/cli", "mesh/upstream"},
+		"cmd/flotilla/internal/doctor":        {"node", "api/admin", "api/client", "api/sitelist", "cmd/flotilla/internal/cli", "mesh/upstream"},
 		"cmd/flotilla/internal/scan":          {"api/admin", "api/client", "api/scanresult", "cmd/flotilla/internal/cli", "cmd/flotilla/progress", "node/filelock"},
 		"cmd/flotilla/internal/systemd":       {},
 		"cmd/flotilla/internal/servecmd":      {"cmd/flotilla/internal/cgroup", "cmd/flotilla/internal/cli", "cmd/flotilla/internal/systemd", "node"},
