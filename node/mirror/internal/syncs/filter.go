@@ -2,6 +2,7 @@ package syncs
 
 import (
 	"cmp"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -82,7 +83,15 @@ func (f tagFilter) parseVersion(tag string) *semver.Version {
 			text, _, _ = strings.Cut(text, "-"+variant)
 		}
 	}
-	version, err := semver.NewVersion(text)
+	return parseTagVersion(text)
+}
+
+// buildSeparator matches a version of three numbers up to the "_" that Helm writes for "+", which no tag may contain.
+var buildSeparator = regexp.MustCompile(`^(v?[0-9]+\.[0-9]+\.[0-9]+(?:-[0-9A-Za-z.-]+)?)_`)
+
+// parseTagVersion returns nil if tag is no version.
+func parseTagVersion(tag string) *semver.Version {
+	version, err := semver.NewVersion(buildSeparator.ReplaceAllString(tag, "${1}+"))
 	if err != nil {
 		return nil
 	}
@@ -120,14 +129,14 @@ func (f tagFilter) selectTags(tags []string, blocked ...string) []string {
 
 // CompareVersions puts a pre-release before its release, and names such as latest after all versions.
 func CompareVersions(a, b string) int {
-	x, errA := semver.NewVersion(a)
-	y, errB := semver.NewVersion(b)
+	x := parseTagVersion(a)
+	y := parseTagVersion(b)
 	switch {
-	case errA == nil && errB == nil:
+	case x != nil && y != nil:
 		return cmp.Or(x.Compare(y), strings.Compare(a, b))
-	case errA == nil:
+	case x != nil:
 		return -1
-	case errB == nil:
+	case y != nil:
 		return 1
 	}
 	return oci.CompareTags(a, b)
