@@ -41,6 +41,8 @@ func NewTransport(dialer *Dialer) *Transport {
 		TLSHandshakeTimeout: dialer.Timeout, // inside a proxy's tunnel
 		IdleConnTimeout:     idleConnTimeout,
 		HTTP2:               &http.HTTP2Config{},
+
+		OnProxyConnectResponse: checkTunnel,
 	}
 	if !dialer.IsQuiet {
 		t.HTTP2.SendPingTimeout = max(dialer.Timeout, minPingInterval)

@@ -13,6 +13,7 @@ import (
 	"unicode"
 
 	"github.com/flotilla-registry/flotilla/api/oci"
+	"github.com/flotilla-registry/flotilla/api/outbound"
 )
 
 // statusError describes an HTTP error response. It is the wrapped cause of the oci error.
@@ -157,11 +158,22 @@ func (r *Registry) unreachableError(err error) error {
 	return oci.ErrUnavailable.Because("%s cannot be reached%s", r.cfg.Host, connectionHint(err)).Wrap(errors.Join(errNoResponse, err))
 }
 
-// connectionHint returns a message suffix that names a certificate or DNS problem in err, or "".
+// connectionHint returns a message suffix that names a proxy, certificate or DNS problem in err, or "".
 func connectionHint(err error) string {
 	var certificate *tls.CertificateVerificationError
 	var name *net.DNSError
+	var refusal outbound.ProxyError
+	var operation *net.OpError
+	isOperation := errors.As(err, &operation)
 	switch {
+	case errors.As(err, &refusal):
+		return ": " + refusal.Error()
+	case isOperation && operation.Op == "socks connect":
+		return ": the proxy has not made the connection"
+	case isOperation && operation.Op == "proxyconnect" && errors.As(err, &certificate):
+		return ": the proxy's certificate is not trusted here"
+	case isOperation && operation.Op == "proxyconnect":
+		return ": the proxy does not answer; check its address in HTTPS_PROXY or HTTP_PROXY"
 	case errors.As(err, &certificate):
 		return ": its certificate is not trusted here"
 	case errors.Is(err, errCertificateMissing):

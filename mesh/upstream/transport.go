@@ -209,13 +209,24 @@ func (n *guardedTransport) roundTrip(req *http.Request) (*http.Response, error) 
 	case proxyURL != nil && !isRegistry && !n.allowsProxiedHost(req.URL.Hostname()):
 		return nil, errLocalAddress
 	case proxyURL != nil:
-		return n.proxied.RoundTrip(req)
+		return n.sendThroughProxy(req)
 	case isRegistry && req.Context().Value(ownConnectionKey{}) != nil:
 		return n.unshared.RoundTrip(req)
 	case isRegistry:
 		return n.direct.RoundTrip(req)
 	}
 	return n.guarded.RoundTrip(req)
+}
+
+// sendThroughProxy also recognises the proxy's demand for a login in plain HTTP, which has no tunnel. Any other status
+// may then be the registry's own.
+func (n *guardedTransport) sendThroughProxy(req *http.Request) (*http.Response, error) {
+	resp, err := n.proxied.RoundTrip(req)
+	if err == nil && resp.StatusCode == http.StatusProxyAuthRequired {
+		_ = resp.Body.Close()
+		return nil, outbound.ProxyError(resp.StatusCode)
+	}
+	return resp, err
 }
 
 // addressClass classifies an IP address by how local its meaning is.
