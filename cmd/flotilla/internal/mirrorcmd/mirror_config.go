@@ -123,10 +123,27 @@ func (m *mirrorConfig) run(c *cobra.Command, name string) error {
 	if !m.referrers && (name == "containerd" || name == "docker") {
 		fmt.Fprintln(c.ErrOrStderr(), "note: containerd 2.2 and later ask the mesh for signatures only if you add --referrers")
 	}
+	if name == "docker" {
+		printClassicStoreNote(c.ErrOrStderr(), setup)
+	}
 	if m.write {
 		return m.install(c, runtime, fragments)
 	}
 	return cli.PrintResult(c, m.asJSON, runtimeconfig.Files(fragments), runtimeconfig.Print)
+}
+
+// printClassicStoreNote gives the setting for a Docker that ignores the files. Without the path, the mesh would not know
+// that Docker Hub is meant, and Docker would silently bypass it.
+func printClassicStoreNote(out io.Writer, s runtimeconfig.Setup) {
+	if !slices.Contains(s.Registries, "docker.io") && !slices.Contains(s.Registries, "*") {
+		return
+	}
+	mirror := s.Nodes[0]
+	if s.Unprefixed != "docker.io" {
+		mirror = mirror.JoinPath("docker.io")
+	}
+	fmt.Fprintf(out, "note: with the classic image store, Docker 24.0.8 and later need this in daemon.json instead: \"registry-mirrors\": [%q]; "+
+		"earlier versions need the upstream '*' (see docs/reference/mirror-clients.md)\n", mirror)
 }
 
 // install writes the fragments into the runtime's files, and prints which files changed.

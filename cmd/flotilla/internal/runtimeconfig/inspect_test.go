@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"net/url"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -95,6 +96,8 @@ func TestExistingSettings(t *testing.T) {
 		{name: "only ends pushes", client: "containerd", only: true, warning: "no longer push"},
 
 		{name: "account", client: "k3s", files: []string{k3sRegistries, account}},
+		{name: "same mirror", client: "k3s", files: []string{k3sRegistries, "mirrors:\n  r.example:\n  quay.io:\n"}, conflict: "an entry for r.example under mirrors"},
+		{name: "same wildcard", client: "k3s", registries: "*", files: []string{k3sRegistries, "mirrors:\n  '*':\n"}, conflict: "an entry for * under mirrors"},
 		{name: "only and account", client: "k3s", only: true, files: []string{k3sRegistries, account}, conflict: "--only would not hold"},
 		{name: "all and account", client: "k3s", registries: "*", files: []string{k3sRegistries, account}, warning: `"*" does not apply`},
 		{name: "mirrors for all", client: "k3s", files: []string{k3sRegistries, "mirrors:\n  '*':\n"}, warning: "no longer apply to r.example"},
@@ -189,5 +192,16 @@ func TestLogin(t *testing.T) {
 	s.Only = false
 	if _, err := runtimeNamed(t, "buildkit").Render(s); err == nil || !strings.Contains(err.Error(), "docker login a.example") {
 		t.Errorf("BuildKit: %v", err)
+	}
+}
+
+func TestK3sEntryForANodeConflictsOnlyWithALogin(t *testing.T) {
+	for username, want := range map[string]int{"": 0, "edge": 1} {
+		root := machine(t, k3s.registriesFile(), "configs:\n  a.example:\n    tls: {insecure_skip_verify: true}\n")
+		s := Setup{Nodes: []*url.URL{{Scheme: "https", Host: "a.example"}}, Registries: []string{"r.example"}, Username: username}
+		_, findings := configure(t, "k3s", root, s)
+		if got := strings.Count(fmt.Sprint(findings.Conflicts), "an entry for a.example under configs"); got != want {
+			t.Errorf("as %q: %+v", username, findings)
+		}
 	}
 }

@@ -37,7 +37,7 @@ func (k k3sFlavor) render(s Setup) ([]Fragment, error) {
 	}
 	all := []Fragment{{file: k.registriesFile(), parentKey: "mirrors", text: mirrors.String()}}
 	for _, node := range s.Nodes {
-		if s.hasCA(node) || s.Username != "" {
+		if needsConfigEntry(s, node) {
 			fmt.Fprintf(&configs, "%s:\n", quoteString(node.Host))
 		}
 		if s.Username != "" {
@@ -56,6 +56,9 @@ func (k k3sFlavor) render(s Setup) ([]Fragment, error) {
 	return all, nil
 }
 
+// needsConfigEntry reports whether registries.yaml gets an entry for the node under configs.
+func needsConfigEntry(s Setup, node *url.URL) bool { return s.hasCA(node) || s.Username != "" }
+
 // inspect reports how existing entries of registries.yaml interact with the mesh's entries. K3s
 // gives every host in that file its own folder, so "*" does not apply to the host. For a host listed under
 // configs, K3s always keeps the registry itself as an endpoint.
@@ -64,6 +67,16 @@ func (k k3sFlavor) inspect(in *inspection) {
 	file := in.path(k.registriesFile())
 	in.readForeignSettings(file, yaml.Unmarshal, &old)
 	mirrors := slices.Sorted(maps.Keys(old.Mirrors))
+	for _, host := range in.Registries {
+		if slices.Contains(mirrors, host) {
+			in.conflictf("%s already has an entry for %s under mirrors: remove it, or add the nodes to its endpoints by hand", file, host)
+		}
+	}
+	for _, node := range in.Nodes {
+		if _, exists := old.Configs[node.Host]; exists && needsConfigEntry(in.Setup, node) {
+			in.conflictf("%s already has an entry for %s under configs: remove it, or add the login and the CA to it by hand", file, node.Host)
+		}
+	}
 	hasAll := slices.Contains(in.Registries, "*")
 	for _, host := range slices.Sorted(maps.Keys(old.Configs)) {
 		isNode := slices.ContainsFunc(in.Nodes, func(node *url.URL) bool { return node.Host == host })
@@ -74,6 +87,7 @@ func (k k3sFlavor) inspect(in *inspection) {
 			in.warnf(`%s is under configs in %s, so "*" does not apply to it: to use the mesh, add it to --registry`, host, file)
 		}
 	}
+	mirrors = slices.DeleteFunc(mirrors, func(host string) bool { return slices.Contains(in.Registries, host) }) // those are conflicts
 	switch others := strings.Join(mirrors, ", "); {
 	case others == "":
 	case hasAll:
