@@ -78,36 +78,29 @@ func (f ImagesFlag) readFile(c *cobra.Command) (_ admin.NameList, err error) {
 }
 
 // ResolveNames spells the images of a list as the mesh does, and contacts no host that the list names. It drops
-// the mesh's own hosts. If the mesh mirrors Docker Hub, a name without a host is Docker Hub's, unless a
-// repository of the mesh begins with the same component.
+// the mesh's own hosts, and adds that of Docker Hub to the names that mean its images.
 func (r *Remote) ResolveNames(c *cobra.Command, list admin.NameList) (admin.NameList, error) {
 	isOwnHost, err := r.fetchOwnHosts(c.Context())
 	if err != nil {
 		return "", err
 	}
-	isOnHub, err := r.fetchHubFilter(c.Context())
+	hub, err := r.fetchHubResolver(c.Context())
 	if err != nil {
 		return "", err
 	}
-	var expanded []string
 	list, err = list.Resolve(func(repo string) (string, bool) {
 		switch first, rest, hasFolder := strings.Cut(repo, "/"); {
 		case hasFolder && isOwnHost[first]:
 			return rest, false
-		case hasFolder && (strings.ContainsAny(first, "._") || first == "localhost"), !isOnHub(first):
+		case hasFolder && (strings.ContainsAny(first, "._") || first == "localhost"):
 			return repo, false
-		case !hasFolder:
-			repo = "library/" + repo
 		}
-		expanded = append(expanded, "docker.io/"+repo)
-		return "docker.io/" + repo, true
+		return hub.resolve(repo)
 	})
 	if err = cmp.Or(err, list.Check()); err != nil {
 		return "", NewUsageError(err)
 	}
-	if len(expanded) > 0 {
-		PrintWarnings(c, []string{fmt.Sprintf("names without a host that were taken for Docker Hub's: %d, such as %s", len(expanded), expanded[0])})
-	}
+	PrintWarnings(c, hub.listWarnings())
 	return list, nil
 }
 
@@ -124,17 +117,63 @@ func (r *Remote) fetchOwnHosts(ctx context.Context) (map[string]bool, error) {
 	return hosts, err
 }
 
-// fetchHubFilter returns a function that reports whether names with this first component are Docker Hub's.
-func (r *Remote) fetchHubFilter(ctx context.Context) (func(first string) bool, error) {
+// hubResolver decides which names without a host are Docker Hub's, and records those that need a warning.
+type hubResolver struct {
+	isMirrored   bool // Docker Hub is an upstream
+	repositories map[string]bool
+	folders      map[string]bool // the first components of repositories
+
+	expanded  []string // taken for Docker Hub's
+	ambiguous []string // the mesh's own, although it also has Docker Hub's of that name
+	withheld  []string // not in the mesh, and not taken for Docker Hub's
+}
+
+func (r *Remote) fetchHubResolver(ctx context.Context) (*hubResolver, error) {
 	mirrored, err := r.Client().Upstreams(ctx)
-	if err != nil || !slices.ContainsFunc(mirrored.Upstreams, func(u admin.UpstreamStatus) bool { return u.Host == "docker.io" }) {
-		return func(string) bool { return false }, err
+	if err != nil {
+		return nil, err
 	}
-	own, err := r.Client().Images(ctx, "")
-	isOwn := map[string]bool{}
-	for _, image := range own.Images {
+	stored, err := r.Client().Images(ctx, "")
+	h := &hubResolver{repositories: map[string]bool{}, folders: map[string]bool{}}
+	h.isMirrored = slices.ContainsFunc(mirrored.Upstreams, func(u admin.UpstreamStatus) bool { return u.Host == "docker.io" })
+	for _, image := range stored.Images {
 		first, _, _ := strings.Cut(image.Repository, "/")
-		isOwn[first] = true
+		h.repositories[image.Repository] = true
+		h.folders[first] = true
 	}
-	return func(first string) bool { return !isOwn[first] }, err
+	return h, err
+}
+
+// resolve prefers a repository that the mesh has, so that a push to another one does not change what a list means. An
+// unknown name in a folder of the mesh may be private, and is not sent to Docker Hub.
+func (h *hubResolver) resolve(repo string) (_ string, isOnHub bool) {
+	first, _, hasFolder := strings.Cut(repo, "/")
+	onHub := "docker.io/" + repo
+	if !hasFolder {
+		onHub = "docker.io/library/" + repo
+	}
+	switch {
+	case h.repositories[repo] && h.repositories[onHub]:
+		h.ambiguous = append(h.ambiguous, repo)
+	case h.repositories[repo]:
+	case h.repositories[onHub], h.isMirrored && !h.folders[first]:
+		h.expanded = append(h.expanded, onHub)
+		return onHub, true
+	case h.isMirrored:
+		h.withheld = append(h.withheld, repo)
+	}
+	return repo, false
+}
+
+func (h *hubResolver) listWarnings() (warnings []string) {
+	add := func(names []string, which, advice string) {
+		if len(names) > 0 {
+			warnings = append(warnings, fmt.Sprintf("names without a host that %s: %d, such as %s%s", which, len(names), names[0], advice))
+		}
+	}
+	const advice = "; write docker.io/ before those that mean Docker Hub's"
+	add(h.expanded, "were taken for Docker Hub's", "")
+	add(h.ambiguous, "were taken for the mesh's own, although it also has them from Docker Hub", advice)
+	add(h.withheld, "the mesh lacks, and that were taken for its own because it has their folder", advice)
+	return warnings
 }
