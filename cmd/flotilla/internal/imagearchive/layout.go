@@ -9,10 +9,8 @@ import (
 	"io"
 	"io/fs"
 	"slices"
-	"strings"
 
 	"github.com/opencontainers/go-digest"
-	v1 "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/flotilla-registry/flotilla/api/bundle"
 	"github.com/flotilla-registry/flotilla/api/oci"
@@ -62,20 +60,14 @@ func (c *Contents) readLayout(ctx context.Context, indexBody []byte, naming Nami
 		Contents: c, sizes: map[digest.Digest]int64{}, mediaTypes: map[digest.Digest]string{},
 		manifests: map[digest.Digest]bundle.Manifest{}, reposOf: map[digest.Digest][]string{},
 	}
-	var unnamed []digest.Digest
 	for _, entry := range entries {
 		if _, err := oci.ParseDigest(entry.Digest.String()); err != nil {
 			return nil, fmt.Errorf("%w: %s: %v", bundle.ErrDamaged, bundle.IndexFile, err)
 		}
 		r.sizes[entry.Digest] = entry.Size
 		r.mediaTypes[entry.Digest] = entry.MediaType
-		if repo, tag := nameOf(entry); repo == "" && tag == "" {
-			unnamed = append(unnamed, entry.Digest)
-		} else if err := r.addNamed(ctx, entry.Digest, naming, repo, tag); err != nil {
-			return nil, err
-		}
 	}
-	if err := r.addUnnamed(ctx, unnamed, naming); err != nil {
+	if err := r.addEntries(ctx, entries, naming); err != nil {
 		return nil, err
 	}
 	hasLayers = map[digest.Digest]bool{}
@@ -88,18 +80,61 @@ func (c *Contents) readLayout(ctx context.Context, indexBody []byte, naming Nami
 	return hasLayers, nil
 }
 
-// nameOf returns the name in the annotations of an entry. The standard annotation holds either a
-// whole name or only a tag.
-func nameOf(entry oci.Descriptor) (repo, tag string) {
-	name := entry.Annotations[v1.AnnotationRefName]
-	if !strings.ContainsAny(name, "/:@") {
-		tag, name = name, entry.Annotations[bundle.ContainerdNameAnnotation]
+type namedDigest struct {
+	name   entryName
+	digest digest.Digest
+}
+
+// addEntries adds the entries of index.json. Hauler and cosign save give an attachment the name of its image, or both none.
+func (r *layoutReader) addEntries(ctx context.Context, entries []oci.Descriptor, naming Naming) error {
+	isListed := map[namedDigest]bool{}
+	imagesByName := map[entryName][]digest.Digest{} // the entries whose kind says that they are images
+	for _, entry := range entries {
+		name := nameOf(entry)
+		if kindOf(entry).isImage() && !isListed[namedDigest{name, entry.Digest}] {
+			imagesByName[name] = append(imagesByName[name], entry.Digest)
+		}
+		isListed[namedDigest{name, entry.Digest}] = true
 	}
-	if _, err := oci.ParseDigest(name); err == nil { // containerd names some images by their ID
-		return "", tag
+	var unnamed []digest.Digest
+	for _, entry := range entries {
+		name := nameOf(entry)
+		kind := kindOf(entry)
+		var err error
+		switch {
+		case kind.tagSuffix() != "":
+			err = r.addAttachment(ctx, entry, naming, imagesByName[name])
+		case name == entryName{}:
+			unnamed = append(unnamed, entry.Digest)
+		case kind.isReferrer() || isListed[namedDigest{name, r.findSubject(ctx, entry.Digest)}]:
+			err = r.addNamed(ctx, entry.Digest, Naming{Repo: naming.Repo, KeepsHost: naming.KeepsHost}, name.repo, "")
+		default:
+			err = r.addNamed(ctx, entry.Digest, naming, name.repo, name.tag)
+		}
+		if err != nil {
+			return err
+		}
 	}
-	repo, ownTag := splitName(name)
-	return repo, cmp.Or(ownTag, tag)
+	return r.addUnnamed(ctx, unnamed, naming)
+}
+
+// findSubject returns "" for a manifest without a subject, and for an unreadable one, which addImageTree reports.
+func (r *layoutReader) findSubject(ctx context.Context, d digest.Digest) digest.Digest {
+	m, _, err := r.loadManifest(ctx, d)
+	if err != nil || m.Subject == nil {
+		return ""
+	}
+	return m.Subject.Digest
+}
+
+// addAttachment gives a signature, attestation or SBOM the tag under which cosign looks for it. Its entry does not name
+// a subject, so images, those with the name of the entry, must have exactly one.
+func (r *layoutReader) addAttachment(ctx context.Context, entry oci.Descriptor, naming Naming, images []digest.Digest) error {
+	if len(images) != 1 {
+		return fmt.Errorf("the entry %s of %s is a signature or another attachment (%.80q), but %d images have its name, and not one",
+			entry.Digest, bundle.IndexFile, kindOf(entry), len(images))
+	}
+	return r.addNamed(ctx, entry.Digest, naming, nameOf(entry).repo, oci.ReferrersTag(images[0])+kindOf(entry).tagSuffix())
 }
 
 func (r *layoutReader) addNamed(ctx context.Context, d digest.Digest, naming Naming, repo, tag string) error {

@@ -48,7 +48,7 @@ func (n Naming) resolve(repo, tag string) (string, string, error) {
 // map to the same name: docker writes nginx where containerd writes docker.io/library/nginx.
 func (n Naming) localRepository(repo string) string {
 	host, path, found := strings.Cut(repo, "/")
-	if !found || (host != "localhost" && !strings.ContainsAny(host, ".:")) {
+	if !found || !isHost(host) {
 		host, path = dockerHub, repo
 	}
 	host = strings.ToLower(host)
@@ -66,6 +66,9 @@ func (n Naming) localRepository(repo string) string {
 	}
 	return strings.ReplaceAll(host, ":", "_") + "/" + path
 }
+
+// isHost reports whether the first component of a name is a registry.
+func isHost(first string) bool { return first == "localhost" || strings.ContainsAny(first, ".:") }
 
 // splitName splits REPO[:TAG][@DIGEST]. A colon before the last slash belongs to a port.
 func splitName(name string) (repo, tag string) {
