@@ -30,9 +30,9 @@ type Findings interface {
 // FindingsViewer says what a client may learn from Findings.
 type FindingsViewer struct {
 	Account     string // sees its own machines; empty for an anonymous client
-	SeesPlaces  bool   // sees all sites, machines and pins
+	SeesPlaces  bool   // sees the names of sites, and all machines and pins
 	MayPull     func(repo string) bool
-	MaySeeSites func(repo string) bool
+	MaySeeSites func(repo string) bool // sees how many sites have the images of repo
 }
 
 // newFindingsViewer gives the client of r the rights that it has at /machines, /pins and /site-where.
@@ -41,7 +41,7 @@ func (s *server) newFindingsViewer(r *http.Request) FindingsViewer {
 	may := func(repo string, action auth.Action) bool {
 		return state.isOperator || s.Auth.Allow(state.principal, repo, action) == nil
 	}
-	seesPlaces := s.Auth.Open() || may("", auth.Audit)
+	seesPlaces := s.maySeeSiteNames(r)
 	return FindingsViewer{
 		Account:     state.accountName,
 		SeesPlaces:  seesPlaces,

@@ -88,7 +88,7 @@ func (s *server) listTagDetails(w http.ResponseWriter, r *http.Request) error {
 	list := admin.TagList{Repository: repo, Tags: []admin.TagInfo{}, More: tags.More}
 	known := map[digest.Digest]admin.TagInfo{} // cache, because many tags may point to one image
 	manifestsRead := 0
-	reasons := s.explainTagRetention(repo, tags.Items...)
+	reasons := s.explainTagRetention(r, repo, tags.Items...)
 	pulled := s.readLastPulls(repo, tags.Items)
 	for _, tag := range tags.Items {
 		if manifestsRead >= maxManifestsPerResponse {

@@ -65,13 +65,16 @@ func (s *server) confirmRetention(w http.ResponseWriter, r *http.Request) error 
 
 // explainTagRetention returns, by tag name, why the retention rules keep or remove each tag. It only logs an
 // error, so that the tag list can still be served without the reasons.
-func (s *server) explainTagRetention(repo string, tags ...metadata.TagDetails) map[string]*admin.TagRetention {
+func (s *server) explainTagRetention(r *http.Request, repo string, tags ...metadata.TagDetails) map[string]*admin.TagRetention {
 	if s.Admin.Retention == nil {
 		return nil
 	}
 	reasons, err := s.Admin.Retention.ExplainTags(repo, tags)
 	if err != nil {
 		s.Log.Warn("could not apply the retention rules to a list of tags", "repository", repo, "error", err)
+	}
+	for _, retention := range reasons {
+		retention.Reason = s.redactReason(r, retention.Reason)
 	}
 	return reasons
 }
@@ -86,6 +89,9 @@ func (s *server) explainImageRetention(r *http.Request, repo string, d digest.Di
 	if err != nil {
 		s.Log.Debug("could not find out why an image stays", "repository", repo, "error", err)
 		return nil
+	}
+	for i, reason := range e.Reasons {
+		e.Reasons[i] = s.redactReason(r, reason)
 	}
 	return &e
 }

@@ -26,7 +26,7 @@ func (s *server) addSiteLosses(r *http.Request, preview *admin.Deletion) {
 	if err != nil { // that must not keep a person from deleting
 		preview.InUse = append(preview.InUse, "it is not known whether sites lose tags")
 	}
-	if !s.isFromAdmin(r) {
+	if !s.maySeeSiteNames(r) {
 		losses.Keepers = nil
 		for i := range losses.Groups {
 			losses.Groups[i].Sites = nil

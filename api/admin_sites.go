@@ -11,7 +11,6 @@ import (
 	"github.com/gorilla/mux"
 
 	"github.com/flotilla-registry/flotilla/api/admin"
-	"github.com/flotilla-registry/flotilla/api/auth"
 	"github.com/flotilla-registry/flotilla/api/oci"
 )
 
@@ -153,7 +152,7 @@ func (s *server) locateImageAtSites(w http.ResponseWriter, r *http.Request) erro
 	if err != nil {
 		return err
 	}
-	if s.managerFor(r).AllowTeam(auth.Audit, "") != nil {
+	if !s.maySeeSiteNames(r) {
 		found.Lacking = nil
 		found.LingeringAt = nil
 		found.InUseAt = nil

@@ -19,7 +19,11 @@ func (s *server) deleteAsSender(r *http.Request, request admin.DeletionRequest) 
 	if s.isFromAdmin(r) {
 		return s.deleter.DeleteAsAdmin(contextWithActor(r), request)
 	}
-	return s.deleter.Delete(contextWithActor(r), request)
+	deletion, err := s.deleter.Delete(contextWithActor(r), request)
+	for i, reason := range deletion.InUse {
+		deletion.InUse[i] = s.redactReason(r, reason)
+	}
+	return deletion, err
 }
 
 // isFromAdmin reports whether the sender is an administrator, or has the mesh's secret. It verifies the

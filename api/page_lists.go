@@ -211,7 +211,7 @@ func (s *server) serveRepositoryPage(w http.ResponseWriter, r *http.Request) err
 	} else if err != nil {
 		return err
 	}
-	view.Reasons = s.explainRetentionOfTagRows(view)
+	view.Reasons = s.explainRetentionOfTagRows(r, view)
 	s.addRepositorySpace(&view, r)
 	if view.Order.By == inspect.ByPushed { // the other orders read too much to repeat
 		view.Every = localRefreshSeconds

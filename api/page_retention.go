@@ -20,12 +20,12 @@ func (s *server) serveRetentionPage(w http.ResponseWriter, r *http.Request) erro
 }
 
 // explainRetentionOfTagRows returns why retention keeps or removes each tag that the repository page lists.
-func (s *server) explainRetentionOfTagRows(view web.Repository) web.TagReasons {
+func (s *server) explainRetentionOfTagRows(r *http.Request, view web.Repository) web.TagReasons {
 	var tags []metadata.TagDetails
 	for _, row := range view.Tags {
 		if tag, err := s.Catalog.TagHere(view.Name, row.Name); err == nil && tag.Name != "" {
 			tags = append(tags, tag)
 		}
 	}
-	return s.explainTagRetention(view.Name, tags...)
+	return s.explainTagRetention(r, view.Name, tags...)
 }

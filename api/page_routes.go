@@ -120,7 +120,7 @@ func (s *server) newPageFrame(r *http.Request, title string) web.Frame {
 	f.Refusal = requestStateFrom(r).formRefusal
 	f.Admin = !f.Accounts || s.Auth.Allow(principal, "", auth.Audit) == nil
 	f.HasTeams = f.Account != "" && s.Auth.ManagerFor(principal).AllowAny(auth.Audit) == nil
-	f.HasSites = f.Admin && s.Fleet != nil && s.fleet.CountSites() > 0
+	f.HasSites = s.maySeeSiteNames(r) && s.Fleet != nil && s.fleet.CountSites() > 0
 	f.HasBlocks = f.Admin && s.Admin.Blocks != nil && s.Admin.Blocks.CountBlocks() > 0
 	f.HasScans = isScanningSetUp(s.Admin.Findings)
 	return f

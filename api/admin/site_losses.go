@@ -19,7 +19,7 @@ type SiteLosses struct {
 	// Delayed counts those of Sites that are paused, held or out of touch, and so lose the tags only later.
 	Delayed int `json:"delayed,omitempty"`
 	// KeeperCount is the number of sites that follow the repository of a deleted image, and so may keep that for a rollback
-	// until they hear of the deletion. Keepers has the first 20, and only for administrators.
+	// until they hear of the deletion. Keepers has the first 20, and only for administrators and auditors.
 	KeeperCount int      `json:"keeperCount,omitempty"`
 	Keepers     []string `json:"keepers,omitempty"`
 	// Warnings name the patterns of an edit that match no repository.
@@ -29,7 +29,7 @@ type SiteLosses struct {
 // SiteLoss is a group of sites that lose the same tags after the same time.
 type SiteLoss struct {
 	SiteCount int      `json:"siteCount"`
-	Sites     []string `json:"sites,omitempty"` // the first 20, and only for administrators
+	Sites     []string `json:"sites,omitempty"` // the first 20, and only for administrators and auditors
 	TagCount  int      `json:"tagCount"`
 	Tags      []string `json:"tags"` // the first 20, each REPO:TAG
 	// Grace is how long the sites go on serving the tags. A pause or a hold delays it.

@@ -41,3 +41,12 @@ func TestEmptyVulnerabilitySearchExplainsItsTerm(t *testing.T) {
 		}
 	}
 }
+
+func TestCountsOfSitesReadWellWithoutNames(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	err := printImageAtSites(&out, admin.ImageAtSites{Lingering: 1, InUse: 2, UseUnknown: 3})
+	if got := out.String(); err != nil || strings.Contains(got, ":\n") || !strings.Contains(got, "in use beside the list at 2 sites\n") {
+		t.Errorf("%q, %v", got, err)
+	}
+}

@@ -124,9 +124,7 @@ func printImageAtSites(out io.Writer, found admin.ImageAtSites) error {
 }
 
 func printLingeringSites(out io.Writer, found admin.ImageAtSites) {
-	if found.Lingering > 0 {
-		fmt.Fprintf(out, "no longer listed, but not confirmed gone, at %s:\n", cli.Pluralize(found.Lingering, "site"))
-	}
+	printSiteCount(out, "no longer listed, but not confirmed gone, at", found.Lingering, len(found.LingeringAt))
 	for _, s := range found.LingeringAt {
 		evidence := "may serve it"
 		if s.Served {
@@ -138,16 +136,12 @@ func printLingeringSites(out io.Writer, found admin.ImageAtSites) {
 }
 
 func printUnlistedUse(out io.Writer, found admin.ImageAtSites) {
-	if found.InUse > 0 {
-		fmt.Fprintf(out, "in use beside the list at %s:\n", cli.Pluralize(found.InUse, "site"))
-	}
+	printSiteCount(out, "in use beside the list at", found.InUse, len(found.InUseAt))
 	for _, s := range found.InUseAt {
 		fmt.Fprintf(out, "  %s: %s, by its report of %s\n", s.Name, describeUse(s.Running), formatTimestamp(s.Reported))
 	}
 	printUnnamedSites(out, found.InUse, len(found.InUseAt))
-	if found.UseUnknown > 0 {
-		fmt.Fprintf(out, "unknown whether it is in use at %s:\n", cli.Pluralize(found.UseUnknown, "site"))
-	}
+	printSiteCount(out, "unknown whether it is in use at", found.UseUnknown, len(found.UseUnknownAt))
 	for _, s := range found.UseUnknownAt {
 		fmt.Fprintf(out, "  %s: %s\n", s.Name, s.Why)
 	}
@@ -159,6 +153,16 @@ func describeUse(isRunning bool) string {
 		return "running"
 	}
 	return "lately pulled or run"
+}
+
+// printSiteCount begins a list of sites, or stands alone if none is named.
+func printSiteCount(out io.Writer, text string, total, named int) {
+	switch {
+	case named > 0:
+		fmt.Fprintf(out, "%s %s:\n", text, cli.Pluralize(total, "site"))
+	case total > 0:
+		fmt.Fprintf(out, "%s %s\n", text, cli.Pluralize(total, "site"))
+	}
 }
 
 // printUnnamedSites ends a list that names only some of its sites. A client without the right to see names gets none.
